@@ -9,9 +9,9 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 
 /// Our own definitions, relative to `wire/`.
-const OWN: &[&str] = &["disk.proto", "calls.proto", "peer.proto", "raft.proto"];
+const OWN_PROTOS: &[&str] = &["disk.proto", "calls.proto", "peer.proto", "raft.proto"];
 /// Definitions of other projects that we are compatible with, the two services of Dapr's API first.
-const OTHERS: &[&str] = &[
+const EXTERNAL_PROTOS: &[&str] = &[
     "dapr/proto/runtime/v1/dapr.proto",
     "taskhub/service.proto",
     "dapr/proto/runtime/v1/appcallback.proto",
@@ -22,16 +22,16 @@ const OTHERS: &[&str] = &[
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=wire");
-    let descriptors = protox::compile(OWN.iter().chain(OTHERS), ["wire"])?;
+    let descriptors = protox::compile(OWN_PROTOS.iter().chain(EXTERNAL_PROTOS), ["wire"])?;
     // The test of the field numbers reads this file.
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     // By reflection, clients see only the Dapr API.
     fs::write(
         out.join("dapr.bin"),
-        protox::compile(&OTHERS[..2], ["wire"])?.encode_to_vec(),
+        protox::compile(&EXTERNAL_PROTOS[..2], ["wire"])?.encode_to_vec(),
     )?;
-    fs::write(out.join("nesting.rs"), nesting(&descriptors))?;
+    fs::write(out.join("nesting.rs"), nesting_table(&descriptors))?;
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
     config.enable_type_names();
@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// The table of `src/fields.rs`.
-fn nesting(descriptors: &FileDescriptorSet) -> String {
+fn nesting_table(descriptors: &FileDescriptorSet) -> String {
     let mut messages = BTreeMap::new();
     let mut scopes: Vec<_> = descriptors
         .file
@@ -62,15 +62,15 @@ fn nesting(descriptors: &FileDescriptorSet) -> String {
             messages.insert(name, &message.field);
         }
     }
-    let row_of = |name: &str| {
+    let find_row = |name: &str| {
         messages
             .keys()
-            .position(|known| known == name.trim_start_matches('.'))
+            .position(|candidate| candidate == name.trim_start_matches('.'))
     };
     let rows = messages.iter().map(|(name, fields)| {
         let nested = fields
             .iter()
-            .filter_map(|field| Some((field.number(), row_of(field.type_name())?)));
+            .filter_map(|field| Some((field.number(), find_row(field.type_name())?)));
         format!("({name:?}, &{:?})", nested.collect::<Vec<_>>())
     });
     format!("&[{}]", rows.collect::<Vec<_>>().join(",\n"))

@@ -8,7 +8,7 @@ use std::path::Path;
 fn main() {
     println!("cargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
     println!("cargo:rerun-if-changed=../Cargo.lock");
-    let Ok(folder) = std::env::var("ROCKSDB_LIB_DIR") else {
+    let Ok(directory) = std::env::var("ROCKSDB_LIB_DIR") else {
         return;
     };
     let lock = std::fs::read_to_string("../Cargo.lock").unwrap_or_default();
@@ -16,16 +16,16 @@ fn main() {
         .split("name = \"librocksdb-sys\"\nversion = \"")
         .nth(1)
         .and_then(|rest| rest.split('"').next());
-    let name = Path::new(&folder)
+    let name = Path::new(&directory)
         .file_name()
         .map(|name| name.to_string_lossy().into_owned())
         .unwrap_or_default();
     let is_ours = name.starts_with("librocksdb-sys-");
-    let fits =
+    let matches_version =
         version.is_some_and(|version| name.starts_with(&format!("librocksdb-sys-{version}-")));
     assert!(
-        !is_ours || (fits && Path::new(&folder).join("librocksdb.a").exists()),
-        "{folder} does not hold the RocksDB of this version: run .ci/rocksdb, or remove \
+        !is_ours || (matches_version && Path::new(&directory).join("librocksdb.a").exists()),
+        "{directory} does not hold the RocksDB of this version: run .ci/rocksdb, or remove \
          .cargo/rocksdb.toml"
     );
 }

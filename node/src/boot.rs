@@ -43,16 +43,16 @@ use callboard_os::listeners::BoundListeners;
 use callboard_os::{app_process, data_dir};
 use callboard_resources::LiveResources;
 use callboard_telemetry::traces::export;
-use ready::{LATE, announce_when_ready, warn_when_late};
+use ready::{SLOW_START_THRESHOLD, announce_when_ready, warn_when_late};
 use servers::RunningServers;
-pub(crate) use sources::{read_traces, source};
+pub(crate) use sources::{read_trace_settings, resource_source};
 use stop::SupervisedApp;
 use store_node::StoreStarter;
 use tokio::sync::{Notify, watch};
 use wiring::WiredNode;
 
 /// The time for the last spans to reach the collector.
-const LAST_SPANS: Duration = Duration::from_secs(1);
+const SPAN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All that a node needs to start. The process already holds the ports and the data directory.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub struct NodeStart {
     /// The app to start once the outbound APIs work.
     pub child: Option<app_process::AppCommand>,
     /// Tells the user when the node is ready.
-    pub announce: announcer::StartupAnnouncer,
+    pub announcer: announcer::StartupAnnouncer,
     /// Notified when the node must read its resources again.
     pub reload: Arc<Notify>,
 }
@@ -81,10 +81,10 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         app_dir,
         entry,
         child,
-        announce,
+        announcer,
         reload,
     } = start;
-    let began = clock::monotonic();
+    let started_at = clock::monotonic();
     app_port::check_isolation(&config)?;
     egress::set_own_apis(listeners.api_addresses());
     let tasks = Tasks::new();
@@ -95,7 +95,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         .transpose();
     let api_tls = api_tls.context("--api-tls-cert, --api-tls-key")?;
     let resources = follow_resources(&config, reload, &tasks)?;
-    config.asks_for_bearer = resources.now().api_pipeline.asks_for_token();
+    config.requires_bearer = resources.current().api_pipeline.requires_token();
     let process = ProcessContext {
         nodes: SameProcess::default(),
         shutdown,
@@ -104,10 +104,10 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         app_dir: app_dir.as_ref().map(|held| held.path.clone()),
     };
     let peer_listeners = listeners.take_peer();
-    if let Some(folder) = data.shared() {
+    if let Some(directory) = data.shared() {
         tokio::select! {
             biased;
-            listened = founding::before_shared_store(folder, data.path(), &config, &peer_listeners) => listened?,
+            listened = founding::check_before_shared_store(directory, data.path(), &config, &peer_listeners) => listened?,
             () = process.shutdown.graceful.cancelled() => return Ok(0),
         }
     }
@@ -117,7 +117,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
 
     let mode = shared
         .as_ref()
-        .map_or(JoinMode::Own, SharedStore::join_mode);
+        .map_or(JoinMode::OwnStore, SharedStore::join_mode);
     let dir = data.path().to_owned();
     let setup = LocalSetup {
         config,
@@ -127,7 +127,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         process: process.clone(),
     };
     let starting = wiring::start(setup, mode, StoreHandover::default());
-    let started = unless_stopped(
+    let started = join_unless_stopped(
         starting,
         shared.as_ref(),
         &listeners,
@@ -144,7 +144,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         return Ok(0);
     };
     // If this node alone holds the shared store, other nodes find it by this entry.
-    let single_holder = shared_store::show_single_holder(&member.joined)?;
+    let single_holder = shared_store::register_single_holder(&member.joined)?;
 
     let node = Arc::new(NodeContext::new(
         member,
@@ -157,35 +157,35 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     exposure::log(
         &node.config,
         &node.ports,
-        exposure::LinkProtection::of(&node.cluster.joined.local.peers),
+        exposure::LinkProtection::from_links(&node.cluster.joined.local.peers),
     );
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);
     let app = child
-        .map(|command| SupervisedApp::start(command, &node, announce.clone()))
+        .map(|command| SupervisedApp::start(command, &node, announcer.clone()))
         .transpose()?;
     node.tasks().spawn(
         TaskKind::Work,
         "ready",
-        announce_when_ready(node.clone(), announce.clone(), began),
+        announce_when_ready(node.clone(), announcer.clone(), started_at),
     );
     redis_warning::start(&node, data.path());
     readiness::start(&node);
 
-    let code = wait_for_end(&node).await;
+    let code = wait_for_shutdown(&node).await;
 
     tracing::info!("draining");
-    data.drains();
+    data.mark_draining();
     if let Some(shared) = &node.shared {
         // The apps of other processes still need the store while this process's app ends.
         let grace = node.config.shutdown.grace;
         shared
-            .hand_over(grace, callboard_actors::turns_by(grace))
+            .hand_over(grace, callboard_actors::turn_deadline(grace))
             .await;
     }
     let code = stop::drain(&node, &servers, app).await.exit_code(code);
-    export::flush(LAST_SPANS).await;
+    export::flush(SPAN_FLUSH_TIMEOUT).await;
     node.cluster.gossip.leave().await;
     node.cluster.joined.local.hide_from_neighbours();
     drop(single_holder);
@@ -197,7 +197,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     // The next process waits for the data directory, and must find both free.
     drop(app_dir);
     drop(data);
-    announce.stopped();
+    announcer.print_stopped();
     Ok(code)
 }
 
@@ -207,12 +207,12 @@ fn follow_resources(
     reload: Arc<Notify>,
     tasks: &Tasks,
 ) -> anyhow::Result<Arc<LiveResources>> {
-    let source = source(config);
+    let source = resource_source(config);
     let resources = LiveResources::new(source.load()?);
     tasks.spawn(
         TaskKind::Service,
         "resources",
-        source.follow(resources.clone(), reload, tasks.clone()),
+        source.watch(resources.clone(), reload, tasks.clone()),
     );
     Ok(resources)
 }
@@ -225,10 +225,10 @@ fn join_shared_store(
     nodes: &SameProcess,
     starter: StoreStarter,
 ) -> anyhow::Result<Option<SharedStore>> {
-    let Some(folder) = data.shared() else {
+    let Some(directory) = data.shared() else {
         return Ok(None);
     };
-    let shared = SharedStore::start(folder, config, nodes, Box::new(starter))?;
+    let shared = SharedStore::start(directory, config, nodes, Box::new(starter))?;
     // With a shared store, the node itself stores nothing. It joins the cluster again at each
     // start, so its old data is deleted. It keeps its id, because it has never voted.
     callboard_storage::clear(&data.path().join(STORE)).context("forget the last cluster")?;
@@ -236,9 +236,9 @@ fn join_shared_store(
     Ok(Some(shared))
 }
 
-/// Waits until the node is a member of its cluster. Until then, callers get the answer that it is
+/// Waits until the node is a member of its cluster. Until then, callers get the response that it is
 /// starting. `None`: the node was told to stop first.
-async fn unless_stopped<T>(
+async fn join_unless_stopped<T>(
     member: impl Future<Output = anyhow::Result<T>>,
     shared: Option<&SharedStore>,
     listeners: &BoundListeners,
@@ -246,9 +246,15 @@ async fn unless_stopped<T>(
     process: &ProcessContext,
 ) -> anyhow::Result<Option<T>> {
     let member = warn_when_late("the store and the cluster", member);
-    let trouble = shared.map_or_else(|| watch::channel(None).1, SharedStore::trouble);
-    let member =
-        startup_responder::until(member, LATE, trouble, listeners, api_tls, &process.tasks);
+    let blocker = shared.map_or_else(|| watch::channel(None).1, SharedStore::trouble);
+    let member = startup_responder::respond_until(
+        member,
+        SLOW_START_THRESHOLD,
+        blocker,
+        listeners,
+        api_tls,
+        &process.tasks,
+    );
     tokio::select! {
         biased;
         () = process.shutdown.graceful.cancelled() => {}
@@ -262,17 +268,17 @@ async fn unless_stopped<T>(
 }
 
 /// Waits for a signal, the shutdown API, or a failure; returns the exit code so far.
-async fn wait_for_end(node: &NodeContext) -> u8 {
+async fn wait_for_shutdown(node: &NodeContext) -> u8 {
     tokio::select! {
         biased;
         () = node.shutdown().graceful.cancelled() => {}
-        () = failed(node) => return 1,
+        () = wait_for_failure(node) => return 1,
     }
     // As in Dapr, a blocked shutdown lets the app publish, but gives it no more events.
     node.subscriber.drain();
     // After `leave`, this node's app may run no more turns for other nodes. Until it stops, their
     // calls would wait.
-    let can_serve = node.config.app.is_none() || !node.cluster.holding().left;
+    let can_serve = node.config.app.is_none() || !node.cluster.remaining().left;
     if let Some(block) = node.config.shutdown.block.filter(|_| can_serve) {
         tracing::info!(
             ?block,
@@ -284,14 +290,14 @@ async fn wait_for_end(node: &NodeContext) -> u8 {
             biased;
             () = tokio::time::sleep(block) => {}
             _ = app.wait_for(|view| with_app && !view.healthy) => {}
-            () = failed(node) => return 1,
+            () = wait_for_failure(node) => return 1,
         }
     }
     0
 }
 
 /// Resolves when a part that the node needs has failed.
-async fn failed(node: &NodeContext) {
+async fn wait_for_failure(node: &NodeContext) {
     tokio::select! {
         biased;
         () = node.tasks().failed() => {}

@@ -19,7 +19,7 @@ use callboard_base::compute::child::this_binary;
 use callboard_base::compute::evaluator;
 use callboard_base::descriptors::{self, OptionalParts};
 use callboard_base::tasks::ShutdownSignal;
-use callboard_cluster::damaged_data;
+use callboard_cluster::corrupt_data;
 use callboard_commands::error_text::describe_error;
 use callboard_commands::terminal::TerminalScreen;
 use callboard_config::{Config, DataDir, NodeRole};
@@ -61,7 +61,7 @@ use command::{CliAction, ParseStop};
 use data_dir::DataDirChoice;
 use env::ProcessEnv;
 use report::{EXIT_USAGE, report};
-use shell::quoted;
+use shell::quote;
 use usage_errors::UsageErrors;
 
 use crate::boot::{NodeStart, announcer};
@@ -71,7 +71,7 @@ use crate::boot::{NodeStart, announcer};
 const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
 /// How long such a thread waits for more work. It is shorter than the time between two checks of
 /// the node's files. Otherwise these checks would keep all idle threads alive.
-const BLOCKING_THREAD_IDLE: Duration = Duration::from_millis(400);
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(400);
 
 /// Runs what the command line asks for, and returns the exit code of the process. If that is a
 /// node, it ends the process itself.
@@ -80,33 +80,27 @@ pub fn main() -> ExitCode {
     // Deployment files for Dapr's containers have `daprd` as the first word of the arguments.
     if argv
         .get(1)
-        .is_some_and(|word| ProgramName::of(word) == ProgramName::Daprd)
+        .is_some_and(|arg| ProgramName::from_argv0(arg) == ProgramName::Daprd)
     {
         argv.remove(0);
     }
-    if argv
-        .get(1)
-        .is_some_and(|word| word == supervisor::SUBCOMMAND)
-    {
+    if argv.get(1).is_some_and(|arg| arg == supervisor::SUBCOMMAND) {
         return supervisor::main(argv.into_iter().skip(2));
     }
     if argv
         .get(1)
-        .is_some_and(|word| word == script_process::SUBCOMMAND)
+        .is_some_and(|arg| arg == script_process::SUBCOMMAND)
     {
         return script_process::main();
     }
-    if argv
-        .get(1)
-        .is_some_and(|word| word == evaluator::SUBCOMMAND)
-    {
+    if argv.get(1).is_some_and(|arg| arg == evaluator::SUBCOMMAND) {
         return evaluator::main(callboard_ingress_core::extract::evaluate);
     }
-    let program = ProgramName::of(
+    let program = ProgramName::from_argv0(
         argv.first()
             .map_or("callboard".as_ref(), OsString::as_os_str),
     );
-    let env = ProcessEnv::of_process();
+    let env = ProcessEnv::from_process();
     let result = match command::parse(&argv, program) {
         Ok(action) => perform(action, &env, program),
         Err(ParseStop::Clap(error)) => {
@@ -114,17 +108,17 @@ pub fn main() -> ExitCode {
             let _ = error.print();
             Ok(u8::try_from(error.exit_code()).unwrap_or(EXIT_USAGE))
         }
-        Err(ParseStop::Mistakes(mistakes)) => Err(mistakes.into()),
+        Err(ParseStop::Usage(errors)) => Err(errors.into()),
     };
     ExitCode::from(result.unwrap_or_else(|error| report(&error, None)))
 }
 
 fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow::Result<u8> {
     match action {
-        CliAction::Run(run) => node(run, env, program),
+        CliAction::Run(run) => run_node_command(run, env, program),
         CliAction::RunMany(args) => {
             let shutdown = ShutdownSignal::default();
-            until_signal(
+            run_until_signal(
                 env,
                 &shutdown,
                 run_file::run(&args, program, shutdown.clone()),
@@ -132,20 +126,20 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
         }
         CliAction::Injector(args) => {
             let shutdown = ShutdownSignal::default();
-            until_signal(env, &shutdown, kubernetes::injector::run(args, &shutdown))
+            run_until_signal(env, &shutdown, kubernetes::injector::run(args, &shutdown))
         }
         CliAction::Provisioner(args) => {
             let shutdown = ShutdownSignal::default();
-            until_signal(
+            run_until_signal(
                 env,
                 &shutdown,
                 kubernetes::provisioner::run(args, env, &shutdown),
             )
         }
-        CliAction::Client(command) => runtime()?.block_on(command.run(env, program)),
-        CliAction::Bench(words) => Err(bench(&words)),
+        CliAction::Client(command) => build_runtime()?.block_on(command.run(env, program)),
+        CliAction::Bench(args) => Err(exec_bench(&args)),
         CliAction::Page(page) => {
-            let text = markdown::render(page, TerminalScreen::of_stdout(env));
+            let text = markdown::render(page, TerminalScreen::detect(env));
             perform(CliAction::Print(text), env, program)
         }
         CliAction::Print(text) => match std::io::stdout().write_all(text.as_bytes()) {
@@ -157,48 +151,48 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
 }
 
 /// Runs a server that is no node. It has the default log, and signals end it through `shutdown`.
-fn until_signal(
+fn run_until_signal(
     env: &ProcessEnv,
     shutdown: &ShutdownSignal,
     server: impl Future<Output = anyhow::Result<u8>>,
 ) -> anyhow::Result<u8> {
     signals::outlive_hangup(ProgramName::Callboard)?;
     signals::exit_while_starting()?;
-    let level = resolve::resolve(
-        flags::GivenFlags::default(),
+    let defaults = resolve::resolve(
+        flags::FlagValues::default(),
         env,
         ProgramName::Callboard,
         None,
     );
-    level.map(|launch| logging::init(&launch.log)).ok();
-    runtime()?.block_on(async {
+    defaults.map(|launch| logging::init(&launch.log)).ok();
+    build_runtime()?.block_on(async {
         let _signals = signals::watch(shutdown)?;
-        forced_or(shutdown, server).await
+        run_unless_forced(shutdown, server).await
     })
 }
 
 /// Starts a node and waits until it has ended.
-fn node(
+fn run_node_command(
     mut run: command::RunCommand,
     env: &ProcessEnv,
     program: ProgramName,
 ) -> anyhow::Result<u8> {
-    if run.given.has("build-info") {
+    if run.flags.has("build-info") {
         std::io::stdout().write_all(command::version_text().as_bytes())?;
         return Ok(0);
     }
-    if run.given.has("wait") {
-        return wait::outbound(&run.given);
+    if run.flags.has("wait") {
+        return wait::run(&run.flags);
     }
     signals::outlive_hangup(program)?;
     // A check that is interrupted must not look as if it had passed.
-    if !run.given.has("check") {
+    if !run.flags.has("check") {
         signals::exit_while_starting()?;
     }
     // A check sends nothing.
-    if run.given.has(kubernetes::zone::FLAG) && !run.given.has("check") {
-        let zone = runtime()?.block_on(kubernetes::zone::find(&run.given, env))?;
-        run.given.set("zone", zone);
+    if run.flags.has(kubernetes::zone::FLAG) && !run.flags.has("check") {
+        let zone = build_runtime()?.block_on(kubernetes::zone::find(&run.flags, env))?;
+        run.flags.set("zone", zone);
     }
     let output = match program {
         ProgramName::Callboard | ProgramName::Daprd => AppOutput::Inherited,
@@ -207,15 +201,15 @@ fn node(
             file: None,
         }),
     };
-    let (launch, mistakes) = settle(run, env, program, output);
+    let (launch, errors) = resolve_launch(run, env, program, output);
     if launch.check_only {
-        return Ok(check::run(&launch, mistakes)?);
+        return Ok(check::run(&launch, errors)?);
     }
     let log = launch.log.clone();
-    let result = if mistakes.is_empty() {
+    let result = if errors.is_empty() {
         start(launch, program)
     } else {
-        Err(mistakes.into())
+        Err(errors.into())
     };
     Ok(result.unwrap_or_else(|error| report(&error, Some(&log))))
 }
@@ -243,16 +237,16 @@ pub(crate) fn prepare_from(argv: &[OsString]) -> anyhow::Result<NodeStart> {
     let Ok(CliAction::Run(run)) = command::parse(argv, program) else {
         anyhow::bail!("{argv:?} starts no node")
     };
-    let (launch, mistakes) = settle(
+    let (launch, errors) = resolve_launch(
         run,
-        &ProcessEnv::of_process(),
+        &ProcessEnv::from_process(),
         program,
         AppOutput::Inherited,
     );
-    if mistakes.is_empty() {
+    if errors.is_empty() {
         prepare(launch, program)
     } else {
-        Err(mistakes.into())
+        Err(errors.into())
     }
 }
 
@@ -260,7 +254,7 @@ pub(crate) fn prepare_from(argv: &[OsString]) -> anyhow::Result<NodeStart> {
 fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<NodeStart> {
     log_notices(&launch);
     let mut config = launch.config;
-    descriptors::share_out(OptionalParts {
+    descriptors::init_budget(OptionalParts {
         app: config.app.is_some(),
         ingress: config.ingress.port.is_some() || config.ingress.tls_port.is_some(),
         registry: config.registry.has_own_ports(),
@@ -318,11 +312,14 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
             .as_ref()
             .and_then(|label| label.file.clone()),
         template: launch.template,
-        ..entry(&config, &listeners, &data, launch.child.as_ref())
+        ..discovery_entry(&config, &listeners, &data, launch.child.as_ref())
     };
-    let announce =
-        announcer::StartupAnnouncer::new(program, launch.child.is_some(), launch.logs.is_some());
-    announce.starts(&config, &listeners.ports);
+    let announcer = announcer::StartupAnnouncer::new(
+        program,
+        launch.child.is_some(),
+        launch.log_plan.is_some(),
+    );
+    announcer.print_starting(&config, &listeners.ports);
     let reload = Arc::default();
     Ok(NodeStart {
         config,
@@ -331,20 +328,20 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         app_dir,
         entry,
         child: launch.child,
-        announce,
+        announcer,
         reload,
     })
 }
 
-/// Chooses a temporary folder if the usual one does not exist and cannot be made. Users of
-/// containers often have no home folder, and Dapr's sidecar needs none. But a folder that exists
+/// Chooses a temporary directory if the usual one does not exist and cannot be made. Users of
+/// containers often have no home directory, and Dapr's sidecar needs none. But a directory that exists
 /// may have data of an earlier start: without it the app would begin empty, and lose its new writes
-/// at the end. A node that holds data for a cluster needs its folder, too.
-fn do_without_folder(launch: &mut resolve::NodeLaunch) {
+/// at the end. A node that holds data for a cluster needs its directory, too.
+fn fall_back_to_ephemeral(launch: &mut resolve::NodeLaunch) {
     let holds_data = match launch.config.role {
         Some(NodeRole::Storage) => true,
         Some(NodeRole::Gateway) => false,
-        // This is the folder of a node with `--join` or `--bootstrap-expect`.
+        // This is the directory of a node with `--join` or `--bootstrap-expect`.
         None => matches!(launch.data, DataDirChoice::Default { .. }),
     };
     if holds_data || launch.data.is_explicit() || launch.data == DataDirChoice::Ephemeral {
@@ -363,12 +360,12 @@ fn do_without_folder(launch: &mut resolve::NodeLaunch) {
 
 /// Logs notes about the settings. Called after logging has started.
 fn log_notices(launch: &resolve::NodeLaunch) {
-    let usual = std::env::temp_dir();
-    let temporary = callboard_os::discovery::temporary();
-    if usual != temporary {
-        let (usual, temporary) = (usual.display(), temporary.display());
+    let default = std::env::temp_dir();
+    let temporary = callboard_os::discovery::temp_dir();
+    if default != temporary {
+        let (default, temporary) = (default.display(), temporary.display());
         tracing::warn!(
-            "{usual} cannot be written: commands and other nodes find this one with \
+            "{default} cannot be written: commands and other nodes find this one with \
              TMPDIR={temporary}"
         );
     }
@@ -379,9 +376,9 @@ fn log_notices(launch: &resolve::NodeLaunch) {
         .remarks
         .iter()
         .for_each(|remark| tracing::info!("{remark}"));
-    if !launch.unnamed.is_empty() {
+    if !launch.implicit_files.is_empty() {
         let files: Vec<_> = launch
-            .unnamed
+            .implicit_files
             .iter()
             .map(|path| path.display().to_string())
             .collect();
@@ -392,25 +389,25 @@ fn log_notices(launch: &resolve::NodeLaunch) {
     }
 }
 
-/// Resolves the settings, and collects all mistakes of the command line: unknown flags and wrong
+/// Resolves the settings, and collects all errors of the command line: unknown flags and wrong
 /// values.
-fn settle(
+fn resolve_launch(
     run: command::RunCommand,
     env: &ProcessEnv,
     program: ProgramName,
     output: AppOutput,
 ) -> (resolve::NodeLaunch, UsageErrors) {
-    let (mut mistakes, ignored) = (run.mistakes, run.ignored);
-    let (mut launch, more) = resolve::attempt(
-        run.given,
+    let (mut errors, ignored) = (run.errors, run.ignored);
+    let (mut launch, value_errors) = resolve::resolve_lenient(
+        run.flags,
         env,
         program,
-        app_process::AppCommand::of(run.app, output),
+        app_process::AppCommand::from_args(run.app, output),
     );
     if !ignored.is_empty() {
         let words = ignored
             .iter()
-            .map(|word| format!("{word:?}"))
+            .map(|arg| format!("{arg:?}"))
             .collect::<Vec<_>>()
             .join(" ");
         launch.notices.push(format!(
@@ -418,28 +415,28 @@ fn settle(
         ));
     }
     if let Some(backup) = &launch.config.backup {
-        env::close_bucket_variables(&backup.variables);
+        env::protect_bucket_variables(&backup.variables);
     }
-    home::add(&mut launch, env, program);
-    if !launch.names_mtls {
+    home::add_default_files(&mut launch, env, program);
+    if !launch.has_mtls_flag {
         launch
             .notices
-            .extend(cluster_flags::mtls_of_configuration(&mut launch.config));
+            .extend(cluster_flags::apply_configured_mtls(&mut launch.config));
     }
-    // A user who names a folder for data expects `callboard` to use it. Dapr starts without one.
+    // A user who names a directory for data expects `callboard` to use it. Dapr starts without one.
     if program != ProgramName::Callboard || env.get("XDG_DATA_HOME").is_none() {
-        do_without_folder(&mut launch);
+        fall_back_to_ephemeral(&mut launch);
     }
     if !launch.check_only {
-        logs::direct(&mut launch, unix_seconds());
+        logs::redirect_to_files(&mut launch, unix_seconds());
     }
-    mistakes.extend(more);
-    (launch, mistakes)
+    errors.extend(value_errors);
+    (launch, errors)
 }
 
 /// Runs the node on its own runtime until it ends by itself, on request or by force.
 fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> anyhow::Result<u8> {
-    let runtime = runtime()?;
+    let runtime = build_runtime()?;
     let shutdown = ShutdownSignal::default();
     let temporary = start
         .data
@@ -451,10 +448,10 @@ fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> 
         tokio::select! {
             biased;
             () = shutdown.forced.cancelled() => {
-                // After an orderly end, dropping the node removes the temporary folder. Here
+                // After an orderly end, dropping the node removes the temporary directory. Here
                 // nothing is dropped.
                 temporary.as_deref().map(std::fs::remove_dir_all);
-                end(1)
+                exit_process(1)
             }
             result = crate::boot::run(start, shutdown.clone()) => result,
         }
@@ -466,14 +463,14 @@ fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> 
         }
         return Err(restart_process());
     }
-    end(result.unwrap_or_else(|error| report(&with_remedy(error, &data), Some(log))))
+    exit_process(result.unwrap_or_else(|error| report(&with_remedy(error, &data), Some(log))))
 }
 
 /// Replaces this process by a new one with the same program and arguments. Returns only if that
 /// fails.
 fn restart_process() -> anyhow::Error {
-    let mut words = std::env::args_os();
-    let name = words.next().unwrap_or_else(|| "callboard".into());
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_else(|| "callboard".into());
     // An upgrade may have replaced the file.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(this_binary);
@@ -483,22 +480,22 @@ fn restart_process() -> anyhow::Error {
     }
     let error = std::process::Command::new(program)
         .arg0(name)
-        .args(words)
+        .args(args)
         .exec();
     anyhow::Error::new(error).context("the node cannot start again by itself: start it")
 }
 
-/// Replaces this process by `callboard-bench`, which is in the same folder. Returns only if that
+/// Replaces this process by `callboard-bench`, which is in the same directory. Returns only if that
 /// fails.
-fn bench(words: &[OsString]) -> anyhow::Error {
+fn exec_bench(args: &[OsString]) -> anyhow::Error {
     let program = match std::env::current_exe() {
         Ok(program) => program.with_file_name("callboard-bench"),
         Err(error) => return error.into(),
     };
-    let error = std::process::Command::new(&program).args(words).exec();
-    let makers = "the packages have it, and `make install` installs it";
+    let error = std::process::Command::new(&program).args(args).exec();
+    let install_hint = "the packages have it, and `make install` installs it";
     anyhow::Error::new(error).context(format!(
-        "the benchmark is a separate program ({makers}): {}",
+        "the benchmark is a separate program ({install_hint}): {}",
         program.display()
     ))
 }
@@ -506,13 +503,13 @@ fn bench(words: &[OsString]) -> anyhow::Error {
 /// Ends the process without running the static destructors of C++. Threads of the store may still
 /// use the objects that these destroy, and the process would crash after an orderly end. All values
 /// of this program are dropped by now, or need no drop.
-fn end(code: u8) -> ! {
+fn exit_process(code: u8) -> ! {
     let _ = std::io::stdout().flush();
     signal_hook::low_level::exit(i32::from(code))
 }
 
 /// Returns the result of `node`, or 1 as soon as the end is forced.
-async fn forced_or(
+async fn run_unless_forced(
     shutdown: &ShutdownSignal,
     node: impl Future<Output = anyhow::Result<u8>>,
 ) -> anyhow::Result<u8> {
@@ -524,18 +521,18 @@ async fn forced_or(
 }
 
 /// A thread for each core, or as many as tokio's `TOKIO_WORKER_THREADS` says.
-fn runtime() -> anyhow::Result<Runtime> {
+fn build_runtime() -> anyhow::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("callboard")
         .max_blocking_threads(MAX_BLOCKING_THREADS)
-        .thread_keep_alive(BLOCKING_THREAD_IDLE)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .build()
         .context("cannot start the runtime")
 }
 
 /// What `callboard list`, `stop` and `invoke` need to know of this node.
-fn entry(
+fn discovery_entry(
     config: &Config,
     listeners: &listeners::BoundListeners,
     data: &data_dir::HeldDataDir,
@@ -565,7 +562,7 @@ fn entry(
         cluster: config.cluster.clone(),
         standalone: config.standalone,
         pid,
-        started_ticks: port_holder::started(pid).unwrap_or_default(),
+        started_ticks: port_holder::start_ticks(pid).unwrap_or_default(),
         created: unix_seconds(),
         http_port: listeners.ports.http,
         grpc_port: listeners.ports.grpc,
@@ -599,14 +596,14 @@ pub(crate) fn unix_seconds() -> u64 {
 /// Adds what to do, if data is damaged.
 fn with_remedy(error: anyhow::Error, data: &Path) -> anyhow::Error {
     // A group that meets damage while it runs ends with a text. The store has counted the place.
-    if !damaged_data::is_damage(&error) && callboard_storage::damaged_places() == 0 {
+    if !corrupt_data::is_corruption(&error) && callboard_storage::corruption_count() == 0 {
         return error;
     }
     let (text, aside) = (
         describe_error(&error),
         format!("{}.damaged-{}", data.display(), unix_seconds()),
     );
-    let (data, aside) = (quoted(data), quoted(aside));
+    let (data, aside) = (quote(data), quote(aside));
     anyhow::anyhow!(
         "{text}. If other nodes of the cluster run, they have the data: `mv {data} {aside}`, and \
          start this node again, with --join and the address of one of them. Otherwise restore a \
@@ -634,18 +631,18 @@ mod tests {
     }
 
     fn settled(flags: &[(&'static str, &str)], home: &Path) -> resolve::NodeLaunch {
-        let mut given = flags::GivenFlags::default();
+        let mut given = flags::FlagValues::default();
         flags
             .iter()
             .for_each(|(flag, value)| given.set(flag, *value));
         let run = command::RunCommand {
-            given,
+            flags: given,
             app: Vec::new(),
-            mistakes: UsageErrors::default(),
+            errors: UsageErrors::default(),
             ignored: Vec::new(),
         };
         let env = ProcessEnv::from([("HOME", home.to_str().unwrap())]);
-        settle(run, &env, ProgramName::Callboard, AppOutput::Inherited).0
+        resolve_launch(run, &env, ProgramName::Callboard, AppOutput::Inherited).0
     }
 
     #[test]
@@ -678,7 +675,7 @@ mod tests {
                 &[("config", file.to_str().unwrap()), ("advertise", advertise)],
                 home.path(),
             );
-            assert_eq!(launch.config.mtls.wanted, is_wanted, "{advertise}");
+            assert_eq!(launch.config.mtls.enabled, is_wanted, "{advertise}");
             assert!(
                 launch
                     .notices
@@ -695,35 +692,35 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("file");
         std::fs::write(&file, "").unwrap();
-        // A folder in place of the lock file: no user can open it, not even root.
+        // A directory in place of the lock file: no user can open it, not even root.
         std::fs::create_dir_all(
             home.path()
                 .join("callboard/default/@apps/shop")
                 .join(data_dir::LOCK),
         )
         .unwrap();
-        for (program, variable, folder, is_kept) in [
+        for (program, variable, directory, is_kept) in [
             (ProgramName::Daprd, "XDG_DATA_HOME", &*file, false),
             (ProgramName::Callboard, "XDG_DATA_HOME", &*file, true),
             (ProgramName::Callboard, "HOME", &*file, false),
             (ProgramName::Daprd, "XDG_DATA_HOME", home.path(), true),
         ] {
-            let mut given = flags::GivenFlags::default();
+            let mut given = flags::FlagValues::default();
             given.set("app-id", "shop");
-            let (mistakes, ignored) = (UsageErrors::default(), Vec::new());
+            let (errors, ignored) = (UsageErrors::default(), Vec::new());
             let run = command::RunCommand {
-                given,
+                flags: given,
                 app: Vec::new(),
-                mistakes,
+                errors,
                 ignored,
             };
-            let env = ProcessEnv::from([(variable, folder.to_str().unwrap())]);
-            let (launch, _) = settle(run, &env, program, AppOutput::Inherited);
+            let env = ProcessEnv::from([(variable, directory.to_str().unwrap())]);
+            let (launch, _) = resolve_launch(run, &env, program, AppOutput::Inherited);
             assert_eq!(
                 launch.data != DataDirChoice::Ephemeral,
                 is_kept,
                 "{program:?} {variable}={}",
-                folder.display()
+                directory.display()
             );
             assert_eq!(launch.notices.is_empty(), is_kept, "{:?}", launch.notices);
         }

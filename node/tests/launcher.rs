@@ -19,7 +19,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_callboard");
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn app(words: &[&str]) -> AppCommand {
-    AppCommand::of(words.iter().map(OsString::from), AppOutput::Inherited)
+    AppCommand::from_args(words.iter().map(OsString::from), AppOutput::Inherited)
         .unwrap()
         .supervised_by(BINARY)
 }
@@ -90,8 +90,8 @@ async fn the_app_finds_its_settings_in_its_environment() {
         configuration: None,
         ..BoundPorts::default()
     };
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("env");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("env");
     let script = format!(
         "echo $APP_ID $APP_PORT $APP_PROTOCOL $DAPR_HTTP_PORT $DAPR_GRPC_PORT $DAPR_METRICS_PORT \
          $NAMESPACE > {}",
@@ -107,8 +107,8 @@ async fn the_app_finds_its_settings_in_its_environment() {
 
 #[tokio::test]
 async fn stopping_sends_sigterm_to_every_process_of_the_app() {
-    let folder = tempfile::tempdir().unwrap();
-    let (file, bye) = (folder.path().join("pid"), folder.path().join("bye"));
+    let directory = tempfile::tempdir().unwrap();
+    let (file, bye) = (directory.path().join("pid"), directory.path().join("bye"));
     let script = format!(
         "trap 'echo bye > {}; exit 3' TERM; sleep 600 & echo $! > {}; while :; do wait; done",
         bye.display(),
@@ -123,25 +123,25 @@ async fn stopping_sends_sigterm_to_every_process_of_the_app() {
 
 #[tokio::test]
 async fn a_program_whose_wrapper_ends_first_gets_sigterm_once() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let program = "trap 'echo TERM >> signals' TERM; echo > ready; while :; do sleep 1; done";
     let wrapper = format!(
         "trap 'until [ -s signals ]; do :; done; exit 3' TERM; ({program}) & while :; do wait; done"
     );
     let grace = (GRACE_MS.to_owned(), "500".to_owned());
     let running = sh(&wrapper)
-        .in_dir(Some(folder.path().into()))
+        .in_dir(Some(directory.path().into()))
         .start(&[grace])
         .unwrap();
-    line_of(&folder.path().join("ready")).await;
+    line_of(&directory.path().join("ready")).await;
     assert_eq!(within("the app's end", running.stop(TIMEOUT)).await, 3);
-    assert_eq!(line_of(&folder.path().join("signals")).await, "TERM");
+    assert_eq!(line_of(&directory.path().join("signals")).await, "TERM");
 }
 
 #[tokio::test]
 async fn an_app_that_ignores_sigterm_is_killed() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("pid");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("pid");
     let script = format!(
         "trap '' TERM; echo $$ > {}; while :; do sleep 600; done",
         file.display()
@@ -157,8 +157,8 @@ async fn an_app_that_ignores_sigterm_is_killed() {
 
 #[tokio::test]
 async fn processes_the_app_leaves_behind_end_with_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("pid");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("pid");
     assert_eq!(
         exit_of(sh(&format!(
             "sleep 600 & echo $! > {}; exit 4",
@@ -173,8 +173,8 @@ async fn processes_the_app_leaves_behind_end_with_it() {
 /// The app's exit code is still told.
 #[tokio::test]
 async fn what_the_app_leaves_behind_is_killed_when_it_ignores_sigterm() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("pid");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("pid");
     let stays = "trap '' TERM; echo ready; while :; do sleep 1; done";
     let script = format!(
         "({stays}) > {0}.said & echo $! > {0}; until [ -s {0}.said ]; do :; done; exit 4",
@@ -189,7 +189,7 @@ async fn what_the_app_leaves_behind_is_killed_when_it_ignores_sigterm() {
 #[tokio::test]
 async fn the_end_of_the_app_makes_the_node_drain_and_a_drained_node_ends_the_app() {
     let (drained, shutdown) = (CancellationToken::new(), ShutdownSignal::default());
-    let until = |running: AppGroup| running.until(&drained, &shutdown, TIMEOUT);
+    let until = |running: AppGroup| running.run_until_drained(&drained, &shutdown, TIMEOUT);
     assert_eq!(
         within("the app's end", until(sh("exit 5").start(&[]).unwrap())).await,
         AppEnd::ByItself(5)
@@ -198,7 +198,7 @@ async fn the_end_of_the_app_makes_the_node_drain_and_a_drained_node_ends_the_app
     drained.cancel();
     assert_eq!(
         within("the app's end", until(sh("sleep 600").start(&[]).unwrap())).await,
-        AppEnd::Asked
+        AppEnd::Requested
     );
 }
 

@@ -12,32 +12,34 @@ type NestedFields = &'static [(u32, usize)];
 /// All types of messages, sorted by their full names.
 const NESTING: &[(&str, NestedFields)] = include!(concat!(env!("OUT_DIR"), "/nesting.rs"));
 
-/// The fields of a message at all levels, but no more than `most`. `name` is the full name of its
-/// type. A string or a value of bytes is one field. The count ends at a mistake, as the decoder
+/// The fields of a message at all levels, but no more than `limit`. `name` is the full name of its
+/// type. A string or a value of bytes is one field. The count ends at an error, as the decoder
 /// does.
-pub fn count_fields(name: &str, mut encoded: &[u8], most: u64) -> u64 {
+pub fn count_fields(name: &str, mut encoded: &[u8], limit: u64) -> u64 {
     let root = NESTING
         .binary_search_by_key(&name, |(name, _)| name)
         .map_or(&[][..], |row| NESTING[row].1);
     // The messages around the next field, each with the number of bytes that follow it.
-    let mut open = vec![(root, 0)];
+    let mut enclosing = vec![(root, 0)];
     let mut count = 0;
-    while let Some(&(nested, following)) = open.last().filter(|_| count < most) {
+    while let Some(&(nested, following)) = enclosing.last().filter(|_| count < limit) {
         if encoded.len() <= following {
-            open.pop();
+            enclosing.pop();
             continue;
         }
         let Ok((number, wire_type)) = decode_key(&mut encoded) else {
             break;
         };
         count += 1;
-        let message = nested.iter().find(|(known, _)| *known == number);
+        let message = nested
+            .iter()
+            .find(|(field_number, _)| *field_number == number);
         if let Some((_, row)) = message {
             // The decoder reads the entry of a map with every wire type.
             let Ok(length) = decode_varint(&mut encoded) else {
                 break;
             };
-            open.push((
+            enclosing.push((
                 NESTING[*row].1,
                 encoded.len().saturating_sub(length as usize),
             ));

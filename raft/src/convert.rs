@@ -172,8 +172,8 @@ pub trait ReadAs: Sized {
 impl<M: Message> ReadAs for M {}
 
 /// Returns a required field, or an error if the message does not have it.
-pub fn need<T>(what: &'static str, field: Option<T>) -> Result<T, Invalid> {
-    field.ok_or(Invalid::Missing(what))
+pub fn required<T>(name: &'static str, field: Option<T>) -> Result<T, Invalid> {
+    field.ok_or(Invalid::Missing(name))
 }
 
 pub fn corrupt(what: &'static str, why: impl std::fmt::Display) -> Error {

@@ -34,7 +34,7 @@ pub enum StartError {
     },
     /// A group does not start, because it has read damaged data.
     #[error("start group {group}: {why}")]
-    Damaged {
+    Corrupt {
         /// The group that does not start.
         group: GroupId,
         /// For the log.
@@ -44,12 +44,12 @@ pub enum StartError {
 
 impl StartError {
     /// Whether data on disk has changed or was lost since it was written.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
-            StartError::Storage(error) => error.is_damage(),
+            StartError::Storage(error) => error.is_corruption(),
             StartError::Quarantined(_)
             | StartError::LostEnd { .. }
-            | StartError::Damaged { .. } => true,
+            | StartError::Corrupt { .. } => true,
             StartError::Raft { .. } | StartError::Mismatch(_) => false,
         }
     }
@@ -61,13 +61,13 @@ impl StartError {
             StartError::Raft { .. }
             | StartError::Quarantined(_)
             | StartError::LostEnd { .. }
-            | StartError::Damaged { .. } => ErrorClass::Fatal,
+            | StartError::Corrupt { .. } => ErrorClass::Fatal,
             StartError::Mismatch(_) => ErrorClass::Rejected,
         }
     }
 }
 
-/// Why a proposal has no answer from the state machine.
+/// Why a proposal has no response from the state machine.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was proposed: this replica does not lead, has no lease yet, or has too many
@@ -88,7 +88,7 @@ pub enum ProposeError {
     /// Nothing was proposed: this copy is damaged, and could not apply the command. The text says
     /// why.
     #[error("{0}")]
-    Damaged(String),
+    Corrupt(String),
 }
 
 impl ProposeError {
@@ -100,7 +100,7 @@ impl ProposeError {
                 leader: _,
             } => ErrorClass::Busy,
             ProposeError::Unknown => ErrorClass::Unknown,
-            ProposeError::Stopped(_) | ProposeError::Damaged(_) => ErrorClass::Fatal,
+            ProposeError::Stopped(_) | ProposeError::Corrupt(_) => ErrorClass::Fatal,
         }
     }
 }
@@ -214,7 +214,7 @@ impl ChangeError {
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
     /// The update begins after what this node has: ask again from
-    /// [`Groups::meta_at`](crate::Groups::meta_at).
+    /// [`Groups::meta_position`](crate::Groups::meta_position).
     #[error("the update begins after {needs}, this node has the log up to {has}")]
     Gap {
         /// The log index that this node has reached.

@@ -50,7 +50,7 @@
 //!   (`state/partition_tables.rs`, `forget_old_writes`).
 //! - A replica that has acknowledged a coalesced heartbeat helps no candidate during the lease
 //!   (`vote_promise.rs`, asked in `group/server.rs` and `network/client.rs`).
-//! - No answer to an append counts for the lease as the answer to a later one
+//! - No response to an append counts for the lease as the response to a later one
 //!   (`network/pipeline.rs`, `on_success`).
 //! - A replica whose log has less than its mark votes only for nodes that have those entries; an
 //!   only voter does not start (`log/marked_log.rs`, `check_end` in `group/replica.rs`).
@@ -79,7 +79,7 @@ mod testing;
 mod tests;
 
 pub use convert::Storable;
-pub use convert::follow::{MetaAt, MetaUpdate};
+pub use convert::follow::{MetaLogPosition, MetaUpdate};
 pub use convert::registry::{RegistryRow, RegistryUpdate};
 pub use error::{ChangeError, FeedError, HoldError, NotOwner, ProposeError, StartError};
 pub use group::config::GroupsConfig;

@@ -46,7 +46,7 @@ pub struct MessageTarget<'a> {
     pub address: &'a str,
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TransportError {
     /// Nothing has left this node.
@@ -98,7 +98,7 @@ impl RaftTransport for NoPeers {
     }
 }
 
-/// Why a message from another node has no answer. In each case the message had no effect, and the
+/// Why a message from another node has no response. In each case the message had no effect, and the
 /// sender may try again.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReceiveError {

@@ -36,8 +36,8 @@ struct MeshState {
 #[derive(Default)]
 struct LinkFaults {
     cut: HashSet<MeshLink>,
-    no_answers: HashSet<MeshLink>,
-    swallow: HashMap<MeshLink, usize>,
+    dropping_responses: HashSet<MeshLink>,
+    responses_to_drop: HashMap<MeshLink, usize>,
     delay: HashMap<MeshLink, Duration>,
     jitter: HashMap<MeshLink, Duration>,
     failing: HashMap<(MeshLink, RaftLane), Vec<TransportError>>,
@@ -51,7 +51,7 @@ pub struct LinkCount {
     pub largest: usize,
     pub bytes: usize,
     /// The most messages that were delayed at the same time.
-    pub most_at_once: usize,
+    pub max_concurrent: usize,
     delayed: usize,
 }
 
@@ -100,14 +100,18 @@ impl TestMesh {
         }
     }
 
-    /// Requests from `from` to `to` arrive and take effect, but the answers are lost.
-    pub fn drop_answers(&self, from: NodeId, to: NodeId) {
-        self.net.faults.lock().no_answers.insert((from, to));
+    /// Requests from `from` to `to` arrive and take effect, but the responses are lost.
+    pub fn drop_responses(&self, from: NodeId, to: NodeId) {
+        self.net.faults.lock().dropping_responses.insert((from, to));
     }
 
-    /// The next `answers` from `to` to `from` are lost.
-    pub fn swallow(&self, from: NodeId, to: NodeId, answers: usize) {
-        self.net.faults.lock().swallow.insert((from, to), answers);
+    /// The next `count` from `to` to `from` are lost.
+    pub fn drop_next_responses(&self, from: NodeId, to: NodeId, count: usize) {
+        self.net
+            .faults
+            .lock()
+            .responses_to_drop
+            .insert((from, to), count);
     }
 
     /// Messages from `from` to `to` take this long.
@@ -116,13 +120,13 @@ impl TestMesh {
     }
 
     /// Each message from `from` to `to` takes a random time up to this, so it may overtake others.
-    pub fn jitter(&self, from: NodeId, to: NodeId, most: Duration) {
-        self.net.faults.lock().jitter.insert((from, to), most);
+    pub fn jitter(&self, from: NodeId, to: NodeId, max_delay: Duration) {
+        self.net.faults.lock().jitter.insert((from, to), max_delay);
     }
 
     /// The next `count` requests over one lane arrive and take effect, but their sender gets this
     /// error.
-    pub fn fail_answers(
+    pub fn fail_responses(
         &self,
         from: NodeId,
         to: NodeId,
@@ -161,11 +165,11 @@ impl TestMesh {
 
 impl MeshPlug {
     /// The node has ended, even if some of its tasks still run.
-    pub fn pull(&self) {
+    pub fn unplug(&self) {
         self.unplugged.store(true, Ordering::Release);
     }
 
-    fn is_out(&self) -> bool {
+    fn is_unplugged(&self) -> bool {
         self.unplugged.load(Ordering::Acquire)
     }
 
@@ -184,14 +188,14 @@ impl MeshPlug {
             count.largest = count.largest.max(body.len());
             count.bytes += body.len();
             count.delayed += 1;
-            count.most_at_once = count.most_at_once.max(count.delayed);
+            count.max_concurrent = count.max_concurrent.max(count.delayed);
         }
         let (cut, delay) = {
             let faults = self.net.faults.lock();
             let jitter = faults
                 .jitter
                 .get(&link)
-                .map(|most| most.mul_f64(rand::random()));
+                .map(|max_delay| max_delay.mul_f64(rand::random()));
             (
                 faults.cut.contains(&link),
                 faults.delay.get(&link).copied().or(jitter),
@@ -222,23 +226,28 @@ impl MeshPlug {
                 "node {to} is not there"
             )));
         };
-        let answer = groups.receive(body).await;
-        let no_answers = {
+        let response = groups.receive(body).await;
+        let is_response_lost = {
             let mut faults = self.net.faults.lock();
             if let Some(error) = faults.failing.get_mut(&(link, lane)).and_then(Vec::pop) {
                 return Err(error);
             }
-            let swallowed = faults.swallow.get_mut(&link).is_some_and(|left| {
-                let swallow = *left > 0;
-                *left = left.saturating_sub(1);
-                swallow
-            });
-            swallowed || faults.no_answers.contains(&link) || faults.cut.contains(&(to, self.node))
+            let swallowed = faults
+                .responses_to_drop
+                .get_mut(&link)
+                .is_some_and(|remaining| {
+                    let swallow = *remaining > 0;
+                    *remaining = remaining.saturating_sub(1);
+                    swallow
+                });
+            swallowed
+                || faults.dropping_responses.contains(&link)
+                || faults.cut.contains(&(to, self.node))
         };
-        if no_answers || self.is_out() {
+        if is_response_lost || self.is_unplugged() {
             return lost.await;
         }
-        answer.map_err(|error| TransportError::Refused(error.to_string()))
+        response.map_err(|error| TransportError::Refused(error.to_string()))
     }
 }
 
@@ -251,7 +260,7 @@ impl RaftTransport for MeshPlug {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
         Box::pin(async move {
-            if self.is_out() {
+            if self.is_unplugged() {
                 return Err(TransportError::Unreachable(
                     "this node has ended".to_owned(),
                 ));

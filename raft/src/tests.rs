@@ -57,23 +57,23 @@ pub fn config() -> GroupsConfig {
         kept_log_bytes: u64::MAX,
         transfer_rate: u64::MAX,
         flush_bytes: u64::MAX,
-        flush_every: Duration::from_secs(3_600),
+        flush_interval: Duration::from_secs(3_600),
         max_proposals: 64,
     }
 }
 
 /// Purges all that may be purged, and survives a failed commit.
-pub fn eager() -> GroupsTuning {
+pub fn eager_tuning() -> GroupsTuning {
     GroupsTuning {
         flush: FlushPolicy {
-            every: Duration::from_secs(3_600),
+            interval: Duration::from_secs(3_600),
             keep_entries: 0,
             keep_bytes: u64::MAX,
             keep_total: u64::MAX,
             min_purge: 1,
         },
         start_writer: |db, config| LogWriter::start_with(db, config, Box::new(|_| ())),
-        alone: BTreeSet::new(),
+        sole_voter_groups: BTreeSet::new(),
     }
 }
 
@@ -109,16 +109,16 @@ pub fn node_record() -> NodeRecord {
 }
 
 #[derive(Default)]
-pub struct Seen(Mutex<Vec<(PartitionId, PartitionEffect)>>);
+pub struct EffectRecorder(Mutex<Vec<(PartitionId, PartitionEffect)>>);
 
-impl Seen {
+impl EffectRecorder {
     pub fn all(&self) -> Vec<(PartitionId, PartitionEffect)> {
         self.0.lock().clone()
     }
 }
 
-impl ApplyObserver for Seen {
-    fn applied(&self, partition: PartitionId, effects: &[PartitionEffect]) {
+impl ApplyObserver for EffectRecorder {
+    fn on_applied(&self, partition: PartitionId, effects: &[PartitionEffect]) {
         self.0
             .lock()
             .extend(effects.iter().map(|effect| (partition, effect.clone())));
@@ -132,9 +132,9 @@ pub async fn open(stores: StorePair) -> Groups {
 pub async fn open_with(config: GroupsConfig, stores: StorePair) -> Result<Groups, StartError> {
     Groups::open_with(
         config,
-        eager(),
+        eager_tuning(),
         stores,
-        Arc::new(Seen::default()),
+        Arc::new(EffectRecorder::default()),
         Arc::new(NoPeers),
     )
     .await
@@ -156,7 +156,7 @@ pub async fn start_in(memory: &MemoryDisk, partitions: u32) -> Groups {
     start(memory.open(), partitions).await
 }
 
-pub fn first(groups: &Groups) -> PartitionReplica {
+pub fn first_partition(groups: &Groups) -> PartitionReplica {
     groups
         .partition(PartitionId(0))
         .expect("partition 0 is here")

@@ -46,7 +46,7 @@ pub struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = LogProposal;
-    type R = ProposalAnswer;
+    type R = ProposalResponse;
     type NodeId = u64;
     type Node = ReplicaMember;
     type Term = u64;
@@ -110,9 +110,9 @@ impl fmt::Display for LogProposal {
     }
 }
 
-/// The answer of an applied entry to its proposer.
+/// The response of an applied entry to its proposer.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ProposalAnswer {
+pub enum ProposalResponse {
     /// The entry was one of Raft's own.
     Blank,
     Partition(PartitionResponse),
@@ -120,26 +120,26 @@ pub enum ProposalAnswer {
     Registry(RegistryResponse),
 }
 
-/// Sends an answer back and releases the proposal's permit. The permit is held until the entry has
+/// Sends a response back and releases the proposal's permit. The permit is held until the entry has
 /// an outcome, even if the caller has stopped waiting.
 pub struct ProposalReply<T> {
-    answer: oneshot::Sender<T>,
-    place: OwnedSemaphorePermit,
+    response: oneshot::Sender<T>,
+    permit: OwnedSemaphorePermit,
 }
 
 impl<T> ProposalReply<T> {
-    pub fn new(place: OwnedSemaphorePermit) -> (Self, oneshot::Receiver<T>) {
-        let (answer, receiver) = oneshot::channel();
-        (Self { answer, place }, receiver)
+    pub fn new(permit: OwnedSemaphorePermit) -> (Self, oneshot::Receiver<T>) {
+        let (response, receiver) = oneshot::channel();
+        (Self { response, permit }, receiver)
     }
 }
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalReply<T> {
     fn on_complete(self, result: T) {
-        // Releases the permit first: a caller that has its answer may propose again at once. It is
+        // Releases the permit first: a caller that has its response may propose again at once. It is
         // no error if the caller has stopped waiting.
-        drop(self.place);
-        let _ = self.answer.send(result);
+        drop(self.permit);
+        let _ = self.response.send(result);
     }
 }
 
@@ -166,12 +166,12 @@ impl ElectionTiming {
 const MAX_PAYLOAD_ENTRIES: u64 = 512;
 const MAX_APPEND_ENTRIES: u64 = 1_024;
 const REPLICATION_LAG_THRESHOLD: u64 = 20_000;
-const API_CHANNEL: u64 = 1_024;
-const NOTIFICATION_CHANNEL: u64 = 1_024;
+const API_CHANNEL_SIZE: u64 = 1_024;
+const NOTIFICATION_CHANNEL_SIZE: u64 = 1_024;
 /// When this queue is full, openraft stops all work of the group, heartbeats included. During a
 /// write stall of the store, it gets at most one message for each proposal in flight at a leader,
 /// and 20 a second at a follower.
-const STATE_MACHINE_CHANNEL: u64 = 8_192;
+const STATE_MACHINE_CHANNEL_SIZE: u64 = 8_192;
 
 /// openraft's settings for one group.
 ///
@@ -185,8 +185,8 @@ pub fn raft_config(
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let config = openraft::Config {
         cluster_name: group.to_string(),
-        // openraft waits this long for the answer to a heartbeat. Heartbeats are sent more often
-        // ([`GroupReplica::follow`](crate::group::replica::GroupReplica::follow)); otherwise an
+        // openraft waits this long for the response to a heartbeat. Heartbeats are sent more often
+        // ([`GroupReplica::supervise`](crate::group::replica::GroupReplica::supervise)); otherwise an
         // answer that takes longer than one interval would never count.
         heartbeat_interval: millis(timing.election_min * 3 / 4),
         election_timeout_min: millis(timing.election_min),
@@ -205,9 +205,9 @@ pub fn raft_config(
         removed_leader_step_down: StepDownPolicy::Never,
         replication_lag_threshold: REPLICATION_LAG_THRESHOLD,
         max_in_snapshot_log_to_keep: u64::MAX,
-        api_channel_size: Some(API_CHANNEL),
-        notification_channel_size: Some(NOTIFICATION_CHANNEL),
-        state_machine_channel_size: Some(STATE_MACHINE_CHANNEL),
+        api_channel_size: Some(API_CHANNEL_SIZE),
+        notification_channel_size: Some(NOTIFICATION_CHANNEL_SIZE),
+        state_machine_channel_size: Some(STATE_MACHINE_CHANNEL_SIZE),
         api_batch_linger_ms: 0,
         ..openraft::Config::default()
     };
@@ -224,11 +224,11 @@ pub fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// The term under which an entry was proposed.
-pub fn term_of(id: &LogId) -> u64 {
+pub fn log_term(id: &LogId) -> u64 {
     id.committed_leader_id().term
 }
 
 /// Index after an optional log id.
-pub fn next(id: Option<LogId>) -> u64 {
+pub fn next_index(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }

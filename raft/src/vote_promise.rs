@@ -21,14 +21,14 @@ pub struct VotePromise {
     /// The end of the last promise.
     until: Option<Instant>,
     /// The highest term in which the replica may have voted since its start.
-    voted_in: u64,
+    max_voted_term: u64,
 }
 
 impl VotePromise {
     /// Promises the leader of `term` to give no vote for `lease`. `false`: the replica may have
     /// voted in a later term.
     pub fn renew(&mut self, term: u64, lease: Duration, now: Instant) -> bool {
-        let is_current = term >= self.voted_in;
+        let is_current = term >= self.max_voted_term;
         if is_current {
             self.until = self.until.max(Some(now + lease));
         }
@@ -40,7 +40,7 @@ impl VotePromise {
     pub fn admits_vote(&mut self, term: u64, is_transfer: bool, now: Instant) -> bool {
         let admits = is_transfer || !self.holds(now);
         if admits {
-            self.voted_in = self.voted_in.max(term);
+            self.max_voted_term = self.max_voted_term.max(term);
         }
         admits
     }

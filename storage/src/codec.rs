@@ -89,7 +89,7 @@ pub fn decode<R: VersionedRecord>(bytes: &[u8]) -> Result<R, Error> {
     let Some((&version, body)) = bytes.split_first() else {
         return Err(Error::corrupt(R::NAME, "empty"));
     };
-    R::decode_version(version, body, R::VERSION).map_err(|error| named(R::NAME, error))
+    R::decode_version(version, body, R::VERSION).map_err(|error| with_record_name(R::NAME, error))
 }
 
 fn unknown_version(what: &'static str, version: u8, newest: u8) -> Error {
@@ -102,7 +102,7 @@ fn unknown_version(what: &'static str, version: u8, newest: u8) -> Error {
 }
 
 /// Replaces the name in an error from the end of the chain by that of the requested record.
-fn named(what: &'static str, error: Error) -> Error {
+fn with_record_name(what: &'static str, error: Error) -> Error {
     match error {
         Error::Corrupt { why, .. } => Error::Corrupt { what, why },
         Error::Newer { why, .. } => Error::Newer { what, why },
@@ -151,11 +151,11 @@ impl StoredValue {
     /// [`Error::Corrupt`]: the row is cut off, or its flag is unknown. [`Error::Newer`]: its
     /// version is unknown.
     pub fn decode(row: &Bytes) -> Result<Self, Error> {
-        let (expires_at, rest) = state_head(row)?;
+        let (expires_at, rest) = parse_state_header(row)?;
         let (revision, value) = match rest.split_first_chunk() {
             _ if row[0] == STATE_VERSION_1 => (0, rest),
             Some((revision, value)) => (u64::from_be_bytes(*revision), value),
-            None => return Err(Error::corrupt(STATE, "cut off in the revision")),
+            None => return Err(Error::corrupt(STATE_RECORD_NAME, "cut off in the revision")),
         };
         Ok(Self {
             expires_at,
@@ -171,27 +171,27 @@ impl StoredValue {
 ///
 /// As [`StoredValue::decode`], for the part of the row up to the end of the expiry.
 pub fn state_value_expiry(row: &[u8]) -> Result<Option<Timestamp>, Error> {
-    state_head(row).map(|(expires_at, _)| expires_at)
+    parse_state_header(row).map(|(expires_at, _)| expires_at)
 }
 
-const STATE: &str = "state value";
+const STATE_RECORD_NAME: &str = "state value";
 
 /// Reads the beginning that all versions share, and returns the expiry and the rest.
-fn state_head(row: &[u8]) -> Result<(Option<Timestamp>, &[u8]), Error> {
+fn parse_state_header(row: &[u8]) -> Result<(Option<Timestamp>, &[u8]), Error> {
     match row {
-        [] | [_] => Err(Error::corrupt(STATE, "cut off")),
+        [] | [_] => Err(Error::corrupt(STATE_RECORD_NAME, "cut off")),
         [STATE_VERSION_1 | STATE_VERSION, NO_EXPIRY, rest @ ..] => Ok((None, rest)),
         [STATE_VERSION_1 | STATE_VERSION, EXPIRY, rest @ ..] => match rest.split_first_chunk() {
             Some((micros, rest)) => Ok((
                 Some(Timestamp::from_micros(i64::from_be_bytes(*micros))),
                 rest,
             )),
-            None => Err(Error::corrupt(STATE, "cut off in the expiry")),
+            None => Err(Error::corrupt(STATE_RECORD_NAME, "cut off in the expiry")),
         },
         [STATE_VERSION_1 | STATE_VERSION, flag, ..] => {
-            Err(Error::corrupt(STATE, format!("flag {flag}")))
+            Err(Error::corrupt(STATE_RECORD_NAME, format!("flag {flag}")))
         }
-        [version, ..] => Err(unknown_version(STATE, *version, STATE_VERSION)),
+        [version, ..] => Err(unknown_version(STATE_RECORD_NAME, *version, STATE_VERSION)),
     }
 }
 

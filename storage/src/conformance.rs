@@ -98,7 +98,7 @@ fn entries(indexes: Range<u64>, text: &str) -> Vec<LogEntry> {
     indexes.map(|index| entry(index, text)).collect()
 }
 
-fn all(log: &dyn LogDb, group: GroupId) -> Vec<LogEntry> {
+fn all_entries(log: &dyn LogDb, group: GroupId) -> Vec<LogEntry> {
     log.entries(group, 0..u64::MAX, usize::MAX)
         .expect("entries")
 }
@@ -109,7 +109,11 @@ fn commit(log: &dyn LogDb, group: GroupId, writes: impl IntoIterator<Item = LogW
 }
 
 /// Runs the check before and after a crash.
-fn twice(engine: &mut dyn ConformanceEngine, stores: StorePair, check: impl Fn(&dyn LogDb)) {
+fn check_across_crash(
+    engine: &mut dyn ConformanceEngine,
+    stores: StorePair,
+    check: impl Fn(&dyn LogDb),
+) {
     check(&*stores.log);
     engine.crash(stores);
     check(&*engine.open().log);
@@ -135,9 +139,9 @@ fn writes_of_one_commit_take_effect_in_their_order(engine: &mut dyn ConformanceE
             append(4..5, "c"),
         ],
     );
-    twice(engine, stores, |log| {
+    check_across_crash(engine, stores, |log| {
         assert_eq!(
-            all(log, P0),
+            all_entries(log, P0),
             [entry(1, "a"), entry(2, "a"), entry(3, "b"), entry(4, "c")]
         );
         assert_eq!(log.last(P0).unwrap(), Some(entry(4, "c")));
@@ -159,20 +163,20 @@ fn a_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn ConformanceEngi
         ],
     );
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 11 }]);
-    assert_eq!(all(&*stores.log, P0), entries(1..11, "a"));
+    assert_eq!(all_entries(&*stores.log, P0), entries(1..11, "a"));
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 8 }]);
     commit(&*stores.log, P0, [append(8..9, "b")]);
-    twice(engine, stores, |log| {
+    check_across_crash(engine, stores, |log| {
         assert_eq!(
-            all(log, P0),
+            all_entries(log, P0),
             [entries(1..8, "a"), entries(8..9, "b")].concat()
         );
         assert_eq!(log.last(P0).unwrap(), Some(entry(8, "b")));
     });
     let stores = engine.open();
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 0 }]);
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), []);
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, P0), []);
         assert_eq!(log.last(P0).unwrap(), None);
         assert_eq!(log.slot(P0, LogSlot::Vote).unwrap(), Some(bytes("v")));
     });
@@ -187,13 +191,13 @@ fn a_long_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn Conformanc
         P0,
         [LogWrite::Truncate { from: 101 }, append(101..104, "b")],
     );
-    twice(engine, stores, |log| {
+    check_across_crash(engine, stores, |log| {
         assert_eq!(
-            all(log, P0),
+            all_entries(log, P0),
             [entries(1..101, "a"), entries(101..104, "b")].concat()
         );
         assert_eq!(log.last(P0).unwrap(), Some(entry(103, "b")));
-        assert_eq!(all(log, P1), entries(1..3, "other"));
+        assert_eq!(all_entries(log, P1), entries(1..3, "other"));
     });
 }
 
@@ -210,7 +214,10 @@ fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) 
                 marker: marker.clone(),
             }],
         );
-        assert_eq!(all(&*stores.log, P0), entries(up_to + 1..5_001, "a"));
+        assert_eq!(
+            all_entries(&*stores.log, P0),
+            entries(up_to + 1..5_001, "a")
+        );
         assert_eq!(
             stores.log.entries(P0, 0..up_to + 1, usize::MAX).unwrap(),
             []
@@ -218,8 +225,8 @@ fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) 
         assert_eq!(stores.log.last(P0).unwrap(), Some(entry(5_000, "a")));
         assert_eq!(stores.log.slot(P0, LogSlot::Purged).unwrap(), Some(marker));
     }
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), entries(4_011..5_001, "a"));
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, P0), entries(4_011..5_001, "a"));
         assert_eq!(log.slot(P0, LogSlot::Purged).unwrap(), Some(bytes("4010")));
     });
     let stores = engine.open();
@@ -232,8 +239,8 @@ fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) 
             marker: bytes("m"),
         }],
     );
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), entries(5_001..5_003, "a"))
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, P0), entries(5_001..5_003, "a"))
     });
 }
 
@@ -250,15 +257,15 @@ fn a_purge_above_the_last_entry_empties_the_log(engine: &mut dyn ConformanceEngi
             },
         ],
     );
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), []);
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, P0), []);
         assert_eq!(log.last(P0).unwrap(), None);
         assert_eq!(log.groups().unwrap(), [P0]);
     });
     let stores = engine.open();
     commit(&*stores.log, P0, [append(101..103, "b")]);
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), entries(101..103, "b"))
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, P0), entries(101..103, "b"))
     });
 }
 
@@ -280,7 +287,7 @@ fn reading_stops_at_the_byte_limit_but_returns_one_entry(engine: &mut dyn Confor
 
 fn reading_outside_the_log_returns_what_is_there(engine: &mut dyn ConformanceEngine) {
     let log = engine.open().log;
-    assert_eq!(all(&*log, P0), []);
+    assert_eq!(all_entries(&*log, P0), []);
     assert_eq!(log.last(P0).unwrap(), None);
     assert_eq!(log.slot(P0, LogSlot::Committed).unwrap(), None);
     commit(&*log, P0, [append(5..8, "a")]);
@@ -319,14 +326,14 @@ fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine) {
             marker: bytes("m"),
         }],
     );
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, GroupId::Meta), entries(0..3, "meta"));
-        assert_eq!(all(log, P0), []);
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, GroupId::Meta), entries(0..3, "meta"));
+        assert_eq!(all_entries(log, P0), []);
         assert_eq!(log.slot(P0, LogSlot::Vote).unwrap(), Some(bytes("p0")));
-        assert_eq!(all(log, P1), entries(2..3, "p1"));
-        assert_eq!(all(log, groups[3]), []);
+        assert_eq!(all_entries(log, P1), entries(2..3, "p1"));
+        assert_eq!(all_entries(log, groups[3]), []);
         assert_eq!(log.slot(groups[3], LogSlot::Vote).unwrap(), None);
-        assert_eq!(all(log, groups[4]), entries(0..3, "p255"));
+        assert_eq!(all_entries(log, groups[4]), entries(0..3, "p255"));
         assert_eq!(log.groups().unwrap(), [GroupId::Meta, P0, P1, groups[4]]);
     });
 }
@@ -346,8 +353,8 @@ fn a_removed_group_starts_afresh(engine: &mut dyn ConformanceEngine) {
     assert_eq!(stores.log.groups().unwrap(), []);
     assert_eq!(stores.log.slot(P0, LogSlot::Purged).unwrap(), None);
     commit(&*stores.log, P0, [append(1..3, "b")]);
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), entries(1..3, "b"))
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, P0), entries(1..3, "b"))
     });
     let stores = engine.open();
     commit(
@@ -355,8 +362,8 @@ fn a_removed_group_starts_afresh(engine: &mut dyn ConformanceEngine) {
         P0,
         [append(3..5, "b"), LogWrite::RemoveGroup, append(9..10, "c")],
     );
-    twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), entries(9..10, "c"));
+    check_across_crash(engine, stores, |log| {
+        assert_eq!(all_entries(log, P0), entries(9..10, "c"));
         assert_eq!(log.groups().unwrap(), [P0]);
     });
 }
@@ -366,7 +373,7 @@ fn committed_writes_survive_a_crash(engine: &mut dyn ConformanceEngine) {
         let stores = engine.open();
         assert!(stores.paired);
         let expected: Vec<LogEntry> = (0..round).map(|index| entry(index, "round")).collect();
-        assert_eq!(all(&*stores.log, P0), expected);
+        assert_eq!(all_entries(&*stores.log, P0), expected);
         let committed = LogWrite::SetSlot {
             slot: LogSlot::Committed,
             bytes: bytes(&round.to_string()),
@@ -457,7 +464,7 @@ fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn Conformance
         stores.state.write(batch).unwrap();
     }
     let check = |state: &dyn StateDb| {
-        let left: Vec<Bytes> = rows(state, StateTable::State)
+        let remaining: Vec<Bytes> = rows(state, StateTable::State)
             .into_iter()
             .map(|(key, _)| bytes(&key))
             .collect();
@@ -466,7 +473,7 @@ fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn Conformance
             .chain(2_500..3_000)
             .map(key)
             .collect();
-        assert_eq!(left, expected);
+        assert_eq!(remaining, expected);
         assert_eq!(
             rows(state, StateTable::Reminder),
             [pair("k00100", "other table")]
@@ -500,7 +507,7 @@ fn a_crash_takes_what_no_flush_reached_and_nothing_else(engine: &mut dyn Conform
     engine.crash(stores);
     let stores = engine.open();
     check(&*stores.state, "flushed");
-    assert_eq!(all(&*stores.log, P0), entries(1..3, "kept"));
+    assert_eq!(all_entries(&*stores.log, P0), entries(1..3, "kept"));
     assert!(stores.paired);
     write(&*stores.state, "flushed again");
     stores.state.flush().unwrap();
@@ -567,7 +574,7 @@ fn a_scan_keeps_to_its_range_and_limit(engine: &mut dyn ConformanceEngine) {
     let keys = |pairs: Vec<KeyValue>| pairs.into_iter().map(|(key, _)| key).collect::<Vec<_>>();
     let scan = |from: &str, to: &str, limit| {
         let range = bytes(from)..bytes(to);
-        let forth = keys(
+        let forward = keys(
             state
                 .scan(StateTable::State, range.clone(), limit)
                 .expect("scan"),
@@ -576,17 +583,17 @@ fn a_scan_keeps_to_its_range_and_limit(engine: &mut dyn ConformanceEngine) {
             state
                 .keys(StateTable::State, range.clone(), limit)
                 .expect("keys"),
-            forth
+            forward
         );
-        let mut back = keys(
+        let mut backward = keys(
             state
                 .scan_back(StateTable::State, range, limit)
                 .expect("scan back"),
         );
-        back.reverse();
-        (forth, back)
+        backward.reverse();
+        (forward, backward)
     };
-    let same = |keys: &[&str]| {
+    let both_directions = |keys: &[&str]| {
         (
             keys.iter().map(|key| bytes(key)).collect(),
             keys.iter().map(|key| bytes(key)).collect(),
@@ -594,24 +601,24 @@ fn a_scan_keeps_to_its_range_and_limit(engine: &mut dyn ConformanceEngine) {
     };
     assert_eq!(
         scan("a", "z", usize::MAX),
-        same(&["a", "b", "ba", "c", "d"])
+        both_directions(&["a", "b", "ba", "c", "d"])
     );
-    assert_eq!(scan("b", "c", usize::MAX), same(&["b", "ba"]));
-    assert_eq!(scan("", "b", usize::MAX), same(&["a"]));
+    assert_eq!(scan("b", "c", usize::MAX), both_directions(&["b", "ba"]));
+    assert_eq!(scan("", "b", usize::MAX), both_directions(&["a"]));
     assert_eq!(
         scan("a", "z", 2),
         (vec![bytes("a"), bytes("b")], vec![bytes("c"), bytes("d")])
     );
-    assert_eq!(scan("a", "z", 0), same(&[]));
-    assert_eq!(scan("b", "b", 9), same(&[]));
-    assert_eq!(scan("c", "b", 9), same(&[]));
-    assert_eq!(scan("e", "z", 9), same(&[]));
+    assert_eq!(scan("a", "z", 0), both_directions(&[]));
+    assert_eq!(scan("b", "b", 9), both_directions(&[]));
+    assert_eq!(scan("c", "b", 9), both_directions(&[]));
+    assert_eq!(scan("e", "z", 9), both_directions(&[]));
 }
 
 fn row_prefixes_do_not_leak_into_each_other(engine: &mut dyn ConformanceEngine) {
     let state = engine.open().state;
     let actor = ActorKey::new("default", "cat", "hobbit");
-    let at = Timestamp::from_secs(1);
+    let due = Timestamp::from_secs(1);
     let row_prefixes = [1, 2, 254, 255, 256, u64::MAX - 1, u64::MAX];
     let mut batch = StateBatch::default();
     for row_prefix in row_prefixes {
@@ -628,7 +635,7 @@ fn row_prefixes_do_not_leak_into_each_other(engine: &mut dyn ConformanceEngine) 
         );
         batch.put(
             StateTable::Reminder,
-            keyspace::due(row_prefix, at, &actor, "meow"),
+            keyspace::due(row_prefix, due, &actor, "meow"),
             Bytes::new(),
         );
         batch.put(StateTable::System, keyspace::applied(row_prefix), value);
@@ -737,7 +744,7 @@ fn ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on(
     engine: &mut dyn ConformanceEngine,
 ) {
     let state = engine.open().state;
-    let refused = |mut pairs: Box<dyn Iterator<Item = Result<KeyValue, Error>>>| {
+    let ingest_error = |mut pairs: Box<dyn Iterator<Item = Result<KeyValue, Error>>>| {
         state
             .ingest(StateTable::State, &mut pairs)
             .expect_err("refused")
@@ -745,15 +752,15 @@ fn ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on(
     };
     let unordered = "unreadable ingested pairs: keys that do not rise";
     assert_eq!(
-        refused(Box::new(ok_pairs(5..6).chain(ok_pairs(4..5)))),
+        ingest_error(Box::new(ok_pairs(5..6).chain(ok_pairs(4..5)))),
         unordered
     );
     assert_eq!(
-        refused(Box::new(ok_pairs(5..6).chain(ok_pairs(5..6)))),
+        ingest_error(Box::new(ok_pairs(5..6).chain(ok_pairs(5..6)))),
         unordered
     );
     assert_eq!(
-        refused(Box::new(
+        ingest_error(Box::new(
             ok_pairs(5..9).chain([Err(Error::corrupt("snapshot", "checksum"))])
         )),
         "unreadable snapshot: checksum"

@@ -12,12 +12,12 @@
 //!
 //! See the page "Leveled Compaction" of RocksDB's wiki.
 
-const SMALLEST_BUFFER: u64 = 2 << 20;
-const LARGEST_BUFFER: u64 = 32 << 20;
+const MIN_WRITE_BUFFER: u64 = 2 << 20;
+const MAX_WRITE_BUFFER: u64 = 32 << 20;
 /// RocksDB compacts level 0 when it has this many files.
 const LEVEL_0_FILES: u64 = 4;
 /// One store has at most this many full write buffers.
-const BUFFERS: u64 = 4;
+const BUFFERS_PER_STORE: u64 = 4;
 /// The log store and the state store.
 const STORES: u64 = 2;
 
@@ -30,71 +30,71 @@ pub struct DiskPlan {
 
 impl Default for DiskPlan {
     fn default() -> Self {
-        Self::of(u64::MAX)
+        Self::new(u64::MAX)
     }
 }
 
 impl DiskPlan {
     /// The plan for a file system of `size` bytes.
-    pub const fn of(size: u64) -> Self {
+    pub const fn new(size: u64) -> Self {
         Self { size }
     }
 
     /// What stays free for a flush and a compaction of both stores at once.
     pub fn reserve(self) -> u64 {
-        STORES * (self.flush() + self.compaction())
+        STORES * (self.flush_bytes() + self.compaction_bytes())
     }
 
     /// What a store needs beyond the reserve, if its next compaction writes so many bytes.
     pub fn debt(self, next_compaction: u64) -> u64 {
-        next_compaction.saturating_sub(self.compaction())
+        next_compaction.saturating_sub(self.compaction_bytes())
     }
 
     /// The largest ballast: a flush and a compaction of one store.
     pub fn ballast(self) -> u64 {
-        self.flush() + self.compaction()
+        self.flush_bytes() + self.compaction_bytes()
     }
 
     /// What the logs of all groups keep together, for replicas that are behind.
-    pub fn kept_log(self) -> u64 {
+    pub fn retained_log_bytes(self) -> u64 {
         self.size / 16
     }
 
     /// What a flush of one store writes.
-    pub fn flush(self) -> u64 {
-        BUFFERS * self.write_buffer()
+    pub fn flush_bytes(self) -> u64 {
+        BUFFERS_PER_STORE * self.write_buffer()
     }
 
     /// How many compactions the state store may run at once. The reserve has room for one; the
     /// others may take 1/32 of the disk.
-    pub(crate) fn most_compactions(self) -> u64 {
-        1 + self.size / 32 / self.compaction()
+    pub(crate) fn max_compactions(self) -> u64 {
+        1 + self.size / 32 / self.compaction_bytes()
     }
 
     pub(crate) fn write_buffer(self) -> u64 {
-        (self.size / 256).clamp(SMALLEST_BUFFER, LARGEST_BUFFER)
+        (self.size / 256).clamp(MIN_WRITE_BUFFER, MAX_WRITE_BUFFER)
     }
 
     /// The size of a table below level 0, and of the write-ahead log.
-    pub(crate) fn file(self) -> u64 {
+    pub(crate) fn file_bytes(self) -> u64 {
         2 * self.write_buffer()
     }
 
     /// The level that level 0 is merged into.
-    pub(crate) fn base_level(self) -> u64 {
+    pub(crate) fn base_level_bytes(self) -> u64 {
         8 * self.write_buffer()
     }
 
     /// What one compaction writes. While writes come faster than RocksDB compacts, it is more: see
     /// [`Self::debt`].
-    pub(crate) fn compaction(self) -> u64 {
-        LEVEL_0_FILES * self.write_buffer() + self.base_level()
+    pub(crate) fn compaction_bytes(self) -> u64 {
+        LEVEL_0_FILES * self.write_buffer() + self.base_level_bytes()
     }
 }
 
 /// The disk on which a compaction must fit.
 #[derive(Debug, Clone, Copy)]
-pub struct CompactionRoom {
+pub struct CompactionSpace {
     /// The plan with which the stores were opened.
     pub plan: DiskPlan,
     /// The free bytes.
@@ -113,7 +113,7 @@ mod tests {
             (1_024, 128, 64),
             (10_240, 1_024, 512),
         ] {
-            let plan = DiskPlan::of(size << 20);
+            let plan = DiskPlan::new(size << 20);
             assert_eq!(
                 (plan.reserve() >> 20, plan.ballast() >> 20),
                 (reserve, ballast),
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn only_a_large_disk_has_room_for_several_compactions() {
-        let most = [0, 1, 8, 12, 100].map(|gib| DiskPlan::of(gib << 30).most_compactions());
+        let most = [0, 1, 8, 12, 100].map(|gib| DiskPlan::new(gib << 30).max_compactions());
         assert_eq!(most, [1, 1, 1, 2, 9]);
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use callboard_types::{GroupId, HashRange, Timestamp};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::{CompactionRoom, Error};
+use crate::{CompactionSpace, Error};
 
 /// The clock of a replica's log, and the rows for which it counts. See [`StateDb::set_clocks`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,15 +130,15 @@ pub trait LogDb: Send + Sync + 'static {
     fn pause_compactions(&self, _is_paused: bool) {}
     /// Gives the disk of purged entries back. It blocks for long, and ends early if `go_on` returns
     /// `false`. It does nothing if the result is not expected to fit.
-    fn compact(&self, _room: CompactionRoom, _go_on: &dyn Fn() -> bool) {}
+    fn compact(&self, _space: CompactionSpace, _should_continue: &dyn Fn() -> bool) {}
     /// Reads everything from the disk, and fails at the first damaged place. Calls `go_on` with the
     /// number of bytes after each part. `go_on` may wait, to leave time for other reads, and ends
     /// the check by returning `false`.
     ///
     /// # Errors
     ///
-    /// The first damaged place ([`Error::is_damage`]), or a read that has failed.
-    fn verify(&self, _go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
+    /// The first damaged place ([`Error::is_corruption`]), or a read that has failed.
+    fn verify(&self, _should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         Ok(())
     }
 }
@@ -299,8 +299,8 @@ pub trait StateView: Send + Sync {
     ///
     /// The store cannot be read.
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error>;
-    /// Gives the pairs of `range` to `take` in key order, until it returns `false`. Copies nothing,
-    /// because values may be large. `take` must not call the store.
+    /// Gives the pairs of `range` to `visitor` in key order, until it returns `false`. Copies nothing,
+    /// because values may be large. `visitor` must not call the store.
     ///
     /// # Errors
     ///
@@ -309,7 +309,7 @@ pub trait StateView: Send + Sync {
         &self,
         table: StateTable,
         range: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error>;
     /// Pairs of `range` in descending key order, at most `limit`.
     ///
@@ -382,21 +382,21 @@ pub trait StateView: Send + Sync {
     }
 
     /// The keys of `range`, for a caller that deletes them one by one. `None`: there are more than
-    /// `most`, or some are damaged. The caller then deletes the range as a whole, which reads
+    /// `limit`, or some are damaged. The caller then deletes the range as a whole, which reads
     /// nothing.
     ///
     /// # Errors
     ///
     /// The store cannot be read, for another reason than damage.
-    fn few_keys(
+    fn keys_if_few(
         &self,
         table: StateTable,
         range: Range<Bytes>,
-        most: usize,
+        limit: usize,
     ) -> Result<Option<Vec<Bytes>>, Error> {
-        match self.keys(table, range, most.saturating_add(1)) {
-            Ok(keys) => Ok(Some(keys).filter(|keys| keys.len() <= most)),
-            Err(error) if error.is_damage() => Ok(None),
+        match self.keys(table, range, limit.saturating_add(1)) {
+            Ok(keys) => Ok(Some(keys).filter(|keys| keys.len() <= limit)),
+            Err(error) if error.is_corruption() => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -417,7 +417,7 @@ pub trait StateDb: StateView + 'static {
     /// Scans like [`StateView::visit`], but gives up if that is not cheap.
     ///
     /// It is a miss if the store needs more than `reach`. With any reach, it is a miss if the scan
-    /// must pass many tombstones, which stay until a compaction. `take` has then seen only the
+    /// must pass many tombstones, which stay until a compaction. `visitor` has then seen only the
     /// first pairs, or none.
     ///
     /// # Errors
@@ -428,7 +428,7 @@ pub trait StateDb: StateView + 'static {
         table: StateTable,
         range: Range<Bytes>,
         reach: ScanReach,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error>;
     /// Writes a batch atomically. It is visible at once and durable after the next
     /// [`StateDb::flush`].
@@ -458,13 +458,13 @@ pub trait StateDb: StateView + 'static {
     fn pause_compactions(&self, _is_paused: bool) {}
     /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as
     /// [`LogDb::compact`].
-    fn compact(&self, _room: CompactionRoom, _go_on: &dyn Fn() -> bool) {}
+    fn compact(&self, _space: CompactionSpace, _should_continue: &dyn Fn() -> bool) {}
     /// Records whether the node's data has known damage. The mark survives a restart. A marked
     /// store compacts nothing, because RocksDB refuses all writes once a compaction has met damage.
     /// It may block.
-    fn mark_damaged(&self, _is_damaged: bool) {}
+    fn mark_corrupt(&self, _is_corrupt: bool) {}
     /// Whether the store has that mark, or a read of this process has met damage.
-    fn is_damaged(&self) -> bool {
+    fn is_corrupt(&self) -> bool {
         false
     }
     /// Bytes written since the last completed [`StateDb::flush`]. The flusher decides by this
@@ -499,8 +499,8 @@ pub trait StateDb: StateView + 'static {
     ///
     /// # Errors
     ///
-    /// The first damaged place ([`Error::is_damage`]), or a read that has failed.
-    fn verify(&self, _go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
+    /// The first damaged place ([`Error::is_corruption`]), or a read that has failed.
+    fn verify(&self, _should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         Ok(())
     }
 }

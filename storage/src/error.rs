@@ -8,32 +8,32 @@ use callboard_types::ErrorClass;
 use parking_lot::Mutex;
 
 /// How many damaged places the process names in its log.
-const MOST_NAMED: usize = 100;
+const MAX_LOGGED_CORRUPTIONS: usize = 100;
 
-static NAMED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+static LOGGED_CORRUPTIONS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Whether this is the first error with this text. Callers may read a damaged place again and
 /// again.
-fn is_new(text: &str) -> bool {
-    let mut named = NAMED.lock();
-    named.len() < MOST_NAMED && named.insert(text.to_owned())
+fn record_corruption(text: &str) -> bool {
+    let mut logged = LOGGED_CORRUPTIONS.lock();
+    logged.len() < MAX_LOGGED_CORRUPTIONS && logged.insert(text.to_owned())
 }
 
 /// Whether RocksDB has found a damaged file. Its error names the file and the place in it.
-fn is_corruption(source: &(dyn std::error::Error + Send + Sync + 'static)) -> bool {
+fn is_rocksdb_corruption(source: &(dyn std::error::Error + Send + Sync + 'static)) -> bool {
     source
         .downcast_ref::<rocksdb::Error>()
         .is_some_and(|error| error.kind() == rocksdb::ErrorKind::Corruption)
 }
 
 /// How many damaged places this process has found.
-pub fn damaged_places() -> usize {
-    NAMED.lock().len()
+pub fn corruption_count() -> usize {
+    LOGGED_CORRUPTIONS.lock().len()
 }
 
 /// Called after all data on disk was read again without an error.
-pub fn forget_damaged_places() {
-    NAMED.lock().clear();
+pub fn clear_corruptions() {
+    LOGGED_CORRUPTIONS.lock().clear();
 }
 
 /// Why a store has not done what it was asked. Only `Locked` is not fatal.
@@ -84,7 +84,7 @@ impl Error {
     ) -> Self {
         let source = source.into();
         let text = source.to_string();
-        if is_corruption(&*source) && is_new(&text) {
+        if is_rocksdb_corruption(&*source) && record_corruption(&text) {
             tracing::error!("{action}: the data of this node is damaged: {text}");
         }
         Error::Io { action, source }
@@ -105,9 +105,9 @@ impl Error {
     }
 
     /// Whether data on disk has changed since it was written.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
-            Error::Io { source, .. } => is_corruption(&**source),
+            Error::Io { source, .. } => is_rocksdb_corruption(&**source),
             Error::Corrupt { .. } => true,
             Error::Newer { .. } | Error::Locked { .. } | Error::Stopped => false,
         }

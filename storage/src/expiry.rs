@@ -17,7 +17,7 @@ use parking_lot::RwLock;
 use crate::{ReplicaClock, codec, keyspace};
 
 /// How long a row is kept after its expiry, in microseconds.
-const GRACE: i64 = 3_600 * 1_000_000;
+const GRACE_MICROS: i64 = 3_600 * 1_000_000;
 
 pub struct ExpiryFilter {
     wall_clock: Arc<AtomicI64>,
@@ -40,7 +40,8 @@ impl ExpiryFilter {
     /// it is true only once an hour.
     pub fn begin_sweep(&self) -> bool {
         let now = self.wall_clock.load(Ordering::Relaxed);
-        let is_due = now.abs_diff(self.swept_at.load(Ordering::Relaxed)) >= GRACE.unsigned_abs();
+        let is_due =
+            now.abs_diff(self.swept_at.load(Ordering::Relaxed)) >= GRACE_MICROS.unsigned_abs();
         if is_due {
             self.swept_at.store(now, Ordering::Relaxed);
         }
@@ -53,11 +54,11 @@ impl ExpiryFilter {
 
     /// Whether the row may be removed. A row that cannot be decoded is kept, so that a reader gets
     /// the error.
-    pub fn is_over(&self, key: &[u8], row: &[u8]) -> bool {
-        let Ok(Some(at)) = codec::state_value_expiry(row) else {
+    pub fn is_removable(&self, key: &[u8], row: &[u8]) -> bool {
+        let Ok(Some(expires_at)) = codec::state_value_expiry(row) else {
             return false;
         };
-        let is_past = |clock: i64| at.as_micros() < clock.saturating_sub(GRACE);
+        let is_past = |clock: i64| expires_at.as_micros() < clock.saturating_sub(GRACE_MICROS);
         if !is_past(self.wall_clock.load(Ordering::Relaxed)) {
             return false;
         }

@@ -52,7 +52,7 @@ pub use order::after;
 use order::{KeyBuilder, KeyParser};
 
 /// The row prefix of the rows of the node itself.
-pub const NODE: u64 = 0;
+pub const NODE_ROW_PREFIX: u64 = 0;
 
 const REMINDER: u8 = 1;
 const DUE: u8 = 2;
@@ -140,7 +140,7 @@ pub(crate) fn log_first_index(group: GroupId) -> Bytes {
 ///
 /// [`Error::Corrupt`]: the key has the wrong length, or its slot is unknown.
 pub fn parse_log_meta(key: &[u8]) -> Result<Option<GroupId>, Error> {
-    if key.starts_with(LOG_NODE) {
+    if key.starts_with(LOG_NODE_PREFIX) {
         return Ok(None);
     }
     let mut key = KeyParser::new("log slot key", key);
@@ -153,16 +153,19 @@ pub fn parse_log_meta(key: &[u8]) -> Result<Option<GroupId>, Error> {
 
 /// The beginning of the node's own keys. It is longer than the key of a slot and above all groups,
 /// so the two cannot be confused.
-const LOG_NODE: &[u8] = b"\xFF\xFF\xFF\xFFnode/";
+const LOG_NODE_PREFIX: &[u8] = b"\xFF\xFF\xFF\xFFnode/";
 
 /// The pairing id of the two stores. The state store has it under [`state_pairing`].
 pub(crate) fn log_pairing() -> Bytes {
-    KeyBuilder::new().tail(LOG_NODE).tail(b"pairing").finish()
+    KeyBuilder::new()
+        .tail(LOG_NODE_PREFIX)
+        .tail(b"pairing")
+        .finish()
 }
 
 /// All rows of `meta`.
 pub(crate) fn log_meta_range() -> Range<Bytes> {
-    Bytes::new()..KeyBuilder::new().tail(LOG_NODE).range().end
+    Bytes::new()..KeyBuilder::new().tail(LOG_NODE_PREFIX).range().end
 }
 
 // ---- state store: row prefixes ----
@@ -197,7 +200,7 @@ pub fn row_prefixes(view: &(impl StateView + ?Sized)) -> Result<BTreeSet<u64>, E
     let mut found = BTreeSet::new();
     let end = prefix_range(u64::MAX).end;
     for table in StateTable::ALL {
-        let mut from = prefix_range(NODE).end;
+        let mut from = prefix_range(NODE_ROW_PREFIX).end;
         while let Some((key, _)) = view.scan(table, from..end.clone(), 1)?.into_iter().next() {
             let (row_prefix, _) = split_prefix(&key)?;
             found.insert(row_prefix);
@@ -319,10 +322,10 @@ pub fn namespace_reminders_range(row_prefix: u64, namespace: &str) -> Range<Byte
 }
 
 /// The key of a reminder in the index of due times.
-pub fn due(row_prefix: u64, at: Timestamp, actor: &ActorKey, name: &str) -> Bytes {
+pub fn due(row_prefix: u64, due_at: Timestamp, actor: &ActorKey, name: &str) -> Bytes {
     under_prefix(row_prefix)
         .u8(DUE)
-        .time(at)
+        .time(due_at)
         .actor(actor)
         .tail(name.as_bytes())
         .finish()
@@ -341,7 +344,7 @@ pub fn parse_due(key: &[u8]) -> Result<(u64, Timestamp, ActorKey, String), Error
 }
 
 /// The whole index of due times of a row prefix.
-pub fn due_all(row_prefix: u64) -> Range<Bytes> {
+pub fn due_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(DUE).range()
 }
 
@@ -358,8 +361,8 @@ pub fn parse_actor_rows(table: StateTable, key: &[u8]) -> Result<(ActorKey, Rang
         parts.time()?;
     }
     let actor = parts.actor()?;
-    let beginning = &key[..key.len() - parts.tail().len()];
-    Ok((actor, KeyBuilder::new().tail(beginning).range()))
+    let actor_prefix = &key[..key.len() - parts.tail().len()];
+    Ok((actor, KeyBuilder::new().tail(actor_prefix).range()))
 }
 
 // ---- state store: system rows ----
@@ -545,7 +548,7 @@ pub fn outcomes_before(row_prefix: u64, index: u64) -> Range<Bytes> {
 
 /// The key under which the row prefix of a group is stored.
 pub fn pointer(group: GroupId) -> Bytes {
-    under_prefix(NODE)
+    under_prefix(NODE_ROW_PREFIX)
         .u8(NODE_POINTER)
         .u32(group.to_u32())
         .finish()
@@ -559,7 +562,7 @@ pub fn pointer(group: GroupId) -> Bytes {
 pub fn parse_pointer(key: &[u8]) -> Result<GroupId, Error> {
     let mut key = KeyParser::new("group pointer key", key);
     match key.u64()? {
-        NODE => key.tag(NODE_POINTER)?,
+        NODE_ROW_PREFIX => key.tag(NODE_POINTER)?,
         row_prefix => {
             return Err(Error::corrupt(
                 "group pointer key",
@@ -573,13 +576,13 @@ pub fn parse_pointer(key: &[u8]) -> Result<GroupId, Error> {
 
 /// The pointers of all groups.
 pub fn pointers_range() -> Range<Bytes> {
-    under_prefix(NODE).u8(NODE_POINTER).range()
+    under_prefix(NODE_ROW_PREFIX).u8(NODE_POINTER).range()
 }
 
 /// The record of a replica that a split has made, until the node opens it. `row_prefix` is that of
 /// its system rows.
 pub fn fork(group: GroupId, row_prefix: u64) -> Bytes {
-    under_prefix(NODE)
+    under_prefix(NODE_ROW_PREFIX)
         .u8(NODE_FORK)
         .u32(group.to_u32())
         .u64(row_prefix)
@@ -600,13 +603,13 @@ pub fn parse_fork(key: &[u8]) -> Result<GroupId, Error> {
 
 /// All keys of [`fork`], by group.
 pub fn forks_range() -> Range<Bytes> {
-    under_prefix(NODE).u8(NODE_FORK).range()
+    under_prefix(NODE_ROW_PREFIX).u8(NODE_FORK).range()
 }
 
 /// Says that the replica with its system rows under `system_prefix` has left rows under
 /// `row_prefix`.
 pub fn sweep(row_prefix: u64, system_prefix: u64) -> Bytes {
-    under_prefix(NODE)
+    under_prefix(NODE_ROW_PREFIX)
         .u8(NODE_SWEEP)
         .u64(row_prefix)
         .u64(system_prefix)
@@ -627,27 +630,29 @@ pub fn parse_sweep(key: &[u8]) -> Result<u64, Error> {
 
 /// All keys of [`sweep`], by row prefix.
 pub fn sweeps_range() -> Range<Bytes> {
-    under_prefix(NODE).u8(NODE_SWEEP).range()
+    under_prefix(NODE_ROW_PREFIX).u8(NODE_SWEEP).range()
 }
 
 /// The key of the lowest row prefix that was never used on this node.
 pub fn next_row_prefix() -> Bytes {
-    under_prefix(NODE).u8(NODE_NEXT_PREFIX).finish()
+    under_prefix(NODE_ROW_PREFIX).u8(NODE_NEXT_PREFIX).finish()
 }
 
 /// The pairing id of the two stores. The log store has it under [`log_pairing`].
 pub(crate) fn state_pairing() -> Bytes {
-    under_prefix(NODE).u8(NODE_PAIRING).finish()
+    under_prefix(NODE_ROW_PREFIX).u8(NODE_PAIRING).finish()
 }
 
 /// The copy of the meta state on a node without a replica of the meta group.
 pub fn meta_copy() -> Bytes {
-    under_prefix(NODE).u8(NODE_META_COPY).finish()
+    under_prefix(NODE_ROW_PREFIX).u8(NODE_META_COPY).finish()
 }
 
 /// The copy of the registry's rows on a node without a replica of the registry's group.
 pub fn registry_copy() -> Bytes {
-    under_prefix(NODE).u8(NODE_REGISTRY_COPY).finish()
+    under_prefix(NODE_ROW_PREFIX)
+        .u8(NODE_REGISTRY_COPY)
+        .finish()
 }
 
 #[cfg(test)]

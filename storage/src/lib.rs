@@ -30,7 +30,7 @@
 //!   deletes, and gets its room back (`disk_plan.rs`,
 //!   `node/platform/os/src/{disk_room,ballast}.rs`, `node/cluster/server/src/disk_upkeep.rs`).
 //! - A write stall of the state store holds up no heartbeat (`rocks/state.rs`, `write`;
-//!   `raft/src/type_config.rs`, `STATE_MACHINE_CHANNEL`).
+//!   `raft/src/type_config.rs`, `STATE_MACHINE_CHANNEL_SIZE`).
 
 pub mod codec;
 #[cfg(test)]
@@ -47,14 +47,14 @@ mod sync_times;
 mod writer;
 
 pub use codec::{NoPrevious, VersionedRecord};
-pub use disk_plan::{CompactionRoom, DiskPlan};
+pub use disk_plan::{CompactionSpace, DiskPlan};
 pub use engine::{
     CacheLookup, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock,
     ScanReach, StateBatch, StateDb, StateTable, StateView, StorePair, block_in_place,
 };
-pub use error::{Error, damaged_places, forget_damaged_places};
+pub use error::{Error, clear_corruptions, corruption_count};
 pub use memory::{CommitFault, DiskFault, FaultPlan, LogCheckpoint, MemoryDisk, StoreChances};
-pub use rocks::{MARK_FILE, OpenOptions, clear, is_made, is_outdated, open};
+pub use rocks::{MARK_FILE, OpenOptions, clear, is_initialized, is_outdated, open};
 pub use sync_times::SyncTimes;
 pub use writer::{
     CommitBatch, CommitCallback, LogCommitter, LogWriter, OnFatal, WriterConfig, WriterStats,

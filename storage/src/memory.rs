@@ -83,7 +83,7 @@ struct DiskData {
     crashes: CrashCount,
     commits: u64,
     faults: FaultPlan,
-    held: HeldStore,
+    commit_flow: CommitFlow,
     log: HashMap<GroupId, MemoryLog>,
     marks: BTreeMap<GroupId, MarkWords>,
     synced_marks: BTreeMap<GroupId, MarkWords>,
@@ -96,7 +96,7 @@ struct DiskData {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum HeldStore {
+enum CommitFlow {
     #[default]
     Flowing,
     Holding,
@@ -203,12 +203,12 @@ impl MemoryDisk {
 
     /// Makes commits wait, with nothing on disk, until [`MemoryDisk::release_commits`] or a crash.
     pub fn hold_commits(&self) {
-        self.disk.data.lock().held = HeldStore::Holding;
+        self.disk.data.lock().commit_flow = CommitFlow::Holding;
     }
 
     /// Lets held commits and later ones continue.
     pub fn release_commits(&self) {
-        self.disk.data.lock().held = HeldStore::Flowing;
+        self.disk.data.lock().commit_flow = CommitFlow::Flowing;
         self.disk.changed.notify_all();
     }
 
@@ -239,14 +239,16 @@ impl DiskData {
 
     fn end_process(&mut self) {
         self.crashes.0 += 1;
-        self.held = HeldStore::Flowing;
+        self.commit_flow = CommitFlow::Flowing;
         self.state = self.flushed.clone();
         self.unflushed_bytes = 0;
         self.health.end_process();
     }
 
-    fn misses(&mut self) -> bool {
-        self.choices.as_mut().is_some_and(RandomChoices::misses)
+    fn should_miss(&mut self) -> bool {
+        self.choices
+            .as_mut()
+            .is_some_and(RandomChoices::should_miss)
     }
 
     /// Flushes and compacts, as RocksDB does when a write buffer is full. The caller of the write
@@ -259,7 +261,7 @@ impl DiskData {
         if self.health.compact() {
             self.state
                 .table_mut(StateTable::State)
-                .retain(|key, row| !expiry.is_over(key, row));
+                .retain(|key, row| !expiry.is_removable(key, row));
         }
         self.flushed = self.state.clone();
     }
@@ -308,12 +310,12 @@ impl TableCopies {
 
     fn write(&mut self, batch: StateBatch) {
         for (table, range) in batch.delete_ranges {
-            let doomed: Vec<Bytes> = self
+            let deleted_keys: Vec<Bytes> = self
                 .range(table, range)
                 .map(|(key, _)| key.clone())
                 .collect();
             let rows = self.table_mut(table);
-            doomed.iter().for_each(|key| drop(rows.remove(key)));
+            deleted_keys.iter().for_each(|key| drop(rows.remove(key)));
         }
         for (table, key) in batch.deletes {
             self.table_mut(table).remove(&key);
@@ -341,7 +343,7 @@ impl TableCopies {
         key: &[u8],
     ) -> Result<Option<Bytes>, Error> {
         if health
-            .unreadable(table, &(Bytes::copy_from_slice(key)..keyspace::after(key)))
+            .unreadable_range(table, &(Bytes::copy_from_slice(key)..keyspace::after(key)))
             .is_some()
         {
             return Err(health.read_error());
@@ -354,16 +356,16 @@ impl TableCopies {
         health: &DiskHealth,
         table: StateTable,
         range: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        let unreadable = health.unreadable(table, &range);
+        let unreadable = health.unreadable_range(table, &range);
         let end = unreadable
             .as_ref()
             .map_or(range.end, |keys| keys.start.clone());
 
         let wants_more = self
             .range(table, range.start..end)
-            .all(|(key, value)| take(key, value));
+            .all(|(key, value)| visitor(key, value));
         if wants_more && unreadable.is_some() {
             Err(health.read_error())
         } else {
@@ -378,7 +380,7 @@ impl TableCopies {
         range: Range<Bytes>,
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error> {
-        let unreadable = health.unreadable(table, &range);
+        let unreadable = health.unreadable_range(table, &range);
         let start = unreadable
             .as_ref()
             .map_or(range.start, |keys| keys.end.clone());
@@ -410,23 +412,23 @@ struct MemoryStores {
 }
 
 impl MemoryStores {
-    fn data(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
+    fn lock_data(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
         let data = self.disk.data.lock();
         if data.crashes == self.crashes {
             Ok(data)
         } else {
-            Err(crashed(action))
+            Err(crash_error(action))
         }
     }
 
     fn readable_log(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
-        let data = self.data(action)?;
-        data.health.read_log()?;
+        let data = self.lock_data(action)?;
+        data.health.check_log_readable()?;
         Ok(data)
     }
 }
 
-fn crashed(action: &'static str) -> Error {
+fn crash_error(action: &'static str) -> Error {
     Error::io(action, "the simulated machine has crashed")
 }
 
@@ -434,15 +436,15 @@ impl LogDb for MemoryStores {
     fn commit(&self, writes: &[(GroupId, LogWrite)]) -> Result<(), Error> {
         const ACTION: &str = "sync the log";
         let failed = || Err(Error::io(ACTION, "injected sync error"));
-        let mut data = self.data(ACTION)?;
+        let mut data = self.lock_data(ACTION)?;
         data.commits += 1;
         let number = data.commits;
         self.disk.changed.notify_all();
-        while data.held == HeldStore::Holding && data.crashes == self.crashes {
+        while data.commit_flow == CommitFlow::Holding && data.crashes == self.crashes {
             self.disk.changed.wait(&mut data);
         }
         if data.crashes != self.crashes {
-            return Err(crashed(ACTION));
+            return Err(crash_error(ACTION));
         }
         match data.faults.remove(&number) {
             None => {
@@ -456,12 +458,12 @@ impl LogDb for MemoryStores {
             }
             Some(CommitFault::CrashBefore) => {
                 data.crash();
-                Err(crashed(ACTION))
+                Err(crash_error(ACTION))
             }
             Some(CommitFault::CrashAfter) => {
                 data.apply_log(writes);
                 data.crash();
-                Err(crashed(ACTION))
+                Err(crash_error(ACTION))
             }
         }
     }
@@ -527,11 +529,11 @@ impl LogDb for MemoryStores {
 
 impl MarkDb for MemoryStores {
     fn read_marks(&self) -> Result<BTreeMap<GroupId, MarkWords>, Error> {
-        Ok(self.data("read the marks of the log")?.marks.clone())
+        Ok(self.lock_data("read the marks of the log")?.marks.clone())
     }
 
     fn write_marks(&self, marks: &[(GroupId, Option<MarkWords>)]) -> Result<(), Error> {
-        let mut data = self.data("write the marks of the log")?;
+        let mut data = self.lock_data("write the marks of the log")?;
         for (group, words) in marks {
             match words {
                 Some(words) => data.marks.insert(*group, *words),
@@ -542,7 +544,7 @@ impl MarkDb for MemoryStores {
     }
 
     fn sync_marks(&self) -> Result<(), Error> {
-        let mut data = self.data("sync the marks of the log")?;
+        let mut data = self.lock_data("sync the marks of the log")?;
         data.synced_marks = data.marks.clone();
         Ok(())
     }
@@ -550,7 +552,7 @@ impl MarkDb for MemoryStores {
 
 impl StateView for MemoryStores {
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let data = self.data("read state")?;
+        let data = self.lock_data("read state")?;
         data.state.get(&data.health, table, key)
     }
 
@@ -558,10 +560,10 @@ impl StateView for MemoryStores {
         &self,
         table: StateTable,
         range: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        let data = self.data("scan state")?;
-        data.state.visit(&data.health, table, range, take)
+        let data = self.lock_data("scan state")?;
+        data.state.visit(&data.health, table, range, visitor)
     }
 
     fn scan_back(
@@ -570,7 +572,7 @@ impl StateView for MemoryStores {
         range: Range<Bytes>,
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error> {
-        let data = self.data("scan state")?;
+        let data = self.lock_data("scan state")?;
         data.state.scan_back(&data.health, table, range, limit)
     }
 }
@@ -581,7 +583,7 @@ impl StateDb for MemoryStores {
         table: StateTable,
         key: &[u8],
     ) -> Result<CacheLookup<Option<Bytes>>, Error> {
-        if self.data("read state")?.misses() {
+        if self.lock_data("read state")?.should_miss() {
             return Ok(CacheLookup::Miss);
         }
         self.get(table, key).map(CacheLookup::Hit)
@@ -592,15 +594,15 @@ impl StateDb for MemoryStores {
         table: StateTable,
         range: Range<Bytes>,
         _reach: ScanReach,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error> {
         let gives_up_after = self
-            .data("scan state")?
+            .lock_data("scan state")?
             .choices
             .as_mut()
             .and_then(RandomChoices::rows_before_miss);
         let Some(mut rows_left) = gives_up_after else {
-            return self.visit(table, range, take).map(CacheLookup::Hit);
+            return self.visit(table, range, visitor).map(CacheLookup::Hit);
         };
 
         // If the range has fewer rows, the tombstones are behind the last one.
@@ -611,7 +613,7 @@ impl StateDb for MemoryStores {
             }
             rows_left -= 1;
 
-            let wants_more = take(key, value);
+            let wants_more = visitor(key, value);
             if !wants_more {
                 outcome = CacheLookup::Hit(());
             }
@@ -621,33 +623,37 @@ impl StateDb for MemoryStores {
     }
 
     fn write(&self, batch: StateBatch) -> Result<(), Error> {
-        let mut data = self.data("write state")?;
-        data.health.write()?;
+        let mut data = self.lock_data("write state")?;
+        data.health.check_writable()?;
         data.unflushed_bytes += batch.bytes();
         data.state.write(batch);
 
-        if data.choices.as_mut().is_some_and(RandomChoices::flushes) {
+        if data
+            .choices
+            .as_mut()
+            .is_some_and(RandomChoices::should_flush)
+        {
             data.work_in_background(&self.expiry);
         }
         Ok(())
     }
 
     fn flush(&self) -> Result<(), Error> {
-        let mut data = self.data("flush state")?;
+        let mut data = self.lock_data("flush state")?;
         data.health.flush()?;
         data.flushed = data.state.clone();
         data.unflushed_bytes = 0;
         Ok(())
     }
 
-    fn mark_damaged(&self, is_damaged: bool) {
-        if let Ok(mut data) = self.data("mark the state as damaged") {
-            data.health.mark_damaged(is_damaged);
+    fn mark_corrupt(&self, is_corrupt: bool) {
+        if let Ok(mut data) = self.lock_data("mark the state as damaged") {
+            data.health.mark_corrupt(is_corrupt);
         }
     }
 
-    fn is_damaged(&self) -> bool {
-        self.disk.data.lock().health.is_damaged()
+    fn is_corrupt(&self) -> bool {
+        self.disk.data.lock().health.is_corrupt()
     }
 
     fn unflushed_bytes(&self) -> u64 {
@@ -659,7 +665,7 @@ impl StateDb for MemoryStores {
     }
 
     fn view(&self) -> Result<Box<dyn StateView>, Error> {
-        let data = self.data("take a view of the state")?;
+        let data = self.lock_data("take a view of the state")?;
         let files = data.choices.is_some().then(|| data.flushed.clone());
         Ok(Box::new(MemoryView {
             rows: data.state.clone(),
@@ -684,7 +690,7 @@ impl StateDb for MemoryStores {
             batch.put(table, key, value);
         }
 
-        let mut data = self.data("ingest state")?;
+        let mut data = self.lock_data("ingest state")?;
         let Some(((_, first, _), (_, last, _))) = batch.puts.first().zip(batch.puts.last()) else {
             return Ok(());
         };
@@ -704,8 +710,8 @@ impl StateDb for MemoryStores {
     }
 
     /// Checks both stores.
-    fn verify(&self, _go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
-        self.data("verify the stores")?.health.verify()
+    fn verify(&self, _should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
+        self.lock_data("verify the stores")?.health.verify()
     }
 }
 
@@ -727,9 +733,9 @@ impl StateView for MemoryView {
         &self,
         table: StateTable,
         range: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        self.rows.visit(&self.health, table, range, take)
+        self.rows.visit(&self.health, table, range, visitor)
     }
 
     fn scan_back(

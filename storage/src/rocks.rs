@@ -34,7 +34,7 @@ mod view;
 mod wal;
 
 use directory::LockedDirectory;
-pub use directory::{clear, is_made, is_outdated};
+pub use directory::{clear, is_initialized, is_outdated};
 use log::RocksLog;
 pub use mark_file::MARK_FILE;
 use options::StoreMemory;
@@ -117,8 +117,8 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     if !options.sync {
         tracing::warn!(dir = %dir.display(), "the log is not synced: a power cut loses acknowledged writes");
     }
-    for folder in [directory.log(), directory.state()] {
-        wal::check_manifest(&folder)?;
+    for store_dir in [directory.log_dir(), directory.state_dir()] {
+        wal::check_manifest(&store_dir)?;
     }
     let marks = if options.sync {
         mark_file::open(dir)?
@@ -129,7 +129,7 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     let log = RocksLog::open(directory.clone(), &memory, options)?;
     let state = RocksState::open(directory.clone(), &memory, options)?;
     directory.sync()?;
-    let paired = pair(&log, &state)?;
+    let paired = check_pairing(&log, &state)?;
     if !paired {
         tracing::error!(dir = %dir.display(), "log store and state store do not belong together: one of them was replaced");
     }
@@ -143,10 +143,10 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
 
 /// Compares the pairing ids. If both stores are empty, writes a new id. They are also empty if
 /// their creation was interrupted.
-fn pair(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
-    let of_log = log.pairing()?;
-    let of_state = state.get(StateTable::System, &keyspace::state_pairing())?;
-    if of_log.is_some() && of_log == of_state {
+fn check_pairing(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
+    let log_id = log.pairing()?;
+    let state_id = state.get(StateTable::System, &keyspace::state_pairing())?;
+    if log_id.is_some() && log_id == state_id {
         return Ok(true);
     }
     if !log.is_empty()? || !state.is_empty()? {

@@ -42,16 +42,16 @@ impl SyncTimer {
 
     /// Returns how long the sync has taken.
     pub fn end(&mut self, now: Instant) -> Duration {
-        let took = self
+        let elapsed = self
             .began
             .take()
             .map_or(Duration::ZERO, |began| now - began);
-        self.latest = Some((now, took));
+        self.latest = Some((now, elapsed));
         match &mut self.windows[0] {
-            Some((start, slowest)) if now - *start < WINDOW => *slowest = took.max(*slowest),
-            Some(_) | None => self.windows = [Some((now, took)), self.windows[0]],
+            Some((start, slowest)) if now - *start < WINDOW => *slowest = elapsed.max(*slowest),
+            Some(_) | None => self.windows = [Some((now, elapsed)), self.windows[0]],
         }
-        took
+        elapsed
     }
 
     pub fn times(&self, now: Instant) -> SyncTimes {
@@ -67,7 +67,7 @@ impl SyncTimer {
         SyncTimes {
             running: self.began.map(|began| now - began),
             slowest,
-            latest: self.latest.map_or(Duration::ZERO, |(_, took)| took),
+            latest: self.latest.map_or(Duration::ZERO, |(_, elapsed)| elapsed),
             since_latest: self.latest.map(|(ended, _)| now - ended),
         }
     }

@@ -87,7 +87,7 @@ pub struct LogWriter {
 
 struct WriterShared {
     /// Bytes that may still be queued. Closed when the writer accepts no more writes.
-    room: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
     capacity: usize,
     stats: Stats,
     timer: Mutex<SyncTimer>,
@@ -113,22 +113,22 @@ struct WriteJob {
     group: GroupId,
     write: LogWrite,
     bytes: usize,
-    answer: CommitAnswer,
-    room: OwnedSemaphorePermit,
+    response: CommitResponse,
+    permit: OwnedSemaphorePermit,
 }
 
 /// Calls `done` once: with the outcome, or with [`Error::Stopped`] if this is dropped before.
-struct CommitAnswer(Option<CommitCallback>);
+struct CommitResponse(Option<CommitCallback>);
 
-impl CommitAnswer {
-    fn give(mut self, outcome: Result<(), Error>) {
+impl CommitResponse {
+    fn send(mut self, outcome: Result<(), Error>) {
         if let Some(done) = self.0.take() {
             done(outcome);
         }
     }
 }
 
-impl Drop for CommitAnswer {
+impl Drop for CommitResponse {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(Err(Error::Stopped));
@@ -173,7 +173,7 @@ impl LogWriter {
             .clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
         let (queue, jobs) = mpsc::channel();
         let shared = Arc::new(WriterShared {
-            room: Arc::new(Semaphore::new(capacity)),
+            free_bytes: Arc::new(Semaphore::new(capacity)),
             capacity,
             stats: Stats::default(),
             timer: Mutex::default(),
@@ -192,10 +192,16 @@ impl LogWriter {
     /// called exactly once. It gets [`Error::Stopped`] if the writer has ended, or if this future
     /// is dropped before the write is queued.
     pub async fn submit(&self, group: GroupId, write: LogWrite, done: CommitCallback) {
-        let answer = CommitAnswer(Some(done));
+        let response = CommitResponse(Some(done));
         let bytes = write.cost();
         let permits = u32::try_from(bytes.min(self.shared.capacity)).expect("the capacity fits");
-        let Ok(room) = self.shared.room.clone().acquire_many_owned(permits).await else {
+        let Ok(permit) = self
+            .shared
+            .free_bytes
+            .clone()
+            .acquire_many_owned(permits)
+            .await
+        else {
             return;
         };
         // If the channel is closed, `send` returns the job. Dropping it calls `done` with an error.
@@ -203,8 +209,8 @@ impl LogWriter {
             group,
             write,
             bytes,
-            answer,
-            room,
+            response,
+            permit,
         })));
     }
 
@@ -249,7 +255,7 @@ impl LogWriter {
     /// Accepts no more writes, writes the queue, calls the remaining `done`s and joins the thread.
     /// Blocks. Further calls return at once. Must not be called from a `done`.
     pub fn shutdown(&self) {
-        self.shared.room.close();
+        self.shared.free_bytes.close();
         // If the channel is closed, the thread has already ended.
         drop(self.queue.send(WriterMessage::End));
         let thread = self.shared.thread.lock().take();
@@ -273,17 +279,17 @@ pub struct LogCommitter {
 /// Why a batch takes no more writes.
 #[derive(Debug, PartialEq)]
 enum BatchEnd {
-    NoneWaits,
+    QueueEmpty,
     Full,
     Shutdown,
 }
 
 impl LogCommitter {
     /// Takes the writes that wait as one batch, whose sync begins now. `None`: no write waits.
-    pub fn begin_waiting(&self) -> Option<CommitBatch> {
+    pub fn begin_queued_batch(&self) -> Option<CommitBatch> {
         let mut jobs = Vec::new();
-        self.take(self.jobs.try_iter(), &mut jobs);
-        (!jobs.is_empty()).then(|| self.begin(jobs))
+        self.fill_batch(self.jobs.try_iter(), &mut jobs);
+        (!jobs.is_empty()).then(|| self.begin_batch(jobs))
     }
 
     /// Writes and syncs a batch, and then acknowledges its writes.
@@ -295,13 +301,13 @@ impl LogCommitter {
         if let Err(error) = self.db.commit(&batch.writes) {
             return Err((error, batch));
         }
-        let took = self.shared.timer.lock().end(Instant::now());
-        self.shared.stats.count(&batch, took);
+        let elapsed = self.shared.timer.lock().end(Instant::now());
+        self.shared.stats.record(&batch, elapsed);
         batch.acknowledge();
         Ok(())
     }
 
-    fn begin(&self, jobs: Vec<WriteJob>) -> CommitBatch {
+    fn begin_batch(&self, jobs: Vec<WriteJob>) -> CommitBatch {
         self.shared.timer.lock().begin(Instant::now());
         CommitBatch::new(jobs)
     }
@@ -309,15 +315,15 @@ impl LogCommitter {
     fn run(self, on_fatal: OnFatal) {
         // If the thread ends for any reason, such as a panic in a `done`, submissions must not wait
         // for room any more.
-        let _close = CloseOnDrop(self.shared.room.clone());
+        let _close = CloseOnDrop(self.shared.free_bytes.clone());
         let (mut policy, mut began) = (GatherPolicy::default(), Instant::now());
         while let Ok(first) = self.jobs.recv() {
             let wait = policy.period().saturating_sub(began.elapsed());
-            let (jobs, end, came_late) = self.gather(first, wait, std::thread::sleep);
+            let (jobs, end, late_writes) = self.gather(first, wait, std::thread::sleep);
             let writes = jobs.len();
             began = Instant::now();
             if writes > 0
-                && let Err((error, _batch)) = self.commit(self.begin(jobs))
+                && let Err((error, _batch)) = self.commit(self.begin_batch(jobs))
             {
                 // The batch is dropped after this call, so no `done` is called before the process
                 // ends.
@@ -327,7 +333,7 @@ impl LogCommitter {
             if end == BatchEnd::Shutdown {
                 return;
             }
-            policy.committed(writes, came_late, began.elapsed());
+            policy.record_commit(writes, late_writes, began.elapsed());
         }
     }
 
@@ -340,21 +346,21 @@ impl LogCommitter {
         wait: Duration,
         mut sleep: impl FnMut(Duration),
     ) -> (Vec<WriteJob>, BatchEnd, Option<usize>) {
-        let (mut jobs, mut came_late) = (Vec::new(), None);
-        let mut end = self.take([first].into_iter().chain(self.jobs.try_iter()), &mut jobs);
+        let (mut jobs, mut late_writes) = (Vec::new(), None);
+        let mut end = self.fill_batch([first].into_iter().chain(self.jobs.try_iter()), &mut jobs);
         for _half in 0..2 {
-            if end == BatchEnd::NoneWaits && !wait.is_zero() {
+            if end == BatchEnd::QueueEmpty && !wait.is_zero() {
                 sleep(wait / 2);
                 let before = jobs.len();
-                end = self.take(self.jobs.try_iter(), &mut jobs);
-                came_late = Some(jobs.len() - before);
+                end = self.fill_batch(self.jobs.try_iter(), &mut jobs);
+                late_writes = Some(jobs.len() - before);
             }
         }
-        (jobs, end, came_late)
+        (jobs, end, late_writes)
     }
 
     /// Adds waiting writes to a batch, up to its limits.
-    fn take(
+    fn fill_batch(
         &self,
         waiting: impl Iterator<Item = WriterMessage>,
         jobs: &mut Vec<WriteJob>,
@@ -370,44 +376,48 @@ impl LogCommitter {
                 return BatchEnd::Full;
             }
         }
-        BatchEnd::NoneWaits
+        BatchEnd::QueueEmpty
     }
 }
 
 /// The writes of one commit, and their callbacks.
 pub struct CommitBatch {
     writes: Vec<(GroupId, LogWrite)>,
-    answers: Vec<(CommitAnswer, OwnedSemaphorePermit)>,
+    responses: Vec<(CommitResponse, OwnedSemaphorePermit)>,
     bytes: u64,
 }
 
 impl CommitBatch {
     fn new(jobs: Vec<WriteJob>) -> Self {
         let bytes = jobs.iter().map(|job| job.bytes as u64).sum();
-        let (writes, answers) = jobs
+        let (writes, responses) = jobs
             .into_iter()
-            .map(|job| ((job.group, job.write), (job.answer, job.room)))
+            .map(|job| ((job.group, job.write), (job.response, job.permit)))
             .unzip();
         Self {
             writes,
-            answers,
+            responses,
             bytes,
         }
     }
 
     /// Calls all `done`s in order, and releases the room of each write.
     fn acknowledge(self) {
-        for (answer, room) in self.answers {
-            answer.give(Ok(()));
-            drop(room);
+        for (response, permit) in self.responses {
+            response.send(Ok(()));
+            drop(permit);
         }
     }
 }
 
 impl Stats {
-    fn count(&self, batch: &CommitBatch, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let entries: usize = batch.writes.iter().map(|(_, write)| write.entries()).sum();
+    fn record(&self, batch: &CommitBatch, elapsed: Duration) {
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        let entries: usize = batch
+            .writes
+            .iter()
+            .map(|(_, write)| write.entry_count())
+            .sum();
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.writes
             .fetch_add(batch.writes.len() as u64, Ordering::Relaxed);
@@ -435,7 +445,7 @@ impl LogWrite {
         payload + Self::OVERHEAD
     }
 
-    fn entries(&self) -> usize {
+    fn entry_count(&self) -> usize {
         match self {
             LogWrite::Append { entries } => entries.len(),
             LogWrite::SetSlot { .. }

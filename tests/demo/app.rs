@@ -16,7 +16,7 @@ use callboard_tests::http::{Session, request};
 use serde_json::{Value, json};
 
 /// The HTTP server records calls for tests; this app does not need the records.
-const FORGET_EVERY: Duration = Duration::from_secs(10);
+const CLEAR_CALLS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Serves on `APP_PORT`, with the node at `DAPR_HTTP_PORT`: the names every Dapr SDK reads.
 pub async fn serve() -> anyhow::Result<()> {
@@ -27,38 +27,38 @@ pub async fn serve() -> anyhow::Result<()> {
                 .parse::<u16>()?,
         )
     };
-    let node = Arc::new(OwnNode {
-        at: ([127, 0, 0, 1], port("DAPR_HTTP_PORT")?).into(),
+    let node = Arc::new(SidecarClient {
+        address: ([127, 0, 0, 1], port("DAPR_HTTP_PORT")?).into(),
         session: Session::default(),
     });
     let app = App::listening(json!({"entities": ["cat"]}), port("APP_PORT")?).await;
-    app.answers(
+    app.respond_with(
         "/hello",
         200,
-        &json!(format!("hello from {}", here())).to_string(),
+        &json!(format!("hello from {}", node_name())).to_string(),
     );
-    app.answers("/menu", 200, "\"trout\"");
+    app.respond_with("/menu", 200, "\"trout\"");
     app.on("/actors/cat/", move |call| {
         let node = node.clone();
         async move {
-            answer(&node, &call)
+            handle_actor_call(&node, &call)
                 .await
                 .unwrap_or_else(|error| Reply::status(500).body(format!("{error:#}")))
         }
     });
     loop {
-        tokio::time::sleep(FORGET_EVERY).await;
+        tokio::time::sleep(CLEAR_CALLS_INTERVAL).await;
         app.forget_calls();
     }
 }
 
 /// The node beside this app.
-struct OwnNode {
-    at: SocketAddr,
+struct SidecarClient {
+    address: SocketAddr,
     session: Session,
 }
 
-async fn answer(node: &OwnNode, call: &Call) -> anyhow::Result<Reply> {
+async fn handle_actor_call(node: &SidecarClient, call: &Call) -> anyhow::Result<Reply> {
     let path: Vec<&str> = call.path.trim_start_matches('/').split('/').collect();
     Ok(match (call.method.as_str(), path.as_slice()) {
         ("PUT", ["actors", "cat", id, "method", "feed"]) => {
@@ -76,15 +76,15 @@ async fn answer(node: &OwnNode, call: &Call) -> anyhow::Result<Reply> {
 
 /// One turn: read, change, write. No lock is needed, since turns of one cat never overlap, wherever
 /// they run.
-async fn feed(node: &OwnNode, id: &str, meal: &[u8]) -> anyhow::Result<Value> {
+async fn feed(node: &SidecarClient, id: &str, meal: &[u8]) -> anyhow::Result<Value> {
     let path = format!("/v1.0/actors/cat/{id}/state");
-    let ask = async |request| {
+    let send = async |request| {
         node.session
             .send(request)
             .await
             .map_err(anyhow::Error::from_boxed)
     };
-    let stored = ask(request(node.at, "GET", &format!("{path}/meals"))).await?;
+    let stored = send(request(node.address, "GET", &format!("{path}/meals"))).await?;
     let mut meals = if stored.status == 200 {
         stored.json()
     } else {
@@ -94,13 +94,13 @@ async fn feed(node: &OwnNode, id: &str, meal: &[u8]) -> anyhow::Result<Value> {
     list.push(serde_json::from_slice(meal)?);
     let count = list.len();
     let change = json!([{"operation": "upsert", "request": {"key": "meals", "value": meals}}]);
-    let written = ask(request(node.at, "POST", &path).json(&change)).await?;
+    let written = send(request(node.address, "POST", &path).json(&change)).await?;
     anyhow::ensure!(written.status == 204, "not written: {}", written.text());
-    Ok(json!({"meals": count, "served by": here()}))
+    Ok(json!({"meals": count, "served by": node_name()}))
 }
 
 /// The name of this node, or of the machine.
-fn here() -> String {
-    let named = env::var("CALLBOARD_NODE_NAME").or_else(|_| env::var("HOSTNAME"));
-    named.unwrap_or_else(|_| "the app".to_owned())
+fn node_name() -> String {
+    let name = env::var("CALLBOARD_NODE_NAME").or_else(|_| env::var("HOSTNAME"));
+    name.unwrap_or_else(|_| "the app".to_owned())
 }

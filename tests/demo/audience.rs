@@ -1,4 +1,4 @@
-//! Callers that feed their cats during the whole story and record every answer.
+//! Callers that feed their cats during the whole story and record every response.
 //!
 //! Each caller has one cat and gives every call a new meal number. A caller never repeats a failed
 //! call, because the call may have taken effect; it continues with the next meal at the next node.
@@ -17,25 +17,25 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 pub const CATS: usize = 24;
-/// Between an answer and the next call.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Between a response and the next call.
+const CALL_INTERVAL: Duration = Duration::from_millis(50);
 /// A caller counts as delayed when it waits longer than this.
-const NOTICED: Duration = Duration::from_millis(250);
+const DELAY_THRESHOLD: Duration = Duration::from_millis(250);
 /// The longest wait until every cat has answered.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An answer, and how long its caller waited for it: from the first attempt after the previous
+/// A response, and how long its caller waited for it: from the first attempt after the previous
 /// answer.
-struct MealAnswer {
+struct MealResponse {
     cat: usize,
-    asked: Instant,
-    sent: Instant,
-    at: Instant,
+    first_attempt_at: Instant,
+    sent_at: Instant,
+    received_at: Instant,
 }
 
 #[derive(Default)]
-struct Notes {
-    answers: Vec<MealAnswer>,
+struct MealLog {
+    responses: Vec<MealResponse>,
     failures: Vec<Instant>,
     /// The acknowledged meals of each cat.
     meals: [BTreeSet<u64>; CATS],
@@ -43,12 +43,12 @@ struct Notes {
 
 /// What the callers saw since a given instant.
 pub struct CallSummary {
-    pub answered: usize,
+    pub succeeded: usize,
     pub failed: usize,
-    /// Callers that waited longer than [`NOTICED`].
-    pub waited: usize,
-    pub longest: Duration,
-    pub during: Duration,
+    /// Callers that waited longer than [`DELAY_THRESHOLD`].
+    pub delayed: usize,
+    pub max_wait: Duration,
+    pub duration: Duration,
 }
 
 /// The stored meals, compared with those that were acknowledged before.
@@ -56,102 +56,112 @@ pub struct CallSummary {
 pub struct MealCheck {
     pub acknowledged: usize,
     pub lost: usize,
-    pub twice: usize,
+    pub duplicated: usize,
 }
 
 pub struct Audience {
-    over: Arc<AtomicBool>,
-    notes: Arc<Mutex<Notes>>,
+    is_stopping: Arc<AtomicBool>,
+    log: Arc<Mutex<MealLog>>,
     callers: Vec<JoinHandle<()>>,
 }
 
-impl MealAnswer {
-    fn waited(&self, begun: Instant) -> Duration {
-        self.at - self.asked.max(begun)
+impl MealResponse {
+    fn wait_time(&self, start: Instant) -> Duration {
+        self.received_at - self.first_attempt_at.max(start)
     }
 }
 
 impl Audience {
-    pub fn enter(doors: &[SocketAddr]) -> Self {
-        let (over, notes) = (
+    pub fn start(endpoints: &[SocketAddr]) -> Self {
+        let (is_stopping, log) = (
             Arc::new(AtomicBool::new(false)),
-            Arc::new(Mutex::new(Notes::default())),
+            Arc::new(Mutex::new(MealLog::default())),
         );
-        let callers = (0..CATS)
-            .map(|cat| tokio::spawn(call(cat, doors.to_vec(), over.clone(), notes.clone())));
+        let callers = (0..CATS).map(|cat| {
+            tokio::spawn(run_caller(
+                cat,
+                endpoints.to_vec(),
+                is_stopping.clone(),
+                log.clone(),
+            ))
+        });
         Self {
             callers: callers.collect(),
-            over,
-            notes,
+            is_stopping,
+            log,
         }
     }
 
     /// Waits until every cat has been fed by a call that was sent after `since`.
-    pub async fn all_served(&self, since: Instant) {
+    pub async fn wait_all_served(&self, since: Instant) {
         eventually(SERVED_TIMEOUT, "every cat is served", async || {
-            let notes = self.notes.lock();
-            let fresh = notes
-                .answers
+            let log = self.log.lock();
+            let fresh = log
+                .responses
                 .iter()
                 .rev()
-                .take_while(|answer| answer.at > since);
+                .take_while(|response| response.received_at > since);
             let cats: BTreeSet<_> = fresh
-                .filter(|answer| answer.sent > since)
-                .map(|answer| answer.cat)
+                .filter(|response| response.sent_at > since)
+                .map(|response| response.cat)
                 .collect();
             (cats.len() == CATS).then_some(())
         })
         .await;
     }
 
-    pub fn since(&self, begun: Instant) -> CallSummary {
-        let notes = self.notes.lock();
-        let answers: Vec<_> = notes
-            .answers
+    pub fn summary_since(&self, start: Instant) -> CallSummary {
+        let log = self.log.lock();
+        let responses: Vec<_> = log
+            .responses
             .iter()
-            .filter(|answer| answer.at > begun)
+            .filter(|response| response.received_at > start)
             .collect();
-        let waited = answers
+        let delayed = responses
             .iter()
-            .filter(|answer| answer.waited(begun) > NOTICED)
-            .map(|answer| answer.cat);
+            .filter(|response| response.wait_time(start) > DELAY_THRESHOLD)
+            .map(|response| response.cat);
         CallSummary {
-            answered: answers.len(),
-            failed: notes.failures.iter().filter(|at| **at > begun).count(),
-            waited: waited.collect::<BTreeSet<_>>().len(),
-            longest: answers
+            succeeded: responses.len(),
+            failed: log
+                .failures
                 .iter()
-                .map(|answer| answer.waited(begun))
+                .filter(|failed_at| **failed_at > start)
+                .count(),
+            delayed: delayed.collect::<BTreeSet<_>>().len(),
+            max_wait: responses
+                .iter()
+                .map(|response| response.wait_time(start))
                 .max()
                 .unwrap_or_default(),
-            during: begun.elapsed(),
+            duration: start.elapsed(),
         }
     }
 
     /// Compares the stored meals with the acknowledged ones, while the calls continue.
-    pub async fn check(&self, door: SocketAddr) -> anyhow::Result<MealCheck> {
-        let acknowledged = self.notes.lock().meals.clone();
+    pub async fn check(&self, endpoint: SocketAddr) -> anyhow::Result<MealCheck> {
+        let acknowledged = self.log.lock().meals.clone();
         let mut verdict = MealCheck::default();
         for (cat, acknowledged) in acknowledged.iter().enumerate() {
-            let answer = request(
-                door,
+            let response = request(
+                endpoint,
                 "GET",
                 &format!("/v1.0/actors/cat/cat-{cat}/state/meals"),
             )
             .send()
             .await;
-            let stored: Vec<u64> = serde_json::from_value(answer.expect(200).json())?;
+            let stored: Vec<u64> = serde_json::from_value(response.expect(200).json())?;
             let distinct: BTreeSet<_> = stored.iter().copied().collect();
             verdict.acknowledged += acknowledged.len();
             verdict.lost += acknowledged.difference(&distinct).count();
-            verdict.twice += stored.len() - distinct.len();
+            verdict.duplicated += stored.len() - distinct.len();
         }
         Ok(verdict)
     }
 
     /// Lets each caller finish its last call.
-    pub async fn leave(&mut self) -> anyhow::Result<()> {
-        self.over.store(true, Ordering::Relaxed);
+    pub async fn stop(&mut self) -> anyhow::Result<()> {
+        self.is_stopping.store(true, Ordering::Relaxed);
         for caller in self.callers.drain(..) {
             caller.await?;
         }
@@ -159,34 +169,39 @@ impl Audience {
     }
 }
 
-async fn call(cat: usize, doors: Vec<SocketAddr>, over: Arc<AtomicBool>, notes: Arc<Mutex<Notes>>) {
+async fn run_caller(
+    cat: usize,
+    endpoints: Vec<SocketAddr>,
+    is_stopping: Arc<AtomicBool>,
+    log: Arc<Mutex<MealLog>>,
+) {
     let path = format!("/v1.0/actors/cat/cat-{cat}/method/feed");
-    let mut door = cat % doors.len();
+    let mut endpoint = cat % endpoints.len();
     let session = Session::default();
-    let mut asked = None;
+    let mut first_attempt_at = None;
     for meal in 1_u64.. {
-        if over.load(Ordering::Relaxed) {
+        if is_stopping.load(Ordering::Relaxed) {
             return;
         }
-        let sent = Instant::now();
-        let waiting_since = *asked.get_or_insert(sent);
-        let answer = session
-            .send(request(doors[door], "POST", &path).json(&meal))
+        let sent_at = Instant::now();
+        let waiting_since = *first_attempt_at.get_or_insert(sent_at);
+        let response = session
+            .send(request(endpoints[endpoint], "POST", &path).json(&meal))
             .await;
-        if answer.is_ok_and(|answer| answer.status == 200) {
-            let mut notes = notes.lock();
-            notes.meals[cat].insert(meal);
-            notes.answers.push(MealAnswer {
+        if response.is_ok_and(|response| response.status == 200) {
+            let mut log = log.lock();
+            log.meals[cat].insert(meal);
+            log.responses.push(MealResponse {
                 cat,
-                asked: waiting_since,
-                sent,
-                at: Instant::now(),
+                first_attempt_at: waiting_since,
+                sent_at,
+                received_at: Instant::now(),
             });
-            asked = None;
+            first_attempt_at = None;
         } else {
-            notes.lock().failures.push(Instant::now());
-            door = (door + 1) % doors.len();
+            log.lock().failures.push(Instant::now());
+            endpoint = (endpoint + 1) % endpoints.len();
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(CALL_INTERVAL).await;
     }
 }

@@ -17,7 +17,7 @@ use std::env;
 fn main() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     match env::args().nth(1).as_deref() {
-        None => runtime.block_on(story::tell()),
+        None => runtime.block_on(story::run()),
         Some("app") => runtime.block_on(app::serve()),
         Some(other) => anyhow::bail!("{other:?} is neither nothing nor `app`"),
     }

@@ -18,12 +18,12 @@ pub const APP_ID: &str = "theatre";
 /// The longest time that one step may take on a busy machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The cluster of the nodes, and the folder of their data and logs.
+/// The cluster of the nodes, and the directory of their data and logs.
 pub struct DemoStage {
     /// Each run of the demo has a cluster of its own, because the nodes of the last run may still
     /// be running.
     pub cluster: String,
-    pub folder: PathBuf,
+    pub directory: PathBuf,
 }
 
 impl DemoStage {
@@ -34,29 +34,29 @@ impl DemoStage {
             .or_else(home)
             .context("HOME is not set")?;
         let cluster = format!("demo-{}", std::process::id());
-        // The folder where a node stores its data by default.
-        let folder = data.join("callboard").join(&cluster);
-        fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
-        Ok(Self { cluster, folder })
+        // The directory where a node stores its data by default.
+        let directory = data.join("callboard").join(&cluster);
+        fs::create_dir_all(&directory).with_context(|| format!("make {}", directory.display()))?;
+        Ok(Self { cluster, directory })
     }
 
     pub fn start(&self, number: u16) -> DemoNode {
         let (name, http, app) = (
             format!("node-{number}"),
-            near(3500 + number),
-            near(8000 + number),
+            port_or_free(3500 + number),
+            port_or_free(8000 + number),
         );
-        let (ingress, console) = (near(8100 + number), near(9640 + number));
-        let words = format!(
+        let (ingress, console) = (port_or_free(8100 + number), port_or_free(9640 + number));
+        let args = format!(
             "run --cluster {} --app-id {APP_ID} --app-port {app} --dapr-http-port {http} \
              --ingress-port {ingress} --console-port {console} -- callboard-demo app",
             self.cluster
         );
-        let log = self.folder.join(format!("{name}.log"));
-        let process = Process::start(&mut command(&name, &words), &log);
+        let log = self.directory.join(format!("{name}.log"));
+        let process = Process::start(&mut command(&name, &args), &log);
         DemoNode {
             name,
-            words,
+            args,
             http: ([127, 0, 0, 1], http).into(),
             ingress,
             console,
@@ -67,7 +67,7 @@ impl DemoStage {
 }
 
 /// Returns this port, or a free one if another program uses it.
-fn near(port: u16) -> u16 {
+fn port_or_free(port: u16) -> u16 {
     if TcpListener::bind(("127.0.0.1", port)).is_ok() {
         port
     } else {
@@ -75,15 +75,15 @@ fn near(port: u16) -> u16 {
     }
 }
 
-fn command(name: &str, words: &str) -> Command {
+fn command(name: &str, args: &str) -> Command {
     let mut command = Command::new(binary::callboard());
     // The app is this program itself.
-    let own = env::current_exe().expect("know the own executable");
-    for word in words.split(' ') {
-        if word == "callboard-demo" {
-            command.arg(&own)
+    let demo_binary = env::current_exe().expect("know the own executable");
+    for arg in args.split(' ') {
+        if arg == "callboard-demo" {
+            command.arg(&demo_binary)
         } else {
-            command.arg(word)
+            command.arg(arg)
         };
     }
     command.env("CALLBOARD_NODE_NAME", name);
@@ -96,19 +96,19 @@ pub struct DemoNode {
     /// The port of its ingress.
     pub ingress: u16,
     console: u16,
-    words: String,
+    args: String,
     process: Process,
     log: PathBuf,
 }
 
 impl DemoNode {
     /// The command line that started it.
-    pub fn line(&self) -> String {
-        format!("CALLBOARD_NODE_NAME={} callboard {}", self.name, self.words)
+    pub fn command_line(&self) -> String {
+        format!("CALLBOARD_NODE_NAME={} callboard {}", self.name, self.args)
     }
 
     /// The address of its console.
-    pub fn console(&self) -> String {
+    pub fn console_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.console)
     }
 
@@ -117,17 +117,17 @@ impl DemoNode {
     }
 
     /// Waits until the node is healthy, and returns the time since `begun`.
-    pub async fn ready(&mut self, begun: Instant) -> Duration {
+    pub async fn wait_ready(&mut self, begun: Instant) -> Duration {
         let process = &mut self.process;
-        let what = format!("{} is ready", self.name);
-        eventually(STEP_TIMEOUT, &what, async || {
+        let description = format!("{} is ready", self.name);
+        eventually(STEP_TIMEOUT, &description, async || {
             assert!(process.is_running(), "it has ended: {}", process.log());
-            let answer = request(self.http, "GET", "/v1.0/healthz")
-                .within(Duration::from_secs(5))
+            let response = request(self.http, "GET", "/v1.0/healthz")
+                .timeout(Duration::from_secs(5))
                 .try_send()
                 .await;
-            answer
-                .is_ok_and(|answer| answer.status == 204)
+            response
+                .is_ok_and(|response| response.status == 204)
                 .then_some(())
         })
         .await;
@@ -139,51 +139,52 @@ impl DemoNode {
         self.process.kill();
     }
 
-    pub fn start_again(&mut self) {
-        self.process = Process::start(&mut command(&self.name, &self.words), &self.log);
+    pub fn respawn(&mut self) {
+        self.process = Process::start(&mut command(&self.name, &self.args), &self.log);
     }
 
     pub fn log(&self) -> String {
         self.process.log()
     }
 
-    async fn ask(&self, path: &str) -> Option<Value> {
-        let answer = request(self.http, "GET", path).try_send().await.ok()?;
-        (answer.status == 200).then(|| answer.json())
+    async fn get_json(&self, path: &str) -> Option<Value> {
+        let response = request(self.http, "GET", path).try_send().await.ok()?;
+        (response.status == 200).then(|| response.json())
     }
 
     /// Waits until every partition has an owner, no partition moves or splits, and any one node may
     /// fail.
-    pub async fn sees_rest(&self) {
-        let rests = async || {
-            let status = self.ask("/cluster/v1/status").await?;
+    pub async fn wait_settled(&self) {
+        let is_settled = async || {
+            let status = self.get_json("/cluster/v1/status").await?;
             let owned = status["partitions"]["unowned"]
                 .as_array()
                 .is_some_and(Vec::is_empty);
             let is_still = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
             (owned && is_still && status["mayFail"] == 1).then_some(())
         };
-        eventually(STEP_TIMEOUT, "everything is where it belongs", rests).await;
+        eventually(STEP_TIMEOUT, "everything is where it belongs", is_settled).await;
     }
 
     /// The number of partitions of the cluster.
     pub async fn partitions(&self) -> u64 {
-        let total = async || self.ask("/cluster/v1/status").await?["partitions"]["total"].as_u64();
+        let total =
+            async || self.get_json("/cluster/v1/status").await?["partitions"]["total"].as_u64();
         eventually(STEP_TIMEOUT, "the node has a status", total).await
     }
 
     /// Waits until the node owns partitions, and returns how many.
-    pub async fn owns(&self) -> u64 {
+    pub async fn wait_owned_partitions(&self) -> u64 {
         let owned = async || {
-            let nodes = self.ask("/cluster/v1/nodes").await?;
-            let own = nodes["nodes"]
+            let nodes = self.get_json("/cluster/v1/nodes").await?;
+            let entry = nodes["nodes"]
                 .as_array()?
                 .iter()
                 .find(|node| node["name"] == *self.name)?;
-            own["leads"].as_u64().filter(|leads| *leads > 0)
+            entry["leads"].as_u64().filter(|leads| *leads > 0)
         };
         eventually(STEP_TIMEOUT, "the node has its share", owned).await;
-        self.sees_rest().await;
+        self.wait_settled().await;
         eventually(STEP_TIMEOUT, "the node has its share", owned).await
     }
 
@@ -193,12 +194,12 @@ impl DemoNode {
         self.process.signal(rustix::process::Signal::TERM);
     }
 
-    pub async fn ended(&mut self) {
-        self.process.wait_end(STEP_TIMEOUT).await;
+    pub async fn wait_exit(&mut self) {
+        self.process.wait_exit(STEP_TIMEOUT).await;
     }
 
     /// Leaves the node running when this program ends.
-    pub fn leave(self) {
-        self.process.leave();
+    pub fn detach(self) {
+        self.process.detach();
     }
 }

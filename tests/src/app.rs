@@ -1,8 +1,8 @@
 //! A scriptable app: an HTTP server in the test's own process that records what reaches it.
 //!
 //! It speaks HTTP/1.1 and HTTP/2 on one port, with TLS if a test needs that, and gRPC with
-//! [`crate::grpc`]. Handlers for path prefixes give the answers. The last installed handler has
-//! priority, so a test changes an answer by installing another handler. Without a handler, the app
+//! [`crate::grpc`]. Handlers for path prefixes give the responses. The last installed handler has
+//! priority, so a test changes a response by installing another handler. Without a handler, the app
 //! is an actor host that does nothing: 200 for everything under `/actors/`, its configuration at
 //! `/dapr/config`, 200 at `/healthz`, 404 elsewhere.
 //!
@@ -43,7 +43,7 @@ use crate::wait::{Gate, eventually};
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type Handler = Box<dyn Fn(Call) -> BoxFuture<'static, Reply> + Send + Sync>;
 type StreamHandler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Reply> + Send + Sync>;
-type RawAnswer = Box<dyn Fn(&str) -> Vec<u8> + Send + Sync>;
+type RawResponse = Box<dyn Fn(&str) -> Vec<u8> + Send + Sync>;
 type Script = Box<dyn Fn(TcpStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A request that reached the app.
@@ -60,7 +60,7 @@ pub struct Call {
     pub begun: Instant,
     /// The same instant by the wall clock. That clock may be changed later.
     pub arrived: DateTime<Utc>,
-    /// When its answer was ready; `None` while the handler runs, or when the peer left before.
+    /// When its response was ready; `None` while the handler runs, or when the peer left before.
     pub ended: Option<Instant>,
 }
 
@@ -68,16 +68,16 @@ pub struct Call {
 pub const MAX_STREAMS: u32 = 100;
 
 /// How long connections may take to close after the app has ended.
-const CLOSED_WITHIN: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An answer with a shorter body than its head declares.
-pub const TOO_SHORT: &str =
+/// A response with a shorter body than its head declares.
+pub const TRUNCATED_RESPONSE: &str =
     "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 999\r\n\r\n\"ok\"";
 
 const ANY_PORT: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
 
 impl Call {
-    fn of(head: &http::request::Parts) -> Self {
+    fn from_head(head: &http::request::Parts) -> Self {
         Self {
             method: head.method.clone(),
             path: head.uri.path().to_owned(),
@@ -111,20 +111,20 @@ impl Call {
 }
 
 enum Route {
-    Whole(Handler),
+    Buffered(Handler),
     Stream(StreamHandler),
 }
 
 /// How it answers on a connection.
-enum Front {
+enum ServingMode {
     Http,
     Tls(TlsAcceptor),
-    Raw(RawAnswer),
+    Raw(RawResponse),
     Script(Script),
 }
 
 struct Inner {
-    front: Front,
+    mode: ServingMode,
     config: Mutex<Value>,
     calls: Mutex<Vec<Call>>,
     /// Path prefixes and their handlers. The last one that matches answers.
@@ -143,12 +143,12 @@ impl Inner {
         calls.len() - 1
     }
 
-    fn answered(&self, at: usize, begun: Instant) {
+    fn record_response(&self, index: usize, begun: Instant) {
         // A test may have cleared the list meanwhile.
         if let Some(call) = self
             .calls
             .lock()
-            .get_mut(at)
+            .get_mut(index)
             .filter(|call| call.begun == begun)
         {
             call.ended = Some(Instant::now());
@@ -157,9 +157,9 @@ impl Inner {
 }
 
 /// One connection, for as long as it is open.
-struct Connected(Arc<Inner>);
+struct AppConnectionGuard(Arc<Inner>);
 
-impl Connected {
+impl AppConnectionGuard {
     fn new(inner: Arc<Inner>) -> Self {
         inner.connections.fetch_add(1, Ordering::SeqCst);
         inner.accepted.fetch_add(1, Ordering::SeqCst);
@@ -167,7 +167,7 @@ impl Connected {
     }
 }
 
-impl Drop for Connected {
+impl Drop for AppConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::SeqCst);
     }
@@ -176,7 +176,7 @@ impl Drop for Connected {
 pub struct App {
     pub address: SocketAddr,
     inner: Arc<Inner>,
-    accepting: JoinHandle<()>,
+    accept_task: JoinHandle<()>,
 }
 
 impl App {
@@ -197,31 +197,31 @@ impl App {
 
     /// The same on a chosen port, for an app that starts after its node.
     pub async fn listening(config: Value, port: u16) -> Self {
-        Self::at(config, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
+        Self::bind(config, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
     }
 
     /// The same on a chosen address, such as one of a network that the test has created.
-    pub async fn at(config: Value, address: SocketAddr) -> Self {
-        Self::start(Front::Http, config, address).await
+    pub async fn bind(config: Value, address: SocketAddr) -> Self {
+        Self::start(ServingMode::Http, config, address).await
     }
 
     /// The same inside TLS.
-    pub async fn secured(config: Value, tls: ServerConfig) -> Self {
+    pub async fn with_tls(config: Value, tls: ServerConfig) -> Self {
         Self::start(
-            Front::Tls(TlsAcceptor::from(Arc::new(tls))),
+            ServingMode::Tls(TlsAcceptor::from(Arc::new(tls))),
             config,
             ANY_PORT,
         )
         .await
     }
 
-    /// An app that sends these bytes as its whole answer to a request of this path, and then closes
+    /// An app that sends these bytes as its whole response to a request of this path, and then closes
     /// the connection. It answers only the node's own requests properly.
     pub async fn raw(
         config: Value,
-        answer: impl Fn(&str) -> Vec<u8> + Send + Sync + 'static,
+        response: impl Fn(&str) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
-        Self::start(Front::Raw(Box::new(answer)), config, ANY_PORT).await
+        Self::start(ServingMode::Raw(Box::new(response)), config, ANY_PORT).await
     }
 
     /// An app that passes each connection to `script`, which reads and writes the bytes itself. It
@@ -231,16 +231,16 @@ impl App {
         F: Future<Output = ()> + Send + 'static,
     {
         Self::start(
-            Front::Script(Box::new(move |stream| Box::pin(script(stream)))),
+            ServingMode::Script(Box::new(move |stream| Box::pin(script(stream)))),
             json!({}),
             ANY_PORT,
         )
         .await
     }
 
-    async fn start(front: Front, config: Value, address: SocketAddr) -> Self {
+    async fn start(mode: ServingMode, config: Value, address: SocketAddr) -> Self {
         let inner = Arc::new(Inner {
-            front,
+            mode,
             config: Mutex::new(config),
             calls: Mutex::default(),
             routes: Mutex::default(),
@@ -249,11 +249,11 @@ impl App {
             closing: Notify::new(),
             closed: AtomicBool::new(false),
         });
-        let (address, accepting) = listen(address, inner.clone()).await;
+        let (address, accept_task) = listen(address, inner.clone()).await;
         Self {
             address,
             inner,
-            accepting,
+            accept_task,
         }
     }
 
@@ -275,7 +275,7 @@ impl App {
         self.inner
             .routes
             .lock()
-            .push((prefix.to_owned(), Arc::new(Route::Whole(handler))));
+            .push((prefix.to_owned(), Arc::new(Route::Buffered(handler))));
     }
 
     /// Answers requests whose path begins with `prefix` without reading their body first. Their
@@ -294,8 +294,8 @@ impl App {
             .push((prefix.to_owned(), Arc::new(Route::Stream(handler))));
     }
 
-    /// Always gives the same answer: status and body.
-    pub fn answers(&self, prefix: &str, status: u16, body: &str) {
+    /// Always gives the same response: status and body.
+    pub fn respond_with(&self, prefix: &str, status: u16, body: &str) {
         let body = Bytes::copy_from_slice(body.as_bytes());
         self.on(prefix, move |_| {
             let reply = Reply::status(status).body(body.clone());
@@ -348,7 +348,7 @@ impl App {
     }
 
     /// How often this method was used on paths beginning with `prefix`.
-    pub fn count_of(&self, method: &str, prefix: &str) -> usize {
+    pub fn count_with_method(&self, method: &str, prefix: &str) -> usize {
         let calls = self.inner.calls.lock();
         calls
             .iter()
@@ -357,18 +357,23 @@ impl App {
     }
 
     /// Waits until at least `count` requests with this prefix have arrived. Returns all of them.
-    pub async fn wait_for(&self, count: usize, prefix: &str, within: Duration) -> Vec<Call> {
-        let what = format!("{count} requests to {prefix}");
-        eventually(within, &what, async || {
+    pub async fn wait_for(&self, count: usize, prefix: &str, timeout: Duration) -> Vec<Call> {
+        let description = format!("{count} requests to {prefix}");
+        eventually(timeout, &description, async || {
             (self.count(prefix) >= count).then(|| self.calls_to(prefix))
         })
         .await
     }
 
     /// Waits until at least `count` requests with this prefix have been answered.
-    pub async fn wait_answered(&self, count: usize, prefix: &str, within: Duration) -> Vec<Call> {
-        let what = format!("{count} answered requests to {prefix}");
-        eventually(within, &what, async || {
+    pub async fn wait_for_responses(
+        &self,
+        count: usize,
+        prefix: &str,
+        timeout: Duration,
+    ) -> Vec<Call> {
+        let description = format!("{count} answered requests to {prefix}");
+        eventually(timeout, &description, async || {
             let calls = self.calls_to(prefix);
             (calls.iter().filter(|call| call.ended.is_some()).count() >= count).then_some(calls)
         })
@@ -404,13 +409,13 @@ impl App {
 
     /// The same, but the app can be started again.
     pub async fn die(&mut self) {
-        self.accepting.abort();
+        self.accept_task.abort();
         // The listener ends with its task, and the connections a moment later.
-        let _ = (&mut self.accepting).await;
+        let _ = (&mut self.accept_task).await;
         let are_closed =
             async || (self.inner.connections.load(Ordering::SeqCst) == 0).then_some(());
         eventually(
-            CLOSED_WITHIN,
+            CLOSE_TIMEOUT,
             "the app's connections are closed",
             are_closed,
         )
@@ -429,7 +434,7 @@ impl App {
             matches!(fields[..], [_, _, remote, state, ..] if remote.ends_with(&port) && OPEN_STATES.contains(&state))
         };
         eventually(
-            CLOSED_WITHIN,
+            CLOSE_TIMEOUT,
             "the app's clients have closed their connections",
             async || {
                 let sockets =
@@ -443,13 +448,13 @@ impl App {
     /// Listens on the same address again, after [`App::die`].
     pub async fn start_again(&mut self) {
         self.inner.closed.store(false, Ordering::SeqCst);
-        (_, self.accepting) = listen(self.address, self.inner.clone()).await;
+        (_, self.accept_task) = listen(self.address, self.inner.clone()).await;
     }
 }
 
 impl Drop for App {
     fn drop(&mut self) {
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }
 
@@ -460,20 +465,23 @@ pub fn unique(prefix: &str) -> String {
 }
 
 /// `/actors/{kind}/{id}/`, as the apps see it.
-pub fn at(kind: &str, id: &str) -> String {
+pub fn actor_path_prefix(kind: &str, id: &str) -> String {
     format!("/actors/{kind}/{id}/")
 }
 
 async fn listen(address: SocketAddr, inner: Arc<Inner>) -> (SocketAddr, JoinHandle<()>) {
-    let (bound, address_of) = tokio::sync::oneshot::channel();
-    let accepting = crate::background().spawn(async move {
+    let (address_sender, address_receiver) = tokio::sync::oneshot::channel();
+    let accept_task = crate::background().spawn(async move {
         let listener = TcpListener::bind(address).await.expect("bind the app");
-        bound
+        address_sender
             .send(listener.local_addr().expect("know the own address"))
             .expect("the test waits");
         accept(listener, inner).await;
     });
-    (address_of.await.expect("the app is bound"), accepting)
+    (
+        address_receiver.await.expect("the app is bound"),
+        accept_task,
+    )
 }
 
 async fn accept(listener: TcpListener, inner: Arc<Inner>) {
@@ -486,20 +494,20 @@ async fn accept(listener: TcpListener, inner: Arc<Inner>) {
         };
         let Ok((stream, _)) = accepted else { break };
         while connections.try_join_next().is_some() {}
-        let connected = Connected::new(inner.clone());
+        let guard = AppConnectionGuard::new(inner.clone());
         connections.spawn(async move {
             // If this fails, the test is only slower.
             let _ = stream.set_nodelay(true);
             // Errors of a connection are ignored: the test causes or notices them.
-            match &connected.0.front {
-                Front::Http => serve(&connected.0, stream).await,
-                Front::Tls(acceptor) => {
+            match &guard.0.mode {
+                ServingMode::Http => serve(&guard.0, stream).await,
+                ServingMode::Tls(acceptor) => {
                     if let Ok(stream) = acceptor.accept(stream).await {
-                        serve(&connected.0, stream).await;
+                        serve(&guard.0, stream).await;
                     }
                 }
-                Front::Raw(answer) => drop(serve_raw(&connected.0, stream, answer).await),
-                Front::Script(script) => script(stream).await,
+                ServingMode::Raw(response) => drop(serve_raw(&guard.0, stream, response).await),
+                ServingMode::Script(script) => script(stream).await,
             }
         });
     }
@@ -519,7 +527,7 @@ async fn handle(
     request: Request<Incoming>,
 ) -> Result<Response<reply::Body>, Error> {
     let (head, body) = request.into_parts();
-    let mut call = Call::of(&head);
+    let mut call = Call::from_head(&head);
     let route = {
         let routes = inner.routes.lock();
         routes
@@ -529,22 +537,22 @@ async fn handle(
             .map(|(_, route)| route.clone())
     };
     let (begun, version) = (call.begun, call.version);
-    let (at, reply) = match route.as_deref() {
+    let (index, reply) = match route.as_deref() {
         Some(Route::Stream(handler)) => {
-            let at = inner.record(call);
-            (at, handler(Request::from_parts(head, body)).await)
+            let index = inner.record(call);
+            (index, handler(Request::from_parts(head, body)).await)
         }
-        whole => {
+        buffered => {
             call.body = body.collect().await?.to_bytes();
-            let at = inner.record(call.clone());
-            let reply = match whole {
-                Some(Route::Whole(handler)) => handler(call).await,
+            let index = inner.record(call.clone());
+            let reply = match buffered {
+                Some(Route::Buffered(handler)) => handler(call).await,
                 _ => default_reply(&inner, &call.path),
             };
-            (at, reply)
+            (index, reply)
         }
     };
-    inner.answered(at, begun);
+    inner.record_response(index, begun);
     let mut response = reply.into_response()?;
     if version < Version::HTTP_2 && inner.closed.load(Ordering::SeqCst) {
         response
@@ -555,7 +563,11 @@ async fn handle(
 }
 
 /// One request and the bytes that answer it.
-async fn serve_raw(inner: &Inner, mut stream: TcpStream, answer: &RawAnswer) -> Result<(), Error> {
+async fn serve_raw(
+    inner: &Inner,
+    mut stream: TcpStream,
+    response: &RawResponse,
+) -> Result<(), Error> {
     let request = read_request(&mut stream).await?;
     let mut line = request.split(' ');
     let (method, path) = (
@@ -567,9 +579,9 @@ async fn serve_raw(inner: &Inner, mut stream: TcpStream, answer: &RawAnswer) -> 
         .uri(path)
         .body(())?
         .into_parts();
-    let call = Call::of(&head);
+    let call = Call::from_head(&head);
     let begun = call.begun;
-    let at = inner.record(call);
+    let index = inner.record(call);
     let bytes = match path {
         "/dapr/config" => {
             let config = inner.config.lock().to_string();
@@ -583,12 +595,12 @@ async fn serve_raw(inner: &Inner, mut stream: TcpStream, answer: &RawAnswer) -> 
             b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_vec()
         }
         "/healthz" => b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_vec(),
-        path => answer(path),
+        path => response(path),
     };
     stream.write_all(&bytes).await?;
     stream.shutdown().await?;
-    inner.answered(at, begun);
-    // Read the rest. Otherwise the connection is reset when it closes, and the answer is lost.
+    inner.record_response(index, begun);
+    // Read the rest. Otherwise the connection is reset when it closes, and the response is lost.
     while stream.read(&mut [0; 4096]).await? > 0 {}
     Ok(())
 }

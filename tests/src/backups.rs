@@ -7,17 +7,17 @@ use crate::wait::eventually;
 
 /// Waits until the status says that a backup has all writes that were acknowledged before this
 /// call.
-pub async fn until_saved(node: &Node, within: Duration) {
+pub async fn until_saved(node: &Node, timeout: Duration) {
     let since = Instant::now();
-    eventually(within, "the backup has the writes so far", async || {
-        let passed = since.elapsed().as_secs();
+    eventually(timeout, "the backup has the writes so far", async || {
+        let elapsed_secs = since.elapsed().as_secs();
         let status = node
             .get("/cluster/v1/status")
             .send()
             .await
             .expect(200)
             .json();
-        (status["backups"][0]["ageSeconds"].as_u64()? < passed).then_some(())
+        (status["backups"][0]["ageSeconds"].as_u64()? < elapsed_secs).then_some(())
     })
     .await;
 }

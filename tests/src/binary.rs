@@ -1,7 +1,7 @@
 //! Where the binary under test is.
 //!
 //! `CALLBOARD_BIN` names it; otherwise it is the one that cargo has put beside this test: same
-//! target folder, same profile. The tests never search the PATH for it, because they could find an
+//! target directory, same profile. The tests never search the PATH for it, because they could find an
 //! older version there.
 //!
 //! `cargo test` does not build the binaries of other packages. So a program that cargo has started
@@ -21,8 +21,8 @@ pub const VARIABLE: &str = "CALLBOARD_BIN";
 pub fn callboard() -> PathBuf {
     static IS_BUILT: OnceLock<bool> = OnceLock::new();
 
-    if let Some(named) = env::var_os(VARIABLE) {
-        let path = PathBuf::from(named);
+    if let Some(configured) = env::var_os(VARIABLE) {
+        let path = PathBuf::from(configured);
         assert!(
             path.is_file(),
             "{VARIABLE} names {}, which is not a file",
@@ -30,15 +30,15 @@ pub fn callboard() -> PathBuf {
         );
         return path;
     }
-    let own = env::current_exe().expect("know the own executable");
-    let folder = own
+    let current_exe = env::current_exe().expect("know the own executable");
+    let directory = current_exe
         .ancestors()
         .skip(1)
-        .find(|folder| !folder.ends_with("deps"))
+        .find(|directory| !directory.ends_with("deps"))
         .expect("a program is in a folder");
     if let Some(cargo) = env::var_os("CARGO") {
         let is_built = *IS_BUILT.get_or_init(|| {
-            build_command(&cargo, folder)
+            build_command(&cargo, directory)
                 .status()
                 .expect("run cargo")
                 .success()
@@ -48,7 +48,7 @@ pub fn callboard() -> PathBuf {
             "cargo could not build the binaries: see its errors above"
         );
     }
-    let path = folder.join("callboard");
+    let path = directory.join("callboard");
     assert!(
         path.is_file(),
         "there is no {}: build it with `make binaries`, or name one in {VARIABLE}",
@@ -57,13 +57,13 @@ pub fn callboard() -> PathBuf {
     path
 }
 
-/// The build of `make binaries`, into the folder of a profile, such as `target/debug`.
-fn build_command(cargo: &OsStr, folder: &Path) -> Command {
-    let profile = folder
+/// The build of `make binaries`, into the directory of a profile, such as `target/debug`.
+fn build_command(cargo: &OsStr, directory: &Path) -> Command {
+    let profile = directory
         .file_name()
         .filter(|name| *name != "debug")
         .unwrap_or(OsStr::new("dev"));
-    let target = folder
+    let target = directory
         .parent()
         .expect("the folder of a profile is in a target folder");
     let mut command = Command::new(cargo);
@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn the_binaries_are_built_beside_the_test_without_its_variables() {
-        for (folder, profile) in [("/target/debug", "dev"), ("/target/release", "release")] {
-            let command = build_command(OsStr::new("cargo"), Path::new(folder));
+        for (directory, profile) in [("/target/debug", "dev"), ("/target/release", "release")] {
+            let command = build_command(OsStr::new("cargo"), Path::new(directory));
             let words: Vec<_> = command.get_args().filter_map(OsStr::to_str).collect();
             assert!(
                 words.ends_with(&["--profile", profile, "--target-dir", "/target"]),

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::binary::callboard;
-use crate::http::Outgoing;
+use crate::http::TestRequest;
 use crate::node::{Node, Setup};
 
 /// `DAPR_API_TOKEN` of all nodes.
@@ -23,7 +23,7 @@ impl ChartRelease {
             .output()
             .expect("run the command");
         let join_token = String::from_utf8_lossy(&generated.stdout).trim().to_owned();
-        let setup = member("app", namespace, &join_token).args(&[
+        let setup = member_setup("app", namespace, &join_token).args(&[
             "--role=storage",
             "--name-owners",
             "--partitions=2",
@@ -38,7 +38,7 @@ impl ChartRelease {
     /// A gateway, as the injector adds it to a pod. Its `APP_API_TOKEN` is `token-of-` and the app
     /// id.
     pub fn sidecar(&self, namespace: &str, app_id: &str) -> Setup {
-        member(app_id, namespace, &self.join_token)
+        member_setup(app_id, namespace, &self.join_token)
             .args(&["--role=gateway", "--enable-console=false"])
             .arg(format!("--join={}", self.storage.peer()))
             .env("APP_API_TOKEN", format!("token-of-{app_id}"))
@@ -46,11 +46,11 @@ impl ChartRelease {
 }
 
 /// A request of an app to its sidecar.
-pub fn app_request(sidecar: &Node, method: &str, path: &str) -> Outgoing {
+pub fn app_request(sidecar: &Node, method: &str, path: &str) -> TestRequest {
     crate::http::request(sidecar.http(), method, path).header("dapr-api-token", API_TOKEN)
 }
 
-fn member(app_id: &str, namespace: &str, join_token: &str) -> Setup {
+fn member_setup(app_id: &str, namespace: &str, join_token: &str) -> Setup {
     Setup::new(app_id)
         .arg("--enable-mtls")
         .env("NAMESPACE", namespace)

@@ -3,7 +3,7 @@
 //! Every app answers an actor call with its own index in the cluster. The method `relay` does what
 //! an SDK would do inside a turn: it sends the given request to the app's own node
 //! ([`Cluster::relay`]). All apps record their calls on one clock, so that tests can compare the
-//! turns of one actor over all apps ([`Cluster::overlaps`], [`Cluster::moved`]).
+//! turns of one actor over all apps ([`Cluster::overlaps`], [`Cluster::duplicate_activations`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,30 +22,30 @@ use crate::slots::Slot;
 use crate::wait::{TIMEOUT, eventually};
 
 /// Only a few groups move at a time, so all moves together take longer than a single event.
-pub(crate) const SETTLING: Duration = Duration::from_secs(90);
+pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The limit of one attempt; the next attempt may find another owner. No call may wait this long
 /// for the loss of a node.
-const ATTEMPT: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 pub struct Member {
     pub node: Node,
     pub app: App,
-    storage: bool,
+    is_storage: bool,
 }
 
 /// Changes the setup of a node, given the node's index.
 type Prepare = Box<dyn Fn(usize, Setup) -> Setup + Send + Sync>;
 /// Installs the actors of an app, given the app's index and the address of its node.
-type Cast = Box<dyn Fn(usize, &App, SocketAddr) + Send + Sync>;
+type ActorInstaller = Box<dyn Fn(usize, &App, SocketAddr) + Send + Sync>;
 
 pub struct Cluster {
     members: Vec<Member>,
     prepare: Prepare,
-    cast: Option<Cast>,
+    actor_installer: Option<ActorInstaller>,
     /// Where the apps listen.
-    apps: IpAddr,
+    app_ip: IpAddr,
     /// The killed nodes, with the time. A turn that ran there at that time has no effect.
     killed: Vec<(usize, Instant)>,
     _slot: Slot,
@@ -61,43 +61,43 @@ pub struct Relayed {
 impl Cluster {
     /// Starts this many nodes whose apps host the same types, and waits until every partition is at
     /// its planned place.
-    pub async fn of(count: usize, types: &[&str]) -> Self {
-        Self::each(&vec![json!({ "entities": types }); count]).await
+    pub async fn start(count: usize, types: &[&str]) -> Self {
+        Self::from_configs(&vec![json!({ "entities": types }); count]).await
     }
 
     /// Starts a node for each of these app configurations; the app ids are `app-0`, `app-1`...
-    pub async fn each(configs: &[Value]) -> Self {
-        Self::prepared(configs, LOOPBACK, |_, setup| setup).await
+    pub async fn from_configs(configs: &[Value]) -> Self {
+        Self::with_setup(configs, LOOPBACK, |_, setup| setup).await
     }
 
     /// Starts a node for each pair of arguments and app configuration.
-    pub async fn each_as(members: &[(&[&str], Value)]) -> Self {
+    pub async fn from_members(members: &[(&[&str], Value)]) -> Self {
         let mut cluster = Self::empty(LOOPBACK, |_, setup| setup).await;
         for (args, config) in members {
-            cluster.join_as(args, config.clone()).await;
+            cluster.join_with_args(args, config.clone()).await;
         }
-        cluster.settled().await;
+        cluster.wait_settled().await;
         cluster
     }
 
-    /// As [`Cluster::each`], but `prepare` changes the setup of each node, and the apps listen on
-    /// `apps`.
-    pub async fn prepared(
+    /// As [`Cluster::from_configs`], but `prepare` changes the setup of each node, and the apps listen on
+    /// `app_ip`.
+    pub async fn with_setup(
         configs: &[Value],
-        apps: IpAddr,
+        app_ip: IpAddr,
         prepare: impl Fn(usize, Setup) -> Setup + Send + Sync + 'static,
     ) -> Self {
-        let mut cluster = Self::empty(apps, prepare).await;
+        let mut cluster = Self::empty(app_ip, prepare).await;
         for config in configs {
             cluster.join(config.clone()).await;
         }
-        cluster.settled().await;
+        cluster.wait_settled().await;
         cluster
     }
 
     /// Starts this many nodes at the same moment. They know each other's addresses, and nothing
     /// else.
-    pub async fn together(count: usize, types: &[&str]) -> Self {
+    pub async fn bootstrap(count: usize, types: &[&str]) -> Self {
         let mut cluster = Self::spawn_together(&vec![json!({ "entities": types }); count]).await;
         join_all(
             cluster
@@ -106,32 +106,32 @@ impl Cluster {
                 .map(|member| member.node.wait_ready()),
         )
         .await;
-        cluster.settled().await;
+        cluster.wait_settled().await;
         cluster
     }
 
-    /// As [`Cluster::together`], with a node for each of these app configurations. Waits for
+    /// As [`Cluster::bootstrap`], with a node for each of these app configurations. Waits for
     /// nothing.
     pub async fn spawn_together(configs: &[Value]) -> Self {
         let mut cluster = Self::empty(LOOPBACK, |_, setup| setup).await;
         let mut apps = Vec::new();
-        for (at, config) in configs.iter().enumerate() {
-            apps.push(cluster.app_for(at, config.clone()).await);
+        for (index, config) in configs.iter().enumerate() {
+            apps.push(cluster.start_app(index, config.clone()).await);
         }
-        let all: Vec<_> = apps
+        let peers: Vec<_> = apps
             .iter()
             .map(|(_, setup)| setup.peer().to_string())
             .collect();
         let (expect, join) = (
-            format!("--bootstrap-expect={}", all.len()),
-            format!("--join={}", all.join(",")),
+            format!("--bootstrap-expect={}", peers.len()),
+            format!("--join={}", peers.join(",")),
         );
         let spawned = apps.into_iter().map(|(app, setup)| {
             let node = setup.arg(&expect).arg(&join).spawn();
             Member {
                 node,
                 app,
-                storage: true,
+                is_storage: true,
             }
         });
         cluster.members = spawned.collect();
@@ -139,7 +139,7 @@ impl Cluster {
     }
 
     async fn empty(
-        apps: IpAddr,
+        app_ip: IpAddr,
         prepare: impl Fn(usize, Setup) -> Setup + Send + Sync + 'static,
     ) -> Self {
         let slot = Slot::for_cluster().await;
@@ -147,57 +147,62 @@ impl Cluster {
         Self {
             members,
             prepare,
-            cast: None,
-            apps,
+            actor_installer: None,
+            app_ip,
             killed,
             _slot: slot,
         }
     }
 
     /// Starts the app of a node, and returns it with the setup of that node.
-    async fn app_for(&self, at: usize, config: Value) -> (App, Setup) {
-        let app = App::at(config, SocketAddr::new(self.apps, 0)).await;
-        let setup = (self.prepare)(at, Setup::new(&format!("app-{at}")).app(&app));
-        let own = setup.http();
-        app.on("/actors/", move |call| act(at, own, call));
-        if let Some(cast) = &self.cast {
-            cast(at, &app, own);
+    async fn start_app(&self, index: usize, config: Value) -> (App, Setup) {
+        let app = App::bind(config, SocketAddr::new(self.app_ip, 0)).await;
+        let setup = (self.prepare)(index, Setup::new(&format!("app-{index}")).app(&app));
+        let node_address = setup.http();
+        app.on("/actors/", move |call| {
+            handle_turn(index, node_address, call)
+        });
+        if let Some(install) = &self.actor_installer {
+            install(index, &app, node_address);
         }
         (app, setup)
     }
 
     /// Starts another node, which joins the cluster, and returns its index.
     pub async fn join(&mut self, config: Value) -> usize {
-        self.join_as(&[], config).await
+        self.join_with_args(&[], config).await
     }
 
     /// As [`Cluster::join`], with these arguments.
-    pub async fn join_as(&mut self, args: &[&str], config: Value) -> usize {
-        let at = self.members.len();
-        let hosts = config["entities"]
+    pub async fn join_with_args(&mut self, args: &[&str], config: Value) -> usize {
+        let index = self.members.len();
+        let hosts_actors = config["entities"]
             .as_array()
             .is_some_and(|types| !types.is_empty());
-        let (app, setup) = self.app_for(at, config).await;
+        let (app, setup) = self.start_app(index, config).await;
         let mut setup = setup.args(args);
-        let storage =
-            setup.has_arg("--role=storage") || (hosts && !setup.has_arg("--role=gateway"));
+        let is_storage =
+            setup.has_arg("--role=storage") || (hosts_actors && !setup.has_arg("--role=gateway"));
         if let Some(first) = self.members.first() {
             setup = setup.arg(format!("--join={}", first.node.peer()));
         }
         self.members.push(Member {
             node: setup.ready().await,
             app,
-            storage,
+            is_storage,
         });
-        at
+        index
     }
 
     /// Installs the actors in every app, also in the apps of nodes that join later.
-    pub fn cast(&mut self, cast: impl Fn(usize, &App, SocketAddr) + Send + Sync + 'static) {
-        for (at, member) in self.members.iter().enumerate() {
-            cast(at, &member.app, member.node.http());
+    pub fn install_actors(
+        &mut self,
+        install: impl Fn(usize, &App, SocketAddr) + Send + Sync + 'static,
+    ) {
+        for (index, member) in self.members.iter().enumerate() {
+            install(index, &member.app, member.node.http());
         }
-        self.cast = Some(Box::new(cast));
+        self.actor_installer = Some(Box::new(install));
     }
 
     pub fn len(&self) -> usize {
@@ -208,12 +213,12 @@ impl Cluster {
         self.members.is_empty()
     }
 
-    pub fn node(&self, at: usize) -> &Node {
-        &self.members[at].node
+    pub fn node(&self, index: usize) -> &Node {
+        &self.members[index].node
     }
 
-    pub fn node_mut(&mut self, at: usize) -> &mut Node {
-        &mut self.members[at].node
+    pub fn node_mut(&mut self, index: usize) -> &mut Node {
+        &mut self.members[index].node
     }
 
     pub fn nodes_mut(&mut self) -> Vec<&mut Node> {
@@ -223,26 +228,26 @@ impl Cluster {
             .collect()
     }
 
-    pub fn app(&self, at: usize) -> &App {
-        &self.members[at].app
+    pub fn app(&self, index: usize) -> &App {
+        &self.members[index].app
     }
 
-    pub fn app_mut(&mut self, at: usize) -> &mut App {
-        &mut self.members[at].app
+    pub fn app_mut(&mut self, index: usize) -> &mut App {
+        &mut self.members[index].app
     }
 
     /// `kill -9` of one node; its app keeps running.
-    pub fn kill(&mut self, at: usize) -> Instant {
+    pub fn kill(&mut self, index: usize) -> Instant {
         let now = Instant::now();
-        self.killed.push((at, now));
-        self.members[at].node.kill();
+        self.killed.push((index, now));
+        self.members[index].node.kill();
         now
     }
 
     /// `kill -9` of all nodes, one right after the other.
     pub fn kill_all(&mut self) {
-        for at in 0..self.len() {
-            self.kill(at);
+        for index in 0..self.len() {
+            self.kill(index);
         }
     }
 
@@ -258,47 +263,51 @@ impl Cluster {
 
     /// Waits until every node reports that each group is at its planned place and that each
     /// partition has an owner.
-    pub async fn settled(&self) {
-        let storage = self.members.iter().filter(|member| member.storage).count();
+    pub async fn wait_settled(&self) {
+        let storage = self
+            .members
+            .iter()
+            .filter(|member| member.is_storage)
+            .count();
         let voters = if storage < 3 { 1 } else { 3 };
         for member in &self.members {
             let mut last = Value::Null;
             let begun = Instant::now();
             while !is_settled(&last, storage, voters) {
                 assert!(
-                    begun.elapsed() < SETTLING,
+                    begun.elapsed() < SETTLE_TIMEOUT,
                     "the partitions do not come to rest: {last:#}"
                 );
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                let answer = member
+                let response = member
                     .node
                     .get("/cluster/v1/partitions")
-                    .within(ATTEMPT)
+                    .timeout(ATTEMPT_TIMEOUT)
                     .try_send()
                     .await;
-                last = answer.map_or(Value::Null, |answer| answer.expect(200).json());
+                last = response.map_or(Value::Null, |response| response.expect(200).json());
             }
         }
     }
 
     /// Lets the app of an actor send a request to its own node, inside a turn. The call to the
-    /// actor goes through `entrance`.
+    /// actor goes through `entry_node`.
     pub async fn relay(
         &self,
-        entrance: usize,
+        entry_node: usize,
         actor: (&str, &str),
         verb: &str,
         path: &str,
         body: Value,
     ) -> Relayed {
         let (kind, id) = actor;
-        let asked = relaying(verb, path, body);
+        let relay_request = relay_body(verb, path, body);
         let path = format!("/v1.0/actors/{kind}/{id}/method/relay");
-        relayed(
+        parse_relayed(
             &self
-                .node(entrance)
+                .node(entry_node)
                 .post(&path)
-                .json(&asked)
+                .json(&relay_request)
                 .send()
                 .await
                 .expect(200)
@@ -308,118 +317,129 @@ impl Cluster {
 
     /// Calls actors of a type through the given nodes until each has answered. Returns the longest
     /// wait since `since`.
-    pub async fn all_answer(
+    pub async fn wait_all_respond(
         &self,
-        entrances: &[usize],
+        entry_nodes: &[usize],
         kind: &str,
         ids: &[String],
         since: Instant,
     ) -> Duration {
-        let each = ids.iter().enumerate().map(async |(n, id)| {
-            let to = self.node(entrances[n % entrances.len()]).http();
+        let waits = ids.iter().enumerate().map(async |(n, id)| {
+            let address = self.node(entry_nodes[n % entry_nodes.len()]).http();
             let path = format!("/v1.0/actors/{kind}/{id}/method/who");
-            let mut last = String::new();
+            let mut last_failure = String::new();
             loop {
-                match request(to, "POST", &path).within(ATTEMPT).try_send().await {
-                    Ok(answer) if answer.status == 200 => return since.elapsed(),
-                    Ok(answer) => last = format!("{} {}", answer.status, answer.text()),
-                    Err(error) => last = format!("{last}; {error}"),
+                match request(address, "POST", &path)
+                    .timeout(ATTEMPT_TIMEOUT)
+                    .try_send()
+                    .await
+                {
+                    Ok(response) if response.status == 200 => return since.elapsed(),
+                    Ok(response) => {
+                        last_failure = format!("{} {}", response.status, response.text())
+                    }
+                    Err(error) => last_failure = format!("{last_failure}; {error}"),
                 }
                 assert!(
                     since.elapsed() < TIMEOUT,
-                    "{kind} {id} does not answer through {to}: {last}"
+                    "{kind} {id} does not answer through {address}: {last_failure}"
                 );
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
-        join_all(each).await.into_iter().max().unwrap_or_default()
+        join_all(waits).await.into_iter().max().unwrap_or_default()
     }
 
     /// Every request that the apps received for actors of this type, in order of arrival, with the
     /// index of the app.
-    pub fn seen(&self, kind: &str) -> BTreeMap<String, Vec<(usize, Call)>> {
+    pub fn calls_by_actor(&self, kind: &str) -> BTreeMap<String, Vec<(usize, Call)>> {
         let prefix = format!("/actors/{kind}/");
-        let mut seen: BTreeMap<String, Vec<_>> = BTreeMap::new();
-        for (at, member) in self.members.iter().enumerate() {
+        let mut by_actor: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for (index, member) in self.members.iter().enumerate() {
             for call in member.app.calls_to(&prefix) {
                 let id = call.path[prefix.len()..]
                     .split('/')
                     .next()
                     .unwrap_or_default()
                     .to_owned();
-                seen.entry(id).or_default().push((at, call));
+                by_actor.entry(id).or_default().push((index, call));
             }
         }
-        for calls in seen.values_mut() {
+        for calls in by_actor.values_mut() {
             calls.sort_by_key(|(_, call)| call.begun);
         }
-        seen
+        by_actor
     }
 
     /// Turns of one actor that ran at the same time, in one app or in two.
     pub fn overlaps(&self, kind: &str) -> Vec<String> {
-        let mut found = Vec::new();
-        for (id, calls) in self.seen(kind) {
+        let mut violations = Vec::new();
+        for (id, calls) in self.calls_by_actor(kind) {
             let mut until: Option<(usize, Instant)> = None;
-            for (at, call) in calls {
+            for (index, call) in calls {
                 // A call without an end has lost its caller, so its turn has no effect.
                 let Some(ended) = call.ended else { continue };
                 if self
                     .killed
                     .iter()
-                    .any(|(node, when)| *node == at && call.begun <= *when && ended >= *when)
+                    .any(|(node, when)| *node == index && call.begun <= *when && ended >= *when)
                 {
                     continue;
                 }
                 if let Some((other, until)) = until.filter(|(_, until)| call.begun < *until) {
-                    let by = until - call.begun;
-                    found.push(format!(
-                        "{id}: {} {} of app {at} began {by:?} before app {other} was done",
+                    let overlap = until - call.begun;
+                    violations.push(format!(
+                        "{id}: {} {} of app {index} began {overlap:?} before app {other} was done",
                         call.method, call.path
                     ));
                 }
                 until = until
                     .filter(|(_, until)| *until > ended)
-                    .or(Some((at, ended)));
+                    .or(Some((index, ended)));
             }
         }
-        found
+        violations
     }
 
     /// Turns of an actor in one app while another app still had it, because that app had received
     /// no `DELETE`.
-    pub fn moved(&self, kind: &str) -> Vec<String> {
-        let mut found = Vec::new();
-        for (id, calls) in self.seen(kind) {
-            let mut living: Option<usize> = None;
-            for (at, call) in calls {
-                match (call.method.as_str(), living) {
-                    ("DELETE", _) => living = living.filter(|host| *host != at),
-                    (_, Some(host)) if host != at => found.push(format!(
-                        "{id}: {} at app {at}, lives at app {host}",
+    pub fn duplicate_activations(&self, kind: &str) -> Vec<String> {
+        let mut violations = Vec::new();
+        for (id, calls) in self.calls_by_actor(kind) {
+            let mut active_host: Option<usize> = None;
+            for (index, call) in calls {
+                match (call.method.as_str(), active_host) {
+                    ("DELETE", _) => active_host = active_host.filter(|host| *host != index),
+                    (_, Some(host)) if host != index => violations.push(format!(
+                        "{id}: {} at app {index}, lives at app {host}",
                         call.path
                     )),
-                    (_, _) => living = Some(at),
+                    (_, _) => active_host = Some(index),
                 }
             }
         }
-        found
+        violations
     }
 
-    /// Compares what each actor reads, through every given node, with the answers that its writer
+    /// Compares what each actor reads, through every given node, with the responses that its writer
     /// received.
-    pub async fn check(&self, entrances: &[usize], kind: &str, told: &[Told]) -> Vec<String> {
+    pub async fn check_writes(
+        &self,
+        entry_nodes: &[usize],
+        kind: &str,
+        told: &[WriterLog],
+    ) -> Vec<String> {
         let each = told.iter().enumerate().map(async |(n, told)| {
-            let to = self.node(entrances[n % entrances.len()]).http();
-            told.compare(to, kind).await
+            let address = self.node(entry_nodes[n % entry_nodes.len()]).http();
+            told.compare(address, kind).await
         });
         join_all(each).await.concat()
     }
 }
 
-pub(crate) fn is_settled(answer: &Value, storage: usize, voters: usize) -> bool {
-    let of_meta = if storage < 5 { voters } else { 5 };
-    let at_rest = |row: &Value, voters: usize| {
+pub(crate) fn is_settled(response: &Value, storage: usize, voters: usize) -> bool {
+    let meta_voters = if storage < 5 { voters } else { 5 };
+    let is_group_settled = |row: &Value, voters: usize| {
         let replicas = row["replicas"]
             .as_array()
             .map(Vec::as_slice)
@@ -432,7 +452,7 @@ pub(crate) fn is_settled(answer: &Value, storage: usize, voters: usize) -> bool 
         let first = replicas.first().map(|replica| &replica["id"]);
         row["version"] == row["settled"] && voting == voters && Some(&row["leader"]["id"]) == first
     };
-    let rows = answer["partitions"]
+    let rows = response["partitions"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
@@ -451,58 +471,58 @@ pub(crate) fn is_settled(answer: &Value, storage: usize, voters: usize) -> bool 
         && leaders.len() == storage.min(rows.len())
         && rows
             .iter()
-            .all(|row| at_rest(row, voters) && !row["owner"].is_null())
-        && at_rest(&answer["meta"], of_meta)
-        && answer["silent"].as_array().is_some_and(Vec::is_empty)
+            .all(|row| is_group_settled(row, voters) && !row["owner"].is_null())
+        && is_group_settled(&response["meta"], meta_voters)
+        && response["silent"].as_array().is_some_and(Vec::is_empty)
 }
 
 /// What an app does in a turn.
-async fn act(at: usize, own: SocketAddr, call: Call) -> Reply {
+async fn handle_turn(index: usize, node_address: SocketAddr, call: Call) -> Reply {
     if !call.path.ends_with("/method/relay") {
-        return Reply::ok().body(at.to_string());
+        return Reply::ok().body(index.to_string());
     }
-    let asked = call.json();
-    let text = |name: &str| asked[name].as_str().unwrap_or_default().to_owned();
-    let mut outgoing = request(own, &text("verb"), &text("path"));
-    if !asked["body"].is_null() {
-        outgoing = outgoing.json(&asked["body"]);
+    let relay_request = call.json();
+    let text = |name: &str| relay_request[name].as_str().unwrap_or_default().to_owned();
+    let mut outgoing = request(node_address, &text("verb"), &text("path"));
+    if !relay_request["body"].is_null() {
+        outgoing = outgoing.json(&relay_request["body"]);
     }
     if let Some(chain) = call.header("dapr-reentrancy-id") {
         outgoing = outgoing.header("dapr-reentrancy-id", chain);
     }
     let (status, text) = match outgoing.try_send().await {
-        Ok(answer) => (answer.status, answer.text()),
+        Ok(response) => (response.status, response.text()),
         Err(error) => (0, error.to_string()),
     };
-    Reply::ok().json(&json!({ "at": at, "status": status, "text": text }))
+    Reply::ok().json(&json!({ "at": index, "status": status, "text": text }))
 }
 
 /// The body of a call that makes its app send this request.
-pub fn relaying(verb: &str, path: &str, body: Value) -> Value {
+pub fn relay_body(verb: &str, path: &str, body: Value) -> Value {
     json!({ "verb": verb, "path": path, "body": body })
 }
 
-fn relayed(answer: &Value) -> Relayed {
-    let status = answer["status"]
+fn parse_relayed(response: &Value) -> Relayed {
+    let status = response["status"]
         .as_u64()
         .and_then(|status| u16::try_from(status).ok());
-    let text = answer["text"].as_str().unwrap_or_default().to_owned();
+    let text = response["text"].as_str().unwrap_or_default().to_owned();
     Relayed {
-        status: status.unwrap_or_else(|| panic!("no answer of a relay: {answer}")),
+        status: status.unwrap_or_else(|| panic!("no answer of a relay: {response}")),
         text,
     }
 }
 
-/// The answers that a writer received. Transaction n gives the keys `a`, `b` and `k<n>` of its
+/// The responses that a writer received. Transaction n gives the keys `a`, `b` and `k<n>` of its
 /// actor the value n.
 #[derive(Debug, Clone, Default)]
-pub struct Told {
+pub struct WriterLog {
     pub actor: String,
     pub attempted: u64,
     pub acknowledged: BTreeSet<u64>,
 }
 
-impl Told {
+impl WriterLog {
     pub fn fresh(writers: usize) -> Vec<Self> {
         (0..writers)
             .map(|n| Self {
@@ -512,7 +532,7 @@ impl Told {
             .collect()
     }
 
-    async fn compare(&self, to: SocketAddr, kind: &str) -> Vec<String> {
+    async fn compare(&self, address: SocketAddr, kind: &str) -> Vec<String> {
         let Self {
             actor,
             attempted,
@@ -521,27 +541,31 @@ impl Told {
         let session = Session::default();
         let read = async |key: &str| {
             let path = format!("/v1.0/actors/{kind}/{actor}/state/{key}");
-            let answer = session.send(request(to, "GET", &path)).await;
-            let answer = answer.unwrap_or_else(|error| panic!("{path} through {to}: {error}"));
-            match answer.status {
+            let response = session.send(request(address, "GET", &path)).await;
+            let response =
+                response.unwrap_or_else(|error| panic!("{path} through {address}: {error}"));
+            match response.status {
                 200 => Some(
-                    answer
+                    response
                         .json()
                         .as_u64()
-                        .unwrap_or_else(|| panic!("{path}: {}", answer.text())),
+                        .unwrap_or_else(|| panic!("{path}: {}", response.text())),
                 ),
                 204 => None,
-                other => panic!("{path} through {to}: status {other}: {}", answer.text()),
+                other => panic!(
+                    "{path} through {address}: status {other}: {}",
+                    response.text()
+                ),
             }
         };
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         let (a, b) = (read("a").await, read("b").await);
         if a != b {
-            wrong.push(format!("{actor}: a and b are {a:?} and {b:?}"));
+            violations.push(format!("{actor}: a and b are {a:?} and {b:?}"));
         }
         let newest = a.unwrap_or(0);
         if newest > *attempted || acknowledged.last().is_some_and(|last| newest < *last) {
-            wrong.push(format!(
+            violations.push(format!(
                 "{actor}: {newest} is there, {attempted} attempted, {:?} acknowledged",
                 acknowledged.last()
             ));
@@ -549,30 +573,30 @@ impl Told {
         for n in acknowledged {
             let value = read(&format!("k{n}")).await;
             if value != Some(*n) {
-                wrong.push(format!("{actor}: k{n} was acknowledged and is {value:?}"));
+                violations.push(format!("{actor}: k{n} was acknowledged and is {value:?}"));
             }
         }
-        wrong
+        violations
     }
 }
 
 /// Tasks that write to actors, each through one of the given nodes.
 pub struct Writers {
     stop: Arc<AtomicBool>,
-    writers: Vec<JoinHandle<Told>>,
+    writers: Vec<JoinHandle<WriterLog>>,
 }
 
 impl Writers {
     pub fn start(
         cluster: &Cluster,
-        entrances: &[usize],
+        entry_nodes: &[usize],
         kind: &'static str,
-        told: Vec<Told>,
+        logs: Vec<WriterLog>,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let writers = told.into_iter().enumerate().map(|(n, told)| {
-            let to = cluster.node(entrances[n % entrances.len()]).http();
-            tokio::spawn(write(to, kind, told, stop.clone()))
+        let writers = logs.into_iter().enumerate().map(|(n, logs)| {
+            let address = cluster.node(entry_nodes[n % entry_nodes.len()]).http();
+            tokio::spawn(write(address, kind, logs, stop.clone()))
         });
         Self {
             writers: writers.collect(),
@@ -581,44 +605,51 @@ impl Writers {
     }
 
     /// Lets each writer finish its last call.
-    pub async fn stop(self) -> Vec<Told> {
+    pub async fn stop(self) -> Vec<WriterLog> {
         self.stop.store(true, Ordering::SeqCst);
         let ended = join_all(self.writers).await;
         ended
             .into_iter()
-            .map(|told| told.expect("a writer does not panic"))
+            .map(|result| result.expect("a writer does not panic"))
             .collect()
     }
 }
 
-async fn write(to: SocketAddr, kind: &str, mut told: Told, stop: Arc<AtomicBool>) -> Told {
-    let actor = told.actor.clone();
+async fn write(
+    address: SocketAddr,
+    kind: &str,
+    mut log: WriterLog,
+    stop: Arc<AtomicBool>,
+) -> WriterLog {
+    let actor = log.actor.clone();
     let session = Session::default();
     while !stop.load(Ordering::SeqCst) {
-        let n = told.attempted + 1;
-        told.attempted = n;
+        let n = log.attempted + 1;
+        log.attempted = n;
         let upsert =
             |key: &str| json!({"operation": "upsert", "request": {"key": key, "value": n}});
         let operations = json!([upsert("a"), upsert(&format!("k{n}")), upsert("b")]);
-        let asked = relaying(
+        let relay_request = relay_body(
             "PUT",
             &format!("/v1.0/actors/{kind}/{actor}/state"),
             operations,
         );
         let path = format!("/v1.0/actors/{kind}/{actor}/method/relay");
         // Any other answer acknowledges nothing: the write may be stored or not.
-        if let Ok(answer) = session.send(request(to, "POST", &path).json(&asked)).await
-            && answer.status == 200
-            && relayed(&answer.json()).status == 204
+        if let Ok(response) = session
+            .send(request(address, "POST", &path).json(&relay_request))
+            .await
+            && response.status == 200
+            && parse_relayed(&response.json()).status == 204
         {
-            told.acknowledged.insert(n);
+            log.acknowledged.insert(n);
         }
     }
-    told
+    log
 }
 
-pub fn acknowledged(told: &[Told]) -> usize {
-    told.iter().map(|told| told.acknowledged.len()).sum()
+pub fn acknowledged(logs: &[WriterLog]) -> usize {
+    logs.iter().map(|logs| logs.acknowledged.len()).sum()
 }
 
 /// This many ids.
@@ -629,16 +660,20 @@ pub fn ids(prefix: &str, count: usize) -> Vec<String> {
 /// Waits until an actor's writer is past transaction `before`.
 pub async fn until_written(
     cluster: &Cluster,
-    entrance: usize,
+    entry_node: usize,
     kind: &str,
     actor: &str,
     before: u64,
 ) {
-    let what = format!("{actor} is written to");
-    eventually(TIMEOUT, &what, async || {
-        let answer = cluster.node(entrance).get_state(kind, actor, "a").await;
-        (answer.status == 200 && answer.json().as_u64().is_some_and(|newest| newest > before))
-            .then_some(())
+    let description = format!("{actor} is written to");
+    eventually(TIMEOUT, &description, async || {
+        let response = cluster.node(entry_node).get_state(kind, actor, "a").await;
+        (response.status == 200
+            && response
+                .json()
+                .as_u64()
+                .is_some_and(|newest| newest > before))
+        .then_some(())
     })
     .await;
 }

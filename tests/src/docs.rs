@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use crate::http::{Outgoing, request};
+use crate::http::{TestRequest, request};
 
 /// One page.
 #[derive(Debug, Clone)]
@@ -14,19 +14,19 @@ pub struct Page {
 
 /// A request that a page names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct DocumentedRequest {
     pub method: String,
     pub path: String,
     pub body: String,
 }
 
-/// The folder of this repository. Cargo says at run time where it is; a program may have been built
+/// The directory of this repository. Cargo says at run time where it is; a program may have been built
 /// when it was elsewhere.
 pub fn root() -> &'static Path {
     static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
-        let here = std::env::var_os("CARGO_MANIFEST_DIR")
+        let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR")
             .unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-        Path::new(&here)
+        Path::new(&manifest_dir)
             .parent()
             .expect("the workspace holds this crate")
             .to_owned()
@@ -40,12 +40,12 @@ pub fn readme() -> Page {
 
 /// The pages of the reference, which are the topics of `callboard help`.
 pub fn topics() -> Vec<Page> {
-    let folder = root().join("deploy/docs");
-    let mut paths: Vec<_> = std::fs::read_dir(folder)
+    let directory = root().join("deploy/docs");
+    let mut paths: Vec<_> = std::fs::read_dir(directory)
         .expect("read deploy/docs")
         .map(|entry| entry.expect("an entry").path())
         .collect();
-    paths.retain(|path| path.extension().is_some_and(|ending| ending == "md"));
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.sort();
     paths.into_iter().map(Page::read).collect()
 }
@@ -96,7 +96,7 @@ impl Page {
         let blocks = self.blocks("sh").join("\n").replace("\\\n", " ");
         blocks
             .lines()
-            .map(words)
+            .map(split_shell_words)
             .filter(|words| !words.is_empty())
             .collect()
     }
@@ -119,24 +119,25 @@ impl Page {
             .filter(|line| line.starts_with('#'))
             .map(|line| line.trim_start_matches('#').trim());
         let anchor = |heading: &str| -> String {
-            let kept = heading
+            let chars = heading
                 .chars()
                 .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-            kept.map(|c| {
-                if c == ' ' {
-                    '-'
-                } else {
-                    c.to_ascii_lowercase()
-                }
-            })
-            .collect()
+            chars
+                .map(|c| {
+                    if c == ' ' {
+                        '-'
+                    } else {
+                        c.to_ascii_lowercase()
+                    }
+                })
+                .collect()
         };
         headings.map(anchor).collect()
     }
 }
 
 /// The words of a shell line, up to a comment, a pipe or a redirection.
-pub fn words(line: &str) -> Vec<String> {
+pub fn split_shell_words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     for c in line.chars() {
         match quote {
@@ -155,11 +156,11 @@ pub fn words(line: &str) -> Vec<String> {
     words
 }
 
-impl Named {
+impl DocumentedRequest {
     /// The request of a command line with `curl`.
-    pub fn of_curl(words: &[String]) -> Option<Self> {
+    pub fn from_curl(words: &[String]) -> Option<Self> {
         let (program, arguments) = words.split_first()?;
-        let mut named = Self {
+        let mut parsed = Self {
             method: "GET".to_owned(),
             path: String::new(),
             body: String::new(),
@@ -167,21 +168,21 @@ impl Named {
         let mut arguments = arguments.iter().filter(|_| program == "curl");
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
-                "-X" => named.method.clone_from(arguments.next()?),
-                "-d" => named.body.clone_from(arguments.next()?),
+                "-X" => parsed.method.clone_from(arguments.next()?),
+                "-d" => parsed.body.clone_from(arguments.next()?),
                 url => {
                     // The HTTP port of a node, or that of the registry: both answer the same.
                     let path = url
                         .strip_prefix("localhost:3500")
                         .or_else(|| url.strip_prefix("localhost:30100"));
-                    path?.clone_into(&mut named.path);
+                    path?.clone_into(&mut parsed.path);
                 }
             }
         }
-        (!named.path.is_empty()).then_some(named)
+        (!parsed.path.is_empty()).then_some(parsed)
     }
 
-    pub fn to(&self, node: std::net::SocketAddr) -> Outgoing {
+    pub fn to_request(&self, node: std::net::SocketAddr) -> TestRequest {
         request(node, &self.method, &self.path).body(self.body.clone())
     }
 }

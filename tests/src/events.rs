@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::app::{App, Reply};
 use crate::cluster::Cluster;
-use crate::http::{Outgoing, Session, request};
+use crate::http::{Session, TestRequest, request};
 use crate::node::{Setup, document};
 use crate::wait::{TIMEOUT, eventually};
 
@@ -26,7 +26,7 @@ pub const TOPIC: &str = "orders";
 /// The keys of one publisher.
 const KEYS: u64 = 32;
 /// Longer than the longest pause between two attempts, which is a minute.
-const STALLED_AFTER: Duration = Duration::from_secs(90);
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Adds a Subscription file for a topic of the component `pubsub`. Its route is `/TOPIC`.
 pub fn subscribed(setup: Setup, topic: &str, metadata: Value) -> Setup {
@@ -39,24 +39,28 @@ pub fn subscribed(setup: Setup, topic: &str, metadata: Value) -> Setup {
 
 /// One request that publishes these events, each with its key and its data.
 pub fn keyed_bulk(
-    to: SocketAddr,
+    address: SocketAddr,
     topic: &str,
     events: impl IntoIterator<Item = (String, Value)>,
-) -> Outgoing {
-    let entries = events.into_iter().enumerate().map(|(at, (key, data))| {
-        let (id, metadata) = (at.to_string(), json!({"partitionKey": key}));
+) -> TestRequest {
+    let entries = events.into_iter().enumerate().map(|(index, (key, data))| {
+        let (id, metadata) = (index.to_string(), json!({"partitionKey": key}));
         json!({"entryId": id, "event": data, "contentType": "application/json", "metadata": metadata})
     });
-    request(to, "POST", &format!("/v1.0/publish/bulk/pubsub/{topic}"))
-        .json(&entries.collect::<Vec<_>>())
+    request(
+        address,
+        "POST",
+        &format!("/v1.0/publish/bulk/pubsub/{topic}"),
+    )
+    .json(&entries.collect::<Vec<_>>())
 }
 
 /// Waits until `count` has reached `target`. It may take any time, as long as it rises.
-pub async fn until_counted(what: &str, target: u64, mut count: impl AsyncFnMut() -> u64) {
+pub async fn until_counted(description: &str, target: u64, mut count: impl AsyncFnMut() -> u64) {
     let mut last = count().await;
     while last < target {
-        let what = format!("more than {last} of {target} {what}");
-        last = eventually(STALLED_AFTER, &what, async || {
+        let description = format!("more than {last} of {target} {description}");
+        last = eventually(STALL_TIMEOUT, &description, async || {
             Some(count().await).filter(|now| *now > last)
         })
         .await;
@@ -105,14 +109,14 @@ impl EventCounts {
 impl EventLedger {
     /// Starts three storage nodes with the apps [`APPS`]. Both groups run when this returns.
     pub async fn with_cluster() -> (Arc<Self>, Cluster) {
-        let prepare = |at: usize, setup: Setup| {
+        let prepare = |index: usize, setup: Setup| {
             let setup = setup
-                .named(APPS[at])
+                .with_app_id(APPS[index])
                 .arg("--role=storage")
-                .arg(format!("--node-name=app-{at}"));
+                .arg(format!("--node-name=app-{index}"));
             subscribed(setup, TOPIC, json!({}))
         };
-        let cluster = Cluster::prepared(
+        let cluster = Cluster::with_setup(
             &[json!({}), json!({}), json!({})],
             Ipv4Addr::LOCALHOST.into(),
             prepare,
@@ -121,7 +125,7 @@ impl EventLedger {
         let ledger = Arc::new(Self::default());
         APPS.into_iter()
             .enumerate()
-            .for_each(|(at, group)| ledger.listen(cluster.app(at), group));
+            .for_each(|(index, group)| ledger.listen(cluster.app(index), group));
         Self::until_subscribed(&cluster).await;
         (ledger, cluster)
     }
@@ -150,7 +154,7 @@ impl EventLedger {
                 .await
                 .expect_empty();
             (0..cluster.len())
-                .all(|at| cluster.app(at).count(&format!("/{TOPIC}")) > 0)
+                .all(|index| cluster.app(index).count(&format!("/{TOPIC}")) > 0)
                 .then_some(())
         })
         .await;
@@ -179,13 +183,13 @@ impl EventLedger {
                     json!({"publisher": publisher, "number": number}),
                 )
             };
-            eventually(STALLED_AFTER, "a node accepts events", async || {
-                let to = **nodes.peek().expect("a node");
-                let answer = self
+            eventually(STALL_TIMEOUT, "a node accepts events", async || {
+                let address = **nodes.peek().expect("a node");
+                let response = self
                     .session
-                    .send(keyed_bulk(to, TOPIC, (first..end).map(event)))
+                    .send(keyed_bulk(address, TOPIC, (first..end).map(event)))
                     .await;
-                let is_accepted = answer.is_ok_and(|answer| answer.status == 204);
+                let is_accepted = response.is_ok_and(|response| response.status == 204);
                 if !is_accepted {
                     nodes.next();
                 }
@@ -214,7 +218,7 @@ impl EventLedger {
         counts
             .handled
             .iter()
-            .filter(|((of, ..), _)| *of == group)
+            .filter(|((name, ..), _)| *name == group)
             .map(|(_, count)| count)
             .sum()
     }

@@ -36,7 +36,7 @@ use crate::wait::eventually;
 pub type Client = DaprClient<Channel>;
 
 /// Length of the prefix of each message.
-const HEAD: usize = 5;
+const PREFIX_LEN: usize = 5;
 
 /// A client of the node's gRPC API.
 pub async fn client(node: &Node) -> Client {
@@ -54,8 +54,8 @@ pub fn call(kind: &str, id: &str, method: &str) -> InvokeActorRequest {
     }
 }
 
-/// A value of an answer's metadata.
-pub fn said<'a>(metadata: &'a MetadataMap, name: &str) -> Option<&'a str> {
+/// A value of a response's metadata.
+pub fn metadata_value<'a>(metadata: &'a MetadataMap, name: &str) -> Option<&'a str> {
     metadata.get(name).and_then(|value| value.to_str().ok())
 }
 
@@ -88,13 +88,13 @@ pub fn frame(message: &impl Message) -> Bytes {
 /// The message of a frame.
 #[track_caller]
 pub fn message<M: Message + Default>(mut frame: Bytes) -> M {
-    assert!(frame.len() >= HEAD, "no message: {frame:?}");
-    frame.advance(HEAD);
+    assert!(frame.len() >= PREFIX_LEN, "no message: {frame:?}");
+    frame.advance(PREFIX_LEN);
     M::decode(frame).expect("a message")
 }
 
-/// An app's answer.
-pub fn answer(message: &impl Message) -> Reply {
+/// An app's response.
+pub fn ok_reply(message: &impl Message) -> Reply {
     Reply::ok()
         .header("content-type", "application/grpc")
         .body(frame(message))
@@ -109,18 +109,18 @@ pub fn refusal(code: Code, message: &str) -> Reply {
         .header("grpc-message", message)
 }
 
-/// A service of an app's own, which [`echoing`] offers.
+/// A service of an app's own, which [`start_echo_app`] offers.
 pub const ECHO: &str = "/my.own.Service/Echo";
 
 /// An app that returns each message unchanged, and ends with its own status and trailer.
-pub async fn echoing() -> App {
+pub async fn start_echo_app() -> App {
     let app = App::plain().await;
-    echoes(&app);
+    install_echo(&app);
     app
 }
 
 /// Has an app answer each message of a stream with the same one.
-pub fn echoes(app: &App) {
+pub fn install_echo(app: &App) {
     app.on_stream(ECHO, |request| async move {
         let (reply, chunks) = Reply::ok()
             .header("content-type", "application/grpc")
@@ -143,7 +143,7 @@ pub fn echoes(app: &App) {
 }
 
 /// What comes next on a stream: data, or the trailers.
-pub async fn next(body: &mut Incoming) -> Result<Bytes, HeaderMap> {
+pub async fn next_frame(body: &mut Incoming) -> Result<Bytes, HeaderMap> {
     let frame = body
         .frame()
         .await
@@ -156,18 +156,18 @@ pub async fn next(body: &mut Incoming) -> Result<Bytes, HeaderMap> {
 
 type Handler = Box<dyn Fn(&ResponseType) -> Option<RequestType> + Send>;
 
-/// An app that hosts actors over a stream. Its answers are successful unless a handler gives
+/// An app that hosts actors over a stream. Its responses are successful unless a handler gives
 /// others. Its stream ends when it is dropped. It is not an [`App`], because it is a client of the
 /// node: it opens the stream, and tests check the messages themselves.
 pub struct StreamHost {
-    asked: Arc<Mutex<Vec<ResponseType>>>,
-    answers: mpsc::Sender<FromApp>,
-    serving: JoinHandle<Option<Status>>,
+    requests: Arc<Mutex<Vec<ResponseType>>>,
+    responses: mpsc::Sender<FromApp>,
+    task: JoinHandle<Option<Status>>,
 }
 
 impl StreamHost {
     /// Hosts these types with default settings.
-    pub async fn of(node: &Node, types: &[&str]) -> Self {
+    pub async fn hosting(node: &Node, types: &[&str]) -> Self {
         let entities = types.iter().map(|name| (*name).to_owned()).collect();
         Self::start(
             node,
@@ -181,17 +181,20 @@ impl StreamHost {
         .expect("the stream is taken")
     }
 
-    /// `handler` may answer a request; the id in its answer is ignored.
+    /// `handler` may answer a request; the id in its response is ignored.
     pub async fn start(
         node: &Node,
         initial: Initial,
         handler: impl Fn(&ResponseType) -> Option<RequestType> + Send + 'static,
     ) -> Result<Self, Status> {
-        let (answers, outgoing) = mpsc::channel(64);
+        let (responses, outgoing) = mpsc::channel(64);
         let first = FromApp {
             request_type: Some(RequestType::InitialRequest(initial)),
         };
-        answers.send(first).await.expect("the stream is not begun");
+        responses
+            .send(first)
+            .await
+            .expect("the stream is not begun");
         let mut client = client(node).await;
         let mut stream = client
             .subscribe_actor_events_alpha1(ReceiverStream::new(outgoing))
@@ -205,55 +208,58 @@ impl StreamHost {
             matches!(welcome, Some(ResponseType::InitialResponse(_))),
             "{welcome:?}"
         );
-        let asked = Arc::<Mutex<Vec<ResponseType>>>::default();
+        let requests = Arc::<Mutex<Vec<ResponseType>>>::default();
         let (record, replies, handler): (_, _, Handler) =
-            (asked.clone(), answers.clone(), Box::new(handler));
-        let serving = tokio::spawn(async move {
+            (requests.clone(), responses.clone(), Box::new(handler));
+        let task = tokio::spawn(async move {
             loop {
                 let request = match stream.message().await {
                     Ok(Some(message)) => message.response_type.expect("a request"),
                     Ok(None) => return None,
                     Err(status) => return Some(status),
                 };
-                let answer = handler(&request).unwrap_or_else(|| well(&request));
-                let answer = FromApp {
-                    request_type: Some(under(id(&request), answer)),
+                let response = handler(&request).unwrap_or_else(|| success_response(&request));
+                let response = FromApp {
+                    request_type: Some(with_request_id(request_id(&request), response)),
                 };
                 record.lock().push(request);
                 // The stream may have ended meanwhile.
-                let _ = replies.send(answer).await;
+                let _ = replies.send(response).await;
             }
         });
         Ok(Self {
-            asked,
-            answers,
-            serving,
+            requests,
+            responses,
+            task,
         })
     }
 
     /// What it has been asked so far.
-    pub fn asked(&self) -> Vec<ResponseType> {
-        self.asked.lock().clone()
+    pub fn requests(&self) -> Vec<ResponseType> {
+        self.requests.lock().clone()
     }
 
-    /// Waits for a request for which `wanted` returns a value.
+    /// Waits for a request for which `extract` returns a value.
     pub async fn wait_for<T>(
         &self,
-        within: Duration,
-        what: &str,
-        wanted: impl Fn(&ResponseType) -> Option<T>,
+        timeout: Duration,
+        description: &str,
+        extract: impl Fn(&ResponseType) -> Option<T>,
     ) -> T {
-        eventually(within, what, async || self.asked().iter().find_map(&wanted)).await
+        eventually(timeout, description, async || {
+            self.requests().iter().find_map(&extract)
+        })
+        .await
     }
 
     /// How the stream has ended, once it has.
-    pub async fn ended(mut self) -> Option<Status> {
-        (&mut self.serving).await.expect("the host does not panic")
+    pub async fn wait_ended(mut self) -> Option<Status> {
+        (&mut self.task).await.expect("the host does not panic")
     }
 
     /// Sends a message that the node has not asked for.
-    pub async fn say(&self, message: RequestType) {
-        self.answers
+    pub async fn send(&self, message: RequestType) {
+        self.responses
             .send(FromApp {
                 request_type: Some(message),
             })
@@ -264,21 +270,21 @@ impl StreamHost {
 
 impl Drop for StreamHost {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.task.abort();
     }
 }
 
-fn id(request: &ResponseType) -> String {
+fn request_id(request: &ResponseType) -> String {
     match request {
         ResponseType::InitialResponse(_) => String::new(),
-        ResponseType::InvokeRequest(asked) => asked.id.clone(),
-        ResponseType::ReminderRequest(asked) => asked.id.clone(),
-        ResponseType::TimerRequest(asked) => asked.id.clone(),
-        ResponseType::DeactivateRequest(asked) => asked.id.clone(),
+        ResponseType::InvokeRequest(request) => request.id.clone(),
+        ResponseType::ReminderRequest(request) => request.id.clone(),
+        ResponseType::TimerRequest(request) => request.id.clone(),
+        ResponseType::DeactivateRequest(request) => request.id.clone(),
     }
 }
 
-fn well(request: &ResponseType) -> RequestType {
+fn success_response(request: &ResponseType) -> RequestType {
     match request {
         ResponseType::InitialResponse(_) | ResponseType::InvokeRequest(_) => {
             RequestType::InvokeResponse(Invoked::default())
@@ -291,15 +297,15 @@ fn well(request: &ResponseType) -> RequestType {
     }
 }
 
-fn under(id: String, mut answer: RequestType) -> RequestType {
-    match &mut answer {
+fn with_request_id(id: String, mut response: RequestType) -> RequestType {
+    match &mut response {
         RequestType::InitialRequest(_) => {}
-        RequestType::InvokeResponse(answer) => answer.id = id,
-        RequestType::ReminderResponse(answer) | RequestType::TimerResponse(answer) => {
-            answer.id = id
+        RequestType::InvokeResponse(response) => response.id = id,
+        RequestType::ReminderResponse(response) | RequestType::TimerResponse(response) => {
+            response.id = id
         }
-        RequestType::DeactivateResponse(answer) => answer.id = id,
-        RequestType::RequestFailed(answer) => answer.id = id,
+        RequestType::DeactivateResponse(response) => response.id = id,
+        RequestType::RequestFailed(response) => response.id = id,
     }
-    answer
+    response
 }

@@ -21,38 +21,38 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 /// Longer than any answer of the product takes: its longest wait is that of the router, 15 s.
-const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type OutBody = BoxBody<Bytes, Error>;
 
 /// A request in the making.
 #[must_use]
-pub struct Outgoing {
-    to: SocketAddr,
+pub struct TestRequest {
+    address: SocketAddr,
     method: Method,
     path: String,
     headers: Vec<(String, String)>,
     body: OutBody,
     h2: bool,
-    within: Duration,
+    timeout: Duration,
 }
 
-pub fn request(to: SocketAddr, method: &str, path: &str) -> Outgoing {
-    Outgoing {
-        to,
+pub fn request(address: SocketAddr, method: &str, path: &str) -> TestRequest {
+    TestRequest {
+        address,
         method: method.parse().expect("a method"),
         path: path.to_owned(),
         headers: Vec::new(),
-        body: whole(Bytes::new()),
+        body: full_body(Bytes::new()),
         h2: false,
-        within: ANSWER_WITHIN,
+        timeout: RESPONSE_TIMEOUT,
     }
 }
 
 /// A text as one segment of a path, or one value of a query.
 pub fn encode(text: &str) -> String {
-    let encoded = |byte: u8| {
+    let encode_byte = |byte: u8| {
         let is_plain = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
         if is_plain {
             char::from(byte).to_string()
@@ -60,21 +60,21 @@ pub fn encode(text: &str) -> String {
             format!("%{byte:02X}")
         }
     };
-    text.bytes().map(encoded).collect()
+    text.bytes().map(encode_byte).collect()
 }
 
-fn whole(bytes: Bytes) -> OutBody {
+fn full_body(bytes: Bytes) -> OutBody {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
-impl Outgoing {
+impl TestRequest {
     pub fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
     pub fn body(mut self, body: impl Into<Bytes>) -> Self {
-        self.body = whole(body.into());
+        self.body = full_body(body.into());
         self
     }
 
@@ -96,57 +96,60 @@ impl Outgoing {
         self
     }
 
-    /// Waits this long for the answer, instead of the usual time.
-    pub fn within(mut self, bound: Duration) -> Self {
-        self.within = bound;
+    /// Waits this long for the response, instead of the usual time.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
-    /// Returns the whole answer. Without one, the test fails.
-    pub async fn send(self) -> Answer {
-        let what = format!("{} {}", self.method, self.path);
+    /// Returns the whole response. Without one, the test fails.
+    pub async fn send(self) -> TestResponse {
+        let request_line = format!("{} {}", self.method, self.path);
         self.try_send()
             .await
-            .unwrap_or_else(|error| panic!("{what}: {error}"))
+            .unwrap_or_else(|error| panic!("{request_line}: {error}"))
     }
 
-    /// The whole answer, or why there is none.
-    pub async fn try_send(self) -> Result<Answer, Error> {
+    /// The whole response, or why there is none.
+    pub async fn try_send(self) -> Result<TestResponse, Error> {
         let client = client(self.h2, 0);
-        self.over(&client).await
+        self.send_with(&client).await
     }
 
-    /// Returns the answer when its head has arrived. The body is still to be read.
+    /// Returns the response when its head has arrived. The body is still to be read.
     pub async fn open(self) -> Result<Response<Incoming>, Error> {
         let client = client(self.h2, 0);
-        Ok(client.request(self.request()?).await?)
+        Ok(client.request(self.build()?).await?)
     }
 
-    async fn over(self, client: &Client<HttpConnector, OutBody>) -> Result<Answer, Error> {
-        let within = self.within;
-        let answer = async {
+    async fn send_with(
+        self,
+        client: &Client<HttpConnector, OutBody>,
+    ) -> Result<TestResponse, Error> {
+        let timeout = self.timeout;
+        let response = async {
             let (head, body) = client
-                .request(self.request()?)
+                .request(self.build()?)
                 .await
                 .map_err(with_cause)?
                 .into_parts();
             let body = body.collect().await?.to_bytes();
-            Ok(Answer {
+            Ok(TestResponse {
                 status: head.status.as_u16(),
                 version: head.version,
                 headers: head.headers,
                 body,
             })
         };
-        tokio::time::timeout(within, answer)
+        tokio::time::timeout(timeout, response)
             .await
-            .map_err(|_| format!("no whole answer within {within:?}"))?
+            .map_err(|_| format!("no whole answer within {timeout:?}"))?
     }
 
-    fn request(self) -> Result<Request<OutBody>, Error> {
+    fn build(self) -> Result<Request<OutBody>, Error> {
         let mut request = Request::builder()
             .method(self.method)
-            .uri(format!("http://{}{}", self.to, self.path));
+            .uri(format!("http://{}{}", self.address, self.path));
         for (name, value) in self.headers {
             request = request.header(name, value);
         }
@@ -161,13 +164,13 @@ fn with_cause(error: hyper_util::client::legacy::Error) -> Error {
     error.context(text).into()
 }
 
-/// A client that keeps up to `idle` idle connections to each server.
-fn client(h2: bool, idle: usize) -> Client<HttpConnector, OutBody> {
+/// A client that keeps up to `max_idle` idle connections to each server.
+fn client(h2: bool, max_idle: usize) -> Client<HttpConnector, OutBody> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     Client::builder(TokioExecutor::new())
         .http2_only(h2)
-        .pool_max_idle_per_host(idle)
+        .pool_max_idle_per_host(max_idle)
         .build(connector)
 }
 
@@ -182,9 +185,9 @@ impl Default for Session {
 }
 
 impl Session {
-    /// The whole answer, or why there is none.
-    pub async fn send(&self, request: Outgoing) -> Result<Answer, Error> {
-        request.over(&self.0).await
+    /// The whole response, or why there is none.
+    pub async fn send(&self, request: TestRequest) -> Result<TestResponse, Error> {
+        request.send_with(&self.0).await
     }
 }
 
@@ -198,16 +201,16 @@ pub fn frames(
     .map_ok(Frame::data)
 }
 
-/// A whole answer.
+/// A whole response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub version: Version,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -242,40 +245,44 @@ impl Answer {
     /// Expects 204 and an empty body.
     #[track_caller]
     pub fn expect_empty(self) -> Self {
-        let answer = self.expect(204);
-        assert!(answer.body.is_empty(), "204 with a body: {}", answer.text());
-        answer
+        let response = self.expect(204);
+        assert!(
+            response.body.is_empty(),
+            "204 with a body: {}",
+            response.text()
+        );
+        response
     }
 
     /// Expects a JSON error with a message that contains `part`.
     #[track_caller]
     pub fn expect_error(self, status: u16, code: &str, part: &str) -> Self {
-        let answer = self.expect(status);
-        let kind = answer.header("content-type").unwrap_or_default();
+        let response = self.expect(status);
+        let content_type = response.header("content-type").unwrap_or_default();
         assert!(
-            kind.starts_with("application/json"),
-            "content-type {kind:?}"
+            content_type.starts_with("application/json"),
+            "content-type {content_type:?}"
         );
-        let error = answer.json();
+        let error = response.json();
         assert!(
             error["errorCode"] == code,
             "errorCode {} instead of {code}: {}",
             error["errorCode"],
-            answer.text()
+            response.text()
         );
         let message = error["message"].as_str().unwrap_or_default();
         assert!(
             message.contains(part),
             "message {message:?} does not contain {part:?}"
         );
-        answer
+        response
     }
 }
 
 /// Sends the same chunk several times as a streamed body.
 pub async fn send_chunks(sender: mpsc::Sender<Bytes>, chunk: Bytes, times: usize) {
     for _ in 0..times {
-        // The reader may stop early. The test notices that by the answer.
+        // The reader may stop early. The test notices that by the response.
         if sender.send(chunk.clone()).await.is_err() {
             return;
         }
@@ -283,7 +290,7 @@ pub async fn send_chunks(sender: mpsc::Sender<Bytes>, chunk: Bytes, times: usize
 }
 
 /// The length of a body that is read to its end.
-pub async fn length_of(mut body: Incoming) -> usize {
+pub async fn read_body_length(mut body: Incoming) -> usize {
     let mut length = 0;
     while let Some(frame) = body.frame().await {
         length += frame

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{SETTLING, is_settled};
+use crate::cluster::{SETTLE_TIMEOUT, is_settled};
 use crate::docs::root;
-use crate::http::{Outgoing, request};
+use crate::http::{TestRequest, request};
 use crate::node::{Node, Setup};
 use crate::ports;
 use crate::slots::Slot;
@@ -18,7 +18,7 @@ use crate::wait::{TIMEOUT, eventually};
 pub struct IngressNode {
     pub node: Node,
     port: u16,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// The bundles of this repository.
@@ -27,25 +27,25 @@ pub fn bundles() -> PathBuf {
 }
 
 impl IngressNode {
-    /// `environment`: the environment file. `change`: further settings of the node.
-    pub async fn start(environment: &Value, change: impl FnOnce(Setup) -> Setup) -> Self {
-        let (port, folder) = (ports::free(), TempDir::new().expect("make a folder"));
-        let file = folder.path().join("environment.yaml");
+    /// `environment`: the environment file. `configure`: further settings of the node.
+    pub async fn start(environment: &Value, configure: impl FnOnce(Setup) -> Setup) -> Self {
+        let (port, directory) = (ports::free(), TempDir::new().expect("make a folder"));
+        let file = directory.path().join("environment.yaml");
         // JSON is YAML, too.
         std::fs::write(&file, environment.to_string()).expect("write the environment");
         let setup = Setup::new("edge")
             .arg(format!("--ingress-port={port}"))
             .arg(format!("--ingress-environment={}", file.display()));
         Self {
-            node: change(setup).ready().await,
+            node: configure(setup).ready().await,
             port,
-            folder,
+            directory,
         }
     }
 
     /// Replaces the environment file while the node runs.
     pub fn set_environment(&self, environment: &Value) {
-        let file = self.folder.path().join("environment.yaml");
+        let file = self.directory.path().join("environment.yaml");
         std::fs::write(file, environment.to_string()).expect("write the environment");
     }
 
@@ -53,11 +53,11 @@ impl IngressNode {
         (Ipv4Addr::LOCALHOST, self.port).into()
     }
 
-    pub fn get(&self, path: &str) -> Outgoing {
+    pub fn get(&self, path: &str) -> TestRequest {
         request(self.address(), "GET", path)
     }
 
-    pub fn post(&self, path: &str) -> Outgoing {
+    pub fn post(&self, path: &str) -> TestRequest {
         request(self.address(), "POST", path)
     }
 }
@@ -81,19 +81,19 @@ pub struct IngressCluster {
 
 impl IngressCluster {
     /// `hosts`: calls of these hosts go to this server.
-    pub async fn of(count: usize, names: &[&str], server: SocketAddr) -> Self {
+    pub async fn start(count: usize, host_names: &[&str], server: SocketAddr) -> Self {
         let mut cluster = Self {
             nodes: Vec::new(),
             ports: Vec::new(),
             _slot: Slot::for_cluster().await,
         };
-        for at in 0..count {
+        for index in 0..count {
             let port = ports::free();
             let join = cluster
                 .nodes
                 .first()
                 .map(|first| format!("--join={}", first.peer()));
-            let setup = Setup::new(&format!("edge-{at}"))
+            let setup = Setup::new(&format!("edge-{index}"))
                 .arg(format!("--ingress-port={port}"))
                 .arg("--role=storage");
             cluster
@@ -101,7 +101,7 @@ impl IngressCluster {
                 .push(join.into_iter().fold(setup, Setup::arg).ready().await);
             cluster.ports.push(port);
         }
-        let environment = json!({ "hosts": hosts(names, server) }).to_string();
+        let environment = json!({ "hosts": hosts(host_names, server) }).to_string();
         cluster.nodes[count - 1]
             .put("/cluster/v1/environment")
             .body(environment)
@@ -112,9 +112,9 @@ impl IngressCluster {
     }
 
     /// Waits until each group has three voters. Then the cluster survives the loss of a node.
-    pub async fn settled(&self) {
+    pub async fn wait_settled(&self) {
         for node in &self.nodes {
-            eventually(SETTLING, "the partitions come to rest", async || {
+            eventually(SETTLE_TIMEOUT, "the partitions come to rest", async || {
                 let report = node
                     .get("/cluster/v1/partitions")
                     .try_send()
@@ -129,33 +129,36 @@ impl IngressCluster {
     }
 
     /// The ingress of a node.
-    pub fn address(&self, at: usize) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.ports[at]).into()
+    pub fn address(&self, index: usize) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.ports[index]).into()
     }
 
-    /// The status and the text of an answer. The status is 0 if there was no answer.
-    pub async fn ask(&self, at: usize, path: &str) -> (u16, String) {
-        match request(self.address(at), "GET", path).try_send().await {
-            Ok(answer) => (answer.status, answer.text()),
+    /// The status and the text of a response. The status is 0 if there was no response.
+    pub async fn get(&self, index: usize, path: &str) -> (u16, String) {
+        match request(self.address(index), "GET", path).try_send().await {
+            Ok(response) => (response.status, response.text()),
             Err(error) => (0, error.to_string()),
         }
     }
 
-    /// Deploys a folder with a bundle through a node, while the test continues.
+    /// Deploys a directory with a bundle through a node, while the test continues.
     ///
     /// # Errors
     ///
     /// The error output of the command.
     pub fn deploy(
         &self,
-        at: usize,
-        folder: &Path,
+        index: usize,
+        directory: &Path,
     ) -> impl Future<Output = Result<(), String>> + 'static {
-        let mut command =
-            self.nodes[at].client_command(&["proxies", "deploy", &folder.display().to_string()]);
-        let done = tokio::task::spawn_blocking(move || command.output().expect("run the command"));
+        let mut command = self.nodes[index].client_command(&[
+            "proxies",
+            "deploy",
+            &directory.display().to_string(),
+        ]);
+        let task = tokio::task::spawn_blocking(move || command.output().expect("run the command"));
         async move {
-            let output = done.await.expect("no panic");
+            let output = task.await.expect("no panic");
             output
                 .status
                 .success()
@@ -164,11 +167,11 @@ impl IngressCluster {
         }
     }
 
-    /// Waits until every node gives this answer.
-    pub async fn all_answer(&self, path: &str, expected: &(u16, String)) {
-        for at in 0..self.nodes.len() {
+    /// Waits until every node gives this response.
+    pub async fn wait_all_respond(&self, path: &str, expected: &(u16, String)) {
+        for index in 0..self.nodes.len() {
             eventually(TIMEOUT, "every node has the same proxies", async || {
-                (self.ask(at, path).await == *expected).then_some(())
+                (self.get(index, path).await == *expected).then_some(())
             })
             .await;
         }
@@ -176,20 +179,22 @@ impl IngressCluster {
 }
 
 /// Writes a bundle with one proxy: the elements of its endpoint, and policies by their names.
-pub fn write_proxy(folder: &Path, name: &str, endpoint: &str, policies: &[(&str, &str)]) {
-    let top = folder.join("apiproxy");
+pub fn write_proxy(directory: &Path, name: &str, endpoint: &str, policies: &[(&str, &str)]) {
+    let bundle_root = directory.join("apiproxy");
     for part in ["proxies", "policies"] {
-        std::fs::create_dir_all(top.join(part)).expect("make folders");
+        std::fs::create_dir_all(bundle_root.join(part)).expect("make folders");
     }
-    let path = format!("<HTTPProxyConnection><BasePath>/{name}</BasePath></HTTPProxyConnection>");
-    let endpoint = format!("<ProxyEndpoint name='default'>{path}{endpoint}</ProxyEndpoint>");
-    std::fs::write(top.join("proxies/default.xml"), endpoint).expect("write the endpoint");
+    let connection =
+        format!("<HTTPProxyConnection><BasePath>/{name}</BasePath></HTTPProxyConnection>");
+    let endpoint = format!("<ProxyEndpoint name='default'>{connection}{endpoint}</ProxyEndpoint>");
+    std::fs::write(bundle_root.join("proxies/default.xml"), endpoint).expect("write the endpoint");
     std::fs::write(
-        top.join(format!("{name}.xml")),
+        bundle_root.join(format!("{name}.xml")),
         format!("<APIProxy name='{name}'/>"),
     )
     .expect("write the root");
     for (name, text) in policies {
-        std::fs::write(top.join(format!("policies/{name}.xml")), text).expect("write a policy");
+        std::fs::write(bundle_root.join(format!("policies/{name}.xml")), text)
+            .expect("write a policy");
     }
 }

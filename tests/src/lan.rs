@@ -24,37 +24,39 @@ use crate::process::Process;
 use crate::slots::Slot;
 
 /// This variable is set for the run inside the namespace.
-const INSIDE: &str = "CALLBOARD_LAN";
+const INSIDE_NAMESPACE_VAR: &str = "CALLBOARD_LAN";
 /// The longest time of a whole test.
-const LONGEST: Duration = Duration::from_secs(600);
+const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The address of apps and clients.
 pub const BRIDGE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 1));
 
 /// Says why a test does nothing here. In CI that is a failure.
-pub fn skip(why: &str) {
+pub fn skip(reason: &str) {
     assert!(
         env::var_os("CALLBOARD_CI").is_none(),
-        "skipped, which CI does not allow: {why}"
+        "skipped, which CI does not allow: {reason}"
     );
-    eprintln!("skipped: {why}");
-    logs::note_skipped(why);
+    eprintln!("skipped: {reason}");
+    logs::record_skipped(reason);
 }
 
 /// Which of these programs are not on the PATH.
-pub fn missing(programs: &[&str]) -> Option<String> {
+pub fn missing_programs(programs: &[&str]) -> Option<String> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let folders: Vec<_> = env::split_paths(&path)
+    let directories: Vec<_> = env::split_paths(&path)
         .chain(["/usr/sbin".into(), "/sbin".into()])
         .collect();
-    let absent = programs
-        .iter()
-        .filter(|program| !folders.iter().any(|folder| folder.join(program).is_file()));
+    let absent = programs.iter().filter(|program| {
+        !directories
+            .iter()
+            .any(|directory| directory.join(program).is_file())
+    });
     let absent: Vec<_> = absent.copied().collect();
     (!absent.is_empty()).then(|| format!("these programs are missing: {}", absent.join(", ")))
 }
 
 /// Why this user cannot create namespaces and mounts. `None` for root.
-pub fn without_root() -> Option<String> {
+pub fn missing_root() -> Option<String> {
     (!rustix::process::geteuid().is_root())
         .then(|| "only root makes namespaces and mounts".to_owned())
 }
@@ -69,7 +71,7 @@ pub struct Lan {
 impl Lan {
     /// `None`: the test has already run inside, or cannot run here; there is nothing left to do.
     pub async fn enter() -> Option<Self> {
-        if env::var_os(INSIDE).is_some() {
+        if env::var_os(INSIDE_NAMESPACE_VAR).is_some() {
             run("ip", &["link", "set", "lo", "up"]);
             run("ip", &["link", "add", "bridge", "type", "bridge"]);
             run(
@@ -81,9 +83,10 @@ impl Lan {
                 holders: Arc::default(),
             });
         }
-        if let Some(why) = without_root().or_else(|| missing(&["ip", "nft", "unshare", "nsenter"]))
+        if let Some(reason) =
+            missing_root().or_else(|| missing_programs(&["ip", "nft", "unshare", "nsenter"]))
         {
-            skip(&why);
+            skip(&reason);
             return None;
         }
         let _slot = Slot::for_cluster().await;
@@ -91,38 +94,38 @@ impl Lan {
             .name()
             .expect("a test runs on a thread of its name")
             .to_owned();
-        let own = env::current_exe().expect("know the own executable");
+        let test_binary = env::current_exe().expect("know the own executable");
         let home = tempfile::tempdir().expect("make a folder");
         let mut command = Command::new("unshare");
         command
             .arg("--net")
-            .arg(own)
+            .arg(test_binary)
             .args([&test, "--exact", "--include-ignored", "--nocapture"])
-            .env(INSIDE, "1");
-        let mut inside = Process::start(&mut command, &home.path().join("log"));
-        let ended = inside.wait_end(LONGEST).await;
-        println!("{}", inside.log());
-        assert!(ended.success(), "{test}, inside its network: {ended}");
+            .env(INSIDE_NAMESPACE_VAR, "1");
+        let mut child = Process::start(&mut command, &home.path().join("log"));
+        let status = child.wait_exit(TEST_TIMEOUT).await;
+        println!("{}", child.log());
+        assert!(status.success(), "{test}, inside its network: {status}");
         assert!(
-            inside.log().contains("1 passed"),
+            child.log().contains("1 passed"),
             "{test} is not what ran inside"
         );
         None
     }
 
-    pub fn address(place: usize) -> IpAddr {
+    pub fn address(index: usize) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(
             10,
             77,
             0,
-            u8::try_from(place + 11).expect("few nodes"),
+            u8::try_from(index + 11).expect("few nodes"),
         ))
     }
 
     /// Puts a node into a namespace of its own.
-    pub fn settle(&self, place: usize, setup: Setup) -> Setup {
+    pub fn attach(&self, index: usize, setup: Setup) -> Setup {
         let mut holders = self.holders.lock();
-        assert_eq!(holders.len(), place, "nodes come in order");
+        assert_eq!(holders.len(), index, "nodes come in order");
         let mut command = Command::new("unshare");
         command.args(["--net", "sleep", "infinity"]);
         let holder = Process::start(&mut command, &setup.home().join("namespace"));
@@ -137,7 +140,7 @@ impl Lan {
         }
         holders.push(holder);
         drop(holders);
-        let port = format!("port{place}");
+        let port = format!("port{index}");
         run(
             "ip",
             &[
@@ -145,42 +148,42 @@ impl Lan {
             ],
         );
         run("ip", &["link", "set", &port, "master", "bridge", "up"]);
-        self.inside(
-            place,
+        self.run_inside(
+            index,
             &[
                 "ip",
                 "address",
                 "add",
-                &format!("{}/24", Self::address(place)),
+                &format!("{}/24", Self::address(index)),
                 "dev",
                 "eth0",
             ],
         );
-        self.inside(place, &["ip", "link", "set", "eth0", "up"]);
-        self.inside(place, &["ip", "link", "set", "lo", "up"]);
+        self.run_inside(index, &["ip", "link", "set", "eth0", "up"]);
+        self.run_inside(index, &["ip", "link", "set", "lo", "up"]);
         // One table holds every rule that drops packets here.
-        self.inside(place, &["nft", "add table inet parted"]);
-        self.inside(
-            place,
+        self.run_inside(index, &["nft", "add table inet parted"]);
+        self.run_inside(
+            index,
             &[
                 "nft",
                 "add chain inet parted in { type filter hook input priority 0; }",
             ],
         );
         setup
-            .listening(Self::address(place))
-            .through(&["nsenter", &format!("--net={theirs}")])
+            .listen_on(Self::address(index))
+            .wrapped_by(&["nsenter", &format!("--net={theirs}")])
     }
 
     /// Runs a command in the namespace of a node.
-    fn inside(&self, place: usize, words: &[&str]) {
-        let net = format!("--net=/proc/{}/ns/net", self.holders.lock()[place].id());
-        run("nsenter", &[&[net.as_str()], words].concat());
+    fn run_inside(&self, index: usize, args: &[&str]) {
+        let net = format!("--net=/proc/{}/ns/net", self.holders.lock()[index].id());
+        run("nsenter", &[&[net.as_str()], args].concat());
     }
 
     /// Drops at `to` everything that `from` sends; the other direction stays open.
-    pub fn deafen(&self, to: usize, from: usize) {
-        self.inside(
+    pub fn drop_incoming(&self, to: usize, from: usize) {
+        self.run_inside(
             to,
             &[
                 "nft",
@@ -194,20 +197,20 @@ impl Lan {
 
     /// Adds a rule of nftables for the packets that arrive at a node, such as
     /// `udp dport 50002 drop`.
-    pub fn filter(&self, place: usize, rule: &str) {
-        self.inside(place, &["nft", &format!("add rule inet parted in {rule}")]);
+    pub fn filter(&self, index: usize, rule: &str) {
+        self.run_inside(index, &["nft", &format!("add rule inet parted in {rule}")]);
     }
 
     /// Drops everything between the two nodes, in both directions.
-    pub fn part(&self, one: usize, other: usize) {
-        self.deafen(one, other);
-        self.deafen(other, one);
+    pub fn partition(&self, first: usize, second: usize) {
+        self.drop_incoming(first, second);
+        self.drop_incoming(second, first);
     }
 
     /// `from` has no route to `to`: the kernel drops what it sends there. The other direction stays
     /// open.
-    pub fn lose_way(&self, from: usize, to: usize) {
-        self.inside(
+    pub fn blackhole_route(&self, from: usize, to: usize) {
+        self.run_inside(
             from,
             &[
                 "ip",
@@ -222,22 +225,22 @@ impl Lan {
     /// Opens every connection between the nodes again.
     pub fn heal(&self) {
         let count = self.holders.lock().len();
-        for place in 0..count {
-            self.inside(place, &["nft", "flush chain inet parted in"]);
-            self.inside(place, &["ip", "route", "flush", "type", "blackhole"]);
+        for index in 0..count {
+            self.run_inside(index, &["nft", "flush chain inet parted in"]);
+            self.run_inside(index, &["ip", "route", "flush", "type", "blackhole"]);
         }
     }
 }
 
-fn run(program: &str, words: &[&str]) {
+fn run(program: &str, args: &[&str]) {
     let output = Command::new(program)
-        .args(words)
+        .args(args)
         .output()
         .unwrap_or_else(|error| panic!("run {program}: {error}"));
     assert!(
         output.status.success(),
         "{program} {}: {}",
-        words.join(" "),
+        args.join(" "),
         String::from_utf8_lossy(&output.stderr).trim()
     );
 }

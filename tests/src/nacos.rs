@@ -64,7 +64,7 @@ impl NacosPayload {
 pub struct NacosClient {
     pub token: String,
     grpc: Grpc<Channel>,
-    sent: mpsc::Sender<NacosPayload>,
+    sender: mpsc::Sender<NacosPayload>,
     pushes: Streaming<NacosPayload>,
 }
 
@@ -74,8 +74,9 @@ impl NacosClient {
         let endpoint = Endpoint::try_from(format!("http://127.0.0.1:{}", port + GRPC_OFFSET))
             .expect("an address");
         let mut grpc = Grpc::new(endpoint.connect().await.expect("the port is open"));
-        let (sent, stream) = mpsc::channel(1);
-        sent.send(NacosPayload::new("ConnectionSetup", "", &json!({})))
+        let (sender, stream) = mpsc::channel(1);
+        sender
+            .send(NacosPayload::new("ConnectionSetup", "", &json!({})))
             .await
             .expect("the stream is open");
         grpc.ready().await.expect("a connection");
@@ -90,13 +91,13 @@ impl NacosClient {
         Self {
             token: String::new(),
             grpc,
-            sent,
+            sender,
             pushes: pushes.expect("a stream").into_inner(),
         }
     }
 
     /// `kind`: without `Request`.
-    pub async fn ask(&mut self, kind: &str, body: Value) -> Value {
+    pub async fn request(&mut self, kind: &str, body: Value) -> Value {
         self.grpc.ready().await.expect("a connection");
         let request = Request::new(NacosPayload::new(kind, &self.token, &body));
         let response = self.grpc.unary(
@@ -108,8 +109,8 @@ impl NacosClient {
     }
 
     /// Sends a request that must succeed.
-    pub async fn done(&mut self, kind: &str, body: Value) -> Value {
-        let response = self.ask(kind, body).await;
+    pub async fn request_ok(&mut self, kind: &str, body: Value) -> Value {
+        let response = self.request(kind, body).await;
         assert_eq!(response["resultCode"], 200, "{kind}: {response}");
         response
     }
@@ -120,7 +121,7 @@ impl NacosClient {
         let next = async {
             loop {
                 let push = self.pushes.message().await.ok()??;
-                self.sent
+                self.sender
                     .send(NacosPayload::new("PushAck", "", &json!({})))
                     .await
                     .ok()?;

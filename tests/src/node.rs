@@ -18,13 +18,13 @@ use tempfile::TempDir;
 
 use crate::app::App;
 use crate::binary;
-use crate::http::{Answer, Outgoing, Session, request};
+use crate::http::{Session, TestRequest, TestResponse, request};
 use crate::ports;
 use crate::process::{Descriptors, Process, descriptors, threads};
 use crate::wait::{TIMEOUT, eventually};
 
 /// Variables of the caller's own environment that would change a node's behaviour.
-const CLEARED: [&str; 12] = [
+const CLEARED_ENV_VARS: [&str; 12] = [
     "NAMESPACE",
     "DAPR_API_TOKEN",
     "APP_API_TOKEN",
@@ -46,7 +46,7 @@ static DATA_DIRS: Mutex<BTreeMap<u16, PathBuf>> = Mutex::new(BTreeMap::new());
 
 /// The name by which the binary is called. It decides how the binary behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum InvokedAs {
     /// `callboard run`.
     Run,
     /// `daprd`, through a symbolic link.
@@ -59,26 +59,26 @@ pub enum Manner {
 pub struct Setup {
     app_id: String,
     app: Option<SocketAddr>,
-    manner: Manner,
+    invoked_as: InvokedAs,
     args: Vec<String>,
     command: Vec<String>,
     envs: Vec<(String, String)>,
     /// A command in front of the binary's own: it prepares the process and then executes the
     /// binary.
-    through: Vec<String>,
+    wrapper: Vec<String>,
     /// Where it listens.
     host: IpAddr,
     /// The address that other nodes use for it, if that is a different one.
     advertised: Option<IpAddr>,
     home: Arc<TempDir>,
-    /// The home folder of its user, if it has one: other nodes of that user may run there.
-    user: Option<PathBuf>,
+    /// The home directory of its user, if it has one: other nodes of that user may run there.
+    user_home: Option<PathBuf>,
     http: u16,
     grpc: u16,
     peer: u16,
     metrics: u16,
     /// See [`Setup::splitting`].
-    splits: bool,
+    auto_split: bool,
 }
 
 impl Default for Setup {
@@ -92,11 +92,11 @@ impl Setup {
         Self {
             app_id: app_id.to_owned(),
             app: None,
-            manner: Manner::Run,
+            invoked_as: InvokedAs::Run,
             args: Vec::new(),
             command: Vec::new(),
             envs: Vec::new(),
-            through: Vec::new(),
+            wrapper: Vec::new(),
             host: LOOPBACK,
             advertised: None,
             home: Arc::new(
@@ -105,24 +105,24 @@ impl Setup {
                     .tempdir()
                     .expect("make a folder"),
             ),
-            user: None,
+            user_home: None,
             http: ports::free(),
             grpc: ports::free(),
             peer: ports::free(),
             metrics: ports::free(),
-            splits: false,
+            auto_split: false,
         }
     }
 
     /// The cluster begins with one partition and splits by itself, as that of a user does.
     /// Otherwise it keeps 16, so that even a single node has its rows in several logs.
     pub fn splitting(mut self) -> Self {
-        self.splits = true;
+        self.auto_split = true;
         self
     }
 
     /// Gives the node another app id.
-    pub fn named(mut self, app_id: &str) -> Self {
+    pub fn with_app_id(mut self, app_id: &str) -> Self {
         app_id.clone_into(&mut self.app_id);
         self
     }
@@ -139,8 +139,8 @@ impl Setup {
         self
     }
 
-    pub fn manner(mut self, manner: Manner) -> Self {
-        self.manner = manner;
+    pub fn invoked_as(mut self, invoked_as: InvokedAs) -> Self {
+        self.invoked_as = invoked_as;
         self
     }
 
@@ -150,7 +150,7 @@ impl Setup {
     }
 
     pub fn has_arg(&self, arg: &str) -> bool {
-        self.args.iter().any(|given| given == arg)
+        self.args.iter().any(|existing| existing == arg)
     }
 
     pub fn args(mut self, args: &[&str]) -> Self {
@@ -159,15 +159,15 @@ impl Setup {
     }
 
     /// Starts as users start it: with neither `--standalone` nor a data directory, in the home
-    /// folder of a user.
-    pub fn of_user(mut self, home: &Path) -> Self {
-        self.user = Some(home.to_owned());
+    /// directory of a user.
+    pub fn user_home(mut self, home: &Path) -> Self {
+        self.user_home = Some(home.to_owned());
         self
     }
 
     /// Starts the app as a child process, by the words that follow `--`.
     pub fn command(mut self, command: &[&str]) -> Self {
-        self.command = command.iter().map(|word| (*word).to_owned()).collect();
+        self.command = command.iter().map(|arg| (*arg).to_owned()).collect();
         self
     }
 
@@ -178,14 +178,14 @@ impl Setup {
 
     /// Puts these words in front of the binary's own command line, such as `nsenter` or `faketime`
     /// with arguments.
-    pub fn through(mut self, words: &[&str]) -> Self {
-        self.through
-            .extend(words.iter().map(|word| (*word).to_owned()));
+    pub fn wrapped_by(mut self, args: &[&str]) -> Self {
+        self.wrapper
+            .extend(args.iter().map(|arg| (*arg).to_owned()));
         self
     }
 
     /// Listens on this address, with all of its ports.
-    pub fn listening(mut self, host: IpAddr) -> Self {
+    pub fn listen_on(mut self, host: IpAddr) -> Self {
         self.host = host;
         for flag in [
             "--dapr-listen-addresses",
@@ -198,7 +198,7 @@ impl Setup {
     }
 
     /// Other nodes reach it at this address, on the number of its own port.
-    pub fn advertised(mut self, host: IpAddr) -> Self {
+    pub fn advertise(mut self, host: IpAddr) -> Self {
         self.advertised = Some(host);
         self.arg("--dapr-internal-grpc-listen-address=127.0.0.1")
             .arg(format!("--advertise={host}"))
@@ -224,7 +224,7 @@ impl Setup {
         SocketAddr::new(self.host, self.peer)
     }
 
-    /// The folder of this node's files, including those outside its data directory.
+    /// The directory of this node's files, including those outside its data directory.
     pub fn home(&self) -> &Path {
         self.home.path()
     }
@@ -234,23 +234,22 @@ impl Setup {
     }
 
     /// The token of a role, from a node that `--join` names.
-    fn token_of_joined(&self, role: &str) -> Option<String> {
-        let joined = self
+    fn token_from_seed(&self, role: &str) -> Option<String> {
+        let seeds = self
             .args
             .iter()
             .filter_map(|arg| arg.strip_prefix("--join="))
             .flat_map(|list| list.split(','));
-        let mut ports =
-            joined.filter_map(|address| address.rsplit(':').next()?.parse::<u16>().ok());
-        ports.find_map(|port| token_in(DATA_DIRS.lock().get(&port)?, role))
+        let mut ports = seeds.filter_map(|address| address.rsplit(':').next()?.parse::<u16>().ok());
+        ports.find_map(|port| read_token(DATA_DIRS.lock().get(&port)?, role))
     }
 
-    /// Writes a YAML resource into the folder this node reads resources from.
+    /// Writes a YAML resource into the directory this node reads resources from.
     pub fn resource(self, name: &str, yaml: &str) -> Self {
-        let folder = self.home.path().join("resources");
-        std::fs::create_dir_all(&folder).expect("make the resources folder");
-        std::fs::write(folder.join(name), yaml).expect("write a resource");
-        let flag = format!("--resources-path={}", folder.display());
+        let directory = self.home.path().join("resources");
+        std::fs::create_dir_all(&directory).expect("make the resources folder");
+        std::fs::write(directory.join(name), yaml).expect("write a resource");
+        let flag = format!("--resources-path={}", directory.display());
         if self.args.contains(&flag) {
             self
         } else {
@@ -304,9 +303,9 @@ impl Setup {
 
     /// The whole command line.
     pub fn command_line(&self) -> Command {
-        let binary = match self.manner {
-            Manner::Run => binary::callboard(),
-            Manner::Daprd => {
+        let binary = match self.invoked_as {
+            InvokedAs::Run => binary::callboard(),
+            InvokedAs::Daprd => {
                 let link = self.home.path().join("daprd");
                 if !link.exists() {
                     symlink(binary::callboard(), &link).expect("link daprd");
@@ -314,15 +313,15 @@ impl Setup {
                 link
             }
         };
-        let mut command = match self.through.split_first() {
-            Some((program, words)) => {
+        let mut command = match self.wrapper.split_first() {
+            Some((program, args)) => {
                 let mut command = Command::new(program);
-                command.args(words).arg(binary);
+                command.args(args).arg(binary);
                 command
             }
             None => Command::new(binary),
         };
-        if self.manner == Manner::Run {
+        if self.invoked_as == InvokedAs::Run {
             command.arg("run");
         }
         command.arg("--app-id").arg(&self.app_id);
@@ -342,7 +341,7 @@ impl Setup {
         ] {
             command.arg(flag).arg(port.to_string());
         }
-        if self.user.is_none() {
+        if self.user_home.is_none() {
             if !self
                 .args
                 .iter()
@@ -356,27 +355,27 @@ impl Setup {
         if !self.command.is_empty() {
             command.arg("--").args(&self.command);
         }
-        for name in CLEARED {
+        for name in CLEARED_ENV_VARS {
             command.env_remove(name);
         }
         // When a log is purged depends on this, and must not depend on the machine.
         command.env("CALLBOARD_STORE_MEMORY", "64Mi");
-        if !self.splits {
+        if !self.auto_split {
             command
                 .env("CALLBOARD_PARTITIONS", "16")
                 .env("CALLBOARD_AUTO_SPLIT", "false");
         }
         command.current_dir(self.home.path());
-        live_in(
+        set_home(
             &mut command,
-            self.user.as_deref().unwrap_or(self.home.path()),
+            self.user_home.as_deref().unwrap_or(self.home.path()),
         );
         command.envs(self.envs.iter().map(|(name, value)| (name, value)));
         command
     }
 }
 
-fn token_in(data: &Path, role: &str) -> Option<String> {
+fn read_token(data: &Path, role: &str) -> Option<String> {
     Some(
         std::fs::read_to_string(data.join(format!("{role}-token")))
             .ok()?
@@ -385,8 +384,8 @@ fn token_in(data: &Path, role: &str) -> Option<String> {
     )
 }
 
-/// Makes a command use this folder as the user's home folder.
-pub fn live_in(command: &mut Command, home: &Path) {
+/// Makes a command use this directory as the user's home directory.
+pub fn set_home(command: &mut Command, home: &Path) {
     command
         .env("HOME", home)
         .env("XDG_RUNTIME_DIR", home)
@@ -412,7 +411,7 @@ pub fn binding(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
 
 /// The resources of a node that would show a leak.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held {
+pub struct ResourceCounts {
     pub sockets: usize,
     pub files: usize,
     pub threads: usize,
@@ -424,10 +423,10 @@ pub struct Held {
     pub timers: u64,
 }
 
-/// The sum of the samples of a metric that have all the labels of `wanted`, as in
+/// The sum of the samples of a metric that have all the labels of `selector`, as in
 /// `name{label="value"}`.
-fn metric_in(metrics: &str, wanted: &str) -> Option<u64> {
-    let (name, labels) = wanted.split_once('{').unwrap_or((wanted, ""));
+fn sum_metric(metrics: &str, selector: &str) -> Option<u64> {
+    let (name, labels) = selector.split_once('{').unwrap_or((selector, ""));
     let labels: Vec<_> = labels
         .trim_end_matches('}')
         .split_inclusive("\",")
@@ -435,8 +434,8 @@ fn metric_in(metrics: &str, wanted: &str) -> Option<u64> {
         .collect();
     let samples = metrics.lines().filter_map(|line| {
         let (sample, value) = line.rsplit_once(' ')?;
-        let (of, found) = sample.split_once('{').unwrap_or((sample, ""));
-        (of == name && labels.iter().all(|label| found.contains(label)))
+        let (sample_name, sample_labels) = sample.split_once('{').unwrap_or((sample, ""));
+        (sample_name == name && labels.iter().all(|label| sample_labels.contains(label)))
             .then(|| value.parse::<f64>().expect("a number"))
     });
     samples
@@ -462,7 +461,7 @@ impl Node {
     }
 
     /// Changes the settings of the next start.
-    pub fn change(&mut self, change: impl FnOnce(Setup) -> Setup) {
+    pub fn reconfigure(&mut self, change: impl FnOnce(Setup) -> Setup) {
         self.setup = change(self.setup.clone());
     }
 
@@ -529,10 +528,10 @@ impl Node {
             .env("DAPR_HTTP_PORT", &port)
             .env("DAPR_HTTP_ENDPOINT", format!("http://127.0.0.1:{port}"));
         command.env("XDG_RUNTIME_DIR", self.setup.home());
-        if token_in(&self.data(), "operator").is_none() {
+        if read_token(&self.data(), "operator").is_none() {
             command.envs(
                 self.setup
-                    .token_of_joined("operator")
+                    .token_from_seed("operator")
                     .map(|token| ("CALLBOARD_OPERATOR_TOKEN", token)),
             );
         }
@@ -541,11 +540,11 @@ impl Node {
 
     /// The token of the role `operator` or `reader`. `None`: the cluster asks for none.
     pub fn token(&self, role: &str) -> Option<String> {
-        token_in(&self.data(), role).or_else(|| self.setup.token_of_joined(role))
+        read_token(&self.data(), role).or_else(|| self.setup.token_from_seed(role))
     }
 
     /// A request for the cluster API has the operator's token, as that of a command.
-    pub fn request(&self, method: &str, path: &str) -> Outgoing {
+    pub fn request(&self, method: &str, path: &str) -> TestRequest {
         let request = request(self.http(), method, path);
         match path
             .starts_with("/cluster/v1/")
@@ -557,58 +556,66 @@ impl Node {
         }
     }
 
-    pub fn get(&self, path: &str) -> Outgoing {
+    pub fn get(&self, path: &str) -> TestRequest {
         self.request("GET", path)
     }
 
-    pub fn post(&self, path: &str) -> Outgoing {
+    pub fn post(&self, path: &str) -> TestRequest {
         self.request("POST", path)
     }
 
-    pub fn put(&self, path: &str) -> Outgoing {
+    pub fn put(&self, path: &str) -> TestRequest {
         self.request("PUT", path)
     }
 
-    pub fn delete(&self, path: &str) -> Outgoing {
+    pub fn delete(&self, path: &str) -> TestRequest {
         self.request("DELETE", path)
     }
 
     /// Runs a method of an actor.
-    pub async fn call(&self, kind: &str, id: &str, method: &str) -> Answer {
-        self.post(&format!("/v1.0/actors/{kind}/{id}/method/{method}"))
+    pub async fn call(&self, actor_type: &str, id: &str, method: &str) -> TestResponse {
+        self.post(&format!("/v1.0/actors/{actor_type}/{id}/method/{method}"))
             .send()
             .await
     }
 
     /// Writes one key of an active actor.
-    pub async fn put_state(&self, kind: &str, id: &str, key: &str, value: Value) -> Answer {
+    pub async fn put_state(
+        &self,
+        actor_type: &str,
+        id: &str,
+        key: &str,
+        value: Value,
+    ) -> TestResponse {
         let operations =
             serde_json::json!([{"operation": "upsert", "request": {"key": key, "value": value}}]);
-        self.post(&format!("/v1.0/actors/{kind}/{id}/state"))
+        self.post(&format!("/v1.0/actors/{actor_type}/{id}/state"))
             .json(&operations)
             .send()
             .await
     }
 
-    pub async fn get_state(&self, kind: &str, id: &str, key: &str) -> Answer {
-        self.get(&format!("/v1.0/actors/{kind}/{id}/state/{key}"))
+    pub async fn get_state(&self, actor_type: &str, id: &str, key: &str) -> TestResponse {
+        self.get(&format!("/v1.0/actors/{actor_type}/{id}/state/{key}"))
             .send()
             .await
     }
 
     /// A value of an actor as an operator reads it. This works at a node whose app does not host
     /// the type.
-    pub async fn stored_state(&self, kind: &str, id: &str, key: &str) -> Option<Value> {
-        let answer = self
-            .get(&format!("/cluster/v1/state?type={kind}&id={id}&key={key}"))
+    pub async fn stored_state(&self, actor_type: &str, id: &str, key: &str) -> Option<Value> {
+        let response = self
+            .get(&format!(
+                "/cluster/v1/state?type={actor_type}&id={id}&key={key}"
+            ))
             .send()
             .await;
-        (answer.status != 404).then(|| answer.expect(200).json()["value"].clone())
+        (response.status != 404).then(|| response.expect(200).json()["value"].clone())
     }
 
     /// Registers a reminder and expects success.
-    pub async fn remind(&self, kind: &str, id: &str, name: &str, body: Value) {
-        let path = format!("/v1.0/actors/{kind}/{id}/reminders/{name}");
+    pub async fn remind(&self, actor_type: &str, id: &str, name: &str, body: Value) {
+        let path = format!("/v1.0/actors/{actor_type}/{id}/reminders/{name}");
         self.post(&path).json(&body).send().await.expect_empty();
     }
 
@@ -617,23 +624,23 @@ impl Node {
     }
 
     /// The number of active actors of a type by metadata; 0 when the type is not even listed.
-    pub async fn active(&self, kind: &str) -> u64 {
+    pub async fn active_actors(&self, actor_type: &str) -> u64 {
         let metadata = self.metadata().await;
-        let listed = metadata["actorRuntime"]["activeActors"]
+        let entries = metadata["actorRuntime"]["activeActors"]
             .as_array()
             .cloned()
             .unwrap_or_default();
-        listed
+        entries
             .iter()
-            .find(|entry| entry["type"] == kind)
+            .find(|entry| entry["type"] == actor_type)
             .and_then(|entry| entry["count"].as_u64())
             .unwrap_or(0)
     }
 
     /// The value of a metric, as in `name{label="value"}`; the sum if several samples have these
     /// labels, and 0 without one.
-    pub async fn metric(&self, wanted: &str) -> u64 {
-        metric_in(&self.metrics_text().await, wanted).unwrap_or(0)
+    pub async fn metric(&self, selector: &str) -> u64 {
+        sum_metric(&self.metrics_text().await, selector).unwrap_or(0)
     }
 
     /// How many errors of this code the metrics count.
@@ -643,7 +650,7 @@ impl Node {
     }
 
     /// The first problem of this kind in the status of the cluster.
-    pub async fn listed_problem(&self, kind: &str) -> Option<Value> {
+    pub async fn find_problem(&self, kind: &str) -> Option<Value> {
         let status = self
             .get("/cluster/v1/status")
             .send()
@@ -666,48 +673,48 @@ impl Node {
     }
 
     /// The resources that it holds now, including the connection of this request.
-    pub async fn held(&self) -> Held {
+    pub async fn resource_counts(&self) -> ResourceCounts {
         let session = Session::default();
-        let asked = session
+        let result = session
             .send(request(self.metrics(), "GET", "/metrics"))
             .await;
-        let metrics = asked
+        let metrics = result
             .unwrap_or_else(|error| panic!("GET /metrics: {error}"))
             .expect(200)
             .text();
-        let listed = |name| {
-            metric_in(&metrics, name).unwrap_or_else(|| panic!("the metrics list no {name}"))
+        let required_metric = |name| {
+            sum_metric(&metrics, name).unwrap_or_else(|| panic!("the metrics list no {name}"))
         };
         let Descriptors { sockets, others } = descriptors(self.id());
-        Held {
+        ResourceCounts {
             sockets,
             files: others,
             threads: threads(self.id()),
-            tasks: listed("callboard_tasks"),
-            requests: listed("callboard_http_requests_in_flight"),
-            actors: listed("callboard_actors_active"),
-            turns: listed("callboard_turns_running"),
+            tasks: required_metric("callboard_tasks"),
+            requests: required_metric("callboard_http_requests_in_flight"),
+            actors: required_metric("callboard_actors_active"),
+            turns: required_metric("callboard_turns_running"),
             // These metrics have samples only while there are waiting calls or timers.
-            waiting: metric_in(&metrics, "dapr_runtime_actor_pending_actor_calls").unwrap_or(0),
-            timers: metric_in(&metrics, "dapr_runtime_actor_timers").unwrap_or(0),
+            waiting: sum_metric(&metrics, "dapr_runtime_actor_pending_actor_calls").unwrap_or(0),
+            timers: sum_metric(&metrics, "dapr_runtime_actor_timers").unwrap_or(0),
         }
     }
 
     /// Waits until `GET path` answers 204.
     async fn wait_healthy(&mut self, path: &str) {
-        let what = format!("{path} answers 204");
+        let condition = format!("{path} answers 204");
         let address = self.http();
         let process = &mut self.process;
-        eventually(TIMEOUT, &what, async || {
-            if let Some(ended) = process.ended() {
-                panic!("the node ended ({ended}) before {what}");
+        eventually(TIMEOUT, &condition, async || {
+            if let Some(status) = process.exit_status() {
+                panic!("the node ended ({status}) before {condition}");
             }
-            let answer = request(address, "GET", path)
-                .within(Duration::from_secs(5))
+            let response = request(address, "GET", path)
+                .timeout(Duration::from_secs(5))
                 .try_send()
                 .await
                 .ok()?;
-            (answer.status == 204).then_some(())
+            (response.status == 204).then_some(())
         })
         .await;
     }
@@ -721,8 +728,8 @@ impl Node {
     }
 
     /// Waits until `text` is in the log.
-    pub async fn wait_log(&self, text: &str, within: Duration) {
-        eventually(within, &format!("the log says {text:?}"), async || {
+    pub async fn wait_log(&self, text: &str, timeout: Duration) {
+        eventually(timeout, &format!("the log says {text:?}"), async || {
             self.log().contains(text).then_some(())
         })
         .await;
@@ -751,13 +758,13 @@ impl Node {
         self.process.is_running()
     }
 
-    pub async fn wait_end(&mut self, within: Duration) -> ExitStatus {
-        self.process.wait_end(within).await
+    pub async fn wait_exit(&mut self, timeout: Duration) -> ExitStatus {
+        self.process.wait_exit(timeout).await
     }
 
-    /// Leaves it running when this program ends, and returns the path of its folder.
-    pub fn leave(self) -> PathBuf {
-        self.process.leave();
+    /// Leaves it running when this program ends, and returns the path of its directory.
+    pub fn detach(self) -> PathBuf {
+        self.process.detach();
         Arc::into_inner(self.setup.home)
             .expect("no other node uses this folder")
             .keep()
@@ -795,7 +802,7 @@ impl Node {
     }
 
     /// Starts it again with the same settings, on the same data, and waits for nothing.
-    pub fn start_again(&mut self) {
+    pub fn respawn(&mut self) {
         self.process.kill();
         self.started = Instant::now();
         self.process = Process::start(&mut self.setup.command_line(), &self.log);
@@ -803,7 +810,7 @@ impl Node {
 
     /// Starts it again and waits until its outbound APIs work.
     pub async fn restart(&mut self) {
-        self.start_again();
+        self.respawn();
         self.wait_outbound().await;
     }
 

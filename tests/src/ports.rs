@@ -12,32 +12,32 @@ use parking_lot::Mutex;
 use crate::slots::Slot;
 
 const PORTS: Range<u16> = 10_000..30_000;
-const BLOCK: usize = 100;
+const BLOCK_SIZE: usize = 100;
 
 /// The reserved blocks, and the rest of the last one.
 static RESERVED: Mutex<(Vec<Slot>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
 
 /// A port that nothing listens on, by TCP or UDP.
 pub fn free() -> u16 {
-    let (blocks, rest) = &mut *RESERVED.lock();
+    let (blocks, unused) = &mut *RESERVED.lock();
     loop {
-        if let Some(port) = rest.find(|port| is_free(*port)) {
+        if let Some(port) = unused.find(|port| is_free(*port)) {
             return port;
         }
         let next = PORTS
-            .step_by(BLOCK)
-            .find_map(|first| Some((Slot::take("ports", first.into())?, first)));
+            .step_by(BLOCK_SIZE)
+            .find_map(|first| Some((Slot::try_take("ports", first.into())?, first)));
         let (block, first) = next.unwrap_or_else(|| panic!("no free port in {PORTS:?}"));
         blocks.push(block);
-        *rest = first..first + BLOCK as u16;
+        *unused = first..first + BLOCK_SIZE as u16;
     }
 }
 
 /// A free port, and `distance` above it another one. The distance is a multiple of 100.
 pub fn free_pair(distance: u16) -> u16 {
-    let take = |first: u16| Slot::take("ports", first.into()).filter(|_| is_free(first));
+    let take = |first: u16| Slot::try_take("ports", first.into()).filter(|_| is_free(first));
     let found = PORTS
-        .step_by(BLOCK)
+        .step_by(BLOCK_SIZE)
         .find_map(|first| Some(([take(first)?, take(first + distance)?], first)));
     let (blocks, first) = found.unwrap_or_else(|| panic!("no free pair of ports in {PORTS:?}"));
     RESERVED.lock().0.extend(blocks);

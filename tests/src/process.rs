@@ -10,35 +10,35 @@ use std::time::Duration;
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
-use crate::logs::KeptLog;
+use crate::logs::LogLink;
 use crate::reaper;
 use crate::wait::eventually;
 
 /// How much of a log a failed test shows.
-const TAIL: usize = 12_000;
+const LOG_TAIL_BYTES: usize = 12_000;
 
 pub struct Process {
     child: Child,
     group: u32,
     log: PathBuf,
-    _kept: Option<KeptLog>,
-    ended: Option<ExitStatus>,
-    left: bool,
+    _log_link: Option<LogLink>,
+    exit_status: Option<ExitStatus>,
+    detached: bool,
 }
 
 impl Process {
     /// Starts `command` with stdout and stderr appended to `log`, stdin empty.
     pub fn start(command: &mut Command, log: &Path) -> Self {
-        let file = File::options()
+        let stdout = File::options()
             .create(true)
             .append(true)
             .open(log)
             .expect("open the log file");
-        let copy = file.try_clone().expect("share the log file");
+        let stderr = stdout.try_clone().expect("share the log file");
         let child = command
             .stdin(Stdio::null())
-            .stdout(Stdio::from(file))
-            .stderr(Stdio::from(copy))
+            .stdout(Stdio::from(stdout))
+            .stderr(Stdio::from(stderr))
             .process_group(0)
             .spawn()
             .unwrap_or_else(|error| panic!("start {:?}: {error}", command.get_program()));
@@ -48,9 +48,9 @@ impl Process {
             child,
             group,
             log: log.to_owned(),
-            _kept: KeptLog::link(log),
-            ended: None,
-            left: false,
+            _log_link: LogLink::link(log),
+            exit_status: None,
+            detached: false,
         }
     }
 
@@ -64,26 +64,26 @@ impl Process {
     }
 
     /// How it ended, if it has.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
-        if self.ended.is_none() {
-            self.ended = self
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        if self.exit_status.is_none() {
+            self.exit_status = self
                 .child
                 .try_wait()
                 .expect("ask for the end of an own child");
-            if self.ended.is_some() {
-                reaper::gone(self.group);
+            if self.exit_status.is_some() {
+                reaper::remove(self.group);
             }
         }
-        self.ended
+        self.exit_status
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.ended().is_none()
+        self.exit_status().is_none()
     }
 
-    /// Waits for its end, at most `within`.
-    pub async fn wait_end(&mut self, within: Duration) -> ExitStatus {
-        eventually(within, "the process ends", async || self.ended()).await
+    /// Waits for its end, at most `timeout`.
+    pub async fn wait_exit(&mut self, timeout: Duration) -> ExitStatus {
+        eventually(timeout, "the process ends", async || self.exit_status()).await
     }
 
     /// Sends a signal to the process itself.
@@ -101,33 +101,33 @@ impl Process {
     }
 
     /// Leaves it running: neither this handle nor the end of this program ends it.
-    pub fn leave(mut self) {
-        reaper::gone(self.group);
-        self.left = true;
+    pub fn detach(mut self) {
+        reaper::remove(self.group);
+        self.detached = true;
     }
 
     /// Kills the whole group at once and collects the child: nothing of it is left when this
     /// returns.
     pub fn kill(&mut self) {
         // After the child is collected, the system may give its id to another process.
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             let _ = rustix::process::kill_process_group(pid(self.group), Signal::KILL);
-            self.ended = self.child.wait().ok();
-            reaper::gone(self.group);
+            self.exit_status = self.child.wait().ok();
+            reaper::remove(self.group);
         }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if self.left {
+        if self.detached {
             return;
         }
         self.kill();
         if std::thread::panicking() {
             let log = self.log();
-            let start = (log.len().saturating_sub(TAIL)..log.len())
-                .find(|at| log.is_char_boundary(*at))
+            let start = (log.len().saturating_sub(LOG_TAIL_BYTES)..log.len())
+                .find(|index| log.is_char_boundary(*index))
                 .unwrap_or(0);
             eprintln!("---- end of {} ----\n{}", self.log.display(), &log[start..]);
         }
@@ -139,23 +139,23 @@ fn pid(id: u32) -> Pid {
 }
 
 /// Resident memory of a process, in bytes.
-pub fn resident(id: u32) -> u64 {
-    kibibytes(id, "VmRSS:")
+pub fn resident_memory(id: u32) -> u64 {
+    read_status_bytes(id, "VmRSS:")
 }
 
-/// The most resident memory a process has had since [`forget_peak`], in bytes.
-pub fn peak(id: u32) -> u64 {
-    kibibytes(id, "VmHWM:")
+/// The most resident memory a process has had since [`reset_peak_memory`], in bytes.
+pub fn peak_memory(id: u32) -> u64 {
+    read_status_bytes(id, "VmHWM:")
 }
 
 /// Resets the peak of a process to its present memory, and returns that.
-pub fn forget_peak(id: u32) -> u64 {
+pub fn reset_peak_memory(id: u32) -> u64 {
     // proc_pid_clear_refs(5): 5 resets the peak.
     fs::write(format!("/proc/{id}/clear_refs"), "5").expect("reset the peak of an own child");
-    peak(id)
+    peak_memory(id)
 }
 
-fn kibibytes(id: u32, name: &str) -> u64 {
+fn read_status_bytes(id: u32, name: &str) -> u64 {
     let status =
         fs::read_to_string(format!("/proc/{id}/status")).expect("read the status of an own child");
     let line = status
@@ -180,9 +180,10 @@ pub struct Descriptors {
 }
 
 pub fn descriptors(id: u32) -> Descriptors {
-    let folder = fs::read_dir(format!("/proc/{id}/fd")).expect("list descriptors of an own child");
+    let directory =
+        fs::read_dir(format!("/proc/{id}/fd")).expect("list descriptors of an own child");
     // A descriptor may be closed while the list is read.
-    let targets = folder.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    let targets = directory.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     let (sockets, others): (Vec<_>, Vec<_>) =
         targets.partition(|target| target.to_string_lossy().starts_with("socket:"));
     Descriptors {
@@ -191,14 +192,14 @@ pub fn descriptors(id: u32) -> Descriptors {
     }
 }
 
-/// Whether a process has a file below `folder` open. False if the process has ended.
-pub fn has_open(id: u32, folder: &Path) -> bool {
+/// Whether a process has a file below `directory` open. False if the process has ended.
+pub fn has_open(id: u32, directory: &Path) -> bool {
     let open = fs::read_dir(format!("/proc/{id}/fd"))
         .into_iter()
         .flatten()
         .flatten();
     open.filter_map(|entry| fs::read_link(entry.path()).ok())
-        .any(|target| target.starts_with(folder))
+        .any(|target| target.starts_with(directory))
 }
 
 /// Threads of a process.

@@ -10,21 +10,21 @@ use tokio::net::TcpStream;
 
 /// How a connection ended after an unusual request.
 #[derive(Debug)]
-pub enum Ending {
-    /// The peer answered; the status of its first answer.
-    Answered(u16, Vec<u8>),
-    /// The peer closed (or reset) the connection without an answer.
+pub enum RawOutcome {
+    /// The peer answered; the status of its first response.
+    Responded(u16, Vec<u8>),
+    /// The peer closed (or reset) the connection without a response.
     Closed,
     /// Neither happened in time.
-    Hangs,
+    TimedOut,
 }
 
 /// A connection to write bytes to.
-pub struct Raw(TcpStream);
+pub struct RawConnection(TcpStream);
 
-impl Raw {
-    pub async fn connect(to: SocketAddr) -> Self {
-        let stream = TcpStream::connect(to).await.expect("connect");
+impl RawConnection {
+    pub async fn connect(address: SocketAddr) -> Self {
+        let stream = TcpStream::connect(address).await.expect("connect");
         stream.set_nodelay(true).expect("set nodelay");
         Self(stream)
     }
@@ -40,8 +40,8 @@ impl Raw {
         let _ = self.0.shutdown().await;
     }
 
-    /// Reads until the first answer's head is there, the connection ends, or `within` has passed.
-    pub async fn ending(&mut self, within: Duration) -> Ending {
+    /// Reads until the first response's head is there, the connection ends, or `timeout` has passed.
+    pub async fn read_outcome(&mut self, timeout: Duration) -> RawOutcome {
         let mut bytes = Vec::new();
         let read = async {
             let mut chunk = [0; 4096];
@@ -50,60 +50,66 @@ impl Raw {
                     Ok(0) | Err(_) => return,
                     Ok(count) => bytes.extend_from_slice(&chunk[..count]),
                 }
-                if status(&bytes).is_some() && bytes.windows(4).any(|four| four == b"\r\n\r\n") {
+                if parse_status(&bytes).is_some()
+                    && bytes.windows(4).any(|window| window == b"\r\n\r\n")
+                {
                     return;
                 }
             }
         };
-        let in_time = tokio::time::timeout(within, read).await.is_ok();
-        match status(&bytes) {
-            Some(status) => Ending::Answered(status, bytes),
-            None if in_time => Ending::Closed,
-            None => Ending::Hangs,
+        let in_time = tokio::time::timeout(timeout, read).await.is_ok();
+        match parse_status(&bytes) {
+            Some(status) => RawOutcome::Responded(status, bytes),
+            None if in_time => RawOutcome::Closed,
+            None => RawOutcome::TimedOut,
         }
     }
 
     /// Sends a request, which must contain `Connection: close`, and parses its only answer
     /// strictly.
-    pub async fn exchange(mut self, request: &[u8], within: Duration) -> Result<Whole, String> {
+    pub async fn exchange(
+        mut self,
+        request: &[u8],
+        timeout: Duration,
+    ) -> Result<StrictResponse, String> {
         self.write(request)
             .await
             .map_err(|error| format!("write: {error}"))?;
         let mut bytes = Vec::new();
-        let read = tokio::time::timeout(within, self.0.read_to_end(&mut bytes)).await;
-        let shown = || {
+        let read = tokio::time::timeout(timeout, self.0.read_to_end(&mut bytes)).await;
+        let excerpt = || {
             format!(
                 "{:?}",
                 String::from_utf8_lossy(&bytes[..bytes.len().min(400)])
             )
         };
         match read {
-            Err(_) => Err(format!("not closed within {within:?} after {}", shown())),
-            Ok(Err(error)) => Err(format!("{error} after {}", shown())),
-            Ok(Ok(_)) => Whole::parse(&bytes, request.starts_with(b"HEAD "))
-                .map_err(|why| format!("{why}: {}", shown())),
+            Err(_) => Err(format!("not closed within {timeout:?} after {}", excerpt())),
+            Ok(Err(error)) => Err(format!("{error} after {}", excerpt())),
+            Ok(Ok(_)) => StrictResponse::parse(&bytes, request.starts_with(b"HEAD "))
+                .map_err(|reason| format!("{reason}: {}", excerpt())),
         }
     }
 
-    /// Everything until the peer closes, at most `within`.
-    pub async fn read_to_end(&mut self, within: Duration) -> Vec<u8> {
+    /// Everything until the peer closes, at most `timeout`.
+    pub async fn read_to_end(&mut self, timeout: Duration) -> Vec<u8> {
         let mut bytes = Vec::new();
-        // A reset after the answer counts as a normal end.
-        let _ = tokio::time::timeout(within, self.0.read_to_end(&mut bytes)).await;
+        // A reset after the response counts as a normal end.
+        let _ = tokio::time::timeout(timeout, self.0.read_to_end(&mut bytes)).await;
         bytes
     }
 }
 
 /// One answer, with nothing after it.
 #[derive(Debug)]
-pub struct Whole {
+pub struct StrictResponse {
     pub status: u16,
     /// Names in lower case.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Whole {
+impl StrictResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
@@ -112,16 +118,16 @@ impl Whole {
     }
 
     /// Parses strictly by RFC 9112: an error that many clients accept is an error here.
-    fn parse(bytes: &[u8], to_head: bool) -> Result<Self, String> {
+    fn parse(bytes: &[u8], is_head_request: bool) -> Result<Self, String> {
         let end = bytes
             .windows(4)
-            .position(|four| four == b"\r\n\r\n")
+            .position(|window| window == b"\r\n\r\n")
             .ok_or("no end of the head")?;
         let (head, rest) = (&bytes[..end], &bytes[end + 4..]);
         let head = std::str::from_utf8(head).map_err(|_| "a head that is no text")?;
         let mut lines = head.split("\r\n");
-        let first = lines.next().unwrap_or_default();
-        let status = first
+        let status_line = lines.next().unwrap_or_default();
+        let status = status_line
             .strip_prefix("HTTP/1.1 ")
             .and_then(|rest| rest.split_once(' '));
         let status = status.filter(|(code, reason)| code.len() == 3 && !reason.is_empty());
@@ -141,16 +147,16 @@ impl Whole {
             }
             headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
-        let mut whole = Self {
+        let mut response = Self {
             status,
             headers,
             body: Vec::new(),
         };
-        whole.body = whole.framed(rest, to_head)?;
-        Ok(whole)
+        response.body = response.decode_body(rest, is_head_request)?;
+        Ok(response)
     }
 
-    fn framed(&self, rest: &[u8], to_head: bool) -> Result<Vec<u8>, String> {
+    fn decode_body(&self, rest: &[u8], is_head_request: bool) -> Result<Vec<u8>, String> {
         let count = |name: &str| {
             self.headers
                 .iter()
@@ -160,7 +166,7 @@ impl Whole {
         if count("content-length") + count("transfer-encoding") > 1 {
             return Err("two framings".to_owned());
         }
-        if to_head || self.status == 204 || self.status == 304 {
+        if is_head_request || self.status == 204 || self.status == 304 {
             return if rest.is_empty() {
                 Ok(Vec::new())
             } else {
@@ -176,7 +182,7 @@ impl Whole {
                 "a body of {} bytes, announced are {length}",
                 rest.len()
             )),
-            (None, Some("chunked")) => unchunked(rest).ok_or_else(|| "bad chunks".to_owned()),
+            (None, Some("chunked")) => decode_chunked(rest).ok_or_else(|| "bad chunks".to_owned()),
             (None, Some(other)) => Err(format!("transfer-encoding {other}")),
             (None, None) => Err("no framing".to_owned()),
         }
@@ -184,12 +190,12 @@ impl Whole {
 }
 
 /// The data of chunks without extensions and trailers, if they are all there and nothing else is.
-fn unchunked(mut rest: &[u8]) -> Option<Vec<u8>> {
+fn decode_chunked(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {
-        let line = rest.windows(2).position(|two| two == b"\r\n")?;
-        let size = usize::from_str_radix(std::str::from_utf8(&rest[..line]).ok()?, 16).ok()?;
-        let data = rest.get(line + 2..)?;
+        let line_end = rest.windows(2).position(|window| window == b"\r\n")?;
+        let size = usize::from_str_radix(std::str::from_utf8(&rest[..line_end]).ok()?, 16).ok()?;
+        let data = rest.get(line_end + 2..)?;
         if data.get(size..size + 2)? != b"\r\n" {
             return None;
         }
@@ -201,7 +207,7 @@ fn unchunked(mut rest: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-fn status(bytes: &[u8]) -> Option<u16> {
+fn parse_status(bytes: &[u8]) -> Option<u16> {
     let line = bytes.split(|byte| *byte == b'\n').next()?;
     let text = std::str::from_utf8(line).ok()?;
     text.strip_prefix("HTTP/1.")?

@@ -38,19 +38,19 @@ fn shell() -> &'static Mutex<Child> {
     })
 }
 
-fn say(word: &str, group: u32) {
+fn send_command(command: &str, group: u32) {
     let mut shell = shell().lock();
     let pipe = shell.stdin.as_mut().expect("the pipe was asked for");
     // A reaper that is gone only costs the clean-up after a killed run.
-    let _ = writeln!(pipe, "{word} {group}");
+    let _ = writeln!(pipe, "{command} {group}");
 }
 
 /// Adds a process group to the list.
 pub fn add(group: u32) {
-    say("add", group);
+    send_command("add", group);
 }
 
 /// Removes a process group that has ended. The system may give its id to another process.
-pub fn gone(group: u32) {
-    say("gone", group);
+pub fn remove(group: u32) {
+    send_command("gone", group);
 }

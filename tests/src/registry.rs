@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::http::{Answer, request};
+use crate::http::{TestResponse, request};
 use crate::node::{Node, Setup};
 use crate::ports;
 use crate::slots::Slot;
@@ -21,12 +21,12 @@ pub struct RegistryCluster {
 impl RegistryCluster {
     /// Starts this many storage nodes, and waits until all of them serve the registry and its group
     /// is settled.
-    pub async fn of(count: usize) -> Self {
-        Self::with(count, |_, setup| setup).await
+    pub async fn start(count: usize) -> Self {
+        Self::start_with(count, |_, setup| setup).await
     }
 
-    /// As [`Self::of`]. `change` gets the number and the settings of each node.
-    pub async fn with(count: usize, change: impl Fn(usize, Setup) -> Setup) -> Self {
+    /// As [`Self::start`]. `configure` gets the number and the settings of each node.
+    pub async fn start_with(count: usize, configure: impl Fn(usize, Setup) -> Setup) -> Self {
         let slot = if count > 1 {
             Some(Slot::for_cluster().await)
         } else {
@@ -37,23 +37,23 @@ impl RegistryCluster {
             ports: Vec::new(),
             _slot: slot,
         };
-        for at in 0..count {
+        for index in 0..count {
             let port = ports::free();
             let join = cluster
                 .nodes
                 .first()
                 .map(|first| format!("--join={}", first.peer()));
             let setup =
-                Setup::new(&format!("registry-{at}")).arg(format!("--registry-port={port}"));
+                Setup::new(&format!("registry-{index}")).arg(format!("--registry-port={port}"));
             cluster.nodes.push(
                 join.into_iter()
-                    .fold(change(at, setup), Setup::arg)
+                    .fold(configure(index, setup), Setup::arg)
                     .ready()
                     .await,
             );
             cluster.ports.push(port);
         }
-        cluster.settled().await;
+        cluster.wait_settled().await;
         cluster
     }
 
@@ -66,54 +66,54 @@ impl RegistryCluster {
     }
 
     /// Starts all nodes again at the same moment, on their data, with changed settings.
-    pub async fn restart_with(&mut self, change: impl Fn(Setup) -> Setup) {
+    pub async fn restart_with(&mut self, configure: impl Fn(Setup) -> Setup) {
         for node in &mut self.nodes {
             node.kill();
-            node.change(&change);
+            node.reconfigure(&configure);
         }
         join_all(self.nodes.iter_mut().map(Node::restart_ready)).await;
-        self.settled().await;
+        self.wait_settled().await;
     }
 
-    pub fn node_mut(&mut self, at: usize) -> &mut Node {
-        &mut self.nodes[at]
+    pub fn node_mut(&mut self, index: usize) -> &mut Node {
+        &mut self.nodes[index]
     }
 
     /// The registry's own port of a node.
-    pub fn address(&self, at: usize) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.ports[at]).into()
+    pub fn address(&self, index: usize) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.ports[index]).into()
     }
 
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        (0..self.len()).map(|at| self.address(at)).collect()
+        (0..self.len()).map(|index| self.address(index)).collect()
     }
 
     /// Waits until every node reports that the registry's group is settled and that all nodes serve
     /// it.
-    pub async fn settled(&self) {
+    pub async fn wait_settled(&self) {
         let voters = if self.len() < 3 { 1 } else { 3 };
-        for at in 0..self.len() {
+        for index in 0..self.len() {
             eventually(
                 TIMEOUT * 2,
                 "the registry's group is at rest, and all nodes serve it",
                 async || {
-                    let group = self.group(at).await?;
+                    let group = self.fetch_group(index).await?;
                     let replicas = group["replicas"].as_array()?;
                     let voting = replicas
                         .iter()
                         .filter(|replica| replica["seat"] == "voter")
                         .count();
                     // The table plans the leader at the first replica.
-                    let leads = Some(&group["leader"]["id"])
+                    let has_planned_leader = Some(&group["leader"]["id"])
                         == replicas.first().map(|replica| &replica["id"]);
-                    let is_at_rest = group["version"] == group["settled"] && leads;
-                    let health = request(self.address(at), "GET", "/health")
+                    let is_settled = group["version"] == group["settled"] && has_planned_leader;
+                    let health = request(self.address(index), "GET", "/health")
                         .try_send()
                         .await
                         .ok()?;
                     let serving = (health.status == 200)
                         .then(|| health.json()["instances"].as_array().map(Vec::len))?;
-                    (is_at_rest && voting == voters && serving == Some(self.len())).then_some(())
+                    (is_settled && voting == voters && serving == Some(self.len())).then_some(())
                 },
             )
             .await;
@@ -121,21 +121,21 @@ impl RegistryCluster {
     }
 
     /// The node that leads the registry's group, as this node says.
-    pub async fn leader(&self, entrance: usize) -> usize {
+    pub async fn leader(&self, via: usize) -> usize {
         eventually(TIMEOUT, "the registry's group has a leader", async || {
-            let group = self.group(entrance).await?;
-            (0..self.len()).find(|at| group["leader"]["name"] == self.nodes[*at].app_id())
+            let group = self.fetch_group(via).await?;
+            (0..self.len()).find(|index| group["leader"]["name"] == self.nodes[*index].app_id())
         })
         .await
     }
 
-    async fn group(&self, entrance: usize) -> Option<Value> {
-        let answer = self.nodes[entrance]
+    async fn fetch_group(&self, via: usize) -> Option<Value> {
+        let response = self.nodes[via]
             .get("/cluster/v1/partitions")
             .try_send()
             .await
             .ok()?;
-        (answer.status == 200).then(|| answer.json()["registry"].take())
+        (response.status == 200).then(|| response.json()["registry"].take())
     }
 }
 
@@ -145,14 +145,14 @@ pub fn path(rest: &str) -> String {
 }
 
 /// Registers a service, which may already exist, and returns its id.
-pub async fn create_service(to: SocketAddr, name: &str) -> String {
+pub async fn create_service(address: SocketAddr, name: &str) -> String {
     let service = json!({"service": {"serviceName": name, "appId": "shop", "version": "1.0.0"}});
-    let created = request(to, "POST", &path("microservices"))
+    let response = request(address, "POST", &path("microservices"))
         .json(&service)
         .send()
         .await
         .expect(200);
-    created.json()["serviceId"]
+    response.json()["serviceId"]
         .as_str()
         .expect("an id")
         .to_owned()
@@ -166,14 +166,14 @@ pub fn instance(id: &str, interval_seconds: u64) -> Value {
 }
 
 /// A service with an instance and a contract, which must stay when nodes leave or are lost.
-pub struct KeptService {
+pub struct DurableService {
     id: String,
     contract: String,
     /// Of the first find.
     revision: String,
 }
 
-impl KeptService {
+impl DurableService {
     /// In a new cluster, the registry's group may begin a little later than the others.
     pub async fn create(node: &Node) -> Self {
         let latest = path("microservices?noCache=1");
@@ -194,8 +194,8 @@ impl KeptService {
             .send()
             .await
             .expect(200);
-        let found = Self::find(node, "").await.expect(200);
-        let revision = found
+        let response = Self::find(node, "").await.expect(200);
+        let revision = response
             .header("x-resource-revision")
             .expect("a revision")
             .to_owned();
@@ -206,16 +206,16 @@ impl KeptService {
         }
     }
 
-    async fn find(node: &Node, revision: &str) -> Answer {
+    async fn find(node: &Node, revision: &str) -> TestResponse {
         let query = format!("appId=shop&serviceName=kept&version=0%2B&rev={revision}");
         node.get(&path(&format!("instances?{query}"))).send().await
     }
 
     /// Expects the whole service at this node. Returns the status of a find by a client that knows
-    /// the first answer.
+    /// the first response.
     pub async fn expect_at(&self, node: &Node) -> u16 {
-        let found = Self::find(node, "").await.expect(200).json();
-        assert_eq!(found["instances"][0]["instanceId"], "one");
+        let response = Self::find(node, "").await.expect(200).json();
+        assert_eq!(response["instances"][0]["instanceId"], "one");
         let schema = path(&format!("microservices/{}/schemas/prices", self.id));
         assert_eq!(
             node.get(&schema).send().await.expect(200).json()["schema"],

@@ -13,7 +13,7 @@ use crate::wait::{Gate, eventually};
 
 const CALLERS: usize = 16;
 /// After a crash, an actor may have to wait until an old handler cannot run any more.
-const SUCCEEDS_WITHIN: Duration = Duration::from_secs(180);
+const INCREMENT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The callers of one counter. Increment n has the key n.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub struct RetryingCallers {
     session: Session,
     /// Each increment passes it, so that each round of faults has its share of them.
     pub pace: Gate,
-    answered: AtomicU64,
+    completed: AtomicU64,
     /// The attempts that have failed.
     pub failed: AtomicU64,
     /// The attempts that have got a stored answer.
@@ -40,11 +40,11 @@ impl RetryingCallers {
         }
     }
 
-    /// Makes the increments below `total`, and returns the sum in the answer of each. Each sum must
+    /// Makes the increments below `total`, and returns the sum in the response of each. Each sum must
     /// come once.
     pub async fn run(&self, total: usize) -> Vec<usize> {
         let sums =
-            join_all((0..CALLERS).map(|first| self.one_by_one((first..total).step_by(CALLERS))))
+            join_all((0..CALLERS).map(|first| self.run_caller((first..total).step_by(CALLERS))))
                 .await
                 .concat();
         let mut sorted = sums.clone();
@@ -59,20 +59,20 @@ impl RetryingCallers {
         sums
     }
 
-    /// Waits until so many increments have their answer.
-    pub async fn until_answered(&self, count: usize) {
+    /// Waits until so many increments have their response.
+    pub async fn wait_completed(&self, count: usize) {
         until_counted("answers", count as u64, async || {
-            self.answered.load(Ordering::Relaxed)
+            self.completed.load(Ordering::Relaxed)
         })
         .await;
     }
 
-    async fn one_by_one(&self, numbers: impl Iterator<Item = usize>) -> Vec<usize> {
+    async fn run_caller(&self, numbers: impl Iterator<Item = usize>) -> Vec<usize> {
         let mut sums = Vec::new();
         for number in numbers {
             self.pace.enter().await;
             sums.push(self.increment(number).await);
-            self.answered.fetch_add(1, Ordering::Relaxed);
+            self.completed.fetch_add(1, Ordering::Relaxed);
         }
         sums
     }
@@ -80,21 +80,21 @@ impl RetryingCallers {
     /// Tries one node after the other until the call succeeds.
     async fn increment(&self, number: usize) -> usize {
         let mut nodes = self.nodes.iter().cycle().skip(number % self.nodes.len());
-        let answer = eventually(SUCCEEDS_WITHIN, "the increment succeeds", async || {
+        let response = eventually(INCREMENT_TIMEOUT, "the increment succeeds", async || {
             let call = request(*nodes.next()?, "POST", &self.path);
-            let answer = self
+            let response = self
                 .session
                 .send(call.header("callboard-idempotency-key", &number.to_string()))
                 .await;
-            let answer = answer.ok().filter(|answer| answer.status == 200);
+            let response = response.ok().filter(|response| response.status == 200);
             self.failed
-                .fetch_add(u64::from(answer.is_none()), Ordering::Relaxed);
-            answer
+                .fetch_add(u64::from(response.is_none()), Ordering::Relaxed);
+            response
         })
         .await;
-        let is_replayed = answer.header("callboard-idempotency-replayed").is_some();
+        let is_replayed = response.header("callboard-idempotency-replayed").is_some();
         self.replayed
             .fetch_add(u64::from(is_replayed), Ordering::Relaxed);
-        answer.text().parse().expect("a sum")
+        response.text().parse().expect("a sum")
     }
 }

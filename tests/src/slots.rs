@@ -19,7 +19,7 @@ pub struct Slot {
 
 impl Slot {
     /// Takes the slot with this number. `None`: a test has it.
-    pub fn take(kind: &str, number: usize) -> Option<Self> {
+    pub fn try_take(kind: &str, number: usize) -> Option<Self> {
         let name = SocketAddr::from_abstract_name(format!("callboard-tests/{kind}/{number}"))
             .expect("a short name");
         Some(Self {
@@ -31,7 +31,7 @@ impl Slot {
     pub async fn for_cluster() -> Self {
         let slots = CLUSTERS_PER_CORE * std::thread::available_parallelism().map_or(1, usize::from);
         loop {
-            if let Some(slot) = (0..slots).find_map(|number| Self::take("cluster", number)) {
+            if let Some(slot) = (0..slots).find_map(|number| Self::try_take("cluster", number)) {
                 return slot;
             }
             // The holder may be in another process, so there is no event to wait for.

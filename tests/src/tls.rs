@@ -23,19 +23,24 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 /// A server that has signed its certificate itself.
 pub fn self_signed() -> ServerConfig {
-    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
-    server(&own.cert, &own.signing_key, Arc::new(NoClientAuth))
+    let generated =
+        rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+    server_config(
+        &generated.cert,
+        &generated.signing_key,
+        Arc::new(NoClientAuth),
+    )
 }
 
-fn server(
+fn server_config(
     certificate: &Certificate,
     key: &KeyPair,
-    clients: Arc<dyn ClientCertVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 ) -> ServerConfig {
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("protocol versions")
-        .with_client_cert_verifier(clients)
+        .with_client_cert_verifier(client_verifier)
         .with_single_cert(
             vec![certificate.der().clone()],
             key.serialize_der().try_into().expect("a key"),
@@ -74,19 +79,19 @@ impl Authority {
 
     /// The same for another host name, which may begin with `*.`.
     pub fn issue_for(&self, host: &str) -> (String, String) {
-        let (certificate, key) = self.certified(host);
+        let (certificate, key) = self.generate_certificate(host);
         (certificate.pem(), key.serialize_pem())
     }
 
     /// A server that requires client certificates of the same issuer.
-    pub fn server(&self) -> ServerConfig {
+    pub fn server_config(&self) -> ServerConfig {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("a root of our own");
         let provider = Arc::new(ring::default_provider());
-        let clients =
+        let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        let (certificate, key) = self.certified("localhost");
-        server(&certificate, &key, clients.expect("a verifier"))
+        let (certificate, key) = self.generate_certificate("localhost");
+        server_config(&certificate, &key, client_verifier.expect("a verifier"))
     }
 
     /// Connects to a local server. Fails if the server has no certificate of this issuer for
@@ -115,7 +120,7 @@ impl Authority {
             .await
     }
 
-    /// The body of a local server's answer.
+    /// The body of a local server's response.
     pub async fn get(&self, port: u16, host: &str, path: &str) -> String {
         let mut stream = self
             .connect(port, host, &[])
@@ -126,10 +131,10 @@ impl Authority {
             .write_all(request.as_bytes())
             .await
             .expect("the server reads");
-        let mut answer = String::new();
+        let mut response = String::new();
         // A server may close the connection without the last TLS message.
-        let _ = stream.read_to_string(&mut answer).await;
-        answer
+        let _ = stream.read_to_string(&mut response).await;
+        response
             .rsplit("\r\n\r\n")
             .next()
             .unwrap_or_default()
@@ -147,14 +152,14 @@ impl Authority {
             Some(&b"h2"[..]),
             "the server speaks HTTP/2"
         );
-        let opened = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-        let (mut sender, connection) = opened.expect("HTTP/2");
+        let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.expect("HTTP/2");
         tokio::spawn(connection);
         let request = Request::get(format!("https://{host}{path}"))
             .body(Empty::<Bytes>::new())
             .expect("a request");
-        let answer = sender.send_request(request).await.expect("an answer");
-        let body = answer
+        let response = sender.send_request(request).await.expect("an answer");
+        let body = response
             .into_body()
             .collect()
             .await
@@ -163,7 +168,7 @@ impl Authority {
         String::from_utf8_lossy(&body).into_owned()
     }
 
-    fn certified(&self, host: &str) -> (Certificate, KeyPair) {
+    fn generate_certificate(&self, host: &str) -> (Certificate, KeyPair) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
         params

@@ -10,27 +10,31 @@ use crate::wait::{TIMEOUT, eventually};
 
 /// All nodes must be ready within this time after their cluster's store is open. The promise is a
 /// third of it, for an optimised binary on an idle machine.
-const READY_WITHIN: Duration = Duration::from_millis(1_500);
+const MAX_READY_TIME: Duration = Duration::from_millis(1_500);
 /// All warnings about apps in different clusters have these words. No other line has them, so the
 /// level is not checked.
-const APART: &str = "reach each other";
+const SEPARATE_CLUSTERS_WARNING: &str = "reach each other";
 
-/// Checks nodes that were started a moment ago. The first log with the text `open` says that the
+/// Checks nodes that were started a moment ago. The first log with the text `open_message` says that the
 /// store is open.
 ///
 /// Each node has an app that answers `/hello` and hosts actors of a type with the name of the app.
 /// When all nodes are healthy, each calls every other app and an actor there. It does so only once,
 /// because healthy means reachable.
-pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open: &str) {
-    let opened = eventually(TIMEOUT, &format!("a log says {open:?}"), async || {
-        nodes
-            .iter()
-            .any(|node| node.log().contains(open))
-            .then(Instant::now)
-    })
+pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open_message: &str) {
+    let opened_at = eventually(
+        TIMEOUT,
+        &format!("a log says {open_message:?}"),
+        async || {
+            nodes
+                .iter()
+                .any(|node| node.log().contains(open_message))
+                .then(Instant::now)
+        },
+    )
     .await;
     join_all(nodes.iter_mut().map(|node| node.wait_ready())).await;
-    let ready = opened.elapsed();
+    let ready_after = opened_at.elapsed();
 
     let nodes: Vec<&Node> = nodes.into_iter().map(|node| &*node).collect();
     let mut calls = Vec::new();
@@ -53,21 +57,22 @@ pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open: &str) {
             ));
         }
     }
-    let failed: Vec<String> = join_all(calls).await.into_iter().flatten().collect();
-    let answered = opened.elapsed();
+    let failures: Vec<String> = join_all(calls).await.into_iter().flatten().collect();
+    let completed_after = opened_at.elapsed();
     println!(
-        "after the store was open: all nodes are ready after {ready:?}, all calls are answered \
-         after {answered:?}"
+        "after the store was open: all nodes are ready after {ready_after:?}, all calls are answered \
+         after {completed_after:?}"
     );
-    assert!(failed.is_empty(), "all nodes were healthy: {failed:#?}");
+    assert!(failures.is_empty(), "all nodes were healthy: {failures:#?}");
     assert!(
-        ready < READY_WITHIN,
-        "ready {ready:?} after the store was open"
+        ready_after < MAX_READY_TIME,
+        "ready {ready_after:?} after the store was open"
     );
     for node in nodes {
         let log = node.log();
         assert_eq!(
-            log.lines().find(|line| line.contains(APART)),
+            log.lines()
+                .find(|line| line.contains(SEPARATE_CLUSTERS_WARNING)),
             None,
             "{} reaches the others",
             node.app_id()
@@ -75,15 +80,15 @@ pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open: &str) {
     }
 }
 
-/// Sends one request to a node. `None`: the answer is 200.
+/// Sends one request to a node. `None`: the response is 200.
 async fn call_once(from: &Node, method: &str, path: String) -> Option<String> {
-    let answer = match from.request(method, &path).try_send().await {
-        Ok(answer) if answer.status == 200 => return None,
-        Ok(answer) => format!("{} {}", answer.status, answer.text()),
+    let response = match from.request(method, &path).try_send().await {
+        Ok(response) if response.status == 200 => return None,
+        Ok(response) => format!("{} {}", response.status, response.text()),
         Err(error) => error.to_string(),
     };
     Some(format!(
-        "{method} {path} through {}: {answer}",
+        "{method} {path} through {}: {response}",
         from.app_id()
     ))
 }

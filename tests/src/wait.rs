@@ -10,54 +10,57 @@ use tokio::sync::Semaphore;
 /// is busy.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-const STEP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Calls `probe` until it returns a value, and returns that. Panics with `what` after `within`.
+/// Calls `probe` until it returns a value, and returns that. Panics with `description` after `timeout`.
 pub async fn eventually<T>(
-    within: Duration,
-    what: &str,
+    timeout: Duration,
+    description: &str,
     mut probe: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         if let Some(value) = probe().await {
             return value;
         }
-        assert!(begun.elapsed() < within, "not within {within:?}: {what}");
-        tokio::time::sleep(STEP).await;
+        assert!(
+            started.elapsed() < timeout,
+            "not within {timeout:?}: {description}"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Calls `probe` again and again for `during`, and panics as soon as it returns another value than
+/// Calls `probe` again and again for `duration`, and panics as soon as it returns another value than
 /// `expected`.
 pub async fn stays<T: PartialEq + Debug>(
-    during: Duration,
-    what: &str,
+    duration: Duration,
+    description: &str,
     expected: T,
     mut probe: impl AsyncFnMut() -> T,
 ) {
-    let begun = Instant::now();
-    while begun.elapsed() < during {
-        let seen = probe().await;
+    let started = Instant::now();
+    while started.elapsed() < duration {
+        let actual = probe().await;
         assert!(
-            seen == expected,
-            "after {:?} {what} is {seen:?}, not {expected:?}",
-            begun.elapsed()
+            actual == expected,
+            "after {:?} {description} is {actual:?}, not {expected:?}",
+            started.elapsed()
         );
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Simulates a slow app or caller. The duration itself is part of the test, so there is no event to
 /// wait for.
-pub async fn busy(during: Duration) {
-    tokio::time::sleep(during).await;
+pub async fn busy(duration: Duration) {
+    tokio::time::sleep(duration).await;
 }
 
 /// Holds back the handlers of an app: they wait here until the test lets them through.
 #[derive(Debug)]
 pub struct Gate {
-    passes: Semaphore,
+    permits: Semaphore,
     entered: AtomicUsize,
 }
 
@@ -70,7 +73,7 @@ impl Default for Gate {
 impl Gate {
     pub const fn closed() -> Self {
         Self {
-            passes: Semaphore::const_new(0),
+            permits: Semaphore::const_new(0),
             entered: AtomicUsize::new(0),
         }
     }
@@ -79,7 +82,7 @@ impl Gate {
     /// handlers.
     pub async fn enter(&self) {
         self.entered.fetch_add(1, Ordering::SeqCst);
-        self.passes
+        self.permits
             .acquire()
             .await
             .expect("a gate is never closed for good")
@@ -92,11 +95,11 @@ impl Gate {
     }
 
     pub fn let_through(&self, count: usize) {
-        self.passes.add_permits(count);
+        self.permits.add_permits(count);
     }
 
     /// Lets every handler through from now on.
     pub fn open(&self) {
-        self.passes.add_permits(Semaphore::MAX_PERMITS / 2);
+        self.permits.add_permits(Semaphore::MAX_PERMITS / 2);
     }
 }

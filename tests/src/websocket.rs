@@ -10,7 +10,7 @@ use crate::app::App;
 use crate::raw::{read_request, send};
 use crate::wait::TIMEOUT;
 
-const AGREED: &str =
+const UPGRADE_RESPONSE: &str =
     "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
 
 /// An app that returns what it gets on its websockets. It answers other requests with 200.
@@ -27,7 +27,7 @@ pub async fn echo_app() -> App {
                 continue;
             }
             assert!(head.contains("sec-websocket-key: a"), "{head}");
-            send(&mut stream, AGREED).await;
+            send(&mut stream, UPGRADE_RESPONSE).await;
             let (mut reader, mut writer) = stream.split();
             // Its client may close the connection at any time.
             let _ = tokio::io::copy(&mut reader, &mut writer).await;
@@ -67,21 +67,21 @@ pub async fn expect_echo(server: SocketAddr, path: &str) {
     let mut stream = open(server, path)
         .await
         .unwrap_or_else(|status| panic!("{path} answers {status}"));
-    let exchanged = async {
+    let exchange = async {
         for size in [4, 100_000] {
-            let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
+            let bytes: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
             let (mut reader, mut writer) = stream.split();
-            let mut back = vec![0; size];
+            let mut echoed = vec![0; size];
             let (sent, received) =
-                tokio::join!(writer.write_all(&bytes), reader.read_exact(&mut back));
+                tokio::join!(writer.write_all(&bytes), reader.read_exact(&mut echoed));
             sent.expect("the node reads");
             received.expect("all bytes");
-            assert!(back == bytes, "{path} returns other bytes");
+            assert!(echoed == bytes, "{path} returns other bytes");
         }
         stream.shutdown().await.expect("the node reads");
         assert_eq!(stream.read(&mut [0]).await.expect("an end"), 0);
     };
-    tokio::time::timeout(TIMEOUT, exchanged)
+    tokio::time::timeout(TIMEOUT, exchange)
         .await
         .unwrap_or_else(|_| panic!("{path} does not answer in time"));
 }

@@ -157,13 +157,13 @@ fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut StdRng) {
     }
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     root().join("tests/fuzz")
 }
 
 /// The seeds in the order of their names, so that the order is the same on every machine.
 fn seeds(target: &str) -> Vec<Vec<u8>> {
-    let mut paths = listed(&folder().join("seeds").join(target));
+    let mut paths = listed(&directory().join("seeds").join(target));
     paths.sort();
     paths
         .iter()
@@ -171,9 +171,9 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
         .collect()
 }
 
-fn listed(folder: &Path) -> Vec<PathBuf> {
-    let entries =
-        std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+fn listed(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory)
+        .unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     entries
         .map(|entry| entry.expect("an entry").path())
         .collect()
@@ -184,12 +184,12 @@ fn every_body_has_seeds_and_all_seeds_have_a_body() {
     for body in BODIES {
         assert!(!seeds(body).is_empty(), "{body} has no seeds");
     }
-    assert_eq!(listed(&folder().join("seeds")).len(), BODIES.len());
+    assert_eq!(listed(&directory().join("seeds")).len(), BODIES.len());
 }
 
 #[test]
 fn every_body_of_the_sources_is_driven() {
-    let sources = listed(&folder().join("bodies"));
+    let sources = listed(&directory().join("bodies"));
     let bodies = |path: &PathBuf| {
         std::fs::read_to_string(path)
             .expect("read a source")

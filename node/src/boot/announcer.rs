@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// An app without a port counts as started if it still runs after this time.
-const PROOF: Duration = Duration::from_millis(200);
+const MIN_APP_UPTIME: Duration = Duration::from_millis(200);
 
 /// Where the node reports its start and its end, and in which words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum AnnounceStyle {
     /// tells the user.
     Log,
     /// On stdout, for `callboard run`.
-    Own,
+    Callboard,
     /// On stdout, for `dapr run`, in the words of that command.
     Dapr,
 }
@@ -42,11 +42,11 @@ pub struct StartupAnnouncer {
 }
 
 impl StartupAnnouncer {
-    pub fn new(program: ProgramName, with_app: bool, is_of_run_file: bool) -> Self {
+    pub fn new(program: ProgramName, with_app: bool, from_run_file: bool) -> Self {
         let style = match program {
-            _ if is_of_run_file => AnnounceStyle::Log,
+            _ if from_run_file => AnnounceStyle::Log,
             ProgramName::Daprd => AnnounceStyle::Log,
-            ProgramName::Callboard => AnnounceStyle::Own,
+            ProgramName::Callboard => AnnounceStyle::Callboard,
             ProgramName::Dapr => AnnounceStyle::Dapr,
         };
         Self {
@@ -58,17 +58,19 @@ impl StartupAnnouncer {
     }
 
     /// Prints the ports of the node, before anything is started.
-    pub fn starts(&self, config: &Config, ports: &BoundPorts) {
+    pub fn print_starting(&self, config: &Config, ports: &BoundPorts) {
         match (self.style, &config.app) {
             (AnnounceStyle::Dapr, _) => {
                 let app_id = &config.app_id;
                 let http = ports.http;
                 let grpc = ports.grpc;
-                let where_to = match &config.http.unix_dir {
+                let endpoints = match &config.http.unix_dir {
                     Some(dir) => format!("Sockets: {}", dir.display()),
                     None => format!("HTTP Port: {http}. gRPC Port: {grpc}"),
                 };
-                say(&format!("ℹ️  Starting Dapr with id {app_id}. {where_to}\n"));
+                print(&format!(
+                    "ℹ️  Starting Dapr with id {app_id}. {endpoints}\n"
+                ));
             }
             // Editors start the app when they have read these lines.
             (AnnounceStyle::Log, Some(app)) => {
@@ -80,19 +82,19 @@ impl StartupAnnouncer {
                      until the app is listening on that port."
                 );
             }
-            (AnnounceStyle::Log | AnnounceStyle::Own, _) => {}
+            (AnnounceStyle::Log | AnnounceStyle::Callboard, _) => {}
         }
     }
 
     /// Waits until an app without a port has run for `PROOF` or has ended.
-    pub async fn until_app_runs(&self) {
+    pub async fn wait_for_app_start(&self) {
         if self.with_app {
-            let _ = tokio::time::timeout(PROOF, self.app_ended.cancelled()).await;
+            let _ = tokio::time::timeout(MIN_APP_UPTIME, self.app_ended.cancelled()).await;
         }
     }
 
     /// Prints that the node became ready `elapsed` after its start.
-    pub fn ready(&self, config: &Config, ports: &BoundPorts, elapsed: Duration) {
+    pub fn print_ready(&self, config: &Config, ports: &BoundPorts, elapsed: Duration) {
         let mut is_printed = self.is_printed.lock();
         if std::mem::replace(&mut *is_printed, true) {
             return;
@@ -103,8 +105,8 @@ impl StartupAnnouncer {
         );
         match self.style {
             AnnounceStyle::Log => tracing::info!("{initialized}"),
-            AnnounceStyle::Dapr => say(&format!("{initialized}\n{}", self.up())),
-            AnnounceStyle::Own => {
+            AnnounceStyle::Dapr => print(&format!("{initialized}\n{}", self.up_and_running_line())),
+            AnnounceStyle::Callboard => {
                 let api = match &config.http.unix_dir {
                     Some(dir) => format!("The Dapr API has its sockets in {}.", dir.display()),
                     None => format!("http://127.0.0.1:{} is the Dapr API.", ports.http),
@@ -117,7 +119,7 @@ impl StartupAnnouncer {
                     .console
                     .map(|port| format!("The console is http://127.0.0.1:{port}.\n"));
                 let console = console.unwrap_or_default();
-                say(&format!(
+                print(&format!(
                     "{initialized}\nYou're up and running! {api}\n{console}{ingress}"
                 ));
             }
@@ -125,7 +127,7 @@ impl StartupAnnouncer {
     }
 
     /// Prints how the app has ended; `None`: the node has stopped it.
-    pub fn app_ended(&self, code: Option<u8>) {
+    pub fn print_app_exit(&self, code: Option<u8>) {
         let mut is_printed = self.is_printed.lock();
         let was_printed = std::mem::replace(&mut *is_printed, true);
         match (self.style, code) {
@@ -134,43 +136,43 @@ impl StartupAnnouncer {
                 let up = if was_printed || code.is_none() {
                     String::new()
                 } else {
-                    self.up()
+                    self.up_and_running_line()
                 };
-                say(&format!("{up}✅  Exited App successfully\n"));
+                print(&format!("{up}✅  Exited App successfully\n"));
             }
-            (AnnounceStyle::Dapr, Some(code)) => say(&format!(
+            (AnnounceStyle::Dapr, Some(code)) => print(&format!(
                 "❌  The App process exited with error code: {code}\n"
             )),
-            (AnnounceStyle::Own, Some(code)) if code > 0 => {
+            (AnnounceStyle::Callboard, Some(code)) if code > 0 => {
                 tracing::warn!(code, "the app has ended; the node stops")
             }
-            (AnnounceStyle::Log | AnnounceStyle::Own, Some(code)) => {
+            (AnnounceStyle::Log | AnnounceStyle::Callboard, Some(code)) => {
                 tracing::info!(code, "the app has ended; the node stops")
             }
-            (AnnounceStyle::Log | AnnounceStyle::Own, None) => {}
+            (AnnounceStyle::Log | AnnounceStyle::Callboard, None) => {}
         }
         self.app_ended.cancel();
     }
 
     /// Prints that the node has ended in order.
-    pub fn stopped(&self) {
+    pub fn print_stopped(&self) {
         match self.style {
-            AnnounceStyle::Dapr => say("✅  Exited Dapr successfully\n"),
-            AnnounceStyle::Log | AnnounceStyle::Own => tracing::info!("stopped"),
+            AnnounceStyle::Dapr => print("✅  Exited Dapr successfully\n"),
+            AnnounceStyle::Log | AnnounceStyle::Callboard => tracing::info!("stopped"),
         }
     }
 
-    fn up(&self) -> String {
-        let whose = if self.with_app {
+    fn up_and_running_line(&self) -> String {
+        let logs = if self.with_app {
             "Both Dapr and your app logs"
         } else {
             "Dapr logs"
         };
-        format!("✅  You're up and running! {whose} will appear here.\n\n")
+        format!("✅  You're up and running! {logs} will appear here.\n\n")
     }
 }
 
-fn say(text: &str) {
+fn print(text: &str) {
     // Stdout may be closed: then there is no reader.
     let _ = write!(std::io::stdout().lock(), "{text}");
 }
@@ -184,8 +186,8 @@ mod tests {
         let announce = StartupAnnouncer::new(ProgramName::Dapr, true, false);
         let ended = announce.clone();
         let began = tokio::time::Instant::now();
-        tokio::join!(announce.until_app_runs(), async {
-            ended.app_ended(Some(127))
+        tokio::join!(announce.wait_for_app_start(), async {
+            ended.print_app_exit(Some(127))
         });
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert!(
@@ -197,7 +199,8 @@ mod tests {
     #[test]
     fn startup_lines_have_the_words_that_scripts_wait_for() {
         for with_app in [true, false] {
-            let up = StartupAnnouncer::new(ProgramName::Dapr, with_app, false).up();
+            let up =
+                StartupAnnouncer::new(ProgramName::Dapr, with_app, false).up_and_running_line();
             assert!(up.contains("You're up and running!"), "{up}");
         }
     }

@@ -15,37 +15,38 @@ use callboard_os::discovery::{NodeRegistry, RunningNode};
 use callboard_os::port_holder;
 
 /// Most apps listen within this time.
-const USUAL_START_TIME: Duration = Duration::from_secs(5);
+const TYPICAL_START_TIME: Duration = Duration::from_secs(5);
 
 /// Returns when the app has been reached on `port`, or once the log says where it listens instead.
 pub async fn watch(app: AppChannel, port: u16, group: i32) {
     let mut view = app.watch();
-    while tokio::time::timeout(USUAL_START_TIME, view.wait_for(|view| view.port_open))
+    while tokio::time::timeout(TYPICAL_START_TIME, view.wait_for(|view| view.port_open))
         .await
         .is_err()
     {
-        let found = tokio::task::spawn_blocking(move || port_holder::listening(group))
-            .await
-            .unwrap_or_default();
+        let listening =
+            tokio::task::spawn_blocking(move || port_holder::listening_addresses(group))
+                .await
+                .unwrap_or_default();
         // The app may have been reached meanwhile.
         if !view.borrow().port_open
-            && let Some(where_to) = where_to(port, &found)
+            && let Some(hint) = port_hint(port, &listening)
         {
-            tracing::warn!("the app does not answer on port {port} (--app-port): {where_to}");
+            tracing::warn!("the app does not answer on port {port} (--app-port): {hint}");
             return;
         }
     }
 }
 
-/// What the log says of the ports in `found`. `None`: the app does not listen yet.
-fn where_to(port: u16, found: &BTreeSet<SocketAddr>) -> Option<String> {
-    if let Some(other) = found.iter().find(|address| address.port() == port) {
+/// What the log says of the ports in `listening`. `None`: the app does not listen yet.
+fn port_hint(port: u16, listening: &BTreeSet<SocketAddr>) -> Option<String> {
+    if let Some(other) = listening.iter().find(|address| address.port() == port) {
         let ip = other.ip();
         return Some(format!(
             "it listens there at {ip} alone: give --app-channel-address {ip}"
         ));
     }
-    let ports: BTreeSet<_> = found
+    let ports: BTreeSet<_> = listening
         .iter()
         .map(|address| address.port().to_string())
         .collect();
@@ -70,7 +71,7 @@ pub fn check_isolation(config: &Config) -> anyhow::Result<()> {
     };
     let port = address.port();
 
-    for other in NodeRegistry::of_user()
+    for other in NodeRegistry::for_current_user()
         .running()
         .iter()
         .filter(|node| node.app_port == Some(port))
@@ -83,7 +84,7 @@ pub fn check_isolation(config: &Config) -> anyhow::Result<()> {
                  or use another port"
             ),
             DataDir::Ephemeral => ensure!(
-                other.realm.ephemeral || asks_for_cluster(config, other),
+                other.realm.ephemeral || may_join_same_cluster(config, other),
                 "--app-port {port} belongs to the running app {app_id}, which has real data: \
                  give this ephemeral run another port"
             ),
@@ -93,7 +94,7 @@ pub fn check_isolation(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Whether the user has told an ephemeral node to join a cluster that may be the one of `other`.
-fn asks_for_cluster(config: &Config, other: &RunningNode) -> bool {
+fn may_join_same_cluster(config: &Config, other: &RunningNode) -> bool {
     let joins_by_name = !config.needs_ephemeral_cluster && !config.standalone && !other.standalone;
     !config.join.is_empty() || (joins_by_name && config.cluster == other.cluster)
 }
@@ -105,7 +106,7 @@ mod tests {
     #[test]
     fn the_log_names_the_flag_that_helps() {
         let said = |found: &[&str]| {
-            where_to(
+            port_hint(
                 80,
                 &found
                     .iter()

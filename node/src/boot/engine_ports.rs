@@ -22,7 +22,7 @@ use callboard_registry_core::engine_ports::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How often the node tries a port that it could not open.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The ports of engines have the addresses, the certificate and the limits of `--registry-port`.
 pub struct EngineListeners {
@@ -53,25 +53,25 @@ impl EngineListeners {
 
     async fn follow(&self) {
         let registry = &self.node.registry;
-        let mut rows_change = registry.watch();
+        let mut row_changes = registry.watch();
         let mut open = BTreeMap::new();
         loop {
             let revision = EnginePortPlan::revision(&registry.rows());
-            let plan = EnginePortPlan::of(&registry.rows());
+            let plan = EnginePortPlan::from_store(&registry.rows());
             self.apply(&plan, &mut open);
-            if !plan.lacking.is_empty() {
+            if !plan.unassigned.is_empty() {
                 // The rows show whether it has worked.
                 registry
-                    .answer(repair_request(clock::wall().as_secs()))
+                    .handle_request(repair_request(clock::wall().as_secs()))
                     .await;
             }
-            let is_complete = plan.lacking.is_empty() && open.len() == plan.ports.len();
+            let is_complete = plan.unassigned.is_empty() && open.len() == plan.ports.len();
             let is_current = || EnginePortPlan::revision(&registry.rows()) == revision;
-            let changed = async { while is_current() && rows_change.changed().await.is_ok() {} };
+            let changed = async { while is_current() && row_changes.changed().await.is_ok() {} };
             tokio::select! {
                 biased;
                 () = changed => {}
-                () = tokio::time::sleep(RETRY), if !is_complete => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if !is_complete => {}
             }
         }
     }
@@ -80,9 +80,9 @@ impl EngineListeners {
         let registry = &self.node.registry;
         let has_neighbour = shares_host(&registry.rows(), &registry.own_instance_id());
         let mut problems: Vec<Problem> = plan
-            .lacking
+            .unassigned
             .iter()
-            .map(|engine| lacks_port(engine))
+            .map(|engine| missing_port_problem(engine))
             .collect();
         let mut closed = BTreeSet::new();
         open.retain(|port, _| plan.ports.contains(port));
@@ -94,7 +94,7 @@ impl EngineListeners {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse && has_neighbour => {}
                 Err(error) => {
                     closed.insert(port.number);
-                    problems.push(cannot_open(port, &error));
+                    problems.push(bind_problem(port, &error));
                 }
             }
         }
@@ -111,14 +111,14 @@ impl EngineListeners {
             .addresses
             .iter()
             .map(|address| BoundTcp::bind((*address, port.number).into()));
-        let closes = CancellationToken::new();
+        let close_token = CancellationToken::new();
         for listener in bound.collect::<io::Result<Vec<_>>>()? {
             let api = self.api.for_engine(port.clone(), &self.node.config);
             let server = self.server.clone();
             let tls = self.tls.clone();
-            let closes = closes.clone();
+            let close_token = close_token.clone();
             self.node.tasks().spawn(TaskKind::Work, "engine-port", async move {
-                if let Some(Err(error)) = closes.run_until_cancelled(server.accept(listener, tls, api)).await {
+                if let Some(Err(error)) = close_token.run_until_cancelled(server.accept(listener, tls, api)).await {
                     tracing::error!(%error, "cannot accept connections at the port of an engine");
                 }
             });
@@ -128,23 +128,23 @@ impl EngineListeners {
             port = port.number,
             "the port of an engine is open"
         );
-        Ok(closes.drop_guard())
+        Ok(close_token.drop_guard())
     }
 }
 
-fn lacks_port(engine: &str) -> Problem {
+fn missing_port_problem(engine: &str) -> Problem {
     let advice = "if this lasts, give the nodes more --registry-engine-ports";
     Problem::new(
         ProblemKind::EnginePortClosed,
         format!("engine {engine} has no port"),
         advice,
     )
-    .about(engine)
+    .with_subject(engine)
 }
 
-fn cannot_open(EnginePort { engine, number }: &EnginePort, error: &io::Error) -> Problem {
-    let what = format!("port {number} of engine {engine} cannot be opened ({error})");
+fn bind_problem(EnginePort { engine, number }: &EnginePort, error: &io::Error) -> Problem {
+    let description = format!("port {number} of engine {engine} cannot be opened ({error})");
     let advice =
         "stop the program that uses it; --registry-engine-ports chooses the ports of new engines";
-    Problem::new(ProblemKind::EnginePortClosed, what, advice).about(engine)
+    Problem::new(ProblemKind::EnginePortClosed, description, advice).with_subject(engine)
 }

@@ -16,7 +16,7 @@ pub enum LinkProtection {
 }
 
 impl LinkProtection {
-    pub fn of(peers: &NodeLinks) -> Self {
+    pub fn from_links(peers: &NodeLinks) -> Self {
         if peers.is_encrypted() {
             Self::Encrypted
         } else {
@@ -33,10 +33,10 @@ pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
         .collect();
     let describe = |purpose: &PortPurpose| {
         let (name, numbers) = ports_for(*purpose, config, ports);
-        let guard = guard(*purpose, config, links);
+        let guard = protection(*purpose, config, links);
         let numbers: Vec<String> = numbers.iter().flatten().map(u16::to_string).collect();
-        let is_of_operators = matches!(purpose, PortPurpose::Api | PortPurpose::Console);
-        let tls = if is_of_operators && config.api_tls.is_some() {
+        let serves_operators = matches!(purpose, PortPurpose::Api | PortPurpose::Console);
+        let tls = if serves_operators && config.api_tls.is_some() {
             ", only over https"
         } else {
             ""
@@ -59,7 +59,7 @@ pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
         tracing::info!("other machines can reach no port of this node");
     } else if reachable
         .iter()
-        .all(|purpose| guard(*purpose, config, links).is_ok())
+        .all(|purpose| protection(*purpose, config, links).is_ok())
     {
         tracing::info!("{line}");
     } else {
@@ -93,13 +93,13 @@ fn ports_for(
         PortPurpose::Metrics => ("metrics", vec![ports.metrics]),
         PortPurpose::Public => (
             "health and metadata",
-            vec![config.http.public.first().map(|on| on.port())],
+            vec![config.http.public.first().map(|address| address.port())],
         ),
     }
 }
 
 /// What keeps a stranger out, or what he may do.
-fn guard(
+fn protection(
     purpose: PortPurpose,
     config: &Config,
     links: LinkProtection,
@@ -113,7 +113,7 @@ fn guard(
         PortPurpose::Peer => Err("no mTLS"),
         PortPurpose::Registry => match config.registry.accounts {
             AccountsConfig::On { .. } => Ok("accounts, but none for /metrics"),
-            AccountsConfig::AsBefore => {
+            AccountsConfig::Unchanged => {
                 Err("no accounts, unless another node has switched them on")
             }
             AccountsConfig::Off => Err("no accounts"),
@@ -128,7 +128,7 @@ fn guard(
 /// One line for each item of the checklist that concerns this node: `ok`, or `open` and what to do.
 pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
     let has_app = config.app.is_some();
-    let has_list = callboard_resources::has_access_list(&config.configurations, |name| {
+    let has_access_list = callboard_resources::has_access_list(&config.configurations, |name| {
         std::env::var(name).ok()
     });
     let reachable = |purpose| config.is_reachable(purpose);
@@ -178,7 +178,7 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
         ),
         (
             has_app,
-            has_list,
+            has_access_list,
             "an access list says who may call the app",
             "write spec.accessControl",
         ),

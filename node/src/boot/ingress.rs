@@ -16,10 +16,10 @@ use callboard_os::own_files::OwnFiles;
 use callboard_telemetry::metrics::Metrics;
 
 /// Browsers send long cookies.
-const LARGEST_HEAD: usize = 64 << 10;
-/// How long a client may read nothing while its answer waits. Otherwise clients that are gone, or
+const MIN_HEAD_LIMIT: usize = 64 << 10;
+/// How long a client may read nothing while its response waits. Otherwise clients that are gone, or
 /// that only wait, could use up all places for requests.
-const LONGEST_UNREAD: Duration = Duration::from_secs(60);
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the ingress on its ports, if it has any.
 pub fn start(
@@ -33,8 +33,8 @@ pub fn start(
 ) -> anyhow::Result<HttpServer> {
     let config = &node.config;
     let limits = ServerLimits {
-        head: limits.head.max(LARGEST_HEAD),
-        unread: LONGEST_UNREAD,
+        head: limits.head.max(MIN_HEAD_LIMIT),
+        unread_timeout: UNREAD_TIMEOUT,
         ..limits
     };
     let http = HttpServer::in_group(
@@ -60,7 +60,7 @@ pub fn start(
         tasks: node.tasks().clone(),
         max_body: config.http.max_body,
         dir: node.cluster.joined.local.dir.clone(),
-        own_files: OwnFiles::of(config),
+        own_files: OwnFiles::from_config(config),
         cluster: node.cluster.joined.cluster()?,
     });
     let ingress = ingress.context("the HTTP ingress")?;
@@ -72,7 +72,7 @@ pub fn start(
     }
     for listener in secured {
         let acceptor = tls::acceptor(ingress.clone()).context("the HTTP ingress")?;
-        http.serve_tls("ingress-tls", listener, acceptor, server.secured())?;
+        http.serve_tls("ingress-tls", listener, acceptor, server.with_tls())?;
     }
     Ok(http)
 }

@@ -34,8 +34,8 @@ async fn follow(node: Arc<NodeContext>) {
     let host = node.config.advertise.as_deref().unwrap_or(&app.address);
     let following = async {
         match readiness {
-            AppReadiness::Probes(all) => probes::follow(&node, all, host).await,
-            AppReadiness::OfPod(name) => pod_status::follow(&node, name).await,
+            AppReadiness::Probes(configured) => probes::follow(&node, configured, host).await,
+            AppReadiness::Pod(name) => pod_status::follow(&node, name).await,
         }
     };
     node.tasks()

@@ -10,19 +10,19 @@ use callboard_util::Instant;
 use super::announcer::StartupAnnouncer;
 
 /// Longer than a step of the start takes on a slow disk.
-pub const LATE: Duration = Duration::from_secs(10);
+pub const SLOW_START_THRESHOLD: Duration = Duration::from_secs(10);
 /// A node waits this long for all partitions, which is longer than an election. Then it serves
 /// those that have an owner.
-const FOR_ALL_PARTITIONS: Duration = Duration::from_secs(5);
+const ALL_PARTITIONS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Logs again and again what the start waits for, so that an operator can see why a node does not
 /// become ready.
-pub async fn warn_when_late<T>(what: &str, waiting: impl Future<Output = T>) -> T {
+pub async fn warn_when_late<T>(dependency: &str, waiting: impl Future<Output = T>) -> T {
     tokio::pin!(waiting);
     loop {
-        match tokio::time::timeout(LATE, &mut waiting).await {
-            Ok(done) => return done,
-            Err(_) => tracing::warn!("the node is not ready: it waits for {what}"),
+        match tokio::time::timeout(SLOW_START_THRESHOLD, &mut waiting).await {
+            Ok(output) => return output,
+            Err(_) => tracing::warn!("the node is not ready: it waits for {dependency}"),
         }
     }
 }
@@ -31,13 +31,13 @@ pub async fn warn_when_late<T>(what: &str, waiting: impl Future<Output = T>) -> 
 /// an app waits for the partitions only.
 pub async fn announce_when_ready(
     node: Arc<NodeContext>,
-    announce: StartupAnnouncer,
-    began: Instant,
+    announcer: StartupAnnouncer,
+    started_at: Instant,
 ) {
     tokio::select! {
         biased;
         () = node.tasks().stopping() => return,
-        () = warn_when_late("an owner of a partition", node.actors.served(FOR_ALL_PARTITIONS)) => {}
+        () = warn_when_late("an owner of a partition", node.actors.wait_for_owners(ALL_PARTITIONS_TIMEOUT)) => {}
     }
     tokio::select! {
         biased;
@@ -53,8 +53,8 @@ pub async fn announce_when_ready(
         }
     }
     // An event that is published from here on reaches the subscriptions of this app.
-    node.subscriber.started().await;
-    let is_ready = node.phase.send_if_modified(|phase| {
+    node.subscriber.wait_until_started().await;
+    let became_ready = node.phase.send_if_modified(|phase| {
         let starting = *phase < NodePhase::Ready;
         if starting {
             *phase = NodePhase::Ready;
@@ -62,16 +62,16 @@ pub async fn announce_when_ready(
         starting
     });
     // The node is already stopping, for example because its app has ended.
-    if !is_ready {
+    if !became_ready {
         return;
     }
     if node.config.app.is_none() {
-        announce.until_app_runs().await;
+        announcer.wait_for_app_start().await;
     }
-    announce.ready(
+    announcer.print_ready(
         &node.config,
         &node.ports,
-        clock::monotonic().saturating_since(began),
+        clock::monotonic().saturating_since(started_at),
     );
 }
 
@@ -83,9 +83,9 @@ mod tests {
     async fn a_warning_about_a_late_start_does_not_end_the_wait() {
         let began = tokio::time::Instant::now();
         let done = warn_when_late("nothing", async {
-            tokio::time::sleep(LATE * 3).await;
+            tokio::time::sleep(SLOW_START_THRESHOLD * 3).await;
             7
         });
-        assert_eq!((done.await, began.elapsed()), (7, LATE * 3));
+        assert_eq!((done.await, began.elapsed()), (7, SLOW_START_THRESHOLD * 3));
     }
 }

@@ -11,10 +11,10 @@ use callboard_cluster::import_mark;
 use callboard_os::data_dir::DataDirChoice;
 
 /// The partition with the marks may have no owner yet. It is asked this often, with this pause.
-const TRIES: usize = 10;
-const PAUSE: Duration = Duration::from_secs(1);
+const MAX_ATTEMPTS: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Asks the cluster once for each such store, also if a reload adds it. Notes the answers in the
+/// Asks the cluster once for each such store, also if a reload adds it. Notes the responses in the
 /// node's data directory.
 pub fn start(node: &Arc<NodeContext>, directory: &Path) {
     node.tasks().spawn(
@@ -26,28 +26,28 @@ pub fn start(node: &Arc<NodeContext>, directory: &Path) {
 
 /// For `--check`, which asks no cluster: it reads the notes.
 pub fn check(stores: &[String], namespace: &str, data: &DataDirChoice) {
-    let noted: Vec<String> = data
+    let imported: Vec<String> = data
         .candidates()
         .iter()
-        .flat_map(|path| import_mark::noted_redis(path))
+        .flat_map(|path| import_mark::redis_imports(path))
         .collect();
-    for store in stores.iter().filter(|store| !noted.contains(store)) {
+    for store in stores.iter().filter(|store| !imported.contains(store)) {
         warn(store, namespace, "this node has seen no import of its data");
     }
 }
 
 async fn follow(node: Arc<NodeContext>, directory: PathBuf) {
     let mut changes = node.resources.changes();
-    let mut known: Vec<String> = Vec::new();
+    let mut checked_stores: Vec<String> = Vec::new();
     loop {
-        let stores = node.resources.now().redis_stores();
+        let stores = node.resources.current().redis_stores();
         let added: Vec<String> = stores
             .iter()
-            .filter(|store| !known.contains(store))
+            .filter(|store| !checked_stores.contains(store))
             .cloned()
             .collect();
-        known = stores;
-        ask(&node, &added, &directory).await;
+        checked_stores = stores;
+        check_imports(&node, &added, &directory).await;
         tokio::select! {
             biased;
             () = node.tasks().stopping() => return,
@@ -57,17 +57,17 @@ async fn follow(node: Arc<NodeContext>, directory: PathBuf) {
     }
 }
 
-async fn ask(node: &NodeContext, stores: &[String], directory: &Path) {
+async fn check_imports(node: &NodeContext, stores: &[String], directory: &Path) {
     for store in stores {
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             () = node.tasks().stopping() => return,
-            answer = is_imported(node, store) => answer,
+            response = is_imported(node, store) => response,
         };
-        if let Some(is_imported) = answer {
-            import_mark::note_redis(directory, store, is_imported);
+        if let Some(is_imported) = response {
+            import_mark::record_redis_import(directory, store, is_imported);
         }
-        if answer == Some(false) {
+        if response == Some(false) {
             warn(
                 store,
                 node.actors.namespace(),
@@ -79,19 +79,16 @@ async fn ask(node: &NodeContext, stores: &[String], directory: &Path) {
 
 /// `None`: the cluster does not answer.
 async fn is_imported(node: &NodeContext, store: &str) -> Option<bool> {
-    let bucket = import_mark::bucket(node.actors.namespace()).place();
-    let beginning = import_mark::key(store, import_mark::REDIS);
-    for _ in 0..TRIES {
-        node.actors.served(PAUSE).await;
+    let bucket = import_mark::bucket(node.actors.namespace()).storage_key();
+    let prefix = import_mark::key(store, import_mark::REDIS_PREFIX);
+    for _ in 0..MAX_ATTEMPTS {
+        node.actors.wait_for_owners(RETRY_DELAY).await;
         if let Ok((rows, _)) =
-            Box::pin(node.actors.state_page(&bucket, Some(beginning.as_str()))).await
+            Box::pin(node.actors.state_page(&bucket, Some(prefix.as_str()))).await
         {
-            return Some(
-                rows.first()
-                    .is_some_and(|row| row.key.starts_with(&beginning)),
-            );
+            return Some(rows.first().is_some_and(|row| row.key.starts_with(&prefix)));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     None
 }

@@ -16,7 +16,7 @@ use callboard_invoke::ServiceInvoker;
 use callboard_machine::meta::MetaState;
 use callboard_os::listeners::BoundPorts;
 use callboard_registry_core::cluster::{EngineCluster, EngineNode};
-use callboard_registry_core::contract::DocumentPlaces;
+use callboard_registry_core::contract::DocumentLocations;
 use callboard_registry_core::v4::center::{RegistryNode, registry_tenant, self_registration};
 use callboard_registry_core::v4::sidecar::{RegisteredStatus, SidecarApp, SidecarContract};
 use callboard_registry_core::{RegistrySettings, Tenant};
@@ -35,7 +35,7 @@ pub fn start(
     app_endpoint: &[BoundTcp],
     invoker: &ServiceInvoker,
 ) -> anyhow::Result<()> {
-    if node.registry.names().is_on()
+    if node.registry.names().is_enabled()
         && !node.config.registry.scope.is_within(&node.config.namespace)
     {
         tracing::warn!(
@@ -43,23 +43,23 @@ pub fn start(
              --registry-scope"
         );
     }
-    let own = node.config.listen_addresses(PortPurpose::Registry);
+    let registry_addresses = node.config.listen_addresses(PortPurpose::Registry);
     let url_host = url_host(
         node,
-        if own.is_empty() {
+        if registry_addresses.is_empty() {
             &node.config.http.listen
         } else {
-            &own
+            &registry_addresses
         },
     );
-    let listens: Vec<_> = app_endpoint
+    let addresses: Vec<_> = app_endpoint
         .iter()
         .filter_map(|listener| listener.local_addr().ok())
         .collect();
-    let app = listens.first().map(|first| {
+    let app_url = addresses.first().map(|first| {
         let host = self::url_host(
             node,
-            &listens.iter().map(SocketAddr::ip).collect::<Vec<_>>(),
+            &addresses.iter().map(SocketAddr::ip).collect::<Vec<_>>(),
         );
         format!("rest://{host}:{}", first.port())
     });
@@ -72,7 +72,7 @@ pub fn start(
             .map(std::fs::read_to_string)
             .transpose();
         let contract = contract.context("read the contract of the app (--app-contract)")?;
-        if app.is_none() {
+        if app_url.is_none() {
             tracing::info!(
                 "programs that find this app in the service registry cannot call it: \
                  --registry-app-port opens a port for them, which asks for no token"
@@ -87,12 +87,12 @@ pub fn start(
                 scope.application,
                 node.config.app_id.clone(),
             ],
-            given: contract.clone().map(Into::into),
-            places: document_places(channel, &node.config.registry)
+            configured_contract: contract.clone().map(Into::into),
+            locations: document_locations(channel, &node.config.registry)
                 .context("--app-channel-address is no host")?,
             call: invoker.own_app_call(),
         });
-        register_app(node, app, contract);
+        register_app(node, app_url, contract);
     }
     if let Some(port) = node.ports.registry {
         let query = if node.config.registry.tls.is_some() {
@@ -111,17 +111,17 @@ pub fn start(
 }
 
 /// Where the app tells its methods. Only its management port is called by URL, and without TLS.
-fn document_places(app: &AppConfig, registry: &RegistryConfig) -> Option<DocumentPlaces> {
+fn document_locations(app: &AppConfig, registry: &RegistryConfig) -> Option<DocumentLocations> {
     let url = match app.address.parse() {
         Ok(ip) => format!("http://{}", SocketAddr::new(ip, app.port)),
         Err(_) => format!("http://{}:{}", app.address, app.port),
     };
-    DocumentPlaces::of(&url, &registry.app_metadata)
+    DocumentLocations::from_url(&url, &registry.app_metadata)
 }
 
 /// The host of a URL by which clients reach a port that listens on these addresses.
-fn url_host(node: &NodeContext, listens: &[IpAddr]) -> String {
-    match AdvertisedAddress::host_for(&node.config, listens) {
+fn url_host(node: &NodeContext, addresses: &[IpAddr]) -> String {
+    match AdvertisedAddress::host_for(&node.config, addresses) {
         IpAddr::V4(host) => host.to_string(),
         IpAddr::V6(host) => format!("[{host}]"),
     }
@@ -149,46 +149,46 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
     let registered = app.clone();
     let registration = move |status, now| registered.registration(status, now);
     let status = move |view: &AppView| app.status(view.healthy);
-    let own = OwnInstance {
+    let instance = OwnInstance {
         tenant,
         instance_id,
         registration,
         contract,
         kind: OwnInstanceKind::App,
     };
-    let kept = node
+    let task = node
         .registry
         .clone()
-        .keep_registered(own, node.app().watch(), status);
-    node.tasks().spawn(TaskKind::Service, "registry-app", kept);
+        .keep_registered(instance, node.app().watch(), status);
+    node.tasks().spawn(TaskKind::Service, "registry-app", task);
 }
 
 fn register_port(node: &Arc<NodeContext>, endpoint: String) {
-    let this = RegistryNode {
+    let registry_node = RegistryNode {
         instance_id: node.cluster.joined.node().to_string(),
         host_name: node.config.node_name.clone(),
         endpoints: vec![endpoint],
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let instance_id = this.instance_id.clone();
-    let registration = move |_status, now| self_registration(&this, now);
+    let instance_id = registry_node.instance_id.clone();
+    let registration = move |_status, now| self_registration(&registry_node, now);
     let kind = if node.config.is_sidecar() {
         OwnInstanceKind::SidecarPort
     } else {
         OwnInstanceKind::RegistryPort
     };
-    let own = OwnInstance {
+    let instance = OwnInstance {
         tenant: registry_tenant(),
         instance_id,
         registration,
         contract: None,
         kind,
     };
-    let kept = node
+    let task = node
         .registry
         .clone()
-        .keep_registered(own, node.phase.subscribe(), |_| RegisteredStatus::Up);
-    node.tasks().spawn(TaskKind::Service, "registry-port", kept);
+        .keep_registered(instance, node.phase.subscribe(), |_| RegisteredStatus::Up);
+    node.tasks().spawn(TaskKind::Service, "registry-port", task);
 }
 
 /// Keeps up to date what the registry knows of the cluster.
@@ -197,12 +197,12 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
     let mut meta = node.cluster.joined.meta.watch();
     let groups = node.cluster.joined.groups();
     let registry = GroupId::Partition(PartitionId::REGISTRY);
-    let mut groups_change = groups.changes();
+    let mut group_changes = groups.changes();
     let [registry_url, kie_url] = urls(&host, &node.ports, node.config.registry.tls.is_some());
     loop {
-        groups_change.mark_unchanged();
+        group_changes.mark_unchanged();
         // Shortly after a start, the table may be older than the group.
-        let is_led = groups
+        let has_leader = groups
             .status(registry)
             .is_none_or(|status| status.leader.is_some());
         let cluster = {
@@ -212,20 +212,20 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
                 registry_url: registry_url.clone(),
                 kie_url: kie_url.clone(),
                 nodes: view.nodes().map(engine_node).collect(),
-                writable: is_led
+                writable: has_leader
                     && has_majority(&meta.borrow_and_update(), &view, node.cluster.joined.node()),
             }
         };
         node.registry
             .change_settings(|settings: &mut RegistrySettings| settings.cluster = cluster);
-        let is_last = tokio::select! {
+        let is_closed = tokio::select! {
             biased;
             () = node.tasks().stopping() => return,
             changed = view.changed() => changed.is_err(),
             changed = meta.changed() => changed.is_err(),
-            changed = groups_change.changed() => changed.is_err(),
+            changed = group_changes.changed() => changed.is_err(),
         };
-        if is_last {
+        if is_closed {
             return node.tasks().stopping().await;
         }
     }
@@ -257,11 +257,11 @@ fn has_majority(meta: &MetaState, view: &ClusterView, me: NodeId) -> bool {
     let voters: Vec<_> = row
         .into_iter()
         .flat_map(|row| &row.replicas)
-        .filter(|placed| !placed.learner)
+        .filter(|replica| !replica.learner)
         .collect();
     let up = voters
         .iter()
-        .filter(|placed| placed.node == me || view.is_up(placed.node))
+        .filter(|replica| replica.node == me || view.is_up(replica.node))
         .count();
     up * 2 > voters.len()
 }

@@ -11,7 +11,7 @@ use callboard_console::ConsoleServer;
 use callboard_http::error::text;
 use callboard_http::server::tls::{self, TlsAcceptor};
 use callboard_http::server::{
-    ConnectionTransport, HttpServer, PortGroup, RequestHandler, ServedAnswer, ServerLimits,
+    ConnectionTransport, HttpServer, PortGroup, RequestHandler, ServedResponse, ServerLimits,
     ServerProtocols,
 };
 use callboard_http::sites::{LinkUse, SiteRules};
@@ -36,10 +36,10 @@ pub struct RunningServers {
 }
 
 /// Dapr's server accepts headers that are this much larger than `--read-buffer-size`.
-const HEAD_ROOM: usize = 4 << 10;
+const HEAD_SLACK_BYTES: usize = 4 << 10;
 /// A browser sends the console the cookies of all apps on its host, and an address may have a long
 /// actor id.
-const CONSOLE_HEAD: usize = 64 << 10;
+const MAX_CONSOLE_HEAD_BYTES: usize = 64 << 10;
 
 impl RunningServers {
     /// Accepts connections on all listeners, whose queues may have some already.
@@ -52,12 +52,13 @@ impl RunningServers {
     ) -> anyhow::Result<Self> {
         let config = &node.config;
         let invoker = wiring::start_invoker(node)?;
-        invoker.counted().register(&metrics);
-        let counted = BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
+        invoker.metrics().register(&metrics);
+        let binding_metrics =
+            BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
         let bindings = Arc::new(OutputBindings::new(
             node.resources.clone(),
             invoker.clone(),
-            counted,
+            binding_metrics,
         ));
         let bindings = node.bindings.get_or_init(|| bindings).clone();
         start_ticks(
@@ -71,20 +72,20 @@ impl RunningServers {
         // Each kind of port has a server with connections of its own, so that a flood on one leaves
         // the others usable.
         let budget = descriptors::budget();
-        let head = config.http.read_buffer + HEAD_ROOM;
+        let head = config.http.read_buffer + HEAD_SLACK_BYTES;
         let limits = |connections| ServerLimits {
             connections,
             head,
             ..ServerLimits::default()
         };
-        held::limit(config.http.body_memory);
+        held::set_limit(config.http.body_memory);
         let protocols = if config.http.h2c {
             ServerProtocols::Http1AndH2c
         } else {
             ServerProtocols::Http1
         };
         registered::start(node, &listeners.app_endpoint, &invoker)?;
-        let of_app = listeners
+        let app_address = listeners
             .app_endpoint
             .first()
             .and_then(|listener| listener.local_addr().ok());
@@ -97,7 +98,7 @@ impl RunningServers {
         let ports = ports
             .into_iter()
             .flatten()
-            .chain(of_app.map(|address| address.port()))
+            .chain(app_address.map(|address| address.port()))
             .collect();
         let sites = Arc::new(SiteRules::new(
             &config.http.allowed_origins,
@@ -114,7 +115,7 @@ impl RunningServers {
             sites: sites.clone(),
             client,
         };
-        let invoker_of_ingress = invoker.clone();
+        let ingress_invoker = invoker.clone();
         let api = HttpApi::new(node.clone(), invoker, sites, metrics.clone());
         let grpc_api = api.grpc();
         let admission = api.admission();
@@ -125,21 +126,22 @@ impl RunningServers {
         };
         // The budget has no descriptors for an optional port that is closed, so that port has
         // nothing to lend.
-        let optional = |listeners: usize, share| limits(if listeners == 0 { 0 } else { share });
+        let optional_limits =
+            |listeners: usize, share| limits(if listeners == 0 { 0 } else { share });
         let http = server(protocols, limits(budget.api));
         let public = server(protocols, limits(budget.monitoring));
-        let of_nacos = optional(listeners.nacos_grpc.len(), budget.registry / 2);
-        let nacos = server(ServerProtocols::H2c, of_nacos);
+        let nacos_limits = optional_limits(listeners.nacos_grpc.len(), budget.registry / 2);
+        let nacos = server(ServerProtocols::H2c, nacos_limits);
         let registry_server = server(
             protocols,
-            optional(
+            optional_limits(
                 listeners.registry.len(),
-                budget.registry - of_nacos.connections,
+                budget.registry - nacos_limits.connections,
             ),
         );
         let endpoint_server = server(
             protocols,
-            optional(listeners.app_endpoint.len(), budget.app_endpoint),
+            optional_limits(listeners.app_endpoint.len(), budget.app_endpoint),
         );
         for listener in listeners.http {
             http.serve_optional_tls("http", listener, api_tls, api.clone())?;
@@ -205,13 +207,13 @@ impl RunningServers {
             }
         }
         let ports = (listeners.ingress, listeners.ingress_tls);
-        let of_ingress = optional(ports.0.len() + ports.1.len(), budget.ingress);
+        let ingress_limits = optional_limits(ports.0.len() + ports.1.len(), budget.ingress);
         let ingress = super::ingress::start(
             node,
-            &invoker_of_ingress,
+            &ingress_invoker,
             metrics.clone(),
             counts,
-            of_ingress,
+            ingress_limits,
             &group,
             ports,
         )?;
@@ -219,15 +221,12 @@ impl RunningServers {
             endpoint_server.serve("app-endpoint", listener, endpoint.clone())?;
         }
         let console = ConsoleServer::new(api.console(), &config.http.allowed_hosts);
-        let limits_of_console = ServerLimits {
-            head: CONSOLE_HEAD,
+        let console_limits = ServerLimits {
+            head: MAX_CONSOLE_HEAD_BYTES,
             ..limits(budget.console)
         };
-        let console_server = HttpServer::new(
-            node.tasks().clone(),
-            ServerProtocols::Http1,
-            limits_of_console,
-        );
+        let console_server =
+            HttpServer::new(node.tasks().clone(), ServerProtocols::Http1, console_limits);
         for listener in listeners.console {
             let handler = ConsolePort {
                 console: console.clone(),
@@ -240,11 +239,11 @@ impl RunningServers {
             http.serve_unix("http-unix", socket.listener.try_clone()?, api)?;
             sockets.push(socket);
         }
-        let limits_of_grpc = ServerLimits {
-            head: config.http.metadata(),
+        let grpc_limits = ServerLimits {
+            head: config.http.max_metadata_bytes(),
             ..limits(budget.grpc)
         };
-        let grpc = server(ServerProtocols::H2c, limits_of_grpc);
+        let grpc = server(ServerProtocols::H2c, grpc_limits);
         for listener in listeners.grpc {
             grpc.serve("grpc", listener, grpc_api.clone())?;
         }
@@ -295,18 +294,19 @@ struct ConsolePort {
 }
 
 impl RequestHandler for ConsolePort {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         if self.transport != ConnectionTransport::Exposed {
             return self.console.handle(request).await;
         }
-        let why = "other machines must use this console over TLS: write https:// in its address";
-        let mut response = text(StatusCode::FORBIDDEN, why);
+        let message =
+            "other machines must use this console over TLS: write https:// in its address";
+        let mut response = text(StatusCode::FORBIDDEN, message);
         if let Some(location) = https_address(&request).filter(|_| request.method() == Method::GET)
         {
             *response.status_mut() = StatusCode::FOUND;
             response.headers_mut().insert(LOCATION, location);
         }
-        response.map(ServedAnswer::from)
+        response.map(ServedResponse::from)
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -338,12 +338,12 @@ struct MonitoringPort<H> {
 }
 
 impl<H: RequestHandler> RequestHandler for MonitoringPort<H> {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let (head, body) = request.into_parts();
         if head.headers.contains_key(ACCEPT_LANGUAGE)
             && let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Allowed)
         {
-            return text(StatusCode::FORBIDDEN, refusal).map(ServedAnswer::from);
+            return text(StatusCode::FORBIDDEN, refusal).map(ServedResponse::from);
         }
         self.handler.handle(Request::from_parts(head, body)).await
     }

@@ -8,32 +8,32 @@ use callboard_telemetry::traces::settings;
 use callboard_telemetry::traces::settings::ExportSettings;
 
 /// Where the node's resources are.
-pub(crate) fn source(config: &Config) -> ResourceSource {
+pub(crate) fn resource_source(config: &Config) -> ResourceSource {
     ResourceSource {
-        folders: config.resources.clone(),
+        directories: config.resources.clone(),
         configurations: config.configurations.clone(),
-        names_configuration: config.names_configuration,
+        names_configuration: config.has_explicit_configuration,
         ignored_middleware: config.ignored_middleware.clone(),
         app_speaks_grpc: config
             .app
             .as_ref()
             .is_some_and(|app| app.protocol.is_grpc()),
         default_store: config.default_store,
-        means_built_in_broker: config.means_built_in_broker,
+        means_built_in_broker: config.confirms_built_in_broker,
         app_id: config.app_id.clone(),
         namespace: std::env::var("NAMESPACE")
             .ok()
             .filter(|name| !name.is_empty()),
         env: |name| std::env::var(name).ok(),
         secrets: config.secrets.clone(),
-        own_files: OwnFiles::of(config),
+        own_files: OwnFiles::from_config(config),
     }
 }
 
 /// Where traces go. Nowhere: the node exports none.
-pub(crate) fn read_traces(config: &Config) -> anyhow::Result<Vec<ExportSettings>> {
+pub(crate) fn read_trace_settings(config: &Config) -> anyhow::Result<Vec<ExportSettings>> {
     let env = |name: &str| std::env::var(name).ok();
     let spec = callboard_resources::tracing(&config.configurations, env)?;
-    settings::of(&spec, env, &config.app_id, &config.node_name)
-        .map_err(|why| anyhow::anyhow!("traces: {why}"))
+    settings::resolve(&spec, env, &config.app_id, &config.node_name)
+        .map_err(|error| anyhow::anyhow!("traces: {error}"))
 }

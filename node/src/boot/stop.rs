@@ -37,42 +37,42 @@ use super::servers::RunningServers;
 
 /// An app that the node has not started, and that has sent no request for this long, has ended or
 /// does not need the node.
-const NO_REQUESTS_FOR: Duration = Duration::from_millis(500);
+const APP_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the node checks the count of requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The last output of an app that has ended is printed within this time, before the line that the
 /// app has ended.
-const LAST_OUTPUT: Duration = Duration::from_millis(200);
+const OUTPUT_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time for the last answers and for the removal from the registry, even if the grace time is over.
-const LAST_STEPS: Duration = Duration::from_secs(1);
+const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest wait for the last segment of a backup.
-const LAST_BACKUP: Duration = Duration::from_secs(2);
+const BACKUP_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The node's own tasks end within this time.
-const LAST_TASKS: Duration = Duration::from_secs(5);
+const TASK_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How the app and the requests have ended.
 #[derive(Debug, Clone, Copy)]
 pub struct StopResult {
     /// All ended by itself within its grace time.
-    pub in_order: bool,
+    pub is_graceful: bool,
     /// The exit code of an app that this node has started and that has ended by itself.
-    pub exit: Option<u8>,
+    pub app_exit_code: Option<u8>,
 }
 
 impl StopResult {
     /// The exit code of the node: that of the app, if it has one. `code`: 1 after a failure of the
     /// node, else 0.
     pub fn exit_code(self, code: u8) -> u8 {
-        let own = if self.in_order { code } else { code.max(1) };
-        self.exit.unwrap_or(own)
+        let node_code = if self.is_graceful { code } else { code.max(1) };
+        self.app_exit_code.unwrap_or(node_code)
     }
 }
 
 /// The app that this node has started.
 pub struct SupervisedApp {
-    told: CancellationToken,
-    end: oneshot::Receiver<app_process::AppEnd>,
+    stop_requested: CancellationToken,
+    exit_rx: oneshot::Receiver<app_process::AppEnd>,
 }
 
 impl SupervisedApp {
@@ -80,17 +80,17 @@ impl SupervisedApp {
     pub fn start(
         mut command: app_process::AppCommand,
         node: &Arc<NodeContext>,
-        announce: StartupAnnouncer,
+        announcer: StartupAnnouncer,
     ) -> anyhow::Result<Self> {
         if let Some(port) = node
             .config
             .app
             .as_ref()
             .map(|app| app.port)
-            .filter(|port| is_taken(*port))
+            .filter(|port| is_port_in_use(*port))
         {
             let holder =
-                port_holder::of_port(PortTransport::Tcp, callboard_config::loopback()[0], port);
+                port_holder::find(PortTransport::Tcp, callboard_config::loopback()[0], port);
             let holder =
                 holder.map_or_else(|| "another program".to_owned(), |holder| holder.to_string());
             tracing::warn!(
@@ -104,7 +104,7 @@ impl SupervisedApp {
 
         let grace = node.config.shutdown.grace;
         let mut env = app_process::environment(&node.config, &node.ports);
-        env.extend(app_process::variables_of_run_file());
+        env.extend(app_process::run_file_variables());
         env.push((
             supervisor::GRACE_MS.to_owned(),
             grace.as_millis().to_string(),
@@ -115,60 +115,63 @@ impl SupervisedApp {
             running.group(),
         ) {
             let app = node.app().clone();
-            let stopping = node.tasks().clone();
+            let tasks = node.tasks().clone();
             node.tasks().spawn(TaskKind::Work, "app-port", async move {
                 tokio::select! {
                     biased;
-                    () = stopping.stopping() => {}
+                    () = tasks.stopping() => {}
                     () = app_port::watch(app, port, group) => {}
                 }
             });
         }
-        let told = CancellationToken::new();
-        let (ended, end) = oneshot::channel();
-        let drained = told.clone();
+        let stop_requested = CancellationToken::new();
+        let (exit_tx, exit_rx) = oneshot::channel();
+        let drained = stop_requested.clone();
         let shutdown = node.shutdown().clone();
         let app = node.app().clone();
-        let heard = running.heard();
+        let output_flushed = running.output_flushed();
         node.tasks().spawn(TaskKind::Work, "child", async move {
-            let how = running.until(&drained, &shutdown, grace).await;
-            let _ = tokio::time::timeout(LAST_OUTPUT, heard).await;
-            announce.app_ended(match how {
+            let exit = running.run_until_drained(&drained, &shutdown, grace).await;
+            let _ = tokio::time::timeout(OUTPUT_FLUSH_TIMEOUT, output_flushed).await;
+            announcer.print_app_exit(match exit {
                 app_process::AppEnd::ByItself(code) => Some(code),
-                app_process::AppEnd::Asked | app_process::AppEnd::Killed => None,
+                app_process::AppEnd::Requested | app_process::AppEnd::Killed => None,
             });
-            app.process_gone();
-            let _ = ended.send(how);
+            app.report_process_exit();
+            let _ = exit_tx.send(exit);
         });
-        Ok(Self { told, end })
+        Ok(Self {
+            stop_requested,
+            exit_rx,
+        })
     }
 
     /// Tells the app to end and waits for that; it is killed when its grace time is over.
-    async fn end(self) -> StopResult {
-        self.told.cancel();
-        match self.end.await {
+    async fn stop(self) -> StopResult {
+        self.stop_requested.cancel();
+        match self.exit_rx.await {
             Ok(app_process::AppEnd::ByItself(code)) => StopResult {
-                in_order: true,
-                exit: Some(code),
+                is_graceful: true,
+                app_exit_code: Some(code),
             },
-            Ok(app_process::AppEnd::Asked) => StopResult {
-                in_order: true,
-                exit: None,
+            Ok(app_process::AppEnd::Requested) => StopResult {
+                is_graceful: true,
+                app_exit_code: None,
             },
             Ok(app_process::AppEnd::Killed) | Err(_) => StopResult {
-                in_order: false,
-                exit: None,
+                is_graceful: false,
+                app_exit_code: None,
             },
         }
     }
 }
 
 /// Whether a program on this machine accepts connections on `port`.
-fn is_taken(port: u16) -> bool {
-    let answers = |ip| {
+fn is_port_in_use(port: u16) -> bool {
+    let accepts = |ip| {
         std::net::TcpStream::connect_timeout(&(ip, port).into(), Duration::from_millis(100)).is_ok()
     };
-    callboard_config::loopback().into_iter().any(answers)
+    callboard_config::loopback().into_iter().any(accepts)
 }
 
 /// Finishes what runs, ends the app, and closes the servers. What takes longer than its grace time
@@ -180,64 +183,64 @@ pub async fn drain(
 ) -> StopResult {
     let grace = node.config.shutdown.grace;
     let grace_ends = clock::monotonic().saturating_add(grace);
-    let beside = child.is_none() && node.app().may_host();
+    let has_external_app = child.is_none() && node.app().may_host();
     node.phase.send_replace(NodePhase::Draining);
     node.app().drain();
     node.subscriber.drain();
-    let turns_by = actors::turns_by(grace);
+    let turn_deadline = actors::turn_deadline(grace);
     let offers = node.subscriber.offers().borrow().clone();
     // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a
     // cut here, too.
     tokio::join!(
         node.broker.end_ephemeral_groups(&offers.all),
-        node.cluster.hand_over(grace / 2, turns_by),
-        flush_backup(node, LAST_BACKUP.min(grace / 5)),
+        node.cluster.hand_over(grace / 2, turn_deadline),
+        flush_backup(node, BACKUP_FLUSH_TIMEOUT.min(grace / 5)),
         // Before the actors end, because the handler of an event may call them.
         node.subscriber
-            .finish(turns_by.saturating_since(clock::monotonic())),
+            .finish(turn_deadline.saturating_since(clock::monotonic())),
         node.workflows
             .workers()
-            .drain(turns_by.saturating_since(clock::monotonic())),
+            .drain(turn_deadline.saturating_since(clock::monotonic())),
     );
     // If turns have taken nearly all of the time, actors still get their `DELETE`.
-    let deadline = grace_ends.max(clock::monotonic().saturating_add(LAST_STEPS));
-    let left = || deadline.saturating_since(clock::monotonic());
-    tracing::debug!(left = ?left(), "what the node owned is handed over");
+    let deadline = grace_ends.max(clock::monotonic().saturating_add(MIN_STEP_TIMEOUT));
+    let remaining = || deadline.saturating_since(clock::monotonic());
+    tracing::debug!(left = ?remaining(), "what the node owned is handed over");
     let mut in_order = node
         .actors
-        .drain(&node.cluster.questions, left(), turns_by)
+        .drain(&node.cluster.queries, remaining(), turn_deadline)
         .await;
-    tracing::debug!(left = ?left(), in_order, "its actors have ended");
+    tracing::debug!(left = ?remaining(), in_order, "its actors have ended");
     // Otherwise the next line would wait for open streams.
     node.app().end_streams();
-    let _ = tokio::time::timeout(left(), node.app().quiet()).await;
+    let _ = tokio::time::timeout(remaining(), node.app().wait_until_idle()).await;
     // In partitions that no other node has taken, the acknowledgements of the last events are still
     // to be committed.
-    let _ = tokio::time::timeout(left(), node.actors.work_ended()).await;
+    let _ = tokio::time::timeout(remaining(), node.actors.wait_for_jobs()).await;
     let mut exit = None;
     if let Some(child) = child {
-        let app = child.end().await;
-        (in_order, exit) = (in_order && app.in_order, app.exit);
-    } else if beside {
-        let _ = tokio::time::timeout(left(), no_requests(&servers.admission)).await;
+        let app = child.stop().await;
+        (in_order, exit) = (in_order && app.is_graceful, app.app_exit_code);
+    } else if has_external_app {
+        let _ = tokio::time::timeout(remaining(), wait_until_idle(&servers.admission)).await;
     }
-    let at_least = |left: Duration| left.max(LAST_STEPS);
+    let at_least = |remaining: Duration| remaining.max(MIN_STEP_TIMEOUT);
     node.subscriptions.close();
     node.workflows.workers().close();
     for server in &servers.servers {
-        in_order &= server.close(at_least(left())).await == 0;
+        in_order &= server.close(at_least(remaining())).await == 0;
     }
     // A server no longer counts a connection that has become a websocket. It is no error if one is
     // still open at the end, because many never end.
-    let _ = tokio::time::timeout(left(), tunnel::all_ended()).await;
-    flush_backup(node, LAST_BACKUP).await;
-    node.cluster.unregister(at_least(left())).await;
+    let _ = tokio::time::timeout(remaining(), tunnel::all_ended()).await;
+    flush_backup(node, BACKUP_FLUSH_TIMEOUT).await;
+    node.cluster.unregister(at_least(remaining())).await;
     // Last, because other nodes still wait for answers.
     node.cluster
         .joined
         .local
         .peers
-        .close(at_least(left()))
+        .close(at_least(remaining()))
         .await;
     if !in_order {
         tracing::warn!(
@@ -245,7 +248,10 @@ pub async fn drain(
             "what still ran after its grace time has been cut off"
         );
     }
-    StopResult { in_order, exit }
+    StopResult {
+        is_graceful: in_order,
+        app_exit_code: exit,
+    }
 }
 
 async fn flush_backup(node: &NodeContext, limit: Duration) {
@@ -257,7 +263,7 @@ async fn flush_backup(node: &NodeContext, limit: Duration) {
 /// Stops the node's own tasks. They serve no requests any more.
 pub async fn end_tasks(tasks: &Tasks) {
     tasks.stop();
-    if tokio::time::timeout(LAST_TASKS, tasks.join())
+    if tokio::time::timeout(TASK_JOIN_TIMEOUT, tasks.join())
         .await
         .is_err()
     {
@@ -270,11 +276,11 @@ pub async fn end_tasks(tasks: &Tasks) {
     }
 }
 
-/// Waits until no request has come for [`NO_REQUESTS_FOR`].
-async fn no_requests(admission: &RequestAdmission) {
+/// Waits until no request has come for [`APP_IDLE_TIMEOUT`].
+async fn wait_until_idle(admission: &RequestAdmission) {
     let mut served = admission.served();
     let mut since = clock::monotonic();
-    while clock::monotonic().saturating_since(since) < NO_REQUESTS_FOR {
+    while clock::monotonic().saturating_since(since) < APP_IDLE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         let now_served = admission.served();
         if now_served != served || admission.in_progress() > 0 {

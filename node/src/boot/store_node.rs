@@ -48,8 +48,8 @@ struct StoreBlocks(Arc<BuildingBlocks>);
 
 #[async_trait]
 impl StoreParts for StoreBlocks {
-    async fn at_rest(&self, turns_by: Instant) -> bool {
-        OwnerState::at_rest(
+    async fn wait_until_idle(&self, turns_by: Instant) -> bool {
+        OwnerState::quiesce(
             &self.0.actors.owners().serving(),
             NextOwner::StartsAtOnce,
             turns_by,

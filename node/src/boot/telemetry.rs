@@ -6,13 +6,13 @@ use callboard_api::{NodeContext, node_metrics};
 use callboard_telemetry::metrics::Metrics;
 use callboard_telemetry::traces::export;
 
-use super::sources::read_traces;
+use super::sources::read_trace_settings;
 
 /// Registers all metrics of the node, and begins to export traces where its configuration says so.
 pub fn start(node: &Arc<NodeContext>) -> Arc<Metrics> {
     let metrics = Metrics::new(&node.config.app_id, &node.config.metrics);
     let start = |traces| export::start(traces, &metrics, node.tasks()).map_err(anyhow::Error::from);
-    if let Err(error) = read_traces(&node.config).and_then(start) {
+    if let Err(error) = read_trace_settings(&node.config).and_then(start) {
         tracing::warn!("traces are not exported: {error:#}");
     }
     node_metrics::register(&metrics, node);

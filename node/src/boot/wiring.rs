@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use adapters::ActorOwners;
 use anyhow::Context;
-use callboard_actors::host::LeftActors;
+use callboard_actors::host::LeftoverActors;
 use callboard_actors::owner::StoreHandover;
 use callboard_actors::{PartitionOwners, peer_requests};
 use callboard_api::{BuildingBlocks, NodeContext, app_inventory, configuration_stores, statistics};
@@ -28,7 +28,7 @@ use callboard_invoke::headers::CallerMachine;
 use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::remote::{AppService, RemoteApps};
 use callboard_invoke::services::ServiceDirectory;
-use callboard_network::questions::QuestionHandlers;
+use callboard_network::queries::NodeQueryHandlers;
 use callboard_pubsub_server::alias_resolver::{AliasCache, AliasResolver};
 use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
@@ -55,12 +55,16 @@ pub async fn start(
     handover: StoreHandover,
 ) -> anyhow::Result<WiredNode> {
     let owners = PartitionOwners::default();
-    let read_left = parts::left_actors_reader(&setup.config);
-    let (local, left) =
-        LocalNode::open(setup, Arc::new(ActorOwners(owners.clone())), read_left).await?;
+    let read_left_actors = parts::left_actors_reader(&setup.config);
+    let (local, left_actors) = LocalNode::open(
+        setup,
+        Arc::new(ActorOwners(owners.clone())),
+        read_left_actors,
+    )
+    .await?;
     let joined = JoinedNode::join(local, mode).await?;
     StartingMember::start(joined, move |starting| {
-        start_parts(starting, &owners, left, handover)
+        start_parts(starting, &owners, left_actors, handover)
     })
     .await
 }
@@ -68,7 +72,7 @@ pub async fn start(
 fn start_parts(
     starting: StartingMember,
     owners: &PartitionOwners,
-    left: io::Result<LeftActors>,
+    left_actors: io::Result<LeftoverActors>,
     handover: StoreHandover,
 ) -> anyhow::Result<WiredNode> {
     let joined = starting.joined.clone();
@@ -79,10 +83,10 @@ fn start_parts(
     // 1. The parts that other nodes call.
     let counts = QuotaCounts::new(joined.links.clone());
     let backup = parts::open_backup(config)?;
-    let left = left.context("read the list of opened actors")?;
+    let left_actors = left_actors.context("read the list of opened actors")?;
     let app = parts::start_app(&joined);
     let disk = parts::watch_disk(&joined);
-    let host = parts::start_host(&joined, app.clone(), left);
+    let host = parts::start_host(&joined, app.clone(), left_actors);
     let context = parts::owner_context(&starting, host, handover, owners, disk.clone())?;
     let (actors, host_service, actor_gossip) = parts::start_actors(&joined, context, owners);
     let registry = ServiceRegistry::start(
@@ -113,31 +117,35 @@ fn start_parts(
         actor_gossip.hosts.clone(),
         actors.clone(),
     );
-    let handlers = registry.answer_peers(handlers);
+    let handlers = registry.add_peer_handlers(handlers);
     let handlers = capture::serve(handlers, joined.groups());
-    let handlers = broker.answer_peers(handlers);
-    let handlers = workers.answer_peers(handlers);
-    let answers = subscriber_sync::answer(QuestionHandlers::default(), &offers);
-    let answers = alias_cache.answer(answers, config.namespace.clone());
-    let answers =
-        configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
-    let answers = continuous_backup::answer(answers, backup.clone());
-    let answers = app_inventory::answer(
-        answers,
+    let handlers = broker.register_handlers(handlers);
+    let handlers = workers.register_peer_handlers(handlers);
+    let queries = subscriber_sync::register_handler(NodeQueryHandlers::default(), &offers);
+    let queries = alias_cache.register_handler(queries, config.namespace.clone());
+    let queries = configuration_stores::register_handlers(
+        queries,
+        resources.clone(),
+        config.namespace.clone(),
+    );
+    let queries = continuous_backup::add_handler(queries, backup.clone());
+    let queries = app_inventory::register_handlers(
+        queries,
         config.clone(),
         resources.clone(),
         started_subscriber.clone(),
     );
-    let answers = statistics::answer(answers, app.stats());
-    let answers = actors.answer_live_calls(answers);
-    let answers = telemetry.answer(workers.answer_questions(answers));
-    let answers = access::answer(answers, config.clone(), resources.clone());
-    let answers = pod_cache
-        .clone()
-        .answer(answers, config.secrets.kubernetes.clone(), tasks);
+    let queries = statistics::register_handlers(queries, app.stats());
+    let queries = actors.register_live_call_handlers(queries);
+    let queries = telemetry.register_handler(workers.register_query_handlers(queries));
+    let queries = access::register_handler(queries, config.clone(), resources.clone());
+    let queries =
+        pod_cache
+            .clone()
+            .register_handlers(queries, config.secrets.kubernetes.clone(), tasks);
 
     // 3. The node accepts links, and gossips. From here on, other nodes rely on it.
-    let member = starting.serve(handlers, answers)?;
+    let member = starting.serve(handlers, queries)?;
 
     // 4. The parts and tasks that follow the cluster.
     pod_cache.connect(member.gossip.view());
@@ -145,7 +153,7 @@ fn start_parts(
         config,
         resources.clone(),
         broker.clone(),
-        member.questions.clone(),
+        member.queries.clone(),
         alias_cache,
         tasks,
     );
@@ -184,7 +192,7 @@ fn start_parts(
 /// Starts the tasks in which a building block needs the cluster, or another block.
 fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) -> anyhow::Result<()> {
     let ClusterMember {
-        joined, questions, ..
+        joined, queries, ..
     } = member;
     let BuildingBlocks {
         app,
@@ -195,11 +203,11 @@ fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) -> anyhow:
         ..
     } = blocks;
     let tasks = joined.tasks();
-    actors.watch_calls(questions.clone());
+    actors.watch_calls(queries.clone());
 
-    let notices = statistics::announce(
+    let notices = statistics::announce_notable_traces(
         app.stats().clone(),
-        questions.clone(),
+        queries.clone(),
         joined.meta.clone(),
         tasks.clone(),
     );
@@ -224,14 +232,14 @@ fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) -> anyhow:
     tasks.spawn(TaskKind::Service, "restore", restores);
 
     if let Some(backup) = backup.clone() {
-        let duty = backup.run(
+        let task = backup.run(
             joined.node(),
             joined.cluster()?,
-            questions.clone(),
+            queries.clone(),
             backup_source.clone(),
             tasks.clone(),
         );
-        tasks.spawn(TaskKind::Service, "backup", duty);
+        tasks.spawn(TaskKind::Service, "backup", task);
     }
     Ok(())
 }
@@ -260,14 +268,14 @@ pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
         peers,
         node.tasks(),
     ));
-    let directory_of = |caller: &str| {
+    let directory_for = |caller: &str| {
         ServiceDirectory::new(
             node.registry.clone(),
             config.registry.scope.clone(),
             caller.to_owned(),
         )
     };
-    invoker.connect_services([&*config.app_id, INGRESS_APP].map(directory_of));
+    invoker.connect_services([&*config.app_id, INGRESS_APP].map(directory_for));
     peers.serve_requests(Arc::new(AppService {
         invoker: invoker.clone(),
         limit: config.http.max_body,

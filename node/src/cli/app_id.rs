@@ -1,10 +1,10 @@
 //! `--app-id`, and the id of an app that the user has not named.
 //!
 //! Dapr's launcher invents a name at each start, so the app does not find its values again. Here
-//! the id is made from the folder in which the node starts, and from the app's command. If the user
+//! the id is made from the directory in which the node starts, and from the app's command. If the user
 //! starts the app separately, it is made from the app's port instead. So the same program has the
 //! same id at each start, and two programs have different ones. The same command in the same
-//! folder, started twice, is one app with two instances.
+//! directory, started twice, is one app with two instances.
 //!
 //! A node without an app has a fixed id.
 
@@ -16,43 +16,44 @@ use callboard_config::WITHOUT_APP;
 use callboard_os::app_process::AppCommand;
 use callboard_os::program_name::ProgramName;
 
-use super::flag_reader::{FlagReader, MAX_NAME, path_safe};
+use super::flag_reader::{FlagReader, MAX_NAME_BYTES, path_safe};
 
-/// Most characters of the folder's name in an id.
-const MAX_FOLDER: usize = 40;
+/// Most characters of the directory's name in an id.
+const MAX_DIRECTORY_CHARS: usize = 40;
 /// With one of these flags a node may have a store of its own.
-const OWN_STORE: [&str; 4] = ["join", "bootstrap-expect", "advertise", "standalone"];
+const OWN_STORE_FLAGS: [&str; 4] = ["join", "bootstrap-expect", "advertise", "standalone"];
 
 /// `command` is the app's command line, if the node starts the app.
 pub fn read(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String {
-    let id = match (reader.given.text("app-id"), reader.program) {
+    let id = match (reader.flags.text("app-id"), reader.program) {
         (Some(id), _) => id.to_owned(),
-        (None, ProgramName::Callboard | ProgramName::Dapr) => unnamed_app(reader, command),
+        (None, ProgramName::Callboard | ProgramName::Dapr) => default_app_id(reader, command),
         (None, ProgramName::Daprd) => String::new(),
     };
-    if reader.given.is_blank("app-id") {
-        reader.blank("app-id");
+    if reader.flags.is_blank("app-id") {
+        reader.reject_blank("app-id");
     } else if id.is_empty() {
-        reader.mistakes.add(
+        reader.errors.add(
             "--app-id",
             "missing: give the name under which the app is invoked",
         );
     } else if id.contains('.') {
-        reader.mistakes.add(
+        reader.errors.add(
             format!("--app-id {id}"),
             "an app id has no dots, since they separate it from a namespace",
         );
-    } else if id.len() > MAX_NAME || id.chars().any(|c| c.is_control() || c == '/') {
-        let problem =
-            format!("not a name: at most {MAX_NAME} bytes, no slashes, no control characters");
-        reader.mistakes.add(format!("--app-id {id:?}"), problem);
+    } else if id.len() > MAX_NAME_BYTES || id.chars().any(|c| c.is_control() || c == '/') {
+        let problem = format!(
+            "not a name: at most {MAX_NAME_BYTES} bytes, no slashes, no control characters"
+        );
+        reader.errors.add(format!("--app-id {id:?}"), problem);
     }
     id
 }
 
-fn unnamed_app(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String {
+fn default_app_id(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String {
     let port = reader
-        .given
+        .flags
         .text("app-port")
         .filter(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     let (words, source): (Vec<&OsStr>, _) = match (command, port) {
@@ -66,7 +67,7 @@ fn unnamed_app(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> Str
         (None, Some(port)) => (vec![OsStr::new("--app-port"), OsStr::new(port)], "port"),
         (None, None) => return WITHOUT_APP.to_owned(),
     };
-    let id = id_of(Path::new(reader.env.get("PWD").unwrap_or_default()), &words);
+    let id = derive_id(Path::new(reader.env.get("PWD").unwrap_or_default()), &words);
     reader.remarks.push(format!(
         "there is no --app-id: this folder and the app's {source} make it {id}"
     ));
@@ -75,32 +76,32 @@ fn unnamed_app(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> Str
 
 /// The default name of the node, and so of its data directory.
 pub fn default_node_name(reader: &FlagReader<'_>, app_id: &str) -> String {
-    // A node must find its own store again, also from another folder and with another command.
-    let may_have_store = OWN_STORE.iter().any(|flag| reader.given.has(flag))
+    // A node must find its own store again, also from another directory and with another command.
+    let may_have_store = OWN_STORE_FLAGS.iter().any(|flag| reader.flags.has(flag))
         || reader.env.get("DAPR_HOST_IP").is_some();
-    if may_have_store && reader.given.text("app-id").is_none() {
+    if may_have_store && reader.flags.text("app-id").is_none() {
         WITHOUT_APP.to_owned()
     } else {
         path_safe(app_id)
     }
 }
 
-/// An id that only depends on this folder and these words. It is also a valid id for Dapr:
+/// An id that only depends on this directory and these words. It is also a valid id for Dapr:
 /// lower-case letters, digits and `-`.
-fn id_of(folder: &Path, words: &[&OsStr]) -> String {
-    let parts: Vec<&[u8]> = std::iter::once(folder.as_os_str())
-        .chain(words.iter().copied())
+fn derive_id(directory: &Path, args: &[&OsStr]) -> String {
+    let parts: Vec<&[u8]> = std::iter::once(directory.as_os_str())
+        .chain(args.iter().copied())
         .map(OsStr::as_bytes)
         .collect();
     let checksum = crc32c::crc32c(&parts.join(&0_u8));
-    let name = folder
+    let name = directory
         .file_name()
         .unwrap_or_default()
         .to_string_lossy()
         .to_ascii_lowercase();
     let name: String = name
         .chars()
-        .take(MAX_FOLDER)
+        .take(MAX_DIRECTORY_CHARS)
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
         .collect();
     let name = Some(name.trim_matches('-'))
@@ -117,18 +118,19 @@ mod tests {
     use callboard_os::env::ProcessEnv;
 
     use super::*;
-    use crate::cli::flags::GivenFlags;
+    use crate::cli::flags::FlagValues;
     use crate::cli::resolve::{self, NodeLaunch};
 
-    fn launch(folder: &str, flags: &[(&'static str, &str)], command: &[&str]) -> NodeLaunch {
-        let mut given = GivenFlags::default();
+    fn launch(directory: &str, flags: &[(&'static str, &str)], command: &[&str]) -> NodeLaunch {
+        let mut given = FlagValues::default();
         for (flag, value) in flags {
             given.set(flag, *value);
         }
-        let env = ProcessEnv::from([("HOME", "/home/u"), ("PWD", folder)]);
-        let command = AppCommand::of(command.iter().map(OsString::from), AppOutput::Inherited);
+        let env = ProcessEnv::from([("HOME", "/home/u"), ("PWD", directory)]);
+        let command =
+            AppCommand::from_args(command.iter().map(OsString::from), AppOutput::Inherited);
         resolve::resolve(given, &env, ProgramName::Dapr, command)
-            .unwrap_or_else(|mistakes| panic!("{mistakes}"))
+            .unwrap_or_else(|errors| panic!("{errors}"))
     }
 
     /// The ids must never change: apps would lose their values.
@@ -197,8 +199,8 @@ mod tests {
             ("advertise", "host-2"),
             ("bootstrap-expect", "3"),
         ] {
-            let [one, other] =
-                ["/one", "/other"].map(|folder| launch(folder, &[flag], &["python", "app.py"]));
+            let [one, other] = ["/one", "/other"]
+                .map(|directory| launch(directory, &[flag], &["python", "app.py"]));
             assert_ne!(one.config.app_id, other.config.app_id, "{flag:?}");
             assert_eq!(
                 (&one.data, &*one.config.node_name),

@@ -12,20 +12,20 @@ use super::flag_reader::FlagReader;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// `None`: the node makes no backups. A wrong URL or key is a mistake, so this reads the key's
+/// `None`: the node makes no backups. A wrong URL or key is an error, so this reads the key's
 /// file.
 pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
     // Most often a script has failed to fill a variable. The user would get no backups, or open
     // ones.
     for flag in ["backup-to", "backup-key-file"] {
-        if reader.given.is_blank(flag) {
-            reader.blank(flag);
+        if reader.flags.is_blank(flag) {
+            reader.reject_blank(flag);
         }
     }
-    let Some(url) = reader.given.text("backup-to").map(str::to_owned) else {
+    let Some(url) = reader.flags.text("backup-to").map(str::to_owned) else {
         for flag in ["backup-every", "backup-keep"] {
-            if reader.given.has(flag) {
-                reader.bad(flag, "it has no effect without --backup-to");
+            if reader.flags.has(flag) {
+                reader.reject(flag, "it has no effect without --backup-to");
             }
         }
         return None;
@@ -33,40 +33,40 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
     for name in [KEY_VARIABLE, "CALLBOARD_BACKUP_KEY_FILE"] {
         if reader.env.is_blank(name) {
             reader
-                .mistakes
+                .errors
                 .add(name, "empty: give a value, or remove the variable");
         }
     }
-    let place = BackupUrl::parse(&url).ok();
+    let location = BackupUrl::parse(&url).ok();
     let variables = reader.env.names().filter(|name| {
-        place
+        location
             .as_ref()
-            .is_some_and(|place| place.reads_variable(name))
+            .is_some_and(|location| location.reads_variable(name))
     });
     let config = BackupConfig {
-        folder: place
+        directory: location
             .as_ref()
-            .and_then(|place| place.folder().map(PathBuf::from)),
+            .and_then(|location| location.directory().map(PathBuf::from)),
         variables: variables.map(str::to_owned).collect(),
         url,
-        every: time(reader, "backup-every", DAY),
-        keep: time(reader, "backup-keep", WEEK),
-        key_file: reader.given.text("backup-key-file").map(PathBuf::from),
+        interval: read_period(reader, "backup-every", DAY),
+        retention: read_period(reader, "backup-keep", WEEK),
+        key_file: reader.flags.text("backup-key-file").map(PathBuf::from),
         key: reader.env.get(KEY_VARIABLE).map(str::to_owned),
     };
     if let Err(error) = ContinuousBackup::open(&config) {
         // Not with its value: the URL may have a secret.
-        reader.mistakes.add("--backup-to", error.to_string());
+        reader.errors.add("--backup-to", error.to_string());
     }
     Some(config)
 }
 
-fn time(reader: &mut FlagReader<'_>, flag: &str, default: Duration) -> Duration {
-    let time = reader.duration(flag, default);
-    if time < Duration::from_secs(1) {
-        reader.bad(flag, "too short: give at least 1s");
+fn read_period(reader: &mut FlagReader<'_>, flag: &str, default: Duration) -> Duration {
+    let period = reader.duration(flag, default);
+    if period < Duration::from_secs(1) {
+        reader.reject(flag, "too short: give at least 1s");
     }
-    time
+    period
 }
 
 #[cfg(test)]
@@ -75,11 +75,11 @@ mod tests {
     use callboard_os::program_name::ProgramName;
 
     use super::*;
-    use crate::cli::flags::GivenFlags;
+    use crate::cli::flags::FlagValues;
 
     fn read_flags(flags: &[(&'static str, &str)]) -> Result<Option<BackupConfig>, String> {
         let (mut given, env) = (
-            GivenFlags::default(),
+            FlagValues::default(),
             ProcessEnv::from([("NAMESPACE", "default")]),
         );
         flags
@@ -87,10 +87,10 @@ mod tests {
             .for_each(|(name, value)| given.set(name, *value));
         let mut reader = FlagReader::new(&given, &env, ProgramName::Callboard);
         let config = read(&mut reader);
-        if reader.mistakes.is_empty() {
+        if reader.errors.is_empty() {
             Ok(config)
         } else {
-            Err(reader.mistakes.to_string())
+            Err(reader.errors.to_string())
         }
     }
 
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(
             read_flags(&[to])
                 .unwrap()
-                .map(|config| (config.every, config.keep)),
+                .map(|config| (config.interval, config.retention)),
             Some((DAY, WEEK))
         );
         for flags in [

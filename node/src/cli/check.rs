@@ -1,4 +1,4 @@
-//! `run --check`: finds the mistakes that would stop a start, without starting anything, and
+//! `run --check`: finds the errors that would stop a start, without starting anything, and
 //! reports all of them together.
 //!
 //! Checks the flags, the log filter, the resource and configuration files, the proxies of the HTTP
@@ -24,20 +24,20 @@ use crate::boot::exposure;
 ///
 /// # Errors
 ///
-/// `mistakes` of the command line, and all that this check finds.
-pub fn run(launch: &NodeLaunch, mut mistakes: UsageErrors) -> Result<u8, UsageErrors> {
+/// `errors` of the command line, and all that this check finds.
+pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErrors> {
     match logging::init(&launch.log) {
         Ok(()) => super::log_notices(launch),
-        Err(error) => add(&mut mistakes, &error),
+        Err(error) => add_error(&mut errors, &error),
     }
     // With a wrong flag this could check the wrong directory.
-    if mistakes.is_empty()
+    if errors.is_empty()
         && let Err(error) = data_dir::check(&launch.data, &launch.config.cluster)
     {
-        add(&mut mistakes, &error.to_string());
+        add_error(&mut errors, &error.to_string());
     }
     if let Some(child) = launch.child.as_ref().filter(|child| child.is_missing()) {
-        mistakes.add(child.program.to_string_lossy(), "there is no such program");
+        errors.add(child.program.to_string_lossy(), "there is no such program");
     }
     for (flags, certificate) in [
         ("--api-tls-cert, --api-tls-key", &launch.config.api_tls),
@@ -50,29 +50,29 @@ pub fn run(launch: &NodeLaunch, mut mistakes: UsageErrors) -> Result<u8, UsageEr
             .as_ref()
             .and_then(|certificate| tls::check(certificate).err())
         {
-            mistakes.add(flags, error.to_string());
+            errors.add(flags, error.to_string());
         }
     }
-    let ignored = check_resources(launch, &mut mistakes);
+    let ignored = check_resources(launch, &mut errors);
     follow::problems(&launch.config.ingress)
         .iter()
-        .for_each(|problem| add(&mut mistakes, problem));
-    if mistakes.is_empty()
-        && let Err(error) = crate::boot::read_traces(&launch.config)
+        .for_each(|problem| add_error(&mut errors, problem));
+    if errors.is_empty()
+        && let Err(error) = crate::boot::read_trace_settings(&launch.config)
     {
-        add(&mut mistakes, &error.to_string());
+        add_error(&mut errors, &error.to_string());
     }
-    if !mistakes.is_empty() {
-        return Err(mistakes);
+    if !errors.is_empty() {
+        return Err(errors);
     }
     print_checklist(launch);
     // If stdout is closed, the exit code still gives the result.
     let _ = match ignored {
         0 => writeln!(std::io::stdout(), "ok"),
-        some => {
+        count => {
             writeln!(
                 std::io::stdout(),
-                "ok, but {some} resources or parts of them have no effect, as the log says"
+                "ok, but {count} resources or parts of them have no effect, as the log says"
             )
         }
     };
@@ -91,51 +91,60 @@ fn print_checklist(launch: &NodeLaunch) {
     }
 }
 
-/// Checks all resources together. If that fails, checks each folder and file separately, because
+/// Checks all resources together. If that fails, checks each directory and file separately, because
 /// reading stops at the first error. Returns how many have no effect.
-fn check_resources(launch: &NodeLaunch, mistakes: &mut UsageErrors) -> usize {
+fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize {
     let config = &launch.config;
-    let first = match crate::boot::source(config).check() {
-        Ok(found) => {
-            found.faults.iter().for_each(|fault| add(mistakes, fault));
-            crate::boot::redis_warning::check(&found.redis_stores, &config.namespace, &launch.data);
-            return found.ignored;
+    let first_error = match crate::boot::resource_source(config).check() {
+        Ok(report) => {
+            report
+                .faults
+                .iter()
+                .for_each(|fault| add_error(usage_errors, fault));
+            crate::boot::redis_warning::check(
+                &report.redis_stores,
+                &config.namespace,
+                &launch.data,
+            );
+            return report.ignored;
         }
-        Err(first) => first,
+        Err(first_error) => first_error,
     };
-    let one_error = |resources: &[PathBuf], configurations: &[PathBuf]| {
+    let load_error = |resources: &[PathBuf], configurations: &[PathBuf]| {
         let config = Config {
             resources: resources.to_vec(),
             configurations: configurations.to_vec(),
             ..config.clone()
         };
         // A pipeline has its middleware only when all files are read together.
-        let error = crate::boot::source(&config).load().err();
+        let error = crate::boot::resource_source(&config).load().err();
         error
             .filter(|error| !matches!(error, ResourceError::WithoutEffect(_)))
             .map(|error| error.to_string())
     };
-    let folders = config
+    let directories = config
         .resources
         .chunks(1)
-        .filter_map(|folder| one_error(folder, &[]));
+        .filter_map(|directory| load_error(directory, &[]));
     let files = config
         .configurations
         .chunks(1)
-        .filter_map(|file| one_error(&[], file));
-    let mut errors: Vec<String> = folders.chain(files).collect();
+        .filter_map(|file| load_error(&[], file));
+    let mut errors: Vec<String> = directories.chain(files).collect();
     if errors.is_empty() {
-        // Only reading them together shows a conflict between two folders.
-        errors.push(first.to_string());
+        // Only reading them together shows a conflict between two directories.
+        errors.push(first_error.to_string());
     }
-    errors.iter().for_each(|error| add(mistakes, error));
+    errors
+        .iter()
+        .for_each(|error| add_error(usage_errors, error));
     0
 }
 
 /// Adds an error whose text begins with its subject.
-fn add(mistakes: &mut UsageErrors, error: &str) {
+fn add_error(errors: &mut UsageErrors, error: &str) {
     let (subject, problem) = error.split_once(": ").unwrap_or(("start", error));
-    mistakes.add(subject, problem);
+    errors.add(subject, problem);
 }
 
 #[cfg(test)]
@@ -147,21 +156,21 @@ mod tests {
     use callboard_os::program_name::ProgramName;
 
     use super::*;
-    use crate::cli::flags::GivenFlags;
+    use crate::cli::flags::FlagValues;
     use crate::cli::resolve;
 
     fn checked(flags: &[(&'static str, &Path)]) -> Result<u8, UsageErrors> {
-        let mut given = GivenFlags::default();
+        let mut given = FlagValues::default();
         for (flag, value) in flags {
             given.set(flag, value.to_string_lossy());
         }
-        let (launch, mistakes) = resolve::attempt(
+        let (launch, errors) = resolve::resolve_lenient(
             given,
             &ProcessEnv::from([("HOME", "/tmp")]),
             ProgramName::Callboard,
             None,
         );
-        run(&launch, mistakes)
+        run(&launch, errors)
     }
 
     const ENDPOINT: &str = "apiVersion: dapr.io/v1alpha1\nkind: HTTPEndpoint\nmetadata:\n  name: other\n\
@@ -169,7 +178,7 @@ mod tests {
 
     #[test]
     fn an_ignored_resource_is_a_mistake() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let resiliency = |spec: &str| {
             format!(
                 "apiVersion: dapr.io/v1alpha1\nkind: Resiliency\nmetadata:\n  name: r\nspec:\n{spec}"
@@ -185,11 +194,11 @@ mod tests {
                 "often",
             ),
         ] {
-            fs::write(folder.path().join("r.yaml"), resiliency(spec)).unwrap();
-            let mistakes = checked(&[("resources-path", folder.path())])
+            fs::write(directory.path().join("r.yaml"), resiliency(spec)).unwrap();
+            let errors = checked(&[("resources-path", directory.path())])
                 .unwrap_err()
                 .to_string();
-            assert!(mistakes.contains(what), "{mistakes}");
+            assert!(errors.contains(what), "{errors}");
         }
     }
 
@@ -243,15 +252,15 @@ mod tests {
     #[test]
     fn a_resource_that_is_defined_in_two_folders_is_a_mistake() {
         let dir = tempfile::tempdir().unwrap();
-        let folders = ["a", "b"].map(|name| dir.path().join(name));
-        for folder in &folders {
-            fs::create_dir(folder).unwrap();
-            fs::write(folder.join("one.yaml"), ENDPOINT).unwrap();
+        let directories = ["a", "b"].map(|name| dir.path().join(name));
+        for directory in &directories {
+            fs::create_dir(directory).unwrap();
+            fs::write(directory.join("one.yaml"), ENDPOINT).unwrap();
         }
         let data = dir.path().join("data");
         let flags = [
-            ("resources-path", &*folders[0]),
-            ("resources-path", &*folders[1]),
+            ("resources-path", &*directories[0]),
+            ("resources-path", &*directories[1]),
             ("data-dir", &*data),
         ];
         let found = checked(&flags).unwrap_err().to_string();

@@ -13,27 +13,27 @@ use callboard_network::mtls::token;
 use callboard_os::env::ProcessEnv;
 
 use super::flag_reader::FlagReader;
-use super::flags::GivenFlags;
+use super::flags::FlagValues;
 
 /// Most nodes that form a cluster together.
-const MAX_EXPECT: u32 = 63;
+const MAX_BOOTSTRAP_EXPECT: u32 = 63;
 /// The longest host name that a resolver accepts.
-const MAX_HOST: usize = 253;
+const MAX_HOST_LEN: usize = 253;
 /// Where the kubelet puts the token of the pod's service account.
 pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// `--kubernetes-credentials`, or its default.
-pub fn kubernetes_credentials(given: &GivenFlags) -> &Path {
+pub fn kubernetes_credentials(flags: &FlagValues) -> &Path {
     Path::new(
-        given
+        flags
             .text("kubernetes-credentials")
             .unwrap_or(SERVICE_ACCOUNT),
     )
 }
 
 /// The way to the API server. `None` outside a pod.
-pub fn kubernetes_access(given: &GivenFlags, env: &ProcessEnv) -> Option<KubernetesAccess> {
-    kubernetes_access_with(kubernetes_credentials(given), env)
+pub fn kubernetes_access(flags: &FlagValues, env: &ProcessEnv) -> Option<KubernetesAccess> {
+    kubernetes_access_with(kubernetes_credentials(flags), env)
 }
 
 /// The way to the API server, with the credentials in this directory. `None` outside a pod.
@@ -49,23 +49,23 @@ pub fn kubernetes_access_with(credentials: &Path, env: &ProcessEnv) -> Option<Ku
 pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
     let port = PortConfig::default().peer.number;
     let mut join = Vec::new();
-    for given in reader.given.list("join") {
-        let (host, with_port) = match (given.parse::<SocketAddr>(), given.parse::<IpAddr>()) {
-            (Ok(address), _) => (address.ip().to_string(), given.clone()),
+    for value in reader.flags.list("join") {
+        let (host, with_port) = match (value.parse::<SocketAddr>(), value.parse::<IpAddr>()) {
+            (Ok(address), _) => (address.ip().to_string(), value.clone()),
             (_, Ok(ip)) => (ip.to_string(), SocketAddr::new(ip, port).to_string()),
-            (Err(_), Err(_)) => match given.rsplit_once(':') {
+            (Err(_), Err(_)) => match value.rsplit_once(':') {
                 Some((host, number)) if number.parse::<u16>().is_ok_and(|number| number > 0) => {
-                    (host.to_owned(), given.clone())
+                    (host.to_owned(), value.clone())
                 }
                 Some(_) => (String::new(), String::new()),
-                None => (given.clone(), format!("{given}:{port}")),
+                None => (value.clone(), format!("{value}:{port}")),
             },
         };
         if is_host(&host) {
             join.push(with_port);
         } else {
-            reader.mistakes.add(
-                format!("--join {given}"),
+            reader.errors.add(
+                format!("--join {value}"),
                 "not an address: write host:port, several with commas",
             );
         }
@@ -76,11 +76,11 @@ pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
 /// `--advertise`, else `DAPR_HOST_IP`: an address or a name, without a port.
 pub fn advertise(reader: &mut FlagReader<'_>) -> Option<String> {
     let (source, host) = match (
-        reader.given.text("advertise"),
+        reader.flags.text("advertise"),
         reader.env.get("DAPR_HOST_IP"),
     ) {
-        (Some(given), _) => ("--advertise", given),
-        (None, Some(given)) => ("DAPR_HOST_IP", given),
+        (Some(value), _) => ("--advertise", value),
+        (None, Some(value)) => ("DAPR_HOST_IP", value),
         (None, None) => return None,
     };
     let bare = host
@@ -91,23 +91,23 @@ pub fn advertise(reader: &mut FlagReader<'_>) -> Option<String> {
     if is_wildcard || !is_host(bare) {
         let problem =
             "not an address that others can use: write this machine's name or IP, without a port";
-        reader.mistakes.add(format!("{source} {host}"), problem);
+        reader.errors.add(format!("{source} {host}"), problem);
         return None;
     }
     Some(bare.to_owned())
 }
 
 /// `--bootstrap-expect`.
-pub fn expect(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> u32 {
+pub fn bootstrap_expect(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> u32 {
     let expect = reader.number("bootstrap-expect", 1);
-    if !(1..=MAX_EXPECT).contains(&expect) {
-        reader.bad(
+    if !(1..=MAX_BOOTSTRAP_EXPECT).contains(&expect) {
+        reader.reject(
             "bootstrap-expect",
-            &format!("give the number of nodes that start together, 1 to {MAX_EXPECT}"),
+            &format!("give the number of nodes that start together, 1 to {MAX_BOOTSTRAP_EXPECT}"),
         );
     }
     if expect > 1 && role == Some(NodeRole::Gateway) {
-        reader.bad(
+        reader.reject(
             "bootstrap-expect",
             "the cluster is formed by nodes that hold data; --role gateway only joins one",
         );
@@ -117,13 +117,13 @@ pub fn expect(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> u32 {
 
 /// The flags for encrypted links. Error messages never contain the token.
 pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
-    let token = reader.given.text("join-token").map(token::read);
-    if let Some(Err(no_token)) = &token {
-        reader.mistakes.add("--join-token", no_token.to_string());
+    let token = reader.flags.text("join-token").map(token::decode);
+    if let Some(Err(error)) = &token {
+        reader.errors.add("--join-token", error.to_string());
     }
     let [certificate, key, authority] =
-        ["tls-cert", "tls-key", "tls-ca"].map(|flag| reader.given.text(flag).map(PathBuf::from));
-    let any = certificate.is_some() || key.is_some() || authority.is_some();
+        ["tls-cert", "tls-key", "tls-ca"].map(|flag| reader.flags.text(flag).map(PathBuf::from));
+    let has_tls_flag = certificate.is_some() || key.is_some() || authority.is_some();
     let files = match (certificate, key, authority) {
         (Some(certificate), Some(key), Some(authority)) => Some(CertificateFiles {
             certificate,
@@ -132,34 +132,34 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
         }),
         _ => None,
     };
-    if any && files.is_none() {
-        reader.mistakes.add(
+    if has_tls_flag && files.is_none() {
+        reader.errors.add(
             "--tls-cert, --tls-key, --tls-ca",
             "give all three of them, or none",
         );
     }
-    if any && token.is_some() {
-        reader.mistakes.add(
+    if has_tls_flag && token.is_some() {
+        reader.errors.add(
             "--join-token",
             "excludes certificates from files: leave out one of the two",
         );
     }
-    let is_decided = any || token.is_some() || reader.given.text("enable-mtls").is_some();
+    let is_decided = has_tls_flag || token.is_some() || reader.flags.text("enable-mtls").is_some();
     for flag in ["enable-mtls", "join-token", "tls-cert", "tls-key", "tls-ca"] {
         // The links would not be encrypted.
-        if !is_decided && reader.given.is_blank(flag) {
-            reader.blank(flag);
+        if !is_decided && reader.flags.is_blank(flag) {
+            reader.reject_blank(flag);
         }
     }
     let permissive = reader.switch("mtls-permissive", false);
-    if permissive && !any && token.is_none() {
-        reader.mistakes.add(
+    if permissive && !has_tls_flag && token.is_none() {
+        reader.errors.add(
             "--mtls-permissive",
             "needs CALLBOARD_JOIN_TOKEN, the same on all nodes, or --tls-cert",
         );
     }
     MtlsConfig {
-        wanted: reader.switch("enable-mtls", false),
+        enabled: reader.switch("enable-mtls", false),
         token: token.and_then(Result::ok),
         files,
         permissive,
@@ -170,7 +170,7 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
 ///
 /// Many example files have it, and self-hosted Dapr ignores it. A cluster cannot switch encryption
 /// off again. So it counts only if other machines can reach the peer port.
-pub fn mtls_of_configuration(config: &mut Config) -> Option<String> {
+pub fn apply_configured_mtls(config: &mut Config) -> Option<String> {
     // The start reports a file that cannot be read.
     let is_wanted =
         callboard_resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok())
@@ -178,8 +178,8 @@ pub fn mtls_of_configuration(config: &mut Config) -> Option<String> {
     if !is_wanted || config.mtls != MtlsConfig::default() {
         return None;
     }
-    config.mtls.wanted = config.is_reachable(PortPurpose::Peer);
-    let effect = match config.mtls.wanted {
+    config.mtls.enabled = config.is_reachable(PortPurpose::Peer);
+    let effect = match config.mtls.enabled {
         true => {
             "counts as --enable-mtls, since other machines can reach this node; \
              --enable-mtls=false overrides it"
@@ -202,7 +202,7 @@ pub fn peer_listen(
             let hosts = join
                 .iter()
                 .filter_map(|address| Some(address.rsplit_once(':')?.0));
-            match hosts.chain(advertise).all(is_own) {
+            match hosts.chain(advertise).all(is_loopback_host) {
                 true if apis.iter().any(IpAddr::is_loopback) => {
                     apis.iter().copied().filter(IpAddr::is_loopback).collect()
                 }
@@ -216,11 +216,11 @@ pub fn peer_listen(
 fn is_host(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     text.parse::<IpAddr>().is_ok()
-        || (!text.is_empty() && text.len() <= MAX_HOST && text.chars().all(plain))
+        || (!text.is_empty() && text.len() <= MAX_HOST_LEN && text.chars().all(plain))
 }
 
 /// Whether this is a loopback address or `localhost`.
-pub fn is_own(host: &str) -> bool {
+pub fn is_loopback_host(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     bare.eq_ignore_ascii_case("localhost")
         || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

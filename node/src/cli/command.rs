@@ -12,23 +12,23 @@ use std::ffi::{OsStr, OsString};
 use callboard_commands::ClientCommand;
 use callboard_config::DAPR_VERSION;
 use callboard_os::program_name::ProgramName;
-use callboard_os::shell::quoted;
+use callboard_os::shell::quote;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, Subcommand};
 use clap_complete::Shell;
 
-use super::flags::{self, GivenFlags};
+use super::flags::{self, FlagValues};
 use super::kubernetes::injector::InjectorArgs;
 use super::kubernetes::provisioner::ProvisionerArgs;
 use super::usage_errors::UsageErrors;
 use super::{command_groups, help, run_file};
 
 /// Most unknown flags that are reported.
-const MAX_UNKNOWN: usize = 32;
+const MAX_UNKNOWN_FLAGS: usize = 32;
 const DAPRD: &str = "daprd";
 
 /// Commands of Dapr's program that have no counterpart, and why.
-const ABSENT: [(&str, &str); 2] = [
+const UNSUPPORTED_COMMANDS: [(&str, &str); 2] = [
     (
         "components",
         "Callboard does not run the control plane of Kubernetes; GET /v1.0/metadata lists the \
@@ -81,11 +81,11 @@ pub enum CliAction {
 
 #[derive(Debug)]
 pub struct RunCommand {
-    pub given: GivenFlags,
+    pub flags: FlagValues,
     /// The app's command line. Empty if there is no app to start.
     pub app: Vec<OsString>,
     /// Unknown flags.
-    pub mistakes: UsageErrors,
+    pub errors: UsageErrors,
     /// Words that are no flags. Only `daprd` ignores them.
     pub ignored: Vec<String>,
 }
@@ -95,7 +95,7 @@ pub struct RunCommand {
 pub enum ParseStop {
     /// Help, version, or an error that clap describes.
     Clap(clap::Error),
-    Mistakes(UsageErrors),
+    Usage(UsageErrors),
 }
 
 /// Parses `argv`. Its first word is the name of the program.
@@ -108,17 +108,19 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
         ProgramName::Callboard | ProgramName::Dapr => argv.to_vec(),
         ProgramName::Daprd => argv
             .iter()
-            .scan(false, |ended, word| Some(double_dash(word, ended)))
+            .scan(false, |past_separator, word| {
+                Some(double_dash(word, past_separator))
+            })
             .collect(),
     };
     if program != ProgramName::Daprd
-        && let Some((word, why)) = ABSENT
+        && let Some((word, reason)) = UNSUPPORTED_COMMANDS
             .iter()
-            .find(|(word, _)| argv.get(1).is_some_and(|given| given == word))
+            .find(|(word, _)| argv.get(1).is_some_and(|arg| arg == word))
     {
-        let mut mistakes = UsageErrors::default();
-        mistakes.add(*word, *why);
-        return Err(ParseStop::Mistakes(mistakes));
+        let mut errors = UsageErrors::default();
+        errors.add(*word, *reason);
+        return Err(ParseStop::Usage(errors));
     }
     // The bench is a separate program, which parses its own flags.
     if program == ProgramName::Callboard
@@ -132,31 +134,31 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
     }
     if let (ProgramName::Callboard, [_, first, word]) = (program, argv.as_slice())
         && first == "help"
-        && let Some(answer) = help::answer(word, &grammar(program))
+        && let Some(page) = help::find_page(word, &grammar(program))
     {
-        return answer.map(CliAction::Page).map_err(ParseStop::Mistakes);
+        return page.map(CliAction::Page).map_err(ParseStop::Usage);
     }
-    let MatchedWords {
+    let MatchedArgs {
         matches,
-        mistakes,
+        errors,
         ignored,
     } = match match_all(grammar(program), argv) {
-        Err(ParseStop::Clap(asked))
-            if asked.kind() == ErrorKind::DisplayVersion && program != ProgramName::Callboard =>
+        Err(ParseStop::Clap(error))
+            if error.kind() == ErrorKind::DisplayVersion && program != ProgramName::Callboard =>
         {
             return Ok(CliAction::Print(version(program, false)));
         }
         matched => matched?,
     };
     if program == ProgramName::Daprd {
-        return Ok(run(&matches, mistakes, ignored));
+        return Ok(run_action(&matches, errors, ignored));
     }
     match matches.subcommand() {
-        Some(("run", matches)) => match run_file::RunFileArgs::of(matches) {
-            Some(args) if mistakes.is_empty() => Ok(CliAction::RunMany(args)),
-            Some(_) | None => Ok(run(matches, mistakes, ignored)),
+        Some(("run", matches)) => match run_file::RunFileArgs::from_matches(matches) {
+            Some(args) if errors.is_empty() => Ok(CliAction::RunMany(args)),
+            Some(_) | None => Ok(run_action(matches, errors, ignored)),
         },
-        Some(_) if !mistakes.is_empty() => Err(ParseStop::Mistakes(mistakes)),
+        Some(_) if !errors.is_empty() => Err(ParseStop::Usage(errors)),
         Some(("bench", matches)) => Ok(CliAction::Bench(
             matches
                 .get_many("words")
@@ -218,36 +220,36 @@ fn completion(program: ProgramName, shell: Shell) -> String {
     String::from_utf8_lossy(&script).into_owned()
 }
 
-fn run(matches: &ArgMatches, mistakes: UsageErrors, ignored: Vec<String>) -> CliAction {
+fn run_action(matches: &ArgMatches, errors: UsageErrors, ignored: Vec<String>) -> CliAction {
     let app = match matches.try_get_many::<OsString>("command") {
         Ok(Some(words)) => words.cloned().collect(),
         Ok(None) | Err(_) => Vec::new(),
     };
     CliAction::Run(RunCommand {
-        given: flags::given(matches),
+        flags: flags::read_values(matches),
         app,
-        mistakes,
+        errors,
         ignored,
     })
 }
 
 /// What clap has found in a command line.
-struct MatchedWords {
+struct MatchedArgs {
     matches: ArgMatches,
-    mistakes: UsageErrors,
+    errors: UsageErrors,
     /// See [`RunCommand::ignored`].
     ignored: Vec<String>,
 }
 
 /// Parses `argv` and collects the unknown flags.
-fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedWords, ParseStop> {
-    let (mut mistakes, mut ignored) = (UsageErrors::default(), Vec::new());
-    for _ in 0..MAX_UNKNOWN {
+fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedArgs, ParseStop> {
+    let (mut errors, mut ignored) = (UsageErrors::default(), Vec::new());
+    for _ in 0..MAX_UNKNOWN_FLAGS {
         let error = match grammar.clone().try_get_matches_from(&argv) {
             Ok(matches) => {
-                return Ok(MatchedWords {
+                return Ok(MatchedArgs {
                     matches,
-                    mistakes,
+                    errors,
                     ignored,
                 });
             }
@@ -255,51 +257,51 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedWords, 
         };
         let unknown = match (error.kind(), error.get(ContextKind::InvalidArg)) {
             (ErrorKind::UnknownArgument, Some(ContextValue::String(unknown))) => unknown.clone(),
-            _ => return Err(last_mistake(mistakes, error)),
+            _ => return Err(last_error(errors, error)),
         };
         if !unknown.starts_with('-') && grammar.get_name() == DAPRD {
-            let Some(at) = place_of(&grammar, &argv, &unknown) else {
-                return Err(last_mistake(mistakes, error));
+            let Some(index) = find_stray_arg(&grammar, &argv, &unknown) else {
+                return Err(last_error(errors, error));
             };
-            ignored.push(argv.remove(at).to_string_lossy().into_owned());
+            ignored.push(argv.remove(index).to_string_lossy().into_owned());
             continue;
         }
         if !unknown.starts_with('-') {
             let Some(line) = with_separator(&grammar, &argv, &unknown) else {
-                return Err(last_mistake(mistakes, error));
+                return Err(last_error(errors, error));
             };
             let problem =
                 format!("not a flag; if the app's command begins here, put -- before it: {line}");
-            mistakes.add(unknown, problem);
-            return Err(ParseStop::Mistakes(mistakes));
+            errors.add(unknown, problem);
+            return Err(ParseStop::Usage(errors));
         }
         if let Some(line) = with_run(&grammar, &argv) {
-            mistakes.add(
+            errors.add(
                 unknown,
                 format!("the command comes before the flags: {line}"),
             );
-            return Err(ParseStop::Mistakes(mistakes));
+            return Err(ParseStop::Usage(errors));
         }
-        let Some(at) = argv.iter().position(|word| is_flag(word, &unknown)) else {
+        let Some(index) = argv.iter().position(|word| is_flag(word, &unknown)) else {
             return Err(ParseStop::Clap(error));
         };
         let problem = match error.get(ContextKind::SuggestedArg) {
-            Some(ContextValue::String(known)) => format!("unknown; is {known} meant?"),
+            Some(ContextValue::String(suggestion)) => format!("unknown; is {suggestion} meant?"),
             _ => "unknown; --help lists the flags".to_owned(),
         };
-        mistakes.add(unknown, problem);
-        let with_value = !argv[at].to_string_lossy().contains('=')
+        errors.add(unknown, problem);
+        let with_value = !argv[index].to_string_lossy().contains('=')
             && argv
-                .get(at + 1)
+                .get(index + 1)
                 .is_some_and(|next| !next.to_string_lossy().starts_with('-'));
-        argv.drain(at..=at + usize::from(with_value));
+        argv.drain(index..=index + usize::from(with_value));
     }
-    Err(ParseStop::Mistakes(mistakes))
+    Err(ParseStop::Usage(errors))
 }
 
 /// Adds an error after which clap cannot continue. If it is the only one, clap's own text is used.
-fn last_mistake(mut mistakes: UsageErrors, error: clap::Error) -> ParseStop {
-    if mistakes.is_empty() {
+fn last_error(mut errors: UsageErrors, error: clap::Error) -> ParseStop {
+    if errors.is_empty() {
         return ParseStop::Clap(error);
     }
     let missing = match (error.kind(), error.get(ContextKind::InvalidArg)) {
@@ -309,7 +311,7 @@ fn last_mistake(mut mistakes: UsageErrors, error: clap::Error) -> ParseStop {
         _ => &[],
     };
     for argument in missing {
-        mistakes.add(argument, "missing");
+        errors.add(argument, "missing");
     }
     if missing.is_empty() {
         // Clap's text is one paragraph, followed by the usage.
@@ -319,36 +321,38 @@ fn last_mistake(mut mistakes: UsageErrors, error: clap::Error) -> ParseStop {
             .take_while(|line| !line.trim().is_empty())
             .map(str::trim)
             .collect();
-        mistakes.add("and", words.join(" ").trim_start_matches("error: "));
+        errors.add("and", words.join(" ").trim_start_matches("error: "));
     }
-    ParseStop::Mistakes(mistakes)
+    ParseStop::Usage(errors)
 }
 
 /// Where a word stands that is neither a flag nor the value of one. The same word may also be a
 /// value before it.
-fn place_of(grammar: &Command, argv: &[OsString], stray: &str) -> Option<usize> {
-    let mut places = argv
+fn find_stray_arg(grammar: &Command, argv: &[OsString], stray: &str) -> Option<usize> {
+    let mut occurrences = argv
         .iter()
         .enumerate()
         .skip(1)
         .filter(|(_, word)| word.to_str() == Some(stray));
-    let ends_there = |at: usize| {
-        let error = grammar.clone().try_get_matches_from(&argv[..=at]).err();
+    let fails_at = |index: usize| {
+        let error = grammar.clone().try_get_matches_from(&argv[..=index]).err();
         error.is_some_and(|error| error.kind() == ErrorKind::UnknownArgument)
     };
-    places.find(|(at, _)| ends_there(*at)).map(|(at, _)| at)
+    occurrences
+        .find(|(index, _)| fails_at(*index))
+        .map(|(index, _)| index)
 }
 
 /// The command line with `--` before the first `stray` word, if that makes it valid.
 fn with_separator(grammar: &Command, argv: &[OsString], stray: &str) -> Option<String> {
-    let places = argv
+    let occurrences = argv
         .iter()
         .enumerate()
         .skip(1)
         .filter(|(_, word)| word.to_str() == Some(stray));
-    places.map(|(at, _)| at).find_map(|at| {
+    occurrences.map(|(index, _)| index).find_map(|index| {
         let mut line = argv.to_vec();
-        line.insert(at, OsString::from("--"));
+        line.insert(index, OsString::from("--"));
         let matches = grammar.clone().try_get_matches_from(&line).ok()?;
         let (_, run) = matches.subcommand().filter(|(name, _)| *name == "run")?;
         let command: Vec<_> = run
@@ -357,8 +361,8 @@ fn with_separator(grammar: &Command, argv: &[OsString], stray: &str) -> Option<S
             .flatten()?
             .collect();
         // In other positions the word may be the value of a flag.
-        (command == argv[at..].iter().collect::<Vec<_>>())
-            .then(|| line.iter().map(quoted).collect::<Vec<_>>().join(" "))
+        (command == argv[index..].iter().collect::<Vec<_>>())
+            .then(|| line.iter().map(quote).collect::<Vec<_>>().join(" "))
     })
 }
 
@@ -370,7 +374,7 @@ fn with_run(grammar: &Command, argv: &[OsString]) -> Option<String> {
         .filter(|first| first.to_string_lossy().starts_with('-'))?;
     line.insert(1, OsString::from("run"));
     grammar.clone().try_get_matches_from(&line).ok()?;
-    Some(line.iter().map(quoted).collect::<Vec<_>>().join(" "))
+    Some(line.iter().map(quote).collect::<Vec<_>>().join(" "))
 }
 
 fn is_flag(word: &OsStr, flag: &str) -> bool {
@@ -383,15 +387,15 @@ fn is_flag(word: &OsStr, flag: &str) -> bool {
 
 /// Turns `-app-id` into `--app-id`. Numbers, single letters and everything after `--` are not
 /// changed.
-fn double_dash(word: &OsString, ended: &mut bool) -> OsString {
+fn double_dash(word: &OsString, past_separator: &mut bool) -> OsString {
     let text = word.to_string_lossy();
-    *ended |= text == "--";
+    *past_separator |= text == "--";
     let long = text.strip_prefix('-').is_some_and(|rest| {
         rest.len() > 1
             && !rest.starts_with('-')
             && rest.starts_with(|first: char| first.is_ascii_alphabetic())
     });
-    if long && !*ended {
+    if long && !*past_separator {
         OsString::from(format!("-{text}"))
     } else {
         word.clone()
@@ -408,8 +412,8 @@ pub fn grammar(program: ProgramName) -> Command {
                 .args_override_self(true)
                 .max_term_width(MAX_WIDTH),
         ),
-        ProgramName::Dapr => command_groups::grouped(dapr_commands()),
-        ProgramName::Callboard => command_groups::grouped(callboard_commands()),
+        ProgramName::Dapr => command_groups::with_grouped_help(dapr_commands()),
+        ProgramName::Callboard => command_groups::with_grouped_help(callboard_commands()),
     }
 }
 
@@ -425,21 +429,21 @@ fn dapr_commands() -> Command {
                 .action(ArgAction::Version)
                 .help("Print the version"),
         )
-        .subcommand(Command::new("init").hide(true).arg(anything()))
-        .subcommand(Command::new("uninstall").hide(true).arg(anything()))
+        .subcommand(Command::new("init").hide(true).arg(catch_all_arg()))
+        .subcommand(Command::new("uninstall").hide(true).arg(catch_all_arg()))
 }
 
 fn callboard_commands() -> Command {
     with_subcommands("callboard", callboard_run())
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
-        .after_help(help::list() + EXAMPLES)
+        .after_help(help::topic_list() + EXAMPLES)
         .subcommand(
             Command::new("bench")
                 .about("Measure a node, or any other Dapr endpoint")
                 .disable_help_flag(true)
                 .arg(
-                    anything()
+                    catch_all_arg()
                         .id("words")
                         .value_parser(clap::value_parser!(OsString)),
                 ),
@@ -502,7 +506,7 @@ fn run_command(about: &'static str) -> Command {
     ))
 }
 
-fn anything() -> Arg {
+fn catch_all_arg() -> Arg {
     Arg::new("rest")
         .num_args(0..)
         .trailing_var_arg(true)

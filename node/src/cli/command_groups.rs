@@ -53,7 +53,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
 
 /// Makes the help of `program` list its commands in groups. Call it after the last command is
 /// added.
-pub fn grouped(program: Command) -> Command {
+pub fn with_grouped_help(program: Command) -> Command {
     let header = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();
     let width = program

@@ -13,7 +13,7 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DaprLineForm {
+pub enum DaprLineFormat {
     /// A JSON object.
     Json,
     /// `level=info msg="the text"`
@@ -22,20 +22,20 @@ pub enum DaprLineForm {
 
 /// Writes events as Dapr does.
 pub struct DaprLines {
-    form: DaprLineForm,
+    format: DaprLineFormat,
     app_id: String,
     /// The name of the machine.
     instance: String,
 }
 
 impl DaprLines {
-    pub fn of(app_id: &str, form: DaprLineForm) -> Self {
+    pub fn new(app_id: &str, format: DaprLineFormat) -> Self {
         let instance = rustix::system::uname()
             .nodename()
             .to_string_lossy()
             .into_owned();
         Self {
-            form,
+            format,
             app_id: app_id.to_owned(),
             instance,
         }
@@ -65,9 +65,9 @@ impl DaprLines {
         ] {
             line.insert(name.to_owned(), text.into());
         }
-        match self.form {
-            DaprLineForm::Json => Value::Object(line).to_string(),
-            DaprLineForm::Logfmt => logfmt(line),
+        match self.format {
+            DaprLineFormat::Json => Value::Object(line).to_string(),
+            DaprLineFormat::Logfmt => logfmt(line),
         }
     }
 }

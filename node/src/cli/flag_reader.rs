@@ -1,6 +1,6 @@
-//! Reads single flags: turns text into typed values, or records a mistake.
+//! Reads single flags: turns text into typed values, or records an error.
 //!
-//! If a value is wrong, the reader returns the default and continues, so that all mistakes are
+//! If a value is wrong, the reader returns the default and continues, so that all errors are
 //! found. The caller must check `mistakes` before it uses the result.
 //!
 //! The reader knows kinds of values, not what a flag means. That is in `resolve` and the `*_flags`
@@ -16,18 +16,18 @@ use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use callboard_util::parse::{duration, quantity};
 
-use super::flags::GivenFlags;
+use super::flags::FlagValues;
 use super::usage_errors::UsageErrors;
 
 /// Longest name in bytes. Names are part of paths and records.
-pub const MAX_NAME: usize = 128;
+pub const MAX_NAME_BYTES: usize = 128;
 
 /// Reads the values of one command line.
 pub struct FlagReader<'a> {
-    pub given: &'a GivenFlags,
+    pub flags: &'a FlagValues,
     pub env: &'a ProcessEnv,
     pub program: ProgramName,
-    pub mistakes: UsageErrors,
+    pub errors: UsageErrors,
     /// Logged after logging has started.
     pub notices: Vec<String>,
     /// Also logged then, as information.
@@ -35,12 +35,12 @@ pub struct FlagReader<'a> {
 }
 
 impl<'a> FlagReader<'a> {
-    pub fn new(given: &'a GivenFlags, env: &'a ProcessEnv, program: ProgramName) -> Self {
+    pub fn new(flags: &'a FlagValues, env: &'a ProcessEnv, program: ProgramName) -> Self {
         Self {
-            given,
+            flags,
             env,
             program,
-            mistakes: UsageErrors::default(),
+            errors: UsageErrors::default(),
             notices: Vec::new(),
             remarks: Vec::new(),
         }
@@ -48,22 +48,22 @@ impl<'a> FlagReader<'a> {
 
     /// Reads a name that becomes part of a path.
     pub fn name(&mut self, flag: &str, default: &str) -> String {
-        if self.given.is_blank(flag) {
-            self.blank(flag);
+        if self.flags.is_blank(flag) {
+            self.reject_blank(flag);
         }
-        let name = self.given.text(flag).unwrap_or(default).to_owned();
+        let name = self.flags.text(flag).unwrap_or(default).to_owned();
         if !name.is_empty() && path_safe(&name) != name {
             let problem = format!(
                 "not a name: letters, digits, '-', '_' and '.', not starting with '.', at most \
-                 {MAX_NAME} bytes"
+                 {MAX_NAME_BYTES} bytes"
             );
-            self.mistakes.add(format!("--{flag} {name:?}"), problem);
+            self.errors.add(format!("--{flag} {name:?}"), problem);
         }
         name
     }
 
     pub fn paths(&self, flag: &str) -> Vec<PathBuf> {
-        self.given
+        self.flags
             .list(flag)
             .into_iter()
             .map(PathBuf::from)
@@ -72,13 +72,13 @@ impl<'a> FlagReader<'a> {
 
     /// `None` when the flag is absent. `-1` and `0` ask for any free port.
     pub fn port(&mut self, flag: &str) -> Option<PortChoice> {
-        match self.given.text(flag)?.parse::<i64>() {
+        match self.flags.text(flag)?.parse::<i64>() {
             Ok(-1 | 0) => Some(PortChoice::preferred(0)),
             Ok(number) if u16::try_from(number).is_ok_and(|n| n > 0) => {
                 u16::try_from(number).ok().map(PortChoice::fixed)
             }
             Ok(_) | Err(_) => {
-                self.bad(
+                self.reject(
                     flag,
                     "not a port: give a number from 1 to 65535, or 0 for any free one",
                 );
@@ -89,7 +89,7 @@ impl<'a> FlagReader<'a> {
 
     /// `None` when the flag is absent.
     pub fn addresses(&mut self, flag: &str) -> Option<Vec<IpAddr>> {
-        let values = self.given.list(flag);
+        let values = self.flags.list(flag);
         let mut addresses = Vec::new();
         for value in &values {
             let bare = value
@@ -102,7 +102,7 @@ impl<'a> FlagReader<'a> {
                     addresses.extend(callboard_config::loopback())
                 }
                 Err(_) => {
-                    self.mistakes.add(
+                    self.errors.add(
                         format!("--{flag} {value}"),
                         "not an IP address: write for example 127.0.0.1",
                     );
@@ -112,11 +112,11 @@ impl<'a> FlagReader<'a> {
         let mut seen = BTreeSet::new();
         addresses.retain(|ip| seen.insert(*ip));
         // A wildcard address includes all others of its family, and these could then not be bound.
-        let any = |ip: IpAddr| match ip {
+        let wildcard = |ip: IpAddr| match ip {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
-        addresses.retain(|ip| *ip == any(*ip) || !seen.contains(&any(*ip)));
+        addresses.retain(|ip| *ip == wildcard(*ip) || !seen.contains(&wildcard(*ip)));
         (!values.is_empty()).then_some(addresses)
     }
 
@@ -128,7 +128,7 @@ impl<'a> FlagReader<'a> {
                 .filter(|bytes| *bytes > 0)
                 .ok_or(())
         };
-        self.parsed(
+        self.parse_with(
             flag,
             default,
             "not a size: write for example 4Mi or 500k",
@@ -136,15 +136,15 @@ impl<'a> FlagReader<'a> {
         )
     }
 
-    /// The same, or the value of the `older` flag in units of `unit` bytes.
-    pub fn size_or_older(&mut self, flag: &str, older: &str, unit: u64, default: u64) -> u64 {
-        match self.given.text(flag) {
+    /// The same, or the value of the `legacy` flag in units of `unit` bytes.
+    pub fn size_or_legacy(&mut self, flag: &str, legacy: &str, unit: u64, default: u64) -> u64 {
+        match self.flags.text(flag) {
             // The default, as in Dapr.
             Some("-1") => return default,
             Some(_) => return self.size(flag, default),
             None => {}
         }
-        let number: i64 = self.number(older, -1);
+        let number: i64 = self.number(legacy, -1);
         u64::try_from(number)
             .ok()
             .filter(|n| *n > 0)
@@ -153,7 +153,7 @@ impl<'a> FlagReader<'a> {
 
     /// Reads a duration such as `1m30s`.
     pub fn duration(&mut self, flag: &str, default: Duration) -> Duration {
-        self.parsed(
+        self.parse_with(
             flag,
             default,
             "not a duration: write for example 10s or 1m30s",
@@ -162,41 +162,41 @@ impl<'a> FlagReader<'a> {
     }
 
     pub fn positive_duration(&mut self, flag: &str, default: Duration) -> Duration {
-        let given = self.duration(flag, default);
-        if given.is_zero() {
-            self.bad(flag, "must be longer than 0s");
+        let value = self.duration(flag, default);
+        if value.is_zero() {
+            self.reject(flag, "must be longer than 0s");
         }
-        given
+        value
     }
 
     pub fn number<T: std::str::FromStr>(&mut self, flag: &str, default: T) -> T {
-        self.parsed(flag, default, "not a number this flag can take", str::parse)
+        self.parse_with(flag, default, "not a number this flag can take", str::parse)
     }
 
-    /// The value of a flag. If it cannot be parsed, `problem` is a mistake of the user.
-    fn parsed<T, E>(
+    /// The value of a flag. If it cannot be parsed, `problem` is an error of the user.
+    fn parse_with<T, E>(
         &mut self,
         flag: &str,
         default: T,
         problem: &str,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> T {
-        match self.given.text(flag).map(parse) {
+        match self.flags.text(flag).map(parse) {
             None => default,
             Some(Ok(value)) => value,
             Some(Err(_)) => {
-                self.bad(flag, problem);
+                self.reject(flag, problem);
                 default
             }
         }
     }
 
     pub fn switch(&mut self, flag: &str, default: bool) -> bool {
-        match self.given.text(flag).map(parse_bool) {
+        match self.flags.text(flag).map(parse_bool) {
             None => default,
             Some(Some(value)) => value,
             Some(None) => {
-                self.bad(flag, "write true or false");
+                self.reject(flag, "write true or false");
                 default
             }
         }
@@ -204,8 +204,8 @@ impl<'a> FlagReader<'a> {
 
     /// Records that a flag has an empty value. Using the default instead could select another
     /// node's app or data.
-    pub fn blank(&mut self, flag: &str) {
-        self.mistakes.add(
+    pub fn reject_blank(&mut self, flag: &str) {
+        self.errors.add(
             format!("--{flag}"),
             "empty: give a value, or leave the flag out",
         );
@@ -213,13 +213,13 @@ impl<'a> FlagReader<'a> {
 
     /// The files of a server's certificate. Each of the two flags needs the other.
     pub fn certificate(&mut self, chain_flag: &str, key_flag: &str) -> Option<ServerCertificate> {
-        match [chain_flag, key_flag].map(|flag| self.given.text(flag).map(PathBuf::from)) {
+        match [chain_flag, key_flag].map(|flag| self.flags.text(flag).map(PathBuf::from)) {
             [Some(chain), Some(key)] => return Some(ServerCertificate { chain, key }),
-            [Some(_), None] => self.mistakes.add(
+            [Some(_), None] => self.errors.add(
                 format!("--{chain_flag}"),
                 format!("needs --{key_flag}, too"),
             ),
-            [None, Some(_)] => self.mistakes.add(
+            [None, Some(_)] => self.errors.add(
                 format!("--{key_flag}"),
                 format!("needs --{chain_flag}, too"),
             ),
@@ -228,9 +228,9 @@ impl<'a> FlagReader<'a> {
         None
     }
 
-    pub fn bad(&mut self, flag: &str, problem: &str) {
-        let value = self.given.text(flag).unwrap_or_default();
-        self.mistakes.add(format!("--{flag} {value}"), problem);
+    pub fn reject(&mut self, flag: &str, problem: &str) {
+        let value = self.flags.text(flag).unwrap_or_default();
+        self.errors.add(format!("--{flag} {value}"), problem);
     }
 }
 
@@ -243,12 +243,16 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Replaces the characters of `name` that the name of a folder should not have.
+/// Replaces the characters of `name` that the name of a directory should not have.
 pub fn path_safe(name: &str) -> String {
-    let safe = |(at, c): (usize, char)| match c {
+    let safe = |(index, c): (usize, char)| match c {
         c if c.is_ascii_alphanumeric() || c == '-' || c == '_' => c,
-        '.' if at > 0 => '.',
+        '.' if index > 0 => '.',
         _ => '_',
     };
-    name.chars().take(MAX_NAME).enumerate().map(safe).collect()
+    name.chars()
+        .take(MAX_NAME_BYTES)
+        .enumerate()
+        .map(safe)
+        .collect()
 }

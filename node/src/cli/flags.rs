@@ -1,7 +1,7 @@
 //! The table of all flags of a node. The parser, the help text and the error messages use it.
 //!
 //! Values are still text here. Clap stops at the first wrong value, but the user should see all
-//! mistakes at once. So `resolve` parses the values and reports all mistakes together. Flags that
+//! errors at once. So `resolve` parses the values and reports all errors together. Flags that
 //! `daprd` also has have the same names. The table also has flags of `daprd` and `dapr` that mean
 //! nothing here, so that existing command lines work. Each of them that is used is logged once.
 
@@ -70,7 +70,7 @@ pub struct FlagSpec {
     pub kind: FlagKind,
     pub group: FlagGroup,
     /// Name of the value in the help text.
-    value: &'static str,
+    value_name: &'static str,
     pub help: &'static str,
     /// Environment variable that is used if the flag is absent.
     pub env: Option<&'static str>,
@@ -81,7 +81,7 @@ impl FlagSpec {
         name: &'static str,
         kind: FlagKind,
         group: FlagGroup,
-        value: &'static str,
+        value_name: &'static str,
         help: &'static str,
     ) -> Self {
         Self {
@@ -90,7 +90,7 @@ impl FlagSpec {
             aliases: &[],
             kind,
             group,
-            value,
+            value_name,
             help,
             env: None,
         }
@@ -116,7 +116,7 @@ impl FlagSpec {
         Self::new(name, kind, FlagGroup::Ignored, "VALUE", "")
     }
 
-    fn arg(&'static self) -> Arg {
+    fn to_arg(&'static self) -> Arg {
         // Not `Arg::env`: clap would read the variable itself, and print its value, which may be a
         // secret.
         let help = match self.env {
@@ -139,15 +139,15 @@ impl FlagSpec {
         };
         match self.kind {
             FlagKind::Value => arg
-                .value_name(self.value)
+                .value_name(self.value_name)
                 .action(ArgAction::Append)
                 .allow_negative_numbers(true),
-            FlagKind::Values => arg.value_name(self.value).action(ArgAction::Append),
-            FlagKind::ValuesOr(alone) => arg
-                .value_name(self.value)
+            FlagKind::Values => arg.value_name(self.value_name).action(ArgAction::Append),
+            FlagKind::ValuesOr(implicit_value) => arg
+                .value_name(self.value_name)
                 .action(ArgAction::Append)
                 .num_args(0..=1)
-                .default_missing_value(alone),
+                .default_missing_value(implicit_value),
             FlagKind::Switch => arg
                 .action(ArgAction::Append)
                 .value_name("true|false")
@@ -161,13 +161,13 @@ impl FlagSpec {
 
 /// The values of a command line, by flag name. Has only names of the table.
 #[derive(Debug, Clone, Default)]
-pub struct GivenFlags {
+pub struct FlagValues {
     values: BTreeMap<&'static str, Vec<String>>,
     /// The flags whose values are from the environment.
-    inherited: Vec<&'static str>,
+    from_env: Vec<&'static str>,
 }
 
-impl GivenFlags {
+impl FlagValues {
     /// The last value of `name`. An empty value counts as absent, as in `daprd`.
     pub fn text(&self, name: &str) -> Option<&str> {
         debug_assert!(
@@ -206,7 +206,7 @@ impl GivenFlags {
 
     /// Whether `name` has a value that is not from the environment.
     pub fn is_explicit(&self, name: &str) -> bool {
-        self.text(name).is_some() && !self.inherited.contains(&name)
+        self.text(name).is_some() && !self.from_env.contains(&name)
     }
 
     /// Whether `name` is given, with any value.
@@ -219,13 +219,13 @@ impl GivenFlags {
     }
 
     /// Adds the environment's value for each flag that is absent.
-    pub fn or_env(&mut self, env: &callboard_os::env::ProcessEnv) {
+    pub fn fill_from_env(&mut self, env: &callboard_os::env::ProcessEnv) {
         for flag in FLAGS {
             if let Some(value) = flag.env.and_then(|name| env.get(name))
                 && !self.has(flag.name)
             {
                 self.set(flag.name, value);
-                self.inherited.push(flag.name);
+                self.from_env.push(flag.name);
             }
         }
     }
@@ -245,7 +245,7 @@ const COMMON_FLAGS: &[(&str, &str)] = &[
 ];
 
 /// The end of `--help`.
-const VARIABLES: &str = "\
+const ENV_HELP: &str = "\
 A flag wins over its variable. A flag without [env: ...] has none. A node also reads:
   DAPR_API_TOKEN        The token that callers of the Dapr APIs must send
   APP_API_TOKEN         The token that the node sends to the app
@@ -257,16 +257,16 @@ A flag wins over its variable. A flag without [env: ...] has none. A node also r
 /// Adds the flags of a node to a command. `-h` shows the common ones on one screen, and `--help`
 /// shows all.
 pub fn augment(command: Command) -> Command {
-    let summary = summary(command.get_styles());
+    let summary = common_flags_help(command.get_styles());
     command
-        .args(FLAGS.iter().map(FlagSpec::arg))
+        .args(FLAGS.iter().map(FlagSpec::to_arg))
         .after_help(summary)
-        .after_long_help(VARIABLES)
+        .after_long_help(ENV_HELP)
 }
 
 /// The end of `-h`. Clap would print each flag under the heading of its group, and that needs more
 /// than one screen.
-fn summary(styles: &Styles) -> String {
+fn common_flags_help(styles: &Styles) -> String {
     let header = styles.get_header();
     let literal = styles.get_literal();
     let mut text = format!("{header}Common flags:{header:#}\n");
@@ -282,7 +282,7 @@ fn summary(styles: &Styles) -> String {
         let long = if flag.kind == FlagKind::Switch {
             format!("--{name}")
         } else {
-            format!("--{name} <{}>", flag.value)
+            format!("--{name} <{}>", flag.value_name)
         };
         text += &format!("  {literal}{short:<3} {long:<23}{literal:#}  {about}\n");
     }
@@ -290,12 +290,12 @@ fn summary(styles: &Styles) -> String {
 }
 
 /// Reads the values of the flags that [`augment`] has added.
-pub fn given(matches: &ArgMatches) -> GivenFlags {
-    let mut given = GivenFlags::default();
+pub fn read_values(matches: &ArgMatches) -> FlagValues {
+    let mut values = FlagValues::default();
     for flag in FLAGS {
         for value in matches.get_many::<String>(flag.name).into_iter().flatten() {
-            given.set(flag.name, value.as_str());
+            values.set(flag.name, value.as_str());
         }
     }
-    given
+    values
 }

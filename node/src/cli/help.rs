@@ -61,7 +61,7 @@ const TOPICS: &[Topic] = topics! {
 };
 
 /// The list of topics for the help text.
-pub fn list() -> String {
+pub fn topic_list() -> String {
     let mut list = "Topics (`callboard help TOPIC` prints one):\n".to_owned();
     for Topic { name, about, .. } in TOPICS {
         // Writing to a string does not fail.
@@ -72,7 +72,7 @@ pub fn list() -> String {
 
 /// The Markdown for `help WORD`. `None` if the word is a flag, or a command without a topic, for
 /// which clap answers.
-pub fn answer(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, UsageErrors>> {
+pub fn find_page(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, UsageErrors>> {
     let word = word
         .to_str()
         .filter(|word| !word.starts_with('-') && *word != "help")?;
@@ -87,17 +87,17 @@ pub fn answer(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, Us
     }
     Some(found.map(|topic| topic.text).ok_or_else(|| {
         let topics: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
-        let mut mistakes = UsageErrors::default();
-        let known = format!(
+        let mut errors = UsageErrors::default();
+        let choices = format!(
             "\n  topics: {}\n  commands: {}",
             topics.join(", "),
             commands.join(", ")
         );
-        mistakes.add(
+        errors.add(
             format!("help {word}"),
-            format!("there is no such topic or command{known}"),
+            format!("there is no such topic or command{choices}"),
         );
-        mistakes
+        errors
     }))
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use crate::cli::command;
 
     fn ask(word: &str) -> Option<Result<&'static str, UsageErrors>> {
-        answer(word.as_ref(), &command::grammar(ProgramName::Callboard))
+        find_page(word.as_ref(), &command::grammar(ProgramName::Callboard))
     }
 
     #[test]
@@ -138,10 +138,10 @@ mod tests {
 
     #[test]
     fn the_error_for_an_unknown_word_lists_topics_and_commands() {
-        let Some(Err(mistakes)) = ask("clutsers") else {
+        let Some(Err(errors)) = ask("clutsers") else {
             panic!("the word was accepted")
         };
-        let text = mistakes.to_string();
+        let text = errors.to_string();
         assert!(
             text.contains("clutsers") && text.contains("clusters, ") && text.contains("run, "),
             "{text}"

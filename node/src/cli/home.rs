@@ -7,7 +7,7 @@
 //! effect here, such as secret stores of a cloud.
 //!
 //! Files that protect something are the exception: a Configuration with rules, and a default store
-//! with encryption. They count as if the user had named them, so a mistake in them opens nothing.
+//! with encryption. They count as if the user had named them, so an error in them opens nothing.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ use super::resolve::NodeLaunch;
 use crate::boot;
 
 /// Adds the files in the user's home directory to the files that `launch` reads.
-pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
+pub fn add_default_files(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
     // Dapr's sidecar `daprd` reads only the files it is given.
     let reads_home = matches!(program, ProgramName::Callboard | ProgramName::Dapr);
     let home = env
@@ -31,59 +31,61 @@ pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
         return;
     };
     let config = &mut launch.config;
-    let (file, folder) = (dapr.join("config.yaml"), dapr.join("components"));
+    let (file, directory) = (dapr.join("config.yaml"), dapr.join("components"));
     if config.configurations.is_empty() && file.is_file() {
         let has_rules = callboard_resources::read_text(&file)
             .ok()
             .is_none_or(|text| callboard_resources::may_have_rules(&text));
-        let only_this = Config {
+        let candidate = Config {
             resources: Vec::new(),
             configurations: vec![file],
             ..config.clone()
         };
-        match check(&only_this).or_else(|why| if has_rules { Ok(()) } else { Err(why) }) {
+        match check(&candidate).or_else(|error| if has_rules { Ok(()) } else { Err(error) }) {
             Ok(()) => {
                 launch
-                    .unnamed
-                    .extend(only_this.configurations.iter().cloned());
-                config.configurations = only_this.configurations;
+                    .implicit_files
+                    .extend(candidate.configurations.iter().cloned());
+                config.configurations = candidate.configurations;
             }
-            Err(why) => launch
+            Err(error) => launch
                 .notices
-                .push(format!("~/.dapr/config.yaml is not used: {why:#}")),
+                .push(format!("~/.dapr/config.yaml is not used: {error:#}")),
         }
     }
-    if config.resources.is_empty() && folder.is_dir() {
-        let only_this = Config {
-            resources: vec![folder],
+    if config.resources.is_empty() && directory.is_dir() {
+        let candidate = Config {
+            resources: vec![directory],
             ..config.clone()
         };
-        let source = boot::source(&only_this);
+        let source = boot::resource_source(&candidate);
         if source.may_encrypt_default_store() || source.may_guard_workflows() {
-            launch.unnamed.extend(only_this.resources.iter().cloned());
-            config.resources = only_this.resources;
+            launch
+                .implicit_files
+                .extend(candidate.resources.iter().cloned());
+            config.resources = candidate.resources;
             return;
         }
-        match source.usable() {
+        match source.usable_files() {
             Ok(UsableFiles {
                 files,
                 faults,
                 unsupported,
             }) => {
-                launch.unnamed.extend(files.iter().cloned());
+                launch.implicit_files.extend(files.iter().cloned());
                 config.resources = files;
                 config.default_store = true;
                 launch.notices.extend(faults);
                 if !unsupported.is_empty() {
-                    let all = unsupported.join(", ");
+                    let names = unsupported.join(", ");
                     launch.remarks.push(format!(
-                        "~/.dapr/components has resources without effect here: {all}"
+                        "~/.dapr/components has resources without effect here: {names}"
                     ));
                 }
             }
-            Err(why) => launch
+            Err(error) => launch
                 .notices
-                .push(format!("~/.dapr/components is not used: {why}")),
+                .push(format!("~/.dapr/components is not used: {error}")),
         }
     }
 }
@@ -93,8 +95,8 @@ fn check(config: &Config) -> anyhow::Result<()> {
     let env = |name: &str| std::env::var(name).ok();
     callboard_resources::metrics(&config.configurations, env)?;
     callboard_resources::trust_domain(&config.configurations, env)?;
-    boot::read_traces(config)?;
-    boot::source(config).check()?;
+    boot::read_trace_settings(config)?;
+    boot::resource_source(config).check()?;
     Ok(())
 }
 
@@ -104,7 +106,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::cli::flags::GivenFlags;
+    use crate::cli::flags::FlagValues;
     use crate::cli::resolve;
 
     const CONFIGURATION: &str = "kind: Configuration\nmetadata: {name: daprConfig}\nspec:\n  tracing:\n    \
@@ -128,14 +130,14 @@ mod tests {
     }
 
     fn launch(home: &Path, program: ProgramName, flags: &[(&'static str, &str)]) -> NodeLaunch {
-        let mut given = GivenFlags::default();
+        let mut given = FlagValues::default();
         given.set("app-id", "shop");
         for (flag, value) in flags {
             given.set(flag, *value);
         }
         let env = ProcessEnv::from([("HOME", home.to_str().unwrap())]);
-        let (mut launch, _) = resolve::attempt(given, &env, program, None);
-        add(&mut launch, &env, program);
+        let (mut launch, _) = resolve::resolve_lenient(given, &env, program, None);
+        add_default_files(&mut launch, &env, program);
         launch
     }
 
@@ -166,7 +168,7 @@ mod tests {
                 "{:?}",
                 launch.remarks
             );
-            assert_eq!(launch.unnamed.len(), 3);
+            assert_eq!(launch.implicit_files.len(), 3);
         }
         let named = launch(
             home.path(),
@@ -219,7 +221,7 @@ mod tests {
     fn a_mistake_in_the_home_directory_removes_neither_rules_nor_encryption() {
         let rules = home(&[("config.yaml", "spec: {accessControl: {defaultAction: deny}")]);
         assert!(
-            boot::source(&launch(rules.path(), ProgramName::Dapr, &[]).config)
+            boot::resource_source(&launch(rules.path(), ProgramName::Dapr, &[]).config)
                 .load()
                 .is_err()
         );
@@ -227,7 +229,7 @@ mod tests {
             + "  - {name: primaryEncryptionKey, value: short}\n";
         let stores = home(&[("components/s.yaml", store.as_str())]);
         assert!(
-            boot::source(&launch(stores.path(), ProgramName::Dapr, &[]).config)
+            boot::resource_source(&launch(stores.path(), ProgramName::Dapr, &[]).config)
                 .load()
                 .unwrap()
                 .stores
@@ -242,7 +244,7 @@ mod tests {
         let limit =
             "kind: Component\nmetadata: {name: limit}\nspec: {type: middleware.http.ratelimit}";
         let home = home(&[("config.yaml", pipeline), ("components/limit.yaml", limit)]);
-        let found = boot::source(&launch(home.path(), ProgramName::Dapr, &[]).config)
+        let found = boot::resource_source(&launch(home.path(), ProgramName::Dapr, &[]).config)
             .load()
             .unwrap();
         assert!(!found.api_pipeline.is_empty());
@@ -285,7 +287,7 @@ mod tests {
                 fs::remove_dir(home.path().join(".dapr/components")).unwrap();
             }
             let launch = launch(home.path(), ProgramName::Dapr, &[]);
-            let found = boot::source(&launch.config).load().unwrap();
+            let found = boot::resource_source(&launch.config).load().unwrap();
             assert_eq!(
                 found
                     .stores

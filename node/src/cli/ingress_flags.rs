@@ -10,42 +10,45 @@ use ipnet::IpNet;
 use super::flag_reader::FlagReader;
 
 /// The port of the ingress if its user names none.
-const USUAL_PORT: u16 = 8000;
+const DEFAULT_PORT: u16 = 8000;
 
 pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
     let mut routes = Vec::new();
-    for given in reader.given.list("ingress-route") {
-        let (path, target) = given.split_once('=').unwrap_or((&given, ""));
+    for value in reader.flags.list("ingress-route") {
+        let (path, target) = value.split_once('=').unwrap_or((&value, ""));
         if !path.contains(['/', '.']) {
-            reader.mistakes.add(
-                format!("--ingress-route {given}"),
+            reader.errors.add(
+                format!("--ingress-route {value}"),
                 format!("write /{path}, or a whole host name"),
             );
             continue;
         }
         match plain_route(path, target) {
             Ok(_) => routes.push((path.to_owned(), target.to_owned())),
-            Err(why) => reader.mistakes.add(format!("--ingress-route {given}"), why),
+            Err(error) => reader.errors.add(format!("--ingress-route {value}"), error),
         }
     }
-    let mut existing = |flag: &str| {
-        let path = reader.given.text(flag).map(PathBuf::from);
+    let mut existing_path = |flag: &str| {
+        let path = reader.flags.text(flag).map(PathBuf::from);
         if let Some(missing) = path.as_ref().filter(|path| !path.exists()) {
-            reader.mistakes.add(
+            reader.errors.add(
                 format!("--{flag} {}", missing.display()),
                 "there is no such file or folder",
             );
         }
         path
     };
-    let (proxies, environment) = (existing("proxies-path"), existing("ingress-environment"));
+    let (proxies, environment) = (
+        existing_path("proxies-path"),
+        existing_path("ingress-environment"),
+    );
     // If the user gives something to serve, the ingress is on, even without a port.
-    let has_more = !routes.is_empty() || proxies.is_some() || environment.is_some();
+    let has_content = !routes.is_empty() || proxies.is_some() || environment.is_some();
     let listen = reader
         .addresses("ingress-listen-addresses")
         .unwrap_or_default();
     let [port, tls_port] = ingress_ports(reader);
-    let port = port.or_else(|| has_more.then(|| PortChoice::preferred(USUAL_PORT)));
+    let port = port.or_else(|| has_content.then(|| PortChoice::preferred(DEFAULT_PORT)));
     IngressConfig {
         port,
         tls_port,
@@ -59,14 +62,14 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
 
 fn trusted_proxies(reader: &mut FlagReader<'_>) -> Vec<IpNet> {
     let mut networks = Vec::new();
-    for given in reader.given.list("ingress-trusted-proxies") {
-        match given
+    for value in reader.flags.list("ingress-trusted-proxies") {
+        match value
             .parse()
-            .or_else(|_| given.parse::<IpAddr>().map(IpNet::from))
+            .or_else(|_| value.parse::<IpAddr>().map(IpNet::from))
         {
             Ok(network) => networks.push(network),
-            Err(_) => reader.mistakes.add(
-                format!("--ingress-trusted-proxies {given}"),
+            Err(_) => reader.errors.add(
+                format!("--ingress-trusted-proxies {value}"),
                 "write 10.0.0.7 or 10.0.0.0/8",
             ),
         }
@@ -77,18 +80,18 @@ fn trusted_proxies(reader: &mut FlagReader<'_>) -> Vec<IpNet> {
 /// The port for HTTP, and that for TLS.
 fn ingress_ports(reader: &mut FlagReader<'_>) -> [Option<PortChoice>; 2] {
     let mut ports = [None; 2];
-    let given = reader.given.list("ingress-port");
-    if given.len() > ports.len() {
-        reader.bad(
+    let values = reader.flags.list("ingress-port");
+    if values.len() > ports.len() {
+        reader.reject(
             "ingress-port",
             "give one port, or two: the second one is for TLS",
         );
     }
-    for (slot, port) in ports.iter_mut().zip(given) {
+    for (slot, port) in ports.iter_mut().zip(values) {
         match port.parse::<u16>() {
             Ok(0) => *slot = Some(PortChoice::preferred(0)),
             Ok(number) => *slot = Some(PortChoice::fixed(number)),
-            Err(_) => reader.bad(
+            Err(_) => reader.reject(
                 "ingress-port",
                 "not a port: give a number from 1 to 65535, or 0 for any free one",
             ),

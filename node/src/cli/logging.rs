@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriter, MakeWriterExt};
 
-use super::dapr_lines::{DaprLineForm, DaprLines};
+use super::dapr_lines::{DaprLineFormat, DaprLines};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSettings {
@@ -33,9 +33,9 @@ pub struct LogSettings {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLabel {
     /// Prefix of each line on the console.
-    pub mark: String,
+    pub prefix: String,
     /// Whether all lines go to the console, or only warnings and errors.
-    pub is_shown: bool,
+    pub is_verbose: bool,
     /// A file that gets every line.
     pub file: Option<PathBuf>,
 }
@@ -94,11 +94,11 @@ impl LogSettings {
     pub fn write_fatal(&self, text: &str) -> io::Result<()> {
         match self.format {
             LogFormat::Json => {
-                let line = DaprLines::of(&self.app_id, DaprLineForm::Json).fatal(text);
+                let line = DaprLines::new(&self.app_id, DaprLineFormat::Json).fatal(text);
                 let writer = self
                     .writer()
                     .unwrap_or_else(|_| BoxMakeWriter::new(std::io::stderr));
-                // In one piece, as `MarkedWriter` needs it.
+                // In one piece, as `PrefixedWriter` needs it.
                 writer
                     .make_writer()
                     .write_all(format!("{line}\n").as_bytes())
@@ -122,12 +122,12 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
         .with_writer(writer)
         .log_internal_errors(false);
     let on_terminal = settings.shared.is_none() && is_terminal(settings.output);
-    let lines = |form| DaprLines::of(&settings.app_id, form);
+    let lines = |form| DaprLines::new(&settings.app_id, form);
     let result = match settings.format {
-        LogFormat::Json => builder.event_format(lines(DaprLineForm::Json)).try_init(),
-        LogFormat::Logfmt if !on_terminal => {
-            builder.event_format(lines(DaprLineForm::Logfmt)).try_init()
-        }
+        LogFormat::Json => builder.event_format(lines(DaprLineFormat::Json)).try_init(),
+        LogFormat::Logfmt if !on_terminal => builder
+            .event_format(lines(DaprLineFormat::Logfmt))
+            .try_init(),
         LogFormat::Text | LogFormat::Logfmt => {
             builder.with_target(false).with_ansi(on_terminal).try_init()
         }
@@ -139,26 +139,27 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
 
 impl LogLabel {
     fn writer(&self) -> Result<BoxMakeWriter, String> {
-        let level = if self.is_shown {
+        let level = if self.is_verbose {
             tracing::Level::TRACE
         } else {
             tracing::Level::WARN
         };
-        let mark: Arc<str> = self.mark.as_str().into();
-        let console = (move || MarkedWriter(mark.clone())).with_max_level(level);
+        let prefix: Arc<str> = self.prefix.as_str().into();
+        let console = (move || PrefixedWriter(prefix.clone())).with_max_level(level);
         let Some(path) = &self.file else {
             return Ok(BoxMakeWriter::new(console));
         };
         let file = File::options().create(true).append(true).open(path);
-        let file = file.map_err(|why| format!("cannot write the log {}: {why}", path.display()))?;
+        let file =
+            file.map_err(|error| format!("cannot write the log {}: {error}", path.display()))?;
         Ok(BoxMakeWriter::new(Arc::new(file).and(console)))
     }
 }
 
 /// Writes to stderr, with a prefix before each line. The subscriber passes each line in one piece.
-struct MarkedWriter(Arc<str>);
+struct PrefixedWriter(Arc<str>);
 
-impl Write for MarkedWriter {
+impl Write for PrefixedWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         io::stderr()
             .lock()

@@ -1,6 +1,6 @@
 //! The log files of the apps that `run -f` starts, and of their nodes.
 //!
-//! They are where Dapr's launcher puts them, in `.dapr/logs` of each app's folder, with new files
+//! They are where Dapr's launcher puts them, in `.dapr/logs` of each app's directory, with new files
 //! for each start. The console shows the output of the apps, with the app's name before each line.
 //! From the nodes it shows only warnings and errors, because other lines of several nodes would
 //! hide the output of the apps.
@@ -24,7 +24,7 @@ pub enum LogDestination {
 
 impl LogDestination {
     /// Reads the value of a run file.
-    pub fn of(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         match text {
             "console" => Some(Self::Console),
             "file" => Some(Self::File),
@@ -37,27 +37,27 @@ impl LogDestination {
 /// The log settings of one app in a run file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogPlan {
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     pub app: LogDestination,
     pub node: LogDestination,
 }
 
-/// Creates the log folder and makes `launch` write there. `now` is in seconds since 1970.
-pub fn direct(launch: &mut NodeLaunch, now: u64) {
-    let Some(plan) = launch.logs.clone() else {
+/// Creates the log directory and makes `launch` write there. `now` is in seconds since 1970.
+pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
+    let Some(plan) = launch.log_plan.clone() else {
         return;
     };
     let app_id = launch.config.app_id.clone();
-    let is_made = fs::create_dir_all(&plan.folder);
-    if let Err(why) = &is_made {
+    let created = fs::create_dir_all(&plan.directory);
+    if let Err(error) = &created {
         launch.notices.push(format!(
-            "no log files are written: {}: {why}",
-            plan.folder.display()
+            "no log files are written: {}: {error}",
+            plan.directory.display()
         ));
     }
-    let file = |wanted: LogDestination, kind: &str| {
-        let is_kept = wanted != LogDestination::Console && is_made.is_ok();
-        is_kept.then(|| path(&plan.folder, &app_id, kind, now))
+    let file = |destination: LogDestination, kind: &str| {
+        let has_file = destination != LogDestination::Console && created.is_ok();
+        has_file.then(|| log_file_path(&plan.directory, &app_id, kind, now))
     };
     if let Some(child) = &mut launch.child {
         let file = file(plan.app, "app");
@@ -70,22 +70,22 @@ pub fn direct(launch: &mut NodeLaunch, now: u64) {
     let file = file(plan.node, "daprd");
     let is_shown = plan.node != LogDestination::File || file.is_none();
     launch.log.shared = Some(LogLabel {
-        mark: format!("== DAPR - {app_id} == "),
-        is_shown,
+        prefix: format!("== DAPR - {app_id} == "),
+        is_verbose: is_shown,
         file,
     });
 }
 
 /// A name such as `shop_app_20261224183000.log`, as Dapr's launcher uses.
-fn path(folder: &Path, app_id: &str, kind: &str, now: u64) -> PathBuf {
-    let at = i64::try_from(now)
+fn log_file_path(directory: &Path, app_id: &str, kind: &str, now: u64) -> PathBuf {
+    let time = i64::try_from(now)
         .ok()
         .and_then(|now| chrono::DateTime::from_timestamp(now, 0))
         .unwrap_or_default();
-    folder.join(format!(
+    directory.join(format!(
         "{}_{kind}_{}.log",
         path_safe(app_id),
-        at.format("%Y%m%d%H%M%S")
+        time.format("%Y%m%d%H%M%S")
     ))
 }
 
@@ -96,18 +96,21 @@ mod tests {
     use callboard_os::program_name::ProgramName;
 
     use super::*;
-    use crate::cli::flags::GivenFlags;
+    use crate::cli::flags::FlagValues;
     use crate::cli::resolve;
 
-    fn launch(folder: &Path, flags: &[(&'static str, &str)]) -> NodeLaunch {
-        let mut given = GivenFlags::default();
-        for (flag, value) in [("app-id", "shop"), ("log-folder", folder.to_str().unwrap())]
-            .iter()
-            .chain(flags)
+    fn launch(directory: &Path, flags: &[(&'static str, &str)]) -> NodeLaunch {
+        let mut given = FlagValues::default();
+        for (flag, value) in [
+            ("app-id", "shop"),
+            ("log-folder", directory.to_str().unwrap()),
+        ]
+        .iter()
+        .chain(flags)
         {
             given.set(flag, *value);
         }
-        let command = AppCommand::of(["true".into()], AppOutput::Inherited);
+        let command = AppCommand::from_args(["true".into()], AppOutput::Inherited);
         let mut launch = resolve::resolve(
             given,
             &ProcessEnv::from([("HOME", "/h")]),
@@ -115,7 +118,7 @@ mod tests {
             command,
         )
         .unwrap();
-        direct(&mut launch, 1_798_137_000);
+        redirect_to_files(&mut launch, 1_798_137_000);
         launch
     }
 
@@ -129,21 +132,21 @@ mod tests {
     #[test]
     fn by_default_an_app_logs_to_console_and_file_and_its_node_to_a_file() {
         let home = tempfile::tempdir().unwrap();
-        let folder = home.path().join(".dapr/logs");
-        let usual = launch(&folder, &[]);
-        assert!(folder.is_dir());
-        let file = |kind: &str| folder.join(format!("shop_{kind}_20261224183000.log"));
+        let directory = home.path().join(".dapr/logs");
+        let usual = launch(&directory, &[]);
+        assert!(directory.is_dir());
+        let file = |kind: &str| directory.join(format!("shop_{kind}_20261224183000.log"));
         assert_eq!(
             lines(&usual),
             (Some("== APP - shop == "), Some(&*file("app")))
         );
         let shared = usual.log.shared.as_ref().unwrap();
         assert_eq!(
-            (shared.is_shown, shared.file.as_deref()),
+            (shared.is_verbose, shared.file.as_deref()),
             (false, Some(&*file("daprd")))
         );
         let other = launch(
-            &folder,
+            &directory,
             &[
                 ("app-log-destination", "file"),
                 ("daprd-log-destination", "console"),
@@ -151,7 +154,7 @@ mod tests {
         );
         assert_eq!(lines(&other), (None, Some(&*file("app"))));
         let shared = other.log.shared.as_ref().unwrap();
-        assert_eq!((shared.is_shown, shared.file.as_deref()), (true, None));
+        assert_eq!((shared.is_verbose, shared.file.as_deref()), (true, None));
     }
 
     #[test]
@@ -163,7 +166,7 @@ mod tests {
         );
         assert_eq!(lines(&launch), (Some("== APP - shop == "), None));
         assert!(
-            launch.log.shared.as_ref().unwrap().is_shown && launch.notices.len() == 1,
+            launch.log.shared.as_ref().unwrap().is_verbose && launch.notices.len() == 1,
             "{launch:?}"
         );
     }

@@ -42,7 +42,7 @@ pub fn render(page: &str, screen: Option<TerminalScreen>) -> String {
         has_styles: screen.is_some_and(|screen| screen.has_styles),
         ..MarkdownWriter::default()
     };
-    Parser::new_ext(page, Options::ENABLE_TABLES).for_each(|event| writer.take(event));
+    Parser::new_ext(page, Options::ENABLE_TABLES).for_each(|event| writer.handle_event(event));
     writer.out.trim_end().to_owned() + "\n"
 }
 
@@ -59,7 +59,7 @@ struct MarkdownWriter {
     /// For each open item, the width of its mark.
     indents: Vec<usize>,
     /// The mark of an item that has no line yet.
-    mark: String,
+    marker: String,
     /// The target of the open link, and where its text begins.
     link: Option<(String, usize)>,
     /// The rows of the open table. The first has the titles.
@@ -69,7 +69,7 @@ struct MarkdownWriter {
 // The pages use only a small part of Markdown. Of all other elements, the text is kept.
 #[allow(clippy::wildcard_enum_match_arm)]
 impl MarkdownWriter {
-    fn take(&mut self, event: Event<'_>) {
+    fn handle_event(&mut self, event: Event<'_>) {
         let style = self.styles.last().copied().unwrap_or_default();
         match event {
             Event::Start(tag) => self.open(tag),
@@ -77,9 +77,9 @@ impl MarkdownWriter {
             Event::Text(text) | Event::Html(text) | Event::InlineHtml(text) => {
                 self.text.extend(styled(&text, style))
             }
-            Event::Code(code) => self.code(&code),
+            Event::Code(code) => self.push_code(&code),
             Event::SoftBreak => self.text.push((' ', TextStyle::Plain)),
-            Event::HardBreak => self.paragraph(),
+            Event::HardBreak => self.flush_paragraph(),
             _ => {}
         }
     }
@@ -88,20 +88,20 @@ impl MarkdownWriter {
         match tag {
             Tag::Heading { .. } | Tag::Strong => self.styles.push(TextStyle::Bold),
             Tag::Emphasis => self.styles.push(TextStyle::Italic),
-            Tag::CodeBlock(_) => self.paragraph(),
+            Tag::CodeBlock(_) => self.flush_paragraph(),
             Tag::List(first) => {
-                self.paragraph();
+                self.flush_paragraph();
                 self.lists.push(first);
             }
             Tag::Item => {
-                self.mark = match self.lists.last_mut() {
+                self.marker = match self.lists.last_mut() {
                     Some(Some(number)) => {
                         *number += 1;
                         format!("{}. ", *number - 1)
                     }
                     Some(None) | None => "- ".to_owned(),
                 };
-                self.indents.push(self.mark.len());
+                self.indents.push(self.marker.len());
             }
             Tag::Link { dest_url, .. } => {
                 self.link = Some((dest_url.into_string(), self.text.len()))
@@ -120,20 +120,20 @@ impl MarkdownWriter {
             TagEnd::Strong | TagEnd::Emphasis | TagEnd::TableHead => {
                 self.styles.pop();
             }
-            TagEnd::Heading(level) => self.heading(level),
+            TagEnd::Heading(level) => self.write_heading(level),
             TagEnd::Paragraph | TagEnd::HtmlBlock => {
-                self.paragraph();
-                self.empty_line();
+                self.flush_paragraph();
+                self.write_empty_line();
             }
-            TagEnd::CodeBlock => self.code_block(),
+            TagEnd::CodeBlock => self.write_code_block(),
             TagEnd::Item => {
-                self.paragraph();
+                self.flush_paragraph();
                 self.indents.pop();
             }
             TagEnd::List(_) => {
                 self.lists.pop();
                 if self.lists.is_empty() {
-                    self.empty_line();
+                    self.write_empty_line();
                 }
             }
             TagEnd::Link => self.end_link(),
@@ -143,12 +143,12 @@ impl MarkdownWriter {
                     row.push(cell);
                 }
             }
-            TagEnd::Table => self.table(),
+            TagEnd::Table => self.write_table(),
             _ => {}
         }
     }
 
-    fn code(&mut self, code: &str) {
+    fn push_code(&mut self, code: &str) {
         let quote = if self.has_styles { "" } else { "`" };
         self.text
             .extend(styled(&format!("{quote}{code}{quote}"), TextStyle::Code));
@@ -167,94 +167,96 @@ impl MarkdownWriter {
             .filter(|topic| !topic.contains('/'))
         {
             let command = format!("callboard help {topic}");
-            let said: String = self
+            let link_text: String = self
                 .text
                 .iter()
                 .skip(start)
                 .map(|(letter, _)| *letter)
                 .collect();
-            if said.replace(' ', "-").eq_ignore_ascii_case(topic) {
+            if link_text.replace(' ', "-").eq_ignore_ascii_case(topic) {
                 self.text.truncate(start);
-                self.code(&command);
+                self.push_code(&command);
             } else {
                 self.text.extend(styled(" (", TextStyle::Plain));
-                self.code(&command);
+                self.push_code(&command);
                 self.text.push((')', TextStyle::Plain));
             }
         }
     }
 
-    fn heading(&mut self, level: HeadingLevel) {
+    fn write_heading(&mut self, level: HeadingLevel) {
         self.styles.pop();
         let length = self.text.len().min(self.width);
-        self.paragraph();
+        self.flush_paragraph();
         if level == HeadingLevel::H1 || !self.has_styles {
             let rule = if level == HeadingLevel::H1 { '=' } else { '-' };
-            self.line(&vec![(rule, TextStyle::Plain); length]);
+            self.write_line(&vec![(rule, TextStyle::Plain); length]);
         }
-        self.empty_line();
+        self.write_empty_line();
     }
 
-    fn paragraph(&mut self) {
+    fn flush_paragraph(&mut self) {
         let text = std::mem::take(&mut self.text);
-        for line in wrap(&text, self.room()) {
-            self.line(&line);
+        for line in wrap(&text, self.available_width()) {
+            self.write_line(&line);
         }
     }
 
-    fn code_block(&mut self) {
+    fn write_code_block(&mut self) {
         let code: String = std::mem::take(&mut self.text)
             .into_iter()
             .map(|(letter, _)| letter)
             .collect();
         for line in code.lines() {
-            self.line(&styled(&format!("    {line}"), TextStyle::Code));
+            self.write_line(&styled(&format!("    {line}"), TextStyle::Code));
         }
-        self.empty_line();
+        self.write_empty_line();
     }
 
-    fn table(&mut self) {
+    fn write_table(&mut self) {
         let rows = std::mem::take(&mut self.rows);
         let Some((titles, body)) = rows.split_first() else {
             return;
         };
-        match column_widths(&rows, self.room()) {
+        match column_widths(&rows, self.available_width()) {
             Some(widths) => {
-                self.row(titles, &widths);
+                self.write_row(titles, &widths);
                 let rules: Vec<_> = widths
                     .iter()
                     .map(|width| vec![('-', TextStyle::Plain); *width])
                     .collect();
-                self.row(&rules, &widths);
-                body.iter().for_each(|row| self.row(row, &widths));
+                self.write_row(&rules, &widths);
+                body.iter().for_each(|row| self.write_row(row, &widths));
             }
-            None => body.iter().for_each(|row| self.record(titles, row)),
+            None => body
+                .iter()
+                .for_each(|row| self.write_stacked_row(titles, row)),
         }
-        self.empty_line();
+        self.write_empty_line();
     }
 
-    fn row(&mut self, cells: &[StyledText], widths: &[usize]) {
+    fn write_row(&mut self, cells: &[StyledText], widths: &[usize]) {
         let cells: Vec<_> = cells
             .iter()
             .zip(widths)
             .map(|(cell, width)| wrap(cell, *width))
             .collect();
-        for at in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
+        for line_index in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
             let mut line = StyledText::new();
             for (cell, width) in cells.iter().zip(widths) {
                 let end = line.len() + width + GAP.len();
-                line.extend(cell.get(at).into_iter().flatten().copied());
+                line.extend(cell.get(line_index).into_iter().flatten().copied());
                 line.resize(end, (' ', TextStyle::Plain));
             }
-            self.line(&line);
+            self.write_line(&line);
         }
     }
 
     /// A row of a table that is too wide: its first cell, and below it each other cell with its
     /// title.
-    fn record(&mut self, titles: &[StyledText], cells: &[StyledText]) {
+    fn write_stacked_row(&mut self, titles: &[StyledText], cells: &[StyledText]) {
         self.text = cells.first().cloned().unwrap_or_default();
-        self.paragraph();
+        self.flush_paragraph();
         self.indents.push(GAP.len());
         for (title, cell) in titles
             .iter()
@@ -264,19 +266,19 @@ impl MarkdownWriter {
         {
             let colon = styled(if title.is_empty() { "" } else { ": " }, TextStyle::Plain);
             self.text = [title.as_slice(), colon.as_slice(), cell.as_slice()].concat();
-            self.paragraph();
+            self.flush_paragraph();
         }
         self.indents.pop();
     }
 
     /// The columns that the open lists leave.
-    fn room(&self) -> usize {
+    fn available_width(&self) -> usize {
         self.width.saturating_sub(self.indents.iter().sum())
     }
 
-    fn line(&mut self, text: &[(char, TextStyle)]) {
+    fn write_line(&mut self, text: &[(char, TextStyle)]) {
         let (mark, indent) = (
-            std::mem::take(&mut self.mark),
+            std::mem::take(&mut self.marker),
             self.indents.iter().sum::<usize>(),
         );
         let end = text
@@ -297,7 +299,7 @@ impl MarkdownWriter {
         self.out.extend([line.trim_end(), "\n"]);
     }
 
-    fn empty_line(&mut self) {
+    fn write_empty_line(&mut self) {
         if !self.out.ends_with("\n\n") {
             self.out.push('\n');
         }
@@ -336,7 +338,7 @@ fn wrap(text: &[(char, TextStyle)], width: usize) -> Vec<StyledText> {
 
 /// Narrows the widest columns until the table fits. `None`: not even the longest words fit side by
 /// side.
-fn column_widths(rows: &[Vec<StyledText>], room: usize) -> Option<Vec<usize>> {
+fn column_widths(rows: &[Vec<StyledText>], available_width: usize) -> Option<Vec<usize>> {
     let columns = 0..rows.first()?.len();
     let cells = |column: usize| rows.iter().filter_map(move |row| row.get(column));
     let longest_word = |column: usize| {
@@ -350,7 +352,8 @@ fn column_widths(rows: &[Vec<StyledText>], room: usize) -> Option<Vec<usize>> {
     let mut widths: Vec<usize> = columns
         .map(|column| cells(column).map(Vec::len).max().unwrap_or(0))
         .collect();
-    while widths.iter().map(|width| width + GAP.len()).sum::<usize>() > room + GAP.len() {
+    while widths.iter().map(|width| width + GAP.len()).sum::<usize>() > available_width + GAP.len()
+    {
         let can_shrink = widths
             .iter_mut()
             .zip(&least)

@@ -12,7 +12,7 @@ pub const DAPRD_PEER_PORTS: std::ops::Range<u16> = 47300..49348;
 
 pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig) -> PortConfig {
     let default = PortConfig::default();
-    let usual = |port: PortChoice| match reader.program {
+    let for_program = |port: PortChoice| match reader.program {
         ProgramName::Callboard => port,
         // Dapr's launcher takes any free port if none is given, because scripts start several apps
         // in a row.
@@ -20,12 +20,12 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         ProgramName::Daprd => PortChoice::fixed(port.number),
     };
     let (http, grpc, metrics) = (
-        usual(default.http),
-        usual(default.grpc),
-        default.metrics.map(usual),
+        for_program(default.http),
+        for_program(default.grpc),
+        default.metrics.map(for_program),
     );
     let peer = match reader.program {
-        ProgramName::Callboard | ProgramName::Dapr => usual(default.peer),
+        ProgramName::Callboard | ProgramName::Dapr => for_program(default.peer),
         ProgramName::Daprd => PortChoice::preferred(daprd_peer_port(app_id)),
     };
     let metrics_port = reader.port("metrics-port").or(metrics);
@@ -69,7 +69,7 @@ pub fn check_conflicts(
         .public
         .first()
         .map(|addr| PortChoice::fixed(addr.port()));
-    let all = [
+    let configured = [
         ("dapr-http-port", Some(ports.http)),
         ("dapr-grpc-port", Some(ports.grpc)),
         ("dapr-internal-grpc-port", Some(ports.peer)),
@@ -84,7 +84,7 @@ pub fn check_conflicts(
         ("ingress-port", ingress.port),
         ("ingress-port", ingress.tls_port),
     ];
-    for (flag, port) in all {
+    for (flag, port) in configured {
         let Some(PortChoice {
             number,
             explicit: true,
@@ -93,13 +93,13 @@ pub fn check_conflicts(
             continue;
         };
         if app.is_some_and(|app| app.port == number) {
-            reader.mistakes.add(
+            reader.errors.add(
                 format!("--app-port {number}"),
                 format!("the same as --{flag}; the app and the node need different ports"),
             );
         }
         if let Some((other, _)) = taken.iter().find(|(_, taken)| *taken == number) {
-            reader.mistakes.add(
+            reader.errors.add(
                 format!("--{flag} {number}"),
                 format!("the same as --{other}; give another port"),
             );

@@ -19,18 +19,18 @@ const NACOS_GRPC_OFFSET: u16 = 1_000;
 
 pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
     let mut ports = Vec::new();
-    for port in reader.given.list("registry-port") {
+    for port in reader.flags.list("registry-port") {
         match port.parse::<u16>() {
             Ok(0) => ports.push(PortChoice::preferred(0)),
             Ok(number) => ports.push(PortChoice::fixed(number)),
-            Err(_) => reader.bad(
+            Err(_) => reader.reject(
                 "registry-port",
                 "not a port: give a number from 1 to 65535, or 0 for any free one",
             ),
         }
     }
     if ports.len() > MAX_PORTS {
-        reader.bad(
+        reader.reject(
             "registry-port",
             "give one port, or two: the second one is for configuration",
         );
@@ -39,17 +39,17 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
     let has_ports = !ports.is_empty() || nacos_ports.is_some();
     let app_port = reader.port("registry-app-port");
     let tls = reader.certificate("registry-tls-cert", "registry-tls-key");
-    let contract = reader.given.text("app-contract").map(PathBuf::from);
+    let contract = reader.flags.text("app-contract").map(PathBuf::from);
     if tls.is_some() && !has_ports {
-        reader.mistakes.add(
+        reader.errors.add(
             "--registry-tls-cert",
             "needs --registry-port, too: the port of the HTTP API has --api-tls-cert",
         );
-    } else if reader.given.is_blank("registry-tls-cert") && has_ports {
-        reader.blank("registry-tls-cert");
+    } else if reader.flags.is_blank("registry-tls-cert") && has_ports {
+        reader.reject_blank("registry-tls-cert");
     }
     if let Some(missing) = contract.as_ref().filter(|file| !file.is_file()) {
-        reader.mistakes.add(
+        reader.errors.add(
             format!("--app-contract {}", missing.display()),
             "there is no such file",
         );
@@ -74,7 +74,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
         is_configuration_open: reader.switch("registry-open-configuration", false),
         methods_double_encoded: reader.switch("registry-double-encoding", false),
         shared_services: reader
-            .given
+            .flags
             .list("registry-shared-services")
             .into_iter()
             .collect(),
@@ -83,12 +83,12 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
 }
 
 fn engine_ports(reader: &mut FlagReader<'_>) -> Option<RangeInclusive<u16>> {
-    let ends = reader.given.text("registry-engine-ports")?.split_once('-');
+    let bounds = reader.flags.text("registry-engine-ports")?.split_once('-');
     let ports =
-        ends.and_then(|(first, last)| Some(first.parse::<u16>().ok()?..=last.parse().ok()?));
+        bounds.and_then(|(first, last)| Some(first.parse::<u16>().ok()?..=last.parse().ok()?));
     let ports = ports.filter(|ports| !ports.is_empty() && !ports.contains(&0));
     if ports.is_none() {
-        reader.bad(
+        reader.reject(
             "registry-engine-ports",
             "write the first and the last port, such as 30200-30399",
         );
@@ -97,16 +97,16 @@ fn engine_ports(reader: &mut FlagReader<'_>) -> Option<RangeInclusive<u16>> {
 }
 
 fn nacos_ports(reader: &mut FlagReader<'_>) -> Option<[PortChoice; 2]> {
-    let given = reader.given.list("nacos-port");
-    let http = given
+    let values = reader.flags.list("nacos-port");
+    let http = values
         .first()?
         .parse::<u16>()
         .ok()
-        .filter(|port| *port > 0 && given.len() == 1);
+        .filter(|port| *port > 0 && values.len() == 1);
     let ports = http
         .and_then(|http| Some([http, http.checked_add(NACOS_GRPC_OFFSET)?].map(PortChoice::fixed)));
     if ports.is_none() {
-        reader.bad(
+        reader.reject(
             "nacos-port",
             "give one number from 1 to 64535: clients also use the port that is 1000 higher",
         );
@@ -116,9 +116,9 @@ fn nacos_ports(reader: &mut FlagReader<'_>) -> Option<[PortChoice; 2]> {
 
 fn quotas(reader: &mut FlagReader<'_>) -> RegistryQuotas {
     let mut quotas = RegistryQuotas::default();
-    for given in reader.given.list("registry-quota") {
-        let (what, limit) = given.split_once('=').unwrap_or((&given, ""));
-        let quota = match what {
+    for entry in reader.flags.list("registry-quota") {
+        let (resource, limit) = entry.split_once('=').unwrap_or((&entry, ""));
+        let quota = match resource {
             "services" => &mut quotas.services,
             "instances" => &mut quotas.instances,
             "schemas" => &mut quotas.schemas,
@@ -130,8 +130,8 @@ fn quotas(reader: &mut FlagReader<'_>) -> RegistryQuotas {
             "configuration-values" => &mut quotas.key_values,
             "idle-versions" => &mut quotas.idle_versions,
             _ => {
-                reader.mistakes.add(
-                    format!("--registry-quota {given}"),
+                reader.errors.add(
+                    format!("--registry-quota {entry}"),
                     "write for example services=1000",
                 );
                 continue;
@@ -139,8 +139,8 @@ fn quotas(reader: &mut FlagReader<'_>) -> RegistryQuotas {
         };
         match limit.parse() {
             Ok(limit) => *quota = limit,
-            Err(_) => reader.mistakes.add(
-                format!("--registry-quota {given}"),
+            Err(_) => reader.errors.add(
+                format!("--registry-quota {entry}"),
                 "write a number behind the =",
             ),
         }
@@ -150,15 +150,15 @@ fn quotas(reader: &mut FlagReader<'_>) -> RegistryQuotas {
 
 fn properties(reader: &mut FlagReader<'_>, flag: &'static str) -> BTreeMap<String, String> {
     let mut properties = BTreeMap::new();
-    for given in reader.given.list(flag) {
-        match given.split_once('=') {
+    for entry in reader.flags.list(flag) {
+        match entry.split_once('=') {
             Some((name, value)) if !name.is_empty() => {
                 properties.insert(name.to_owned(), value.to_owned());
             }
             Some(_) | None => {
                 reader
-                    .mistakes
-                    .add(format!("--{flag} {given}"), "write NAME=VALUE");
+                    .errors
+                    .add(format!("--{flag} {entry}"), "write NAME=VALUE");
             }
         }
     }
@@ -166,7 +166,7 @@ fn properties(reader: &mut FlagReader<'_>, flag: &'static str) -> BTreeMap<Strin
 }
 
 fn scope(reader: &mut FlagReader<'_>) -> RegistryScope {
-    let Some(text) = reader.given.text("registry-scope") else {
+    let Some(text) = reader.flags.text("registry-scope") else {
         return RegistryScope::default();
     };
     let parts: Vec<String> = text.split('/').map(str::to_owned).collect();
@@ -187,32 +187,33 @@ fn scope(reader: &mut FlagReader<'_>) -> RegistryScope {
         Ok(_) | Err(_) => {
             let form = "write domain/project/application/environment; the last is empty, \
                         development, testing, acceptance or production";
-            reader.bad("registry-scope", form);
+            reader.reject("registry-scope", form);
             RegistryScope::default()
         }
     }
 }
 
 fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
-    if !reader.given.has("registry-accounts") {
-        if reader.given.has("registry-root-password") {
-            let why = "CALLBOARD_REGISTRY_ROOT_PASSWORD has no effect without --registry-accounts";
+    if !reader.flags.has("registry-accounts") {
+        if reader.flags.has("registry-root-password") {
+            let warning =
+                "CALLBOARD_REGISTRY_ROOT_PASSWORD has no effect without --registry-accounts";
             reader.notices.push(format!(
-                "{why}: the registry is open, unless the cluster has accounts already"
+                "{warning}: the registry is open, unless the cluster has accounts already"
             ));
         }
-        return AccountsConfig::AsBefore;
+        return AccountsConfig::Unchanged;
     }
     if !reader.switch("registry-accounts", true) {
         return AccountsConfig::Off;
     }
-    match reader.given.text("registry-root-password") {
+    match reader.flags.text("registry-root-password") {
         Some(password) => {
             if check_new(ROOT, password).is_err() {
                 let problem = "too weak: 8 to 32 characters, among them a capital, a small \
                      letter, a digit and another sign";
                 reader
-                    .mistakes
+                    .errors
                     .add("CALLBOARD_REGISTRY_ROOT_PASSWORD", problem);
             }
             AccountsConfig::On {
@@ -222,14 +223,14 @@ fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
         None => {
             let problem =
                 "give the password of the account root in CALLBOARD_REGISTRY_ROOT_PASSWORD";
-            reader.mistakes.add("--registry-accounts", problem);
-            AccountsConfig::AsBefore
+            reader.errors.add("--registry-accounts", problem);
+            AccountsConfig::Unchanged
         }
     }
 }
 
 /// A node with the registry's port holds data, unless its user says otherwise.
 pub fn default_role(reader: &mut FlagReader<'_>, registry: &RegistryConfig) -> Option<NodeRole> {
-    let holds = registry.has_own_ports() && !reader.switch("ephemeral", false);
-    holds.then_some(NodeRole::Storage)
+    let holds_data = registry.has_own_ports() && !reader.switch("ephemeral", false);
+    holds_data.then_some(NodeRole::Storage)
 }

@@ -1,4 +1,4 @@
-//! Merges flags, environment and defaults into [`Config`], and reports all mistakes together.
+//! Merges flags, environment and defaults into [`Config`], and reports all errors together.
 //!
 //! Pure: the command line and the environment are arguments, and nothing is opened or bound. A flag
 //! has priority over the environment, and the environment over the default. The three names of the
@@ -21,13 +21,13 @@ use callboard_config::{
 };
 use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
-use callboard_os::memory_room::memory_size;
+use callboard_os::memory_pressure::memory_size;
 use callboard_os::program_name::ProgramName;
 use callboard_os::{app_process, data_dir};
 use callboard_types::MAX_PARTITIONS;
 
 use super::flag_reader::FlagReader;
-use super::flags::{FLAGS, FlagGroup, GivenFlags};
+use super::flags::{FLAGS, FlagGroup, FlagValues};
 use super::logs::{self, LogDestination};
 use super::usage_errors::UsageErrors;
 use super::{
@@ -38,12 +38,12 @@ use super::{
 /// Most replicas of a partition.
 const MAX_REPLICAS: u32 = 7;
 /// The allowed values for the largest header block of a request.
-const READ_BUFFER: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;
+const READ_BUFFER_RANGE: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;
 
 /// Whether all addresses in a list are of this machine.
 fn is_on_this_machine(addresses: &str) -> bool {
     addresses.split(',').map(str::trim).all(|address| {
-        cluster_flags::is_own(address.rsplit_once(':').map_or(address, |(host, _)| host))
+        cluster_flags::is_loopback_host(address.rsplit_once(':').map_or(address, |(host, _)| host))
     })
 }
 
@@ -56,57 +56,57 @@ pub struct NodeLaunch {
     pub child: Option<app_process::AppCommand>,
     pub log: logging::LogSettings,
     /// Set for an app of a run file.
-    pub logs: Option<logs::LogPlan>,
+    pub log_plan: Option<logs::LogPlan>,
     /// That file.
     pub template: Option<RunTemplate>,
     /// `--check`: only check the settings and start nothing.
     pub check_only: bool,
     /// `--enable-mtls` is given, with either value. It counts more than a Configuration.
-    pub names_mtls: bool,
+    pub has_mtls_flag: bool,
     /// Logged once, after logging has started.
     pub notices: Vec<String>,
     /// Logged as information.
     pub remarks: Vec<String>,
     /// Files that are read although the user has not named them.
-    pub unnamed: Vec<PathBuf>,
+    pub implicit_files: Vec<PathBuf>,
 }
 
 /// Makes a [`NodeLaunch`] from flags and environment.
 ///
 /// # Errors
 ///
-/// All mistakes.
+/// All errors.
 pub fn resolve(
-    given: GivenFlags,
+    flags: FlagValues,
     env: &ProcessEnv,
     program: ProgramName,
     command: Option<app_process::AppCommand>,
 ) -> Result<NodeLaunch, UsageErrors> {
-    let (launch, mistakes) = attempt(given, env, program, command);
-    if mistakes.is_empty() {
+    let (launch, errors) = resolve_lenient(flags, env, program, command);
+    if errors.is_empty() {
         Ok(launch)
     } else {
-        Err(mistakes)
+        Err(errors)
     }
 }
 
 /// As [`resolve`], but returns a result with defaults in place of wrong values. Use it to find
-/// further mistakes and never to start a node.
-pub fn attempt(
-    mut given: GivenFlags,
+/// further errors and never to start a node.
+pub fn resolve_lenient(
+    mut flags: FlagValues,
     env: &ProcessEnv,
     program: ProgramName,
     command: Option<app_process::AppCommand>,
 ) -> (NodeLaunch, UsageErrors) {
-    given.or_env(env);
-    let mut reader = FlagReader::new(&given, env, program);
-    let launch = launch(&mut reader, command);
-    (launch, reader.mistakes)
+    flags.fill_from_env(env);
+    let mut reader = FlagReader::new(&flags, env, program);
+    let launch = read_launch(&mut reader, command);
+    (launch, reader.errors)
 }
 
-fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -> NodeLaunch {
-    notice_ignored(reader);
-    notice_blank(reader);
+fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -> NodeLaunch {
+    report_ignored_flags(reader);
+    warn_blank_variables(reader);
     let app_id = app_id::read(reader, child.as_ref());
     let cluster = reader.name("cluster", callboard_config::DEFAULT_CLUSTER);
     let node_name = reader.name("node-name", &app_id::default_node_name(reader, &app_id));
@@ -129,9 +129,9 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
             ProgramName::Daprd => callboard_config::all_interfaces(),
             ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
         });
-    let data = data(reader, &cluster, &node_name, &join, advertise.as_deref());
+    let data = choose_data_dir(reader, &cluster, &node_name, &join, advertise.as_deref());
     // A project may export the name of its cluster for all commands, also for its tests.
-    let names_cluster = !join.is_empty() || reader.given.is_explicit("cluster");
+    let names_cluster = !join.is_empty() || reader.flags.is_explicit("cluster");
     let base = Config::new(&app_id);
     let config = Config {
         namespace: reader
@@ -139,14 +139,14 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
             .get("NAMESPACE")
             .unwrap_or(callboard_config::DEFAULT_NAMESPACE)
             .to_owned(),
-        zone: reader.given.text("zone").unwrap_or_default().to_owned(),
+        zone: reader.flags.text("zone").unwrap_or_default().to_owned(),
         weight: weight(reader),
         app,
         http,
         ports,
         bootstrap: bootstrap(reader, role),
         shutdown: shutdown(reader),
-        reads: reads(reader),
+        reads: read_mode(reader),
         limits: callboard_config::NodeLimits {
             slow_call: reader.duration("slow-call-after", base.limits.slow_call),
             idempotency_window: reader
@@ -156,28 +156,28 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
             ..base.limits.clone()
         },
         missed_firings: missed_firings(reader),
-        commit_at_turn_end: reader.given.list("commit-at-turn-end"),
+        commit_at_turn_end: reader.flags.list("commit-at-turn-end"),
         resources: reader.paths("resources-path"),
-        means_built_in_broker: reader.switch("built-in-broker", false),
+        confirms_built_in_broker: reader.switch("built-in-broker", false),
         configurations: reader.paths("config"),
-        names_configuration: !reader.paths("config").is_empty(),
-        ignored_middleware: reader.given.list("ignore-middleware"),
+        has_explicit_configuration: !reader.paths("config").is_empty(),
+        ignored_middleware: reader.flags.list("ignore-middleware"),
         api_token: reader.env.get("DAPR_API_TOKEN").map(str::to_owned),
         app_token: reader.env.get("APP_API_TOKEN").map(str::to_owned),
         api_logging: reader
-            .given
+            .flags
             .has("enable-api-logging")
             .then(|| reader.switch("enable-api-logging", false)),
         wants_name_owners: reader.switch("name-owners", false),
         sync_log: !reader.switch("unsafe-no-sync", false),
-        data_check: reader.duration("data-check-interval", base.data_check),
+        data_check_interval: reader.duration("data-check-interval", base.data_check_interval),
         transfer_rate: at_least_a_mebibyte(reader, "transfer-rate", base.transfer_rate),
         split_size: at_least_a_mebibyte(reader, "split-size", base.split_size),
         store_memory: reader
-            .given
+            .flags
             .has("store-memory")
             .then(|| store_memory(reader)),
-        store_jobs: reader.given.has("store-jobs").then(|| store_jobs(reader)),
+        store_jobs: reader.flags.has("store-jobs").then(|| store_jobs(reader)),
         peer_listen,
         metrics_listen,
         console_listen: reader
@@ -192,8 +192,8 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         advertise,
         kubernetes_credentials: ["zone-of-kubernetes-node", "kubernetes-credentials"]
             .into_iter()
-            .any(|flag| reader.given.has(flag))
-            .then(|| cluster_flags::kubernetes_credentials(reader.given).to_owned()),
+            .any(|flag| reader.flags.has(flag))
+            .then(|| cluster_flags::kubernetes_credentials(reader.flags).to_owned()),
         secrets: secret_flags::read(reader),
         mtls: cluster_flags::mtls(reader),
         backup: backup_flags::read(reader),
@@ -204,7 +204,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         ..base
     };
     if config.wants_name_owners && !config.registry.scope.is_within(&config.namespace) {
-        reader.bad(
+        reader.reject(
             "registry-scope",
             "with --name-owners, the domain is the namespace: write that, or default",
         );
@@ -214,14 +214,14 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
             "--unsafe-no-sync: the log is not synced; a power cut loses acknowledged writes".into(),
         );
     }
-    let (log, logs) = (log(reader, &config.app_id), logs(reader));
+    let (log, logs) = (log_settings(reader, &config.app_id), log_plan(reader));
     let template = reader
-        .given
+        .flags
         .text("run-template-path")
         .map(|path| RunTemplate {
             path: PathBuf::from(path),
             name: reader
-                .given
+                .flags
                 .text("run-template-name")
                 .unwrap_or_default()
                 .to_owned(),
@@ -232,28 +232,28 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         data,
         child,
         log,
-        logs,
+        log_plan: logs,
         template,
         check_only,
-        names_mtls: reader.given.has("enable-mtls"),
+        has_mtls_flag: reader.flags.has("enable-mtls"),
         notices: std::mem::take(&mut reader.notices),
         remarks: std::mem::take(&mut reader.remarks),
-        unnamed: Vec::new(),
+        implicit_files: Vec::new(),
     }
 }
 
-/// An empty flag is a mistake: the node would take the operator's token in clear text.
+/// An empty flag is an error: the node would take the operator's token in clear text.
 fn api_tls(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
     for flag in ["api-tls-cert", "api-tls-key"] {
-        if reader.given.is_blank(flag) {
-            reader.blank(flag);
+        if reader.flags.is_blank(flag) {
+            reader.reject_blank(flag);
         }
     }
     reader.certificate("api-tls-cert", "api-tls-key")
 }
 
 /// As in Dapr, an empty variable counts as absent. But most often a script has failed to fill it.
-fn notice_blank(reader: &mut FlagReader<'_>) {
+fn warn_blank_variables(reader: &mut FlagReader<'_>) {
     for name in [
         "DAPR_API_TOKEN",
         "APP_API_TOKEN",
@@ -269,10 +269,10 @@ fn notice_blank(reader: &mut FlagReader<'_>) {
     }
 }
 
-fn notice_ignored(reader: &mut FlagReader<'_>) {
+fn report_ignored_flags(reader: &mut FlagReader<'_>) {
     let used = FLAGS
         .iter()
-        .filter(|flag| flag.group == FlagGroup::Ignored && reader.given.has(flag.name));
+        .filter(|flag| flag.group == FlagGroup::Ignored && reader.flags.has(flag.name));
     let names: Vec<_> = used.map(|flag| format!("--{}", flag.name)).collect();
     if !names.is_empty() {
         reader.remarks.push(format!(
@@ -281,10 +281,10 @@ fn notice_ignored(reader: &mut FlagReader<'_>) {
         ));
     }
     let placement = reader
-        .given
+        .flags
         .text("placement-host-address")
         .filter(|address| !is_on_this_machine(address));
-    if let (Some(address), false) = (placement, reader.given.has("join")) {
+    if let (Some(address), false) = (placement, reader.flags.has("join")) {
         reader.notices.push(format!(
             "no node asks {address}: for nodes on other machines or in other containers to find \
              each other, give each of them --join and the address of one"
@@ -293,12 +293,12 @@ fn notice_ignored(reader: &mut FlagReader<'_>) {
 }
 
 fn role(reader: &mut FlagReader<'_>) -> Option<NodeRole> {
-    match reader.given.text("role")? {
+    match reader.flags.text("role")? {
         "storage" => Some(NodeRole::Storage),
         "gateway" => Some(NodeRole::Gateway),
         other => {
             reader
-                .mistakes
+                .errors
                 .add(format!("--role {other}"), "write storage or gateway");
             None
         }
@@ -306,12 +306,12 @@ fn role(reader: &mut FlagReader<'_>) -> Option<NodeRole> {
 }
 
 fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
-    let port = match reader.given.text("app-port").map(str::parse::<i64>) {
+    let port = match reader.flags.text("app-port").map(str::parse::<i64>) {
         None => None,
         Some(Ok(port)) if port <= 0 => None,
         Some(Ok(port)) if u16::try_from(port).is_ok() => u16::try_from(port).ok(),
         Some(_) => {
-            reader.bad("app-port", "not a port: give a number from 1 to 65535");
+            reader.reject("app-port", "not a port: give a number from 1 to 65535");
             None
         }
     };
@@ -323,7 +323,7 @@ fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
         .ok()
         .filter(|max| *max > 0);
     let address = reader
-        .given
+        .flags
         .text("app-channel-address")
         .unwrap_or("127.0.0.1")
         .to_owned();
@@ -341,16 +341,16 @@ fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
 
 /// The status of a pod includes all its probes, so it takes precedence.
 fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
-    if let Some(pod) = reader.given.text("app-readiness-of-pod") {
-        return Some(AppReadiness::OfPod(pod.to_owned()));
+    if let Some(pod) = reader.flags.text("app-readiness-of-pod") {
+        return Some(AppReadiness::Pod(pod.to_owned()));
     }
 
-    match serde_json::from_str::<Vec<ReadinessProbe>>(reader.given.text("app-readiness-probes")?) {
+    match serde_json::from_str::<Vec<ReadinessProbe>>(reader.flags.text("app-readiness-probes")?) {
         Ok(probes) => (!probes.is_empty()).then_some(AppReadiness::Probes(probes)),
         Err(error) => {
             let problem =
                 format!("write a JSON list of probes with httpGet, tcpSocket or grpc ({error})");
-            reader.mistakes.add("--app-readiness-probes", problem);
+            reader.errors.add("--app-readiness-probes", problem);
             None
         }
     }
@@ -359,7 +359,7 @@ fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
 fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
     let tls = reader.switch("app-ssl", false);
     let protocol = match reader
-        .given
+        .flags
         .text("app-protocol")
         .map(str::to_ascii_lowercase)
         .as_deref()
@@ -370,7 +370,7 @@ fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
         Some("grpc") => AppProtocol::Grpc,
         Some("grpcs") => AppProtocol::Grpcs,
         Some(_) => {
-            reader.bad("app-protocol", "write http, https, h2c, grpc or grpcs");
+            reader.reject("app-protocol", "write http, https, h2c, grpc or grpcs");
             AppProtocol::Http
         }
     };
@@ -378,7 +378,7 @@ fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
         (true, AppProtocol::Http | AppProtocol::Https) => AppProtocol::Https,
         (true, AppProtocol::Grpc | AppProtocol::Grpcs) => AppProtocol::Grpcs,
         (true, AppProtocol::H2c) => {
-            reader.mistakes.add(
+            reader.errors.add(
                 "--app-ssl",
                 "h2c is HTTP/2 without TLS; write --app-protocol https instead",
             );
@@ -394,7 +394,7 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
     let timeout: i64 = reader.number("app-health-probe-timeout", 0);
     let threshold: i64 = reader.number("app-health-threshold", 0);
     let path = reader
-        .given
+        .flags
         .text("app-health-check-path")
         .unwrap_or(&default.path);
     let path = if path.starts_with('/') {
@@ -418,7 +418,7 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
             "longer than the time between probes, which is {} s",
             health.interval.as_secs()
         );
-        reader.mistakes.add(
+        reader.errors.add(
             format!("--app-health-probe-timeout {}", health.timeout.as_millis()),
             problem,
         );
@@ -429,12 +429,12 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
 /// Whether the node asks the app for its configuration, and for its subscriptions.
 fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
     let (mut config, mut subscriptions) = (true, true);
-    for endpoint in reader.given.list("disable-init-endpoints") {
+    for endpoint in reader.flags.list("disable-init-endpoints") {
         match endpoint.as_str() {
             "config" => config = false,
             "subscribe" => subscriptions = false,
             other => {
-                reader.mistakes.add(
+                reader.errors.add(
                     format!("--disable-init-endpoints {other}"),
                     "write config or subscribe",
                 );
@@ -453,28 +453,29 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
         });
     let public = match reader.port("dapr-public-port") {
         Some(port) if port.number != 0 => {
-            let on = reader
+            let addresses = reader
                 .addresses("dapr-public-listen-address")
                 .unwrap_or_else(callboard_config::all_interfaces);
-            on.into_iter()
+            addresses
+                .into_iter()
                 .map(|ip| SocketAddr::new(ip, port.number))
                 .collect()
         }
         Some(_) | None => Vec::new(),
     };
-    let read_buffer = reader.size_or_older(
+    let read_buffer = reader.size_or_legacy(
         "read-buffer-size",
         "dapr-http-read-buffer-size",
         1 << 10,
         4 << 10,
     );
-    if !READ_BUFFER.contains(&read_buffer) {
-        reader.mistakes.add(
+    if !READ_BUFFER_RANGE.contains(&read_buffer) {
+        reader.errors.add(
             format!("--read-buffer-size {read_buffer}"),
             "give a size from 1Ki to 16Mi",
         );
     }
-    let max_body = reader.size_or_older(
+    let max_body = reader.size_or_legacy(
         "max-body-size",
         "dapr-http-max-request-size",
         1 << 20,
@@ -483,35 +484,35 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
     HttpConfig {
         listen,
         public,
-        allowed_origins: reader.given.list("allowed-origins"),
-        allowed_hosts: reader.given.list("allowed-hosts"),
-        unix_dir: reader.given.text("unix-domain-socket").map(PathBuf::from),
-        h2c: !reader.env.truthy("DAPR_HTTP_DISABLE_H2C"),
+        allowed_origins: reader.flags.list("allowed-origins"),
+        allowed_hosts: reader.flags.list("allowed-hosts"),
+        unix_dir: reader.flags.text("unix-domain-socket").map(PathBuf::from),
+        h2c: !reader.env.is_truthy("DAPR_HTTP_DISABLE_H2C"),
         // The largest body must fit, together with the data that nodes send with it.
         body_memory: reader
-            .size("max-body-memory", held::usual_limit(memory_size()))
+            .size("max-body-memory", held::default_limit(memory_size()))
             .max(max_body.saturating_mul(2)),
         max_body,
         read_buffer: usize::try_from(read_buffer).unwrap_or(4 << 10),
     }
 }
 
-fn data(
+fn choose_data_dir(
     reader: &mut FlagReader<'_>,
     cluster: &str,
     node_name: &str,
     join: &[String],
     advertise: Option<&str>,
 ) -> data_dir::DataDirChoice {
-    if reader.given.is_blank("data-dir") {
-        reader.blank("data-dir");
+    if reader.flags.is_blank("data-dir") {
+        reader.reject_blank("data-dir");
     }
-    let explicit = reader.given.text("data-dir").map(PathBuf::from);
+    let explicit = reader.flags.text("data-dir").map(PathBuf::from);
     if reader.switch("ephemeral", false) {
         if let Some(path) = explicit {
             let problem = "excludes --ephemeral, which keeps nothing; leave one of the two out";
             reader
-                .mistakes
+                .errors
                 .add(format!("--data-dir {}", path.display()), problem);
         }
         reader.notices.push(
@@ -524,18 +525,18 @@ fn data(
     if let Some(path) = explicit {
         return data_dir::DataDirChoice::Explicit(path);
     }
-    let folder = data_dir::of_user(reader.env).join(cluster);
+    let directory = data_dir::user_data_root(reader.env).join(cluster);
     let name = node_name.to_owned();
-    if reader.given.text("node-name").is_some() {
-        data_dir::DataDirChoice::Explicit(folder.join(name))
-    } else if !join.is_empty() || reader.given.has("bootstrap-expect") {
-        data_dir::DataDirChoice::Default { folder, name }
+    if reader.flags.text("node-name").is_some() {
+        data_dir::DataDirChoice::Explicit(directory.join(name))
+    } else if !join.is_empty() || reader.flags.has("bootstrap-expect") {
+        data_dir::DataDirChoice::Default { directory, name }
     } else if reader.switch("standalone", false) {
-        data_dir::DataDirChoice::Standalone { folder, name }
+        data_dir::DataDirChoice::Standalone { directory, name }
     } else if advertise.is_some() {
-        data_dir::DataDirChoice::Advertised { folder, name }
+        data_dir::DataDirChoice::Advertised { directory, name }
     } else {
-        data_dir::DataDirChoice::Shared { folder, name }
+        data_dir::DataDirChoice::Shared { directory, name }
     }
 }
 
@@ -543,14 +544,14 @@ fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapCo
     let default = BootstrapConfig::default();
     let partitions = reader.number("partitions", default.partitions);
     if !(1..=MAX_PARTITIONS).contains(&partitions) {
-        reader.bad(
+        reader.reject(
             "partitions",
             &format!("give a number from 1 to {MAX_PARTITIONS}"),
         );
     }
     let replicas = reader.number("replicas", default.replicas);
     if replicas.is_multiple_of(2) || replicas > MAX_REPLICAS {
-        reader.bad(
+        reader.reject(
             "replicas",
             &format!("give an odd number from 1 to {MAX_REPLICAS}, so that a majority is clear"),
         );
@@ -560,14 +561,14 @@ fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapCo
         partitions,
         auto_split,
         replicas,
-        expect: cluster_flags::expect(reader, role),
+        expect: cluster_flags::bootstrap_expect(reader, role),
     }
 }
 
 fn weight(reader: &mut FlagReader<'_>) -> u32 {
     let weight = reader.number("weight", 1);
     if !(1..=MAX_WEIGHT).contains(&weight) {
-        reader.bad("weight", &format!("give a number from 1 to {MAX_WEIGHT}"));
+        reader.reject("weight", &format!("give a number from 1 to {MAX_WEIGHT}"));
     }
     weight
 }
@@ -585,25 +586,25 @@ fn shutdown(reader: &mut FlagReader<'_>) -> ShutdownConfig {
 }
 
 fn missed_firings(reader: &mut FlagReader<'_>) -> String {
-    let rules = reader.given.list("missed-firings").join(",");
-    if !missed::are_rules(&rules) {
-        let most = missed::MAX_RULES;
+    let rules = reader.flags.list("missed-firings").join(",");
+    if !missed::is_valid_rule_list(&rules) {
+        let max_bytes = missed::MAX_RULES_BYTES;
         let problem = format!(
-            "write all, latest or none, alone or after TYPE= or TYPE/NAME=, in at most {most} bytes"
+            "write all, latest or none, alone or after TYPE= or TYPE/NAME=, in at most {max_bytes} bytes"
         );
-        reader.bad("missed-firings", &problem);
+        reader.reject("missed-firings", &problem);
     }
     rules
 }
 
 /// At a lower rate, a receiver could wait so long for a large row that it gives a transfer up. A
-/// lower size of partitions would split them for good, and is likely a mistake of the unit.
+/// lower size of partitions would split them for good, and is likely an error of the unit.
 fn store_memory(reader: &mut FlagReader<'_>) -> u64 {
     /// With less, RocksDB flushes after every few writes.
-    const SMALLEST: u64 = 8 << 20;
-    let bytes = reader.size("store-memory", SMALLEST);
-    if bytes < SMALLEST {
-        reader.bad("store-memory", "must be 8Mi or more");
+    const MIN_BYTES: u64 = 8 << 20;
+    let bytes = reader.size("store-memory", MIN_BYTES);
+    if bytes < MIN_BYTES {
+        reader.reject("store-memory", "must be 8Mi or more");
     }
     bytes
 }
@@ -611,7 +612,7 @@ fn store_memory(reader: &mut FlagReader<'_>) -> u64 {
 fn store_jobs(reader: &mut FlagReader<'_>) -> u8 {
     let jobs = reader.number("store-jobs", 2);
     if !(2..=64).contains(&jobs) {
-        reader.bad("store-jobs", "give a number from 2 to 64");
+        reader.reject("store-jobs", "give a number from 2 to 64");
     }
     jobs
 }
@@ -619,25 +620,25 @@ fn store_jobs(reader: &mut FlagReader<'_>) -> u8 {
 fn at_least_a_mebibyte(reader: &mut FlagReader<'_>, flag: &str, default: u64) -> u64 {
     let bytes = reader.size(flag, default);
     if bytes < 1 << 20 {
-        reader.bad(flag, "must be 1Mi or more");
+        reader.reject(flag, "must be 1Mi or more");
     }
     bytes
 }
 
-fn reads(reader: &mut FlagReader<'_>) -> ReadMode {
-    match reader.given.text("reads") {
+fn read_mode(reader: &mut FlagReader<'_>) -> ReadMode {
+    match reader.flags.text("reads") {
         None | Some("lease") => ReadMode::Lease,
         Some("index") => ReadMode::Index,
         Some(_) => {
-            reader.bad("reads", "write lease or index");
+            reader.reject("reads", "write lease or index");
             ReadMode::Lease
         }
     }
 }
 
-fn log(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
+fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
     let level = match reader
-        .given
+        .flags
         .text("log-level")
         .map(str::to_ascii_lowercase)
         .as_deref()
@@ -647,16 +648,16 @@ fn log(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
         Some("warn" | "warning") => logging::LogLevel::Warn,
         Some("error" | "fatal" | "panic") => logging::LogLevel::Error,
         Some(_) => {
-            reader.bad("log-level", "write debug, info, warn or error");
+            reader.reject("log-level", "write debug, info, warn or error");
             logging::LogLevel::Info
         }
     };
-    let json = match reader.given.text("log-format") {
+    let json = match reader.flags.text("log-format") {
         None => reader.switch("log-as-json", false),
         Some("json") => true,
         Some("text") => false,
         Some(_) => {
-            reader.bad("log-format", "write text or json");
+            reader.reject("log-format", "write text or json");
             false
         }
     };
@@ -677,19 +678,24 @@ fn log(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
     }
 }
 
-fn logs(reader: &mut FlagReader<'_>) -> Option<logs::LogPlan> {
-    let mut destination = |flag, usual| match reader.given.text(flag).map(LogDestination::of) {
-        None => usual,
-        Some(Some(destination)) => destination,
-        Some(None) => {
-            reader.bad(flag, "write console, file or fileAndConsole");
-            usual
-        }
-    };
+fn log_plan(reader: &mut FlagReader<'_>) -> Option<logs::LogPlan> {
+    let mut destination =
+        |flag, default_destination| match reader.flags.text(flag).map(LogDestination::parse) {
+            None => default_destination,
+            Some(Some(destination)) => destination,
+            Some(None) => {
+                reader.reject(flag, "write console, file or fileAndConsole");
+                default_destination
+            }
+        };
     let app = destination("app-log-destination", LogDestination::Both);
     let node = destination("daprd-log-destination", LogDestination::File);
-    let folder = reader.given.text("log-folder").map(PathBuf::from)?;
-    Some(logs::LogPlan { folder, app, node })
+    let directory = reader.flags.text("log-folder").map(PathBuf::from)?;
+    Some(logs::LogPlan {
+        directory,
+        app,
+        node,
+    })
 }
 
 #[cfg(test)]

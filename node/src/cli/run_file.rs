@@ -30,10 +30,10 @@ use super::usage_errors::UsageErrors;
 /// Most apps in one file.
 pub const MAX_APPS: usize = 256;
 /// Most bytes of a file that comes from a pipe.
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 /// How long each node may drain. The node's own limit is shorter.
-const STOP_WAIT: Duration = Duration::from_secs(30);
-/// The name of the file if only a folder is given.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The name of the file if only a directory is given.
 const DEFAULT_FILE: &str = "dapr.yaml";
 
 /// Fields of an app, and the flags with the same meaning.
@@ -74,9 +74,9 @@ const PORTS: &[&str] = &[
 ];
 /// Flags beside `--run-file` that apply to all apps. They decide which data the apps change.
 const FORWARDED: [&str; 2] = ["cluster", "ephemeral"];
-/// The log folder of an app and its node, in the app's folder.
-const LOGS: &str = ".dapr/logs";
-/// Flags with paths: their fields, and the file in the app's folder that is used if there is no
+/// The log directory of an app and its node, in the app's directory.
+const LOG_DIRECTORY: &str = ".dapr/logs";
+/// Flags with paths: their fields, and the file in the app's directory that is used if there is no
 /// field.
 const PATHS: &[(&str, &[&str], &str)] = &[
     (
@@ -86,8 +86,8 @@ const PATHS: &[(&str, &[&str], &str)] = &[
     ),
     ("config", &["configFilePath"], ".dapr/config.yaml"),
 ];
-/// Fields that protect something. One that only resembles them is a mistake, and is not ignored.
-const GUARDS: [&str; 6] = [
+/// Fields that protect something. One that only resembles them is an error, and is not ignored.
+const SECURITY_FIELDS: [&str; 6] = [
     "configFilePath",
     "configFile",
     "config",
@@ -135,23 +135,23 @@ pub fn augment(command: Command) -> Command {
 
 impl RunFileArgs {
     /// `None` without `--run-file`.
-    pub fn of(matches: &ArgMatches) -> Option<Self> {
+    pub fn from_matches(matches: &ArgMatches) -> Option<Self> {
         let file = PathBuf::from(matches.get_one::<String>("run-file")?);
-        let given = flags::given(matches);
-        let check = given.text("check").map(|value| format!("--check={value}"));
+        let values = flags::read_values(matches);
+        let check = values.text("check").map(|value| format!("--check={value}"));
 
         // Each node reports a blank value itself.
         let forwarded = FORWARDED
             .into_iter()
-            .filter(|flag| given.has(flag))
-            .map(|flag| format!("--{flag}={}", given.text(flag).unwrap_or_default()))
+            .filter(|flag| values.has(flag))
+            .map(|flag| format!("--{flag}={}", values.text(flag).unwrap_or_default()))
             .collect();
 
         let (mut ignored, mut refused) = (Vec::new(), UsageErrors::default());
         let others = flags::FLAGS
             .iter()
             .filter(|flag| flag.name != "check" && !FORWARDED.contains(&flag.name));
-        for flag in others.filter(|flag| given.has(flag.name)) {
+        for flag in others.filter(|flag| values.has(flag.name)) {
             let name = format!("--{}", flag.name);
             if is_harmless(flag) {
                 ignored.push(name);
@@ -178,7 +178,7 @@ impl RunFileArgs {
 /// One app of the file as a command line for `run`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunFileApp {
-    /// From the field `appID`, or else the name of the app's folder.
+    /// From the field `appID`, or else the name of the app's directory.
     pub app_id: String,
     /// The flags of `run`, each as one word that begins with `--`.
     pub flags: Vec<String>,
@@ -186,7 +186,7 @@ pub struct RunFileApp {
     dir: PathBuf,
     env: BTreeMap<String, String>,
     /// Fields without a flag.
-    unknown: Vec<String>,
+    unknown_fields: Vec<String>,
 }
 
 /// The app ids in a file.
@@ -195,10 +195,7 @@ pub struct RunFileApp {
 ///
 /// If the file cannot be read.
 pub fn app_ids(file: &Path) -> anyhow::Result<Vec<String>> {
-    Ok(read(file)?
-        .into_iter()
-        .map(|member| member.app_id)
-        .collect())
+    Ok(read(file)?.into_iter().map(|app| app.app_id).collect())
 }
 
 /// Starts all apps and waits until they have ended. Returns the first exit code that is not 0.
@@ -214,7 +211,7 @@ pub async fn run(
     if !args.refused.is_empty() {
         return Err(args.refused.clone().into());
     }
-    let (registry, is_check) = (NodeRegistry::of_user(), args.check.is_some());
+    let (registry, is_check) = (NodeRegistry::for_current_user(), args.check.is_some());
     if !args.ignored.is_empty() {
         let ignored = args.ignored.join(" ");
         print_line(&format!(
@@ -222,45 +219,45 @@ pub async fn run(
         ));
     }
     let mut nodes = JoinSet::new();
-    for mut member in read(&args.file)? {
+    for mut app in read(&args.file)? {
         if shutdown.graceful.is_cancelled() {
             break;
         }
         if !is_check {
             print_line(&format!(
                 "ℹ️  Validating config and starting app \"{}\"",
-                member.app_id
+                app.app_id
             ));
         }
-        if !member.unknown.is_empty() {
+        if !app.unknown_fields.is_empty() {
             tracing::info!(
-                app = member.app_id,
+                app = app.app_id,
                 "fields without effect: {}",
-                member.unknown.join(" ")
+                app.unknown_fields.join(" ")
             );
         }
         if program == ProgramName::Dapr {
-            member.take_free_ports();
+            app.use_free_ports();
         }
-        let mut start = AppStart::of(&member, &registry);
-        let node = member.start(args)?;
+        let mut start = AppStart::new(&app, &registry);
+        let node = app.start(args)?;
         let (stop, ended, app_id) = (
             shutdown.graceful.clone(),
             start.ended.clone(),
-            member.app_id.clone(),
+            app.app_id.clone(),
         );
         nodes.spawn(async move {
             let code = match node
-                .until(&stop, &ShutdownSignal::default(), STOP_WAIT)
+                .run_until_drained(&stop, &ShutdownSignal::default(), STOP_TIMEOUT)
                 .await
             {
                 app_process::AppEnd::ByItself(code) => code,
-                app_process::AppEnd::Asked => 0,
+                app_process::AppEnd::Requested => 0,
                 app_process::AppEnd::Killed => 1,
             };
             ended.cancel();
             match code {
-                // The node has printed its mistakes.
+                // The node has printed its errors.
                 _ if is_check => {}
                 0 => print_line(&format!("✅  Exited App successfully: {app_id}")),
                 _ => print_line(&format!(
@@ -288,8 +285,8 @@ fn print_line(line: &str) {
 }
 
 impl RunFileApp {
-    fn take_free_ports(&mut self) {
-        let is_given = |port: &&&str| {
+    fn use_free_ports(&mut self) {
+        let is_unset = |port: &&&str| {
             !self
                 .flags
                 .iter()
@@ -297,29 +294,29 @@ impl RunFileApp {
         };
         let free: Vec<_> = PORTS
             .iter()
-            .filter(is_given)
+            .filter(is_unset)
             .map(|port| format!("--{port}=0"))
             .collect();
         self.flags.extend(free);
     }
 
-    fn logs(&self) -> PathBuf {
-        self.dir.join(LOGS)
+    fn log_directory(&self) -> PathBuf {
+        self.dir.join(LOG_DIRECTORY)
     }
 
     /// Starts a node with this app beside it.
     fn start(&self, args: &RunFileArgs) -> anyhow::Result<app_process::AppGroup> {
-        let mut words = vec![this_binary().into_os_string(), OsString::from("run")];
-        words.push(format!("--log-folder={}", self.logs().display()).into());
-        let file = file_in(&args.file);
-        words.push(
+        let mut argv = vec![this_binary().into_os_string(), OsString::from("run")];
+        argv.push(format!("--log-folder={}", self.log_directory().display()).into());
+        let file = resolve_file(&args.file);
+        argv.push(
             format!(
                 "--run-template-path={}",
                 file.canonicalize().unwrap_or(file).display()
             )
             .into(),
         );
-        words.extend(
+        argv.extend(
             self.flags
                 .iter()
                 .chain(&args.forwarded)
@@ -327,18 +324,23 @@ impl RunFileApp {
                 .map(OsString::from),
         );
         if !self.command.is_empty() {
-            words.push("--".into());
-            words.extend(self.command.iter().map(OsString::from));
+            argv.push("--".into());
+            argv.extend(self.command.iter().map(OsString::from));
         }
         let command =
-            app_process::AppCommand::of(words, AppOutput::Inherited).context("no command")?;
+            app_process::AppCommand::from_args(argv, AppOutput::Inherited).context("no command")?;
         // The node gets them, too: some may be its own settings, and resource files may refer to
         // others.
-        let of_app = (
+        let app_variables = (
             app_process::APP_VARIABLES.to_owned(),
             serde_json::to_string(&self.env)?,
         );
-        let env: Vec<_> = self.env.clone().into_iter().chain([of_app]).collect();
+        let env: Vec<_> = self
+            .env
+            .clone()
+            .into_iter()
+            .chain([app_variables])
+            .collect();
         command
             .in_dir(Some(self.dir.clone()))
             .start(&env)
@@ -351,22 +353,22 @@ fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
         let mut text = String::new();
         std::io::stdin()
             .lock()
-            .take(MAX_FILE)
+            .take(MAX_FILE_BYTES)
             .read_to_string(&mut text)
             .context("--run-file -")?;
-        return members(&text, &std::env::current_dir()?).context("--run-file -");
+        return parse_apps(&text, &std::env::current_dir()?).context("--run-file -");
     }
-    let file = file_in(file);
+    let file = resolve_file(file);
     let text = callboard_resources::read_text(&file)
         .with_context(|| format!("--run-file {}", file.display()))?;
     let base = file
         .canonicalize()?
         .parent()
         .map_or_else(|| PathBuf::from("/"), Path::to_owned);
-    members(&text, &base).with_context(|| format!("--run-file {}", file.display()))
+    parse_apps(&text, &base).with_context(|| format!("--run-file {}", file.display()))
 }
 
-fn file_in(path: &Path) -> PathBuf {
+fn resolve_file(path: &Path) -> PathBuf {
     if path.is_dir() {
         path.join(DEFAULT_FILE)
     } else {
@@ -374,17 +376,17 @@ fn file_in(path: &Path) -> PathBuf {
     }
 }
 
-/// Translates the text of a file in folder `base`.
+/// Translates the text of a file in directory `base`.
 ///
 /// # Errors
 ///
 /// The text is not a run file, has no app or more than [`MAX_APPS`], or the entry of an app is
 /// wrong.
-pub fn members(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
+pub fn parse_apps(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     let Value::Object(mut file) = serde_yaml_ng::from_str::<Value>(text)? else {
         bail!("not a multi-app run file")
     };
-    variables::keep_texts(&mut file, text);
+    variables::restore_literals(&mut file, text);
     let mut merged = serde_yaml_ng::to_value(file)?;
     callboard_resources::merge_keys(&mut merged)?;
     let file: Map<String, Value> = serde_yaml_ng::from_value(merged)?;
@@ -398,7 +400,7 @@ pub fn members(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     {
         bail!("{field} has no effect: write common");
     }
-    let common = object(file.get("common"));
+    let common = to_object(file.get("common"));
     let apps = file
         .get("apps")
         .and_then(Value::as_array)
@@ -415,19 +417,19 @@ pub fn members(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
         app
     };
     apps.iter()
-        .map(|app| member(&common, app, base).map(with_name))
+        .map(|app| parse_app(&common, app, base).map(with_name))
         .collect()
 }
 
-fn member(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Result<RunFileApp> {
-    let app = object(Some(app));
-    let dir = below(
+fn parse_app(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Result<RunFileApp> {
+    let app = to_object(Some(app));
+    let dir = resolve_path(
         base,
         app.get("appDirPath").and_then(Value::as_str).unwrap_or("."),
     );
-    let app_id = match app.get("appID").map(text) {
+    let app_id = match app.get("appID").map(to_text) {
         Some(id) if !id.is_empty() => id,
-        // As in Dapr, an app without an id has the name of its folder.
+        // As in Dapr, an app without an id has the name of its directory.
         Some(_) | None => dir
             .canonicalize()?
             .file_name()
@@ -438,16 +440,18 @@ fn member(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Resu
     for source in [common, &app] {
         env.extend(variables(source.get("env")).with_context(|| format!("env of {app_id}"))?);
     }
-    let mut flags = paths(common, &app, base, &dir);
+    let mut flags = path_flags(common, &app, base, &dir);
     let mut fields = common.clone();
     fields.extend(app);
     fields.insert("appID".into(), Value::String(app_id.clone()));
     let mut unknown = Vec::new();
     for (field, value) in &fields {
         if let Some((_, flag)) = FIELDS.iter().find(|(name, _)| name == field) {
-            flags.push(format!("--{flag}={}", text(value)));
-        } else if !["appDirPath", "command", "env"].contains(&field.as_str()) && !is_path(field) {
-            if GUARDS
+            flags.push(format!("--{flag}={}", to_text(value)));
+        } else if !["appDirPath", "command", "env"].contains(&field.as_str())
+            && !is_path_field(field)
+        {
+            if SECURITY_FIELDS
                 .iter()
                 .any(|guard| callboard_resources::resembles(field, guard))
             {
@@ -456,14 +460,14 @@ fn member(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Resu
             unknown.push(field.clone());
         }
     }
-    let command = fields.get("command").map(list).unwrap_or_default();
+    let command = fields.get("command").map(to_list).unwrap_or_default();
     Ok(RunFileApp {
         app_id,
         flags,
         command,
         dir,
         env,
-        unknown,
+        unknown_fields: unknown,
     })
 }
 
@@ -475,7 +479,7 @@ fn variables(env: Option<&Value>) -> anyhow::Result<Vec<(String, String)>> {
         Some(Value::Object(map)) => {
             return Ok(map
                 .iter()
-                .map(|(name, value)| (name.clone(), text(value)))
+                .map(|(name, value)| (name.clone(), to_text(value)))
                 .collect());
         }
         Some(Value::Array(items)) => items,
@@ -486,9 +490,14 @@ fn variables(env: Option<&Value>) -> anyhow::Result<Vec<(String, String)>> {
             Value::String(line) => line
                 .split_once('=')
                 .map(|(name, value)| (name.to_owned(), value.to_owned())),
-            Value::Object(pair) if pair.keys().all(|key| key == "name" || key == "value") => pair
-                .get("name")
-                .map(|name| (text(name), pair.get("value").map(text).unwrap_or_default())),
+            Value::Object(pair) if pair.keys().all(|key| key == "name" || key == "value") => {
+                pair.get("name").map(|name| {
+                    (
+                        to_text(name),
+                        pair.get("value").map(to_text).unwrap_or_default(),
+                    )
+                })
+            }
             Value::Null
             | Value::Bool(_)
             | Value::Number(_)
@@ -501,34 +510,35 @@ fn variables(env: Option<&Value>) -> anyhow::Result<Vec<(String, String)>> {
     items.iter().map(pair).collect()
 }
 
-/// Finds the paths for an app. Its own paths are relative to its folder `dir`. Without them, the
-/// usual files in that folder are used. Without those, the common paths are used, which are
-/// relative to the file's folder `base`.
-fn paths(
+/// Finds the paths for an app. Its own paths are relative to its directory `dir`. Without them, the
+/// usual files in that directory are used. Without those, the common paths are used, which are
+/// relative to the file's directory `base`.
+fn path_flags(
     common: &Map<String, Value>,
     app: &Map<String, Value>,
     base: &Path,
     dir: &Path,
 ) -> Vec<String> {
-    let named = |section: &Map<String, Value>, folder: &Path, fields: &[&str]| -> Vec<PathBuf> {
-        let values = fields.iter().filter_map(|field| section.get(*field));
-        values
-            .flat_map(list)
-            .filter(|path| !path.is_empty())
-            .map(|path| below(folder, &path))
-            .collect()
-    };
+    let paths_in =
+        |section: &Map<String, Value>, directory: &Path, fields: &[&str]| -> Vec<PathBuf> {
+            let values = fields.iter().filter_map(|field| section.get(*field));
+            values
+                .flat_map(to_list)
+                .filter(|path| !path.is_empty())
+                .map(|path| resolve_path(directory, &path))
+                .collect()
+        };
     let mut flags = Vec::new();
-    for (flag, fields, usual) in PATHS {
-        let mut found = named(app, dir, fields);
-        if found.is_empty() {
-            found.extend(Some(dir.join(usual)).filter(|path| path.exists()));
+    for (flag, fields, default_path) in PATHS {
+        let mut resolved = paths_in(app, dir, fields);
+        if resolved.is_empty() {
+            resolved.extend(Some(dir.join(default_path)).filter(|path| path.exists()));
         }
-        if found.is_empty() {
-            found = named(common, base, fields);
+        if resolved.is_empty() {
+            resolved = paths_in(common, base, fields);
         }
         flags.extend(
-            found
+            resolved
                 .iter()
                 .map(|path| format!("--{flag}={}", path.display())),
         );
@@ -536,33 +546,33 @@ fn paths(
     flags
 }
 
-/// A path of the file. `~/` is the user's home folder, and other relative paths are below `folder`.
-fn below(folder: &Path, path: &str) -> PathBuf {
+/// A path of the file. `~/` is the user's home directory, and other relative paths are below `directory`.
+fn resolve_path(directory: &Path, path: &str) -> PathBuf {
     match (path.strip_prefix("~/"), std::env::var_os("HOME")) {
         (Some(rest), Some(home)) => Path::new(&home).join(rest),
-        (_, _) => folder.join(path),
+        (_, _) => directory.join(path),
     }
 }
 
-fn is_path(field: &str) -> bool {
+fn is_path_field(field: &str) -> bool {
     PATHS.iter().any(|(_, fields, _)| fields.contains(&field))
 }
 
-fn object(value: Option<&Value>) -> Map<String, Value> {
+fn to_object(value: Option<&Value>) -> Map<String, Value> {
     value
         .and_then(Value::as_object)
         .cloned()
         .unwrap_or_default()
 }
 
-fn list(value: &Value) -> Vec<String> {
+fn to_list(value: &Value) -> Vec<String> {
     value.as_array().map_or_else(
-        || vec![text(value)],
-        |values| values.iter().map(text).collect(),
+        || vec![to_text(value)],
+        |values| values.iter().map(to_text).collect(),
     )
 }
 
-fn text(value: &Value) -> String {
+fn to_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
@@ -596,7 +606,7 @@ apps:
     #[test]
     fn the_fields_of_an_app_become_flags() {
         let dir = tempfile::tempdir().unwrap();
-        let members = members(FILE, dir.path()).unwrap();
+        let members = parse_apps(FILE, dir.path()).unwrap();
         let cart = &members[0];
         let resources = format!(
             "--resources-path={}",
@@ -624,15 +634,18 @@ apps:
                 .iter()
                 .any(|flag| flag == "--app-log-destination=console")
         );
-        assert_eq!(cart.unknown, ["placementHostAddress"]);
+        assert_eq!(cart.unknown_fields, ["placementHostAddress"]);
     }
 
     #[test]
     fn an_app_without_an_id_has_the_name_of_its_folder() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().canonicalize().unwrap();
-        let second = &members(FILE, &folder).unwrap()[1];
-        assert_eq!(second.app_id, folder.file_name().unwrap().to_string_lossy());
+        let directory = dir.path().canonicalize().unwrap();
+        let second = &parse_apps(FILE, &directory).unwrap()[1];
+        assert_eq!(
+            second.app_id,
+            directory.file_name().unwrap().to_string_lossy()
+        );
         assert!(
             second.flags.iter().any(|flag| flag.ends_with("/b")),
             "{:?}",
@@ -651,7 +664,7 @@ apps:
   - { appID: own, appDirPath: one, resourcesPath: ../theirs, configFilePath: o.yaml }
   - { appID: usual, appDirPath: usual }
 ";
-        let found = members(file, dir.path()).unwrap();
+        let found = parse_apps(file, dir.path()).unwrap();
         for (member, [resources, config]) in found.iter().zip([
             ["shared", "c.yaml"],
             ["one/../theirs", "one/o.yaml"],
@@ -676,7 +689,7 @@ apps:
     #[test]
     fn environment_variables_can_be_a_map_or_a_list() {
         let dir = tempfile::tempdir().unwrap();
-        let read = |env: &str| members(&format!("apps: [{{appID: a, env: {env}}}]"), dir.path());
+        let read = |env: &str| parse_apps(&format!("apps: [{{appID: a, env: {env}}}]"), dir.path());
         for env in [
             "{A: 1, B: x=y}",
             "[{name: A, value: 1}, {name: B, value: x=y}]",
@@ -713,7 +726,7 @@ apps:
             "[DEBUG=True, {name: ID, value: 0x1F}, {name: NONE}]",
         ] {
             let text = format!("{common}\napps: [{{appID: a}}, {{appID: b, env: {env}}}]");
-            let found = &members(&text, dir.path()).unwrap()[1].env;
+            let found = &parse_apps(&text, dir.path()).unwrap()[1].env;
             let found: Vec<_> = found
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
@@ -734,7 +747,7 @@ apps:
             "--cluster=a",
             "--app-port=1",
         ]);
-        let args = RunFileArgs::of(&matches.unwrap()).unwrap();
+        let args = RunFileArgs::from_matches(&matches.unwrap()).unwrap();
 
         assert_eq!(args.forwarded, ["--cluster=a", "--ephemeral=true"]);
         assert_eq!(args.ignored, ["--app-port"]);
@@ -755,7 +768,10 @@ apps:
                 .try_get_matches_from(["run", "-f", ".", flag])
                 .unwrap();
             assert!(
-                !RunFileArgs::of(&matches).unwrap().refused.is_empty(),
+                !RunFileArgs::from_matches(&matches)
+                    .unwrap()
+                    .refused
+                    .is_empty(),
                 "{flag}"
             );
         }
@@ -763,11 +779,11 @@ apps:
             "apps: [{appID: a, configFilepath: c}]",
             "commons: {}\napps: [{appID: a}]",
         ] {
-            assert!(members(text, Path::new("/x")).is_err(), "{text}");
+            assert!(parse_apps(text, Path::new("/x")).is_err(), "{text}");
         }
         let text = "base: &base {configFilePath: c}\ncommon: {env: &env {A: 1.10}}\n\
                     apps: [{<<: *base, appID: a, env: {<<: *env, B: 2.10}}]";
-        let app = members(text, Path::new("/x")).unwrap().remove(0);
+        let app = parse_apps(text, Path::new("/x")).unwrap().remove(0);
         assert!(
             app.flags.iter().any(|flag| flag == "--config=/x/./c"),
             "{:?}",
@@ -784,15 +800,15 @@ apps:
             ("a/~/b", "/x/a/~/b".into()),
             ("/a", "/a".into()),
         ] {
-            assert_eq!(below(Path::new("/x"), path), expected);
+            assert_eq!(resolve_path(Path::new("/x"), path), expected);
         }
     }
 
     #[test]
     fn under_the_name_dapr_an_app_gets_free_ports() {
         let dir = tempfile::tempdir().unwrap();
-        let mut cart = members(FILE, dir.path()).unwrap().remove(0);
-        cart.take_free_ports();
+        let mut cart = parse_apps(FILE, dir.path()).unwrap().remove(0);
+        cart.use_free_ports();
         let ports: Vec<_> = cart
             .flags
             .iter()
@@ -812,8 +828,8 @@ apps:
     #[test]
     fn a_file_without_apps_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(members("version: 1", dir.path()).is_err());
-        assert!(members("apps: []", dir.path()).is_err());
-        assert!(members("just text", dir.path()).is_err());
+        assert!(parse_apps("version: 1", dir.path()).is_err());
+        assert!(parse_apps("apps: []", dir.path()).is_err());
+        assert!(parse_apps("just text", dir.path()).is_err());
     }
 }

@@ -7,10 +7,10 @@ use super::flag_reader::FlagReader;
 
 pub fn read(reader: &mut FlagReader<'_>) -> SecretsConfig {
     SecretsConfig {
-        kubernetes: kubernetes_access(reader.given, reader.env),
-        is_kubernetes_mode: reader.given.text("mode") == Some("kubernetes"),
+        kubernetes: kubernetes_access(reader.flags, reader.env),
+        is_kubernetes_mode: reader.flags.text("mode") == Some("kubernetes"),
         hides_builtin_store: reader.switch("disable-builtin-k8s-secret-store", false),
-        stand_in: reader.given.text("secrets-from").map(stand_in),
+        stand_in: reader.flags.text("secrets-from").map(stand_in),
     }
 }
 

@@ -1,4 +1,4 @@
-//! All mistakes of a command line and of the files it names, printed together. Each line names the
+//! All errors of a command line and of the files it names, printed together. Each line names the
 //! flag, the value and what to do.
 
 use std::fmt;
@@ -42,12 +42,11 @@ impl fmt::Display for UsageErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_slice() {
             [] => f.write_str("nothing is wrong"),
-            [one] => write!(f, "{}: {}", one.subject, one.problem),
+            [only] => write!(f, "{}: {}", only.subject, only.problem),
             many => {
                 write!(f, "{} things are wrong:", many.len())?;
-                many.iter().try_for_each(|mistake| {
-                    write!(f, "\n  {}: {}", mistake.subject, mistake.problem)
-                })
+                many.iter()
+                    .try_for_each(|error| write!(f, "\n  {}: {}", error.subject, error.problem))
             }
         }
     }

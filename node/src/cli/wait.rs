@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use callboard_commands::client::{ApiEndpoint, ApiRequest};
 
-use super::flags::GivenFlags;
+use super::flags::FlagValues;
 
 /// Longest time to wait in total.
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -17,23 +17,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 ///
-/// If it does not within [`LIMIT`].
-pub fn outbound(given: &GivenFlags) -> anyhow::Result<u8> {
-    let port = given.text("dapr-http-port").unwrap_or("3500");
+/// If it does not within [`WAIT_TIMEOUT`].
+pub fn run(flags: &FlagValues) -> anyhow::Result<u8> {
+    let port = flags.text("dapr-http-port").unwrap_or("3500");
     let endpoint = ApiEndpoint::parse(port)?;
-    super::runtime()?.block_on(until_outbound(&endpoint, LIMIT))
+    super::build_runtime()?.block_on(wait_for_outbound(&endpoint, WAIT_TIMEOUT))
 }
 
-pub async fn until_outbound(endpoint: &ApiEndpoint, limit: Duration) -> anyhow::Result<u8> {
+pub async fn wait_for_outbound(endpoint: &ApiEndpoint, limit: Duration) -> anyhow::Result<u8> {
     let started = Instant::now();
     loop {
-        let asked = tokio::time::timeout(
+        let result = tokio::time::timeout(
             REQUEST_TIMEOUT,
-            endpoint.ask(ApiRequest::get("/v1.0/healthz/outbound")),
+            endpoint.fetch(ApiRequest::get("/v1.0/healthz/outbound")),
         )
         .await;
-        if let Ok(Ok(answer)) = asked
-            && answer.status.is_success()
+        if let Ok(Ok(response)) = result
+            && response.status.is_success()
         {
             return Ok(0);
         }

@@ -11,7 +11,7 @@
 //!
 //! These texts are part of the disk format: golden vectors check them.
 
-use crate::{ActorKey, is_of_topics};
+use crate::{ActorKey, is_topic_namespace};
 
 /// Separates the parts of a key.
 const END: char = '\0';
@@ -26,7 +26,7 @@ pub const MAPS_STORE: &str = "@keyValueMaps";
 /// this name.
 pub const CACHES_STORE: &str = "@caches";
 /// How the names of the node's own stores begin.
-pub const RESERVED_STORES: char = '@';
+pub const RESERVED_STORE_PREFIX: char = '@';
 
 /// The partition key of the histories of a configuration store.
 pub const HISTORY_BUCKET: &str = "callboard-history";
@@ -47,7 +47,7 @@ pub const BY_KEY_MARK: &str = "||partitionBy";
 pub const BY_KEY_VALUE: &[u8] = b"\"key\"";
 /// So many bytes of a key choose its bucket. The id of a bucket has a limit, and also contains the
 /// prefix.
-const PLACING_BYTES: usize = 2_048;
+const MAX_PARTITION_KEY_BYTES: usize = 2_048;
 
 /// Where a state store puts the keys of requests that name no partition key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -66,7 +66,7 @@ impl PartitionBy {
         match self {
             Self::Prefix => String::new(),
             Self::Key if is_reserved(key) || key.is_empty() => format!("{key}{END}"),
-            Self::Key => key[..key.floor_char_boundary(PLACING_BYTES)].to_owned(),
+            Self::Key => key[..key.floor_char_boundary(MAX_PARTITION_KEY_BYTES)].to_owned(),
         }
     }
 }
@@ -86,7 +86,7 @@ pub struct StateBucket {
 
 impl StateBucket {
     /// The key under which the bucket is stored. It decides the partition, as an actor's key does.
-    pub fn place(&self) -> ActorKey {
+    pub fn storage_key(&self) -> ActorKey {
         let Self {
             namespace,
             store,
@@ -94,36 +94,36 @@ impl StateBucket {
             partition_key,
         } = self;
         ActorKey::new(
-            namespace_of(namespace),
+            bucket_namespace(namespace),
             store.as_str(),
             format!("{prefix}{END}{partition_key}"),
         )
     }
 
-    /// The inverse of [`StateBucket::place`]; `None`: the key is of an actor, or of pub/sub.
-    pub fn at(place: &ActorKey) -> Option<Self> {
-        let namespace = place
+    /// The inverse of [`StateBucket::storage_key`]; `None`: the key is of an actor, or of pub/sub.
+    pub fn from_storage_key(key: &ActorKey) -> Option<Self> {
+        let namespace = key
             .namespace
             .strip_suffix(END)
-            .filter(|_| !is_of_topics(&place.namespace))?
+            .filter(|_| !is_topic_namespace(&key.namespace))?
             .to_owned();
-        let (prefix, partition_key) = place.actor_id.split_once(END)?;
+        let (prefix, partition_key) = key.actor_id.split_once(END)?;
         let (prefix, partition_key) = (prefix.to_owned(), partition_key.to_owned());
         Some(Self {
             namespace,
-            store: place.actor_type.as_ref().to_owned(),
+            store: key.actor_type.as_ref().to_owned(),
             prefix,
             partition_key,
         })
     }
 
     /// The full name of one of its keys in the store.
-    pub fn outside(&self, key: &str) -> String {
-        format!("{}{key}", self.beginning())
+    pub fn full_key(&self, key: &str) -> String {
+        format!("{}{key}", self.full_key_prefix())
     }
 
     /// How the full names of all its keys begin.
-    pub fn beginning(&self) -> String {
+    pub fn full_key_prefix(&self) -> String {
         if self.prefix.is_empty() {
             String::new()
         } else {
@@ -133,30 +133,30 @@ impl StateBucket {
 }
 
 /// The namespace of all buckets that belong to a namespace.
-pub fn namespace_of(namespace: &str) -> String {
+pub fn bucket_namespace(namespace: &str) -> String {
     format!("{namespace}{END}")
 }
 
 /// The namespace of the apps to which the namespace of a key belongs: the inverse of
-/// [`namespace_of`] for buckets, and the same text for actors. For the rows of pub/sub it is the
+/// [`bucket_namespace`] for buckets, and the same text for actors. For the rows of pub/sub it is the
 /// text before the first NUL, too.
-pub fn namespace_of_apps(namespace: &str) -> &str {
+pub fn app_namespace(namespace: &str) -> &str {
     namespace
         .split_once(END)
-        .map_or(namespace, |(of_apps, _)| of_apps)
+        .map_or(namespace, |(prefix, _)| prefix)
 }
 
 /// Whether the namespace is one for buckets. The rows of pub/sub count as buckets: they have no
 /// turns either.
-pub fn is_of_buckets(namespace: &str) -> bool {
+pub fn is_bucket_namespace(namespace: &str) -> bool {
     namespace.ends_with(END)
 }
 
 /// Whether the values under this key are secrets. A reader does not see them, and only an encrypted
 /// backup has them.
-pub fn has_secret_values(place: &ActorKey) -> bool {
-    is_of_buckets(&place.namespace)
-        && [OAUTH_STORE, MAPS_STORE, CACHES_STORE].contains(&&*place.actor_type)
+pub fn has_secret_values(key: &ActorKey) -> bool {
+    is_bucket_namespace(&key.namespace)
+        && [OAUTH_STORE, MAPS_STORE, CACHES_STORE].contains(&&*key.actor_type)
 }
 
 #[cfg(test)]
@@ -189,14 +189,14 @@ mod tests {
     #[test]
     fn the_keys_of_buckets_match_the_golden_vectors() {
         let found = GOLDEN.iter().map(|&(store, prefix, partition_key, ..)| {
-            let place = bucket(store, prefix, partition_key).place();
+            let place = bucket(store, prefix, partition_key).storage_key();
             assert_eq!(
                 (&*place.namespace, &*place.actor_type),
                 ("default\0", store)
             );
             (
                 place.actor_id.to_string(),
-                PartitionMap::new(16).partition_of(&place),
+                PartitionMap::new(16).partition_for(&place),
             )
         });
         let golden = GOLDEN
@@ -220,32 +220,40 @@ mod tests {
     #[test]
     fn an_actor_is_in_no_bucket() {
         for id in ["felix", "", "||"] {
-            assert_eq!(StateBucket::at(&ActorKey::new("default", "Cat", id)), None);
+            assert_eq!(
+                StateBucket::from_storage_key(&ActorKey::new("default", "Cat", id)),
+                None
+            );
         }
     }
 
     #[test]
     fn the_rows_of_topics_are_in_no_bucket() {
-        let shard = crate::TopicKey::new("default", "p", "t").shard(0).place();
-        let marks = crate::marks_place(&ActorKey::new("default", "Cat", "a\0b"));
+        let shard = crate::TopicKey::new("default", "p", "t")
+            .shard(0)
+            .storage_key();
+        let marks = crate::marks_storage_key(&ActorKey::new("default", "Cat", "a\0b"));
         assert_eq!(
-            [StateBucket::at(&shard), StateBucket::at(&marks)],
+            [
+                StateBucket::from_storage_key(&shard),
+                StateBucket::from_storage_key(&marks)
+            ],
             [None, None]
         );
-        assert_eq!(namespace_of_apps(&marks.namespace), "default");
+        assert_eq!(app_namespace(&marks.namespace), "default");
     }
 
     #[test]
     fn the_full_name_of_a_key_begins_with_its_prefix() {
-        assert_eq!(bucket("s", "shop", "eu").outside("order"), "shop||order");
-        assert_eq!(bucket("s", "", "").outside("order"), "order");
+        assert_eq!(bucket("s", "shop", "eu").full_key("order"), "shop||order");
+        assert_eq!(bucket("s", "", "").full_key("order"), "order");
     }
 
     proptest! {
         #[test]
         fn a_place_belongs_to_one_bucket(store in ".*", prefix in "[^\0]*", partition_key in ".*") {
             let bucket = bucket(&store, &prefix, &partition_key);
-            prop_assert_eq!(StateBucket::at(&bucket.place()), Some(bucket));
+            prop_assert_eq!(StateBucket::from_storage_key(&bucket.storage_key()), Some(bucket));
         }
     }
 }

@@ -11,21 +11,21 @@ const KEYS_SUFFIX: &str = "\0@keys\0\0";
 
 /// The key under which the used keys of an actor or a shard are stored. They are in the partition
 /// of `target`.
-pub fn keys_place(target: &ActorKey) -> ActorKey {
+pub fn idempotency_storage_key(target: &ActorKey) -> ActorKey {
     ActorKey {
         namespace: format!("{}{KEYS_SUFFIX}", target.namespace).into(),
         ..target.clone()
     }
 }
 
-/// The namespace of the actor or shard, if `namespace` is that of its [`keys_place`]. Otherwise
+/// The namespace of the actor or shard, if `namespace` is that of its [`idempotency_storage_key`]. Otherwise
 /// `namespace` itself.
 pub fn target_namespace(namespace: &str) -> &str {
     namespace.strip_suffix(KEYS_SUFFIX).unwrap_or(namespace)
 }
 
-/// Whether the namespace is that of the [`keys_place`] of an actor.
-pub fn is_of_actor_keys(namespace: &str) -> bool {
+/// Whether the namespace is that of the [`idempotency_storage_key`] of an actor.
+pub fn is_actor_idempotency_namespace(namespace: &str) -> bool {
     namespace
         .strip_suffix(KEYS_SUFFIX)
         .is_some_and(|target| target != SHARDS_NAMESPACE)
@@ -37,12 +37,12 @@ mod tests {
 
     #[test]
     fn the_place_of_keys_is_hidden_and_matches_its_golden_vector() {
-        let place = keys_place(&ActorKey::new("prod", "Cat", "tom"));
+        let place = idempotency_storage_key(&ActorKey::new("prod", "Cat", "tom"));
         assert_eq!(place, ActorKey::new("prod\0@keys\0\0", "Cat", "tom"));
         assert_eq!(
             [&*place.namespace, "prod"].map(target_namespace),
             ["prod", "prod"]
         );
-        assert!(crate::is_of_topics(&place.namespace));
+        assert!(crate::is_topic_namespace(&place.namespace));
     }
 }

@@ -29,16 +29,18 @@ mod wildcards;
 
 pub use epoch::{Activation, AncestorEpoch, Epoch, FencingToken, WriteNumber};
 pub use error::ErrorClass;
-pub use idempotency::{is_of_actor_keys, keys_place, target_namespace};
+pub use idempotency::{idempotency_storage_key, is_actor_idempotency_namespace, target_namespace};
 pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
 pub use partition::{HASH_VERSION, HashRange, MAX_PARTITIONS, PartitionMap, key_hash};
 pub use policy::FailurePolicy;
 pub use reentrancy::ReentrancyId;
 pub use registry_quotas::RegistryQuotas;
-pub use reserved::{COMPANIONS_NAMESPACE, JOB_TYPES, RESERVED_TYPES, companion_place};
+pub use reserved::{
+    COMPANIONS_NAMESPACE, JOB_TYPE_PREFIX, RESERVED_TYPE_PREFIX, companion_storage_key,
+};
 pub use time::Timestamp;
 pub use topic::{
-    SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_of_topics, marked_namespace, marks_place,
-    shard_number,
+    SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_topic_namespace, marked_namespace,
+    marks_storage_key, shard_number,
 };
 pub use wildcards::WildcardSyntax;

@@ -108,18 +108,18 @@ impl HashRange {
 /// The ranges of all partitions of a cluster. They have each key exactly once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionMap {
-    first: u32,
+    initial_count: u32,
     count: u32,
 }
 
 impl PartitionMap {
-    /// The map of a cluster that was made with `first` partitions, and has not split any. 0 counts
+    /// The map of a cluster that was made with `initial_count` partitions, and has not split any. 0 counts
     /// as 1.
-    pub fn new(first: u32) -> Self {
-        let first = first.clamp(1, MAX_PARTITIONS);
+    pub fn new(initial_count: u32) -> Self {
+        let initial_count = initial_count.clamp(1, MAX_PARTITIONS);
         Self {
-            first,
-            count: first,
+            initial_count,
+            count: initial_count,
         }
     }
 
@@ -128,7 +128,7 @@ impl PartitionMap {
     #[must_use]
     pub fn with_count(self, count: u32) -> Self {
         Self {
-            count: count.clamp(self.first, self.most()),
+            count: count.clamp(self.initial_count, self.max_count()),
             ..self
         }
     }
@@ -139,27 +139,27 @@ impl PartitionMap {
     }
 
     /// The most partitions that the cluster can reach by doubling.
-    pub fn most(self) -> u32 {
-        self.first << (MAX_PARTITIONS / self.first).ilog2()
+    pub fn max_count(self) -> u32 {
+        self.initial_count << (MAX_PARTITIONS / self.initial_count).ilog2()
     }
 
-    /// The lowest number of equal partitions that is at least `wanted`, as far as the cluster can
+    /// The lowest number of equal partitions that is at least `min_count`, as far as the cluster can
     /// reach it.
-    pub fn doubled_to(self, wanted: u32) -> u32 {
-        self.first
-            * wanted
-                .min(self.most())
-                .div_ceil(self.first)
+    pub fn doubled_to(self, min_count: u32) -> u32 {
+        self.initial_count
+            * min_count
+                .min(self.max_count())
+                .div_ceil(self.initial_count)
                 .next_power_of_two()
     }
 
     /// The keys that the partition has.
     pub fn range(self, partition: PartitionId) -> HashRange {
         let next = self.next_to_split();
-        let waits = (next.partition.0..next.modulus).contains(&partition.0);
+        let awaits_split = (next.partition.0..next.modulus).contains(&partition.0);
         HashRange {
             partition,
-            modulus: if waits {
+            modulus: if awaits_split {
                 next.modulus
             } else {
                 2 * next.modulus
@@ -173,7 +173,7 @@ impl PartitionMap {
     }
 
     /// The range that has the rows of an actor, a bucket or a shard.
-    pub fn range_of(self, key: &ActorKey) -> HashRange {
+    pub fn range_for(self, key: &ActorKey) -> HashRange {
         let modulus = self.next_to_split().modulus;
         let number = (placement_hash(key) % u64::from(2 * modulus)) as u32;
         self.range(PartitionId(if number < self.count {
@@ -183,14 +183,14 @@ impl PartitionMap {
         }))
     }
 
-    /// The partition of [`PartitionMap::range_of`].
-    pub fn partition_of(self, key: &ActorKey) -> PartitionId {
-        self.range_of(key).partition
+    /// The partition of [`PartitionMap::range_for`].
+    pub fn partition_for(self, key: &ActorKey) -> PartitionId {
+        self.range_for(key).partition
     }
 
     /// The range that splits next. Its child gets the number [`PartitionMap::count`].
     pub fn next_to_split(self) -> HashRange {
-        let modulus = self.first << (self.count / self.first).ilog2();
+        let modulus = self.initial_count << (self.count / self.initial_count).ilog2();
         HashRange {
             partition: PartitionId(self.count - modulus),
             modulus,
@@ -199,36 +199,36 @@ impl PartitionMap {
 
     /// The range whose split makes `child`. `None`: the cluster began with that partition, or can
     /// never have it.
-    pub fn parent_of(self, child: PartitionId) -> Option<HashRange> {
-        (self.first..self.most())
+    pub fn parent_range(self, child: PartitionId) -> Option<HashRange> {
+        (self.initial_count..self.max_count())
             .contains(&child.0)
             .then(|| self.with_count(child.0).next_to_split())
     }
 
     /// The range of a replica by the modulus in its rows. `None`: the partition has never split, so
     /// it has its first range.
-    pub fn range_by(self, partition: PartitionId, modulus: Option<u32>) -> HashRange {
-        let first = || {
-            self.parent_of(partition)
-                .map_or(self.first, |parent| 2 * parent.modulus)
+    pub fn range_with_modulus(self, partition: PartitionId, modulus: Option<u32>) -> HashRange {
+        let initial_modulus = || {
+            self.parent_range(partition)
+                .map_or(self.initial_count, |parent| 2 * parent.modulus)
         };
         HashRange {
             partition,
-            modulus: modulus.unwrap_or_else(first),
+            modulus: modulus.unwrap_or_else(initial_modulus),
         }
     }
 
     /// The number of the shard that stays in the partition of `key` through all splits. So one
     /// command can change both.
-    pub fn shard_beside(self, key: &ActorKey) -> u32 {
-        (placement_hash(key) % u64::from(self.most())) as u32
+    pub fn colocated_shard(self, key: &ActorKey) -> u32 {
+        (placement_hash(key) % u64::from(self.max_count())) as u32
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{TopicKey, companion_place, keys_place, marks_place};
+    use crate::{TopicKey, companion_storage_key, idempotency_storage_key, marks_storage_key};
 
     fn partition_of(
         namespace: &str,
@@ -236,13 +236,13 @@ mod tests {
         actor_id: &str,
         partitions: u32,
     ) -> PartitionId {
-        PartitionMap::new(partitions).partition_of(&ActorKey::new(namespace, actor_type, actor_id))
+        PartitionMap::new(partitions).partition_for(&ActorKey::new(namespace, actor_type, actor_id))
     }
 
     /// Each map that a cluster can have.
     fn all_maps() -> impl Iterator<Item = PartitionMap> {
         let grown = |first: PartitionMap| {
-            (first.count()..=first.most()).map(move |count| first.with_count(count))
+            (first.count()..=first.max_count()).map(move |count| first.with_count(count))
         };
         (1..=MAX_PARTITIONS).map(PartitionMap::new).flat_map(grown)
     }
@@ -350,7 +350,7 @@ mod tests {
                     .collect();
                 assert_eq!(
                     holders,
-                    [map.range_of(&topic.shard(number).place())],
+                    [map.range_for(&topic.shard(number).storage_key())],
                     "{map:?}, {number}"
                 );
             }
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_split_changes_one_range_and_adds_its_child() {
-        for map in all_maps().filter(|map| map.count() < map.most()) {
+        for map in all_maps().filter(|map| map.count() < map.max_count()) {
             let (parent, after) = (map.next_to_split(), map.with_count(map.count() + 1));
             let [kept, child] = parent.halves();
             let expected = map
@@ -369,8 +369,8 @@ mod tests {
             assert!(after.ranges().eq(expected), "{map:?}");
             assert_eq!(
                 (
-                    after.parent_of(child.partition),
-                    after.range_by(child.partition, None)
+                    after.parent_range(child.partition),
+                    after.range_with_modulus(child.partition, None)
                 ),
                 (Some(parent), child)
             );
@@ -383,15 +383,17 @@ mod tests {
         let topic = TopicKey::new("default", "p", "t");
         for map in all_maps() {
             let cat = ActorKey::new("default", "Cat", format!("cat-{}", map.count()));
-            let shard = topic.shard(map.with_count(0).shard_beside(&cat)).place();
+            let shard = topic
+                .shard(map.with_count(0).colocated_shard(&cat))
+                .storage_key();
             for beside in [
-                marks_place(&cat),
-                keys_place(&cat),
-                companion_place(&cat, "g", "1"),
-                keys_place(&shard),
+                marks_storage_key(&cat),
+                idempotency_storage_key(&cat),
+                companion_storage_key(&cat, "g", "1"),
+                idempotency_storage_key(&shard),
                 shard,
             ] {
-                assert!(map.range_of(&cat).contains(&beside), "{map:?}, {beside:?}");
+                assert!(map.range_for(&cat).contains(&beside), "{map:?}, {beside:?}");
             }
         }
     }

@@ -11,15 +11,19 @@ use std::sync::Arc;
 use crate::ids::ActorKey;
 
 /// How the actor types begin that no app may host or call.
-pub const RESERVED_TYPES: &str = "dapr.internal.";
+pub const RESERVED_TYPE_PREFIX: &str = "dapr.internal.";
 /// How the types of jobs begin. The id of the app follows.
-pub const JOB_TYPES: &str = "dapr.internal.job.";
+pub const JOB_TYPE_PREFIX: &str = "dapr.internal.job.";
 /// The namespace of all companions. No app has a namespace with a NUL. It sorts last, so a copy of
 /// all rows brings each primary before its companions.
 pub const COMPANIONS_NAMESPACE: &str = "\u{10ffff}companions\0\0";
 
 /// The key of a companion. Companions sort by `group`, and then by `order`, which must have no NUL.
-pub fn companion_place(primary: &ActorKey, group: impl Into<Arc<str>>, order: &str) -> ActorKey {
+pub fn companion_storage_key(
+    primary: &ActorKey,
+    group: impl Into<Arc<str>>,
+    order: &str,
+) -> ActorKey {
     let ActorKey {
         namespace,
         actor_type,
@@ -33,7 +37,7 @@ pub fn companion_place(primary: &ActorKey, group: impl Into<Arc<str>>, order: &s
 }
 
 impl ActorKey {
-    /// Whether this is a [`companion_place`].
+    /// Whether this is a [`companion_storage_key`].
     pub fn is_companion(&self) -> bool {
         &*self.namespace == COMPANIONS_NAMESPACE
     }
@@ -53,14 +57,14 @@ impl ActorKey {
 
     /// Whether only a service of the owner uses these rows, and gets their reminders: a workflow
     /// instance or a companion.
-    pub fn is_of_service(&self) -> bool {
-        self.is_companion() || self.is_instance()
+    pub fn is_service_key(&self) -> bool {
+        self.is_companion() || self.is_workflow_instance()
     }
 
     /// Whether this is the key of a workflow instance.
-    pub fn is_instance(&self) -> bool {
-        let is_reserved =
-            self.actor_type.starts_with(RESERVED_TYPES) && !self.actor_type.starts_with(JOB_TYPES);
+    pub fn is_workflow_instance(&self) -> bool {
+        let is_reserved = self.actor_type.starts_with(RESERVED_TYPE_PREFIX)
+            && !self.actor_type.starts_with(JOB_TYPE_PREFIX);
         // In namespaces with a NUL, the type is a name that users choose, such as that of a state
         // store.
         is_reserved && !self.namespace.ends_with('\0')
@@ -73,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_companion_names_its_primary_and_matches_its_golden_vector() {
-        let place = companion_place(&ActorKey::new("prod", "T", "a\0b"), "group", "7");
+        let place = companion_storage_key(&ActorKey::new("prod", "T", "a\0b"), "group", "7");
         assert_eq!(
             place,
             ActorKey::new("\u{10ffff}companions\0\0", "group", "7\0prod\0T\0a\0b")
@@ -96,7 +100,7 @@ mod tests {
             ("prod\0", "dapr.internal.prod.shop.workflow", false),
         ] {
             assert_eq!(
-                ActorKey::new(namespace, actor_type, "a").is_of_service(),
+                ActorKey::new(namespace, actor_type, "a").is_service_key(),
                 expected,
                 "{actor_type}"
             );

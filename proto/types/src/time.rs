@@ -45,13 +45,15 @@ impl Timestamp {
         )
     }
 
-    /// The time until the next multiple of `every` since 1970. One that is less than 2 ms away
+    /// The time until the next multiple of `interval` since 1970. One that is less than 2 ms away
     /// counts as past: a timer that was set for it may end that much too early.
-    pub fn until_multiple_of(self, every: Duration) -> Duration {
+    pub fn until_next_multiple(self, interval: Duration) -> Duration {
         const EARLY: i64 = 2_000;
-        let every = i64::try_from(every.as_micros()).unwrap_or(i64::MAX).max(1);
-        let left = every - self.as_micros().saturating_add(EARLY).rem_euclid(every);
-        Duration::from_micros(left.saturating_add(EARLY).unsigned_abs())
+        let interval = i64::try_from(interval.as_micros())
+            .unwrap_or(i64::MAX)
+            .max(1);
+        let remaining = interval - self.as_micros().saturating_add(EARLY).rem_euclid(interval);
+        Duration::from_micros(remaining.saturating_add(EARLY).unsigned_abs())
     }
 
     /// The time from `earlier` to `self`; zero if `earlier` is the later one.
@@ -84,7 +86,7 @@ mod tests {
     #[test]
     fn the_next_multiple_is_never_so_near_that_a_loop_would_run_twice() {
         for (now, left) in [(1_000, 200), (1_001, 199), (1_197, 3), (1_199, 201)] {
-            let found = Timestamp(now * 1_000).until_multiple_of(Duration::from_millis(200));
+            let found = Timestamp(now * 1_000).until_next_multiple(Duration::from_millis(200));
             assert_eq!(found, Duration::from_millis(left), "{now}");
         }
     }

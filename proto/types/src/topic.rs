@@ -24,7 +24,7 @@ pub struct TopicKey {
     pub namespace: Arc<str>,
     /// The name of the component, without a NUL.
     pub pubsub: Arc<str>,
-    /// The name of the topic. It is empty only in [`ShardKey::of_groups`].
+    /// The name of the topic. It is empty only in [`ShardKey::for_groups`].
     pub name: Arc<str>,
 }
 
@@ -62,7 +62,7 @@ impl TopicKey {
 
 impl ShardKey {
     /// The shard that has the consumer groups of all topics of a component. It has no events.
-    pub fn of_groups(namespace: impl Into<Arc<str>>, pubsub: impl Into<Arc<str>>) -> Self {
+    pub fn for_groups(namespace: impl Into<Arc<str>>, pubsub: impl Into<Arc<str>>) -> Self {
         Self {
             topic: TopicKey::new(namespace, pubsub, ""),
             number: 0,
@@ -70,7 +70,7 @@ impl ShardKey {
     }
 
     /// The key under which its rows are stored. The router finds the shard's partition by it.
-    pub fn place(&self) -> ActorKey {
+    pub fn storage_key(&self) -> ActorKey {
         let TopicKey {
             namespace,
             pubsub,
@@ -83,12 +83,12 @@ impl ShardKey {
         )
     }
 
-    /// The inverse of [`ShardKey::place`]. `None`: the key is not that of a shard.
-    pub fn at(place: &ActorKey) -> Option<Self> {
-        let number = shard_number(&place.namespace, &place.actor_id)?;
-        let (pubsub, name) = place.actor_id.rsplit_once('\0')?.0.split_once('\0')?;
+    /// The inverse of [`ShardKey::storage_key`]. `None`: the key is not that of a shard.
+    pub fn from_storage_key(key: &ActorKey) -> Option<Self> {
+        let number = shard_number(&key.namespace, &key.actor_id)?;
+        let (pubsub, name) = key.actor_id.rsplit_once('\0')?.0.split_once('\0')?;
         Some(Self {
-            topic: TopicKey::new(place.actor_type.clone(), pubsub, name),
+            topic: TopicKey::new(key.actor_type.clone(), pubsub, name),
             number,
         })
     }
@@ -127,21 +127,21 @@ pub fn covers(pattern: &str, topic: &str) -> bool {
 
 /// The key under which an actor's marks of seen events are stored. They are in the partition of the
 /// actor.
-pub fn marks_place(actor: &ActorKey) -> ActorKey {
+pub fn marks_storage_key(actor: &ActorKey) -> ActorKey {
     ActorKey {
         namespace: format!("{}{MARKS_SUFFIX}", actor.namespace).into(),
         ..actor.clone()
     }
 }
 
-/// The namespace of the actor, if `namespace` is that of its [`marks_place`].
+/// The namespace of the actor, if `namespace` is that of its [`marks_storage_key`].
 pub fn marked_namespace(namespace: &str) -> Option<&str> {
     namespace.strip_suffix(MARKS_SUFFIX)
 }
 
 /// Whether the namespace is that of shards or of marks. Idempotency keys and companions are hidden
 /// in the same way, and count, too.
-pub fn is_of_topics(namespace: &str) -> bool {
+pub fn is_topic_namespace(namespace: &str) -> bool {
     namespace.ends_with("\0\0")
 }
 
@@ -162,18 +162,24 @@ mod tests {
     fn the_places_of_shards_and_marks_match_the_golden_vectors() {
         let shard = TopicKey::new("prod", "pubsub", "a\0b").shard(17);
         assert_eq!(
-            shard.place(),
+            shard.storage_key(),
             ActorKey::new("@topics\0\0", "prod", "pubsub\0a\0b\x0017")
         );
-        assert_eq!(ShardKey::at(&shard.place()), Some(shard));
+        assert_eq!(
+            ShardKey::from_storage_key(&shard.storage_key()),
+            Some(shard)
+        );
         let cat = ActorKey::new("prod", "Cat", "pubsub\0a\x001");
-        assert_eq!(ShardKey::at(&cat), None);
-        let marks = marks_place(&cat);
+        assert_eq!(ShardKey::from_storage_key(&cat), None);
+        let marks = marks_storage_key(&cat);
         assert_eq!(
             (&*marks.namespace, marked_namespace(&marks.namespace)),
             ("prod\0@seen\0\0", Some("prod"))
         );
         let namespaces = [SHARDS_NAMESPACE, &*marks.namespace, "prod", "prod\0"];
-        assert_eq!(namespaces.map(is_of_topics), [true, true, false, false]);
+        assert_eq!(
+            namespaces.map(is_topic_namespace),
+            [true, true, false, false]
+        );
     }
 }

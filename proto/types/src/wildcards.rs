@@ -14,9 +14,9 @@ pub struct WildcardSyntax {
     opening: &'static str,
     separator: char,
     /// Stands for one level.
-    one: &'static str,
+    single_level: &'static str,
     /// Stands for any number of levels. With NATS, that is at least one.
-    many: &'static str,
+    multi_level: &'static str,
 }
 
 impl WildcardSyntax {
@@ -24,33 +24,37 @@ impl WildcardSyntax {
     pub const MQTT: Self = Self {
         opening: "mqtt(",
         separator: '/',
-        one: "+",
-        many: "#",
+        single_level: "+",
+        multi_level: "#",
     };
     /// Subjects of NATS.
     pub const NATS: Self = Self {
         opening: "nats(",
         separator: '.',
-        one: "*",
-        many: ">",
+        single_level: "*",
+        multi_level: ">",
     };
     /// Binding keys of a topic exchange.
     pub const AMQP: Self = Self {
         opening: "amqp(",
         separator: '.',
-        one: "*",
-        many: "#",
+        single_level: "*",
+        multi_level: "#",
     };
 
     /// The pattern for `covers`. A filter without a wildcard stays as it is. `None`: a wildcard is
     /// in a place where the broker allows none.
     pub fn pattern(self, filter: &str) -> Option<String> {
-        let is_wildcard = |level: &str| level == self.one || level == self.many;
+        let is_wildcard = |level: &str| level == self.single_level || level == self.multi_level;
         let is_mixed = |level: &str| {
-            !is_wildcard(level) && (level.contains(self.one) || level.contains(self.many))
+            !is_wildcard(level)
+                && (level.contains(self.single_level) || level.contains(self.multi_level))
         };
         let levels = || filter.split(self.separator);
-        if levels().rev().skip(1).any(|level| level == self.many)
+        if levels()
+            .rev()
+            .skip(1)
+            .any(|level| level == self.multi_level)
             || self == Self::MQTT && levels().any(is_mixed)
         {
             return None;
@@ -68,35 +72,35 @@ impl WildcardSyntax {
             return false;
         }
         // An empty text has no level.
-        let mut wanted = filter
+        let mut filter_levels = filter
             .split(self.separator)
             .skip(usize::from(filter.is_empty()));
-        let mut levels = name
+        let mut name_levels = name
             .split(self.separator)
             .skip(usize::from(name.is_empty()));
         // Where to try again, when the last wildcard for many levels must take one more.
-        let mut retry = None;
+        let mut backtrack = None;
         loop {
-            let next = wanted.next();
-            if next == Some(self.many) {
-                if self == Self::NATS && levels.next().is_none() {
+            let next = filter_levels.next();
+            if next == Some(self.multi_level) {
+                if self == Self::NATS && name_levels.next().is_none() {
                     return false;
                 }
-                retry = Some((wanted.clone(), levels.clone()));
+                backtrack = Some((filter_levels.clone(), name_levels.clone()));
                 continue;
             }
-            match (next, levels.next()) {
+            match (next, name_levels.next()) {
                 (None, None) => return true,
-                (Some(next), Some(level)) if next == self.one || next == level => {}
+                (Some(next), Some(level)) if next == self.single_level || next == level => {}
                 (_, _) => {
-                    let Some((rest_of_filter, rest_of_name)) = &mut retry else {
+                    let Some((rest_of_filter, rest_of_name)) = &mut backtrack else {
                         return false;
                     };
                     if rest_of_name.next().is_none() {
                         return false;
                     }
-                    wanted.clone_from(rest_of_filter);
-                    levels.clone_from(rest_of_name);
+                    filter_levels.clone_from(rest_of_filter);
+                    name_levels.clone_from(rest_of_name);
                 }
             }
         }

@@ -42,13 +42,13 @@ pub struct LeaderMark {
 /// The holds of one node, by the id of their cut. `T` is an instant of the node's monotonic clock.
 #[derive(Debug)]
 pub struct ProposalHolds<T> {
-    until: BTreeMap<u64, T>,
+    deadlines: BTreeMap<u64, T>,
 }
 
 impl<T> Default for ProposalHolds<T> {
     fn default() -> Self {
         Self {
-            until: BTreeMap::new(),
+            deadlines: BTreeMap::new(),
         }
     }
 }
@@ -57,22 +57,22 @@ impl<T: Copy + Ord> ProposalHolds<T> {
     /// Holds proposals back for a cut, at most `until` then. False: there are too many holds.
     pub fn begin(&mut self, cut: u64, now: T, until: T) -> bool {
         self.held_until(now);
-        let has_room = self.until.len() < MAX_HOLDS;
-        if has_room {
-            self.until.insert(cut, until);
+        let has_capacity = self.deadlines.len() < MAX_HOLDS;
+        if has_capacity {
+            self.deadlines.insert(cut, until);
         }
-        has_room
+        has_capacity
     }
 
     /// Until when a proposal waits before it asks again. `None`: it may pass.
     pub fn held_until(&mut self, now: T) -> Option<T> {
-        self.until.retain(|_, until| now < *until);
-        self.until.values().min().copied()
+        self.deadlines.retain(|_, until| now < *until);
+        self.deadlines.values().min().copied()
     }
 
     /// Ends a hold. True only if no proposal has passed since it began.
     pub fn end(&mut self, cut: u64) -> bool {
-        self.until.remove(&cut).is_some()
+        self.deadlines.remove(&cut).is_some()
     }
 }
 
@@ -82,21 +82,21 @@ pub fn cut_ends(
     confirmed: &BTreeMap<PartitionId, LeaderMark>,
     released: &[(PartitionId, LeaderMark)],
 ) -> Option<BTreeMap<PartitionId, LeaderMark>> {
-    let end_of = |(log, first): (&PartitionId, &LeaderMark)| {
+    let find_end = |(log, first): (&PartitionId, &LeaderMark)| {
         let (_, last) = released
             .iter()
             .find(|(other, last)| other == log && last.term == first.term)?;
         Some((*log, *last))
     };
-    confirmed.iter().map(end_of).collect()
+    confirmed.iter().map(find_end).collect()
 }
 
 /// Whether the logs of a cut have each key exactly once. They do not if a partition has split, and
 /// its child has had no leader in time. `map` is any map of the cluster.
 pub fn has_all_keys(map: PartitionMap, ends: &BTreeMap<PartitionId, LeaderMark>) -> bool {
-    let of_actors = ends.iter().filter(|(log, _)| log.holds_actors());
-    let ranges: Vec<_> = of_actors
-        .map(|(log, end)| map.range_by(*log, end.modulus))
+    let actor_logs = ends.iter().filter(|(log, _)| log.holds_actors());
+    let ranges: Vec<_> = actor_logs
+        .map(|(log, end)| map.range_with_modulus(*log, end.modulus))
         .collect();
     map.with_count(u32::try_from(ranges.len()).unwrap_or(u32::MAX))
         .ranges()

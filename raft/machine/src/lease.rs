@@ -29,9 +29,9 @@ pub struct LeaseTerms {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseInputs {
     /// The term in which the replica leads; `None`: it does not lead.
-    pub leads: Option<u64>,
+    pub leader_term: Option<u64>,
     /// The highest term whose leadership the replica has transferred, or tried to transfer.
-    pub given_up: u64,
+    pub given_up_term: u64,
     /// The epoch of the last applied claim.
     pub epoch: Epoch,
     /// The highest epoch whose owner resigned.
@@ -44,37 +44,37 @@ pub enum QuorumContact {
     /// The replica is the only voter.
     Itself,
     /// A quorum has answered a message that was sent `ago` before now.
-    Heard {
+    Acknowledged {
         /// Counted from the sending, so that the delay of the network shortens the lease.
         ago: Duration,
     },
-    /// No quorum has answered, or its answer is from before the machine was suspended.
-    Silent,
+    /// No quorum has answered, or its response is from before the machine was suspended.
+    Unresponsive,
 }
 
 impl LeaseTerms {
     /// Whether the ownership has ended for good.
-    pub fn is_over(&self, now: &LeaseInputs) -> bool {
-        now.leads != Some(self.term)
-            || now.given_up >= self.term
-            || now.epoch != self.epoch
-            || now.resigned >= self.epoch
+    pub fn is_over(&self, inputs: &LeaseInputs) -> bool {
+        inputs.leader_term != Some(self.term)
+            || inputs.given_up_term >= self.term
+            || inputs.epoch != self.epoch
+            || inputs.resigned >= self.epoch
     }
 }
 
 /// Whether no other replica can have been elected. A voter that has answered votes for no other
 /// replica during `lease`.
-pub fn is_heard(quorum: QuorumContact, lease: Duration) -> bool {
+pub fn has_recent_quorum(quorum: QuorumContact, lease: Duration) -> bool {
     match quorum {
         QuorumContact::Itself => true,
-        QuorumContact::Heard { ago } => ago < usable(lease),
-        QuorumContact::Silent => false,
+        QuorumContact::Acknowledged { ago } => ago < usable_duration(lease),
+        QuorumContact::Unresponsive => false,
     }
 }
 
 /// The part of the lease that is safe in spite of the drift of two clocks: a quorum may measure it
 /// a quarter shorter than this node.
-pub const fn usable(lease: Duration) -> Duration {
+pub const fn usable_duration(lease: Duration) -> Duration {
     lease
         .saturating_mul(3)
         .checked_div(4)
@@ -90,8 +90,8 @@ mod tests {
         epoch: Epoch(3),
     };
     const GOOD: LeaseInputs = LeaseInputs {
-        leads: Some(7),
-        given_up: 6,
+        leader_term: Some(7),
+        given_up_term: 6,
         epoch: Epoch(3),
         resigned: Epoch(2),
     };
@@ -101,15 +101,15 @@ mod tests {
         assert!(!TERMS.is_over(&GOOD));
         for over in [
             LeaseInputs {
-                leads: None,
+                leader_term: None,
                 ..GOOD
             },
             LeaseInputs {
-                leads: Some(8),
+                leader_term: Some(8),
                 ..GOOD
             },
             LeaseInputs {
-                given_up: 7,
+                given_up_term: 7,
                 ..GOOD
             },
             LeaseInputs {
@@ -128,20 +128,20 @@ mod tests {
     #[test]
     fn a_quarter_of_the_lease_is_reserved_for_drift() {
         let lease = Duration::from_millis(700);
-        assert_eq!(usable(lease), Duration::from_millis(525));
-        assert!(is_heard(
-            QuorumContact::Heard {
+        assert_eq!(usable_duration(lease), Duration::from_millis(525));
+        assert!(has_recent_quorum(
+            QuorumContact::Acknowledged {
                 ago: Duration::from_millis(524)
             },
             lease
         ));
-        assert!(!is_heard(
-            QuorumContact::Heard {
+        assert!(!has_recent_quorum(
+            QuorumContact::Acknowledged {
                 ago: Duration::from_millis(525)
             },
             lease
         ));
-        assert!(!is_heard(QuorumContact::Silent, lease));
-        assert!(is_heard(QuorumContact::Itself, Duration::ZERO));
+        assert!(!has_recent_quorum(QuorumContact::Unresponsive, lease));
+        assert!(has_recent_quorum(QuorumContact::Itself, Duration::ZERO));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A machine gets a command from the log, reads its tables, and returns writes, a response and
 //! effects. It has no clock (time is inside the command), no I/O and no randomness, so every
-//! replica computes the same. A committed command never panics: an invalid one gets the answer
+//! replica computes the same. A committed command never panics: an invalid one gets the response
 //! `Rejected`.
 //!
 //! Debug builds assert the invariants. A restore may bring rows with any content, so an assertion
@@ -13,7 +13,7 @@
 //! | rule | place |
 //! |---|---|
 //! | a claim begins the next epoch; how it changes the clock | `partition::apply` |
-//! | a stale epoch is `Fenced`; a repeated write gets its first answer | `partition::apply` |
+//! | a stale epoch is `Fenced`; a repeated write gets its first response | `partition::apply` |
 //! | what each operation does to an actor's rows, all or nothing | `partition::draft` |
 //! | what each operation does to a shard of a topic | [`partition::topic`] |
 //! | when an expired value is invisible | [`partition::visible`] |
@@ -35,8 +35,8 @@
 //! - A split ends the epoch; both halves continue its epochs, revisions and log index
 //!   (`partition/lineage.rs`; `raft/src/state/fork.rs`).
 //! - The logs of a backup's cut have each key exactly once (`cut.rs`, `has_all_keys`).
-//! - The last numbered write of an activation, if repeated, gets its first answer; older ones are
-//!   refused (`partition/apply.rs`, `answer_to_known_write`).
+//! - The last numbered write of an activation, if repeated, gets its first response; older ones are
+//!   refused (`partition/apply.rs`, `deduplicate_write`).
 //! - An expired value is not read (`partition/table.rs`, `visible`, by the clock of the log;
 //!   removed by `storage/src/expiry.rs`).
 //! - A delayed event gets one position, and not before it is due
@@ -45,7 +45,7 @@
 //!   event (`partition/topic_draft.rs`; `node/blocks/pubsub/core/src/shard/retention.rs`).
 //! - An actor commits at most one turn for an event (`partition/topic_draft.rs`, asked first in
 //!   `node/blocks/actors/server/src/owner/turn_events.rs`).
-//! - A request with an idempotency key takes effect once; only its caller gets its answer; no limit
+//! - A request with an idempotency key takes effect once; only its caller gets its response; no limit
 //!   forgets a key (`partition/idempotency.rs`;
 //!   `node/interfaces/api/src/operations/idempotency.rs`; across shards
 //!   `node/blocks/pubsub/server/src/broker/keyed.rs`).

@@ -40,11 +40,11 @@ pub const MAX_EVENT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 pub const MAX_GROUPS: usize = 4_096;
 
 /// Idempotency keys that one actor or shard keeps.
-pub const MAX_KEYS: u64 = 1_000_000;
-/// An answer that is kept with its idempotency key: status, headers and body.
-pub const MAX_ANSWER_BYTES: usize = 1 << 20;
+pub const MAX_IDEMPOTENCY_KEYS: u64 = 1_000_000;
+/// A response that is kept with its idempotency key: status, headers and body.
+pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// All such answers of one actor.
-pub const MAX_KEPT_ANSWER_BYTES: u64 = 256 << 20;
+pub const MAX_KEPT_RESPONSE_BYTES: u64 = 256 << 20;
 
 /// Dropped firings that are kept per partition; after that the oldest is removed.
 pub const MAX_DROPPED: u64 = 1_024;
@@ -83,7 +83,11 @@ pub struct LimitExceeded {
     pub limit: usize,
 }
 
-pub(crate) fn within(what: &'static str, size: usize, limit: usize) -> Result<(), LimitExceeded> {
+pub(crate) fn check_limit(
+    what: &'static str,
+    size: usize,
+    limit: usize,
+) -> Result<(), LimitExceeded> {
     if size > limit {
         return Err(LimitExceeded { what, size, limit });
     }
@@ -91,7 +95,7 @@ pub(crate) fn within(what: &'static str, size: usize, limit: usize) -> Result<()
 }
 
 /// The longest beginning of `text` that fits `limit` bytes and ends between two characters.
-pub(crate) fn cut(text: &str, limit: usize) -> &str {
+pub(crate) fn truncate(text: &str, limit: usize) -> &str {
     &text[..text.floor_char_boundary(limit)]
 }
 
@@ -109,7 +113,7 @@ mod tests {
             (4, "aéb"),
             (9, "aéb"),
         ] {
-            assert_eq!(cut("aéb", limit), cut_to);
+            assert_eq!(truncate("aéb", limit), cut_to);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! [`apply()`] is the machine. [`PartitionRows`] is what it reads and writes, [`PartitionCommand`]
 //! its input, [`ApplyOutcome`] its output. All state is in the tables: a replica with the same rows
-//! gives the same answers.
+//! gives the same responses.
 
 mod apply;
 mod check;
@@ -41,6 +41,7 @@ pub use hold::{HoldScope, RestoreHold};
 pub use lineage::{PartitionLineage, SplitCommand};
 pub use memory::MemoryTables;
 pub use row::{
-    DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder, visible,
+    DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder,
+    is_visible,
 };
 pub use table::{LastWrite, PartitionRows};

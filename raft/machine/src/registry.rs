@@ -8,7 +8,7 @@
 //! [`apply()`] is the machine. Rules:
 //!
 //! - A command changes all its rows, or none: each of its [`RowCheck`]s must hold.
-//! - A command that is proposed again gets its first answer and changes nothing, as long as fewer
+//! - A command that is proposed again gets its first response and changes nothing, as long as fewer
 //!   than [`MAX_OUTCOMES`](crate::limits::MAX_OUTCOMES) entries were applied since.
 //! - The revision of a row is the log index of the entry that wrote it last.
 //!

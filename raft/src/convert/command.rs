@@ -12,7 +12,7 @@ use callboard_types::{
     Timestamp, WriteNumber,
 };
 
-use super::{FromDisk, Invalid, ReadAs, ToDisk, need, stores, topic};
+use super::{FromDisk, Invalid, ReadAs, ToDisk, required, stores, topic};
 
 stores! {
     ActorCommand => ActorCommand,
@@ -20,11 +20,11 @@ stores! {
     PartitionLineage => Lineage,
 }
 
-pub fn micros(at: Option<Timestamp>) -> Option<i64> {
-    at.map(Timestamp::as_micros)
+pub fn time_to_disk(time: Option<Timestamp>) -> Option<i64> {
+    time.map(Timestamp::as_micros)
 }
 
-pub fn instant(micros: Option<i64>) -> Option<Timestamp> {
+pub fn time_from_disk(micros: Option<i64>) -> Option<Timestamp> {
     micros.map(Timestamp::from_micros)
 }
 
@@ -79,7 +79,7 @@ impl ToDisk<disk::PartitionCommand> for PartitionCommand {
 impl FromDisk<disk::PartitionCommand> for PartitionCommand {
     fn from_disk(command: disk::PartitionCommand) -> Result<Self, Invalid> {
         use disk::partition_command::Command as Stored;
-        Ok(match need("partition command", command.command)? {
+        Ok(match required("partition command", command.command)? {
             Stored::Claim(claim) => PartitionCommand::Claim(ClaimCommand {
                 node: NodeId(claim.node),
                 replica: ReplicaId(claim.replica),
@@ -104,7 +104,7 @@ impl FromDisk<disk::PartitionCommand> for PartitionCommand {
                 forks,
                 generation,
             }) => PartitionCommand::Split(SplitCommand {
-                modulus: checked(modulus)?,
+                modulus: validate_modulus(modulus)?,
                 forks,
                 recovery_generation: generation,
             }),
@@ -115,7 +115,7 @@ impl FromDisk<disk::PartitionCommand> for PartitionCommand {
     }
 }
 
-fn checked(modulus: u32) -> Result<u32, Invalid> {
+fn validate_modulus(modulus: u32) -> Result<u32, Invalid> {
     let is_valid = (2..=callboard_types::MAX_PARTITIONS).contains(&modulus);
     if is_valid {
         Ok(modulus)
@@ -151,7 +151,7 @@ impl FromDisk<disk::Lineage> for PartitionLineage {
             epoch: Epoch(ancestor.epoch),
         };
         Ok(Self {
-            modulus: lineage.modulus.map(checked).transpose()?,
+            modulus: lineage.modulus.map(validate_modulus).transpose()?,
             ended_epoch: Epoch(lineage.ended_epoch),
             forked_at: lineage.forked_at,
             ancestors: lineage.ancestors.into_iter().map(ancestor).collect(),
@@ -228,7 +228,7 @@ impl FromDisk<disk::ActorCommand> for ActorCommand {
     fn from_disk(command: disk::ActorCommand) -> Result<Self, Invalid> {
         Ok(Self {
             epoch: Epoch(command.epoch),
-            actor: actor_from_disk(need("actor", command.actor)?),
+            actor: actor_from_disk(required("actor", command.actor)?),
             write: command
                 .write
                 .map(|write| (Activation(write.activation), WriteNumber(write.number))),
@@ -253,7 +253,7 @@ impl ToDisk<disk::ActorOp> for ActorOp {
             } => Op::Upsert(disk::Upsert {
                 key: key.clone(),
                 value: value.clone(),
-                expires_at: micros(*expires_at),
+                expires_at: time_to_disk(*expires_at),
             }),
             ActorOp::Delete { key } => Op::Delete(disk::Delete { key: key.clone() }),
             ActorOp::PutReminder {
@@ -280,7 +280,7 @@ impl ToDisk<disk::ActorOp> for ActorOp {
                 name: name.clone(),
                 generation: *reminder_version,
                 occurrence: *occurrence,
-                next: micros(*next),
+                next: time_to_disk(*next),
                 skipped: *skipped,
             }),
             ActorOp::ReminderDropped {
@@ -294,7 +294,7 @@ impl ToDisk<disk::ActorOp> for ActorOp {
                 name: name.clone(),
                 generation: *reminder_version,
                 occurrence: *occurrence,
-                next: micros(*next),
+                next: time_to_disk(*next),
                 skipped: *skipped,
                 reason: reason.clone(),
             }),
@@ -317,13 +317,13 @@ impl ToDisk<disk::ActorOp> for ActorOp {
             }),
             ActorOp::Key(KeyOp::Use {
                 key,
-                answer,
+                response,
                 max_keys,
             }) => Op::UseKey(disk::UseKey {
                 id: key.id.clone(),
                 fingerprint: key.fingerprint.clone(),
                 window_micros: key.window_micros,
-                answer: answer.clone(),
+                answer: response.clone(),
                 max_keys: *max_keys,
             }),
             ActorOp::Key(KeyOp::ForgetAll) => Op::ForgetKeys(disk::ForgetKeys {}),
@@ -336,16 +336,16 @@ impl ToDisk<disk::ActorOp> for ActorOp {
 impl FromDisk<disk::ActorOp> for ActorOp {
     fn from_disk(op: disk::ActorOp) -> Result<Self, Invalid> {
         use disk::actor_op::Op;
-        Ok(match need("operation", op.op)? {
+        Ok(match required("operation", op.op)? {
             Op::Upsert(upsert) => ActorOp::Upsert {
                 key: upsert.key,
                 value: upsert.value,
-                expires_at: instant(upsert.expires_at),
+                expires_at: time_from_disk(upsert.expires_at),
             },
             Op::Delete(delete) => ActorOp::Delete { key: delete.key },
             Op::PutReminder(put) => ActorOp::PutReminder {
                 name: put.name,
-                spec: need("reminder spec", put.spec)?.read()?,
+                spec: required("reminder spec", put.spec)?.read()?,
                 due: Timestamp::from_micros(put.due),
                 overwrite: put.overwrite,
             },
@@ -354,14 +354,14 @@ impl FromDisk<disk::ActorOp> for ActorOp {
                 name: fired.name,
                 reminder_version: fired.generation,
                 occurrence: fired.occurrence,
-                next: instant(fired.next),
+                next: time_from_disk(fired.next),
                 skipped: fired.skipped,
             },
             Op::ReminderDropped(dropped) => ActorOp::ReminderDropped {
                 name: dropped.name,
                 reminder_version: dropped.generation,
                 occurrence: dropped.occurrence,
-                next: instant(dropped.next),
+                next: time_from_disk(dropped.next),
                 skipped: dropped.skipped,
                 reason: dropped.reason,
             },
@@ -392,7 +392,7 @@ impl FromDisk<disk::ActorOp> for ActorOp {
                 id,
                 fingerprint,
                 window_micros,
-                answer,
+                answer: response,
                 max_keys,
             }) => {
                 let key = Box::new(IdempotencyKey {
@@ -402,7 +402,7 @@ impl FromDisk<disk::ActorOp> for ActorOp {
                 });
                 ActorOp::Key(KeyOp::Use {
                     key,
-                    answer,
+                    response,
                     max_keys,
                 })
             }
@@ -431,7 +431,7 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
             period: self.period.clone(),
             ttl: self.ttl.clone(),
             repeats: self.repeats,
-            expires_at: micros(self.expires_at),
+            expires_at: time_to_disk(self.expires_at),
             policy: Some(disk::FailurePolicy {
                 policy: Some(policy),
             }),
@@ -442,7 +442,7 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
 impl FromDisk<disk::ReminderSpec> for ReminderSpec {
     fn from_disk(spec: disk::ReminderSpec) -> Result<Self, Invalid> {
         use disk::failure_policy::Policy;
-        let policy = match need(
+        let policy = match required(
             "failure policy",
             spec.policy.and_then(|policy| policy.policy),
         )? {
@@ -458,7 +458,7 @@ impl FromDisk<disk::ReminderSpec> for ReminderSpec {
             period: spec.period,
             ttl: spec.ttl,
             repeats: spec.repeats,
-            expires_at: instant(spec.expires_at),
+            expires_at: time_from_disk(spec.expires_at),
             policy,
         })
     }
@@ -511,8 +511,9 @@ impl ToDisk<disk::Response> for PartitionResponse {
 impl FromDisk<disk::Response> for PartitionResponse {
     fn from_disk(response: disk::Response) -> Result<Self, Invalid> {
         use disk::response::Response as Stored;
-        let of_topic = |rejection| PartitionResponse::Rejected(CommandRejection::Topic(rejection));
-        Ok(match need("response", response.response)? {
+        let topic_rejection =
+            |rejection| PartitionResponse::Rejected(CommandRejection::Topic(rejection));
+        Ok(match required("response", response.response)? {
             Stored::Claimed(claimed) => PartitionResponse::Claimed {
                 epoch: Epoch(claimed.epoch),
             },
@@ -532,20 +533,21 @@ impl FromDisk<disk::Response> for PartitionResponse {
                     last: stale.last,
                 })
             }
-            Stored::Unexpected(found) => {
+            Stored::Unexpected(unexpected) => {
                 PartitionResponse::Rejected(CommandRejection::Unexpected {
-                    key: found.key,
-                    revision: found.revision,
+                    key: unexpected.key,
+                    revision: unexpected.revision,
                 })
             }
-            Stored::KeyRefused(number) => PartitionResponse::Rejected(CommandRejection::Key(need(
-                "refusal",
-                KeyRefusal::from_number(number),
-            )?)),
-            Stored::BacklogFull(topic) => of_topic(TopicRejection::BacklogFull { topic }),
-            Stored::AlreadySeen(disk::AlreadySeen {}) => of_topic(TopicRejection::AlreadySeen),
+            Stored::KeyRefused(number) => PartitionResponse::Rejected(CommandRejection::Key(
+                required("refusal", KeyRefusal::from_number(number))?,
+            )),
+            Stored::BacklogFull(topic) => topic_rejection(TopicRejection::BacklogFull { topic }),
+            Stored::AlreadySeen(disk::AlreadySeen {}) => {
+                topic_rejection(TopicRejection::AlreadySeen)
+            }
             Stored::TooManyGroups(disk::TooManyGroups {}) => {
-                of_topic(TopicRejection::TooManyGroups)
+                topic_rejection(TopicRejection::TooManyGroups)
             }
         })
     }

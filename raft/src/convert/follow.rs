@@ -1,4 +1,4 @@
-//! Messages about the meta log between nodes: its updates, and the answers to proposals.
+//! Messages about the meta log between nodes: its updates, and the responses to proposals.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use callboard_storage::Error;
 use callboard_types::{GroupId, NodeId, ReplicaId};
 
 use super::meta::{decode_row, encode_row};
-use super::{Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, need};
+use super::{Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, required};
 
 /// Up to where a node knows the meta log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct MetaAt {
+pub struct MetaLogPosition {
     /// The recovery generation of the cluster.
     pub recovery_generation: u64,
     /// The index in the log.
@@ -107,14 +107,14 @@ impl Storable for MetaUpdate {
 
     fn decode(record: &[u8]) -> Result<Self, Error> {
         use raft::meta_update::Update;
-        const WHAT: &str = "meta update";
+        const RECORD_NAME: &str = "meta update";
         let update = raft::MetaUpdate::from_record(record)?;
-        match need("update", update.update).map_err(|why| corrupt(WHAT, why))? {
+        match required("update", update.update).map_err(|reason| corrupt(RECORD_NAME, reason))? {
             Update::Entries(update) => {
                 let entry = |entry: raft::MetaEntry| {
                     Ok((
                         entry.index,
-                        Arc::new(need("command", entry.command)?.read::<MetaCommand>()?),
+                        Arc::new(required("command", entry.command)?.read::<MetaCommand>()?),
                     ))
                 };
                 let entries = update
@@ -122,14 +122,14 @@ impl Storable for MetaUpdate {
                     .into_iter()
                     .map(entry)
                     .collect::<Result<Vec<_>, Invalid>>();
-                let entries = entries.map_err(|why| corrupt(WHAT, why))?;
+                let entries = entries.map_err(|reason| corrupt(RECORD_NAME, reason))?;
                 let (after, upto) = (update.after, update.upto);
                 let indexes = entries.iter().map(|(index, _)| *index);
-                let rising: Vec<u64> = std::iter::once(after).chain(indexes).collect();
-                if rising.windows(2).any(|pair| pair[0] >= pair[1])
-                    || rising.last().is_some_and(|last| *last > upto)
+                let sequence: Vec<u64> = std::iter::once(after).chain(indexes).collect();
+                if sequence.windows(2).any(|pair| pair[0] >= pair[1])
+                    || sequence.last().is_some_and(|last| *last > upto)
                 {
-                    return Err(corrupt(WHAT, "its indexes are out of order"));
+                    return Err(corrupt(RECORD_NAME, "its indexes are out of order"));
                 }
                 Ok(MetaUpdate::Entries {
                     after,
@@ -141,7 +141,7 @@ impl Storable for MetaUpdate {
                 let row = |row: raft::MetaRow| match u8::try_from(row.table) {
                     Ok(table) => decode_row(table, &row.row),
                     Err(_) => Err(Error::Newer {
-                        what: WHAT,
+                        what: RECORD_NAME,
                         why: format!("table {}", row.table),
                     }),
                 };
@@ -157,89 +157,91 @@ impl Storable for MetaUpdate {
 impl Storable for MetaResponse {
     fn encode(&self) -> Bytes {
         use raft::meta_answer::Answer;
-        let answer = match self {
+        let response = match self {
             MetaResponse::Done => Answer::Done(raft::Nothing {}),
-            MetaResponse::Rejected(rejection) => Answer::Rejected(rejection_out(rejection)),
+            MetaResponse::Rejected(rejection) => Answer::Rejected(rejection_to_proto(rejection)),
         };
         raft::MetaAnswer {
-            answer: Some(answer),
+            answer: Some(response),
         }
         .into_record()
     }
 
     fn decode(record: &[u8]) -> Result<Self, Error> {
         use raft::meta_answer::Answer;
-        let answer = raft::MetaAnswer::from_record(record)?;
-        match need("answer", answer.answer).map_err(|why| corrupt("meta answer", why))? {
+        let response = raft::MetaAnswer::from_record(record)?;
+        match required("answer", response.answer)
+            .map_err(|reason| corrupt("meta answer", reason))?
+        {
             Answer::Done(raft::Nothing {}) => Ok(MetaResponse::Done),
-            Answer::Rejected(rejection) => rejection_in(rejection)
+            Answer::Rejected(rejection) => rejection_from_proto(rejection)
                 .map(MetaResponse::Rejected)
-                .map_err(|why| corrupt("meta answer", why)),
+                .map_err(|reason| corrupt("meta answer", reason)),
         }
     }
 }
 
-fn rejection_out(rejection: &MetaRejection) -> raft::MetaRejection {
+fn rejection_to_proto(rejection: &MetaRejection) -> raft::MetaRejection {
     use raft::meta_rejection::Kind;
-    let of = |kind: Kind| raft::MetaRejection {
+    let with_kind = |kind: Kind| raft::MetaRejection {
         kind: kind.into(),
         ..Default::default()
     };
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     match rejection {
-        MetaRejection::AlreadyBootstrapped => of(Kind::AlreadyBootstrapped),
-        MetaRejection::NotBootstrapped => of(Kind::NotBootstrapped),
-        MetaRejection::InvalidSetting(why) => raft::MetaRejection {
-            text: why.clone(),
-            ..of(Kind::InvalidSetting)
+        MetaRejection::AlreadyBootstrapped => with_kind(Kind::AlreadyBootstrapped),
+        MetaRejection::NotBootstrapped => with_kind(Kind::NotBootstrapped),
+        MetaRejection::InvalidSetting(reason) => raft::MetaRejection {
+            text: reason.clone(),
+            ..with_kind(Kind::InvalidSetting)
         },
         MetaRejection::UnknownPartition(partition) => {
             let group = GroupId::Partition(*partition).to_u32();
             raft::MetaRejection {
                 group,
-                ..of(Kind::UnknownPartition)
+                ..with_kind(Kind::UnknownPartition)
             }
         }
         MetaRejection::UnknownNode(node) => raft::MetaRejection {
             node: node.0,
-            ..of(Kind::UnknownNode)
+            ..with_kind(Kind::UnknownNode)
         },
         MetaRejection::StaleTable { given, stored } => raft::MetaRejection {
             given: *given,
             stored: *stored,
-            ..of(Kind::StaleTable)
+            ..with_kind(Kind::StaleTable)
         },
         MetaRejection::ReplicaCount { given, max } => raft::MetaRejection {
             given: count(*given),
             stored: count(*max),
-            ..of(Kind::ReplicaCount)
+            ..with_kind(Kind::ReplicaCount)
         },
-        MetaRejection::NoVoter => of(Kind::NoVoter),
+        MetaRejection::NoVoter => with_kind(Kind::NoVoter),
         MetaRejection::NodeTwice(node) => raft::MetaRejection {
             node: node.0,
-            ..of(Kind::NodeTwice)
+            ..with_kind(Kind::NodeTwice)
         },
         MetaRejection::NotStorage(node) => raft::MetaRejection {
             node: node.0,
-            ..of(Kind::NotStorage)
+            ..with_kind(Kind::NotStorage)
         },
         MetaRejection::ReplicaNotFresh { given, next } => raft::MetaRejection {
             given: given.0,
             stored: *next,
-            ..of(Kind::ReplicaNotFresh)
+            ..with_kind(Kind::ReplicaNotFresh)
         },
         MetaRejection::NodeInUse { node, group } => raft::MetaRejection {
             node: node.0,
             group: group.to_u32(),
-            ..of(Kind::NodeInUse)
+            ..with_kind(Kind::NodeInUse)
         },
         MetaRejection::OlderNode(node) => raft::MetaRejection {
             node: node.0,
-            ..of(Kind::OlderNode)
+            ..with_kind(Kind::OlderNode)
         },
         MetaRejection::LastStorage(node) => raft::MetaRejection {
             node: node.0,
-            ..of(Kind::LastStorage)
+            ..with_kind(Kind::LastStorage)
         },
         MetaRejection::NotPlaced {
             group,
@@ -249,32 +251,32 @@ fn rejection_out(rejection: &MetaRejection) -> raft::MetaRejection {
             group: group.to_u32(),
             given: *given,
             stored: *stored,
-            ..of(Kind::NotPlaced)
+            ..with_kind(Kind::NotPlaced)
         },
         MetaRejection::GenerationFalls { given, stored } => raft::MetaRejection {
             given: *given,
             stored: *stored,
-            ..of(Kind::GenerationFalls)
+            ..with_kind(Kind::GenerationFalls)
         },
         MetaRejection::StaleKeys { given, stored } => raft::MetaRejection {
             given: *given,
             stored: *stored,
-            ..of(Kind::StaleKeys)
+            ..with_kind(Kind::StaleKeys)
         },
         MetaRejection::TooMany { what, limit } => raft::MetaRejection {
             text: what.to_string(),
             stored: count(*limit),
-            ..of(Kind::TooMany)
+            ..with_kind(Kind::TooMany)
         },
         MetaRejection::InvalidName { what, limit } => raft::MetaRejection {
             text: what.to_string(),
             stored: count(*limit),
-            ..of(Kind::InvalidName)
+            ..with_kind(Kind::InvalidName)
         },
     }
 }
 
-fn rejection_in(rejection: raft::MetaRejection) -> Result<MetaRejection, Invalid> {
+fn rejection_from_proto(rejection: raft::MetaRejection) -> Result<MetaRejection, Invalid> {
     use raft::meta_rejection::Kind;
     let raft::MetaRejection {
         kind,

@@ -11,10 +11,10 @@ use callboard_storage::Error;
 use callboard_types::NodeId;
 use prost::Message;
 
-use super::{FromDisk, Invalid, ReadAs, Storable, ToDisk, need, stores};
+use super::{FromDisk, Invalid, ReadAs, Storable, ToDisk, required, stores};
 use crate::type_config::{
     EntryPayload, GroupMembership, LeaderId, LogId, LogProposal, RaftEntry, ReplicaMember,
-    StoredMembership, Vote, log_id, term_of,
+    StoredMembership, Vote, log_id, log_term,
 };
 
 stores! {
@@ -47,7 +47,7 @@ pub fn entry_id(record: &[u8]) -> Result<LogId, Error> {
 impl ToDisk<disk::LogId> for LogId {
     fn to_disk(&self) -> disk::LogId {
         disk::LogId {
-            term: term_of(self),
+            term: log_term(self),
             index: self.index,
         }
     }
@@ -144,7 +144,7 @@ impl FromDisk<disk::StoredMembership> for StoredMembership {
         let log_id = stored.log_id.map(LogId::from_disk).transpose()?;
         Ok(StoredMembership::new(
             log_id,
-            need("membership", stored.membership)?.read()?,
+            required("membership", stored.membership)?.read()?,
         ))
     }
 }
@@ -173,8 +173,8 @@ impl ToDisk<disk::LogEntry> for RaftEntry {
 impl FromDisk<disk::LogEntry> for RaftEntry {
     fn from_disk(entry: disk::LogEntry) -> Result<Self, Invalid> {
         use disk::log_entry::Payload as Stored;
-        let log_id = need("id", entry.id)?.read()?;
-        let payload = match need("payload", entry.payload)? {
+        let log_id = required("id", entry.id)?.read()?;
+        let payload = match required("payload", entry.payload)? {
             Stored::Blank(disk::Blank {}) => EntryPayload::Blank,
             Stored::Membership(membership) => EntryPayload::Membership(membership.read()?),
             Stored::Partition(command) => EntryPayload::Normal(LogProposal::Partition(Arc::new(

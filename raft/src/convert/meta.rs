@@ -10,7 +10,7 @@ use callboard_proto::disk;
 use callboard_storage::Error;
 use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
-use super::{FromDisk, Invalid, ReadAs, Stored, ToDisk, corrupt, need, stores};
+use super::{FromDisk, Invalid, ReadAs, Stored, ToDisk, corrupt, required, stores};
 
 stores! {
     MetaCommand => MetaCommand,
@@ -98,9 +98,9 @@ pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
         .into_record(),
         MetaRow::Keys(keys) => disk::KeysRow {
             version: keys.version,
-            current: put_secret(&keys.current),
-            previous: keys.previous.as_ref().map(put_secret),
-            token: keys.token.as_ref().map(put_secret),
+            current: secret_to_disk(&keys.current),
+            previous: keys.previous.as_ref().map(secret_to_disk),
+            token: keys.token.as_ref().map(secret_to_disk),
         }
         .into_record(),
     };
@@ -115,18 +115,22 @@ pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
 pub fn decode_row(table: u8, value: &[u8]) -> Result<MetaRow, Error> {
     match table {
         CLUSTER => disk::ClusterRow::from_record(value)
-            .and_then(|row| valid("cluster row", cluster_row(row))),
-        NODE => disk::NodeRow::from_record(value).and_then(|row| valid("node row", node_row(row))),
+            .and_then(|row| or_corrupt("cluster row", cluster_row(row))),
+        NODE => {
+            disk::NodeRow::from_record(value).and_then(|row| or_corrupt("node row", node_row(row)))
+        }
         PARTITION => disk::PartitionRow::from_record(value)
-            .and_then(|row| valid("partition row", partition_row(row))),
+            .and_then(|row| or_corrupt("partition row", partition_row(row))),
         TYPE => disk::TypeRow::from_record(value).map(|row| MetaRow::Type {
             namespace: row.namespace,
             actor_type: row.actor_type,
             app_id: row.app_id,
         }),
         META_GROUP => disk::MetaGroupRow::from_record(value)
-            .and_then(|row| valid("meta group row", meta_group_row(row))),
-        KEYS => disk::KeysRow::from_record(value).and_then(|row| valid("keys row", keys_row(row))),
+            .and_then(|row| or_corrupt("meta group row", meta_group_row(row))),
+        KEYS => {
+            disk::KeysRow::from_record(value).and_then(|row| or_corrupt("keys row", keys_row(row)))
+        }
         PROTOCOL => {
             disk::ProtocolRow::from_record(value).map(|row| MetaRow::Protocol(row.protocol))
         }
@@ -137,14 +141,14 @@ pub fn decode_row(table: u8, value: &[u8]) -> Result<MetaRow, Error> {
     }
 }
 
-fn valid<T>(what: &'static str, row: Result<T, Invalid>) -> Result<T, Error> {
-    row.map_err(|why| corrupt(what, why))
+fn or_corrupt<T>(record_name: &'static str, row: Result<T, Invalid>) -> Result<T, Error> {
+    row.map_err(|reason| corrupt(record_name, reason))
 }
 
 fn cluster_row(row: disk::ClusterRow) -> Result<MetaRow, Invalid> {
     Ok(MetaRow::Cluster {
-        cluster: need("cluster", row.cluster)?.read()?,
-        settings: need("settings", row.settings)?.read()?,
+        cluster: required("cluster", row.cluster)?.read()?,
+        settings: required("settings", row.settings)?.read()?,
         next_replica: row.next_replica,
         generation: row.generation,
         operator_secret: row
@@ -157,49 +161,49 @@ fn cluster_row(row: disk::ClusterRow) -> Result<MetaRow, Invalid> {
 fn node_row(row: disk::NodeRow) -> Result<MetaRow, Invalid> {
     Ok(MetaRow::Node(
         NodeId(row.node),
-        need("record", row.record)?.read()?,
+        required("record", row.record)?.read()?,
     ))
 }
 
 fn partition_row(row: disk::PartitionRow) -> Result<MetaRow, Invalid> {
     Ok(MetaRow::Partition(
         PartitionId(row.partition),
-        need("record", row.record)?.read()?,
+        required("record", row.record)?.read()?,
     ))
 }
 
 fn meta_group_row(row: disk::MetaGroupRow) -> Result<MetaRow, Invalid> {
-    Ok(MetaRow::Meta(need("record", row.record)?.read()?))
+    Ok(MetaRow::Meta(required("record", row.record)?.read()?))
 }
 
 fn keys_row(row: disk::KeysRow) -> Result<MetaRow, Invalid> {
     Ok(MetaRow::Keys(ClusterSecrets {
         version: row.version,
-        current: secret(&row.current)?,
-        previous: row.previous.as_ref().map(secret).transpose()?,
-        token: row.token.as_ref().map(secret).transpose()?,
+        current: secret_from_disk(&row.current)?,
+        previous: row.previous.as_ref().map(secret_from_disk).transpose()?,
+        token: row.token.as_ref().map(secret_from_disk).transpose()?,
     }))
 }
 
-fn put_secret(secret: &ClusterSecret) -> Bytes {
+fn secret_to_disk(secret: &ClusterSecret) -> Bytes {
     Bytes::copy_from_slice(&secret.0)
 }
 
-fn secret(bytes: &Bytes) -> Result<ClusterSecret, Invalid> {
-    let length = Invalid::OutOfRange {
+fn secret_from_disk(bytes: &Bytes) -> Result<ClusterSecret, Invalid> {
+    let wrong_length = Invalid::OutOfRange {
         what: "a secret's length",
         value: i64::try_from(bytes.len()).unwrap_or(i64::MAX),
     };
     <[u8; 32]>::try_from(&**bytes)
         .map(ClusterSecret)
-        .map_err(|_| length)
+        .map_err(|_| wrong_length)
 }
 
 impl ToDisk<disk::OperatorSecret> for OperatorSecret {
     fn to_disk(&self) -> disk::OperatorSecret {
         disk::OperatorSecret {
             version: self.version,
-            secret: put_secret(&self.secret),
+            secret: secret_to_disk(&self.secret),
         }
     }
 }
@@ -208,7 +212,7 @@ impl FromDisk<disk::OperatorSecret> for OperatorSecret {
     fn from_disk(stored: disk::OperatorSecret) -> Result<Self, Invalid> {
         Ok(Self {
             version: stored.version,
-            secret: secret(&stored.secret)?,
+            secret: secret_from_disk(&stored.secret)?,
         })
     }
 }
@@ -371,16 +375,16 @@ impl FromDisk<disk::PartitionRecord> for PartitionRecord {
     fn from_disk(record: disk::PartitionRecord) -> Result<Self, Invalid> {
         Ok(Self {
             version: record.version,
-            replicas: placements(record.replicas)?,
+            replicas: placements_from_disk(record.replicas)?,
             initialized: record.initialized,
             settled: record.settled,
-            former: placements(record.former)?,
+            former: placements_from_disk(record.former)?,
             is_splitting: record.is_splitting,
         })
     }
 }
 
-fn placements(replicas: Vec<disk::Placement>) -> Result<Vec<ReplicaPlacement>, Invalid> {
+fn placements_from_disk(replicas: Vec<disk::Placement>) -> Result<Vec<ReplicaPlacement>, Invalid> {
     replicas
         .into_iter()
         .map(ReplicaPlacement::from_disk)
@@ -467,8 +471,8 @@ impl ToDisk<disk::MetaCommand> for MetaCommand {
                 token,
             } => Out::SetKeys(disk::SetKeys {
                 version: *version,
-                current: put_secret(current),
-                token: token.as_ref().map(put_secret),
+                current: secret_to_disk(current),
+                token: token.as_ref().map(secret_to_disk),
             }),
         };
         disk::MetaCommand {
@@ -480,19 +484,19 @@ impl ToDisk<disk::MetaCommand> for MetaCommand {
 impl FromDisk<disk::MetaCommand> for MetaCommand {
     fn from_disk(command: disk::MetaCommand) -> Result<Self, Invalid> {
         use disk::meta_command::Command as In;
-        Ok(match need("meta command", command.command)? {
+        Ok(match required("meta command", command.command)? {
             In::Bootstrap(bootstrap) => MetaCommand::Bootstrap {
-                cluster: need("cluster", bootstrap.cluster)?.read()?,
-                settings: need("settings", bootstrap.settings)?.read()?,
+                cluster: required("cluster", bootstrap.cluster)?.read()?,
+                settings: required("settings", bootstrap.settings)?.read()?,
                 now: Timestamp::from_micros(bootstrap.now),
             },
             In::PutNode(put) => MetaCommand::PutNode {
                 node: NodeId(put.node),
-                record: need("record", put.record)?.read()?,
+                record: required("record", put.record)?.read()?,
             },
             In::StartNode(put) => MetaCommand::StartNode {
                 node: NodeId(put.node),
-                record: need("record", put.record)?.read()?,
+                record: required("record", put.record)?.read()?,
             },
             In::RemoveNode(remove) => MetaCommand::RemoveNode {
                 node: NodeId(remove.node),
@@ -500,7 +504,7 @@ impl FromDisk<disk::MetaCommand> for MetaCommand {
             In::Place(place) => MetaCommand::Place {
                 partition: PartitionId(place.partition),
                 version: place.version,
-                replicas: placements(place.replicas)?,
+                replicas: placements_from_disk(place.replicas)?,
             },
             In::RegisterTypes(register) => MetaCommand::RegisterTypes {
                 namespace: register.namespace,
@@ -512,7 +516,7 @@ impl FromDisk<disk::MetaCommand> for MetaCommand {
             },
             In::PlaceMeta(place) => MetaCommand::PlaceMeta {
                 version: place.version,
-                replicas: placements(place.replicas)?,
+                replicas: placements_from_disk(place.replicas)?,
             },
             In::Settled(settled) => MetaCommand::Settled {
                 group: GroupId::from_u32(settled.group),
@@ -539,8 +543,8 @@ impl FromDisk<disk::MetaCommand> for MetaCommand {
             },
             In::SetKeys(set) => MetaCommand::SetKeys {
                 version: set.version,
-                current: secret(&set.current)?,
-                token: set.token.as_ref().map(secret).transpose()?,
+                current: secret_from_disk(&set.current)?,
+                token: set.token.as_ref().map(secret_from_disk).transpose()?,
             },
         })
     }

@@ -12,9 +12,9 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, need};
+use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, required};
 use crate::type_config::{
-    LogId, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote, next,
+    LogId, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote, next_index,
 };
 
 /// Far more groups than a node can hold. Further parts of a coalesced heartbeat are not
@@ -72,9 +72,9 @@ pub enum ReplicaRequest {
     },
 }
 
-/// The receiver's answer to an append.
+/// The receiver's response to an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AppendAnswer {
+pub enum AppendResponse {
     /// The entries are on its disk.
     Success,
     /// It lacks the entry before them. `log_end` is the index after its last entry.
@@ -84,22 +84,22 @@ pub enum AppendAnswer {
     HigherVote(Vote),
 }
 
-/// The receiver's answer to one step of a snapshot transfer.
+/// The receiver's response to one step of a snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotReceipt {
-    GoOn,
-    /// As `GoOn`, to an offer: the receiver has had another snapshot or a part of one, and has not
+    Continue,
+    /// As `Continue`, to an offer: the receiver has had another snapshot or a part of one, and has not
     /// caught up since.
     Replaces,
     /// The receiver's vote, which ends the transfer.
     Vote(Vote),
 }
 
-/// The answer to a [`ReplicaRequest`].
+/// The response to a [`ReplicaRequest`].
 #[derive(Debug)]
 pub enum ReplicaResponse {
     /// To an append or a heartbeat.
-    Appended(AppendAnswer),
+    Appended(AppendResponse),
     /// To a vote or a pre-vote.
     Voted(VoteResponse<TypeConfig>),
     /// To the request to take over the leadership.
@@ -155,14 +155,14 @@ pub fn decode_acknowledged(body: &[u8]) -> Result<Vec<GroupId>, Error> {
 pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
     use raft::message::Body as In;
     let message = raft::Message::from_record(body)?;
-    let invalid = |why: Invalid| corrupt("raft message", why);
-    let request = match need("body", message.body).map_err(invalid)? {
+    let invalid = |reason: Invalid| corrupt("raft message", reason);
+    let request = match required("body", message.body).map_err(invalid)? {
         In::Heartbeats(beats) => {
             let beats: Result<_, _> = beats
                 .groups
                 .into_iter()
                 .take(MAX_HEARTBEATS)
-                .map(heartbeat)
+                .map(heartbeat_from_proto)
                 .collect();
             return beats.map(PeerMessage::Heartbeats).map_err(invalid);
         }
@@ -172,10 +172,10 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                 .iter()
                 .map(|entry| RaftEntry::decode(entry))
                 .collect::<Result<Vec<_>, _>>()?;
-            let prev_log_id = log_id(append.previous).map_err(invalid)?;
+            let prev_log_id = log_id_from_proto(append.previous).map_err(invalid)?;
             if entries
                 .iter()
-                .zip(next(prev_log_id)..)
+                .zip(next_index(prev_log_id)..)
                 .any(|(entry, index)| entry.log_id.index != index)
             {
                 return Err(invalid(Invalid::Inconsistent(
@@ -183,10 +183,10 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                 )));
             }
             let request = AppendEntriesRequest {
-                vote: some("vote", append.vote).map_err(invalid)?,
+                vote: read_required("vote", append.vote).map_err(invalid)?,
                 prev_log_id,
                 entries,
-                leader_commit: log_id(append.committed).map_err(invalid)?,
+                leader_commit: log_id_from_proto(append.committed).map_err(invalid)?,
             };
             ReplicaRequest::Append {
                 request,
@@ -194,18 +194,18 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                 is_pipelined: append.pipelined,
             }
         }
-        In::Vote(request) => ReplicaRequest::Vote(vote_request(request).map_err(invalid)?),
-        In::PreVote(request) => ReplicaRequest::PreVote(vote_request(request).map_err(invalid)?),
+        In::Vote(request) => ReplicaRequest::Vote(vote_from_proto(request).map_err(invalid)?),
+        In::PreVote(request) => ReplicaRequest::PreVote(vote_from_proto(request).map_err(invalid)?),
         In::TransferLeader(request) => ReplicaRequest::TransferLeader(TransferLeaderRequest::new(
-            some("vote", request.from).map_err(invalid)?,
+            read_required("vote", request.from).map_err(invalid)?,
             request.to,
-            log_id(request.last_log).map_err(invalid)?,
+            log_id_from_proto(request.last_log).map_err(invalid)?,
         )),
         In::SnapshotBegin(begin) => ReplicaRequest::SnapshotBegin {
             transfer: begin.transfer,
-            vote: some("vote", begin.vote).map_err(invalid)?,
+            vote: read_required("vote", begin.vote).map_err(invalid)?,
             meta: SnapshotMeta {
-                last_log_id: log_id(begin.last_log).map_err(invalid)?,
+                last_log_id: log_id_from_proto(begin.last_log).map_err(invalid)?,
                 last_membership: StoredMembership::decode(&begin.membership)?,
             },
         },
@@ -229,8 +229,11 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
     })
 }
 
-fn heartbeat(beat: raft::Heartbeat) -> Result<GroupHeartbeat, Invalid> {
-    let (vote, last_log) = (some("vote", beat.vote)?, some("last entry", beat.last_log)?);
+fn heartbeat_from_proto(beat: raft::Heartbeat) -> Result<GroupHeartbeat, Invalid> {
+    let (vote, last_log) = (
+        read_required("vote", beat.vote)?,
+        read_required("last entry", beat.last_log)?,
+    );
     Ok(GroupHeartbeat {
         group: GroupId::from_u32(beat.group),
         to: beat.to,
@@ -239,60 +242,70 @@ fn heartbeat(beat: raft::Heartbeat) -> Result<GroupHeartbeat, Invalid> {
     })
 }
 
-fn some<M: prost::Message, T: FromDisk<M>>(
-    what: &'static str,
+fn read_required<M: prost::Message, T: FromDisk<M>>(
+    name: &'static str,
     field: Option<M>,
 ) -> Result<T, Invalid> {
-    need(what, field)?.read()
+    required(name, field)?.read()
 }
 
-fn log_id(id: Option<callboard_proto::disk::LogId>) -> Result<Option<LogId>, Invalid> {
+fn log_id_from_proto(id: Option<callboard_proto::disk::LogId>) -> Result<Option<LogId>, Invalid> {
     id.map(LogId::from_disk).transpose()
 }
 
-fn log_id_out(id: Option<&LogId>) -> Option<callboard_proto::disk::LogId> {
+fn log_id_to_proto(id: Option<&LogId>) -> Option<callboard_proto::disk::LogId> {
     id.map(LogId::to_disk)
 }
 
-fn vote_request(request: raft::VoteRequest) -> Result<VoteRequest<TypeConfig>, Invalid> {
-    let mut out = VoteRequest::new(some("vote", request.vote)?, log_id(request.last_log)?);
+fn vote_from_proto(request: raft::VoteRequest) -> Result<VoteRequest<TypeConfig>, Invalid> {
+    let mut out = VoteRequest::new(
+        read_required("vote", request.vote)?,
+        log_id_from_proto(request.last_log)?,
+    );
     out.leadership_transfer = request.transfer;
     Ok(out)
 }
 
 /// An append without its entries, which are encoded one by one.
-pub fn append_out(request: &AppendEntriesRequest<TypeConfig>, entries: Vec<Bytes>) -> raft::Append {
+pub fn append_to_proto(
+    request: &AppendEntriesRequest<TypeConfig>,
+    entries: Vec<Bytes>,
+) -> raft::Append {
     raft::Append {
         vote: Some(request.vote.to_disk()),
-        previous: log_id_out(request.prev_log_id.as_ref()),
+        previous: log_id_to_proto(request.prev_log_id.as_ref()),
         entries,
-        committed: log_id_out(request.leader_commit.as_ref()),
+        committed: log_id_to_proto(request.leader_commit.as_ref()),
         acknowledged: 0,
         pipelined: false,
     }
 }
 
-pub fn vote_out(request: &VoteRequest<TypeConfig>) -> raft::VoteRequest {
+pub fn vote_to_proto(request: &VoteRequest<TypeConfig>) -> raft::VoteRequest {
     raft::VoteRequest {
         vote: Some(request.vote.to_disk()),
-        last_log: log_id_out(request.last_log_id.as_ref()),
+        last_log: log_id_to_proto(request.last_log_id.as_ref()),
         transfer: request.leadership_transfer,
     }
 }
 
-pub fn transfer_out(request: &TransferLeaderRequest<TypeConfig>) -> raft::TransferLeader {
+pub fn transfer_to_proto(request: &TransferLeaderRequest<TypeConfig>) -> raft::TransferLeader {
     raft::TransferLeader {
         from: Some(request.from_leader().to_disk()),
         to: *request.to_node_id(),
-        last_log: log_id_out(request.last_log_id()),
+        last_log: log_id_to_proto(request.last_log_id()),
     }
 }
 
-pub fn begin_out(transfer: u64, vote: &Vote, meta: &SnapshotMeta) -> raft::SnapshotBegin {
+pub fn snapshot_begin_to_proto(
+    transfer: u64,
+    vote: &Vote,
+    meta: &SnapshotMeta,
+) -> raft::SnapshotBegin {
     raft::SnapshotBegin {
         transfer,
         vote: Some(vote.to_disk()),
-        last_log: log_id_out(meta.last_log_id.as_ref()),
+        last_log: log_id_to_proto(meta.last_log_id.as_ref()),
         membership: meta.last_membership.encode(),
     }
 }
@@ -302,16 +315,20 @@ impl ReplicaResponse {
     pub fn encode(&self) -> Bytes {
         use raft::answer::Body;
         let body = match self {
-            ReplicaResponse::Appended(response) => Body::Appended(appended_out(response)),
+            ReplicaResponse::Appended(response) => {
+                Body::Appended(append_response_to_proto(response))
+            }
             ReplicaResponse::Voted(response) => Body::Voted(raft::Voted {
                 vote: Some(response.vote.to_disk()),
                 granted: response.vote_granted,
-                last_log: log_id_out(response.last_log_id.as_ref()),
+                last_log: log_id_to_proto(response.last_log_id.as_ref()),
             }),
-            ReplicaResponse::Transferred(response) => Body::Transferred(transferred_out(response)),
+            ReplicaResponse::Transferred(response) => {
+                Body::Transferred(transfer_response_to_proto(response))
+            }
             ReplicaResponse::Received(received) => {
                 let result = match received {
-                    SnapshotReceipt::GoOn => raft::received::Result::GoOn(raft::Nothing {}),
+                    SnapshotReceipt::Continue => raft::received::Result::GoOn(raft::Nothing {}),
                     SnapshotReceipt::Replaces => raft::received::Result::Replaces(raft::Nothing {}),
                     SnapshotReceipt::Vote(vote) => raft::received::Result::Vote(vote.to_disk()),
                 };
@@ -327,19 +344,19 @@ impl ReplicaResponse {
     ///
     /// # Errors
     ///
-    /// [`Error::Corrupt`]: the bytes are not an answer, or a field is missing.
+    /// [`Error::Corrupt`]: the bytes are not a response, or a field is missing.
     pub fn decode(record: &[u8]) -> Result<Self, Error> {
-        let answer = raft::Answer::from_record(record)?;
-        decode_response(answer).map_err(|why| corrupt("raft answer", why))
+        let response = raft::Answer::from_record(record)?;
+        decode_response(response).map_err(|reason| corrupt("raft answer", reason))
     }
 }
 
-fn appended_out(answer: &AppendAnswer) -> raft::Appended {
+fn append_response_to_proto(response: &AppendResponse) -> raft::Appended {
     use raft::appended::Result as Out;
-    let (result, log_end) = match answer {
-        AppendAnswer::Success => (Out::Success(raft::Nothing {}), 0),
-        AppendAnswer::Conflict { log_end } => (Out::Conflict(raft::Nothing {}), *log_end),
-        AppendAnswer::HigherVote(vote) => (Out::Higher(vote.to_disk()), 0),
+    let (result, log_end) = match response {
+        AppendResponse::Success => (Out::Success(raft::Nothing {}), 0),
+        AppendResponse::Conflict { log_end } => (Out::Conflict(raft::Nothing {}), *log_end),
+        AppendResponse::HigherVote(vote) => (Out::Higher(vote.to_disk()), 0),
     };
     raft::Appended {
         result: Some(result),
@@ -347,7 +364,7 @@ fn appended_out(answer: &AppendAnswer) -> raft::Appended {
     }
 }
 
-fn transferred_out(response: &TransferLeaderResponse<TypeConfig>) -> raft::Transferred {
+fn transfer_response_to_proto(response: &TransferLeaderResponse<TypeConfig>) -> raft::Transferred {
     use raft::transferred::Result as Out;
     let result = match response {
         Ok(()) => Out::Accepted(raft::Nothing {}),
@@ -359,7 +376,7 @@ fn transferred_out(response: &TransferLeaderResponse<TypeConfig>) -> raft::Trans
             expected: _,
             actual,
         }) => Out::LogBehind(raft::LogBehind {
-            last_log: log_id_out(actual.as_ref()),
+            last_log: log_id_to_proto(actual.as_ref()),
         }),
     };
     raft::Transferred {
@@ -367,34 +384,34 @@ fn transferred_out(response: &TransferLeaderResponse<TypeConfig>) -> raft::Trans
     }
 }
 
-fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
+fn decode_response(response: raft::Answer) -> Result<ReplicaResponse, Invalid> {
     use raft::answer::Body;
-    Ok(match need("body", answer.body)? {
+    Ok(match required("body", response.body)? {
         Body::Appended(appended) => {
             use raft::appended::Result as In;
-            ReplicaResponse::Appended(match need("result", appended.result)? {
-                In::Success(raft::Nothing {}) => AppendAnswer::Success,
-                In::Conflict(raft::Nothing {}) => AppendAnswer::Conflict {
+            ReplicaResponse::Appended(match required("result", appended.result)? {
+                In::Success(raft::Nothing {}) => AppendResponse::Success,
+                In::Conflict(raft::Nothing {}) => AppendResponse::Conflict {
                     log_end: appended.log_end,
                 },
-                In::Higher(vote) => AppendAnswer::HigherVote(vote.read()?),
+                In::Higher(vote) => AppendResponse::HigherVote(vote.read()?),
             })
         }
         Body::Voted(voted) => {
-            let vote: Vote = some("vote", voted.vote)?;
+            let vote: Vote = read_required("vote", voted.vote)?;
             ReplicaResponse::Voted(VoteResponse::new(
                 vote,
-                log_id(voted.last_log)?,
+                log_id_from_proto(voted.last_log)?,
                 voted.granted,
             ))
         }
         Body::Transferred(transferred) => {
             use raft::transferred::Result as In;
-            ReplicaResponse::Transferred(match need("result", transferred.result)? {
+            ReplicaResponse::Transferred(match required("result", transferred.result)? {
                 In::Accepted(raft::Nothing {}) => Ok(()),
                 In::VoteChanged(vote) => {
                     let actual: Vote = vote.read()?;
-                    // The answer does not contain the expected vote, and the sender of the request
+                    // The response does not contain the expected vote, and the sender of the request
                     // knows it.
                     Err(TransferLeaderError::VoteChanged {
                         expected: actual,
@@ -402,7 +419,7 @@ fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
                     })
                 }
                 In::LogBehind(behind) => {
-                    let actual = log_id(behind.last_log)?;
+                    let actual = log_id_from_proto(behind.last_log)?;
                     Err(TransferLeaderError::LogNotFlushed {
                         expected: None,
                         actual,
@@ -412,8 +429,8 @@ fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
         }
         Body::Received(received) => {
             use raft::received::Result as In;
-            ReplicaResponse::Received(match need("result", received.result)? {
-                In::GoOn(raft::Nothing {}) => SnapshotReceipt::GoOn,
+            ReplicaResponse::Received(match required("result", received.result)? {
+                In::GoOn(raft::Nothing {}) => SnapshotReceipt::Continue,
                 In::Replaces(raft::Nothing {}) => SnapshotReceipt::Replaces,
                 In::Vote(vote) => SnapshotReceipt::Vote(vote.read()?),
             })

@@ -7,7 +7,7 @@ use callboard_machine::registry::{RegistryCommand, RowCheck, RowWrite};
 use callboard_proto::{disk, raft};
 use callboard_storage::Error;
 
-use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, need};
+use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, required};
 
 /// A row as a replica has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,9 +85,11 @@ impl Storable for RegistryUpdate {
 
     fn decode(record: &[u8]) -> Result<Self, Error> {
         use raft::registry_update::Update;
-        const WHAT: &str = "registry update";
-        let invalid = |why: Invalid| corrupt(WHAT, why);
-        match need("update", raft::RegistryUpdate::from_record(record)?.update).map_err(invalid)? {
+        const RECORD_NAME: &str = "registry update";
+        let invalid = |reason: Invalid| corrupt(RECORD_NAME, reason);
+        match required("update", raft::RegistryUpdate::from_record(record)?.update)
+            .map_err(invalid)?
+        {
             Update::Entries(raft::RegistryEntries { upto, entries }) => {
                 let entry = |entry: raft::RegistryEntry| {
                     let writes = entry
@@ -99,7 +101,7 @@ impl Storable for RegistryUpdate {
                         id: 0,
                         checks: Vec::new(),
                         writes,
-                        answer: Bytes::new(),
+                        response: Bytes::new(),
                     };
                     Ok((entry.index, Arc::new(command)))
                 };
@@ -136,7 +138,7 @@ impl ToDisk<disk::RegistryCommand> for RegistryCommand {
             id: Bytes::copy_from_slice(&self.id.to_be_bytes()),
             checks: self.checks.iter().map(RowCheck::to_disk).collect(),
             writes: self.writes.iter().map(RowWrite::to_disk).collect(),
-            answer: self.answer.clone(),
+            answer: self.response.clone(),
         }
     }
 }
@@ -147,7 +149,7 @@ impl FromDisk<disk::RegistryCommand> for RegistryCommand {
             id,
             checks,
             writes,
-            answer,
+            answer: response,
         } = command;
         let id = <[u8; 16]>::try_from(&*id)
             .map_err(|_| Invalid::Inconsistent("an id has 16 bytes".to_owned()))?;
@@ -163,7 +165,7 @@ impl FromDisk<disk::RegistryCommand> for RegistryCommand {
             id: u128::from_be_bytes(id),
             checks,
             writes,
-            answer,
+            response,
         })
     }
 }
@@ -186,7 +188,7 @@ impl ToDisk<disk::RowCheck> for RowCheck {
 impl FromDisk<disk::RowCheck> for RowCheck {
     fn from_disk(check: disk::RowCheck) -> Result<Self, Invalid> {
         use disk::row_check::Check;
-        Ok(match need("check", check.check)? {
+        Ok(match required("check", check.check)? {
             Check::Revision(disk::RowRevision { key, revision }) => {
                 RowCheck::Revision { key, revision }
             }
@@ -214,7 +216,7 @@ impl ToDisk<disk::RowWrite> for RowWrite {
 impl FromDisk<disk::RowWrite> for RowWrite {
     fn from_disk(write: disk::RowWrite) -> Result<Self, Invalid> {
         use disk::row_write::Write;
-        Ok(match need("write", write.write)? {
+        Ok(match required("write", write.write)? {
             Write::Put(disk::RowValue { key, value }) => RowWrite::Put { key, value },
             Write::Delete(key) => RowWrite::Delete { key },
             Write::DeleteBelow(prefix) => RowWrite::DeleteBelow { prefix },

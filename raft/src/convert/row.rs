@@ -8,7 +8,7 @@ use callboard_types::{Activation, Epoch, NodeId, ReplicaId, Timestamp, WriteNumb
 use xxhash_rust::xxh3::Xxh3;
 
 use super::command::{actor_from_disk, actor_to_disk};
-use super::{FromDisk, Invalid, ReadAs, ToDisk, need, stores};
+use super::{FromDisk, Invalid, ReadAs, ToDisk, required, stores};
 
 stores! {
     ReplicaRecord => Replica,
@@ -41,7 +41,7 @@ impl ReplicaPrefixes {
     }
 
     /// The row prefix in one table.
-    pub const fn of(self, table: StateTable) -> u64 {
+    pub const fn for_table(self, table: StateTable) -> u64 {
         match table {
             StateTable::State | StateTable::Reminder => self.data,
             StateTable::System => self.system,
@@ -162,7 +162,7 @@ impl ToDisk<disk::Reminder> for StoredReminder {
 impl FromDisk<disk::Reminder> for StoredReminder {
     fn from_disk(reminder: disk::Reminder) -> Result<Self, Invalid> {
         Ok(Self {
-            spec: need("spec", reminder.spec)?.read()?,
+            spec: required("spec", reminder.spec)?.read()?,
             reminder_version: reminder.generation,
             occurrence: reminder.occurrence,
             due: Timestamp::from_micros(reminder.due),
@@ -191,7 +191,7 @@ impl ToDisk<disk::DroppedFiring> for DroppedFiring {
 impl FromDisk<disk::DroppedFiring> for DroppedFiring {
     fn from_disk(firing: disk::DroppedFiring) -> Result<Self, Invalid> {
         Ok(Self {
-            actor: actor_from_disk(need("actor", firing.actor)?),
+            actor: actor_from_disk(required("actor", firing.actor)?),
             name: firing.name,
             reminder_version: firing.generation,
             occurrence: firing.occurrence,
@@ -242,7 +242,7 @@ impl FromDisk<disk::LastWrite> for LastWrite {
             epoch: Epoch(write.epoch),
             activation: Activation(write.activation),
             number: WriteNumber(write.number),
-            response: need("response", write.response)?.read()?,
+            response: required("response", write.response)?.read()?,
         })
     }
 }
@@ -272,7 +272,7 @@ const fn table_number(table: StateTable) -> u32 {
     }
 }
 
-fn table_of(number: u32) -> Result<StateTable, Invalid> {
+fn table_from_number(number: u32) -> Result<StateTable, Invalid> {
     let table = StateTable::ALL
         .into_iter()
         .find(|table| table_number(*table) == number);
@@ -336,7 +336,7 @@ impl FromDisk<disk::SnapshotChunk> for SnapshotChunk {
                     .map(|row| (row.key, row.value))
                     .collect();
                 Ok(SnapshotChunk::Rows {
-                    table: table_of(chunk.table)?,
+                    table: table_from_number(chunk.table)?,
                     rows,
                 })
             }

@@ -10,14 +10,14 @@ use callboard_machine::partition::topic::{
 use callboard_proto::disk::{self, topic_change::Op};
 use callboard_types::{NodeId, ShardKey, Timestamp, TopicKey};
 
-use super::{Invalid, need};
+use super::{Invalid, required};
 
 pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
-    let of_group = |group: &String| disk::OfGroup {
+    let group_only = |group: &String| disk::OfGroup {
         group: group.clone(),
         position: None,
     };
-    let at = |group: &String, position| disk::OfGroup {
+    let group_at = |group: &String, position| disk::OfGroup {
         group: group.clone(),
         position,
     };
@@ -41,7 +41,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             is_ephemeral: terms.is_ephemeral,
             skips_expired_by: terms.skips_expired_by.map(Timestamp::as_micros),
         }),
-        TopicOp::Leave { group } => Op::Leave(of_group(group)),
+        TopicOp::Leave { group } => Op::Leave(group_only(group)),
         TopicOp::Acknowledge { group, positions } => Op::Acknowledge(disk::AcknowledgeEvents {
             group: group.clone(),
             positions: positions.clone(),
@@ -72,7 +72,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             attempts: *attempts,
             reason: reason.clone(),
         }),
-        TopicOp::Redeliver { group, position } => Op::Redeliver(at(group, Some(*position))),
+        TopicOp::Redeliver { group, position } => Op::Redeliver(group_at(group, Some(*position))),
         TopicOp::Label(letter) => {
             let DeadLetterRecord {
                 topic,
@@ -122,7 +122,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             target: Some(*target),
             topic: Some(topic.clone()),
         }),
-        TopicOp::Discard { group, position } => Op::Discard(at(group, *position)),
+        TopicOp::Discard { group, position } => Op::Discard(group_at(group, *position)),
         TopicOp::Retain { before, time } => Op::Retain(disk::RetainEvents {
             before: *before,
             time_ms: millis(*time),
@@ -169,7 +169,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
 
 pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
     let shard = TopicKey::new(change.namespace, change.pubsub, change.topic).shard(change.shard);
-    let op = match need("operation on a topic", change.op)? {
+    let op = match required("operation on a topic", change.op)? {
         Op::ReleaseUntil(until) => TopicOp::Release {
             until: Timestamp::from_micros(until),
         },
@@ -192,7 +192,7 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
                 limit,
             }
         }
-        Op::Join(of) => TopicOp::join_at_oldest(of.group),
+        Op::Join(message) => TopicOp::join_at_oldest(message.group),
         Op::JoinAt(disk::JoinAtPosition {
             group,
             position,
@@ -209,7 +209,9 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
                 terms,
             }
         }
-        Op::Leave(of) => TopicOp::Leave { group: of.group },
+        Op::Leave(message) => TopicOp::Leave {
+            group: message.group,
+        },
         Op::Acknowledge(disk::AcknowledgeEvents { group, positions }) => {
             TopicOp::Acknowledge { group, positions }
         }
@@ -238,9 +240,9 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
             attempts,
             reason,
         },
-        Op::Redeliver(of) => TopicOp::Redeliver {
-            group: of.group,
-            position: need("position", of.position)?,
+        Op::Redeliver(message) => TopicOp::Redeliver {
+            group: message.group,
+            position: required("position", message.position)?,
         },
         Op::Label(disk::DeadLetterLabel {
             topic,
@@ -286,11 +288,11 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
         }) => TopicOp::ShareStart {
             topic,
             group,
-            target: need("target", target)?,
+            target: required("target", target)?,
         },
-        Op::Discard(of) => TopicOp::Discard {
-            group: of.group,
-            position: of.position,
+        Op::Discard(message) => TopicOp::Discard {
+            group: message.group,
+            position: message.position,
         },
         Op::Retain(retain) => TopicOp::Retain {
             before: retain.before,

@@ -18,8 +18,8 @@ use openraft::raft::{
 use super::Storable;
 use super::follow::MetaUpdate;
 use super::peer::{
-    AppendAnswer, PeerMessage, ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_out,
-    begin_out, decode_message, encode_message, transfer_out, vote_out,
+    AppendResponse, PeerMessage, ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_to_proto,
+    decode_message, encode_message, snapshot_begin_to_proto, transfer_to_proto, vote_to_proto,
 };
 use crate::type_config::{
     EntryPayload, GroupMembership, LeaderId, RaftEntry, ReplicaMember, SnapshotMeta,
@@ -79,20 +79,23 @@ fn messages() -> Vec<(&'static str, Body)> {
     let appended = append(vec![entry(301), entry(302)]);
     let entries = appended.entries.iter().map(Storable::encode).collect();
     vec![
-        ("append", Body::Append(append_out(&appended, entries))),
+        ("append", Body::Append(append_to_proto(&appended, entries))),
         (
             "heartbeat",
-            Body::Append(append_out(&append(Vec::new()), Vec::new())),
+            Body::Append(append_to_proto(&append(Vec::new()), Vec::new())),
         ),
-        ("vote", Body::Vote(vote_out(&vote_request(false)))),
+        ("vote", Body::Vote(vote_to_proto(&vote_request(false)))),
         (
             "vote by transfer",
-            Body::Vote(vote_out(&vote_request(true))),
+            Body::Vote(vote_to_proto(&vote_request(true))),
         ),
-        ("pre-vote", Body::PreVote(vote_out(&vote_request(false)))),
+        (
+            "pre-vote",
+            Body::PreVote(vote_to_proto(&vote_request(false))),
+        ),
         (
             "transfer",
-            Body::TransferLeader(transfer_out(&TransferLeaderRequest::new(
+            Body::TransferLeader(transfer_to_proto(&TransferLeaderRequest::new(
                 vote(),
                 2,
                 Some(log_id(3, 300)),
@@ -100,7 +103,7 @@ fn messages() -> Vec<(&'static str, Body)> {
         ),
         (
             "snapshot begin",
-            Body::SnapshotBegin(begin_out(9, &vote(), &meta())),
+            Body::SnapshotBegin(snapshot_begin_to_proto(9, &vote(), &meta())),
         ),
         (
             "snapshot chunk",
@@ -130,18 +133,21 @@ fn answers() -> Vec<(&'static str, ReplicaResponse)> {
         actual: Some(log_id(3, 299)),
     };
     vec![
-        ("appended", ReplicaResponse::Appended(AppendAnswer::Success)),
+        (
+            "appended",
+            ReplicaResponse::Appended(AppendResponse::Success),
+        ),
         (
             "conflict",
-            ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 0 }),
+            ReplicaResponse::Appended(AppendResponse::Conflict { log_end: 0 }),
         ),
         (
             "conflict with a log",
-            ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 7 }),
+            ReplicaResponse::Appended(AppendResponse::Conflict { log_end: 7 }),
         ),
         (
             "higher vote",
-            ReplicaResponse::Appended(AppendAnswer::HigherVote(vote())),
+            ReplicaResponse::Appended(AppendResponse::HigherVote(vote())),
         ),
         (
             "voted",
@@ -156,7 +162,10 @@ fn answers() -> Vec<(&'static str, ReplicaResponse)> {
             "not transferred: log",
             ReplicaResponse::Transferred(Err(behind)),
         ),
-        ("go on", ReplicaResponse::Received(SnapshotReceipt::GoOn)),
+        (
+            "go on",
+            ReplicaResponse::Received(SnapshotReceipt::Continue),
+        ),
         (
             "replaces",
             ReplicaResponse::Received(SnapshotReceipt::Replaces),
@@ -375,7 +384,7 @@ fn an_invalid_message_is_refused() {
             decode_message(&encode_message(
                 GROUP,
                 5,
-                Body::Append(append_out(&request, entries))
+                Body::Append(append_to_proto(&request, entries))
             ))
             .is_err()
         );

@@ -17,13 +17,13 @@ use callboard_machine::meta::{
 use callboard_types::{ClusterId, GroupId, PartitionId, ReplicaId, Timestamp};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::holding::hold_first;
+use super::holding::get_or_create_replica;
 use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::error::StartError;
 
 /// Partitions that are created at once.
-const PARTITIONS_AT_ONCE: usize = 8;
+const MAX_CONCURRENT_PARTITIONS: usize = 8;
 
 /// Whether [`run`] has nothing left to do. Once true, it stays true.
 pub fn is_complete(state: &MetaState) -> bool {
@@ -41,10 +41,10 @@ pub async fn run(
     node: NodeRecord,
     now: Timestamp,
 ) -> Result<(), StartError> {
-    let _one = inner.forming.lock().await;
-    let meta = hold_first(inner, GroupId::Meta, FIRST_META_REPLICA).await?;
-    form(&meta).await?;
-    make_cluster(inner, cluster, settings, now).await?;
+    let _guard = inner.bootstrap_lock.lock().await;
+    let meta = get_or_create_replica(inner, GroupId::Meta, FIRST_META_REPLICA).await?;
+    form_group(&meta).await?;
+    create_cluster(inner, cluster, settings, now).await?;
     let protocol = node.protocol;
     commit(
         inner,
@@ -55,7 +55,7 @@ pub async fn run(
     )
     .await?;
     // A new cluster has no earlier version to go back to.
-    if !inner.meta_state().uses(protocol) {
+    if !inner.meta_state().uses_protocol(protocol) {
         commit(inner, MetaCommand::FinishUpgrade { protocol }).await?;
     }
     place_meta(inner).await?;
@@ -63,29 +63,29 @@ pub async fn run(
     let state = inner.meta_state();
     stream::iter(state.partitions.keys().copied())
         .map(|partition| open_partition(inner, partition))
-        .buffer_unordered(PARTITIONS_AT_ONCE)
+        .buffer_unordered(MAX_CONCURRENT_PARTITIONS)
         .try_collect::<Vec<()>>()
         .await?;
     Ok(())
 }
 
 /// Makes the replica the only member of its group, and waits until it leads.
-async fn form(replica: &Arc<GroupReplica>) -> Result<(), StartError> {
+async fn form_group(replica: &Arc<GroupReplica>) -> Result<(), StartError> {
     replica.initialize().await?;
     replica.lead_alone().await
 }
 
-async fn make_cluster(
+async fn create_cluster(
     inner: &GroupsInner,
     cluster: ClusterId,
     settings: ClusterSettings,
     now: Timestamp,
 ) -> Result<(), StartError> {
-    if let Some(made) = &inner.meta_state().settings {
-        if made.name != settings.name {
+    if let Some(stored) = &inner.meta_state().settings {
+        if stored.name != settings.name {
             return Err(StartError::Mismatch(format!(
                 "its cluster is {}, not {}",
-                made.name, settings.name
+                stored.name, settings.name
             )));
         }
         return Ok(());
@@ -158,25 +158,26 @@ async fn open_partition(inner: &GroupsInner, partition: PartitionId) -> Result<(
     let Some(record) = state.partitions.get(&partition) else {
         return Ok(());
     };
-    let Some(placed) = record.on(inner.node()) else {
+    let Some(placement) = record.replica_on(inner.node()) else {
         return Ok(());
     };
-    let replica = hold_first(inner, GroupId::Partition(partition), placed.replica).await?;
+    let replica =
+        get_or_create_replica(inner, GroupId::Partition(partition), placement.replica).await?;
     if !record.initialized {
-        form(&replica).await?;
+        form_group(&replica).await?;
         commit(inner, MetaCommand::GroupInitialized { partition }).await?;
     }
     Ok(())
 }
 
 async fn commit(inner: &GroupsInner, command: MetaCommand) -> Result<(), StartError> {
-    let failed = |why: String| StartError::Raft {
+    let start_error = |why: String| StartError::Raft {
         group: GroupId::Meta,
         why,
     };
     match inner.propose_meta(command).await {
         Ok(MetaResponse::Done) => Ok(()),
-        Ok(MetaResponse::Rejected(rejection)) => Err(failed(rejection.to_string())),
-        Err(error) => Err(failed(error.to_string())),
+        Ok(MetaResponse::Rejected(rejection)) => Err(start_error(rejection.to_string())),
+        Err(error) => Err(start_error(error.to_string())),
     }
 }

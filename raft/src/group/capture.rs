@@ -19,10 +19,10 @@ use super::replica::GroupReplica;
 use crate::state::captured_rows::scan_page;
 use crate::state::group_state::AppliedState;
 use crate::state::range_view::RangeView;
-use crate::type_config::term_of;
+use crate::type_config::log_term;
 
 /// How long a leader waits for its quorum in a step of a cut.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Groups {
     /// The first step of a cut. All replicas here keep their changes for `lease` from now on.
@@ -96,8 +96,8 @@ impl Groups {
         let page = page.await.map_err(|_| Error::Stopped)??;
         // Otherwise a snapshot or a move has deleted the rows meanwhile, and the page may lack
         // some.
-        let is_whole = replica.state.prefixes() == prefixes && !replica.is_leaving();
-        Ok(is_whole.then_some(page))
+        let is_complete = replica.state.prefixes() == prefixes && !replica.is_leaving();
+        Ok(is_complete.then_some(page))
     }
 
     /// About 1 MiB of the changes of the entries `after + 1 ..= until` of a log. They may be those
@@ -118,7 +118,7 @@ impl Groups {
             None => BackupCommands {
                 commands: Vec::new(),
                 reached: after,
-                is_behind: is_behind && ring.is_on(),
+                is_behind: is_behind && ring.is_enabled(),
             },
         }
     }
@@ -144,7 +144,7 @@ impl Groups {
 /// After a confirmation, the last applied entry is of the term in which the replica leads, or of a
 /// later one.
 async fn confirmed_mark(replica: &GroupReplica) -> Option<LeaderMark> {
-    tokio::time::timeout(CONFIRM_WITHIN, replica.confirm())
+    tokio::time::timeout(CONFIRM_TIMEOUT, replica.confirm())
         .await
         .ok()?
         .ok()?;
@@ -155,7 +155,7 @@ fn applied_mark(replica: &GroupReplica) -> Option<LeaderMark> {
     let AppliedState { last, lineage, .. } = replica.state.applied();
     let (modulus, forked_at) = (lineage.modulus, lineage.forked_at);
     last.map(|last| LeaderMark {
-        term: term_of(&last),
+        term: log_term(&last),
         index: last.index,
         modulus,
         forked_at,

@@ -30,7 +30,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
 
-use super::replica::{ENDED, GroupReplica};
+use super::replica::{CORE_ENDED, GroupReplica};
 use crate::error::ChangeError;
 use crate::type_config::{ReplicaMember, TypeConfig};
 
@@ -41,7 +41,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANGE_STEPS: usize = 3;
 /// How many entries the next leader may lack when it is asked to take over: it gets them before it
 /// campaigns.
-const TRANSFER_LAG: u64 = 64;
+const MAX_TRANSFER_LAG: u64 = 64;
 /// How long a transfer waits until the next leader lacks no more than these entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,7 +57,7 @@ impl GroupReplica {
     ) -> Result<(), ChangeError> {
         let member = ReplicaMember { node, address };
         if self.is_member(id) {
-            return self.check_leads().map(|_| ());
+            return self.ensure_leader().map(|_| ());
         }
         self.change(
             MembershipChange::AddNodes(BTreeMap::from([(id.0, member)])),
@@ -72,24 +72,24 @@ impl GroupReplica {
         self: &Arc<Self>,
         voters: BTreeSet<ReplicaId>,
     ) -> Result<(), ChangeError> {
-        let term = self.check_leads()?;
-        let wanted: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
+        let term = self.ensure_leader()?;
+        let voter_ids: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
         if let Some(unknown) = voters.iter().find(|replica| !self.is_member(**replica)) {
-            return Err(self.refused(format!("replica {unknown} is not a member")));
+            return Err(self.refusal(format!("replica {unknown} is not a member")));
         }
-        if wanted.is_empty() {
-            return Err(self.refused("a group needs a voter".to_owned()));
+        if voter_ids.is_empty() {
+            return Err(self.refusal("a group needs a voter".to_owned()));
         }
-        let hands_over = wanted.len() == 1 && !wanted.contains(&self.state.replica);
+        let hands_over = voter_ids.len() == 1 && !voter_ids.contains(&self.state.replica);
         if !hands_over && self.has_stopped_leading(term) {
             // Otherwise this replica would continue to lead in a term in which no node can own the
             // partition. Another replica has to be elected first.
             return Err(ChangeError::Busy(self.group));
         }
-        let goal = wanted.clone();
+        let goal = voter_ids.clone();
         let is_done = move |view: &MembershipView| view.voters == [goal.clone()];
-        self.change_from(
-            MembershipChange::ReplaceAllVoters(wanted),
+        self.run_change(
+            MembershipChange::ReplaceAllVoters(voter_ids),
             is_done,
             hands_over.then_some(term),
         )
@@ -98,22 +98,22 @@ impl GroupReplica {
 
     /// Removes a member that has no vote.
     pub async fn remove_learner(self: &Arc<Self>, id: ReplicaId) -> Result<(), ChangeError> {
-        self.check_leads()?;
+        self.ensure_leader()?;
         if !self.is_member(id) {
             return Ok(());
         }
         if id.0 == self.state.replica {
-            return Err(self.refused(
+            return Err(self.refusal(
                 "a leader cannot remove itself: transfer the leadership first".to_owned(),
             ));
         }
         if self
-            .view()
+            .membership_view()
             .voters
             .iter()
             .any(|voters| voters.contains(&id.0))
         {
-            return Err(self.refused(format!("replica {id} has a vote")));
+            return Err(self.refusal(format!("replica {id} has a vote")));
         }
         self.change(
             MembershipChange::RemoveNodes(BTreeSet::from([id.0])),
@@ -125,41 +125,42 @@ impl GroupReplica {
     /// Transfers the leadership to a voter that has all but the last entries.
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<(), ChangeError> {
         if to.0 == self.state.replica {
-            return self.check_leads().map(|_| ());
+            return self.ensure_leader().map(|_| ());
         }
         if self.raft.metrics().borrow_watched().current_leader == Some(to.0) {
             return Ok(());
         }
-        self.check_leads()?;
+        self.ensure_leader()?;
         if !self
-            .view()
+            .membership_view()
             .voters
             .iter()
             .all(|voters| voters.contains(&to.0))
         {
-            return Err(self.refused(format!("replica {to} has no vote")));
+            return Err(self.refusal(format!("replica {to} has no vote")));
         }
         // Waits for a running change of voters: if that fails, it restores the leadership, and
         // would undo this transfer.
-        let _one = tokio::time::timeout(CATCH_UP_TIMEOUT, self.changing.clone().lock_owned())
-            .await
-            .map_err(|_| ChangeError::Busy(self.group))?;
-        self.await_close(to).await?;
-        let term = self.check_leads()?;
+        let _guard =
+            tokio::time::timeout(CATCH_UP_TIMEOUT, self.membership_lock.clone().lock_owned())
+                .await
+                .map_err(|_| ChangeError::Busy(self.group))?;
+        self.wait_for_catch_up(to).await?;
+        let term = self.ensure_leader()?;
         self.stop_leading(term);
         self.raft
             .trigger()
             .transfer_leader(to.0)
             .await
-            .map_err(|error| self.stopped(error))?;
+            .map_err(|error| self.stopped_error(error))?;
         let timeout = self.timing.election_max.saturating_mul(3);
-        let moved = |metrics: &RaftMetrics<TypeConfig>| {
+        let has_new_leader = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.current_term > term && metrics.current_leader.is_some()
         };
         match self
             .raft
             .wait(Some(timeout))
-            .metrics(moved, "another replica leads")
+            .metrics(has_new_leader, "another replica leads")
             .await
         {
             Ok(metrics) if metrics.current_leader == Some(to.0) => Ok(()),
@@ -183,10 +184,10 @@ impl GroupReplica {
             .trigger()
             .elect(true)
             .await
-            .map_err(|error| self.stopped(error))
+            .map_err(|error| self.stopped_error(error))
     }
 
-    async fn await_close(&self, to: ReplicaId) -> Result<(), ChangeError> {
+    async fn wait_for_catch_up(&self, to: ReplicaId) -> Result<(), ChangeError> {
         let lag = |metrics: &RaftMetrics<TypeConfig>| {
             let matched = metrics
                 .replication
@@ -197,13 +198,13 @@ impl GroupReplica {
                 .unwrap_or(0)
                 .saturating_sub(matched.map_or(0, |id| id.index))
         };
-        let close = |metrics: &RaftMetrics<TypeConfig>| {
-            !metrics.state.is_leader() || lag(metrics) <= TRANSFER_LAG
+        let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| {
+            !metrics.state.is_leader() || lag(metrics) <= MAX_TRANSFER_LAG
         };
         match self
             .raft
             .wait(Some(CATCH_UP_TIMEOUT))
-            .metrics(close, "the next leader has the log")
+            .metrics(is_caught_up, "the next leader has the log")
             .await
         {
             Ok(_) => Ok(()),
@@ -223,37 +224,37 @@ impl GroupReplica {
         change: MembershipChange,
         is_done: impl Fn(&MembershipView) -> bool + Send + Sync + 'static,
     ) -> Result<(), ChangeError> {
-        self.change_from(change, is_done, None).await
+        self.run_change(change, is_done, None).await
     }
 
-    /// Proposes `change` until the committed membership `is_done`. `gives_up`: the replica first
+    /// Proposes `change` until the committed membership `is_done`. `resign_term`: the replica first
     /// gives up the leadership of this term.
-    async fn change_from(
+    async fn run_change(
         self: &Arc<Self>,
         change: MembershipChange,
         is_done: impl Fn(&MembershipView) -> bool + Send + Sync + 'static,
-        gives_up: Option<u64>,
+        resign_term: Option<u64>,
     ) -> Result<(), ChangeError> {
-        let one = self
-            .changing
+        let change_guard = self
+            .membership_lock
             .clone()
             .try_lock_owned()
             .map_err(|_| ChangeError::Busy(self.group))?;
         let replica = self.clone();
         // A task of its own, so that the second half of the change happens even if the caller stops
         // waiting.
-        let steps = tokio::spawn(async move {
-            let _one = one;
+        let task = tokio::spawn(async move {
+            let _guard = change_guard;
             // If a transfer has given up the leadership before, it stays given up: the transfer may
             // still succeed.
-            let gives_up = gives_up.filter(|term| !replica.has_stopped_leading(*term));
-            if let Some(term) = gives_up {
+            let resign_term = resign_term.filter(|term| !replica.has_stopped_leading(*term));
+            if let Some(term) = resign_term {
                 replica.stop_leading(term);
             }
-            let outcome = replica.steps(change, is_done).await;
-            if let (Err(_), Some(term)) = (&outcome, gives_up)
+            let outcome = replica.propose_until_done(change, is_done).await;
+            if let (Err(_), Some(term)) = (&outcome, resign_term)
                 && replica
-                    .view()
+                    .membership_view()
                     .voters
                     .iter()
                     .all(|voters| voters.contains(&replica.state.replica))
@@ -263,7 +264,7 @@ impl GroupReplica {
             }
             outcome
         });
-        match tokio::time::timeout(CHANGE_TIMEOUT, steps).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, task).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => Err(ChangeError::Stopped {
                 group: self.group,
@@ -273,30 +274,30 @@ impl GroupReplica {
         }
     }
 
-    async fn steps(
+    async fn propose_until_done(
         &self,
         change: MembershipChange,
         is_done: impl Fn(&MembershipView) -> bool,
     ) -> Result<(), ChangeError> {
         for _ in 0..CHANGE_STEPS {
-            self.check_leads()?;
-            let view = self.view();
-            if view.agreed && is_done(&view) {
+            self.ensure_leader()?;
+            let view = self.membership_view();
+            if view.is_committed && is_done(&view) {
                 return Ok(());
             }
             self.wake().await;
             // Former voters stay as learners; the leader removes them when they are not needed any
             // more.
             let outcome = self
-                .answered(self.raft.change_membership(change.clone(), true))
+                .wait_for_response(self.raft.change_membership(change.clone(), true))
                 .await;
             outcome
-                .ok_or_else(|| self.stopped(ENDED))?
-                .map_err(|error| self.unchanged(error))?;
-            self.await_agreed().await?;
+                .ok_or_else(|| self.stopped_error(CORE_ENDED))?
+                .map_err(|error| self.to_change_error(error))?;
+            self.wait_for_committed_membership().await?;
         }
-        let view = self.view();
-        if view.agreed && is_done(&view) {
+        let view = self.membership_view();
+        if view.is_committed && is_done(&view) {
             Ok(())
         } else {
             Err(ChangeError::Busy(self.group))
@@ -305,36 +306,36 @@ impl GroupReplica {
 
     /// Waits until the metrics show the membership as committed, which is a moment after the
     /// commit.
-    async fn await_agreed(&self) -> Result<(), ChangeError> {
-        let agreed = |metrics: &RaftMetrics<TypeConfig>| {
+    async fn wait_for_committed_membership(&self) -> Result<(), ChangeError> {
+        let is_committed = |metrics: &RaftMetrics<TypeConfig>| {
             !metrics.state.is_leader()
                 || metrics.membership_config.log_id()
                     == metrics.committed_membership_config.log_id()
         };
         let wait = self.raft.wait(Some(CHANGE_TIMEOUT));
-        wait.metrics(agreed, "the membership is agreed")
+        wait.metrics(is_committed, "the membership is agreed")
             .await
             .map_err(|_| ChangeError::TimedOut(self.group))?;
         Ok(())
     }
 
     fn is_member(&self, id: ReplicaId) -> bool {
-        self.view().members.contains(&id.0)
+        self.membership_view().members.contains(&id.0)
     }
 
-    fn view(&self) -> MembershipView {
+    fn membership_view(&self) -> MembershipView {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = &metrics.membership_config;
         MembershipView {
             members: membership.nodes().map(|(replica, _)| *replica).collect(),
             voters: membership.get_joint_config().clone(),
-            agreed: membership.log_id() == metrics.committed_membership_config.log_id(),
+            is_committed: membership.log_id() == metrics.committed_membership_config.log_id(),
         }
     }
 
     /// The term this replica leads in.
-    fn check_leads(&self) -> Result<u64, ChangeError> {
+    fn ensure_leader(&self) -> Result<u64, ChangeError> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         match &metrics.running_state {
@@ -352,7 +353,7 @@ impl GroupReplica {
                     leader,
                 })
             }
-            Err(error) => Err(self.stopped(error.clone())),
+            Err(error) => Err(self.stopped_error(error.clone())),
         }
     }
 
@@ -360,24 +361,27 @@ impl GroupReplica {
         self.status().leader.map(|(_, node)| node)
     }
 
-    fn refused(&self, why: String) -> ChangeError {
+    fn refusal(&self, why: String) -> ChangeError {
         ChangeError::Refused {
             group: self.group,
             why,
         }
     }
 
-    fn stopped(&self, error: impl Display) -> ChangeError {
+    fn stopped_error(&self, error: impl Display) -> ChangeError {
         ChangeError::Stopped {
             group: self.group,
             why: error.to_string(),
         }
     }
 
-    fn unchanged(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {
+    fn to_change_error(
+        &self,
+        error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
+    ) -> ChangeError {
         let group = self.group;
         match error {
-            RaftError::Fatal(error) => self.stopped(error),
+            RaftError::Fatal(error) => self.stopped_error(error),
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
                 ChangeError::NotLeader {
                     group,
@@ -396,7 +400,7 @@ impl GroupReplica {
                 error @ (ChangeMembershipError::EmptyMembership(_)
                 | ChangeMembershipError::LearnerNotFound(_)
                 | ChangeMembershipError::UnsupportedMembershipTransition(_)
-                | ChangeMembershipError::NodeMetadataChanged(_)) => self.refused(error.to_string()),
+                | ChangeMembershipError::NodeMetadataChanged(_)) => self.refusal(error.to_string()),
             },
         }
     }
@@ -407,5 +411,5 @@ struct MembershipView {
     members: BTreeSet<u64>,
     voters: Vec<BTreeSet<u64>>,
     /// Whether it is committed.
-    agreed: bool,
+    is_committed: bool,
 }

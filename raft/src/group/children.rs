@@ -13,7 +13,7 @@ use callboard_types::GroupId;
 use tokio::sync::watch;
 
 use super::holding;
-use super::inner::{GroupsInner, fail};
+use super::inner::{GroupsInner, report_failure};
 use super::replica::GroupReplica;
 use super::status::ReplicaRole;
 use crate::error::StartError;
@@ -21,11 +21,11 @@ use crate::state::shared_rows;
 
 /// The pause between two campaigns grows from the first to the longest. Then the usual election
 /// timeout takes over.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Opens the forks after each of `changes`, until the groups end.
-pub async fn open_after(inner: Weak<GroupsInner>, mut changes: watch::Receiver<()>) {
+pub async fn open_on_change(inner: Weak<GroupsInner>, mut changes: watch::Receiver<()>) {
     while changes.changed().await.is_ok()
         && let Some(inner) = inner.upgrade()
     {
@@ -39,42 +39,49 @@ pub async fn open_after(inner: Weak<GroupsInner>, mut changes: watch::Receiver<(
                 }
             }
             // The node is still needed to vote in its other groups.
-            Err(error) if error.is_damage() => {
+            Err(error) if error.is_corruption() => {
                 tracing::error!(%error, "this node cannot open the half of a split")
             }
             Err(error) => {
-                return fail(&inner.failure, format!("open the half of a split: {error}"));
+                return report_failure(
+                    &inner.failure,
+                    format!("open the half of a split: {error}"),
+                );
             }
         }
     }
 }
 
-/// The same at the start, when all other replicas are open. In a recovery, `alone` may name a child
+/// The same at the start, when all other replicas are open. In a recovery, `sole_voter_groups` may name a child
 /// that has lost all its copies, while the copy of its parent here is from before the split. That
 /// copy splits again.
 pub async fn open_at_start(
     inner: &GroupsInner,
-    alone: &BTreeSet<GroupId>,
+    sole_voter_groups: &BTreeSet<GroupId>,
 ) -> Result<(), StartError> {
-    open_and_elect(inner, alone).await?;
+    open_and_elect(inner, sole_voter_groups).await?;
     let map = inner.meta_state().partition_map();
-    for group in alone
+    for group in sole_voter_groups
         .iter()
         .filter(|group| inner.replica(**group).is_none())
     {
         let GroupId::Partition(child) = *group else {
             continue;
         };
-        let Some(before) = map.parent_of(child) else {
+        let Some(parent_range) = map.parent_range(child) else {
             continue;
         };
-        let parent = inner.partitions.borrow().get(&before.partition).cloned();
+        let parent = inner
+            .partitions
+            .borrow()
+            .get(&parent_range.partition)
+            .cloned();
         let Some(parent) = parent.filter(|parent| parent.range(map).covers(child)) else {
             continue;
         };
         // Hosts refuse all tokens from before the recovery, so the generation does not matter.
         let split = SplitCommand {
-            modulus: 2 * before.modulus,
+            modulus: 2 * parent_range.modulus,
             forks: true,
             recovery_generation: 0,
         };
@@ -85,22 +92,25 @@ pub async fn open_at_start(
                 group: *group,
                 why: error.to_string(),
             })?;
-        open_and_elect(inner, alone).await?;
+        open_and_elect(inner, sole_voter_groups).await?;
     }
     Ok(())
 }
 
-async fn open_and_elect(inner: &GroupsInner, alone: &BTreeSet<GroupId>) -> Result<(), StartError> {
-    for child in open_forks(inner, alone).await? {
+async fn open_and_elect(
+    inner: &GroupsInner,
+    sole_voter_groups: &BTreeSet<GroupId>,
+) -> Result<(), StartError> {
+    for child in open_forks(inner, sole_voter_groups).await? {
         child.lead_alone().await?;
     }
     Ok(())
 }
 
-/// Returns the replicas that it has opened. In the groups of `alone`, they become the only voter.
+/// Returns the replicas that it has opened. In the groups of `sole_voter_groups`, they become the only voter.
 async fn open_forks(
     inner: &GroupsInner,
-    alone: &BTreeSet<GroupId>,
+    sole_voter_groups: &BTreeSet<GroupId>,
 ) -> Result<Vec<Arc<GroupReplica>>, StartError> {
     let mut holdings = inner.holdings.lock().await;
     let db = inner.stores.state.clone();
@@ -109,8 +119,8 @@ async fn open_forks(
         .map_err(|_| Error::Stopped)??;
     let mut opened = Vec::new();
     for (group, record) in forks {
-        if holding::take_fork(inner, &mut holdings, group, record).await? {
-            if alone.contains(&group) {
+        if holding::adopt_fork(inner, &mut holdings, group, record).await? {
+            if sole_voter_groups.contains(&group) {
                 inner.make_only_voter(group, record).await?;
             }
             opened.push(inner.open_replica(group, record).await?);
@@ -138,15 +148,15 @@ fn leads_parent(inner: &GroupsInner, child: &GroupReplica) -> bool {
 async fn campaign(child: Arc<GroupReplica>) {
     // If the replica has ended, so do its campaigns.
     let _ = child.lead_alone().await;
-    let mut pause = FIRST_PAUSE;
-    while pause < LONGEST_PAUSE {
+    let mut backoff = INITIAL_BACKOFF;
+    while backoff < MAX_BACKOFF {
         let status = child.status();
         if status.leader.is_some()
             || (status.role == ReplicaRole::Follower && child.campaign().await.is_err())
         {
             return;
         }
-        tokio::time::sleep(pause).await;
-        pause += pause / 2;
+        tokio::time::sleep(backoff).await;
+        backoff += backoff / 2;
     }
 }

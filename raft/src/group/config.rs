@@ -29,7 +29,7 @@ pub struct GroupsConfig {
     /// time.
     pub flush_bytes: u64,
     /// The longest time between two flushes.
-    pub flush_every: Duration,
+    pub flush_interval: Duration,
     /// Proposals in flight per group; one more is answered `Busy`.
     pub max_proposals: usize,
 }
@@ -39,5 +39,5 @@ pub(crate) struct GroupsTuning {
     pub flush: FlushPolicy,
     pub start_writer: fn(Arc<dyn LogDb>, WriterConfig) -> Result<LogWriter, Error>,
     /// Groups in which the replica here becomes the only voter.
-    pub alone: BTreeSet<GroupId>,
+    pub sole_voter_groups: BTreeSet<GroupId>,
 }

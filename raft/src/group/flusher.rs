@@ -21,7 +21,7 @@ use crate::state::shared_rows;
 /// When the state is flushed, and what is kept of a log.
 #[derive(Debug, Clone, Copy)]
 pub struct FlushPolicy {
-    pub every: Duration,
+    pub interval: Duration,
     /// Entries before the flushed one that are kept for other replicas to catch up from. A replica
     /// without others keeps none.
     pub keep_entries: u64,
@@ -36,36 +36,36 @@ pub struct FlushPolicy {
 }
 
 impl FlushPolicy {
-    pub fn new(every: Duration) -> Self {
-        let usual = Self {
-            every,
+    pub fn new(interval: Duration) -> Self {
+        let defaults = Self {
+            interval,
             keep_entries: 5_000,
             keep_bytes: 32 << 20,
             keep_total: u64::MAX,
             min_purge: 1_024,
         };
         match callboard_storage::simulated::engine().and_then(|engine| engine.kept_entries()) {
-            None => usual,
+            None => defaults,
             Some(keep_entries) => Self {
-                every: every / 30,
+                interval: interval / 30,
                 keep_entries,
                 min_purge: 1,
-                ..usual
+                ..defaults
             },
         }
     }
 
     /// The bytes that each of the logs with these sizes may take. Small logs leave their share to
     /// the large ones (max-min fairness).
-    fn share(&self, mut sizes: Vec<u64>) -> u64 {
+    fn fair_share(&self, mut sizes: Vec<u64>) -> u64 {
         sizes.sort_unstable();
-        let mut left = self.keep_total;
-        for (at, size) in sizes.iter().enumerate() {
-            let share = left / (sizes.len() - at) as u64;
+        let mut remaining = self.keep_total;
+        for (index, size) in sizes.iter().enumerate() {
+            let share = remaining / (sizes.len() - index) as u64;
             if *size > share {
                 return share;
             }
-            left -= size;
+            remaining -= size;
         }
         u64::MAX
     }
@@ -82,7 +82,7 @@ pub struct StateFlusher {
     pub policy: FlushPolicy,
     pub replicas: watch::Receiver<Vec<Arc<GroupReplica>>>,
     /// One round at a time.
-    pub round: tokio::sync::Mutex<()>,
+    pub round_lock: tokio::sync::Mutex<()>,
 }
 
 impl StateFlusher {
@@ -92,10 +92,10 @@ impl StateFlusher {
         loop {
             tokio::select! {
                 biased;
-                () = self.meter.full() => {}
-                () = tokio::time::sleep(self.policy.every) => {}
+                () = self.meter.flush_due() => {}
+                () = tokio::time::sleep(self.policy.interval) => {}
             }
-            if let Err(error) = self.round().await {
+            if let Err(error) = self.run_round().await {
                 return error;
             }
             let db = self.db.clone();
@@ -109,20 +109,20 @@ impl StateFlusher {
     }
 
     /// One flush, and the purge that it allows.
-    pub async fn round(&self) -> Result<(), Error> {
-        let _one = self.round.lock().await;
+    pub async fn run_round(&self) -> Result<(), Error> {
+        let _guard = self.round_lock.lock().await;
         self.meter.reset();
         let replicas = self.replicas.borrow().clone();
         // A damaged store makes nothing more durable, so the logs keep all that it lacks. The node
         // is still needed to vote.
         self.flush(&replicas).await.or_else(|error| {
-            if error.is_damage() {
+            if error.is_corruption() {
                 Ok(())
             } else {
                 Err(error)
             }
         })?;
-        let share = self.policy.share(
+        let share = self.policy.fair_share(
             replicas
                 .iter()
                 .map(|replica| replica.log.measured_bytes())
@@ -164,29 +164,30 @@ impl StateFlusher {
             return;
         };
         let keep_bytes = share.min(self.policy.keep_bytes);
-        let keep = if replica.is_alone() {
+        let keep_entries = if replica.is_alone() {
             0
         } else {
             self.policy.keep_entries
         };
-        let large = replica
+        let upto_by_size = replica
             .log
-            .before_last(keep_bytes)
+            .index_before_last_bytes(keep_bytes)
             .map(|index| index.min(durable.index));
-        let Some(upto) = durable.index.checked_sub(keep).max(large) else {
+        let Some(upto) = durable.index.checked_sub(keep_entries).max(upto_by_size) else {
             return;
         };
-        let upto =
-            replica
-                .transfers
-                .limit_purge(upto, replica.log.before_last(share), Instant::now());
+        let upto = replica.transfers.limit_purge(
+            upto,
+            replica.log.index_before_last_bytes(share),
+            Instant::now(),
+        );
         let purged = replica.log.purged().map_or(0, |purged| purged.index);
         let is_worth_it = upto.saturating_sub(purged) >= self.policy.min_purge
-            || large.is_some_and(|index| index > purged);
+            || upto_by_size.is_some_and(|index| index > purged);
         if !is_worth_it || upto <= purged {
             return;
         }
-        let outcome = async {
+        let snapshot_and_purge = async {
             replica
                 .log
                 .persist_committed()
@@ -211,7 +212,7 @@ impl StateFlusher {
                 .await
                 .map_err(|error| error.to_string())
         };
-        if let Err(error) = outcome.await {
+        if let Err(error) = snapshot_and_purge.await {
             tracing::warn!(group = %replica.group, upto, %error, "the log could not be purged");
         }
     }
@@ -233,7 +234,7 @@ mod tests {
             (vec![40, 4, 40, 40], 20),
             (vec![9; 16], 4),
         ] {
-            assert_eq!(policy.share(sizes.clone()), share, "{sizes:?}");
+            assert_eq!(policy.fair_share(sizes.clone()), share, "{sizes:?}");
         }
     }
 }

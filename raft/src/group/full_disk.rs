@@ -25,10 +25,10 @@ use crate::type_config::{EntryPayload, LogId, LogProposal};
 
 /// About so many bytes of a snapshot are always taken. The snapshot of an emptied partition frees
 /// its old rows.
-const SMALL_SNAPSHOT: u64 = 1 << 20;
+const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 /// A message of so many bytes is always taken, so that a few small entries hold up no deletion. A
 /// long backlog has larger ones.
-const SMALL_BACKLOG: u64 = 16 << 10;
+const SMALL_BACKLOG_BYTES: u64 = 16 << 10;
 
 /// What the replicas of a node do not take. By default they take everything.
 #[derive(Debug, Default)]
@@ -37,22 +37,22 @@ pub struct RefusedData {
     pub entries: BTreeSet<GroupId>,
     /// The bytes of snapshots that all partitions together may still take, beside the first MiB of
     /// each. `None`: no limit.
-    pub snapshots_beyond: Option<AtomicU64>,
+    pub snapshot_budget: Option<AtomicU64>,
     /// The bytes of backlog that all replicas together may still take. The last message may be
     /// larger. `None`: no limit.
-    pub backlog_beyond: Option<AtomicU64>,
+    pub backlog_budget: Option<AtomicU64>,
 }
 
 impl RefusedData {
     /// Whether the replica whose log ends with `last` refuses a message of so many `bytes`.
-    pub(crate) fn covers(
+    pub(crate) fn refuses(
         &self,
         group: GroupId,
         last: Option<LogId>,
-        ask: &ReplicaRequest,
+        message: &ReplicaRequest,
         bytes: u64,
     ) -> bool {
-        match ask {
+        match message {
             ReplicaRequest::Append { request, .. } => {
                 // A new leader names no commit before it has made one.
                 let is_inherited = |id: LogId| id.leader_id.term < request.vote.leader_id.term;
@@ -61,22 +61,22 @@ impl RefusedData {
                 };
                 let mut entries = request.entries.iter();
                 if self.entries.contains(&group) {
-                    entries.any(|entry| adds(&entry.payload))
+                    entries.any(|entry| adds_data(&entry.payload))
                 } else {
-                    entries.any(|entry| is_backlog(entry.log_id) && adds(&entry.payload))
-                        && bytes > SMALL_BACKLOG
-                        && !take(self.backlog_beyond.as_ref(), bytes)
+                    entries.any(|entry| is_backlog(entry.log_id) && adds_data(&entry.payload))
+                        && bytes > SMALL_BACKLOG_BYTES
+                        && !try_charge(self.backlog_budget.as_ref(), bytes)
                 }
             }
             ReplicaRequest::SnapshotChunk {
                 sequence, chunk, ..
             } => {
-                let so_far = sequence
+                let estimated_bytes = sequence
                     .saturating_add(1)
                     .saturating_mul(chunk.len() as u64);
-                !take(self.snapshots_beyond.as_ref(), bytes)
+                !try_charge(self.snapshot_budget.as_ref(), bytes)
                     && group != GroupId::Meta
-                    && so_far > SMALL_SNAPSHOT
+                    && estimated_bytes > SMALL_SNAPSHOT_BYTES
             }
             ReplicaRequest::Vote(_)
             | ReplicaRequest::PreVote(_)
@@ -86,22 +86,23 @@ impl RefusedData {
         }
     }
 
-    pub(crate) fn has_room_for_snapshots(&self) -> bool {
-        take(self.snapshots_beyond.as_ref(), 0)
+    pub(crate) fn has_snapshot_budget(&self) -> bool {
+        try_charge(self.snapshot_budget.as_ref(), 0)
     }
 }
 
 /// Takes so many bytes from a room, unless it is used up. The last message may be larger than what
 /// was left.
-fn take(room: Option<&AtomicU64>, bytes: u64) -> bool {
-    let less = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
-    room.is_none_or(|room| {
-        room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+fn try_charge(budget: Option<&AtomicU64>, bytes: u64) -> bool {
+    let subtract = |remaining: u64| (remaining > 0).then(|| remaining.saturating_sub(bytes));
+    budget.is_none_or(|budget| {
+        budget
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract)
             .is_ok()
     })
 }
 
-fn adds(payload: &EntryPayload) -> bool {
+fn adds_data(payload: &EntryPayload) -> bool {
     let EntryPayload::Normal(proposal) = payload else {
         return false;
     };

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, NodeRecord};
 use callboard_machine::partition::RestoreHold;
 use callboard_storage::{
-    CompactionRoom, DiskPlan, Error, LogDb, LogWrite, StorePair, WriterConfig, WriterStats,
+    CompactionSpace, DiskPlan, Error, LogDb, LogWrite, StorePair, WriterConfig, WriterStats,
 };
 use callboard_types::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use parking_lot::{Mutex, RwLock};
@@ -28,7 +28,7 @@ use super::config::{GroupsConfig, GroupsTuning};
 use super::flusher::{FlushPolicy, StateFlusher};
 use super::full_disk::RefusedData;
 use super::holding;
-use super::inner::{GroupsInner, HeldPartitions, fail};
+use super::inner::{GroupsInner, HeldPartitions, report_failure};
 use super::partition::PartitionReplica;
 use super::quiescence::HeartbeatCoalescer;
 use super::replica::{GroupReplica, NodeStores};
@@ -71,7 +71,7 @@ impl Groups {
         Self::recover(config, stores, BTreeSet::new(), observer, transport).await
     }
 
-    /// As [`Groups::open`], after most of the cluster was lost: in the groups of `alone` the
+    /// As [`Groups::open`], after most of the cluster was lost: in the groups of `sole_voter_groups` the
     /// replica here becomes the whole group. Entries that had not reached it are lost. Repeating
     /// this is harmless as long as no other replica has joined these groups since.
     ///
@@ -81,18 +81,18 @@ impl Groups {
     pub async fn recover(
         config: GroupsConfig,
         stores: StorePair,
-        alone: BTreeSet<GroupId>,
+        sole_voter_groups: BTreeSet<GroupId>,
         observer: Arc<dyn ApplyObserver>,
         transport: Arc<dyn RaftTransport>,
     ) -> Result<Self, StartError> {
         let flush = FlushPolicy {
             keep_total: config.kept_log_bytes,
-            ..FlushPolicy::new(config.flush_every)
+            ..FlushPolicy::new(config.flush_interval)
         };
         let tuning = GroupsTuning {
             flush,
             start_writer: callboard_storage::simulated::start_or_drive_writer,
-            alone,
+            sole_voter_groups,
         };
         Self::open_with(config, tuning, stores, observer, transport).await
     }
@@ -153,7 +153,7 @@ impl Groups {
             meter,
             policy: tuning.flush,
             replicas: replicas.subscribe(),
-            round: tokio::sync::Mutex::new(()),
+            round_lock: tokio::sync::Mutex::new(()),
         });
         let groups = Self {
             inner: Arc::new(GroupsInner {
@@ -169,19 +169,19 @@ impl Groups {
                 replicas,
                 partitions: watch::Sender::default(),
                 holdings: tokio::sync::Mutex::new(holdings),
-                snapshots: Arc::new(Semaphore::new(snapshot_transfer::AT_ONCE)),
+                snapshots: Arc::new(Semaphore::new(snapshot_transfer::MAX_CONCURRENT_SNAPSHOTS)),
                 changes: watch::Sender::new(0),
                 full: RwLock::default(),
                 kept_stores: Mutex::default(),
                 tasks: Mutex::new(JoinSet::new()),
                 failure: watch::Sender::new(None),
-                forming: tokio::sync::Mutex::new(()),
+                bootstrap_lock: tokio::sync::Mutex::new(()),
             }),
         };
         let failure = groups.inner.failure.clone();
         groups.inner.tasks.lock().spawn(async move {
             let error = flusher.run().await;
-            fail(&failure, format!("flush the state: {error}"));
+            report_failure(&failure, format!("flush the state: {error}"));
         });
         let ring = groups.inner.stores.changes.clone();
         groups
@@ -197,19 +197,22 @@ impl Groups {
         };
         groups.inner.tasks.lock().spawn(coalescer.run());
         let changes = groups.inner.stores.row_prefixes.changes();
-        let opened = async {
-            groups.inner.open_replicas(records, &tuning.alone).await?;
-            children::open_at_start(&groups.inner, &tuning.alone).await
+        let open_all = async {
+            groups
+                .inner
+                .open_replicas(records, &tuning.sole_voter_groups)
+                .await?;
+            children::open_at_start(&groups.inner, &tuning.sole_voter_groups).await
         };
-        if let Err(error) = opened.await {
+        if let Err(error) = open_all.await {
             groups.shutdown().await;
             return Err(error);
         }
-        groups.inner.tasks.lock().spawn(children::open_after(
+        groups.inner.tasks.lock().spawn(children::open_on_change(
             Arc::downgrade(&groups.inner),
             changes.clone(),
         ));
-        groups.inner.tasks.lock().spawn(shared_rows::sweep_after(
+        groups.inner.tasks.lock().spawn(shared_rows::run_sweeper(
             groups.inner.stores.state.clone(),
             changes,
         ));
@@ -220,8 +223,8 @@ impl Groups {
     /// [`Groups::bootstrap`] here. Then the caller has to call that method or [`Groups::adopt`].
     pub fn is_empty(&self) -> bool {
         let state = self.inner.publisher.state();
-        let forms = self.inner.replica(GroupId::Meta).is_some();
-        state.cluster.is_none() || (forms && !bootstrap::is_complete(&state))
+        let has_meta_replica = self.inner.replica(GroupId::Meta).is_some();
+        state.cluster.is_none() || (has_meta_replica && !bootstrap::is_complete(&state))
     }
 
     /// Forms a cluster of one node: initialises the meta group with this node as only voter,
@@ -238,7 +241,7 @@ impl Groups {
         node: NodeRecord,
         now: Timestamp,
     ) -> Result<(), StartError> {
-        self.found(ClusterId(rand::random()), settings, node, now)
+        self.bootstrap_with_id(ClusterId(rand::random()), settings, node, now)
             .await
     }
 
@@ -247,7 +250,7 @@ impl Groups {
     /// # Errors
     ///
     /// As [`Groups::bootstrap`].
-    pub async fn found(
+    pub async fn bootstrap_with_id(
         &self,
         cluster: ClusterId,
         settings: ClusterSettings,
@@ -277,7 +280,7 @@ impl Groups {
     }
 
     /// The partitions of this node; the receiver wakes when one is added or removed.
-    pub fn held(&self) -> watch::Receiver<HeldPartitions> {
+    pub fn watch_partitions(&self) -> watch::Receiver<HeldPartitions> {
         self.inner.partitions.subscribe()
     }
 
@@ -335,8 +338,8 @@ impl Groups {
     pub async fn failed(&self) -> String {
         let mut failure = self.inner.failure.subscribe();
         loop {
-            if let Some(why) = &*failure.borrow_and_update() {
-                return why.clone();
+            if let Some(reason) = &*failure.borrow_and_update() {
+                return reason.clone();
             }
             if failure.changed().await.is_err() {
                 return "the groups of this node have ended".to_owned();
@@ -351,8 +354,8 @@ impl Groups {
 
     /// Whether snapshots have left any of the room that the last [`Groups::set_full`] has given
     /// them.
-    pub fn has_room_for_snapshots(&self) -> bool {
-        self.inner.full.read().has_room_for_snapshots()
+    pub fn has_snapshot_budget(&self) -> bool {
+        self.inner.full.read().has_snapshot_budget()
     }
 
     /// The bytes that the stores will need beyond the reserve of `plan`: for their next
@@ -373,7 +376,7 @@ impl Groups {
             .sum();
         plan.debt(stores.log.db.next_compaction_bytes())
             + plan.debt(stores.state.next_compaction_bytes())
-            + unapplied.saturating_sub(plan.flush())
+            + unapplied.saturating_sub(plan.flush_bytes())
     }
 
     /// About how many bytes the values and reminders of a partition take on this node's disk, on
@@ -410,7 +413,7 @@ impl Groups {
     }
 
     /// Gives the disk of purged entries and deleted rows back. It may write the whole store again,
-    /// in steps. It ends after the running step when the returned future is dropped. `room`
+    /// in steps. It ends after the running step when the returned future is dropped. `measure_space`
     /// measures the disk.
     ///
     /// # Errors
@@ -418,17 +421,17 @@ impl Groups {
     /// As [`Groups::flush`].
     pub async fn compact(
         &self,
-        room: impl Fn() -> CompactionRoom + Send + 'static,
+        measure_space: impl Fn() -> CompactionSpace + Send + 'static,
     ) -> Result<(), Error> {
         self.flush().await?;
         let log = self.inner.stores.log.db.clone();
         let state = self.inner.stores.state.clone();
-        let waiting = Arc::new(());
-        let waits = Arc::downgrade(&waiting);
+        let caller_alive = Arc::new(());
+        let caller = Arc::downgrade(&caller_alive);
         let compacting = tokio::task::spawn_blocking(move || {
-            let go_on = || waits.strong_count() > 0;
-            log.compact(room(), &go_on);
-            state.compact(room(), &go_on);
+            let should_continue = || caller.strong_count() > 0;
+            log.compact(measure_space(), &should_continue);
+            state.compact(measure_space(), &should_continue);
         });
         compacting.await.map_err(|_| Error::Stopped)
     }
@@ -440,7 +443,7 @@ impl Groups {
     ///
     /// A store cannot be written.
     pub async fn flush(&self) -> Result<(), Error> {
-        self.inner.flusher.round().await
+        self.inner.flusher.run_round().await
     }
 
     /// Ends every group, then flushes the state store.
@@ -454,11 +457,11 @@ impl Groups {
             self.inner.stores.log.writer.clone(),
         );
         let log = self.inner.stores.log.db.clone();
-        let ended = tokio::task::spawn_blocking(move || {
+        let close_stores = tokio::task::spawn_blocking(move || {
             writer.shutdown();
             db.flush().and_then(|()| log.sync_marks())
         });
-        match ended.await {
+        match close_stores.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::error!(%error, "the state could not be flushed, so the next start replays the log")
@@ -508,15 +511,15 @@ impl Groups {
     pub fn data_alarms(&self) -> DataAlarms {
         let replicas = self.inner.replicas.borrow().clone();
         DataAlarms {
-            lacks_writes: replicas.iter().any(|replica| replica.lacks_entries()),
+            lacks_writes: replicas.iter().any(|replica| replica.is_missing_entries()),
             has_dropped_writes: replicas.iter().any(|replica| replica.has_dropped_entries()),
             kept_stores: self.inner.kept_stores.lock().clone(),
         }
     }
 
     /// Sets [`DataAlarms::kept_stores`]. Only the caller knows the data directory.
-    pub fn set_kept_stores(&self, folders: Vec<String>) {
-        *self.inner.kept_stores.lock() = folders;
+    pub fn set_kept_stores(&self, directories: Vec<String>) {
+        *self.inner.kept_stores.lock() = directories;
     }
 
     /// How many groups have started here without the end of their only log. They may lack
@@ -526,10 +529,10 @@ impl Groups {
     }
 
     /// Whether this node has replicas, and knows of damage in its data.
-    pub fn is_damaged(&self) -> bool {
+    pub fn is_corrupt(&self) -> bool {
         let replicas = self.inner.replicas.borrow();
         let has_witness = replicas.iter().any(|replica| replica.state.is_witness());
-        has_witness || (!replicas.is_empty() && self.inner.stores.state.is_damaged())
+        has_witness || (!replicas.is_empty() && self.inner.stores.state.is_corrupt())
     }
 
     /// The groups whose replicas here apply no more writes, because one of those needs damaged
@@ -549,35 +552,35 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// The first damaged place ([`Error::is_damage`]), or a read that has failed.
+    /// The first damaged place ([`Error::is_corruption`]), or a read that has failed.
     pub async fn verify(&self, bytes_per_second: u64) -> Result<(), Error> {
         let (log, state) = (
             self.inner.stores.log.db.clone(),
             self.inner.stores.state.clone(),
         );
-        let waiting = Arc::new(());
-        let waits = Arc::downgrade(&waiting);
+        let caller_alive = Arc::new(());
+        let caller = Arc::downgrade(&caller_alive);
         let reading = tokio::task::spawn_blocking(move || {
-            let mut go_on = |bytes: u64| {
+            let mut should_continue = |bytes: u64| {
                 std::thread::sleep(Duration::from_micros(
                     bytes.saturating_mul(1_000_000) / bytes_per_second.max(1),
                 ));
-                waits.strong_count() > 0
+                caller.strong_count() > 0
             };
             // The check may take long, and a read may have met damage already.
-            state.mark_damaged(state.is_damaged());
-            let found = log
-                .verify(&mut go_on)
-                .and_then(|()| state.verify(&mut go_on));
-            match &found {
-                Ok(()) if waits.strong_count() > 0 => state.mark_damaged(false),
-                Err(error) if error.is_damage() => state.mark_damaged(true),
+            state.mark_corrupt(state.is_corrupt());
+            let result = log
+                .verify(&mut should_continue)
+                .and_then(|()| state.verify(&mut should_continue));
+            match &result {
+                Ok(()) if caller.strong_count() > 0 => state.mark_corrupt(false),
+                Err(error) if error.is_corruption() => state.mark_corrupt(true),
                 Ok(()) | Err(_) => {}
             }
-            found
+            result
         });
         let read = reading.await;
-        drop(waiting);
+        drop(caller_alive);
         read.map_err(|_| Error::Stopped)?
     }
 
@@ -644,7 +647,9 @@ impl Groups {
         node: NodeId,
         address: String,
     ) -> Result<(), ChangeError> {
-        self.led(group)?.add_learner(replica, node, address).await
+        self.require_replica(group)?
+            .add_learner(replica, node, address)
+            .await
     }
 
     /// Gives the vote in a group that this node leads to exactly these replicas, which are members
@@ -660,7 +665,7 @@ impl Groups {
         group: GroupId,
         voters: BTreeSet<ReplicaId>,
     ) -> Result<(), ChangeError> {
-        self.led(group)?.change_voters(voters).await
+        self.require_replica(group)?.change_voters(voters).await
     }
 
     /// Removes a replica without a vote from a group that this node leads.
@@ -673,7 +678,7 @@ impl Groups {
         group: GroupId,
         replica: ReplicaId,
     ) -> Result<(), ChangeError> {
-        self.led(group)?.remove_learner(replica).await
+        self.require_replica(group)?.remove_learner(replica).await
     }
 
     /// Transfers the leadership to a voter that has all but the last entries. Every owner lease
@@ -686,7 +691,7 @@ impl Groups {
     /// lead, or a third replica was elected. `TimedOut`: no leader was elected in time. `Stopped`:
     /// the group has ended.
     pub async fn transfer_leader(&self, group: GroupId, to: ReplicaId) -> Result<(), ChangeError> {
-        self.led(group)?.transfer_leader(to).await
+        self.require_replica(group)?.transfer_leader(to).await
     }
 
     /// Campaigns for the leadership, unless a leader's lease forbids it.
@@ -697,11 +702,11 @@ impl Groups {
     /// or has lost entries, and may not campaign yet. `Stopped`: the group has ended. A lost
     /// election is no error.
     pub async fn campaign(&self, group: GroupId) -> Result<(), ChangeError> {
-        self.led(group)?.campaign().await
+        self.require_replica(group)?.campaign().await
     }
 
     /// The replica of `group` on this node. It checks itself whether it leads.
-    fn led(&self, group: GroupId) -> Result<Arc<GroupReplica>, ChangeError> {
+    fn require_replica(&self, group: GroupId) -> Result<Arc<GroupReplica>, ChangeError> {
         self.inner.replica(group).ok_or(ChangeError::NotLeader {
             group,
             leader: None,

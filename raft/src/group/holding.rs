@@ -85,26 +85,26 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
             "there is a log of {group}, but no record of a replica"
         )));
     }
-    let left: Vec<_> = holdings
+    let leftover_logs: Vec<_> = holdings
         .dropped()
         .filter(|group| logs.contains(group))
         .collect();
-    if !left.is_empty() {
+    if !leftover_logs.is_empty() {
         // No writer of the log is running yet.
         stores.log.commit(
-            &left
+            &leftover_logs
                 .into_iter()
                 .map(|group| (group, LogWrite::RemoveGroup))
                 .collect::<Vec<_>>(),
         )?;
     }
-    let copies = [
+    let copy_prefixes = [
         meta_copy::row_prefix(&*stores.state)?,
         registry_copy::row_prefix(&*stores.state)?,
     ];
     let users = shared_rows::users(&*stores.state)?;
     for row_prefix in keyspace::row_prefixes(&*stores.state)? {
-        if !copies.contains(&Some(row_prefix))
+        if !copy_prefixes.contains(&Some(row_prefix))
             && users
                 .iter()
                 .all(|(_, user)| user.prefixes.system != row_prefix)
@@ -143,9 +143,9 @@ pub async fn hold(
         Some(_) | None => {}
     }
     let db = inner.stores.state.clone();
-    let is_awaited =
+    let awaits_split =
         tokio::task::spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
-    if is_awaited
+    if awaits_split
         .await
         .unwrap_or(Err(Error::Stopped))
         .map_err(StartError::from)?
@@ -169,7 +169,7 @@ fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> R
         if is_related
             && AppliedState::read(view, user.prefixes.system)?
                 .range(other)
-                .is_none_or(|own| own.covers(child))
+                .is_none_or(|range| range.covers(child))
         {
             return Ok(true);
         }
@@ -180,7 +180,7 @@ fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> R
 /// Makes a fork a replica of this node, on disk, or discards it. It is discarded if the parent's
 /// replica was no member at the time of the split, or if the node has had a replica of the child
 /// since. Returns whether the caller must open it.
-pub async fn take_fork(
+pub async fn adopt_fork(
     inner: &GroupsInner,
     holdings: &mut ReplicaHoldings,
     group: GroupId,
@@ -189,36 +189,36 @@ pub async fn take_fork(
     let is_new = holdings
         .records
         .get(&group)
-        .is_none_or(|known| known.dropped && known.replica < fork.replica);
+        .is_none_or(|existing| existing.dropped && existing.replica < fork.replica);
     let db = inner.stores.state.clone();
-    let take = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let members = AppliedState::read(&*db, fork.prefixes.system)?.membership;
-        let is_taken = is_new && members.membership().get_node(&fork.replica).is_some();
+        let is_adopted = is_new && members.membership().get_node(&fork.replica).is_some();
         let mut batch = StateBatch::default();
         batch.delete(
             StateTable::System,
             keyspace::fork(group, fork.prefixes.system),
         );
-        if is_taken {
-            write(&*db, batch, group, fork)?;
+        if is_adopted {
+            write_record(&*db, batch, group, fork)?;
         } else {
             shared_rows::mark_for_sweep(&mut batch, fork.prefixes);
             db.write(batch)?;
             shared_rows::clear_unused(&*db, fork.prefixes)?;
         }
-        Ok::<_, Error>(is_taken)
+        Ok::<_, Error>(is_adopted)
     });
-    let is_taken = take.await.map_err(|_| Error::Stopped)??;
-    if is_taken {
+    let is_adopted = task.await.map_err(|_| Error::Stopped)??;
+    if is_adopted {
         holdings.records.insert(group, fork);
     } else {
-        inner.stores.row_prefixes.note_change();
+        inner.stores.row_prefixes.notify_change();
     }
-    Ok(is_taken)
+    Ok(is_adopted)
 }
 
 /// The replica of `group`. Creates it if there is none.
-pub async fn hold_first(
+pub async fn get_or_create_replica(
     inner: &GroupsInner,
     group: GroupId,
     replica: ReplicaId,
@@ -248,7 +248,7 @@ async fn create(
             prefixes,
             dropped: false,
         };
-        write(&*db, StateBatch::default(), group, record)?;
+        write_record(&*db, StateBatch::default(), group, record)?;
         Ok::<_, Error>(record)
     });
     let record = create.await.map_err(|_| Error::Stopped)??;
@@ -277,17 +277,17 @@ pub async fn drop_replica(
         return Ok(());
     }
     if group == GroupId::Meta {
-        inner.keep_meta().map_err(StartError::from)?;
+        inner.save_meta_copy().map_err(StartError::from)?;
     }
     // No flush may run meanwhile: its purge would write to the log that is removed here.
-    let _no_round = inner.flusher.round.lock().await;
+    let _flush_guard = inner.flusher.round_lock.lock().await;
     let held = inner.replica(group);
     if let Some(held) = &held {
         // A snapshot that Raft installs after the mark is refused, and that ends the replica by
         // itself.
-        held.expect_end();
+        held.mark_leaving();
     }
-    let record = mark(inner, group, held.as_ref(), record).await?;
+    let record = mark_dropped(inner, group, held.as_ref(), record).await?;
     holdings.records.insert(group, record);
     if let Some(held) = &held {
         inner.forget_replica(held);
@@ -309,11 +309,11 @@ pub async fn drop_replica(
         .await
         .map_err(|_| StartError::Storage(Error::Stopped))?
         .map_err(StartError::from)?;
-    inner.stores.row_prefixes.note_change();
+    inner.stores.row_prefixes.notify_change();
     Ok(())
 }
 
-async fn mark(
+async fn mark_dropped(
     inner: &GroupsInner,
     group: GroupId,
     held: Option<&Arc<GroupReplica>>,
@@ -332,7 +332,7 @@ async fn mark(
             let mut batch = StateBatch::default();
             shared_rows::mark_for_sweep(&mut batch, prefixes);
             marked.prefixes = prefixes;
-            write(&*db, batch, group, marked)
+            write_record(&*db, batch, group, marked)
         };
         match state {
             None => leave(record.prefixes)?,
@@ -344,7 +344,7 @@ async fn mark(
 }
 
 /// Writes a record together with `batch`, and flushes it to disk.
-fn write(
+fn write_record(
     db: &dyn StateDb,
     mut batch: StateBatch,
     group: GroupId,

@@ -58,7 +58,7 @@ pub(crate) struct GroupsInner {
     pub(super) tasks: Mutex<JoinSet<()>>,
     pub(super) failure: watch::Sender<Option<String>>,
     /// One bootstrap at a time.
-    pub(crate) forming: tokio::sync::Mutex<()>,
+    pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,
 }
 
 impl GroupsInner {
@@ -80,13 +80,16 @@ impl GroupsInner {
     }
 
     /// Opens the replicas that the node holds, and elects those that are the only voter of their
-    /// group. In the groups of `alone`, they become that.
+    /// group. In the groups of `sole_voter_groups`, they become that.
     pub(super) async fn open_replicas(
         &self,
         records: BTreeMap<GroupId, ReplicaRecord>,
-        alone: &BTreeSet<GroupId>,
+        sole_voter_groups: &BTreeSet<GroupId>,
     ) -> Result<(), StartError> {
-        for (group, record) in records.iter().filter(|(group, _)| alone.contains(group)) {
+        for (group, record) in records
+            .iter()
+            .filter(|(group, _)| sole_voter_groups.contains(group))
+        {
             self.make_only_voter(*group, *record).await?;
         }
         for (group, record) in records {
@@ -104,11 +107,11 @@ impl GroupsInner {
         group: GroupId,
         record: ReplicaRecord,
     ) -> Result<(), StartError> {
-        let (state, member) = self.stored(group, record)?;
+        let (state, member) = self.load_state(group, record)?;
         force_single_voter::make_only_voter(&self.stores.log, Arc::new(state), member).await
     }
 
-    fn stored(
+    fn load_state(
         &self,
         group: GroupId,
         record: ReplicaRecord,
@@ -129,7 +132,7 @@ impl GroupsInner {
         group: GroupId,
         record: ReplicaRecord,
     ) -> Result<Arc<GroupReplica>, StartError> {
-        let (state, member) = self.stored(group, record)?;
+        let (state, member) = self.load_state(group, record)?;
         let live = LiveHeader::new();
         let (rules, timing) = match group {
             GroupId::Meta => (
@@ -145,7 +148,7 @@ impl GroupsInner {
                 (StateMachine::Partition(rules), self.timing())
             }
         };
-        let opening = ReplicaOptions {
+        let options = ReplicaOptions {
             stores: &self.stores,
             transport: self.transport.clone(),
             snapshots: self.snapshots.clone(),
@@ -154,7 +157,7 @@ impl GroupsInner {
             timing,
             max_proposals: self.config.max_proposals,
         };
-        let replica = Arc::new(GroupReplica::open(opening, state, rules).await?);
+        let replica = Arc::new(GroupReplica::open(options, state, rules).await?);
         self.replicas
             .send_modify(|replicas| replicas.push(replica.clone()));
         if let GroupId::Partition(partition) = group
@@ -166,18 +169,18 @@ impl GroupsInner {
             self.partitions
                 .send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
         }
-        let followed = replica.clone();
+        let watched = replica.clone();
         let failure = self.failure.clone();
         let changes = self.changes.clone();
         let mut tasks = self.tasks.lock();
         // Removes the finished tasks of dropped replicas.
         while tasks.try_join_next().is_some() {}
         tasks.spawn(async move {
-            let why = followed.clone().follow(changes).await;
-            if !followed.is_leaving() {
-                fail(
+            let reason = watched.clone().supervise(changes).await;
+            if !watched.is_leaving() {
+                report_failure(
                     &failure,
-                    format!("group {} has ended: {why}", followed.group),
+                    format!("group {} has ended: {reason}", watched.group),
                 );
             }
         });
@@ -211,7 +214,7 @@ impl GroupsInner {
 }
 
 /// Reports a failure. Only the first one counts.
-pub(super) fn fail(failure: &watch::Sender<Option<String>>, why: String) {
+pub(super) fn report_failure(failure: &watch::Sender<Option<String>>, why: String) {
     failure.send_if_modified(|first| {
         let is_first = first.is_none();
         if is_first {

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A replica is nearly current if it lacks only entries that are younger.
-const CURRENT_WITHIN: Duration = Duration::from_secs(2);
+const MAX_LAG_TIME: Duration = Duration::from_secs(2);
 
-/// The last index of the log at each heartbeat of the last [`CURRENT_WITHIN`], in one term.
+/// The last index of the log at each heartbeat of the last [`MAX_LAG_TIME`], in one term.
 #[derive(Default)]
 pub struct LogGrowth {
     term: u64,
@@ -20,9 +20,8 @@ pub struct LogGrowth {
 }
 
 impl LogGrowth {
-    pub fn note(&mut self, term: u64, last: u64, now: Instant) {
-        let is_old =
-            |(at, _): &(Instant, u64)| now.saturating_duration_since(*at) >= CURRENT_WITHIN;
+    pub fn record(&mut self, term: u64, last: u64, now: Instant) {
+        let is_old = |(at, _): &(Instant, u64)| now.saturating_duration_since(*at) >= MAX_LAG_TIME;
         if term != self.term || self.ends.back().is_some_and(is_old) {
             self.ends.clear();
         }
@@ -35,7 +34,7 @@ impl LogGrowth {
 
     /// A new leader does not know how old its entries are, so it expects all that it had at first.
     /// `None`: it has sent no heartbeat in `term`.
-    pub fn expected(&self, term: u64) -> Option<u64> {
+    pub fn expected_index(&self, term: u64) -> Option<u64> {
         self.ends
             .front()
             .filter(|_| term == self.term)
@@ -62,9 +61,13 @@ mod tests {
         for (term, second, last, expected) in
             beats.into_iter().chain(after_a_pause_and_in_a_new_term)
         {
-            growth.note(term, last, start + Duration::from_secs(second));
-            assert_eq!(growth.expected(term), Some(expected), "second {second}");
+            growth.record(term, last, start + Duration::from_secs(second));
+            assert_eq!(
+                growth.expected_index(term),
+                Some(expected),
+                "second {second}"
+            );
         }
-        assert_eq!(growth.expected(3), None);
+        assert_eq!(growth.expected_index(3), None);
     }
 }

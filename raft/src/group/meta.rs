@@ -11,9 +11,9 @@ use tokio::sync::watch;
 
 use super::groups::Groups;
 use super::inner::GroupsInner;
-use crate::convert::follow::{MetaAt, MetaUpdate};
+use crate::convert::follow::{MetaLogPosition, MetaUpdate};
 use crate::error::{FeedError, ProposeError};
-use crate::type_config::{LogProposal, ProposalAnswer};
+use crate::type_config::{LogProposal, ProposalResponse};
 
 /// The meta group, as every node reads it.
 #[derive(Clone)]
@@ -65,25 +65,25 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// As [`Groups::meta_feed`], or `Storage` if the flush fails.
-    pub async fn adopt(&self, update: MetaUpdate) -> Result<MetaAt, FeedError> {
-        let at = self.inner.feed(update)?;
+    /// As [`Groups::apply_meta_update`], or `Storage` if the flush fails.
+    pub async fn adopt(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
+        let position = self.inner.feed(update)?;
         let db = self.inner.stores.state.clone();
         tokio::task::spawn_blocking(move || db.flush())
             .await
             .map_err(|_| Error::Stopped)??;
-        Ok(at)
+        Ok(position)
     }
 
     /// Up to where this node knows the meta log.
-    pub fn meta_at(&self) -> MetaAt {
-        self.inner.publisher.at()
+    pub fn meta_position(&self) -> MetaLogPosition {
+        self.inner.publisher.position()
     }
 
     /// What this node knows of the meta log after `after`. Waits until there is something, and
     /// returns an empty update after `wait`.
-    pub async fn meta_update(&self, after: MetaAt, wait: Duration) -> MetaUpdate {
-        self.inner.publisher.update(after, wait).await
+    pub async fn meta_update(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
+        self.inner.publisher.wait_for_update(after, wait).await
     }
 
     /// Takes an update of the meta log from another node, and wakes the tasks that watch the state.
@@ -93,7 +93,7 @@ impl Groups {
     ///
     /// `Gap` or `Generation`: the update does not continue what this node has. `Storage`: the
     /// node's copy cannot be written.
-    pub fn meta_feed(&self, update: MetaUpdate) -> Result<MetaAt, FeedError> {
+    pub fn apply_meta_update(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         self.inner.feed(update)
     }
 }
@@ -111,41 +111,41 @@ impl GroupsInner {
         match replica
             .propose(LogProposal::Meta(Arc::new(command)))
             .await?
-            .answer
+            .response
         {
-            ProposalAnswer::Meta(response) => Ok(response),
-            answer @ (ProposalAnswer::Blank
-            | ProposalAnswer::Partition(_)
-            | ProposalAnswer::Registry(_)) => Err(ProposeError::Stopped(format!(
-                "the meta group answered {answer:?}"
+            ProposalResponse::Meta(response) => Ok(response),
+            response @ (ProposalResponse::Blank
+            | ProposalResponse::Partition(_)
+            | ProposalResponse::Registry(_)) => Err(ProposeError::Stopped(format!(
+                "the meta group answered {response:?}"
             ))),
         }
     }
 
     /// Takes an update of the meta state, and saves it for the next start unless a replica of the
     /// group does that.
-    fn feed(&self, update: MetaUpdate) -> Result<MetaAt, FeedError> {
+    fn feed(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         let mut copy = self.meta_copy.lock();
         let Some(fed) = self.publisher.feed(update)? else {
-            return Ok(self.publisher.at());
+            return Ok(self.publisher.position());
         };
-        let (db, index) = (&self.stores.state, fed.at.index);
+        let (db, index) = (&self.stores.state, fed.position.index);
         match fed.dirty {
-            Some(dirty) if copy.follows(fed.before.index) => {
-                copy.change(&**db, &fed.state, &dirty, index)?
+            Some(dirty) if copy.is_at(fed.before.index) => {
+                copy.write_changes(&**db, &fed.state, &dirty, index)?
             }
             // The copy is out of date, because a replica has saved the state meanwhile.
             Some(_) if self.replica(GroupId::Meta).is_some() => {}
             Some(_) | None => copy.replace(db, &self.stores.row_prefixes, &fed.state, index)?,
         }
-        Ok(fed.at)
+        Ok(fed.position)
     }
 
     /// Saves the meta state for the next start. Called before the replica that has saved it so far
     /// is dropped.
-    pub(crate) fn keep_meta(&self) -> Result<(), Error> {
+    pub(crate) fn save_meta_copy(&self) -> Result<(), Error> {
         let mut copy = self.meta_copy.lock();
-        let index = self.publisher.at().index;
+        let index = self.publisher.position().index;
         copy.replace(
             &self.stores.state,
             &self.stores.row_prefixes,

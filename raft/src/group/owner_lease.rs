@@ -81,7 +81,7 @@ impl LeaseSource {
 pub struct OwnerLease {
     source: Arc<LeaseSource>,
     metrics: RaftMetrics,
-    claimed: lease::LeaseTerms,
+    terms: lease::LeaseTerms,
 }
 
 impl OwnerLease {
@@ -90,13 +90,13 @@ impl OwnerLease {
         Self {
             source,
             metrics,
-            claimed: lease::LeaseTerms { term, epoch },
+            terms: lease::LeaseTerms { term, epoch },
         }
     }
 
     /// The epoch that the claim began. Every command of this owner carries it.
     pub fn epoch(&self) -> Epoch {
-        self.claimed.epoch
+        self.terms.epoch
     }
 
     /// The partition that was claimed.
@@ -112,37 +112,37 @@ impl OwnerLease {
     /// [`NotOwner`]: the lease has ended or lapsed. [`OwnerLease::ended`] resolves only in the
     /// first case.
     pub fn check(&self) -> Result<(), NotOwner> {
-        let over = NotOwner {
+        let not_owner = NotOwner {
             partition: self.source.partition,
             epoch: self.epoch(),
         };
         let acked = {
             let metrics = self.metrics.borrow_watched();
-            if self.claimed.is_over(&self.inputs(&metrics)) {
-                return Err(over);
+            if self.terms.is_over(&self.inputs(&metrics)) {
+                return Err(not_owner);
             }
             if is_sole_voter(&metrics, self.source.replica.state.replica) {
                 return Ok(());
             }
             metrics.last_quorum_acked
         };
-        let coalesced = self.source.replica.coalesced_ack(self.claimed.term);
+        let coalesced = self.source.replica.coalesced_ack(self.terms.term);
         let quorum = match acked.map(|acked| acked.into_inner()).max(coalesced) {
             Some(acked)
-                if self.source.suspend_detector.lock().counts(
+                if self.source.suspend_detector.lock().accepts_ack(
                     acked,
                     TokioInstant::now(),
                     sleep_time(),
                 ) =>
             {
-                QuorumContact::Heard {
+                QuorumContact::Acknowledged {
                     ago: acked.elapsed(),
                 }
             }
-            Some(_) | None => QuorumContact::Silent,
+            Some(_) | None => QuorumContact::Unresponsive,
         };
-        let valid = lease::is_heard(quorum, self.source.replica.timing.election_max);
-        if valid { Ok(()) } else { Err(over) }
+        let valid = lease::has_recent_quorum(quorum, self.source.replica.timing.election_max);
+        if valid { Ok(()) } else { Err(not_owner) }
     }
 
     /// As [`OwnerLease::check`], but if the lease has only lapsed, this waits for the next answer
@@ -152,35 +152,35 @@ impl OwnerLease {
     /// # Errors
     ///
     /// [`NotOwner`]: the lease has ended, or no quorum has answered within `limit`.
-    pub async fn confirmed(&self, limit: Duration) -> Result<(), NotOwner> {
-        let mut checked = self.check();
-        let until = TokioInstant::now() + limit;
-        while checked.is_err() {
-            if self.has_ended() || TokioInstant::now() >= until {
+    pub async fn wait_until_valid(&self, limit: Duration) -> Result<(), NotOwner> {
+        let mut result = self.check();
+        let deadline = TokioInstant::now() + limit;
+        while result.is_err() {
+            if self.has_ended() || TokioInstant::now() >= deadline {
                 break;
             }
             tokio::time::sleep(RECHECK_INTERVAL).await;
-            checked = self.check();
+            result = self.check();
         }
-        checked
+        result
     }
 
     /// Whether the lease has ended for good, and has not only lapsed.
     pub fn has_ended(&self) -> bool {
-        self.claimed
+        self.terms
             .is_over(&self.inputs(&self.metrics.borrow_watched()))
     }
 
     fn inputs(&self, metrics: &openraft::RaftMetrics<TypeConfig>) -> LeaseInputs {
         let leads = metrics.running_state.is_ok() && metrics.state.is_leader();
-        self.inputs_of(leads.then_some(metrics.current_term))
+        self.inputs_for_term(leads.then_some(metrics.current_term))
     }
 
     /// The inputs of the lease rule. `leads`: the term that this replica leads in.
-    fn inputs_of(&self, leads: Option<u64>) -> LeaseInputs {
+    fn inputs_for_term(&self, leads: Option<u64>) -> LeaseInputs {
         LeaseInputs {
-            leads,
-            given_up: self.source.replica.last_stopped_term(),
+            leader_term: leads,
+            given_up_term: self.source.replica.last_stopped_term(),
             epoch: self.source.live.epoch(),
             resigned: Epoch(self.source.resigned.load(Ordering::Acquire)),
         }
@@ -198,7 +198,7 @@ impl OwnerLease {
     /// Resolves when the lease has ended for good, not when it has only lapsed.
     pub async fn ended(&self) {
         let mut ownership = self.source.live.watch();
-        let mut given_up = self.source.replica.stopped_leading();
+        let mut stopped_term = self.source.replica.watch_stopped_term();
         let mut server = self.source.replica.raft.server_metrics();
         loop {
             let resigned = self.source.resigned_changed.notified();
@@ -211,14 +211,14 @@ impl OwnerLease {
                     .is_leader()
                     .then_some(server.vote.leader_id.term)
             };
-            if self.claimed.is_over(&self.inputs_of(leads)) {
+            if self.terms.is_over(&self.inputs_for_term(leads)) {
                 return;
             }
             tokio::select! {
                 biased;
                 () = resigned => {}
                 changed = ownership.changed() => if changed.is_err() { return },
-                changed = given_up.changed() => if changed.is_err() { return },
+                changed = stopped_term.changed() => if changed.is_err() { return },
                 changed = server.changed() => if changed.is_err() { return },
             }
         }
@@ -243,7 +243,7 @@ impl SuspendDetector {
     }
 
     /// Whether an acknowledgement sent at `acked` counts at `now`.
-    fn counts(&mut self, acked: TokioInstant, now: TokioInstant, slept: Duration) -> bool {
+    fn accepts_ack(&mut self, acked: TokioInstant, now: TokioInstant, slept: Duration) -> bool {
         if slept.abs_diff(self.slept) > MAX_CLOCK_JITTER {
             self.slept = slept;
             self.void_before = Some(now);
@@ -282,19 +282,19 @@ mod tests {
     fn an_acknowledgement_of_before_a_sleep_does_not_count() {
         let start = TokioInstant::now();
         let mut suspend_detector = SuspendDetector::new(SECOND);
-        assert!(suspend_detector.counts(start, start + SECOND, SECOND));
+        assert!(suspend_detector.accepts_ack(start, start + SECOND, SECOND));
         // The machine slept for an hour, and the monotonic clock did not count it.
-        assert!(!suspend_detector.counts(start, start + SECOND, SECOND * 3_600));
-        assert!(!suspend_detector.counts(start + SECOND / 2, start + SECOND, SECOND * 3_600));
-        assert!(suspend_detector.counts(start + SECOND, start + SECOND * 2, SECOND * 3_600));
+        assert!(!suspend_detector.accepts_ack(start, start + SECOND, SECOND * 3_600));
+        assert!(!suspend_detector.accepts_ack(start + SECOND / 2, start + SECOND, SECOND * 3_600));
+        assert!(suspend_detector.accepts_ack(start + SECOND, start + SECOND * 2, SECOND * 3_600));
     }
 
     #[test]
     fn jitter_between_two_clock_calls_does_not_count_as_sleep() {
         let start = TokioInstant::now();
         let mut suspend_detector = SuspendDetector::new(SECOND);
-        assert!(suspend_detector.counts(start, start, SECOND + Duration::from_millis(9)));
-        assert!(suspend_detector.counts(start, start, SECOND - Duration::from_millis(9)));
+        assert!(suspend_detector.accepts_ack(start, start, SECOND + Duration::from_millis(9)));
+        assert!(suspend_detector.accepts_ack(start, start, SECOND - Duration::from_millis(9)));
     }
 
     #[test]

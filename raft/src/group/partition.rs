@@ -20,7 +20,7 @@ use crate::state::partition_tables::{PartitionHeader, PartitionTables};
 use crate::state::reader::PartitionReader;
 use crate::state::state_machine::LiveHeader;
 use crate::state::write_batch::WriteBatch;
-use crate::type_config::{LogProposal, ProposalAnswer};
+use crate::type_config::{LogProposal, ProposalResponse};
 
 /// One partition's replica on this node. Clones share it.
 #[derive(Clone)]
@@ -88,14 +88,14 @@ impl PartitionReplica {
                 .unwrap_or(u64::MAX),
         };
         let replica = &self.source.replica;
-        let is_transferring = ProposeError::NotReady {
+        let not_ready = ProposeError::NotReady {
             group: GroupId::Partition(self.source.partition),
             leader: None,
         };
         // No lease could begin, and the next owner inherits turns only from the epoch right before
         // its own.
         if replica.has_stopped_leading(replica.vote().leader_id.term) {
-            return Err(is_transferring);
+            return Err(not_ready);
         }
 
         let proposed = replica
@@ -104,16 +104,16 @@ impl PartitionReplica {
             ))))
             .await?;
         if replica.has_stopped_leading(proposed.term) {
-            return Err(is_transferring);
+            return Err(not_ready);
         }
-        match proposed.answer {
-            ProposalAnswer::Partition(PartitionResponse::Claimed { epoch }) => {
+        match proposed.response {
+            ProposalResponse::Partition(PartitionResponse::Claimed { epoch }) => {
                 Ok(OwnerLease::new(self.source.clone(), proposed.term, epoch))
             }
-            answer @ (ProposalAnswer::Blank
-            | ProposalAnswer::Partition(_)
-            | ProposalAnswer::Meta(_)
-            | ProposalAnswer::Registry(_)) => Err(self.foreign(&answer)),
+            response @ (ProposalResponse::Blank
+            | ProposalResponse::Partition(_)
+            | ProposalResponse::Meta(_)
+            | ProposalResponse::Registry(_)) => Err(self.unexpected_response(&response)),
         }
     }
 
@@ -124,27 +124,27 @@ impl PartitionReplica {
     ///
     /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the
     /// group has ended. `Damaged`: this copy could not apply it. A command that the machine refuses
-    /// is no error here, but an answer.
+    /// is no error here, but a response.
     pub async fn propose(
         &self,
         command: impl Into<Arc<PartitionCommand>>,
     ) -> Result<PartitionResponse, ProposeError> {
         let command = command.into();
-        if self.db.is_damaged() && !self.source.replica.state.is_witness() {
+        if self.db.is_corrupt() && !self.source.replica.state.is_witness() {
             self.dry_run(&command)
-                .map_err(|error| ProposeError::Damaged(error.to_string()))?;
+                .map_err(|error| ProposeError::Corrupt(error.to_string()))?;
         }
         match self
             .source
             .replica
             .propose(LogProposal::Partition(command))
             .await?
-            .answer
+            .response
         {
-            ProposalAnswer::Partition(response) => Ok(response),
-            answer @ (ProposalAnswer::Blank
-            | ProposalAnswer::Meta(_)
-            | ProposalAnswer::Registry(_)) => Err(self.foreign(&answer)),
+            ProposalResponse::Partition(response) => Ok(response),
+            response @ (ProposalResponse::Blank
+            | ProposalResponse::Meta(_)
+            | ProposalResponse::Registry(_)) => Err(self.unexpected_response(&response)),
         }
     }
 
@@ -156,8 +156,8 @@ impl PartitionReplica {
     /// As [`PartitionReplica::propose`]. A damaged copy proposes no split, because it could not
     /// make the child.
     pub async fn split(&self, split: SplitCommand) -> Result<(), ProposeError> {
-        if split.forks && self.is_damaged() {
-            return Err(ProposeError::Damaged(format!(
+        if split.forks && self.is_corrupt() {
+            return Err(ProposeError::Corrupt(format!(
                 "this copy of partition {} is damaged",
                 self.id()
             )));
@@ -172,7 +172,7 @@ impl PartitionReplica {
 
     /// The keys that this replica has. `map` is any map of the cluster.
     pub fn range(&self, map: PartitionMap) -> HashRange {
-        map.range_by(self.id(), self.lineage().modulus)
+        map.range_with_modulus(self.id(), self.lineage().modulus)
     }
 
     /// Says that a write may come soon. A partition that has rested needs a round trip before it
@@ -191,12 +191,12 @@ impl PartitionReplica {
     /// ended.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         // Boxed: it is large, and would be a part of the future of every read.
-        Box::pin(self.source.replica.confirm_lead()).await
+        Box::pin(self.source.replica.confirm_leadership()).await
     }
 
     /// Whether this replica or its store has known damage.
-    pub fn is_damaged(&self) -> bool {
-        self.db.is_damaged() || self.source.replica.state.is_witness()
+    pub fn is_corrupt(&self) -> bool {
+        self.db.is_corrupt() || self.source.replica.state.is_witness()
     }
 
     /// Applies the command to a batch that is never stored. In the log, a command that needs
@@ -215,9 +215,9 @@ impl PartitionReplica {
         partition::apply(&mut tables, index, command).map(drop)
     }
 
-    fn foreign(&self, answer: &ProposalAnswer) -> ProposeError {
+    fn unexpected_response(&self, response: &ProposalResponse) -> ProposeError {
         let group = GroupId::Partition(self.source.partition);
-        ProposeError::Stopped(format!("{group} answered {answer:?}"))
+        ProposeError::Stopped(format!("{group} answered {response:?}"))
     }
 
     /// Reads of the applied state of this replica. They are linearizable only between two

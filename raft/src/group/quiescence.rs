@@ -74,19 +74,19 @@ impl HeartbeatCoalescer {
                 .any(|replica| replica.has_followers())
             {
                 next_beat(self.interval).await;
-                self.beat().await;
+                self.send_heartbeats().await;
             } else if self.changes.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn beat(&self) {
+    async fn send_heartbeats(&self) {
         let idle: Vec<_> = self
             .replicas
             .borrow()
             .iter()
-            .filter_map(IdleGroup::of)
+            .filter_map(IdleGroup::from_replica)
             .collect();
         let mut by_node = BTreeMap::<NodeId, (&str, Vec<GroupHeartbeat>)>::new();
         for group in &idle {
@@ -105,22 +105,22 @@ impl HeartbeatCoalescer {
             }
         }
         let sent = TokioInstant::now();
-        let asked = by_node
-            .into_iter()
-            .map(|(node, (address, beats))| self.ask(MessageTarget { node, address }, beats));
-        let mut missing: BTreeMap<_, _> = idle
+        let requests = by_node.into_iter().map(|(node, (address, beats))| {
+            self.send_to_node(MessageTarget { node, address }, beats)
+        });
+        let mut pending_acks: BTreeMap<_, _> = idle
             .iter()
             .map(|group| (group.leader.group, (group, group.followers().count())))
             .collect();
         // A slow node does not delay the groups that have no member there.
-        let mut answers: FuturesUnordered<_> = asked.collect();
-        while let Some(acknowledged) = answers.next().await {
+        let mut responses: FuturesUnordered<_> = requests.collect();
+        while let Some(acknowledged) = responses.next().await {
             for group in acknowledged {
-                let Some((group, left)) = missing.get_mut(&group) else {
+                let Some((group, remaining)) = pending_acks.get_mut(&group) else {
                     continue;
                 };
-                *left = left.saturating_sub(1);
-                if *left == 0 {
+                *remaining = remaining.saturating_sub(1);
+                if *remaining == 0 {
                     group.renew_lease(sent);
                 }
             }
@@ -128,20 +128,24 @@ impl HeartbeatCoalescer {
     }
 
     /// The groups that the node acknowledges before the next beat is due.
-    async fn ask(&self, to: MessageTarget<'_>, beats: Vec<GroupHeartbeat>) -> Vec<GroupId> {
+    async fn send_to_node(
+        &self,
+        to: MessageTarget<'_>,
+        beats: Vec<GroupHeartbeat>,
+    ) -> Vec<GroupId> {
         let timeout = self.interval * 3 / 4;
-        let sent = self
+        let request = self
             .transport
             .send(to, RaftLane::Raft, encode_heartbeats(&beats), timeout);
-        match tokio::time::timeout(timeout, sent).await {
-            Ok(Ok(answer)) => decode_acknowledged(&answer).unwrap_or_default(),
+        match tokio::time::timeout(timeout, request).await {
+            Ok(Ok(response)) => decode_acknowledged(&response).unwrap_or_default(),
             Ok(Err(_)) | Err(_) => Vec::new(),
         }
     }
 }
 
 impl IdleGroup {
-    fn of(replica: &Arc<GroupReplica>) -> Option<Self> {
+    fn from_replica(replica: &Arc<GroupReplica>) -> Option<Self> {
         if !replica.has_followers() {
             return None;
         }
@@ -154,7 +158,7 @@ impl IdleGroup {
                 .then(|| (server.vote, server.membership_config.clone()))?
         };
         let (term, last_log) = (vote.leader_id.term, replica.log.last()?);
-        let has_grown = replica.growth.lock().expected(term) != Some(last_log.index);
+        let has_grown = replica.growth.lock().expected_index(term) != Some(last_log.index);
         // A proposal may wait for a Raft core that is stuck. Then the followers must miss their
         // leader.
         let is_idle = !has_grown && !replica.has_proposals() && !replica.has_stopped_leading(term);
@@ -170,7 +174,7 @@ impl IdleGroup {
     /// as they.
     fn renew_lease(&self, sent: TokioInstant) {
         let term = self.vote.leader_id.term;
-        if self.leader.promise_to(term) {
+        if self.leader.renew_promise(term) {
             *self.leader.coalesced.lock() = Some(CoalescedAck {
                 term,
                 last_log: self.last_log,
@@ -206,9 +210,9 @@ impl GroupReplica {
             && self.log.last() == Some(beat.last_log)
             && self.state.applied_index() == Some(beat.last_log.index)
             && !self.has_dropped_entries();
-        let acknowledges = is_current && self.promise_to(beat.vote.leader_id.term);
+        let acknowledges = is_current && self.renew_promise(beat.vote.leader_id.term);
         if acknowledges {
-            self.note_leader_contact();
+            self.record_leader_contact();
         }
         acknowledges
     }
@@ -238,12 +242,12 @@ impl GroupReplica {
             .coalesced
             .lock()
             .is_some_and(|ack| ack.sent.elapsed() <= self.timing.election_max);
-        let is_resting =
+        let needs_wake =
             is_coalesced && self.lacks_own_lease(&self.raft.metrics().borrow_watched());
-        if is_resting {
-            self.waking.notify_one();
+        if needs_wake {
+            self.wake_signal.notify_one();
         }
-        is_resting
+        needs_wake
     }
 
     /// Waits until openraft takes proposals. A round of heartbeats that has begun earlier is
@@ -272,7 +276,7 @@ impl GroupReplica {
                 .is_none_or(|acked| acked.elapsed() > fresh_for)
     }
 
-    fn promise_to(&self, term: u64) -> bool {
+    fn renew_promise(&self, term: u64) -> bool {
         self.promise
             .lock()
             .renew(term, self.timing.election_max, Instant::now())

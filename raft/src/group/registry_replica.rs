@@ -18,7 +18,7 @@ use crate::error::ProposeError;
 use crate::state::registry_copy::RegistryCopy;
 use crate::state::registry_feed::RegistryFeed;
 use crate::state::registry_tables::{copy_rows, decode_row};
-use crate::type_config::{LogProposal, ProposalAnswer};
+use crate::type_config::{LogProposal, ProposalResponse};
 
 const GROUP: GroupId = GroupId::Partition(PartitionId::REGISTRY);
 
@@ -74,15 +74,15 @@ impl RegistryReplica {
 
     /// How long ago a quorum last answered this leader. `None`: it does not lead, or no quorum has
     /// answered yet.
-    pub fn quorum_silence(&self) -> Option<Duration> {
+    pub fn time_since_quorum_ack(&self) -> Option<Duration> {
         self.replica.status().quorum_ack
     }
 
     /// For how long this replica may have missed what the others have committed: since a quorum
     /// last answered it if it leads, else since it last heard from a leader.
-    pub fn silence(&self) -> Duration {
-        self.quorum_silence()
-            .unwrap_or_else(|| self.replica.leader_silence())
+    pub fn staleness(&self) -> Duration {
+        self.time_since_quorum_ack()
+            .unwrap_or_else(|| self.replica.time_since_leader_contact())
     }
 
     /// Waits until the command has been applied. If the caller stops waiting, the command may still
@@ -100,13 +100,13 @@ impl RegistryReplica {
             .replica
             .propose(LogProposal::Registry(Arc::new(command)))
             .await?
-            .answer
+            .response
         {
-            ProposalAnswer::Registry(response) => Ok(response),
-            answer @ (ProposalAnswer::Blank
-            | ProposalAnswer::Partition(_)
-            | ProposalAnswer::Meta(_)) => Err(ProposeError::Stopped(format!(
-                "{GROUP} answered {answer:?}"
+            ProposalResponse::Registry(response) => Ok(response),
+            response @ (ProposalResponse::Blank
+            | ProposalResponse::Partition(_)
+            | ProposalResponse::Meta(_)) => Err(ProposeError::Stopped(format!(
+                "{GROUP} answered {response:?}"
             ))),
         }
     }
@@ -124,7 +124,7 @@ impl RegistryReplica {
     }
 
     /// Index of the last applied entry; 0 before the first one. Wakes when it rises.
-    pub fn applied(&self) -> watch::Receiver<u64> {
+    pub fn watch_applied(&self) -> watch::Receiver<u64> {
         self.feed.watch()
     }
 
@@ -133,7 +133,7 @@ impl RegistryReplica {
         self.replica.state.applied_index().unwrap_or(0)
     }
 
-    /// The log index and the answer of a command that took effect, if it is not long ago.
+    /// The log index and the response of a command that took effect, if it is not long ago.
     ///
     /// # Errors
     ///
@@ -175,7 +175,7 @@ impl RegistryReplica {
         limit: usize,
     ) -> Result<RegistryUpdate, Error> {
         if from.is_none()
-            && let Some((commands, upto)) = self.feed.after(after, limit)
+            && let Some((commands, upto)) = self.feed.commands_after(after, limit)
         {
             return Ok(RegistryUpdate::Entries {
                 entries: commands,

@@ -64,8 +64,8 @@ use crate::state::row_prefixes::RowPrefixes;
 use crate::state::state_machine::{StateMachine, needs_no_rows};
 use crate::state::state_store::StateStore;
 use crate::type_config::{
-    ElectionTiming, LogId, LogProposal, ProposalAnswer, ProposalReply, ReplicaMember, TypeConfig,
-    Vote, log_id, raft_config, term_of,
+    ElectionTiming, LogId, LogProposal, ProposalReply, ProposalResponse, ReplicaMember, TypeConfig,
+    Vote, log_id, log_term, raft_config,
 };
 use crate::vote_promise::VotePromise;
 
@@ -75,9 +75,9 @@ pub type Raft = openraft::Raft<TypeConfig, StateStore>;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for the last answers of a Raft core after its end.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The error of requests to a replica whose Raft core has ended.
-pub const ENDED: &str = "its Raft core has ended";
+pub const CORE_ENDED: &str = "its Raft core has ended";
 
 /// What every replica of the node uses.
 #[derive(Clone)]
@@ -100,7 +100,7 @@ pub struct GroupReplica {
     /// The other replicas that this one brings up to date.
     pub transfers: Arc<StateTransfers>,
     /// One change of the group's membership at a time.
-    pub changing: Arc<tokio::sync::Mutex<()>>,
+    pub membership_lock: Arc<tokio::sync::Mutex<()>>,
     /// How the log has grown lately, while this replica leads.
     pub growth: Mutex<LogGrowth>,
     /// What this replica has promised by acknowledging coalesced heartbeats.
@@ -108,18 +108,18 @@ pub struct GroupReplica {
     /// The last coalesced heartbeat of this replica that all members have acknowledged.
     pub coalesced: Mutex<Option<CoalescedAck>>,
     /// Asks for heartbeats at once, although the group is quiescent.
-    pub waking: Notify,
+    pub wake_signal: Notify,
     leading: watch::Sender<bool>,
     /// The highest term whose leadership this replica has transferred, or tried to transfer.
-    given_up: watch::Sender<u64>,
-    places: Arc<Semaphore>,
+    stopped_term: watch::Sender<u64>,
+    proposal_permits: Arc<Semaphore>,
     max_proposals: usize,
     /// `None` in the meta group, which takes no part in a cut.
     gate: Option<Arc<ProposalGate>>,
-    former: Option<FormerLease>,
-    leaves: AtomicBool,
+    former_lease: Option<FormerLease>,
+    is_leaving: AtomicBool,
     /// When this replica last heard from its leader.
-    heard: Mutex<tokio::time::Instant>,
+    last_leader_contact: Mutex<tokio::time::Instant>,
     /// The last entry that it had confirmed and did not have any more.
     lost: Mutex<Option<LogId>>,
     /// Whether the log of the node says that the replica refuses votes because of `lost`.
@@ -148,25 +148,25 @@ pub struct ReplicaOptions<'a> {
     pub max_proposals: usize,
 }
 
-/// The answer to an applied proposal, and the term in which it was proposed.
+/// The response to an applied proposal, and the term in which it was proposed.
 pub struct ProposalOutcome {
-    pub answer: ProposalAnswer,
+    pub response: ProposalResponse,
     pub term: u64,
 }
 
-/// Waits until the next multiple of `every` on the wall clock. All groups send their heartbeats at
+/// Waits until the next multiple of `interval` on the wall clock. All groups send their heartbeats at
 /// the same moment, so a node wakes once for all of them, and they travel to each peer in one
 /// message.
-pub async fn next_beat(every: Duration) {
-    let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let wall = Timestamp::default().saturating_add(since);
-    tokio::time::sleep(wall.until_multiple_of(every)).await;
+pub async fn next_beat(interval: Duration) {
+    let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let wall = Timestamp::default().saturating_add(since_epoch);
+    tokio::time::sleep(wall.until_next_multiple(interval)).await;
 }
 
 impl GroupReplica {
     /// Opens the replica's stores and starts its Raft, which does not campaign yet.
     pub async fn open(
-        opening: ReplicaOptions<'_>,
+        options: ReplicaOptions<'_>,
         state: GroupState,
         rules: StateMachine,
     ) -> Result<Self, StartError> {
@@ -178,7 +178,7 @@ impl GroupReplica {
             member,
             timing,
             max_proposals,
-        } = opening;
+        } = options;
         let max_proposals = max_proposals.clamp(1, Semaphore::MAX_PERMITS);
         let state = Arc::new(state);
         let group = state.group;
@@ -195,7 +195,7 @@ impl GroupReplica {
         let has_dropped_entries = AtomicBool::new(log.is_marked_dropped());
         let config = raft_config(group, timing)?;
         let until = Instant::now() + timing.election_max;
-        let former = log.voted_for().map(|leader| FormerLease { leader, until });
+        let former_lease = log.voted_for().map(|leader| FormerLease { leader, until });
         let transfers = Arc::<StateTransfers>::default();
         let promise = Arc::<Mutex<VotePromise>>::default();
         let network = GroupNetwork {
@@ -215,7 +215,7 @@ impl GroupReplica {
         let staging = SnapshotStaging {
             db: stores.state.clone(),
             row_prefixes: stores.row_prefixes.clone(),
-            places: snapshots,
+            permits: snapshots,
         };
         Ok(Self {
             group,
@@ -226,19 +226,19 @@ impl GroupReplica {
             timing,
             incoming: IncomingSnapshot::new(group, staging),
             transfers,
-            changing: Arc::default(),
+            membership_lock: Arc::default(),
             growth: Mutex::default(),
             promise,
             coalesced: Mutex::default(),
-            waking: Notify::new(),
+            wake_signal: Notify::new(),
             leading: watch::Sender::new(false),
-            given_up: watch::Sender::new(0),
-            places: Arc::new(Semaphore::new(max_proposals)),
+            stopped_term: watch::Sender::new(0),
+            proposal_permits: Arc::new(Semaphore::new(max_proposals)),
             max_proposals,
             gate: (group != GroupId::Meta).then(|| stores.gate.clone()),
-            former,
-            leaves: AtomicBool::new(false),
-            heard: Mutex::new(tokio::time::Instant::now()),
+            former_lease,
+            is_leaving: AtomicBool::new(false),
+            last_leader_contact: Mutex::new(tokio::time::Instant::now()),
             lost: Mutex::new(lost),
             has_logged_refusal: AtomicBool::new(false),
             has_dropped_entries,
@@ -247,11 +247,11 @@ impl GroupReplica {
 
     /// Whether the replica does not campaign.
     pub fn is_bound(&self) -> bool {
-        self.refuses(self.state.replica, self.log.last())
+        self.refuses_vote(self.state.replica, self.log.last())
     }
 
     /// Whether the replica gives no vote to `candidate`, whose last entry is `last`.
-    pub fn refuses(&self, candidate: u64, last: Option<LogId>) -> bool {
+    pub fn refuses_vote(&self, candidate: u64, last: Option<LogId>) -> bool {
         let lost = *self.lost.lock();
         let is_bound = self
             .former_leader()
@@ -262,7 +262,7 @@ impl GroupReplica {
     /// The replica whose lease this one may have acknowledged before its start, while that may
     /// still run.
     pub fn former_leader(&self) -> Option<u64> {
-        self.former
+        self.former_lease
             .filter(|lease| Instant::now() < lease.until)
             .map(|lease| lease.leader)
     }
@@ -273,7 +273,7 @@ impl GroupReplica {
     }
 
     /// Whether the replica has lost entries, and does not have them again yet.
-    pub fn lacks_entries(&self) -> bool {
+    pub fn is_missing_entries(&self) -> bool {
         let lost = *self.lost.lock();
         self.log.last() < lost
     }
@@ -282,7 +282,7 @@ impl GroupReplica {
     /// entries are the reason.
     pub fn log_refusal(&self, last: Option<LogId>) {
         let lost = *self.lost.lock();
-        if self.lacks_entries()
+        if self.is_missing_entries()
             && last < lost
             && !self.has_logged_refusal.swap(true, Ordering::AcqRel)
         {
@@ -336,24 +336,25 @@ impl GroupReplica {
 
     /// Ends every owner lease of `term` and of earlier terms. No other lease begins in these terms.
     pub fn stop_leading(&self, term: u64) {
-        self.given_up
-            .send_modify(|given_up| *given_up = term.max(*given_up));
+        self.stopped_term
+            .send_modify(|stopped_term| *stopped_term = term.max(*stopped_term));
     }
 
     /// The transfer or change for which the leadership of `term` was given up has failed for good.
     /// Owner leases that were not checked meanwhile stay valid.
     pub fn undo_stop_leading(&self, term: u64) {
-        self.given_up
-            .send_modify(|given_up| *given_up = (*given_up).min(term.saturating_sub(1)));
+        self.stopped_term.send_modify(|stopped_term| {
+            *stopped_term = (*stopped_term).min(term.saturating_sub(1))
+        });
     }
 
-    pub fn stopped_leading(&self) -> watch::Receiver<u64> {
-        self.given_up.subscribe()
+    pub fn watch_stopped_term(&self) -> watch::Receiver<u64> {
+        self.stopped_term.subscribe()
     }
 
     /// The highest term whose leadership was or is being transferred.
     pub fn last_stopped_term(&self) -> u64 {
-        *self.given_up.borrow()
+        *self.stopped_term.borrow()
     }
 
     /// Whether the leadership of `term` was or is being transferred.
@@ -361,13 +362,13 @@ impl GroupReplica {
         self.last_stopped_term() >= term
     }
 
-    /// Whether this node drops the replica: then [`GroupReplica::follow`] ends without a failure.
+    /// Whether this node drops the replica: then [`GroupReplica::supervise`] ends without a failure.
     pub fn is_leaving(&self) -> bool {
-        self.leaves.load(Ordering::Acquire)
+        self.is_leaving.load(Ordering::Acquire)
     }
 
-    fn failed(&self, why: impl Display) -> StartError {
-        self.state.start_error(why)
+    fn start_error(&self, reason: impl Display) -> StartError {
+        self.state.start_error(reason)
     }
 
     /// Makes this replica the only member of its group, once in the life of the group. Repeating it
@@ -375,23 +376,23 @@ impl GroupReplica {
     pub async fn initialize(&self) -> Result<(), StartError> {
         // The group exists already, and the log has lost even its first membership.
         let lost = *self.lost.lock();
-        if let Some(lost) = lost.filter(|_| self.lacks_entries()) {
+        if let Some(lost) = lost.filter(|_| self.is_missing_entries()) {
             return Err(StartError::LostEnd {
                 group: self.group,
                 had: lost.index,
             });
         }
         if self
-            .deliver(self.raft.is_initialized())
+            .call_core(self.raft.is_initialized())
             .await
-            .map_err(|why| self.failed(why))?
+            .map_err(|reason| self.start_error(reason))?
         {
             return Ok(());
         }
         let members = BTreeMap::from([(self.state.replica, self.member.clone())]);
-        self.deliver(self.raft.initialize(members))
+        self.call_core(self.raft.initialize(members))
             .await
-            .map_err(|why| self.failed(why))
+            .map_err(|reason| self.start_error(reason))
     }
 
     /// True when no other replica needs this replica's log.
@@ -403,7 +404,7 @@ impl GroupReplica {
     }
 
     /// Campaigns at once if this replica is the only voter, since no other leader can have a lease,
-    /// and waits until everything in the log has been applied; [`GroupReplica::follow`] must be
+    /// and waits until everything in the log has been applied; [`GroupReplica::supervise`] must be
     /// running. Does nothing if there are other voters.
     pub async fn lead_alone(&self) -> Result<(), StartError> {
         // The first metrics are from before the start, so this reads the voters from Raft's own
@@ -412,9 +413,9 @@ impl GroupReplica {
             .raft
             .with_raft_state(|state| state.membership_state.effective().clone());
         let effective = self
-            .deliver(effective)
+            .call_core(effective)
             .await
-            .map_err(|why| self.failed(why))?;
+            .map_err(|reason| self.start_error(reason))?;
         if !matches!(effective.get_joint_config().as_slice(), [voters] if is_only(voters, self.state.replica))
         {
             return Ok(());
@@ -423,56 +424,56 @@ impl GroupReplica {
             .trigger()
             .elect(false)
             .await
-            .map_err(|error| self.failed(error))?;
+            .map_err(|error| self.start_error(error))?;
         let wait = self.raft.wait(Some(START_TIMEOUT));
         wait.state(ServerState::Leader, "the only voter leads")
             .await
-            .map_err(|error| self.failed(error))?;
+            .map_err(|error| self.start_error(error))?;
         self.raft
             .wait_for_recovery(Some(START_TIMEOUT))
             .await
-            .map_err(|error| self.failed(error))?;
+            .map_err(|error| self.start_error(error))?;
         // `follow` sets this value in another task.
         self.leading
             .subscribe()
             .wait_for(|leading| *leading)
             .await
-            .map_err(|error| self.failed(error))?;
+            .map_err(|error| self.start_error(error))?;
         Ok(())
     }
 
     /// Waits until the proposal has been applied.
     pub async fn propose(&self, proposal: LogProposal) -> Result<ProposalOutcome, ProposeError> {
-        self.check_answers(&proposal)?;
-        let full = || ProposeError::NotReady {
+        self.check_can_serve(&proposal)?;
+        let at_capacity = || ProposeError::NotReady {
             group: self.group,
             leader: None,
         };
-        let place = self
-            .places
+        let permit = self
+            .proposal_permits
             .clone()
             .try_acquire_owned()
-            .map_err(|_| full())?;
+            .map_err(|_| at_capacity())?;
         if let Some(gate) = self.gate.as_ref().filter(|gate| gate.is_closed()) {
             // Boxed: it would be a part of the future of every write.
             Box::pin(gate.pass()).await;
         }
         self.wake().await;
-        let (reply, answer) = ProposalReply::new(place);
+        let (reply, response) = ProposalReply::new(permit);
         self.raft
             .client_write_ff(proposal, Some(reply))
             .await
-            .map_err(|error| stopped(&error))?;
-        match self.answered(answer).await {
+            .map_err(|error| stopped_error(&error))?;
+        match self.wait_for_response(response).await {
             Some(Ok(Ok(ClientWriteResponse {
                 log_id,
                 data,
                 membership: _,
             }))) => Ok(ProposalOutcome {
-                answer: data,
-                term: term_of(&log_id),
+                response: data,
+                term: log_term(&log_id),
             }),
-            Some(Ok(Err(error))) => Err(refused(error, self.group)),
+            Some(Ok(Err(error))) => Err(to_propose_error(error, self.group)),
             // The Raft core ended while it had the proposal, or the replica has become a witness.
             Some(Err(_)) | None => Err(ProposeError::Unknown),
         }
@@ -481,14 +482,14 @@ impl GroupReplica {
     /// Waits until a quorum has confirmed, after this call began, that this replica leads, and
     /// until everything that was committed before has been applied here.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
-        self.confirm_lead().await?;
-        self.check_applies()
+        self.confirm_leadership().await?;
+        self.check_not_witness()
     }
 
     /// The same, but a witness has only skipped these entries.
-    pub async fn confirm_lead(&self) -> Result<(), ProposeError> {
+    pub async fn confirm_leadership(&self) -> Result<(), ProposeError> {
         match self
-            .answered(self.raft.ensure_linearizable(ReadPolicy::ReadIndex))
+            .wait_for_response(self.raft.ensure_linearizable(ReadPolicy::ReadIndex))
             .await
         {
             Some(Ok(_applied)) => Ok(()),
@@ -497,58 +498,58 @@ impl GroupReplica {
                 leader: None,
             }),
             Some(Err(RaftError::Fatal(error))) => Err(ProposeError::Stopped(error.to_string())),
-            None => Err(ProposeError::Stopped(ENDED.to_owned())),
+            None => Err(ProposeError::Stopped(CORE_ENDED.to_owned())),
         }
     }
 
-    /// Waits for an answer of the Raft core; `None`: the core has ended without one. A message that
+    /// Waits for a response of the Raft core; `None`: the core has ended without one. A message that
     /// reaches the core's channel at the moment of its end is neither read nor dropped while a
-    /// handle of the group exists, so a caller that waits only for the answer could wait forever.
-    /// An answer that comes shortly after the end still counts.
-    pub async fn answered<T>(&self, answer: impl Future<Output = T>) -> Option<T> {
+    /// handle of the group exists, so a caller that waits only for the response could wait forever.
+    /// A response that comes shortly after the end still counts.
+    pub async fn wait_for_response<T>(&self, response: impl Future<Output = T>) -> Option<T> {
         let mut server = self.raft.server_metrics();
         let ended = async {
             while server.changed().await.is_ok() {}
-            tokio::time::sleep(LAST_ANSWERS).await;
+            tokio::time::sleep(RESPONSE_GRACE_PERIOD).await;
         };
         tokio::select! {
             biased;
-            answer = answer => Some(answer),
+            response = response => Some(response),
             () = ended => None,
         }
     }
 
-    /// As [`GroupReplica::answered`], for callers that need only the text of an error.
-    pub async fn deliver<T, E: Display>(
+    /// As [`GroupReplica::wait_for_response`], for callers that need only the text of an error.
+    pub async fn call_core<T, E: Display>(
         &self,
-        answer: impl Future<Output = Result<T, E>>,
+        response: impl Future<Output = Result<T, E>>,
     ) -> Result<T, String> {
-        match self.answered(answer).await {
-            Some(answer) => answer.map_err(|error| error.to_string()),
-            None => Err(ENDED.to_owned()),
+        match self.wait_for_response(response).await {
+            Some(response) => response.map_err(|error| error.to_string()),
+            None => Err(CORE_ENDED.to_owned()),
         }
     }
 
     /// A witness answers only commands that need no rows. Callers of others wait, if another
     /// replica may take over.
-    fn check_answers(&self, proposal: &LogProposal) -> Result<(), ProposeError> {
+    fn check_can_serve(&self, proposal: &LogProposal) -> Result<(), ProposeError> {
         match proposal {
             LogProposal::Partition(command) if needs_no_rows(command) => Ok(()),
             LogProposal::Partition(_) if self.state.is_witness() && self.is_alone() => {
-                Err(ProposeError::Damaged(format!(
+                Err(ProposeError::Corrupt(format!(
                     "the only copy of partition {} is damaged, and takes no writes",
                     self.group
                 )))
             }
             LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => {
-                self.check_applies()
+                self.check_not_witness()
             }
         }
     }
 
     /// A witness may win an election, because it may have the longest log. It then passes that log
     /// on.
-    fn check_applies(&self) -> Result<(), ProposeError> {
+    fn check_not_witness(&self) -> Result<(), ProposeError> {
         if self.state.is_witness() {
             return Err(ProposeError::NotReady {
                 group: self.group,
@@ -560,7 +561,7 @@ impl GroupReplica {
 
     /// Whether a proposal waits for its outcome.
     pub fn has_proposals(&self) -> bool {
-        self.places.available_permits() < self.max_proposals
+        self.proposal_permits.available_permits() < self.max_proposals
     }
 
     pub fn leads(&self) -> bool {
@@ -576,13 +577,13 @@ impl GroupReplica {
     /// replica leads, it sends the heartbeats, unless the group is quiescent. openraft's own clock
     /// ticks often and a node has many groups, so it runs only at a voter that has not heard from a
     /// leader for longer than a heartbeat.
-    pub async fn follow(self: Arc<Self>, changed: watch::Sender<u64>) -> String {
+    pub async fn supervise(self: Arc<Self>, changed: watch::Sender<u64>) -> String {
         let mut server = self.raft.server_metrics();
         let bound_until = self
-            .former
+            .former_lease
             .map(|lease| tokio::time::Instant::from_std(lease.until));
         loop {
-            let (leads, beats, may_lead, is_only_voter) = {
+            let (leads, sends_heartbeats, may_lead, is_only_voter) = {
                 let server = server.borrow_watched();
                 let replica = self.state.replica;
                 let is_voter = server
@@ -594,9 +595,9 @@ impl GroupReplica {
                         .voter_ids()
                         .any(|voter| voter == replica);
                 let leads = server.state.is_leader();
-                let beats = leads && server.membership_config.nodes().count() > 1;
+                let sends_heartbeats = leads && server.membership_config.nodes().count() > 1;
                 let is_only_voter = matches!(server.membership_config.get_joint_config().as_slice(), [all] if is_only(all, replica));
-                (leads, beats, is_voter && !leads, is_only_voter)
+                (leads, sends_heartbeats, is_voter && !leads, is_only_voter)
             };
             self.leading
                 .send_if_modified(|leading| std::mem::replace(leading, leads) != leads);
@@ -608,8 +609,8 @@ impl GroupReplica {
             } else {
                 self.may_time_out()
             });
-            let listens = may_lead && !is_only_voter;
-            if !listens {
+            let monitors_leader = may_lead && !is_only_voter;
+            if !monitors_leader {
                 self.raft.runtime_config().tick(may_lead);
             }
             let changed = async {
@@ -620,13 +621,13 @@ impl GroupReplica {
                     None => server.changed().await,
                 }
             };
-            let news = tokio::select! {
+            let update = tokio::select! {
                 biased;
-                news = changed => news,
-                never = self.beat(), if beats => match never {},
-                never = self.listen(), if listens => match never {},
+                update = changed => update,
+                never = self.heartbeat_loop(), if sends_heartbeats => match never {},
+                never = self.monitor_leader(), if monitors_leader => match never {},
             };
-            if news.is_err() {
+            if update.is_err() {
                 self.leading.send_replace(false);
                 return match &self.raft.metrics().borrow_watched().running_state {
                     Ok(()) => "it was shut down".to_owned(),
@@ -636,7 +637,7 @@ impl GroupReplica {
         }
     }
 
-    async fn beat(&self) -> Infallible {
+    async fn heartbeat_loop(&self) -> Infallible {
         let mut is_woken = false;
         loop {
             let (term, last) = (
@@ -645,31 +646,32 @@ impl GroupReplica {
             );
             self.growth
                 .lock()
-                .note(term, last, tokio::time::Instant::now());
+                .record(term, last, tokio::time::Instant::now());
             if is_woken || !self.is_quiescent(term) {
                 // This fails when the group has stopped. `follow` notices that.
                 let _ = self.raft.trigger().heartbeat().await;
             }
             is_woken = tokio::select! {
                 biased;
-                () = self.waking.notified() => true,
+                () = self.wake_signal.notified() => true,
                 () = next_beat(self.timing.heartbeat) => false,
             };
         }
     }
 
-    async fn listen(&self) -> Infallible {
+    async fn monitor_leader(&self) -> Infallible {
         loop {
             // openraft's clock must run before the earliest election, whose time also counts from
             // the last message.
-            let is_missed = self.heard.lock().elapsed() > self.timing.heartbeat * 3 / 2;
+            let is_leader_overdue =
+                self.last_leader_contact.lock().elapsed() > self.timing.heartbeat * 3 / 2;
             self.raft.runtime_config().elect(self.may_time_out());
-            self.raft.runtime_config().tick(is_missed);
+            self.raft.runtime_config().tick(is_leader_overdue);
             let is_follower =
                 self.raft.server_metrics().borrow_watched().state == ServerState::Follower;
             if is_follower
                 && self.former_leader() == Some(self.state.replica)
-                && !self.lacks_entries()
+                && !self.is_missing_entries()
             {
                 // Nothing happens if there is another leader. If the group has stopped, `follow`
                 // notices that.
@@ -695,23 +697,23 @@ impl GroupReplica {
     }
 
     /// Notes that a message has come from the leader that this replica follows.
-    pub fn note_leader_contact(&self) {
-        *self.heard.lock() = tokio::time::Instant::now();
+    pub fn record_leader_contact(&self) {
+        *self.last_leader_contact.lock() = tokio::time::Instant::now();
     }
 
     /// How long ago the last message came from a leader. At first, this counts from the start.
-    pub fn leader_silence(&self) -> Duration {
-        self.heard.lock().elapsed()
+    pub fn time_since_leader_contact(&self) -> Duration {
+        self.last_leader_contact.lock().elapsed()
     }
 
     /// This node is about to drop the replica: from now on, its end is no failure.
-    pub fn expect_end(&self) {
-        self.leaves.store(true, Ordering::Release);
+    pub fn mark_leaving(&self) {
+        self.is_leaving.store(true, Ordering::Release);
     }
 
     /// Ends the replica because this node drops it: nothing of it is saved.
     pub async fn leave(&self) {
-        self.places.close();
+        self.proposal_permits.close();
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(group = %self.group, %error, "the Raft core failed while it ended");
         }
@@ -721,7 +723,7 @@ impl GroupReplica {
 
     /// Ends the replica, and saves up to where its log is committed.
     pub async fn shutdown(&self) {
-        self.places.close();
+        self.proposal_permits.close();
         self.incoming.close().await;
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(group = %self.group, %error, "the Raft core failed while it ended");
@@ -785,11 +787,11 @@ pub fn is_sole_voter(metrics: &openraft::RaftMetrics<TypeConfig>, replica: u64) 
     matches!(metrics.membership_config.get_joint_config().as_slice(), [voters] if is_only(voters, replica))
 }
 
-fn stopped(error: &Fatal<TypeConfig>) -> ProposeError {
+fn stopped_error(error: &Fatal<TypeConfig>) -> ProposeError {
     ProposeError::Stopped(error.to_string())
 }
 
-fn refused(error: ClientWriteError<TypeConfig>, group: GroupId) -> ProposeError {
+fn to_propose_error(error: ClientWriteError<TypeConfig>, group: GroupId) -> ProposeError {
     match error {
         // openraft has refused the proposal before it created an entry.
         ClientWriteError::ForwardToLeader(forward) => {

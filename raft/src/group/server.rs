@@ -4,7 +4,7 @@
 //! whose disk was wiped does not know how its former replica voted.
 //!
 //! For the length of a lease, a replica that has just started votes only for its former leader
-//! ([`GroupReplica::refuses`]): before it stopped it may have acknowledged a lease of that one. A
+//! ([`GroupReplica::refuses_vote`]): before it stopped it may have acknowledged a lease of that one. A
 //! replica that has lost entries gives its vote only to a candidate that has them, until it has
 //! them again itself.
 
@@ -17,18 +17,18 @@ use tokio::time::Instant;
 use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::convert::peer::{
-    AppendAnswer, GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message,
+    AppendResponse, GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message,
     encode_acknowledged,
 };
 use crate::network::ReceiveError;
-use crate::type_config::{LogId, TypeConfig, next};
+use crate::type_config::{LogId, TypeConfig, next_index};
 
 /// How long a pipelined append waits for the entries before it. After that it gets a conflict, and
 /// is sent again.
-const REORDERED_WITHIN: Duration = Duration::from_secs(2);
+const REORDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveError> {
-    let (group, to, ask) =
+    let (group, to, message) =
         match decode_message(&body).map_err(|error| ReceiveError::Malformed(error.to_string()))? {
             PeerMessage::Request { group, to, request } => (group, to, request),
             PeerMessage::Heartbeats(beats) => return Ok(acknowledge(inner, &beats)),
@@ -40,9 +40,9 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
     if inner
         .full
         .read()
-        .covers(group, replica.log.last(), &ask, body.len() as u64)
+        .refuses(group, replica.log.last(), &message, body.len() as u64)
     {
-        if matches!(ask, ReplicaRequest::SnapshotChunk { .. }) {
+        if matches!(message, ReplicaRequest::SnapshotChunk { .. }) {
             // This frees the room of the earlier chunks.
             replica.incoming.close().await;
         }
@@ -50,7 +50,7 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
             "the disk of the replica of {group} is full"
         )));
     }
-    let answered = answer(&replica, ask)
+    let result = handle_request(&replica, message)
         .await
         .map(|response| response.encode());
     if replica.has_dropped_entries() {
@@ -60,7 +60,7 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
             .await
             .map_err(|error| ReceiveError::Stopped(error.to_string()))?;
     }
-    answered
+    result
 }
 
 fn acknowledge(inner: &GroupsInner, beats: &[GroupHeartbeat]) -> Bytes {
@@ -72,12 +72,12 @@ fn acknowledge(inner: &GroupsInner, beats: &[GroupHeartbeat]) -> Bytes {
     encode_acknowledged(beats.iter().filter(follows).map(|beat| beat.group))
 }
 
-async fn answer(
+async fn handle_request(
     replica: &GroupReplica,
-    ask: ReplicaRequest,
+    message: ReplicaRequest,
 ) -> Result<ReplicaResponse, ReceiveError> {
     let raft = &replica.raft;
-    match ask {
+    match message {
         ReplicaRequest::Append {
             request,
             acknowledged,
@@ -87,7 +87,7 @@ async fn answer(
                 await_previous(replica, request.prev_log_id).await;
             }
             Ok(ReplicaResponse::Appended(
-                append(replica, request, acknowledged).await?,
+                handle_append(replica, request, acknowledged).await?,
             ))
         }
         ReplicaRequest::Vote(request) => {
@@ -104,7 +104,7 @@ async fn answer(
             }
             Ok(ReplicaResponse::Voted(
                 replica
-                    .deliver(raft.vote(request))
+                    .call_core(raft.vote(request))
                     .await
                     .map_err(ReceiveError::Stopped)?,
             ))
@@ -116,7 +116,7 @@ async fn answer(
             }
             Ok(ReplicaResponse::Voted(
                 replica
-                    .deliver(raft.pre_vote(request))
+                    .call_core(raft.pre_vote(request))
                     .await
                     .map_err(ReceiveError::Stopped)?,
             ))
@@ -125,7 +125,9 @@ async fn answer(
             if *request.from_leader() == replica.vote() {
                 replica.promise.lock().release();
             }
-            let response = replica.deliver(raft.handle_transfer_leader(request)).await;
+            let response = replica
+                .call_core(raft.handle_transfer_leader(request))
+                .await;
             Ok(ReplicaResponse::Transferred(
                 response.map_err(ReceiveError::Stopped)?,
             ))
@@ -149,7 +151,10 @@ async fn answer(
             sequence,
             chunk,
         } => Ok(ReplicaResponse::Received(
-            replica.incoming.chunk(transfer, sequence, chunk).await?,
+            replica
+                .incoming
+                .receive_chunk(transfer, sequence, chunk)
+                .await?,
         )),
         ReplicaRequest::SnapshotEnd { transfer, chunks } => Ok(ReplicaResponse::Received(
             replica.incoming.end(transfer, chunks, replica).await?,
@@ -157,11 +162,11 @@ async fn answer(
     }
 }
 
-async fn append(
+async fn handle_append(
     replica: &GroupReplica,
     request: AppendEntriesRequest<TypeConfig>,
     acknowledged: u64,
-) -> Result<AppendAnswer, ReceiveError> {
+) -> Result<AppendResponse, ReceiveError> {
     let ids = request
         .prev_log_id
         .into_iter()
@@ -174,32 +179,32 @@ async fn append(
         .map(|entry| entry.log_id)
         .or(request.prev_log_id);
     let is_current = request.leader_commit.is_some() && last >= request.leader_commit;
-    let answer = match replica
-        .deliver(replica.raft.append_entries(request))
+    let response = match replica
+        .call_core(replica.raft.append_entries(request))
         .await
         .map_err(ReceiveError::Stopped)?
     {
-        AppendEntriesResponse::HigherVote(vote) => return Ok(AppendAnswer::HigherVote(vote)),
+        AppendEntriesResponse::HigherVote(vote) => return Ok(AppendResponse::HigherVote(vote)),
         // Only a sender reports a partial success.
         AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-            AppendAnswer::Success
+            AppendResponse::Success
         }
-        AppendEntriesResponse::Conflict => AppendAnswer::Conflict {
-            log_end: next(replica.log.last()).max(next(replica.state.last_applied())),
+        AppendEntriesResponse::Conflict => AppendResponse::Conflict {
+            log_end: next_index(replica.log.last()).max(next_index(replica.state.last_applied())),
         },
     };
-    replica.note_leader_contact();
-    if is_current && answer == AppendAnswer::Success {
-        replica.incoming.note_caught_up();
+    replica.record_leader_contact();
+    if is_current && response == AppendResponse::Success {
+        replica.incoming.mark_caught_up();
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Waits until the log has the entry `previous`, or a later one. Raft then decides whether the
 /// append fits.
 async fn await_previous(replica: &GroupReplica, previous: Option<LogId>) {
     let mut log_end = replica.log.watch_end();
-    let _ = tokio::time::timeout(REORDERED_WITHIN, log_end.wait_for(|end| *end >= previous)).await;
+    let _ = tokio::time::timeout(REORDER_TIMEOUT, log_end.wait_for(|end| *end >= previous)).await;
 }
 
 /// What openraft itself answers while it respects a lease.
@@ -225,13 +230,13 @@ fn check_vote(
     replica: &GroupReplica,
     request: &VoteRequest<TypeConfig>,
 ) -> Result<(), ReceiveError> {
-    if replica.refuses(request.vote.leader_id.voted_for, request.last_log_id) {
+    if replica.refuses_vote(request.vote.leader_id.voted_for, request.last_log_id) {
         replica.log_refusal(request.last_log_id);
-        let why = format!(
+        let reason = format!(
             "the replica of {} has just started, or has lost entries that this one lacks",
             replica.group
         );
-        return Err(ReceiveError::Busy(why));
+        return Err(ReceiveError::Busy(reason));
     }
     Ok(())
 }

@@ -28,21 +28,21 @@ use crate::state::snapshot::{self, GroupSnapshot, SnapshotChunks, StagedRows};
 use crate::type_config::{LogId, SnapshotMeta, Vote};
 
 /// Chunks that wait for the thread.
-const QUEUE: usize = 2;
+const QUEUE_CAPACITY: usize = 2;
 /// At most so much of a snapshot waits in memory before its thread begins.
-const FIRST_CHUNKS: usize = 64;
-const FIRST_BYTES: usize = 1 << 20;
+const MAX_BUFFERED_CHUNKS: usize = 64;
+const MAX_BUFFERED_BYTES: usize = 1 << 20;
 /// A transfer without a chunk for this long is over.
-const SILENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Snapshots that a node receives at once, over all its groups.
-pub const AT_ONCE: usize = 4;
+pub const MAX_CONCURRENT_SNAPSHOTS: usize = 4;
 
 /// What the staging of snapshots needs.
 #[derive(Clone)]
 pub struct SnapshotStaging {
     pub db: Arc<dyn StateDb>,
     pub row_prefixes: Arc<RowPrefixes>,
-    pub places: Arc<Semaphore>,
+    pub permits: Arc<Semaphore>,
 }
 
 /// Receives the snapshots of one replica.
@@ -50,7 +50,7 @@ pub struct IncomingSnapshot {
     group: GroupId,
     staging: SnapshotStaging,
     transfer: tokio::sync::Mutex<Option<SnapshotTransfer>>,
-    /// The last snapshot that was installed, and the answer to its end. The sender asks again if
+    /// The last snapshot that was installed, and the response to its end. The sender asks again if
     /// that answer was lost.
     installed: Mutex<Option<(u64, Vote)>>,
     /// The replica has got a snapshot or a part of one, and has not caught up since. The next
@@ -89,12 +89,12 @@ impl IncomingSnapshot {
     }
 
     /// The replica has all entries that its leader has committed.
-    pub fn note_caught_up(&self) {
+    pub fn mark_caught_up(&self) {
         self.is_catching_up.store(false, Ordering::Relaxed);
     }
 
-    fn busy(&self, why: &str) -> ReceiveError {
-        ReceiveError::Busy(format!("a snapshot of {}: {why}", self.group))
+    fn busy(&self, reason: &str) -> ReceiveError {
+        ReceiveError::Busy(format!("a snapshot of {}: {reason}", self.group))
     }
 
     /// `current` is the vote of this replica.
@@ -114,11 +114,11 @@ impl IncomingSnapshot {
         if let Some(former) = slot.take() {
             former.abort().await;
         }
-        let place = self.staging.places.clone().try_acquire_owned();
-        let place =
-            place.map_err(|_| self.busy("this node receives as many as it takes at once"))?;
-        let (chunks, queue) = mpsc::channel(QUEUE);
-        let staged = tokio::spawn(stage(self.staging.clone(), meta.last_log_id, queue, place));
+        let permit = self.staging.permits.clone().try_acquire_owned();
+        let permit =
+            permit.map_err(|_| self.busy("this node receives as many as it takes at once"))?;
+        let (chunks, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let staged = tokio::spawn(stage(self.staging.clone(), meta.last_log_id, queue, permit));
         *slot = Some(SnapshotTransfer {
             id,
             vote,
@@ -130,42 +130,42 @@ impl IncomingSnapshot {
         Ok(if self.is_catching_up.load(Ordering::Relaxed) {
             SnapshotReceipt::Replaces
         } else {
-            SnapshotReceipt::GoOn
+            SnapshotReceipt::Continue
         })
     }
 
-    pub async fn chunk(
+    pub async fn receive_chunk(
         &self,
         id: u64,
         sequence: u64,
         chunk: Bytes,
     ) -> Result<SnapshotReceipt, ReceiveError> {
         let unknown = || self.busy("no such transfer");
-        let is_own = |transfer: &&SnapshotTransfer| transfer.id == id;
+        let has_id = |transfer: &&SnapshotTransfer| transfer.id == id;
         let mut next = self
             .transfer
             .lock()
             .await
             .as_ref()
-            .filter(is_own)
+            .filter(has_id)
             .ok_or_else(unknown)?
             .next
             .subscribe();
         let is_due = async { next.wait_for(|next| *next >= sequence).await.is_ok() };
-        if tokio::time::timeout(SILENCE, is_due).await != Ok(true) {
+        if tokio::time::timeout(IDLE_TIMEOUT, is_due).await != Ok(true) {
             return Err(self.busy("an earlier chunk has not come"));
         }
         let mut slot = self.transfer.lock().await;
-        let transfer = slot.as_ref().filter(is_own).ok_or_else(unknown)?;
+        let transfer = slot.as_ref().filter(has_id).ok_or_else(unknown)?;
         if *transfer.next.borrow() > sequence {
-            return Ok(SnapshotReceipt::GoOn);
+            return Ok(SnapshotReceipt::Continue);
         }
         if transfer.chunks.send(chunk).await.is_ok() {
             transfer.next.send_modify(|next| *next += 1);
             self.is_catching_up.store(true, Ordering::Relaxed);
-            return Ok(SnapshotReceipt::GoOn);
+            return Ok(SnapshotReceipt::Continue);
         }
-        Err(self.broken(slot.take().ok_or_else(unknown)?.staged.await))
+        Err(self.staging_error(slot.take().ok_or_else(unknown)?.staged.await))
     }
 
     /// All rows are here: Raft installs them, or refuses them because of a later vote.
@@ -195,7 +195,7 @@ impl IncomingSnapshot {
         drop(transfer.chunks);
         let staged = match transfer.staged.await {
             Ok(Ok(staged)) => staged,
-            broken => return Err(self.broken(broken)),
+            failure => return Err(self.staging_error(failure)),
         };
         if let Some(split) = staged
             .last_split()
@@ -208,7 +208,7 @@ impl IncomingSnapshot {
             snapshot: SnapshotChunks::Staged(staged),
         };
         let installed = replica
-            .deliver(replica.raft.install_full_snapshot(transfer.vote, snapshot))
+            .call_core(replica.raft.install_full_snapshot(transfer.vote, snapshot))
             .await;
         let vote = installed.map_err(ReceiveError::Stopped)?.vote;
         *self.installed.lock() = Some((id, vote));
@@ -222,7 +222,10 @@ impl IncomingSnapshot {
         }
     }
 
-    fn broken<T>(&self, staged: Result<Result<T, Error>, tokio::task::JoinError>) -> ReceiveError {
+    fn staging_error<T>(
+        &self,
+        staged: Result<Result<T, Error>, tokio::task::JoinError>,
+    ) -> ReceiveError {
         match staged {
             Ok(Ok(_)) => self.busy("it has ended already"),
             Ok(Err(error)) => ReceiveError::Malformed(error.to_string()),
@@ -250,12 +253,12 @@ async fn apply_split_first(
         leader_commit: Some(split),
     };
     if replica
-        .deliver(replica.raft.append_entries(commit))
+        .call_core(replica.raft.append_entries(commit))
         .await
         .map_err(ReceiveError::Stopped)?
         .is_success()
     {
-        let wait = replica.raft.wait(Some(SILENCE));
+        let wait = replica.raft.wait(Some(IDLE_TIMEOUT));
         let applied = wait
             .applied_index_at_least(Some(split.index), "the split is applied")
             .await;
@@ -270,14 +273,14 @@ async fn stage(
     staging: SnapshotStaging,
     expected: Option<LogId>,
     mut queue: mpsc::Receiver<Bytes>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 ) -> Result<StagedRows, Error> {
-    let mut first: Vec<Bytes> = Vec::new();
-    while first.len() < FIRST_CHUNKS
-        && first.iter().map(Bytes::len).sum::<usize>() < FIRST_BYTES
+    let mut buffered: Vec<Bytes> = Vec::new();
+    while buffered.len() < MAX_BUFFERED_CHUNKS
+        && buffered.iter().map(Bytes::len).sum::<usize>() < MAX_BUFFERED_BYTES
         && let Some(chunk) = next_chunk(&mut queue).await
     {
-        first.push(chunk?);
+        buffered.push(chunk?);
     }
     let runtime = tokio::runtime::Handle::current();
     let staged = tokio::task::spawn_blocking(move || {
@@ -286,14 +289,14 @@ async fn stage(
             staging.db,
             &staging.row_prefixes,
             expected,
-            first.into_iter().map(Ok).chain(rest),
+            buffered.into_iter().map(Ok).chain(rest),
         )
     });
     staged.await.map_err(|_| Error::Stopped)?
 }
 
 async fn next_chunk(queue: &mut mpsc::Receiver<Bytes>) -> Option<Result<Bytes, Error>> {
-    match tokio::time::timeout(SILENCE, queue.recv()).await {
+    match tokio::time::timeout(IDLE_TIMEOUT, queue.recv()).await {
         Ok(chunk) => chunk.map(Ok),
         Err(_) => Some(Err(corrupt("snapshot", "its sender has stopped"))),
     }

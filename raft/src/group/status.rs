@@ -10,7 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::replica::{GroupReplica, is_sole_voter};
 use crate::network::transfers::{TransferKey, TransferProgress};
-use crate::type_config::term_of;
+use crate::type_config::log_term;
 
 /// What a replica is in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct DataAlarms {
     /// A replica has committed entries that its group has gone on without. It does not follow that
     /// group any more.
     pub has_dropped_writes: bool,
-    /// The folders with former stores of the node that have such entries.
+    /// The directories with former stores of the node that have such entries.
     pub kept_stores: Vec<String>,
 }
 
@@ -55,7 +55,7 @@ pub struct GroupStatus {
     /// Every replica of the group, including those without a vote.
     pub members: BTreeMap<ReplicaId, NodeId>,
     /// Whether the members shown are committed. If not, the former membership may still be valid.
-    pub agreed: bool,
+    pub is_membership_committed: bool,
     /// Index of the last entry in this replica's log, committed or not; 0: there is none.
     pub last_log: u64,
     /// The term of that entry. Of two replicas, the one with the later last entry has every
@@ -70,12 +70,12 @@ pub struct GroupStatus {
     pub transfers: BTreeMap<ReplicaId, TransferProgress>,
     /// On the leader: where its log has ended two seconds ago. A replica that has this entry is
     /// nearly current.
-    pub expected: u64,
+    pub expected_index: u64,
     /// Whether the replica refuses some votes and does not campaign: it has just started, or has
     /// lost entries.
     pub restricted: bool,
     /// How long ago each other replica last answered the leader.
-    pub heard: BTreeMap<ReplicaId, Duration>,
+    pub since_last_ack: BTreeMap<ReplicaId, Duration>,
     /// How long ago a quorum last answered the leader; zero for a leader that is its own quorum.
     pub quorum_ack: Option<Duration>,
     /// The leader has transferred its leadership, or tried to: it takes no proposals until another
@@ -131,23 +131,23 @@ impl GroupReplica {
             members.get(&leader).map(|node| (leader, *node))
         });
         let leads = metrics.state.is_leader();
-        let others = |replica: &u64| *replica != self.state.replica;
+        let is_peer = |replica: &u64| *replica != self.state.replica;
         let matched = metrics
             .replication
             .iter()
             .flatten()
-            .filter(|(replica, _)| others(replica));
-        let heard = metrics
+            .filter(|(replica, _)| is_peer(replica));
+        let acks = metrics
             .heartbeat
             .iter()
             .flatten()
-            .filter(|(replica, _)| others(replica));
-        let expected = self.growth.lock().expected(metrics.current_term);
+            .filter(|(replica, _)| is_peer(replica));
+        let expected = self.growth.lock().expected_index(metrics.current_term);
         let coalesced = self
             .coalesced_ack(metrics.current_term)
             .filter(|_| leads)
             .map(|sent| sent.elapsed());
-        let younger = |own: Duration| coalesced.map_or(own, |coalesced| coalesced.min(own));
+        let latest_ack_age = |age: Duration| coalesced.map_or(age, |coalesced| coalesced.min(age));
         // openraft takes the entries that a witness skips for applied.
         let applied = if self.state.is_witness() {
             self.state.last_applied()
@@ -169,7 +169,7 @@ impl GroupReplica {
                 .filter(|_| leads)
                 .filter_map(transfer)
                 .collect(),
-            expected: expected.unwrap_or_else(|| last.as_ref().map_or(0, |last| last.index)),
+            expected_index: expected.unwrap_or_else(|| last.as_ref().map_or(0, |last| last.index)),
             restricted,
             modulus: self.state.range().map(|range| range.modulus),
             replica: ReplicaId(self.state.replica),
@@ -186,18 +186,19 @@ impl GroupReplica {
                 .iter()
                 .map(|voters| voters.iter().copied().map(ReplicaId).collect())
                 .collect(),
-            agreed: membership.log_id() == metrics.committed_membership_config.log_id(),
+            is_membership_committed: membership.log_id()
+                == metrics.committed_membership_config.log_id(),
             // The metrics may lag behind what was already answered.
             last_log: last.as_ref().map_or(0, |last| last.index),
-            last_term: last.as_ref().map_or(0, term_of),
+            last_term: last.as_ref().map_or(0, log_term),
             applied: applied.map_or(0, |id| id.index),
             matched: matched
                 .map(|(replica, matched)| (ReplicaId(*replica), matched.map_or(0, |id| id.index)))
                 .collect(),
-            heard: heard
+            since_last_ack: acks
                 .filter_map(|(replica, at)| {
                     at.as_ref()
-                        .map(|at| (ReplicaId(*replica), younger(at.elapsed())))
+                        .map(|at| (ReplicaId(*replica), latest_ack_age(at.elapsed())))
                 })
                 .collect(),
             quorum_ack: if is_sole_voter(&metrics, self.state.replica) {
@@ -206,7 +207,7 @@ impl GroupReplica {
                 metrics
                     .last_quorum_acked
                     .as_ref()
-                    .map(|acked| younger(acked.elapsed()))
+                    .map(|acked| latest_ack_age(acked.elapsed()))
             },
             transferring: leads && self.has_stopped_leading(metrics.current_term),
             members,

@@ -34,7 +34,7 @@ use super::marked_log::MarkedLog;
 use super::tail::{LogTail, TailBudget};
 use crate::convert::{Storable, corrupt};
 use crate::state::group_state::GroupState;
-use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, next, term_of};
+use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, log_term, next_index};
 
 /// Bytes of one read from the disk, and of one append to another replica. The last entry may exceed
 /// them.
@@ -44,26 +44,26 @@ const STREAM_ENTRIES: u64 = 512;
 /// How often a read starts again if the log is truncated meanwhile.
 const READ_ATTEMPTS: usize = 8;
 
-/// Counts the bytes appended by every group, and wakes the flusher at each `every` of them.
+/// Counts the bytes appended by every group, and wakes the flusher at each `threshold` of them.
 pub struct LogMeter {
-    every: u64,
+    threshold: u64,
     since_flush: AtomicU64,
-    full: Notify,
+    flush_due: Notify,
 }
 
 impl LogMeter {
-    pub fn new(every: u64) -> Self {
+    pub fn new(threshold: u64) -> Self {
         Self {
-            every: every.max(1),
+            threshold: threshold.max(1),
             since_flush: AtomicU64::new(0),
-            full: Notify::new(),
+            flush_due: Notify::new(),
         }
     }
 
     fn add(&self, bytes: u64) {
         let before = self.since_flush.fetch_add(bytes, Ordering::Relaxed);
-        if before < self.every && before + bytes >= self.every {
-            self.full.notify_one();
+        if before < self.threshold && before + bytes >= self.threshold {
+            self.flush_due.notify_one();
         }
     }
 
@@ -73,8 +73,8 @@ impl LogMeter {
     }
 
     /// Resolves when a flush is due.
-    pub async fn full(&self) {
-        self.full.notified().await;
+    pub async fn flush_due(&self) {
+        self.flush_due.notified().await;
     }
 }
 
@@ -139,9 +139,9 @@ impl LogStore {
         self.tail.lock().purged()
     }
 
-    /// See [`LogTail::before_last`].
-    pub fn before_last(&self, bytes: u64) -> Option<u64> {
-        self.tail.lock().before_last(bytes)
+    /// See [`LogTail::index_before_last_bytes`].
+    pub fn index_before_last_bytes(&self, bytes: u64) -> Option<u64> {
+        self.tail.lock().index_before_last_bytes(bytes)
     }
 
     /// See [`LogTail::measured_bytes`].
@@ -184,7 +184,7 @@ impl LogStore {
         let applied = self.state.last_applied();
         self.shared
             .db
-            .marked(self.group)
+            .marked_end(self.group)
             .lost()
             .filter(|lost| Some(*lost) > applied)
     }
@@ -193,28 +193,32 @@ impl LogStore {
     /// entries of that leader. A leader that is already replaced may lack committed entries, and
     /// Raft refuses it.
     pub fn dropped_by(&self, term: u64, mut ids: impl Iterator<Item = LogId>) -> Option<LogId> {
-        let known = self
+        let known_committed = self
             .shared
             .db
-            .marked(self.group)
+            .marked_end(self.group)
             .mark
             .committed
             .max(self.state.last_applied());
         let tail = self.tail.lock();
-        let committed = known.max(tail.committed)?;
-        let is_current =
-            term >= term_of(&committed) && tail.vote.is_none_or(|vote| term >= vote.leader_id.term);
+        let committed = known_committed.max(tail.committed)?;
+        let is_current = term >= log_term(&committed)
+            && tail.vote.is_none_or(|vote| term >= vote.leader_id.term);
         (is_current && ids.any(|id| contradicts(id, committed))).then_some(committed)
     }
 
     /// Whether the mark on disk says that a leader has lacked committed entries of this log.
     pub fn is_marked_dropped(&self) -> bool {
-        self.shared.db.marked(self.group).mark.has_dropped_entries
+        self.shared
+            .db
+            .marked_end(self.group)
+            .mark
+            .has_dropped_entries
     }
 
     /// Notes that the group continues without the end of this log, which no other voter has.
-    pub fn note_truncated(&self) {
-        self.shared.db.note_truncated(self.group);
+    pub fn record_truncated(&self) {
+        self.shared.db.record_truncated(self.group);
     }
 
     /// Writes into the mark that a leader lacks committed entries of this log, and waits for the
@@ -223,7 +227,7 @@ impl LogStore {
         if self.is_marked_dropped() {
             return Ok(());
         }
-        self.shared.db.note_dropped(self.group);
+        self.shared.db.record_dropped(self.group);
         // Only a commit writes marks. This one changes nothing in the log.
         self.shared
             .writer
@@ -238,7 +242,7 @@ impl LogStore {
 
     /// Writes the committed id if the disk has an older one, and waits for that.
     pub async fn persist_committed(&self) -> Result<(), Error> {
-        match self.unsaved_committed() {
+        match self.take_unsaved_committed() {
             Some(bytes) => {
                 let write = LogWrite::SetSlot {
                     slot: LogSlot::Committed,
@@ -251,7 +255,7 @@ impl LogStore {
     }
 
     /// The committed id, if it has not been written yet. It then counts as written.
-    fn unsaved_committed(&self) -> Option<Bytes> {
+    fn take_unsaved_committed(&self) -> Option<Bytes> {
         let mut tail = self.tail.lock();
         let committed = tail
             .committed
@@ -354,7 +358,7 @@ fn check_contiguous(entries: &[RaftEntry], start: u64) -> Result<(), Error> {
     }
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
+fn to_half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -373,7 +377,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, io::Error> {
-        self.read_all(bounds(&range))
+        self.read_all(to_half_open(&range))
             .await
             .map_err(|error| self.state.io_error(error))
     }
@@ -401,7 +405,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let state = (self.clone(), bounds(&range));
+        let state = (self.clone(), to_half_open(&range));
         stream::try_unfold(state, |(log, range)| async move {
             let step = range.start..range.end.min(range.start.saturating_add(STREAM_ENTRIES));
             if step.is_empty() {
@@ -455,7 +459,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.tail.lock().committed = committed;
         if let Some(committed) = committed {
-            self.shared.db.note_committed(self.group, committed);
+            self.shared.db.record_committed(self.group, committed);
         }
         Ok(())
     }
@@ -497,7 +501,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let tail = self.tail.clone();
         let done: CommitCallback = Box::new(move |outcome| {
             if outcome.is_ok() {
-                tail.lock().synced(next(last), generation);
+                tail.lock().mark_synced(next_index(last), generation);
             }
             callback.io_completed(outcome.map_err(io::Error::other));
         });
@@ -516,7 +520,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Waits for the disk: the entries that replace these may be applied, and their state
         // flushed, before the log is synced.
         let write = LogWrite::Truncate {
-            from: next(last_log_id),
+            from: next_index(last_log_id),
         };
         self.shared
             .writer

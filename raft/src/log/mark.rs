@@ -14,7 +14,7 @@
 
 use callboard_storage::MarkWords;
 
-use crate::type_config::{LeaderId, LogId, Vote, log_id, next, term_of};
+use crate::type_config::{LeaderId, LogId, Vote, log_id, log_term, next_index};
 
 /// The first word of a stored mark has the version above five flags.
 const VERSION: u64 = 1;
@@ -64,7 +64,7 @@ pub struct MarkedEnd {
 
 impl MarkedEnd {
     /// For a log as a start finds it. The stored mark may be older than the log, or missing.
-    pub fn found(end: Option<LogId>, vote: Option<Vote>, stored: LogMark) -> Self {
+    pub fn from_stored(end: Option<LogId>, vote: Option<Vote>, stored: LogMark) -> Self {
         let order = |vote: Option<Vote>| vote.map(|vote| (vote.leader_id.term, vote.committed));
         let vote = if order(stored.vote) > order(vote) {
             stored.vote
@@ -97,11 +97,13 @@ impl MarkedEnd {
                 // A replica with dropped entries follows no leader. So it leads, or a recovery has
                 // chosen its log.
                 self.mark.has_dropped_entries = false;
-                self.end_at(Some(last));
+                self.set_end(Some(last));
             }
-            LogChange::Truncated(kept) if next(kept) < next(self.end) => self.end_at(kept),
-            LogChange::Purged(purged) if purged.index >= next(self.end) => {
-                self.end_at(Some(purged))
+            LogChange::Truncated(kept) if next_index(kept) < next_index(self.end) => {
+                self.set_end(kept)
+            }
+            LogChange::Purged(purged) if purged.index >= next_index(self.end) => {
+                self.set_end(Some(purged))
             }
             LogChange::Truncated(_) | LogChange::Purged(_) => {}
             LogChange::Voted(vote) => self.mark.vote = Some(vote),
@@ -111,7 +113,7 @@ impl MarkedEnd {
 
     /// A truncation says nothing about lost entries: the log may have lost an earlier truncation
     /// with them.
-    fn end_at(&mut self, end: Option<LogId>) {
+    fn set_end(&mut self, end: Option<LogId>) {
         self.mark.last = self.lost().max(end);
         self.end = end;
     }
@@ -119,7 +121,7 @@ impl MarkedEnd {
 
 /// Whether no log can have both `other` and `committed`. Terms never fall along a log.
 pub fn contradicts(other: LogId, committed: LogId) -> bool {
-    let (term, committed_term) = (term_of(&other), term_of(&committed));
+    let (term, committed_term) = (log_term(&other), log_term(&committed));
     (other.index <= committed.index && term > committed_term)
         || (other.index >= committed.index && term < committed_term)
 }
@@ -137,7 +139,7 @@ impl LogMark {
 
     /// `None`: there is nothing to store.
     pub fn to_words(self) -> Option<MarkWords> {
-        let parts = |id: Option<LogId>| id.map_or((0, 0), |id| (term_of(&id), id.index));
+        let parts = |id: Option<LogId>| id.map_or((0, 0), |id| (log_term(&id), id.index));
         let (last, committed) = (parts(self.last), parts(self.committed));
         let vote = self.vote.map_or((0, 0), |vote| {
             (vote.leader_id.term, vote.leader_id.voted_for)
@@ -210,7 +212,7 @@ mod tests {
             (id(2, 5), id(2, 9), Removed, None),
             (id(2, 9), None, Purged(log_id(1, 4)), id(2, 9)),
         ] {
-            let mut log = MarkedEnd::found(
+            let mut log = MarkedEnd::from_stored(
                 end,
                 None,
                 LogMark {
@@ -235,7 +237,7 @@ mod tests {
         );
         for (earlier, later) in [(None, asked), (asked, won), (won, later)] {
             for (vote, marked) in [(earlier, later), (later, earlier)] {
-                let found = MarkedEnd::found(
+                let found = MarkedEnd::from_stored(
                     None,
                     vote,
                     LogMark {

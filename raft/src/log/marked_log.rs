@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_storage::{
-    CompactionRoom, Error, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, StorePair,
+    CompactionSpace, Error, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, StorePair,
 };
 use callboard_types::GroupId;
 use parking_lot::Mutex;
@@ -59,8 +59,9 @@ impl MarkedLog {
                 .copied()
                 .map(LogMark::from_words)
                 .unwrap_or_default();
-            let found = MarkedEnd::found(last.max(purged(&*log, group)?), vote, mark);
-            if let Some(lost) = found.mark.vote.filter(|marked| Some(*marked) != vote) {
+            let marked_end =
+                MarkedEnd::from_stored(last.max(read_purged(&*log, group)?), vote, mark);
+            if let Some(lost) = marked_end.mark.vote.filter(|marked| Some(*marked) != vote) {
                 tracing::warn!(%group, "the log has lost a vote, and gets it back from its mark");
                 votes.push((
                     group,
@@ -70,7 +71,7 @@ impl MarkedLog {
                     },
                 ));
             }
-            groups.insert(group, found);
+            groups.insert(group, marked_end);
         }
         if !votes.is_empty() {
             log.commit(&votes)?;
@@ -84,34 +85,38 @@ impl MarkedLog {
             dropped,
             truncated: Mutex::default(),
         };
-        let left = stored.keys().filter(|group| !held.contains(*group));
-        marked.lower(left.map(|group| (*group, LogMark::default())).collect())?;
-        marked.write(groups.iter().map(|(group, found)| (*group, found.mark)))?;
+        let departed = stored.keys().filter(|group| !held.contains(*group));
+        marked.lower_marks(departed.map(|group| (*group, LogMark::default())).collect())?;
+        marked.write_marks(
+            groups
+                .iter()
+                .map(|(group, marked_end)| (*group, marked_end.mark)),
+        )?;
         Ok(marked)
     }
 
     /// The end of the group's log on disk, and its mark.
-    pub fn marked(&self, group: GroupId) -> MarkedEnd {
+    pub fn marked_end(&self, group: GroupId) -> MarkedEnd {
         self.groups.lock().get(&group).copied().unwrap_or_default()
     }
 
     /// Notes that the log of `group` is committed up to `id`. Writes nothing.
-    pub fn note_committed(&self, group: GroupId, id: LogId) {
+    pub fn record_committed(&self, group: GroupId, id: LogId) {
         self.committed.lock().insert(group, id);
     }
 
     /// Notes that the leader of `group` lacks committed entries of this log. Writes nothing.
-    pub fn note_dropped(&self, group: GroupId) {
+    pub fn record_dropped(&self, group: GroupId) {
         self.dropped.lock().insert(group);
     }
 
     /// Notes that `group` continues without the end of its log, which no other voter has. Writes
     /// nothing.
-    pub fn note_truncated(&self, group: GroupId) {
+    pub fn record_truncated(&self, group: GroupId) {
         self.truncated.lock().insert(group);
     }
 
-    /// How many groups [`Self::note_truncated`] was called for.
+    /// How many groups [`Self::record_truncated`] was called for.
     pub fn truncated_groups(&self) -> usize {
         self.truncated.lock().len()
     }
@@ -122,7 +127,7 @@ impl MarkedLog {
     }
 
     /// `earlier`: the writes before this one in its batch. The log does not have them yet.
-    fn change(
+    fn change_for(
         &self,
         group: GroupId,
         write: &LogWrite,
@@ -174,19 +179,19 @@ impl MarkedLog {
         }
         match self.log.entries(group, index..from, 1)?.first() {
             Some(entry) => entry_id(&entry.bytes).map(Some),
-            None => purged(&*self.log, group),
+            None => read_purged(&*self.log, group),
         }
     }
 
-    fn lower(&self, marks: BTreeMap<GroupId, LogMark>) -> Result<(), Error> {
+    fn lower_marks(&self, marks: BTreeMap<GroupId, LogMark>) -> Result<(), Error> {
         if marks.is_empty() {
             return Ok(());
         }
-        self.write(marks.into_iter())?;
+        self.write_marks(marks.into_iter())?;
         self.marks.sync_marks()
     }
 
-    fn write(&self, marks: impl Iterator<Item = (GroupId, LogMark)>) -> Result<(), Error> {
+    fn write_marks(&self, marks: impl Iterator<Item = (GroupId, LogMark)>) -> Result<(), Error> {
         self.marks.write_marks(
             &marks
                 .map(|(group, mark)| (group, mark.to_words()))
@@ -195,7 +200,7 @@ impl MarkedLog {
     }
 }
 
-fn purged(log: &dyn LogDb, group: GroupId) -> Result<Option<LogId>, Error> {
+fn read_purged(log: &dyn LogDb, group: GroupId) -> Result<Option<LogId>, Error> {
     log.slot(group, LogSlot::Purged)?
         .map(|record| LogId::decode(&record))
         .transpose()
@@ -206,16 +211,16 @@ impl LogDb for MarkedLog {
         let mut after: BTreeMap<GroupId, MarkedEnd> = BTreeMap::new();
         let committed = std::mem::take(&mut *self.committed.lock());
         for (group, id) in committed {
-            let mut marked = self.marked(group);
+            let mut marked = self.marked_end(group);
             marked.mark.committed = marked.mark.committed.max(Some(id));
             after.insert(group, marked);
         }
         let mut lowered: BTreeMap<GroupId, LogMark> = BTreeMap::new();
-        for (at, (group, write)) in writes.iter().enumerate() {
-            let Some(change) = self.change(*group, write, &writes[..at])? else {
+        for (index, (group, write)) in writes.iter().enumerate() {
+            let Some(change) = self.change_for(*group, write, &writes[..index])? else {
                 continue;
             };
-            let before = self.marked(*group);
+            let before = self.marked_end(*group);
             let marked = after.entry(*group).or_insert(before);
             marked.apply(change);
             let lowest = lowered
@@ -229,13 +234,13 @@ impl LogDb for MarkedLog {
         }
         let dropped = std::mem::take(&mut *self.dropped.lock());
         for &group in &dropped {
-            let marked = after.entry(group).or_insert_with(|| self.marked(group));
+            let marked = after.entry(group).or_insert_with(|| self.marked_end(group));
             // A replica that has left the node meanwhile has no mark, and gets none.
             marked.mark.has_dropped_entries = marked.mark != LogMark::default();
         }
-        self.lower(lowered)?;
+        self.lower_marks(lowered)?;
         self.log.commit(writes)?;
-        self.write(after.iter().map(|(group, marked)| (*group, marked.mark)))?;
+        self.write_marks(after.iter().map(|(group, marked)| (*group, marked.mark)))?;
         if !dropped.is_empty() {
             self.marks.sync_marks()?;
         }
@@ -272,12 +277,12 @@ impl LogDb for MarkedLog {
         self.log.pause_compactions(is_paused);
     }
 
-    fn compact(&self, room: CompactionRoom, go_on: &dyn Fn() -> bool) {
-        self.log.compact(room, go_on);
+    fn compact(&self, space: CompactionSpace, should_continue: &dyn Fn() -> bool) {
+        self.log.compact(space, should_continue);
     }
 
-    fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
-        self.log.verify(go_on)
+    fn verify(&self, should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
+        self.log.verify(should_continue)
     }
 }
 
@@ -321,7 +326,7 @@ mod tests {
         // This log has no mark yet.
         disk.open().log.commit(&[append(1, 0..5)]).unwrap();
         let (log, point, vote) = (open(&disk), disk.checkpoint(), Vote::new(2, 7));
-        assert_eq!(log.marked(GROUP).lost(), None);
+        assert_eq!(log.marked_end(GROUP).lost(), None);
         let voted = (
             GROUP,
             LogWrite::SetSlot {
@@ -335,12 +340,12 @@ mod tests {
         disk.lose_log_since(&point);
         for index in 5..10 {
             let log = open(&disk);
-            assert_eq!(log.marked(GROUP).lost(), Some(log_id(2, 9)));
+            assert_eq!(log.marked_end(GROUP).lost(), Some(log_id(2, 9)));
             assert_eq!(log.slot(GROUP, LogSlot::Vote).unwrap(), Some(vote.encode()));
             log.commit(&[append(2, index..index + 1)]).unwrap();
             disk.kill();
         }
-        assert_eq!(open(&disk).marked(GROUP).lost(), None);
+        assert_eq!(open(&disk).marked_end(GROUP).lost(), None);
     }
 
     #[test]
@@ -373,7 +378,7 @@ mod tests {
                 );
                 disk.crash();
                 assert_eq!(
-                    open(&disk).marked(GROUP).lost(),
+                    open(&disk).marked_end(GROUP).lost(),
                     None,
                     "{write:?}, {fault:?}"
                 );
@@ -387,14 +392,14 @@ mod tests {
             let disk = MemoryDisk::new();
             let log = open(&disk);
             log.commit(&[append(1, 0..5)]).unwrap();
-            log.note_dropped(GROUP);
+            log.record_dropped(GROUP);
             log.commit(&[append(1, 5..5)]).unwrap();
             disk.crash();
             let log = open(&disk);
-            assert!(log.marked(GROUP).mark.has_dropped_entries);
+            assert!(log.marked_end(GROUP).mark.has_dropped_entries);
             log.commit(&[end]).unwrap();
             disk.crash();
-            assert!(!open(&disk).marked(GROUP).mark.has_dropped_entries);
+            assert!(!open(&disk).marked_end(GROUP).mark.has_dropped_entries);
         }
     }
 
@@ -408,6 +413,6 @@ mod tests {
         log.commit(&[append(1, 5..9)]).unwrap();
         disk.crash();
         disk.lose_log_since(&point);
-        assert_eq!(open(&disk).marked(GROUP).lost(), Some(log_id(1, 4)));
+        assert_eq!(open(&disk).marked_end(GROUP).lost(), Some(log_id(1, 4)));
     }
 }

@@ -13,13 +13,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::type_config::{LogId, RaftEntry, Vote, next};
+use crate::type_config::{LogId, RaftEntry, Vote, next_index};
 
 /// What an entry takes in memory beside its bytes: names, keys and lists are allocated one by one.
 const ENTRY_OVERHEAD: usize = size_of::<(RaftEntry, usize)>() + 512;
 
 /// The tail sets a mark in the log after each of this many bytes.
-const MARK_BYTES: u64 = 1 << 20;
+const CHECKPOINT_BYTES: u64 = 1 << 20;
 
 /// Memory for the synced entries of all tails of a node, in bytes, shared evenly.
 pub struct TailBudget {
@@ -55,11 +55,11 @@ pub struct LogTail {
     /// The entries, and how much memory each takes.
     entries: VecDeque<(RaftEntry, usize)>,
     bytes: usize,
-    /// The marks: for each [`MARK_BYTES`] that this process has appended, the last index and the
+    /// The marks: for each [`CHECKPOINT_BYTES`] that this process has appended, the last index and the
     /// exact size.
-    marks: VecDeque<(u64, u64)>,
+    checkpoints: VecDeque<(u64, u64)>,
     /// Bytes after the last mark.
-    unmarked: u64,
+    bytes_since_checkpoint: u64,
     /// Every entry below this index is on disk.
     synced: u64,
     /// Rises with each truncation, so that the results of earlier reads and writes are not used for
@@ -88,11 +88,11 @@ impl LogTail {
             budget,
             entries: VecDeque::new(),
             bytes: 0,
-            marks: VecDeque::new(),
-            unmarked: 0,
+            checkpoints: VecDeque::new(),
+            bytes_since_checkpoint: 0,
             synced: last.map_or(0, |id| id.index + 1),
             generation: 0,
-            first: first.max(next(purged)),
+            first: first.max(next_index(purged)),
             last: last.max(purged),
             purged,
             vote: None,
@@ -119,23 +119,23 @@ impl LogTail {
 
     /// The last mark with at least `bytes` of entries after it. `None`: the log has grown by less
     /// since the start.
-    pub fn before_last(&self, bytes: u64) -> Option<u64> {
-        let mut later = self.unmarked;
-        self.marks.iter().rev().find_map(|(index, size)| {
-            let found = (later >= bytes).then_some(*index);
-            later += size;
+    pub fn index_before_last_bytes(&self, bytes: u64) -> Option<u64> {
+        let mut later_bytes = self.bytes_since_checkpoint;
+        self.checkpoints.iter().rev().find_map(|(index, size)| {
+            let found = (later_bytes >= bytes).then_some(*index);
+            later_bytes += size;
             found
         })
     }
 
     /// The bytes of the entries that this process has appended and not purged, to within one mark.
     pub fn measured_bytes(&self) -> u64 {
-        self.marks.iter().map(|(_, size)| size).sum::<u64>() + self.unmarked
+        self.checkpoints.iter().map(|(_, size)| size).sum::<u64>() + self.bytes_since_checkpoint
     }
 
     /// The same for the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.marks
+        self.checkpoints
             .iter()
             .rev()
             .take_while(|(last, _)| *last > index)
@@ -146,33 +146,33 @@ impl LogTail {
     fn first_in_memory(&self) -> u64 {
         self.entries
             .front()
-            .map_or_else(|| next(self.last), |(entry, _)| entry.log_id.index)
+            .map_or_else(|| next_index(self.last), |(entry, _)| entry.log_id.index)
     }
 
     /// Appends an entry of `bytes` encoded bytes. It must follow the last one: a reader would take
     /// a gap for the end of the log.
     pub fn push(&mut self, entry: RaftEntry, bytes: usize) {
         let index = entry.log_id.index;
-        if self.first >= next(self.last) {
+        if self.first >= next_index(self.last) {
             // An empty log begins at its first entry.
             self.first = index;
             self.synced = index;
         } else {
-            assert_eq!(index, next(self.last), "the log has no gaps");
+            assert_eq!(index, next_index(self.last), "the log has no gaps");
         }
         self.last = Some(entry.log_id);
-        self.unmarked += bytes as u64;
-        if self.unmarked >= MARK_BYTES {
-            self.marks
-                .push_back((index, std::mem::take(&mut self.unmarked)));
+        self.bytes_since_checkpoint += bytes as u64;
+        if self.bytes_since_checkpoint >= CHECKPOINT_BYTES {
+            self.checkpoints
+                .push_back((index, std::mem::take(&mut self.bytes_since_checkpoint)));
         }
-        let held = bytes + ENTRY_OVERHEAD;
-        self.bytes += held;
-        self.entries.push_back((entry, held));
+        let memory_bytes = bytes + ENTRY_OVERHEAD;
+        self.bytes += memory_bytes;
+        self.entries.push_back((entry, memory_bytes));
     }
 
     /// The disk has everything below `upto`, if nothing was truncated since `generation`.
-    pub fn synced(&mut self, upto: u64, generation: u64) {
+    pub fn mark_synced(&mut self, upto: u64, generation: u64) {
         if generation == self.generation {
             self.synced = self.synced.max(upto);
             self.evict();
@@ -200,7 +200,7 @@ impl LogTail {
     /// Removes every entry above `keep`.
     pub fn truncate(&mut self, keep: Option<LogId>) {
         self.generation += 1;
-        let end = next(keep);
+        let end = next_index(keep);
         while self
             .entries
             .back()
@@ -210,11 +210,15 @@ impl LogTail {
                 self.bytes -= bytes;
             }
         }
-        while self.marks.back().is_some_and(|(index, _)| *index >= end) {
-            self.marks.pop_back();
+        while self
+            .checkpoints
+            .back()
+            .is_some_and(|(index, _)| *index >= end)
+        {
+            self.checkpoints.pop_back();
         }
         self.synced = self.synced.min(end);
-        if end < next(self.last) {
+        if end < next_index(self.last) {
             self.last = keep.max(self.purged);
         }
     }
@@ -229,14 +233,14 @@ impl LogTail {
             self.pop_front();
         }
         while self
-            .marks
+            .checkpoints
             .front()
             .is_some_and(|(index, _)| *index <= upto.index)
         {
-            self.marks.pop_front();
+            self.checkpoints.pop_front();
         }
         self.purged = self.purged.max(Some(upto));
-        self.first = self.first.max(next(self.purged));
+        self.first = self.first.max(next_index(self.purged));
         if self.last.is_none_or(|last| last.index < upto.index) {
             self.last = Some(upto);
             self.synced = upto.index + 1;
@@ -247,18 +251,18 @@ impl LogTail {
     /// further entry is taken from memory once they have `max_bytes`.
     pub fn find(&self, range: Range<u64>, max_bytes: usize) -> TailRead {
         let start = range.start.max(self.first);
-        let end = range.end.min(next(self.last));
-        let memory = self.first_in_memory();
-        let on_disk = start..end.min(memory);
-        let skip = usize::try_from(start.saturating_sub(memory)).unwrap_or(usize::MAX);
-        let wanted = usize::try_from(end.saturating_sub(start.max(memory))).unwrap_or(0);
+        let end = range.end.min(next_index(self.last));
+        let memory_start = self.first_in_memory();
+        let on_disk = start..end.min(memory_start);
+        let skip = usize::try_from(start.saturating_sub(memory_start)).unwrap_or(usize::MAX);
+        let count = usize::try_from(end.saturating_sub(start.max(memory_start))).unwrap_or(0);
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for (entry, held) in self.entries.iter().skip(skip).take(wanted) {
+        for (entry, memory_bytes) in self.entries.iter().skip(skip).take(count) {
             if bytes >= max_bytes {
                 break;
             }
-            bytes += held - ENTRY_OVERHEAD;
+            bytes += memory_bytes - ENTRY_OVERHEAD;
             entries.push(entry.clone());
         }
         TailRead {
@@ -325,7 +329,7 @@ mod tests {
         let mut tail = tail(2 * (10 + ENTRY_OVERHEAD));
         (0..4).for_each(|index| tail.push(entry(1, index), 10));
         assert_eq!(indexes(&tail.find(0..9, usize::MAX)), [0, 1, 2, 3]);
-        tail.synced(3, 0);
+        tail.mark_synced(3, 0);
         let found = tail.find(0..9, usize::MAX);
         assert_eq!((found.on_disk.clone(), indexes(&found)), (0..2, vec![2, 3]));
     }
@@ -334,7 +338,7 @@ mod tests {
     fn small_entries_count_with_what_they_take_in_memory() {
         let mut tail = tail(100_000);
         (0..1_000).for_each(|index| tail.push(entry(1, index), 10));
-        tail.synced(1_000, 0);
+        tail.mark_synced(1_000, 0);
         assert!(tail.find(0..1_000, usize::MAX).entries.len() < 200);
     }
 
@@ -343,15 +347,18 @@ mod tests {
         let mut tail = tail(0);
         (0..8).for_each(|index| tail.push(entry(1, index), 1 << 19));
         assert_eq!(
-            [0, 1, 1 << 20, 3 << 20, 4 << 20].map(|bytes| tail.before_last(bytes)),
+            [0, 1, 1 << 20, 3 << 20, 4 << 20].map(|bytes| tail.index_before_last_bytes(bytes)),
             [Some(7), Some(5), Some(5), Some(1), None]
         );
         tail.truncate(Some(log_id(1, 4)));
         tail.push(entry(2, 5), 9 << 20);
-        assert_eq!(tail.before_last(9 << 20), Some(3));
+        assert_eq!(tail.index_before_last_bytes(9 << 20), Some(3));
         tail.purge(log_id(1, 3));
         assert_eq!(
-            (tail.before_last(9 << 20), tail.before_last(0)),
+            (
+                tail.index_before_last_bytes(9 << 20),
+                tail.index_before_last_bytes(0)
+            ),
             (None, Some(5))
         );
     }
@@ -360,7 +367,7 @@ mod tests {
     fn an_unsynced_entry_is_never_evicted() {
         let mut tail = tail(0);
         (0..3).for_each(|index| tail.push(entry(1, index), 10));
-        tail.synced(1, 0);
+        tail.mark_synced(1, 0);
         assert_eq!(indexes(&tail.find(0..9, usize::MAX)), [1, 2]);
     }
 
@@ -371,7 +378,7 @@ mod tests {
         let before = tail.generation();
         tail.truncate(Some(log_id(1, 1)));
         (2..4).for_each(|index| tail.push(entry(2, index), 10));
-        tail.synced(4, before);
+        tail.mark_synced(4, before);
         assert_eq!(indexes(&tail.find(0..9, usize::MAX)), [0, 1, 2, 3]);
         assert_eq!(tail.last(), Some(log_id(2, 3)));
     }
@@ -380,7 +387,7 @@ mod tests {
     fn a_truncated_entry_is_not_looked_for_on_disk() {
         let mut tail = tail(0);
         (0..4).for_each(|index| tail.push(entry(1, index), 10));
-        tail.synced(4, 0);
+        tail.mark_synced(4, 0);
         tail.truncate(Some(log_id(1, 1)));
         let found = tail.find(0..9, usize::MAX);
         assert_eq!((found.on_disk, found.entries), (0..2, vec![]));

@@ -21,7 +21,7 @@ use super::link::{GroupNetwork, ReplicaLink, RpcError};
 use super::pipeline::{AppendOutcome, AppendPipeline, AppendProgress};
 use super::snapshot_sender::SnapshotSender;
 use super::{RaftLane, TransportError};
-use crate::convert::peer::{ReplicaResponse, transfer_out, vote_out};
+use crate::convert::peer::{ReplicaResponse, transfer_to_proto, vote_to_proto};
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{ReplicaMember, TypeConfig, Vote};
 
@@ -48,21 +48,23 @@ pub struct ReplicaClient {
 }
 
 impl ReplicaClient {
-    async fn ask_vote(
+    async fn request_vote(
         &self,
         body: Body,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let error = match self
             .link
-            .ask(RaftLane::Raft, self.link.encode(body), option.soft_ttl())
+            .call(RaftLane::Raft, self.link.encode(body), option.soft_ttl())
             .await
         {
             Ok(ReplicaResponse::Voted(response)) => return Ok(response),
-            Ok(other) => self.link.foreign(&other),
+            Ok(other) => self.link.unexpected_response(&other),
             Err(error) => error,
         };
-        Err(self.link.failed(RPCTypes::Vote, option.soft_ttl(), error))
+        Err(self
+            .link
+            .to_rpc_error(RPCTypes::Vote, option.soft_ttl(), error))
     }
 }
 
@@ -81,11 +83,11 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
             .await?
             .next()
             .await;
-        let unanswered = || {
+        let timed_out = || {
             self.link
-                .failed(RPCTypes::AppendEntries, timeout, TransportError::TimedOut)
+                .to_rpc_error(RPCTypes::AppendEntries, timeout, TransportError::TimedOut)
         };
-        let outcome = outcome.ok_or_else(unanswered)??;
+        let outcome = outcome.ok_or_else(timed_out)??;
         Ok(outcome.map_or_else(
             |refusal| Err(refusal).into(),
             AppendEntriesResponse::PartialSuccess,
@@ -109,7 +111,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        // A candidate has voted for itself. Without the answers of others, that vote elects no
+        // A candidate has voted for itself. Without the responses of others, that vote elects no
         // leader.
         if !self.link.network.promise.lock().admits_vote(
             request.vote.leader_id.term,
@@ -118,7 +120,8 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         ) {
             return Ok(VoteResponse::new(request.vote, None, false));
         }
-        self.ask_vote(Body::Vote(vote_out(&request)), &option).await
+        self.request_vote(Body::Vote(vote_to_proto(&request)), &option)
+            .await
     }
 
     async fn pre_vote(
@@ -126,7 +129,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask_vote(Body::PreVote(vote_out(&request)), &option)
+        self.request_vote(Body::PreVote(vote_to_proto(&request)), &option)
             .await
     }
 
@@ -155,19 +158,19 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let message = self
             .link
-            .encode(Body::TransferLeader(transfer_out(&request)));
+            .encode(Body::TransferLeader(transfer_to_proto(&request)));
         let error = match self
             .link
-            .ask(RaftLane::Raft, message, option.soft_ttl())
+            .call(RaftLane::Raft, message, option.soft_ttl())
             .await
         {
             Ok(ReplicaResponse::Transferred(response)) => return Ok(response),
-            Ok(other) => self.link.foreign(&other),
+            Ok(other) => self.link.unexpected_response(&other),
             Err(error) => error,
         };
         Err(self
             .link
-            .failed(RPCTypes::TransferLeader, option.soft_ttl(), error))
+            .to_rpc_error(RPCTypes::TransferLeader, option.soft_ttl(), error))
     }
 }
 

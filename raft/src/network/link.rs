@@ -1,4 +1,4 @@
-//! One request to another replica, and its answer. Every request has a time limit.
+//! One request to another replica, and its response. Every request has a time limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::type_config::{LogId, ReplicaMember, TypeConfig, Vote};
 use crate::vote_promise::VotePromise;
 
 /// How much we expect even a slow link to carry in a second, for one of many groups.
-const BYTES_PER_SECOND: u64 = 128 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 128 << 10;
 
 pub type RpcError = RPCError<TypeConfig>;
 
@@ -51,7 +51,7 @@ impl ReplicaLink {
 
     /// Sends an encoded message. An invalid answer counts as a refusal, so that openraft waits
     /// before it asks again.
-    pub async fn ask(
+    pub async fn call(
         &self,
         lane: RaftLane,
         message: Bytes,
@@ -63,14 +63,15 @@ impl ReplicaLink {
         };
         let sent = self.network.transport.send(to, lane, message, timeout);
         // This limit also holds if the transport ignores it.
-        let answer = tokio::time::timeout(timeout, sent)
+        let response = tokio::time::timeout(timeout, sent)
             .await
             .unwrap_or(Err(TransportError::TimedOut))?;
-        ReplicaResponse::decode(&answer).map_err(|error| TransportError::Refused(error.to_string()))
+        ReplicaResponse::decode(&response)
+            .map_err(|error| TransportError::Refused(error.to_string()))
     }
 
-    /// The replica has sent an answer that does not belong to the request.
-    pub fn foreign(&self, response: &ReplicaResponse) -> TransportError {
+    /// The replica has sent a response that does not belong to the request.
+    pub fn unexpected_response(&self, response: &ReplicaResponse) -> TransportError {
         TransportError::Refused(format!(
             "replica {} of {} answered {response:?}",
             self.target, self.network.group
@@ -78,7 +79,12 @@ impl ReplicaLink {
     }
 
     /// The error for openraft. After `Unreachable` it waits before it tries again.
-    pub fn failed(&self, action: RPCTypes, timeout: Duration, error: TransportError) -> RpcError {
+    pub fn to_rpc_error(
+        &self,
+        action: RPCTypes,
+        timeout: Duration,
+        error: TransportError,
+    ) -> RpcError {
         match error {
             TransportError::Unreachable(_) | TransportError::Refused(_) => {
                 RPCError::Unreachable(Unreachable::from_string(error))
@@ -103,6 +109,6 @@ impl ReplicaLink {
 }
 
 /// The time that a message gets for its own bytes, and for those in flight before it.
-pub fn carried_in(bytes: usize) -> Duration {
-    Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND)
+pub fn transmission_time(bytes: usize) -> Duration {
+    Duration::from_micros(bytes as u64 * 1_000_000 / MIN_BYTES_PER_SECOND)
 }

@@ -13,14 +13,14 @@
 //! The links may reorder appends. So an append says that it is *pipelined*, and the replica then
 //! waits for the entries before it (`group/server.rs`). If those do not come, the replica answers
 //! with a conflict. That says nothing about its log, so the pipeline only starts again. openraft
-//! gets the answers in the order of its requests.
+//! gets the responses in the order of its requests.
 //!
 //! # The lease
 //!
 //! openraft counts the leader's lease, and the reads that a quorum confirms, from the time at which
-//! it has made an append. But it credits an answer to the *last* append that ends with the
+//! it has made an append. But it credits a response to the *last* append that ends with the
 //! acknowledged entry. If that is a later append without entries, the replica may never get it, and
-//! the lease would outlast the replica's promise. So an answer is withheld while such an append
+//! the lease would outlast the replica's promise. So a response is withheld while such an append
 //! follows it ([`AppendPipeline::on_success`]). To make that rare, the pipeline takes a further
 //! append only when the log has grown.
 //!
@@ -44,16 +44,16 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::link::{ReplicaLink, RpcError, carried_in};
+use super::link::{ReplicaLink, RpcError, transmission_time};
 use super::window::SendWindow;
 use super::{RaftLane, TransportError};
 use crate::convert::Storable;
-use crate::convert::peer::{AppendAnswer, ReplicaResponse, append_out};
-use crate::type_config::{LogId, TypeConfig, Vote, log_id, term_of};
+use crate::convert::peer::{AppendResponse, ReplicaResponse, append_to_proto};
+use crate::type_config::{LogId, TypeConfig, Vote, log_id, log_term};
 
 /// With more bytes than this in flight, appends go over [`RaftLane::Bulk`], so that heartbeats do
 /// not wait for them.
-const LARGE: usize = 256 << 10;
+const BULK_THRESHOLD_BYTES: usize = 256 << 10;
 /// An append of this size is a whole batch: the next one need not wait. It also counts for the rate
 /// of transfers.
 const BATCH_BYTES: usize = 32 << 10;
@@ -63,7 +63,7 @@ const BATCH_BYTES: usize = 32 << 10;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// A replica that answers faster than this is near. A round trip to it costs a write less than a
 /// smaller batch would.
-const NEAR: Duration = Duration::from_millis(3);
+const NEAR_ROUND_TRIP: Duration = Duration::from_millis(3);
 /// The time between two small appends in flight to a near replica.
 const NEAR_SPACING: Duration = Duration::from_millis(20);
 /// About so many small appends leave in one round trip to a far replica.
@@ -82,7 +82,7 @@ pub struct AppendProgress {
     leader: Option<Vote>,
     /// The last entry that the replica has confirmed to this leader.
     acknowledged: Option<LogId>,
-    /// The last append had no answer, or was refused. The next one goes alone and has only one
+    /// The last append had no response, or was refused. The next one goes alone and has only one
     /// entry: if the disk is full there, it is refused again.
     has_failed: bool,
 }
@@ -97,31 +97,33 @@ impl AppendProgress {
         }
     }
 
-    /// How long after a small append the next one may leave, while the first has no answer.
+    /// How long after a small append the next one may leave, while the first has no response.
     fn spacing(&self) -> Duration {
         match self.window.round_trip() {
-            Some(round_trip) if round_trip >= NEAR => round_trip / APPENDS_PER_ROUND_TRIP,
+            Some(round_trip) if round_trip >= NEAR_ROUND_TRIP => {
+                round_trip / APPENDS_PER_ROUND_TRIP
+            }
             Some(_) | None => NEAR_SPACING,
         }
     }
 }
 
-/// One stream of appends. It ends with the first answer that is no success.
+/// One stream of appends. It ends with the first response that is no success.
 pub struct AppendPipeline<'c, S> {
     link: &'c ReplicaLink,
     progress: &'c mut AppendProgress,
     source: AppendSource<S>,
-    /// The appends in flight, and their answers, in the same order.
+    /// The appends in flight, and their responses, in the same order.
     sent: VecDeque<SentAppend>,
-    answers: FuturesOrdered<BoxFuture<'c, Result<ReplicaResponse, TransportError>>>,
+    responses: FuturesOrdered<BoxFuture<'c, Result<ReplicaResponse, TransportError>>>,
     /// The next append waits until then if another one is in flight.
     spaced_until: Option<Instant>,
     /// The next append waits until then in any case, because of the rate of transfers.
-    paid_until: Option<Instant>,
+    throttled_until: Option<Instant>,
     /// What was committed when the pipeline began. Only these entries count for the rate of
     /// transfers.
     backlog_end: Option<Option<LogId>>,
-    takes_more: bool,
+    accepts_appends: bool,
 }
 
 /// An append in flight.
@@ -134,7 +136,7 @@ struct SentAppend {
     committed: Option<LogId>,
     is_pipelined: bool,
     bytes: usize,
-    at: Instant,
+    sent_at: Instant,
     timeout: Duration,
 }
 
@@ -157,11 +159,11 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             progress,
             source: AppendSource::new(link, appends),
             sent: VecDeque::new(),
-            answers: FuturesOrdered::new(),
+            responses: FuturesOrdered::new(),
             spaced_until: None,
-            paid_until: None,
+            throttled_until: None,
             backlog_end: None,
-            takes_more: true,
+            accepts_appends: true,
         });
         stream::unfold(pipeline, |mut pipeline| async move {
             Some((pipeline.next_outcome().await?, pipeline))
@@ -171,17 +173,17 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
     async fn next_outcome(&mut self) -> Option<AppendOutcome> {
         loop {
             let in_flight = self.sent.back().map(|sent| sent.last);
-            let has_room = in_flight.is_none()
+            let has_capacity = in_flight.is_none()
                 || (self.progress.window.is_open() && !self.progress.has_failed);
-            let not_before = in_flight.and(self.spaced_until).max(self.paid_until);
+            let not_before = in_flight.and(self.spaced_until).max(self.throttled_until);
             tokio::select! {
                 biased;
-                Some(answer) = self.answers.next() => if let Some(outcome) = self.on_answer(answer) {
+                Some(response) = self.responses.next() => if let Some(outcome) = self.on_response(response) {
                     return Some(outcome);
                 },
-                append = self.source.next(not_before, in_flight), if self.takes_more && has_room => match append {
+                append = self.source.next(not_before, in_flight), if self.accepts_appends && has_capacity => match append {
                     Some(append) => self.send(append),
-                    None => self.takes_more = false,
+                    None => self.accepts_appends = false,
                 },
                 else => return None,
             }
@@ -197,30 +199,30 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         if self.progress.has_failed && request.entries.len() > 1 {
             request.entries.truncate(1);
             // openraft's next append would follow the last of all entries.
-            self.takes_more = false;
+            self.accepts_appends = false;
         }
         let committed = request.leader_commit;
-        request.leader_commit = self.source.commit_to_tell(&request, now);
+        request.leader_commit = self.source.commit_to_announce(&request, now);
         let is_pipelined = self.sent.iter().any(|sent| !sent.is_empty());
         let message = self.link.encode(Body::Append(Append {
             acknowledged: self.progress.acknowledged.map_or(0, |last| last.index),
             pipelined: is_pipelined,
-            ..append_out(
+            ..append_to_proto(
                 &request,
                 request.entries.iter().map(Storable::encode).collect(),
             )
         }));
         let bytes = message.len();
-        self.progress.window.sent(bytes);
+        self.progress.window.on_sent(bytes);
         let in_flight = self.progress.window.bytes();
-        let timeout = APPEND_TIMEOUT + carried_in(in_flight);
-        let lane = if in_flight > LARGE {
+        let timeout = APPEND_TIMEOUT + transmission_time(in_flight);
+        let lane = if in_flight > BULK_THRESHOLD_BYTES {
             RaftLane::Bulk
         } else {
             RaftLane::Raft
         };
-        self.answers
-            .push_back(Box::pin(self.link.ask(lane, message, timeout)));
+        self.responses
+            .push_back(Box::pin(self.link.call(lane, message, timeout)));
         let previous = request.prev_log_id;
         let last = request
             .entries
@@ -234,7 +236,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             committed,
             is_pipelined,
             bytes,
-            at: now,
+            sent_at: now,
             timeout,
         };
         self.pace_after(&sent);
@@ -246,36 +248,36 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         let is_batch = sent.bytes >= BATCH_BYTES;
         let is_backlog = sent.last <= *self.backlog_end.get_or_insert(sent.committed);
         self.spaced_until =
-            (!is_batch && !sent.is_empty()).then(|| sent.at + self.progress.spacing());
-        self.paid_until = (is_batch && is_backlog)
-            .then(|| sent.at + self.link.network.rate.charge(sent.bytes, sent.at));
+            (!is_batch && !sent.is_empty()).then(|| sent.sent_at + self.progress.spacing());
+        self.throttled_until = (is_batch && is_backlog)
+            .then(|| sent.sent_at + self.link.network.rate.charge(sent.bytes, sent.sent_at));
     }
 
-    /// `None`: openraft gets nothing for this answer.
-    fn on_answer(
+    /// `None`: openraft gets nothing for this response.
+    fn on_response(
         &mut self,
-        answer: Result<ReplicaResponse, TransportError>,
+        response: Result<ReplicaResponse, TransportError>,
     ) -> Option<AppendOutcome> {
         let sent = self.sent.pop_front()?;
-        let answer = match answer {
-            Ok(ReplicaResponse::Appended(answer)) => answer,
+        let response = match response {
+            Ok(ReplicaResponse::Appended(response)) => response,
             Ok(
                 other @ (ReplicaResponse::Voted(_)
                 | ReplicaResponse::Transferred(_)
                 | ReplicaResponse::Received(_)),
             ) => {
-                return Some(self.on_failure(&sent, self.link.foreign(&other)));
+                return Some(self.on_failure(&sent, self.link.unexpected_response(&other)));
             }
             Err(error) => return Some(self.on_failure(&sent, error)),
         };
         self.progress.has_failed = false;
         self.progress
             .window
-            .answered(sent.bytes, sent.at, Instant::now());
-        match answer {
-            AppendAnswer::Success => self.on_success(&sent),
-            AppendAnswer::Conflict { log_end } => self.on_conflict(&sent, log_end),
-            AppendAnswer::HigherVote(vote) => {
+            .on_response(sent.bytes, sent.sent_at, Instant::now());
+        match response {
+            AppendResponse::Success => self.on_success(&sent),
+            AppendResponse::Conflict { log_end } => self.on_conflict(&sent, log_end),
+            AppendResponse::HigherVote(vote) => {
                 self.end();
                 Some(Ok(Err(StreamAppendError::HigherVote(vote))))
             }
@@ -297,8 +299,8 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
                 return Some(self.on_failure(sent, TransportError::Refused(outgrown.to_string())));
             }
         }
-        // openraft would take this answer for that of the next append, and count the lease from a
-        // later time. The answer to that append says the same.
+        // openraft would take this response for that of the next append, and count the lease from a
+        // later time. The response to that append says the same.
         let is_ambiguous = self.sent.front().is_some_and(SentAppend::is_empty);
         (!is_ambiguous).then_some(Ok(Ok(sent.last)))
     }
@@ -317,7 +319,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         }
         // openraft uses only the index. Without the end of the log, it would search for it, one
         // round trip after another.
-        let conflict = log_id(term_of(&previous), previous.index.min(log_end));
+        let conflict = log_id(log_term(&previous), previous.index.min(log_end));
         Some(Ok(Err(StreamAppendError::Conflict(conflict))))
     }
 
@@ -332,15 +334,15 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         }
         Err(self
             .link
-            .failed(RPCTypes::AppendEntries, sent.timeout, error))
+            .to_rpc_error(RPCTypes::AppendEntries, sent.timeout, error))
     }
 
     /// Gives up the appends in flight. openraft begins the next pipeline after the last entry that
     /// it knows as acknowledged.
     fn end(&mut self) {
-        self.takes_more = false;
+        self.accepts_appends = false;
         self.sent.clear();
-        self.answers = FuturesOrdered::new();
+        self.responses = FuturesOrdered::new();
     }
 }
 
@@ -351,7 +353,7 @@ struct AppendSource<S> {
     /// Zero for groups whose followers serve reads.
     commit_delay: Duration,
     /// The commit index that the replica was told last, and since when.
-    told: Option<(Instant, Option<LogId>)>,
+    announced_commit: Option<(Instant, Option<LogId>)>,
 }
 
 impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
@@ -364,7 +366,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
             appends: appends.fuse(),
             log_end: link.network.log_end.clone(),
             commit_delay,
-            told: None,
+            announced_commit: None,
         }
     }
 
@@ -400,15 +402,17 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
     }
 
     /// In appends with entries, the commit index rises only once in the delay.
-    fn commit_to_tell(&mut self, append: &AppendRequest, now: Instant) -> Option<LogId> {
-        let told = match self.told {
-            Some((at, commit)) if now < at + self.commit_delay && !append.entries.is_empty() => {
-                (at, commit)
+    fn commit_to_announce(&mut self, append: &AppendRequest, now: Instant) -> Option<LogId> {
+        let announced = match self.announced_commit {
+            Some((since, commit))
+                if now < since + self.commit_delay && !append.entries.is_empty() =>
+            {
+                (since, commit)
             }
             Some(_) | None => (now, append.leader_commit),
         };
-        self.told = Some(told);
-        told.1
+        self.announced_commit = Some(announced);
+        announced.1
     }
 }
 

@@ -1,4 +1,4 @@
-//! Another replica, whose answers a test gives one by one and in any order.
+//! Another replica, whose responses a test gives one by one and in any order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub const TERM: u64 = 5;
 /// It ignores the time limit of a message.
 pub struct ScriptedReplica(mpsc::UnboundedSender<ScriptedMessage>);
 
-/// A message that waits for its answer.
+/// A message that waits for its response.
 pub struct ScriptedMessage {
     pub lane: RaftLane,
     pub request: ReplicaRequest,
@@ -38,7 +38,7 @@ impl ScriptedReplica {
 }
 
 impl ScriptedMessage {
-    pub fn answer(self, response: &ReplicaResponse) {
+    pub fn respond(self, response: &ReplicaResponse) {
         self.reply
             .send(Ok(response.encode()))
             .expect("the sender waits");
@@ -56,7 +56,7 @@ impl RaftTransport for ScriptedReplica {
         let Ok(PeerMessage::Request { request, .. }) = decode_message(&body) else {
             panic!("a request")
         };
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.0
             .send(ScriptedMessage {
                 lane,
@@ -64,7 +64,7 @@ impl RaftTransport for ScriptedReplica {
                 reply,
             })
             .expect("the test listens");
-        Box::pin(async move { answer.await.unwrap_or(Err(TransportError::TimedOut)) })
+        Box::pin(async move { response.await.unwrap_or(Err(TransportError::TimedOut)) })
     }
 }
 

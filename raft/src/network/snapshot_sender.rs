@@ -17,11 +17,11 @@ use openraft::impls::BoxedErrorSource;
 use openraft::{RPCTypes, StorageError};
 use tokio::time::Instant;
 
-use super::link::{ReplicaLink, carried_in};
+use super::link::{ReplicaLink, transmission_time};
 use super::transfers::{LogOutgrown, RestartCause, TransferKey};
 use super::window::SendWindow;
 use super::{RaftLane, TransportError};
-use crate::convert::peer::{ReplicaResponse, SnapshotReceipt, begin_out};
+use crate::convert::peer::{ReplicaResponse, SnapshotReceipt, snapshot_begin_to_proto};
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{TypeConfig, Vote};
 
@@ -31,7 +31,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the receiver may take to install the rows.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a step is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 type SnapshotError = StreamingError<TypeConfig>;
 
@@ -65,36 +65,42 @@ impl<'l> SnapshotSender<'l> {
         network
             .transfers
             .snapshot_offered(self.key, index, Instant::now());
-        let offer = self.link.encode(Body::SnapshotBegin(begin_out(
-            self.id,
-            &self.vote,
-            &snapshot.meta,
-        )));
+        let offer = self
+            .link
+            .encode(Body::SnapshotBegin(snapshot_begin_to_proto(
+                self.id,
+                &self.vote,
+                &snapshot.meta,
+            )));
         let replaced = match self
-            .step(offer, STEP_TIMEOUT)
+            .send_step(offer, STEP_TIMEOUT)
             .await
-            .map_err(|error| self.failed(error))?
+            .map_err(|error| self.to_snapshot_error(error))?
         {
             SnapshotReceipt::Vote(vote) => return Ok(vote),
             SnapshotReceipt::Replaces => Some(RestartCause::Interrupted),
-            SnapshotReceipt::GoOn => None,
+            SnapshotReceipt::Continue => None,
         };
-        let (bytes, chunks) = read(snapshot.snapshot, |chunks| chunks.estimate_bytes()).await?;
+        let (bytes, chunks) =
+            read_blocking(snapshot.snapshot, |chunks| chunks.estimate_bytes()).await?;
         let restarts = network
             .transfers
             .snapshot_began(self.key, bytes, replaced, Instant::now());
-        self.log_beginning(bytes, restarts);
+        self.log_start(bytes, restarts);
         let chunks = self.send_chunks(chunks).await?;
         let end = self.link.encode(Body::SnapshotEnd(SnapshotEnd {
             transfer: self.id,
             chunks,
         }));
         let receipt = self
-            .repeated_step(end, INSTALL_TIMEOUT)
+            .send_step_with_retry(end, INSTALL_TIMEOUT)
             .await
-            .map_err(|error| self.failed(error))?;
+            .map_err(|error| self.to_snapshot_error(error))?;
         let SnapshotReceipt::Vote(vote) = receipt else {
-            return Err(self.failed(self.link.foreign(&ReplicaResponse::Received(receipt))));
+            return Err(self.to_snapshot_error(
+                self.link
+                    .unexpected_response(&ReplicaResponse::Received(receipt)),
+            ));
         };
         self.has_arrived = true;
         let log_end = network.log_end.borrow().map_or(0, |last| last.index);
@@ -107,17 +113,17 @@ impl<'l> SnapshotSender<'l> {
 
     /// Returns how many chunks there were.
     async fn send_chunks(&self, chunks: SnapshotChunks) -> Result<u64, SnapshotError> {
-        let mut chunks = pin!(self.paced(chunks).fuse());
+        let mut chunks = pin!(self.paced_chunks(chunks).fuse());
         let mut window = SendWindow::new(Instant::now());
         let mut in_flight = FuturesOrdered::new();
         let mut sequence = 0;
         loop {
             tokio::select! {
                 biased;
-                Some(answer) = in_flight.next() => self.on_answer(answer, &mut window)?,
+                Some(response) = in_flight.next() => self.on_response(response, &mut window)?,
                 chunk = chunks.next(), if window.is_open() && !chunks.is_terminated() => if let Some(chunk) = chunk {
                     let chunk: Bytes = chunk?;
-                    window.sent(chunk.len());
+                    window.on_sent(chunk.len());
                     in_flight.push_back(self.send_chunk(sequence, chunk, window.bytes()));
                     sequence += 1;
                 },
@@ -126,14 +132,14 @@ impl<'l> SnapshotSender<'l> {
         }
     }
 
-    fn on_answer(
+    fn on_response(
         &self,
-        answer: Result<(usize, Instant), TransportError>,
+        response: Result<(usize, Instant), TransportError>,
         window: &mut SendWindow,
     ) -> Result<(), SnapshotError> {
-        let (bytes, sent) = answer.map_err(|error| self.failed(error))?;
+        let (bytes, sent_at) = response.map_err(|error| self.to_snapshot_error(error))?;
         let now = Instant::now();
-        window.answered(bytes, sent, now);
+        window.on_response(bytes, sent_at, now);
         let advanced = self
             .link
             .network
@@ -143,9 +149,13 @@ impl<'l> SnapshotSender<'l> {
     }
 
     /// The chunks, each when the rate of the node allows it.
-    fn paced(&self, chunks: SnapshotChunks) -> impl Stream<Item = Result<Bytes, SnapshotError>> {
+    fn paced_chunks(
+        &self,
+        chunks: SnapshotChunks,
+    ) -> impl Stream<Item = Result<Bytes, SnapshotError>> {
         stream::try_unfold(chunks, move |chunks| async move {
-            let (Some(chunk), rest) = read(chunks, |chunks| chunks.next().transpose()).await?
+            let (Some(chunk), rest) =
+                read_blocking(chunks, |chunks| chunks.next().transpose()).await?
             else {
                 return Ok(None);
             };
@@ -158,7 +168,7 @@ impl<'l> SnapshotSender<'l> {
     }
 
     /// Returns the size of the chunk, and when it has left. `in_flight`: its bytes, and those
-    /// before it without an answer.
+    /// before it without a response.
     async fn send_chunk(
         &self,
         sequence: u64,
@@ -171,59 +181,59 @@ impl<'l> SnapshotSender<'l> {
             sequence,
             chunk,
         }));
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         match self
-            .repeated_step(message, STEP_TIMEOUT + carried_in(in_flight))
+            .send_step_with_retry(message, STEP_TIMEOUT + transmission_time(in_flight))
             .await?
         {
-            SnapshotReceipt::GoOn => Ok((bytes, sent)),
-            other @ (SnapshotReceipt::Replaces | SnapshotReceipt::Vote(_)) => {
-                Err(self.link.foreign(&ReplicaResponse::Received(other)))
-            }
+            SnapshotReceipt::Continue => Ok((bytes, sent_at)),
+            other @ (SnapshotReceipt::Replaces | SnapshotReceipt::Vote(_)) => Err(self
+                .link
+                .unexpected_response(&ReplicaResponse::Received(other))),
         }
     }
 
     /// Sends the message again while the connection is lost.
-    async fn repeated_step(
+    async fn send_step_with_retry(
         &self,
         message: Bytes,
         timeout: Duration,
     ) -> Result<SnapshotReceipt, TransportError> {
         let mut lost_since = None;
         loop {
-            let answer = self.step(message.clone(), timeout).await;
+            let response = self.send_step(message.clone(), timeout).await;
             let is_lost = matches!(
-                answer,
+                response,
                 Err(TransportError::Unreachable(_) | TransportError::Lost(_))
             );
             if !is_lost || lost_since.get_or_insert_with(Instant::now).elapsed() >= STEP_TIMEOUT {
-                return answer;
+                return response;
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn step(
+    async fn send_step(
         &self,
         message: Bytes,
         timeout: Duration,
     ) -> Result<SnapshotReceipt, TransportError> {
-        match self.link.ask(RaftLane::Bulk, message, timeout).await? {
+        match self.link.call(RaftLane::Bulk, message, timeout).await? {
             ReplicaResponse::Received(receipt) => Ok(receipt),
             other @ (ReplicaResponse::Appended(_)
             | ReplicaResponse::Voted(_)
-            | ReplicaResponse::Transferred(_)) => Err(self.link.foreign(&other)),
+            | ReplicaResponse::Transferred(_)) => Err(self.link.unexpected_response(&other)),
         }
     }
 
-    fn failed(&self, error: TransportError) -> SnapshotError {
+    fn to_snapshot_error(&self, error: TransportError) -> SnapshotError {
         tracing::debug!(group = %self.link.network.group, node = %self.link.member.node, %error, "a snapshot has failed");
         self.link
-            .failed(RPCTypes::InstallSnapshot, STEP_TIMEOUT, error)
+            .to_rpc_error(RPCTypes::InstallSnapshot, STEP_TIMEOUT, error)
             .into()
     }
 
-    fn log_beginning(&self, bytes: u64, restarts: Option<(u32, RestartCause)>) {
+    fn log_start(&self, bytes: u64, restarts: Option<(u32, RestartCause)>) {
         let group = self.link.network.group;
         let node = self.link.member.node;
         match restarts {
@@ -247,24 +257,24 @@ impl Drop for SnapshotSender<'_> {
 
 /// Reads from the snapshot on a thread that may block. Damage fails only this transfer. An error of
 /// the storage would end the node, which may have the only copy, or a vote that its groups need.
-async fn read<T: Send + 'static>(
+async fn read_blocking<T: Send + 'static>(
     mut chunks: SnapshotChunks,
     step: fn(&mut SnapshotChunks) -> Result<T, callboard_storage::Error>,
 ) -> Result<(T, SnapshotChunks), SnapshotError> {
-    let read = tokio::task::spawn_blocking(move || step(&mut chunks).map(|found| (found, chunks)));
-    let failed = |error: &dyn std::fmt::Display| {
+    let read = tokio::task::spawn_blocking(move || step(&mut chunks).map(|value| (value, chunks)));
+    let storage_error = |error: &dyn std::fmt::Display| {
         StreamingError::StorageError(StorageError::read_snapshot(
             None,
             BoxedErrorSource::from_string(error),
         ))
     };
     match read.await {
-        Ok(Ok(found)) => Ok(found),
-        Ok(Err(error)) if error.is_damage() => {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) if error.is_corruption() => {
             Err(StreamingError::Unreachable(Unreachable::from_string(error)))
         }
-        Ok(Err(error)) => Err(failed(&error)),
-        Err(error) => Err(failed(&error)),
+        Ok(Err(error)) => Err(storage_error(&error)),
+        Err(error) => Err(storage_error(&error)),
     }
 }
 
@@ -278,7 +288,7 @@ mod tests {
             "row",
             "a bit has changed",
         ))));
-        let read = read(chunks, |chunks| chunks.next().transpose()).await;
+        let read = read_blocking(chunks, |chunks| chunks.next().transpose()).await;
         assert!(matches!(read, Err(StreamingError::Unreachable(_))));
     }
 }

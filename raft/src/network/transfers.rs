@@ -6,7 +6,7 @@
 //! after that. So each transfer *pins* the log at the last entry that its replica has or is
 //! getting. A pin has two limits:
 //!
-//! - It ends when the transfer has made no progress for [`STALL`], or when its snapshot has failed.
+//! - It ends when the transfer has made no progress for [`STALL_TIMEOUT`], or when its snapshot has failed.
 //! - It ends when the log needs more disk than it may have. The transfer then starts again.
 //!
 //! Each further snapshot of a transfer counts as a restart, until the replica has caught up.
@@ -19,12 +19,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A transfer without progress for this long keeps no log.
-const STALL: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A transfer without progress for this long is forgotten, because its replica may have left the
 /// group.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(3_600);
+const FORGET_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Entries that arrive within this time are not worth a report.
-const SHOWN_AFTER: Duration = Duration::from_secs(1);
+const MIN_REPORTED_DURATION: Duration = Duration::from_secs(1);
 
 /// What a leader sends to a replica that is behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ struct StateTransfer {
     /// `None`: the replica has not accepted a snapshot yet.
     stage: Option<StageProgress>,
     pin: TransferPin,
-    advanced: Instant,
+    last_progress_at: Instant,
     /// What a further snapshot would be due to. `None`: there was no snapshot yet.
     next_cause: Option<RestartCause>,
     restarts: Option<(u32, RestartCause)>,
@@ -105,7 +105,7 @@ struct StageProgress {
     stage: TransferStage,
     began: Instant,
     first: u64,
-    first_end: u64,
+    initial_end: u64,
     reached: u64,
     end: u64,
 }
@@ -113,7 +113,7 @@ struct StageProgress {
 impl StateTransfers {
     /// The leader offers a snapshot of the state at `index`.
     pub fn snapshot_offered(&self, key: TransferKey, index: u64, now: Instant) {
-        self.change(key, now, |transfer| {
+        self.update(key, now, |transfer| {
             transfer.pin = TransferPin::After(index)
         });
     }
@@ -128,7 +128,7 @@ impl StateTransfers {
         replaced: Option<RestartCause>,
         now: Instant,
     ) -> Option<(u32, RestartCause)> {
-        self.change(key, now, |transfer| {
+        self.update(key, now, |transfer| {
             transfer.stage = Some(StageProgress::new(TransferStage::Snapshot, 0, bytes, now));
             if let Some(cause) = transfer
                 .next_cause
@@ -149,7 +149,7 @@ impl StateTransfers {
         bytes: u64,
         now: Instant,
     ) -> Result<(), LogOutgrown> {
-        self.change(key, now, |transfer| {
+        self.update(key, now, |transfer| {
             if let Some(stage) = &mut transfer.stage {
                 stage.reached += bytes;
             }
@@ -170,7 +170,7 @@ impl StateTransfers {
             self.running.lock().remove(&key);
             return Ok(());
         }
-        self.change(key, now, |transfer| {
+        self.update(key, now, |transfer| {
             transfer.next_cause = transfer.next_cause.and(Some(RestartCause::LogPurged));
             transfer.stage = Some(match transfer.stage {
                 Some(stage) if stage.stage == TransferStage::Log && stage.reached <= index => {
@@ -209,18 +209,18 @@ impl StateTransfers {
         }
     }
 
-    /// How far the log may be purged, if the flusher wants to purge it up to `wanted`. The entries
+    /// How far the log may be purged, if the flusher wants to purge it up to `requested`. The entries
     /// up to `surplus` do not fit on the disk, so no transfer can keep them.
-    pub fn limit_purge(&self, wanted: u64, surplus: Option<u64>, now: Instant) -> u64 {
+    pub fn limit_purge(&self, requested: u64, surplus: Option<u64>, now: Instant) -> u64 {
         let mut running = self.running.lock();
-        running.retain(|_, transfer| now < transfer.advanced + FORGOTTEN_AFTER);
-        let mut upto = wanted;
+        running.retain(|_, transfer| now < transfer.last_progress_at + FORGET_TIMEOUT);
+        let mut upto = requested;
         for transfer in running
             .values_mut()
-            .filter(|transfer| now < transfer.advanced + STALL)
+            .filter(|transfer| now < transfer.last_progress_at + STALL_TIMEOUT)
         {
             match transfer.pin {
-                TransferPin::After(index) if index < wanted && Some(index) < surplus => {
+                TransferPin::After(index) if index < requested && Some(index) < surplus => {
                     transfer.pin = TransferPin::Outgrown;
                 }
                 TransferPin::After(index) => upto = upto.min(index),
@@ -235,9 +235,9 @@ impl StateTransfers {
         let running = self.running.lock();
         let transfer = running.get(&key)?;
         let stage = transfer.stage?;
-        let is_shown =
-            transfer.next_cause.is_some() || transfer.advanced >= stage.began + SHOWN_AFTER;
-        is_shown.then(|| TransferProgress {
+        let is_reported = transfer.next_cause.is_some()
+            || transfer.last_progress_at >= stage.began + MIN_REPORTED_DURATION;
+        is_reported.then(|| TransferProgress {
             stage: stage.stage,
             done: stage.reached - stage.first,
             total: stage.end.max(stage.reached) - stage.first,
@@ -249,7 +249,7 @@ impl StateTransfers {
     }
 
     /// Notes progress of a transfer, which may be a new one.
-    fn change<T>(
+    fn update<T>(
         &self,
         key: TransferKey,
         now: Instant,
@@ -259,11 +259,11 @@ impl StateTransfers {
         let transfer = running.entry(key).or_insert(StateTransfer {
             stage: None,
             pin: TransferPin::Released,
-            advanced: now,
+            last_progress_at: now,
             next_cause: None,
             restarts: None,
         });
-        transfer.advanced = now;
+        transfer.last_progress_at = now;
         change(transfer)
     }
 }
@@ -285,7 +285,7 @@ impl StageProgress {
             stage,
             began: now,
             first,
-            first_end: end,
+            initial_end: end,
             reached: first,
             end,
         }
@@ -293,12 +293,12 @@ impl StageProgress {
 
     /// Writes move the end, so this counts how fast the distance to it shrinks.
     fn time_left(&self, now: Instant) -> Option<Duration> {
-        let left = self.end.saturating_sub(self.reached);
-        let gained = (self.first_end - self.first)
-            .checked_sub(left)
+        let remaining = self.end.saturating_sub(self.reached);
+        let gained = (self.initial_end - self.first)
+            .checked_sub(remaining)
             .filter(|gained| *gained > 0)?;
-        let seconds =
-            now.saturating_duration_since(self.began).as_secs_f64() * left as f64 / gained as f64;
+        let seconds = now.saturating_duration_since(self.began).as_secs_f64() * remaining as f64
+            / gained as f64;
         Duration::try_from_secs_f64(seconds).ok()
     }
 }

@@ -16,7 +16,7 @@ const MAX_MESSAGES: usize = 64;
 /// The bounds of the window, in bytes. The larger one carries 200 MB/s at a round trip of 20 ms.
 const MIN_BYTES: usize = 256 << 10;
 const MAX_BYTES: usize = 4 << 20;
-/// An answer that takes this much longer than the fastest one has waited in a queue.
+/// A response that takes this much longer than the fastest one has waited in a queue.
 const QUEUE_DELAY: Duration = Duration::from_millis(100);
 /// How long the fastest answer counts as the delay of the empty link. A queue must not last that
 /// long.
@@ -30,39 +30,39 @@ pub struct SendWindow {
     limit: usize,
     messages: usize,
     bytes: usize,
-    base: FastestAnswer,
-    recent: FastestAnswer,
+    base: FastestResponse,
+    recent: FastestResponse,
 }
 
 /// The fastest answer of the last one or two periods. Older ones do not count, because a link can
 /// become slower.
 #[derive(Debug)]
-struct FastestAnswer {
+struct FastestResponse {
     period: Duration,
     period_began: Instant,
     /// Of the period before this one, and of this one. `MAX`: there was none.
-    took: [Duration; 2],
+    min_latencies: [Duration; 2],
 }
 
-impl FastestAnswer {
+impl FastestResponse {
     fn new(period: Duration, now: Instant) -> Self {
         Self {
             period,
             period_began: now,
-            took: [Duration::MAX; 2],
+            min_latencies: [Duration::MAX; 2],
         }
     }
 
-    fn note(&mut self, took: Duration, now: Instant) {
+    fn record(&mut self, latency: Duration, now: Instant) {
         if now >= self.period_began + self.period {
-            self.took = [self.took[1], Duration::MAX];
+            self.min_latencies = [self.min_latencies[1], Duration::MAX];
             self.period_began = now;
         }
-        self.took[1] = self.took[1].min(took);
+        self.min_latencies[1] = self.min_latencies[1].min(latency);
     }
 
     fn get(&self) -> Option<Duration> {
-        self.took
+        self.min_latencies
             .into_iter()
             .min()
             .filter(|fastest| *fastest < Duration::MAX)
@@ -71,13 +71,13 @@ impl FastestAnswer {
 
 impl SendWindow {
     pub fn new(now: Instant) -> Self {
-        let base = FastestAnswer::new(BASE_PERIOD, now);
+        let base = FastestResponse::new(BASE_PERIOD, now);
         Self {
             limit: MIN_BYTES,
             messages: 0,
             bytes: 0,
             base,
-            recent: FastestAnswer::new(RECENT_PERIOD, now),
+            recent: FastestResponse::new(RECENT_PERIOD, now),
         }
     }
 
@@ -91,26 +91,26 @@ impl SendWindow {
         self.bytes
     }
 
-    /// The time of the fastest recent answer. `None`: there was no answer yet.
+    /// The time of the fastest recent answer. `None`: there was no response yet.
     pub fn round_trip(&self) -> Option<Duration> {
         self.recent.get()
     }
 
     /// A message of so many bytes has left.
-    pub fn sent(&mut self, bytes: usize) {
+    pub fn on_sent(&mut self, bytes: usize) {
         self.messages += 1;
         self.bytes += bytes;
     }
 
-    /// A message of so many bytes, which has left at `sent`, has its answer.
-    pub fn answered(&mut self, bytes: usize, sent: Instant, now: Instant) {
-        let took = now.saturating_duration_since(sent);
-        self.base.note(took, now);
-        self.recent.note(took, now);
+    /// A message of so many bytes, which has left at `sent_at`, has its response.
+    pub fn on_response(&mut self, bytes: usize, sent_at: Instant, now: Instant) {
+        let latency = now.saturating_duration_since(sent_at);
+        self.base.record(latency, now);
+        self.recent.record(latency, now);
         if self
             .base
             .get()
-            .is_some_and(|base| took > base + QUEUE_DELAY)
+            .is_some_and(|base| latency > base + QUEUE_DELAY)
         {
             self.limit = self.limit.saturating_sub(bytes / 2).max(MIN_BYTES);
         } else if self.bytes >= self.limit / 2 {
@@ -151,7 +151,7 @@ mod tests {
         let mut slowest = Duration::ZERO;
         while now < start + Duration::from_secs(60) {
             while window.is_open() {
-                window.sent(CHUNK);
+                window.on_sent(CHUNK);
                 link_is_free =
                     link_is_free.max(now) + Duration::from_secs(CHUNK as u64) / bytes_per_second;
                 in_flight.push_back((now, link_is_free + round_trip));
@@ -159,7 +159,7 @@ mod tests {
             assert!(window.bytes() < MAX_BYTES + CHUNK);
             let (sent, answered) = in_flight.pop_front().unwrap();
             now = answered;
-            window.answered(CHUNK, sent, now);
+            window.on_response(CHUNK, sent, now);
             arrived += CHUNK;
             slowest = slowest.max(now - sent);
         }
@@ -194,10 +194,10 @@ mod tests {
         let now = Instant::now();
         let mut window = SendWindow::new(now);
         while window.is_open() {
-            window.sent(100);
+            window.on_sent(100);
         }
         assert_eq!(window.bytes(), 100 * MAX_MESSAGES);
-        (0..MAX_MESSAGES).for_each(|_| window.answered(100, now, now));
+        (0..MAX_MESSAGES).for_each(|_| window.on_response(100, now, now));
         assert_eq!((window.limit, window.bytes()), (MIN_BYTES, 0));
     }
 
@@ -208,8 +208,8 @@ mod tests {
         assert_eq!(window.round_trip(), None);
         for (second, took, round_trip) in [(0, 1, 1), (1, 80, 1), (2, 90, 80), (2, 5, 5)] {
             let sent = start + Duration::from_millis(second * 1_100);
-            window.sent(0);
-            window.answered(0, sent, sent + Duration::from_millis(took));
+            window.on_sent(0);
+            window.on_response(0, sent, sent + Duration::from_millis(took));
             assert_eq!(
                 window.round_trip(),
                 Some(Duration::from_millis(round_trip)),

@@ -21,7 +21,7 @@ use crate::error::StartError;
 use crate::log::log_store::{LogShared, LogStore};
 use crate::state::group_state::GroupState;
 use crate::type_config::{
-    EntryPayload, GroupMembership, RaftEntry, ReplicaMember, Vote, log_id, term_of,
+    EntryPayload, GroupMembership, RaftEntry, ReplicaMember, Vote, log_id, log_term,
 };
 
 /// Makes the replica of `state` the whole group. Nothing else may use its log.
@@ -31,17 +31,17 @@ pub async fn make_only_voter(
     member: ReplicaMember,
 ) -> Result<(), StartError> {
     let (group, replica) = (state.group, state.replica);
-    let failed = |why: String| StartError::Raft { group, why };
+    let start_error = |why: String| StartError::Raft { group, why };
     let applied = state.applied().last;
     let mut log = LogStore::open(shared.clone(), state)?;
     if let Some(lost) = log.lost_end() {
         tracing::warn!(%group, had = lost.index, "the log has lost its end: the group continues without those entries");
-        log.note_truncated();
+        log.record_truncated();
     }
     let stored = log
         .get_log_state()
         .await
-        .map_err(|error| failed(error.to_string()))?
+        .map_err(|error| start_error(error.to_string()))?
         .last_log_id;
     if stored < applied
         && let Some(applied) = applied
@@ -54,19 +54,19 @@ pub async fn make_only_voter(
         shared.writer.write(group, purge).await?;
     }
     let last = stored.max(applied);
-    let voted = log
+    let last_vote = log
         .read_vote()
         .await
-        .map_err(|error| failed(error.to_string()))?;
-    let term = voted
+        .map_err(|error| start_error(error.to_string()))?;
+    let term = last_vote
         .map_or(0, |vote| vote.leader_id.term)
-        .max(last.as_ref().map_or(0, term_of))
+        .max(last.as_ref().map_or(0, log_term))
         + 1;
     let membership = GroupMembership::new(
         vec![BTreeSet::from([replica])],
         BTreeMap::from([(replica, member)]),
     );
-    let membership = membership.map_err(|error| failed(error.to_string()))?;
+    let membership = membership.map_err(|error| start_error(error.to_string()))?;
     let id = log_id(term, last.map_or(0, |last| last.index + 1));
     let entry = RaftEntry {
         log_id: id,
@@ -75,7 +75,7 @@ pub async fn make_only_voter(
     // The vote comes first: a log never has an entry of a term without a vote for that term.
     log.save_vote(&Vote::new(term, replica))
         .await
-        .map_err(|error| failed(error.to_string()))?;
+        .map_err(|error| start_error(error.to_string()))?;
     let entries = vec![LogEntry {
         index: id.index,
         bytes: entry.encode(),

@@ -19,18 +19,18 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use crate::error::StartError;
 use crate::log::log_store::LogStore;
 use crate::state::group_state::GroupState;
-use crate::type_config::{LogId, Vote, term_of};
+use crate::type_config::{LogId, Vote, log_term};
 
 /// Writes the vote that the replica must have given, as its state shows. Does nothing if the log
 /// has lost nothing.
 pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError> {
     let (group, applied) = (state.group, state.applied());
-    let failed = |error: std::io::Error| StartError::Raft {
+    let start_error = |error: std::io::Error| StartError::Raft {
         group,
         why: error.to_string(),
     };
     let mut log = log.clone();
-    let last = log.get_log_state().await.map_err(failed)?.last_log_id;
+    let last = log.get_log_state().await.map_err(start_error)?.last_log_id;
     let is_only_voter = applied
         .membership
         .membership()
@@ -38,13 +38,13 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
         .eq([state.replica]);
 
     // The state of a split's child is of term 0, and its log begins after it.
-    let is_behind_state = last < applied.last.filter(|applied| term_of(applied) > 0);
+    let is_behind_state = last < applied.last.filter(|applied| log_term(applied) > 0);
     if is_behind_state && is_only_voter {
-        log.note_truncated();
+        log.record_truncated();
         tracing::warn!(
             %group,
-            log = shown(last),
-            state = shown(applied.last),
+            log = format_log_id(last),
+            state = format_log_id(applied.last),
             "a log has lost its end, because the disk did not keep what was written to it. The \
              group continues from its stored state; acknowledged writes that are not in that \
              state are lost"
@@ -53,31 +53,33 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
         tracing::warn!(%group, "a log ends before its stored state. The replica gets later entries from its leader");
     }
 
-    let term = last.max(applied.last).as_ref().map_or(0, term_of);
-    let voted = log
+    let term = last.max(applied.last).as_ref().map_or(0, log_term);
+    let voted_term = log
         .read_vote()
         .await
-        .map_err(failed)?
+        .map_err(start_error)?
         .map_or(0, |vote| vote.leader_id.term);
-    if voted >= term {
+    if voted_term >= term {
         return Ok(());
     }
     if !is_only_voter {
-        return Err(StartError::Quarantined(forgot(group, voted, term)));
+        return Err(StartError::Quarantined(lost_vote_message(
+            group, voted_term, term,
+        )));
     }
     log.save_vote(&Vote::new(term, state.replica))
         .await
-        .map_err(failed)
+        .map_err(start_error)
 }
 
-fn shown(id: Option<LogId>) -> String {
+fn format_log_id(id: Option<LogId>) -> String {
     id.map_or_else(
         || "nothing".to_owned(),
-        |id| format!("entry {} of term {}", id.index, term_of(&id)),
+        |id| format!("entry {} of term {}", id.index, log_term(&id)),
     )
 }
 
-fn forgot(group: GroupId, voted: u64, term: u64) -> String {
+fn lost_vote_message(group: GroupId, voted: u64, term: u64) -> String {
     format!(
         "the log of {group} has votes up to term {voted}, but its state is of term {term}: the \
          log has lost its end, and the replica could vote twice"

@@ -13,7 +13,7 @@ use callboard_storage::{Error, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, PartitionId};
 
 use super::change_ring::{CAPTURE_PAGE_BYTES, ROW_OVERHEAD};
-use super::partition_tables::state_value;
+use super::partition_tables::decode_state_value;
 use super::registry_tables::decode_row;
 use crate::convert::registry::RegistryRow;
 use crate::convert::{Storable, corrupt};
@@ -53,7 +53,11 @@ impl CapturedRow {
             }
             CapturedKind::Value => {
                 let (_, actor, key) = keyspace::parse_actor_state(&write.key)?;
-                Ok(Self::Value(actor, key, value.map(state_value).transpose()?))
+                Ok(Self::Value(
+                    actor,
+                    key,
+                    value.map(decode_state_value).transpose()?,
+                ))
             }
             CapturedKind::AllValues => {
                 Ok(Self::NoValues(keyspace::parse_actor_state(&write.key)?.1))
@@ -81,7 +85,7 @@ impl CapturedRow {
 
 /// The tables of a scan, in its order. A cursor is a position in this list, and then a key without
 /// its row prefix.
-const SCANNED: [(StateTable, CapturedKind); 2] = [
+const SCANNED_TABLES: [(StateTable, CapturedKind); 2] = [
     (StateTable::State, CapturedKind::Value),
     (StateTable::Reminder, CapturedKind::Reminder),
 ];
@@ -93,15 +97,15 @@ pub fn scan_page(
     row_prefix: u64,
     cursor: &[u8],
 ) -> Result<BackupRows, Error> {
-    let (first, from) = cursor.split_first().unwrap_or((&0, cursor));
+    let (first_table, start_key) = cursor.split_first().unwrap_or((&0, cursor));
     let (mut rows, mut bytes) = (Vec::<CapturedWrite>::new(), 0);
-    for (position, (table, kind)) in (0_u8..).zip(SCANNED).skip(usize::from(*first)) {
+    for (position, (table, kind)) in (0_u8..).zip(SCANNED_TABLES).skip(usize::from(*first_table)) {
         let mut range = match table {
             StateTable::Reminder => keyspace::reminders_range(row_prefix),
             StateTable::State | StateTable::System => keyspace::prefix_range(row_prefix),
         };
-        if position == *first {
-            range.start = keyspace::join_prefix(row_prefix, from)
+        if position == *first_table {
+            range.start = keyspace::join_prefix(row_prefix, start_key)
                 .clamp(range.start.clone(), range.end.clone());
         }
         view.visit(table, range, &mut |key, value| {

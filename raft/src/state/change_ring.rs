@@ -31,21 +31,21 @@ pub const CAPTURE_PAGE_BYTES: usize = 1 << 20;
 /// The changes that a node keeps. All its replicas share it.
 #[derive(Default)]
 pub struct ChangeRing {
-    /// Whether `kept` has a lease. Without a backup, a write reads only this.
-    is_on: AtomicBool,
-    kept: Mutex<Option<(Instant, KeptChanges)>>,
+    /// Whether `buffer` has a lease. Without a backup, a write reads only this.
+    is_enabled: AtomicBool,
+    buffer: Mutex<Option<(Instant, ChangeBuffer)>>,
     renewed: Notify,
 }
 
 impl ChangeRing {
     /// Keeps changes for `lease` from now on.
     pub fn renew(&self, lease: Duration) {
-        let mut kept = self.kept.lock();
-        let changes = kept
+        let mut buffer = self.buffer.lock();
+        let changes = buffer
             .take()
-            .map_or_else(|| KeptChanges::new(RING_BYTES), |(_, changes)| changes);
-        *kept = Some((Instant::now() + lease, changes));
-        self.is_on.store(true, Ordering::SeqCst);
+            .map_or_else(|| ChangeBuffer::new(RING_BYTES), |(_, changes)| changes);
+        *buffer = Some((Instant::now() + lease, changes));
+        self.is_enabled.store(true, Ordering::SeqCst);
         self.renewed.notify_one();
     }
 
@@ -62,32 +62,32 @@ impl ChangeRing {
 
     /// Returns the end of the lease, if it still lasts.
     fn free_if_ended(&self) -> Option<Instant> {
-        let mut kept = self.kept.lock();
-        if kept
+        let mut buffer = self.buffer.lock();
+        if buffer
             .take_if(|(until, _)| *until <= Instant::now())
             .is_some()
         {
-            self.is_on.store(false, Ordering::SeqCst);
+            self.is_enabled.store(false, Ordering::SeqCst);
         }
-        kept.as_ref().map(|(until, _)| *until)
+        buffer.as_ref().map(|(until, _)| *until)
     }
 
-    pub fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::SeqCst)
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::SeqCst)
     }
 
-    /// See [`KeptChanges::page`].
+    /// See [`ChangeBuffer::page`].
     pub fn page(
         &self,
         log: PartitionId,
         after: u64,
         until: u64,
     ) -> Option<(Vec<CapturedCommand>, u64)> {
-        self.kept.lock().as_ref()?.1.page(log, after, until)
+        self.buffer.lock().as_ref()?.1.page(log, after, until)
     }
 
     fn append(&self, log: PartitionId, after: u64, upto: u64, commands: Vec<CapturedCommand>) {
-        if let Some((_, changes)) = self.kept.lock().as_mut() {
+        if let Some((_, changes)) = self.buffer.lock().as_mut() {
             changes.append(log, after, upto, commands);
         }
     }
@@ -98,8 +98,8 @@ pub struct ChangeTap {
     ring: Arc<ChangeRing>,
     log: PartitionId,
     /// The index of the last command whose changes were not noted.
-    missed: u64,
-    /// Of the batch that is not stored yet. All are behind `missed`.
+    last_missed: u64,
+    /// Of the batch that is not stored yet. All are behind `last_missed`.
     commands: Vec<CapturedCommand>,
 }
 
@@ -108,19 +108,19 @@ impl ChangeTap {
         Self {
             ring,
             log,
-            missed: 0,
+            last_missed: 0,
             commands: Vec::new(),
         }
     }
 
     /// Whether the writes of the next command are wanted.
-    pub fn is_on(&self) -> bool {
-        self.ring.is_on()
+    pub fn is_enabled(&self) -> bool {
+        self.ring.is_enabled()
     }
 
     /// The command at `index` was applied. `writes` is `None` if they were not noted.
-    pub fn applied(&mut self, index: u64, clock: Timestamp, writes: Option<Vec<CapturedWrite>>) {
-        match writes.filter(|writes| size_of_writes(writes) <= MAX_CAPTURED_BYTES) {
+    pub fn on_applied(&mut self, index: u64, clock: Timestamp, writes: Option<Vec<CapturedWrite>>) {
+        match writes.filter(|writes| captured_size(writes) <= MAX_CAPTURED_BYTES) {
             Some(writes) if writes.is_empty() => {}
             Some(mut writes) => {
                 writes.shrink_to_fit();
@@ -131,25 +131,25 @@ impl ChangeTap {
                 });
             }
             None => {
-                self.missed = index;
+                self.last_missed = index;
                 self.commands.clear();
             }
         }
     }
 
     /// The entries `after + 1 ..= upto` are stored.
-    pub fn stored(&mut self, after: u64, upto: u64) {
+    pub fn on_stored(&mut self, after: u64, upto: u64) {
         let commands = std::mem::take(&mut self.commands);
-        if self.ring.is_on() {
+        if self.ring.is_enabled() {
             self.ring
-                .append(self.log, after.max(self.missed), upto, commands);
+                .append(self.log, after.max(self.last_missed), upto, commands);
         } else {
-            self.missed = upto;
+            self.last_missed = upto;
         }
     }
 }
 
-fn size_of_writes(writes: &[CapturedWrite]) -> usize {
+fn captured_size(writes: &[CapturedWrite]) -> usize {
     let size = |write: &CapturedWrite| {
         write.key.len() + write.value.as_ref().map_or(0, |value| value.len())
     };
@@ -161,8 +161,8 @@ fn size_of_writes(writes: &[CapturedWrite]) -> usize {
 }
 
 /// The content of the ring. It has no clock and no lock.
-struct KeptChanges {
-    logs: BTreeMap<PartitionId, KeptRange>,
+struct ChangeBuffer {
+    logs: BTreeMap<PartitionId, BufferedRange>,
     /// Log, index and size of each command, the oldest first. The command may be gone with its
     /// range.
     order: VecDeque<(PartitionId, u64, usize)>,
@@ -173,13 +173,13 @@ struct KeptChanges {
 
 /// All changes of the entries `after + 1 ..= upto` of one log.
 #[derive(Default)]
-struct KeptRange {
+struct BufferedRange {
     after: u64,
     upto: u64,
     commands: VecDeque<CapturedCommand>,
 }
 
-impl KeptChanges {
+impl ChangeBuffer {
     fn new(limit: usize) -> Self {
         Self {
             logs: BTreeMap::new(),
@@ -194,14 +194,14 @@ impl KeptChanges {
         let range = self.logs.entry(log).or_default();
         if range.upto != after {
             // A snapshot has replaced entries, or their changes were not noted.
-            *range = KeptRange {
+            *range = BufferedRange {
                 after,
-                ..KeptRange::default()
+                ..BufferedRange::default()
             };
         }
         range.upto = upto;
         for command in commands {
-            let size = size_of_writes(&command.writes);
+            let size = captured_size(&command.writes);
             self.bytes += size;
             self.order.push_back((log, command.index, size));
             range.commands.push_back(command);
@@ -245,7 +245,7 @@ impl KeptChanges {
             .take_while(|command| command.index <= until)
         {
             page.push(command.clone());
-            bytes += size_of_writes(&command.writes);
+            bytes += captured_size(&command.writes);
             if bytes >= CAPTURE_PAGE_BYTES {
                 return Some((page, command.index));
             }
@@ -283,10 +283,10 @@ mod tests {
     /// Applies one batch of commands with values of these sizes, as the state store does.
     fn store(tap: &mut ChangeTap, after: u64, sizes: &[usize]) {
         for (index, size) in (after + 1..).zip(sizes) {
-            let noted = tap.is_on().then(|| writes(*size));
-            tap.applied(index, Timestamp(0), noted);
+            let noted = tap.is_enabled().then(|| writes(*size));
+            tap.on_applied(index, Timestamp(0), noted);
         }
-        tap.stored(after, after + sizes.len() as u64);
+        tap.on_stored(after, after + sizes.len() as u64);
     }
 
     #[tokio::test(start_paused = true)]
@@ -295,10 +295,10 @@ mod tests {
         let tap = &mut ChangeTap::new(ring.clone(), LOG);
         store(tap, 0, &[1]);
         // The lease begins in the middle of a batch.
-        tap.applied(2, Timestamp(0), None);
+        tap.on_applied(2, Timestamp(0), None);
         ring.renew(LEASE);
-        tap.applied(3, Timestamp(0), Some(writes(1)));
-        tap.stored(1, 4);
+        tap.on_applied(3, Timestamp(0), Some(writes(1)));
+        tap.on_stored(1, 4);
         assert_eq!(
             [0, 1, 2].map(|after| indexes(ring.page(LOG, after, 9))),
             [None, None, Some((vec![3], 4))]
@@ -307,7 +307,7 @@ mod tests {
             tokio::time::timeout(LEASE / 2, ring.free_after_leases())
                 .await
                 .is_err()
-                && ring.is_on()
+                && ring.is_enabled()
         );
         // No write follows.
         assert!(
@@ -315,7 +315,10 @@ mod tests {
                 .await
                 .is_err()
         );
-        assert_eq!((ring.is_on(), indexes(ring.page(LOG, 2, 9))), (false, None));
+        assert_eq!(
+            (ring.is_enabled(), indexes(ring.page(LOG, 2, 9))),
+            (false, None)
+        );
     }
 
     #[test]
@@ -340,7 +343,7 @@ mod tests {
             entries in prop::collection::vec((0..2_u32, prop::bool::weighted(0.1), 0..500_usize), 1..60),
         ) {
             const LIMIT: usize = 6_000;
-            let (mut kept, mut ends) = (KeptChanges::new(LIMIT), [0_u64; 2]);
+            let (mut kept, mut ends) = (ChangeBuffer::new(LIMIT), [0_u64; 2]);
             for (number, is_skipped, size) in entries {
                 ends[number as usize] += 1;
                 let (log, index) = (PartitionId(number), ends[number as usize]);
@@ -349,7 +352,7 @@ mod tests {
                 }
                 kept.append(log, index - 1, index, vec![CapturedCommand { index, clock: 0, writes: writes(size) }]);
                 let commands = kept.logs.values().flat_map(|range| &range.commands);
-                prop_assert!(commands.map(|command| size_of_writes(&command.writes)).sum::<usize>() <= LIMIT);
+                prop_assert!(commands.map(|command| captured_size(&command.writes)).sum::<usize>() <= LIMIT);
                 prop_assert!(kept.page(log, index - 1, index).is_some());
                 for after in 0..index {
                     if let Some(page) = indexes(kept.page(log, after, index)) {

@@ -86,9 +86,9 @@ pub fn write(
 /// Gives the child the intents of the parent, because running turns go on in both halves. The owner
 /// of each half deletes those of the other half's actors.
 fn copy_intents(rows: &mut WriteBatch, parent_prefix: u64, child_prefix: u64) -> Result<(), Error> {
-    let all =
+    let all_intents =
         keyspace::intent(parent_prefix, 0, 0)..keyspace::intent(parent_prefix, u64::MAX, u64::MAX);
-    for (key, record) in rows.scan(StateTable::System, all, usize::MAX)? {
+    for (key, record) in rows.scan(StateTable::System, all_intents, usize::MAX)? {
         let (_, epoch, number) = keyspace::parse_intent(&key)?;
         rows.put(
             StateTable::System,

@@ -81,7 +81,7 @@ pub struct GroupState {
     /// Whether this node still holds the replica, so that its record may be written.
     held: Mutex<bool>,
     /// Whether a read has met damaged data. openraft passes on only the text of an error.
-    has_met_damage: AtomicBool,
+    found_corruption: AtomicBool,
     /// See [`GroupState::become_witness`].
     is_witness: AtomicBool,
     /// Empty unless the replica is a witness.
@@ -97,7 +97,7 @@ impl GroupState {
         applied: AppliedState,
     ) -> Self {
         let durable = Mutex::new(applied.clone());
-        let has_met_damage = AtomicBool::new(false);
+        let found_corruption = AtomicBool::new(false);
         Self {
             group,
             replica,
@@ -106,7 +106,7 @@ impl GroupState {
             applied: Mutex::new(applied),
             durable,
             held: Mutex::new(true),
-            has_met_damage,
+            found_corruption,
             is_witness: AtomicBool::new(false),
             skipped: Mutex::default(),
         }
@@ -116,9 +116,9 @@ impl GroupState {
     /// is a witness: it votes and keeps the log, but applies and proposes no writes. `applied`
     /// stays, so none of the later entries is purged. It can still own its partition, and then
     /// shows the state keys that no skipped entry changes.
-    pub fn become_witness(&self, damage: &Error) {
+    pub fn become_witness(&self, error: &Error) {
         self.is_witness.store(true, Ordering::Release);
-        tracing::error!(group = %self.group, %damage, "this copy applies no more writes; it still votes and keeps the log");
+        tracing::error!(group = %self.group, damage = %error, "this copy applies no more writes; it still votes and keeps the log");
     }
 
     pub fn is_witness(&self) -> bool {
@@ -127,16 +127,16 @@ impl GroupState {
 
     /// An error of a store, for openraft. Remembers whether it was damage.
     pub fn io_error(&self, error: Error) -> io::Error {
-        self.has_met_damage
-            .fetch_or(error.is_damage(), Ordering::AcqRel);
+        self.found_corruption
+            .fetch_or(error.is_corruption(), Ordering::AcqRel);
         io::Error::other(error)
     }
 
     /// The error of a start that openraft has ended for this reason.
     pub fn start_error(&self, why: impl Display) -> StartError {
         let (group, why) = (self.group, why.to_string());
-        match self.has_met_damage.load(Ordering::Acquire) {
-            true => StartError::Damaged { group, why },
+        match self.found_corruption.load(Ordering::Acquire) {
+            true => StartError::Corrupt { group, why },
             false => StartError::Raft { group, why },
         }
     }
@@ -201,7 +201,7 @@ impl GroupState {
     }
 
     /// A received snapshot is on disk and has become the state.
-    pub fn switch(&self, row_prefix: u64, applied: AppliedState) {
+    pub fn switch_to_snapshot(&self, row_prefix: u64, applied: AppliedState) {
         let mut durable = self.durable.lock();
         let mut current = self.applied.lock();
         self.row_prefix.store(row_prefix, Ordering::Release);

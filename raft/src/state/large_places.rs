@@ -15,9 +15,9 @@ use super::shared_rows;
 
 /// The places whose values take more than `limit` bytes, each with its size.
 pub fn find(view: &dyn StateView, limit: u64) -> Result<Vec<(ActorKey, u64)>, Error> {
-    let is_of_actors =
+    let holds_actors =
         |(group, _): &(GroupId, _)| matches!(group, GroupId::Partition(id) if id.holds_actors());
-    let users = shared_rows::users(view)?.into_iter().filter(is_of_actors);
+    let users = shared_rows::users(view)?.into_iter().filter(holds_actors);
     let prefixes: BTreeSet<u64> = users.map(|(_, record)| record.prefixes.data).collect();
     search(
         view,
@@ -28,41 +28,41 @@ pub fn find(view: &dyn StateView, limit: u64) -> Result<Vec<(ActorKey, u64)>, Er
 
 fn search(
     view: &dyn StateView,
-    mut open: Vec<Range<Bytes>>,
+    mut pending: Vec<Range<Bytes>>,
     limit: u64,
 ) -> Result<Vec<(ActorKey, u64)>, Error> {
-    let first_of = |rows| Ok::<_, Error>(view.keys(StateTable::State, rows, 1)?.pop());
+    let first_key_in = |rows| Ok::<_, Error>(view.keys(StateTable::State, rows, 1)?.pop());
     let mut found = Vec::new();
-    while let Some(rows) = open.pop() {
+    while let Some(rows) = pending.pop() {
         if view.stored_bytes(StateTable::State, rows.clone())? <= limit {
             continue;
         }
         let last = view.scan_back(StateTable::State, rows.clone(), 1)?.pop();
-        let Some((first, (last, _))) = first_of(rows.clone())?.zip(last) else {
+        let Some((first, (last, _))) = first_key_in(rows.clone())?.zip(last) else {
             continue;
         };
-        let (place, own) = keyspace::parse_actor_rows(StateTable::State, &first)?;
-        if last < own.end {
-            let bytes = view.stored_bytes(StateTable::State, own)?;
-            found.extend((bytes > limit).then_some((place, bytes)));
+        let (actor, actor_rows) = keyspace::parse_actor_rows(StateTable::State, &first)?;
+        if last < actor_rows.end {
+            let bytes = view.stored_bytes(StateTable::State, actor_rows)?;
+            found.extend((bytes > limit).then_some((actor, bytes)));
             continue;
         }
-        let middle = first_of(between(&first, &last)..rows.end.clone())?.unwrap_or(last);
-        let cut = keyspace::parse_actor_rows(StateTable::State, &middle)?
+        let middle = first_key_in(middle_key(&first, &last)..rows.end.clone())?.unwrap_or(last);
+        let boundary = keyspace::parse_actor_rows(StateTable::State, &middle)?
             .1
             .start
-            .max(own.end);
-        open.extend([own.start..cut.clone(), cut..rows.end]);
+            .max(actor_rows.end);
+        pending.extend([actor_rows.start..boundary.clone(), boundary..rows.end]);
     }
     Ok(found)
 }
 
 /// A key in the middle of two others, and not behind the second.
-fn between(first: &[u8], last: &[u8]) -> Bytes {
+fn middle_key(first: &[u8], last: &[u8]) -> Bytes {
     let common = first
         .iter()
         .zip(last)
-        .take_while(|(one, other)| one == other)
+        .take_while(|(left, right)| left == right)
         .count();
     let middle = first
         .get(common)

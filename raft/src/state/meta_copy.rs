@@ -47,12 +47,12 @@ impl MetaCopy {
     }
 
     /// Whether there is a copy, and it is of `index`.
-    pub fn follows(&self, index: u64) -> bool {
+    pub fn is_at(&self, index: u64) -> bool {
         self.row_prefix.is_some() && self.index == index
     }
 
     /// Writes the rows that have changed since [`MetaCopy::index`].
-    pub fn change(
+    pub fn write_changes(
         &mut self,
         db: &dyn StateDb,
         state: &MetaState,

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::convert::Storable;
-use crate::convert::follow::{MetaAt, MetaUpdate};
+use crate::convert::follow::{MetaLogPosition, MetaUpdate};
 use crate::error::FeedError;
 
 /// Commands kept for followers, and their encoded size.
@@ -32,9 +32,9 @@ const TAIL_BYTES: usize = 1 << 20;
 /// The meta state of this node.
 #[derive(Default)]
 pub struct MetaPublisher {
-    known: Mutex<KnownMeta>,
+    current: Mutex<KnownMeta>,
     state: watch::Sender<Arc<MetaState>>,
-    at: watch::Sender<MetaAt>,
+    position: watch::Sender<MetaLogPosition>,
 }
 
 #[derive(Default)]
@@ -48,8 +48,8 @@ struct KnownMeta {
 }
 
 impl KnownMeta {
-    fn at(&self) -> MetaAt {
-        MetaAt {
+    fn position(&self) -> MetaLogPosition {
+        MetaLogPosition {
             recovery_generation: self.state.recovery_generation,
             index: self.index,
         }
@@ -69,7 +69,7 @@ impl KnownMeta {
     }
 
     /// Replaces the state and removes the commands that are kept.
-    fn restart(&mut self, index: u64, state: Arc<MetaState>) {
+    fn reset(&mut self, index: u64, state: Arc<MetaState>) {
         *self = Self {
             state,
             index,
@@ -79,12 +79,12 @@ impl KnownMeta {
     }
 
     /// The changes after `after`; `None`: there are none.
-    fn update(&self, after: MetaAt) -> Option<MetaUpdate> {
-        let at = self.at();
-        if after >= at {
+    fn update_after(&self, after: MetaLogPosition) -> Option<MetaUpdate> {
+        let position = self.position();
+        if after >= position {
             return None;
         }
-        if after.recovery_generation < at.recovery_generation || after.index < self.from {
+        if after.recovery_generation < position.recovery_generation || after.index < self.from {
             return Some(MetaUpdate::Snapshot {
                 index: self.index,
                 rows: self.state.rows().collect(),
@@ -108,8 +108,8 @@ impl KnownMeta {
 /// The result of an update.
 pub struct MetaChange {
     /// The position before the update.
-    pub before: MetaAt,
-    pub at: MetaAt,
+    pub before: MetaLogPosition,
+    pub position: MetaLogPosition,
     pub state: Arc<MetaState>,
     /// `None`: every row may have changed.
     pub dirty: Option<Vec<MetaKey>>,
@@ -124,65 +124,65 @@ impl MetaPublisher {
         self.state.borrow().clone()
     }
 
-    pub fn at(&self) -> MetaAt {
-        self.known.lock().at()
+    pub fn position(&self) -> MetaLogPosition {
+        self.current.lock().position()
     }
 
-    fn publish(&self, known: &KnownMeta) {
-        if !Arc::ptr_eq(&self.state.borrow(), &known.state) {
-            self.state.send_replace(known.state.clone());
+    fn publish(&self, current: &KnownMeta) {
+        if !Arc::ptr_eq(&self.state.borrow(), &current.state) {
+            self.state.send_replace(current.state.clone());
         }
-        self.at.send_replace(known.at());
+        self.position.send_replace(current.position());
     }
 
     /// A whole state of log `index` was read or received.
     pub fn load(&self, index: u64, state: Arc<MetaState>) {
-        let mut known = self.known.lock();
-        if (MetaAt {
+        let mut current = self.current.lock();
+        if (MetaLogPosition {
             recovery_generation: state.recovery_generation,
             index,
-        }) > known.at()
+        }) > current.position()
         {
-            known.restart(index, state);
-            self.publish(&known);
+            current.reset(index, state);
+            self.publish(&current);
         }
     }
 
     /// The replica of this node has applied `commands`, and everything else up to `index`.
-    pub fn applied(
+    pub fn on_applied(
         &self,
         index: u64,
         commands: Vec<(u64, Arc<MetaCommand>)>,
         state: impl FnOnce() -> Arc<MetaState>,
     ) {
-        let mut known = self.known.lock();
-        if index <= known.index {
+        let mut current = self.current.lock();
+        if index <= current.index {
             return;
         }
-        let after = known.index;
+        let after = current.index;
         let fresh: Vec<_> = commands
             .into_iter()
             .filter(|(index, _)| *index > after)
             .collect();
         if !fresh.is_empty() {
-            known.state = state();
+            current.state = state();
         }
         fresh
             .into_iter()
-            .for_each(|(index, command)| known.push(index, command));
-        known.index = index;
-        self.publish(&known);
+            .for_each(|(index, command)| current.push(index, command));
+        current.index = index;
+        self.publish(&current);
     }
 
     /// Takes an update from another node. `None`: this node knew it already.
     pub fn feed(&self, update: MetaUpdate) -> Result<Option<MetaChange>, FeedError> {
-        let mut known = self.known.lock();
-        let before = known.at();
+        let mut current = self.current.lock();
+        let before = current.position();
         let dirty = match update {
-            MetaUpdate::Entries { upto, .. } if upto <= known.index => return Ok(None),
-            MetaUpdate::Entries { after, .. } if after > known.index => {
+            MetaUpdate::Entries { upto, .. } if upto <= current.index => return Ok(None),
+            MetaUpdate::Entries { after, .. } if after > current.index => {
                 return Err(FeedError::Gap {
-                    has: known.index,
+                    has: current.index,
                     needs: after,
                 });
             }
@@ -197,15 +197,15 @@ impl MetaPublisher {
                     .filter(|(index, _)| *index > before.index)
                     .collect();
                 if !fresh.is_empty() {
-                    let state = Arc::make_mut(&mut known.state);
+                    let state = Arc::make_mut(&mut current.state);
                     fresh
                         .iter()
                         .for_each(|(_, command)| dirty.extend(state.apply(command).1));
                 }
                 fresh
                     .into_iter()
-                    .for_each(|(index, command)| known.push(index, command));
-                known.index = upto;
+                    .for_each(|(index, command)| current.push(index, command));
+                current.index = upto;
                 Some(dirty)
             }
             MetaUpdate::Snapshot { index, rows } => {
@@ -214,46 +214,48 @@ impl MetaPublisher {
                 if given < seen {
                     return Err(FeedError::Generation { given, seen });
                 }
-                if (MetaAt {
+                if (MetaLogPosition {
                     recovery_generation: given,
                     index,
                 }) <= before
                 {
                     return Ok(None);
                 }
-                known.restart(index, Arc::new(state));
+                current.reset(index, Arc::new(state));
                 None
             }
         };
-        self.publish(&known);
+        self.publish(&current);
         Ok(Some(MetaChange {
             before,
-            at: known.at(),
-            state: known.state.clone(),
+            position: current.position(),
+            state: current.state.clone(),
             dirty,
         }))
     }
 
     /// The changes after `after`, as soon as there are any, or an empty update after `wait`.
-    pub async fn update(&self, after: MetaAt, wait: Duration) -> MetaUpdate {
-        let mut at = self.at.subscribe();
-        let news = async {
+    pub async fn wait_for_update(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
+        let mut position = self.position.subscribe();
+        let next_update = async {
             loop {
-                at.mark_unchanged();
-                if let Some(update) = self.known.lock().update(after) {
+                position.mark_unchanged();
+                if let Some(update) = self.current.lock().update_after(after) {
                     return update;
                 }
-                if at.changed().await.is_err() {
+                if position.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
             }
         };
-        let nothing = MetaUpdate::Entries {
+        let empty_update = MetaUpdate::Entries {
             after: after.index,
             entries: Vec::new(),
             upto: after.index,
         };
-        tokio::time::timeout(wait, news).await.unwrap_or(nothing)
+        tokio::time::timeout(wait, next_update)
+            .await
+            .unwrap_or(empty_update)
     }
 }
 

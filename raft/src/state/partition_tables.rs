@@ -92,21 +92,22 @@ impl PartitionTables<'_> {
     /// The keys at which the last write of an actor may be, the newest first.
     fn last_write_keys(&self, actor: &ActorKey) -> impl Iterator<Item = Bytes> + use<> {
         let newest = self.index / WRITE_GENERATION;
-        let kept = [Some(newest), newest.checked_sub(1)];
+        let generations = [Some(newest), newest.checked_sub(1)];
         let (row_prefix, actor) = (self.prefixes.system, actor.clone());
-        kept.into_iter()
+        generations
+            .into_iter()
             .flatten()
             .map(move |generation| keyspace::last_write(row_prefix, generation, &actor))
     }
 
-    fn set_dropped(&mut self, dropped: u64) {
+    fn set_dropped_count(&mut self, dropped: u64) {
         self.header.dropped = dropped;
         let key = keyspace::counter(self.prefixes.system, RowCounter::DroppedFirings);
         self.rows
             .put(StateTable::System, key, DroppedCount(dropped).encode());
     }
 
-    fn forget_due(&mut self, actor: &ActorKey, name: &str) -> Result<(), Error> {
+    fn remove_from_due_index(&mut self, actor: &ActorKey, name: &str) -> Result<(), Error> {
         if let Some(old) = self.reminder(actor, name)? {
             self.rows.delete(
                 StateTable::Reminder,
@@ -201,7 +202,7 @@ impl PartitionRows for PartitionTables<'_> {
             StateTable::State,
             keyspace::actor_state(self.prefixes.data, actor, key),
         )?;
-        row.map(|row| state_value(&row)).transpose()
+        row.map(|row| decode_state_value(&row)).transpose()
     }
 
     fn first_state_key(
@@ -291,7 +292,7 @@ impl PartitionRows for PartitionTables<'_> {
         name: &str,
         reminder: StoredReminder,
     ) -> Result<(), Error> {
-        self.forget_due(actor, name)?;
+        self.remove_from_due_index(actor, name)?;
         self.rows.put(
             StateTable::Reminder,
             keyspace::due(self.prefixes.data, reminder.due, actor, name),
@@ -306,7 +307,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn delete_reminder(&mut self, actor: &ActorKey, name: &str) -> Result<(), Error> {
-        self.forget_due(actor, name)?;
+        self.remove_from_due_index(actor, name)?;
         self.rows.delete(
             StateTable::Reminder,
             keyspace::reminder(self.prefixes.data, actor, name),
@@ -350,7 +351,7 @@ impl PartitionRows for PartitionTables<'_> {
             keyspace::dropped(self.prefixes.system, index, position),
             firing.encode(),
         );
-        self.set_dropped(self.header.dropped + 1);
+        self.set_dropped_count(self.header.dropped + 1);
         Ok(())
     }
 
@@ -362,7 +363,7 @@ impl PartitionRows for PartitionTables<'_> {
         )?;
         if let Some((key, _)) = oldest.into_iter().next() {
             self.rows.delete(StateTable::System, key);
-            self.set_dropped(self.header.dropped.saturating_sub(1));
+            self.set_dropped_count(self.header.dropped.saturating_sub(1));
         }
         Ok(())
     }
@@ -378,7 +379,7 @@ impl PartitionRows for PartitionTables<'_> {
 }
 
 /// The value in a row of actor state.
-pub fn state_value(row: &Bytes) -> Result<StateValue, Error> {
+pub fn decode_state_value(row: &Bytes) -> Result<StateValue, Error> {
     let StoredValue {
         expires_at,
         revision,

@@ -12,7 +12,7 @@ use callboard_storage::{Error, KeyValue, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, HashRange};
 
 /// A seek costs about as much as reading so many rows.
-const PASSED_BEFORE_SEEK: usize = 32;
+const MAX_SKIPPED_BEFORE_SEEK: usize = 32;
 
 /// A view whose [`StateView::visit`] leaves out the values and reminders of actors outside a range.
 pub struct RangeView<V> {
@@ -36,7 +36,7 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
         &self,
         table: StateTable,
         rows: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
         match self.range.filter(|_| table != StateTable::System) {
             Some(range) => visit_actors(
@@ -44,9 +44,9 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
                 table,
                 rows,
                 |actor| range.contains(actor),
-                take,
+                visitor,
             ),
-            None => self.view.visit(table, rows, take),
+            None => self.view.visit(table, rows, visitor),
         }
     }
 
@@ -73,36 +73,36 @@ pub fn visit_actors(
     table: StateTable,
     mut rows: Range<Bytes>,
     is_wanted: impl Fn(&ActorKey) -> bool,
-    take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), Error> {
     loop {
         // The current actor: where its rows end, whether it is wanted, and how many of its rows
         // were passed if not.
-        let (mut end, mut takes, mut passed) = (Bytes::new(), false, 0);
-        let mut unreadable = None;
+        let (mut actor_end, mut is_included, mut skipped) = (Bytes::new(), false, 0);
+        let mut parse_error = None;
         view.visit(table, rows.clone(), &mut |key, value| {
-            if *key >= *end {
+            if *key >= *actor_end {
                 match keyspace::parse_actor_rows(table, key) {
-                    Ok((actor, of_actor)) => {
-                        (end, takes, passed) = (of_actor.end, is_wanted(&actor), 0)
+                    Ok((actor, actor_rows)) => {
+                        (actor_end, is_included, skipped) = (actor_rows.end, is_wanted(&actor), 0)
                     }
                     Err(error) => {
-                        unreadable = Some(error);
+                        parse_error = Some(error);
                         return false;
                     }
                 }
             }
-            passed += usize::from(!takes);
-            if takes {
-                take(key, value)
+            skipped += usize::from(!is_included);
+            if is_included {
+                visitor(key, value)
             } else {
-                passed < PASSED_BEFORE_SEEK
+                skipped < MAX_SKIPPED_BEFORE_SEEK
             }
         })?;
-        if passed < PASSED_BEFORE_SEEK {
-            return unreadable.map_or(Ok(()), Err);
+        if skipped < MAX_SKIPPED_BEFORE_SEEK {
+            return parse_error.map_or(Ok(()), Err);
         }
-        rows.start = end;
+        rows.start = actor_end;
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn the_halves_of_a_range_show_each_row_once_whatever_the_size_of_its_actor() {
         let (db, mut batch) = (MemoryDisk::new().open().state, StateBatch::default());
-        for number in 0..3 * PASSED_BEFORE_SEEK {
+        for number in 0..3 * MAX_SKIPPED_BEFORE_SEEK {
             let cat = ActorKey::new("default", "Cat", number.to_string());
             for name in (0..number).map(|name| name.to_string()) {
                 batch.put(

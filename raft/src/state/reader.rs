@@ -19,7 +19,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_machine::partition::{DroppedFiring, IntentId, StateValue, StoredReminder, visible};
+use callboard_machine::partition::{
+    DroppedFiring, IntentId, StateValue, StoredReminder, is_visible,
+};
 use callboard_storage::{
     CacheLookup, Error, KeyValue, ScanReach, StateDb, StateTable, StateView, keyspace,
 };
@@ -27,7 +29,7 @@ use callboard_types::{ActorKey, Epoch, HashRange, Timestamp};
 
 use super::SCAN_STEP;
 use super::group_state::GroupState;
-use super::partition_tables::{PartitionHeader, state_value};
+use super::partition_tables::{PartitionHeader, decode_state_value};
 use super::range_view::RangeView;
 use super::state_machine::LiveHeader;
 use crate::convert::{Storable, corrupt};
@@ -193,7 +195,7 @@ impl PartitionReader {
         visible_value(row, clock)
     }
 
-    /// As [`state`](Self::state), if the store has the answer in memory.
+    /// As [`state`](Self::state), if the store has the response in memory.
     ///
     /// # Errors
     ///
@@ -213,35 +215,40 @@ impl PartitionReader {
         row.try_map(|row| visible_value(row, clock))
     }
 
-    /// Visible rows in key order, after `(actor, key)`; only those of one actor if `of` is given.
+    /// Visible rows in key order, after `(actor, key)`; only those of one actor if `only_actor` is given.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn scan_state(
         &self,
-        of: Option<&ActorKey>,
+        only_actor: Option<&ActorKey>,
         after: Option<&(ActorKey, String)>,
         limit: usize,
         now: Timestamp,
     ) -> Result<Vec<StateRow>, Error> {
         let row_prefix = self.state.row_prefix();
-        let all = match of {
+        let range = match only_actor {
             Some(actor) => keyspace::actor_range(row_prefix, actor),
             None => keyspace::prefix_range(row_prefix),
         };
         let after = after.map(|(actor, key)| keyspace::actor_state(row_prefix, actor, key));
         let clock = now.max(self.live.clock());
         let mut rows = Vec::new();
-        self.scan(StateTable::State, from(all, after), limit, |(key, row)| {
-            let value = state_value(row)?;
-            let is_visible = visible(&value, clock);
-            if is_visible {
-                let (_, actor, key) = keyspace::parse_actor_state(key)?;
-                rows.push(StateRow { actor, key, value });
-            }
-            Ok(is_visible)
-        })?;
+        self.scan(
+            StateTable::State,
+            range_after(range, after),
+            limit,
+            |(key, row)| {
+                let value = decode_state_value(row)?;
+                let is_live = is_visible(&value, clock);
+                if is_live {
+                    let (_, actor, key) = keyspace::parse_actor_state(key)?;
+                    rows.push(StateRow { actor, key, value });
+                }
+                Ok(is_live)
+            },
+        )?;
         Ok(rows)
     }
 
@@ -263,7 +270,7 @@ impl PartitionReader {
         let range = keyspace::actor_range(self.state.row_prefix(), actor);
 
         let mut rows = BoundedRows::new(limit);
-        self.current()?
+        self.checked_db()?
             .visit(StateTable::State, range, &mut |key, row| {
                 rows.push(key, row)
             })?;
@@ -290,12 +297,12 @@ impl PartitionReader {
         let range = keyspace::actor_range(self.state.row_prefix(), actor);
 
         let mut rows = BoundedRows::new(limit);
-        let ended =
-            self.current()?
+        let lookup =
+            self.checked_db()?
                 .visit_short(StateTable::State, range, reach, &mut |key, row| {
                     rows.push(key, row)
                 })?;
-        ended.try_map(|()| rows.into_visible(clock))
+        lookup.try_map(|()| rows.into_visible(clock))
     }
 
     /// One reminder with its data; `None`: the actor has none of this name.
@@ -304,14 +311,14 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or the row is damaged.
     pub fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
-        let row = self.current()?.get(
+        let row = self.checked_db()?.get(
             StateTable::Reminder,
             &keyspace::reminder(self.state.row_prefix(), actor, name),
         )?;
         row.map(|row| StoredReminder::decode(&row)).transpose()
     }
 
-    /// As [`reminder`](Self::reminder), if the store has the answer in memory.
+    /// As [`reminder`](Self::reminder), if the store has the response in memory.
     ///
     /// # Errors
     ///
@@ -321,26 +328,26 @@ impl PartitionReader {
         actor: &ActorKey,
         name: &str,
     ) -> Result<CacheLookup<Option<StoredReminder>>, Error> {
-        let row = self.current()?.get_cached(
+        let row = self.checked_db()?.get_cached(
             StateTable::Reminder,
             &keyspace::reminder(self.state.row_prefix(), actor, name),
         )?;
         row.try_map(|row| row.map(|row| StoredReminder::decode(&row)).transpose())
     }
 
-    /// Reminders in key order, after `(actor, name)`; only those of one actor if `of` is given.
+    /// Reminders in key order, after `(actor, name)`; only those of one actor if `only_actor` is given.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn scan_reminders(
         &self,
-        of: Option<&ActorKey>,
+        only_actor: Option<&ActorKey>,
         after: Option<&(ActorKey, String)>,
         limit: usize,
     ) -> Result<Vec<(ActorKey, String, StoredReminder)>, Error> {
         let row_prefix = self.state.row_prefix();
-        let all = match of {
+        let range = match only_actor {
             Some(actor) => keyspace::actor_reminders_range(row_prefix, actor),
             None => keyspace::reminders_range(row_prefix),
         };
@@ -348,7 +355,7 @@ impl PartitionReader {
         let mut rows = Vec::new();
         self.scan(
             StateTable::Reminder,
-            from(all, after),
+            range_after(range, after),
             limit,
             |(key, row)| {
                 let (_, actor, name) = keyspace::parse_reminder(key)?;
@@ -359,19 +366,19 @@ impl PartitionReader {
         Ok(rows)
     }
 
-    /// How many reminders the actor has, counted up to `most`.
+    /// How many reminders the actor has, counted up to `max`.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
-    pub fn count_reminders(&self, actor: &ActorKey, most: usize) -> Result<usize, Error> {
+    pub fn count_reminders(&self, actor: &ActorKey, max: usize) -> Result<usize, Error> {
         let mut count = 0;
         let range = keyspace::actor_reminders_range(self.state.row_prefix(), actor);
-        if most > 0 {
-            self.current()?
+        if max > 0 {
+            self.checked_db()?
                 .visit(StateTable::Reminder, range, &mut |_, _| {
                     count += 1;
-                    count < most
+                    count < max
                 })?;
         }
         Ok(count)
@@ -411,7 +418,7 @@ impl PartitionReader {
         limit: usize,
     ) -> Result<Vec<(ActorKey, String, StoredReminder)>, Error> {
         let is_listed = |key: &[u8]| {
-            !keyspace::parse_due(key).is_ok_and(|(_, _, actor, _)| actor.is_of_service())
+            !keyspace::parse_due(key).is_ok_and(|(_, _, actor, _)| actor.is_service_key())
         };
         self.read_due(after, limit, is_listed, |cursor, mut reminder| {
             reminder.spec.data = None;
@@ -419,14 +426,14 @@ impl PartitionReader {
         })
     }
 
-    /// `keep` takes only a part of each row, because there are many reminders, and some have much
+    /// `project` takes only a part of each row, because there are many reminders, and some have much
     /// data.
     fn read_due<R>(
         &self,
         after: Option<&DueCursor>,
         limit: usize,
         is_wanted: impl Fn(&[u8]) -> bool,
-        keep: impl Fn(DueCursor, StoredReminder) -> R,
+        project: impl Fn(DueCursor, StoredReminder) -> R,
     ) -> Result<Vec<R>, Error> {
         let row_prefix = self.state.row_prefix();
         // One view for both reads, so that a reminder whose due time changes meanwhile is found in
@@ -434,7 +441,7 @@ impl PartitionReader {
         let view = self.view()?;
         let after =
             after.map(|cursor| keyspace::due(row_prefix, cursor.due, &cursor.actor, &cursor.name));
-        let range = from(keyspace::due_all(row_prefix), after);
+        let range = range_after(keyspace::due_range(row_prefix), after);
         let mut keys = Vec::new();
         view.visit(StateTable::Reminder, range, &mut |key, _| {
             keys.extend(is_wanted(key).then(|| Bytes::copy_from_slice(key)));
@@ -454,7 +461,7 @@ impl PartitionReader {
                         format!("reminder {name} of {actor} is not there"),
                     )
                 })?;
-                Ok(keep(
+                Ok(project(
                     DueCursor { due, actor, name },
                     StoredReminder::decode(&row)?,
                 ))
@@ -470,7 +477,7 @@ impl PartitionReader {
     pub fn dropped(&self, limit: usize) -> Result<Vec<DroppedFiring>, Error> {
         let range = keyspace::dropped_range(self.state.prefixes().system);
         let rows = self
-            .current()?
+            .checked_db()?
             .scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
         rows.iter()
             .map(|(_, row)| DroppedFiring::decode(row))
@@ -487,7 +494,7 @@ impl PartitionReader {
             |id: IntentId| keyspace::intent(self.state.prefixes().system, id.epoch.0, id.number);
         let mut intents = Vec::new();
         for (key, record) in
-            self.current()?
+            self.checked_db()?
                 .scan(StateTable::System, key(ids.start)..key(ids.end), SCAN_STEP)?
         {
             let (_, epoch, number) = keyspace::parse_intent(&key)?;
@@ -527,9 +534,9 @@ impl PartitionReader {
     }
 
     /// The store, unless this replica has skipped entries.
-    fn current(&self) -> Result<&dyn StateDb, Error> {
+    fn checked_db(&self) -> Result<&dyn StateDb, Error> {
         if self.state.is_witness() {
-            Err(outdated())
+            Err(outdated_error())
         } else {
             Ok(&*self.db)
         }
@@ -537,36 +544,36 @@ impl PartitionReader {
 
     /// The rows of the partition's own actors, at one moment.
     fn view(&self) -> Result<RangeView<Box<dyn StateView>>, Error> {
-        Ok(RangeView::new(self.current()?.view()?, self.range()))
+        Ok(RangeView::new(self.checked_db()?.view()?, self.range()))
     }
 
     /// Fails if a skipped entry may have changed this key.
     fn check_key(&self, actor: &ActorKey, key: &str) -> Result<(), Error> {
         if self.state.is_witness() && self.state.skipped.lock().covers(actor, key) {
-            Err(outdated())
+            Err(outdated_error())
         } else {
             Ok(())
         }
     }
 
-    /// Gives the rows of `range` to `take`, which says whether it keeps the row, until it has kept
+    /// Gives the rows of `range` to `accept`, which says whether it keeps the row, until it has kept
     /// `limit` rows or [`SCAN_BYTES`].
     fn scan(
         &self,
         table: StateTable,
         mut range: Range<Bytes>,
         limit: usize,
-        mut take: impl FnMut(&KeyValue) -> Result<bool, Error>,
+        mut accept: impl FnMut(&KeyValue) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let limit = limit.min(MAX_SCAN);
-        let (mut kept, mut bytes) = (0, 0);
-        while kept < limit && bytes < SCAN_BYTES {
-            let step = self.step(table, range.clone())?;
+        let (mut accepted, mut bytes) = (0, 0);
+        while accepted < limit && bytes < SCAN_BYTES {
+            let step = self.read_step(table, range.clone())?;
             let Some((last, _)) = step.last() else { break };
             range.start = keyspace::after(last);
             for pair in &step {
-                if kept < limit && bytes < SCAN_BYTES && take(pair)? {
-                    kept += 1;
+                if accepted < limit && bytes < SCAN_BYTES && accept(pair)? {
+                    accepted += 1;
                     bytes += pair.0.len() + pair.1.len();
                 }
             }
@@ -575,18 +582,22 @@ impl PartitionReader {
     }
 
     /// The first rows of `range`: [`SCAN_STEP`] of them, or as many as reach [`SCAN_BYTES`].
-    fn step(&self, table: StateTable, range: Range<Bytes>) -> Result<Vec<KeyValue>, Error> {
+    fn read_step(&self, table: StateTable, range: Range<Bytes>) -> Result<Vec<KeyValue>, Error> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
-        RangeView::new(self.current()?, self.range()).visit(table, range, &mut |key, value| {
-            pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            bytes += key.len() + value.len();
-            pairs.len() < SCAN_STEP && bytes < SCAN_BYTES
-        })?;
+        RangeView::new(self.checked_db()?, self.range()).visit(
+            table,
+            range,
+            &mut |key, value| {
+                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                bytes += key.len() + value.len();
+                pairs.len() < SCAN_STEP && bytes < SCAN_BYTES
+            },
+        )?;
         Ok(pairs)
     }
 }
 
-fn outdated() -> Error {
+fn outdated_error() -> Error {
     corrupt(
         "rows",
         "this copy is damaged, and cannot apply the writes that may have changed them",
@@ -594,8 +605,8 @@ fn outdated() -> Error {
 }
 
 fn visible_value(row: Option<Bytes>, clock: Timestamp) -> Result<Option<StateValue>, Error> {
-    let value = row.map(|row| state_value(&row)).transpose()?;
-    Ok(value.filter(|value| visible(value, clock)))
+    let value = row.map(|row| decode_state_value(&row)).transpose()?;
+    Ok(value.filter(|value| is_visible(value, clock)))
 }
 
 /// Collects the state rows of a scan, up to a limit.
@@ -645,10 +656,10 @@ impl BoundedRows {
     }
 }
 
-/// The part of `all` after the key `after`.
-fn from(all: Range<Bytes>, after: Option<Bytes>) -> Range<Bytes> {
+/// The part of `range` after the key `after`.
+fn range_after(range: Range<Bytes>, after: Option<Bytes>) -> Range<Bytes> {
     match after {
-        Some(key) => all.start.max(keyspace::after(&key))..all.end,
-        None => all,
+        Some(key) => range.start.max(keyspace::after(&key))..range.end,
+        None => range,
     }
 }

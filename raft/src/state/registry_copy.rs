@@ -19,7 +19,7 @@ use super::row_prefixes::RowPrefixes;
 use super::snapshot::delete_rows;
 use crate::convert::registry::{RegistryRow, RegistryUpdate};
 use crate::convert::{CopyRecord, Storable};
-use crate::type_config::{log_id, term_of};
+use crate::type_config::{log_id, log_term};
 
 /// A row that has changed: what it is now, or the key of one that is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl RegistryCopy {
             return Ok(None);
         };
         match AppliedState::read(&*self.db, row_prefix)?.last {
-            Some(last) if term_of(&last) == self.recovery_generation => {
+            Some(last) if log_term(&last) == self.recovery_generation => {
                 copy_rows(&*self.db, row_prefix, last.index, (from, None), limit).map(Some)
             }
             Some(_) | None => Ok(None),
@@ -81,7 +81,7 @@ impl RegistryCopy {
     ///
     /// [`Error::Stopped`]: there is no copy yet, so [`replace`](Self::replace) must come first. Or
     /// the store cannot be written.
-    pub fn change(&self, changes: Vec<CopiedChange>, index: u64) -> Result<(), Error> {
+    pub fn write_changes(&self, changes: Vec<CopiedChange>, index: u64) -> Result<(), Error> {
         let Some(row_prefix) = self.row_prefix else {
             return Err(Error::Stopped);
         };
@@ -220,7 +220,7 @@ mod tests {
         let kept = open(&disk)
             .replace([row("a", 1), row("b", 2)].into_iter(), 2)
             .unwrap();
-        kept.change(
+        kept.write_changes(
             vec![
                 CopiedChange::Delete("a".into()),
                 CopiedChange::Put(row("c", 5)),

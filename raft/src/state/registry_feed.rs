@@ -46,7 +46,7 @@ impl RegistryFeed {
     }
 
     /// The rows are now those of log `index`, read from disk or from a snapshot.
-    pub fn restart(&self, index: u64) {
+    pub fn reset(&self, index: u64) {
         *self.tail.lock() = RegistryTail {
             from: index,
             index,
@@ -56,7 +56,7 @@ impl RegistryFeed {
     }
 
     /// These commands have changed rows, and everything up to `index` is applied.
-    pub fn applied(&self, index: u64, commands: FeedCommands) {
+    pub fn on_applied(&self, index: u64, commands: FeedCommands) {
         {
             let mut tail = self.tail.lock();
             for (index, command) in commands {
@@ -64,14 +64,14 @@ impl RegistryFeed {
                 if command.writes.is_empty() {
                     continue;
                 }
-                tail.bytes += memory(&command);
+                tail.bytes += memory_bytes(&command);
                 tail.commands.push_back((index, Arc::new(command)));
             }
             while tail.bytes > TAIL_BYTES {
                 let Some((index, command)) = tail.commands.pop_front() else {
                     break;
                 };
-                tail.bytes -= memory(&command);
+                tail.bytes -= memory_bytes(&command);
                 tail.from = index;
             }
             tail.index = index;
@@ -82,7 +82,7 @@ impl RegistryFeed {
     /// The commands after log index `after` whose writes have about `limit` bytes together, and the
     /// index up to which they reach. `None`: some of them are not kept any more, or `after` is
     /// ahead of this replica.
-    pub fn after(&self, after: u64, limit: usize) -> Option<(FeedCommands, u64)> {
+    pub fn commands_after(&self, after: u64, limit: usize) -> Option<(FeedCommands, u64)> {
         let tail = self.tail.lock();
         if after < tail.from || after > tail.index {
             return None;
@@ -91,7 +91,7 @@ impl RegistryFeed {
         let mut bytes = 0;
         let fits = |(_, command): &&(u64, Arc<RegistryCommand>)| {
             let fits = bytes < limit;
-            bytes += size(command);
+            bytes += payload_bytes(command);
             fits
         };
         let commands: FeedCommands = tail
@@ -100,8 +100,8 @@ impl RegistryFeed {
             .take_while(fits)
             .cloned()
             .collect();
-        let is_all = first + commands.len() == tail.commands.len();
-        let upto = if is_all {
+        let reaches_end = first + commands.len() == tail.commands.len();
+        let upto = if reaches_end {
             tail.index
         } else {
             commands.last().map_or(after, |(index, _)| *index)
@@ -130,21 +130,21 @@ fn for_followers(command: &RegistryCommand) -> RegistryCommand {
         id: command.id,
         checks: Vec::new(),
         writes: writes.collect(),
-        answer: Bytes::new(),
+        response: Bytes::new(),
     }
 }
 
-fn memory(command: &RegistryCommand) -> usize {
-    size(command) + command.writes.len() * WRITE_OVERHEAD
+fn memory_bytes(command: &RegistryCommand) -> usize {
+    payload_bytes(command) + command.writes.len() * WRITE_OVERHEAD
 }
 
-fn size(command: &RegistryCommand) -> usize {
-    let of = |write: &RowWrite| match write {
+fn payload_bytes(command: &RegistryCommand) -> usize {
+    let write_bytes = |write: &RowWrite| match write {
         RowWrite::Put { key, value } => key.len() + value.len(),
         RowWrite::Delete { key } => key.len(),
         RowWrite::DeleteBelow { prefix } => prefix.len(),
     };
-    command.writes.iter().map(of).sum()
+    command.writes.iter().map(write_bytes).sum()
 }
 
 #[cfg(test)]
@@ -162,24 +162,24 @@ mod tests {
             id: 0,
             checks: Vec::new(),
             writes: vec![put],
-            answer: Bytes::new(),
+            response: Bytes::new(),
         })
     }
 
     fn indexes(feed: &RegistryFeed, after: u64, limit: usize) -> Option<(Vec<u64>, u64)> {
-        let (commands, upto) = feed.after(after, limit)?;
+        let (commands, upto) = feed.commands_after(after, limit)?;
         Some((commands.into_iter().map(|(index, _)| index).collect(), upto))
     }
 
     #[test]
     fn a_follower_gets_what_it_lacks_in_parts() {
         let feed = RegistryFeed::default();
-        feed.restart(10);
-        feed.applied(
+        feed.reset(10);
+        feed.on_applied(
             14,
             vec![(11, command(6)), (13, command(6)), (14, command(6))],
         );
-        feed.applied(20, vec![]);
+        feed.on_applied(20, vec![]);
         assert_eq!(indexes(&feed, 10, 10), Some((vec![11, 13], 13)));
         assert_eq!(indexes(&feed, 13, 10), Some((vec![14], 20)));
         assert_eq!(indexes(&feed, 20, 10), Some((vec![], 20)));
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn old_commands_are_dropped_by_their_bytes() {
         let feed = RegistryFeed::default();
-        feed.applied(
+        feed.on_applied(
             3,
             vec![
                 (1, command(TAIL_BYTES / 2)),
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn large_rows_are_left_out() {
         let feed = RegistryFeed::default();
-        feed.restart(0);
+        feed.reset(0);
         let put = |key: &[u8]| RowWrite::Put {
             key: Bytes::copy_from_slice(key),
             value: Bytes::from_static(b"value"),
@@ -216,17 +216,17 @@ mod tests {
                 id: 0,
                 checks: Vec::new(),
                 writes,
-                answer: Bytes::new(),
+                response: Bytes::new(),
             })
         };
-        feed.applied(
+        feed.on_applied(
             2,
             vec![
                 (1, writes(&[&[LARGE_ROWS, 1]])),
                 (2, writes(&[&[LARGE_ROWS, 1], &[1, 2]])),
             ],
         );
-        let (commands, upto) = feed.after(0, 100).unwrap();
+        let (commands, upto) = feed.commands_after(0, 100).unwrap();
         assert_eq!(
             (commands.len(), &*commands[0].1.writes, upto),
             (1, [put(&[1, 2])].as_slice(), 2)

@@ -12,7 +12,7 @@ use crate::convert::registry::{RegistryRow, RegistryUpdate};
 
 /// Outcomes that each command removes: more than it adds, so that their number falls back to its
 /// limit.
-const FORGOTTEN_AT_ONCE: usize = 2;
+const MAX_FORGOTTEN_PER_COMMAND: usize = 2;
 
 /// The registry's tables during one apply batch.
 pub struct RegistryTables<'a> {
@@ -20,7 +20,7 @@ pub struct RegistryTables<'a> {
     pub row_prefix: u64,
     /// All outcomes whose order keys are below this one are forgotten. The next search begins here:
     /// until a compaction, the store would read the deleted keys again with each command.
-    pub forgotten: &'a mut Bytes,
+    pub forgotten_before: &'a mut Bytes,
 }
 
 impl RegistryRows for RegistryTables<'_> {
@@ -35,7 +35,7 @@ impl RegistryRows for RegistryTables<'_> {
             .transpose()
     }
 
-    fn has_below(&self, prefix: &Bytes) -> Result<bool, Error> {
+    fn contains_prefix(&self, prefix: &Bytes) -> Result<bool, Error> {
         let range = keyspace::registry_range(self.row_prefix, prefix);
         Ok(!self.rows.scan(StateTable::State, range, 1)?.is_empty())
     }
@@ -63,7 +63,7 @@ impl RegistryRows for RegistryTables<'_> {
         Ok(())
     }
 
-    fn delete_below(&mut self, prefix: &Bytes) -> Result<(), Error> {
+    fn delete_prefix(&mut self, prefix: &Bytes) -> Result<(), Error> {
         // Deletes each row by its key: deleted ranges of a batch must not overlap, and prefixes of
         // requests may.
         let mut range = keyspace::registry_range(self.row_prefix, prefix);
@@ -88,11 +88,11 @@ impl RegistryRows for RegistryTables<'_> {
             .transpose()
     }
 
-    fn keep_outcome(&mut self, id: u128, revision: u64, answer: &Bytes) -> Result<(), Error> {
+    fn record_outcome(&mut self, id: u128, revision: u64, response: &Bytes) -> Result<(), Error> {
         let outcome = StoredValue {
             expires_at: None,
             revision,
-            value: answer.clone(),
+            value: response.clone(),
         }
         .encode();
         self.rows.put(
@@ -111,12 +111,12 @@ impl RegistryRows for RegistryTables<'_> {
 
     fn forget_outcomes(&mut self, before: u64) -> Result<(), Error> {
         let mut range = keyspace::outcomes_before(self.row_prefix, before);
-        if *self.forgotten > range.start {
-            range.start = self.forgotten.clone();
+        if *self.forgotten_before > range.start {
+            range.start = self.forgotten_before.clone();
         }
         for (key, id) in self
             .rows
-            .scan(StateTable::System, range, FORGOTTEN_AT_ONCE)?
+            .scan(StateTable::System, range, MAX_FORGOTTEN_PER_COMMAND)?
         {
             let id = <[u8; 16]>::try_from(&*id)
                 .map_err(|_| corrupt("outcome", "its id has another length"))?;
@@ -124,7 +124,7 @@ impl RegistryRows for RegistryTables<'_> {
                 StateTable::System,
                 keyspace::outcome(self.row_prefix, u128::from_be_bytes(id)),
             );
-            *self.forgotten = keyspace::after(&key);
+            *self.forgotten_before = keyspace::after(&key);
             self.rows.delete(StateTable::System, key);
         }
         Ok(())
@@ -144,19 +144,19 @@ pub fn copy_rows(
     if let Some(end) = end {
         range.end = keyspace::registry_row(row_prefix, end);
     }
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
     // A view leaves the cache of the store alone. Each node has these rows in memory already.
     db.view()?
         .visit(StateTable::State, range, &mut |key, row| {
             bytes += key.len() + row.len();
-            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
+            pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
             bytes < limit
         })?;
     let decode = |(key, row): &(Bytes, Bytes)| {
-        let (_, within) = keyspace::split_prefix(key)?;
-        decode_row(key.slice_ref(within), row)
+        let (_, row_key) = keyspace::split_prefix(key)?;
+        decode_row(key.slice_ref(row_key), row)
     };
-    let rows = found
+    let rows = pairs
         .iter()
         .map(decode)
         .collect::<Result<Vec<RegistryRow>, Error>>()?;
@@ -192,7 +192,7 @@ mod tests {
         let mut tables = RegistryTables {
             rows,
             row_prefix: 1,
-            forgotten,
+            forgotten_before: forgotten,
         };
         for key in 0..5_u8 {
             tables
@@ -223,11 +223,11 @@ mod tests {
         let mut tables = RegistryTables {
             rows,
             row_prefix: 1,
-            forgotten,
+            forgotten_before: forgotten,
         };
         for index in 1..=6_u64 {
             tables
-                .keep_outcome(index.into(), index, &Bytes::new())
+                .record_outcome(index.into(), index, &Bytes::new())
                 .expect("writes");
         }
         for (before, left) in [(1, 1..=6), (5, 3..=6), (5, 5..=6), (5, 5..=6), (6, 6..=6)] {

@@ -18,15 +18,15 @@ pub struct RowPrefixes {
 impl RowPrefixes {
     /// Begins above every prefix that has a row, and above the stored counter.
     pub fn open(db: Arc<dyn StateDb>) -> Result<Self, Error> {
-        let mark = db
+        let stored_next = db
             .get(StateTable::System, &keyspace::next_row_prefix())?
             .map(|row| decode(&row))
             .transpose()?;
         let highest = keyspace::row_prefixes(&*db)?
             .last()
             .copied()
-            .unwrap_or(keyspace::NODE);
-        let next = mark.unwrap_or(1).max(highest + 1);
+            .unwrap_or(keyspace::NODE_ROW_PREFIX);
+        let next = stored_next.unwrap_or(1).max(highest + 1);
         Ok(Self {
             db,
             next: Mutex::new(next),
@@ -35,11 +35,11 @@ impl RowPrefixes {
     }
 
     /// A split has given a prefix one more user, or a replica has left one.
-    pub fn note_change(&self) {
+    pub fn notify_change(&self) {
         self.changes.send_replace(());
     }
 
-    /// Wakes after each [`RowPrefixes::note_change`].
+    /// Wakes after each [`RowPrefixes::notify_change`].
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }

@@ -25,12 +25,12 @@ use super::range_view::visit_actors;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 
 /// The tables in which replicas share a prefix.
-const SHARED: [StateTable; 2] = [StateTable::State, StateTable::Reminder];
+const SHARED_TABLES: [StateTable; 2] = [StateTable::State, StateTable::Reminder];
 /// One step of a sweep deletes this many rows, or fewer if their keys have this size.
 const SWEEP_ROWS: usize = 4_096;
 const SWEEP_BYTES: usize = 1 << 20;
 /// The pause after a step leaves the store to the writes of apps.
-const SWEEP_PAUSE: Duration = Duration::from_millis(20);
+const SWEEP_STEP_DELAY: Duration = Duration::from_millis(20);
 
 /// The last record of each group that this node holds or has held.
 pub fn records(view: &(impl StateView + ?Sized)) -> Result<Vec<(GroupId, ReplicaRecord)>, Error> {
@@ -59,7 +59,7 @@ pub fn users(view: &dyn StateView) -> Result<Vec<(GroupId, ReplicaRecord)>, Erro
 
 /// The clock of each replica, by which its values expire.
 pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
-    let clock = |(group, ReplicaRecord { prefixes, .. })| {
+    let read_clock = |(group, ReplicaRecord { prefixes, .. })| {
         let applied = AppliedState::read(view, prefixes.system)?;
         Ok(ReplicaClock {
             row_prefix: prefixes.data,
@@ -67,7 +67,7 @@ pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
             at: applied.clock,
         })
     };
-    users(view)?.into_iter().map(clock).collect()
+    users(view)?.into_iter().map(read_clock).collect()
 }
 
 /// About how many bytes of values and reminders a partition has on this node, on average. `None`:
@@ -77,64 +77,67 @@ pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
 /// counts: otherwise a node that gives its partitions away would see the last ones grow, and split
 /// them. Its new node measures it exactly.
 pub fn mean_bytes(view: &dyn StateView) -> Result<Option<u64>, Error> {
-    let mut all = [records(view)?, forks(view)?].concat();
-    all.retain(|(group, _)| matches!(group, GroupId::Partition(id) if id.holds_actors()));
-    let prefixes: BTreeSet<_> = all
+    let mut partitions = [records(view)?, forks(view)?].concat();
+    partitions.retain(|(group, _)| matches!(group, GroupId::Partition(id) if id.holds_actors()));
+    let prefixes: BTreeSet<_> = partitions
         .iter()
         .filter(|(_, record)| !record.dropped)
         .map(|(_, record)| record.prefixes.data)
         .collect();
-    let replicas = all
+    let replica_count = partitions
         .iter()
         .filter(|(_, record)| prefixes.contains(&record.prefixes.data))
         .count() as u64;
     let mut bytes = 0;
     for (row_prefix, table) in prefixes
         .into_iter()
-        .flat_map(|row_prefix| SHARED.map(|table| (row_prefix, table)))
+        .flat_map(|row_prefix| SHARED_TABLES.map(|table| (row_prefix, table)))
     {
         bytes += view.stored_bytes(table, keyspace::prefix_range(row_prefix))?;
     }
     let is_swept = view
         .keys(StateTable::System, keyspace::sweeps_range(), 1)?
         .is_empty();
-    Ok(bytes.checked_div(replicas).filter(|_| is_swept))
+    Ok(bytes.checked_div(replica_count).filter(|_| is_swept))
 }
 
 /// Belongs into the batch by which a replica leaves its prefixes. [`clear_unused`] follows when it
 /// writes no more.
-pub fn mark_for_sweep(batch: &mut StateBatch, left: ReplicaPrefixes) {
+pub fn mark_for_sweep(batch: &mut StateBatch, vacated: ReplicaPrefixes) {
     batch.put(
         StateTable::System,
-        keyspace::sweep(left.data, left.system),
+        keyspace::sweep(vacated.data, vacated.system),
         Bytes::new(),
     );
 }
 
 /// Deletes the tables of these prefixes that have no user any more. The caller must have got the
 /// prefixes from a replica: those of a snapshot that is being received have no user either.
-pub fn clear_unused(db: &dyn StateDb, left: ReplicaPrefixes) -> Result<(), Error> {
+pub fn clear_unused(db: &dyn StateDb, vacated: ReplicaPrefixes) -> Result<(), Error> {
     let users = users(&*db.view()?)?;
     let is_unused = |table| {
         users
             .iter()
-            .all(|(_, user)| user.prefixes.of(table) != left.of(table))
+            .all(|(_, user)| user.prefixes.for_table(table) != vacated.for_table(table))
     };
     let mut batch = StateBatch::default();
     for table in StateTable::ALL
         .into_iter()
         .filter(|table| is_unused(*table))
     {
-        batch.delete_range(table, keyspace::prefix_range(left.of(table)));
+        batch.delete_range(table, keyspace::prefix_range(vacated.for_table(table)));
     }
     if is_unused(StateTable::State) {
-        batch.delete(StateTable::System, keyspace::sweep(left.data, left.system));
+        batch.delete(
+            StateTable::System,
+            keyspace::sweep(vacated.data, vacated.system),
+        );
     }
     db.write(batch)
 }
 
 /// Sweeps the marked prefixes at the start, and after each of `changes`.
-pub async fn sweep_after(db: Arc<dyn StateDb>, mut changes: watch::Receiver<()>) {
+pub async fn run_sweeper(db: Arc<dyn StateDb>, mut changes: watch::Receiver<()>) {
     loop {
         if let Err(error) = sweep_all(&db).await {
             tracing::warn!(%error, "cannot delete the rows of a partition that has left this node");
@@ -146,16 +149,16 @@ pub async fn sweep_after(db: Arc<dyn StateDb>, mut changes: watch::Receiver<()>)
 }
 
 async fn sweep_all(db: &Arc<dyn StateDb>) -> Result<(), Error> {
-    while let Some(mut sweep) = on_disk(db, PrefixSweep::first).await? {
-        while let Some(rest) = on_disk(db, move |db| sweep.step(db)).await? {
-            sweep = rest;
-            tokio::time::sleep(SWEEP_PAUSE).await;
+    while let Some(mut sweep) = run_blocking(db, PrefixSweep::first).await? {
+        while let Some(remaining) = run_blocking(db, move |db| sweep.step(db)).await? {
+            sweep = remaining;
+            tokio::time::sleep(SWEEP_STEP_DELAY).await;
         }
     }
     Ok(())
 }
 
-async fn on_disk<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     db: &Arc<dyn StateDb>,
     work: impl FnOnce(&dyn StateDb) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
@@ -170,7 +173,7 @@ struct PrefixSweep {
     /// The marks that it fulfils.
     marks: Vec<Bytes>,
     /// The range of each user. `None`: that user has all rows.
-    kept: Vec<Option<HashRange>>,
+    used_ranges: Vec<Option<HashRange>>,
     unread: Vec<(StateTable, Range<Bytes>)>,
 }
 
@@ -187,17 +190,17 @@ impl PrefixSweep {
             return Ok(None);
         };
         marks.retain(|mark| keyspace::parse_sweep(mark).is_ok_and(|marked| marked == row_prefix));
-        let mut kept = Vec::new();
+        let mut used_ranges = Vec::new();
         for (group, user) in users(&*view)?
             .into_iter()
             .filter(|(_, user)| user.prefixes.data == row_prefix)
         {
-            kept.push(AppliedState::read(&*view, user.prefixes.system)?.range(group));
+            used_ranges.push(AppliedState::read(&*view, user.prefixes.system)?.range(group));
         }
         Ok(Some(Self {
             marks,
-            kept,
-            unread: SHARED
+            used_ranges,
+            unread: SHARED_TABLES
                 .map(|table| (table, keyspace::prefix_range(row_prefix)))
                 .into(),
         }))
@@ -214,11 +217,11 @@ impl PrefixSweep {
         };
         let is_unused = |actor: &ActorKey| {
             !self
-                .kept
+                .used_ranges
                 .iter()
                 .any(|range| range.is_none_or(|range| range.contains(actor)))
         };
-        let (mut bytes, mut next) = (0, None);
+        let (mut bytes, mut resume_key) = (0, None);
         visit_actors(
             &*db.view()?,
             table,
@@ -227,12 +230,13 @@ impl PrefixSweep {
             &mut |key, _| {
                 batch.delete(table, Bytes::copy_from_slice(key));
                 bytes += key.len();
-                next = (batch.deletes.len() >= SWEEP_ROWS || bytes >= SWEEP_BYTES)
+                resume_key = (batch.deletes.len() >= SWEEP_ROWS || bytes >= SWEEP_BYTES)
                     .then(|| keyspace::after(key));
-                next.is_none()
+                resume_key.is_none()
             },
         )?;
-        self.unread.extend(next.map(|next| (table, next..rows.end)));
+        self.unread
+            .extend(resume_key.map(|resume_key| (table, resume_key..rows.end)));
         db.write(batch).map(|()| Some(self))
     }
 }

@@ -9,16 +9,16 @@ use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use callboard_machine::partition::{ActorCommand, ActorOp, PartitionCommand};
-use callboard_types::{ActorKey, keys_place, marks_place};
+use callboard_types::{ActorKey, idempotency_storage_key, marks_storage_key};
 
 /// With more entries than this in the list, every key counts as changed.
-const MOST_LISTED: usize = 100_000;
+const MAX_TRACKED_HASHES: usize = 100_000;
 
 /// What the skipped entries of one partition may have changed.
 #[derive(Default)]
 pub struct SkippedWrites {
     /// Hashes of keys and of whole actors. A collision only hides one more row.
-    listed: HashSet<u64>,
+    hashes: HashSet<u64>,
     covers_all: bool,
 }
 
@@ -41,7 +41,7 @@ impl SkippedWrites {
     /// Entries are skipped whose commands are not known.
     pub fn add_all(&mut self) {
         *self = Self {
-            listed: HashSet::new(),
+            hashes: HashSet::new(),
             covers_all: true,
         };
     }
@@ -49,33 +49,36 @@ impl SkippedWrites {
     /// Whether the stored value of this key may be outdated.
     pub fn covers(&self, actor: &ActorKey, key: &str) -> bool {
         self.covers_all
-            || self.listed.contains(&hash(actor, None))
-            || self.listed.contains(&hash(actor, Some(key)))
+            || self.hashes.contains(&hash(actor, None))
+            || self.hashes.contains(&hash(actor, Some(key)))
     }
 
     fn add_ops(&mut self, command: &ActorCommand) {
         if self.covers_all {
             return;
         }
-        self.listed.extend(
+        self.hashes.extend(
             command
                 .ops
                 .iter()
-                .flat_map(|op| changed_by(&command.actor, op)),
+                .flat_map(|op| changed_hashes(&command.actor, op)),
         );
-        if self.listed.len() > MOST_LISTED {
+        if self.hashes.len() > MAX_TRACKED_HASHES {
             self.add_all();
         }
     }
 }
 
-fn changed_by(actor: &ActorKey, op: &ActorOp) -> Vec<u64> {
+fn changed_hashes(actor: &ActorKey, op: &ActorOp) -> Vec<u64> {
     match op {
         ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => vec![hash(actor, Some(key))],
         ActorOp::DeleteActor => vec![hash(actor, None)],
-        ActorOp::Key(_) => vec![hash(&keys_place(actor), None)],
+        ActorOp::Key(_) => vec![hash(&idempotency_storage_key(actor), None)],
         ActorOp::Topic { shard, .. } => {
-            vec![hash(&marks_place(actor), None), hash(&shard.place(), None)]
+            vec![
+                hash(&marks_storage_key(actor), None),
+                hash(&shard.storage_key(), None),
+            ]
         }
         ActorOp::Expect { .. }
         | ActorOp::Intent { .. }
@@ -103,19 +106,19 @@ mod tests {
 
     #[test]
     fn a_skipped_change_of_a_shard_hides_its_rows() {
-        let shard = ShardKey::of_groups("default", "pubsub");
+        let shard = ShardKey::for_groups("default", "pubsub");
         let op = TopicOp::Seen {
             group: "cats".to_owned(),
             position: 1,
             revision: 1,
         };
-        let changed = changed_by(
+        let changed = changed_hashes(
             &ActorKey::new("default", "Cat", "tom"),
             &ActorOp::Topic {
                 shard: shard.clone(),
                 op,
             },
         );
-        assert!(changed.contains(&hash(&shard.place(), None)));
+        assert!(changed.contains(&hash(&shard.storage_key(), None)));
     }
 }

@@ -58,7 +58,7 @@ impl SnapshotChunks {
     }
 
     /// No rows, for a snapshot of which only the metadata is used.
-    pub fn none() -> Self {
+    pub fn empty() -> Self {
         Self::new(std::iter::empty())
     }
 
@@ -70,7 +70,7 @@ impl SnapshotChunks {
     pub fn estimate_bytes(&self) -> Result<u64, Error> {
         match self {
             SnapshotChunks::Rows(rows) => rows
-                .left
+                .unread
                 .iter()
                 .map(|(table, range)| rows.estimate_bytes(*table, range))
                 .sum(),
@@ -177,20 +177,20 @@ pub fn export(
 pub struct RowChunks {
     view: RangeView<Box<dyn StateView>>,
     /// The part of each table that is still to be read.
-    left: VecDeque<(StateTable, Range<Bytes>)>,
-    rows: u64,
+    unread: VecDeque<(StateTable, Range<Bytes>)>,
+    row_count: u64,
     ended: bool,
 }
 
 impl RowChunks {
     fn new(view: RangeView<Box<dyn StateView>>, prefixes: ReplicaPrefixes) -> Self {
-        let left = StateTable::ALL
+        let unread = StateTable::ALL
             .into_iter()
-            .map(|table| (table, keyspace::prefix_range(prefixes.of(table))));
+            .map(|table| (table, keyspace::prefix_range(prefixes.for_table(table))));
         Self {
             view,
-            left: left.collect(),
-            rows: 0,
+            unread: unread.collect(),
+            row_count: 0,
             ended: false,
         }
     }
@@ -198,25 +198,30 @@ impl RowChunks {
     /// Counts the first rows, and takes the others from their size on disk. To count all would read
     /// the table twice.
     fn estimate_bytes(&self, table: StateTable, range: &Range<Bytes>) -> Result<u64, Error> {
-        let mut counted = 0;
-        let mut rest = None;
+        let mut sampled_bytes = 0;
+        let mut sample_end = None;
         self.view.visit(table, range.clone(), &mut |key, value| {
-            counted += (key.len() + value.len()) as u64;
-            rest = (counted >= SAMPLE_BYTES).then(|| keyspace::after(key));
-            rest.is_none()
+            sampled_bytes += (key.len() + value.len()) as u64;
+            sample_end = (sampled_bytes >= SAMPLE_BYTES).then(|| keyspace::after(key));
+            sample_end.is_none()
         })?;
-        let Some(rest) = rest else { return Ok(counted) };
+        let Some(sample_end) = sample_end else {
+            return Ok(sampled_bytes);
+        };
         let sample_on_disk = self
             .view
-            .stored_bytes(table, range.start.clone()..rest.clone())?;
-        let rest_on_disk = self.view.stored_bytes(table, rest..range.end.clone())?;
-        let compression = (counted as f64 / sample_on_disk.max(1) as f64).min(MAX_COMPRESSION);
-        Ok(counted + (rest_on_disk as f64 * compression) as u64)
+            .stored_bytes(table, range.start.clone()..sample_end.clone())?;
+        let rest_on_disk = self
+            .view
+            .stored_bytes(table, sample_end..range.end.clone())?;
+        let compression =
+            (sampled_bytes as f64 / sample_on_disk.max(1) as f64).min(MAX_COMPRESSION);
+        Ok(sampled_bytes + (rest_on_disk as f64 * compression) as u64)
     }
 
     /// The next rows of the first table that has any.
-    fn rows(&mut self) -> Result<Option<(StateTable, Vec<KeyValue>)>, Error> {
-        while let Some((table, range)) = self.left.front_mut() {
+    fn read_rows(&mut self) -> Result<Option<(StateTable, Vec<KeyValue>)>, Error> {
+        while let Some((table, range)) = self.unread.front_mut() {
             let (mut rows, mut bytes) = (Vec::new(), 0);
             self.view.visit(*table, range.clone(), &mut |key, value| {
                 bytes += key.len() + value.len();
@@ -228,21 +233,23 @@ impl RowChunks {
                     range.start = keyspace::after(key);
                     return Ok(Some((*table, rows)));
                 }
-                None => drop(self.left.pop_front()),
+                None => drop(self.unread.pop_front()),
             }
         }
         Ok(None)
     }
 
-    fn chunk(&mut self) -> Result<SnapshotChunk, Error> {
-        let Some((table, mut rows)) = self.rows()? else {
+    fn next_chunk(&mut self) -> Result<SnapshotChunk, Error> {
+        let Some((table, mut rows)) = self.read_rows()? else {
             self.ended = true;
-            return Ok(SnapshotChunk::End { rows: self.rows });
+            return Ok(SnapshotChunk::End {
+                rows: self.row_count,
+            });
         };
-        self.rows += rows.len() as u64;
+        self.row_count += rows.len() as u64;
         for (key, _) in &mut rows {
-            let (_, within) = keyspace::split_prefix(key)?;
-            *key = key.slice_ref(within);
+            let (_, suffix) = keyspace::split_prefix(key)?;
+            *key = key.slice_ref(suffix);
         }
         Ok(SnapshotChunk::Rows { table, rows })
     }
@@ -255,7 +262,7 @@ impl Iterator for RowChunks {
         if self.ended {
             return None;
         }
-        let chunk = self.chunk();
+        let chunk = self.next_chunk();
         self.ended |= chunk.is_err();
         Some(chunk.map(|chunk| chunk.encode()))
     }
@@ -268,7 +275,7 @@ impl Iterator for RowChunks {
 /// header of the new rows.
 pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> {
     let (db, row_prefix) = (staged.db.clone(), staged.row_prefix);
-    let former = state.prefixes();
+    let old_prefixes = state.prefixes();
     let record = ReplicaRecord {
         replica: state.replica,
         prefixes: ReplicaPrefixes::single(row_prefix),
@@ -282,14 +289,14 @@ pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> 
             keyspace::pointer(state.group),
             record.encode(),
         );
-        shared_rows::mark_for_sweep(&mut switch, former);
+        shared_rows::mark_for_sweep(&mut switch, old_prefixes);
         db.write(switch)?;
         db.flush()?;
-        state.switch(row_prefix, staged.applied.clone());
+        state.switch_to_snapshot(row_prefix, staged.applied.clone());
         Ok(())
     })?;
     staged.switched = true;
-    shared_rows::clear_unused(&*db, former)
+    shared_rows::clear_unused(&*db, old_prefixes)
 }
 
 /// Deletes every row under a prefix that no record refers to.
@@ -323,12 +330,12 @@ pub fn receive(
         row_prefix,
         table: None,
         pending: VecDeque::new(),
-        rows: 0,
+        row_count: 0,
         ended: false,
     };
     for table in StateTable::ALL {
-        let mut of_table = std::iter::from_fn(|| rows.next_of(table).transpose());
-        db.ingest(table, &mut of_table)?;
+        let mut table_rows = std::iter::from_fn(|| rows.next_in_table(table).transpose());
+        db.ingest(table, &mut table_rows)?;
     }
     rows.finish()
 }
@@ -340,13 +347,13 @@ struct ReceivedRows<C> {
     /// The table of `pending`.
     table: Option<StateTable>,
     pending: VecDeque<KeyValue>,
-    rows: u64,
+    row_count: u64,
     ended: bool,
 }
 
 impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
     /// The next row, if it belongs to `table`.
-    fn next_of(&mut self, table: StateTable) -> Result<Option<KeyValue>, Error> {
+    fn next_in_table(&mut self, table: StateTable) -> Result<Option<KeyValue>, Error> {
         while self.pending.is_empty() && !self.ended {
             self.read_chunk()?;
         }
@@ -356,7 +363,7 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
         let Some((key, value)) = self.pending.pop_front() else {
             return Ok(None);
         };
-        self.rows += 1;
+        self.row_count += 1;
         Ok(Some((keyspace::join_prefix(self.row_prefix, &key), value)))
     }
 
@@ -366,20 +373,20 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
         };
         match SnapshotChunk::decode(&chunk?)? {
             SnapshotChunk::Rows { table, rows } => {
-                if self.table.is_some_and(|before| before > table) {
+                if self.table.is_some_and(|previous| previous > table) {
                     return Err(corrupt("snapshot", "its tables are out of order"));
                 }
                 self.table = Some(table);
                 self.pending = rows.into();
                 self.check_order()
             }
-            SnapshotChunk::End { rows } if rows == self.rows => {
+            SnapshotChunk::End { rows } if rows == self.row_count => {
                 self.ended = true;
                 Ok(())
             }
             SnapshotChunk::End { rows } => Err(corrupt(
                 "snapshot",
-                format!("{} rows arrived of {rows}", self.rows),
+                format!("{} rows arrived of {rows}", self.row_count),
             )),
         }
     }

@@ -24,14 +24,14 @@ use super::registry_feed::RegistryFeed;
 use super::registry_tables::RegistryTables;
 use super::write_batch::WriteBatch;
 use crate::convert::{ReplicaPrefixes, corrupt, decode_meta_row, encode_meta_key, encode_meta_row};
-use crate::type_config::{LogProposal, ProposalAnswer};
+use crate::type_config::{LogProposal, ProposalResponse};
 
 /// Gets the effects of every applied entry of every partition, in order. It runs on the apply path,
 /// so it must be quick and must not block. It also gets entries that a start replays, but not an
 /// installed snapshot, so an owner reads its reminders after its claim.
 pub trait ApplyObserver: Send + Sync + 'static {
     /// Called once per stored batch that has effects. The rows of the effects can be read already.
-    fn applied(&self, partition: PartitionId, effects: &[PartitionEffect]);
+    fn on_applied(&self, partition: PartitionId, effects: &[PartitionEffect]);
 }
 
 /// The part of a partition's header that other tasks may read without reading rows. It changes when
@@ -118,7 +118,7 @@ pub struct RegistryRules {
     feed: Arc<RegistryFeed>,
     /// From the batch that is not stored yet.
     commands: Vec<(u64, Arc<RegistryCommand>)>,
-    /// See [`RegistryTables::forgotten`].
+    /// See [`RegistryTables::forgotten_before`].
     forgotten: Bytes,
 }
 
@@ -206,7 +206,7 @@ impl StateMachine {
             }
             StateMachine::Registry(rules) => {
                 rules.forgotten = Bytes::new();
-                rules.feed.restart(index);
+                rules.feed.reset(index);
             }
         }
         Ok(())
@@ -232,7 +232,7 @@ impl StateMachine {
         prefixes: ReplicaPrefixes,
         index: u64,
         proposal: &LogProposal,
-    ) -> Result<ProposalAnswer, Error> {
+    ) -> Result<ProposalResponse, Error> {
         match (self, proposal) {
             (StateMachine::Partition(rules), LogProposal::Partition(command)) => {
                 let mut tables = PartitionTables {
@@ -244,7 +244,7 @@ impl StateMachine {
                 tables.forget_old_writes()?;
                 let outcome = partition::apply(&mut tables, index, command)?;
                 rules.effects.extend(outcome.effects);
-                Ok(ProposalAnswer::Partition(outcome.response))
+                Ok(ProposalResponse::Partition(outcome.response))
             }
             (StateMachine::Meta(rules), LogProposal::Meta(command)) => {
                 let (response, changed) = rules.state.apply(command);
@@ -255,19 +255,19 @@ impl StateMachine {
                         (key, None) => rows.delete(StateTable::System, key),
                     }
                 }
-                Ok(ProposalAnswer::Meta(response))
+                Ok(ProposalResponse::Meta(response))
             }
             (StateMachine::Registry(rules), LogProposal::Registry(command)) => {
                 let mut tables = RegistryTables {
                     rows,
                     row_prefix: prefixes.data,
-                    forgotten: &mut rules.forgotten,
+                    forgotten_before: &mut rules.forgotten,
                 };
                 let (response, changed) = registry::apply(&mut tables, index, command)?;
                 if changed {
                     rules.commands.push((index, command.clone()));
                 }
-                Ok(ProposalAnswer::Registry(response))
+                Ok(ProposalResponse::Registry(response))
             }
             (StateMachine::Partition(_) | StateMachine::Meta(_) | StateMachine::Registry(_), _) => {
                 Err(corrupt(
@@ -291,7 +291,7 @@ impl StateMachine {
         prefixes: ReplicaPrefixes,
         index: u64,
         command: &PartitionCommand,
-    ) -> Result<Option<ProposalAnswer>, Error> {
+    ) -> Result<Option<ProposalResponse>, Error> {
         let StateMachine::Partition(rules) = self else {
             return Ok(None);
         };
@@ -306,7 +306,7 @@ impl StateMachine {
         };
         let outcome = partition::apply(&mut tables, index, command)?;
         rules.live.publish(&rules.header);
-        Ok(Some(ProposalAnswer::Partition(outcome.response)))
+        Ok(Some(ProposalResponse::Partition(outcome.response)))
     }
 
     /// The batch is stored: publishes its effects, up to log `index`.
@@ -315,7 +315,7 @@ impl StateMachine {
             StateMachine::Partition(rules) => {
                 rules.live.publish(&rules.header);
                 if !rules.effects.is_empty() {
-                    rules.observer.applied(rules.partition, &rules.effects);
+                    rules.observer.on_applied(rules.partition, &rules.effects);
                     rules.effects.clear();
                 }
             }
@@ -323,11 +323,11 @@ impl StateMachine {
                 let commands = std::mem::take(&mut rules.commands);
                 rules
                     .publisher
-                    .applied(index, commands, || Arc::new(rules.state.clone()));
+                    .on_applied(index, commands, || Arc::new(rules.state.clone()));
             }
             StateMachine::Registry(rules) => rules
                 .feed
-                .applied(index, std::mem::take(&mut rules.commands)),
+                .on_applied(index, std::mem::take(&mut rules.commands)),
         }
     }
 }

@@ -7,7 +7,7 @@
 //! microseconds. One that must wait leaves the thread's other tasks to another thread.
 //!
 //! Invariants: the rows under a prefix always reflect exactly the entries up to their applied id;
-//! an answer is never sent before its rows can be read.
+//! a response is never sent before its rows can be read.
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use super::state_machine::StateMachine;
 use super::write_batch::WriteBatch;
 use crate::convert::Storable;
 use crate::type_config::{
-    EntryPayload, LogId, LogProposal, ProposalAnswer, RaftEntry, SnapshotMeta, StoredMembership,
+    EntryPayload, LogId, LogProposal, ProposalResponse, RaftEntry, SnapshotMeta, StoredMembership,
     TypeConfig,
 };
 
@@ -52,8 +52,8 @@ pub struct StateStore {
     has_fork: bool,
 }
 
-/// The answers of a batch, kept until it is stored.
-type BatchAnswers = Vec<(ApplyResponder<TypeConfig>, ProposalAnswer)>;
+/// The responses of a batch, kept until it is stored.
+type BatchResponses = Vec<(ApplyResponder<TypeConfig>, ProposalResponse)>;
 
 impl StateStore {
     pub fn open(
@@ -82,13 +82,13 @@ impl StateStore {
 
     /// Runs one step of an apply. `None`: the step has met damage, and has made the replica a
     /// witness. An error would end the node, and its groups may need its vote.
-    fn unless_damaged<T>(
+    fn catch_corruption<T>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, Error>,
     ) -> io::Result<Option<T>> {
         match step(self) {
-            Ok(done) => Ok(Some(done)),
-            Err(error) if error.is_damage() => {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if error.is_corruption() => {
                 self.state.become_witness(&error);
                 Ok(None)
             }
@@ -96,21 +96,21 @@ impl StateStore {
         }
     }
 
-    /// What a witness does with an entry. A write gets no answer, so its outcome is unknown.
-    fn skip_entry(&mut self, entry: &RaftEntry) -> io::Result<Option<ProposalAnswer>> {
+    /// What a witness does with an entry. A write gets no response, so its outcome is unknown.
+    fn skip_entry(&mut self, entry: &RaftEntry) -> io::Result<Option<ProposalResponse>> {
         match &entry.payload {
-            EntryPayload::Blank | EntryPayload::Membership(_) => Ok(Some(ProposalAnswer::Blank)),
+            EntryPayload::Blank | EntryPayload::Membership(_) => Ok(Some(ProposalResponse::Blank)),
             EntryPayload::Normal(LogProposal::Meta(_) | LogProposal::Registry(_)) => Ok(None),
             EntryPayload::Normal(LogProposal::Partition(command)) => {
                 self.state.skipped.lock().add(command);
                 let mut rows = WriteBatch::new(self.db.clone());
-                let answer = self.rules.apply_in_memory(
+                let response = self.rules.apply_in_memory(
                     &mut rows,
                     self.state.prefixes(),
                     entry.log_id.index,
                     command,
                 );
-                answer.map_err(|error| self.state.io_error(error))
+                response.map_err(|error| self.state.io_error(error))
             }
         }
     }
@@ -121,23 +121,23 @@ impl StateStore {
         rows: &mut WriteBatch,
         applied: &mut AppliedState,
         entry: &RaftEntry,
-    ) -> Result<ProposalAnswer, Error> {
-        let answer = match &entry.payload {
-            EntryPayload::Blank => ProposalAnswer::Blank,
+    ) -> Result<ProposalResponse, Error> {
+        let response = match &entry.payload {
+            EntryPayload::Blank => ProposalResponse::Blank,
             EntryPayload::Membership(membership) => {
                 applied.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 let key = keyspace::membership(self.state.prefixes().system);
                 rows.put(StateTable::System, key, applied.membership.encode());
-                ProposalAnswer::Blank
+                ProposalResponse::Blank
             }
             EntryPayload::Normal(proposal) => {
-                let answer = self.apply_command(rows, entry.log_id.index, proposal)?;
+                let response = self.apply_command(rows, entry.log_id.index, proposal)?;
                 self.follow_split(rows, applied, entry.log_id, proposal)?;
-                answer
+                response
             }
         };
         applied.last = Some(entry.log_id);
-        Ok(answer)
+        Ok(response)
     }
 
     /// If the entry `id` has split the partition, adds the child to the same batch.
@@ -178,11 +178,11 @@ impl StateStore {
         rows: &mut WriteBatch,
         index: u64,
         proposal: &LogProposal,
-    ) -> Result<ProposalAnswer, Error> {
-        if self.tap.as_ref().is_some_and(ChangeTap::is_on) {
+    ) -> Result<ProposalResponse, Error> {
+        if self.tap.as_ref().is_some_and(ChangeTap::is_enabled) {
             rows.begin_capture();
         }
-        let answer = self
+        let response = self
             .rules
             .apply(rows, self.state.prefixes(), index, proposal)?;
         if let Some(tap) = &mut self.tap {
@@ -195,20 +195,20 @@ impl StateStore {
                     self.rules.clock()
                 }
             };
-            tap.applied(index, clock, writes);
+            tap.on_applied(index, clock, writes);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// If the store refuses the batch because of damage, its entries count as skipped.
-    fn store_unless_damaged(
+    fn store_unless_corrupt(
         &mut self,
         rows: &mut WriteBatch,
         applied: &mut AppliedState,
-        answers: &mut BatchAnswers,
+        responses: &mut BatchResponses,
     ) -> io::Result<()> {
         if self
-            .unless_damaged(|store| store.store(rows, applied, answers))?
+            .catch_corruption(|store| store.store(rows, applied, responses))?
             .is_none()
         {
             self.state.skipped.lock().add_all();
@@ -220,7 +220,7 @@ impl StateStore {
         &mut self,
         rows: &mut WriteBatch,
         applied: &mut AppliedState,
-        answers: &mut BatchAnswers,
+        responses: &mut BatchResponses,
     ) -> Result<(), Error> {
         if let Some(last) = &applied.last {
             rows.put(
@@ -233,20 +233,20 @@ impl StateStore {
         if std::mem::take(&mut self.has_fork) {
             // The rows of a dropped replica may be deleted already, so it must leave no child.
             block_in_place(|| self.state.while_held(|| self.db.write(rows.take())))?;
-            self.row_prefixes.note_change();
+            self.row_prefixes.notify_change();
         } else {
             self.db.write(rows.take())?;
         }
         if let Some(tap) = &mut self.tap {
-            tap.stored(
+            tap.on_stored(
                 self.state.applied_index().unwrap_or(0),
                 applied.index().unwrap_or(0),
             );
         }
         self.state.set_applied(applied.clone());
         self.rules.committed(applied.index().unwrap_or(0));
-        for (responder, answer) in answers.drain(..) {
-            responder.send(answer);
+        for (responder, response) in responses.drain(..) {
+            responder.send(response);
         }
         Ok(())
     }
@@ -262,7 +262,7 @@ impl StateStore {
         Ok(applied)
     }
 
-    fn meta(applied: AppliedState) -> SnapshotMeta {
+    fn snapshot_meta(applied: AppliedState) -> SnapshotMeta {
         SnapshotMeta {
             last_log_id: applied.last,
             last_membership: applied.membership,
@@ -285,41 +285,41 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     {
         let mut rows = WriteBatch::new(self.db.clone());
         let mut applied = self.state.applied();
-        let mut answers = BatchAnswers::new();
+        let mut responses = BatchResponses::new();
         let mut pending = 0;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let bytes_before = rows.bytes();
-            let answer = if self.state.is_witness() {
+            let response = if self.state.is_witness() {
                 None
             } else {
-                self.unless_damaged(|store| store.apply_entry(&mut rows, &mut applied, &entry))?
+                self.catch_corruption(|store| store.apply_entry(&mut rows, &mut applied, &entry))?
             };
-            let Some(answer) = answer else {
+            let Some(response) = response else {
                 // The earlier entries of the batch are stored, unless the failed one has left
                 // writes among theirs.
                 if pending > 0 && rows.bytes() == bytes_before {
-                    self.store_unless_damaged(&mut rows, &mut applied, &mut answers)?;
+                    self.store_unless_corrupt(&mut rows, &mut applied, &mut responses)?;
                 } else if pending > 0 {
                     self.state.skipped.lock().add_all();
                 }
                 pending = 0;
-                if let Some((answer, responder)) = self.skip_entry(&entry)?.zip(responder) {
-                    responder.send(answer);
+                if let Some((response, responder)) = self.skip_entry(&entry)?.zip(responder) {
+                    responder.send(response);
                 }
                 continue;
             };
-            answers.extend(responder.map(|responder| (responder, answer)));
+            responses.extend(responder.map(|responder| (responder, response)));
             pending += 1;
             if rows.bytes() >= MAX_BATCH_BYTES || pending >= MAX_BATCH_ENTRIES {
-                self.store_unless_damaged(&mut rows, &mut applied, &mut answers)?;
+                self.store_unless_corrupt(&mut rows, &mut applied, &mut responses)?;
                 pending = 0;
                 // Many entries may be ready, and the thread must also send heartbeats.
                 tokio::task::yield_now().await;
             }
         }
         if pending > 0 {
-            self.store_unless_damaged(&mut rows, &mut applied, &mut answers)?;
+            self.store_unless_corrupt(&mut rows, &mut applied, &mut responses)?;
         }
         Ok(())
     }
@@ -333,14 +333,14 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             Ok(self.state.durable())
         };
         Some(SnapshotBuilder {
-            meta: flushed.map(Self::meta),
+            meta: flushed.map(Self::snapshot_meta),
         })
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.has_snapshot = true;
         SnapshotBuilder {
-            meta: Ok(Self::meta(self.state.durable())),
+            meta: Ok(Self::snapshot_meta(self.state.durable())),
         }
     }
 
@@ -368,7 +368,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             .await
             .map_err(io::Error::other)?
             .map_err(io::Error::other)?;
-        self.row_prefixes.note_change();
+        self.row_prefixes.notify_change();
         self.has_snapshot = true;
         let index = self.state.applied_index().unwrap_or(0);
         self.rules
@@ -384,7 +384,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let export = snapshot::export(&*self.db, self.state.group, self.state.prefixes());
         let export = export.map_err(|error| self.state.io_error(error))?;
         Ok(Some(GroupSnapshot {
-            meta: Self::meta(export.applied),
+            meta: Self::snapshot_meta(export.applied),
             snapshot: export.chunks,
         }))
     }
@@ -402,7 +402,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         match &self.meta {
             Ok(meta) => Ok(GroupSnapshot {
                 meta: meta.clone(),
-                snapshot: SnapshotChunks::none(),
+                snapshot: SnapshotChunks::empty(),
             }),
             Err(error) => Err(io::Error::other(error.to_string())),
         }

@@ -20,7 +20,7 @@ use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, keyspa
 const MAX_SINGLE_DELETES: usize = 64;
 /// The same for the rows of a shard, which may have 16 events each. The store gives the disk of
 /// ranges back early.
-const MAX_SINGLE_DELETES_OF_SHARD: usize = 4;
+const MAX_SINGLE_SHARD_DELETES: usize = 4;
 
 /// Writes that are not stored yet, and reads that see them.
 pub struct WriteBatch {
@@ -83,11 +83,11 @@ impl WriteBatch {
     ///
     /// The store cannot be read.
     pub fn get(&self, table: StateTable, key: Bytes) -> Result<Option<Bytes>, Error> {
-        let place = (table, key);
-        if let Some(write) = self.writes.get(&place) {
+        let table_key = (table, key);
+        if let Some(write) = self.writes.get(&table_key) {
             return Ok(write.clone());
         }
-        let (table, key) = place;
+        let (table, key) = table_key;
         if self.is_cleared(table, &key) {
             Ok(None)
         } else {
@@ -96,8 +96,8 @@ impl WriteBatch {
     }
 
     fn is_cleared(&self, table: StateTable, key: &Bytes) -> bool {
-        let mut before = self.cleared.range(..=(table, key.clone()));
-        before.any(|((cleared, _), end)| *cleared == table && key < end)
+        let mut earlier_ranges = self.cleared.range(..=(table, key.clone()));
+        earlier_ranges.any(|((cleared, _), end)| *cleared == table && key < end)
     }
 
     /// Replaces any earlier write of the key in this batch.
@@ -141,11 +141,7 @@ impl WriteBatch {
     ///
     /// The store cannot be read.
     pub fn delete_values(&mut self, range: Range<Bytes>) -> Result<(), Error> {
-        let has_rows = self.clear(
-            StateTable::State,
-            range.clone(),
-            MAX_SINGLE_DELETES_OF_SHARD,
-        )?;
+        let has_rows = self.clear(StateTable::State, range.clone(), MAX_SINGLE_SHARD_DELETES)?;
         if let Some(captured) = self.captured.as_mut().filter(|_| has_rows) {
             let kind = CapturedKind::ValueRange.into();
             captured.push(CapturedWrite {
@@ -157,22 +153,22 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Deletes up to `singles` rows one by one, and more as a range. False: the range is empty.
+    /// Deletes up to `max_singles` rows one by one, and more as a range. False: the range is empty.
     fn clear(
         &mut self,
         table: StateTable,
         range: Range<Bytes>,
-        singles: usize,
+        max_singles: usize,
     ) -> Result<bool, Error> {
         let written: Vec<_> = self
-            .written(table, &range)
+            .writes_in(table, &range)
             .map(|(key, _)| key.clone())
             .collect();
-        let stored = self.db.few_keys(table, range.clone(), singles)?;
+        let stored = self.db.keys_if_few(table, range.clone(), max_singles)?;
         let has_rows =
             !written.is_empty() || stored.as_ref().is_none_or(|stored| !stored.is_empty());
         self.bytes += range.start.len() + range.end.len();
-        if let Some(stored) = stored.filter(|stored| stored.len() + written.len() <= singles) {
+        if let Some(stored) = stored.filter(|stored| stored.len() + written.len() <= max_singles) {
             let keys = stored.into_iter().chain(written);
             self.writes.extend(keys.map(|key| ((table, key), None)));
         } else {
@@ -185,7 +181,7 @@ impl WriteBatch {
         Ok(has_rows)
     }
 
-    fn written(
+    fn writes_in(
         &self,
         table: StateTable,
         range: &Range<Bytes>,
@@ -211,7 +207,7 @@ impl WriteBatch {
         range: Range<Bytes>,
     ) -> Result<Option<Bytes>, Error> {
         let mut first = self
-            .written(table, &range)
+            .writes_in(table, &range)
             .find(|(_, write)| write.is_some())
             .map(|(key, _)| key.clone());
         let before = range.start..first.clone().unwrap_or(range.end);
@@ -241,7 +237,7 @@ impl WriteBatch {
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error> {
         let written: BTreeMap<Bytes, Option<Bytes>> = self
-            .written(table, &range)
+            .writes_in(table, &range)
             .map(|(key, write)| (key.clone(), write.clone()))
             .collect();
         let mut merged = BTreeMap::new();

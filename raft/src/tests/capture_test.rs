@@ -11,7 +11,7 @@ use callboard_types::{GroupId, PartitionId, ReplicaId};
 use futures_util::FutureExt;
 
 use super::cluster::{Cluster, P0, eventually, node};
-use super::{NOW, actor, claim, command, first, put_reminder, start_in, upsert};
+use super::{NOW, actor, claim, command, first_partition, put_reminder, start_in, upsert};
 use crate::{CapturedRow, Groups};
 
 const LOG: PartitionId = PartitionId(0);
@@ -73,7 +73,7 @@ fn changes(groups: &Groups, log: PartitionId, after: u64) -> Vec<String> {
 #[tokio::test]
 async fn a_scan_gives_values_and_then_reminders_in_pages() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let (partition, large) = (first(&groups), Bytes::from(vec![0; 1 << 20]));
+    let (partition, large) = (first_partition(&groups), Bytes::from(vec![0; 1 << 20]));
     let epoch = claim(&partition).await.epoch();
     let ops = vec![
         upsert("a", "1"),
@@ -108,7 +108,7 @@ async fn a_scan_gives_values_and_then_reminders_in_pages() {
 #[tokio::test]
 async fn changes_are_those_of_the_rows_and_begin_with_the_first_cut() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let epoch = claim(&partition).await.epoch();
     partition
         .propose(command(epoch, actor("tom"), vec![upsert("old", "1")]))
@@ -180,7 +180,7 @@ async fn the_registry_is_read_with_its_large_rows() {
                 id,
                 checks: Vec::new(),
                 writes,
-                answer: Bytes::new(),
+                response: Bytes::new(),
             })
             .await
             .unwrap();
@@ -196,7 +196,7 @@ async fn the_registry_is_read_with_its_large_rows() {
 #[tokio::test]
 async fn a_write_waits_for_the_release_of_a_cut_or_makes_it_void() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let epoch = claim(&partition).await.epoch();
     let write =
         || Box::pin(partition.propose(command(epoch, actor("tom"), vec![upsert("a", "1")])));
@@ -220,7 +220,7 @@ async fn a_write_waits_for_the_release_of_a_cut_or_makes_it_void() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_leader_ends_no_cut_and_its_successor_has_all_changes() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let old = cluster.write(0..1).await;
     let begin = cluster.partition(old).applied_index();
     for number in 1..=3 {

@@ -111,7 +111,7 @@ async fn disturb(cluster: &mut Cluster, random: &mut StdRng, record: &Arc<Record
     match random.random_range(0..8) {
         0..3 => cluster.mesh.isolate(node(of), (1..=3).map(node)),
         3 => cluster.mesh.cut(node(of), node(other)),
-        4 => cluster.mesh.drop_answers(node(of), node(other)),
+        4 => cluster.mesh.drop_responses(node(of), node(other)),
         5 => cluster.mesh.delay(
             node(of),
             node(other),
@@ -135,7 +135,7 @@ async fn disturb(cluster: &mut Cluster, random: &mut StdRng, record: &Arc<Record
 async fn under_random_faults_there_is_one_owner_at_a_time_and_no_acknowledged_write_is_lost() {
     let seed = rand::random();
     let mut random = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let record = Arc::<Record>::default();
     for number in 1..=3 {
         tokio::spawn(own(number, cluster.partition(number), record.clone()));

@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::*;
 use crate::testing::{MeshPlug, TestMesh};
-use crate::{ChangeError, GroupStatus, MetaAt, ProposeError};
+use crate::{ChangeError, GroupStatus, MetaLogPosition, ProposeError};
 
 pub const P0: GroupId = GroupId::Partition(PartitionId(0));
 
@@ -45,16 +45,16 @@ pub fn cluster_config(node: NodeId) -> GroupsConfig {
     }
 }
 
-/// Waits until `found` returns something.
-pub async fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+/// Waits until `poll` returns something.
+pub async fn eventually<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = found() {
-            return found;
+        if let Some(poll) = poll() {
+            return poll;
         }
         assert!(
             tokio::time::Instant::now() < deadline,
-            "waited in vain: {what}"
+            "waited in vain: {description}"
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -83,19 +83,19 @@ impl Cluster {
     }
 
     /// `count` nodes, each with a vote in partition 0.
-    pub async fn of_voters(count: u64) -> Self {
+    pub async fn with_voters(count: u64) -> Self {
         let mut cluster = Self::form(count, 1).await;
         cluster.spread(P0, 1..=count).await;
         cluster
     }
 
     async fn open(&mut self, id: NodeId, memory: MemoryDisk) {
-        self.open_with(id, memory, eager()).await;
+        self.open_with(id, memory, eager_tuning()).await;
     }
 
     async fn open_with(&mut self, id: NodeId, memory: MemoryDisk, tuning: GroupsTuning) {
         let plug = self.mesh.plug(id);
-        let observer = Arc::new(Seen::default());
+        let observer = Arc::new(EffectRecorder::default());
         let config = GroupsConfig {
             node: id,
             ..self.config.clone()
@@ -118,7 +118,7 @@ impl Cluster {
         self.open(node(number), MemoryDisk::new()).await;
         let update = self
             .groups(1)
-            .meta_update(MetaAt::default(), Duration::ZERO)
+            .meta_update(MetaLogPosition::default(), Duration::ZERO)
             .await;
         self.groups(number)
             .adopt(update)
@@ -144,7 +144,7 @@ impl Cluster {
     }
 
     pub fn partition(&self, number: u64) -> PartitionReplica {
-        first(self.groups(number))
+        first_partition(self.groups(number))
     }
 
     pub fn status(&self, number: u64, group: GroupId) -> Option<GroupStatus> {
@@ -168,20 +168,21 @@ impl Cluster {
     }
 
     pub async fn leader_among(&self, group: GroupId, numbers: &[u64]) -> u64 {
-        eventually("a leader", || self.leader_now(group, numbers)).await
+        eventually("a leader", || self.current_leader(group, numbers)).await
     }
 
-    fn leader_now(&self, group: GroupId, numbers: &[u64]) -> Option<u64> {
-        let leads = |number: &u64| {
+    fn current_leader(&self, group: GroupId, numbers: &[u64]) -> Option<u64> {
+        let leader_term = |number: &u64| {
             let status = self.status(*number, group)?;
-            let heard = status
+            let has_recent_ack = status
                 .quorum_ack
                 .is_some_and(|ack| ack < Duration::from_millis(300));
-            (status.is_leader() && heard && !status.transferring).then_some((status.term, *number))
+            (status.is_leader() && has_recent_ack && !status.transferring)
+                .then_some((status.term, *number))
         };
         numbers
             .iter()
-            .filter_map(leads)
+            .filter_map(leader_term)
             .max()
             .map(|(_, number)| number)
     }
@@ -210,14 +211,14 @@ impl Cluster {
             .add_learner(group, replica, node(number), address)
             .await
             .expect("it becomes a learner");
-        self.caught_up(group, replica).await;
+        self.wait_until_caught_up(group, replica).await;
     }
 
     /// Waits until the replica has the leader's whole log on its disk. That may take time at the
     /// leader too: its followers can commit an entry before it has synced it.
-    pub async fn caught_up(&self, group: GroupId, replica: ReplicaId) {
+    pub async fn wait_until_caught_up(&self, group: GroupId, replica: ReplicaId) {
         eventually("the replica has the log", || {
-            let leader = self.leader_now(group, &self.numbers())?;
+            let leader = self.current_leader(group, &self.numbers())?;
             let status = self.status(leader, group)?;
             if replica != status.replica || group != P0 {
                 return (status.lag(replica)? == 0).then_some(());
@@ -274,7 +275,7 @@ impl Cluster {
         let id = node(number);
         self.mesh.detach(id);
         let node = self.nodes.get_mut(&id).expect("the node is there");
-        node.plug.pull();
+        node.plug.unplug();
         end(&node.memory);
         if let Some(groups) = node.groups.take() {
             // Ends the threads and tasks, as the end of a process would.
@@ -297,8 +298,8 @@ impl Cluster {
             id,
             memory,
             GroupsTuning {
-                alone: groups.iter().copied().collect(),
-                ..eager()
+                sole_voter_groups: groups.iter().copied().collect(),
+                ..eager_tuning()
             },
         )
         .await;
@@ -319,7 +320,7 @@ impl Cluster {
     pub async fn shutdown(mut self) {
         for (id, node) in &mut self.nodes {
             self.mesh.detach(*id);
-            node.plug.pull();
+            node.plug.unplug();
         }
         let running = self
             .nodes
@@ -339,7 +340,7 @@ impl Cluster {
             {
                 Ok(lease) => return (leader, lease),
                 Err(ProposeError::NotReady { .. } | ProposeError::Unknown) => {}
-                Err(error @ (ProposeError::Stopped(_) | ProposeError::Damaged(_))) => {
+                Err(error @ (ProposeError::Stopped(_) | ProposeError::Corrupt(_))) => {
                     panic!("{error}")
                 }
             }
@@ -364,22 +365,22 @@ impl Cluster {
     }
 
     /// How many of the keys a node's replica of partition 0 has applied.
-    pub fn has(&self, number: u64, keys: std::ops::Range<u64>) -> usize {
+    pub fn count_applied(&self, number: u64, keys: std::ops::Range<u64>) -> usize {
         let reader = self.partition(number).reader();
-        let present = |key: &u64| {
+        let is_present = |key: &u64| {
             reader
                 .state(&actor("tom"), &format!("key-{key}"), NOW)
                 .unwrap()
                 .is_some()
         };
-        keys.filter(present).count()
+        keys.filter(is_present).count()
     }
 
     /// Waits until a node's replica has applied all of `keys`.
     pub async fn await_keys(&self, number: u64, keys: std::ops::Range<u64>) {
-        let wanted = keys.clone().count();
+        let expected = keys.clone().count();
         eventually("the entries are applied", || {
-            (self.has(number, keys.clone()) == wanted).then_some(())
+            (self.count_applied(number, keys.clone()) == expected).then_some(())
         })
         .await;
     }

@@ -22,7 +22,7 @@ async fn write(partition: &PartitionReplica, lease: &OwnerLease, id: &str, ops: 
 /// Ends the node without a flush, and replaces a row on its disk. Returns the former bytes.
 async fn crash_and_replace(groups: Groups, memory: &MemoryDisk, key: &str, row: Bytes) -> Bytes {
     let key = keyspace::actor_state(
-        first(&groups).replica().state.row_prefix(),
+        first_partition(&groups).replica().state.row_prefix(),
         &actor("tom"),
         key,
     );
@@ -41,7 +41,7 @@ async fn crash_and_replace(groups: Groups, memory: &MemoryDisk, key: &str, row: 
 async fn an_only_copy_that_cannot_replay_a_write_shows_the_other_keys_and_loses_nothing() {
     let memory = MemoryDisk::new();
     let groups = start_in(&memory, 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     write(
         &partition,
@@ -78,7 +78,7 @@ async fn an_only_copy_that_cannot_replay_a_write_shows_the_other_keys_and_loses_
         crash_and_replace(groups, &memory, "damaged", Bytes::from_static(b"\xFF")).await;
 
     let groups = start_in(&memory, 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     assert_eq!(
         groups.witnesses(),
         BTreeSet::from([GroupId::Partition(PartitionId(0))])
@@ -113,15 +113,18 @@ async fn an_only_copy_that_cannot_replay_a_write_shows_the_other_keys_and_loses_
         ))
         .await;
     assert!(
-        matches!(refused, Err(ProposeError::Damaged(_))),
+        matches!(refused, Err(ProposeError::Corrupt(_))),
         "{refused:?}"
     );
     groups.flush().await.unwrap();
     crash_and_replace(groups, &memory, "damaged", sound_row).await;
 
     let groups = start_in(&memory, 1).await;
-    assert_eq!(claim(&first(&groups)).await.epoch(), reading.epoch().next());
-    let reader = first(&groups).reader();
+    assert_eq!(
+        claim(&first_partition(&groups)).await.epoch(),
+        reading.epoch().next()
+    );
+    let reader = first_partition(&groups).reader();
     assert_eq!(
         ["old", "with", "after"].map(|key| stored(&reader, key).unwrap()),
         ["1", "2", "2"]
@@ -136,9 +139,9 @@ async fn an_actor_with_damaged_rows_can_be_deleted() {
     {
         let stores = open_stores();
         // Otherwise a compaction may be the first to meet the damage.
-        stores.state.mark_damaged(true);
+        stores.state.mark_corrupt(true);
         let groups = start(stores, 1).await;
-        let partition = first(&groups);
+        let partition = first_partition(&groups);
         let noise = |_| rand::random::<u8>();
         let ops = (0..40).map(|key| {
             upsert(
@@ -162,7 +165,7 @@ async fn an_actor_with_damaged_rows_can_be_deleted() {
     fs::write(&largest, bytes).unwrap();
 
     let groups = start(open_stores(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     write(
         &partition,
         &claim(&partition).await,

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 struct Late {
     db: Arc<dyn StateDb>,
     late: Arc<AtomicBool>,
-    /// Gets a message when the flush is done; the flush returns when the answer is dropped.
+    /// Gets a message when the flush is done; the flush returns when the response is dropped.
     flushed: mpsc::UnboundedSender<oneshot::Sender<()>>,
     /// Writes wait while a test holds it, as in a write stall of RocksDB.
     stall: Arc<tokio::sync::Mutex<()>>,
@@ -148,7 +148,7 @@ async fn an_entry_that_is_applied_during_a_flush_does_not_count_as_flushed() {
         1,
     )
     .await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     write(&partition, &lease, 0..10).await;
     let before = partition.applied_index();
@@ -168,7 +168,7 @@ async fn an_entry_that_is_applied_during_a_flush_does_not_count_as_flushed() {
     // The log is purged up to the flushed state, and a crash loses nothing.
     memory.crash();
     let groups = start_in(&memory, 1).await;
-    let reader = first(&groups).reader();
+    let reader = first_partition(&groups).reader();
     for key in 0..20 {
         assert_eq!(
             stored(&reader, &key.to_string()),
@@ -182,7 +182,7 @@ async fn an_entry_that_is_applied_during_a_flush_does_not_count_as_flushed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_keeps_unflushed_entries_even_if_openraft_asks_to_purge_them() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     write(&partition, &lease, 0..10).await;
     groups.flush().await.unwrap();
@@ -241,7 +241,7 @@ async fn a_leader_goes_on_while_its_state_store_stalls_and_counts_what_it_has_no
         .bootstrap(settings(1), node_record(), NOW)
         .await
         .unwrap();
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let epoch = claim(&partition).await.epoch();
     let (stalled, mut writes) = (stall.lock().await, Vec::new());
     for _ in 0..WRITES {
@@ -266,7 +266,7 @@ async fn a_leader_goes_on_while_its_state_store_stalls_and_counts_what_it_has_no
             .expect("Raft goes on");
     }
     // The entries will need their room once more. The flush of the smallest disk has 8 MiB.
-    let debt = || groups.compaction_debt(callboard_storage::DiskPlan::of(0));
+    let debt = || groups.compaction_debt(callboard_storage::DiskPlan::new(0));
     assert!((1 << 20..2 << 20).contains(&debt()), "{}", debt());
     drop(stalled);
     for write in writes {

@@ -6,11 +6,13 @@ use super::cluster::{Cluster, P0};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_becomes_the_only_voter_keeps_all_that_had_reached_it() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     cluster.write(0..50).await;
     // The entries that the replica has applied may not be on its disk yet; those that it has
     // acknowledged are.
-    cluster.caught_up(P0, cluster.replica(3, P0)).await;
+    cluster
+        .wait_until_caught_up(P0, cluster.replica(3, P0))
+        .await;
     let before = cluster.status(3, P0).unwrap();
     (1..=3).for_each(|number| cluster.kill(number));
     cluster.restart(3).await;
@@ -32,7 +34,7 @@ async fn a_replica_that_becomes_the_only_voter_keeps_all_that_had_reached_it() {
     );
     assert!((after.last_term, after.last_log) > (before.last_term, before.last_log));
     cluster.write(50..60).await;
-    assert_eq!(cluster.has(3, 0..60), 60);
+    assert_eq!(cluster.count_applied(3, 0..60), 60);
     // From here on an ordinary start is enough.
     cluster.kill(3);
     cluster.restart(3).await;
@@ -45,22 +47,26 @@ async fn a_learner_can_become_the_only_voter() {
     let mut cluster = Cluster::form(2, 1).await;
     cluster.add_learner(P0, 2).await;
     cluster.write(0..20).await;
-    cluster.caught_up(P0, cluster.replica(2, P0)).await;
+    cluster
+        .wait_until_caught_up(P0, cluster.replica(2, P0))
+        .await;
     cluster.kill(1);
     cluster.kill(2);
     cluster.restart_alone(2, &[P0]).await;
     assert_eq!(cluster.leader_among(P0, &[2]).await, 2);
     cluster.write(20..25).await;
-    assert_eq!(cluster.has(2, 0..25), 25);
+    assert_eq!(cluster.count_applied(2, 0..25), 25);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_members_cannot_elect_a_leader_against_the_only_voter() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     cluster.write(0..10).await;
     for number in 1..=3 {
-        cluster.caught_up(P0, cluster.replica(number, P0)).await;
+        cluster
+            .wait_until_caught_up(P0, cluster.replica(number, P0))
+            .await;
     }
     (1..=3).for_each(|number| cluster.kill(number));
     cluster.restart_alone(1, &[P0]).await;
@@ -75,7 +81,7 @@ async fn former_members_cannot_elect_a_leader_against_the_only_voter() {
     }
     assert!(!cluster.status(2, P0).unwrap().is_leader());
     assert_eq!(cluster.leader_among(P0, &[1, 2]).await, 1);
-    assert_eq!(cluster.has(1, 0..30), 30);
+    assert_eq!(cluster.count_applied(1, 0..30), 30);
     cluster.shutdown().await;
 }
 

@@ -30,12 +30,12 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
         PartitionResponse::Done
     );
     eventually("the deletion is applied", || {
-        (cluster.has(2, 0..2) == 1).then_some(())
+        (cluster.count_applied(2, 0..2) == 1).then_some(())
     })
     .await;
     cluster.write(2..20).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert_eq!(cluster.has(2, 2..20), 0);
+    assert_eq!(cluster.count_applied(2, 2..20), 0);
     cluster.groups(2).set_full(RefusedData::default());
     cluster.await_keys(2, 2..20).await;
     cluster.shutdown().await;
@@ -43,11 +43,11 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_without_room_for_a_backlog_takes_the_entries_that_wait_for_it() {
-    let cluster = Cluster::of_voters(2).await;
+    let cluster = Cluster::with_voters(2).await;
     let (leader, lease) = cluster.claim().await;
     for node in [1, 2] {
         cluster.groups(node).set_full(RefusedData {
-            backlog_beyond: Some(0.into()),
+            backlog_budget: Some(0.into()),
             ..RefusedData::default()
         });
     }
@@ -67,7 +67,7 @@ async fn a_replica_without_room_for_a_backlog_takes_the_entries_that_wait_for_it
 fn snapshots_share_their_room_and_the_first_mebibyte_of_each_needs_none() {
     const CHUNK: u64 = 512 << 10;
     let refused = RefusedData {
-        snapshots_beyond: Some((4 * CHUNK).into()),
+        snapshot_budget: Some((4 * CHUNK).into()),
         ..RefusedData::default()
     };
     let takes = |transfer, sequence| {
@@ -76,10 +76,10 @@ fn snapshots_share_their_room_and_the_first_mebibyte_of_each_needs_none() {
             sequence,
             chunk: vec![0; CHUNK as usize].into(),
         };
-        !refused.covers(P0, None, &chunk, CHUNK)
+        !refused.refuses(P0, None, &chunk, CHUNK)
     };
-    assert!(takes(1, 0) && takes(1, 1) && takes(1, 2) && refused.has_room_for_snapshots());
-    assert!(takes(2, 0) && !refused.has_room_for_snapshots());
+    assert!(takes(1, 0) && takes(1, 1) && takes(1, 2) && refused.has_snapshot_budget());
+    assert!(takes(2, 0) && !refused.has_snapshot_budget());
     assert_eq!(
         [takes(1, 3), takes(2, 1), takes(2, 2)],
         [false, true, false]

@@ -16,7 +16,7 @@ fn usable() -> Duration {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_stops_before_another_node_owns_the_partition() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     lease.check().unwrap();
     cluster.mesh.isolate(node(leader), (1..=3).map(node));
@@ -64,9 +64,9 @@ async fn a_leader_that_is_cut_off_stops_before_another_node_owns_the_partition()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lapsed_lease_is_valid_again_when_the_quorum_answers_and_no_other_leader_was_elected() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    // Heartbeats arrive, so no replica campaigns; but their answers are lost.
+    // Heartbeats arrive, so no replica campaigns; but their responses are lost.
     for other in (1..=3).filter(|number| *number != leader) {
         cluster.mesh.cut(node(other), node(leader));
     }
@@ -80,7 +80,7 @@ async fn a_lapsed_lease_is_valid_again_when_the_quorum_answers_and_no_other_lead
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_two_claims_get_the_same_epoch() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let mut epochs = Vec::new();
     for round in 0..3 {
         let (leader, lease) = cluster.claim().await;
@@ -121,7 +121,7 @@ async fn no_two_claims_get_the_same_epoch() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_ends_the_lease_before_the_next_leader_owns_the_partition() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     let to = (1..=3).find(|number| *number != leader).unwrap();
     // The transfer runs in a task of its own, so that this test can wait for the end of the lease.
@@ -146,11 +146,11 @@ async fn a_transfer_ends_the_lease_before_the_next_leader_owns_the_partition() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_is_applied_during_a_transfer_gives_no_ownership() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader(P0).await;
     let to = (1..=3).find(|number| *number != leader).unwrap();
     let target = cluster.replica(to, P0);
-    cluster.caught_up(P0, target).await;
+    cluster.wait_until_caught_up(P0, target).await;
     // The next leader gets no messages, so this one keeps leading for a while; and its disk is
     // blocked.
     cluster.mesh.cut(node(leader), node(to));
@@ -187,7 +187,7 @@ async fn a_claim_that_is_applied_during_a_transfer_gives_no_ownership() {
 /// Until that voter had the entries, no node would own the partition.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leadership_is_not_transferred_to_a_voter_that_lacks_many_entries() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
     let to = (1..=3).find(|number| *number != leader).unwrap();
     cluster.mesh.cut(node(leader), node(to));
@@ -208,11 +208,11 @@ async fn the_leadership_is_not_transferred_to_a_voter_that_lacks_many_entries() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_whose_messages_are_lost_still_ends_the_lease_and_the_group_recovers() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     let to = (1..=3).find(|number| *number != leader).unwrap();
     let target = cluster.replica(to, P0);
-    cluster.caught_up(P0, target).await;
+    cluster.wait_until_caught_up(P0, target).await;
     let term = cluster.status(leader, P0).unwrap().term;
     cluster.mesh.isolate(node(leader), (1..=3).map(node));
     let groups = cluster.groups(leader).clone();
@@ -259,7 +259,7 @@ async fn a_sole_voter_that_gives_its_vote_to_another_replica_ends_its_lease() {
     cluster.groups(2).remove_learner(P0, former).await.unwrap();
     cluster.groups(1).drop_replica(P0, former).await.unwrap();
     cluster.write(10..20).await;
-    assert_eq!(cluster.has(2, 0..20), 20);
+    assert_eq!(cluster.count_applied(2, 0..20), 20);
     cluster.shutdown().await;
 }
 
@@ -328,7 +328,7 @@ async fn a_leader_without_a_vote_leads_until_it_hands_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_restarts_gives_no_vote_until_the_lease_is_over_that_it_may_have_confirmed() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
     let [restarts, campaigns] = rest[..] else {
@@ -340,7 +340,7 @@ async fn a_voter_that_restarts_gives_no_vote_until_the_lease_is_over_that_it_may
     eventually(
         "the lease of the voter that gets no messages is over",
         || {
-            let heard = cluster.status(leader, P0)?.heard;
+            let heard = cluster.status(leader, P0)?.since_last_ack;
             (*heard.get(&cluster.replica(campaigns, P0))? > Duration::from_millis(1_200))
                 .then_some(())
         },

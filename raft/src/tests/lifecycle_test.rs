@@ -49,14 +49,14 @@ async fn a_restart_finds_state_epoch_and_cluster_as_they_were() {
     let memory = MemoryDisk::new();
     let groups = start_in(&memory, 2).await;
     let cluster = groups.meta().watch().borrow().cluster;
-    let lease = claim(&first(&groups)).await;
+    let lease = claim(&first_partition(&groups)).await;
     let write = command(
         lease.epoch(),
         actor("tom"),
         vec![upsert("food", "fish"), put_reminder("feed", NOW)],
     );
     assert_eq!(
-        first(&groups).propose(write).await.unwrap(),
+        first_partition(&groups).propose(write).await.unwrap(),
         PartitionResponse::Done
     );
     groups.shutdown().await;
@@ -64,10 +64,10 @@ async fn a_restart_finds_state_epoch_and_cluster_as_they_were() {
     let groups = start_in(&memory, 2).await;
     assert!(!groups.is_empty());
     assert_eq!(groups.meta().watch().borrow().cluster, cluster);
-    let reader = first(&groups).reader();
+    let reader = first_partition(&groups).reader();
     assert_eq!(stored(&reader, "food"), Some(Bytes::from("fish")));
     assert_eq!(reader.scan_due(None, 9).unwrap().len(), 1);
-    let next = claim(&first(&groups)).await;
+    let next = claim(&first_partition(&groups)).await;
     assert_eq!((lease.epoch(), next.epoch()), (Epoch(1), Epoch(2)));
     groups.shutdown().await;
 }
@@ -83,10 +83,10 @@ async fn a_restart_from_disk_finds_state_and_epoch_as_they_were() {
         callboard_storage::open(dir.path(), &options).unwrap()
     };
     let groups = start(stores(), 2).await;
-    let lease = claim(&first(&groups)).await;
+    let lease = claim(&first_partition(&groups)).await;
     let write = command(lease.epoch(), actor("tom"), vec![upsert("food", "fish")]);
     assert_eq!(
-        first(&groups).propose(write).await.unwrap(),
+        first_partition(&groups).propose(write).await.unwrap(),
         PartitionResponse::Done
     );
     drop(lease);
@@ -94,10 +94,10 @@ async fn a_restart_from_disk_finds_state_and_epoch_as_they_were() {
 
     let groups = start(stores(), 2).await;
     assert_eq!(
-        stored(&first(&groups).reader(), "food"),
+        stored(&first_partition(&groups).reader(), "food"),
         Some(Bytes::from("fish"))
     );
-    assert_eq!(claim(&first(&groups)).await.epoch(), Epoch(2));
+    assert_eq!(claim(&first_partition(&groups)).await.epoch(), Epoch(2));
     groups.shutdown().await;
 }
 
@@ -220,13 +220,20 @@ async fn a_caller_that_waits_for_an_answer_learns_that_the_group_has_ended() {
         .inner
         .replica(GroupId::Partition(PartitionId(0)))
         .unwrap();
-    // A message that reaches the core's channel at the moment of its end gets no answer, like this
+    // A message that reaches the core's channel at the moment of its end gets no response, like this
     // request.
     let waiting = tokio::spawn({
         let replica = replica.clone();
-        async move { replica.answered(std::future::pending::<()>()).await }
+        async move {
+            replica
+                .wait_for_response(std::future::pending::<()>())
+                .await
+        }
     });
-    assert_eq!(replica.answered(std::future::ready(1)).await, Some(1));
+    assert_eq!(
+        replica.wait_for_response(std::future::ready(1)).await,
+        Some(1)
+    );
     groups.shutdown().await;
     let result = tokio::time::timeout(Duration::from_secs(30), waiting)
         .await
@@ -238,7 +245,7 @@ async fn a_caller_that_waits_for_an_answer_learns_that_the_group_has_ended() {
 async fn a_write_that_was_not_synced_is_not_acknowledged_and_may_be_lost() {
     let memory = MemoryDisk::new();
     let groups = start_in(&memory, 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     memory.hold_commits();
     let write = command(lease.epoch(), actor("tom"), vec![upsert("food", "fish")]);

@@ -87,7 +87,7 @@ async fn history() -> Vec<(Commit, Rows)> {
             1,
         )
         .await;
-        let lease = claim(&first(&groups)).await;
+        let lease = claim(&first_partition(&groups)).await;
         for n in 0..2 {
             let write = command(
                 lease.epoch(),
@@ -95,7 +95,7 @@ async fn history() -> Vec<(Commit, Rows)> {
                 vec![upsert(&format!("{round}-{n}"), "x")],
             );
             assert_eq!(
-                first(&groups).propose(write).await.unwrap(),
+                first_partition(&groups).propose(write).await.unwrap(),
                 PartitionResponse::Done
             );
         }
@@ -134,18 +134,18 @@ async fn a_log_that_lost_its_end_at_any_commit_is_continued_from_the_state() {
             let memory = disk(&history[..kept], state);
             let works = async {
                 let groups = start_in(&memory, 1).await;
-                let lease = claim(&first(&groups)).await;
+                let lease = claim(&first_partition(&groups)).await;
                 let write = command(lease.epoch(), actor("tom"), vec![upsert("after", "x")]);
-                let answer = first(&groups).propose(write).await;
+                let response = first_partition(&groups).propose(write).await;
                 groups.shutdown().await;
-                answer
+                response
             };
             let what = format!("{kept} commits of the log and the state after {flushed}");
-            let answer = tokio::time::timeout(TIMEOUT, works)
+            let response = tokio::time::timeout(TIMEOUT, works)
                 .await
                 .unwrap_or_else(|_| panic!("{what}: no end"));
             assert_eq!(
-                answer.unwrap_or_else(|error| panic!("{what}: {error}")),
+                response.unwrap_or_else(|error| panic!("{what}: {error}")),
                 PartitionResponse::Done,
                 "{what}"
             );

@@ -13,7 +13,7 @@ const BEHIND: u64 = 1;
 /// has them and the one that has lost them. All nodes are stopped. `stop` ends the one that loses
 /// them.
 async fn with_lost_writes(stop: fn(&MemoryDisk)) -> (Cluster, u64, u64) {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     cluster.write(0..5).await;
     for number in 1..=3 {
         cluster.await_keys(number, 0..5).await;
@@ -47,7 +47,7 @@ async fn a_node_whose_log_has_lost_its_end_votes_only_for_a_node_that_has_the_wr
         replica.former_leader().is_none().then_some(())
     })
     .await;
-    assert!(replica.is_bound() && replica.refuses(behind.state.replica, behind.log.last()));
+    assert!(replica.is_bound() && replica.refuses_vote(behind.state.replica, behind.log.last()));
     assert!(cluster.groups(cut).data_alarms().lacks_writes);
     cluster.restart(whole).await;
     for number in 1..=3 {
@@ -101,11 +101,11 @@ async fn a_single_node_whose_log_has_lost_its_end_starts_only_when_the_loss_is_a
     let memory = MemoryDisk::new();
     let empty = memory.checkpoint();
     let groups = start_in(&memory, 1).await;
-    let lease = claim(&first(&groups)).await;
+    let lease = claim(&first_partition(&groups)).await;
     let point = memory.checkpoint();
     let write = command(lease.epoch(), actor("tom"), vec![upsert("food", "fish")]);
     assert_eq!(
-        first(&groups).propose(write).await.unwrap(),
+        first_partition(&groups).propose(write).await.unwrap(),
         PartitionResponse::Done
     );
     memory.kill();
@@ -123,6 +123,6 @@ async fn a_single_node_whose_log_has_lost_its_end_starts_only_when_the_loss_is_a
         .write_marks(&[(GroupId::Meta, None), (P0, None)])
         .unwrap();
     let groups = start_in(&memory, 1).await;
-    claim(&first(&groups)).await;
+    claim(&first_partition(&groups)).await;
     groups.shutdown().await;
 }

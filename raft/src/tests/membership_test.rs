@@ -23,7 +23,7 @@ async fn one_voter_becomes_three_without_ending_the_lease() {
     assert_eq!(status.voters[0].len(), 3);
     // From here on the lease depends on a quorum, not on the only voter.
     eventually("the lease comes from a quorum", || lease.check().ok()).await;
-    assert!(cluster.status(1, P0).unwrap().heard.len() == 2);
+    assert!(cluster.status(1, P0).unwrap().since_last_ack.len() == 2);
     cluster.shutdown().await;
 }
 
@@ -172,7 +172,7 @@ async fn an_interrupted_snapshot_leaves_no_rows_and_is_sent_again() {
     sent(5).await;
     // A lost answer ends the transfer; the next one starts again and deletes the rows of the
     // former.
-    cluster.mesh.fail_answers(
+    cluster.mesh.fail_responses(
         node(1),
         node(2),
         crate::RaftLane::Bulk,
@@ -180,7 +180,7 @@ async fn an_interrupted_snapshot_leaves_no_rows_and_is_sent_again() {
         crate::TransportError::TimedOut,
     );
     cluster.mesh.delay(node(1), node(2), Duration::ZERO);
-    cluster.caught_up(P0, replica).await;
+    cluster.wait_until_caught_up(P0, replica).await;
     cluster.await_keys(2, 0..40).await;
     eventually("one set of rows is left", || {
         (rows().count() == 1).then_some(())
@@ -221,7 +221,7 @@ async fn a_voter_is_replaced_and_leaves_nothing_behind() {
         .remove_learner(P0, gone)
         .await
         .unwrap();
-    let held = cluster.groups(2).held();
+    let held = cluster.groups(2).watch_partitions();
     assert_eq!(held.borrow().len(), 1);
     cluster.groups(2).drop_replica(P0, gone).await.unwrap();
     cluster.groups(2).drop_replica(P0, gone).await.unwrap();
@@ -349,7 +349,7 @@ async fn a_change_that_its_leader_did_not_finish_is_finished_by_the_next() {
     let leader = cluster.leader(P0).await;
     let status = cluster.status(leader, P0).unwrap();
     assert_eq!(
-        (status.voters, status.agreed),
+        (status.voters, status.is_membership_committed),
         (vec![voters.into_iter().collect()], true)
     );
     cluster.write(10..20).await;
@@ -442,7 +442,7 @@ async fn the_log_after_a_snapshot_is_kept_until_the_receiver_has_caught_up() {
     }
     assert_eq!(replica.log.purged().map(|purged| purged.index), Some(at));
     cluster.mesh.heal();
-    cluster.caught_up(P0, learner).await;
+    cluster.wait_until_caught_up(P0, learner).await;
     cluster.await_keys(2, 0..80).await;
     cluster.shutdown().await;
 }

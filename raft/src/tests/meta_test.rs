@@ -7,7 +7,7 @@ use callboard_types::{GroupId, NodeId};
 
 use super::cluster::{Cluster, P0, eventually, node};
 use super::*;
-use crate::{MetaAt, ProposeError, Storable};
+use crate::{MetaLogPosition, ProposeError, Storable};
 
 const META: GroupId = GroupId::Meta;
 
@@ -36,11 +36,11 @@ async fn propose(cluster: &Cluster, command: MetaCommand) {
 async fn follow(cluster: &Cluster, from: u64, to: u64) -> bool {
     let update = cluster
         .groups(from)
-        .meta_update(cluster.groups(to).meta_at(), Duration::ZERO)
+        .meta_update(cluster.groups(to).meta_position(), Duration::ZERO)
         .await;
     let update = Storable::decode(&update.encode()).unwrap();
-    let before = cluster.groups(to).meta_at();
-    cluster.groups(to).meta_feed(update).unwrap() > before
+    let before = cluster.groups(to).meta_position();
+    cluster.groups(to).apply_meta_update(update).unwrap() > before
 }
 
 fn knows(cluster: &Cluster, number: u64, name: &str) -> bool {
@@ -57,7 +57,7 @@ async fn a_bootstrapped_cluster_has_a_settled_row_for_every_group() {
     assert_eq!(state.placement_rows().count(), 5);
     for (group, row) in state.placement_rows() {
         assert_eq!((row.version, row.is_settled()), (1, true), "{group}");
-        let placed = row.on(node(1)).unwrap();
+        let placed = row.replica_on(node(1)).unwrap();
         assert_eq!(placed.replica, cluster.replica(1, group), "{group}");
     }
     cluster.shutdown().await;
@@ -220,12 +220,15 @@ async fn a_node_with_an_empty_meta_replica_keeps_the_table() {
     let mut cluster = Cluster::form(2, 1).await;
     propose(&cluster, register("cat")).await;
     assert!(follow(&cluster, 1, 2).await);
-    let at = cluster.groups(2).meta_at();
+    let at = cluster.groups(2).meta_position();
     let mut watch = cluster.groups(2).meta().watch();
     watch.mark_unchanged();
     let replica = cluster.hold(META, 2).await;
     assert_eq!(
-        (cluster.groups(2).meta_at(), watch.has_changed().unwrap()),
+        (
+            cluster.groups(2).meta_position(),
+            watch.has_changed().unwrap()
+        ),
         (at, false)
     );
     // Without the other members of the group it starts with the copy.
@@ -248,7 +251,7 @@ async fn a_node_that_joined_does_not_continue_an_interrupted_bootstrap() {
     // The second node forms nothing, even if the table is not complete.
     assert!(!cluster.groups(2).is_empty());
     let empty = open(MemoryDisk::new().open()).await;
-    assert!(empty.is_empty() && empty.meta_at() == MetaAt::default());
+    assert!(empty.is_empty() && empty.meta_position() == MetaLogPosition::default());
     empty.shutdown().await;
     cluster.shutdown().await;
 }

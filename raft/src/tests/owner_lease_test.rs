@@ -12,7 +12,7 @@ use crate::type_config::ReplicaMember;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_later_claim_ends_the_lease_and_fences_its_proposals() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let old = claim(&partition).await;
     old.check().unwrap();
     let ended = {
@@ -43,7 +43,7 @@ async fn a_later_claim_ends_the_lease_and_fences_its_proposals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_resigns_loses_its_lease() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let ended = {
         let lease = lease.clone();
@@ -70,7 +70,7 @@ async fn the_lease_of_an_idle_sole_voter_does_not_lapse() {
         .bootstrap(settings(1), node_record(), NOW)
         .await
         .unwrap();
-    let lease = claim(&first(&groups)).await;
+    let lease = claim(&first_partition(&groups)).await;
     let lapse = tokio::time::timeout(Duration::from_millis(300), lease.ended()).await;
     assert!(lapse.is_err(), "it ended");
     lease.check().unwrap();
@@ -80,7 +80,7 @@ async fn the_lease_of_an_idle_sole_voter_does_not_lapse() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_lease_ends_with_its_group() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let (partition, mut leading) = (first(&groups), first(&groups).leading());
+    let (partition, mut leading) = (first_partition(&groups), first_partition(&groups).leading());
     let lease = claim(&partition).await;
     assert!(*leading.borrow_and_update());
     groups.shutdown().await;
@@ -108,7 +108,7 @@ async fn proposals_beyond_the_limit_are_refused_and_abandoned_ones_still_count()
         .bootstrap(settings(1), node_record(), NOW)
         .await
         .unwrap();
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     memory.hold_commits();
     let write = |key: &str| command(lease.epoch(), actor("tom"), vec![upsert(key, "fish")]);
@@ -152,7 +152,7 @@ async fn proposals_beyond_the_limit_are_refused_and_abandoned_ones_still_count()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_costs_microseconds() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let lease = claim(&first(&groups)).await;
+    let lease = claim(&first_partition(&groups)).await;
     // The best of several rounds, because other work on the machine only adds time.
     let best = (0..20).map(|_| {
         let start = std::time::Instant::now();
@@ -170,7 +170,7 @@ async fn a_check_costs_microseconds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_that_no_quorum_extends_lapses_but_does_not_end() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let raft = partition.replica().raft.clone();
     // A second voter that never answers.

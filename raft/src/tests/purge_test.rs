@@ -43,7 +43,7 @@ async fn purged(stores: &StorePair, upto: u64) -> u64 {
 async fn a_purge_never_passes_the_flushed_state() {
     let memory = MemoryDisk::new();
     let groups = start_in(&memory, 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     write(&partition, &lease, 0..50).await;
     assert_eq!(partition.durable_index(), 0);
@@ -63,7 +63,7 @@ async fn a_purge_never_passes_the_flushed_state() {
     assert_eq!(partition.durable_index(), flushed);
     memory.crash();
     let groups = start_in(&memory, 1).await;
-    let reader = first(&groups).reader();
+    let reader = first_partition(&groups).reader();
     for key in 0..80 {
         assert_eq!(
             stored(&reader, &key.to_string()),
@@ -79,7 +79,7 @@ async fn a_purged_log_continues_after_a_restart() {
     let memory = MemoryDisk::new();
     for round in 0..3 {
         let groups = start_in(&memory, 1).await;
-        let partition = first(&groups);
+        let partition = first_partition(&groups);
         let lease = claim(&partition).await;
         assert_eq!(lease.epoch(), Epoch(round + 1));
         write(&partition, &lease, round * 10..round * 10 + 10).await;
@@ -89,7 +89,7 @@ async fn a_purged_log_continues_after_a_restart() {
     }
     let groups = start_in(&memory, 1).await;
     assert_eq!(
-        first(&groups)
+        first_partition(&groups)
             .reader()
             .scan_state(None, None, 99, NOW)
             .unwrap()
@@ -109,7 +109,7 @@ async fn a_number_of_log_bytes_starts_a_flush() {
         .bootstrap(settings(1), node_record(), NOW)
         .await
         .unwrap();
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     write(&partition, &lease, 0..200).await;
     // Two hundred writes are several times that size: there was a flush, and the log was purged
@@ -146,9 +146,9 @@ async fn a_log_with_few_but_large_entries_is_purged() {
             ..FlushPolicy::new(every)
         },
         replicas: inner.replicas.subscribe(),
-        round: tokio::sync::Mutex::default(),
+        round_lock: tokio::sync::Mutex::default(),
     };
-    flusher.round().await.unwrap();
+    flusher.run_round().await.unwrap();
     let purged = eventually("the log is purged", || partition.replica().log.purged()).await;
     assert!(
         purged.index + 10 < partition.applied_index(),
@@ -161,7 +161,7 @@ async fn a_log_with_few_but_large_entries_is_purged() {
 async fn a_log_that_lacks_entries_that_the_state_needs_is_quarantined() {
     let memory = MemoryDisk::new();
     let groups = start_in(&memory, 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let applied = partition.applied_index();
     groups.shutdown().await;
     // As if the state had been replaced by an older copy.

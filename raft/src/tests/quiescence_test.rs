@@ -13,7 +13,7 @@ use super::cluster::{Cluster, P0, cluster_config, eventually, node};
 use super::*;
 use crate::convert::peer::{
     GroupHeartbeat, ReplicaResponse, decode_acknowledged, encode_heartbeats, encode_message,
-    transfer_out, vote_out,
+    transfer_to_proto, vote_to_proto,
 };
 use crate::type_config::{LeaderId, Vote, log_id};
 
@@ -39,12 +39,15 @@ fn others(leader: u64) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_write() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     cluster.join(4).await;
     let learner = cluster.hold(P0, 4).await;
     quiescent(&cluster, leader, P0).await;
-    lease.confirmed(Duration::from_secs(30)).await.unwrap();
+    lease
+        .wait_until_valid(Duration::from_secs(30))
+        .await
+        .unwrap();
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
     assert_eq!(
         cluster.partition(leader).propose(write).await.unwrap(),
@@ -54,7 +57,7 @@ async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_wri
     assert!(
         others(leader)
             .iter()
-            .all(|number| cluster.has(*number, 0..1) == 1),
+            .all(|number| cluster.count_applied(*number, 0..1) == 1),
         "the followers have applied it"
     );
     cluster.admit(P0, 4, learner).await;
@@ -63,7 +66,7 @@ async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_wri
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_group_wakes_when_a_write_is_expected() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
     let partition = cluster.partition(leader);
@@ -87,7 +90,7 @@ async fn a_quiescent_group_wakes_when_a_write_is_expected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_replica_of_a_quiescent_group_votes_for_another_leader() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
     let vote = Vote {
@@ -97,27 +100,30 @@ async fn no_replica_of_a_quiescent_group_votes_for_another_leader() {
         },
         committed: false,
     };
-    let request = vote_out(&VoteRequest::new(vote, Some(log_id(98, 999))));
+    let request = vote_to_proto(&VoteRequest::new(vote, Some(log_id(98, 999))));
     for number in 1..=3 {
         for body in [Body::PreVote(request), Body::Vote(request)] {
-            let answer = cluster
+            let response = cluster
                 .groups(number)
                 .receive(encode_message(P0, cluster.replica(number, P0).0, body))
                 .await;
-            let answer = ReplicaResponse::decode(&answer.unwrap()).unwrap();
+            let response = ReplicaResponse::decode(&response.unwrap()).unwrap();
             assert!(
-                matches!(&answer, ReplicaResponse::Voted(voted) if !voted.vote_granted),
-                "{number}: {answer:?}"
+                matches!(&response, ReplicaResponse::Voted(voted) if !voted.vote_granted),
+                "{number}: {response:?}"
             );
         }
     }
-    lease.confirmed(Duration::from_secs(30)).await.unwrap();
+    lease
+        .wait_until_valid(Duration::from_secs(30))
+        .await
+        .unwrap();
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lease_of_a_quiescent_leader_that_is_cut_off_ends_before_another_replica_leads() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
     cluster.mesh.isolate(node(leader), (1..=3).map(node));
@@ -137,36 +143,39 @@ async fn the_lease_of_a_quiescent_leader_that_is_cut_off_ends_before_another_rep
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_followers_of_a_quiescent_group_notice_by_themselves_that_their_leader_is_gone() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
     cluster.kill(leader);
     let next = cluster.write(0..1).await;
     cluster.restart(leader).await;
     quiescent(&cluster, next, P0).await;
-    assert_eq!(cluster.has(leader, 0..1), 1);
+    assert_eq!(cluster.count_applied(leader, 0..1), 1);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_group_has_its_own_heartbeats_again_when_a_follower_is_gone() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
     let gone = cluster.replica(others(leader)[0], P0);
     cluster.kill(others(leader)[0]);
     let limit = cluster_config(node(1)).election_max * 2;
     eventually("the leader misses it", || {
-        (cluster.status(leader, P0)?.heard[&gone] > limit).then_some(())
+        (cluster.status(leader, P0)?.since_last_ack[&gone] > limit).then_some(())
     })
     .await;
-    lease.confirmed(Duration::from_secs(30)).await.unwrap();
+    lease
+        .wait_until_valid(Duration::from_secs(30))
+        .await
+        .unwrap();
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_acknowledges_only_its_own_leader_and_its_own_log() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
     let follower = cluster.groups(others(leader)[0]);
@@ -223,9 +232,9 @@ async fn a_replica_acknowledges_only_its_own_leader_and_its_own_log() {
             false,
         ),
     ] {
-        let answer = follower.receive(encode_heartbeats(&[beat])).await.unwrap();
+        let response = follower.receive(encode_heartbeats(&[beat])).await.unwrap();
         assert_eq!(
-            decode_acknowledged(&answer).unwrap() == [beat.group],
+            decode_acknowledged(&response).unwrap() == [beat.group],
             acknowledges,
             "{beat:?}"
         );
@@ -257,7 +266,7 @@ async fn a_learner_that_gets_the_only_vote_of_a_quiescent_group_elects_itself() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_transfer_by_its_own_leader_releases_a_follower_from_its_promise() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
     let follower = cluster.groups(others(leader)[0]);
@@ -277,7 +286,7 @@ async fn only_a_transfer_by_its_own_leader_releases_a_follower_from_its_promise(
         ..own
     };
     for (from, holds) in [(former, true), (own, false)] {
-        let transfer = transfer_out(&TransferLeaderRequest::new(from, 77, replica.log.last()));
+        let transfer = transfer_to_proto(&TransferLeaderRequest::new(from, 77, replica.log.last()));
         follower
             .receive(encode_message(
                 P0,

@@ -49,7 +49,7 @@ fn query<'a>(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_value_never_reappears() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let end = NOW.saturating_add(MINUTE);
     apply(
@@ -87,7 +87,7 @@ async fn an_expired_value_never_reappears() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scans_page_through_everything_once() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let end = NOW.saturating_add(MINUTE);
     for id in ["a", "b", "c"] {
@@ -172,7 +172,7 @@ async fn scans_page_through_everything_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scan_of_large_values_ends_before_its_limit() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let large = "x".repeat(SCAN_BYTES / 2);
     let ops = ["a", "b", "c", "d", "e"]
@@ -196,7 +196,7 @@ async fn a_scan_of_large_values_ends_before_its_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_due_index_follows_every_change_of_a_reminder() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let at = |minutes| NOW.saturating_add(MINUTE * minutes);
     let due = || {
@@ -272,7 +272,7 @@ async fn the_due_index_follows_every_change_of_a_reminder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn actors_are_listed_with_what_they_have() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let end = NOW.saturating_add(MINUTE);
     let dog = ActorKey::new("default", "dog", "rex");
@@ -362,7 +362,7 @@ async fn actors_are_listed_with_what_they_have() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_actor_whose_keys_have_all_expired_is_not_listed() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let end = NOW.saturating_add(MINUTE);
     let old = || (0..300).map(move |n| expiring(&format!("key-{n:04}"), end));
@@ -400,7 +400,7 @@ async fn an_actor_whose_keys_have_all_expired_is_not_listed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ids_are_listed_by_prefix_across_all_types() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     for actor_type in ["bird", "cat", "dog", "eel"] {
         for id in ["a", "m", "m\0x", "m1", "m2", "n", "z"] {
@@ -471,10 +471,10 @@ async fn ids_are_listed_by_prefix_across_all_types() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn effects_are_reported_in_order_and_after_their_rows() {
     let memory = MemoryDisk::new();
-    let seen = Arc::new(Seen::default());
+    let seen = Arc::new(EffectRecorder::default());
     let groups = Groups::open_with(
         config(),
-        eager(),
+        eager_tuning(),
         memory.open(),
         seen.clone(),
         Arc::new(NoPeers),
@@ -485,7 +485,7 @@ async fn effects_are_reported_in_order_and_after_their_rows() {
         .bootstrap(settings(1), node_record(), NOW)
         .await
         .unwrap();
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     apply(
         &partition,
@@ -536,7 +536,7 @@ async fn deleted_keys_end_a_short_scan_of_an_actor_but_not_a_complete_one() {
         1,
     )
     .await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let tom = actor("tom");
 

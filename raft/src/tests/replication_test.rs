@@ -8,16 +8,20 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
 use super::cluster::{Cluster, P0, eventually, node};
 use super::*;
-use crate::convert::peer::{ReplicaResponse, append_out, encode_message, vote_out};
+use crate::convert::peer::{ReplicaResponse, append_to_proto, encode_message, vote_to_proto};
 use crate::type_config::{LeaderId, Vote, log_id};
 use crate::{ProposeError, RaftLane, ReceiveError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_replicas_apply_what_one_of_them_accepts() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let status = cluster.status(cluster.leader(P0).await, P0).unwrap();
     assert_eq!(
-        (status.voters.len(), status.voters[0].len(), status.agreed),
+        (
+            status.voters.len(),
+            status.voters[0].len(),
+            status.is_membership_committed
+        ),
         (1, 3, true)
     );
     cluster.write(0..50).await;
@@ -38,7 +42,7 @@ async fn three_replicas_apply_what_one_of_them_accepts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_in_time_and_no_acknowledged_write_is_lost() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let killed = cluster.write(0..50).await;
     let began = std::time::Instant::now();
     cluster.kill(killed);
@@ -67,7 +71,7 @@ async fn a_killed_leader_is_replaced_in_time_and_no_acknowledged_write_is_lost()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_starts_with_an_older_copy_of_its_data_gets_the_rest_and_harms_no_other_one() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     cluster.write(0..20).await;
     let leader = cluster.leader(P0).await;
     let follower = (1..=3)
@@ -88,7 +92,7 @@ async fn a_node_that_starts_with_an_older_copy_of_its_data_gets_the_rest_and_har
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
     let follower = (1..=3)
         .find(|number| *number != leader)
@@ -125,7 +129,7 @@ async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again()
         };
         let append = Append {
             acknowledged: leader.last_log,
-            ..append_out(&request, Vec::new())
+            ..append_to_proto(&request, Vec::new())
         };
         groups
             .receive(encode_message(
@@ -155,7 +159,7 @@ async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again()
         committed: false,
     };
     let ask = |last| {
-        let vote = Body::PreVote(vote_out(&VoteRequest::new(vote, Some(last))));
+        let vote = Body::PreVote(vote_to_proto(&VoteRequest::new(vote, Some(last))));
         groups.receive(encode_message(P0, replica.state.replica, vote))
     };
     let refused = ask(log_id(leader.term, leader.last_log - 1)).await;
@@ -173,7 +177,7 @@ async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again()
 /// The lease of the leader relies on what the voter had confirmed before it was killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_has_just_started_votes_only_for_its_former_leader() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
     let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
     let [voter, other] = rest[..] else {
@@ -195,7 +199,7 @@ async fn a_voter_that_has_just_started_votes_only_for_its_former_leader() {
             },
             committed: false,
         };
-        let request = Body::PreVote(vote_out(&VoteRequest::new(vote, Some(log_id(98, 99)))));
+        let request = Body::PreVote(vote_to_proto(&VoteRequest::new(vote, Some(log_id(98, 99)))));
         groups.receive(encode_message(P0, replica.state.replica, request))
     };
     let (refused, given) = (ask(other).await, ask(leader).await);
@@ -213,7 +217,7 @@ async fn a_voter_that_has_just_started_votes_only_for_its_former_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_commits_nothing() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     cluster.mesh.isolate(node(leader), (1..=3).map(node));
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
@@ -223,10 +227,10 @@ async fn a_minority_commits_nothing() {
     };
     let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
     cluster.leader_among(P0, &rest).await;
-    assert_eq!(cluster.has(leader, 0..1), 0);
+    assert_eq!(cluster.count_applied(leader, 0..1), 0);
     cluster.write(1..10).await;
     cluster.mesh.heal();
-    // The entry of the former leader is lost, and the proposer gets the answer that the outcome is
+    // The entry of the former leader is lost, and the proposer gets the response that the outcome is
     // unknown.
     let outcome = proposal.await.unwrap();
     assert!(
@@ -239,7 +243,7 @@ async fn a_minority_commits_nothing() {
     cluster.await_keys(leader, 1..10).await;
     assert_eq!(
         (1..=3)
-            .map(|number| cluster.has(number, 0..1))
+            .map(|number| cluster.count_applied(number, 0..1))
             .sum::<usize>(),
         0
     );
@@ -248,7 +252,7 @@ async fn a_minority_commits_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_at_once_may_lose_their_power() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     cluster.write(0..50).await;
     (1..=3).for_each(|number| cluster.kill(number));
     for number in 1..=3 {
@@ -265,11 +269,13 @@ async fn all_nodes_at_once_may_lose_their_power() {
 /// ask at once, and get the votes at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_starts_again_as_a_whole_waits_for_no_timeout() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
     // The two followers may have committed the last entry alone. They would not vote for a replica
     // that lacks it.
-    cluster.caught_up(P0, cluster.replica(leader, P0)).await;
+    cluster
+        .wait_until_caught_up(P0, cluster.replica(leader, P0))
+        .await;
     (1..=3).for_each(|number| cluster.kill(number));
     (cluster.config.election_min, cluster.config.election_max) =
         (Duration::from_secs(600), Duration::from_secs(900));
@@ -283,7 +289,7 @@ async fn a_group_that_starts_again_as_a_whole_waits_for_no_timeout() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_only_the_followers_have_synced_survives_the_end_of_all() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     cluster.nodes[&node(leader)].memory.hold_commits();
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
@@ -301,7 +307,7 @@ async fn a_write_that_only_the_followers_have_synced_survives_the_end_of_all() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_disk_neither_votes_nor_answers_under_its_old_id() {
-    let mut cluster = Cluster::of_voters(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
     let wiped = (1..=3).find(|number| *number != leader).unwrap();
     let old = cluster.replica(wiped, P0);
@@ -348,10 +354,12 @@ async fn a_wiped_disk_neither_votes_nor_answers_under_its_old_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_answers_do_not_stop_replication() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
     for other in (1..=3).filter(|number| *number != leader) {
-        cluster.mesh.swallow(node(leader), node(other), 5);
+        cluster
+            .mesh
+            .drop_next_responses(node(leader), node(other), 5);
     }
     let (leader, lease) = cluster.claim().await;
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-10", "fish")]);
@@ -367,7 +375,7 @@ async fn lost_answers_do_not_stop_replication() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_gets_no_heartbeats_does_not_disturb_the_others() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     let cut_off = (1..=3).find(|number| *number != leader).unwrap();
     let term = cluster.status(leader, P0).unwrap().term;
@@ -437,7 +445,7 @@ async fn an_entry_larger_than_a_message_still_arrives() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_link_delays_only_the_replica_behind_it() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     let slow = (1..=3).find(|number| *number != leader).unwrap();
     cluster
@@ -457,7 +465,7 @@ async fn a_slow_link_delays_only_the_replica_behind_it() {
     lease.check().unwrap();
     eventually(
         "the replica behind the slow link has the entries too",
-        || (cluster.has(slow, 0..20) == 20).then_some(()),
+        || (cluster.count_applied(slow, 0..20) == 20).then_some(()),
     )
     .await;
     cluster.shutdown().await;
@@ -465,7 +473,7 @@ async fn a_slow_link_delays_only_the_replica_behind_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_takes_no_message_that_is_meant_for_another() {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
     let own = cluster.replica(follower, P0).0;
@@ -480,7 +488,7 @@ async fn a_replica_takes_no_message_that_is_meant_for_another() {
         encode_message(
             P0,
             to,
-            Body::Vote(vote_out(&VoteRequest::new(vote, Some(log_id(99, 99))))),
+            Body::Vote(vote_to_proto(&VoteRequest::new(vote, Some(log_id(99, 99))))),
         )
     };
     let groups = cluster.groups(follower);
@@ -491,12 +499,12 @@ async fn a_replica_takes_no_message_that_is_meant_for_another() {
     );
     assert!(cluster.status(follower, P0).unwrap().term < 99);
     // The right replica answers, although its leader's lease does not let it grant a vote.
-    let Ok(ReplicaResponse::Voted(answer)) =
+    let Ok(ReplicaResponse::Voted(response)) =
         ReplicaResponse::decode(&groups.receive(ask(own)).await.unwrap())
     else {
         panic!("a vote")
     };
-    assert!(!answer.vote_granted);
+    assert!(!response.vote_granted);
     for garbage in [&b""[..], &[1], &[7, 7, 7]] {
         let refused = groups.receive(Bytes::from_static(garbage)).await;
         assert!(

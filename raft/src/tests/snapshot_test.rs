@@ -3,7 +3,7 @@
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, USAGE_KEY};
 use callboard_machine::partition::{BatchCommand, HoldScope, PartitionResponse, RestoreHold};
 use callboard_storage::{OpenOptions, StateDb, StateTable, keyspace};
-use callboard_types::{GroupId, keys_place};
+use callboard_types::{GroupId, idempotency_storage_key};
 use openraft::storage::RaftStateMachine;
 
 use super::*;
@@ -18,7 +18,7 @@ use crate::type_config::{LogId, SnapshotMeta};
 /// A partition with two actors, a reminder, and a value too large for one chunk.
 async fn filled(stores: StorePair) -> Groups {
     let groups = start(stores, 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     for n in 0..600 {
         let write = command(
@@ -62,7 +62,7 @@ fn target(stores: StorePair) -> Target {
     let rules = StateMachine::Partition(PartitionRules::new(
         PartitionId(0),
         live.clone(),
-        Arc::new(Seen::default()),
+        Arc::new(EffectRecorder::default()),
     ));
     let store = StateStore::open(stores.state.clone(), row_prefixes, state.clone(), rules).unwrap();
     Target {
@@ -77,7 +77,7 @@ fn export(groups: &Groups, stores: &StorePair) -> (AppliedState, Vec<Bytes>) {
     let export = snapshot::export(
         &*stores.state,
         cluster::P0,
-        first(groups).replica().state.prefixes(),
+        first_partition(groups).replica().state.prefixes(),
     )
     .unwrap();
     (
@@ -130,7 +130,7 @@ async fn a_snapshot_from_memory_is_the_same_state_on_disk_and_back() {
         (on_disk.state.applied(), on_disk.state.durable()),
         (applied.clone(), applied.clone())
     );
-    let source = first(&groups).replica().state.row_prefix();
+    let source = first_partition(&groups).replica().state.row_prefix();
     let expected = rows(&*memory.open().state, source);
     assert_eq!(rows(&*on_disk.db, on_disk.state.row_prefix()), expected);
 
@@ -157,7 +157,7 @@ async fn a_snapshot_from_memory_is_the_same_state_on_disk_and_back() {
 async fn a_snapshot_has_the_idempotency_keys_and_the_hold_of_a_restore() {
     let memory = MemoryDisk::new();
     let groups = start(memory.open(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let epoch = claim(&partition).await.epoch();
     let key = Box::new(IdempotencyKey {
         id: "a".to_owned(),
@@ -169,7 +169,7 @@ async fn a_snapshot_has_the_idempotency_keys_and_the_hold_of_a_restore() {
         actor("tom"),
         vec![ActorOp::Key(KeyOp::Use {
             key,
-            answer: None,
+            response: None,
             max_keys: 1,
         })],
     );
@@ -197,7 +197,7 @@ async fn a_snapshot_has_the_idempotency_keys_and_the_hold_of_a_restore() {
         .unwrap();
     let installed = rows(&*target.db, target.state.row_prefix());
     for name in ["a", USAGE_KEY] {
-        let key = keyspace::actor_state(0, &keys_place(&actor("tom")), name);
+        let key = keyspace::actor_state(0, &idempotency_storage_key(&actor("tom")), name);
         let (_, wanted) = keyspace::split_prefix(&key).unwrap();
         assert!(installed.iter().any(|(_, key, _)| key == wanted), "{name}");
     }
@@ -279,7 +279,7 @@ async fn a_broken_snapshot_changes_nothing() {
 async fn an_export_shows_the_state_at_one_moment() {
     let memory = MemoryDisk::new();
     let groups = filled(memory.open()).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let row_prefix = partition.replica().state.row_prefix();
     let expected = rows(&*memory.open().state, row_prefix);
     let export = snapshot::export(
@@ -303,7 +303,7 @@ async fn an_export_shows_the_state_at_one_moment() {
 async fn rows_that_belong_to_no_replica_are_deleted_at_start() {
     let memory = MemoryDisk::new();
     let groups = filled(memory.open()).await;
-    let held = first(&groups).replica().state.row_prefix();
+    let held = first_partition(&groups).replica().state.row_prefix();
     groups.shutdown().await;
     let stores = memory.open();
     let stray = RowPrefixes::open(stores.state.clone())

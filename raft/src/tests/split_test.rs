@@ -123,16 +123,16 @@ fn stored_values(groups: &Groups, row_prefix: u64) -> usize {
 /// that, too.
 async fn halved(memory: &MemoryDisk) -> (Groups, Epoch) {
     let groups = start_in(memory, 1).await;
-    let epoch = claim(&first(&groups)).await.epoch();
-    feed(&first(&groups), epoch, cats(0, 1), "fish").await;
-    split(&first(&groups), 2).await;
+    let epoch = claim(&first_partition(&groups)).await.epoch();
+    feed(&first_partition(&groups), epoch, cats(0, 1), "fish").await;
+    split(&first_partition(&groups), 2).await;
     leading(&groups, 1).await;
     (groups, epoch)
 }
 
 /// Three voters that have all cats. Returns the leader, and the two others.
 async fn fed_cluster() -> (Cluster, [u64; 3]) {
-    let cluster = Cluster::of_voters(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     feed(
         &cluster.partition(leader),
@@ -151,9 +151,9 @@ async fn fed_cluster() -> (Cluster, [u64; 3]) {
 async fn in_both_halves_the_old_epoch_is_over_and_all_numbers_keep_rising() {
     let (groups, old) = halved(&MemoryDisk::new()).await;
     // A repeat makes no second child, and ends no further epoch.
-    let lease = claim(&first(&groups)).await;
-    split(&first(&groups), 2).await;
-    feed(&first(&groups), lease.epoch(), cats(0, 2), "fish").await;
+    let lease = claim(&first_partition(&groups)).await;
+    split(&first_partition(&groups), 2).await;
+    feed(&first_partition(&groups), lease.epoch(), cats(0, 2), "fish").await;
     assert_eq!(groups.partitions().len(), 2);
     for half in groups.partitions() {
         let own = cats(half.id().0, 2);
@@ -189,18 +189,18 @@ async fn in_both_halves_the_old_epoch_is_over_and_all_numbers_keep_rising() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_halves_have_the_intents_of_the_parent() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let epoch = claim(&first(&groups)).await.epoch();
+    let epoch = claim(&first_partition(&groups)).await.epoch();
     let id = IntentId { epoch, number: 3 };
     let intent = ActorOp::Intent {
         id,
         record: Some("nap".into()),
     };
-    first(&groups)
+    first_partition(&groups)
         .propose(command(epoch, actor("felix"), vec![intent]))
         .await
         .unwrap();
 
-    split(&first(&groups), 2).await;
+    split(&first_partition(&groups), 2).await;
     leading(&groups, 1).await;
 
     for half in groups.partitions() {
@@ -244,8 +244,8 @@ async fn a_half_that_leaves_the_node_takes_only_its_own_rows_with_it() {
         let memory = MemoryDisk::new();
         let (groups, _) = halved(&memory).await;
         let (replica, row_prefix) = (
-            first(&groups).replica_id(),
-            first(&groups).replica().state.row_prefix(),
+            first_partition(&groups).replica_id(),
+            first_partition(&groups).replica().state.row_prefix(),
         );
         groups
             .drop_replica(GroupId::Partition(PartitionId(leaves)), replica)
@@ -273,7 +273,7 @@ async fn a_half_does_not_seem_to_grow_when_the_other_one_leaves() {
     let (groups, _) = halved(&MemoryDisk::new()).await;
     let (db, row_prefix) = (
         groups.inner.stores.state.clone(),
-        first(&groups).replica().state.row_prefix(),
+        first_partition(&groups).replica().state.row_prefix(),
     );
     let mean = || shared_rows::mean_bytes(&*db.view().unwrap()).unwrap();
     let before = mean().unwrap();
@@ -287,7 +287,7 @@ async fn a_half_does_not_seem_to_grow_when_the_other_one_leaves() {
         }
     }
     groups
-        .drop_replica(P1, first(&groups).replica_id())
+        .drop_replica(P1, first_partition(&groups).replica_id())
         .await
         .unwrap();
     eventually("the sweep", mean).await;
@@ -301,7 +301,7 @@ async fn a_half_does_not_seem_to_grow_when_the_other_one_leaves() {
 async fn values_expire_by_the_clock_of_their_own_half() {
     let (groups, _) = halved(&MemoryDisk::new()).await;
     let later = Timestamp::from_secs(1_800_000_000);
-    first(&groups)
+    first_partition(&groups)
         .claim(1, later, Duration::from_secs(1))
         .await
         .unwrap();
@@ -421,7 +421,7 @@ async fn a_replica_that_has_stored_the_split_makes_the_child_before_it_takes_a_s
     let (mut cluster, [leader, other, late]) = fed_cluster().await;
     // It stores the entry, and never hears that the entry is committed.
     cluster.mesh.cut(node(leader), node(other));
-    cluster.mesh.drop_answers(node(leader), node(late));
+    cluster.mesh.drop_responses(node(leader), node(late));
     let (parent, before) = (
         cluster.partition(leader),
         cluster.status(late, P0).unwrap().last_log,
@@ -475,7 +475,9 @@ async fn a_recovery_makes_a_lost_child_again_from_a_parent_that_has_not_split() 
     }
     assert_eq!(meta.state().partition_map().count(), 2);
     let replica = cluster.replica(1, P0);
-    cluster.caught_up(P0, cluster.replica(follower, P0)).await;
+    cluster
+        .wait_until_caught_up(P0, cluster.replica(follower, P0))
+        .await;
     cluster.groups(1).flush().await.unwrap();
     (1..=3).for_each(|number| cluster.kill(number));
     cluster.restart_alone(1, &[P0, P1]).await;

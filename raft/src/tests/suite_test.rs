@@ -8,7 +8,7 @@ use callboard_types::{GroupId, PartitionId};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
-use super::Seen;
+use super::EffectRecorder;
 use crate::convert::ReplicaPrefixes;
 use crate::log::log_store::{LogMeter, LogShared, LogStore};
 use crate::log::marked_log::MarkedLog;
@@ -47,7 +47,7 @@ fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateS
     let rules = StateMachine::Partition(PartitionRules::new(
         partition,
         LiveHeader::new(),
-        Arc::new(Seen::default()),
+        Arc::new(EffectRecorder::default()),
     ));
     let log = LogStore::open(shared, state.clone()).unwrap();
     (

@@ -10,7 +10,7 @@ use callboard_machine::partition::{ActorOp, PartitionResponse};
 use callboard_storage::{CacheLookup, MemoryDisk};
 use callboard_types::{Epoch, PartitionId, ShardKey, Timestamp, TopicKey};
 
-use super::{actor, claim, command, first, start_in};
+use super::{actor, claim, command, first_partition, start_in};
 use crate::{CapturedRow, PartitionReplica};
 
 const LIMIT: BacklogLimit = BacklogLimit {
@@ -50,7 +50,7 @@ async fn run(partition: &PartitionReplica, epoch: Epoch, shard: &ShardKey, ops: 
 #[tokio::test]
 async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let partition = first(&groups);
+    let partition = first_partition(&groups);
     let (epoch, reader, group) = (claim(&partition).await.epoch(), partition.reader(), || {
         "g".to_owned()
     });
@@ -66,7 +66,7 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
     run(
         &partition,
         epoch,
-        &ShardKey::of_groups("default", "pubsub"),
+        &ShardKey::for_groups("default", "pubsub"),
         vec![register],
     )
     .await;
@@ -168,7 +168,7 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
     );
     assert_eq!(
         ["tom", "felix"].map(|id| reader
-            .seen(&actor(id), &orders, "g")
+            .last_seen_stamp(&actor(id), &orders, "g")
             .unwrap()
             .map(|stamp| stamp.position)),
         [Some(160), None]
@@ -185,7 +185,7 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
     let trimmed = CapturedRow::decode(PartitionId(0), &commands[0].writes[0]).unwrap();
     assert_eq!(
         trimmed,
-        CapturedRow::NoValuesIn(orders.place(), event_key(0)..event_key(150))
+        CapturedRow::NoValuesIn(orders.storage_key(), event_key(0)..event_key(150))
     );
     groups.shutdown().await;
 }

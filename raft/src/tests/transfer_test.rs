@@ -8,7 +8,9 @@ use callboard_types::ReplicaId;
 
 use super::cluster::{Cluster, P0, eventually, node};
 use super::*;
-use crate::convert::peer::{ReplicaResponse, SnapshotReceipt, begin_out, encode_message};
+use crate::convert::peer::{
+    ReplicaResponse, SnapshotReceipt, encode_message, snapshot_begin_to_proto,
+};
 use crate::group::flusher::StateFlusher;
 use crate::log::log_store::LogMeter;
 use crate::state::snapshot::{self, SnapshotExport};
@@ -73,7 +75,7 @@ async fn progress(
 }
 
 async fn finish(cluster: Cluster, learner: ReplicaId, rows: u64) {
-    cluster.caught_up(P0, learner).await;
+    cluster.wait_until_caught_up(P0, learner).await;
     cluster.await_keys(2, 0..rows).await;
     assert_eq!(cluster.status(1, P0).unwrap().transfers, [].into());
     cluster.shutdown().await;
@@ -88,7 +90,7 @@ async fn a_snapshot_shows_its_progress_and_survives_a_lost_connection() {
         (TransferStage::Snapshot, 60)
     );
     assert!(seen.time_left.is_some());
-    cluster.mesh.fail_answers(
+    cluster.mesh.fail_responses(
         node(1),
         node(2),
         RaftLane::Bulk,
@@ -130,9 +132,11 @@ async fn a_chunk_or_an_end_that_comes_twice_gets_the_same_answer() {
         )
     };
     let vote = cluster.partition(1).replica().vote();
-    ask(Body::SnapshotBegin(begin_out(9, &vote, &meta)))
-        .await
-        .unwrap();
+    ask(Body::SnapshotBegin(snapshot_begin_to_proto(
+        9, &vote, &meta,
+    )))
+    .await
+    .unwrap();
     let end = Body::SnapshotEnd(SnapshotEnd {
         transfer: 9,
         chunks: chunks.len() as u64,
@@ -149,10 +153,12 @@ async fn a_chunk_or_an_end_that_comes_twice_gets_the_same_answer() {
         let first = ask(body.clone()).await.unwrap();
         assert_eq!(ask(body).await.unwrap().encode(), first.encode());
     }
-    assert_eq!(cluster.has(2, 0..1), 1);
-    let again = ask(Body::SnapshotBegin(begin_out(10, &vote, &meta)))
-        .await
-        .unwrap();
+    assert_eq!(cluster.count_applied(2, 0..1), 1);
+    let again = ask(Body::SnapshotBegin(snapshot_begin_to_proto(
+        10, &vote, &meta,
+    )))
+    .await
+    .unwrap();
     assert!(
         matches!(again, ReplicaResponse::Received(SnapshotReceipt::Replaces)),
         "it has not caught up: {again:?}"
@@ -164,7 +170,7 @@ async fn a_chunk_or_an_end_that_comes_twice_gets_the_same_answer() {
 async fn a_snapshot_that_begins_again_is_counted() {
     let (cluster, learner) = begin_transfer(40).await;
     progress(&cluster, learner, |progress| progress.done > 0).await;
-    cluster.mesh.fail_answers(
+    cluster.mesh.fail_responses(
         node(1),
         node(2),
         RaftLane::Bulk,
@@ -203,10 +209,10 @@ async fn the_log_is_kept_for_a_transfer_until_it_outgrows_the_disk() {
         policy: FlushPolicy {
             keep_bytes: 1 << 20,
             keep_total,
-            ..eager().flush
+            ..eager_tuning().flush
         },
         replicas: inner.replicas.subscribe(),
-        round: tokio::sync::Mutex::default(),
+        round_lock: tokio::sync::Mutex::default(),
     };
     let purged = async || {
         // When openraft has answered two more requests, it has done what the flush asked for.
@@ -215,9 +221,9 @@ async fn the_log_is_kept_for_a_transfer_until_it_outgrows_the_disk() {
         }
         replica.log.purged().map(|purged| purged.index)
     };
-    flusher(8 << 20).round().await.unwrap();
+    flusher(8 << 20).run_round().await.unwrap();
     assert!(purged().await <= before);
-    flusher(2 << 20).round().await.unwrap();
+    flusher(2 << 20).run_round().await.unwrap();
     assert!(purged().await > before);
     cluster.mesh.heal();
     let seen = progress(&cluster, learner, |progress| progress.restarts.is_some()).await;
@@ -240,20 +246,22 @@ async fn chunks_and_appends_that_overtake_each_other_are_sent_only_once() {
         let bulk = cluster.mesh.count(node(1), node(2), RaftLane::Bulk);
         // The first append only finds the end of the learner's log.
         assert!(bulk.bytes < 120 * ROW_BYTES + (3 << 19), "{bulk:?}");
-        assert!(bulk.most_at_once > 1, "{bulk:?}");
+        assert!(bulk.max_concurrent > 1, "{bulk:?}");
         finish(cluster, learner, 120).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_does_not_wait_for_the_answer_to_the_append_before_it() {
-    let cluster = Cluster::of_voters(2).await;
+    let cluster = Cluster::with_voters(2).await;
     let (leader, lease) = cluster.claim().await;
     let follower = 3 - leader;
-    cluster.caught_up(P0, cluster.replica(follower, P0)).await;
+    cluster
+        .wait_until_caught_up(P0, cluster.replica(follower, P0))
+        .await;
     let end = || cluster.status(follower, P0).unwrap().last_log;
     let before = end();
-    cluster.mesh.drop_answers(node(leader), node(follower));
+    cluster.mesh.drop_responses(node(leader), node(follower));
     for key in 1..=3 {
         let partition = cluster.partition(leader);
         let write = command(

@@ -116,13 +116,16 @@ pub fn after(key: &[u8]) -> Bytes {
 /// Parses a key part by part.
 #[derive(Debug)]
 pub struct KeyParser<'a> {
-    what: &'static str,
+    key_kind: &'static str,
     rest: &'a [u8],
 }
 
 impl<'a> KeyParser<'a> {
-    pub fn new(what: &'static str, key: &'a [u8]) -> Self {
-        Self { what, rest: key }
+    pub fn new(key_kind: &'static str, key: &'a [u8]) -> Self {
+        Self {
+            key_kind,
+            rest: key,
+        }
     }
 
     pub fn u8(&mut self) -> Result<u8, Error> {
@@ -203,7 +206,7 @@ impl<'a> KeyParser<'a> {
         String::from_utf8(text).map_err(|_| self.corrupt("a text that is not UTF-8"))
     }
 
-    fn corrupt(&self, why: impl Into<String>) -> Error {
-        Error::corrupt(self.what, why)
+    fn corrupt(&self, reason: impl Into<String>) -> Error {
+        Error::corrupt(self.key_kind, reason)
     }
 }

@@ -262,15 +262,15 @@ proptest! {
         prop_assert_eq!(namespace_reminders_range(*of_number, &of.namespace).contains(&key), namespace);
         prop_assert_eq!(type_reminders_range(*of_number, &of.namespace, &of.actor_type, &prefix).contains(&key), by_id);
         prop_assert_eq!(actor_reminders_range(*of_number, of).contains(&key), same);
-        prop_assert!(!due_all(*of_number).contains(&key));
+        prop_assert!(!due_range(*of_number).contains(&key));
     }
 
     #[test]
     fn the_due_index_is_in_the_order_of_its_instants(at in time(), from in time(), actor in actor(), name in text()) {
         let key = due(7, at, &actor, &name);
         prop_assert_eq!(due(7, from, &actor, "") <= key, from <= at);
-        prop_assert!(due_all(7).contains(&key));
-        prop_assert!(!due_all(8).contains(&key));
+        prop_assert!(due_range(7).contains(&key));
+        prop_assert!(!due_range(8).contains(&key));
         prop_assert!(!reminders_range(7).contains(&key));
     }
 

@@ -41,17 +41,17 @@ impl RandomChoices {
         }
     }
 
-    pub fn misses(&mut self) -> bool {
+    pub fn should_miss(&mut self) -> bool {
         self.random.random_bool(self.chances.miss)
     }
 
     /// Returns after how many rows a short scan gives up, or `None` if it is complete.
     pub fn rows_before_miss(&mut self) -> Option<usize> {
-        self.misses()
+        self.should_miss()
             .then(|| self.random.random_range(0..ROWS_BEFORE_MISS))
     }
 
-    pub fn flushes(&mut self) -> bool {
+    pub fn should_flush(&mut self) -> bool {
         self.random.random_bool(self.chances.background_flush)
     }
 }

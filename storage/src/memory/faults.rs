@@ -38,10 +38,10 @@ enum BackgroundError {
 pub(super) struct DiskHealth {
     /// Views share it, so a scan that has begun can meet a later fault.
     fault: Arc<Mutex<Option<DiskFault>>>,
-    /// See [`StateDb::mark_damaged`](crate::StateDb::mark_damaged). It survives a crash.
-    has_damage_mark: bool,
+    /// See [`StateDb::mark_corrupt`](crate::StateDb::mark_corrupt). It survives a crash.
+    has_corruption_mark: bool,
     /// Whether this process has read corrupt data. Its views share the flag.
-    has_met_damage: Arc<AtomicBool>,
+    has_read_corruption: Arc<AtomicBool>,
     background_error: Option<BackgroundError>,
 }
 
@@ -55,21 +55,21 @@ impl DiskHealth {
     }
 
     pub fn end_process(&mut self) {
-        self.has_met_damage = Arc::default();
+        self.has_read_corruption = Arc::default();
         self.background_error = None;
     }
 
-    pub fn mark_damaged(&mut self, is_damaged: bool) {
-        self.has_damage_mark = is_damaged;
+    pub fn mark_corrupt(&mut self, is_corrupt: bool) {
+        self.has_corruption_mark = is_corrupt;
     }
 
-    pub fn is_damaged(&self) -> bool {
-        self.has_damage_mark || self.has_met_damage.load(Ordering::Relaxed)
+    pub fn is_corrupt(&self) -> bool {
+        self.has_corruption_mark || self.has_read_corruption.load(Ordering::Relaxed)
     }
 
     /// Returns the part of `keys` in which a read fails with [`Self::read_error`], whether it has
     /// rows or not.
-    pub fn unreadable(&self, table: StateTable, keys: &Range<Bytes>) -> Option<Range<Bytes>> {
+    pub fn unreadable_range(&self, table: StateTable, keys: &Range<Bytes>) -> Option<Range<Bytes>> {
         let unreadable = match self.fault()? {
             DiskFault::ReadsFail => keys.clone(),
             DiskFault::CorruptRows(corrupt_table, corrupt) if corrupt_table == table => {
@@ -86,11 +86,11 @@ impl DiskHealth {
         if self.fault() == Some(DiskFault::ReadsFail) {
             io_error("read a block")
         } else {
-            self.meet_damage()
+            self.record_corruption()
         }
     }
 
-    pub fn read_log(&self) -> Result<(), Error> {
+    pub fn check_log_readable(&self) -> Result<(), Error> {
         match self.fault() {
             Some(DiskFault::ReadsFail | DiskFault::CorruptLog) => Err(self.read_error()),
             Some(DiskFault::CorruptRows(..) | DiskFault::FlushesFail) | None => Ok(()),
@@ -107,10 +107,10 @@ impl DiskHealth {
         }
     }
 
-    pub fn write(&self) -> Result<(), Error> {
+    pub fn check_writable(&self) -> Result<(), Error> {
         match self.background_error {
             Some(BackgroundError::Io) => Err(io_error("write state")),
-            Some(BackgroundError::Corruption) => Err(self.meet_damage()),
+            Some(BackgroundError::Corruption) => Err(self.record_corruption()),
             None => Ok(()),
         }
     }
@@ -119,12 +119,12 @@ impl DiskHealth {
         if self.fault() == Some(DiskFault::FlushesFail) {
             self.background_error = Some(BackgroundError::Io);
         }
-        self.write()
+        self.check_writable()
     }
 
     /// Returns whether a compaction succeeds. A store with the damage mark begins none.
     pub fn compact(&mut self) -> bool {
-        if self.has_damage_mark {
+        if self.has_corruption_mark {
             return false;
         }
 
@@ -136,8 +136,8 @@ impl DiskHealth {
         false
     }
 
-    fn meet_damage(&self) -> Error {
-        self.has_met_damage.store(true, Ordering::Relaxed);
+    fn record_corruption(&self) -> Error {
+        self.has_read_corruption.store(true, Ordering::Relaxed);
         Error::corrupt("block", "injected checksum mismatch")
     }
 }

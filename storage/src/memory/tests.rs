@@ -227,21 +227,21 @@ fn corrupt_rows_fail_their_reads_and_a_compaction_stops_all_writes_unless_the_st
     )));
 
     assert!(state.get(StateTable::State, &key("c")).unwrap().is_some());
-    assert!(!state.is_damaged());
-    assert!(all_keys(&*state).unwrap_err().is_damage());
-    assert!(state.is_damaged());
+    assert!(!state.is_corrupt());
+    assert!(all_keys(&*state).unwrap_err().is_corruption());
+    assert!(state.is_corrupt());
 
     put_rows(&*state, &["d"]).unwrap();
-    assert!(put_rows(&*state, &["e"]).unwrap_err().is_damage());
-    assert!(state.flush().unwrap_err().is_damage());
+    assert!(put_rows(&*state, &["e"]).unwrap_err().is_corruption());
+    assert!(state.flush().unwrap_err().is_corruption());
 
-    state.mark_damaged(true);
+    state.mark_corrupt(true);
     memory.kill();
     let state = memory.open().state;
-    assert!(state.is_damaged());
+    assert!(state.is_corrupt());
     put_rows(&*state, &["e"]).unwrap();
     put_rows(&*state, &["f"]).unwrap();
-    assert!(state.verify(&mut |_| true).unwrap_err().is_damage());
+    assert!(state.verify(&mut |_| true).unwrap_err().is_corruption());
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn after_a_failed_flush_writes_fail_until_the_store_is_opened_again() {
     let state = memory.open().state;
     memory.set_fault(Some(DiskFault::FlushesFail));
     put_rows(&*state, &["a"]).unwrap();
-    assert!(!state.flush().unwrap_err().is_damage());
+    assert!(!state.flush().unwrap_err().is_corruption());
 
     memory.set_fault(None);
     assert!(put_rows(&*state, &["b"]).is_err());
@@ -274,9 +274,9 @@ fn an_io_error_is_no_damage_and_a_corrupt_log_is() {
                 .log
                 .entries(GroupId::Meta, 1..2, usize::MAX)
                 .unwrap_err()
-                .is_damage(),
+                .is_corruption(),
             is_damage
         );
-        assert_eq!(stores.state.is_damaged(), is_damage);
+        assert_eq!(stores.state.is_corrupt(), is_damage);
     }
 }

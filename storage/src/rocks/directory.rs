@@ -27,7 +27,7 @@ const INGEST_DIR: &str = "ingest";
 const CHECK_DIR: &str = "check";
 
 /// Whether stores were created in the directory.
-pub fn is_made(path: &Path) -> bool {
+pub fn is_initialized(path: &Path) -> bool {
     path.join(FORMAT_FILE).exists()
 }
 
@@ -41,15 +41,15 @@ pub fn is_outdated(path: &Path) -> bool {
     })
 }
 
-/// Removes the stores of a directory that no process uses. [`is_made`] is still true for it.
+/// Removes the stores of a directory that no process uses. [`is_initialized`] is still true for it.
 ///
 /// # Errors
 ///
-/// A folder exists and cannot be removed. Others may be gone already.
+/// A directory exists and cannot be removed. Others may be gone already.
 pub fn clear(path: &Path) -> std::io::Result<()> {
     mark_file::remove(path)?;
-    for folder in [LOG_DIR, STATE_DIR, INGEST_DIR, CHECK_DIR] {
-        match fs::remove_dir_all(path.join(folder)) {
+    for directory in [LOG_DIR, STATE_DIR, INGEST_DIR, CHECK_DIR] {
+        match fs::remove_dir_all(path.join(directory)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
@@ -68,53 +68,54 @@ pub struct LockedDirectory {
 impl LockedDirectory {
     /// Locks the directory and checks its format. Creates it if it does not exist.
     pub fn claim(path: &Path) -> Result<Self, Error> {
-        let path = make(path).map_err(|error| Error::io("make the data directory", error))?;
-        let lock = lock(&path)?;
+        let path = create_dir_durably(path)
+            .map_err(|error| Error::io("make the data directory", error))?;
+        let lock = lock_dir(&path)?;
         let directory = Self { path, _lock: lock };
         directory.check_format()?;
-        directory.empty_ingest()?;
+        directory.clear_ingest_dir()?;
         directory
             .remove_unfinished_log()
             .map_err(|error| Error::io("remove an unfinished log store", error))?;
         Ok(directory)
     }
 
-    pub fn log(&self) -> PathBuf {
+    pub fn log_dir(&self) -> PathBuf {
         self.path.join(LOG_DIR)
     }
 
-    pub fn state(&self) -> PathBuf {
+    pub fn state_dir(&self) -> PathBuf {
         self.path.join(STATE_DIR)
     }
 
-    pub fn ingest(&self) -> PathBuf {
+    pub fn ingest_dir(&self) -> PathBuf {
         self.path.join(INGEST_DIR)
     }
 
     /// For the check of the data.
-    pub fn check(&self) -> PathBuf {
+    pub fn check_dir(&self) -> PathBuf {
         self.path.join(CHECK_DIR)
     }
 
     /// Makes the directories of the stores durable.
     pub fn sync(&self) -> Result<(), Error> {
-        sync(&self.path).map_err(|error| Error::io("sync the data directory", error))
+        sync_dir(&self.path).map_err(|error| Error::io("sync the data directory", error))
     }
 
     /// RocksDB creates a store in steps, and refuses one that has a manifest but no write-ahead
     /// log. A crash at the first start can leave that. Such a store never had a row: RocksDB writes
     /// `OPTIONS-*` when it has opened a store, and the state store is created after that.
     fn remove_unfinished_log(&self) -> std::io::Result<()> {
-        if !self.log().exists() || self.state().try_exists()? {
+        if !self.log_dir().exists() || self.state_dir().try_exists()? {
             return Ok(());
         }
-        for entry in fs::read_dir(self.log())? {
+        for entry in fs::read_dir(self.log_dir())? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if name.starts_with("OPTIONS-") || name.ends_with(".log") || name.ends_with(".sst") {
                 return Ok(());
             }
         }
-        fs::remove_dir_all(self.log())
+        fs::remove_dir_all(self.log_dir())
     }
 
     fn check_format(&self) -> Result<(), Error> {
@@ -122,10 +123,10 @@ impl LockedDirectory {
         let text = match fs::read(self.path.join(FORMAT_FILE)) {
             Ok(text) => String::from_utf8_lossy(&text).into_owned(),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                if self.log().exists() || self.state().exists() {
+                if self.log_dir().exists() || self.state_dir().exists() {
                     return Err(Error::corrupt(
                         WHAT,
-                        format!("{} holds stores but no {FORMAT_FILE} file", self.shown()),
+                        format!("{} holds stores but no {FORMAT_FILE} file", self.display()),
                     ));
                 }
                 return self.write_format();
@@ -136,7 +137,7 @@ impl LockedDirectory {
             Ok(FORMAT) => Ok(()),
             Ok(found) if OUTDATED_FORMATS.contains(&found) => Err(Error::newer(
                 WHAT,
-                format!("{} has an outdated format", self.shown()),
+                format!("{} has an outdated format", self.display()),
             )),
             Ok(found)
                 if OUTDATED_FORMATS
@@ -146,19 +147,19 @@ impl LockedDirectory {
             {
                 Err(Error::corrupt(
                     WHAT,
-                    format!("{}/{FORMAT_FILE} is damaged", self.shown()),
+                    format!("{}/{FORMAT_FILE} is damaged", self.display()),
                 ))
             }
             Err(_) => Err(Error::corrupt(
                 WHAT,
-                format!("{}/{FORMAT_FILE} holds no format number", self.shown()),
+                format!("{}/{FORMAT_FILE} holds no format number", self.display()),
             )),
             Ok(newer) => Err(Error::newer(
                 WHAT,
                 format!(
                     "{}/{FORMAT_FILE} names format {newer}; this program reads up to {FORMAT}: \
                      use a newer one",
-                    self.shown()
+                    self.display()
                 ),
             )),
         }
@@ -171,15 +172,15 @@ impl LockedDirectory {
             writeln!(file, "{FORMAT}")?;
             file.sync_all()?;
             fs::rename(&temporary, self.path.join(FORMAT_FILE))?;
-            sync(&self.path)
+            sync_dir(&self.path)
         };
         write().map_err(|error| Error::io("write the format of the data directory", error))
     }
 
     /// Removes the files of an ingest that a crash has interrupted. An ingest always starts from
     /// the beginning.
-    fn empty_ingest(&self) -> Result<(), Error> {
-        match fs::remove_dir_all(self.ingest()) {
+    fn clear_ingest_dir(&self) -> Result<(), Error> {
+        match fs::remove_dir_all(self.ingest_dir()) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(Error::io("clear the ingest directory", error))
             }
@@ -187,57 +188,60 @@ impl LockedDirectory {
         }
     }
 
-    fn shown(&self) -> std::path::Display<'_> {
+    fn display(&self) -> std::path::Display<'_> {
         self.path.display()
     }
 }
 
 /// Creates the directory and its missing parents durably, and returns the full path.
-fn make(path: &Path) -> std::io::Result<PathBuf> {
+fn create_dir_durably(path: &Path) -> std::io::Result<PathBuf> {
     let missing = path
         .ancestors()
         .take_while(|ancestor| !ancestor.exists())
         .count();
     fs::create_dir_all(path)?;
     let path = path.canonicalize()?;
-    path.ancestors().skip(1).take(missing).try_for_each(sync)?;
+    path.ancestors()
+        .skip(1)
+        .take(missing)
+        .try_for_each(sync_dir)?;
     Ok(path)
 }
 
-fn sync(dir: &Path) -> std::io::Result<()> {
+fn sync_dir(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn lock(dir: &Path) -> Result<File, Error> {
-    let failed = |error: std::io::Error| Error::io("lock the data directory", error);
+fn lock_dir(dir: &Path) -> Result<File, Error> {
+    let to_error = |error: std::io::Error| Error::io("lock the data directory", error);
     let mut file = File::options()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .open(dir.join(LOCK_FILE))
-        .map_err(failed)?;
+        .map_err(to_error)?;
     match file.try_lock() {
         Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Err(locked(dir, &mut file)),
-        Err(TryLockError::Error(error)) => return Err(failed(error)),
+        Err(TryLockError::WouldBlock) => return Err(locked_error(dir, &mut file)),
+        Err(TryLockError::Error(error)) => return Err(to_error(error)),
     }
     let write = |file: &mut File| -> std::io::Result<()> {
         file.set_len(0)?;
         file.rewind()?;
         writeln!(file, "{}", std::process::id())
     };
-    write(&mut file).map_err(failed)?;
+    write(&mut file).map_err(to_error)?;
     Ok(file)
 }
 
 /// Longest text that is read from a lock file.
-const MAX_HOLDER: u64 = 32;
+const MAX_LOCK_FILE_BYTES: u64 = 32;
 
-fn locked(dir: &Path, file: &mut File) -> Error {
+fn locked_error(dir: &Path, file: &mut File) -> Error {
     let mut text = String::new();
     // Without a readable pid the message is only shorter.
-    let read = file.take(MAX_HOLDER).read_to_string(&mut text);
+    let read = file.take(MAX_LOCK_FILE_BYTES).read_to_string(&mut text);
     let holder = match (read, text.trim().parse::<u32>()) {
         (Ok(_), Ok(pid)) => format!(" (pid {pid})"),
         (Ok(_), Err(_)) | (Err(_), Ok(_) | Err(_)) => String::new(),
@@ -248,7 +252,7 @@ fn locked(dir: &Path, file: &mut File) -> Error {
     }
 }
 
-/// The error for a store in `folder` that does not open. RocksDB does not always name the damaged
+/// The error for a store in `directory` that does not open. RocksDB does not always name the damaged
 /// file:
 ///
 /// - `CURRENT` has the name of another file. If it is damaged, RocksDB may not find that file.
@@ -256,11 +260,11 @@ fn locked(dir: &Path, file: &mut File) -> Error {
 ///
 /// The kind of the error decides whether the store is damaged. Its text only chooses the file that
 /// is named, with one exception: RocksDB has no kind of its own for a table of a newer version.
-pub(super) fn unopened(action: &'static str, folder: &Path, error: rocksdb::Error) -> Error {
-    let current = folder.join("CURRENT");
+pub(super) fn open_error(action: &'static str, directory: &Path, error: rocksdb::Error) -> Error {
+    let current = directory.join("CURRENT");
     let names_a_file = |name: &str| {
         name.strip_suffix('\n')
-            .is_some_and(|name| folder.join(name).is_file())
+            .is_some_and(|name| directory.join(name).is_file())
     };
     if fs::read(&current).is_ok_and(|name| !names_a_file(&String::from_utf8_lossy(&name))) {
         return Error::corrupt(
@@ -275,19 +279,26 @@ pub(super) fn unopened(action: &'static str, folder: &Path, error: rocksdb::Erro
         return Error::io(action, error);
     }
     // The user chooses the path, so it may have any words.
-    let text = error.as_ref().replace(&*folder.to_string_lossy(), "");
-    let says = |words: &str| text.contains(words);
-    if says("unsupported format_version") {
+    let text = error.as_ref().replace(&*directory.to_string_lossy(), "");
+    let mentions = |phrase: &str| text.contains(phrase);
+    if mentions("unsupported format_version") {
         return Error::newer("store", error.to_string());
     }
-    if says("MANIFEST") && !says(".sst") {
-        return match verify::damaged_table(folder, &folder.with_file_name(CHECK_DIR), &error) {
+    if mentions("MANIFEST") && !mentions(".sst") {
+        return match verify::find_corrupt_table(
+            directory,
+            &directory.with_file_name(CHECK_DIR),
+            &error,
+        ) {
             Some(table) => {
                 Error::corrupt("store", format!("{} is damaged: {error}", table.display()))
             }
             None => Error::corrupt(
                 "store",
-                format!("the manifest in {} is damaged: {error}", folder.display()),
+                format!(
+                    "the manifest in {} is damaged: {error}",
+                    directory.display()
+                ),
             ),
         };
     }

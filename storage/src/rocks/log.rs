@@ -20,17 +20,17 @@ use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, DB, DBRawIterator, WriteBatch, WriteOptions,
 };
 
-use super::directory::{LockedDirectory, unopened};
+use super::directory::{LockedDirectory, open_error};
 use super::preallocation::WalPreallocation;
 use super::{OpenOptions, options, reclaim, verify, wal};
-use crate::{CompactionRoom, Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
+use crate::{CompactionSpace, Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
 
 /// A truncation of fewer entries deletes them one by one.
-const FEW_ENTRIES: u64 = 1_024;
+const RANGE_DELETE_THRESHOLD: u64 = 1_024;
 
 pub struct RocksLog {
     db: DB,
-    write: WriteOptions,
+    write_options: WriteOptions,
     groups: RwLock<BTreeMap<GroupId, LogBounds>>,
     /// `None` without syncs: batches could then reach the disk in any order, and zeros between them
     /// are damage.
@@ -44,7 +44,9 @@ impl RocksLog {
     /// Makes the next commit begin a new file. The former files stay, because other rows in them
     /// are not flushed.
     pub fn begin_next_file(&self) {
-        self.db.flush_cf(self.log()).expect("the log is flushed");
+        self.db
+            .flush_cf(self.log_family())
+            .expect("the log is flushed");
     }
 }
 
@@ -77,22 +79,22 @@ impl RocksLog {
     pub fn open(
         directory: Arc<LockedDirectory>,
         memory: &options::StoreMemory,
-        open: &OpenOptions,
+        open_options: &OpenOptions,
     ) -> Result<Self, Error> {
-        wal::repair_end(&directory.log())?;
-        let families = options::log_families(memory, open.pauses_compactions);
+        wal::repair_end(&directory.log_dir())?;
+        let families = options::log_families(memory, open_options.pauses_compactions);
         let db = DB::open_cf_descriptors(
-            &options::log_db(memory, open.open_files),
-            directory.log(),
+            &options::log_db(memory, open_options.open_files),
+            directory.log_dir(),
             families,
         )
-        .map_err(|error| unopened("open the log store", &directory.log(), error))?;
-        let preallocation = open
+        .map_err(|error| open_error("open the log store", &directory.log_dir(), error))?;
+        let preallocation = open_options
             .sync
-            .then(|| Mutex::new(WalPreallocation::new(directory.log())));
+            .then(|| Mutex::new(WalPreallocation::new(directory.log_dir())));
         let log = Self {
             db,
-            write: options::log_write(open.sync),
+            write_options: options::log_write(open_options.sync),
             groups: RwLock::default(),
             preallocation,
             directory,
@@ -106,14 +108,14 @@ impl RocksLog {
     }
 
     pub fn pairing(&self) -> Result<Option<Bytes>, Error> {
-        self.get(self.meta(), &keyspace::log_pairing())
+        self.get(self.meta_family(), &keyspace::log_pairing())
     }
 
     /// The id is durable when this returns.
     pub fn set_pairing(&self, id: &[u8]) -> Result<(), Error> {
         self.db
             .put_cf_opt(
-                self.meta(),
+                self.meta_family(),
                 keyspace::log_pairing(),
                 id,
                 &options::log_write(true),
@@ -125,7 +127,7 @@ impl RocksLog {
     /// Each of the latter needs one step.
     fn recover(&self) -> Result<BTreeMap<GroupId, LogBounds>, Error> {
         let mut groups = BTreeMap::new();
-        let mut rows = self.iterate(self.meta(), &keyspace::log_meta_range());
+        let mut rows = self.iterate(self.meta_family(), &keyspace::log_meta_range());
         while let Some(key) = rows.key() {
             if let Some(group) = keyspace::parse_log_meta(key)? {
                 groups.entry(group).or_insert(LogBounds {
@@ -135,8 +137,8 @@ impl RocksLog {
             }
             rows.next();
         }
-        finish(&rows)?;
-        self.groups_with_entries(&mut groups)?;
+        check_status(&rows)?;
+        self.add_groups_with_entries(&mut groups)?;
         for (group, bounds) in &mut groups {
             bounds.first = self.first_index(*group)?;
             bounds.last = self
@@ -146,21 +148,24 @@ impl RocksLog {
         Ok(groups)
     }
 
-    fn groups_with_entries(&self, groups: &mut BTreeMap<GroupId, LogBounds>) -> Result<(), Error> {
-        let mut all = keyspace::log_meta_range();
+    fn add_groups_with_entries(
+        &self,
+        groups: &mut BTreeMap<GroupId, LogBounds>,
+    ) -> Result<(), Error> {
+        let mut remaining = keyspace::log_meta_range();
         loop {
-            let rows = self.iterate(self.log(), &all);
+            let rows = self.iterate(self.log_family(), &remaining);
             let Some(key) = rows.key() else {
-                return finish(&rows);
+                return check_status(&rows);
             };
             let (group, _) = keyspace::parse_log_entry(key)?;
             groups.entry(group).or_default();
-            all.start = keyspace::log_group_range(group).end;
+            remaining.start = keyspace::log_group_range(group).end;
         }
     }
 
     fn first_index(&self, group: GroupId) -> Result<u64, Error> {
-        let Some(row) = self.get(self.meta(), &keyspace::log_first_index(group))? else {
+        let Some(row) = self.get(self.meta_family(), &keyspace::log_first_index(group))? else {
             return Ok(0);
         };
         match row.first_chunk() {
@@ -175,25 +180,26 @@ impl RocksLog {
     /// Reads the last entry from the store, at `first` or above.
     fn last_entry(&self, group: GroupId, first: u64) -> Result<Option<LogEntry>, Error> {
         let range = keyspace::log_range_from(group, first);
-        let mut rows = self
-            .db
-            .raw_iterator_cf_opt(self.log(), options::bounded(&range.start, &range.end));
+        let mut rows = self.db.raw_iterator_cf_opt(
+            self.log_family(),
+            options::bounded(&range.start, &range.end),
+        );
         rows.seek_to_last();
         let last = rows
             .item()
-            .map(|(key, value)| entry(key, value))
+            .map(|(key, value)| decode_entry(key, value))
             .transpose()?;
-        finish(&rows)?;
+        check_status(&rows)?;
         Ok(last)
     }
 
-    fn log(&self) -> &ColumnFamily {
+    fn log_family(&self) -> &ColumnFamily {
         self.db
             .cf_handle(options::LOG)
             .expect("every column family is opened with the database")
     }
 
-    fn meta(&self) -> &ColumnFamily {
+    fn meta_family(&self) -> &ColumnFamily {
         self.db
             .cf_handle(options::META)
             .expect("every column family is opened with the database")
@@ -222,7 +228,7 @@ impl RocksLog {
 
     /// Adds one write to the batch and returns the new bounds of the group. `None` if the group was
     /// removed.
-    fn add(
+    fn add_write(
         &self,
         batch: &mut WriteBatch,
         group: GroupId,
@@ -232,7 +238,7 @@ impl RocksLog {
         match write {
             LogWrite::Append { entries } => Some(self.append(batch, group, bounds, entries)),
             LogWrite::SetSlot { slot, bytes } => {
-                batch.put_cf(self.meta(), keyspace::log_slot(group, *slot), bytes);
+                batch.put_cf(self.meta_family(), keyspace::log_slot(group, *slot), bytes);
                 Some(LogBounds {
                     slots: MetaSlots::Some,
                     ..bounds
@@ -244,8 +250,8 @@ impl RocksLog {
             }
             LogWrite::RemoveGroup => {
                 let all = keyspace::log_group_range(group);
-                batch.delete_range_cf(self.log(), &all.start, &all.end);
-                batch.delete_range_cf(self.meta(), &all.start, &all.end);
+                batch.delete_range_cf(self.log_family(), &all.start, &all.end);
+                batch.delete_range_cf(self.meta_family(), &all.start, &all.end);
                 None
             }
         }
@@ -260,7 +266,7 @@ impl RocksLog {
     ) -> LogBounds {
         for entry in entries {
             batch.put_cf(
-                self.log(),
+                self.log_family(),
                 keyspace::log_entry(group, entry.index),
                 &entry.bytes,
             );
@@ -279,12 +285,13 @@ impl RocksLog {
         let Some(last) = bounds.last.filter(|last| *last >= from) else {
             return bounds;
         };
-        if last - from < FEW_ENTRIES {
-            (from..=last)
-                .for_each(|index| batch.delete_cf(self.log(), keyspace::log_entry(group, index)));
+        if last - from < RANGE_DELETE_THRESHOLD {
+            (from..=last).for_each(|index| {
+                batch.delete_cf(self.log_family(), keyspace::log_entry(group, index))
+            });
         } else {
             let range = keyspace::log_range_from(group, from);
-            batch.delete_range_cf(self.log(), range.start, range.end);
+            batch.delete_range_cf(self.log_family(), range.start, range.end);
         }
         bounds.last = from.checked_sub(1).filter(|last| *last >= bounds.first);
         bounds
@@ -299,7 +306,7 @@ impl RocksLog {
         marker: &Bytes,
     ) -> LogBounds {
         batch.put_cf(
-            self.meta(),
+            self.meta_family(),
             keyspace::log_slot(group, LogSlot::Purged),
             marker,
         );
@@ -308,13 +315,13 @@ impl RocksLog {
         bounds.slots = MetaSlots::Some;
         bounds.last = bounds.last.filter(|last| *last >= first);
         batch.put_cf(
-            self.meta(),
+            self.meta_family(),
             keyspace::log_first_index(group),
             first.to_be_bytes(),
         );
         if first > bounds.deleted {
             let range = keyspace::log_range(group, bounds.deleted..first);
-            batch.delete_range_cf(self.log(), range.start, range.end);
+            batch.delete_range_cf(self.log_family(), range.start, range.end);
             bounds.deleted = first;
         }
         bounds
@@ -334,23 +341,26 @@ impl LogDb for RocksLog {
             appended.clone().map(|entry| entry.bytes.len()).sum(),
             appended.count(),
         );
-        let mut after: BTreeMap<GroupId, Option<LogBounds>> = BTreeMap::new();
+        let mut new_bounds: BTreeMap<GroupId, Option<LogBounds>> = BTreeMap::new();
         for (group, write) in writes {
-            let before = match after.get(group) {
+            let old_bounds = match new_bounds.get(group) {
                 Some(bounds) => bounds.unwrap_or_default(),
                 None => self.bounds(*group),
             };
-            after.insert(*group, self.add(&mut batch, *group, before, write));
+            new_bounds.insert(
+                *group,
+                self.add_write(&mut batch, *group, old_bounds, write),
+            );
         }
         let bytes = batch.size_in_bytes();
         self.db
-            .write_opt(batch, &self.write)
+            .write_opt(batch, &self.write_options)
             .map_err(|error| Error::io("sync the log", error))?;
         if let Some(preallocation) = &self.preallocation {
-            preallocation.lock().written(bytes);
+            preallocation.lock().record_write(bytes);
         }
         let mut groups = self.groups.write();
-        for (group, bounds) in after {
+        for (group, bounds) in new_bounds {
             match bounds {
                 Some(bounds) if bounds.has_rows() => drop(groups.insert(group, bounds)),
                 Some(_) | None => drop(groups.remove(&group)),
@@ -376,16 +386,16 @@ impl LogDb for RocksLog {
             return Ok(found);
         }
         let mut bytes = 0;
-        let mut rows = self.iterate(self.log(), &keyspace::log_range(group, start..end));
+        let mut rows = self.iterate(self.log_family(), &keyspace::log_range(group, start..end));
         while let Some((key, value)) = rows.item() {
-            found.push(entry(key, value)?);
+            found.push(decode_entry(key, value)?);
             bytes += value.len();
             if bytes >= max_bytes {
                 break;
             }
             rows.next();
         }
-        finish(&rows)?;
+        check_status(&rows)?;
         Ok(found)
     }
 
@@ -394,7 +404,7 @@ impl LogDb for RocksLog {
         let Some(index) = bounds.last else {
             return Ok(None);
         };
-        match self.get(self.log(), &keyspace::log_entry(group, index))? {
+        match self.get(self.log_family(), &keyspace::log_entry(group, index))? {
             Some(bytes) => Ok(Some(LogEntry { index, bytes })),
             // A commit has just removed the entry and has not updated the bounds yet.
             None => self.last_entry(group, bounds.first),
@@ -402,7 +412,7 @@ impl LogDb for RocksLog {
     }
 
     fn slot(&self, group: GroupId, slot: LogSlot) -> Result<Option<Bytes>, Error> {
-        self.get(self.meta(), &keyspace::log_slot(group, slot))
+        self.get(self.meta_family(), &keyspace::log_slot(group, slot))
     }
 
     fn groups(&self) -> Result<Vec<GroupId>, Error> {
@@ -410,35 +420,35 @@ impl LogDb for RocksLog {
     }
 
     fn next_compaction_bytes(&self) -> u64 {
-        reclaim::next_compaction_bytes(&self.db, self.log())
+        reclaim::next_compaction_bytes(&self.db, self.log_family())
     }
 
     fn pause_compactions(&self, is_paused: bool) {
         reclaim::set_paused(&self.db, &[options::LOG, options::META], is_paused);
     }
 
-    fn compact(&self, room: CompactionRoom, go_on: &dyn Fn() -> bool) {
+    fn compact(&self, space: CompactionSpace, should_continue: &dyn Fn() -> bool) {
         reclaim::compact_family(
             &self.db,
             options::LOG,
             BottommostLevelCompaction::Skip,
-            room,
-            go_on,
+            space,
+            should_continue,
         );
     }
 
-    fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
+    fn verify(&self, should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         let directory = &self.directory;
         verify::read_all(
-            &directory.log(),
+            &directory.log_dir(),
             &["default", options::META, options::LOG],
-            &directory.check(),
-            go_on,
+            &directory.check_dir(),
+            should_continue,
         )
     }
 }
 
-fn entry(key: &[u8], value: &[u8]) -> Result<LogEntry, Error> {
+fn decode_entry(key: &[u8], value: &[u8]) -> Result<LogEntry, Error> {
     let (_, index) = keyspace::parse_log_entry(key)?;
     Ok(LogEntry {
         index,
@@ -446,7 +456,7 @@ fn entry(key: &[u8], value: &[u8]) -> Result<LogEntry, Error> {
     })
 }
 
-fn finish(rows: &DBRawIterator<'_>) -> Result<(), Error> {
+fn check_status(rows: &DBRawIterator<'_>) -> Result<(), Error> {
     rows.status()
         .map_err(|error| Error::io("scan the log store", error))
 }

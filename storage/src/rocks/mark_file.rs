@@ -18,17 +18,17 @@ use parking_lot::Mutex;
 
 use crate::{Error, MarkDb, MarkWords};
 
-/// The name of the file in the folder of the stores.
+/// The name of the file in the directory of the stores.
 pub const MARK_FILE: &str = "MARKS";
 
-const SLOT: usize = 64;
+const SLOT_BYTES: usize = 64;
 /// A slot has the group before the mark, and the checksum after it.
-const WORDS_AT: usize = 4;
-const CHECKSUM_AT: usize = SLOT - 4;
+const WORDS_OFFSET: usize = 4;
+const CHECKSUM_OFFSET: usize = SLOT_BYTES - 4;
 /// A larger file is damaged: no node has this many groups.
-const MOST_BYTES: u64 = 16 << 20;
+const MAX_BYTES: u64 = 16 << 20;
 
-type MarkSlot = [u8; SLOT];
+type MarkSlot = [u8; SLOT_BYTES];
 
 struct MarkFile {
     file: File,
@@ -39,38 +39,38 @@ struct MarkFile {
 #[derive(Default)]
 struct MarkFileContent {
     slots: Vec<MarkSlot>,
-    places: BTreeMap<GroupId, usize>,
-    free: Vec<usize>,
+    slot_by_group: BTreeMap<GroupId, usize>,
+    free_slots: Vec<usize>,
 }
 
-/// Opens the marks of the stores in `folder`. A new folder has none yet.
-pub fn open(folder: &Path) -> Result<Arc<dyn MarkDb>, Error> {
-    let path = folder.join(MARK_FILE);
-    let failed = |error: io::Error| Error::io("read the marks of the log", error);
+/// Opens the marks of the stores in `directory`. A new directory has none yet.
+pub fn open(directory: &Path) -> Result<Arc<dyn MarkDb>, Error> {
+    let path = directory.join(MARK_FILE);
+    let to_error = |error: io::Error| Error::io("read the marks of the log", error);
     let file = File::options()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .open(&path)
-        .map_err(failed)?;
+        .map_err(to_error)?;
     let mut bytes = Vec::new();
     (&file)
-        .take(MOST_BYTES)
+        .take(MAX_BYTES)
         .read_to_end(&mut bytes)
-        .map_err(failed)?;
+        .map_err(to_error)?;
     let mut content = MarkFileContent::default();
-    for (place, slot) in bytes.as_chunks::<SLOT>().0.iter().enumerate() {
+    for (index, slot) in bytes.as_chunks::<SLOT_BYTES>().0.iter().enumerate() {
         if let Some((group, _)) = decode(slot) {
-            content.places.insert(group, place);
+            content.slot_by_group.insert(group, index);
             content.slots.push(*slot);
             continue;
         }
-        if *slot != [0; SLOT] {
-            tracing::warn!(file = %path.display(), at = place * SLOT, "a mark of the log is damaged and is made again");
+        if *slot != [0; SLOT_BYTES] {
+            tracing::warn!(file = %path.display(), at = index * SLOT_BYTES, "a mark of the log is damaged and is made again");
         }
-        content.free.push(place);
-        content.slots.push([0; SLOT]);
+        content.free_slots.push(index);
+        content.slots.push([0; SLOT_BYTES]);
     }
     Ok(Arc::new(MarkFile {
         file,
@@ -79,13 +79,13 @@ pub fn open(folder: &Path) -> Result<Arc<dyn MarkDb>, Error> {
 }
 
 /// For a log that is not synced. It may lose its end at each power cut, so it has no marks.
-pub fn without_marks(folder: &Path) -> Result<Arc<dyn MarkDb>, Error> {
-    remove(folder).map_err(|error| Error::io("remove the marks of the log", error))?;
+pub fn without_marks(directory: &Path) -> Result<Arc<dyn MarkDb>, Error> {
+    remove(directory).map_err(|error| Error::io("remove the marks of the log", error))?;
     Ok(Arc::new(NoMarks))
 }
 
-pub fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_file(folder.join(MARK_FILE)) {
+pub fn remove(directory: &Path) -> io::Result<()> {
+    match fs::remove_file(directory.join(MARK_FILE)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -114,7 +114,7 @@ impl MarkDb for MarkFile {
         };
         let written = self.file.write_all_at(
             content.slots[first..=last].as_flattened(),
-            (first * SLOT) as u64,
+            (first * SLOT_BYTES) as u64,
         );
         written.map_err(|error| Error::io("write the marks of the log", error))
     }
@@ -131,42 +131,42 @@ impl MarkFileContent {
     fn set(&mut self, group: GroupId, words: Option<MarkWords>) -> Option<usize> {
         let Some(words) = words else {
             // The place stays with the group. So no power cut can leave two slots of one group.
-            let place = *self.places.get(&group)?;
-            self.slots[place] = [0; SLOT];
-            return Some(place);
+            let index = *self.slot_by_group.get(&group)?;
+            self.slots[index] = [0; SLOT_BYTES];
+            return Some(index);
         };
-        let known = self.places.get(&group).copied();
-        let place = known
-            .or_else(|| self.free.pop())
+        let existing = self.slot_by_group.get(&group).copied();
+        let index = existing
+            .or_else(|| self.free_slots.pop())
             .unwrap_or(self.slots.len());
-        if place == self.slots.len() {
-            self.slots.push([0; SLOT]);
+        if index == self.slots.len() {
+            self.slots.push([0; SLOT_BYTES]);
         }
-        self.places.insert(group, place);
-        self.slots[place] = encode(group, words);
-        Some(place)
+        self.slot_by_group.insert(group, index);
+        self.slots[index] = encode(group, words);
+        Some(index)
     }
 }
 
 fn encode(group: GroupId, words: MarkWords) -> MarkSlot {
-    let mut slot = [0; SLOT];
-    slot[..WORDS_AT].copy_from_slice(&group.to_u32().to_be_bytes());
-    slot[WORDS_AT..CHECKSUM_AT].copy_from_slice(words.map(u64::to_be_bytes).as_flattened());
-    let checksum = crc32c::crc32c(&slot[..CHECKSUM_AT]);
-    slot[CHECKSUM_AT..].copy_from_slice(&checksum.to_be_bytes());
+    let mut slot = [0; SLOT_BYTES];
+    slot[..WORDS_OFFSET].copy_from_slice(&group.to_u32().to_be_bytes());
+    slot[WORDS_OFFSET..CHECKSUM_OFFSET].copy_from_slice(words.map(u64::to_be_bytes).as_flattened());
+    let checksum = crc32c::crc32c(&slot[..CHECKSUM_OFFSET]);
+    slot[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_be_bytes());
     slot
 }
 
 /// `None`: the slot is free or damaged. The checksum of zeros is not zero.
 fn decode(slot: &MarkSlot) -> Option<(GroupId, MarkWords)> {
-    if slot[CHECKSUM_AT..] != crc32c::crc32c(&slot[..CHECKSUM_AT]).to_be_bytes() {
+    if slot[CHECKSUM_OFFSET..] != crc32c::crc32c(&slot[..CHECKSUM_OFFSET]).to_be_bytes() {
         return None;
     }
-    let group = GroupId::from_u32(u32::from_be_bytes(*slot.first_chunk::<WORDS_AT>()?));
-    let (words, _) = slot[WORDS_AT..CHECKSUM_AT].as_chunks::<8>();
+    let group = GroupId::from_u32(u32::from_be_bytes(*slot.first_chunk::<WORDS_OFFSET>()?));
+    let (words, _) = slot[WORDS_OFFSET..CHECKSUM_OFFSET].as_chunks::<8>();
     Some((
         group,
-        std::array::from_fn(|at| u64::from_be_bytes(words[at])),
+        std::array::from_fn(|index| u64::from_be_bytes(words[index])),
     ))
 }
 
@@ -204,10 +204,10 @@ mod tests {
         let file = dir.path().join(MARK_FILE);
         let whole = fs::read(&file).unwrap();
         assert_eq!(
-            (whole.len(), &whole[SLOT..SLOT + 12]),
-            (2 * SLOT, &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2][..])
+            (whole.len(), &whole[SLOT_BYTES..SLOT_BYTES + 12]),
+            (2 * SLOT_BYTES, &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2][..])
         );
-        for at in 0..SLOT {
+        for at in 0..SLOT_BYTES {
             let mut changed = whole.clone();
             changed[at] ^= 1 << (at % 8);
             fs::write(&file, changed).unwrap();

@@ -29,7 +29,7 @@ pub const SYSTEM: &str = "sys";
 
 const MIB: usize = 1 << 20;
 /// One flush and one compaction. The log store needs no more, because its entries are soon deleted.
-const FEWEST_JOBS: i32 = 2;
+const MIN_BACKGROUND_JOBS: i32 = 2;
 const LOG_WRITE_BUFFERS: i32 = 3;
 /// There are few slots, and they are overwritten all the time.
 const META_WRITE_BUFFER: usize = 4 * MIB;
@@ -67,16 +67,16 @@ impl StoreMemory {
     }
 }
 
-fn common(memory: &StoreMemory, open_files: Option<usize>, own: &str) -> Options {
+fn common_options(memory: &StoreMemory, open_files: Option<usize>, extra: &str) -> Options {
     // With `fallocate`, RocksDB would reserve 79 MB for an idle node.
-    let text = format!("{own}allow_fallocate=false");
+    let text = format!("{extra}allow_fallocate=false");
     let mut options = Options::default()
         .get_options_from_string(text)
         .expect("the options of this version are valid");
     options.set_write_buffer_manager(&memory.rows);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    options.set_max_background_jobs(FEWEST_JOBS);
+    options.set_max_background_jobs(MIN_BACKGROUND_JOBS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
     // Each of the two instances gets half.
     options.set_max_open_files(
@@ -98,13 +98,13 @@ fn common(memory: &StoreMemory, open_files: Option<usize>, own: &str) -> Options
 fn sized_family(disk: DiskPlan) -> Options {
     let mut options = Options::default();
     options.set_write_buffer_size(disk.write_buffer() as usize);
-    options.set_target_file_size_base(disk.file());
-    options.set_max_bytes_for_level_base(disk.base_level());
-    options.set_max_compaction_bytes(disk.compaction());
+    options.set_target_file_size_base(disk.file_bytes());
+    options.set_max_bytes_for_level_base(disk.base_level_bytes());
+    options.set_max_compaction_bytes(disk.compaction_bytes());
     options
 }
 
-fn blocks(memory: &StoreMemory) -> BlockBasedOptions {
+fn block_options(memory: &StoreMemory) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&memory.blocks);
     blocks.set_block_size(BLOCK_BYTES);
@@ -115,10 +115,10 @@ fn blocks(memory: &StoreMemory) -> BlockBasedOptions {
 
 pub fn log_db(memory: &StoreMemory, open_files: Option<usize>) -> Options {
     // Each file of the log names the one before it, so that a missing or shortened one is noticed.
-    let mut options = common(memory, open_files, "track_and_verify_wals=true;");
+    let mut options = common_options(memory, open_files, "track_and_verify_wals=true;");
     options.set_wal_recovery_mode(DBRecoveryMode::AbsoluteConsistency);
     // Above this size, RocksDB flushes column families that are rarely written.
-    options.set_max_total_wal_size(memory.disk.file());
+    options.set_max_total_wal_size(memory.disk.file_bytes());
     options
 }
 
@@ -129,7 +129,7 @@ pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDe
         options.set_disable_auto_compactions(is_paused);
         options.set_write_buffer_size(buffer);
         options.set_max_write_buffer_number(buffers);
-        options.set_block_based_table_factory(&blocks(memory));
+        options.set_block_based_table_factory(&block_options(memory));
         ColumnFamilyDescriptor::new(name, options)
     };
     vec![
@@ -142,10 +142,12 @@ pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDe
 /// of the jobs flush.
 pub fn state_jobs(background_jobs: u8, disk: DiskPlan) -> (u8, u8) {
     let flushes = (background_jobs / 4).max(1);
-    let has_room = u8::try_from(disk.most_compactions()).unwrap_or(u8::MAX);
+    let max_compactions = u8::try_from(disk.max_compactions()).unwrap_or(u8::MAX);
     (
         flushes,
-        background_jobs.saturating_sub(flushes).clamp(1, has_room),
+        background_jobs
+            .saturating_sub(flushes)
+            .clamp(1, max_compactions),
     )
 }
 
@@ -156,7 +158,7 @@ pub fn state_db(
 ) -> Options {
     let jobs =
         format!("max_background_flushes={flushes};max_background_compactions={compactions};");
-    let mut options = common(memory, open_files, &jobs);
+    let mut options = common_options(memory, open_files, &jobs);
     // Only one compaction at a time can leave level 0, and writes stall when that level is full.
     options.set_max_subcompactions(compactions.into());
     options.set_atomic_flush(true);
@@ -165,7 +167,7 @@ pub fn state_db(
 
 /// Options of a column family of the state store, and of the files that are loaded into it.
 pub fn state_family(memory: &StoreMemory) -> Options {
-    let mut blocks = blocks(memory);
+    let mut blocks = block_options(memory);
     blocks.set_block_size(STATE_BLOCK_BYTES);
     blocks.set_bloom_filter(BLOOM_BITS, false);
     // In one piece, the filter of a large file is larger than a shard of the cache. Each read would
@@ -193,7 +195,7 @@ pub fn state_families(
     let expiry = expiry.clone();
     state.set_compaction_filter(
         "callboard.expired",
-        move |_level, key: &[u8], row: &[u8]| match expiry.is_over(key, row) {
+        move |_level, key: &[u8], row: &[u8]| match expiry.is_removable(key, row) {
             true => CompactionDecision::Remove,
             false => CompactionDecision::Keep,
         },
@@ -208,8 +210,8 @@ pub fn state_families(
 /// A batch with room for so many keys and values, which have `bytes` together. One that grows
 /// copies all that it has.
 pub fn write_batch(bytes: usize, rows: usize) -> WriteBatch {
-    const BESIDE_A_ROW: usize = 32;
-    WriteBatch::with_capacity_bytes(bytes + (rows + 1) * BESIDE_A_ROW)
+    const ROW_OVERHEAD: usize = 32;
+    WriteBatch::with_capacity_bytes(bytes + (rows + 1) * ROW_OVERHEAD)
 }
 
 /// Options for commits of the log.
@@ -253,10 +255,10 @@ pub fn ingest() -> IngestExternalFileOptions {
 }
 
 /// Makes an iterator fail with `Incomplete` instead of working for long.
-pub fn short(mut options: ReadOptions, reach: ScanReach) -> ReadOptions {
+pub fn short_scan(mut options: ReadOptions, reach: ScanReach) -> ReadOptions {
     /// How many deleted rows and old versions it passes on its way to one row.
-    const SKIPPED_ROWS: u64 = 128;
-    options.set_max_skippable_internal_keys(SKIPPED_ROWS);
+    const MAX_SKIPPED_ROWS: u64 = 128;
+    options.set_max_skippable_internal_keys(MAX_SKIPPED_ROWS);
     if reach == ScanReach::Memory {
         options.set_read_tier(ReadTier::BlockCache);
     }

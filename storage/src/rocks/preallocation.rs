@@ -25,23 +25,28 @@ const SMALL_BATCH_BYTES: usize = STEP_BYTES / 16;
 /// slower.
 const PAGE: [u8; 4_096] = [0; _];
 
-/// The zeros at the end of the write-ahead log in one folder.
+/// The zeros at the end of the write-ahead log in one directory.
 pub struct WalPreallocation {
-    folder: PathBuf,
+    directory: PathBuf,
     /// At most so many are left. A new file has none until this count ends.
-    zeros: usize,
+    remaining_zeros: usize,
 }
 
 impl WalPreallocation {
-    pub fn new(folder: PathBuf) -> Self {
-        Self { folder, zeros: 0 }
+    pub fn new(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            remaining_zeros: 0,
+        }
     }
 
     /// RocksDB has written a batch of `bytes`. Adds zeros if none are left.
-    pub fn written(&mut self, bytes: usize) {
-        self.zeros = self.zeros.saturating_sub(wal::HEADER + bytes);
-        if self.zeros == 0 && bytes <= SMALL_BATCH_BYTES {
-            self.zeros = STEP_BYTES;
+    pub fn record_write(&mut self, bytes: usize) {
+        self.remaining_zeros = self
+            .remaining_zeros
+            .saturating_sub(wal::HEADER_BYTES + bytes);
+        if self.remaining_zeros == 0 && bytes <= SMALL_BATCH_BYTES {
+            self.remaining_zeros = STEP_BYTES;
             // The log also works without zeros. If the disk is full or broken, a commit reports
             // that.
             if let Err(error) = self.append_zeros() {
@@ -51,7 +56,7 @@ impl WalPreallocation {
     }
 
     fn append_zeros(&self) -> io::Result<()> {
-        let newest = wal::files(&self.folder)?
+        let newest = wal::list_files(&self.directory)?
             .pop()
             .ok_or(io::ErrorKind::NotFound)?;
         let mut file = File::options().append(true).open(newest)?;

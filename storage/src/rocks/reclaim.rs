@@ -14,68 +14,68 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use callboard_types::is_of_topics;
+use callboard_types::is_topic_namespace;
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, ReadOptions};
 
-use crate::{CompactionRoom, keyspace};
+use crate::{CompactionSpace, keyspace};
 
 /// The ranges are compacted when they have this many bytes on disk together.
-const WORTH_A_ROUND: u64 = 32 << 20;
+const MIN_TOTAL_BYTES: u64 = 32 << 20;
 /// A range with fewer bytes is left to the compactions of RocksDB.
-const WORTH_A_COMPACTION: u64 = 256 << 10;
+const MIN_RANGE_BYTES: u64 = 256 << 10;
 /// Ranges that are noted. Beyond that, some are left to the compactions of RocksDB.
 const MAX_RANGES: usize = 4_096;
 /// One step of [`compact_family`] covers about this many files.
-const FILES_OF_A_STEP: usize = 8;
+const FILES_PER_STEP: usize = 8;
 
 /// The first key of a shard, and the letter of a kind of its rows.
-type RowsOfShard = (Bytes, Option<char>);
+type ShardRowKind = (Bytes, Option<char>);
 
 /// The deleted ranges of shards that may still be on disk.
 #[derive(Default)]
 pub struct DeletedRanges {
-    ranges: Mutex<BTreeMap<RowsOfShard, Range<Bytes>>>,
+    ranges: Mutex<BTreeMap<ShardRowKind, Range<Bytes>>>,
 }
 
 impl DeletedRanges {
     /// Notes a deleted range of state rows, if it belongs to a shard.
-    pub fn note(&self, range: &Range<Bytes>) {
-        let Ok((row_prefix, place, key)) = keyspace::parse_actor_state(&range.start) else {
+    pub fn record(&self, range: &Range<Bytes>) {
+        let Ok((row_prefix, shard, key)) = keyspace::parse_actor_state(&range.start) else {
             return;
         };
-        if !is_of_topics(&place.namespace) {
+        if !is_topic_namespace(&shard.namespace) {
             return;
         }
         let name = (
-            keyspace::actor_range(row_prefix, &place).start,
+            keyspace::actor_range(row_prefix, &shard).start,
             key.chars().next(),
         );
         let mut ranges = self.ranges.lock();
         if ranges.len() >= MAX_RANGES && !ranges.contains_key(&name) {
             ranges.pop_first();
         }
-        let known = ranges.entry(name).or_insert_with(|| range.clone());
-        *known =
-            known.start.clone().min(range.start.clone())..known.end.clone().max(range.end.clone());
+        let merged = ranges.entry(name).or_insert_with(|| range.clone());
+        *merged = merged.start.clone().min(range.start.clone())
+            ..merged.end.clone().max(range.end.clone());
     }
 
     /// Compacts the noted ranges if that is worth it. It blocks until the files are replaced.
     pub fn compact(&self, db: &DB, family: &ColumnFamily) {
-        let noted = self.ranges.lock().clone();
+        let recorded = self.ranges.lock().clone();
         let size = |range: &Range<Bytes>| bytes_in_files(db, family, range);
-        let sizes: Vec<u64> = noted.values().map(size).collect();
-        if sizes.iter().sum::<u64>() < WORTH_A_ROUND {
+        let sizes: Vec<u64> = recorded.values().map(size).collect();
+        if sizes.iter().sum::<u64>() < MIN_TOTAL_BYTES {
             return;
         }
         // A range that has grown meanwhile stays.
         self.ranges
             .lock()
-            .retain(|name, range| noted.get(name) != Some(&*range));
-        for (range, _) in noted
+            .retain(|name, range| recorded.get(name) != Some(&*range));
+        for (range, _) in recorded
             .values()
             .zip(sizes)
-            .filter(|(_, size)| *size >= WORTH_A_COMPACTION)
+            .filter(|(_, size)| *size >= MIN_RANGE_BYTES)
         {
             db.compact_range_cf(family, Some(&range.start), Some(&range.end));
         }
@@ -90,7 +90,7 @@ pub fn bytes_in_files(db: &DB, family: &ColumnFamily, range: &Range<Bytes>) -> u
 }
 
 /// Merges all levels of a column family into the last one, which drops deleted and replaced rows.
-/// It works in steps, and ends early if `go_on` returns `false`. `last_level` says whether files
+/// It works in steps, and ends early if `should_continue` returns `false`. `last_level` says whether files
 /// without such rows are written again, too.
 ///
 /// RocksDB reports no error here. A step that fails leaves the old files.
@@ -98,12 +98,12 @@ pub fn compact_family(
     db: &DB,
     name: &str,
     last_level: BottommostLevelCompaction,
-    room: CompactionRoom,
-    go_on: &dyn Fn() -> bool,
+    space: CompactionSpace,
+    should_continue: &dyn Fn() -> bool,
 ) {
     let Some(family) = db
         .cf_handle(name)
-        .filter(|family| fits(db, family, room, go_on))
+        .filter(|family| compaction_fits(db, family, space, should_continue))
     else {
         return;
     };
@@ -119,12 +119,12 @@ pub fn compact_family(
     let mut start = None;
     for end in ends
         .iter()
-        .skip(FILES_OF_A_STEP)
-        .step_by(FILES_OF_A_STEP)
+        .skip(FILES_PER_STEP)
+        .step_by(FILES_PER_STEP)
         .map(Some)
         .chain([None])
     {
-        if !go_on() {
+        if !should_continue() {
             return;
         }
         db.compact_range_cf_opt(family, start, end, &options);
@@ -136,13 +136,13 @@ pub fn compact_family(
 /// flushed yet, and the level below. No option of RocksDB limits this compaction. Under load we
 /// measured seven times the planned size.
 pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
-    let number = |name: &str| {
+    let int_property = |name: &str| {
         db.property_int_value_cf(family, name)
             .ok()
             .flatten()
             .unwrap_or(0)
     };
-    let base_level = number("rocksdb.base-level");
+    let base_level = int_property("rocksdb.base-level");
     // After its head, the table has a line for each level: its number, its files, and their MiB.
     let table = db
         .property_value_cf(family, "rocksdb.levelstats")
@@ -159,7 +159,7 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
         cells.nth(1)
     };
     (table.lines().filter_map(merged_mib).sum::<u64>() << 20)
-        + number("rocksdb.cur-size-all-mem-tables")
+        + int_property("rocksdb.cur-size-all-mem-tables")
 }
 
 /// The size of the files of a column family.
@@ -172,10 +172,15 @@ pub fn live_bytes(db: &DB, family: &ColumnFamily) -> u64 {
 
 /// Whether the largest step of a compaction is expected to fit. It writes only live rows. If that
 /// decides, this counts them, and assumes that all files have the same share of them.
-fn fits(db: &DB, family: &ColumnFamily, room: CompactionRoom, go_on: &dyn Fn() -> bool) -> bool {
+fn compaction_fits(
+    db: &DB,
+    family: &ColumnFamily,
+    space: CompactionSpace,
+    should_continue: &dyn Fn() -> bool,
+) -> bool {
     let on_disk = live_bytes(db, family);
-    let step = next_compaction_bytes(db, family).max(room.plan.compaction().min(on_disk));
-    let usable = room.free / 4 * 3;
+    let step = next_compaction_bytes(db, family).max(space.plan.compaction_bytes().min(on_disk));
+    let usable = space.free / 4 * 3;
     if step <= usable {
         return true;
     }
@@ -185,13 +190,13 @@ fn fits(db: &DB, family: &ColumnFamily, room: CompactionRoom, go_on: &dyn Fn() -
     let mut rows = db.raw_iterator_cf_opt(family, options);
     rows.seek_to_first();
     while let Some((key, value)) = rows.item() {
-        let Some(left) = allowed
+        let Some(remaining) = allowed
             .checked_sub((key.len() + value.len()) as u128)
-            .filter(|_| go_on())
+            .filter(|_| should_continue())
         else {
             return false;
         };
-        allowed = left;
+        allowed = remaining;
         rows.next();
     }
     rows.status().is_ok()

@@ -24,7 +24,7 @@ use rocksdb::{
     WriteOptions,
 };
 
-use super::directory::{LockedDirectory, unopened};
+use super::directory::{LockedDirectory, open_error};
 use super::reclaim::{
     DeletedRanges, compact_family, live_bytes, next_compaction_bytes, set_paused,
 };
@@ -32,16 +32,16 @@ use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
 use crate::expiry::ExpiryFilter;
 use crate::{
-    CacheLookup, CompactionRoom, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb,
+    CacheLookup, CompactionSpace, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb,
     StateTable, StateView, block_in_place, keyspace,
 };
 
 /// Up to this number of keys, a range is deleted key by key.
-const POINT_DELETES: usize = 256;
+const MAX_POINT_DELETES: usize = 256;
 /// Size of one file for an ingest.
 const INGEST_FILE_BYTES: u64 = 64 << 20;
-/// This file, among those of RocksDB, is the mark of [`StateDb::mark_damaged`].
-const DAMAGE_MARK: &str = "DAMAGED";
+/// This file, among those of RocksDB, is the mark of [`StateDb::mark_corrupt`].
+const CORRUPTION_MARK_FILE: &str = "DAMAGED";
 
 pub struct RocksState {
     inner: Arc<RocksStateInner>,
@@ -56,9 +56,9 @@ pub struct RocksState {
     /// may not wait.
     ingesting: RwLock<()>,
     /// The bytes that all compactions but one may write at the same time.
-    parallel_compactions: u64,
+    parallel_compaction_bytes: u64,
     deleted: DeletedRanges,
-    has_damage_mark: AtomicBool,
+    has_corruption_mark: AtomicBool,
     /// See [`StateDb::pause_compactions`]. The lock also orders the changes of that option.
     is_paused: Mutex<bool>,
     immediate_write: WriteOptions,
@@ -89,19 +89,23 @@ impl RocksState {
     pub fn open(
         directory: Arc<LockedDirectory>,
         memory: &options::StoreMemory,
-        open: &OpenOptions,
+        open_options: &OpenOptions,
     ) -> Result<Self, Error> {
-        let expiry = Arc::new(ExpiryFilter::new(open.wall_clock.clone()));
-        let is_damaged = directory.state().join(DAMAGE_MARK).exists();
-        let families =
-            options::state_families(memory, &expiry, is_damaged || open.pauses_compactions);
-        let jobs @ (_, compactions) = options::state_jobs(open.background_jobs, open.disk);
+        let expiry = Arc::new(ExpiryFilter::new(open_options.wall_clock.clone()));
+        let is_corrupt = directory.state_dir().join(CORRUPTION_MARK_FILE).exists();
+        let families = options::state_families(
+            memory,
+            &expiry,
+            is_corrupt || open_options.pauses_compactions,
+        );
+        let jobs @ (_, compactions) =
+            options::state_jobs(open_options.background_jobs, open_options.disk);
         let db = DB::open_cf_descriptors(
-            &options::state_db(memory, open.open_files, jobs),
-            directory.state(),
+            &options::state_db(memory, open_options.open_files, jobs),
+            directory.state_dir(),
             families,
         )
-        .map_err(|error| unopened("open the state store", &directory.state(), error))?;
+        .map_err(|error| open_error("open the state store", &directory.state_dir(), error))?;
         let (read, cached_read) = (ReadOptions::default(), options::cached_read());
         Ok(Self {
             inner: Arc::new(RocksStateInner {
@@ -117,10 +121,11 @@ impl RocksState {
             flushing: Mutex::new(()),
             ingests: AtomicU64::new(0),
             ingesting: RwLock::new(()),
-            parallel_compactions: u64::from(compactions - 1) * open.disk.compaction(),
+            parallel_compaction_bytes: u64::from(compactions - 1)
+                * open_options.disk.compaction_bytes(),
             deleted: DeletedRanges::default(),
-            has_damage_mark: AtomicBool::new(is_damaged),
-            is_paused: Mutex::new(open.pauses_compactions),
+            has_corruption_mark: AtomicBool::new(is_corrupt),
+            is_paused: Mutex::new(open_options.pauses_compactions),
             immediate_write: options::immediate_state_write(),
         })
     }
@@ -131,17 +136,17 @@ impl RocksState {
         Ok(pointers.is_empty() && keyspace::row_prefixes(self)?.is_empty())
     }
 
-    fn switch_compactions(&self) {
+    fn update_auto_compactions(&self) {
         let is_paused = self.is_paused.lock();
         let families = [options::STATE, options::REMINDERS, options::SYSTEM];
         set_paused(
             &self.inner.db,
             &families,
-            *is_paused || self.has_damage_mark.load(Ordering::Acquire),
+            *is_paused || self.has_corruption_mark.load(Ordering::Acquire),
         );
     }
 
-    fn empty_range(
+    fn delete_range(
         &self,
         batch: &mut WriteBatch,
         table: StateTable,
@@ -151,21 +156,21 @@ impl RocksState {
             return Ok(());
         }
         let family = self.inner.family(table);
-        match self.few_keys(table, range.clone(), POINT_DELETES)? {
+        match self.keys_if_few(table, range.clone(), MAX_POINT_DELETES)? {
             Some(keys) => keys.iter().for_each(|key| batch.delete_cf(family, key)),
             None => batch.delete_range_cf(family, range.start, range.end),
         }
         Ok(())
     }
 
-    fn write_batch(&self, batch: &StateBatch, bytes: u64) -> Result<WriteBatch, Error> {
+    fn build_batch(&self, batch: &StateBatch, bytes: u64) -> Result<WriteBatch, Error> {
         let mut writes =
             options::write_batch(bytes as usize, batch.puts.len() + batch.deletes.len());
         for (table, range) in &batch.delete_ranges {
             if *table == StateTable::State {
-                self.deleted.note(range);
+                self.deleted.record(range);
             }
-            self.empty_range(&mut writes, *table, range.clone())?;
+            self.delete_range(&mut writes, *table, range.clone())?;
         }
         let [state, reminder, system] = StateTable::ALL.map(|table| self.inner.family(table));
         let family = |table: &StateTable| match table {
@@ -183,7 +188,7 @@ impl RocksState {
     }
 
     /// `None`: nothing is written, because the write would have to wait.
-    fn write_at_once(&self, writes: WriteBatch) -> Option<Result<(), rocksdb::Error>> {
+    fn try_write(&self, writes: WriteBatch) -> Option<Result<(), rocksdb::Error>> {
         let _no_ingest = self.ingesting.try_read()?;
         match self.inner.db.write_opt(writes, &self.immediate_write) {
             Err(error) if error.kind() == ErrorKind::Incomplete => None,
@@ -197,7 +202,7 @@ impl RocksState {
         dir: &Path,
         pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>,
     ) -> Result<Vec<PathBuf>, Error> {
-        let failed = |error| Error::io("write a file to ingest", error);
+        let to_error = |error| Error::io("write a file to ingest", error);
         let format = options::state_family(&self.memory);
         let mut files = Vec::new();
         let mut last: Option<Bytes> = None;
@@ -205,7 +210,7 @@ impl RocksState {
         while pairs.peek().is_some() {
             let path = dir.join(format!("{}.sst", files.len()));
             let mut file = SstFileWriter::create(&format);
-            file.open(&path).map_err(failed)?;
+            file.open(&path).map_err(to_error)?;
             while file.file_size() < INGEST_FILE_BYTES
                 && let Some(pair) = pairs.next()
             {
@@ -213,10 +218,10 @@ impl RocksState {
                 if last.as_ref().is_some_and(|last| *last >= key) {
                     return Err(Error::corrupt("ingested pairs", "keys that do not rise"));
                 }
-                file.put(&key, &value).map_err(failed)?;
+                file.put(&key, &value).map_err(to_error)?;
                 last = Some(key);
             }
-            file.finish().map_err(failed)?;
+            file.finish().map_err(to_error)?;
             files.push(path);
         }
         Ok(files)
@@ -232,9 +237,9 @@ impl StateView for RocksState {
         &self,
         table: StateTable,
         range: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        self.inner.visit(table, range, take)
+        self.inner.visit(table, range, visitor)
     }
 
     fn scan_back(
@@ -261,17 +266,17 @@ impl StateDb for RocksState {
         table: StateTable,
         range: Range<Bytes>,
         reach: ScanReach,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error> {
-        self.inner.visit_short(table, range, reach, take)
+        self.inner.visit_short(table, range, reach, visitor)
     }
 
     fn write(&self, batch: StateBatch) -> Result<(), Error> {
         let bytes = batch.bytes();
-        let written = match self.write_at_once(self.write_batch(&batch, bytes)?) {
+        let written = match self.try_write(self.build_batch(&batch, bytes)?) {
             Some(written) => written,
             None => {
-                let writes = self.write_batch(&batch, bytes)?;
+                let writes = self.build_batch(&batch, bytes)?;
                 block_in_place(|| self.inner.db.write_opt(writes, &options::state_write()))
             }
         };
@@ -294,12 +299,12 @@ impl StateDb for RocksState {
         Ok(())
     }
 
-    fn mark_damaged(&self, is_damaged: bool) {
-        if self.has_damage_mark.swap(is_damaged, Ordering::AcqRel) == is_damaged {
+    fn mark_corrupt(&self, is_corrupt: bool) {
+        if self.has_corruption_mark.swap(is_corrupt, Ordering::AcqRel) == is_corrupt {
             return;
         }
-        let mark = self.directory.state().join(DAMAGE_MARK);
-        let written = if is_damaged {
+        let mark = self.directory.state_dir().join(CORRUPTION_MARK_FILE);
+        let written = if is_corrupt {
             fs::File::create(mark).and_then(|file| file.sync_all())
         } else {
             fs::remove_file(mark)
@@ -307,15 +312,15 @@ impl StateDb for RocksState {
         if let Err(error) = written {
             tracing::warn!(%error, "the next start will not know whether the data is damaged");
         }
-        self.switch_compactions();
+        self.update_auto_compactions();
     }
 
-    fn is_damaged(&self) -> bool {
-        self.has_damage_mark.load(Ordering::Acquire) || crate::damaged_places() > 0
+    fn is_corrupt(&self) -> bool {
+        self.has_corruption_mark.load(Ordering::Acquire) || crate::corruption_count() > 0
     }
 
     fn reclaim(&self) {
-        if *self.is_paused.lock() || self.has_damage_mark.load(Ordering::Acquire) {
+        if *self.is_paused.lock() || self.has_corruption_mark.load(Ordering::Acquire) {
             return;
         }
         self.deleted
@@ -334,17 +339,18 @@ impl StateDb for RocksState {
             .unwrap_or(0);
         largest
             + self
-                .parallel_compactions
+                .parallel_compaction_bytes
                 .min(families.iter().map(|family| live_bytes(db, family)).sum())
     }
 
     fn pause_compactions(&self, is_paused: bool) {
         *self.is_paused.lock() = is_paused;
-        self.switch_compactions();
+        self.update_auto_compactions();
     }
 
-    fn compact(&self, room: CompactionRoom, go_on: &dyn Fn() -> bool) {
-        let go_on = || !self.has_damage_mark.load(Ordering::Acquire) && go_on();
+    fn compact(&self, space: CompactionSpace, should_continue: &dyn Fn() -> bool) {
+        let should_continue =
+            || !self.has_corruption_mark.load(Ordering::Acquire) && should_continue();
         // An expired row has no tombstone. Only a pass over the last level finds it.
         let last_level = if self.expiry.begin_sweep() {
             BottommostLevelCompaction::IfHaveCompactionFilter
@@ -352,7 +358,7 @@ impl StateDb for RocksState {
             BottommostLevelCompaction::Skip
         };
         for name in [options::STATE, options::REMINDERS, options::SYSTEM] {
-            compact_family(&self.inner.db, name, last_level, room, &go_on);
+            compact_family(&self.inner.db, name, last_level, space, &should_continue);
         }
     }
 
@@ -375,7 +381,7 @@ impl StateDb for RocksState {
     ) -> Result<(), Error> {
         let dir = self
             .directory
-            .ingest()
+            .ingest_dir()
             .join(self.ingests.fetch_add(1, Ordering::Relaxed).to_string());
         fs::create_dir_all(&dir).map_err(|error| Error::io("make the ingest directory", error))?;
         let loaded = self
@@ -400,7 +406,7 @@ impl StateDb for RocksState {
         loaded
     }
 
-    fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
+    fn verify(&self, should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         let families = [
             "default",
             options::STATE,
@@ -408,10 +414,10 @@ impl StateDb for RocksState {
             options::SYSTEM,
         ];
         verify::read_all(
-            &self.directory.state(),
+            &self.directory.state_dir(),
             &families,
-            &self.directory.check(),
-            go_on,
+            &self.directory.check_dir(),
+            should_continue,
         )
     }
 }
@@ -420,10 +426,10 @@ impl StateDb for RocksState {
 impl RocksState {
     /// Begins or ends a write stall. It needs two files in level 0 of the actors' state.
     pub fn stall_writes(&self, is_stalled: bool) {
-        let most_files = if is_stalled { "2" } else { "36" };
+        let max_files = if is_stalled { "2" } else { "36" };
         let options = [
-            ("level0_slowdown_writes_trigger", most_files),
-            ("level0_stop_writes_trigger", most_files),
+            ("level0_slowdown_writes_trigger", max_files),
+            ("level0_stop_writes_trigger", max_files),
         ];
         self.inner
             .db

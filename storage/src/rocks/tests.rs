@@ -62,7 +62,7 @@ fn the_disk_of_trimmed_events_is_given_back_without_further_writes() {
     let state = reopen(dir.path()).unwrap().state;
     let place = callboard_types::TopicKey::new("default", "pubsub", "orders")
         .shard(0)
-        .place();
+        .storage_key();
     let key = |position: u64| crate::keyspace::actor_state(1, &place, &format!("e{position:016x}"));
     // Compression cannot shrink these bytes.
     let mut noise = 1_u64;
@@ -185,7 +185,7 @@ fn another_format_is_rejected_and_nothing_is_changed() {
     for outdated in ["1\n", "2\n"] {
         fs::write(dir.path().join("FORMAT"), outdated).unwrap();
         assert!(
-            !refusal(dir.path()).is_damage(),
+            !refusal(dir.path()).is_corruption(),
             "a node replaces damaged data"
         );
     }
@@ -195,7 +195,7 @@ fn another_format_is_rejected_and_nothing_is_changed() {
         error.ends_with("names format 7; this program reads up to 4: use a newer one"),
         "{error}"
     );
-    assert!(!refusal(dir.path()).is_damage());
+    assert!(!refusal(dir.path()).is_corruption());
     fs::write(dir.path().join("FORMAT"), "x").unwrap();
     assert!(
         refusal(dir.path())
@@ -223,7 +223,7 @@ fn a_store_that_is_only_busy_is_not_damaged_whatever_its_path_says() {
     fs::remove_file(path.join("log/LOCK")).unwrap();
     fs::create_dir(path.join("log/LOCK")).unwrap();
     let error = refusal(&path);
-    assert!(!error.is_damage(), "{error}");
+    assert!(!error.is_corruption(), "{error}");
 }
 
 #[test]
@@ -400,7 +400,7 @@ fn a_store_that_does_not_open_names_the_damaged_file() {
                     error.to_string().contains(&*file.to_string_lossy()),
                     "byte {byte}: {error}"
                 );
-                assert!(error.is_damage(), "byte {byte}: {error}");
+                assert!(error.is_corruption(), "byte {byte}: {error}");
             }
         }
     }
@@ -433,7 +433,7 @@ fn a_manifest_with_a_wrong_length_is_named_and_no_file_is_deleted() {
             let error = refusal(copy.path());
             let named = format!("{} is damaged at byte {record}", file.display());
             assert!(
-                error.to_string().contains(&named) && error.is_damage(),
+                error.to_string().contains(&named) && error.is_corruption(),
                 "{error}"
             );
             let count = |dir: &Path| fs::read_dir(dir.join(store)).unwrap().count();
@@ -469,7 +469,7 @@ fn a_table_with_a_damaged_description_is_named() {
     fs::write(&table, bytes).unwrap();
     let error = refusal(disk.dir());
     assert!(
-        error.to_string().contains(&*table.to_string_lossy()) && error.is_damage(),
+        error.to_string().contains(&*table.to_string_lossy()) && error.is_corruption(),
         "{error}"
     );
 }
@@ -495,14 +495,14 @@ fn a_log_without_one_of_its_files_or_the_end_of_an_older_one_is_not_opened() {
     let copy = tempfile::tempdir().unwrap();
     copy_dir(dir.path(), copy.path());
     drop(log);
-    let files = wal::files(&copy.path().join("log")).unwrap();
+    let files = wal::list_files(&copy.path().join("log")).unwrap();
     assert!(files.len() > 2, "{files:?}");
     let opens = |change: &dyn Fn(&Path)| {
         let tried = tempfile::tempdir().unwrap();
         copy_dir(copy.path(), tried.path());
         change(&tried.path().join("log").join(files[1].file_name().unwrap()));
         reopen(tried.path())
-            .inspect_err(|error| assert!(error.is_damage(), "{error}"))
+            .inspect_err(|error| assert!(error.is_corruption(), "{error}"))
             .is_ok()
     };
     assert!(opens(&|_| {}));
@@ -525,7 +525,7 @@ fn a_log_without_one_of_its_files_or_the_end_of_an_older_one_is_not_opened() {
 }
 
 fn newest_wal(dir: &Path) -> PathBuf {
-    wal::files(dir).unwrap().pop().unwrap()
+    wal::list_files(dir).unwrap().pop().unwrap()
 }
 
 /// No record of these tests ends with a zero.
@@ -646,10 +646,10 @@ fn a_store_with_known_damage_takes_no_step_of_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let state = open(dir.path(), &OpenOptions::default()).unwrap().state;
     for is_damaged in [true, false] {
-        state.mark_damaged(is_damaged);
+        state.mark_corrupt(is_damaged);
         let has_begun = std::cell::Cell::new(false);
         state.compact(
-            crate::CompactionRoom {
+            crate::CompactionSpace {
                 plan: crate::DiskPlan::default(),
                 free: u64::MAX,
             },
@@ -814,8 +814,8 @@ fn a_purged_log_frees_its_disk_space() {
     );
 }
 
-fn size_of(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+fn size_of(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
     entries
         .map(|entry| {
             if entry.path().is_dir() {
@@ -907,7 +907,7 @@ fn reading_everything_finds_a_changed_byte() {
         error.contains(&*largest.file_name().unwrap().to_string_lossy()),
         "{error}"
     );
-    assert!(crate::damaged_places() > 0);
+    assert!(crate::corruption_count() > 0);
 }
 
 #[test]
@@ -960,7 +960,7 @@ fn the_jobs_of_the_state_store_follow_the_option_and_the_room_on_the_disk() {
         let dir = tempfile::tempdir().unwrap();
         let options = OpenOptions {
             background_jobs,
-            disk: DiskPlan::of(gib << 30),
+            disk: DiskPlan::new(gib << 30),
             ..OpenOptions::default()
         };
         drop(open(dir.path(), &options).unwrap());

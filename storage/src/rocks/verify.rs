@@ -12,33 +12,34 @@ use rocksdb::{BlockBasedOptions, ColumnFamilyDescriptor, DB, Options, ReadOption
 use crate::Error;
 
 /// How much is read between two calls of `go_on`.
-const PART: u64 = 4 << 20;
+const PART_BYTES: u64 = 4 << 20;
 const READ_AHEAD: usize = 1 << 20;
 /// How often the files are opened at most, until the same error occurs twice.
-const ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
-/// Reads all rows in the files of the store in `folder`. Calls `go_on` with the number of bytes
+/// Reads all rows in the files of the store in `directory`. Calls `should_continue` with the number of bytes
 /// after each part, and ends if it returns `false`. RocksDB writes its own files to `scratch`.
 pub fn read_all(
-    folder: &Path,
+    directory: &Path,
     families: &[&str],
     scratch: &Path,
-    go_on: &mut dyn FnMut(u64) -> bool,
+    should_continue: &mut dyn FnMut(u64) -> bool,
 ) -> Result<(), Error> {
     fs::create_dir_all(scratch)
         .map_err(|error| Error::io("make a folder to check the data", error))?;
-    let read = read_twice(|| read_families(folder, families, scratch, &mut *go_on));
-    remove(scratch);
-    read.map_err(|error| Error::io("check the data on disk", error))
+    let result =
+        read_with_retries(|| read_families(directory, families, scratch, &mut *should_continue));
+    remove_scratch(scratch);
+    result.map_err(|error| Error::io("check the data on disk", error))
 }
 
 /// The running store replaces files all the time, and RocksDB reports a file that is gone as
 /// damage. So only an error that occurs twice in a row counts.
-fn read_twice(
+fn read_with_retries(
     mut read: impl FnMut() -> Result<(), rocksdb::Error>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let mut last = None;
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         match read() {
             Ok(()) => return Ok(()),
             Err(error) if last.as_ref() == Some(&error) => return Err(error.into()),
@@ -48,14 +49,18 @@ fn read_twice(
     Err("the files were replaced while they were read".into())
 }
 
-/// The table in `folder` that is the reason for `error`, with which the store there does not open.
+/// The table in `directory` that is the reason for `error`, with which the store there does not open.
 /// RocksDB does not name a table whose description is damaged, so this function loads each table
 /// into a new store in `scratch`. RocksDB may refuse intact tables as well, but with another error.
-pub fn damaged_table(folder: &Path, scratch: &Path, error: &rocksdb::Error) -> Option<PathBuf> {
+pub fn find_corrupt_table(
+    directory: &Path,
+    scratch: &Path,
+    error: &rocksdb::Error,
+) -> Option<PathBuf> {
     let mut options = Options::default();
     options.create_if_missing(true);
     let store = DB::open(&options, scratch).ok()?;
-    let mut files = fs::read_dir(folder)
+    let mut files = fs::read_dir(directory)
         .ok()?
         .filter_map(|entry| Some(entry.ok()?.path()));
     let found = files.find(|file| {
@@ -65,21 +70,21 @@ pub fn damaged_table(folder: &Path, scratch: &Path, error: &rocksdb::Error) -> O
                 .is_err_and(|found| error.as_ref().contains(found.as_ref()))
     });
     drop(store);
-    remove(scratch);
+    remove_scratch(scratch);
     found
 }
 
-fn remove(scratch: &Path) {
+fn remove_scratch(scratch: &Path) {
     if let Err(error) = fs::remove_dir_all(scratch) {
         tracing::debug!(%error, "a folder of the check is not removed");
     }
 }
 
 fn read_families(
-    folder: &Path,
+    directory: &Path,
     families: &[&str],
     scratch: &Path,
-    go_on: &mut dyn FnMut(u64) -> bool,
+    should_continue: &mut dyn FnMut(u64) -> bool,
 ) -> Result<(), rocksdb::Error> {
     let mut options = Options::default();
     // The log is checked when the store is opened. Here it would take memory.
@@ -93,18 +98,18 @@ fn read_families(
         ColumnFamilyDescriptor::new(*name, options)
     };
     let db =
-        DB::open_cf_descriptors_read_only(&options, folder, families.iter().map(family), false)?;
+        DB::open_cf_descriptors_read_only(&options, directory, families.iter().map(family), false)?;
     for name in families {
-        let mut reading = ReadOptions::default();
-        reading.set_verify_checksums(true);
-        reading.set_readahead_size(READ_AHEAD);
+        let mut read_options = ReadOptions::default();
+        read_options.set_verify_checksums(true);
+        read_options.set_readahead_size(READ_AHEAD);
         let family = db.cf_handle(name).expect("it has just been opened");
-        let mut rows = db.raw_iterator_cf_opt(family, reading);
+        let mut rows = db.raw_iterator_cf_opt(family, read_options);
         rows.seek_to_first();
-        let mut read = 0;
+        let mut bytes_read = 0;
         while let Some((key, value)) = rows.item() {
-            read += (key.len() + value.len()) as u64;
-            if read >= PART && !go_on(std::mem::take(&mut read)) {
+            bytes_read += (key.len() + value.len()) as u64;
+            if bytes_read >= PART_BYTES && !should_continue(std::mem::take(&mut bytes_read)) {
                 return Ok(());
             }
             rows.next();

@@ -35,21 +35,21 @@ impl StateSnapshot {
 impl StateView for StateSnapshot {
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
-        found(snapshot.get_cf(inner.family(table), key))
+        convert_row(snapshot.get_cf(inner.family(table), key))
     }
 
     fn visit(
         &self,
         table: StateTable,
         range: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
         let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
-        visit(&range, take, |mut read| {
+        visit(&range, visitor, |mut read_options| {
             // Snapshots and lists read each row once. They would push the rows of active actors out
             // of the cache.
-            read.fill_cache(false);
-            snapshot.raw_iterator_cf_opt(inner.family(table), read)
+            read_options.fill_cache(false);
+            snapshot.raw_iterator_cf_opt(inner.family(table), read_options)
         })
     }
 
@@ -60,8 +60,8 @@ impl StateView for StateSnapshot {
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error> {
         let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
-        scan_back(&range, limit, |read| {
-            snapshot.raw_iterator_cf_opt(inner.family(table), read)
+        scan_back(&range, limit, |read_options| {
+            snapshot.raw_iterator_cf_opt(inner.family(table), read_options)
         })
     }
 
@@ -77,17 +77,18 @@ impl StateView for StateSnapshot {
 
 impl StateView for RocksStateInner {
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        found(self.db.get_cf_opt(self.family(table), key, &self.read))
+        convert_row(self.db.get_cf_opt(self.family(table), key, &self.read))
     }
 
     fn visit(
         &self,
         table: StateTable,
         range: Range<Bytes>,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        visit(&range, take, |read| {
-            self.db.raw_iterator_cf_opt(self.family(table), read)
+        visit(&range, visitor, |read_options| {
+            self.db
+                .raw_iterator_cf_opt(self.family(table), read_options)
         })
     }
 
@@ -97,8 +98,9 @@ impl StateView for RocksStateInner {
         range: Range<Bytes>,
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error> {
-        scan_back(&range, limit, |read| {
-            self.db.raw_iterator_cf_opt(self.family(table), read)
+        scan_back(&range, limit, |read_options| {
+            self.db
+                .raw_iterator_cf_opt(self.family(table), read_options)
         })
     }
 }
@@ -114,7 +116,7 @@ impl RocksStateInner {
             .get_cf_opt(self.family(table), key, &self.cached_read)
         {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
-            row => found(row).map(CacheLookup::Hit),
+            row => convert_row(row).map(CacheLookup::Hit),
         }
     }
 
@@ -123,37 +125,37 @@ impl RocksStateInner {
         table: StateTable,
         range: Range<Bytes>,
         reach: ScanReach,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error> {
-        let open = |read| {
+        let open = |read_options| {
             self.db
-                .raw_iterator_cf_opt(self.family(table), options::short(read, reach))
+                .raw_iterator_cf_opt(self.family(table), options::short_scan(read_options, reach))
         };
-        match iterate(&range, take, open) {
+        match iterate(&range, visitor, open) {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
-            ended => ended
+            result => result
                 .map(CacheLookup::Hit)
                 .map_err(|error| Error::io("scan state", error)),
         }
     }
 }
 
-fn found(row: Result<Option<Vec<u8>>, rocksdb::Error>) -> Result<Option<Bytes>, Error> {
+fn convert_row(row: Result<Option<Vec<u8>>, rocksdb::Error>) -> Result<Option<Bytes>, Error> {
     row.map(|row| row.map(Bytes::from))
         .map_err(|error| Error::io("read state", error))
 }
 
 fn visit<'a>(
     range: &Range<Bytes>,
-    take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     open: impl FnOnce(ReadOptions) -> DBRawIterator<'a>,
 ) -> Result<(), Error> {
-    iterate(range, take, open).map_err(|error| Error::io("scan state", error))
+    iterate(range, visitor, open).map_err(|error| Error::io("scan state", error))
 }
 
 fn iterate<'a>(
     range: &Range<Bytes>,
-    take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     open: impl FnOnce(ReadOptions) -> DBRawIterator<'a>,
 ) -> Result<(), rocksdb::Error> {
     if range.is_empty() {
@@ -162,7 +164,7 @@ fn iterate<'a>(
     let mut rows = open(options::bounded(&range.start, &range.end));
     rows.seek(&range.start);
     while let Some((key, value)) = rows.item()
-        && take(key, value)
+        && visitor(key, value)
     {
         rows.next();
     }

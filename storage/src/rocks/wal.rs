@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 
 use crate::Error;
 
-const BLOCK: usize = 32 << 10;
+const BLOCK_BYTES: usize = 32 << 10;
 /// Checksum, length and type of a fragment.
-pub const HEADER: usize = 7;
+pub const HEADER_BYTES: usize = 7;
 
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
@@ -35,12 +35,12 @@ const LAST: u8 = 4;
 enum WalContent {
     /// Complete batches up to `end`, then an incomplete one of `rest` bytes, and then any number of
     /// zeros.
-    Whole { end: usize, rest: usize },
+    Intact { end: usize, rest: usize },
     /// Complete batches follow a part that cannot be read.
-    Damaged { at: usize },
+    Corrupt { offset: usize },
 }
 
-/// Cuts off an incomplete batch at the end of the log in `folder`, and
+/// Cuts off an incomplete batch at the end of the log in `directory`, and
 /// [preallocated](super::preallocation) zeros at the end of each file. Zeros may also have replaced
 /// acknowledged batches. If a later file has batches, RocksDB notices that, because each file names
 /// the length of the one before. Otherwise the [marks](super::mark_file) show it.
@@ -48,22 +48,22 @@ enum WalContent {
 /// # Errors
 ///
 /// A file cannot be read or changed, or is damaged.
-pub fn repair_end(folder: &Path) -> Result<(), Error> {
-    let failed = |error: io::Error| Error::io("read the write-ahead log", error);
-    let files = files(folder).map_err(failed)?;
-    for (place, file) in files.iter().enumerate() {
-        let bytes = fs::read(file).map_err(failed)?;
-        let (end, rest) = match content(&bytes) {
-            WalContent::Whole { end, rest } => (end, rest),
-            WalContent::Damaged { at } => return Err(damaged(file, at)),
+pub fn repair_end(directory: &Path) -> Result<(), Error> {
+    let to_error = |error: io::Error| Error::io("read the write-ahead log", error);
+    let files = list_files(directory).map_err(to_error)?;
+    for (index, file) in files.iter().enumerate() {
+        let bytes = fs::read(file).map_err(to_error)?;
+        let (end, rest) = match scan_batches(&bytes) {
+            WalContent::Intact { end, rest } => (end, rest),
+            WalContent::Corrupt { offset } => return Err(corruption_error(file, offset)),
         };
         if end == bytes.len() {
             continue;
         }
         if rest > 0 {
             // Later commits are in the next file, so this one was complete.
-            if place + 1 < files.len() {
-                return Err(damaged(file, end));
+            if index + 1 < files.len() {
+                return Err(corruption_error(file, end));
             }
             tracing::warn!(
                 file = %file.display(), at = end, bytes = rest,
@@ -71,61 +71,61 @@ pub fn repair_end(folder: &Path) -> Result<(), Error> {
                  it, or the disk has changed it"
             );
         }
-        let cut = || -> io::Result<()> {
+        let truncate = || -> io::Result<()> {
             let file = File::options().write(true).open(file)?;
             file.set_len(end as u64)?;
             file.sync_all()
         };
-        cut().map_err(|error| Error::io("cut the end of the write-ahead log", error))?;
+        truncate().map_err(|error| Error::io("cut the end of the write-ahead log", error))?;
     }
     Ok(())
 }
 
-/// Refuses a damaged manifest of the store in `folder`. Changes nothing: RocksDB itself ignores an
+/// Refuses a damaged manifest of the store in `directory`. Changes nothing: RocksDB itself ignores an
 /// incomplete last record, and reports a manifest that is missing.
 ///
 /// # Errors
 ///
 /// The manifest is damaged.
-pub fn check_manifest(folder: &Path) -> Result<(), Error> {
-    let Ok(current) = fs::read_to_string(folder.join("CURRENT")) else {
+pub fn check_manifest(directory: &Path) -> Result<(), Error> {
+    let Ok(current) = fs::read_to_string(directory.join("CURRENT")) else {
         return Ok(());
     };
-    let file = folder.join(current.trim_end());
+    let file = directory.join(current.trim_end());
     let Ok(bytes) = fs::read(&file) else {
         return Ok(());
     };
-    let at = match content(&bytes) {
-        WalContent::Whole { end, .. } if !has_wrong_length(&bytes, end) => return Ok(()),
-        WalContent::Whole { end: at, .. } | WalContent::Damaged { at } => at,
+    let offset = match scan_batches(&bytes) {
+        WalContent::Intact { end, .. } if !has_wrong_length(&bytes, end) => return Ok(()),
+        WalContent::Intact { end: offset, .. } | WalContent::Corrupt { offset } => offset,
     };
     Err(Error::corrupt(
         "store",
-        format!("{} is damaged at byte {at}", file.display()),
+        format!("{} is damaged at byte {offset}", file.display()),
     ))
 }
 
-/// Whether the batch from `at` to the end of the file is complete, and only the length of its last
+/// Whether the batch from `offset` to the end of the file is complete, and only the length of its last
 /// fragment is wrong.
-fn has_wrong_length(bytes: &[u8], mut at: usize) -> bool {
-    while let Some((_, end)) = fragment(bytes, at) {
-        at = end;
+fn has_wrong_length(bytes: &[u8], mut offset: usize) -> bool {
+    while let Some((_, end)) = parse_fragment(bytes, offset) {
+        offset = end;
     }
-    let rest = bytes.get(fragment_start(at)..).unwrap_or_default();
-    rest.len() >= HEADER && has_its_checksum(rest)
+    let rest = bytes.get(fragment_start(offset)..).unwrap_or_default();
+    rest.len() >= HEADER_BYTES && has_valid_checksum(rest)
 }
 
-fn damaged(file: &Path, at: usize) -> Error {
-    let why = format!(
-        "{} is damaged at byte {at}, and acknowledged writes follow",
+fn corruption_error(file: &Path, offset: usize) -> Error {
+    let reason = format!(
+        "{} is damaged at byte {offset}, and acknowledged writes follow",
         file.display()
     );
-    Error::corrupt("write-ahead log", why)
+    Error::corrupt("write-ahead log", reason)
 }
 
 /// The files of the log, the oldest first.
-pub fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(folder) {
+pub fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -133,14 +133,14 @@ pub fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let number = |path: &PathBuf| path.file_stem()?.to_str()?.parse::<u64>().ok();
     let mut files: Vec<(u64, PathBuf)> = paths?
         .into_iter()
-        .filter(|path| path.extension().is_some_and(|end| end == "log"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
         .filter_map(|path| Some((number(&path)?, path)))
         .collect();
     files.sort();
     Ok(files.into_iter().map(|(_, path)| path).collect())
 }
 
-fn content(bytes: &[u8]) -> WalContent {
+fn scan_batches(bytes: &[u8]) -> WalContent {
     let mut end = 0;
     while let Some(next) = batch_end(bytes, end) {
         end = next;
@@ -150,21 +150,21 @@ fn content(bytes: &[u8]) -> WalContent {
         .rposition(|byte| *byte != 0)
         .map_or(0, |last| last + 1);
     // Inside a block, a damaged length hides where the next fragment begins.
-    match (end + 1..end + rest).any(|at| batch_end(bytes, at).is_some()) {
-        true => WalContent::Damaged { at: end },
-        false => WalContent::Whole { end, rest },
+    match (end + 1..end + rest).any(|offset| batch_end(bytes, offset).is_some()) {
+        true => WalContent::Corrupt { offset: end },
+        false => WalContent::Intact { end, rest },
     }
 }
 
-/// The end of the batch that begins at `at`. `None`: no complete batch begins there.
-fn batch_end(bytes: &[u8], at: usize) -> Option<usize> {
-    let (mut kind, mut end) = fragment(bytes, at)?;
+/// The end of the batch that begins at `offset`. `None`: no complete batch begins there.
+fn batch_end(bytes: &[u8], offset: usize) -> Option<usize> {
+    let (mut kind, mut end) = parse_fragment(bytes, offset)?;
     if kind != FIRST {
         // A fragment that is not a part of a batch is complete by itself.
         return (kind != MIDDLE && kind != LAST).then_some(end);
     }
     while kind != LAST {
-        (kind, end) = fragment(bytes, end)?;
+        (kind, end) = parse_fragment(bytes, end)?;
         if kind != MIDDLE && kind != LAST {
             return None;
         }
@@ -172,30 +172,34 @@ fn batch_end(bytes: &[u8], at: usize) -> Option<usize> {
     Some(end)
 }
 
-/// Type and end of the fragment that begins at `at`, or at the next block if this one has no room
+/// Type and end of the fragment that begins at `offset`, or at the next block if this one has no room
 /// for it.
-fn fragment(bytes: &[u8], at: usize) -> Option<(u8, usize)> {
-    let at = fragment_start(at);
-    let header = bytes.get(at..at + HEADER)?;
+fn parse_fragment(bytes: &[u8], offset: usize) -> Option<(u8, usize)> {
+    let offset = fragment_start(offset);
+    let header = bytes.get(offset..offset + HEADER_BYTES)?;
     let (length, kind) = (
         usize::from(u16::from_le_bytes([header[4], header[5]])),
         header[6],
     );
-    let end = at + HEADER + length;
-    if kind == 0 || end > at - at % BLOCK + BLOCK || end > bytes.len() {
+    let end = offset + HEADER_BYTES + length;
+    if kind == 0 || end > offset - offset % BLOCK_BYTES + BLOCK_BYTES || end > bytes.len() {
         return None;
     }
-    has_its_checksum(&bytes[at..end]).then_some((kind, end))
+    has_valid_checksum(&bytes[offset..end]).then_some((kind, end))
 }
 
-fn fragment_start(at: usize) -> usize {
-    let left = BLOCK - at % BLOCK;
-    if left < HEADER { at + left } else { at }
+fn fragment_start(offset: usize) -> usize {
+    let remaining = BLOCK_BYTES - offset % BLOCK_BYTES;
+    if remaining < HEADER_BYTES {
+        offset + remaining
+    } else {
+        offset
+    }
 }
 
 /// The checksum of a fragment covers its type and its data, but not its length.
-fn has_its_checksum(fragment: &[u8]) -> bool {
-    let checksum = crc32c::crc32c(&fragment[HEADER - 1..]);
+fn has_valid_checksum(fragment: &[u8]) -> bool {
+    let checksum = crc32c::crc32c(&fragment[HEADER_BYTES - 1..]);
     fragment[..4]
         == checksum
             .rotate_right(15)
@@ -213,12 +217,12 @@ mod tests {
     fn push(wal: &mut Vec<u8>, batch: &[u8]) {
         let (mut rest, mut is_first) = (batch, true);
         loop {
-            let left = BLOCK - wal.len() % BLOCK;
-            if left < HEADER {
+            let left = BLOCK_BYTES - wal.len() % BLOCK_BYTES;
+            if left < HEADER_BYTES {
                 wal.resize(wal.len() + left, 0);
                 continue;
             }
-            let (part, after) = rest.split_at(rest.len().min(left - HEADER));
+            let (part, after) = rest.split_at(rest.len().min(left - HEADER_BYTES));
             let kind = match (is_first, after.is_empty()) {
                 (true, true) => FULL,
                 (true, false) => FIRST,
@@ -257,32 +261,36 @@ mod tests {
     fn an_incomplete_last_batch_is_cut_wherever_it_ends() {
         let (whole, ends) = wal(&[10, 40_000, 5, 70_000]);
         assert_eq!(
-            content(&whole),
-            WalContent::Whole {
+            scan_batches(&whole),
+            WalContent::Intact {
                 end: ends[3],
                 rest: 0
             }
         );
         for length in (ends[2] + 1..ends[3]).step_by(97) {
-            let expected = WalContent::Whole {
+            let expected = WalContent::Intact {
                 end: ends[2],
                 rest: length - ends[2],
             };
-            assert_eq!(content(&whole[..length]), expected, "of {length} bytes");
+            assert_eq!(
+                scan_batches(&whole[..length]),
+                expected,
+                "of {length} bytes"
+            );
         }
         let mut padded = whole.clone();
         padded.resize(ends[3] + 9_000, 0);
         assert_eq!(
-            content(&padded),
-            WalContent::Whole {
+            scan_batches(&padded),
+            WalContent::Intact {
                 end: ends[3],
                 rest: 0
             }
         );
         padded[ends[3] - 10..].fill(0);
         assert_eq!(
-            content(&padded),
-            WalContent::Whole {
+            scan_batches(&padded),
+            WalContent::Intact {
                 end: ends[2],
                 rest: ends[3] - 10 - ends[2]
             }
@@ -290,12 +298,12 @@ mod tests {
         // The disk may have written the end of the batch and not its middle.
         let mut holed = whole;
         holed[ends[2] + 30_000..ends[2] + 40_000].fill(0);
-        assert!(matches!(content(&holed), WalContent::Whole { end, .. } if end == ends[2]));
+        assert!(matches!(scan_batches(&holed), WalContent::Intact { end, .. } if end == ends[2]));
     }
 
     #[test]
     fn a_wrong_length_in_the_last_batch_is_not_taken_for_an_incomplete_batch() {
-        for (last, header) in [(50, 17), (40_000, BLOCK)] {
+        for (last, header) in [(50, 17), (40_000, BLOCK_BYTES)] {
             let (mut bytes, ends) = wal(&[10, last]);
             assert!(
                 (ends[0]..=ends[1])
@@ -321,13 +329,13 @@ mod tests {
                     .copied()
                     .unwrap_or(0);
                 let expected = match at < ends[2] {
-                    true => WalContent::Damaged { at: begin },
-                    false => WalContent::Whole {
+                    true => WalContent::Corrupt { offset: begin },
+                    false => WalContent::Intact {
                         end: ends[2],
                         rest: whole.len() - ends[2],
                     },
                 };
-                assert_eq!(content(&changed), expected, "byte {at}, bit {bit}");
+                assert_eq!(scan_batches(&changed), expected, "byte {at}, bit {bit}");
             }
         }
     }

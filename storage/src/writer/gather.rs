@@ -1,6 +1,6 @@
 //! When a batch waits for more writes. Pure code.
 //!
-//! A sync costs as much processor time as a whole turn, for any number of writes. On a disk that
+//! A sync costs as much CPU time as a whole turn, for any number of writes. On a disk that
 //! syncs in 0.2 ms the batches would stay small, and a busy node would spend much of its time on
 //! syncs. So under load, a batch begins no earlier than a few sync times after the last one. A
 //! write that comes alone never waits.
@@ -13,43 +13,43 @@ use std::time::Duration;
 /// Under load, the writer spends one of so many parts of its time on syncs.
 const SYNCS_PER_PERIOD: u32 = 6;
 /// A disk that takes this long for a sync collects enough writes meanwhile.
-const LONGEST_PERIOD: Duration = Duration::from_millis(4);
+const MAX_PERIOD: Duration = Duration::from_millis(4);
 /// After a batch with at least this many writes, the next one waits for more.
-const LOAD: usize = 4;
+const LOAD_THRESHOLD: usize = 4;
 /// After a wait that was of no use, so many batches do not wait.
-const REST: u32 = 2;
+const COOLDOWN_BATCHES: u32 = 2;
 
 /// What the last batches have shown.
 #[derive(Debug, Default)]
 pub(super) struct GatherPolicy {
     /// The moving average of the time of a commit.
-    sync: Duration,
+    average_sync: Duration,
     is_loaded: bool,
     /// So many more batches do not wait.
-    rest: u32,
+    cooldown: u32,
 }
 
 impl GatherPolicy {
     /// The least time between the beginning of the last batch and that of the next one.
     pub fn period(&self) -> Duration {
-        if self.is_loaded && self.rest == 0 {
-            LONGEST_PERIOD.min(self.sync * SYNCS_PER_PERIOD)
+        if self.is_loaded && self.cooldown == 0 {
+            MAX_PERIOD.min(self.average_sync * SYNCS_PER_PERIOD)
         } else {
             Duration::ZERO
         }
     }
 
-    /// A batch of `writes` is on disk. `came_late`: how many of them came in the second half of its
+    /// A batch of `writes` is on disk. `late_writes`: how many of them came in the second half of its
     /// wait, if it waited.
-    pub fn committed(&mut self, writes: usize, came_late: Option<usize>, took: Duration) {
-        self.sync = (self.sync * 7 + took.min(LONGEST_PERIOD)) / 8;
-        self.is_loaded = writes >= LOAD;
+    pub fn record_commit(&mut self, writes: usize, late_writes: Option<usize>, elapsed: Duration) {
+        self.average_sync = (self.average_sync * 7 + elapsed.min(MAX_PERIOD)) / 8;
+        self.is_loaded = writes >= LOAD_THRESHOLD;
         // A few clients that all wait for this batch send nothing more. The wait only slows them
         // down.
-        self.rest = if came_late == Some(0) {
-            REST
+        self.cooldown = if late_writes == Some(0) {
+            COOLDOWN_BATCHES
         } else {
-            self.rest.saturating_sub(1)
+            self.cooldown.saturating_sub(1)
         };
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     /// The policy after many batches of this size and sync time.
     fn after(writes: usize, micros: u64) -> GatherPolicy {
         let mut policy = GatherPolicy::default();
-        (0..200).for_each(|_| policy.committed(writes, None, Duration::from_micros(micros)));
+        (0..200).for_each(|_| policy.record_commit(writes, None, Duration::from_micros(micros)));
         policy
     }
 
@@ -86,12 +86,12 @@ mod tests {
     #[test]
     fn after_a_wait_in_which_no_write_came_the_next_batches_do_not_wait() {
         let (mut policy, sync) = (after(8, 200), Duration::from_micros(200));
-        policy.committed(8, Some(1), sync);
+        policy.record_commit(8, Some(1), sync);
         assert!(!policy.period().is_zero());
-        policy.committed(8, Some(0), sync);
-        for _ in 0..REST {
+        policy.record_commit(8, Some(0), sync);
+        for _ in 0..COOLDOWN_BATCHES {
             assert!(policy.period().is_zero());
-            policy.committed(8, None, sync);
+            policy.record_commit(8, None, sync);
         }
         assert!(!policy.period().is_zero());
     }

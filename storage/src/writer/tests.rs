@@ -130,9 +130,9 @@ fn a_batch_takes_the_writes_that_come_while_it_waits_and_a_shutdown_ends_the_wai
         (
             Duration::ZERO,
             false,
-            (Duration::ZERO, 1, BatchEnd::NoneWaits, None),
+            (Duration::ZERO, 1, BatchEnd::QueueEmpty, None),
         ),
-        (WAIT, false, (WAIT, 3, BatchEnd::NoneWaits, Some(1))),
+        (WAIT, false, (WAIT, 3, BatchEnd::QueueEmpty, Some(1))),
         (WAIT, true, (WAIT / 2, 2, BatchEnd::Shutdown, Some(1))),
     ] {
         let config = WriterConfig {

@@ -23,6 +23,6 @@ pub fn actor_timer(data: &[u8]) {
         let ticks = table.take_due(Timestamp::MAX, 2);
         assert!(ticks.len() <= 1 && table.next_due().is_none());
         let Some(tick) = ticks.first() else { break };
-        table.finished(tick);
+        table.finish_tick(tick);
     }
 }

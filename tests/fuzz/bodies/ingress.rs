@@ -20,10 +20,10 @@ pub fn ingress_zip(data: &[u8]) {
     );
 }
 
-/// Any text as a policy. If the proxy can be deployed, each request gets an answer.
+/// Any text as a policy. If the proxy can be deployed, each request gets a response.
 pub fn ingress_policy(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    let (proxy, problems) = TestBundle::of(&[&text]).try_compile();
+    let (proxy, problems) = TestBundle::new(&[&text]).try_compile();
     assert_eq!(proxy.is_some(), problems.errors.is_empty());
     let Some(proxy) = proxy else { return };
     let headers = [
@@ -36,8 +36,8 @@ pub fn ingress_policy(data: &[u8]) {
         ("/p/a/1?q=1&q=2", r#"{"a":[1,{"b":"x"}]}"#),
         ("/p", "<a b='1'><c>2</c></a>"),
     ] {
-        let answer = ingress.send(&proxy, "POST", target, &headers, Some(body));
-        assert!(answer.status.as_u16() >= 100);
+        let response = ingress.send(&proxy, "POST", target, &headers, Some(body));
+        assert!(response.status.as_u16() >= 100);
     }
 }
 
@@ -62,10 +62,10 @@ pub fn ingress_texts(data: &[u8]) {
     let id = CacheEntryId::new("", "", &text);
     assert!(id != id.scope() && id.prefixes().last() == Some(id.0.as_str()));
     let _ = CacheRow::decode(data).map(|row| row.value.decode());
-    let _ = XmlElement::of_bundle(&text);
+    let _ = XmlElement::parse_bundle_file(&text);
     let _ = xml::parse(&text, &Default::default());
     let check = "<XMLThreatProtection name='X'><ValueLimits><Text>9</Text></ValueLimits></XMLThreatProtection>";
-    let proxy = TestBundle::of(&[check]).compile();
+    let proxy = TestBundle::new(&[check]).compile();
     TestIngress::default().send(
         &proxy,
         "POST",
@@ -73,5 +73,5 @@ pub fn ingress_texts(data: &[u8]) {
         &[("content-type", "text/xml")],
         Some(&text),
     );
-    let _ = TestBundle::of(&[check]).with_endpoint(&text).try_compile();
+    let _ = TestBundle::new(&[check]).with_endpoint(&text).try_compile();
 }

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
 use callboard::fuzzing::{
-    BackupRecord, CommandChanges, MAX_APPS, importable_rows, members, read_manifest,
+    BackupRecord, CommandChanges, MAX_APPS, importable_rows, parse_apps, read_manifest,
 };
 use callboard_actors::host::activation_journal::ActivationJournal;
 use callboard_actors::protocol::{convert, convert_handover, load, scan};
@@ -20,9 +20,10 @@ use callboard_admin::AdminRequest;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::ListActors;
 use callboard_api::fuzzing::{
-    QueryParameters, bulk, cursor_of, cursor_parts, items, operations, route, transaction,
+    QueryParameters, cursor_from_parts, decode_cursor, parse_bulk_get, parse_items,
+    parse_operations, parse_transaction, route,
 };
-use callboard_app::fuzzing::{StreamRequest, answer};
+use callboard_app::fuzzing::{StreamRequest, parse_response};
 use callboard_app::path::{push_method, push_segment, push_verbatim};
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::Tasks;
@@ -30,25 +31,27 @@ use callboard_http::body::Body;
 use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
 use callboard_http::client::net::ServerAddress;
 use callboard_http::escaping::{PlusMeaning, UnescapeError, clean, is_url, percent_decode};
-use callboard_http::fuzzing::{FRAME, FRAME_HEAD, frames, offers_h2c, opening_length};
+use callboard_http::fuzzing::{
+    FRAME_HEAD, MAX_FRAME_SIZE, encode_frames, offers_h2c, opening_length,
+};
 use callboard_http::grpc::frame;
 use callboard_http::server::{
-    HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
+    HttpServer, RequestHandler, ServedResponse, ServerLimits, ServerProtocols,
 };
 use callboard_http::trace_context::{BAGGAGE, SpanContext, TRACEPARENT, TRACESTATE, accept};
 use callboard_invoke::fuzzing::{
-    ExternalClient, is_hop_by_hop, joined, resolve, towards_app, towards_caller, wants_events,
+    ExternalClient, filter_request, filter_response, is_hop_by_hop, join_url, resolve, wants_events,
 };
-use callboard_invoke::method::{InvokedMethod, WantedMethod};
+use callboard_invoke::method::{InvokedMethod, RequestedMethod};
 use callboard_invoke::target::{APP_ID, InvokeTarget, RequestedTarget, find, parse};
 use callboard_machine::partition::ActorOp;
-use callboard_os::checked;
+use callboard_os::checksum;
 use callboard_policy::resiliency::breaker::BreakerCounts;
 use callboard_policy::workflow::WorkflowOperation;
 use callboard_proto::calls as wire;
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;
 use callboard_registry_core::memory::MemoryRegistry;
-use callboard_registry_server::fuzzing::{decode_answer, decode_request, encode_request};
+use callboard_registry_server::fuzzing::{decode_request, decode_response, encode_request};
 use callboard_resources::resiliency::trip;
 use callboard_resources::{ResourceFiles, ResourceReader, Resources};
 use callboard_types::{ClusterId, Timestamp};
@@ -120,7 +123,7 @@ pub fn api_transaction(data: &[u8]) {
     let now = Timestamp::from_secs(1);
     // One by one, so that a refused operation does not hide the others.
     for row in serde_json::from_slice::<Vec<&RawValue>>(data).unwrap_or_default() {
-        for op in operations(format!("[{row}]").as_bytes(), now).unwrap_or_default() {
+        for op in parse_operations(format!("[{row}]").as_bytes(), now).unwrap_or_default() {
             match &op {
                 ActorOp::Upsert {
                     key,
@@ -147,8 +150,8 @@ pub fn api_transaction(data: &[u8]) {
 
 /// The input as each kind of body of the state API. Every value that would be stored is JSON.
 pub fn api_state(data: &[u8]) {
-    let mut found = items(data).unwrap_or_default();
-    let operations = transaction(data)
+    let mut found = parse_items(data).unwrap_or_default();
+    let operations = parse_transaction(data)
         .map(|transaction| transaction.operations)
         .unwrap_or_default();
     found.extend(
@@ -162,19 +165,19 @@ pub fn api_state(data: &[u8]) {
             "{item:?}"
         );
     }
-    drop(bulk(data));
+    drop(parse_bulk_get(data));
 }
 
 /// A query string. Its limits are valid, and a cursor is the same after it is printed and parsed
 /// again.
 pub fn api_admin_query(data: &[u8]) {
     fn check<const N: usize>(after: Option<&str>) {
-        let Ok(Some(parts)) = cursor_parts::<N>(after) else {
+        let Ok(Some(parts)) = decode_cursor::<N>(after) else {
             return;
         };
-        let printed = cursor_of(parts.clone());
+        let printed = cursor_from_parts(parts.clone());
         assert_eq!(
-            cursor_parts::<N>(Some(&printed)).ok().flatten(),
+            decode_cursor::<N>(Some(&printed)).ok().flatten(),
             Some(parts)
         );
     }
@@ -202,12 +205,12 @@ pub fn server_connection(data: &[u8]) {
     struct Echo;
 
     impl RequestHandler for Echo {
-        async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+        async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
             let (head, body) = request.into_parts();
             let body = Body::incoming(body, head.version, MAX_BODY)
                 .collect(MAX_BODY)
                 .await;
-            Response::new(ServedAnswer::from(Body::full(body.unwrap_or_default())))
+            Response::new(ServedResponse::from(Body::full(body.unwrap_or_default())))
         }
     }
 
@@ -259,12 +262,12 @@ pub fn server_upgrade(data: &[u8]) {
         assert!(matches!(opening_length(&data[..end]), Ok(Some(again)) if again == end));
         assert!(matches!(opening_length(&data[..end - 1]), Ok(None)));
     }
-    let frames = frames(&head, data);
+    let frames = encode_frames(&head, data);
     let mut rest = &frames[..];
     while let Some((frame, after)) = rest.split_at_checked(FRAME_HEAD) {
         let length =
             usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2]);
-        assert!(length <= FRAME && length <= after.len() && frame[5..] == [0, 0, 0, 1]);
+        assert!(length <= MAX_FRAME_SIZE && length <= after.len() && frame[5..] == [0, 0, 0, 1]);
         rest = &after[length..];
     }
     assert!(rest.is_empty());
@@ -305,8 +308,8 @@ pub fn invoke_method(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
-    for wanted in [WantedMethod::Path(text), WantedMethod::Name(text)] {
-        let Ok(method) = InvokedMethod::read(wanted) else {
+    for wanted in [RequestedMethod::Path(text), RequestedMethod::Name(text)] {
+        let Ok(method) = InvokedMethod::parse(wanted) else {
             continue;
         };
         assert!(
@@ -320,7 +323,8 @@ pub fn invoke_method(data: &[u8]) {
                 .all(|name| !matches!(name, "." | "..")),
             "{method:?}"
         );
-        let sent_on = InvokedMethod::read(WantedMethod::Path(&method.path)).map(|again| again.path);
+        let sent_on =
+            InvokedMethod::parse(RequestedMethod::Path(&method.path)).map(|again| again.path);
         assert_eq!(sent_on, Ok(method.path));
     }
 }
@@ -343,7 +347,7 @@ pub fn invoke_headers(data: &[u8]) {
             given.append(name, value);
         }
     }
-    for way in [towards_app, towards_caller] {
+    for way in [filter_request, filter_response] {
         let mut headers = given.clone();
         way(&mut headers);
         assert!(
@@ -367,7 +371,7 @@ pub fn invoke_url(data: &[u8]) {
     };
     let Some(url) = Some(base)
         .filter(|base| is_url(base))
-        .and_then(|base| joined(base, &path).ok())
+        .and_then(|base| join_url(base, &path).ok())
     else {
         return;
     };
@@ -408,8 +412,8 @@ pub fn actor_calls(data: &[u8]) {
         }
         Some(written)
     });
-    crossed(data, |answer| {
-        convert::decode_actor_response(answer)
+    crossed(data, |response| {
+        convert::decode_actor_response(response)
             .ok()
             .map(convert::encode_actor_response)
     });
@@ -462,7 +466,7 @@ pub fn app_path(data: &[u8]) {
     assert_eq!(method.matches('/').count(), 1 + text.matches('/').count());
     for path in [&segment, &method] {
         assert_eq!(
-            percent_decode(&path.as_bytes()[1..], PlusMeaning::Itself).as_deref(),
+            percent_decode(&path.as_bytes()[1..], PlusMeaning::Literal).as_deref(),
             Ok(text.as_bytes())
         );
     }
@@ -475,7 +479,7 @@ pub fn app_path(data: &[u8]) {
     }
 }
 
-/// Any bytes as an app's answer. Reading it ends, and its body is not longer than the limit.
+/// Any bytes as an app's response. Reading it ends, and its body is not longer than the limit.
 pub fn app_answer(data: &[u8]) {
     const MAX_BODY: u64 = 1 << 10;
     in_time(async {
@@ -493,11 +497,11 @@ pub fn app_answer(data: &[u8]) {
             PoolLimits {
                 connections: 1,
                 idle: 1,
-                idle_for: IN_TIME,
+                idle_timeout: IN_TIME,
                 head: 4 << 10,
             },
         );
-        let answers = async {
+        let responses = async {
             let (mut app, _) = listener.accept().await.expect("the client connects");
             let _request = app.read(&mut [0; 1024]).await;
             // The client closes the connection when it has read enough, so both calls may fail.
@@ -516,7 +520,7 @@ pub fn app_answer(data: &[u8]) {
                 assert!(whole.is_none_or(|body| body.len() as u64 <= MAX_BODY));
             }
         };
-        tokio::join!(answers, asks);
+        tokio::join!(responses, asks);
         assert!(
             pool.is_unused(),
             "the connection counts as used after its end"
@@ -525,9 +529,9 @@ pub fn app_answer(data: &[u8]) {
 }
 
 /// A path and a body, one per line, as a request; and the whole input as a message. The message for
-/// a request keeps the actor's type, and each answer has a valid status.
+/// a request keeps the actor's type, and each response has a valid status.
 pub fn app_events(data: &[u8]) {
-    if let Some(message) = Message::decode(data).ok().and_then(answer) {
+    if let Some(message) = Message::decode(data).ok().and_then(parse_response) {
         assert!(message.1.status().as_u16() >= 200);
     }
     let end = data
@@ -541,11 +545,11 @@ pub fn app_events(data: &[u8]) {
     for method in [Method::PUT, Method::DELETE] {
         let mut request = Request::new(body.clone());
         (*request.method_mut(), *request.uri_mut()) = (method, uri.clone());
-        let Some(asked) = StreamRequest::read(&request) else {
+        let Some(asked) = StreamRequest::parse(&request) else {
             continue;
         };
-        let (actor_type, is_end) = (asked.actor_type.clone(), asked.is_end());
-        let message = asked.message("1".to_owned()).response_type;
+        let (actor_type, is_end) = (asked.actor_type.clone(), asked.is_deactivation());
+        let message = asked.into_message("1".to_owned()).response_type;
         let ends = matches!(&message, Some(ResponseType::DeactivateRequest(end)) if end.actor_type == actor_type);
         assert_eq!(ends, is_end);
     }
@@ -559,7 +563,7 @@ pub fn grpc_frames(data: &[u8]) {
     static POOL: LazyLock<ComputePool> = LazyLock::new(ComputePool::default);
     let mut rest = Bytes::copy_from_slice(data);
     let mut stream = frame::GrpcMessages::new(Body::full(rest.clone()), LIMIT);
-    while let Ok(message) = frame::whole(rest.clone(), LIMIT) {
+    while let Ok(message) = frame::extract_message(rest.clone(), LIMIT) {
         assert!(message.len() as u64 <= LIMIT && rest[HEAD..].starts_with(&message));
         rest.advance(HEAD + message.len());
         // The stream also decodes each message, so it may find that one is malformed.
@@ -587,7 +591,7 @@ pub fn trace_context(data: &[u8]) {
     let Ok(span) = accept(&mut headers, || (1, 2), |_trace| false) else {
         return;
     };
-    let parsed = SpanContext::of(&headers);
+    let parsed = SpanContext::from_headers(&headers);
     assert!(parsed.is_some() && headers.get(&TRACEPARENT) == Some(&span.traceparent));
     assert_eq!(headers.get(&TRACESTATE), span.tracestate.as_ref());
     let trace =
@@ -598,8 +602,8 @@ pub fn trace_context(data: &[u8]) {
 
 /// The journal of an earlier process. Its entries are the same after it is written and read again.
 pub fn activation_journal(data: &[u8]) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("opened");
+    let directory = tempfile::tempdir().expect("a folder");
+    let path = directory.path().join("opened");
     let listed = || {
         let (_, fence) = ActivationJournal::open(path.clone(), FenceLimits::default())
             .expect("the list is read");
@@ -608,7 +612,7 @@ pub fn activation_journal(data: &[u8]) {
     // Only a line with its checksum reaches the parser.
     let sealed: String = String::from_utf8_lossy(data)
         .lines()
-        .map(|line| checked::seal(line) + "\n")
+        .map(|line| checksum::seal(line) + "\n")
         .collect();
     for content in [data, sealed.as_bytes()] {
         std::fs::write(&path, content).expect("write the list");
@@ -641,7 +645,7 @@ pub fn resources(data: &[u8]) {
     };
     for files in [resources, configuration] {
         let Ok((resources, _complaints)) =
-            Resources::of(files, reader, &|_| Ok(secrets.to_owned()), None)
+            Resources::from_files(files, reader, &|_| Ok(secrets.to_owned()), None)
         else {
             continue;
         };
@@ -666,7 +670,7 @@ pub fn resources(data: &[u8]) {
     }
 }
 
-/// A node's answer, a page of rows, or an exported line. The command shows or skips it.
+/// A node's response, a page of rows, or an exported line. The command shows or skips it.
 pub fn cli_answer(data: &[u8]) {
     use callboard::fuzzing::commands::{
         AdminRequest, GetState, ListActors, ListReminders, PageProgress, show_actors,
@@ -688,9 +692,9 @@ pub fn cli_answer(data: &[u8]) {
     }
     let mut passed = PageProgress::default();
     // Lines that are not rows are refused.
-    let _ = passed.take(data, &mut Vec::new());
+    let _ = passed.write_rows(data, &mut Vec::new());
     let next = GetState {
-        after: passed.next(1, None),
+        after: passed.next_cursor(1, None),
         ..GetState::default()
     };
     let page = AdminRequest::encode(&next, ())
@@ -701,7 +705,7 @@ pub fn cli_answer(data: &[u8]) {
 
 /// The text of a run file. Every app in it has an id, and each of its flags begins with `--`.
 pub fn cli_run_file(data: &[u8]) {
-    let Ok(members) = members(&String::from_utf8_lossy(data), Path::new("/")) else {
+    let Ok(members) = parse_apps(&String::from_utf8_lossy(data), Path::new("/")) else {
         return;
     };
     assert!((1..=MAX_APPS).contains(&members.len()));
@@ -769,10 +773,10 @@ pub fn backup_manifest(data: &[u8]) {
 }
 
 /// Any bytes as a message between nodes about the registry. A request that can be read is the same
-/// after it is forwarded, and gets an answer.
+/// after it is forwarded, and gets a response.
 pub fn registry_messages(data: &[u8]) {
-    if let Ok(answer) = wire::RegistryAnswer::decode(data) {
-        assert!(decode_answer(answer).status.as_u16() >= 100);
+    if let Ok(response) = wire::RegistryAnswer::decode(data) {
+        assert!(decode_response(response).status.as_u16() >= 100);
     }
     let Some((id, request)) = wire::RegistryCall::decode(data)
         .ok()
@@ -786,8 +790,8 @@ pub fn registry_messages(data: &[u8]) {
         (same, &again.path, &again.query, &again.body),
         (id, &request.path, &request.query, &request.body)
     );
-    let (answer, _) = MemoryRegistry::default().run(&request);
-    assert!(answer.status.as_u16() >= 100);
+    let (response, _) = MemoryRegistry::default().run(&request);
+    assert!(response.status.as_u16() >= 100);
 }
 
 /// A parsed expression can be evaluated for the lowest and the highest counts; `holds` has the

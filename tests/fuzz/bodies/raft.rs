@@ -100,7 +100,7 @@ pub fn raft_apply(data: &[u8]) {
     struct NoObserver;
 
     impl ApplyObserver for NoObserver {
-        fn applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
+        fn on_applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
     }
 
     const ROW_PREFIX: u64 = 1;
@@ -128,13 +128,13 @@ pub fn raft_apply(data: &[u8]) {
             LogProposal::Meta(_) => (&mut meta, ROW_PREFIX),
             LogProposal::Registry(_) => (&mut registry, REGISTRY_PREFIX),
         };
-        let answer = rules.apply(
+        let response = rules.apply(
             &mut rows,
             ReplicaPrefixes::single(row_prefix),
             index,
             &proposal,
         );
-        assert!(answer.is_ok(), "{answer:?}");
+        assert!(response.is_ok(), "{response:?}");
         rules.committed(index);
     }
     assert!(db.write(rows.take()).is_ok());

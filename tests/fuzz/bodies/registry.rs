@@ -10,8 +10,8 @@ use callboard_registry_core::memory::MemoryRegistry;
 use callboard_registry_core::nacos::{NacosLogin, NacosMessage, NacosRequest, NacosSubject};
 use callboard_registry_core::v4::callable::find_callable;
 use callboard_registry_core::v4::leases::LeaseTable;
-use callboard_registry_core::v4::watch::{first_frames, frames_of};
-use callboard_registry_core::{Draft, RegistryAnswer, RegistryRequest, RowChange, Tenant};
+use callboard_registry_core::v4::watch::{frames_for_changes, initial_frames};
+use callboard_registry_core::{Draft, HandlerResponse, RegistryRequest, RowChange, Tenant};
 use callboard_util::work::WorkBudget;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Uri};
@@ -23,8 +23,8 @@ const SEPARATOR: u8 = 0x1e;
 const NOW: i64 = 1_700_000_000;
 /// Seconds from one request to the next: instances without heartbeats expire within an input.
 const STEP: i64 = 5;
-/// The largest answer in bytes. The inputs are small, so the stored data is small, too.
-const MAX_ANSWER: usize = 8 << 20;
+/// The largest response in bytes. The inputs are small, so the stored data is small, too.
+const MAX_RESPONSE: usize = 8 << 20;
 const PASSWORD: &str = "Root_pwd_2026";
 
 /// Each of these reads many rows. If one fails, an earlier request has stored unreadable data.
@@ -40,7 +40,7 @@ const READS: [&str; 8] = [
 ];
 
 /// Sends requests to a registry with services, instances, contracts, rules and configuration
-/// values. Each gets an answer, and the stored data can be read.
+/// values. Each gets a response, and the stored data can be read.
 pub fn registry_requests(data: &[u8]) {
     static REGISTRY: LazyLock<MemoryRegistry> =
         LazyLock::new(|| with_content(MemoryRegistry::default(), None));
@@ -55,9 +55,10 @@ pub fn registry_accounts(data: &[u8]) {
         let sign_in =
             format!("POST /v4/token\n\n{{\"name\":\"root\",\"password\":\"{PASSWORD}\"}}");
         let request = request_of(sign_in.as_bytes(), None, 0).expect("a request");
-        let (answer, _) = registry.run(&request);
-        let answer: serde_json::Value = serde_json::from_slice(&answer.body).expect("an answer");
-        let token = format!("Bearer {}", answer["token"].as_str().expect("a token"));
+        let (response, _) = registry.run(&request);
+        let response: serde_json::Value =
+            serde_json::from_slice(&response.body).expect("an answer");
+        let token = format!("Bearer {}", response["token"].as_str().expect("a token"));
         let token = HeaderValue::try_from(token).expect("a token is text");
         (with_content(registry, Some(&token)), token)
     });
@@ -86,20 +87,20 @@ pub fn nacos_messages(data: &[u8]) {
                 "connection",
                 &NacosLogin {
                     token: None,
-                    at: NOW,
+                    received_at: NOW,
                 },
             );
             request.body = message.body.clone();
-            let (answer, changes) = registry.run(&request);
-            check_answer(&request, &answer);
+            let (response, changes) = registry.run(&request);
+            check_answer(&request, &response);
             check_watchers(&registry, &changes);
             let _ = changes
                 .iter()
-                .filter_map(|change| NacosSubject::of_change(change, &registry.store))
+                .filter_map(|change| NacosSubject::from_change(change, &registry.store))
                 .count();
-            match answer.status.is_success() {
-                true => Ok(operation.fields(&name, answer.body, Default::default())),
-                false => Err(answer.into()),
+            match response.status.is_success() {
+                true => Ok(operation.fields(&name, response.body, Default::default())),
+                false => Err(response.into()),
             }
         });
         let response = message.response(result);
@@ -117,8 +118,12 @@ fn with_content(mut registry: MemoryRegistry, token: Option<&HeaderValue>) -> Me
         include_bytes!("../seeds/registry_requests/content").split(|byte| *byte == SEPARATOR)
     {
         let request = request_of(text, token, 0).expect("a request");
-        let (answer, _) = registry.run(&request);
-        assert!(answer.status.is_success(), "{:?}: {answer:?}", request.path);
+        let (response, _) = registry.run(&request);
+        assert!(
+            response.status.is_success(),
+            "{:?}: {response:?}",
+            request.path
+        );
     }
     registry
 }
@@ -168,27 +173,27 @@ fn check_requests(mut registry: MemoryRegistry, token: Option<&HeaderValue>, dat
             continue;
         };
         let poll = plan_poll(&request, &registry.store);
-        let (answer, changes) = registry.run(&request);
-        check_answer(&request, &answer);
+        let (response, changes) = registry.run(&request);
+        check_answer(&request, &response);
         check_watchers(&registry, &changes);
         if let Some(poll) = poll {
             let _ = changes.iter().filter(|change| poll.ends(change)).count();
         }
     }
     assert_eq!(
-        LeaseTable::of(&registry.store, Duration::ZERO).len(),
+        LeaseTable::from_store(&registry.store, Duration::ZERO).len(),
         registry.leases.len()
     );
     for path in READS {
         let request =
             request_of(format!("GET {path}").as_bytes(), token, number).expect("a request");
-        let (answer, _) = registry.run(&request);
-        assert_eq!(answer.status, 200, "{path}: {answer:?}");
-        check_answer(&request, &answer);
+        let (response, _) = registry.run(&request);
+        assert_eq!(response.status, 200, "{path}: {response:?}");
+        check_answer(&request, &response);
     }
 }
 
-fn check_answer(request: &RegistryRequest, answer: &RegistryAnswer) {
+fn check_answer(request: &RegistryRequest, response: &HandlerResponse) {
     // For these paths, the original servers also answer 500 if nothing is found.
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     let is_absent = matches!(
@@ -196,24 +201,24 @@ fn check_answer(request: &RegistryRequest, answer: &RegistryAnswer) {
         ["v1", "syncer", "health"] | ["v1", _, "kie", "revision", _]
     );
     assert!(
-        answer.status.as_u16() < 500 || is_absent,
-        "{:?}: {answer:?}",
+        response.status.as_u16() < 500 || is_absent,
+        "{:?}: {response:?}",
         request.path
     );
     assert!(
-        answer.body.len() <= MAX_ANSWER,
+        response.body.len() <= MAX_RESPONSE,
         "{:?}: {} bytes",
         request.path,
-        answer.body.len()
+        response.body.len()
     );
-    let content = answer
+    let content = response
         .headers
         .get(CONTENT_TYPE)
         .expect("an answer has a type");
     if content.as_bytes().starts_with(b"application/json") {
         assert!(
-            serde_json::from_slice::<IgnoredAny>(&answer.body).is_ok(),
-            "{:?}: {answer:?}",
+            serde_json::from_slice::<IgnoredAny>(&response.body).is_ok(),
+            "{:?}: {response:?}",
             request.path
         );
     }
@@ -226,11 +231,11 @@ fn check_watchers(registry: &MemoryRegistry, changes: &[RowChange]) {
         project: "default".to_owned(),
     };
     let rows = Draft::new(&registry.store, &|_| None, 0);
-    let told = frames_of(changes, &rows, &|_, _| true)
+    let told = frames_for_changes(changes, &rows, &|_, _| true)
         .expect("rows can be read")
         .into_iter()
         .map(|frame| frame.text);
-    let first = first_frames(&tenant, "web", b"", &rows)
+    let first = initial_frames(&tenant, "web", b"", &rows)
         .expect("rows can be read")
         .unwrap_or_default();
     for text in told.chain(first.frames) {

@@ -2,7 +2,7 @@
 
 use callboard_types::Timestamp;
 use callboard_util::parse::duration::{
-    SignedNanos, format_go, parse_go, parse_interval, parse_period, parse_when,
+    SignedNanos, format_go, parse_due_time, parse_go, parse_interval, parse_period,
 };
 use callboard_util::parse::json::{JsonFields, compact};
 use callboard_util::parse::names::{self, NameKind};
@@ -38,9 +38,9 @@ pub fn util_duration(data: &[u8]) {
     if let Ok(Some(period)) = parse_period(&text) {
         assert_ne!(period.repeats, Some(0));
     }
-    if let Ok(Some(when)) = parse_when(&text) {
-        let _ = when.from(Timestamp::MAX);
-        let _ = when.from(Timestamp::MIN);
+    if let Ok(Some(when)) = parse_due_time(&text) {
+        let _ = when.resolve(Timestamp::MAX);
+        let _ = when.resolve(Timestamp::MIN);
     }
 }
 

@@ -1,4 +1,4 @@
-//! The answers of workflow workers, and the rows of instances.
+//! The responses of workflow workers, and the rows of instances.
 
 use callboard_machine::partition::{ActorOp, check_ops};
 use callboard_proto::taskhub::WorkflowResponse;
@@ -9,16 +9,16 @@ use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::requests::{InstanceChange, InstanceOperation};
 use callboard_workflow_core::rows::InstanceRows;
-use callboard_workflow_core::workers::{AnswerKey, WorkId, WorkKind};
+use callboard_workflow_core::workers::{ResponseKey, WorkId, WorkKind};
 use prost::Message;
 
 /// Any answer of a worker gives a commit that the log takes, and rows that can be read. The same
 /// bytes in the place of a row, as from a forged import, cause no panic.
 pub fn workflow_answer(data: &[u8]) {
-    if let Some(key) = AnswerKey::of_head(WorkKind::Activity, data)
-        && let Some(id) = WorkId::of_token(key.clone(), &key.instance)
+    if let Some(key) = ResponseKey::from_head(WorkKind::Activity, data)
+        && let Some(id) = WorkId::from_token(key.clone(), &key.instance)
     {
-        assert_eq!(WorkId::of_token(key, &id.token(0)), Some(id));
+        assert_eq!(WorkId::from_token(key, &id.token(0)), Some(id));
     }
     let key = InstanceKey::new("default", "shop", "a");
     let now = Timestamp::from_secs(1);
@@ -39,7 +39,9 @@ pub fn workflow_answer(data: &[u8]) {
             rows.insert(key, value);
         }
     }
-    let description = InstanceDescription::of(&key, &rows).unwrap().unwrap();
+    let description = InstanceDescription::from_rows(&key, &rows)
+        .unwrap()
+        .unwrap();
     assert!(is_terminal(description.state.workflow_status()) || !description.waits.is_empty());
     // Bytes behind a row add events to it, or replace its fields.
     let places = [

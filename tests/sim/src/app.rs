@@ -28,7 +28,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::event_history::{GROUPS, NumberedOrder};
-use crate::history::{Schedule, Written};
+use crate::history::{Schedule, WriteId};
 use crate::machine::{Host, network, now};
 use crate::request::{self, Response};
 use crate::world::World;
@@ -40,21 +40,21 @@ pub const TALLY: &str = "tally";
 /// `--orphan-timeout`.
 pub const ORPHAN_TIMEOUT: Duration = Duration::from_secs(4);
 /// An orphan with a context goes on for this long after the restart of its node.
-const LONGEST_ORPHAN: Duration = Duration::from_secs(12);
+const MAX_ORPHAN_LIFETIME: Duration = Duration::from_secs(12);
 /// A long turn works for up to this time before each of its nested calls.
-const LONGEST_STEP_MILLIS: u64 = 3_000;
+const MAX_STEP_MILLIS: u64 = 3_000;
 const TRACEPARENT: &str = "traceparent";
 const REENTRANCY_ID: &str = "dapr-reentrancy-id";
 
 /// What an instance believes to be stored.
-type Cached = Arc<Mutex<Option<Written>>>;
+type CachedValue = Arc<Mutex<Option<WriteId>>>;
 /// What an instance of [`TALLY`] believes to be stored, by the number of the request.
 type CachedCounts = Arc<Mutex<BTreeMap<usize, u64>>>;
 
 pub struct SimApp {
     world: Arc<World>,
     host: Host,
-    instances: Mutex<BTreeMap<String, Cached>>,
+    instances: Mutex<BTreeMap<String, CachedValue>>,
     tally: Mutex<CachedCounts>,
     /// The actors that have a handler, with the start of the node that has called it.
     busy: Mutex<BTreeSet<(String, usize)>>,
@@ -80,7 +80,7 @@ impl SimApp {
         if let Some(load) = &app.world.workflows {
             let worker = load.worker(
                 request::task_hub(host),
-                app.world.dice(|dice| dice.next()) as usize,
+                app.world.with_rng(|rng| rng.next()) as usize,
             );
             app.spawn(async move {
                 let _until_killed = worker;
@@ -105,26 +105,27 @@ impl SimApp {
     }
 
     async fn listen(self: Arc<Self>) {
-        let port = network::listen(self.host, (Ipv4Addr::LOCALHOST, APP_PORT).into())
+        let listener = network::listen(self.host, (Ipv4Addr::LOCALHOST, APP_PORT).into())
             .expect("the port is free");
         loop {
-            let (stream, _) = poll_fn(|cx| port.poll_accept(cx)).await;
-            let (app, node_start) = (self.clone(), self.node_start());
-            let service = service_fn(move |request| app.clone().answer(request, node_start));
+            let (stream, _) = poll_fn(|cx| listener.poll_accept(cx)).await;
+            let (app, incarnation) = (self.clone(), self.node_incarnation());
+            let service =
+                service_fn(move |request| app.clone().handle_request(request, incarnation));
             let mut server = hyper::server::conn::http1::Builder::new();
             server.keep_alive(self.world.plan.keeps_alive);
             self.spawn(server.serve_connection(TokioIo::new(stream), service));
         }
     }
 
-    fn node_start(&self) -> usize {
+    fn node_incarnation(&self) -> usize {
         self.world.starts.lock().get(&self.host).map_or(0, Vec::len)
     }
 
-    async fn answer(
+    async fn handle_request(
         self: Arc<Self>,
         request: Request<Incoming>,
-        node_start: usize,
+        incarnation: usize,
     ) -> Result<http::Response<Full<Bytes>>, &'static str> {
         let (head, body) = request.into_parts();
         let body = body
@@ -133,7 +134,7 @@ impl SimApp {
             .map(|body| body.to_bytes())
             .unwrap_or_default();
         let body = serde_json::from_slice(&body).unwrap_or_default();
-        let answer = match head
+        let reply = match head
             .uri
             .path()
             .strip_prefix(&format!("/actors/{ACTOR_TYPE}/"))
@@ -143,32 +144,32 @@ impl SimApp {
                 let (app, actor, headers) = (self.clone(), actor.to_owned(), head.headers);
                 let handler = ActorHandler {
                     app,
-                    node_start,
+                    incarnation,
                     actor,
                     headers,
                     body,
                 };
-                let answer = self
-                    .spawn(handler.run_alone(method.to_owned()))
+                let reply = self
+                    .spawn(handler.run_exclusive(method.to_owned()))
                     .await
                     .ok()
                     .flatten()
                     .flatten();
                 if matches!(method, "append" | "count") {
-                    self.may_break_connection()?;
+                    self.maybe_break_connection()?;
                 }
-                answer
+                reply
             }
             None if head.uri.path().starts_with("/orders/") => {
                 let group = head.uri.path().trim_start_matches("/orders/").to_owned();
-                let answer = self
-                    .spawn(self.clone().take_order(group, body))
+                let reply = self
+                    .spawn(self.clone().handle_order(group, body))
                     .await
                     .ok()
                     .flatten()
                     .flatten();
-                self.may_break_connection()?;
-                answer
+                self.maybe_break_connection()?;
+                reply
             }
             None if head.uri.path() == "/dapr/subscribe" && self.world.plan.events.is_some() => {
                 Some(subscriptions())
@@ -177,15 +178,15 @@ impl SimApp {
             None => Some(json!([])),
         };
         let mut response =
-            http::Response::new(Full::from(answer.as_ref().unwrap_or_default().to_string()));
-        if answer.is_none() {
+            http::Response::new(Full::from(reply.as_ref().unwrap_or_default().to_string()));
+        if reply.is_none() {
             *response.status_mut() = http::StatusCode::INTERNAL_SERVER_ERROR;
         }
         Ok(response)
     }
 
-    fn may_break_connection(&self) -> Result<(), &'static str> {
-        let breaks = self.world.is_rough() && self.world.dice(|dice| dice.one_in(60));
+    fn maybe_break_connection(&self) -> Result<(), &'static str> {
+        let breaks = self.world.is_rough() && self.world.with_rng(|rng| rng.one_in(60));
         if breaks {
             Err("the connection breaks before the answer")
         } else {
@@ -194,7 +195,7 @@ impl SimApp {
     }
 
     /// The handler of a group. `None`: it has failed.
-    async fn take_order(self: Arc<Self>, group: String, event: Value) -> Option<Value> {
+    async fn handle_order(self: Arc<Self>, group: String, event: Value) -> Option<Value> {
         let (world, data) = (&self.world, &event["data"]);
         let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64())
         else {
@@ -203,14 +204,14 @@ impl SimApp {
         };
         let order = NumberedOrder { publisher, number };
         tracing::debug!("app {} begins {order:?} for {group}", self.host);
-        let begun = world.events.lock().begins(&group, order);
-        begun.unwrap_or_else(|violation| world.fail(violation));
-        self.spend_time().await;
+        let verdict = world.events.lock().check_delivery(&group, order);
+        verdict.unwrap_or_else(|violation| world.fail(violation));
+        self.simulate_work().await;
         let fails_one_in = world.plan.events?.fails_one_in;
-        if world.dice(|dice| dice.one_in(fails_one_in)) {
+        if world.with_rng(|rng| rng.one_in(fails_one_in)) {
             return None;
         }
-        world.events.lock().handles(&group, order);
+        world.events.lock().record_handled(&group, order);
         Some(json!({}))
     }
 
@@ -228,13 +229,13 @@ impl SimApp {
     }
 
     /// A step of a handler: mostly short, sometimes longer than any lease.
-    async fn spend_time(&self) {
-        let longest = self.world.dice(|dice| match dice.below(400) {
+    async fn simulate_work(&self) {
+        let max_millis = self.world.with_rng(|rng| match rng.below(400) {
             0 if self.world.is_rough() => 4_000,
             0..6 => 100,
             _ => 1,
         });
-        sleep(self.world.dice(|dice| dice.millis(0, longest))).await;
+        sleep(self.world.with_rng(|rng| rng.millis(0, max_millis))).await;
         let paused = self.paused_until.lock().saturating_sub(now());
         if !paused.is_zero() {
             sleep(paused).await;
@@ -244,20 +245,20 @@ impl SimApp {
 
 /// Each app is in both groups of the orders. The ones go to the actor that they name.
 fn subscriptions() -> Value {
-    let of_group = |group: &str| {
+    let for_group = |group: &str| {
         let (route, metadata) = (format!("/orders/{group}"), json!({ "consumerID": group }));
         json!({ "pubsubname": "pubsub", "topic": "orders", "route": route, "metadata": metadata })
     };
     let to_actor =
         json!({ "actorType": ACTOR_TYPE, "actorMethod": "count", "actorId": "event.data.actor" });
     let ones = json!({ "pubsubname": "pubsub", "topic": "ones", "metadata": to_actor });
-    GROUPS.into_iter().map(of_group).chain([ones]).collect()
+    GROUPS.into_iter().map(for_group).chain([ones]).collect()
 }
 
 /// One request of the node for an actor.
 struct ActorHandler {
     app: Arc<SimApp>,
-    node_start: usize,
+    incarnation: usize,
     actor: String,
     headers: HeaderMap,
     body: Value,
@@ -266,8 +267,8 @@ struct ActorHandler {
 impl ActorHandler {
     /// One process of a node never lets two handlers of an actor run at once in its app, unless
     /// they are reentrant.
-    async fn run_alone(self, method: String) -> Option<Value> {
-        let (app, key) = (self.app.clone(), (self.actor.clone(), self.node_start));
+    async fn run_exclusive(self, method: String) -> Option<Value> {
+        let (app, key) = (self.app.clone(), (self.actor.clone(), self.incarnation));
         let is_alone = app.busy.lock().insert(key.clone());
         if !is_alone && !app.world.plan.is_reentrant {
             app.world.fail(format!(
@@ -275,16 +276,16 @@ impl ActorHandler {
                 app.host, self.actor
             ));
         }
-        let answer = self.run(method).await;
+        let response = self.run(method).await;
         app.busy.lock().remove(&key);
-        answer
+        response
     }
 
     /// An empty `method` is a `DELETE`. `None`: the handler has failed, perhaps after a write.
     async fn run(self, method: String) -> Option<Value> {
         let (app, world) = (&self.app, &self.app.world);
         // The request may wait before the app reads it.
-        app.spend_time().await;
+        app.simulate_work().await;
         tracing::debug!(
             "app {} begins {}/{method} {}",
             app.host,
@@ -303,9 +304,9 @@ impl ActorHandler {
         match method.split_once('/').unwrap_or((&method, "")) {
             ("get", _) => self.load(&instance).await.map(Value::from),
             ("append", _) => {
-                self.begins()?;
+                self.record_begin()?;
                 let old = self.load(&instance).await?;
-                app.spend_time().await;
+                app.simulate_work().await;
                 let new = self.write(old).await?;
                 *instance.lock() = Some(new);
                 Some(new.into())
@@ -313,43 +314,43 @@ impl ActorHandler {
             ("pay", _) => self.pay(&instance).await.map(Value::from),
             ("reenter", _) => {
                 let chain = self.header(REENTRANCY_ID).map(|id| (REENTRANCY_ID, id));
-                let answer = self
-                    .ask("POST", "method/append", chain, self.body.clone())
+                let response = self
+                    .call_node("POST", "method/append", chain, self.body.clone())
                     .await?;
-                (answer.status == 200).then(|| answer.json())
+                (response.status == 200).then(|| response.json())
             }
             ("count", _) => self.count().await,
             ("plan", _) => self.register_reminder().await,
             ("remind", name) => {
                 let occurrence = self.header("callboard-reminder-occurrence")?.parse().ok()?;
-                world.check(|history| history.fires(name, occurrence, now()));
-                (!world.dice(|dice| dice.one_in(12))).then_some(Value::Null)
+                world.check(|history| history.record_firing(name, occurrence, now()));
+                (!world.with_rng(|rng| rng.one_in(12))).then_some(Value::Null)
             }
             _ => None,
         }
     }
 
-    fn begins(&self) -> Option<()> {
+    fn record_begin(&self) -> Option<()> {
         let call = self.body["call"].as_u64()?;
-        self.app.world.check(|history| history.begins(call));
+        self.app.world.check(|history| history.record_call(call));
         Some(())
     }
 
     /// A long turn that writes at its beginning and at its end, and calls other actors in between.
-    async fn pay(&self, instance: &Cached) -> Option<Written> {
-        self.begins()?;
+    async fn pay(&self, instance: &CachedValue) -> Option<WriteId> {
+        self.record_begin()?;
         let world = &self.app.world;
         let mut value = self.load(instance).await?;
-        // Until the last write has its answer, the instance does not know what is stored.
+        // Until the last write has its response, the instance does not know what is stored.
         *instance.lock() = None;
         value = self.write(value).await?;
 
         for nested in self.body["nested"].as_array()? {
-            sleep(world.dice(|dice| dice.millis(0, LONGEST_STEP_MILLIS))).await;
+            sleep(world.with_rng(|rng| rng.millis(0, MAX_STEP_MILLIS))).await;
             self.call_nested(nested["actor"].as_str()?, nested).await?;
         }
 
-        let read = stored_value(&self.ask("GET", "state/v", None, Value::Null).await?)?;
+        let read = stored_value(&self.call_node("GET", "state/v", None, Value::Null).await?)?;
         if read != value && !world.plan.has_faults() {
             world.fail(format!(
                 "{} has written {value} in its turn, and reads {read}",
@@ -363,22 +364,26 @@ impl ActorHandler {
     }
 
     async fn call_nested(&self, actor: &str, body: &Value) -> Option<()> {
-        let known = self.app.world.history(|history| history.known(actor));
-        let line = format!("POST /v1.0/actors/{ACTOR_TYPE}/{actor}/method/append");
-        let answer = request::send(self.app.host, &line, self.context(), body.clone()).await;
+        let min_depth = self
+            .app
+            .world
+            .history(|history| history.confirmed_count(actor));
+        let request_line = format!("POST /v1.0/actors/{ACTOR_TYPE}/{actor}/method/append");
+        let response =
+            request::send(self.app.host, &request_line, self.context(), body.clone()).await;
         tracing::debug!(
-            "app {}: {} calls {actor}: {answer:?}",
+            "app {}: {} calls {actor}: {response:?}",
             self.app.host,
             self.actor
         );
 
-        let value = answer
-            .filter(|answer| answer.status == 200)?
+        let value = response
+            .filter(|response| response.status == 200)?
             .json()
             .as_u64()?;
         self.app
             .world
-            .check(|history| history.sees(actor, known, value));
+            .check(|history| history.observe(actor, min_depth, value));
         Some(())
     }
 
@@ -388,9 +393,9 @@ impl ActorHandler {
         if self.actor == TALLY {
             *self.app.tally.lock() = CachedCounts::default();
         }
-        self.app.spend_time().await;
+        self.app.simulate_work().await;
         let old = instance.and_then(|instance| *instance.lock());
-        if let Some(old) = old.filter(|_| self.app.world.dice(|dice| dice.one_in(4))) {
+        if let Some(old) = old.filter(|_| self.app.world.with_rng(|rng| rng.one_in(4))) {
             self.write(old).await;
         }
         Some(Value::Null)
@@ -413,55 +418,58 @@ impl ActorHandler {
             Some(old) => old,
             None => stored_value(
                 &self
-                    .ask("GET", &format!("state/{request}"), None, Value::Null)
+                    .call_node("GET", &format!("state/{request}"), None, Value::Null)
                     .await?,
             )?,
         };
         let operations = json!([{ "operation": "upsert", "request": { "key": request.to_string(), "value": new } }]);
         self.save(operations)
             .await
-            .filter(|answer| answer.status == 204)?;
+            .filter(|response| response.status == 204)?;
         instance.lock().insert(request, new);
-        if let Some(ones) = world.events.lock().ones.get_mut(request) {
-            ones.written = ones.written.max(new);
+        if let Some(batch) = world.events.lock().increments.get_mut(request) {
+            batch.written = batch.written.max(new);
         }
-        self.app.spend_time().await;
-        (!world.is_rough() || !world.dice(|dice| dice.one_in(30))).then_some(Value::Null)
+        self.app.simulate_work().await;
+        (!world.is_rough() || !world.with_rng(|rng| rng.one_in(30))).then_some(Value::Null)
     }
 
-    async fn load(&self, instance: &Cached) -> Option<Written> {
+    async fn load(&self, instance: &CachedValue) -> Option<WriteId> {
         if let Some(value) = *instance.lock() {
             return Some(value);
         }
-        let known = self.app.world.history(|history| history.known(&self.actor));
-        let value = stored_value(&self.ask("GET", "state/v", None, Value::Null).await?)?;
-        self.sees(known, value);
+        let min_depth = self
+            .app
+            .world
+            .history(|history| history.confirmed_count(&self.actor));
+        let value = stored_value(&self.call_node("GET", "state/v", None, Value::Null).await?)?;
+        self.observe(min_depth, value);
         *instance.lock() = Some(value);
         Some(value)
     }
 
-    async fn write(&self, old: Written) -> Option<Written> {
+    async fn write(&self, old: WriteId) -> Option<WriteId> {
         let world = &self.app.world;
         let new = world.history(|history| history.begin_write(old));
         let operations =
             json!([{ "operation": "upsert", "request": { "key": "v", "value": new } }]);
-        let answer = self.save(operations).await;
+        let response = self.save(operations).await;
         tracing::debug!(
-            "app {}: {} becomes {new} after {old}: {answer:?}",
+            "app {}: {} becomes {new} after {old}: {response:?}",
             self.app.host,
             self.actor
         );
-        answer.filter(|answer| answer.status == 204)?;
-        self.sees(0, new);
+        response.filter(|response| response.status == 204)?;
+        self.observe(0, new);
         Some(new)
     }
 
     /// A turn that commits at its end sees values that a crash may take back.
-    fn sees(&self, known: usize, value: Written) {
+    fn observe(&self, min_depth: usize, value: WriteId) {
         if !self.app.world.plan.commits_at_turn_end {
             self.app
                 .world
-                .check(|history| history.sees(&self.actor, known, value));
+                .check(|history| history.observe(&self.actor, min_depth, value));
         }
     }
 
@@ -477,14 +485,14 @@ impl ActorHandler {
             is_acknowledged: false,
             fired,
         };
-        world.history(|history| history.plans(&name, schedule));
+        world.history(|history| history.plan_reminder(&name, schedule));
         let reminder =
             json!({ "dueTime": format!("{due}ms"), "period": format!("R{repeats}/PT{period}S") });
-        self.ask("POST", &format!("reminders/{name}"), None, reminder)
+        self.call_node("POST", &format!("reminders/{name}"), None, reminder)
             .await
-            .filter(|answer| answer.status == 204)?;
+            .filter(|response| response.status == 204)?;
         if !world.plan.commits_at_turn_end {
-            world.history(|history| history.is_registered(&name));
+            world.history(|history| history.confirm_reminder(&name));
         }
         Some(Value::Null)
     }
@@ -504,12 +512,14 @@ impl ActorHandler {
     /// Sends a transaction. If the node has ended, it tries again and again.
     async fn save(&self, operations: Value) -> Option<Response> {
         loop {
-            let answer = self.ask("POST", "state", None, operations.clone()).await;
-            let is_final = answer
+            let response = self
+                .call_node("POST", "state", None, operations.clone())
+                .await;
+            let is_final = response
                 .as_ref()
-                .is_some_and(|answer| answer.status == 204 || self.orphaned_at().is_none());
+                .is_some_and(|response| response.status == 204 || self.orphaned_at().is_none());
             if is_final || self.has_given_up() {
-                return answer;
+                return response;
             }
             sleep(Duration::from_millis(250)).await;
         }
@@ -522,21 +532,22 @@ impl ActorHandler {
             .starts
             .lock()
             .get(&self.app.host)?
-            .get(self.node_start)
+            .get(self.incarnation)
             .copied()
     }
 
     fn has_given_up(&self) -> bool {
         // The node's clock may be fast.
-        let longest = if self.app.world.plan.passes_context {
-            LONGEST_ORPHAN
+        let max_lifetime = if self.app.world.plan.passes_context {
+            MAX_ORPHAN_LIFETIME
         } else {
             ORPHAN_TIMEOUT * 3 / 4
         };
-        self.orphaned_at().is_some_and(|at| now() >= at + longest)
+        self.orphaned_at()
+            .is_some_and(|since| now() >= since + max_lifetime)
     }
 
-    async fn ask(
+    async fn call_node(
         &self,
         method: &str,
         path: &str,
@@ -547,15 +558,15 @@ impl ActorHandler {
             return None;
         }
         let header = header.or(self.context());
-        let line = format!("{method} /v1.0/actors/{ACTOR_TYPE}/{}/{path}", self.actor);
-        request::send(self.app.host, &line, header, body).await
+        let request_line = format!("{method} /v1.0/actors/{ACTOR_TYPE}/{}/{path}", self.actor);
+        request::send(self.app.host, &request_line, header, body).await
     }
 }
 
-/// The value in the answer to a read of the state.
-pub fn stored_value(answer: &Response) -> Option<Written> {
-    match answer.status {
-        200 => answer.json().as_u64(),
+/// The value in the response to a read of the state.
+pub fn stored_value(response: &Response) -> Option<WriteId> {
+    match response.status {
+        200 => response.json().as_u64(),
         204 => Some(0),
         _ => None,
     }

@@ -31,47 +31,47 @@ pub enum Operation {
 pub struct Clients {
     world: Arc<World>,
     calls: AtomicU64,
-    pub answered: AtomicU64,
+    pub succeeded: AtomicU64,
     /// What has gone wrong with the calls that failed.
     pub failures: Mutex<Vec<String>>,
-    pub stops: AtomicBool,
+    pub is_stopping: AtomicBool,
 }
 
 impl Clients {
     pub fn new(world: Arc<World>) -> Arc<Self> {
-        let (calls, answered, failures, stops) = Default::default();
+        let (calls, succeeded, failures, is_stopping) = Default::default();
         Arc::new(Self {
             world,
             calls,
-            answered,
+            succeeded,
             failures,
-            stops,
+            is_stopping,
         })
     }
 
     /// One client, until all have to stop.
     pub async fn run(self: Arc<Self>) {
         let (world, plan) = (&self.world, &self.world.plan);
-        while !self.stops.load(Ordering::Relaxed) {
-            let entrances: Vec<Host> = world.entrances.lock().iter().copied().collect();
-            let operation = match world.dice(|dice| dice.below(100)) {
+        while !self.is_stopping.load(Ordering::Relaxed) {
+            let hosts: Vec<Host> = world.client_hosts.lock().iter().copied().collect();
+            let operation = match world.with_rng(|rng| rng.below(100)) {
                 0..10 if plan.is_reentrant => Operation::Call("reenter"),
                 0..45 => Operation::Call("append"),
                 45..75 => Operation::Call("get"),
                 75..95 => Operation::Read,
                 _ => Operation::Call("plan"),
             };
-            let leaves = world.is_rough() && !world.dice(|dice| dice.one_in(6));
-            let limit = if leaves {
-                world.dice(|dice| dice.millis(5, 500))
+            let gives_up_early = world.is_rough() && !world.with_rng(|rng| rng.one_in(6));
+            let limit = if gives_up_early {
+                world.with_rng(|rng| rng.millis(5, 500))
             } else {
                 TIMEOUT
             };
-            let (host, actor) = world.dice(|dice| (dice.pick(&entrances), dice.pick(&plan.actors)));
+            let (host, actor) = world.with_rng(|rng| (rng.pick(&hosts), rng.pick(&plan.actors)));
             if let Some((host, actor)) = host.zip(actor) {
-                self.note(self.ask(*host, actor, operation, limit).await);
+                self.record_result(self.perform(*host, actor, operation, limit).await);
             }
-            sleep(world.dice(|dice| dice.millis(1, 2 * plan.pause_millis))).await;
+            sleep(world.with_rng(|rng| rng.millis(1, 2 * plan.pause_millis))).await;
         }
     }
 
@@ -79,22 +79,22 @@ impl Clients {
     /// the other actors.
     pub async fn run_long_turns(self: Arc<Self>, actor: String) {
         let world = &self.world;
-        while !self.stops.load(Ordering::Relaxed) {
-            let entrances: Vec<Host> = world.entrances.lock().iter().copied().collect();
-            if let Some(host) = world.dice(|dice| dice.pick(&entrances)) {
-                self.note(
-                    self.ask(*host, &actor, Operation::LongTurn, LONG_TIMEOUT)
+        while !self.is_stopping.load(Ordering::Relaxed) {
+            let hosts: Vec<Host> = world.client_hosts.lock().iter().copied().collect();
+            if let Some(host) = world.with_rng(|rng| rng.pick(&hosts)) {
+                self.record_result(
+                    self.perform(*host, &actor, Operation::LongTurn, LONG_TIMEOUT)
                         .await,
                 );
             }
-            sleep(world.dice(|dice| dice.millis(1, 20))).await;
+            sleep(world.with_rng(|rng| rng.millis(1, 20))).await;
         }
     }
 
-    fn note(&self, result: Result<(), String>) {
+    fn record_result(&self, result: Result<(), String>) {
         match result {
-            Ok(()) => drop(self.answered.fetch_add(1, Ordering::Relaxed)),
-            Err(why) => self.failures.lock().push(why),
+            Ok(()) => drop(self.succeeded.fetch_add(1, Ordering::Relaxed)),
+            Err(reason) => self.failures.lock().push(reason),
         }
     }
 
@@ -102,18 +102,21 @@ impl Clients {
         self.calls.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// One operation through the node of `host`. The history checks its answer.
-    pub async fn ask(
+    /// One operation through the node of `host`. The history checks its response.
+    pub async fn perform(
         &self,
         host: Host,
         actor: &str,
         operation: Operation,
         limit: Duration,
     ) -> Result<(), String> {
-        let (began, known) = (now(), self.world.history(|history| history.known(actor)));
+        let (began, min_depth) = (
+            now(),
+            self.world.history(|history| history.confirmed_count(actor)),
+        );
         let call = self.next_call();
         let path = format!("/v1.0/actors/{ACTOR_TYPE}/{actor}");
-        let (line, body) = match operation {
+        let (request_line, body) = match operation {
             Operation::Read => (format!("GET {path}/state/v"), Value::Null),
             Operation::Call(method) => (
                 format!("POST {path}/method/{method}"),
@@ -122,7 +125,7 @@ impl Clients {
             Operation::LongTurn => {
                 let callees = self
                     .world
-                    .dice(|dice| [(); 2].map(|()| dice.pick(&self.world.plan.actors)));
+                    .with_rng(|rng| [(); 2].map(|()| rng.pick(&self.world.plan.actors)));
                 let nested =
                     callees.map(|callee| json!({ "actor": callee, "call": self.next_call() }));
                 (
@@ -131,25 +134,27 @@ impl Clients {
                 )
             }
         };
-        let answer = timeout(limit, request::send(host, &line, None, body)).await;
-        tracing::debug!("call {call} at {host} since {began:?}: {line}: {answer:?}");
-        match answer {
-            Ok(Some(answer)) if matches!(answer.status, 200 | 204) => {
-                let holds = self.world.plan.commits_at_turn_end;
-                if holds && operation == Operation::Call("plan") {
+        let response = timeout(limit, request::send(host, &request_line, None, body)).await;
+        tracing::debug!("call {call} at {host} since {began:?}: {request_line}: {response:?}");
+        match response {
+            Ok(Some(response)) if matches!(response.status, 200 | 204) => {
+                let commits_at_turn_end = self.world.plan.commits_at_turn_end;
+                if commits_at_turn_end && operation == Operation::Call("plan") {
                     self.world
-                        .history(|history| history.is_registered(&format!("r{call}")));
+                        .history(|history| history.confirm_reminder(&format!("r{call}")));
                 }
                 // During a turn, a read at the node of the actor's app counts as one of that turn.
-                let value =
-                    stored_value(&answer).filter(|_| !holds || operation != Operation::Read);
+                let value = stored_value(&response)
+                    .filter(|_| !commits_at_turn_end || operation != Operation::Read);
                 value.into_iter().for_each(|value| {
                     self.world
-                        .check(|history| history.sees(actor, known, value))
+                        .check(|history| history.observe(actor, min_depth, value))
                 });
                 Ok(())
             }
-            failed => Err(format!("{line} at node {host} since {began:?}: {failed:?}")),
+            failed => Err(format!(
+                "{request_line} at node {host} since {began:?}: {failed:?}"
+            )),
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::world::World;
 
 const PEER_PORT: u16 = 50_002;
 /// How long one attempt of a probe, or a request of an operator, may take.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct SimCluster {
@@ -61,13 +61,13 @@ struct NodeProcess {
 
 /// How a node's process has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum ProcessEnd {
     Exit,
     Kill,
     PowerCut,
 }
 
-/// Writes a pub/sub Component with this retention time, and returns the flag that names its folder.
+/// Writes a pub/sub Component with this retention time, and returns the flag that names its directory.
 fn resources_flag(retention: Duration) -> String {
     let settings =
         serde_json::json!([{ "name": "retention", "value": format!("{}s", retention.as_secs()) }]);
@@ -85,8 +85,9 @@ impl SimCluster {
     pub fn new(world: Arc<World>) -> Self {
         disk::KEPT_ENTRIES.store(world.plan.kept_entries, Ordering::Relaxed);
         disk::STORE_CHANCES.get_or_init(|| world.plan.store);
-        let drift =
-            || world.dice(|dice| dice.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks);
+        let drift = || {
+            world.with_rng(|rng| rng.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks)
+        };
         let machine = |_| Machine {
             clock: ClockError {
                 drift: drift(),
@@ -129,7 +130,7 @@ impl SimCluster {
         } else {
             "storage"
         };
-        let usual = format!(
+        let base_args = format!(
             "daprd --app-id=app --app-port={APP_PORT} --node-name=node-{host} --data-dir={} \
              --standalone --role={role} --dapr-http-port={API_PORT} \
              --dapr-listen-addresses=127.0.0.1 --enable-metrics=false --store-memory=64Mi \
@@ -154,7 +155,7 @@ impl SimCluster {
         let grace = plan
             .has_long_turns
             .then_some("--dapr-graceful-shutdown-seconds=30");
-        let argv = usual
+        let argv = base_args
             .split(' ')
             .chain(commits.as_deref())
             .chain(resources.as_deref())
@@ -169,7 +170,7 @@ impl SimCluster {
             .entry(host)
             .or_default()
             .push(now());
-        network::state().dark.remove(&host);
+        network::state().powered_off.remove(&host);
         let shutdown = ShutdownSignal::default();
         let node = callboard::run_node(argv, shutdown.clone())
             .map(|end| end.map_err(|error| format!("{error:#}")));
@@ -207,14 +208,14 @@ impl SimCluster {
             .for_each(|node| node.shutdown.graceful.cancel());
     }
 
-    pub fn end(&mut self, host: Host, ending: Ending) {
+    pub fn end(&mut self, host: Host, ending: ProcessEnd) {
         let Some(node) = self.machines[host].node.take() else {
             return;
         };
         tracing::info!("node {host} ends: {ending:?}");
         self.machines[host].is_paused = false;
-        if ending == Ending::PowerCut {
-            network::state().dark.insert(host);
+        if ending == ProcessEnd::PowerCut {
+            network::state().powered_off.insert(host);
             self.kill_app(host);
         }
         machine::enter(host, self.machines[host].clock);
@@ -222,21 +223,23 @@ impl SimCluster {
         drop(node);
         disk::with(host, |disk| {
             match ending {
-                Ending::Exit => {
+                ProcessEnd::Exit => {
                     disk.begin_sync();
                     while disk.commit() {
                         disk.begin_sync();
                     }
                 }
-                Ending::Kill | Ending::PowerCut if self.world.dice(|dice| dice.one_in(2)) => {
-                    drop(disk.commit())
+                ProcessEnd::Kill | ProcessEnd::PowerCut
+                    if self.world.with_rng(|rng| rng.one_in(2)) =>
+                {
+                    disk.commit();
                 }
-                Ending::Kill | Ending::PowerCut => {}
+                ProcessEnd::Kill | ProcessEnd::PowerCut => {}
             }
             disk.release();
             match ending {
-                Ending::Exit | Ending::Kill => disk.stores.kill(),
-                Ending::PowerCut => disk.stores.crash(),
+                ProcessEnd::Exit | ProcessEnd::Kill => disk.stores.kill(),
+                ProcessEnd::PowerCut => disk.stores.crash(),
             }
         });
         machine::enter(OUTSIDE, ClockError::default());
@@ -278,8 +281,8 @@ impl SimCluster {
             let ended = node.process.run();
             disk::with(host, disk::Disk::begin_sync);
             if let Some(result) = ended {
-                let starts_again = node.shutdown.is_restart();
-                self.on_exit(host, result, starts_again)?;
+                let restarts = node.shutdown.is_restart();
+                self.on_exit(host, result, restarts)?;
             }
         }
         machine::enter(OUTSIDE, ClockError::default());
@@ -287,13 +290,12 @@ impl SimCluster {
         self.world.verdict()
     }
 
-    fn on_exit(&mut self, host: Host, result: Result<u8, String>, starts_again: bool) -> Verdict {
+    fn on_exit(&mut self, host: Host, result: Result<u8, String>, restarts: bool) -> Verdict {
         tracing::info!("node {host} exits with {result:?}");
-        let is_expected = starts_again
-            || self.machines[host].may_refuse
-            || self.is_stopping(host) && result.is_ok();
-        self.end(host, Ending::Exit);
-        if starts_again {
+        let is_expected =
+            restarts || self.machines[host].may_refuse || self.is_stopping(host) && result.is_ok();
+        self.end(host, ProcessEnd::Exit);
+        if restarts {
             self.start(host);
         }
         if is_expected {
@@ -303,14 +305,18 @@ impl SimCluster {
         }
     }
 
-    pub fn pass(&mut self, time: Duration) -> Verdict {
-        self.pass_until(time, |_| false).map(drop)
+    pub fn run_for(&mut self, time: Duration) -> Verdict {
+        self.run_until(time, |_| false).map(drop)
     }
 
-    /// Lets time pass until `holds` is true, `limit` at most. Returns whether it is.
-    pub fn pass_until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Verdict<bool> {
+    /// Lets time pass until `condition` is true, `limit` at most. Returns whether it is.
+    pub fn run_until(
+        &mut self,
+        limit: Duration,
+        condition: impl Fn(&Self) -> bool,
+    ) -> Verdict<bool> {
         let end = now() + limit;
-        while !holds(self) {
+        while !condition(self) {
             if now() >= end {
                 return Ok(false);
             }
@@ -327,7 +333,7 @@ impl SimCluster {
     }
 
     /// Lets time pass until `work` is done.
-    pub fn complete<T: Send + 'static>(
+    pub fn block_on<T: Send + 'static>(
         &mut self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Verdict<T> {
@@ -341,77 +347,84 @@ impl SimCluster {
     }
 
     /// A request of an operator: a method, and a path below `/cluster/v1/`.
-    pub fn operator(
+    pub fn operator_request(
         host: Host,
         method: &str,
         path: &str,
     ) -> impl Future<Output = Option<Response>> + use<> {
         // A gateway has no token. Its number is above those of the storage nodes.
-        let token_of =
+        let read_token =
             |host| std::fs::read_to_string(Self::data_dir(host).join("operator-token")).ok();
-        let token = (0..=host).rev().find_map(token_of).unwrap_or_default();
+        let token = (0..=host).rev().find_map(read_token).unwrap_or_default();
         let (line, bearer) = (
             format!("{method} /cluster/v1/{path}"),
             format!("Bearer {}", token.trim()),
         );
         async move {
-            let asked = request::send(host, &line, Some(("authorization", &bearer)), Value::Null);
-            let answer = timeout(OPERATOR_TIMEOUT, asked).await.ok().flatten();
-            tracing::debug!("{line} at {host}: {answer:?}");
-            answer
+            let call = request::send(host, &line, Some(("authorization", &bearer)), Value::Null);
+            let response = timeout(OPERATOR_TIMEOUT, call).await.ok().flatten();
+            tracing::debug!("{line} at {host}: {response:?}");
+            response
         }
     }
 
     /// The status, as the node of `host` tells it. `Null`: it does not answer.
     pub fn status(&mut self, host: Host) -> Verdict<Value> {
         Ok(self
-            .complete(Self::operator(host, "GET", "status"))?
-            .map(|answer| answer.json())
+            .block_on(Self::operator_request(host, "GET", "status"))?
+            .map(|response| response.json())
             .unwrap_or_default())
     }
 
-    /// Asks for the status until `holds` is true of it.
+    /// Asks for the status until `condition` is true of it.
     pub fn await_status(
         &mut self,
         host: Host,
         limit: Duration,
-        what: &str,
-        holds: impl Fn(&Value) -> bool,
+        description: &str,
+        condition: impl Fn(&Value) -> bool,
     ) -> Verdict {
         let end = now() + limit;
         loop {
             let status = self.status(host)?;
-            if holds(&status) {
+            if condition(&status) {
                 return Ok(());
             }
             if now() >= end {
                 return Err(format!(
-                    "not within {limit:?}: {what}. Node {host} says {status}"
+                    "not within {limit:?}: {description}. Node {host} says {status}"
                 ));
             }
-            self.pass(Duration::from_millis(200))?;
+            self.run_for(Duration::from_millis(200))?;
         }
     }
 
-    /// Each actor must take a write within `limit`, through each of the `ways`. Any node of a way
+    /// Each actor must take a write within `limit`, through each of the `host_groups`. Any node of a way
     /// may answer.
-    pub fn expect_service(&mut self, ways: &[Vec<Host>], limit: Duration, when: &str) -> Verdict {
+    pub fn expect_service(
+        &mut self,
+        host_groups: &[Vec<Host>],
+        limit: Duration,
+        when: &str,
+    ) -> Verdict {
         // A turn takes up to five round trips, and each takes twice as long through a relay. The
         // turns of all clients may come before that of the probe.
-        let on_the_way = 20 * self.world.plan.delay * (self.world.plan.clients as u32 + 1);
-        let end = now() + limit + 2 * on_the_way;
+        let transit_time = 20 * self.world.plan.delay * (self.world.plan.clients as u32 + 1);
+        let end = now() + limit + 2 * transit_time;
         let actors = &self.world.plan.actors;
-        let probes = ways
-            .iter()
-            .flat_map(|way| actors.iter().map(move |actor| (way.clone(), actor.clone())));
-        let probes = probes.map(|(way, actor)| {
+        let probes = host_groups.iter().flat_map(|group| {
+            actors
+                .iter()
+                .map(move |actor| (group.clone(), actor.clone()))
+        });
+        let probes = probes.map(|(group, actor)| {
             let clients = self.clients.clone();
             async move {
                 let mut last = Ok(());
-                for host in way.into_iter().cycle().take_while(|_| now() < end) {
-                    let attempt = (ATTEMPT + on_the_way).min(end - now());
+                for host in group.into_iter().cycle().take_while(|_| now() < end) {
+                    let attempt = (ATTEMPT_TIMEOUT + transit_time).min(end - now());
                     last = clients
-                        .ask(host, &actor, Operation::Call("append"), attempt)
+                        .perform(host, &actor, Operation::Call("append"), attempt)
                         .await;
                     if last.is_ok() {
                         break;
@@ -422,13 +435,13 @@ impl SimCluster {
             }
         });
         let all = futures_util::future::try_join_all(probes.collect::<Vec<_>>());
-        self.complete(all)?
+        self.block_on(all)?
             .map(drop)
-            .map_err(|why| format!("no service {when}: {why}"))
+            .map_err(|reason| format!("no service {when}: {reason}"))
     }
 }
 
 /// A way for each of these nodes.
-pub fn each_of(hosts: &[Host]) -> Vec<Vec<Host>> {
+pub fn singleton_groups(hosts: &[Host]) -> Vec<Vec<Host>> {
     hosts.iter().map(|host| vec![*host]).collect()
 }

@@ -38,14 +38,14 @@ impl NumberedOrder {
 
 /// One request with ones.
 #[derive(Debug, Clone, Copy)]
-pub struct RequestOfOnes {
+pub struct IncrementBatch {
     pub size: u64,
     pub is_acknowledged: bool,
     /// The highest count that a turn has written. That turn may have failed.
     pub written: u64,
 }
 
-impl RequestOfOnes {
+impl IncrementBatch {
     /// Whether the stored `count` is final. An error if an event has had two effects.
     pub fn is_counted(self, count: u64) -> Verdict<bool> {
         if count > self.size {
@@ -69,14 +69,14 @@ pub struct EventHistory {
     /// How often a group has handled an order again.
     pub duplicates: u64,
     /// The index is the number of the request.
-    pub ones: Vec<RequestOfOnes>,
+    pub increments: Vec<IncrementBatch>,
     /// By group and key: how many different orders are handled.
     handled: BTreeMap<(String, String), u64>,
 }
 
 impl EventHistory {
     /// A handler begins.
-    pub fn begins(&self, group: &str, order: NumberedOrder) -> Verdict {
+    pub fn check_delivery(&self, group: &str, order: NumberedOrder) -> Verdict {
         if order.number >= self.sent.get(&order.publisher).copied().unwrap_or(0) {
             return Err(format!("{group} gets {order:?}, which was never sent"));
         }
@@ -94,8 +94,8 @@ impl EventHistory {
         Ok(())
     }
 
-    /// A handler has succeeded. Its answer may be lost.
-    pub fn handles(&mut self, group: &str, order: NumberedOrder) {
+    /// A handler has succeeded. Its response may be lost.
+    pub fn record_handled(&mut self, group: &str, order: NumberedOrder) {
         let handled = self
             .handled
             .entry((group.to_owned(), order.key()))
@@ -111,7 +111,10 @@ impl EventHistory {
     pub fn missing(&self) -> (u64, u64) {
         let orders = GROUPS.len() as u64 * self.sent.values().sum::<u64>()
             - self.handled.values().sum::<u64>();
-        let acknowledged = self.ones.iter().filter(|request| request.is_acknowledged);
+        let acknowledged = self
+            .increments
+            .iter()
+            .filter(|request| request.is_acknowledged);
         (
             orders,
             acknowledged
@@ -121,8 +124,8 @@ impl EventHistory {
     }
 
     /// The ones that have got 204.
-    pub fn acknowledged_ones(&self) -> u64 {
-        self.ones
+    pub fn acknowledged_increments(&self) -> u64 {
+        self.increments
             .iter()
             .filter(|request| request.is_acknowledged)
             .map(|request| request.size)
@@ -144,17 +147,18 @@ mod tests {
             publisher: 0,
             number,
         });
-        assert_eq!(history.begins("audit", first), Ok(()));
+        assert_eq!(history.check_delivery("audit", first), Ok(()));
         assert!(
-            history.begins("audit", second).is_err(),
+            history.check_delivery("audit", second).is_err(),
             "the first handler has not ended"
         );
-        history.handles("audit", first);
-        assert_eq!(history.begins("audit", second), Ok(()));
+        history.record_handled("audit", first);
+        assert_eq!(history.check_delivery("audit", second), Ok(()));
         assert!(
-            history.begins("billing", second).is_err() && history.begins("audit", unsent).is_err()
+            history.check_delivery("billing", second).is_err()
+                && history.check_delivery("audit", unsent).is_err()
         );
-        history.handles("audit", first);
+        history.record_handled("audit", first);
         assert_eq!(
             (history.duplicates, history.missing()),
             (1, (2 * KEYS + 1, 0))
@@ -164,7 +168,7 @@ mod tests {
     #[test]
     fn a_count_is_the_size_of_its_request_or_zero_without_an_acknowledgement() {
         for (is_acknowledged, expected) in [(true, Some(false)), (false, Some(true))] {
-            let request = RequestOfOnes {
+            let request = IncrementBatch {
                 size: 2,
                 is_acknowledged,
                 written: 0,

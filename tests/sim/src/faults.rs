@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Ending, SimCluster};
+use crate::cluster::{ProcessEnd, SimCluster};
 use crate::machine::network::{self, Firewall};
 use crate::machine::{Host, disk, now};
 use crate::plan::MAX_CLOCK_OFFSET;
@@ -10,70 +10,70 @@ use crate::random::Random;
 
 #[derive(Debug, Clone)]
 pub enum Fault {
-    Ends(Vec<Host>, Ending),
+    Crash(Vec<Host>, ProcessEnd),
     /// SIGTERM.
-    Stops(Host),
+    Terminate(Host),
     /// SIGSTOP.
-    Pauses(Host),
-    AppDies(Host),
-    AppPauses(Host),
+    Pause(Host),
+    KillApp(Host),
+    PauseApp(Host),
     /// It replaces the rules that there are.
     Firewall(Firewall),
     Jitter(Duration),
     /// `Duration::MAX`: the disk hangs.
     SlowDisk(Host, Duration),
     /// Milliseconds.
-    ClockJumps(Host, i64),
+    ClockJump(Host, i64),
 }
 
 impl Fault {
     /// Any fault, on one of these machines.
-    pub fn any(dice: &mut Random, hosts: &[Host], has_bad_clocks: bool) -> Self {
-        let host = *dice.pick(hosts).expect("a machine");
-        match dice.below(20) {
-            0 => Self::Stops(host),
-            1 => Self::Ends(
+    pub fn random(rng: &mut Random, hosts: &[Host], has_bad_clocks: bool) -> Self {
+        let host = *rng.pick(hosts).expect("a machine");
+        match rng.below(20) {
+            0 => Self::Terminate(host),
+            1 => Self::Crash(
                 hosts.to_vec(),
-                if dice.one_in(2) {
-                    Ending::Kill
+                if rng.one_in(2) {
+                    ProcessEnd::Kill
                 } else {
-                    Ending::PowerCut
+                    ProcessEnd::PowerCut
                 },
             ),
-            2 => Self::AppDies(host),
-            3 => Self::AppPauses(host),
-            4 => Self::Jitter(dice.millis(5, 400)),
-            5 => Self::SlowDisk(host, dice.millis(5, 300)),
-            6 | 7 if has_bad_clocks => Self::ClockJumps(
+            2 => Self::KillApp(host),
+            3 => Self::PauseApp(host),
+            4 => Self::Jitter(rng.millis(5, 400)),
+            5 => Self::SlowDisk(host, rng.millis(5, 300)),
+            6 | 7 if has_bad_clocks => Self::ClockJump(
                 host,
-                dice.below(2 * MAX_CLOCK_OFFSET) as i64 - MAX_CLOCK_OFFSET as i64,
+                rng.below(2 * MAX_CLOCK_OFFSET) as i64 - MAX_CLOCK_OFFSET as i64,
             ),
-            _ => Self::of_node(dice, hosts),
+            _ => Self::random_node_fault(rng, hosts),
         }
     }
 
     /// A fault that the status must notice.
-    pub fn of_node(dice: &mut Random, hosts: &[Host]) -> Self {
-        let host = *dice.pick(hosts).expect("a machine");
-        match dice.below(12) {
-            0 | 1 => Self::Ends(vec![host], Ending::Kill),
-            2 => Self::Ends(vec![host], Ending::PowerCut),
-            3..6 => Self::Pauses(host),
+    pub fn random_node_fault(rng: &mut Random, hosts: &[Host]) -> Self {
+        let host = *rng.pick(hosts).expect("a machine");
+        match rng.below(12) {
+            0 | 1 => Self::Crash(vec![host], ProcessEnd::Kill),
+            2 => Self::Crash(vec![host], ProcessEnd::PowerCut),
+            3..6 => Self::Pause(host),
             6 => Self::SlowDisk(host, Duration::MAX),
             7..10 => Self::Firewall(isolation(host, hosts)),
-            _ => Self::Firewall(partial_partition(dice, hosts)),
+            _ => Self::Firewall(partial_partition(rng, hosts)),
         }
     }
 
     pub fn begin(&self, cluster: &mut SimCluster) {
         tracing::info!("begins: {self:?}");
         match self {
-            Self::Ends(hosts, ending) => hosts.iter().for_each(|host| cluster.end(*host, *ending)),
-            Self::Stops(host) => cluster.terminate(*host),
-            Self::Pauses(host) => cluster.machines[*host].is_paused = true,
-            Self::AppDies(host) => cluster.kill_app(*host),
-            Self::AppPauses(host) => {
-                let until = now() + cluster.world.dice(duration);
+            Self::Crash(hosts, ending) => hosts.iter().for_each(|host| cluster.end(*host, *ending)),
+            Self::Terminate(host) => cluster.terminate(*host),
+            Self::Pause(host) => cluster.machines[*host].is_paused = true,
+            Self::KillApp(host) => cluster.kill_app(*host),
+            Self::PauseApp(host) => {
+                let until = now() + cluster.world.with_rng(random_duration);
                 cluster.machines[*host]
                     .app
                     .iter()
@@ -81,22 +81,22 @@ impl Fault {
             }
             Self::Firewall(rules) => network::state().firewall = rules.clone(),
             Self::Jitter(jitter) => network::state().jitter = *jitter,
-            Self::SlowDisk(host, slowness) => disk::with(*host, |disk| disk.slowness = *slowness),
-            Self::ClockJumps(host, offset) => cluster.machines[*host].clock.offset = *offset,
+            Self::SlowDisk(host, delay) => disk::with(*host, |disk| disk.sync_delay = *delay),
+            Self::ClockJump(host, offset) => cluster.machines[*host].clock.offset = *offset,
         }
     }
 
     pub fn end(&self, cluster: &mut SimCluster) {
         tracing::info!("ends: {self:?}");
         match self {
-            Self::Ends(hosts, _) => hosts.iter().for_each(|host| restart(cluster, *host)),
-            Self::Stops(host) => restart(cluster, *host),
-            Self::Pauses(host) => cluster.machines[*host].is_paused = false,
-            Self::AppDies(host) => cluster.start_app(*host),
+            Self::Crash(hosts, _) => hosts.iter().for_each(|host| restart(cluster, *host)),
+            Self::Terminate(host) => restart(cluster, *host),
+            Self::Pause(host) => cluster.machines[*host].is_paused = false,
+            Self::KillApp(host) => cluster.start_app(*host),
             Self::Firewall(_) => network::state().firewall = Firewall::default(),
             Self::Jitter(_) => network::state().jitter = Duration::ZERO,
-            Self::SlowDisk(host, _) => disk::with(*host, |disk| disk.slowness = Duration::ZERO),
-            Self::AppPauses(_) | Self::ClockJumps(..) => {}
+            Self::SlowDisk(host, _) => disk::with(*host, |disk| disk.sync_delay = Duration::ZERO),
+            Self::PauseApp(_) | Self::ClockJump(..) => {}
         }
     }
 }
@@ -105,7 +105,7 @@ impl Fault {
 /// supervisor.
 pub fn restart(cluster: &mut SimCluster, host: Host) {
     if cluster.is_stopping(host) {
-        cluster.end(host, Ending::Kill);
+        cluster.end(host, ProcessEnd::Kill);
     }
     cluster.start(host);
     cluster.start_app(host);
@@ -113,11 +113,11 @@ pub fn restart(cluster: &mut SimCluster, host: Host) {
 
 /// The duration of a fault: too short to be noticed, about as long as a lease, or long enough for a
 /// fail-over.
-pub fn duration(dice: &mut Random) -> Duration {
-    match dice.below(3) {
-        0 => dice.millis(1, 300),
-        1 => dice.millis(300, 2_500),
-        _ => dice.millis(2_500, 6_000),
+pub fn random_duration(rng: &mut Random) -> Duration {
+    match rng.below(3) {
+        0 => rng.millis(1, 300),
+        1 => rng.millis(300, 2_500),
+        _ => rng.millis(2_500, 6_000),
     }
 }
 
@@ -143,12 +143,12 @@ fn isolation(host: Host, hosts: &[Host]) -> Firewall {
 }
 
 /// Closes random directions, for TCP and UDP apart or alike.
-pub fn partial_partition(dice: &mut Random, hosts: &[Host]) -> Firewall {
-    let [tcp, udp] = [dice.between(2, 5), dice.below(4)].map(|one_in| {
-        let closed = pairs(hosts).filter(|_| dice.one_in(one_in));
+pub fn partial_partition(rng: &mut Random, hosts: &[Host]) -> Firewall {
+    let [tcp, udp] = [rng.between(2, 5), rng.below(4)].map(|one_in| {
+        let closed = pairs(hosts).filter(|_| rng.one_in(one_in));
         closed.collect::<std::collections::BTreeSet<_>>()
     });
-    if dice.one_in(3) {
+    if rng.one_in(3) {
         // Cables are cut.
         let both = || {
             tcp.iter()
@@ -164,7 +164,7 @@ pub fn partial_partition(dice: &mut Random, hosts: &[Host]) -> Firewall {
     Firewall {
         tcp,
         udp,
-        rejects: dice.one_in(3),
-        keeps_open: dice.one_in(6),
+        rejects: rng.one_in(3),
+        keeps_open: rng.one_in(6),
     }
 }

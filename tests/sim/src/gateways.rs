@@ -4,35 +4,35 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::Verdict;
-use crate::cluster::{Ending, SimCluster, each_of};
+use crate::cluster::{ProcessEnd, SimCluster, singleton_groups};
 use crate::faults::{self, Fault, restart};
 use crate::machine::Host;
 use crate::machine::network::{self, Firewall};
-use crate::scenarios::{SERVED_WITHIN, settle};
+use crate::scenarios::{RECOVERY_TIMEOUT, settle};
 
 /// Gateways that start at the same moment.
-const AT_ONCE: usize = 50;
+const START_BATCH_SIZE: usize = 50;
 /// Longer than a host pings an owner of which it has no actors.
-const SESSIONS_REST_AFTER: Duration = Duration::from_secs(21);
+const SESSION_IDLE_TIME: Duration = Duration::from_secs(21);
 
 /// The gateways join. A firewall comes between the storage nodes. Then one of them fails, one
 /// gateway, and all of them.
 pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let gateways: Vec<Host> = (storage.len() + 1..cluster.machines.len()).collect();
-    for some in gateways.chunks(AT_ONCE) {
-        some.iter().for_each(|host| restart(cluster, *host));
-        cluster.pass(Duration::from_millis(200))?;
+    for sample in gateways.chunks(START_BATCH_SIZE) {
+        sample.iter().for_each(|host| restart(cluster, *host));
+        cluster.run_for(Duration::from_millis(200))?;
     }
     settle(cluster)?;
-    world.entrances.lock().extend(&gateways);
-    let some: Vec<Host> = gateways
+    world.client_hosts.lock().extend(&gateways);
+    let sample: Vec<Host> = gateways
         .iter()
         .copied()
         .step_by(gateways.len().div_ceil(4).max(1))
         .collect();
-    if gateways.len() < AT_ONCE {
-        cluster.pass(SESSIONS_REST_AFTER)?;
+    if gateways.len() < START_BATCH_SIZE {
+        cluster.run_for(SESSION_IDLE_TIME)?;
     }
     // Only the gateways connect the storage nodes.
     let closed: BTreeSet<_> = faults::pairs(storage).collect();
@@ -41,27 +41,27 @@ pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
         udp: closed,
         ..Firewall::default()
     };
-    cluster.pass(Duration::from_secs(5))?;
+    cluster.run_for(Duration::from_secs(5))?;
     cluster.expect_service(
-        &each_of(&some),
-        SERVED_WITHIN,
+        &singleton_groups(&sample),
+        RECOVERY_TIMEOUT,
         "while the storage nodes need gateways to reach each other",
     )?;
     network::state().firewall = Firewall::default();
-    let rounds = world.dice(|dice| {
+    let rounds = world.with_rng(|rng| {
         [
-            Fault::of_node(dice, storage),
-            Fault::of_node(dice, &gateways),
-            Fault::Ends(storage.to_vec(), Ending::PowerCut),
+            Fault::random_node_fault(rng, storage),
+            Fault::random_node_fault(rng, &gateways),
+            Fault::Crash(storage.to_vec(), ProcessEnd::PowerCut),
         ]
     });
     for fault in rounds {
         fault.begin(cluster);
-        cluster.pass(world.dice(faults::duration))?;
+        cluster.run_for(world.with_rng(faults::random_duration))?;
         fault.end(cluster);
         cluster.expect_service(
-            &each_of(&some),
-            SERVED_WITHIN,
+            &singleton_groups(&sample),
+            RECOVERY_TIMEOUT,
             "at the gateways, after a fault",
         )?;
         settle(cluster)?;

@@ -6,16 +6,16 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use crate::Verdict;
-use crate::cluster::{Ending, SimCluster, each_of};
+use crate::cluster::{ProcessEnd, SimCluster, singleton_groups};
 use crate::faults::{self, Fault, restart};
 use crate::machine::Host;
 
 /// With this many, a partition hardly ever has a moment without a long turn.
-const LONG_CLIENTS: usize = 8;
+const LONG_TURN_CLIENTS: usize = 8;
 /// A node that is told to stop begins its hand-overs after this time.
-const HANDS_OVER_AFTER: Duration = Duration::from_millis(250);
+const HANDOVER_DELAY: Duration = Duration::from_millis(250);
 /// It has ended within this time.
-const STOPS_WITHIN: Duration = Duration::from_secs(45);
+const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Starts the clients with long turns. Each has an actor of its own.
 pub fn start_long_turns(cluster: &SimCluster) -> Vec<JoinHandle<()>> {
@@ -27,7 +27,7 @@ pub fn start_long_turns(cluster: &SimCluster) -> Vec<JoinHandle<()>> {
                 .run_long_turns(format!("order-{number}")),
         )
     };
-    (0..LONG_CLIENTS).map(start).collect()
+    (0..LONG_TURN_CLIENTS).map(start).collect()
 }
 
 /// A node stops, and any node fails meanwhile: the old owner, the next one, or a host.
@@ -38,35 +38,38 @@ pub fn start_long_turns(cluster: &SimCluster) -> Vec<JoinHandle<()>> {
 pub fn handover_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     for round in 0..4 {
-        let stopping = *world.dice(|dice| dice.pick(hosts)).expect("a node");
+        let stopping = *world.with_rng(|rng| rng.pick(hosts)).expect("a node");
         cluster.terminate(stopping);
-        cluster.pass(HANDS_OVER_AFTER)?;
+        cluster.run_for(HANDOVER_DELAY)?;
 
         let round_trips = if round % 2 == 0 { 10 } else { 4 };
         if round % 2 == 1 {
-            cluster.pass(Duration::from_millis(50) + 20 * world.plan.delay)?;
+            cluster.run_for(Duration::from_millis(50) + 20 * world.plan.delay)?;
             let ended = || world.long_turns.load(Ordering::Relaxed);
             let before = ended();
-            cluster.pass_until(Duration::from_secs(6), |_| ended() > before)?;
+            cluster.run_until(Duration::from_secs(6), |_| ended() > before)?;
         }
-        let longest = round_trips * (2 + 2 * world.plan.delay.as_millis() as u64);
-        cluster.pass(world.dice(|dice| dice.millis(0, longest)))?;
+        let max_millis = round_trips * (2 + 2 * world.plan.delay.as_millis() as u64);
+        cluster.run_for(world.with_rng(|rng| rng.millis(0, max_millis)))?;
 
-        let fault = world.dice(|dice| match dice.below(3) {
-            0 => Fault::of_node(dice, hosts),
-            1 => Fault::Ends(vec![stopping], Ending::Kill),
-            _ => Fault::Ends(vec![*dice.pick(hosts).expect("a node")], Ending::PowerCut),
+        let fault = world.with_rng(|rng| match rng.below(3) {
+            0 => Fault::random_node_fault(rng, hosts),
+            1 => Fault::Crash(vec![stopping], ProcessEnd::Kill),
+            _ => Fault::Crash(
+                vec![*rng.pick(hosts).expect("a node")],
+                ProcessEnd::PowerCut,
+            ),
         });
         fault.begin(cluster);
-        cluster.pass(world.dice(faults::duration))?;
+        cluster.run_for(world.with_rng(faults::random_duration))?;
         fault.end(cluster);
 
-        if !cluster.pass_until(STOPS_WITHIN, |cluster| !cluster.is_stopping(stopping))? {
+        if !cluster.run_until(STOP_TIMEOUT, |cluster| !cluster.is_stopping(stopping))? {
             return Err(format!("node {stopping} does not stop"));
         }
         restart(cluster, stopping);
         cluster.expect_service(
-            &each_of(hosts),
+            &singleton_groups(hosts),
             Duration::from_secs(15),
             "after a crash in a hand-over",
         )?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::Verdict;
 
 /// The number of a write, from 1. 0: the actor has no value.
-pub type Written = u64;
+pub type WriteId = u64;
 
 #[derive(Default)]
 pub struct History {
@@ -20,14 +20,14 @@ pub struct History {
     clock_error: Duration,
     writes: Vec<Write>,
     /// For each actor, the values that are known to have been stored, in their order.
-    paths: BTreeMap<String, Vec<Written>>,
+    paths: BTreeMap<String, Vec<WriteId>>,
     /// The numbers of the calls whose handlers have begun.
     begun: BTreeSet<u64>,
     reminders: BTreeMap<String, Schedule>,
 }
 
 struct Write {
-    replaces: Written,
+    replaces: WriteId,
     /// The length of the path that ends with it.
     depth: usize,
 }
@@ -50,7 +50,7 @@ impl History {
 
     /// A handler begins. No client repeats a call, so Callboard must not either, whatever has
     /// happened.
-    pub fn begins(&mut self, call: u64) -> Verdict {
+    pub fn record_call(&mut self, call: u64) -> Verdict {
         if self.begun.insert(call) {
             Ok(())
         } else {
@@ -59,63 +59,63 @@ impl History {
     }
 
     /// An app is about to write. Returns the new value.
-    pub fn begin_write(&mut self, replaces: Written) -> Written {
+    pub fn begin_write(&mut self, replaces: WriteId) -> WriteId {
         self.writes.push(Write {
             replaces,
             depth: self.depth(replaces) + 1,
         });
-        self.writes.len() as Written
+        self.writes.len() as WriteId
     }
 
     /// How many values of the actor are known. An operation that begins now must not answer with an
     /// earlier one.
-    pub fn known(&self, actor: &str) -> usize {
+    pub fn confirmed_count(&self, actor: &str) -> usize {
         self.paths.get(actor).map_or(0, Vec::len)
     }
 
-    /// `value` was acknowledged or read, by an operation that began when `known` values were known.
-    pub fn sees(&mut self, actor: &str, known: usize, value: Written) -> Verdict {
-        if value > self.writes.len() as Written {
+    /// `value` was acknowledged or read, by an operation that began when `min_depth` values were known.
+    pub fn observe(&mut self, actor: &str, min_depth: usize, value: WriteId) -> Verdict {
+        if value > self.writes.len() as WriteId {
             return Err(format!("{actor}: {value} was read, and never written"));
         }
-        let length = self.known(actor);
-        let (mut new, mut base) = (Vec::new(), value);
+        let length = self.confirmed_count(actor);
+        let (mut extension, mut base) = (Vec::new(), value);
         while self.depth(base) > length {
-            new.push(base);
+            extension.push(base);
             base = self.writes[base as usize - 1].replaces;
         }
         let depth = self.depth(base);
         let path = self.paths.entry(actor.to_owned()).or_default();
         if let Some(other) = depth
             .checked_sub(1)
-            .map(|at| path[at])
+            .map(|index| path[index])
             .filter(|other| *other != base)
         {
             return Err(format!(
                 "{actor}: both {base} and {other} were stored as value number {depth}"
             ));
         }
-        if depth < known {
+        if depth < min_depth {
             return Err(format!(
-                "{actor}: value number {depth} was answered after number {known} had been seen"
+                "{actor}: value number {depth} was answered after number {min_depth} had been seen"
             ));
         }
-        path.extend(new.iter().rev());
+        path.extend(extension.iter().rev());
         Ok(())
     }
 
-    fn depth(&self, value: Written) -> usize {
+    fn depth(&self, value: WriteId) -> usize {
         value
             .checked_sub(1)
-            .map_or(0, |at| self.writes[at as usize].depth)
+            .map_or(0, |index| self.writes[index as usize].depth)
     }
 
     /// An app is about to register a reminder. No name is used twice.
-    pub fn plans(&mut self, name: &str, schedule: Schedule) {
+    pub fn plan_reminder(&mut self, name: &str, schedule: Schedule) {
         self.reminders.entry(name.to_owned()).or_insert(schedule);
     }
 
-    pub fn is_registered(&mut self, name: &str) {
+    pub fn confirm_reminder(&mut self, name: &str) {
         self.reminders
             .get_mut(name)
             .expect("it was planned")
@@ -123,7 +123,7 @@ impl History {
     }
 
     /// A reminder is never early. Its occurrences count from 1.
-    pub fn fires(&mut self, name: &str, occurrence: u64, now: Duration) -> Verdict {
+    pub fn record_firing(&mut self, name: &str, occurrence: u64, now: Duration) -> Verdict {
         let schedule = self
             .reminders
             .get_mut(name)
@@ -146,7 +146,9 @@ impl History {
 
     /// A reminder that was acknowledged, and has not fired as often as it should.
     pub fn missing_reminder(&self) -> Option<String> {
-        let is_missing = |of: &Schedule| of.is_acknowledged && (of.fired.len() as u64) < of.repeats;
+        let is_missing = |schedule: &Schedule| {
+            schedule.is_acknowledged && (schedule.fired.len() as u64) < schedule.repeats
+        };
         let (name, schedule) = self
             .reminders
             .iter()
@@ -161,7 +163,10 @@ impl History {
     pub fn counts(&self) -> (usize, usize) {
         (
             self.paths.values().map(Vec::len).sum(),
-            self.reminders.values().map(|of| of.fired.len()).sum(),
+            self.reminders
+                .values()
+                .map(|schedule| schedule.fired.len())
+                .sum(),
         )
     }
 }
@@ -178,24 +183,28 @@ mod tests {
         let first = history.begin_write(0);
         let [second, rival] = [first; 2].map(|replaces| history.begin_write(replaces));
         let [third, after_rival] = [second, rival].map(|replaces| history.begin_write(replaces));
-        assert_eq!(history.sees("tom", 0, second), Ok(()));
+        assert_eq!(history.observe("tom", 0, second), Ok(()));
         assert_eq!(
-            history.known("tom"),
+            history.confirmed_count("tom"),
             2,
             "the first value must have been stored, too"
         );
-        assert_eq!(history.sees("tom", 1, first), Ok(()), "both were under way");
+        assert_eq!(
+            history.observe("tom", 1, first),
+            Ok(()),
+            "both were under way"
+        );
         for (known, value) in [(2, first), (2, 0), (0, rival), (0, after_rival), (0, 99)] {
-            assert!(history.sees("tom", known, value).is_err(), "{value}");
+            assert!(history.observe("tom", known, value).is_err(), "{value}");
         }
-        assert_eq!(history.sees("tom", 2, third), Ok(()));
+        assert_eq!(history.observe("tom", 2, third), Ok(()));
     }
 
     #[test]
     fn a_call_that_runs_twice_is_found() {
         let mut history = History::default();
         assert_eq!(
-            [1, 2, 1].map(|call| history.begins(call).is_ok()),
+            [1, 2, 1].map(|call| history.record_call(call).is_ok()),
             [true, true, false]
         );
     }
@@ -204,7 +213,7 @@ mod tests {
     fn an_early_and_a_missing_occurrence_are_found() {
         let mut history = History::default();
         let fired = BTreeSet::new();
-        history.plans(
+        history.plan_reminder(
             "r",
             Schedule {
                 first_due: SECOND,
@@ -215,11 +224,12 @@ mod tests {
             },
         );
         assert_eq!(history.missing_reminder(), None);
-        history.is_registered("r");
-        assert_eq!(history.fires("r", 1, SECOND), Ok(()));
+        history.confirm_reminder("r");
+        assert_eq!(history.record_firing("r", 1, SECOND), Ok(()));
         assert!(history.missing_reminder().is_some());
         assert!(
-            history.fires("r", 2, SECOND).is_err() && history.fires("r", 3, 9 * SECOND).is_err()
+            history.record_firing("r", 2, SECOND).is_err()
+                && history.record_firing("r", 3, 9 * SECOND).is_err()
         );
     }
 }

@@ -55,11 +55,11 @@ pub const WORKFLOWS: u64 = 4_000_000_000;
 #[derive(Debug, Clone, Copy)]
 pub struct EventLoad {
     pub orders: u64,
-    pub ones: u64,
+    pub increments: u64,
     /// The largest request with orders.
-    pub most_orders: u64,
+    pub max_orders: u64,
     /// The largest request with ones.
-    pub most_ones: u64,
+    pub max_increments: u64,
     /// One of so many deliveries of an order fails.
     pub fails_one_in: u64,
 }
@@ -68,17 +68,17 @@ impl EventLoad {
     /// About 50 events in a second, until the clients stop.
     const SMALL: Self = Self {
         orders: u64::MAX,
-        ones: u64::MAX,
-        most_orders: 3,
-        most_ones: 2,
+        increments: u64::MAX,
+        max_orders: 3,
+        max_increments: 2,
         fails_one_in: 50,
     };
     /// It takes about 100 seconds.
     const LARGE: Self = Self {
         orders: 100_000,
-        ones: 10_000,
-        most_orders: 100,
-        most_ones: 20,
+        increments: 10_000,
+        max_orders: 100,
+        max_increments: 20,
         fails_one_in: 2_000,
     };
 }
@@ -161,7 +161,7 @@ pub struct Plan {
     /// Whether the node that may join later holds no data.
     pub joins_as_gateway: bool,
     pub is_reentrant: bool,
-    /// `--commit-at-turn-end`. Only the answer to a client then shows that a value is stored.
+    /// `--commit-at-turn-end`. Only the response to a client then shows that a value is stored.
     pub commits_at_turn_end: bool,
     /// Whether handlers send the `traceparent` of their turn.
     pub passes_context: bool,
@@ -182,8 +182,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn of(seed: u64, dice: &mut Random) -> Self {
-        let usual = SCENARIOS[seed as usize % SCENARIOS.len()];
+    pub fn from_seed(seed: u64, rng: &mut Random) -> Self {
+        let default_scenario = SCENARIOS[seed as usize % SCENARIOS.len()];
         let scenario = match seed {
             GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
             CLOSED_PORTS..LONG_TURNS => {
@@ -196,14 +196,14 @@ impl Plan {
             },
             EVENTS => Scenario::EventCrashes,
             // A recovery may lose the last steps of a workflow.
-            WORKFLOWS.. if seed % 10 == 1 || usual == Scenario::LostMajority => {
+            WORKFLOWS.. if seed % 10 == 1 || default_scenario == Scenario::LostMajority => {
                 Scenario::WorkflowCrashes
             }
             SPLITS.. if seed % 5 == 1 => Scenario::SplitCrashes,
             SPLITS..WORKFLOWS if seed % 10 == 2 => Scenario::SleepThroughSplits,
-            _ => usual,
+            _ => default_scenario,
         };
-        let is_of_splits = matches!(
+        let is_split_scenario = matches!(
             scenario,
             Scenario::SplitCrashes | Scenario::SleepThroughSplits
         );
@@ -211,12 +211,12 @@ impl Plan {
             ..LONG_TURNS | EVENTS..SPLITS => false,
             LONG_TURNS..EVENTS => seed % 8 < 4 && !seed.is_multiple_of(4),
             SPLITS..WORKFLOWS => true,
-            WORKFLOWS.. => is_of_splits || seed % 3 == 2,
+            WORKFLOWS.. => is_split_scenario || seed % 3 == 2,
         };
         let has_events = (EVENTS..SPLITS).contains(&seed)
             || (SPLITS..WORKFLOWS).contains(&seed) && seed.is_multiple_of(3);
         let (nodes, replicas) = match scenario {
-            Scenario::Storm => *dice
+            Scenario::Storm => *rng
                 .pick(&[
                     (1, 3),
                     (2, 3),
@@ -228,18 +228,18 @@ impl Plan {
                     (3, 1),
                 ])
                 .unwrap(),
-            Scenario::OneMayFail => *dice.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]).unwrap(),
+            Scenario::OneMayFail => *rng.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]).unwrap(),
             Scenario::PartialPartition => (5, 5),
             _ => (3, 3),
         };
-        let is_of_ports = matches!(scenario, Scenario::ClosedPorts(_));
-        let partitions = if is_of_ports || seed == EVENTS {
+        let is_ports_scenario = matches!(scenario, Scenario::ClosedPorts(_));
+        let partitions = if is_ports_scenario || seed == EVENTS {
             3
         } else {
-            dice.between(1, 3) as u32
+            rng.between(1, 3) as u32
         };
-        let partitions = if is_of_splits { 1 } else { partitions };
-        let per_partition = dice.between(1, 2) as usize;
+        let partitions = if is_split_scenario { 1 } else { partitions };
+        let per_partition = rng.between(1, 2) as usize;
         let (ranges, per_partition) = if splits {
             (4 * partitions, 1)
         } else {
@@ -247,7 +247,7 @@ impl Plan {
         };
         let actors = (0..ranges).map(PartitionId).flat_map(|partition| {
             let is_in = move |id: &String| {
-                PartitionMap::new(ranges).partition_of(&ActorKey::new(
+                PartitionMap::new(ranges).partition_for(&ActorKey::new(
                     "default",
                     ACTOR_TYPE,
                     id.as_str(),
@@ -268,15 +268,11 @@ impl Plan {
                 0
             },
             partitions,
-            auto_split: splits && !is_of_splits && seed % 7 < 2,
-            has_splits: splits && !is_of_splits,
+            auto_split: splits && !is_split_scenario && seed % 7 < 2,
+            has_splits: splits && !is_split_scenario,
             replicas,
-            reads: if dice.one_in(6) { "index" } else { "lease" },
-            kept_entries: if dice.one_in(2) {
-                dice.between(1, 40)
-            } else {
-                0
-            },
+            reads: if rng.one_in(6) { "index" } else { "lease" },
+            kept_entries: if rng.one_in(2) { rng.between(1, 40) } else { 0 },
             store: StoreChances {
                 seed: seed << 16,
                 miss,
@@ -284,25 +280,29 @@ impl Plan {
             },
             delay: Duration::from_millis(DELAYS[seed as usize % DELAYS.len()]),
             actors: actors.collect(),
-            clients: if is_of_ports { 1 } else { dice.between(3, 8) },
-            pause_millis: if scenario == Scenario::Storm {
-                dice.between(10, 80)
+            clients: if is_ports_scenario {
+                1
             } else {
-                dice.between(40, 200)
+                rng.between(3, 8)
             },
-            idle_timeout: dice.millis(300, 10_000),
-            drain_timeout: if dice.one_in(3) {
-                dice.millis(600, 3_000)
+            pause_millis: if scenario == Scenario::Storm {
+                rng.between(10, 80)
+            } else {
+                rng.between(40, 200)
+            },
+            idle_timeout: rng.millis(300, 10_000),
+            drain_timeout: if rng.one_in(3) {
+                rng.millis(600, 3_000)
             } else {
                 Duration::from_secs(30)
             },
-            joins_as_gateway: dice.one_in(3),
+            joins_as_gateway: rng.one_in(3),
             // A reentrant actor cannot commit an event with its turn.
-            is_reentrant: dice.one_in(3) && !has_events,
+            is_reentrant: rng.one_in(3) && !has_events,
             commits_at_turn_end: false,
             passes_context: seed % 5 < 2,
-            keeps_alive: !dice.one_in(3),
-            has_bad_clocks: scenario == Scenario::Storm && dice.one_in(2),
+            keeps_alive: !rng.one_in(3),
+            has_bad_clocks: scenario == Scenario::Storm && rng.one_in(2),
             events: has_events.then_some(if seed == EVENTS {
                 EventLoad::LARGE
             } else {

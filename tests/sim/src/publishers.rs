@@ -14,24 +14,24 @@ use tokio::time::{sleep, timeout};
 use crate::app::{ACTOR_TYPE, TALLY, stored_value};
 use crate::clients::{self, Clients};
 use crate::cluster::SimCluster;
-use crate::event_history::{GROUPS, NumberedOrder, RequestOfOnes};
+use crate::event_history::{GROUPS, IncrementBatch, NumberedOrder};
 use crate::machine::{Host, now, wall_at};
 use crate::plan::{EventLoad, Scenario};
 use crate::world::World;
 use crate::{Verdict, request};
 
-const OF_ORDERS: u64 = 4;
-const OF_ONES: u64 = 2;
+const ORDER_PUBLISHERS: u64 = 4;
+const INCREMENT_PUBLISHERS: u64 = 2;
 /// The requests with ones take these delays in turn, in milliseconds. The longest outlasts a change
 /// of the owner.
 const DELAYS: [Option<u64>; 6] = [None, Some(5), None, Some(900), None, Some(8_000)];
 /// The metadata that delays an event.
 const DUE_AT: &str = "ScheduledEnqueueTimeUtc";
 /// Longer than the longest pause between two attempts, which is a minute.
-const STALLED_AFTER: Duration = Duration::from_secs(70);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const STALL_TIMEOUT: Duration = Duration::from_secs(70);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The counts must be right twice, with this time between. A turn that failed runs again within it.
-const CONFIRMED_AFTER: Duration = Duration::from_secs(2);
+const RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// The publishers of a run. They end when their load is sent, or when the clients stop.
 pub struct RunningPublishers(Vec<JoinHandle<()>>);
@@ -44,24 +44,25 @@ impl RunningPublishers {
             clients: cluster.clients.clone(),
             load,
         };
-        let end = now() + STALLED_AFTER;
+        let deadline = now() + STALL_TIMEOUT;
         while cluster.world.events.lock().running.len() < GROUPS.len() {
-            if now() >= end {
+            if now() >= deadline {
                 return Err("a group gets no event after the start".to_owned());
             }
             let prober = publisher.clone();
             cluster
-                .complete(async move { prober.send("orders", vec![(None, json!({}))]).await })?;
+                .block_on(async move { prober.send("orders", vec![(None, json!({}))]).await })?;
         }
-        let orders =
-            (0..OF_ORDERS).map(|number| cluster.spawn(publisher.clone().publish_orders(number)));
-        let ones = (0..OF_ONES).map(|number| cluster.spawn(publisher.clone().publish_ones(number)));
-        Ok(Self(orders.chain(ones).collect()))
+        let orders = (0..ORDER_PUBLISHERS)
+            .map(|number| cluster.spawn(publisher.clone().publish_orders(number)));
+        let increments = (0..INCREMENT_PUBLISHERS)
+            .map(|number| cluster.spawn(publisher.clone().publish_increments(number)));
+        Ok(Self(orders.chain(increments).collect()))
     }
 
     /// Waits until each group has every order, and until the actor has added each one exactly once.
     pub fn expect_all(self, cluster: &mut SimCluster) -> Verdict {
-        if !cluster.pass_until(STALLED_AFTER, |_| {
+        if !cluster.run_until(STALL_TIMEOUT, |_| {
             self.0.iter().all(JoinHandle::is_finished)
         })? {
             return Err("a publisher gets no 204 after the faults".to_owned());
@@ -70,10 +71,10 @@ impl RunningPublishers {
         let missing = || world.events.lock().missing();
         let (mut last, mut since) = (missing(), now());
         while last != (0, 0) {
-            cluster.pass(LOOK_EVERY)?;
+            cluster.run_for(POLL_INTERVAL)?;
             if missing() != last {
                 (last, since) = (missing(), now());
-            } else if now() - since >= STALLED_AFTER {
+            } else if now() - since >= STALL_TIMEOUT {
                 return Err(format!(
                     "{} deliveries of orders and {} ones do not come",
                     last.0, last.1
@@ -81,7 +82,7 @@ impl RunningPublishers {
             }
         }
         expect_counts(cluster)?;
-        cluster.pass(CONFIRMED_AFTER)?;
+        cluster.run_for(RECHECK_DELAY)?;
         expect_counts(cluster)?;
         let duplicates = world.events.lock().duplicates;
         if world.plan.scenario == Scenario::PlannedMoves && duplicates > 0 {
@@ -97,7 +98,7 @@ impl RunningPublishers {
 /// None is dropped.
 fn expect_retention(cluster: &mut SimCluster) -> Verdict {
     let host = cluster.running()[0];
-    let end = now() + STALLED_AFTER + cluster.world.plan.clock_error();
+    let deadline = now() + STALL_TIMEOUT + cluster.world.plan.clock_error();
     let published = cluster.world.events.lock().acknowledged;
     let expected = if cluster.world.plan.retention.is_some() {
         0..=0
@@ -105,12 +106,12 @@ fn expect_retention(cluster: &mut SimCluster) -> Verdict {
         published..=u64::MAX
     };
     loop {
-        let answer = cluster.complete(SimCluster::operator(
+        let response = cluster.block_on(SimCluster::operator_request(
             host,
             "GET",
             "topics?pubsub=pubsub&topic=orders",
         ))?;
-        let list: Value = answer.map(|answer| answer.json()).unwrap_or_default();
+        let list: Value = response.map(|response| response.json()).unwrap_or_default();
         let topic = &list["topics"][0];
         let is_expected = topic["retained"]
             .as_u64()
@@ -118,33 +119,33 @@ fn expect_retention(cluster: &mut SimCluster) -> Verdict {
         if is_expected && topic["events"] == topic["retained"] && topic["dropped"] == 0 {
             return Ok(());
         }
-        if now() >= end {
+        if now() >= deadline {
             return Err(format!(
                 "the topic must retain {expected:?} of {published} orders: {topic}"
             ));
         }
-        cluster.pass(LOOK_EVERY)?;
+        cluster.run_for(POLL_INTERVAL)?;
     }
 }
 
 fn expect_counts(cluster: &mut SimCluster) -> Verdict {
-    let (host, end) = (cluster.running()[0], now() + STALLED_AFTER);
-    let requests = cluster.world.events.lock().ones.clone();
-    cluster.complete(async move {
+    let (host, deadline) = (cluster.running()[0], now() + STALL_TIMEOUT);
+    let requests = cluster.world.events.lock().increments.clone();
+    cluster.block_on(async move {
         for (number, request) in requests.into_iter().enumerate() {
-            let line = format!("GET /v1.0/actors/{ACTOR_TYPE}/{TALLY}/state/{number}");
+            let request_line = format!("GET /v1.0/actors/{ACTOR_TYPE}/{TALLY}/state/{number}");
             loop {
-                let answer = request::send(host, &line, None, Value::Null).await;
-                let count = answer.as_ref().and_then(stored_value);
+                let response = request::send(host, &request_line, None, Value::Null).await;
+                let count = response.as_ref().and_then(stored_value);
                 if count.map_or(Ok(false), |count| request.is_counted(count))? {
                     break;
                 }
-                if now() >= end {
+                if now() >= deadline {
                     return Err(format!(
                         "the actor has counted {count:?} of request {number}: {request:?}"
                     ));
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Verdict::Ok(())
@@ -161,9 +162,10 @@ struct SimPublisher {
 impl SimPublisher {
     async fn publish_orders(self, publisher: u64) {
         let mut first = 0;
-        while let Some(size) =
-            self.next_size(self.load.orders / OF_ORDERS - first, self.load.most_orders)
-        {
+        while let Some(size) = self.next_size(
+            self.load.orders / ORDER_PUBLISHERS - first,
+            self.load.max_orders,
+        ) {
             self.world
                 .events
                 .lock()
@@ -184,17 +186,17 @@ impl SimPublisher {
 
     /// The first publisher gives no key. The others change theirs, so the events of the actor are
     /// in many shards.
-    async fn publish_ones(self, publisher: u64) {
-        let mut left = self.load.ones / OF_ONES;
-        while let Some(size) = self.next_size(left, self.load.most_ones) {
+    async fn publish_increments(self, publisher: u64) {
+        let mut remaining = self.load.increments / INCREMENT_PUBLISHERS;
+        while let Some(size) = self.next_size(remaining, self.load.max_increments) {
             let number = {
                 let mut history = self.world.events.lock();
-                history.ones.push(RequestOfOnes {
+                history.increments.push(IncrementBatch {
                     size,
                     is_acknowledged: false,
                     written: 0,
                 });
-                history.ones.len() - 1
+                history.increments.len() - 1
             };
             let key = (publisher > 0).then(|| format!("key-{}", number % 5));
             let delay = DELAYS[number % DELAYS.len()];
@@ -203,42 +205,45 @@ impl SimPublisher {
                 json!({ "actor": TALLY, "request": number, "delayMillis": delay }),
             );
             if self.send("ones", vec![event; size as usize]).await {
-                self.world.events.lock().ones[number].is_acknowledged = true;
-                left -= size;
+                self.world.events.lock().increments[number].is_acknowledged = true;
+                remaining -= size;
             }
         }
     }
 
     /// The number of events in the next request. `None`: the publisher ends.
-    fn next_size(&self, left: u64, most: u64) -> Option<u64> {
-        let goes_on = left > 0 && !self.clients.stops.load(Ordering::Relaxed);
-        goes_on.then(|| self.world.dice(|dice| dice.between(1, most.min(left))))
+    fn next_size(&self, remaining: u64, max: u64) -> Option<u64> {
+        let has_more = remaining > 0 && !self.clients.is_stopping.load(Ordering::Relaxed);
+        has_more.then(|| {
+            self.world
+                .with_rng(|rng| rng.between(1, max.min(remaining)))
+        })
     }
 
     /// One request with these keys and data, after a pause. Returns whether it has got 204.
     async fn send(&self, topic: &str, events: Vec<(Option<String>, Value)>) -> bool {
         let world = &self.world;
-        sleep(world.dice(|dice| dice.millis(1, 400))).await;
-        let entrances: Vec<Host> = world.entrances.lock().iter().copied().collect();
-        let Some(host) = world.dice(|dice| dice.pick(&entrances).copied()) else {
+        sleep(world.with_rng(|rng| rng.millis(1, 400))).await;
+        let hosts: Vec<Host> = world.client_hosts.lock().iter().copied().collect();
+        let Some(host) = world.with_rng(|rng| rng.pick(&hosts).copied()) else {
             return false;
         };
-        let (line, body) = publish_request(topic, events);
+        let (request_line, body) = publish_request(topic, events);
         let may_crash = world.is_rough() || world.plan.scenario == Scenario::EventCrashes;
-        let crashes = may_crash && world.dice(|dice| dice.one_in(10));
+        let crashes = may_crash && world.with_rng(|rng| rng.one_in(10));
         let limit = if crashes {
-            world.dice(|dice| dice.millis(1, 15))
+            world.with_rng(|rng| rng.millis(1, 15))
         } else {
             clients::TIMEOUT
         };
-        let answer = timeout(limit, request::send(host, &line, None, body)).await;
-        tracing::debug!("{line} at {host}: {answer:?}");
-        let is_acknowledged = matches!(&answer, Ok(Some(answer)) if answer.status == 204);
+        let response = timeout(limit, request::send(host, &request_line, None, body)).await;
+        tracing::debug!("{request_line} at {host}: {response:?}");
+        let is_acknowledged = matches!(&response, Ok(Some(response)) if response.status == 204);
         if !is_acknowledged && !crashes {
             self.clients
                 .failures
                 .lock()
-                .push(format!("{line} at node {host}: {answer:?}"));
+                .push(format!("{request_line} at node {host}: {response:?}"));
         }
         is_acknowledged
     }
@@ -278,8 +283,8 @@ fn publish_request(topic: &str, events: Vec<(Option<String>, Value)>) -> (String
             data.clone(),
         );
     }
-    let entries = events.into_iter().enumerate().map(|(at, (metadata, data))| {
-        json!({ "entryId": at.to_string(), "event": data, "contentType": "application/json", "metadata": metadata })
+    let entries = events.into_iter().enumerate().map(|(index, (metadata, data))| {
+        json!({ "entryId": index.to_string(), "event": data, "contentType": "application/json", "metadata": metadata })
     });
     (
         format!("POST /v1.0/publish/bulk/pubsub/{topic}"),

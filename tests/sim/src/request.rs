@@ -57,7 +57,7 @@ pub async fn send(
         .expect("a valid request");
     let stream = TokioIo::new(network::connect_local(host, API_PORT)?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
-    let answered = async move {
+    let response = async move {
         let (head, body) = sender.send_request(request).await.ok()?.into_parts();
         Some(Response {
             status: head.status.as_u16(),
@@ -65,13 +65,13 @@ pub async fn send(
         })
     };
     // The connection ends when `sender` is dropped.
-    tokio::join!(answered, connection).0
+    tokio::join!(response, connection).0
 }
 
 /// A gRPC client for workflows, with a connection of its own.
 pub fn task_hub(host: Host) -> TaskHub {
     let address = ([127, 0, 0, 1], GRPC_PORT).into();
-    TaskHub::over(address, |endpoint| {
+    TaskHub::with_connector(address, |endpoint| {
         endpoint.connect_with_connector_lazy(GrpcConnector(host))
     })
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use callboard_storage::{DiskFault, StateTable, keyspace};
 use serde_json::Value;
 
-use crate::cluster::{Ending, SimCluster, each_of};
+use crate::cluster::{ProcessEnd, SimCluster, singleton_groups};
 use crate::faults::{self, Fault, restart};
 use crate::machine::network::{self, Firewall};
 use crate::machine::{Host, disk, now};
@@ -20,13 +20,13 @@ use crate::workflows::{WorkflowClients, workflow_crashes};
 use crate::{Verdict, gateways, handovers, splits};
 
 /// After a fault has begun or ended, every actor is served again within this time.
-pub const SERVED_WITHIN: Duration = seconds(10);
+pub const RECOVERY_TIMEOUT: Duration = seconds(10);
 /// The status knows of a fault after this time.
-const NOTICED_WITHIN: Duration = seconds(4);
+const DETECTION_TIME: Duration = seconds(4);
 /// Replicas are where they belong within this time.
-const SETTLES_WITHIN: Duration = seconds(40);
+const SETTLE_TIMEOUT: Duration = seconds(40);
 /// The probes of more nodes would wait too long for each other at one actor.
-const MOST_PROBED: usize = 8;
+const MAX_PROBED: usize = 8;
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -35,7 +35,7 @@ const fn seconds(count: u64) -> Duration {
 pub fn run(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let hosts: Vec<Host> = (0..world.plan.nodes).collect();
-    form(cluster, &hosts)?;
+    form_cluster(cluster, &hosts)?;
     let publishers = world
         .plan
         .events
@@ -51,7 +51,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     if world.plan.has_long_turns {
         clients.extend(handovers::start_long_turns(cluster));
     }
-    cluster.pass(world.dice(|dice| dice.millis(200, 1_000)))?;
+    cluster.run_for(world.with_rng(|rng| rng.millis(200, 1_000)))?;
     let operator = world
         .plan
         .has_splits
@@ -60,13 +60,13 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::PlannedMoves => planned_moves(cluster),
         Scenario::Storm => storm(cluster, hosts),
         Scenario::OneMayFail => one_may_fail(cluster, &hosts),
-        Scenario::PartialPartition => partition(
+        Scenario::PartialPartition => network_partition(
             cluster,
             &hosts,
-            world.dice(|dice| faults::partial_partition(dice, &hosts)),
+            world.with_rng(|rng| faults::partial_partition(rng, &hosts)),
         ),
         Scenario::ClosedPorts(closed) => {
-            partition(cluster, &hosts, closed_ports(cluster, &hosts, closed))
+            network_partition(cluster, &hosts, closed_ports(cluster, &hosts, closed))
         }
         Scenario::ClosedPeerPort => closed_peer_port(cluster, &hosts),
         Scenario::HangingDisk => hanging_disk(cluster, &hosts),
@@ -83,18 +83,22 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::HandoverCrashes => handovers::handover_crashes(cluster, &hosts),
         Scenario::Gateways => gateways::gateways(cluster, &hosts),
     }?;
-    cluster.complete(futures_util::future::join_all(operator))?;
+    cluster.block_on(futures_util::future::join_all(operator))?;
     tracing::info!("the faults are over");
-    let running: Vec<_> = cluster.running().into_iter().take(MOST_PROBED).collect();
-    cluster.expect_service(&each_of(&running), SERVED_WITHIN, "after the faults")?;
-    cluster.clients.stops.store(true, Ordering::Relaxed);
-    cluster.complete(futures_util::future::join_all(clients))?;
+    let running: Vec<_> = cluster.running().into_iter().take(MAX_PROBED).collect();
+    cluster.expect_service(
+        &singleton_groups(&running),
+        RECOVERY_TIMEOUT,
+        "after the faults",
+    )?;
+    cluster.clients.is_stopping.store(true, Ordering::Relaxed);
+    cluster.block_on(futures_util::future::join_all(clients))?;
     if !world.plan.has_faults() {
         expect_no_failed_call(cluster)?;
     }
     let missing =
         |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder());
-    cluster.pass_until(seconds(20), |cluster| {
+    cluster.run_until(seconds(20), |cluster| {
         now().subsec_millis().is_multiple_of(100) && missing(cluster).is_none()
     })?;
     missing(cluster).map_or(Ok(()), Err)?;
@@ -112,14 +116,14 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
 }
 
 /// The first node founds the cluster, or all start together.
-fn form(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
-    let has_founder = hosts.len() < 3
+fn form_cluster(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
+    let first_bootstraps = hosts.len() < 3
         || cluster.world.plan.scenario == Scenario::EmptyFounder
-        || cluster.world.dice(|dice| dice.one_in(3));
+        || cluster.world.with_rng(|rng| rng.one_in(3));
     for host in 0..cluster.machines.len() {
         cluster.machines[host].flags = match host {
-            0 if has_founder => Vec::new(),
-            _ if has_founder || !hosts.contains(&host) => vec![cluster.join_flag()],
+            0 if first_bootstraps => Vec::new(),
+            _ if first_bootstraps || !hosts.contains(&host) => vec![cluster.join_flag()],
             _ => vec![
                 cluster.join_flag(),
                 format!("--bootstrap-expect={}", hosts.len()),
@@ -128,8 +132,12 @@ fn form(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     }
     hosts.iter().for_each(|host| restart(cluster, *host));
     settle(cluster)?;
-    cluster.expect_service(&each_of(hosts), SERVED_WITHIN, "after the start")?;
-    cluster.world.entrances.lock().extend(hosts);
+    cluster.expect_service(
+        &singleton_groups(hosts),
+        RECOVERY_TIMEOUT,
+        "after the start",
+    )?;
+    cluster.world.client_hosts.lock().extend(hosts);
     tracing::info!("the cluster is formed");
     Ok(())
 }
@@ -143,7 +151,7 @@ pub fn settle(cluster: &mut SimCluster) -> Verdict {
     let (running, replicas) = (cluster.running(), cluster.world.plan.replicas);
     cluster.await_status(
         running[0],
-        SETTLES_WITHIN,
+        SETTLE_TIMEOUT,
         "the cluster settles",
         |status| {
             let has_spare = status["nodes"]["storage"].as_u64() >= Some(3) && replicas >= 3;
@@ -154,7 +162,7 @@ pub fn settle(cluster: &mut SimCluster) -> Verdict {
                     .map(|(up, leaving)| up + leaving)
                     == Some(running.len() as u64)
                 && status["moves"] == 0
-                && splits::have_ended(status)
+                && splits::are_finished(status)
                 && status["partitions"]["unowned"] == serde_json::json!([])
                 && (may_fail(status) || !has_spare)
         },
@@ -165,30 +173,33 @@ pub fn settle(cluster: &mut SimCluster) -> Verdict {
 /// fail.
 fn planned_moves(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
-    for _ in 0..world.dice(|dice| dice.between(2, 3)) {
+    for _ in 0..world.with_rng(|rng| rng.between(2, 3)) {
         let running = cluster.running();
-        let mut host = *world.dice(|dice| dice.pick(&running)).expect("a node");
-        if running.len() == world.plan.nodes && world.dice(|dice| dice.one_in(2)) {
+        let mut host = *world.with_rng(|rng| rng.pick(&running)).expect("a node");
+        if running.len() == world.plan.nodes && world.with_rng(|rng| rng.one_in(2)) {
             host = world.plan.nodes;
         } else {
             let has_fourth = running.len() > world.plan.nodes && !world.plan.joins_as_gateway;
-            if has_fourth && world.dice(|dice| dice.one_in(2)) {
-                let drained =
-                    cluster.complete(SimCluster::operator(host, "POST", "drain?wait=14"))?;
+            if has_fourth && world.with_rng(|rng| rng.one_in(2)) {
+                let drained = cluster.block_on(SimCluster::operator_request(
+                    host,
+                    "POST",
+                    "drain?wait=14",
+                ))?;
                 tracing::info!("node {host} is drained: {drained:?}");
             }
-            cluster.await_status(host, SETTLES_WITHIN, "a node may be stopped", may_fail)?;
-            world.entrances.lock().remove(&host);
-            cluster.pass(Duration::from_millis(5))?;
+            cluster.await_status(host, SETTLE_TIMEOUT, "a node may be stopped", may_fail)?;
+            world.client_hosts.lock().remove(&host);
+            cluster.run_for(Duration::from_millis(5))?;
             cluster.terminate(host);
-            if !cluster.pass_until(seconds(15), |cluster| !cluster.is_running(host))? {
+            if !cluster.run_until(seconds(15), |cluster| !cluster.is_running(host))? {
                 return Err(format!("node {host} does not stop"));
             }
-            cluster.pass(world.dice(faults::duration) / 2)?;
+            cluster.run_for(world.with_rng(faults::random_duration) / 2)?;
         }
         restart(cluster, host);
-        cluster.expect_service(&[vec![host]], SETTLES_WITHIN, "after a planned start")?;
-        world.entrances.lock().insert(host);
+        cluster.expect_service(&[vec![host]], SETTLE_TIMEOUT, "after a planned start")?;
+        world.client_hosts.lock().insert(host);
     }
     expect_no_failed_call(cluster)
 }
@@ -204,9 +215,9 @@ fn expect_no_failed_call(cluster: &SimCluster) -> Verdict {
             .first()
             .cloned()
     });
-    failed.map_or(Ok(()), |why| {
+    failed.map_or(Ok(()), |reason| {
         Err(format!(
-            "a call has failed, although there were only planned moves: {why}"
+            "a call has failed, although there were only planned moves: {reason}"
         ))
     })
 }
@@ -216,22 +227,22 @@ fn expect_no_failed_call(cluster: &SimCluster) -> Verdict {
 fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     planned_moves(cluster)?;
-    let of_one = hosts.iter().flat_map(|host| {
+    let single_crashes = hosts.iter().flat_map(|host| {
         [
-            Fault::Ends(vec![*host], Ending::Kill),
-            Fault::AppDies(*host),
+            Fault::Crash(vec![*host], ProcessEnd::Kill),
+            Fault::KillApp(*host),
         ]
     });
-    let of_all =
-        [Ending::Kill, Ending::PowerCut].map(|ending| Fault::Ends(cluster.running(), ending));
-    let crashes: Vec<_> = of_all.into_iter().chain(of_one).collect();
+    let cluster_crashes = [ProcessEnd::Kill, ProcessEnd::PowerCut]
+        .map(|ending| Fault::Crash(cluster.running(), ending));
+    let crashes: Vec<_> = cluster_crashes.into_iter().chain(single_crashes).collect();
     let is_published = || {
         let history = world.events.lock();
-        let published = (history.acknowledged, history.acknowledged_ones());
+        let published = (history.acknowledged, history.acknowledged_increments());
         world
             .plan
             .events
-            .is_none_or(|load| published == (load.orders, load.ones))
+            .is_none_or(|load| published == (load.orders, load.increments))
     };
     let end = now() + seconds(400);
     for (count, crash) in crashes.iter().cycle().enumerate() {
@@ -246,10 +257,10 @@ fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
             break;
         }
         crash.begin(cluster);
-        cluster.pass(world.dice(faults::duration))?;
+        cluster.run_for(world.with_rng(faults::random_duration))?;
         crash.end(cluster);
-        cluster.expect_service(&each_of(hosts), SERVED_WITHIN, "after a crash")?;
-        cluster.pass(seconds(3))?;
+        cluster.expect_service(&singleton_groups(hosts), RECOVERY_TIMEOUT, "after a crash")?;
+        cluster.run_for(seconds(3))?;
     }
     Err("the publishers do not get their events acknowledged".to_owned())
 }
@@ -262,33 +273,37 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
         network::state().has_slow_apps = is_rough;
     };
     set_rough(true);
-    let (end, mean_pause) =
-        world.dice(|dice| (now() + dice.millis(6_000, 16_000), dice.between(400, 2_500)));
-    let (mut next, mut ends) = (now(), BTreeMap::<_, Fault>::new());
-    while now() < end || !ends.is_empty() {
-        while let Some(over) = ends
+    let (end, mean_interval) =
+        world.with_rng(|rng| (now() + rng.millis(6_000, 16_000), rng.between(400, 2_500)));
+    let (mut next_fault_at, mut active_faults) = (now(), BTreeMap::<_, Fault>::new());
+    while now() < end || !active_faults.is_empty() {
+        while let Some(expired) = active_faults
             .first_entry()
             .filter(|first: &_| first.key() <= &(now(), now()) || now() >= end)
         {
-            over.remove().end(cluster);
+            expired.remove().end(cluster);
         }
-        if now() >= next && now() < end {
-            next = now() + world.dice(|dice| dice.millis(1, 2 * mean_pause));
-            if hosts.len() == world.plan.nodes && world.dice(|dice| dice.one_in(12)) {
+        if now() >= next_fault_at && now() < end {
+            next_fault_at = now() + world.with_rng(|rng| rng.millis(1, 2 * mean_interval));
+            if hosts.len() == world.plan.nodes && world.with_rng(|rng| rng.one_in(12)) {
                 restart(cluster, hosts.len());
-                world.entrances.lock().insert(hosts.len());
+                world.client_hosts.lock().insert(hosts.len());
                 hosts.push(hosts.len());
             } else {
-                let fault = world.dice(|dice| Fault::any(dice, &hosts, world.plan.has_bad_clocks));
+                let fault =
+                    world.with_rng(|rng| Fault::random(rng, &hosts, world.plan.has_bad_clocks));
                 fault.begin(cluster);
-                ends.insert((now() + world.dice(faults::duration), now()), fault);
+                active_faults.insert(
+                    (now() + world.with_rng(faults::random_duration), now()),
+                    fault,
+                );
             }
         }
         cluster.step()?;
     }
     set_rough(false);
     // The last slow handlers end.
-    cluster.pass(seconds(1))
+    cluster.run_for(seconds(1))
 }
 
 /// Whenever the status says that one node may fail, any node is killed, and the others must serve
@@ -297,33 +312,38 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
 /// The status is asked while a fault lasts, and right after its end, when copies still catch up.
 fn one_may_fail(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
-    let fault = world.dice(|dice| Fault::of_node(dice, hosts));
+    let fault = world.with_rng(|rng| Fault::random_node_fault(rng, hosts));
     fault.begin(cluster);
-    cluster.pass(NOTICED_WITHIN + world.dice(|dice| dice.millis(0, 2_000)))?;
+    cluster.run_for(DETECTION_TIME + world.with_rng(|rng| rng.millis(0, 2_000)))?;
     let mut is_proven = false;
     for host in hosts {
         if !is_proven && !cluster.machines[*host].is_paused && may_fail(&cluster.status(*host)?) {
-            prove_spare(cluster, hosts)?;
+            expect_survives_node_loss(cluster, hosts)?;
             is_proven = true;
         }
     }
     fault.end(cluster);
     if !is_proven {
-        let asked = *world.dice(|dice| dice.pick(hosts)).expect("a node");
-        cluster.await_status(asked, SETTLES_WITHIN, "one node may fail again", may_fail)?;
-        prove_spare(cluster, hosts)?;
+        let observer = *world.with_rng(|rng| rng.pick(hosts)).expect("a node");
+        cluster.await_status(
+            observer,
+            SETTLE_TIMEOUT,
+            "one node may fail again",
+            may_fail,
+        )?;
+        expect_survives_node_loss(cluster, hosts)?;
     }
     Ok(())
 }
 
-fn prove_spare(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
-    let (victim, ending) = cluster.world.dice(|dice| {
+fn expect_survives_node_loss(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
+    let (victim, ending) = cluster.world.with_rng(|rng| {
         (
-            *dice.pick(hosts).expect("a node"),
-            if dice.one_in(2) {
-                Ending::Kill
+            *rng.pick(hosts).expect("a node"),
+            if rng.one_in(2) {
+                ProcessEnd::Kill
             } else {
-                Ending::PowerCut
+                ProcessEnd::PowerCut
             },
         )
     });
@@ -335,7 +355,7 @@ fn prove_spare(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         .filter(|host| !cluster.machines[*host].is_paused)
         .collect();
     let when = format!("without node {victim}, although the status said that one may fail");
-    cluster.expect_service(&[others], SERVED_WITHIN + NOTICED_WITHIN, &when)?;
+    cluster.expect_service(&[others], RECOVERY_TIMEOUT + DETECTION_TIME, &when)?;
     if was_running {
         restart(cluster, victim);
     }
@@ -344,10 +364,10 @@ fn prove_spare(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
 
 /// The owner of a partition accepts no connections. Its own connections work.
 fn closed_peer_port(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
-    let listed = cluster
-        .complete(SimCluster::operator(0, "GET", "partitions"))?
-        .map(|answer| answer.json());
-    let owner = listed.unwrap_or_default()["partitions"][0]["owner"]["name"].clone();
+    let listing = cluster
+        .block_on(SimCluster::operator_request(0, "GET", "partitions"))?
+        .map(|response| response.json());
+    let owner = listing.unwrap_or_default()["partitions"][0]["owner"]["name"].clone();
     let closed = hosts
         .iter()
         .find(|host| owner == format!("node-{host}"))
@@ -355,8 +375,8 @@ fn closed_peer_port(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let tcp = faults::pairs(hosts)
         .filter(|(_, to)| to == closed)
         .collect();
-    let rejects = cluster.world.dice(|dice| dice.one_in(3));
-    partition(
+    let rejects = cluster.world.with_rng(|rng| rng.one_in(3));
+    network_partition(
         cluster,
         hosts,
         Firewall {
@@ -371,14 +391,14 @@ fn closed_ports(cluster: &SimCluster, hosts: &[Host], closed: u16) -> Firewall {
     let closed_by = |bits: u16| {
         faults::pairs(hosts)
             .enumerate()
-            .filter(move |(at, _)| bits >> at & 1 == 1)
+            .filter(move |(bit, _)| bits >> bit & 1 == 1)
     };
     let [tcp, udp] =
         [closed, closed >> 6].map(|bits| closed_by(bits).map(|(_, pair)| pair).collect());
     Firewall {
         tcp,
         udp,
-        rejects: cluster.world.dice(|dice| dice.one_in(3)),
+        rejects: cluster.world.with_rng(|rng| rng.one_in(3)),
         keeps_open: false,
     }
 }
@@ -386,49 +406,52 @@ fn closed_ports(cluster: &SimCluster, hosts: &[Host], closed: u16) -> Firewall {
 /// While the firewall stands, all nodes of a connected majority serve. Two nodes are connected if
 /// one can open a connection to the other, or if both are connected with a third. The status names
 /// what is closed.
-fn partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewall) -> Verdict {
+fn network_partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewall) -> Verdict {
     let is_linked =
         |a: Host, b: Host| !firewall.tcp.contains(&(a, b)) || !firewall.tcp.contains(&(b, a));
     let connected_with = |first: &Host| {
-        let mut found = vec![*first];
+        let mut component = vec![*first];
         while let Some(next) = hosts
             .iter()
-            .find(|a| !found.contains(a) && found.iter().any(|b| is_linked(**a, *b)))
+            .find(|a| !component.contains(a) && component.iter().any(|b| is_linked(**a, *b)))
         {
-            found.push(*next);
+            component.push(*next);
         }
-        found
+        component
     };
     let served = hosts
         .iter()
         .map(connected_with)
-        .find(|found| found.len() > hosts.len() / 2)
+        .find(|component| component.len() > hosts.len() / 2)
         .unwrap_or_default();
 
     let fault = Fault::Firewall(firewall.clone());
     fault.begin(cluster);
     // Calls that succeed before the nodes have noticed the fault would prove nothing.
-    let noticed = seconds(6);
-    cluster.pass(noticed)?;
+    let detection_time = seconds(6);
+    cluster.run_for(detection_time)?;
     cluster.expect_service(
-        &each_of(&served),
-        SERVED_WITHIN - noticed,
+        &singleton_groups(&served),
+        RECOVERY_TIMEOUT - detection_time,
         &format!("behind {firewall:?}"),
     )?;
     if let Some(host) = served.first() {
         let status = cluster.status(*host)?;
-        let notes = status["problems"].to_string();
-        let is_named = |(from, to): (Host, Host)| {
-            notes.contains(&format!("node-{from} cannot connect to node-{to}"))
+        let problems = status["problems"].to_string();
+        let is_reported = |(from, to): (Host, Host)| {
+            problems.contains(&format!("node-{from} cannot connect to node-{to}"))
         };
-        let is_wrong =
-            faults::pairs(hosts).any(|way| is_named(way) && !firewall.tcp.contains(&way));
-        let is_silent = served.len() == hosts.len()
+        let has_false_report =
+            faults::pairs(hosts).any(|pair| is_reported(pair) && !firewall.tcp.contains(&pair));
+        let is_report_missing = served.len() == hosts.len()
             && match firewall.tcp.is_empty() {
-                true => !firewall.udp.is_empty() && !notes.contains("UDP"),
-                false => !firewall.keeps_open && !faults::pairs(hosts).any(is_named),
+                true => !firewall.udp.is_empty() && !problems.contains("UDP"),
+                false => !firewall.keeps_open && !faults::pairs(hosts).any(is_reported),
             };
-        if status["partitions"]["withoutQuorum"] != serde_json::json!([]) || is_wrong || is_silent {
+        if status["partitions"]["withoutQuorum"] != serde_json::json!([])
+            || has_false_report
+            || is_report_missing
+        {
             return Err(format!("behind {firewall:?}, node {host} says {status}"));
         }
     }
@@ -438,27 +461,35 @@ fn partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewall) -> Ve
 
 /// The sync of one node never returns. The others serve, and the status does not count its copies.
 fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
-    let host = *cluster.world.dice(|dice| dice.pick(hosts)).expect("a node");
+    let host = *cluster
+        .world
+        .with_rng(|rng| rng.pick(hosts))
+        .expect("a node");
     let fault = Fault::SlowDisk(host, Duration::MAX);
     fault.begin(cluster);
-    cluster.pass(NOTICED_WITHIN)?;
-    cluster.expect_service(&each_of(hosts), SERVED_WITHIN, "while one disk hangs")?;
-    for asked in hosts {
-        let status = cluster.status(*asked)?;
+    cluster.run_for(DETECTION_TIME)?;
+    cluster.expect_service(
+        &singleton_groups(hosts),
+        RECOVERY_TIMEOUT,
+        "while one disk hangs",
+    )?;
+    for observer in hosts {
+        let status = cluster.status(*observer)?;
         if status["mayFail"] != 0
             || !status["problems"]
                 .to_string()
                 .contains(&format!("the disk of node-{host} hangs"))
         {
             return Err(format!(
-                "the disk of node {host} hangs, and node {asked} says {status}"
+                "the disk of node {host} hangs, and node {observer} says {status}"
             ));
         }
-        let ready = cluster.complete(SimCluster::operator(*asked, "GET", "ready"))?;
-        if ready.as_ref().map(|ready| ready.status) != Some(if *asked == host { 503 } else { 204 })
+        let ready = cluster.block_on(SimCluster::operator_request(*observer, "GET", "ready"))?;
+        if ready.as_ref().map(|ready| ready.status)
+            != Some(if *observer == host { 503 } else { 204 })
         {
             return Err(format!(
-                "the disk of node {host} hangs, and the probe of node {asked} answers {ready:?}"
+                "the disk of node {host} hangs, and the probe of node {observer} answers {ready:?}"
             ));
         }
     }
@@ -473,7 +504,7 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
 /// must replace it by itself.
 fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
-    let host = *world.dice(|dice| dice.pick(hosts)).expect("a node");
+    let host = *world.with_rng(|rng| rng.pick(hosts)).expect("a node");
     let all_rows = keyspace::prefix_range(1).start..keyspace::prefix_range(u64::MAX).end;
     let faults = [
         DiskFault::ReadsFail,
@@ -483,7 +514,7 @@ fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         DiskFault::CorruptLog,
     ];
     let fault = world
-        .dice(|dice| dice.pick(&faults))
+        .with_rng(|rng| rng.pick(&faults))
         .expect("a fault")
         .clone();
 
@@ -491,21 +522,21 @@ fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     cluster.machines[host].may_refuse = true;
     let failing = disk::with(host, |disk| disk.stores.clone());
     failing.set_fault(Some(fault.clone()));
-    if world.dice(|dice| dice.one_in(3)) {
+    if world.with_rng(|rng| rng.one_in(3)) {
         // The start meets the fault, too.
-        cluster.end(host, Ending::Kill);
+        cluster.end(host, ProcessEnd::Kill);
         restart(cluster, host);
     }
-    cluster.pass(world.dice(|dice| dice.millis(2_000, 8_000)))?;
+    cluster.run_for(world.with_rng(|rng| rng.millis(2_000, 8_000)))?;
 
     if matches!(fault, DiskFault::ReadsFail | DiskFault::FlushesFail) {
-        cluster.end(host, Ending::Kill);
+        cluster.end(host, ProcessEnd::Kill);
         failing.set_fault(None);
         restart(cluster, host);
     } else {
         let has_new_stores =
             |_: &SimCluster| disk::with(host, |disk| disk.stores.fault().is_none());
-        if !cluster.pass_until(SETTLES_WITHIN, has_new_stores)? {
+        if !cluster.run_until(SETTLE_TIMEOUT, has_new_stores)? {
             return Err(format!("node {host} keeps its corrupt data: {fault:?}"));
         }
     }
@@ -518,22 +549,30 @@ fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
 /// before A.
 fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
-    let first = world.dice(|dice| dice.below(3)) as Host;
+    let first = world.with_rng(|rng| rng.below(3)) as Host;
     let [a, b, c] = [0, 1, 2].map(|next| (first + next) % 3);
-    cluster.end(b, Ending::Kill);
-    if world.dice(|dice| dice.one_in(2)) {
-        cluster.expect_service(&each_of(&[a, c]), SERVED_WITHIN, "without one node")?;
+    cluster.end(b, ProcessEnd::Kill);
+    if world.with_rng(|rng| rng.one_in(2)) {
+        cluster.expect_service(
+            &singleton_groups(&[a, c]),
+            RECOVERY_TIMEOUT,
+            "without one node",
+        )?;
     }
-    let point = disk::with(c, |disk| disk.stores.checkpoint());
-    cluster.expect_service(&each_of(&[a, c]), SERVED_WITHIN, "without one node")?;
-    cluster.pass(world.dice(|dice| dice.millis(0, 500)))?;
+    let checkpoint = disk::with(c, |disk| disk.stores.checkpoint());
+    cluster.expect_service(
+        &singleton_groups(&[a, c]),
+        RECOVERY_TIMEOUT,
+        "without one node",
+    )?;
+    cluster.run_for(world.with_rng(|rng| rng.millis(0, 500)))?;
     [a, c]
         .into_iter()
-        .for_each(|host| cluster.end(host, Ending::Kill));
-    disk::with(c, |disk| disk.stores.lose_log_since(&point));
+        .for_each(|host| cluster.end(host, ProcessEnd::Kill));
+    disk::with(c, |disk| disk.stores.lose_log_since(&checkpoint));
     cluster.machines[c].may_reset = true;
     [b, c].into_iter().for_each(|host| restart(cluster, host));
-    cluster.pass(world.dice(|dice| dice.millis(4_000, 8_000)))?;
+    cluster.run_for(world.with_rng(|rng| rng.millis(4_000, 8_000)))?;
     restart(cluster, a);
     Ok(())
 }
@@ -541,13 +580,13 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
 /// The node that founded the cluster starts with an empty disk, and its old flags. It must answer
 /// no call from a second cluster. Then its operator gives it `--join`.
 fn empty_founder(cluster: &mut SimCluster) -> Verdict {
-    cluster.end(0, Ending::PowerCut);
+    cluster.end(0, ProcessEnd::PowerCut);
     std::fs::remove_dir_all(SimCluster::data_dir(0)).expect("remove a data directory");
-    cluster.pass(cluster.world.dice(|dice| dice.millis(0, 12_000)))?;
+    cluster.run_for(cluster.world.with_rng(|rng| rng.millis(0, 12_000)))?;
     cluster.machines[0].may_refuse = true;
     restart(cluster, 0);
-    cluster.pass_until(seconds(12), |cluster| !cluster.is_running(0))?;
-    cluster.end(0, Ending::Kill);
+    cluster.run_until(seconds(12), |cluster| !cluster.is_running(0))?;
+    cluster.end(0, ProcessEnd::Kill);
     cluster.machines[0].may_refuse = false;
     cluster.machines[0].flags = vec![cluster.join_flag()];
     restart(cluster, 0);
@@ -558,34 +597,37 @@ fn empty_founder(cluster: &mut SimCluster) -> Verdict {
 /// must answer no call from its old history.
 fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
-    let left = world.dice(|dice| dice.below(3)) as Host;
-    let lost = [(left + 1) % 3, (left + 2) % 3];
+    let survivor = world.with_rng(|rng| rng.below(3)) as Host;
+    let lost = [(survivor + 1) % 3, (survivor + 2) % 3];
     // A recovery may lose the last writes. Without calls, every copy gets them.
-    let entrances = std::mem::take(&mut *world.entrances.lock());
-    cluster.pass(seconds(1))?;
+    let client_hosts = std::mem::take(&mut *world.client_hosts.lock());
+    cluster.run_for(seconds(1))?;
     let is_quiet = |cluster: &SimCluster| {
         cluster
             .world
             .history(|history| history.missing_reminder().is_none())
     };
-    cluster.pass_until(seconds(20), is_quiet)?;
-    cluster.pass(world.plan.idle_timeout + seconds(2))?;
+    cluster.run_until(seconds(20), is_quiet)?;
+    cluster.run_for(world.plan.idle_timeout + seconds(2))?;
     lost.into_iter()
-        .for_each(|host| cluster.end(host, Ending::PowerCut));
-    *world.entrances.lock() = entrances;
-    cluster.pass(NOTICED_WITHIN)?;
-    let answer = cluster.complete(SimCluster::operator(
-        left,
+        .for_each(|host| cluster.end(host, ProcessEnd::PowerCut));
+    *world.client_hosts.lock() = client_hosts;
+    cluster.run_for(DETECTION_TIME)?;
+    let response = cluster.block_on(SimCluster::operator_request(
+        survivor,
         "POST",
         "recover?accept=data-loss",
     ))?;
-    if answer.as_ref().is_none_or(|answer| answer.status >= 300) {
-        return Err(format!("the recovery is refused: {answer:?}"));
+    if response
+        .as_ref()
+        .is_none_or(|response| response.status >= 300)
+    {
+        return Err(format!("the recovery is refused: {response:?}"));
     }
-    cluster.expect_service(&[vec![left]], SETTLES_WITHIN, "after a recovery")?;
+    cluster.expect_service(&[vec![survivor]], SETTLE_TIMEOUT, "after a recovery")?;
     cluster.machines[lost[0]].may_refuse = true;
     restart(cluster, lost[0]);
-    cluster.pass_until(seconds(8), |cluster| !cluster.is_running(lost[0]))?;
-    cluster.end(lost[0], Ending::Kill);
+    cluster.run_until(seconds(8), |cluster| !cluster.is_running(lost[0]))?;
+    cluster.end(lost[0], ProcessEnd::Kill);
     Ok(())
 }

@@ -20,10 +20,10 @@ use crate::world::World;
 use crate::{Verdict, scenarios};
 
 /// Tells a new process of the test program which seed it runs.
-const CHILD: &str = "CALLBOARD_SIM_CHILD";
+const CHILD_SEED_VAR: &str = "CALLBOARD_SIM_CHILD";
 /// The file with the result of that process.
-const RESULT: &str = "result";
-const MOST_FAILURES: usize = 3;
+const RESULT_FILE: &str = "result";
+const MAX_FAILURES: usize = 3;
 /// A run that takes this long in real time hangs.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -32,21 +32,21 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// is as in `CALLBOARD_LOG`.
 pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
     // A sync of a small file would take most of the time on a real disk.
-    let folder = tempfile::tempdir_in("/dev/shm")
+    let directory = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .expect("make a folder");
     let mut command = Command::new(std::env::current_exe().expect("the path of this program"));
     command
         .args(["--exact", test, "--nocapture", "--test-threads=1"])
-        .current_dir(&folder)
+        .current_dir(&directory)
         .env_clear();
     command
-        .env(CHILD, seed.to_string())
-        .env("HOME", folder.path())
-        .env("TMPDIR", folder.path());
+        .env(CHILD_SEED_VAR, seed.to_string())
+        .env("HOME", directory.path())
+        .env("TMPDIR", directory.path());
     command
         .env("CALLBOARD_LOG", filter)
-        .stderr(File::create(folder.path().join("log")).expect("make a file"));
+        .stderr(File::create(directory.path().join("log")).expect("make a file"));
     let (mut child, began) = (
         command
             .stdout(Stdio::null())
@@ -60,9 +60,9 @@ pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    let read = |name| std::fs::read_to_string(folder.path().join(name));
+    let read = |name| std::fs::read_to_string(directory.path().join(name));
     let log = read("log").unwrap_or_default();
-    let result = read(RESULT).unwrap_or_else(|_| {
+    let result = read(RESULT_FILE).unwrap_or_else(|_| {
         format!(
             "it hung or crashed: {}",
             log.lines().last().unwrap_or_default()
@@ -83,16 +83,16 @@ pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
 /// run, and the failures.
 pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, Vec<String>) {
     let (seeds, results) = (Mutex::new(seeds), Mutex::new(Vec::<Option<String>>::new()));
-    let next = || {
+    let next_seed = || {
         seeds
             .lock()
             .next()
-            .filter(|_| results.lock().iter().flatten().count() < MOST_FAILURES)
+            .filter(|_| results.lock().iter().flatten().count() < MAX_FAILURES)
     };
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while let Some(seed) = next() {
+                while let Some(seed) = next_seed() {
                     let failure = run(test, seed, "off").0.err();
                     failure.iter().for_each(|failure| println!("{failure}"));
                     results.lock().push(failure);
@@ -106,7 +106,10 @@ pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, V
 
 /// In a process that [`run`] has started, this runs the seed and ends the process.
 pub fn run_if_child() {
-    let Some(seed) = std::env::var(CHILD).ok().and_then(|seed| seed.parse().ok()) else {
+    let Some(seed) = std::env::var(CHILD_SEED_VAR)
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+    else {
         return;
     };
     // Before the seed takes over: a run with a log must draw the same random numbers as one
@@ -116,14 +119,14 @@ pub fn run_if_child() {
         .with_writer(std::io::stderr);
     log.with_ansi(false)
         .with_target(false)
-        .with_timer(time_and_machine as fn(&mut Writer<'_>) -> _)
+        .with_timer(write_log_prefix as fn(&mut Writer<'_>) -> _)
         .init();
     machine::install(seed);
     // A new thread draws the keys of its hash maps from the seed.
-    let ran = std::thread::Builder::new()
+    let thread = std::thread::Builder::new()
         .stack_size(64 << 20)
         .spawn(move || simulate(seed));
-    drop(ran.expect("start a thread").join());
+    drop(thread.expect("start a thread").join());
     std::process::exit(1);
 }
 
@@ -141,19 +144,19 @@ fn simulate(seed: u64) {
     }
     let (clients, (writes, occurrences)) =
         (&cluster.clients, world.history(|history| history.counts()));
-    let (answered, failed) = (
-        clients.answered.load(Ordering::Relaxed),
+    let (succeeded, failed) = (
+        clients.succeeded.load(Ordering::Relaxed),
         clients.failures.lock().len(),
     );
     let events = world.plan.events.map(|_| {
         let history = world.events.lock();
-        let (orders, duplicates, ones) = (
+        let (orders, duplicates, increments) = (
             history.acknowledged,
             history.duplicates,
-            history.acknowledged_ones(),
+            history.acknowledged_increments(),
         );
         format!(
-            "; {orders} events for two groups, {duplicates} deliveries twice; {ones} events \
+            "; {orders} events for two groups, {duplicates} deliveries twice; {increments} events \
              added 1 to an actor"
         )
     });
@@ -165,18 +168,18 @@ fn simulate(seed: u64) {
         .unwrap_or_default();
     let digest = network::state().digest;
     finish(&format!(
-        "ok {scenario:?}: {answered} calls answered and {failed} not, {writes} writes and \
+        "ok {scenario:?}: {succeeded} calls answered and {failed} not, {writes} writes and \
          {occurrences} occurrences of reminders in {:?}{events}{workflows}; hash {digest:016x}",
         now()
     ));
 }
 
 fn finish(result: &str) -> ! {
-    std::fs::write(Path::new(RESULT), result).expect("write the result");
+    std::fs::write(Path::new(RESULT_FILE), result).expect("write the result");
     std::process::exit(0)
 }
 
-fn time_and_machine(line: &mut Writer<'_>) -> std::fmt::Result {
+fn write_log_prefix(line: &mut Writer<'_>) -> std::fmt::Result {
     let mut machine = String::new();
     if machine::current() != OUTSIDE {
         write!(machine, "node {}", machine::current())?;

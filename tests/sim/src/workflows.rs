@@ -8,14 +8,14 @@ use callboard_tests::workflow_load::WorkflowLoad;
 use tokio::task::JoinHandle;
 
 use crate::Verdict;
-use crate::cluster::{Ending, SimCluster, each_of};
+use crate::cluster::{ProcessEnd, SimCluster, singleton_groups};
 use crate::faults::{self, Fault};
 use crate::machine::Host;
 use crate::request::task_hub;
 
 const CLIENTS: usize = 3;
-/// After the faults, each client gets its last answer within this time.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(40);
+/// After the faults, each client gets its last response within this time.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The clients of a run that start workflows.
 pub struct WorkflowClients {
@@ -26,13 +26,13 @@ pub struct WorkflowClients {
 impl WorkflowClients {
     pub fn start(cluster: &SimCluster, load: Arc<WorkflowLoad>) -> Self {
         let world = cluster.world.clone();
-        let entrance = Arc::new(move |choice: usize| {
-            let hosts: Vec<Host> = world.entrances.lock().iter().copied().collect();
+        let connect = Arc::new(move |choice: usize| {
+            let hosts: Vec<Host> = world.client_hosts.lock().iter().copied().collect();
             task_hub(hosts[choice % hosts.len()])
         });
-        let pause = || cluster.world.dice(|dice| dice.millis(100, 400));
+        let interval = || cluster.world.with_rng(|rng| rng.millis(100, 400));
         let running = (0..CLIENTS)
-            .map(|_| cluster.spawn(load.clone().run_client(entrance.clone(), pause())))
+            .map(|_| cluster.spawn(load.clone().run_client(connect.clone(), interval())))
             .collect();
         Self { load, running }
     }
@@ -40,9 +40,9 @@ impl WorkflowClients {
     /// Stops the clients, and waits until each instance has ended as it must.
     pub fn expect_all(self, cluster: &mut SimCluster) -> Verdict {
         let Self { load, running } = self;
-        cluster.pass_until(ANSWERED_WITHIN, |_| load.has_started_each_kind())?;
+        cluster.run_until(CLIENT_TIMEOUT, |_| load.has_started_each_kind())?;
         load.stop();
-        if !cluster.pass_until(ANSWERED_WITHIN, |_| {
+        if !cluster.run_until(CLIENT_TIMEOUT, |_| {
             running.iter().all(JoinHandle::is_finished)
         })? {
             return Err(format!(
@@ -57,13 +57,13 @@ impl WorkflowClients {
             .into_iter()
             .find(stays_up)
             .expect("a node with a whole log");
-        let ask = move |path: String| async move {
-            SimCluster::operator(host, "GET", &path)
+        let fetch = move |path: String| async move {
+            SimCluster::operator_request(host, "GET", &path)
                 .await
-                .map(|answer| answer.json())
+                .map(|response| response.json())
                 .unwrap_or_default()
         };
-        let verdict = cluster.complete(async move { load.verify(task_hub(host), ask).await })?;
+        let verdict = cluster.block_on(async move { load.verify(task_hub(host), fetch).await })?;
         let summary = verdict.map_err(|violation| format!("{violation:#}"))?;
         tracing::info!("{summary}");
         Ok(())
@@ -75,15 +75,15 @@ impl WorkflowClients {
 pub fn workflow_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let all = cluster.running();
-    let one = *world.dice(|dice| dice.pick(hosts)).expect("a node");
+    let victim = *world.with_rng(|rng| rng.pick(hosts)).expect("a node");
     let mut crashes = [
-        vec![Fault::AppDies(one)],
-        vec![Fault::Ends(vec![one], Ending::Kill)],
-        vec![Fault::Ends(all.clone(), Ending::PowerCut)],
-        all.iter().copied().map(Fault::AppDies).collect(),
-        vec![Fault::Ends(all, Ending::Kill)],
+        vec![Fault::KillApp(victim)],
+        vec![Fault::Crash(vec![victim], ProcessEnd::Kill)],
+        vec![Fault::Crash(all.clone(), ProcessEnd::PowerCut)],
+        all.iter().copied().map(Fault::KillApp).collect(),
+        vec![Fault::Crash(all, ProcessEnd::Kill)],
     ];
-    let first = world.dice(|dice| dice.below(crashes.len() as u64));
+    let first = world.with_rng(|rng| rng.below(crashes.len() as u64));
     crashes.rotate_left(first as usize);
     // The disks hang for a moment, so each crash meets steps that are decided and not committed.
     let hanging: Vec<_> = hosts
@@ -91,14 +91,18 @@ pub fn workflow_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         .map(|host| Fault::SlowDisk(*host, Duration::MAX))
         .collect();
     for crash in crashes {
-        cluster.pass(Duration::from_secs(2))?;
+        cluster.run_for(Duration::from_secs(2))?;
         hanging.iter().for_each(|fault| fault.begin(cluster));
-        cluster.pass(world.dice(|dice| dice.millis(100, 500)))?;
+        cluster.run_for(world.with_rng(|rng| rng.millis(100, 500)))?;
         crash.iter().for_each(|fault| fault.begin(cluster));
         hanging.iter().for_each(|fault| fault.end(cluster));
-        cluster.pass(world.dice(faults::duration))?;
+        cluster.run_for(world.with_rng(faults::random_duration))?;
         crash.iter().for_each(|fault| fault.end(cluster));
-        cluster.expect_service(&each_of(hosts), Duration::from_secs(10), "after a crash")?;
+        cluster.expect_service(
+            &singleton_groups(hosts),
+            Duration::from_secs(10),
+            "after a crash",
+        )?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use crate::random::Random;
 pub struct World {
     pub plan: Plan,
     /// The machines whose nodes clients call.
-    pub entrances: Mutex<BTreeSet<Host>>,
+    pub client_hosts: Mutex<BTreeSet<Host>>,
     /// When the node of each machine was started.
     pub starts: Mutex<BTreeMap<Host, Vec<Duration>>>,
     /// Apps are sometimes very slow, and clients leave early.
@@ -28,32 +28,32 @@ pub struct World {
     pub events: Mutex<EventHistory>,
     pub workflows: Option<Arc<WorkflowLoad>>,
     history: Mutex<History>,
-    dice: Mutex<Random>,
+    rng: Mutex<Random>,
     violation: Mutex<Option<String>>,
 }
 
 impl World {
     pub fn new(seed: u64) -> Self {
-        let mut dice = Random::new(seed);
-        let plan = Plan::of(seed, &mut dice);
+        let mut rng = Random::new(seed);
+        let plan = Plan::from_seed(seed, &mut rng);
         Self {
             history: Mutex::new(History::new(plan.clock_error())),
             workflows: plan
                 .has_workflows
                 .then(|| WorkflowLoad::new("app", plan.clock_error())),
             plan,
-            entrances: Mutex::default(),
+            client_hosts: Mutex::default(),
             starts: Mutex::default(),
             is_rough: AtomicBool::new(false),
             long_turns: AtomicU64::new(0),
             events: Mutex::default(),
-            dice: Mutex::new(dice),
+            rng: Mutex::new(rng),
             violation: Mutex::default(),
         }
     }
 
-    pub fn dice<T>(&self, roll: impl FnOnce(&mut Random) -> T) -> T {
-        roll(&mut self.dice.lock())
+    pub fn with_rng<T>(&self, draw: impl FnOnce(&mut Random) -> T) -> T {
+        draw(&mut self.rng.lock())
     }
 
     pub fn is_rough(&self) -> bool {

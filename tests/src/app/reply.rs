@@ -23,8 +23,8 @@ pub struct Reply {
 enum ReplyBody {
     Whole(Bytes),
     Chunks(mpsc::Receiver<Bytes>),
-    /// No answer: the connection is closed.
-    Nothing,
+    /// No response: the connection is closed.
+    HangUp,
 }
 
 impl Reply {
@@ -44,7 +44,7 @@ impl Reply {
     /// Closes the connection instead of answering.
     pub fn hang_up() -> Self {
         Self {
-            body: ReplyBody::Nothing,
+            body: ReplyBody::HangUp,
             ..Self::status(200)
         }
     }
@@ -90,7 +90,7 @@ impl Reply {
             }
             ReplyBody::Whole(bytes) => Full::new(bytes).map_err(|never| match never {}).boxed(),
             ReplyBody::Chunks(receiver) => StreamBody::new(frames(receiver)).boxed(),
-            ReplyBody::Nothing => return Err("this answer is withheld".into()),
+            ReplyBody::HangUp => return Err("this answer is withheld".into()),
         };
         let body = match self.trailers {
             none if none.is_empty() => body,

@@ -1,6 +1,6 @@
 //! An app that saves something when it is told to end. It closes its port first, as most servers
 //! do, and then sends requests to its node:
-//! `saver <report> <actor type> [<method> <path> <body>]...`. It writes the status of each answer
+//! `saver <report> <actor type> [<method> <path> <body>]...`. It writes the status of each response
 //! as one line of the report.
 
 use std::env;
@@ -15,27 +15,27 @@ use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let [report, actor_type, requests @ ..] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [report, actor_type, requests @ ..] = &args[..] else {
         return Err("say the report and the actor type".into());
     };
     let port = |name: &str| -> Result<u16, Box<dyn Error>> { Ok(env::var(name)?.parse()?) };
     let node = SocketAddr::from(([127, 0, 0, 1], port("DAPR_HTTP_PORT")?));
-    let mut told = signal(SignalKind::terminate())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
     let app = App::listening(json!({"entities": [actor_type]}), port("APP_PORT")?).await;
-    told.recv().await;
+    sigterm.recv().await;
     app.stop().await;
     let mut statuses = String::new();
-    for asked in requests.chunks_exact(3) {
-        let [method, path, body] = asked else {
+    for request_args in requests.chunks_exact(3) {
+        let [method, path, body] = request_args else {
             continue;
         };
         let request = request(node, method, path)
             .header("content-type", "application/json")
             .body(body.clone());
         let line = match request.try_send().await {
-            Ok(answer) if answer.status < 300 => answer.status.to_string(),
-            Ok(answer) => format!("{} {}", answer.status, answer.text()),
+            Ok(response) if response.status < 300 => response.status.to_string(),
+            Ok(response) => format!("{} {}", response.status, response.text()),
             Err(error) => error.to_string(),
         };
         statuses.push_str(&format!("{method} {path}: {line}\n"));

@@ -12,7 +12,7 @@ pub const EVENT: &str = "item";
 /// The payload of the last event.
 pub const LAST: &str = "last";
 /// The activity that always fails.
-pub const REFUSE: &str = "refuse";
+pub const FAILING_ACTIVITY: &str = "refuse";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkflowKind {
@@ -47,7 +47,7 @@ impl WorkflowKind {
     };
 
     /// The kind of the instance with this number.
-    pub fn of(number: u64) -> Self {
+    pub fn for_instance(number: u64) -> Self {
         Self::ALL[number as usize % Self::ALL.len()]
     }
 
@@ -56,7 +56,7 @@ impl WorkflowKind {
     }
 
     /// `None`: the input does not decide it.
-    pub fn output(self, input: u64) -> Option<Value> {
+    pub fn expected_output(self, input: u64) -> Option<Value> {
         match self {
             Self::Chain => Some(json!(input + 4)),
             Self::FanOut => Some((1..=5).map(|branch| input + branch).collect()),
@@ -72,8 +72,9 @@ impl WorkflowKind {
         match self {
             Self::Chain => (0..4).try_fold(input, |sum, _| increment(flow, sum)),
             Self::FanOut => {
-                let branches = (0..5)
-                    .map(|branch| Work::activity("increment", json!(number + branch)).at(partner));
+                let branches = (0..5).map(|branch| {
+                    Work::activity("increment", json!(number + branch)).on_app(partner)
+                });
                 Ok(flow
                     .all(branches)?
                     .as_array()
@@ -86,14 +87,14 @@ impl WorkflowKind {
                 flow.sleep(Duration::from_millis([1, 300, 3_000][number as usize % 3]))?;
                 increment(flow, input)
             }
-            Self::Events => collect(flow),
+            Self::Events => collect_events(flow),
             Self::Children => flow.all(
                 [Self::Chain, Self::Timer].map(|kind| Work::child(&kind.name(), input.clone())),
             ),
             Self::Compensation => {
                 let booked = increment(flow, input)?;
                 match flow.retry(
-                    Work::activity(REFUSE, booked.clone()),
+                    Work::activity(FAILING_ACTIVITY, booked.clone()),
                     2,
                     Duration::from_millis(50),
                 ) {
@@ -128,7 +129,7 @@ fn increment(flow: &mut Replay, number: Value) -> Step {
     Ok(flow.call("increment", number)?["value"].take())
 }
 
-fn collect(flow: &mut Replay) -> Step {
+fn collect_events(flow: &mut Replay) -> Step {
     let mut items = Vec::new();
     loop {
         match flow.event_within(EVENT, Duration::from_secs(2))? {

@@ -1,6 +1,6 @@
 //! What clients and workers have seen, and the rules for it.
 //!
-//! Each answer of a worker has a stamp, and stamps rise. The input of an activity has the stamp of
+//! Each response of a worker has a stamp, and stamps rise. The input of an activity has the stamp of
 //! the turn that scheduled it, and a result has its own. So a history shows which of several
 //! answers was committed.
 
@@ -27,31 +27,31 @@ pub struct WorkflowLedger {
     pub repeated_runs: u64,
     last_stamp: u64,
     /// By the ids of instance and execution.
-    executions: BTreeMap<(String, String), SeenExecution>,
+    executions: BTreeMap<(String, String), ObservedExecution>,
 }
 
 #[derive(Default)]
-struct SeenExecution {
+struct ObservedExecution {
     /// The longest history that a node has shown as committed.
     history: Vec<HistoryEvent>,
-    activities: BTreeMap<i32, SeenActivity>,
+    activities: BTreeMap<i32, ObservedActivity>,
 }
 
-struct SeenActivity {
+struct ObservedActivity {
     input: Option<String>,
     /// A stamp from the moment at which a result was first acknowledged.
     acknowledged: Option<u64>,
 }
 
 impl WorkflowLedger {
-    pub fn stamp(&mut self) -> u64 {
+    pub fn next_stamp(&mut self) -> u64 {
         self.last_stamp += 1;
         self.last_stamp
     }
 
     /// No timer and no scheduled start is early. `latest` is the latest time that the clock of a
     /// node may show.
-    pub fn sees_turn(&mut self, turn: &WorkflowRequest, latest: SystemTime) -> Result<()> {
+    pub fn record_turn(&mut self, turn: &WorkflowRequest, latest: SystemTime) -> Result<()> {
         for event in &turn.new_events {
             let due = match &event.event_type {
                 Some(EventType::TimerFired(timer)) => {
@@ -67,11 +67,11 @@ impl WorkflowLedger {
                 turn.instance_id
             );
         }
-        self.sees_history(&turn.instance_id, &turn.past_events)
+        self.record_history(&turn.instance_id, &turn.past_events)
     }
 
     /// A committed history only grows.
-    pub fn sees_history(&mut self, id: &str, history: &[HistoryEvent]) -> Result<()> {
+    pub fn record_history(&mut self, id: &str, history: &[HistoryEvent]) -> Result<()> {
         let instance = history.iter().find_map(|event| {
             let Some(EventType::ExecutionStarted(start)) = &event.event_type else {
                 return None;
@@ -81,8 +81,8 @@ impl WorkflowLedger {
         let Some(instance) = instance else {
             return Ok(());
         };
-        let known = &mut self.execution(id, &instance.execution_id).history;
-        let changed = known
+        let recorded = &mut self.execution(id, &instance.execution_id).history;
+        let changed = recorded
             .iter()
             .zip(history)
             .find(|(before, now)| before != now);
@@ -90,14 +90,14 @@ impl WorkflowLedger {
             changed.is_none(),
             "the history of {id} has changed: {changed:?}"
         );
-        known.extend_from_slice(history.get(known.len()..).unwrap_or_default());
+        recorded.extend_from_slice(history.get(recorded.len()..).unwrap_or_default());
         Ok(())
     }
 
     /// Only one turn schedules an activity.
-    pub fn sees_activity(&mut self, task: &ActivityRequest) -> Result<()> {
-        let activities = self.activities_beside(task);
-        if let Some(SeenActivity { input, .. }) = activities.get(&task.task_id) {
+    pub fn record_activity(&mut self, task: &ActivityRequest) -> Result<()> {
+        let activities = self.execution_activities(task);
+        if let Some(ObservedActivity { input, .. }) = activities.get(&task.task_id) {
             ensure!(
                 *input == task.input,
                 "an activity has run without a commit: {input:?}, and then {task:?}"
@@ -106,7 +106,7 @@ impl WorkflowLedger {
         } else {
             activities.insert(
                 task.task_id,
-                SeenActivity {
+                ObservedActivity {
                     input: task.input.clone(),
                     acknowledged: None,
                 },
@@ -115,18 +115,18 @@ impl WorkflowLedger {
         Ok(())
     }
 
-    pub fn acknowledges_result(&mut self, task: &ActivityRequest) {
-        let stamp = self.stamp();
-        let seen = self
-            .activities_beside(task)
+    pub fn record_result_ack(&mut self, task: &ActivityRequest) {
+        let stamp = self.next_stamp();
+        let activity = self
+            .execution_activities(task)
             .get_mut(&task.task_id)
             .expect("the activity has run");
-        seen.acknowledged.get_or_insert(stamp);
+        activity.acknowledged.get_or_insert(stamp);
     }
 
     /// An instance that a client has started ends with the right output.
     pub fn check_end(&self, number: u64, state: &WorkflowState) -> Result<()> {
-        let kind = WorkflowKind::of(number);
+        let kind = WorkflowKind::for_instance(number);
         if kind == WorkflowKind::Terminated {
             ensure!(
                 state.workflow_status() == OrchestrationStatus::Terminated,
@@ -138,7 +138,7 @@ impl WorkflowLedger {
             state.workflow_status() == OrchestrationStatus::Completed,
             "it has not completed"
         );
-        if let Some(output) = kind.output(number) {
+        if let Some(output) = kind.expected_output(number) {
             ensure!(
                 decode(&state.output) == output,
                 "its output must be {output}"
@@ -163,14 +163,15 @@ impl WorkflowLedger {
     pub fn check_activities(&self) -> Result<usize> {
         for (
             (id, _),
-            SeenExecution {
+            ObservedExecution {
                 history,
                 activities,
             },
         ) in &self.executions
         {
-            for (task, seen) in activities {
-                seen.check(*task, history)
+            for (task, activity) in activities {
+                activity
+                    .check(*task, history)
                     .with_context(|| format!("activity {task} of {id} ({})", outline(history)))?;
             }
         }
@@ -181,7 +182,10 @@ impl WorkflowLedger {
             .sum())
     }
 
-    fn activities_beside(&mut self, task: &ActivityRequest) -> &mut BTreeMap<i32, SeenActivity> {
+    fn execution_activities(
+        &mut self,
+        task: &ActivityRequest,
+    ) -> &mut BTreeMap<i32, ObservedActivity> {
         let instance = task
             .workflow_instance
             .as_ref()
@@ -191,7 +195,7 @@ impl WorkflowLedger {
             .activities
     }
 
-    fn execution(&mut self, id: &str, execution: &Option<String>) -> &mut SeenExecution {
+    fn execution(&mut self, id: &str, execution: &Option<String>) -> &mut ObservedExecution {
         self.executions
             .entry((
                 id.to_owned(),
@@ -201,7 +205,7 @@ impl WorkflowLedger {
     }
 }
 
-impl SeenActivity {
+impl ObservedActivity {
     /// The history may lack the result: a terminate drops it, and continue-as-new replaces the
     /// history.
     fn check(&self, task: i32, history: &[HistoryEvent]) -> Result<()> {
@@ -212,9 +216,11 @@ impl SeenActivity {
                 Some(EventType::TaskScheduled(scheduled)) if event.event_id == task => {
                     inputs.push(&scheduled.input)
                 }
-                Some(EventType::TaskCompleted(done)) if done.task_scheduled_id == task => {
+                Some(EventType::TaskCompleted(completed))
+                    if completed.task_scheduled_id == task =>
+                {
                     stamps.push(
-                        decode(&done.result)["stamp"]
+                        decode(&completed.result)["stamp"]
                             .as_u64()
                             .context("a result has a stamp")?,
                     );

@@ -14,31 +14,31 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::kinds::{self, EVENT, LAST, REFUSE, WorkflowKind};
+use super::kinds::{self, EVENT, FAILING_ACTIVITY, LAST, WorkflowKind};
 use super::ledger::WorkflowLedger;
 use crate::workflows::{Program, Sdk, TaskHub, WorkHandler, Worker, decode, encode, outline};
 
 /// The search for all instances, below `/cluster/v1/`.
-const SEARCH: &str = "workflows?limit=100";
-/// After the faults, another instance must end within this time. A turn without an answer is given
+const SEARCH_PATH: &str = "workflows?limit=100";
+/// After the faults, another instance must end within this time. A turn without a response is given
 /// out again only after a minute, and no instance may depend on that.
-const STUCK_AFTER: Duration = Duration::from_secs(40);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(40);
 /// It outlasts a fail-over.
 const SLOW_ACTIVITY: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The events for one instance, without the last one.
 const ITEMS: u64 = 3;
 
 /// Connects to one of the nodes that clients may call. The argument is a number to choose by.
-type Entrance = dyn Fn(usize) -> TaskHub + Send + Sync;
+type HubConnector = dyn Fn(usize) -> TaskHub + Send + Sync;
 
 pub struct WorkflowLoad {
     program: Program,
     clock_error: Duration,
     ledger: Mutex<WorkflowLedger>,
     violation: OnceLock<String>,
-    stops: AtomicBool,
+    is_stopping: AtomicBool,
 }
 
 impl WorkflowLoad {
@@ -49,7 +49,7 @@ impl WorkflowLoad {
             clock_error,
             ledger: Mutex::default(),
             violation: OnceLock::new(),
-            stops: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
         })
     }
 
@@ -62,21 +62,21 @@ impl WorkflowLoad {
         )
     }
 
-    /// One client. It starts an instance after each `pause` until [`Self::stop`], and sends each
+    /// One client. It starts an instance after each `interval` until [`Self::stop`], and sends each
     /// what it needs to end.
-    pub async fn run_client(self: Arc<Self>, entrance: Arc<Entrance>, pause: Duration) {
+    pub async fn run_client(self: Arc<Self>, connect: Arc<HubConnector>, interval: Duration) {
         let client = LoadClient {
             load: &self,
-            entrance,
+            connect,
         };
-        while !self.stops.load(Ordering::Relaxed) {
+        while !self.is_stopping.load(Ordering::Relaxed) {
             client.run_instance().await;
-            sleep(pause).await;
+            sleep(interval).await;
         }
     }
 
     pub fn stop(&self) {
-        self.stops.store(true, Ordering::Relaxed);
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 
     pub fn started(&self) -> u64 {
@@ -102,18 +102,17 @@ impl WorkflowLoad {
     }
 
     /// Waits until all instances have ended, checks them, and returns a summary. The clients must
-    /// have ended. `ask` gets a path below `/cluster/v1/`, and returns the answer.
+    /// have ended. `fetch` gets a path below `/cluster/v1/`, and returns the response.
     pub async fn verify<F: Future<Output = Value>>(
         &self,
         hub: TaskHub,
-        ask: impl Fn(String) -> F,
+        fetch: impl Fn(String) -> F,
     ) -> Result<String> {
-        let lines = until_all_ended(&ask).await?;
+        let rows = wait_all_ended(&fetch).await?;
         let mut states = Vec::new();
-        for lines in lines.chunks(16) {
-            states.extend(
-                try_join_all(lines.iter().map(|line| self.read_instance(&hub, line))).await?,
-            );
+        for rows in rows.chunks(16) {
+            states
+                .extend(try_join_all(rows.iter().map(|row| self.read_instance(&hub, row))).await?);
         }
         let found: BTreeSet<_> = states
             .iter()
@@ -124,7 +123,7 @@ impl WorkflowLoad {
             "the search finds an instance twice"
         );
         let missed: Vec<_> = found
-            .symmetric_difference(&listed_ids(&hub).await?)
+            .symmetric_difference(&list_instance_ids(&hub).await?)
             .cloned()
             .collect();
         ensure!(
@@ -170,16 +169,16 @@ impl WorkflowLoad {
     }
 
     /// Compares a line of the search with its instance, and gives the history to the ledger.
-    async fn read_instance(&self, hub: &TaskHub, line: &Value) -> Result<WorkflowState> {
-        let id = line["id"].as_str().unwrap_or_default();
+    async fn read_instance(&self, hub: &TaskHub, row: &Value) -> Result<WorkflowState> {
+        let id = row["id"].as_str().unwrap_or_default();
         let state = hub
             .get(id)
             .await?
             .with_context(|| format!("the search finds {id}, which does not exist"))?;
         let status = format!("{:?}", state.workflow_status()).to_uppercase();
         ensure!(
-            line["status"] == status && line["name"] == state.name,
-            "the search says {line} of {state:?}"
+            row["status"] == status && row["name"] == state.name,
+            "the search says {row} of {state:?}"
         );
         let history = hub.history(id).await;
         ensure!(
@@ -188,23 +187,23 @@ impl WorkflowLoad {
             outline(&history),
             state.failure_details
         );
-        self.ledger.lock().sees_history(id, &history)?;
+        self.ledger.lock().record_history(id, &history)?;
         Ok(state)
     }
 
-    fn stamp(&self) -> u64 {
-        self.ledger.lock().stamp()
+    fn next_stamp(&self) -> u64 {
+        self.ledger.lock().next_stamp()
     }
 
-    fn note(&self, verdict: Result<()>) {
+    fn record_violation(&self, verdict: Result<()>) {
         if let Err(violation) = verdict {
             self.violation.get_or_init(|| format!("{violation:#}"));
         }
     }
 
     /// Most steps are quick. Some are too slow to share a commit with their cause.
-    async fn spend_time(&self) {
-        let millis = self.stamp() % 47;
+    async fn simulate_work(&self) {
+        let millis = self.next_stamp() % 47;
         if millis.is_multiple_of(4) {
             sleep(Duration::from_millis(millis)).await;
         }
@@ -214,49 +213,50 @@ impl WorkflowLoad {
 impl WorkHandler for WorkflowLoad {
     fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse> {
         Box::pin(async move {
-            self.note(
+            self.record_violation(
                 self.ledger
                     .lock()
-                    .sees_turn(turn, SystemTime::now() + self.clock_error),
+                    .record_turn(turn, SystemTime::now() + self.clock_error),
             );
-            self.spend_time().await;
-            let mut answer = self.program.turn(turn);
-            for action in &mut answer.actions {
+            self.simulate_work().await;
+            let mut response = self.program.run_turn(turn);
+            for action in &mut response.actions {
                 if let Some(WorkflowActionType::ScheduleTask(task)) =
                     &mut action.workflow_action_type
                 {
-                    task.input =
-                        encode(&json!({ "value": decode(&task.input), "stamp": self.stamp() }));
+                    task.input = encode(
+                        &json!({ "value": decode(&task.input), "stamp": self.next_stamp() }),
+                    );
                 }
             }
-            answer
+            response
         })
     }
 
     fn handle_activity<'a>(&'a self, task: &'a ActivityRequest) -> BoxFuture<'a, ActivityResponse> {
         Box::pin(async move {
-            self.note(self.ledger.lock().sees_activity(task));
-            self.spend_time().await;
+            self.record_violation(self.ledger.lock().record_activity(task));
+            self.simulate_work().await;
             let instance_id = task
                 .workflow_instance
                 .clone()
                 .unwrap_or_default()
                 .instance_id;
-            // After the restart of a node, an answer without a token would fit the same task of the
+            // After the restart of a node, a response without a token would fit the same task of the
             // next execution.
-            if self.stamp().is_multiple_of(53)
+            if self.next_stamp().is_multiple_of(53)
                 && !instance_id.starts_with(&WorkflowKind::Continued.name())
             {
                 sleep(SLOW_ACTIVITY).await;
             }
-            let mut answer = ActivityResponse {
+            let mut response = ActivityResponse {
                 instance_id,
                 task_id: task.task_id,
                 ..Default::default()
             };
-            if task.name == REFUSE {
-                let error_message = self.stamp().to_string();
-                answer.failure_details = Some(TaskFailureDetails {
+            if task.name == FAILING_ACTIVITY {
+                let error_message = self.next_stamp().to_string();
+                response.failure_details = Some(TaskFailureDetails {
                     error_message,
                     ..Default::default()
                 });
@@ -264,22 +264,22 @@ impl WorkHandler for WorkflowLoad {
                 let value = decode(&task.input)["value"]
                     .as_u64()
                     .map(|number| number + 1);
-                answer.result = encode(&json!({ "value": value, "stamp": self.stamp() }));
+                response.result = encode(&json!({ "value": value, "stamp": self.next_stamp() }));
             }
-            answer
+            response
         })
     }
 
-    fn missed_history(&self, _: &WorkflowRequest) {}
+    fn on_history_miss(&self, _: &WorkflowRequest) {}
 
-    fn acknowledged(&self, task: &ActivityRequest) {
-        self.ledger.lock().acknowledges_result(task);
+    fn on_result_acknowledged(&self, task: &ActivityRequest) {
+        self.ledger.lock().record_result_ack(task);
     }
 }
 
 struct LoadClient<'a> {
     load: &'a WorkflowLoad,
-    entrance: Arc<Entrance>,
+    connect: Arc<HubConnector>,
 }
 
 impl LoadClient<'_> {
@@ -291,7 +291,7 @@ impl LoadClient<'_> {
         };
         self.start(number).await;
         let id = instance_id(number);
-        let kind = WorkflowKind::of(number);
+        let kind = WorkflowKind::for_instance(number);
         if matches!(kind, WorkflowKind::Events | WorkflowKind::Continued) {
             // An item is sent only once, so that a second one in the output is a fault of the
             // nodes.
@@ -310,7 +310,7 @@ impl LoadClient<'_> {
                 .is_err()
             {}
         } else if kind == WorkflowKind::Terminated {
-            self.load.spend_time().await;
+            self.load.simulate_work().await;
             while self.attempt(&id, self.hub().terminate(&id)).await.is_err() {}
         }
     }
@@ -318,26 +318,26 @@ impl LoadClient<'_> {
     /// Repeats the start until a node says that the instance exists.
     async fn start(&self, number: u64) {
         let id = instance_id(number);
-        let kind = WorkflowKind::of(number);
+        let kind = WorkflowKind::for_instance(number);
         let later = SystemTime::now() + Duration::from_millis(500);
         let request = CreateInstanceRequest {
             enforce_unique_instance_id: true,
             scheduled_start_timestamp: (kind == WorkflowKind::Timer).then(|| later.into()),
-            ..TaskHub::creation(&kind.name(), &id, json!(number))
+            ..TaskHub::start_request(&kind.name(), &id, json!(number))
         };
-        let mut answer = self.attempt(&id, self.hub().create(request.clone())).await;
-        if answer == Err(Code::AlreadyExists) {
-            self.load.note(Err(anyhow!(
+        let mut result = self.attempt(&id, self.hub().create(request.clone())).await;
+        if result == Err(Code::AlreadyExists) {
+            self.load.record_violation(Err(anyhow!(
                 "the first start of {id} is refused, because it exists"
             )));
         }
-        while answer.is_err_and(|code| code != Code::AlreadyExists) {
-            answer = self.attempt(&id, self.hub().create(request.clone())).await;
+        while result.is_err_and(|code| code != Code::AlreadyExists) {
+            result = self.attempt(&id, self.hub().create(request.clone())).await;
         }
     }
 
     fn hub(&self) -> TaskHub {
-        (self.entrance)(self.load.stamp() as usize)
+        (self.connect)(self.load.next_stamp() as usize)
     }
 
     async fn attempt(
@@ -345,12 +345,12 @@ impl LoadClient<'_> {
         id: &str,
         call: impl Future<Output = Result<(), Status>>,
     ) -> Result<(), Code> {
-        let answer = timeout(CALL_TIMEOUT, call)
+        let result = timeout(CALL_TIMEOUT, call)
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
-        let Err(status) = answer else { return Ok(()) };
+        let Err(status) = result else { return Ok(()) };
         if status.message().contains("no such instance exists") {
-            self.load.note(Err(anyhow!(
+            self.load.record_violation(Err(anyhow!(
                 "the start of {id} was acknowledged, and a node does not know it"
             )));
         }
@@ -359,65 +359,66 @@ impl LoadClient<'_> {
             .lock()
             .failures
             .push(format!("{id}: {status}"));
-        sleep(RETRY_AFTER).await;
+        sleep(RETRY_DELAY).await;
         Err(status.code())
     }
 }
 
 fn instance_id(number: u64) -> String {
-    format!("{:?}-{number}", WorkflowKind::of(number))
+    format!("{:?}-{number}", WorkflowKind::for_instance(number))
 }
 
 /// Asks only the search, because a request to an instance could wake it, and so hide a lost
 /// wake-up. A search shows no single moment, so two in a row must agree.
-async fn until_all_ended<F: Future<Output = Value>>(
-    ask: &impl Fn(String) -> F,
+async fn wait_all_ended<F: Future<Output = Value>>(
+    fetch: &impl Fn(String) -> F,
 ) -> Result<Vec<Value>> {
-    let has_ended = |line: &&Value| {
+    let has_ended = |row: &&Value| {
         matches!(
-            line["status"].as_str(),
+            row["status"].as_str(),
             Some("COMPLETED" | "TERMINATED" | "FAILED")
         )
     };
-    let mut before = Vec::new();
-    let mut progressed = Instant::now();
+    let mut previous = Vec::new();
+    let mut last_progress = Instant::now();
     loop {
-        let lines = search(ask).await?;
-        let open = lines.iter().find(|line| !has_ended(line));
-        if open.is_none() && lines == before {
-            return Ok(lines);
+        let rows = search(fetch).await?;
+        let unfinished = rows.iter().find(|row| !has_ended(row));
+        if unfinished.is_none() && rows == previous {
+            return Ok(rows);
         }
-        if lines.iter().filter(has_ended).count() > before.iter().filter(has_ended).count() {
-            progressed = Instant::now();
-        } else if progressed.elapsed() > STUCK_AFTER {
-            let open = open.context("the search keeps changing")?;
-            let [app, id] = ["app", "id"].map(|field| open[field].as_str().unwrap_or_default());
-            let details = ask(format!("workflow?app={app}&id={id}")).await;
+        if rows.iter().filter(has_ended).count() > previous.iter().filter(has_ended).count() {
+            last_progress = Instant::now();
+        } else if last_progress.elapsed() > PROGRESS_TIMEOUT {
+            let unfinished = unfinished.context("the search keeps changing")?;
+            let [app, id] =
+                ["app", "id"].map(|field| unfinished[field].as_str().unwrap_or_default());
+            let details = fetch(format!("workflow?app={app}&id={id}")).await;
             return Err(anyhow!("{id} is left running: {details}"));
         }
-        before = lines;
+        previous = rows;
         sleep(Duration::from_secs(1)).await;
     }
 }
 
-async fn search<F: Future<Output = Value>>(ask: &impl Fn(String) -> F) -> Result<Vec<Value>> {
-    let mut lines = Vec::new();
-    let mut path = SEARCH.to_owned();
+async fn search<F: Future<Output = Value>>(fetch: &impl Fn(String) -> F) -> Result<Vec<Value>> {
+    let mut rows = Vec::new();
+    let mut path = SEARCH_PATH.to_owned();
     loop {
-        let page = ask(path).await;
-        lines.extend_from_slice(
+        let page = fetch(path).await;
+        rows.extend_from_slice(
             page["instances"]
                 .as_array()
                 .with_context(|| format!("the search answers {page}"))?,
         );
         let Some(cursor) = page["next"].as_str() else {
-            return Ok(lines);
+            return Ok(rows);
         };
-        path = format!("{SEARCH}&after={cursor}");
+        path = format!("{SEARCH_PATH}&after={cursor}");
     }
 }
 
-async fn listed_ids(hub: &TaskHub) -> Result<BTreeSet<String>> {
+async fn list_instance_ids(hub: &TaskHub) -> Result<BTreeSet<String>> {
     let mut ids = BTreeSet::new();
     let mut request = ListInstanceIDsRequest::default();
     loop {

@@ -44,18 +44,18 @@ impl Interceptor for HubToken {
 }
 
 impl TaskHub {
-    pub fn of(node: &Node) -> Self {
-        Self::at(node.grpc())
+    pub fn for_node(node: &Node) -> Self {
+        Self::new(node.grpc())
     }
 
-    pub fn at(address: SocketAddr) -> Self {
+    pub fn new(address: SocketAddr) -> Self {
         // Tests share clients, so the connection must outlive the runtime of one test.
         let _runtime = background().enter();
-        Self::over(address, |endpoint| endpoint.connect_lazy())
+        Self::with_connector(address, |endpoint| endpoint.connect_lazy())
     }
 
     /// `connect` makes the channel. The simulation has its own sockets.
-    pub fn over(address: SocketAddr, connect: impl FnOnce(Endpoint) -> Channel) -> Self {
+    pub fn with_connector(address: SocketAddr, connect: impl FnOnce(Endpoint) -> Channel) -> Self {
         let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
         Self {
             address,
@@ -65,7 +65,7 @@ impl TaskHub {
         }
     }
 
-    pub fn token(&self, token: &str) -> Self {
+    pub fn with_token(&self, token: &str) -> Self {
         Self {
             token: HubToken(Some(token.parse().expect("a token"))),
             ..self.clone()
@@ -73,7 +73,7 @@ impl TaskHub {
     }
 
     /// Addresses the instances of another app.
-    pub fn app(&self, app: &str) -> Self {
+    pub fn for_app(&self, app: &str) -> Self {
         Self {
             router: Some(TaskRouter {
                 target_app_id: Some(app.to_owned()),
@@ -83,10 +83,10 @@ impl TaskHub {
         }
     }
 
-    pub(super) fn on_own_connection(&self) -> Self {
+    pub(super) fn with_new_connection(&self) -> Self {
         Self {
             token: self.token.clone(),
-            ..Self::at(self.address)
+            ..Self::new(self.address)
         }
     }
 
@@ -96,7 +96,7 @@ impl TaskHub {
     }
 
     /// The request of [`Self::start`].
-    pub fn creation(name: &str, id: &str, input: Value) -> CreateInstanceRequest {
+    pub fn start_request(name: &str, id: &str, input: Value) -> CreateInstanceRequest {
         CreateInstanceRequest {
             name: name.into(),
             instance_id: id.into(),
@@ -107,7 +107,7 @@ impl TaskHub {
 
     /// Starts an instance, and waits for its first turn.
     pub async fn start(&self, name: &str, id: &str, input: Value) -> Result<(), Status> {
-        self.create(Self::creation(name, id, input)).await
+        self.create(Self::start_request(name, id, input)).await
     }
 
     /// Starts an instance, and does not wait for a worker.
@@ -115,7 +115,7 @@ impl TaskHub {
         let scheduled_start_timestamp = Some(SystemTime::now().into());
         self.create(CreateInstanceRequest {
             scheduled_start_timestamp,
-            ..Self::creation(name, id, input)
+            ..Self::start_request(name, id, input)
         })
         .await
     }
@@ -168,7 +168,7 @@ impl TaskHub {
 
     /// Purges an instance with its children, and returns how many instances these were.
     pub async fn purge(&self, id: &str) -> Result<i32, Status> {
-        self.purge_as(
+        self.purge_with(
             id,
             PurgeInstancesRequest {
                 recursive: true,
@@ -178,7 +178,11 @@ impl TaskHub {
         .await
     }
 
-    pub async fn purge_as(&self, id: &str, options: PurgeInstancesRequest) -> Result<i32, Status> {
+    pub async fn purge_with(
+        &self,
+        id: &str,
+        options: PurgeInstancesRequest,
+    ) -> Result<i32, Status> {
         let request = Some(purge_instances_request::Request::InstanceId(id.into()));
         let request = PurgeInstancesRequest {
             request,
@@ -194,12 +198,12 @@ impl TaskHub {
     }
 
     pub async fn get(&self, id: &str) -> Result<Option<WorkflowState>, Status> {
-        let answer = self
+        let response = self
             .raw()
-            .get_instance(self.question(id))
+            .get_instance(self.instance_request(id))
             .await?
             .into_inner();
-        Ok(answer.workflow_state.filter(|_| answer.exists))
+        Ok(response.workflow_state.filter(|_| response.exists))
     }
 
     pub async fn state(&self, id: &str) -> WorkflowState {
@@ -222,7 +226,7 @@ impl TaskHub {
     }
 
     /// Waits until the instance exists and has this status.
-    pub async fn reaches(&self, id: &str, status: OrchestrationStatus) -> WorkflowState {
+    pub async fn wait_status(&self, id: &str, status: OrchestrationStatus) -> WorkflowState {
         eventually(TIMEOUT, &format!("{id} is {status:?}"), async || {
             self.get(id)
                 .await
@@ -232,20 +236,20 @@ impl TaskHub {
         .await
     }
 
-    pub async fn ended(&self, id: &str) -> WorkflowState {
+    pub async fn wait_ended(&self, id: &str) -> WorkflowState {
         match self
             .raw()
-            .wait_for_instance_completion(self.question(id))
+            .wait_for_instance_completion(self.instance_request(id))
             .await
         {
-            Ok(answer) => answer.into_inner().workflow_state.expect("a state"),
+            Ok(response) => response.into_inner().workflow_state.expect("a state"),
             Err(error) => panic!("{id} has not ended: {error}\n{:?}", self.get(id).await),
         }
     }
 
     /// Waits until the instance has completed.
     pub async fn output(&self, id: &str) -> Value {
-        let state = self.ended(id).await;
+        let state = self.wait_ended(id).await;
         assert_eq!(
             state.workflow_status(),
             OrchestrationStatus::Completed,
@@ -257,7 +261,7 @@ impl TaskHub {
 
     /// Waits until the instance has failed, and returns the message of its error.
     pub async fn failure(&self, id: &str) -> String {
-        let state = self.ended(id).await;
+        let state = self.wait_ended(id).await;
         assert_eq!(
             state.workflow_status(),
             OrchestrationStatus::Failed,
@@ -277,7 +281,7 @@ impl TaskHub {
         self.output(id).await
     }
 
-    fn question(&self, id: &str) -> GetInstanceRequest {
+    fn instance_request(&self, id: &str) -> GetInstanceRequest {
         GetInstanceRequest {
             instance_id: id.into(),
             get_inputs_and_outputs: true,

@@ -49,17 +49,18 @@ impl Program {
             })
             .workflow("wait", |flow, _| flow.event("go"))
             .workflow("fail", |flow, message| flow.call("fail", message))
-            .workflow("call", |flow, order| {
-                flow.run(ordered(Work::activity, &order))
+            .workflow("call", |flow, spec| {
+                flow.run(work_from_spec(Work::activity, &spec))
             })
-            .workflow("fan", move |flow, order| {
-                let name = order["name"].as_str().unwrap_or_default();
+            .workflow("fan", move |flow, spec| {
+                let name = spec["name"].as_str().unwrap_or_default();
                 flow.all(
-                    (0..number(order["count"].clone())).map(|at| Work::activity(name, json!(at))),
+                    (0..number(spec["count"].clone()))
+                        .map(|index| Work::activity(name, json!(index))),
                 )
             })
-            .workflow("parent", |flow, order| {
-                flow.run(ordered(Work::child, &order))
+            .workflow("parent", |flow, spec| {
+                flow.run(work_from_spec(Work::child, &spec))
             })
     }
 
@@ -109,14 +110,14 @@ impl Program {
     }
 
     /// Adds workflows and activities with new names.
-    pub fn extend(&mut self, more: Self) {
-        for (name, versions) in more.workflows {
+    pub fn extend(&mut self, other: Self) {
+        for (name, versions) in other.workflows {
             assert!(
                 self.workflows.insert(name.clone(), versions).is_none(),
                 "two workflows are named {name}"
             );
         }
-        for (name, run) in more.activities {
+        for (name, run) in other.activities {
             assert!(
                 self.activities.insert(name.clone(), run).is_none(),
                 "two activities are named {name}"
@@ -124,9 +125,9 @@ impl Program {
         }
     }
 
-    /// Answers a turn that has its whole history. The answer has no token.
-    pub fn turn(&self, request: &WorkflowRequest) -> WorkflowResponse {
-        let mut flow = Replay::of(request);
+    /// Answers a turn that has its whole history. The response has no token.
+    pub fn run_turn(&self, request: &WorkflowRequest) -> WorkflowResponse {
+        let mut flow = Replay::from_request(request);
         let Ok(started) = flow.start() else {
             return flow.finish(Err(Halt::Waiting));
         };
@@ -153,12 +154,12 @@ impl Program {
             };
         };
         flow.version.name.clone_from(version);
-        let returned = run(&mut flow, decode(&started.input));
-        flow.finish(returned)
+        let result = run(&mut flow, decode(&started.input));
+        flow.finish(result)
     }
 
-    /// Runs an activity. The answer has no token.
-    pub async fn run(&self, request: &ActivityRequest) -> ActivityResponse {
+    /// Runs an activity. The response has no token.
+    pub async fn run_activity(&self, request: &ActivityRequest) -> ActivityResponse {
         let result = match self.activities.get(&request.name) {
             Some(run) => run(decode(&request.input)).await,
             None => Err(format!("activity '{}' is not registered", request.name)),
@@ -177,15 +178,15 @@ impl Program {
     }
 }
 
-fn ordered(kind: fn(&str, Value) -> Work, order: &Value) -> Work {
-    let mut work = kind(
-        order["name"].as_str().unwrap_or_default(),
-        order["input"].clone(),
+fn work_from_spec(constructor: fn(&str, Value) -> Work, spec: &Value) -> Work {
+    let mut work = constructor(
+        spec["name"].as_str().unwrap_or_default(),
+        spec["input"].clone(),
     );
-    if let Some(app) = order["app"].as_str() {
-        work = work.at(app);
+    if let Some(app) = spec["app"].as_str() {
+        work = work.on_app(app);
     }
-    if let Some(id) = order["id"].as_str() {
+    if let Some(id) = spec["id"].as_str() {
         work = work.id(id);
     }
     work

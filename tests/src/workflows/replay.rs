@@ -98,7 +98,7 @@ impl Work {
     }
 
     /// A worker of this app runs it.
-    pub fn at(self, app: &str) -> Self {
+    pub fn on_app(self, app: &str) -> Self {
         Self {
             app: Some(app.to_owned()),
             ..self
@@ -117,7 +117,7 @@ impl Work {
 
 /// What a recorded task waits for.
 #[derive(Debug, PartialEq)]
-enum Awaited {
+enum AwaitedResult {
     /// With its `taskExecutionId`, by which the SDK for .NET finds the result.
     Activity(String),
     Child,
@@ -131,13 +131,13 @@ pub struct Replay {
     execution: String,
     unread: VecDeque<HistoryEvent>,
     /// The events that wait for a resume. `None`: the instance is not suspended.
-    held: Option<Vec<HistoryEvent>>,
+    suspended_events: Option<Vec<HistoryEvent>>,
     now: Option<SystemTime>,
     started: Option<ExecutionStartedEvent>,
     next_id: i32,
     /// The actions that the history has not recorded so far.
     actions: BTreeMap<i32, WorkflowAction>,
-    open: BTreeMap<i32, Awaited>,
+    pending_tasks: BTreeMap<i32, AwaitedResult>,
     results: BTreeMap<i32, Step>,
     /// The external events that the function has not taken.
     raised: Vec<HistoryEvent>,
@@ -146,7 +146,7 @@ pub struct Replay {
     status: Value,
     terminated: Option<ExecutionTerminatedEvent>,
     /// The first event that does not fit the function.
-    misfit: Option<HistoryEvent>,
+    mismatch: Option<HistoryEvent>,
 }
 
 impl Replay {
@@ -182,7 +182,7 @@ impl Replay {
     /// Runs it until it succeeds: at least once, and at most `attempts` times.
     pub fn retry(&mut self, mut work: Work, attempts: u32, delay: Duration) -> Step {
         let first_child = format!("{}:{:04x}", self.id, self.next_id);
-        let origin = match self.name_execution(&mut work) {
+        let origin = match self.assign_execution_id(&mut work) {
             Some(task_execution_id) => {
                 Origin::ActivityRetry(TimerOriginActivityRetry { task_execution_id })
             }
@@ -195,7 +195,7 @@ impl Replay {
             if !matches!(&result, Err(Halt::Failed(details)) if !details.is_non_retriable) {
                 return result;
             }
-            let timer = self.timer(delay, origin.clone());
+            let timer = self.start_timer(delay, origin.clone());
             self.wait(timer)?;
             if let Action::CreateChildWorkflow(child) = &mut work.action {
                 child.retry_parent_instance_info = Some(RetryParentInstanceInfo {
@@ -207,7 +207,7 @@ impl Replay {
     }
 
     pub fn begin(&mut self, mut work: Work) -> TaskId {
-        self.name_execution(&mut work);
+        self.assign_execution_id(&mut work);
         self.push(work.action, work.app)
     }
 
@@ -217,17 +217,17 @@ impl Replay {
     }
 
     pub fn wait(&mut self, task: TaskId) -> Step {
-        self.until(|flow| flow.results.get(&task.0).cloned())?
+        self.replay_until(|flow| flow.results.get(&task.0).cloned())?
     }
 
     pub fn sleep(&mut self, duration: Duration) -> Step {
-        let timer = self.timer(duration, Origin::CreateTimer(TimerOriginCreateTimer {}));
+        let timer = self.start_timer(duration, Origin::CreateTimer(TimerOriginCreateTimer {}));
         self.wait(timer)
     }
 
     /// Waits for an external event.
     pub fn event(&mut self, name: &str) -> Step {
-        self.until(|flow| flow.take_event(name))
+        self.replay_until(|flow| flow.take_event(name))
     }
 
     /// `None`: the time has ended first.
@@ -235,13 +235,13 @@ impl Replay {
         if let Some(payload) = self.take_event(name) {
             return Ok(Some(payload));
         }
-        let timer = self.timer(
+        let timer = self.start_timer(
             timeout,
             Origin::ExternalEvent(TimerOriginExternalEvent {
                 name: name.to_owned(),
             }),
         );
-        self.until(|flow| {
+        self.replay_until(|flow| {
             flow.take_event(name)
                 .map(Some)
                 .or(flow.results.get(&timer.0).map(|_| None))
@@ -268,7 +268,7 @@ impl Replay {
         applies
     }
 
-    pub(super) fn of(request: &WorkflowRequest) -> Self {
+    pub(super) fn from_request(request: &WorkflowRequest) -> Self {
         Self {
             id: request.instance_id.clone(),
             execution: request.execution_id.clone().unwrap_or_default(),
@@ -283,23 +283,23 @@ impl Replay {
     }
 
     pub(super) fn start(&mut self) -> Step<ExecutionStartedEvent> {
-        self.until(|flow| flow.started.clone())
+        self.replay_until(|flow| flow.started.clone())
     }
 
     /// Checks the rest of the history, and answers the turn.
-    pub(super) fn finish(mut self, returned: Step) -> WorkflowResponse {
+    pub(super) fn finish(mut self, outcome: Step) -> WorkflowResponse {
         while self.read_next().is_some() {}
-        let end = self.end(returned);
-        if self.misfit.is_some() || self.terminated.is_some() {
+        let end = self.completion_action(outcome);
+        if self.mismatch.is_some() || self.terminated.is_some() {
             self.actions.clear();
-            self.held = None;
+            self.suspended_events = None;
         }
         if let Some(end) = end {
             self.act(Action::CompleteWorkflow(end));
         }
         WorkflowResponse {
             instance_id: self.id,
-            actions: if self.held.is_some() {
+            actions: if self.suspended_events.is_some() {
                 Vec::new()
             } else {
                 self.actions.into_values().collect()
@@ -310,7 +310,7 @@ impl Replay {
         }
     }
 
-    fn end(&self, returned: Step) -> Option<CompleteWorkflowAction> {
+    fn completion_action(&self, outcome: Step) -> Option<CompleteWorkflowAction> {
         let end = |status: OrchestrationStatus, result| CompleteWorkflowAction {
             workflow_status: status.into(),
             result,
@@ -320,13 +320,13 @@ impl Replay {
             failure_details: Some(details),
             ..end(OrchestrationStatus::Failed, None)
         };
-        if let Some(event) = &self.misfit {
+        if let Some(event) = &self.mismatch {
             return Some(failed(failure(
                 "NonDeterminism",
                 format!("the workflow does not expect {event:?}"),
             )));
         }
-        Some(match returned {
+        Some(match outcome {
             Ok(output) => end(OrchestrationStatus::Completed, encode(&output)),
             Err(Halt::Failed(details)) => failed(*details),
             Err(Halt::Waiting) => end(
@@ -348,7 +348,7 @@ impl Replay {
     }
 
     /// Gives an activity its `taskExecutionId`, unless it has one. `None`: the work is a child.
-    fn name_execution(&self, work: &mut Work) -> Option<String> {
+    fn assign_execution_id(&self, work: &mut Work) -> Option<String> {
         let Action::ScheduleTask(task) = &mut work.action else {
             return None;
         };
@@ -358,7 +358,7 @@ impl Replay {
         Some(task.task_execution_id.clone())
     }
 
-    fn timer(&mut self, duration: Duration, origin: Origin) -> TaskId {
+    fn start_timer(&mut self, duration: Duration, origin: Origin) -> TaskId {
         let fire_at = Some((self.now() + duration).into());
         self.act(Action::CreateTimer(CreateTimerAction {
             fire_at,
@@ -386,20 +386,20 @@ impl Replay {
     }
 
     fn take_event(&mut self, name: &str) -> Option<Value> {
-        let (at, payload) = self.raised.iter().enumerate().find_map(|(at, event)| {
+        let (index, payload) = self.raised.iter().enumerate().find_map(|(index, event)| {
             let Some(EventType::EventRaised(raised)) = &event.event_type else {
                 return None;
             };
             raised
                 .name
                 .eq_ignore_ascii_case(name)
-                .then(|| (at, decode(&raised.input)))
+                .then(|| (index, decode(&raised.input)))
         })?;
-        self.raised.remove(at);
+        self.raised.remove(index);
         Some(payload)
     }
 
-    fn until<T>(&mut self, mut found: impl FnMut(&mut Self) -> Option<T>) -> Step<T> {
+    fn replay_until<T>(&mut self, mut found: impl FnMut(&mut Self) -> Option<T>) -> Step<T> {
         loop {
             if let Some(found) = found(self) {
                 return Ok(found);
@@ -413,15 +413,15 @@ impl Replay {
         let event = self
             .unread
             .pop_front()
-            .filter(|_| self.misfit.is_none() && self.terminated.is_none())?;
-        let wakes = matches!(
+            .filter(|_| self.mismatch.is_none() && self.terminated.is_none())?;
+        let ends_suspension = matches!(
             event.event_type,
             Some(EventType::ExecutionResumed(_) | EventType::ExecutionTerminated(_))
         );
-        if let Some(held) = self.held.as_mut().filter(|_| !wakes) {
-            held.push(event);
+        if let Some(buffer) = self.suspended_events.as_mut().filter(|_| !ends_suspension) {
+            buffer.push(event);
         } else if self.apply(&event).is_none() {
-            self.misfit = Some(event);
+            self.mismatch = Some(event);
         }
         Some(())
     }
@@ -449,7 +449,7 @@ impl Replay {
                 let result = Ok(decode(&task.result));
                 self.resolve(
                     task.task_scheduled_id,
-                    Awaited::Activity(task.task_execution_id),
+                    AwaitedResult::Activity(task.task_execution_id),
                     result,
                 )?;
             }
@@ -457,32 +457,32 @@ impl Replay {
                 let result = failed(task.failure_details)?;
                 self.resolve(
                     task.task_scheduled_id,
-                    Awaited::Activity(task.task_execution_id),
+                    AwaitedResult::Activity(task.task_execution_id),
                     result,
                 )?;
             }
             EventType::ChildWorkflowInstanceCompleted(child) => {
                 self.resolve(
                     child.task_scheduled_id,
-                    Awaited::Child,
+                    AwaitedResult::Child,
                     Ok(decode(&child.result)),
                 )?;
             }
             EventType::ChildWorkflowInstanceFailed(child) => {
                 self.resolve(
                     child.task_scheduled_id,
-                    Awaited::Child,
+                    AwaitedResult::Child,
                     failed(child.failure_details)?,
                 )?;
             }
             EventType::TimerFired(timer) => {
-                self.resolve(timer.timer_id, Awaited::Timer, Ok(Value::Null))?
+                self.resolve(timer.timer_id, AwaitedResult::Timer, Ok(Value::Null))?
             }
             EventType::EventRaised(_) => self.raised.push(event.clone()),
-            EventType::ExecutionSuspended(_) => self.held = Some(Vec::new()),
+            EventType::ExecutionSuspended(_) => self.suspended_events = Some(Vec::new()),
             EventType::ExecutionResumed(_) => {
                 self.unread = self
-                    .held
+                    .suspended_events
                     .take()
                     .into_iter()
                     .flatten()
@@ -505,25 +505,27 @@ impl Replay {
             (Action::ScheduleTask(task), EventType::TaskScheduled(record))
                 if task.name == record.name =>
             {
-                Awaited::Activity(record.task_execution_id.clone())
+                AwaitedResult::Activity(record.task_execution_id.clone())
             }
             (
                 Action::CreateChildWorkflow(child),
                 EventType::ChildWorkflowInstanceCreated(record),
-            ) => (child.name == record.name).then_some(Awaited::Child)?,
-            (Action::CreateTimer(_), EventType::TimerCreated(_)) => Awaited::Timer,
+            ) => (child.name == record.name).then_some(AwaitedResult::Child)?,
+            (Action::CreateTimer(_), EventType::TimerCreated(_)) => AwaitedResult::Timer,
             (Action::SendEvent(_), EventType::EventSent(_))
             | (Action::CreateDetachedWorkflow(_), EventType::DetachedWorkflowInstanceCreated(_)) => {
                 return Some(());
             }
             _ => return None,
         };
-        self.open.insert(event.event_id, awaited);
+        self.pending_tasks.insert(event.event_id, awaited);
         Some(())
     }
 
-    fn resolve(&mut self, id: i32, awaited: Awaited, result: Step) -> Option<()> {
-        self.open.remove(&id).filter(|open| *open == awaited)?;
+    fn resolve(&mut self, id: i32, awaited: AwaitedResult, result: Step) -> Option<()> {
+        self.pending_tasks
+            .remove(&id)
+            .filter(|open| *open == awaited)?;
         self.results.insert(id, result);
         Some(())
     }

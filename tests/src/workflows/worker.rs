@@ -20,7 +20,7 @@ use super::program::Program;
 use crate::background;
 use crate::wait::{TIMEOUT, eventually};
 
-const RECONNECT: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// The published SDK that a worker imitates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,36 +34,36 @@ pub enum Sdk {
 }
 
 /// What a worker does with its items. A turn has its whole history, and the worker adds the token
-/// to an answer.
+/// to a response.
 pub trait WorkHandler: Send + Sync {
     fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse>;
 
     fn handle_activity<'a>(&'a self, task: &'a ActivityRequest) -> BoxFuture<'a, ActivityResponse>;
 
     /// A delta does not fit the history that the stream has. That happens only after a fault.
-    fn missed_history(&self, turn: &WorkflowRequest) {
+    fn on_history_miss(&self, turn: &WorkflowRequest) {
         panic!("a delta does not fit this stream: {turn:?}");
     }
 
     /// The node has acknowledged a result of this activity, and its stream is still open. A later
     /// result may be ignored.
-    fn acknowledged(&self, _task: &ActivityRequest) {}
+    fn on_result_acknowledged(&self, _task: &ActivityRequest) {}
 }
 
 impl WorkHandler for Program {
     fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse> {
-        Box::pin(std::future::ready(self.turn(turn)))
+        Box::pin(std::future::ready(self.run_turn(turn)))
     }
 
     fn handle_activity<'a>(&'a self, task: &'a ActivityRequest) -> BoxFuture<'a, ActivityResponse> {
-        Box::pin(self.run(task))
+        Box::pin(self.run_activity(task))
     }
 }
 
 /// Dropping it is a crash: the stream and all running activities end.
 pub struct Worker {
     state: Arc<WorkerState>,
-    serving: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
 struct WorkerState {
@@ -89,7 +89,7 @@ impl TaskHub {
     pub async fn worker_like(&self, sdk: Sdk, program: &Program) -> Worker {
         let worker = {
             let _runtime = background().enter();
-            Worker::spawn(self.on_own_connection(), sdk, Arc::new(program.clone()))
+            Worker::spawn(self.with_new_connection(), sdk, Arc::new(program.clone()))
         };
         eventually(TIMEOUT, "the worker connects", async || {
             worker.state.record.lock().has_connected.then_some(())
@@ -109,7 +109,7 @@ impl Worker {
             record: Mutex::default(),
         });
         Self {
-            serving: tokio::spawn(state.clone().serve()),
+            task: tokio::spawn(state.clone().serve()),
             state,
         }
     }
@@ -127,59 +127,59 @@ impl Worker {
         self.state.record.lock().activities.clone()
     }
 
-    pub fn activities_of(&self, id: &str) -> Vec<ActivityRequest> {
-        let is_wanted = |task: &&ActivityRequest| {
+    pub fn activities_for(&self, id: &str) -> Vec<ActivityRequest> {
+        let belongs_to_instance = |task: &&ActivityRequest| {
             task.workflow_instance
                 .as_ref()
-                .is_some_and(|of| of.instance_id == id)
+                .is_some_and(|instance| instance.instance_id == id)
         };
         self.state
             .record
             .lock()
             .activities
             .iter()
-            .filter(is_wanted)
+            .filter(belongs_to_instance)
             .cloned()
             .collect()
     }
 
     /// The inputs of the activities that it has got for an instance.
     pub fn inputs(&self, id: &str) -> Vec<Value> {
-        self.activities_of(id)
+        self.activities_for(id)
             .iter()
             .map(|task| decode(&task.input))
             .collect()
     }
 
     pub async fn wait_activities(&self, id: &str, count: usize) {
-        let what = format!("the worker has got {count} activities of {id}");
-        eventually(TIMEOUT, &what, async || {
-            (self.activities_of(id).len() >= count).then_some(())
+        let description = format!("the worker has got {count} activities of {id}");
+        eventually(TIMEOUT, &description, async || {
+            (self.activities_for(id).len() >= count).then_some(())
         })
         .await;
     }
 
     /// Frees the record of turns and activities.
-    pub fn forget(&self) {
+    pub fn clear_record(&self) {
         *self.state.record.lock() = WorkRecord::default();
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.task.abort();
     }
 }
 
 impl WorkerState {
     async fn serve(self: Arc<Self>) {
-        // Activities outlive their stream, as they do in the SDKs. An answer that fails is not sent
+        // Activities outlive their stream, as they do in the SDKs. A response that fails is not sent
         // again.
         let mut running = JoinSet::new();
         loop {
             // The node may be down.
             let _ = self.read_stream(&mut running).await;
-            tokio::time::sleep(RECONNECT).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -197,7 +197,7 @@ impl WorkerState {
             .await?
             .into_inner();
         self.record.lock().has_connected = true;
-        let open = Arc::new(());
+        let stream_alive = Arc::new(());
         let mut histories = BTreeMap::<String, Vec<HistoryEvent>>::new();
         while let Some(item) = stream.message().await? {
             while running.try_join_next().is_some() {}
@@ -210,11 +210,11 @@ impl WorkerState {
                 Request::WorkflowRequest(mut turn) => {
                     self.record.lock().turns.push(turn.clone());
                     if let Some(cached) = turn.cached_history {
-                        let known = histories.remove(&turn.instance_id).unwrap_or_default();
-                        turn.past_events = if known.len() == cached.event_count as usize {
-                            [known, turn.past_events].concat()
+                        let prefix = histories.remove(&turn.instance_id).unwrap_or_default();
+                        turn.past_events = if prefix.len() == cached.event_count as usize {
+                            [prefix, turn.past_events].concat()
                         } else {
-                            self.handler.missed_history(&turn);
+                            self.handler.on_history_miss(&turn);
                             let request = GetInstanceHistoryRequest {
                                 instance_id: turn.instance_id.clone(),
                             };
@@ -229,14 +229,15 @@ impl WorkerState {
                     if self.sdk == Sdk::Go {
                         histories.insert(turn.instance_id.clone(), turn.past_events.clone());
                     }
-                    running.spawn(self.clone().answer_turn(turn, token));
+                    running.spawn(self.clone().complete_turn(turn, token));
                 }
                 Request::ActivityRequest(task) => {
                     self.record.lock().activities.push(task.clone());
-                    running.spawn(
-                        self.clone()
-                            .answer_activity(task, token, Arc::downgrade(&open)),
-                    );
+                    running.spawn(self.clone().complete_activity(
+                        task,
+                        token,
+                        Arc::downgrade(&stream_alive),
+                    ));
                 }
                 Request::HealthPing(_) => panic!("the worker has not asked for pings"),
             }
@@ -244,16 +245,16 @@ impl WorkerState {
         Ok(())
     }
 
-    async fn answer_turn(
+    async fn complete_turn(
         self: Arc<Self>,
         turn: WorkflowRequest,
         completion_token: String,
     ) -> Result<(), Status> {
-        let mut answer = WorkflowResponse {
+        let mut response = WorkflowResponse {
             completion_token,
             ..self.handler.handle_turn(&turn).await
         };
-        for action in answer
+        for action in response
             .actions
             .iter_mut()
             .filter(|_| self.sdk == Sdk::JavaScript)
@@ -266,31 +267,31 @@ impl WorkerState {
             Sdk::Go => self
                 .hub
                 .raw()
-                .complete_workflow_task(answer)
+                .complete_workflow_task(response)
                 .await
                 .map(drop),
             Sdk::Java | Sdk::JavaScript => self
                 .hub
                 .raw()
-                .complete_orchestrator_task(answer)
+                .complete_orchestrator_task(response)
                 .await
                 .map(drop),
         }
     }
 
-    async fn answer_activity(
+    async fn complete_activity(
         self: Arc<Self>,
         task: ActivityRequest,
         completion_token: String,
         stream: Weak<()>,
     ) -> Result<(), Status> {
-        let answer = ActivityResponse {
+        let response = ActivityResponse {
             completion_token,
             ..self.handler.handle_activity(&task).await
         };
-        self.hub.raw().complete_activity_task(answer).await?;
+        self.hub.raw().complete_activity_task(response).await?;
         if stream.strong_count() > 0 {
-            self.handler.acknowledged(&task);
+            self.handler.on_result_acknowledged(&task);
         }
         Ok(())
     }

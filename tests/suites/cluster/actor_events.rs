@@ -54,7 +54,9 @@ async fn eat(node: SocketAddr, call: Call, failed: Arc<Mutex<BTreeSet<String>>>)
 #[tokio::test]
 async fn a_failed_turn_leaves_no_state_and_no_event_and_its_retry_has_the_effect_once() {
     let prepare = |at: usize, setup: Setup| {
-        let setup = setup.named("zoo").arg(format!("--node-name=app-{at}"));
+        let setup = setup
+            .with_app_id("zoo")
+            .arg(format!("--node-name=app-{at}"));
         let settings = json!([{"name": "redeliverInterval", "value": "50ms"}]);
         let spec = json!({"type": "pubsub.redis", "version": "v1", "metadata": settings});
         let pubsub = document("Component", "pubsub", spec);
@@ -66,7 +68,7 @@ async fn a_failed_turn_leaves_no_state_and_no_event_and_its_retry_has_the_effect
         )
     };
     let config = json!({"entities": [CAT]});
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         &[config.clone(), config],
         Ipv4Addr::LOCALHOST.into(),
         prepare,
@@ -77,7 +79,7 @@ async fn a_failed_turn_leaves_no_state_and_no_event_and_its_retry_has_the_effect
         Arc::new(Mutex::new(BTreeSet::new())),
     );
     let heard = purrs.clone();
-    cluster.cast(move |_at, app, node| {
+    cluster.install_actors(move |_at, app, node| {
         let (failed, heard) = (failed.clone(), heard.clone());
         app.on(&format!("/actors/{CAT}/"), move |call| {
             eat(node, call, failed.clone())

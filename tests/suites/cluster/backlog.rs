@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use callboard_tests::app::{App, Call, Reply};
-use callboard_tests::cluster::{Cluster, relaying};
+use callboard_tests::cluster::{Cluster, relay_body};
 use callboard_tests::events::until_counted;
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::{Setup, document};
-use callboard_tests::process::{forget_peak, peak};
+use callboard_tests::process::{peak_memory, reset_peak_memory};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -118,14 +118,14 @@ async fn with_actor_calls(
             let actor = format!("/v1.0/actors/{CAT}/cat-{number}");
             let operations =
                 json!([{"operation": "upsert", "request": {"key": "k", "value": number}}]);
-            let write = relaying("PUT", &format!("{actor}/state"), operations);
+            let write = relay_body("PUT", &format!("{actor}/state"), operations);
             let sent = Instant::now();
-            let answer = session
+            let response = session
                 .send(request(node, "POST", &format!("{actor}/method/relay")).json(&write))
                 .await;
             latencies.push(sent.elapsed());
             assert_eq!(
-                answer.expect("an answer").expect(200).json()["status"],
+                response.expect("an answer").expect(200).json()["status"],
                 204,
                 "{phase}"
             );
@@ -149,9 +149,11 @@ async fn with_actor_calls(
     p99
 }
 
-/// The bytes of all files below a folder. A file may be deleted meanwhile.
-fn bytes_below(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).expect("read a folder").flatten();
+/// The bytes of all files below a directory. A file may be deleted meanwhile.
+fn bytes_below(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory)
+        .expect("read a folder")
+        .flatten();
     let sizes = entries.filter_map(|entry| {
         let about = entry.metadata().ok()?;
         Some(if about.is_dir() {
@@ -181,7 +183,7 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
         std::env::var(EVENTS).map_or(5_000_000, |given| given.parse().expect("a number"));
     let hosting = json!({"entities": [CAT]});
     let prepare = |_: usize, setup: Setup| with_large_limits(setup, "0s");
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         std::slice::from_ref(&hosting),
         Ipv4Addr::LOCALHOST.into(),
         prepare,
@@ -209,9 +211,9 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
         .ready()
         .await;
     publish(first, 0, 1).await;
-    app.wait_answered(1, "/readings", TIMEOUT).await;
+    app.wait_for_responses(1, "/readings", TIMEOUT).await;
     subscriber.terminate();
-    subscriber.wait_end(TIMEOUT).await;
+    subscriber.wait_exit(TIMEOUT).await;
 
     let normal = with_actor_calls("without a backlog", first, busy(PHASE)).await;
     with_actor_calls(
@@ -220,8 +222,8 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
         publish(first, 1, events / 5),
     )
     .await;
-    let with_fifth = peak(first_id);
-    forget_peak(first_id);
+    let with_fifth = peak_memory(first_id);
+    reset_peak_memory(first_id);
     with_actor_calls(
         "the rest is published",
         first,
@@ -235,7 +237,7 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
     );
     let stores = |cluster: &Cluster, at: usize| {
         ["store/state", "store/log"]
-            .map(|folder| bytes_below(&cluster.node(at).data().join(folder)))
+            .map(|directory| bytes_below(&cluster.node(at).data().join(directory)))
     };
     let [full, full_log] = stores(&cluster, 0);
     println!(
@@ -250,11 +252,11 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
         at_rest(cluster.node(0), 3, 1).await;
     };
     with_actor_calls("two new replicas are filled", first, grow).await;
-    let of_first = peak(first_id);
+    let of_first = peak_memory(first_id);
     // The new replicas alone must have the backlog.
     cluster.kill(0);
     let begun = Instant::now();
-    subscriber.change(|setup| setup.arg(format!("--join={}", cluster.node(1).peer())));
+    subscriber.reconfigure(|setup| setup.arg(format!("--join={}", cluster.node(1).peer())));
     subscriber.restart_ready().await;
     until_counted("events", events as u64, async || {
         app.forget_calls();
@@ -267,9 +269,9 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
     );
     let peaks = [
         of_first,
-        peak(cluster.node(1).id()),
-        peak(cluster.node(2).id()),
-        peak(subscriber.id()),
+        peak_memory(cluster.node(1).id()),
+        peak_memory(cluster.node(2).id()),
+        peak_memory(subscriber.id()),
     ];
     println!(
         "memory: {} MiB with a fifth; peaks of the nodes {:?} MiB",

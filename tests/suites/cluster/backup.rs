@@ -14,7 +14,7 @@ use callboard_tests::cluster::Cluster;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
-use callboard_tests::registry::KeptService;
+use callboard_tests::registry::DurableService;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use chrono::{SecondsFormat, Utc};
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ pub async fn finish(mut command: Process) -> (String, u64) {
             .trim_end_matches(" kB")
             .parse::<u64>()
             .map_or(peak, |kibibytes| kibibytes << 10);
-        command.ended()
+        command.exit_status()
     })
     .await;
     assert!(status.success(), "{}", command.log());
@@ -82,7 +82,11 @@ async fn exported(node: &Node, kind: &'static str) -> impl Iterator<Item = Value
         &mut node.client_command(&["state", "export", "--without-reminders"]),
         &path,
     );
-    assert!(export.wait_end(COMMAND).await.success(), "{}", export.log());
+    assert!(
+        export.wait_exit(COMMAND).await.success(),
+        "{}",
+        export.log()
+    );
     let lines = BufReader::new(File::open(&path).expect("open a file"))
         .lines()
         .map(|line| line.expect("a line"));
@@ -117,7 +121,7 @@ async fn marker(node: &Node) -> Option<Value> {
 }
 
 /// A reminder and a service, which a restored cluster must have.
-async fn add_reminder_and_service(node: &Node) -> KeptService {
+async fn add_reminder_and_service(node: &Node) -> DurableService {
     node.remind(
         CAT,
         "felix",
@@ -125,10 +129,10 @@ async fn add_reminder_and_service(node: &Node) -> KeptService {
         json!({"dueTime": "1s", "period": "1s"}),
     )
     .await;
-    KeptService::create(node).await
+    DurableService::create(node).await
 }
 
-async fn expect_reminder_and_service(node: &Node, app: &App, service: &KeptService) {
+async fn expect_reminder_and_service(node: &Node, app: &App, service: &DurableService) {
     app.wait_for(
         1,
         &format!("/actors/{CAT}/felix/method/remind/feed"),
@@ -138,8 +142,8 @@ async fn expect_reminder_and_service(node: &Node, app: &App, service: &KeptServi
     service.expect_at(node).await;
 }
 
-fn files_below(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder)
+fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory)
         .expect("read a folder")
         .map(|entry| entry.expect("an entry").path());
     entries
@@ -154,15 +158,15 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips a bit of the largest object, and then removes that object.
-async fn damage_is_named(node: &Node, folder: &Path) {
-    let objects = files_below(folder)
+async fn damage_is_named(node: &Node, directory: &Path) {
+    let objects = files_below(directory)
         .into_iter()
         .filter(|path| !path.to_string_lossy().contains("/manifests/"));
     let object = objects
         .max_by_key(|path| path.metadata().expect("a file").len())
         .expect("a backup has objects");
     let (url, name) = (
-        folder.to_str().expect("a path"),
+        directory.to_str().expect("a path"),
         object.file_name().expect("a name").to_string_lossy(),
     );
     finish(start(node, &["backups", url, "--verify"])).await;
@@ -179,7 +183,7 @@ async fn damage_is_named(node: &Node, folder: &Path) {
             ["restore", url, "--overwrite"],
         ] {
             let mut command = start(node, &args);
-            let status = command.wait_end(TIMEOUT).await;
+            let status = command.wait_exit(TIMEOUT).await;
             assert!(
                 !status.success() && command.log().contains(&*name),
                 "{args:?}, {name}: {}",
@@ -191,24 +195,24 @@ async fn damage_is_named(node: &Node, folder: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_under_load_loses_a_node_and_then_all_disks_and_is_restored() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let [continuous, single] =
-        ["continuous", "single"].map(|name| folder.path().join(name).display().to_string());
+        ["continuous", "single"].map(|name| directory.path().join(name).display().to_string());
     let url = continuous.clone();
     let prepare = move |_: usize, setup: Setup| backing_up(setup, &url);
     let configs = vec![json!({"entities": [CAT]}); 3];
-    let mut cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), prepare).await;
+    let mut cluster = Cluster::with_setup(&configs, [127, 0, 0, 1].into(), prepare).await;
     let service = add_reminder_and_service(cluster.node(1)).await;
     let load = TransferLoad::start(&[cluster.node(1).http(), cluster.node(2).http()]);
     until_saved(cluster.node(1), TIMEOUT).await;
     let between = change_marker(cluster.node(1)).await;
 
-    let before_command = load.advanced().await;
+    let before_command = load.wait_for_progress().await;
     let command = start(cluster.node(1), &["backup", &single]);
     // The first node has begun the backups, so it runs the driver.
     cluster.kill(0);
     finish(command).await;
-    let after_failover = load.advanced().await;
+    let after_failover = load.wait_for_progress().await;
     until_saved(cluster.node(1), TIMEOUT).await;
     cluster.kill_all();
     drop((load, cluster));
@@ -241,11 +245,11 @@ async fn a_cluster_under_load_loses_a_node_and_then_all_disks_and_is_restored() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_brings_its_last_write_into_the_backup() {
-    let (folder, app) = (
+    let (directory, app) = (
         tempfile::tempdir().expect("a folder"),
         App::hosting(&[CAT]).await,
     );
-    let url = folder.path().to_str().expect("a path");
+    let url = directory.path().to_str().expect("a path");
     let mut node = backing_up(Setup::default().app(&app), url).ready().await;
     node.wait_log("a full backup is made", TIMEOUT).await;
     let (status, _) = finish(start(&node, &["status"])).await;
@@ -258,19 +262,19 @@ async fn a_node_that_stops_brings_its_last_write_into_the_backup() {
         .await
         .expect_empty();
     node.terminate();
-    assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+    assert!(node.wait_exit(TIMEOUT).await.success(), "{}", node.log());
     let (node, _) = restored(&app, &[url]).await;
     assert_eq!(marker(&node).await, Some(json!(7)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_that_has_lost_an_object_is_replaced() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let app = App::hosting(&[CAT]).await;
-    let url = folder.path().to_str().expect("a path");
+    let url = directory.path().to_str().expect("a path");
     let node = backing_up(Setup::default().app(&app), url).ready().await;
     node.wait_log("a full backup is made", TIMEOUT).await;
-    let rows = files_below(folder.path())
+    let rows = files_below(directory.path())
         .into_iter()
         .find(|path| path.to_string_lossy().contains("/rows/"));
     std::fs::remove_file(rows.expect("the base has rows")).expect("remove an object");
@@ -283,10 +287,10 @@ async fn a_backup_that_has_lost_an_object_is_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_that_has_missed_writes_is_listed_with_its_gap() {
     const TO: &str = "CALLBOARD_BACKUP_TO";
-    let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
-    let [usual, other] = folders
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+    let [usual, other] = directories
         .each_ref()
-        .map(|folder| folder.path().to_str().expect("a path"));
+        .map(|directory| directory.path().to_str().expect("a path"));
     let mut node = Setup::default().env(TO, usual).start().await;
     for next in [other, usual] {
         node.post("/v1.0/state/statestore")
@@ -295,14 +299,14 @@ async fn a_backup_that_has_missed_writes_is_listed_with_its_gap() {
             .await
             .expect_empty();
         until_saved(&node, TIMEOUT).await;
-        assert_eq!(node.listed_problem("backup-gap").await, None);
+        assert_eq!(node.find_problem("backup-gap").await, None);
         node.terminate();
-        node.wait_end(TIMEOUT).await;
-        node.change(|setup| setup.env(TO, next));
+        node.wait_exit(TIMEOUT).await;
+        node.reconfigure(|setup| setup.env(TO, next));
         node.restart().await;
     }
     let gap = eventually(TIMEOUT, "the gap is listed", async || {
-        node.listed_problem("backup-gap").await
+        node.find_problem("backup-gap").await
     })
     .await;
     assert!(

@@ -15,7 +15,7 @@ async fn each_tick_reaches_one_of_the_instances_that_have_the_binding() {
     );
     let apps = [App::plain().await, App::plain().await, App::plain().await];
     for app in &apps {
-        app.answers("/tick", 200, "");
+        app.respond_with("/tick", 200, "");
     }
     let first = Setup::new("shop")
         .app(&apps[0])

@@ -31,7 +31,7 @@ impl GatewayCats {
         let mut members = vec![(&storage_args[..], json!({})); storage];
         members.push((&gateway_args[..], json!({"entities": [CAT]})));
         Self {
-            cluster: Cluster::each_as(&members).await,
+            cluster: Cluster::from_members(&members).await,
             gateway: storage,
             entrance: 0,
         }
@@ -62,17 +62,17 @@ impl GatewayCats {
         let gateway = self.cluster.node(self.gateway);
         let carried = gateway.metric(CARRIED).await;
         let forwarded = gateway.metric(FORWARDED).await;
-        let answer = self
+        let response = self
             .in_turn(id, "GET", &format!("state/{key}"), Value::Null)
             .await;
         assert_eq!(
-            answer.status,
-            if answer.text.is_empty() { 204 } else { 200 },
-            "{answer:?}"
+            response.status,
+            if response.text.is_empty() { 204 } else { 200 },
+            "{response:?}"
         );
         let is_carried = gateway.metric(CARRIED).await > carried;
         (
-            answer.text,
+            response.text,
             is_carried && gateway.metric(FORWARDED).await == forwarded,
         )
     }
@@ -219,7 +219,7 @@ async fn the_next_owner_sends_the_state_after_a_kill() {
     cats.entrance = (owner + 1) % 3;
     let killed = cats.cluster.kill(owner);
     cats.cluster
-        .all_answer(&[cats.entrance], CAT, &["felix".to_owned()], killed)
+        .wait_all_respond(&[cats.entrance], CAT, &["felix".to_owned()], killed)
         .await;
     cats.expect_carried("felix", "k", "1").await;
     cats.write("felix", json!([upsert("k", 2)])).await;

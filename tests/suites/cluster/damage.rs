@@ -38,7 +38,7 @@ async fn with_etags(node: &Node, items: &[Value]) -> Vec<Value> {
     let rows = node
         .post(path)
         .json(&json!({"keys": keys}))
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .expect(200)
@@ -60,7 +60,7 @@ async fn with_etags(node: &Node, items: &[Value]) -> Vec<Value> {
 async fn save(node: &Node, items: &[Value]) {
     node.post("/v1.0/state/orders")
         .json(&items)
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .expect_empty();
@@ -74,9 +74,9 @@ async fn expect_saved(node: &Node, items: &[Value]) {
             text_of(&item["metadata"]["partitionKey"]),
         );
         let path = format!("/v1.0/state/orders/{key}?metadata.partitionKey={partition}");
-        let answer = node.get(&path).within(TIMEOUT).send().await;
-        if answer.status != 200 || answer.json() != item["value"] {
-            missing.push(format!("{key}: {}", answer.status));
+        let response = node.get(&path).timeout(TIMEOUT).send().await;
+        if response.status != 200 || response.json() != item["value"] {
+            missing.push(format!("{key}: {}", response.status));
         }
     }
     assert!(missing.is_empty(), "{missing:#?}");
@@ -147,7 +147,7 @@ async fn a_node_that_meets_damage_right_after_its_start_gets_its_data_from_the_o
         let file = damage_at(node, |size| {
             (size / 4..size * 3 / 4).step_by(8 << 10).collect()
         });
-        node.start_again();
+        node.respawn();
         file
     })
     .await;
@@ -166,7 +166,7 @@ async fn a_node_that_starts_with_damaged_data_gets_it_from_the_others() {
 /// A cluster with `items`, whose node 0 has found damage in many of them, and cannot reset. Also
 /// returns the items with their ETags.
 async fn with_lasting_damage(nodes: usize, items: &[Value]) -> (Cluster, Vec<Value>) {
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         &vec![json!({"entities": [CAT]}); nodes],
         LOOPBACK,
         |_, setup| setup.resource("orders.yaml", ORDERS),
@@ -176,10 +176,10 @@ async fn with_lasting_damage(nodes: usize, items: &[Value]) -> (Cluster, Vec<Val
     let conditional = with_etags(cluster.node(0), items).await;
     let node = cluster.node_mut(0);
     node.terminate();
-    node.wait_end(TIMEOUT).await;
-    node.change(|setup| setup.env(CHECK_INTERVAL, "1s"));
+    node.wait_exit(TIMEOUT).await;
+    node.reconfigure(|setup| setup.env(CHECK_INTERVAL, "1s"));
     node.restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     let node = cluster.node(0);
     damage_at(node, |size| {
         (size / 4..size * 3 / 4).step_by(8 << 10).collect()
@@ -203,14 +203,14 @@ async fn expect_not_counted(node: &Node) {
 
 async fn until_others_own_all(node: &Node) {
     eventually(2 * TIMEOUT, "sound copies own all partitions", async || {
-        let answer = node
+        let response = node
             .get("/cluster/v1/partitions")
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send()
             .await
             .json();
         let is_sound = |row: &Value| row["owner"].is_object() && row["owner"]["name"] != "app-0";
-        answer["partitions"]
+        response["partitions"]
             .as_array()?
             .iter()
             .all(is_sound)
@@ -254,7 +254,7 @@ async fn a_damaged_copy_owns_nothing_and_still_votes() {
     // its own crash.
     cluster.kill(1);
     cluster.kill(0);
-    cluster.node_mut(0).start_again();
+    cluster.node_mut(0).respawn();
     cluster.node_mut(2).restart_ready().await;
     until_others_own_all(cluster.node(2)).await;
     expect_saved(cluster.node(2), &items).await;
@@ -280,7 +280,7 @@ async fn the_only_copy_serves_what_it_can_and_remembers_its_damage() {
         if node
             .post("/v1.0/state/orders")
             .json(&[&item])
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send()
             .await
             .status
@@ -294,12 +294,12 @@ async fn the_only_copy_serves_what_it_can_and_remembers_its_damage() {
         "{} writes have succeeded",
         written.len()
     );
-    node.change(|setup| setup.env(CHECK_INTERVAL, "0s"));
+    node.reconfigure(|setup| setup.env(CHECK_INTERVAL, "0s"));
     // Each stop writes a table. RocksDB would compact four of them, meet the damage, and refuse all
     // writes.
     for _ in 0..4 {
         node.terminate();
-        node.wait_end(TIMEOUT).await;
+        node.wait_exit(TIMEOUT).await;
         node.restart().await;
         expect_not_counted(node).await;
         expect_saved(node, &written).await;
@@ -316,7 +316,7 @@ async fn the_only_copy_serves_other_keys_when_an_acknowledged_write_needs_damage
     let items = random_items(|_| "all");
     save(&node, &items).await;
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     node.restart_ready().await;
     // The first key is at the beginning of the table, which stays sound.
     let (untouched, written) = items.split_at(1);
@@ -332,12 +332,12 @@ async fn the_only_copy_serves_other_keys_when_an_acknowledged_write_needs_damage
             "/v1.0/state/orders/{}?metadata.partitionKey=all",
             text_of(&item["key"])
         );
-        node.get(&path).within(TIMEOUT).send().await.expect(500);
+        node.get(&path).timeout(TIMEOUT).send().await.expect(500);
     }
     let refused = node
         .post("/v1.0/state/orders")
         .json(&untouched)
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .expect(500);
@@ -365,19 +365,19 @@ async fn the_only_copy_serves_after_a_compaction_has_met_damage() {
     // four, or earlier.
     for round in 0..5 {
         node.terminate();
-        node.wait_end(TIMEOUT).await;
+        node.wait_exit(TIMEOUT).await;
         if round == 0 {
             damage(&node);
         }
-        node.start_again();
+        node.respawn();
         eventually(2 * TIMEOUT, "the node takes writes", async || {
-            let answer = node
+            let response = node
                 .post("/v1.0/state/orders")
                 .json(&items)
                 .try_send()
                 .await
                 .ok()?;
-            (answer.status == 204).then_some(())
+            (response.status == 204).then_some(())
         })
         .await;
     }
@@ -387,7 +387,7 @@ async fn the_only_copy_serves_after_a_compaction_has_met_damage() {
 /// `harm` gets a stopped node of a cluster and the `items` that were saved there. It damages a file
 /// of the node and starts it. It returns that file.
 async fn is_repaired(items: Vec<Value>, harm: impl AsyncFnOnce(&mut Node, &[Value]) -> PathBuf) {
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         &vec![json!({"entities": [CAT]}); 3],
         LOOPBACK,
         |_, setup| {
@@ -400,7 +400,7 @@ async fn is_repaired(items: Vec<Value>, harm: impl AsyncFnOnce(&mut Node, &[Valu
     save(cluster.node(1), &items).await;
     // Use the node that formed the cluster: it was started without the address of another node.
     cluster.node_mut(0).terminate();
-    cluster.node_mut(0).wait_end(TIMEOUT).await;
+    cluster.node_mut(0).wait_exit(TIMEOUT).await;
     let file = harm(cluster.node_mut(0), &items).await;
     let name = file
         .file_name()
@@ -428,12 +428,12 @@ async fn begins_anew(cluster: &Cluster, node: usize) {
         async || (!aside.exists()).then_some(()),
     )
     .await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_an_older_copy_of_its_data_resets_and_does_not_affect_the_others() {
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         &vec![json!({"entities": [CAT]}); 3],
         LOOPBACK,
         |_, setup| {
@@ -449,7 +449,7 @@ async fn a_node_with_an_older_copy_of_its_data_resets_and_does_not_affect_the_ot
     let older = data.with_file_name("older");
     copy(&data, &older);
     cluster.node_mut(2).restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     let items = random_items(|key| key);
     save(cluster.node(0), &items).await;
     cluster.kill(2);

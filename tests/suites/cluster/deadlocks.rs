@@ -22,12 +22,12 @@ fn relay(app: &App, prefix: &str, node: SocketAddr, header: &'static str, gate: 
             };
             gate.enter().await;
             let context = call.header(header).expect("the node sends a context");
-            let answer = request(node, "POST", next)
+            let response = request(node, "POST", next)
                 .header(header, context)
                 .json(&rest)
                 .send()
                 .await;
-            Reply::ok().body(answer.body)
+            Reply::ok().body(response.body)
         }
     });
 }
@@ -41,7 +41,7 @@ async fn one_call_of_a_cycle_fails_and_names_it() {
     let reentrant = json!({ "entities": ["Safe"], "reentrancy": { "enabled": true } });
     let configs = [json!({ "entities": ["Account"] }), reentrant];
     let flags = ["--deadlock-after=1s", "--slow-call-after=300ms"];
-    let cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), move |_, setup| {
+    let cluster = Cluster::with_setup(&configs, [127, 0, 0, 1].into(), move |_, setup| {
         setup.args(&flags)
     })
     .await;
@@ -78,7 +78,7 @@ async fn one_call_of_a_cycle_fails_and_names_it() {
         teller,
         method("Account/a", "balance"),
     ];
-    let answer = cluster
+    let response = cluster
         .node(1)
         .post(&method("Account/a", "transfer"))
         .json(&way)
@@ -87,8 +87,9 @@ async fn one_call_of_a_cycle_fails_and_names_it() {
         .expect(200)
         .text();
     assert!(
-        answer.contains("deadlock: Account/a.transfer -> Account/b.deposit -> Account/a.balance."),
-        "{answer}"
+        response
+            .contains("deadlock: Account/a.transfer -> Account/b.deposit -> Account/a.balance."),
+        "{response}"
     );
     assert_eq!(cluster.app(0).count("/actors/Account/a/method/balance"), 0);
 
@@ -128,11 +129,11 @@ async fn one_call_of_a_cycle_fails_and_names_it() {
         transfer("Safe/b", "Safe/a"),
         watch
     );
-    let mut answers = [one, other].map(|answer| answer.expect(200).text());
-    answers.sort_by_key(String::len);
+    let mut responses = [one, other].map(|response| response.expect(200).text());
+    responses.sort_by_key(String::len);
     assert!(
-        answers[0] == "done" && answers[1].contains("deadlock: Safe/"),
-        "{answers:?}"
+        responses[0] == "done" && responses[1].contains("deadlock: Safe/"),
+        "{responses:?}"
     );
 
     let first = get("/cluster/v1/activations?limit=3").await;
@@ -148,7 +149,8 @@ async fn one_call_of_a_cycle_fails_and_names_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadlock_that_lasts_is_a_problem() {
     let cluster =
-        Cluster::each_as(&[(&["--deadlock-after=0s"], json!({ "entities": ["Account"] }))]).await;
+        Cluster::from_members(&[(&["--deadlock-after=0s"], json!({ "entities": ["Account"] }))])
+            .await;
     let open = Arc::new(Gate::closed());
     open.open();
     relay(
@@ -163,7 +165,7 @@ async fn a_deadlock_that_lasts_is_a_problem() {
         method("Account/a", "balance"),
     ];
     tokio::select! {
-        answer = cluster.node(0).post(&method("Account/a", "transfer")).json(&way).send() => panic!("{}", answer.text()),
+        response = cluster.node(0).post(&method("Account/a", "transfer")).json(&way).send() => panic!("{}", response.text()),
         problem = crate::problems::listed(cluster.node(0), "deadlock") => {
             assert!(problem["what"].to_string().contains("Account/b.deposit"), "{problem}");
         }

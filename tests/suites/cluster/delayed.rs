@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use callboard_tests::app::App;
 use callboard_tests::cluster::Cluster;
 use callboard_tests::events::subscribed;
-use callboard_tests::http::Outgoing;
+use callboard_tests::http::TestRequest;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
@@ -21,7 +21,7 @@ fn soon() -> String {
 }
 
 /// Two events for each key, all with this due time.
-fn delayed_bulk(node: &Node, due: &str) -> Outgoing {
+fn delayed_bulk(node: &Node, due: &str) -> TestRequest {
     let entry = |number: u64| {
         let metadata = json!({"partitionKey": format!("key-{}", number % KEYS), "ScheduledEnqueueTimeUtc": due});
         let event = json!({"number": number, "due": due});
@@ -90,8 +90,8 @@ async fn delayed_events_outlast_their_owner_and_are_not_early() {
         }
     };
     let configs = vec![json!({"entities": ["Cat"]}); 3];
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
-    cluster.app(2).answers("/orders", 200, "");
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    cluster.app(2).respond_with("/orders", 200, "");
     for due in [FAR.to_owned(), soon()] {
         delayed_bulk(cluster.node(1), &due)
             .send()
@@ -119,7 +119,7 @@ async fn delayed_events_outlast_a_restart_and_a_restore_and_an_operator_lists_an
     old.restart_ready().await;
 
     let app = App::plain().await;
-    app.answers("/orders", 200, "");
+    app.respond_with("/orders", 200, "");
     let node = subscribed(Setup::new("shop").app(&app), "orders", json!({}))
         .arg("--partitions=3")
         .ready()

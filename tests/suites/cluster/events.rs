@@ -127,7 +127,7 @@ async fn a_poison_event_holds_back_only_its_key_and_a_late_first_subscriber_gets
     busy(LATE.saturating_sub(first.elapsed())).await;
 
     let reader = App::plain().await;
-    reader.answers("/news", 200, "");
+    reader.respond_with("/news", 200, "");
     let setup = Setup::new("reader")
         .app(&reader)
         .arg("--role=gateway")

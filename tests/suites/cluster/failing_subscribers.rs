@@ -35,7 +35,7 @@ fn with_attempts(app: &App, attempts: &str) -> Setup {
 fn subscribe_at(app: &App, route: &str) {
     let list = ["pubsub", "local"]
         .map(|pubsub| json!({"pubsubname": pubsub, "topic": "orders", "route": route}));
-    app.answers(LIST, 200, &json!(list).to_string());
+    app.respond_with(LIST, 200, &json!(list).to_string());
 }
 
 /// Publishes the numbers below `count`. Each has its own key, so they are in several shards.
@@ -74,7 +74,7 @@ async fn topic_when(node: &Node, figure: &str, value: u64) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_instance_beside_a_slow_one_gets_no_event_parked() {
     let broken = App::plain().await;
-    broken.answers("/orders", 500, "");
+    broken.respond_with("/orders", 500, "");
     let slow = App::plain().await;
     let gate = Arc::new(Gate::closed());
     slow.hold_at("/orders", &gate);
@@ -86,7 +86,7 @@ async fn a_broken_instance_beside_a_slow_one_gets_no_event_parked() {
         .await;
     topic_when(&node, "subscribers", 2).await;
     publish(&node, 400).await;
-    broken.wait_answered(3, "/orders", TIMEOUT).await;
+    broken.wait_for_responses(3, "/orders", TIMEOUT).await;
     slow.wait_for(10, "/orders", TIMEOUT).await;
     gate.open();
     assert_eq!(topic_when(&node, "lag", 0).await["groups"][0]["parked"], 0);
@@ -105,7 +105,7 @@ async fn only_the_event_that_kills_the_app_is_parked_also_if_the_node_restarts_w
     app.wait_for(10, "/orders", TIMEOUT).await;
     app.die().await;
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
 
     app.forget_calls();
     app.on("/orders", move |call| async move {
@@ -135,17 +135,17 @@ async fn only_the_event_that_kills_the_app_is_parked_also_if_the_node_restarts_w
 async fn events_follow_a_route_that_a_reload_has_changed_and_each_drop_is_counted() {
     let app = App::plain().await;
     subscribe_at(&app, "/old");
-    app.answers("/old", 404, "");
-    app.answers("/new", 200, "");
+    app.respond_with("/old", 404, "");
+    app.respond_with("/new", 200, "");
     let mut node = with_attempts(&app, "1").ready().await;
     topic_when(&node, "subscribers", 1).await;
     subscribe_at(&app, "/new");
     publish_in_memory(&node).await;
     publish(&node, 50).await;
-    app.wait_answered(51, "/new", TIMEOUT).await;
+    app.wait_for_responses(51, "/new", TIMEOUT).await;
     assert_eq!(topic_when(&node, "lag", 0).await["dropped"], 0);
 
-    app.answers("/new", 200, r#"{"status":"DROP"}"#);
+    app.respond_with("/new", 200, r#"{"status":"DROP"}"#);
     publish_in_memory(&node).await;
     publish(&node, 5).await;
     let is_counted =
@@ -158,10 +158,10 @@ async fn events_follow_a_route_that_a_reload_has_changed_and_each_drop_is_counte
 #[tokio::test]
 async fn a_subscription_that_the_reload_of_an_idle_app_adds_gets_its_events() {
     let app = App::plain().await;
-    app.answers(LIST, 200, "[]");
-    app.answers("/added", 200, "");
+    app.respond_with(LIST, 200, "[]");
+    app.respond_with("/added", 200, "");
     let node = with_attempts(&app, "1").ready().await;
-    app.wait_answered(1, LIST, TIMEOUT).await;
+    app.wait_for_responses(1, LIST, TIMEOUT).await;
     subscribe_at(&app, "/added");
     publish(&node, 1).await;
     app.wait_for(1, "/added", TIMEOUT).await;
@@ -175,7 +175,7 @@ async fn an_instance_that_is_stopping_leaves_its_ticks_to_another_one() {
         &[("schedule", "@every 100ms"), ("direction", "input")],
     );
     let instance = |app: &App| {
-        app.answers("/tick", 200, "");
+        app.respond_with("/tick", 200, "");
         Setup::new("shop").app(app).resource("tick.yaml", &tick)
     };
     let staying = App::plain().await;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use callboard_tests::app::App;
-use callboard_tests::cluster::{Cluster, Told, Writers, acknowledged, ids, until_written};
+use callboard_tests::cluster::{Cluster, WriterLog, Writers, acknowledged, ids, until_written};
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -20,34 +20,36 @@ const ANSWERED_AGAIN: Duration = Duration::from_secs(9);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_node_loses_no_acknowledged_write_and_its_actors_answer_again_soon() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let actors = ids("answer", 32);
-    let mut told = Told::fresh(8);
+    let mut told = WriterLog::fresh(8);
     for victim in [2, 0, 1] {
         let others: Vec<_> = (0..3).filter(|at| *at != victim).collect();
         cluster
-            .all_answer(&others, CAT, &actors, Instant::now())
+            .wait_all_respond(&others, CAT, &actors, Instant::now())
             .await;
         let before = (acknowledged(&told), told[0].attempted);
         let writers = Writers::start(&cluster, &others, CAT, told);
         until_written(&cluster, others[0], CAT, "writer-0", before.1 + 5).await;
         let killed = cluster.kill(victim);
-        let longest = cluster.all_answer(&others, CAT, &actors, killed).await;
+        let longest = cluster
+            .wait_all_respond(&others, CAT, &actors, killed)
+            .await;
         told = writers.stop().await;
         println!(
             "node {victim}: {} acknowledged, answers again after {longest:?}",
             acknowledged(&told) - before.0
         );
-        let wrong = cluster.check(&others, CAT, &told).await;
+        let wrong = cluster.check_writes(&others, CAT, &told).await;
         assert!(wrong.is_empty(), "node {victim}: {wrong:#?}");
         assert!(
             longest < ANSWERED_AGAIN,
             "node {victim}: the last actor answers after {longest:?}"
         );
         cluster.node_mut(victim).restart_ready().await;
-        cluster.settled().await;
+        cluster.wait_settled().await;
     }
-    let wrong = cluster.check(&[0, 1, 2], CAT, &told).await;
+    let wrong = cluster.check_writes(&[0, 1, 2], CAT, &told).await;
     assert!(wrong.is_empty(), "{wrong:#?}");
     assert!(
         cluster.overlaps(CAT).is_empty(),
@@ -58,7 +60,7 @@ async fn a_killed_node_loses_no_acknowledged_write_and_its_actors_answer_again_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn while_a_node_joins_and_takes_its_share_no_call_is_lost() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let stop = AtomicBool::new(false);
     let (made, lost) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let addresses: Vec<_> = (0..3).map(|at| cluster.node(at).http()).collect();
@@ -69,10 +71,12 @@ async fn while_a_node_joins_and_takes_its_share_no_call_is_lost() {
             while !stop.load(Ordering::SeqCst) {
                 let path = format!("/v1.0/actors/{CAT}/call-{n}/method/who");
                 match session.send(request(to, "POST", &path)).await {
-                    Ok(answer) if answer.status == 200 => drop(made.fetch_add(1, Ordering::SeqCst)),
-                    Ok(answer) => {
+                    Ok(response) if response.status == 200 => {
+                        drop(made.fetch_add(1, Ordering::SeqCst))
+                    }
+                    Ok(response) => {
                         lost.lock()
-                            .push(format!("{path}: {} {}", answer.status, answer.text()))
+                            .push(format!("{path}: {} {}", response.status, response.text()))
                     }
                     Err(error) => lost.lock().push(format!("{path}: {error}")),
                 }
@@ -81,7 +85,7 @@ async fn while_a_node_joins_and_takes_its_share_no_call_is_lost() {
     }));
     let joining = async {
         let at = cluster.join(json!({"entities": [CAT]})).await;
-        cluster.settled().await;
+        cluster.wait_settled().await;
         assert_eq!(at, 3);
         stop.store(true, Ordering::SeqCst);
     };
@@ -98,12 +102,16 @@ async fn while_a_node_joins_and_takes_its_share_no_call_is_lost() {
         "{:#?}",
         cluster.overlaps(CAT)
     );
-    assert!(cluster.moved(CAT).is_empty(), "{:#?}", cluster.moved(CAT));
+    assert!(
+        cluster.duplicate_activations(CAT).is_empty(),
+        "{:#?}",
+        cluster.duplicate_activations(CAT)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_and_reminders_survive_a_kill_of_all_nodes() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     cluster
         .node(1)
         .remind(CAT, "alarm", "r", json!({"dueTime": "1s", "period": "1s"}))
@@ -117,7 +125,7 @@ async fn acknowledged_writes_and_reminders_survive_a_kill_of_all_nodes() {
             })
             .sum()
     };
-    let writers = Writers::start(&cluster, &[0, 1, 2], CAT, Told::fresh(8));
+    let writers = Writers::start(&cluster, &[0, 1, 2], CAT, WriterLog::fresh(8));
     until_written(&cluster, 0, CAT, "writer-0", 5).await;
     eventually(TIMEOUT, "the reminder fires", async || {
         (fired(&cluster) > 0).then_some(())
@@ -127,9 +135,9 @@ async fn acknowledged_writes_and_reminders_survive_a_kill_of_all_nodes() {
     let told = writers.stop().await;
     let before = fired(&cluster);
     cluster.restart_all().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     assert!(acknowledged(&told) > 0);
-    let wrong = cluster.check(&[0, 1, 2], CAT, &told).await;
+    let wrong = cluster.check_writes(&[0, 1, 2], CAT, &told).await;
     assert!(wrong.is_empty(), "{wrong:#?}");
     eventually(TIMEOUT, "the reminder goes on", async || {
         (fired(&cluster) > before + 1).then_some(())
@@ -144,12 +152,14 @@ async fn acknowledged_writes_and_reminders_survive_a_kill_of_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn actors_of_a_paused_node_run_elsewhere_and_its_app_deactivates_them_first() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     let actors = ids("still", 32);
     let all = [0, 1, 2];
-    cluster.all_answer(&all, CAT, &actors, Instant::now()).await;
+    cluster
+        .wait_all_respond(&all, CAT, &actors, Instant::now())
+        .await;
     let last_host = |id: &String| {
-        let seen = cluster.seen(CAT);
+        let seen = cluster.calls_by_actor(CAT);
         seen[id]
             .iter()
             .rev()
@@ -163,7 +173,9 @@ async fn actors_of_a_paused_node_run_elsewhere_and_its_app_deactivates_them_firs
     assert!(!theirs.is_empty(), "node 2 hosts some of 32 actors");
     let paused = Instant::now();
     cluster.node(2).pause();
-    let longest = cluster.all_answer(&[0, 1], CAT, &theirs, paused).await;
+    let longest = cluster
+        .wait_all_respond(&[0, 1], CAT, &theirs, paused)
+        .await;
     // The pause is at least as long as every lease and election.
     tokio::time::sleep(Duration::from_secs(2).saturating_sub(paused.elapsed())).await;
     for id in &theirs {
@@ -194,7 +206,7 @@ async fn actors_of_a_paused_node_run_elsewhere_and_its_app_deactivates_them_firs
         .await;
         assert_eq!(first.method, "DELETE", "{id}: {}", first.path);
     }
-    cluster.all_answer(&all, CAT, &theirs, resumed).await;
+    cluster.wait_all_respond(&all, CAT, &theirs, resumed).await;
     assert!(
         cluster.overlaps(CAT).is_empty(),
         "{:#?}",
@@ -222,7 +234,7 @@ async fn partitions_whose_replicas_live_serve_without_a_majority_of_the_meta_gro
     }
     let table = async |node: &Node| {
         node.get("/cluster/v1/partitions")
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send()
             .await
             .expect(200)
@@ -253,7 +265,7 @@ async fn partitions_whose_replicas_live_serve_without_a_majority_of_the_meta_gro
     let of_third = |id: &String| {
         owned.contains(&u64::from(
             PartitionMap::new(partitions)
-                .partition_of(&ActorKey::new("default", CAT, id.as_str()))
+                .partition_for(&ActorKey::new("default", CAT, id.as_str()))
                 .0,
         ))
     };

@@ -30,7 +30,7 @@ const OTHER_BYTES_PER_SECOND: u64 = 30_000;
 const ROWS_PER_REQUEST: usize = 1_000;
 /// 25 writes a second.
 const WRITE_EVERY: Duration = Duration::from_millis(40);
-/// Writes that may wait for their answers at a time.
+/// Writes that may wait for their responses at a time.
 const OPEN_WRITES: usize = 256;
 const JOINED: Duration = Duration::from_secs(20 * 60);
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ async fn join_under_writes(rows: usize, round_trip: Duration) {
     network.set_all(LinkConditions::with_round_trip(round_trip));
     let relays = Arc::new(Mutex::new(Vec::<Arc<NodeRelay>>::new()));
     let opened = Arc::clone(&relays);
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         &[json!({})],
         Ipv4Addr::LOCALHOST.into(),
         move |at, setup| {
@@ -62,10 +62,10 @@ async fn join_under_writes(rows: usize, round_trip: Duration) {
             opened.lock().push(relay);
             // Only the nodes of one app share its keys.
             setup
-                .named("shop")
+                .with_app_id("shop")
                 .arg(format!("--node-name=app-{at}"))
                 .splitting()
-                .advertised(host)
+                .advertise(host)
                 .arg("--role=storage")
         },
     )
@@ -144,13 +144,13 @@ async fn until_joined(node: &Node) {
     let begun = Instant::now();
     let mut before: Vec<Value> = Vec::new();
     loop {
-        let answer = node
+        let response = node
             .get("/cluster/v1/partitions")
             .send()
             .await
             .expect(200)
             .json();
-        let partitions = answer["partitions"].as_array().expect("partitions");
+        let partitions = response["partitions"].as_array().expect("partitions");
         if before.len() == partitions.len()
             && partitions
                 .iter()
@@ -161,7 +161,7 @@ async fn until_joined(node: &Node) {
         }
         assert!(
             begun.elapsed() < JOINED,
-            "the join does not end: {answer:#}"
+            "the join does not end: {response:#}"
         );
         before.clone_from(partitions);
         busy(POLL_EVERY).await;

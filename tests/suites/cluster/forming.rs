@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::binary::callboard;
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::registry::KeptService;
+use callboard_tests::registry::DurableService;
 use callboard_tests::together::expect_ready_and_reachable;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
@@ -17,7 +17,7 @@ use crate::CAT;
 
 /// Name, id and role of every registered node.
 async fn registered(cluster: &Cluster, at: usize) -> Vec<(String, String)> {
-    let answer = cluster
+    let response = cluster
         .node(at)
         .get("/cluster/v1/nodes")
         .send()
@@ -25,7 +25,7 @@ async fn registered(cluster: &Cluster, at: usize) -> Vec<(String, String)> {
         .expect(200)
         .json();
     let text = |node: &Value, name: &str| node[name].as_str().unwrap_or_default().to_owned();
-    let mut nodes: Vec<_> = answer["nodes"]
+    let mut nodes: Vec<_> = response["nodes"]
         .as_array()
         .expect("nodes")
         .iter()
@@ -37,7 +37,7 @@ async fn registered(cluster: &Cluster, at: usize) -> Vec<(String, String)> {
 
 async fn asked(node: &Node, path: &str) -> Value {
     node.get(path)
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .expect(200)
@@ -81,14 +81,14 @@ async fn furnish(cluster: &Cluster, actors: &[String]) {
     for (n, id) in actors.iter().enumerate() {
         let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": n}}]);
         let path = format!("/v1.0/actors/{CAT}/{id}/state");
-        let answer = cluster
+        let response = cluster
             .relay(n % cluster.len(), (CAT, id), "PUT", &path, operations)
             .await;
-        assert_eq!(answer.status, 204, "{}", answer.text);
+        assert_eq!(response.status, 204, "{}", response.text);
     }
     eventually(TIMEOUT * 2, "every replica has everything", async || {
-        let answer = asked(cluster.node(0), "/cluster/v1/partitions").await;
-        let (rows, registry) = (answer["partitions"].as_array()?, &answer["registry"]);
+        let response = asked(cluster.node(0), "/cluster/v1/partitions").await;
+        let (rows, registry) = (response["partitions"].as_array()?, &response["registry"]);
         let replicas = |row: &Value| row["replicas"].as_array().cloned().unwrap_or_default();
         let applied = |row: &Value| {
             replicas(row)
@@ -96,7 +96,7 @@ async fn furnish(cluster: &Cluster, actors: &[String]) {
                 .all(|replica| replica["applied"] == row["lastLog"])
         };
         // The registry's group follows the meta group to its nodes.
-        let is_placed = replicas(registry).len() == replicas(&answer["meta"]).len();
+        let is_placed = replicas(registry).len() == replicas(&response["meta"]).len();
         (is_placed
             && registry["version"] == registry["settled"]
             && rows.iter().chain([registry]).all(applied))
@@ -112,7 +112,7 @@ async fn nodes_that_start_together_are_ready_soon_and_reach_each_other_at_once_o
     let configs = ["app-0", "app-1", "app-2"].map(|app_id| json!({ "entities": [app_id] }));
     let mut cluster = Cluster::spawn_together(&configs).await;
     for at in 0..cluster.len() {
-        cluster.app(at).answers("/hello", 200, "");
+        cluster.app(at).respond_with("/hello", 200, "");
     }
     // One node makes the cluster, and the others join as soon as it has opened the store.
     expect_ready_and_reachable(cluster.nodes_mut(), "joined the cluster").await;
@@ -122,7 +122,7 @@ async fn nodes_that_start_together_are_ready_soon_and_reach_each_other_at_once_o
 /// data.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_start_together_form_one_cluster_and_one_of_them_can_recover_alone() {
-    let mut cluster = Cluster::together(3, &[CAT]).await;
+    let mut cluster = Cluster::bootstrap(3, &[CAT]).await;
     let nodes = registered(&cluster, 0).await;
     assert_eq!(
         nodes
@@ -132,7 +132,7 @@ async fn nodes_that_start_together_form_one_cluster_and_one_of_them_can_recover_
         ["storage"; 3]
     );
     let actors = ids("kept", 24);
-    let service = KeptService::create(cluster.node(0)).await;
+    let service = DurableService::create(cluster.node(0)).await;
     furnish(&cluster, &actors).await;
     let refused = recover(cluster.node(0), &["--accept-data-loss"]).await;
     assert!(
@@ -243,7 +243,7 @@ async fn a_node_that_comes_late_joins_and_one_that_is_missing_is_waited_for() {
     assert!(
         first
             .get("/v1.0/healthz/outbound")
-            .within(Duration::from_secs(1))
+            .timeout(Duration::from_secs(1))
             .try_send()
             .await
             .is_err()
@@ -271,7 +271,7 @@ async fn a_node_that_comes_late_joins_and_one_that_is_missing_is_waited_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_recovers_the_cluster_after_the_only_voter_is_lost() {
-    let mut cluster = Cluster::of(2, &[CAT]).await;
+    let mut cluster = Cluster::start(2, &[CAT]).await;
     let actors = ids("copied", 24);
     furnish(&cluster, &actors).await;
     cluster.kill(0);
@@ -291,7 +291,7 @@ async fn a_learner_recovers_the_cluster_after_the_only_voter_is_lost() {
     // A new node joins, and gets a copy of every partition.
     let left = format!("--join={}", cluster.node(1).peer());
     let at = cluster
-        .join_as(&[&left], json!({ "entities": [CAT] }))
+        .join_with_args(&[&left], json!({ "entities": [CAT] }))
         .await;
     eventually(TIMEOUT, "the new node has copies", async || {
         let status = asked(cluster.node(at), "/cluster/v1/nodes").await;
@@ -303,7 +303,7 @@ async fn a_learner_recovers_the_cluster_after_the_only_voter_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_five_nodes_recover_the_cluster_together() {
-    let mut cluster = Cluster::together(5, &[CAT]).await;
+    let mut cluster = Cluster::bootstrap(5, &[CAT]).await;
     let actors = ids("spread", 48);
     furnish(&cluster, &actors).await;
     for lost in [2, 3, 4] {
@@ -313,12 +313,12 @@ async fn two_of_five_nodes_recover_the_cluster_together() {
     println!("{told}");
     let mut kept = 0;
     for (n, id) in actors.iter().enumerate() {
-        let answer = cluster.node(n % 2).get_state(CAT, id, "k").await;
-        match answer.status {
-            200 => assert_eq!(answer.json(), json!(n)),
-            _ => assert!(told.contains("begin empty"), "{id}: {}", answer.text()),
+        let response = cluster.node(n % 2).get_state(CAT, id, "k").await;
+        match response.status {
+            200 => assert_eq!(response.json(), json!(n)),
+            _ => assert!(told.contains("begin empty"), "{id}: {}", response.text()),
         }
-        kept += usize::from(answer.status == 200);
+        kept += usize::from(response.status == 200);
         cluster.node(n % 2).call(CAT, id, "who").await.expect(200);
     }
     // There are ten ways to place three copies on five nodes; in one of them these two nodes have
@@ -364,7 +364,7 @@ async fn a_host_name_is_advertised_and_dialled_unchanged() {
         async || {
             (second
                 .get("/cluster/v1/ready")
-                .within(TIMEOUT)
+                .timeout(TIMEOUT)
                 .send()
                 .await
                 .status
@@ -377,7 +377,7 @@ async fn a_host_name_is_advertised_and_dialled_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_disk_is_a_gateway_of_a_cluster_that_has_one() {
-    let cluster = Cluster::of(1, &[CAT]).await;
+    let cluster = Cluster::start(1, &[CAT]).await;
     let join = format!("--join={}", cluster.node(0).peer());
     let passing = Setup::new("passing")
         .app(cluster.app(0))
@@ -401,7 +401,7 @@ async fn a_node_without_a_disk_is_a_gateway_of_a_cluster_that_has_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_another_cluster_is_refused_with_the_reason() {
-    let cluster = Cluster::of(1, &[CAT]).await;
+    let cluster = Cluster::start(1, &[CAT]).await;
     let mut stranger = Setup::new("stranger")
         .arg(format!("--join={}", cluster.node(0).peer()))
         .arg("--cluster=other")
@@ -417,7 +417,7 @@ async fn a_node_of_another_cluster_is_refused_with_the_reason() {
     assert_eq!(registered(&cluster, 0).await.len(), 1);
     let healthy = stranger.get("/v1.0/healthz/outbound").try_send().await;
     assert!(
-        healthy.is_err() || healthy.is_ok_and(|answer| answer.status != 204),
+        healthy.is_err() || healthy.is_ok_and(|response| response.status != 204),
         "it serves nothing"
     );
     stranger.kill();
@@ -425,7 +425,7 @@ async fn a_node_of_another_cluster_is_refused_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_restarts_with_its_data_keeps_its_identity() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let before = registered(&cluster, 0).await;
     assert_eq!(
         before
@@ -437,7 +437,7 @@ async fn a_node_that_restarts_with_its_data_keeps_its_identity() {
     for at in 0..3 {
         cluster.kill(at);
         cluster.node_mut(at).restart_ready().await;
-        cluster.settled().await;
+        cluster.wait_settled().await;
         assert_eq!(
             registered(&cluster, at).await,
             before,
@@ -451,7 +451,7 @@ async fn a_node_that_restarts_with_its_data_keeps_its_identity() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_actors_is_a_gateway_and_forwards_calls() {
-    let cluster = Cluster::each(&[json!({"entities": [CAT]}), json!({})]).await;
+    let cluster = Cluster::from_configs(&[json!({"entities": [CAT]}), json!({})]).await;
     let mut roles: Vec<_> = registered(&cluster, 1)
         .await
         .into_iter()
@@ -474,7 +474,7 @@ async fn a_node_without_actors_is_a_gateway_and_forwards_calls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_the_loss_of_all_any_two_of_three_serve_and_one_without_its_disk_is_a_new_one() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let actors = ids("kept", 12);
     furnish(&cluster, &actors).await;
     let before = registered(&cluster, 1).await;
@@ -502,7 +502,7 @@ async fn after_the_loss_of_all_any_two_of_three_serve_and_one_without_its_disk_i
 
     std::fs::remove_dir_all(cluster.node(0).data()).expect("its disk is lost");
     let join = format!("--join={}", cluster.node(1).peer());
-    cluster.node_mut(0).change(|setup| setup.arg(join));
+    cluster.node_mut(0).reconfigure(|setup| setup.arg(join));
     cluster.node_mut(0).restart_ready().await;
     all_there(cluster.node(0)).await;
     let after = registered(&cluster, 0).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use callboard_tests::cluster::{Cluster, Told, Writers, acknowledged};
+use callboard_tests::cluster::{Cluster, WriterLog, Writers, acknowledged};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
@@ -31,8 +31,9 @@ async fn pings_within(node: &Node, span: Duration) -> u64 {
 async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_another_port() {
     let hosts = json!({"entities": [CAT]});
     let mut cluster =
-        Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, hosts), (GATEWAY, json!({}))]).await;
-    cluster.app(1).answers("/hello", 200, "");
+        Cluster::from_members(&[(STORAGE, json!({})), (GATEWAY, hosts), (GATEWAY, json!({}))])
+            .await;
+    cluster.app(1).respond_with("/hello", 200, "");
     call(cluster.node(2), CAT).await;
     cluster.kill(0);
     eventually(TIMEOUT, "the gateway misses the storage node", async || {
@@ -48,7 +49,7 @@ async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_anot
 
     cluster
         .node_mut(0)
-        .change(|setup| setup.peer_port(ports::free()));
+        .reconfigure(|setup| setup.peer_port(ports::free()));
     cluster.node_mut(0).restart_ready().await;
     call(cluster.node(2), CAT).await;
     assert_eq!(at_rest(cluster.node(2), 1, 0).await["nodes"]["up"], 3);
@@ -57,7 +58,7 @@ async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_anot
 /// The gateway learns of a join later than the leader. Each round is one try of that race.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_joins_through_a_gateway_lists_itself_from_its_first_answer() {
-    let cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, json!({}))]).await;
+    let cluster = Cluster::from_members(&[(STORAGE, json!({})), (GATEWAY, json!({}))]).await;
     let join = format!("--join={}", cluster.node(1).peer());
     for round in 0..4 {
         let node = Setup::new(&format!("late-{round}"))
@@ -69,13 +70,13 @@ async fn a_node_that_joins_through_a_gateway_lists_itself_from_its_first_answer(
                 .try_send()
                 .await
                 .ok()
-                .filter(|answer| answer.status == 200)
+                .filter(|response| response.status == 200)
         };
-        let answer = eventually(TIMEOUT, "the node answers", ask).await.json();
-        let nodes = answer["nodes"].as_array().expect("nodes");
+        let response = eventually(TIMEOUT, "the node answers", ask).await.json();
+        let nodes = response["nodes"].as_array().expect("nodes");
         assert!(
             nodes.iter().any(|line| line["this"] == true),
-            "round {round}: {answer}"
+            "round {round}: {response}"
         );
     }
 }
@@ -88,7 +89,7 @@ async fn only_a_host_without_actors_ends_its_pings_until_its_next_turn_on_a_quie
         json!({"entities": ["dog"], "actorIdleTimeout": "500ms"}),
     );
     let cluster =
-        Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, keeps), (GATEWAY, ends)]).await;
+        Cluster::from_members(&[(STORAGE, json!({})), (GATEWAY, keeps), (GATEWAY, ends)]).await;
     call(cluster.node(0), CAT).await;
     call(cluster.node(0), "dog").await;
     eventually(MOVED, "the session of the second host rests", async || {
@@ -107,17 +108,19 @@ async fn only_a_host_without_actors_ends_its_pings_until_its_next_turn_on_a_quie
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make soak"]
 async fn a_hundred_gateways_serve_through_the_loss_of_a_storage_node() {
-    let mut cluster = Cluster::each_as(&[0; 3].map(|_| (STORAGE, json!({})))).await;
+    let mut cluster = Cluster::from_members(&[0; 3].map(|_| (STORAGE, json!({})))).await;
     for _ in 0..100 {
-        cluster.join_as(GATEWAY, json!({"entities": [CAT]})).await;
+        cluster
+            .join_with_args(GATEWAY, json!({"entities": [CAT]}))
+            .await;
     }
     assert_eq!(at_rest(cluster.node(0), 3, 1).await["nodes"]["up"], 103);
     let entrances = [3, 50, 102];
-    let writers = Writers::start(&cluster, &entrances, CAT, Told::fresh(6));
+    let writers = Writers::start(&cluster, &entrances, CAT, WriterLog::fresh(6));
     busy(Duration::from_secs(5)).await;
     let killed = cluster.kill(1);
     let served = cluster
-        .all_answer(
+        .wait_all_respond(
             &entrances,
             CAT,
             &callboard_tests::cluster::ids("any", 64),
@@ -130,7 +133,7 @@ async fn a_hundred_gateways_serve_through_the_loss_of_a_storage_node() {
         acknowledged(&told)
     );
     assert_eq!(
-        cluster.check(&entrances, CAT, &told).await,
+        cluster.check_writes(&entrances, CAT, &told).await,
         Vec::<String>::new()
     );
     for at in (0..cluster.len()).filter(|at| *at != 1) {

@@ -68,7 +68,7 @@ async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
         .iter()
         .map(|args| (&args[..], json!({ "entities": [CAT] })))
         .collect();
-    let mut cluster = Cluster::each_as(&members).await;
+    let mut cluster = Cluster::from_members(&members).await;
     let actors = ids("kept", 30);
     for id in &actors {
         let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": id}}]);
@@ -99,7 +99,7 @@ async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
     cluster.kill(3);
     cluster.kill(4);
     cluster
-        .all_answer(&[0, 1, 2], CAT, &actors, Instant::now())
+        .wait_all_respond(&[0, 1, 2], CAT, &actors, Instant::now())
         .await;
 
     let node = cluster.node(0);

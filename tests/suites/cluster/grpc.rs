@@ -12,7 +12,7 @@ use callboard_tests::grpc::runtime::{
     SubscribeActorEventsRequestInvokeResponseAlpha1 as Invoked,
 };
 use callboard_tests::grpc::{
-    ECHO, StreamHost, answer, call, client, echoing, frame, message, next, refusal,
+    ECHO, StreamHost, call, client, frame, message, next_frame, ok_reply, refusal, start_echo_app,
 };
 use callboard_tests::http::request;
 use callboard_tests::node::Setup;
@@ -24,7 +24,7 @@ use crate::CAT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_grpc_app_is_reached_through_another_node_with_its_whole_answer() {
-    let app = echoing().await;
+    let app = start_echo_app().await;
     app.on(
         "/dapr.proto.runtime.v1.AppCallback/OnInvoke",
         |call| async move {
@@ -37,7 +37,7 @@ async fn a_grpc_app_is_reached_through_another_node_with_its_whole_answer() {
             if refuses {
                 refusal(Code::Aborted, "no")
             } else {
-                answer(&answered)
+                ok_reply(&answered)
             }
         },
     );
@@ -117,15 +117,15 @@ async fn a_grpc_app_is_reached_through_another_node_with_its_whole_answer() {
     let mut body = call.open().await.expect("an answer").into_body();
     for n in 1..4 {
         assert_eq!(
-            next(&mut body).await.expect("a message"),
+            next_frame(&mut body).await.expect("a message"),
             sent(n - 1),
             "before the next one is sent"
         );
         sender.send(sent(n)).await.expect("there is room");
     }
-    assert_eq!(next(&mut body).await.expect("a message"), sent(3));
+    assert_eq!(next_frame(&mut body).await.expect("a message"), sent(3));
     drop(sender);
-    let trailers = next(&mut body).await.expect_err("trailers");
+    let trailers = next_frame(&mut body).await.expect_err("trailers");
     assert_eq!(
         ["grpc-status", "x-end-bin"].map(|name| trailers[name].as_bytes()),
         [&b"10"[..], b"AAE"]
@@ -168,13 +168,13 @@ async fn actors_behind_a_stream_are_reached_through_every_node_and_move_with_it(
         .await
         .expect("it is taken");
     for node in [&home, &guest] {
-        let answer = client(node)
+        let response = client(node)
             .await
             .invoke_actor(call(CAT, "a", "m"))
             .await
             .expect("an answer")
             .into_inner();
-        assert_eq!(answer.data, "home");
+        assert_eq!(response.data, "home");
     }
     home.remind(CAT, "a", "r", json!({"dueTime": "0s"})).await;
     let fired =
@@ -190,9 +190,9 @@ async fn actors_behind_a_stream_are_reached_through_every_node_and_move_with_it(
         TIMEOUT,
         "the actor is served where its app is",
         async || {
-            let answer = client(&home).await.invoke_actor(call(CAT, "a", "m")).await;
-            answer
-                .is_ok_and(|answer| answer.into_inner().data == "guest")
+            let response = client(&home).await.invoke_actor(call(CAT, "a", "m")).await;
+            response
+                .is_ok_and(|response| response.into_inner().data == "guest")
                 .then_some(())
         },
     )

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use callboard_tests::app::{Call, Reply};
 use callboard_tests::cluster::{Cluster, ids};
-use callboard_tests::http::{Answer, request};
+use callboard_tests::http::{TestResponse, request};
 use callboard_tests::node::Node;
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually};
 use callboard_types::{ActorKey, PartitionId, PartitionMap};
@@ -40,7 +40,7 @@ struct Shop {
 }
 
 /// Calls that are in their turns, by the id of their order.
-type RunningOrders = BTreeMap<String, JoinHandle<Answer>>;
+type RunningOrders = BTreeMap<String, JoinHandle<TestResponse>>;
 
 impl Shop {
     /// Three storage nodes with this grace time, the entrance, and one host.
@@ -49,13 +49,13 @@ impl Shop {
         let mut members = vec![(storage.as_slice(), json!({})); 3];
         members.push((&["--role=gateway"], json!({})));
         members.push((&["--role=gateway"], hosting()));
-        Self::of(Cluster::each_as(&members).await)
+        Self::of(Cluster::from_members(&members).await)
     }
 
     fn of(mut cluster: Cluster) -> Self {
         let gate = Arc::new(Gate::closed());
         let held_at = gate.clone();
-        cluster.cast(move |_, app, node| {
+        cluster.install_actors(move |_, app, node| {
             let gate = held_at.clone();
             app.on(&format!("/actors/{ORDER}/"), move |call| {
                 place(node, gate.clone(), call)
@@ -83,7 +83,7 @@ impl Shop {
             let call = self
                 .entrance()
                 .post(&format!("/v1.0/actors/{ORDER}/{id}/method/{method}"))
-                .within(MOVED);
+                .timeout(MOVED);
             let call = key
                 .into_iter()
                 .fold(call, |call, key| call.header(KEY, key));
@@ -215,7 +215,7 @@ impl Shop {
 }
 
 fn partition_of(order: &str, partitions: u32) -> PartitionId {
-    PartitionMap::new(partitions).partition_of(&ActorKey::new("default", ORDER, order))
+    PartitionMap::new(partitions).partition_for(&ActorKey::new("default", ORDER, order))
 }
 
 fn hosting() -> Value {
@@ -238,11 +238,11 @@ async fn add_one(node: SocketAddr, call: &Call, key: &str) -> Result<(), String>
     succeeded(request(node, "POST", &state).json(&save).send().await).map(drop)
 }
 
-fn succeeded(answer: Answer) -> Result<Answer, String> {
-    if answer.status < 300 {
-        Ok(answer)
+fn succeeded(response: TestResponse) -> Result<TestResponse, String> {
+    if response.status < 300 {
+        Ok(response)
     } else {
-        Err(answer.text())
+        Err(response.text())
     }
 }
 
@@ -306,8 +306,11 @@ async fn place(node: SocketAddr, gate: Arc<Gate>, call: Call) -> Reply {
 async fn turns_outlive_a_join_a_drain_and_a_stop_and_the_drain_ends_with_the_last_turn() {
     let mut shop = Shop::open(LONG_GRACE).await;
     let running = shop.begin_orders("place", None).await;
-    let joined = shop.cluster.join_as(&["--role=storage"], json!({})).await;
-    shop.cluster.settled().await;
+    let joined = shop
+        .cluster
+        .join_with_args(&["--role=storage"], json!({}))
+        .await;
+    shop.cluster.wait_settled().await;
     assert!(
         shop.owners()
             .await
@@ -318,10 +321,10 @@ async fn turns_outlive_a_join_a_drain_and_a_stop_and_the_drain_ends_with_the_las
         shop.cluster
             .node(0)
             .post(&format!("/cluster/v1/drain?wait={wait}"))
-            .within(MOVED)
+            .timeout(MOVED)
             .send()
     };
-    let is_empty = async || Some(drain(1).await).filter(|answer| answer.json()["held"] == 0);
+    let is_empty = async || Some(drain(1).await).filter(|response| response.json()["held"] == 0);
     // Responses still have to pass through the node.
     eventually(MOVED, "the node has no replica", is_empty)
         .await
@@ -339,14 +342,15 @@ async fn turns_outlive_a_join_a_drain_and_a_stop_and_the_drain_ends_with_the_las
 async fn turns_outlive_the_stop_of_a_node_that_is_their_owner_and_their_host() {
     let node: (&[&str], Value) = (&[PARTITIONS, LONG_GRACE], hosting());
     let entrance: (&[&str], Value) = (&["--role=gateway"], json!({}));
-    let mut shop = Shop::of(Cluster::each_as(&[node.clone(), node.clone(), node, entrance]).await);
+    let mut shop =
+        Shop::of(Cluster::from_members(&[node.clone(), node.clone(), node, entrance]).await);
     let running = shop.begin_orders("place", None).await;
 
     shop.cluster.node(0).terminate();
     shop.until_without_owner(0).await;
 
     shop.expect_all_to_end(running).await;
-    assert!(shop.cluster.node_mut(0).wait_end(TIMEOUT).await.success());
+    assert!(shop.cluster.node_mut(0).wait_exit(TIMEOUT).await.success());
 }
 
 /// Each group has one vote, which moves with the partition.
@@ -361,14 +365,14 @@ async fn turns_outlive_the_stop_of_one_of_two_storage_nodes() {
         gateway(json!({})),
         gateway(hosting()),
     ];
-    let mut shop = Shop::of(Cluster::each_as(&members).await);
+    let mut shop = Shop::of(Cluster::from_members(&members).await);
     let running = shop.begin_orders("place", None).await;
 
     shop.cluster.node(0).terminate();
     shop.until_without_owner(0).await;
 
     shop.expect_all_to_end(running).await;
-    assert!(shop.cluster.node_mut(0).wait_end(TIMEOUT).await.success());
+    assert!(shop.cluster.node_mut(0).wait_exit(TIMEOUT).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -411,10 +415,7 @@ async fn what_a_turn_with_a_key_holds_commits_once_and_together_after_a_split_an
             .expect(200);
     }
     assert_eq!(
-        shop.cluster
-            .node(1)
-            .listed_problem("reminders-dropped")
-            .await,
+        shop.cluster.node(1).find_problem("reminders-dropped").await,
         None
     );
 }
@@ -451,7 +452,9 @@ async fn a_reminder_whose_turn_is_handed_over_fires_once() {
 async fn turns_end_in_an_app_that_has_closed_its_port_while_their_owner_stops() {
     let mut shop = Shop::open(LONG_GRACE).await;
     let running = shop.begin_orders("place", None).await;
-    shop.cluster.join_as(&["--role=gateway"], hosting()).await;
+    shop.cluster
+        .join_with_args(&["--role=gateway"], hosting())
+        .await;
 
     shop.cluster.app(HOST).close_port();
     shop.cluster
@@ -472,7 +475,9 @@ async fn an_app_that_is_killed_at_the_end_of_its_grace_cuts_its_turns_and_only_c
     let mut shop = Shop::open(LONG_GRACE).await;
     let plain = shop.begin_orders("place", None).await;
     let keyed = shop.begin_orders("buy", Some("again")).await;
-    shop.cluster.join_as(&["--role=gateway"], hosting()).await;
+    shop.cluster
+        .join_with_args(&["--role=gateway"], hosting())
+        .await;
 
     shop.cluster.app(HOST).close_port();
     shop.cluster
@@ -514,7 +519,7 @@ async fn the_end_of_the_grace_of_their_origin_cuts_turns_which_then_neither_writ
 
     shop.cluster.node(0).terminate();
     assert_eq!(
-        shop.cluster.node_mut(0).wait_end(TIMEOUT).await.code(),
+        shop.cluster.node_mut(0).wait_exit(TIMEOUT).await.code(),
         Some(1)
     );
     for call in cut.into_values() {
@@ -538,7 +543,7 @@ async fn the_end_of_the_grace_of_their_origin_cuts_turns_which_then_neither_writ
     let orders = cut_ids.len() + others.len();
     shop.cluster
         .app(HOST)
-        .wait_answered(orders, &format!("/actors/{ORDER}/place"), TIMEOUT)
+        .wait_for_responses(orders, &format!("/actors/{ORDER}/place"), TIMEOUT)
         .await;
     for id in &cut_ids {
         assert_eq!(shop.runs(id), 1, "{id}");
@@ -557,7 +562,7 @@ async fn the_end_of_the_grace_of_their_origin_cuts_turns_which_then_neither_writ
 /// Stops a node under overlapping orders, each of which works for a while and then pays without a
 /// context. The last member is the only host, and all calls come in there.
 async fn stop_without_successor(members: &[(&[&str], Value)], stopped: usize) {
-    let mut cluster = Cluster::each_as(members).await;
+    let mut cluster = Cluster::from_members(members).await;
     let host = members.len() - 1;
     let node = cluster.node(host).http();
     let app = cluster.app(host);
@@ -592,16 +597,16 @@ async fn stop_without_successor(members: &[(&[&str], Value)], stopped: usize) {
             );
         }
     });
-    app.wait_answered(5, &format!("/actors/{ORDER}/"), TIMEOUT)
+    app.wait_for_responses(5, &format!("/actors/{ORDER}/"), TIMEOUT)
         .await;
     cluster.node(stopped).terminate();
-    let status = cluster.node_mut(stopped).wait_end(2 * TIMEOUT).await;
+    let status = cluster.node_mut(stopped).wait_exit(2 * TIMEOUT).await;
     load.abort();
 
     let turns = |actor_type| {
         cluster
             .app(host)
-            .count_of("PUT", &format!("/actors/{actor_type}/"))
+            .count_with_method("PUT", &format!("/actors/{actor_type}/"))
     };
     assert_eq!(
         turns(ACCOUNT),

@@ -16,21 +16,21 @@ async fn save(cluster: &Cluster, id: &str, value: &str) {
     let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": value}}]);
     let path = format!("/v1.0/actors/{CAT}/{id}/state");
     eventually(TIMEOUT, "the value is saved", async || {
-        let answer = cluster
+        let response = cluster
             .relay(0, (CAT, id), "PUT", &path, operations.clone())
             .await;
-        (answer.status == 204).then_some(())
+        (response.status == 204).then_some(())
     })
     .await;
 }
 
 async fn values(node: &Node, ids: &[String]) -> Vec<Value> {
     let value = async |id: &String| {
-        let answer = node.get_state(CAT, id, "k").await;
-        if answer.status == 204 {
+        let response = node.get_state(CAT, id, "k").await;
+        if response.status == 204 {
             Value::Null
         } else {
-            answer.expect(200).json()
+            response.expect(200).json()
         }
     };
     join_all(ids.iter().map(value)).await
@@ -40,18 +40,18 @@ async fn values(node: &Node, ids: &[String]) -> Vec<Value> {
 /// deleted data.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_latest_copy_of_a_lost_majority_is_imported() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let ids = ids("a", 24);
     join_all(ids.iter().map(|id| save(&cluster, id, "old"))).await;
     let killed = cluster.kill(2);
-    cluster.all_answer(&[0, 1], CAT, &ids, killed).await;
+    cluster.wait_all_respond(&[0, 1], CAT, &ids, killed).await;
     join_all(ids.iter().map(|id| save(&cluster, id, "new"))).await;
     let (gone, left) = ids.split_first().expect("ids");
     let path = format!("/v1.0/actors/{CAT}/{gone}");
     cluster
         .node(0)
         .delete(&path)
-        .within(Duration::from_secs(40))
+        .timeout(Duration::from_secs(40))
         .send()
         .await
         .expect_empty();

@@ -68,16 +68,16 @@ async fn count(own: SocketAddr, instances: Arc<Mutex<HashMap<String, u64>>>, cal
     Reply::ok().body(next.to_string())
 }
 
-/// Calls each actor once, through different nodes. Each answer is the number of calls of that actor
+/// Calls each actor once, through different nodes. Each response is the number of calls of that actor
 /// so far.
 async fn all_count(cluster: &Cluster, entrances: &[usize], actors: &[String], expected: u64) {
     let each = actors.iter().enumerate().map(async |(n, id)| {
-        let answer = cluster
+        let response = cluster
             .node(entrances[n % entrances.len()])
             .call(CAT, id, "add")
             .await
             .expect(200);
-        assert_eq!(answer.text(), expected.to_string(), "{id}");
+        assert_eq!(response.text(), expected.to_string(), "{id}");
     });
     join_all(each).await;
 }
@@ -93,7 +93,7 @@ fn deleted_among(cluster: &Cluster, kind: &str, prefix: &str) -> usize {
         .map(|at| {
             cluster
                 .app(at)
-                .count_of("DELETE", &format!("/actors/{kind}/{prefix}"))
+                .count_with_method("DELETE", &format!("/actors/{kind}/{prefix}"))
         })
         .sum()
 }
@@ -109,7 +109,7 @@ async fn idle_activations_survive_a_partition_move_with_a_current_cache_on_a_qui
     });
     // Four nodes: when one is drained, each partition still has three voters and can be handed
     // over.
-    let mut cluster = Cluster::each(&vec![config; 4]).await;
+    let mut cluster = Cluster::from_configs(&vec![config; 4]).await;
     (0..4).for_each(|at| counts(&cluster, at));
     let all = [0, 1, 2, 3];
     let (actors, looping, brief) = (ids("kept", 24), ids("loop", 12), ids("brief", 12));
@@ -141,7 +141,7 @@ async fn idle_activations_survive_a_partition_move_with_a_current_cache_on_a_qui
             .remind(LOOP, id, "r", json!({"dueTime": "1s", "period": "1s"}))
             .await;
     }
-    // The idle time counts from the start of a call, not from its answer.
+    // The idle time counts from the start of a call, not from its response.
     let mut used = Instant::now();
     for id in &brief {
         used = Instant::now();
@@ -151,7 +151,7 @@ async fn idle_activations_survive_a_partition_move_with_a_current_cache_on_a_qui
     cluster
         .node(1)
         .post("/cluster/v1/drain")
-        .within(DRAINED)
+        .timeout(DRAINED)
         .send()
         .await
         .expect(200);
@@ -204,12 +204,12 @@ async fn idle_activations_survive_a_partition_move_with_a_current_cache_on_a_qui
 
     // The partitions move back; the node's app has kept running.
     cluster.node_mut(1).restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     all_count(&cluster, &all, &actors, 3).await;
     cluster
         .node(2)
         .post("/cluster/v1/drain")
-        .within(DRAINED)
+        .timeout(DRAINED)
         .send()
         .await
         .expect(200);
@@ -229,8 +229,8 @@ async fn idle_activations_survive_a_partition_move_with_a_current_cache_on_a_qui
 /// Each of the two nodes is the only voter of some groups.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_two_nodes_stops_and_the_other_takes_over_everything_on_a_quiet_machine() {
-    let mut cluster = Cluster::of(2, &[CAT]).await;
-    cluster.settled().await;
+    let mut cluster = Cluster::start(2, &[CAT]).await;
+    cluster.wait_settled().await;
     (0..2).for_each(|at| counts(&cluster, at));
     let actors = ids("pair", 32);
     all_count(&cluster, &[0, 1], &actors, 1).await;
@@ -252,7 +252,7 @@ async fn one_of_two_nodes_stops_and_the_other_takes_over_everything_on_a_quiet_m
         })
         .await;
         cluster.node(stops).terminate();
-        assert!(cluster.node_mut(stops).wait_end(TIMEOUT).await.success());
+        assert!(cluster.node_mut(stops).wait_exit(TIMEOUT).await.success());
         all_count(&cluster, &[stays], &actors, expected).await;
         cluster.node_mut(stops).restart_ready().await;
     }
@@ -263,7 +263,7 @@ async fn of_gateways(gateways: usize) -> Cluster {
     let storage: (&[&str], Value) = (&["--role=storage"], json!({}));
     let gateway: (&[&str], Value) = (&["--role=gateway"], json!({"entities": [CAT]}));
     let members = std::iter::repeat_n(storage, 3).chain(std::iter::repeat_n(gateway, gateways));
-    Cluster::each_as(&members.collect::<Vec<_>>()).await
+    Cluster::from_members(&members.collect::<Vec<_>>()).await
 }
 
 /// The host of each actor, as its app reports it.
@@ -275,12 +275,15 @@ async fn homes_of(cluster: &Cluster, entrances: &[usize], actors: &[String]) -> 
     let mut homes = Vec::new();
     for part in actors.chunks(32) {
         let asked = part.iter().enumerate().map(async |(n, id)| {
-            let answer = cluster
+            let response = cluster
                 .node(entrances[n % entrances.len()])
                 .call(CAT, id, "who")
                 .await
                 .expect(200);
-            answer.text().parse::<usize>().expect("the place of an app")
+            response
+                .text()
+                .parse::<usize>()
+                .expect("the place of an app")
         });
         homes.extend(join_all(asked).await);
     }
@@ -318,7 +321,7 @@ async fn actors_spread_over_all_hosts_and_a_new_host_gets_only_its_share_of_the_
     // on the move.
     let gone = deleted_among(&cluster, CAT, "spread-");
     let newcomer = cluster
-        .join_as(&["--role=gateway"], json!({"entities": [CAT]}))
+        .join_with_args(&["--role=gateway"], json!({"entities": [CAT]}))
         .await;
     let share = actors.len() / 7;
     let mut seen = (0, Instant::now());
@@ -356,7 +359,11 @@ async fn actors_spread_over_all_hosts_and_a_new_host_gets_only_its_share_of_the_
         "{:#?}",
         cluster.overlaps(CAT)
     );
-    assert!(cluster.moved(CAT).is_empty(), "{:#?}", cluster.moved(CAT));
+    assert!(
+        cluster.duplicate_activations(CAT).is_empty(),
+        "{:#?}",
+        cluster.duplicate_activations(CAT)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -381,13 +388,13 @@ async fn a_dead_host_does_not_affect_the_actors_of_other_hosts_in_a_handover() {
         join_all(served)
             .await
             .iter()
-            .all(|answer| answer.status == 200 && answer.text() == "4")
+            .all(|response| response.status == 200 && response.text() == "4")
             .then_some(())
     })
     .await;
     let let_go = deleted(&cluster, CAT);
     cluster.node(0).terminate();
-    cluster.node_mut(0).wait_end(TIMEOUT).await;
+    cluster.node_mut(0).wait_exit(TIMEOUT).await;
     assert!(
         homes_of(&cluster, &[1, 2], &actors)
             .await

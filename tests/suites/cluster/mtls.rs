@@ -64,7 +64,7 @@ async fn cluster(count: usize) -> (Cluster, String) {
             .arg(format!("--config={}", file.display()))
             .env(TOKEN, given.clone())
     };
-    (Cluster::prepared(&configs, host, prepare).await, token)
+    (Cluster::with_setup(&configs, host, prepare).await, token)
 }
 
 async fn serves(cluster: &Cluster, from: &[usize], word: &str) {
@@ -76,7 +76,7 @@ async fn serves(cluster: &Cluster, from: &[usize], word: &str) {
             .expect(200);
     }
     for (at, other) in from.iter().zip(from.iter().rev()) {
-        cluster.app(*other).answers("/greet", 200, "");
+        cluster.app(*other).respond_with("/greet", 200, "");
         let path = format!("/v1.0/invoke/app-{other}/method/greet");
         eventually(TIMEOUT, "an app of another node is invoked", async || {
             (cluster.node(*at).post(&path).send().await.status == 200).then_some(())
@@ -85,7 +85,7 @@ async fn serves(cluster: &Cluster, from: &[usize], word: &str) {
     }
 }
 
-/// Only the node's own user can read the folder of its store and the file of its token.
+/// Only the node's own user can read the directory of its store and the file of its token.
 fn is_private(data: &Path) {
     let mode = |name: &str| {
         std::fs::metadata(data.join(name))
@@ -156,7 +156,7 @@ async fn a_token_admits_nodes_and_keys_rotate_while_one_is_down() {
         .await;
     drop(late);
     cluster.node_mut(2).restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     serves(&cluster, &all, "third").await;
     eventually(TIMEOUT, "the node that was away has the keys", async || {
         (printed(Some(cluster.node(2)), &[]).await == changed).then_some(())
@@ -187,9 +187,11 @@ async fn a_token_admits_nodes_and_keys_rotate_while_one_is_down() {
     away.wait_log("of an authority that is not known here", TIMEOUT)
         .await;
     drop(away);
-    cluster.node_mut(2).change(|setup| setup.env(TOKEN, &now));
+    cluster
+        .node_mut(2)
+        .reconfigure(|setup| setup.env(TOKEN, &now));
     cluster.node_mut(2).restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     serves(&cluster, &all, "fourth").await;
 }
 
@@ -213,7 +215,7 @@ async fn one_flag_encrypts_and_nodes_of_one_user_on_one_machine_still_find_each_
     );
     // The cluster keeps the setting of its first start, whatever later flags say.
     second.restart_ready().await;
-    first.change(|setup| setup.arg("--enable-mtls=false"));
+    first.reconfigure(|setup| setup.arg("--enable-mtls=false"));
     first.restart_ready().await;
     for node in [&first, &second] {
         assert_eq!(
@@ -227,7 +229,7 @@ async fn one_flag_encrypts_and_nodes_of_one_user_on_one_machine_still_find_each_
         let is_ready = async || {
             (node
                 .get("/cluster/v1/ready")
-                .within(TIMEOUT)
+                .timeout(TIMEOUT)
                 .send()
                 .await
                 .status
@@ -243,7 +245,7 @@ async fn nodes_that_start_together_need_a_token_in_common() {
     let mut alone = Setup::new("a")
         .args(&["--bootstrap-expect=2", "--enable-mtls"])
         .spawn();
-    assert!(!alone.wait_end(TIMEOUT).await.success());
+    assert!(!alone.wait_exit(TIMEOUT).await.success());
     assert!(
         alone.log().contains("callboard token --generate"),
         "{}",
@@ -276,7 +278,7 @@ async fn nodes_that_start_together_need_a_token_in_common() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plaintext_cluster_is_encrypted_when_all_nodes_restart_with_a_token() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let no_token = token(Some(cluster.node(0)), &[]).await;
     assert!(String::from_utf8_lossy(&no_token.stderr).contains("links of this cluster are open"));
     let token = printed(None, &["--generate"]).await;
@@ -284,10 +286,10 @@ async fn a_plaintext_cluster_is_encrypted_when_all_nodes_restart_with_a_token() 
     for at in 0..3 {
         cluster
             .node_mut(at)
-            .change(|setup| setup.env(TOKEN, &token));
+            .reconfigure(|setup| setup.env(TOKEN, &token));
     }
     cluster.restart_all().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     serves(&cluster, &[0, 1, 2], "encrypted").await;
     let file = cluster.node(2).data().join("join-token");
     eventually(TIMEOUT, "the cluster has accepted the token", async || {
@@ -301,7 +303,7 @@ async fn a_plaintext_cluster_is_encrypted_when_all_nodes_restart_with_a_token() 
 async fn one_node_that_was_started_with_mtls_by_mistake_returns_without_it() {
     // The first of two nodes is the only voter of the meta group, so it could commit keys by
     // itself.
-    let mut cluster = Cluster::of(2, &[CAT]).await;
+    let mut cluster = Cluster::start(2, &[CAT]).await;
     let open = cluster.node(0).setup().clone();
     let with_token = open
         .clone()
@@ -311,8 +313,8 @@ async fn one_node_that_was_started_with_mtls_by_mistake_returns_without_it() {
         .into_iter()
         .enumerate()
     {
-        cluster.node_mut(0).change(|_| mistaken);
-        cluster.node_mut(0).start_again();
+        cluster.node_mut(0).reconfigure(|_| mistaken);
+        cluster.node_mut(0).respawn();
         eventually(
             TIMEOUT,
             "the node says that the others do not encrypt",
@@ -328,9 +330,9 @@ async fn one_node_that_was_started_with_mtls_by_mistake_returns_without_it() {
         )
         .await;
     }
-    cluster.node_mut(0).change(|_| open);
+    cluster.node_mut(0).reconfigure(|_| open);
     cluster.node_mut(0).restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     serves(&cluster, &[0, 1], "open").await;
     assert_eq!(
         cluster
@@ -346,20 +348,20 @@ async fn one_node_that_was_started_with_mtls_by_mistake_returns_without_it() {
 
 /// Certificates that come from an authority of the user.
 struct Issued {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Issued {
     fn new() -> Self {
         let issued = Self {
-            folder: tempfile::tempdir().expect("a folder"),
+            directory: tempfile::tempdir().expect("a folder"),
         };
         issued.renew(Some("spiffe://public/ns/default/app-0"));
         issued
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Another authority, and a certificate of it with this name; the nodes still trust the old
@@ -398,7 +400,7 @@ async fn certificates_from_files_are_read_again_when_they_change() {
     let issued = std::sync::Arc::new(Issued::new());
     let configs = vec![json!({ "entities": [CAT] }); 2];
     let (host, given) = (std::net::IpAddr::from([127, 0, 0, 1]), issued.clone());
-    let cluster = Cluster::prepared(&configs, host, move |_, setup| given.given(setup)).await;
+    let cluster = Cluster::with_setup(&configs, host, move |_, setup| given.given(setup)).await;
     serves(&cluster, &[0, 1], "before").await;
     let join = format!("--join={}", cluster.node(0).peer());
     let others = Issued::new();
@@ -431,32 +433,32 @@ async fn an_access_list_trusts_certificates_and_not_request_headers() {
     let first = json!({"appId": "app-0", "namespace": "default", "trustDomain": "public", "defaultAction": "allow"});
     let access = json!({"accessControl": {"defaultAction": "deny", "trustDomain": "public", "policies": [first]}});
     let prepare = move |_, setup: Setup| given.given(setup.configuration("access", access.clone()));
-    let mut cluster = Cluster::prepared(&configs, host, prepare).await;
-    cluster.app(1).answers("/greet", 200, "");
-    let answers = async |cluster: &Cluster, status: u16| {
+    let mut cluster = Cluster::with_setup(&configs, host, prepare).await;
+    cluster.app(1).respond_with("/greet", 200, "");
+    let responses = async |cluster: &Cluster, status: u16| {
         eventually(TIMEOUT, "the other app is called, or denied", async || {
-            let answer = cluster
+            let response = cluster
                 .node(0)
                 .post("/v1.0/invoke/app-1/method/greet")
                 .send()
                 .await;
-            (answer.status == status).then_some(())
+            (response.status == status).then_some(())
         })
         .await;
     };
-    answers(&cluster, 200).await;
+    responses(&cluster, 200).await;
     // The node still claims to belong to app-0, but its new certificate does not name that app.
     issued.renew(None);
     cluster.restart_all().await;
-    answers(&cluster, 403).await;
+    responses(&cluster, 403).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mtls_is_switched_on_node_by_node_and_no_call_fails() {
     let given = printed(None, &["--generate"]).await;
     let is_encrypted = async |node: &Node| {
-        let answer = node.get("/cluster/v1/status").send().await;
-        answer.status == 200 && answer.json()["mtls"] == true
+        let response = node.get("/cluster/v1/status").send().await;
+        response.status == 200 && response.json()["mtls"] == true
     };
     let mut loaded = LoadedCluster::start(|setup| setup).await;
     for node in 0..3 {

@@ -14,7 +14,7 @@ use super::CAT;
 
 fn with_locks(setup: Setup) -> Setup {
     let store = "kind: Component\nmetadata: {name: locks}\nspec: {type: lock.redis, version: v1}\n";
-    setup.named("zoo").resource("locks.yaml", store)
+    setup.with_app_id("zoo").resource("locks.yaml", store)
 }
 
 fn run(node: &Node, args: &[&str]) {
@@ -130,7 +130,7 @@ async fn after_a_recovery_each_new_event_reaches_its_actor() {
         )
     };
     let configs = vec![json!({"entities": [CAT]}); 3];
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     run(cluster.node(0), &["replicas", "1", "--accept-one-copy"]);
     let cats = ids("cat", 40);
     let feed = async |cluster: &Cluster, meal: u64| {

@@ -36,8 +36,8 @@ async fn get(node: &Node, path: &str) -> Value {
 /// Waits until `path` has `expected` at `pointer`, and returns that answer.
 async fn shows(node: &Node, path: &str, pointer: &str, expected: Value) -> Value {
     eventually(TIMEOUT, pointer, async || {
-        let answer = node.get(&format!("/cluster/v1/{path}")).send().await.json();
-        (answer.pointer(pointer) == Some(&expected)).then_some(answer)
+        let response = node.get(&format!("/cluster/v1/{path}")).send().await.json();
+        (response.pointer(pointer) == Some(&expected)).then_some(response)
     })
     .await
 }
@@ -54,7 +54,7 @@ async fn deliveries_run_fail_and_count_once_as_calls_of_their_publisher() {
             Reply::status(200).body(r#"{"status":"RETRY"}"#)
         }
     });
-    app.answers("/job/report", 200, "");
+    app.respond_with("/job/report", 200, "");
     let once = json!({"type": "pubsub.callboard", "version": "v1", "metadata": [{"name": "maxDeliveryCount", "value": "1"}]});
     let to_cats = json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data"});
     let meals = json!({"pubsubname": "pubsub", "topic": "meals", "metadata": to_cats});

@@ -10,7 +10,7 @@ use callboard_tests::binary::callboard;
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::registry::KeptService;
+use callboard_tests::registry::DurableService;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -24,17 +24,17 @@ const DRAINED: Duration = Duration::from_secs(60);
 
 async fn asked(node: &Node, path: &str) -> Value {
     node.get(path)
-        .within(NO_OWNER)
+        .timeout(NO_OWNER)
         .send()
         .await
         .expect(200)
         .json()
 }
 
-fn rows(answer: &Value, field: &str) -> Vec<Value> {
-    answer[field]
+fn rows(response: &Value, field: &str) -> Vec<Value> {
+    response[field]
         .as_array()
-        .unwrap_or_else(|| panic!("no {field} in {answer}"))
+        .unwrap_or_else(|| panic!("no {field} in {response}"))
         .clone()
 }
 
@@ -44,10 +44,10 @@ fn rows(answer: &Value, field: &str) -> Vec<Value> {
 async fn furnish(cluster: &Cluster, entrance: usize, id: &str, value: &Value) {
     let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": value}}]);
     let path = format!("/v1.0/actors/{CAT}/{id}/state");
-    let answer = cluster
+    let response = cluster
         .relay(entrance, (CAT, id), "PUT", &path, operations)
         .await;
-    assert_eq!(answer.status, 204, "{}", answer.text);
+    assert_eq!(response.status, 204, "{}", response.text);
     cluster
         .node(entrance)
         .remind(CAT, id, "r", json!({"dueTime": "1h"}))
@@ -69,13 +69,13 @@ async fn paged(node: &Node, path: &str, field: &str) -> Vec<Value> {
 }
 
 async fn lines(node: &Node, query: &str) -> Vec<Value> {
-    let answer = node
+    let response = node
         .get(&format!("/cluster/v1/state?{query}"))
-        .within(NO_OWNER)
+        .timeout(NO_OWNER)
         .send()
         .await
         .expect(200);
-    answer
+    response
         .text()
         .lines()
         .map(|line| serde_json::from_str(line).expect("a line is JSON"))
@@ -116,7 +116,7 @@ fn stdout(output: &Output) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_lists_what_all_partitions_hold_in_one_order() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     // This node stores nothing, and still lists everything.
     cluster.join(json!({ "entities": [] })).await;
     let mut actors = ids("listed", 40);
@@ -146,7 +146,7 @@ async fn every_node_lists_what_all_partitions_hold_in_one_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_do_not_fit_one_message_are_listed_whole_from_every_node() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     let large = "x".repeat(1_500_000);
     let mut actors = ids("large", 24);
     for (n, id) in actors.iter().enumerate() {
@@ -170,22 +170,22 @@ async fn values_that_do_not_fit_one_message_are_listed_whole_from_every_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_names_all_nodes_and_where_every_partition_is() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     cluster.join(json!({ "entities": [] })).await;
     for at in 0..4 {
         let node = cluster.node(at);
-        let answer = eventually(TIMEOUT, "every node is heard", async || {
-            let answer = asked(node, "/cluster/v1/nodes").await;
+        let response = eventually(TIMEOUT, "every node is heard", async || {
+            let response = asked(node, "/cluster/v1/nodes").await;
             let known = |line: &Value| {
                 line["state"] == "up"
                     && line["version"].is_string()
                     && line["app"]["healthy"] == true
             };
-            (rows(&answer, "nodes").len() == 4 && rows(&answer, "nodes").iter().all(known))
-                .then_some(answer)
+            (rows(&response, "nodes").len() == 4 && rows(&response, "nodes").iter().all(known))
+                .then_some(response)
         })
         .await;
-        let nodes = rows(&answer, "nodes");
+        let nodes = rows(&response, "nodes");
         assert_eq!(texts(&nodes, "name"), ["app-0", "app-1", "app-2", "app-3"]);
         assert_eq!(
             texts(&nodes, "role"),
@@ -208,15 +208,15 @@ async fn any_node_names_all_nodes_and_where_every_partition_is() {
         assert_eq!(count("leads").iter().sum::<u64>(), 16);
         assert_eq!(
             (
-                &answer["mayFail"],
-                &answer["storageNodes"],
-                &answer["problems"]
+                &response["mayFail"],
+                &response["storageNodes"],
+                &response["problems"]
             ),
             (&json!(1), &json!(3), &json!([]))
         );
 
-        let answer = asked(node, "/cluster/v1/partitions").await;
-        let partitions = rows(&answer, "partitions");
+        let response = asked(node, "/cluster/v1/partitions").await;
+        let partitions = rows(&response, "partitions");
         assert_eq!(partitions.len(), 16);
         for partition in &partitions {
             assert_eq!(partition["owner"], partition["leader"], "{partition}");
@@ -267,7 +267,7 @@ async fn any_node_names_all_nodes_and_where_every_partition_is() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_metrics_show_replicas_and_traffic_to_other_nodes() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     for id in ids("metered", 32) {
         cluster.node(0).call(CAT, &id, "who").await.expect(200);
     }
@@ -336,11 +336,11 @@ impl OperatorLoad {
                     let path = format!("/v1.0/actors/{CAT}/busy-{actor}/method/who");
                     let begun = Instant::now();
                     match session.send(request(to, "POST", &path)).await {
-                        Ok(answer) if answer.status == 200 => {}
-                        Ok(answer) => failed.push(format!(
+                        Ok(response) if response.status == 200 => {}
+                        Ok(response) => failed.push(format!(
                             "through {at}: {} {}",
-                            answer.status,
-                            answer.text()
+                            response.status,
+                            response.text()
                         )),
                         Err(error) => failed.push(format!("through {at}: {error}")),
                     }
@@ -383,15 +383,15 @@ impl OperatorLoad {
 }
 
 async fn named(node: &Node, name: &str) -> Option<Value> {
-    let answer = asked(node, "/cluster/v1/nodes").await;
-    rows(&answer, "nodes")
+    let response = asked(node, "/cluster/v1/nodes").await;
+    rows(&response, "nodes")
         .into_iter()
         .find(|line| line["name"] == name)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_drained_under_load_and_no_call_fails() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     let load = OperatorLoad::start(&cluster, &[0, 1, 2]);
     load.goes_on(60).await;
     let begun = cluster
@@ -403,7 +403,7 @@ async fn a_node_is_drained_under_load_and_no_call_fails() {
     let drained = cluster
         .node(1)
         .post("/cluster/v1/drain")
-        .within(DRAINED)
+        .timeout(DRAINED)
         .send()
         .await
         .expect(200)
@@ -454,7 +454,7 @@ async fn a_node_is_drained_under_load_and_no_call_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_drained_from_another_node() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     let line = async || {
         named(cluster.node(0), "app-2")
             .await
@@ -515,16 +515,16 @@ async fn a_node_is_drained_from_another_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_node_that_starts_again_takes_its_share_again() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     cluster
         .node(2)
         .post("/cluster/v1/drain")
-        .within(DRAINED)
+        .timeout(DRAINED)
         .send()
         .await
         .expect(200);
     cluster.node_mut(2).restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     let line = named(cluster.node(0), "app-2")
         .await
         .expect("it is registered");
@@ -533,17 +533,17 @@ async fn a_drained_node_that_starts_again_takes_its_share_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_leaves_stops_and_is_removed_and_its_data_is_kept() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let actors = ids("kept", 20);
     for (n, id) in actors.iter().enumerate() {
         furnish(&cluster, n % 3, id, &json!(n)).await;
     }
-    let service = KeptService::create(cluster.node(0)).await;
+    let service = DurableService::create(cluster.node(0)).await;
     let load = OperatorLoad::start(&cluster, &[1, 2]);
     load.goes_on(60).await;
     let left = run(cluster.node(0), &["leave"]).await;
     assert!(stdout(&left).contains("has left"), "{left:?}");
-    let ended = cluster.node_mut(0).wait_end(TIMEOUT).await;
+    let ended = cluster.node_mut(0).wait_exit(TIMEOUT).await;
     assert!(ended.success(), "{ended}");
     load.goes_on(60).await;
     let (calls, longest, failed) = load.stop().await;
@@ -558,9 +558,9 @@ async fn a_node_that_leaves_stops_and_is_removed_and_its_data_is_kept() {
                 .then_some(())
         };
         eventually(TIMEOUT, "the node learns of the removal", is_removed).await;
-        let answer = asked(cluster.node(at), "/cluster/v1/nodes").await;
+        let response = asked(cluster.node(at), "/cluster/v1/nodes").await;
         assert_eq!(
-            texts(&rows(&answer, "nodes"), "name"),
+            texts(&rows(&response, "nodes"), "name"),
             ["app-1", "app-2"],
             "as node {at} has it"
         );
@@ -598,7 +598,7 @@ async fn a_node_that_leaves_stops_and_is_removed_and_its_data_is_kept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_leaves_while_another_one_is_down_and_that_one_gets_its_replicas_when_it_is_back() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     let actors = ids("kept", 20);
     for (n, id) in actors.iter().enumerate() {
         furnish(&cluster, n % 3, id, &json!(n)).await;
@@ -606,7 +606,7 @@ async fn a_node_leaves_while_another_one_is_down_and_that_one_gets_its_replicas_
     cluster.kill(2);
     let left = run(cluster.node(1), &["leave"]).await;
     assert!(stdout(&left).contains("has left"), "{left:?}");
-    assert!(cluster.node_mut(1).wait_end(TIMEOUT).await.success());
+    assert!(cluster.node_mut(1).wait_exit(TIMEOUT).await.success());
     for (n, id) in actors.iter().enumerate() {
         assert_eq!(
             cluster
@@ -639,23 +639,31 @@ async fn a_node_leaves_while_another_one_is_down_and_that_one_gets_its_replicas_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_lists_name_a_partition_and_the_node_is_not_ready_but_healthy() {
-    let mut cluster = Cluster::of(3, &[CAT]).await;
+    let mut cluster = Cluster::start(3, &[CAT]).await;
     furnish(&cluster, 0, "one", &json!(1)).await;
     cluster.kill(1);
     cluster.kill(2);
     let node = cluster.node(0);
     eventually(TIMEOUT, "the majority is missed", async || {
-        let answer = node.get("/cluster/v1/ready").within(NO_OWNER).send().await;
-        (answer.status == 503).then_some(())
+        let response = node.get("/cluster/v1/ready").timeout(NO_OWNER).send().await;
+        (response.status == 503).then_some(())
     })
     .await;
-    let answer = node.get("/cluster/v1/actors").within(NO_OWNER).send().await;
-    let answer = answer.expect_error(
+    let response = node
+        .get("/cluster/v1/actors")
+        .timeout(NO_OWNER)
+        .send()
+        .await;
+    let response = response.expect_error(
         503,
         "ERR_UNAVAILABLE",
         "does not answer, so the list would be incomplete",
     );
-    assert!(answer.text().contains("partition "), "{}", answer.text());
+    assert!(
+        response.text().contains("partition "),
+        "{}",
+        response.text()
+    );
     node.get("/v1.0/healthz").send().await.expect_empty();
     let status = asked(node, "/cluster/v1/status").await;
     assert_eq!(
@@ -673,14 +681,14 @@ async fn without_a_majority_lists_name_a_partition_and_the_node_is_not_ready_but
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_storage_node_neither_drains_nor_leaves() {
-    let mut cluster = Cluster::of(1, &[CAT]).await;
+    let mut cluster = Cluster::start(1, &[CAT]).await;
     for way in ["drain", "leave"] {
-        let answer = cluster
+        let response = cluster
             .node(0)
             .post(&format!("/cluster/v1/{way}"))
             .send()
             .await;
-        answer.expect_error(409, "ERR_CONFLICT", "no other storage node is up");
+        response.expect_error(409, "ERR_CONFLICT", "no other storage node is up");
         let tried = run(cluster.node(0), &[way]).await;
         assert!(
             !tried.status.success()
@@ -719,8 +727,8 @@ async fn readiness_of_the_node_does_not_depend_on_its_app() {
     let node = Setup::default().app_at(address).start().await;
     node.get("/v1.0/healthz").send().await.expect(500);
     eventually(TIMEOUT, "the node is ready", async || {
-        let answer = node.get("/cluster/v1/ready").send().await;
-        (answer.status == 204).then_some(())
+        let response = node.get("/cluster/v1/ready").send().await;
+        (response.status == 204).then_some(())
     })
     .await;
 }

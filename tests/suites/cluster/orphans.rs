@@ -10,7 +10,7 @@ use callboard_tests::app::{App, Reply};
 use callboard_tests::cluster::Cluster;
 use callboard_tests::events::subscribed;
 use callboard_tests::grpc::{self, runtime};
-use callboard_tests::http::{Answer, Outgoing};
+use callboard_tests::http::{TestRequest, TestResponse};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually, stays};
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ async fn stall(node: &Node, app: &App) -> String {
         .to_owned()
 }
 
-async fn send(request: Outgoing, context: Option<&str>) -> Answer {
+async fn send(request: TestRequest, context: Option<&str>) -> TestResponse {
     context
         .into_iter()
         .fold(request, |request, context| {
@@ -46,7 +46,7 @@ async fn send(request: Outgoing, context: Option<&str>) -> Answer {
         .await
 }
 
-async fn save(node: &Node, id: &str, value: &str, context: Option<&str>) -> Answer {
+async fn save(node: &Node, id: &str, value: &str, context: Option<&str>) -> TestResponse {
     let operations = json!([{"operation": "upsert", "request": {"key": "food", "value": value}}]);
     send(
         node.post(&format!("/v1.0/actors/cat/{id}/state"))
@@ -56,7 +56,7 @@ async fn save(node: &Node, id: &str, value: &str, context: Option<&str>) -> Answ
     .await
 }
 
-async fn remind(node: &Node, name: &str, context: Option<&str>) -> Answer {
+async fn remind(node: &Node, name: &str, context: Option<&str>) -> TestResponse {
     send(
         node.post(&format!("/v1.0{FELIX}/reminders/{name}"))
             .json(&json!({"dueTime": "1h"})),
@@ -79,7 +79,7 @@ async fn expect_refused(node: &Node, context: Option<&str>, why: &str) {
 
 async fn problem(node: &Node, kind: &str) -> Value {
     eventually(TIMEOUT, &format!("the status lists {kind}"), async || {
-        node.listed_problem(kind).await
+        node.find_problem(kind).await
     })
     .await
 }
@@ -114,7 +114,7 @@ fn with_meals(setup: Setup) -> Setup {
     )
 }
 
-fn meal(node: &Node) -> Outgoing {
+fn meal(node: &Node) -> TestRequest {
     node.post("/v1.0/publish/pubsub/meals")
         .json(&json!({"cat": "felix"}))
 }
@@ -138,7 +138,7 @@ async fn an_actor_with_an_orphan_stays_away_from_its_app_until_that_has_ended() 
     .await;
     meal(&node).send().await.expect_empty();
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     for _restart in ["after SIGTERM", "after kill -9"] {
         node.restart_ready().await;
         node.call(CAT, "tom", "stroke").await.expect(200);
@@ -187,8 +187,8 @@ async fn the_context_of_a_cut_off_turn_is_refused_after_the_timeout_and_after_la
     }
     assert_eq!(app.calls_to(FELIX)[0].method, "DELETE");
     for request in [meal(&node), node.delete(&format!("/v1.0{FELIX}"))] {
-        let answer = send(request, Some(&turn)).await;
-        assert!(answer.text().contains(CUT_OFF), "{answer:?}");
+        let response = send(request, Some(&turn)).await;
+        assert!(response.text().contains(CUT_OFF), "{response:?}");
     }
     let delete = runtime::TransactionalActorStateOperation {
         operation_type: "delete".into(),
@@ -236,12 +236,12 @@ async fn without_a_data_dir_the_list_follows_the_app_and_its_loss_is_noticed() {
     let app = App::hosting(&[CAT]).await;
     let mut node = Setup::default()
         .app(&app)
-        .of_user(home.path())
+        .user_home(home.path())
         .arg(LONG_TIMEOUT)
         .ready()
         .await;
     stall(&node, &app).await;
-    node.change(|setup| setup.arg("--app-channel-address=localhost"));
+    node.reconfigure(|setup| setup.arg("--app-channel-address=localhost"));
     node.restart_ready().await;
     expect_refused(&node, None, QUARANTINED).await;
     node.call(CAT, "tom", "stroke").await.expect(200);
@@ -256,16 +256,16 @@ async fn without_a_data_dir_the_list_follows_the_app_and_its_loss_is_noticed() {
 #[tokio::test]
 async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left() {
     let cats = json!({"entities": [CAT]});
-    let mut cluster = Cluster::each_as(&[(&["--role=storage"], json!({}))]).await;
+    let mut cluster = Cluster::from_members(&[(&["--role=storage"], json!({}))]).await;
     let first = cluster
-        .join_as(
+        .join_with_args(
             &["--ephemeral", "--role=gateway", LONG_TIMEOUT],
             cats.clone(),
         )
         .await;
     stall(cluster.node(first), cluster.app(first)).await;
     cluster.node_mut(first).restart_ready().await;
-    let second = cluster.join_as(&["--role=gateway"], cats).await;
+    let second = cluster.join_with_args(&["--role=gateway"], cats).await;
     assert_eq!(
         cluster
             .node(first)
@@ -280,7 +280,7 @@ async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left()
         .expect_empty();
 
     cluster.node(second).terminate();
-    cluster.node_mut(second).wait_end(TIMEOUT).await;
+    cluster.node_mut(second).wait_exit(TIMEOUT).await;
     let call = tokio::spawn(
         cluster
             .node(first)
@@ -360,7 +360,7 @@ async fn changes_of_reminders_without_a_context_are_reported_after_the_node_has_
             .expect_empty();
         if !is_killed {
             node.terminate();
-            node.wait_end(TIMEOUT).await;
+            node.wait_exit(TIMEOUT).await;
         }
         node.restart_ready().await;
         assert_eq!(dropped_reminders(&node).await, ["plain"]);
@@ -373,7 +373,7 @@ async fn changes_of_reminders_without_a_context_are_reported_after_the_node_has_
 /// The owner is on another node than the app.
 #[tokio::test]
 async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without_a_context() {
-    let cluster = Cluster::each_as(&[(&["--role=storage"], json!({}))]).await;
+    let cluster = Cluster::from_members(&[(&["--role=storage"], json!({}))]).await;
     let app = App::hosting(&[CAT]).await;
     let join = format!("--join={}", cluster.node(0).peer());
     let node = with_meals(Setup::default().app(&app).args(&["--role=gateway", &join]))
@@ -426,7 +426,7 @@ async fn a_host_with_the_flag_commits_whole_turns_although_the_owner_lacks_it_an
  {
     let cats = json!({"entities": [CAT]});
     let with_flag = ["--role=gateway", "--commit-at-turn-end=cat"];
-    let cluster = Cluster::each_as(&[(&[], cats.clone()), (&with_flag, cats)]).await;
+    let cluster = Cluster::from_members(&[(&[], cats.clone()), (&with_flag, cats)]).await;
     assert_eq!(
         problem(cluster.node(1), "commit-modes-differ").await["subject"],
         CAT

@@ -16,7 +16,7 @@ use crate::CAT;
 
 pub async fn status(node: &Node) -> Value {
     node.get("/cluster/v1/status")
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .expect(200)
@@ -55,12 +55,12 @@ fn printed(node: &Node) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_show_one_list_and_tell_the_nodes_of_one_app_apart() {
     let config = json!({ "entities": [CAT] });
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         &vec![config.clone(); 3],
         [127, 0, 0, 1].into(),
         |_, setup| {
             setup
-                .named("shop")
+                .with_app_id("shop")
                 .env("AWS_ACCESS_KEY_ID", "tester")
                 .env("AWS_SECRET_ACCESS_KEY", "secret")
         },
@@ -86,7 +86,9 @@ async fn all_nodes_show_one_list_and_tell_the_nodes_of_one_app_apart() {
         "--backup-to=s3://shop/b?endpoint=http://127.0.0.1:{}&region=us-east-1",
         ports::free()
     );
-    let gateway = cluster.join_as(&["--role=gateway", &nowhere], config).await;
+    let gateway = cluster
+        .join_with_args(&["--role=gateway", &nowhere], config)
+        .await;
     cluster.kill(2);
     until_counted(cluster.node(1), "node-down", 1).await;
     let down = listed(cluster.node(0), "node-down").await;
@@ -117,7 +119,7 @@ async fn all_nodes_show_one_list_and_tell_the_nodes_of_one_app_apart() {
     cluster
         .node(gateway)
         .post("/cluster/v1/leave")
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .expect(200);
@@ -132,7 +134,8 @@ async fn all_nodes_show_one_list_and_tell_the_nodes_of_one_app_apart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_is_not_synced_is_a_problem() {
-    let cluster = Cluster::each_as(&[(&["--unsafe-no-sync"], json!({ "entities": [CAT] }))]).await;
+    let cluster =
+        Cluster::from_members(&[(&["--unsafe-no-sync"], json!({ "entities": [CAT] }))]).await;
     listed(cluster.node(0), "unsafe-setting").await;
 }
 
@@ -171,7 +174,7 @@ async fn a_frozen_app_is_listed_until_it_responds_to_any_request() {
 
     let call = tokio::spawn(
         node.post(&format!("/v1.0/actors/{CAT}/felix/method/nap"))
-            .within(6 * TIMEOUT)
+            .timeout(6 * TIMEOUT)
             .send(),
     );
     until_problems_are(&node, &[["app-down", ""]]).await;
@@ -182,7 +185,7 @@ async fn a_frozen_app_is_listed_until_it_responds_to_any_request() {
     handler.open();
     call.await.expect("sent").expect(200);
 
-    assert_eq!(starting.listed_problem("app-down").await, None);
+    assert_eq!(starting.find_problem("app-down").await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,7 +200,7 @@ async fn a_sidecar_that_starts_before_its_app_and_ends_after_it_is_no_problem() 
     node.wait_ready().await;
     app.die().await;
     node.wait_log("the app's port is closed", TIMEOUT).await;
-    assert_eq!(node.listed_problem("app-down").await, None);
+    assert_eq!(node.find_problem("app-down").await, None);
 
     // But the sidecar stays.
     until_problems_are(&node, &[["app-down", ""]]).await;
@@ -248,11 +251,11 @@ async fn events_for_the_actors_of_an_app_that_has_stopped_are_listed() {
         (&["--role=storage"], json!({})),
         (&["--role=gateway"], json!({"entities": [CAT]})),
     ];
-    let mut cluster = Cluster::each_as(&members).await;
+    let mut cluster = Cluster::from_members(&members).await;
     cluster.kill(1);
     cluster
         .node_mut(1)
-        .change(|setup| subscribed(setup, "meals", to_cats));
+        .reconfigure(|setup| subscribed(setup, "meals", to_cats));
     cluster.node_mut(1).restart_ready().await;
 
     let publish = |node: &Node| {
@@ -263,11 +266,11 @@ async fn events_for_the_actors_of_an_app_that_has_stopped_are_listed() {
     publish(cluster.node(0)).await.expect(204);
     cluster
         .app(1)
-        .wait_answered(1, &format!("/actors/{CAT}/felix/method/eat"), TIMEOUT)
+        .wait_for_responses(1, &format!("/actors/{CAT}/felix/method/eat"), TIMEOUT)
         .await;
 
     cluster.node(1).terminate();
-    cluster.node_mut(1).wait_end(TIMEOUT).await;
+    cluster.node_mut(1).wait_exit(TIMEOUT).await;
     publish(cluster.node(0)).await.expect(204);
     until_problems_are(
         cluster.node(0),

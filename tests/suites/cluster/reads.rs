@@ -15,7 +15,7 @@ const AT_ONCE: Duration = Duration::from_millis(250);
 async fn read_without_a_quorum(mode: &str) -> usize {
     let args = [mode];
     let member = (&args[..], json!({"entities": [CAT]}));
-    let cluster = Cluster::each_as(&vec![member; 3]).await;
+    let cluster = Cluster::from_members(&vec![member; 3]).await;
     let actors = ids("read", 24);
     for id in &actors {
         let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": id}}]);
@@ -45,10 +45,10 @@ async fn read_without_a_quorum(mode: &str) -> usize {
         cluster
             .node(0)
             .get(&path)
-            .within(AT_ONCE)
+            .timeout(AT_ONCE)
             .try_send()
             .await
-            .is_ok_and(|answer| answer.status == 200)
+            .is_ok_and(|response| response.status == 200)
     });
     let read = join_all(reads)
         .await

@@ -9,7 +9,7 @@ use callboard_tests::grpc::runtime::{
     BulkPublishRequest, BulkPublishRequestEntry, PublishEventRequest,
 };
 use callboard_tests::grpc::{call, client, reason};
-use callboard_tests::http::{Answer, Outgoing, request};
+use callboard_tests::http::{TestRequest, TestResponse, request};
 use callboard_tests::ingress::IngressNode;
 use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -62,13 +62,13 @@ async fn counting(setup: Setup) -> (App, Node) {
     (app, node)
 }
 
-fn keyed(node: &Node, id: &str, method: &str, key: &str) -> Outgoing {
+fn keyed(node: &Node, id: &str, method: &str, key: &str) -> TestRequest {
     node.post(&format!("/v1.0/actors/{CAT}/{id}/method/{method}"))
         .header(KEY, key)
 }
 
 /// Repeats the request while the cluster fails, as a client with a key does.
-async fn retried(request: impl Fn() -> Outgoing) -> Answer {
+async fn retried(request: impl Fn() -> TestRequest) -> TestResponse {
     eventually(TIMEOUT * 3, "an answer", async || {
         request()
             .try_send()
@@ -79,18 +79,18 @@ async fn retried(request: impl Fn() -> Outgoing) -> Answer {
     .await
 }
 
-/// The count in the answer, and whether the answer was stored.
+/// The count in the response, and whether the response was stored.
 async fn add(node: &Node, id: &str, key: &str) -> (u64, bool) {
-    let answer = retried(|| keyed(node, id, "add", key)).await.expect(201);
-    assert_eq!(answer.header("x-mood"), Some("good"));
+    let response = retried(|| keyed(node, id, "add", key)).await.expect(201);
+    assert_eq!(response.header("x-mood"), Some("good"));
     (
-        answer.text().parse().expect("a count"),
-        answer.header(REPLAYED).is_some(),
+        response.text().parse().expect("a count"),
+        response.header(REPLAYED).is_some(),
     )
 }
 
 /// A bulk publish of 20 events for many shards.
-fn twenty(node: &Node, topic: &str, data: u64) -> Outgoing {
+fn twenty(node: &Node, topic: &str, data: u64) -> TestRequest {
     keyed_bulk(
         node.http(),
         topic,
@@ -280,8 +280,9 @@ async fn a_publish_with_a_key_is_stored_once_over_http_and_grpc() {
         node.post(&format!("/v1.0/publish/pubsub/{topic}"))
             .body(data)
     };
-    for answer in join_all((0..4).map(|_| publish("meals", "fish").header(KEY, "a").send())).await {
-        answer.expect_empty();
+    for response in join_all((0..4).map(|_| publish("meals", "fish").header(KEY, "a").send())).await
+    {
+        response.expect_empty();
     }
     publish("meals", "ants")
         .header(KEY, "a")
@@ -329,11 +330,11 @@ async fn a_publish_with_a_key_is_stored_once_over_http_and_grpc() {
             entries: vec![entry],
             ..Default::default()
         };
-        let answer = grpc
+        let response = grpc
             .bulk_publish_event(with_key(bulk, "b"))
             .await
             .expect("an answer");
-        assert!(answer.into_inner().failed_entries.is_empty());
+        assert!(response.into_inner().failed_entries.is_empty());
     }
     twenty(&node, "meals", 2)
         .send()
@@ -462,12 +463,12 @@ async fn the_import_of_a_data_directory_brings_the_keys_of_actors_and_not_those_
 async fn keys_belong_to_their_app_and_survive_a_fail_over_and_a_restore() {
     let prepare = |at: usize, setup: Setup| {
         setup
-            .named(["zoo", "zoo", "vet"][at])
+            .with_app_id(["zoo", "zoo", "vet"][at])
             .arg(format!("--node-name=app-{at}"))
     };
     let configs = vec![json!({"entities": [CAT]}); 3];
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
-    cluster.cast(|_at, app, node| counts(app, node));
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    cluster.install_actors(|_at, app, node| counts(app, node));
     let cats = ids("cat", 8);
     for (at, count) in [(0, 1), (2, 2)] {
         for cat in &cats {
@@ -486,8 +487,8 @@ async fn keys_belong_to_their_app_and_survive_a_fail_over_and_a_restore() {
         retried(|| twenty(node, "meals", 2)).await.expect(422);
         assert_eq!(kept(node, "meals").await, 40);
     };
-    let folder = tempfile::tempdir().expect("make a folder");
-    let url = folder.path().to_str().expect("a path");
+    let directory = tempfile::tempdir().expect("make a folder");
+    let url = directory.path().to_str().expect("a path");
     finish(start(cluster.node(1), &["backup", url])).await;
     cluster.kill(0);
     expect_kept(cluster.node(1)).await;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use callboard_proto::dapr::common::http_extension::Verb;
 use callboard_proto::dapr::common::{HttpExtension, InvokeRequest};
 use callboard_tests::app::Reply;
-use callboard_tests::cluster::{Cluster, Told, Writers, acknowledged};
+use callboard_tests::cluster::{Cluster, WriterLog, Writers, acknowledged};
 use callboard_tests::grpc::runtime::{InvokeServiceRequest, SetMetadataRequest};
-use callboard_tests::grpc::{Client, ECHO, client, echoes, frame};
+use callboard_tests::grpc::{Client, ECHO, client, frame, install_echo};
 use callboard_tests::http::request;
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually};
@@ -129,9 +129,9 @@ async fn over_http(numbers: Numbers, node: SocketAddr, path: String) -> Vec<Stri
         let call = request(node, "POST", &path)
             .header(HASH_KEY, &number)
             .body(number.clone());
-        match call.within(TIMEOUT).try_send().await {
-            Ok(answer) if answer.status == 200 => {}
-            Ok(answer) => failed.push(format!("{path}: {} {}", answer.status, answer.text())),
+        match call.timeout(TIMEOUT).try_send().await {
+            Ok(response) if response.status == 200 => {}
+            Ok(response) => failed.push(format!("{path}: {} {}", response.status, response.text())),
             Err(error) => failed.push(format!("{path}: {error}")),
         }
     }
@@ -225,14 +225,14 @@ pub(super) struct LoadedCluster {
     /// By node.
     callers: Vec<Callers>,
     failed: Vec<String>,
-    told: Vec<Told>,
+    told: Vec<WriterLog>,
 }
 
 impl LoadedCluster {
     pub async fn start(prepare: impl Fn(Setup) -> Setup + Send + Sync + 'static) -> Self {
         let configs = vec![json!({ "entities": [CAT] }); NODES];
-        let prepare = move |_: usize, setup: Setup| prepare(setup.named(APP));
-        let cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), prepare).await;
+        let prepare = move |_: usize, setup: Setup| prepare(setup.with_app_id(APP));
+        let cluster = Cluster::with_setup(&configs, [127, 0, 0, 1].into(), prepare).await;
         for path in [
             "/slow/",
             "/actors/cat/0-",
@@ -255,7 +255,7 @@ impl LoadedCluster {
             calls,
             callers,
             failed: Vec::new(),
-            told: Told::fresh(2),
+            told: WriterLog::fresh(2),
         }
     }
 
@@ -266,16 +266,16 @@ impl LoadedCluster {
         let writers = Writers::start(&self.cluster, &others, CAT, std::mem::take(&mut self.told));
         self.failed.extend(self.callers.remove(node).end().await);
         self.cluster.node(node).terminate();
-        let status = self.cluster.node_mut(node).wait_end(TIMEOUT).await;
+        let status = self.cluster.node_mut(node).wait_exit(TIMEOUT).await;
         assert_eq!(status.code(), Some(0), "{}", self.cluster.node(node).log());
-        self.cluster.node_mut(node).change(change);
+        self.cluster.node_mut(node).reconfigure(change);
         self.cluster.node_mut(node).restart_ready().await;
         let callers = Callers::at(&self.cluster, INSTANCES, node, &self.calls, Speech::Calls).await;
         self.callers.insert(node, callers);
         let restarted = self.cluster.node(node);
         eventually(TIMEOUT, "one node may fail again", async || {
-            let answer = restarted.get("/cluster/v1/status").send().await;
-            (answer.status == 200 && answer.json()["mayFail"] == 1).then_some(())
+            let response = restarted.get("/cluster/v1/status").send().await;
+            (response.status == 200 && response.json()["mayFail"] == 1).then_some(())
         })
         .await;
         self.told = writers.stop().await;
@@ -306,7 +306,7 @@ impl LoadedCluster {
             "{written} of {attempted} writes were acknowledged"
         );
         assert_eq!(
-            cluster.check(&[0, 1, 2], CAT, &told).await,
+            cluster.check_writes(&[0, 1, 2], CAT, &told).await,
             [] as [String; 0]
         );
         cluster
@@ -340,10 +340,10 @@ async fn restart_each(
         }
         Speech::Streams(_) => config.clone(),
     });
-    let prepare = move |at: usize, setup: Setup| setup.named(apps[at].0).args(args);
-    let mut cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), prepare).await;
+    let prepare = move |at: usize, setup: Setup| setup.with_app_id(apps[at].0).args(args);
+    let mut cluster = Cluster::with_setup(&configs, [127, 0, 0, 1].into(), prepare).await;
     for app in 0..NODES {
-        echoes(cluster.app(app));
+        install_echo(cluster.app(app));
         for path in ["/slow/", "/actors/"] {
             cluster.app(app).on(path, move |call| async move {
                 if call.path.contains("slow") {
@@ -366,7 +366,7 @@ async fn restart_each(
         // Its own app ends, too: it starts no more calls, but waits for the responses to the
         // running ones.
         failed.extend(callers.remove(0).end().await);
-        let status = cluster.node_mut(node).wait_end(TIMEOUT).await;
+        let status = cluster.node_mut(node).wait_exit(TIMEOUT).await;
         assert_eq!(status.code(), Some(0), "{}", cluster.node(node).log());
         if part == RestartedPart::Both {
             cluster.app_mut(node).die().await;
@@ -485,8 +485,8 @@ async fn a_rolling_restart_cuts_no_stream_of_four_seconds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_wait_for_the_only_instance_of_an_app_that_starts_again() {
-    let mut cluster = Cluster::of(2, &[CAT]).await;
-    cluster.app(0).answers("/ping/", 200, "");
+    let mut cluster = Cluster::start(2, &[CAT]).await;
+    cluster.app(0).respond_with("/ping/", 200, "");
     let numbers = Numbers {
         next: Arc::default(),
         stopped: Arc::default(),
@@ -494,7 +494,7 @@ async fn calls_wait_for_the_only_instance_of_an_app_that_starts_again() {
     let path = "/v1.0/invoke/app-0/method/ping/".to_owned();
     let calls = tokio::spawn(over_http(numbers.clone(), cluster.node(1).http(), path));
     cluster.node(0).terminate();
-    cluster.node_mut(0).wait_end(TIMEOUT).await;
+    cluster.node_mut(0).wait_exit(TIMEOUT).await;
     cluster.node_mut(0).restart_ready().await;
     numbers.stopped.store(true, Ordering::Relaxed);
     let failed = calls.await.expect("the caller does not panic");
@@ -505,10 +505,10 @@ async fn calls_wait_for_the_only_instance_of_an_app_that_starts_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_waits_for_the_only_instance_of_an_app_while_its_node_drains() {
     let args = &["--role=storage", "--dapr-graceful-shutdown-seconds=60"];
-    let prepare = move |at: usize, setup: Setup| setup.named(["till", APP][at]).args(args);
+    let prepare = move |at: usize, setup: Setup| setup.with_app_id(["till", APP][at]).args(args);
     let mut cluster =
-        Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
-    cluster.app(1).answers("/ping/", 200, "");
+        Cluster::with_setup(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
+    cluster.app(1).respond_with("/ping/", 200, "");
     cluster.app(1).on("/slow", |_| async {
         busy(Duration::from_secs(13)).await;
         Reply::ok()
@@ -516,7 +516,7 @@ async fn a_call_waits_for_the_only_instance_of_an_app_while_its_node_drains() {
     let caller = cluster.node(0).http();
     let slow = tokio::spawn(
         request(caller, "POST", "/v1.0/invoke/shop/method/slow")
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send(),
     );
     cluster.app(1).wait_for(1, "/slow", TIMEOUT).await;
@@ -531,7 +531,7 @@ async fn a_call_waits_for_the_only_instance_of_an_app_while_its_node_drains() {
         "/v1.0/invoke/shop/method/ping/".to_owned(),
     ));
     assert_eq!(slow.await.expect("the caller does not panic").status, 200);
-    cluster.node_mut(1).wait_end(TIMEOUT).await;
+    cluster.node_mut(1).wait_exit(TIMEOUT).await;
     cluster.node_mut(1).restart_ready().await;
     numbers.stopped.store(true, Ordering::Relaxed);
     assert_eq!(
@@ -547,19 +547,20 @@ async fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
         ["till", APP],
         &["--role=storage", "--dapr-graceful-shutdown-seconds=60"],
     );
-    let prepare = move |at: usize, setup: Setup| setup.named(names[at]).args(args);
-    let cluster = Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
+    let prepare = move |at: usize, setup: Setup| setup.with_app_id(names[at]).args(args);
+    let cluster =
+        Cluster::with_setup(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
     let gate = Arc::new(Gate::closed());
     let invoke = |from: usize, method: &str| {
         let path = format!("/v1.0/invoke/{}/method/{method}", names[1 - from]);
         tokio::spawn(
             request(cluster.node(from).http(), "POST", &path)
-                .within(TIMEOUT)
+                .timeout(TIMEOUT)
                 .send(),
         )
     };
     (0..2).for_each(|at| cluster.app(at).hold_at("/held", &gate));
-    (0..2).for_each(|at| cluster.app(at).answers("/ping", 200, ""));
+    (0..2).for_each(|at| cluster.app(at).respond_with("/ping", 200, ""));
     let held = [invoke(0, "held"), invoke(1, "held")];
     for at in 0..2 {
         cluster.app(at).wait_for(1, "/held", TIMEOUT).await;
@@ -567,7 +568,7 @@ async fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
     (0..2).for_each(|at| cluster.node(at).terminate());
     let refusal = async || {
         Some(invoke(0, "ping").await.expect("an answer in time"))
-            .filter(|answer| answer.status != 200)
+            .filter(|response| response.status != 200)
     };
     let refusal = eventually(TIMEOUT, "the other node refuses calls", refusal)
         .await
@@ -586,10 +587,10 @@ async fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_waits_for_the_only_instance_of_an_app_that_starts_again_together_with_its_node() {
     let args = &["--role=storage", "--app-protocol=grpc"];
-    let prepare = move |at: usize, setup: Setup| setup.named(["till", APP][at]).args(args);
+    let prepare = move |at: usize, setup: Setup| setup.with_app_id(["till", APP][at]).args(args);
     let mut cluster =
-        Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
-    echoes(cluster.app(1));
+        Cluster::with_setup(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
+    install_echo(cluster.app(1));
     let caller = cluster.node(0).grpc();
     speak(caller, "0", Duration::ZERO)
         .await
@@ -598,7 +599,7 @@ async fn a_stream_waits_for_the_only_instance_of_an_app_that_starts_again_togeth
     cluster.app(1).wait_clients_closed().await;
     cluster.node(1).terminate();
     let restart = async {
-        cluster.node_mut(1).wait_end(TIMEOUT).await;
+        cluster.node_mut(1).wait_exit(TIMEOUT).await;
         cluster.app_mut(1).start_again().await;
         cluster.node_mut(1).restart_ready().await;
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use callboard_tests::app::Reply;
-use callboard_tests::cluster::{Cluster, ids, relaying};
+use callboard_tests::cluster::{Cluster, ids, relay_body};
 use callboard_tests::node::Node;
 use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::{Value, json};
@@ -21,17 +21,17 @@ fn actor(id: &str) -> String {
 }
 
 async fn reads(cluster: &Cluster, id: &str, key: &str) -> Vec<(u16, String)> {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for at in ALL {
-        let answer = cluster.node(at).get_state(CAT, id, key).await;
-        answers.push((answer.status, answer.text()));
+        let response = cluster.node(at).get_state(CAT, id, key).await;
+        responses.push((response.status, response.text()));
     }
-    answers
+    responses
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_through_each_of_three_nodes_reach_one_activation_of_each_actor() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     let actors = ids("one", 32);
     for _ in 0..3 {
         for at in ALL {
@@ -40,7 +40,7 @@ async fn calls_through_each_of_three_nodes_reach_one_activation_of_each_actor() 
             }
         }
     }
-    let seen = cluster.seen(CAT);
+    let seen = cluster.calls_by_actor(CAT);
     for id in &actors {
         let turns = seen[id]
             .iter()
@@ -48,7 +48,11 @@ async fn calls_through_each_of_three_nodes_reach_one_activation_of_each_actor() 
             .count();
         assert_eq!(turns, 9, "{id}: each call is one turn");
     }
-    assert!(cluster.moved(CAT).is_empty(), "{:#?}", cluster.moved(CAT));
+    assert!(
+        cluster.duplicate_activations(CAT).is_empty(),
+        "{:#?}",
+        cluster.duplicate_activations(CAT)
+    );
     assert!(
         cluster.overlaps(CAT).is_empty(),
         "{:#?}",
@@ -63,7 +67,7 @@ async fn calls_through_each_of_three_nodes_reach_one_activation_of_each_actor() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn state_written_through_one_node_is_read_through_all_and_expires_for_all() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     for (n, id) in ids("state", 6).iter().enumerate() {
         let operations = json!([
             {"operation": "upsert", "request": {"key": "k", "value": n}},
@@ -102,7 +106,7 @@ async fn state_written_through_one_node_is_read_through_all_and_expires_for_all(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reminder_registered_through_one_node_is_shown_by_all_and_fires_once_and_not_early() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     let due = Duration::from_secs(2);
     for (n, id) in ids("remind", 6).iter().enumerate() {
         let begun = std::time::Instant::now();
@@ -147,7 +151,7 @@ async fn a_reminder_registered_through_one_node_is_shown_by_all_and_fires_once_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timer_ticks_where_its_actor_lives() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     for (n, id) in ids("timer", 6).iter().enumerate() {
         let body = json!({"dueTime": "100ms", "period": "100ms", "callback": "tick"});
         let set = cluster
@@ -170,12 +174,16 @@ async fn a_timer_ticks_where_its_actor_lives() {
         })
         .await;
     }
-    assert!(cluster.moved(CAT).is_empty(), "{:#?}", cluster.moved(CAT));
+    assert!(
+        cluster.duplicate_activations(CAT).is_empty(),
+        "{:#?}",
+        cluster.duplicate_activations(CAT)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_invokes_the_apps_of_other_nodes_with_status_headers_and_bodies_both_ways() {
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     for at in ALL {
         cluster.app(at).on("/echo", move |call| async move {
             let status = call
@@ -204,27 +212,31 @@ async fn a_node_invokes_the_apps_of_other_nodes_with_status_headers_and_bodies_b
                     .post(&path)
                     .header("x-asked", "why")
                     .header("content-type", "a/b");
-                let answer = eventually(TIMEOUT, "the app is known", async || {
-                    let answer = cluster
+                let response = eventually(TIMEOUT, "the app is known", async || {
+                    let response = cluster
                         .node(from)
                         .get(&format!("/v1.0/invoke/app-{to}/method/echo"))
                         .send()
                         .await;
-                    (answer.status == 200).then_some(())
+                    (response.status == 200).then_some(())
                 });
-                answer.await;
-                let answer = request.body(body.clone()).send().await.expect(status);
+                response.await;
+                let response = request.body(body.clone()).send().await.expect(status);
                 assert_eq!(
-                    answer.header("x-app"),
+                    response.header("x-app"),
                     Some(to.to_string().as_str()),
                     "{from} to {to}"
                 );
-                assert_eq!(answer.header("x-answered"), Some("why"), "{from} to {to}");
-                assert_eq!(answer.header("content-type"), Some("a/b"), "{from} to {to}");
+                assert_eq!(response.header("x-answered"), Some("why"), "{from} to {to}");
+                assert_eq!(
+                    response.header("content-type"),
+                    Some("a/b"),
+                    "{from} to {to}"
+                );
                 assert!(
-                    answer.body == body,
+                    response.body == body,
                     "{from} to {to}: {} of {size} bytes",
-                    answer.body.len()
+                    response.body.len()
                 );
             }
         }
@@ -236,12 +248,17 @@ async fn an_app_that_no_node_has_is_refused_as_on_a_node_alone() {
     let path = "/v1.0/invoke/nobody/method/x";
     // This test ends its first cluster before it starts the second one, because each one needs a
     // slot.
-    let expected = Cluster::of(1, &[CAT]).await.node(0).get(path).send().await;
-    let cluster = Cluster::of(3, &[CAT]).await;
+    let expected = Cluster::start(1, &[CAT])
+        .await
+        .node(0)
+        .get(path)
+        .send()
+        .await;
+    let cluster = Cluster::start(3, &[CAT]).await;
     for at in ALL {
-        let answer = cluster.node(at).get(path).send().await;
+        let response = cluster.node(at).get(path).send().await;
         assert_eq!(
-            (answer.status, answer.text()),
+            (response.status, response.text()),
             (expected.status, expected.text()),
             "through {at}"
         );
@@ -251,10 +268,10 @@ async fn an_app_that_no_node_has_is_refused_as_on_a_node_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_chain_that_comes_back_over_another_node_enters_the_actor_it_began_at() {
     let hosting = |kind: &str| json!({"entities": [kind], "reentrancy": {"enabled": true}});
-    let cluster = Cluster::each(&[hosting("a"), hosting("b"), json!({})]).await;
+    let cluster = Cluster::from_configs(&[hosting("a"), hosting("b"), json!({})]).await;
     for entrance in ALL {
         let id = format!("chain-{entrance}");
-        let back = relaying(
+        let back = relay_body(
             "POST",
             &format!("/v1.0/actors/a/{id}/method/who"),
             Value::Null,
@@ -296,7 +313,7 @@ async fn each_zone_has_a_copy_of_every_partition_and_a_heavier_node_more_of_them
         (&["--zone=b"], config()),
         (&["--zone=c"], config()),
     ];
-    let cluster = Cluster::each_as(&members).await;
+    let cluster = Cluster::from_members(&members).await;
     // The planner moves a few partitions at a time, so the table is also at rest between two of its
     // steps.
     let is_by_weight =

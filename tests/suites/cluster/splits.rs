@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use callboard_tests::app::App;
 use callboard_tests::backups::until_saved;
-use callboard_tests::cluster::{Cluster, Told, Writers, ids};
+use callboard_tests::cluster::{Cluster, WriterLog, Writers, ids};
 use callboard_tests::events::{EventLedger, TOPIC, subscribed, until_counted};
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::{Node, Setup};
@@ -68,18 +68,18 @@ fn fired_reminders(cluster: &Cluster) -> u64 {
 
 /// One node with one partition takes writes, reminders and events, while the other nodes join.
 async fn grows_to(nodes: usize, partitions: u64) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let [continuous, single] =
-        ["continuous", "single"].map(|name| folder.path().join(name).display().to_string());
+        ["continuous", "single"].map(|name| directory.path().join(name).display().to_string());
     let (url, config) = (continuous.clone(), json!({"entities": [CAT]}));
     let prepare = move |at: usize, setup: Setup| {
         let setup = setup
             .splitting()
-            .named(GROUP)
+            .with_app_id(GROUP)
             .arg(format!("--node-name=app-{at}"));
         subscribed(backing_up(setup, &url), TOPIC, json!({}))
     };
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         std::slice::from_ref(&config),
         Ipv4Addr::LOCALHOST.into(),
         prepare,
@@ -87,14 +87,14 @@ async fn grows_to(nodes: usize, partitions: u64) {
     .await;
     let (ledger, stops) = (Arc::new(EventLedger::default()), AtomicBool::new(false));
     let listening = ledger.clone();
-    cluster.cast(move |_, app, _| listening.listen(app, GROUP));
+    cluster.install_actors(move |_, app, _| listening.listen(app, GROUP));
     EventLedger::until_subscribed(&cluster).await;
     until_partitions(cluster.node(0), 1).await;
 
     let to = cluster.node(0).http();
     let load = TransferLoad::start(&[to]);
     until_saved(cluster.node(0), TIMEOUT).await;
-    let before_backup = load.advanced().await;
+    let before_backup = load.wait_for_progress().await;
     let growth = async {
         cluster.join(config.clone()).await;
         let backup = start(cluster.node(0), &["backup", &single]);
@@ -107,8 +107,8 @@ async fn grows_to(nodes: usize, partitions: u64) {
         stops.store(true, Ordering::Relaxed);
     };
     let (reminders, ()) = tokio::join!(remind_and_publish(to, &ledger, &stops), growth);
-    let at_end = load.advanced().await;
-    assert_eq!(load.take_figures().1, 0, "calls have failed");
+    let at_end = load.wait_for_progress().await;
+    assert_eq!(load.take_stats().1, 0, "calls have failed");
     until_counted("reminders", reminders, async || fired_reminders(&cluster)).await;
     until_counted("events", ledger.acknowledged(), async || {
         ledger.handled(GROUP)
@@ -148,10 +148,10 @@ async fn one_node_grows_to_nine_and_no_call_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_splits_and_activations_etags_and_the_backup_go_on() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let url = folder.path().display().to_string();
+    let directory = tempfile::tempdir().expect("a folder");
+    let url = directory.path().display().to_string();
     let prepare = move |_: usize, setup: Setup| backing_up(setup.splitting(), &url);
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         &[json!({"entities": [CAT]})],
         Ipv4Addr::LOCALHOST.into(),
         prepare,
@@ -175,7 +175,7 @@ async fn a_command_splits_and_activations_etags_and_the_backup_go_on() {
     };
     let before = save(1).await;
     until_saved(node, TIMEOUT).await;
-    let writers = Writers::start(&cluster, &[0], CAT, Told::fresh(8));
+    let writers = Writers::start(&cluster, &[0], CAT, WriterLog::fresh(8));
     assert!(
         printed(node, &["partitions", "split"])
             .await
@@ -195,14 +195,17 @@ async fn a_command_splits_and_activations_etags_and_the_backup_go_on() {
         "{told:?}"
     );
     assert!(save(2).await > before);
-    assert_eq!(cluster.app(0).count_of("DELETE", "/actors/"), 0);
+    assert_eq!(cluster.app(0).count_with_method("DELETE", "/actors/"), 0);
     until_saved(node, TIMEOUT).await;
     assert_eq!(node.log().matches("a full backup is made").count(), 1);
 
     cluster.kill_all();
     cluster.restart_all().await;
     until_partitions(cluster.node(0), 8).await;
-    assert_eq!(cluster.check(&[0], CAT, &told).await, Vec::<String>::new());
+    assert_eq!(
+        cluster.check_writes(&[0], CAT, &told).await,
+        Vec::<String>::new()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,7 +231,10 @@ async fn a_split_lets_a_running_turn_call_other_actors_on_a_quiet_machine() {
         .0
         .expect(200);
     assert_eq!(
-        (app.count(&outer), app.count_of("DELETE", "/actors/")),
+        (
+            app.count(&outer),
+            app.count_with_method("DELETE", "/actors/")
+        ),
         (1, 0)
     );
 }
@@ -271,7 +277,7 @@ async fn partitions_double_when_their_mean_size_is_too_large_and_a_bucket_that_s
         .await
         .expect(200);
     let problem = eventually(MOVED, "the bucket is listed", async || {
-        node.listed_problem("partition-outgrown").await
+        node.find_problem("partition-outgrown").await
     })
     .await;
     let problem = problem.to_string();

@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 
 use callboard_tests::cluster::{Cluster, ids};
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ fn with_store(setup: Setup, partition_by: &str) -> Setup {
 }
 
 /// Each key is its own value.
-async fn save(node: &Node, keys: &[String]) -> Answer {
+async fn save(node: &Node, keys: &[String]) -> TestResponse {
     let items: Vec<_> = keys
         .iter()
         .map(|key| json!({"key": key, "value": key}))
@@ -31,7 +31,7 @@ async fn save(node: &Node, keys: &[String]) -> Answer {
         .await
 }
 
-async fn get(node: &Node, key: &str) -> Answer {
+async fn get(node: &Node, key: &str) -> TestResponse {
     node.get(&format!("/v1.0/state/orders/{key}")).send().await
 }
 
@@ -56,7 +56,7 @@ async fn last_entries(node: &Node) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keys_spread_over_all_partitions_and_a_transaction_needs_a_partition_key() {
     let configs = vec![json!({"entities": [CAT]}); 3];
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), |_, setup| {
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), |_, setup| {
         with_store(setup, "key")
     })
     .await;
@@ -103,13 +103,13 @@ async fn the_keys_spread_over_all_partitions_and_a_transaction_needs_a_partition
 
     cluster.kill(0);
     let found = eventually(TIMEOUT, "another node reads all keys", async || {
-        let answer = cluster
+        let response = cluster
             .node(1)
             .post("/v1.0/state/orders/bulk")
             .json(&json!({"keys": keys[1..]}))
             .send()
             .await;
-        (answer.status == 200).then(|| answer.json())
+        (response.status == 200).then(|| response.json())
     });
     let found = found.await;
     assert!(
@@ -126,7 +126,7 @@ async fn the_keys_spread_over_all_partitions_and_a_transaction_needs_a_partition
 async fn a_node_with_the_other_setting_reads_and_changes_nothing_until_the_store_is_emptied() {
     for (used, other) in [("prefix", "key"), ("key", "prefix")] {
         let prepare = move |at, setup| with_store(setup, [used, other][at]);
-        let cluster = Cluster::prepared(
+        let cluster = Cluster::with_setup(
             &[json!({"entities": [CAT]}), json!({})],
             Ipv4Addr::LOCALHOST.into(),
             prepare,
@@ -152,7 +152,7 @@ async fn a_node_with_the_other_setting_reads_and_changes_nothing_until_the_store
         assert_eq!(get(first, "order-0").await.text(), "\"order-0\"");
         save(first, &keys).await.expect_empty();
 
-        assert!(first.listed_problem("store-refused").await.is_some());
+        assert!(first.find_problem("store-refused").await.is_some());
         if used == "key" {
             first
                 .delete("/v1.0/state/orders/%7C%7CpartitionBy")
@@ -246,7 +246,7 @@ async fn neither_a_backup_nor_a_data_directory_goes_into_the_other_layout() {
         printed(&old, &["backup", &backup]).await;
         printed(&old, &["restore", &backup, "--overwrite"]).await;
         old.terminate();
-        old.wait_end(TIMEOUT).await;
+        old.wait_exit(TIMEOUT).await;
 
         let why = "the store orders has another partitionBy";
         fails_with(&new, &["restore", &backup, "--overwrite"], why).await;

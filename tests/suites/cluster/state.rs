@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use callboard_tests::cluster::Cluster;
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::runtime::GetStateRequest;
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ spec:
 /// The test uses this many partition keys, so that every node owns some of the keys.
 const PLACES: usize = 24;
 
-async fn read(cluster: &Cluster, at: usize, place: usize) -> Answer {
+async fn read(cluster: &Cluster, at: usize, place: usize) -> TestResponse {
     cluster
         .node(at)
         .get(&format!(
@@ -36,7 +36,13 @@ async fn read(cluster: &Cluster, at: usize, place: usize) -> Answer {
         .await
 }
 
-async fn write(cluster: &Cluster, at: usize, place: usize, value: &str, etag: &str) -> Answer {
+async fn write(
+    cluster: &Cluster,
+    at: usize,
+    place: usize,
+    value: &str,
+    etag: &str,
+) -> TestResponse {
     let item = json!({"key": "k", "value": value, "etag": etag, "metadata": {"partitionKey": place.to_string()}});
     cluster
         .node(at)
@@ -50,7 +56,7 @@ async fn write(cluster: &Cluster, at: usize, place: usize, value: &str, etag: &s
 async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_it() {
     let configs = vec![json!({"entities": [CAT]}); 3];
     let apps = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let mut cluster = Cluster::prepared(&configs, apps, |_, setup| {
+    let mut cluster = Cluster::with_setup(&configs, apps, |_, setup| {
         setup.resource("orders.yaml", ORDERS)
     })
     .await;
@@ -61,10 +67,10 @@ async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_
         let found = join_all((0..3).map(|at| read(&cluster, at, place))).await;
         let etags: Vec<_> = found
             .iter()
-            .map(|answer| answer.header("etag").expect("an etag").to_owned())
+            .map(|response| response.header("etag").expect("an etag").to_owned())
             .collect();
         assert!(
-            found.iter().all(|answer| answer.text() == "\"first\"")
+            found.iter().all(|response| response.text() == "\"first\"")
                 && etags.iter().all(|etag| *etag == etags[0])
         );
         etags[0].clone()
@@ -77,8 +83,8 @@ async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_
             TIMEOUT,
             "the key is read through another node",
             async || {
-                let answer = read(&cluster, place % 2, place).await;
-                (answer.status == 200).then_some(answer)
+                let response = read(&cluster, place % 2, place).await;
+                (response.status == 200).then_some(response)
             },
         )
         .await;
@@ -95,7 +101,7 @@ async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_
     survivors.await;
 
     cluster.node_mut(2).restart_ready().await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     let mut client = client(cluster.node(2)).await;
     for place in 0..PLACES {
         let (store_name, key) = ("orders".to_owned(), "k".to_owned());
@@ -117,13 +123,13 @@ async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_
         );
     }
     // The export shows them through any node.
-    let answer = cluster
+    let response = cluster
         .node(0)
         .get("/cluster/v1/state?prefix=orders")
         .send()
         .await
         .expect(200);
-    let rows: Vec<Value> = answer
+    let rows: Vec<Value> = response
         .text()
         .lines()
         .map(|line| serde_json::from_str(line).expect("JSON"))

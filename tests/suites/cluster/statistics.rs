@@ -22,7 +22,7 @@ pub fn columns(rows: &Value, names: &[&str]) -> Value {
 async fn a_failed_call_is_counted_once_and_shows_its_steps_on_all_nodes() {
     let configs = [json!({ "entities": [CAT] }), json!({})];
     let loopback = [127, 0, 0, 1].into();
-    let cluster = Cluster::prepared(&configs, loopback, |_, setup| {
+    let cluster = Cluster::with_setup(&configs, loopback, |_, setup| {
         setup.arg("--enable-metrics=false")
     })
     .await;

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use callboard_tests::cluster::{Cluster, Told, Writers, acknowledged, ids};
+use callboard_tests::cluster::{Cluster, WriterLog, Writers, acknowledged, ids};
 use callboard_tests::node::Node;
-use callboard_tests::process::resident;
+use callboard_tests::process::resident_memory;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use serde_json::json;
 
@@ -27,7 +27,7 @@ const NODES: &str = "CALLBOARD_SOAK_NODES";
 const FIRST: [usize; 3] = [0, 1, 2];
 /// Every node checks the health of the cluster twice in this time.
 const MEASURED: Duration = Duration::from_secs(10);
-/// The unit of processor time in `/proc`: proc_pid_stat(5).
+/// The unit of CPU time in `/proc`: proc_pid_stat(5).
 const TICKS_PER_SECOND: f64 = 100.0;
 
 fn stores(at: usize) -> bool {
@@ -73,7 +73,7 @@ fn connections(cluster: &Cluster, nodes: &[usize]) -> usize {
         .count()
 }
 
-/// Seconds of processor time, and bytes sent over links and as gossip, since the node's start.
+/// Seconds of CPU time, and bytes sent over links and as gossip, since the node's start.
 async fn spent(node: &Node) -> [f64; 3] {
     let stat = fs::read_to_string(format!("/proc/{}/stat", node.id()))
         .expect("read the state of an own child");
@@ -112,13 +112,12 @@ async fn idle_row(cluster: &Cluster) -> String {
     let mut rates = Vec::new();
     for (at, (began, before)) in before.into_iter().enumerate() {
         let (seconds, after) = (began.elapsed().as_secs_f64(), spent(cluster.node(at)).await);
-        let [processor, links, gossip] =
-            [0, 1, 2].map(|part| (after[part] - before[part]) / seconds);
+        let [cpu, links, gossip] = [0, 1, 2].map(|part| (after[part] - before[part]) / seconds);
         rates.push([
-            processor * 100.0,
+            cpu * 100.0,
             links / 1e3,
             gossip / 1e3,
-            resident(cluster.node(at).id()) as f64 / 1e6,
+            resident_memory(cluster.node(at).id()) as f64 / 1e6,
         ]);
     }
     let mean = |nodes: &[usize], part: usize| match nodes.len() {
@@ -157,10 +156,10 @@ async fn report_phase(
     name: &str,
     began: Instant,
     writers: Writers,
-    before: &[Told],
-) -> (Vec<Told>, u64) {
+    before: &[WriterLog],
+) -> (Vec<WriterLog>, u64) {
     let (took, told) = (began.elapsed(), writers.stop().await);
-    let attempted = |told: &[Told]| told.iter().map(|one| one.attempted).sum::<u64>();
+    let attempted = |told: &[WriterLog]| told.iter().map(|one| one.attempted).sum::<u64>();
     let written = (acknowledged(&told) - acknowledged(before)) as u64;
     let failed = attempted(&told) - attempted(before) - written;
     println!("{name}: {took:.1?}, {written} writes, {failed} failed");
@@ -168,7 +167,12 @@ async fn report_phase(
 }
 
 /// The same for a phase in which writes must go on, and none may fail.
-async fn end_phase(name: &str, began: Instant, writers: Writers, before: &[Told]) -> Vec<Told> {
+async fn end_phase(
+    name: &str,
+    began: Instant,
+    writers: Writers,
+    before: &[WriterLog],
+) -> Vec<WriterLog> {
     let (told, failed) = report_phase(name, began, writers, before).await;
     assert!(
         acknowledged(&told) > acknowledged(before),
@@ -184,9 +188,9 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
     let most: usize =
         std::env::var(NODES).map_or(30, |text| text.parse().expect("a number of nodes"));
     assert!(most >= 10, "{NODES} must be at least 10");
-    let mut cluster = Cluster::of(FIRST.len(), &[CAT]).await;
-    let (mut table, mut told) = (vec![idle_row(&cluster).await], Told::fresh(2));
-    let begin = |cluster: &Cluster, told: &[Told]| {
+    let mut cluster = Cluster::start(FIRST.len(), &[CAT]).await;
+    let (mut table, mut told) = (vec![idle_row(&cluster).await], WriterLog::fresh(2));
+    let begin = |cluster: &Cluster, told: &[WriterLog]| {
         (
             Instant::now(),
             Writers::start(cluster, &FIRST, CAT, told.to_vec()),
@@ -201,7 +205,9 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
             } else {
                 "--role=gateway"
             };
-            cluster.join_as(&[role], json!({ "entities": [CAT] })).await;
+            cluster
+                .join_with_args(&[role], json!({ "entities": [CAT] }))
+                .await;
         }
         at_rest(
             cluster.node(0),
@@ -233,7 +239,7 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
         .into_iter()
         .chain(told.iter().map(|one| one.actor.clone()))
         .collect();
-    let served = cluster.all_answer(&FIRST, CAT, &actors, began).await;
+    let served = cluster.wait_all_respond(&FIRST, CAT, &actors, began).await;
     println!("two storage nodes are killed: all partitions answer after {served:.1?}");
     told = report_phase("the loss of both", began, writers, &told)
         .await
@@ -252,7 +258,7 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
     for at in (FIRST.len()..most).filter(|at| !stores(*at)).chain(later) {
         printed(cluster.node(at), &["leave"]).await;
         assert!(
-            cluster.node_mut(at).wait_end(TIMEOUT).await.success(),
+            cluster.node_mut(at).wait_exit(TIMEOUT).await.success(),
             "node {at}"
         );
     }
@@ -260,7 +266,7 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
     assert_eq!(status["nodes"]["up"], FIRST.len(), "{status}");
     told = end_phase("back to three copies on three nodes", began, writers, &told).await;
     assert_eq!(
-        cluster.check(&FIRST, CAT, &told).await,
+        cluster.check_writes(&FIRST, CAT, &told).await,
         Vec::<String>::new()
     );
 }

@@ -40,14 +40,14 @@ fn spans(collector: &App) -> Vec<(String, Span)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_actor_call_over_two_nodes_is_one_trace() {
     let collector = App::plain().await;
-    collector.answers("/v1/traces", 200, "");
+    collector.respond_with("/v1/traces", 200, "");
     let tracing = format!(
         "kind: Configuration\nmetadata:\n  name: c\nspec:\n  tracing:\n    samplingRate: \"1\"\n    otel:\n      \
          endpointAddress: 127.0.0.1:{}\n      protocol: http\n      isSecure: false\n",
         collector.port()
     );
     let configs = [json!({ "entities": [CAT] }), json!({})];
-    let cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), move |_, setup| {
+    let cluster = Cluster::with_setup(&configs, [127, 0, 0, 1].into(), move |_, setup| {
         let file = setup.home().join("configuration.yaml");
         std::fs::write(&file, &tracing).expect("write a configuration");
         setup.arg(format!("--config={}", file.display()))

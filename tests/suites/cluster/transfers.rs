@@ -22,7 +22,7 @@ const WRITES: usize = 3_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_shows_its_progress_and_is_a_problem_when_it_starts_again() {
     let config = json!({ "entities": [CAT] });
-    let mut cluster = Cluster::prepared(
+    let mut cluster = Cluster::with_setup(
         std::slice::from_ref(&config),
         Ipv4Addr::LOCALHOST.into(),
         |_, setup| {

@@ -53,7 +53,7 @@ async fn a_rolling_upgrade_and_the_way_back_fail_no_call() {
     }
     // Node 2 lacks the next protocol. It refuses, too.
     let lacking = loaded.cluster.node(2).peer().to_string();
-    loaded.cluster.settled().await;
+    loaded.cluster.wait_settled().await;
     for node in [1, 2] {
         let refusal = loaded
             .cluster
@@ -69,7 +69,7 @@ async fn a_rolling_upgrade_and_the_way_back_fail_no_call() {
         );
     }
     loaded.restart(2, |setup| speaking(setup, NEXT)).await;
-    loaded.cluster.settled().await;
+    loaded.cluster.wait_settled().await;
     assert_eq!(
         protocol(loaded.cluster.node(2)).await,
         CURRENT,
@@ -101,12 +101,12 @@ async fn a_rolling_upgrade_and_the_way_back_fail_no_call() {
     let node = cluster.node_mut(2);
     let id = std::fs::read(node.data().join("node")).expect("read the id of the node");
     node.terminate();
-    node.wait_end(TIMEOUT).await;
-    node.change(|setup| speaking(setup, CURRENT));
-    node.start_again();
-    assert!(!node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+    node.wait_exit(TIMEOUT).await;
+    node.reconfigure(|setup| speaking(setup, CURRENT));
+    node.respawn();
+    assert!(!node.wait_exit(TIMEOUT).await.success(), "{}", node.log());
     node.wait_log(&refusal, TIMEOUT).await;
-    node.change(|setup| speaking(setup, NEXT));
+    node.reconfigure(|setup| speaking(setup, NEXT));
     node.restart_ready().await;
     assert_eq!(
         std::fs::read(node.data().join("node")).expect("read the id of the node"),

@@ -8,8 +8,8 @@ use callboard_tests::grpc::runtime::{
     BindingEventRequest, BindingEventResponse, InvokeBindingRequest, ListInputBindingsResponse,
     ListJobsRequest,
 };
-use callboard_tests::grpc::{answer, client, message, reason, said};
-use callboard_tests::http::Answer;
+use callboard_tests::grpc::{client, message, metadata_value, ok_reply, reason};
+use callboard_tests::http::TestResponse;
 use callboard_tests::node::{Node, Setup, binding, document};
 use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ const OFTEN: (&str, &str) = ("schedule", "@every 100ms");
 /// Several ticks of that schedule.
 const A_WHILE: Duration = Duration::from_millis(400);
 
-async fn call(node: &Node, name: &str, body: Value) -> Answer {
+async fn call(node: &Node, name: &str, body: Value) -> TestResponse {
     node.post(&format!("/v1.0/bindings/{name}"))
         .json(&body)
         .send()
@@ -60,7 +60,7 @@ fn listed_jobs(node: &Node) -> String {
 #[tokio::test]
 async fn a_cron_binding_calls_the_app_with_its_token_while_it_is_healthy() {
     let app = App::plain().await;
-    app.answers("/tick", 200, "");
+    app.respond_with("/tick", 200, "");
     let checked = [
         "--enable-app-health-check",
         "--app-health-probe-interval=1",
@@ -114,7 +114,7 @@ async fn a_cron_binding_calls_the_app_with_its_token_while_it_is_healthy() {
         "a cluster with only this job can take a backup: {target}"
     );
 
-    app.answers("/healthz", 503, "");
+    app.respond_with("/healthz", 503, "");
     node.wait_log("health checks fail", TIMEOUT).await;
     // A tick may have been on its way.
     let most = app.count("/tick") + 1;
@@ -125,9 +125,9 @@ async fn a_cron_binding_calls_the_app_with_its_token_while_it_is_healthy() {
         async || app.count("/tick") <= most,
     )
     .await;
-    app.answers("/healthz", 200, "");
+    app.respond_with("/healthz", 200, "");
     app.wait_for(most + 1, "/tick", TIMEOUT).await;
-    assert_eq!(app.count_of("OPTIONS", "/tick"), 0);
+    assert_eq!(app.count_with_method("OPTIONS", "/tick"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,14 +158,14 @@ async fn the_app_chooses_its_cron_bindings_and_their_files_may_change() {
     );
     assert_eq!(
         (
-            app.count_of("OPTIONS", "/unwanted"),
-            app.count_of("POST", "/unwanted")
+            app.count_with_method("OPTIONS", "/unwanted"),
+            app.count_with_method("POST", "/unwanted")
         ),
         (1, 0)
     );
     assert!(listed_jobs(&node).contains("dapr.internal.cron.wanted"));
 
-    app.answers("/added", 200, "");
+    app.respond_with("/added", 200, "");
     node.write_resource("wanted.yaml", &binding("added", "cron", &[OFTEN]));
     app.wait_for(2, "/added", TIMEOUT).await;
     eventually(
@@ -180,17 +180,17 @@ async fn the_app_chooses_its_cron_bindings_and_their_files_may_change() {
 async fn a_grpc_app_lists_its_bindings_and_may_answer_with_data_for_others() {
     let (app, server) = (App::plain().await, App::plain().await);
     app.on(LIST, async |_| {
-        answer(&ListInputBindingsResponse {
+        ok_reply(&ListInputBindingsResponse {
             bindings: vec!["tick".to_owned()],
         })
     });
     app.on(ON_EVENT, async |_| {
-        answer(&BindingEventResponse {
+        ok_reply(&BindingEventResponse {
             to: vec!["web".to_owned()],
             data: "beat".into(),
         })
     });
-    server.answers("/", 200, "");
+    server.respond_with("/", 200, "");
     let _node = Setup::default()
         .app(&app)
         .arg("--app-protocol=grpc")
@@ -227,8 +227,8 @@ async fn an_http_binding_passes_on_the_answer_and_the_status_of_its_server() {
     server.on("/v1/orders", async |call| {
         Reply::status(201).header("x-order", "7").body(call.body)
     });
-    server.answers("/v1/large", 200, &"a".repeat(2_000));
-    elsewhere.answers("/", 200, "moved");
+    server.respond_with("/v1/large", 200, &"a".repeat(2_000));
+    elsewhere.respond_with("/", 200, "moved");
     let location = format!("http://{}/new", elsewhere.address);
     server.on("/v1/old", move |_| {
         std::future::ready(Reply::status(307).header("location", &location))
@@ -331,7 +331,10 @@ async fn an_http_binding_passes_on_the_answer_and_the_status_of_its_server() {
         (missing.code(), reason(&missing).as_str()),
         (Code::Internal, FAILED)
     );
-    assert_eq!(said(missing.metadata(), "metadata.statuscode"), Some("404"));
+    assert_eq!(
+        metadata_value(missing.metadata(), "metadata.statuscode"),
+        Some("404")
+    );
     let counted =
         r#"dapr_component_output_binding_count{component="web",operation="put",success="false"}"#;
     assert_eq!(node.metric(counted).await, 1);
@@ -340,7 +343,7 @@ async fn an_http_binding_passes_on_the_answer_and_the_status_of_its_server() {
 #[tokio::test]
 async fn files_are_kept_and_wrong_calls_say_what_is_wrong() {
     let setup = Setup::default();
-    let (folder, own_url) = (
+    let (directory, own_url) = (
         setup.home().join("files"),
         format!("http://{}/v1.0", setup.http()),
     );
@@ -355,7 +358,7 @@ async fn files_are_kept_and_wrong_calls_say_what_is_wrong() {
             &binding(
                 "files",
                 "localstorage",
-                &[("rootPath", &folder.display().to_string())],
+                &[("rootPath", &directory.display().to_string())],
             ),
         )
         .resource("own.yaml", &binding("own", "http", &[("url", &own_url)]))
@@ -372,7 +375,7 @@ async fn files_are_kept_and_wrong_calls_say_what_is_wrong() {
         json!({"fileName": "a/b"})
     );
     assert_eq!(
-        std::fs::read_to_string(folder.join("a/b")).expect("the file"),
+        std::fs::read_to_string(directory.join("a/b")).expect("the file"),
         "Tea!"
     );
     assert_eq!(

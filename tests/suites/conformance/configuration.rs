@@ -80,11 +80,11 @@ async fn all_apps_read_what_was_written_over_the_state_api() {
 #[tokio::test]
 async fn a_store_that_does_not_exist_is_named() {
     let bare = node_without_app().await;
-    let answer = bare
+    let response = bare
         .get("/v1.0/configuration/mystore?key=key1")
         .send()
         .await;
-    let error = answer.expect_error(
+    let error = response.expect_error(
         500,
         "ERR_CONFIGURATION_STORE_NOT_CONFIGURED",
         "configuration stores not configured",
@@ -122,7 +122,7 @@ async fn a_store_that_does_not_exist_is_named() {
 #[tokio::test]
 async fn an_http_app_is_notified_of_changes_until_it_unsubscribes() {
     let app = App::plain().await;
-    app.answers("/configuration", 200, "");
+    app.respond_with("/configuration", 200, "");
     let node = Setup::default()
         .app(&app)
         .resource("store.yaml", STORE)
@@ -148,7 +148,7 @@ async fn an_http_app_is_notified_of_changes_until_it_unsubscribes() {
         );
     }
     assert_eq!(app.count("/configuration/configstore/other"), 0);
-    app.answers("/configuration", 500, "");
+    app.respond_with("/configuration", 500, "");
     write(&node, "watched", "refused").await;
     let again = app
         .wait_for(4, "/configuration/configstore/watched", TIMEOUT)
@@ -320,7 +320,10 @@ async fn an_app_that_subscribes_again_at_once_does_not_delay_the_stop() {
         }
     });
     node.terminate();
-    assert_eq!(node.wait_end(Duration::from_secs(20)).await.code(), Some(0));
+    assert_eq!(
+        node.wait_exit(Duration::from_secs(20)).await.code(),
+        Some(0)
+    );
     subscriber.abort();
 }
 

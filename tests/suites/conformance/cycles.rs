@@ -1,11 +1,11 @@
 //! Modules form no cycles, so a module can be read and changed without those that use it.
 //!
-//! The rule holds in every folder of every crate of the product. The modules of a folder are its
+//! The rule holds in every directory of every crate of the product. The modules of a directory are its
 //! files, its own file (`a.rs` beside `a/`), and each subfolder as a whole. A name belongs to the
 //! module that defines it, not to one that exports it.
 //!
 //! - At the top of a crate there is no cycle at all, and no module uses an item of `lib.rs`.
-//! - Inside a folder, a cycle has three files at most: a type and its helpers, which are read
+//! - Inside a directory, a cycle has three files at most: a type and its helpers, which are read
 //!   together. Files with methods of the same type are parts of one text, so their uses of each
 //!   other do not count.
 //!
@@ -19,7 +19,7 @@ mod source;
 use crate::tidy::{files, is_test, without_tests};
 
 fn report(sources: &[(String, String)]) -> String {
-    graph::cycles(sources)
+    graph::find_cycles(sources)
         .iter()
         .map(ToString::to_string)
         .collect()
@@ -34,7 +34,7 @@ fn modules_have_no_cycles() {
     let sources: Vec<_> = checked
         .map(|(path, text)| (path, without_tests(&text)))
         .collect();
-    let crates = graph::crates(&sources);
+    let crates = graph::crate_roots(&sources);
     assert!(
         crates.len() > 20 && crates.contains("tests/suites/faults"),
         "only {crates:?} are found"

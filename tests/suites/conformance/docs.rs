@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 
 use callboard_tests::app::App;
 use callboard_tests::binary::callboard;
-use callboard_tests::docs::{Named, Page, readme, root, topics, words};
-use callboard_tests::node::{Setup, live_in};
+use callboard_tests::docs::{DocumentedRequest, Page, readme, root, split_shell_words, topics};
+use callboard_tests::node::{Setup, set_home};
 
 const LINE_LENGTH: usize = 140;
 
@@ -18,8 +18,8 @@ fn pages() -> Vec<Page> {
 fn run(words: &[&str]) -> Output {
     let home = tempfile::tempdir().expect("a folder");
     let mut command = Command::new(callboard());
-    live_in(&mut command, home.path());
-    // The pub/sub page makes this folder.
+    set_home(&mut command, home.path());
+    // The pub/sub page makes this directory.
     std::fs::create_dir(home.path().join("resources")).expect("make a folder");
     command
         .current_dir(home.path())
@@ -252,7 +252,10 @@ fn commands_and_flags_exist() {
     let help = help_of_all();
     let (mut flags, mut lines) = (0, 0);
     for page in pages() {
-        let spans = page.spans().into_iter().map(|span| words(&span));
+        let spans = page
+            .spans()
+            .into_iter()
+            .map(|span| split_shell_words(&span));
         for line in page.command_lines().into_iter().chain(spans) {
             match &line[..] {
                 [program, _, ..] if program == "callboard" => {
@@ -327,7 +330,7 @@ fn variables_stand_for_flags() {
 #[tokio::test]
 async fn requests_exist() {
     let app = App::hosting(&["Cart"]).await;
-    app.answers("/checkout", 200, "paid");
+    app.respond_with("/checkout", 200, "paid");
     let store =
         "kind: Component\nmetadata: {name: configstore}\nspec: {type: configuration.redis}\n";
     let mut node = Setup::new("shop")
@@ -340,14 +343,14 @@ async fn requests_exist() {
         for named in page
             .command_lines()
             .iter()
-            .filter_map(|words| Named::of_curl(words))
+            .filter_map(|words| DocumentedRequest::from_curl(words))
         {
-            let answer = named.to(node.http()).send().await;
+            let response = named.to_request(node.http()).send().await;
             assert!(
-                (200..300).contains(&answer.status),
+                (200..300).contains(&response.status),
                 "{}: {named:?}: {}",
                 page.name(),
-                answer.text()
+                response.text()
             );
             requests.push(named);
         }
@@ -366,7 +369,7 @@ async fn requests_exist() {
                 .replace("{type}", "Cart")
                 .replace("{id}", "tom")
                 .replace("||", "%7C%7C");
-            requests.push(Named {
+            requests.push(DocumentedRequest {
                 method: method.to_owned(),
                 path,
                 body: String::new(),
@@ -381,8 +384,8 @@ async fn requests_exist() {
     // The last one ends the node.
     requests.sort_by_key(|named| named.path == "/v1.0/shutdown");
     for named in requests {
-        let answer = named.to(node.http()).send().await;
-        let text = answer.text();
+        let response = named.to_request(node.http()).send().await;
+        let text = response.text();
         let is_unknown = [
             "the cluster API has no such request",
             "is not one of the parameters",
@@ -394,7 +397,7 @@ async fn requests_exist() {
         assert!(!is_unknown, "{named:?}: {text}");
     }
     assert!(
-        node.wait_end(callboard_tests::wait::TIMEOUT)
+        node.wait_exit(callboard_tests::wait::TIMEOUT)
             .await
             .success()
     );

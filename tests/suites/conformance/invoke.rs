@@ -13,16 +13,16 @@ use tokio::sync::OnceCell;
 
 use crate::stage::Stage;
 
-/// A shared node whose app is [`echoing_path`].
+/// A shared node whose app is [`path_echo_app`].
 async fn echo_stage() -> &'static Stage {
     static STAGE: OnceCell<Stage> = OnceCell::const_new();
     STAGE
-        .get_or_init(async || Stage::start(echoing_path().await).await)
+        .get_or_init(async || Stage::start(path_echo_app().await).await)
         .await
 }
 
 /// An app that answers every path with `path|query`, as it received them, decoded.
-async fn echoing_path() -> App {
+async fn path_echo_app() -> App {
     let app = App::plain().await;
     app.on("/", async |call| {
         if call.path == "/dapr/config" {
@@ -34,14 +34,16 @@ async fn echoing_path() -> App {
 }
 
 /// An app that answers every path with the request's own body and content type.
-async fn echoing_body() -> App {
+async fn body_echo_app() -> App {
     let app = App::plain().await;
     app.on("/", async |call| {
         if call.path == "/dapr/config" {
             return Reply::ok().body("{}");
         }
-        let kind = call.header("content-type").unwrap_or("x/none").to_owned();
-        Reply::ok().header("content-type", &kind).body(call.body)
+        let content_type = call.header("content-type").unwrap_or("x/none").to_owned();
+        Reply::ok()
+            .header("content-type", &content_type)
+            .body(call.body)
     });
     app
 }

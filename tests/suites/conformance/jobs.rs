@@ -9,8 +9,8 @@ use callboard_tests::grpc::runtime::{
     DeleteJobsByPrefixRequest, GetJobRequest, Job, JobEventRequest, JobEventResponse,
     ListJobsRequest, ScheduleJobRequest,
 };
-use callboard_tests::grpc::{answer, client, message, refusal};
-use callboard_tests::http::Answer;
+use callboard_tests::grpc::{client, message, ok_reply, refusal};
+use callboard_tests::http::TestResponse;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use prost::Message;
@@ -23,7 +23,7 @@ const ON_JOB: &str = "/dapr.proto.runtime.v1.AppCallback/OnJobEvent";
 /// The method of older packages.
 const ON_JOB_ALPHA: &str = "/dapr.proto.runtime.v1.AppCallbackAlpha/OnJobEventAlpha1";
 
-async fn schedule(node: &Node, name: &str, job: Value) -> Answer {
+async fn schedule(node: &Node, name: &str, job: Value) -> TestResponse {
     node.post(&format!("/v1.0-alpha1/jobs/{name}"))
         .json(&job)
         .send()
@@ -109,10 +109,10 @@ async fn a_grpc_app_gets_a_job_as_an_event() {
         if event.name == "old" {
             refusal(Code::Unimplemented, "")
         } else {
-            answer(&JobEventResponse {})
+            ok_reply(&JobEventResponse {})
         }
     });
-    app.on(ON_JOB_ALPHA, async |_| answer(&JobEventResponse {}));
+    app.on(ON_JOB_ALPHA, async |_| ok_reply(&JobEventResponse {}));
     let node = Setup::default()
         .app(&app)
         .arg("--app-protocol=grpc")
@@ -293,9 +293,9 @@ async fn an_incomplete_or_invalid_job_is_refused() {
 #[tokio::test]
 async fn a_job_runs_as_often_as_it_says_and_again_only_if_it_failed() {
     let app = App::plain().await;
-    app.answers("/job/twice", 200, "");
-    app.answers("/job/failing", 500, "");
-    app.answers("/job/unknown", 404, "");
+    app.respond_with("/job/twice", 200, "");
+    app.respond_with("/job/failing", 500, "");
+    app.respond_with("/job/unknown", 404, "");
     app.on("/job/silent", async |_| Reply::hang_up());
     let node = Setup::default().app(&app).ready().await;
     schedule(

@@ -51,7 +51,7 @@ async fn an_operator_changes_state_reminders_and_configuration() {
 #[tokio::test]
 async fn the_cluster_api_serves_its_description_and_refuses_what_is_not_in_it() {
     let app = App::hosting(&["Cat"]).await;
-    app.answers("/actors/Cat/felix/method/bark", 404, "no such method");
+    app.respond_with("/actors/Cat/felix/method/bark", 404, "no such method");
     let node = Setup::new("shop").app(&app).ready().await;
     assert!(
         node.get("/cluster/v1/openapi.json")
@@ -66,22 +66,22 @@ async fn the_cluster_api_serves_its_description_and_refuses_what_is_not_in_it() 
             "/cluster/v1/{}?colour=",
             route.path().replace(['{', '}'], "")
         );
-        let answer = node.request(route.method().as_str(), &path).send().await;
-        answer.expect_error(
+        let response = node.request(route.method().as_str(), &path).send().await;
+        response.expect_error(
             400,
             "ERR_BAD_REQUEST",
             "colour is not one of the parameters",
         );
     }
     for way in ["drain", "leave", "remove"] {
-        let answer = node.post(&format!("/cluster/v1/{way}?node=")).send().await;
-        answer.expect_error(400, "ERR_BAD_REQUEST", "node is empty");
-        let answer = node
+        let response = node.post(&format!("/cluster/v1/{way}?node=")).send().await;
+        response.expect_error(400, "ERR_BAD_REQUEST", "node is empty");
+        let response = node
             .post(&format!("/cluster/v1/{way}"))
             .body(r#"{"node":"other"}"#)
             .send()
             .await;
-        answer.expect_error(400, "ERR_BAD_REQUEST", "takes no body");
+        response.expect_error(400, "ERR_BAD_REQUEST", "takes no body");
     }
     assert_eq!(
         node.post("/cluster/v1/replicas")
@@ -106,7 +106,7 @@ async fn the_cluster_api_serves_its_description_and_refuses_what_is_not_in_it() 
 }
 
 async fn state_is_changed_behind_no_instance(node: &Node, app: &App) {
-    app.answers("/actors/Cat/felix/method/stroke", 200, "purr");
+    app.respond_with("/actors/Cat/felix/method/stroke", 200, "purr");
     assert_eq!(
         ask(node, "POST", "actor/call?type=Cat&id=felix&method=stroke").await["body"],
         "purr"
@@ -132,7 +132,7 @@ async fn state_is_changed_behind_no_instance(node: &Node, app: &App) {
         (put(node, &path, "1").await, put(node, &path, "2").await),
         (204, 409)
     );
-    assert_eq!(app.count_of("DELETE", "/actors/Cat/felix"), 1);
+    assert_eq!(app.count_with_method("DELETE", "/actors/Cat/felix"), 1);
     assert_eq!(
         node.stored_state("Cat", "felix", "food").await,
         Some(json!(1))
@@ -170,14 +170,14 @@ async fn reminders_are_listed_fired_and_deleted(node: &Node, app: &App) {
         column(&ask(node, "GET", "jobs").await["rows"], "app"),
         json!(["shop"])
     );
-    app.answers("/job/backup", 200, "");
+    app.respond_with("/job/backup", 200, "");
     assert_eq!(
         ask(node, "POST", "reminders/fire?app=shop&name=backup").await["done"],
         1
     );
 
     let once = "/actors/Cat/c/method/remind/once";
-    app.answers(once, 500, "not now");
+    app.respond_with(once, 500, "not now");
     node.remind(
         "Cat",
         "c",
@@ -297,7 +297,7 @@ fn numbers(call: &Call) -> (u64, u64) {
 #[tokio::test]
 async fn after_a_stop_each_reminder_and_job_gets_the_firings_that_it_has_chosen() {
     let app = App::hosting(&["Cat"]).await;
-    app.answers("/job/", 200, "");
+    app.respond_with("/job/", 200, "");
     let rules = ["--missed-firings", "Cat=latest,Cat/each=all,@jobs=latest"];
     let mut node = Setup::new("shop").app(&app).args(&rules).ready().await;
     let paths = [

@@ -55,7 +55,7 @@ async fn subscribed() -> &'static Stage {
                 .chain([("scoped", "open"), ("scoped", "unread")])
             {
                 let route = format!("/{topic}");
-                app.answers(&route, 200, "");
+                app.respond_with(&route, 200, "");
                 let spec = json!({"pubsubname": pubsub, "topic": topic, "route": route});
                 documents.push(document("Subscription", topic, spec));
             }
@@ -321,7 +321,7 @@ async fn a_bulk_publish_keeps_its_order_and_names_the_entries_that_have_failed()
 #[tokio::test]
 async fn a_full_topic_drops_its_oldest_events_if_the_user_has_chosen_that() {
     let app = App::plain().await;
-    app.answers("/ring", 200, "");
+    app.respond_with("/ring", 200, "");
     let settings = [
         ("maxEvents", "20"),
         ("whenFull", "dropOldest"),
@@ -392,10 +392,10 @@ async fn scopes_refuse_a_publish_and_keep_a_listed_subscription_from_starting() 
             .await
             .expect_empty();
     }
-    app.wait_answered(1, "/open", TIMEOUT).await;
+    app.wait_for_responses(1, "/open", TIMEOUT).await;
     assert_eq!(app.count("/unread"), 0);
     assert_eq!(
-        node.listed_problem("subscription-refused")
+        node.find_problem("subscription-refused")
             .await
             .expect("a problem")["subject"],
         "scoped/unread"

@@ -12,12 +12,12 @@ mod reload;
 mod secrets;
 
 use callboard_tests::app::{App, Call, Reply};
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::node::{Node, Setup, document};
 use serde_json::{Value, json};
 
 /// A node whose only Resiliency has this `spec`, beside an app.
-async fn guarded(app: &App, spec: Value) -> Node {
+async fn node_with_resiliency(app: &App, spec: Value) -> Node {
     Setup::default()
         .app(app)
         .resource(
@@ -29,12 +29,12 @@ async fn guarded(app: &App, spec: Value) -> Node {
 }
 
 /// A policy of this name: this many retries, close together.
-fn retries(name: &str, most: i64) -> Value {
-    json!({"policies": {"retries": {name: {"policy": "constant", "duration": "10ms", "maxRetries": most}}}})
+fn retry_spec(name: &str, max_retries: i64) -> Value {
+    json!({"policies": {"retries": {name: {"policy": "constant", "duration": "10ms", "maxRetries": max_retries}}}})
 }
 
 /// Calls `/foo` of the node's own app.
-async fn invoke(node: &Node) -> Answer {
+async fn invoke(node: &Node) -> TestResponse {
     node.post("/v1.0/invoke/myapp/method/foo")
         .body("ping")
         .send()
@@ -42,13 +42,13 @@ async fn invoke(node: &Node) -> Answer {
 }
 
 /// Makes an app fail with this status `times` times, and succeed after that.
-fn fails(app: &App, path: &str, status: u16, times: usize) {
-    let left = std::sync::atomic::AtomicUsize::new(times);
+fn fail_times(app: &App, path: &str, status: u16, times: usize) {
+    let failures_left = std::sync::atomic::AtomicUsize::new(times);
     app.on(path, move |call: Call| {
-        let step = |left: usize| left.checked_sub(1);
+        let step = |failures_left: usize| failures_left.checked_sub(1);
         let order = std::sync::atomic::Ordering::SeqCst;
-        let is_well = left.fetch_update(order, order, step).is_err();
-        let reply = if is_well {
+        let has_recovered = failures_left.fetch_update(order, order, step).is_err();
+        let reply = if has_recovered {
             Reply::ok().body(call.body)
         } else {
             Reply::status(status).body("failed")

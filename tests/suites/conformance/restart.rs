@@ -31,8 +31,8 @@ async fn state_and_reminders_survive_kill_9() {
     node.kill();
     node.restart_ready().await;
     for n in 0..20 {
-        let answer = node.get_state(CAT, &format!("a{n}"), "k").await.expect(200);
-        assert_eq!(answer.json(), json!({"n": n}));
+        let response = node.get_state(CAT, &format!("a{n}"), "k").await.expect(200);
+        assert_eq!(response.json(), json!({"n": n}));
     }
     let far = node
         .get("/v1.0/actors/cat/a0/reminders/far")
@@ -53,7 +53,7 @@ async fn a_repetition_begun_before_a_restart_is_completed_after_it() {
     let callback = "/actors/cat/a/method/remind/r";
     node.remind(CAT, "a", "r", json!({"dueTime": "0s", "period": "R2/PT3S"}))
         .await;
-    app.wait_answered(1, callback, TIMEOUT).await;
+    app.wait_for_responses(1, callback, TIMEOUT).await;
     // The list shows the second firing when the first one is committed. After that the node may be
     // killed.
     eventually(TIMEOUT, "the first firing is committed", async || {
@@ -139,7 +139,7 @@ async fn an_instance_left_in_the_app_is_deleted_before_the_actor_lives_again() {
     assert_eq!(seen, ["PUT first", "DELETE a", "PUT second"]);
     // An actor that the app never had gets no DELETE.
     node.call(CAT, "b", "first").await.expect(200);
-    assert_eq!(app.count_of("DELETE", "/actors/cat/b"), 0);
+    assert_eq!(app.count_with_method("DELETE", "/actors/cat/b"), 0);
 }
 
 /// Servers close their port first in an orderly shutdown, and then finish their requests.
@@ -159,8 +159,8 @@ async fn a_turn_of_an_app_that_stops_in_order_saves_its_state() {
             .expect_empty();
         gate.open();
     };
-    let (answer, ()) = tokio::join!(node.call(CAT, "felix", "slow"), saved);
-    answer.expect(200);
+    let (response, ()) = tokio::join!(node.call(CAT, "felix", "slow"), saved);
+    response.expect(200);
     assert_eq!(node.stored_state(CAT, "felix", "k").await, Some(json!(1)));
 }
 
@@ -197,7 +197,7 @@ async fn ten_restarts_in_a_row_keep_everything() {
             node.kill();
         } else {
             node.terminate();
-            assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+            assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
         }
         node.restart_ready().await;
         for earlier in 0..=round {
@@ -229,7 +229,7 @@ async fn a_restart_with_other_partitions_keeps_the_clusters_own() {
             .expect_empty();
     }
     node.kill();
-    node.change(|setup| setup.arg("--partitions=9"));
+    node.reconfigure(|setup| setup.arg("--partitions=9"));
     node.restart_ready().await;
     assert!(
         node.log().contains("--partitions has no effect"),
@@ -275,23 +275,23 @@ async fn a_node_that_was_paused_for_seconds_serves_again() {
 
 #[tokio::test]
 async fn an_idle_node_uses_little_disk_space() {
-    // Most users name no folder. A node then has one of its own beside the store that all nodes of
+    // Most users name no directory. A node then has one of its own beside the store that all nodes of
     // the user share.
     let of_user = Setup::default();
     let home = of_user.home().to_owned();
-    for (setup, folder) in [
+    for (setup, directory) in [
         (Setup::default(), "data"),
-        (of_user.of_user(&home), "share/callboard"),
+        (of_user.user_home(&home), "share/callboard"),
     ] {
         let node = setup.ready().await;
-        let used = bytes_on_disk(&node.setup().home().join(folder));
-        assert!((1..10_000_000).contains(&used), "{folder}: {used} bytes");
+        let used = bytes_on_disk(&node.setup().home().join(directory));
+        assert!((1..10_000_000).contains(&used), "{directory}: {used} bytes");
     }
 }
 
-/// The disk space of the files below this folder, including space that is only reserved.
-fn bytes_on_disk(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder)
+/// The disk space of the files below this directory, including space that is only reserved.
+fn bytes_on_disk(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory)
         .expect("a folder can be read")
         .map_while(Result::ok);
     // A file may be gone already.

@@ -6,8 +6,8 @@
 //! test binary ends.
 
 use callboard_tests::app::App;
-pub use callboard_tests::app::{at, unique};
-use callboard_tests::node::{Held, Node, Setup};
+pub use callboard_tests::app::{actor_path_prefix, unique};
+use callboard_tests::node::{Node, ResourceCounts, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 use tokio::sync::OnceCell;
@@ -82,26 +82,26 @@ pub async fn node_without_app() -> &'static Node {
 }
 
 /// The number of the store's open files may differ by this much from one moment to the next.
-const STORE_FILES: usize = 8;
+const STORE_FILES_TOLERANCE: usize = 8;
 
 /// What the node holds when no call runs and no connection to the app is open: several equal
 /// readings in a row.
-pub async fn settled(node: &Node, app: &App) -> Held {
+pub async fn idle_resources(node: &Node, app: &App) -> ResourceCounts {
     const EQUAL_READINGS: usize = 5;
-    let mut same: Vec<Held> = Vec::new();
+    let mut equal_readings: Vec<ResourceCounts> = Vec::new();
     eventually(
         TIMEOUT,
         "connections to the app are closed and what is held stays the same",
         async || {
-            let held = node.held().await;
-            same.retain(|earlier| *earlier == held);
+            let held = node.resource_counts().await;
+            equal_readings.retain(|earlier| *earlier == held);
             if app.connections() > 0 {
-                same.clear();
+                equal_readings.clear();
             } else {
-                same.push(held);
+                equal_readings.push(held);
             }
-            if same.len() >= EQUAL_READINGS {
-                same.pop()
+            if equal_readings.len() >= EQUAL_READINGS {
+                equal_readings.pop()
             } else {
                 None
             }
@@ -111,13 +111,13 @@ pub async fn settled(node: &Node, app: &App) -> Held {
 }
 
 /// Waits until the node holds no more resources than before.
-pub async fn gives_back(node: &Node, app: &App, before: &Held) {
+pub async fn wait_for_release(node: &Node, app: &App, before: &ResourceCounts) {
     let mut last = None;
     eventually(TIMEOUT, "what is held is given back", async || {
-        let held = node.held().await;
-        let back = app.connections() == 0
+        let held = node.resource_counts().await;
+        let is_released = app.connections() == 0
             && held.sockets <= before.sockets
-            && held.files <= before.files + STORE_FILES
+            && held.files <= before.files + STORE_FILES_TOLERANCE
             && held.threads <= before.threads
             && held.tasks <= before.tasks
             && held.requests <= before.requests
@@ -130,7 +130,7 @@ pub async fn gives_back(node: &Node, app: &App, before: &Held) {
             println!("{held:?}, before {before:?}");
         }
         last = Some(held);
-        back.then_some(())
+        is_released.then_some(())
     })
     .await;
 }

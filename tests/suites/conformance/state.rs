@@ -8,7 +8,7 @@ pub mod random;
 mod stores;
 mod transactions;
 
-use callboard_tests::http::{Answer, encode};
+use callboard_tests::http::{TestResponse, encode};
 use callboard_tests::node::Node;
 use serde_json::Value;
 
@@ -19,11 +19,11 @@ pub fn path(store: &str, key: &str) -> String {
     format!("/v1.0/state/{}/{}", encode(store), encode(key))
 }
 
-pub async fn get(node: &Node, key: &str) -> Answer {
+pub async fn get(node: &Node, key: &str) -> TestResponse {
     node.get(&path(STORE, key)).send().await
 }
 
-pub async fn save(node: &Node, items: Value) -> Answer {
+pub async fn save(node: &Node, items: Value) -> TestResponse {
     node.post(&format!("/v1.0/state/{STORE}"))
         .json(&items)
         .send()

@@ -1,4 +1,4 @@
-//! Subscribers of topics: how their subscriptions are found, what they get, and what their answers
+//! Subscribers of topics: how their subscriptions are found, what they get, and what their responses
 //! mean.
 //!
 //! A test that expects no event uses `pubsub.in-memory` where it can, because that has no history.
@@ -46,10 +46,10 @@ fn entry(pubsub: &str, topic: &str, route: &str) -> Value {
 }
 
 /// An app with these subscriptions. It accepts all events below `/in/`.
-async fn subscribing(list: Value) -> App {
+async fn subscribing_app(list: Value) -> App {
     let app = App::plain().await;
-    app.answers("/dapr/subscribe", 200, &list.to_string());
-    app.answers("/in/", 200, "");
+    app.respond_with("/dapr/subscribe", 200, &list.to_string());
+    app.respond_with("/in/", 200, "");
     app
 }
 
@@ -62,7 +62,7 @@ async fn publish(node: &Node, pubsub: &str, topic: &str, data: Value) {
 }
 
 /// The subscriptions in the node's metadata.
-async fn listed(node: &Node) -> Vec<Value> {
+async fn list_subscriptions(node: &Node) -> Vec<Value> {
     node.metadata().await["subscriptions"]
         .as_array()
         .cloned()

@@ -291,20 +291,20 @@ fn pure_crates_reach_neither_runtime_nor_io() {
 
 /// Every file of the project with these endings, by path from the root.
 pub fn files(endings: &[&str]) -> Vec<(String, String)> {
-    fn walk(folder: &Path, endings: &[&str], found: &mut Vec<PathBuf>) {
-        for entry in std::fs::read_dir(folder).expect("read a folder of the project") {
+    fn walk(directory: &Path, endings: &[&str], found: &mut Vec<PathBuf>) {
+        for entry in std::fs::read_dir(directory).expect("read a folder of the project") {
             let path = entry.expect("an entry").path();
             let name = path
                 .file_name()
                 .and_then(|name| name.to_str())
                 .unwrap_or_default()
                 .to_owned();
-            // Git ignores these. `.ci/rocksdb` writes `.cargo/rocksdb.toml`, with folders of this
+            // Git ignores these. `.ci/rocksdb` writes `.cargo/rocksdb.toml`, with directories of this
             // machine.
             let is_built = name == "target"
                 && ["Cargo.toml", "pom.xml"]
                     .iter()
-                    .any(|file| folder.join(file).exists());
+                    .any(|file| directory.join(file).exists());
             if is_built
                 || [
                     ".git",
@@ -638,7 +638,7 @@ fn only_the_gossip_module_names_its_library() {
     );
 }
 
-/// No committed file names a package registry or a folder of one machine: both depend on the user.
+/// No committed file names a package registry or a directory of one machine: both depend on the user.
 #[test]
 fn no_file_names_a_registry_host_or_a_folder_of_some_machine() {
     let words = [
@@ -656,7 +656,7 @@ fn no_file_names_a_registry_host_or_a_folder_of_some_machine() {
     let mut found = Vec::new();
     for (path, text) in files(&endings) {
         for word in &words {
-            // Examples of systemd and containers may name a home folder, because it is the user's.
+            // Examples of systemd and containers may name a home directory, because it is the user's.
             if text.contains(word.as_str()) && !path.starts_with("deploy/") {
                 found.push(format!("{path}: {word}"));
             }
@@ -733,11 +733,11 @@ fn is_there(name: &str, sources: &[(String, String)]) -> bool {
     ];
     let (module, test) = name.rsplit_once("::").expect("a path");
     let module = module.replace("::", "/");
-    let unit = CRATES
-        .iter()
-        .filter_map(|(name, folder)| Some(format!("{folder}/{}", module.strip_prefix(name)?)));
-    let places =
-        ["tests/suites/conformance", "tests/suites"].map(|folder| format!("{folder}/{module}"));
+    let unit = CRATES.iter().filter_map(|(name, directory)| {
+        Some(format!("{directory}/{}", module.strip_prefix(name)?))
+    });
+    let places = ["tests/suites/conformance", "tests/suites"]
+        .map(|directory| format!("{directory}/{module}"));
     let places: Vec<_> = places.into_iter().chain(unit).collect();
     sources.iter().any(|(path, text)| {
         places.iter().any(|file| path == &format!("{file}.rs"))

@@ -65,7 +65,7 @@ async fn wait_for_metric(node: &Node, name: &str, count: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_sees_events_delivers_them_again_and_deletes_them() {
     let app = App::plain().await;
-    app.answers("/orders", 500, "not now");
+    app.respond_with("/orders", 500, "not now");
     let once =
         json!([{"name": "maxDeliveryCount", "value": "1"}, {"name": "concurrency", "value": "1"}]);
     let bus = document(
@@ -91,7 +91,7 @@ async fn parked_events_are_delivered_again_or_deleted(node: &Node, app: &App) {
     wait_for_group(node, "parked", 3).await;
     wait_for_metric(node, "parked_events", 3).await;
     let problem = eventually(TIMEOUT, "a problem", async || {
-        node.listed_problem("events-parked").await
+        node.find_problem("events-parked").await
     })
     .await;
     assert_eq!(problem["subject"], "default/pubsub/orders/shop");
@@ -112,7 +112,7 @@ async fn parked_events_are_delivered_again_or_deleted(node: &Node, app: &App) {
         1
     );
 
-    // None of these mistakes may stand for all events.
+    // None of these errors may stand for all events.
     for (rest, expected) in [
         ("group=shop&event=", 400),
         ("group=shop&id=1-0", 400),
@@ -132,7 +132,7 @@ async fn parked_events_are_delivered_again_or_deleted(node: &Node, app: &App) {
         ),
         "Deleted 1 event.\n"
     );
-    app.answers("/orders", 200, "");
+    app.respond_with("/orders", 200, "");
     app.forget_calls();
     assert_eq!(
         topics(node, &["redeliver", "orders", "--group=shop", "--all"]),
@@ -149,7 +149,7 @@ async fn parked_events_are_delivered_again_or_deleted(node: &Node, app: &App) {
     wait_for_group(node, "lag", 0).await;
     wait_for_metric(node, "parked_events", 0).await;
     let is_over = async || {
-        node.listed_problem("events-parked")
+        node.find_problem("events-parked")
             .await
             .is_none()
             .then_some(())

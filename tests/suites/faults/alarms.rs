@@ -21,20 +21,20 @@ pub struct Alarms {
 }
 
 /// One occurrence that reached an app.
-struct Rung {
+struct AlarmFiring {
     number: u64,
     due: DateTime<Utc>,
     arrived: DateTime<Utc>,
 }
 
 impl Alarms {
-    pub async fn set(cluster: &Cluster, entrance: usize, name: &str, count: usize) -> Self {
+    pub async fn set(cluster: &Cluster, entry_node: usize, name: &str, count: usize) -> Self {
         let prefix = format!("alarm-{name}-");
-        let every = format!("{}ms", PERIOD.as_millis());
+        let period = format!("{}ms", PERIOD.as_millis());
         for n in 0..count {
-            let body = json!({"dueTime": every, "period": every});
+            let body = json!({"dueTime": period, "period": period});
             cluster
-                .node(entrance)
+                .node(entry_node)
                 .remind(KIND, &format!("{prefix}{n}"), "r", body)
                 .await;
         }
@@ -42,11 +42,11 @@ impl Alarms {
     }
 
     /// Deletes the reminders.
-    pub async fn end(self, cluster: &Cluster, entrance: usize) {
+    pub async fn end(self, cluster: &Cluster, entry_node: usize) {
         for n in 0..self.count {
             let path = format!("/v1.0/actors/{KIND}/{}{n}/reminders/r", self.prefix);
             cluster
-                .node(entrance)
+                .node(entry_node)
                 .delete(&path)
                 .send()
                 .await
@@ -54,11 +54,11 @@ impl Alarms {
         }
     }
 
-    fn rung(&self, cluster: &Cluster) -> BTreeMap<usize, Vec<Rung>> {
-        let mut rung: BTreeMap<usize, Vec<Rung>> =
+    fn firings(&self, cluster: &Cluster) -> BTreeMap<usize, Vec<AlarmFiring>> {
+        let mut firings: BTreeMap<usize, Vec<AlarmFiring>> =
             (0..self.count).map(|n| (n, Vec::new())).collect();
         let prefix = format!("/actors/{KIND}/{}", self.prefix);
-        for call in (0..cluster.len()).flat_map(|at| cluster.app(at).calls_to(&prefix)) {
+        for call in (0..cluster.len()).flat_map(|index| cluster.app(index).calls_to(&prefix)) {
             let Some(n) = call.path[prefix.len()..].strip_suffix("/method/remind/r") else {
                 continue;
             };
@@ -67,9 +67,10 @@ impl Alarms {
                     .unwrap_or_else(|| panic!("{}: no {name}", call.path))
                     .to_owned()
             };
-            rung.get_mut(&n.parse().expect("a number"))
+            firings
+                .get_mut(&n.parse().expect("a number"))
                 .expect("one that was set")
-                .push(Rung {
+                .push(AlarmFiring {
                     number: header("callboard-reminder-occurrence")
                         .parse()
                         .expect("a number"),
@@ -79,22 +80,23 @@ impl Alarms {
                     arrived: call.arrived,
                 });
         }
-        rung
+        firings
     }
 
     /// Waits until each has fired for a due time after this moment. None may be early or missing.
     /// Returns the number of occurrences that fired more than once.
     pub async fn verify(&self, cluster: &Cluster) -> usize {
         let since = Utc::now();
-        let rung = eventually(TIMEOUT, "every reminder goes on", async || {
-            let rung = self.rung(cluster);
-            let goes_on = |rung: &Vec<Rung>| rung.iter().any(|one| one.due > since);
-            rung.values().all(goes_on).then_some(rung)
+        let firings = eventually(TIMEOUT, "every reminder goes on", async || {
+            let firings = self.firings(cluster);
+            let has_fired_since =
+                |firings: &Vec<AlarmFiring>| firings.iter().any(|firing| firing.due > since);
+            firings.values().all(has_fired_since).then_some(firings)
         })
         .await;
-        let mut twice = 0;
-        for (n, rung) in rung {
-            let numbers: BTreeSet<_> = rung.iter().map(|one| one.number).collect();
+        let mut duplicates = 0;
+        for (n, firings) in firings {
+            let numbers: BTreeSet<_> = firings.iter().map(|firing| firing.number).collect();
             let last = numbers.last().copied().unwrap_or(0);
             let missing: Vec<_> = (1..=last)
                 .filter(|number| !numbers.contains(number))
@@ -104,17 +106,17 @@ impl Alarms {
                 "{}{n}: occurrences {missing:?} of {last} never came",
                 self.prefix
             );
-            for one in &rung {
+            for firing in &firings {
                 assert!(
-                    one.arrived >= one.due,
+                    firing.arrived >= firing.due,
                     "{}{n}: {} is {} early",
                     self.prefix,
-                    one.number,
-                    one.due - one.arrived
+                    firing.number,
+                    firing.due - firing.arrived
                 );
             }
-            twice += rung.len() - numbers.len();
+            duplicates += firings.len() - numbers.len();
         }
-        twice
+        duplicates
     }
 }

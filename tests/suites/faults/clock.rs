@@ -21,7 +21,7 @@ use crate::scene::{Owners, Scene, report};
 /// How long the clock stays wrong.
 const WRONG: Duration = Duration::from_secs(5);
 
-/// Debian's `libfaketime`, in the library folder for the architecture of this machine.
+/// Debian's `libfaketime`, in the library directory for the architecture of this machine.
 pub fn library() -> Option<PathBuf> {
     let kinds = fs::read_dir("/usr/lib")
         .ok()?
@@ -59,7 +59,7 @@ async fn a_wall_clock_that_is_set_loses_nothing_and_fires_nothing_early() {
         vec![json!({"entities": [KIND]}); 3],
     );
     let made = clocks.clone();
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), move |_, setup| {
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), move |_, setup| {
         let file = setup.home().join("clock");
         made.lock().push(file.clone());
         faked(&library, &file, setup)
@@ -76,7 +76,9 @@ async fn a_wall_clock_that_is_set_loses_nothing_and_fires_nothing_early() {
         };
         cluster.node(2).wait_log(side, TIMEOUT).await;
         busy(WRONG).await;
-        let owned = Owners::of(&cluster, 0).await.owned_by(2, &ids("clock", 64));
+        let owned = Owners::fetch(&cluster, 0)
+            .await
+            .owned_by(2, &ids("clock", 64));
         assert!(
             owned.is_empty(),
             "its clock is {step:+} s off, and it owns {owned:?}"
@@ -86,9 +88,9 @@ async fn a_wall_clock_that_is_set_loses_nothing_and_fires_nothing_early() {
         report(
             "the wall clock of one node is set",
             &format!("{step:+} s for {WRONG:?}"),
-            &outcome.text(),
+            &outcome.summary(),
         );
-        cluster.settled().await;
+        cluster.wait_settled().await;
     }
 }
 

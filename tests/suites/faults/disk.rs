@@ -17,7 +17,7 @@ use crate::dose::{ROUNDS, dose};
 use crate::power::Shim;
 use crate::register::KIND;
 use crate::scene::{Owners, Scene, report};
-use crate::small_disk::{Disk, why_no_disks};
+use crate::small_disk::{Disk, disk_skip_reason};
 use crate::wal::{end_of_records, log_file};
 
 const LOOPBACK: std::net::IpAddr = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -41,7 +41,7 @@ async fn with_small_disk(nodes: usize) -> (Cluster, Disk) {
         *disks.lock() = Some(disk);
         setup
     };
-    let cluster = Cluster::prepared(&configs, LOOPBACK, prepare).await;
+    let cluster = Cluster::with_setup(&configs, LOOPBACK, prepare).await;
     let disk = disk.lock().take().expect("the disk was mounted");
     (cluster, disk)
 }
@@ -49,13 +49,13 @@ async fn with_small_disk(nodes: usize) -> (Cluster, Disk) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_node_whose_disk_another_program_keeps_full_exits_and_restarts_once_space_is_free() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (mut cluster, disk) = with_small_disk(3).await;
     let scene = Scene::begin(&mut cluster, "full", &[0, 1], 200.0).await;
     write_much(&mut cluster, &disk).await;
-    let ended = cluster.node_mut(VICTIM).wait_end(TIMEOUT).await;
+    let ended = cluster.node_mut(VICTIM).wait_exit(TIMEOUT).await;
     assert!(!ended.success(), "{ended}");
     let log = cluster.node(VICTIM).log();
     assert!(
@@ -63,20 +63,20 @@ async fn a_node_whose_disk_another_program_keeps_full_exits_and_restarts_once_sp
         "it says why: {}",
         log.lines().last().unwrap_or_default()
     );
-    scene.load.more(200).await;
-    disk.make_room();
+    scene.load.wait_for_calls(200).await;
+    disk.remove_filler();
     cluster.node_mut(VICTIM).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
     report(
         "a disk is full (ENOSPC)",
         "once",
-        &format!("the node ends and says why; {}", outcome.text()),
+        &format!("the node ends and says why; {}", outcome.summary()),
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_keeps_running() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (cluster, disk) = with_small_disk(1).await;
@@ -85,15 +85,15 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
     node.put_state(KIND, "a", "kept", json!(1))
         .await
         .expect(204);
-    disk.leave(SPARE);
+    disk.fill_leaving(SPARE);
     let refused = eventually(TIMEOUT, "the node notices it", async || {
-        let answer = node.put_state(KIND, "a", "more", json!(1)).await;
-        (answer.status != 204).then_some(answer)
+        let response = node.put_state(KIND, "a", "more", json!(1)).await;
+        (response.status != 204).then_some(response)
     })
     .await;
     refused.expect_error(503, "ERR_OVERLOADED", "nearly full");
     eventually(TIMEOUT, "a critical problem", async || {
-        node.listed_problem("disk-full").await
+        node.find_problem("disk-full").await
     })
     .await;
     let service = json!({"service": {"serviceName": "shop", "appId": "a", "version": "1.0.0"}});
@@ -114,7 +114,7 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
         .send()
         .await
         .expect(204);
-    disk.make_room();
+    disk.remove_filler();
     eventually(TIMEOUT, "it stores again", async || {
         (node.put_state(KIND, "a", "more", json!(1)).await.status == 204).then_some(())
     })
@@ -124,11 +124,11 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
 #[tokio::test(flavor = "multi_thread")]
 async fn a_nearly_full_disk_refuses_new_workflows_and_lets_a_tree_end() {
     static GATE: Gate = Gate::closed();
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (cluster, disk) = with_small_disk(1).await;
-    let hub = TaskHub::of(cluster.node(0));
+    let hub = TaskHub::for_node(cluster.node(0));
     let program = Program::samples()
         .gated("held", &GATE)
         .workflow("late", |flow, input| {
@@ -139,9 +139,9 @@ async fn a_nearly_full_disk_refuses_new_workflows_and_lets_a_tree_end() {
     hub.start("late", "parent", Value::Null).await.unwrap();
     // Less than the reserve of 128 MiB, but more than half of it: below that, only deletions are
     // written.
-    disk.leave(100 << 20);
+    disk.fill_leaving(100 << 20);
     eventually(TIMEOUT, "a critical problem", async || {
-        cluster.node(0).listed_problem("disk-full").await
+        cluster.node(0).find_problem("disk-full").await
     })
     .await;
     let refusal = hub.start("wait", "new", Value::Null).await.unwrap_err();
@@ -156,19 +156,20 @@ async fn a_nearly_full_disk_refuses_new_workflows_and_lets_a_tree_end() {
     eventually(TIMEOUT, "the parent waits for its child", has_child).await;
     assert_eq!(hub.get("child").await.unwrap(), None);
     hub.terminate("parent").await.unwrap();
-    hub.reaches("child", OrchestrationStatus::Terminated).await;
+    hub.wait_status("child", OrchestrationStatus::Terminated)
+        .await;
     assert_eq!(hub.purge("parent").await.unwrap(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_running() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (mut cluster, disk) = with_small_disk(3).await;
-    disk.leave(SPARE);
+    disk.fill_leaving(SPARE);
     eventually(TIMEOUT, "its node says so, and leads nothing", async || {
-        let answer = cluster
+        let response = cluster
             .node(VICTIM)
             .get("/cluster/v1/nodes")
             .send()
@@ -176,10 +177,10 @@ async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_
             .expect(200)
             .json();
         let leads_nothing = |node: &Value| node["this"] == true && node["leads"] == 0;
-        let leads_nothing = answer["nodes"]
+        let leads_nothing = response["nodes"]
             .as_array()
             .is_some_and(|nodes| nodes.iter().any(leads_nothing));
-        (leads_nothing && answer["problems"].to_string().contains("is nearly full")).then_some(())
+        (leads_nothing && response["problems"].to_string().contains("is nearly full")).then_some(())
     })
     .await;
     let (path, value) = (
@@ -197,14 +198,14 @@ async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_
         "{}",
         cluster.node(VICTIM).log()
     );
-    disk.make_room();
+    disk.remove_filler();
     // It leads again when it has everything.
-    cluster.settled().await;
+    cluster.wait_settled().await;
 }
 
 /// Uses up the space that the log had reserved before its disk was full.
 async fn write_much(cluster: &mut Cluster, disk: &Disk) {
-    let owners = Owners::of(cluster, 0).await;
+    let owners = Owners::fetch(cluster, 0).await;
     let value = json!("much ".repeat(LARGE / 5));
     let actor = owners.owned_by(0, &ids("much", 64)).remove(0);
     cluster.node(0).call(KIND, &actor, "who").await.expect(200);
@@ -222,9 +223,9 @@ async fn write_much(cluster: &mut Cluster, disk: &Disk) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_is_damaged_says_so_and_gets_its_data_from_the_others() {
-    let mut cluster = Cluster::of(3, &[KIND]).await;
+    let mut cluster = Cluster::start(3, &[KIND]).await;
     let scene = Scene::begin(&mut cluster, "rot", &[0, 1], 200.0).await;
-    scene.load.more(200).await;
+    scene.load.wait_for_calls(200).await;
     cluster.node_mut(VICTIM).kill();
     let file = log_file(&cluster.node(VICTIM).data());
     let mut bytes = fs::read(&file).expect("read the log");
@@ -240,7 +241,7 @@ async fn a_node_whose_log_is_damaged_says_so_and_gets_its_data_from_the_others()
     report(
         "one bit of a stopped node's log changes",
         "once",
-        &format!("the node says so; {}", outcome.text()),
+        &format!("the node says so; {}", outcome.summary()),
     );
 }
 
@@ -249,7 +250,7 @@ async fn a_node_whose_log_is_damaged_says_so_and_gets_its_data_from_the_others()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_a_copy_of_the_data_of_another_one_ends_and_names_that_one() {
     for nodes in [1, 3] {
-        let mut cluster = Cluster::of(nodes, &[KIND]).await;
+        let mut cluster = Cluster::start(nodes, &[KIND]).await;
         let victim = nodes - 1;
         cluster.node_mut(victim).kill();
         let copy = Setup::new("copy");
@@ -260,13 +261,13 @@ async fn a_node_on_a_copy_of_the_data_of_another_one_ends_and_names_that_one() {
         assert!(copied.expect("run cp").success());
         cluster.node_mut(victim).restart_ready().await;
         let mut second = copy.spawn();
-        assert!(!second.wait_end(TIMEOUT).await.success());
+        assert!(!second.wait_exit(TIMEOUT).await.success());
         let log = second.log();
         assert!(
             log.contains("is a copy of the data of a node that runs"),
             "{log}"
         );
-        cluster.settled().await;
+        cluster.wait_settled().await;
     }
     report(
         "a node starts on a copy of another one's data",
@@ -286,7 +287,10 @@ pub async fn recorded() -> (Cluster, Arc<Mutex<Vec<Shim>>>) {
         made.lock().push(shim);
         setup
     };
-    (Cluster::prepared(&configs, LOOPBACK, prepare).await, shims)
+    (
+        Cluster::with_setup(&configs, LOOPBACK, prepare).await,
+        shims,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -296,16 +300,16 @@ async fn a_node_whose_disk_cannot_sync_ends_and_acknowledges_nothing_more() {
     let scene = Scene::begin(&mut cluster, "eio", &[0, 1], 200.0).await;
     let failing = shims.lock()[VICTIM].failing();
     File::create(&failing).expect("make a file");
-    let ended = cluster.node_mut(VICTIM).wait_end(TIMEOUT).await;
+    let ended = cluster.node_mut(VICTIM).wait_exit(TIMEOUT).await;
     assert!(!ended.success(), "{ended}");
-    scene.load.more(200).await;
+    scene.load.wait_for_calls(200).await;
     fs::remove_file(&failing).expect("remove a file");
     cluster.node_mut(VICTIM).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
     report(
         "a disk cannot sync (EIO)",
         "once",
-        &format!("the node ends; {}", outcome.text()),
+        &format!("the node ends; {}", outcome.summary()),
     );
 }
 
@@ -328,11 +332,11 @@ async fn after_a_power_cut_of_all_nodes_at_once_everything_acknowledged_is_there
             cluster.app_mut(at).die().await;
             scene
                 .turns
-                .play(at, cluster.app(at), cluster.node(at).http());
+                .install_in_app(at, cluster.app(at), cluster.node(at).http());
             cluster.app_mut(at).start_again().await;
         }
         cluster.restart_all().await;
-        text = scene.end(&cluster, &[0, 1, 2]).await.text();
+        text = scene.end(&cluster, &[0, 1, 2]).await.summary();
         println!("round {round}/{rounds}: {text}");
     }
     assert!(bytes > 0, "nothing was cut");

@@ -89,35 +89,35 @@ async fn an_event_without_a_handler_is_parked_and_one_without_a_route_is_listed(
         {"pubsubname": "pubsub", "topic": "ruled", "routes": rules},
         {"pubsubname": "pubsub", "topic": "unwanted", "route": "/drop"},
     ]);
-    app.answers("/dapr/subscribe", 200, &list.to_string());
-    app.answers("/in", 404, "");
-    app.answers("/drop", 200, r#"{"status":"DROP"}"#);
+    app.respond_with("/dapr/subscribe", 200, &list.to_string());
+    app.respond_with("/in", 404, "");
+    app.respond_with("/drop", 200, r#"{"status":"DROP"}"#);
     let node = with_settings(&app, &[]).ready().await;
     for topic in ["single", "bulk"] {
         publish(&node, topic).await;
         group_with(&node, (topic, "zoo"), "parked", 1).await;
     }
     publish(&node, "unwanted").await;
-    app.wait_answered(1, "/drop", TIMEOUT).await;
+    app.wait_for_responses(1, "/drop", TIMEOUT).await;
     assert_eq!(
         group_with(&node, ("unwanted", "zoo"), "lag", 0).await["parked"],
         0
     );
     assert_eq!(
-        node.listed_problem("events-dropped").await,
+        node.find_problem("events-dropped").await,
         None,
         "the app has decided that"
     );
     publish(&node, "ruled").await;
     let problem = eventually(TIMEOUT, "a problem", async || {
-        node.listed_problem("events-dropped").await
+        node.find_problem("events-dropped").await
     })
     .await;
     assert!(
         problem["count"] == 1 && problem["what"].to_string().contains("no rule"),
         "{problem}"
     );
-    app.answers("/in", 200, "");
+    app.respond_with("/in", 200, "");
     redeliver(&node, "single").await;
     assert_eq!(
         app.wait_for(3, "/in", TIMEOUT).await[2].json()["data"],
@@ -139,7 +139,7 @@ async fn events_that_a_full_topic_drops_are_counted_in_a_problem_and_purged_ones
         .await
         .expect(200);
     let problem = eventually(TIMEOUT, "a problem", async || {
-        node.listed_problem("events-dropped").await
+        node.find_problem("events-dropped").await
     })
     .await;
     assert_eq!(problem["count"], 3, "{problem}");
@@ -153,7 +153,7 @@ async fn events_that_a_full_topic_drops_are_counted_in_a_problem_and_purged_ones
     eventually(TIMEOUT, "the node saves the problem", async || is_saved()).await;
     node.restart_ready().await;
     assert_eq!(
-        node.listed_problem("events-dropped").await,
+        node.find_problem("events-dropped").await,
         Some(problem),
         "it survives a crash"
     );
@@ -199,11 +199,11 @@ async fn an_event_that_reaches_its_actor_under_two_subscriptions_is_listed() {
     node.write_resource("meals.yaml", &to_cats("first"));
     group_with(&node, ("meals", "zoo"), "subscribers", 0).await;
     publish(&node, "meals").await;
-    app.wait_answered(1, EAT, TIMEOUT).await;
-    assert_eq!(node.listed_problem("events-repeated").await, None);
+    app.wait_for_responses(1, EAT, TIMEOUT).await;
+    assert_eq!(node.find_problem("events-repeated").await, None);
     node.write_resource("meals.yaml", &to_cats("second").replace("eat", "digest"));
     eventually(TIMEOUT, "a problem", async || {
-        node.listed_problem("events-repeated").await
+        node.find_problem("events-repeated").await
     })
     .await;
 }
@@ -225,7 +225,7 @@ async fn an_absent_group_is_listed_and_an_event_that_is_older_than_marks_is_park
     clock::set(&time, 31 * 24 * 3_600);
     node.restart_ready().await;
     eventually(TIMEOUT, "a problem", async || {
-        node.listed_problem("group-absent").await
+        node.find_problem("group-absent").await
     })
     .await;
     node.write_resource("meals.yaml", &to_cats("zoo"));

@@ -55,7 +55,7 @@ impl EventFault {
     async fn end(self, cluster: &mut Cluster) {
         match self {
             Self::PlannedStop(at) => {
-                assert!(cluster.node_mut(at).wait_end(TIMEOUT).await.success());
+                assert!(cluster.node_mut(at).wait_exit(TIMEOUT).await.success());
                 cluster.node_mut(at).restart_ready().await;
             }
             Self::Publishers => {}
@@ -63,7 +63,7 @@ impl EventFault {
             Self::Owner(at) => cluster.node_mut(at).restart_ready().await,
             Self::AllNodes => cluster.restart_all().await,
         }
-        cluster.settled().await;
+        cluster.wait_settled().await;
     }
 }
 
@@ -201,7 +201,7 @@ async fn take_turn(
     Reply::ok()
 }
 
-/// Each fault comes between the write of a turn and its answer. So no old handler writes after the
+/// Each fault comes between the write of a turn and its response. So no old handler writes after the
 /// start of a node: `callboard help guarantees` names that limit.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
@@ -219,7 +219,7 @@ async fn events_that_each_add_one_to_an_actor_leave_their_number() {
         subscribed(setup, "ones", to_actor)
     };
     let configs = vec![json!({"entities": ["counter"]}); 3];
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     let turns = Arc::new(Mutex::new(CounterTurns::default()));
     for at in 0..3 {
         let (turns, session, node) = (

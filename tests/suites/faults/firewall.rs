@@ -10,15 +10,16 @@ use serde_json::json;
 
 use crate::dose::{ROUNDS, dose};
 use crate::register::KIND;
-use crate::scene::{Scene, answered, report, slack};
+use crate::scene::{Scene, probe_actors, report, slack};
 
 const SERVED_WITHIN: Duration = Duration::from_secs(10);
 const ALL: [usize; 3] = [0, 1, 2];
 
 async fn cluster(lan: &Lan) -> Cluster {
     let (configs, lan) = (vec![json!({"entities": [KIND]}); 3], lan.clone());
-    let cluster = Cluster::prepared(&configs, BRIDGE, move |at, setup| lan.settle(at, setup)).await;
-    cluster.app(2).answers("/greet", 200, "hello");
+    let cluster =
+        Cluster::with_setup(&configs, BRIDGE, move |at, setup| lan.attach(at, setup)).await;
+    cluster.app(2).respond_with("/greet", 200, "hello");
     // The connections for invocations are open when the fault begins.
     invoked(&cluster).await;
     cluster
@@ -31,7 +32,7 @@ async fn invoked(cluster: &Cluster) {
             let request = cluster
                 .node(at)
                 .post("/v1.0/invoke/app-2/method/greet")
-                .within(Duration::from_secs(1));
+                .timeout(Duration::from_secs(1));
             (request.try_send().await.ok()?.status == 200).then_some(())
         })
         .await;
@@ -43,7 +44,7 @@ async fn invoked(cluster: &Cluster) {
 async fn served(cluster: &Cluster) -> Duration {
     let (since, actors) = (Instant::now(), ids("firewall", 64));
     for at in ALL {
-        answered(cluster, &[at], &actors, since).await;
+        probe_actors(cluster, &[at], &actors, since).await;
     }
     invoked(cluster).await;
     let took = since.elapsed();
@@ -102,7 +103,7 @@ async fn a_node_whose_tcp_port_is_closed_is_served_and_named() {
         let outcome = scene.end(&cluster, &ALL).await;
         let result = format!(
             "served again after {took:.1?}, and the status names the node; {}",
-            outcome.text()
+            outcome.summary()
         );
         report(
             "the TCP port of one node is closed; its own connections work",
@@ -112,7 +113,7 @@ async fn a_node_whose_tcp_port_is_closed_is_served_and_named() {
     }
     if dose(ROUNDS, 1) > 1 {
         let scene = Scene::begin(&mut cluster, "relayed", &ALL, 100.0).await;
-        lan.part(1, 2);
+        lan.partition(1, 2);
         let took = served(&cluster).await;
         lan.heal();
         let result = format!("served again through all three after {took:.1?}");
@@ -120,7 +121,7 @@ async fn a_node_whose_tcp_port_is_closed_is_served_and_named() {
         report(
             "two of three nodes reach only the third",
             "once",
-            &format!("{result}; {}", outcome.text()),
+            &format!("{result}; {}", outcome.summary()),
         );
     }
 }
@@ -144,7 +145,7 @@ async fn with_udp_closed_on_all_nodes_calls_and_a_fail_over_work() {
     assert!(!status.contains("no majority"), "{status}");
     served(&cluster).await;
     let killed = cluster.kill(1);
-    let waits = answered(&cluster, &[0, 2], &ids("firewall", 64), killed).await;
+    let waits = probe_actors(&cluster, &[0, 2], &ids("firewall", 64), killed).await;
     let slowest = waits.into_values().max().unwrap_or_default();
     assert!(
         slowest < SERVED_WITHIN * slack(),
@@ -156,7 +157,7 @@ async fn with_udp_closed_on_all_nodes_calls_and_a_fail_over_work() {
     let outcome = scene.end(&cluster, &ALL).await;
     let result = format!(
         "the status names UDP; the fail-over takes {slowest:.1?}; {}",
-        outcome.text()
+        outcome.summary()
     );
     report(
         "UDP is closed on all nodes, then one node dies",

@@ -23,14 +23,14 @@ fn wipe(node: &mut Node) {
 
 /// Waits until the node ends with an error, and has logged `text` once more than `before` times.
 async fn ends_with(node: &mut Node, text: &str, before: usize) {
-    assert!(!node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+    assert!(!node.wait_exit(TIMEOUT).await.success(), "{}", node.log());
     assert!(node.log().matches(text).count() > before, "{}", node.log());
 }
 
 async fn is_refused_with_an_empty_disk(founder: &mut Node) {
     wipe(founder);
     let before = founder.log().matches(FOUNDS_NOTHING).count();
-    founder.start_again();
+    founder.respawn();
     ends_with(founder, FOUNDS_NOTHING, before).await;
 }
 
@@ -42,26 +42,26 @@ async fn a_founder_with_an_empty_disk_serves_no_second_cluster() {
     };
     let (configs, network) = (vec![json!({"entities": [KIND]}); 3], lan.clone());
     let mut cluster =
-        Cluster::prepared(&configs, BRIDGE, move |at, setup| network.settle(at, setup)).await;
+        Cluster::with_setup(&configs, BRIDGE, move |at, setup| network.attach(at, setup)).await;
     let rounds = dose(ROUNDS, 1).div_ceil(10);
     for _ in 0..rounds {
         is_refused_with_an_empty_disk(cluster.node_mut(0)).await;
     }
 
     // It does not hear the others at its start, and meets them later.
-    lan.part(0, 1);
-    lan.part(0, 2);
+    lan.partition(0, 1);
+    lan.partition(0, 2);
     cluster.node_mut(0).restart_ready().await;
     lan.heal();
     ends_with(cluster.node_mut(0), STOPS, 0).await;
     let started = cluster.node(0).log().matches(STOPS).count();
-    cluster.node_mut(0).start_again();
+    cluster.node_mut(0).respawn();
     ends_with(cluster.node_mut(0), STOPS, started).await;
 
     // It follows the advice.
     let join = format!("--join={}", cluster.node(1).peer());
     wipe(cluster.node_mut(0));
-    cluster.node_mut(0).change(|setup| setup.arg(join));
+    cluster.node_mut(0).reconfigure(|setup| setup.arg(join));
     cluster.node_mut(0).restart_ready().await;
     assert!(cluster.node(0).log().contains("joined the cluster"));
     assert!(cluster.node_mut(1).is_running() && cluster.node_mut(2).is_running());
@@ -80,20 +80,20 @@ async fn a_founder_without_its_keys_makes_no_cluster_and_cannot_be_stopped_witho
         return;
     };
     let mut founder = Setup::new("first")
-        .listening(BRIDGE)
+        .listen_on(BRIDGE)
         .arg("--enable-mtls")
         .ready()
         .await;
     let token = std::fs::read_to_string(founder.data().join("join-token")).expect("read the token");
     let other = Setup::new("second")
-        .listening(BRIDGE)
+        .listen_on(BRIDGE)
         .arg(format!("--join={}", founder.peer()));
     let other = other
         .env("CALLBOARD_JOIN_TOKEN", token.trim())
         .ready()
         .await;
     wipe(&mut founder);
-    founder.start_again();
+    founder.respawn();
     let has_waited = async || (founder.log().matches(FOUNDS_NOTHING).count() >= 2).then_some(());
     eventually(
         TIMEOUT,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use callboard_tests::app::App;
 use callboard_tests::cluster::Cluster;
 use callboard_tests::events::subscribed;
-use callboard_tests::http::{Answer, Outgoing};
+use callboard_tests::http::{TestRequest, TestResponse};
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::eventually;
@@ -22,7 +22,7 @@ use serde_json::json;
 
 use crate::register::KIND;
 use crate::scene::report;
-use crate::small_disk::{Disk, why_no_disks};
+use crate::small_disk::{Disk, disk_skip_reason};
 
 /// A node may have to compact its whole store first.
 const WITHIN: Duration = Duration::from_secs(120);
@@ -42,7 +42,7 @@ async fn on_disks(sizes: &'static [usize]) -> (Cluster, Vec<Disk>) {
         setup
     };
     let configs = vec![json!({"entities": [KIND]}); sizes.len()];
-    let cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     (cluster, std::mem::take(&mut *disks.lock()))
 }
 
@@ -53,14 +53,14 @@ fn noise() -> String {
     STANDARD.encode(bytes)
 }
 
-fn publish(node: &Node, topic: &str, key: usize, data: impl Into<Bytes>) -> Outgoing {
+fn publish(node: &Node, topic: &str, key: usize, data: impl Into<Bytes>) -> TestRequest {
     node.post(&format!(
         "/v1.0/publish/pubsub/{topic}?metadata.rawPayload=true&metadata.partitionKey={key}"
     ))
     .body(data)
 }
 
-fn save(node: &Node, key: usize, value: &str) -> Outgoing {
+fn save(node: &Node, key: usize, value: &str) -> TestRequest {
     let items =
         format!(r#"[{{"key":"k{key}","value":"{value}","metadata":{{"partitionKey":"{key}"}}}}]"#);
     node.post("/v1.0/state/statestore")
@@ -68,16 +68,16 @@ fn save(node: &Node, key: usize, value: &str) -> Outgoing {
         .body(items)
 }
 
-fn of_key(node: &Node, method: &str, key: usize) -> Outgoing {
+fn of_key(node: &Node, method: &str, key: usize) -> TestRequest {
     node.request(
         method,
         &format!("/v1.0/state/statestore/k{key}?metadata.partitionKey={key}"),
     )
 }
 
-async fn until_status(status: u16, what: &str, request: impl Fn() -> Outgoing) -> Answer {
+async fn until_status(status: u16, what: &str, request: impl Fn() -> TestRequest) -> TestResponse {
     eventually(WITHIN, what, async || {
-        Some(request().send().await).filter(|answer| answer.status == status)
+        Some(request().send().await).filter(|response| response.status == status)
     })
     .await
 }
@@ -85,30 +85,35 @@ async fn until_status(status: u16, what: &str, request: impl Fn() -> Outgoing) -
 async fn until_problem(node: &Node, kind: &str, is_listed: bool) {
     let what = format!("the problem {kind} is listed: {is_listed}");
     eventually(WITHIN, &what, async || {
-        (node.listed_problem(kind).await.is_some() == is_listed).then_some(())
+        (node.find_problem(kind).await.is_some() == is_listed).then_some(())
     })
     .await;
 }
 
 /// Sends numbered requests until each writer has met `refusal` many times in a row. Returns the
 /// acknowledged numbers.
-async fn flood(most_mib: usize, refusal: &str, request: impl Fn(usize) -> Outgoing) -> Vec<usize> {
+async fn flood(
+    max_mib: usize,
+    refusal: &str,
+    request: impl Fn(usize) -> TestRequest,
+) -> Vec<usize> {
     // A node accepts more when its compactions have ended, and they take longer on a larger disk.
-    let most_refusals = most_mib / 3;
+    let max_refusals = max_mib / 3;
     let next = AtomicUsize::new(0);
     let writer = async |_| {
         let mut stored = Vec::new();
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
             assert!(
-                number < most_mib * PER_MIB,
-                "no refusal within {most_mib} MiB"
+                number < max_mib * PER_MIB,
+                "no refusal within {max_mib} MiB"
             );
             let mut refusals = 0;
             let outcome = eventually(WITHIN, "a write is stored or refused", async || {
-                let answer = request(number).send().await;
-                refusals += usize::from(answer.status == 503 && answer.text().contains(refusal));
-                (answer.status == 204 || refusals == most_refusals).then_some(answer.status)
+                let response = request(number).send().await;
+                refusals +=
+                    usize::from(response.status == 503 && response.text().contains(refusal));
+                (response.status == 204 || refusals == max_refusals).then_some(response.status)
             });
             if outcome.await != 204 {
                 return stored;
@@ -134,7 +139,7 @@ async fn fill_and_purge_topic(cluster: &mut Cluster, disk_mib: usize, keys: usiz
     // A compaction may have made room for some more.
     eventually(WITHIN, "the status names the topics", async || {
         stored += usize::from(event(0).send().await.status == 204);
-        node.listed_problem("topic-budget-full").await
+        node.find_problem("topic-budget-full").await
     })
     .await;
     until_status(204, "state goes on", || save(node, 0, "small")).await;
@@ -195,11 +200,11 @@ async fn fill_and_delete_state(cluster: &mut Cluster, disk_mib: usize) -> usize 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_events_give_way_on_a_small_disk() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let app = App::plain().await;
-    app.answers("/read", 200, "");
+    app.respond_with("/read", 200, "");
     let setup = subscribed(
         Setup::new("reader").app(&app),
         "read",
@@ -232,7 +237,7 @@ async fn retained_events_give_way_on_a_small_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unread_topic_stops_at_its_share_of_the_smallest_disk_and_everything_else_goes_on() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (mut cluster, _disks) = on_disks(&[2_048, 2_048, 384]).await;
@@ -241,7 +246,7 @@ async fn an_unread_topic_stops_at_its_share_of_the_smallest_disk_and_everything_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_on_a_disk_without_a_free_byte_and_deletions_bring_its_writes_back() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (mut cluster, disks) = on_disks(&[384]).await;
@@ -277,7 +282,7 @@ async fn a_node_starts_on_a_disk_without_a_free_byte_and_deletions_bring_its_wri
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_node_reads_and_deletes_after_another_program_has_filled_its_disk() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (cluster, disks) = on_disks(&[128]).await;
@@ -288,7 +293,7 @@ async fn a_running_node_reads_and_deletes_after_another_program_has_filled_its_d
         Some(disk.ballast()).filter(|bytes| *bytes > 0)
     })
     .await;
-    disk.leave(ballast / 4);
+    disk.fill_leaving(ballast / 4);
     eventually(WITHIN, "the ballast shrinks", async || {
         (disk.ballast() < ballast).then_some(())
     })
@@ -300,7 +305,7 @@ async fn a_running_node_reads_and_deletes_after_another_program_has_filled_its_d
         .expect_error(503, "ERR_OVERLOADED", NEARLY_FULL);
     of_key(node, "GET", 0).send().await.expect(200);
     of_key(node, "DELETE", 0).send().await.expect(204);
-    disk.make_room();
+    disk.remove_filler();
     until_status(204, "writes return", || save(node, 1, "more")).await;
     until_problem(node, "disk-full", false).await;
 }
@@ -308,14 +313,14 @@ async fn a_running_node_reads_and_deletes_after_another_program_has_filled_its_d
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn three_disks_of_one_gib_are_filled_with_events_and_with_state_and_emptied_again() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (mut cluster, _disks) = on_disks(&[1_024; 3]).await;
     let spread = fill_and_purge_topic(&mut cluster, 1_024, 1_000).await;
     let single = fill_and_purge_topic(&mut cluster, 1_024, 1).await;
     let state = fill_and_delete_state(&mut cluster, 1_024).await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     let took = format!(
         "a topic took {spread} MiB, one shard {single}, state {state}; no node ends; writes return"
     );
@@ -325,7 +330,7 @@ async fn three_disks_of_one_gib_are_filled_with_events_and_with_state_and_emptie
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_node_whose_smaller_disk_has_filled_gets_the_deletions_and_leads_again() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (mut cluster, _disks) = on_disks(&[1_024, 1_024, 256]).await;
@@ -337,21 +342,21 @@ async fn a_node_whose_smaller_disk_has_filled_gets_the_deletions_and_leads_again
     for key in 0..400 * PER_MIB {
         until_status(204, "a deletion", || of_key(node, "DELETE", key)).await;
     }
-    cluster.settled().await;
+    cluster.wait_settled().await;
     assert_all_run(&mut cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_full_disk_survives_the_backlog_that_it_is_offered_when_another_node_fails() {
-    if let Some(why) = why_no_disks() {
+    if let Some(why) = disk_skip_reason() {
         return skip(&why);
     }
     let (mut cluster, disks) = on_disks(&[2_048, 2_048, 256]).await;
     let value = noise();
     // The third node is behind by more than its reserve, and by less than the logs of the others
     // keep.
-    disks[2].leave(30 << 20);
+    disks[2].fill_leaving(30 << 20);
     until_problem(cluster.node(2), "disk-full", true).await;
     let keys = 0..48 * PER_MIB;
     for key in keys.clone() {
@@ -360,10 +365,10 @@ async fn a_full_disk_survives_the_backlog_that_it_is_offered_when_another_node_f
         })
         .await;
     }
-    let free = disks[2].free();
+    let free = disks[2].free_bytes();
     cluster.kill(1);
     eventually(WITHIN, "the copies begin to catch up", async || {
-        (disks[2].free() + (2 << 20) < free).then_some(())
+        (disks[2].free_bytes() + (2 << 20) < free).then_some(())
     })
     .await;
     cluster.node_mut(1).restart_ready().await;
@@ -371,6 +376,6 @@ async fn a_full_disk_survives_the_backlog_that_it_is_offered_when_another_node_f
         until_status(200, "a read", || of_key(cluster.node(0), "GET", key)).await;
     }
     assert_all_run(&mut cluster);
-    disks[2].make_room();
-    cluster.settled().await;
+    disks[2].remove_filler();
+    cluster.wait_settled().await;
 }

@@ -19,7 +19,7 @@ async fn asked(cluster: &Cluster, path: &str) -> Value {
     cluster
         .node(0)
         .get(path)
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .expect(200)
@@ -55,18 +55,18 @@ async fn a_node_whose_disk_hangs_says_so_and_gives_its_partitions_away() {
         .wait_log("the disk of this node hangs", TIMEOUT)
         .await;
     eventually(TIMEOUT, "its probe says so", async || {
-        let answer = cluster
+        let response = cluster
             .node(VICTIM)
             .get("/cluster/v1/ready")
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send()
             .await;
-        (answer.status == 503 && answer.text().contains("hangs")).then_some(())
+        (response.status == 503 && response.text().contains("hangs")).then_some(())
     })
     .await;
     let actors = ids("any", 256);
     eventually(TIMEOUT, "it owns nothing", async || {
-        Owners::of(&cluster, 0)
+        Owners::fetch(&cluster, 0)
             .await
             .owned_by(VICTIM, &actors)
             .is_empty()
@@ -74,7 +74,7 @@ async fn a_node_whose_disk_hangs_says_so_and_gives_its_partitions_away() {
     })
     .await;
     let moved = begun.elapsed();
-    scene.load.more(200).await;
+    scene.load.wait_for_calls(200).await;
     fs::remove_file(&hanging).expect("remove a file");
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
     let result =
@@ -82,7 +82,7 @@ async fn a_node_whose_disk_hangs_says_so_and_gives_its_partitions_away() {
     report(
         "the disk of one node hangs",
         "once",
-        &format!("{result}; {}", outcome.text()),
+        &format!("{result}; {}", outcome.summary()),
     );
 }
 
@@ -101,7 +101,7 @@ async fn slow_disks_on_all_nodes_are_seen_without_load_and_fail_no_call() {
         );
     }
     let (owners, actors) = (
-        Owners::of(&cluster, 0).await,
+        Owners::fetch(&cluster, 0).await,
         ids("slow", dose(ROUNDS, 2).clamp(4, 16)),
     );
     for (n, id) in actors.iter().enumerate() {
@@ -112,7 +112,7 @@ async fn slow_disks_on_all_nodes_are_seen_without_load_and_fail_no_call() {
             .await;
         assert_eq!(written.status, 204, "{}", written.text);
     }
-    let (later, any) = (Owners::of(&cluster, 0).await, ids("any", 256));
+    let (later, any) = (Owners::fetch(&cluster, 0).await, ids("any", 256));
     assert!(
         any.iter().all(|id| owners.owner(id) == later.owner(id)),
         "no partition moves to another slow disk"
@@ -130,10 +130,10 @@ async fn slow_disks_on_all_nodes_are_seen_without_load_and_fail_no_call() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_node_with_a_backlog_is_ready_only_when_it_has_caught_up() {
-    let mut cluster = Cluster::of(3, &[KIND]).await;
+    let mut cluster = Cluster::start(3, &[KIND]).await;
     let (megabytes, value) = (dose(ROUNDS, 10) * 6, "much ".repeat((1 << 20) / 5));
     cluster.kill(VICTIM);
-    let actor = Owners::of(&cluster, 0)
+    let actor = Owners::fetch(&cluster, 0)
         .await
         .owned_by(0, &ids("much", 64))
         .remove(0);
@@ -158,13 +158,13 @@ async fn a_node_with_a_backlog_is_ready_only_when_it_has_caught_up() {
 
     cluster.node_mut(VICTIM).restart().await;
     eventually(TIMEOUT, "it is ready", async || {
-        let answer = cluster
+        let response = cluster
             .node(VICTIM)
             .get("/cluster/v1/ready")
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send()
             .await;
-        (answer.status == 204).then_some(())
+        (response.status == 204).then_some(())
     })
     .await;
     let ready = cluster.node(VICTIM).started().elapsed();
@@ -185,7 +185,7 @@ async fn a_node_with_a_backlog_is_ready_only_when_it_has_caught_up() {
     assert!(waited.status.success(), "{waited:?}");
     cluster.kill(1);
     cluster
-        .all_answer(&[0, VICTIM], KIND, &ids("after", 32), Instant::now())
+        .wait_all_respond(&[0, VICTIM], KIND, &ids("after", 32), Instant::now())
         .await;
     let result = format!(
         "ready after {ready:.1?}, with all of it; after `status --wait`, another node may be killed"
@@ -202,11 +202,11 @@ async fn a_node_with_a_backlog_is_ready_only_when_it_has_caught_up() {
 async fn the_node_of_an_app_is_ready_while_some_partitions_have_no_owner() {
     // Of two storage nodes, each has the only vote of its partitions. The one that leads the meta
     // group stays.
-    let mut cluster = Cluster::of(2, &[KIND]).await;
-    let owners = Owners::of(&cluster, 0).await;
+    let mut cluster = Cluster::start(2, &[KIND]).await;
+    let owners = Owners::fetch(&cluster, 0).await;
     let stays = owners.meta_leader.expect("the meta group has a leader");
     let gateway = cluster
-        .join_as(&["--role=gateway"], json!({"entities": [KIND]}))
+        .join_with_args(&["--role=gateway"], json!({"entities": [KIND]}))
         .await;
     cluster.kill(1 - stays);
     cluster.node_mut(gateway).restart_ready().await;
@@ -214,7 +214,7 @@ async fn the_node_of_an_app_is_ready_while_some_partitions_have_no_owner() {
         (cluster
             .node(gateway)
             .get("/cluster/v1/ready")
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send()
             .await
             .status
@@ -223,7 +223,7 @@ async fn the_node_of_an_app_is_ready_while_some_partitions_have_no_owner() {
     })
     .await;
     cluster
-        .all_answer(
+        .wait_all_respond(
             &[gateway],
             KIND,
             &owners.owned_by(stays, &ids("rest", 32)),

@@ -5,8 +5,8 @@
 //! number of operations that overlap, so each register is used only for a window of operations
 //! ([`load`](crate::load)).
 //!
-//! An operation without an answer may have happened at any time since, or never. Every written
-//! value is unique. So a write without an answer has no effect on the others if no answer contains
+//! An operation without a response may have happened at any time since, or never. Every written
+//! value is unique. So a write without a response has no effect on the others if no response contains
 //! its value, and the check leaves it out.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester, Sequential
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doing {
-    /// Writes this value; the answer is the value before.
+    /// Writes this value; the response is the value before.
     Swap(u64),
     Read,
 }
@@ -28,7 +28,7 @@ pub struct Operation {
     pub register: String,
     pub doing: Doing,
     pub begun: Instant,
-    /// The time of its answer, and the value in it.
+    /// The time of its response, and the value in it.
     pub told: Option<(Instant, u64)>,
 }
 
@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    /// The operation, its begin, and its end with the answer. Times are in milliseconds.
+    /// The operation, its begin, and its end with the response. Times are in milliseconds.
     type Done = (Doing, u64, Option<(u64, u64)>);
 
     fn holds(operations: &[Done]) -> bool {

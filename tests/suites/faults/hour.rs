@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::cluster::Cluster;
 use callboard_tests::http::Session;
 use callboard_tests::http::request;
-use callboard_tests::process::{descriptors, resident};
+use callboard_tests::process::{descriptors, resident_memory};
 use callboard_tests::wait::busy;
 use parking_lot::Mutex;
 use rand::prelude::*;
@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 
 use crate::dose::dose;
-use crate::register::{ATTEMPT, KIND};
+use crate::register::{ATTEMPT_TIMEOUT, KIND};
 use crate::scene::Scene;
 
 const MINUTES: &str = "CALLBOARD_SOAK_MINUTES";
@@ -45,7 +45,7 @@ impl Need {
     fn of(process: u32, data: &Path) -> Self {
         let open = descriptors(process);
         Self {
-            memory: resident(process),
+            memory: resident_memory(process),
             descriptors: (open.sockets + open.others) as u64,
             disk: size(data),
         }
@@ -60,10 +60,10 @@ async fn measure(process: u32, data: PathBuf, needs: Arc<Mutex<Vec<Need>>>) {
     }
 }
 
-/// Bytes of all files below `folder`.
-fn size(folder: &Path) -> u64 {
+/// Bytes of all files below `directory`.
+fn size(directory: &Path) -> u64 {
     // A file may be deleted while the list is read.
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .map(|entry| {
             if entry.path().is_dir() {
@@ -75,7 +75,7 @@ fn size(folder: &Path) -> u64 {
         .sum()
 }
 
-/// Sends requests of many kinds and sizes. It ignores the answers, because the faults end some of
+/// Sends requests of many kinds and sizes. It ignores the responses, because the faults end some of
 /// the callees.
 async fn mixed(to: SocketAddr, seed: u64) {
     let (mut rng, session) = (StdRng::seed_from_u64(seed), Session::default());
@@ -109,7 +109,7 @@ async fn mixed(to: SocketAddr, seed: u64) {
             )
             .json(&json!({"dueTime": "10s", "data": key})),
         };
-        let _answer = session.send(call.within(ATTEMPT)).await;
+        let _response = session.send(call.timeout(ATTEMPT_TIMEOUT)).await;
         busy(Duration::from_millis(20)).await;
     }
 }
@@ -137,15 +137,15 @@ async fn fault(cluster: &mut Cluster, scene: &Scene, minute: usize) {
         }
         2 => {
             cluster.node(victim).terminate();
-            cluster.node_mut(victim).wait_end(MINUTE).await;
+            cluster.node_mut(victim).wait_exit(MINUTE).await;
             cluster.node_mut(victim).restart_ready().await;
         }
         _ => {
             cluster.app_mut(victim).die().await;
-            scene.load.more(300).await;
+            scene.load.wait_for_calls(300).await;
             scene
                 .turns
-                .play(victim, cluster.app(victim), cluster.node(victim).http());
+                .install_in_app(victim, cluster.app(victim), cluster.node(victim).http());
             cluster.app_mut(victim).start_again().await;
         }
     }
@@ -156,9 +156,9 @@ async fn fault(cluster: &mut Cluster, scene: &Scene, minute: usize) {
 async fn resource_use_does_not_grow_in_an_hour_of_faults() {
     let minutes = dose(MINUTES, 60);
     let config = json!({"entities": [KIND], "actorIdleTimeout": "30s", "actorScanInterval": "5s"});
-    let mut cluster = Cluster::each(&vec![config; 3]).await;
+    let mut cluster = Cluster::from_configs(&vec![config; 3]).await;
     for at in 0..cluster.len() {
-        cluster.app(at).answers("/m", 200, "done");
+        cluster.app(at).respond_with("/m", 200, "done");
     }
     let (process, data, to) = (
         cluster.node(MEASURED).id(),
@@ -189,7 +189,7 @@ async fn resource_use_does_not_grow_in_an_hour_of_faults() {
         }
         println!(
             "minute {minute}: {}; {:?}",
-            outcome.text(),
+            outcome.summary(),
             needs.lock().last()
         );
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::app::{App, Reply};
 use callboard_tests::http::{Session, request};
 use callboard_tests::ingress::{IngressCluster, write_proxy};
-use callboard_tests::process::resident;
+use callboard_tests::process::resident_memory;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use futures_util::future::join_all;
 
@@ -24,8 +24,8 @@ const HANGING: usize = 1_000;
 /// The memory that a waiting client may cost the node, in bytes.
 const PER_CLIENT: u64 = 200_000;
 
-/// A proxy whose answer contains its revision twice: read before and after a callout.
-fn write_revision(folder: &std::path::Path, revision: usize) {
+/// A proxy whose response contains its revision twice: read before and after a callout.
+fn write_revision(directory: &std::path::Path, revision: usize) {
     let assign =
         |name: &str, set: String| format!("<AssignMessage name='{name}'>{set}</AssignMessage>");
     let variable =
@@ -41,7 +41,7 @@ fn write_revision(folder: &std::path::Path, revision: usize) {
         ("Second", assign("Second", payload)),
     ];
     write_proxy(
-        folder,
+        directory,
         "whole",
         endpoint,
         &policies.each_ref().map(|(name, text)| (*name, &**text)),
@@ -55,14 +55,16 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
         busy(CALLOUT).await;
         Reply::ok()
     });
-    let mut cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
-    write_revision(folder.path(), 1);
+    let mut cluster = IngressCluster::start(3, &["stub.example"], server.address).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
+    write_revision(directory.path(), 1);
     cluster
-        .deploy(0, folder.path())
+        .deploy(0, directory.path())
         .await
         .expect("the first revision");
-    cluster.all_answer("/whole", &(200, "1 1".to_owned())).await;
+    cluster
+        .wait_all_respond("/whole", &(200, "1 1".to_owned()))
+        .await;
 
     let (stop, answered) = (
         Arc::new(AtomicBool::new(false)),
@@ -82,14 +84,14 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
                     .send(request(addresses[at % 3], "GET", "/whole"))
                     .await
                 {
-                    Ok(answer) if answer.status == 200 => {
-                        let text = answer.text();
+                    Ok(response) if response.status == 200 => {
+                        let text = response.text();
                         let (first, second) = text.split_once(' ').expect("two revisions");
                         assert_eq!(first, second, "a request used two revisions");
                         answered.fetch_add(1, Ordering::SeqCst);
                     }
                     // While a node starts, it does not know the proxies yet.
-                    Ok(answer) => assert_eq!(answer.status, 503, "{}", answer.text()),
+                    Ok(response) => assert_eq!(response.status, 503, "{}", response.text()),
                     // The node is down.
                     Err(_) => {
                         failed += 1;
@@ -106,8 +108,8 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
     for round in 1..=rounds {
         let killed = round % 3;
         let next = round + 1;
-        write_revision(folder.path(), next);
-        let deploying = cluster.deploy((killed + 1) % 3, folder.path());
+        write_revision(directory.path(), next);
+        let deploying = cluster.deploy((killed + 1) % 3, directory.path());
         // The deployment takes several steps. The node dies during one of them.
         busy(Duration::from_millis(rand::random_range(0..300))).await;
         cluster.nodes[killed].kill();
@@ -119,7 +121,7 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
         }
         cluster.nodes[killed].restart_ready().await;
         cluster
-            .all_answer("/whole", &(200, format!("{revision} {revision}")))
+            .wait_all_respond("/whole", &(200, format!("{revision} {revision}")))
             .await;
         let wanted = answered.load(Ordering::SeqCst) + 100;
         eventually(TIMEOUT, "requests go on", async || {
@@ -147,17 +149,20 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_that_loses_its_counting_node_lets_at_most_one_more_allowance_pass() {
     let server = App::plain().await;
-    let mut cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let mut cluster = IngressCluster::start(3, &["stub.example"], server.address).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
     let quota = "<Quota name='Q' type='flexi'><Identifier ref='request.queryparam.of'/><Allow \
                  count='100'/><Interval>5</Interval><TimeUnit>minute</TimeUnit><Distributed>true</Distributed></Quota>";
     let endpoint =
         "<PreFlow><Request><Step><Name>Q</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    write_proxy(folder.path(), "limited", endpoint, &[("Q", quota)]);
-    cluster.deploy(0, folder.path()).await.expect("the proxy");
+    write_proxy(directory.path(), "limited", endpoint, &[("Q", quota)]);
+    cluster
+        .deploy(0, directory.path())
+        .await
+        .expect("the proxy");
     for at in 0..3 {
         eventually(TIMEOUT, "every node serves the proxy", async || {
-            (cluster.ask(at, "/limited").await.0 != 404).then_some(())
+            (cluster.get(at, "/limited").await.0 != 404).then_some(())
         })
         .await;
     }
@@ -166,11 +171,11 @@ async fn a_quota_that_loses_its_counting_node_lets_at_most_one_more_allowance_pa
     for killed in 0..3 {
         let (path, mut passed) = (format!("/limited?of={killed}"), 0);
         for n in 0..500 {
-            passed += usize::from(cluster.ask(n % 3, &path).await.0 == 200);
+            passed += usize::from(cluster.get(n % 3, &path).await.0 == 200);
         }
         cluster.nodes[killed].kill();
         for n in 0..500 {
-            passed += usize::from(cluster.ask((killed + 1 + n % 2) % 3, &path).await.0 == 200);
+            passed += usize::from(cluster.get((killed + 1 + n % 2) % 3, &path).await.0 == 200);
         }
         cluster.nodes[killed].restart_ready().await;
         assert!(
@@ -190,13 +195,13 @@ async fn a_quota_that_loses_its_counting_node_lets_at_most_one_more_allowance_pa
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
     let server = App::plain().await;
-    server.answers("/", 200, "here");
+    server.respond_with("/", 200, "here");
     // The last handler has priority.
     server.on("/hang", |_| async {
         busy(TIMEOUT * 10).await;
         Reply::ok()
     });
-    let cluster = IngressCluster::of(1, &["stub.example"], server.address).await;
+    let cluster = IngressCluster::start(1, &["stub.example"], server.address).await;
     let target = |path: &str| {
         format!("<RouteRule name='r'><URL>http://stub.example{path}</URL></RouteRule>")
     };
@@ -208,14 +213,17 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
         ("asks", asks),
         ("lives", target("/")),
     ] {
-        let folder = tempfile::TempDir::new().expect("make a folder");
+        let directory = tempfile::TempDir::new().expect("make a folder");
         let policies = [("SC", callout)];
         let used = if name == "asks" { &policies[..] } else { &[] };
-        write_proxy(folder.path(), name, &endpoint, used);
-        cluster.deploy(0, folder.path()).await.expect("the proxy");
+        write_proxy(directory.path(), name, &endpoint, used);
+        cluster
+            .deploy(0, directory.path())
+            .await
+            .expect("the proxy");
     }
     cluster
-        .all_answer("/lives", &(200, "here".to_owned()))
+        .wait_all_respond("/lives", &(200, "here".to_owned()))
         .await;
     let (address, node) = (cluster.address(0), cluster.nodes[0].id());
     let rounds = dose(ROUNDS, 1).div_ceil(10);
@@ -236,7 +244,7 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
     };
     measured().await;
     let (mut without, mut beside, mut grown, memory) =
-        (Vec::new(), Vec::new(), 0_u64, resident(node));
+        (Vec::new(), Vec::new(), 0_u64, resident_memory(node));
     // Both are measured in turn, so that a slow moment of the machine does not decide.
     for _ in 0..rounds {
         without.push(measured().await);
@@ -247,7 +255,7 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
             for path in ["/hangs", "/asks"].repeat(50) {
                 clients.push(tokio::spawn(
                     request(address, "GET", path)
-                        .within(TIMEOUT * 10)
+                        .timeout(TIMEOUT * 10)
                         .try_send(),
                 ));
             }
@@ -255,7 +263,7 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
             eventually(TIMEOUT, "all clients wait for the backend", reached).await;
         }
         beside.push(measured().await);
-        grown = grown.max(resident(node).saturating_sub(memory));
+        grown = grown.max(resident_memory(node).saturating_sub(memory));
         assert!(
             clients.iter().all(|client| !client.is_finished()),
             "the backend has answered"

@@ -42,12 +42,12 @@ async fn a_group_that_falls_behind_is_listed_until_it_catches_up() {
     eventually(TIMEOUT, "a problem", async || {
         ahead += 5;
         clock::set(&time, ahead);
-        node.listed_problem("lag-growing").await
+        node.find_problem("lag-growing").await
     })
     .await;
     gate.open();
     eventually(TIMEOUT, "its end", async || {
-        node.listed_problem("lag-growing")
+        node.find_problem("lag-growing")
             .await
             .is_none()
             .then_some(())

@@ -1,7 +1,7 @@
 //! Writers that remember which writes were acknowledged, and the check that these are stored.
 //!
 //! Each writer has its own actor, and writes transaction n as one unit: the keys `a`, `b`, `c` and
-//! `k<n>` all get the value n. Its ledger has the answers: every transaction in `acknowledged` must
+//! `k<n>` all get the value n. Its ledger has the responses: every transaction in `acknowledged` must
 //! be stored. Others up to `attempted` may be stored, but only completely. What one check has found
 //! must be there in all later checks, too.
 
@@ -79,10 +79,10 @@ async fn write(node: std::net::SocketAddr, mut ledger: Ledger, stop: Arc<AtomicB
     let mut active = false;
     while !stop.load(Ordering::SeqCst) {
         if !active {
-            let answer = session
+            let response = session
                 .send(request(node, "POST", &format!("{base}/method/wake")))
                 .await;
-            active = answer.is_ok_and(|answer| answer.status == 200);
+            active = response.is_ok_and(|response| response.status == 200);
             continue;
         }
         let n = ledger.attempted + 1;
@@ -99,7 +99,7 @@ async fn write(node: std::net::SocketAddr, mut ledger: Ledger, stop: Arc<AtomicB
             .send(request(node, "PUT", &format!("{base}/state")).json(&operations))
             .await
         {
-            Ok(answer) if answer.status == 204 => {
+            Ok(response) if response.status == 204 => {
                 ledger.acknowledged.insert(n);
             }
             // Not acknowledged: it may be stored or not, and the actor may need another activation.
@@ -111,7 +111,7 @@ async fn write(node: std::net::SocketAddr, mut ledger: Ledger, stop: Arc<AtomicB
             let registered = session
                 .send(request(node, "PUT", &format!("{base}/reminders/{name}")).json(&body))
                 .await;
-            if registered.is_ok_and(|answer| answer.status == 204) {
+            if registered.is_ok_and(|response| response.status == 204) {
                 ledger.reminders.push(name);
             }
         }
@@ -155,14 +155,14 @@ pub async fn check(node: &Node, ledgers: &mut [Ledger]) -> LedgerCheck {
             }
         }
         for name in &ledger.reminders {
-            let answer = session
+            let response = session
                 .send(request(
                     node.http(),
                     "GET",
                     &format!("{base}/reminders/{name}"),
                 ))
                 .await;
-            if answer.as_ref().map(|answer| answer.status).ok() != Some(200) {
+            if response.as_ref().map(|response| response.status).ok() != Some(200) {
                 verdict
                     .lost
                     .push(format!("{}: reminder {name}", ledger.actor));
@@ -237,8 +237,8 @@ async fn list(session: &Session, node: &Node) -> BTreeMap<String, BTreeMap<Strin
             "/cluster/v1/state?prefix={}&limit={PAGE}{after}",
             prefix.replace('|', "%7C")
         );
-        let answer = session.send(request(node.http(), "GET", &path)).await;
-        let text = answer
+        let response = session.send(request(node.http(), "GET", &path)).await;
+        let text = response
             .unwrap_or_else(|error| panic!("{path}: {error}"))
             .expect(200)
             .text();
@@ -279,19 +279,19 @@ fn escaped(text: &str) -> String {
 }
 
 async fn read(session: &Session, node: &Node, path: &str) -> Option<u64> {
-    let answer = session
+    let response = session
         .send(request(node.http(), "GET", path))
         .await
         .unwrap_or_else(|error| panic!("{path}: {error}"));
-    match answer.status {
+    match response.status {
         200 => Some(
-            answer
+            response
                 .json()
                 .as_u64()
-                .unwrap_or_else(|| panic!("{path}: {}", answer.text())),
+                .unwrap_or_else(|| panic!("{path}: {}", response.text())),
         ),
         204 => None,
-        other => panic!("{path}: status {other}: {}", answer.text()),
+        other => panic!("{path}: status {other}: {}", response.text()),
     }
 }
 

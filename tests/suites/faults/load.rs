@@ -10,21 +10,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::Cluster;
-use callboard_tests::http::{Answer, Session, request};
+use callboard_tests::http::{Session, TestResponse, request};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
 use crate::history::{Doing, Operation, wrong};
-use crate::register::{ATTEMPT, KIND, Turns, read};
+use crate::register::{ATTEMPT_TIMEOUT, KIND, Turns, read};
 
 /// Operations on one register.
 const WINDOW: u64 = 48;
-const PER_LANE: usize = 3;
+const CALLERS_PER_LANE: usize = 3;
 /// One of this many operations is a read without a turn.
-const READ_EVERY: u64 = 5;
+const OPERATIONS_PER_READ: u64 = 5;
 /// The pause after a call without the expected answer.
-const AFTER_TROUBLE: Duration = Duration::from_millis(100);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(100);
 
 pub struct Load {
     shared: Arc<Shared>,
@@ -37,27 +37,32 @@ struct Shared {
     stop: AtomicBool,
     /// The number of operations that were started in each lane.
     begun: Vec<AtomicU64>,
-    answered: AtomicUsize,
+    succeeded: AtomicUsize,
     failed: AtomicUsize,
     /// The pause between two calls of one caller.
-    pause: Duration,
+    call_interval: Duration,
 }
 
 impl Load {
-    /// `rate`: the calls per second of all callers together, if each answer comes at once.
-    pub fn start(name: &str, entrances: &[SocketAddr], lanes: usize, rate: f64) -> Self {
-        let pause = Duration::from_secs_f64((lanes * PER_LANE) as f64 / rate);
+    /// `rate`: the calls per second of all callers together, if each response comes at once.
+    pub fn start(name: &str, endpoints: &[SocketAddr], lanes: usize, rate: f64) -> Self {
+        let call_interval = Duration::from_secs_f64((lanes * CALLERS_PER_LANE) as f64 / rate);
         let shared = Arc::new(Shared {
             name: name.to_owned(),
             stop: AtomicBool::new(false),
             begun: (0..lanes).map(|_| AtomicU64::new(0)).collect(),
-            answered: AtomicUsize::new(0),
+            succeeded: AtomicUsize::new(0),
             failed: AtomicUsize::new(0),
-            pause,
+            call_interval,
         });
-        let callers = (0..lanes * PER_LANE).map(|caller| {
-            let entrance = entrances[caller % entrances.len()];
-            tokio::spawn(call(shared.clone(), caller, caller / PER_LANE, entrance))
+        let callers = (0..lanes * CALLERS_PER_LANE).map(|caller| {
+            let endpoint = endpoints[caller % endpoints.len()];
+            tokio::spawn(run_caller(
+                shared.clone(),
+                caller,
+                caller / CALLERS_PER_LANE,
+                endpoint,
+            ))
         });
         Self {
             callers: callers.collect(),
@@ -65,21 +70,21 @@ impl Load {
         }
     }
 
-    pub fn answered(&self) -> usize {
-        self.shared.answered.load(Ordering::SeqCst)
+    pub fn success_count(&self) -> usize {
+        self.shared.succeeded.load(Ordering::SeqCst)
     }
 
     /// Waits until this many more have been answered.
-    pub async fn more(&self, count: usize) {
-        let wanted = self.answered() + count;
+    pub async fn wait_for_calls(&self, count: usize) {
+        let target = self.success_count() + count;
         eventually(TIMEOUT, "the callers are answered", async || {
-            (self.answered() >= wanted).then_some(())
+            (self.success_count() >= target).then_some(())
         })
         .await;
     }
 
     /// Lets each caller finish, reads the last value of every register, and returns all operations.
-    pub async fn stop(self, entrances: &[SocketAddr]) -> Seen {
+    pub async fn stop(self, endpoints: &[SocketAddr]) -> LoadHistory {
         self.shared.stop.store(true, Ordering::SeqCst);
         let callers = join_all(self.callers).await;
         let mut operations: Vec<_> = callers
@@ -92,115 +97,129 @@ impl Load {
             .collect();
         registers.sort();
         registers.dedup();
-        let share = registers.len().div_ceil(8).max(1);
-        let reading = registers
-            .chunks(share)
-            .enumerate()
-            .map(|(n, registers)| async move {
-                let to = entrances[n % entrances.len()];
-                let session = Session::default();
-                let mut reads = Vec::new();
-                for register in registers {
-                    let begun = Instant::now();
-                    let value = read(&session, to, register).await;
-                    let value =
-                        value.unwrap_or_else(|| panic!("{register} cannot be read through {to}"));
-                    let told = Some((Instant::now(), value));
-                    reads.push(Operation {
-                        caller: usize::MAX,
-                        register: register.clone(),
-                        doing: Doing::Read,
-                        begun,
-                        told,
-                    });
-                }
-                reads
-            });
-        operations.extend(join_all(reading).await.concat());
-        Seen {
+        let chunk_size = registers.len().div_ceil(8).max(1);
+        let final_reads =
+            registers
+                .chunks(chunk_size)
+                .enumerate()
+                .map(|(n, registers)| async move {
+                    let endpoint = endpoints[n % endpoints.len()];
+                    let session = Session::default();
+                    let mut reads = Vec::new();
+                    for register in registers {
+                        let begun = Instant::now();
+                        let value = read(&session, endpoint, register).await;
+                        let value = value.unwrap_or_else(|| {
+                            panic!("{register} cannot be read through {endpoint}")
+                        });
+                        let outcome = Some((Instant::now(), value));
+                        reads.push(Operation {
+                            caller: usize::MAX,
+                            register: register.clone(),
+                            doing: Doing::Read,
+                            begun,
+                            told: outcome,
+                        });
+                    }
+                    reads
+                });
+        operations.extend(join_all(final_reads).await.concat());
+        LoadHistory {
             operations,
             failed: self.shared.failed.load(Ordering::SeqCst),
         }
     }
 }
 
-async fn call(shared: Arc<Shared>, caller: usize, lane: usize, to: SocketAddr) -> Vec<Operation> {
+async fn run_caller(
+    shared: Arc<Shared>,
+    caller: usize,
+    lane: usize,
+    endpoint: SocketAddr,
+) -> Vec<Operation> {
     let session = Session::default();
     let mut operations = Vec::new();
-    busy(shared.pause.mul_f64(rand::random())).await;
+    busy(shared.call_interval.mul_f64(rand::random())).await;
     while !shared.stop.load(Ordering::SeqCst) {
         let n = shared.begun[lane].fetch_add(1, Ordering::SeqCst);
         let register = format!("{}-{lane}-{}", shared.name, n / WINDOW);
-        let doing = if n.is_multiple_of(READ_EVERY) {
+        let action = if n.is_multiple_of(OPERATIONS_PER_READ) {
             Doing::Read
         } else {
             Doing::Swap(n + 1)
         };
         let begun = Instant::now();
-        let value = match doing {
-            Doing::Read => read(&session, to, &register).await,
-            Doing::Swap(value) => swap(&session, to, &register, value).await,
+        let value = match action {
+            Doing::Read => read(&session, endpoint, &register).await,
+            Doing::Swap(value) => swap(&session, endpoint, &register, value).await,
         };
-        let told = value.map(|value| (Instant::now(), value));
+        let outcome = value.map(|value| (Instant::now(), value));
         operations.push(Operation {
             caller,
             register,
-            doing,
+            doing: action,
             begun,
-            told,
+            told: outcome,
         });
-        match told {
-            Some(_) => drop(shared.answered.fetch_add(1, Ordering::SeqCst)),
+        match outcome {
+            Some(_) => drop(shared.succeeded.fetch_add(1, Ordering::SeqCst)),
             None => {
                 shared.failed.fetch_add(1, Ordering::SeqCst);
-                busy(AFTER_TROUBLE).await;
+                busy(FAILURE_BACKOFF).await;
             }
         }
-        busy(shared.pause.saturating_sub(begun.elapsed())).await;
+        busy(shared.call_interval.saturating_sub(begun.elapsed())).await;
     }
     operations
 }
 
-async fn swap(session: &Session, to: SocketAddr, register: &str, value: u64) -> Option<u64> {
+async fn swap(session: &Session, endpoint: SocketAddr, register: &str, value: u64) -> Option<u64> {
     let path = format!("/v1.0/actors/{KIND}/{register}/method/swap");
-    answered(
+    successful_response(
         &path,
         session
-            .send(request(to, "POST", &path).json(&value).within(ATTEMPT))
+            .send(
+                request(endpoint, "POST", &path)
+                    .json(&value)
+                    .timeout(ATTEMPT_TIMEOUT),
+            )
             .await,
     )?
     .json()
     .as_u64()
 }
 
-/// The answer of a turn. Any other result is printed, because it helps to find out why a call was
+/// The response of a turn. Any other result is printed, because it helps to find out why a call was
 /// lost.
-fn answered(path: &str, answer: Result<Answer, impl std::fmt::Display>) -> Option<Answer> {
-    match answer {
-        Ok(answer) if answer.status == 200 => return Some(answer),
-        Ok(answer) => println!("{path}: {} {}", answer.status, answer.text()),
+fn successful_response(
+    path: &str,
+    response: Result<TestResponse, impl std::fmt::Display>,
+) -> Option<TestResponse> {
+    match response {
+        Ok(response) if response.status == 200 => return Some(response),
+        Ok(response) => println!("{path}: {} {}", response.status, response.text()),
         Err(error) => println!("{path}: {error}"),
     }
     None
 }
 
 /// What the callers of one load received.
-pub struct Seen {
+pub struct LoadHistory {
     pub operations: Vec<Operation>,
     /// Calls without the expected answer.
     pub failed: usize,
 }
 
-impl Seen {
+impl LoadHistory {
     /// Every acknowledged write is stored, all callers saw the same order, and no turns with an
     /// effect overlapped.
     pub fn verify(&self, turns: &Turns) {
-        let wrong = wrong(&self.operations);
+        let violations = wrong(&self.operations);
         assert!(
-            wrong.is_empty(),
+            violations.is_empty(),
             "{} registers do not add up:\n{}",
-            wrong.len(),
-            wrong[..wrong.len().min(3)].join("\n")
+            violations.len(),
+            violations[..violations.len().min(3)].join("\n")
         );
         let overlaps = turns.overlaps();
         assert!(overlaps.is_empty(), "{overlaps:#?}");
@@ -211,17 +230,18 @@ impl Seen {
         &self,
         from: Instant,
         until: Instant,
-        which: impl Fn(&str) -> bool,
+        register_filter: impl Fn(&str) -> bool,
     ) -> Vec<Duration> {
-        let within = self
-            .operations
-            .iter()
-            .filter(|one| one.begun >= from && one.begun < until && which(&one.register));
-        let mut all: Vec<_> = within
-            .filter_map(|one| Some(one.told?.0 - one.begun))
+        let selected = self.operations.iter().filter(|operation| {
+            operation.begun >= from
+                && operation.begun < until
+                && register_filter(&operation.register)
+        });
+        let mut latencies: Vec<_> = selected
+            .filter_map(|operation| Some(operation.told?.0 - operation.begun))
             .collect();
-        all.sort();
-        all
+        latencies.sort();
+        latencies
     }
 }
 
@@ -234,6 +254,9 @@ pub fn quantile(sorted: &[Duration], share: f64) -> Duration {
 }
 
 /// The addresses through which the callers reach the cluster.
-pub fn entrances(cluster: &Cluster, places: &[usize]) -> Vec<SocketAddr> {
-    places.iter().map(|at| cluster.node(*at).http()).collect()
+pub fn http_endpoints(cluster: &Cluster, node_indexes: &[usize]) -> Vec<SocketAddr> {
+    node_indexes
+        .iter()
+        .map(|index| cluster.node(*index).http())
+        .collect()
 }

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::Cluster;
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(4);
 /// If a lock of 3 s is granted twice within this time, the first one had expired.
 const TOO_SOON: Duration = Duration::from_secs(1);
 
-async fn ask(node: &Node, resource: &str, owner: &str, seconds: u32) -> Answer {
+async fn ask(node: &Node, resource: &str, owner: &str, seconds: u32) -> TestResponse {
     let body = json!({"resourceId": resource, "lockOwner": owner, "expiryInSeconds": seconds});
     node.post("/v1.0-alpha1/lock/locks")
         .json(&body)
@@ -33,8 +33,8 @@ async fn ask(node: &Node, resource: &str, owner: &str, seconds: u32) -> Answer {
         .await
 }
 
-fn is_granted(answer: &Answer) -> bool {
-    answer.status == 200 && answer.json()["success"] == true
+fn is_granted(response: &TestResponse) -> bool {
+    response.status == 200 && response.json()["success"] == true
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,7 +42,7 @@ fn is_granted(answer: &Answer) -> bool {
 async fn a_lock_that_has_expired_while_the_followers_were_paused_is_not_granted() {
     let prepare = |_: usize, setup: Setup| setup.resource("locks.yaml", LOCKS);
     let configs = vec![json!({"entities": [KIND]}); 3];
-    let cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     let (rounds, mut granted) = (dose(ROUNDS, 1).div_ceil(5), 0);
     let [namespace, store, prefix, partition_key] =
         ["default", "locks", "shop", "lock"].map(str::to_owned);
@@ -53,7 +53,7 @@ async fn a_lock_that_has_expired_while_the_followers_were_paused_is_not_granted(
         partition_key,
     };
     for round in 0..rounds {
-        let at = Owners::of(&cluster, 0)
+        let at = Owners::fetch(&cluster, 0)
             .await
             .owner_of_bucket(&bucket)
             .expect("the locks have an owner");
@@ -73,7 +73,7 @@ async fn a_lock_that_has_expired_while_the_followers_were_paused_is_not_granted(
             "two owners within {apart:?}"
         );
         granted += usize::from(is_granted(&first));
-        cluster.settled().await;
+        cluster.wait_settled().await;
     }
     let result = format!("never two owners; {granted} of {rounds} waiting requests got the lock");
     report(
@@ -98,20 +98,20 @@ async fn locks_and_values_with_a_ttl_last_after_the_clock_was_set_back() {
     set(&file, 7_200);
     assert!(is_granted(&ask(&node, "gate", "ann", 60).await));
     eventually(TIMEOUT, "the step is a problem", async || {
-        node.listed_problem("clock-off").await
+        node.find_problem("clock-off").await
     })
     .await;
     set(&file, 0);
     let set_back = Instant::now();
     let locked = async {
-        let answers = [
+        let responses = [
             ask(&node, "door", "ann", 60).await,
             ask(&node, "door", "bob", 60).await,
         ];
         assert_eq!(
-            answers.each_ref().map(is_granted),
+            responses.each_ref().map(is_granted),
             [true, false],
-            "{answers:?}"
+            "{responses:?}"
         );
     };
     let stored = async {

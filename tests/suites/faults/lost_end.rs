@@ -53,13 +53,13 @@ async fn save(node: &Node, keys: &[String]) {
     for key in keys {
         let items = json!([{"key": key, "value": key, "metadata": {"partitionKey": key}}]);
         eventually(TIMEOUT, "the key is saved", async || {
-            let answer = node
+            let response = node
                 .post("/v1.0/state/statestore")
                 .json(&items)
                 .try_send()
                 .await
                 .ok()?;
-            (answer.status == 204).then_some(())
+            (response.status == 204).then_some(())
         })
         .await;
     }
@@ -84,7 +84,7 @@ async fn two_nodes_without_acknowledged_writes_wait_for_the_one_that_has_them() 
     let (whole, behind, cut) = (0, 1, 2);
     let rounds = dose(ROUNDS, 1).min(4);
     for round in 0..rounds {
-        let mut cluster = Cluster::of(3, &[KIND]).await;
+        let mut cluster = Cluster::start(3, &[KIND]).await;
         let keys = ids("key", KEYS);
         cluster.kill(behind);
         let position = LogPosition::of(&cluster.node(cut).data());
@@ -95,8 +95,8 @@ async fn two_nodes_without_acknowledged_writes_wait_for_the_one_that_has_them() 
         if round % 2 == 1 {
             position.resize(length);
         }
-        cluster.node_mut(behind).start_again();
-        cluster.node_mut(cut).start_again();
+        cluster.node_mut(behind).respawn();
+        cluster.node_mut(cut).respawn();
         // The node would have given this vote without its mark.
         cluster
             .node(cut)
@@ -125,8 +125,8 @@ async fn a_single_node_whose_log_has_lost_its_end_refuses_to_start_and_names_the
     save(&node, &lost).await;
     node.kill();
     position.cut();
-    node.start_again();
-    assert!(!node.wait_end(TIMEOUT).await.success());
+    node.respawn();
+    assert!(!node.wait_exit(TIMEOUT).await.success());
     let (log, marks) = (node.log(), node.data().join("store/MARKS"));
     assert!(
         log.contains(&format!("remove the file {}", marks.display())),
@@ -141,7 +141,7 @@ async fn a_single_node_whose_log_has_lost_its_end_refuses_to_start_and_names_the
         ),
         (5, 0)
     );
-    assert!(node.listed_problem("writes-lost").await.is_some());
+    assert!(node.find_problem("writes-lost").await.is_some());
     report(
         "the log of a single node loses its end",
         "once",

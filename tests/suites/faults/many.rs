@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::app::{App, Reply};
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::Setup;
-use callboard_tests::process::resident;
+use callboard_tests::process::resident_memory;
 use callboard_tests::slots::Slot;
 use callboard_tests::wait::eventually;
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -49,7 +49,7 @@ async fn many_reminders_are_registered_listed_and_fired_on_time_on_a_quiet_machi
         async { Reply::ok() }
     });
     let node = Setup::default().app(&app).ready().await;
-    let empty = resident(node.id());
+    let empty = resident_memory(node.id());
 
     let address = node.http();
     let begun = Instant::now();
@@ -63,7 +63,7 @@ async fn many_reminders_are_registered_listed_and_fired_on_time_on_a_quiet_machi
     println!(
         "memory: {} MiB empty, {} MiB with {count} reminders",
         empty >> 20,
-        resident(node.id()) >> 20
+        resident_memory(node.id()) >> 20
     );
 
     let begun = Instant::now();
@@ -118,7 +118,7 @@ async fn many_reminders_are_registered_listed_and_fired_on_time_on_a_quiet_machi
     let result = format!(
         "none early, none twice; late by p50 {p50:.1} ms, p99 {p99:.1} ms, max {max:.1} ms; the \
          node has {} MiB",
-        resident(node.id()) >> 20
+        resident_memory(node.id()) >> 20
     );
     let what = format!("reminders that are due one after another, {rate} a second");
     report(&what, &count.to_string(), &result);
@@ -149,8 +149,8 @@ async fn register(
                 for n in (connection..count).step_by(CONNECTIONS) {
                     let path = format!("/v1.0/actors/bell/{}/reminders/{n}", actor(n));
                     let body = json!({"dueTime": due(n).to_rfc3339_opts(SecondsFormat::Nanos, true), "data": n});
-                    let answer = session.send(request(node, "PUT", &path).json(&body)).await.expect("an answer");
-                    answer.expect_empty();
+                    let response = session.send(request(node, "PUT", &path).json(&body)).await.expect("an answer");
+                    response.expect_empty();
                 }
             })
         })

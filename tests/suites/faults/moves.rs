@@ -8,7 +8,7 @@ use callboard_tests::http::request;
 use callboard_tests::wait::TIMEOUT;
 use serde_json::json;
 
-use crate::load::{Load, Seen, entrances, quantile};
+use crate::load::{Load, LoadHistory, http_endpoints, quantile};
 use crate::register::{KIND, Turns};
 use crate::scene::{report, slack};
 
@@ -21,8 +21,8 @@ fn rate() -> usize {
     if slack() == 1 { 500 } else { 100 }
 }
 
-/// The longest wait for an answer of each register.
-fn pauses(seen: &Seen) -> Vec<Duration> {
+/// The longest wait for a response of each register.
+fn pauses(seen: &LoadHistory) -> Vec<Duration> {
     let mut longest: BTreeMap<&str, Duration> = BTreeMap::new();
     for operation in &seen.operations {
         if let Some((when, _)) = operation.told {
@@ -35,7 +35,7 @@ fn pauses(seen: &Seen) -> Vec<Duration> {
     all
 }
 
-fn told(fault: &str, rate: usize, seen: &Seen) {
+fn told(fault: &str, rate: usize, seen: &LoadHistory) {
     let pauses = pauses(seen);
     let (p99, max) = (quantile(&pauses, 0.99), quantile(&pauses, 1.0));
     let over = pauses.iter().filter(|pause| **pause > PAUSE).count();
@@ -56,25 +56,25 @@ fn told(fault: &str, rate: usize, seen: &Seen) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_node_joins_and_another_is_drained_and_no_call_is_lost_on_a_quiet_machine() {
-    let mut cluster = Cluster::of(3, &[KIND]).await;
-    let turns = Turns::of(&mut cluster);
-    let (through, rate) = (entrances(&cluster, &[0, 1, 2]), rate());
+    let mut cluster = Cluster::start(3, &[KIND]).await;
+    let turns = Turns::install(&mut cluster);
+    let (through, rate) = (http_endpoints(&cluster, &[0, 1, 2]), rate());
     let load = Load::start("joins", &through, 16, rate as f64);
-    load.more(rate).await;
+    load.wait_for_calls(rate).await;
     let at = cluster.join(json!({"entities": [KIND]})).await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
     let joined = load.stop(&through).await;
     told("a fourth node joins", rate, &joined);
     joined.verify(&turns);
     assert_eq!(joined.failed, 0, "calls are lost while node {at} joins");
     let load = Load::start("drains", &through, 16, rate as f64);
-    load.more(rate).await;
+    load.wait_for_calls(rate).await;
     let drained = request(cluster.node(1).http(), "POST", "/cluster/v1/drain?wait=60")
-        .within(TIMEOUT * 3)
+        .timeout(TIMEOUT * 3)
         .send()
         .await;
     assert_eq!(drained.status, 200, "{}", drained.text());
-    load.more(rate).await;
+    load.wait_for_calls(rate).await;
     let drained = load.stop(&through).await;
     told("one of four nodes is drained", rate, &drained);
     drained.verify(&turns);
@@ -86,17 +86,18 @@ async fn a_node_joins_and_another_is_drained_and_no_call_is_lost_on_a_quiet_mach
 async fn one_node_after_the_other_is_stopped_and_started_and_no_call_is_lost_on_a_quiet_machine() {
     // The last node stores nothing, and all callers use it.
     let hosting = json!({"entities": [KIND]});
-    let mut cluster = Cluster::each(&[hosting.clone(), hosting.clone(), hosting, json!({})]).await;
-    let turns = Turns::of(&mut cluster);
-    let (through, rate) = (entrances(&cluster, &[3]), rate() / 2);
+    let mut cluster =
+        Cluster::from_configs(&[hosting.clone(), hosting.clone(), hosting, json!({})]).await;
+    let turns = Turns::install(&mut cluster);
+    let (through, rate) = (http_endpoints(&cluster, &[3]), rate() / 2);
     let load = Load::start("rolling", &through, 8, rate as f64);
-    load.more(rate).await;
+    load.wait_for_calls(rate).await;
     for at in 0..3 {
         cluster.node(at).terminate();
-        let ended = cluster.node_mut(at).wait_end(TIMEOUT).await;
+        let ended = cluster.node_mut(at).wait_exit(TIMEOUT).await;
         assert!(ended.success(), "node {at}: {ended}");
         cluster.node_mut(at).restart_ready().await;
-        load.more(rate).await;
+        load.wait_for_calls(rate).await;
     }
     let seen = load.stop(&through).await;
     told("rolling restart", rate, &seen);

@@ -18,9 +18,9 @@ async fn cluster() -> (Cluster, Arc<RelayNetwork>) {
     let network = Arc::clone(&relays);
     let configs = vec![json!({"entities": [KIND]}); 3];
     let loopback = std::net::Ipv4Addr::LOCALHOST.into();
-    let cluster = Cluster::prepared(&configs, loopback, move |_, setup| {
+    let cluster = Cluster::with_setup(&configs, loopback, move |_, setup| {
         let relay = network.add(setup.peer()).expect("open a relay");
-        setup.advertised(relay.address().ip())
+        setup.advertise(relay.address().ip())
     })
     .await;
     (cluster, relays)
@@ -37,15 +37,15 @@ async fn a_slow_and_lossy_network_only_delays_calls() {
     let (mut cluster, relays) = cluster().await;
     let slow = LinkConditions {
         delay: Duration::from_millis(100),
-        ..LinkConditions::FINE
+        ..LinkConditions::PERFECT
     };
     let slower = LinkConditions {
         delay: Duration::from_millis(200),
-        ..LinkConditions::FINE
+        ..LinkConditions::PERFECT
     };
     let lossy = LinkConditions {
         loss: 0.1,
-        ..LinkConditions::FINE
+        ..LinkConditions::PERFECT
     };
     for (n, (text, conditions)) in [
         ("200 ms there and back", slow),
@@ -57,15 +57,15 @@ async fn a_slow_and_lossy_network_only_delays_calls() {
     {
         let scene = Scene::begin(&mut cluster, &format!("weather-{n}"), &[0, 1, 2], 100.0).await;
         relays.set_all(conditions);
-        let before = scene.load.answered();
+        let before = scene.load.success_count();
         busy(span()).await;
-        let during = scene.load.answered() - before;
-        relays.set_all(LinkConditions::FINE);
+        let during = scene.load.success_count() - before;
+        relays.set_all(LinkConditions::PERFECT);
         let outcome = scene.end(&cluster, &[0, 1, 2]).await;
         report(
             "connections between all nodes",
             &format!("{text}, {:?}", span()),
-            &format!("{during} calls answered meanwhile; {}", outcome.text()),
+            &format!("{during} calls answered meanwhile; {}", outcome.summary()),
         );
     }
 }
@@ -74,8 +74,8 @@ async fn a_slow_and_lossy_network_only_delays_calls() {
 async fn a_slow_node_gets_its_partitions_back_only_when_it_is_prompt_again() {
     let (mut cluster, relays) = cluster().await;
     cluster.node(2).terminate();
-    cluster.node_mut(2).wait_end(TIMEOUT).await;
-    Owners::of(&cluster, 0).await;
+    cluster.node_mut(2).wait_exit(TIMEOUT).await;
+    Owners::fetch(&cluster, 0).await;
     let ended_epochs = |cluster: &Cluster| {
         [0, 1].map(|at| cluster.node(at).log().matches("no longer owns").count())
     };
@@ -94,8 +94,8 @@ async fn a_slow_node_gets_its_partitions_back_only_when_it_is_prompt_again() {
     )
     .await;
 
-    relays.set(2, LinkConditions::FINE);
-    cluster.settled().await;
+    relays.set(2, LinkConditions::PERFECT);
+    cluster.wait_settled().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +104,7 @@ async fn a_flapping_link_breaks_no_guarantee() {
     let (mut cluster, relays) = cluster().await;
     let blocked = LinkConditions {
         blocked: true,
-        ..LinkConditions::FINE
+        ..LinkConditions::PERFECT
     };
     let scene = Scene::begin(&mut cluster, "flapping", &[0, 1], 200.0).await;
     let rounds = dose(ROUNDS, 10);
@@ -112,14 +112,14 @@ async fn a_flapping_link_breaks_no_guarantee() {
         // Some interruptions are shorter than the leases, and some are longer.
         relays.set(2, blocked);
         busy(Duration::from_millis(rand::random_range(100..1_200))).await;
-        relays.set(2, LinkConditions::FINE);
+        relays.set(2, LinkConditions::PERFECT);
         busy(Duration::from_millis(rand::random_range(100..1_200))).await;
     }
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
     report(
         "the connection to one node comes and goes",
         &format!("{rounds} times 0.1 to 1.2 s"),
-        &outcome.text(),
+        &outcome.summary(),
     );
 }
 
@@ -131,16 +131,16 @@ async fn a_crash_on_a_degraded_network_breaks_no_guarantee() {
     relays.set_all(LinkConditions {
         delay: Duration::from_millis(25),
         loss: 0.05,
-        ..LinkConditions::FINE
+        ..LinkConditions::PERFECT
     });
     cluster.kill(2);
     busy(span()).await;
-    relays.set_all(LinkConditions::FINE);
+    relays.set_all(LinkConditions::PERFECT);
     cluster.node_mut(2).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
     report(
         "two at once: a node dies, connections are bad",
         "50 ms there and back, 5 % lost",
-        &outcome.text(),
+        &outcome.summary(),
     );
 }

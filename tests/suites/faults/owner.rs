@@ -10,9 +10,9 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::dose::{ROUNDS, dose};
-use crate::load::{Load, entrances, quantile};
+use crate::load::{Load, http_endpoints, quantile};
 use crate::register::{KIND, Turns};
-use crate::scene::{Owners, Scene, answered, report, slack};
+use crate::scene::{Owners, Scene, probe_actors, report, slack};
 
 /// Calls of a killed node's actors succeed again: 99 of 100 within the first time, all within the
 /// second.
@@ -26,31 +26,31 @@ const AFTERMATH: Duration = Duration::from_secs(2);
 #[tokio::test(flavor = "multi_thread")]
 async fn actors_of_a_killed_owner_answer_again_soon_and_nothing_acknowledged_is_lost() {
     let rounds = dose(ROUNDS, 5);
-    let mut cluster = Cluster::of(3, &[KIND]).await;
-    let turns = Turns::of(&mut cluster);
+    let mut cluster = Cluster::start(3, &[KIND]).await;
+    let turns = Turns::install(&mut cluster);
     let probes = ids("probe", PROBES);
     let (mut again, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
     let (mut calls, mut failed) = (0, 0);
     for round in 1..=rounds {
-        let owners = Owners::of(&cluster, 0).await;
+        let owners = Owners::fetch(&cluster, 0).await;
         // The node that owns the most of these actors.
         let victim = (0..3)
             .max_by_key(|at| owners.owned_by(*at, &probes).len())
             .expect("three nodes");
         let spared: Vec<_> = (0..3).filter(|at| *at != victim).collect();
-        answered(&cluster, &spared, &probes, Instant::now()).await;
+        probe_actors(&cluster, &spared, &probes, Instant::now()).await;
         let begun = Instant::now();
         let load = Load::start(
             &format!("kill-{round}"),
-            &entrances(&cluster, &spared),
+            &http_endpoints(&cluster, &spared),
             LANES,
             RATE,
         );
-        load.more(200).await;
+        load.wait_for_calls(200).await;
         let killed = cluster.kill(victim);
-        let spans = answered(&cluster, &spared, &probes, killed).await;
+        let spans = probe_actors(&cluster, &spared, &probes, killed).await;
         tokio::time::sleep(AFTERMATH.saturating_sub(killed.elapsed())).await;
-        let seen = load.stop(&entrances(&cluster, &spared)).await;
+        let seen = load.stop(&http_endpoints(&cluster, &spared)).await;
         seen.verify(&turns);
         let theirs = owners.owned_by(victim, &probes);
         let mut spans: Vec<_> = theirs.iter().map(|actor| spans[actor]).collect();
@@ -109,18 +109,18 @@ async fn actors_of_a_killed_owner_answer_again_soon_and_nothing_acknowledged_is_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn without_the_leader_of_the_meta_group_calls_continue_and_another_node_leads() {
-    let mut cluster = Cluster::of(3, &[KIND]).await;
+    let mut cluster = Cluster::start(3, &[KIND]).await;
     for round in 0..dose(ROUNDS, 2).div_ceil(10) {
-        let leader = Owners::of(&cluster, 0)
+        let leader = Owners::fetch(&cluster, 0)
             .await
             .meta_leader
             .expect("the meta group has a leader");
         let spared: Vec<_> = (0..3).filter(|at| *at != leader).collect();
         let scene = Scene::begin(&mut cluster, &format!("meta-{round}"), &spared, RATE).await;
         cluster.kill(leader);
-        scene.load.more(200).await;
+        scene.load.wait_for_calls(200).await;
         eventually(TIMEOUT, "another node leads the meta group", async || {
-            Owners::of(&cluster, spared[0])
+            Owners::fetch(&cluster, spared[0])
                 .await
                 .meta_leader
                 .filter(|next| *next != leader)
@@ -128,8 +128,8 @@ async fn without_the_leader_of_the_meta_group_calls_continue_and_another_node_le
         .await;
         cluster.node_mut(leader).restart_ready().await;
         let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-        report("`kill -9` of the meta leader", "once", &outcome.text());
-        cluster.settled().await;
+        report("`kill -9` of the meta leader", "once", &outcome.summary());
+        cluster.wait_settled().await;
     }
 }
 
@@ -137,7 +137,7 @@ async fn without_the_leader_of_the_meta_group_calls_continue_and_another_node_le
 #[ignore = "make faults"]
 async fn acknowledged_writes_survive_repeated_kills_of_all_nodes() {
     let rounds = dose(ROUNDS, 2).div_ceil(5);
-    let mut cluster = Cluster::of(3, &[KIND]).await;
+    let mut cluster = Cluster::start(3, &[KIND]).await;
     let mut slowest = Duration::ZERO;
     let mut text = String::new();
     for round in 1..=rounds {
@@ -146,7 +146,7 @@ async fn acknowledged_writes_survive_repeated_kills_of_all_nodes() {
         cluster.restart_all().await;
         let outcome = scene.end(&cluster, &[0, 1, 2]).await;
         slowest = slowest.max(outcome.serves_after);
-        text = outcome.text();
+        text = outcome.summary();
         println!("round {round}/{rounds}: {text}");
     }
     report(
@@ -170,7 +170,7 @@ async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
     // that can end while this test still waits for the other partitions of the killed node.
     let config = json!({"entities": [KIND], "drainOngoingCallTimeout": "1m"});
     let host: (&[&str], _) = (&[&["--role=gateway"], &checked[..]].concat(), config);
-    let mut cluster = Cluster::each_as(&[
+    let mut cluster = Cluster::from_members(&[
         storage.clone(),
         storage.clone(),
         storage,
@@ -182,14 +182,14 @@ async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
     // An owner may change before the killed one. Then the outcome of a call is unknown, and the
     // test repeats it.
     let home = async |cluster: &Cluster, actor: &String| {
-        let answer = cluster.node(second).call(KIND, actor, "who").await;
-        if answer.status == 200 {
-            return Some(answer.text().parse::<usize>().expect("a place"));
+        let response = cluster.node(second).call(KIND, actor, "who").await;
+        if response.status == 200 {
+            return Some(response.text().parse::<usize>().expect("a place"));
         }
-        answer.expect_error(500, "ERR_OUTCOME_UNKNOWN", "");
+        response.expect_error(500, "ERR_OUTCOME_UNKNOWN", "");
         None
     };
-    let mut theirs = Owners::of(&cluster, 0)
+    let mut theirs = Owners::fetch(&cluster, 0)
         .await
         .owned_by(victim, &ids("held", PROBES));
     let at = eventually(TIMEOUT, "the first app has its share of them", async || {
@@ -204,7 +204,7 @@ async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
     let to = cluster.node(second).http();
     let call = |name: &str| {
         let path = format!("/v1.0{}", method(name));
-        tokio::spawn(async move { request(to, "POST", &path).within(TIMEOUT).send().await })
+        tokio::spawn(async move { request(to, "POST", &path).timeout(TIMEOUT).send().await })
     };
     let held = call("hold");
     cluster
@@ -212,14 +212,14 @@ async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
         .wait_for(1, &method("hold"), TIMEOUT)
         .await;
 
-    cluster.app(first).answers("/healthz", 500, "");
+    cluster.app(first).respond_with("/healthz", 500, "");
     eventually(TIMEOUT, "the others live at the second app", async || {
         let homes = join_all(theirs.iter().map(async |actor| home(&cluster, actor).await)).await;
         homes.iter().all(|home| *home == Some(second)).then_some(())
     })
     .await;
     let killed = cluster.kill(victim);
-    answered(&cluster, &[second], &theirs, killed).await;
+    probe_actors(&cluster, &[second], &theirs, killed).await;
     let next = call("next");
     let begun = async || {
         cluster.app(first).count(&method("next")) + cluster.app(second).count(&method("next"))

@@ -17,7 +17,7 @@ const PARTED: Duration = Duration::from_secs(5);
 
 async fn cluster(lan: &Lan) -> Cluster {
     let (configs, lan) = (vec![json!({"entities": [KIND]}); 3], lan.clone());
-    Cluster::prepared(&configs, BRIDGE, move |at, setup| lan.settle(at, setup)).await
+    Cluster::with_setup(&configs, BRIDGE, move |at, setup| lan.attach(at, setup)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,25 +30,25 @@ async fn a_network_partition_that_isolates_one_node_breaks_no_guarantee() {
     type Cut = fn(&Lan);
     let cuts: [(&str, Cut); 4] = [
         ("one of three is alone", |lan| {
-            lan.part(2, 0);
-            lan.part(2, 1);
+            lan.partition(2, 0);
+            lan.partition(2, 1);
         }),
         (
             "one node gets no messages, and the others get its own",
             |lan| {
-                lan.deafen(2, 0);
-                lan.deafen(2, 1);
+                lan.drop_incoming(2, 0);
+                lan.drop_incoming(2, 1);
             },
         ),
         (
             "one node gets all messages, and the others get none of its own",
             |lan| {
-                lan.lose_way(2, 0);
-                lan.lose_way(2, 1);
+                lan.blackhole_route(2, 0);
+                lan.blackhole_route(2, 1);
             },
         ),
         ("two of three nodes get no messages of each other", |lan| {
-            lan.part(2, 1)
+            lan.partition(2, 1)
         }),
     ];
     for (n, (text, cut)) in cuts.into_iter().enumerate() {
@@ -56,17 +56,17 @@ async fn a_network_partition_that_isolates_one_node_breaks_no_guarantee() {
             let scene =
                 Scene::begin(&mut cluster, &format!("parted-{n}-{round}"), &[0, 1], 200.0).await;
             cut(&lan);
-            let before = scene.load.answered();
+            let before = scene.load.success_count();
             busy(PARTED).await;
-            let during = scene.load.answered() - before;
+            let during = scene.load.success_count() - before;
             lan.heal();
             let outcome = scene.end(&cluster, &[0, 1, 2]).await;
             report(
                 text,
                 &format!("{PARTED:?}"),
-                &format!("{during} calls answered meanwhile; {}", outcome.text()),
+                &format!("{during} calls answered meanwhile; {}", outcome.summary()),
             );
-            cluster.settled().await;
+            cluster.wait_settled().await;
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 use crate::dose::{ROUNDS, dose};
 use crate::register::KIND;
-use crate::scene::{Owners, Scene, answered, report};
+use crate::scene::{Owners, Scene, probe_actors, report};
 
 /// The longest lease, which is that of a leader.
 const LEASE: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const LIFETIME: Duration = Duration::from_secs(22);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_paused_owner_changes_nothing_when_it_resumes() {
-    let mut cluster = Cluster::of(3, &[KIND]).await;
+    let mut cluster = Cluster::start(3, &[KIND]).await;
     for (text, pause) in [("a third of a lease", LEASE / 3), ("3 leases", LEASE * 3)] {
         let rounds = dose(ROUNDS, 2).div_ceil(5);
         let mut results = String::new();
@@ -43,9 +43,9 @@ async fn a_paused_owner_changes_nothing_when_it_resumes() {
             cluster.node(victim).pause();
             busy(pause).await;
             cluster.node(victim).resume();
-            results = scene.end(&cluster, &[0, 1, 2]).await.text();
+            results = scene.end(&cluster, &[0, 1, 2]).await.summary();
             println!("{text}, round {round}: {results}");
-            cluster.settled().await;
+            cluster.wait_settled().await;
         }
         report(
             "SIGSTOP of owner and host, SIGCONT",
@@ -61,7 +61,7 @@ async fn a_paused_owner_changes_nothing_when_it_resumes() {
 async fn a_pause_or_crash_of_only_the_owner_or_only_the_host_breaks_no_guarantee() {
     let storage: (&[&str], _) = (&["--role=storage"], json!({}));
     let host: (&[&str], _) = (&["--role=gateway"], json!({"entities": [KIND]}));
-    let mut cluster = Cluster::each_as(&[
+    let mut cluster = Cluster::from_members(&[
         storage.clone(),
         storage.clone(),
         storage,
@@ -83,7 +83,7 @@ async fn a_pause_or_crash_of_only_the_owner_or_only_the_host_breaks_no_guarantee
             .await;
             if dies {
                 cluster.kill(victim);
-                scene.load.more(200).await;
+                scene.load.wait_for_calls(200).await;
                 cluster.node_mut(victim).restart_ready().await;
             } else {
                 cluster.node(victim).pause();
@@ -96,8 +96,8 @@ async fn a_pause_or_crash_of_only_the_owner_or_only_the_host_breaks_no_guarantee
             } else {
                 ("SIGSTOP and SIGCONT", "3 leases")
             };
-            report(&format!("{fault} of {who} alone"), dose, &outcome.text());
-            cluster.settled().await;
+            report(&format!("{fault} of {who} alone"), dose, &outcome.summary());
+            cluster.wait_settled().await;
         }
     }
 }
@@ -107,7 +107,8 @@ async fn a_pause_or_crash_of_only_the_owner_or_only_the_host_breaks_no_guarantee
 async fn calls_with_a_key_wait_like_plain_ones_while_both_followers_pause() {
     let storage: (&[&str], _) = (&["--role=storage"], json!({}));
     let cluster =
-        Cluster::each_as(&[(&[], json!({"entities": [KIND]})), storage.clone(), storage]).await;
+        Cluster::from_members(&[(&[], json!({"entities": [KIND]})), storage.clone(), storage])
+            .await;
     let (own, gate) = (cluster.node(0).http(), Arc::new(Gate::closed()));
     let held_at = gate.clone();
     cluster.app(0).on(&format!("/actors/{KIND}/"), move |call| {
@@ -126,7 +127,7 @@ async fn calls_with_a_key_wait_like_plain_ones_while_both_followers_pause() {
         }
     });
 
-    let mut actors = Owners::of(&cluster, 0)
+    let mut actors = Owners::fetch(&cluster, 0)
         .await
         .owned_by(0, &ids("waits", 128));
     actors.truncate(16);
@@ -164,12 +165,12 @@ async fn calls_with_a_key_wait_like_plain_ones_while_both_followers_pause() {
 /// first when it resumes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_former_owner_that_resumes_serves_no_stale_read() {
-    let cluster = Cluster::of(3, &[KIND]).await;
-    let actor = Owners::of(&cluster, 0)
+    let cluster = Cluster::start(3, &[KIND]).await;
+    let actor = Owners::fetch(&cluster, 0)
         .await
         .owned_by(2, &ids("read", 64))
         .remove(0);
-    answered(&cluster, &[2], std::slice::from_ref(&actor), Instant::now()).await;
+    probe_actors(&cluster, &[2], std::slice::from_ref(&actor), Instant::now()).await;
     let write = async |value: &str| {
         let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": value}}]);
         cluster
@@ -193,7 +194,7 @@ async fn a_former_owner_that_resumes_serves_no_stale_read() {
         "\"old\""
     );
     cluster.node(2).pause();
-    answered(
+    probe_actors(
         &cluster,
         &[0, 1],
         std::slice::from_ref(&actor),
@@ -212,12 +213,12 @@ async fn a_former_owner_that_resumes_serves_no_stale_read() {
         .await
         .expect("there is room");
     cluster.node(2).resume();
-    let mut answer = String::new();
-    let read = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await;
+    let mut response = String::new();
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut response)).await;
     read.expect("an answer in time").expect("an answer");
     assert!(
-        answer.ends_with("\"new\"") || !answer.starts_with("HTTP/1.1 2"),
-        "{answer}"
+        response.ends_with("\"new\"") || !response.starts_with("HTTP/1.1 2"),
+        "{response}"
     );
 }
 
@@ -225,8 +226,8 @@ async fn a_former_owner_that_resumes_serves_no_stale_read() {
 /// over before the handler writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_write_of_a_superseded_host_is_refused_and_its_instance_is_deactivated_first() {
-    let mut cluster = Cluster::of(3, &[KIND]).await;
-    let owners = Owners::of(&cluster, 0).await;
+    let mut cluster = Cluster::start(3, &[KIND]).await;
+    let owners = Owners::fetch(&cluster, 0).await;
     let actor = owners.owned_by(2, &ids("held", 64)).remove(0);
     let (gate, outcome) = (Arc::new(Gate::closed()), Arc::new(Mutex::new(None)));
     let (own, state) = (
@@ -255,7 +256,7 @@ async fn the_write_of_a_superseded_host_is_refused_and_its_instance_is_deactivat
     let path = format!("/actors/{KIND}/{actor}");
     cluster.app(2).wait_for(1, &path, TIMEOUT).await;
     cluster.node(2).pause();
-    let elsewhere = answered(
+    let elsewhere = probe_actors(
         &cluster,
         &[0, 1],
         std::slice::from_ref(&actor),
@@ -280,7 +281,7 @@ async fn the_write_of_a_superseded_host_is_refused_and_its_instance_is_deactivat
     for other in [0, 1] {
         cluster.app_mut(other).die().await;
     }
-    answered(
+    probe_actors(
         &cluster,
         &[0, 1, 2],
         std::slice::from_ref(&actor),
@@ -314,7 +315,7 @@ async fn the_write_of_a_superseded_host_is_refused_and_its_instance_is_deactivat
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn an_instance_outlives_a_pause_of_the_registrys_leader() {
-    let mut cluster = RegistryCluster::of(1).await;
+    let mut cluster = RegistryCluster::start(1).await;
     let leader = cluster.address(0);
     let instances = path(&format!(
         "microservices/{}/instances",
@@ -353,7 +354,7 @@ async fn an_instance_outlives_a_pause_of_the_registrys_leader() {
 #[ignore = "make faults"]
 async fn heartbeats_are_refused_when_the_registrys_leader_loses_the_quorum_while_instances_expire()
 {
-    let mut cluster = RegistryCluster::of(3).await;
+    let mut cluster = RegistryCluster::start(3).await;
     let at = cluster.leader(0).await;
     let leader = cluster.address(at);
     let instances = path(&format!(

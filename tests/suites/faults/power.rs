@@ -2,14 +2,14 @@
 //! synced.
 //!
 //! A preloaded library (`shim/power.c`) records for the node how many bytes of each file a
-//! completed sync covers, and which folder entries a completed sync of the folder covers. After
+//! completed sync covers, and which directory entries a completed sync of the directory covers. After
 //! `kill -9` the test removes everything else. The node must find every acknowledged transaction in
 //! the rest.
 //!
 //! The model is the strictest one that the standard allows for files that only grow:
 //! - Bytes after the length at the last completed `fsync`/`fdatasync` of their file are lost.
 //!   `sync_file_range` does not count. A file that was never synced is empty.
-//! - Creations, renames and removals after the last completed sync of their folder are undone in
+//! - Creations, renames and removals after the last completed sync of their directory are undone in
 //!   reverse order. So removed and replaced files come back.
 //! - Folders stay once they are created.
 //!
@@ -36,10 +36,10 @@ use crate::wal::{end_of_records, log_file};
 
 const WRITERS: usize = 16;
 
-/// The preloaded library and the folder of its record.
+/// The preloaded library and the directory of its record.
 pub struct Shim {
     library: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     /// File -> length that was durable before this round.
     durable: HashMap<u64, u64>,
 }
@@ -60,15 +60,15 @@ impl Shim {
         );
         Self {
             library,
-            folder: home.join("power"),
+            directory: home.join("power"),
             durable: HashMap::new(),
         }
     }
 
     /// Starts a new record. Everything that is on disk counts as durable.
     pub fn begin(&mut self, data: &Path) {
-        let _ = fs::remove_dir_all(&self.folder);
-        fs::create_dir_all(self.folder.join("kept")).expect("make the record's folder");
+        let _ = fs::remove_dir_all(&self.directory);
+        fs::create_dir_all(self.directory.join("kept")).expect("make the record's folder");
         self.durable = files(data)
             .into_iter()
             .map(|path| fs::metadata(path).expect("a file"))
@@ -80,8 +80,8 @@ impl Shim {
         let data = setup.data();
         setup
             .env("LD_PRELOAD", self.library.to_string_lossy())
-            .env("POWER_LOG", self.folder.join("log").to_string_lossy())
-            .env("POWER_KEEP", self.folder.join("kept").to_string_lossy())
+            .env("POWER_LOG", self.directory.join("log").to_string_lossy())
+            .env("POWER_KEEP", self.directory.join("kept").to_string_lossy())
             .env("POWER_ROOT", data.to_string_lossy())
             .env("POWER_FAIL", self.failing().to_string_lossy())
             .env("POWER_HANG", self.hanging().to_string_lossy())
@@ -103,16 +103,16 @@ impl Shim {
         self.library.with_extension("fails")
     }
 
-    /// Removes what a power cut may remove. Returns the number of bytes and of folder entries.
+    /// Removes what a power cut may remove. Returns the number of bytes and of directory entries.
     pub fn cut(&self, data: &Path) -> (u64, usize) {
-        let record =
-            fs::read_to_string(self.folder.join("log")).expect("the library has written a record");
+        let record = fs::read_to_string(self.directory.join("log"))
+            .expect("the library has written a record");
         let events: Vec<Vec<&str>> = record
             .lines()
             .map(|line| line.split('\t').collect())
             .collect();
         let mut synced = self.durable.clone();
-        let mut folders: HashMap<u64, u64> = HashMap::new();
+        let mut directories: HashMap<u64, u64> = HashMap::new();
         for event in &events {
             let number = |at: usize| event[at].parse::<u64>().expect("a number");
             match event[0] {
@@ -129,7 +129,7 @@ impl Shim {
                     *length = (*length).max(number(2));
                 }
                 "D" => {
-                    let covered = folders.entry(number(1)).or_default();
+                    let covered = directories.entry(number(1)).or_default();
                     *covered = (*covered).max(number(2));
                 }
                 "R" | "U" => {}
@@ -143,11 +143,14 @@ impl Shim {
         entries.sort_by_key(|event| event[1].parse::<u64>().expect("a number"));
         let mut undone = 0;
         for event in entries.into_iter().rev() {
-            let (seq, folder) = (
+            let (seq, directory) = (
                 event[1].parse::<u64>().expect("a number"),
                 event[2].parse::<u64>().expect("a number"),
             );
-            if folders.get(&folder).is_some_and(|covered| *covered >= seq) {
+            if directories
+                .get(&directory)
+                .is_some_and(|covered| *covered >= seq)
+            {
                 continue;
             }
             undone += 1;
@@ -186,12 +189,12 @@ fn lose_end(path: &Path, keep: u64) -> u64 {
     written - keep
 }
 
-/// Undoes one change of a folder. A file that a later change has removed stays removed.
+/// Undoes one change of a directory. A file that a later change has removed stays removed.
 fn undo(event: &[&str]) {
     let restore = |backup: &str, to: &str| {
         if backup != "-" {
             let _ = fs::remove_file(to);
-            // The node may have removed the folder after the file.
+            // The node may have removed the directory after the file.
             fs::create_dir_all(Path::new(to).parent().expect("a file is in a folder"))
                 .expect("bring a folder back");
             fs::hard_link(backup, to).expect("bring a file back");
@@ -212,9 +215,9 @@ fn undo(event: &[&str]) {
 }
 
 /// The files that have data.
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let Ok(entries) = fs::read_dir(folder) else {
+    let Ok(entries) = fs::read_dir(directory) else {
         return found;
     };
     for entry in entries {
@@ -282,7 +285,7 @@ async fn after_a_power_cut_every_acknowledged_transaction_is_there_whole() {
             // An orderly stop flushes the state and purges the log, so the power cut affects files
             // of both kinds.
             node.terminate();
-            assert!(node.wait_end(TIMEOUT).await.success());
+            assert!(node.wait_exit(TIMEOUT).await.success());
             node.restart_ready().await;
         }
         let round = round(&mut node, &mut shim, &mut ledgers).await;
@@ -318,8 +321,8 @@ async fn without_syncing_a_power_cut_loses_acknowledged_transactions() {
     let app = App::hosting(&[KIND]).await;
     let (mut node, mut shim) = start(Setup::default(), &app).await;
     node.terminate();
-    assert!(node.wait_end(TIMEOUT).await.success());
-    node.change(|setup| setup.arg("--unsafe-no-sync"));
+    assert!(node.wait_exit(TIMEOUT).await.success());
+    node.reconfigure(|setup| setup.arg("--unsafe-no-sync"));
     node.restart_ready().await;
     let mut ledgers = fresh(WRITERS);
     let round = round(&mut node, &mut shim, &mut ledgers).await;
@@ -371,7 +374,7 @@ async fn a_node_whose_log_was_never_synced_comes_back_with_its_state() {
         shim.begin(&node.data());
         node.restart_ready().await;
         node.wait_log("a log has lost its end", TIMEOUT).await;
-        assert!(node.listed_problem("writes-lost").await.is_some());
+        assert!(node.find_problem("writes-lost").await.is_some());
         node.call(KIND, "anybody", "anything").await.expect(200);
     }
 }

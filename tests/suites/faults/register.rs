@@ -3,7 +3,7 @@
 //!
 //! Like the state managers of the SDKs, an instance reads the value once and remembers it until its
 //! `DELETE`. If an instance stayed active while another one runs turns, it would answer with an old
-//! value, and the answers would contradict each other ([`history`](crate::history)). Each app has
+//! value, and the responses would contradict each other ([`history`](crate::history)). Each app has
 //! its own instances. The test records for each turn when it began, when its write was
 //! acknowledged, and when it was answered.
 
@@ -21,11 +21,11 @@ use serde_json::json;
 
 pub const KIND: &str = "register";
 const KEY: &str = "value";
-/// A caller that gets no answer for this long gives up.
-pub const ATTEMPT: Duration = Duration::from_secs(20);
+/// A caller that gets no response for this long gives up.
+pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A turn waits up to this long between its read and its write, so that two turns at the same time
 /// would overlap.
-const THINKING: Duration = Duration::from_millis(4);
+const MAX_THINK_TIME: Duration = Duration::from_millis(4);
 
 /// One turn in one app.
 #[derive(Debug, Clone)]
@@ -46,23 +46,35 @@ pub struct Turns(Arc<Mutex<Vec<Turn>>>);
 
 impl Turns {
     /// Installs the actor in every app of the cluster, and in those that join later.
-    pub fn of(cluster: &mut Cluster) -> Self {
+    pub fn install(cluster: &mut Cluster) -> Self {
         let turns = Self::default();
-        let cast = turns.clone();
-        cluster.cast(move |at, app, own| cast.play(at, app, own));
+        let recorder = turns.clone();
+        cluster.install_actors(move |app_index, app, sidecar| {
+            recorder.install_in_app(app_index, app, sidecar)
+        });
         turns
     }
 
     /// Installs the actor in one app, which has no instances yet.
-    pub fn play(&self, at: usize, app: &App, own: SocketAddr) {
+    pub fn install_in_app(&self, app_index: usize, app: &App, sidecar: SocketAddr) {
         let (turns, instances) = (self.clone(), Instances::default());
         app.on(&format!("/actors/{KIND}/"), move |call| {
             let (turns, instances) = (turns.clone(), instances.clone());
-            async move { turns.act(at, own, &instances, call).await }
+            async move {
+                turns
+                    .handle_call(app_index, sidecar, &instances, call)
+                    .await
+            }
         });
     }
 
-    async fn act(&self, app: usize, own: SocketAddr, instances: &Instances, call: Call) -> Reply {
+    async fn handle_call(
+        &self,
+        app: usize,
+        sidecar: SocketAddr,
+        instances: &Instances,
+        call: Call,
+    ) -> Reply {
         let path = call.path[format!("/actors/{KIND}/").len()..].to_owned();
         let (actor, rest) = path.split_once('/').unwrap_or((&path, ""));
         if call.method == "DELETE" {
@@ -79,7 +91,7 @@ impl Turns {
             .entry(actor.to_owned())
             .or_default()
             .clone();
-        let at = {
+        let turn_index = {
             let (actor, begun) = (actor.to_owned(), call.begun);
             let mut turns = self.0.lock();
             turns.push(Turn {
@@ -93,16 +105,16 @@ impl Turns {
             turns.len() - 1
         };
         let swapped = async {
-            let former = find(own, &instance, actor).await?;
-            self.0.lock()[at].former = Some(former);
-            busy(THINKING.mul_f64(rand::random())).await;
-            write(own, &instance, actor, value).await?;
-            self.0.lock()[at].acknowledged = Some(Instant::now());
+            let former = cached_value(sidecar, &instance, actor).await?;
+            self.0.lock()[turn_index].former = Some(former);
+            busy(MAX_THINK_TIME.mul_f64(rand::random())).await;
+            write(sidecar, &instance, actor, value).await?;
+            self.0.lock()[turn_index].acknowledged = Some(Instant::now());
             Ok::<_, String>(former)
         };
         match swapped.await {
             Ok(former) => Reply::ok().json(&former),
-            Err(why) => Reply::status(500).body(why),
+            Err(reason) => Reply::status(500).body(reason),
         }
     }
 
@@ -120,40 +132,40 @@ impl Turns {
                 .or_default()
                 .push(turn.clone());
         }
-        let mut found = Vec::new();
+        let mut overlaps = Vec::new();
         for turns in by_actor.values_mut() {
-            let formers: BTreeMap<u64, u64> = turns
+            let predecessors: BTreeMap<u64, u64> = turns
                 .iter()
                 .filter_map(|turn| Some((turn.value, turn.former?)))
                 .collect();
             turns.retain(|turn| turn.acknowledged.is_some());
             turns.sort_by_key(|turn| turn.begun);
-            found.extend(turns.windows(2).filter_map(|pair| {
+            overlaps.extend(turns.windows(2).filter_map(|pair| {
                 let until = pair[0]
                     .acknowledged
                     .filter(|until| *until > pair[1].begun)?;
-                if has_seen(&formers, pair[1].former, pair[0].value) {
+                if has_seen(&predecessors, pair[1].former, pair[0].value) {
                     return None;
                 }
-                let by = until - pair[1].begun;
+                let overlap = until - pair[1].begun;
                 let Turn { actor, app, .. } = &pair[1];
                 Some(format!(
-                    "{actor}: a turn of app {app} began {by:?} before that of app {} wrote",
+                    "{actor}: a turn of app {app} began {overlap:?} before that of app {} wrote",
                     pair[0].app
                 ))
             }));
         }
-        found
+        overlaps
     }
 }
 
 /// Whether a turn that read `found` came after the turn that wrote `value`. The turns in between
 /// form a chain.
-fn has_seen(formers: &BTreeMap<u64, u64>, mut found: Option<u64>, value: u64) -> bool {
-    for _ in 0..=formers.len() {
+fn has_seen(predecessors: &BTreeMap<u64, u64>, mut found: Option<u64>, value: u64) -> bool {
+    for _ in 0..=predecessors.len() {
         match found {
             Some(found) if found == value => return true,
-            Some(earlier) => found = formers.get(&earlier).copied(),
+            Some(earlier) => found = predecessors.get(&earlier).copied(),
             None => return false,
         }
     }
@@ -169,13 +181,17 @@ struct Instances(Arc<Mutex<BTreeMap<String, Instance>>>);
 type Instance = Arc<Mutex<Option<u64>>>;
 
 /// Returns the remembered value. A new instance reads it from the store.
-async fn find(own: SocketAddr, instance: &Instance, actor: &str) -> Result<u64, String> {
+async fn cached_value(
+    sidecar: SocketAddr,
+    instance: &Instance,
+    actor: &str,
+) -> Result<u64, String> {
     let remembered = *instance.lock();
     if let Some(value) = remembered {
         return Ok(value);
     }
     let path = format!("/v1.0/actors/{KIND}/{actor}/state/{KEY}");
-    let read = request(own, "GET", &path)
+    let read = request(sidecar, "GET", &path)
         .try_send()
         .await
         .map_err(|error| format!("read: {error}"))?;
@@ -189,16 +205,20 @@ async fn find(own: SocketAddr, instance: &Instance, actor: &str) -> Result<u64, 
 }
 
 async fn write(
-    own: SocketAddr,
+    sidecar: SocketAddr,
     instance: &Instance,
     actor: &str,
     value: u64,
 ) -> Result<(), String> {
     let operations = json!([{"operation": "upsert", "request": {"key": KEY, "value": value}}]);
-    let written = request(own, "PUT", &format!("/v1.0/actors/{KIND}/{actor}/state"))
-        .json(&operations)
-        .try_send()
-        .await;
+    let written = request(
+        sidecar,
+        "PUT",
+        &format!("/v1.0/actors/{KIND}/{actor}/state"),
+    )
+    .json(&operations)
+    .try_send()
+    .await;
     let written = written.map_err(|error| format!("write: {error}"))?;
     if written.status != 204 {
         return Err(format!("write: {} {}", written.status, written.text()));
@@ -210,28 +230,28 @@ async fn write(
 /// The value of an actor, read through a node without a turn.
 pub async fn read(
     session: &callboard_tests::http::Session,
-    to: SocketAddr,
+    endpoint: SocketAddr,
     actor: &str,
 ) -> Option<u64> {
     let path = format!("/v1.0/actors/{KIND}/{actor}/state/{KEY}");
-    let answer = session
-        .send(request(to, "GET", &path).within(ATTEMPT))
+    let response = session
+        .send(request(endpoint, "GET", &path).timeout(ATTEMPT_TIMEOUT))
         .await
         .ok()?;
-    match answer.status {
-        200 => answer.json().as_u64(),
+    match response.status {
+        200 => response.json().as_u64(),
         204 => Some(0),
         // The app of this node does not host the type, so the test reads as an operator.
         403 => {
             let path = format!("/cluster/v1/state?type={KIND}&id={actor}&key={KEY}");
-            let answer = session
-                .send(request(to, "GET", &path).within(ATTEMPT))
+            let response = session
+                .send(request(endpoint, "GET", &path).timeout(ATTEMPT_TIMEOUT))
                 .await
                 .ok()?;
-            if answer.status == 404 {
+            if response.status == 404 {
                 Some(0)
             } else {
-                answer.json()["value"].as_u64()
+                response.json()["value"].as_u64()
             }
         }
         _ => None,

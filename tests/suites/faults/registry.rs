@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::ids;
-use callboard_tests::http::{Answer, Session, request};
+use callboard_tests::http::{Session, TestResponse, request};
 use callboard_tests::registry::{RegistryCluster, create_service, instance, path};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use futures_util::StreamExt;
@@ -48,7 +48,7 @@ async fn when_the_leader_of_the_registry_is_killed_no_registration_is_lost_and_n
     // A small dose is a tenth of the full rates.
     let share = if slack() == 1 { 1 } else { 10 };
     let (registrations, heartbeats) = (REGISTRATIONS / share, HEARTBEATS / share);
-    let mut cluster = RegistryCluster::of(3).await;
+    let mut cluster = RegistryCluster::start(3).await;
     let service = create_service(cluster.address(0), "stock").await;
     let shared = Arc::new(Shared {
         addresses: cluster.addresses(),
@@ -87,7 +87,7 @@ async fn when_the_leader_of_the_registry_is_killed_no_registration_is_lost_and_n
         shared.more_heartbeats(live.len() * 2).await;
         cluster.node_mut(leader).restart_ready().await;
         prices.outages[leader].fetch_add(1, Ordering::SeqCst);
-        cluster.settled().await;
+        cluster.wait_settled().await;
         println!("round {round}/{rounds}: node {leader} led the registry's group and was killed");
     }
     let (registered, mut waits) = shared.stop(registering).await;
@@ -244,19 +244,19 @@ impl Shared {
         verb: &str,
         rest: &str,
         body: &serde_json::Value,
-    ) -> Answer {
+    ) -> TestResponse {
         let path = path(&format!("microservices/{}/instances{rest}", self.service));
         let (begun, mut at) = (Instant::now(), first);
         loop {
             let to = self.addresses[at % self.addresses.len()];
             let problem = match session
-                .send(request(to, verb, &path).json(body).within(ATTEMPT))
+                .send(request(to, verb, &path).json(body).timeout(ATTEMPT))
                 .await
             {
-                Ok(answer) if answer.status == 200 => return answer,
+                Ok(response) if response.status == 200 => return response,
                 // The node has no leader, or cannot reach it.
-                Ok(answer) if answer.status >= 500 => answer.text(),
-                Ok(answer) => panic!("{verb} {path}: {} {}", answer.status, answer.text()),
+                Ok(response) if response.status >= 500 => response.text(),
+                Ok(response) => panic!("{verb} {path}: {} {}", response.status, response.text()),
                 Err(error) => error.to_string(),
             };
             assert!(

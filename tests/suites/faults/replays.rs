@@ -104,7 +104,7 @@ async fn actors_apply_events_again_only_on_request_also_after_a_rename_and_a_cra
     node.restart_ready().await;
     node.write_resource("meals.yaml", &to_cats("new"));
     ends_with(&node, &app, "new", EAT, 8).await;
-    assert_eq!(node.listed_problem("events-repeated").await, None);
+    assert_eq!(node.find_problem("events-repeated").await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,9 +114,9 @@ async fn a_dead_letter_has_its_reason_and_goes_back_once_and_a_forged_one_does_n
         {"pubsubname": "pubsub", "topic": "meals", "route": "/meals", "deadLetterTopic": "dead"},
         {"pubsubname": "pubsub", "topic": "dead", "route": "/dead"},
     ]);
-    app.answers("/dapr/subscribe", 200, &list.to_string());
-    app.answers("/meals", 200, r#"{"status":"DROP"}"#);
-    app.answers("/dead", 200, "");
+    app.respond_with("/dapr/subscribe", 200, &list.to_string());
+    app.respond_with("/meals", 200, r#"{"status":"DROP"}"#);
+    app.respond_with("/dead", 200, "");
     let node = Setup::new("zoo").app(&app).ready().await;
     publish(&node, "a", "fish").await;
     let letter = app.wait_for(1, "/dead", TIMEOUT).await.remove(0);
@@ -143,7 +143,7 @@ async fn a_dead_letter_has_its_reason_and_goes_back_once_and_a_forged_one_does_n
         app.wait_for(2, "/dead", TIMEOUT).await[1].header("callboard-dead-letter-topic"),
         None
     );
-    app.answers("/meals", 200, "");
+    app.respond_with("/meals", 200, "");
     assert_eq!(
         topics(&node, "send-back dead --all"),
         "Sent 1 event back.\n"
@@ -218,7 +218,7 @@ async fn a_dead_letter_goes_back_to_an_actor_that_has_had_later_events() {
         .ready()
         .await;
     for (status, calls) in [(500, 1), (200, 2)] {
-        app.answers(EAT, status, "");
+        app.respond_with(EAT, status, "");
         publish(&node, "a", "felix").await;
         ends_with(&node, &app, "zoo", EAT, calls).await;
     }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// A node whose app takes the topic `orders` in order.
 async fn shop(kind: &str, setting: (&str, &str)) -> (App, Node) {
     let app = App::plain().await;
-    app.answers("/orders", 200, "");
+    app.respond_with("/orders", 200, "");
     let settings =
         json!([{"name": "concurrency", "value": "1"}, {"name": setting.0, "value": setting.1}]);
     let bus = document(
@@ -61,7 +61,7 @@ async fn first_event_of_later_group(kind: &str, setting: (&str, &str), group: &s
         topic["retained"] == topic["events"]
     })
     .await;
-    app.answers("/late", 200, "");
+    app.respond_with("/late", 200, "");
     let spec = json!({"pubsubname": "pubsub", "topic": "orders", "route": "/late", "metadata": {"consumerID": group}});
     node.write_resource("late.yaml", &document("Subscription", "late", spec));
     until(&node, "a second group", |topic| {
@@ -126,7 +126,7 @@ async fn an_idle_shard_is_trimmed_in_time_by_an_owner_without_the_component() {
 #[tokio::test]
 async fn a_uuid_group_ends_with_its_node_after_a_kill_and_after_a_stop() {
     let (app, mut node) = shop("pubsub.redis", ("consumerID", "{uuid}")).await;
-    app.answers("/orders", 500, "");
+    app.respond_with("/orders", 500, "");
     publish(&node, 1).await;
     let old = until(&node, "the event waits", |topic| {
         topic["groups"][0]["lag"] == 1
@@ -136,10 +136,10 @@ async fn a_uuid_group_ends_with_its_node_after_a_kill_and_after_a_stop() {
     let is_replaced = |topic: &Value| topic["groups"][1].is_null() && topic["retained"] == 1;
     let new = until(&node, "only the new group is left", is_replaced).await;
     assert_ne!(new["groups"][0]["group"], old["groups"][0]["group"]);
-    assert_eq!(node.listed_problem("events-dropped").await, None);
+    assert_eq!(node.find_problem("events-dropped").await, None);
 
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     node.remove_resource("orders.yaml");
     node.restart_ready().await;
     until(&node, "no group is left", |topic| {

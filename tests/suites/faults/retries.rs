@@ -22,11 +22,14 @@ async fn increments_that_are_repeated_with_their_keys_while_nodes_are_killed_lea
     let rounds = (total / 1_000).max(3);
     let share = total / rounds;
     // A key belongs to its app, so all nodes have the same app id.
-    let prepare =
-        |at: usize, setup: Setup| setup.named("counters").arg(format!("--node-name=app-{at}"));
+    let prepare = |at: usize, setup: Setup| {
+        setup
+            .with_app_id("counters")
+            .arg(format!("--node-name=app-{at}"))
+    };
     let configs = vec![json!({"entities": ["counter"]}); 3];
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
-    cluster.cast(|_at, app, node| {
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    cluster.install_actors(|_at, app, node| {
         let session = Arc::new(Session::default());
         app.on("/actors/counter/one/method/add", move |_call| {
             let session = session.clone();
@@ -44,26 +47,26 @@ async fn increments_that_are_repeated_with_their_keys_while_nodes_are_killed_lea
     let faults = async {
         for round in 0..rounds {
             callers.pace.let_through(share);
-            callers.until_answered(round * share + share / 4).await;
+            callers.wait_completed(round * share + share / 4).await;
             if round % 5 == 4 {
                 cluster.kill_all();
                 cluster.restart_all().await;
             } else {
                 cluster.kill(round % 3);
-                callers.until_answered(round * share + share / 2).await;
+                callers.wait_completed(round * share + share / 2).await;
                 cluster.node_mut(round % 3).restart_ready().await;
             }
-            cluster.settled().await;
+            cluster.wait_settled().await;
         }
         callers.pace.open();
     };
-    let (answers, ()) = tokio::join!(callers.run(total), faults);
+    let (responses, ()) = tokio::join!(callers.run(total), faults);
     let failed = callers.failed.load(Ordering::Relaxed);
     let replayed = callers.replayed.load(Ordering::Relaxed);
     assert!(failed > 0, "no fault has hit a call");
 
     assert!(
-        callers.run(total).await == answers,
+        callers.run(total).await == responses,
         "a repetition has got another answer"
     );
     assert_eq!(

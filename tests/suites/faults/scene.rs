@@ -16,13 +16,13 @@ use serde_json::Value;
 
 use crate::alarms::Alarms;
 use crate::dose::ROUNDS;
-use crate::load::{Load, Seen, entrances};
-use crate::register::{ATTEMPT, KIND, Turns};
+use crate::load::{Load, LoadHistory, http_endpoints};
+use crate::register::{ATTEMPT_TIMEOUT, KIND, Turns};
 
 /// The variable with the file that gets a line for each fault.
-const TABLE: &str = "CALLBOARD_FAULT_TABLE";
+const TABLE_ENV_VAR: &str = "CALLBOARD_FAULT_TABLE";
 /// Every partition must serve within this time after the last fault.
-pub const HEALED_WITHIN: Duration = Duration::from_secs(5);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Actors that the test calls to see whether their partition serves: enough for every partition.
 const PROBES: usize = 64;
 const LANES: usize = 8;
@@ -38,7 +38,7 @@ pub fn slack() -> u32 {
 pub fn report(fault: &str, dose: &str, result: &str) {
     let line = format!("| {fault} | {dose} | {result} |");
     println!("{line}");
-    if let Some(path) = env::var_os(TABLE) {
+    if let Some(path) = env::var_os(TABLE_ENV_VAR) {
         let mut file = File::options()
             .create(true)
             .append(true)
@@ -61,10 +61,10 @@ pub struct Scene {
 impl Scene {
     /// Starts callers that use the nodes which the fault will not touch.
     pub async fn begin(cluster: &mut Cluster, name: &str, spared: &[usize], rate: f64) -> Self {
-        let turns = Turns::of(cluster);
+        let turns = Turns::install(cluster);
         let alarms = Alarms::set(cluster, spared[0], name, ALARMS).await;
-        let load = Load::start(name, &entrances(cluster, spared), LANES, rate);
-        load.more(200).await;
+        let load = Load::start(name, &http_endpoints(cluster, spared), LANES, rate);
+        load.wait_for_calls(200).await;
         Self {
             turns,
             load,
@@ -75,30 +75,30 @@ impl Scene {
     }
 
     /// Ends the fault: now, or at the last start of a process that it killed. Every partition must
-    /// serve soon, through every given node. The answers and turns that callers and apps saw must
+    /// serve soon, through every given node. The responses and turns that callers and apps saw must
     /// not contradict each other.
-    pub async fn end(self, cluster: &Cluster, places: &[usize]) -> Outcome {
-        let restarts = places
+    pub async fn end(self, cluster: &Cluster, node_indexes: &[usize]) -> Outcome {
+        let restarts = node_indexes
             .iter()
-            .map(|at| cluster.node(*at).started())
+            .map(|index| cluster.node(*index).started())
             .filter(|started| *started > self.begun);
-        let healed = restarts.max().unwrap_or_else(Instant::now);
+        let healed_at = restarts.max().unwrap_or_else(Instant::now);
         let probes = ids("healed", PROBES);
-        let serving = answered(cluster, places, &probes, healed).await;
+        let serving = probe_actors(cluster, node_indexes, &probes, healed_at).await;
         let slowest = serving.values().max().copied().unwrap_or_default();
         assert!(
-            slowest < HEALED_WITHIN * slack(),
+            slowest < RECOVERY_TIMEOUT * slack(),
             "a partition serves only {slowest:?} after the fault is over"
         );
-        self.load.more(100).await;
-        let seen = self.load.stop(&entrances(cluster, &self.spared)).await;
-        seen.verify(&self.turns);
-        let twice = self.alarms.verify(cluster).await;
+        self.load.wait_for_calls(100).await;
+        let history = self.load.stop(&http_endpoints(cluster, &self.spared)).await;
+        history.verify(&self.turns);
+        let duplicate_firings = self.alarms.verify(cluster).await;
         self.alarms.end(cluster, self.spared[0]).await;
         Outcome {
             serves_after: slowest,
-            seen,
-            twice,
+            history,
+            duplicate_firings,
         }
     }
 }
@@ -106,47 +106,51 @@ impl Scene {
 pub struct Outcome {
     /// How long after the end of the fault the last partition served.
     pub serves_after: Duration,
-    pub seen: Seen,
+    pub history: LoadHistory,
     /// The number of reminder occurrences that fired more than once.
-    pub twice: usize,
+    pub duplicate_firings: usize,
 }
 
 impl Outcome {
-    pub fn text(&self) -> String {
-        let (calls, failed) = (self.seen.operations.len(), self.seen.failed);
-        let (serves, twice) = (self.serves_after, self.twice);
+    pub fn summary(&self) -> String {
+        let (calls, failed) = (self.history.operations.len(), self.history.failed);
+        let (serves, duplicate_firings) = (self.serves_after, self.duplicate_firings);
         format!(
-            "{calls} calls add up, {failed} without an answer; {twice} reminders twice; all \
+            "{calls} calls add up, {failed} without an answer; {duplicate_firings} reminders twice; all \
              serve after {serves:.1?}"
         )
     }
 }
 
 /// Calls each actor until it answers. Returns the time since `since`.
-pub async fn answered(
+pub async fn probe_actors(
     cluster: &Cluster,
-    places: &[usize],
+    node_indexes: &[usize],
     actors: &[String],
     since: Instant,
 ) -> BTreeMap<String, Duration> {
-    let each = actors.iter().enumerate().map(async |(n, id)| {
-        let to = cluster.node(places[n % places.len()]).http();
+    let probes = actors.iter().enumerate().map(async |(n, id)| {
+        let endpoint = cluster.node(node_indexes[n % node_indexes.len()]).http();
         let path = format!("/v1.0/actors/{KIND}/{id}/method/who");
-        let mut last = String::new();
+        let mut last_error = String::new();
         loop {
-            match request(to, "POST", &path).within(ATTEMPT).try_send().await {
-                Ok(answer) if answer.status == 200 => return (id.clone(), since.elapsed()),
-                Ok(answer) => last = format!("{} {}", answer.status, answer.text()),
-                Err(error) => last = format!("{last}; {error}"),
+            match request(endpoint, "POST", &path)
+                .timeout(ATTEMPT_TIMEOUT)
+                .try_send()
+                .await
+            {
+                Ok(response) if response.status == 200 => return (id.clone(), since.elapsed()),
+                Ok(response) => last_error = format!("{} {}", response.status, response.text()),
+                Err(error) => last_error = format!("{last_error}; {error}"),
             }
             assert!(
                 since.elapsed() < TIMEOUT,
-                "{id} does not answer through {to}: {last}"
+                "{id} does not answer through {endpoint}: {last_error}"
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    join_all(each).await.into_iter().collect()
+    join_all(probes).await.into_iter().collect()
 }
 
 /// The owner of each partition, as the node's index in the cluster.
@@ -158,29 +162,29 @@ pub struct Owners {
 
 impl Owners {
     /// Waits until this node reports an owner for every partition.
-    pub async fn of(cluster: &Cluster, entrance: usize) -> Self {
-        let place = |node: &Value| {
-            (0..cluster.len()).find(|at| node["name"] == format!("app-{at}").as_str())
+    pub async fn fetch(cluster: &Cluster, entry_node: usize) -> Self {
+        let find_index = |node: &Value| {
+            (0..cluster.len()).find(|index| node["name"] == format!("app-{index}").as_str())
         };
         eventually(TIMEOUT, "every partition has an owner", async || {
-            let answer = cluster
-                .node(entrance)
+            let response = cluster
+                .node(entry_node)
                 .get("/cluster/v1/partitions")
                 .try_send()
                 .await
                 .ok()?
                 .json();
-            let rows = answer["partitions"].as_array()?;
+            let rows = response["partitions"].as_array()?;
             let owned = rows.iter().map(|row| {
                 Some((
                     row["partition"].as_u64()?.try_into().ok()?,
-                    place(&row["owner"])?,
+                    find_index(&row["owner"])?,
                 ))
             });
             Some(Self {
                 by_partition: owned.collect::<Option<_>>()?,
                 partitions: rows.len().try_into().ok()?,
-                meta_leader: place(&answer["meta"]["leader"]),
+                meta_leader: find_index(&response["meta"]["leader"]),
             })
         })
         .await
@@ -190,24 +194,24 @@ impl Owners {
         self.by_partition
             .get(
                 &PartitionMap::new(self.partitions)
-                    .partition_of(&callboard_types::ActorKey::new("default", KIND, actor))
+                    .partition_for(&callboard_types::ActorKey::new("default", KIND, actor))
                     .0,
             )
             .copied()
     }
 
     pub fn owner_of_bucket(&self, bucket: &StateBucket) -> Option<usize> {
-        let key = bucket.place();
+        let key = bucket.storage_key();
         self.by_partition
-            .get(&PartitionMap::new(self.partitions).partition_of(&key).0)
+            .get(&PartitionMap::new(self.partitions).partition_for(&key).0)
             .copied()
     }
 
     /// Those of these actors that a node owns.
-    pub fn owned_by(&self, place: usize, actors: &[String]) -> Vec<String> {
+    pub fn owned_by(&self, node_index: usize, actors: &[String]) -> Vec<String> {
         actors
             .iter()
-            .filter(|actor| self.owner(actor) == Some(place))
+            .filter(|actor| self.owner(actor) == Some(node_index))
             .cloned()
             .collect()
     }

@@ -5,17 +5,17 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use callboard_tests::lan::{missing, without_root};
+use callboard_tests::lan::{missing_programs, missing_root};
 use callboard_tests::node::Setup;
 use callboard_tests::process::Process;
 
 /// The file of another program that uses the disk.
 const FILLER: &str = "filler";
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Why this machine cannot mount a [`Disk`].
-pub fn why_no_disks() -> Option<String> {
-    without_root().or_else(|| missing(&["unshare", "nsenter", "mount"]))
+pub fn disk_skip_reason() -> Option<String> {
+    missing_root().or_else(|| missing_programs(&["unshare", "nsenter", "mount"]))
 }
 
 /// A separate disk for one node, in memory. It exists as long as the process that holds its mount
@@ -48,7 +48,7 @@ impl Disk {
         let inside = Path::new(&root)
             .join("root")
             .join(data.trim_start_matches('/'));
-        let setup = setup.through(&["nsenter", &format!("--mount={root}/ns/mnt")]);
+        let setup = setup.wrapped_by(&["nsenter", &format!("--mount={root}/ns/mnt")]);
         (
             Self {
                 _holder: holder,
@@ -59,7 +59,7 @@ impl Disk {
     }
 
     /// The free bytes.
-    pub fn free(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         let disk = rustix::fs::statvfs(&self.data).expect("the disk is mounted");
         disk.f_bavail * disk.f_frsize
     }
@@ -71,22 +71,22 @@ impl Disk {
 
     /// Uses all the space that is left.
     pub fn fill(&self) {
-        self.leave(0);
+        self.fill_leaving(0);
     }
 
     /// Uses the space, and leaves at most this much.
-    pub fn leave(&self, spare: u64) {
+    pub fn fill_leaving(&self, spare: u64) {
         let mut file = File::options()
             .create(true)
             .append(true)
             .open(self.data.join(FILLER))
             .expect("make a file");
-        let piece = vec![0; PIECE];
-        while self.free() > spare && file.write_all(&piece).is_ok() {}
+        let chunk = vec![0; CHUNK_BYTES];
+        while self.free_bytes() > spare && file.write_all(&chunk).is_ok() {}
     }
 
-    /// Undoes [`Self::fill`] and [`Self::leave`].
-    pub fn make_room(&self) {
+    /// Undoes [`Self::fill`] and [`Self::fill_leaving`].
+    pub fn remove_filler(&self) {
         fs::remove_file(self.data.join(FILLER)).expect("make room");
     }
 }

@@ -1,4 +1,4 @@
-//! `kill -9` of a node whose actors commit at the end of a turn: no answer shows a value that the
+//! `kill -9` of a node whose actors commit at the end of a turn: no response shows a value that the
 //! crash takes back.
 
 use std::net::SocketAddr;
@@ -37,19 +37,19 @@ async fn count(node: SocketAddr, path: &str) -> Option<u64> {
             .json(&operations)
             .try_send()
             .await;
-        written.ok().filter(|answer| answer.status == 204)?;
+        written.ok().filter(|response| response.status == 204)?;
     }
     Some(old + 1)
 }
 
-/// Calls until the node is gone. Returns the highest value in an answer.
-async fn highest_answer(node: SocketAddr, method: &str) -> u64 {
+/// Calls until the node is gone. Returns the highest value in a response.
+async fn highest_response(node: SocketAddr, method: &str) -> u64 {
     let mut highest = 0_u64;
-    while let Ok(answer) = request(node, "POST", &format!("{ACTOR}/method/{method}"))
+    while let Ok(response) = request(node, "POST", &format!("{ACTOR}/method/{method}"))
         .try_send()
         .await
     {
-        highest = highest.max(answer.text().parse().unwrap_or(0));
+        highest = highest.max(response.text().parse().unwrap_or(0));
     }
     highest
 }
@@ -80,12 +80,12 @@ async fn after_kill_9_every_answered_turn_is_there_and_no_turn_is_torn() {
             .as_u64()
             .expect("a number");
         let callers =
-            join_all((0..CALLERS).map(|n| highest_answer(to, if n < 2 { "get" } else { "add" })));
+            join_all((0..CALLERS).map(|n| highest_response(to, if n < 2 { "get" } else { "add" })));
         let crash = async {
             work_for_a_while().await;
             node.kill();
         };
-        let (answers, ()) = tokio::join!(callers, crash);
+        let (responses, ()) = tokio::join!(callers, crash);
         node.restart_ready().await;
         let (a, b) = (
             node.stored_state(KIND, "hot", "a").await,
@@ -93,7 +93,7 @@ async fn after_kill_9_every_answered_turn_is_there_and_no_turn_is_torn() {
         );
         assert_eq!(a, b, "round {round}: a turn is torn");
         stored = a.and_then(|a| a.as_u64()).unwrap_or(0);
-        let shown = answers.into_iter().fold(first, u64::max);
+        let shown = responses.into_iter().fold(first, u64::max);
         assert!(
             stored >= shown,
             "round {round}: an answer has shown {shown}, and {stored} is stored"

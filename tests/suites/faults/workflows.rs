@@ -53,13 +53,14 @@ impl WorkflowScene {
         let relays = Arc::new(RelayNetwork::start().expect("start the relays"));
         let network = relays.clone();
         let configs = APPS.map(|_| json!({}));
-        let cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), move |at, setup| {
-            let relay = network.add(setup.peer()).expect("open a relay");
-            setup
-                .named(APPS[at])
-                .args(&["--role=storage", "--partitions=4"])
-                .advertised(relay.address().ip())
-        });
+        let cluster =
+            Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), move |at, setup| {
+                let relay = network.add(setup.peer()).expect("open a relay");
+                setup
+                    .with_app_id(APPS[at])
+                    .args(&["--role=storage", "--partitions=4"])
+                    .advertise(relay.address().ip())
+            });
         let load = WorkflowLoad::new(APPS[2], Duration::ZERO);
         let mut scene = Self {
             cluster: cluster.await,
@@ -76,7 +77,8 @@ impl WorkflowScene {
     }
 
     fn worker(&self, at: usize) -> Worker {
-        self.load.worker(TaskHub::of(self.cluster.node(at)), at)
+        self.load
+            .worker(TaskHub::for_node(self.cluster.node(at)), at)
     }
 
     async fn ask(&self, path: String) -> Value {
@@ -116,7 +118,7 @@ impl WorkflowScene {
             }
             WorkflowFault::PlannedStop(at) => {
                 self.cluster.node(at).terminate();
-                assert!(self.cluster.node_mut(at).wait_end(TIMEOUT).await.success());
+                assert!(self.cluster.node_mut(at).wait_exit(TIMEOUT).await.success());
                 self.cluster.node_mut(at).restart_ready().await;
             }
             WorkflowFault::Worker(at) => self.workers[at] = self.worker(at),
@@ -135,18 +137,18 @@ impl WorkflowScene {
                     at,
                     LinkConditions {
                         blocked: true,
-                        ..LinkConditions::FINE
+                        ..LinkConditions::PERFECT
                     },
                 );
                 busy(OUTAGE).await;
-                self.relays.set(at, LinkConditions::FINE);
+                self.relays.set(at, LinkConditions::PERFECT);
             }
             WorkflowFault::AllNodes => {
                 self.cluster.kill_all();
                 self.cluster.restart_all().await;
             }
         }
-        self.cluster.settled().await;
+        self.cluster.wait_settled().await;
         println!(
             "{fault:?}: {} instances so far, {} runs again",
             self.load.started(),
@@ -162,7 +164,7 @@ async fn each_instance_ends_with_the_right_output_and_none_is_left_running() {
     use WorkflowFault::{AllNodes, AllWorkers, Cut, Owner, PlannedStop, Split, Worker};
     let mut scene = WorkflowScene::begin().await;
     let load = scene.load.clone();
-    let hubs = [0, 1].map(|at| TaskHub::of(scene.cluster.node(at)));
+    let hubs = [0, 1].map(|at| TaskHub::for_node(scene.cluster.node(at)));
     let entrance = Arc::new(move |choice: usize| hubs[choice % hubs.len()].clone());
     let clients: Vec<_> = (0..CLIENTS)
         .map(|_| tokio::spawn(load.clone().run_client(entrance.clone(), PAUSE)))
@@ -198,7 +200,9 @@ async fn each_instance_ends_with_the_right_output_and_none_is_left_running() {
         load.failures().last()
     );
     let summary = load
-        .verify(TaskHub::of(scene.cluster.node(0)), |path| scene.ask(path))
+        .verify(TaskHub::for_node(scene.cluster.node(0)), |path| {
+            scene.ask(path)
+        })
         .await;
     expect_no_panic(&scene.cluster);
     report(

@@ -1,4 +1,4 @@
-//! Work that continues after clients have their answers, or that clients do not wait for.
+//! Work that continues after clients have their responses, or that clients do not wait for.
 
 use callboard_tests::app::{App, Reply};
 use callboard_tests::ingress::{IngressNode, hosts, write_proxy};
@@ -6,7 +6,7 @@ use callboard_tests::wait::TIMEOUT;
 use serde_json::json;
 use tempfile::TempDir;
 
-/// Sends the request to a log server, and does not wait for the answer.
+/// Sends the request to a log server, and does not wait for the response.
 const LOG: &str = "<ServiceCallout name='Log'><Request><Set><Path>/log{proxy.pathsuffix}</Path></Set></Request>\
     <HTTPTargetConnection><URL>http://stub.example</URL></HTTPTargetConnection></ServiceCallout>";
 const AFTER: &str =
@@ -14,22 +14,22 @@ const AFTER: &str =
 /// More than the limit of parallel calls for one server or proxy.
 const MANY: usize = 210;
 
-async fn start(server: &App, folder: &TempDir) -> IngressNode {
+async fn start(server: &App, directory: &TempDir) -> IngressNode {
     let environment = json!({ "hosts": hosts(&["stub.example"], server.address) });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     IngressNode::start(&environment, |setup| setup.arg(proxies)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_server_that_hangs_blocks_no_answer() {
-    let (server, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
+    let (server, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
     server.on("/log", |_| async {
         tokio::time::sleep(TIMEOUT).await;
         Reply::ok()
     });
     let endpoint = "<PreFlow><Request><Step><Name>Log</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    write_proxy(folder.path(), "logs", endpoint, &[("Log", LOG)]);
-    let node = start(&server, &folder).await;
+    write_proxy(directory.path(), "logs", endpoint, &[("Log", LOG)]);
+    let node = start(&server, &directory).await;
     for _ in 0..MANY {
         node.get("/logs").send().await.expect(200);
     }
@@ -42,8 +42,8 @@ async fn a_log_server_that_hangs_blocks_no_answer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_callout_without_a_response_fails_if_there_is_no_such_app() {
-    let (app, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
-    app.answers("/log", 200, "");
+    let (app, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
+    app.respond_with("/log", 200, "");
     let endpoint = "<PreFlow><Request><Step><Name>Log</Name></Step></Request></PreFlow><RouteRule name='none'/>";
     for name in ["edge", "gone"] {
         let url = format!("<URL>callboard://app/{name}/log</URL>");
@@ -51,13 +51,13 @@ async fn a_callout_without_a_response_fails_if_there_is_no_such_app() {
             "<ServiceCallout name='Log'><HTTPTargetConnection>{url}</HTTPTargetConnection></ServiceCallout>"
         );
         write_proxy(
-            &folder.path().join(name),
+            &directory.path().join(name),
             name,
             endpoint,
             &[("Log", &callout)],
         );
     }
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&json!({}), |setup| setup.app(&app).arg(proxies)).await;
     node.get("/edge").send().await.expect(200);
     app.wait_for(1, "/log", TIMEOUT).await;
@@ -67,7 +67,7 @@ async fn a_callout_without_a_response_fails_if_there_is_no_such_app() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_clients_leave_places_for_the_steps_that_follow_other_answers() {
-    let (server, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
+    let (server, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
     server.on("/endless", |_| async {
         let (reply, sender) = Reply::ok().stream();
         tokio::spawn(async move {
@@ -77,10 +77,10 @@ async fn slow_clients_leave_places_for_the_steps_that_follow_other_answers() {
         });
         reply
     });
-    server.answers("/short", 200, "");
+    server.respond_with("/short", 200, "");
     let endpoint = format!("{AFTER}<RouteRule name='r'><URL>http://stub.example</URL></RouteRule>");
-    write_proxy(folder.path(), "after", &endpoint, &[("Log", LOG)]);
-    let node = start(&server, &folder).await;
+    write_proxy(directory.path(), "after", &endpoint, &[("Log", LOG)]);
+    let node = start(&server, &directory).await;
     let mut open = Vec::new();
     for _ in 0..MANY {
         open.push(node.get("/after/endless").open().await.expect("a head"));
@@ -97,24 +97,24 @@ async fn slow_clients_leave_places_for_the_steps_that_follow_other_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_another_one_calls_runs_all_its_steps_and_shows_them() {
-    let (server, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
+    let (server, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
     let call = "<ServiceCallout name='Call'><Response>r</Response><LocalTargetConnection><APIProxy>inner</APIProxy>\
         </LocalTargetConnection></ServiceCallout>";
     let outer = "<PreFlow><Request><Step><Name>Call</Name></Step></Request></PreFlow><RouteRule name='none'/>";
     write_proxy(
-        &folder.path().join("outer"),
+        &directory.path().join("outer"),
         "outer",
         outer,
         &[("Call", call)],
     );
     let inner = format!("{AFTER}<RouteRule name='none'/>");
     write_proxy(
-        &folder.path().join("inner"),
+        &directory.path().join("inner"),
         "inner",
         &inner,
         &[("Log", LOG)],
     );
-    let node = start(&server, &folder).await;
+    let node = start(&server, &directory).await;
     node.get("/outer").send().await.expect(200);
     server.wait_for(1, "/log", TIMEOUT).await;
     let waiting = node

@@ -6,9 +6,9 @@ use callboard_tests::app::{App, Reply};
 use callboard_tests::binary;
 use callboard_tests::docs::root;
 use callboard_tests::ingress::{IngressNode, bundles, hosts};
-use callboard_tests::node::live_in;
+use callboard_tests::node::set_home;
 use callboard_tests::process::Process;
-use callboard_tests::raw::Raw;
+use callboard_tests::raw::RawConnection;
 use callboard_tests::wait::TIMEOUT;
 use serde_json::json;
 
@@ -28,8 +28,8 @@ async fn start(server: &App) -> IngressNode {
         "hosts": hosts(&HOSTS, server.address),
         "apiKeys": [{ "key": "good", "app": "tests" }],
     });
-    let folder = format!("--proxies-path={}", bundles().display());
-    IngressNode::start(&environment, |setup| setup.arg(folder)).await
+    let directory = format!("--proxies-path={}", bundles().display());
+    IngressNode::start(&environment, |setup| setup.arg(directory)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,19 +38,19 @@ async fn sample_bundles_pass_the_results_of_callouts_to_their_targets() {
     server.on("/search", |_| async {
         Reply::ok().json(&json!([{ "lat": "41.8", "lon": "-87.6" }]))
     });
-    server.answers("/v1/forecast", 200, "warm");
+    server.respond_with("/v1/forecast", 200, "warm");
     server.on("/person", |_| async {
         Reply::ok().json(&json!({ "firstName": "Ada", "lastName": "L" }))
     });
-    server.answers("/make-error", 404, "nothing");
+    server.respond_with("/make-error", 404, "nothing");
     let node = start(&server).await;
 
-    let answer = node
+    let response = node
         .get("/v1/samples/composite-api/temperature?near=Chicago")
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "warm");
+    assert_eq!(response.text(), "warm");
     let asked = |path: &str| {
         server
             .calls_to(path)
@@ -79,13 +79,16 @@ async fn sample_bundles_pass_the_results_of_callouts_to_their_targets() {
         .await
         .expect(404);
 
-    let answer = node
+    let response = node
         .get("/people/person?apikey=good")
         .send()
         .await
         .expect(200);
     assert_eq!(
-        (answer.header("x-firstname"), answer.header("x-lastname")),
+        (
+            response.header("x-firstname"),
+            response.header("x-lastname")
+        ),
         (Some("Ada"), Some("L"))
     );
     let wrong = node
@@ -102,15 +105,15 @@ async fn sample_bundles_pass_the_results_of_callouts_to_their_targets() {
         .expect(404)
         .json();
     assert_eq!(missing["error"]["message"], "Page Not Found");
-    let mut client = Raw::connect(node.address()).await;
+    let mut client = RawConnection::connect(node.address()).await;
     let request =
         b"GET /people/make-error?apikey=good HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
     client.write(request).await.expect("the node reads");
-    let answer = client.read_to_end(TIMEOUT).await;
+    let response = client.read_to_end(TIMEOUT).await;
     assert!(
-        answer.starts_with(b"HTTP/1.1 404 Page not found.\r\n"),
+        response.starts_with(b"HTTP/1.1 404 Page not found.\r\n"),
         "{}",
-        String::from_utf8_lossy(&answer)
+        String::from_utf8_lossy(&response)
     );
 }
 
@@ -123,40 +126,40 @@ async fn a_script_runs_a_folder_of_bundles() {
         .arg(bundles())
         .arg("--callboard")
         .arg(binary::callboard());
-    live_in(&mut command, home.path());
+    set_home(&mut command, home.path());
     let mut script = Process::start(&mut command, &home.path().join("log"));
-    let ended = script.wait_end(TIMEOUT * 3).await;
+    let ended = script.wait_exit(TIMEOUT * 3).await;
     let printed = script.log();
     assert!(
         ended.success() && printed.contains("7 of 7 bundles load"),
         "{ended}: {printed}"
     );
-    for answer in [
+    for response in [
         "two-backends: deployed. /two-backends: 200",
         "mirrored: deployed. /mirrored: 200",
     ] {
-        assert!(printed.contains(answer), "{answer}: {printed}");
+        assert!(printed.contains(response), "{response}: {printed}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_call_each_other_and_steps_after_the_answer_delay_no_client() {
     let server = App::plain().await;
-    server.answers("/", 429, "busy");
-    server.answers("/get", 200, "target");
-    server.answers("/answer", 201, "second");
+    server.respond_with("/", 429, "busy");
+    server.respond_with("/get", 200, "target");
+    server.respond_with("/answer", 201, "second");
     server.on("/delay", |_| async {
         tokio::time::sleep(TIMEOUT).await;
         Reply::ok()
     });
     let node = start(&server).await;
 
-    let answer = node
+    let response = node
         .post("/sign-in")
         .header("content-type", "application/x-www-form-urlencoded")
         .body("username=ann");
     assert_eq!(
-        answer.send().await.expect(200).text(),
+        response.send().await.expect(200).text(),
         r#"POST /authenticate {"user":"ann"} 127.0.0.1"#
     );
     assert_eq!(

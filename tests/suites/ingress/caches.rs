@@ -14,7 +14,7 @@ const CHALLENGE: &str = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays_used() {
     let server = App::plain().await;
-    let mut cluster = IngressCluster::of(3, &[], server.address).await;
+    let mut cluster = IngressCluster::start(3, &[], server.address).await;
     let environment = json!({ "cacheMegabytes": { "ids": 1 } }).to_string();
     cluster.nodes[0]
         .put("/cluster/v1/environment")
@@ -24,7 +24,7 @@ async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays
         .expect_empty();
     deploy_login(&cluster).await;
     deploy_ids(&cluster).await;
-    cluster.settled().await;
+    cluster.wait_settled().await;
 
     entries_end_by_their_time_or_by_a_purge(&cluster).await;
     a_purge_reaches_the_responses_of_other_nodes(&cluster).await;
@@ -36,13 +36,13 @@ async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays
         3,
         "all nodes share the budget"
     );
-    let listed = async || cluster.nodes[0].listed_problem("app-limit-reached").await;
+    let listed = async || cluster.nodes[0].find_problem("app-limit-reached").await;
     let problem = eventually(TIMEOUT, "the full cache is a problem", listed).await;
     assert!(problem.to_string().contains("the proxy ids"), "{problem}");
 
     // This proxy has a budget of its own.
     let (status, code) = cluster
-        .ask(0, &format!("/login/authorize?code_challenge={CHALLENGE}"))
+        .get(0, &format!("/login/authorize?code_challenge={CHALLENGE}"))
         .await;
     assert_eq!(status, 200, "{code}");
 
@@ -51,19 +51,19 @@ async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays
         node.kill();
     }
     for node in &mut cluster.nodes[1..] {
-        node.start_again();
+        node.respawn();
     }
     for at in [1, 2] {
         until_status(&cluster, at, "assertion", &[0, 503], 401).await;
     }
     let exchange = |verifier: &str| format!("/login/token?code={code}&code_verifier={verifier}");
-    assert_eq!(cluster.ask(1, &exchange("guessed")).await.0, 401);
+    assert_eq!(cluster.get(1, &exchange("guessed")).await.0, 401);
     assert_eq!(
-        cluster.ask(1, &exchange(VERIFIER)).await,
+        cluster.get(1, &exchange(VERIFIER)).await,
         (200, "token".to_owned())
     );
     assert_eq!(
-        cluster.ask(2, &exchange(VERIFIER)).await.0,
+        cluster.get(2, &exchange(VERIFIER)).await.0,
         401,
         "the code is used"
     );
@@ -72,7 +72,7 @@ async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays
         !fill(&cluster, 1, 9).await,
         "the next owner has counted the entries"
     );
-    assert_eq!(cluster.ask(2, "/ids/purge?id=large").await.0, 200);
+    assert_eq!(cluster.get(2, "/ids/purge?id=large").await.0, 200);
     assert!(fill(&cluster, 1, 9).await);
 
     cluster.nodes[1].kill();
@@ -93,7 +93,7 @@ async fn entries_end_by_their_time_or_by_a_purge(cluster: &IngressCluster) {
     for (id, _) in ids {
         assert_eq!(use_id(cluster, 0, id).await, 200);
     }
-    assert_eq!(cluster.ask(1, "/ids/purge?id=ann").await.0, 200);
+    assert_eq!(cluster.get(1, "/ids/purge?id=ann").await.0, 200);
     for (id, status) in ids {
         assert_eq!(use_id(cluster, 2, id).await, status, "{id}");
     }
@@ -104,23 +104,23 @@ async fn entries_end_by_their_time_or_by_a_purge(cluster: &IngressCluster) {
 async fn a_purge_reaches_the_responses_of_other_nodes(cluster: &IngressCluster) {
     let page = "/ids/page?id=pages__1";
     let first = eventually(TIMEOUT, "the node keeps the response", async || {
-        let first = cluster.ask(0, page).await;
-        (cluster.ask(0, page).await == first).then_some(first)
+        let first = cluster.get(0, page).await;
+        (cluster.get(0, page).await == first).then_some(first)
     })
     .await;
-    assert_ne!(cluster.ask(1, page).await, first, "responses are local");
-    assert_eq!(cluster.ask(2, "/ids/purge?id=pages").await.0, 200);
+    assert_ne!(cluster.get(1, page).await, first, "responses are local");
+    assert_eq!(cluster.get(2, "/ids/purge?id=pages").await.0, 200);
     eventually(TIMEOUT, "the response is gone", async || {
-        (cluster.ask(0, page).await != first).then_some(())
+        (cluster.get(0, page).await != first).then_some(())
     })
     .await;
 }
 
 async fn use_id(cluster: &IngressCluster, at: usize, id: &str) -> u16 {
-    cluster.ask(at, &format!("/ids/use?id={id}")).await.0
+    cluster.get(at, &format!("/ids/use?id={id}")).await.0
 }
 
-/// Uses an id until the answer has the wanted status, and returns its text.
+/// Uses an id until the response has the wanted status, and returns its text.
 async fn until_status(
     cluster: &IngressCluster,
     at: usize,
@@ -129,7 +129,7 @@ async fn until_status(
     wanted: u16,
 ) -> String {
     eventually(TIMEOUT, "the id gets its status", async || {
-        let (status, text) = cluster.ask(at, &format!("/ids/use?id={id}")).await;
+        let (status, text) = cluster.get(at, &format!("/ids/use?id={id}")).await;
         assert!(
             status == wanted || meanwhile.contains(&status),
             "{id}: {status} {text}"
@@ -142,16 +142,16 @@ async fn until_status(
 /// Whether an entry fits that takes a little more than a quarter of the budget.
 async fn fill(cluster: &IngressCluster, at: usize, number: usize) -> bool {
     let path = format!("/ids/use?id=large__{number}");
-    let answer = request(cluster.address(at), "POST", &path)
+    let response = request(cluster.address(at), "POST", &path)
         .body("a".repeat(200_000))
         .send()
         .await;
     assert!(
-        answer.status == 200 || answer.text().contains("steps.populatecache.CacheFull"),
+        response.status == 200 || response.text().contains("steps.populatecache.CacheFull"),
         "{}",
-        answer.text()
+        response.text()
     );
-    answer.status == 200
+    response.status == 200
 }
 
 /// Keeps the challenge under a code, and exchanges the code once for the right verifier.
@@ -261,20 +261,20 @@ async fn deploy(
         "RaiseFault",
         format!("<FaultResponse>{}</FaultResponse>", answer(401, "refused")),
     );
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let directory = tempfile::TempDir::new().expect("make a folder");
     for (name, kind, elements) in policies.iter().chain([&refuse]) {
         write_proxy(
-            folder.path(),
+            directory.path(),
             proxy,
             &endpoint,
             &[(name, &format!("<{kind} name='{name}'>{elements}</{kind}>"))],
         );
     }
     cluster
-        .deploy(0, folder.path())
+        .deploy(0, directory.path())
         .await
         .expect("a good bundle");
     cluster
-        .all_answer(&format!("/{proxy}"), &(200, String::new()))
+        .wait_all_respond(&format!("/{proxy}"), &(200, String::new()))
         .await;
 }

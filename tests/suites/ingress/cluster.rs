@@ -13,8 +13,8 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
     server.on("/search", |_| async {
         Reply::ok().json(&json!([{ "lat": "1", "lon": "2" }]))
     });
-    server.answers("/v1/forecast", 200, "warm");
-    let mut cluster = IngressCluster::of(
+    server.respond_with("/v1/forecast", 200, "warm");
+    let mut cluster = IngressCluster::start(
         3,
         &["geocode.maps.co", "api.open-meteo.com"],
         server.address,
@@ -25,7 +25,9 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
         .await
         .expect("a good bundle");
     let path = "/v1/samples/composite-api/temperature?near=x";
-    cluster.all_answer(path, &(200, "warm".to_owned())).await;
+    cluster
+        .wait_all_respond(path, &(200, "warm".to_owned()))
+        .await;
 
     // A broken bundle changes nothing, and the error names its problems.
     let broken = tempfile::TempDir::new().expect("make a folder");
@@ -41,7 +43,7 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
         .await
         .expect_err("a broken bundle");
     assert!(why.contains("the bundle has no proxy endpoint"), "{why}");
-    assert_eq!(cluster.ask(0, path).await.0, 200);
+    assert_eq!(cluster.get(0, path).await.0, 200);
     let served = cluster.nodes[0]
         .get("/cluster/v1/proxies")
         .send()
@@ -52,9 +54,9 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
 
     // A node that has just started must not answer that a proxy does not exist.
     cluster.nodes[2].kill();
-    cluster.nodes[2].start_again();
+    cluster.nodes[2].respawn();
     loop {
-        match cluster.ask(2, path).await {
+        match cluster.get(2, path).await {
             (200, _) => break,
             (0 | 503, _) => {}
             other => panic!("{other:?}"),
@@ -71,7 +73,7 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
         callboard_tests::wait::eventually(
             callboard_tests::wait::TIMEOUT,
             "no node serves the proxy",
-            async || (cluster.ask(at, path).await.0 == 404).then_some(()),
+            async || (cluster.get(at, path).await.0 == 404).then_some(()),
         )
         .await;
     }
@@ -80,8 +82,8 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart() {
     let server = App::plain().await;
-    let mut cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let mut cluster = IngressCluster::start(3, &["stub.example"], server.address).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
     let key = "<Key><Parameter>drink</Parameter></Key>";
     let map = |name: &str, what: &str| {
         format!(
@@ -107,17 +109,17 @@ async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart
     );
     let flow = format!("<PreFlow><Response>{steps}</Response></PreFlow><RouteRule name='none'/>");
     write_proxy(
-        folder.path(),
+        directory.path(),
         "drinks",
         &flow,
         &[("P", &put), ("D", &delete), ("G", &get), ("A", show)],
     );
     cluster
-        .deploy(0, folder.path())
+        .deploy(0, directory.path())
         .await
         .expect("a good bundle");
     let drinks = |text: &str| (200, text.to_owned());
-    cluster.all_answer("/drinks", &drinks("water")).await;
+    cluster.wait_all_respond("/drinks", &drinks("water")).await;
     let change = async |at: usize, verb: &str, path: &str| {
         request(cluster.address(at), verb, path)
             .send()
@@ -126,17 +128,17 @@ async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart
             .text()
     };
     assert_eq!(change(1, "PUT", "/drinks?set=tea").await, "tea");
-    cluster.all_answer("/drinks", &drinks("tea")).await;
+    cluster.wait_all_respond("/drinks", &drinks("tea")).await;
     for node in &mut cluster.nodes {
         node.kill();
     }
     for node in &mut cluster.nodes {
-        node.start_again();
+        node.respawn();
     }
     for node in &mut cluster.nodes {
         node.wait_ready().await;
     }
-    cluster.all_answer("/drinks", &drinks("tea")).await;
+    cluster.wait_all_respond("/drinks", &drinks("tea")).await;
     assert_eq!(
         request(cluster.address(2), "DELETE", "/drinks")
             .send()
@@ -145,7 +147,7 @@ async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart
             .text(),
         ""
     );
-    cluster.all_answer("/drinks", &drinks("")).await;
+    cluster.wait_all_respond("/drinks", &drinks("")).await;
 }
 
 /// An earlier revision can be deployed again. Tools that remove the old one after a deployment keep
@@ -153,15 +155,15 @@ async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart
 #[tokio::test(flavor = "multi_thread")]
 async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them() {
     let server = App::plain().await;
-    let cluster = IngressCluster::of(1, &["stub.example"], server.address).await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let cluster = IngressCluster::start(1, &["stub.example"], server.address).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
     let write = |text: &str| {
         let policy =
             format!("<AssignMessage name='A'><Set><Payload>{text}</Payload></Set></AssignMessage>");
         let steps = "<PreFlow><Response><Step><Name>A</Name></Step></Response></PreFlow>";
         let target = "<RouteRule name='none'/>";
         write_proxy(
-            folder.path(),
+            directory.path(),
             "page",
             &format!("{steps}{target}"),
             &[("A", &policy)],
@@ -170,15 +172,15 @@ async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them(
     for text in ["one", "two"] {
         write(text);
         cluster
-            .deploy(0, folder.path())
+            .deploy(0, directory.path())
             .await
             .expect("a good bundle");
-        assert_eq!(cluster.ask(0, "/page").await, (200, text.to_owned()));
+        assert_eq!(cluster.get(0, "/page").await, (200, text.to_owned()));
     }
     let node = &cluster.nodes[0];
     let old = "/v1/o/callboard/e/default/apis/page/revisions/1/deployments";
     node.delete(old).send().await.expect(404);
-    assert_eq!(cluster.ask(0, "/page").await.1, "two");
+    assert_eq!(cluster.get(0, "/page").await.1, "two");
     let part = "/v1/o/callboard/apis/page/revisions/2/policies?name=A";
     node.post(part)
         .body("<AssignMessage name='A'/>")
@@ -191,18 +193,19 @@ async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them(
         "{}",
         String::from_utf8_lossy(&back.stderr)
     );
-    assert_eq!(cluster.ask(0, "/page").await.1, "one");
+    assert_eq!(cluster.get(0, "/page").await.1, "one");
 
     let endpoint = "<RouteRule name='r'><TargetEndpoint>t</TargetEndpoint></RouteRule>";
-    write_proxy(folder.path(), "balanced", endpoint, &[]);
-    std::fs::remove_file(folder.path().join("apiproxy/page.xml"))
+    write_proxy(directory.path(), "balanced", endpoint, &[]);
+    std::fs::remove_file(directory.path().join("apiproxy/page.xml"))
         .expect("the root of the other one");
-    std::fs::create_dir_all(folder.path().join("apiproxy/targets")).expect("make a folder");
+    std::fs::create_dir_all(directory.path().join("apiproxy/targets")).expect("make a folder");
     let target = "<TargetEndpoint name='t'><HTTPTargetConnection><LoadBalancer><Server name='s'/></LoadBalancer>\
         </HTTPTargetConnection></TargetEndpoint>";
-    std::fs::write(folder.path().join("apiproxy/targets/t.xml"), target).expect("write the target");
+    std::fs::write(directory.path().join("apiproxy/targets/t.xml"), target)
+        .expect("write the target");
     let why = cluster
-        .deploy(0, folder.path())
+        .deploy(0, directory.path())
         .await
         .expect_err("the server is unknown");
     assert!(why.contains("no target server \"s\""), "{why}");
@@ -216,7 +219,7 @@ async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them(
     callboard_tests::wait::eventually(
         callboard_tests::wait::TIMEOUT,
         "the environment is there",
-        async || cluster.deploy(0, folder.path()).await.ok(),
+        async || cluster.deploy(0, directory.path()).await.ok(),
     )
     .await;
     let refused = put(&json!({})).await.expect(400).text();
@@ -227,11 +230,11 @@ async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revision_can_be_deployed_at_once_through_another_node() {
     let server = App::plain().await;
-    let cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
-    write_proxy(folder.path(), "page", "<RouteRule name='none'/>", &[]);
+    let cluster = IngressCluster::start(3, &["stub.example"], server.address).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
+    write_proxy(directory.path(), "page", "<RouteRule name='none'/>", &[]);
     cluster
-        .deploy(0, folder.path())
+        .deploy(0, directory.path())
         .await
         .expect("a good bundle");
     let bundle = cluster.nodes[0]
@@ -255,11 +258,11 @@ async fn a_revision_can_be_deployed_at_once_through_another_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_that_is_taken_in_another_environment_is_refused_before_anything_changes() {
     let server = App::plain().await;
-    let cluster = IngressCluster::of(1, &["stub.example"], server.address).await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
-    write_proxy(folder.path(), "page", "<RouteRule name='none'/>", &[]);
+    let cluster = IngressCluster::start(1, &["stub.example"], server.address).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
+    write_proxy(directory.path(), "page", "<RouteRule name='none'/>", &[]);
     cluster
-        .deploy(0, folder.path())
+        .deploy(0, directory.path())
         .await
         .expect("a good bundle");
     let node = &cluster.nodes[0];
@@ -275,7 +278,7 @@ async fn a_path_that_is_taken_in_another_environment_is_refused_before_anything_
         .send()
         .await
         .expect(404);
-    assert_eq!(cluster.ask(0, "/page").await.0, 200);
+    assert_eq!(cluster.get(0, "/page").await.0, 200);
     node.post("/v1/o/callboard/e/default/apis/page/revisions/1/deployments")
         .send()
         .await
@@ -287,8 +290,8 @@ async fn a_path_that_is_taken_in_another_environment_is_refused_before_anything_
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_keep_their_last_values_while_most_nodes_are_down() {
     let server = App::plain().await;
-    let mut cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let mut cluster = IngressCluster::start(3, &["stub.example"], server.address).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
     let map = "<KeyValueMapOperations name='M' \
                mapIdentifier='settings'><InitialEntries><Entry><Key><Parameter>a</Parameter></Key><Value>one</Value></Entry><Entry><Key><Parameter>b</Parameter></Key><Value>two</Value></Entry></InitialEntries><Get \
                assignTo='found'><Key><Parameter \
@@ -296,17 +299,17 @@ async fn maps_keep_their_last_values_while_most_nodes_are_down() {
     let show = "<AssignMessage name='A'><Set><Payload>{found}</Payload></Set></AssignMessage>";
     let steps = "<PreFlow><Response><Step><Name>M</Name></Step><Step><Name>A</Name></Step></Response></PreFlow>";
     write_proxy(
-        folder.path(),
+        directory.path(),
         "map",
         &format!("{steps}<RouteRule name='none'/>"),
         &[("M", map), ("A", show)],
     );
     cluster
-        .deploy(0, folder.path())
+        .deploy(0, directory.path())
         .await
         .expect("a good bundle");
     cluster
-        .all_answer("/map?key=a", &(200, "one".to_owned()))
+        .wait_all_respond("/map?key=a", &(200, "one".to_owned()))
         .await;
     for node in &mut cluster.nodes[1..] {
         node.kill();
@@ -314,7 +317,7 @@ async fn maps_keep_their_last_values_while_most_nodes_are_down() {
     // This node has read one of these values before.
     for (key, value) in [("a", "one"), ("b", "two")] {
         let asked = request(cluster.address(0), "GET", &format!("/map?key={key}"))
-            .within(Duration::from_secs(10));
+            .timeout(Duration::from_secs(10));
         assert_eq!(asked.send().await.expect(200).text(), value);
     }
 }
@@ -322,12 +325,13 @@ async fn maps_keep_their_last_values_while_most_nodes_are_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trace_shows_what_a_request_did() {
     let server = App::plain().await;
-    server.answers("/get", 200, "target");
+    server.respond_with("/get", 200, "target");
     let environment =
         json!({ "hosts": { "target.example": format!("http://{}", server.address) } });
-    let folder = format!("--proxies-path={}", bundles().display());
+    let directory = format!("--proxies-path={}", bundles().display());
     let node =
-        callboard_tests::ingress::IngressNode::start(&environment, |setup| setup.arg(folder)).await;
+        callboard_tests::ingress::IngressNode::start(&environment, |setup| setup.arg(directory))
+            .await;
     let waiting = node
         .node
         .get("/cluster/v1/proxies/mirrored/trace?wait=30")

@@ -43,8 +43,8 @@ async fn server(params: &CertificateParams, suite: SupportedCipherSuite) -> (App
             vec![signed.der().clone()],
             key.serialize_der().try_into().expect("a key"),
         );
-    let app = App::secured(json!({}), config.expect("a configuration")).await;
-    app.answers("/", 200, "");
+    let app = App::with_tls(json!({}), config.expect("a configuration")).await;
+    app.respond_with("/", 200, "");
     (app, signed.pem())
 }
 
@@ -101,7 +101,7 @@ async fn a_self_signed_server_is_called_if_its_certificate_protocol_and_cipher_a
             Some("ciphers"),
         ),
     ];
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let directory = tempfile::TempDir::new().expect("make a folder");
     let url = |app: &App| format!("https://localhost:{}", app.port());
     let mut apps = Vec::new();
     let mut store = String::new();
@@ -114,7 +114,12 @@ async fn a_self_signed_server_is_called_if_its_certificate_protocol_and_cipher_a
         );
         let flow = "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule/>";
         let name = format!("p{at}");
-        write_proxy(&folder.path().join(&name), &name, flow, &[("SC", &callout)]);
+        write_proxy(
+            &directory.path().join(&name),
+            &name,
+            flow,
+            &[("SC", &callout)],
+        );
         store.push_str(&pem);
         apps.push(app);
     }
@@ -122,19 +127,19 @@ async fn a_self_signed_server_is_called_if_its_certificate_protocol_and_cipher_a
     let route = |app| json!({ "to": url(app), "trustStore": "own" });
     let routes = json!({ "/known": route(&apps[0]), "/stranger": route(&stranger) });
     let environment = json!({ "trustStores": { "own": store }, "routes": routes });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
 
     for (at, (.., refusal)) in cases.iter().enumerate() {
-        let answer = node.get(&format!("/p{at}")).send().await;
-        let is_expected = refusal.map_or(answer.status == 200, |reason| {
-            answer.text().contains(reason)
+        let response = node.get(&format!("/p{at}")).send().await;
+        let is_expected = refusal.map_or(response.status == 200, |reason| {
+            response.text().contains(reason)
         });
         assert!(
             is_expected,
             "case {at}: {} {}",
-            answer.status,
-            answer.text()
+            response.status,
+            response.text()
         );
     }
     node.get("/known").send().await.expect(200);

@@ -13,9 +13,9 @@ const API: &str = "/v1/o/callboard";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hooks_outlast_a_restore_without_a_key_and_another_environment_file() {
-    let folder = tempfile::TempDir::new().expect("make a folder");
-    let path = |name: &str| folder.path().join(name);
-    let old = IngressCluster::of(1, &[], ([127, 0, 0, 1], 1).into()).await;
+    let directory = tempfile::TempDir::new().expect("make a folder");
+    let path = |name: &str| directory.path().join(name);
+    let old = IngressCluster::start(1, &[], ([127, 0, 0, 1], 1).into()).await;
     write_proxy(&path("shop"), "shop", "<RouteRule name='none'/>", &[]);
     write_flow(&path("guard"), "<VerifyAPIKey name='P'/>");
     write_flow(
@@ -37,8 +37,9 @@ async fn hooks_outlast_a_restore_without_a_key_and_another_environment_file() {
         "{apiKeys: [{key: k}], flowHooks: {PreProxyFlowHook: {sharedFlow: guard}}}",
     )
     .await;
-    old.all_answer("/shop", &(401, "marked".to_owned())).await;
-    old.all_answer("/shop?apikey=k", &(200, "marked".to_owned()))
+    old.wait_all_respond("/shop", &(401, "marked".to_owned()))
+        .await;
+    old.wait_all_respond("/shop?apikey=k", &(200, "marked".to_owned()))
         .await;
     let backup = path("backup").display().to_string();
     run(&old.nodes[0], &["backup", &backup]);
@@ -49,15 +50,15 @@ async fn hooks_outlast_a_restore_without_a_key_and_another_environment_file() {
         .arg(format!("--ingress-port={port}"))
         .ready()
         .await;
-    let answers = async |status: u16, text: &str| {
+    let responses = async |status: u16, text: &str| {
         eventually(
             TIMEOUT,
             &format!("the proxy answers {status} {text}"),
             async || {
-                let answer = request(([127, 0, 0, 1], port).into(), "GET", "/shop?apikey=k")
+                let response = request(([127, 0, 0, 1], port).into(), "GET", "/shop?apikey=k")
                     .send()
                     .await;
-                (answer.status == status && answer.text() == text).then_some(())
+                (response.status == status && response.text() == text).then_some(())
             },
         )
         .await;
@@ -68,7 +69,7 @@ async fn hooks_outlast_a_restore_without_a_key_and_another_environment_file() {
         &["restore", &backup, "--overwrite"],
     ] {
         run(&node, command);
-        answers(401, "marked").await;
+        responses(401, "marked").await;
         let product = json!({ "name": format!("gold-{}", command.len()) });
         node.post(&format!("{API}/apiproducts"))
             .json(&product)
@@ -76,12 +77,12 @@ async fn hooks_outlast_a_restore_without_a_key_and_another_environment_file() {
             .await
             .expect(201);
         set_file(&node, "{}").await;
-        answers(200, "marked").await;
+        responses(200, "marked").await;
         request(node.http(), "DELETE", &hook)
             .send()
             .await
             .expect(200);
-        answers(200, "").await;
+        responses(200, "").await;
     }
 }
 
@@ -98,14 +99,14 @@ fn run(node: &Node, command: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Writes a shared flow that has the name of its folder, and runs the policy `P`.
-fn write_flow(folder: &Path, policy: &str) {
+/// Writes a shared flow that has the name of its directory, and runs the policy `P`.
+fn write_flow(directory: &Path, policy: &str) {
     let flow = "<SharedFlow><Step><Name>P</Name></Step></SharedFlow>";
     for (file, text) in [
         ("sharedflows/default.xml", flow),
         ("policies/P.xml", policy),
     ] {
-        let file = folder.join("sharedflowbundle").join(file);
+        let file = directory.join("sharedflowbundle").join(file);
         std::fs::create_dir_all(file.parent().expect("a folder")).expect("make folders");
         std::fs::write(file, text).expect("write a file");
     }

@@ -19,28 +19,28 @@ const SHOW: &str = "<AssignMessage name='Show'><Set><Headers><Header name='x-fou
 /// Three proxies: the first forwards bodies, the second reads them, and the third calls the second
 /// one.
 async fn start(server: &App) -> (IngressNode, TempDir) {
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let route = format!(
         "<RouteRule name='r'><URL>http://{}</URL></RouteRule>",
         server.address
     );
     let read = format!("{READS}{route}");
-    write_proxy(&folder.path().join("passes"), "passes", &route, &[]);
+    write_proxy(&directory.path().join("passes"), "passes", &route, &[]);
     write_proxy(
-        &folder.path().join("reads"),
+        &directory.path().join("reads"),
         "reads",
         &read,
         &[("Read", READ), ("Show", SHOW)],
     );
     let chained = "<RouteRule name='r'><TargetEndpoint>next</TargetEndpoint></RouteRule>";
-    write_proxy(&folder.path().join("calls"), "calls", chained, &[]);
-    let targets = folder.path().join("calls/apiproxy/targets");
+    write_proxy(&directory.path().join("calls"), "calls", chained, &[]);
+    let targets = directory.path().join("calls/apiproxy/targets");
     std::fs::create_dir_all(&targets).expect("make a folder");
     let next = "<TargetEndpoint name='next'><LocalTargetConnection><APIProxy>reads</APIProxy></LocalTargetConnection></TargetEndpoint>";
     std::fs::write(targets.join("next.xml"), next).expect("write the target");
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let setup = |setup: Setup| setup.arg(proxies).env("CALLBOARD_LOG", "info,access=debug");
-    (IngressNode::start(&json!({}), setup).await, folder)
+    (IngressNode::start(&json!({}), setup).await, directory)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,13 +53,13 @@ async fn bodies_reach_their_targets_whole() {
     });
     let (node, _proxies) = start(&server).await;
     let post = async |path: &str, body: Vec<u8>| {
-        let answer = node
+        let response = node
             .post(path)
             .header("content-type", "application/json")
             .body(body)
             .send()
             .await;
-        (answer.status, answer.text())
+        (response.status, response.text())
     };
     assert_eq!(
         post("/reads/x", b"{\"a\":1}".to_vec()).await,
@@ -108,7 +108,7 @@ async fn long_headers_are_forwarded_and_hop_by_hop_headers_are_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_target_gets_x_forwarded_headers_and_the_access_log_has_no_query() {
     let server = App::plain().await;
-    server.answers("/x", 200, "");
+    server.respond_with("/x", 200, "");
     let (node, _proxies) = start(&server).await;
     // The client claims to be a proxy, and the ingress does not trust it.
     let request = node
@@ -144,7 +144,7 @@ async fn a_target_gets_x_forwarded_headers_and_the_access_log_has_no_query() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_node_closes_an_unused_connection_before_the_server_does() {
     let server = App::plain().await;
-    server.answers("/x", 200, "");
+    server.respond_with("/x", 200, "");
     let (node, _proxies) = start(&server).await;
     node.get("/passes/x").send().await.expect(200);
     eventually(TIMEOUT, "the connection is closed", async || {
@@ -157,8 +157,8 @@ async fn the_node_closes_an_unused_connection_before_the_server_does() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_path_is_closed_in_every_spelling() {
     let server = App::plain().await;
-    server.answers("/", 200, "open");
-    let folder = TempDir::new().expect("make a folder");
+    server.respond_with("/", 200, "open");
+    let directory = TempDir::new().expect("make a folder");
     let endpoint = format!(
         "<Flows><Flow name='closed'><Condition>proxy.pathsuffix MatchesPath \
          \"/admin/**\"</Condition><Request><Step><Name>No</Name></Step></Request></Flow></Flows><RouteRule \
@@ -166,8 +166,8 @@ async fn a_closed_path_is_closed_in_every_spelling() {
         server.address
     );
     let no = "<RaiseFault name='No'><FaultResponse><Set><StatusCode>403</StatusCode></Set></FaultResponse></RaiseFault>";
-    write_proxy(folder.path(), "site", &endpoint, &[("No", no)]);
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    write_proxy(directory.path(), "site", &endpoint, &[("No", no)]);
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&json!({}), |setup| setup.arg(proxies)).await;
     for path in [
         "/site/admin/x",
@@ -190,7 +190,7 @@ async fn messages_keep_their_own_bodies_and_lengths() {
     server.on("/x", |call| async move {
         Reply::ok().body(format!("{} bytes came", call.body.len()))
     });
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let callout = "<ServiceCallout name='Ask'><Request><Set><Payload>abc</Payload></Set></Request><Response>r</Response>\
         <LocalTargetConnection><APIProxy>other</APIProxy></LocalTargetConnection></ServiceCallout>";
     let copy = "<AssignMessage name='Copy'><AssignTo>response</AssignTo><Copy source='request'><Headers/></Copy></AssignMessage>";
@@ -200,26 +200,26 @@ async fn messages_keep_their_own_bodies_and_lengths() {
         server.address
     );
     write_proxy(
-        &folder.path().join("main"),
+        &directory.path().join("main"),
         "main",
         &format!("{steps}{route}"),
         &[("Ask", callout), ("Copy", copy)],
     );
     write_proxy(
-        &folder.path().join("other"),
+        &directory.path().join("other"),
         "other",
         "<RouteRule name='none'/>",
         &[],
     );
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&json!({}), |setup| setup.arg(proxies)).await;
-    let answer = node
+    let response = node
         .post("/main/x")
         .body(vec![b'a'; 500])
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "500 bytes came");
+    assert_eq!(response.text(), "500 bytes came");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,13 +228,13 @@ async fn the_answer_to_a_head_says_how_long_the_body_would_be() {
     server.on("/x", |_| async { Reply::ok().body("12345") });
     let (node, _proxies) = start(&server).await;
     let head = || request(node.address(), "HEAD", "/passes/x");
-    for answer in [head().send().await, head().h2().send().await] {
-        let answer = answer.expect(200);
+    for response in [head().send().await, head().h2().send().await] {
+        let response = response.expect(200);
         assert_eq!(
-            (answer.header("content-length"), answer.body.len()),
+            (response.header("content-length"), response.body.len()),
             (Some("5"), 0),
             "{:?}",
-            answer.version
+            response.version
         );
     }
 }
@@ -242,11 +242,11 @@ async fn the_answer_to_a_head_says_how_long_the_body_would_be() {
 /// HTTP/2 sends the host in a pseudo-header.
 #[tokio::test(flavor = "multi_thread")]
 async fn flows_see_the_host_in_every_version_of_http() {
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let show = "<AssignMessage name='Show'><Set><Payload>{request.header.host}</Payload></Set></AssignMessage>";
     let endpoint = "<PreFlow><Response><Step><Name>Show</Name></Step></Response></PreFlow><RouteRule name='none'/>";
-    write_proxy(folder.path(), "host", endpoint, &[("Show", show)]);
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    write_proxy(directory.path(), "host", endpoint, &[("Show", show)]);
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&json!({}), |setup| setup.arg(proxies)).await;
     let host = node.address().to_string();
     assert_eq!(node.get("/host").send().await.expect(200).text(), host);
@@ -259,14 +259,14 @@ async fn a_large_body_passes_to_one_of_several_servers() {
     server.on("/x", |call| async move {
         Reply::ok().body(call.body.len().to_string())
     });
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     write_proxy(
-        folder.path(),
+        directory.path(),
         "two",
         "<RouteRule name='r'><TargetEndpoint>t</TargetEndpoint></RouteRule>",
         &[],
     );
-    let targets = folder.path().join("apiproxy/targets");
+    let targets = directory.path().join("apiproxy/targets");
     std::fs::create_dir_all(&targets).expect("make a folder");
     let target = "<TargetEndpoint name='t'><HTTPTargetConnection><LoadBalancer><Server \
                   name='a'/><Server \
@@ -274,16 +274,16 @@ async fn a_large_body_passes_to_one_of_several_servers() {
     std::fs::write(targets.join("t.xml"), target).expect("write the target");
     let entry = |name: &str| json!({ "name": name, "host": "127.0.0.1", "port": server.port() });
     let environment = json!({ "targetServers": [entry("a"), entry("b")] });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
     for size in [3, 12 << 20] {
-        let answer = node
+        let response = node
             .post("/two/x")
             .body(vec![b'a'; size])
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.text(), size.to_string());
+        assert_eq!(response.text(), size.to_string());
     }
 }
 
@@ -291,7 +291,7 @@ async fn a_large_body_passes_to_one_of_several_servers() {
 async fn the_bodies_that_flows_read_have_one_limit_together() {
     let (server, gate) = (App::plain().await, Arc::new(Gate::closed()));
     server.hold_at("/x", &gate);
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     // It keeps no copy of the body, which would count, too.
     let read = "<AssertCondition name='Read'><Condition>request.content != \
                 null</Condition></AssertCondition>";
@@ -300,8 +300,8 @@ async fn the_bodies_that_flows_read_have_one_limit_together() {
          <RouteRule name='r'><URL>http://{}</URL></RouteRule>",
         server.address
     );
-    write_proxy(folder.path(), "reads", &endpoint, &[("Read", read)]);
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    write_proxy(directory.path(), "reads", &endpoint, &[("Read", read)]);
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&json!({}), |setup| {
         setup.arg(proxies).arg("--max-body-memory=12Mi")
     })

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use callboard_tests::app::{App, Reply, TOO_SHORT};
+use callboard_tests::app::{App, Reply, TRUNCATED_RESPONSE};
 use callboard_tests::ingress::{IngressNode, hosts, write_proxy};
 use callboard_tests::tls::Authority;
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -15,8 +15,8 @@ const ONE_STEP: &str =
     "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule name='none'/>";
 
 /// A proxy whose callout goes to the address in the request.
-fn bundle(folder: &TempDir) {
-    let top = folder.path().join("net/apiproxy");
+fn bundle(directory: &TempDir) {
+    let top = directory.path().join("net/apiproxy");
     for (path, text) in [
         ("net.xml", "<APIProxy name='net'/>"),
         (
@@ -58,20 +58,20 @@ fn bundle(folder: &TempDir) {
     }
 }
 
-async fn start(server: &App, folder: &TempDir) -> IngressNode {
-    start_with(hosts(&["stub.example"], server.address), folder).await
+async fn start(server: &App, directory: &TempDir) -> IngressNode {
+    start_with(hosts(&["stub.example"], server.address), directory).await
 }
 
-async fn start_with(hosts: Value, folder: &TempDir) -> IngressNode {
-    bundle(folder);
+async fn start_with(hosts: Value, directory: &TempDir) -> IngressNode {
+    bundle(directory);
     let environment = json!({ "hosts": hosts });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     IngressNode::start(&environment, |setup| setup.arg(proxies)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_callout_never_takes_longer_than_its_timeout() {
-    let (server, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
+    let (server, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
     server.on("/slow", |_| async {
         tokio::time::sleep(TIMEOUT).await;
         Reply::ok()
@@ -87,19 +87,19 @@ async fn a_callout_never_takes_longer_than_its_timeout() {
     });
     server.on("/cut", |_| async { Reply::hang_up() });
     let mail = App::raw(json!({}), |_| b"220 mail.example ready\r\n".to_vec()).await;
-    let short = App::raw(json!({}), |_| TOO_SHORT.into()).await;
+    let short = App::raw(json!({}), |_| TRUNCATED_RESPONSE.into()).await;
     let mut known = hosts(&["stub.example"], server.address);
     for (name, app) in [("mail.example", &mail), ("short.example", &short)] {
         known[name] = format!("http://{}", app.address).into();
     }
-    let node = start_with(known, &folder).await;
+    let node = start_with(known, &directory).await;
     let reason = async |path: &str| {
         let begun = Instant::now();
-        let answer = node.get(path).send().await.expect(500);
+        let response = node.get(path).send().await.expect(500);
         // The variables that the callout leaves: it has failed, and its response has no status.
-        assert_eq!(answer.header("x-left"), Some("true []"), "{path}");
-        let answer = answer.json();
-        let text = answer["fault"]["faultstring"]
+        assert_eq!(response.header("x-left"), Some("true []"), "{path}");
+        let response = response.json();
+        let text = response["fault"]["faultstring"]
             .as_str()
             .unwrap_or_default()
             .to_owned();
@@ -132,8 +132,8 @@ async fn a_callout_never_takes_longer_than_its_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn private_addresses_and_loops_are_refused() {
-    let (server, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
-    let node = start(&server, &folder).await;
+    let (server, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
+    let node = start(&server, &directory).await;
     let port = server.port();
     for host in [
         "127.0.0.1",
@@ -145,13 +145,13 @@ async fn private_addresses_and_loops_are_refused() {
         "0177.0.0.1",
         "localhost",
     ] {
-        let answer = node
+        let response = node
             .get(&format!("/net?to={host}:{port}"))
             .send()
             .await
             .expect(500)
             .text();
-        assert!(answer.contains("may not be called"), "{host}: {answer}");
+        assert!(response.contains("may not be called"), "{host}: {response}");
     }
     assert_eq!(server.connections(), 0);
     let choices = json!({ "allowsPrivateHosts": true });
@@ -162,8 +162,9 @@ async fn private_addresses_and_loops_are_refused() {
         TIMEOUT,
         "the proxy that calls itself is stopped",
         async || {
-            let answer = node.get("/loop").send().await;
-            (answer.status == 500 && answer.text().contains("CircularRefCountLimit")).then_some(())
+            let response = node.get("/loop").send().await;
+            (response.status == 500 && response.text().contains("CircularRefCountLimit"))
+                .then_some(())
         },
     )
     .await;
@@ -177,28 +178,28 @@ async fn private_addresses_and_loops_are_refused() {
     );
     // The environment now allows private addresses, except those at which clouds return
     // credentials.
-    server.answers("/", 200, "");
+    server.respond_with("/", 200, "");
     node.get(&format!("/net?to=127.0.0.1:{port}"))
         .send()
         .await
         .expect(200);
-    let answer = node
+    let response = node
         .get("/net?to=169.254.169.254")
         .send()
         .await
         .expect(500)
         .text();
-    assert!(answer.contains("may not be called"), "{answer}");
+    assert!(response.contains("may not be called"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_disconnects_cancels_its_callout() {
-    let (server, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
+    let (server, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
     server.on("/hangs", |_| async {
         tokio::time::sleep(TIMEOUT).await;
         Reply::ok()
     });
-    let node = start(&server, &folder).await;
+    let node = start(&server, &directory).await;
     let asked = node.get("/net/hangs").send();
     let left = tokio::time::timeout(Duration::from_millis(100), asked).await;
     assert!(left.is_err());
@@ -211,14 +212,14 @@ async fn a_client_that_disconnects_cancels_its_callout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_fails_its_probes_gets_no_calls_until_it_passes_one() {
     let (one, two) = (App::plain().await, App::plain().await);
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let callout = "<ServiceCallout \
                    name='SC'><Response>r</Response><HTTPTargetConnection><LoadBalancer><Server \
                    name='one'/><Server \
                    name='two'/><MaxFailures>1</MaxFailures></LoadBalancer><Path>/get</Path><HealthMonitor><IsEnabled>true</IsEnabled><IntervalInSec>1</IntervalInSec><HTTPMonitor><Request><Verb>GET</Verb><Path>/health</Path></Request><SuccessResponse><ResponseCode>200</ResponseCode><Header \
                    name='x-state'>well</Header></SuccessResponse></HTTPMonitor></HealthMonitor></HTTPTargetConnection></ServiceCallout>";
     write_proxy(
-        &folder.path().join("balanced"),
+        &directory.path().join("balanced"),
         "balanced",
         ONE_STEP,
         &[("SC", callout)],
@@ -229,14 +230,14 @@ async fn a_server_that_fails_its_probes_gets_no_calls_until_it_passes_one() {
         });
     };
     for app in [&one, &two] {
-        app.answers("/get", 200, "");
+        app.respond_with("/get", 200, "");
     }
     well(&one, "well");
     well(&two, "ill");
     let server =
         |name: &str, app: &App| json!({ "name": name, "host": "127.0.0.1", "port": app.port() });
     let environment = json!({ "targetServers": [server("one", &one), server("two", &two)] });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
     let calls_of_two = async |count: usize| {
         let before = two.count("/get");
@@ -260,49 +261,49 @@ async fn a_server_that_fails_its_probes_gets_no_calls_until_it_passes_one() {
 async fn probes_show_the_certificate_that_a_server_demands() {
     let authority = Authority::new("partners");
     let (certificate, key) = authority.issue();
-    let server = App::secured(json!({}), authority.server()).await;
-    server.answers("/", 200, "ok");
-    let folder = TempDir::new().expect("make a folder");
+    let server = App::with_tls(json!({}), authority.server_config()).await;
+    server.respond_with("/", 200, "ok");
+    let directory = TempDir::new().expect("make a folder");
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><LoadBalancer><Server name='s'/>\
         <MaxFailures>1</MaxFailures></LoadBalancer><Path>/get</Path><HealthMonitor><IsEnabled>true</IsEnabled>\
         <IntervalInSec>1</IntervalInSec><HTTPMonitor><Request><UseTargetServerSSLInfo>true</UseTargetServerSSLInfo>\
         <Verb>GET</Verb><Path>/health</Path></Request></HTTPMonitor></HealthMonitor></HTTPTargetConnection></ServiceCallout>";
-    write_proxy(folder.path(), "secured", ONE_STEP, &[("SC", callout)]);
+    write_proxy(directory.path(), "secured", ONE_STEP, &[("SC", callout)]);
     let stores = json!({ "keyStore": "ours", "keyAlias": "k1", "trustStore": "partners" });
     let environment = json!({
         "targetServers": [{ "name": "s", "host": "localhost", "port": server.port(), "tls": stores }],
         "keyStores": { "ours": { "k1": { "certificate": certificate, "key": key } } },
         "trustStores": { "partners": authority.pem() },
     });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
     server.wait_for(2, "/health", TIMEOUT).await;
     node.get("/secured").send().await.expect(200);
 }
 
 /// A node with the proxy `/one`, whose only step is this callout.
-async fn with_callout(elements: &str, environment: &Value, folder: &TempDir) -> IngressNode {
+async fn with_callout(elements: &str, environment: &Value, directory: &TempDir) -> IngressNode {
     let callout = format!("<ServiceCallout name='SC'>{elements}</ServiceCallout>");
-    write_proxy(folder.path(), "one", ONE_STEP, &[("SC", &callout)]);
+    write_proxy(directory.path(), "one", ONE_STEP, &[("SC", &callout)]);
     IngressNode::start(environment, |setup| {
-        setup.arg(format!("--proxies-path={}", folder.path().display()))
+        setup.arg(format!("--proxies-path={}", directory.path().display()))
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_callout_without_a_response_waits_for_its_server_no_longer_than_its_timeout() {
-    // The system accepts the connection, and the handshake of TLS gets no answer.
+    // The system accepts the connection, and the handshake of TLS gets no response.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let callout = format!(
         "<Timeout>300</Timeout><HTTPTargetConnection><URL>https://{}</URL><Properties>\
          <Property name='connect.timeout.millis'>600000</Property></Properties></HTTPTargetConnection>",
         silent.local_addr().expect("an address")
     );
-    let folder = TempDir::new().expect("make a folder");
-    let node = with_callout(&callout, &json!({}), &folder).await;
+    let directory = TempDir::new().expect("make a folder");
+    let node = with_callout(&callout, &json!({}), &directory).await;
     node.get("/one")
-        .within(Duration::from_secs(1) * 3)
+        .timeout(Duration::from_secs(1) * 3)
         .send()
         .await
         .expect(500);
@@ -312,8 +313,8 @@ async fn a_callout_without_a_response_waits_for_its_server_no_longer_than_its_ti
 async fn a_callout_that_does_not_verify_its_server_still_shows_its_own_certificate() {
     let authority = Authority::new("partners");
     let (certificate, key) = authority.issue();
-    let server = App::secured(json!({}), authority.server()).await;
-    server.answers("/", 200, "ok");
+    let server = App::with_tls(json!({}), authority.server_config()).await;
+    server.respond_with("/", 200, "ok");
     let callout = format!(
         "<Response>r</Response><HTTPTargetConnection><URL>https://localhost:{}/</URL><SSLInfo>\
          <IgnoreValidationErrors>true</IgnoreValidationErrors><ClientAuthEnabled>true</ClientAuthEnabled>\
@@ -321,11 +322,11 @@ async fn a_callout_that_does_not_verify_its_server_still_shows_its_own_certifica
         server.port()
     );
     let keys = json!({ "ours": { "k1": { "certificate": certificate, "key": key } } });
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let node = with_callout(
         &callout,
         &json!({ "allowsUnverifiedTls": true, "keyStores": keys }),
-        &folder,
+        &directory,
     )
     .await;
     node.get("/one").send().await.expect(200);

@@ -12,8 +12,8 @@ const API: &str = "/v1/organizations/callboard";
 #[tokio::test(flavor = "multi_thread")]
 async fn what_an_operator_makes_on_one_node_counts_on_the_others() {
     let server = App::plain().await;
-    server.answers("/eur", 200, "12");
-    let cluster = IngressCluster::of(2, &[], server.address).await;
+    server.respond_with("/eur", 200, "12");
+    let cluster = IngressCluster::start(2, &[], server.address).await;
     let post = |at: usize, path: &str| cluster.nodes[at].post(&format!("{API}/{path}"));
     // Both nodes change the same document at the same time.
     let target = json!({ "name": "east", "host": "127.0.0.1", "port": server.address.port() });
@@ -31,7 +31,7 @@ async fn what_an_operator_makes_on_one_node_counts_on_the_others() {
     assert_eq!(
         made.await
             .iter()
-            .map(|answer| answer.status)
+            .map(|response| response.status)
             .collect::<Vec<_>>(),
         [201; 4]
     );
@@ -49,27 +49,29 @@ async fn what_an_operator_makes_on_one_node_counts_on_the_others() {
         .and_then(|line| line.split('"').nth(3));
     let path = format!("/prices?apikey={}", key.expect("a key"));
 
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let directory = tempfile::TempDir::new().expect("make a folder");
     let get = "<KeyValueMapOperations name='G' mapIdentifier='settings'><Get \
                assignTo='currency'><Key><Parameter>currency</Parameter></Key></Get></KeyValueMapOperations>";
     let flow = "<PreFlow><Request><Step><Name>V</Name></Step><Step><Name>G</Name></Step></Request></PreFlow>\
         <RouteRule name='all'><TargetEndpoint>default</TargetEndpoint></RouteRule>";
     write_proxy(
-        folder.path(),
+        directory.path(),
         "prices",
         flow,
         &[("V", "<VerifyAPIKey name='V'/>"), ("G", get)],
     );
     let target = "<TargetEndpoint name='default'><HTTPTargetConnection><LoadBalancer><Server name='east'/>\
         </LoadBalancer><Path>/{currency}</Path></HTTPTargetConnection></TargetEndpoint>";
-    let targets = folder.path().join("apiproxy/targets");
+    let targets = directory.path().join("apiproxy/targets");
     std::fs::create_dir(&targets).expect("make a folder");
     std::fs::write(targets.join("default.xml"), target).expect("write the target");
     cluster
-        .deploy(1, folder.path())
+        .deploy(1, directory.path())
         .await
         .expect("a good bundle");
-    cluster.all_answer(&path, &(200, "12".to_owned())).await;
+    cluster
+        .wait_all_respond(&path, &(200, "12".to_owned()))
+        .await;
 
     a_flow_hook_counts_until_it_is_removed(&cluster, &path).await;
 
@@ -82,9 +84,9 @@ async fn what_an_operator_makes_on_one_node_counts_on_the_others() {
         .send()
         .await
         .expect(200);
-    assert_eq!(cluster.ask(0, &path).await.0, 401);
+    assert_eq!(cluster.get(0, &path).await.0, 401);
     eventually(TIMEOUT, "the other node refuses the key", async || {
-        (cluster.ask(1, &path).await.0 == 401).then_some(())
+        (cluster.get(1, &path).await.0 == 401).then_some(())
     })
     .await;
 }
@@ -104,7 +106,7 @@ async fn a_flow_hook_counts_until_it_is_removed(cluster: &IngressCluster, path: 
             .send()
     };
     attach().await.expect(400);
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let directory = tempfile::TempDir::new().expect("make a folder");
     for (file, text) in [
         ("wrap.xml", "<SharedFlowBundle name='wrap'/>"),
         (
@@ -116,16 +118,18 @@ async fn a_flow_hook_counts_until_it_is_removed(cluster: &IngressCluster, path: 
             "<AssignMessage name='W'><Set><Payload>[{message.content}]</Payload></Set></AssignMessage>",
         ),
     ] {
-        let file = folder.path().join("sharedflowbundle").join(file);
+        let file = directory.path().join("sharedflowbundle").join(file);
         std::fs::create_dir_all(file.parent().expect("a folder")).expect("make folders");
         std::fs::write(file, text).expect("write a file");
     }
     cluster
-        .deploy(1, folder.path())
+        .deploy(1, directory.path())
         .await
         .expect("a good bundle");
     attach().await.expect(200);
-    cluster.all_answer(path, &(200, "[12]".to_owned())).await;
+    cluster
+        .wait_all_respond(path, &(200, "[12]".to_owned()))
+        .await;
     assert_eq!(
         ask("GET", hook).send().await.expect(200).json()["sharedFlow"],
         "wrap"
@@ -135,7 +139,9 @@ async fn a_flow_hook_counts_until_it_is_removed(cluster: &IngressCluster, path: 
         .await
         .expect(409);
     ask("DELETE", hook).send().await.expect(200);
-    cluster.all_answer(path, &(200, "12".to_owned())).await;
+    cluster
+        .wait_all_respond(path, &(200, "12".to_owned()))
+        .await;
     ask("DELETE", "sharedflows/wrap/deployments")
         .send()
         .await

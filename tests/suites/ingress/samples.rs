@@ -11,9 +11,9 @@ use tempfile::TempDir;
 
 /// Writes a bundle that runs these policies one after another, and answers with the value of the
 /// variable `shown`.
-fn write_bundle(folder: &TempDir, name: &str, policies: &[&str], shown: &str) {
+fn write_bundle(directory: &TempDir, name: &str, policies: &[&str], shown: &str) {
     let write = |path: &str, text: &str| {
-        let file = folder.path().join(name).join("apiproxy").join(path);
+        let file = directory.path().join(name).join("apiproxy").join(path);
         std::fs::create_dir_all(file.parent().expect("a folder")).expect("make folders");
         std::fs::write(file, text).expect("write a file");
     };
@@ -90,20 +90,30 @@ async fn each_form_of_a_callout_runs_as_written() {
     let authority = Authority::new("partners");
     let (certificate, key) = authority.issue();
     let (server, west) = (App::plain().await, App::plain().await);
-    let secured = App::secured(json!({}), authority.server()).await;
+    let secured = App::with_tls(json!({}), authority.server_config()).await;
     for app in [&server, &west, &secured] {
-        app.answers("/", 200, "ok");
+        app.respond_with("/", 200, "ok");
     }
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     write_bundle(
-        &folder,
+        &directory,
         "lookup",
         &[LOOKUP, FILLED, LOOKUP_2],
         "{lookupResponse.content} {LookupRequest.content}",
     );
-    write_bundle(&folder, "balanced", &[BALANCED], "{myResponse.status.code}");
-    write_bundle(&folder, "feed", &[WITH_VARIABLES, FEED], "{feed.content}");
-    write_bundle(&folder, "secured", &[SECURED], "{secured.content}");
+    write_bundle(
+        &directory,
+        "balanced",
+        &[BALANCED],
+        "{myResponse.status.code}",
+    );
+    write_bundle(
+        &directory,
+        "feed",
+        &[WITH_VARIABLES, FEED],
+        "{feed.content}",
+    );
+    write_bundle(&directory, "secured", &[SECURED], "{secured.content}");
     let server_entry =
         |name: &str, app: &App| json!({ "name": name, "host": "127.0.0.1", "port": app.port() });
     let mut known = hosts(&["places.example"], server.address);
@@ -115,7 +125,7 @@ async fn each_form_of_a_callout_runs_as_written() {
         "keyStores": { "ours": { "k1": { "certificate": certificate, "key": key } } },
         "trustStores": { "partners": authority.pem() },
     });
-    let proxies = Arc::new(format!("--proxies-path={}", folder.path().display()));
+    let proxies = Arc::new(format!("--proxies-path={}", directory.path().display()));
     let node = IngressNode::start(&environment, |setup: Setup| setup.arg(proxies.as_str())).await;
 
     assert_eq!(

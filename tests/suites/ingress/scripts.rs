@@ -10,7 +10,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 /// A proxy without a target, whose response flow runs these scripts.
-fn write_scripts(folder: &Path, name: &str, time_limit: u32, sources: &[&str]) {
+fn write_scripts(directory: &Path, name: &str, time_limit: u32, sources: &[&str]) {
     let policy = |(at, source): (usize, &&str)| {
         let source = format!("<Source><![CDATA[{source}]]></Source>");
         (
@@ -29,13 +29,13 @@ fn write_scripts(folder: &Path, name: &str, time_limit: u32, sources: &[&str]) {
         .iter()
         .map(|(name, text)| (name.as_str(), text.as_str()))
         .collect();
-    write_proxy(&folder.join(name), name, &endpoint, &policies);
+    write_proxy(&directory.join(name), name, &endpoint, &policies);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_call_servers_and_harm_no_other_request() {
-    let (server, folder) = (App::plain().await, TempDir::new().expect("make a folder"));
-    server.answers("/price", 200, "12");
+    let (server, directory) = (App::plain().await, TempDir::new().expect("make a folder"));
+    server.respond_with("/price", 200, "12");
     let begin = "context.session.price = httpClient.get('http://stub.example/price')";
     let end = "var call = context.session.price; call.waitForComplete(); response.content = \
                call.getResponse().content";
@@ -60,10 +60,10 @@ async fn scripts_call_servers_and_harm_no_other_request() {
             vec!["for (var all = []; ; ) all.push(new ArrayBuffer(1 << 20));"],
         ),
     ] {
-        write_scripts(folder.path(), name, time_limit, &sources);
+        write_scripts(directory.path(), name, time_limit, &sources);
     }
     let environment = json!({ "hosts": hosts(&["stub.example"], server.address) });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = &IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
 
     let private = format!("/chosen?url=http://{}/price", server.address);
@@ -105,16 +105,16 @@ const ENDLESS: [&str; 7] = [
 ];
 
 /// A node whose proxies `/short` and `/long` run the body of a request as a script.
-async fn evaluating(folder: &Path, flags: &[&str]) -> IngressNode {
+async fn evaluating(directory: &Path, flags: &[&str]) -> IngressNode {
     for (name, time_limit) in [("short", 100), ("long", 300_000)] {
         write_scripts(
-            folder,
+            directory,
             name,
             time_limit,
             &["response.content = eval(String(request.content))"],
         );
     }
-    let proxies = format!("--proxies-path={}", folder.display());
+    let proxies = format!("--proxies-path={}", directory.display());
     IngressNode::start(&json!({}), |setup| setup.arg(proxies).args(flags)).await
 }
 
@@ -144,8 +144,8 @@ async fn all_end(ids: &[u32]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_script_ends_at_its_time_limit_and_with_its_client_and_with_its_node() {
-    let folder = TempDir::new().expect("make a folder");
-    let node = &evaluating(folder.path(), &[]).await;
+    let directory = TempDir::new().expect("make a folder");
+    let node = &evaluating(directory.path(), &[]).await;
     for source in ENDLESS {
         let text = node
             .post("/short")
@@ -185,8 +185,8 @@ async fn every_script_ends_at_its_time_limit_and_with_its_client_and_with_its_no
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_memory_of_a_script_counts_as_body_memory() {
-    let folder = TempDir::new().expect("make a folder");
-    let node = evaluating(folder.path(), &["--max-body-memory=24Mi"]).await;
+    let directory = TempDir::new().expect("make a folder");
+    let node = evaluating(directory.path(), &["--max-body-memory=24Mi"]).await;
     for source in [
         "context.session.kept = new Uint8Array(40 << 20).fill(1); 0",
         "var held = new Uint8Array(40 << 20).fill(1); for (;;) {}",
@@ -217,8 +217,8 @@ async fn the_memory_of_a_script_counts_as_body_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_reads_current_values_and_no_refused_write_is_lost() {
-    let folder = TempDir::new().expect("make a folder");
-    let node = evaluating(folder.path(), &[]).await;
+    let directory = TempDir::new().expect("make a folder");
+    let node = evaluating(directory.path(), &[]).await;
     for (source, status, wanted) in [
         (
             "context.getVariable('system.uuid') == context.getVariable('system.uuid')",

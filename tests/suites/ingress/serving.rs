@@ -66,9 +66,9 @@ async fn an_app_is_published_under_a_path_except_for_the_routes_of_its_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_calls_an_actor_and_a_registered_service() {
     let (app, stock) = (App::hosting(&["Cart"]).await, App::plain().await);
-    app.answers("/actors/Cart/alice/method/add", 200, "of the actor");
-    stock.answers("/price", 200, "of the service");
-    let folder = tempfile::tempdir().expect("make a folder");
+    app.respond_with("/actors/Cart/alice/method/add", 200, "of the actor");
+    stock.respond_with("/price", 200, "of the service");
+    let directory = tempfile::tempdir().expect("make a folder");
     for (name, url) in [
         ("cart", "callboard://actor/Cart/alice/add"),
         ("stock", "callboard://service/stock/price"),
@@ -78,9 +78,9 @@ async fn a_proxy_calls_an_actor_and_a_registered_service() {
         ),
     ] {
         let endpoint = format!("<RouteRule name='to'><URL>{url}</URL></RouteRule>");
-        write_proxy(&folder.path().join(name), name, &endpoint, &[]);
+        write_proxy(&directory.path().join(name), name, &endpoint, &[]);
     }
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let environment = json!({ "routes": { "/all": "service:stock" } });
     let node = IngressNode::start(&environment, |setup| setup.app(&app).arg(proxies)).await;
     let service = json!({
@@ -145,7 +145,7 @@ async fn the_environment_says_how_long_an_app_behind_a_route_may_send_nothing() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_route_checks_a_key_limits_and_compresses_and_a_proxy_logs_to_syslog() {
-    let (app, folder) = (App::plain().await, tempfile::tempdir().expect("a folder"));
+    let (app, directory) = (App::plain().await, tempfile::tempdir().expect("a folder"));
     app.on("/", |_| async {
         Reply::ok()
             .header("content-type", "text/plain")
@@ -161,7 +161,7 @@ async fn a_route_checks_a_key_limits_and_compresses_and_a_proxy_logs_to_syslog()
     );
     let flow =
         "<PreFlow><Request><Step><Name>L</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    write_proxy(folder.path(), "logged", flow, &[("L", &log)]);
+    write_proxy(directory.path(), "logged", flow, &[("L", &log)]);
     let route = json!({
         "to": format!("http://127.0.0.1:{}", app.port()),
         "apiKey": true,
@@ -171,7 +171,7 @@ async fn a_route_checks_a_key_limits_and_compresses_and_a_proxy_logs_to_syslog()
         "maxConcurrent": 5,
     });
     let environment = json!({ "routes": { "/text": route }, "apiKeys": [{ "key": "abc" }] });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
 
     assert_eq!(
@@ -202,7 +202,7 @@ async fn a_route_checks_a_key_limits_and_compresses_and_a_proxy_logs_to_syslog()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_cannot_run_the_jobs_of_an_app_without_actors() {
     let app = App::plain().await;
-    app.answers("/job/backup", 200, "");
+    app.respond_with("/job/backup", 200, "");
     let node = IngressNode::start(&json!({}), |setup| {
         setup.app(&app).arg("--ingress-route=/shop=app:edge")
     })
@@ -236,8 +236,8 @@ async fn a_body_that_no_policy_reads_streams_in_both_directions() {
     let (request, sender) = node.post("/a/echo").chunked();
     let opened = tokio::spawn(request.open());
     sender.send("one".into()).await.expect("the node reads");
-    let mut answer = opened.await.expect("no panic").expect("a head").into_body();
-    let first = tokio::time::timeout(TIMEOUT, http_body_util::BodyExt::frame(&mut answer)).await;
+    let mut response = opened.await.expect("no panic").expect("a head").into_body();
+    let first = tokio::time::timeout(TIMEOUT, http_body_util::BodyExt::frame(&mut response)).await;
     let first = first
         .expect("the first part comes before the request ends")
         .expect("a frame")
@@ -250,10 +250,9 @@ async fn a_body_that_no_policy_reads_streams_in_both_directions() {
 async fn a_body_for_an_app_that_speaks_grpc_has_a_limit() {
     const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
     let app = App::plain().await;
-    app.on(
-        ON_INVOKE,
-        async |_| grpc::answer(&InvokeResponse::default()),
-    );
+    app.on(ON_INVOKE, async |_| {
+        grpc::ok_reply(&InvokeResponse::default())
+    });
     let node = IngressNode::start(&json!({}), |setup| {
         setup
             .app(&app)
@@ -278,14 +277,14 @@ async fn a_body_for_an_app_that_speaks_grpc_has_a_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn websockets_pass_to_a_target_behind_the_flows() {
     let server = websocket::echo_app().await;
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    let directory = tempfile::TempDir::new().expect("make a folder");
     write_proxy(
-        folder.path(),
+        directory.path(),
         "ws",
         "<RouteRule name='r'><TargetEndpoint>t</TargetEndpoint></RouteRule>",
         &[],
     );
-    let targets = folder.path().join("apiproxy/targets");
+    let targets = directory.path().join("apiproxy/targets");
     std::fs::create_dir_all(&targets).expect("make a folder");
     let target = "<TargetEndpoint name='t'><HTTPTargetConnection><LoadBalancer><Server \
                   name='a'/><Server \
@@ -295,13 +294,16 @@ async fn websockets_pass_to_a_target_behind_the_flows() {
     std::fs::write(targets.join("next.xml"), next).expect("write the target");
     let chained = "<ProxyEndpoint name='chained'><HTTPProxyConnection><BasePath>/chained</BasePath>\
         </HTTPProxyConnection><RouteRule name='r'><TargetEndpoint>next</TargetEndpoint></RouteRule></ProxyEndpoint>";
-    std::fs::write(folder.path().join("apiproxy/proxies/chained.xml"), chained)
-        .expect("write the endpoint");
+    std::fs::write(
+        directory.path().join("apiproxy/proxies/chained.xml"),
+        chained,
+    )
+    .expect("write the endpoint");
     let entry = |name: &str, port: u16| json!({ "name": name, "host": "127.0.0.1", "port": port });
     // Nothing listens on the port of the first server.
     let environment =
         json!({ "targetServers": [entry("a", ports::free()), entry("b", server.port())] });
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&environment, |setup| {
         setup
             .app(&server)
@@ -365,9 +367,9 @@ async fn the_port_for_tls_shows_the_certificate_of_the_host() {
 async fn a_request_and_the_calls_of_its_flow_are_one_trace() {
     const CLIENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let (server, collector) = (App::plain().await, App::plain().await);
-    server.answers("/", 200, "");
-    collector.answers("/v1/traces", 200, "");
-    let folder = tempfile::TempDir::new().expect("make a folder");
+    server.respond_with("/", 200, "");
+    collector.respond_with("/v1/traces", 200, "");
+    let directory = tempfile::TempDir::new().expect("make a folder");
     let url = |path: &str| format!("<URL>http://{}{path}</URL>", server.address);
     let callout = format!(
         "<ServiceCallout name='SC'><Request><Set><Payload contentType='application/json'>{{\"k\":1}}</Payload></Set>\
@@ -377,13 +379,13 @@ async fn a_request_and_the_calls_of_its_flow_are_one_trace() {
     let steps = "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow>";
     let endpoint = format!("{steps}<RouteRule name='r'>{}</RouteRule>", url("/get"));
     write_proxy(
-        folder.path(),
+        directory.path(),
         "traced",
         &endpoint,
         &[("SC", callout.as_str())],
     );
     let node = IngressNode::start(&json!({}), |setup| {
-        let setup = setup.arg(format!("--proxies-path={}", folder.path().display()));
+        let setup = setup.arg(format!("--proxies-path={}", directory.path().display()));
         let setup = setup.env(
             "OTEL_EXPORTER_OTLP_ENDPOINT",
             format!("http://{}", collector.address),

@@ -26,7 +26,7 @@ async fn a_step_holds_up_only_the_bodies_of_its_own_direction() {
         let (reply, sender) = Reply::ok().stream();
         tokio::spawn(async move {
             sender.send(found.into()).await.expect("the node reads");
-            // The answer does not end.
+            // The response does not end.
             std::future::pending::<()>().await;
         });
         reply
@@ -34,12 +34,12 @@ async fn a_step_holds_up_only_the_bodies_of_its_own_direction() {
     server.on("/length", |call| async move {
         Reply::ok().json(&json!({ "a": call.body.len() }))
     });
-    server.answers("/busy", 429, "come back later");
+    server.respond_with("/busy", 429, "come back later");
 
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let policies = [("Read", READ), ("Show", SHOW), ("Why", WHY)];
     let of_request = format!("<PreFlow><Request>{STEPS}</Request></PreFlow>");
-    let of_answer = format!("<PreFlow><Response>{STEPS}</Response></PreFlow>");
+    let of_response = format!("<PreFlow><Response>{STEPS}</Response></PreFlow>");
     let to = |app: &App| {
         format!(
             "<RouteRule name='r'><URL>http://{}</URL></RouteRule>",
@@ -47,25 +47,25 @@ async fn a_step_holds_up_only_the_bodies_of_its_own_direction() {
         )
     };
     write_proxy(
-        &folder.path().join("sockets"),
+        &directory.path().join("sockets"),
         "sockets",
         &format!("{of_request}{}", to(&sockets)),
         &policies,
     );
     write_proxy(
-        &folder.path().join("tells"),
+        &directory.path().join("tells"),
         "tells",
-        &format!("{of_answer}{}", to(&server)),
+        &format!("{of_response}{}", to(&server)),
         &policies,
     );
     let route = "<RouteRule name='r'><TargetEndpoint>t</TargetEndpoint></RouteRule>";
     write_proxy(
-        &folder.path().join("asks"),
+        &directory.path().join("asks"),
         "asks",
         &format!("{of_request}{route}"),
         &policies,
     );
-    let targets = folder.path().join("asks/apiproxy/targets");
+    let targets = directory.path().join("asks/apiproxy/targets");
     std::fs::create_dir_all(&targets).expect("make a folder");
     let target = format!(
         "<TargetEndpoint name='t'><FaultRules><FaultRule name='f'><Step><Name>Why</Name></Step></FaultRule>\
@@ -73,7 +73,7 @@ async fn a_step_holds_up_only_the_bodies_of_its_own_direction() {
         server.address
     );
     std::fs::write(targets.join("t.xml"), target).expect("write the target");
-    let proxies = format!("--proxies-path={}", folder.path().display());
+    let proxies = format!("--proxies-path={}", directory.path().display());
     let node = IngressNode::start(&json!({}), |setup| setup.arg(proxies)).await;
 
     let opened = tokio::time::timeout(
@@ -100,14 +100,14 @@ async fn a_step_holds_up_only_the_bodies_of_its_own_direction() {
     websocket::expect_echo(node.address(), "/sockets").await;
 
     // Policies read at most 10 MiB.
-    let answer = node
+    let response = node
         .post("/tells/length")
         .body(vec![b'a'; 11 << 20])
         .send()
         .await
         .expect(200);
     assert_eq!(
-        answer.header("x-found"),
+        response.header("x-found"),
         Some((11 << 20).to_string().as_str())
     );
 

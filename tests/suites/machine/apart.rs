@@ -4,34 +4,34 @@ use callboard_tests::node::Setup;
 use callboard_tests::together::expect_ready_and_reachable;
 use callboard_tests::wait::{TIMEOUT, eventually};
 
-use crate::service::{Service, finds, reaches, role};
+use crate::service::{Service, assert_seeded_data, role, wait_until_reachable};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_its_own_directory_replicates_the_shared_store_only_on_request() {
     let home = tempfile::tempdir().expect("a folder");
     let cart = Service::start(home.path(), "cart").await;
     let own = |name: &str| format!("--data-dir={}", home.path().join(name).display());
-    let shop = Service::start_as(home.path(), "shop", |setup| setup.arg(own("shop"))).await;
-    reaches(cart.node.http(), "shop").await;
-    reaches(shop.node.http(), "cart").await;
+    let shop = Service::start_with(home.path(), "shop", |setup| setup.arg(own("shop"))).await;
+    wait_until_reachable(cart.node.http(), "shop").await;
+    wait_until_reachable(shop.node.http(), "cart").await;
     assert_eq!(role(&shop.node).await, "gateway");
-    let till = Service::start_as(home.path(), "till", |setup| {
+    let till = Service::start_with(home.path(), "till", |setup| {
         setup.arg(own("till")).arg("--role=storage")
     })
     .await;
-    reaches(till.node.http(), "shop").await;
+    wait_until_reachable(till.node.http(), "shop").await;
     eventually(
         TIMEOUT,
         "each partition has a copy at the node that was told to hold one",
         async || {
-            let answer = cart
+            let response = cart
                 .node
                 .get("/cluster/v1/partitions")
                 .send()
                 .await
                 .expect(200)
                 .json();
-            let rows = answer["partitions"].as_array().expect("partitions");
+            let rows = response["partitions"].as_array().expect("partitions");
             let holds = |row: &serde_json::Value| {
                 row["replicas"]
                     .as_array()
@@ -48,8 +48,8 @@ async fn a_node_with_its_own_directory_replicates_the_shared_store_only_on_reque
 async fn data_outside_the_shared_store_stays_there_and_the_log_says_how_to_import_it() {
     let home = tempfile::tempdir().expect("a folder");
     let mut shop =
-        Service::start_as(home.path(), "shop", |setup| setup.arg("--node-name=shop")).await;
-    shop.furnish().await;
+        Service::start_with(home.path(), "shop", |setup| setup.arg("--node-name=shop")).await;
+    shop.seed_data().await;
     shop.stop().await;
     let cart = Service::start(home.path(), "cart").await;
     let advises_import =
@@ -60,7 +60,7 @@ async fn data_outside_the_shared_store_stays_there_and_the_log_says_how_to_impor
     .await;
     drop(cart);
     shop.node.restart_ready().await;
-    finds(shop.node.http(), &["shop"], &[&shop.app]).await;
+    assert_seeded_data(shop.node.http(), &["shop"], &[&shop.app]).await;
 }
 
 /// Each node has its own directory. No directory is mistaken for the rest of a cluster that has
@@ -85,16 +85,16 @@ async fn adding_and_removing_the_advertise_flag_keeps_the_data() {
     let home = tempfile::tempdir().expect("a folder");
     let advertises = |setup: Setup| setup.arg("--advertise=127.0.0.1");
     let mut cart = Service::start(home.path(), "cart").await;
-    cart.furnish().await;
-    let mut shop = Service::start_as(home.path(), "shop", advertises).await;
-    shop.furnish().await;
+    cart.seed_data().await;
+    let mut shop = Service::start_with(home.path(), "shop", advertises).await;
+    shop.seed_data().await;
     cart.stop().await;
-    finds(shop.node.http(), &["cart", "shop"], &[&shop.app]).await;
+    assert_seeded_data(shop.node.http(), &["cart", "shop"], &[&shop.app]).await;
     shop.stop().await;
     shop.node.restart_ready().await;
-    finds(shop.node.http(), &["cart", "shop"], &[&shop.app]).await;
+    assert_seeded_data(shop.node.http(), &["cart", "shop"], &[&shop.app]).await;
     cart.node.restart_ready().await;
-    reaches(cart.node.http(), "shop").await;
+    wait_until_reachable(cart.node.http(), "shop").await;
     shop.stop().await;
-    finds(cart.node.http(), &["cart", "shop"], &[&cart.app]).await;
+    assert_seeded_data(cart.node.http(), &["cart", "shop"], &[&cart.app]).await;
 }

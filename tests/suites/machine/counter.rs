@@ -1,4 +1,4 @@
-//! Callers that count, and the check of their answers.
+//! Callers that count, and the check of their responses.
 //!
 //! Each call adds one to an actor that keeps nothing in memory. So the numbers that each caller
 //! receives rise, and each number comes once. In the end the actor has counted every answered call,
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 const CALLERS: usize = 2;
 /// Between two calls of one caller.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A caller that gets no answer for this long asks the next node.
+/// A caller that gets no response for this long asks the next node.
 const ATTEMPT: Duration = Duration::from_secs(20);
 
 /// One call that reached a node.
@@ -29,7 +29,7 @@ const ATTEMPT: Duration = Duration::from_secs(20);
 pub struct CounterCall {
     pub actor: String,
     pub begun: Instant,
-    /// The time of its answer and the count in it, or the error.
+    /// The time of its response and the count in it, or the error.
     pub told: Result<(Instant, u64), String>,
 }
 
@@ -91,11 +91,11 @@ impl MachineLoad {
         let read = actors.iter().map(async |actor| {
             let (kind, id) = actor.split_once('/').expect("a type and an id");
             let path = format!("/cluster/v1/state?type={kind}&id={id}&key=count");
-            let answer = request(node, "GET", &path).send().await;
-            let count = if answer.status == 404 {
+            let response = request(node, "GET", &path).send().await;
+            let count = if response.status == 404 {
                 Some(0)
             } else {
-                answer.expect(200).json()["value"].as_u64()
+                response.expect(200).json()["value"].as_u64()
             };
             (actor.clone(), count.expect("a count"))
         });
@@ -127,15 +127,15 @@ async fn call(actor: String, caller: usize, shared: Arc<Shared>) -> Vec<CounterC
             continue;
         }
         let begun = Instant::now();
-        let answer = session
-            .send(request(*node, "POST", &path).within(ATTEMPT))
+        let response = session
+            .send(request(*node, "POST", &path).timeout(ATTEMPT))
             .await;
-        let told = match answer {
-            Ok(answer) if answer.status == 200 => {
+        let told = match response {
+            Ok(response) if response.status == 200 => {
                 shared.answered.fetch_add(1, Ordering::SeqCst);
-                Ok((Instant::now(), answer.json().as_u64().expect("a count")))
+                Ok((Instant::now(), response.json().as_u64().expect("a count")))
             }
-            Ok(answer) => Err(format!("{} {}", answer.status, answer.text())),
+            Ok(response) => Err(format!("{} {}", response.status, response.text())),
             Err(error) if is_refused(&*error) => {
                 busy(PAUSE).await;
                 continue;
@@ -162,7 +162,7 @@ fn is_refused(error: &(dyn Error + 'static)) -> bool {
     })
 }
 
-/// Finds contradictions between the answers and the final count of each actor.
+/// Finds contradictions between the responses and the final count of each actor.
 pub fn wrong(calls: &[CounterCall], last: &BTreeMap<String, u64>) -> Vec<String> {
     let mut by_actor: BTreeMap<&str, Vec<&CounterCall>> = BTreeMap::new();
     for call in calls {

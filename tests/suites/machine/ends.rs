@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_tests::app::{Reply, at};
+use callboard_tests::app::{Reply, actor_path_prefix};
 use callboard_tests::cluster::ids;
 use callboard_tests::http::request;
 use callboard_tests::node::Setup;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::counter::{MachineLoad, wrong};
-use crate::service::{CAT, Service, add, reaches};
+use crate::service::{CAT, Service, add, wait_until_reachable};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_call_fails_and_no_actor_ends_when_the_holder_of_the_store_stops_on_a_quiet_machine() {
@@ -44,10 +44,10 @@ async fn no_call_fails_and_no_actor_ends_when_the_holder_of_the_store_stops_on_a
     let last = MachineLoad::last(&actors, others[0].node.http()).await;
     assert_eq!(wrong(&calls, &last), Vec::<String>::new());
     for other in &others {
-        let ended = other.app.count_of("DELETE", "/actors/");
+        let ended = other.app.count_with_method("DELETE", "/actors/");
         assert_eq!(ended, 0, "{ended} actors of {} were ended", other.name());
         assert_eq!(
-            other.node.active(other.name()).await,
+            other.node.active_actors(other.name()).await,
             (at_rest.len() + 4) as u64
         );
     }
@@ -59,7 +59,7 @@ async fn no_call_fails_and_no_actor_ends_when_the_holder_of_the_store_stops_on_a
 async fn ends_its_turn(stops: usize, host: usize) {
     let home = tempfile::tempdir().expect("a folder");
     let start = |name| {
-        Service::start_as(home.path(), name, |setup| {
+        Service::start_with(home.path(), name, |setup| {
             setup.arg("--dapr-graceful-shutdown-seconds=20")
         })
     };
@@ -80,18 +80,18 @@ async fn ends_its_turn(stops: usize, host: usize) {
         let other = format!("/v1.0{other}");
         async move {
             busy(Duration::from_secs(4)).await;
-            let answer = request(own_node, "POST", &other)
-                .within(TIMEOUT)
+            let response = request(own_node, "POST", &other)
+                .timeout(TIMEOUT)
                 .send()
                 .await;
-            Reply::status(answer.status).body(answer.text())
+            Reply::status(response.status).body(response.text())
         }
     });
     let caller = services[2].node.http();
-    reaches(caller, &kind).await;
+    wait_until_reachable(caller, &kind).await;
     let call = tokio::spawn(
         request(caller, "POST", &format!("/v1.0{method}work"))
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send(),
     );
     services[host].app.wait_for(1, &method, TIMEOUT).await;
@@ -119,7 +119,7 @@ async fn a_long_turn_ends_when_its_only_host_stops_and_holds_the_store() {
 async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
     let home = tempfile::tempdir().expect("a folder");
     let start = |name| {
-        Service::start_as(home.path(), name, |setup| {
+        Service::start_with(home.path(), name, |setup| {
             setup.arg("--dapr-graceful-shutdown-seconds=20")
         })
     };
@@ -128,7 +128,7 @@ async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
         start("shop").await,
         start("till").await,
     ];
-    let path = at(CAT, "long");
+    let path = actor_path_prefix(CAT, "long");
     let method = format!("{path}method/work");
     for service in &services {
         service.app.on(&method, |_| async {
@@ -144,7 +144,7 @@ async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
     let caller = services[(host + 1) % 3].node.http();
     let call = tokio::spawn(
         request(caller, "POST", &format!("/v1.0{method}"))
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send(),
     );
     services[host].app.wait_for(1, &method, TIMEOUT).await;
@@ -166,12 +166,12 @@ async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
 async fn a_turn_that_outlives_its_only_host_counts_once() {
     let home = tempfile::tempdir().expect("a folder");
     let start = |name| {
-        Service::start_as(home.path(), name, |setup| {
+        Service::start_with(home.path(), name, |setup| {
             setup.arg("--dapr-graceful-shutdown-seconds=5")
         })
     };
     let (mut host, caller) = (start("cart").await, start("shop").await);
-    let (path, own_node) = (at("cart", "long"), host.node.http());
+    let (path, own_node) = (actor_path_prefix("cart", "long"), host.node.http());
     host.app.on(&path, move |call| async move {
         if call.method != "PUT" {
             return Reply::ok();
@@ -183,12 +183,12 @@ async fn a_turn_that_outlives_its_only_host_counts_once() {
             Err(why) => Reply::status(500).body(why),
         }
     });
-    reaches(caller.node.http(), "cart").await;
+    wait_until_reachable(caller.node.http(), "cart").await;
     let call = caller
         .node
         .post(&format!("/v1.0{path}method/work"))
         .header("callboard-idempotency-key", "once");
-    let call = tokio::spawn(call.within(TIMEOUT).send());
+    let call = tokio::spawn(call.timeout(TIMEOUT).send());
     host.app
         .wait_for(1, &format!("{path}method/"), TIMEOUT)
         .await;
@@ -226,7 +226,7 @@ async fn services_that_stop_together_end_their_actors_which_can_still_save() {
         service.node.terminate();
     }
     for service in &mut services {
-        let status = service.node.wait_end(TIMEOUT).await;
+        let status = service.node.wait_exit(TIMEOUT).await;
         assert_eq!(
             status.code(),
             Some(0),
@@ -254,26 +254,26 @@ async fn a_node_that_starts_while_the_holder_of_the_store_is_paused_says_so_and_
         node: setup.spawn(),
     };
     let why = format!("process {}", cart.node.id());
-    let answer = eventually(
+    let response = eventually(
         Duration::from_secs(9),
         "the node says what it waits for",
         async || {
             shop.node
                 .get("/v1.0/healthz")
-                .within(Duration::from_secs(1))
+                .timeout(Duration::from_secs(1))
                 .try_send()
                 .await
                 .ok()
         },
     )
     .await;
-    answer
+    response
         .expect_error(503, "ERR_HEALTH_NOT_READY", &why)
         .expect_error(503, "ERR_HEALTH_NOT_READY", "kill -CONT");
     assert!(shop.node.log().contains(&why), "{}", shop.node.log());
     cart.node.resume();
     shop.node.wait_ready().await;
-    reaches(shop.node.http(), "cart").await;
+    wait_until_reachable(shop.node.http(), "cart").await;
 }
 
 /// The process that takes the store first needs a file for that, and the file is gone.
@@ -283,7 +283,7 @@ async fn a_process_that_cannot_open_the_store_leaves_it_to_another_one() {
     let mut cart = Service::start(home.path(), "cart").await;
     let configured =
         |setup: Setup| setup.configuration("settings", json!({"tracing": {"samplingRate": "0"}}));
-    let shop = Service::start_as(home.path(), "shop", configured).await;
+    let shop = Service::start_with(home.path(), "shop", configured).await;
     let till = Service::start(home.path(), "till").await;
     assert!(cart.holds_store(home.path()));
     std::fs::remove_file(shop.node.setup().home().join("settings.yaml"))
@@ -295,8 +295,8 @@ async fn a_process_that_cannot_open_the_store_leaves_it_to_another_one() {
         .await;
     till.node.resume();
     eventually(TIMEOUT, "the other process serves the store", async || {
-        let answer = till.node.call(CAT, "felix", "add").await;
-        (answer.status == 200).then_some(())
+        let response = till.node.call(CAT, "felix", "add").await;
+        (response.status == 200).then_some(())
     })
     .await;
     assert!(till.holds_store(home.path()));

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::Command;
 
 use callboard_tests::binary::callboard;
-use callboard_tests::node::{Setup, live_in};
+use callboard_tests::node::{Setup, set_home};
 use callboard_tests::wait::TIMEOUT;
 
-use crate::service::{CAT, Service, reaches};
+use crate::service::{CAT, Service, wait_until_reachable};
 
 /// Adds one to the counter of an actor, and returns the result.
 async fn count(service: &Service) -> u64 {
@@ -22,24 +22,24 @@ async fn count(service: &Service) -> u64 {
 }
 
 async fn start_ephemeral(home: &Path, name: &str, flags: &[&str]) -> Service {
-    Service::start_as(home, name, |setup| setup.arg("--ephemeral").args(flags)).await
+    Service::start_with(home, name, |setup| setup.arg("--ephemeral").args(flags)).await
 }
 
 /// Starts a node with the app port of `holder`, and expects it to exit with this message.
 async fn expect_refusal_of_port(home: &Path, holder: &Service, flags: &[&str], message: &str) {
     let mut node = Setup::new("second")
         .app(&holder.app)
-        .of_user(home)
+        .user_home(home)
         .args(flags)
         .spawn();
-    assert!(!node.wait_end(TIMEOUT).await.success());
+    assert!(!node.wait_exit(TIMEOUT).await.success());
     assert!(node.log().contains(message), "{}", node.log());
 }
 
 /// Returns what a command prints. With `parent`, the app of that service runs it.
 fn run_command(home: &Path, parent: Option<&Service>, args: &[&str]) -> String {
     let mut command = Command::new(callboard());
-    live_in(&mut command, home);
+    set_home(&mut command, home);
     command.envs(parent.map(|service| ("DAPR_HTTP_PORT", service.node.http().port().to_string())));
 
     let output = command.args(args).output().expect("run the command");
@@ -86,11 +86,11 @@ async fn an_ephemeral_node_reaches_real_data_only_if_it_names_the_cluster() {
 
     // The next one joins the test, although an ephemeral node of the real cluster runs, and a
     // variable names that cluster.
-    let till = Service::start_as(home, "till", |setup| {
+    let till = Service::start_with(home, "till", |setup| {
         setup.arg("--ephemeral").env("CALLBOARD_CLUSTER", "default")
     })
     .await;
-    reaches(test.node.http(), "till").await;
+    wait_until_reachable(test.node.http(), "till").await;
     assert_eq!(count(&till).await, 2);
 }
 
@@ -101,7 +101,7 @@ async fn an_app_that_starts_during_an_ephemeral_run_keeps_its_data() {
         let test = start_ephemeral(home.path(), "shop", &[]).await;
         assert_eq!(count(&test).await, 1);
 
-        let shop = Service::start_as(home.path(), "shop", |setup| setup.args(flags)).await;
+        let shop = Service::start_with(home.path(), "shop", |setup| setup.args(flags)).await;
         assert_eq!(count(&shop).await, 1, "{flags:?}");
 
         drop(test);
@@ -113,7 +113,7 @@ async fn an_app_that_starts_during_an_ephemeral_run_keeps_its_data() {
 async fn the_app_of_an_ephemeral_run_inherits_no_endpoint_of_another_node() {
     let home = tempfile::tempdir().expect("a directory");
     let mut node = Setup::new("shop")
-        .of_user(home.path())
+        .user_home(home.path())
         .env("DAPR_HTTP_ENDPOINT", "http://127.0.0.1:3500")
         .env("DAPR_GRPC_ENDPOINT", "127.0.0.1:50001")
         .arg("--ephemeral")
@@ -124,7 +124,7 @@ async fn the_app_of_an_ephemeral_run_inherits_no_endpoint_of_another_node() {
         ])
         .spawn();
 
-    assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+    assert!(node.wait_exit(TIMEOUT).await.success(), "{}", node.log());
     assert!(node.log().contains("endpoints=[]"), "{}", node.log());
 }
 

@@ -13,7 +13,7 @@ use callboard_tests::binary::callboard;
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
-use callboard_tests::process::{Process, resident};
+use callboard_tests::process::{Process, resident_memory};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 
@@ -130,7 +130,7 @@ async fn each_page_is_in_time(node: &Node, actors: usize) {
 async fn the_statistics_of_very_many_types_and_methods_need_limited_memory() {
     let types: Vec<String> = (0..TYPES).map(|number| format!("type-{number}")).collect();
     let app = App::hosting(&types.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    app.answers("/actors/", 200, "");
+    app.respond_with("/actors/", 200, "");
     let node = Setup::new("varied").app(&app).ready().await;
     let mut sizes = Vec::new();
     for round in 0..ROUNDS {
@@ -143,7 +143,7 @@ async fn the_statistics_of_very_many_types_and_methods_need_limited_memory() {
         };
         assert_eq!(send_all(node.http(), CALLS_OF_ROUND, call).await, 0);
         app.forget_calls();
-        sizes.push(resident(node.id()));
+        sizes.push(resident_memory(node.id()));
         println!(
             "after {} methods the node has {} MiB",
             (round + 1) * CALLS_OF_ROUND,
@@ -175,10 +175,10 @@ async fn a_node_with_a_million_actors_is_back_in_seconds_and_stops_in_time() {
     let _app = Process::start(&mut app, &setup.home().join("app"));
     let mut node = setup.app_at(([127, 0, 0, 1], port).into()).ready().await;
 
-    let (idle, begun) = (resident(node.id()), Instant::now());
+    let (idle, begun) = (resident_memory(node.id()), Instant::now());
     assert_eq!(call_each(node.http(), actors).await, 0);
-    assert_eq!(node.active(ACTOR_TYPE).await, actors as u64);
-    let each = resident(node.id()).saturating_sub(idle) / actors as u64;
+    assert_eq!(node.active_actors(ACTOR_TYPE).await, actors as u64);
+    let each = resident_memory(node.id()).saturating_sub(idle) / actors as u64;
     println!(
         "{actors} actors were called in {:.0?}; the node has {each} more bytes for each",
         begun.elapsed()
@@ -203,12 +203,12 @@ async fn a_node_with_a_million_actors_is_back_in_seconds_and_stops_in_time() {
     assert_eq!(send_all(node.http(), DUE, soon).await, 0);
 
     node.kill();
-    node.start_again();
+    node.respawn();
     let begun = Instant::now();
     let path = format!("/v1.0/actors/{ACTOR_TYPE}/0/method/rw");
     eventually(TIMEOUT, "an actor answers", async || {
-        let answer = node.post(&path).within(TIMEOUT).try_send().await.ok()?;
-        (answer.status == 200).then_some(())
+        let response = node.post(&path).timeout(TIMEOUT).try_send().await.ok()?;
+        (response.status == 200).then_some(())
     })
     .await;
     let back = begun.elapsed();
@@ -219,7 +219,7 @@ async fn a_node_with_a_million_actors_is_back_in_seconds_and_stops_in_time() {
     println!(
         "every tenth actor answered in {:.0?}; the node has {} MiB",
         begun.elapsed(),
-        resident(node.id()) >> 20
+        resident_memory(node.id()) >> 20
     );
     eventually(
         TIMEOUT,
@@ -236,7 +236,7 @@ async fn a_node_with_a_million_actors_is_back_in_seconds_and_stops_in_time() {
 
     let begun = Instant::now();
     node.terminate();
-    assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+    assert!(node.wait_exit(TIMEOUT).await.success(), "{}", node.log());
     println!("it stopped in {:.1?}", begun.elapsed());
     assert!(begun.elapsed() <= STOPPED, "{:?}", begun.elapsed());
     let lines = node.log().lines().count();

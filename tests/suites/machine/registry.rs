@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use callboard_tests::http::{Answer, Outgoing, Session};
+use callboard_tests::http::{Session, TestRequest, TestResponse};
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::process::{forget_peak, peak, resident};
+use callboard_tests::process::{peak_memory, reset_peak_memory, resident_memory};
 use callboard_tests::registry::{instance, path};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
@@ -50,8 +50,8 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
             .ready()
     };
     let mut gateway = start("gateway", "gateway").await;
-    let of_replica = (resident(storage.id()), OF_REPLICA);
-    let of_follower = (resident(gateway.id()), OF_FOLLOWER);
+    let of_replica = (resident_memory(storage.id()), OF_REPLICA);
+    let of_follower = (resident_memory(gateway.id()), OF_FOLLOWER);
     fill(&storage).await;
     has_all(&gateway).await;
 
@@ -64,20 +64,20 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
             too_much.push(line);
         }
     };
-    note("a replica", resident(storage.id()), of_replica);
-    note("a follower", resident(gateway.id()), of_follower);
+    note("a replica", resident_memory(storage.id()), of_replica);
+    note("a follower", resident_memory(gateway.id()), of_follower);
 
     gateway.terminate();
-    gateway.wait_end(TIMEOUT).await;
+    gateway.wait_exit(TIMEOUT).await;
     gateway.restart_ready().await;
     has_all(&gateway).await;
     note(
         "a follower that loads its disk",
-        peak(gateway.id()),
+        peak_memory(gateway.id()),
         of_follower,
     );
 
-    forget_peak(storage.id());
+    reset_peak_memory(storage.id());
     let joined = join_all([
         start("second", "storage"),
         start("third", "storage"),
@@ -88,11 +88,11 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
     has_replicas(&storage, 3).await;
     note(
         "a replica that sends its data",
-        peak(storage.id()),
+        peak_memory(storage.id()),
         of_replica,
     );
-    note("a new replica", peak(joined[0].id()), of_replica);
-    note("a new follower", peak(joined[2].id()), of_follower);
+    note("a new replica", peak_memory(joined[0].id()), of_replica);
+    note("a new follower", peak_memory(joined[2].id()), of_follower);
     assert!(too_much.is_empty(), "{too_much:#?}");
 }
 
@@ -128,13 +128,13 @@ async fn fill(node: &Node) {
 }
 
 /// Repeats a request until it succeeds: writes may be refused while the disk is busy.
-async fn done(session: &Session, request: impl Fn() -> Outgoing) -> Answer {
+async fn done(session: &Session, request: impl Fn() -> TestRequest) -> TestResponse {
     eventually(TIMEOUT * 2, "the registry takes the request", async || {
         session
             .send(request())
             .await
             .ok()
-            .filter(|answer| answer.status == 200)
+            .filter(|response| response.status == 200)
     })
     .await
 }
@@ -170,8 +170,8 @@ async fn has_all(node: &Node) {
 
 async fn has_replicas(node: &Node, count: usize) {
     eventually(COPIED, "the registry has its replicas", async || {
-        let answer = node.get("/cluster/v1/partitions").send().await;
-        let group = (answer.status == 200).then(|| answer.json()["registry"].take())?;
+        let response = node.get("/cluster/v1/partitions").send().await;
+        let group = (response.status == 200).then(|| response.json()["registry"].take())?;
         let voters = group["replicas"]
             .as_array()?
             .iter()
@@ -193,12 +193,12 @@ async fn contracts_with_many_values_take_bounded_memory_when_they_arrive_togethe
         let text = format!(r#"{{"number":{number},"paths":[{objects}0]}}"#);
         uploads.push(node.put(&schema).json(&json!({"schema": text})));
     }
-    let idle = resident(node.id());
-    let answers = join_all(uploads.into_iter().map(Outgoing::send)).await;
-    let more = peak(node.id()).saturating_sub(idle) >> 20;
+    let idle = resident_memory(node.id());
+    let responses = join_all(uploads.into_iter().map(TestRequest::send)).await;
+    let more = peak_memory(node.id()).saturating_sub(idle) >> 20;
     println!("{BOMBS} contracts with many values took {more} MiB");
     assert!(more < OF_BOMBS, "{more} MiB");
     // A contract that has to wait too long is refused.
-    let refused = answers.iter().filter(|answer| answer.status != 200);
-    refused.for_each(|answer| assert_eq!(answer.json()["errorCode"], "500011"));
+    let refused = responses.iter().filter(|response| response.status != 200);
+    refused.for_each(|response| assert_eq!(response.json()["errorCode"], "500011"));
 }

@@ -1,7 +1,7 @@
 //! A random bit of a random file changes while a node is stopped. `make soak` runs this test;
 //! [`SEED`] replays it.
 //!
-//! After that, every answer is correct, or the log names the file.
+//! After that, every response is correct, or the log names the file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use rand::prelude::*;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use crate::service::{CAT, play};
+use crate::service::{CAT, install_counters};
 use crate::soak::{SEED, given};
 
 const ROUNDS: &str = "CALLBOARD_ROT_ROUNDS";
@@ -57,7 +57,7 @@ impl Rot {
     }
 
     fn is_named(&self, log: &str) -> bool {
-        // Search for the path with its folder, because names such as `node` are also words of other
+        // Search for the path with its directory, because names such as `node` are also words of other
         // log lines.
         log.contains(&*self.data.join(&self.file).to_string_lossy())
     }
@@ -75,9 +75,9 @@ impl fmt::Display for Rot {
     }
 }
 
-/// The files below `folder` that have data.
-fn list(folder: &Path, files: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("read a folder") {
+/// The files below `directory` that have data.
+fn list(directory: &Path, files: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).expect("read a folder") {
         let entry = entry.expect("an entry");
         let about = entry.metadata().expect("about a file");
         if about.is_dir() {
@@ -121,16 +121,16 @@ impl Written {
     /// The wrong answers of the node at `at`. Each actor counts once more.
     async fn wrong(&mut self, at: SocketAddr) -> Vec<String> {
         let asked = json!({"keys": self.values.keys().collect::<Vec<_>>()});
-        let answer = request(at, "POST", "/v1.0/state/statestore/bulk")
+        let response = request(at, "POST", "/v1.0/state/statestore/bulk")
             .json(&asked)
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .try_send()
             .await;
         let mut wrong = Vec::new();
         let mut found = BTreeMap::new();
-        match answer {
-            Ok(answer) if answer.status == 200 => {
-                for row in answer.json().as_array().into_iter().flatten() {
+        match response {
+            Ok(response) if response.status == 200 => {
+                for row in response.json().as_array().into_iter().flatten() {
                     found.insert(
                         row["key"].as_str().unwrap_or_default().to_owned(),
                         row["data"].clone(),
@@ -159,31 +159,31 @@ impl Written {
 
 async fn count(at: SocketAddr, actor: &str) -> Result<u64, String> {
     let path = format!("/v1.0/actors/{CAT}/{actor}/method/add");
-    let answer = request(at, "POST", &path)
-        .within(TIMEOUT)
+    let response = request(at, "POST", &path)
+        .timeout(TIMEOUT)
         .try_send()
         .await
         .map_err(|error| error.to_string())?;
-    answer
+    response
         .text()
         .parse()
-        .map_err(|_| format!("{} {}", answer.status, answer.text()))
+        .map_err(|_| format!("{} {}", response.status, response.text()))
 }
 
 /// Starts the node. Returns false if it has ended instead of serving.
 async fn starts(node: &mut Node) -> bool {
-    node.start_again();
+    node.respawn();
     eventually(TIMEOUT, "it serves or ends", async || {
         if !node.is_running() {
             return Some(false);
         }
-        let answer = node
+        let response = node
             .get("/v1.0/healthz")
-            .within(Duration::from_secs(5))
+            .timeout(Duration::from_secs(5))
             .try_send()
             .await
             .ok()?;
-        (answer.status == 204).then_some(true)
+        (response.status == 204).then_some(true)
     })
     .await
 }
@@ -206,7 +206,7 @@ async fn a_flipped_bit_in_the_data_of_a_single_node_is_harmless_or_reported() {
     let (mut rng, rounds) = (seeded(), given(ROUNDS).unwrap_or(200));
     let app = App::hosting(&[CAT]).await;
     let setup = Setup::new("alone").app(&app);
-    play(&app, setup.http());
+    install_counters(&app, setup.http());
     let (sound, data) = (setup.home().join("sound"), setup.data());
     let (mut node, mut written) = (setup.ready().await, Written::default());
     for version in 0..4 {
@@ -254,8 +254,8 @@ async fn a_flipped_bit_in_the_data_of_one_of_three_nodes_changes_no_answer() {
     // A node repairs itself from the other nodes, but not a second time before a check has found no
     // damage.
     let prepare = |_, setup: Setup| setup.arg("--data-check-interval=1s");
-    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
-    cluster.cast(|_, app, own| play(app, own));
+    let mut cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    cluster.install_actors(|_, app, own| install_counters(app, own));
     let (mut written, mut ended, mut has_joined) = (Written::default(), 0, false);
     for round in 1..=rounds {
         let victim = rng.random_range(0..3);
@@ -286,11 +286,11 @@ async fn a_flipped_bit_in_the_data_of_one_of_three_nodes_changes_no_answer() {
                 // The first node formed the cluster without this flag. The others were started with
                 // it.
                 let join = format!("--join={}", cluster.node(1).peer());
-                cluster.node_mut(0).change(|setup| setup.arg(join));
+                cluster.node_mut(0).reconfigure(|setup| setup.arg(join));
             }
             cluster.node_mut(victim).restart_ready().await;
         }
-        cluster.settled().await;
+        cluster.wait_settled().await;
         let wrong = written.wrong(cluster.node(0).http()).await;
         let log = cluster.node(victim).log().split_off(before);
         assert!(

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 pub const CAT: &str = "cat";
 /// After the holder of the store was killed, other nodes must serve it within this time. The
 /// promise is a third of it, for an optimised binary on an idle machine.
-pub const TAKEN_OVER: Duration = Duration::from_secs(9);
+pub const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(9);
 
 pub struct Service {
     pub app: App,
@@ -24,12 +24,12 @@ pub struct Service {
 }
 
 impl Service {
-    /// Starts a service in the home folder of a user.
+    /// Starts a service in the home directory of a user.
     pub async fn start(home: &Path, name: &str) -> Self {
-        Self::start_as(home, name, |setup| setup).await
+        Self::start_with(home, name, |setup| setup).await
     }
 
-    pub async fn start_as(home: &Path, name: &str, change: impl FnOnce(Setup) -> Setup) -> Self {
+    pub async fn start_with(home: &Path, name: &str, change: impl FnOnce(Setup) -> Setup) -> Self {
         let (app, setup) = Self::prepare(home, name).await;
         Self {
             app,
@@ -57,9 +57,9 @@ impl Service {
     /// The app, and the setup of its node.
     pub async fn prepare(home: &Path, name: &str) -> (App, Setup) {
         let app = App::hosting(&[CAT, name]).await;
-        let setup = Setup::new(name).app(&app).of_user(home);
-        play(&app, setup.http());
-        app.answers("/hello", 200, name);
+        let setup = Setup::new(name).app(&app).user_home(home);
+        install_counters(&app, setup.http());
+        app.respond_with("/hello", 200, name);
         (app, setup)
     }
 
@@ -68,14 +68,14 @@ impl Service {
     }
 
     /// Writes data of every kind: a key of the state API, an actor with state, and a reminder.
-    pub async fn furnish(&self) {
-        furnish(self.node.http(), self.name()).await;
+    pub async fn seed_data(&self) {
+        seed_data(self.node.http(), self.name()).await;
     }
 
     /// Stops the node in order; its app keeps running.
     pub async fn stop(&mut self) {
         self.node.terminate();
-        let status = self.node.wait_end(TIMEOUT).await;
+        let status = self.node.wait_exit(TIMEOUT).await;
         assert_eq!(
             status.code(),
             Some(0),
@@ -92,35 +92,35 @@ impl Service {
 
     /// Whether its process holds the store that the nodes of this user share.
     pub fn holds_store(&self, home: &Path) -> bool {
-        has_open(self.node.id(), &store(home))
+        has_open(self.node.id(), &shared_store_dir(home))
     }
 }
 
-/// The folder of the store that the nodes of this user share.
-pub fn store(home: &Path) -> PathBuf {
+/// The directory of the store that the nodes of this user share.
+pub fn shared_store_dir(home: &Path) -> PathBuf {
     home.join("share/callboard/default/@shared/data/store")
 }
 
 /// Installs actors in an app that keep nothing in memory. `add` reads a number, writes the next
 /// one, and answers with it.
-pub fn play(app: &App, own: SocketAddr) {
-    app.on("/actors/", move |call| act(own, call));
+pub fn install_counters(app: &App, sidecar: SocketAddr) {
+    app.on("/actors/", move |call| handle_call(sidecar, call));
 }
 
-async fn act(own: SocketAddr, call: Call) -> Reply {
+async fn handle_call(sidecar: SocketAddr, call: Call) -> Reply {
     let Some(actor) = call.path.strip_suffix("/method/add") else {
         return Reply::ok();
     };
-    match add(own, actor).await {
+    match add(sidecar, actor).await {
         Ok(count) => Reply::ok().json(&count),
-        Err(why) => Reply::status(500).body(why),
+        Err(reason) => Reply::status(500).body(reason),
     }
 }
 
 /// Adds one to the state of the actor at `/actors/<type>/<id>`.
-pub async fn add(own: SocketAddr, actor: &str) -> Result<u64, String> {
+pub async fn add(sidecar: SocketAddr, actor: &str) -> Result<u64, String> {
     let state = format!("/v1.0{actor}/state");
-    let read = request(own, "GET", &format!("{state}/count"))
+    let read = request(sidecar, "GET", &format!("{state}/count"))
         .try_send()
         .await;
     let read = read.map_err(|error| format!("read: {error}"))?;
@@ -130,7 +130,7 @@ pub async fn add(own: SocketAddr, actor: &str) -> Result<u64, String> {
         other => return Err(format!("read: {other} {}", read.text())),
     };
     let operations = json!([{"operation": "upsert", "request": {"key": "count", "value": count}}]);
-    let written = request(own, "PUT", &state)
+    let written = request(sidecar, "PUT", &state)
         .json(&operations)
         .try_send()
         .await;
@@ -142,33 +142,33 @@ pub async fn add(own: SocketAddr, actor: &str) -> Result<u64, String> {
     }
 }
 
-/// What `Service::furnish` writes, through the node at `at`.
-pub async fn furnish(at: SocketAddr, name: &str) {
+/// What `Service::seed_data` writes, through the node at `endpoint`.
+pub async fn seed_data(endpoint: SocketAddr, name: &str) {
     let items = json!([{"key": "made-by", "value": name}]);
-    request(at, "POST", "/v1.0/state/statestore")
+    request(endpoint, "POST", "/v1.0/state/statestore")
         .json(&items)
         .send()
         .await
         .expect_empty();
     let actor = format!("/v1.0/actors/{CAT}/{name}");
-    request(at, "POST", &format!("{actor}/method/add"))
+    request(endpoint, "POST", &format!("{actor}/method/add"))
         .send()
         .await
         .expect(200);
     let reminder = json!({"dueTime": "0s", "period": "1s"});
-    request(at, "POST", &format!("{actor}/reminders/r"))
+    request(endpoint, "POST", &format!("{actor}/reminders/r"))
         .json(&reminder)
         .send()
         .await
         .expect_empty();
 }
 
-/// Checks the data that these services have written, through the node at `at`. `apps` are all
+/// Checks the data that these services have written, through the node at `endpoint`. `apps` are all
 /// running apps.
-pub async fn finds(at: SocketAddr, names: &[&str], apps: &[&App]) {
+pub async fn assert_seeded_data(endpoint: SocketAddr, names: &[&str], apps: &[&App]) {
     for name in names {
         let key = encode(&format!("{name}||made-by"));
-        let rows = request(at, "GET", &format!("/cluster/v1/state?prefix={key}"))
+        let rows = request(endpoint, "GET", &format!("/cluster/v1/state?prefix={key}"))
             .send()
             .await
             .expect(200);
@@ -179,10 +179,14 @@ pub async fn finds(at: SocketAddr, names: &[&str], apps: &[&App]) {
                 .cloned()
         });
         assert_eq!(value, Some(json!(name)), "{}", rows.text());
-        let add = request(at, "POST", &format!("/v1.0/actors/{CAT}/{name}/method/add"))
-            .send()
-            .await
-            .expect(200);
+        let add = request(
+            endpoint,
+            "POST",
+            &format!("/v1.0/actors/{CAT}/{name}/method/add"),
+        )
+        .send()
+        .await
+        .expect(200);
         assert!(
             add.json().as_u64() > Some(1),
             "the actor of {name} counts from the beginning: {}",
@@ -201,9 +205,9 @@ pub async fn finds(at: SocketAddr, names: &[&str], apps: &[&App]) {
 }
 
 /// Waits until this node can invoke the app `other`, and call an actor that only that app hosts.
-pub async fn reaches(from: SocketAddr, other: &str) {
-    let what = format!("{other} is reached through {from}");
-    eventually(TIMEOUT, &what, async || {
+pub async fn wait_until_reachable(from: SocketAddr, other: &str) {
+    let description = format!("{other} is reached through {from}");
+    eventually(TIMEOUT, &description, async || {
         let invoked = request(from, "GET", &format!("/v1.0/invoke/{other}/method/hello"))
             .try_send()
             .await
@@ -225,8 +229,8 @@ pub async fn role(node: &Node) -> Value {
         .await
         .expect(200)
         .json();
-    let own = nodes["nodes"]
+    let node_row = nodes["nodes"]
         .as_array()
         .and_then(|rows| rows.iter().find(|row| row["name"] == node.app_id()));
-    own.unwrap_or_else(|| panic!("{} is not in {nodes}", node.app_id()))["role"].clone()
+    node_row.unwrap_or_else(|| panic!("{} is not in {nodes}", node.app_id()))["role"].clone()
 }

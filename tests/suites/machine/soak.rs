@@ -23,7 +23,7 @@ use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
 use crate::counter::{MachineLoad, wrong};
-use crate::service::{CAT, Service, TAKEN_OVER, store};
+use crate::service::{CAT, Service, TAKEOVER_TIMEOUT, shared_store_dir};
 
 const ROUNDS: &str = "CALLBOARD_SOAK_ROUNDS";
 pub const SEED: &str = "CALLBOARD_SOAK_SEED";
@@ -124,7 +124,7 @@ async fn services_that_come_and_go_at_random_lose_nothing_and_never_hold_the_sto
             "round {}/{rounds}:{text}; served {served:.1?} later",
             number + 1
         );
-        assert!(served < TAKEN_OVER, "{served:?}");
+        assert!(served < TAKEOVER_TIMEOUT, "{served:?}");
     }
     for (at, service) in services.iter_mut().enumerate() {
         if !runs[at] {
@@ -160,13 +160,13 @@ async fn change(service: &mut Service, act: Act) {
         Act::Start => {
             // A service that was told to stop must end first.
             ends(service).await;
-            service.node.start_again();
+            service.node.respawn();
         }
     }
 }
 
 async fn ends(service: &mut Service) {
-    let status = service.node.wait_end(TIMEOUT).await;
+    let status = service.node.wait_exit(TIMEOUT).await;
     let in_order = status.success() || status.signal() == Some(Signal::KILL.as_raw());
     assert!(
         in_order,
@@ -192,7 +192,7 @@ impl Holders {
                 .collect::<Vec<_>>(),
         ));
         let over = Arc::<AtomicBool>::default();
-        let (store, known, ends) = (store(home), processes.clone(), over.clone());
+        let (store, known, ends) = (shared_store_dir(home), processes.clone(), over.clone());
         let watching = tokio::spawn(async move {
             let mut twice = Vec::new();
             while !ends.load(Ordering::SeqCst) {

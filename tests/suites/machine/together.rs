@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use callboard_tests::app::App;
 use callboard_tests::binary::callboard;
-use callboard_tests::node::{Setup, live_in};
+use callboard_tests::node::{Setup, set_home};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
 use callboard_tests::together::expect_ready_and_reachable;
@@ -14,7 +14,9 @@ use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::service::{CAT, Service, TAKEN_OVER, finds, furnish, reaches};
+use crate::service::{
+    CAT, Service, TAKEOVER_TIMEOUT, assert_seeded_data, seed_data, wait_until_reachable,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_alone_has_the_data_of_all_and_the_next_one_takes_over_when_it_is_killed() {
@@ -22,18 +24,18 @@ async fn a_service_alone_has_the_data_of_all_and_the_next_one_takes_over_when_it
     let names = ["cart", "shop", "till"];
     let mut services = join_all(names.map(|name| Service::start(home.path(), name))).await;
     for service in &services {
-        service.furnish().await;
+        service.seed_data().await;
     }
     for service in &mut services {
         service.stop().await;
     }
     let [_, mut shop, mut till]: [Service; 3] = services.try_into().ok().expect("three services");
     till.node.restart_ready().await;
-    finds(till.node.http(), &names, &[&till.app]).await;
+    assert_seeded_data(till.node.http(), &names, &[&till.app]).await;
     assert!(till.holds_store(home.path()));
     shop.node.restart_ready().await;
-    reaches(shop.node.http(), "till").await;
-    reaches(till.node.http(), "shop").await;
+    wait_until_reachable(shop.node.http(), "till").await;
+    wait_until_reachable(till.node.http(), "shop").await;
     // One process is one node. A service that has stopped may still be listed for a moment.
     let printed = |command: &str| {
         String::from_utf8_lossy(&shop.node.run_command(&[command]).stdout).into_owned()
@@ -56,29 +58,29 @@ async fn a_service_alone_has_the_data_of_all_and_the_next_one_takes_over_when_it
     let killed = Instant::now();
     till.node.kill();
     eventually(TIMEOUT, "the other service serves", async || {
-        let answer = shop.node.call(CAT, "cart", "add").await;
-        (answer.status == 200).then_some(())
+        let response = shop.node.call(CAT, "cart", "add").await;
+        (response.status == 200).then_some(())
     })
     .await;
     let served = killed.elapsed();
     println!("the store is served {served:?} after its holder was killed");
-    assert!(served < TAKEN_OVER, "{served:?}");
-    finds(shop.node.http(), &names, &[&shop.app]).await;
+    assert!(served < TAKEOVER_TIMEOUT, "{served:?}");
+    assert_seeded_data(shop.node.http(), &names, &[&shop.app]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_that_have_never_run_together_find_each_other() {
     let home = tempfile::tempdir().expect("a folder");
     let mut monday = Service::start(home.path(), "monday").await;
-    monday.furnish().await;
+    monday.seed_data().await;
     monday.stop().await;
     let tuesday = Service::start(home.path(), "tuesday").await;
-    tuesday.furnish().await;
+    tuesday.seed_data().await;
     monday.node.restart_ready().await;
-    reaches(monday.node.http(), "tuesday").await;
-    reaches(tuesday.node.http(), "monday").await;
+    wait_until_reachable(monday.node.http(), "tuesday").await;
+    wait_until_reachable(tuesday.node.http(), "monday").await;
     for at in [&monday, &tuesday] {
-        finds(
+        assert_seeded_data(
             at.node.http(),
             &["monday", "tuesday"],
             &[&monday.app, &tuesday.app],
@@ -116,14 +118,14 @@ async fn services_that_start_together_are_ready_soon_and_reach_each_other_at_onc
 async fn services_in_different_namespaces_reach_each_other() {
     let home = tempfile::tempdir().expect("a folder");
     let start = |name: &'static str| {
-        Service::start_as(home.path(), name, move |setup| setup.env("NAMESPACE", name))
+        Service::start_with(home.path(), name, move |setup| setup.env("NAMESPACE", name))
     };
     let (north, south) = (start("north").await, start("south").await);
     for (from, target, name) in [(&north, "south", "south"), (&south, "north.north", "north")] {
         let path = format!("/v1.0/invoke/{target}/method/hello");
         eventually(TIMEOUT, &path, async || {
-            let answer = from.node.get(&path).try_send().await.ok()?;
-            (answer.status == 200 && answer.text() == name).then_some(())
+            let response = from.node.get(&path).try_send().await.ok()?;
+            (response.status == 200 && response.text() == name).then_some(())
         })
         .await;
     }
@@ -153,33 +155,38 @@ async fn the_services_of_a_run_file_share_their_data_with_those_that_are_started
     .expect("write a run file");
     let mut command = Command::new(callboard());
     command.args(["run", "-f"]).arg(&file);
-    live_in(&mut command, home.path());
+    set_home(&mut command, home.path());
     let mut run = Process::start(&mut command, &home.path().join("log"));
     for at in 0..names.len() {
-        reaches(apps[at].2.http(), names[(at + 1) % names.len()]).await;
+        wait_until_reachable(apps[at].2.http(), names[(at + 1) % names.len()]).await;
     }
     for (name, _, setup) in &apps {
-        furnish(setup.http(), name).await;
+        seed_data(setup.http(), name).await;
     }
     run.signal(Signal::TERM);
-    assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(0), "{}", run.log());
+    assert_eq!(
+        run.wait_exit(TIMEOUT).await.code(),
+        Some(0),
+        "{}",
+        run.log()
+    );
     let (_, app, setup) = apps.swap_remove(1);
     let shop = setup.ready().await;
-    finds(shop.http(), &names, &[&app]).await;
+    assert_seeded_data(shop.http(), &names, &[&app]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_of_one_app_id_share_the_data_and_the_work() {
     let home = tempfile::tempdir().expect("a folder");
     let mut first = Service::start(home.path(), "shop").await;
-    first.furnish().await;
+    first.seed_data().await;
     let mut second = Service::start(home.path(), "shop").await;
     second
         .node
         .wait_log("this one is named shop-2", TIMEOUT)
         .await;
     for at in [&first, &second] {
-        finds(at.node.http(), &["shop"], &[&first.app, &second.app]).await;
+        assert_seeded_data(at.node.http(), &["shop"], &[&first.app, &second.app]).await;
     }
     eventually(TIMEOUT, "both apps are invoked", async || {
         first
@@ -198,6 +205,6 @@ async fn two_nodes_of_one_app_id_share_the_data_and_the_work() {
     })
     .await;
     first.stop().await;
-    finds(second.node.http(), &["shop"], &[&second.app]).await;
+    assert_seeded_data(second.node.http(), &["shop"], &[&second.app]).await;
     second.stop().await;
 }

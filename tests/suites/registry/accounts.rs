@@ -24,7 +24,7 @@ async fn login(node: &Node, client: &str, password: &str) -> u16 {
         .json(&json!({"name": "root", "password": password}));
     login
         .header("x-forwarded-for", client)
-        .within(TIMEOUT)
+        .timeout(TIMEOUT)
         .send()
         .await
         .status
@@ -66,11 +66,8 @@ async fn many_logins_at_once_succeed_and_few_passwords_are_checked_at_a_time_on_
         }
     };
     assert_eq!(statuses, [200; LOGINS]);
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    assert!(
-        most <= calm + processors + 8,
-        "{most} threads, and {calm} before"
-    );
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    assert!(most <= calm + cpus + 8, "{most} threads, and {calm} before");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,7 +75,7 @@ async fn a_caller_without_a_token_is_refused_before_it_waits_for_a_change() {
     let node = with_accounts(Setup::new("registry")).ready().await;
     let poll = node
         .get("/v1/default/kie/kv?wait=60s")
-        .within(Duration::from_secs(20));
+        .timeout(Duration::from_secs(20));
     poll.send().await.expect(401);
     node.wait_log("--registry-open-configuration", TIMEOUT)
         .await;

@@ -18,13 +18,13 @@ async fn first_method(node: &Node, service: &str) -> Value {
     let detail =
         format!("/pop/v1/sam/service/describeAppServiceDetail?AppId=default&ServiceName={service}");
     eventually(TIMEOUT, "the catalogue shows the service", async || {
-        let answer = node
+        let response = node
             .get(&detail)
             .try_send()
             .await
             .ok()
-            .filter(|answer| answer.status == 200)?;
-        Some(answer.json()["Data"]["Methods"][0]["Name"].take()).filter(|name| !name.is_null())
+            .filter(|response| response.status == 200)?;
+        Some(response.json()["Data"]["Methods"][0]["Name"].take()).filter(|name| !name.is_null())
     })
     .await
 }
@@ -36,8 +36,8 @@ async fn the_catalogue_and_java_chassis_get_contracts_that_were_never_uploaded()
     let contract = |id: &str| {
         json!({"openapi": "3.1.0", "paths": {"/a": {"get": {"operationId": id}}}}).to_string()
     };
-    app.answers("/openapi.json", 200, &contract("order_a_get"));
-    chassis.answers(CONTENTS, 200, &json!({"sums": contract("add")}).to_string());
+    app.respond_with("/openapi.json", 200, &contract("order_a_get"));
+    chassis.respond_with(CONTENTS, 200, &json!({"sums": contract("add")}).to_string());
     let node = Setup::new("web")
         .app(&app)
         .arg(format!("--registry-app-port={port}"))
@@ -86,8 +86,8 @@ async fn the_catalogue_and_java_chassis_get_contracts_that_were_never_uploaded()
     let mappings =
         json!({"contexts": {"app": {"mappings": {"dispatcherServlets": {"servlet": [handler]}}}}});
     let management = App::plain().await;
-    management.answers("/actuator/mappings", 200, &mappings.to_string());
-    chassis.answers("/described/v3/api-docs", 200, &contract("list"));
+    management.respond_with("/actuator/mappings", 200, &mappings.to_string());
+    chassis.respond_with("/described/v3/api-docs", 200, &contract("list"));
     for (name, port, method) in [
         ("managed", management.address.port(), "ping"),
         ("described", ports::free(), "list"),

@@ -33,12 +33,12 @@ async fn an_engine_has_its_port_from_when_that_is_free_until_its_deletion() {
         .json();
     let engine = format!("{ENGINES}/{}", created["id"].as_str().expect("an id"));
     eventually(TIMEOUT, "the problem is listed", async || {
-        node.listed_problem(PROBLEM).await
+        node.find_problem(PROBLEM).await
     })
     .await;
     drop(stranger);
     eventually(TIMEOUT, "the problem ends", async || {
-        node.listed_problem(PROBLEM).await.is_none().then_some(())
+        node.find_problem(PROBLEM).await.is_none().then_some(())
     })
     .await;
     let shown = node.get(&engine).send().await.expect(200).json();
@@ -63,7 +63,7 @@ async fn an_engine_has_its_port_from_when_that_is_free_until_its_deletion() {
         list.try_send()
             .await
             .ok()
-            .filter(|answer| answer.text().contains("of-shop"))
+            .filter(|response| response.text().contains("of-shop"))
     });
     assert!(!services.await.text().contains("of-default"));
 

@@ -28,8 +28,8 @@ fn instance(id: &str, address: SocketAddr) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_app_and_a_registered_service_call_each_other_by_name() {
     let (app, stock) = (App::plain().await, App::plain().await);
-    app.answers("/order", 200, "of the app");
-    stock.answers("/price", 200, "of the service");
+    app.respond_with("/order", 200, "of the app");
+    stock.respond_with("/price", 200, "of the service");
     let port = ports::free();
     let node = Setup::new("web")
         .app(&app)
@@ -110,7 +110,7 @@ async fn an_app_and_a_registered_service_call_each_other_by_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_host_of_a_service_delays_its_calls_only_for_a_moment() {
     let stock = App::plain().await;
-    stock.answers("/price", 200, "of the service");
+    stock.respond_with("/price", 200, "of the service");
     let (dead, _kept) = dead_host().await;
     let node = Setup::new("web").ready().await;
     let service = json!({
@@ -124,11 +124,11 @@ async fn a_dead_host_of_a_service_delays_its_calls_only_for_a_moment() {
         .expect(200);
     let price = |_| {
         node.get("/v1.0/invoke/stock/method/price")
-            .within(DELAY)
+            .timeout(DELAY)
             .send()
     };
-    for answer in join_all((0..20).map(price)).await {
-        assert_eq!(answer.expect(200).text(), "of the service");
+    for response in join_all((0..20).map(price)).await {
+        assert_eq!(response.expect(200).text(), "of the service");
     }
 }
 
@@ -137,8 +137,8 @@ async fn instances_that_cannot_serve_or_do_not_answer_get_few_calls() {
     const CALLS: usize = 60;
     static GATE: Gate = Gate::closed();
     let [healthy, failing, hanging] = [App::plain().await, App::plain().await, App::plain().await];
-    healthy.answers("/price", 200, "of the service");
-    failing.answers("/price", 503, "");
+    healthy.respond_with("/price", 200, "of the service");
+    failing.respond_with("/price", 503, "");
     hanging.on("/price", async |_| {
         GATE.enter().await;
         Reply::ok()
@@ -174,7 +174,7 @@ async fn instances_that_cannot_serve_or_do_not_answer_get_few_calls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn services_are_called_by_their_whole_names_over_http_and_grpc() {
     let stock = App::plain().await;
-    stock.answers("/price", 200, "of the service");
+    stock.respond_with("/price", 200, "of the service");
     let node = Setup::new("web").ready().await;
     for (application, name) in [
         ("default", "edas.service.provider"),
@@ -194,11 +194,11 @@ async fn services_are_called_by_their_whole_names_over_http_and_grpc() {
     }
     let mut client = client(&node).await;
     for target in ["edas.service.provider", "a.b", "shop:stock"] {
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/{target}/method/price"))
             .send()
             .await;
-        assert_eq!(answer.expect(200).text(), "of the service", "{target}");
+        assert_eq!(response.expect(200).text(), "of the service", "{target}");
         let message = InvokeRequest {
             method: "price".to_owned(),
             ..InvokeRequest::default()
@@ -207,13 +207,13 @@ async fn services_are_called_by_their_whole_names_over_http_and_grpc() {
             id: target.to_owned(),
             message: Some(message),
         };
-        let answer = client
+        let response = client
             .invoke_service(asked)
             .await
             .expect("an answer")
             .into_inner();
         assert_eq!(
-            &answer.data.expect("data").value[..],
+            &response.data.expect("data").value[..],
             b"of the service",
             "{target}"
         );
@@ -224,7 +224,7 @@ async fn services_are_called_by_their_whole_names_over_http_and_grpc() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_access_list_closes_the_endpoint_of_an_app_also_to_clients_that_claim_a_name() {
     let (app, port) = (App::plain().await, ports::free());
-    app.answers("/order", 200, "of the app");
+    app.respond_with("/order", 200, "of the app");
     let friend = json!({"appId": "friend", "namespace": "default", "trustDomain": "public", "defaultAction": "allow"});
     let access = json!({"accessControl": {"defaultAction": "deny", "trustDomain": "public", "policies": [friend]}});
     let setup = Setup::new("web").app(&app).configuration("access", access);
@@ -267,14 +267,14 @@ async fn the_registry_shows_the_health_of_an_app_until_its_node_stops() {
     let mut node = Setup::new("web").app(&app).args(&checked).ready().await;
     shows(&node, json!("UP")).await;
     for (health, status) in [(500, "DOWN"), (200, "UP")] {
-        app.answers("/healthz", health, "");
+        app.respond_with("/healthz", health, "");
         shows(&node, json!(status)).await;
     }
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     // Under another name, the node does not register the same instance again. Without heartbeats,
     // that would last for two minutes.
-    node.change(|setup| setup.named("other"));
+    node.reconfigure(|setup| setup.with_app_id("other"));
     node.restart().await;
     shows(&node, Value::Null).await;
 }

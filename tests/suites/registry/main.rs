@@ -2,7 +2,7 @@
 //! nodes share it.
 //!
 //! `tests/registry` has the recordings and the program that plays them. Section "Registry" of
-//! `CONFORMANCE.md` lists the answers that differ on purpose, and the tests read it there.
+//! `CONFORMANCE.md` lists the responses that differ on purpose, and the tests read it there.
 
 mod accepted;
 mod accounts;

@@ -20,7 +20,7 @@ fn subscription() -> Value {
 
 async fn provider(node: u16, port: u16) -> NacosClient {
     let mut client = NacosClient::connect(node).await;
-    client.done("Instance", registration(port)).await;
+    client.request_ok("Instance", registration(port)).await;
     client
 }
 
@@ -44,7 +44,7 @@ async fn shrinks_to(subscriber: &mut NacosClient, ports: &[u16]) {
 #[tokio::test]
 async fn an_instance_ends_with_its_connection_or_its_node_unless_its_client_connects_again() {
     let ports = [free_port(), free_port(), free_port()];
-    let mut cluster = RegistryCluster::with(3, |at, setup| {
+    let mut cluster = RegistryCluster::start_with(3, |at, setup| {
         setup.arg(format!("--nacos-port={}", ports[at]))
     })
     .await;
@@ -57,7 +57,9 @@ async fn an_instance_ends_with_its_connection_or_its_node_unless_its_client_conn
         provider(ports[lost], 4).await,
     ];
     let mut subscriber = provider(ports[other], 5).await;
-    subscriber.done("SubscribeService", subscription()).await;
+    subscriber
+        .request_ok("SubscribeService", subscription())
+        .await;
     shrinks_to(&mut subscriber, &[1, 2, 3, 4, 5]).await;
     drop(leaving);
     shrinks_to(&mut subscriber, &[2, 3, 4, 5]).await;
@@ -74,7 +76,7 @@ async fn an_instance_ends_with_its_connection_or_its_node_unless_its_client_conn
     while subscriber.next_push().await.is_some() {}
     let found = NacosClient::connect(ports[other])
         .await
-        .done("ServiceQuery", subscription())
+        .request_ok("ServiceQuery", subscription())
         .await;
     assert_eq!(
         found["serviceInfo"]["hosts"].as_array().map(Vec::len),
@@ -103,7 +105,7 @@ async fn a_session_gets_changes_until_its_instance_or_its_right_is_gone() {
         let token = eventually(TIMEOUT, "the registry has its accounts", ask).await;
         let mut client = NacosClient::connect(port).await;
         assert_eq!(
-            client.ask("SubscribeService", subscription()).await["errorCode"],
+            client.request("SubscribeService", subscription()).await["errorCode"],
             403
         );
         client.token = token;
@@ -113,7 +115,7 @@ async fn a_session_gets_changes_until_its_instance_or_its_right_is_gone() {
     let token = listener.token.clone();
     let as_root = |method, path: &str| http(method, path).header("x-auth-token", &token);
     listener
-        .done(
+        .request_ok(
             "ConfigBatchListen",
             json!({"listen": true, "configListenContexts": [{"dataId": "k"}]}),
         )
@@ -126,12 +128,14 @@ async fn a_session_gets_changes_until_its_instance_or_its_right_is_gone() {
         .expect(200);
     assert_eq!(listener.next_push().await.expect("a push")["dataId"], "k");
     assert_eq!(
-        listener.done("ConfigQuery", json!({"dataId": "k"})).await["content"],
+        listener
+            .request_ok("ConfigQuery", json!({"dataId": "k"}))
+            .await["content"],
         "a"
     );
 
     let mut provider = log_in(PASSWORD).await;
-    provider.done("Instance", registration(1)).await;
+    provider.request_ok("Instance", registration(1)).await;
     let found = as_root(
         "GET",
         &path("instances?appId=default&serviceName=stock&version=0%2B"),
@@ -146,13 +150,13 @@ async fn a_session_gets_changes_until_its_instance_or_its_right_is_gone() {
     as_root("DELETE", &path(&service)).send().await.expect(200);
     assert_eq!(provider.next_push().await, None);
     assert_eq!(
-        provider.ask("HealthCheck", json!({})).await["errorCode"],
+        provider.request("HealthCheck", json!({})).await["errorCode"],
         301
     );
 
-    listener.done("HealthCheck", json!({})).await;
+    listener.request_ok("HealthCheck", json!({})).await;
     let mut provider = log_in(PASSWORD).await;
-    provider.done("Instance", registration(1)).await;
+    provider.request_ok("Instance", registration(1)).await;
     let change = json!({"currentPassword": PASSWORD, "password": "Other_pwd_2026"});
     as_root("POST", &format!("/v4/accounts/{ROOT}/password"))
         .json(&change)
@@ -162,7 +166,7 @@ async fn a_session_gets_changes_until_its_instance_or_its_right_is_gone() {
     assert_eq!(provider.next_push().await, None);
     log_in("Other_pwd_2026")
         .await
-        .done("ConfigPublish", json!({"dataId": "k", "content": "b"}))
+        .request_ok("ConfigPublish", json!({"dataId": "k", "content": "b"}))
         .await;
     assert_eq!(
         listener.next_push().await,

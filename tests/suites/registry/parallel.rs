@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use callboard_tests::http::{Answer, Outgoing, Session};
+use callboard_tests::http::{Session, TestRequest, TestResponse};
 use callboard_tests::node::Setup;
 use callboard_tests::registry::{RegistryCluster, create_service, instance, path};
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -17,7 +17,7 @@ const CLIENTS: usize = 40;
 const WRITES: usize = 10;
 const REPLACEMENTS: usize = 300;
 
-async fn done(session: &Session, request: Outgoing) -> Answer {
+async fn done(session: &Session, request: TestRequest) -> TestResponse {
     session
         .send(request)
         .await
@@ -106,7 +106,7 @@ async fn a_client_that_watches_a_node_that_has_just_started_gets_events_of_its_p
     })
     .await;
 
-    node.start_again();
+    node.respawn();
     eventually(TIMEOUT, "the node listens", async || {
         TcpStream::connect(node.http()).await.ok()
     })
@@ -131,18 +131,18 @@ async fn a_client_that_watches_a_node_that_has_just_started_gets_events_of_its_p
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_killed_soon_after_its_first_start_has_rows_when_it_starts_alone() {
-    let mut cluster = RegistryCluster::of(3).await;
+    let mut cluster = RegistryCluster::start(3).await;
     (0..cluster.len()).for_each(|at| cluster.node_mut(at).kill());
     let node = cluster.node_mut(0);
-    node.start_again();
+    node.respawn();
     let listed = eventually(TIMEOUT, "the node answers without the others", async || {
-        let answer = node
+        let response = node
             .get(&path("microservices?withShared=true"))
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .try_send()
             .await
             .ok()?;
-        (answer.status == 200).then_some(answer)
+        (response.status == 200).then_some(response)
     })
     .await;
     assert_eq!(listed.header("x-callboard-stale"), Some("true"));

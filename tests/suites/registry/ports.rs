@@ -76,12 +76,12 @@ async fn the_own_ports_compress_long_answers_and_know_the_allowed_origins() {
         assert_eq!(packed.header("access-control-allow-origin"), Some(ORIGIN));
         let preflight =
             request(address, "OPTIONS", &path("microservices")).header("origin", ORIGIN);
-        let answer = preflight
+        let response = preflight
             .header("access-control-request-method", "PUT")
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.header("access-control-allow-methods"), Some("PUT"));
+        assert_eq!(response.header("access-control-allow-methods"), Some("PUT"));
     }
 }
 

@@ -61,12 +61,12 @@ pub const ROOT_PASSWORD: &str = "Root_pwd_2026";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_answers_like_the_recorded_servers() {
-    compare(RegistryCluster::of(1).await).await;
+    compare(RegistryCluster::start(1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_answer_like_the_recorded_servers_wherever_each_request_goes() {
-    compare(RegistryCluster::of(3).await).await;
+    compare(RegistryCluster::start(3).await).await;
 }
 
 /// Plays everything. The only differences must be those that `CONFORMANCE.md` lists.
@@ -96,11 +96,11 @@ pub fn with_accounts(setup: Setup) -> Setup {
 }
 
 async fn play(cluster: &RegistryCluster, recording: &Recording) -> Differences {
-    let folder = root().join("tests/registry");
+    let directory = root().join("tests/registry");
     let mut command = Command::new("python3");
     command
-        .arg(folder.join("play.py"))
-        .arg(folder.join(format!("{}.jsonl", recording.name)));
+        .arg(directory.join("play.py"))
+        .arg(directory.join(format!("{}.jsonl", recording.name)));
     command.args(
         cluster
             .addresses()
@@ -116,7 +116,7 @@ async fn play(cluster: &RegistryCluster, recording: &Recording) -> Differences {
     command.args(["--group", recording.group]);
     let log = tempfile::NamedTempFile::new().expect("make a log file");
     let mut player = Process::start(&mut command, log.path());
-    let ended = player.wait_end(PLAYED_WITHIN).await;
+    let ended = player.wait_exit(PLAYED_WITHIN).await;
     let printed = player.log();
     println!("{}: {}", recording.name, summary(&printed));
     assert!(

@@ -10,8 +10,8 @@ use serde_json::json;
 #[tokio::test(flavor = "multi_thread")]
 async fn an_app_is_registered_and_finds_services_in_its_scope_with_its_port_and_its_contract() {
     let (app, stock, port) = (App::plain().await, App::plain().await, ports::free());
-    app.answers("/order", 200, "of the app");
-    stock.answers("/price", 200, "of the service");
+    app.respond_with("/order", 200, "of the app");
+    stock.respond_with("/price", 200, "of the service");
     let setup = Setup::new("web")
         .app(&app)
         .arg("--registry-scope=mine/blue/shop/testing");

@@ -19,7 +19,7 @@ const EVERYWHERE: &str = "&noCache=1";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_is_seen_at_once_where_it_was_sent_and_soon_at_every_node() {
-    let cluster = RegistryCluster::of(3).await;
+    let cluster = RegistryCluster::start(3).await;
     let service = create_service(cluster.address(0), "stock").await;
     let instances = path(&format!("microservices/{service}/instances"));
     let (session, mut slowest) = (Session::default(), Duration::ZERO);
@@ -68,7 +68,7 @@ async fn a_write_is_seen_at_once_where_it_was_sent_and_soon_at_every_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_replica_answers_after_a_restart_even_if_it_reaches_no_other_node() {
-    let mut cluster = RegistryCluster::of(1).await;
+    let mut cluster = RegistryCluster::start(1).await;
     let join = format!("--join={}", cluster.node_mut(0).peer());
     let mut entrance = Setup::new("entrance")
         .arg("--role=gateway")
@@ -84,7 +84,7 @@ async fn a_node_without_a_replica_answers_after_a_restart_even_if_it_reaches_no_
         .await
         .expect(200);
     entrance.terminate();
-    entrance.wait_end(TIMEOUT).await;
+    entrance.wait_exit(TIMEOUT).await;
     cluster.node_mut(0).kill();
     entrance.restart().await;
     let found = entrance
@@ -98,7 +98,7 @@ async fn a_node_without_a_replica_answers_after_a_restart_even_if_it_reaches_no_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_replica_that_has_to_copy_all_rows_again_keeps_the_new_ones() {
-    let mut cluster = RegistryCluster::of(1).await;
+    let mut cluster = RegistryCluster::start(1).await;
     let storage = cluster.node_mut(0);
     let mut entrance = Setup::new("entrance")
         .arg("--role=gateway")
@@ -116,7 +116,7 @@ async fn a_node_without_a_replica_that_has_to_copy_all_rows_again_keeps_the_new_
         .await
         .expect(200);
     entrance.terminate();
-    entrance.wait_end(TIMEOUT).await;
+    entrance.wait_exit(TIMEOUT).await;
 
     storage
         .delete(&format!("{instances}/old"))
@@ -131,7 +131,7 @@ async fn a_node_without_a_replica_that_has_to_copy_all_rows_again_keeps_the_new_
         .expect(200);
     // After a restart, the replica no longer has these two writes for its followers.
     storage.terminate();
-    storage.wait_end(TIMEOUT).await;
+    storage.wait_exit(TIMEOUT).await;
     storage.restart_ready().await;
     entrance.restart_ready().await;
     entrance
@@ -141,7 +141,7 @@ async fn a_node_without_a_replica_that_has_to_copy_all_rows_again_keeps_the_new_
         .expect(200);
 
     entrance.terminate();
-    entrance.wait_end(TIMEOUT).await;
+    entrance.wait_exit(TIMEOUT).await;
     storage.kill();
     entrance.restart().await;
     let found = entrance.get(&instances).send().await.expect(200).json();
@@ -157,7 +157,7 @@ async fn a_node_without_a_replica_that_has_to_copy_all_rows_again_keeps_the_new_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_loses_the_quorum_still_finds_instances_and_refuses_writes_until_the_others_are_back()
  {
-    let mut cluster = RegistryCluster::of(3).await;
+    let mut cluster = RegistryCluster::start(3).await;
     let node = cluster.address(0);
     let instances = path(&format!(
         "microservices/{}/instances",
@@ -189,7 +189,7 @@ async fn a_node_that_loses_the_quorum_still_finds_instances_and_refuses_writes_u
         register("refused").await.expect(500).json()["errorCode"],
         "500011"
     );
-    (1..3).for_each(|at| cluster.node_mut(at).start_again());
+    (1..3).for_each(|at| cluster.node_mut(at).respawn());
     eventually(TIMEOUT * 2, "the others are back", async || {
         (!is_stale().await).then_some(())
     })
@@ -252,10 +252,10 @@ async fn find(
     let path = path(&format!(
         "instances?appId=shop&serviceName=stock&version=0%2B{query}"
     ));
-    let answer = session
+    let response = session
         .send(request(cluster.address(at), "GET", &path))
         .await;
-    let found = answer
+    let found = response
         .unwrap_or_else(|error| panic!("GET {path}: {error}"))
         .expect(200)
         .json();

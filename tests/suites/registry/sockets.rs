@@ -64,7 +64,7 @@ async fn an_idle_watch_has_pings_in_both_directions_and_ends_with_its_node() {
         panic!("{end:?}")
     };
     assert_ne!(*why, ProtocolError::ResetWithoutClosingHandshake);
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,13 +149,13 @@ async fn a_new_password_ends_the_websockets_of_its_account_and_another_account_d
     let login = node
         .post("/v4/token")
         .json(&json!({"name": "root", "password": ROOT_PASSWORD}));
-    let login = login.within(TIMEOUT).send().await.expect(200).json();
+    let login = login.timeout(TIMEOUT).send().await.expect(200).json();
     let token = format!("Bearer {}", login["token"].as_str().expect("a token"));
     let post = async |path: &str, body: serde_json::Value| {
         node.post(path)
             .header("authorization", &token)
             .json(&body)
-            .within(TIMEOUT)
+            .timeout(TIMEOUT)
             .send()
             .await
             .expect(200)

@@ -4,7 +4,7 @@ use callboard_tests::app::{App, Reply};
 use callboard_tests::grpc::common::http_extension::Verb;
 use callboard_tests::grpc::common::{HttpExtension, InvokeRequest, InvokeResponse};
 use callboard_tests::grpc::runtime::InvokeServiceRequest;
-use callboard_tests::grpc::{ECHO, answer, client, frame, message};
+use callboard_tests::grpc::{ECHO, client, frame, message, ok_reply};
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -47,13 +47,13 @@ async fn scene() -> &'static AccessScene {
                     type_url: String::new(),
                     value: asked.method.into_bytes(),
                 };
-                answer(&InvokeResponse {
+                ok_reply(&InvokeResponse {
                     data: Some(data),
                     content_type: String::new(),
                 })
             });
             grpc.on("/my.own.Service/", async |_| {
-                answer(&InvokeRequest::default())
+                ok_reply(&InvokeRequest::default())
             });
             let access = access(json!([
                 {"name": "/public", "httpVerb": ["*"], "action": "allow"},
@@ -83,24 +83,24 @@ async fn scene() -> &'static AccessScene {
         .await
 }
 
-/// Waits until the node can reach the app, with any status of the answer.
+/// Waits until the node can reach the app, with any status of the response.
 async fn known(node: &Node, app_id: &str) {
     eventually(TIMEOUT, "the app is known", async || {
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/{app_id}/method/public"))
             .send()
             .await;
-        (answer.status != 500).then_some(())
+        (response.status != 500).then_some(())
     })
     .await;
 }
 
 async fn get(node: &Node, app_id: &str, method: &str) -> (u16, String) {
-    let answer = node
+    let response = node
         .get(&format!("/v1.0/invoke/{app_id}/method/{method}"))
         .send()
         .await;
-    (answer.status, answer.text())
+    (response.status, response.text())
 }
 
 /// Invokes the app over gRPC.
@@ -118,8 +118,8 @@ async fn invoke(node: &Node, app_id: &str, method: &str) -> Result<String, Statu
         id: app_id.to_owned(),
         message: Some(message),
     };
-    let answer = client(node).await.invoke_service(asked).await?.into_inner();
-    Ok(String::from_utf8_lossy(&answer.data.unwrap_or_default().value).into_owned())
+    let response = client(node).await.invoke_service(asked).await?.into_inner();
+    Ok(String::from_utf8_lossy(&response.data.unwrap_or_default().value).into_owned())
 }
 
 /// Whether any request to the app contains this name.
@@ -194,7 +194,7 @@ async fn only_allowed_paths_reach_an_http_app_in_any_spelling() {
 async fn an_app_that_denies_all_callers_can_call_its_own_instances() {
     const OWN: &str = "access-own";
     let apps = [App::plain().await, App::plain().await];
-    apps.iter().for_each(|app| app.answers("/m", 200, ""));
+    apps.iter().for_each(|app| app.respond_with("/m", 200, ""));
     let instance = |app| {
         guest(
             Setup::new(OWN)
@@ -337,17 +337,17 @@ async fn a_proxied_call_of_a_denied_method_ends_with_permission_denied() {
             .header("content-type", "application/grpc");
         // Only nodes may set this header: it has no effect in a client's request.
         let call = call.header("callboard-method", ECHO);
-        let answer = call
+        let response = call
             .header("dapr-app-id", GRPC)
             .body(frame(&InvokeRequest::default()))
             .send()
             .await
             .expect(200);
         assert_eq!(
-            answer.header("grpc-status"),
+            response.header("grpc-status"),
             status,
             "{path}: {:?}",
-            answer.headers
+            response.headers
         );
     }
     assert!(!has_seen(grpc, "Other"));
@@ -372,7 +372,7 @@ async fn callers_without_a_policy_get_the_lists_default_and_cannot_forge_an_app_
 #[tokio::test]
 async fn nodes_of_one_trust_domain_know_each_other_by_it() {
     let app = App::plain().await;
-    app.answers("/hello", 200, "hello");
+    app.respond_with("/hello", 200, "hello");
     let of = |domain: &str, policies: Value| json!({"accessControl": {"trustDomain": domain, "policies": policies}});
     let member = json!({
         "appId": "domain-member", "namespace": "default", "trustDomain": "helloworld", "defaultAction": "allow"
@@ -381,7 +381,7 @@ async fn nodes_of_one_trust_domain_know_each_other_by_it() {
         .app(&app)
         .configuration("access", of("helloworld", json!([member])));
     let _callee = guest(setup).await;
-    for (domain, answer) in [("helloworld", Ok("hello")), ("public", Err(Code::Internal))] {
+    for (domain, response) in [("helloworld", Ok("hello")), ("public", Err(Code::Internal))] {
         let caller =
             guest(Setup::new("domain-member").configuration("access", of(domain, json!([])))).await;
         known(&caller, "domain-callee").await;
@@ -390,7 +390,7 @@ async fn nodes_of_one_trust_domain_know_each_other_by_it() {
             .map_err(|status| status.code());
         assert_eq!(
             answered.as_deref().map_err(|code| *code),
-            answer,
+            response,
             "{domain}"
         );
         // Only nodes may set this header: it has no effect in an app's request.
@@ -399,7 +399,7 @@ async fn nodes_of_one_trust_domain_know_each_other_by_it() {
             .header("callboard-trust-domain", "helloworld");
         assert_eq!(
             call.send().await.status,
-            if answer.is_ok() { 200 } else { 403 },
+            if response.is_ok() { 200 } else { 403 },
             "{domain}"
         );
     }
@@ -410,7 +410,7 @@ async fn nodes_of_one_trust_domain_know_each_other_by_it() {
 #[tokio::test]
 async fn a_list_applies_only_to_other_apps_and_changes_with_its_file() {
     let app = App::plain().await;
-    app.answers("/foo", 200, "well");
+    app.respond_with("/foo", 200, "well");
     let setup = Setup::new("access-moody")
         .app(&app)
         .configuration("access", access(json!([])));

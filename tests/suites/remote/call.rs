@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use callboard_tests::app::{App, Reply, TOO_SHORT};
+use callboard_tests::app::{App, Reply, TRUNCATED_RESPONSE};
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use serde_json::json;
 
-use crate::stage::{CAT, HOSTS, PLAIN, guest, living_at, stage, unique};
+use crate::stage::{CAT, HOSTS, PLAIN, find_actor_on, guest, stage, unique};
 
 fn bodies() -> Vec<Vec<u8>> {
     let texts = ["null", "", "{\"a\": 1}", "some text", "false", "0", "\"\""]
@@ -38,7 +38,7 @@ async fn calls_through_either_of_two_nodes_reach_the_apps_of_all_nodes() {
 async fn a_node_without_types_calls_an_actor_of_another_and_never_asks_its_apps_health() {
     let cluster = stage().await;
     for host in HOSTS {
-        let id = living_at("elsewhere", host).await;
+        let id = find_actor_on("elsewhere", host).await;
         assert_eq!(
             cluster
                 .node(PLAIN)
@@ -71,7 +71,7 @@ async fn a_node_without_types_whose_apps_health_is_checked_calls_an_actor_of_ano
 #[tokio::test]
 async fn a_response_body_comes_back_byte_for_byte_from_another_node() {
     let cluster = stage().await;
-    let id = living_at("body", 0).await;
+    let id = find_actor_on("body", 0).await;
     for body in bodies() {
         let sent = body.clone();
         cluster
@@ -80,24 +80,27 @@ async fn a_response_body_comes_back_byte_for_byte_from_another_node() {
                 let reply = Reply::ok().body(sent.clone());
                 async { reply }
             });
-        let answer = cluster.node(1).call(CAT, &id, "foo").await.expect(200);
+        let response = cluster.node(1).call(CAT, &id, "foo").await.expect(200);
         assert!(
-            answer
+            response
                 .header("content-length")
                 .is_none_or(|length| length == body.len().to_string())
         );
-        assert_eq!(answer.body, body);
+        assert_eq!(response.body, body);
     }
 }
 
-/// actors/call/responsebody.go: an answer that is shorter than its Content-Length. Dapr forwards
+/// actors/call/responsebody.go: a response that is shorter than its Content-Length. Dapr forwards
 /// the incomplete body.
 #[tokio::test]
 async fn a_truncated_answer_is_an_error_also_through_another_node() {
-    let app = App::raw(json!({"entities": ["stale"]}), |_| TOO_SHORT.into()).await;
+    let app = App::raw(json!({"entities": ["stale"]}), |_| {
+        TRUNCATED_RESPONSE.into()
+    })
+    .await;
     let _node = guest(Setup::new("stale").app(&app)).await;
-    let answer = stage().await.node(1).call("stale", "a", "foo").await;
-    assert_eq!(answer.status, 500, "{}", answer.text());
+    let response = stage().await.node(1).call("stale", "a", "foo").await;
+    assert_eq!(response.status, 500, "{}", response.text());
 }
 
 /// actors/call/h2c/responsebody.go, actors/call/h2c/resiliency.go, without the timeout policy
@@ -170,7 +173,7 @@ async fn calls_continue_when_one_of_three_hosts_stops() {
             .await
             .expect(200);
     }
-    assert!(nodes[busy].wait_end(TIMEOUT).await.success());
+    assert!(nodes[busy].wait_exit(TIMEOUT).await.success());
     for n in 0..10 {
         caller
             .call("downed", &n.to_string(), "foo")
@@ -203,7 +206,7 @@ async fn a_type_that_an_app_no_longer_hosts_is_served_by_those_that_do() {
     .await;
     // This is long enough for the cluster to use a host again that has come back.
     busy(Duration::from_secs(3)).await;
-    let given = leaver.count_of("PUT", "/actors/given/");
+    let given = leaver.count_with_method("PUT", "/actors/given/");
     for n in 0..12 {
         caller
             .call("given", &n.to_string(), "foo")
@@ -212,11 +215,11 @@ async fn a_type_that_an_app_no_longer_hosts_is_served_by_those_that_do() {
     }
     caller.call("given", "a", "foo").await.expect(200);
     assert_eq!(
-        leaver.count_of("PUT", "/actors/given/"),
+        leaver.count_with_method("PUT", "/actors/given/"),
         given,
         "it has no such actors any more"
     );
-    assert!(taker.count_of("PUT", "/actors/given/") >= 13);
+    assert!(taker.count_with_method("PUT", "/actors/given/") >= 13);
     caller.call("kept", "a", "foo").await.expect(200);
-    assert!(leaver.count_of("PUT", "/actors/kept/a/") >= 2);
+    assert!(leaver.count_with_method("PUT", "/actors/kept/a/") >= 2);
 }

@@ -10,7 +10,7 @@ use callboard_tests::app::Reply;
 use callboard_tests::grpc::runtime::InvokeActorRequest;
 use callboard_tests::grpc::{call, client};
 
-use crate::stage::{CAT, HOSTS, PLAIN, at, method, stage, unique};
+use crate::stage::{CAT, HOSTS, PLAIN, actor_path_prefix, method_path, stage, unique};
 
 const ARGUMENTS: &str =
     "<WrappedMessageBody xmlns=\"urn:actors\"><parameter0>7</parameter0></WrappedMessageBody>";
@@ -23,27 +23,32 @@ const FAULT: &[u8] = b"\x00\xff<fault/>\xfe";
 async fn a_remoting_call_and_the_exception_that_answers_it_pass_between_nodes_as_they_are() {
     let (cluster, id) = (stage().await, unique("remoting"));
     for host in HOSTS {
-        cluster.app(host).on(&at(CAT, &id), |call| async move {
-            let is_whole =
-                call.header("x-daprrequestheader") == Some(HEADER) && call.text() == ARGUMENTS;
-            if !is_whole || call.header("content-type") != Some(KIND) {
-                return Reply::status(500).body(format!("{:?} {}", call.headers, call.text()));
-            }
-            Reply::ok()
-                .header("X-DaprErrorResponseHeader", "<header/>")
-                .header("content-type", KIND)
-                .body(FAULT)
-        });
+        cluster
+            .app(host)
+            .on(&actor_path_prefix(CAT, &id), |call| async move {
+                let is_whole =
+                    call.header("x-daprrequestheader") == Some(HEADER) && call.text() == ARGUMENTS;
+                if !is_whole || call.header("content-type") != Some(KIND) {
+                    return Reply::status(500).body(format!("{:?} {}", call.headers, call.text()));
+                }
+                Reply::ok()
+                    .header("X-DaprErrorResponseHeader", "<header/>")
+                    .header("content-type", KIND)
+                    .body(FAULT)
+            });
     }
     // From a node whose app hosts nothing.
     let node = cluster.node(PLAIN);
     let request = node
-        .put(&method(CAT, &id))
+        .put(&method_path(CAT, &id))
         .header("X-DaprRequestHeader", HEADER)
         .header("content-type", KIND);
-    let answer = request.body(ARGUMENTS).send().await.expect(200);
+    let response = request.body(ARGUMENTS).send().await.expect(200);
     assert_eq!(
-        (answer.header("x-daprerrorresponseheader"), &answer.body[..]),
+        (
+            response.header("x-daprerrorresponseheader"),
+            &response.body[..]
+        ),
         (Some("<header/>"), FAULT)
     );
 
@@ -56,11 +61,11 @@ async fn a_remoting_call_and_the_exception_that_answers_it_pass_between_nodes_as
         metadata,
         ..call(CAT, &id, "foo")
     };
-    let answer = client(node)
+    let response = client(node)
         .await
         .invoke_actor(asked)
         .await
         .expect("an exception is an answer")
         .into_inner();
-    assert_eq!(&answer.data[..], FAULT);
+    assert_eq!(&response.data[..], FAULT);
 }

@@ -40,10 +40,10 @@ const NOTICED: Duration = Duration::from_secs(2);
 /// What happened to one turn.
 #[derive(Debug, Clone, Default)]
 struct Fate {
-    /// When its caller got an answer, counted from the failure of the health check.
+    /// When its caller got a response, counted from the failure of the health check.
     answered: Duration,
     /// The body of that answer, or the code of its error.
-    answer: String,
+    response: String,
     /// How many calls the first app received, and how many the second one.
     runs: (usize, usize),
     /// The status that the first handler got when it wrote state at its end.
@@ -121,10 +121,10 @@ async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<St
             let (gate, effects, name) = (gate.clone(), seen.clone(), name.clone());
             async move { handler(gate, node, &name, call, effects).await }
         });
-        second.answers(&format!("/actors/{kind}/"), 200, "second");
+        second.respond_with(&format!("/actors/{kind}/"), 200, "second");
         let call = caller
             .post(&format!("/v1.0/actors/{kind}/a/method/foo"))
-            .within(Duration::from_secs(60));
+            .timeout(Duration::from_secs(60));
         let call = if *kind == KEYED {
             call.header("callboard-idempotency-key", &unique("key"))
         } else {
@@ -151,16 +151,16 @@ async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<St
     gate.open();
     let mut fates = BTreeMap::new();
     for (kind, effects, call) in calls {
-        let (answer, answered) = call.await.expect("sent");
+        let (response, answered) = call.await.expect("sent");
         let answered = answered.saturating_duration_since(failed);
         let code = || {
-            answer.json()["errorCode"]
+            response.json()["errorCode"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned()
         };
-        let answer = if answer.status == 200 {
-            answer.text()
+        let response = if response.status == 200 {
+            response.text()
         } else {
             code()
         };
@@ -174,7 +174,7 @@ async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<St
             kind.to_owned(),
             Fate {
                 answered,
-                answer,
+                response,
                 runs,
                 write,
                 publish,
@@ -215,7 +215,7 @@ fn was_cut(fate: &Fate, after: Duration) {
         "{fate:?}"
     );
     assert_eq!(
-        (fate.answer.as_str(), fate.runs),
+        (fate.response.as_str(), fate.runs),
         ("ERR_OUTCOME_UNKNOWN", (1, 0)),
         "the call does not run again"
     );
@@ -228,7 +228,7 @@ fn was_cut(fate: &Fate, after: Duration) {
 #[track_caller]
 fn has_ended(fate: &Fate) {
     assert_eq!(
-        (fate.answer.as_str(), fate.runs, fate.write, fate.publish),
+        (fate.response.as_str(), fate.runs, fate.write, fate.publish),
         ("first", (1, 0), 204, 204)
     );
 }
@@ -243,16 +243,16 @@ async fn by_default_a_turn_is_not_cut() {
 #[tokio::test]
 async fn a_call_with_an_idempotency_key_runs_again_at_the_next_host() {
     let fate = fate(KEYED).await;
-    assert_eq!((fate.answer.as_str(), fate.runs), ("second", (1, 1)));
+    assert_eq!((fate.response.as_str(), fate.runs), ("second", (1, 1)));
     assert!(fate.write != 204 && fate.publish != 204, "{fate:?}");
 }
 
 #[tokio::test]
 async fn a_cut_turn_is_a_listed_problem() {
-    assert_eq!(fate("drain-1s").await.answer, "ERR_OUTCOME_UNKNOWN");
+    assert_eq!(fate("drain-1s").await.response, "ERR_OUTCOME_UNKNOWN");
     let node = stage().await.node(0);
     eventually(TIMEOUT, "the status lists it", async || {
-        node.listed_problem("turns-cut").await
+        node.find_problem("turns-cut").await
     })
     .await;
 }
@@ -314,29 +314,29 @@ async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_h
         let (door, seen) = (door.clone(), seen.clone());
         async move { handler(door, node, kind, call, seen).await }
     });
-    first.answers(&format!("{method}next"), 200, "back");
-    second.answers(method, 200, "second");
-    first.answers(&format!("/actors/{kind}/other/"), 200, "hosted again");
+    first.respond_with(&format!("{method}next"), 200, "back");
+    second.respond_with(method, 200, "second");
+    first.respond_with(&format!("/actors/{kind}/other/"), 200, "hosted again");
     let caller = stage().await.node(0);
     let call = |actor_and_method: &str| {
         let path = format!(
             "/v1.0/actors/{kind}/{}",
             actor_and_method.replace('/', "/method/")
         );
-        caller.post(&path).within(Duration::from_secs(60)).send()
+        caller.post(&path).timeout(Duration::from_secs(60)).send()
     };
     let stuck = tokio::spawn(call("a/stuck"));
     first.wait_for(1, method, TIMEOUT).await;
     let mut other = guest(Setup::new("comes-back-second").app(&second)).await;
-    first.answers("/healthz", 500, "");
+    first.respond_with("/healthz", 500, "");
     stuck
         .await
         .expect("sent")
         .expect_error(500, "ERR_OUTCOME_UNKNOWN", "cut off");
     assert_eq!(call("a/next").await.expect(200).text(), "second");
-    first.answers("/healthz", 200, "");
+    first.respond_with("/healthz", 200, "");
     other.terminate();
-    other.wait_end(TIMEOUT).await;
+    other.wait_exit(TIMEOUT).await;
     assert_eq!(call("other/next").await.expect(200).text(), "hosted again");
     let mut next = Box::pin(call("a/next"));
     let early = tokio::time::timeout(Duration::from_secs(1), &mut next).await;
@@ -346,14 +346,14 @@ async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_h
     );
     let instance = format!("/actors/{kind}/a");
     assert_eq!(
-        first.count_of("DELETE", &instance),
+        first.count_with_method("DELETE", &instance),
         0,
         "the old handler may be about to make the instance"
     );
     gate.open();
     assert_eq!(next.await.expect(200).text(), "back");
     assert_eq!(
-        first.count_of("DELETE", &instance),
+        first.count_with_method("DELETE", &instance),
         1,
         "what it has left is gone before the next turn"
     );

@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_tests::app::{App, Reply, TOO_SHORT};
+use callboard_tests::app::{App, Reply, TRUNCATED_RESPONSE};
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::common::InvokeRequest;
 use callboard_tests::grpc::runtime::InvokeServiceRequest;
-use callboard_tests::http::{Answer, length_of, send_chunks};
+use callboard_tests::http::{TestResponse, read_body_length, send_chunks};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
-use callboard_tests::process::{forget_peak, peak};
+use callboard_tests::process::{peak_memory, reset_peak_memory};
 use callboard_tests::wait::{TIMEOUT, busy, eventually, stays};
 use callboard_tests::websocket;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use crate::stage::{guest, joining, stage};
+use crate::stage::{guest, guest_setup, stage};
 
 const MIB: usize = 1 << 20;
 /// The most that a transfer may add to the memory of each node, by dapr.md 1.8.
@@ -26,11 +26,11 @@ const MEMORY: u64 = 80 << 20;
 /// Waits until a node knows the app.
 async fn known(node: &Node, app_id: &str) {
     eventually(TIMEOUT, "the app is known", async || {
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/{app_id}/method/healthz"))
             .send()
             .await;
-        (answer.status == 200).then_some(())
+        (response.status == 200).then_some(())
     })
     .await;
 }
@@ -47,7 +47,7 @@ async fn pair(callee: &str, app: &App, change: impl Fn(Setup) -> Setup) -> (Node
 #[tokio::test]
 async fn an_app_that_starts_beside_another_node_is_waited_for_and_called_once() {
     let port = ports::free();
-    let _node = joining(Setup::new("late").app_at(([127, 0, 0, 1], port).into()))
+    let _node = guest_setup(Setup::new("late").app_at(([127, 0, 0, 1], port).into()))
         .await
         .start()
         .await;
@@ -57,8 +57,8 @@ async fn an_app_that_starts_beside_another_node_is_waited_for_and_called_once() 
         TIMEOUT,
         "the caller knows the node, and says that its app has not answered",
         async || {
-            let answer = caller.post(path).body("x").send().await;
-            answer
+            let response = caller.post(path).body("x").send().await;
+            response
                 .text()
                 .contains("does not accept connections on its --app-port within 5.0 s")
                 .then_some(())
@@ -167,37 +167,38 @@ async fn a_response_body_of_another_nodes_app_comes_back_byte_for_byte() {
             let reply = Reply::ok().body(sent.clone());
             async { reply }
         });
-        let answer = caller
+        let response = caller
             .get("/v1.0/invoke/lengths/method/body")
             .send()
             .await
             .expect(200);
         assert!(
-            answer
+            response
                 .header("content-length")
                 .is_none_or(|length| length == body.len().to_string())
         );
-        assert_eq!(answer.body, body);
+        assert_eq!(response.body, body);
     }
 }
 
-/// daprd/serviceinvocation/http/contentlength.go: an answer shorter than its Content-Length. Dapr
+/// daprd/serviceinvocation/http/contentlength.go: a response shorter than its Content-Length. Dapr
 /// forwards it.
 #[tokio::test]
 async fn a_truncated_answer_of_another_nodes_app_is_an_error() {
-    let app = App::raw(json!({}), |_| TOO_SHORT.into()).await;
+    let app = App::raw(json!({}), |_| TRUNCATED_RESPONSE.into()).await;
     let _node = guest(Setup::new("too-long").app(&app)).await;
     let caller = stage().await.node(0);
     known(caller, "too-long").await;
     // The node may notice the end before or after it has sent the head.
     for _ in 0..20 {
-        let answer = caller
+        let response = caller
             .get("/v1.0/invoke/too-long/method/stale")
             .try_send()
             .await;
-        let is_refusal =
-            |answer: &Answer| answer.status >= 500 && answer.text().contains("unexpected EOF");
-        assert!(answer.as_ref().map_or(true, is_refusal), "{answer:?}");
+        let is_refusal = |response: &TestResponse| {
+            response.status >= 500 && response.text().contains("unexpected EOF")
+        };
+        assert!(response.as_ref().map_or(true, is_refusal), "{response:?}");
     }
 }
 
@@ -245,7 +246,7 @@ async fn an_app_does_not_see_the_token_of_the_callers_app() {
 #[tokio::test]
 async fn an_app_beside_another_node_gets_the_callers_identity_and_address() {
     let app = App::plain().await;
-    app.answers("/who", 200, "");
+    app.respond_with("/who", 200, "");
     let (calling, _called) = pair("asked", &app, |setup| setup).await;
     let request = calling
         .get("/v1.0/invoke/asked/method/who")
@@ -285,7 +286,7 @@ async fn an_app_beside_another_node_gets_the_callers_identity_and_address() {
 #[tokio::test]
 async fn large_metadata_reaches_an_app_beside_another_node() {
     let app = App::plain().await;
-    app.answers("/m", 200, "");
+    app.respond_with("/m", 200, "");
     let (caller, _called) = pair("metadata", &app, |setup| setup).await;
     let message = Some(InvokeRequest {
         method: "m".to_owned(),
@@ -319,7 +320,7 @@ async fn calls_with_one_hash_key_meet_one_instance_and_few_keys_move_when_there_
     let keys: Vec<_> = (0..64).map(|n| format!("key-{n}")).collect();
     let instance = async |n: usize| {
         let app = App::plain().await;
-        app.answers("/who", 200, &n.to_string());
+        app.respond_with("/who", 200, &n.to_string());
         (guest(Setup::new("keyed").app(&app)).await, app)
     };
     let mut instances = vec![instance(0).await, instance(1).await, instance(2).await];
@@ -331,10 +332,10 @@ async fn calls_with_one_hash_key_meet_one_instance_and_few_keys_move_when_there_
                 .header("callboard-hash-key", key)
                 .send()
         };
-        let answers = join_all(keys.iter().map(call)).await;
-        answers
+        let responses = join_all(keys.iter().map(call)).await;
+        responses
             .into_iter()
-            .map(|answer| answer.expect(200).text())
+            .map(|response| response.expect(200).text())
             .collect::<Vec<_>>()
     };
     // An instance may appear or be lost in the middle of one round.
@@ -368,7 +369,7 @@ async fn calls_with_one_hash_key_meet_one_instance_and_few_keys_move_when_there_
     );
     let (mut last, _app) = instances.pop().expect("there are four");
     last.terminate();
-    last.wait_end(TIMEOUT).await;
+    last.wait_exit(TIMEOUT).await;
     assert_eq!(all_met(3).await, before, "what it had goes back");
 }
 
@@ -377,7 +378,7 @@ async fn calls_with_one_hash_key_meet_one_instance_and_few_keys_move_when_there_
 async fn transfers_of_256_mebibytes_between_two_nodes_grow_neither_by_more_than_80() {
     let app = App::plain().await;
     app.on_stream("/up", async |request| {
-        Reply::ok().body(length_of(request.into_body()).await.to_string())
+        Reply::ok().body(read_body_length(request.into_body()).await.to_string())
     });
     app.on("/down", async |_| {
         let (reply, sender) = Reply::ok().stream();
@@ -386,24 +387,24 @@ async fn transfers_of_256_mebibytes_between_two_nodes_grow_neither_by_more_than_
     });
     let (calling, called) = pair("large", &app, |setup| setup.arg("--max-body-size=512Mi")).await;
     let nodes = [&calling, &called];
-    let before = nodes.map(|node| forget_peak(node.id()));
+    let before = nodes.map(|node| reset_peak_memory(node.id()));
     let (request, sender) = calling.post("/v1.0/invoke/large/method/up").chunked();
     tokio::spawn(send_chunks(sender, Bytes::from(vec![b'u'; MIB]), 256));
-    let answer = request
-        .within(Duration::from_secs(120))
+    let response = request
+        .timeout(Duration::from_secs(120))
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), (256 * MIB).to_string());
-    let answer = calling
+    assert_eq!(response.text(), (256 * MIB).to_string());
+    let response = calling
         .get("/v1.0/invoke/large/method/down")
         .open()
         .await
         .expect("an answer");
-    assert_eq!(answer.status(), 200);
-    assert_eq!(length_of(answer.into_body()).await, 256 * MIB);
+    assert_eq!(response.status(), 200);
+    assert_eq!(read_body_length(response.into_body()).await, 256 * MIB);
     for (node, before) in nodes.iter().zip(before) {
-        let grown = peak(node.id()).saturating_sub(before);
+        let grown = peak_memory(node.id()).saturating_sub(before);
         assert!(
             grown < MEMORY,
             "{} has grown by {} MiB",
@@ -435,18 +436,18 @@ async fn a_slow_stream_from_another_node_is_not_cut_as_idle() {
         reply
     });
     let (calling, _called) = pair("slow", &app, |setup| setup).await;
-    let answer = calling
+    let response = calling
         .get("/v1.0/invoke/slow/method/slow")
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "data: tick\n\n".repeat(2));
+    assert_eq!(response.text(), "data: tick\n\n".repeat(2));
 }
 
 #[tokio::test]
 async fn a_body_that_grows_over_the_limit_is_refused_with_the_name_of_the_limit() {
     let app = App::plain().await;
-    app.answers("/up", 200, "");
+    app.respond_with("/up", 200, "");
     let (calling, _called) = pair("growing", &app, |setup| setup.arg("--max-body-size=1Mi")).await;
     let (request, sender) = calling.post("/v1.0/invoke/growing/method/up").chunked();
     // Only the last byte is over the limit, and the body does not end. A later write could meet the
@@ -455,10 +456,10 @@ async fn a_body_that_grows_over_the_limit_is_refused_with_the_name_of_the_limit(
         .send(Bytes::from(vec![b'x'; MIB + 1]))
         .await
         .expect("there is room for a chunk");
-    let answer = request.send().await;
+    let response = request.send().await;
     assert!(
-        answer.status >= 400 && answer.text().contains("--max-body-size"),
+        response.status >= 400 && response.text().contains("--max-body-size"),
         "{}",
-        answer.text()
+        response.text()
     );
 }

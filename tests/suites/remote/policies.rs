@@ -5,14 +5,14 @@ use callboard_tests::node::{Setup, document};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::stage::{CAT, HOSTS, at, guest, stage, turns, unique};
+use crate::stage::{CAT, HOSTS, actor_path_prefix, guest, stage, turns, unique};
 
 /// The policies of the caller's node apply, not those of the callee's.
 #[tokio::test]
 async fn calls_of_another_nodes_app_are_repeated_given_up_and_refused_by_the_callers_policies() {
     static GATE: Gate = Gate::closed();
     let app = App::plain().await;
-    app.answers("/fails", 503, "failed");
+    app.respond_with("/fails", 503, "failed");
     app.on("/hangs", async |_| {
         GATE.enter().await;
         Reply::ok()
@@ -75,7 +75,9 @@ async fn a_turn_in_another_nodes_app_is_run_again_by_the_callers_policy() {
             .await;
     let id = unique("stubborn");
     for host in HOSTS {
-        cluster.app(host).answers(&at(CAT, &id), 500, "failed");
+        cluster
+            .app(host)
+            .respond_with(&actor_path_prefix(CAT, &id), 500, "failed");
     }
     caller
         .call(CAT, &id, "foo")

@@ -52,12 +52,12 @@ async fn expect_avoided(caller: &Node, app: &App, what: &str) {
 async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready() {
     let mut socket = App::plain().await;
     let app = App::plain().await;
-    app.answers("/who", 200, "probed");
+    app.respond_with("/who", 200, "probed");
     app.on("/moved", async |_| {
         Reply::status(307).header("location", "/ready?deep=1")
     });
-    app.answers("/ready", 503, "");
-    app.on(GRPC_CHECK, async |_| grpc::answer(&SERVING));
+    app.respond_with("/ready", 503, "");
+    app.on(GRPC_CHECK, async |_| grpc::ok_reply(&SERVING));
 
     let mut probes = [
         json!({ "httpGet": { "port": app.port(), "path": "moved", "httpHeaders": [{ "name": "Host", "value": "shop" }] } }),
@@ -82,7 +82,7 @@ async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready(
     .await;
 
     let other = App::plain().await;
-    other.answers("/who", 200, "other");
+    other.respond_with("/who", 200, "other");
     let _other = guest(Setup::new("probed").app(&other)).await;
     assert_eq!(
         app.wait_for(2, "/ready", TIMEOUT).await[0].header("host"),
@@ -99,16 +99,16 @@ async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready(
         .await
         .expect(204);
     node.get("/v1.0/healthz").send().await.expect(204);
-    app.answers("/ready", 200, "");
+    app.respond_with("/ready", 200, "");
     wait_for_share(caller, "all probes pass", |share| share > 0).await;
 
     assert_eq!(
         grpc::message::<String>(app.calls_to(GRPC_CHECK)[0].body.clone()),
         "orders"
     );
-    app.on(GRPC_CHECK, async |_| grpc::answer(&NOT_SERVING));
+    app.on(GRPC_CHECK, async |_| grpc::ok_reply(&NOT_SERVING));
     expect_avoided(caller, &app, "the gRPC probe fails").await;
-    app.on(GRPC_CHECK, async |_| grpc::answer(&SERVING));
+    app.on(GRPC_CHECK, async |_| grpc::ok_reply(&SERVING));
     wait_for_share(caller, "all probes pass again", |share| share > 0).await;
 
     socket.die().await;
@@ -118,8 +118,8 @@ async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready(
 #[tokio::test]
 async fn the_initial_delay_counts_from_the_open_port_and_a_startup_probe_passes_once() {
     let mut app = App::plain().await;
-    app.answers("/started", 200, "");
-    app.answers("/ready", 200, "");
+    app.respond_with("/started", 200, "");
+    app.respond_with("/ready", 200, "");
     app.die().await;
 
     let probes = json!([

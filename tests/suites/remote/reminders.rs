@@ -8,7 +8,7 @@ use callboard_tests::node::Setup;
 use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::json;
 
-use crate::stage::{CAT, HOSTS, MAYFLY, guest, living_at, one_at_each, stage, unique};
+use crate::stage::{CAT, HOSTS, MAYFLY, find_actor_on, find_actor_on_each, guest, stage, unique};
 
 fn callback(id: &str, name: &str) -> String {
     format!("/actors/{CAT}/{id}/method/remind/{name}")
@@ -24,7 +24,7 @@ async fn reached(path: &str) -> [usize; 3] {
 #[tokio::test]
 async fn five_repetitions_registered_through_another_node_fire_exactly_five_times() {
     let cluster = stage().await;
-    let id = living_at("period", 0).await;
+    let id = find_actor_on("period", 0).await;
     cluster
         .node(1)
         .remind(CAT, &id, "r", json!({"dueTime": "1s", "period": "R5/PT1S"}))
@@ -128,7 +128,7 @@ async fn a_reminder_of_a_type_that_is_gone_waits_for_an_app_that_hosts_it() {
     node.remind("staged", "a", "r", json!({"dueTime": "3s"}))
         .await;
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     stays(
         Duration::from_secs(4),
         "the number of firings",
@@ -178,7 +178,7 @@ async fn actors_that_are_idle_after_a_nanosecond_lose_no_firing_at_several_hosts
 #[tokio::test]
 async fn timers_set_through_one_node_tick_where_their_actors_live() {
     let cluster = stage().await;
-    let ids = one_at_each("timer", [0, 1]).await;
+    let ids = find_actor_on_each("timer", [0, 1]).await;
     let body = r#"{"callback":"mycallback","dueTime":"0s","period":"500ms","data":"x"}"#;
     for id in &ids {
         cluster

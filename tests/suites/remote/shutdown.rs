@@ -22,7 +22,7 @@ struct RunningCall {
     gate: Arc<Gate>,
     caller: Node,
     callee: Node,
-    answer: JoinHandle<Option<u16>>,
+    response: JoinHandle<Option<u16>>,
 }
 
 async fn under_way(name: &str, ending: &str) -> RunningCall {
@@ -37,15 +37,20 @@ async fn under_way(name: &str, ending: &str) -> RunningCall {
     })
     .await;
     let request = caller.get(&format!("/v1.0/invoke/{name}/method/block"));
-    let answer =
-        tokio::spawn(async move { request.try_send().await.ok().map(|answer| answer.status) });
+    let response = tokio::spawn(async move {
+        request
+            .try_send()
+            .await
+            .ok()
+            .map(|response| response.status)
+    });
     app.wait_for(1, "/block", TIMEOUT).await;
     RunningCall {
         app,
         gate,
         caller,
         callee,
-        answer,
+        response,
     }
 }
 
@@ -55,8 +60,8 @@ async fn finishes(call: RunningCall, ends: impl Fn(&mut RunningCall) -> &mut Nod
     // After this time the node waits only for this call.
     busy(Duration::from_secs(2)).await;
     call.gate.open();
-    assert_eq!((&mut call.answer).await.expect("sent"), Some(200));
-    assert_eq!(ends(&mut call).wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!((&mut call.response).await.expect("sent"), Some(200));
+    assert_eq!(ends(&mut call).wait_exit(TIMEOUT).await.code(), Some(0));
     assert_eq!(call.app.count("/block"), 1);
 }
 
@@ -83,7 +88,7 @@ async fn a_websocket_stays_open_while_the_node_of_its_client_stops() {
         Some(b'x')
     );
     drop(socket);
-    assert_eq!(caller.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(caller.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// Otherwise an app could not finish its last requests if they need another instance of the same
@@ -95,9 +100,9 @@ async fn a_node_that_stops_calls_the_other_instances_of_its_app() {
         App::plain().await,
         Arc::new(Gate::closed()),
     );
-    leaving.answers("/who", 200, "leaving");
+    leaving.respond_with("/who", 200, "leaving");
     leaving.hold_at("/block", &gate);
-    staying.answers("/who", 200, "staying");
+    staying.respond_with("/who", 200, "staying");
     let mut node = guest(Setup::new("twin").app(&leaving).arg(GRACE)).await;
     let _other = guest(Setup::new("twin").app(&staying)).await;
     eventually(TIMEOUT, "the other instance is known", async || {
@@ -111,17 +116,17 @@ async fn a_node_that_stops_calls_the_other_instances_of_its_app() {
     leaving.wait_for(1, "/block", TIMEOUT).await;
     node.terminate();
     eventually(TIMEOUT, "the other instance answers", async || {
-        let answer = node
+        let response = node
             .get("/v1.0/invoke/twin/method/who")
             .send()
             .await
             .expect(200);
-        (answer.text() == "staying").then_some(())
+        (response.text() == "staying").then_some(())
     })
     .await;
     gate.open();
     last.await.expect("sent").expect(200);
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// A safe request changes nothing, so it may run again. Others may not: the first instance may have
@@ -132,7 +137,8 @@ async fn a_safe_request_whose_node_is_killed_is_answered_by_another_instance() {
         [App::plain().await, App::plain().await],
         Arc::new(Gate::closed()),
     );
-    apps.iter().for_each(|app| app.answers("/hello", 200, ""));
+    apps.iter()
+        .for_each(|app| app.respond_with("/hello", 200, ""));
     apps.iter().for_each(|app| app.hold_at("/block", &gate));
     let mut nodes = [
         guest(Setup::new("killed").app(&apps[0])).await,
@@ -175,8 +181,8 @@ async fn an_app_answers_its_own_safe_request_if_the_other_instance_is_killed() {
     );
     [&here, &there]
         .into_iter()
-        .for_each(|app| app.answers("/key", 200, ""));
-    here.answers("/block", 200, "");
+        .for_each(|app| app.respond_with("/key", 200, ""));
+    here.respond_with("/block", 200, "");
     there.hold_at("/block", &gate);
     let node = guest(Setup::new("own-killed").app(&here)).await;
     let mut other = guest(Setup::new("own-killed").app(&there)).await;
@@ -232,7 +238,7 @@ async fn an_app_saves_calls_actors_and_apps_of_other_nodes_at_its_end() {
     .await;
     node.terminate();
     assert_eq!(
-        node.wait_end(TIMEOUT).await.code(),
+        node.wait_exit(TIMEOUT).await.code(),
         Some(0),
         "{}",
         node.log()
@@ -288,10 +294,10 @@ async fn an_app_that_ends_saves_nothing_for_an_actor_that_another_app_hosts_or_h
         eventually(TIMEOUT, "the node knows the other host", knows_other).await;
         if has_other_ended {
             other.terminate();
-            other.wait_end(TIMEOUT).await;
+            other.wait_exit(TIMEOUT).await;
         }
         node.terminate();
-        assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+        assert!(node.wait_exit(TIMEOUT).await.success(), "{}", node.log());
         let said = std::fs::read_to_string(&report).expect("a report of the app");
         assert!(said.contains("ERR_ACTOR_INSTANCE_MISSING"), "{said}");
         assert_eq!(
@@ -327,7 +333,7 @@ async fn a_gateway_that_has_stopped_is_forgotten_and_registers_again_when_it_sta
         })
         .await;
         node.terminate();
-        assert!(node.wait_end(TIMEOUT).await.success());
+        assert!(node.wait_exit(TIMEOUT).await.success());
         eventually(TIMEOUT, "it is forgotten", async || {
             (!known().await).then_some(())
         })

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-pub use callboard_tests::app::{at, unique};
+pub use callboard_tests::app::{actor_path_prefix, unique};
 use callboard_tests::cluster::Cluster;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
@@ -39,42 +39,42 @@ pub async fn stage() -> &'static Cluster {
                     {"entities": [MAYFLY], "actorIdleTimeout": "1ns"}
                 ]
             });
-            Cluster::each(&[hosting.clone(), hosting.clone(), hosting, json!({})]).await
+            Cluster::from_configs(&[hosting.clone(), hosting.clone(), hosting, json!({})]).await
         })
         .await
 }
 
-pub fn method(kind: &str, id: &str) -> String {
+pub fn method_path(kind: &str, id: &str) -> String {
     format!("/v1.0/actors/{kind}/{id}/method/foo")
 }
 
 /// A node that joins the stage for one test and holds no data.
 pub async fn guest(setup: Setup) -> Node {
-    joining(setup).await.ready().await
+    guest_setup(setup).await.ready().await
 }
 
 /// The setup of such a node.
-pub async fn joining(setup: Setup) -> Setup {
+pub async fn guest_setup(setup: Setup) -> Setup {
     let peer = stage().await.node(0).peer();
     setup.args(&["--role=gateway", &format!("--join={peer}")])
 }
 
 /// Two actors: the app of the first node hosts one of them, and the app of the second node hosts
 /// the other.
-pub async fn one_at_each(prefix: &str, nodes: [usize; 2]) -> [String; 2] {
+pub async fn find_actor_on_each(prefix: &str, nodes: [usize; 2]) -> [String; 2] {
     [
-        living_at(prefix, nodes[0]).await,
-        living_at(prefix, nodes[1]).await,
+        find_actor_on(prefix, nodes[0]).await,
+        find_actor_on(prefix, nodes[1]).await,
     ]
 }
 
 /// An actor of the type `cat` that the app of this node hosts.
-pub async fn living_at(prefix: &str, node: usize) -> String {
+pub async fn find_actor_on(prefix: &str, node: usize) -> String {
     let cluster = stage().await;
     eventually(TIMEOUT, "an actor lives there", async || {
         let id = unique(prefix);
-        let answer = cluster.node(PLAIN).call(CAT, &id, "who").await;
-        (answer.status == 200 && answer.text() == node.to_string()).then_some(id)
+        let response = cluster.node(PLAIN).call(CAT, &id, "who").await;
+        (response.status == 200 && response.text() == node.to_string()).then_some(id)
     })
     .await
 }
@@ -83,7 +83,9 @@ pub async fn living_at(prefix: &str, node: usize) -> String {
 pub fn hold(cluster: &Cluster, kind: &str, id: &str) -> Arc<Gate> {
     let gate = Arc::new(Gate::closed());
     for host in HOSTS {
-        cluster.app(host).hold_at(&at(kind, id), &gate);
+        cluster
+            .app(host)
+            .hold_at(&actor_path_prefix(kind, id), &gate);
     }
     gate
 }
@@ -92,6 +94,6 @@ pub fn hold(cluster: &Cluster, kind: &str, id: &str) -> Arc<Gate> {
 pub fn turns(cluster: &Cluster, kind: &str, id: &str) -> usize {
     HOSTS
         .iter()
-        .map(|host| cluster.app(*host).count(&at(kind, id)))
+        .map(|host| cluster.app(*host).count(&actor_path_prefix(kind, id)))
         .sum()
 }

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
 use crate::stage::{
-    CAT, DEEP, HOSTS, LOOP, MAYFLY, PLAIN, at, hold, living_at, method, stage, turns, unique,
+    CAT, DEEP, HOSTS, LOOP, MAYFLY, PLAIN, actor_path_prefix, find_actor_on, hold, method_path,
+    stage, turns, unique,
 };
 
 const HEADER: &str = "dapr-reentrancy-id";
@@ -22,8 +23,13 @@ async fn arrived(count: usize, kind: &str, id: &str) {
     .await;
 }
 
-async fn enter(entrance: usize, kind: &str, id: &str, chain: Option<&str>) -> JoinHandle<Answer> {
-    let mut request = stage().await.node(entrance).post(&method(kind, id));
+async fn enter(
+    entrance: usize,
+    kind: &str,
+    id: &str,
+    chain: Option<&str>,
+) -> JoinHandle<TestResponse> {
+    let mut request = stage().await.node(entrance).post(&method_path(kind, id));
     if let Some(chain) = chain {
         request = request.header(HEADER, chain);
     }
@@ -35,7 +41,7 @@ async fn enter(entrance: usize, kind: &str, id: &str, chain: Option<&str>) -> Jo
 async fn a_second_call_through_another_node_waits_for_the_first() {
     let cluster = stage().await;
     for host in HOSTS {
-        let id = living_at("turn", host).await;
+        let id = find_actor_on("turn", host).await;
         let gate = hold(cluster, CAT, &id);
         let first = enter(PLAIN, CAT, &id, None).await;
         arrived(2, CAT, &id).await;
@@ -59,7 +65,10 @@ async fn a_second_call_through_another_node_waits_for_the_first() {
 #[tokio::test]
 async fn an_actor_that_waits_holds_up_no_other_whatever_nodes_they_live_at() {
     let cluster = stage().await;
-    let (one, other) = (living_at("chain", 1).await, living_at("chain", 2).await);
+    let (one, other) = (
+        find_actor_on("chain", 1).await,
+        find_actor_on("chain", 2).await,
+    );
     let gates = [hold(cluster, CAT, &one), hold(cluster, CAT, &other)];
     let first = enter(0, CAT, &one, None).await;
     arrived(2, CAT, &one).await;
@@ -91,7 +100,7 @@ async fn a_chain_enters_its_actor_twenty_times_through_any_nodes_and_another_cal
     arrived(1, LOOP, &id).await;
     let begun = HOSTS
         .iter()
-        .flat_map(|host| cluster.app(*host).calls_to(&at(LOOP, &id)))
+        .flat_map(|host| cluster.app(*host).calls_to(&actor_path_prefix(LOOP, &id)))
         .next()
         .expect("a turn");
     let chain = begun
@@ -160,7 +169,7 @@ async fn a_custom_depth_counts_only_the_same_actor_over_all_nodes() {
 #[tokio::test]
 async fn reminders_registered_through_another_node_take_their_actors_turns() {
     let cluster = stage().await;
-    let id = living_at("remindturn", 1).await;
+    let id = find_actor_on("remindturn", 1).await;
     let gate = hold(cluster, CAT, &id);
     for name in ["one", "two"] {
         cluster
@@ -181,7 +190,7 @@ async fn reminders_registered_through_another_node_take_their_actors_turns() {
     gate.let_through(1);
     cluster
         .app(1)
-        .wait_answered(3, &at(CAT, &id), TIMEOUT)
+        .wait_for_responses(3, &actor_path_prefix(CAT, &id), TIMEOUT)
         .await;
 }
 
@@ -189,7 +198,7 @@ async fn reminders_registered_through_another_node_take_their_actors_turns() {
 #[tokio::test]
 async fn timers_set_through_another_node_take_their_actors_turns() {
     let cluster = stage().await;
-    let id = living_at("timerturn", 2).await;
+    let id = find_actor_on("timerturn", 2).await;
     let gate = hold(cluster, CAT, &id);
     for name in ["one", "two"] {
         let path = format!("/v1.0/actors/{CAT}/{id}/timers/{name}");
@@ -214,7 +223,7 @@ async fn timers_set_through_another_node_take_their_actors_turns() {
     gate.let_through(1);
     cluster
         .app(2)
-        .wait_answered(3, &at(CAT, &id), TIMEOUT)
+        .wait_for_responses(3, &actor_path_prefix(CAT, &id), TIMEOUT)
         .await;
 }
 
@@ -241,7 +250,7 @@ async fn many_calls_and_reminders_through_another_node_leave_no_actor_behind() {
             let deleted = HOSTS.iter().any(|host| {
                 cluster
                     .app(*host)
-                    .count_of("DELETE", &format!("/actors/{MAYFLY}/{id}"))
+                    .count_with_method("DELETE", &format!("/actors/{MAYFLY}/{id}"))
                     > 0
             });
             turns(cluster, MAYFLY, id) == 2 && deleted

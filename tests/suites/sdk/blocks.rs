@@ -60,7 +60,7 @@ async fn works(kit: Kit) {
         .fold(setup, |setup, (name, value)| setup.env(name, value));
     let mut node = setup.command(&command).start().await;
     // The node ends with the status of its app.
-    let status = node.wait_end(SPOKEN_WITHIN).await;
+    let status = node.wait_exit(SPOKEN_WITHIN).await;
     assert!(
         status.success() && node.log().contains("all of them work"),
         "{}",

@@ -2,7 +2,7 @@
 //!
 //! `tests/sdk/console/tour.js` drives the browser and checks the pages. This side has the
 //! processes: the tour prints a line when it wants a node to start or to stop. The pictures of the
-//! pages go into the folder that `CALLBOARD_PICTURES` names, or into a temporary one.
+//! pages go into the directory that `CALLBOARD_PICTURES` names, or into a temporary one.
 
 use std::env;
 use std::process::{Command, Output};
@@ -16,9 +16,9 @@ use callboard_tests::slots::Slot;
 use callboard_tests::wait::eventually;
 use serde_json::json;
 
-use crate::{Kit, folder, node, runs};
+use crate::{Kit, directory, node, runs};
 
-/// The folder `node_modules` with `tests/sdk/console/package-lock.json` installed.
+/// The directory `node_modules` with `tests/sdk/console/package-lock.json` installed.
 const PLAYWRIGHT: &str = "CALLBOARD_SDK_PLAYWRIGHT";
 /// The limit of one part of the tour. Each of its steps has a shorter one.
 const PART: Duration = Duration::from_secs(300);
@@ -72,7 +72,7 @@ async fn asks_for(tour: &mut Process, request: &str) {
 #[ignore = "needs Chromium and a Node.js package: run by `make sdk`"]
 async fn a_browser_sees_and_changes_a_cluster_under_load() {
     runs("chromium", "Chromium");
-    let modules = folder(PLAYWRIGHT, "the Node.js package playwright-core");
+    let modules = directory(PLAYWRIGHT, "the Node.js package playwright-core");
     let _slot = Slot::for_cluster().await;
     let ingress = ports::free();
     let first = setup("node-1", "storage", "storefront")
@@ -106,7 +106,7 @@ async fn a_browser_sees_and_changes_a_cluster_under_load() {
     asks_for(&mut tour, "please kill node-3").await;
     third.kill();
     asks_for(&mut tour, "please start node-3").await;
-    third.start_again();
+    third.respawn();
     asks_for(&mut tour, "please start an app with a script tag as its id").await;
     let fourth = setup("node-4", "gateway", SCRIPT_APP).arg(&join).spawn();
     asks_for(&mut tour, "please start an app with long names").await;
@@ -115,7 +115,7 @@ async fn a_browser_sees_and_changes_a_cluster_under_load() {
         .resource("sms.yaml", &binding(LONG, "twilio.sms", &[]))
         .arg(&join)
         .spawn();
-    let status = tour.wait_end(PART).await;
+    let status = tour.wait_exit(PART).await;
     println!("{}", tour.log());
     assert!(status.success(), "the tour ended with {status}");
     assert!(

@@ -3,14 +3,14 @@
 //! The Python package passes the reentrancy id on, which a turn has only if reentrancy is switched
 //! on. The JavaScript package passes nothing on. Neither passes `traceparent` on.
 
-use callboard_tests::http::Outgoing;
+use callboard_tests::http::TestRequest;
 use callboard_tests::node::Node;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 
 use crate::{Kit, start};
 
-fn visit(node: &Node, guest: &str, host: &str) -> Outgoing {
+fn visit(node: &Node, guest: &str, host: &str) -> TestRequest {
     node.post(&format!("/v1.0/actors/Hobbit/{guest}/method/visit"))
         .json(&json!([host]))
 }
@@ -60,8 +60,8 @@ async fn a_deadlock_of_js_actors_is_suspected_and_no_call_fails() {
         },
     );
     let cycle = tokio::select! {
-        answer = visit(&node, "merry", "pippin").try_send() => panic!("{:?}", answer.map(|answer| answer.text()).ok()),
-        answer = visit(&node, "pippin", "merry").try_send() => panic!("{:?}", answer.map(|answer| answer.text()).ok()),
+        response = visit(&node, "merry", "pippin").try_send() => panic!("{:?}", response.map(|response| response.text()).ok()),
+        response = visit(&node, "pippin", "merry").try_send() => panic!("{:?}", response.map(|response| response.text()).ok()),
         cycle = outlasts_the_flag => cycle,
     };
     assert_eq!(cycle["certainty"], "suspected");

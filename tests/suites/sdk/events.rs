@@ -33,7 +33,7 @@ const FLUX: Deliveries = &[("flux", "plain")];
 /// With the count in the actor's state. The first turn fails after it has saved.
 const ACTOR: Deliveries = &[("postbox", "first=1 first=1 second=2")];
 
-/// Longer than the pause before the first retry, so an answer that the node has not understood
+/// Longer than the pause before the first retry, so a response that the node has not understood
 /// shows.
 const QUIET: Duration = Duration::from_millis(2_500);
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use callboard_tests::docs::{Page, root};
-use callboard_tests::http::{Answer, request};
+use callboard_tests::http::{TestResponse, request};
 use callboard_tests::process::Process;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_tests::{binary, ports};
@@ -23,7 +23,7 @@ const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
 
 /// A copy of the examples, and the addresses of the shop that runs in it.
 struct ExampleShop {
-    folder: TempDir,
+    directory: TempDir,
     app: SocketAddr,
     api: SocketAddr,
     ingress: SocketAddr,
@@ -31,7 +31,7 @@ struct ExampleShop {
 
 impl ExampleShop {
     fn copy() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary folder");
         let list = [
             "ls-files",
             "--cached",
@@ -44,14 +44,15 @@ impl ExampleShop {
             Command::new("cp")
                 .arg("--parents")
                 .args(files.lines())
-                .arg(folder.path())
+                .arg(directory.path())
                 .current_dir(root()),
         );
-        fs::create_dir(folder.path().join("bin")).expect("make a folder");
-        symlink(binary::callboard(), folder.path().join("bin/callboard")).expect("link callboard");
+        fs::create_dir(directory.path().join("bin")).expect("make a folder");
+        symlink(binary::callboard(), directory.path().join("bin/callboard"))
+            .expect("link callboard");
         let free = || SocketAddr::from(([127, 0, 0, 1], ports::free()));
         Self {
-            folder,
+            directory,
             app: free(),
             api: free(),
             ingress: free(),
@@ -59,8 +60,8 @@ impl ExampleShop {
     }
 
     async fn start(&self, script: &str, log: &str) -> Process {
-        let folder = self.folder.path();
-        let mut command = Command::new(folder.join(script));
+        let directory = self.directory.path();
+        let mut command = Command::new(directory.join(script));
         for (flag, port) in [
             ("--app-port", self.app.port()),
             ("--ingress-port", self.ingress.port()),
@@ -75,22 +76,22 @@ impl ExampleShop {
         // `HOME` stays: the package managers have their settings and caches there.
         let path = format!(
             "{}/bin:{}",
-            folder.display(),
+            directory.display(),
             env::var("PATH").expect("a PATH")
         );
         command
-            .current_dir(folder)
+            .current_dir(directory)
             .env("PATH", path)
-            .env("XDG_RUNTIME_DIR", folder)
-            .env("XDG_DATA_HOME", folder);
-        let mut process = Process::start(&mut command, &folder.join(log));
+            .env("XDG_RUNTIME_DIR", directory)
+            .env("XDG_DATA_HOME", directory);
+        let mut process = Process::start(&mut command, &directory.join(log));
         prints(&mut process, "You're up and running!", INSTALLED_WITHIN).await;
         process
     }
 
     async fn stop(&self, mut process: Process) {
         process.signal(Signal::INT);
-        let status = process.wait_end(TIMEOUT).await;
+        let status = process.wait_exit(TIMEOUT).await;
         assert!(status.success(), "the shop ended with {status}");
         assert!(
             TcpStream::connect(self.app).is_err(),
@@ -118,7 +119,7 @@ impl ExampleShop {
     }
 
     /// What the node has stored for the cart of the README.
-    async fn stored(&self, path: &str) -> Answer {
+    async fn stored(&self, path: &str) -> TestResponse {
         request(self.api, "GET", &format!("/v1.0/actors/Cart/alice/{path}"))
             .send()
             .await

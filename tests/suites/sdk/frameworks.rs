@@ -11,7 +11,7 @@ use callboard_tests::wait::eventually;
 use super::registry::{PYTHON, ends_with};
 use super::{Kit, SPOKEN_WITHIN, class_path, python, python_of};
 
-/// A folder with the classes of `tests/sdk/registry/spring` and, in `lib`, everything they need.
+/// A directory with the classes of `tests/sdk/registry/spring` and, in `lib`, everything they need.
 const SPRING: &str = "CALLBOARD_SDK_SPRING";
 
 #[tokio::test]
@@ -76,14 +76,14 @@ async fn shows_stock(context_path: &str, settings: &[&str], setup: Setup) {
 #[tokio::test]
 #[ignore = "needs Python packages: run by `make sdk-all`"]
 async fn a_fastapi_app_is_shown_with_the_names_of_its_functions() {
-    let (port, folder) = (ports::free(), Kit::source("registry/python", ""));
+    let (port, directory) = (ports::free(), Kit::source("registry/python", ""));
     let command: &[&str] = &[
         &python(),
         "-B",
         "-m",
         "uvicorn",
         "--app-dir",
-        &folder,
+        &directory,
         "--port",
         &port.to_string(),
         "orders:app",
@@ -105,16 +105,16 @@ async fn a_fastapi_app_is_shown_with_the_names_of_its_functions() {
 pub async fn methods(node: &Node, service: &str) -> Vec<String> {
     let detail =
         format!("/pop/v1/sam/service/describeAppServiceDetail?AppId=default&ServiceName={service}");
-    // On a busy machine, springdoc needs longer for its first answer than the node waits.
+    // On a busy machine, springdoc needs longer for its first response than the node waits.
     eventually(
         SPOKEN_WITHIN,
         "the app has told the names of its parameters",
         async || {
-            let answer = node.get(&detail).try_send().await.ok()?;
-            (answer.status == 200
+            let response = node.get(&detail).try_send().await.ok()?;
+            (response.status == 200
                 && !["arg0", "Warnings"]
                     .iter()
-                    .any(|lack| answer.text().contains(lack)))
+                    .any(|lack| response.text().contains(lack)))
             .then_some(())
         },
     )

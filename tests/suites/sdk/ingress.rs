@@ -12,7 +12,7 @@ use super::program;
 /// The program `apigeetool` of the npm package with this name.
 const TOOL: &str = "CALLBOARD_SDK_APIGEETOOL";
 
-/// Runs the tool with the flags that name the node, in a folder.
+/// Runs the tool with the flags that name the node, in a directory.
 async fn tool(node: &Node, words: &[&str]) -> Output {
     let mut command = Command::new(program(TOOL, "the Node.js package apigeetool"));
     command
@@ -35,12 +35,12 @@ async fn tool(node: &Node, words: &[&str]) -> Output {
 #[ignore = "needs a Node.js package: run by `make sdk`"]
 async fn apigeetool_deploys_lists_and_undeploys_a_proxy() {
     let server = App::plain().await;
-    server.answers("/get", 200, "target");
+    server.respond_with("/get", 200, "target");
     let environment =
         json!({ "hosts": hosts(&["target.example", "mirror.example"], server.address) });
     let edge = IngressNode::start(&environment, |setup| setup.arg("--role=storage")).await;
 
-    let folder = |name: &str| bundles().join(name).display().to_string();
+    let directory = |name: &str| bundles().join(name).display().to_string();
     let shared = tool(
         &edge.node,
         &[
@@ -50,7 +50,7 @@ async fn apigeetool_deploys_lists_and_undeploys_a_proxy() {
             "-n",
             "mirror",
             "-d",
-            &folder("mirror"),
+            &directory("mirror"),
         ],
     )
     .await;
@@ -64,7 +64,7 @@ async fn apigeetool_deploys_lists_and_undeploys_a_proxy() {
             "-n",
             "mirrored",
             "-d",
-            &folder("mirrored"),
+            &directory("mirrored"),
         ],
     )
     .await;
@@ -79,8 +79,8 @@ async fn apigeetool_deploys_lists_and_undeploys_a_proxy() {
         listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains("mirrored")
     );
 
-    let folder = tempfile::tempdir().expect("make a folder");
-    let zip = folder.path().join("mirrored.zip");
+    let directory = tempfile::tempdir().expect("make a folder");
+    let zip = directory.path().join("mirrored.zip");
     let fetched = tool(
         &edge.node,
         &[

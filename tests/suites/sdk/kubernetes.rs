@@ -22,7 +22,7 @@ use callboard_tests::docs::root;
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::runtime::GetSecretRequest;
 use callboard_tests::http::request;
-use callboard_tests::node::{Setup, document, live_in};
+use callboard_tests::node::{Setup, document, set_home};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -31,7 +31,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// A folder with `helm`, `kubectl`, `kube-apiserver` and `etcd`.
+/// A directory with `helm`, `kubectl`, `kube-apiserver` and `etcd`.
 const TOOLS: &str = "CALLBOARD_KUBERNETES";
 /// The start of the API server, or of a cluster, on a busy machine.
 const STARTS_WITHIN: Duration = Duration::from_secs(120);
@@ -44,11 +44,11 @@ const EVERYTHING: &str = "injector.namespaces={shop},storage.namespace=shop,stor
     storage.extraVolumeMounts[0].name=backups,storage.extraVolumeMounts[0].mountPath=/backups,\
     storage.extraVolumes[0].name=backups,storage.extraVolumes[0].persistentVolumeClaim.claimName=backups";
 
-/// Runs a line whose words have no spaces. The word `CHART` stands for the chart's folder.
+/// Runs a line whose words have no spaces. The word `CHART` stands for the chart's directory.
 fn tool(home: &Path, line: &str) -> Command {
     let mut words = line.split_whitespace();
     let mut command =
-        Command::new(super::folder(TOOLS, "Kubernetes").join(words.next().expect("a program")));
+        Command::new(super::directory(TOOLS, "Kubernetes").join(words.next().expect("a program")));
     let chart = root().join("deploy/helm/callboard");
     command.args(words.map(|word| {
         if word == "CHART" {
@@ -240,7 +240,7 @@ impl ControlPlane {
         variables
     }
 
-    /// Makes the folder of a volume. Pods share the folder of a claim.
+    /// Makes the directory of a volume. Pods share the directory of a claim.
     fn volume(&self, pod: &Value, volume: &Value) -> PathBuf {
         let namespace = text(&pod["metadata"]["namespace"]);
         let owner = if volume["persistentVolumeClaim"].is_object() {
@@ -248,8 +248,8 @@ impl ControlPlane {
         } else {
             text(&pod["metadata"]["name"])
         };
-        let folder = self.home.path().join(owner).join(text(&volume["name"]));
-        fs::create_dir_all(&folder).expect("make a folder");
+        let directory = self.home.path().join(owner).join(text(&volume["name"]));
+        fs::create_dir_all(&directory).expect("make a folder");
         let mut files = BTreeMap::new();
         if let Some(name) = volume["secret"].get("secretName") {
             files = self.files(namespace, "secret", name);
@@ -277,9 +277,9 @@ impl ControlPlane {
                 .collect();
         }
         for (name, content) in files {
-            fs::write(folder.join(name), content).expect("write a file");
+            fs::write(directory.join(name), content).expect("write a file");
         }
-        folder
+        directory
     }
 
     /// The command of a container. `moves`: texts in its arguments, and what stands for them on
@@ -297,22 +297,22 @@ impl ControlPlane {
         );
         moves.push(("0.0.0.0,[::]".to_owned(), "127.0.0.1".to_owned()));
         let mount = |mount: &Value| {
-            let folder = self.volume(pod, named(&pod["spec"]["volumes"], &mount["name"]));
+            let directory = self.volume(pod, named(&pod["spec"]["volumes"], &mount["name"]));
             (
                 text(&mount["mountPath"]).to_owned(),
-                folder.display().to_string(),
+                directory.display().to_string(),
             )
         };
         let mounts: Vec<(String, String)> =
             list(&container["volumeMounts"]).iter().map(mount).collect();
         let path = |value: &str| {
-            let moved = mounts.iter().find_map(|(at, folder)| {
-                Some(format!("{folder}{}", value.strip_prefix(at.as_str())?))
+            let moved = mounts.iter().find_map(|(at, directory)| {
+                Some(format!("{directory}{}", value.strip_prefix(at.as_str())?))
             });
             moved.unwrap_or_else(|| value.to_owned())
         };
         let mut command = Command::new(callboard());
-        live_in(
+        set_home(
             command.env_clear(),
             &self.home.path().join(text(&pod["metadata"]["name"])),
         );
@@ -394,11 +394,11 @@ impl ControlPlane {
             "kubectl -n {namespace} create rolebinding reader --role=reader \
              --serviceaccount={account}"
         ));
-        let question = format!(
+        let query = format!(
             "kubectl -n {namespace} auth can-i list secrets --as=system:serviceaccount:{account}"
         );
         eventually(TIMEOUT, "the role counts", async || {
-            self.attempt(&question).ok()
+            self.attempt(&query).ok()
         })
         .await;
     }
@@ -480,7 +480,7 @@ async fn wait_for_probe(container: &Value, probe: &str, port: u16) {
             .try_send()
             .await
             .ok()
-            .filter(|answer| answer.status == 204)
+            .filter(|response| response.status == 204)
     };
     eventually(STARTS_WITHIN, &format!("{probe} {path} passes"), passes).await;
 }
@@ -696,7 +696,7 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     probed["spec"]["containers"][0]["readinessProbe"] = json!({ "exec": { "command": ["true"] } });
     let admitted = async || match plane.create("shop", &probed) {
         Err(why) if why.contains("failed calling webhook") => None,
-        answer => Some(answer.expect("the pod is admitted")),
+        response => Some(response.expect("the pod is admitted")),
     };
     let pod = eventually(TIMEOUT, "the injector answers", admitted).await;
     let sidecar = &pod["spec"]["initContainers"][0];
@@ -735,7 +735,7 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
         .expect_err("a wrong annotation");
     assert!(why.contains("app-protocol"), "{why}");
     injector.signal(Signal::TERM);
-    assert!(injector.wait_end(TIMEOUT).await.success());
+    assert!(injector.wait_exit(TIMEOUT).await.success());
 
     // Three storage nodes, each on a machine in a zone of its own.
     let peers = [ports::free(), ports::free(), ports::free()];
@@ -762,7 +762,7 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
         let machine = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } });
         plane.create("board", &machine).expect("a machine");
         let mut without_zone = plane.spawn(&format!("{name}-without-zone"), &mut command);
-        assert!(!without_zone.wait_end(TIMEOUT).await.success());
+        assert!(!without_zone.wait_exit(TIMEOUT).await.success());
         assert!(
             without_zone.log().contains("has no label"),
             "{}",
@@ -822,7 +822,7 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     );
     wait_for_probe(sidecar, "startupProbe", health).await;
     let app = App::listening(json!({ "entities": ["Cart"] }), app_port).await;
-    app.answers("/actors/Cart/tom/method/add", 200, "added");
+    app.respond_with("/actors/Cart/tom/method/add", 200, "added");
     wait_for_probe(sidecar, "readinessProbe", health).await;
     wait_for_probe(sidecar, "livenessProbe", health).await;
 
@@ -850,10 +850,10 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
         "the Configuration denies it"
     );
     let through_ingress = async || {
-        let answer = request(local(ingress), "POST", "/carts/tom/add")
+        let response = request(local(ingress), "POST", "/carts/tom/add")
             .send()
             .await;
-        (answer.status == 200).then(|| answer.text())
+        (response.status == 200).then(|| response.text())
     };
     assert_eq!(
         eventually(TIMEOUT, "the ingress reaches the actor", through_ingress).await,
@@ -942,9 +942,9 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
         .map(text)
         .collect();
     exec(&command, &hook[1..]).expect("the hook works without a token");
-    assert!(node.wait_end(TIMEOUT).await.success());
+    assert!(node.wait_exit(TIMEOUT).await.success());
     assert!(
-        app.count_of("DELETE", "/actors/Cart/tom") > 0,
+        app.count_with_method("DELETE", "/actors/Cart/tom") > 0,
         "the actor ends while its app runs"
     );
 }
@@ -961,7 +961,7 @@ async fn apps_and_resources_read_secrets_with_the_rights_of_their_pod() {
     let credentials = plane.volume(&pod, &json!({ "name": "account", "projected": {} }));
 
     let server = App::plain().await;
-    server.answers("/feed", 200, "");
+    server.respond_with("/feed", 200, "");
     let endpoint = |secret: &str| {
         let header =
             json!({ "name": "x-key", "secretKeyRef": { "name": secret, "key": "password" } });
@@ -1067,7 +1067,7 @@ async fn apps_and_resources_read_secrets_with_the_rights_of_their_pod() {
         [Some("tea"), Some("honey")]
     );
 
-    // Each request uses the token and the authority that the folder has at that moment.
+    // Each request uses the token and the authority that the directory has at that moment.
     fs::write(
         credentials.join("token"),
         plane.run("kubectl -n board create token default"),

@@ -17,7 +17,7 @@ use super::STARTED_WITHIN;
 #[tokio::test]
 #[ignore = "needs Debian's python3-aiosmtpd: run by `make sdk-all`"]
 async fn a_mail_reaches_a_real_server_over_tls_and_with_a_login() {
-    let (folder, port) = (
+    let (directory, port) = (
         tempfile::tempdir().expect("a folder"),
         ports::free().to_string(),
     );
@@ -28,14 +28,14 @@ async fn a_mail_reaches_a_real_server_over_tls_and_with_a_login() {
         ("key.pem", key),
         ("authority.pem", authority.pem()),
     ] {
-        fs::write(folder.path().join(name), text).expect("write a file");
+        fs::write(directory.path().join(name), text).expect("write a file");
     }
     let mut command = Command::new("/usr/bin/python3");
     command
         .arg(root().join("tests/sdk/mail_server.py"))
         .arg(&port)
-        .arg(folder.path());
-    let mut server = Process::start(&mut command, &folder.path().join("server"));
+        .arg(directory.path());
+    let mut server = Process::start(&mut command, &directory.path().join("server"));
     eventually(STARTED_WITHIN, "the mail server listens", async || {
         assert!(server.is_running(), "{}", server.log());
         server.log().contains("listening").then_some(())
@@ -44,7 +44,7 @@ async fn a_mail_reaches_a_real_server_over_tls_and_with_a_login() {
 
     let mut setup = Setup::default().env(
         "SSL_CERT_FILE",
-        folder.path().join("authority.pem").display().to_string(),
+        directory.path().join("authority.pem").display().to_string(),
     );
     // The certificate is also for 127.0.0.1, but not for `localhost`.
     for (name, host, password, unverified) in [
@@ -75,7 +75,7 @@ async fn a_mail_reaches_a_real_server_over_tls_and_with_a_login() {
             .send()
             .await
     };
-    let file = folder.path().join("mail.json");
+    let file = directory.path().join("mail.json");
     send("other-name").await.expect_error(
         500,
         "ERR_INVOKE_OUTPUT_BINDING",

@@ -7,7 +7,7 @@
 //! hosts and clients of one package with each other ([`own`]), half of the clients through another
 //! node than the host's. `make sdk-all` also runs all other pairs ([`mixed`]), always through
 //! another node. Clients of other registries use the same nodes ([`registry`]). Both commands
-//! install the packages and name their folders in the environment. Otherwise the tests are ignored,
+//! install the packages and name their directories in the environment. Otherwise the tests are ignored,
 //! because `cargo test` must not depend on other toolchains. When they are asked for, a missing
 //! toolchain is a failure that names it.
 
@@ -46,15 +46,15 @@ use callboard_tests::wait::eventually;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
-/// The folder of a Python environment with `tests/sdk/python/requirements.txt` installed.
+/// The directory of a Python environment with `tests/sdk/python/requirements.txt` installed.
 const PYTHON: &str = "CALLBOARD_SDK_VENV";
-/// The folder `node_modules` with `tests/sdk/js/package-lock.json` installed.
+/// The directory `node_modules` with `tests/sdk/js/package-lock.json` installed.
 const NODE: &str = "CALLBOARD_SDK_NODE_MODULES";
 /// The program that `tests/sdk/go` makes.
 const GO: &str = "CALLBOARD_SDK_GO";
 /// The program that `tests/sdk/rust` makes.
 const RUST: &str = "CALLBOARD_SDK_RUST";
-/// A folder with the classes of `tests/sdk/java` and, in `lib`, everything they need.
+/// A directory with the classes of `tests/sdk/java` and, in `lib`, everything they need.
 const JAVA: &str = "CALLBOARD_SDK_JAVA";
 
 /// Starting an interpreter and its packages on a busy machine.
@@ -95,10 +95,10 @@ impl Kit {
         }
     }
 
-    fn source(folder: &str, file: &str) -> String {
+    fn source(directory: &str, file: &str) -> String {
         root()
             .join("tests/sdk")
-            .join(folder)
+            .join(directory)
             .join(file)
             .display()
             .to_string()
@@ -115,7 +115,7 @@ impl Kit {
             Kit::Js | Kit::JsGrpc => {
                 vec![(
                     "NODE_PATH",
-                    folder(NODE, "the Node.js package @dapr/dapr")
+                    directory(NODE, "the Node.js package @dapr/dapr")
                         .display()
                         .to_string(),
                 )]
@@ -200,7 +200,7 @@ fn python() -> String {
 }
 
 fn python_of(variable: &str, package: &str) -> String {
-    let python = folder(
+    let python = directory(
         variable,
         &format!("a Python environment with the package {package}"),
     )
@@ -216,7 +216,7 @@ fn node() -> &'static str {
 
 fn class_path(variable: &str, packages: &str) -> String {
     runs("java", "Java");
-    let folder = folder(variable, &format!("the Java packages {packages}"));
+    let folder = directory(variable, &format!("the Java packages {packages}"));
     format!(
         "{}:{}",
         folder.join("classes").display(),
@@ -234,7 +234,7 @@ fn program(variable: &str, what: &str) -> String {
     named
 }
 
-fn folder(variable: &str, what: &str) -> PathBuf {
+fn directory(variable: &str, what: &str) -> PathBuf {
     let Some(named) = env::var_os(variable) else {
         panic!(
             "{what} is missing: {variable} names no folder. `make sdk` installs it and runs \
@@ -268,7 +268,7 @@ async fn cluster() -> &'static Cluster {
             "--node-name=storage-2",
         ];
         let flags = names.map(|name| ["--role=storage", "--registry-port=0", name]);
-        Cluster::each_as(&flags.each_ref().map(|flags| (flags.as_slice(), json!({})))).await
+        Cluster::from_members(&flags.each_ref().map(|flags| (flags.as_slice(), json!({})))).await
     };
     CLUSTER.get_or_init(start).await
 }
@@ -325,7 +325,7 @@ async fn converse(node: &Node, mut command: Command) {
         .env("DAPR_HTTP_PORT", node.http().port().to_string())
         .env("DAPR_GRPC_PORT", node.grpc().port().to_string());
     let mut client = Process::start(&mut command, &log);
-    let status = client.wait_end(SPOKEN_WITHIN).await;
+    let status = client.wait_exit(SPOKEN_WITHIN).await;
     println!("{}", client.log());
     assert!(
         status.success(),
@@ -395,7 +395,7 @@ mod own {
     #[tokio::test]
     #[ignore = "needs Python packages: run by `make sdk`"]
     async fn the_app_of_the_readme_does_what_it_says_there() {
-        readme::works().await;
+        readme::check_quick_start().await;
     }
 
     #[tokio::test]
@@ -444,42 +444,42 @@ mod own {
 /// Which faults a host survives, and which state its actors still have.
 mod lasting {
     use super::Kit;
-    use super::survival::survives;
+    use super::survival::check_survival;
 
     #[tokio::test]
     #[ignore = "needs Python packages: run by `make sdk-all`"]
     async fn a_python_host_never_sees_stale_state() {
-        survives(Kit::Python).await;
+        check_survival(Kit::Python).await;
     }
 
     #[tokio::test]
     #[ignore = "needs Python packages: run by `make sdk-all`"]
     async fn a_python_host_over_a_stream_never_sees_stale_state() {
-        survives(Kit::PythonGrpc).await;
+        check_survival(Kit::PythonGrpc).await;
     }
 
     #[tokio::test]
     #[ignore = "needs Node.js packages: run by `make sdk-all`"]
     async fn a_js_host_never_sees_stale_state() {
-        survives(Kit::Js).await;
+        check_survival(Kit::Js).await;
     }
 
     #[tokio::test]
     #[ignore = "needs Go packages: run by `make sdk-all`"]
     async fn a_go_host_never_sees_stale_state() {
-        survives(Kit::Go).await;
+        check_survival(Kit::Go).await;
     }
 
     #[tokio::test]
     #[ignore = "needs Rust packages: run by `make sdk-all`"]
     async fn a_rust_host_never_sees_stale_state() {
-        survives(Kit::Rust).await;
+        check_survival(Kit::Rust).await;
     }
 
     #[tokio::test]
     #[ignore = "needs Java packages: run by `make sdk-all`"]
     async fn a_java_host_never_sees_stale_state() {
-        survives(Kit::Java).await;
+        check_survival(Kit::Java).await;
     }
 }
 

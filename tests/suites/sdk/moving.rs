@@ -71,8 +71,8 @@ fn page() -> Page {
     Page::read(root().join("deploy/docs/moving.md"))
 }
 
-/// Runs the page's block of commands that begins with `program`, in `folder`.
-fn as_the_page_says(program: &str, node: &Node, folder: &Path, variable: (&str, &str)) {
+/// Runs the page's block of commands that begins with `program`, in `directory`.
+fn as_the_page_says(program: &str, node: &Node, directory: &Path, variable: (&str, &str)) {
     let page = page();
     let block = page
         .blocks("sh")
@@ -83,7 +83,7 @@ fn as_the_page_says(program: &str, node: &Node, folder: &Path, variable: (&str, 
     let mut shell = Command::new("bash");
     shell
         .args(["-ec", script.as_str()])
-        .current_dir(folder)
+        .current_dir(directory)
         .env("BINARY", callboard())
         .env(variable.0, variable.1);
     shell.envs(
@@ -105,12 +105,12 @@ fn exported(node: &Node) -> Vec<Value> {
 struct RedisServer {
     port: String,
     _process: Process,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl RedisServer {
     async fn start(flags: &[&str]) -> Self {
-        let (port, folder) = (
+        let (port, directory) = (
             ports::free().to_string(),
             tempfile::tempdir().expect("a folder"),
         );
@@ -126,13 +126,13 @@ impl RedisServer {
             PASSWORD,
         ]);
         let process = Process::start(
-            command.args(flags).current_dir(folder.path()),
-            &folder.path().join("redis"),
+            command.args(flags).current_dir(directory.path()),
+            &directory.path().join("redis"),
         );
         let server = Self {
             port,
             _process: process,
-            _folder: folder,
+            _directory: directory,
         };
         eventually(STARTED_WITHIN, "Redis answers", async || {
             attempt(&mut server.cli(&["PING"]), b"").ok()
@@ -286,7 +286,7 @@ async fn a_python_app_finds_what_dapr_had_in_redis() {
     let host = Kit::Python.host(port);
     let host: Vec<&str> = host.iter().map(String::as_str).collect();
     node.kill();
-    node.change(|setup| {
+    node.reconfigure(|setup| {
         setup
             .app_at(([127, 0, 0, 1], port).into())
             .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -382,11 +382,11 @@ async fn an_import_for_another_store_brings_back_no_actor_at_any_address_of_the_
 }
 
 /// A program of Debian's PostgreSQL. It refuses to run as root.
-fn postgres(program: &str, folder: &Path) -> Command {
+fn postgres(program: &str, directory: &Path) -> Command {
     let versions = fs::read_dir("/usr/lib/postgresql")
         .expect("PostgreSQL is missing: `make sdk-all` installs it");
-    let folders = versions.flatten().map(|version| version.path().join("bin"));
-    let programs: PathBuf = folders
+    let directories = versions.flatten().map(|version| version.path().join("bin"));
+    let programs: PathBuf = directories
         .filter(|programs| programs.join("initdb").exists())
         .max()
         .expect("a server");
@@ -394,7 +394,7 @@ fn postgres(program: &str, folder: &Path) -> Command {
     if rustix::process::geteuid().is_root() {
         command.uid(65_534).gid(65_534);
     }
-    command.current_dir(folder);
+    command.current_dir(directory);
     command
 }
 
@@ -422,10 +422,10 @@ const TABLES: [&str; 2] = [
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL: make sdk-all"]
 async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql() {
-    // Another user must reach this folder.
-    let folder = tempfile::tempdir_in("/tmp").expect("a folder");
-    let (folder, port) = (folder.path(), ports::free().to_string());
-    fs::set_permissions(folder, Permissions::from_mode(0o777)).expect("open the folder");
+    // Another user must reach this directory.
+    let directory = tempfile::tempdir_in("/tmp").expect("a folder");
+    let (directory, port) = (directory.path(), ports::free().to_string());
+    fs::set_permissions(directory, Permissions::from_mode(0o777)).expect("open the folder");
     let settings = [
         "-D",
         "data",
@@ -438,7 +438,7 @@ async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql
         "--no-locale",
         "--no-sync",
     ];
-    succeeds(postgres("initdb", folder).args(settings), b"");
+    succeeds(postgres("initdb", directory).args(settings), b"");
     let settings = [
         "-D",
         "data",
@@ -451,8 +451,8 @@ async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql
         "-F",
     ];
     let _server = Process::start(
-        postgres("postgres", folder).args(settings),
-        &folder.join("postgres"),
+        postgres("postgres", directory).args(settings),
+        &directory.join("postgres"),
     );
     let database = format!("host=127.0.0.1 port={port} user=dapr dbname=postgres");
     let sql = |text: &str| {
@@ -469,9 +469,9 @@ async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql
     assert_eq!(page.blocks("sql").len(), TABLES.len());
     for (table, query) in TABLES.into_iter().zip(page.blocks("sql")) {
         sql(table).expect("a table");
-        fs::write(folder.join("query.sql"), query).expect("save the query");
+        fs::write(directory.join("query.sql"), query).expect("save the query");
         let node = Setup::new(APP).ready().await;
-        as_the_page_says("psql", &node, folder, ("DATABASE", database.as_str()));
+        as_the_page_says("psql", &node, directory, ("DATABASE", database.as_str()));
         let rows = exported(&node);
         assert_eq!(rows.len(), 3, "{rows:?}");
         assert_eq!(
@@ -497,7 +497,7 @@ async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd and jq: make sdk-all"]
 async fn the_commands_of_the_page_bring_a_reminder_of_the_scheduler() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let [clients, peers] =
         [ports::free(), ports::free()].map(|port| format!("http://127.0.0.1:{port}"));
     let mut etcd = Command::new("etcd");
@@ -509,7 +509,10 @@ async fn the_commands_of_the_page_bring_a_reminder_of_the_scheduler() {
         "--listen-peer-urls",
         &peers,
     ]);
-    let _server = Process::start(etcd.current_dir(folder.path()), &folder.path().join("etcd"));
+    let _server = Process::start(
+        etcd.current_dir(directory.path()),
+        &directory.path().join("etcd"),
+    );
     let put = |key: &str, value: &[u8]| {
         attempt(
             Command::new("etcdctl").args(["--endpoints", clients.as_str(), "put", key]),
@@ -553,7 +556,7 @@ async fn the_commands_of_the_page_bring_a_reminder_of_the_scheduler() {
     as_the_page_says(
         "etcdctl",
         &node,
-        folder.path(),
+        directory.path(),
         ("SCHEDULER", clients.as_str()),
     );
     let firing = "/actors/Hobbit/sam/method/remind/lunch";

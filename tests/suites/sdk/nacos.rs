@@ -28,9 +28,9 @@ const NO_PROVIDER: &str = "no provider";
 const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(50);
 const SHORTER_THAN_A_LEASE: Duration = Duration::from_secs(15);
 
-/// A folder of `tests/sdk/nacos`, with its main classes.
+/// A directory of `tests/sdk/nacos`, with its main classes.
 struct NacosFramework {
-    /// Names a folder with the classes and, in `lib`, everything they need.
+    /// Names a directory with the classes and, in `lib`, everything they need.
     variable: &'static str,
     provider: &'static str,
     consumer: &'static str,
@@ -128,7 +128,7 @@ impl GreeterScene {
             &format!("--ingress-port={ingress_port}"),
             "--ingress-route=/inn=service:greeter",
         ];
-        let mut cluster = RegistryCluster::with(NODES, |at, setup| {
+        let mut cluster = RegistryCluster::start_with(NODES, |at, setup| {
             let setup = setup.arg(format!("--nacos-port={}", nacos_ports[at]));
             if at == 0 { setup.args(&ingress) } else { setup }
         })
@@ -157,7 +157,7 @@ impl GreeterScene {
         for (killed, greeting) in ["morning", "evening", "night"].into_iter().enumerate() {
             if let Some(former) = killed.checked_sub(1) {
                 self.cluster.node_mut(former).restart_ready().await;
-                self.cluster.settled().await;
+                self.cluster.wait_settled().await;
             }
             self.cluster.node_mut(killed).kill();
             set_greeting(self.cluster.node_mut((killed + 1) % NODES), greeting).await;
@@ -211,7 +211,7 @@ async fn set_greeting(node: &Node, greeting: &str) {
     .await;
 }
 
-/// A Java program with a home folder of its own, where the clients keep their logs and caches.
+/// A Java program with a home directory of its own, where the clients keep their logs and caches.
 struct NacosProgram {
     process: Process,
     _home: TempDir,

@@ -12,18 +12,18 @@ use serde_json::json;
 use super::{Kit, SPOKEN_WITHIN, STARTED_WITHIN, python};
 
 /// A proxy `/oauth` with a path for each policy.
-fn write_bundle(folder: &Path) {
-    let answer =
+fn write_bundle(directory: &Path) {
+    let response =
         "<GenerateResponse/><RFCCompliantRequestResponse>true</RFCCompliantRequestResponse>";
     let grants = ["authorization_code", "password", "client_credentials"];
     let grants = grants
         .map(|grant| format!("<GrantType>{grant}</GrantType>"))
         .concat();
-    let grants = format!("{answer}<SupportedGrantTypes>{grants}</SupportedGrantTypes>");
+    let grants = format!("{response}<SupportedGrantTypes>{grants}</SupportedGrantTypes>");
     let policies = [
-        ("authorize", "GenerateAuthorizationCode", answer),
+        ("authorize", "GenerateAuthorizationCode", response),
         ("token", "GenerateAccessToken", grants.as_str()),
-        ("refresh", "RefreshAccessToken", answer),
+        ("refresh", "RefreshAccessToken", response),
         (
             "revoke",
             "InvalidateToken",
@@ -43,7 +43,7 @@ fn write_bundle(folder: &Path) {
     });
     let endpoint = format!("<Flows>{}</Flows><RouteRule name='none'/>", flows.concat());
     write_proxy(
-        folder,
+        directory,
         "oauth",
         &endpoint,
         &policies
@@ -53,17 +53,17 @@ fn write_bundle(folder: &Path) {
 }
 
 /// Runs a stage of the client with these nodes.
-async fn run_stage(stage: &str, folder: &Path, cluster: &IngressCluster, nodes: &[usize]) {
+async fn run_stage(stage: &str, directory: &Path, cluster: &IngressCluster, nodes: &[usize]) {
     let mut command = Command::new(python());
     command
         .arg(Kit::source("python", "oauth_client.py"))
         .arg(stage)
-        .arg(folder.join("tokens.json"));
+        .arg(directory.join("tokens.json"));
     command
         .args(nodes.iter().map(|at| cluster.address(*at).to_string()))
         .envs(Kit::Python.environment());
-    let mut client = Process::start(&mut command, &folder.join(stage));
-    let status = client.wait_end(SPOKEN_WITHIN).await;
+    let mut client = Process::start(&mut command, &directory.join(stage));
+    let status = client.wait_exit(SPOKEN_WITHIN).await;
     assert!(
         status.success() && client.log().contains("the client is content"),
         "{stage}: {}",
@@ -74,7 +74,7 @@ async fn run_stage(stage: &str, folder: &Path, cluster: &IngressCluster, nodes: 
 async fn all_ask_for_a_token(cluster: &IngressCluster) {
     for at in 0..3 {
         eventually(STARTED_WITHIN, "the node serves the proxy", async || {
-            (cluster.ask(at, "/oauth/data").await.0 == 401).then_some(())
+            (cluster.get(at, "/oauth/data").await.0 == 401).then_some(())
         })
         .await;
     }
@@ -83,7 +83,7 @@ async fn all_ask_for_a_token(cluster: &IngressCluster) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Python packages: run by `make sdk`"]
 async fn a_published_client_keeps_its_tokens_through_a_crash_and_loses_a_revoked_one() {
-    let mut cluster = IngressCluster::of(3, &[], ([127, 0, 0, 1], 9).into()).await;
+    let mut cluster = IngressCluster::start(3, &[], ([127, 0, 0, 1], 9).into()).await;
     let key =
         json!({ "consumerKey": "web", "consumerSecret": "open-sesame", "apiProducts": ["all"] });
     let environment = json!({
@@ -102,19 +102,19 @@ async fn a_published_client_keeps_its_tokens_through_a_crash_and_loses_a_revoked
         .send()
         .await
         .expect_empty();
-    let folders = [(); 2].map(|()| tempfile::tempdir().expect("make a folder"));
-    let (bundle, folder) = (folders[0].path(), folders[1].path());
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("make a folder"));
+    let (bundle, directory) = (directories[0].path(), directories[1].path());
     write_bundle(bundle);
     cluster.deploy(0, bundle).await.expect("a good bundle");
-    cluster.settled().await;
+    cluster.wait_settled().await;
     all_ask_for_a_token(&cluster).await;
-    run_stage("get", folder, &cluster, &[0, 1, 2]).await;
+    run_stage("get", directory, &cluster, &[0, 1, 2]).await;
 
     // This node has issued all tokens.
     cluster.nodes[0].kill();
-    run_stage("renew", folder, &cluster, &[1, 2]).await;
+    run_stage("renew", directory, &cluster, &[1, 2]).await;
 
-    cluster.nodes[0].start_again();
+    cluster.nodes[0].respawn();
     all_ask_for_a_token(&cluster).await;
-    run_stage("lost", folder, &cluster, &[0, 1, 2]).await;
+    run_stage("lost", directory, &cluster, &[0, 1, 2]).await;
 }

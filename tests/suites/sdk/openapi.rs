@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::{Kit, python_of};
 
-/// The folder of a Python environment with `tests/sdk/openapi/requirements.txt` installed.
+/// The directory of a Python environment with `tests/sdk/openapi/requirements.txt` installed.
 const TOOLS: &str = "CALLBOARD_SDK_OPENAPI_VENV";
 /// The limit of a script on a busy machine.
 const ENDED_WITHIN: Duration = Duration::from_secs(600);
@@ -23,7 +23,7 @@ fn python() -> String {
     python_of(TOOLS, "schemathesis")
 }
 
-/// Runs a script in the node's folder, where the tools leave their files.
+/// Runs a script in the node's directory, where the tools leave their files.
 async fn succeeds(node: &Node, script: &str, args: &[&str]) {
     let home = node.setup().home();
     let mut command = Command::new(python());
@@ -33,7 +33,7 @@ async fn succeeds(node: &Node, script: &str, args: &[&str]) {
         .args(args)
         .current_dir(home);
     let mut process = Process::start(&mut command, &home.join("script"));
-    let status = process.wait_end(ENDED_WITHIN).await;
+    let status = process.wait_exit(ENDED_WITHIN).await;
     println!("{}", process.log());
     assert!(status.success(), "{script} ended with {status}");
     assert!(!node.log().contains("panicked"), "{}", node.log());
@@ -42,7 +42,7 @@ async fn succeeds(node: &Node, script: &str, args: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Python packages: run by `make sdk-all`"]
 async fn a_generated_client_reads_the_status_and_drains_a_node() {
-    let cluster = Cluster::of(4, &["Cart"]).await;
+    let cluster = Cluster::start(4, &["Cart"]).await;
     succeeds(cluster.node(0), "generated.py", &[]).await;
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use callboard_tests::cluster::ids;
 use callboard_tests::docs::{Page, root};
-use callboard_tests::http::{Outgoing, request};
+use callboard_tests::http::{TestRequest, request};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
@@ -38,11 +38,11 @@ impl DiaryHost {
 
     /// What has become of each slow handler.
     async fn stalled(&self) -> Vec<String> {
-        let answer = request(self.address, "GET", "/stalled")
+        let response = request(self.address, "GET", "/stalled")
             .send()
             .await
             .expect(200);
-        serde_json::from_value(answer.json()).expect("a list")
+        serde_json::from_value(response.json()).expect("a list")
     }
 
     async fn restart_node(&mut self) {
@@ -74,7 +74,7 @@ fn diary(kit: Kit, address: SocketAddr, node: &Node, from_page: &str) -> Process
                 .replace("host.js", "diary.js")
         })
         .collect();
-    let mut command = survival::beside(node, kit, address.port(), &words);
+    let mut command = survival::app_command(node, kit, address.port(), &words);
     Process::start(
         command.env("FROM_PAGE", from_page),
         &node.setup().home().join("app"),
@@ -92,7 +92,7 @@ async fn three_python_hosts(flag: &str) -> Vec<DiaryHost> {
     join_all(setups.map(|setup| DiaryHost::start(Kit::Python, setup, ""))).await
 }
 
-fn note(node: &Node, id: &str, entry: impl Into<Value>) -> Outgoing {
+fn note(node: &Node, id: &str, entry: impl Into<Value>) -> TestRequest {
     node.post(&format!("/v1.0/actors/Hobbit/{id}/method/note"))
         .json(&json!([entry.into()]))
 }
@@ -163,7 +163,7 @@ async fn increments_of_a_python_actor_that_are_repeated_with_their_keys_leave_th
     let faults = async {
         for round in 0..rounds {
             callers.pace.let_through(share);
-            callers.until_answered(round * share + share / 4).await;
+            callers.wait_completed(round * share + share / 4).await;
             hosts[round % 3].restart_node().await;
         }
         callers.pace.open();
@@ -190,7 +190,7 @@ async fn with_the_lines_of_the_page_a_handler_that_outlasts_the_timeout_is_refus
         let ids = ids("hobbit", 2);
         stall(&hosts, &ids).await;
         hosts[0].node.terminate();
-        hosts[0].node.wait_end(STARTED_WITHIN).await;
+        hosts[0].node.wait_exit(STARTED_WITHIN).await;
         hosts[0].restart_node().await;
         overtake(&hosts, &ids, "belongs to a turn that was cut off").await;
     }

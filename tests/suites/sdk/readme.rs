@@ -1,6 +1,6 @@
 //! The first steps of a new user: the app in README.md, with the commands from there.
 
-use callboard_tests::docs::{Named, readme};
+use callboard_tests::docs::{DocumentedRequest, readme};
 use callboard_tests::node::Setup;
 use callboard_tests::ports;
 use callboard_tests::wait::eventually;
@@ -8,7 +8,7 @@ use callboard_tests::wait::eventually;
 use super::{STARTED_WITHIN, python};
 
 /// The app runs unchanged except for its port, and each request succeeds.
-pub async fn works() {
+pub async fn check_quick_start() {
     let page = readme();
     let port = ports::free();
     let setup = Setup::new("shop").app_at(([127, 0, 0, 1], port).into());
@@ -31,27 +31,27 @@ pub async fn works() {
             .then_some(())
     })
     .await;
-    let mut answers = Vec::new();
-    for named in page
+    let mut responses = Vec::new();
+    for curl_request in page
         .command_lines()
         .iter()
-        .filter_map(|words| Named::of_curl(words))
+        .filter_map(|args| DocumentedRequest::from_curl(args))
     {
-        let answer = named.to(node.http()).send().await;
+        let response = curl_request.to_request(node.http()).send().await;
         assert!(
-            (200..300).contains(&answer.status),
-            "{named:?}: {}\n{}",
-            answer.text(),
+            (200..300).contains(&response.status),
+            "{curl_request:?}: {}\n{}",
+            response.text(),
             node.log()
         );
-        answers.push(answer.text());
+        responses.push(response.text());
     }
     assert_eq!(
-        answers.first().map(String::as_str),
+        responses.first().map(String::as_str),
         Some(r#"[{"item":"tea"}]"#)
     );
-    assert_eq!(answers.last().map(String::as_str), Some("3"));
-    let again = node
+    assert_eq!(responses.last().map(String::as_str), Some("3"));
+    let add_milk = node
         .post("/v1.0/actors/Cart/alice/method/add")
         .body(r#"{"item":"milk"}"#);
     node.restart().await;
@@ -63,7 +63,7 @@ pub async fn works() {
     })
     .await;
     assert_eq!(
-        again.send().await.expect(200).text(),
+        add_milk.send().await.expect(200).text(),
         r#"[{"item":"tea"},{"item":"milk"}]"#
     );
 }

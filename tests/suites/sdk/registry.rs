@@ -21,7 +21,7 @@ use super::{Kit, SPOKEN_WITHIN, STARTED_WITHIN, class_path, cluster, program, py
 pub const PYTHON: &str = "CALLBOARD_SDK_REGISTRY_VENV";
 /// The program that `tests/sdk/registry/go` makes.
 const GO: &str = "CALLBOARD_SDK_REGISTRY_GO";
-/// A folder with the classes of `tests/sdk/registry/java` and, in `lib`, everything they need.
+/// A directory with the classes of `tests/sdk/registry/java` and, in `lib`, everything they need.
 const JAVA: &str = "CALLBOARD_SDK_REGISTRY_JAVA";
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -66,7 +66,7 @@ fn go(registry: SocketAddr) -> Command {
 
 /// Waits until a program has successfully done all its steps.
 pub async fn ends_with(program: &mut Process, last: &str) {
-    let status = program.wait_end(SPOKEN_WITHIN).await;
+    let status = program.wait_exit(SPOKEN_WITHIN).await;
     println!("{}", program.log());
     assert!(
         status.success() && program.log().contains(last),
@@ -78,13 +78,13 @@ pub async fn ends_with(program: &mut Process, last: &str) {
 /// itself there.
 async fn port(node: &Node, name: &str) -> SocketAddr {
     eventually(SETTLED_WITHIN, "the node is in the registry", async || {
-        let answer = node
+        let response = node
             .get("/v4/default/registry/health")
             .try_send()
             .await
             .ok()?
             .json();
-        let own = answer["instances"]
+        let own = response["instances"]
             .as_array()?
             .iter()
             .find(|instance| instance["hostName"] == name)?;
@@ -181,7 +181,7 @@ async fn three_nodes() -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for name in ["registry-0", "registry-1", "registry-2"] {
         let setup = Setup::new(name)
-            .listening(LOOPBACK)
+            .listen_on(LOOPBACK)
             .args(&["--role=storage", "--registry-port=0"]);
         let join = nodes
             .first()
@@ -197,8 +197,8 @@ async fn three_nodes() -> Vec<Node> {
 
 /// The Raft group of the registry, as a node sees it.
 async fn registry(node: &Node) -> Option<Value> {
-    let answer = node.get("/cluster/v1/partitions").try_send().await.ok()?;
-    Some(answer.expect(200).json()["registry"].take())
+    let response = node.get("/cluster/v1/partitions").try_send().await.ok()?;
+    Some(response.expect(200).json()["registry"].take())
 }
 
 /// Whether all three nodes vote and the leader is at its planned place.

@@ -29,7 +29,7 @@ struct DayPlan {
 
 async fn rehearse(plan: DayPlan) {
     let mut site = ShopSite::open().await;
-    let load = ShopLoad::start(site.entrances(), plan.workflows);
+    let load = ShopLoad::start(site.endpoints(), plan.workflows);
     let mut scene = Scene::begin(&load);
 
     load.advance().await;
@@ -57,8 +57,8 @@ async fn rehearse(plan: DayPlan) {
     load.advance().await;
     scene.end("shrinking");
 
-    println!("{}", load.stop_and_audit(site.sidecar_of_app()).await);
-    site.expect_no_trouble().await;
+    println!("{}", load.stop_and_audit(site.app_sidecar()).await);
+    site.expect_healthy().await;
 }
 
 /// Reports how long the short calls of each scene have waited.
@@ -76,7 +76,7 @@ impl<'a> Scene<'a> {
     }
 
     fn end(&mut self, name: &str) {
-        let waits = self.load.take_waits();
+        let waits = self.load.take_latencies();
         let longest = waits.iter().max().copied().unwrap_or_default();
         let slow = waits.iter().filter(|wait| **wait > AIM).count();
         let took = std::mem::replace(&mut self.began, Instant::now()).elapsed();

@@ -2,7 +2,7 @@
 //!
 //! The packages keep an actor's state in its instance. When an actor has moved to another app and
 //! returns, the first app must have removed its old instance. The test checks that: every call adds
-//! a meal, and the answer contains all of them.
+//! a meal, and the response contains all of them.
 
 use std::process::Command;
 use std::time::Duration;
@@ -19,17 +19,17 @@ use super::{APP, GUEST, Kit, STARTED_WITHIN, hosts_hobbits, joining};
 /// Enough actors that some of them move to a second host, for any ids of the nodes.
 const HOBBITS: usize = 24;
 /// Actors move some time after the apps have changed, a few at a time.
-const MOVED_WITHIN: Duration = Duration::from_secs(60);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A host whose process is started and killed separately from its node.
-struct Home {
+struct SdkHost {
     kit: Kit,
     port: u16,
     node: Node,
     app: Process,
 }
 
-impl Home {
+impl SdkHost {
     async fn open(kit: Kit, namespace: &str) -> Self {
         let port = ports::free();
         let setup = joining(APP, namespace)
@@ -41,15 +41,15 @@ impl Home {
             setup
         };
         let node = setup.start().await;
-        let app = app(kit, port, &node);
-        let mut home = Self {
+        let app = start_app(kit, port, &node);
+        let mut host = Self {
             kit,
             port,
             node,
             app,
         };
-        hosts_hobbits(&mut home.node).await;
-        home
+        hosts_hobbits(&mut host.node).await;
+        host
     }
 
     /// Ends the app's process and starts it again.
@@ -66,24 +66,24 @@ impl Home {
             },
         )
         .await;
-        self.app = app(self.kit, self.port, &self.node);
+        self.app = start_app(self.kit, self.port, &self.node);
         hosts_hobbits(&mut self.node).await;
     }
 }
 
 /// Starts a host in the way of `callboard run`.
-fn app(kit: Kit, port: u16, node: &Node) -> Process {
+fn start_app(kit: Kit, port: u16, node: &Node) -> Process {
     Process::start(
-        &mut beside(node, kit, port, &kit.host(port)),
+        &mut app_command(node, kit, port, &kit.host(port)),
         &node.setup().home().join("app"),
     )
 }
 
 /// The command of an app of this node.
-pub fn beside(node: &Node, kit: Kit, port: u16, words: &[String]) -> Command {
-    let mut command = Command::new(&words[0]);
+pub fn app_command(node: &Node, kit: Kit, port: u16, args: &[String]) -> Command {
+    let mut command = Command::new(&args[0]);
     command
-        .args(&words[1..])
+        .args(&args[1..])
         .envs(kit.environment())
         .env("APP_ID", APP)
         .env("APP_PORT", port.to_string());
@@ -105,33 +105,33 @@ async fn eat(guest: &Node, kit: Kit, meals: &[&str]) {
     };
     join_all(hobbits().map(async |id| {
         let path = format!("/v1.0/actors/Hobbit/{id}/method/{method}");
-        let answer = guest
+        let response = guest
             .post(&path)
             .json(&json!([meal]))
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.json(), json!({ "meals": meals }), "{id}");
+        assert_eq!(response.json(), json!({ "meals": meals }), "{id}");
     }))
     .await;
 }
 
-pub async fn survives(kit: Kit) {
+pub async fn check_survival(kit: Kit) {
     let namespace = format!("{kit:?}-survives");
-    let mut first = Home::open(kit, &namespace).await;
+    let mut first = SdkHost::open(kit, &namespace).await;
     let guest = joining(GUEST, &namespace).await.ready().await;
     eat(&guest, kit, &["toast"]).await;
 
-    let mut second = Home::open(kit, &namespace).await;
+    let mut second = SdkHost::open(kit, &namespace).await;
     eventually(
-        MOVED_WITHIN,
+        MOVE_TIMEOUT,
         "some have moved to the second host",
         async || {
             // Actors that get no calls are deactivated, and do not move.
             let method = if kit == Kit::Go { "Eaten" } else { "eaten" };
             join_all(hobbits().map(async |id| guest.call("Hobbit", &id, method).await.expect(200)))
                 .await;
-            (second.node.active("Hobbit").await > 0).then_some(())
+            (second.node.active_actors("Hobbit").await > 0).then_some(())
         },
     )
     .await;
@@ -139,14 +139,14 @@ pub async fn survives(kit: Kit) {
 
     // The app of the killed node keeps running, with the state that its instances remember.
     first.node.kill();
-    // A call that was running at a node when it was killed may have no answer.
+    // A call that was running at a node when it was killed may have no response.
     guest.wait_peer_down(&first.node, STARTED_WITHIN).await;
     eat(&guest, kit, &["toast", "honey", "ale"]).await;
 
     first.node.restart().await;
     hosts_hobbits(&mut first.node).await;
     second.node.terminate();
-    second.node.wait_end(STARTED_WITHIN).await;
+    second.node.wait_exit(STARTED_WITHIN).await;
     eat(&guest, kit, &["toast", "honey", "ale", "cheese"]).await;
 
     first.restart_app().await;

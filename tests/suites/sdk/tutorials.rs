@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use callboard_tests::binary;
-use callboard_tests::node::{document, live_in};
+use callboard_tests::node::{document, set_home};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
 use callboard_tests::wait::eventually;
@@ -30,7 +30,7 @@ async fn runs(kit: Kit) {
         run.current_dir(home.path())
             .envs(kit.environment())
             .env("HOBBIT", "frodo");
-        live_in(&mut run, home.path());
+        set_home(&mut run, home.path());
         Process::start(&mut run, &home.path().join(app_id))
     };
 
@@ -54,7 +54,7 @@ async fn runs(kit: Kit) {
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
     let mut client = dapr(GUEST, &["--".to_owned()], &words);
-    let status = client.wait_end(SPOKEN_WITHIN).await;
+    let status = client.wait_exit(SPOKEN_WITHIN).await;
     let said = client.log();
     assert!(
         status.success() && said.contains("the client is content"),
@@ -84,7 +84,7 @@ async fn runs(kit: Kit) {
         flags.extend([flag.to_owned(), value.to_owned()]);
     }
     let mut user = dapr("rivendell", &flags, &command);
-    let status = user.wait_end(SPOKEN_WITHIN).await;
+    let status = user.wait_exit(SPOKEN_WITHIN).await;
     assert!(
         status.success() && user.log().contains("all of them work"),
         "{}",
@@ -92,7 +92,7 @@ async fn runs(kit: Kit) {
     );
 
     host.signal(Signal::INT);
-    let status = host.wait_end(SPOKEN_WITHIN).await;
+    let status = host.wait_exit(SPOKEN_WITHIN).await;
     assert!(
         status.success() && host.log().contains("Exited Dapr successfully"),
         "{}",

@@ -5,7 +5,7 @@
 use std::fs;
 use std::process::Command;
 
-use callboard_tests::docs::{Named, Page, root};
+use callboard_tests::docs::{DocumentedRequest, Page, root};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::process::Process;
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -55,7 +55,7 @@ async fn runs_workflows(kit: Kit, words: &[&str]) {
 
     // The stop comes first: the JavaScript worker gives up if its first stream ends with an error.
     node.terminate();
-    assert!(node.wait_end(TIMEOUT).await.success());
+    assert!(node.wait_exit(TIMEOUT).await.success());
     goes_on_after_restart(&mut node, "after-stop").await;
     node.kill();
     goes_on_after_restart(&mut node, "after-kill").await;
@@ -94,7 +94,7 @@ async fn output_of(node: &Node, instance: &str) -> Value {
 
 /// `make sdk` runs these.
 mod of_python {
-    use super::{Kit, Named, Page, Setup, fs, output_of, python, root, runs_workflows};
+    use super::{DocumentedRequest, Kit, Page, Setup, fs, output_of, python, root, runs_workflows};
 
     #[tokio::test]
     #[ignore = "needs the Python package: make sdk"]
@@ -120,13 +120,13 @@ mod of_python {
         for request in page
             .command_lines()
             .iter()
-            .filter_map(|words| Named::of_curl(words))
+            .filter_map(|words| DocumentedRequest::from_curl(words))
         {
-            let answer = request.to(node.http()).send().await;
+            let response = request.to_request(node.http()).send().await;
             assert!(
-                (200..300).contains(&answer.status),
+                (200..300).contains(&response.status),
                 "{request:?}: {}",
-                answer.text()
+                response.text()
             );
         }
         assert_eq!(output_of(&node, "order-1").await, r#""shipped tea""#);

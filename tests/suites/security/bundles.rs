@@ -11,7 +11,7 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 use tempfile::TempDir;
 
-const ANSWERS: &str = "<RouteRule name='none'/>";
+const RESPONSES: &str = "<RouteRule name='none'/>";
 
 fn printed(output: &Output) -> String {
     format!(
@@ -21,8 +21,8 @@ fn printed(output: &Output) -> String {
     )
 }
 
-/// A zip of the bundle in this folder, with one more entry that is a symbolic link.
-fn zip_with_link(folder: &Path) -> Vec<u8> {
+/// A zip of the bundle in this directory, with one more entry that is a symbolic link.
+fn zip_with_link(directory: &Path) -> Vec<u8> {
     let script = "import zipfile\n\
         z = zipfile.ZipFile('linked.zip', 'w')\n\
         z.write('apiproxy/proxies/default.xml')\n\
@@ -32,19 +32,22 @@ fn zip_with_link(folder: &Path) -> Vec<u8> {
         z.close()";
     let output = Command::new("python3")
         .args(["-c", script])
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .expect("run Python");
     assert!(output.status.success(), "{}", printed(&output));
-    std::fs::read(folder.join("linked.zip")).expect("read the zip")
+    std::fs::read(directory.join("linked.zip")).expect("read the zip")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bundle_with_an_event_flow_or_a_symbolic_link_is_not_deployed() {
-    let folder = TempDir::new().expect("make a folder");
-    let (events, linked) = (folder.path().join("events"), folder.path().join("linked"));
+    let directory = TempDir::new().expect("make a folder");
+    let (events, linked) = (
+        directory.path().join("events"),
+        directory.path().join("linked"),
+    );
     let flow = format!(
-        "<EventFlow><Response><Step><Name>Filter</Name></Step></Response></EventFlow>{ANSWERS}"
+        "<EventFlow><Response><Step><Name>Filter</Name></Step></Response></EventFlow>{RESPONSES}"
     );
     write_proxy(
         &events,
@@ -52,8 +55,9 @@ async fn a_bundle_with_an_event_flow_or_a_symbolic_link_is_not_deployed() {
         &flow,
         &[("Filter", "<RaiseFault name='Filter'/>")],
     );
-    write_proxy(&linked, "linked", ANSWERS, &[]);
-    std::fs::write(folder.path().join("secret"), "of the user who deploys").expect("write a file");
+    write_proxy(&linked, "linked", RESPONSES, &[]);
+    std::fs::write(directory.path().join("secret"), "of the user who deploys")
+        .expect("write a file");
     symlink("../../secret", linked.join("apiproxy/notes.txt")).expect("make a link");
     let ingress = IngressNode::start(&json!({}), |setup| setup).await;
 
@@ -86,10 +90,13 @@ async fn a_bundle_with_an_event_flow_or_a_symbolic_link_is_not_deployed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_of_the_node_may_have_links_and_its_warnings_are_shown() {
     const WARNING: &str = "<MessageLogging> records nothing";
-    let folder = TempDir::new().expect("make a folder");
-    let (data, served) = (folder.path().join("data"), folder.path().join("served"));
+    let directory = TempDir::new().expect("make a folder");
+    let (data, served) = (
+        directory.path().join("data"),
+        directory.path().join("served"),
+    );
     let flow =
-        format!("<PreFlow><Request><Step><Name>Log</Name></Step></Request></PreFlow>{ANSWERS}");
+        format!("<PreFlow><Request><Step><Name>Log</Name></Step></Request></PreFlow>{RESPONSES}");
     write_proxy(
         &data,
         "logged",
@@ -112,10 +119,10 @@ async fn a_folder_of_the_node_may_have_links_and_its_warnings_are_shown() {
         printed(&output)
     );
 
-    assert_eq!(ingress.node.listed_problem("ingress-degraded").await, None);
+    assert_eq!(ingress.node.find_problem("ingress-degraded").await, None);
     std::fs::remove_file(data.join("apiproxy/policies/Log.xml")).expect("remove a policy");
     let problem = eventually(TIMEOUT, "a problem", async || {
-        ingress.node.listed_problem("ingress-degraded").await
+        ingress.node.find_problem("ingress-degraded").await
     })
     .await;
     assert_eq!(problem["subject"], "proxy//logged");

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::chart::{ChartRelease, app_request};
 use callboard_tests::events::subscribed;
-use callboard_tests::grpc::answer;
 use callboard_tests::grpc::common::InvokeResponse;
+use callboard_tests::grpc::ok_reply;
 use callboard_tests::http::request;
 use callboard_tests::ingress::{IngressNode, write_proxy};
 use callboard_tests::node::{Setup, binding, document};
@@ -25,7 +25,7 @@ fn with_callbacks(setup: Setup, app: &App) -> Setup {
         { "pubsubname": "pubsub", "topic": "ruled", "routes": rules("event.type == 'a'", "/in/Ruled/") },
         { "pubsubname": "pubsub", "topic": "wrong", "routes": rules("(", "/in/refused") },
     ]);
-    app.answers("/dapr/subscribe", 200, &list.to_string());
+    app.respond_with("/dapr/subscribe", 200, &list.to_string());
     let cron = [
         ("schedule", "@every 24h"),
         ("route", "/in/cleanup"),
@@ -57,7 +57,7 @@ fn subscription(topic: &str) -> String {
 /// An ingress with each way to the app `shop`. All pass the rest of the path on, and answer with
 /// the app's status.
 fn with_ingress(setup: Setup, port: u16) -> Setup {
-    let folder = setup.home().join("proxies");
+    let directory = setup.home().join("proxies");
     let url = "<URL>callboard://app/shop</URL>";
     let open = "<Properties><Property name='open.callbacks'>POST /in/paid</Property></Properties>";
     let callout = |properties: &str| {
@@ -81,14 +81,14 @@ fn with_ingress(setup: Setup, port: u16) -> Setup {
         ("script", script),
     ] {
         write_proxy(
-            &folder.join(name),
+            &directory.join(name),
             name,
             steps,
             &[("Call", call), ("Show", show)],
         );
     }
     write_proxy(
-        &folder.join("target"),
+        &directory.join("target"),
         "target",
         &format!("<RouteRule>{url}</RouteRule>"),
         &[],
@@ -105,7 +105,7 @@ fn with_ingress(setup: Setup, port: u16) -> Setup {
     setup
         .arg(format!("--ingress-port={port}"))
         .arg(format!("--ingress-environment={}", file.display()))
-        .arg(format!("--proxies-path={}", folder.display()))
+        .arg(format!("--proxies-path={}", directory.display()))
 }
 
 async fn wait_for_status(server: SocketAddr, path: &str, status: u16) {
@@ -119,7 +119,7 @@ async fn wait_for_status(server: SocketAddr, path: &str, status: u16) {
 async fn with_the_flags_of_the_chart_only_the_node_reaches_the_callbacks_of_its_app() {
     let app = App::plain().await;
     for path in ["/in/", "/job/", "/hello"] {
-        app.answers(path, 200, "");
+        app.respond_with(path, 200, "");
     }
     let release = ChartRelease::install("default").await;
     let [edge, endpoint] =
@@ -228,7 +228,7 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
                 .json(&json!([{ "pubsubname": "pubsub", "topic": "paid", "route": "/paid" }]))
         }
     });
-    app.answers("/hello", 200, "");
+    app.respond_with("/hello", 200, "");
     let mut edge = IngressNode::start(&json!({ "routes": { "/": "app:edge" } }), |setup| {
         setup.app(&app)
     })
@@ -243,14 +243,14 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
         file.exists().then_some(())
     })
     .await;
-    app.answers("/dapr/subscribe", 500, "");
+    app.respond_with("/dapr/subscribe", 500, "");
     edge.node.kill();
-    edge.node.start_again();
+    edge.node.respawn();
     edge.node.wait_ready().await;
     wait_for_status(edge.address(), "/hello", 200).await;
     edge.post("/paid").send().await.expect(403);
     eventually(TIMEOUT, "the problem is listed", async || {
-        edge.node.listed_problem(PROBLEM).await
+        edge.node.find_problem(PROBLEM).await
     })
     .await;
 
@@ -259,7 +259,7 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
     edge.node
         .wait_log("the app's port is closed", TIMEOUT)
         .await;
-    app.answers(
+    app.respond_with(
         "/dapr/subscribe",
         200,
         r#"[{"pubsubname": "pubsub", "topic": "paid", "route": "/next"}]"#,
@@ -271,7 +271,7 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
     assert_eq!(app.count("/next") + app.count("/paid"), 0);
     eventually(TIMEOUT, "the problem ends", async || {
         edge.node
-            .listed_problem(PROBLEM)
+            .find_problem(PROBLEM)
             .await
             .is_none()
             .then_some(())
@@ -285,9 +285,9 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
             .filter(|routes| routes.contains("next"))
     };
     eventually(TIMEOUT, "the next routes are saved", has_next).await;
-    app.answers("/dapr/subscribe", 404, "");
+    app.respond_with("/dapr/subscribe", 404, "");
     edge.node.kill();
-    edge.node.start_again();
+    edge.node.respawn();
     edge.node.wait_ready().await;
     wait_for_status(edge.address(), "/hello", 200).await;
     edge.post("/next").send().await.expect(403);
@@ -296,14 +296,14 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_method_that_takes_events_is_closed_unless_the_route_names_it() {
     let app = App::hosting(&["Cart"]).await;
-    app.answers("/actors/Cart/", 200, "");
+    app.respond_with("/actors/Cart/", 200, "");
     let to_carts = |method: &str| json!({ "actorType": "Cart", "actorMethod": method, "actorId": "event.subject" });
     let mistyped = json!({ "actorType": "Cart", "actorMethod": "lost", "actorId": "event.(" });
     let list = json!([
         { "pubsubname": "pubsub", "topic": "paid", "route": "/paid", "metadata": to_carts("paid") },
         { "pubsubname": "pubsub", "topic": "lost", "route": "/lost", "metadata": mistyped },
     ]);
-    app.answers("/dapr/subscribe", 200, &list.to_string());
+    app.respond_with("/dapr/subscribe", 200, &list.to_string());
     let routes = json!({ "routes": { "/all": "actor:Cart", "/named": { "to": "actor:Cart", "methods": ["paid"] } } });
     let edge = IngressNode::start(&routes, |setup| {
         subscribed(setup.app(&app), "sent", to_carts("sent"))
@@ -330,7 +330,7 @@ async fn a_grpc_app_gets_requests_from_outside_only_as_invocations() {
     const SERVICE: &str = "/dapr.proto.runtime.v1.AppCallback";
     let app = App::plain().await;
     app.on(&format!("{SERVICE}/On"), async |_| {
-        answer(&InvokeResponse::default())
+        ok_reply(&InvokeResponse::default())
     });
     let edge = IngressNode::start(&json!({ "routes": { "/": "app:edge" } }), |setup| {
         setup

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use callboard_tests::app::App;
-use callboard_tests::http::{Answer, request};
+use callboard_tests::http::{TestResponse, request};
 use callboard_tests::node::Setup;
 
-async fn post(console: SocketAddr, path: &str, session: &str, form: String) -> Answer {
+async fn post(console: SocketAddr, path: &str, session: &str, form: String) -> TestResponse {
     request(console, "POST", path)
         .header("authorization", &format!("Bearer {session}"))
         .body(form)
@@ -62,9 +62,9 @@ async fn a_link_logs_in_once_and_its_session_works_only_in_the_console() {
     let form = format!("page-token={}", rest.split('"').next().expect("its end"));
     let log_in =
         async |secret: &str| post(console, "/login", "", format!("{form}&secret={secret}")).await;
-    let session_of = |answer: Answer| {
-        assert_eq!(answer.header("set-cookie"), None);
-        answer.expect(200).json()["session"]
+    let session_of = |response: TestResponse| {
+        assert_eq!(response.header("set-cookie"), None);
+        response.expect(200).json()["session"]
             .as_str()
             .expect("a session")
             .to_owned()

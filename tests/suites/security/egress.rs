@@ -63,8 +63,8 @@ async fn an_invocation_of_a_url_reaches_no_api() {
         .map(|host| format!("http://{host}:{port}"))
         .chain(clouds.map(|host| format!("http://{host}")));
     for target in urls.chain(["own", "cloud"].map(str::to_owned)) {
-        let answer = invoke(&target, "cluster/v1/state?prefix=").await;
-        answer.expect_error(500, "ERR_DIRECT_INVOKE", "this address may not be called");
+        let response = invoke(&target, "cluster/v1/state?prefix=").await;
+        response.expect_error(500, "ERR_DIRECT_INVOKE", "this address may not be called");
     }
     // The addresses of another node look like those of any server, as do those of a proxy in front
     // of it.
@@ -75,10 +75,14 @@ async fn an_invocation_of_a_url_reaches_no_api() {
         (registry, "v4/default/registry/microservices"),
         (public, "v1.0/metadata"),
     ] {
-        let answer = invoke(&format!("http://127.0.0.1:{port}"), path)
+        let response = invoke(&format!("http://127.0.0.1:{port}"), path)
             .await
             .expect(403);
-        assert!(answer.text().contains(REFUSED), "{path}: {}", answer.text());
+        assert!(
+            response.text().contains(REFUSED),
+            "{path}: {}",
+            response.text()
+        );
     }
     let shutdown = format!("/v1.0/invoke/http://{}/method/v1.0/shutdown", other.http());
     node.post(&shutdown)
@@ -90,7 +94,7 @@ async fn an_invocation_of_a_url_reaches_no_api() {
     assert_eq!(websocket::open(node.http(), &watch).await.err(), Some(403));
 
     let server = App::plain().await;
-    server.answers("/", 200, "open");
+    server.respond_with("/", 200, "open");
     let url = format!("http://{}", server.address);
     assert_eq!(invoke(&url, "a").await.text(), "open");
     invoke(&url, "a/..;/b").await.expect(500);
@@ -103,10 +107,10 @@ async fn instances_targets_and_callouts_reach_no_api() {
         .arg(format!("--registry-port={}", api.port()))
         .ready()
         .await;
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let url = format!("<URL>http://{}</URL>", other.http());
     write_proxy(
-        &folder.path().join("target"),
+        &directory.path().join("target"),
         "target",
         &format!("<RouteRule name='all'>{url}</RouteRule>"),
         &[],
@@ -117,14 +121,14 @@ async fn instances_targets_and_callouts_reach_no_api() {
     );
     let steps = "<PreFlow><Request><Step><Name>Ask</Name></Step></Request></PreFlow><RouteRule name='none'/>";
     write_proxy(
-        &folder.path().join("callout"),
+        &directory.path().join("callout"),
         "callout",
         steps,
         &[("Ask", &callout)],
     );
     let routes = json!({ "routes": { "/evil": "service:evil" } });
     let edge = IngressNode::start(&routes, |setup| {
-        setup.arg(format!("--proxies-path={}", folder.path().display()))
+        setup.arg(format!("--proxies-path={}", directory.path().display()))
     })
     .await;
 
@@ -154,13 +158,13 @@ async fn instances_targets_and_callouts_reach_no_api() {
         .send()
         .await
         .expect(200);
-    let answer = eventually(TIMEOUT, "the ingress finds the instance", async || {
+    let response = eventually(TIMEOUT, "the ingress finds the instance", async || {
         Some(
             edge.get("/evil/v4/default/registry/microservices")
                 .send()
                 .await,
         )
-        .filter(|answer| answer.status != 503)
+        .filter(|response| response.status != 503)
     });
-    assert!(answer.await.expect(403).text().contains(REFUSED));
+    assert!(response.await.expect(403).text().contains(REFUSED));
 }

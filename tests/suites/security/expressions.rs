@@ -20,8 +20,8 @@ async fn a_costly_backlog_arrives_in_order_after_a_restart_and_an_event_over_its
     let to_carts = json!({"actorType": "Cart", "actorMethod": "add", "actorId": ACTOR_ID});
     let list = [to_carts, json!({"consumerID": "audit"})]
         .map(|metadata| json!({"pubsubname": "pubsub", "topic": "orders", "route": "/audit", "metadata": metadata}));
-    app.answers("/dapr/subscribe", 200, &json!(list).to_string());
-    app.answers("/audit", 200, "");
+    app.respond_with("/dapr/subscribe", 200, &json!(list).to_string());
+    app.respond_with("/audit", 200, "");
     let mut node = Setup::new("shop")
         .app(&app)
         .env("TOKIO_WORKER_THREADS", "1")
@@ -82,7 +82,7 @@ async fn a_costly_backlog_arrives_in_order_after_a_restart_and_an_event_over_its
         parked.text()
     );
     eventually(TIMEOUT, "the parked event is a problem", async || {
-        node.listed_problem("events-parked").await
+        node.find_problem("events-parked").await
     })
     .await;
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::ingress::IngressNode;
 use callboard_tests::node::Setup;
-use callboard_tests::raw::Raw;
+use callboard_tests::raw::RawConnection;
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use http::Method;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -31,10 +31,10 @@ fn raise_own_limit() {
 }
 
 /// Opens connections that send nothing, or half a head.
-async fn flood(port: SocketAddr) -> Vec<Raw> {
+async fn flood(port: SocketAddr) -> Vec<RawConnection> {
     let mut open = Vec::new();
     for number in 0..FLOOD {
-        let mut connection = Raw::connect(port).await;
+        let mut connection = RawConnection::connect(port).await;
         if number % 2 == 0 {
             // The node may have closed it already.
             let _ = connection.write(b"GET /shop/cart HTTP/1.1\r\nhost").await;
@@ -49,11 +49,11 @@ async fn idle_connections_take_neither_the_descriptors_of_the_store_nor_the_plac
  {
     raise_own_limit();
     let app = App::hosting(&["Cat"]).await;
-    app.answers("/cart", 200, "empty");
+    app.respond_with("/cart", 200, "empty");
     let change = |setup: Setup| {
         setup
             .app(&app)
-            .through(&FEW_FILES)
+            .wrapped_by(&FEW_FILES)
             .arg("--ingress-route=/shop=app:edge")
     };
     let mut edge = IngressNode::start(&json!({}), change).await;
@@ -69,7 +69,7 @@ async fn idle_connections_take_neither_the_descriptors_of_the_store_nor_the_plac
             .put_state("Cat", "felix", "mood", json!("calm"))
             .await
             .expect_empty();
-        let held = edge.node.held().await;
+        let held = edge.node.resource_counts().await;
         assert!(held.sockets < 512, "{held:?}");
     }
     assert!(edge.node.is_running(), "{}", edge.node.log());
@@ -85,10 +85,10 @@ async fn the_callers_of_a_type_that_hangs_leave_room_for_other_types_and_for_inv
         Arc::new(Gate::closed()),
     );
     app.hold_at("/actors/Hangs/", &gate);
-    app.answers("/cart", 200, "empty");
+    app.respond_with("/cart", 200, "empty");
     let node = Setup::new("shop")
         .app(&app)
-        .through(&FEW_FILES)
+        .wrapped_by(&FEW_FILES)
         .ready()
         .await;
     let call = |id: usize| {
@@ -140,7 +140,8 @@ async fn deactivations_that_hang_do_not_delay_those_of_another_type_on_a_quiet_m
     for id in 0..HANGING {
         node.call("Hangs", &id.to_string(), "nap").await.expect(200);
     }
-    let deleted = |actor_type: &str| app.count_of("DELETE", &format!("/actors/{actor_type}/"));
+    let deleted =
+        |actor_type: &str| app.count_with_method("DELETE", &format!("/actors/{actor_type}/"));
     eventually(TIMEOUT, "the common permits are in use", async || {
         (deleted("Hangs") >= 256).then_some(())
     })
@@ -165,7 +166,7 @@ async fn deactivations_that_hang_do_not_delay_those_of_another_type_on_a_quiet_m
 
 #[tokio::test]
 async fn a_node_raises_its_limit_of_open_files_and_its_app_keeps_the_old_one() {
-    let setup = Setup::default().through(&["prlimit", "--nofile=1000:4096"]);
+    let setup = Setup::default().wrapped_by(&["prlimit", "--nofile=1000:4096"]);
     let node = setup
         .command(&[
             "sh",

@@ -37,7 +37,7 @@ async fn seen(edge: &IngressNode, app: &App, path: &str) -> Call {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_client_says_about_itself_is_replaced_and_callbacks_are_closed() {
     let app = App::hosting(&["Cart"]).await;
-    app.answers("/hello", 200, "");
+    app.respond_with("/hello", 200, "");
     let routes =
         json!({ "routes": { "/": "app:edge", "/carts": "actor:Cart", "/stock": "service:stock" } });
     let edge = IngressNode::start(&routes, |setup| setup.app(&app)).await;
@@ -87,15 +87,15 @@ async fn what_a_client_says_about_itself_is_replaced_and_callbacks_are_closed() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trusted_proxy_says_who_the_client_is_and_whether_it_has_used_tls() {
     let app = App::plain().await;
-    app.answers("/hello", 200, "");
-    let folder = TempDir::new().expect("make a folder");
+    app.respond_with("/hello", 200, "");
+    let directory = TempDir::new().expect("make a folder");
     write_proxy(
-        folder.path(),
+        directory.path(),
         "safe",
         "<RouteRule name='all'><URL>callboard://app/edge</URL></RouteRule>",
         &[],
     );
-    let file = folder.path().join("apiproxy/proxies/default.xml");
+    let file = directory.path().join("apiproxy/proxies/default.xml");
     let text = std::fs::read_to_string(&file).expect("read the endpoint");
     std::fs::write(
         file,
@@ -109,7 +109,7 @@ async fn a_trusted_proxy_says_who_the_client_is_and_whether_it_has_used_tls() {
         setup
             .app(&app)
             .arg("--ingress-trusted-proxies=127.0.0.1")
-            .arg(format!("--proxies-path={}", folder.path().display()))
+            .arg(format!("--proxies-path={}", directory.path().display()))
     })
     .await;
 
@@ -151,7 +151,7 @@ async fn a_cache_keeps_callers_apart_and_a_content_check_sees_every_body() {
             (call.header("authorization"), call.header("x-client-id"))
         ))
     });
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let steps = |steps: &str| {
         format!("<PreFlow><Request>{steps}</Request></PreFlow><RouteRule name='none'/>")
     };
@@ -164,7 +164,7 @@ async fn a_cache_keeps_callers_apart_and_a_content_check_sees_every_body() {
                 <Payload>{me.content}</Payload></Set></FaultResponse></RaiseFault>";
     let both = steps("<Step><Name>Ask</Name></Step><Step><Name>Show</Name></Step>");
     write_proxy(
-        &folder.path().join("me"),
+        &directory.path().join("me"),
         "me",
         &both,
         &[("Ask", &ask), ("Show", show)],
@@ -173,21 +173,21 @@ async fn a_cache_keeps_callers_apart_and_a_content_check_sees_every_body() {
         "<Step><Name>No</Name><Condition>request.content Matches \"*evil*\"</Condition></Step>",
     );
     write_proxy(
-        &folder.path().join("check"),
+        &directory.path().join("check"),
         "check",
         &check,
         &[("No", "<RaiseFault name='No'/>")],
     );
     let environment = json!({ "callouts": { "me/Ask": { "cacheSeconds": 600 } } });
     let edge = IngressNode::start(&environment, |setup| {
-        setup.arg(format!("--proxies-path={}", folder.path().display()))
+        setup.arg(format!("--proxies-path={}", directory.path().display()))
     })
     .await;
 
     for header in ["authorization", "x-client-id"] {
         for user in ["alice", "bob", "alice"] {
-            let answer = edge.get("/me").header(header, user).send().await.text();
-            assert!(answer.contains(user), "{user} gets {answer}");
+            let response = edge.get("/me").header(header, user).send().await.text();
+            assert!(response.contains(user), "{user} gets {response}");
         }
     }
     assert_eq!(server.count("/me"), 4, "each caller has an entry");

@@ -6,7 +6,7 @@ use callboard_admin::AdminRoute;
 use callboard_tests::app::App;
 use callboard_tests::cluster::Cluster;
 use callboard_tests::docs::root;
-use callboard_tests::http::{Answer, request};
+use callboard_tests::http::{TestResponse, request};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_tests::{lan, ports};
@@ -257,8 +257,8 @@ fn every_route_has_a_row_in_the_table_of_rights() {
     }
 }
 
-fn is_refused(answer: &Answer) -> bool {
-    matches!(answer.status, 401 | 403) && answer.text().contains("token")
+fn is_refused(response: &TestResponse) -> bool {
+    matches!(response.status, 401 | 403) && response.text().contains("token")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -271,7 +271,7 @@ async fn each_route_is_open_to_the_callers_that_the_table_names() {
         .arg("--dapr-block-shutdown-duration=1h");
     let node = setup.ready().await;
     // The tokens are read for each request, because one route replaces them.
-    let with_token = |caller: usize, request: callboard_tests::http::Outgoing| match caller {
+    let with_token = |caller: usize, request: callboard_tests::http::TestRequest| match caller {
         0 => request,
         1 => request.header("dapr-api-token", APP_TOKEN),
         2 => request.header(
@@ -313,8 +313,8 @@ async fn each_route_is_open_to_the_callers_that_the_table_names() {
             let call = request(node.grpc(), "POST", path)
                 .h2()
                 .header("content-type", "application/grpc");
-            let answer = with_token(caller, call).open().await.expect("an answer");
-            let is_unauthenticated = answer
+            let response = with_token(caller, call).open().await.expect("an answer");
+            let is_unauthenticated = response
                 .headers()
                 .get("grpc-status")
                 .is_some_and(|status| status == "16");
@@ -323,14 +323,14 @@ async fn each_route_is_open_to_the_callers_that_the_table_names() {
     }
     for (method, path, rights) in RIGHTS {
         for (caller, may) in rights.iter().enumerate() {
-            let answer = with_token(caller, request(node.http(), method, path))
+            let response = with_token(caller, request(node.http(), method, path))
                 .send()
                 .await;
             assert_eq!(
-                !is_refused(&answer),
+                !is_refused(&response),
                 *may,
                 "{method} {path} for caller {caller}: {}",
-                answer.text()
+                response.text()
             );
         }
     }
@@ -362,7 +362,7 @@ async fn status_with(node: &Node, token: &str) -> u16 {
         .status
 }
 
-async fn all_answer(nodes: &[&Node], token: &str, status: u16) {
+async fn all_response(nodes: &[&Node], token: &str, status: u16) {
     for node in nodes {
         let has_status = async || (status_with(node, token).await == status).then_some(());
         eventually(TIMEOUT, "every node follows the cluster", has_status).await;
@@ -385,7 +385,7 @@ async fn all_nodes_ask_for_the_same_tokens_as_long_as_one_node_is_guarded() {
         .arg(join)
         .ready()
         .await;
-    all_answer(&[&open, &guarded], "", 401).await;
+    all_response(&[&open, &guarded], "", 401).await;
     let first = printed(&open.run_command(&["token", "--operator"]));
     let reader = printed(&open.run_command(&["token", "--reader"]));
     assert!(
@@ -395,8 +395,8 @@ async fn all_nodes_ask_for_the_same_tokens_as_long_as_one_node_is_guarded() {
             .success(),
         "a gateway on another machine has none"
     );
-    all_answer(&[&open, &guarded], &first, 200).await;
-    all_answer(&[&open, &guarded], &reader, 200).await;
+    all_response(&[&open, &guarded], &first, 200).await;
+    all_response(&[&open, &guarded], &reader, 200).await;
     // Commands of the node's user find the token, and name their user.
     printed(&open.run_command(&["status"]));
     let second = printed(
@@ -419,18 +419,18 @@ async fn all_nodes_ask_for_the_same_tokens_as_long_as_one_node_is_guarded() {
         ![&first, &second].iter().any(|token| log.contains(*token)),
         "{log}"
     );
-    all_answer(&[&open, &guarded], &first, 401).await;
-    all_answer(&[&open, &guarded], &reader, 401).await;
+    all_response(&[&open, &guarded], &first, 401).await;
+    all_response(&[&open, &guarded], &reader, 401).await;
     guarded.kill();
     guarded.restart_ready().await;
-    all_answer(&[&open, &guarded], &second, 200).await;
+    all_response(&[&open, &guarded], &second, 200).await;
 
     guarded.terminate();
-    guarded.wait_end(TIMEOUT).await;
+    guarded.wait_exit(TIMEOUT).await;
     let mut open = open;
     open.kill();
     open.restart_ready().await;
-    all_answer(&[&open], "", 200).await;
+    all_response(&[&open], "", 200).await;
     eventually(TIMEOUT, "the file is removed", async || {
         open.token("operator").is_none().then_some(())
     })
@@ -451,7 +451,7 @@ async fn only_an_app_that_hosts_a_type_reads_or_deletes_the_state_of_its_actors(
             setup
         }
     };
-    let cluster = Cluster::prepared(&members, [127, 0, 0, 1].into(), elsewhere).await;
+    let cluster = Cluster::with_setup(&members, [127, 0, 0, 1].into(), elsewhere).await;
     let (host, other, abroad) = (cluster.node(0), cluster.node(1), cluster.node(2));
     other.call("Cart", "a", "who").await.expect(200);
     host.put_state("Cart", "a", "items", json!("tea"))
@@ -497,7 +497,7 @@ async fn only_an_app_that_hosts_a_type_reads_or_deletes_the_state_of_its_actors(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_an_api_token_another_user_of_the_machine_cannot_join() {
-    if let Some(why) = lan::without_root().or_else(|| lan::missing(&["setpriv"])) {
+    if let Some(why) = lan::missing_root().or_else(|| lan::missing_programs(&["setpriv"])) {
         return lan::skip(&why);
     }
     let node = Setup::new("shop")
@@ -512,7 +512,7 @@ async fn with_an_api_token_another_user_of_the_machine_cannot_join() {
         "--ambient-caps=+dac_override",
     ];
     let stranger = Setup::new("shop")
-        .through(&user)
+        .wrapped_by(&user)
         .arg(format!("--join={}", node.peer()))
         .spawn();
     stranger

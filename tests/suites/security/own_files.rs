@@ -6,7 +6,7 @@ use std::process::Command;
 
 use callboard_tests::binary::callboard;
 use callboard_tests::http::request;
-use callboard_tests::node::{Node, Setup, binding, document, live_in};
+use callboard_tests::node::{Node, Setup, binding, document, set_home};
 use callboard_tests::ports;
 use callboard_tests::wait::TIMEOUT;
 use serde_json::json;
@@ -14,10 +14,10 @@ use tempfile::TempDir;
 
 use crate::secrets::files_with;
 
-/// What a command prints for the user with this home folder. It gets no token from the test.
+/// What a command prints for the user with this home directory. It gets no token from the test.
 fn printed(home: &Path, words: &[&str]) -> String {
     let mut command = Command::new(callboard());
-    live_in(command.env_clear(), home);
+    set_home(command.env_clear(), home);
     let output = command.args(words).output().expect("run the command");
     assert!(
         output.status.success(),
@@ -120,33 +120,33 @@ async fn no_binding_or_secret_store_reaches_what_belongs_to_a_node() {
     ];
     for path in own.map(|name| home.join(name)).iter().chain(&others) {
         for operation in ["get", "create", "delete"] {
-            let answer = use_file(&sidecar, "all", operation, path).await;
+            let response = use_file(&sidecar, "all", operation, path).await;
             assert!(
-                answer.contains("it belongs to the node itself"),
-                "{operation} {}: {answer}",
+                response.contains("it belongs to the node itself"),
+                "{operation} {}: {response}",
                 path.display()
             );
         }
     }
-    let answer = use_file(&sidecar, "data", "get", Path::new("join-token")).await;
-    assert!(answer.contains("find output binding"), "{answer}");
+    let response = use_file(&sidecar, "data", "get", Path::new("join-token")).await;
+    assert!(response.contains("find output binding"), "{response}");
     for (path, status) in [
         ("secrets/file/key", 401),
         ("secrets/env/BOARD_JOIN_TOKEN", 200),
         ("secrets/env/bulk", 200),
         ("metadata", 200),
     ] {
-        let answer = sidecar.get(&format!("/v1.0/{path}")).send().await;
+        let response = sidecar.get(&format!("/v1.0/{path}")).send().await;
         assert!(
-            answer.status == status && !answer.text().contains(&join_token),
+            response.status == status && !response.text().contains(&join_token),
             "{path}: {}",
-            answer.text()
+            response.text()
         );
     }
 
     // The `preStop` hook of a pod needs no token.
     printed(&home, &["stop", "shop"]);
-    assert!(sidecar.wait_end(TIMEOUT).await.success());
+    assert!(sidecar.wait_exit(TIMEOUT).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,11 +182,11 @@ async fn an_app_gets_no_credentials_of_the_bucket_of_its_node() {
         "secrets/env/bulk",
         "metadata",
     ] {
-        let answer = node.get(&format!("/v1.0/{path}")).send().await.expect(200);
+        let response = node.get(&format!("/v1.0/{path}")).send().await.expect(200);
         assert!(
-            !answer.text().contains("hidden"),
+            !response.text().contains("hidden"),
             "{path}: {}",
-            answer.text()
+            response.text()
         );
     }
     assert_eq!(
@@ -210,9 +210,13 @@ async fn commands_for_a_gateway_find_the_token_at_the_storage_node_of_their_mach
     for flags in [&[][..], &["--standalone"]] {
         let home = TempDir::new().expect("make a folder");
         let home = home.path();
-        let first = Setup::new("first").of_user(home).args(flags).ready().await;
+        let first = Setup::new("first")
+            .user_home(home)
+            .args(flags)
+            .ready()
+            .await;
         let mut gateway = Setup::new("second")
-            .of_user(home)
+            .user_home(home)
             .env("DAPR_API_TOKEN", "of-the-app");
         if !flags.is_empty() {
             gateway = gateway.arg(format!("--join={}", first.peer()));

@@ -88,7 +88,7 @@ async fn an_app_gets_no_name_of_another_until_an_operator_shares_or_moves_it() {
     let shop_app = App::hosting(&["Cart"]).await;
     let thief_app = App::hosting(&["Cart", "Own"]).await;
     let sidecar = |release: &ChartRelease, app_id: &str, app: &App| {
-        app.answers("/orders", 200, "");
+        app.respond_with("/orders", 200, "");
         subscribed(
             release.sidecar("prod", app_id).app(app),
             "orders",
@@ -115,7 +115,7 @@ async fn an_app_gets_no_name_of_another_until_an_operator_shares_or_moves_it() {
         .send()
         .await
         .expect(204);
-    shop_app.wait_answered(20, "/orders", TIMEOUT).await;
+    shop_app.wait_for_responses(20, "/orders", TIMEOUT).await;
     assert_eq!(
         ["/actors/Cart", "/orders"].map(|path| thief_app.count(path)),
         [0, 0]
@@ -227,7 +227,7 @@ async fn an_app_gets_neither_the_calls_nor_the_values_of_another_namespace() {
         .ready()
         .await;
     let app = App::plain().await;
-    app.answers("/login", 200, "");
+    app.respond_with("/login", 200, "");
     let own_port = ports::free();
     let thief = release
         .sidecar("default", "thief")
@@ -326,7 +326,7 @@ async fn an_app_at_its_limit_of_subscriptions_stops_no_other_and_the_group_of_a_
     let app = App::plain().await;
     let list = |groups: std::ops::Range<usize>| {
         let entry = |n| json!({ "pubsubname": "pubsub", "topic": format!("t{n}"), "route": "/t", "metadata": { "consumerID": format!("g{n}") } });
-        app.answers(
+        app.respond_with(
             "/dapr/subscribe",
             200,
             &Value::from_iter(groups.map(entry)).to_string(),
@@ -346,7 +346,7 @@ async fn an_app_at_its_limit_of_subscriptions_stops_no_other_and_the_group_of_a_
     list(1_000..1_010);
     let _second = release.sidecar("prod", "greedy").app(&app).ready().await;
     eventually(TIMEOUT, "the limit is listed", async || {
-        release.storage.listed_problem("app-limit-reached").await
+        release.storage.find_problem("app-limit-reached").await
     })
     .await;
 
@@ -389,7 +389,7 @@ async fn apps_share_names_only_while_no_node_has_the_setting() {
     let without = storage.setup().clone();
     for (setup, wanted) in [(without.clone().arg("--name-owners"), 403), (without, 204)] {
         storage.kill();
-        storage.change(|_| setup);
+        storage.reconfigure(|_| setup);
         storage.restart_ready().await;
         until_status(&sidecar, ITEMS, wanted).await;
     }
@@ -426,16 +426,16 @@ async fn the_state_api_reaches_no_reserved_row_even_without_the_setting() {
                 json!({ "operations": [{ "operation": "upsert", "request": item }] }),
             ),
         ] {
-            let answer = node
+            let response = node
                 .request(method, &format!("/v1.0/state/items{path}"))
                 .json(&body)
                 .send()
                 .await
                 .expect(400);
             assert!(
-                answer.text().contains("is reserved"),
+                response.text().contains("is reserved"),
                 "{method} {path}: {}",
-                answer.text()
+                response.text()
             );
         }
     }

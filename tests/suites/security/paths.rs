@@ -18,12 +18,12 @@ const NGINX: &str = "/usr/sbin/nginx";
 /// nginx answers `secret` for all paths below `/admin`, as it reads them, and other requests with
 /// their target.
 async fn nginx(home: &Path, address: SocketAddr) -> Process {
-    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+    let directories = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {kind};"));
     let text = format!(
         "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {} server {{ listen {address};
          location /admin {{ return 200 secret; }} location / {{ return 200 $request_uri; }} }} }}",
-        folders.join(" ")
+        directories.join(" ")
     );
     std::fs::write(home.join("nginx.conf"), text).expect("write the configuration");
     let mut command = Command::new(NGINX);
@@ -46,7 +46,7 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
     if !Path::new(NGINX).exists() {
         return lan::skip("nginx is not installed");
     }
-    let (home, folder) = (
+    let (home, directory) = (
         TempDir::new().expect("make a folder"),
         TempDir::new().expect("make a folder"),
     );
@@ -81,13 +81,13 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
             &[],
         ),
     ] {
-        write_proxy(&folder.path().join(name), name, &endpoint, policies);
+        write_proxy(&directory.path().join(name), name, &endpoint, policies);
     }
     let environment =
         json!({ "apiKeys": [{ "key": "abc" }], "routes": { "/cart": "app:edge/cart" } });
     let edge = IngressNode::start(&environment, |setup| {
         let setup = setup.app_at(server).arg("--disable-init-endpoints=config");
-        setup.arg(format!("--proxies-path={}", folder.path().display()))
+        setup.arg(format!("--proxies-path={}", directory.path().display()))
     })
     .await;
 
@@ -118,8 +118,8 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
         ("/item?id=..%252Fadmin", 400),
         ("/item?id=..;/admin", 400),
     ] {
-        let answer = edge.get(path).send().await;
-        assert_eq!(answer.status, status, "{path}: {}", answer.text());
+        let response = edge.get(path).send().await;
+        assert_eq!(response.status, status, "{path}: {}", response.text());
     }
     for (path, seen) in [
         ("/api/items/a%2Fb", "/items/a%2Fb"),
@@ -148,7 +148,7 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_verbs_and_ids_have_one_reading() {
     let app = App::hosting(&["Cart"]).await;
-    app.answers("/hello", 200, "");
+    app.respond_with("/hello", 200, "");
     let routes = json!({ "/": "app:edge", "admin.example": { "to": "app:edge", "apiKey": true }, "/cart": "actor:Cart" });
     let denied = json!([{ "name": "/hello", "httpVerb": ["GET"], "action": "deny" }]);
     let policy = json!({ "appId": "ingress", "namespace": "default", "trustDomain": "public", "operations": denied });

@@ -45,12 +45,12 @@ async fn with_issuer(setup: Setup) -> (Setup, App, String) {
     let server = App::plain().await;
     let issuer = format!("http://{}", server.address);
     let discovery = json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")});
-    server.answers(
+    server.respond_with(
         "/.well-known/openid-configuration",
         200,
         &discovery.to_string(),
     );
-    server.answers("/keys", 200, &json!({"keys": [key]}).to_string());
+    server.respond_with("/keys", 200, &json!({"keys": [key]}).to_string());
     let parts = [
         json!({"alg": "EdDSA", "kid": "k"}),
         json!({"iss": issuer, "aud": "shop", "exp": 9_999_999_999_u64}),
@@ -80,13 +80,13 @@ async fn the_http_api_asks_for_a_bearer_token_also_after_its_file_is_deleted() {
         .configuration("c", json!({"httpPipeline": pipeline(&["bearer"])}))
         .spawn();
     eventually(TIMEOUT, "the node is ready", async || {
-        let answer = node
+        let response = node
             .get("/v1.0/healthz")
             .header("authorization", &token)
             .try_send()
             .await
             .ok()?;
-        (answer.status == 204).then_some(())
+        (response.status == 204).then_some(())
     })
     .await;
     let write = || {
@@ -159,7 +159,7 @@ async fn token_and_api_rules_count_for_the_path_that_an_alias_gives() {
 #[tokio::test]
 async fn callers_of_the_app_and_of_its_actors_need_the_token_but_the_node_does_not() {
     let app = App::hosting(&["cat"]).await;
-    app.answers("/orders", 200, "");
+    app.respond_with("/orders", 200, "");
     let (setup, _issuer, token) = with_issuer(Setup::default().app(&app)).await;
     let node = setup
         .configuration("c", json!({"appHttpPipeline": pipeline(&["bearer"])}))
@@ -196,7 +196,7 @@ async fn other_middleware_stops_the_start_unless_a_flag_names_it() {
     for (setup, code) in [(setup.clone(), 1), (setup.clone().arg("--check"), 2)] {
         let mut node = setup.spawn();
         assert_eq!(
-            node.wait_end(TIMEOUT).await.code(),
+            node.wait_exit(TIMEOUT).await.code(),
             Some(code),
             "{}",
             node.log()
@@ -210,7 +210,7 @@ async fn other_middleware_stops_the_start_unless_a_flag_names_it() {
     let mut node = setup
         .args(&["--check", "--ignore-middleware=oauth2"])
         .spawn();
-    assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+    assert!(node.wait_exit(TIMEOUT).await.success(), "{}", node.log());
 }
 
 #[tokio::test]

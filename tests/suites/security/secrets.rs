@@ -20,10 +20,10 @@ fn random_secret() -> String {
     format!("{:024x}", rand::random::<u128>() >> 32)
 }
 
-/// The files below a folder that contain the text. A running node may remove files meanwhile.
-pub fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
+/// The files below a directory that contain the text. A running node may remove files meanwhile.
+pub fn files_with(directory: &Path, text: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for path in std::fs::read_dir(folder)
+    for path in std::fs::read_dir(directory)
         .into_iter()
         .flatten()
         .flatten()
@@ -50,8 +50,8 @@ fn run(node: &Node, words: &[&str]) {
 }
 
 fn set_environment(node: &Node, environment: &Value) {
-    let folder = TempDir::new().expect("make a folder");
-    let file = folder.path().join("environment.yaml");
+    let directory = TempDir::new().expect("make a folder");
+    let file = directory.path().join("environment.yaml");
     std::fs::write(&file, environment.to_string()).expect("write the environment");
     run(
         node,
@@ -67,16 +67,16 @@ fn deploy_vault(node: &Node) {
     let show = "<AssignMessage name='A'><Set><Payload>{found}</Payload></Set></AssignMessage>";
     let flow = "<PreFlow><Request><Step><Name>V</Name></Step><Step><Name>G</Name></Step></Request>\
         <Response><Step><Name>A</Name></Step></Response></PreFlow><RouteRule name='none'/>";
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     write_proxy(
-        folder.path(),
+        directory.path(),
         "vault",
         flow,
         &[("V", "<VerifyAPIKey name='V'/>"), ("G", get), ("A", show)],
     );
     run(
         node,
-        &["proxies", "deploy", &folder.path().display().to_string()],
+        &["proxies", "deploy", &directory.path().display().to_string()],
     );
 }
 
@@ -91,8 +91,8 @@ async fn wait_status(port: u16, key: &str, status: u16) -> String {
                 "GET",
                 &format!("/vault?apikey={key}"),
             );
-            let answer = asked.try_send().await.ok()?;
-            (answer.status == status).then(|| answer.text())
+            let response = asked.try_send().await.ok()?;
+            (response.status == status).then(|| response.text())
         },
     )
     .await
@@ -146,7 +146,7 @@ async fn only_replicas_and_nodes_with_an_ingress_store_the_environment() {
     assert_clean(&plain);
     for node in [&mut plain, &mut edge] {
         node.terminate();
-        node.wait_end(TIMEOUT).await;
+        node.wait_exit(TIMEOUT).await;
     }
     assert_clean(&plain);
     assert_eq!(
@@ -186,10 +186,10 @@ async fn a_named_secret_stays_on_its_node_and_a_missing_one_opens_nothing() {
     let storage = Setup::new("storage").arg("--role=storage").ready().await;
     let edge = gateway("edge", &storage).arg(format!("--ingress-port={port},{tls_port}"));
     let edge = edge.env("SHOP_KEY", key.as_str()).ready().await;
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let (key_file, password_file) = (
-        folder.path().join("api-key"),
-        folder.path().join("password"),
+        directory.path().join("api-key"),
+        directory.path().join("password"),
     );
     std::fs::write(&key_file, format!("{api_key}\n")).expect("write the API key");
     std::fs::write(&password_file, &password).expect("write the password");
@@ -252,11 +252,11 @@ async fn only_an_operator_sees_what_flows_have_written_into_a_map() {
                 assignTo='found'><Key><Parameter>login</Parameter></Key></Get></KeyValueMapOperations>";
     let flow =
         "<PreFlow><Request><Step><Name>K</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    let folder = TempDir::new().expect("make a folder");
-    write_proxy(folder.path(), "vault", flow, &[("K", keep)]);
+    let directory = TempDir::new().expect("make a folder");
+    write_proxy(directory.path(), "vault", flow, &[("K", keep)]);
     run(
         &node,
-        &["proxies", "deploy", &folder.path().display().to_string()],
+        &["proxies", "deploy", &directory.path().display().to_string()],
     );
     wait_status(port, "", 200).await;
     let secret = random_secret();
@@ -274,7 +274,7 @@ async fn only_an_operator_sees_what_flows_have_written_into_a_map() {
             let asked = request(node.http(), "GET", &format!("/cluster/v1/{path}"));
             let asked = asked.header("dapr-api-token", &node.token(role).expect("a token"));
             let shown = tokio::select! {
-                answer = asked.send() => answer.text(),
+                response = asked.send() => response.text(),
                 () = eventually(TIMEOUT, "a request is traced", &write) => unreachable!(),
             };
             assert!(shown.contains(name), "{role} {path}: {shown}");

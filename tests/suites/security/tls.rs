@@ -61,7 +61,7 @@ fn assert_fails(command: &mut Command, reason: &str) {
     assert!(!output.status.success() && said.contains(reason), "{said}");
 }
 
-/// The body of the answer to a request over TLS. `head`: its first line, and headers.
+/// The body of the response to a request over TLS. `head`: its first line, and headers.
 async fn exchange(authority: &Authority, port: u16, head: &str, body: &str) -> String {
     let mut stream = authority
         .connect(port, HOST, &[])
@@ -75,12 +75,16 @@ async fn exchange(authority: &Authority, port: u16, head: &str, body: &str) -> S
         .write_all(sent.as_bytes())
         .await
         .expect("the node reads");
-    let mut answer = String::new();
+    let mut response = String::new();
     stream
-        .read_to_string(&mut answer)
+        .read_to_string(&mut response)
         .await
         .expect("a whole answer");
-    answer.split_once("\r\n\r\n").expect("a head").1.to_owned()
+    response
+        .split_once("\r\n\r\n")
+        .expect("a head")
+        .1
+        .to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,13 +135,16 @@ async fn commands_work_over_tls_and_verify_the_node() {
     );
 
     let asked = json!({ "operation": "get", "metadata": { "fileName": empty.setup().home().join("key.pem") } });
-    let answer = empty
+    let response = empty
         .post("/v1.0/bindings/all")
         .json(&asked)
         .send()
         .await
         .text();
-    assert!(answer.contains("it belongs to the node itself"), "{answer}");
+    assert!(
+        response.contains("it belongs to the node itself"),
+        "{response}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,15 +173,15 @@ async fn the_link_of_the_console_logs_in_over_tls() {
         "page-token={}&secret={ticket}",
         rest.split('"').next().expect("its end")
     );
-    let answer = exchange(
+    let response = exchange(
         &authority,
         port,
         &format!("POST /login HTTP/1.1\r\norigin: https://{HOST}"),
         &form,
     )
     .await;
-    let answer: Value = serde_json::from_str(&answer).expect("JSON");
-    let session = answer["session"].as_str().expect("a session");
+    let response: Value = serde_json::from_str(&response).expect("JSON");
+    let session = response["session"].as_str().expect("a session");
     let page = exchange(
         &authority,
         port,
@@ -193,7 +200,7 @@ async fn another_machine_gets_only_readiness_and_the_dapr_api_in_clear_text() {
     let host = Lan::address(0);
     let authority = Authority::new("ours");
     let node = lan
-        .settle(0, certified_for(&authority, &host.to_string()))
+        .attach(0, certified_for(&authority, &host.to_string()))
         .ready()
         .await;
     let token = node.token("operator").expect("a token");
@@ -206,8 +213,8 @@ async fn another_machine_gets_only_readiness_and_the_dapr_api_in_clear_text() {
         node.get("/v1/o/callboard/apis")
             .header("dapr-api-token", &token),
     ] {
-        let answer = refused.send().await.expect(403).text();
-        assert!(answer.contains("over TLS"), "{answer}");
+        let response = refused.send().await.expect(403).text();
+        assert!(response.contains("over TLS"), "{response}");
     }
     node.get("/cluster/v1/ready").send().await.expect_empty();
     node.get("/v1.0/metadata").send().await.expect(200);
@@ -261,7 +268,7 @@ async fn a_bad_certificate_stops_the_start_and_the_check() {
     ] {
         assert_fails(setup.command_line().arg("--check"), reason);
         let mut node = setup.spawn();
-        assert!(!node.wait_end(TIMEOUT).await.success());
+        assert!(!node.wait_exit(TIMEOUT).await.success());
         assert!(node.log().contains(reason), "{}", node.log());
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use callboard_http::compression::gzip;
 use callboard_ingress_core::POLICY_TYPES;
 use callboard_tests::app::App;
-use callboard_tests::http::Outgoing;
+use callboard_tests::http::TestRequest;
 use callboard_tests::ingress::{IngressNode, write_proxy};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::process;
@@ -26,7 +26,7 @@ const BODY_MEMORY: u64 = 128 << 20;
 const OTHER_MEMORY: u64 = 384 << 20;
 /// For what child processes have for free, and for what they take between two checks of their node.
 const OTHER_CHILD_MEMORY: u64 = 192 << 20;
-/// A budget is processor time at a low priority, and other tests run meanwhile.
+/// A budget is CPU time at a low priority, and other tests run meanwhile.
 const WORK_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// For each `b` it counts all of them, for each `b`.
@@ -64,11 +64,11 @@ impl HostileBody {
         }
     }
 
-    fn to(&self, request: Outgoing) -> Outgoing {
+    fn to(&self, request: TestRequest) -> TestRequest {
         let request = request
             .header("content-type", self.content_type)
             .body(self.bytes.clone())
-            .within(WORK_TIMEOUT);
+            .timeout(WORK_TIMEOUT);
         if self.is_packed {
             request.header("content-encoding", "gzip")
         } else {
@@ -477,7 +477,7 @@ fn variable_rows() -> Vec<PolicyRow> {
 
 /// A node with the proxies `/p0`, `/p1` and so on. It has one worker, so any long work there stops
 /// all answers.
-async fn start(rows: &[PolicyRow], folder: &Path, app: &App) -> IngressNode {
+async fn start(rows: &[PolicyRow], directory: &Path, app: &App) -> IngressNode {
     let schema = json!({"items": {"properties": {"a": {"pattern": "^\\w+$"}}}});
     let operation =
         json!({"post": {"requestBody": {"content": {"application/json": {"schema": schema}}}}});
@@ -492,7 +492,7 @@ async fn start(rows: &[PolicyRow], folder: &Path, app: &App) -> IngressNode {
             ""
         };
         write_proxy(
-            &folder.join(&name),
+            &directory.join(&name),
             &name,
             endpoint,
             &[("P", &format!("<{kind} name='P'{limit}>{elements}</{kind}>"))],
@@ -502,7 +502,7 @@ async fn start(rows: &[PolicyRow], folder: &Path, app: &App) -> IngressNode {
             ("oas", "api.json", &api),
             ("properties", "keys.properties", &keys),
         ] {
-            let resources = folder.join(format!("{name}/apiproxy/resources/{kind}"));
+            let resources = directory.join(format!("{name}/apiproxy/resources/{kind}"));
             std::fs::create_dir_all(&resources).expect("make a folder");
             std::fs::write(resources.join(file), content).expect("write a resource");
         }
@@ -510,7 +510,7 @@ async fn start(rows: &[PolicyRow], folder: &Path, app: &App) -> IngressNode {
     let setup = |setup: Setup| {
         setup
             .app(app)
-            .arg(format!("--proxies-path={}", folder.display()))
+            .arg(format!("--proxies-path={}", directory.display()))
             .arg(format!("--max-body-memory={}Mi", BODY_MEMORY >> 20))
             .env("TOKIO_WORKER_THREADS", "1")
     };
@@ -565,10 +565,10 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory_on_a_qui
         BTreeSet::from(POLICY_TYPES),
         "each type of policy needs a row"
     );
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let app = api::subscribing_app().await;
-    let ingress = start(&rows, folder.path(), &app).await;
-    let before = process::forget_peak(ingress.node.id());
+    let ingress = start(&rows, directory.path(), &app).await;
+    let before = process::reset_peak_memory(ingress.node.id());
 
     let attacks = async {
         api::attack(&ingress.node).await;
@@ -576,20 +576,20 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory_on_a_qui
         for (at, row) in rows.iter().enumerate() {
             for (body, status) in &row.bodies {
                 // CORS does nothing without an origin.
-                let answer = body
+                let response = body
                     .to(ingress
                         .post(&format!("/p{at}"))
                         .header("origin", "http://shop.example"))
                     .send()
                     .await;
-                if answer.status != *status {
+                if response.status != *status {
                     wrong.push(format!(
                         "{} {:.80}, {}: {} {:.200}",
                         row.kind,
                         row.elements,
                         body.name,
-                        answer.status,
-                        answer.text()
+                        response.status,
+                        response.text()
                     ));
                 }
             }
@@ -601,8 +601,8 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory_on_a_qui
             format!("<a>{}{}</a>", "<b/>".repeat(100_000), "x".repeat(8 << 20)),
         )
         .packed();
-        for answer in join_all((0..60).map(|_| large.to(ingress.post("/p0")).send())).await {
-            assert!([200, 503].contains(&answer.status), "{}", answer.text());
+        for response in join_all((0..60).map(|_| large.to(ingress.post("/p0")).send())).await {
+            assert!([200, 503].contains(&response.status), "{}", response.text());
         }
     };
     let honest_calls = async {
@@ -631,7 +631,7 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory_on_a_qui
         () = honest_calls => {}
     }
 
-    let grown = process::peak(ingress.node.id()) - before;
+    let grown = process::peak_memory(ingress.node.id()) - before;
     assert!(
         grown < BODY_MEMORY + OTHER_MEMORY,
         "the node has grown by {} MiB",
@@ -646,11 +646,11 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory_on_a_qui
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_work_delays_no_other_proxy_and_ends_when_its_clients_have_left() {
-    let folder = TempDir::new().expect("make a folder");
+    let directory = TempDir::new().expect("make a folder");
     let app = App::plain().await;
     let ingress = start(
         &[row("XSL", TRANSFORM, &[]), row("XMLToJSON", "", &[])],
-        folder.path(),
+        directory.path(),
         &app,
     )
     .await;

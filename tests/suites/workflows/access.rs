@@ -11,7 +11,7 @@ use callboard_tests::workflows::{Program, TaskHub, Work};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{API, HOUR, own_node, refused};
+use crate::stage::{API, HOUR, dedicated_node, expect_refusal};
 
 const DENIED: &str = "access denied by workflow access policy";
 
@@ -30,8 +30,8 @@ fn policy(operations: &[&str]) -> String {
 fn shop_program() -> Program {
     Program::samples().workflow("queued-parent", |flow, id| {
         let id = id.as_str().expect("the id of the child");
-        flow.begin(Work::event(id, "first").at("bank"));
-        flow.run(Work::child("wait", Value::Null).id(id).at("bank"))
+        flow.begin(Work::event(id, "first").on_app("bank"));
+        flow.run(Work::child("wait", Value::Null).id(id).on_app("bank"))
     })
 }
 
@@ -49,15 +49,15 @@ fn forged_router(namespace: &str) -> Option<TaskRouter> {
 #[tokio::test]
 async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_namespace() {
     let _slot = Slot::for_cluster().await;
-    let (node, shop) = own_node(Setup::new("shop")).await;
+    let (node, shop) = dedicated_node(Setup::new("shop")).await;
     let gateway = || {
         Setup::new("bank")
             .arg("--role=gateway")
             .arg(format!("--join={}", node.peer()))
     };
     let ((mut guarded, bank), (_open, foreign)) = tokio::join!(
-        own_node(gateway().resource("policy.yaml", &policy(&["schedule", "get", "raise"]))),
-        own_node(gateway().env("NAMESPACE", "other")),
+        dedicated_node(gateway().resource("policy.yaml", &policy(&["schedule", "get", "raise"]))),
+        dedicated_node(gateway().env("NAMESPACE", "other")),
     );
     assert_eq!(
         guarded.metadata().await["workflowAccessPolicies"],
@@ -74,39 +74,39 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
     shop.start("parent", "stopped", json!({"name": "wait", "app": "bank"}))
         .await
         .unwrap();
-    bank.reaches("stopped:0000", OrchestrationStatus::Running)
+    bank.wait_status("stopped:0000", OrchestrationStatus::Running)
         .await;
     node.post("/cluster/v1/workflow/terminate?app=shop&id=stopped")
         .send()
         .await;
-    bank.reaches("stopped:0000", OrchestrationStatus::Terminated)
+    bank.wait_status("stopped:0000", OrchestrationStatus::Terminated)
         .await;
-    clients_obey_the_policy(&node, &shop.app("bank")).await;
+    clients_obey_the_policy(&node, &shop.for_app("bank")).await;
     another_namespace_is_closed(&foreign).await;
 
     guarded.write_resource("policy.yaml", &policy(&["pause"]));
     eventually(TIMEOUT, "the new policy counts", async || {
-        shop.app("bank").suspend("loan").await.ok()
+        shop.for_app("bank").suspend("loan").await.ok()
     })
     .await;
     guarded.write_resource("policy.yaml", &policy(&["pause", "reed"]));
     guarded
         .wait_log("WorkflowAccessPolicy cannot be used", TIMEOUT)
         .await;
-    refused(shop.app("bank").get("loan").await, DENIED);
+    expect_refusal(shop.for_app("bank").get("loan").await, DENIED);
 
     guarded.kill();
-    guarded.start_again();
+    guarded.respawn();
     assert!(
-        !guarded.wait_end(TIMEOUT).await.success(),
+        !guarded.wait_exit(TIMEOUT).await.success(),
         "a broken policy stops the start"
     );
     // Otherwise gossip could report the crash after the next start, when the event has left and the
     // child has not.
     node.wait_peer_down(&guarded, TIMEOUT).await;
     assert_eq!(
-        refused(
-            shop.app("bank").get("secret").await,
+        expect_refusal(
+            shop.for_app("bank").get("secret").await,
             "no node of the app 'bank'"
         ),
         Code::Unavailable
@@ -121,12 +121,12 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
         .unwrap();
     shop.terminate("both").await.unwrap();
     guarded.write_resource("policy.yaml", &policy(&["schedule"]));
-    guarded.start_again();
+    guarded.respawn();
     assert!(
         shop.failure("early").await.contains(DENIED),
         "the child has waited for the policy"
     );
-    bank.reaches("ended:0000", OrchestrationStatus::Running)
+    bank.wait_status("ended:0000", OrchestrationStatus::Running)
         .await;
 }
 
@@ -155,7 +155,7 @@ async fn workflows_obey_the_policy(shop: &TaskHub, bank: &TaskHub) {
     shop.start("parent", "ended", json!({"name": "wait", "app": "bank"}))
         .await
         .unwrap();
-    bank.reaches("ended:0000", OrchestrationStatus::Running)
+    bank.wait_status("ended:0000", OrchestrationStatus::Running)
         .await;
     shop.terminate("ended").await.unwrap();
 }
@@ -166,7 +166,7 @@ async fn clients_obey_the_policy(node: &Node, at_bank: &TaskHub) {
     let router = || forged_router("default");
     let start = CreateInstanceRequest {
         router: router(),
-        ..TaskHub::creation("chain", "forged", Value::Null)
+        ..TaskHub::start_request("chain", "forged", Value::Null)
     };
     let wait = GetInstanceRequest {
         instance_id: "secret".into(),
@@ -178,7 +178,7 @@ async fn clients_obey_the_policy(node: &Node, at_bank: &TaskHub) {
         router: router(),
         ..Default::default()
     };
-    for answer in [
+    for response in [
         at_bank.create(start).await,
         at_bank.get("secret").await.map(drop),
         at_bank.get("missing").await.map(drop),
@@ -198,7 +198,7 @@ async fn clients_obey_the_policy(node: &Node, at_bank: &TaskHub) {
         at_bank.terminate("loan").await,
         at_bank.purge("own").await.map(drop),
     ] {
-        assert_eq!(refused(answer, DENIED), Code::PermissionDenied);
+        assert_eq!(expect_refusal(response, DENIED), Code::PermissionDenied);
     }
     node.get(&format!("{API}/loan?appID=bank"))
         .send()
@@ -209,7 +209,9 @@ async fn clients_obey_the_policy(node: &Node, at_bank: &TaskHub) {
         .send()
         .await;
     terminated.expect_error(500, "ERR_TERMINATE_WORKFLOW", DENIED);
-    at_bank.reaches("loan", OrchestrationStatus::Running).await;
+    at_bank
+        .wait_status("loan", OrchestrationStatus::Running)
+        .await;
 }
 
 async fn another_namespace_is_closed(foreign: &TaskHub) {
@@ -220,8 +222,8 @@ async fn another_namespace_is_closed(foreign: &TaskHub) {
         .await
         .unwrap();
     assert!(listed.get_ref().instance_ids.is_empty());
-    refused(
-        foreign.app("shop").get("call").await,
+    expect_refusal(
+        foreign.for_app("shop").get("call").await,
         "no node of the app 'shop'",
     );
     let get = GetInstanceRequest {
@@ -230,7 +232,7 @@ async fn another_namespace_is_closed(foreign: &TaskHub) {
         ..Default::default()
     };
     assert_eq!(
-        refused(foreign.raw().get_instance(get).await, "its namespace"),
+        expect_refusal(foreign.raw().get_instance(get).await, "its namespace"),
         Code::PermissionDenied
     );
 }
@@ -240,8 +242,8 @@ async fn workers_and_clients_need_the_token_and_a_rule_of_the_api_closes_their_s
     let setup = Setup::default()
         .env("DAPR_API_TOKEN", "sesame")
         .configuration("rules", json!({}));
-    let (mut node, stranger) = own_node(setup).await;
-    let hub = stranger.token("sesame");
+    let (mut node, stranger) = dedicated_node(setup).await;
+    let hub = stranger.with_token("sesame");
     let _worker = hub.worker(&Program::samples()).await;
     assert_eq!(hub.run("chain", "a", json!(1)).await, 1);
     assert_eq!(
@@ -250,7 +252,7 @@ async fn workers_and_clients_need_the_token_and_a_rule_of_the_api_closes_their_s
     );
 
     let denied = json!([{"name": "workflows", "version": "v1beta1"}]);
-    node.change(|setup| setup.configuration("rules", json!({"api": {"denied": denied}})));
+    node.reconfigure(|setup| setup.configuration("rules", json!({"api": {"denied": denied}})));
     let closed = eventually(TIMEOUT, "the rule counts", async || {
         hub.get("a").await.err()
     })

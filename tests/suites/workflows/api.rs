@@ -15,7 +15,7 @@ use callboard_tests::workflows::{Program, TaskHub};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{API, HubStage, disconnect, own_node, refused, stage};
+use crate::stage::{API, HubStage, dedicated_node, disconnect, expect_refusal, stage};
 use crate::streams::ManualWorker;
 
 #[tokio::test]
@@ -132,7 +132,7 @@ async fn the_runtime_service_checks_names_and_reads_a_start_time() {
         (nameless.code(), &*reason(&nameless)),
         (Code::InvalidArgument, "ERR_WORKFLOW_NAME_MISSING")
     );
-    refused(
+    expect_refusal(
         dapr.raise_event_workflow_beta1(RaiseEventWorkflowRequest::default())
             .await,
         "no instance ID was provided",
@@ -143,7 +143,7 @@ async fn the_runtime_service_checks_names_and_reads_a_start_time() {
         ..Default::default()
     };
     assert_eq!(
-        refused(dapr.start_workflow_beta1(at("tomorrow")).await, "RFC3339"),
+        expect_refusal(dapr.start_workflow_beta1(at("tomorrow")).await, "RFC3339"),
         Code::Internal
     );
     let id = dapr
@@ -166,10 +166,10 @@ async fn the_runtime_service_checks_names_and_reads_a_start_time() {
 async fn metadata_metrics_and_traces_show_workers_and_their_work() {
     const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
     let zipkin = App::plain().await;
-    zipkin.answers("/spans", 200, "");
+    zipkin.respond_with("/spans", 200, "");
     let address = format!("http://127.0.0.1:{}/spans", zipkin.port());
     let tracing = json!({"tracing": {"samplingRate": "1", "zipkin": {"endpointAddress": address}}});
-    let (node, hub) = own_node(Setup::default().configuration("traced", tracing)).await;
+    let (node, hub) = dedicated_node(Setup::default().configuration("traced", tracing)).await;
     let worker = hub.worker(&Program::samples()).await;
 
     let metadata = node.metadata().await;
@@ -264,15 +264,15 @@ async fn metadata_metrics_and_traces_show_workers_and_their_work() {
 
 #[tokio::test]
 async fn a_filter_purges_only_finished_instances_of_its_time() {
-    let (_node, hub) = own_node(Setup::default()).await;
+    let (_node, hub) = dedicated_node(Setup::default()).await;
     let staged = hub
         .raw()
-        .start_instance(TaskHub::creation("echo", "old", Value::Null))
+        .start_instance(TaskHub::start_request("echo", "old", Value::Null))
         .await
         .unwrap();
     assert!(staged.get_ref().staged);
     let _worker = hub.worker(&Program::samples()).await;
-    hub.ended("old").await;
+    hub.wait_ended("old").await;
     hub.start("wait", "running", Value::Null).await.unwrap();
     futures_util::future::join_all(
         (0..70).map(async |at| hub.run("echo", &format!("{at}"), Value::Null).await),
@@ -306,11 +306,12 @@ async fn a_filter_purges_only_finished_instances_of_its_time() {
 #[tokio::test]
 async fn an_activity_runs_again_if_the_node_has_no_memory_for_its_result() {
     let (node, hub) =
-        own_node(Setup::default().args(&["--max-body-size=1Mi", "--max-body-memory=2Mi"])).await;
+        dedicated_node(Setup::default().args(&["--max-body-size=1Mi", "--max-body-memory=2Mi"]))
+            .await;
     let mut manual = ManualWorker::connect(&hub).await;
     hub.schedule("chain", "a", json!(1)).await.unwrap();
-    let mut answer = manual.next_result().await;
-    answer.result = Some("1".repeat(900_000));
+    let mut response = manual.next_result().await;
+    response.result = Some("1".repeat(900_000));
     let mut uploads = Vec::new();
     eventually(TIMEOUT, "unfinished requests fill the memory", async || {
         let (upload, chunks) = node.put("/v1.0/metadata/slow").chunked();
@@ -322,8 +323,8 @@ async fn an_activity_runs_again_if_the_node_has_no_memory_for_its_result() {
             .filter(|error| error.code() == Code::Unavailable)
     })
     .await;
-    refused(
-        hub.raw().complete_activity_task(answer).await,
+    expect_refusal(
+        hub.raw().complete_activity_task(response).await,
         "--max-body-memory",
     );
     let _worker = hub.worker(&Program::samples()).await;
@@ -332,7 +333,7 @@ async fn an_activity_runs_again_if_the_node_has_no_memory_for_its_result() {
 
 #[tokio::test]
 async fn a_stop_ends_waits_with_an_error_and_the_streams_of_workers_without_one() {
-    let (mut node, hub) = own_node(Setup::default()).await;
+    let (mut node, hub) = dedicated_node(Setup::default()).await;
     let mut items = hub
         .raw()
         .get_work_items(GetWorkItemsRequest::default())
@@ -350,12 +351,12 @@ async fn a_stop_ends_waits_with_an_error_and_the_streams_of_workers_without_one(
     .await;
     node.terminate();
     assert_eq!(
-        refused(waiting.await.unwrap(), "the node is stopping"),
+        expect_refusal(waiting.await.unwrap(), "the node is stopping"),
         Code::Unavailable
     );
     assert_eq!(items.message().await.unwrap(), None);
     assert_eq!(
-        node.wait_end(TIMEOUT).await.code(),
+        node.wait_exit(TIMEOUT).await.code(),
         Some(0),
         "{}",
         node.log()

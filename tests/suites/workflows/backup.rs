@@ -19,7 +19,7 @@ fn hanging() -> Program {
 /// Leaves the node without a worker. Its instances wait for an event, an activity, a child, a timer
 /// and their first turn.
 async fn with_open_work(node: Node) -> Node {
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     let worker = hub.worker(&hanging()).await;
     hub.start("wait", WAITS, Value::Null)
         .await
@@ -48,7 +48,7 @@ async fn all_go_on(node: &Node) {
         ["sleeps", "child", "parent", WAITS]
     );
     assert_eq!(found(node, "status=COMPLETED").await, [""; 0]);
-    let hub = TaskHub::of(node);
+    let hub = TaskHub::for_node(node);
     let _worker = hub.worker(&Program::samples()).await;
     hub.raise(WAITS, "go", json!(1)).await.expect("an event");
     for (id, output) in [
@@ -95,7 +95,7 @@ async fn workflows_go_on_after_a_restore_into_other_partitions_and_over_themselv
         all_go_on(&node).await;
     }
 
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     let restore =
         async |id| printed(&node, &["restore", &url, "--type", OF_SHOP, "--id", id]).await;
     let is_lost = async || {
@@ -168,7 +168,7 @@ async fn workflows_go_on_after_an_import_of_an_export_or_of_a_data_directory() {
             .contains("no snapshot")
     );
     source.terminate();
-    source.wait_end(TIMEOUT).await;
+    source.wait_exit(TIMEOUT).await;
     let node = empty().await;
     printed(&node, &["import", &file]).await;
     all_go_on(&node).await;
@@ -210,7 +210,10 @@ async fn workflows_go_on_after_an_import_of_an_export_or_of_a_data_directory() {
         let refusal = complaints(&node, &["workflows", "purge", id]).await;
         assert!(refusal.contains("purge it by force"), "{refusal}");
         printed(&node, &["workflows", "purge", id, "--force"]).await;
-        assert_eq!(TaskHub::of(&node).get(id).await.expect("an answer"), None);
+        assert_eq!(
+            TaskHub::for_node(&node).get(id).await.expect("an answer"),
+            None
+        );
     }
     assert_eq!(found(&node, "").await, ["child", "parent", WAITS]);
 }

@@ -3,16 +3,16 @@
 use std::process::{Command, Output};
 
 use callboard_tests::binary::callboard;
-use callboard_tests::node::{Setup, live_in};
+use callboard_tests::node::{Setup, set_home};
 use callboard_tests::workflows::Program;
 use serde_json::{Value, json};
 
-use crate::stage::own_node;
+use crate::stage::dedicated_node;
 
 fn bench(token: &str, flags: &[&str]) -> Output {
     let home = tempfile::tempdir().unwrap();
     let mut command = Command::new(callboard());
-    live_in(&mut command, home.path());
+    set_home(&mut command, home.path());
     command.args([
         "bench",
         "workflow",
@@ -56,14 +56,14 @@ fn the_bench_counts_the_commits_of_its_own_node() {
 
 #[tokio::test]
 async fn the_bench_measures_any_sidecar_and_leaves_other_workflows_alone() {
-    let (node, hub) = own_node(Setup::default().env("DAPR_API_TOKEN", "secret")).await;
+    let (node, hub) = dedicated_node(Setup::default().env("DAPR_API_TOKEN", "secret")).await;
     let endpoint = format!("--dapr-grpc=http://{}", node.grpc());
     report(
         &bench("secret", &[&endpoint, "--duration=300ms"]),
         &["workflow"],
     );
 
-    let hub = hub.token("secret");
+    let hub = hub.with_token("secret");
     hub.schedule("chain", "real", json!(1)).await.unwrap();
     for (token, text) in [
         ("wrong", "the sidecar runs no workflow"),

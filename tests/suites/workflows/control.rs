@@ -13,8 +13,8 @@ use callboard_tests::workflows::{Halt, Program, TaskHub, Work, decode, outline};
 use serde_json::{Value, json};
 
 use crate::stage::{
-    API, HOUR, HubStage, own_node, refused, stage, stage_with, stored_rows, wait_history,
-    wait_reminders,
+    API, HOUR, HubStage, dedicated_node, expect_refusal, stage, stage_with, stored_rows,
+    wait_history, wait_reminders,
 };
 
 #[tokio::test]
@@ -108,13 +108,13 @@ async fn the_runtime_service_starts_pauses_resumes_and_raises() {
         ..Default::default()
     };
     client.pause_workflow_beta1(pause).await.unwrap();
-    hub.reaches(ID, OrchestrationStatus::Suspended).await;
+    hub.wait_status(ID, OrchestrationStatus::Suspended).await;
     let resume = runtime::ResumeWorkflowRequest {
         instance_id: ID.into(),
         ..Default::default()
     };
     client.resume_workflow_beta1(resume).await.unwrap();
-    hub.reaches(ID, OrchestrationStatus::Running).await;
+    hub.wait_status(ID, OrchestrationStatus::Running).await;
     assert_eq!(worker.inputs(ID), [1]);
     let raise = runtime::RaiseEventWorkflowRequest {
         instance_id: ID.into(),
@@ -180,7 +180,7 @@ async fn a_terminate_does_not_wait_for_an_activity() {
         json!({})
     );
     assert_eq!(
-        hub.ended("at-work").await.workflow_status(),
+        hub.wait_ended("at-work").await.workflow_status(),
         OrchestrationStatus::Terminated
     );
     GATE.open();
@@ -251,7 +251,7 @@ async fn terminate_and_purge_reach_all_levels_of_children() {
         "oak:0001:0001",
     ];
     for id in ids {
-        hub.reaches(id, OrchestrationStatus::Running).await;
+        hub.wait_status(id, OrchestrationStatus::Running).await;
     }
     wait_reminders(node, "oak", 4).await;
     node.post(&format!("{API}/oak/terminate"))
@@ -260,7 +260,7 @@ async fn terminate_and_purge_reach_all_levels_of_children() {
         .expect(202);
     for id in ids {
         assert_eq!(
-            hub.ended(id).await.workflow_status(),
+            hub.wait_ended(id).await.workflow_status(),
             OrchestrationStatus::Terminated,
             "{id}"
         );
@@ -281,7 +281,8 @@ async fn without_recursion_a_child_outlives_its_parent() {
     )
     .await
     .unwrap();
-    hub.reaches("survivor", OrchestrationStatus::Running).await;
+    hub.wait_status("survivor", OrchestrationStatus::Running)
+        .await;
     hub.raw()
         .terminate_instance(TerminateRequest {
             instance_id: "mortal".into(),
@@ -290,7 +291,7 @@ async fn without_recursion_a_child_outlives_its_parent() {
         .await
         .unwrap();
     assert_eq!(
-        hub.purge_as("mortal", PurgeInstancesRequest::default())
+        hub.purge_with("mortal", PurgeInstancesRequest::default())
             .await
             .unwrap(),
         1
@@ -307,7 +308,8 @@ async fn without_recursion_a_child_outlives_its_parent() {
     .unwrap();
     hub.raise("survivor", "go", json!(1)).await.unwrap();
     assert_eq!(hub.output("survivor").await, 1);
-    hub.reaches("successor", OrchestrationStatus::Running).await;
+    hub.wait_status("successor", OrchestrationStatus::Running)
+        .await;
     hub.terminate("successor").await.unwrap();
     hub.failure("mortal").await;
     assert_eq!(outline(&hub.history("mortal").await), "WS ES CC0 WS CF0 EC");
@@ -329,7 +331,7 @@ async fn a_detached_instance_is_no_child() {
     let hub = &stage_with(program).await.hub;
     hub.start("detach", "detacher", Value::Null).await.unwrap();
     assert_eq!(
-        hub.reaches("detached", OrchestrationStatus::Running)
+        hub.wait_status("detached", OrchestrationStatus::Running)
             .await
             .parent_instance_id,
         None
@@ -349,7 +351,7 @@ async fn a_purge_leaves_nothing_and_needs_force_for_a_running_instance() {
         .unwrap();
     assert!(!stored_rows(node, "erased-").await.is_empty());
     assert_eq!(hub.purge("erased-done").await.unwrap(), 1);
-    refused(
+    expect_refusal(
         hub.purge("erased-running").await,
         "orchestration has not yet completed",
     );
@@ -357,7 +359,7 @@ async fn a_purge_leaves_nothing_and_needs_force_for_a_running_instance() {
         force: Some(true),
         ..Default::default()
     };
-    assert_eq!(hub.purge_as("erased-running", forced).await.unwrap(), 1);
+    assert_eq!(hub.purge_with("erased-running", forced).await.unwrap(), 1);
     assert_eq!(json!(stored_rows(node, "erased-").await), json!([]));
     assert_eq!(hub.get("erased-done").await.unwrap(), None);
 }
@@ -367,11 +369,11 @@ async fn each_change_of_an_unknown_instance_is_an_error() {
     let HubStage { node, hub, .. } = stage().await;
     let id = "never-started";
     let text = "no such instance exists";
-    refused(hub.raise(id, "go", Value::Null).await, text);
-    refused(hub.suspend(id).await, text);
-    refused(hub.resume(id).await, text);
-    refused(hub.terminate(id).await, text);
-    refused(hub.purge(id).await, text);
+    expect_refusal(hub.raise(id, "go", Value::Null).await, text);
+    expect_refusal(hub.suspend(id).await, text);
+    expect_refusal(hub.resume(id).await, text);
+    expect_refusal(hub.terminate(id).await, text);
+    expect_refusal(hub.purge(id).await, text);
     node.post(&format!("{API}/{id}/purge"))
         .send()
         .await
@@ -383,7 +385,8 @@ async fn each_change_of_an_unknown_instance_is_an_error() {
 async fn the_retention_depends_on_how_an_instance_has_ended() {
     let policy = json!({"stateRetentionPolicy": {"anyTerminal": "0s", "failed": "1h", "terminated": "500ms"}});
     let (node, hub) =
-        own_node(Setup::default().configuration("retention", json!({"workflow": policy}))).await;
+        dedicated_node(Setup::default().configuration("retention", json!({"workflow": policy})))
+            .await;
     // The result of a child reaches its parent although the child is purged at once.
     let program = Program::samples().workflow("heir", |flow, input| {
         let message = flow.run(Work::child("echo", input).id("child"))?;

@@ -8,12 +8,12 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_tests::workflows::{Program, TaskHub};
 use serde_json::{Value, json};
 
-use crate::stage::{HOUR, disconnect, expect_purged, own_node, time};
+use crate::stage::{HOUR, dedicated_node, disconnect, expect_purged, to_system_time};
 use crate::streams::ManualWorker;
 
 #[tokio::test]
 async fn an_acknowledged_start_event_and_result_survive_a_kill() {
-    let (mut node, hub) = own_node(Setup::default()).await;
+    let (mut node, hub) = dedicated_node(Setup::default()).await;
     let worker = hub.worker(&Program::samples()).await;
     hub.start("wait", "event", Value::Null).await.unwrap();
     let begun = SystemTime::now();
@@ -36,7 +36,7 @@ async fn an_acknowledged_start_event_and_result_survive_a_kill() {
     node.kill();
 
     node.restart_ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     let worker = hub.worker(&Program::samples()).await;
     // The instances go on before any client asks for them.
     for id in ["start", "event", "result", "unanswered"] {
@@ -55,18 +55,20 @@ async fn an_acknowledged_start_event_and_result_survive_a_kill() {
     assert_eq!(hub.output("unanswered").await, 1);
     hub.output("timer").await;
     assert!(
-        time(hub.state("timer").await.last_updated_timestamp) >= begun + Duration::from_secs(2)
+        to_system_time(hub.state("timer").await.last_updated_timestamp)
+            >= begun + Duration::from_secs(2)
     );
 }
 
 #[tokio::test]
 async fn suspend_resume_terminate_and_purge_need_no_worker() {
-    let (mut node, hub) = own_node(Setup::default()).await;
+    let (mut node, hub) = dedicated_node(Setup::default()).await;
     let worker = hub.worker(&Program::samples()).await;
     hub.start("parent", "left", json!({"name": "sleep", "input": HOUR}))
         .await
         .unwrap();
-    hub.reaches("left:0000", OrchestrationStatus::Running).await;
+    hub.wait_status("left:0000", OrchestrationStatus::Running)
+        .await;
     disconnect(&node, worker).await;
     hub.schedule("echo", "left-pending", Value::Null)
         .await
@@ -79,10 +81,10 @@ async fn suspend_resume_terminate_and_purge_need_no_worker() {
     node.kill();
 
     node.restart_ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     for id in ["left:0000", "left", "left-pending"] {
         assert_eq!(
-            hub.ended(id).await.workflow_status(),
+            hub.wait_ended(id).await.workflow_status(),
             OrchestrationStatus::Terminated,
             "{id}"
         );

@@ -7,20 +7,20 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_tests::workflows::{Program, Work};
 use serde_json::json;
 
-use crate::stage::{expect_purged, own_node};
+use crate::stage::{dedicated_node, expect_purged};
 
 #[tokio::test]
 async fn activities_children_terminate_and_purge_reach_another_app() {
     let _slot = Slot::for_cluster().await;
-    let (node, shop) = own_node(Setup::new("shop")).await;
-    let (_gateway, bank) = own_node(
+    let (node, shop) = dedicated_node(Setup::new("shop")).await;
+    let (_gateway, bank) = dedicated_node(
         Setup::new("bank")
             .arg("--role=gateway")
             .arg(format!("--join={}", node.peer())),
     )
     .await;
     let program = Program::samples().workflow("notify", |flow, input| {
-        flow.begin(Work::activity("echo", input).at("bank"));
+        flow.begin(Work::activity("echo", input).on_app("bank"));
         Ok(json!("sent"))
     });
     let shop_worker = shop.worker(&program).await;
@@ -28,7 +28,7 @@ async fn activities_children_terminate_and_purge_reach_another_app() {
     // An activity outlives the end of its instance, and the search for problems keeps its wake-up.
     shop.run("notify", "note", json!(7)).await;
     eventually(TIMEOUT, "a problem", async || {
-        node.listed_problem("workflows-without-worker").await
+        node.find_problem("workflows-without-worker").await
     })
     .await;
 
@@ -47,7 +47,8 @@ async fn activities_children_terminate_and_purge_reach_another_app() {
     )
     .await
     .unwrap();
-    bank.reaches("order", OrchestrationStatus::Pending).await;
+    bank.wait_status("order", OrchestrationStatus::Pending)
+        .await;
     assert_eq!(
         shop.state("pay").await.workflow_status(),
         OrchestrationStatus::Running
@@ -60,7 +61,7 @@ async fn activities_children_terminate_and_purge_reach_another_app() {
     assert_eq!(shop_worker.activities(), []);
     assert_eq!(bank.get("pay").await.unwrap(), None);
     assert_eq!(
-        shop.app("bank")
+        shop.for_app("bank")
             .state("order")
             .await
             .parent_app_id
@@ -80,11 +81,11 @@ async fn activities_children_terminate_and_purge_reach_another_app() {
     shop.start("parent", "loan", json!({"name": "wait", "app": "bank"}))
         .await
         .unwrap();
-    bank.reaches("loan:0000", OrchestrationStatus::Running)
+    bank.wait_status("loan:0000", OrchestrationStatus::Running)
         .await;
     shop.terminate("loan").await.unwrap();
     assert_eq!(
-        bank.ended("loan:0000").await.workflow_status(),
+        bank.wait_ended("loan:0000").await.workflow_status(),
         OrchestrationStatus::Terminated
     );
     assert_eq!(shop.purge("loan").await.unwrap(), 2);

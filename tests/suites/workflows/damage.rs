@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::search::{OF_SHOP, found, printed};
-use crate::stage::{HOUR, disconnect, is_outbox_row, own_node, refused};
+use crate::stage::{HOUR, dedicated_node, disconnect, expect_refusal, is_outbox_row};
 
 const FIRST_HISTORY_ROW: &str = "history-000000000000";
 
@@ -75,7 +75,7 @@ async fn change_store<T>(
     change: impl FnOnce(&dyn StateDb, &mut StateBatch) -> T,
 ) -> T {
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
 
     let state = callboard_storage::open(&node.data().join("store"), &OpenOptions::default())
         .expect("the store")
@@ -96,7 +96,7 @@ fn is_row(row: &Value, id: &str, key: &str) -> bool {
 #[tokio::test]
 async fn imported_damage_is_listed_without_a_request_until_a_forced_purge() {
     let mut node = Setup::new("shop").arg("--partitions=3").ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     let worker = hub.worker(&Program::samples()).await;
     for id in ["garbled", "headless", "sound"] {
         hub.start("wait", id, Value::Null).await.unwrap();
@@ -109,7 +109,7 @@ async fn imported_damage_is_listed_without_a_request_until_a_forced_purge() {
     )
     .await
     .unwrap();
-    hub.reaches("child", OrchestrationStatus::Running).await;
+    hub.wait_status("child", OrchestrationStatus::Running).await;
     disconnect(&node, worker).await;
 
     // The child runs before its parent commits the delivery of the start. An export from between
@@ -137,20 +137,20 @@ async fn imported_damage_is_listed_without_a_request_until_a_forced_purge() {
     node.restart_ready().await;
     assert_eq!(until_listed(&node, &damaged).await, since);
 
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     for id in damaged {
         assert_eq!(
-            refused(hub.raise(id, "go", Value::Null).await, "purge it by force"),
+            expect_refusal(hub.raise(id, "go", Value::Null).await, "purge it by force"),
             Code::DataLoss
         );
         assert_eq!(
-            refused(hub.purge(id).await, "purge it by force"),
+            expect_refusal(hub.purge(id).await, "purge it by force"),
             Code::DataLoss
         );
     }
 
     assert_eq!(
-        refused(hub.get("headless").await, "purge it by force"),
+        expect_refusal(hub.get("headless").await, "purge it by force"),
         Code::DataLoss
     );
 
@@ -181,7 +181,7 @@ async fn imported_damage_is_listed_without_a_request_until_a_forced_purge() {
 
 #[tokio::test]
 async fn a_request_finds_damage_on_the_disk() {
-    let (mut node, hub) = own_node(Setup::new("shop")).await;
+    let (mut node, hub) = dedicated_node(Setup::new("shop")).await;
     let worker = hub.worker(&Program::samples()).await;
     hub.start("wait", "rotten", Value::Null).await.unwrap();
     drop(worker);
@@ -199,8 +199,11 @@ async fn a_request_finds_damage_on_the_disk() {
     })
     .await;
     node.restart_ready().await;
-    let refusal = TaskHub::of(&node).get("rotten").await;
-    assert_eq!(refused(refusal, "'rotten' of the app shop"), Code::DataLoss);
+    let refusal = TaskHub::for_node(&node).get("rotten").await;
+    assert_eq!(
+        expect_refusal(refusal, "'rotten' of the app shop"),
+        Code::DataLoss
+    );
     until_listed(&node, &["rotten"]).await;
 
     // The row comes back, as with another replica. The mark does not outlast that.
@@ -219,12 +222,12 @@ async fn a_request_finds_damage_on_the_disk() {
 
 #[tokio::test]
 async fn a_restored_instance_goes_on_with_its_open_work_and_the_messages_that_it_has_missed() {
-    let (node, hub) = own_node(Setup::new("shop")).await;
+    let (node, hub) = dedicated_node(Setup::new("shop")).await;
     let worker = hub.worker(&Program::samples()).await;
     hub.start("parent", "parent", json!({"name": "wait", "id": "child"}))
         .await
         .unwrap();
-    hub.reaches("child", OrchestrationStatus::Running).await;
+    hub.wait_status("child", OrchestrationStatus::Running).await;
     hub.start("wait", "due", Value::Null).await.unwrap();
     disconnect(&node, worker).await;
     hub.raise("due", "go", json!(1)).await.unwrap();

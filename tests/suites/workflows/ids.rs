@@ -5,7 +5,7 @@ use callboard_tests::workflows::{Program, TaskHub, Work, outline};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{refused, stage, stage_with};
+use crate::stage::{expect_refusal, stage, stage_with};
 
 #[tokio::test]
 async fn an_id_is_free_again_when_its_instance_has_ended() {
@@ -14,7 +14,7 @@ async fn an_id_is_free_again_when_its_instance_has_ended() {
     let (one, other) = tokio::join!(start(), start());
     assert_ne!(one.is_ok(), other.is_ok(), "{one:?}");
     assert_eq!(
-        refused(
+        expect_refusal(
             one.and(other),
             "an active workflow with ID 'reused' already exists"
         ),
@@ -25,10 +25,10 @@ async fn an_id_is_free_again_when_its_instance_has_ended() {
 
     let unique = CreateInstanceRequest {
         enforce_unique_instance_id: true,
-        ..TaskHub::creation("echo", "reused", json!(2))
+        ..TaskHub::start_request("echo", "reused", json!(2))
     };
     assert_eq!(
-        refused(hub.create(unique).await, "reused"),
+        expect_refusal(hub.create(unique).await, "reused"),
         Code::AlreadyExists
     );
     assert_eq!(hub.run("echo", "reused", json!(3)).await, 3);
@@ -75,13 +75,14 @@ async fn a_running_child_keeps_the_id_of_its_parent_and_a_purged_one_does_not() 
     });
     let hub = &stage_with(program).await.hub;
     hub.start("abandon", "leaver", Value::Null).await.unwrap();
-    hub.reaches("abandoned", OrchestrationStatus::Running).await;
+    hub.wait_status("abandoned", OrchestrationStatus::Running)
+        .await;
     hub.raise("leaver", "go", Value::Null).await.unwrap();
     hub.output("leaver").await;
     let again = hub.start("echo", "leaver", Value::Null).await;
-    refused(again.clone(), "cannot recreate workflow with ID 'leaver'");
+    expect_refusal(again.clone(), "cannot recreate workflow with ID 'leaver'");
     assert_eq!(
-        refused(again, "child workflow 'abandoned'"),
+        expect_refusal(again, "child workflow 'abandoned'"),
         Code::AlreadyExists
     );
 

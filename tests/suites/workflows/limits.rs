@@ -9,7 +9,7 @@ use callboard_tests::workflows::{Program, TaskHub};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{disconnect, events_of, own_node, refused, wait_history};
+use crate::stage::{dedicated_node, disconnect, events_of, expect_refusal, wait_history};
 use crate::streams::ManualWorker;
 
 fn text(kibibytes: u64) -> Value {
@@ -38,14 +38,14 @@ async fn a_turn_or_an_activity_that_is_too_large_stalls_until_the_limit_is_raise
         .gated("held", &NEVER)
         .workflow("heavy", |flow, _| flow.call("held", text(1_000)));
     let setup = Setup::default().splitting();
-    let (mut node, hub) = own_node(setup.clone().arg("--max-body-size=1Mi")).await;
+    let (mut node, hub) = dedicated_node(setup.clone().arg("--max-body-size=1Mi")).await;
     let worker = hub.worker(&program).await;
     hub.start("heavy", "heavy", Value::Null).await.unwrap();
-    hub.reaches("heavy", OrchestrationStatus::Stalled).await;
+    hub.wait_status("heavy", OrchestrationStatus::Stalled).await;
     hub.start("grow", "large", json!(vec![250; 5]))
         .await
         .unwrap();
-    hub.reaches("large", OrchestrationStatus::Stalled).await;
+    hub.wait_status("large", OrchestrationStatus::Stalled).await;
     assert_eq!(worker.inputs("large").len(), 4);
     let stall = events_of!(hub.history("large").await, ExecutionStalled).remove(0);
     assert_eq!(stall.reason(), StalledReason::PayloadSizeExceeded);
@@ -56,21 +56,21 @@ async fn a_turn_or_an_activity_that_is_too_large_stalls_until_the_limit_is_raise
         "{stall:?}"
     );
 
-    node.change(|_| setup);
+    node.reconfigure(|_| setup);
     node.restart_ready().await;
-    assert_eq!(TaskHub::of(&node).output("large").await, "grown");
+    assert_eq!(TaskHub::for_node(&node).output("large").await, "grown");
     assert_eq!(worker.inputs("large").len(), 5);
-    hub.reaches("heavy", OrchestrationStatus::Running).await;
+    hub.wait_status("heavy", OrchestrationStatus::Running).await;
 }
 
 #[tokio::test]
 async fn a_payload_that_is_too_large_names_the_flag() {
-    let (_node, hub) = own_node(Setup::default().arg("--max-body-size=64Ki")).await;
+    let (_node, hub) = dedicated_node(Setup::default().arg("--max-body-size=64Ki")).await;
     let _worker = hub
         .worker(&growing().workflow("verbose", |_, _| Ok(text(100))))
         .await;
     assert_eq!(
-        refused(
+        expect_refusal(
             hub.start("echo", "input", text(100)).await,
             "--max-body-size"
         ),
@@ -81,7 +81,8 @@ async fn a_payload_that_is_too_large_names_the_flag() {
     hub.schedule("verbose", "output", Value::Null)
         .await
         .unwrap();
-    hub.reaches("output", OrchestrationStatus::Stalled).await;
+    hub.wait_status("output", OrchestrationStatus::Stalled)
+        .await;
     assert!(
         events_of!(hub.history("output").await, ExecutionStalled)[0]
             .description()
@@ -91,7 +92,7 @@ async fn a_payload_that_is_too_large_names_the_flag() {
 
 #[tokio::test]
 async fn fan_out_history_and_inbox_have_limits() {
-    let (node, hub) = own_node(Setup::default().arg("--max-body-size=32Mi")).await;
+    let (node, hub) = dedicated_node(Setup::default().arg("--max-body-size=32Mi")).await;
     let worker = hub.worker(&Program::samples()).await;
     hub.start("fan", "wide", json!({"name": "echo", "count": 4_001}))
         .await
@@ -112,8 +113,8 @@ async fn fan_out_history_and_inbox_have_limits() {
         raise("long").await.unwrap();
         wait_history(&hub, "long", &" WS raised".repeat(turns)).await;
     }
-    refused(raise("long").await, "too many bytes in the history");
-    let details = hub.ended("wide").await.failure_details.unwrap();
+    expect_refusal(raise("long").await, "too many bytes in the history");
+    let details = hub.wait_ended("wide").await.failure_details.unwrap();
     assert_eq!(details.error_type, "WorkflowLimitExceeded");
     assert!(
         details
@@ -127,7 +128,7 @@ async fn fan_out_history_and_inbox_have_limits() {
     hub.schedule("wait", "full", Value::Null).await.unwrap();
     raise("full").await.unwrap();
     raise("full").await.unwrap();
-    refused(raise("full").await, "the inbox of workflow 'full' is full");
+    expect_refusal(raise("full").await, "the inbox of workflow 'full' is full");
     hub.terminate("full").await.unwrap();
 }
 
@@ -139,7 +140,7 @@ async fn an_activity_waits_for_room_under_the_limits_of_its_node_and_its_name() 
         "maxConcurrentActivityInvocations": 2, "activityConcurrencyLimits": [{"name": "single", "maxConcurrent": 1}],
     });
     let (node, hub) =
-        own_node(Setup::default().configuration("limits", json!({"workflow": limits}))).await;
+        dedicated_node(Setup::default().configuration("limits", json!({"workflow": limits}))).await;
     let worker = hub
         .worker(
             &Program::samples()
@@ -189,7 +190,7 @@ async fn an_instance_without_room_in_memory_goes_on_when_others_have_left() {
     static NEVER: Gate = Gate::closed();
     let limits =
         json!({"workflow": {"activityConcurrencyLimits": [{"name": "held", "maxConcurrent": 1}]}});
-    let (node, hub) = own_node(Setup::default().configuration("limits", limits)).await;
+    let (node, hub) = dedicated_node(Setup::default().configuration("limits", limits)).await;
     let _worker = hub.worker(&Program::samples().gated("held", &NEVER)).await;
     let large = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
     for id in large {
@@ -225,7 +226,7 @@ async fn an_instance_without_room_in_memory_goes_on_when_others_have_left() {
 /// case.
 #[tokio::test]
 async fn five_activities_in_a_row_take_at_most_twelve_commits() {
-    let (node, hub) = own_node(Setup::default()).await;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     let entries = async || {
         node.metric("callboard_partition_applied_index{partition=\"0\"}")
             .await

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use callboard_proto::taskhub::ListInstanceIDsRequest;
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::process::resident;
+use callboard_tests::process::resident_memory;
 use callboard_tests::workflows::{Program, Sdk, TaskHub};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 
-use crate::stage::{HOUR, own_node};
+use crate::stage::{HOUR, dedicated_node};
 
 const INSTANCES: &str = "CALLBOARD_SOAK_INSTANCES";
 const CALLERS: usize = 128;
@@ -25,7 +25,7 @@ const PAGE: Duration = Duration::from_secs(1);
 async fn a_million_sleeping_instances_need_no_memory_and_a_search_is_fast() {
     let instances = std::env::var(INSTANCES)
         .map_or(1_000_000, |count| count.parse::<usize>().expect("a number"));
-    let (mut node, hub) = own_node(Setup::default()).await;
+    let (mut node, hub) = dedicated_node(Setup::default()).await;
     // A worker that takes deltas would keep all histories in this process.
     let worker = hub.worker_like(Sdk::Java, &Program::samples()).await;
     // These are the oldest instances, so a scan by time would find them last.
@@ -45,8 +45,8 @@ async fn a_million_sleeping_instances_need_no_memory_and_a_search_is_fast() {
                 .unwrap();
         });
         starts.buffer_unordered(CALLERS).count().await;
-        worker.forget();
-        sizes.push(resident(node.id()));
+        worker.clear_record();
+        sizes.push(resident_memory(node.id()));
         println!(
             "{end} instances after {:.0?}; the node has {} MiB",
             begun.elapsed(),
@@ -57,7 +57,7 @@ async fn a_million_sleeping_instances_need_no_memory_and_a_search_is_fast() {
 
     node.kill();
     node.restart_ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     hub.raise("rare-name", "go", json!(1)).await.unwrap();
     assert_eq!(hub.output("rare-name").await, 1);
     println!(
@@ -73,7 +73,7 @@ async fn a_million_sleeping_instances_need_no_memory_and_a_search_is_fast() {
         "a restart wakes no sleeping instance"
     );
 
-    let restarted = resident(node.id());
+    let restarted = resident_memory(node.id());
     println!("the restarted node has {} MiB", restarted >> 20);
     let limit = sizes[..WARM_UP].iter().max().unwrap() + GROWTH;
     assert!(
@@ -108,7 +108,7 @@ async fn each_search_is_in_time(node: &Node) {
         );
     }
     let begun = Instant::now();
-    let listed = TaskHub::of(node)
+    let listed = TaskHub::for_node(node)
         .raw()
         .list_instance_i_ds(ListInstanceIDsRequest::default())
         .await

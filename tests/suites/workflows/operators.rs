@@ -61,7 +61,7 @@ async fn details(node: &Node, query: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_finds_understands_and_changes_instances() {
     let node = Setup::new("shop").ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     refuses(&node, "run dapr.internal.mcp", "no MCP workflows");
     prints(
         &node,
@@ -82,7 +82,7 @@ async fn an_operator_finds_understands_and_changes_instances() {
 }
 
 async fn events_reach_an_instance(node: &Node, hub: &TaskHub) {
-    hub.reaches("first", OrchestrationStatus::Running).await;
+    hub.wait_status("first", OrchestrationStatus::Running).await;
     prints(node, "suspend first -r audit", "suspended successfully");
     prints(node, "show first", "it waits for a request to resume it.");
     prints(node, "resume first", "resumed successfully");

@@ -8,7 +8,7 @@ use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use callboard_tests::workflows::{Program, Work};
 use serde_json::json;
 
-use crate::stage::own_node;
+use crate::stage::dedicated_node;
 
 /// The workflow `spread` starts so many children like itself. Their ids stay short, so no limit
 /// ends that.
@@ -29,11 +29,11 @@ fn spreading(children: u64) -> Program {
 async fn an_endless_recursion_holds_up_no_other_app_and_a_termination_ends_it() {
     let _slot = Slot::for_cluster().await;
     for children in [1, 3] {
-        let (node, shop) = own_node(Setup::new("shop")).await;
+        let (node, shop) = dedicated_node(Setup::new("shop")).await;
         let gateway = Setup::new("bank")
             .arg("--role=gateway")
             .arg(format!("--join={}", node.peer()));
-        let (_gateway, bank) = own_node(gateway).await;
+        let (_gateway, bank) = dedicated_node(gateway).await;
         let _bank_worker = bank.worker(&Program::samples()).await;
         bank.run("echo", "warm-up", json!(0)).await;
         let worker = shop.worker(&spreading(children)).await;

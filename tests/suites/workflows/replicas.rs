@@ -9,7 +9,7 @@ use callboard_tests::wait::{Gate, TIMEOUT, eventually, stays};
 use callboard_tests::workflows::{Program, Sdk, TaskHub, Work, Worker};
 use serde_json::{Value, json};
 
-use crate::stage::own_node;
+use crate::stage::dedicated_node;
 
 /// The workflow `fan` runs the activity `long` as often as its input says, side by side.
 fn fanning(gate: &'static Gate) -> Program {
@@ -23,7 +23,7 @@ fn fanning(gate: &'static Gate) -> Program {
 }
 
 async fn gateway(store: &Node, setup: Setup) -> (Node, TaskHub) {
-    own_node(
+    dedicated_node(
         setup
             .arg("--role=gateway")
             .arg(format!("--join={}", store.peer())),
@@ -37,7 +37,7 @@ async fn runs_settle_at(count: usize, workers: &[&Worker]) {
     let runs = || {
         workers
             .iter()
-            .map(|worker| worker.activities_of("fan").len())
+            .map(|worker| worker.activities_for("fan").len())
             .sum::<usize>()
     };
     eventually(
@@ -63,7 +63,7 @@ async fn a_global_limit_holds_and_nothing_runs_twice_while_a_node_joins_and_the_
     let limits =
         json!({"maxConcurrentActivityInvocations": 2, "globalMaxConcurrentActivityInvocations": 3});
     let limited = || Setup::new("shop").configuration("limits", json!({"workflow": limits}));
-    let (mut store, _) = own_node(Setup::new("store")).await;
+    let (mut store, _) = dedicated_node(Setup::new("store")).await;
     let (mut first_node, hub) = gateway(&store, limited()).await;
     let first = hub.worker(&fanning(&GATE)).await;
     hub.start("fan", "fan", json!(6)).await.unwrap();
@@ -92,7 +92,7 @@ async fn a_global_limit_holds_and_nothing_runs_twice_while_a_node_joins_and_the_
 async fn many_long_activities_spread_over_the_workers_and_hold_up_nothing() {
     static GATE: Gate = Gate::closed();
     let _slot = Slot::for_cluster().await;
-    let (mut store, hub) = own_node(Setup::new("shop")).await;
+    let (mut store, hub) = dedicated_node(Setup::new("shop")).await;
     let (_node, far_hub) = gateway(&store, Setup::new("shop")).await;
     let far = far_hub.worker(&fanning(&GATE)).await;
     assert_eq!(hub.run("chain", "deltas", json!(3)).await, 3);
@@ -121,7 +121,7 @@ async fn many_long_activities_spread_over_the_workers_and_hold_up_nothing() {
 #[tokio::test]
 async fn a_node_that_stops_waits_for_an_activity_and_ends_its_streams_with_ok() {
     static GATE: Gate = Gate::closed();
-    let (mut node, hub) = own_node(Setup::default()).await;
+    let (mut node, hub) = dedicated_node(Setup::default()).await;
     let worker = hub.worker(&fanning(&GATE)).await;
     hub.start("fan", "fan", json!(1)).await.unwrap();
     worker.wait_activities("fan", 1).await;
@@ -143,7 +143,7 @@ async fn a_node_that_stops_waits_for_an_activity_and_ends_its_streams_with_ok() 
     .await;
     GATE.open();
     assert_eq!(idle.message().await.unwrap(), None);
-    assert!(node.wait_end(TIMEOUT).await.success());
+    assert!(node.wait_exit(TIMEOUT).await.success());
 
     node.restart_ready().await;
     assert_eq!(hub.output("fan").await, json!([0]));
@@ -155,15 +155,15 @@ async fn an_activity_goes_on_while_the_shared_store_moves_to_its_process() {
     static GATE: Gate = Gate::closed();
     let _slot = Slot::for_cluster().await;
     let home = tempfile::tempdir().unwrap();
-    let mut holder = Setup::new("bank").of_user(home.path()).ready().await;
-    let node = Setup::new("shop").of_user(home.path()).ready().await;
-    let hub = TaskHub::of(&node);
+    let mut holder = Setup::new("bank").user_home(home.path()).ready().await;
+    let node = Setup::new("shop").user_home(home.path()).ready().await;
+    let hub = TaskHub::for_node(&node);
     let worker = hub.worker(&fanning(&GATE)).await;
     hub.start("fan", "fan", json!(2)).await.unwrap();
     worker.wait_activities("fan", 2).await;
 
     holder.terminate();
-    assert!(holder.wait_end(TIMEOUT).await.success());
+    assert!(holder.wait_exit(TIMEOUT).await.success());
     GATE.let_through(1);
     runs_settle_at(2, &[&worker]).await;
     GATE.open();

@@ -7,7 +7,7 @@ use callboard_tests::workflows::{Program, TaskHub, Work, encode};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use crate::stage::{HOUR, HubStage, events_of, refused, stage, stage_with};
+use crate::stage::{HOUR, HubStage, events_of, expect_refusal, stage, stage_with};
 
 async fn rerun(
     hub: &TaskHub,
@@ -100,7 +100,7 @@ async fn a_rerun_needs_an_ended_source_an_event_of_a_task_and_a_new_id() {
         ),
     ] {
         assert_eq!(
-            refused(rerun(hub, source, event, target, Value::Null).await, text),
+            expect_refusal(rerun(hub, source, event, target, Value::Null).await, text),
             code,
             "{text}"
         );
@@ -141,7 +141,7 @@ async fn a_rerun_may_give_a_new_input_to_an_activity_or_a_child_but_not_to_a_tim
     assert_eq!(hub.run("each-kind", "kinds", json!(1)).await, 2);
     let timer = rerun(hub, "kinds", 1, "kinds-1", json!(10)).await;
     assert_eq!(
-        refused(timer, "cannot write input to timer event '1'"),
+        expect_refusal(timer, "cannot write input to timer event '1'"),
         Code::InvalidArgument
     );
     for (event, input, output) in [(0, json!(10), 11), (1, Value::Null, 2), (2, json!(10), 10)] {

@@ -40,7 +40,7 @@ async fn all_attempts_and_their_timers_have_one_task_execution_id() {
         .remove(0)
         .task_execution_id;
     assert!(!task_execution_id.is_empty());
-    let attempts = worker.activities_of("three-attempts");
+    let attempts = worker.activities_for("three-attempts");
     assert_eq!(
         Vec::from_iter(attempts.iter().map(|task| &task.task_execution_id)),
         [&task_execution_id; 3]

@@ -12,7 +12,7 @@ use callboard_tests::workflows::{Halt, Program, TaskHub, decode, outline};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{API, HOUR, HubStage, events_of, stage, stage_with, time};
+use crate::stage::{API, HOUR, HubStage, events_of, stage, stage_with, to_system_time};
 
 #[tokio::test]
 async fn the_result_of_an_activity_becomes_the_output() {
@@ -104,7 +104,7 @@ async fn the_state_has_input_output_and_custom_status() {
         hub.start("report", id, json!("in")).await.unwrap();
         assert_eq!(decode(&hub.state(id).await.custom_status), "waits");
         hub.raise(id, "go", status.clone()).await.unwrap();
-        let state = hub.ended(id).await;
+        let state = hub.wait_ended(id).await;
         assert_eq!(
             [&state.input, &state.output, &state.custom_status].map(decode),
             [json!("in"), json!("out"), status]
@@ -116,7 +116,7 @@ async fn the_state_has_input_output_and_custom_status() {
                 state.started_at,
                 state.last_updated_timestamp
             ]
-            .map(time)
+            .map(to_system_time)
             .is_sorted()
         );
     }
@@ -195,28 +195,28 @@ async fn each_api_has_its_own_answer_for_an_unknown_id() {
         instance_id: "unknown".into(),
         ..Default::default()
     };
-    let answer = grpc::client(node)
+    let response = grpc::client(node)
         .await
         .get_workflow_beta1(asked)
         .await
         .unwrap()
         .into_inner();
     assert_eq!(
-        answer,
+        response,
         runtime::GetWorkflowResponse {
             instance_id: "unknown".into(),
             ..Default::default()
         }
     );
     let message = "unable to find workflow with the provided instance ID: unknown";
-    let answer = node
+    let response = node
         .get(&format!("{API}/unknown"))
         .send()
         .await
         .expect(404)
         .json();
     assert_eq!(
-        answer,
+        response,
         json!({"errorCode": "ERR_INSTANCE_ID_NOT_FOUND", "message": message})
     );
 }
@@ -328,7 +328,7 @@ async fn a_start_with_a_time_returns_at_once_and_an_event_does_not_bring_it_forw
         hub.raise(id, "go", json!("early")).await.unwrap();
     }
     assert_eq!(hub.output("next-second").await, "early");
-    assert!(time(hub.history("next-second").await[0].timestamp) >= soon);
+    assert!(to_system_time(hub.history("next-second").await[0].timestamp) >= soon);
     let state = hub.state("next-hour").await;
     assert_eq!(
         (state.workflow_status(), &*state.name),
@@ -354,7 +354,7 @@ async fn start_at(hub: &TaskHub, name: &str, id: &str, at: SystemTime) {
     let scheduled_start_timestamp = Some(at.into());
     let request = CreateInstanceRequest {
         scheduled_start_timestamp,
-        ..TaskHub::creation(name, id, Value::Null)
+        ..TaskHub::start_request(name, id, Value::Null)
     };
     hub.create(request).await.unwrap();
 }

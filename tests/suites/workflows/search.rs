@@ -74,7 +74,7 @@ pub async fn pages_of_ids(hub: &TaskHub, prefix: &str) -> Vec<String> {
 #[tokio::test]
 async fn a_search_finds_each_instance_once_and_the_newest_first_also_after_splits() {
     let node = Setup::new("shop").splitting().ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     let _worker = hub.worker(&Program::samples()).await;
     let mut times = Vec::new();
     for (name, id) in [
@@ -88,7 +88,7 @@ async fn a_search_finds_each_instance_once_and_the_newest_first_also_after_split
         times.push(Utc::now().to_rfc3339_opts(SecondsFormat::Micros, true));
         hub.start(name, id, Value::Null).await.expect("a start");
     }
-    hub.ended("b2").await;
+    hub.wait_ended("b2").await;
     printed(
         &node,
         &[
@@ -130,7 +130,7 @@ async fn a_search_finds_each_instance_once_and_the_newest_first_also_after_split
 #[tokio::test]
 async fn problems_outlive_a_restart_and_end_by_themselves() {
     let mut node = Setup::new("shop").ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     let program =
         |version| Program::samples().version("order", version, |flow, _| flow.event("go"));
     let first = hub.worker(&program("v1")).await;
@@ -140,14 +140,14 @@ async fn problems_outlive_a_restart_and_end_by_themselves() {
     drop(first);
     let second = hub.worker(&program("v2")).await;
     hub.raise("old", "go", Value::Null).await.expect("an event");
-    hub.reaches("old", OrchestrationStatus::Stalled).await;
+    hub.wait_status("old", OrchestrationStatus::Stalled).await;
     hub.start("call", "lonely", json!({"name": "echo", "app": "bank"}))
         .await
         .expect("a start");
     let listed = async |node: &Node| {
         [
-            node.listed_problem("workflows-stalled").await,
-            node.listed_problem("workflows-without-worker").await,
+            node.find_problem("workflows-stalled").await,
+            node.find_problem("workflows-without-worker").await,
         ]
     };
     let both = async |node: &Node| {
@@ -182,7 +182,7 @@ async fn problems_outlive_a_restart_and_end_by_themselves() {
 #[tokio::test]
 async fn the_apis_of_actors_and_state_do_not_reach_instances() {
     let node = Setup::new("shop").ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     let worker = hub.worker(&Program::samples()).await;
     hub.start("sleep", "hidden", json!(3_600_000))
         .await
@@ -224,14 +224,14 @@ async fn the_apis_of_actors_and_state_do_not_reach_instances() {
             verb,
             &format!("/cluster/v1/{route}type={OF_SHOP}&id=hidden"),
         );
-        let answer = if verb == "PUT" {
+        let response = if verb == "PUT" {
             request.json(&json!(1))
         } else {
             request
         }
         .send()
         .await;
-        let refusal = answer.expect(400).text();
+        let refusal = response.expect(400).text();
         assert!(
             refusal.contains("reserved for workflows"),
             "{verb} {route}: {refusal}"

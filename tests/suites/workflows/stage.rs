@@ -36,10 +36,10 @@ pub async fn stage() -> &'static HubStage {
     STAGE
         .get_or_init(async || {
             let node = Setup::default().ready().await;
-            let hub = TaskHub::of(&node);
+            let hub = TaskHub::for_node(&node);
             let worker = {
                 let _runtime = background().enter();
-                Worker::spawn(TaskHub::of(&node), Sdk::Go, Arc::new(SharedProgram))
+                Worker::spawn(TaskHub::for_node(&node), Sdk::Go, Arc::new(SharedProgram))
             };
             hub.run("echo", "worker-has-connected", Value::Null).await;
             HubStage { node, hub, worker }
@@ -59,19 +59,19 @@ struct SharedProgram;
 
 impl WorkHandler for SharedProgram {
     fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse> {
-        Box::pin(std::future::ready(PROGRAM.lock().turn(turn)))
+        Box::pin(std::future::ready(PROGRAM.lock().run_turn(turn)))
     }
 
     fn handle_activity<'a>(&'a self, task: &'a ActivityRequest) -> BoxFuture<'a, ActivityResponse> {
         let program = PROGRAM.lock().clone();
-        Box::pin(async move { program.run(task).await })
+        Box::pin(async move { program.run_activity(task).await })
     }
 }
 
 /// A node for one test, and its client. It has one partition, so it starts fast.
-pub async fn own_node(setup: Setup) -> (Node, TaskHub) {
+pub async fn dedicated_node(setup: Setup) -> (Node, TaskHub) {
     let node = setup.splitting().ready().await;
-    let hub = TaskHub::of(&node);
+    let hub = TaskHub::for_node(&node);
     (node, hub)
 }
 
@@ -89,11 +89,11 @@ pub async fn disconnect(node: &Node, worker: Worker) {
 }
 
 /// Waits until the [`outline`] of a history has these words.
-pub async fn wait_history(hub: &TaskHub, id: &str, words: &str) {
-    let what = format!("the history of {id} has {words}");
-    eventually(TIMEOUT, &what, async || {
+pub async fn wait_history(hub: &TaskHub, id: &str, expected: &str) {
+    let description = format!("the history of {id} has {expected}");
+    eventually(TIMEOUT, &description, async || {
         outline(&hub.history(id).await)
-            .contains(words)
+            .contains(expected)
             .then_some(())
     })
     .await;
@@ -121,7 +121,8 @@ pub async fn expect_purged(node: &Node, id: &str) {
 /// All rows and reminders of the store whose actor has this text in its id.
 pub async fn stored_rows(node: &Node, id: &str) -> Vec<Value> {
     let cut = eventually(TIMEOUT, "a cut of the logs", async || {
-        Some(node.post("/cluster/v1/backup/cut").send().await).filter(|answer| answer.status == 200)
+        Some(node.post("/cluster/v1/backup/cut").send().await)
+            .filter(|response| response.status == 200)
     });
     let cut = cut.await.json();
     let mut rows = Vec::new();
@@ -141,7 +142,11 @@ pub async fn stored_rows(node: &Node, id: &str) -> Vec<Value> {
             scan["cursor"] = page["next"].clone();
         }
     }
-    rows.retain(|row| row["id"].as_str().is_some_and(|of| of.contains(id)));
+    rows.retain(|row| {
+        row["id"]
+            .as_str()
+            .is_some_and(|actor_id| actor_id.contains(id))
+    });
     rows
 }
 
@@ -165,8 +170,8 @@ pub async fn wait_reminders(node: &Node, id: &str, count: usize) {
 
 /// Checks that a call has failed with this text in its message, and returns the code.
 #[track_caller]
-pub fn refused<T: Debug>(answer: Result<T, Status>, text: &str) -> Code {
-    let status = answer.expect_err(text);
+pub fn expect_refusal<T: Debug>(result: Result<T, Status>, text: &str) -> Code {
+    let status = result.expect_err(text);
     assert!(
         status.message().contains(text),
         "expected {text:?}: {status}"
@@ -175,7 +180,7 @@ pub fn refused<T: Debug>(answer: Result<T, Status>, text: &str) -> Code {
 }
 
 #[track_caller]
-pub fn time(stamp: Option<Timestamp>) -> SystemTime {
+pub fn to_system_time(stamp: Option<Timestamp>) -> SystemTime {
     stamp.expect("a time").try_into().expect("a valid time")
 }
 

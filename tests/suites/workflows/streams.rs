@@ -1,4 +1,4 @@
-//! What a worker gets on its stream, and which of its answers count.
+//! What a worker gets on its stream, and which of its responses count.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use callboard_tests::workflows::{Program, Sdk, TaskHub, outline};
 use serde_json::{Value, json};
 use tonic::Streaming;
 
-use crate::stage::{disconnect, events_of, own_node};
+use crate::stage::{dedicated_node, disconnect, events_of};
 
 /// A worker whose steps the test takes one by one. It runs [`Program::samples`].
 pub struct ManualWorker {
@@ -48,16 +48,20 @@ impl ManualWorker {
             } = item.unwrap().expect("the stream is open");
             match request.unwrap() {
                 work_item::Request::WorkflowRequest(turn) => {
-                    let answer = WorkflowResponse {
+                    let response = WorkflowResponse {
                         completion_token,
-                        ..Program::samples().turn(&turn)
+                        ..Program::samples().run_turn(&turn)
                     };
-                    self.hub.raw().complete_workflow_task(answer).await.unwrap();
+                    self.hub
+                        .raw()
+                        .complete_workflow_task(response)
+                        .await
+                        .unwrap();
                 }
                 work_item::Request::ActivityRequest(task) => {
                     return ActivityResponse {
                         completion_token,
-                        ..Program::samples().run(&task).await
+                        ..Program::samples().run_activity(&task).await
                     };
                 }
                 work_item::Request::HealthPing(_) => panic!("the worker has not asked for pings"),
@@ -68,7 +72,7 @@ impl ManualWorker {
 
 #[tokio::test]
 async fn only_the_first_result_of_the_present_execution_counts() {
-    let (_node, hub) = own_node(Setup::default()).await;
+    let (_node, hub) = dedicated_node(Setup::default()).await;
     let mut manual = ManualWorker::connect(&hub).await;
     let send = async |result| hub.raw().complete_activity_task(result).await.unwrap();
     let wrong = |result: &ActivityResponse| ActivityResponse {
@@ -111,7 +115,7 @@ async fn only_the_first_result_of_the_present_execution_counts() {
 
 #[tokio::test]
 async fn an_activity_runs_again_if_its_result_cannot_be_read() {
-    let (_node, hub) = own_node(Setup::default()).await;
+    let (_node, hub) = dedicated_node(Setup::default()).await;
     let mut manual = ManualWorker::connect(&hub).await;
     hub.schedule("chain", "one", json!(1)).await.unwrap();
     let mut result = manual.next_result().await;
@@ -130,7 +134,7 @@ async fn an_activity_runs_again_if_its_result_cannot_be_read() {
 
 #[tokio::test]
 async fn each_kind_of_worker_runs_a_chain_and_gets_deltas_only_if_it_asks() {
-    let (node, hub) = own_node(Setup::default()).await;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     for sdk in [Sdk::Go, Sdk::Java, Sdk::JavaScript] {
         let worker = hub.worker_like(sdk, &Program::samples()).await;
         assert_eq!(hub.run("chain", "sum", json!(5)).await, 5);
@@ -160,7 +164,7 @@ async fn each_kind_of_worker_runs_a_chain_and_gets_deltas_only_if_it_asks() {
 async fn an_activity_goes_to_another_worker_only_when_its_stream_has_ended() {
     static GATE: Gate = Gate::closed();
     let program = Program::samples().gated("long", &GATE);
-    let (_node, hub) = own_node(Setup::default()).await;
+    let (_node, hub) = dedicated_node(Setup::default()).await;
     let first = hub.worker(&program).await;
     hub.start("call", "one", json!({"name": "long", "input": 1}))
         .await
@@ -184,7 +188,7 @@ async fn an_activity_goes_to_another_worker_only_when_its_stream_has_ended() {
 
 #[tokio::test]
 async fn an_answer_with_too_many_fields_stalls_its_instance_until_another_worker_connects() {
-    let (_node, hub) = own_node(Setup::default()).await;
+    let (_node, hub) = dedicated_node(Setup::default()).await;
     let mut manual = ManualWorker::connect(&hub).await;
     hub.schedule("echo", "wide", json!(7)).await.unwrap();
     tokio::time::timeout(TIMEOUT, manual.items.message())
@@ -195,13 +199,13 @@ async fn an_answer_with_too_many_fields_stalls_its_instance_until_another_worker
         patches: vec![String::new(); 400_000],
         name: None,
     });
-    let answer = WorkflowResponse {
+    let response = WorkflowResponse {
         instance_id: "wide".into(),
         version,
         ..Default::default()
     };
-    hub.raw().complete_workflow_task(answer).await.unwrap();
-    hub.reaches("wide", OrchestrationStatus::Stalled).await;
+    hub.raw().complete_workflow_task(response).await.unwrap();
+    hub.wait_status("wide", OrchestrationStatus::Stalled).await;
     assert!(
         events_of!(hub.history("wide").await, ExecutionStalled)[0]
             .description()

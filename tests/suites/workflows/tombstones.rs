@@ -10,7 +10,7 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_tests::workflows::{Program, TaskHub, Work, decode};
 use serde_json::{Value, json};
 
-use crate::stage::{expect_purged, own_node};
+use crate::stage::{dedicated_node, expect_purged};
 
 /// Also enough after a flush, which leaves one tombstone for a row and its deletion.
 const MANY: u64 = 200;
@@ -66,7 +66,7 @@ async fn expect_sound(node: &Node, hub: &TaskHub, id: &str) {
 
 #[tokio::test]
 async fn an_instance_goes_on_after_many_steps_and_a_continue_as_new() {
-    let (node, hub) = own_node(Setup::default()).await;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     let _worker = hub.worker(&program()).await;
 
     hub.start("steps", "long", Value::Null).await.unwrap();
@@ -76,7 +76,7 @@ async fn an_instance_goes_on_after_many_steps_and_a_continue_as_new() {
 
 #[tokio::test]
 async fn an_instance_goes_on_after_many_children() {
-    let (node, hub) = own_node(Setup::default()).await;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     let _worker = hub.worker(&program()).await;
 
     hub.start("children", "wide", Value::Null).await.unwrap();
@@ -86,7 +86,7 @@ async fn an_instance_goes_on_after_many_children() {
 
 #[tokio::test]
 async fn instances_go_on_or_are_purged_by_force_after_many_queued_events() {
-    let (node, hub) = own_node(Setup::default()).await;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     for id in ["popular", "unwanted"] {
         hub.schedule("events", id, Value::Null).await.unwrap();
         for number in 0..MANY {
@@ -106,6 +106,6 @@ async fn instances_go_on_or_are_purged_by_force_after_many_queued_events() {
         force: Some(true),
         ..Default::default()
     };
-    assert_eq!(hub.purge_as("unwanted", forced).await.unwrap(), 1);
+    assert_eq!(hub.purge_with("unwanted", forced).await.unwrap(), 1);
     expect_purged(&node, "unwanted").await;
 }

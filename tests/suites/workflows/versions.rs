@@ -11,7 +11,9 @@ use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use callboard_tests::workflows::Program;
 use serde_json::{Value, json};
 
-use crate::stage::{disconnect, events_of, own_node, refused, stage_with, stored_rows};
+use crate::stage::{
+    dedicated_node, disconnect, events_of, expect_refusal, stage_with, stored_rows,
+};
 
 /// Each version returns its name after the event `go`.
 fn versioned(versions: &[&'static str]) -> Program {
@@ -24,7 +26,7 @@ fn versioned(versions: &[&'static str]) -> Program {
         })
 }
 
-/// It asks for these patches, and returns the answers after the event `go`.
+/// It asks for these patches, and returns the responses after the event `go`.
 fn patched(patches: &'static [&str]) -> Program {
     Program::default().workflow("patched", move |flow, _| {
         let applied = patches.iter().map(|patch| flow.is_patched(patch)).collect();
@@ -50,7 +52,7 @@ async fn the_latest_version_runs_and_the_history_names_it() {
 
 #[tokio::test]
 async fn an_instance_stalls_until_a_worker_has_its_version() {
-    let (node, hub) = own_node(Setup::default()).await;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     let old = hub.worker(&versioned(&["v1"])).await;
     for id in ["kept", "purged"] {
         hub.start("versioned", id, Value::Null).await.unwrap();
@@ -59,18 +61,18 @@ async fn an_instance_stalls_until_a_worker_has_its_version() {
     let new = hub.worker(&versioned(&["v2"])).await;
     for id in ["kept", "purged"] {
         hub.raise(id, "go", Value::Null).await.unwrap();
-        hub.reaches(id, OrchestrationStatus::Stalled).await;
+        hub.wait_status(id, OrchestrationStatus::Stalled).await;
     }
-    refused(hub.raise("purged", "go", Value::Null).await, "stalled");
-    refused(hub.suspend("purged").await, "stalled");
-    refused(hub.resume("purged").await, "stalled");
-    refused(hub.terminate("purged").await, "stalled");
-    refused(hub.purge("purged").await, "stalled");
+    expect_refusal(hub.raise("purged", "go", Value::Null).await, "stalled");
+    expect_refusal(hub.suspend("purged").await, "stalled");
+    expect_refusal(hub.resume("purged").await, "stalled");
+    expect_refusal(hub.terminate("purged").await, "stalled");
+    expect_refusal(hub.purge("purged").await, "stalled");
     let forced = PurgeInstancesRequest {
         force: Some(true),
         ..Default::default()
     };
-    assert_eq!(hub.purge_as("purged", forced).await.unwrap(), 1);
+    assert_eq!(hub.purge_with("purged", forced).await.unwrap(), 1);
     assert_eq!(json!(stored_rows(&node, "purged").await), json!([]));
 
     // Each new worker gets one attempt.
@@ -104,14 +106,14 @@ async fn an_instance_stalls_until_a_worker_has_its_version() {
 
 #[tokio::test]
 async fn a_patch_is_stored_once_and_a_worker_without_it_stalls_the_instance() {
-    let (node, hub) = own_node(Setup::default()).await;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     let first = hub.worker(&patched(&["a"])).await;
     hub.start("patched", "one", Value::Null).await.unwrap();
     disconnect(&node, first).await;
 
     let older = hub.worker(&patched(&[])).await;
     hub.raise("one", "go", Value::Null).await.unwrap();
-    hub.reaches("one", OrchestrationStatus::Stalled).await;
+    hub.wait_status("one", OrchestrationStatus::Stalled).await;
     disconnect(&node, older).await;
 
     let _newer = hub.worker(&patched(&["a", "b"])).await;
@@ -147,7 +149,7 @@ async fn a_workflow_that_leaves_its_history_fails() {
     let hub = &stage_with(program).await.hub;
     hub.start("fickle", "fickle", json!(1)).await.unwrap();
     assert_eq!(
-        hub.ended("fickle")
+        hub.wait_ended("fickle")
             .await
             .failure_details
             .unwrap()

@@ -40,13 +40,13 @@ const HOLD_LIMITS: [Duration; 3] = [
     Duration::from_millis(250),
 ];
 /// How long a node has for a step in which its quorums confirm it.
-const STEP_LIMIT: Duration = Duration::from_secs(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node has for a page.
-const PAGE_LIMIT: Duration = Duration::from_secs(10);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the nodes are asked for changes that a replica has not applied yet.
 const CATCH_UP_ROUNDS: usize = 10;
 /// The pause between these rounds. A follower learns within 50 ms what is committed.
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
+const CATCH_UP_DELAY: Duration = Duration::from_millis(100);
 
 /// Reads the cluster for a backup. Clones share it.
 #[derive(Clone)]
@@ -74,19 +74,19 @@ impl BackupSource for ClusterSource {
                     "this node does not know its cluster yet".to_owned(),
                 ));
             };
-            if let Some((ends, at, highest)) = self.try_cut(&state, limit).await? {
+            if let Some((ends, cut_time, highest)) = self.try_cut(&state, limit).await? {
                 return Ok(ClusterCut {
                     cluster: cluster.to_string(),
                     cluster_name: settings.name.clone(),
                     history: self.history(&state),
-                    at_micros: at.as_micros(),
+                    at_micros: cut_time.as_micros(),
                     highest: ends.values().map(|end| end.index).fold(highest, u64::max),
                     ends: ends.iter().map(|(log, end)| (log.0, end.index)).collect(),
                     forks: ends
                         .iter()
                         .filter_map(|(log, end)| Some((log.0, end.forked_at?)))
                         .collect(),
-                    max_partitions: state.partition_map().most(),
+                    max_partitions: state.partition_map().max_count(),
                 });
             }
         }
@@ -96,40 +96,47 @@ impl BackupSource for ClusterSource {
     }
 
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError> {
-        let (state, log) = (self.state_of(&request.history)?, PartitionId(request.log));
+        let (state, log) = (
+            self.state_for_history(&request.history)?,
+            PartitionId(request.log),
+        );
         let cursor = BASE64_URL_SAFE_NO_PAD.decode(request.cursor.as_deref().unwrap_or_default());
         let cursor = cursor.map_err(|_| {
             SourceError::Refused("the cursor is not one of this cluster".to_owned())
         })?;
         let is_first = request.log == 0 && cursor.is_empty();
-        let asked = wire::BackupScan {
+        let peer_request = wire::BackupScan {
             partition: request.log,
             not_before: request.not_before,
             cursor: cursor.into(),
         };
-        let mut why = "no node is up".to_owned();
+        let mut last_error = "no node is up".to_owned();
         for node in self.nodes_for(&state, log) {
-            match self.ask_page(node, &asked).await {
+            match self.fetch_page(node, &peer_request).await {
                 Ok(wire::BackupRows { rows, next }) => {
                     let has_secrets = request.has_secrets;
                     let mut records =
-                        decoded(move || records::of_rows(log, &rows, has_secrets)).await?;
+                        decode_blocking(move || records::from_rows(log, &rows, has_secrets))
+                            .await?;
                     if is_first {
-                        records.extend(records::of_types(&state));
+                        records.extend(records::actor_types(&state));
                     }
                     let next = (!next.is_empty()).then(|| BASE64_URL_SAFE_NO_PAD.encode(&next));
                     return Ok(BasePage { records, next });
                 }
-                Err(error) => why = error.to_string(),
+                Err(error) => last_error = error.to_string(),
             }
         }
         Err(SourceError::Unavailable(format!(
-            "no node can give the rows of {log}: {why}"
+            "no node can give the rows of {log}: {last_error}"
         )))
     }
 
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {
-        let (state, log) = (self.state_of(&request.history)?, PartitionId(request.log));
+        let (state, log) = (
+            self.state_for_history(&request.history)?,
+            PartitionId(request.log),
+        );
         let (after, until, has_secrets) = (request.after, request.until, request.has_secrets);
         if after >= until {
             // A log that has become shorter has lost entries.
@@ -143,15 +150,16 @@ impl BackupSource for ClusterSource {
                 Err(SourceError::ChangesLost)
             };
         }
-        let asked = wire::BackupChanges {
+        let peer_request = wire::BackupChanges {
             partition: request.log,
             after,
             until,
         };
         let wire::BackupCommands {
             commands, reached, ..
-        } = self.fetch_changes(&state, &asked).await?;
-        let commands = decoded(move || records::of_commands(log, &commands, has_secrets)).await?;
+        } = self.fetch_changes(&state, &peer_request).await?;
+        let commands =
+            decode_blocking(move || records::from_commands(log, &commands, has_secrets)).await?;
         Ok(ChangePage { commands, reached })
     }
 }
@@ -176,7 +184,7 @@ impl ClusterSource {
 
     /// A new cluster gets the registry's log a moment after the others. A backup from before cannot
     /// go on then, and would report a gap.
-    pub(crate) async fn until_registry_is_placed(&self) {
+    pub(crate) async fn wait_for_registry_placement(&self) {
         // After an error, the node is gone.
         let _ = self
             .meta
@@ -195,17 +203,17 @@ impl ClusterSource {
         let leaders: BTreeSet<NodeId> = confirmed.values().map(|(node, _)| *node).collect();
         let cut: u64 = rand::random();
         let held = self
-            .ask_each(&leaders, cut_step(wire::CutPhase::Hold, cut, limit), limit)
+            .broadcast_step(&leaders, cut_step(wire::CutPhase::Hold, cut, limit), limit)
             .await;
-        let at = clock::wall();
+        let cut_time = clock::wall();
         let released = self
-            .ask_each(
+            .broadcast_step(
                 &leaders,
                 cut_step(wire::CutPhase::Release, cut, limit),
-                STEP_LIMIT,
+                STEP_TIMEOUT,
             )
             .await;
-        // A hold without an answer may have begun after another one has ended.
+        // A hold without a response may have begun after another one has ended.
         if held.len() < leaders.len() {
             return Ok(None);
         }
@@ -216,23 +224,23 @@ impl ClusterSource {
         // Half of a whole restore must not become the latest backup. An undo of single actors holds
         // up no backup of the others: the backup has its mark, and a restore of that backup reads
         // it.
-        if released.iter().any(|(_, answer)| answer.is_restoring) {
+        if released.iter().any(|(_, response)| response.is_restoring) {
             return Err(SourceError::Refused(
                 "no backup is made until the restore has ended".to_owned(),
             ));
         }
         let highest = released
             .iter()
-            .map(|(_, answer)| answer.highest_revision)
+            .map(|(_, response)| response.highest_revision)
             .max()
             .unwrap_or(0);
         let released: Vec<_> = released
             .iter()
-            .flat_map(|(_, answer)| answer.marks.iter().map(decode_mark))
+            .flat_map(|(_, response)| response.marks.iter().map(decode_mark))
             .collect();
         let ends = cut_ends(&confirmed, &released)
             .filter(|ends| has_all_keys(state.partition_map(), ends));
-        Ok(ends.map(|ends| (ends, at, highest)))
+        Ok(ends.map(|ends| (ends, cut_time, highest)))
     }
 
     /// The first step of a cut. It holds nothing back, so a log without a leader delays no write of
@@ -242,12 +250,12 @@ impl ClusterSource {
         state: &MetaState,
     ) -> Result<BTreeMap<PartitionId, (NodeId, LeaderMark)>, SourceError> {
         let step = cut_step(wire::CutPhase::Prepare, 0, CAPTURE_LEASE);
-        let answers = self
-            .ask_each(&self.storage_nodes(state), step, STEP_LIMIT)
+        let responses = self
+            .broadcast_step(&self.storage_nodes(state), step, STEP_TIMEOUT)
             .await;
         let mut confirmed: BTreeMap<PartitionId, (NodeId, LeaderMark)> = BTreeMap::new();
-        for (node, answer) in answers {
-            for (log, mark) in answer.marks.iter().map(decode_mark) {
+        for (node, response) in responses {
+            for (log, mark) in response.marks.iter().map(decode_mark) {
                 if confirmed
                     .get(&log)
                     .is_none_or(|(_, other)| other.term < mark.term)
@@ -261,8 +269,8 @@ impl ClusterSource {
             .keys()
             .find(|log| !confirmed.contains_key(*log))
         {
-            let why = format!("partition {log} has no leader that answers");
-            return Err(SourceError::Unavailable(why));
+            let reason = format!("partition {log} has no leader that answers");
+            return Err(SourceError::Unavailable(reason));
         }
         *self.leaders.lock() = confirmed
             .iter()
@@ -271,41 +279,41 @@ impl ClusterSource {
         Ok(confirmed)
     }
 
-    /// Sends a step to all nodes at once. Returns the answers that have come within `limit`.
-    async fn ask_each(
+    /// Sends a step to all nodes at once. Returns the responses that have come within `limit`.
+    async fn broadcast_step(
         &self,
         nodes: &BTreeSet<NodeId>,
         step: wire::CutStep,
         limit: Duration,
     ) -> Vec<(NodeId, wire::CutMarks)> {
-        let mut asked = Vec::new();
+        let mut calls = Vec::new();
         for node in nodes {
             // The limit of a call does not include the wait for its link.
-            asked.push(tokio::time::timeout(
+            calls.push(tokio::time::timeout(
                 limit,
-                self.links.ask(*node, &step, limit),
+                self.links.request(*node, &step, limit),
             ));
         }
-        let answers = join_all(asked).await;
+        let responses = join_all(calls).await;
         nodes
             .iter()
-            .zip(answers)
-            .filter_map(|(node, answer)| Some((*node, answer.ok()?.ok()?)))
+            .zip(responses)
+            .filter_map(|(node, response)| Some((*node, response.ok()?.ok()?)))
             .collect()
     }
 
     /// Gives up as soon as gossip calls the node down, because the next cut of the driver waits for
     /// this page.
-    async fn ask_page<R: PeerRequest>(
+    async fn fetch_page<R: PeerRequest>(
         &self,
         node: NodeId,
-        asked: &R,
+        request: &R,
     ) -> Result<R::Response, LinkError> {
         let mut view = self.view.clone();
         let goes_down = async move { view.wait_for(|seen| is_down(seen, node)).await.is_ok() };
         tokio::select! {
             biased;
-            page = self.links.ask(node, asked, PAGE_LIMIT) => page,
+            page = self.links.request(node, request, PAGE_TIMEOUT) => page,
             true = goes_down => Err(LinkError::Lost("the node is down".to_owned())),
         }
     }
@@ -315,29 +323,29 @@ impl ClusterSource {
     async fn fetch_changes(
         &self,
         state: &MetaState,
-        asked: &wire::BackupChanges,
+        request: &wire::BackupChanges,
     ) -> Result<wire::BackupCommands, SourceError> {
-        let log = PartitionId(asked.partition);
-        let mut silence = None;
+        let log = PartitionId(request.partition);
+        let mut link_error = None;
         for _ in 0..CATCH_UP_ROUNDS {
             let mut is_any_behind = false;
-            silence = None;
+            link_error = None;
             for node in self.nodes_for(state, log) {
-                match self.ask_page(node, asked).await {
-                    Ok(page) if page.reached > asked.after => return Ok(page),
+                match self.fetch_page(node, request).await {
+                    Ok(page) if page.reached > request.after => return Ok(page),
                     Ok(page) => is_any_behind |= page.is_behind,
-                    Err(error) => silence = Some(error),
+                    Err(error) => link_error = Some(error),
                 }
             }
-            if !is_any_behind || silence.is_some() {
+            if !is_any_behind || link_error.is_some() {
                 break;
             }
-            tokio::time::sleep(CATCH_UP_PAUSE).await;
+            tokio::time::sleep(CATCH_UP_DELAY).await;
         }
         let unavailable = |error: LinkError| {
             SourceError::Unavailable(format!("read the changes of {log}: {error}"))
         };
-        Err(silence.map_or(SourceError::ChangesLost, unavailable))
+        Err(link_error.map_or(SourceError::ChangesLost, unavailable))
     }
 
     /// All nodes that are up and have a replica or may get one. A node keeps the changes of a
@@ -366,9 +374,10 @@ impl ClusterSource {
             self.leaders.lock().get(&log).copied(),
             state.partitions.get(&log),
         );
-        let holds = |node: NodeId| row.is_some_and(|row| row.possible_replica_on(node).is_some());
+        let has_replica =
+            |node: NodeId| row.is_some_and(|row| row.possible_replica_on(node).is_some());
         let mut nodes = Vec::from_iter(self.storage_nodes(state));
-        nodes.sort_by_key(|node| (Some(*node) != leader, !holds(*node)));
+        nodes.sort_by_key(|node| (Some(*node) != leader, !has_replica(*node)));
         nodes
     }
 
@@ -377,7 +386,7 @@ impl ClusterSource {
     }
 
     /// The meta state, if the log indexes of `history` still mean the same entries.
-    fn state_of(&self, history: &str) -> Result<Arc<MetaState>, SourceError> {
+    fn state_for_history(&self, history: &str) -> Result<Arc<MetaState>, SourceError> {
         Some(self.state())
             .filter(|state| self.history(state) == history)
             .ok_or(SourceError::ChangesLost)
@@ -399,7 +408,7 @@ fn is_down(view: &ClusterView, node: NodeId) -> bool {
 
 /// Decodes a page on a blocking thread. It has thousands of rows, and calls of actors must not wait
 /// for them.
-async fn decoded<T: Send + 'static>(
+async fn decode_blocking<T: Send + 'static>(
     decode: impl FnOnce() -> Result<T, callboard_storage::Error> + Send + 'static,
 ) -> Result<T, SourceError> {
     match tokio::task::spawn_blocking(decode).await {
@@ -439,12 +448,15 @@ fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
 /// Adds the requests that the [`ClusterSource`] of any node sends to the replicas of this one.
 pub fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
     handlers
-        .serve(groups, answer_step)
-        .serve(groups, answer_scan)
-        .serve(groups, answer_changes)
+        .serve(groups, handle_cut_step)
+        .serve(groups, handle_scan)
+        .serve(groups, handle_changes)
 }
 
-async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMarks, PeerFailure> {
+async fn handle_cut_step(
+    groups: Groups,
+    step: wire::CutStep,
+) -> Result<wire::CutMarks, PeerFailure> {
     let limit = Duration::from_millis(step.limit_ms.into());
     // This is read first: the restore may end as soon as the cut is released.
     let is_restoring = groups
@@ -488,7 +500,7 @@ async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMar
     })
 }
 
-async fn answer_scan(
+async fn handle_scan(
     groups: Groups,
     scan: wire::BackupScan,
 ) -> Result<wire::BackupRows, PeerFailure> {
@@ -499,7 +511,7 @@ async fn answer_scan(
         .ok_or_else(|| PeerFailure::busy("the node has no current replica"))
 }
 
-async fn answer_changes(
+async fn handle_changes(
     groups: Groups,
     range: wire::BackupChanges,
 ) -> Result<wire::BackupCommands, PeerFailure> {

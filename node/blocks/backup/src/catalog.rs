@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use callboard_types::Timestamp;
 
-use crate::history::HistoryPlace;
+use crate::history::HistoryPosition;
 use crate::names::{BackupId, ManifestName, cluster_tag};
 use crate::times::time_text;
 
 /// A backup without a manifest is given up when this many have begun after it, even if none of them
 /// is whole.
-const LATER_ATTEMPTS: usize = 3;
+const MAX_LATER_ATTEMPTS: usize = 3;
 /// How many ends of branches are compared in one backup.
 const MAX_TIPS: usize = 4;
 /// A backup has run at a moment if one of its cuts follows within this time. An idle cluster has
 /// one each minute.
-const COVERED_WITHIN: Duration = Duration::from_secs(120);
+const COVERAGE_WINDOW: Duration = Duration::from_secs(120);
 
 /// Which moment to restore, and of which cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,14 +55,14 @@ pub(crate) struct ChainOutline {
     /// The manifest with the first cut at or after the wanted moment, or else the last one.
     pub end: ManifestName,
     /// That of `end`. `None`: it cannot be read.
-    pub place: Option<HistoryPlace>,
+    pub position: Option<HistoryPosition>,
     /// The lowest number up to that of `end` which no manifest has.
     pub gap: Option<u64>,
 }
 
 impl ChainOutline {
     /// `last` is the latest of the [`tips`]. The caller adds the place.
-    pub fn of(names: &[ManifestName], last: &ManifestName, at: Option<Timestamp>) -> Option<Self> {
+    pub fn new(names: &[ManifestName], last: &ManifestName, at: Option<Timestamp>) -> Option<Self> {
         // A writer that has repeated its first manifest may have left two. Every branch covers the
         // later cut.
         let first = names
@@ -83,15 +83,15 @@ impl ChainOutline {
         Some(Self {
             first: first.clone(),
             end: end.clone(),
-            place: None,
+            position: None,
             gap,
         })
     }
 
     /// A later backup of the same cluster has a higher rank. The times decide only between backups
     /// with the same rows.
-    pub fn rank(&self) -> (Option<HistoryPlace>, Timestamp, Timestamp) {
-        (self.place, self.end.cut, self.first.cut)
+    pub fn rank(&self) -> (Option<HistoryPosition>, Timestamp, Timestamp) {
+        (self.position, self.end.cut, self.first.cut)
     }
 }
 
@@ -114,10 +114,12 @@ pub(crate) fn restorable(
     backups: &[BackupOutline],
     at: Timestamp,
 ) -> Vec<(&BackupId, &ChainOutline)> {
-    let whole = backups
+    let complete = backups
         .iter()
         .filter_map(|backup| Some((&backup.id, backup.chain.as_ref()?)));
-    whole.filter(|(_, chain)| chain.first.cut <= at).collect()
+    complete
+        .filter(|(_, chain)| chain.first.cut <= at)
+        .collect()
 }
 
 /// The backup that comes nearest to the wanted moment. The error says why there is none.
@@ -129,9 +131,9 @@ pub(crate) fn choose<'a>(
     let mut candidates = restorable(backups, at);
     let count = candidates.len();
     let covers =
-        |chain: &ChainOutline| (at..at.saturating_add(COVERED_WITHIN)).contains(&chain.end.cut);
+        |chain: &ChainOutline| (at..at.saturating_add(COVERAGE_WINDOW)).contains(&chain.end.cut);
     // A backup whose place is not known may be the latest one.
-    candidates.sort_by_key(|(_, chain)| (covers(chain), chain.place.is_none(), chain.rank()));
+    candidates.sort_by_key(|(_, chain)| (covers(chain), chain.position.is_none(), chain.rank()));
     let best: BTreeMap<&str, _> = candidates
         .into_iter()
         .map(|(id, chain)| (id.cluster_tag(), (id, chain)))
@@ -146,8 +148,8 @@ pub(crate) fn choose<'a>(
         best.retain(|&(id, _)| is_wanted(id));
     }
     match best[..] {
-        [] => Err(why_none(backups)),
-        [(id, chain)] if chain.place.is_none() && count > 1 => Err(format!(
+        [] => Err(explain_no_backup(backups)),
+        [(id, chain)] if chain.position.is_none() && count > 1 => Err(format!(
             "{} is damaged or of a later version, and may be of the latest backup. To use \
              another backup, add its id to the path, after a `/`",
             chain.end.path(id)
@@ -166,7 +168,7 @@ pub(crate) fn choose<'a>(
     }
 }
 
-fn why_none(backups: &[BackupOutline]) -> String {
+fn explain_no_backup(backups: &[BackupOutline]) -> String {
     let earliest = restorable(backups, Timestamp::MAX)
         .into_iter()
         .map(|(_, chain)| chain.first.cut)
@@ -207,8 +209,8 @@ pub(crate) fn obsolete(
     now: Timestamp,
 ) -> Vec<BackupId> {
     let is_replaced = |chain: &ChainOutline, needed: &ChainOutline| {
-        let is_misdated = chain.first.cut > now && chain.place < needed.place;
-        is_misdated || (chain.first.cut < needed.first.cut && chain.place <= needed.place)
+        let is_misdated = chain.first.cut > now && chain.position < needed.position;
+        is_misdated || (chain.first.cut < needed.first.cut && chain.position <= needed.position)
     };
     let is_obsolete = |backup: &&BackupOutline| match &backup.chain {
         Some(chain) => needed.is_some_and(|needed| is_replaced(chain, needed)),
@@ -217,7 +219,7 @@ pub(crate) fn obsolete(
                 backup.id.began() < other.id.began() && other.id.began() <= now
             };
             let later: Vec<_> = backups.iter().filter(is_later).collect();
-            later.len() >= LATER_ATTEMPTS || later.iter().any(|other| other.chain.is_some())
+            later.len() >= MAX_LATER_ATTEMPTS || later.iter().any(|other| other.chain.is_some())
         }
     };
     backups
@@ -235,18 +237,18 @@ mod tests {
     fn backup(cluster: &str, began: i64, cuts: &[i64], at: Option<i64>) -> BackupOutline {
         let present = (1..).zip(cuts).filter(|(_, cut)| **cut > 0);
         let names: Vec<_> = present
-            .map(|(number, cut)| ManifestName::of(number, second(*cut), b""))
+            .map(|(number, cut)| ManifestName::new(number, second(*cut), b""))
             .collect();
         let chain = names
             .last()
-            .and_then(|last| ChainOutline::of(&names, last, at.map(second)));
+            .and_then(|last| ChainOutline::new(&names, last, at.map(second)));
         // A clock that is ahead adds a multiple of 1,000 seconds.
-        let place = |cut: Timestamp| HistoryPlace {
+        let place = |cut: Timestamp| HistoryPosition {
             entries: cut.as_secs().unsigned_abs() % 1_000,
-            ..HistoryPlace::default()
+            ..HistoryPosition::default()
         };
         let chain = chain.map(|chain| ChainOutline {
-            place: Some(place(chain.end.cut)),
+            position: Some(place(chain.end.cut)),
             ..chain
         });
         BackupOutline {
@@ -399,7 +401,7 @@ mod tests {
                 .collect();
             assert_eq!(obsolete(&backups, needed, second(70)), expected);
         }
-        backups[0].chain.as_mut().unwrap().place = None;
+        backups[0].chain.as_mut().unwrap().position = None;
         assert!(
             choose(&backups, &BackupChoice::default())
                 .unwrap_err()

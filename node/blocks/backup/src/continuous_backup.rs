@@ -1,9 +1,9 @@
 //! `--backup-to`: the nodes that have this flag choose one of them, and that node runs the driver
 //! of backups.
 //!
-//! Each of the others asks that node every second. If it gets no answer, it asks all nodes, and the
-//! one with the lowest id takes over. So backups go on while any node with the flag runs, whatever
-//! its role is.
+//! Each of the others asks that node every second. If it gets no response, it asks all nodes, and
+//! the one with the lowest id takes over. So backups go on while any node with the flag runs,
+//! whatever its role is.
 //!
 //! While that node cannot write to the bucket, the others try it. A node takes over only if it can.
 //! So the role stays where it is if the bucket is gone for all, and an unfinished base is not lost.
@@ -21,7 +21,7 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::BackupConfig;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use callboard_util::Instant;
 use serde::{Deserialize, Serialize};
@@ -33,33 +33,33 @@ use crate::source::BackupSource;
 use crate::{BackupKey, BackupStore, BackupUrl};
 
 /// How often a node asks the one that runs the driver.
-const ASK_DRIVER: Duration = Duration::from_secs(1);
+const DRIVER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that has just started reaches the running ones within this time. It asks them at this
 /// interval.
-const REACHED_WITHIN: Duration = Duration::from_secs(3);
-const REACH_AGAIN: Duration = Duration::from_millis(200);
+const REACH_TIMEOUT: Duration = Duration::from_secs(3);
+const REACH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long the first backup of a new cluster waits for the registry's log.
-const PLACED_WITHIN: Duration = Duration::from_secs(10);
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the driver's node looks for a second one.
-const LOOK_FOR_OTHERS: Duration = Duration::from_secs(15);
+const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// A node takes over after it has written this often in a row, while the driver could not. If the
 /// bucket is back for all, the driver notices that sooner.
 const WRITES_TO_TAKE_OVER: u32 = 4;
 /// How long such a write may take.
-const WRITE_LIMIT: Duration = Duration::from_secs(3);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The status has a note if the backup is older.
-const OLD_AFTER: Duration = Duration::from_secs(60);
+const MAX_BACKUP_AGE: Duration = Duration::from_secs(60);
 /// How often the log repeats a trouble.
-const WARN_AGAIN: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Asks a node what it knows of the backups to its `--backup-to`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct BackupQuestion;
+pub struct BackupStatusQuery;
 
-impl NodeQuestion for BackupQuestion {
+impl NodeQuery for BackupStatusQuery {
     const NAME: &'static str = "backup";
     /// `None`: the node makes no backups.
-    type Answer = Option<BackupReport>;
+    type Response = Option<BackupReport>;
 }
 
 /// The backups to one URL, as one node knows them.
@@ -78,33 +78,33 @@ pub struct BackupReport {
     pub base_percent: Option<u8>,
     /// Why the driver has failed for some time.
     pub trouble: Option<String>,
-    /// The node runs the driver, and the folder or bucket fails for it.
+    /// The node runs the driver, and the directory or bucket fails for it.
     pub lacks_store: bool,
 }
 
 /// This node's part in the backups to its `--backup-to`. Clones share it.
 #[derive(Clone)]
-pub struct ContinuousBackup(Arc<BackupDuty>);
+pub struct ContinuousBackup(Arc<ContinuousBackupInner>);
 
-struct BackupDuty {
+struct ContinuousBackupInner {
     store: BackupStore,
-    every: Duration,
-    keep: Duration,
+    base_interval: Duration,
+    retention: Duration,
     started: Instant,
-    known: watch::Sender<KnownBackup>,
-    hurry: Notify,
+    state: watch::Sender<ObservedBackupState>,
+    cut_now: Notify,
     /// Whether only some of the nodes with this URL had a key when this node last asked them.
     keys_differ: AtomicBool,
 }
 
 #[derive(Default)]
-struct KnownBackup {
+struct ObservedBackupState {
     is_driving: bool,
     /// By [`clock::steady`], so that a jump of the wall clock does not change the age.
     saved_until: Option<Timestamp>,
     base_percent: Option<u8>,
-    trouble: Option<String>,
-    lacks_store: bool,
+    failure: Option<String>,
+    is_store_failing: bool,
 }
 
 /// What a node does after it has asked all nodes.
@@ -123,24 +123,24 @@ impl ContinuousBackup {
     /// The URL or the key is wrong.
     pub fn open(config: &BackupConfig) -> Result<Self, crate::Error> {
         let key = BackupKey::load(config.key_file.as_deref(), |_: &str| config.key.clone())?;
-        Ok(Self(Arc::new(BackupDuty {
+        Ok(Self(Arc::new(ContinuousBackupInner {
             store: BackupStore::open(&BackupUrl::parse(&config.url)?, key)?,
-            every: config.every,
-            keep: config.keep,
+            base_interval: config.interval,
+            retention: config.retention,
             started: clock::monotonic(),
-            known: watch::Sender::new(KnownBackup::default()),
-            hurry: Notify::new(),
+            state: watch::Sender::new(ObservedBackupState::default()),
+            cut_now: Notify::new(),
             keys_differ: AtomicBool::new(false),
         })))
     }
 
-    /// See [`BackupStore::prepare_folder`].
+    /// See [`BackupStore::prepare_directory`].
     ///
     /// # Errors
     ///
-    /// The folder cannot be used.
-    pub fn prepare_folder(&self) -> Result<(), crate::Error> {
-        self.0.store.prepare_folder()
+    /// The directory cannot be used.
+    pub fn prepare_directory(&self) -> Result<(), crate::Error> {
+        self.0.store.prepare_directory()
     }
 
     /// The age of the last good backup. If the node knows none, the time since its start.
@@ -153,9 +153,10 @@ impl ContinuousBackup {
     /// Waits about `limit` until the backup has all writes so far. Returns at once if another node
     /// runs the driver.
     pub async fn flush(&self, limit: Duration) {
-        let (asked, mut known) = (clock::steady(), self.0.known.subscribe());
-        self.0.hurry.notify_one();
-        let saved = known.wait_for(|known| !known.is_driving || known.saved_until >= Some(asked));
+        let (requested_at, mut state) = (clock::steady(), self.0.state.subscribe());
+        self.0.cut_now.notify_one();
+        let saved =
+            state.wait_for(|state| !state.is_driving || state.saved_until >= Some(requested_at));
         if tokio::time::timeout(limit, saved).await.is_err() {
             tracing::info!("the node stops before the last writes are in the backup");
         }
@@ -164,45 +165,45 @@ impl ContinuousBackup {
     /// Brings the node's list up to date.
     pub fn list_problems(&self, problems: &NodeProblems) {
         let report = self.report();
-        problems.set(ProblemKind::BackupFailing, failure(&report));
+        problems.set(ProblemKind::BackupFailing, failure_problem(&report));
         // Only the driver asks the others regularly.
         let keys_differ =
             (report.is_driving && self.0.keys_differ.load(Ordering::Relaxed)).then(|| {
-                let what = format!(
+                let summary = format!(
                     "only some of the nodes that back up to {} have a key",
                     report.to
                 );
                 Problem::new(
                     ProblemKind::BackupKeysDiffer,
-                    what,
+                    summary,
                     "give all of them the same",
                 )
-                .about(&report.to)
+                .with_subject(&report.to)
             });
         problems.set(ProblemKind::BackupKeysDiffer, keys_differ);
     }
 
     fn report(&self) -> BackupReport {
-        let known = self.0.known.borrow();
+        let state = self.0.state.borrow();
         BackupReport {
             to: self.0.store.url().to_string(),
             is_encrypted: self.0.store.is_encrypted(),
-            is_driving: known.is_driving,
-            age: known
+            is_driving: state.is_driving,
+            age: state
                 .saved_until
                 .map(|until| clock::steady().saturating_since(until)),
-            base_percent: known.base_percent,
-            trouble: known.trouble.clone(),
-            lacks_store: known.lacks_store,
+            base_percent: state.base_percent,
+            trouble: state.failure.clone(),
+            lacks_store: state.is_store_failing,
         }
     }
 
     /// Runs the driver, or follows the node that does, until the tasks stop.
     pub async fn run(
         self,
-        me: NodeId,
+        local_node: NodeId,
         cluster: ClusterId,
-        questions: NodeQuestions,
+        queries: NodeQueryClient,
         source: ClusterSource,
         tasks: Tasks,
     ) {
@@ -214,16 +215,16 @@ impl ContinuousBackup {
         let cluster = cluster.to_string();
         let roles = async {
             let _is_late =
-                tokio::time::timeout(PLACED_WITHIN, source.until_registry_is_placed()).await;
+                tokio::time::timeout(PLACEMENT_TIMEOUT, source.wait_for_registry_placement()).await;
             let _some_are_down =
-                tokio::time::timeout(REACHED_WITHIN, self.reach_others(&questions)).await;
+                tokio::time::timeout(REACH_TIMEOUT, self.reach_others(&queries)).await;
             loop {
-                let drives = match self.role(me, &questions).await {
+                let drives = match self.role(local_node, &queries).await {
                     BackupRole::Drive => true,
-                    BackupRole::Follow(node) => self.follow(node, &questions).await,
+                    BackupRole::Follow(node) => self.follow(node, &queries).await,
                 };
                 if drives {
-                    self.drive(me, &questions, &source, &cluster, tasks.problems())
+                    self.drive(local_node, &queries, &source, &cluster, tasks.problems())
                         .await;
                 }
             }
@@ -238,110 +239,119 @@ impl ContinuousBackup {
     /// Waits until the driver answers, or all nodes do. A node that starts takes the others for
     /// dead. As a second driver, it would report a gap that does not exist, and begin a needless
     /// base.
-    async fn reach_others(&self, questions: &NodeQuestions) {
-        let to = self.0.store.url().to_string();
+    async fn reach_others(&self, queries: &NodeQueryClient) {
+        let url = self.0.store.url().to_string();
         loop {
-            let gathered = questions.ask_all(&BackupQuestion).await;
+            let gathered = queries.query_all(&BackupStatusQuery).await;
             let has_driver = gathered
-                .answers
+                .responses
                 .values()
                 .flatten()
-                .any(|report| report.is_driving && report.to == to);
-            if has_driver || gathered.silent.is_empty() {
+                .any(|report| report.is_driving && report.to == url);
+            if has_driver || gathered.unresponsive.is_empty() {
                 return;
             }
-            tokio::time::sleep(REACH_AGAIN).await;
+            tokio::time::sleep(REACH_RETRY_DELAY).await;
         }
     }
 
-    async fn role(&self, me: NodeId, questions: &NodeQuestions) -> BackupRole {
-        self.role_among(me, reports(questions).await)
+    async fn role(&self, local_node: NodeId, queries: &NodeQueryClient) -> BackupRole {
+        self.role_among(local_node, collect_reports(queries).await)
     }
 
-    fn role_among(&self, me: NodeId, mut reports: BTreeMap<NodeId, BackupReport>) -> BackupRole {
-        let own = self.report();
-        reports.retain(|_, report| report.to == own.to);
+    fn role_among(
+        &self,
+        local_node: NodeId,
+        mut reports: BTreeMap<NodeId, BackupReport>,
+    ) -> BackupRole {
+        let local_report = self.report();
+        reports.retain(|_, report| report.to == local_report.to);
         let keys_differ = reports
             .values()
-            .any(|other| other.is_encrypted != own.is_encrypted);
+            .any(|other| other.is_encrypted != local_report.is_encrypted);
         self.0.keys_differ.store(keys_differ, Ordering::Relaxed);
-        reports.insert(me, own);
-        match chosen(&reports) {
-            Some(node) if node != me => BackupRole::Follow(node),
+        reports.insert(local_node, local_report);
+        match elect_driver(&reports) {
+            Some(node) if node != local_node => BackupRole::Follow(node),
             Some(_) | None => BackupRole::Drive,
         }
     }
 
-    /// Returns when another node runs the driver, too, and is [`chosen`].
+    /// Returns when another node runs the driver, too, and is [`elect_driver`].
     async fn drive(
         &self,
-        me: NodeId,
-        questions: &NodeQuestions,
+        local_node: NodeId,
+        queries: &NodeQueryClient,
         source: &dyn BackupSource,
         cluster: &str,
         problems: &NodeProblems,
     ) {
-        let duty = &*self.0;
-        tracing::info!(to = %duty.store.url(), "this node makes the backups of the cluster");
-        duty.known
-            .send_modify(|known| (known.is_driving, known.trouble) = (true, None));
-        let (mut warned, mut has_saved, mut gap_since) = (None::<Instant>, false, None);
-        let show = |progress: &DriverProgress| {
+        let inner = &*self.0;
+        tracing::info!(to = %inner.store.url(), "this node makes the backups of the cluster");
+        inner
+            .state
+            .send_modify(|state| (state.is_driving, state.failure) = (true, None));
+        let (mut last_warning, mut has_saved, mut gap_since) = (None::<Instant>, false, None);
+        let on_progress = |progress: &DriverProgress| {
             let now = clock::monotonic();
-            if let Some(why) = &progress.trouble
-                && warned.is_none_or(|at| now.saturating_since(at) >= WARN_AGAIN)
+            if let Some(reason) = &progress.trouble
+                && last_warning.is_none_or(|at| now.saturating_since(at) >= WARN_INTERVAL)
             {
-                tracing::warn!("backups fail: {why}");
-                warned = Some(now);
+                tracing::warn!("backups fail: {reason}");
+                last_warning = Some(now);
             }
             problems.set(
                 ProblemKind::BackupChainBroken,
-                progress.broken.as_deref().map(broken_chain),
+                progress.broken.as_deref().map(broken_chain_problem),
             );
             if let (None, Some(since)) = (
                 std::mem::replace(&mut gap_since, progress.gap_since),
                 progress.gap_since,
             ) {
-                problems.record(gap(since).about(duty.store.url().to_string()), 1);
+                problems.record(
+                    gap_problem(since).with_subject(inner.store.url().to_string()),
+                    1,
+                );
             }
             has_saved |= progress.saved_until.is_some() || progress.broken.is_some();
-            duty.known.send_modify(|known| {
+            inner.state.send_modify(|state| {
                 // Until this driver has found a backup, the time that the last driver has told
                 // still counts.
                 if has_saved {
-                    known.saved_until = progress.saved_until;
+                    state.saved_until = progress.saved_until;
                 }
-                known.base_percent = progress.base.map(|base| (base.fraction * 100.0) as u8);
-                known.trouble.clone_from(&progress.trouble);
-                known.lacks_store = progress.lacks_store;
+                state.base_percent = progress.base.map(|base| (base.fraction * 100.0) as u8);
+                state.failure.clone_from(&progress.trouble);
+                state.is_store_failing = progress.is_store_failing;
             });
         };
         let replaced = async {
             // Nodes that start together may not know each other yet.
-            tokio::time::sleep(ASK_DRIVER).await;
-            while self.role(me, questions).await == BackupRole::Drive {
-                tokio::time::sleep(LOOK_FOR_OTHERS).await;
+            tokio::time::sleep(DRIVER_POLL_INTERVAL).await;
+            while self.role(local_node, queries).await == BackupRole::Drive {
+                tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
             () = replaced => {}
-            () = driver::remove_old_backups(&duty.store, cluster, duty.keep) => {}
-            () = driver::back_up_continuously(source, &duty.store, duty.every, &duty.hurry, show) => {}
+            () = driver::remove_old_backups(&inner.store, cluster, inner.retention) => {}
+            () = driver::back_up_continuously(source, &inner.store, inner.base_interval, &inner.cut_now, on_progress) => {}
         }
         problems.set(ProblemKind::BackupChainBroken, None);
-        duty.known
-            .send_modify(|known| (known.is_driving, known.lacks_store) = (false, false));
+        inner
+            .state
+            .send_modify(|state| (state.is_driving, state.is_store_failing) = (false, false));
     }
 
     /// Returns false when `node` is silent, or does not run the driver. Returns true when this node
     /// is to take over, because it can write to the bucket and `node` cannot.
-    async fn follow(&self, node: NodeId, questions: &NodeQuestions) -> bool {
-        let (to, mut writes) = (self.0.store.url().to_string(), 0);
+    async fn follow(&self, node: NodeId, queries: &NodeQueryClient) -> bool {
+        let (url, mut writes) = (self.0.store.url().to_string(), 0);
         while writes < WRITES_TO_TAKE_OVER {
-            clock::next_beat(ASK_DRIVER).await;
-            let report = questions.ask(node, &BackupQuestion).await.flatten();
-            let Some(report) = report.filter(|report| report.is_driving && report.to == to) else {
+            clock::next_beat(DRIVER_POLL_INTERVAL).await;
+            let report = queries.query(node, &BackupStatusQuery).await.flatten();
+            let Some(report) = report.filter(|report| report.is_driving && report.to == url) else {
                 return false;
             };
             let saved_until = report.age.map(|age| {
@@ -349,15 +359,15 @@ impl ContinuousBackup {
                 Timestamp::from_micros(clock::steady().as_micros().saturating_sub(age))
             });
             let (base_percent, trouble) = (report.base_percent, report.trouble);
-            self.0.known.send_replace(KnownBackup {
+            self.0.state.send_replace(ObservedBackupState {
                 saved_until,
                 base_percent,
-                trouble,
-                ..KnownBackup::default()
+                failure: trouble,
+                ..ObservedBackupState::default()
             });
             let has_written = report.lacks_store
                 && matches!(
-                    tokio::time::timeout(WRITE_LIMIT, self.0.store.try_write()).await,
+                    tokio::time::timeout(WRITE_TIMEOUT, self.0.store.try_write()).await,
                     Ok(Ok(()))
                 );
             writes = if has_written { writes + 1 } else { 0 };
@@ -366,46 +376,49 @@ impl ContinuousBackup {
     }
 }
 
-fn gap(since: Timestamp) -> Problem {
+fn gap_problem(since: Timestamp) -> Problem {
     let since = callboard_util::human::rfc3339(since);
-    let what = format!(
+    let summary = format!(
         "the continuous backup has a gap: no moment can be restored between {since} and the next \
          full backup"
     );
     Problem::new(
         ProblemKind::BackupGap,
-        what,
+        summary,
         "a full backup has begun; `callboard backups` shows what can be restored",
     )
 }
 
-fn broken_chain(why: &str) -> Problem {
-    let what =
-        format!("the latest backup cannot be restored, and a new one is not whole yet: {why}");
+fn broken_chain_problem(reason: &str) -> Problem {
+    let summary =
+        format!("the latest backup cannot be restored, and a new one is not whole yet: {reason}");
     Problem::new(
         ProblemKind::BackupChainBroken,
-        what,
+        summary,
         "find out what removes objects there, such as a lifecycle rule",
     )
 }
 
 /// The node that runs the driver, or else the one that is to. `reports` are those of one URL.
-fn chosen(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
+fn elect_driver(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
     reports
         .iter()
         .min_by_key(|(node, report)| (!report.is_driving, report.lacks_store, **node))
         .map(|(node, _)| *node)
 }
 
-/// Adds the answer of this node.
-pub fn answer(handlers: QuestionHandlers, backup: Option<ContinuousBackup>) -> QuestionHandlers {
-    handlers.on(move |_: BackupQuestion| backup.as_ref().map(ContinuousBackup::report))
+/// Adds the response of this node.
+pub fn add_handler(
+    handlers: NodeQueryHandlers,
+    backup: Option<ContinuousBackup>,
+) -> NodeQueryHandlers {
+    handlers.on(move |_: BackupStatusQuery| backup.as_ref().map(ContinuousBackup::report))
 }
 
 /// The reports of all nodes that have `--backup-to`, and answer within a second.
-pub async fn reports(questions: &NodeQuestions) -> BTreeMap<NodeId, BackupReport> {
-    let answers = questions.ask_all(&BackupQuestion).await.answers;
-    answers
+pub async fn collect_reports(queries: &NodeQueryClient) -> BTreeMap<NodeId, BackupReport> {
+    let responses = queries.query_all(&BackupStatusQuery).await.responses;
+    responses
         .into_iter()
         .filter_map(|(node, report)| Some((node, report?)))
         .collect()
@@ -422,21 +435,21 @@ pub fn summarize(reports: BTreeMap<NodeId, BackupReport>) -> Vec<BackupReport> {
     }
     by_url
         .values()
-        .filter_map(|reports| reports.get(&chosen(reports)?).cloned())
+        .filter_map(|reports| reports.get(&elect_driver(reports)?).cloned())
         .collect()
 }
 
-fn failure(report: &BackupReport) -> Option<Problem> {
-    let to = &report.to;
-    let what = match &report.trouble {
-        Some(why) => format!("backups to {to} fail: {why}"),
-        None if report.age > Some(OLD_AFTER) => {
-            format!("the last good backup in {to} is more than a minute old")
+fn failure_problem(report: &BackupReport) -> Option<Problem> {
+    let url = &report.to;
+    let summary = match &report.trouble {
+        Some(reason) => format!("backups to {url} fail: {reason}"),
+        None if report.age > Some(MAX_BACKUP_AGE) => {
+            format!("the last good backup in {url} is more than a minute old")
         }
         None => return None,
     };
     let advice = "check that the nodes can write there, and that every partition has an owner";
-    Some(Problem::new(ProblemKind::BackupFailing, what, advice).about(to))
+    Some(Problem::new(ProblemKind::BackupFailing, summary, advice).with_subject(url))
 }
 
 #[cfg(test)]
@@ -459,8 +472,9 @@ mod tests {
 
     #[test]
     fn a_running_driver_stays_and_otherwise_the_lowest_id_takes_over() {
-        let of =
-            |driving: [bool; 3]| chosen(&by_node(driving.map(|is_driving| report(is_driving, 1))));
+        let of = |driving: [bool; 3]| {
+            elect_driver(&by_node(driving.map(|is_driving| report(is_driving, 1))))
+        };
         assert_eq!(of([false, false, false]), Some(NodeId(1)));
         assert_eq!(of([false, false, true]), Some(NodeId(3)));
         assert_eq!(of([false, true, true]), Some(NodeId(2)));
@@ -469,7 +483,7 @@ mod tests {
     #[test]
     fn a_driver_without_its_bucket_gives_way_only_to_one_that_has_taken_over() {
         let of = |other| {
-            chosen(&by_node([
+            elect_driver(&by_node([
                 BackupReport {
                     lacks_store: true,
                     ..report(true, 9)
@@ -489,8 +503,8 @@ mod tests {
             summarize(by_node([report(false, 90), report(true, 2)])),
             [report(true, 2)]
         );
-        assert_eq!(failure(&report(true, 2)), None);
-        let notes = |report| failure(&report).unwrap().what;
+        assert_eq!(failure_problem(&report(true, 2)), None);
+        let notes = |report| failure_problem(&report).unwrap().what;
         assert_eq!(
             notes(report(true, 61)),
             "the last good backup in s3://shop is more than a minute old"
@@ -509,19 +523,19 @@ mod tests {
 
     #[test]
     fn the_driver_lists_that_only_some_nodes_with_its_url_have_a_key() {
-        let folder = tempfile::tempdir().unwrap();
-        let url = folder.path().display().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let url = directory.path().display().to_string();
         let config = BackupConfig {
             url,
-            folder: None,
+            directory: None,
             variables: Vec::new(),
-            every: OLD_AFTER,
-            keep: OLD_AFTER,
+            interval: MAX_BACKUP_AGE,
+            retention: MAX_BACKUP_AGE,
             key_file: None,
             key: None,
         };
         let backup = ContinuousBackup::open(&config).unwrap();
-        backup.0.known.send_modify(|known| known.is_driving = true);
+        backup.0.state.send_modify(|known| known.is_driving = true);
         let same = BackupReport {
             is_driving: false,
             ..backup.report()

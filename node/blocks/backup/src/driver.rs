@@ -27,24 +27,24 @@ use crate::source::{BackupSource, ClusterCut, SourceError};
 use crate::{BackupStore, BackupSummary};
 
 /// The pause between the end of one segment and the next cut.
-const CUT_EVERY: Duration = Duration::from_secs(2);
-/// The first pause after a failure. It grows up to [`CUT_EVERY`].
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+const CUT_INTERVAL: Duration = Duration::from_secs(2);
+/// The first pause after a failure. It grows up to [`CUT_INTERVAL`].
+const MIN_BACKOFF: Duration = Duration::from_millis(200);
 /// A failure of the cluster is reported when it has lasted this long. A fail-over is shorter.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// A single backup fails when it has made no progress for this long.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A single backup fails when it has lost its changes this often.
 const MAX_LOST_BASES: u32 = 3;
 /// The longest pause before a new base, after several that could not be finished.
-const MAX_BASE_PAUSE: Duration = Duration::from_secs(300);
+const MAX_BASE_BACKOFF: Duration = Duration::from_secs(300);
 /// A time of a backup that is further in the future is that of a wrong clock.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 /// The limits of the pause between two searches for old backups.
-const MIN_REMOVAL_PAUSE: Duration = Duration::from_secs(1);
-const MAX_REMOVAL_PAUSE: Duration = Duration::from_secs(3_600);
+const MIN_REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_REMOVAL_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The first search comes early, because a driver may not live for an hour.
-const FIRST_REMOVAL: Duration = Duration::from_secs(60);
+const FIRST_REMOVAL_DELAY: Duration = Duration::from_secs(60);
 
 /// Why a step of a backup has failed.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ pub enum Error {
     /// The cluster has not answered.
     #[error(transparent)]
     Source(#[from] SourceError),
-    /// The folder or the bucket has not.
+    /// The directory or the bucket has not.
     #[error(transparent)]
     Store(#[from] crate::Error),
 }
@@ -68,8 +68,8 @@ impl Error {
         matches!(self, Self::Store(crate::Error::Missing { .. }))
     }
 
-    /// Whether the folder or the bucket does not answer, or refuses.
-    fn is_of_store(&self) -> bool {
+    /// Whether the directory or the bucket does not answer, or refuses.
+    fn is_store_failure(&self) -> bool {
         matches!(
             self,
             Self::Store(crate::Error::Unavailable(_) | crate::Error::Denied(_))
@@ -100,8 +100,8 @@ pub struct DriverProgress {
     /// The last cut of a backup that could not go on, until a new one is whole. Later moments
     /// cannot be restored.
     pub gap_since: Option<Timestamp>,
-    /// The folder or the bucket has failed in the last attempt of a step.
-    pub lacks_store: bool,
+    /// The directory or the bucket has failed in the last attempt of a step.
+    pub is_store_failing: bool,
 }
 
 /// How far the rows of a base are read.
@@ -113,8 +113,8 @@ pub struct BaseProgress {
     pub fraction: f64,
 }
 
-/// Makes one whole backup. It has all writes that were acknowledged before the call. `show` is
-/// called after each step.
+/// Makes one whole backup. It has all writes that were acknowledged before the call. `on_progress`
+/// is called after each step.
 ///
 /// # Errors
 ///
@@ -123,13 +123,13 @@ pub struct BaseProgress {
 pub async fn back_up_once(
     source: &dyn BackupSource,
     store: &BackupStore,
-    mut show: impl FnMut(&DriverProgress),
+    mut on_progress: impl FnMut(&DriverProgress),
 ) -> Result<BackupSummary, Error> {
     let mut driver = BackupDriver::new(source, store, None);
     let mut advanced = (clock::runtime(), None);
     loop {
         let result = driver.step().await;
-        if let Some(summary) = driver.whole.as_ref().and_then(OpenBackup::summary) {
+        if let Some(summary) = driver.complete.as_ref().and_then(OpenBackup::summary) {
             return Ok(summary.clone());
         }
         let progress = driver.progress();
@@ -137,40 +137,40 @@ pub async fn back_up_once(
             advanced = (clock::runtime(), progress.base);
         }
         let has_tried_enough =
-            driver.lost_bases >= MAX_LOST_BASES || clock::runtime() >= advanced.0 + GIVE_UP_AFTER;
+            driver.lost_bases >= MAX_LOST_BASES || clock::runtime() >= advanced.0 + STALL_TIMEOUT;
         if let Some(error) = result
             .err()
             .filter(|error| has_tried_enough || !error.is_transient())
         {
             return Err(error);
         }
-        show(&progress);
-        driver.pause().await;
+        on_progress(&progress);
+        driver.sleep_until_due().await;
     }
 }
 
-/// Goes on with the newest backup of the cluster, and begins a new one when that is `base_every`
-/// old. It runs until it is dropped, which is safe at any moment. `hurry` asks for a cut at once.
-/// `show` is called after each step.
+/// Goes on with the newest backup of the cluster, and begins a new one when that is `base_interval`
+/// old. It runs until it is dropped, which is safe at any moment. `cut_now` asks for a cut at once.
+/// `on_progress` is called after each step.
 pub async fn back_up_continuously(
     source: &dyn BackupSource,
     store: &BackupStore,
-    base_every: Duration,
-    hurry: &Notify,
-    mut show: impl FnMut(&DriverProgress),
+    base_interval: Duration,
+    cut_now: &Notify,
+    mut on_progress: impl FnMut(&DriverProgress),
 ) {
-    let mut driver = BackupDriver::new(source, store, Some(base_every));
+    let mut driver = BackupDriver::new(source, store, Some(base_interval));
     loop {
         if let Err(error) = driver.step().await {
             tracing::debug!(%error, "a step of the backup has failed, and is repeated");
         }
-        show(&driver.progress());
-        let is_hurried = tokio::select! {
+        on_progress(&driver.progress());
+        let is_cut_requested = tokio::select! {
             biased;
-            () = hurry.notified() => true,
-            () = driver.pause() => false,
+            () = cut_now.notified() => true,
+            () = driver.sleep_until_due() => false,
         };
-        if is_hurried {
+        if is_cut_requested {
             driver.cuts.due = clock::runtime();
         }
     }
@@ -179,8 +179,8 @@ pub async fn back_up_continuously(
 /// Removes the continuous backups of the cluster with this id when they are older than `retention`.
 /// It runs until it is dropped. Run it beside the driver: a removal may take minutes.
 pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: Duration) {
-    let pause = (retention / 4).clamp(MIN_REMOVAL_PAUSE, MAX_REMOVAL_PAUSE);
-    tokio::time::sleep(pause.min(FIRST_REMOVAL)).await;
+    let interval = (retention / 4).clamp(MIN_REMOVAL_INTERVAL, MAX_REMOVAL_INTERVAL);
+    tokio::time::sleep(interval.min(FIRST_REMOVAL_DELAY)).await;
     loop {
         // A clock that jumps forward must not make the backups old.
         let now = clock::wall().min(clock::steady());
@@ -190,7 +190,7 @@ pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: D
                 .for_each(|id| tracing::info!(%id, "an old backup is removed")),
             Err(error) => tracing::warn!(%error, "old backups cannot be removed"),
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval).await;
     }
 }
 
@@ -198,52 +198,52 @@ struct BackupDriver<'a> {
     source: &'a dyn BackupSource,
     store: &'a BackupStore,
     /// `None`: the driver makes a single backup.
-    base_every: Option<Duration>,
+    base_interval: Option<Duration>,
     /// The store may have a backup that this driver can go on with.
     may_resume: bool,
     /// The newest backup that can be restored.
-    whole: Option<OpenBackup>,
+    complete: Option<OpenBackup>,
     /// A backup without a manifest.
     growing: Option<OpenBackup>,
     /// How many bases in a row could not be finished.
     lost_bases: u32,
     /// No base begins before this time.
-    base_allowed: Instant,
+    base_not_before: Instant,
     saved_until: Option<Timestamp>,
     broken: Option<String>,
     gap_since: Option<Timestamp>,
-    cuts: RepeatedStep,
-    scans: RepeatedStep,
+    cuts: StepSchedule,
+    scans: StepSchedule,
 }
 
 impl<'a> BackupDriver<'a> {
     fn new(
         source: &'a dyn BackupSource,
         store: &'a BackupStore,
-        base_every: Option<Duration>,
+        base_interval: Option<Duration>,
     ) -> Self {
         let now = clock::runtime();
         Self {
             source,
             store,
-            base_every,
-            may_resume: base_every.is_some(),
-            whole: None,
+            base_interval,
+            may_resume: base_interval.is_some(),
+            complete: None,
             growing: None,
             lost_bases: 0,
-            base_allowed: now,
+            base_not_before: now,
             saved_until: None,
             broken: None,
             gap_since: None,
-            cuts: RepeatedStep {
+            cuts: StepSchedule {
                 due: now,
                 failing: None,
-                lacks_store: false,
+                is_store_failing: false,
             },
-            scans: RepeatedStep {
+            scans: StepSchedule {
                 due: now,
                 failing: None,
-                lacks_store: false,
+                is_store_failing: false,
             },
         }
     }
@@ -255,7 +255,7 @@ impl<'a> BackupDriver<'a> {
     }
 
     /// Ends when a step is due.
-    fn pause(&self) -> tokio::time::Sleep {
+    fn sleep_until_due(&self) -> tokio::time::Sleep {
         let due = if self.has_rows_to_read() {
             self.cuts.due.min(self.scans.due)
         } else {
@@ -268,14 +268,14 @@ impl<'a> BackupDriver<'a> {
     async fn step(&mut self) -> Result<(), Error> {
         if self.has_rows_to_read() && clock::runtime() < self.cuts.due {
             let result = self.read_rows().await;
-            self.scans.note(&result, Duration::ZERO);
+            self.scans.record(&result, Duration::ZERO);
             if !self.has_rows_to_read() {
                 self.cuts.due = clock::runtime();
             }
             return result;
         }
         let result = self.take_cut().await;
-        self.cuts.note(&result, CUT_EVERY);
+        self.cuts.record(&result, CUT_INTERVAL);
         result
     }
 
@@ -293,29 +293,29 @@ impl<'a> BackupDriver<'a> {
         if self.may_resume {
             self.resume().await?;
         }
-        let asked = clock::steady();
+        let requested_at = clock::steady();
         let cut = self.source.cut().await?;
-        let of_whole = self.extend_whole(&cut, asked).await;
-        let of_growing = self.extend_growing(&cut, asked).await;
+        let complete_result = self.extend_complete(&cut, requested_at).await;
+        let growing_result = self.extend_growing(&cut, requested_at).await;
         if self.is_base_due(&cut) {
             // The cut must follow the search. Otherwise another writer's manifest would look like a
             // lost history.
-            let latest = self.store.latest_place(&cut.cluster).await?;
+            let latest = self.store.latest_position(&cut.cluster).await?;
             let cut = self.source.cut().await?;
             self.growing = Some(OpenBackup::begin(
                 self.store,
                 latest,
                 &cut,
-                self.base_every.is_some(),
+                self.base_interval.is_some(),
             )?);
         }
-        of_whole.and(of_growing)
+        complete_result.and(growing_result)
     }
 
     /// The cut here only names the cluster. The last driver may have written a later one meanwhile.
     async fn resume(&mut self) -> Result<(), Error> {
         let cut = self.source.cut().await?;
-        self.whole = match OpenBackup::resume(self.store, &cut).await {
+        self.complete = match OpenBackup::resume(self.store, &cut).await {
             Ok(found) => found,
             Err(error) if error.is_transient() => return Err(error),
             Err(error) => {
@@ -325,7 +325,7 @@ impl<'a> BackupDriver<'a> {
             }
         };
         let last_cut = self
-            .whole
+            .complete
             .as_ref()
             .and_then(OpenBackup::summary)
             .map(|summary| summary.last_cut);
@@ -336,19 +336,23 @@ impl<'a> BackupDriver<'a> {
         Ok(())
     }
 
-    async fn extend_whole(&mut self, cut: &ClusterCut, asked: Timestamp) -> Result<(), Error> {
-        let Some(whole) = &mut self.whole else {
+    async fn extend_complete(
+        &mut self,
+        cut: &ClusterCut,
+        requested_at: Timestamp,
+    ) -> Result<(), Error> {
+        let Some(complete) = &mut self.complete else {
             return Ok(());
         };
-        match whole.extend(self.source, cut).await {
-            Ok(()) => self.saved_until = Some(asked),
+        match complete.extend(self.source, cut).await {
+            Ok(()) => self.saved_until = Some(requested_at),
             Err(error) if error.ends_backup() => {
                 tracing::info!(%error, "the last backup cannot go on, so a new one begins");
-                self.gap_since = whole
+                self.gap_since = complete
                     .summary()
                     .map(|summary| summary.last_cut)
                     .filter(|_| !error.is_removed());
-                self.whole = None;
+                self.complete = None;
                 if error.is_removed() {
                     self.saved_until = None;
                     tracing::warn!(%error, "the last backup cannot be restored any more");
@@ -360,16 +364,20 @@ impl<'a> BackupDriver<'a> {
         Ok(())
     }
 
-    async fn extend_growing(&mut self, cut: &ClusterCut, asked: Timestamp) -> Result<(), Error> {
+    async fn extend_growing(
+        &mut self,
+        cut: &ClusterCut,
+        requested_at: Timestamp,
+    ) -> Result<(), Error> {
         let Some(growing) = &mut self.growing else {
             return Ok(());
         };
         let result = growing.extend(self.source, cut).await;
         if let Some(summary) = growing.summary() {
             tracing::info!(id = %summary.id, rows = summary.rows, bytes = summary.bytes, "a full backup is made");
-            self.whole = self.growing.take();
+            self.complete = self.growing.take();
             (self.broken, self.gap_since) = (None, None);
-            (self.saved_until, self.lost_bases, self.scans.failing) = (Some(asked), 0, None);
+            (self.saved_until, self.lost_bases, self.scans.failing) = (Some(requested_at), 0, None);
         }
         self.drop_base_if_lost(&result);
         result
@@ -382,25 +390,25 @@ impl<'a> BackupDriver<'a> {
             tracing::warn!(
                 "a full backup has missed changes or has lost objects, and begins again"
             );
-            let pause = CUT_EVERY.saturating_mul(2_u32.saturating_pow(self.lost_bases) - 1);
-            self.base_allowed = clock::runtime() + pause.min(MAX_BASE_PAUSE);
+            let backoff = CUT_INTERVAL.saturating_mul(2_u32.saturating_pow(self.lost_bases) - 1);
+            self.base_not_before = clock::runtime() + backoff.min(MAX_BASE_BACKOFF);
             (self.growing, self.lost_bases) = (None, self.lost_bases.saturating_add(1));
         }
     }
 
     fn is_base_due(&self, cut: &ClusterCut) -> bool {
         let at = Timestamp::from_micros(cut.at_micros);
-        let is_old = |whole: &OpenBackup| {
-            let began = whole.summary().map_or(at, |summary| summary.began);
+        let is_old = |complete: &OpenBackup| {
+            let began = complete.summary().map_or(at, |summary| summary.began);
             let age = at
                 .saturating_since(began)
-                .max(clock::runtime() - whole.opened);
+                .max(clock::runtime() - complete.opened);
             // The age of a base from the future is not known, and `--at` would not find it.
-            self.base_every
+            self.base_interval
                 .is_some_and(|every| age >= every || began.saturating_since(at) > CLOCK_TOLERANCE)
         };
-        let is_needed = self.whole.as_ref().is_none_or(is_old);
-        is_needed && self.growing.is_none() && clock::runtime() >= self.base_allowed
+        let is_needed = self.complete.as_ref().is_none_or(is_old);
+        is_needed && self.growing.is_none() && clock::runtime() >= self.base_not_before
     }
 
     fn progress(&self) -> DriverProgress {
@@ -414,44 +422,44 @@ impl<'a> BackupDriver<'a> {
             base: self.growing.as_ref().map(OpenBackup::progress),
             trouble: self
                 .cuts
-                .trouble()
-                .or_else(|| self.scans.trouble())
+                .reportable_error()
+                .or_else(|| self.scans.reportable_error())
                 .or_else(lost),
-            lacks_store: self.cuts.lacks_store
-                || (self.has_rows_to_read() && self.scans.lacks_store),
+            is_store_failing: self.cuts.is_store_failing
+                || (self.has_rows_to_read() && self.scans.is_store_failing),
         }
     }
 }
 
 /// When a kind of step is due, and how it has ended lately.
-struct RepeatedStep {
+struct StepSchedule {
     due: Instant,
     /// Since when each attempt has failed, and the last error.
     failing: Option<(Instant, String)>,
-    lacks_store: bool,
+    is_store_failing: bool,
 }
 
-impl RepeatedStep {
-    /// `pause`: the time until the next step, if this one has succeeded.
-    fn note(&mut self, result: &Result<(), Error>, pause: Duration) {
+impl StepSchedule {
+    /// `interval`: the time until the next step, if this one has succeeded.
+    fn record(&mut self, result: &Result<(), Error>, interval: Duration) {
         let now = clock::runtime();
         let since = self.failing.as_ref().map_or(now, |(since, _)| *since);
         self.failing = result
             .as_ref()
             .err()
             .map(|error| (since, error.to_string()));
-        self.lacks_store = result.as_ref().is_err_and(Error::is_of_store);
+        self.is_store_failing = result.as_ref().is_err_and(Error::is_store_failure);
         self.due = now
             + if result.is_ok() {
-                pause
+                interval
             } else {
-                ((now - since) / 4).clamp(RETRY_AFTER, CUT_EVERY)
+                ((now - since) / 4).clamp(MIN_BACKOFF, CUT_INTERVAL)
             };
     }
 
-    fn trouble(&self) -> Option<String> {
+    fn reportable_error(&self) -> Option<String> {
         let (since, error) = self.failing.as_ref()?;
-        (self.lacks_store || clock::runtime() >= *since + REPORT_AFTER).then(|| error.clone())
+        (self.is_store_failing || clock::runtime() >= *since + REPORT_AFTER).then(|| error.clone())
     }
 }
 

@@ -10,7 +10,7 @@ pub enum Error {
     /// The key cannot be read, or is too short.
     #[error("the key of the backups cannot be used: {0}")]
     Key(String),
-    /// The folder or the bucket has failed. It may work later.
+    /// The directory or the bucket has failed. It may work later.
     #[error("{0}")]
     Unavailable(String),
     /// The bucket refuses the credentials.
@@ -23,12 +23,12 @@ pub enum Error {
         object: String,
     },
     /// An object of a backup is not as it was written.
-    #[error("{object} is damaged: {why}")]
-    Damaged {
+    #[error("{object} is damaged: {reason}")]
+    Corrupt {
         /// Its path.
         object: String,
         /// Which check has failed.
-        why: String,
+        reason: String,
     },
     /// A later version has written the object.
     #[error("{object} has format {format}, which only a later version of Callboard reads")]
@@ -43,7 +43,7 @@ pub enum Error {
     KeyNeeded(String),
     /// The backup with this id is encrypted with another key.
     #[error("backup {0} is encrypted with another key")]
-    OtherKey(String),
+    WrongKey(String),
     /// There is a key, and the backup with this id has none. Any writer of the bucket could have
     /// made it.
     #[error(
@@ -71,20 +71,20 @@ impl Error {
         matches!(self, Self::Unavailable(_))
     }
 
-    pub(crate) fn damaged(object: &str, why: impl ToString) -> Self {
-        Self::Damaged {
+    pub(crate) fn corrupt(object: &str, reason: impl ToString) -> Self {
+        Self::Corrupt {
             object: object.to_owned(),
-            why: why.to_string(),
+            reason: reason.to_string(),
         }
     }
 
-    pub(crate) fn stopped(why: impl ToString) -> Self {
-        Self::Stopped(why.to_string())
+    pub(crate) fn stopped(reason: impl ToString) -> Self {
+        Self::Stopped(reason.to_string())
     }
 }
 
-/// Runs work that needs the processor or a disk for long on a thread that serves no requests.
-pub(crate) async fn blocking<T: Send + 'static>(
+/// Runs work that needs the CPU or a disk for long on a thread that serves no requests.
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work)

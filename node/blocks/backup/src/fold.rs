@@ -16,7 +16,7 @@ use std::path::Path;
 use callboard_types::{ActorKey, Timestamp};
 use futures_util::StreamExt;
 
-use crate::error::{Error, blocking};
+use crate::error::{Error, run_blocking};
 use crate::reader::{ObjectLine, RestorePoint};
 use crate::record::{BackupRecord, RecordChange, RecordName};
 use crate::sort::{EntrySorter, MergedEntries, SortEntry};
@@ -41,7 +41,7 @@ pub struct FoldedRows {
     /// The deleted prefixes and ranges that have the current key.
     deleted: Vec<SortEntry>,
     /// The row that [`FoldedRows::next_if`] has left.
-    left: Option<BackupRecord>,
+    peeked: Option<BackupRecord>,
     has_failed: bool,
 }
 
@@ -51,7 +51,7 @@ struct RowFolder<K> {
     sequence: u64,
     /// The logs with a command after the wanted moment. Their later commands are left out too,
     /// whatever their clocks.
-    ended: BTreeSet<u32>,
+    ended_logs: BTreeSet<u32>,
 }
 
 impl BackupStore {
@@ -61,7 +61,7 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// An object is missing or damaged, the folder or bucket fails, or [`Error::Temporary`].
+    /// An object is missing or damaged, the directory or bucket fails, or [`Error::Temporary`].
     pub async fn fold(
         &self,
         point: &RestorePoint,
@@ -71,20 +71,20 @@ impl BackupStore {
     ) -> Result<FoldedRows, Error> {
         let mut folder = RowFolder::new(EntrySorter::new(temporary.to_owned(), SORT_BYTES), keep);
         let mut downloads = self.download(point);
-        let mut done = 0_u64;
+        let mut bytes_read = 0_u64;
         while let Some((object, stored)) = downloads.next().await {
             let (id, key) = (point.summary.id.clone(), self.key.clone());
-            done = done.saturating_add(object.entry.bytes);
-            folder = blocking(move || {
-                let take =
-                    |line: ObjectLine<'_>| folder.add(line, object.until).map_err(temporary_failed);
-                object.read_lines(&id, &stored?, key.as_ref(), take)?;
+            bytes_read = bytes_read.saturating_add(object.entry.bytes);
+            folder = run_blocking(move || {
+                let add_line =
+                    |line: ObjectLine<'_>| folder.add(line, object.until).map_err(temp_file_error);
+                object.read_lines(&id, &stored?, key.as_ref(), add_line)?;
                 Ok(folder)
             })
             .await?;
-            progress(done);
+            progress(bytes_read);
         }
-        blocking(move || folder.finish().map_err(temporary_failed)).await
+        run_blocking(move || folder.finish().map_err(temp_file_error)).await
     }
 }
 
@@ -94,7 +94,7 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
             sorter,
             keep,
             sequence: 0,
-            ended: BTreeSet::new(),
+            ended_logs: BTreeSet::new(),
         }
     }
 
@@ -102,19 +102,19 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
         match line {
             ObjectLine::Row(row, line) => self.set_row(&row.name(), line.to_vec()),
             ObjectLine::Command(command)
-                if command.clock > until || self.ended.contains(&command.log) =>
+                if command.clock > until || self.ended_logs.contains(&command.log) =>
             {
-                self.ended.insert(command.log);
+                self.ended_logs.insert(command.log);
                 Ok(())
             }
             ObjectLine::Command(command) => command
                 .changes
                 .iter()
-                .try_for_each(|change| self.change(change)),
+                .try_for_each(|change| self.add_change(change)),
         }
     }
 
-    fn change(&mut self, change: &RecordChange) -> io::Result<()> {
+    fn add_change(&mut self, change: &RecordChange) -> io::Result<()> {
         let (key, end) = match change {
             RecordChange::Put(row) => {
                 let mut line = Vec::new();
@@ -167,7 +167,7 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
         Ok(FoldedRows {
             entries: self.sorter.finish()?,
             deleted: Vec::new(),
-            left: None,
+            peeked: None,
             has_failed: false,
         })
     }
@@ -201,7 +201,7 @@ fn sort_key(kind: u8, texts: &[&str], rest: &[u8]) -> Vec<u8> {
     key
 }
 
-fn temporary_failed(error: io::Error) -> Error {
+fn temp_file_error(error: io::Error) -> Error {
     Error::Temporary(error.to_string())
 }
 
@@ -211,12 +211,12 @@ impl FoldedRows {
         if self.entries.total == 0 {
             1.0
         } else {
-            self.entries.done as f64 / self.entries.total as f64
+            self.entries.consumed as f64 / self.entries.total as f64
         }
     }
 
     /// The number of all rows is not above this.
-    pub fn at_most(&self) -> u64 {
+    pub fn max_rows(&self) -> u64 {
         self.entries.total
     }
 
@@ -227,14 +227,14 @@ impl FoldedRows {
     /// [`Error::Temporary`].
     pub fn next_if(
         &mut self,
-        is_wanted: impl FnOnce(&BackupRecord) -> bool,
+        predicate: impl FnOnce(&BackupRecord) -> bool,
     ) -> Result<Option<BackupRecord>, Error> {
-        self.left = self.next().transpose()?;
-        Ok(self.left.take_if(|row| is_wanted(row)))
+        self.peeked = self.next().transpose()?;
+        Ok(self.peeked.take_if(|row| predicate(row)))
     }
 
     fn next_row(&mut self) -> io::Result<Option<BackupRecord>> {
-        if let Some(row) = self.left.take() {
+        if let Some(row) = self.peeked.take() {
             return Ok(Some(row));
         }
         while let Some(entry) = self.entries.take_next()? {
@@ -262,7 +262,7 @@ impl Iterator for FoldedRows {
         if self.has_failed {
             return None;
         }
-        let row = self.next_row().map_err(temporary_failed);
+        let row = self.next_row().map_err(temp_file_error);
         self.has_failed = row.is_err();
         row.transpose()
     }

@@ -10,7 +10,7 @@ use crate::names::{BackupId, ManifestName};
 /// has the right checksum, so the bytes reach the parser.
 pub fn read_manifest(bytes: &[u8]) -> Option<BackupSummary> {
     let backup = BackupId::parse("19700101T000000Z-000000000000-00000000")?;
-    let name = ManifestName::of(1, Timestamp::from_secs(1), bytes);
+    let name = ManifestName::new(1, Timestamp::from_secs(1), bytes);
     let manifest = UntrustedManifest::decode(&backup, &name, bytes)
         .ok()?
         .trust(None)

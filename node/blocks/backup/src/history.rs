@@ -17,7 +17,7 @@ use crate::source::{ChangeRange, ClusterCut};
 
 /// The place of a cut in the history of its cluster. Cuts with equal places have the same rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct HistoryPlace {
+pub(crate) struct HistoryPosition {
     pub timeline: u64,
     pub generation: u64,
     /// Of all logs together.
@@ -35,27 +35,27 @@ pub(crate) struct LogPositions {
 
 impl LogPositions {
     /// The positions of a cut that was made after a manifest at `latest` was read.
-    pub fn after(latest: HistoryPlace, cut: &ClusterCut) -> Self {
-        let same = Self {
+    pub fn after(latest: HistoryPosition, cut: &ClusterCut) -> Self {
+        let same_timeline = Self {
             timeline: latest.timeline,
             history: cut.history.clone(),
             ends: cut.ends.clone(),
         };
-        if same.place() < latest {
+        if same_timeline.history_position() < latest {
             Self {
                 timeline: latest.timeline.saturating_add(1),
-                ..same
+                ..same_timeline
             }
         } else {
-            same
+            same_timeline
         }
     }
 
-    pub fn of(summary: &BackupSummary) -> Option<Self> {
+    pub fn from_summary(summary: &BackupSummary) -> Option<Self> {
         Self::deserialize(&summary.resume).ok()
     }
 
-    pub fn place(&self) -> HistoryPlace {
+    pub fn history_position(&self) -> HistoryPosition {
         let generation = self
             .history
             .rsplit('-')
@@ -63,7 +63,7 @@ impl LogPositions {
             .and_then(|text| text.parse().ok())
             .unwrap_or_default();
         let entries = self.ends.values().copied().fold(0, u64::saturating_add);
-        HistoryPlace {
+        HistoryPosition {
             timeline: self.timeline,
             generation,
             entries,
@@ -83,20 +83,20 @@ impl LogPositions {
     /// Adds the first log that a split has made since, and returns it. The changes of its parent
     /// must come before its own, so this adds none while a range is missing.
     pub fn add_fork(&mut self, cut: &ClusterCut) -> Option<u32> {
-        let has_all = self
+        let is_caught_up = self
             .ends
             .iter()
             .all(|(log, end)| cut.ends.get(log) == Some(end));
         let (log, begin) = cut
             .forks
             .iter()
-            .find(|(log, _)| has_all && !self.ends.contains_key(log))?;
+            .find(|(log, _)| is_caught_up && !self.ends.contains_key(log))?;
         self.ends.insert(*log, *begin);
         Some(*log)
     }
 
-    /// The first `most` ranges that are missing up to `cut`.
-    pub fn ranges_to(&self, cut: &ClusterCut, has_secrets: bool, most: usize) -> Vec<ChangeRange> {
+    /// The first `limit` ranges that are missing up to `cut`.
+    pub fn ranges_to(&self, cut: &ClusterCut, has_secrets: bool, limit: usize) -> Vec<ChangeRange> {
         let missing = |(log, after): (&u32, &u64)| {
             let until = cut.ends.get(log).copied().filter(|until| until > after)?;
             Some(ChangeRange {
@@ -107,6 +107,6 @@ impl LogPositions {
                 has_secrets,
             })
         };
-        self.ends.iter().filter_map(missing).take(most).collect()
+        self.ends.iter().filter_map(missing).take(limit).collect()
     }
 }

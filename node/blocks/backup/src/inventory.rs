@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::names::{BackupId, ManifestName};
 use crate::object::ObjectEntry;
 use crate::store::BackupStore;
-use crate::transport::AT_ONCE;
+use crate::transport::MAX_CONCURRENT_REQUESTS;
 
 /// How many manifests one check covers. Their names fit into one page of a listing.
 pub(crate) const WINDOW: u64 = 500;
@@ -28,7 +28,7 @@ pub(crate) struct ChainInventory {
     /// The latest manifest whose objects are not in `needed`.
     unread: Option<ManifestName>,
     /// The next check ends before this number. `None`: it begins a round.
-    below: Option<u64>,
+    window_end: Option<u64>,
 }
 
 impl ChainInventory {
@@ -37,7 +37,7 @@ impl ChainInventory {
         Self {
             needed: BTreeSet::new(),
             unread: latest,
-            below: None,
+            window_end: None,
         }
     }
 
@@ -58,7 +58,7 @@ impl ChainInventory {
         id: &BackupId,
         next: u64,
     ) -> Result<(), Error> {
-        let end = self.below.unwrap_or(next.saturating_add(1));
+        let end = self.window_end.unwrap_or(next.saturating_add(1));
         let numbers = end.saturating_sub(WINDOW).max(1)..end;
         let listed = store.objects_in(id, "manifests", numbers.clone()).await?;
         let mut found: BTreeSet<u64> = listed
@@ -69,13 +69,13 @@ impl ChainInventory {
             .iter()
             .filter_map(|(name, _)| ManifestName::parse(name))
             .collect();
-        self.learn(store, id, names, &numbers).await?;
-        for folder in ["rows", "changes"] {
-            let listed = store.objects_in(id, folder, numbers.clone()).await?;
+        self.load_manifests(store, id, names, &numbers).await?;
+        for directory in ["rows", "changes"] {
+            let listed = store.objects_in(id, directory, numbers.clone()).await?;
             found.extend(
                 listed
                     .iter()
-                    .map(|(name, bytes)| fingerprint(&format!("{folder}/{name}"), Some(*bytes))),
+                    .map(|(name, bytes)| fingerprint(&format!("{directory}/{name}"), Some(*bytes))),
             );
         }
         let mut needed = self.needed.range((numbers.start, 0)..(numbers.end, 0));
@@ -84,12 +84,12 @@ impl ChainInventory {
                 object: format!("{id}/*/{number:010}-*"),
             });
         }
-        self.below = Some(numbers.start).filter(|start| *start > 1);
+        self.window_end = Some(numbers.start).filter(|start| *start > 1);
         Ok(())
     }
 
     /// Follows the chain back through the window, whose manifests have these names.
-    async fn learn(
+    async fn load_manifests(
         &mut self,
         store: &BackupStore,
         id: &BackupId,
@@ -109,7 +109,7 @@ impl ChainInventory {
         };
         let manifests = stream::iter(names)
             .map(read)
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(MAX_CONCURRENT_REQUESTS)
             .boxed();
         let mut manifests: BTreeMap<_, _> = manifests.try_collect().await?;
         while let Some(name) = self

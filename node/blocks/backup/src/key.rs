@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn the_file_comes_before_the_variable_and_an_empty_key_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("key");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("key");
         let key = BackupKey::from_text(TEXT).unwrap();
         assert!(matches!(
             BackupKey::load(Some(&file), |_| Some(TEXT.to_owned())),

@@ -1,4 +1,5 @@
-//! Backups: what they hold, how they lie in a folder or a bucket, and how they become rows again.
+//! Backups: what they hold, how they lie in a directory or a bucket, and how they become rows
+//! again.
 //!
 //! A backup is a *base*, which is a scan of all rows, and the *changes* since before that scan. It
 //! can be restored at each *cut* that has a manifest, and at the moments in between.
@@ -13,7 +14,7 @@
 //!   writer     lines -> objects (`object`, `key`) -> a manifest for each cut (`manifest`, `names`); retention
 //!   inventory  checks that the objects of a writer are still there
 //!   history    which of two manifests is the later one, without a clock
-//!   store      the folder or bucket (`url`, `transport`)
+//!   store      the directory or bucket (`url`, `transport`)
 //!   catalog    decides which manifest restores a moment, and which backups may go
 //!   reader     lists backups, follows a chain of manifests, verifies
 //!   fold       base and changes -> the rows of one moment (`sort`)

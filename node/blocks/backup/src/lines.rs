@@ -142,7 +142,7 @@ fn also_null<'de, D: Deserializer<'de>>(
 }
 
 /// The bytes as JSON if a line can hold them unchanged, and otherwise in Base64.
-fn written_bytes(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
+fn encode_bytes(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
     let text = std::str::from_utf8(bytes)
         .ok()
         .filter(|text| !text.contains('\n') && !text.contains('\r'));
@@ -153,7 +153,7 @@ fn written_bytes(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
     }
 }
 
-fn read_bytes(
+fn decode_bytes(
     json: Option<Box<RawValue>>,
     base64: Option<String>,
 ) -> Result<Option<Bytes>, String> {
@@ -166,27 +166,27 @@ fn read_bytes(
     }
 }
 
-fn needed<T>(field: Option<T>, name: &str) -> Result<T, String> {
+fn require<T>(field: Option<T>, name: &str) -> Result<T, String> {
     field.ok_or_else(|| format!("the field `{name}` is missing"))
 }
 
 impl RecordLine {
-    fn of_change(change: &RecordChange) -> Self {
+    fn from_change(change: &RecordChange) -> Self {
         let (op, line) = match change {
-            RecordChange::Put(record) => return Self::of_record(record),
-            RecordChange::Delete(name) => (LineOperation::Delete, Self::of_name(name)),
+            RecordChange::Put(record) => return Self::from_record(record),
+            RecordChange::Delete(name) => (LineOperation::Delete, Self::from_name(name)),
             RecordChange::DeleteAllState(actor) => {
-                (LineOperation::DeleteAll, Self::of_state(actor, ""))
+                (LineOperation::DeleteAll, Self::for_state_key(actor, ""))
             }
             RecordChange::DeleteStateRange(actor, keys) => {
                 let line = Self {
                     end_key: Some(keys.end.clone()),
-                    ..Self::of_state(actor, &keys.start)
+                    ..Self::for_state_key(actor, &keys.start)
                 };
                 (LineOperation::DeleteRange, line)
             }
             RecordChange::DeleteRegistryBelow(prefix) => {
-                (LineOperation::DeleteAll, Self::of_registry(prefix))
+                (LineOperation::DeleteAll, Self::for_registry_key(prefix))
             }
         };
         Self {
@@ -195,27 +195,27 @@ impl RecordLine {
         }
     }
 
-    fn of_record(record: &BackupRecord) -> Self {
-        let mut line = Self::of_name(&record.name());
+    fn from_record(record: &BackupRecord) -> Self {
+        let mut line = Self::from_name(&record.name());
         match record {
             BackupRecord::ActorType { app, .. } => line.app = Some(app.clone()),
             BackupRecord::Registry {
                 value, revision, ..
             } => {
                 line.revision = Some(*revision);
-                (line.value, line.value_base64) = written_bytes(value);
+                (line.value, line.value_base64) = encode_bytes(value);
             }
             BackupRecord::State { value, .. } => {
                 line.etag = Some(value.revision.to_string());
                 line.expires_at = value.expires_at.map(JsonTime);
-                (line.value, line.value_base64) = written_bytes(&value.value);
+                (line.value, line.value_base64) = encode_bytes(&value.value);
             }
             BackupRecord::Reminder { reminder, .. } => line.set_reminder(reminder),
         }
         line
     }
 
-    fn of_name(name: &RecordName) -> Self {
+    fn from_name(name: &RecordName) -> Self {
         match name {
             RecordName::ActorType {
                 namespace,
@@ -226,17 +226,17 @@ impl RecordLine {
                 actor_type: Some(actor_type.clone()),
                 ..Self::default()
             },
-            RecordName::Registry { key } => Self::of_registry(key),
-            RecordName::State { actor, key } => Self::of_state(actor, key),
+            RecordName::Registry { key } => Self::for_registry_key(key),
+            RecordName::State { actor, key } => Self::for_state_key(actor, key),
             RecordName::Reminder { actor, name } => Self {
                 kind: Some(LineKind::Reminder),
                 name: Some(name.clone()),
-                ..Self::of_actor(actor)
+                ..Self::for_actor(actor)
             },
         }
     }
 
-    fn of_registry(key: &[u8]) -> Self {
+    fn for_registry_key(key: &[u8]) -> Self {
         Self {
             kind: Some(LineKind::Registry),
             key_base64: Some(BASE64_STANDARD.encode(key)),
@@ -244,16 +244,16 @@ impl RecordLine {
         }
     }
 
-    fn of_state(actor: &ActorKey, key: &str) -> Self {
-        let line = match StateBucket::at(actor) {
+    fn for_state_key(actor: &ActorKey, key: &str) -> Self {
+        let line = match StateBucket::from_storage_key(actor) {
             Some(bucket) => Self {
-                key: Some(bucket.outside(key)),
+                key: Some(bucket.full_key(key)),
                 namespace: Some(bucket.namespace),
                 store: Some(bucket.store),
                 partition_key: Some(bucket.partition_key).filter(|text| !text.is_empty()),
                 ..Self::default()
             },
-            None => Self::of_actor(actor),
+            None => Self::for_actor(actor),
         };
         Self {
             state_key: Some(key.to_owned()),
@@ -261,7 +261,7 @@ impl RecordLine {
         }
     }
 
-    fn of_actor(actor: &ActorKey) -> Self {
+    fn for_actor(actor: &ActorKey) -> Self {
         Self {
             namespace: Some(String::from(&*actor.namespace)),
             actor_type: Some(String::from(&*actor.actor_type)),
@@ -289,9 +289,10 @@ impl RecordLine {
             expires_at,
             policy,
         } = spec;
-        let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        (self.data, self.data_base64) = data.as_deref().map(written_bytes).unwrap_or_default();
-        (self.due_time, self.period, self.ttl) = (given(due_time), given(period), given(ttl));
+        let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        (self.data, self.data_base64) = data.as_deref().map(encode_bytes).unwrap_or_default();
+        (self.due_time, self.period, self.ttl) =
+            (non_empty(due_time), non_empty(period), non_empty(ttl));
         (self.repeats, self.expires_at) = (*repeats, expires_at.map(JsonTime));
         (self.due, self.registered) = (Some(JsonTime(*due)), Some(JsonTime(*registered)));
         (self.occurrence, self.version) = (Some(*occurrence), Some(*reminder_version));
@@ -327,7 +328,7 @@ impl RecordLine {
                 RecordName::ActorType { .. } | RecordName::Reminder { .. },
             ) => Err("this kind has no operation `deleteAll`".to_owned()),
             (Some(LineOperation::DeleteRange), RecordName::State { actor, key }) => Ok(
-                RecordChange::DeleteStateRange(actor, key..needed(self.end_key, "endKey")?),
+                RecordChange::DeleteStateRange(actor, key..require(self.end_key, "endKey")?),
             ),
             (
                 Some(LineOperation::DeleteRange),
@@ -346,13 +347,13 @@ impl RecordLine {
         Ok(match self.kind.unwrap_or_default() {
             LineKind::ActorType => RecordName::ActorType {
                 namespace,
-                actor_type: needed(self.actor_type.take(), "type")?,
+                actor_type: require(self.actor_type.take(), "type")?,
             },
             LineKind::Registry => RecordName::Registry {
-                key: needed(read_bytes(None, self.key_base64.take())?, "keyBase64")?,
+                key: require(decode_bytes(None, self.key_base64.take())?, "keyBase64")?,
             },
             LineKind::State => {
-                let key = needed(self.state_key.take(), "stateKey")?;
+                let key = require(self.state_key.take(), "stateKey")?;
                 let actor = match self.store.take() {
                     Some(store) => self.take_bucket(namespace, store, &key)?,
                     None => self.take_actor(namespace)?,
@@ -361,7 +362,7 @@ impl RecordLine {
             }
             LineKind::Reminder => RecordName::Reminder {
                 actor: self.take_actor(namespace)?,
-                name: needed(self.name.take(), "name")?,
+                name: require(self.name.take(), "name")?,
             },
         })
     }
@@ -369,8 +370,8 @@ impl RecordLine {
     fn take_actor(&mut self, namespace: String) -> Result<ActorKey, String> {
         Ok(ActorKey::new(
             namespace,
-            needed(self.actor_type.take(), "type")?,
-            needed(self.id.take(), "id")?,
+            require(self.actor_type.take(), "type")?,
+            require(self.id.take(), "id")?,
         ))
     }
 
@@ -380,8 +381,8 @@ impl RecordLine {
         store: String,
         key: &str,
     ) -> Result<ActorKey, String> {
-        let whole = needed(self.key.take(), "key")?;
-        let prefix = whole
+        let full_key = require(self.key.take(), "key")?;
+        let prefix = full_key
             .strip_suffix(key)
             .and_then(|rest| rest.strip_suffix("||").or(rest.is_empty().then_some("")));
         let prefix = prefix
@@ -394,7 +395,7 @@ impl RecordLine {
             prefix,
             partition_key,
         }
-        .place())
+        .storage_key())
     }
 
     fn into_record(self, name: RecordName) -> Result<BackupRecord, String> {
@@ -405,10 +406,10 @@ impl RecordLine {
             } => BackupRecord::ActorType {
                 namespace,
                 actor_type,
-                app: needed(self.app, "app")?,
+                app: require(self.app, "app")?,
             },
             RecordName::Registry { key } => {
-                let value = needed(read_bytes(self.value, self.value_base64)?, "value")?;
+                let value = require(decode_bytes(self.value, self.value_base64)?, "value")?;
                 BackupRecord::Registry {
                     key,
                     value,
@@ -417,7 +418,7 @@ impl RecordLine {
             }
             RecordName::State { actor, key } => {
                 let value = StateValue {
-                    value: needed(read_bytes(self.value, self.value_base64)?, "value")?,
+                    value: require(decode_bytes(self.value, self.value_base64)?, "value")?,
                     expires_at: self.expires_at.map(|at| at.0),
                     revision: self.etag.and_then(|etag| etag.parse().ok()).unwrap_or(0),
                 };
@@ -432,9 +433,9 @@ impl RecordLine {
     }
 
     fn into_reminder(self) -> Result<StoredReminder, String> {
-        let due = needed(self.due, "due")?.0;
+        let due = require(self.due, "due")?.0;
         let spec = ReminderSpec {
-            data: read_bytes(self.data, self.data_base64)?,
+            data: decode_bytes(self.data, self.data_base64)?,
             due_time: self.due_time.unwrap_or_default(),
             period: self.period.unwrap_or_default(),
             ttl: self.ttl.unwrap_or_default(),
@@ -466,7 +467,7 @@ impl RecordLine {
 
 impl Serialize for BackupRecord {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        RecordLine::of_record(self).serialize(serializer)
+        RecordLine::from_record(self).serialize(serializer)
     }
 }
 
@@ -481,7 +482,7 @@ impl<'de> Deserialize<'de> for BackupRecord {
 
 impl Serialize for RecordChange {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        RecordLine::of_change(self).serialize(serializer)
+        RecordLine::from_change(self).serialize(serializer)
     }
 }
 

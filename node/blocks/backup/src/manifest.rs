@@ -44,7 +44,7 @@ pub struct BackupOrigin {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupSummary {
-    /// The name of its folder.
+    /// The name of its directory.
     pub id: BackupId,
     /// Who has made it.
     pub origin: BackupOrigin,
@@ -118,10 +118,10 @@ impl UntrustedManifest {
     pub fn decode(backup: &BackupId, name: &ManifestName, bytes: &[u8]) -> Result<Self, Error> {
         let path = name.path(backup);
         if sha256(bytes)[..NAME_DIGITS] != name.checksum {
-            return Err(Error::damaged(&path, "its checksum is wrong"));
+            return Err(Error::corrupt(&path, "its checksum is wrong"));
         }
         let file: ManifestFile =
-            serde_json::from_slice(bytes).map_err(|error| Error::damaged(&path, error))?;
+            serde_json::from_slice(bytes).map_err(|error| Error::corrupt(&path, error))?;
         if file.format > FORMAT {
             return Err(Error::LaterFormat {
                 object: path,
@@ -129,13 +129,13 @@ impl UntrustedManifest {
             });
         }
         let content: BackupManifest = serde_json::from_str(file.manifest.get())
-            .map_err(|error| Error::damaged(&path, error))?;
+            .map_err(|error| Error::corrupt(&path, error))?;
         let is_first = content.previous.is_none();
         if content.backup.id != *backup
             || content.backup.last_cut != name.cut
             || is_first != (name.number == 1)
         {
-            return Err(Error::damaged(&path, "it was written under another name"));
+            return Err(Error::corrupt(&path, "it was written under another name"));
         }
         Ok(Self {
             path,
@@ -153,7 +153,7 @@ impl UntrustedManifest {
             (None, Some(_)) => Err(Error::KeyNeeded(id)),
             (Some(_), None) => Err(Error::NotEncrypted(id)),
             (Some(key), Some(key_id)) if key_id != hex::encode(key.id()) => {
-                Err(Error::OtherKey(id))
+                Err(Error::WrongKey(id))
             }
             (Some(key), Some(_)) => {
                 let tag = self
@@ -167,7 +167,7 @@ impl UntrustedManifest {
                     &tag,
                 ) {
                     Ok(()) => Ok(self.content),
-                    Err(_) => Err(Error::damaged(&self.path, "it was changed without the key")),
+                    Err(_) => Err(Error::corrupt(&self.path, "it was changed without the key")),
                 }
             }
         }

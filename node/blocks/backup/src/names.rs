@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 /// Hexadecimal digits of a checksum in the name of an object.
 pub(crate) const NAME_DIGITS: usize = 32;
 const CLUSTER_DIGITS: usize = 12;
-const SECONDS: &str = "%Y%m%dT%H%M%SZ";
-const MICROSECONDS: &str = "%Y%m%dT%H%M%S%.6fZ";
-const CONTINUOUS: &str = "-auto";
+const SECONDS_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+const MICROSECONDS_FORMAT: &str = "%Y%m%dT%H%M%S%.6fZ";
+const CONTINUOUS_SUFFIX: &str = "-auto";
 
-/// The name of a backup and of its folder, such as `20260301T120000Z-3f9a1c0b7d2e-5e0c91aa-auto`:
-/// when it began, a hash of its cluster's id, a random number, and `-auto` if the cluster makes it
-/// by itself.
+/// The name of a backup and of its directory, such as
+/// `20260301T120000Z-3f9a1c0b7d2e-5e0c91aa-auto`: when it began, a hash of its cluster's id, a
+/// random number, and `-auto` if the cluster makes it by itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct BackupId(String);
@@ -27,26 +27,27 @@ impl BackupId {
     pub(crate) fn new(began: Timestamp, cluster: &str, random: u32) -> Self {
         Self(format!(
             "{}-{}-{random:08x}",
-            stamp(began, SECONDS),
+            format_time(began, SECONDS_FORMAT),
             cluster_tag(cluster)
         ))
     }
 
-    pub(crate) fn continuous(self) -> Self {
-        Self(self.0 + CONTINUOUS)
+    pub(crate) fn into_continuous(self) -> Self {
+        Self(self.0 + CONTINUOUS_SUFFIX)
     }
 
     /// `None`: the text is not the name of a backup.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text
-            .strip_suffix(CONTINUOUS)
+            .strip_suffix(CONTINUOUS_SUFFIX)
             .unwrap_or(text)
             .split('-')
             .collect();
         let [began, cluster, random] = parts[..] else {
             return None;
         };
-        let is_time = unstamp(began, SECONDS).is_some_and(|at| stamp(at, SECONDS) == began);
+        let is_time = parse_time(began, SECONDS_FORMAT)
+            .is_some_and(|at| format_time(at, SECONDS_FORMAT) == began);
         (is_time && is_hex(cluster, CLUSTER_DIGITS) && is_hex(random, 8))
             .then(|| Self(text.to_owned()))
     }
@@ -56,7 +57,7 @@ impl BackupId {
         self.0
             .split('-')
             .next()
-            .and_then(|text| unstamp(text, SECONDS))
+            .and_then(|text| parse_time(text, SECONDS_FORMAT))
             .unwrap_or_default()
     }
 
@@ -66,8 +67,8 @@ impl BackupId {
     }
 
     /// Whether this cluster makes the backup by itself.
-    pub(crate) fn is_continuous_of(&self, cluster: &str) -> bool {
-        self.0.ends_with(CONTINUOUS) && self.cluster_tag() == cluster_tag(cluster)
+    pub(crate) fn is_continuous_for(&self, cluster: &str) -> bool {
+        self.0.ends_with(CONTINUOUS_SUFFIX) && self.cluster_tag() == cluster_tag(cluster)
     }
 
     /// The name as text.
@@ -102,7 +103,7 @@ pub(crate) struct ManifestName {
 }
 
 impl ManifestName {
-    pub fn of(number: u64, cut: Timestamp, bytes: &[u8]) -> Self {
+    pub fn new(number: u64, cut: Timestamp, bytes: &[u8]) -> Self {
         Self {
             cut,
             number,
@@ -116,7 +117,7 @@ impl ManifestName {
             return None;
         };
         let name = Self {
-            cut: unstamp(cut, MICROSECONDS)?,
+            cut: parse_time(cut, MICROSECONDS_FORMAT)?,
             number: number.parse().ok()?,
             checksum: checksum.into(),
         };
@@ -136,7 +137,7 @@ impl fmt::Display for ManifestName {
             f,
             "{:010}-{}-{}.json",
             self.number,
-            stamp(self.cut, MICROSECONDS),
+            format_time(self.cut, MICROSECONDS_FORMAT),
             self.checksum
         )
     }
@@ -159,14 +160,14 @@ fn is_hex(text: &str, digits: usize) -> bool {
             .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn stamp(at: Timestamp, format: &str) -> String {
+fn format_time(at: Timestamp, format: &str) -> String {
     DateTime::from_timestamp_micros(at.as_micros())
         .unwrap_or_default()
         .format(format)
         .to_string()
 }
 
-fn unstamp(text: &str, format: &str) -> Option<Timestamp> {
+fn parse_time(text: &str, format: &str) -> Option<Timestamp> {
     Some(Timestamp(
         NaiveDateTime::parse_from_str(text, format)
             .ok()?
@@ -182,11 +183,11 @@ mod tests {
     #[test]
     fn names_keep_their_form_and_nothing_else_is_taken_for_one() {
         let at = Timestamp(1_772_366_400_000_001);
-        let id = BackupId::new(at, "abc", 255).continuous();
+        let id = BackupId::new(at, "abc", 255).into_continuous();
         assert_eq!(id.as_str(), "20260301T120000Z-ba7816bf8f01-000000ff-auto");
         assert_eq!(BackupId::parse(id.as_str()), Some(id.clone()));
-        assert!(id.is_continuous_of("abc") && !id.is_continuous_of("abd"));
-        assert!(!BackupId::new(at, "abc", 255).is_continuous_of("abc"));
+        assert!(id.is_continuous_for("abc") && !id.is_continuous_for("abd"));
+        assert!(!BackupId::new(at, "abc", 255).is_continuous_for("abc"));
         for text in [
             "",
             "photos",
@@ -195,7 +196,7 @@ mod tests {
         ] {
             assert_eq!(BackupId::parse(text), None, "{text}");
         }
-        let name = ManifestName::of(7, at, b"abc");
+        let name = ManifestName::new(7, at, b"abc");
         let text = "0000000007-20260301T120000.000001Z-ba7816bf8f01cfea414140de5dae2223.json";
         assert_eq!(
             (name.to_string().as_str(), ManifestName::parse(text)),

@@ -32,7 +32,7 @@ pub(crate) enum ObjectContent {
 /// An object as its manifest names it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectEntry {
-    /// Its path in the folder of the backup.
+    /// Its path in the directory of the backup.
     pub name: String,
     pub content: ObjectContent,
     /// The size as it is stored.
@@ -58,17 +58,17 @@ impl ObjectEntry {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
         encoder.write_all(lines).map_err(Error::stopped)?;
         let compressed = encoder.finish().map_err(Error::stopped)?;
-        let (stored, ending) = match key {
+        let (stored, suffix) = match key {
             Some(key) => (key.encrypt(backup.as_str(), compressed)?, ".enc"),
             None => (compressed, ""),
         };
-        let folder = match content {
+        let directory = match content {
             ObjectContent::Rows => "rows",
             ObjectContent::Changes => "changes",
         };
         let sha256 = sha256(&stored);
         let name = format!(
-            "{folder}/{number:010}-{}.jsonl.gz{ending}",
+            "{directory}/{number:010}-{}.jsonl.gz{suffix}",
             &sha256[..NAME_DIGITS]
         );
         Ok((
@@ -91,20 +91,20 @@ impl ObjectEntry {
     ) -> Result<Vec<u8>, Error> {
         let path = self.path(backup);
         if sha256(stored) != self.sha256 {
-            return Err(Error::damaged(&path, "its checksum is wrong"));
+            return Err(Error::corrupt(&path, "its checksum is wrong"));
         }
         let decrypted = key.map(|key| key.decrypt(backup.as_str(), stored));
         let compressed = match &decrypted {
             Some(Some(bytes)) => bytes.as_slice(),
-            Some(None) => return Err(Error::damaged(&path, "it cannot be decrypted")),
+            Some(None) => return Err(Error::corrupt(&path, "it cannot be decrypted")),
             None => stored,
         };
         let mut lines = Vec::new();
         let read = GzDecoder::new(compressed)
             .take(MAX_OBJECT_BYTES + 1)
             .read_to_end(&mut lines);
-        if read.map_err(|error| Error::damaged(&path, error))? as u64 > MAX_OBJECT_BYTES {
-            return Err(Error::damaged(&path, "it is too large"));
+        if read.map_err(|error| Error::corrupt(&path, error))? as u64 > MAX_OBJECT_BYTES {
+            return Err(Error::corrupt(&path, "it is too large"));
         }
         Ok(lines)
     }

@@ -9,15 +9,15 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::catalog::{self, BackupChoice, BackupOutline, ChainOutline};
-use crate::error::{Error, blocking};
-use crate::history::{HistoryPlace, LogPositions};
+use crate::error::{Error, run_blocking};
+use crate::history::{HistoryPosition, LogPositions};
 use crate::key::BackupKey;
 use crate::manifest::{BackupManifest, BackupSummary};
 use crate::names::{BackupId, ManifestName, cluster_tag};
 use crate::object::{ObjectContent, ObjectEntry};
 use crate::record::{BackupRecord, CommandChanges};
 use crate::store::BackupStore;
-use crate::transport::AT_ONCE;
+use crate::transport::MAX_CONCURRENT_REQUESTS;
 
 /// The stored bytes that are read at a time, unless one object has more.
 const BATCH_BYTES: u64 = 32 << 20;
@@ -25,7 +25,7 @@ const BATCH_BYTES: u64 = 32 << 20;
 /// One backup in a list. Only its last manifest was read, without a check of its signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedBackup {
-    /// The name of its folder.
+    /// The name of its directory.
     pub id: BackupId,
     /// `Ok(None)`: it has no manifest, because it is being written or was cut off. An error: a
     /// manifest is missing, or the last one cannot be read.
@@ -78,7 +78,7 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// The folder or bucket cannot be listed.
+    /// The directory or bucket cannot be listed.
     pub async fn list(&self) -> Result<Vec<ListedBackup>, Error> {
         let ids = self.ids().await?;
         let mut outlines = self.outlines(ids.clone(), None).await?;
@@ -107,7 +107,10 @@ impl BackupStore {
             };
             ListedBackup { id, summary }
         };
-        let listed = stream::iter(outlines).map(read).buffered(AT_ONCE).boxed();
+        let listed = stream::iter(outlines)
+            .map(read)
+            .buffered(MAX_CONCURRENT_REQUESTS)
+            .boxed();
         Ok(listed.collect().await)
     }
 
@@ -122,11 +125,11 @@ impl BackupStore {
         let backups = self.outlines(self.ids().await?, choice.at).await?;
         let chosen = catalog::choose(&backups, &choice);
         let (id, chain) =
-            chosen.map_err(|why| Error::NoChoice(format!("{}: {why}", self.url())))?;
+            chosen.map_err(|reason| Error::NoChoice(format!("{}: {reason}", self.url())))?;
         let time = chain.end.cut.min(choice.at.unwrap_or(Timestamp::MAX));
         Ok(RestorePoint {
             notes: notes_about_others(&backups, id),
-            ..self.point(id, &chain.end, time).await?
+            ..self.load_point(id, &chain.end, time).await?
         })
     }
 
@@ -148,10 +151,10 @@ impl BackupStore {
         else {
             return Ok(None);
         };
-        self.point(&id, &end, time).await.map(Some)
+        self.load_point(&id, &end, time).await.map(Some)
     }
 
-    async fn point(
+    async fn load_point(
         &self,
         id: &BackupId,
         end: &ManifestName,
@@ -174,28 +177,29 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails. Damage is no error: it is in the report.
+    /// The directory or bucket fails. Damage is no error: it is in the report.
     pub async fn verify(
         &self,
         point: &RestorePoint,
         mut progress: impl FnMut(u64) + Send,
     ) -> Result<VerifyReport, Error> {
         let id = &point.summary.id;
-        let (mut report, mut done) = (VerifyReport::default(), 0_u64);
+        let (mut report, mut bytes_read) = (VerifyReport::default(), 0_u64);
         let mut downloads = self.download(point);
         while let Some((object, stored)) = downloads.next().await {
             let (id, key) = (id.clone(), self.key.clone());
-            done = done.saturating_add(object.entry.bytes);
+            bytes_read = bytes_read.saturating_add(object.entry.bytes);
             report.objects += 1;
-            match blocking(move || object.read_lines(&id, &stored?, key.as_ref(), |_| Ok(()))).await
+            match run_blocking(move || object.read_lines(&id, &stored?, key.as_ref(), |_| Ok(())))
+                .await
             {
                 Ok(()) => {}
-                Err(error @ (Error::Missing { .. } | Error::Damaged { .. })) => {
+                Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => {
                     report.problems.push(error)
                 }
                 Err(error) => return Err(error),
             }
-            progress(done);
+            progress(bytes_read);
         }
         let next = point.number.saturating_add(1);
         if self.has_changes_from(id, next).await? {
@@ -233,7 +237,7 @@ impl BackupStore {
         at: Option<Timestamp>,
     ) -> Result<Vec<BackupOutline>, Error> {
         let outline = move |id: BackupId| async move {
-            let chain = self.chain(&id, at).await?;
+            let chain = self.outline_chain(&id, at).await?;
             Ok::<_, Error>(BackupOutline { id, chain })
         };
         // The names of one backup may take five megabytes.
@@ -242,18 +246,18 @@ impl BackupStore {
     }
 
     /// The place of the latest manifest of a cluster.
-    pub(crate) async fn latest_place(&self, cluster: &str) -> Result<HistoryPlace, Error> {
+    pub(crate) async fn latest_position(&self, cluster: &str) -> Result<HistoryPosition, Error> {
         let mut ids = self.ids().await?;
         ids.retain(|id| id.cluster_tag() == cluster_tag(cluster));
         let backups = self.outlines(ids, None).await?;
         Ok(backups
             .into_iter()
-            .filter_map(|backup| backup.chain?.place)
+            .filter_map(|backup| backup.chain?.position)
             .max()
             .unwrap_or_default())
     }
 
-    async fn chain(
+    async fn outline_chain(
         &self,
         id: &BackupId,
         at: Option<Timestamp>,
@@ -263,33 +267,33 @@ impl BackupStore {
         let Some(mut last) = tips.next() else {
             return Ok(None);
         };
-        let mut place = self.place(id, &last).await?;
+        let mut position = self.read_position(id, &last).await?;
         for tip in tips {
-            let other = self.place(id, &tip).await?;
-            if place.is_some() && other > place {
+            let tip_position = self.read_position(id, &tip).await?;
+            if position.is_some() && tip_position > position {
                 last = tip;
-                place = other;
+                position = tip_position;
             }
         }
-        let Some(chain) = ChainOutline::of(&names, &last, at) else {
+        let Some(chain) = ChainOutline::new(&names, &last, at) else {
             return Ok(None);
         };
         if chain.end != last {
-            place = self.place(id, &chain.end).await?;
+            position = self.read_position(id, &chain.end).await?;
         }
-        Ok(Some(ChainOutline { place, ..chain }))
+        Ok(Some(ChainOutline { position, ..chain }))
     }
 
     /// `None`: the manifest is damaged. Its signature is checked later, if it is chosen.
-    async fn place(
+    async fn read_position(
         &self,
         id: &BackupId,
         name: &ManifestName,
-    ) -> Result<Option<HistoryPlace>, Error> {
+    ) -> Result<Option<HistoryPosition>, Error> {
         match self.manifest(id, name).await {
-            Ok(read) => Ok(Some(
-                LogPositions::of(&read.content.backup)
-                    .map(|ends| ends.place())
+            Ok(manifest) => Ok(Some(
+                LogPositions::from_summary(&manifest.content.backup)
+                    .map(|ends| ends.history_position())
                     .unwrap_or_default(),
             )),
             Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
@@ -330,7 +334,7 @@ impl BackupStore {
         };
         let links = stream::iter(names)
             .map(read)
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(MAX_CONCURRENT_REQUESTS)
             .boxed();
         let mut links: BTreeMap<_, _> = links.try_collect().await?;
 
@@ -346,10 +350,12 @@ impl BackupStore {
             let missing = || Error::Missing {
                 object: format!("{id}/manifests/{}", name.escape_debug()),
             };
-            let (before, entries) = links.remove(&name).ok_or_else(missing)??;
+            let (predecessor, entries) = links.remove(&name).ok_or_else(missing)??;
             // If the writer's clock was ahead, the manifests before the last one may have later
             // commands, too.
-            if before.is_none() || ManifestName::parse(&name).is_none_or(|name| name.cut <= time) {
+            if predecessor.is_none()
+                || ManifestName::parse(&name).is_none_or(|name| name.cut <= time)
+            {
                 until = Timestamp::MAX;
             }
             objects.extend(
@@ -358,7 +364,7 @@ impl BackupStore {
                     .rev()
                     .map(|entry| NeededObject { entry, until }),
             );
-            previous = before;
+            previous = predecessor;
         }
         objects.reverse();
         // The changes begin before the base, so each of them counts more than any row of the base.
@@ -368,31 +374,31 @@ impl BackupStore {
 }
 
 impl NeededObject {
-    /// Checks the stored bytes, and gives each line to `take`. Blocks.
+    /// Checks the stored bytes, and gives each line to `visit`. Blocks.
     pub fn read_lines(
         &self,
         backup: &BackupId,
         stored: &[u8],
         key: Option<&BackupKey>,
-        mut take: impl FnMut(ObjectLine<'_>) -> Result<(), Error>,
+        mut visit: impl FnMut(ObjectLine<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let lines = self.entry.unpack(backup, stored, key)?;
         for (index, line) in lines.split_inclusive(|byte| *byte == b'\n').enumerate() {
             // The text of the parser's error may repeat a value.
             let unreadable = |_: serde_json::Error| {
-                let why = format!(
+                let reason = format!(
                     "line {} is not valid, or needs a later version of Callboard",
                     index + 1
                 );
-                Error::damaged(&self.entry.path(backup), why)
+                Error::corrupt(&self.entry.path(backup), reason)
             };
             match self.entry.content {
-                ObjectContent::Rows => take(ObjectLine::Row(
+                ObjectContent::Rows => visit(ObjectLine::Row(
                     &BackupRecord::from_line(line).map_err(unreadable)?,
                     line,
                 ))?,
                 ObjectContent::Changes => {
-                    take(ObjectLine::Command(
+                    visit(ObjectLine::Command(
                         &CommandChanges::from_line(line).map_err(unreadable)?,
                     ))?;
                 }
@@ -410,7 +416,7 @@ fn batches(objects: &[NeededObject]) -> Vec<Vec<NeededObject>> {
         bytes = bytes.saturating_add(object.entry.bytes);
         if let Some(batch) = batches
             .last_mut()
-            .filter(|batch| batch.len() < AT_ONCE && bytes <= BATCH_BYTES)
+            .filter(|batch| batch.len() < MAX_CONCURRENT_REQUESTS && bytes <= BATCH_BYTES)
         {
             batch.push(object.clone());
         } else {
@@ -424,10 +430,11 @@ fn batches(objects: &[NeededObject]) -> Vec<Vec<NeededObject>> {
 fn notes_about_others(backups: &[BackupOutline], chosen: &BackupId) -> Vec<String> {
     let mut notes = Vec::new();
     let is_foreign = |backup: &BackupOutline| backup.id.cluster_tag() != chosen.cluster_tag();
-    let later = |backup: &BackupOutline| !is_foreign(backup) && backup.id.began() >= chosen.began();
+    let is_later =
+        |backup: &BackupOutline| !is_foreign(backup) && backup.id.began() >= chosen.began();
     if let Some(BackupOutline { id, .. }) = backups
         .iter()
-        .rfind(|backup| backup.chain.is_none() && later(backup))
+        .rfind(|backup| backup.chain.is_none() && is_later(backup))
     {
         notes.push(format!(
             "The later backup {id} has no manifest: it was cut off, or is being written."
@@ -469,7 +476,10 @@ mod tests {
                 .map(Vec::len)
                 .collect()
         };
-        assert_eq!(lengths(&[1; AT_ONCE + 1]), [AT_ONCE, 1]);
+        assert_eq!(
+            lengths(&[1; MAX_CONCURRENT_REQUESTS + 1]),
+            [MAX_CONCURRENT_REQUESTS, 1]
+        );
         assert_eq!(
             lengths(&[BATCH_BYTES - 1, 1, 1, u64::MAX, 1, 1]),
             [2, 1, 1, 2]

@@ -35,7 +35,7 @@ impl SortEntry {
         }
     }
 
-    fn has_key_of(&self, other: &Self) -> bool {
+    fn has_same_key(&self, other: &Self) -> bool {
         self.is_row == other.is_row
             && self.key == other.key
             && (self.is_row || self.line == other.line)
@@ -75,7 +75,7 @@ impl SortEntry {
 
 /// Takes entries in any order. All methods block.
 pub(crate) struct EntrySorter {
-    folder: PathBuf,
+    directory: PathBuf,
     max_bytes: usize,
     entries: Vec<SortEntry>,
     bytes: usize,
@@ -94,14 +94,14 @@ pub(crate) struct MergedEntries {
     heads: BinaryHeap<Reverse<(SortEntry, usize)>>,
     /// How many entries the files have, and how many of them are taken or left out.
     pub total: u64,
-    pub done: u64,
+    pub consumed: u64,
 }
 
 impl EntrySorter {
-    /// Holds about `max_bytes` in memory, and the rest in files in `folder`.
-    pub fn new(folder: PathBuf, max_bytes: usize) -> Self {
+    /// Holds about `max_bytes` in memory, and the rest in files in `directory`.
+    pub fn new(directory: PathBuf, max_bytes: usize) -> Self {
         Self {
-            folder,
+            directory,
             max_bytes,
             entries: Vec::new(),
             bytes: 0,
@@ -121,14 +121,14 @@ impl EntrySorter {
 
     pub fn finish(mut self) -> io::Result<MergedEntries> {
         self.spill()?;
-        MergedEntries::of(self.levels.into_iter().flatten().collect())
+        MergedEntries::new(self.levels.into_iter().flatten().collect())
     }
 
     fn spill(&mut self) -> io::Result<()> {
         let mut entries = std::mem::take(&mut self.entries);
         self.bytes = 0;
         entries.sort_unstable();
-        entries.dedup_by(|later, earlier| later.has_key_of(earlier));
+        entries.dedup_by(|later, earlier| later.has_same_key(earlier));
         let mut file = self.write(entries.into_iter().map(Ok))?;
         for level in 0..self.levels.len() {
             if self.levels[level].len() + 1 < FAN_IN {
@@ -137,7 +137,7 @@ impl EntrySorter {
             }
             let mut files = std::mem::take(&mut self.levels[level]);
             files.push(file);
-            let mut merged = MergedEntries::of(files)?;
+            let mut merged = MergedEntries::new(files)?;
             file = self.write(std::iter::from_fn(|| merged.take_next().transpose()))?;
         }
         self.levels.push(vec![file]);
@@ -145,7 +145,8 @@ impl EntrySorter {
     }
 
     fn write(&self, sorted: impl Iterator<Item = io::Result<SortEntry>>) -> io::Result<SortedFile> {
-        let mut out = BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile_in(&self.folder)?);
+        let mut out =
+            BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile_in(&self.directory)?);
         let mut entries = 0;
         for entry in sorted {
             entry?.write(&mut out)?;
@@ -158,7 +159,7 @@ impl EntrySorter {
 }
 
 impl MergedEntries {
-    fn of(files: Vec<SortedFile>) -> io::Result<Self> {
+    fn new(files: Vec<SortedFile>) -> io::Result<Self> {
         let total = files.iter().map(|file| file.entries).sum();
         let files = files
             .into_iter()
@@ -168,7 +169,7 @@ impl MergedEntries {
             files,
             heads: BinaryHeap::new(),
             total,
-            done: 0,
+            consumed: 0,
         };
         (0..merged.files.len()).try_for_each(|index| merged.refill(index))?;
         Ok(merged)
@@ -182,7 +183,7 @@ impl MergedEntries {
         while self
             .heads
             .peek()
-            .is_some_and(|Reverse((next, _))| next.has_key_of(&latest))
+            .is_some_and(|Reverse((next, _))| next.has_same_key(&latest))
         {
             self.pop()?;
         }
@@ -193,7 +194,7 @@ impl MergedEntries {
         let Some(Reverse((entry, index))) = self.heads.pop() else {
             return Ok(None);
         };
-        self.done += 1;
+        self.consumed += 1;
         self.refill(index)?;
         Ok(Some(entry))
     }

@@ -115,7 +115,7 @@ pub struct ChangePage {
     pub reached: u64,
 }
 
-/// Why a source has no answer.
+/// Why a source has no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SourceError {

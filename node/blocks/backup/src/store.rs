@@ -1,7 +1,8 @@
-//! The folder or bucket: writes, reads, lists and removes objects through the crate `object_store`.
+//! The directory or bucket: writes, reads, lists and removes objects through the crate
+//! `object_store`.
 //!
-//! An object appears as a whole or not at all. In a folder it is synced, with its directory, before
-//! the write returns.
+//! An object appears as a whole or not at all. In a directory it is synced, with its directory,
+//! before the write returns.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -22,30 +23,30 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{GetOptions, ObjectMeta, ObjectStore, PutOptions, RetryConfig};
 
-use crate::error::{Error, blocking};
+use crate::error::{Error, run_blocking};
 use crate::key::BackupKey;
 use crate::manifest::UntrustedManifest;
 use crate::names::{BackupId, ManifestName};
 use crate::object::MAX_OBJECT_BYTES;
 use crate::transport::BucketTransport;
-use crate::url::{BackupPlace, BackupUrl, CloudStorage, check_setting};
+use crate::url::{BackupLocation, BackupUrl, CloudStorage, check_setting};
 
 /// One request lists the manifests with this many numbers. A page of a listing has 1,000 names.
-const RANGE_NUMBERS: u64 = 990;
+const MANIFESTS_PER_RANGE: u64 = 990;
 /// The range with this index has all further numbers. So a name with a huge number causes no
 /// endless requests.
 const LAST_RANGE: u64 = 1_000;
 /// How many ranges of one backup are listed at a time.
-const RANGES_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_RANGES: usize = 16;
 /// The pauses before a read is repeated. A restore may need 100,000 reads, and one that fails must
 /// not end it.
-const READ_PAUSES: [Duration; 3] = [
+const READ_RETRY_DELAYS: [Duration; 3] = [
     Duration::ZERO,
     Duration::from_secs(2),
     Duration::from_secs(8),
 ];
 /// The longest text that is taken from the error of a bucket, in characters.
-const MAX_ERROR: usize = 700;
+const MAX_ERROR_CHARS: usize = 700;
 /// The object that [`BackupStore::try_write`] writes and removes.
 const WRITE_TEST: &str = "write-test";
 
@@ -65,18 +66,18 @@ impl BackupStore {
     ///
     /// [`Error::Url`]: a variable or a file of credentials is not valid, or a setting is missing.
     pub fn open(url: &BackupUrl, key: Option<BackupKey>) -> Result<Self, Error> {
-        if let BackupPlace::Bucket { cloud, .. } = &url.place {
+        if let BackupLocation::Bucket { cloud, .. } = &url.location {
             for (name, value) in std::env::vars_os() {
                 if let Some(name) = name
                     .to_str()
-                    .filter(|name| name.starts_with(cloud.variables()))
+                    .filter(|name| name.starts_with(cloud.env_prefix()))
                 {
                     check_setting(name, &value.to_string_lossy())?;
                 }
             }
         }
-        let objects =
-            connect(&url.place).map_err(|error| Error::Url(without_secrets(&error.to_string())))?;
+        let objects = connect(&url.location)
+            .map_err(|error| Error::Url(without_secrets(&error.to_string())))?;
         Ok(Self {
             objects,
             url: Arc::new(url.clone()),
@@ -88,7 +89,7 @@ impl BackupStore {
     pub fn in_memory(key: Option<BackupKey>) -> Self {
         Self {
             objects: Arc::new(InMemory::new()),
-            url: Arc::new(BackupUrl::of_memory()),
+            url: Arc::new(BackupUrl::in_memory()),
             key,
         }
     }
@@ -103,71 +104,77 @@ impl BackupStore {
         &self.url
     }
 
-    /// Creates the folder, and checks that it takes files. This blocks. For a bucket it does
+    /// Creates the directory, and checks that it takes files. This blocks. For a bucket it does
     /// nothing.
     ///
     /// # Errors
     ///
-    /// [`Error::Unavailable`]: the folder cannot be created or written.
-    pub fn prepare_folder(&self) -> Result<(), Error> {
-        let Some(folder) = self.url.folder() else {
+    /// [`Error::Unavailable`]: the directory cannot be created or written.
+    pub fn prepare_directory(&self) -> Result<(), Error> {
+        let Some(directory) = self.url.directory() else {
             return Ok(());
         };
-        let written = create_private(folder).and_then(|()| tempfile::tempfile_in(folder));
-        written
+        let result =
+            create_private_directory(directory).and_then(|()| tempfile::tempfile_in(directory));
+        result
             .map(drop)
-            .map_err(|error| folder_failed(folder, &error))
+            .map_err(|error| directory_error(directory, &error))
     }
 
     /// Writes a small object beside the backups, and removes it if the bucket allows that.
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails.
+    /// The directory or bucket fails.
     pub async fn try_write(&self) -> Result<(), Error> {
         let store = self.clone();
-        blocking(move || store.prepare_folder()).await?;
+        run_blocking(move || store.prepare_directory()).await?;
         let path = Path::from(WRITE_TEST);
-        let written = self
+        let result = self
             .objects
             .put_opts(&path, vec![0_u8].into(), PutOptions::default())
             .await;
-        written.map_err(|error| self.failed("write to", &error))?;
+        result.map_err(|error| self.request_error("write to", &error))?;
         let paths = futures_util::stream::iter([Ok::<_, object_store::Error>(path)]).boxed();
         self.objects.delete_stream(paths).count().await;
         Ok(())
     }
 
-    /// `name` is a path in the folder of the backup.
+    /// `name` is a path in the directory of the backup.
     pub(crate) async fn put(
         &self,
         backup: &BackupId,
         name: &str,
         bytes: Vec<u8>,
     ) -> Result<(), Error> {
-        if let Some(folder) = self.url.folder().map(|folder| folder.join(backup.as_str())) {
-            blocking(move || {
-                create_private(&folder).map_err(|error| folder_failed(&folder, &error))
+        if let Some(directory) = self
+            .url
+            .directory()
+            .map(|directory| directory.join(backup.as_str()))
+        {
+            run_blocking(move || {
+                create_private_directory(&directory)
+                    .map_err(|error| directory_error(&directory, &error))
             })
             .await?;
         }
         let path = Path::from(format!("{backup}/{name}"));
-        let written = self
+        let result = self
             .objects
             .put_opts(&path, bytes.into(), PutOptions::default())
             .await;
-        written
+        result
             .map(drop)
-            .map_err(|error| self.failed("write to", &error))
+            .map_err(|error| self.request_error("write to", &error))
     }
 
     pub(crate) async fn get(&self, object: &str) -> Result<Bytes, Error> {
-        for pause in READ_PAUSES {
-            let read = self.get_once(object).await;
-            if !read.as_ref().is_err_and(Error::is_transient) {
-                return read;
+        for delay in READ_RETRY_DELAYS {
+            let result = self.get_once(object).await;
+            if !result.as_ref().is_err_and(Error::is_transient) {
+                return result;
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
         self.get_once(object).await
     }
@@ -183,15 +190,15 @@ impl BackupStore {
                     object: object.to_owned(),
                 });
             }
-            found => found.map_err(|error| self.failed("read from", &error))?,
+            found => found.map_err(|error| self.request_error("read from", &error))?,
         };
         if found.meta.size > MAX_OBJECT_BYTES {
-            return Err(Error::damaged(object, "it is too large"));
+            return Err(Error::corrupt(object, "it is too large"));
         }
         found
             .bytes()
             .await
-            .map_err(|error| self.failed("read from", &error))
+            .map_err(|error| self.request_error("read from", &error))
     }
 
     pub(crate) async fn exists(&self, object: &str) -> Result<bool, Error> {
@@ -203,7 +210,7 @@ impl BackupStore {
             Err(object_store::Error::NotFound { .. }) => Ok(false),
             found => found
                 .map(|_| true)
-                .map_err(|error| self.failed("read from", &error)),
+                .map_err(|error| self.request_error("read from", &error)),
         }
     }
 
@@ -215,20 +222,20 @@ impl BackupStore {
         UntrustedManifest::decode(backup, name, &self.get(&name.path(backup)).await?)
     }
 
-    /// The backups that the URL names, whole or not, by their ids. Other folders and files are
+    /// The backups that the URL names, whole or not, by their ids. Other directories and files are
     /// ignored.
     pub(crate) async fn ids(&self) -> Result<Vec<BackupId>, Error> {
-        let listed = self
+        let listing = self
             .objects
             .list_with_delimiter(None)
             .await
-            .map_err(|error| self.failed("list", &error))?;
-        let found = listed
+            .map_err(|error| self.request_error("list", &error))?;
+        let found = listing
             .common_prefixes
             .iter()
-            .filter_map(|folder| BackupId::parse(folder.filename()?));
+            .filter_map(|directory| BackupId::parse(directory.filename()?));
         let mut ids: Vec<_> = found
-            .filter(|id| self.url.only.as_ref().is_none_or(|only| only == id))
+            .filter(|id| self.url.backup_id.as_ref().is_none_or(|only| only == id))
             .collect();
         ids.sort();
         Ok(ids)
@@ -240,26 +247,27 @@ impl BackupStore {
         &self,
         backup: &BackupId,
     ) -> Result<Vec<ManifestName>, Error> {
-        if !self.url.place.lists_in_order() {
+        if !self.url.location.lists_in_order() {
             return Ok(self.manifests_in(backup, 0..u64::MAX).await?.0);
         }
-        let range = move |index: u64| async move {
+        let list_range = move |index: u64| async move {
             let end = if index == LAST_RANGE {
                 u64::MAX
             } else {
-                (index + 1) * RANGE_NUMBERS
+                (index + 1) * MANIFESTS_PER_RANGE
             };
-            self.manifests_in(backup, index * RANGE_NUMBERS..end).await
+            self.manifests_in(backup, index * MANIFESTS_PER_RANGE..end)
+                .await
         };
-        let (mut names, mut has_more) = range(0).await?;
-        let mut later = stream::iter(1..=LAST_RANGE)
-            .map(range)
-            .buffered(RANGES_AT_ONCE)
+        let (mut names, mut has_more) = list_range(0).await?;
+        let mut later_ranges = stream::iter(1..=LAST_RANGE)
+            .map(list_range)
+            .buffered(MAX_CONCURRENT_RANGES)
             .boxed();
         while has_more {
-            let (found, goes_on) = later.try_next().await?.unwrap_or_default();
+            let (found, has_later_manifest) = later_ranges.try_next().await?.unwrap_or_default();
             names.extend(found);
-            has_more = goes_on;
+            has_more = has_later_manifest;
         }
         Ok(names)
     }
@@ -270,12 +278,12 @@ impl BackupStore {
         backup: &BackupId,
         numbers: Range<u64>,
     ) -> Result<(Vec<ManifestName>, bool), Error> {
-        let mut listed = self.list_from(&format!("{backup}/manifests"), numbers.start);
+        let mut listing = self.list_from(&format!("{backup}/manifests"), numbers.start);
         let mut names = Vec::new();
-        while let Some(object) = listed
+        while let Some(object) = listing
             .try_next()
             .await
-            .map_err(|error| self.failed("list", &error))?
+            .map_err(|error| self.request_error("list", &error))?
         {
             let Some(name) = object.location.filename().and_then(ManifestName::parse) else {
                 continue;
@@ -295,58 +303,61 @@ impl BackupStore {
         backup: &BackupId,
         first: u64,
     ) -> Result<bool, Error> {
-        let mut listed = self.list_from(&format!("{backup}/changes"), first);
-        while let Some(object) = listed
+        let mut listing = self.list_from(&format!("{backup}/changes"), first);
+        while let Some(object) = listing
             .try_next()
             .await
-            .map_err(|error| self.failed("list", &error))?
+            .map_err(|error| self.request_error("list", &error))?
         {
-            if number_of(&object).is_some_and(|number| number >= first) {
+            if manifest_number(&object).is_some_and(|number| number >= first) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// The names and sizes of the objects in a folder of a backup that belong to the manifests with
-    /// these numbers.
+    /// The names and sizes of the objects in a directory of a backup that belong to the manifests
+    /// with these numbers.
     pub(crate) async fn objects_in(
         &self,
         backup: &BackupId,
-        folder: &str,
+        directory: &str,
         numbers: Range<u64>,
     ) -> Result<Vec<(String, u64)>, Error> {
-        let mut listed = self.list_from(&format!("{backup}/{folder}"), numbers.start);
-        let mut found = Vec::new();
-        while let Some(object) = listed
+        let mut listing = self.list_from(&format!("{backup}/{directory}"), numbers.start);
+        let mut objects = Vec::new();
+        while let Some(object) = listing
             .try_next()
             .await
-            .map_err(|error| self.failed("list", &error))?
+            .map_err(|error| self.request_error("list", &error))?
         {
-            let Some((name, number)) = object.location.filename().zip(number_of(&object)) else {
+            let Some((name, number)) = object.location.filename().zip(manifest_number(&object))
+            else {
                 continue;
             };
             if numbers.contains(&number) {
-                found.push((name.to_owned(), object.size));
-            } else if number >= numbers.end && self.url.place.lists_in_order() {
+                objects.push((name.to_owned(), object.size));
+            } else if number >= numbers.end && self.url.location.lists_in_order() {
                 break;
             }
         }
-        Ok(found)
+        Ok(objects)
     }
 
     /// Leaves out the objects whose names begin with a lower number.
     fn list_from(
         &self,
-        folder: &str,
+        directory: &str,
         number: u64,
     ) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
-        let prefix = Path::from(folder);
+        let prefix = Path::from(directory);
         if number == 0 {
             return self.objects.list(Some(&prefix));
         }
-        self.objects
-            .list_with_offset(Some(&prefix), &Path::from(format!("{folder}/{number:010}")))
+        self.objects.list_with_offset(
+            Some(&prefix),
+            &Path::from(format!("{directory}/{number:010}")),
+        )
     }
 
     /// The manifests go first, so that a backup that is partly removed does not look whole.
@@ -361,24 +372,28 @@ impl BackupStore {
             while let Some(result) = removed.next().await {
                 match result {
                     Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                    Err(error) => return Err(self.failed("delete in", &error)),
+                    Err(error) => return Err(self.request_error("delete in", &error)),
                 }
             }
         }
-        // A folder also has directories, and perhaps the file of a write that was cut off.
-        let Some(folder) = self.url.folder().map(|folder| folder.join(backup.as_str())) else {
+        // A directory also has directories, and perhaps the file of a write that was cut off.
+        let Some(directory) = self
+            .url
+            .directory()
+            .map(|directory| directory.join(backup.as_str()))
+        else {
             return Ok(());
         };
-        blocking(move || match std::fs::remove_dir_all(&folder) {
+        run_blocking(move || match std::fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(folder_failed(&folder, &error))
+                Err(directory_error(&directory, &error))
             }
             Ok(()) | Err(_) => Ok(()),
         })
         .await
     }
 
-    fn failed(&self, verb: &str, error: &object_store::Error) -> Error {
+    fn request_error(&self, verb: &str, error: &object_store::Error) -> Error {
         use object_store::Error::{PermissionDenied, Unauthenticated};
         let text = format!(
             "cannot {verb} {}: {}",
@@ -400,21 +415,21 @@ impl std::fmt::Debug for BackupStore {
 }
 
 /// The number of the manifest that an object belongs to.
-fn number_of(object: &ObjectMeta) -> Option<u64> {
+fn manifest_number(object: &ObjectMeta) -> Option<u64> {
     object.location.filename()?.split_once('-')?.0.parse().ok()
 }
 
-fn connect(place: &BackupPlace) -> object_store::Result<Arc<dyn ObjectStore>> {
-    let (cloud, bucket, prefix, options) = match place {
-        BackupPlace::Memory => return Ok(Arc::new(InMemory::new())),
-        BackupPlace::Folder(path) => {
+fn connect(location: &BackupLocation) -> object_store::Result<Arc<dyn ObjectStore>> {
+    let (cloud, bucket, prefix, options) = match location {
+        BackupLocation::Memory => return Ok(Arc::new(InMemory::new())),
+        BackupLocation::Directory(path) => {
             let files = LocalFileSystem::new().with_fsync(true);
             return Ok(Arc::new(PrefixStore::new(
                 files,
                 Path::from_absolute_path(path)?,
             )));
         }
-        BackupPlace::Bucket {
+        BackupLocation::Bucket {
             cloud,
             bucket,
             prefix,
@@ -473,36 +488,36 @@ fn connect(place: &BackupPlace) -> object_store::Result<Arc<dyn ObjectStore>> {
 }
 
 /// Creates a directory and those above it, for this user alone, and syncs their names.
-fn create_private(folder: &std::path::Path) -> io::Result<()> {
-    let missing = folder
+fn create_private_directory(directory: &std::path::Path) -> io::Result<()> {
+    let missing = directory
         .ancestors()
-        .take_while(|folder| !folder.exists())
+        .take_while(|directory| !directory.exists())
         .count();
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(folder)?;
-    folder
+        .create(directory)?;
+    directory
         .ancestors()
         .skip(1)
         .take(missing)
         .try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
-fn folder_failed(folder: &std::path::Path, error: &io::Error) -> Error {
-    Error::Unavailable(format!("cannot write to {}: {error}", folder.display()))
+fn directory_error(directory: &std::path::Path, error: &io::Error) -> Error {
+    Error::Unavailable(format!("cannot write to {}: {error}", directory.display()))
 }
 
 /// The text of an error on one line. A query may have a signature or a token, so queries are left
-/// out. An answer in XML may repeat the headers of the request, so only its code and its message
+/// out. A response in XML may repeat the headers of the request, so only its code and its message
 /// are kept.
 fn without_secrets(text: &str) -> String {
     let (before, xml) = text.split_at(text.find('<').unwrap_or(text.len()));
     let element = |name: &str| Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let kept = [Some(before), element("Code"), element("Message")]
+    let safe_parts = [Some(before), element("Code"), element("Message")]
         .into_iter()
         .flatten();
-    let words: Vec<&str> = kept
+    let words: Vec<&str> = safe_parts
         .flat_map(str::split_whitespace)
         .filter_map(|word| word.split('?').next())
         .collect();
@@ -510,7 +525,7 @@ fn without_secrets(text: &str) -> String {
         .join(" ")
         .chars()
         .filter(|character| !character.is_control())
-        .take(MAX_ERROR)
+        .take(MAX_ERROR_CHARS)
         .collect()
 }
 

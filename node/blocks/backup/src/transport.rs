@@ -31,16 +31,17 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use crate::object::MAX_OBJECT_BYTES;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for a request or an answer, and one more second for each [`SLOWEST_RATE`] bytes of it.
-const TIMEOUT: Duration = Duration::from_secs(20);
-const SLOWEST_RATE: u64 = 16 << 10;
+/// The time for a request or a response, and one more second for each [`MIN_BYTES_PER_SECOND`]
+/// bytes of it.
+const BASE_TIMEOUT: Duration = Duration::from_secs(20);
+const MIN_BYTES_PER_SECOND: u64 = 16 << 10;
 /// How many requests a reader sends at a time. Each has a connection, which stays open for the
 /// next.
-pub(crate) const AT_ONCE: usize = 64;
+pub(crate) const MAX_CONCURRENT_REQUESTS: usize = 64;
 const LIMITS: PoolLimits = PoolLimits {
-    connections: AT_ONCE,
-    idle: AT_ONCE,
-    idle_for: Duration::from_secs(15),
+    connections: MAX_CONCURRENT_REQUESTS,
+    idle: MAX_CONCURRENT_REQUESTS,
+    idle_timeout: Duration::from_secs(15),
     head: 64 << 10,
 };
 
@@ -70,35 +71,37 @@ impl HttpService for BucketTransport {
             .path_and_query()
             .map_or("/", |path| path.as_str())
             .to_owned();
-        if let Some(proxy) = pool.route().told_proxy() {
+        if let Some(proxy) = pool.route().absolute_form_proxy() {
             target = format!("http://{server}{target}");
             if let Some(credentials) = &proxy.credentials {
                 head.headers
                     .insert(PROXY_AUTHORIZATION, credentials.clone());
             }
         }
-        head.uri = target.parse::<Uri>().map_err(unusable)?;
-        head.headers
-            .insert(HOST, HeaderValue::from_str(&server).map_err(unusable)?);
+        head.uri = target.parse::<Uri>().map_err(permanent_error)?;
+        head.headers.insert(
+            HOST,
+            HeaderValue::from_str(&server).map_err(permanent_error)?,
+        );
         head.headers
             .entry(USER_AGENT)
             .or_insert(HeaderValue::from_static("callboard"));
-        let limit = time_for(body.len() as u64);
+        let limit = transfer_timeout(body.len() as u64);
         let sent = timeout(
             limit,
             pool.send(Request::from_parts(head, Body::full(body)), OPEN),
         )
         .await;
         let (head, exchange) = sent
-            .map_err(|_| failed("no answer in time"))?
-            .map_err(failed)?
+            .map_err(|_| retryable_error("no answer in time"))?
+            .map_err(retryable_error)?
             .into_parts();
-        let limit = time_for(exchange.declared_length().unwrap_or(0));
+        let limit = transfer_timeout(exchange.declared_length().unwrap_or(0));
         let read = timeout(limit, exchange.collect(MAX_OBJECT_BYTES)).await;
         let body = read
-            .map_err(|_| failed("the answer is too slow"))?
-            .map_err(failed)?;
-        let body = body.ok_or_else(|| unusable("the answer is too large"))?;
+            .map_err(|_| retryable_error("the answer is too slow"))?
+            .map_err(retryable_error)?;
+        let body = body.ok_or_else(|| permanent_error("the answer is too large"))?;
         Ok(Response::from_parts(head, HttpResponseBody::from(body)))
     }
 }
@@ -111,11 +114,11 @@ impl BucketTransport {
             return Ok(pool.clone());
         }
         let host = url.host().unwrap_or_default().to_owned();
-        let (tls, usual_port) = match url.scheme_str() {
+        let (tls, default_port) = match url.scheme_str() {
             Some("http") => (None, 80),
             Some("https") => {
                 let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-                    .map_err(unusable)?;
+                    .map_err(permanent_error)?;
                 (
                     Some(TlsTarget {
                         config: tls::public(),
@@ -125,10 +128,12 @@ impl BucketTransport {
                 )
             }
             Some(_) | None => {
-                return Err(unusable("the endpoint must begin with https:// or http://"));
+                return Err(permanent_error(
+                    "the endpoint must begin with https:// or http://",
+                ));
             }
         };
-        let port = url.port_u16().unwrap_or(usual_port);
+        let port = url.port_u16().unwrap_or(default_port);
         let address = ServerAddress {
             host,
             port,
@@ -155,18 +160,18 @@ fn signed_host(url: &Uri) -> String {
     }
 }
 
-fn time_for(bytes: u64) -> Duration {
-    TIMEOUT + Duration::from_secs(bytes.min(MAX_OBJECT_BYTES) / SLOWEST_RATE)
+fn transfer_timeout(bytes: u64) -> Duration {
+    BASE_TIMEOUT + Duration::from_secs(bytes.min(MAX_OBJECT_BYTES) / MIN_BYTES_PER_SECOND)
 }
 
 /// `object_store` repeats the request.
-fn failed(why: impl ToString) -> HttpError {
-    HttpError::new_boxed(HttpErrorKind::Request, why.to_string().into())
+fn retryable_error(reason: impl ToString) -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::Request, reason.to_string().into())
 }
 
 /// `object_store` does not repeat the request.
-fn unusable(why: impl ToString) -> HttpError {
-    HttpError::new_boxed(HttpErrorKind::Unknown, why.to_string().into())
+fn permanent_error(reason: impl ToString) -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::Unknown, reason.to_string().into())
 }
 
 impl fmt::Debug for BucketTransport {

@@ -1,4 +1,4 @@
-//! Where backups lie: a folder, or a place in a bucket of S3, Google Cloud Storage or Azure Blob
+//! Where backups lie: a directory, or a place in a bucket of S3, Google Cloud Storage or Azure Blob
 //! Storage.
 //!
 //! A URL is shown in the status, in logs and in the list of processes. So it has no credentials: a
@@ -22,14 +22,14 @@ use crate::names::BackupId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupUrl {
     text: String,
-    pub(crate) place: BackupPlace,
-    pub(crate) only: Option<BackupId>,
+    pub(crate) location: BackupLocation,
+    pub(crate) backup_id: Option<BackupId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum BackupPlace {
+pub(crate) enum BackupLocation {
     /// An absolute path without `..`.
-    Folder(PathBuf),
+    Directory(PathBuf),
     Bucket {
         cloud: CloudStorage,
         bucket: String,
@@ -39,12 +39,12 @@ pub(crate) enum BackupPlace {
     Memory,
 }
 
-impl BackupPlace {
+impl BackupLocation {
     /// Whether a listing is sorted by name. That of a directory bucket of S3 is not (S3's
     /// reference, "ListObjectsV2").
     pub(crate) fn lists_in_order(&self) -> bool {
         match self {
-            Self::Folder(_) => false,
+            Self::Directory(_) => false,
             Self::Bucket { bucket, .. } => {
                 !bucket.ends_with("--x-s3") && !bucket.ends_with("--xa-s3")
             }
@@ -62,7 +62,7 @@ pub(crate) enum CloudStorage {
 
 impl CloudStorage {
     /// How the names of its environment variables begin.
-    pub(crate) const fn variables(self) -> &'static str {
+    pub(crate) const fn env_prefix(self) -> &'static str {
         match self {
             Self::S3 => "AWS_",
             Self::Google => "GOOGLE_",
@@ -92,44 +92,44 @@ impl BackupUrl {
             .split_once(':')
             .filter(|(scheme, _)| !scheme.contains('/'))
         else {
-            return Self::of_folder(Path::new(text));
+            return Self::from_directory(Path::new(text));
         };
         let cloud = match (scheme, rest.strip_prefix("//")) {
             ("file", Some(path)) if path.starts_with('/') => {
-                return Self::of_folder(Path::new(&decoded(path)?));
+                return Self::from_directory(Path::new(&percent_decode(path)?));
             }
             ("s3", Some(_)) => CloudStorage::S3,
             ("gs", Some(_)) => CloudStorage::Google,
             ("az", Some(_)) => CloudStorage::Azure,
-            // A misspelled URL must not become a folder on the disk of the node.
+            // A misspelled URL must not become a directory on the disk of the node.
             _ => {
-                return Err(invalid(
+                return Err(invalid_url(
                     "give a folder, or a URL that begins with file:///, s3://, gs:// or az://",
                 ));
             }
         };
-        if decoded(rest)?.contains('@') {
-            return Err(invalid(
+        if percent_decode(rest)?.contains('@') {
+            return Err(invalid_url(
                 "it may have no user and no password; credentials come from the environment",
             ));
         }
         let (path, query) = rest[2..].split_once('?').unwrap_or((&rest[2..], ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         if !is_word(bucket) {
-            return Err(invalid(
+            return Err(invalid_url(
                 "the name of a bucket must follow the scheme; a server is given as ?endpoint=URL",
             ));
         }
-        let prefix = decoded(prefix)?;
+        let prefix = percent_decode(prefix)?;
         let mut parts: Vec<&str> = prefix.split('/').filter(|part| !part.is_empty()).collect();
-        let only = parts.last().and_then(|last| BackupId::parse(last));
-        parts.truncate(parts.len() - usize::from(only.is_some()));
+        let backup_id = parts.last().and_then(|last| BackupId::parse(last));
+        parts.truncate(parts.len() - usize::from(backup_id.is_some()));
         let options = query
             .split('&')
             .filter(|pair| !pair.is_empty())
-            .map(|pair| option(cloud, pair));
+            .map(|pair| parse_option(cloud, pair));
         let options = options.collect::<Result<_, _>>()?;
-        let place = BackupPlace::Bucket {
+        let location = BackupLocation::Bucket {
             cloud,
             bucket: bucket.to_owned(),
             prefix: parts.join("/"),
@@ -137,26 +137,26 @@ impl BackupUrl {
         };
         Ok(Self {
             text: text.to_owned(),
-            place,
-            only,
+            location,
+            backup_id,
         })
     }
 
-    /// The folder with the backups. `None` for a bucket.
-    pub fn folder(&self) -> Option<&Path> {
-        match &self.place {
-            BackupPlace::Folder(path) => Some(path),
-            BackupPlace::Bucket { .. } | BackupPlace::Memory => None,
+    /// The directory with the backups. `None` for a bucket.
+    pub fn directory(&self) -> Option<&Path> {
+        match &self.location {
+            BackupLocation::Directory(path) => Some(path),
+            BackupLocation::Bucket { .. } | BackupLocation::Memory => None,
         }
     }
 
-    /// Whether the client of the bucket reads this environment variable. A folder needs none.
+    /// Whether the client of the bucket reads this environment variable. A directory needs none.
     pub fn reads_variable(&self, name: &str) -> bool {
-        let BackupPlace::Bucket { cloud, .. } = &self.place else {
+        let BackupLocation::Bucket { cloud, .. } = &self.location else {
             return false;
         };
         let key = name.to_ascii_lowercase();
-        let (is_setting, without_prefix) = match cloud {
+        let (is_setting, unprefixed_variable) = match cloud {
             CloudStorage::S3 => (key.parse::<AmazonS3ConfigKey>().is_ok(), None),
             CloudStorage::Google => (
                 key.parse::<GoogleConfigKey>().is_ok(),
@@ -167,52 +167,55 @@ impl BackupUrl {
                 Some("IDENTITY_HEADER"),
             ),
         };
-        (is_setting && name.starts_with(cloud.variables())) || without_prefix == Some(name)
+        (is_setting && name.starts_with(cloud.env_prefix())) || unprefixed_variable == Some(name)
     }
 
-    pub(crate) fn of_memory() -> Self {
+    pub(crate) fn in_memory() -> Self {
         Self {
             text: "memory".to_owned(),
-            place: BackupPlace::Memory,
-            only: None,
+            location: BackupLocation::Memory,
+            backup_id: None,
         }
     }
 
-    fn of_folder(given: &Path) -> Result<Self, Error> {
-        let failed = |error: std::io::Error| Error::Url(error.to_string());
+    fn from_directory(directory: &Path) -> Result<Self, Error> {
+        let url_error = |error: std::io::Error| Error::Url(error.to_string());
         let mut path = PathBuf::new();
-        for part in std::path::absolute(given).map_err(failed)?.components() {
+        for part in std::path::absolute(directory)
+            .map_err(url_error)?
+            .components()
+        {
             path.push(part);
             if part == Component::ParentDir {
-                path = path.canonicalize().map_err(failed)?;
+                path = path.canonicalize().map_err(url_error)?;
             }
         }
         let text = path.display().to_string();
-        let only = path
+        let backup_id = path
             .file_name()
             .and_then(|name| BackupId::parse(name.to_str()?));
-        if only.is_some() {
+        if backup_id.is_some() {
             path.pop();
         }
         Ok(Self {
             text,
-            place: BackupPlace::Folder(path),
-            only,
+            location: BackupLocation::Directory(path),
+            backup_id,
         })
     }
 }
 
-fn option(cloud: CloudStorage, pair: &str) -> Result<(String, String), Error> {
+fn parse_option(cloud: CloudStorage, pair: &str) -> Result<(String, String), Error> {
     let Some((name, value)) = pair
         .split_once('=')
         .filter(|(name, _)| cloud.options().contains(name))
     else {
-        let known = cloud.options().join(", ");
+        let allowed = cloud.options().join(", ");
         return Err(Error::Url(format!(
-            "its options can be {known}; credentials come from the environment"
+            "its options can be {allowed}; credentials come from the environment"
         )));
     };
-    let value = decoded(value)?;
+    let value = percent_decode(value)?;
     check_setting(name, &value)?;
     Ok((name.to_owned(), value))
 }
@@ -222,22 +225,22 @@ fn option(cloud: CloudStorage, pair: &str) -> Result<(String, String), Error> {
 /// Kubernetes ends with a line break.
 pub(crate) fn check_setting(name: &str, value: &str) -> Result<(), Error> {
     let lower = name.to_ascii_lowercase();
-    let is = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(*ending));
-    let servers = [
+    let ends_with_any = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(*ending));
+    let endpoint_suffixes = [
         "aws_endpoint",
         "storage_endpoint",
         "endpoint_url",
         "endpoint_url_s3",
         "base_url",
     ];
-    let (is_valid, wanted) = if lower == "endpoint" || is(&servers) {
+    let (is_valid, expected) = if lower == "endpoint" || ends_with_any(&endpoint_suffixes) {
         (
-            is_server(value),
+            is_server_url(value),
             "a URL with https:// or http://, and without a user or a query",
         )
-    } else if is(&["region", "account_name", "style_request"]) {
+    } else if ends_with_any(&["region", "account_name", "style_request"]) {
         (is_word(value), "one word")
-    } else if is(&["access_key_id", "_token"]) {
+    } else if ends_with_any(&["access_key_id", "_token"]) {
         (
             value.bytes().all(|byte| byte.is_ascii_graphic()),
             "a text without spaces and line breaks",
@@ -248,11 +251,11 @@ pub(crate) fn check_setting(name: &str, value: &str) -> Result<(), Error> {
     if is_valid {
         Ok(())
     } else {
-        Err(Error::Url(format!("{name} must be {wanted}")))
+        Err(Error::Url(format!("{name} must be {expected}")))
     }
 }
 
-fn is_server(text: &str) -> bool {
+fn is_server_url(text: &str) -> bool {
     let Ok(url) = text.parse::<http::Uri>() else {
         return false;
     };
@@ -277,15 +280,15 @@ fn is_word(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
-fn decoded(text: &str) -> Result<String, Error> {
+fn percent_decode(text: &str) -> Result<String, Error> {
     Ok(percent_decode_str(text)
         .decode_utf8()
-        .map_err(|_| invalid("it is not UTF-8"))?
+        .map_err(|_| invalid_url("it is not UTF-8"))?
         .into_owned())
 }
 
-fn invalid(why: &str) -> Error {
-    Error::Url(why.to_owned())
+fn invalid_url(reason: &str) -> Error {
+    Error::Url(reason.to_owned())
 }
 
 impl FromStr for BackupUrl {
@@ -336,27 +339,27 @@ mod tests {
             ("endpoint".into(), "http://127.0.0.1:9".into()),
             ("region".into(), "x".into()),
         ];
-        let place = BackupPlace::Bucket {
+        let place = BackupLocation::Bucket {
             cloud: CloudStorage::S3,
             bucket: "b".into(),
             prefix: "a/c d".into(),
             options,
         };
-        assert_eq!((url.place, url.only), (place, BackupId::parse(ID)));
+        assert_eq!((url.location, url.backup_id), (place, BackupId::parse(ID)));
         for text in [
             "/var/b c".to_owned(),
             "file:///var/b%20c/".to_owned(),
             format!("/../var/./b c/{ID}"),
         ] {
             assert_eq!(
-                BackupUrl::parse(&text).unwrap().folder(),
+                BackupUrl::parse(&text).unwrap().directory(),
                 Some(Path::new("/var/b c")),
                 "{text}"
             );
         }
         let relative = BackupUrl::parse("./a:b").unwrap();
         assert_eq!(
-            relative.folder(),
+            relative.directory(),
             Some(std::env::current_dir().unwrap().join("a:b").as_path())
         );
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use callboard_types::Timestamp;
 
 use crate::catalog;
-use crate::error::{Error, blocking};
+use crate::error::{Error, run_blocking};
 use crate::inventory::ChainInventory;
 use crate::manifest::{BackupManifest, BackupOrigin, BackupSummary};
 use crate::names::{BackupId, ManifestName};
@@ -42,7 +42,7 @@ pub struct BackupWriter {
     rows: Vec<u8>,
     changes: Vec<u8>,
     /// The lines of objects that are complete and not stored yet.
-    waiting: VecDeque<(ObjectContent, Bytes)>,
+    pending_uploads: VecDeque<(ObjectContent, Bytes)>,
     /// The objects that are stored and in no manifest yet.
     stored: Vec<ObjectEntry>,
     inventory: ChainInventory,
@@ -55,7 +55,7 @@ impl BackupStore {
     ///
     /// [`Error::Url`]: the URL names one backup, and not a place for backups.
     pub fn begin(&self, origin: BackupOrigin, now: Timestamp) -> Result<BackupWriter, Error> {
-        if self.url().only.is_some() {
+        if self.url().backup_id.is_some() {
             return Err(Error::Url(
                 "it names one backup. Leave the id at the end of its path out".to_owned(),
             ));
@@ -63,7 +63,7 @@ impl BackupStore {
         let id = BackupId::new(now, &origin.cluster, rand::random());
         let summary = BackupSummary {
             id: if origin.is_continuous {
-                id.continuous()
+                id.into_continuous()
             } else {
                 id
             },
@@ -87,13 +87,13 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails.
+    /// The directory or bucket fails.
     pub async fn resume(
         &self,
         origin: &BackupOrigin,
     ) -> Result<Option<(BackupWriter, BackupSummary)>, Error> {
         let backups = self
-            .outlines(self.continuous(&origin.cluster).await?, None)
+            .outlines(self.continuous_backup_ids(&origin.cluster).await?, None)
             .await?;
         let newest = catalog::restorable(&backups, Timestamp::MAX)
             .into_iter()
@@ -121,14 +121,16 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails. A later call goes on.
+    /// The directory or bucket fails. A later call goes on.
     pub async fn remove_old(
         &self,
         cluster: &str,
         retention: Duration,
         now: Timestamp,
     ) -> Result<Vec<BackupId>, Error> {
-        let backups = self.outlines(self.continuous(cluster).await?, None).await?;
+        let backups = self
+            .outlines(self.continuous_backup_ids(cluster).await?, None)
+            .await?;
         let retention = i64::try_from(retention.as_micros()).unwrap_or(i64::MAX);
         let mut needed = None;
         if let Some((id, chain)) =
@@ -148,9 +150,9 @@ impl BackupStore {
         Ok(obsolete)
     }
 
-    async fn continuous(&self, cluster: &str) -> Result<Vec<BackupId>, Error> {
+    async fn continuous_backup_ids(&self, cluster: &str) -> Result<Vec<BackupId>, Error> {
         let mut ids = self.ids().await?;
-        ids.retain(|id| id.is_continuous_of(cluster));
+        ids.retain(|id| id.is_continuous_for(cluster));
         Ok(ids)
     }
 }
@@ -169,7 +171,7 @@ impl BackupWriter {
             chain,
             rows,
             changes,
-            waiting: VecDeque::new(),
+            pending_uploads: VecDeque::new(),
             stored,
             inventory,
         }
@@ -189,7 +191,7 @@ impl BackupWriter {
     pub fn has_uncommitted(&self) -> bool {
         !(self.rows.is_empty()
             && self.changes.is_empty()
-            && self.waiting.is_empty()
+            && self.pending_uploads.is_empty()
             && self.stored.is_empty())
     }
 
@@ -197,7 +199,7 @@ impl BackupWriter {
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails, or [`Error::BaseHasEnded`] after a commit. No row was taken.
+    /// The directory or bucket fails, or [`Error::BaseHasEnded`] after a commit. No row was taken.
     pub async fn add_rows(&mut self, rows: &[BackupRecord]) -> Result<(), Error> {
         if self.chain.is_some() {
             return Err(Error::BaseHasEnded);
@@ -206,7 +208,7 @@ impl BackupWriter {
         for row in rows {
             row.write_line(&mut self.rows);
             self.summary.rows += 1;
-            self.note_revision(row);
+            self.record_revision(row);
             self.close_objects(OBJECT_BYTES);
         }
         Ok(())
@@ -216,7 +218,7 @@ impl BackupWriter {
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails. No command was taken.
+    /// The directory or bucket fails. No command was taken.
     pub async fn add_changes(&mut self, commands: &[CommandChanges]) -> Result<(), Error> {
         self.upload().await?;
         for command in commands
@@ -230,7 +232,7 @@ impl BackupWriter {
                 .saturating_add(command.changes.len() as u64);
             for change in &command.changes {
                 if let RecordChange::Put(row) = change {
-                    self.note_revision(row);
+                    self.record_revision(row);
                 }
             }
             self.close_objects(OBJECT_BYTES);
@@ -243,7 +245,7 @@ impl BackupWriter {
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails.
+    /// The directory or bucket fails.
     pub async fn commit(&mut self, cut: BackupCut) -> Result<BackupSummary, Error> {
         let mut backup = BackupSummary {
             first_cut: cut.at,
@@ -267,7 +269,7 @@ impl BackupWriter {
             objects: self.stored.clone(),
         };
         let bytes = manifest.encode(self.store.key.as_ref())?;
-        let name = ManifestName::of(self.next_number(), manifest.backup.last_cut, &bytes);
+        let name = ManifestName::new(self.next_number(), manifest.backup.last_cut, &bytes);
         self.store
             .put(&self.summary.id, &format!("manifests/{name}"), bytes)
             .await?;
@@ -287,7 +289,7 @@ impl BackupWriter {
     ///
     /// # Errors
     ///
-    /// [`Error::Missing`]: further commits are of no use. Or the folder or bucket fails.
+    /// [`Error::Missing`]: further commits are of no use. Or the directory or bucket fails.
     pub async fn check(&mut self) -> Result<(), Error> {
         if let Some((first, latest)) = &self.chain {
             for object in [first.path(self.id()), latest.path(self.id())] {
@@ -307,7 +309,7 @@ impl BackupWriter {
             .map_or(1, |(_, latest)| latest.number.saturating_add(1))
     }
 
-    fn note_revision(&mut self, row: &BackupRecord) {
+    fn record_revision(&mut self, row: &BackupRecord) {
         let revision = match row {
             BackupRecord::ActorType { .. } => 0,
             BackupRecord::Registry { revision, .. } => *revision,
@@ -318,30 +320,30 @@ impl BackupWriter {
     }
 
     /// Ends the objects that have at least this many bytes.
-    fn close_objects(&mut self, bytes: usize) {
+    fn close_objects(&mut self, min_bytes: usize) {
         for (content, lines) in [
             (ObjectContent::Rows, &mut self.rows),
             (ObjectContent::Changes, &mut self.changes),
         ] {
-            if lines.len() >= bytes {
-                self.waiting
+            if lines.len() >= min_bytes {
+                self.pending_uploads
                     .push_back((content, Bytes::from(std::mem::take(lines))));
             }
         }
     }
 
     async fn upload(&mut self) -> Result<(), Error> {
-        while let Some((content, lines)) = self.waiting.front().cloned() {
+        while let Some((content, lines)) = self.pending_uploads.front().cloned() {
             let (id, number, key) = (
                 self.summary.id.clone(),
                 self.next_number(),
                 self.store.key.clone(),
             );
             let (entry, bytes) =
-                blocking(move || ObjectEntry::pack(&id, number, content, &lines, key.as_ref()))
+                run_blocking(move || ObjectEntry::pack(&id, number, content, &lines, key.as_ref()))
                     .await?;
             self.store.put(&self.summary.id, &entry.name, bytes).await?;
-            self.waiting.pop_front();
+            self.pending_uploads.pop_front();
             self.summary.bytes = self.summary.bytes.saturating_add(entry.bytes);
             self.inventory.add_object(number, &entry);
             self.stored.push(entry);

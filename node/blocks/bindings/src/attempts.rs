@@ -29,9 +29,13 @@ pub(crate) fn run<'a>(
 }
 
 /// Gives the work up after `limit`. It may have had an effect by then.
-pub(crate) async fn within(limit: Duration, work: BoxFuture<'_, BindingResult>) -> BindingResult {
-    let late = |_| BindingFailure::unanswered(format!("no answer within {}", format_go(limit)));
-    tokio::time::timeout(limit, work).await.map_err(late)?
+pub(crate) async fn with_timeout(
+    limit: Duration,
+    work: BoxFuture<'_, BindingResult>,
+) -> BindingResult {
+    let timed_out =
+        |_| BindingFailure::no_response(format!("no answer within {}", format_go(limit)));
+    tokio::time::timeout(limit, work).await.map_err(timed_out)?
 }
 
 struct BindingAttempts<'a> {
@@ -40,7 +44,7 @@ struct BindingAttempts<'a> {
 }
 
 impl RepeatableCall for BindingAttempts<'_> {
-    type Answer = BindingResult;
+    type Response = BindingResult;
 
     fn can_repeat(&self) -> bool {
         true
@@ -49,18 +53,18 @@ impl RepeatableCall for BindingAttempts<'_> {
     async fn attempt(&mut self) -> BindingResult {
         let work = (self.begin)();
         self.policy
-            .within(work)
+            .with_timeout(work)
             .await
-            .map_err(BindingFailure::unanswered)?
+            .map_err(BindingFailure::no_response)?
     }
 
-    fn outcome(answer: &BindingResult) -> AttemptOutcome {
-        answer
+    fn outcome(result: &BindingResult) -> AttemptOutcome {
+        result
             .as_ref()
             .map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
     }
 
-    fn refused(&self, why: BreakerRefusal) -> BindingResult {
-        Err(BindingFailure::refused(why))
+    fn refused(&self, refusal: BreakerRefusal) -> BindingResult {
+        Err(BindingFailure::refused(refusal))
     }
 }

@@ -1,4 +1,4 @@
-//! A call of a binding: the request, the answer, and the failure.
+//! A call of a binding: the request, the response, and the failure.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,7 +23,7 @@ pub struct BindingRequest {
 
 impl BindingRequest {
     /// A value of the metadata, unless it is empty.
-    pub(crate) fn given(&self, key: &str) -> Option<&str> {
+    pub(crate) fn metadata_value(&self, key: &str) -> Option<&str> {
         self.metadata
             .get(key)
             .map(String::as_str)
@@ -31,22 +31,22 @@ impl BindingRequest {
     }
 
     /// The text if the data is a JSON string, and else the data itself.
-    pub(crate) fn unquoted(&self) -> Bytes {
+    pub(crate) fn unquoted_data(&self) -> Bytes {
         serde_json::from_slice::<String>(&self.data).map_or_else(|_| self.data.clone(), Bytes::from)
     }
 }
 
 /// What an output binding answers.
 #[derive(Debug, Default)]
-pub struct BindingAnswer {
+pub struct BindingResponse {
     /// `None`: the operation has no result, which is 204 over HTTP.
     pub data: Option<Bytes>,
     /// Such as the status and the headers of a web server.
     pub metadata: BTreeMap<String, String>,
 }
 
-impl BindingAnswer {
-    pub(crate) fn of(data: impl Into<Bytes>) -> Self {
+impl BindingResponse {
+    pub(crate) fn from_data(data: impl Into<Bytes>) -> Self {
         Self {
             data: Some(data.into()),
             metadata: BTreeMap::new(),
@@ -56,11 +56,11 @@ impl BindingAnswer {
 
 /// Why a call or an event has failed.
 #[derive(Debug, thiserror::Error)]
-#[error("{why}")]
+#[error("{reason}")]
 pub struct BindingFailure {
     /// For the caller. It contains no secret of the binding.
-    why: String,
-    /// As [`BindingAnswer::metadata`], if a server has answered.
+    reason: String,
+    /// As [`BindingResponse::metadata`], if a server has answered.
     pub metadata: BTreeMap<String, String>,
     /// How the user's policies count it.
     pub(crate) outcome: AttemptOutcome,
@@ -70,9 +70,9 @@ pub struct BindingFailure {
 
 impl BindingFailure {
     /// Another attempt would fail in the same way.
-    pub(crate) fn refused(why: impl Display) -> Self {
+    pub(crate) fn refused(reason: impl Display) -> Self {
         Self {
-            why: why.to_string(),
+            reason: reason.to_string(),
             metadata: BTreeMap::new(),
             outcome: AttemptOutcome::Refused,
             is_unsent: false,
@@ -80,16 +80,16 @@ impl BindingFailure {
     }
 
     /// The user's retry policy decides by `kind` whether another attempt follows.
-    pub(crate) fn failed(kind: FailureKind, why: impl Display) -> Self {
+    pub(crate) fn failed(kind: FailureKind, reason: impl Display) -> Self {
         Self {
             outcome: AttemptOutcome::Failed(kind),
-            ..Self::refused(why)
+            ..Self::refused(reason)
         }
     }
 
     /// A failure without a status of HTTP or gRPC. Another attempt may succeed.
-    pub(crate) fn unanswered(why: impl Display) -> Self {
-        Self::failed(FailureKind::NoAnswer, why)
+    pub(crate) fn no_response(reason: impl Display) -> Self {
+        Self::failed(FailureKind::NoResponse, reason)
     }
 
     pub(crate) fn with_metadata(self, metadata: BTreeMap<String, String>) -> Self {
@@ -105,4 +105,4 @@ impl BindingFailure {
 }
 
 /// The result of one attempt, or of all.
-pub(crate) type BindingResult = Result<BindingAnswer, BindingFailure>;
+pub(crate) type BindingResult = Result<BindingResponse, BindingFailure>;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{Actors, Error as ActorsError, WriteSource};
-use callboard_app::bindings::{InputAnswer, InputEvent, TickReceiver};
+use callboard_app::bindings::{InputEvent, InputResponse, TickReceiver};
 use callboard_app::call::PERMANENT;
 use callboard_app::{AppChannel, Error as AppError};
 use callboard_base::clock;
@@ -36,17 +36,17 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use parking_lot::Mutex;
 
 use crate::attempts;
-use crate::call::{BindingAnswer, BindingFailure, BindingRequest, BindingResult};
+use crate::call::{BindingFailure, BindingRequest, BindingResponse, BindingResult};
 use crate::output::OutputBindings;
 use crate::strays::RefusedTicks;
 
 /// How often a node checks that the jobs of its bindings exist. An operator or a restore may have
 /// removed one.
-const CHECK_EVERY: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after a check that has failed.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the app has for the question whether it wants a binding.
-const QUESTION_TIME: Duration = Duration::from_secs(10);
+const SUBSCRIPTION_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The owner tries again only if an instance has refused a tick. A tick that the app has failed is
 /// dropped.
 const TRY_OTHER_INSTANCES: FailurePolicy = FailurePolicy::Constant {
@@ -75,18 +75,18 @@ pub fn start_ticks(
         actors: actors.clone(),
         shutdown: shutdown.clone(),
         outputs,
-        tick_time: config.limits.turn / 10 * 9,
-        wishes: Mutex::default(),
-        refused: Mutex::default(),
+        tick_timeout: config.limits.turn / 10 * 9,
+        subscriptions: Mutex::default(),
+        refused_ticks: Mutex::default(),
     });
     let receiver: Weak<CronTicks> = Arc::downgrade(&ticks);
-    app.send_ticks_to(receiver);
+    app.set_tick_receiver(receiver);
     let stop = tasks.stop_token();
     tasks.spawn(TaskKind::Service, "cron", async move {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            () = ticks.keep_jobs() => {}
+            () = ticks.maintain_jobs() => {}
         }
     });
 }
@@ -99,48 +99,48 @@ struct CronTicks {
     outputs: Arc<OutputBindings>,
     /// The time for all attempts of a tick. It is shorter than the limit of a job, after which the
     /// owner tries again.
-    tick_time: Duration,
+    tick_timeout: Duration,
     /// Whether the app's current process wants a binding, by its job. Cleared when the resources
     /// change.
-    wishes: Mutex<BTreeMap<String, bool>>,
-    refused: Mutex<RefusedTicks>,
+    subscriptions: Mutex<BTreeMap<String, bool>>,
+    refused_ticks: Mutex<RefusedTicks>,
 }
 
 impl CronTicks {
     /// Checks the jobs whenever the resources or the app change. Never returns.
-    async fn keep_jobs(&self) {
+    async fn maintain_jobs(&self) {
         let (mut changes, mut views) = (self.outputs.resources.changes(), self.app.watch());
-        let (mut asked_process, mut last_failure) = (0, None);
+        let (mut queried_process, mut last_failure) = (0, None);
         loop {
             let view = views.borrow_and_update().clone();
-            if std::mem::replace(&mut asked_process, view.app_process) != view.app_process {
-                self.wishes.lock().clear();
+            if std::mem::replace(&mut queried_process, view.app_process) != view.app_process {
+                self.subscriptions.lock().clear();
             }
-            let resources = self.outputs.resources.now();
+            let resources = self.outputs.resources.current();
             let is_in_use = view.healthy
                 && resources
                     .bindings
                     .iter()
                     .any(|binding| binding.cron().is_some());
             let failure = if is_in_use {
-                self.check(&resources).await
+                self.ensure_jobs(&resources).await
             } else {
                 None
             };
-            if let Some(why) = failure.as_ref().filter(|_| failure != last_failure) {
-                tracing::warn!("{why}; trying again");
+            if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
+                tracing::warn!("{reason}; trying again");
             }
-            let pause = if failure.is_some() {
-                AGAIN_AFTER
+            let delay = if failure.is_some() {
+                RETRY_DELAY
             } else {
-                CHECK_EVERY
+                CHECK_INTERVAL
             };
             last_failure = failure;
             tokio::select! {
                 biased;
-                Ok(()) = changes.changed() => self.wishes.lock().clear(),
+                Ok(()) = changes.changed() => self.subscriptions.lock().clear(),
                 Ok(()) = views.changed() => {}
-                () = tokio::time::sleep(pause), if is_in_use => {}
+                () = tokio::time::sleep(delay), if is_in_use => {}
                 // Never taken: `self` holds the senders of both channels.
                 else => return,
             }
@@ -148,13 +148,13 @@ impl CronTicks {
     }
 
     /// Checks the job of each binding. Returns the last failure.
-    async fn check(&self, resources: &Resources) -> Option<String> {
+    async fn ensure_jobs(&self, resources: &Resources) -> Option<String> {
         let mut failure = None;
         for binding in &resources.bindings {
             let Some(cron) = binding.cron() else { continue };
-            if let Err(why) = self.keep_job(&binding.name, cron).await {
+            if let Err(reason) = self.ensure_job(&binding.name, cron).await {
                 failure = Some(format!(
-                    "the cron binding {} may have no ticks: {why}",
+                    "the cron binding {} may have no ticks: {reason}",
                     binding.name
                 ));
             }
@@ -162,18 +162,18 @@ impl CronTicks {
         failure
     }
 
-    async fn keep_job(&self, name: &str, cron: &CronBinding) -> Result<(), String> {
-        if !self.ask_app(name, cron).await? {
+    async fn ensure_job(&self, name: &str, cron: &CronBinding) -> Result<(), String> {
+        if !self.query_subscription(name, cron).await? {
             return Ok(());
         }
-        let key = self.key(&cron.job);
+        let key = self.job_key(&cron.job);
         match self.actors.reminder(&key, &cron.job).await {
             Err(ActorsError::ReminderNotFound(_)) => {}
-            found => return found.map(drop).map_err(|why| why.to_string()),
+            found => return found.map(drop).map_err(|error| error.to_string()),
         }
         let now = clock::wall();
         let plan = JobSchedule::new("", &cron.schedule, None, "", now)
-            .map_err(|why| why.to_string())?
+            .map_err(|error| error.to_string())?
             .plan();
         let request = ReminderRequest {
             data: None,
@@ -192,36 +192,42 @@ impl CronTicks {
             Err(ActorsError::Owner(OwnerError::Rejected(CommandRejection::ReminderExists {
                 ..
             }))) => Ok(()),
-            made => made.map_err(|why| why.to_string()),
+            result => result.map_err(|error| error.to_string()),
         }
     }
 
     /// Whether the app wants the binding. `None`: it has not said so yet.
-    fn wish(&self, cron: &CronBinding) -> Option<bool> {
+    fn known_subscription(&self, cron: &CronBinding) -> Option<bool> {
         if cron.is_declared {
             Some(true)
         } else {
-            self.wishes.lock().get(&cron.job).copied()
+            self.subscriptions.lock().get(&cron.job).copied()
         }
     }
 
-    async fn ask_app(&self, name: &str, cron: &CronBinding) -> Result<bool, String> {
-        if let Some(wish) = self.wish(cron) {
-            return Ok(wish);
+    async fn query_subscription(&self, name: &str, cron: &CronBinding) -> Result<bool, String> {
+        if let Some(is_subscribed) = self.known_subscription(cron) {
+            return Ok(is_subscribed);
         }
-        let asked =
-            tokio::time::timeout(QUESTION_TIME, self.app.wants_binding(name, &cron.route)).await;
-        let wish = asked.map_err(|_| "the app does not say whether it wants it".to_owned())?;
-        let wish = wish.map_err(|why| why.to_string())?;
-        if !wish {
+        let result = tokio::time::timeout(
+            SUBSCRIPTION_QUERY_TIMEOUT,
+            self.app.wants_binding(name, &cron.route),
+        )
+        .await;
+        let is_subscribed =
+            result.map_err(|_| "the app does not say whether it wants it".to_owned())?;
+        let is_subscribed = is_subscribed.map_err(|error| error.to_string())?;
+        if !is_subscribed {
             tracing::info!(name, route = %cron.route, "the app has no handler for the cron binding, and gets no ticks");
         }
-        self.wishes.lock().insert(cron.job.clone(), wish);
-        Ok(wish)
+        self.subscriptions
+            .lock()
+            .insert(cron.job.clone(), is_subscribed);
+        Ok(is_subscribed)
     }
 
-    fn key(&self, job: &str) -> ActorKey {
-        job::key_of(self.actors.namespace(), &self.app_id, job)
+    fn job_key(&self, job: &str) -> ActorKey {
+        job::key_for(self.actors.namespace(), &self.app_id, job)
     }
 
     async fn on_tick(
@@ -233,12 +239,12 @@ impl CronTicks {
         if self.shutdown.graceful.is_cancelled() || self.app.is_draining() {
             return Ok(refusal("this instance of the app is stopping"));
         }
-        let resources = self.outputs.resources.now();
+        let resources = self.outputs.resources.current();
         let found = resources.bindings.iter().find_map(|binding| {
             binding
                 .cron()
                 .filter(|cron| cron.job == job)
-                .map(|cron| (binding.name.as_str(), cron, self.wish(cron)))
+                .map(|cron| (binding.name.as_str(), cron, self.known_subscription(cron)))
         });
         let (name, cron) = match found {
             Some((name, cron, Some(true))) => (name, cron),
@@ -253,41 +259,45 @@ impl CronTicks {
         let event = InputEvent {
             binding: name,
             route: &cron.route,
-            metadata: metadata_of(&cron.schedule),
+            metadata: tick_metadata(&cron.schedule),
             headers,
         };
         let policy = resources
             .executors
             .as_ref()
-            .and_then(|executors| executors.inbound.of_binding(name));
-        let begun = clock::monotonic();
+            .and_then(|executors| executors.inbound.for_binding(name));
+        let started_at = clock::monotonic();
         let begin = || self.deliver(&event).boxed();
-        let result = attempts::within(self.tick_time, attempts::run(policy, name, &begin)).await;
+        let result =
+            attempts::with_timeout(self.tick_timeout, attempts::run(policy, name, &begin)).await;
         if let Some(failure) = result.as_ref().err().filter(|failure| failure.is_unsent) {
             return Err(AppError::NotSent(failure.to_string()));
         }
-        self.outputs.metrics.record_input(name, begun, &result);
+        self.outputs.metrics.record_input(name, started_at, &result);
         let Err(failure) = result else {
             return Ok(Response::default());
         };
         span.set_error(&failure);
-        let mut answer = Response::new(Bytes::from(failure.to_string()));
-        *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-        answer
+        let mut response = Response::new(Bytes::from(failure.to_string()));
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
             .headers_mut()
             .insert(PERMANENT, HeaderValue::from_static("true"));
-        Ok(answer)
+        Ok(response)
     }
 
-    /// One attempt. It includes the calls of the output bindings that the app names in its answer.
+    /// One attempt. It includes the calls of the output bindings that the app names in its
+    /// response.
     async fn deliver(&self, event: &InputEvent<'_>) -> BindingResult {
         let handled = match self.app.send_binding_event(event.clone()).await {
-            Ok(InputAnswer::Handled(handled)) => handled,
-            Ok(InputAnswer::Failed(kind, why)) => return Err(BindingFailure::failed(kind, why)),
-            Err(error) if error.class() == ErrorClass::Busy => {
-                return Err(BindingFailure::unanswered(error).unsent());
+            Ok(InputResponse::Handled(handled)) => handled,
+            Ok(InputResponse::Failed(kind, reason)) => {
+                return Err(BindingFailure::failed(kind, reason));
             }
-            Err(error) => return Err(BindingFailure::unanswered(error)),
+            Err(error) if error.class() == ErrorClass::Busy => {
+                return Err(BindingFailure::no_response(error).unsent());
+            }
+            Err(error) => return Err(BindingFailure::no_response(error)),
         };
         let (operation, headers) = ("create".to_owned(), event.headers.clone());
         let request = BindingRequest {
@@ -298,15 +308,15 @@ impl CronTicks {
         };
         for output in &handled.to {
             // The app has handled the tick, so it does not get it again.
-            let failed = |why: BindingFailure| {
-                BindingFailure::refused(format!("output binding {output}: {why}"))
+            let failed = |reason: BindingFailure| {
+                BindingFailure::refused(format!("output binding {output}: {reason}"))
             };
             self.outputs
                 .invoke(output, &request)
                 .await
                 .map_err(failed)?;
         }
-        Ok(BindingAnswer::default())
+        Ok(BindingResponse::default())
     }
 
     /// Refuses a tick that this instance does not want, and deletes a job that no instance wants.
@@ -314,11 +324,11 @@ impl CronTicks {
         let tick = headers
             .get(TICK_NUMBER)
             .and_then(|number| number.to_str().ok()?.parse::<u64>().ok());
-        let is_stray = tick.is_some_and(|tick| self.refused.lock().refuse(job, tick));
+        let is_stray = tick.is_some_and(|tick| self.refused_ticks.lock().record_refusal(job, tick));
         if is_stray
             && self
                 .actors
-                .delete_reminder(&self.key(job), WriteSource::Node, job)
+                .delete_reminder(&self.job_key(job), WriteSource::Node, job)
                 .await
                 .is_ok()
         {
@@ -342,15 +352,15 @@ impl TickReceiver for CronTicks {
     }
 }
 
-/// The answer after which the owner tries an instance again.
-fn refusal(why: &'static str) -> Response<Bytes> {
-    let mut answer = Response::new(Bytes::from_static(why.as_bytes()));
-    *answer.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-    answer
+/// The response after which the owner tries an instance again.
+fn refusal(reason: &'static str) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from_static(reason.as_bytes()));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response
 }
 
 /// What Dapr says about a tick: the time zone of the schedule, and the time as Go prints it.
-fn metadata_of(schedule: &str) -> Vec<(&'static str, String)> {
+fn tick_metadata(schedule: &str) -> Vec<(&'static str, String)> {
     let zone = schedule
         .split_once("TZ=")
         .and_then(|(_, rest)| rest.split(' ').next())

@@ -1,12 +1,12 @@
-//! `bindings.localstorage`: files in one folder. The calls here block.
+//! `bindings.localstorage`: files in one directory. The calls here block.
 //!
-//! No name leaves the folder. A name may not have `..`, and each of its parts is opened relative to
-//! the open folder before it, without following a symbolic link (`openat` with `O_NOFOLLOW`). So it
-//! does not help to replace a folder by a link while a call runs. A file is written under another
-//! name, synced, and then renamed: a reader sees the old content or the new one.
+//! No name leaves the directory. A name may not have `..`, and each of its parts is opened relative
+//! to the open directory before it, without following a symbolic link (`openat` with `O_NOFOLLOW`).
+//! So it does not help to replace a directory by a link while a call runs. A file is written under
+//! another name, synced, and then renamed: a reader sees the old content or the new one.
 //!
-//! The folder may be a parent of files that belong to a node, as `/tmp` is. These stay closed, and
-//! no list shows them.
+//! The directory may be a parent of files that belong to a node, as `/tmp` is. These stay closed,
+//! and no list shows them.
 //!
 //! Source: Dapr's reference page "Local Storage binding spec".
 
@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use callboard_base::held::{HeldAnswer, HeldMemory};
-use callboard_os::own_files::ClosedFiles;
-use callboard_resources::FolderBinding;
+use callboard_base::held::{HeldMemory, HeldResponse};
+use callboard_os::own_files::ProtectedFiles;
+use callboard_resources::DirectoryBinding;
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, mkdirat, open, openat, renameat, statat, unlinkat,
 };
@@ -28,39 +28,46 @@ use rustix::io::Errno;
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::call::{BindingAnswer, BindingFailure, BindingRequest, BindingResult};
+use crate::call::{BindingFailure, BindingRequest, BindingResponse, BindingResult};
 
 /// The largest file that is read, in bytes.
-const MOST_BYTES: u64 = 100 << 20;
-/// How many files and folders a list may visit.
-const MOST_LISTED: usize = 100_000;
+const MAX_FILE_BYTES: u64 = 100 << 20;
+/// How many files and directories a list may visit.
+const MAX_LISTED: usize = 100_000;
 /// How many parts a name may have.
-const MOST_PARTS: usize = 32;
+const MAX_PARTS: usize = 32;
 /// The names of files that are being written begin with this.
-const UNFINISHED: &str = ".callboard-";
+const TEMP_PREFIX: &str = ".callboard-";
 
-const FOLDER: OFlags = OFlags::RDONLY
+const DIRECTORY_FLAGS: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::CLOEXEC);
-const NO_LINK: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
+const NO_FOLLOW_FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
 
 /// Runs `create`, `get`, `list` or `delete`.
-pub(crate) fn run(binding: &FolderBinding, request: &BindingRequest) -> BindingResult {
+pub(crate) fn run(binding: &DirectoryBinding, request: &BindingRequest) -> BindingResult {
     let operation = request.operation.as_str();
-    let name = match request.given("fileName") {
+    let name = match request.metadata_value("fileName") {
         None if operation == "create" => Uuid::new_v4().to_string(),
-        given => given.unwrap_or_default().to_owned(),
+        file_name => file_name.unwrap_or_default().to_owned(),
     };
-    let parts = parts_of(&name)?;
-    let root = &BindingRoot::open(binding).map_err(|error| failure("rootPath", &error))?;
-    let done = match (operation, parts.split_last()) {
-        ("list", _) => list(root, &parts).map(|found| BindingAnswer::of(json!(found).to_string())),
+    let parts = split_file_name(&name)?;
+    let root = &BindingRoot::open(binding).map_err(|error| io_failure("rootPath", &error))?;
+    let result = match (operation, parts.split_last()) {
+        ("list", _) => {
+            list(root, &parts).map(|files| BindingResponse::from_data(json!(files).to_string()))
+        }
         (_, None) => return Err(BindingFailure::refused("fileName is missing")),
-        ("create", Some((file, folders))) => create(root, folders, file, &content(request))
-            .map(|()| BindingAnswer::of(json!({"fileName": parts.join("/")}).to_string())),
-        ("get", Some((file, folders))) => read(root, folders, file).map(BindingAnswer::of),
-        ("delete", Some((file, folders))) => {
-            delete(root, folders, file).map(|()| BindingAnswer::default())
+        ("create", Some((file, directories))) => {
+            create(root, directories, file, &decode_content(request)).map(|()| {
+                BindingResponse::from_data(json!({"fileName": parts.join("/")}).to_string())
+            })
+        }
+        ("get", Some((file, directories))) => {
+            read(root, directories, file).map(BindingResponse::from_data)
+        }
+        ("delete", Some((file, directories))) => {
+            delete(root, directories, file).map(|()| BindingResponse::default())
         }
         (other, Some(_)) => {
             return Err(BindingFailure::refused(format!(
@@ -68,16 +75,16 @@ pub(crate) fn run(binding: &FolderBinding, request: &BindingRequest) -> BindingR
             )));
         }
     };
-    done.map_err(|error| failure(&name, &error))
+    result.map_err(|error| io_failure(&name, &error))
 }
 
-fn failure(name: &str, error: &io::Error) -> BindingFailure {
-    let wrong_names = [Errno::LOOP, Errno::NOTDIR, Errno::ISDIR, Errno::NAMETOOLONG];
-    let is_wrong_name =
-        Errno::from_io_error(error).is_some_and(|errno| wrong_names.contains(&errno));
+fn io_failure(name: &str, error: &io::Error) -> BindingFailure {
+    let invalid_name_errors = [Errno::LOOP, Errno::NOTDIR, Errno::ISDIR, Errno::NAMETOOLONG];
+    let is_invalid_name =
+        Errno::from_io_error(error).is_some_and(|errno| invalid_name_errors.contains(&errno));
     if error.kind() == ErrorKind::NotFound {
         BindingFailure::refused(format!("file not found: {name}"))
-    } else if is_wrong_name
+    } else if is_invalid_name
         || matches!(
             error.kind(),
             ErrorKind::InvalidInput | ErrorKind::PermissionDenied
@@ -85,198 +92,221 @@ fn failure(name: &str, error: &io::Error) -> BindingFailure {
     {
         BindingFailure::refused(format!("{name}: {error}"))
     } else {
-        BindingFailure::unanswered(format!("{name}: {error}"))
+        BindingFailure::no_response(format!("{name}: {error}"))
     }
 }
 
-/// The parts of a name. As in Dapr, a name with a slash in front begins at the binding's folder,
+/// The parts of a name. As in Dapr, a name with a slash in front begins at the binding's directory,
 /// too.
-fn parts_of(name: &str) -> Result<Vec<&str>, BindingFailure> {
+fn split_file_name(name: &str) -> Result<Vec<&str>, BindingFailure> {
     let parts: Vec<_> = name
         .split('/')
         .filter(|part| !matches!(*part, "" | "."))
-        .take(MOST_PARTS + 1)
+        .take(MAX_PARTS + 1)
         .collect();
     if parts.contains(&"..") {
         return Err(BindingFailure::refused("fileName may not contain .."));
     }
-    if parts.len() > MOST_PARTS || parts.iter().any(|part| part.starts_with(UNFINISHED)) {
-        let why =
-            format!("fileName may have {MOST_PARTS} parts, and none may begin with {UNFINISHED}");
-        return Err(BindingFailure::refused(why));
+    if parts.len() > MAX_PARTS || parts.iter().any(|part| part.starts_with(TEMP_PREFIX)) {
+        let reason =
+            format!("fileName may have {MAX_PARTS} parts, and none may begin with {TEMP_PREFIX}");
+        return Err(BindingFailure::refused(reason));
     }
     Ok(parts)
 }
 
 /// As in Dapr, data that is valid base64 is decoded. Line breaks in it do not count.
-fn content(request: &BindingRequest) -> Bytes {
-    let data = request.unquoted();
-    let letters: Vec<u8> = data
+fn decode_content(request: &BindingRequest) -> Bytes {
+    let data = request.unquoted_data();
+    let encoded: Vec<u8> = data
         .iter()
         .copied()
         .filter(|byte| !matches!(byte, b'\r' | b'\n'))
         .collect();
     STANDARD
-        .decode(letters)
+        .decode(encoded)
         .ok()
         .filter(|decoded| !decoded.is_empty())
         .map_or(data, Bytes::from)
 }
 
-/// Opens a folder in `parent`.
-fn enter(parent: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
+/// Opens a directory in `parent`.
+fn open_subdirectory(parent: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
     Ok(openat(
         parent,
         name,
-        FOLDER | OFlags::NOFOLLOW,
+        DIRECTORY_FLAGS | OFlags::NOFOLLOW,
         Mode::empty(),
     )?)
 }
 
-/// The folder of a binding, open for one call.
+/// The directory of a binding, open for one call.
 struct BindingRoot {
-    folder: OwnedFd,
+    directory: OwnedFd,
     /// Its absolute path as the Component names it, for answers.
-    named: PathBuf,
+    configured_path: PathBuf,
     /// Its path without links.
-    real: PathBuf,
-    closed: ClosedFiles,
+    real_path: PathBuf,
+    closed: ProtectedFiles,
 }
 
 impl BindingRoot {
     /// The path of the root may have links. They can change, so each call checks where it leads.
-    fn open(binding: &FolderBinding) -> io::Result<Self> {
-        let closed = binding.own_files.closed_to_bindings();
-        let named = std::path::absolute(&binding.root)?;
-        if !named.is_dir() {
-            // With `..` in the path, folders may also be made beside the root.
-            named.ancestors().try_for_each(|made| closed.check(made))?;
-            std::fs::create_dir_all(&named)?;
+    fn open(binding: &DirectoryBinding) -> io::Result<Self> {
+        let closed = binding.own_files.protected_from_bindings();
+        let configured_path = std::path::absolute(&binding.root)?;
+        if !configured_path.is_dir() {
+            // With `..` in the path, directories may also be made beside the root.
+            configured_path
+                .ancestors()
+                .try_for_each(|ancestor| closed.check(ancestor))?;
+            std::fs::create_dir_all(&configured_path)?;
         }
-        let folder = open(&named, FOLDER, Mode::empty())?;
+        let directory = open(&configured_path, DIRECTORY_FLAGS, Mode::empty())?;
         Ok(Self {
-            real: closed.check_open(&folder)?,
-            folder,
-            named,
+            real_path: closed.check_open(&directory)?,
+            directory,
+            configured_path,
             closed,
         })
     }
 
-    /// Opens a folder below the root.
-    fn folder(&self, folders: &[&str]) -> io::Result<OwnedFd> {
-        folders
+    /// Opens a directory below the root.
+    fn open_directory(&self, directories: &[&str]) -> io::Result<OwnedFd> {
+        directories
             .iter()
-            .try_fold(self.folder.try_clone()?, |parent, name| {
-                enter(&parent, name)
+            .try_fold(self.directory.try_clone()?, |parent, name| {
+                open_subdirectory(&parent, name)
             })
     }
 
-    fn path_of(&self, folders: &[&str], name: &str) -> PathBuf {
-        self.real.join(PathBuf::from_iter(folders)).join(name)
+    fn file_path(&self, directories: &[&str], name: &str) -> PathBuf {
+        self.real_path
+            .join(PathBuf::from_iter(directories))
+            .join(name)
     }
 }
 
-fn create(root: &BindingRoot, folders: &[&str], name: &str, content: &[u8]) -> io::Result<()> {
-    root.closed.check_change(&root.path_of(folders, name))?;
-    let mut parent = root.folder(&[])?;
-    for next in folders {
+fn create(root: &BindingRoot, directories: &[&str], name: &str, content: &[u8]) -> io::Result<()> {
+    root.closed
+        .check_change(&root.file_path(directories, name))?;
+    let mut parent = root.open_directory(&[])?;
+    for next in directories {
         match mkdirat(&parent, *next, Mode::from_raw_mode(0o777)) {
             Ok(()) => rustix::fs::fsync(&parent)?,
             Err(errno) if errno == Errno::EXIST => {}
             Err(errno) => return Err(errno.into()),
         }
-        parent = enter(&parent, next)?;
+        parent = open_subdirectory(&parent, next)?;
     }
-    let unfinished = format!("{UNFINISHED}{}", Uuid::new_v4());
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | NO_LINK;
+    let temp_name = format!("{TEMP_PREFIX}{}", Uuid::new_v4());
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | NO_FOLLOW_FLAGS;
     let mut file = File::from(openat(
         &parent,
-        unfinished.as_str(),
+        temp_name.as_str(),
         flags,
         Mode::from_raw_mode(0o666),
     )?);
     let written = file.write_all(content).and_then(|()| file.sync_all());
     let renamed = written.and_then(|()| {
-        renameat(&parent, unfinished.as_str(), &parent, name).map_err(io::Error::from)
+        renameat(&parent, temp_name.as_str(), &parent, name).map_err(io::Error::from)
     });
     if renamed.is_err() {
         // The first error is the one to report.
-        let _ = unlinkat(&parent, unfinished.as_str(), AtFlags::empty());
+        let _ = unlinkat(&parent, temp_name.as_str(), AtFlags::empty());
     }
     renamed?;
     Ok(rustix::fs::fsync(&parent)?)
 }
 
-fn read(root: &BindingRoot, folders: &[&str], name: &str) -> io::Result<Bytes> {
-    root.closed.check(&root.path_of(folders, name))?;
+fn read(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<Bytes> {
+    root.closed.check(&root.file_path(directories, name))?;
     // Without `NONBLOCK`, a named pipe would hold the thread for ever.
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | NO_LINK;
-    let file = File::from(openat(root.folder(folders)?, name, flags, Mode::empty())?);
-    let facts = file.metadata()?;
-    if !facts.is_file() || facts.len() > MOST_BYTES {
-        let why = format!("it is not a plain file, or it has more than {MOST_BYTES} bytes");
-        return Err(io::Error::new(ErrorKind::InvalidInput, why));
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | NO_FOLLOW_FLAGS;
+    let file = File::from(openat(
+        root.open_directory(directories)?,
+        name,
+        flags,
+        Mode::empty(),
+    )?);
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
+        let reason = format!("it is not a plain file, or it has more than {MAX_FILE_BYTES} bytes");
+        return Err(io::Error::new(ErrorKind::InvalidInput, reason));
     }
-    let memory = HeldMemory::of_body(facts.len()).map_err(io::Error::other)?;
-    let mut content = Vec::with_capacity(facts.len() as usize);
-    file.take(facts.len()).read_to_end(&mut content)?;
-    Ok(HeldAnswer::hold(content.into(), Some(memory)))
+    let memory = HeldMemory::for_body(metadata.len()).map_err(io::Error::other)?;
+    let mut content = Vec::with_capacity(metadata.len() as usize);
+    file.take(metadata.len()).read_to_end(&mut content)?;
+    Ok(HeldResponse::hold(content.into(), Some(memory)))
 }
 
-fn delete(root: &BindingRoot, folders: &[&str], name: &str) -> io::Result<()> {
-    root.closed.check_change(&root.path_of(folders, name))?;
-    let parent = root.folder(folders)?;
+fn delete(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<()> {
+    root.closed
+        .check_change(&root.file_path(directories, name))?;
+    let parent = root.open_directory(directories)?;
     unlinkat(&parent, name, AtFlags::empty())?;
     Ok(rustix::fs::fsync(&parent)?)
 }
 
-/// The absolute paths of all files below a folder, as Dapr answers, in alphabetical order.
-fn list(root: &BindingRoot, folders: &[&str]) -> io::Result<Vec<String>> {
-    let path = PathBuf::from_iter(folders);
-    root.closed.check(&root.real.join(&path))?;
-    let mut found = Vec::new();
-    walk(root, &root.folder(folders)?, &path, &mut 0, &mut found)?;
-    found.sort();
-    Ok(found)
+/// The absolute paths of all files below a directory, as Dapr answers, in alphabetical order.
+fn list(root: &BindingRoot, directories: &[&str]) -> io::Result<Vec<String>> {
+    let path = PathBuf::from_iter(directories);
+    root.closed.check(&root.real_path.join(&path))?;
+    let mut files = Vec::new();
+    walk(
+        root,
+        &root.open_directory(directories)?,
+        &path,
+        &mut 0,
+        &mut files,
+    )?;
+    files.sort();
+    Ok(files)
 }
 
-/// `path`: that of the folder below the root. Closed files, and those with more parts than a name
-/// may have, are left out.
+/// `path`: that of the directory below the root. Closed files, and those with more parts than a
+/// name may have, are left out.
 fn walk(
     root: &BindingRoot,
-    folder: &OwnedFd,
+    directory: &OwnedFd,
     path: &Path,
     visited: &mut usize,
-    found: &mut Vec<String>,
+    files: &mut Vec<String>,
 ) -> io::Result<()> {
     let depth = path.components().count();
-    for entry in Dir::read_from(folder)? {
+    for entry in Dir::read_from(directory)? {
         let entry = entry?;
         let Ok(name) = entry.file_name().to_str() else {
             continue;
         };
-        if depth == MOST_PARTS || matches!(name, "." | "..") || name.starts_with(UNFINISHED) {
+        if depth == MAX_PARTS || matches!(name, "." | "..") || name.starts_with(TEMP_PREFIX) {
             continue;
         }
         *visited += 1;
-        if *visited > MOST_LISTED {
-            let why = format!("it has more than {MOST_LISTED} files and folders");
-            return Err(io::Error::new(ErrorKind::InvalidInput, why));
+        if *visited > MAX_LISTED {
+            let reason = format!("it has more than {MAX_LISTED} files and folders");
+            return Err(io::Error::new(ErrorKind::InvalidInput, reason));
         }
-        let kind = match statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(facts) => FileType::from_raw_mode(facts.st_mode),
+        let kind = match statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(metadata) => FileType::from_raw_mode(metadata.st_mode),
             // Another call has just deleted it.
             Err(errno) if errno == Errno::NOENT => continue,
             Err(errno) => return Err(errno.into()),
         };
         let path = path.join(name);
-        if root.closed.contains(&root.real.join(&path)) {
+        if root.closed.contains(&root.real_path.join(&path)) {
             continue;
         }
         if kind == FileType::Directory {
-            walk(root, &enter(folder, name)?, &path, visited, found)?;
+            walk(
+                root,
+                &open_subdirectory(directory, name)?,
+                &path,
+                visited,
+                files,
+            )?;
         } else if kind == FileType::RegularFile {
-            found.push(root.named.join(path).display().to_string());
+            files.push(root.configured_path.join(path).display().to_string());
         }
     }
     Ok(())
@@ -286,7 +316,7 @@ fn walk(
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use callboard_os::own_files::{IS_OWN, OwnFiles};
+    use callboard_os::own_files::{OwnFiles, REFUSAL_REASON};
 
     use super::*;
 
@@ -297,7 +327,7 @@ mod tests {
         data: &'static str,
     ) -> Result<String, String> {
         call_at(
-            &FolderBinding {
+            &DirectoryBinding {
                 root: root.to_owned(),
                 own_files: OwnFiles::default(),
             },
@@ -308,7 +338,7 @@ mod tests {
     }
 
     fn call_at(
-        binding: &FolderBinding,
+        binding: &DirectoryBinding,
         operation: &str,
         name: &str,
         data: &'static str,
@@ -323,8 +353,8 @@ mod tests {
             metadata,
             ..BindingRequest::default()
         };
-        let answer = run(binding, &request).map_err(|failure| failure.to_string())?;
-        Ok(String::from_utf8(answer.data.unwrap_or_default().to_vec()).unwrap())
+        let response = run(binding, &request).map_err(|failure| failure.to_string())?;
+        Ok(String::from_utf8(response.data.unwrap_or_default().to_vec()).unwrap())
     }
 
     #[test]
@@ -386,14 +416,14 @@ mod tests {
         let own_files = OwnFiles {
             secrets: vec![at("data"), at("keys/key")],
             settings: vec![at("config")],
-            resource_folders: vec![at("resources")],
+            resource_directories: vec![at("resources")],
         };
-        let above = FolderBinding {
+        let above = DirectoryBinding {
             root: home.path().to_owned(),
             own_files,
         };
-        let is_closed = |binding: &FolderBinding, operation: &str, name: &str| {
-            call_at(binding, operation, name, "!").is_err_and(|why| why.ends_with(IS_OWN))
+        let is_closed = |binding: &DirectoryBinding, operation: &str, name: &str| {
+            call_at(binding, operation, name, "!").is_err_and(|why| why.ends_with(REFUSAL_REASON))
         };
         for name in [
             "data",
@@ -420,7 +450,7 @@ mod tests {
 
         symlink(at("data"), at("link")).unwrap();
         for root in ["link", "link/a", "data/a/../../free"] {
-            let binding = FolderBinding {
+            let binding = DirectoryBinding {
                 root: at(root),
                 own_files: above.own_files.clone(),
             };

@@ -9,7 +9,7 @@
 //!     smtp       bindings.smtp: the connection; `mail` writes the message
 //!     files      bindings.localstorage
 //!   attempts   applies the user's resiliency policies, in both directions
-//!   call       a request, its answer, and its failure
+//!   call       a request, its response, and its failure
 //!   metrics    counts events and calls
 //! ```
 //!
@@ -25,7 +25,7 @@
 //!
 //! # Guarantees
 //!
-//! - No file name leaves the folder of its binding (`files.rs`).
+//! - No file name leaves the directory of its binding (`files.rs`).
 
 mod attempts;
 mod call;
@@ -38,7 +38,7 @@ mod smtp;
 mod strays;
 mod web;
 
-pub use call::{BindingAnswer, BindingFailure, BindingRequest};
+pub use call::{BindingFailure, BindingRequest, BindingResponse};
 pub use cron::start_ticks;
 pub use metrics::BindingMetrics;
 pub use output::OutputBindings;

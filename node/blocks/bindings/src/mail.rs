@@ -17,7 +17,7 @@ use uuid::Uuid;
 use crate::call::{BindingFailure, BindingRequest};
 
 /// How many addresses each of the three lists of recipients may have.
-const MOST_RECIPIENTS: usize = 100;
+const MAX_RECIPIENTS: usize = 100;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -40,28 +40,28 @@ pub(crate) fn compose(
     defaults: &[(&str, String)],
     request: &BindingRequest,
 ) -> Result<Message, BindingFailure> {
-    written(defaults, request)
-        .map_err(|why| BindingFailure::refused(format!("smtp binding error: {why}")))
+    build_message(defaults, request)
+        .map_err(|error| BindingFailure::refused(format!("smtp binding error: {error}")))
 }
 
-fn written(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Message, String> {
+fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Message, String> {
     let setting = |key: &str| {
-        request.given(key).or_else(|| {
+        request.metadata_value(key).or_else(|| {
             defaults
                 .iter()
                 .find(|(name, _)| *name == key)
                 .map(|(_, text)| text.as_str())
         })
     };
-    let needed = |key: &str| {
+    let required = |key: &str| {
         setting(key).ok_or_else(|| {
             format!("{key} property not supplied in configuration- or request-metadata")
         })
     };
-    let from = mailbox("emailFrom", needed("emailFrom")?)?;
-    let to = mailboxes("emailTo", needed("emailTo")?)?;
-    let cc = mailboxes("emailCC", setting("emailCC").unwrap_or_default())?;
-    let bcc = mailboxes("emailBCC", setting("emailBCC").unwrap_or_default())?;
+    let from = parse_mailbox("emailFrom", required("emailFrom")?)?;
+    let to = parse_mailboxes("emailTo", required("emailTo")?)?;
+    let cc = parse_mailboxes("emailCC", setting("emailCC").unwrap_or_default())?;
+    let bcc = parse_mailboxes("emailBCC", setting("emailBCC").unwrap_or_default())?;
     let priority = setting("priority").unwrap_or("3").trim();
     if !["1", "2", "3", "4", "5"].contains(&priority) {
         return Err("priority must be a number from 1 to 5".to_owned());
@@ -73,7 +73,7 @@ fn written(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Mess
             from.email.domain()
         )))
         .from(from)
-        .subject(one_line("subject", needed("subject")?)?)
+        .subject(validate_header("subject", required("subject")?)?)
         .raw_header(HeaderValue::new(
             HeaderName::new_from_ascii_str("X-Priority"),
             priority.to_owned(),
@@ -83,20 +83,20 @@ fn written(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Mess
     let builder = bcc
         .into_iter()
         .fold(builder, |builder, one| builder.bcc(one));
-    let MailContent { body, attachments } = content(&request.unquoted());
+    let MailContent { body, attachments } = parse_content(&request.unquoted_data());
     let message = if attachments.is_empty() {
         builder.singlepart(SinglePart::html(body))
     } else {
         let mut parts = MultiPart::mixed().singlepart(SinglePart::html(body));
         for one in attachments {
-            parts = parts.singlepart(attachment(one)?);
+            parts = parts.singlepart(attachment_part(one)?);
         }
         builder.multipart(parts)
     };
-    message.map_err(|why| why.to_string())
+    message.map_err(|error| error.to_string())
 }
 
-fn content(data: &[u8]) -> MailContent {
+fn parse_content(data: &[u8]) -> MailContent {
     let content = serde_json::from_slice::<MailContent>(data)
         .ok()
         .filter(|_| data.trim_ascii().starts_with(b"{"));
@@ -108,45 +108,47 @@ fn content(data: &[u8]) -> MailContent {
         })
 }
 
-fn attachment(
+fn attachment_part(
     MailAttachment {
         filename,
         content_type,
         data,
     }: MailAttachment,
 ) -> Result<SinglePart, String> {
-    let name = one_line("filename", &filename)?;
+    let name = validate_header("filename", &filename)?;
     let data = STANDARD
         .decode(data)
-        .map_err(|why| format!("the attachment {name} is not base64: {why}"))?;
+        .map_err(|error| format!("the attachment {name} is not base64: {error}"))?;
     let kind = if content_type.is_empty() {
         "application/octet-stream"
     } else {
         &content_type
     };
-    let kind = ContentType::parse(one_line("content-type", kind)?)
-        .map_err(|why| format!("content-type: {why}"))?;
+    let kind = ContentType::parse(validate_header("content-type", kind)?)
+        .map_err(|error| format!("content-type: {error}"))?;
     Ok(Attachment::new(name.to_owned()).body(data, kind))
 }
 
 /// Reads addresses with semicolons between them.
-fn mailboxes(key: &str, list: &str) -> Result<Vec<Mailbox>, String> {
-    let addresses = list.split(';').filter(|one| !one.trim().is_empty());
-    if addresses.clone().count() > MOST_RECIPIENTS {
-        return Err(format!("{key} has more than {MOST_RECIPIENTS} addresses"));
+fn parse_mailboxes(key: &str, list: &str) -> Result<Vec<Mailbox>, String> {
+    let addresses = list.split(';').filter(|address| !address.trim().is_empty());
+    if addresses.clone().count() > MAX_RECIPIENTS {
+        return Err(format!("{key} has more than {MAX_RECIPIENTS} addresses"));
     }
-    addresses.map(|one| mailbox(key, one)).collect()
+    addresses
+        .map(|address| parse_mailbox(key, address))
+        .collect()
 }
 
-fn mailbox(key: &str, text: &str) -> Result<Mailbox, String> {
-    one_line(key, text)?
+fn parse_mailbox(key: &str, text: &str) -> Result<Mailbox, String> {
+    validate_header(key, text)?
         .parse::<Mailbox>()
-        .map_err(|why| format!("{key} has no valid address: {why}"))
+        .map_err(|error| format!("{key} has no valid address: {error}"))
 }
 
 /// A line break in a header would begin another header (CWE-93). RFC 5322 allows 998 characters in
 /// a line.
-fn one_line<'a>(key: &str, text: &'a str) -> Result<&'a str, String> {
+fn validate_header<'a>(key: &str, text: &'a str) -> Result<&'a str, String> {
     let text = text.trim();
     if text.len() > 998 || text.contains(|letter: char| letter.is_control() && letter != '\t') {
         return Err(format!(
@@ -175,7 +177,7 @@ mod tests {
             metadata,
             ..BindingRequest::default()
         };
-        written(
+        build_message(
             &defaults.map(|(key, text)| (key, text.to_owned())),
             &request,
         )

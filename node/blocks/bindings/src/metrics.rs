@@ -3,7 +3,7 @@
 use callboard_base::clock;
 use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::metrics::Metrics;
-use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use callboard_util::Instant;
 use prometheus::HistogramVec;
 
@@ -18,13 +18,13 @@ pub struct BindingMetrics {
 impl BindingMetrics {
     /// Adds empty metrics for the bindings of `namespace` to the page.
     pub fn register(spec: &MetricsSpec, namespace: &str, metrics: &Metrics) -> Self {
-        let input = latencies(
+        let input = latency_histogram(
             spec,
             "dapr_component_input_binding_latencies",
             &["component", "namespace", "success"],
         );
         let labels = ["component", "namespace", "operation", "success"];
-        let output = latencies(spec, "dapr_component_output_binding_latencies", &labels);
+        let output = latency_histogram(spec, "dapr_component_output_binding_latencies", &labels);
         for (latency, count, help) in [
             (
                 &input,
@@ -47,33 +47,33 @@ impl BindingMetrics {
         }
     }
 
-    /// Counts an event that began at `begun` and has ended now. There must be a binding with this
-    /// name.
-    pub fn record_input<T, E>(&self, binding: &str, begun: Instant, result: &Result<T, E>) {
+    /// Counts an event that began at `started_at` and has ended now. There must be a binding with
+    /// this name.
+    pub fn record_input<T, E>(&self, binding: &str, started_at: Instant, result: &Result<T, E>) {
         self.input
-            .with_label_values(&[binding, &*self.namespace, success(result)])
-            .observe(since(begun));
+            .with_label_values(&[binding, &*self.namespace, success_label(result)])
+            .observe(elapsed_millis(started_at));
     }
 
-    /// Counts a call that began at `begun` and has ended now. The binding must exist, and have this
-    /// operation.
+    /// Counts a call that began at `started_at` and has ended now. The binding must exist, and have
+    /// this operation.
     pub fn record_output<T, E>(
         &self,
         binding: &str,
         operation: &str,
-        begun: Instant,
+        started_at: Instant,
         result: &Result<T, E>,
     ) {
         self.output
-            .with_label_values(&[binding, &*self.namespace, operation, success(result)])
-            .observe(since(begun));
+            .with_label_values(&[binding, &*self.namespace, operation, success_label(result)])
+            .observe(elapsed_millis(started_at));
     }
 }
 
-fn success<T, E>(result: &Result<T, E>) -> &'static str {
+fn success_label<T, E>(result: &Result<T, E>) -> &'static str {
     if result.is_ok() { "true" } else { "false" }
 }
 
-fn since(begun: Instant) -> f64 {
-    milliseconds(clock::monotonic().saturating_since(begun))
+fn elapsed_millis(started_at: Instant) -> f64 {
+    milliseconds(clock::monotonic().saturating_since(started_at))
 }

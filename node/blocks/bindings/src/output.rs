@@ -12,16 +12,16 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
-use crate::call::{BindingAnswer, BindingFailure, BindingRequest, BindingResult};
+use crate::call::{BindingFailure, BindingRequest, BindingResponse, BindingResult};
 use crate::metrics::BindingMetrics;
 use crate::{attempts, files, mail, smtp, web};
 
 /// The longest time of an attempt, unless the binding has `responseTimeout`.
-const ATTEMPT_TIME: Duration = Duration::from_secs(300);
+const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How many connections to mail servers a node has at a time. Further calls wait.
-const MAIL_CONNECTIONS: usize = 16;
+const MAX_MAIL_CONNECTIONS: usize = 16;
 /// How many operations on files run at a time. Each has a thread.
-const FILE_THREADS: usize = 8;
+const MAX_FILE_THREADS: usize = 8;
 
 /// The output bindings of a node.
 pub struct OutputBindings {
@@ -39,13 +39,13 @@ impl OutputBindings {
         invoker: ServiceInvoker,
         metrics: BindingMetrics,
     ) -> Self {
-        let mail_connections = Semaphore::new(MAIL_CONNECTIONS);
+        let mail_connections = Semaphore::new(MAX_MAIL_CONNECTIONS);
         Self {
             resources,
             metrics,
             invoker,
             mail_connections,
-            file_threads: Arc::new(Semaphore::new(FILE_THREADS)),
+            file_threads: Arc::new(Semaphore::new(MAX_FILE_THREADS)),
         }
     }
 
@@ -58,8 +58,8 @@ impl OutputBindings {
         &self,
         name: &str,
         request: &BindingRequest,
-    ) -> Result<BindingAnswer, BindingFailure> {
-        let resources = self.resources.now();
+    ) -> Result<BindingResponse, BindingFailure> {
+        let resources = self.resources.current();
         let operation = request.operation.as_str();
         if operation.is_empty() {
             return Err(BindingFailure::refused(
@@ -70,24 +70,25 @@ impl OutputBindings {
             .binding(name)
             .and_then(|binding| binding.target.as_ref());
         let target = target
-            .filter(|target| !operations(target).is_empty())
-            .ok_or_else(|| missing(&resources, name))?;
-        if !operations(target).contains(&operation) {
-            let known = operations(target).join(" ");
-            let why = format!(
+            .filter(|target| !supported_operations(target).is_empty())
+            .ok_or_else(|| binding_not_found(&resources, name))?;
+        if !supported_operations(target).contains(&operation) {
+            let supported = supported_operations(target).join(" ");
+            let reason = format!(
                 "binding {name} does not support operation {operation}. supported \
-                 operations:{known}"
+                 operations:{supported}"
             );
-            return Err(BindingFailure::refused(why));
+            return Err(BindingFailure::refused(reason));
         }
         let policy = resources
             .executors
             .as_ref()
-            .and_then(|executors| executors.outbound.of_binding(name));
-        let begun = clock::monotonic();
+            .and_then(|executors| executors.outbound.for_binding(name));
+        let started_at = clock::monotonic();
         let begin = || self.attempt(target, request);
         let result = attempts::run(policy, name, &begin).await;
-        self.metrics.record_output(name, operation, begun, &result);
+        self.metrics
+            .record_output(name, operation, started_at, &result);
         result
     }
 
@@ -96,7 +97,7 @@ impl OutputBindings {
         target: &'a BindingTarget,
         request: &'a BindingRequest,
     ) -> BoxFuture<'a, BindingResult> {
-        let (limit, work) = match target {
+        let (timeout, work) = match target {
             BindingTarget::Http(server) => (
                 server.timeout,
                 web::call(&self.invoker, server, request).boxed(),
@@ -115,11 +116,11 @@ impl OutputBindings {
                     let permit = self.file_threads.clone().acquire_owned().await;
                     let binding = binding.clone();
                     let request = request.clone();
-                    let done = tokio::task::spawn_blocking(move || {
+                    let task = tokio::task::spawn_blocking(move || {
                         let _permit = permit;
                         files::run(&binding, &request)
                     });
-                    done.await.map_err(BindingFailure::unanswered)?
+                    task.await.map_err(BindingFailure::no_response)?
                 };
                 (None, work.boxed())
             }
@@ -128,11 +129,11 @@ impl OutputBindings {
                 std::future::ready(Err(BindingFailure::refused("it is an input binding"))).boxed(),
             ),
         };
-        attempts::within(limit.unwrap_or(ATTEMPT_TIME), work).boxed()
+        attempts::with_timeout(timeout.unwrap_or(DEFAULT_ATTEMPT_TIMEOUT), work).boxed()
     }
 }
 
-fn operations(target: &BindingTarget) -> &'static [&'static str] {
+fn supported_operations(target: &BindingTarget) -> &'static [&'static str] {
     match target {
         BindingTarget::Cron(_) => &[],
         BindingTarget::Http(_) => &[
@@ -143,8 +144,8 @@ fn operations(target: &BindingTarget) -> &'static [&'static str] {
     }
 }
 
-fn missing(resources: &Resources, name: &str) -> BindingFailure {
-    let why = resources.unsupported_bindings.get(name).map(|kind| {
+fn binding_not_found(resources: &Resources, name: &str) -> BindingFailure {
+    let reason = resources.unsupported_bindings.get(name).map(|kind| {
         format!(
             ": its type {kind} is not supported, only {} are",
             BINDING_TYPES.join(", ")
@@ -152,6 +153,6 @@ fn missing(resources: &Resources, name: &str) -> BindingFailure {
     });
     BindingFailure::refused(format!(
         "couldn't find output binding {name}{}",
-        why.unwrap_or_default()
+        reason.unwrap_or_default()
     ))
 }

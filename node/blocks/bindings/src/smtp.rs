@@ -27,28 +27,28 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::call::{BindingAnswer, BindingFailure, BindingResult};
+use crate::call::{BindingFailure, BindingResponse, BindingResult};
 
 /// On this port, a connection begins with TLS.
 const TLS_PORT: u16 = 465;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the node waits for the answer to `QUIT`. The server has the mail by then.
+/// How long the node waits for the response to `QUIT`. The server has the mail by then.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The library begins each session by reading a greeting. A server sends none after `STARTTLS`.
 const GREETING: &[u8] = b"220 ready\r\n";
 
 /// Succeeds when the server has accepted the mail for all its recipients.
 pub(crate) async fn send(server: &SmtpBinding, message: &Message) -> BindingResult {
-    let address = address_of(server)?;
+    let address = server_address(server)?;
     let tcp = address
         .connect()
         .await
-        .map_err(BindingFailure::unanswered)?;
+        .map_err(BindingFailure::no_response)?;
     let peer = tcp.peer_addr();
     send_over(server, open(&address, tcp).await?, peer, message).await
 }
 
-fn address_of(server: &SmtpBinding) -> Result<ServerAddress, BindingFailure> {
+fn server_address(server: &SmtpBinding) -> Result<ServerAddress, BindingFailure> {
     let name = ServerName::try_from(server.host.trim_matches(['[', ']']).to_owned())
         .map_err(BindingFailure::refused)?;
     let tls = Some(TlsTarget {
@@ -78,11 +78,11 @@ async fn send_over(
     let (mut session, is_encrypted) = opened;
     let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
     // Many servers for development ask for no login, and their examples have one all the same.
-    let asks_for_login = session
+    let offers_auth = session
         .server_info()
         .get_auth_mechanism(DEFAULT_MECHANISMS)
         .is_some();
-    if let Some((user, password)) = server.login.as_ref().filter(|_| asks_for_login) {
+    if let Some((user, password)) = server.login.as_ref().filter(|_| offers_auth) {
         if !(is_encrypted || is_local || server.trusts_any) {
             return Err(BindingFailure::refused(
                 "the mail server offers no TLS, so it does not get the password",
@@ -92,14 +92,14 @@ async fn send_over(
         session
             .auth(DEFAULT_MECHANISMS, &login)
             .await
-            .map_err(failure)?;
+            .map_err(smtp_failure)?;
     }
     session
         .send(message.envelope(), &message.formatted())
         .await
-        .map_err(failure)?;
+        .map_err(smtp_failure)?;
     let _ = tokio::time::timeout(QUIT_TIMEOUT, session.quit()).await;
-    Ok(BindingAnswer::default())
+    Ok(BindingResponse::default())
 }
 
 /// Begins a session, and says whether it has TLS. If the server offers TLS, the session has it or
@@ -111,52 +111,52 @@ async fn open(
     let (tcp, greeting) = if address.port == TLS_PORT {
         (tcp, &b""[..])
     } else {
-        let lent = Arc::new(Mutex::new(tcp));
-        let mut plain = session(lent.clone(), b"").await?;
+        let shared_tcp = Arc::new(Mutex::new(tcp));
+        let mut plain = start_session(shared_tcp.clone(), b"").await?;
         if !plain.can_starttls() {
             return Ok((plain, false));
         }
-        plain.command(Starttls).await.map_err(failure)?;
-        // This also drops what the server has sent behind its answer, so no plain text counts as
+        plain.command(Starttls).await.map_err(smtp_failure)?;
+        // This also drops what the server has sent behind its response, so no plain text counts as
         // encrypted.
         drop(plain);
-        let tcp = Arc::into_inner(lent)
+        let tcp = Arc::into_inner(shared_tcp)
             .ok_or_else(|| BindingFailure::refused("the connection is still in use"))?;
         (tcp.into_inner(), GREETING)
     };
     let (secured, _) = address
         .secure(tcp)
         .await
-        .map_err(BindingFailure::unanswered)?;
+        .map_err(BindingFailure::no_response)?;
     Ok((
-        session(Arc::new(Mutex::new(secured)), greeting).await?,
+        start_session(Arc::new(Mutex::new(secured)), greeting).await?,
         true,
     ))
 }
 
-async fn session<S>(
+async fn start_session<S>(
     stream: Arc<Mutex<S>>,
     greeting: &'static [u8],
 ) -> Result<AsyncSmtpConnection, BindingFailure>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let own_name = ClientId::Domain("localhost".to_owned());
+    let client_id = ClientId::Domain("localhost".to_owned());
     AsyncSmtpConnection::connect_with_transport(
         Box::new(MailStream { stream, greeting }),
-        &own_name,
+        &client_id,
     )
     .await
-    .map_err(failure)
+    .map_err(smtp_failure)
 }
 
 /// A reply 5xx is final.
-fn failure(error: SmtpError) -> BindingFailure {
-    let why = format!("error from smtp binding, sending email failed: {error}");
+fn smtp_failure(error: SmtpError) -> BindingFailure {
+    let reason = format!("error from smtp binding, sending email failed: {error}");
     if error.is_permanent() {
-        BindingFailure::refused(why)
+        BindingFailure::refused(reason)
     } else {
-        BindingFailure::unanswered(why)
+        BindingFailure::no_response(reason)
     }
 }
 
@@ -183,9 +183,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for MailStream<S> {
         if greeting.is_empty() {
             return Pin::new(&mut *self.stream.lock()).poll_read(cx, buf);
         }
-        let (now, later) = greeting.split_at(greeting.len().min(buf.remaining()));
-        buf.put_slice(now);
-        self.greeting = later;
+        let (chunk, rest) = greeting.split_at(greeting.len().min(buf.remaining()));
+        buf.put_slice(chunk);
+        self.greeting = rest;
         Poll::Ready(Ok(()))
     }
 }
@@ -268,7 +268,7 @@ mod tests {
             seen
         };
         let client = async {
-            let address = address_of(&server)?;
+            let address = server_address(&server)?;
             let opened = open(&address, address.connect().await.unwrap()).await?;
             send_over(&server, opened, peer.parse().ok(), &message).await
         };

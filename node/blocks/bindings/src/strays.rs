@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// How often one node refuses a tick before it deletes the job.
 const REFUSALS: u32 = 20;
 /// For how many jobs a node counts.
-const MOST_JOBS: usize = 1_024;
+const MAX_JOBS: usize = 1_024;
 
 /// The ticks that this node has refused: by job, the number of its latest tick, and how often.
 #[derive(Debug, Default)]
@@ -20,18 +20,18 @@ pub(crate) struct RefusedTicks(BTreeMap<String, (u64, u32)>);
 
 impl RefusedTicks {
     /// Counts a refusal of tick number `tick`. Returns whether the job is to be deleted.
-    pub fn refuse(&mut self, job: &str, tick: u64) -> bool {
-        if self.0.len() >= MOST_JOBS {
+    pub fn record_refusal(&mut self, job: &str, tick: u64) -> bool {
+        if self.0.len() >= MAX_JOBS {
             self.0.clear();
         }
-        let before = self
+        let earlier_refusals = self
             .0
             .remove(job)
             .filter(|(latest, _)| *latest == tick)
             .map_or(0, |(_, count)| count);
-        let is_stray = before + 1 >= REFUSALS;
+        let is_stray = earlier_refusals + 1 >= REFUSALS;
         if !is_stray {
-            self.0.insert(job.to_owned(), (tick, before + 1));
+            self.0.insert(job.to_owned(), (tick, earlier_refusals + 1));
         }
         is_stray
     }
@@ -46,14 +46,14 @@ mod tests {
         let mut refused = RefusedTicks::default();
         for tick in 1..100 {
             assert!(
-                (1..REFUSALS).all(|_| !refused.refuse("job", tick)),
+                (1..REFUSALS).all(|_| !refused.record_refusal("job", tick)),
                 "another instance has taken tick {tick}"
             );
         }
-        assert!(!refused.refuse("other", 99));
-        assert!(refused.refuse("job", 99));
+        assert!(!refused.record_refusal("other", 99));
+        assert!(refused.record_refusal("job", 99));
         assert!(
-            !refused.refuse("job", 99),
+            !refused.record_refusal("job", 99),
             "a job that is made again begins with no refusals"
         );
     }

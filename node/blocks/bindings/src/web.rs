@@ -1,4 +1,4 @@
-//! `bindings.http`: one request to a web server, and its whole answer.
+//! `bindings.http`: one request to a web server, and its whole response.
 //!
 //! The request leaves as the call of an HTTPEndpoint does. So it follows redirects, uses the
 //! forward proxies of the environment, and never reaches an API of a node or the credentials of a
@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use callboard_app::path::push_verbatim;
-use callboard_base::held::{HeldAnswer, HeldMemory};
+use callboard_base::held::{HeldMemory, HeldResponse};
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::trace_context::{BAGGAGE, TRACEPARENT, TRACESTATE};
@@ -20,13 +20,13 @@ use callboard_resources::{HttpBinding, is_truthy};
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode, Uri};
 
-use crate::call::{BindingAnswer, BindingFailure, BindingRequest, BindingResult};
+use crate::call::{BindingFailure, BindingRequest, BindingResponse, BindingResult};
 
 const JSON: &str = "application/json; charset=utf-8";
 /// How many headers a request may name.
-const MOST_HEADERS: usize = 256;
+const MAX_HEADERS: usize = 256;
 /// Headers that describe the connection or the length of the body. Only the node writes them.
-const OF_NODE: [&str; 8] = [
+const RESERVED_HEADERS: [&str; 8] = [
     "connection",
     "content-length",
     "host",
@@ -41,21 +41,25 @@ const OF_NODE: [&str; 8] = [
 pub(crate) async fn call(
     invoker: &ServiceInvoker,
     server: &HttpBinding,
-    asked: &BindingRequest,
+    binding_request: &BindingRequest,
 ) -> BindingResult {
-    let request = request_of(
-        target(&server.path, &server.query, asked.given("path"))?,
-        asked,
+    let request = build_request(
+        target_uri(
+            &server.path,
+            &server.query,
+            binding_request.metadata_value("path"),
+        )?,
+        binding_request,
     )?;
-    let answer = invoker
+    let response = invoker
         .call_endpoint(&server.endpoint, request)
         .await
-        .map_err(BindingFailure::unanswered)?;
-    let (head, body) = answer.into_parts();
-    let metadata = metadata_of(head.status, &head.headers);
+        .map_err(BindingFailure::no_response)?;
+    let (head, body) = response.into_parts();
+    let metadata = response_metadata(head.status, &head.headers);
     if !head.status.is_success()
-        && asked
-            .given("errorIfNot2XX")
+        && binding_request
+            .metadata_value("errorIfNot2XX")
             .map_or(server.needs_success, is_truthy)
     {
         let status = head.status.as_u16();
@@ -67,48 +71,51 @@ pub(crate) async fn call(
     }
     let data = body
         .counted(HeldMemory::unread())
-        .collect(server.answer_bytes)
+        .collect(server.response_bytes)
         .await;
-    match data.and_then(|data| HeldAnswer::within_limit(data).map_err(body::Error::from)) {
-        Ok(data) => Ok(BindingAnswer {
+    match data.and_then(|data| HeldResponse::try_hold(data).map_err(body::Error::from)) {
+        Ok(data) => Ok(BindingResponse {
             data: Some(data),
             metadata,
         }),
         Err(body::Error::TooLarge) => {
-            let why = format!(
+            let reason = format!(
                 "the answer has more than {} bytes: see maxResponseBodySize",
-                server.answer_bytes
+                server.response_bytes
             );
-            Err(BindingFailure::refused(why).with_metadata(metadata))
+            Err(BindingFailure::refused(reason).with_metadata(metadata))
         }
-        Err(error) => Err(BindingFailure::unanswered(error).with_metadata(metadata)),
+        Err(error) => Err(BindingFailure::no_response(error).with_metadata(metadata)),
     }
 }
 
 /// The path and the query of the binding's URL, with those of the request's `path` behind them.
-fn target(path: &str, query: &str, further: Option<&str>) -> Result<Uri, BindingFailure> {
+fn target_uri(path: &str, query: &str, suffix: Option<&str>) -> Result<Uri, BindingFailure> {
     let (mut target, mut query) = (path.to_owned(), query.to_owned());
-    if let Some(further) = further {
-        let (further, further_query) = further.split_once('?').unwrap_or((further, ""));
+    if let Some(suffix) = suffix {
+        let (suffix, suffix_query) = suffix.split_once('?').unwrap_or((suffix, ""));
         target = format!("{}/", path.trim_end_matches('/'));
-        push_verbatim(&mut target, further.trim_start_matches('/').as_bytes());
-        if !query.is_empty() && !further_query.is_empty() {
+        push_verbatim(&mut target, suffix.trim_start_matches('/').as_bytes());
+        if !query.is_empty() && !suffix_query.is_empty() {
             query.push('&');
         }
-        push_verbatim(&mut query, further_query.as_bytes());
+        push_verbatim(&mut query, suffix_query.as_bytes());
     }
-    if path_readings::climbs(&target) {
+    if path_readings::has_traversal(&target) {
         return Err(BindingFailure::refused("the path may not contain .."));
     }
     if !query.is_empty() {
         target = format!("{target}?{query}");
     }
     Uri::try_from(target)
-        .map_err(|why| BindingFailure::refused(format!("the path is not valid: {why}")))
+        .map_err(|error| BindingFailure::refused(format!("the path is not valid: {error}")))
 }
 
-fn request_of(target: Uri, asked: &BindingRequest) -> Result<Request<Body>, BindingFailure> {
-    let method = match asked.operation.as_str() {
+fn build_request(
+    target: Uri,
+    binding_request: &BindingRequest,
+) -> Result<Request<Body>, BindingFailure> {
+    let method = match binding_request.operation.as_str() {
         "create" => Method::POST,
         other => Method::from_bytes(other.to_ascii_uppercase().as_bytes())
             .map_err(BindingFailure::refused)?,
@@ -119,14 +126,14 @@ fn request_of(target: Uri, asked: &BindingRequest) -> Result<Request<Body>, Bind
     if has_body {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     }
-    let named = asked
+    let header_entries = binding_request
         .metadata
         .iter()
         .filter(|(key, _)| key.starts_with(|first: char| first.is_ascii_uppercase()));
-    for (count, (key, text)) in named.enumerate() {
-        if count == MOST_HEADERS {
+    for (count, (key, text)) in header_entries.enumerate() {
+        if count == MAX_HEADERS {
             return Err(BindingFailure::refused(format!(
-                "the request has more than {MOST_HEADERS} headers"
+                "the request has more than {MAX_HEADERS} headers"
             )));
         }
         let header = HeaderName::try_from(key.as_str())
@@ -134,20 +141,20 @@ fn request_of(target: Uri, asked: &BindingRequest) -> Result<Request<Body>, Bind
             .zip(HeaderValue::try_from(text.as_str()).ok());
         let (name, value) = header
             .ok_or_else(|| BindingFailure::refused(format!("header {key:?} is not valid")))?;
-        if !OF_NODE.contains(&name.as_str()) {
+        if !RESERVED_HEADERS.contains(&name.as_str()) {
             headers.insert(name, value);
         }
     }
     for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
-        let given = asked
-            .given(name.as_str())
+        let from_metadata = binding_request
+            .metadata_value(name.as_str())
             .and_then(|text| HeaderValue::try_from(text).ok());
-        if let Some(value) = given.or_else(|| asked.headers.get(&name).cloned()) {
+        if let Some(value) = from_metadata.or_else(|| binding_request.headers.get(&name).cloned()) {
             headers.insert(name, value);
         }
     }
     let mut request = Request::new(if has_body {
-        Body::full(asked.data.clone())
+        Body::full(binding_request.data.clone())
     } else {
         Body::empty()
     });
@@ -160,7 +167,7 @@ fn request_of(target: Uri, asked: &BindingRequest) -> Result<Request<Body>, Bind
 }
 
 /// The status, and the headers under their usual names, such as `Content-Type`.
-fn metadata_of(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String, String> {
+fn response_metadata(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String, String> {
     let capital = |word: &str| {
         let mut letters = word.chars();
         letters
@@ -199,10 +206,13 @@ mod tests {
             ("/v1", "key=k", Some("a?x=1 2#y"), "/v1/a?key=k&x=1%202%23y"),
             ("/", "", Some("@other.host/a"), "/@other.host/a"),
         ] {
-            assert_eq!(target(path, query, further).unwrap().to_string(), expected);
+            assert_eq!(
+                target_uri(path, query, further).unwrap().to_string(),
+                expected
+            );
         }
         for further in ["../admin", "a/%2e%2e/%2E%2E/admin", "..\\admin"] {
-            assert!(target("/v1", "", Some(further)).is_err(), "{further}");
+            assert!(target_uri("/v1", "", Some(further)).is_err(), "{further}");
         }
     }
 
@@ -230,7 +240,7 @@ mod tests {
         asked
             .headers
             .insert(BAGGAGE, HeaderValue::from_static("a=b"));
-        let request = request_of(Uri::default(), &asked).unwrap();
+        let request = build_request(Uri::default(), &asked).unwrap();
         let mut headers: Vec<_> = request
             .headers()
             .iter()
@@ -248,6 +258,6 @@ mod tests {
         asked
             .metadata
             .insert("X-Shop".to_owned(), "7\r\nHost: other".to_owned());
-        assert!(request_of(Uri::default(), &asked).is_err());
+        assert!(build_request(Uri::default(), &asked).is_err());
     }
 }

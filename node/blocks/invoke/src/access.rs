@@ -23,8 +23,8 @@ pub fn allows_http(verb: &str, path: &str, allows: impl Fn(CalledOperation<'_>) 
                 verb,
             })
     };
-    percent_decode(path.as_bytes(), PlusMeaning::Itself).is_ok()
-        && !path_readings::climbs(path)
+    percent_decode(path.as_bytes(), PlusMeaning::Literal).is_ok()
+        && !path_readings::has_traversal(path)
         && path_readings::readings(path)
             .iter()
             .all(|reading| is_allowed(reading))
@@ -33,18 +33,18 @@ pub fn allows_http(verb: &str, path: &str, allows: impl Fn(CalledOperation<'_>) 
 /// Whether `allows` holds for the method of an app that speaks gRPC, with and without its empty
 /// names.
 pub fn allows_grpc(method: &str, allows: impl Fn(CalledOperation<'_>) -> bool) -> bool {
-    let plain = method
+    let collapsed = method
         .split('/')
         .filter(|name| !name.is_empty())
         .collect::<Vec<_>>()
         .join("/");
-    [method, &plain]
+    [method, &collapsed]
         .into_iter()
         .all(|method| allows(CalledOperation::Grpc { method }))
 }
 
 /// The service through which nodes invoke apps.
-const CALLBACKS: &str = "dapr.proto.runtime.v1.AppCallback";
+const CALLBACK_SERVICE: &str = "dapr.proto.runtime.v1.AppCallback";
 
 /// Whether the path names a gRPC method of the app itself, and all servers read it in the same way.
 pub fn is_service(path: &str) -> bool {
@@ -52,7 +52,7 @@ pub fn is_service(path: &str) -> bool {
         return false;
     };
     !name.contains('%')
-        && !name.starts_with(CALLBACKS)
+        && !name.starts_with(CALLBACK_SERVICE)
         && method::normalize(name).is_ok_and(|normal| normal == name)
 }
 

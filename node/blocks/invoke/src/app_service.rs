@@ -9,7 +9,7 @@ use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 
 use super::headers::{CALLER_APP_ID, REFUSED};
-use super::local::access_of;
+use super::local::route_access;
 use super::remote::CLUSTER;
 use super::{ServiceInvoker, identity};
 use crate::metrics::CallKind;
@@ -30,50 +30,50 @@ impl PeerRequests for AppService {
         let invoker = self.invoker.clone();
         tunnel::decode_request(&mut request);
         // These may stream without a limit, because the node does not hold their body.
-        let streams = tunnel::is_tunnel(&request)
+        let is_streaming = tunnel::is_tunnel(&request)
             || request.headers().contains_key(internal_headers::PROXIED);
-        let limit = if streams { u64::MAX } else { self.limit };
+        let limit = if is_streaming { u64::MAX } else { self.limit };
         Box::pin(async move {
             let app = invoker.local_app();
             let (head, body) = request.into_parts();
-            let (body, _until_answer) = Body::received(body, head.version, limit);
+            let (body, _until_response) = Body::received(body, head.version, limit);
             let mut request = Request::from_parts(head, body);
-            let refused = |status, why: &str| {
+            let refusal_response = |status, reason: &str| {
                 let mut response = Response::new(tonic::body::Body::empty());
                 *response.status_mut() = status;
-                let why = HeaderValue::from_bytes(why.as_bytes())
+                let reason = HeaderValue::from_bytes(reason.as_bytes())
                     .unwrap_or_else(|_| HeaderValue::from_static("1"));
-                response.headers_mut().insert(REFUSED, why);
+                response.headers_mut().insert(REFUSED, reason);
                 response
             };
-            let admitted = invoker
+            let is_admitted = invoker
                 .remote()
                 .is_some_and(|remote| remote.admits(request.headers()));
             let path = request
                 .uri()
                 .path_and_query()
                 .and_then(|path| path.as_str().strip_prefix(INVOKE_PATH));
-            let Some(Ok(path)) = path.filter(|_| admitted).map(Uri::try_from) else {
-                return refused(
+            let Some(Ok(path)) = path.filter(|_| is_admitted).map(Uri::try_from) else {
+                return refusal_response(
                     StatusCode::MISDIRECTED_REQUEST,
                     "the call comes from another cluster",
                 );
             };
             *request.uri_mut() = path;
             request.headers_mut().remove(CLUSTER);
-            if let Some(why) = app.denied(&request) {
-                return refused(StatusCode::FORBIDDEN, &why);
+            if let Some(reason) = app.denial_reason(&request) {
+                return refusal_response(StatusCode::FORBIDDEN, &reason);
             }
             let caller = request.headers().get(&CALLER_APP_ID).cloned();
             let caller = caller
                 .as_ref()
                 .and_then(|caller| caller.to_str().ok())
                 .unwrap_or_default();
-            let websocket = tunnel::is_tunnel(&request)
+            let tunnel_permit = tunnel::is_tunnel(&request)
                 .then(|| tunnel::admit(tunnel::TunnelEntry::Node, caller));
-            let websocket = match websocket.transpose() {
-                Ok(place) => place,
-                Err(error) => return refused(StatusCode::BAD_GATEWAY, &error.to_string()),
+            let tunnel_permit = match tunnel_permit.transpose() {
+                Ok(permit) => permit,
+                Err(error) => return refusal_response(StatusCode::BAD_GATEWAY, &error.to_string()),
             };
             let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
             let kind = if is_proxied {
@@ -81,32 +81,33 @@ impl PeerRequests for AppService {
             } else {
                 CallKind::Unary
             };
-            app.counted.receive(caller, kind);
+            app.metrics.record_request_received(caller, kind);
             identity::strip(request.headers_mut());
             let is_head = request.method() == http::Method::HEAD;
-            match app.receive(access_of(request.headers()), request).await {
+            match app.receive(route_access(request.headers()), request).await {
                 Ok(mut response) => {
-                    app.counted.reply(caller, kind, response.status());
+                    app.metrics
+                        .record_response_sent(caller, kind, response.status());
                     // Only nodes may set this header, not apps.
                     response.headers_mut().remove(&REFUSED);
-                    // HTTP/2 shows where a body ends. Only the answer to HEAD needs this header, as
-                    // it has no body.
+                    // HTTP/2 shows where a body ends. Only the response to HEAD needs this header,
+                    // as it has no body.
                     if is_head {
                         // Apps that speak gRPC answer HEAD with a body, too.
                         *response.body_mut() = Body::empty();
                     } else {
                         response.headers_mut().remove(http::header::CONTENT_LENGTH);
                     }
-                    tunnel::encode_answer(&mut response);
-                    if let Some(place) = websocket {
-                        response = response.map(|body| body.holding(place));
+                    tunnel::encode_response(&mut response);
+                    if let Some(permit) = tunnel_permit {
+                        response = response.map(|body| body.holding(permit));
                     }
                     response.map(tonic::body::Body::new)
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot pass another node's call to the app");
-                    let (status, why) = error.for_node();
-                    refused(status, &why)
+                    let (status, reason) = error.for_node();
+                    refusal_response(status, &reason)
                 }
             }
         })

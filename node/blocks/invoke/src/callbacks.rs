@@ -9,10 +9,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_app::{AppChannel, Error as AppError, STARTS_WITHIN};
+use callboard_app::{APP_START_TIMEOUT, AppChannel, Error as AppError};
 use callboard_dapr::actor_config::HostedTypes;
 use callboard_http::internal_headers;
-use callboard_policy::path_readings::{self, folded};
+use callboard_policy::path_readings::{self, fold_case};
 use callboard_policy::verb_readings::other_verbs;
 use http::request::Parts;
 use http::{HeaderMap, Method, Uri};
@@ -38,19 +38,27 @@ pub(super) async fn refuse_callback(
         ..
     } = request;
     let path = uri.path();
-    let closes_notices = !channel.speaks_grpc() && !headers.contains_key(internal_headers::OPENED);
-    if is_grpc_job(path) || (closes_notices && is_notice(method, uri, headers, length)) {
+    let blocks_notifications =
+        !channel.speaks_grpc() && !headers.contains_key(internal_headers::OPENED);
+    if is_grpc_callback(path)
+        || (blocks_notifications && is_notification(method, uri, headers, length))
+    {
         return Err(refusal(path));
     }
     if !is_reserved(path, |_| true) {
         return Ok(());
     }
     // Boxed, because it is rare.
-    let hosted = Box::pin(types_named(channel, headers)).await?;
+    let hosted = Box::pin(wait_for_hosted_types(channel, headers)).await?;
     let Some(hosted) = hosted.filter(|hosted| !hosted.types.is_empty()) else {
         return Ok(());
     };
-    let hosts = |kind: &str| hosted.types.keys().any(|known| folded(known) == kind);
+    let hosts = |actor_type: &str| {
+        hosted
+            .types
+            .keys()
+            .any(|name| fold_case(name) == actor_type)
+    };
     if is_reserved(path, hosts) {
         Err(refusal(path))
     } else {
@@ -63,45 +71,45 @@ pub(super) fn refusal(path: &str) -> LocalError {
 }
 
 /// Waits until the app has named its actor types.
-async fn types_named(
+async fn wait_for_hosted_types(
     channel: &AppChannel,
     headers: &HeaderMap,
 ) -> Result<Option<Arc<HostedTypes>>, LocalError> {
-    let timeout = if headers.contains_key(internal_headers::AT_ONCE) {
+    let timeout = if headers.contains_key(internal_headers::FAIL_FAST) {
         Duration::ZERO
     } else {
-        STARTS_WITHIN
+        APP_START_TIMEOUT
     };
     let mut app = channel.watch();
     if let Ok(Ok(view)) = tokio::time::timeout(timeout, app.wait_for(|view| view.config_read)).await
     {
-        return Ok(view.named.clone());
+        return Ok(view.declared.clone());
     }
-    Err(AppError::NotSent(channel.absence().unwrap_or_default()).into())
+    Err(AppError::NotSent(channel.unavailable_reason().unwrap_or_default()).into())
 }
 
 /// Whether a node uses this path for a job, a tick or an event of an app that speaks gRPC. The
 /// other callbacks are harmless: `OnInvoke` is an invocation.
-fn is_grpc_job(path: &str) -> bool {
-    let own = [
+fn is_grpc_callback(path: &str) -> bool {
+    let node_methods = [
         "onjobevent",
         "onbindingevent",
         "ontopicevent",
         "onbulktopicevent",
     ];
     path_readings::readings(path).iter().any(|reading| {
-        let reading = folded(reading);
+        let reading = fold_case(reading);
         let rest = reading
             .split_once("/dapr.proto.runtime.v1.appcallback")
             .map(|(_, rest)| rest);
-        rest.is_some_and(|rest| own.iter().any(|method| rest.contains(method)))
+        rest.is_some_and(|rest| node_methods.iter().any(|method| rest.contains(method)))
     })
 }
 
 /// Whether an app could read the path as one of an actor, or as a question for its settings.
 /// `hosts`: whether the app hosts an actor type, which it gets in small letters.
 pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
-    some_reading(path, |first, rest| match (first, rest) {
+    any_reading(path, |first, rest| match (first, rest) {
         ("actors", [kind, ..]) => hosts(kind),
         _ => first == "dapr",
     })
@@ -110,11 +118,11 @@ pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
 /// Whether an app could read the request as the run of a job, or as the change of a configuration
 /// item. A handler may take any verb, and a job needs no data. So each request for `/job/NAME`
 /// counts, and others with a body. `length`: that of the body, if it is known.
-pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
+pub fn is_notification(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
     let query = uri.query().unwrap_or_default();
     let is_post =
         || verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST");
-    some_reading(uri.path(), |first, rest| match (first, rest) {
+    any_reading(uri.path(), |first, rest| match (first, rest) {
         ("job", [_]) => true,
         ("job" | "configuration", [_, ..]) => length != Some(0) || is_post(),
         _ => false,
@@ -123,25 +131,25 @@ pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u
 
 /// Whether this method of an actor is the one by which its node fires a reminder or a timer. The
 /// body of a timer names the method to run, so its caller could run any.
-pub fn fires(method: &str) -> bool {
+pub fn fires_reminder_or_timer(method: &str) -> bool {
     // Most methods are one word, which has no other reading.
     let is_word = method.bytes().all(|byte| byte.is_ascii_alphanumeric());
     !is_word
-        && some_reading(method, |first, rest| {
+        && any_reading(method, |first, rest| {
             !rest.is_empty() && ["remind", "timer"].contains(&first)
         })
 }
 
 /// Whether this is true of the first name and the other names in any reading, all in small letters.
 /// A path with `..` may lead anywhere.
-fn some_reading(path: &str, is_true: impl Fn(&str, &[&str]) -> bool) -> bool {
+fn any_reading(path: &str, predicate: impl Fn(&str, &[&str]) -> bool) -> bool {
     path_readings::readings(path).iter().any(|reading| {
-        let reading = folded(reading);
-        let names: Vec<&str> = reading.split('/').filter(|name| !name.is_empty()).collect();
-        names.contains(&"..")
-            || names
+        let reading = fold_case(reading);
+        let segments: Vec<&str> = reading.split('/').filter(|name| !name.is_empty()).collect();
+        segments.contains(&"..")
+            || segments
                 .split_first()
-                .is_some_and(|(first, rest)| is_true(first, rest))
+                .is_some_and(|(first, rest)| predicate(first, rest))
     })
 }
 
@@ -151,7 +159,7 @@ mod tests {
 
     fn is_callback(verb: Method, path: &str) -> bool {
         is_reserved(path, |kind| kind == "cart")
-            || is_notice(&verb, &path.parse().unwrap(), &HeaderMap::new(), Some(0))
+            || is_notification(&verb, &path.parse().unwrap(), &HeaderMap::new(), Some(0))
     }
 
     #[test]
@@ -200,7 +208,7 @@ mod tests {
             assert!(!is_callback(Method::GET, path), "{path}");
             for length in [Some(2), None] {
                 assert!(
-                    is_notice(
+                    is_notification(
                         &Method::PUT,
                         &path.parse().unwrap(),
                         &HeaderMap::new(),
@@ -223,11 +231,13 @@ mod tests {
             "AppCallbackAlpha/OnBulkTopicEventAlpha1",
         ] {
             assert!(
-                is_grpc_job(&format!("/dapr.proto.runtime.v1.{service}")),
+                is_grpc_callback(&format!("/dapr.proto.runtime.v1.{service}")),
                 "{service}"
             );
         }
-        assert!(!is_grpc_job("/dapr.proto.runtime.v1.AppCallback/OnInvoke"));
+        assert!(!is_grpc_callback(
+            "/dapr.proto.runtime.v1.AppCallback/OnInvoke"
+        ));
     }
 
     #[test]
@@ -241,7 +251,7 @@ mod tests {
             ("/add/timer/x", false),
             ("/", false),
         ] {
-            assert_eq!(fires(method), expected, "{method}");
+            assert_eq!(fires_reminder_or_timer(method), expected, "{method}");
         }
     }
 }

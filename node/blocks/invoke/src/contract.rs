@@ -29,17 +29,17 @@ impl ServiceInvoker {
             let invoker = inner
                 .upgrade()
                 .map(|inner| ServiceInvoker { inner, origin });
-            let asked = async move {
+            let call = async move {
                 let invoker = invoker?;
-                ask_app(invoker.local_app(), request).await
+                call_app(invoker.local_app(), request).await
             };
-            asked.boxed()
+            call.boxed()
         })
     }
 }
 
-async fn ask_app(app: &LocalApp, request: Request<Body>) -> Option<Response<Body>> {
-    if app.speaks_grpc || app.denied(&request).is_some() {
+async fn call_app(app: &LocalApp, request: Request<Body>) -> Option<Response<Body>> {
+    if app.speaks_grpc || app.denial_reason(&request).is_some() {
         return Some(text(
             StatusCode::FORBIDDEN,
             "the registry may not call the app",
@@ -50,7 +50,7 @@ async fn ask_app(app: &LocalApp, request: Request<Body>) -> Option<Response<Body
 
 /// Answers the requests with which Java Chassis 3 prepares its calls of an instance. `None`: this
 /// is another request.
-pub(super) async fn answer_chassis(
+pub(super) async fn handle_chassis_request(
     registry: &ServiceRegistry,
     app: &LocalApp,
     method: &Method,
@@ -58,10 +58,10 @@ pub(super) async fn answer_chassis(
 ) -> Option<Response<Body>> {
     if uri.path() == CHASSIS_HEALTH && *method == Method::GET {
         let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
-        let asked = query.find_map(|(name, value)| (name == "instanceId").then_some(value));
+        let instance_id = query.find_map(|(name, value)| (name == "instanceId").then_some(value));
         let is_healthy = app.channel.watch().borrow().healthy;
         return Some(json(
-            (is_healthy && asked.as_deref() == Some(registry.own_instance_id().as_str()))
+            (is_healthy && instance_id.as_deref() == Some(registry.own_instance_id().as_str()))
                 .to_string(),
         ));
     }

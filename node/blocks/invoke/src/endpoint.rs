@@ -10,18 +10,18 @@ use std::sync::Arc;
 use callboard_app::RouteAccess;
 use callboard_base::shares::client_network;
 use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, SOON, text};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER, text};
 use callboard_http::internal_headers;
-use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::server::{RequestHandler, ServedResponse};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_registry_server::ServiceRegistry;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 
-use super::contract::answer_chassis;
+use super::contract::handle_chassis_request;
 use super::failure::{LocalError, invalid_method};
-use super::method::{InvokedMethod, WantedMethod};
-use super::request::{InvokeRequest, uri};
+use super::method::{InvokedMethod, RequestedMethod};
+use super::request::{InvokeRequest, callee_uri};
 use super::{ServiceInvoker, callbacks, headers, identity};
 
 /// The endpoint of a node's app; clones share it.
@@ -42,33 +42,33 @@ pub struct AppEndpoint {
 impl RequestHandler for AppEndpoint {
     const IS_PUBLISHED: bool = true;
 
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let inner = &self.invoker.inner;
-        let places = inner
-            .from_clients
-            .take()
-            .zip(inner.client_shares.take(client_network(self.client)));
-        let Some(slot) = places.map(|(slot, share)| slot.holding(share)) else {
+        let permits = inner
+            .client_calls
+            .try_acquire()
+            .zip(inner.client_shares.try_acquire(client_network(self.client)));
+        let Some(slot) = permits.map(|(slot, share)| slot.holding(share)) else {
             let full = ApiError::new(
                 ApiCode::Overloaded,
                 "too many requests in progress on this node",
             );
             return full
-                .retry_after(SOON)
+                .retry_after(TRANSIENT_RETRY_AFTER)
                 .into_response()
-                .map(ServedAnswer::from);
+                .map(ServedResponse::from);
         };
         let (head, body) = request.into_parts();
         if let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Refused) {
-            return text(StatusCode::FORBIDDEN, refusal).map(ServedAnswer::from);
+            return text(StatusCode::FORBIDDEN, refusal).map(ServedResponse::from);
         }
-        let (body, _until_answer) = Body::received(body, head.version, self.limit);
+        let (body, _until_response) = Body::received(body, head.version, self.limit);
         let request = Request::from_parts(head, body);
         let response = self
             .call_app(request)
             .await
             .unwrap_or_else(ApiError::into_response);
-        response.map(|body| ServedAnswer {
+        response.map(|body| ServedResponse {
             body,
             slot: Some(slot),
         })
@@ -86,32 +86,34 @@ impl AppEndpoint {
     async fn call_app(&self, mut request: Request<Body>) -> Result<Response<Body>, ApiError> {
         let app = self.invoker.local_app();
         let app_id = &*app.app_id;
-        let method = InvokedMethod::read(WantedMethod::Path(request.uri().path()));
-        let method = method.map_err(|why| invalid_method(app_id, &why))?;
-        *request.uri_mut() =
-            uri(&method, request.uri().query()).map_err(|why| ApiError::invoke(app_id, why))?;
+        let method = InvokedMethod::parse(RequestedMethod::Path(request.uri().path()));
+        let method = method.map_err(|reason| invalid_method(app_id, &reason))?;
+        *request.uri_mut() = callee_uri(&method, request.uri().query())
+            .map_err(|reason| ApiError::invoke(app_id, reason))?;
         internal_headers::strip(request.headers_mut());
-        identity::remove(request.headers_mut());
-        headers::towards_app(request.headers_mut());
+        identity::remove_claims(request.headers_mut());
+        headers::filter_request(request.headers_mut());
         let call = InvokeRequest::without_key(app_id);
-        if let Some(why) = app.denied(&request) {
-            return Err(call.failure(&LocalError::Denied(why)).into());
+        if let Some(reason) = app.denial_reason(&request) {
+            return Err(call.failure(&LocalError::Denied(reason)).into());
         }
-        let (asked, path) = (request.method().clone(), request.uri().path());
+        let (http_method, path) = (request.method().clone(), request.uri().path());
         // These are closed to strangers even if the app hosts no actors.
         if callbacks::is_reserved(path, |_| false) {
             return Err(call.failure(&callbacks::refusal(path)).into());
         }
         let uri = request.uri().clone();
-        if let Some(answer) = answer_chassis(&self.registry, app, &asked, &uri).await {
-            return Ok(answer);
+        if let Some(response) =
+            handle_chassis_request(&self.registry, app, &http_method, &uri).await
+        {
+            return Ok(response);
         }
         let mut response = app
             .receive(RouteAccess::WithoutCallbacks, request)
             .await
             .map_err(|error| call.failure(&error))?;
-        internal_headers::show_type(response.headers_mut());
-        headers::answer_to(&asked, response.headers_mut());
+        internal_headers::prepare_for_http_caller(response.headers_mut());
+        headers::filter_response_for(&http_method, response.headers_mut());
         *response.version_mut() = http::Version::HTTP_11;
         Ok(response)
     }

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_app::answer;
-use callboard_app::answer::AppAnswer;
+use callboard_app::response;
+use callboard_app::response::AppResponse;
 use callboard_base::descriptors::TO_SERVICES;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_http::body::Body;
@@ -40,20 +40,20 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// packet.
 const INSTANCE_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Many servers close a connection that was idle for 5 seconds.
-const IDLE_FOR: Duration = Duration::from_secs(4);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: PoolLimits = PoolLimits {
     connections: 1_024,
     idle: 16,
-    idle_for: IDLE_FOR,
+    idle_timeout: IDLE_TIMEOUT,
     head: 64 << 10,
 };
 /// How many origins have a connection pool.
-const POOLS: usize = 256;
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+const MAX_POOLS: usize = 256;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How many redirects of one call are followed.
-const REDIRECTS: usize = 10;
+const MAX_REDIRECTS: usize = 10;
 /// Bodies up to this size are kept, so that they can be sent again after a redirect.
-const REPEATABLE: u64 = 64 << 10;
+const MAX_REPLAY_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -68,7 +68,7 @@ pub enum Error {
     #[error("stopped after 10 redirects")]
     Redirects,
     #[error("the endpoint lacks a secret: {0}")]
-    Lacks(String),
+    MissingSecret(String),
 }
 
 /// Calls share connections if all of this is equal.
@@ -100,13 +100,13 @@ impl ExternalClient {
             proxies,
             tasks: tasks.clone(),
         });
-        let (swept, tasks_of) = (external.clone(), tasks.clone());
+        let (client, node_tasks) = (external.clone(), tasks.clone());
         tasks.spawn(TaskKind::Service, "external-sweep", async move {
             loop {
                 tokio::select! {
                     biased;
-                    () = tasks_of.stopping() => return,
-                    () = tokio::time::sleep(SWEEP_EVERY) => swept.sweep(),
+                    () = node_tasks.stopping() => return,
+                    () = tokio::time::sleep(SWEEP_INTERVAL) => client.sweep(),
                 }
             }
         });
@@ -119,7 +119,7 @@ impl ExternalClient {
         url: &str,
         request: Request<Body>,
     ) -> Result<Response<Body>, Error> {
-        let url = joined(url, request.uri())?;
+        let url = join_url(url, request.uri())?;
         self.send(&url, None, DIAL_TIMEOUT, request).await
     }
 
@@ -129,16 +129,16 @@ impl ExternalClient {
         url: &str,
         request: Request<Body>,
     ) -> Result<Response<Body>, Error> {
-        let url = joined(url, request.uri())?;
+        let url = join_url(url, request.uri())?;
         self.send(&url, None, INSTANCE_DIAL_TIMEOUT, request).await
     }
 
     /// Opens a connection to an instance of a service, unless there is one. Sends no request.
-    pub(crate) async fn reach_instance(&self, url: &str) -> Result<(), Error> {
+    pub(crate) async fn connect_instance(&self, url: &str) -> Result<(), Error> {
         let url = url.parse().map_err(|_| Error::Url(url.to_owned()))?;
         Ok(self
             .pool(&url, None, INSTANCE_DIAL_TIMEOUT)?
-            .reach()
+            .ensure_connected()
             .await?)
     }
 
@@ -148,22 +148,22 @@ impl ExternalClient {
         endpoint: &HttpEndpoint,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Error> {
-        if let Some(what) = &endpoint.lacks {
-            return Err(Error::Lacks(what.clone()));
+        if let Some(secret) = &endpoint.missing_secret {
+            return Err(Error::MissingSecret(secret.clone()));
         }
-        let mut url = joined(&endpoint.base_url, request.uri())?;
+        let mut url = join_url(&endpoint.base_url, request.uri())?;
         for (name, value) in &endpoint.headers {
             request.headers_mut().insert(name, value.clone());
         }
         if tunnel::is_tunnel(&request) {
             return self.send(&url, Some(endpoint), DIAL_TIMEOUT, request).await;
         }
-        let mut replay = RequestReplay::of(&mut request).await?;
-        for _ in 0..=REDIRECTS {
+        let mut replay = RequestReplay::capture(&mut request).await?;
+        for _ in 0..=MAX_REDIRECTS {
             let response = self
                 .send(&url, Some(endpoint), DIAL_TIMEOUT, request)
                 .await?;
-            let Some(next) = target(&response, &url) else {
+            let Some(next) = redirect_target(&response, &url) else {
                 return Ok(response);
             };
             if !replay.follow(response.status(), &url, &next) {
@@ -190,11 +190,11 @@ impl ExternalClient {
             HeaderValue::from_str(host).map_err(|_| Error::Url(url.to_string()))?,
         );
         let path = url.path_and_query().map_or("/", |path| path.as_str());
-        let told_proxy = pool
+        let http_proxy = pool
             .route()
-            .told_proxy()
+            .absolute_form_proxy()
             .filter(|_| !tunnel::is_tunnel(&request));
-        let target = if told_proxy.is_some() {
+        let target = if http_proxy.is_some() {
             format!("http://{host}{path}")
         } else {
             path.to_owned()
@@ -205,13 +205,13 @@ impl ExternalClient {
             let (stream, _) = pool.route().dial_server().await.map_err(SendError::from)?;
             return Ok(tunnel::open_on(stream, pool.address(), request, &self.tasks).await?);
         }
-        if let Some(credentials) = told_proxy.and_then(|proxy| proxy.credentials.clone()) {
+        if let Some(credentials) = http_proxy.and_then(|proxy| proxy.credentials.clone()) {
             request
                 .headers_mut()
                 .insert(PROXY_AUTHORIZATION, credentials);
         }
         let (head, exchange) = pool.send(request, OPEN).await?.into_parts();
-        let body = answer::streamed(AppAnswer::Http1(exchange)).await;
+        let body = response::stream_body(AppResponse::Http1(exchange)).await;
         Ok(Response::from_parts(head, body))
     }
 
@@ -250,11 +250,11 @@ impl ExternalClient {
             return Ok(pool.clone());
         }
         let tls = if https {
-            let bare = host
+            let bare_host = host
                 .trim_start_matches('[')
                 .trim_end_matches(']')
                 .to_owned();
-            let name = ServerName::try_from(bare).map_err(|_| invalid())?;
+            let name = ServerName::try_from(bare_host).map_err(|_| invalid())?;
             let config = endpoint.map_or_else(
                 || Ok(tls::public()),
                 |endpoint| tls::endpoint(&endpoint.tls),
@@ -263,10 +263,10 @@ impl ExternalClient {
         } else {
             None
         };
-        if pools.len() >= POOLS {
+        if pools.len() >= MAX_POOLS {
             // Calls that are under way keep their pool alive.
             pools.retain(|_, pool| !pool.is_unused());
-            if pools.len() >= POOLS {
+            if pools.len() >= MAX_POOLS {
                 pools.clear();
             }
         }
@@ -282,7 +282,7 @@ impl ExternalClient {
         } else {
             address.into()
         };
-        let pool = Http1Pool::new(route, LIMITS).within(&TO_SERVICES);
+        let pool = Http1Pool::new(route, LIMITS).with_shared_limit(&TO_SERVICES);
         pools.insert(origin, pool.clone());
         Ok(pool)
     }
@@ -301,16 +301,17 @@ impl ExternalClient {
 ///
 /// The result is no URL with a scheme and a host, or a server could read the path as one outside of
 /// `base`.
-pub fn joined(base: &str, uri: &Uri) -> Result<Uri, Error> {
-    if path_readings::climbs(uri.path()) {
+pub fn join_url(base: &str, uri: &Uri) -> Result<Uri, Error> {
+    if path_readings::has_traversal(uri.path()) {
         return Err(Error::Url(uri.path().to_owned()));
     }
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let url = format!("{}{path}", base.trim_end_matches('/'));
     let parsed: Uri = url.parse().map_err(|_| Error::Url(url.clone()))?;
     // The parser accepts `http:` without a host.
-    let is_whole = parsed.scheme().is_some() && parsed.host().is_some_and(|host| !host.is_empty());
-    if is_whole {
+    let is_absolute =
+        parsed.scheme().is_some() && parsed.host().is_some_and(|host| !host.is_empty());
+    if is_absolute {
         Ok(parsed)
     } else {
         Err(Error::Url(url))
@@ -318,7 +319,7 @@ pub fn joined(base: &str, uri: &Uri) -> Result<Uri, Error> {
 }
 
 /// The URL of a redirect. `None` if the response is not one.
-fn target(response: &Response<Body>, from: &Uri) -> Option<Uri> {
+fn redirect_target(response: &Response<Body>, from: &Uri) -> Option<Uri> {
     let redirects = [
         StatusCode::MOVED_PERMANENTLY,
         StatusCode::FOUND,
@@ -345,13 +346,13 @@ pub fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     } else if let Some(query) = location.strip_prefix('?') {
         format!("{scheme}://{authority}{}?{query}", from.path())
     } else {
-        let folder = from
+        let directory = from
             .path()
             .rsplit_once('/')
-            .map_or("", |(folder, _)| folder);
+            .map_or("", |(directory, _)| directory);
         format!(
             "{scheme}://{authority}{}",
-            clean_target(&format!("{folder}/{location}"))
+            clean_target(&format!("{directory}/{location}"))
         )
     };
     absolute.parse().ok()
@@ -374,14 +375,14 @@ struct RequestReplay {
 }
 
 impl RequestReplay {
-    async fn of(request: &mut Request<Body>) -> Result<Self, Error> {
-        let small = request
+    async fn capture(request: &mut Request<Body>) -> Result<Self, Error> {
+        let is_small = request
             .body()
             .known_length()
-            .is_some_and(|length| length <= REPEATABLE);
-        if small && request.body().as_full().is_none() {
+            .is_some_and(|length| length <= MAX_REPLAY_BYTES);
+        if is_small && request.body().as_full().is_none() {
             let whole = std::mem::take(request.body_mut())
-                .collect(REPEATABLE)
+                .collect(MAX_REPLAY_BYTES)
                 .await?;
             *request.body_mut() = Body::full(whole);
         }
@@ -410,13 +411,13 @@ impl RequestReplay {
         }
         let loses_tls = from.scheme_str() == Some("https") && to.scheme_str() != Some("https");
         if from.authority() != to.authority() || loses_tls {
-            let secret = self
+            let sensitive = self
                 .headers
                 .iter()
                 .filter(|(_, value)| value.is_sensitive())
                 .map(|(name, _)| name.clone());
-            let secret: Vec<_> = secret.collect();
-            for name in secret
+            let sensitive: Vec<_> = sensitive.collect();
+            for name in sensitive
                 .into_iter()
                 .chain([AUTHORIZATION, COOKIE, WWW_AUTHENTICATE])
             {
@@ -446,12 +447,12 @@ mod tests {
             ("https://h/api/", "/m", "https://h/api/m"),
         ] {
             assert_eq!(
-                joined(base, &path.parse().unwrap()).unwrap().to_string(),
+                join_url(base, &path.parse().unwrap()).unwrap().to_string(),
                 joined_url
             );
         }
         for bad in ["http://", "http://a b", "https://[::1"] {
-            assert!(joined(bad, &"/m".parse().unwrap()).is_err(), "{bad}");
+            assert!(join_url(bad, &"/m".parse().unwrap()).is_err(), "{bad}");
         }
     }
 

@@ -51,29 +51,30 @@ pub(super) enum UnansweredCall {
     NotFound(CallFailure),
 }
 
-/// Returns the answer of another node's app, or an error if that node has refused to call the app.
-pub(super) fn answer_of_app(mut response: Response<Body>) -> Result<Response<Body>, LocalError> {
+/// Returns the response of another node's app, or an error if that node has refused to call the
+/// app.
+pub(super) fn check_refusal(mut response: Response<Body>) -> Result<Response<Body>, LocalError> {
     match response.headers_mut().remove(&REFUSED) {
         None => Ok(response),
-        Some(why) => {
-            let why = String::from_utf8_lossy(why.as_bytes()).into_owned();
+        Some(reason) => {
+            let reason = String::from_utf8_lossy(reason.as_bytes()).into_owned();
             Err(match response.status() {
-                StatusCode::FORBIDDEN => LocalError::Denied(why),
+                StatusCode::FORBIDDEN => LocalError::Denied(reason),
                 StatusCode::SERVICE_UNAVAILABLE => LocalError::NoMemory(BodyMemoryFull),
-                StatusCode::MISDIRECTED_REQUEST => LocalError::Away(why),
-                _ => LocalError::Refused(why),
+                StatusCode::MISDIRECTED_REQUEST => LocalError::Away(reason),
+                _ => LocalError::Refused(reason),
             })
         }
     }
 }
 
 impl LocalError {
-    /// The status and the text for the caller's node, from which [`answer_of_app`] reads what has
+    /// The status and the text for the caller's node, from which [`check_refusal`] reads what has
     /// happened.
     pub(super) fn for_node(&self) -> (StatusCode, String) {
         let status = match self {
             // The caller's node adds the other words of this error again.
-            LocalError::Denied(why) => return (StatusCode::FORBIDDEN, why.clone()),
+            LocalError::Denied(reason) => return (StatusCode::FORBIDDEN, reason.clone()),
             LocalError::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
             LocalError::NoApp | LocalError::Draining => StatusCode::MISDIRECTED_REQUEST,
             LocalError::App(error) if error.class() == ErrorClass::Busy => {
@@ -106,50 +107,50 @@ impl LocalError {
 }
 
 impl InvokeRequest<'_> {
-    pub(super) fn unanswered(&self, why: UnansweredCall) -> CallFailure {
-        match why {
+    pub(super) fn unanswered(&self, reason: UnansweredCall) -> CallFailure {
+        match reason {
             UnansweredCall::Failed(error) => self.failure(&error),
             UnansweredCall::NotFound(failure) => failure,
         }
     }
 
     pub(super) fn failure(&self, error: &LocalError) -> CallFailure {
-        let answer = ApiError::invoke(self.target, error).unsent(error.is_unsent());
+        let response = ApiError::invoke(self.target, error).unsent(error.is_unsent());
         let (error, outcome) = match error {
             LocalError::NoMemory(full) => (
                 ApiError::no_memory(*full),
-                AttemptOutcome::Failed(FailureKind::NoAnswer),
+                AttemptOutcome::Failed(FailureKind::NoResponse),
             ),
             LocalError::Denied(_) => (
-                answer.with_status(StatusCode::FORBIDDEN),
+                response.with_status(StatusCode::FORBIDDEN),
                 AttemptOutcome::Refused,
             ),
-            LocalError::App(AppError::Invalid(_)) => (answer, AttemptOutcome::Refused),
+            LocalError::App(AppError::Invalid(_)) => (response, AttemptOutcome::Refused),
             LocalError::NoApp
             | LocalError::Draining
             | LocalError::App(_)
             | LocalError::Node(_)
             | LocalError::Service(_)
             | LocalError::Away(_)
-            | LocalError::Refused(_) => (answer, AttemptOutcome::Failed(FailureKind::NoAnswer)),
+            | LocalError::Refused(_) => (response, AttemptOutcome::Failed(FailureKind::NoResponse)),
         };
         CallFailure::new(error, outcome)
     }
 
     /// The failure of a call to a URL outside the cluster.
-    pub(super) fn external_fault(&self, error: &external::Error) -> CallFailure {
+    pub(super) fn external_failure(&self, error: &external::Error) -> CallFailure {
         let outcome = match error {
             external::Error::Body(body::Error::NoMemory(full)) => {
-                let outcome = AttemptOutcome::Failed(FailureKind::NoAnswer);
+                let outcome = AttemptOutcome::Failed(FailureKind::NoResponse);
                 return CallFailure::new(ApiError::no_memory(*full), outcome);
             }
             external::Error::Send(_) | external::Error::Body(_) => {
-                AttemptOutcome::Failed(FailureKind::NoAnswer)
+                AttemptOutcome::Failed(FailureKind::NoResponse)
             }
             external::Error::Url(_)
             | external::Error::Tls(_)
             | external::Error::Redirects
-            | external::Error::Lacks(_) => AttemptOutcome::Refused,
+            | external::Error::MissingSecret(_) => AttemptOutcome::Refused,
         };
         let is_unsent = match error {
             external::Error::Send(error) => error.is_unsent(),
@@ -157,7 +158,7 @@ impl InvokeRequest<'_> {
             external::Error::Url(_)
             | external::Error::Tls(_)
             | external::Error::Redirects
-            | external::Error::Lacks(_) => true,
+            | external::Error::MissingSecret(_) => true,
         };
         CallFailure::new(
             ApiError::invoke(self.target, error).unsent(is_unsent),
@@ -183,9 +184,9 @@ pub(super) fn no_method(target: &str) -> ApiError {
 }
 
 /// The error for a method that is refused, because apps could read it in different ways.
-pub(super) fn invalid_method(target: &str, why: &MethodError) -> ApiError {
-    let why = format_args!("rpc error: code = InvalidArgument desc = invalid method: {why}");
-    ApiError::invoke(target, why).with_status(StatusCode::BAD_REQUEST)
+pub(super) fn invalid_method(target: &str, reason: &MethodError) -> ApiError {
+    let reason = format_args!("rpc error: code = InvalidArgument desc = invalid method: {reason}");
+    ApiError::invoke(target, reason).with_status(StatusCode::BAD_REQUEST)
 }
 
 #[cfg(test)]
@@ -195,12 +196,12 @@ mod tests {
     /// The error as the caller's node reads it.
     fn at_caller(error: &LocalError) -> LocalError {
         let (status, why) = error.for_node();
-        let mut answer = Response::new(Body::empty());
-        *answer.status_mut() = status;
-        answer
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = status;
+        response
             .headers_mut()
             .insert(REFUSED, why.parse().expect("a header value"));
-        answer_of_app(answer).expect_err("it is no answer of the app")
+        check_refusal(response).expect_err("it is no answer of the app")
     }
 
     #[test]

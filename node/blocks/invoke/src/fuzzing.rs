@@ -1,5 +1,5 @@
 //! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import
 //! them from here.
 
-pub use crate::external::{ExternalClient, joined, resolve};
-pub use crate::headers::{is_hop_by_hop, towards_app, towards_caller, wants_events};
+pub use crate::external::{ExternalClient, join_url, resolve};
+pub use crate::headers::{filter_request, filter_response, is_hop_by_hop, wants_events};

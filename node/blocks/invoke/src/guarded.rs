@@ -5,8 +5,8 @@
 //! sent once. A circuit breaker counts both.
 //!
 //! A proxied gRPC call has one message, unless its metadata says `dapr-stream: true`. The call
-//! counts as successful when the first data of its answer arrives; the rest streams. For calls that
-//! stream, the policies see only the beginning.
+//! counts as successful when the first data of its response arrives; the rest streams. For calls
+//! that stream, the policies see only the beginning.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -36,16 +36,16 @@ use super::{ServiceInvoker, timed};
 /// Says that a gRPC call streams messages.
 const STREAM: HeaderName = HeaderName::from_static("dapr-stream");
 /// How long to wait for the end of a call's request after its first message.
-const END_WITHIN: Duration = Duration::from_secs(5);
+const END_OF_STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The request of a call. Each attempt gets a copy.
 struct AttemptSource {
     head: http::request::Parts,
-    body: KeptBody,
+    body: AttemptBody,
 }
 
-enum KeptBody {
-    Whole(Bytes),
+enum AttemptBody {
+    Buffered(Bytes),
     /// The first attempt takes the body.
     Once(Option<Body>),
 }
@@ -53,15 +53,15 @@ enum KeptBody {
 impl AttemptSource {
     fn next(&mut self) -> Request<Body> {
         let body = match &mut self.body {
-            KeptBody::Whole(bytes) => Body::full(bytes.clone()),
-            KeptBody::Once(body) => body.take().unwrap_or_default(),
+            AttemptBody::Buffered(bytes) => Body::full(bytes.clone()),
+            AttemptBody::Once(body) => body.take().unwrap_or_default(),
         };
         Request::from_parts(self.head.clone(), body)
     }
 
     /// Whether further attempts are possible.
-    fn is_whole(&self) -> bool {
-        matches!(self.body, KeptBody::Whole(_))
+    fn is_repeatable(&self) -> bool {
+        matches!(self.body, AttemptBody::Buffered(_))
     }
 }
 
@@ -70,14 +70,14 @@ impl AttemptSource {
 /// an app that starts, because the user's policy decides how often to try.
 fn policies_for<'a>(
     resources: &'a Resources,
-    wanted: &mut InvokeRequest<'_>,
+    invocation: &mut InvokeRequest<'_>,
 ) -> (Option<&'a PolicyExecutor>, Option<&'a RetryPolicy>) {
     let Some(executors) = &resources.executors else {
         return (None, Some(&DEFAULT_LOOKUP_RETRY));
     };
-    let executor = executors.apps.of(wanted.target);
+    let executor = executors.apps.get(invocation.target);
     if executor.is_some_and(|executor| executor.rule.is_named) {
-        wanted.timeout = StartTimeout::NONE;
+        invocation.timeout = StartTimeout::NONE;
         return (executor, None);
     }
     (executor, Some(&executors.policies.lookup_retry))
@@ -85,15 +85,15 @@ fn policies_for<'a>(
 
 /// The key of the call's circuit breaker. Targets that no resource names share an executor, so the
 /// key contains the target.
-fn part(wanted: &InvokeRequest<'_>) -> String {
-    format!("{}{}", wanted.target, wanted.method)
+fn breaker_key(invocation: &InvokeRequest<'_>) -> String {
+    format!("{}{}", invocation.target, invocation.method)
 }
 
 struct GuardedInvocation<'a> {
     invoker: &'a ServiceInvoker,
     executor: &'a PolicyExecutor,
     lookup_retry: Option<&'a RetryPolicy>,
-    wanted: InvokeRequest<'a>,
+    invocation: InvokeRequest<'a>,
     source: AttemptSource,
 }
 
@@ -102,13 +102,13 @@ impl ServiceInvoker {
     pub(super) async fn send_guarded(
         &self,
         resources: &Resources,
-        mut wanted: InvokeRequest<'_>,
+        mut invocation: InvokeRequest<'_>,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let (executor, lookup_retry) = policies_for(resources, &mut wanted);
+        let (executor, lookup_retry) = policies_for(resources, &mut invocation);
         let Some(executor) = executor else {
             return self
-                .send(&wanted, lookup_retry, request)
+                .send(&invocation, lookup_retry, request)
                 .await
                 .map_err(ApiError::from);
         };
@@ -118,89 +118,97 @@ impl ServiceInvoker {
         let body = if executor.rule.retry.is_some()
             && body.known_length().is_some_and(|length| length <= limit)
         {
-            let read = body.collect(limit).await;
-            let unread =
-                |error| ApiError::unread(error, |error| ApiError::invoke(wanted.target, error));
-            KeptBody::Whole(read.map_err(unread)?)
+            let collected = body.collect(limit).await;
+            let to_api_error = |error| {
+                ApiError::from_body_error(error, |error| ApiError::invoke(invocation.target, error))
+            };
+            AttemptBody::Buffered(collected.map_err(to_api_error)?)
         } else {
-            KeptBody::Once(Some(body))
+            AttemptBody::Once(Some(body))
         };
-        let part = part(&wanted);
+        let key = breaker_key(&invocation);
         let mut call = GuardedInvocation {
             invoker: self,
             executor,
             lookup_retry,
-            wanted,
+            invocation,
             source: AttemptSource { head, body },
         };
-        executor.run(&part, &mut call).await.map_err(ApiError::from)
+        executor.run(&key, &mut call).await.map_err(ApiError::from)
     }
 
     /// Like [`ServiceInvoker::pass`], under the policies for the target.
     pub(super) async fn pass_guarded(
         &self,
         resources: &Resources,
-        mut wanted: InvokeRequest<'_>,
+        mut invocation: InvokeRequest<'_>,
         request: Request<Body>,
     ) -> Result<Response<Body>, GrpcStatus> {
-        let (executor, lookup_retry) = policies_for(resources, &mut wanted);
+        let (executor, lookup_retry) = policies_for(resources, &mut invocation);
         let Some(executor) = executor else {
             return self
-                .pass(&wanted, lookup_retry, request)
+                .pass(&invocation, lookup_retry, request)
                 .await
-                .map_err(|failed| failed.status);
+                .map_err(|failure| failure.status);
         };
         let (head, body) = request.into_parts();
-        let streams = head
+        let is_streaming = head
             .headers
             .get(STREAM)
             .is_some_and(|value| value.to_str().is_ok_and(is_truthy));
         let body = match &executor.rule.retry {
-            Some(_) if !streams => {
-                KeptBody::Whole(only_message(body, self.inner.max_message).await?)
+            Some(_) if !is_streaming => {
+                AttemptBody::Buffered(read_single_message(body, self.inner.max_message).await?)
             }
-            Some(_) | None => KeptBody::Once(Some(body)),
+            Some(_) | None => AttemptBody::Once(Some(body)),
         };
-        let part = part(&wanted);
-        let mut call = FirstFrames {
+        let key = breaker_key(&invocation);
+        let mut call = GuardedProxyCall {
             invoker: self,
             executor,
             lookup_retry,
-            wanted,
+            invocation,
             source: AttemptSource { head, body },
-            streams,
+            is_streaming,
         };
         executor
-            .run(&part, &mut call)
+            .run(&key, &mut call)
             .await
-            .map_err(|failed| failed.status)
+            .map_err(|failure| failure.status)
     }
 }
 
 impl RepeatableCall for GuardedInvocation<'_> {
-    type Answer = Result<Response<Body>, CallFailure>;
+    type Response = Result<Response<Body>, CallFailure>;
 
     fn can_repeat(&self) -> bool {
-        self.source.is_whole()
+        self.source.is_repeatable()
     }
 
-    async fn attempt(&mut self) -> Self::Answer {
-        let (request, began) = (self.source.next(), clock::runtime());
-        self.wanted.until = self
+    async fn attempt(&mut self) -> Self::Response {
+        let (request, started_at) = (self.source.next(), clock::runtime());
+        self.invocation.deadline = self
             .executor
             .rule
             .timeout
-            .and_then(|limit| began.checked_add(limit));
+            .and_then(|limit| started_at.checked_add(limit));
         let sent = self
             .executor
-            .within(self.invoker.send(&self.wanted, self.lookup_retry, request))
+            .with_timeout(
+                self.invoker
+                    .send(&self.invocation, self.lookup_retry, request),
+            )
             .await;
-        let response = sent.unwrap_or_else(|late| Err(self.late(late)))?;
-        Ok(ending_in_time(response, &self.executor.rule, began))
+        let response = sent.unwrap_or_else(|timeout| Err(self.timeout_failure(timeout)))?;
+        Ok(with_body_deadline(
+            response,
+            &self.executor.rule,
+            started_at,
+        ))
     }
 
-    fn outcome(answer: &Self::Answer) -> AttemptOutcome {
-        let response = match answer {
+    fn outcome(result: &Self::Response) -> AttemptOutcome {
+        let response = match result {
             Ok(response) => response,
             Err(failure) => return failure.outcome,
         };
@@ -216,55 +224,60 @@ impl RepeatableCall for GuardedInvocation<'_> {
         }
     }
 
-    fn refused(&self, why: BreakerRefusal) -> Self::Answer {
+    fn refused(&self, reason: BreakerRefusal) -> Self::Response {
         Err(CallFailure::new(
-            ApiError::invoke(self.wanted.target, why),
+            ApiError::invoke(self.invocation.target, reason),
             AttemptOutcome::Refused,
         ))
     }
 }
 
 impl GuardedInvocation<'_> {
-    fn late(&self, late: CallTimeout) -> CallFailure {
-        let error = ApiError::invoke(self.wanted.target, late).with_grpc(Code::DeadlineExceeded);
-        CallFailure::new(error, AttemptOutcome::Failed(FailureKind::NoAnswer))
+    fn timeout_failure(&self, timeout: CallTimeout) -> CallFailure {
+        let error =
+            ApiError::invoke(self.invocation.target, timeout).with_grpc(Code::DeadlineExceeded);
+        CallFailure::new(error, AttemptOutcome::Failed(FailureKind::NoResponse))
     }
 }
 
-fn ending_in_time(
+fn with_body_deadline(
     response: Response<Body>,
     rule: &ResiliencyRule,
-    began: tokio::time::Instant,
+    started_at: tokio::time::Instant,
 ) -> Response<Body> {
     match rule.timeout {
-        Some(limit) => timed::until(response, began + limit, CallTimeout(limit)),
+        Some(limit) => timed::with_deadline(response, started_at + limit, CallTimeout(limit)),
         None => response,
     }
 }
 
-struct FirstFrames<'a> {
+struct GuardedProxyCall<'a> {
     invoker: &'a ServiceInvoker,
     executor: &'a PolicyExecutor,
     lookup_retry: Option<&'a RetryPolicy>,
-    wanted: InvokeRequest<'a>,
+    invocation: InvokeRequest<'a>,
     source: AttemptSource,
-    streams: bool,
+    is_streaming: bool,
 }
 
-impl RepeatableCall for FirstFrames<'_> {
-    type Answer = Result<Response<Body>, proxy::ProxyFailure>;
+impl RepeatableCall for GuardedProxyCall<'_> {
+    type Response = Result<Response<Body>, proxy::ProxyFailure>;
 
     fn can_repeat(&self) -> bool {
-        self.source.is_whole()
+        self.source.is_repeatable()
     }
 
-    async fn attempt(&mut self) -> Self::Answer {
-        let (request, began) = (self.source.next(), clock::runtime());
-        let (invoker, wanted, lookup_retry, streams) =
-            (self.invoker, &self.wanted, self.lookup_retry, self.streams);
-        let answered = async {
-            let response = invoker.pass(wanted, lookup_retry, request).await?;
-            Ok(if streams {
+    async fn attempt(&mut self) -> Self::Response {
+        let (request, started_at) = (self.source.next(), clock::runtime());
+        let (invoker, invocation, lookup_retry, is_streaming) = (
+            self.invoker,
+            &self.invocation,
+            self.lookup_retry,
+            self.is_streaming,
+        );
+        let call = async {
+            let response = invoker.pass(invocation, lookup_retry, request).await?;
+            Ok(if is_streaming {
                 response
             } else {
                 with_first_frame(response).await
@@ -272,41 +285,44 @@ impl RepeatableCall for FirstFrames<'_> {
         };
         let response = self
             .executor
-            .within(answered)
+            .with_timeout(call)
             .await
-            .unwrap_or_else(|late| {
-                let status = GrpcStatus::new(Code::DeadlineExceeded, late.to_string());
+            .unwrap_or_else(|timeout| {
+                let status = GrpcStatus::new(Code::DeadlineExceeded, timeout.to_string());
                 Err(proxy::ProxyFailure {
                     status,
-                    outcome: AttemptOutcome::Failed(FailureKind::NoAnswer),
+                    outcome: AttemptOutcome::Failed(FailureKind::NoResponse),
                 })
             })?;
-        Ok(if streams {
+        Ok(if is_streaming {
             response
         } else {
-            ending_in_time(response, &self.executor.rule, began)
+            with_body_deadline(response, &self.executor.rule, started_at)
         })
     }
 
-    fn outcome(answer: &Self::Answer) -> AttemptOutcome {
-        let response = match answer {
+    fn outcome(result: &Self::Response) -> AttemptOutcome {
+        let response = match result {
             Ok(response) => response,
-            Err(failed) => return failed.outcome,
+            Err(failure) => return failure.outcome,
         };
         let ended = response
             .extensions()
             .get::<EndedStatus>()
             .map(|EndedStatus(code)| *code);
-        match ended.or_else(|| code(response.headers())) {
+        match ended.or_else(|| grpc_code(response.headers())) {
             None | Some(0) => AttemptOutcome::Succeeded,
             Some(code) => AttemptOutcome::Failed(FailureKind::Grpc(code)),
         }
     }
 
-    fn refused(&self, why: BreakerRefusal) -> Self::Answer {
+    fn refused(&self, reason: BreakerRefusal) -> Self::Response {
         let status = GrpcStatus::new(
             Code::Unavailable,
-            format!("failed to invoke, id: {}, err: {why}", self.wanted.target),
+            format!(
+                "failed to invoke, id: {}, err: {reason}",
+                self.invocation.target
+            ),
         );
         Err(proxy::ProxyFailure {
             status,
@@ -316,7 +332,7 @@ impl RepeatableCall for FirstFrames<'_> {
 }
 
 /// The gRPC status in these headers. -1 if it is not a number.
-fn code(headers: &HeaderMap) -> Option<i32> {
+fn grpc_code(headers: &HeaderMap) -> Option<i32> {
     headers.get(GRPC_STATUS).map(|code| {
         code.to_str()
             .ok()
@@ -325,14 +341,14 @@ fn code(headers: &HeaderMap) -> Option<i32> {
     })
 }
 
-/// The status of an answer that ended without a message.
+/// The status of a response that ended without a message.
 #[derive(Debug, Clone, Copy)]
 struct EndedStatus(i32);
 
-/// Waits for the answer's first data or its end, which shows whether the call has succeeded.
+/// Waits for the response's first data or its end, which shows whether the call has succeeded.
 async fn with_first_frame(response: Response<Body>) -> Response<Body> {
     let (mut head, mut body) = response.into_parts();
-    if code(&head.headers).is_some() {
+    if grpc_code(&head.headers).is_some() {
         return Response::from_parts(head, body);
     }
     let first = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
@@ -340,7 +356,7 @@ async fn with_first_frame(response: Response<Body>) -> Response<Body> {
         && let Some(trailers) = frame.trailers_ref()
     {
         head.extensions
-            .insert(EndedStatus(code(trailers).unwrap_or(-1)));
+            .insert(EndedStatus(grpc_code(trailers).unwrap_or(-1)));
     }
     if let Some(Err(_)) | None = &first {
         head.extensions
@@ -375,19 +391,19 @@ impl HttpBody for ResumedBody {
 }
 
 /// The bytes before a message: a flag for compression, and the length.
-const HEAD: usize = 5;
+const PREFIX_LEN: usize = 5;
 
 /// Reads the request of a call that must have one message. Returns it with its length prefix.
-async fn only_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcStatus> {
-    let many = || {
-        let why = "cannot use resiliency policies with retries on streaming RPCs; say \
+async fn read_single_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcStatus> {
+    let streaming_error = || {
+        let reason = "cannot use resiliency policies with retries on streaming RPCs; say \
                    dapr-stream: true in its metadata";
-        GrpcStatus::new(Code::FailedPrecondition, why)
+        GrpcStatus::new(Code::FailedPrecondition, reason)
     };
-    let (mut read, mut pace) = (BytesMut::new(), CollectPace::default());
+    let (mut buffer, mut pace) = (BytesMut::new(), CollectPace::default());
     loop {
-        let length = read
-            .first_chunk::<HEAD>()
+        let length = buffer
+            .first_chunk::<PREFIX_LEN>()
             .map(|[_compressed, length @ ..]| u32::from_be_bytes(*length));
         if let Some(length) = length.map(u64::from).filter(|length| *length > limit) {
             return Err(frame::Error::TooLarge {
@@ -397,21 +413,21 @@ async fn only_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcStatus> {
             }
             .into());
         }
-        let whole = length.map(|length| HEAD + length as usize);
-        if whole.is_some_and(|whole| read.len() > whole) {
-            return Err(many());
+        let frame_len = length.map(|length| PREFIX_LEN + length as usize);
+        if frame_len.is_some_and(|frame_len| buffer.len() > frame_len) {
+            return Err(streaming_error());
         }
-        let coming = body.chunk_in_time(&mut pace);
+        let next_chunk = body.next_chunk_paced(&mut pace);
         // A client that streams does not end its request after the first message.
-        let next = match whole == Some(read.len()) {
-            true => tokio::time::timeout(END_WITHIN, coming)
+        let next = match frame_len == Some(buffer.len()) {
+            true => tokio::time::timeout(END_OF_STREAM_TIMEOUT, next_chunk)
                 .await
-                .map_err(|_elapsed| many())?,
-            false => coming.await,
+                .map_err(|_elapsed| streaming_error())?,
+            false => next_chunk.await,
         };
         match next.map_err(frame::Error::from)? {
-            Some(chunk) => read.extend_from_slice(&chunk),
-            None => return Ok(read.freeze()),
+            Some(chunk) => buffer.extend_from_slice(&chunk),
+            None => return Ok(buffer.freeze()),
         }
     }
 }

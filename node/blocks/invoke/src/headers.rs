@@ -2,7 +2,7 @@
 //!
 //! Headers that concern one connection (hop-by-hop headers, and those that `Connection` lists) are
 //! dropped in both directions. Headers that the node adds replace those of the caller, so that a
-//! caller cannot forge them. The declared length of an answer is dropped, because the connection
+//! caller cannot forge them. The declared length of a response is dropped, because the connection
 //! computes it from the body that it really sends.
 
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use http::header::{
 };
 use http::{HeaderMap, Method};
 
-/// Why the app's node has not called the app. The answer then does not come from the app. Status
+/// Why the app's node has not called the app. The response then does not come from the app. Status
 /// 403 means that access control denies it, 421 that nothing was sent to the app.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("callboard-refused");
 
@@ -72,36 +72,36 @@ impl CallerMachine {
 }
 
 /// Tells another node's app where a call comes from. Values that the caller has sent stay in front.
-pub(crate) fn forwarded_by(headers: &mut HeaderMap, machine: &CallerMachine) {
+pub(crate) fn append_forwarded(headers: &mut HeaderMap, machine: &CallerMachine) {
     for (name, value) in &machine.0 {
         headers.append(name, value.clone());
     }
 }
 
 /// Changes the caller's headers into those of the request to an app or an external endpoint.
-pub fn towards_app(headers: &mut HeaderMap) {
+pub fn filter_request(headers: &mut HeaderMap) {
     filter(headers, request_action);
 }
 
 /// Names caller and callee. Replaces the values that the caller has sent.
-pub(crate) fn name_parties(headers: &mut HeaderMap, parties: &CallParties) {
+pub(crate) fn set_parties(headers: &mut HeaderMap, parties: &CallParties) {
     headers.insert(CALLER_APP_ID, parties.caller.clone());
     headers.insert(CALLER_NAMESPACE, parties.caller_namespace.clone());
     headers.insert(CALLEE_APP_ID, parties.callee.clone());
 }
 
-/// Changes the app's headers into those of the answer to the caller.
-pub fn towards_caller(headers: &mut HeaderMap) {
+/// Changes the app's headers into those of the response to the caller.
+pub fn filter_response(headers: &mut HeaderMap) {
     filter(headers, response_action);
 }
 
-/// The same for the answer to a request with this method. The answer to HEAD keeps its length,
+/// The same for the response to a request with this method. The response to HEAD keeps its length,
 /// because it has no body.
-pub(crate) fn answer_to(asked: &Method, headers: &mut HeaderMap) {
+pub(crate) fn filter_response_for(method: &Method, headers: &mut HeaderMap) {
     let length = headers
         .remove(CONTENT_LENGTH)
-        .filter(|_| *asked == Method::HEAD);
-    towards_caller(headers);
+        .filter(|_| *method == Method::HEAD);
+    filter_response(headers);
     if let Some(length) = length {
         headers.insert(CONTENT_LENGTH, length);
     }
@@ -117,7 +117,7 @@ pub fn wants_events(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Marks an answer as a stream of events, unless the app says that it is something else.
+/// Marks a response as a stream of events, unless the app says that it is something else.
 pub(crate) fn mark_events(headers: &mut HeaderMap, version: http::Version) {
     const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stream");
     if !headers
@@ -247,7 +247,7 @@ mod tests {
             ("proxy-authenticate", "x"),
             ("x-kept", "1"),
         ];
-        for filter in [towards_app, towards_caller] {
+        for filter in [filter_request, filter_response] {
             let mut map = headers(&given);
             filter(&mut map);
             assert_eq!(names(&map), ["x-kept"]);
@@ -269,7 +269,7 @@ mod tests {
             ("grpc-timeout", "1S"),
             ("accept-encoding", "gzip"),
         ]);
-        towards_app(&mut map);
+        filter_request(&mut map);
         let mut left = names(&map);
         left.sort_unstable();
         assert_eq!(
@@ -292,7 +292,7 @@ mod tests {
             ("set-cookie", "a"),
             ("set-cookie", "b"),
         ]);
-        towards_caller(&mut map);
+        filter_response(&mut map);
         assert_eq!(map.get_all("set-cookie").iter().count(), 2);
         assert_eq!(names(&map), ["set-cookie"]);
     }
@@ -309,7 +309,7 @@ mod tests {
             caller_namespace: value("ns"),
             callee: value("you"),
         };
-        name_parties(&mut map, &parties);
+        set_parties(&mut map, &parties);
         assert_eq!(
             map.get_all("dapr-caller-app-id").iter().collect::<Vec<_>>(),
             ["me"]
@@ -323,7 +323,7 @@ mod tests {
     #[test]
     fn the_callers_machine_is_added_behind_forwarded_headers_that_exist() {
         let mut map = headers(&[("x-forwarded-for", "192.0.2.1")]);
-        forwarded_by(
+        append_forwarded(
             &mut map,
             &CallerMachine::new("10.0.0.1".parse().expect("an address"), "box"),
         );
@@ -339,7 +339,7 @@ mod tests {
             )
         );
         let mut map = HeaderMap::new();
-        forwarded_by(
+        append_forwarded(
             &mut map,
             &CallerMachine::new("fd00::1".parse().expect("an address"), "box"),
         );

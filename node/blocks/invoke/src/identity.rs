@@ -35,7 +35,7 @@ pub(crate) fn set_trust_domain(headers: &mut HeaderMap, trust_domain: &str) {
 }
 
 /// The caller of a request. `None` if neither the certificate nor the headers name one.
-pub(crate) fn of<B>(request: &Request<B>) -> Option<CallerIdentity> {
+pub(crate) fn from_request<B>(request: &Request<B>) -> Option<CallerIdentity> {
     if let RequestCaller::Proven(app) = peer::caller(request) {
         let SpiffeId {
             trust_domain,
@@ -70,7 +70,7 @@ pub(crate) fn of<B>(request: &Request<B>) -> Option<CallerIdentity> {
 }
 
 /// Removes every claim about the caller that a client has made.
-pub(crate) fn remove(headers: &mut HeaderMap) {
+pub(crate) fn remove_claims(headers: &mut HeaderMap) {
     for name in [TRUST_DOMAIN, CALLER_APP_ID, CALLER_NAMESPACE] {
         headers.remove(name);
     }
@@ -96,7 +96,7 @@ mod tests {
                 .headers_mut()
                 .insert(CALLER_NAMESPACE, HeaderValue::from_static("default"));
             request.extensions_mut().insert(caller);
-            of(&request).map(|identity| identity.app_id)
+            from_request(&request).map(|identity| identity.app_id)
         };
         let proven = SpiffeId {
             trust_domain: "public".into(),

@@ -18,36 +18,36 @@ use callboard_policy::resiliency::DEFAULT_LOOKUP_RETRY;
 use callboard_policy::resiliency::retry::RetryPolicy;
 use callboard_resources::executor::CallFailure;
 use callboard_resources::{HttpEndpoint, LiveResources, ResourcePart};
-use callboard_telemetry::stats::{CallWatch, status_of};
+use callboard_telemetry::stats::{CallWatch, response_status};
 use http::header::HeaderValue;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 
 use super::callbacks::OpenedCallback;
 use super::external::{self, ExternalClient};
 use super::failure::{
-    LocalError, UnansweredCall, answer_of_app, invalid_method, no_method, no_target,
+    LocalError, UnansweredCall, check_refusal, invalid_method, no_method, no_target,
 };
 use super::local::LocalApp;
-use super::method::{InvokedMethod, WantedMethod};
+use super::method::{InvokedMethod, RequestedMethod};
 use super::remote::{HASH_KEY, NodeConnection, RemoteApps};
 use super::repeat::RepeatableRequest;
-use super::request::{CallOrigin, InvokeRequest, StartTimeout, uri};
+use super::request::{CallOrigin, InvokeRequest, StartTimeout, callee_uri};
 use super::resolver::{AppResolver, CalleeLocation};
 use super::search::CalleeSearch;
 use super::services::{CalledInstance, ServiceDirectory};
 use super::shares::CallShares;
 use super::target::{self, RequestedTarget};
 use super::{headers, identity};
-use crate::metrics::{CallKind, InvocationCalls};
+use crate::metrics::{CallKind, InvocationMetrics};
 
-/// Why a server outside the cluster gave no answer. It has no path or query of a URL: these may
+/// Why a server outside the cluster gave no response. It has no path or query of a URL: these may
 /// contain secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointCallError {
     /// The URL of the request or of a redirect is invalid.
     #[error("invalid URL")]
     InvalidUrl,
-    /// The request could not be sent, or its answer did not arrive.
+    /// The request could not be sent, or its response did not arrive.
     #[error(transparent)]
     Failed(external::Error),
 }
@@ -66,7 +66,7 @@ pub(crate) struct ServiceInvokerInner {
     /// The largest body that is kept in memory for retries, in bytes.
     pub max_message: u64,
     /// Calls in progress of clients that found this node's app in the registry.
-    pub from_clients: Arc<OpenCounter>,
+    pub client_calls: Arc<OpenCounter>,
     /// The same calls, by client.
     pub client_shares: Arc<FairShares>,
     calls: CallShares,
@@ -96,7 +96,7 @@ impl ServiceInvoker {
             local,
             external: ExternalClient::start(tasks),
             max_message: config.http.max_body,
-            from_clients: OpenCounter::new(config.limits.requests),
+            client_calls: OpenCounter::new(config.limits.requests),
             client_shares: FairShares::new(config.limits.requests),
             calls: CallShares::new(config.limits.requests),
             tasks: tasks.clone(),
@@ -112,15 +112,15 @@ impl ServiceInvoker {
     ///
     /// # Errors
     ///
-    /// There is no answer.
+    /// There is no response.
     pub async fn call_endpoint(
         &self,
-        to: &HttpEndpoint,
+        endpoint: &HttpEndpoint,
         request: Request<Body>,
     ) -> Result<Response<Body>, EndpointCallError> {
         self.inner
             .external
-            .call_endpoint(to, request)
+            .call_endpoint(endpoint, request)
             .await
             .map_err(|error| {
                 if matches!(error, external::Error::Url(_)) {
@@ -145,8 +145,8 @@ impl ServiceInvoker {
     }
 
     /// Calls between this node and others.
-    pub fn counted(&self) -> &InvocationCalls {
-        &self.inner.local.counted
+    pub fn metrics(&self) -> &InvocationMetrics {
+        &self.inner.local.metrics
     }
 
     /// The calls of the API in progress. Calls of actors count here, too, because they have the
@@ -171,16 +171,17 @@ impl ServiceInvoker {
             Ok(RequestedTarget::NoTarget) => no_target().into_response(),
             Ok(RequestedTarget::NoMethod { target }) => no_method(&target).into_response(),
             Ok(RequestedTarget::Call { target, method }) => {
-                let place = match self.calls().of_target(request.version(), &target) {
-                    Ok(place) => place,
+                let permit = match self.calls().acquire_for_target(request.version(), &target) {
+                    Ok(permit) => permit,
                     Err(overloaded) => return overloaded.into_response(),
                 };
-                let client = tunnel::is_wanted(&request).then(|| hyper::upgrade::on(&mut request));
-                let begin = |client| {
+                let upgrade =
+                    tunnel::is_requested(&request).then(|| hyper::upgrade::on(&mut request));
+                let begin = |upgrade| {
                     ClientTunnel::begin(&mut request, TunnelEntry::Api, &target)
-                        .map(|websocket| (websocket, client))
+                        .map(|websocket| (websocket, upgrade))
                 };
-                let websocket = match client.map(begin).transpose() {
+                let websocket = match upgrade.map(begin).transpose() {
                     Ok(websocket) => websocket,
                     Err(error) => {
                         return ApiError::new(ApiCode::Overloaded, error.to_string())
@@ -188,16 +189,16 @@ impl ServiceInvoker {
                     }
                 };
                 match self
-                    .invoke(&target, WantedMethod::Path(&method), request)
+                    .invoke(&target, RequestedMethod::Path(&method), request)
                     .await
                 {
                     Ok(mut response) => {
-                        internal_headers::show_type(response.headers_mut());
+                        internal_headers::prepare_for_http_caller(response.headers_mut());
                         match websocket {
-                            Some((websocket, client)) => {
-                                websocket.join(client, response, &self.inner.tasks)
+                            Some((websocket, upgrade)) => {
+                                websocket.join(upgrade, response, &self.inner.tasks)
                             }
-                            None => response.map(|body| body.holding(place)),
+                            None => response.map(|body| body.holding(permit)),
                         }
                     }
                     Err(error) => error.into_response(),
@@ -206,32 +207,34 @@ impl ServiceInvoker {
         }
     }
 
-    /// Calls `method` of `target` with the headers, query and body of `request`. The answer may
+    /// Calls `method` of `target` with the headers, query and body of `request`. The response may
     /// contain [`internal_headers`], which the caller must remove.
     ///
     /// # Errors
     ///
     /// The method or the body is refused, the callee is not found or denies the call, or there is
-    /// no answer. An answer of the callee is `Ok` with any status. [`ApiError::is_unsent`] says
+    /// no response. A response of the callee is `Ok` with any status. [`ApiError::is_unsent`] says
     /// whether the request can safely be sent again.
     pub async fn invoke(
         &self,
         target: &str,
-        method: WantedMethod<'_>,
+        method: RequestedMethod<'_>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let failed = |why: &dyn std::fmt::Display| ApiError::invoke(target, why);
-        let method = InvokedMethod::read(method).map_err(|why| invalid_method(target, &why))?;
+        let invoke_error = |reason: &dyn std::fmt::Display| ApiError::invoke(target, reason);
+        let method =
+            InvokedMethod::parse(method).map_err(|reason| invalid_method(target, &reason))?;
         if request.method() == Method::CONNECT {
-            return Err(failed(&"the method CONNECT cannot be invoked"));
+            return Err(invoke_error(&"the method CONNECT cannot be invoked"));
         }
         if request.body().is_declared_too_large() {
             request.body_mut().discard().await;
-            return Err(failed(&BodyError::TooLarge));
+            return Err(invoke_error(&BodyError::TooLarge));
         }
-        *request.uri_mut() = uri(&method, request.uri().query()).map_err(|why| failed(&why))?;
-        let (version, events) = (request.version(), headers::wants_events(request.headers()));
-        let timeout = StartTimeout::of(request.headers());
+        *request.uri_mut() =
+            callee_uri(&method, request.uri().query()).map_err(|reason| invoke_error(&reason))?;
+        let (version, wants_events) = (request.version(), headers::wants_events(request.headers()));
+        let timeout = StartTimeout::from_headers(request.headers());
         let call = InvokeRequest {
             origin: self.origin,
             target,
@@ -239,35 +242,36 @@ impl ServiceInvoker {
             name: method.name.as_deref(),
             key: request.headers_mut().remove(&HASH_KEY),
             timeout,
-            until: None,
+            deadline: None,
             is_opened: request.extensions().get::<OpenedCallback>().is_some(),
         };
-        headers::towards_app(request.headers_mut());
-        let asked = request.method().clone();
+        headers::filter_request(request.headers_mut());
+        let http_method = request.method().clone();
         // Resiliency policies do not apply to websockets.
         let policies = Some(ResourcePart::Resiliency).filter(|_| !tunnel::is_tunnel(&request));
         let watch = self.watch(target, &method.path, request.headers());
-        let answer = match policies.and_then(|part| self.inner.resolver.resources.with(part)) {
-            None => self
-                .send(&call, Some(&DEFAULT_LOOKUP_RETRY), request)
-                .await
-                .map_err(ApiError::from),
-            Some(resources) => Box::pin(self.send_guarded(&resources, call, request)).await,
-        };
+        let result =
+            match policies.and_then(|part| self.inner.resolver.resources.current_with(part)) {
+                None => self
+                    .send(&call, Some(&DEFAULT_LOOKUP_RETRY), request)
+                    .await
+                    .map_err(ApiError::from),
+                Some(resources) => Box::pin(self.send_guarded(&resources, call, request)).await,
+            };
         // The message names the target.
-        let has_secret = shown_target(target) != target;
-        watch.end(status_of(&answer).map_err(|error| {
+        let has_secret = redact_target(target) != target;
+        watch.end(response_status(&result).map_err(|error| {
             if has_secret {
                 error.code.as_str()
             } else {
                 &*error.message
             }
         }));
-        let mut response = answer?;
-        headers::answer_to(&asked, response.headers_mut());
+        let mut response = result?;
+        headers::filter_response_for(&http_method, response.headers_mut());
         // The HTTP version of the connection to the callee means nothing to the caller.
         *response.version_mut() = http::Version::HTTP_11;
-        if events && response.status().is_success() {
+        if wants_events && response.status().is_success() {
             headers::mark_events(response.headers_mut(), version);
         }
         Ok(response)
@@ -279,14 +283,16 @@ impl ServiceInvoker {
     ///
     /// The target is not found, does not admit this caller (403), or accepts no connection.
     pub async fn reach(&self, target: &str) -> Result<(), ApiError> {
-        let timeout = StartTimeout::of(&HeaderMap::new());
+        let timeout = StartTimeout::from_headers(&HeaderMap::new());
         let call = InvokeRequest {
             origin: self.origin,
             timeout,
             ..InvokeRequest::without_key(target)
         };
-        let found = self.search(&call).find(None).await?;
-        match matches!(found, CalleeLocation::Local) && !self.inner.local.channel.is_initialized() {
+        let location = self.search(&call).find(None).await?;
+        match matches!(location, CalleeLocation::Local)
+            && !self.inner.local.channel.is_initialized()
+        {
             true => Err(call.failure(&LocalError::NoApp).into()),
             false => Ok(()),
         }
@@ -312,7 +318,7 @@ impl ServiceInvoker {
             if call.timeout.is_none() {
                 request
                     .headers_mut()
-                    .insert(internal_headers::AT_ONCE, HeaderValue::from_static("1"));
+                    .insert(internal_headers::FAIL_FAST, HeaderValue::from_static("1"));
             }
         }
         let external = &self.inner.external;
@@ -325,28 +331,25 @@ impl ServiceInvoker {
                 .await
                 .map_err(|error| call.failure(&error)),
             CalleeLocation::Node(node) => {
-                let answered = Box::pin(self.call_elsewhere(
-                    call,
-                    CallKind::Unary,
-                    lookup_retry,
-                    node,
-                    request,
-                ))
-                .await;
-                answered.map_err(|why| call.unanswered(why))
+                let result =
+                    Box::pin(self.call_remote(call, CallKind::Unary, lookup_retry, node, request))
+                        .await;
+                result.map_err(|reason| call.unanswered(reason))
             }
             CalleeLocation::Url(url) => Box::pin(external.call_url(&url, request))
                 .await
-                .map_err(|error| call.external_fault(&error)),
+                .map_err(|error| call.external_failure(&error)),
             CalleeLocation::Endpoint(endpoint) => {
                 Box::pin(external.call_endpoint(&endpoint, request))
                     .await
-                    .map_err(|error| call.external_fault(&error))
+                    .map_err(|error| call.external_failure(&error))
             }
             CalleeLocation::Service(instance) => {
-                self.inner
-                    .local
-                    .name_caller(call.origin, request.headers_mut(), call.target);
+                self.inner.local.set_caller_headers(
+                    call.origin,
+                    request.headers_mut(),
+                    call.target,
+                );
                 identity::strip(request.headers_mut());
                 Box::pin(self.call_instance(call, lookup_retry, instance, request)).await
             }
@@ -356,7 +359,7 @@ impl ServiceInvoker {
     /// Calls the app of another node. That node may refuse the call, because it stops or its app
     /// has ended, or it may close its connections before it has read the request. The request then
     /// goes to the instance that the next lookup finds, if [`RepeatableRequest`] allows it.
-    pub(crate) async fn call_elsewhere(
+    pub(crate) async fn call_remote(
         &self,
         call: &InvokeRequest<'_>,
         kind: CallKind,
@@ -364,13 +367,13 @@ impl ServiceInvoker {
         mut node: Arc<NodeConnection>,
         request: Request<Body>,
     ) -> Result<Response<Body>, UnansweredCall> {
-        let mut request = RepeatableRequest::of(request, lookup_retry);
+        let mut request = RepeatableRequest::new(request, lookup_retry);
         loop {
             let error = match self
                 .call_node(&node, call.target, kind, request.next())
                 .await
             {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             let is_away = matches!(error, LocalError::Away(_));
@@ -383,7 +386,7 @@ impl ServiceInvoker {
             if is_unread || is_lost {
                 node.eject();
             }
-            if !request.repeats(is_unread, is_lost) {
+            if !request.prepare_retry(is_unread, is_lost) {
                 return Err(UnansweredCall::Failed(error));
             }
             if is_away {
@@ -397,11 +400,11 @@ impl ServiceInvoker {
             {
                 CalleeLocation::Node(next) => node = next,
                 CalleeLocation::Local => {
-                    let answered = match kind {
+                    let result = match kind {
                         CallKind::Unary => self.inner.local.call(call.origin, request.next()).await,
                         CallKind::Streaming => self.inner.local.pass(request.next()).await,
                     };
-                    return answered.map_err(UnansweredCall::Failed);
+                    return result.map_err(UnansweredCall::Failed);
                 }
                 CalleeLocation::Url(_)
                 | CalleeLocation::Endpoint(_)
@@ -423,21 +426,21 @@ impl ServiceInvoker {
         let remote = self.remote().ok_or(LocalError::NoApp)?;
         self.inner
             .local
-            .name_caller(self.origin, request.headers_mut(), target);
-        self.counted().ask(target, kind);
-        let begun = clock::monotonic();
-        let answered = match kind {
+            .set_caller_headers(self.origin, request.headers_mut(), target);
+        self.metrics().record_request_sent(target, kind);
+        let started_at = clock::monotonic();
+        let result = match kind {
             CallKind::Unary => remote.call(node, request).await,
             CallKind::Streaming => remote.pass(node, request).await,
         };
-        let answer = answer_of_app(answered.map_err(LocalError::Node)?)?;
-        self.counted().answered(
+        let response = check_refusal(result.map_err(LocalError::Node)?)?;
+        self.metrics().record_response_received(
             target,
             kind,
-            answer.status(),
-            clock::monotonic().saturating_since(begun),
+            response.status(),
+            clock::monotonic().saturating_since(started_at),
         );
-        Ok(answer)
+        Ok(response)
     }
 
     /// Calls an instance of a service, and others after it as [`RepeatableRequest`] allows.
@@ -450,39 +453,39 @@ impl ServiceInvoker {
     ) -> Result<Response<Body>, CallFailure> {
         // While the caller still sends its body, the instance may not be the reason for a late
         // answer.
-        let until = call
-            .until
+        let deadline = call
+            .deadline
             .filter(|_| request.body().length_in_memory().is_some());
-        let mut request = RepeatableRequest::of(request, lookup_retry);
+        let mut request = RepeatableRequest::new(request, lookup_retry);
         loop {
             let error = match instance
-                .call(&self.inner.external, request.next(), until)
+                .call(&self.inner.external, request.next(), deadline)
                 .await
             {
-                Ok(mut answer) => {
+                Ok(mut response) => {
                     if self.origin == CallOrigin::Ingress {
-                        crate::redirects::remove_address(answer.headers_mut(), instance.url());
+                        crate::redirects::remove_address(response.headers_mut(), instance.url());
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(error) => error,
             };
-            let external::Error::Send(sent) = &error else {
-                return Err(call.external_fault(&error));
+            let external::Error::Send(send_error) = &error else {
+                return Err(call.external_failure(&error));
             };
             let is_unread = matches!(
-                sent,
+                send_error,
                 SendError::NotSent(_) | SendError::Busy(_) | SendError::Dial(_)
             );
-            if !request.repeats(is_unread, matches!(sent, SendError::Lost(_))) {
-                return Err(call.external_fault(&error));
+            if !request.prepare_retry(is_unread, matches!(send_error, SendError::Lost(_))) {
+                return Err(call.external_failure(&error));
             }
             match self.search(call).find(lookup_retry).await? {
                 CalleeLocation::Service(next) => instance = next,
                 CalleeLocation::Local
                 | CalleeLocation::Node(_)
                 | CalleeLocation::Url(_)
-                | CalleeLocation::Endpoint(_) => return Err(call.external_fault(&error)),
+                | CalleeLocation::Endpoint(_) => return Err(call.external_failure(&error)),
             }
         }
     }
@@ -507,12 +510,14 @@ impl ServiceInvoker {
             CallOrigin::App => local.app_id.as_str(),
             CallOrigin::Ingress => identity::INGRESS_APP,
         };
-        let shown = shown_target(target);
-        let method = if shown == target { method } else { "" };
-        local
-            .channel
-            .stats()
-            .invocation((local.namespace.as_str(), caller), shown, method, headers)
+        let redacted = redact_target(target);
+        let method = if redacted == target { method } else { "" };
+        local.channel.stats().invocation(
+            (local.namespace.as_str(), caller),
+            redacted,
+            method,
+            headers,
+        )
     }
 
     pub(crate) fn local_app(&self) -> &LocalApp {
@@ -526,7 +531,7 @@ impl ServiceInvoker {
 
 /// The target as readers of the statistics may see it. A URL may have a password or a key, so only
 /// its host is shown.
-fn shown_target(target: &str) -> &str {
+fn redact_target(target: &str) -> &str {
     let Some((_scheme, rest)) = target.split_once("://") else {
         return target;
     };

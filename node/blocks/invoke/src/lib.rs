@@ -1,4 +1,4 @@
-//! Service invocation: a request names an app or a URL, and gets its answer unchanged.
+//! Service invocation: a request names an app or a URL, and gets its response unchanged.
 //! [`ServiceInvoker`] is the entry.
 //!
 //! ```text

@@ -10,9 +10,9 @@ use callboard_http::grpc::headers::write_trace;
 use callboard_http::internal_headers;
 use callboard_policy::access::{CalledOperation, CallerIdentity, DEFAULT_TRUST_DOMAIN};
 use callboard_policy::verb_readings::{MAX_OTHER_VERBS, other_verbs};
-use callboard_resources::middleware::{PipelineRun, through};
+use callboard_resources::middleware::{PipelineRun, run_pipeline};
 use callboard_resources::{LiveResources, ResourcePart};
-use callboard_telemetry::stats::status_of;
+use callboard_telemetry::stats::response_status;
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
 use http::header::HeaderValue;
@@ -23,7 +23,7 @@ use super::failure::LocalError;
 use super::headers::{self, CallParties};
 use super::request::CallOrigin;
 use super::{access, identity, redirects};
-use crate::metrics::InvocationCalls;
+use crate::metrics::InvocationMetrics;
 
 /// The app of this node: its name, its channel, and who may call it.
 pub struct LocalApp {
@@ -37,7 +37,7 @@ pub struct LocalApp {
     /// Caller and callee when the app calls itself.
     parties: CallParties,
     /// Its calls to and from other nodes, and the decisions of its access list.
-    pub counted: InvocationCalls,
+    pub metrics: InvocationMetrics,
 }
 
 impl LocalApp {
@@ -63,7 +63,7 @@ impl LocalApp {
                 .as_ref()
                 .is_some_and(|app| app.protocol.is_grpc()),
             max_message: config.http.max_body,
-            counted: InvocationCalls::new(&config.metrics),
+            metrics: InvocationMetrics::new(&config.metrics),
         }
     }
 
@@ -77,16 +77,16 @@ impl LocalApp {
             return Err(LocalError::NoApp);
         }
         if origin == CallOrigin::Ingress {
-            self.name_caller(origin, request.headers_mut(), &self.app_id);
-            if let Some(why) = self.denied(&request) {
-                return Err(LocalError::Denied(why));
+            self.set_caller_headers(origin, request.headers_mut(), &self.app_id);
+            if let Some(reason) = self.denial_reason(&request) {
+                return Err(LocalError::Denied(reason));
             }
             identity::strip(request.headers_mut());
         } else {
-            headers::name_parties(request.headers_mut(), &self.parties);
+            headers::set_parties(request.headers_mut(), &self.parties);
         }
-        let access = access_of(request.headers());
-        self.forward_to_app(access, self.in_one_message(request).await?)
+        let access = route_access(request.headers());
+        self.forward_to_app(access, self.buffer_for_grpc(request).await?)
             .await
     }
 
@@ -112,16 +112,16 @@ impl LocalApp {
         if is_proxied {
             return self.pass(request).await;
         }
-        self.forward_to_app(access, self.in_one_message(request).await?)
+        self.forward_to_app(access, self.buffer_for_grpc(request).await?)
             .await
     }
 
     /// Why the access list denies the request. `None` if it is allowed. An app may always call its
     /// own instances.
-    pub fn denied<B>(&self, request: &Request<B>) -> Option<String> {
-        let resources = self.resources.with(ResourcePart::AccessControl)?;
+    pub fn denial_reason<B>(&self, request: &Request<B>) -> Option<String> {
+        let resources = self.resources.current_with(ResourcePart::AccessControl)?;
         let list = resources.configuration.access.as_ref()?;
-        let caller = identity::of(request);
+        let caller = identity::from_request(request);
         if caller
             .as_ref()
             .is_some_and(|caller| self.is_itself(caller, &resources.configuration.trust_domain))
@@ -145,21 +145,24 @@ impl LocalApp {
             }
             false => {
                 let verb = request.method().as_str();
-                let others = other_verbs(
+                let alternative_verbs = other_verbs(
                     verb,
                     request.headers(),
                     request.uri().query().unwrap_or_default(),
                 );
-                others.len() <= MAX_OTHER_VERBS
-                    && others
+                alternative_verbs.len() <= MAX_OTHER_VERBS
+                    && alternative_verbs
                         .iter()
                         .map(String::as_str)
                         .chain([verb])
                         .all(|verb| access::allows_http(verb, path, allows))
             }
         };
-        self.counted
-            .decided(caller.as_ref(), list.names(caller.as_ref()), is_allowed);
+        self.metrics.record_decision(
+            caller.as_ref(),
+            list.has_policy_for(caller.as_ref()),
+            is_allowed,
+        );
         if is_allowed {
             return None;
         }
@@ -184,14 +187,14 @@ impl LocalApp {
 
     /// Writes the headers for another node: caller, callee and trust domain. The callee is named
     /// without its namespace.
-    pub fn name_caller(&self, origin: CallOrigin, headers: &mut HeaderMap, target: &str) {
+    pub fn set_caller_headers(&self, origin: CallOrigin, headers: &mut HeaderMap, target: &str) {
         let callee = target.split('.').next().unwrap_or(target);
         let callee = HeaderValue::from_str(callee).unwrap_or_else(|_| HeaderValue::from_static(""));
         let caller = match origin {
             CallOrigin::App => self.parties.caller.clone(),
             CallOrigin::Ingress => identity::INGRESS,
         };
-        headers::name_parties(
+        headers::set_parties(
             headers,
             &CallParties {
                 callee,
@@ -199,15 +202,15 @@ impl LocalApp {
                 ..self.parties.clone()
             },
         );
-        let resources = self.resources.with(ResourcePart::AccessControl);
-        let own = resources
+        let resources = self.resources.current_with(ResourcePart::AccessControl);
+        let trust_domain = resources
             .as_ref()
             .map(|resources| resources.configuration.trust_domain.as_str());
-        identity::set_trust_domain(headers, own.unwrap_or(DEFAULT_TRUST_DOMAIN));
+        identity::set_trust_domain(headers, trust_domain.unwrap_or(DEFAULT_TRUST_DOMAIN));
     }
 
     /// An app that speaks gRPC gets the body in one message.
-    async fn in_one_message(&self, request: Request<Body>) -> Result<Request<Body>, LocalError> {
+    async fn buffer_for_grpc(&self, request: Request<Body>) -> Result<Request<Body>, LocalError> {
         if !self.speaks_grpc {
             return Ok(request);
         }
@@ -236,29 +239,29 @@ impl LocalApp {
         access: RouteAccess,
         request: Request<Body>,
     ) -> Result<Response<Body>, LocalError> {
-        let asked = request.uri().clone();
-        let is_for_ingress = is_of_ingress(request.headers());
+        let original_uri = request.uri().clone();
+        let is_for_ingress = is_from_ingress(request.headers());
         let (run, mut request) = self.admit(request).await?;
         let app_id = &self.app_id;
         let name = |path: &str| format!("CallLocal/{app_id}/{}", path.trim_start_matches('/'));
         let mut span = self.span(&mut request, name);
-        let watch = self
-            .channel
-            .stats()
-            .invoked(app_id, request.uri().path(), request.headers());
-        let answer = through(run, request, Body::full, |request| {
+        let watch =
+            self.channel
+                .stats()
+                .app_invocation(app_id, request.uri().path(), request.headers());
+        let response = run_pipeline(run, request, Body::full, |request| {
             self.channel.forward_with(access, request)
         })
         .await;
-        span.set_outcome(&answer);
-        watch.end(status_of(&answer));
-        match answer {
-            Err(AppError::Forbidden) => Err(refusal(asked.path())),
-            Ok(mut answer) if is_for_ingress => {
-                redirects::remove_address(answer.headers_mut(), self.channel.authority());
-                Ok(answer)
+        span.set_outcome(&response);
+        watch.end(response_status(&response));
+        match response {
+            Err(AppError::Forbidden) => Err(refusal(original_uri.path())),
+            Ok(mut response) if is_for_ingress => {
+                redirects::remove_address(response.headers_mut(), self.channel.authority());
+                Ok(response)
             }
-            answer => Ok(answer?),
+            response => Ok(response?),
         }
     }
 
@@ -267,17 +270,18 @@ impl LocalApp {
         // An app that speaks h2c gets such calls, too.
         let (run, mut request) = self.admit(request).await?;
         let span = self.span(&mut request, str::to_owned);
-        let watch =
-            self.channel
-                .stats()
-                .invoked(&self.app_id, request.uri().path(), request.headers());
+        let watch = self.channel.stats().app_invocation(
+            &self.app_id,
+            request.uri().path(),
+            request.headers(),
+        );
         write_trace(request.headers_mut());
-        let answer = through(run, request, Body::full, |request| {
+        let response = run_pipeline(run, request, Body::full, |request| {
             self.channel.proxy(request, span)
         })
         .await;
-        watch.end(status_of(&answer));
-        Ok(answer?)
+        watch.end(response_status(&response));
+        Ok(response?)
     }
 
     /// The span of a call of this node's app. `name` makes its name from the path.
@@ -303,14 +307,14 @@ impl LocalApp {
 }
 
 /// What the caller of a request may reach. The caller's node has written these headers.
-pub fn access_of(headers: &HeaderMap) -> RouteAccess {
-    if is_of_ingress(headers) && !headers.contains_key(internal_headers::OPENED) {
+pub fn route_access(headers: &HeaderMap) -> RouteAccess {
+    if is_from_ingress(headers) && !headers.contains_key(internal_headers::OPENED) {
         RouteAccess::WithoutCallbacks
     } else {
         RouteAccess::All
     }
 }
 
-fn is_of_ingress(headers: &HeaderMap) -> bool {
+fn is_from_ingress(headers: &HeaderMap) -> bool {
     headers.get(headers::CALLER_APP_ID) == Some(&identity::INGRESS)
 }

@@ -25,7 +25,7 @@ pub struct InvokedMethod {
 
 /// A method as its caller has given it.
 #[derive(Debug, Clone, Copy)]
-pub enum WantedMethod<'a> {
+pub enum RequestedMethod<'a> {
     /// The rest of a URL's path.
     Path(&'a str),
     /// The field of a message. It is a path, so its escapes stay as they are.
@@ -37,16 +37,16 @@ impl InvokedMethod {
     ///
     /// Apps could read the path as another one: it has control characters, or hides a `..` behind
     /// escapes.
-    pub fn read(wanted: WantedMethod<'_>) -> Result<Self, MethodError> {
-        let method = match wanted {
-            WantedMethod::Path(path) => Self {
-                path: without_dots(path),
+    pub fn parse(requested: RequestedMethod<'_>) -> Result<Self, MethodError> {
+        let method = match requested {
+            RequestedMethod::Path(path) => Self {
+                path: remove_dot_segments(path),
                 name: None,
             },
-            WantedMethod::Name(name) => {
+            RequestedMethod::Name(name) => {
                 check_characters(name.as_bytes())?;
                 let mut path = String::with_capacity(name.len() + 1);
-                let name = without_dots(name);
+                let name = remove_dot_segments(name);
                 push_verbatim(&mut path, name.as_bytes());
                 let name = name.trim_start_matches('/').as_bytes().to_vec();
                 Self {
@@ -55,7 +55,7 @@ impl InvokedMethod {
                 }
             }
         };
-        let decoded = percent_decode(method.path.as_bytes(), PlusMeaning::Itself)?;
+        let decoded = percent_decode(method.path.as_bytes(), PlusMeaning::Literal)?;
         check_control(&decoded)?;
         if decode_fully(&method.path)
             .split(['/', '\\'])
@@ -68,22 +68,22 @@ impl InvokedMethod {
 }
 
 /// The path with one slash in front, and without `.` and `..`. A path that ends with one of them
-/// names a folder, so it keeps a slash at its end (RFC 3986, 5.2.4).
-fn without_dots(path: &str) -> String {
-    let mut names: Vec<&str> = Vec::new();
-    for name in path.trim_start_matches('/').split('/') {
-        match name {
+/// names a directory, so it keeps a slash at its end (RFC 3986, 5.2.4).
+fn remove_dot_segments(path: &str) -> String {
+    let mut segments: Vec<&str> = Vec::new();
+    for segment in path.trim_start_matches('/').split('/') {
+        match segment {
             "." => {}
             ".." => {
-                names.pop();
+                segments.pop();
             }
-            name => names.push(name),
+            segment => segments.push(segment),
         }
     }
     if matches!(path.rsplit('/').next(), Some("." | "..")) {
-        names.push("");
+        segments.push("");
     }
-    format!("/{}", names.join("/").trim_start_matches('/'))
+    format!("/{}", segments.join("/").trim_start_matches('/'))
 }
 
 /// Why a method is refused.
@@ -237,7 +237,7 @@ mod tests {
                 name: None,
             };
             assert_eq!(
-                InvokedMethod::read(WantedMethod::Path(path)),
+                InvokedMethod::parse(RequestedMethod::Path(path)),
                 Ok(expected),
                 "{path}"
             );
@@ -255,7 +255,7 @@ mod tests {
             "%",
         ] {
             assert!(
-                InvokedMethod::read(WantedMethod::Path(path)).is_err(),
+                InvokedMethod::parse(RequestedMethod::Path(path)).is_err(),
                 "{path}"
             );
         }
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_method_in_a_message_is_a_path_without_being_escaped() {
-        let read = |name| InvokedMethod::read(WantedMethod::Name(name));
+        let read = |name| InvokedMethod::parse(RequestedMethod::Name(name));
         assert_eq!(
             read("a b/").unwrap(),
             InvokedMethod {

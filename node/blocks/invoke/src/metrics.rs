@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_config::metrics::MetricsSpec;
 use callboard_policy::access::CallerIdentity;
-use callboard_telemetry::metrics::calls::{latencies, milliseconds};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds};
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use http::StatusCode;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
@@ -13,7 +13,7 @@ use prometheus::{HistogramVec, IntCounterVec, Opts};
 /// How requests and answers are passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallKind {
-    /// One request with one answer. Only such calls have a latency.
+    /// One request with one response. Only such calls have a latency.
     Unary,
     /// A gRPC call that this node forwards unchanged.
     Streaming,
@@ -29,12 +29,12 @@ impl CallKind {
 }
 
 /// The invocations that this node sends and receives, and the decisions of its access control.
-pub struct InvocationCalls {
-    asked: IntCounterVec,
-    answers: IntCounterVec,
+pub struct InvocationMetrics {
+    requests_sent: IntCounterVec,
+    responses_received: IntCounterVec,
     latency: HistogramVec,
-    received: IntCounterVec,
-    replies: IntCounterVec,
+    requests_received: IntCounterVec,
+    responses_sent: IntCounterVec,
     access: AccessDecisions,
     apps: BoundedLabel,
     /// Namespaces and trust domains.
@@ -43,16 +43,16 @@ pub struct InvocationCalls {
 
 /// What access control has decided, by the policy of the caller's app or by the default action.
 struct AccessDecisions {
-    allowed: DecidedBy,
-    blocked: DecidedBy,
+    allowed: DecisionCounters,
+    blocked: DecisionCounters,
 }
 
-struct DecidedBy {
+struct DecisionCounters {
     app: IntCounterVec,
     default: IntCounterVec,
 }
 
-impl DecidedBy {
+impl DecisionCounters {
     fn new(outcome: &str) -> Self {
         let counter = |policy, by| {
             let name = format!("dapr_runtime_acl_{policy}_policy_action_{outcome}_total");
@@ -69,9 +69,9 @@ impl DecidedBy {
     }
 }
 
-impl InvocationCalls {
+impl InvocationMetrics {
     /// Empty metrics, with the buckets of `spec`. The page shows them after
-    /// [`InvocationCalls::register`].
+    /// [`InvocationMetrics::register`].
     pub fn new(spec: &MetricsSpec) -> Self {
         let counter = |name, help, labels: &[&str]| {
             let opts = Opts::new(format!("dapr_runtime_service_invocation_{name}"), help);
@@ -79,30 +79,30 @@ impl InvocationCalls {
         };
         let latency = "dapr_runtime_service_invocation_res_recv_latency_ms";
         Self {
-            asked: counter(
+            requests_sent: counter(
                 "req_sent_total",
                 "Requests to apps of other nodes.",
                 &["dst_app_id", "type"],
             ),
-            answers: counter(
+            responses_received: counter(
                 "res_recv_total",
                 "Answers of those apps.",
                 &["src_app_id", "status", "type"],
             ),
-            latency: latencies(spec, latency, &["src_app_id", "status"]),
-            received: counter(
+            latency: latency_histogram(spec, latency, &["src_app_id", "status"]),
+            requests_received: counter(
                 "req_recv_total",
                 "Requests of apps of other nodes.",
                 &["src_app_id", "type"],
             ),
-            replies: counter(
+            responses_sent: counter(
                 "res_sent_total",
                 "Answers to those apps.",
                 &["dst_app_id", "status", "type"],
             ),
             access: AccessDecisions {
-                allowed: DecidedBy::new("allowed"),
-                blocked: DecidedBy::new("blocked"),
+                allowed: DecisionCounters::new("allowed"),
+                blocked: DecisionCounters::new("blocked"),
             },
             apps: BoundedLabel::default(),
             origins: BoundedLabel::default(),
@@ -111,7 +111,12 @@ impl InvocationCalls {
 
     /// Adds them to the page.
     pub fn register(&self, metrics: &Metrics) {
-        for counter in [&self.asked, &self.answers, &self.received, &self.replies] {
+        for counter in [
+            &self.requests_sent,
+            &self.responses_received,
+            &self.requests_received,
+            &self.responses_sent,
+        ] {
             metrics.register(Ok(counter.clone()));
         }
         for outcome in [&self.access.allowed, &self.access.blocked] {
@@ -123,7 +128,12 @@ impl InvocationCalls {
 
     /// Access control has decided about a call of another app. `is_named`: the caller has a policy
     /// of its own.
-    pub fn decided(&self, caller: Option<&CallerIdentity>, is_named: bool, is_allowed: bool) {
+    pub fn record_decision(
+        &self,
+        caller: Option<&CallerIdentity>,
+        is_named: bool,
+        is_allowed: bool,
+    ) {
         let outcome = if is_allowed {
             &self.access.allowed
         } else {
@@ -139,7 +149,7 @@ impl InvocationCalls {
         });
         let [trust_domain, namespace] = origin.map(|name| {
             self.origins
-                .bound(Cow::Borrowed(name), LabelEvidence::of_success(is_allowed))
+                .bound(Cow::Borrowed(name), LabelEvidence::from_success(is_allowed))
         });
         counter
             .with_label_values(&[&*trust_domain, &*namespace])
@@ -147,41 +157,47 @@ impl InvocationCalls {
     }
 
     /// This node sends a request to the app `callee`.
-    pub fn ask(&self, callee: &str, kind: CallKind) {
-        self.asked
-            .with_label_values(&[&*self.app(callee), kind.label()])
+    pub fn record_request_sent(&self, callee: &str, kind: CallKind) {
+        self.requests_sent
+            .with_label_values(&[&*self.app_label(callee), kind.label()])
             .inc();
     }
 
-    /// The app `callee` has answered after `took`.
-    pub fn answered(&self, callee: &str, kind: CallKind, status: StatusCode, took: Duration) {
-        let callee = self.app(callee);
-        self.answers
+    /// The app `callee` has answered after `elapsed`.
+    pub fn record_response_received(
+        &self,
+        callee: &str,
+        kind: CallKind,
+        status: StatusCode,
+        elapsed: Duration,
+    ) {
+        let callee = self.app_label(callee);
+        self.responses_received
             .with_label_values(&[&*callee, status.as_str(), kind.label()])
             .inc();
         if kind == CallKind::Unary {
             self.latency
                 .with_label_values(&[&*callee, status.as_str()])
-                .observe(milliseconds(took));
+                .observe(milliseconds(elapsed));
         }
     }
 
     /// The app `caller` has sent this node a request.
-    pub fn receive(&self, caller: &str, kind: CallKind) {
-        self.received
-            .with_label_values(&[&*self.app(caller), kind.label()])
+    pub fn record_request_received(&self, caller: &str, kind: CallKind) {
+        self.requests_received
+            .with_label_values(&[&*self.app_label(caller), kind.label()])
             .inc();
     }
 
     /// This node's app has answered `caller`.
-    pub fn reply(&self, caller: &str, kind: CallKind, status: StatusCode) {
-        self.replies
-            .with_label_values(&[&*self.app(caller), status.as_str(), kind.label()])
+    pub fn record_response_sent(&self, caller: &str, kind: CallKind, status: StatusCode) {
+        self.responses_sent
+            .with_label_values(&[&*self.app_label(caller), status.as_str(), kind.label()])
             .inc();
     }
 
     /// Only the apps of nodes get here: a call to an invented app id finds no node.
-    fn app<'a>(&self, app_id: &'a str) -> Cow<'a, str> {
+    fn app_label<'a>(&self, app_id: &'a str) -> Cow<'a, str> {
         self.apps
             .bound(Cow::Borrowed(app_id), LabelEvidence::Confirmed)
     }

@@ -12,7 +12,7 @@ use callboard_policy::resiliency::DEFAULT_LOOKUP_RETRY;
 use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
 use callboard_resources::ResourcePart;
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
-use callboard_telemetry::stats::status_of;
+use callboard_telemetry::stats::response_status;
 use http::header::{HOST, HeaderName};
 use http::{Request, Response, Version};
 
@@ -34,11 +34,11 @@ pub(super) struct ProxyFailure {
 }
 
 impl ServiceInvoker {
-    /// Passes a gRPC call on to the app that its metadata names. Every answer of the app is `Ok`.
+    /// Passes a gRPC call on to the app that its metadata names. Every response of the app is `Ok`.
     ///
     /// # Errors
     ///
-    /// The metadata names no app, the method is invalid or denied, or there is no answer. With
+    /// The metadata names no app, the method is invalid or denied, or there is no response. With
     /// `Unavailable` the client may retry.
     pub async fn proxy(&self, mut request: Request<Body>) -> Result<Response<Body>, GrpcStatus> {
         let headers = request.headers_mut();
@@ -47,55 +47,62 @@ impl ServiceInvoker {
             headers.remove(APP_ID),
             headers.remove(&HASH_KEY),
         );
-        let named = callee
+        let requested_target = callee
             .or(app_id)
             .map(|target| String::from_utf8_lossy(target.as_bytes()).into_owned());
-        let target = named.filter(|target| !target.is_empty()).ok_or_else(|| {
-            let why = "failed to proxy request: required metadata dapr-callee-app-id or \
+        let target = requested_target
+            .filter(|target| !target.is_empty())
+            .ok_or_else(|| {
+                let reason = "failed to proxy request: required metadata dapr-callee-app-id or \
                        dapr-app-id not found";
-            GrpcStatus::new(Code::Unknown, why)
-        })?;
+                GrpcStatus::new(Code::Unknown, reason)
+            })?;
         headers.remove(HOST);
         internal_headers::strip(headers);
-        let method = method::normalize(request.uri().path()).map_err(|why| {
-            GrpcStatus::new(Code::InvalidArgument, format!("invalid method: {why}"))
+        let method = method::normalize(request.uri().path()).map_err(|reason| {
+            GrpcStatus::new(Code::InvalidArgument, format!("invalid method: {reason}"))
         })?;
-        let timeout = StartTimeout::of(request.headers());
-        let wanted = InvokeRequest {
+        let timeout = StartTimeout::from_headers(request.headers());
+        let invocation = InvokeRequest {
             origin: self.origin,
             target: &target,
             method: &method,
             name: None,
             key,
             timeout,
-            until: None,
+            deadline: None,
             is_opened: false,
         };
-        let place = self.calls().of_target(Version::HTTP_2, &target);
-        let place =
-            place.map_err(|overloaded| GrpcStatus::new(Code::Unavailable, overloaded.message))?;
+        let permit = self.calls().acquire_for_target(Version::HTTP_2, &target);
+        let permit =
+            permit.map_err(|overloaded| GrpcStatus::new(Code::Unavailable, overloaded.message))?;
         let watch = self.watch(&target, &method, request.headers());
-        let answer = match self.inner.resolver.resources.with(ResourcePart::Resiliency) {
+        let response = match self
+            .inner
+            .resolver
+            .resources
+            .current_with(ResourcePart::Resiliency)
+        {
             None => self
-                .pass(&wanted, Some(&DEFAULT_LOOKUP_RETRY), request)
+                .pass(&invocation, Some(&DEFAULT_LOOKUP_RETRY), request)
                 .await
-                .map_err(|failed| failed.status),
-            Some(resources) => Box::pin(self.pass_guarded(&resources, wanted, request)).await,
+                .map_err(|failure| failure.status),
+            Some(resources) => Box::pin(self.pass_guarded(&resources, invocation, request)).await,
         };
-        watch.end(status_of(&answer).map_err(|status| &status.message));
-        Ok(answer?.map(|body| body.holding(place)))
+        watch.end(response_status(&response).map_err(|status| &status.message));
+        Ok(response?.map(|body| body.holding(permit)))
     }
 
     /// Finds the callee and passes the call to it.
     pub(super) async fn pass(
         &self,
-        wanted: &InvokeRequest<'_>,
+        invocation: &InvokeRequest<'_>,
         lookup_retry: Option<&RetryPolicy>,
         request: Request<Body>,
     ) -> Result<Response<Body>, ProxyFailure> {
-        let target = wanted.target;
+        let target = invocation.target;
         match self
-            .search(wanted)
+            .search(invocation)
             .find(lookup_retry)
             .await
             .map_err(not_found)?
@@ -104,26 +111,26 @@ impl ServiceInvoker {
                 .local_app()
                 .pass(request)
                 .await
-                .map_err(|error| failed(target, error)),
+                .map_err(|error| to_proxy_failure(target, error)),
             CalleeLocation::Node(node) => {
-                let passed = Box::pin(self.call_elsewhere(
-                    wanted,
+                let result = Box::pin(self.call_remote(
+                    invocation,
                     CallKind::Streaming,
                     lookup_retry,
                     node,
                     request,
                 ))
                 .await;
-                passed.map_err(|why| match why {
-                    UnansweredCall::Failed(error) => failed(target, error),
+                result.map_err(|reason| match reason {
+                    UnansweredCall::Failed(error) => to_proxy_failure(target, error),
                     UnansweredCall::NotFound(failure) => not_found(failure),
                 })
             }
             CalleeLocation::Url(_) | CalleeLocation::Endpoint(_) | CalleeLocation::Service(_) => {
-                let why =
+                let reason =
                     format!("a gRPC call cannot be passed to {target}, which is an HTTP endpoint");
                 Err(ProxyFailure {
-                    status: GrpcStatus::new(Code::Unimplemented, why),
+                    status: GrpcStatus::new(Code::Unimplemented, reason),
                     outcome: AttemptOutcome::Refused,
                 })
             }
@@ -141,17 +148,17 @@ fn not_found(failure: CallFailure) -> ProxyFailure {
 }
 
 /// The status for a failed call. `Unavailable` tells the client that it may retry.
-fn failed(target: &str, error: LocalError) -> ProxyFailure {
+fn to_proxy_failure(target: &str, error: LocalError) -> ProxyFailure {
     let code = match &error {
-        LocalError::Denied(why) => {
+        LocalError::Denied(reason) => {
             return ProxyFailure {
-                status: GrpcStatus::new(Code::PermissionDenied, why),
+                status: GrpcStatus::new(Code::PermissionDenied, reason),
                 outcome: AttemptOutcome::Refused,
             };
         }
         LocalError::App(
             AppError::Lost(_)
-            | AppError::Silent(_)
+            | AppError::Unresponsive(_)
             | AppError::TimedOut(_)
             | AppError::TooLarge { .. },
         )
@@ -175,11 +182,11 @@ fn failed(target: &str, error: LocalError) -> ProxyFailure {
             SendError::Dial(_) | SendError::NotSent(_) | SendError::Busy(_) | SendError::Forbidden,
         ) => Code::Unavailable,
     };
-    let lasts = code == Code::FailedPrecondition;
-    let outcome = if lasts {
+    let is_permanent = code == Code::FailedPrecondition;
+    let outcome = if is_permanent {
         AttemptOutcome::Refused
     } else {
-        AttemptOutcome::Failed(FailureKind::NoAnswer)
+        AttemptOutcome::Failed(FailureKind::NoResponse)
     };
     ProxyFailure {
         status: GrpcStatus::new(

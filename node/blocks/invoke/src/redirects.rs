@@ -1,25 +1,27 @@
 //! Removes the address of a callee from its redirects, for the ingress. Only the node that calls it
 //! knows that address.
 
-use callboard_util::parse::location::{behind, is_absolute_path, on_same_host, path_at};
+use callboard_util::parse::location::{
+    is_absolute_path, on_same_host, strip_origin, strip_segments,
+};
 use http::HeaderMap;
 use http::header::{HeaderValue, LOCATION};
 
 /// Makes a `Location` at the callee a path, as its callers write it. `callee`: host and port, or a
 /// URL.
-pub fn remove_address(answer: &mut HeaderMap, callee: &str) {
-    let location = answer
+pub fn remove_address(response: &mut HeaderMap, callee: &str) {
+    let location = response
         .get(LOCATION)
         .and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
     if let Some(Ok(path)) = location
-        .and_then(|location| path_of(location, callee))
+        .and_then(|location| to_caller_path(location, callee))
         .map(HeaderValue::try_from)
     {
-        answer.insert(LOCATION, path);
+        response.insert(LOCATION, path);
     }
 }
 
-fn path_of(location: &str, callee: &str) -> Option<String> {
+fn to_caller_path(location: &str, callee: &str) -> Option<String> {
     let callee = callee
         .split_once("://")
         .map_or(callee, |(_scheme, rest)| rest);
@@ -27,9 +29,13 @@ fn path_of(location: &str, callee: &str) -> Option<String> {
     let path = if is_absolute_path(location) {
         location.to_owned()
     } else {
-        path_at(location, server)?
+        strip_origin(location, server)?
     };
-    Some(behind(&path, prefix).map(on_same_host).unwrap_or(path))
+    Some(
+        strip_segments(&path, prefix)
+            .map(on_same_host)
+            .unwrap_or(path),
+    )
 }
 
 #[cfg(test)]
@@ -52,7 +58,11 @@ mod tests {
                 Some("/.//evil.example"),
             ),
         ] {
-            assert_eq!(path_of(location, callee).as_deref(), path, "{location}");
+            assert_eq!(
+                to_caller_path(location, callee).as_deref(),
+                path,
+                "{location}"
+            );
         }
     }
 }

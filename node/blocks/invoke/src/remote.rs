@@ -16,21 +16,23 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use callboard_app::answer;
-use callboard_app::answer::AppAnswer;
+use callboard_app::response;
+use callboard_app::response::AppResponse;
 use callboard_base::clock;
 use callboard_base::sockets::TcpStream;
 use callboard_base::tasks::Tasks;
-use callboard_cluster_core::balancer::{InstanceId, InvokeCandidate, keyed, pick};
+use callboard_cluster_core::balancer::{InstanceId, InvokeCandidate, pick, pick_by_key};
 use callboard_cluster_core::restarting::RestartingSet;
 use callboard_cluster_core::view::{AppInstance, ClusterView, NodePresence, NodeReport};
 use callboard_http::body::Body;
 use callboard_http::client::http1::{OPEN, SendError};
-use callboard_http::client::http2::{Http2Answer as Exchange, Http2Pool};
+use callboard_http::client::http2::{Http2Pool, Http2Response as Exchange};
 use callboard_http::client::net::{DialError, ServerAddress, TlsTarget};
 use callboard_http::{internal_headers, tunnel};
 use callboard_network::mtls::{SecuredLinks, TlsMaterial};
-use callboard_network::peer::{AddressDirectory, HEADERS, INVOKE_PATH, NodeLinks, PeerReach};
+use callboard_network::peer::{
+    AddressDirectory, INVOKE_PATH, MAX_HEADER_LIST_BYTES, NodeLinks, PeerReach,
+};
 use callboard_policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
@@ -42,7 +44,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use super::app_service::AppService;
-use super::headers::{CALLER_APP_ID, CallerMachine, forwarded_by};
+use super::headers::{CALLER_APP_ID, CallerMachine, append_forwarded};
 use super::identity;
 
 /// Calls with the same key go to the same instance.
@@ -52,7 +54,7 @@ pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("callboard-cluste
 /// How long to wait for a new connection to another node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// If only the connections for apps need a tunnel, the node's port is tried again after this time.
-const TUNNEL_FOR: Duration = Duration::from_secs(60);
+const TUNNEL_FALLBACK_TTL: Duration = Duration::from_secs(60);
 
 /// The apps of other nodes, and the connections to these nodes.
 pub struct RemoteApps {
@@ -75,15 +77,15 @@ pub(crate) struct NodeConnection {
     address: String,
     /// The certificate that this node shows. With a new certificate, new calls use a new
     /// `NodeConnection`; the old one closes when its calls have ended.
-    shown: Option<Arc<TlsMaterial>>,
+    certificate: Option<Arc<TlsMaterial>>,
     /// Whether the links to the node use a tunnel. When that changes, new calls use a new
     /// `NodeConnection`, too: the links notice a closed port much sooner than these connections.
     is_tunnelled: bool,
     /// When a connection first took a tunnel, although the links need none.
-    fell_back: Arc<OnceLock<Instant>>,
+    fell_back_at: Arc<OnceLock<Instant>>,
     connections: Arc<Http2Pool>,
-    /// Calls that have no answer yet.
-    under_way: AtomicU32,
+    /// Calls that have no response yet.
+    in_flight: AtomicU32,
     outlier: OutlierDetector,
 }
 
@@ -121,30 +123,31 @@ impl RemoteApps {
     }
 
     /// Chooses an instance of an app. `None` if there is no healthy instance with a known address.
-    /// `own_serves`: whether this node's own app may be chosen.
+    /// `allows_local`: whether this node's own app may be chosen.
     pub(crate) fn choose(
         &self,
         namespace: &str,
         app_id: &str,
         key: Option<&HeaderValue>,
-        own_serves: bool,
+        allows_local: bool,
     ) -> Option<InstanceLocation> {
         let view = self.view.borrow().clone();
         let instances = view.instances(namespace, app_id)?;
-        let serves =
-            |instance: &AppInstance| instance.healthy && (own_serves || instance.node != self.node);
+        let serves = |instance: &AppInstance| {
+            instance.healthy && (allows_local || instance.node != self.node)
+        };
         let has_ready = instances
             .nodes()
             .iter()
             .any(|instance| serves(instance) && instance.ready);
 
-        let choose = |takes_ejected: bool| {
+        let choose = |allows_ejected: bool| {
             let candidate = |instance: &AppInstance| {
                 let (load, is_ejected) = self.load(instance.node);
                 let local = instance.node == self.node;
                 let healthy = serves(instance)
                     && (instance.ready || !has_ready)
-                    && (takes_ejected || !is_ejected);
+                    && (allows_ejected || !is_ejected);
                 InvokeCandidate {
                     id: instance.node.into(),
                     local,
@@ -152,15 +155,15 @@ impl RemoteApps {
                     load,
                 }
             };
-            let known: Vec<_> = instances.nodes().iter().map(candidate).collect();
+            let candidates: Vec<_> = instances.nodes().iter().map(candidate).collect();
             let healthy = |id: InstanceId| {
-                known
+                candidates
                     .iter()
                     .any(|instance| instance.id == id && instance.healthy)
             };
             match key {
-                Some(key) => keyed(instances.ring(), key.as_bytes(), healthy),
-                None => pick(&known, [rand::random(), rand::random()]),
+                Some(key) => pick_by_key(instances.ring(), key.as_bytes(), healthy),
+                None => pick(&candidates, [rand::random(), rand::random()]),
             }
         };
         let node = NodeId(choose(false).or_else(|| choose(true))?.0);
@@ -172,7 +175,7 @@ impl RemoteApps {
     }
 
     /// Whether a running node has this app, healthy or not.
-    pub(crate) fn knows(&self, namespace: &str, app_id: &str) -> bool {
+    pub(crate) fn has_app(&self, namespace: &str, app_id: &str) -> bool {
         self.view
             .borrow()
             .instances(namespace, app_id)
@@ -188,17 +191,17 @@ impl RemoteApps {
             let has_app = report.app.as_ref().is_some_and(|app| *app.id == *app_id);
             report.presence == NodePresence::Leaving && *report.namespace == *namespace && has_app
         };
-        let stops = view.nodes().any(is_stopping).then(|| name.clone());
+        let stopping_app = view.nodes().any(is_stopping).then(|| name.clone());
         let mut restarting = self.restarting.lock();
-        restarting.observe(clock::monotonic(), stops);
+        restarting.observe(clock::monotonic(), stopping_app);
         restarting.contains(&name)
     }
 
-    /// See [`ClusterView::namespace_here`].
+    /// See [`ClusterView::local_namespace`].
     pub(crate) fn namespace_here(&self, app_id: &str) -> Option<Arc<str>> {
         self.view
             .borrow()
-            .namespace_here(self.node, app_id)
+            .local_namespace(self.node, app_id)
             .cloned()
     }
 
@@ -211,7 +214,7 @@ impl RemoteApps {
     fn load(&self, node: NodeId) -> (u32, bool) {
         let nodes = self.nodes.lock();
         nodes.get(&node).map_or((0, false), |node| {
-            (node.under_way.load(Ordering::Relaxed), node.is_ejected())
+            (node.in_flight.load(Ordering::Relaxed), node.is_ejected())
         })
     }
 
@@ -224,20 +227,20 @@ impl RemoteApps {
         // The ingress has named its client. An app that reads the last value must not take that
         // client for a node.
         if request.headers().get(CALLER_APP_ID) != Some(&identity::INGRESS) {
-            forwarded_by(request.headers_mut(), &self.machine);
+            append_forwarded(request.headers_mut(), &self.machine);
         }
         tunnel::encode_request(&mut request);
-        let mut answer = self.send(node, request).await?;
-        tunnel::decode_answer(&mut answer);
-        let (head, exchange) = answer.into_parts();
+        let mut response = self.send(node, request).await?;
+        tunnel::decode_response(&mut response);
+        let (head, exchange) = response.into_parts();
         Ok(Response::from_parts(
             head,
-            answer::streamed(AppAnswer::Http2(exchange)).await,
+            response::stream_body(AppResponse::Http2(exchange)).await,
         ))
     }
 
-    /// Like [`call`](Self::call), for a gRPC call that is passed on unchanged. The answer keeps its
-    /// trailers.
+    /// Like [`call`](Self::call), for a gRPC call that is passed on unchanged. The response keeps
+    /// its trailers.
     pub(crate) async fn pass(
         &self,
         node: &NodeConnection,
@@ -264,14 +267,14 @@ impl RemoteApps {
         *request.uri_mut() = Uri::try_from(format!("{INVOKE_PATH}{path}"))
             .map_err(|error| SendError::NotSent(error.to_string()))?;
         request.headers_mut().insert(CLUSTER, self.cluster.clone());
-        let _counted = CountedCall::new(node);
+        let _in_flight = CountedCall::new(node);
         let mut span = Span::child(request.headers_mut(), span::SpanKind::Client, || {
             "InvokeNode".to_owned()
         });
         span.set_attribute("server.address", &node.address);
-        let answer = node.connections.send(request, OPEN).await;
-        span.set_outcome(&answer);
-        answer
+        let response = node.connections.send(request, OPEN).await;
+        span.set_outcome(&response);
+        response
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<NodeConnection>> {
@@ -280,21 +283,21 @@ impl RemoteApps {
             .secured
             .as_ref()
             .filter(|secured| secured.encrypts_to(node));
-        let shown = secured.map(SecuredLinks::material);
+        let certificate = secured.map(SecuredLinks::material);
         self.reach.keep_link(node);
         let is_tunnelled = self.reach.is_tunnelled(node);
-        let is_same = |known: &&Arc<NodeConnection>| {
-            known.address == address
-                && known.shown.as_ref().map(Arc::as_ptr) == shown.as_ref().map(Arc::as_ptr)
-                && known.is_tunnelled == is_tunnelled
-                && known
-                    .fell_back
-                    .get()
-                    .is_none_or(|since| clock::monotonic().saturating_since(*since) < TUNNEL_FOR)
+        let is_reusable = |cached: &&Arc<NodeConnection>| {
+            cached.address == address
+                && cached.certificate.as_ref().map(Arc::as_ptr)
+                    == certificate.as_ref().map(Arc::as_ptr)
+                && cached.is_tunnelled == is_tunnelled
+                && cached.fell_back_at.get().is_none_or(|since| {
+                    clock::monotonic().saturating_since(*since) < TUNNEL_FALLBACK_TTL
+                })
         };
         let mut nodes = self.nodes.lock();
-        if let Some(known) = nodes.get(&node).filter(is_same) {
-            return Some(known.clone());
+        if let Some(cached) = nodes.get(&node).filter(is_reusable) {
+            return Some(cached.clone());
         }
         let (host, port) = address.rsplit_once(':')?;
         let host = host
@@ -303,32 +306,38 @@ impl RemoteApps {
             .to_owned();
         let tls = secured.map(|secured| TlsTarget {
             config: secured.client(),
-            name: SecuredLinks::name(),
+            name: SecuredLinks::server_name(),
         });
-        let to = ServerAddress {
+        let server = ServerAddress {
             host,
             port: port.parse().ok()?,
             tls,
             timeout: DIAL_TIMEOUT,
             is_external: false,
         };
-        let connections = Http2Pool::to_node(to, HEADERS as usize, self.tasks.clone()).ok()?;
-        let fell_back = Arc::<OnceLock<Instant>>::default();
-        let (reach, noted) = (self.reach.clone(), fell_back.clone());
-        connections.open_with(Box::new(move |to| {
-            Box::pin(connect(reach.clone(), node, to, noted.clone()))
+        let connections =
+            Http2Pool::to_node(server, MAX_HEADER_LIST_BYTES as usize, self.tasks.clone()).ok()?;
+        let fell_back_at = Arc::<OnceLock<Instant>>::default();
+        let (reach, shared_fell_back_at) = (self.reach.clone(), fell_back_at.clone());
+        connections.set_opener(Box::new(move |server| {
+            Box::pin(connect(
+                reach.clone(),
+                node,
+                server,
+                shared_fell_back_at.clone(),
+            ))
         }));
         let connection = Arc::new(NodeConnection {
             address,
-            shown,
+            certificate,
             is_tunnelled,
-            fell_back,
+            fell_back_at,
             connections,
-            under_way: AtomicU32::new(0),
+            in_flight: AtomicU32::new(0),
             outlier: OutlierDetector::default(),
         });
         // A node without data has a new id at each start, so the former ones would add up.
-        nodes.retain(|known, _| !self.directory.addresses(*known).is_empty());
+        nodes.retain(|cached, _| !self.directory.addresses(*cached).is_empty());
         nodes.insert(node, connection.clone());
         Some(connection)
     }
@@ -343,27 +352,30 @@ impl RemoteApps {
 async fn connect(
     reach: PeerReach,
     node: NodeId,
-    to: ServerAddress,
-    fell_back: Arc<OnceLock<Instant>>,
+    server: ServerAddress,
+    fell_back_at: Arc<OnceLock<Instant>>,
 ) -> Result<TcpStream, DialError> {
     if reach.is_tunnelled(node)
         && let Some(stream) = reach.tunnel(node).await
     {
         return Ok(stream);
     }
-    let error = match to.connect().await {
+    let error = match server.connect().await {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
     let stream = reach.tunnel(node).await.ok_or(error)?;
-    fell_back.get_or_init(clock::monotonic);
+    fell_back_at.get_or_init(clock::monotonic);
     Ok(stream)
 }
 
 impl NodeConnection {
     /// Opens a connection if there is none. Sends no request.
     pub async fn reach(&self) -> Result<(), SendError> {
-        self.connections.reach().await.inspect_err(|_| self.eject())
+        self.connections
+            .ensure_connected()
+            .await
+            .inspect_err(|_| self.eject())
     }
 
     /// Lets calls avoid the node for a while.
@@ -377,18 +389,18 @@ impl NodeConnection {
     }
 }
 
-/// Counts a call as load of its node until the head of the answer has arrived.
+/// Counts a call as load of its node until the head of the response has arrived.
 struct CountedCall<'a>(&'a NodeConnection);
 
 impl<'a> CountedCall<'a> {
     fn new(node: &'a NodeConnection) -> Self {
-        node.under_way.fetch_add(1, Ordering::Relaxed);
+        node.in_flight.fetch_add(1, Ordering::Relaxed);
         Self(node)
     }
 }
 
 impl Drop for CountedCall<'_> {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }

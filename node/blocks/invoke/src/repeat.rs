@@ -10,21 +10,21 @@ use http::request::Parts;
 use super::replay::ReplayableBody;
 
 /// How many times a request may be sent again after an instance has stopped or failed.
-const MAX_FAILED: usize = 3;
+const MAX_RETRIES: usize = 3;
 /// How many bytes of a streaming body are kept for the next instance.
-const KEPT: usize = 64 << 10;
+const MAX_REPLAY_BYTES: usize = 64 << 10;
 
 /// A request that goes to one instance after the other until one of them answers.
 ///
 /// If an instance has certainly not read the request, the next one gets it. A request with a safe
-/// method, such as GET, is also sent again if an instance fails before the answer, because it
+/// method, such as GET, is also sent again if an instance fails before the response, because it
 /// changes nothing. This happens only once, because the request may be the cause of the failure,
 /// and never if a policy of the user names the target.
 pub(super) struct RepeatableRequest {
     head: Parts,
     body: RepeatableBody,
-    left: usize,
-    may_be_lost: bool,
+    retries_left: usize,
+    may_retry_lost: bool,
 }
 
 enum RepeatableBody {
@@ -35,20 +35,24 @@ enum RepeatableBody {
 impl RepeatableRequest {
     /// `lookup_retry`: `None` if a policy of the user names the target, or if the length of the
     /// request is not known.
-    pub fn of(request: Request<Body>, lookup_retry: Option<&RetryPolicy>) -> Self {
-        let may_be_lost = request.method().is_safe() && lookup_retry.is_some();
+    pub fn new(request: Request<Body>, lookup_retry: Option<&RetryPolicy>) -> Self {
+        let may_retry_lost = request.method().is_safe() && lookup_retry.is_some();
         // After its first data, a websocket stays where it is.
-        let kept = if tunnel::is_tunnel(&request) { 0 } else { KEPT };
+        let replay_limit = if tunnel::is_tunnel(&request) {
+            0
+        } else {
+            MAX_REPLAY_BYTES
+        };
         let (head, body) = request.into_parts();
         let body = match body.as_full() {
             Some(whole) => RepeatableBody::Whole(whole),
-            None => RepeatableBody::Streamed(ReplayableBody::new(body, kept)),
+            None => RepeatableBody::Streamed(ReplayableBody::new(body, replay_limit)),
         };
         Self {
             head,
             body,
-            left: MAX_FAILED,
-            may_be_lost,
+            retries_left: MAX_RETRIES,
+            may_retry_lost,
         }
     }
 
@@ -63,15 +67,15 @@ impl RepeatableRequest {
 
     /// Whether another instance gets the request. `is_unread`: the last one has not read it.
     /// `is_lost`: it may have.
-    pub fn repeats(&mut self, is_unread: bool, is_lost: bool) -> bool {
-        let may_repeat = is_unread || (is_lost && std::mem::take(&mut self.may_be_lost));
-        if !may_repeat || self.left == 0 {
+    pub fn prepare_retry(&mut self, is_unread: bool, is_lost: bool) -> bool {
+        let may_repeat = is_unread || (is_lost && std::mem::take(&mut self.may_retry_lost));
+        if !may_repeat || self.retries_left == 0 {
             return false;
         }
-        self.left -= 1;
+        self.retries_left -= 1;
         match &self.body {
             RepeatableBody::Whole(_) => true,
-            RepeatableBody::Streamed(body) => body.begin_again(),
+            RepeatableBody::Streamed(body) => body.rewind(),
         }
     }
 }
@@ -90,9 +94,9 @@ mod tests {
             .body(body)
             .unwrap();
         tunnel::decode_request(&mut request);
-        let mut request = RepeatableRequest::of(request, None);
+        let mut request = RepeatableRequest::new(request, None);
         let mut first = request.next().into_body();
-        assert!(request.repeats(true, false));
+        assert!(request.prepare_retry(true, false));
         client.send(Ok(Bytes::from_static(b"x"))).await.unwrap();
         assert!(first.next_chunk().await.is_err());
         assert_eq!(
@@ -105,7 +109,7 @@ mod tests {
                 .unwrap(),
             "x"
         );
-        assert!(!request.repeats(true, false));
+        assert!(!request.prepare_retry(true, false));
     }
 
     #[test]
@@ -119,9 +123,9 @@ mod tests {
                 .method(method)
                 .body(Body::full("x"))
                 .unwrap();
-            let mut request = RepeatableRequest::of(request, lookup_retry);
-            assert_eq!(request.repeats(false, true), repeats, "{method}");
-            assert!(!request.repeats(false, true));
+            let mut request = RepeatableRequest::new(request, lookup_retry);
+            assert_eq!(request.prepare_retry(false, true), repeats, "{method}");
+            assert!(!request.prepare_retry(false, true));
         }
     }
 }

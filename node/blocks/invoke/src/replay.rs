@@ -26,7 +26,7 @@ struct SharedStream {
     /// What no attempt has read yet.
     rest: Body,
     /// `None` if there can be no further attempt.
-    kept: Option<KeptPart>,
+    buffer: Option<BodyReplayBuffer>,
     /// The number of the present attempt.
     attempt: usize,
     /// The task that waits for the next frame.
@@ -34,7 +34,7 @@ struct SharedStream {
 }
 
 /// What was read of a body.
-struct KeptPart {
+struct BodyReplayBuffer {
     /// A body that came in one frame. It is not copied.
     whole: Option<Bytes>,
     data: Vec<u8>,
@@ -47,7 +47,7 @@ struct KeptPart {
 impl ReplayableBody {
     /// `limit`: how many bytes may be read before the body cannot be sent again.
     pub(super) fn new(body: Body, limit: usize) -> Self {
-        let kept = KeptPart {
+        let buffer = BodyReplayBuffer {
             whole: None,
             data: Vec::new(),
             trailers: None,
@@ -56,7 +56,7 @@ impl ReplayableBody {
         };
         Self(Arc::new(Mutex::new(SharedStream {
             rest: body,
-            kept: Some(kept),
+            buffer: Some(buffer),
             attempt: 0,
             reader: None,
         })))
@@ -66,8 +66,8 @@ impl ReplayableBody {
     pub(super) fn body(&self) -> Body {
         let (attempt, memory) = {
             let stream = self.0.lock();
-            let (data, trailers) = match &stream.kept {
-                Some(kept) => (kept.data(), kept.trailers.clone()),
+            let (data, trailers) = match &stream.buffer {
+                Some(buffer) => (buffer.data(), buffer.trailers.clone()),
                 None => (Bytes::new(), None),
             };
             let attempt = BodyAttempt {
@@ -87,10 +87,10 @@ impl ReplayableBody {
 
     /// Begins the next attempt, if it can have the whole body. The body of the last attempt then
     /// ends with an error.
-    pub(super) fn begin_again(&self) -> bool {
+    pub(super) fn rewind(&self) -> bool {
         let reader = {
             let mut stream = self.0.lock();
-            if stream.kept.is_none() {
+            if stream.buffer.is_none() {
                 return false;
             }
             stream.attempt += 1;
@@ -107,7 +107,7 @@ impl ReplayableBody {
 impl Drop for ReplayableBody {
     /// There is no further attempt, but the present one may still read.
     fn drop(&mut self) {
-        self.0.lock().kept = None;
+        self.0.lock().buffer = None;
     }
 }
 
@@ -115,33 +115,35 @@ impl SharedStream {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let next = Pin::new(&mut self.rest).poll_frame(cx);
         match &next {
-            Poll::Ready(Some(Ok(frame))) => self.keep(frame),
+            Poll::Ready(Some(Ok(frame))) => self.buffer_frame(frame),
             // The rest is lost.
-            Poll::Ready(Some(Err(_))) => self.kept = None,
+            Poll::Ready(Some(Err(_))) => self.buffer = None,
             Poll::Ready(None) => {}
-            Poll::Pending => self.reader = self.kept.is_some().then(|| cx.waker().clone()),
+            Poll::Pending => self.reader = self.buffer.is_some().then(|| cx.waker().clone()),
         }
         next
     }
 
-    fn keep(&mut self, frame: &Frame<Bytes>) {
-        let Some(kept) = &mut self.kept else { return };
+    fn buffer_frame(&mut self, frame: &Frame<Bytes>) {
+        let Some(buffer) = &mut self.buffer else {
+            return;
+        };
         if let Some(trailers) = frame.trailers_ref() {
-            kept.trailers = Some(trailers.clone());
+            buffer.trailers = Some(trailers.clone());
         }
         let Some(data) = frame.data_ref() else { return };
-        let length = kept.data.len() + data.len();
-        if length > kept.limit || kept.memory.grow_to(length as u64).is_err() {
-            self.kept = None;
-        } else if kept.data.is_empty() && self.rest.is_end_stream() {
-            kept.whole = Some(data.clone());
+        let length = buffer.data.len() + data.len();
+        if length > buffer.limit || buffer.memory.grow_to(length as u64).is_err() {
+            self.buffer = None;
+        } else if buffer.data.is_empty() && self.rest.is_end_stream() {
+            buffer.whole = Some(data.clone());
         } else {
-            kept.data.extend_from_slice(data);
+            buffer.data.extend_from_slice(data);
         }
     }
 }
 
-impl KeptPart {
+impl BodyReplayBuffer {
     fn data(&self) -> Bytes {
         self.whole
             .clone()
@@ -253,7 +255,7 @@ mod tests {
         for chunks in 0..=4 {
             let source = letters(4);
             assert_eq!(read(&mut source.body(), chunks).await, "abcd"[..chunks]);
-            assert!(source.begin_again(), "{chunks}");
+            assert!(source.rewind(), "{chunks}");
             let mut next = source.body();
             assert_eq!(
                 (next.known_length(), next.is_end_stream()),
@@ -277,8 +279,10 @@ mod tests {
         let trailers: HeaderMap = [(http::header::ETAG, http::HeaderValue::from_static("7"))]
             .into_iter()
             .collect();
-        let source =
-            ReplayableBody::new(Body::ending(Bytes::from_static(b"ab"), trailers.clone()), 2);
+        let source = ReplayableBody::new(
+            Body::with_trailers(Bytes::from_static(b"ab"), trailers.clone()),
+            2,
+        );
         for attempt in 0..3 {
             let mut body = source.body();
             assert_eq!(read(&mut body, 1).await, "ab", "{attempt}");
@@ -288,7 +292,7 @@ mod tests {
                 .unwrap()
                 .unwrap();
             assert_eq!(last.trailers_ref(), Some(&trailers), "{attempt}");
-            assert!(body.is_end_stream() && source.begin_again());
+            assert!(body.is_end_stream() && source.rewind());
         }
     }
 
@@ -297,7 +301,7 @@ mod tests {
         let source = letters(2);
         let mut body = source.body();
         assert_eq!(read(&mut body, 3).await, "abc");
-        assert!(!source.begin_again());
+        assert!(!source.rewind());
         assert_eq!(read(&mut body, 1).await, "d");
     }
 
@@ -305,12 +309,12 @@ mod tests {
     async fn a_body_that_has_failed_is_not_sent_again() {
         let (sender, body) = Body::channel(1);
         let source = ReplayableBody::new(body, 8);
-        sender.send(Err(Error::Silent)).await.unwrap();
+        sender.send(Err(Error::Stalled)).await.unwrap();
         assert!(matches!(
             source.body().next_chunk().await,
-            Err(Error::Silent)
+            Err(Error::Stalled)
         ));
-        assert!(!source.begin_again());
+        assert!(!source.rewind());
     }
 
     #[tokio::test]
@@ -318,7 +322,7 @@ mod tests {
         let (sender, body) = Body::channel(1);
         let source = ReplayableBody::new(body, 8);
         let mut first = source.body();
-        let (waited, is_begun) = tokio::join!(first.next_chunk(), async { source.begin_again() });
+        let (waited, is_begun) = tokio::join!(first.next_chunk(), async { source.rewind() });
         assert!(
             is_begun && matches!(waited, Err(Error::Aborted(_))),
             "{waited:?}"
@@ -332,7 +336,7 @@ mod tests {
     async fn the_last_attempt_keeps_what_it_has_not_read_yet() {
         let source = letters(4);
         read(&mut source.body(), 2).await;
-        assert!(source.begin_again());
+        assert!(source.rewind());
         let mut last = source.body();
         drop(source);
         assert_eq!(read(&mut last, 3).await, "abcd");

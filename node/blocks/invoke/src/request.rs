@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use callboard_app::STARTS_WITHIN;
+use callboard_app::APP_START_TIMEOUT;
 use callboard_http::grpc::headers::timeout;
 use http::header::HeaderValue;
 use http::{HeaderMap, Uri};
@@ -30,7 +30,7 @@ pub struct InvokeRequest<'a> {
     pub key: Option<HeaderValue>,
     pub timeout: StartTimeout,
     /// When the user's policy cuts this attempt off.
-    pub until: Option<tokio::time::Instant>,
+    pub deadline: Option<tokio::time::Instant>,
     /// A route of the ingress has opened this method, although it may be a callback.
     pub is_opened: bool,
 }
@@ -45,14 +45,17 @@ impl<'a> InvokeRequest<'a> {
             name: None,
             key: None,
             timeout: StartTimeout::NONE,
-            until: None,
+            deadline: None,
             is_opened: false,
         }
     }
 }
 
 /// The URI for the callee. The query stays unchanged.
-pub fn uri(method: &InvokedMethod, query: Option<&str>) -> Result<Uri, http::uri::InvalidUri> {
+pub fn callee_uri(
+    method: &InvokedMethod,
+    query: Option<&str>,
+) -> Result<Uri, http::uri::InvalidUri> {
     match query {
         Some(query) => Uri::try_from(format!("{}?{query}", method.path)),
         None => Uri::try_from(&*method.path),
@@ -60,7 +63,7 @@ pub fn uri(method: &InvokedMethod, query: Option<&str>) -> Result<Uri, http::uri
 }
 
 /// The longest wait for an app whose node stops and starts again. The SDKs give up after a minute.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(55);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(55);
 
 /// How long a call waits for an app that starts.
 #[derive(Debug, Clone, Copy)]
@@ -77,11 +80,11 @@ impl StartTimeout {
     };
 
     /// A little less than the caller's own time limit, so that the caller gets the reason.
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         let limit = timeout(headers).map_or(Duration::MAX, |timeout| timeout / 10 * 9);
         Self {
-            start: STARTS_WITHIN.min(limit),
-            restart: RESTARTS_WITHIN.min(limit),
+            start: APP_START_TIMEOUT.min(limit),
+            restart: RESTART_TIMEOUT.min(limit),
         }
     }
 

@@ -72,14 +72,14 @@ impl AppResolver {
     /// Looks the callee up once.
     pub fn resolve(&self, call: &InvokeRequest<'_>) -> Result<CalleeLocation, ResolveError> {
         let target = call.target;
-        if let Some(resources) = self.resources.with(ResourcePart::Endpoints)
+        if let Some(resources) = self.resources.current_with(ResourcePart::Endpoints)
             && let Some(endpoint) = resources.endpoint(target)
         {
             return Ok(CalleeLocation::Endpoint(endpoint.clone()));
         }
-        let of_no_node = match target::parse(target) {
+        let not_found = match target::parse(target) {
             Ok(InvokeTarget::Url(url)) => return Ok(CalleeLocation::Url(url.to_owned())),
-            Ok(InvokeTarget::App(name)) => match self.instance_here(name, call) {
+            Ok(InvokeTarget::App(name)) => match self.resolve_app(name, call) {
                 Err(ResolveError::Unknown) => ResolveError::Unknown,
                 found => return found,
             },
@@ -92,19 +92,19 @@ impl AppResolver {
             .map(|services| services.choose(target))
         {
             Some(FoundService::Instance(instance)) => Ok(CalleeLocation::Service(instance)),
-            Some(FoundService::OfNodes) => match target.split_once(':') {
-                Some((_application, app_id)) => self.instance_here(
+            Some(FoundService::ServedByNodes) => match target.split_once(':') {
+                Some((_application, app_id)) => self.resolve_app(
                     AppName {
                         app_id,
                         namespace: None,
                     },
                     call,
                 ),
-                None => Err(of_no_node),
+                None => Err(not_found),
             },
             Some(FoundService::Refused) => Err(ResolveError::Refused),
             Some(FoundService::Down) => Err(ResolveError::Down),
-            Some(FoundService::Unknown) | None => Err(of_no_node),
+            Some(FoundService::Unknown) | None => Err(not_found),
         }
     }
 
@@ -113,9 +113,9 @@ impl AppResolver {
     pub fn services(&self, origin: CallOrigin) -> Option<&ServiceDirectory> {
         self.services
             .get()
-            .map(|[of_app, of_ingress]| match origin {
-                CallOrigin::App => of_app,
-                CallOrigin::Ingress => of_ingress,
+            .map(|[for_app, for_ingress]| match origin {
+                CallOrigin::App => for_app,
+                CallOrigin::Ingress => for_ingress,
             })
     }
 
@@ -123,13 +123,13 @@ impl AppResolver {
     /// The ingress must: otherwise a route could publish the app of another namespace. If names
     /// have owners, apps must, too: otherwise an app of another namespace would get the calls of a
     /// stopped app with the same id.
-    fn instance_here(
+    fn resolve_app(
         &self,
         name: AppName<'_>,
         call: &InvokeRequest<'_>,
     ) -> Result<CalleeLocation, ResolveError> {
         let (remote, key) = (self.remote.get(), call.key.as_ref());
-        let found = self.instance(name, remote, key);
+        let found = self.choose_instance(name, remote, key);
         if let (Err(ResolveError::Unknown), None, Some(remote)) = (&found, name.namespace, remote)
             && call.origin == CallOrigin::App
             && !self
@@ -137,7 +137,7 @@ impl AppResolver {
                 .is_some_and(ServiceDirectory::has_name_owners)
             && let Some(namespace) = remote.namespace_here(name.app_id)
         {
-            return self.instance(
+            return self.choose_instance(
                 AppName {
                     namespace: Some(&namespace),
                     ..name
@@ -151,7 +151,7 @@ impl AppResolver {
 
     /// Prefers this node's own app, unless a hash key selects another instance, or only other
     /// instances are healthy or ready, or this node is stopping.
-    fn instance(
+    fn choose_instance(
         &self,
         name: AppName<'_>,
         remote: Option<&RemoteApps>,
@@ -160,16 +160,16 @@ impl AppResolver {
         let namespace = name.namespace.unwrap_or(&self.namespace);
         // Read once: a call that found the app here goes to it, even if the node has begun to stop
         // since.
-        let own_serves = !self.app.is_draining();
-        match remote.and_then(|remote| remote.choose(namespace, name.app_id, key, own_serves)) {
+        let allows_local = !self.app.is_draining();
+        match remote.and_then(|remote| remote.choose(namespace, name.app_id, key, allows_local)) {
             Some(InstanceLocation::Remote(node)) => Ok(CalleeLocation::Node(node)),
             Some(InstanceLocation::Local) => Ok(CalleeLocation::Local),
-            None if self.is_own(name) && own_serves => Ok(CalleeLocation::Local),
+            None if self.is_own(name) && allows_local => Ok(CalleeLocation::Local),
             None if self.is_own(name) => Err(ResolveError::Stopping),
             None if remote.is_some_and(|remote| remote.awaits_restart(namespace, name.app_id)) => {
                 Err(ResolveError::Restarting)
             }
-            None if remote.is_some_and(|remote| remote.knows(namespace, name.app_id)) => {
+            None if remote.is_some_and(|remote| remote.has_app(namespace, name.app_id)) => {
                 Err(ResolveError::Starting)
             }
             None => Err(ResolveError::Unknown),

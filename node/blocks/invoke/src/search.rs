@@ -25,7 +25,7 @@ use super::resolver::{AppResolver, CalleeLocation, ResolveError};
 use super::services::ServiceDirectory;
 
 /// How many unreachable instances a call skips before it waits.
-const MAX_OTHERS: usize = 5;
+const MAX_SKIPPED: usize = 5;
 /// Longer than gossip needs to report that an app is gone.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 
@@ -50,10 +50,10 @@ impl<'a> CalleeSearch<'a> {
         let (call, target) = (self.call, self.call.target);
         let mut attempts =
             lookup_retry.map(|lookup_retry| RetryAttempts::new(lookup_retry, clock::monotonic()));
-        let mut others = MAX_OTHERS;
+        let mut skips_left = MAX_SKIPPED;
         let mut has_waited = lookup_retry.is_some();
         loop {
-            let (mut unreached, mut hint) = (None, "");
+            let (mut reach_error, mut hint) = (None, "");
             let unloaded = self.services().filter(|services| !services.is_loaded());
             let mut resolved = self.lookup();
             if self.is_starting(&resolved) {
@@ -65,40 +65,40 @@ impl<'a> CalleeSearch<'a> {
                 // another one.
                 Ok(CalleeLocation::Node(node)) => match node.reach().await {
                     Ok(()) => return Ok(CalleeLocation::Node(node)),
-                    Err(error) => unreached = Some(LocalError::Node(error)),
+                    Err(error) => reach_error = Some(LocalError::Node(error)),
                 },
                 Ok(CalleeLocation::Service(instance)) => {
-                    match instance.reach(self.external, call.until).await {
+                    match instance.reach(self.external, call.deadline).await {
                         Ok(()) => return Ok(CalleeLocation::Service(instance)),
-                        Err(error) => unreached = Some(LocalError::Service(error)),
+                        Err(error) => reach_error = Some(LocalError::Service(error)),
                     }
                 }
                 Ok(destination) => return Ok(destination),
                 Err(ResolveError::Refused) => {
-                    let why = format!(
+                    let reason = format!(
                         "the access rules of {target} do not admit this app; a service of \
                          another application also needs the property allowCrossApp=true"
                     );
-                    return Err(call.failure(&LocalError::Denied(why)));
+                    return Err(call.failure(&LocalError::Denied(reason)));
                 }
                 // Only a service can have this name.
-                Err(ResolveError::Invalid(why)) => {
-                    let why = match lookup_retry.and(unloaded) {
+                Err(ResolveError::Invalid(reason)) => {
+                    let reason = match lookup_retry.and(unloaded) {
                         Some(services) if services.wait_until_loaded().await => continue,
                         Some(_) => "this node has not received the registry's rows yet".to_owned(),
-                        None => why,
+                        None => reason,
                     };
                     // It may be registered later, so the user's policy may try again.
-                    let outcome = AttemptOutcome::Failed(FailureKind::NoAnswer);
+                    let outcome = AttemptOutcome::Failed(FailureKind::NoResponse);
                     return Err(CallFailure::new(
-                        ApiError::invoke(target, why).unsent(true),
+                        ApiError::invoke(target, reason).unsent(true),
                         outcome,
                     ));
                 }
                 Err(ResolveError::Down) => {
                     hint = ": no instance of it is UP and has a rest: endpoint"
                 }
-                Err(ResolveError::Stopping) => unreached = Some(LocalError::Draining),
+                Err(ResolveError::Stopping) => reach_error = Some(LocalError::Draining),
                 // The app may have started a moment ago, and this request gets no second lookup.
                 Err(ResolveError::Unknown) if !has_waited => {
                     has_waited = true;
@@ -107,83 +107,83 @@ impl<'a> CalleeSearch<'a> {
                 }
                 Err(ResolveError::Unknown | ResolveError::Starting | ResolveError::Restarting) => {}
             }
-            if unreached.is_some()
-                && others > 0
+            if reach_error.is_some()
+                && skips_left > 0
                 && self.lookup().is_ok_and(|other| !other.is_ejected())
             {
-                others -= 1;
+                skips_left -= 1;
                 continue;
             }
-            let next = |attempts: &mut RetryAttempts<'_>| {
-                attempts.next(FailureKind::NoAnswer, clock::monotonic(), rand::random())
+            let next_backoff = |attempts: &mut RetryAttempts<'_>| {
+                attempts.next(FailureKind::NoResponse, clock::monotonic(), rand::random())
             };
-            let Some(pause) = attempts.as_mut().and_then(next) else {
-                if let Some(error) = unreached {
+            let Some(backoff) = attempts.as_mut().and_then(next_backoff) else {
+                if let Some(error) = reach_error {
                     return Err(call.failure(&error));
                 }
-                let retries = attempts.map_or(0, |attempts| attempts.made());
-                let why = format_args!(
+                let retries = attempts.map_or(0, |attempts| attempts.retries());
+                let reason = format_args!(
                     "failed to invoke target {target} after {retries} retries. Error: couldn't \
                      find service: {target}{hint}"
                 );
-                let outcome = AttemptOutcome::Failed(FailureKind::NoAnswer);
+                let outcome = AttemptOutcome::Failed(FailureKind::NoResponse);
                 return Err(CallFailure::new(
-                    ApiError::invoke(target, why).unsent(true),
+                    ApiError::invoke(target, reason).unsent(true),
                     outcome,
                 ));
             };
-            match unreached {
-                None | Some(LocalError::Draining) => self.wait_until_found(pause).await,
-                Some(_) => tokio::time::sleep(pause).await,
+            match reach_error {
+                None | Some(LocalError::Draining) => self.wait_until_found(backoff).await,
+                Some(_) => tokio::time::sleep(backoff).await,
             }
         }
     }
 
     /// Waits until the callee has started, and returns where it is.
     async fn wait_for_start(self) -> Result<ResolvedCallee, CallFailure> {
-        let (mut own, mut others) = (
+        let (mut local_app, mut views) = (
             self.resolver.app.watch(),
             self.remote().map(RemoteApps::views),
         );
-        let (begun, StartTimeout { start, restart }) = (clock::monotonic(), self.call.timeout);
-        let mut within = start;
+        let (started_at, StartTimeout { start, restart }) = (clock::monotonic(), self.call.timeout);
+        let mut timeout = start;
         let resolved = loop {
             // Marked as seen before the lookup, so that no change is missed.
-            own.mark_unchanged();
+            local_app.mark_unchanged();
             let resolved = self.lookup();
             if !self.is_starting(&resolved) {
                 return Ok(resolved);
             }
             // An app may end before its node says that it stops, so a start may turn out to be a
             // restart.
-            let waited = clock::monotonic().saturating_since(begun);
+            let waited = clock::monotonic().saturating_since(started_at);
             if matches!(resolved, Err(ResolveError::Restarting)) {
                 // If this node stops, too, the other one may wait for a handler that needs this
                 // call.
-                let longest = if self.resolver.app.is_draining() {
+                let max_wait = if self.resolver.app.is_draining() {
                     restart.min(start * 2)
                 } else {
                     restart
                 };
-                within = longest.min(waited + start);
+                timeout = max_wait.min(waited + start);
             }
-            if waited >= within {
+            if waited >= timeout {
                 break resolved;
             }
             tokio::select! {
-                _ = own.changed() => {}
-                () = changed(&mut others) => {}
+                _ = local_app.changed() => {}
+                () = changed(&mut views) => {}
                 // The view does not change while a node drains, or when its restart is no longer
                 // awaited.
-                () = tokio::time::sleep(GOSSIP_DELAY.min(within - waited)) => {}
+                () = tokio::time::sleep(GOSSIP_DELAY.min(timeout - waited)) => {}
             }
         };
-        let own = self
+        let local_app = self
             .resolver
             .app
-            .absence()
+            .unavailable_reason()
             .filter(|_| matches!(resolved, Ok(CalleeLocation::Local)));
-        let who = own.unwrap_or_else(|| match (&resolved, self.call.target) {
+        let cause = local_app.unwrap_or_else(|| match (&resolved, self.call.target) {
             (Err(ResolveError::Restarting), app) => {
                 format!("the node of app {app} stops, and has not started again")
             }
@@ -194,14 +194,14 @@ impl<'a> CalleeSearch<'a> {
                 )
             }
         });
-        let why = format!(
-            "{who} within {:.1} s; nothing was sent to it",
-            within.as_secs_f32()
+        let reason = format!(
+            "{cause} within {:.1} s; nothing was sent to it",
+            timeout.as_secs_f32()
         );
-        let error = ApiError::invoke(self.call.target, why).unsent(true);
+        let error = ApiError::invoke(self.call.target, reason).unsent(true);
         Err(CallFailure::new(
             error,
-            AttemptOutcome::Failed(FailureKind::NoAnswer),
+            AttemptOutcome::Failed(FailureKind::NoResponse),
         ))
     }
 
@@ -227,7 +227,8 @@ impl<'a> CalleeSearch<'a> {
             self.remote().map(RemoteApps::views),
             self.services().map(ServiceDirectory::changes),
         );
-        let _elapsed = tokio::time::timeout(limit, found(changes, || self.lookup().is_ok())).await;
+        let _elapsed =
+            tokio::time::timeout(limit, wait_until(changes, || self.lookup().is_ok())).await;
     }
 
     /// Whether the callee is starting and the call should wait for it.
@@ -268,7 +269,7 @@ impl<'a> CalleeSearch<'a> {
 
 /// Waits until `is_found`, which is asked again when the cluster's view or the registry's rows have
 /// changed.
-async fn found<V, R>(
+async fn wait_until<V, R>(
     (mut views, mut rows): (Option<watch::Receiver<V>>, Option<watch::Receiver<R>>),
     is_found: impl Fn() -> bool,
 ) {
@@ -310,7 +311,7 @@ mod tests {
         for change in [&view, &rows] {
             is_there.set(false);
             let changes = (Some(view.subscribe()), Some(rows.subscribe()));
-            let mut found = std::pin::pin!(found(changes, || is_there.get()));
+            let mut found = std::pin::pin!(wait_until(changes, || is_there.get()));
             assert!(found.as_mut().now_or_never().is_none());
             is_there.set(true);
             change.send_replace(1);

@@ -26,13 +26,13 @@ use super::external::{self, ExternalClient};
 /// How many services are remembered. With more, all are looked up again.
 const MAX_SERVICES: usize = 10_000;
 /// How long a call waits until its node has read the registry.
-const READ_WITHIN: Duration = Duration::from_secs(3);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An instance of a service, as this node knows it from its own calls.
 struct ServiceInstance {
     url: String,
     instance_id: String,
-    under_way: AtomicU32,
+    in_flight: AtomicU32,
     outlier: OutlierDetector,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct CalledInstance(Arc<ServiceInstance>);
 
 impl CalledInstance {
     fn new(instance: &Arc<ServiceInstance>) -> Self {
-        instance.under_way.fetch_add(1, Ordering::Relaxed);
+        instance.in_flight.fetch_add(1, Ordering::Relaxed);
         Self(instance.clone())
     }
 
@@ -56,18 +56,19 @@ impl CalledInstance {
         self.0.outlier.is_ejected(clock::monotonic)
     }
 
-    /// Opens a connection if there is none. Sends no request. `until`: see [`ServiceInstanceWait`].
+    /// Opens a connection if there is none. Sends no request. `deadline`: see
+    /// [`InstanceTimeoutGuard`].
     pub async fn reach(
         &self,
         client: &ExternalClient,
-        until: Option<Instant>,
+        deadline: Option<Instant>,
     ) -> Result<(), external::Error> {
-        let _wait = ServiceInstanceWait {
+        let _guard = InstanceTimeoutGuard {
             instance: self,
-            until,
+            deadline,
         };
         client
-            .reach_instance(self.url())
+            .connect_instance(self.url())
             .await
             .inspect_err(|_| self.eject())
     }
@@ -77,38 +78,40 @@ impl CalledInstance {
         &self,
         client: &ExternalClient,
         request: Request<Body>,
-        until: Option<Instant>,
+        deadline: Option<Instant>,
     ) -> Result<Response<Body>, external::Error> {
-        let wait = ServiceInstanceWait {
+        let guard = InstanceTimeoutGuard {
             instance: self,
-            until,
+            deadline,
         };
-        let answered = client.call_instance(self.url(), request).await;
-        drop(wait);
-        match &answered {
-            Ok(answer) => self.answered(answer.status()),
+        let result = client.call_instance(self.url(), request).await;
+        drop(guard);
+        match &result {
+            Ok(response) => self.record_response(response.status()),
             // The instance is not the reason if the caller's body has failed, or this node calls it
             // too often.
             Err(external::Error::Send(SendError::Body(_) | SendError::Busy(_))) => {}
             Err(external::Error::Send(_)) => self.eject(),
             Err(_) => {}
         }
-        answered
+        result
     }
 
     /// The instance has answered. These statuses say that it cannot serve, and not what is wrong
     /// with the request.
-    fn answered(&self, status: StatusCode) {
+    fn record_response(&self, status: StatusCode) {
         match status {
             StatusCode::BAD_GATEWAY
             | StatusCode::SERVICE_UNAVAILABLE
-            | StatusCode::GATEWAY_TIMEOUT => self.failed(),
-            _ => self.0.outlier.succeeded(),
+            | StatusCode::GATEWAY_TIMEOUT => self.record_failure(),
+            _ => self.0.outlier.record_success(),
         }
     }
 
-    fn failed(&self) {
-        self.0.outlier.failed(&CALLEE_EJECTION, clock::monotonic());
+    fn record_failure(&self) {
+        self.0
+            .outlier
+            .record_failure(&CALLEE_EJECTION, clock::monotonic());
     }
 
     fn eject(&self) {
@@ -118,22 +121,25 @@ impl CalledInstance {
 
 /// A call waits for an instance. If this is dropped after the time limit of the call, the instance
 /// has failed. If it is dropped earlier, the instance has answered, or the caller has left.
-struct ServiceInstanceWait<'a> {
+struct InstanceTimeoutGuard<'a> {
     instance: &'a CalledInstance,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
-impl Drop for ServiceInstanceWait<'_> {
+impl Drop for InstanceTimeoutGuard<'_> {
     fn drop(&mut self) {
-        if self.until.is_some_and(|until| until <= clock::runtime()) {
-            self.instance.failed();
+        if self
+            .deadline
+            .is_some_and(|deadline| deadline <= clock::runtime())
+        {
+            self.instance.record_failure();
         }
     }
 }
 
 impl Drop for CalledInstance {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -141,7 +147,7 @@ impl Drop for CalledInstance {
 pub(crate) enum FoundService {
     Unknown,
     /// Only nodes serve it.
-    OfNodes,
+    ServedByNodes,
     Refused,
     /// The service exists, and no instance of it is up.
     Down,
@@ -150,7 +156,7 @@ pub(crate) enum FoundService {
 
 /// What the registry has said about a service.
 #[derive(Default)]
-struct KnownService {
+struct CachedService {
     /// The log index at which this was true.
     index: u64,
     /// See [`ServiceRegistry::find_callable`].
@@ -162,7 +168,7 @@ struct KnownService {
 enum ServiceCallees {
     #[default]
     Unknown,
-    OfNodes,
+    ServedByNodes,
     Refused,
     Instances(Vec<Arc<ServiceInstance>>),
 }
@@ -177,7 +183,7 @@ pub struct ServiceDirectory {
     /// The app that calls.
     caller: String,
     /// Each service has its own lock, because it may take long to read thousands of instances.
-    known: Mutex<HashMap<String, Arc<Mutex<KnownService>>>>,
+    cache: Mutex<HashMap<String, Arc<Mutex<CachedService>>>>,
 }
 
 impl ServiceDirectory {
@@ -193,22 +199,22 @@ impl ServiceDirectory {
             scope,
             tenant,
             caller,
-            known: Mutex::default(),
+            cache: Mutex::default(),
         }
     }
 
     /// Chooses an instance of `target`: the name of a service, or `application:name`.
     pub(crate) fn choose(&self, target: &str) -> FoundService {
-        let known = self.known(target);
-        let mut service = known.lock();
+        let entry = self.cache_entry(target);
+        let mut service = entry.lock();
         let index = self.registry.index();
         if service.index != index {
-            self.look_up(target, &mut service);
+            self.refresh(target, &mut service);
             service.index = index;
         }
         match &service.callees {
             ServiceCallees::Unknown => FoundService::Unknown,
-            ServiceCallees::OfNodes => FoundService::OfNodes,
+            ServiceCallees::ServedByNodes => FoundService::ServedByNodes,
             ServiceCallees::Refused => FoundService::Refused,
             ServiceCallees::Instances(instances) => {
                 least_loaded(instances).map_or(FoundService::Down, FoundService::Instance)
@@ -218,7 +224,7 @@ impl ServiceDirectory {
 
     /// Whether the cluster has `--name-owners`.
     pub(crate) fn has_name_owners(&self) -> bool {
-        self.registry.names().is_on()
+        self.registry.names().is_enabled()
     }
 
     /// Whether this node has read the registry.
@@ -228,9 +234,12 @@ impl ServiceDirectory {
 
     /// Waits until this node has read the registry. False: it takes too long.
     pub(crate) async fn wait_until_loaded(&self) -> bool {
-        tokio::time::timeout(READ_WITHIN, self.changes().wait_for(|reached| *reached > 0))
-            .await
-            .is_ok()
+        tokio::time::timeout(
+            LOAD_TIMEOUT,
+            self.changes().wait_for(|reached| *reached > 0),
+        )
+        .await
+        .is_ok()
     }
 
     /// Wakes when this node has other rows of the registry.
@@ -238,19 +247,19 @@ impl ServiceDirectory {
         self.registry.watch()
     }
 
-    fn known(&self, target: &str) -> Arc<Mutex<KnownService>> {
-        let mut known = self.known.lock();
-        if let Some(service) = known.get(target) {
+    fn cache_entry(&self, target: &str) -> Arc<Mutex<CachedService>> {
+        let mut cache = self.cache.lock();
+        if let Some(service) = cache.get(target) {
             return service.clone();
         }
-        if known.len() >= MAX_SERVICES {
-            known.clear();
+        if cache.len() >= MAX_SERVICES {
+            cache.clear();
         }
-        known.entry(target.to_owned()).or_default().clone()
+        cache.entry(target.to_owned()).or_default().clone()
     }
 
     /// Updates what is known about the service.
-    fn look_up(&self, target: &str, service: &mut KnownService) {
+    fn refresh(&self, target: &str, service: &mut CachedService) {
         let (app_id, name) = target
             .split_once(':')
             .unwrap_or((&self.scope.application, target));
@@ -265,18 +274,20 @@ impl ServiceDirectory {
             return;
         };
         service.revision = Some(revision);
-        let before = match &service.callees {
+        let previous = match &service.callees {
             ServiceCallees::Instances(instances) => &instances[..],
-            ServiceCallees::Unknown | ServiceCallees::OfNodes | ServiceCallees::Refused => &[],
+            ServiceCallees::Unknown | ServiceCallees::ServedByNodes | ServiceCallees::Refused => {
+                &[]
+            }
         };
         service.callees = match found {
             CallableService::Unknown => ServiceCallees::Unknown,
-            CallableService::OfNodes => ServiceCallees::OfNodes,
+            CallableService::ProvidedByNodes => ServiceCallees::ServedByNodes,
             CallableService::Refused => ServiceCallees::Refused,
             CallableService::Found(instances) => ServiceCallees::Instances(
                 instances
                     .into_iter()
-                    .map(|instance| kept(instance, before))
+                    .map(|instance| reuse_or_create(instance, previous))
                     .collect(),
             ),
         };
@@ -284,16 +295,19 @@ impl ServiceDirectory {
 }
 
 /// The known instance, with its state from earlier calls, or a new one.
-fn kept(instance: CallableInstance, before: &[Arc<ServiceInstance>]) -> Arc<ServiceInstance> {
+fn reuse_or_create(
+    instance: CallableInstance,
+    previous: &[Arc<ServiceInstance>],
+) -> Arc<ServiceInstance> {
     let CallableInstance { instance_id, url } = instance;
-    let same = before
+    let same = previous
         .iter()
-        .find(|known| known.instance_id == instance_id && known.url == url);
+        .find(|existing| existing.instance_id == instance_id && existing.url == url);
     same.cloned().unwrap_or_else(|| {
         Arc::new(ServiceInstance {
             url,
             instance_id,
-            under_way: AtomicU32::new(0),
+            in_flight: AtomicU32::new(0),
             outlier: OutlierDetector::default(),
         })
     })
@@ -302,15 +316,15 @@ fn kept(instance: CallableInstance, before: &[Arc<ServiceInstance>]) -> Arc<Serv
 /// Chooses at random among instances with the same load.
 fn least_loaded(instances: &[Arc<ServiceInstance>]) -> Option<CalledInstance> {
     let first = rand::random_range(0..instances.len().max(1));
-    let (before, from) = instances.split_at(first.min(instances.len()));
+    let (head, tail) = instances.split_at(first.min(instances.len()));
     let load = |instance: &&Arc<ServiceInstance>| {
         (
             instance.outlier.is_ejected(clock::monotonic),
-            instance.under_way.load(Ordering::Relaxed),
+            instance.in_flight.load(Ordering::Relaxed),
         )
     };
-    from.iter()
-        .chain(before)
+    tail.iter()
+        .chain(head)
         .min_by_key(load)
         .map(CalledInstance::new)
 }
@@ -320,7 +334,7 @@ mod tests {
     use super::*;
 
     fn instance(id: &str, before: &[Arc<ServiceInstance>]) -> Arc<ServiceInstance> {
-        kept(
+        reuse_or_create(
             CallableInstance {
                 instance_id: id.to_owned(),
                 url: format!("http://{id}"),
@@ -358,10 +372,10 @@ mod tests {
     fn an_instance_that_cannot_serve_three_times_in_a_row_is_ejected() {
         let instance = CalledInstance::new(&instance("a", &[]));
         for status in [502, 503, 404, 504, 502] {
-            instance.answered(StatusCode::from_u16(status).unwrap());
+            instance.record_response(StatusCode::from_u16(status).unwrap());
             assert!(!instance.is_ejected(), "{status}");
         }
-        instance.answered(StatusCode::SERVICE_UNAVAILABLE);
+        instance.record_response(StatusCode::SERVICE_UNAVAILABLE);
         assert!(instance.is_ejected());
     }
 
@@ -370,9 +384,9 @@ mod tests {
      {
         let instance = CalledInstance::new(&instance("a", &[]));
         let limit = Duration::from_secs(1);
-        let begin = || ServiceInstanceWait {
+        let begin = || InstanceTimeoutGuard {
             instance: &instance,
-            until: Some(clock::runtime() + limit),
+            deadline: Some(clock::runtime() + limit),
         };
         for _ in 0..CALLEE_EJECTION.max_failures {
             assert!(!instance.is_ejected());

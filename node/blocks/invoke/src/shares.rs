@@ -4,7 +4,7 @@
 use callboard_app::call::REENTRANCY_ID;
 use callboard_base::descriptors;
 use callboard_base::shares::{RequestPermit, RequestShares};
-use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_http::rare_headers::RareHeaders;
 use http::{HeaderMap, Version};
 
@@ -25,7 +25,7 @@ impl CallShares {
     /// # Errors
     ///
     /// The type has its share of the calls.
-    pub fn of_actor_type(
+    pub fn acquire_for_actor_type(
         &self,
         version: Version,
         actor_type: &str,
@@ -39,14 +39,14 @@ impl CallShares {
     /// # Errors
     ///
     /// The type has its share of the calls.
-    pub fn of_actor_call(
+    pub fn acquire_for_actor_call(
         &self,
         version: Version,
         headers: &HeaderMap,
         actor_type: &str,
     ) -> Result<Option<RequestPermit>, ApiError> {
         (!headers.has_rare(&REENTRANCY_ID))
-            .then(|| self.of_actor_type(version, actor_type))
+            .then(|| self.acquire_for_actor_type(version, actor_type))
             .transpose()
     }
 
@@ -55,15 +55,20 @@ impl CallShares {
     /// # Errors
     ///
     /// The target has its share of the calls.
-    pub fn of_target(&self, version: Version, target: &str) -> Result<RequestPermit, ApiError> {
-        self.take(version, "target", callee(target))
+    pub fn acquire_for_target(
+        &self,
+        version: Version,
+        target: &str,
+    ) -> Result<RequestPermit, ApiError> {
+        self.take(version, "target", canonical_name(target))
     }
 
     fn take(&self, version: Version, kind: &str, name: &str) -> Result<RequestPermit, ApiError> {
-        self.0.take(version, (kind, name)).ok_or_else(|| {
-            let why = format!("too many calls of the {kind} {name} are in progress on this node");
-            ApiError::new(ApiCode::Overloaded, why)
-                .retry_after(SOON)
+        self.0.try_acquire(version, (kind, name)).ok_or_else(|| {
+            let message =
+                format!("too many calls of the {kind} {name} are in progress on this node");
+            ApiError::new(ApiCode::Overloaded, message)
+                .retry_after(TRANSIENT_RETRY_AFTER)
                 .unsent(true)
         })
     }
@@ -71,7 +76,7 @@ impl CallShares {
 
 /// The same name for all ways to write a target: the server of a URL, or an app without its
 /// namespace.
-fn callee(target: &str) -> &str {
+fn canonical_name(target: &str) -> &str {
     let name = match target.split_once("://") {
         Some((_, rest)) => rest
             .split(['/', '?'])
@@ -90,18 +95,22 @@ mod tests {
     fn an_actor_type_that_hangs_leaves_places_for_other_types_and_for_invocations() {
         let calls = CallShares::new(8);
         let held: Vec<_> = (0..8)
-            .filter_map(|_| calls.of_actor_type(Version::HTTP_2, "Hangs").ok())
+            .filter_map(|_| calls.acquire_for_actor_type(Version::HTTP_2, "Hangs").ok())
             .collect();
         assert_eq!(held.len(), 6);
-        assert!(calls.of_actor_type(Version::HTTP_11, "Works").is_ok());
-        assert!(calls.of_target(Version::HTTP_11, "Hangs").is_ok());
+        assert!(
+            calls
+                .acquire_for_actor_type(Version::HTTP_11, "Works")
+                .is_ok()
+        );
+        assert!(calls.acquire_for_target(Version::HTTP_11, "Hangs").is_ok());
     }
 
     #[test]
     fn another_spelling_of_a_target_gets_no_further_share() {
-        assert_eq!(["shop", "shop.default"].map(callee), ["shop"; 2]);
+        assert_eq!(["shop", "shop.default"].map(canonical_name), ["shop"; 2]);
         assert_eq!(
-            ["http://a.test:81", "http://me@a.test:81/v1"].map(callee),
+            ["http://a.test:81", "http://me@a.test:81/v1"].map(canonical_name),
             ["a.test:81"; 2]
         );
     }

@@ -65,28 +65,28 @@ pub struct InvalidAppId(pub String);
 ///
 /// An escape in the name of the target is malformed.
 pub fn find(path: &str, headers: &HeaderMap) -> Result<RequestedTarget, UnescapeError> {
-    if let Some(target) = named_in_headers(headers) {
+    if let Some(target) = find_in_headers(headers) {
         return Ok(RequestedTarget::Call {
             target,
             method: path.to_owned(),
         });
     }
-    match in_path(path)? {
-        RequestedTarget::NoTarget => in_path(&clean(path)),
+    match find_in_path(path)? {
+        RequestedTarget::NoTarget => find_in_path(&clean(path)),
         found @ (RequestedTarget::Call { .. } | RequestedTarget::NoMethod { .. }) => Ok(found),
     }
 }
 
 /// Whether a header names the app to call. The whole path is then a method of that app.
 pub fn names_app(headers: &HeaderMap) -> bool {
-    named_in_headers(headers).is_some()
+    find_in_headers(headers).is_some()
 }
 
-fn named_in_headers(headers: &HeaderMap) -> Option<String> {
-    let named = headers
+fn find_in_headers(headers: &HeaderMap) -> Option<String> {
+    let app_id = headers
         .get(&APP_ID)
         .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-    if let Some(target) = named.filter(|target| !target.is_empty()) {
+    if let Some(target) = app_id.filter(|target| !target.is_empty()) {
         return Some(target);
     }
     let credentials = headers
@@ -96,12 +96,12 @@ fn named_in_headers(headers: &HeaderMap) -> Option<String> {
         .strip_prefix("Basic ")?;
     let credentials = String::from_utf8(STANDARD.decode(credentials.trim()).ok()?).ok()?;
     let (user, target) = credentials.split_once(':')?;
-    let names =
+    let is_target =
         user.eq_ignore_ascii_case("dapr-app-id") && !target.is_empty() && !target.contains(':');
-    names.then(|| target.to_owned())
+    is_target.then(|| target.to_owned())
 }
 
-fn in_path(path: &str) -> Result<RequestedTarget, UnescapeError> {
+fn find_in_path(path: &str) -> Result<RequestedTarget, UnescapeError> {
     let Some(rest) = after_segment(path, "v1.0").and_then(|rest| after_segment(rest, "invoke"))
     else {
         return Ok(RequestedTarget::NoTarget);

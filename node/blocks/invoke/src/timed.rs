@@ -1,4 +1,4 @@
-//! An answer whose body must end by a given time. The time limit of an attempt covers the whole
+//! A response whose body must end by a given time. The time limit of an attempt covers the whole
 //! answer.
 
 use std::pin::Pin;
@@ -13,19 +13,23 @@ use tokio::time::{Instant, Sleep};
 
 struct TimedBody {
     body: Body,
-    end: Pin<Box<Sleep>>,
+    deadline: Pin<Box<Sleep>>,
     /// The error if the body has not ended in time.
-    late: CallTimeout,
+    timeout: CallTimeout,
 }
 
-/// Ends the body with an error at `end`. A body that has already arrived stays as it is.
-pub fn until(response: Response<Body>, end: Instant, late: CallTimeout) -> Response<Body> {
+/// Ends the body with an error at `deadline`. A body that has already arrived stays as it is.
+pub fn with_deadline(
+    response: Response<Body>,
+    deadline: Instant,
+    timeout: CallTimeout,
+) -> Response<Body> {
     response.map(|body| match body.as_full() {
         Some(_) => body,
         None => Body::stream(TimedBody {
             body,
-            end: Box::pin(tokio::time::sleep_until(end)),
-            late,
+            deadline: Box::pin(tokio::time::sleep_until(deadline)),
+            timeout,
         }),
     })
 }
@@ -41,9 +45,9 @@ impl HttpBody for TimedBody {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame);
         }
-        std::task::ready!(self.end.as_mut().poll(cx));
+        std::task::ready!(self.deadline.as_mut().poll(cx));
         self.body = Body::empty();
-        Poll::Ready(Some(Err(Error::Aborted(self.late.to_string()))))
+        Poll::Ready(Some(Err(Error::Aborted(self.timeout.to_string()))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -65,7 +69,7 @@ mod tests {
     async fn a_body_that_takes_too_long_ends_with_an_error() {
         let limit = Duration::from_secs(5);
         let (sender, body) = Body::channel(2);
-        let mut body = until(
+        let mut body = with_deadline(
             Response::new(body),
             callboard_base::clock::runtime() + limit,
             CallTimeout(limit),

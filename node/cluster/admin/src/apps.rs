@@ -1,6 +1,6 @@
 //! One app for operators: its Components, its subscriptions, and the values in its state stores.
 //!
-//! No answer has a setting of a Component or the metadata of a subscription, because these may be
+//! No response has a setting of a Component or the metadata of a subscription, because these may be
 //! secrets.
 
 use serde::{Deserialize, Serialize};

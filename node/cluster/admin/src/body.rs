@@ -123,7 +123,7 @@ impl<T: Serialize + DeserializeOwned> BodyFormat for Json<T> {
     type Value = T;
 
     fn encode(value: T) -> Result<Bytes, InvalidBody> {
-        Ok(RawJson::of(&value)?.0)
+        Ok(RawJson::from_value(&value)?.0)
     }
 
     fn decode(body: Bytes) -> Result<T, InvalidBody> {
@@ -131,10 +131,10 @@ impl<T: Serialize + DeserializeOwned> BodyFormat for Json<T> {
     }
 }
 
-/// An answer that may come before its work has ended.
+/// A response that may come before its work has ended.
 pub trait LongOperation {
-    /// Whether the work goes on after the answer.
-    fn goes_on(&self) -> bool;
+    /// Whether the work goes on after the response.
+    fn is_in_progress(&self) -> bool;
 }
 
 /// A `T` as JSON, with the status 202 if the work goes on.
@@ -144,7 +144,7 @@ impl<T: Serialize + DeserializeOwned + LongOperation> BodyFormat for JsonOr202<T
     type Value = T;
 
     fn status(value: &T) -> StatusCode {
-        if value.goes_on() {
+        if value.is_in_progress() {
             StatusCode::ACCEPTED
         } else {
             StatusCode::OK
@@ -186,7 +186,7 @@ impl RawJson {
     /// # Errors
     ///
     /// JSON cannot express it.
-    pub fn of(value: &impl Serialize) -> Result<Self, InvalidBody> {
+    pub fn from_value(value: &impl Serialize) -> Result<Self, InvalidBody> {
         Ok(Self(serde_json::to_vec(value)?.into()))
     }
 

@@ -13,11 +13,11 @@ pub trait AdminClient {
     /// A failure of the transport, or of the call.
     type Error: From<AdminCallError>;
 
-    /// The transport: adds credentials, sends, and reads the whole answer within its limits.
+    /// The transport: adds credentials, sends, and reads the whole response within its limits.
     ///
     /// # Errors
     ///
-    /// No whole answer has come. The status of an answer is no error here.
+    /// No whole response has come. The status of a response is no error here.
     fn exchange(
         &self,
         request: EncodedRequest,
@@ -28,7 +28,7 @@ pub trait AdminClient {
     /// # Errors
     ///
     /// As for [`send`](Self::send).
-    fn ask<R: AdminRequest<Body = ()>>(
+    fn request<R: AdminRequest<Body = ()>>(
         &self,
         request: R,
     ) -> impl Future<Output = Result<R::Response, Self::Error>> + Send
@@ -55,17 +55,17 @@ pub trait AdminClient {
         async move {
             let encoded = encoded.map_err(AdminCallError::Unwritable)?;
             let response = self.exchange(encoded).await?;
-            Ok(R::decode_response(accepted(response)?).map_err(AdminCallError::Unreadable)?)
+            Ok(R::decode_response(success_body(response)?).map_err(AdminCallError::Unreadable)?)
         }
     }
 }
 
 /// The body of a response with a status of 2xx.
-fn accepted(response: Response<Bytes>) -> Result<Bytes, AdminCallError> {
+fn success_body(response: Response<Bytes>) -> Result<Bytes, AdminCallError> {
     if response.status().is_success() {
         Ok(response.into_body())
     } else {
-        Err(AdminCallError::Refused(AdminRefusal::of(
+        Err(AdminCallError::Refused(AdminRefusal::from_response(
             response.status(),
             response.body(),
         )))
@@ -86,10 +86,10 @@ pub enum AdminCallError {
     Unreadable(InvalidBody),
 }
 
-/// An answer whose status is not 2xx.
+/// A response whose status is not 2xx.
 #[derive(Debug, Clone)]
 pub struct AdminRefusal {
-    /// The status of the answer.
+    /// The status of the response.
     pub status: StatusCode,
     /// A fixed name, such as `ERR_NOT_FOUND`. `None`: the body is no [`ErrorAnswerBody`].
     pub code: Option<String>,
@@ -98,8 +98,8 @@ pub struct AdminRefusal {
 }
 
 impl AdminRefusal {
-    /// Reads an answer. A body that is not the JSON of an error is the message.
-    pub fn of(status: StatusCode, body: &[u8]) -> Self {
+    /// Reads a response. A body that is not the JSON of an error is the message.
+    pub fn from_response(status: StatusCode, body: &[u8]) -> Self {
         if let Ok(error) = serde_json::from_slice::<ErrorAnswerBody>(body) {
             return Self {
                 status,

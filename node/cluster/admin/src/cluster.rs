@@ -53,7 +53,7 @@ pub enum ConsoleRole {
     Operator,
 }
 
-/// A node that an answer refers to.
+/// A node that a response refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeMention {
@@ -498,7 +498,7 @@ pub struct DepartureAnswer {
 }
 
 impl LongOperation for DepartureAnswer {
-    fn goes_on(&self) -> bool {
+    fn is_in_progress(&self) -> bool {
         !self.done
     }
 }
@@ -523,7 +523,7 @@ pub struct RecoveryAnswer {
 }
 
 impl LongOperation for RecoveryAnswer {
-    fn goes_on(&self) -> bool {
+    fn is_in_progress(&self) -> bool {
         self.begun
     }
 }
@@ -777,7 +777,7 @@ pub struct ProxyTraceAnswer {
     pub revision: u32,
     /// The verb and the path.
     pub request: String,
-    /// That of the answer to the client.
+    /// That of the response to the client.
     pub status: u16,
     /// Milliseconds.
     pub took: u64,

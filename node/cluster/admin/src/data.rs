@@ -7,13 +7,13 @@
 //! or empty, and still have a `next`. Times are RFC 3339.
 //!
 //! **State.** A change of state ends the actor's activation first, because SDKs keep state in
-//! memory. With `etag`, the answer is 409 if the value has changed since it was read.
+//! memory. With `etag`, the response is 409 if the value has changed since it was read.
 //!
 //! **Fire and delete.** `type=` alone selects all reminders of the type; `id=` and `name=` select
 //! fewer. For jobs, send `app=` in place of `type=`, or the `type`, `id` and `name` of their row.
 //! One request handles one page: repeat it with `after` until `next` is null. A firing is an
 //! additional one and does not change the schedule. With `dropped=true`, the dropped firings are
-//! fired again, and `occurrence=` selects one of them. If nothing matches `name=`, the answer
+//! fired again, and `occurrence=` selects one of them. If nothing matches `name=`, the response
 //! is 404.
 //!
 //! **Configuration.** `store` may be left out if there is only one. `key` in a list selects that
@@ -116,9 +116,9 @@ pub struct MethodAnswer {
     pub duration_ms: f64,
 }
 
-/// The answer to `GET state`.
+/// The response to `GET state`.
 #[derive(Debug, Clone)]
-pub enum StateAnswer {
+pub enum StateResponse {
     /// For `key`.
     One(Box<StateListing>),
     /// For `prefix`. A line is a [`StateListing`], a [`MoreLines`], or a reminder as in a backup,
@@ -126,7 +126,7 @@ pub enum StateAnswer {
     Lines(JsonLines),
 }
 
-impl BodyFormat for StateAnswer {
+impl BodyFormat for StateResponse {
     type Value = Self;
 
     fn content_type(value: &Self) -> Option<&'static str> {
@@ -272,7 +272,7 @@ pub struct GivenUpFiring {
     pub due: String,
     /// When it was given up.
     pub dropped_at: String,
-    /// Why: mostly the app's last answer.
+    /// Why: mostly the app's last response.
     pub reason: String,
 }
 
@@ -355,7 +355,7 @@ pub struct DroppedLine {
     pub due: String,
     /// When it was given up.
     pub dropped_at: String,
-    /// Why: mostly the app's last answer.
+    /// Why: mostly the app's last response.
     pub reason: String,
 }
 
@@ -385,31 +385,31 @@ impl SettingStores {
     /// The warning for an item that was set in a store that is not among these. An empty name
     /// matches all.
     pub fn warning(&self, namespace: &str, name: &str) -> Option<String> {
-        let fits = |wanted: &str, given: &str| wanted.is_empty() || wanted == given;
+        let matches = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
         if self
             .stores
             .iter()
-            .any(|store| fits(namespace, &store.namespace) && fits(name, &store.name))
+            .any(|store| matches(namespace, &store.namespace) && matches(name, &store.name))
         {
             return None;
         }
-        let shown = |namespace: &str, name: &str| match namespace {
+        let format_store = |namespace: &str, name: &str| match namespace {
             "" | "default" => name.to_owned(),
             other => format!("{name} (namespace {other})"),
         };
-        let known: Vec<_> = self
+        let known_stores: Vec<_> = self
             .stores
             .iter()
-            .map(|store| shown(&store.namespace, &store.name))
+            .map(|store| format_store(&store.namespace, &store.name))
             .collect();
-        let known = if known.is_empty() {
+        let known_stores = if known_stores.is_empty() {
             "none".to_owned()
         } else {
-            known.join(", ")
+            known_stores.join(", ")
         };
         Some(format!(
-            "No running app defines the store {}. Known stores: {known}.",
-            shown(namespace, name)
+            "No running app defines the store {}. Known stores: {known_stores}.",
+            format_store(namespace, name)
         ))
     }
 }

@@ -12,7 +12,7 @@
 //! | `JsonOr202<T>` | `T` | 200, or 202 if the work goes on |
 //! | `JsonLike<T>` | [`body::RawJson`]; `T` only describes it | 200 |
 //! | `Binary`, `Utf8Text` | `Bytes`, `String` | |
-//! | `StateAnswer` | [`data::StateAnswer`]: one row, or JSON lines | 200 |
+//! | `StateResponse` | [`data::StateResponse`]: one row, or JSON lines | 200 |
 //!
 //! **A client** implements the transport of [`client::AdminClient`], and then sends requests by
 //! their types.

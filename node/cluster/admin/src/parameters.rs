@@ -131,7 +131,7 @@ pub(crate) fn placeholder(segment: &str) -> Option<&str> {
 }
 
 /// The path and the query of a request. `fields` has all its fields in the form of a query.
-pub(crate) fn target(path: &str, fields: &str) -> String {
+pub(crate) fn build_target(path: &str, fields: &str) -> String {
     let mut path = path.to_owned();
     let mut query = form_urlencoded::Serializer::new(String::new());
     for (name, value) in form_urlencoded::parse(fields.as_bytes()) {
@@ -154,7 +154,7 @@ pub(crate) fn target(path: &str, fields: &str) -> String {
 }
 
 /// The parameters of the path and of the query, by name.
-pub(crate) fn given(
+pub(crate) fn collect(
     path: &str,
     names: &[&'static str],
     segments: &[&str],
@@ -163,28 +163,31 @@ pub(crate) fn given(
     if let Some(pair) = query.split('&').find(|pair| !has_valid_escapes(pair)) {
         return Err(InvalidParameter::Escape(pair.to_owned()));
     }
-    let of_path = path
+    let path_parameters = path
         .split('/')
         .zip(segments)
         .filter_map(|(part, value)| Some((placeholder(part)?, *value)));
-    let mut given: BTreeMap<_, _> = of_path
+    let mut parameters: BTreeMap<_, _> = path_parameters
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
     let known: Vec<_> = names
         .iter()
         .copied()
-        .filter(|name| !given.contains_key(*name))
+        .filter(|name| !parameters.contains_key(*name))
         .collect();
     for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
         if !known.contains(&name.as_str()) {
             return Err(InvalidParameter::Unknown { name, known });
         }
-        if given.get(&name).is_some_and(|earlier| *earlier != value) {
+        if parameters
+            .get(&name)
+            .is_some_and(|earlier| *earlier != value)
+        {
             return Err(InvalidParameter::Repeated(name));
         }
-        given.insert(name, value);
+        parameters.insert(name, value);
     }
-    Ok(given)
+    Ok(parameters)
 }
 
 /// Reads a request from the fields of a form. They include the parameters of its path.
@@ -195,7 +198,7 @@ pub(crate) fn given(
 pub fn from_fields<T: DeserializeOwned>(
     fields: &BTreeMap<String, String>,
 ) -> Result<T, InvalidParameter> {
-    let known = names::<T>();
+    let known = field_names::<T>();
     for (name, value) in fields {
         if !known.contains(&name.as_str()) {
             return Err(InvalidParameter::Unknown {
@@ -207,7 +210,7 @@ pub fn from_fields<T: DeserializeOwned>(
             return Err(InvalidParameter::Empty(name.clone()));
         }
     }
-    typed(fields)
+    deserialize(fields)
 }
 
 /// Whether each `%` begins an escape, and the result is UTF-8. `form_urlencoded` checks neither.
@@ -220,11 +223,11 @@ pub fn has_valid_escapes(text: &str) -> bool {
     text.split('%').skip(1).all(is_escape) && percent_decode_str(text).decode_utf8().is_ok()
 }
 
-pub(crate) fn typed<T: DeserializeOwned>(
-    given: &BTreeMap<String, String>,
+pub(crate) fn deserialize<T: DeserializeOwned>(
+    parameters: &BTreeMap<String, String>,
 ) -> Result<T, InvalidParameter> {
     let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(given)
+        .extend_pairs(parameters)
         .finish();
     let deserializer =
         serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
@@ -234,7 +237,7 @@ pub(crate) fn typed<T: DeserializeOwned>(
 
 /// The fields of a struct, as serde names them. Serde never sees an empty parameter, which may be
 /// unknown, too.
-pub(crate) fn names<T: DeserializeOwned>() -> &'static [&'static str] {
+pub(crate) fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut probe = FieldProbe(&[]);
     drop(T::deserialize(&mut probe));
     probe.0

@@ -41,16 +41,16 @@ requests! {
     /// Lists the groups that are moving.
     pub struct ListMoves {}
 
-    /// Proves that the node can commit a write. Otherwise the answer is 503, and says why.
+    /// Proves that the node can commit a write. Otherwise the response is 503, and says why.
     pub struct CheckReady {}
 
     /// Moves all replicas of a node to other nodes.
     #[derive(Default)]
     pub struct DrainNode {
-        /// The id of a storage node. Default: the asked node. For another one, the answer comes at
+        /// The id of a storage node. Default: the asked node. For another one, the response comes at
         /// once.
         pub node: Option<NodeParameter>,
-        /// When the answer comes at the latest. The work goes on after it.
+        /// When the response comes at the latest. The work goes on after it.
         #[serde(default)]
         pub wait: WaitSeconds,
     }
@@ -60,7 +60,7 @@ requests! {
     pub struct LeaveCluster {
         /// The id of the asked node, as a check. Another id gets 409.
         pub node: Option<NodeParameter>,
-        /// When the answer comes at the latest. The work goes on after it.
+        /// When the response comes at the latest. The work goes on after it.
         #[serde(default)]
         pub wait: WaitSeconds,
     }
@@ -69,7 +69,7 @@ requests! {
     pub struct RemoveNode {
         /// The id of the dead node.
         pub node: NodeParameter,
-        /// When the answer comes at the latest. The work goes on after it.
+        /// When the response comes at the latest. The work goes on after it.
         #[serde(default)]
         pub wait: WaitSeconds,
     }
@@ -97,7 +97,7 @@ requests! {
     /// Gives up the nodes that do not answer.
     #[derive(Default)]
     pub struct RecoverCluster {
-        /// Without it, the answer only lists what would be lost.
+        /// Without it, the response only lists what would be lost.
         pub accept: Option<AcceptedLoss>,
     }
 
@@ -117,7 +117,7 @@ requests! {
     /// Finds the console of the asked node.
     #[derive(Default)]
     pub struct GetConsole {
-        /// The answer has a ticket for one login.
+        /// The response has a ticket for one login.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub login: bool,
     }
@@ -137,7 +137,7 @@ requests! {
         pub actor_type: Option<String>,
         /// Only ids that begin with this text.
         pub prefix: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -154,7 +154,7 @@ requests! {
         pub actor_type: String,
         /// The id of the actor.
         pub id: String,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -200,7 +200,7 @@ requests! {
         pub id: String,
         /// The key of the value.
         pub key: String,
-        /// The answer is 409 if the value has another etag by now.
+        /// The response is 409 if the value has another etag by now.
         pub etag: Option<String>,
     }
 
@@ -216,7 +216,7 @@ requests! {
         pub id: String,
         /// The key of the value.
         pub key: String,
-        /// The answer is 409 if the value has another etag by now.
+        /// The response is 409 if the value has another etag by now.
         pub etag: Option<String>,
     }
 
@@ -238,7 +238,7 @@ requests! {
         /// The list goes on with reminders and jobs.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub reminders: bool,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -250,7 +250,7 @@ requests! {
     /// Lists the apps that run, also those without a port.
     pub struct ListApps {}
 
-    /// Reads the Components and subscriptions of an app. The answer is 404 if no instance of it
+    /// Reads the Components and subscriptions of an app. The response is 404 if no instance of it
     /// runs.
     pub struct GetApp {
         /// The namespace of the app. Without it: that of the node, or else the first one that has
@@ -268,7 +268,7 @@ requests! {
         pub store: String,
         /// The whole `keyPrefix`, which is mostly the app id. Without it: the keys that have none.
         pub prefix: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -285,7 +285,7 @@ requests! {
         /// Only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
     }
@@ -300,7 +300,7 @@ requests! {
         pub actor_type: Option<String>,
         /// Only ids that begin with this text.
         pub prefix: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -354,7 +354,7 @@ requests! {
         pub actor_type: Option<String>,
         /// Only calls of this kind.
         pub only: Option<NotableKind>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
     }
@@ -378,7 +378,7 @@ requests! {
         pub actor_type: Option<String>,
         /// Only the actor with this id.
         pub id: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -392,7 +392,7 @@ requests! {
         pub namespace: Option<String>,
         /// Only the jobs of this app.
         pub app: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -413,7 +413,7 @@ requests! {
         pub id: Option<String>,
         /// Only reminders or jobs with this name.
         pub name: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -436,7 +436,7 @@ requests! {
         pub name: Option<String>,
         /// Only the dropped firing with this number.
         pub occurrence: Option<u64>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -509,7 +509,7 @@ requests! {
         /// The list has the delayed events instead.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub delayed: bool,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -527,7 +527,7 @@ requests! {
         pub topic: String,
         /// The consumer group.
         pub group: String,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -575,7 +575,7 @@ requests! {
         pub topic: String,
         /// Only those that this consumer group has given up.
         pub group: Option<String>,
-        /// Only this event, such as `3-17`. If it cannot go back, the answer is 409.
+        /// Only this event, such as `3-17`. If it cannot go back, the response is 409.
         pub event: Option<String>,
     }
 
@@ -623,7 +623,7 @@ requests! {
         pub topic: String,
     }
 
-    /// Deletes the cursor and the parked events of a group. If it has a subscriber, the answer
+    /// Deletes the cursor and the parked events of a group. If it has a subscriber, the response
     /// is 409.
     #[derive(Default)]
     pub struct RemoveConsumerGroup {
@@ -657,7 +657,7 @@ requests! {
         pub store: Option<String>,
         /// Only this key. Its value is then never cut.
         pub key: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -706,7 +706,7 @@ requests! {
         pub project: Option<String>,
         /// Only this key. Its value is then never cut.
         pub key: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -759,7 +759,7 @@ requests! {
     pub struct ListNames {
         /// Only this namespace.
         pub namespace: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -792,7 +792,7 @@ requests! {
         pub app: String,
     }
 
-    /// Takes a name from its owners. The answer has the owners that it had.
+    /// Takes a name from its owners. The response has the owners that it had.
     #[derive(Default)]
     pub struct FreeName {
         /// Default: that of the node.
@@ -814,7 +814,7 @@ requests! {
         pub project: Option<String>,
         /// Only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -830,7 +830,7 @@ requests! {
         pub project: Option<String>,
         /// Only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -846,7 +846,7 @@ requests! {
         pub project: Option<String>,
         /// Only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -862,7 +862,7 @@ requests! {
         pub project: Option<String>,
         /// Only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -877,7 +877,7 @@ requests! {
     /// Lists the bundles that the asked node serves.
     pub struct ListProxies {}
 
-    /// Records the next request that the asked node gets for a proxy. If none comes, the answer
+    /// Records the next request that the asked node gets for a proxy. If none comes, the response
     /// is 404.
     #[derive(Default)]
     pub struct TraceProxy {
@@ -898,7 +898,7 @@ requests! {
     /// Reads one page of rows for a backup.
     pub struct ReadBackupRows {}
 
-    /// Reads one page of changes for a backup. If the cluster has lost them, the answer is 409.
+    /// Reads one page of changes for a backup. If the cluster has lost them, the response is 409.
     pub struct ReadBackupChanges {}
 }
 

@@ -99,7 +99,7 @@ routes! {
         CallActor: POST "actor/call", Change, Binary => Json<MethodAnswer>;
         SetActorValue: PUT "actor/state", Change, JsonLike<Value> => NoBody, refuses_empty = true;
         DeleteActorValue: DELETE "actor/state", Change, NoBody => NoBody, refuses_empty = true;
-        GetState: GET "state", Read, NoBody => StateAnswer,
+        GetState: GET "state", Read, NoBody => StateResponse,
             held_by_restore = true, keeps_empty = &["prefix", "key", "type", "id"];
     }
     "apps" {
@@ -220,7 +220,7 @@ pub enum AdminRight {
 pub struct AdminRules {
     /// The most bytes of the body. `None`: the node's limit for the requests of apps.
     pub max_body: Option<u64>,
-    /// The answer is 503 while a whole backup is restored, because the route would see only a part
+    /// The response is 503 while a whole backup is restored, because the route would see only a part
     /// of the rows.
     pub held_by_restore: bool,
     /// The audit log has each request. This is usual for all methods but `GET`.
@@ -302,7 +302,8 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// A parameter or the body has a type that its format cannot express.
     fn encode(&self, body: Self::Body) -> Result<EncodedRequest, UnwritableRequest> {
-        let target = parameters::target(Self::ROUTE.path(), &serde_urlencoded::to_string(self)?);
+        let target =
+            parameters::build_target(Self::ROUTE.path(), &serde_urlencoded::to_string(self)?);
         Ok(EncodedRequest {
             method: Self::ROUTE.method(),
             target: format!("{BASE_PATH}{target}"),
@@ -319,19 +320,20 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// A parameter is unknown, repeated, missing or not valid. The status for that is 400.
     fn decode(segments: &[&str], query: &str) -> Result<Self, InvalidParameter> {
         let rules = Self::ROUTE.rules();
-        let mut given = parameters::given(
+        let mut values = parameters::collect(
             Self::ROUTE.path(),
-            parameters::names::<Self>(),
+            parameters::field_names::<Self>(),
             segments,
             query,
         )?;
         if rules.refuses_empty
-            && let Some((name, _)) = given.iter().find(|(_, value)| value.is_empty())
+            && let Some((name, _)) = values.iter().find(|(_, value)| value.is_empty())
         {
             return Err(InvalidParameter::Empty(name.clone()));
         }
-        given.retain(|name, value| !value.is_empty() || rules.keeps_empty.contains(&name.as_str()));
-        parameters::typed(&given)
+        values
+            .retain(|name, value| !value.is_empty() || rules.keeps_empty.contains(&name.as_str()));
+        parameters::deserialize(&values)
     }
 
     /// For a node: reads the body.

@@ -4,7 +4,7 @@
 //! attempt to deliver an event or a job. It counts once, at the node where it came in or was
 //! delivered.
 //!
-//! Nodes keep all of this in memory. So an answer lacks the part of each node in `silent`, and a
+//! Nodes keep all of this in memory. So a response lacks the part of each node in `silent`, and a
 //! node that starts again begins with nothing. Nodes are named by their names. Times are in
 //! RFC 3339.
 
@@ -193,7 +193,7 @@ pub struct PastTurn {
     pub waited_ms: f64,
     /// How long it ran after that, in milliseconds.
     pub ran_ms: f64,
-    /// The status of the app's answer. `None`: there was no answer.
+    /// The status of the app's response. `None`: there was no response.
     pub status: Option<u16>,
     /// Whether it has failed.
     pub failed: bool,

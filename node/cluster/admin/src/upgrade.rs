@@ -1,4 +1,4 @@
-//! The answer to `GET /cluster/v1/upgrade`, and to `POST` there, which finishes an upgrade.
+//! The response to `GET /cluster/v1/upgrade`, and to `POST` there, which finishes an upgrade.
 
 use serde::{Deserialize, Serialize};
 

@@ -53,7 +53,7 @@ impl WorkflowPhase {
     }
 
     /// The opposite of [`name`](Self::name). Small letters count, too.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|phase| phase.name().eq_ignore_ascii_case(name))

@@ -24,7 +24,7 @@ pub struct InstanceId(pub u64);
 
 impl InstanceId {
     /// For an instance without a node beside it, by its name in the registry.
-    pub fn named(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         Self(xxh3_64(name.as_bytes()))
     }
 }
@@ -82,7 +82,7 @@ pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceI
 }
 
 /// The instance for a call with a hash key. `None`: none is healthy.
-pub fn keyed(
+pub fn pick_by_key(
     ring: &Ring<InstanceId>,
     key: &[u8],
     is_healthy: impl Fn(InstanceId) -> bool,
@@ -146,25 +146,25 @@ mod tests {
         let keys: Vec<_> = (0..200).map(|number| format!("session-{number}")).collect();
         let all: Vec<_> = keys
             .iter()
-            .map(|key| keyed(&ring, key.as_bytes(), |_| true))
+            .map(|key| pick_by_key(&ring, key.as_bytes(), |_| true))
             .collect();
         let without: Vec<_> = keys
             .iter()
-            .map(|key| keyed(&ring, key.as_bytes(), |id| id != InstanceId(3)))
+            .map(|key| pick_by_key(&ring, key.as_bytes(), |id| id != InstanceId(3)))
             .collect();
         for (all, without) in all.iter().zip(without) {
             assert!(without == *all || (*all == Some(InstanceId(3)) && without.is_some()));
         }
         assert!((1..=5).all(|id| all.contains(&Some(InstanceId(id)))));
-        assert_eq!(keyed(&ring, b"k", |_| false), None);
+        assert_eq!(pick_by_key(&ring, b"k", |_| false), None);
     }
 
     #[test]
     fn an_instance_id_comes_from_a_name_or_from_a_node() {
         assert_eq!(InstanceId::from(NodeId(7)), InstanceId(7));
         assert_ne!(
-            InstanceId::named("rest:a:80"),
-            InstanceId::named("rest:a:81")
+            InstanceId::from_name("rest:a:80"),
+            InstanceId::from_name("rest:a:81")
         );
     }
 

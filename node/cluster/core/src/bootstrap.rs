@@ -54,7 +54,7 @@ impl BootstrapPromise {
     }
 }
 
-/// What a node reports about itself, as a question and as an answer.
+/// What a node reports about itself, as a question and as a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BootstrapMessage {
     /// The sender.
@@ -69,12 +69,12 @@ pub struct BootstrapMessage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootstrapStep {
     /// Ask all other nodes again.
-    Ask(MissingNodes),
+    Poll(MissingNodes),
     /// No other node proposes: call [`BootstrapDecision::propose`] with a cluster id that was never
     /// used.
     Propose,
     /// Form the cluster with this id.
-    Make(ClusterId),
+    Form(ClusterId),
     /// Join the cluster through one of these nodes.
     Join(BTreeSet<NodeId>),
 }
@@ -101,7 +101,7 @@ pub struct BootstrapDecision {
     /// Other nodes that have granted the present proposal of this node.
     grants: BTreeSet<NodeId>,
     /// The last message of every node that answered.
-    heard: BTreeMap<NodeId, BootstrapMessage>,
+    responses: BTreeMap<NodeId, BootstrapMessage>,
 }
 
 impl BootstrapDecision {
@@ -112,7 +112,7 @@ impl BootstrapDecision {
             expect,
             promise,
             grants: BTreeSet::new(),
-            heard: BTreeMap::new(),
+            responses: BTreeMap::new(),
         }
     }
 
@@ -121,7 +121,7 @@ impl BootstrapDecision {
         self.promise
     }
 
-    /// What this node tells the others, as a question or as an answer.
+    /// What this node tells the others, as a question or as a response.
     pub fn message(&self) -> BootstrapMessage {
         BootstrapMessage {
             node: self.me,
@@ -132,70 +132,71 @@ impl BootstrapDecision {
 
     /// Another node asks. After this call, and when the promise is on disk, the shell answers with
     /// [`BootstrapDecision::message`].
-    pub fn on_question(&mut self, asker: BootstrapMessage) {
-        if asker.expect != self.expect || asker.node == self.me {
+    pub fn on_request(&mut self, request: BootstrapMessage) {
+        if request.expect != self.expect || request.node == self.me {
             return;
         }
-        let BootstrapPromise::Granted { proposer, .. } = asker.promise else {
+        let BootstrapPromise::Granted { proposer, .. } = request.promise else {
             return;
         };
-        if proposer != asker.node {
+        if proposer != request.node {
             return;
         }
         let may_grant = match self.promise {
             BootstrapPromise::Free => true,
             // Of two proposers the lower one continues. This node can still give up, since it has
             // not begun to form the cluster.
-            BootstrapPromise::Granted { proposer: own, .. } => {
-                own == self.me && asker.node < self.me
-            }
+            BootstrapPromise::Granted {
+                proposer: current_proposer,
+                ..
+            } => current_proposer == self.me && request.node < self.me,
             BootstrapPromise::Making(_) | BootstrapPromise::Member(_) => false,
         };
         if may_grant {
-            self.turn(asker.promise);
+            self.set_promise(request.promise);
         }
     }
 
-    /// Another node has answered a question. `asked`: the promise of this node when it asked.
-    pub fn on_answer(&mut self, asked: BootstrapPromise, answer: BootstrapMessage) {
-        // The promise has changed since the question, so the answer does not apply any more.
-        if asked != self.promise || answer.node == self.me {
+    /// Another node has answered a question. `sent_promise`: the promise of this node when it asked.
+    pub fn on_response(&mut self, sent_promise: BootstrapPromise, response: BootstrapMessage) {
+        // The promise has changed since the question, so the response does not apply any more.
+        if sent_promise != self.promise || response.node == self.me {
             return;
         }
-        self.heard.insert(answer.node, answer);
+        self.responses.insert(response.node, response);
         let BootstrapPromise::Granted { cluster, proposer } = self.promise else {
             return;
         };
         if proposer != self.me {
             // Only the proposer could have formed that cluster, and it has given its proposal up.
-            if answer.node == proposer && answer.promise.cluster() != Some(cluster) {
-                self.turn(BootstrapPromise::Free);
+            if response.node == proposer && response.promise.cluster() != Some(cluster) {
+                self.set_promise(BootstrapPromise::Free);
             }
             return;
         }
-        match answer.promise {
+        match response.promise {
             BootstrapPromise::Granted {
                 cluster: granted, ..
             } if granted == cluster => {
-                self.grants.insert(answer.node);
+                self.grants.insert(response.node);
                 if self.grants.len() + 1 >= self.expect {
-                    self.turn(BootstrapPromise::Making(cluster));
+                    self.set_promise(BootstrapPromise::Making(cluster));
                 }
             }
             BootstrapPromise::Granted {
                 proposer: other, ..
-            } if other < self.me => self.turn(BootstrapPromise::Free),
+            } if other < self.me => self.set_promise(BootstrapPromise::Free),
             // Another node forms a cluster, which this node will join.
             BootstrapPromise::Making(_) | BootstrapPromise::Member(_) => {
-                self.turn(BootstrapPromise::Free)
+                self.set_promise(BootstrapPromise::Free)
             }
             BootstrapPromise::Granted { .. } | BootstrapPromise::Free => {}
         }
     }
 
     /// Another node does not answer any more.
-    pub fn on_silence(&mut self, node: NodeId) {
-        self.heard.remove(&node);
+    pub fn on_unresponsive(&mut self, node: NodeId) {
+        self.responses.remove(&node);
     }
 
     /// Proposes a cluster id that was never used.
@@ -205,18 +206,18 @@ impl BootstrapDecision {
             BootstrapPromise::Free,
             "a node that has promised something does not propose"
         );
-        self.turn(BootstrapPromise::Granted {
+        self.set_promise(BootstrapPromise::Granted {
             cluster,
             proposer: self.me,
         });
         if self.expect <= 1 {
-            self.turn(BootstrapPromise::Making(cluster));
+            self.set_promise(BootstrapPromise::Making(cluster));
         }
     }
 
     /// The node has joined a cluster, or has formed its own.
-    pub fn joined(&mut self, cluster: ClusterId) {
-        self.turn(BootstrapPromise::Member(cluster));
+    pub fn on_joined(&mut self, cluster: ClusterId) {
+        self.set_promise(BootstrapPromise::Member(cluster));
     }
 
     /// What to do now, given the promise and the last answers. It changes nothing.
@@ -228,23 +229,23 @@ impl BootstrapDecision {
                 | BootstrapPromise::Granted { .. }
                 | BootstrapPromise::Making(_) => false,
             };
-            self.heard
+            self.responses
                 .values()
                 .filter(is_member)
                 .map(|message| message.node)
                 .collect()
         };
         match self.promise {
-            BootstrapPromise::Making(cluster) => BootstrapStep::Make(cluster),
+            BootstrapPromise::Making(cluster) => BootstrapStep::Form(cluster),
             BootstrapPromise::Member(_) => BootstrapStep::Join(BTreeSet::new()),
             BootstrapPromise::Granted { cluster, proposer } => {
                 let members = members(Some(cluster));
                 match (members.is_empty(), proposer == self.me) {
                     (false, _) => BootstrapStep::Join(members),
-                    (true, true) => BootstrapStep::Ask(MissingNodes::Grants(
+                    (true, true) => BootstrapStep::Poll(MissingNodes::Grants(
                         self.expect.saturating_sub(self.grants.len() + 1),
                     )),
-                    (true, false) => BootstrapStep::Ask(MissingNodes::Proposer(proposer)),
+                    (true, false) => BootstrapStep::Poll(MissingNodes::Proposer(proposer)),
                 }
             }
             BootstrapPromise::Free => {
@@ -253,26 +254,26 @@ impl BootstrapDecision {
                     return BootstrapStep::Join(members);
                 }
                 // Nodes that expect another number do not count.
-                let alike: Vec<_> = self
-                    .heard
+                let peers: Vec<_> = self
+                    .responses
                     .values()
                     .filter(|message| message.expect == self.expect)
                     .collect();
-                let all_free = alike
+                let all_free = peers
                     .iter()
                     .all(|message| message.promise == BootstrapPromise::Free);
-                match self.expect.saturating_sub(alike.len() + 1) {
-                    0 if all_free && alike.iter().all(|message| self.me < message.node) => {
+                match self.expect.saturating_sub(peers.len() + 1) {
+                    0 if all_free && peers.iter().all(|message| self.me < message.node) => {
                         BootstrapStep::Propose
                     }
-                    0 => BootstrapStep::Ask(MissingNodes::Proposal),
-                    missing => BootstrapStep::Ask(MissingNodes::Nodes(missing)),
+                    0 => BootstrapStep::Poll(MissingNodes::Proposal),
+                    missing => BootstrapStep::Poll(MissingNodes::Nodes(missing)),
                 }
             }
         }
     }
 
-    fn turn(&mut self, promise: BootstrapPromise) {
+    fn set_promise(&mut self, promise: BootstrapPromise) {
         self.promise = promise;
         self.grants.clear();
     }

@@ -41,11 +41,11 @@ pub enum LogClockLead {
 }
 
 impl LogClockLead {
-    /// `logged` is the clock of the log, and `most` the difference between two clocks that the
+    /// `logged` is the clock of the log, and `max_skew` the difference between two clocks that the
     /// cluster allows.
-    pub fn of(logged: Timestamp, wall: Timestamp, most: Duration) -> Self {
+    pub fn classify(logged: Timestamp, wall: Timestamp, max_skew: Duration) -> Self {
         let lead = logged.saturating_since(wall);
-        if lead > MAX_LOG_LEAD.max(most) {
+        if lead > MAX_LOG_LEAD.max(max_skew) {
             Self::Large
         } else {
             Self::Small(lead)
@@ -54,41 +54,41 @@ impl LogClockLead {
 }
 
 /// Judges the clock of `node`. `offsets`: the differences that this node has measured, with 0 for
-/// itself; `voters`: those of the meta group; `most`: the difference that the cluster allows.
+/// itself; `voters`: those of the meta group; `max_skew`: the difference that the cluster allows.
 pub fn judge(
     node: NodeId,
     offsets: &BTreeMap<NodeId, MeasuredOffset>,
     voters: &[NodeId],
-    most: Duration,
+    max_skew: Duration,
 ) -> ClockVerdict {
-    let Some(own) = offsets.get(&node) else {
+    let Some(node_offset) = offsets.get(&node) else {
         return ClockVerdict::Good;
     };
-    let mut heard: Vec<MeasuredOffset> = voters
+    let mut voter_offsets: Vec<MeasuredOffset> = voters
         .iter()
         .filter_map(|voter| offsets.get(voter))
         .copied()
         .collect();
-    if heard.len() <= voters.len() / 2 {
+    if voter_offsets.len() <= voters.len() / 2 {
         return ClockVerdict::Good;
     }
-    heard.sort_by_key(|offset| offset.micros);
-    let missing = voters.len() - heard.len();
+    voter_offsets.sort_by_key(|offset| offset.micros);
+    let missing = voters.len() - voter_offsets.len();
     // The missing voters could be at either end, so the median is between these two.
     let middle = voters.len() / 2;
     let (low, high) = (
-        heard[middle - missing.min(middle)],
-        heard[middle.min(heard.len() - 1)],
+        voter_offsets[middle - missing.min(middle)],
+        voter_offsets[middle.min(voter_offsets.len() - 1)],
     );
-    let most = micros(most);
-    let beyond = |median: MeasuredOffset| {
-        let allowed = most
-            .saturating_add(micros(own.error))
+    let max_skew = micros(max_skew);
+    let excessive_skew = |median: MeasuredOffset| {
+        let allowed = max_skew
+            .saturating_add(micros(node_offset.error))
             .saturating_add(micros(median.error));
-        let by = own.micros.saturating_sub(median.micros);
-        (by.saturating_abs() > allowed).then_some(by)
+        let skew = node_offset.micros.saturating_sub(median.micros);
+        (skew.saturating_abs() > allowed).then_some(skew)
     };
-    match (beyond(low), beyond(high)) {
+    match (excessive_skew(low), excessive_skew(high)) {
         (Some(low), Some(high)) if low.signum() == high.signum() => {
             ClockVerdict::Off(if low.abs() < high.abs() { low } else { high })
         }
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn only_a_large_lead_of_the_log_needs_a_claim() {
         let lead = |logged, most| {
-            LogClockLead::of(
+            LogClockLead::classify(
                 Timestamp::from_secs(logged),
                 Timestamp::from_secs(100),
                 most,

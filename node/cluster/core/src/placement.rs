@@ -147,15 +147,15 @@ pub struct TargetRow {
 impl TargetRow {
     /// The nodes that should vote, the preferred leader first.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.of_role(VotingRole::Voter)
+        self.nodes_with_role(VotingRole::Voter)
     }
 
     /// The nodes that should hold a replica without a vote.
     pub fn learners(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.of_role(VotingRole::Learner)
+        self.nodes_with_role(VotingRole::Learner)
     }
 
-    fn of_role(&self, role: VotingRole) -> impl Iterator<Item = NodeId> + '_ {
+    fn nodes_with_role(&self, role: VotingRole) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas
             .iter()
             .filter(move |replica| replica.role == role)
@@ -163,7 +163,7 @@ impl TargetRow {
     }
 
     /// `None`: the node holds no replica.
-    pub(crate) fn role_of(&self, node: NodeId) -> Option<VotingRole> {
+    pub(crate) fn role(&self, node: NodeId) -> Option<VotingRole> {
         self.replicas
             .iter()
             .find(|replica| replica.node == node)
@@ -190,7 +190,7 @@ impl PlacementTable {
     }
 
     /// For how many partitions a node is the preferred leader.
-    pub fn leads(&self, node: NodeId) -> u32 {
+    pub fn leader_count(&self, node: NodeId) -> u32 {
         self.rows
             .iter()
             .flatten()
@@ -199,11 +199,11 @@ impl PlacementTable {
     }
 
     /// How many replicas a node should hold.
-    pub fn holds(&self, node: NodeId) -> u32 {
+    pub fn replica_count(&self, node: NodeId) -> u32 {
         self.rows
             .iter()
             .flatten()
-            .filter(|row| row.role_of(node).is_some())
+            .filter(|row| row.role(node).is_some())
             .count() as u32
     }
 }

@@ -14,7 +14,7 @@ use callboard_types::NodeId;
 
 /// A replica on a node that still exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReplicaCopy {
+pub struct RemainingReplica {
     /// The node that holds it, with or without a vote.
     pub node: NodeId,
     /// Term and index of its last entry; zeros: its log is empty.
@@ -33,20 +33,20 @@ pub enum GroupFate {
 }
 
 /// Decides for a group whose voters are `electorates`, as its latest copy knows them.
-pub fn decide(electorates: &[BTreeSet<NodeId>], copies: &[ReplicaCopy]) -> GroupFate {
-    let is_there = |node: &&NodeId| copies.iter().any(|copy| copy.node == **node);
+pub fn decide(electorates: &[BTreeSet<NodeId>], replicas: &[RemainingReplica]) -> GroupFate {
+    let survives = |node: &&NodeId| replicas.iter().any(|replica| replica.node == **node);
     let has_majority =
-        |voters: &BTreeSet<NodeId>| voters.iter().filter(is_there).count() > voters.len() / 2;
+        |voters: &BTreeSet<NodeId>| voters.iter().filter(survives).count() > voters.len() / 2;
     if !electorates.is_empty() && electorates.iter().all(has_majority) {
         return GroupFate::Unharmed;
     }
     // Of equal copies, the one on the node with the lowest id counts, so that every node decides
     // the same.
-    let latest = copies
+    let latest = replicas
         .iter()
-        .filter(|copy| copy.last > (0, 0))
-        .max_by_key(|copy| (copy.last, std::cmp::Reverse(copy.node)));
-    latest.map_or(GroupFate::Gone, |copy| GroupFate::Alone(copy.node))
+        .filter(|replica| replica.last > (0, 0))
+        .max_by_key(|replica| (replica.last, std::cmp::Reverse(replica.node)));
+    latest.map_or(GroupFate::Gone, |replica| GroupFate::Alone(replica.node))
 }
 
 #[cfg(test)]
@@ -57,9 +57,9 @@ mod tests {
         nodes.iter().copied().map(NodeId).collect()
     }
 
-    fn copies(of: &[(u64, u64, u64)]) -> Vec<ReplicaCopy> {
+    fn copies(of: &[(u64, u64, u64)]) -> Vec<RemainingReplica> {
         of.iter()
-            .map(|(node, term, index)| ReplicaCopy {
+            .map(|(node, term, index)| RemainingReplica {
                 node: NodeId(*node),
                 last: (*term, *index),
             })

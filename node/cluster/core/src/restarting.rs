@@ -8,7 +8,7 @@ use std::time::Duration;
 use callboard_util::Instant;
 
 /// How long calls wait after the last node has stopped.
-const RESTARTED_WITHIN: Duration = Duration::from_secs(10);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What may start again, and when it was last seen to stop.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl<K: Eq + Hash> RestartingSet<K> {
     pub fn observe(&mut self, now: Instant, stopping: impl IntoIterator<Item = K>) {
         self.0.extend(stopping.into_iter().map(|key| (key, now)));
         self.0
-            .retain(|_, seen| now.saturating_since(*seen) < RESTARTED_WITHIN);
+            .retain(|_, seen| now.saturating_since(*seen) < RESTART_TIMEOUT);
     }
 
     /// As of the last [`observe`](Self::observe).

@@ -69,7 +69,7 @@ pub struct NodeReport {
     /// Its disk takes a second or longer to sync.
     pub disk_slow: bool,
     /// It has found damage in its data.
-    pub data_damaged: bool,
+    pub data_corrupt: bool,
     /// Its report has problems, so the periodic survey asks it even if it holds no replicas.
     pub has_problems: bool,
     /// The rules for missed firings of its app's reminders and jobs. Empty: it has none.
@@ -215,8 +215,8 @@ impl ClusterView {
             ..Self::default()
         };
         for report in reports {
-            let known = view.nodes.get(&report.node);
-            if known.is_none_or(|known| known.node_start <= report.node_start) {
+            let existing = view.nodes.get(&report.node);
+            if existing.is_none_or(|existing| existing.node_start <= report.node_start) {
                 view.nodes.insert(report.node, report);
             }
         }
@@ -227,13 +227,13 @@ impl ClusterView {
             .cloned()
             .collect();
         for report in &present {
-            view.take_owners(report);
-            view.take_offers(report);
+            view.index_owners(report);
+            view.index_offers(report);
         }
         view
     }
 
-    fn take_owners(&mut self, report: &NodeReport) {
+    fn index_owners(&mut self, report: &NodeReport) {
         for (partition, epoch) in &report.owns {
             let claim = Some(OwnerClaim {
                 recovery: report.recovery,
@@ -251,7 +251,7 @@ impl ClusterView {
         }
     }
 
-    fn take_offers(&mut self, report: &NodeReport) {
+    fn index_offers(&mut self, report: &NodeReport) {
         let node = report.node;
         if report.presence == NodePresence::Leaving {
             return;
@@ -356,9 +356,9 @@ impl ClusterView {
     ///
     /// A node that stops may restart. It counts if the app has no other node here, so that calls
     /// can wait for it.
-    pub fn namespace_here(&self, caller: NodeId, app_id: &str) -> Option<&Arc<str>> {
-        let own = self.node(caller).and_then(|report| report.host());
-        let is_here = |report: &&Arc<NodeReport>| {
+    pub fn local_namespace(&self, caller: NodeId, app_id: &str) -> Option<&Arc<str>> {
+        let caller_host = self.node(caller).and_then(|report| report.host());
+        let is_local = |report: &&Arc<NodeReport>| {
             let serves = report.app.as_ref().is_some_and(|app| *app.id == *app_id);
             // Only the nodes of one machine reach each other at a loopback address.
             let is_loopback = || {
@@ -367,20 +367,20 @@ impl ClusterView {
                     .parse::<SocketAddr>()
                     .is_ok_and(|address| address.ip().is_loopback())
             };
-            serves && (own.is_some() && report.host() == own || is_loopback())
+            serves && (caller_host.is_some() && report.host() == caller_host || is_loopback())
         };
-        let namespace = |presence: NodePresence| {
-            let here = self
+        let unique_namespace = |presence: NodePresence| {
+            let local = self
                 .nodes()
-                .filter(is_here)
+                .filter(is_local)
                 .filter(move |report| report.presence == presence);
-            let mut found = here.map(|report| &report.namespace);
-            let first = found.next()?;
-            Some(found.all(|other| other == first).then_some(first))
+            let mut namespaces = local.map(|report| &report.namespace);
+            let first = namespaces.next()?;
+            Some(namespaces.all(|other| other == first).then_some(first))
         };
         [NodePresence::Up, NodePresence::Leaving, NodePresence::Down]
             .into_iter()
-            .find_map(namespace)?
+            .find_map(unique_namespace)?
     }
 
     /// The instances of an app. `None`: no node has such an app.
@@ -415,7 +415,7 @@ mod tests {
             evicts_events: false,
             disk_short: false,
             disk_slow: false,
-            data_damaged: false,
+            data_corrupt: false,
             has_problems: false,
             missed_firings: "".into(),
             subscriptions: 0,
@@ -566,7 +566,7 @@ mod tests {
             };
             let view = view(reports.iter().map(|report| (*report).clone()).chain([asks]));
             let found = view
-                .namespace_here(NodeId(9), "shop")
+                .local_namespace(NodeId(9), "shop")
                 .map(|namespace| &**namespace);
             assert_eq!(found, namespace, "{caller} {reports:?}");
         }

@@ -56,13 +56,13 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
             .iter()
             .copied()
             .filter(|member| !chosen.contains(member));
-        let next = next.min_by_key(|member| fitness(member, size, &chosen, group))?;
+        let next = next.min_by_key(|member| voter_rank(member, size, &chosen, group))?;
         chosen.push(next);
     }
     let spare = registered
         .into_iter()
-        .filter(|member| !chosen.contains(member) && could_learn(member, size, group));
-    let learner = spare.min_by_key(|member| fitness(member, size, &chosen, group));
+        .filter(|member| !chosen.contains(member) && can_be_learner(member, size, group));
+    let learner = spare.min_by_key(|member| voter_rank(member, size, &chosen, group));
     let voter = |member: &PlacementNode| Replica {
         node: member.node,
         role: VotingRole::Voter,
@@ -84,49 +84,49 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
 }
 
 /// Smaller is better. `size`: how many voters there will be.
-fn fitness(
+fn voter_rank(
     member: &PlacementNode,
     size: usize,
     chosen: &[&PlacementNode],
     group: &ObservedGroup,
 ) -> (u8, usize, u8, bool, NodeId) {
-    let votes = group.voters.contains(&member.node);
-    let answers = match member.standing {
+    let is_voter = group.voters.contains(&member.node);
+    let availability_rank = match member.standing {
         NodeStanding::Live => 0,
-        NodeStanding::Down if votes => 0,
-        NodeStanding::Stopping if votes && size > 1 => 0,
+        NodeStanding::Down if is_voter => 0,
+        NodeStanding::Stopping if is_voter && size > 1 => 0,
         NodeStanding::Stopping | NodeStanding::Down => 1,
         NodeStanding::Lost => 2,
         NodeStanding::Out => 3,
     };
-    let of_zone = chosen
+    let zone_votes = chosen
         .iter()
         .filter(|other| other.zone == member.zone)
         .count();
-    let place = if group.leader == Some(member.node) {
+    let role_rank = if group.leader == Some(member.node) {
         0
-    } else if votes {
+    } else if is_voter {
         1
     } else {
         2 + u8::from(!group.learners.contains(&member.node))
     };
     // When there are to be fewer voters, those that do not answer lose their vote first.
     (
-        answers,
-        of_zone,
-        place,
+        availability_rank,
+        zone_votes,
+        role_rank,
         member.standing != NodeStanding::Live,
         member.node,
     )
 }
 
-fn could_learn(member: &PlacementNode, size: usize, group: &ObservedGroup) -> bool {
-    let present = group.learners.contains(&member.node);
+fn can_be_learner(member: &PlacementNode, size: usize, group: &ObservedGroup) -> bool {
+    let is_learner = group.learners.contains(&member.node);
     match member.standing {
         NodeStanding::Live => true,
         // A stopping node that gives the only vote away stays as a learner.
-        NodeStanding::Stopping => present || size == 1 && group.voters.contains(&member.node),
-        NodeStanding::Down => present,
+        NodeStanding::Stopping => is_learner || size == 1 && group.voters.contains(&member.node),
+        NodeStanding::Down => is_learner,
         NodeStanding::Lost | NodeStanding::Out => false,
     }
 }
@@ -168,7 +168,7 @@ mod tests {
             learners: nodes(learners),
             leader: voters.first().copied().map(NodeId),
             holders: behind.keys().copied().collect(),
-            behind,
+            lag: behind,
             ..ObservedGroup::default()
         }
     }

@@ -18,30 +18,30 @@ use tokio::time::{Instant, sleep};
 
 /// After this time without the right answer, the question is repeated: to another node, if there is
 /// one.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The details of a node, with their digest. `None`: it has not answered.
-pub type DigestAnswer<T> = Option<(u64, T)>;
+pub type DigestResponse<T> = Option<(u64, T)>;
 
 /// The details of each node, as far as they are known.
 pub struct DigestCache<T> {
-    known: BTreeMap<NodeId, (u64, Arc<T>)>,
+    entries: BTreeMap<NodeId, (u64, Arc<T>)>,
     /// The nodes that have not answered yet, and when they were asked.
-    asked: BTreeMap<NodeId, Instant>,
+    in_flight: BTreeMap<NodeId, Instant>,
     events: FuturesUnordered<BoxFuture<'static, DigestEvent<T>>>,
 }
 
 enum DigestEvent<T> {
-    Answered(NodeId, DigestAnswer<T>),
+    Completed(NodeId, DigestResponse<T>),
     /// It is time to ask another node.
-    Waited,
+    RetryDue,
 }
 
 impl<T> Default for DigestCache<T> {
     fn default() -> Self {
         Self {
-            known: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             events: FuturesUnordered::new(),
         }
     }
@@ -53,14 +53,14 @@ impl<T: Send + 'static> DigestCache<T> {
     pub fn update(
         &mut self,
         announced: impl IntoIterator<Item = (NodeId, u64)>,
-        ask: impl Fn(NodeId) -> BoxFuture<'static, DigestAnswer<T>>,
+        fetch: impl Fn(NodeId) -> BoxFuture<'static, DigestResponse<T>>,
     ) -> bool {
         let mut outdated: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
         for (node, digest) in announced {
             if self
-                .known
+                .entries
                 .get(&node)
-                .is_none_or(|(known, _)| *known != digest)
+                .is_none_or(|(cached, _)| *cached != digest)
             {
                 outdated.entry(digest).or_default().push(node);
             }
@@ -68,52 +68,55 @@ impl<T: Send + 'static> DigestCache<T> {
         let mut has_changed = false;
         for (digest, nodes) in outdated {
             match self
-                .known
+                .entries
                 .values()
-                .find(|(known, _)| *known == digest)
+                .find(|(cached, _)| *cached == digest)
                 .cloned()
             {
                 Some(details) => {
-                    self.known
+                    self.entries
                         .extend(nodes.into_iter().map(|node| (node, details.clone())));
                     has_changed = true;
                 }
-                None => self.ask_one(digest, &nodes, &ask),
+                None => self.fetch_from_one(digest, &nodes, &fetch),
             }
         }
         has_changed
     }
 
-    fn ask_one(
+    fn fetch_from_one(
         &mut self,
         digest: u64,
         nodes: &[NodeId],
-        ask: impl Fn(NodeId) -> BoxFuture<'static, DigestAnswer<T>>,
+        fetch: impl Fn(NodeId) -> BoxFuture<'static, DigestResponse<T>>,
     ) {
         let now = clock::runtime();
         let has_waited = nodes
             .iter()
-            .filter_map(|node| self.asked.get(node))
-            .all(|at| *at + ASK_AGAIN <= now);
-        let unasked = nodes
+            .filter_map(|node| self.in_flight.get(node))
+            .all(|sent_at| *sent_at + RETRY_DELAY <= now);
+        let candidates = nodes
             .iter()
-            .filter(|node| has_waited && !self.asked.contains_key(*node));
-        let Some(&node) = unasked.choose(&mut rand::rng()) else {
+            .filter(|node| has_waited && !self.in_flight.contains_key(*node));
+        let Some(&node) = candidates.choose(&mut rand::rng()) else {
             return;
         };
-        self.asked.insert(node, now);
-        let answer = ask(node);
+        self.in_flight.insert(node, now);
+        let response = fetch(node);
         self.events.push(Box::pin(async move {
-            let answer = answer.await;
+            let response = response.await;
             // The node may have changed since its announcement. It is asked again right after this.
-            if answer.as_ref().is_none_or(|(found, _)| *found != digest) {
-                sleep(ASK_AGAIN).await;
+            if response
+                .as_ref()
+                .is_none_or(|(received, _)| *received != digest)
+            {
+                sleep(RETRY_DELAY).await;
             }
-            DigestEvent::Answered(node, answer)
+            DigestEvent::Completed(node, response)
         }));
         if nodes.len() > 1 {
             self.events
-                .push(sleep(ASK_AGAIN).map(|()| DigestEvent::Waited).boxed());
+                .push(sleep(RETRY_DELAY).map(|()| DigestEvent::RetryDue).boxed());
         }
     }
 
@@ -123,30 +126,30 @@ impl<T: Send + 'static> DigestCache<T> {
         let Some(event) = self.events.next().await else {
             return std::future::pending().await;
         };
-        let DigestEvent::Answered(node, answer) = event else {
+        let DigestEvent::Completed(node, response) = event else {
             return false;
         };
-        self.asked.remove(&node);
-        answer
-            .map(|(digest, details)| self.known.insert(node, (digest, Arc::new(details))))
+        self.in_flight.remove(&node);
+        response
+            .map(|(digest, details)| self.entries.insert(node, (digest, Arc::new(details))))
             .is_some()
     }
 
     /// Forgets all other nodes. Returns whether there were any.
-    pub fn retain(&mut self, is_wanted: impl Fn(NodeId) -> bool) -> bool {
-        let before = self.known.len();
-        self.known.retain(|node, _| is_wanted(*node));
-        self.known.len() != before
+    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) -> bool {
+        let before = self.entries.len();
+        self.entries.retain(|node, _| keep(*node));
+        self.entries.len() != before
     }
 
     /// The last known details of a node.
     pub fn get(&self, node: NodeId) -> Option<&T> {
-        self.known.get(&node).map(|(_, details)| &**details)
+        self.entries.get(&node).map(|(_, details)| &**details)
     }
 
     /// All known details, by the ids of their nodes.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &T)> {
-        self.known
+        self.entries
             .iter()
             .map(|(node, (_, details))| (*node, &**details))
     }
@@ -162,14 +165,14 @@ mod tests {
     /// questions.
     async fn questions(
         announced: &[u64],
-        answer: impl Fn(usize, NodeId) -> Option<DigestAnswer<u64>>,
+        response: impl Fn(usize, NodeId) -> Option<DigestResponse<u64>>,
     ) -> usize {
         let (mut cache, asked) = (DigestCache::default(), Cell::new(0));
         let nodes = || (0..).map(NodeId).zip(announced.iter().copied());
         loop {
             cache.update(nodes(), |node| {
-                match answer(asked.replace(asked.get() + 1), node) {
-                    Some(answer) => std::future::ready(answer).boxed(),
+                match response(asked.replace(asked.get() + 1), node) {
+                    Some(response) => std::future::ready(response).boxed(),
                     None => std::future::pending().boxed(),
                 }
             });

@@ -35,7 +35,7 @@ impl ForeignContacts {
     }
 
     /// Adds a contact, unless it waits already.
-    pub fn note(&self, contact: ForeignContact) {
+    pub fn record(&self, contact: ForeignContact) {
         let mut contacts = self.0.lock();
         if contacts.contains(&contact) {
             return;
@@ -55,7 +55,7 @@ mod tests {
     fn contacts_are_limited_and_kept_once() {
         let contacts = ForeignContacts::default();
         for last in (0..100).flat_map(|last| [last, last]) {
-            contacts.note(ForeignContact::Hello(IpAddr::from([10, 0, 0, last])));
+            contacts.record(ForeignContact::Hello(IpAddr::from([10, 0, 0, last])));
         }
         assert_eq!(
             contacts.take(),

@@ -75,7 +75,7 @@ pub use announce::{AnnouncedPhase, NodeAnnouncement};
 pub use config::MembershipConfig;
 use follower::{LinkedSources, MemberFollower};
 use gateways::HomeGateways;
-use hearing::UdpHearing;
+use hearing::UdpReachability;
 use members::MemberObserver;
 pub use members::{GossipMember, GossipMembers, MemberStanding};
 pub use seeds::MAX_SEEDS;
@@ -101,13 +101,13 @@ struct GossipHandleInner {
     time: GossipClock,
     gateways: watch::Sender<HomeGateways>,
     storage_nodes: watch::Sender<BTreeSet<NodeId>>,
-    announced: watch::Sender<NodeAnnouncement>,
+    announcement: watch::Sender<NodeAnnouncement>,
     seeds: watch::Sender<Vec<String>>,
     members: watch::Receiver<Arc<GossipMembers>>,
     view: watch::Receiver<Arc<ClusterView>>,
     counters: Arc<GossipCounters>,
     registered: RegisteredNodes,
-    hearing: Arc<Mutex<UdpHearing>>,
+    hearing: Arc<Mutex<UdpReachability>>,
     leave: CancellationToken,
     left: CancellationToken,
 }
@@ -129,7 +129,7 @@ impl GossipHandle {
     ) -> io::Result<Self> {
         let counters = Arc::new(GossipCounters::default());
         let transport = GossipSockets::new(sockets, &config, counters.clone())?;
-        Ok(Self::over(
+        Ok(Self::start_with_transport(
             config,
             Arc::new(transport),
             counters,
@@ -156,7 +156,7 @@ impl GossipHandle {
     ) -> io::Result<Self> {
         let counters = Arc::new(GossipCounters::default());
         let sockets = Arc::new(GossipSockets::new(sockets, &config, counters.clone())?);
-        let (handle, channels) = Self::connect(&config, counters, me, seeds, tasks);
+        let (handle, channels) = Self::with_channels(&config, counters, me, seeds, tasks);
         let sources = Box::new(LinkedSources {
             nodes,
             peers,
@@ -168,7 +168,7 @@ impl GossipHandle {
             let promoted = tokio::select! {
                 biased;
                 promoted = follower.run(senders) => promoted,
-                () = sockets.note_senders(sender) => None,
+                () = sockets.record_senders(sender) => None,
             };
             if let Some((config, channels)) = promoted {
                 GossipTask::new(config, channels, sockets).run().await;
@@ -177,7 +177,7 @@ impl GossipHandle {
         Ok(handle)
     }
 
-    fn over(
+    fn start_with_transport(
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
         counters: Arc<GossipCounters>,
@@ -185,7 +185,7 @@ impl GossipHandle {
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> Self {
-        let (handle, channels) = Self::connect(&config, counters, me, seeds, tasks);
+        let (handle, channels) = Self::with_channels(&config, counters, me, seeds, tasks);
         tasks.spawn(
             TaskKind::Service,
             "gossip",
@@ -195,30 +195,30 @@ impl GossipHandle {
     }
 
     /// A handle, and the other end of it for its task.
-    fn connect(
+    fn with_channels(
         config: &MembershipConfig,
         counters: Arc<GossipCounters>,
         me: NodeAnnouncement,
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> (Self, GossipChannels) {
-        let (announced, seeds, storage_nodes) = (
+        let (announcement, seeds, storage_nodes) = (
             watch::Sender::new(me),
             watch::Sender::new(seeds),
             watch::Sender::default(),
         );
-        let (found, addresses) = watch::channel(Arc::default());
-        let (needs_seeds, needed) = watch::channel(true);
+        let (addresses_tx, addresses) = watch::channel(Arc::default());
+        let (needs_seeds, needs_seeds_rx) = watch::channel(true);
         let resolving = seeds::follow(
             seeds.subscribe(),
-            found,
-            needed,
-            config.tuning.resolve_every,
+            addresses_tx,
+            needs_seeds_rx,
+            config.tuning.resolve_interval,
             tasks.clone(),
         );
         tasks.spawn(TaskKind::Service, "seeds", resolving);
         let channels = GossipChannels {
-            announced: announced.subscribe(),
+            announcement: announcement.subscribe(),
             seeds: addresses,
             needs_seeds,
             storage_nodes: storage_nodes.subscribe(),
@@ -238,7 +238,7 @@ impl GossipHandle {
             time: channels.time,
             gateways: channels.gateways.clone(),
             storage_nodes,
-            announced,
+            announcement,
             seeds,
             members: channels.members.subscribe(),
             view: channels.view.subscribe(),
@@ -258,21 +258,21 @@ impl GossipHandle {
 
     /// Changes this node's announcement. Other nodes get it within a round or two.
     pub fn publish(&self, change: impl FnOnce(&mut NodeAnnouncement)) {
-        self.inner.announced.send_if_modified(|said| {
-            let before = said.clone();
-            change(said);
-            *said != before
+        self.inner.announcement.send_if_modified(|announcement| {
+            let before = announcement.clone();
+            change(announcement);
+            *announcement != before
         });
     }
 
     /// Whether this node takes part in gossip. Otherwise it follows a home node.
-    pub fn gossips(&self) -> bool {
-        self.inner.announced.borrow().role == ViewRole::Storage
+    pub fn is_gossiping(&self) -> bool {
+        self.inner.announcement.borrow().role == ViewRole::Storage
     }
 
     /// This node's announcement.
-    pub fn announced(&self) -> NodeAnnouncement {
-        self.inner.announced.borrow().clone()
+    pub fn announcement(&self) -> NodeAnnouncement {
+        self.inner.announcement.borrow().clone()
     }
 
     /// The view for routing. Each change makes a new value. Empty until gossip has begun.
@@ -287,10 +287,10 @@ impl GossipHandle {
     }
 
     /// Replaces the seeds.
-    pub fn seed(&self, seeds: Vec<String>) {
-        self.inner.seeds.send_if_modified(|known| {
-            let changed = *known != seeds;
-            *known = seeds;
+    pub fn set_seeds(&self, seeds: Vec<String>) {
+        self.inner.seeds.send_if_modified(|current| {
+            let changed = *current != seeds;
+            *current = seeds;
             changed
         });
     }
@@ -303,17 +303,17 @@ impl GossipHandle {
     /// The storage nodes among them. A gateway takes one of these as its home node, unless it is
     /// one itself.
     pub fn set_storage_nodes(&self, nodes: BTreeSet<NodeId>) {
-        if nodes.contains(&self.inner.node) && !self.gossips() {
+        if nodes.contains(&self.inner.node) && !self.is_gossiping() {
             self.publish(|me| me.role = ViewRole::Storage);
         }
         self.inner
             .storage_nodes
-            .send_if_modified(|known| std::mem::replace(known, nodes) != *known);
+            .send_if_modified(|current| std::mem::replace(current, nodes) != *current);
     }
 
     /// The nodes that are alive by their links, but whose UDP datagrams do not arrive here.
     pub fn unheard_by_udp(&self) -> BTreeSet<NodeId> {
-        self.inner.hearing.lock().unheard(clock::monotonic())
+        self.inner.hearing.lock().live_blocked(clock::monotonic())
     }
 
     /// Tells the other nodes that this one ends, so that they do not wait for it, and stops gossip.

@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::tasks::Tasks;
-use callboard_cluster_core::seek::{self, NewsSource};
+use callboard_cluster_core::meta_peers::{self, MetaUpdateSource};
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState, NodeRecord, StoredRole};
 use callboard_proto::calls as wire;
-use callboard_raft::{Groups, MetaAt, MetaUpdate, ProposeError, Storable};
+use callboard_raft::{Groups, MetaLogPosition, MetaUpdate, ProposeError, Storable};
 use callboard_types::{GroupId, NodeId};
 use tokio::sync::watch;
 
 use super::peer::{NodeLinks, PeerFailure, StoredBody};
 
 /// Pause between two attempts to find the meta group's leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A command fails if no leader has answered it for this long.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the answer to a follower is delayed until there is an update.
+/// How long the response to a follower is delayed until there is an update.
 const FOLLOW_WAIT: Duration = Duration::from_secs(5);
 
 /// Handle of the meta group. Clones share it.
@@ -75,7 +75,7 @@ impl MetaClient {
     }
 
     /// Waits until the leader has applied the command, on whichever node it is. Commands may be
-    /// repeated, so one whose answer is lost is sent again.
+    /// repeated, so one whose response is lost is sent again.
     ///
     /// # Errors
     ///
@@ -83,27 +83,27 @@ impl MetaClient {
     pub async fn propose(&self, command: MetaCommand) -> Result<MetaResponse, Error> {
         // A leader that has lost its majority takes commands, too. It answers only when the
         // majority is back.
-        let answer =
-            tokio::time::timeout(PROPOSE_TIMEOUT, self.propose_until_answered(command)).await;
-        answer.map_err(|_| Error::NoLeader)
+        let response =
+            tokio::time::timeout(PROPOSE_TIMEOUT, self.propose_with_retries(command)).await;
+        response.map_err(|_| Error::NoLeader)
     }
 
-    async fn propose_until_answered(&self, command: MetaCommand) -> MetaResponse {
+    async fn propose_with_retries(&self, command: MetaCommand) -> MetaResponse {
         let mut attempt = 0;
         let mut hint = None;
         loop {
-            let own = match self.groups.meta().propose(command.clone()).await {
+            let known_leader = match self.groups.meta().propose(command.clone()).await {
                 Ok(response) => return response,
                 Err(ProposeError::NotReady { leader, .. }) => leader,
                 Err(
-                    ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_),
+                    ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Corrupt(_),
                 ) => None,
             };
             // A replica that was removed from the group does not learn of new leaders. So only
             // every second attempt uses the leader that this node's replica knows.
             let leader = hint
                 .take()
-                .or(own.filter(|_| attempt % 2 == 0))
+                .or(known_leader.filter(|_| attempt % 2 == 0))
                 .filter(|leader| *leader != self.node);
             let holders = || {
                 self.state()
@@ -112,15 +112,16 @@ impl MetaClient {
                     .map(|placed| placed.node)
                     .collect::<Vec<_>>()
             };
-            let at = leader.or_else(|| seek::leader(holders(), self.node, attempt / 2));
+            let target = leader
+                .or_else(|| meta_peers::next_leader_candidate(holders(), self.node, attempt / 2));
             attempt += 1;
-            if let Some(leader) = at {
+            if let Some(leader) = target {
                 match self.propose_at(leader, &command).await {
                     Ok(response) => return response,
-                    Err(better) => hint = better,
+                    Err(leader_hint) => hint = leader_hint,
                 }
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -132,15 +133,15 @@ impl MetaClient {
         let request = wire::Propose {
             command: command.encode(),
         };
-        let answer = self
+        let response = self
             .peers
-            .ask(leader, &request, ATTEMPT_TIMEOUT)
+            .request(leader, &request, ATTEMPT_TIMEOUT)
             .await
             .map_err(|_| None)?;
-        if answer.response.is_empty() {
-            return Err((answer.leader != 0).then_some(NodeId(answer.leader)));
+        if response.response.is_empty() {
+            return Err((response.leader != 0).then_some(NodeId(response.leader)));
         }
-        MetaResponse::decode(&answer.response).map_err(|_| None)
+        MetaResponse::decode(&response.response).map_err(|_| None)
     }
 
     /// Proposes a command that another node has sent.
@@ -159,7 +160,7 @@ impl MetaClient {
             Err(ProposeError::NotReady { leader, .. }) => {
                 (Bytes::new(), leader.map_or(0, |leader| leader.0))
             }
-            Err(ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_)) => {
+            Err(ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Corrupt(_)) => {
                 (Bytes::new(), 0)
             }
         };
@@ -169,7 +170,7 @@ impl MetaClient {
     /// The changes after `after`, for another node. Waits `wait` at most for one. If they may
     /// contain the cluster's keys, links without mTLS are shut out first: a stranger may wait on
     /// one for exactly this update.
-    pub async fn update_for_peer(&self, after: MetaAt, wait: Duration) -> MetaUpdate {
+    pub async fn update_for_peer(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
         let update = self.groups.meta_update(after, wait).await;
         if let Some(secured) = self.peers.secured().filter(|_| self.state().keys.is_some()) {
             secured.end_permissive();
@@ -186,7 +187,7 @@ impl MetaClient {
         self,
         message: wire::MetaFollow,
     ) -> Result<StoredBody<MetaUpdate>, PeerFailure> {
-        let after = MetaAt {
+        let after = MetaLogPosition {
             recovery_generation: message.generation,
             index: message.index,
         };
@@ -201,7 +202,7 @@ impl MetaClient {
     /// Keeps this node's copy up to date, unless it leads the meta group. A node with a replica
     /// follows too: if the replica was removed from the group, its log does not say so.
     pub async fn follow(self, tasks: Tasks) {
-        let (mut turn, mut unanswered) = (0, 0);
+        let (mut attempt, mut unanswered) = (0, 0);
         loop {
             let step = async {
                 if self
@@ -211,7 +212,7 @@ impl MetaClient {
                 {
                     tokio::time::sleep(FOLLOW_WAIT).await;
                 } else {
-                    let result = self.follow_once(turn, unanswered).await;
+                    let result = self.follow_once(attempt, unanswered).await;
                     unanswered = if result == FollowResult::Unavailable {
                         unanswered + 1
                     } else {
@@ -221,10 +222,10 @@ impl MetaClient {
                         FollowResult::Updated => {}
                         // The node that was asked may itself be removed from the group and wait for
                         // an update. So ask another one next.
-                        FollowResult::Unchanged => turn += 1,
+                        FollowResult::Unchanged => attempt += 1,
                         FollowResult::Unavailable => {
-                            turn += 1;
-                            tokio::time::sleep(RETRY_PAUSE).await;
+                            attempt += 1;
+                            tokio::time::sleep(RETRY_DELAY).await;
                         }
                     }
                 }
@@ -239,38 +240,42 @@ impl MetaClient {
     }
 
     /// `unanswered`: how many attempts in a row have failed.
-    async fn follow_once(&self, turn: usize, unanswered: usize) -> FollowResult {
+    async fn follow_once(&self, attempt: usize, unanswered: usize) -> FollowResult {
         let state = self.state();
-        let is_member = |node| state.meta.on(node).is_some();
-        let stores = |node: NodeId| {
+        let is_member = |node| state.meta.replica_on(node).is_some();
+        let is_storage = |node: NodeId| {
             state
                 .nodes
                 .get(&node)
                 .is_some_and(|record| record.role == StoredRole::Storage)
         };
-        let is_gateway = |node: NodeId| !stores(node) && !is_member(node);
-        let asks_all =
-            seek::asks_gateways(is_gateway(self.node), unanswered, state.meta.replicas.len());
+        let is_gateway = |node: NodeId| !is_storage(node) && !is_member(node);
+        let includes_gateways = meta_peers::may_poll_gateways(
+            is_gateway(self.node),
+            unanswered,
+            state.meta.replicas.len(),
+        );
         let nodes = state
             .nodes
             .keys()
             .copied()
-            .filter(|node| asks_all || !is_gateway(*node));
-        let (source, wait) = match seek::news(nodes, is_member, self.node, turn) {
-            Some(NewsSource::Member(node)) => (node, FOLLOW_WAIT),
-            Some(NewsSource::Other(node)) => (node, RETRY_PAUSE),
-            None => return FollowResult::Unavailable,
-        };
-        let at = self.groups.meta_at();
+            .filter(|node| includes_gateways || !is_gateway(*node));
+        let (source, wait) =
+            match meta_peers::next_update_source(nodes, is_member, self.node, attempt) {
+                Some(MetaUpdateSource::Member(node)) => (node, FOLLOW_WAIT),
+                Some(MetaUpdateSource::Other(node)) => (node, RETRY_DELAY),
+                None => return FollowResult::Unavailable,
+            };
+        let position = self.groups.meta_position();
         let wait_ms = wait.as_millis() as u64;
         let request = wire::MetaFollow {
-            generation: at.recovery_generation,
-            index: at.index,
+            generation: position.recovery_generation,
+            index: position.index,
             wait_ms,
         };
         let update = match self
             .peers
-            .ask(source, &request, wait + ATTEMPT_TIMEOUT)
+            .request(source, &request, wait + ATTEMPT_TIMEOUT)
             .await
         {
             Ok(StoredBody(update)) => update,
@@ -279,8 +284,8 @@ impl MetaClient {
                 return FollowResult::Unavailable;
             }
         };
-        match self.groups.meta_feed(update) {
-            Ok(now) if now == at => FollowResult::Unchanged,
+        match self.groups.apply_meta_update(update) {
+            Ok(new_position) if new_position == position => FollowResult::Unchanged,
             Ok(_) => FollowResult::Updated,
             Err(error) => {
                 tracing::debug!(%source, %error, "an update of the meta group does not fit this node's copy");
@@ -292,7 +297,7 @@ impl MetaClient {
 
 /// Logs that a cluster with two storage nodes needs both of them. Its operator may think that one
 /// can stop.
-pub fn log_second_copy(state: &MetaState, node: NodeId) {
+pub fn log_two_node_notice(state: &MetaState, node: NodeId) {
     let holds_data = |record: &&NodeRecord| record.role == StoredRole::Storage;
     if state
         .nodes

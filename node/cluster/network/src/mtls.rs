@@ -55,8 +55,8 @@ pub enum Error {
     },
     /// No certificate could be issued, for example because the ring has no secret.
     #[error("could not make a certificate: {0}")]
-    Making(#[from] rcgen::Error),
+    Issuance(#[from] rcgen::Error),
     /// A certificate is malformed, or its key does not fit it.
     #[error("could not use a certificate: {0}")]
-    Using(#[from] tokio_rustls::rustls::Error),
+    Unusable(#[from] tokio_rustls::rustls::Error),
 }

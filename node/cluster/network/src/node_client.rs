@@ -1,4 +1,4 @@
-//! How the actor router and the owners talk to other nodes: send a request, get an answer.
+//! How the actor router and the owners talk to other nodes: send a request, get a response.
 //!
 //! An error says whether the request may have arrived. A request that was certainly not sent may be
 //! sent again, one that may have arrived may not.
@@ -14,7 +14,7 @@ use crate::peer::{Kind, PeerError, PeerRequest, decode_response};
 
 pub use crate::peer::MAX_BODY;
 
-/// Why a request has no answer.
+/// Why a request has no response.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum LinkError {
     /// The request certainly did not arrive.
@@ -50,7 +50,7 @@ impl From<PeerError> for LinkError {
 
 /// Sends requests to other nodes. The cluster implements it over links, and tests do so in memory.
 pub trait NodeClient: Send + Sync + 'static {
-    /// Sends a body and waits for the answer, at most for `limit`. If the future is dropped early,
+    /// Sends a body and waits for the response, at most for `limit`. If the future is dropped early,
     /// the request is cancelled where possible.
     fn send(
         &self,
@@ -68,7 +68,7 @@ impl dyn NodeClient {
     /// # Errors
     ///
     /// Any [`LinkError`]. A response that cannot be decoded counts as `Lost`.
-    pub fn ask<'a, R: PeerRequest>(
+    pub fn request<'a, R: PeerRequest>(
         &'a self,
         to: NodeId,
         request: &R,

@@ -1,6 +1,6 @@
-//! Links between nodes: calls with an answer, over streams that stay open.
+//! Links between nodes: calls with a response, over streams that stay open.
 //!
-//! A call has a kind, a body and a timeout, and gets an answer. [`PeerRequest`] says what the
+//! A call has a kind, a body and a timeout, and gets a response. [`PeerRequest`] says what the
 //! bodies of a kind mean. When several frames wait, they share one message. This makes a long-lived
 //! stream about ten times as fast as one request per call.
 //!
@@ -83,17 +83,17 @@ use callboard_types::NodeId;
 use calls::CallResult;
 pub use config::{LaneLimits, MAX_BODY, PeerConfig, PeerLane};
 pub use counters::LinkCounts;
-use counters::one;
+use counters::increment;
 use dial::{DialTarget, LinkDialError, LinkSecurity, PeerDialler};
 pub use directory::AddressDirectory;
 pub use error::{PeerError, PeerFailure, TRANSPORT};
 pub use handlers::{PeerCall, PeerHandler, PeerHandlers};
 use hello::GenerationSeen;
 pub use hello::{NodeIdentity, PeerId};
-pub use http2::HEADERS;
+pub use http2::MAX_HEADER_LIST_BYTES;
 use link::PeerLink;
 pub(crate) use messages::decode_response;
-pub use messages::{PeerBody, PeerRefusal, PeerRequest, StoredBody, WorkEnd};
+pub use messages::{CallCancellation, PeerBody, PeerRefusal, PeerRequest, StoredBody};
 pub use offset::ClockOffset;
 pub use paths::LinkRoute;
 use processes::LinkedProcesses;
@@ -138,12 +138,12 @@ impl NodeLinks {
             tunnels: PeerTunnels::new(identity.node),
             other_users: Arc::default(),
             identity: Arc::new(watch::Sender::new(Arc::new(identity))),
-            counting: Arc::default(),
+            counters: Arc::default(),
             tasks: tasks.clone(),
             secured: LinkSecurity::default(),
             processes: LinkedProcesses::new(),
             cut: cut.clone(),
-            live: TaskTracker::new(),
+            live_links: TaskTracker::new(),
         };
         let remotes = RemoteNodes::new(dialler.clone(), directory.clone(), closing.clone());
         let (all_closing, all_cut, stopping) = (closing.clone(), cut, tasks.clone());
@@ -212,7 +212,7 @@ impl NodeLinks {
     /// # Errors
     ///
     /// As [`NodeLinks::call`]. A response that cannot be decoded counts as `Lost`.
-    pub async fn ask<R: PeerRequest>(
+    pub async fn request<R: PeerRequest>(
         &self,
         to: NodeId,
         request: &R,
@@ -228,8 +228,8 @@ impl NodeLinks {
     ///
     /// # Errors
     ///
-    /// As [`NodeLinks::ask`].
-    pub async fn ask_address<R: PeerRequest>(
+    /// As [`NodeLinks::request`].
+    pub async fn request_at_address<R: PeerRequest>(
         &self,
         address: &str,
         request: &R,
@@ -242,7 +242,7 @@ impl NodeLinks {
         )
     }
 
-    /// Calls another node and waits for its answer, at most for `timeout`.
+    /// Calls another node and waits for its response, at most for `timeout`.
     ///
     /// # Errors
     ///
@@ -257,7 +257,7 @@ impl NodeLinks {
         timeout: Duration,
     ) -> CallResult {
         let wait = self.inner.dialler.config.connect_wait;
-        self.count(
+        self.record_outcome(
             self.inner
                 .remotes
                 .call(
@@ -289,7 +289,7 @@ impl NodeLinks {
         timeout: Duration,
     ) -> CallResult {
         let wait = self.inner.dialler.config.try_wait;
-        self.count(
+        self.record_outcome(
             self.inner
                 .remotes
                 .call(
@@ -320,12 +320,12 @@ impl NodeLinks {
         timeout: Duration,
     ) -> Result<(PeerId, Bytes), PeerError> {
         let deadline = clock::runtime() + timeout;
-        let outcome = self.call_there(address, kind, body, deadline).await;
+        let outcome = self.dial_and_call(address, kind, body, deadline).await;
         let (peer, outcome) = match outcome {
             Ok((peer, outcome)) => (Some(peer), outcome),
             Err(error) => (None, Err(error)),
         };
-        match (peer, self.count(outcome)) {
+        match (peer, self.record_outcome(outcome)) {
             (Some(peer), Ok(body)) => Ok((peer, body)),
             (_, Err(error)) => Err(error),
             (None, Ok(_)) => Err(PeerError::Lost("no node answered".to_owned())),
@@ -334,7 +334,7 @@ impl NodeLinks {
 
     /// Says where another process runs as this node, if the node at `address` is that process or
     /// has links with it. `None` also if no node answers there within `limit`.
-    pub async fn other_process(&self, address: &str, limit: Duration) -> Option<String> {
+    pub async fn find_duplicate_process(&self, address: &str, limit: Duration) -> Option<String> {
         let (target, offsets) = (
             DialTarget {
                 address,
@@ -345,7 +345,7 @@ impl NodeLinks {
         );
         match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
-                drop(OneCall(link));
+                drop(SingleCallLink(link));
                 None
             }
             Ok(Err(LinkDialError::Refused(refusal))) if refusal.reason == Reason::SameNode => {
@@ -371,7 +371,7 @@ impl NodeLinks {
         );
         match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
-                drop(OneCall(link));
+                drop(SingleCallLink(link));
                 false
             }
             Ok(Err(LinkDialError::Refused(refusal))) => refusal.reason == Reason::Unverified,
@@ -385,7 +385,7 @@ impl NodeLinks {
         &self.inner.acceptor.foreign
     }
 
-    async fn call_there(
+    async fn dial_and_call(
         &self,
         address: &str,
         kind: Kind,
@@ -393,7 +393,7 @@ impl NodeLinks {
         deadline: tokio::time::Instant,
     ) -> Result<(PeerId, CallResult), PeerError> {
         let dialler = &self.inner.dialler;
-        dialler.fits(PeerLane::Calls, &body)?;
+        dialler.check_body_size(PeerLane::Calls, &body)?;
         if self.inner.acceptor.closing.is_cancelled() {
             return Err(PeerError::NotSent("this node is stopping".to_owned()));
         }
@@ -407,32 +407,32 @@ impl NodeLinks {
         );
         let (link, peer) =
             match tokio::time::timeout_at(deadline, dialler.dial(target, &offsets)).await {
-                Ok(Ok(made)) => made,
+                Ok(Ok(dialled)) => dialled,
                 Ok(Err(error)) => return Err(PeerError::NotSent(error.text().to_owned())),
                 Err(_) => return Err(PeerError::NotSent(format!("{address}: no link in time"))),
             };
-        let link = OneCall(link);
-        let left = deadline.saturating_duration_since(clock::runtime());
-        match link.0.submit(kind, left, &mut { body }) {
-            Ok(waiting) => Ok((peer, waiting.until(deadline).await)),
+        let link = SingleCallLink(link);
+        let remaining = deadline.saturating_duration_since(clock::runtime());
+        match link.0.submit(kind, remaining, &mut { body }) {
+            Ok(waiting) => Ok((peer, waiting.wait_until(deadline).await)),
             Err(_) => Err(PeerError::NotSent(format!("{address}: the link was lost"))),
         }
     }
 
-    fn count(&self, outcome: CallResult) -> CallResult {
-        let counting = &self.inner.dialler.counting;
+    fn record_outcome(&self, outcome: CallResult) -> CallResult {
+        let counters = &self.inner.dialler.counters;
         match &outcome {
             Ok(_) | Err(PeerError::Refused(_)) => {}
-            Err(PeerError::NotSent(_)) => one(&counting.calls_not_sent),
-            Err(PeerError::Lost(_)) => one(&counting.calls_lost),
-            Err(PeerError::TimedOut) => one(&counting.calls_timed_out),
+            Err(PeerError::NotSent(_)) => increment(&counters.calls_not_sent),
+            Err(PeerError::Lost(_)) => increment(&counters.calls_lost),
+            Err(PeerError::TimedOut) => increment(&counters.calls_timed_out),
         }
         outcome
     }
 
     /// HTTP requests of other nodes under [`INVOKE_PATH`] go to `requests`.
     pub fn serve_requests(&self, requests: Arc<dyn PeerRequests>) {
-        self.inner.acceptor.requests(requests);
+        self.inner.acceptor.set_request_handler(requests);
     }
 
     /// The identity that this node gives in its hellos.
@@ -443,17 +443,17 @@ impl NodeLinks {
     /// Changes this node's identity: it has joined a cluster, or the cluster has a new recovery
     /// generation. Links that this node has dialled are made again. Links of peers stay open,
     /// unless the peer is no longer in the same cluster. Running calls are completed.
-    pub fn identify(&self, mut identity: NodeIdentity) {
+    pub fn set_identity(&self, mut identity: NodeIdentity) {
         debug_assert_eq!(identity.node, self.identity().node, "a node keeps its id");
         self.inner
             .dialler
             .generation
-            .note(identity.recovery_generation);
-        self.inner.dialler.identity.send_if_modified(|known| {
-            identity.protocol = identity.protocol.max(known.protocol);
-            let differs = **known != identity;
+            .record(identity.recovery_generation);
+        self.inner.dialler.identity.send_if_modified(|current| {
+            identity.protocol = identity.protocol.max(current.protocol);
+            let differs = **current != identity;
             if differs {
-                *known = Arc::new(identity);
+                *current = Arc::new(identity);
             }
             differs
         });
@@ -462,10 +462,10 @@ impl NodeLinks {
     /// Refuses peers that lack this protocol from now on, and ends their links. The protocol never
     /// falls.
     pub fn require_protocol(&self, protocol: u32) {
-        self.inner.dialler.identity.send_if_modified(|known| {
-            let rises = protocol > known.protocol;
+        self.inner.dialler.identity.send_if_modified(|current| {
+            let rises = protocol > current.protocol;
             if rises {
-                Arc::make_mut(known).protocol = protocol;
+                Arc::make_mut(current).protocol = protocol;
             }
             rises
         });
@@ -518,7 +518,7 @@ impl NodeLinks {
 
     /// The counts of all links since the start.
     pub fn counters(&self) -> LinkCounts {
-        self.inner.dialler.counting.read()
+        self.inner.dialler.counters.read()
     }
 
     /// Resolves when the links begin to close. Handlers that keep a request open to send news end
@@ -533,9 +533,9 @@ impl NodeLinks {
             dialler, acceptor, ..
         } = &*self.inner;
         acceptor.closing.cancel();
-        dialler.live.close();
+        dialler.live_links.close();
         let ended = async {
-            dialler.live.wait().await;
+            dialler.live_links.wait().await;
             acceptor.ended().await;
         };
         if tokio::time::timeout(grace, ended).await.is_err() {
@@ -546,9 +546,9 @@ impl NodeLinks {
 }
 
 /// A link for one call. It ends with the call.
-struct OneCall(Arc<PeerLink>);
+struct SingleCallLink(Arc<PeerLink>);
 
-impl Drop for OneCall {
+impl Drop for SingleCallLink {
     fn drop(&mut self) {
         self.0.retire();
     }

@@ -7,11 +7,11 @@ use callboard_machine::meta::LATEST_PROTOCOL;
 
 /// With the value `true`, a node acts as the next version. So the test of upgrades needs no second
 /// binary.
-const NEXT_PROTOCOL: &str = "CALLBOARD_TEST_NEXT_PROTOCOL";
+const NEXT_PROTOCOL_ENV: &str = "CALLBOARD_TEST_NEXT_PROTOCOL";
 
 /// [`LATEST_PROTOCOL`], or the next one in the test of upgrades.
 pub fn latest_protocol() -> u32 {
     static IS_NEXT: LazyLock<bool> =
-        LazyLock::new(|| std::env::var(NEXT_PROTOCOL).is_ok_and(|value| value == "true"));
+        LazyLock::new(|| std::env::var(NEXT_PROTOCOL_ENV).is_ok_and(|value| value == "true"));
     LATEST_PROTOCOL + u32::from(*IS_NEXT)
 }

@@ -21,52 +21,57 @@ pub struct AdvertisedAddress {
 }
 
 impl AdvertisedAddress {
-    pub(crate) fn of(config: &Config, listeners: &PeerListeners) -> Self {
-        let listens = listeners
+    pub(crate) fn new(config: &Config, listeners: &PeerListeners) -> Self {
+        let listen_ips = listeners
             .links
             .iter()
             .filter_map(|listener| listener.local_addr().ok());
-        let listens: Vec<IpAddr> = listens.map(|address| address.ip()).collect();
-        Self::advertised(
+        let listen_ips: Vec<IpAddr> = listen_ips.map(|address| address.ip()).collect();
+        Self::choose(
             config.advertise.as_deref(),
-            &listens,
+            &listen_ips,
             listeners.port,
-            (look_up, outward),
+            (lookup_local_ip, outbound_ip),
         )
     }
 
-    /// The IP address by which clients reach a port of this node that listens on `listens`.
-    pub fn host_for(config: &Config, listens: &[IpAddr]) -> IpAddr {
-        if let Some(first) = listens
+    /// The IP address by which clients reach a port of this node that listens on `listen_ips`.
+    pub fn host_for(config: &Config, listen_ips: &[IpAddr]) -> IpAddr {
+        if let Some(first) = listen_ips
             .first()
-            .filter(|_| listens.iter().all(IpAddr::is_loopback))
+            .filter(|_| listen_ips.iter().all(IpAddr::is_loopback))
         {
             return *first;
         }
-        Self::advertised(config.advertise.as_deref(), listens, 0, (look_up, outward))
-            .gossip
-            .ip()
+        Self::choose(
+            config.advertise.as_deref(),
+            listen_ips,
+            0,
+            (lookup_local_ip, outbound_ip),
+        )
+        .gossip
+        .ip()
     }
 
-    fn advertised(
+    fn choose(
         advertise: Option<&str>,
-        listens: &[IpAddr],
+        listen_ips: &[IpAddr],
         port: u16,
         (look_up, outward): AddressLookup,
     ) -> Self {
-        let given: Option<IpAddr> = advertise.and_then(|host| host.parse().ok());
+        let configured_ip: Option<IpAddr> = advertise.and_then(|host| host.parse().ok());
         // A node often listens on loopback as well, for programs of its own machine.
-        let first = listens
+        let first = listen_ips
             .iter()
             .min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()))
             .copied();
-        let ip = given.or_else(|| match first {
+        let ip = configured_ip.or_else(|| match first {
             Some(ip) if ip.is_unspecified() => advertise.and_then(look_up).or_else(outward),
             ip => ip,
         });
         let gossip = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), port);
         let peer = match advertise {
-            Some(name) if given.is_none() => format!("{name}:{port}"),
+            Some(name) if configured_ip.is_none() => format!("{name}:{port}"),
             Some(_) | None => gossip.to_string(),
         };
         Self { peer, gossip }
@@ -82,9 +87,9 @@ pub(crate) enum MemberScope {
     Machine,
 }
 
-/// Whether a member with this address is on the machine of the node with the address `own`.
-pub(crate) fn is_of_machine(address: &str, own: &str) -> bool {
-    is_loopback(host(address)) || host(address).eq_ignore_ascii_case(host(own))
+/// Whether a member with this address is on the machine of the node with the address `local`.
+pub(crate) fn is_same_machine(address: &str, local: &str) -> bool {
+    is_loopback(host(address)) || host(address).eq_ignore_ascii_case(host(local))
 }
 
 pub(crate) fn host(address: &str) -> &str {
@@ -101,9 +106,9 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 
 /// The addresses of these names at this moment. A name that cannot be looked up stays: the error of
 /// the connection says why.
-pub(crate) async fn resolved(given: &[String]) -> Vec<String> {
+pub(crate) async fn resolve_all(names: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
-    for name in given {
+    for name in names {
         let addresses = match name.parse::<SocketAddr>() {
             Ok(_) => vec![name.clone()],
             Err(_) => match tokio::net::lookup_host(name).await {
@@ -129,24 +134,24 @@ type AddressLookup = (fn(&str) -> Option<IpAddr>, fn() -> Option<IpAddr>);
 /// The address by which other machines reach this one under `name`. Many machines resolve their own
 /// name to loopback, and a name service may still return the address of the machine that had the
 /// name before: neither is of use to others.
-fn look_up(name: &str) -> Option<IpAddr> {
+fn lookup_local_ip(name: &str) -> Option<IpAddr> {
     let found: Vec<IpAddr> = (name, 0)
         .to_socket_addrs()
         .ok()?
         .map(|address| address.ip())
         .collect();
     let is_own = |ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok();
-    let mut outside = found.iter().filter(|ip| !ip.is_loopback() && is_own(ip));
-    outside
+    let mut external = found.iter().filter(|ip| !ip.is_loopback() && is_own(ip));
+    external
         .clone()
         .find(|ip| ip.is_ipv4())
-        .or(outside.next())
+        .or(external.next())
         .copied()
 }
 
 /// The address from which this machine sends to other networks. The kernel tells it without sending
 /// anything.
-fn outward() -> Option<IpAddr> {
+fn outbound_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     // RFC 5737: no machine has this address. The kernel only looks up the route to it.
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
@@ -162,8 +167,7 @@ mod tests {
         let look_up = |name: &str| (name == "board-1.board").then_some(IpAddr::from([10, 0, 0, 8]));
         let outward = || Some(IpAddr::from([10, 0, 0, 7]));
         let told = |advertise, listens: &[IpAddr]| {
-            let address =
-                AdvertisedAddress::advertised(advertise, listens, 50002, (look_up, outward));
+            let address = AdvertisedAddress::choose(advertise, listens, 50002, (look_up, outward));
             (address.peer, address.gossip.to_string())
         };
         let (any, own) = (IpAddr::from([0, 0, 0, 0]), IpAddr::from([127, 0, 0, 1]));

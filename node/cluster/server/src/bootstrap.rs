@@ -3,7 +3,7 @@
 //!
 //! A node writes its promise to disk before it tells another node. Each node asks all others that
 //! it knows, a few times a second, what they have promised, and answers the same question. It knows
-//! them by `--join`, by the folder of this machine's nodes, and by the answers of other nodes.
+//! them by `--join`, by the directory of this machine's nodes, and by the responses of other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,19 +27,19 @@ use callboard_util::Instant;
 use futures_util::{StreamExt, stream};
 use tokio::sync::Mutex;
 
-use crate::address::resolved;
+use crate::address::resolve_all;
 
 /// The file of the node's promise, in its data directory.
-const FILE: &str = "forming";
-/// A node waits this long for another one's answer.
-const ASK_LIMIT: Duration = Duration::from_secs(2);
+const PROMISE_FILE: &str = "forming";
+/// A node waits this long for another one's response.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two rounds of questions.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
-const ASKED_AT_ONCE: usize = 16;
+const QUERY_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_CONCURRENT_QUERIES: usize = 16;
 /// How often the log repeats what is missing.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A node asks this many others at most.
-const MAX_OTHERS: usize = 128;
+const MAX_PEERS: usize = 128;
 
 /// A node that makes a cluster together with others. Clones share it.
 #[derive(Clone)]
@@ -56,8 +56,8 @@ struct ClusterBootstrapInner {
 
 struct BootstrapProgress {
     decision: BootstrapDecision,
-    /// Other nodes by address. `None`: known by address only, no answer yet.
-    others: BTreeMap<String, Option<BootstrapPeer>>,
+    /// Other nodes by address. `None`: known by address only, no response yet.
+    peers: BTreeMap<String, Option<BootstrapPeer>>,
 }
 
 #[derive(Clone)]
@@ -68,7 +68,7 @@ struct BootstrapPeer {
 
 /// What the nodes have agreed on.
 pub enum BootstrapOutcome {
-    Make(ClusterId),
+    Create(ClusterId),
     /// One of the nodes at these addresses makes the cluster.
     Join(Vec<String>),
 }
@@ -83,8 +83,8 @@ impl ClusterBootstrap {
         name: &str,
         address: &str,
     ) -> anyhow::Result<Option<Self>> {
-        let file = dir.join(FILE);
-        let promise = read(&file).with_context(|| format!("read {}", file.display()))?;
+        let file = dir.join(PROMISE_FILE);
+        let promise = read_promise(&file).with_context(|| format!("read {}", file.display()))?;
         match promise {
             BootstrapPromise::Granted { proposer, .. } if expect <= 1 && proposer != node => {
                 anyhow::bail!(
@@ -109,7 +109,7 @@ impl ClusterBootstrap {
         let decision = BootstrapDecision::new(node, usize::try_from(expect)?, promise);
         let state = Mutex::new(BootstrapProgress {
             decision,
-            others: BTreeMap::new(),
+            peers: BTreeMap::new(),
         });
         Ok(Some(Self {
             inner: Arc::new(ClusterBootstrapInner {
@@ -125,27 +125,27 @@ impl ClusterBootstrap {
     pub fn handlers(&self) -> PeerHandlers {
         PeerHandlers::new()
             .serve(self, Self::handle_join)
-            .serve(self, Self::handle_question)
+            .serve(self, Self::handle_query)
     }
 
     async fn handle_join(self, _: wire::Join) -> Result<wire::Joined, PeerFailure> {
         Err(PeerFailure::busy("this node has no cluster yet"))
     }
 
-    async fn handle_question(
+    async fn handle_query(
         self,
-        asked: wire::BootstrapMessage,
+        request: wire::BootstrapMessage,
     ) -> Result<wire::BootstrapMessage, PeerFailure> {
         let mut state = self.inner.state.lock().await;
-        let asker = decode_message(&asked);
+        let message = decode_message(&request);
         let saved = self
-            .change(&mut state, |decision| decision.on_question(asker))
+            .apply_step(&mut state, |decision| decision.on_request(message))
             .await;
         saved.map_err(|error| {
             PeerFailure::busy(format!("what it promises is not saved: {error}"))
         })?;
-        state.remember_addresses(&self.inner.address, &asked);
-        Ok(self.own_message(&state))
+        state.remember_addresses(&self.inner.address, &request);
+        Ok(self.local_message(&state))
     }
 
     /// Asks the other nodes until all have agreed.
@@ -155,16 +155,16 @@ impl ClusterBootstrap {
         join: &[String],
         local: Option<&LocalNodes>,
     ) -> anyhow::Result<BootstrapOutcome> {
-        let mut said: Option<(MissingNodes, Instant)> = None;
+        let mut last_logged: Option<(MissingNodes, Instant)> = None;
         loop {
             let next = self.inner.state.lock().await.decision.next();
             let missing = match next {
-                BootstrapStep::Make(cluster) => {
+                BootstrapStep::Form(cluster) => {
                     tracing::info!(%cluster, "all have agreed: this node makes the cluster");
-                    return Ok(BootstrapOutcome::Make(cluster));
+                    return Ok(BootstrapOutcome::Create(cluster));
                 }
                 BootstrapStep::Join(members) => {
-                    return Ok(BootstrapOutcome::Join(self.addresses_of(&members).await));
+                    return Ok(BootstrapOutcome::Join(self.addresses_for(&members).await));
                 }
                 BootstrapStep::Propose => {
                     let mut state = self.inner.state.lock().await;
@@ -174,78 +174,86 @@ impl ClusterBootstrap {
                             decision.propose(ClusterId(rand::random()));
                         }
                     };
-                    self.change(&mut state, proposal)
+                    self.apply_step(&mut state, proposal)
                         .await
                         .context("save the proposal of a cluster")?;
                     None
                 }
-                BootstrapStep::Ask(missing) => Some(missing),
+                BootstrapStep::Poll(missing) => Some(missing),
             };
             let now = clock::monotonic();
             if let Some(missing) = missing {
-                let is_news = match &said {
+                let should_log = match &last_logged {
                     // In most starts the others agree at once, and the log needs no line.
                     None => matches!(missing, MissingNodes::Nodes(_)),
                     Some((before, at)) => {
                         let counts =
                             matches!(missing, MissingNodes::Nodes(_)) && missing != *before;
-                        counts || now.saturating_since(*at) >= SAY_AGAIN
+                        counts || now.saturating_since(*at) >= LOG_INTERVAL
                     }
                 };
-                if is_news {
+                if should_log {
                     tracing::info!("{}", self.describe_missing(&missing).await);
                 }
-                if is_news || said.is_none() {
-                    said = Some((missing, now));
+                if should_log || last_logged.is_none() {
+                    last_logged = Some((missing, now));
                 }
             }
-            self.ask_all(peers, join, local).await?;
-            tokio::time::sleep(ASK_AGAIN).await;
+            self.query_all(peers, join, local).await?;
+            tokio::time::sleep(QUERY_INTERVAL).await;
         }
     }
 
-    async fn ask_all(
+    async fn query_all(
         &self,
         peers: &NodeLinks,
         join: &[String],
         local: Option<&LocalNodes>,
     ) -> anyhow::Result<()> {
-        let mut addresses = BTreeSet::from_iter(resolved(join).await);
+        let mut addresses = BTreeSet::from_iter(resolve_all(join).await);
         addresses.extend(
             local
                 .iter()
                 .flat_map(|local| local.peers())
                 .flat_map(|entry| entry.peer),
         );
-        addresses.extend(self.inner.state.lock().await.others.keys().cloned());
+        addresses.extend(self.inner.state.lock().await.peers.keys().cloned());
         addresses.remove(&self.inner.address);
-        let asked = stream::iter(addresses.into_iter().take(MAX_OTHERS))
-            .map(|address| self.ask(peers, address));
-        let answers: Vec<_> = asked.buffer_unordered(ASKED_AT_ONCE).collect().await;
-        answers
+        let queries = stream::iter(addresses.into_iter().take(MAX_PEERS))
+            .map(|address| self.query_peer(peers, address));
+        let responses: Vec<_> = queries
+            .buffer_unordered(MAX_CONCURRENT_QUERIES)
+            .collect()
+            .await;
+        responses
             .into_iter()
             .collect::<io::Result<()>>()
             .context("save what this node has promised")
     }
 
-    async fn ask(&self, peers: &NodeLinks, address: String) -> io::Result<()> {
-        let (question, promise) = {
+    async fn query_peer(&self, peers: &NodeLinks, address: String) -> io::Result<()> {
+        let (request, promise) = {
             let state = self.inner.state.lock().await;
-            (self.own_message(&state), state.decision.promise())
+            (self.local_message(&state), state.decision.promise())
         };
-        let answer = peers.ask_address(&address, &question, ASK_LIMIT).await.ok();
+        let response = peers
+            .request_at_address(&address, &request, QUERY_TIMEOUT)
+            .await
+            .ok();
         let mut state = self.inner.state.lock().await;
-        match answer {
-            Some(answer) => {
-                let heard = decode_message(&answer);
-                self.change(&mut state, |decision| decision.on_answer(promise, heard))
-                    .await?;
-                state.remember_addresses(&self.inner.address, &answer);
+        match response {
+            Some(response) => {
+                let message = decode_message(&response);
+                self.apply_step(&mut state, |decision| {
+                    decision.on_response(promise, message)
+                })
+                .await?;
+                state.remember_addresses(&self.inner.address, &response);
             }
             None => {
-                if let Some(Some(about)) = state.others.get(&address) {
-                    let node = about.node;
-                    state.decision.on_silence(node);
+                if let Some(Some(peer)) = state.peers.get(&address) {
+                    let node = peer.node;
+                    state.decision.on_unresponsive(node);
                 }
             }
         }
@@ -253,7 +261,7 @@ impl ClusterBootstrap {
     }
 
     /// Applies a step of the decision. If it changes the promise, that is written to disk first.
-    async fn change(
+    async fn apply_step(
         &self,
         state: &mut BootstrapProgress,
         step: impl FnOnce(&mut BootstrapDecision),
@@ -262,7 +270,7 @@ impl ClusterBootstrap {
         step(&mut next);
         if next.promise() != state.decision.promise() {
             let (file, promise) = (self.inner.file.clone(), next.promise());
-            tokio::task::spawn_blocking(move || write(&file, promise))
+            tokio::task::spawn_blocking(move || write_promise(&file, promise))
                 .await
                 .map_err(io::Error::other)??;
             tracing::debug!(?promise, "on the way to a cluster");
@@ -273,12 +281,12 @@ impl ClusterBootstrap {
 
     /// Notes that the node is a member of `cluster`, and removes its promise.
     pub async fn record_joined(&self, cluster: ClusterId) {
-        self.inner.state.lock().await.decision.joined(cluster);
+        self.inner.state.lock().await.decision.on_joined(cluster);
         // A file that cannot be removed does no harm: a node that has data does not read it.
         let _ = fs::remove_file(&self.inner.file);
     }
 
-    fn own_message(&self, state: &BootstrapProgress) -> wire::BootstrapMessage {
+    fn local_message(&self, state: &BootstrapProgress) -> wire::BootstrapMessage {
         let BootstrapMessage {
             node,
             expect,
@@ -291,21 +299,21 @@ impl ClusterBootstrap {
             expect: u32::try_from(expect).unwrap_or(u32::MAX),
             promise: encode_promise(promise),
             others: state
-                .others
+                .peers
                 .iter()
-                .filter(|(_, about)| about.is_some())
+                .filter(|(_, peer)| peer.is_some())
                 .map(|(address, _)| address.clone())
                 .collect(),
         }
     }
 
-    async fn addresses_of(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
+    async fn addresses_for(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
         let state = self.inner.state.lock().await;
-        let known = state
-            .others
+        let identified = state
+            .peers
             .iter()
-            .filter_map(|(address, about)| Some((address, about.as_ref()?.node)));
-        known
+            .filter_map(|(address, peer)| Some((address, peer.as_ref()?.node)));
+        identified
             .filter(|(_, node)| nodes.contains(node))
             .map(|(address, _)| address.clone())
             .collect()
@@ -314,42 +322,43 @@ impl ClusterBootstrap {
     /// What the cluster waits for, as text for the log.
     async fn describe_missing(&self, missing: &MissingNodes) -> String {
         let state = self.inner.state.lock().await;
-        let heard: BTreeMap<NodeId, String> = state
-            .others
+        let labels: BTreeMap<NodeId, String> = state
+            .peers
             .iter()
-            .filter_map(|(address, about)| {
-                about
-                    .as_ref()
-                    .map(|about| (about.node, format!("{} ({address})", about.name)))
+            .filter_map(|(address, peer)| {
+                peer.as_ref()
+                    .map(|peer| (peer.node, format!("{} ({address})", peer.name)))
             })
             .collect();
-        let here = heard.values().cloned().collect::<Vec<_>>().join(", ");
+        let found_nodes = labels.values().cloned().collect::<Vec<_>>().join(", ");
         match missing {
             MissingNodes::Nodes(count) => {
                 let expect = state.decision.message().expect;
-                let here = if here.is_empty() {
+                let found_nodes = if found_nodes.is_empty() {
                     "no other node yet".to_owned()
                 } else {
-                    here
+                    found_nodes
                 };
                 format!(
                     "the cluster is made when {expect} nodes have found each other: {count} more \
-                     needed; found so far: {here}"
+                     needed; found so far: {found_nodes}"
                 )
             }
             MissingNodes::Proposal => {
-                format!("all nodes have found each other, and agree on a cluster: {here}")
+                format!("all nodes have found each other, and agree on a cluster: {found_nodes}")
             }
             MissingNodes::Grants(count) => {
-                format!("{count} nodes have not agreed to the cluster yet; found so far: {here}")
+                format!(
+                    "{count} nodes have not agreed to the cluster yet; found so far: {found_nodes}"
+                )
             }
             MissingNodes::Proposer(node) => {
-                let who = heard
+                let proposer = labels
                     .get(node)
                     .cloned()
                     .unwrap_or_else(|| format!("the node of id {node}"));
                 format!(
-                    "{who} is to make the cluster, and this node has promised to wait for it. \
+                    "{proposer} is to make the cluster, and this node has promised to wait for it. \
                      Start it; if its data is gone for good, start this node with an empty data \
                      directory"
                 )
@@ -360,32 +369,32 @@ impl ClusterBootstrap {
 
 impl BootstrapProgress {
     /// Remembers where the node is that sent `message`, and the addresses that it knows.
-    fn remember_addresses(&mut self, own: &str, message: &wire::BootstrapMessage) {
-        let about = BootstrapPeer {
+    fn remember_addresses(&mut self, local_address: &str, message: &wire::BootstrapMessage) {
+        let peer = BootstrapPeer {
             node: NodeId(message.node),
             name: message.name.clone(),
         };
         // The node may have moved to another address.
-        self.others
-            .retain(|_, known| known.as_ref().is_none_or(|known| known.node != about.node));
-        if self.others.len() < MAX_OTHERS || self.others.contains_key(&message.address) {
-            self.others.insert(message.address.clone(), Some(about));
+        self.peers
+            .retain(|_, known| known.as_ref().is_none_or(|known| known.node != peer.node));
+        if self.peers.len() < MAX_PEERS || self.peers.contains_key(&message.address) {
+            self.peers.insert(message.address.clone(), Some(peer));
         }
         for other in message
             .others
             .iter()
-            .take(MAX_OTHERS)
-            .filter(|other| *other != own)
+            .take(MAX_PEERS)
+            .filter(|other| *other != local_address)
         {
-            if self.others.len() < MAX_OTHERS {
-                self.others.entry(other.clone()).or_insert(None);
+            if self.peers.len() < MAX_PEERS {
+                self.peers.entry(other.clone()).or_insert(None);
             }
         }
     }
 }
 
-/// The answer of a node that has a cluster.
-pub async fn answer_as_member(
+/// The response of a node that has a cluster.
+pub async fn respond_as_member(
     (meta, node): (MetaClient, NodeId),
     _: wire::BootstrapMessage,
 ) -> Result<wire::BootstrapMessage, PeerFailure> {
@@ -448,7 +457,7 @@ fn decode_message(message: &wire::BootstrapMessage) -> BootstrapMessage {
 }
 
 /// Reads the node's promise, which is one line. Without a file the node has promised nothing.
-fn read(file: &Path) -> anyhow::Result<BootstrapPromise> {
+fn read_promise(file: &Path) -> anyhow::Result<BootstrapPromise> {
     let Some(text) = read_line(file)? else {
         return Ok(BootstrapPromise::Free);
     };
@@ -466,7 +475,7 @@ fn read(file: &Path) -> anyhow::Result<BootstrapPromise> {
     )
 }
 
-fn write(file: &Path, promise: BootstrapPromise) -> io::Result<()> {
+fn write_promise(file: &Path, promise: BootstrapPromise) -> io::Result<()> {
     let text = match promise {
         // A member's store already says that it is a member.
         BootstrapPromise::Free | BootstrapPromise::Member(_) => "free".to_owned(),
@@ -483,8 +492,8 @@ mod tests {
     #[test]
     fn a_promise_is_the_same_after_disk_and_network() {
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join(FILE);
-        assert_eq!(read(&file).unwrap(), BootstrapPromise::Free);
+        let file = dir.path().join(PROMISE_FILE);
+        assert_eq!(read_promise(&file).unwrap(), BootstrapPromise::Free);
         let cluster = ClusterId(u128::MAX - 1);
         for promise in [
             BootstrapPromise::Making(cluster),
@@ -494,8 +503,8 @@ mod tests {
             },
             BootstrapPromise::Free,
         ] {
-            write(&file, promise).unwrap();
-            assert_eq!(read(&file).unwrap(), promise);
+            write_promise(&file, promise).unwrap();
+            assert_eq!(read_promise(&file).unwrap(), promise);
             let message = wire::BootstrapMessage {
                 node: 1,
                 expect: 3,
@@ -513,7 +522,7 @@ mod tests {
         }
         write_line(&file, "granted x").unwrap();
         assert!(
-            read(&file).is_err(),
+            read_promise(&file).is_err(),
             "a broken file is an error: the node may have promised something"
         );
     }
@@ -528,15 +537,15 @@ mod tests {
             cluster: ClusterId(5),
             proposer: NodeId(proposer),
         };
-        write(&dir.path().join(FILE), grant(2)).unwrap();
+        write_promise(&dir.path().join(PROMISE_FILE), grant(2)).unwrap();
         assert!(
             ClusterBootstrap::open(dir.path(), NodeId(1), 1, "a", "a:1").is_err(),
             "the cluster of node 2 would have this node's promise"
         );
-        write(&dir.path().join(FILE), grant(1)).unwrap();
+        write_promise(&dir.path().join(PROMISE_FILE), grant(1)).unwrap();
         assert!(open(1).is_none(), "no other node can make that cluster");
-        write(
-            &dir.path().join(FILE),
+        write_promise(
+            &dir.path().join(PROMISE_FILE),
             BootstrapPromise::Making(ClusterId(5)),
         )
         .unwrap();

@@ -14,12 +14,12 @@ use crate::joined_node::JoinedNode;
 
 /// Nodes whose clocks are too far off, each with its offset in microseconds, as this node has
 /// measured it.
-pub fn clocks_off(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId, i64> {
+pub fn skewed_clocks(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId, i64> {
     let Some(settings) = &state.settings else {
         return BTreeMap::new();
     };
-    let most = Duration::from_millis(settings.max_clock_offset_ms);
-    let measured = |node: NodeId| match node == joined.node() {
+    let max_offset = Duration::from_millis(settings.max_clock_offset_ms);
+    let measure = |node: NodeId| match node == joined.node() {
         true => Some(MeasuredOffset::default()),
         false => joined
             .local
@@ -33,19 +33,19 @@ pub fn clocks_off(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId, i6
     let offsets: BTreeMap<_, _> = state
         .nodes
         .keys()
-        .filter_map(|node| Some((*node, measured(*node)?)))
+        .filter_map(|node| Some((*node, measure(*node)?)))
         .collect();
     let voters: Vec<_> = state.meta.voters().map(|placed| placed.node).collect();
-    let off = |node: &NodeId| match judge(*node, &offsets, &voters, most) {
+    let skew = |node: &NodeId| match judge(*node, &offsets, &voters, max_offset) {
         ClockVerdict::Good => None,
-        ClockVerdict::Off(by) => Some((*node, by)),
+        ClockVerdict::Off(offset) => Some((*node, offset)),
     };
-    offsets.keys().filter_map(off).collect()
+    offsets.keys().filter_map(skew).collect()
 }
 
 /// An offset as text for the log.
 pub fn describe_offset(micros: i64) -> String {
-    let by = human::millis(micros.unsigned_abs() as f64 / 1e3);
+    let offset = human::millis(micros.unsigned_abs() as f64 / 1e3);
     let side = if micros < 0 { "behind" } else { "ahead of" };
-    format!("{by} {side}")
+    format!("{offset} {side}")
 }

@@ -12,88 +12,88 @@ use std::time::Duration;
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_util::human;
-use callboard_util::wall_clock::{ClockSetBack, ClockSetForward, DOUBT};
+use callboard_util::wall_clock::{ClockSetBack, ClockSetForward, JUMP_QUARANTINE};
 
-use crate::clock_offsets::{clocks_off, describe_offset};
+use crate::clock_offsets::{describe_offset, skewed_clocks};
 use crate::joined_node::JoinedNode;
 use crate::placement::GroupLeadership;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(400);
+const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 /// Other nodes take partitions over within this time; then the node ends its ownership of the rest.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the clocks until the tasks stop.
-pub async fn follow(own: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLeadership) {
-    let (mut set_back, mut told_at) = (ClockSetBack::default(), clock::monotonic());
+pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLeadership) {
+    let (mut set_back, mut set_back_at) = (ClockSetBack::default(), clock::monotonic());
     let mut set_forward = ClockSetForward::default();
     loop {
-        let (now, wall) = clock::both();
+        let (now, wall) = clock::monotonic_and_wall();
         // A clock that differs from the others has a problem of its own.
         let step = set_forward
-            .note(now, wall)
-            .filter(|_| own.off_by() == 0 && !joined.groups().partitions().is_empty());
+            .observe(now, wall)
+            .filter(|_| own_clock.off_by() == 0 && !joined.groups().partitions().is_empty());
         joined
             .tasks()
             .problems()
-            .set(ProblemKind::ClockOff, step.map(early_expiry));
-        let off = clocks_off(&joined, &joined.meta.state())
+            .set(ProblemKind::ClockOff, step.map(early_expiry_problem));
+        let skew = skewed_clocks(&joined, &joined.meta.state())
             .get(&joined.node())
             .copied();
-        match (off, own.off_by()) {
-            (Some(by), 0) => {
+        match (skew, own_clock.off_by()) {
+            (Some(offset), 0) => {
                 tracing::error!(
                     "this node's clock is {} the others': it owns no partitions until the clock \
                      is set",
-                    describe_offset(by)
+                    describe_offset(offset)
                 );
                 // A reminder that is due by this clock may not be due yet.
                 joined.owners().stop_firing();
                 // Other nodes take over what they can. The verdict then ends the ownership of the
                 // rest.
-                let _ = tokio::time::timeout(HAND_OVER, leadership.leave_all()).await;
-                own.set_off(by);
+                let _ = tokio::time::timeout(HANDOVER_TIMEOUT, leadership.leave_all()).await;
+                own_clock.set_off(offset);
             }
-            (Some(by), _) => {
+            (Some(offset), _) => {
                 // The node may have been elected as a leader since.
-                let _ = tokio::time::timeout(HAND_OVER, leadership.leave_all()).await;
-                own.set_off(by);
+                let _ = tokio::time::timeout(HANDOVER_TIMEOUT, leadership.leave_all()).await;
+                own_clock.set_off(offset);
             }
             (None, 0) => {
-                if let Some(by) = set_back.note(clock::wall()) {
-                    told_at = clock::monotonic();
+                if let Some(offset) = set_back.observe(clock::wall()) {
+                    set_back_at = clock::monotonic();
                     tracing::warn!(
                         "the clock of this machine was set back by {0}: reminders and jobs wait \
                          {0}, since none may be early",
-                        human::millis(by.as_secs_f64() * 1e3)
+                        human::millis(offset.as_secs_f64() * 1e3)
                     );
                 }
                 // If only this clock was set back, it is found off meanwhile.
-                if clock::monotonic().saturating_since(told_at) >= DOUBT {
+                if clock::monotonic().saturating_since(set_back_at) >= JUMP_QUARANTINE {
                     joined.owners().lower_log_clocks().await;
                 }
             }
             (None, _) => {
                 tracing::info!("this node's clock is right again");
-                own.set_good();
+                own_clock.set_good();
             }
         }
         tokio::select! {
             biased;
             () = joined.tasks().stopping() => return,
-            () = clock::next_beat(LOOK_AGAIN) => {}
+            () = clock::next_beat(CHECK_INTERVAL) => {}
         }
     }
 }
 
-fn early_expiry(step: Duration) -> Problem {
-    let what = format!(
+fn early_expiry_problem(step: Duration) -> Problem {
+    let description = format!(
         "the clock was set forward by {} s, so locks, idempotency keys and values with a TTL end \
          that much earlier",
         step.as_secs()
     );
     Problem::new(
         ProblemKind::ClockOff,
-        what,
+        description,
         "check the clock, and the requests that clients have repeated since",
     )
 }

@@ -15,40 +15,40 @@ use futures_util::future::join_all;
 use crate::local_node::LocalNode;
 
 /// A running node answers within this time. If a node is down, the start waits this long.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(150);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// The last process of this node may have just ended. Its links end within this time.
-const LINKS_END_WITHIN: Duration = Duration::from_secs(5);
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const STALE_LINK_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// `own`: the address of this process.
+/// `local_address`: the address of this process.
 ///
 /// # Errors
 ///
 /// Another process runs as this node.
-pub async fn refuse(
+pub async fn ensure_sole_process(
     local: &LocalNode,
     neighbours: Option<&LocalNodes>,
-    own: &str,
+    local_address: &str,
 ) -> anyhow::Result<()> {
-    let begun = clock::monotonic();
-    while let Some(other) = other_process(local, neighbours, own).await {
+    let started = clock::monotonic();
+    while let Some(other) = find_other_process(local, neighbours, local_address).await {
         anyhow::ensure!(
-            clock::monotonic().saturating_since(begun) < LINKS_END_WITHIN,
+            clock::monotonic().saturating_since(started) < STALE_LINK_TIMEOUT,
             "{} is a copy of the data of a node that runs: {other}. A node that is new to the \
              cluster needs an empty directory and --join with the address of another node, and \
              gets its data from the others",
             local.dir.display()
         );
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Ok(())
 }
 
 /// Says where another process runs as this node.
-async fn other_process(
+async fn find_other_process(
     local: &LocalNode,
     neighbours: Option<&LocalNodes>,
-    own: &str,
+    local_address: &str,
 ) -> Option<String> {
     let node = local.store.node;
     if let Some(entry) = neighbours.and_then(|neighbours| neighbours.earlier_process(&local.entry))
@@ -60,10 +60,13 @@ async fn other_process(
         ));
     }
     let state = local.store.groups.meta().state();
-    let asked = state.nodes.iter().filter(|(other, record)| {
-        (**other == node || record.role == StoredRole::Storage) && record.address != own
+    let candidates = state.nodes.iter().filter(|(other, record)| {
+        (**other == node || record.role == StoredRole::Storage) && record.address != local_address
     });
-    let answers =
-        asked.map(|(_, record)| local.peers.other_process(&record.address, ANSWERED_WITHIN));
-    join_all(answers).await.into_iter().flatten().next()
+    let responses = candidates.map(|(_, record)| {
+        local
+            .peers
+            .find_duplicate_process(&record.address, RESPONSE_TIMEOUT)
+    });
+    join_all(responses).await.into_iter().flatten().next()
 }

@@ -10,7 +10,7 @@
 //! The last storage node that is up can do neither: no other node could take its data.
 //!
 //! *Remove* is a leave on behalf of a dead node. The planner then does not wait for that node.
-//! Groups change their voters in the usual steps, so a mistake of the operator loses no write: a
+//! Groups change their voters in the usual steps, so an error of the operator loses no write: a
 //! node that comes back registers again.
 
 use std::sync::Arc;
@@ -34,41 +34,41 @@ use crate::placement::GroupLeadership;
 use crate::status::{ClusterSurvey, ClusterSurveyor};
 
 /// How often the node checks what is left, because not every change has an event.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// This node's copy of the meta state shows a committed command within this time.
-const SEEN_WITHIN: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A gateway that stops removes itself from the registry within this time, or leaves that to the
 /// planner.
-const UNREGISTERS_WITHIN: Duration = Duration::from_secs(3);
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a node is not drained, does not leave, or is not removed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The node has replicas, and every other storage node is down or leaves.
     #[error("no other storage node is up that could take the data of this one")]
-    Last,
+    LastStorageNode,
     /// Other storage nodes run, but none of them can take data at this moment.
     #[error(
         "no other storage node can take the data of this one now: they do not answer, or their \
          disks hang"
     )]
-    Unfit,
+    NoHealthyTarget,
     /// The shared store would have no holder.
     #[error(
         "this node holds the store that the nodes of this machine share, and no other one runs \
          that would take it"
     )]
-    NoHeir,
+    NoSuccessor,
     /// The node's copy of the meta state has no record of it.
     #[error("this node is not registered with its cluster yet")]
     Unregistered,
     /// The node that is to be removed has answered.
     #[error("that node runs. To take it out, run `callboard leave` there")]
-    Runs,
+    StillRunning,
     /// The node that is to be removed has not answered, but gossip or a leader has heard from it
     /// lately.
     #[error("that node does not answer here, but other nodes have heard from it a moment ago")]
-    StillHeard,
+    RecentlySeen,
     /// A group cannot change its voters.
     #[error(
         "a part of the data has lost its majority. Start the missing nodes, or see `callboard \
@@ -114,9 +114,9 @@ pub(crate) struct NodeDeparture {
     surveyor: ClusterSurveyor,
     leadership: GroupLeadership,
     /// Whether a task hands over the groups that the node leads.
-    handing: Arc<AtomicBool>,
+    handing_over: Arc<AtomicBool>,
     /// Whether the node has begun to remove itself from the registry.
-    going: Arc<AtomicBool>,
+    unregistering: Arc<AtomicBool>,
     /// Whether a leave is complete.
     left: watch::Sender<bool>,
 }
@@ -131,20 +131,20 @@ impl NodeDeparture {
             joined,
             surveyor,
             leadership,
-            handing: Arc::default(),
-            going: Arc::default(),
+            handing_over: Arc::default(),
+            unregistering: Arc::default(),
             left: watch::Sender::new(false),
         }
     }
 
     /// Whether the node removes itself from the registry.
-    pub fn is_going(&self) -> bool {
-        self.going.load(Ordering::Acquire)
+    pub fn is_unregistering(&self) -> bool {
+        self.unregistering.load(Ordering::Acquire)
     }
 
     /// Notes that the node removes itself from the registry. False: that was noted before.
-    fn mark_going(&self) -> bool {
-        !self.going.swap(true, Ordering::AcqRel)
+    fn mark_unregistering(&self) -> bool {
+        !self.unregistering.swap(true, Ordering::AcqRel)
     }
 
     /// Marks the node as leaving, and begins to hand over what it leads. Repeating it is harmless.
@@ -153,19 +153,19 @@ impl NodeDeparture {
             return Ok(());
         }
         let node = self.joined.node();
-        if !self.holding().is_empty() {
-            self.check_others(node).await?;
+        if !self.remaining().is_empty() {
+            self.check_drain_targets(node).await?;
         }
         if self.mark_leaving(node).await? {
             tracing::info!("this node drains: other nodes take its data");
         }
-        if !self.handing.swap(true, Ordering::AcqRel) {
+        if !self.handing_over.swap(true, Ordering::AcqRel) {
             let departure = self.clone();
             self.joined
                 .tasks()
                 .spawn(TaskKind::Work, "hand-over", async move {
                     departure.leadership.leave_all().await;
-                    departure.handing.store(false, Ordering::Release);
+                    departure.handing_over.store(false, Ordering::Release);
                 });
         }
         Ok(())
@@ -173,8 +173,8 @@ impl NodeDeparture {
 
     /// Marks another node as leaving. The planner then moves its replicas, and with them what it
     /// leads.
-    pub async fn begin_drain_of(&self, node: NodeId) -> Result<(), Error> {
-        self.check_others(node).await?;
+    pub async fn begin_remote_drain(&self, node: NodeId) -> Result<(), Error> {
+        self.check_drain_targets(node).await?;
         self.mark_leaving(node).await.map(drop)
     }
 
@@ -210,7 +210,7 @@ impl NodeDeparture {
                 == MetaResponse::Done;
         if left {
             let _ = tokio::time::timeout(
-                SEEN_WITHIN,
+                APPLY_TIMEOUT,
                 meta.wait_for(|state| !state.nodes.contains_key(&node)),
             )
             .await;
@@ -250,17 +250,17 @@ impl NodeDeparture {
         {
             MetaResponse::Done => Ok(true),
             // Another node has begun to leave since.
-            MetaResponse::Rejected(MetaRejection::LastStorage(_)) => Err(Error::Last),
-            MetaResponse::Rejected(why) => Err(Error::Rejected(why)),
+            MetaResponse::Rejected(MetaRejection::LastStorage(_)) => Err(Error::LastStorageNode),
+            MetaResponse::Rejected(rejection) => Err(Error::Rejected(rejection)),
         }
     }
 
     /// Checks that another node can take the data. Its copies get their votes later, when they have
     /// caught up.
-    async fn check_others(&self, leaving: NodeId) -> Result<(), Error> {
-        let survey = self.surveyor.survey_of_storage().await;
+    async fn check_drain_targets(&self, leaving: NodeId) -> Result<(), Error> {
+        let survey = self.surveyor.survey_storage_nodes().await;
         let running = survey.health().running;
-        let takes = |(other, record): &(&NodeId, &NodeRecord)| {
+        let can_take_data = |(other, record): &(&NodeId, &NodeRecord)| {
             **other != leaving
                 && record.role == StoredRole::Storage
                 && !record.leaving
@@ -270,7 +270,7 @@ impl NodeDeparture {
             .state
             .nodes
             .iter()
-            .filter(takes)
+            .filter(can_take_data)
             .map(|(other, _)| *other)
             .collect();
         let is_slow = |node: &NodeId| {
@@ -283,8 +283,8 @@ impl NodeDeparture {
             is_slow(other).is_some_and(|slow| !slow || is_slow(&leaving) == Some(true))
         };
         match (others.is_empty(), others.iter().any(is_fit)) {
-            (true, _) => Err(Error::Last),
-            (false, false) => Err(Error::Unfit),
+            (true, _) => Err(Error::LastStorageNode),
+            (false, false) => Err(Error::NoHealthyTarget),
             (false, true) => Ok(()),
         }
     }
@@ -294,11 +294,11 @@ impl NodeDeparture {
     pub async fn begin_leave(&self, stop: CancellationToken) -> Result<(), Error> {
         // A command asks again and again. Its last request may come when the cluster no longer
         // lists this node.
-        if self.is_going() {
+        if self.is_unregistering() {
             return Ok(());
         }
         self.begin_drain().await?;
-        if self.mark_going() {
+        if self.mark_unregistering() {
             let departure = self.clone();
             let tasks = self.joined.tasks().clone();
             self.joined
@@ -317,7 +317,7 @@ impl NodeDeparture {
     async fn leave(&self) {
         let node = self.joined.node();
         loop {
-            self.emptied().await;
+            self.wait_until_empty().await;
             match self
                 .joined
                 .meta
@@ -332,7 +332,7 @@ impl NodeDeparture {
                     tracing::info!(%error, "this node is not removed from the registry yet")
                 }
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         tracing::info!("this node has left the cluster");
         self.left.send_replace(true);
@@ -342,7 +342,7 @@ impl NodeDeparture {
     /// for it to come back.
     pub async fn unregister(&self, limit: Duration) {
         let _ =
-            tokio::time::timeout(UNREGISTERS_WITHIN.min(limit), self.unregister_gateway()).await;
+            tokio::time::timeout(UNREGISTER_TIMEOUT.min(limit), self.unregister_gateway()).await;
     }
 
     /// Removes the node if it is a gateway and holds nothing. Its row may exist although this node
@@ -353,14 +353,14 @@ impl NodeDeparture {
             Some(record) => record.role == StoredRole::Gateway,
             None => self.joined.local.config.role != Some(NodeRole::Storage),
         };
-        if is_gateway && self.holding().is_empty() && self.mark_going() {
+        if is_gateway && self.remaining().is_empty() && self.mark_unregistering() {
             let gone = meta.propose(MetaCommand::RemoveNode { node }).await;
             tracing::debug!(?gone, "this gateway has removed itself from the registry");
         }
     }
 
     /// What is left at this moment.
-    pub fn holding(&self) -> RemainingData {
+    pub fn remaining(&self) -> RemainingData {
         let statuses = self.joined.groups().statuses();
         let state = self.joined.meta.state();
         RemainingData {
@@ -371,7 +371,7 @@ impl NodeDeparture {
                 .count(),
             placed: state
                 .placement_rows()
-                .filter(|(_, row)| row.on(self.joined.node()).is_some())
+                .filter(|(_, row)| row.replica_on(self.joined.node()).is_some())
                 .count(),
             turns: self.joined.owners().handed_turns(),
             left: *self.left.borrow(),
@@ -380,21 +380,21 @@ impl NodeDeparture {
 
     /// Waits until nothing is left, and, if the node is to leave, until it has left; `timeout` at
     /// most.
-    pub async fn drained(&self, timeout: Duration) -> RemainingData {
+    pub async fn wait_until_drained(&self, timeout: Duration) -> RemainingData {
         let done = async {
-            self.emptied().await;
-            if self.is_going() {
+            self.wait_until_empty().await;
+            if self.is_unregistering() {
                 let _ = self.left.subscribe().wait_for(|left| *left).await;
             }
         };
         let _ = tokio::time::timeout(timeout, done).await;
-        self.holding()
+        self.remaining()
     }
 
-    async fn emptied(&self) {
+    async fn wait_until_empty(&self) {
         let mut changes = self.joined.groups().changes();
-        while !self.holding().is_empty() {
-            let _ = tokio::time::timeout(LOOK_AGAIN, changes.changed()).await;
+        while !self.remaining().is_empty() {
+            let _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
         }
     }
 }
@@ -403,10 +403,10 @@ impl NodeDeparture {
 pub(crate) fn check_removal(survey: &ClusterSurvey, node: NodeId) -> Result<(), Error> {
     let health = survey.health();
     if survey.reports.contains_key(&node) {
-        return Err(Error::Runs);
+        return Err(Error::StillRunning);
     }
     if health.running.contains(&node) {
-        return Err(Error::StillHeard);
+        return Err(Error::RecentlySeen);
     }
     if !health.has_all_majorities() {
         return Err(Error::NoMajority);

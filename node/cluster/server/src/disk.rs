@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::Context;
-use callboard_os::checked;
+use callboard_os::checksum;
 use callboard_os::small_files::{read_line, write_line};
 use callboard_types::NodeId;
 
-/// The folder of the store in a data directory.
+/// The directory of the store in a data directory.
 pub const STORE: &str = "store";
 
 /// Reads the id of the node with this data directory, or makes one. A node without its store is
@@ -15,18 +15,18 @@ pub const STORE: &str = "store";
 /// take it for the one that did.
 pub fn node_id(dir: &Path) -> anyhow::Result<NodeId> {
     let path = &dir.join("node");
-    let known = if callboard_storage::is_made(&dir.join(STORE)) {
+    let stored = if callboard_storage::is_initialized(&dir.join(STORE)) {
         read_line(path)
     } else {
         Ok(None)
     };
-    let Some(text) = known.with_context(|| format!("read {}", path.display()))? else {
+    let Some(text) = stored.with_context(|| format!("read {}", path.display()))? else {
         let id = NodeId(rand::random());
         write_line(path, &id.to_string()).with_context(|| format!("write {}", path.display()))?;
         return Ok(id);
     };
     let id = u64::from_str_radix(&text, 16)
-        .map_err(|_| checked::DamagedFile("it does not hold a node id"));
+        .map_err(|_| checksum::CorruptFile("it does not hold a node id"));
     Ok(NodeId(
         id.with_context(|| format!("read {}", path.display()))?,
     ))

@@ -19,30 +19,30 @@ use callboard_base::tasks::TaskKind;
 use callboard_config::DataDir;
 use callboard_os::ballast;
 use callboard_os::ballast::BallastFacts;
-use callboard_os::disk_room::{DiskRoom, TopicPressure, bytes_in, free_bytes};
+use callboard_os::disk_space::{DiskMonitor, TopicPressure, directory_size, free_bytes};
 use callboard_raft::PartitionReplica;
-use callboard_storage::{CompactionRoom, DiskPlan};
+use callboard_storage::{CompactionSpace, DiskPlan};
 
 use crate::disk::STORE;
 use crate::joined_node::JoinedNode;
 
 /// If a measurement takes longer than this, a pause follows. There may be a million shards.
-const QUICK_MEASUREMENT: Duration = Duration::from_millis(50);
+const SLOW_MEASUREMENT_THRESHOLD: Duration = Duration::from_millis(50);
 /// That pause is this many times as long as the excess.
-const REST_AFTER_MEASURING: u32 = 5;
+const MEASUREMENT_COOLDOWN_FACTOR: u32 = 5;
 /// The pause after a compaction is this many times as long as the compaction.
-const REST_AFTER_COMPACTING: u32 = 2;
-const COMPACT_EVERY: Duration = Duration::from_secs(1);
+const COMPACTION_COOLDOWN_FACTOR: u32 = 2;
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
 /// A flush needs this many bytes beside its rows.
 const FLUSH_OVERHEAD: u64 = 1 << 20;
 /// The pause after the ballast could not grow.
-const GROW_AGAIN: Duration = Duration::from_secs(3_600);
+const BALLAST_RETRY_DELAY: Duration = Duration::from_secs(3_600);
 
 /// The tasks that look after this node's disk.
 #[derive(Clone)]
 pub struct DiskUpkeep {
     pub joined: Arc<JoinedNode>,
-    pub disk: DiskRoom,
+    pub disk: DiskMonitor,
 }
 
 impl DiskUpkeep {
@@ -52,14 +52,14 @@ impl DiskUpkeep {
             return;
         }
         self.spawn("topic-budget", self.clone().measure_topics());
-        self.spawn("outgrown", crate::outgrown::list(self.joined.clone()));
+        self.spawn("outgrown", crate::outgrown::monitor(self.joined.clone()));
         self.spawn(
             "pause-compactions",
             self.clone().pause_compactions_while_full(),
         );
         self.spawn("compact-short-disk", self.clone().compact_while_short());
         if self.joined.local.config.data != DataDir::Ephemeral {
-            self.spawn("ballast", self.clone().keep_ballast());
+            self.spawn("ballast", self.clone().maintain_ballast());
         }
     }
 
@@ -77,12 +77,12 @@ impl DiskUpkeep {
     }
 
     async fn measure_topics(self) {
-        let mut measured_at = Vec::new();
+        let mut last_applied = Vec::new();
         loop {
-            let applied = self.applied();
-            if applied != measured_at {
-                measured_at = applied;
-                let began = clock::monotonic();
+            let applied = self.applied_indexes();
+            if applied != last_applied {
+                last_applied = applied;
+                let started = clock::monotonic();
                 let readers: Vec<_> = self
                     .joined
                     .groups()
@@ -104,12 +104,12 @@ impl DiskUpkeep {
                     .set_topic_bytes(backlogs.into_iter().fold(0, u64::saturating_add));
                 self.disk
                     .set_retained_bytes(retained.into_iter().fold(0, u64::saturating_add));
-                // A measurement also takes long if the processor is busy, and that is when the
+                // A measurement also takes long if the CPU is busy, and that is when the
                 // topics grow fastest.
                 let slow_by = clock::monotonic()
-                    .saturating_since(began)
-                    .saturating_sub(QUICK_MEASUREMENT);
-                tokio::time::sleep(slow_by * REST_AFTER_MEASURING).await;
+                    .saturating_since(started)
+                    .saturating_sub(SLOW_MEASUREMENT_THRESHOLD);
+                tokio::time::sleep(slow_by * MEASUREMENT_COOLDOWN_FACTOR).await;
             }
             self.report_problems();
             clock::next_beat(self.disk.check_interval()).await;
@@ -117,7 +117,7 @@ impl DiskUpkeep {
     }
 
     /// It changes with each write, so an idle node measures nothing.
-    fn applied(&self) -> Vec<u64> {
+    fn applied_indexes(&self) -> Vec<u64> {
         self.joined
             .groups()
             .partitions()
@@ -138,17 +138,17 @@ impl DiskUpkeep {
             )
         });
         problems.set(ProblemKind::TopicBudgetFull, over_budget);
-        let what = if self.disk.is_full() {
+        let description = if self.disk.is_full() {
             Some("the disk is full, so the copies on it take no new data")
         } else {
             self.disk
-                .has_group_without_room()
+                .has_group_out_of_space()
                 .then_some("writes are refused, because too few copies have room on their disks")
         };
-        let full = what.map(|what| {
+        let full = description.map(|description| {
             Problem::new(
                 ProblemKind::DiskFull,
-                what,
+                description,
                 "delete state, purge topics, remove other files, or enlarge the disk; writes \
                  return by themselves",
             )
@@ -159,12 +159,12 @@ impl DiskUpkeep {
     async fn pause_compactions_while_full(self) {
         let mut was_paused = self.joined.local.store.pauses_compactions;
         loop {
-            let lacks_room = |(free, size)| {
-                let plan = DiskPlan::of(size);
+            let is_low_on_space = |(free, size)| {
+                let plan = DiskPlan::new(size);
                 free < plan.reserve() / 4 * 3 + self.joined.groups().compaction_debt(plan)
             };
-            let is_paused =
-                self.disk.is_full() && free_bytes(&self.joined.local.dir).is_some_and(lacks_room);
+            let is_paused = self.disk.is_full()
+                && free_bytes(&self.joined.local.dir).is_some_and(is_low_on_space);
             if is_paused != was_paused {
                 was_paused = is_paused;
                 let groups = self.joined.groups().clone();
@@ -181,45 +181,47 @@ impl DiskUpkeep {
     async fn compact_while_short(self) {
         let groups = self.joined.groups();
         loop {
-            clock::next_beat(COMPACT_EVERY).await;
+            clock::next_beat(COMPACTION_INTERVAL).await;
             // A compaction begins with a flush, and a flush that fails ends the node.
             let can_flush = |(free, _)| free > 2 * groups.unflushed_bytes() + FLUSH_OVERHEAD;
             if !self.disk.is_short() || !free_bytes(&self.joined.local.dir).is_some_and(can_flush) {
                 continue;
             }
-            let began = clock::monotonic();
+            let started = clock::monotonic();
             let dir = self.joined.local.dir.clone();
-            let room = move || {
+            let available_space = move || {
                 let (free, size) = free_bytes(&dir).unwrap_or_default();
-                CompactionRoom {
-                    plan: DiskPlan::of(size),
+                CompactionSpace {
+                    plan: DiskPlan::new(size),
                     free,
                 }
             };
-            if let Err(error) = groups.compact(room).await {
+            if let Err(error) = groups.compact(available_space).await {
                 tracing::warn!(%error, "cannot compact the store");
             }
-            tokio::time::sleep(clock::monotonic().saturating_since(began) * REST_AFTER_COMPACTING)
-                .await;
+            tokio::time::sleep(
+                clock::monotonic().saturating_since(started) * COMPACTION_COOLDOWN_FACTOR,
+            )
+            .await;
         }
     }
 
-    async fn keep_ballast(self) {
+    async fn maintain_ballast(self) {
         let dir = &self.joined.local.dir;
         let mut free_before = 0;
         let mut store = 0;
-        let mut measured_at = None;
+        let mut last_applied = None;
         let mut grows_from = clock::monotonic();
         while let Some((free, size)) = free_bytes(dir) {
-            let plan = DiskPlan::of(size);
-            let held = ballast::held(dir);
-            let applied = Some(self.applied());
-            if store < plan.ballast() && applied != measured_at {
-                measured_at = applied;
-                store = bytes_in(&dir.join(STORE));
+            let plan = DiskPlan::new(size);
+            let held = ballast::allocated_bytes(dir);
+            let applied = Some(self.applied_indexes());
+            if store < plan.ballast() && applied != last_applied {
+                last_applied = applied;
+                store = directory_size(&dir.join(STORE));
             }
             let debt = self.joined.groups().compaction_debt(plan);
-            let wanted = BallastFacts {
+            let target_size = BallastFacts {
                 plan,
                 held,
                 store,
@@ -227,14 +229,14 @@ impl DiskUpkeep {
                 free,
                 free_before,
             }
-            .wanted();
-            if wanted < held || (wanted > held && grows_from <= clock::monotonic()) {
+            .target_size();
+            if target_size < held || (target_size > held && grows_from <= clock::monotonic()) {
                 let dir = dir.clone();
                 if let Ok(Err(error)) =
-                    tokio::task::spawn_blocking(move || ballast::resize(&dir, wanted)).await
+                    tokio::task::spawn_blocking(move || ballast::resize(&dir, target_size)).await
                 {
                     tracing::warn!(%error, "cannot resize the ballast: on a full disk this node may not start");
-                    grows_from = clock::monotonic().saturating_add(GROW_AGAIN);
+                    grows_from = clock::monotonic().saturating_add(BALLAST_RETRY_DELAY);
                 }
             }
             free_before = free;

@@ -1,7 +1,7 @@
 //! How much room the data of a node takes. A node measures that only when it is asked.
 
-use callboard_network::questions::{NodeQuestion, QuestionHandlers};
-use callboard_os::disk_room::{bytes_in, free_bytes};
+use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
+use callboard_os::disk_space::{directory_size, free_bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::STORE;
@@ -9,11 +9,11 @@ use crate::joined_node::JoinedNode;
 
 /// Asks a node for the use of its disk.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct DiskUsageQuestion;
+pub struct DiskUsageQuery;
 
-impl NodeQuestion for DiskUsageQuestion {
+impl NodeQuery for DiskUsageQuery {
     const NAME: &'static str = "disk-usage";
-    type Answer = DiskUsage;
+    type Response = DiskUsage;
 }
 
 /// The disk of a data directory.
@@ -25,12 +25,12 @@ pub struct DiskUsage {
     pub free_bytes: Option<u64>,
 }
 
-/// Adds the answer of this node. As the metrics do, it reads the sizes of the files, and none of
+/// Adds the response of this node. As the metrics do, it reads the sizes of the files, and none of
 /// their content.
-pub(crate) fn answer(handlers: QuestionHandlers, joined: &JoinedNode) -> QuestionHandlers {
+pub(crate) fn serve(handlers: NodeQueryHandlers, joined: &JoinedNode) -> NodeQueryHandlers {
     let dir = joined.local.dir.clone();
-    handlers.on(move |_: DiskUsageQuestion| DiskUsage {
-        data_bytes: bytes_in(&dir.join(STORE)),
+    handlers.on(move |_: DiskUsageQuery| DiskUsage {
+        data_bytes: directory_size(&dir.join(STORE)),
         free_bytes: free_bytes(&dir).map(|(free, _)| free),
     })
 }

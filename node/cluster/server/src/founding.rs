@@ -29,25 +29,25 @@ use callboard_types::{ClusterId, NodeId};
 use rules::ClaimEvidence;
 #[cfg(test)]
 pub(crate) use rules::tests::cluster as test_cluster;
-pub(crate) use rules::{FounderStage, OwnAddresses};
+pub(crate) use rules::{MembershipStage, OwnAddresses};
 
 use crate::address::{AdvertisedAddress, MemberScope};
 use crate::keyring::{KeySource, Keyring};
-use crate::shared_folder::SharedStoreFolder;
+use crate::shared_dir::SharedStoreDirectory;
 
 /// A running cluster dials and gossips to each missing member at least once within this time.
-const LISTEN_FOR: Duration = Duration::from_secs(3);
+const LISTEN_DURATION: Duration = Duration::from_secs(3);
 /// A claim without proof has ended when the node has listened so many times in a row, and has not
 /// heard it.
 const QUIET_ROUNDS: u32 = 4;
 /// How often a node that starts looks for contacts.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A running node answers within this time.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than every datagram of gossip.
-const DATAGRAM: usize = 2_048;
+const DATAGRAM_BUFFER_BYTES: usize = 2_048;
 /// Most datagrams that are read from one socket at a time.
-const DATAGRAMS_AT_ONCE: usize = 1_024;
+const MAX_DATAGRAMS_PER_POLL: usize = 1_024;
 /// The log names this many clusters at most that do not stop the node.
 const MAX_WARNINGS: usize = 16;
 
@@ -66,15 +66,15 @@ pub(crate) struct AddressClaimed {
     pub is_proven: bool,
 }
 
-/// Listens before the shared store in `folder` makes its cluster. The store's node has a port of
+/// Listens before the shared store in `directory` makes its cluster. The store's node has a port of
 /// its own, so the node beside the app does this: other machines know its port. `dir` is the
 /// directory of that node.
 ///
 /// # Errors
 ///
 /// Another cluster of this name has a member on this machine.
-pub async fn before_shared_store(
-    folder: &Path,
+pub async fn check_before_shared_store(
+    directory: &Path,
     dir: &Path,
     config: &Config,
     listeners: &PeerListeners,
@@ -82,13 +82,13 @@ pub async fn before_shared_store(
     if !config.is_reachable(PortPurpose::Peer) || config.role == Some(NodeRole::Gateway) {
         return Ok(());
     }
-    let folder = SharedStoreFolder::open(folder, &config.cluster)?;
-    if folder.has_store() || !folder.other_clusters().is_empty() {
+    let directory = SharedStoreDirectory::open(directory, &config.cluster)?;
+    if directory.has_store() || !directory.other_clusters().is_empty() {
         return Ok(());
     }
-    let secured = Keyring::new(config, dir)?.secure(None, KeySource::Founds)?;
+    let secured = Keyring::new(config, dir)?.secure(None, KeySource::Bootstraps)?;
     wait_until_unclaimed(|| {
-        claim_before_founding(config, listeners, secured.clone(), MemberScope::Machine)
+        listen_for_claim(config, listeners, secured.clone(), MemberScope::Machine)
     })
     .await
 }
@@ -107,7 +107,7 @@ where
             Some(claimed) => {
                 tracing::warn!("this node waits, because it cannot check this claim: {claimed}");
                 rounds_left = QUIET_ROUNDS;
-                tokio::time::sleep(LISTEN_FOR).await;
+                tokio::time::sleep(LISTEN_DURATION).await;
             }
         }
     }
@@ -116,7 +116,7 @@ where
 
 /// Listens for a moment, unless only this machine can reach the node. `None`: the node may make a
 /// cluster.
-pub(crate) async fn claim_before_founding(
+pub(crate) async fn listen_for_claim(
     config: &Config,
     listeners: &PeerListeners,
     secured: Option<SecuredLinks>,
@@ -126,28 +126,28 @@ pub(crate) async fn claim_before_founding(
         return Ok(None);
     }
     tracing::info!(
-        "listens for {LISTEN_FOR:?} whether a cluster of this name has a member at this address"
+        "listens for {LISTEN_DURATION:?} whether a cluster of this name has a member at this address"
     );
-    let own = OwnAddresses::of(&AdvertisedAddress::of(config, listeners), scope);
-    let inquiry = ClaimInquiry::new(config, own, None, secured, Tasks::new());
-    inquiry.listen(listeners, None).await
+    let own_addresses = OwnAddresses::new(&AdvertisedAddress::new(config, listeners), scope);
+    let verifier = ClaimVerifier::new(config, own_addresses, None, secured, Tasks::new());
+    verifier.listen(listeners, None).await
 }
 
 /// Asks the senders of contacts for the members of their cluster.
-pub(crate) struct ClaimInquiry {
+pub(crate) struct ClaimVerifier {
     /// Links without a cluster, because every cluster of this name answers those.
     links: NodeLinks,
     tasks: Tasks,
-    own: OwnAddresses,
+    own_addresses: OwnAddresses,
     /// The cluster of this node, if it has one.
     cluster: Option<ClusterId>,
     warned: BTreeSet<String>,
 }
 
-impl ClaimInquiry {
+impl ClaimVerifier {
     pub fn new(
         config: &Config,
-        own: OwnAddresses,
+        own_addresses: OwnAddresses,
         cluster: Option<ClusterId>,
         secured: Option<SecuredLinks>,
         tasks: Tasks,
@@ -170,21 +170,21 @@ impl ClaimInquiry {
         Self {
             links,
             tasks,
-            own,
+            own_addresses,
             cluster,
             warned: BTreeSet::new(),
         }
     }
 
     /// Uses the ports of a node that does not serve them yet, and then ends its own tasks. Returns
-    /// the claim of the cluster to which the node has to give way. `known` is asked first.
+    /// the claim of the cluster to which the node has to give way. `first_contact` is asked first.
     pub async fn listen(
         mut self,
         listeners: &PeerListeners,
-        known: Option<ForeignContact>,
+        first_contact: Option<ForeignContact>,
     ) -> anyhow::Result<Option<AddressClaimed>> {
-        let claimed = self.first_claim(listeners, known).await;
-        if tokio::time::timeout(ANSWERED_WITHIN, self.tasks.join())
+        let claimed = self.first_claim(listeners, first_contact).await;
+        if tokio::time::timeout(RESPONSE_TIMEOUT, self.tasks.join())
             .await
             .is_err()
         {
@@ -196,56 +196,56 @@ impl ClaimInquiry {
     async fn first_claim(
         &mut self,
         listeners: &PeerListeners,
-        mut known: Option<ForeignContact>,
+        mut first_contact: Option<ForeignContact>,
     ) -> std::io::Result<Option<AddressClaimed>> {
         for listener in &listeners.links {
             self.links
                 .serve(listener.try_clone()?, PeerHandlers::new())?;
         }
         let stage = if self.cluster.is_some() {
-            FounderStage::Alone
+            MembershipStage::Alone
         } else {
-            FounderStage::Empty
+            MembershipStage::Empty
         };
         let (contacts, identity) = (self.links.foreign_contacts().clone(), self.links.identity());
-        let (begun, mut buffer) = (clock::monotonic(), vec![0; DATAGRAM]);
-        while clock::monotonic().saturating_since(begun) < LISTEN_FOR {
+        let (started, mut buffer) = (clock::monotonic(), vec![0; DATAGRAM_BUFFER_BYTES]);
+        while clock::monotonic().saturating_since(started) < LISTEN_DURATION {
             for socket in &listeners.gossip {
-                for _ in 0..DATAGRAMS_AT_ONCE {
+                for _ in 0..MAX_DATAGRAMS_PER_POLL {
                     let Some((length, from)) = socket.try_recv_from(&mut buffer) else {
                         break;
                     };
                     if names_cluster(&buffer[..length], &identity.cluster_name) {
-                        contacts.note(ForeignContact::Gossip(from));
+                        contacts.record(ForeignContact::Gossip(from));
                     }
                 }
             }
-            if let Some(contact) = known.take().or_else(|| contacts.take())
-                && let Some(claimed) = self.claim(contact, || stage).await
+            if let Some(contact) = first_contact.take().or_else(|| contacts.take())
+                && let Some(claimed) = self.check_contact(contact, || stage).await
             {
                 return Ok(Some(claimed));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(None)
     }
 
     /// Returns the sender's claim if this node has to give way to its cluster.
-    pub async fn claim(
+    pub async fn check_contact(
         &mut self,
         contact: ForeignContact,
-        stage: impl Fn() -> FounderStage,
+        stage: impl Fn() -> MembershipStage,
     ) -> Option<AddressClaimed> {
         let at = match contact {
             // A hello does not name the sender's port. Most clusters use the same one on all
             // machines.
             ForeignContact::Hello(ip) | ForeignContact::RefusedHello(ip) => {
-                SocketAddr::new(ip, self.own.port()).to_string()
+                SocketAddr::new(ip, self.own_addresses.port()).to_string()
             }
             ForeignContact::Gossip(from) => from.to_string(),
         };
-        let evidence = self.ask(&at).await.with_contact(contact);
-        if stage().gives_way(evidence) {
+        let evidence = self.fetch_evidence(&at).await.with_contact(contact);
+        if stage().must_yield(evidence) {
             return Some(AddressClaimed {
                 at,
                 is_proven: evidence == ClaimEvidence::Listed,
@@ -265,18 +265,21 @@ impl ClaimInquiry {
         None
     }
 
-    async fn ask(&self, at: &str) -> ClaimEvidence {
-        let question = wire::MetaFollow::default();
-        let Ok(StoredBody(update)) = self.links.ask_address(at, &question, ANSWERED_WITHIN).await
+    async fn fetch_evidence(&self, address: &str) -> ClaimEvidence {
+        let request = wire::MetaFollow::default();
+        let Ok(StoredBody(update)) = self
+            .links
+            .request_at_address(address, &request, RESPONSE_TIMEOUT)
+            .await
         else {
-            let has_other_keys = self.links.has_other_keys(at, ANSWERED_WITHIN).await;
+            let has_other_keys = self.links.has_other_keys(address, RESPONSE_TIMEOUT).await;
             return if has_other_keys {
                 ClaimEvidence::OtherKeys
             } else {
                 ClaimEvidence::Nothing
             };
         };
-        ClaimEvidence::of_members(&update.into_state().1, self.cluster, &self.own)
+        ClaimEvidence::from_members(&update.into_state().1, self.cluster, &self.own_addresses)
     }
 }
 

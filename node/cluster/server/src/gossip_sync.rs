@@ -24,9 +24,9 @@ use crate::placement;
 
 /// Both loops run at least this often: owners change without gossip, and a new host counts only
 /// after a while.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often this node starts an election in a group whose leader seems dead.
-const CAMPAIGN_EVERY: Duration = Duration::from_millis(75);
+const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(75);
 
 /// What both loops need.
 #[derive(Clone)]
@@ -52,24 +52,24 @@ impl GossipSync {
     }
 
     pub fn start(self) -> ClusterUpdates {
-        let (known, updates) = watch::channel(None);
+        let (sender, updates) = watch::channel(None);
         let tasks = self.joined.tasks().clone();
         tasks.spawn(TaskKind::Service, "campaign", self.clone().campaign());
-        tasks.spawn(TaskKind::Service, "see", self.follow_gossip(known));
+        tasks.spawn(TaskKind::Service, "see", self.follow_gossip(sender));
         updates
     }
 
-    async fn follow_gossip(self, known: watch::Sender<Option<Arc<KnownCluster>>>) {
+    async fn follow_gossip(self, updates: watch::Sender<Option<Arc<KnownCluster>>>) {
         let mut view = self.gossip.view();
         let mut meta = self.joined.groups().meta().watch();
         let mut addressed = BTreeSet::new();
-        let mut warned_of = BTreeSet::new();
+        let mut warned = BTreeSet::new();
         loop {
-            let now = view.borrow_and_update().clone();
+            let current_view = view.borrow_and_update().clone();
             let state = meta.borrow_and_update().clone();
-            let here = self.here(&mut warned_of);
-            self.addresses(&now, &state, &here, &mut addressed);
-            self.seed(&now, &state, here);
+            let machine_peers = self.machine_peers(&mut warned);
+            self.update_addresses(&current_view, &state, &machine_peers, &mut addressed);
+            self.update_seeds(&current_view, &state, machine_peers);
             self.gossip.register(state.nodes.keys().copied());
             self.gossip.set_storage_nodes(storage_nodes(&state));
             self.joined
@@ -77,9 +77,9 @@ impl GossipSync {
                 .peers
                 .set_members(state.nodes.keys().copied());
             let table = placement::table(&state);
-            let cut_off = self.cut_off(&now);
-            known.send_replace(Some(Arc::new(KnownCluster {
-                view: now,
+            let cut_off = self.cut_off_nodes(&current_view);
+            updates.send_replace(Some(Arc::new(KnownCluster {
+                view: current_view,
                 state,
                 table,
                 cut_off,
@@ -89,43 +89,48 @@ impl GossipSync {
                 () = self.joined.tasks().stopping() => return,
                 changed = view.changed() => if changed.is_err() { return },
                 changed = meta.changed() => if changed.is_err() { return },
-                () = clock::next_beat(LOOK_AGAIN) => {}
+                () = clock::next_beat(POLL_INTERVAL) => {}
             }
         }
     }
 
     /// A node of this process needs no link.
-    fn cut_off(&self, view: &ClusterView) -> BTreeSet<NodeId> {
+    fn cut_off_nodes(&self, view: &ClusterView) -> BTreeSet<NodeId> {
         let local = &self.joined.local;
         let others = view
             .running_except(self.joined.node())
             .map(|report| report.node);
         others
-            .filter(|node| !local.process.nodes.has(*node) && local.peers.is_cut_off(*node))
+            .filter(|node| !local.process.nodes.contains(*node) && local.peers.is_cut_off(*node))
             .collect()
     }
 
     /// Keeps the addresses of known nodes as seeds, so that halves of the cluster find each other
     /// after a network failure.
-    fn seed(&self, view: &ClusterView, state: &MetaState, here: BTreeMap<NodeId, String>) {
-        let known = seeds(state, self.joined.node(), |gateway| {
-            !self.gossip.gossips() || view.is_up(gateway)
+    fn update_seeds(
+        &self,
+        view: &ClusterView,
+        state: &MetaState,
+        machine_peers: BTreeMap<NodeId, String>,
+    ) {
+        let member_seeds = seeds(state, self.joined.node(), |gateway| {
+            !self.gossip.is_gossiping() || view.is_up(gateway)
         });
-        let given = self.joined.local.config.join.iter().cloned();
-        self.gossip.seed(
-            given
-                .chain(here.into_values())
-                .chain(known)
+        let configured = self.joined.local.config.join.iter().cloned();
+        self.gossip.set_seeds(
+            configured
+                .chain(machine_peers.into_values())
+                .chain(member_seeds)
                 .take(MAX_SEEDS)
                 .collect(),
         );
     }
 
-    /// The addresses of the other nodes of this cluster on this machine. `warned_of`: the nodes of
+    /// The addresses of the other nodes of this cluster on this machine. `warned`: the nodes of
     /// another cluster of this name that the log has named.
-    fn here(&self, warned_of: &mut BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
-        let (all, cluster) = (self.neighbours.borrow(), self.joined.meta.state().cluster);
-        let (ours, other_clusters): (Vec<_>, Vec<_>) = all
+    fn machine_peers(&self, warned: &mut BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
+        let (neighbours, cluster) = (self.neighbours.borrow(), self.joined.meta.state().cluster);
+        let (ours, other_clusters): (Vec<_>, Vec<_>) = neighbours
             .iter()
             .filter(|entry| entry.node != self.joined.node())
             .partition(|entry| entry.cluster == cluster);
@@ -133,7 +138,7 @@ impl GossipSync {
             .iter()
             .filter(|entry| entry.cluster.is_some())
         {
-            if warned_of.insert(entry.node) {
+            if warned.insert(entry.node) {
                 tracing::warn!(
                     node = entry.name,
                     "another cluster of the same name runs on this machine: its apps and those \
@@ -142,7 +147,7 @@ impl GossipSync {
                 );
             }
         }
-        warned_of.retain(|node| other_clusters.iter().any(|entry| entry.node == *node));
+        warned.retain(|node| other_clusters.iter().any(|entry| entry.node == *node));
         ours.iter()
             .filter_map(|entry| Some((entry.node, entry.peer.first()?.clone())))
             .collect()
@@ -150,23 +155,24 @@ impl GossipSync {
 
     /// Gives the links the addresses of all nodes. A node that is neither registered nor up is
     /// removed: a node without data has a new id at each start.
-    fn addresses(
+    fn update_addresses(
         &self,
         view: &ClusterView,
         state: &MetaState,
-        here: &BTreeMap<NodeId, String>,
+        machine_peers: &BTreeMap<NodeId, String>,
         addressed: &mut BTreeSet<NodeId>,
     ) {
         let running = view
             .running_except(self.joined.node())
             .map(|report| report.node);
-        let there = state.nodes.keys().copied().chain(running).collect();
-        for gone in addressed.difference(&there) {
+        let members = state.nodes.keys().copied().chain(running).collect();
+        for gone in addressed.difference(&members) {
             self.joined.local.peers.directory().remove(*gone);
         }
-        for node in there.iter().filter(|node| **node != self.joined.node()) {
+        for node in members.iter().filter(|node| **node != self.joined.node()) {
             let registered = || {
-                here.get(node)
+                machine_peers
+                    .get(node)
                     .or(state.nodes.get(node).map(|record| &record.address))
                     .cloned()
             };
@@ -182,41 +188,42 @@ impl GossipSync {
                     .set(*node, vec![address]);
             }
         }
-        *addressed = there;
+        *addressed = members;
     }
 
-    /// Starts an election in each group whose leader seems dead, before the group's own time-out.
+    /// Starts an election in each group whose leader seems dead, before the group's own timeout.
     /// When a process ends, its links close at once; when a machine is gone, gossip notices first.
     /// An unneeded election does no harm: no replica votes while the leader's lease runs.
     async fn campaign(self) {
         let mut view = self.gossip.view();
         loop {
-            let known = view.borrow_and_update().clone();
-            let me = self.joined.node();
-            let seems_dead =
-                |node: &NodeId| !known.is_up(*node) || self.joined.local.peers.is_cut_off(*node);
-            let dead: BTreeSet<NodeId> = known
+            let current_view = view.borrow_and_update().clone();
+            let local_node = self.joined.node();
+            let seems_dead = |node: &NodeId| {
+                !current_view.is_up(*node) || self.joined.local.peers.is_cut_off(*node)
+            };
+            let dead: BTreeSet<NodeId> = current_view
                 .nodes()
                 .map(|report| report.node)
                 .filter(seems_dead)
                 .collect();
-            let orphans = |status: &callboard_raft::GroupStatus| {
+            let needs_election = |status: &callboard_raft::GroupStatus| {
                 let votes = status
                     .voters
                     .iter()
                     .any(|voters| voters.contains(&status.replica));
-                let is_there = |replica: &&ReplicaId| {
+                let is_alive = |replica: &&ReplicaId| {
                     status
                         .members
                         .get(replica)
-                        .is_some_and(|node| *node == me || !seems_dead(node))
+                        .is_some_and(|node| *node == local_node || !seems_dead(node))
                 };
                 // Without a majority, no election can succeed.
                 votes
                     && status
                         .voters
                         .iter()
-                        .all(|voters| voters.iter().filter(is_there).count() * 2 > voters.len())
+                        .all(|voters| voters.iter().filter(is_alive).count() * 2 > voters.len())
                     && status.role != ReplicaRole::Leader
                     && status
                         .leader
@@ -229,29 +236,29 @@ impl GossipSync {
                     .groups()
                     .statuses()
                     .into_iter()
-                    .filter(orphans)
+                    .filter(needs_election)
                     .collect()
             };
             for status in &orphaned {
                 let _ = self.joined.groups().campaign(status.group).await;
             }
-            let pause = if orphaned.is_empty() {
-                LOOK_AGAIN
+            let delay = if orphaned.is_empty() {
+                POLL_INTERVAL
             } else {
-                CAMPAIGN_EVERY
+                CAMPAIGN_INTERVAL
             };
             // While a node is dead, this is not on the beat: candidates that ask at the same moment
             // split the votes.
-            let again = if dead.is_empty() {
-                clock::next_beat(LOOK_AGAIN)
+            let next_round = if dead.is_empty() {
+                clock::next_beat(POLL_INTERVAL)
             } else {
-                tokio::time::sleep(pause)
+                tokio::time::sleep(delay)
             };
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
                 changed = view.changed() => if changed.is_err() { return },
-                () = again => {}
+                () = next_round => {}
             }
         }
     }
@@ -270,23 +277,23 @@ pub fn storage_nodes(state: &MetaState) -> BTreeSet<NodeId> {
 }
 
 /// The addresses of the other storage nodes, and then those of the gateways that are not
-/// `left_out`. A gateway answers no gossip, but it learns from it where a storage node is.
+/// `is_excluded`. A gateway answers no gossip, but it learns from it where a storage node is.
 pub fn seeds(
     state: &MetaState,
-    me: NodeId,
-    left_out: impl Fn(NodeId) -> bool,
+    local_node: NodeId,
+    is_excluded: impl Fn(NodeId) -> bool,
 ) -> impl Iterator<Item = String> {
     let storage = storage_nodes(state);
     let gateways: Vec<_> = state
         .nodes
         .keys()
         .copied()
-        .filter(|node| !storage.contains(node) && !left_out(*node))
+        .filter(|node| !storage.contains(node) && !is_excluded(*node))
         .collect();
     let others = storage
         .into_iter()
         .chain(gateways)
-        .filter(move |node| *node != me);
+        .filter(move |node| *node != local_node);
     others
         .filter_map(|node| state.nodes.get(&node))
         .map(|record| record.address.clone())

@@ -5,7 +5,7 @@ use callboard_network::peer::{Kind, PeerCall, PeerFailure, PeerHandlers};
 use callboard_proto::calls as wire;
 
 use crate::joined_node::JoinedNode;
-use crate::reports::OwnReporter;
+use crate::reports::LocalReporter;
 use crate::{bootstrap, join, status_report};
 
 /// Adds the messages of the groups, the meta group's commands and log, and requests to join.
@@ -15,7 +15,7 @@ pub fn serve_groups(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers
         .serve(meta, MetaClient::handle_propose)
         .serve(meta, MetaClient::handle_follow)
         .serve(meta, join::handle_join)
-        .serve(&(meta.clone(), joined.node()), bootstrap::answer_as_member)
+        .serve(&(meta.clone(), joined.node()), bootstrap::respond_as_member)
         .on(Kind::Raft, move |call: PeerCall| {
             let groups = groups.clone();
             async move { groups.receive(call.body).await.map_err(PeerFailure::busy) }
@@ -23,10 +23,10 @@ pub fn serve_groups(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers
 }
 
 /// Answers with the status of this node, for operators.
-pub async fn answer_report(
-    reporter: OwnReporter,
+pub async fn handle_report(
+    reporter: LocalReporter,
     _: wire::ReportQuery,
 ) -> Result<wire::Report, PeerFailure> {
-    let waited = reporter.try_disk().await;
-    Ok(status_report::encode(&reporter.report(waited)))
+    let sync_wait = reporter.probe_disk().await;
+    Ok(status_report::encode(&reporter.report(sync_wait)))
 }

@@ -24,17 +24,17 @@ use crate::status_report::{GroupReport, ReplicaReport, StatusReport};
 /// A disk is slow, or hangs, if a sync takes this long.
 pub const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// A copy has answered its leader lately if it did so within this time. That is several heartbeats.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a copy does not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CopyFlaw {
+pub enum ReplicaFlaw {
     /// Its node has not answered.
     NoReport,
     /// Its disk takes [`SLOW_SYNC`] or longer.
     SlowDisk,
     /// Its leader has not heard from it lately.
-    Unheard,
+    NoRecentContact,
     /// It lacks entries that are not new, or has not applied them.
     Behind,
     /// It refuses some votes.
@@ -44,27 +44,27 @@ pub enum CopyFlaw {
     /// Its node is about to stop.
     Stopping,
     /// Its node has found damage in its data. It votes, but may be unable to serve.
-    Damaged,
+    Corrupt,
 }
 
 /// One member of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CopyHealth {
+pub struct ReplicaHealth {
     pub node: NodeId,
     pub votes: bool,
     /// `None`: it counts.
-    pub flaw: Option<CopyFlaw>,
+    pub flaw: Option<ReplicaFlaw>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupHealth {
     pub group: GroupId,
     /// Whether a leader has reported.
-    pub is_led: bool,
+    pub has_leader: bool,
     /// The sets of voters, each of which needs its majority: by the leader's report, else by the
     /// row.
     pub electorates: Vec<BTreeSet<NodeId>>,
-    pub copies: Vec<CopyHealth>,
+    pub replicas: Vec<ReplicaHealth>,
     /// Whether the nodes of a majority run. They may still be unable to serve.
     pub has_majority: bool,
     /// How many more voters count than a majority needs.
@@ -90,14 +90,14 @@ pub enum ProbeHistory {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterHealth {
     pub groups: Vec<GroupHealth>,
-    /// Nodes of which there is any recent sign: a report, an answer to a leader, or gossip.
+    /// Nodes of which there is any recent sign: a report, a response to a leader, or gossip.
     pub running: BTreeSet<NodeId>,
     /// Whether nodes with copies cannot connect to each other.
     has_weak_link: bool,
 }
 
 impl ClusterHealth {
-    pub fn of(
+    pub fn assess(
         state: &MetaState,
         reports: &BTreeMap<NodeId, StatusReport>,
         view: &ClusterView,
@@ -110,7 +110,7 @@ impl ClusterHealth {
         };
         let groups = state
             .placement_rows()
-            .map(|(group, row)| evidence.group(group, row))
+            .map(|(group, row)| evidence.assess_group(group, row))
             .collect();
         Self {
             groups,
@@ -140,7 +140,7 @@ impl ClusterHealth {
     /// Nodes without a zone count as one zone with an empty name. `None`: no node with a vote has a
     /// zone. `state` is that of this verdict.
     pub fn needed_zones(&self, state: &MetaState) -> Option<Vec<String>> {
-        let zone_of = |node: NodeId| {
+        let zone_for = |node: NodeId| {
             state
                 .nodes
                 .get(&node)
@@ -156,12 +156,12 @@ impl ClusterHealth {
             .placement_rows()
             .flat_map(|(_, row)| row.voters())
             .map(|placed| placed.node);
-        let zones: BTreeSet<&str> = voters.chain(planned).map(zone_of).collect();
+        let zones: BTreeSet<&str> = voters.chain(planned).map(zone_for).collect();
         let may_lose = |zone: &str| {
             let mut groups = self.groups.iter().zip(state.placement_rows());
             !self.has_weak_link
                 && groups
-                    .all(|(group, (_, row))| survives(group, row, |node| zone_of(node) == zone))
+                    .all(|(group, (_, row))| survives(group, row, |node| zone_for(node) == zone))
         };
         let needed = zones
             .iter()
@@ -177,12 +177,16 @@ impl ClusterHealth {
     /// Whether the verdict may be better in a moment: while a leader changes, the reports do not
     /// fit together.
     pub fn is_changing(&self) -> bool {
-        let is_late = |copy: &CopyHealth| {
-            copy.votes && matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind))
+        let is_late = |replica: &ReplicaHealth| {
+            replica.votes
+                && matches!(
+                    replica.flaw,
+                    Some(ReplicaFlaw::NoRecentContact | ReplicaFlaw::Behind)
+                )
         };
-        self.groups
-            .iter()
-            .any(|group| group.has_majority && (!group.is_led || group.copies.iter().any(is_late)))
+        self.groups.iter().any(|group| {
+            group.has_majority && (!group.has_leader || group.replicas.iter().any(is_late))
+        })
     }
 
     /// Whether the nodes of a majority run, in every group.
@@ -197,24 +201,24 @@ impl ClusterHealth {
         state: &MetaState,
         node: NodeId,
         history: ProbeHistory,
-    ) -> (Option<CopyFlaw>, ProbeHistory) {
+    ) -> (Option<ReplicaFlaw>, ProbeHistory) {
         let mut rows = self.groups.iter().zip(state.placement_rows());
-        let awaits_copies = history == ProbeHistory::NeverReady
-            && rows.any(|(group, (_, row))| awaits_copy(state, row, group, node));
+        let awaits_replicas = history == ProbeHistory::NeverReady
+            && rows.any(|(group, (_, row))| awaits_replica(state, row, group, node));
         // A group without its majority can block all moves for ever. The node serves meanwhile, and
         // waits again later.
-        let waits = awaits_copies && self.has_all_majorities();
+        let waits = awaits_replicas && self.has_all_majorities();
         let flaw = self
-            .unready(node, history)
-            .or(waits.then_some(CopyFlaw::Behind));
-        let has_copies = self
+            .readiness_flaw(node, history)
+            .or(waits.then_some(ReplicaFlaw::Behind));
+        let has_replicas = self
             .groups
             .iter()
-            .flat_map(|group| &group.copies)
-            .any(|copy| copy.node == node);
+            .flat_map(|group| &group.replicas)
+            .any(|replica| replica.node == node);
         (
             flaw,
-            if flaw.is_none() && has_copies && !awaits_copies {
+            if flaw.is_none() && has_replicas && !awaits_replicas {
                 ProbeHistory::WasReady
             } else {
                 history
@@ -225,35 +229,41 @@ impl ClusterHealth {
     /// Why `node` is not ready. It is ready in spite of a flaw if no other node is better:
     /// otherwise, slow disks or an overload on all nodes would take all of them out of their load
     /// balancer.
-    pub fn unready(&self, node: NodeId, history: ProbeHistory) -> Option<CopyFlaw> {
+    pub fn readiness_flaw(&self, node: NodeId, history: ProbeHistory) -> Option<ReplicaFlaw> {
         // A group that waits for other nodes says nothing about this one, which serves the rest.
-        let copies = || {
+        let replicas = || {
             self.groups
                 .iter()
                 .filter(|group| group.has_majority)
-                .flat_map(|group| &group.copies)
+                .flat_map(|group| &group.replicas)
         };
-        let hinders = |copy: &CopyHealth| {
-            copy.flaw
-                .filter(|flaw| !matches!(flaw, CopyFlaw::ShortDisk | CopyFlaw::Damaged))
+        let blocking_flaw = |replica: &ReplicaHealth| {
+            replica
+                .flaw
+                .filter(|flaw| !matches!(flaw, ReplicaFlaw::ShortDisk | ReplicaFlaw::Corrupt))
         };
-        let own = copies().filter(|copy| {
-            copy.node == node && (copy.votes || history == ProbeHistory::NeverReady)
+        let own_replicas = replicas().filter(|replica| {
+            replica.node == node && (replica.votes || history == ProbeHistory::NeverReady)
         });
-        let flaw = own.filter_map(hinders).min()?;
-        let voters = || copies().filter(|copy| copy.votes && copy.node != node);
+        let flaw = own_replicas.filter_map(blocking_flaw).min()?;
+        let voters = || replicas().filter(|replica| replica.votes && replica.node != node);
         // A leader with a slow disk makes its followers late. So the only slow disk has no excuse.
-        let syncs =
-            |copy: &CopyHealth| !matches!(copy.flaw, Some(CopyFlaw::NoReport | CopyFlaw::SlowDisk));
-        if flaw == CopyFlaw::SlowDisk && voters().count() > 0 && voters().all(syncs) {
+        let syncs = |replica: &ReplicaHealth| {
+            !matches!(
+                replica.flaw,
+                Some(ReplicaFlaw::NoReport | ReplicaFlaw::SlowDisk)
+            )
+        };
+        if flaw == ReplicaFlaw::SlowDisk && voters().count() > 0 && voters().all(syncs) {
             return Some(flaw);
         }
         // A node with a slow disk is still better than one that has not caught up.
-        let is_as_bad = |other: CopyFlaw| other != CopyFlaw::SlowDisk || flaw == CopyFlaw::SlowDisk;
-        let flawed = voters().filter(|copy| hinders(copy).is_some_and(is_as_bad));
-        let flawed: BTreeSet<_> = flawed.map(|copy| copy.node).collect();
+        let is_as_bad =
+            |other: ReplicaFlaw| other != ReplicaFlaw::SlowDisk || flaw == ReplicaFlaw::SlowDisk;
+        let flawed = voters().filter(|replica| blocking_flaw(replica).is_some_and(is_as_bad));
+        let flawed: BTreeSet<_> = flawed.map(|replica| replica.node).collect();
         voters()
-            .any(|copy| !flawed.contains(&copy.node))
+            .any(|replica| !flawed.contains(&replica.node))
             .then_some(flaw)
     }
 }
@@ -262,43 +272,47 @@ impl ClusterHealth {
 /// with those of its row.
 fn survives(group: &GroupHealth, row: &PartitionRecord, fails: impl Fn(NodeId) -> bool) -> bool {
     let counted = group
-        .copies
+        .replicas
         .iter()
-        .filter(|copy| copy.votes && copy.flaw.is_none());
-    let left: BTreeSet<NodeId> = counted
-        .map(|copy| copy.node)
+        .filter(|replica| replica.votes && replica.flaw.is_none());
+    let survivors: BTreeSet<NodeId> = counted
+        .map(|replica| replica.node)
         .filter(|node| !fails(*node))
         .collect();
-    let planned_left = row.voters().filter(|placed| !fails(placed.node)).count();
-    group.is_led
-        && spare_voters(&group.electorates, &left).is_some()
-        && 2 * planned_left > row.voters().count()
+    let planned_survivors = row.voters().filter(|placed| !fails(placed.node)).count();
+    group.has_leader
+        && spare_voters(&group.electorates, &survivors).is_some()
+        && 2 * planned_survivors > row.voters().count()
 }
 
 /// Whether the group still has a member whose place `node` takes, or its row names `node` and it is
 /// no current member.
-fn awaits_copy(
+fn awaits_replica(
     state: &MetaState,
     row: &PartitionRecord,
     group: &GroupHealth,
     node: NodeId,
 ) -> bool {
     let replaces = |other: NodeId| is_replaced(state, other, |successor| successor == node);
-    let has_predecessor = if group.is_led {
-        group.copies.iter().any(|copy| replaces(copy.node))
+    let has_predecessor = if group.has_leader {
+        group.replicas.iter().any(|replica| replaces(replica.node))
     } else {
         row.possible_replicas().any(|placed| replaces(placed.node))
     };
-    // A voter has caught up once. If it is late again, `ClusterHealth::unready` compares it with
+    // A voter has caught up once. If it is late again, `ClusterHealth::readiness_flaw` compares it with
     // the others.
-    let is_current = |copy: &CopyHealth| {
-        copy.votes || !matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind))
+    let is_current = |replica: &ReplicaHealth| {
+        replica.votes
+            || !matches!(
+                replica.flaw,
+                Some(ReplicaFlaw::NoRecentContact | ReplicaFlaw::Behind)
+            )
     };
     let is_member = group
-        .copies
+        .replicas
         .iter()
-        .any(|copy| copy.node == node && is_current(copy));
-    has_predecessor || (row.on(node).is_some() && !is_member)
+        .any(|replica| replica.node == node && is_current(replica));
+    has_predecessor || (row.replica_on(node).is_some() && !is_member)
 }
 
 struct HealthEvidence<'a> {
@@ -308,72 +322,74 @@ struct HealthEvidence<'a> {
 }
 
 impl HealthEvidence<'_> {
-    fn group(&self, group: GroupId, row: &PartitionRecord) -> GroupHealth {
-        let leader = leader_of(self.reports, group).map(|(_, report)| report);
+    fn assess_group(&self, group: GroupId, row: &PartitionRecord) -> GroupHealth {
+        let leader = find_leader(self.reports, group).map(|(_, report)| report);
         let planned: BTreeSet<NodeId> = row.voters().map(|placed| placed.node).collect();
         let planned_spare = planned.len().saturating_sub(1) / 2;
-        let (electorates, copies): (_, Vec<_>) = match leader {
+        let (electorates, replicas): (_, Vec<_>) = match leader {
             Some(leader) => (
-                leader.electorates(),
+                leader.voter_sets(),
                 leader
                     .members
                     .iter()
-                    .map(|one| self.led(leader, one))
+                    .map(|member| self.assess_with_leader(leader, member))
                     .collect(),
             ),
             None => (
                 vec![planned.clone()],
                 planned
                     .iter()
-                    .map(|node| self.unled(group, *node))
+                    .map(|node| self.assess_without_leader(group, *node))
                     .collect(),
             ),
         };
-        let counted: BTreeSet<NodeId> = copies
+        let counted: BTreeSet<NodeId> = replicas
             .iter()
-            .filter(|copy| copy.votes && copy.flaw.is_none())
-            .map(|copy| copy.node)
+            .filter(|replica| replica.votes && replica.flaw.is_none())
+            .map(|replica| replica.node)
             .collect();
         // A group that is about to give up voters does not promise them.
         let spare = leader
             .and_then(|_| spare_voters(&electorates, &counted))
             .unwrap_or(0)
             .min(planned_spare);
-        let is_complete =
-            leader.is_some() && row.is_settled() && copies.iter().all(|copy| copy.flaw.is_none());
+        let is_complete = leader.is_some()
+            && row.is_settled()
+            && replicas.iter().all(|replica| replica.flaw.is_none());
         GroupHealth {
             group,
-            is_led: leader.is_some(),
+            has_leader: leader.is_some(),
             has_majority: spare_voters(&electorates, self.running).is_some(),
             may_stop: spare > 0 || (planned_spare == 0 && is_complete),
             electorates,
-            copies,
+            replicas,
             spare,
         }
     }
 
-    fn led(&self, leader: &GroupReport, member: &ReplicaReport) -> CopyHealth {
+    fn assess_with_leader(&self, leader: &GroupReport, member: &ReplicaReport) -> ReplicaHealth {
         let votes = member.votes || (leader.is_joint && member.incoming);
         let flaw = self.flaw(member.node, |report| {
             if member.replica == leader.replica {
                 return None;
             }
-            let Some(own) = report
+            let Some(follower) = report
                 .group(leader.group)
-                .filter(|own| own.replica == member.replica)
+                .filter(|follower| follower.replica == member.replica)
             else {
-                return Some(CopyFlaw::Behind);
+                return Some(ReplicaFlaw::Behind);
             };
             let expected = leader.expected.unwrap_or(leader.last_log);
-            lateness(
-                member.heard.filter(|_| own.term == leader.term),
-                member.matched.min(own.applied),
+            lag_flaw(
+                member.last_contact.filter(|_| follower.term == leader.term),
+                member.matched.min(follower.applied),
                 expected,
             )
-            .or((votes && own.electorates() != leader.electorates()).then_some(CopyFlaw::Behind))
-            .or((votes && own.restricted).then_some(CopyFlaw::Restricted))
+            .or((votes && follower.voter_sets() != leader.voter_sets())
+                .then_some(ReplicaFlaw::Behind))
+            .or((votes && follower.restricted).then_some(ReplicaFlaw::Restricted))
         });
-        CopyHealth {
+        ReplicaHealth {
             node: member.node,
             votes,
             flaw,
@@ -381,7 +397,7 @@ impl HealthEvidence<'_> {
     }
 
     /// Without a leader, a copy is compared with the other copies.
-    fn unled(&self, group: GroupId, node: NodeId) -> CopyHealth {
+    fn assess_without_leader(&self, group: GroupId, node: NodeId) -> ReplicaHealth {
         let applied = self
             .reports
             .values()
@@ -389,12 +405,12 @@ impl HealthEvidence<'_> {
             .max()
             .unwrap_or(0);
         let flaw = self.flaw(node, |report| match report.group(group) {
-            Some(own) if own.last_log.max(own.applied) >= applied => {
-                own.restricted.then_some(CopyFlaw::Restricted)
+            Some(follower) if follower.last_log.max(follower.applied) >= applied => {
+                follower.restricted.then_some(ReplicaFlaw::Restricted)
             }
-            Some(_) | None => Some(CopyFlaw::Behind),
+            Some(_) | None => Some(ReplicaFlaw::Behind),
         });
-        CopyHealth {
+        ReplicaHealth {
             node,
             votes: true,
             flaw,
@@ -405,55 +421,55 @@ impl HealthEvidence<'_> {
     fn flaw(
         &self,
         node: NodeId,
-        of_copy: impl FnOnce(&StatusReport) -> Option<CopyFlaw>,
-    ) -> Option<CopyFlaw> {
+        replica_flaw: impl FnOnce(&StatusReport) -> Option<ReplicaFlaw>,
+    ) -> Option<ReplicaFlaw> {
         let Some(report) = self.reports.get(&node) else {
-            return Some(CopyFlaw::NoReport);
+            return Some(ReplicaFlaw::NoReport);
         };
         if report.slowest_sync >= SLOW_SYNC {
-            return Some(CopyFlaw::SlowDisk);
+            return Some(ReplicaFlaw::SlowDisk);
         }
-        let flaw = of_copy(report).or_else(|| {
-            let said = self.view.node(node)?;
-            let is_stopping = said.presence == NodePresence::Leaving;
+        let flaw = replica_flaw(report).or_else(|| {
+            let entry = self.view.node(node)?;
+            let is_stopping = entry.presence == NodePresence::Leaving;
             is_stopping
-                .then_some(CopyFlaw::Stopping)
-                .or(said.disk_short.then_some(CopyFlaw::ShortDisk))
+                .then_some(ReplicaFlaw::Stopping)
+                .or(entry.disk_short.then_some(ReplicaFlaw::ShortDisk))
         });
-        flaw.or(report.is_damaged().then_some(CopyFlaw::Damaged))
+        flaw.or(report.is_corrupt().then_some(ReplicaFlaw::Corrupt))
     }
 }
 
 /// Whether a replica of a group that this node leads has answered lately, and is nearly current.
-pub fn keeps_up(status: &GroupStatus, replica: ReplicaId) -> bool {
-    let (heard, matched) = (
-        status.heard.get(&replica).copied(),
+pub fn is_keeping_up(status: &GroupStatus, replica: ReplicaId) -> bool {
+    let (since_contact, matched) = (
+        status.since_last_ack.get(&replica).copied(),
         status.matched.get(&replica).copied().unwrap_or(0),
     );
-    replica == status.replica || lateness(heard, matched, status.expected).is_none()
+    replica == status.replica || lag_flaw(since_contact, matched, status.expected_index).is_none()
 }
 
-fn lateness(heard: Option<Duration>, has: u64, expected: u64) -> Option<CopyFlaw> {
-    if !is_lately(heard) {
-        return Some(CopyFlaw::Unheard);
+fn lag_flaw(since_contact: Option<Duration>, index: u64, expected: u64) -> Option<ReplicaFlaw> {
+    if !is_recent(since_contact) {
+        return Some(ReplicaFlaw::NoRecentContact);
     }
-    (has < expected).then_some(CopyFlaw::Behind)
+    (index < expected).then_some(ReplicaFlaw::Behind)
 }
 
-fn is_lately(heard: Option<Duration>) -> bool {
-    heard.is_some_and(|heard| heard <= HEARD_WITHIN)
+fn is_recent(since_contact: Option<Duration>) -> bool {
+    since_contact.is_some_and(|since_contact| since_contact <= CONTACT_TIMEOUT)
 }
 
 /// The leader of a group, and its report. If several nodes report that they lead, the latest term
 /// counts.
-pub fn leader_of(
+pub fn find_leader(
     reports: &BTreeMap<NodeId, StatusReport>,
     group: GroupId,
 ) -> Option<(NodeId, &GroupReport)> {
     let held = reports
         .iter()
         .filter_map(|(node, report)| Some((*node, report.group(group)?)));
-    held.filter(|(_, report)| report.leads())
+    held.filter(|(_, report)| report.is_leader())
         .max_by_key(|(_, report)| report.term)
 }
 
@@ -466,14 +482,19 @@ pub fn running_nodes(
         .values()
         .flat_map(|report| &report.groups)
         .flat_map(|group| &group.members);
-    let heard = members
-        .filter(|member| is_lately(member.heard))
+    let responsive = members
+        .filter(|member| is_recent(member.last_contact))
         .map(|member| member.node);
     let up = view
         .nodes()
-        .map(|said| said.node)
+        .map(|entry| entry.node)
         .filter(|node| view.is_up(*node));
-    reports.keys().copied().chain(heard).chain(up).collect()
+    reports
+        .keys()
+        .copied()
+        .chain(responsive)
+        .chain(up)
+        .collect()
 }
 
 /// How many more voters are among `nodes` than the majority of each set needs. `None`: a set has no

@@ -6,7 +6,7 @@
 //!
 //! Redis and files cannot be marked, so their marks are keys in the cluster ([`bucket`]).
 //! `run --check` asks no cluster. For it, a data directory has a note of the stores that were
-//! imported from Redis ([`note_redis`]).
+//! imported from Redis ([`record_redis_import`]).
 
 use std::path::Path;
 use std::{fs, io};
@@ -15,25 +15,25 @@ use callboard_os::data_dir;
 use callboard_types::bucket::StateBucket;
 
 /// The file of the mark: the ids of the clusters, one per line.
-const IMPORTED: &str = "imported";
+const IMPORTED_FILE: &str = "imported";
 /// The file of the note: the names of the stores, one per line.
-const FROM_REDIS: &str = "imported-from-redis";
+const REDIS_IMPORTS_FILE: &str = "imported-from-redis";
 /// The state store of the marks. No Component can have this name.
 pub const STORE: &str = "@imports";
 /// How the name of each source in Redis begins.
-pub const REDIS: &str = "redis://";
+pub const REDIS_PREFIX: &str = "redis://";
 
 /// The clusters that have all data of a directory. Empty if a node has used the directory since.
 pub fn imported_into(directory: &Path) -> Vec<String> {
-    let changed = |file: &Path| fs::metadata(file)?.modified();
-    let marker = directory.join(IMPORTED);
+    let modified = |file: &Path| fs::metadata(file)?.modified();
+    let marker = directory.join(IMPORTED_FILE);
     // Each node that uses the directory writes to its lock file.
-    let is_later = match (changed(&marker), changed(&directory.join(data_dir::LOCK))) {
+    let is_current = match (modified(&marker), modified(&directory.join(data_dir::LOCK))) {
         (Ok(imported), Ok(used)) => imported >= used,
         (imported, _) => imported.is_ok(),
     };
     let clusters = fs::read_to_string(&marker).unwrap_or_default();
-    if is_later {
+    if is_current {
         clusters.lines().map(str::to_owned).collect()
     } else {
         Vec::new()
@@ -47,10 +47,10 @@ pub fn imported_into(directory: &Path) -> Vec<String> {
 /// The directory cannot be written.
 pub fn mark_imported(directory: &Path, cluster: &str) -> io::Result<()> {
     let mut clusters = imported_into(directory);
-    if !clusters.iter().any(|known| known == cluster) {
+    if !clusters.iter().any(|existing| existing == cluster) {
         clusters.push(cluster.to_owned());
     }
-    fs::write(directory.join(IMPORTED), clusters.join("\n") + "\n")
+    fs::write(directory.join(IMPORTED_FILE), clusters.join("\n") + "\n")
 }
 
 /// The bucket with the marks of a namespace.
@@ -72,22 +72,22 @@ pub fn key(store: &str, source: &str) -> String {
 
 /// The state stores whose data was imported from Redis, as far as the node of this directory has
 /// seen.
-pub fn noted_redis(directory: &Path) -> Vec<String> {
-    fs::read_to_string(directory.join(FROM_REDIS))
+pub fn redis_imports(directory: &Path) -> Vec<String> {
+    fs::read_to_string(directory.join(REDIS_IMPORTS_FILE))
         .unwrap_or_default()
         .lines()
         .map(str::to_owned)
         .collect()
 }
 
-/// Changes what [`noted_redis`] says about one store. Errors are ignored: the note only decides
+/// Changes what [`redis_imports`] says about one store. Errors are ignored: the note only decides
 /// about a warning.
-pub fn note_redis(directory: &Path, store: &str, is_imported: bool) {
-    let mut stores = noted_redis(directory);
-    if stores.iter().any(|known| known == store) != is_imported {
-        stores.retain(|known| known != store);
+pub fn record_redis_import(directory: &Path, store: &str, is_imported: bool) {
+    let mut stores = redis_imports(directory);
+    if stores.iter().any(|existing| existing == store) != is_imported {
+        stores.retain(|existing| existing != store);
         stores.extend(is_imported.then(|| store.to_owned()));
-        let _ = fs::write(directory.join(FROM_REDIS), stores.join("\n"));
+        let _ = fs::write(directory.join(REDIS_IMPORTS_FILE), stores.join("\n"));
     }
 }
 
@@ -101,17 +101,17 @@ mod tests {
     #[test]
     fn the_note_follows_what_the_node_has_seen_last() {
         let directory = tempfile::tempdir().unwrap();
-        note_redis(directory.path(), "orders", false);
-        assert!(!directory.path().join(FROM_REDIS).exists());
+        record_redis_import(directory.path(), "orders", false);
+        assert!(!directory.path().join(REDIS_IMPORTS_FILE).exists());
         for (store, is_imported) in [
             ("orders", true),
             ("carts", true),
             ("carts", true),
             ("orders", false),
         ] {
-            note_redis(directory.path(), store, is_imported);
+            record_redis_import(directory.path(), store, is_imported);
         }
-        assert_eq!(noted_redis(directory.path()), ["carts"]);
+        assert_eq!(redis_imports(directory.path()), ["carts"]);
     }
 
     #[test]
@@ -124,7 +124,7 @@ mod tests {
             mark_imported(directory, cluster).unwrap();
         }
         assert_eq!(imported_into(directory), ["a", "b"]);
-        let imported = fs::metadata(directory.join(IMPORTED))
+        let imported = fs::metadata(directory.join(IMPORTED_FILE))
             .unwrap()
             .modified()
             .unwrap();

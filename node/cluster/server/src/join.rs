@@ -23,47 +23,47 @@ use callboard_network::peer::{NodeIdentity, PeerFailure};
 use callboard_os::data_dir;
 use callboard_os::discovery::{FormingGuard, LocalEntry, LocalNodes};
 use callboard_proto::calls as wire;
-use callboard_raft::{Groups, MetaAt, MetaUpdate, Storable};
+use callboard_raft::{Groups, MetaLogPosition, MetaUpdate, Storable};
 use callboard_types::{ClusterId, ErrorClass, NodeId};
 
-use crate::address::{MemberScope, resolved};
+use crate::address::{MemberScope, resolve_all};
 use crate::bootstrap::{BootstrapOutcome, ClusterBootstrap};
 use crate::founding;
 use crate::keyring::{self, KeySource};
 use crate::local_node::LocalNode;
 use crate::meta_records::wait_for_row;
-use crate::shared_folder::{SHARED_STORE, SharedStoreFolder};
+use crate::shared_dir::{SHARED_STORE, SharedStoreDirectory};
 
-/// A node waits this long for an answer, then it asks the next one.
-const JOIN_LIMIT: Duration = Duration::from_secs(20);
+/// A node waits this long for a response, then it asks the next one.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between two rounds of requests.
-const JOIN_AGAIN: Duration = Duration::from_millis(150);
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(150);
 /// How often the log says that no node has accepted this one yet.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A node that only joins because of a claim without proof listens again after this time.
-const LISTEN_AGAIN: Duration = Duration::from_secs(10);
+const CLAIM_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long another node of this machine may take to make the cluster.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Former members on this machine are up within this time, if the user starts them together with
 /// this node.
-const FORMER_MEMBERS_WITHIN: Duration = Duration::from_secs(3);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const FORMER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Code of a final refusal: asking again does not help.
-const REFUSED: u32 = 2;
+const REFUSED_CODE: u32 = 2;
 
 /// How a node without a cluster gets one.
 #[derive(Clone, Copy)]
 pub enum JoinMode<'a> {
     /// As its flags say, or by the nodes that it finds on this machine.
-    Own,
+    OwnStore,
     /// It is the node of the store that the nodes of this machine share: it makes the cluster, and
     /// never joins one.
-    SharedStore(&'a SharedStoreFolder),
-    /// It keeps no data, and joins the cluster of the store in this folder as soon as a node serves
+    SharedStore(&'a SharedStoreDirectory),
+    /// It keeps no data, and joins the cluster of the store in this directory as soon as a node serves
     /// it.
-    Shares(&'a SharedStoreFolder),
+    UsesSharedStore(&'a SharedStoreDirectory),
 }
 
 /// The nodes of this machine have a cluster whose data is in their own directories. A shared store
@@ -96,14 +96,14 @@ impl ClusterJoin<'_> {
             return self.register_locally(None);
         }
         match self.mode {
-            JoinMode::Own => {}
-            JoinMode::SharedStore(folder) => return self.form_for_shared_store(folder).await,
-            JoinMode::Shares(folder) => return self.join_beside(folder).await,
+            JoinMode::OwnStore => {}
+            JoinMode::SharedStore(directory) => return self.form_for_shared_store(directory).await,
+            JoinMode::UsesSharedStore(directory) => return self.join_shared_store(directory).await,
         }
-        if let Some(former) = &self.local.former_place {
-            let left = keyring::read_token(&self.local.dir.join(keyring::TOKEN))?;
-            self.secure(KeySource::Joins { left })?;
-            let known = || {
+        if let Some(former) = &self.local.former_membership {
+            let local_token = keyring::read_token(&self.local.dir.join(keyring::TOKEN))?;
+            self.secure(KeySource::Joins { local_token })?;
+            let addresses = || {
                 former
                     .others
                     .iter()
@@ -111,7 +111,7 @@ impl ClusterJoin<'_> {
                     .cloned()
                     .collect()
             };
-            self.join_any(known).await?;
+            self.join_any(addresses).await?;
             return self.register_locally(None);
         }
         if let Some(bootstrap) = self.bootstrap {
@@ -119,7 +119,7 @@ impl ClusterJoin<'_> {
         }
         let join = &self.local.config.join;
         if !join.is_empty() {
-            self.secure(KeySource::Joins { left: None })?;
+            self.secure(KeySource::Joins { local_token: None })?;
             self.join_any(|| join.clone()).await?;
             return self.register_locally(None);
         }
@@ -142,10 +142,9 @@ impl ClusterJoin<'_> {
             ..
         } = self.local;
         loop {
-            let secured = keyring.secure(None, KeySource::Together)?;
+            let secured = keyring.secure(None, KeySource::BootstrapsJointly)?;
             let claimed =
-                founding::claim_before_founding(config, listeners, secured, MemberScope::Node)
-                    .await?;
+                founding::listen_for_claim(config, listeners, secured, MemberScope::Node).await?;
             let Some(claimed) = claimed else {
                 return Ok(false);
             };
@@ -153,8 +152,8 @@ impl ClusterJoin<'_> {
             if claimed.is_proven {
                 return Box::pin(self.join_or_form()).await.map(|()| true);
             }
-            self.secure(KeySource::Joins { left: None })?;
-            let until = clock::monotonic().saturating_add(LISTEN_AGAIN);
+            self.secure(KeySource::Joins { local_token: None })?;
+            let until = clock::monotonic().saturating_add(CLAIM_RECHECK_INTERVAL);
             let addresses = || {
                 if clock::monotonic() < until {
                     self.known_addresses()
@@ -172,11 +171,11 @@ impl ClusterJoin<'_> {
 
     /// The addresses of `--join`, and those of the nodes of this machine that have a cluster.
     fn known_addresses(&self) -> Vec<String> {
-        let beside = self
+        let on_machine = self
             .neighbours
             .into_iter()
             .flat_map(|neighbours| neighbours.peers());
-        let beside = beside
+        let on_machine = on_machine
             .filter(|entry| entry.cluster.is_some())
             .flat_map(|entry| entry.peer);
         self.local
@@ -184,13 +183,13 @@ impl ClusterJoin<'_> {
             .join
             .iter()
             .cloned()
-            .chain(beside)
+            .chain(on_machine)
             .collect()
     }
 
     /// Makes a cluster of this node, unless another cluster has a member at its address.
     async fn form_alone(&self) -> anyhow::Result<()> {
-        self.secure(KeySource::Founds)?;
+        self.secure(KeySource::Bootstraps)?;
         let LocalNode {
             config,
             listeners,
@@ -203,7 +202,7 @@ impl ClusterJoin<'_> {
             MemberScope::Node
         };
         founding::wait_until_unclaimed(|| {
-            founding::claim_before_founding(config, listeners, peers.secured(), scope)
+            founding::listen_for_claim(config, listeners, peers.secured(), scope)
         })
         .await?;
         self.bootstrap(ClusterId(rand::random())).await
@@ -212,7 +211,7 @@ impl ClusterJoin<'_> {
     /// Joins the cluster of this name that runs on this machine, or makes it.
     async fn join_or_form_on_machine(&self, neighbours: &LocalNodes) -> anyhow::Result<()> {
         let guard = neighbours
-            .forming(FORMING_TIMEOUT)
+            .lock_forming(FORMING_TIMEOUT)
             .await
             .context("look for other nodes of the cluster on this machine")?;
         let others = || {
@@ -228,14 +227,14 @@ impl ClusterJoin<'_> {
                 tracing::info!(
                     nodes = ?self.former_members,
                     "this machine has data of a cluster of this name: waiting for its nodes, \
-                     {FORMER_MEMBERS_WITHIN:?} at most"
+                     {FORMER_MEMBERS_TIMEOUT:?} at most"
                 );
                 let appear = async {
                     while others().next().is_none() {
-                        tokio::time::sleep(LOOK_AGAIN).await;
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 };
-                let _ = tokio::time::timeout(FORMER_MEMBERS_WITHIN, appear).await;
+                let _ = tokio::time::timeout(FORMER_MEMBERS_TIMEOUT, appear).await;
             }
             if others().next().is_none() {
                 if !self.former_members.is_empty() {
@@ -249,10 +248,10 @@ impl ClusterJoin<'_> {
                 self.form_alone().await?;
                 break;
             }
-            let left =
+            let local_token =
                 others().find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
             self.secure(KeySource::Joins {
-                left: left.transpose()?,
+                local_token: local_token.transpose()?,
             })?;
             let at = addresses();
             tracing::info!(
@@ -268,35 +267,35 @@ impl ClusterJoin<'_> {
     }
 
     /// Makes the cluster of the shared store, unless another one of its name runs here.
-    async fn form_for_shared_store(&self, folder: &SharedStoreFolder) -> anyhow::Result<()> {
+    async fn form_for_shared_store(&self, directory: &SharedStoreDirectory) -> anyhow::Result<()> {
         let guard = match self.neighbours {
-            Some(neighbours) => Some(neighbours.forming(FORMING_TIMEOUT).await?),
+            Some(neighbours) => Some(neighbours.lock_forming(FORMING_TIMEOUT).await?),
             None => None,
         };
         // By the same rule as when the store was taken. Otherwise this process would take it again
         // and again.
-        anyhow::ensure!(folder.other_clusters().is_empty(), OtherCluster);
-        self.secure(KeySource::Founds)?;
+        anyhow::ensure!(directory.other_clusters().is_empty(), OtherCluster);
+        self.secure(KeySource::Bootstraps)?;
         self.bootstrap(ClusterId(rand::random())).await?;
         self.register_locally(guard)
     }
 
     /// Joins the cluster of the store that this machine's nodes share. The node that serves it may
     /// change meanwhile.
-    async fn join_beside(&self, folder: &SharedStoreFolder) -> anyhow::Result<()> {
+    async fn join_shared_store(&self, directory: &SharedStoreDirectory) -> anyhow::Result<()> {
         loop {
-            let at = folder.entrances();
-            if !at.is_empty() {
-                let left = at
+            let entrances = directory.join_targets();
+            if !entrances.is_empty() {
+                let local_token = entrances
                     .iter()
                     .find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
                 self.secure(KeySource::Joins {
-                    left: left.transpose()?,
+                    local_token: local_token.transpose()?,
                 })?;
                 if self
                     .join_any(|| {
-                        folder
-                            .entrances()
+                        directory
+                            .join_targets()
                             .into_iter()
                             .flat_map(|entry| entry.peer)
                             .collect()
@@ -306,7 +305,7 @@ impl ClusterJoin<'_> {
                     return self.register_locally(None);
                 }
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -319,7 +318,7 @@ impl ClusterJoin<'_> {
     fn role(&self) -> Option<NodeRole> {
         // Nodes that make the cluster together store its data together, and one that stored data
         // before does so again.
-        let stored = match &self.local.former_place {
+        let stored = match &self.local.former_membership {
             Some(former) => former.stored,
             None => self.bootstrap.is_some() || self.local.config.bootstrap.expect > 1,
         };
@@ -329,22 +328,22 @@ impl ClusterJoin<'_> {
             .or(stored.then_some(NodeRole::Storage))
     }
 
-    fn secure(&self, way: KeySource) -> anyhow::Result<()> {
+    fn secure(&self, source: KeySource) -> anyhow::Result<()> {
         self.local
             .peers
-            .secure(self.local.keyring.secure(None, way)?);
+            .secure(self.local.keyring.secure(None, source)?);
         Ok(())
     }
 
     /// Makes the cluster, or joins the one that the others make.
     async fn form_together(&self, bootstrap: &ClusterBootstrap) -> anyhow::Result<()> {
         // The other nodes of this machine must find this one before it has a cluster.
-        self.local.show(&self.entry())?;
+        self.local.publish_entry(&self.entry())?;
         match bootstrap
             .agree(&self.local.peers, &self.local.config.join, self.neighbours)
             .await?
         {
-            BootstrapOutcome::Make(cluster) => self.bootstrap(cluster).await?,
+            BootstrapOutcome::Create(cluster) => self.bootstrap(cluster).await?,
             BootstrapOutcome::Join(addresses) => {
                 let joined = self.join_any(|| addresses.clone()).await?;
                 anyhow::ensure!(joined, "no node has said where the cluster is");
@@ -354,7 +353,7 @@ impl ClusterJoin<'_> {
         if let Some(cluster) = self.groups().meta().state().cluster {
             bootstrap.record_joined(cluster).await;
         }
-        self.local.show(&self.entry())
+        self.local.publish_entry(&self.entry())
     }
 
     async fn bootstrap(&self, cluster: ClusterId) -> anyhow::Result<()> {
@@ -368,10 +367,10 @@ impl ClusterJoin<'_> {
             ..self.record.clone()
         };
         self.local.keyring.store_token(None)?;
-        let made = self
-            .groups()
-            .found(cluster, self.settings.clone(), record, clock::wall());
-        made.await.context("make the cluster")?;
+        let created =
+            self.groups()
+                .bootstrap_with_id(cluster, self.settings.clone(), record, clock::wall());
+        created.await.context("make the cluster")?;
         // This comes before any node joins. After that, this node may need another vote to commit
         // its own log.
         self.groups().flush().await.context("make the cluster")?;
@@ -383,7 +382,7 @@ impl ClusterJoin<'_> {
     /// lock.
     fn register_locally(&self, guard: Option<FormingGuard>) -> anyhow::Result<()> {
         self.adopt_identity();
-        self.local.show(&self.entry())?;
+        self.local.publish_entry(&self.entry())?;
         drop(guard);
         Ok(())
     }
@@ -396,10 +395,13 @@ impl ClusterJoin<'_> {
             cluster: state.cluster,
             ephemeral: state.settings.as_ref().unwrap_or(&self.settings).ephemeral,
             token: self.local.keyring.token_file(),
-            shares: match self.mode {
-                JoinMode::Own => data_dir::is_shared_store(&self.local.dir),
+            uses_shared_store: match self.mode {
+                JoinMode::OwnStore => data_dir::is_shared_store(&self.local.dir),
                 JoinMode::SharedStore(_) => true,
-                JoinMode::Shares(folder) => folder.entrances().iter().any(|entry| entry.shares),
+                JoinMode::UsesSharedStore(directory) => directory
+                    .join_targets()
+                    .iter()
+                    .any(|entry| entry.uses_shared_store),
             },
             ..self.local.entry.clone()
         }
@@ -409,15 +411,15 @@ impl ClusterJoin<'_> {
     fn adopt_identity(&self) {
         let state = self.groups().meta().state();
         self.local.peers.require_protocol(state.protocol);
-        let known = self.local.peers.identity();
-        let generation = state.recovery_generation.max(known.recovery_generation);
+        let current = self.local.peers.identity();
+        let generation = state.recovery_generation.max(current.recovery_generation);
         let identity = NodeIdentity {
             cluster: state.cluster,
             recovery_generation: generation,
-            ..known.as_ref().clone()
+            ..current.as_ref().clone()
         };
-        if identity != *known {
-            self.local.peers.identify(identity);
+        if identity != *current {
+            self.local.peers.set_identity(identity);
         }
     }
 
@@ -436,22 +438,22 @@ impl ClusterJoin<'_> {
             weight: self.record.weight,
             protocol: self.record.protocol,
         };
-        let mut said = None;
+        let mut last_logged = None;
         loop {
-            let (at, mut last) = (addresses(), String::new());
-            if at.is_empty() {
+            let (names, mut last) = (addresses(), String::new());
+            if names.is_empty() {
                 return Ok(false);
             }
-            for address in &resolved(&at).await {
+            for address in &resolve_all(&names).await {
                 let joined = match self
                     .local
                     .peers
-                    .ask_address(address, &request, JOIN_LIMIT)
+                    .request_at_address(address, &request, JOIN_TIMEOUT)
                     .await
                 {
-                    Ok(answer) => self.adopt(answer).await,
+                    Ok(response) => self.adopt(response).await,
                     Err(callboard_network::peer::PeerError::Refused(failure))
-                        if failure.code == REFUSED =>
+                        if failure.code == REFUSED_CODE =>
                     {
                         anyhow::bail!("{address} does not take this node in: {}", failure.text)
                     }
@@ -466,16 +468,18 @@ impl ClusterJoin<'_> {
                 }
             }
             let now = clock::monotonic();
-            if said.is_none_or(|said| now.saturating_since(said) >= SAY_AGAIN) {
+            if last_logged
+                .is_none_or(|last_logged| now.saturating_since(last_logged) >= LOG_INTERVAL)
+            {
                 tracing::warn!(last, "no node has accepted this one yet; asking again");
-                said = Some(now);
+                last_logged = Some(now);
             }
-            tokio::time::sleep(JOIN_AGAIN).await;
+            tokio::time::sleep(JOIN_RETRY_DELAY).await;
         }
     }
 
-    async fn adopt(&self, answer: wire::Joined) -> anyhow::Result<ClusterId> {
-        let update = MetaUpdate::decode(&answer.update)?;
+    async fn adopt(&self, response: wire::Joined) -> anyhow::Result<ClusterId> {
+        let update = MetaUpdate::decode(&response.update)?;
         self.groups().adopt(update).await?;
         let cluster = self
             .groups()
@@ -492,7 +496,7 @@ impl ClusterJoin<'_> {
 }
 
 /// The nodes that have data beside `dir` and do not run, where all data of a cluster is in one
-/// folder (`<user data>/callboard/<cluster>/<node>`).
+/// directory (`<user data>/callboard/<cluster>/<node>`).
 pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
     let Some(home) = dir
         .parent()
@@ -500,12 +504,12 @@ pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
     else {
         return Vec::new();
     };
-    let beside = std::fs::read_dir(home)
+    let siblings = std::fs::read_dir(home)
         .into_iter()
         .flatten()
         .flatten()
         .map(|entry| entry.path());
-    let nodes = beside
+    let nodes = siblings
         .filter(|path| path != dir && path.join("store").is_dir() && !data_dir::is_in_use(path));
     let names = nodes.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
     names
@@ -518,7 +522,7 @@ pub(crate) async fn handle_join(
     meta: MetaClient,
     join: wire::Join,
 ) -> Result<wire::Joined, PeerFailure> {
-    let refused = |text: String| PeerFailure::new(ErrorClass::Rejected, REFUSED, text);
+    let refused = |text: String| PeerFailure::new(ErrorClass::Rejected, REFUSED_CODE, text);
     let state = meta.state();
     let Some(settings) = &state.settings else {
         return Err(PeerFailure::busy("this node has no cluster yet"));
@@ -531,18 +535,19 @@ pub(crate) async fn handle_join(
         return Err(refused(text));
     }
     if meta.awaits_generation() {
-        // The new node would take the old generation from the answer, and all others would refuse
+        // The new node would take the old generation from the response, and all others would refuse
         // it for good.
         return Err(PeerFailure::busy("the cluster is being recovered"));
     }
     let node = NodeId(join.node);
-    let known = state.nodes.get(&node);
+    let existing = state.nodes.get(&node);
     // A node without a disk stores nothing for a cluster that keeps its data on disk.
     let may_store = !join.ephemeral || settings.ephemeral;
     let record = NodeRecord {
         name: join.name,
         role: if may_store
-            && (join.storage || known.is_some_and(|known| known.role == StoredRole::Storage))
+            && (join.storage
+                || existing.is_some_and(|existing| existing.role == StoredRole::Storage))
         {
             StoredRole::Storage
         } else {
@@ -555,21 +560,21 @@ pub(crate) async fn handle_join(
         weight: join.weight.max(1),
         protocol: join.protocol,
         operator_secret: None,
-        wants_name_owners: known.is_some_and(|known| known.wants_name_owners),
+        wants_name_owners: existing.is_some_and(|existing| existing.wants_name_owners),
     };
     match meta.propose(MetaCommand::PutNode { node, record }).await {
         Ok(MetaResponse::Done) => {}
-        Ok(MetaResponse::Rejected(why)) => return Err(refused(why.to_string())),
+        Ok(MetaResponse::Rejected(rejection)) => return Err(refused(rejection.to_string())),
         Err(error) => return Err(PeerFailure::busy(error)),
     }
-    // The leader has applied the command, but the answer comes from the copy on this node.
+    // The leader has applied the command, but the response comes from the copy on this node.
     if wait_for_row(&meta, node, join.incarnation).await.is_err() {
         return Err(PeerFailure::busy(
             "this node has not caught up with its cluster",
         ));
     }
     let update = meta
-        .update_for_peer(MetaAt::default(), Duration::ZERO)
+        .update_for_peer(MetaLogPosition::default(), Duration::ZERO)
         .await;
     Ok(wire::Joined {
         update: update.encode(),
@@ -597,7 +602,7 @@ mod tests {
         }
         // It starts at the same moment.
         create_dir_all(at("pets/other/store")).unwrap();
-        let _running = data_dir::hold_now(&at("pets/other"), "pets").unwrap();
+        let _running = data_dir::try_hold(&at("pets/other"), "pets").unwrap();
         assert_eq!(former_members(&at("pets/cat"), "pets"), ["dog"]);
         assert_eq!(former_members(&at("data/cat"), "pets"), [] as [String; 0]);
         assert_eq!(former_members(&at("none/cat"), "none"), [] as [String; 0]);

@@ -29,7 +29,7 @@ use crate::meta_records::{
 };
 use crate::owners::LocalOwners;
 use crate::transport::PeerLinks;
-use crate::{copied_data, damaged_data};
+use crate::{copied_data, corrupt_data};
 
 /// A node that knows its cluster. The tasks of the running member share it.
 pub struct JoinedNode {
@@ -80,12 +80,12 @@ impl JoinedNode {
                     .with_filter(PeerFilter::before_join(&local.config)),
             ),
         };
-        let address = AdvertisedAddress::of(&local.config, &local.listeners);
+        let address = AdvertisedAddress::new(&local.config, &local.listeners);
         if !local.store.groups.is_empty() {
-            copied_data::refuse(&local, neighbours.as_ref(), &address.peer).await?;
+            copied_data::ensure_sole_process(&local, neighbours.as_ref(), &address.peer).await?;
         }
         let (node, expect) = (local.store.node, local.config.bootstrap.expect);
-        let bootstrap = match local.store.groups.is_empty() && local.former_place.is_none() {
+        let bootstrap = match local.store.groups.is_empty() && local.former_membership.is_none() {
             true => ClusterBootstrap::open(
                 &local.dir,
                 node,
@@ -112,7 +112,7 @@ impl JoinedNode {
         let has_joined = bootstrap.is_some()
             && local
                 .keyring
-                .keep_while(&local.peers, join.join_if_claimed())
+                .refresh_while(&local.peers, join.join_if_claimed())
                 .await?;
         join.bootstrap = bootstrap.as_ref().filter(|_| !has_joined);
         let bootstrap_handlers = join
@@ -122,7 +122,7 @@ impl JoinedNode {
         if !has_joined {
             local
                 .keyring
-                .keep_while(&local.peers, join.join_or_form())
+                .refresh_while(&local.peers, join.join_or_form())
                 .await?;
         }
         let entry = join.entry();
@@ -150,12 +150,12 @@ impl JoinedNode {
             );
         }
         let meta = MetaClient::new(local.store.groups.clone(), local.peers.clone(), node);
-        if let Some(former) = &local.former_place {
+        if let Some(former) = &local.former_membership {
             let cluster = meta.state().cluster.context("the cluster has no id")?;
-            damaged_data::has_joined(&local.dir, former, cluster)
+            corrupt_data::record_rejoined(&local.dir, former, cluster)
                 .context("note that this node has joined its cluster again")?;
         }
-        let role = role(&local.config, &meta.state())?;
+        let role = effective_role(&local.config, &meta.state())?;
         Arc::make_mut(&mut local.config).role = role;
         let ProcessContext { nodes, tasks, .. } = local.process.clone();
         let links = Arc::new(PeerLinks::new(node, local.peers.clone(), nodes, tasks));
@@ -202,7 +202,7 @@ impl JoinedNode {
             state
                 .settings
                 .as_ref()
-                .map_or(MAX_CLOCK_OFFSET_MS, |all| all.max_clock_offset_ms),
+                .map_or(MAX_CLOCK_OFFSET_MS, |settings| settings.max_clock_offset_ms),
         )
     }
 
@@ -213,7 +213,7 @@ impl JoinedNode {
             state
                 .settings
                 .as_ref()
-                .map_or(HOST_LEASE_MS, |all| all.host_lease_ms),
+                .map_or(HOST_LEASE_MS, |settings| settings.host_lease_ms),
         )
     }
 
@@ -235,20 +235,20 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
     check_settings(&state, &local.config)?;
     peers.require_protocol(state.protocol);
     let recovery_generation = local.marks.recovery_generation(state.recovery_generation)?;
-    peers.identify(NodeIdentity {
+    peers.set_identity(NodeIdentity {
         recovery_generation,
         ..peers.identity().as_ref().clone()
     });
     // Nodes beside the shared store join again at each start, and find there what they need for
     // that.
-    let own = state
+    let local_address = state
         .nodes
         .get(&node)
         .map_or("", |record| record.address.as_str());
     let joins_again = |record: &NodeRecord| {
         matches!(mode, JoinMode::SharedStore(_))
             && record.role == StoredRole::Gateway
-            && crate::address::is_of_machine(&record.address, own)
+            && crate::address::is_same_machine(&record.address, local_address)
     };
     let alone = state
         .nodes
@@ -257,7 +257,7 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
     peers.secure(
         local
             .keyring
-            .secure(state.keys.as_ref(), KeySource::Returns { alone })?,
+            .secure(state.keys.as_ref(), KeySource::Restarts { alone })?,
     );
     Ok(())
 }
@@ -269,7 +269,7 @@ fn serve_bootstrap(
 ) -> anyhow::Result<PeerHandlers> {
     local
         .peers
-        .secure(local.keyring.secure(None, KeySource::Together)?);
+        .secure(local.keyring.secure(None, KeySource::BootstrapsJointly)?);
     local.guard_links(None);
     let handlers = bootstrap.handlers();
     for listener in &local.listeners.links {
@@ -279,12 +279,12 @@ fn serve_bootstrap(
 }
 
 /// A node that keeps nothing on disk is a gateway, unless its cluster keeps nothing on disk either.
-fn role(config: &Config, state: &MetaState) -> anyhow::Result<Option<NodeRole>> {
-    let keeps = state
+fn effective_role(config: &Config, state: &MetaState) -> anyhow::Result<Option<NodeRole>> {
+    let is_persistent = state
         .settings
         .as_ref()
         .is_some_and(|settings| !settings.ephemeral);
-    if !keeps || config.data != DataDir::Ephemeral {
+    if !is_persistent || config.data != DataDir::Ephemeral {
         return Ok(config.role);
     }
     anyhow::ensure!(

@@ -9,21 +9,26 @@ use crate::status::ClusterSurveyor;
 
 /// Gives the cluster its next keys, and returns their version.
 pub async fn change_keys(joined: &JoinedNode, surveyor: &ClusterSurveyor) -> Result<u64, Error> {
-    let known = joined.meta.state().keys.clone().ok_or(Error::Open)?;
+    let current = joined
+        .meta
+        .state()
+        .keys
+        .clone()
+        .ok_or(Error::NotEncrypted)?;
     let survey = surveyor.survey().await;
-    let behind = survey
+    let outdated = survey
         .reports
         .iter()
-        .filter(|(_, report)| report.keys != known.version)
+        .filter(|(_, report)| report.keys != current.version)
         .map(|(node, _)| *node);
-    let behind: Vec<_> = behind
-        .chain(survey.silent.iter().copied())
+    let outdated: Vec<_> = outdated
+        .chain(survey.unresponsive.iter().copied())
         .map(|node| survey.name(node))
         .collect();
-    if !behind.is_empty() {
-        return Err(Error::Behind(behind.join(", ")));
+    if !outdated.is_empty() {
+        return Err(Error::OutdatedNodes(outdated.join(", ")));
     }
-    let version = known.version + 1;
+    let version = current.version + 1;
     joined.local.keyring.rotate(&joined.meta, version).await?;
     Ok(version)
 }

@@ -39,7 +39,7 @@ use callboard_machine::meta::{
 };
 use callboard_network::gossip::ClusterKeys;
 use callboard_network::meta::{self, MetaClient};
-use callboard_network::mtls::authority::derived;
+use callboard_network::mtls::authority::derive_key;
 use callboard_network::mtls::files::CertificateContent;
 use callboard_network::mtls::{SecuredLinks, SpiffeId, TlsMaterial, token};
 use callboard_network::peer::NodeLinks;
@@ -50,7 +50,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::address::{MemberScope, is_of_machine};
+use crate::address::{MemberScope, is_same_machine};
 
 /// The file of the join token, in the data directory.
 pub const TOKEN: &str = "join-token";
@@ -59,13 +59,13 @@ const TRUST_DOMAIN: &str = "public";
 /// A node replaces its certificate after this long: a third of the time for which it is valid.
 const RENEW_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the node reads the certificate files, and looks at the wall clock.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A certificate file that expires sooner is named in the log.
-const ENDS_SOON: Duration = Duration::from_secs(60 * 60);
+const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_secs(60 * 60);
 /// A running node answers within this time.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A change of keys reaches this node within this time.
-const TAKES: Duration = Duration::from_secs(10);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The certificates and keys of a node. Clones share it.
 #[derive(Clone)]
@@ -87,9 +87,9 @@ struct HeldKeys {
     /// Tokens that the node has found on this machine, was given, or has made, best first. They are
     /// used until the node has the cluster's latest keys, which name the token that is valid.
     tokens: Vec<ClusterSecret>,
-    in_touch: bool,
+    has_latest_keys: bool,
     /// When the certificate in use was made.
-    made: Timestamp,
+    issued_at: Timestamp,
     /// What was read last, where certificates come from files.
     content: Option<CertificateContent>,
     /// Whether the links began permissive.
@@ -103,13 +103,13 @@ struct HeldKeys {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySource {
     /// It makes the cluster.
-    Founds,
+    Bootstraps,
     /// It has data of a cluster. `alone`: it is the only node there.
-    Returns { alone: bool },
+    Restarts { alone: bool },
     /// Others start at the same time, and have no cluster either.
-    Together,
-    /// It joins an existing cluster. `left`: the token that a node of this machine has in a file.
-    Joins { left: Option<ClusterSecret> },
+    BootstrapsJointly,
+    /// It joins an existing cluster. `local_token`: the token that a node of this machine has in a file.
+    Joins { local_token: Option<ClusterSecret> },
 }
 
 impl Keyring {
@@ -126,8 +126,8 @@ impl Keyring {
         let (made, is_permissive) = (Timestamp::MIN, false);
         let held = HeldKeys {
             tokens,
-            in_touch: false,
-            made,
+            has_latest_keys: false,
+            issued_at: made,
             content: None,
             is_permissive,
             open_gossip: None,
@@ -153,13 +153,13 @@ impl Keyring {
     pub fn secure(
         &self,
         keys: Option<&ClusterSecrets>,
-        way: KeySource,
+        source: KeySource,
     ) -> anyhow::Result<Option<SecuredLinks>> {
         // A cluster that is made now has no nodes without mTLS.
-        let has_cluster = matches!(way, KeySource::Returns { .. } | KeySource::Joins { .. });
+        let has_cluster = matches!(source, KeySource::Restarts { .. } | KeySource::Joins { .. });
         let is_permissive = self.inner.config.permissive && keys.is_none() && has_cluster;
         self.inner.held.lock().is_permissive = is_permissive;
-        let secured = self.first_certificate(keys, way)?;
+        let secured = self.first_certificate(keys, source)?;
         Ok(secured.map(|secured| {
             if is_permissive {
                 secured.permissive()
@@ -172,55 +172,61 @@ impl Keyring {
     fn first_certificate(
         &self,
         keys: Option<&ClusterSecrets>,
-        way: KeySource,
+        source: KeySource,
     ) -> anyhow::Result<Option<SecuredLinks>> {
         let KeyringInner {
             config, file, held, ..
         } = &*self.inner;
         if let Some(files) = &config.files {
             let content = CertificateContent::read(files)?;
-            let material = content.material(files)?;
+            let material = content.to_material(files)?;
             held.lock().content = Some(content);
             self.adopt_keys(keys)?;
             return Ok(Some(SecuredLinks::new(material)));
         }
-        let found = match way {
+        let found = match source {
             // The node's own file may be of another cluster, so it does not decide whether links
             // are encrypted.
-            KeySource::Joins { left } => {
-                left.or_else(|| config.token.and_then(|_| read_token(file).ok().flatten()))
+            KeySource::Joins { local_token } => {
+                local_token.or_else(|| config.token.and_then(|_| read_token(file).ok().flatten()))
             }
             // An earlier start ended before the cluster had keys. Beside other nodes, the file does
             // not say that they agreed.
-            KeySource::Returns { alone: true } if keys.is_none() && config.token.is_none() => {
+            KeySource::Restarts { alone: true } if keys.is_none() && config.token.is_none() => {
                 read_token(file)?
             }
-            KeySource::Founds | KeySource::Together | KeySource::Returns { .. } => None,
+            KeySource::Bootstraps | KeySource::BootstrapsJointly | KeySource::Restarts { .. } => {
+                None
+            }
         };
-        let mut known: Vec<ClusterSecret> = found.into_iter().chain(config.token).collect();
-        known.dedup();
-        if keys.is_none() && known.is_empty() && config.wanted {
-            known = match way {
-                KeySource::Founds | KeySource::Returns { alone: true } => vec![token::generate()],
+        let mut tokens: Vec<ClusterSecret> = found.into_iter().chain(config.token).collect();
+        tokens.dedup();
+        if keys.is_none() && tokens.is_empty() && config.enabled {
+            tokens = match source {
+                KeySource::Bootstraps | KeySource::Restarts { alone: true } => {
+                    vec![token::generate()]
+                }
                 KeySource::Joins { .. } => anyhow::bail!(
                     "--enable-mtls: a node joins a cluster with encrypted links by its join \
                      token, which `callboard token` prints there: give it as \
                      CALLBOARD_JOIN_TOKEN"
                 ),
-                KeySource::Together | KeySource::Returns { alone: false } => anyhow::bail!(
-                    "--enable-mtls: the nodes need something in common before they have a \
+                KeySource::BootstrapsJointly | KeySource::Restarts { alone: false } => {
+                    anyhow::bail!(
+                        "--enable-mtls: the nodes need something in common before they have a \
                      cluster with keys: give all of them the same CALLBOARD_JOIN_TOKEN, which \
                      `callboard token --generate` makes"
-                ),
+                    )
+                }
             };
         }
         anyhow::ensure!(
-            !known.is_empty() || keys.is_none_or(|keys| keys.token.is_some()),
+            !tokens.is_empty() || keys.is_none_or(|keys| keys.token.is_some()),
             "the nodes of this cluster have certificates from files: give --tls-cert, --tls-key \
              and --tls-ca"
         );
-        held.lock().tokens = known;
-        if keys.is_none() && way == (KeySource::Returns { alone: true }) {
+        held.lock().tokens = tokens;
+        if keys.is_none() && source == (KeySource::Restarts { alone: true }) {
             self.store_token(None)?;
         }
         match self.adopt_keys(keys)? {
@@ -246,7 +252,7 @@ impl Keyring {
         let Some(token) = token.filter(|_| !self.has_files()) else {
             return Ok(());
         };
-        let line = format!("{}\n", token::write(&token));
+        let line = format!("{}\n", token::encode(&token));
         write_secret(&self.inner.file, line.as_bytes())
             .with_context(|| format!("write {}", self.inner.file.display()))
     }
@@ -263,7 +269,7 @@ impl Keyring {
 
     /// The first one signs.
     fn gossip_secrets(&self, keys: Option<&ClusterSecrets>) -> Vec<[u8; 32]> {
-        let (ring, admits) = self.ring(keys);
+        let (ring, admitted) = self.ring(keys);
         let open = self
             .inner
             .held
@@ -272,9 +278,9 @@ impl Keyring {
             .filter(|_| keys.is_none());
         open.into_iter()
             .chain(
-                ring[..admits]
+                ring[..admitted]
                     .iter()
-                    .map(|secret| derived(secret, "callboard gossip")),
+                    .map(|secret| derive_key(secret, "callboard gossip")),
             )
             .collect()
     }
@@ -291,32 +297,32 @@ impl Keyring {
 
     /// Notes that the node has the cluster's latest keys, so it does not need the tokens that it
     /// had before any more.
-    pub fn mark_in_touch(&self) {
-        self.inner.held.lock().in_touch = true;
+    pub fn mark_keys_current(&self) {
+        self.inner.held.lock().has_latest_keys = true;
     }
 
     /// The secrets that this node has, best first, and how many of them other nodes may use to
     /// connect to it. Where the cluster has keys, a token that the node was given serves only its
     /// own connections.
     fn ring(&self, keys: Option<&ClusterSecrets>) -> (Vec<ClusterSecret>, usize) {
-        let of_cluster = keys
+        let cluster_secrets = keys
             .into_iter()
             .flat_map(|keys| [Some(keys.current), keys.previous, keys.token]);
-        let mut ring: Vec<ClusterSecret> = of_cluster.flatten().collect();
-        let admits = ring.len();
+        let mut ring: Vec<ClusterSecret> = cluster_secrets.flatten().collect();
+        let admitted = ring.len();
         for token in &self.inner.held.lock().tokens {
             if !ring.contains(token) {
                 ring.push(*token);
             }
         }
-        let admits = if admits == 0 { ring.len() } else { admits };
-        (ring, admits)
+        let admitted = if admitted == 0 { ring.len() } else { admitted };
+        (ring, admitted)
     }
 
     /// Uses these keys from now on. Returns the certificate made of them, unless that comes from
     /// files.
     fn adopt_keys(&self, keys: Option<&ClusterSecrets>) -> anyhow::Result<Option<TlsMaterial>> {
-        let (ring, admits) = self.ring(keys);
+        let (ring, admitted) = self.ring(keys);
         self.inner.gossip.replace(self.gossip_secrets(keys));
         let material = match self.has_files() || ring.is_empty() {
             true => None,
@@ -325,8 +331,13 @@ impl Keyring {
                     self.store_token(keys)?;
                 }
                 let now = clock::wall();
-                self.inner.held.lock().made = now;
-                Some(TlsMaterial::of_ring(&ring, admits, &self.inner.name, now)?)
+                self.inner.held.lock().issued_at = now;
+                Some(TlsMaterial::from_ring(
+                    &ring,
+                    admitted,
+                    &self.inner.name,
+                    now,
+                )?)
             }
         };
         self.inner
@@ -345,25 +356,25 @@ impl Keyring {
         tasks: Tasks,
     ) {
         let mut state = meta.watch();
-        let mut complaint = String::new();
+        let mut last_warning = String::new();
         loop {
             let keys = state.borrow_and_update().keys.clone();
             if keys.is_some() {
                 secured.end_permissive();
             }
-            let waits = if secured.is_permissive() {
-                all_encrypt(&meta, &peers, &secured).await.err()
+            let blocker = if secured.is_permissive() {
+                check_all_encrypt(&meta, &peers, &secured).await.err()
             } else {
                 None
             };
             let is_accepted = keys.is_some()
                 || secured.is_permissive()
                 || others_encrypt(&meta, &peers, scope).await;
-            let step = match &keys {
+            let result = match &keys {
                 Some(keys) if keys.token.is_some() || self.has_files() => {
                     let (own, secured, keys) = (self.clone(), secured.clone(), keys.clone());
                     let kept = tokio::task::spawn_blocking(move || {
-                        let kept = own.keep(&secured, Some(&keys));
+                        let kept = own.refresh_certificate(&secured, Some(&keys));
                         secured
                             .renewals()
                             .failed
@@ -374,23 +385,26 @@ impl Keyring {
                     kept.map_err(anyhow::Error::new).flatten().and_then(
                         |KeyCheck {
                              renew_links,
-                             complaint,
+                             warning: last_warning,
                          }| {
                             if renew_links {
                                 peers.renew();
                             }
-                            complaint.map_or(Ok(()), |complaint| Err(anyhow::Error::msg(complaint)))
+                            last_warning.map_or(Ok(()), |last_warning| {
+                                Err(anyhow::Error::msg(last_warning))
+                            })
                         },
                     )
                 }
-                None if waits.is_some() => {
+                None if blocker.is_some() => {
                     let (own, secured) = (self.clone(), secured.clone());
-                    let kept =
-                        tokio::task::spawn_blocking(move || own.keep(&secured, None).map(drop))
-                            .await;
+                    let kept = tokio::task::spawn_blocking(move || {
+                        own.refresh_certificate(&secured, None).map(drop)
+                    })
+                    .await;
                     kept.map_err(anyhow::Error::new)
                         .flatten()
-                        .and(Err(anyhow::Error::msg(waits.unwrap_or_default())))
+                        .and(Err(anyhow::Error::msg(blocker.unwrap_or_default())))
                 }
                 None if !is_accepted => Err(anyhow::anyhow!(
                     "this node encrypts its links (mTLS), and too few nodes of its cluster \
@@ -410,7 +424,7 @@ impl Keyring {
                     tokio::select! {
                         biased;
                         () = tasks.stopping() => return,
-                        set = self.set(&meta, keys.map_or(0, |keys| keys.version) + 1, token) => match set {
+                        set = self.propose_keys(&meta, keys.map_or(0, |keys| keys.version) + 1, token) => match set {
                             // Another node has set the keys first.
                             Ok(()) | Err(Error::Rejected(MetaRejection::StaleKeys { .. })) => Ok(()),
                             Err(error) => Err(error.into()),
@@ -418,32 +432,35 @@ impl Keyring {
                     }
                 }
             };
-            let said = step
+            let message = result
                 .err()
                 .map(|error| format!("{error:#}"))
                 .unwrap_or_default();
-            if said != complaint && !said.is_empty() {
-                tracing::warn!("{said}");
+            if message != last_warning && !message.is_empty() {
+                tracing::warn!("{message}");
             }
-            complaint = said;
+            last_warning = message;
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
                 changed = state.changed() => if changed.is_err() { return },
-                () = clock::next_beat(LOOK_AGAIN) => {}
+                () = clock::next_beat(POLL_INTERVAL) => {}
             }
         }
     }
 
     /// Does `joining`, which ends when the node is in its cluster, and keeps the certificate valid
     /// meanwhile. The node may wait for longer than a certificate lasts, and its clock may be set.
-    pub async fn keep_while<T>(&self, peers: &NodeLinks, joining: impl Future<Output = T>) -> T {
+    pub async fn refresh_while<T>(&self, peers: &NodeLinks, joining: impl Future<Output = T>) -> T {
         tokio::pin!(joining);
         loop {
-            if let Ok(joined) = tokio::time::timeout(LOOK_AGAIN, &mut joining).await {
+            if let Ok(joined) = tokio::time::timeout(POLL_INTERVAL, &mut joining).await {
                 return joined;
             }
-            if let Some(Err(error)) = peers.secured().map(|secured| self.keep(&secured, None)) {
+            if let Some(Err(error)) = peers
+                .secured()
+                .map(|secured| self.refresh_certificate(&secured, None))
+            {
                 tracing::debug!("the certificate of this node is not replaced: {error:#}");
             }
         }
@@ -451,7 +468,7 @@ impl Keyring {
 
     /// Replaces the certificate if the keys or its file have changed, or if it expires soon.
     /// `keys`: `None` before the node is in its cluster.
-    fn keep(
+    fn refresh_certificate(
         &self,
         secured: &SecuredLinks,
         keys: Option<&ClusterSecrets>,
@@ -459,23 +476,24 @@ impl Keyring {
         let now = clock::wall();
         let version = keys.map_or(0, |keys| keys.version);
         let has_new_keys = version != *self.inner.version.borrow();
-        let (is_spent, is_old) = {
+        let (dropped_tokens, is_old) = {
             let mut held = self.inner.held.lock();
-            let is_spent =
-                held.in_touch && keys.is_some() && !std::mem::take(&mut held.tokens).is_empty();
+            let dropped_tokens = held.has_latest_keys
+                && keys.is_some()
+                && !std::mem::take(&mut held.tokens).is_empty();
             // The distance in either direction, because the clock may have been set back.
             let age = now
-                .saturating_since(held.made)
-                .max(held.made.saturating_since(now));
-            (is_spent, age >= RENEW_AFTER && !self.has_files())
+                .saturating_since(held.issued_at)
+                .max(held.issued_at.saturating_since(now));
+            (dropped_tokens, age >= RENEW_AFTER && !self.has_files())
         };
         let valid = keys.and_then(|keys| keys.token);
-        if is_spent
+        if dropped_tokens
             && self
                 .inner
                 .config
                 .token
-                .is_some_and(|given| valid.is_some_and(|valid| valid != given))
+                .is_some_and(|configured| valid.is_some_and(|valid| valid != configured))
         {
             tracing::warn!(
                 "the join token in CALLBOARD_JOIN_TOKEN (or --join-token) is out of date, \
@@ -483,7 +501,7 @@ impl Keyring {
                  `callboard token` prints"
             );
         }
-        if has_new_keys || is_spent || is_old {
+        if has_new_keys || dropped_tokens || is_old {
             if let Some(material) = self.adopt_keys(keys)? {
                 secured.replace(material);
             }
@@ -494,46 +512,51 @@ impl Keyring {
         let Some(files) = &self.inner.config.files else {
             return Ok(KeyCheck {
                 renew_links: has_new_keys,
-                complaint: None,
+                warning: None,
             });
         };
         let content = CertificateContent::read(files)?;
         let has_changed = self.inner.held.lock().content.as_ref() != Some(&content);
-        let material = content.material(files)?;
-        let until = material.ends(now);
+        let material = content.to_material(files)?;
+        let until = material.expires_at(now);
         if has_changed {
             secured.replace(material);
             self.inner.held.lock().content = Some(content);
             tracing::info!("the certificate of this node was read anew");
         }
-        let complaint = match until.map(|until| until.saturating_since(now)) {
+        let warning = match until.map(|until| until.saturating_since(now)) {
             None => {
                 Some("others do not accept the certificate: it has ended, or is not of --tls-ca")
             }
-            Some(left) if left < ENDS_SOON => Some("the certificate ends within the hour"),
+            Some(remaining) if remaining < EXPIRY_WARNING_THRESHOLD => {
+                Some("the certificate ends within the hour")
+            }
             Some(_) => None,
         };
-        let complaint =
-            complaint.map(|complaint| format!("{}: {complaint}", files.certificate.display()));
+        let warning = warning.map(|warning| format!("{}: {warning}", files.certificate.display()));
         Ok(KeyCheck {
             renew_links: has_new_keys || has_changed,
-            complaint,
+            warning,
         })
     }
 
     /// Gives the cluster keys of this version and another join token, and waits until this node
     /// uses them.
     pub async fn rotate(&self, meta: &MetaClient, version: u64) -> Result<(), Error> {
-        self.set(meta, version, token::generate()).await?;
+        self.propose_keys(meta, version, token::generate()).await?;
         tracing::info!(version, "the keys of the cluster are changed");
-        let mut taken = self.inner.version.subscribe();
-        let taken = tokio::time::timeout(TAKES, taken.wait_for(|taken| *taken >= version)).await;
+        let mut adopted = self.inner.version.subscribe();
+        let adopted = tokio::time::timeout(
+            ROTATION_TIMEOUT,
+            adopted.wait_for(|adopted| *adopted >= version),
+        )
+        .await;
         // `wait_for` cannot fail: this node has the sender.
-        taken.map(drop).map_err(|_| Error::Late)
+        adopted.map(drop).map_err(|_| Error::NotAdopted)
     }
 
     /// Gives the cluster keys of this version.
-    async fn set(
+    async fn propose_keys(
         &self,
         meta: &MetaClient,
         version: u64,
@@ -549,7 +572,7 @@ impl Keyring {
             .await?
         {
             MetaResponse::Done => Ok(()),
-            MetaResponse::Rejected(why) => Err(Error::Rejected(why)),
+            MetaResponse::Rejected(rejection) => Err(Error::Rejected(rejection)),
         }
     }
 }
@@ -557,40 +580,40 @@ impl Keyring {
 /// Asks the other nodes over this node's encrypted links, and says whether enough of them answer
 /// for the first keys.
 async fn others_encrypt(meta: &MetaClient, peers: &NodeLinks, scope: MemberScope) -> bool {
-    let (state, me) = (meta.state(), peers.identity().node);
-    let mut answered = BTreeSet::from([me]);
-    if !may_set_first_keys(&state, me, scope, &answered) {
-        answered.extend(others_that_answer(&state, peers).await);
+    let (state, local_node) = (meta.state(), peers.identity().node);
+    let mut responsive = BTreeSet::from([local_node]);
+    if !may_set_first_keys(&state, local_node, scope, &responsive) {
+        responsive.extend(responsive_peers(&state, peers).await);
     }
-    may_set_first_keys(&state, me, scope, &answered)
+    may_set_first_keys(&state, local_node, scope, &responsive)
 }
 
 /// Whether this permissive node may give the cluster its first keys. The error is for the log. Only
 /// the preferred leader of the meta group asks the others: there may be thousands.
-async fn all_encrypt(
+async fn check_all_encrypt(
     meta: &MetaClient,
     peers: &NodeLinks,
     secured: &SecuredLinks,
 ) -> Result<(), String> {
     const OPEN: &str =
         "mTLS is not on yet: this node still takes links without it (--mtls-permissive)";
-    let (state, me) = (meta.state(), peers.identity().node);
+    let (state, local_node) = (meta.state(), peers.identity().node);
     if state
         .meta
         .voters()
         .next()
-        .is_none_or(|first| first.node != me)
+        .is_none_or(|first| first.node != local_node)
     {
         return Err(OPEN.to_owned());
     }
-    let answered = others_that_answer(&state, peers).await;
-    let encrypt = answered
+    let responsive = responsive_peers(&state, peers).await;
+    let encrypting = responsive
         .into_iter()
         .filter(|node| secured.encrypts_to(*node))
-        .chain([me])
+        .chain([local_node])
         .collect();
     // A node may have joined meanwhile.
-    match nodes_without_mtls(&meta.state(), &encrypt).join(", ") {
+    match nodes_without_mtls(&meta.state(), &encrypting).join(", ") {
         names if names.is_empty() => Ok(()),
         names => Err(format!(
             "{OPEN}. These nodes are down, or do not encrypt: {names}"
@@ -598,60 +621,62 @@ async fn all_encrypt(
     }
 }
 
-/// Name and address of each registered node that is not among those that `encrypt`. Keys would shut
+/// Name and address of each registered node that is not among those that `encrypting`. Keys would shut
 /// it out.
-fn nodes_without_mtls(state: &MetaState, encrypt: &BTreeSet<NodeId>) -> Vec<String> {
-    let lacking = state
+fn nodes_without_mtls(state: &MetaState, encrypting: &BTreeSet<NodeId>) -> Vec<String> {
+    let missing = state
         .nodes
         .iter()
-        .filter(|(node, _)| !encrypt.contains(*node));
-    lacking
+        .filter(|(node, _)| !encrypting.contains(*node));
+    missing
         .map(|(_, record)| format!("{} at {}", record.name, record.address))
         .collect()
 }
 
-async fn others_that_answer(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
-    let me = peers.identity().node;
+async fn responsive_peers(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
+    let local_node = peers.identity().node;
     let others: Vec<NodeId> = state
         .nodes
         .keys()
         .copied()
-        .filter(|node| *node != me)
+        .filter(|node| *node != local_node)
         .collect();
-    let question = BootstrapMessage::default();
-    let asked: Vec<_> = others
+    let request = BootstrapMessage::default();
+    let calls: Vec<_> = others
         .iter()
-        .map(|node| peers.ask(*node, &question, ANSWERED_WITHIN))
+        .map(|node| peers.request(*node, &request, RESPONSE_TIMEOUT))
         .collect();
-    let answers = join_all(asked).await;
+    let responses = join_all(calls).await;
     others
         .iter()
-        .zip(answers)
-        .filter(|(_, answer)| answer.is_ok())
+        .zip(responses)
+        .filter(|(_, response)| response.is_ok())
         .map(|(node, _)| *node)
         .collect()
 }
 
 /// Whether a cluster without keys gets some, which cannot be taken back. A commit is not enough,
-/// because one node may be the only voter. Most storage nodes must be among those that `encrypt`,
+/// because one node may be the only voter. Most storage nodes must be among those that `encrypting`,
 /// and another member than this one, if there is any.
 fn may_set_first_keys(
     state: &MetaState,
-    me: NodeId,
+    local_node: NodeId,
     scope: MemberScope,
-    encrypt: &BTreeSet<NodeId>,
+    encrypting: &BTreeSet<NodeId>,
 ) -> bool {
-    let own = state
+    let local_address = state
         .nodes
-        .get(&me)
+        .get(&local_node)
         .map_or("", |record| record.address.as_str());
     let (mut storage, mut others) = (Vec::new(), Vec::new());
     for (node, record) in &state.nodes {
         if record.role == StoredRole::Storage {
-            storage.push(encrypt.contains(node));
+            storage.push(encrypting.contains(node));
         }
-        if *node != me && !(scope == MemberScope::Machine && is_of_machine(&record.address, own)) {
-            others.push(encrypt.contains(node));
+        if *node != local_node
+            && !(scope == MemberScope::Machine && is_same_machine(&record.address, local_address))
+        {
+            others.push(encrypting.contains(node));
         }
     }
     storage.iter().filter(|encrypts| **encrypts).count() * 2 > storage.len()
@@ -663,7 +688,7 @@ struct KeyCheck {
     /// Links have to be opened again, with another certificate.
     renew_links: bool,
     /// What is wrong with the certificate files.
-    complaint: Option<String>,
+    warning: Option<String>,
 }
 
 /// Why the keys are not changed.
@@ -671,13 +696,13 @@ struct KeyCheck {
 pub enum Error {
     /// The links are not encrypted.
     #[error("the links of this cluster are open: it has no keys")]
-    Open,
+    NotEncrypted,
     /// The nodes with these names are up, and are not known to have the current keys.
     #[error(
         "{0}: no answer, or without the last keys yet; another change would shut them out. Try \
          again in a moment"
     )]
-    Behind(String),
+    OutdatedNodes(String),
     /// The meta group has not answered.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
@@ -687,7 +712,7 @@ pub enum Error {
     Rejected(MetaRejection),
     /// The change is committed, but this node has not taken it over within 10 seconds.
     #[error("the keys are changed, and this node does not have them yet: look again in a moment")]
-    Late,
+    NotAdopted,
 }
 
 /// Reads the token in a file. `None`: there is no file.
@@ -698,7 +723,7 @@ pub enum Error {
 pub fn read_token(file: &Path) -> anyhow::Result<Option<ClusterSecret>> {
     match std::fs::read_to_string(file) {
         Ok(text) => Ok(Some(
-            token::read(&text).with_context(|| format!("read {}", file.display()))?,
+            token::decode(&text).with_context(|| format!("read {}", file.display()))?,
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("read {}", file.display())),

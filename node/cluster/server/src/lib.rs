@@ -94,12 +94,12 @@
 //!   `node/cluster/network/src/peer/hello.rs`).
 //! - A damaged copy claims nothing while a sound one can; if it cannot apply, it stays a witness
 //!   that votes, keeps the log, and shows no outdated row (`placement/driver.rs`,
-//!   `sound_successor`; `raft/src/state/{state_store,skipped_writes}.rs`).
+//!   `intact_successor`; `raft/src/state/{state_store,skipped_writes}.rs`).
 //! - A node leaves damaged data only if every group has its majority and a sound copy without it
-//!   (`damaged_data/redundancy.rs`, `can_spare`).
+//!   (`corrupt_data/redundancy.rs`, `can_spare`).
 //! - Only one process at a time uses a node id (`copied_data.rs`,
 //!   `node/cluster/network/src/peer/processes.rs`).
-//! - Only one process at a time has the shared store (`shared_folder.rs`, by the kernel's lock).
+//! - Only one process at a time has the shared store (`shared_dir.rs`, by the kernel's lock).
 //! - A node is removed only if no node hears it and every group has its majority (`departure.rs`,
 //!   `check_removal`).
 
@@ -108,7 +108,7 @@ mod bootstrap;
 mod clock_offsets;
 mod clocks;
 mod copied_data;
-pub mod damaged_data;
+pub mod corrupt_data;
 pub mod departure;
 mod disk;
 mod disk_upkeep;
@@ -135,7 +135,7 @@ mod registration;
 pub mod replica_count;
 mod reports;
 mod second_cluster;
-mod shared_folder;
+mod shared_dir;
 pub mod shared_store;
 mod short_disks;
 pub mod status;
@@ -147,5 +147,5 @@ pub mod upgrade;
 pub use disk::STORE;
 pub use health::SLOW_SYNC;
 pub use member::{ClusterMember, StartingMember};
-pub use shared_folder::{SHARED_STORE, SharedStoreFolder};
+pub use shared_dir::{SHARED_STORE, SharedStoreDirectory};
 pub use store::groups_config;

@@ -13,14 +13,16 @@ use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_config::{Config, DataDir, PortPurpose};
 use callboard_machine::meta::{OLDEST_PROTOCOL, OperatorSecret};
 use callboard_network::peer::{AddressDirectory, NodeIdentity, NodeLinks, PeerConfig};
-use callboard_os::app_dir::FolderAge;
-use callboard_os::discovery::{LocalEntry, LocalNodes, LocalRegistration, RunningNode, this_place};
+use callboard_os::app_dir::DirectoryAge;
+use callboard_os::discovery::{
+    LocalEntry, LocalNodes, LocalRegistration, RunningNode, current_location,
+};
 use callboard_os::listeners::PeerListeners;
 use callboard_os::port_holder;
 use callboard_resources::LiveResources;
 use parking_lot::Mutex;
 
-use crate::damaged_data::{self, FormerPlace};
+use crate::corrupt_data::{self, FormerMembership};
 use crate::disk::node_id;
 use crate::keyring::Keyring;
 use crate::owners::LocalOwners;
@@ -67,7 +69,7 @@ pub struct LocalNode {
     /// Its data directory.
     pub dir: PathBuf,
     /// Its place in the cluster before a reset. `None`: this start does not follow a reset.
-    pub(crate) former_place: Option<FormerPlace>,
+    pub(crate) former_membership: Option<FormerMembership>,
     pub(crate) store: OpenedStore,
     /// Its links to other nodes, and the identity that it shows on them.
     pub peers: NodeLinks,
@@ -87,7 +89,7 @@ pub struct LocalNode {
 impl LocalNode {
     /// Registers the node on this machine, and opens its store and links.
     ///
-    /// `read_notes` gets the folder of the notes about the app. They may be large, so it runs on a
+    /// `read_notes` gets the directory of the notes about the app. They may be large, so it runs on a
     /// blocking thread while the store opens. Its result is returned beside the node.
     ///
     /// # Errors
@@ -97,7 +99,7 @@ impl LocalNode {
     pub async fn open<N: Send + 'static>(
         setup: LocalSetup,
         owners: Arc<dyn LocalOwners>,
-        read_notes: impl FnOnce(PathBuf, FolderAge) -> N + Send + 'static,
+        read_notes: impl FnOnce(PathBuf, DirectoryAge) -> N + Send + 'static,
     ) -> anyhow::Result<(Self, N)> {
         let LocalSetup {
             config,
@@ -108,8 +110,8 @@ impl LocalNode {
         } = setup;
         let dir = dir.as_path();
         let app_dir = process.app_dir.clone().unwrap_or_else(|| dir.to_owned());
-        let age = age_of(&app_dir, dir);
-        let former_place = damaged_data::set_aside(dir)?;
+        let age = app_dir_age(&app_dir, dir);
+        let former_membership = corrupt_data::set_aside(dir)?;
         let node = node_id(dir)?;
         let entry = LocalEntry {
             node,
@@ -119,10 +121,10 @@ impl LocalNode {
             peer: Vec::new(),
             cluster: None,
             token: None,
-            shares: false,
+            uses_shared_store: false,
             ephemeral: config.data == DataDir::Ephemeral,
             data: dir.to_owned(),
-            place: this_place(),
+            location: current_location(),
             running,
         };
         let registration = Mutex::new(register(&config, &entry)?);
@@ -143,20 +145,20 @@ impl LocalNode {
         let keyring = Keyring::new(&config, dir)?;
         let marks = RecoveryMarks::read(dir)?;
         anyhow::ensure!(
-            !damaged_data::decide_requested_reset(dir, &peers, &keyring, &process.shutdown).await?,
+            !corrupt_data::decide_requested_reset(dir, &peers, &keyring, &process.shutdown).await?,
             "its data was damaged when it ended"
         );
         let reading = tokio::task::spawn_blocking(move || read_notes(app_dir, age));
         let opening = open_store(
             &config,
             dir,
-            marks.alone(node),
+            marks.sole_voter_groups(node),
             owners,
             &peers,
             &process.tasks,
         );
         let (store, notes) = tokio::join!(opening, reading);
-        if let (Some(app_dir), FolderAge::New) = (&process.app_dir, age)
+        if let (Some(app_dir), DirectoryAge::New) = (&process.app_dir, age)
             && let Err(error) = std::fs::write(
                 dir.join(LAST_APP_DIR),
                 app_dir.as_os_str().as_encoded_bytes(),
@@ -165,8 +167,8 @@ impl LocalNode {
             tracing::warn!(%error, "cannot write down where the notes about the app are");
         }
         let store = match store {
-            Err(error) if damaged_data::is_damage(&error) => {
-                let decided = damaged_data::decide_reset_without_store(
+            Err(error) if corrupt_data::is_corruption(&error) => {
+                let decided = corrupt_data::decide_reset_without_store(
                     dir,
                     &peers,
                     &keyring,
@@ -175,7 +177,9 @@ impl LocalNode {
                 .await;
                 return Err(match decided {
                     Ok(()) => error,
-                    Err(why) => error.context(format!("ask the other nodes for the data: {why:#}")),
+                    Err(cause) => {
+                        error.context(format!("ask the other nodes for the data: {cause:#}"))
+                    }
                 });
             }
             opened => opened?,
@@ -183,7 +187,7 @@ impl LocalNode {
         let local = Self {
             config: Arc::new(config),
             dir: dir.to_owned(),
-            former_place,
+            former_membership,
             store,
             peers,
             keyring,
@@ -203,28 +207,28 @@ impl LocalNode {
     /// switches it on.
     pub(crate) fn guard_links(&self, secret: Option<&OperatorSecret>) {
         let config = &self.config;
-        let asks_for_tokens = secret.is_some() || config.wants_operator_token();
+        let requires_tokens = secret.is_some() || config.wants_operator_token();
         let refuses = config.api_token.is_some()
-            || (asks_for_tokens && !config.is_reachable(PortPurpose::Peer));
+            || (requires_tokens && !config.is_reachable(PortPurpose::Peer));
         self.peers
-            .refuse_other_users(refuses.then_some(port_holder::is_of_other_user));
+            .refuse_other_users(refuses.then_some(port_holder::is_from_other_user));
     }
 
     /// Shows this entry to the other nodes of this machine, in place of the last one. They never
     /// see a node with `--standalone`.
-    pub(crate) fn show(&self, entry: &LocalEntry) -> anyhow::Result<()> {
+    pub(crate) fn publish_entry(&self, entry: &LocalEntry) -> anyhow::Result<()> {
         match &mut *self.registration.lock() {
             Some(registration) if !self.config.standalone => registration
                 .update(entry)
                 .context("show this node to others on this machine"),
             // Commands find the storage nodes of a gateway by the cluster's id.
             Some(registration) => {
-                let shown = LocalEntry {
+                let published = LocalEntry {
                     cluster: entry.cluster,
                     ephemeral: entry.ephemeral,
                     ..self.entry.clone()
                 };
-                if let Err(error) = registration.update(&shown) {
+                if let Err(error) = registration.update(&published) {
                     tracing::debug!(%error, "commands do not know the cluster of this node");
                 }
                 Ok(())
@@ -236,7 +240,7 @@ impl LocalNode {
     /// Hides the node from other nodes of this machine. Commands still find it: it may take a while
     /// to end.
     pub fn hide_from_neighbours(&self) {
-        if let Err(error) = self.show(&self.entry) {
+        if let Err(error) = self.publish_entry(&self.entry) {
             tracing::debug!(%error, "other nodes of this machine see this one until it has ended");
         }
     }
@@ -278,13 +282,13 @@ fn register(config: &Config, entry: &LocalEntry) -> anyhow::Result<Option<LocalR
 }
 
 /// Whether the data directory `dir` shows that a node has used `app_dir`. Both may be the same
-/// folder.
-fn age_of(app_dir: &Path, dir: &Path) -> FolderAge {
+/// directory.
+fn app_dir_age(app_dir: &Path, dir: &Path) -> DirectoryAge {
     let is_last = std::fs::read(dir.join(LAST_APP_DIR))
         .is_ok_and(|last| last == app_dir.as_os_str().as_encoded_bytes());
     if is_last || app_dir.join(crate::STORE).exists() {
-        FolderAge::Used
+        DirectoryAge::Used
     } else {
-        FolderAge::New
+        DirectoryAge::New
     }
 }

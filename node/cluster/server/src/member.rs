@@ -18,8 +18,8 @@ use callboard_network::gossip::{
 };
 use callboard_network::known_cluster::ClusterUpdates;
 use callboard_network::peer::PeerHandlers;
-use callboard_network::questions::{NodeQuestions, QuestionHandlers};
-use callboard_os::disk_room::DiskRoom;
+use callboard_network::queries::{NodeQueryClient, NodeQueryHandlers};
+use callboard_os::disk_space::DiskMonitor;
 use callboard_os::listeners::PeerListeners;
 use callboard_storage::StateDb;
 use callboard_types::NodeId;
@@ -27,7 +27,7 @@ use callboard_util::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::AdvertisedAddress;
-use crate::damaged_data::DataCheck;
+use crate::corrupt_data::DataCheck;
 use crate::departure::{self, NodeDeparture, RemainingData};
 use crate::disk_upkeep::DiskUpkeep;
 use crate::gossip_sync::{self, GossipSync};
@@ -37,8 +37,8 @@ use crate::operators::OperatorTokens;
 use crate::placement::{self, GroupLeadership};
 use crate::recovery::{self, RecoveryCoordinator, RecoveryLosses, RecoveryParticipant};
 use crate::registration::register;
-use crate::reports::{OwnReporter, ReportClient};
-use crate::shared_folder::SHARED_STORE;
+use crate::reports::{LocalReporter, ReportClient};
+use crate::shared_dir::SHARED_STORE;
 use crate::short_disks::ShortDiskWatch;
 use crate::status::{
     ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch,
@@ -47,11 +47,11 @@ use crate::status::{
 use crate::{clocks, disk_usage, handlers, key_rotation, keyring, second_cluster};
 
 /// What a node publishes by gossip has reached the others by then.
-const HEARD_WITHIN: Duration = Duration::from_millis(250);
+const GOSSIP_PROPAGATION_DELAY: Duration = Duration::from_millis(250);
 /// How often a node that stops looks whether a turn still runs in its partitions.
-const LOOK_FOR_TURNS: Duration = Duration::from_millis(50);
+const TURN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the node looks whether its entry on this machine is still there.
-const LOOK_FOR_ENTRY: Duration = Duration::from_secs(10);
+const ENTRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A node that is part of its cluster, until its tasks are stopped. Clones share it.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ pub struct ClusterMember {
     /// The tokens that the cluster API asks for.
     pub operator_tokens: Arc<OperatorTokens>,
     /// Asks all nodes what they have in memory.
-    pub questions: NodeQuestions,
+    pub queries: NodeQueryClient,
     /// This node's row in the registry of the cluster, as of its start.
     record: NodeRecord,
     leadership: GroupLeadership,
@@ -115,7 +115,7 @@ impl StartingMember {
         let listeners = std::mem::take(&mut joined.local.listeners);
         // A name may stand for another address by now: the node may have waited long for its
         // cluster.
-        joined.address = AdvertisedAddress::of(&joined.local.config, &listeners);
+        joined.address = AdvertisedAddress::new(&joined.local.config, &listeners);
         let bootstrap_handlers = joined.bootstrap_handlers.take();
         Self {
             joined: Arc::new(joined),
@@ -125,7 +125,7 @@ impl StartingMember {
         }
     }
 
-    /// Begins to gossip, and to answer other nodes. `handlers` and `answers` are those of the
+    /// Begins to gossip, and to answer other nodes. `handlers` and `query_handlers` are those of the
     /// node's other parts.
     ///
     /// # Errors
@@ -134,7 +134,7 @@ impl StartingMember {
     pub fn serve(
         self,
         handlers: PeerHandlers,
-        answers: QuestionHandlers,
+        query_handlers: NodeQueryHandlers,
     ) -> anyhow::Result<ClusterMember> {
         let Self {
             joined,
@@ -152,7 +152,7 @@ impl StartingMember {
         );
         let operator_tokens = OperatorTokens::start(joined.clone(), &record)?;
         let gossip = start_gossip(&joined, &record, listeners.gossip)?;
-        let reporter = OwnReporter {
+        let reporter = LocalReporter {
             groups: joined.groups().clone(),
             owners: joined.owners().clone(),
             peers: joined.local.peers.clone(),
@@ -161,17 +161,18 @@ impl StartingMember {
             gossip: gossip.clone(),
         };
         let first_seen = ProblemsFirstSeen::default();
-        let answers = first_seen.answer(disk_usage::answer(answers, &joined));
+        let query_handlers = first_seen.serve(disk_usage::serve(query_handlers, &joined));
         let handlers =
-            handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::answer_report);
-        let handlers = handlers.serve_from(&gossip, GossipHandle::answer_gateway);
-        let handlers = answers.serve(participant.serve(handlers), holder_of_store(&joined));
+            handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::handle_report);
+        let handlers = handlers.serve_from(&gossip, GossipHandle::handle_gateway_call);
+        let handlers =
+            query_handlers.serve(participant.serve(handlers), store_holder_lookup(&joined));
         accept_links(&joined, listeners.links, handlers, bootstrap_handlers)?;
 
         let view = gossip.view();
         let moves = GroupMoves::default();
         let reports = ReportClient::new(joined.links.clone(), view.clone());
-        let questions = NodeQuestions::new(
+        let queries = NodeQueryClient::new(
             joined.node(),
             joined.links.clone(),
             joined.meta.clone(),
@@ -195,7 +196,7 @@ impl StartingMember {
             clock,
             moves,
             operator_tokens,
-            questions,
+            queries,
             record,
             leadership,
             surveyor,
@@ -206,7 +207,7 @@ impl StartingMember {
 impl ClusterMember {
     /// Registers the node, and follows the placement table and the cluster's state until the node's
     /// tasks stop. Call it once.
-    pub fn start_tasks(&self, disk: DiskRoom, list_others: ProblemLister) -> ClusterUpdates {
+    pub fn start_tasks(&self, disk: DiskMonitor, list_others: ProblemLister) -> ClusterUpdates {
         let joined = &self.joined;
         let local = &joined.local;
         let tasks = joined.tasks();
@@ -219,7 +220,7 @@ impl ClusterMember {
         tasks.spawn(
             TaskKind::Service,
             "clocks",
-            clocks::follow(self.clock.clone(), joined.clone(), self.leadership.clone()),
+            clocks::monitor(self.clock.clone(), joined.clone(), self.leadership.clone()),
         );
         tasks.spawn(
             TaskKind::Service,
@@ -244,7 +245,7 @@ impl ClusterMember {
         tasks.spawn(
             TaskKind::Service,
             "health",
-            self.surveyor.clone().follow_health(),
+            self.surveyor.clone().monitor_health(),
         );
         let past_events = PastEventFile::restore(&local.dir, tasks.problems());
         tasks.spawn(
@@ -287,7 +288,7 @@ impl ClusterMember {
         tasks.spawn(
             TaskKind::Service,
             "protocol",
-            crate::upgrade::follow(joined.clone()),
+            crate::upgrade::enforce_protocol(joined.clone()),
         );
         tasks.spawn(TaskKind::Service, "entry", keep_entry(joined.clone()));
         let finish = recovery::finish(
@@ -319,7 +320,7 @@ impl ClusterMember {
         updates
     }
 
-    /// Asks all registered nodes for their reports. It waits up to 1.5 seconds for each answer.
+    /// Asks all registered nodes for their reports. It waits up to 1.5 seconds for each response.
     pub async fn survey(&self) -> ClusterSurvey {
         self.surveyor.survey().await
     }
@@ -327,7 +328,7 @@ impl ClusterMember {
     /// All that is wrong in the cluster by this survey, the worst first. Each problem has its
     /// beginning.
     pub async fn problems(&self, survey: &ClusterSurvey) -> Vec<ClusterProblem> {
-        ClusterSurveyor::problems(survey, &self.questions).await
+        ClusterSurveyor::problems(survey, &self.queries).await
     }
 
     /// The problems of the survey of [`Self::recent_summary`].
@@ -343,8 +344,8 @@ impl ClusterMember {
 
     /// Waits about `limit` until the copies on this node count. If they do not, this returns the
     /// reason.
-    pub async fn why_unready(&self, limit: Duration) -> Option<&'static str> {
-        self.surveyor.why_unready(limit).await
+    pub async fn unready_reason(&self, limit: Duration) -> Option<&'static str> {
+        self.surveyor.unready_reason(limit).await
     }
 
     /// Gives the cluster new keys and a new join token, and returns their version. The last keys
@@ -392,8 +393,8 @@ impl ClusterMember {
     /// # Errors
     ///
     /// As [`Self::begin_drain`].
-    pub async fn begin_drain_of(&self, node: NodeId) -> Result<(), departure::Error> {
-        self.departure.begin_drain_of(node).await
+    pub async fn begin_remote_drain(&self, node: NodeId) -> Result<(), departure::Error> {
+        self.departure.begin_remote_drain(node).await
     }
 
     /// Drains, removes the node from the registry, and cancels `stop`. This goes on when the caller
@@ -422,13 +423,13 @@ impl ClusterMember {
     }
 
     /// Waits until a drain or a leave is complete, `timeout` at most. Returns what is left then.
-    pub async fn drained(&self, timeout: Duration) -> RemainingData {
-        self.departure.drained(timeout).await
+    pub async fn wait_until_drained(&self, timeout: Duration) -> RemainingData {
+        self.departure.wait_until_drained(timeout).await
     }
 
     /// What other nodes would have to take from this one at this moment.
-    pub fn holding(&self) -> RemainingData {
-        self.departure.holding()
+    pub fn remaining(&self) -> RemainingData {
+        self.departure.remaining()
     }
 
     /// Removes a gateway that stops from the registry, within `limit`. A storage node stays
@@ -439,52 +440,56 @@ impl ClusterMember {
 
     /// Tells the other nodes that this one stops, and hands over what it owns, within `limit`. Only
     /// partitions with work that no other owner can take over may take longer: they move when that
-    /// has ended, or at `turns_by`.
-    pub async fn hand_over(&self, limit: Duration, turns_by: Instant) {
+    /// has ended, or at `turn_deadline`.
+    pub async fn hand_over(&self, limit: Duration, turn_deadline: Instant) {
         self.gossip
-            .publish(|me| me.phase = AnnouncedPhase::Draining);
+            .publish(|local_node| local_node.phase = AnnouncedPhase::Draining);
         if !self.is_alone() {
             // Until a node knows this, it hands partitions back to this one, and leaves its
             // activations here.
-            tokio::time::sleep(HEARD_WITHIN.min(limit / 4)).await;
+            tokio::time::sleep(GOSSIP_PROPAGATION_DELAY.min(limit / 4)).await;
         }
         tokio::select! {
             biased;
-            () = self.leadership.stop(turns_by) => {}
-            () = self.hand_over_time(limit, turns_by) => {}
+            () = self.leadership.stop(turn_deadline) => {}
+            () = self.hand_over_timeout(limit, turn_deadline) => {}
         }
         self.data_check.request_reset_if_needed().await;
     }
 
     /// Resolves after `limit`, but not before the last busy partition has had the time to move.
-    async fn hand_over_time(&self, limit: Duration, turns_by: Instant) {
+    async fn hand_over_timeout(&self, limit: Duration, turn_deadline: Instant) {
         let mut end = clock::monotonic().saturating_add(limit);
         while clock::monotonic() < end {
-            tokio::time::sleep(LOOK_FOR_TURNS).await;
+            tokio::time::sleep(TURN_POLL_INTERVAL).await;
             if self.joined.owners().is_busy() {
-                end = end.max(clock::monotonic().min(turns_by).saturating_add(limit / 4));
+                end = end.max(
+                    clock::monotonic()
+                        .min(turn_deadline)
+                        .saturating_add(limit / 4),
+                );
             }
         }
     }
 
     /// Whether another node that stores data is up. It can take over from this one.
     pub(crate) fn has_other_storage_nodes(&self) -> bool {
-        let (state, view, me) = (
+        let (state, view, local_node) = (
             self.joined.meta.state(),
             self.gossip.view().borrow().clone(),
             self.joined.node(),
         );
         state.nodes.iter().any(|(node, record)| {
-            *node != me && record.role == StoredRole::Storage && view.is_up(*node)
+            *node != local_node && record.role == StoredRole::Storage && view.is_up(*node)
         })
     }
 
     fn is_alone(&self) -> bool {
-        let (view, me) = (self.gossip.view(), self.joined.node());
+        let (view, local_node) = (self.gossip.view(), self.joined.node());
         let view = view.borrow();
         !view
             .nodes()
-            .any(|report| report.node != me && report.presence == NodePresence::Up)
+            .any(|report| report.node != local_node && report.presence == NodePresence::Up)
     }
 
     /// Stops the groups, after the tasks have ended. The store is closed when the returned
@@ -504,18 +509,18 @@ async fn keep_entry(joined: Arc<JoinedNode>) {
         tokio::select! {
             biased;
             () = joined.tasks().stopping() => return,
-            () = tokio::time::sleep(LOOK_FOR_ENTRY) => joined.local.restore_entry(),
+            () = tokio::time::sleep(ENTRY_CHECK_INTERVAL) => joined.local.restore_entry(),
         }
     }
 }
 
 /// Names the other node of this process, if this node is the shared store.
-fn holder_of_store(joined: &JoinedNode) -> impl Fn() -> Option<NodeId> + Send + Sync + use<> {
+fn store_holder_lookup(joined: &JoinedNode) -> impl Fn() -> Option<NodeId> + Send + Sync + use<> {
     let (nodes, node) = (joined.local.process.nodes.clone(), joined.node());
     let is_store = joined.local.config.node_name == SHARED_STORE;
     move || {
         nodes
-            .neighbour_of(node)
+            .find_neighbour(node)
             .filter(|_| is_store)
             .map(|other| other.node)
     }
@@ -585,7 +590,8 @@ fn start_gossip(
     } else {
         ViewRole::Gateway
     };
-    let me = gossip_sync::announcement(config, joined.cluster()?, role, &joined.address.peer);
+    let announcement =
+        gossip_sync::announcement(config, joined.cluster()?, role, &joined.address.peer);
     let seeds = config
         .join
         .iter()
@@ -599,17 +605,24 @@ fn start_gossip(
             .local
             .keyring
             .gossip(joined.cluster()?, state.keys.as_ref()),
-        None => ClusterKeys::of_cluster(joined.cluster()?),
+        None => ClusterKeys::from_cluster_id(joined.cluster()?),
     };
     let mut settings =
         MembershipConfig::new(&config.cluster, keys, node, start, joined.address.gossip);
     settings.foreign = joined.local.peers.foreign_contacts().clone();
     settings.links = Some(joined.local.peers.reach());
     let gossip = if gossips {
-        GossipHandle::start(settings, sockets, me, seeds, joined.tasks())?
+        GossipHandle::start(settings, sockets, announcement, seeds, joined.tasks())?
     } else {
         let links = (joined.links.clone(), joined.local.peers.clone());
-        GossipHandle::follow(settings, sockets, links, me, seeds, joined.tasks())?
+        GossipHandle::follow(
+            settings,
+            sockets,
+            links,
+            announcement,
+            seeds,
+            joined.tasks(),
+        )?
     };
     gossip.set_storage_nodes(gossip_sync::storage_nodes(&state));
     Ok(gossip)

@@ -16,23 +16,23 @@ use callboard_raft::Groups;
 use callboard_types::{HASH_VERSION, NodeId};
 use tokio::time::error::Elapsed;
 
-/// An owner's lease at a host ends when the host has had no answer from the owner for this long
+/// An owner's lease at a host ends when the host has had no response from the owner for this long
 /// (milliseconds).
 pub const HOST_LEASE_MS: u64 = 600;
 /// How far a node's wall clock may be from the others' (milliseconds).
 pub const MAX_CLOCK_OFFSET_MS: u64 = 1_000;
 /// A row arrives within this time after its commit, or its node registers again.
-const SEEN_WITHIN: Duration = Duration::from_secs(10);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// This node's row. Its `node_start` rises at every start, even if the wall clock was set back. A
 /// role that the cluster has given to the node stays.
 pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: String) -> NodeRecord {
     let state = groups.meta().state();
-    let known = state.nodes.get(&node);
-    let role = match (config.role, known) {
+    let existing = state.nodes.get(&node);
+    let role = match (config.role, existing) {
         (Some(NodeRole::Storage), _) => StoredRole::Storage,
         (Some(NodeRole::Gateway), _) => StoredRole::Gateway,
-        (None, known) => known.map_or(StoredRole::Gateway, |known| known.role),
+        (None, existing) => existing.map_or(StoredRole::Gateway, |existing| existing.role),
     };
     NodeRecord {
         name: config.node_name.clone(),
@@ -40,7 +40,7 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         zone: config.zone.clone(),
         node_start: u64::try_from(clock::wall().as_micros())
             .unwrap_or(0)
-            .max(known.map_or(0, |node| node.node_start) + 1),
+            .max(existing.map_or(0, |node| node.node_start) + 1),
         address,
         leaving: false,
         weight: config.weight,
@@ -67,9 +67,9 @@ pub async fn wait_for_row(meta: &MetaClient, node: NodeId, node_start: u64) -> R
         state
             .nodes
             .get(&node)
-            .is_some_and(|known| known.node_start >= node_start)
+            .is_some_and(|existing| existing.node_start >= node_start)
     };
-    tokio::time::timeout(SEEN_WITHIN, meta.watch().wait_for(has_row))
+    tokio::time::timeout(APPLY_TIMEOUT, meta.watch().wait_for(has_row))
         .await
         .map(drop)
 }
@@ -161,17 +161,17 @@ pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> 
     if record.role == StoredRole::Gateway && is_live(node) {
         return false;
     }
-    let has_its_place = |other: &NodeRecord| {
+    let is_successor = |other: &NodeRecord| {
         (&other.name, &other.address, other.role) == (&record.name, &record.address, record.role)
             && other.node_start > record.node_start
     };
-    let is_beside = |other: NodeId| {
+    let shares_group = |other: NodeId| {
         state
             .placement_rows()
-            .any(|(_, row)| row.on(node).is_some() && row.on(other).is_some())
+            .any(|(_, row)| row.replica_on(node).is_some() && row.replica_on(other).is_some())
     };
-    let replaces = |(other, found): (&NodeId, &NodeRecord)| {
-        has_its_place(found) && is_live(*other) && !is_beside(*other)
+    let replaces = |(other, candidate): (&NodeId, &NodeRecord)| {
+        is_successor(candidate) && is_live(*other) && !shares_group(*other)
     };
     state.nodes.iter().any(replaces)
 }

@@ -18,7 +18,7 @@ use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, OperatorSecret, StoredRole};
-use callboard_network::mtls::authority::derived;
+use callboard_network::mtls::authority::derive_key;
 use callboard_os::discovery::NodeRegistry;
 use callboard_os::small_files::write_secret;
 use parking_lot::Mutex;
@@ -28,11 +28,11 @@ use crate::joined_node::JoinedNode;
 use crate::meta_records::secret_after;
 
 /// A committed change reaches this node within this time.
-const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the start of a gateway waits for the files of a storage node, and how often it looks
 /// for them.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const TOKEN_FILE_TIMEOUT: Duration = Duration::from_secs(5);
+const TOKEN_FILE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the holder of a token may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl OperatorRole {
         let prefix = format!("callboard-{}-", self.name());
         format!(
             "{prefix}{}",
-            URL_SAFE_NO_PAD.encode(derived(&secret.secret, &prefix))
+            URL_SAFE_NO_PAD.encode(derive_key(&secret.secret, &prefix))
         )
     }
 }
@@ -75,11 +75,11 @@ impl OperatorRole {
 pub struct OperatorTokens {
     joined: Arc<JoinedNode>,
     /// The secret in the node's own record. It counts before the cluster has committed that record.
-    own: Option<OperatorSecret>,
+    own_secret: Option<OperatorSecret>,
     /// The role in that record. It counts while the cluster has no record of the node.
     own_role: StoredRole,
     /// The cluster did not ask for tokens before this node started, and does so because of it.
-    is_first_to_ask: bool,
+    is_first_to_require: bool,
     current: watch::Sender<Option<OperatorSecret>>,
     /// Held while the files are written.
     adopting: Mutex<()>,
@@ -102,13 +102,13 @@ pub enum Error {
 impl OperatorTokens {
     /// `record`: what the node registers.
     pub(crate) fn start(joined: Arc<JoinedNode>, record: &NodeRecord) -> anyhow::Result<Arc<Self>> {
-        let is_first_to_ask =
+        let is_first_to_require =
             record.operator_secret.is_some() && !joined.meta.state().wants_operator_token();
         let tokens = Self {
             joined,
-            own: record.operator_secret,
+            own_secret: record.operator_secret,
             own_role: record.role,
-            is_first_to_ask,
+            is_first_to_require,
             current: watch::Sender::new(None),
             adopting: Mutex::new(()),
         };
@@ -125,11 +125,11 @@ impl OperatorTokens {
     /// them demands them at once, but the storage nodes write their files only after its record is
     /// committed.
     pub async fn wait_for_files(&self) {
-        if !self.is_first_to_ask || self.node_role() == StoredRole::Storage {
+        if !self.is_first_to_require || self.node_role() == StoredRole::Storage {
             return;
         }
         let state = self.joined.meta.state();
-        let mut storage = NodeRegistry::of_user().members_beside(&self.joined.local.dir);
+        let mut storage = NodeRegistry::for_current_user().other_members(&self.joined.local.dir);
         storage.retain(|entry| {
             state
                 .nodes
@@ -141,10 +141,13 @@ impl OperatorTokens {
                 .iter()
                 .all(|entry| OperatorRole::Operator.file(&entry.data).exists())
             {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(TOKEN_FILE_POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(WRITTEN_WITHIN, written).await.is_err() {
+        if tokio::time::timeout(TOKEN_FILE_TIMEOUT, written)
+            .await
+            .is_err()
+        {
             tracing::warn!(
                 "commands may not find the operator's token yet: a storage node has not written it"
             );
@@ -159,9 +162,9 @@ impl OperatorTokens {
     /// See [`Error`].
     pub async fn rotate(self: &Arc<Self>) -> Result<(), Error> {
         let (meta, node) = (&self.joined.meta, self.joined.node());
-        let secret = secret_after(self.wanted().ok_or(Error::NotWanted)?.version);
-        let rotated = async {
-            let known = meta
+        let secret = secret_after(self.required_secret().ok_or(Error::NotWanted)?.version);
+        let rotation = async {
+            let current = meta
                 .state()
                 .nodes
                 .get(&node)
@@ -169,7 +172,7 @@ impl OperatorTokens {
                 .context("this node is not registered yet")?;
             let record = NodeRecord {
                 operator_secret: Some(secret),
-                ..known
+                ..current
             };
             if let MetaResponse::Rejected(why) = meta
                 .propose(MetaCommand::StartNode { node, record })
@@ -178,12 +181,12 @@ impl OperatorTokens {
                 return Err(why.into());
             }
             let mut state = meta.watch();
-            let has_it = |known: OperatorSecret| known.version >= secret.version;
-            let arrived = state.wait_for(|state| state.operator_secret.is_some_and(has_it));
-            tokio::time::timeout(ARRIVES_WITHIN, arrived).await??;
+            let is_new_secret = |current: OperatorSecret| current.version >= secret.version;
+            let arrived = state.wait_for(|state| state.operator_secret.is_some_and(is_new_secret));
+            tokio::time::timeout(APPLY_TIMEOUT, arrived).await??;
             self.adopt_off_thread().await
         };
-        rotated
+        rotation
             .await
             .map_err(|error: anyhow::Error| Error::Unconfirmed(format!("{error:#}")))
     }
@@ -196,8 +199,8 @@ impl OperatorTokens {
             state.mark_unchanged();
             let current = *self.current.borrow();
             let role = self.node_role();
-            let has_other_role = last_role.replace(role) != Some(role);
-            if (has_other_role || self.wanted() != current)
+            let role_changed = last_role.replace(role) != Some(role);
+            if (role_changed || self.required_secret() != current)
                 && let Err(error) = self.adopt_off_thread().await
             {
                 tracing::error!("commands do not find the operator's token: {error:#}");
@@ -210,12 +213,12 @@ impl OperatorTokens {
         }
     }
 
-    fn wanted(&self) -> Option<OperatorSecret> {
+    fn required_secret(&self) -> Option<OperatorSecret> {
         let state = self.joined.meta.state();
         state
             .operator_secret
-            .or(self.own)
-            .filter(|_| self.own.is_some() || state.wants_operator_token())
+            .or(self.own_secret)
+            .filter(|_| self.own_secret.is_some() || state.wants_operator_token())
     }
 
     fn node_role(&self) -> StoredRole {
@@ -236,15 +239,15 @@ impl OperatorTokens {
     /// their files.
     fn adopt(&self) -> anyhow::Result<()> {
         let _adopting = self.adopting.lock();
-        let (secret, local) = (self.wanted(), &self.joined.local);
+        let (secret, local) = (self.required_secret(), &self.joined.local);
         local.guard_links(secret.as_ref());
         let on_disk = secret.filter(|_| self.node_role() == StoredRole::Storage);
         let written = OperatorRole::ALL.into_iter().try_for_each(|role| {
             let file = role.file(&local.dir);
             let line = on_disk.map(|secret| role.token(&secret) + "\n");
-            let known = std::fs::read_to_string(&file).ok();
+            let existing = std::fs::read_to_string(&file).ok();
             let written = match &line {
-                _ if line == known => Ok(()),
+                _ if line == existing => Ok(()),
                 Some(line) => write_secret(&file, line.as_bytes()),
                 None => std::fs::remove_file(&file),
             };

@@ -14,17 +14,17 @@ use callboard_util::human;
 
 use crate::joined_node::JoinedNode;
 
-const MEASURE_EVERY: Duration = Duration::from_secs(10);
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a search is this many times as long as the search. It is slow where many rows
 /// were just deleted.
-const REST_AFTER_MEASURING: u32 = 20;
+const SCAN_COOLDOWN_FACTOR: u32 = 20;
 
 /// Keeps the list up to date. Each place is listed by the owner of its partition, so that it is
 /// listed once.
-pub async fn list(joined: Arc<JoinedNode>) {
+pub async fn monitor(joined: Arc<JoinedNode>) {
     loop {
-        clock::next_beat(MEASURE_EVERY).await;
-        let began = clock::monotonic();
+        clock::next_beat(SCAN_INTERVAL).await;
+        let started = clock::monotonic();
         let Some(large) = joined
             .groups()
             .places_larger_than(joined.local.config.split_size)
@@ -32,21 +32,24 @@ pub async fn list(joined: Arc<JoinedNode>) {
         else {
             continue;
         };
-        let took = clock::monotonic().saturating_since(began);
+        let elapsed = clock::monotonic().saturating_since(started);
         let map = joined.meta.state().partition_map();
         let owned = large
             .iter()
-            .filter(|(place, _)| joined.owners().epoch(map.partition_of(place)).is_some());
+            .filter(|(key, _)| joined.owners().epoch(map.partition_for(key)).is_some());
         joined.tasks().problems().set(
             ProblemKind::PartitionOutgrown,
-            owned.map(|(place, bytes)| problem(place, *bytes)),
+            owned.map(|(key, bytes)| problem(key, *bytes)),
         );
-        tokio::time::sleep(took * REST_AFTER_MEASURING).await;
+        tokio::time::sleep(elapsed * SCAN_COOLDOWN_FACTOR).await;
     }
 }
 
-fn problem(place: &ActorKey, bytes: u64) -> Problem {
-    let (subject, advice) = match (StateBucket::at(place), ShardKey::at(place)) {
+fn problem(key: &ActorKey, bytes: u64) -> Problem {
+    let (subject, advice) = match (
+        StateBucket::from_storage_key(key),
+        ShardKey::from_storage_key(key),
+    ) {
         (
             Some(StateBucket {
                 namespace,
@@ -80,18 +83,18 @@ fn problem(place: &ActorKey, bytes: u64) -> Problem {
                 namespace,
                 actor_type,
                 actor_id,
-            } = place;
+            } = key;
             (
                 format!("the actor {namespace}/{actor_type}/{actor_id:.100}"),
                 "divide its state among several actors",
             )
         }
     };
-    let what = format!(
+    let description = format!(
         "{subject} takes {} of one partition, and no split divides it",
         human::size(bytes)
     );
-    Problem::new(ProblemKind::PartitionOutgrown, what, advice).about(subject)
+    Problem::new(ProblemKind::PartitionOutgrown, description, advice).with_subject(subject)
 }
 
 #[cfg(test)]
@@ -111,7 +114,7 @@ mod tests {
                 prefix,
                 partition_key,
             }
-            .place()
+            .storage_key()
         };
         for (place, subject, way_out) in [
             (
@@ -125,7 +128,9 @@ mod tests {
                 "more values",
             ),
             (
-                TopicKey::new("prod", "pubsub", "clicks").shard(3).place(),
+                TopicKey::new("prod", "pubsub", "clicks")
+                    .shard(3)
+                    .storage_key(),
                 "the shard pubsub/clicks#3 of prod",
                 "retention",
             ),

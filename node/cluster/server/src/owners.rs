@@ -32,7 +32,7 @@ pub trait LocalOwners: Send + Sync {
     fn handed_turns(&self) -> usize;
 
     /// Tells the owner of a damaged copy whether a sound copy can take the partition.
-    fn set_sound_copy(&self, partition: PartitionId, has_sound_copy: bool);
+    fn set_intact_replica(&self, partition: PartitionId, has_sound_copy: bool);
 
     /// Fires no more reminders in the running epochs, because this node's clock is wrong.
     fn stop_firing(&self);

@@ -9,7 +9,7 @@ use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse};
 use callboard_network::meta::{self, MetaClient};
 
 /// This node's copy of the meta state shows a committed command within this time.
-const SEEN_WITHIN: Duration = Duration::from_secs(10);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the number of partitions does not change.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -52,7 +52,7 @@ pub async fn set(client: &MetaClient, partitions: u32) -> Result<(), Error> {
     );
     let mut states = client.watch();
     let seen = tokio::time::timeout(
-        SEEN_WITHIN,
+        APPLY_TIMEOUT,
         states.wait_for(|state| state.target_partitions() >= partitions),
     );
     if seen.await.is_ok_and(|seen| seen.is_ok()) {

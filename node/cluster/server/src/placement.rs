@@ -34,7 +34,7 @@ use tokio::sync::watch;
 use crate::joined_node::JoinedNode;
 use driver::GroupDriver;
 use gossiped::GossipedNodes;
-pub use leadership::{GroupLeadership, is_heard};
+pub use leadership::{GroupLeadership, has_recent_contact};
 use planner::PlacementPlanner;
 pub use rows::table;
 
@@ -47,7 +47,7 @@ pub fn start(
 ) {
     let (gossip, limits) = (
         GossipedNodes {
-            me: joined.node(),
+            local_node: joined.node(),
             view,
         },
         MoveLimits::default(),

@@ -9,20 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState, NodeRecord};
-use callboard_network::meta::log_second_copy;
+use callboard_network::meta::log_two_node_notice;
 
 use crate::departure::NodeDeparture;
 use crate::joined_node::JoinedNode;
 use crate::meta_records::wait_for_row;
 
 /// Between two attempts to register with the cluster.
-const REGISTER_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Registers this start of the node, with its address. Registers again whenever the cluster has
 /// removed the node as lost.
 pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: NodeDeparture) {
     let (meta, node) = (&joined.meta, joined.node());
-    let mut started = match joined.local.config.role {
+    let mut command = match joined.local.config.role {
         Some(_) => MetaCommand::PutNode {
             node,
             record: record.clone(),
@@ -32,38 +32,41 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
             record: record.clone(),
         },
     };
-    let registered = async {
+    let keep_registered = async {
         loop {
-            let answer = meta.propose(started.clone()).await;
-            if !matches!(answer, Ok(MetaResponse::Done)) {
-                tracing::info!(?answer, "this node is not registered yet");
-                tokio::time::sleep(REGISTER_AGAIN).await;
+            let response = meta.propose(command.clone()).await;
+            if !matches!(response, Ok(MetaResponse::Done)) {
+                tracing::info!(answer = ?response, "this node is not registered yet");
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             if wait_for_row(meta, node, record.node_start).await.is_err() {
                 continue;
             }
-            joined.local.keyring.mark_in_touch();
-            log_second_copy(&meta.state(), node);
-            let mut last = record.clone();
+            joined.local.keyring.mark_keys_current();
+            log_two_node_notice(&meta.state(), node);
+            let mut last_record = record.clone();
             let is_gone = |state: &Arc<MetaState>| match state.nodes.get(&node) {
-                Some(known) => {
-                    (last.role, last.leaving) = (known.role, known.leaving);
+                Some(current) => {
+                    (last_record.role, last_record.leaving) = (current.role, current.leaving);
                     false
                 }
                 None => true,
             };
             let gone = meta.watch().wait_for(is_gone).await.is_ok();
-            if !gone || departure.is_going() {
+            if !gone || departure.is_unregistering() {
                 return;
             }
             tracing::info!("the cluster had removed this node as lost: it registers again");
-            started = MetaCommand::PutNode { node, record: last };
+            command = MetaCommand::PutNode {
+                node,
+                record: last_record,
+            };
         }
     };
     tokio::select! {
         biased;
         () = joined.tasks().stopping() => {}
-        () = registered => {}
+        () = keep_registered => {}
     }
 }

@@ -17,7 +17,7 @@ use crate::member::ClusterMember;
 use crate::status::NodeState;
 
 /// This node's copy of the meta state shows a committed command within this time.
-const SEEN_WITHIN: Duration = Duration::from_secs(10);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the number of copies has not changed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -39,8 +39,8 @@ pub enum Error {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaProgress {
     /// The setting of the cluster.
-    pub wanted: u32,
-    /// The copies that each partition gets: `wanted`, but at most one on each storage node that
+    pub target: u32,
+    /// The copies that each partition gets: `target`, but at most one on each storage node that
     /// does not leave.
     pub possible: usize,
     /// Partitions with actors.
@@ -51,18 +51,19 @@ pub struct ReplicaProgress {
 
 impl ReplicaProgress {
     /// The progress by this copy of the meta state.
-    pub fn of(state: &MetaState) -> Self {
-        let wanted = state
+    pub fn from_state(state: &MetaState) -> Self {
+        let target = state
             .settings
             .as_ref()
             .map_or(0, |settings| settings.replicas);
-        let stores = |record: &&NodeRecord| record.role == StoredRole::Storage && !record.leaving;
+        let can_store =
+            |record: &&NodeRecord| record.role == StoredRole::Storage && !record.leaving;
         let possible = state
             .nodes
             .values()
-            .filter(stores)
+            .filter(can_store)
             .count()
-            .min(wanted as usize)
+            .min(target as usize)
             .max(1);
         let rows = || {
             state
@@ -75,7 +76,7 @@ impl ReplicaProgress {
             .filter(|row| !row.is_settled() || row.replicas.len() != possible)
             .count();
         Self {
-            wanted,
+            target,
             possible,
             partitions: rows().count(),
             changing,
@@ -91,7 +92,7 @@ impl ReplicaProgress {
 /// Any [`Error`]. After [`Error::NoLeader`] the number may have changed.
 pub async fn set(member: &ClusterMember, replicas: u32) -> Result<(), Error> {
     let client = &member.joined.meta;
-    if replicas < ReplicaProgress::of(&client.state()).wanted {
+    if replicas < ReplicaProgress::from_state(&client.state()).target {
         let nodes = member.survey().await.nodes();
         let down = nodes
             .iter()
@@ -109,8 +110,8 @@ pub async fn set(member: &ClusterMember, replicas: u32) -> Result<(), Error> {
     }
     tracing::info!(replicas, "an operator has set the number of copies");
     let mut states = client.watch();
-    let has_it = |state: &Arc<MetaState>| ReplicaProgress::of(state).wanted == replicas;
-    let is_seen = tokio::time::timeout(SEEN_WITHIN, states.wait_for(has_it))
+    let has_target = |state: &Arc<MetaState>| ReplicaProgress::from_state(state).target == replicas;
+    let is_seen = tokio::time::timeout(APPLY_TIMEOUT, states.wait_for(has_target))
         .await
         .is_ok_and(|seen| seen.is_ok());
     if is_seen {

@@ -23,21 +23,21 @@ use crate::status_report::{self, GroupReport, StatusReport};
 use crate::transport::SameProcess;
 
 /// A node sends its report within this time. It may first wait [`SLOW_SYNC`] for its disk.
-const ANSWER_LIMIT: Duration = Duration::from_millis(1_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Gossip may be wrong, so a node that it calls down is asked, too. But a dead node should not
 /// delay each status much.
-const ANSWER_LIMIT_IF_DOWN: Duration = Duration::from_millis(500);
+const DOWN_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The limit of one of several requests. By the second one, the node knows that its disk hangs, and
 /// does not wait for it.
-const TRY_LIMIT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that has not answered after this many requests counts as lost. If gossip says that it is
 /// up, it gets more.
-const TRIES: usize = 3;
-const TRIES_WHILE_UP: usize = 10;
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const MAX_ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS_WHILE_UP: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A finished sync shows the state of the disk for this long. So many requests for reports cause
 /// few syncs.
-const SYNC_COUNTS_FOR: Duration = Duration::from_secs(1);
+const SYNC_RESULT_TTL: Duration = Duration::from_secs(1);
 
 /// Asks other nodes for their reports.
 #[derive(Clone)]
@@ -51,33 +51,33 @@ impl ReportClient {
         Self { links, view }
     }
 
-    /// Asks once. `None`: the node has not answered in time, or its answer cannot be read.
-    pub async fn ask(&self, node: NodeId) -> Option<StatusReport> {
-        let limit = if self.view.borrow().is_up(node) {
-            ANSWER_LIMIT
+    /// Asks once. `None`: the node has not answered in time, or its response cannot be read.
+    pub async fn fetch(&self, node: NodeId) -> Option<StatusReport> {
+        let timeout = if self.view.borrow().is_up(node) {
+            RESPONSE_TIMEOUT
         } else {
-            ANSWER_LIMIT_IF_DOWN
+            DOWN_NODE_TIMEOUT
         };
-        status_report::decode(self.request(node, limit).await?).ok()
+        status_report::decode(self.request(node, timeout).await?).ok()
     }
 
     /// Asks several times, for a caller that takes a silent node for lost.
-    pub async fn ask_with_retries(&self, node: NodeId) -> Option<StatusReport> {
-        for tried in 0..TRIES_WHILE_UP {
-            if tried >= TRIES && !self.view.borrow().is_up(node) {
+    pub async fn fetch_with_retries(&self, node: NodeId) -> Option<StatusReport> {
+        for attempt in 0..MAX_ATTEMPTS_WHILE_UP {
+            if attempt >= MAX_ATTEMPTS && !self.view.borrow().is_up(node) {
                 break;
             }
-            if let Some(message) = self.request(node, TRY_LIMIT).await {
+            if let Some(message) = self.request(node, ATTEMPT_TIMEOUT).await {
                 return status_report::decode(message).ok();
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         None
     }
 
-    async fn request(&self, node: NodeId, limit: Duration) -> Option<wire::Report> {
+    async fn request(&self, node: NodeId, timeout: Duration) -> Option<wire::Report> {
         self.links
-            .ask(node, &wire::ReportQuery {}, limit)
+            .request(node, &wire::ReportQuery {}, timeout)
             .await
             .ok()
     }
@@ -85,7 +85,7 @@ impl ReportClient {
 
 /// Makes the whole report of this node: its replicas, its disk and its links. Clones share it.
 #[derive(Clone)]
-pub struct OwnReporter {
+pub struct LocalReporter {
     pub groups: Groups,
     pub owners: Arc<dyn LocalOwners>,
     pub peers: NodeLinks,
@@ -94,36 +94,36 @@ pub struct OwnReporter {
     pub gossip: GossipHandle,
 }
 
-impl OwnReporter {
+impl LocalReporter {
     /// Tries the disk, if other nodes rely on it. Returns how long this has waited in vain, or
     /// zero.
-    pub async fn try_disk(&self) -> Duration {
+    pub async fn probe_disk(&self) -> Duration {
         let is_alone = || {
             self.groups
                 .statuses()
                 .iter()
                 .all(|status| status.members.len() <= 1)
         };
-        if self.groups.has_synced_within(SYNC_COUNTS_FOR) || is_alone() {
+        if self.groups.has_synced_within(SYNC_RESULT_TTL) || is_alone() {
             return Duration::ZERO;
         }
         // A disk that is known to be slow is not waited for. The sync is still queued, so the
         // knowledge stays fresh.
-        let limit = if self.groups.current_sync() >= SLOW_SYNC {
+        let timeout = if self.groups.current_sync() >= SLOW_SYNC {
             Duration::ZERO
         } else {
             SLOW_SYNC
         };
-        tokio::time::timeout(limit, self.groups.try_sync(SLOW_SYNC))
+        tokio::time::timeout(timeout, self.groups.try_sync(SLOW_SYNC))
             .await
-            .map_or(limit, |()| Duration::ZERO)
+            .map_or(timeout, |()| Duration::ZERO)
     }
 
-    /// `waited`: what [`Self::try_disk`] has just returned.
-    pub fn report(&self, waited: Duration) -> StatusReport {
-        let own = own_report(&self.groups, &*self.owners);
+    /// `sync_wait`: what [`Self::probe_disk`] has just returned.
+    pub fn report(&self, sync_wait: Duration) -> StatusReport {
+        let base = local_report(&self.groups, &*self.owners);
         let mut report = StatusReport {
-            slowest_sync: self.groups.slowest_sync().max(waited),
+            slowest_sync: self.groups.slowest_sync().max(sync_wait),
             routes: self
                 .peers
                 .routes()
@@ -133,21 +133,21 @@ impl OwnReporter {
             unheard_by_udp: self.gossip.unheard_by_udp(),
             neighbour: self
                 .process
-                .neighbour_of(self.peers.identity().node)
+                .find_neighbour(self.peers.identity().node)
                 .map(|other| other.node),
             problems: self.problems.list(),
-            ..own
+            ..base
         };
         // Once the check of the data has listed the damage, its advice is more exact.
-        if !report.is_damaged() {
-            report.problems.extend(own.problems);
+        if !report.is_corrupt() {
+            report.problems.extend(base.problems);
         }
         report
     }
 }
 
 /// The report of this node on its replicas.
-pub fn own_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
+pub fn local_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
     let epoch = |group| match group {
         GroupId::Meta => None,
         GroupId::Partition(partition) => owners.epoch(partition),
@@ -159,15 +159,15 @@ pub fn own_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
         .as_ref()
         .map_or(0, |keys| keys.version);
     let advice = "stop no other node while this one checks its data";
-    let damage = groups
-        .is_damaged()
-        .then(|| damage_problem(&groups.witnesses(), advice));
-    let problems = Vec::from_iter(damage);
+    let corruption = groups
+        .is_corrupt()
+        .then(|| corruption_problem(&groups.witnesses(), advice));
+    let problems = Vec::from_iter(corruption);
     let alarms = groups.data_alarms();
     let groups = groups
         .statuses()
         .iter()
-        .map(|status| GroupReport::of(status, epoch(status.group)))
+        .map(|status| GroupReport::from_status(status, epoch(status.group)))
         .collect();
     let waiting_reminders = owners.waiting_reminders();
     let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -183,15 +183,15 @@ pub fn own_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
 }
 
 /// The problem of a node that has found damage. Its copies of `witnesses` apply no writes.
-pub fn damage_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Problem {
-    const DAMAGED: &str = "data on disk is damaged, so its copies do not count";
+pub fn corruption_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Problem {
+    const SUMMARY: &str = "data on disk is damaged, so its copies do not count";
     let stopped = match (witnesses.first(), witnesses.len()) {
-        (None, _) => return Problem::new(ProblemKind::DamagedCopy, DAMAGED, advice),
+        (None, _) => return Problem::new(ProblemKind::DamagedCopy, SUMMARY, advice),
         (Some(only), 1) => format!("partition {only}"),
         (Some(_), count) => format!("{count} partitions"),
     };
-    let what = format!(
-        "{DAMAGED}; for {stopped} it applies no writes, and serves no reminders and events"
+    let description = format!(
+        "{SUMMARY}; for {stopped} it applies no writes, and serves no reminders and events"
     );
-    Problem::new(ProblemKind::DamagedCopy, what, advice)
+    Problem::new(ProblemKind::DamagedCopy, description, advice)
 }

@@ -15,13 +15,13 @@ use callboard_network::foreign::ForeignContact;
 use callboard_os::small_files::{read_line, write_line};
 
 use crate::address::MemberScope;
-use crate::founding::{ClaimInquiry, FounderStage, OwnAddresses};
+use crate::founding::{ClaimVerifier, MembershipStage, OwnAddresses};
 use crate::joined_node::JoinedNode;
 
 /// The file with the address of the cluster for which this node has stopped.
-const CLAIMED: &str = "claimed-by";
+const CLAIMED_BY_FILE: &str = "claimed-by";
 /// A running node asks one sender at most in this time.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Asks again, if the node has stopped for another cluster in an earlier run.
 ///
@@ -29,19 +29,22 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 ///
 /// That cluster still has a member at this address.
 pub(crate) async fn refuse_if_still_claimed(joined: &JoinedNode) -> anyhow::Result<()> {
-    let file = joined.local.dir.join(CLAIMED);
+    let file = joined.local.dir.join(CLAIMED_BY_FILE);
     if !is_watched(joined) || !file.exists() {
         return Ok(());
     }
-    if stage(joined) == FounderStage::Alone {
+    if stage(joined) == MembershipStage::Alone {
         // Without the address, the node still hears the other cluster.
-        let known = read_line(&file)
+        let claimant = read_line(&file)
             .ok()
             .flatten()
             .and_then(|line| line.parse().ok());
-        let asking = inquiry(joined, Tasks::new());
-        if let Some(claimed) = asking
-            .listen(&joined.local.listeners, known.map(ForeignContact::Gossip))
+        let verifier = claim_verifier(joined, Tasks::new());
+        if let Some(claimed) = verifier
+            .listen(
+                &joined.local.listeners,
+                claimant.map(ForeignContact::Gossip),
+            )
             .await?
         {
             anyhow::bail!(second_cluster_text(&claimed.at));
@@ -65,16 +68,16 @@ pub(crate) fn is_watched(joined: &JoinedNode) -> bool {
 /// Returns, which stops the node, when it is the only member of its cluster and another cluster has
 /// a member at its address.
 pub(crate) async fn watch(joined: Arc<JoinedNode>) {
-    let mut asking = inquiry(&joined, joined.tasks().clone());
+    let mut verifier = claim_verifier(&joined, joined.tasks().clone());
     let claimed = async {
         loop {
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let Some(contact) = joined.local.peers.foreign_contacts().take() else {
                 continue;
             };
             // The stage is read again after the question, because a node may join meanwhile.
-            if stage(&joined) == FounderStage::Alone
-                && let Some(claim) = asking.claim(contact, || stage(&joined)).await
+            if stage(&joined) == MembershipStage::Alone
+                && let Some(claim) = verifier.check_contact(contact, || stage(&joined)).await
             {
                 return claim.at;
             }
@@ -86,7 +89,7 @@ pub(crate) async fn watch(joined: Arc<JoinedNode>) {
         at = claimed => at,
     };
     tracing::error!("{}", second_cluster_text(&at));
-    let file = joined.local.dir.join(CLAIMED);
+    let file = joined.local.dir.join(CLAIMED_BY_FILE);
     let written = tokio::task::spawn_blocking(move || write_line(&file, &at)).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::error!(
@@ -98,18 +101,18 @@ pub(crate) async fn watch(joined: Arc<JoinedNode>) {
 
 /// Which rows of the cluster's registry stand for this node.
 pub(crate) fn scope(joined: &JoinedNode) -> MemberScope {
-    if joined.entry.shares {
+    if joined.entry.uses_shared_store {
         MemberScope::Machine
     } else {
         MemberScope::Node
     }
 }
 
-fn stage(joined: &JoinedNode) -> FounderStage {
-    FounderStage::of(
+fn stage(joined: &JoinedNode) -> MembershipStage {
+    MembershipStage::for_node(
         &joined.meta.state(),
         joined.node(),
-        &OwnAddresses::of(&joined.address, scope(joined)),
+        &OwnAddresses::new(&joined.address, scope(joined)),
     )
 }
 
@@ -122,11 +125,11 @@ fn second_cluster_text(at: &str) -> String {
     )
 }
 
-fn inquiry(joined: &JoinedNode, tasks: Tasks) -> ClaimInquiry {
-    let own = OwnAddresses::of(&joined.address, scope(joined));
-    ClaimInquiry::new(
+fn claim_verifier(joined: &JoinedNode, tasks: Tasks) -> ClaimVerifier {
+    let own_addresses = OwnAddresses::new(&joined.address, scope(joined));
+    ClaimVerifier::new(
         &joined.local.config,
-        own,
+        own_addresses,
         joined.meta.state().cluster,
         joined.local.peers.secured(),
         tasks,

@@ -6,13 +6,13 @@
 //! the others send their requests to it. When the holder ends, another process takes over. The
 //! store has no replicas, because copies on one disk would protect nothing.
 //!
-//! The store has a node of its own (`store_node`). Its id is in the store's folder, so it is the
+//! The store has a node of its own (`store_node`). Its id is in the store's directory, so it is the
 //! same in whichever process it runs. The node beside an app keeps its own id, its app's instances
 //! and its timers, and is a gateway of that cluster. To all other nodes a change of the holder is a
 //! storage node that starts again.
 //!
 //! ```text
-//!   <user data>/callboard/<cluster>/@shared/   folder: the processes that use, could take and hold the store
+//!   <user data>/callboard/<cluster>/@shared/   directory: the processes that use, could take and hold the store
 //!                                   @shared/data/   the data directory of the store's node
 //!                                   @apps/<node>/   what belongs to one app
 //! ```
@@ -39,7 +39,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::{AccountsConfig, Config, NodeRole, RegistryConfig};
-use callboard_os::discovery::{LocalEntry, LocalRegistration, this_place};
+use callboard_os::discovery::{LocalEntry, LocalRegistration, current_location};
 use callboard_os::{data_dir, port_holder};
 use callboard_types::NodeId;
 use callboard_util::Instant;
@@ -49,24 +49,26 @@ use tokio::sync::watch;
 use crate::departure;
 use crate::join::{JoinMode, OtherCluster};
 use crate::joined_node::JoinedNode;
-use crate::shared_folder::{SHARED_STORE, SharedStoreFolder, TakenStore, better_holder, is_open};
+use crate::shared_dir::{
+    SHARED_STORE, SharedStoreDirectory, SharedStoreLock, better_holder, is_remotely_reachable,
+};
 use crate::transport::SameProcess;
 use other_machines::OtherMachines;
 pub use store_node::{StoreNode, StoreParts, StoreWiring};
 
 /// How often a process looks whether the store is free.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a process looks whether another cluster has ended, and tries again to open the store
 /// after a failure.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Processes that are told to stop at the same moment have all withdrawn as takers within this
 /// time.
-const TOLD_TOGETHER: Duration = Duration::from_millis(150);
+const SIMULTANEOUS_STOP_WINDOW: Duration = Duration::from_millis(150);
 /// Running turns have this long if the store changes its holder, or is opened again, and this
 /// process goes on.
-const TURNS_END_WITHIN: Duration = Duration::from_secs(5);
+const TURN_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Another process takes over the store within this time, or this one opens it again.
-const TAKEN_WITHIN: Duration = Duration::from_secs(2);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This process's part in the shared store. Clones share it.
 #[derive(Clone)]
@@ -75,7 +77,7 @@ pub struct SharedStore {
 }
 
 struct SharedStoreInner {
-    folder: SharedStoreFolder,
+    directory: SharedStoreDirectory,
     /// Of the store's node.
     config: Config,
     /// The nodes of this process: the one beside the app calls the store's node directly.
@@ -89,7 +91,7 @@ struct SharedStoreInner {
     /// Why this process can neither hold the store nor reach its holder.
     trouble: watch::Sender<Option<String>>,
     /// What the other processes see of this one.
-    me: LocalEntry,
+    entry: LocalEntry,
     /// While these exist, the other processes know that this one can take the store, and that it
     /// uses the store.
     taker: Mutex<Option<LocalRegistration>>,
@@ -104,10 +106,10 @@ struct SharedStoreInner {
 enum StoreGoal {
     /// Hold it if no other process does.
     Hold,
-    /// Leave it to another process, when no turn runs, or at `turns_by`.
-    HandOver { turns_by: Instant },
+    /// Leave it to another process, when no turn runs, or at `turn_deadline`.
+    HandOver { turn_deadline: Instant },
     /// Close it in the same way: this process ends.
-    Close { turns_by: Instant },
+    Close { turn_deadline: Instant },
 }
 
 impl SharedStore {
@@ -116,15 +118,15 @@ impl SharedStore {
     ///
     /// # Errors
     ///
-    /// The folder cannot be written.
+    /// The directory cannot be written.
     pub fn start(
         path: &Path,
         config: &Config,
         process: &SameProcess,
         wiring: Box<dyn StoreWiring>,
     ) -> anyhow::Result<Self> {
-        let folder = SharedStoreFolder::open(path, &config.cluster)?;
-        let me = LocalEntry {
+        let directory = SharedStoreDirectory::open(path, &config.cluster)?;
+        let local_entry = LocalEntry {
             node: NodeId(rand::random()),
             name: config.node_name.clone(),
             pid: std::process::id(),
@@ -137,22 +139,22 @@ impl SharedStore {
                 .collect(),
             cluster: None,
             token: None,
-            shares: true,
+            uses_shared_store: true,
             ephemeral: false,
             data: path.to_owned(),
-            place: this_place(),
+            location: current_location(),
             running: None,
         };
-        let user = folder.users.register(&me)?;
-        let holds = config.role != Some(NodeRole::Gateway);
-        let taker = if holds {
-            Some(folder.takers.register(&me)?)
+        let user = directory.users.register(&local_entry)?;
+        let may_hold = config.role != Some(NodeRole::Gateway);
+        let taker = if may_hold {
+            Some(directory.takers.register(&local_entry)?)
         } else {
             None
         };
         let store = Self {
             inner: Arc::new(SharedStoreInner {
-                folder,
+                directory,
                 config: store_config(config),
                 process: process.clone(),
                 wiring,
@@ -160,14 +162,14 @@ impl SharedStore {
                 holds: watch::Sender::new(false),
                 goal: watch::Sender::new(StoreGoal::Hold),
                 trouble: watch::Sender::new(None),
-                me,
+                entry: local_entry,
                 taker: Mutex::new(taker),
                 user: Mutex::new(Some(user)),
                 tasks: Tasks::new(),
             }),
         };
         let tasks = &store.inner.tasks;
-        if holds {
+        if may_hold {
             tasks.spawn(TaskKind::Work, "shared-store", store.clone().run());
         }
         tasks.spawn(
@@ -180,7 +182,7 @@ impl SharedStore {
 
     /// How the node beside the app joins the cluster of this store.
     pub fn join_mode(&self) -> JoinMode<'_> {
-        JoinMode::Shares(&self.inner.folder)
+        JoinMode::UsesSharedStore(&self.inner.directory)
     }
 
     /// The store's node, if it runs in this process.
@@ -190,22 +192,22 @@ impl SharedStore {
 
     /// Waits about `limit` until the copies of the store count, if this process has it. Else this
     /// returns the reason.
-    pub async fn why_unready(&self, limit: Duration) -> Option<&'static str> {
+    pub async fn unready_reason(&self, limit: Duration) -> Option<&'static str> {
         let node = self.node()?;
         // The store cannot close while its node is in use here, and calls wait until it has closed.
         let closes = async {
             while self.node().is_some() {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
             () = closes => None,
-            why = node.member.why_unready(limit) => why,
+            reason = node.member.unready_reason(limit) => reason,
         }
     }
 
-    fn holds(&self) -> bool {
+    fn is_holder(&self) -> bool {
         *self.inner.holds.borrow()
     }
 
@@ -216,12 +218,13 @@ impl SharedStore {
 
     /// The other processes that can take the store.
     fn successors(&self) -> Vec<LocalEntry> {
-        let me = &self.inner.me;
-        let is_stopped =
-            |entry: &LocalEntry| entry.place == me.place && port_holder::is_stopped(entry.pid);
-        let takers = self.inner.folder.takers.peers().into_iter();
+        let local_entry = &self.inner.entry;
+        let is_stopped = |entry: &LocalEntry| {
+            entry.location == local_entry.location && port_holder::is_stopped(entry.pid)
+        };
+        let takers = self.inner.directory.takers.peers().into_iter();
         takers
-            .filter(|entry| entry.node != me.node && !is_stopped(entry))
+            .filter(|entry| entry.node != local_entry.node && !is_stopped(entry))
             .collect()
     }
 
@@ -230,10 +233,10 @@ impl SharedStore {
     }
 
     /// Waits until another process serves the store.
-    async fn served_elsewhere(&self, limit: Duration) {
+    async fn wait_until_served_elsewhere(&self, limit: Duration) {
         let served = async {
-            while self.holds() || self.inner.folder.holder.peers().is_empty() {
-                tokio::time::sleep(LOOK_AGAIN).await;
+            while self.is_holder() || self.inner.directory.holder.peers().is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let _ = tokio::time::timeout(limit, served).await;
@@ -241,17 +244,17 @@ impl SharedStore {
 
     /// For a process that is told to stop: it does not try to take the store any more. If it holds
     /// the store and another process can take it, this waits until that one serves it, `limit` at
-    /// most. Running turns have until `turns_by`.
-    pub async fn hand_over(&self, limit: Duration, turns_by: Instant) {
+    /// most. Running turns have until `turn_deadline`.
+    pub async fn hand_over(&self, limit: Duration, turn_deadline: Instant) {
         *self.inner.taker.lock() = None;
-        if !self.holds() {
+        if !self.is_holder() {
             return;
         }
-        tokio::time::sleep(TOLD_TOGETHER).await;
+        tokio::time::sleep(SIMULTANEOUS_STOP_WINDOW).await;
         if self.has_successor() {
-            self.leave_to_successor(turns_by, limit).await;
+            self.leave_to_successor(turn_deadline, limit).await;
         } else {
-            self.inner.folder.drains();
+            self.inner.directory.mark_draining();
         }
     }
 
@@ -261,25 +264,25 @@ impl SharedStore {
     ///
     /// No other process can take it.
     pub async fn give_up(&self, limit: Duration) -> Result<(), departure::Error> {
-        if !self.holds() {
+        if !self.is_holder() {
             return Ok(());
         }
         if !self.has_successor() {
-            return Err(departure::Error::NoHeir);
+            return Err(departure::Error::NoSuccessor);
         }
         *self.inner.taker.lock() = None;
-        self.leave_to_successor(clock::monotonic().saturating_add(TURNS_END_WITHIN), limit)
+        self.leave_to_successor(clock::monotonic().saturating_add(TURN_DRAIN_TIMEOUT), limit)
             .await;
         Ok(())
     }
 
     /// Hands the store over to another process, while this one continues.
-    async fn leave_to_successor(&self, turns_by: Instant, limit: Duration) {
+    async fn leave_to_successor(&self, turn_deadline: Instant, limit: Duration) {
         tracing::info!("hands the shared store over to another node of this machine");
         self.inner
             .goal
-            .send_replace(StoreGoal::HandOver { turns_by });
-        self.served_elsewhere(limit).await;
+            .send_replace(StoreGoal::HandOver { turn_deadline });
+        self.wait_until_served_elsewhere(limit).await;
     }
 
     /// For a process whose app has ended. Keeps the store open until another process can take it,
@@ -289,25 +292,27 @@ impl SharedStore {
         *self.inner.taker.lock() = None;
         *self.inner.user.lock() = None;
         let others_end = async {
-            while self.holds()
+            while self.is_holder()
                 && !self.has_successor()
-                && !self.inner.folder.users.peers().is_empty()
+                && !self.inner.directory.users.peers().is_empty()
             {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let _ = tokio::time::timeout(limit, others_end).await;
         // Without other users, the app of a turn that still runs has ended.
         let (now, is_used) = (
             clock::monotonic(),
-            !self.inner.folder.users.peers().is_empty(),
+            !self.inner.directory.users.peers().is_empty(),
         );
-        let turns_by = if is_used {
-            end.max(now.saturating_add(TURNS_END_WITHIN))
+        let turn_deadline = if is_used {
+            end.max(now.saturating_add(TURN_DRAIN_TIMEOUT))
         } else {
             now
         };
-        self.inner.goal.send_replace(StoreGoal::Close { turns_by });
+        self.inner
+            .goal
+            .send_replace(StoreGoal::Close { turn_deadline });
         self.inner.tasks.join().await;
     }
 
@@ -317,28 +322,28 @@ impl SharedStore {
         // Processes to which this one has left the store, because other machines can reach them.
         let mut offered = BTreeSet::new();
         loop {
-            let taken = tokio::select! {
+            let lock = tokio::select! {
                 biased;
                 _ = goal.wait_for(|goal| matches!(goal, StoreGoal::Close { .. })) => return,
-                taken = self.open_store(&mut offered) => taken,
+                lock = self.acquire_lock(&mut offered) => lock,
             };
-            let Some(taken) = taken else { return };
+            let Some(lock) = lock else { return };
             self.inner.holds.send_replace(true);
-            let served = self.serve(&taken, &offered).await;
-            drop(taken);
+            let served = self.serve(&lock, &offered).await;
+            drop(lock);
             self.inner.holds.send_replace(false);
-            if let Err(why) = served {
+            if let Err(error) = served {
                 // The store is free meanwhile, because another process may be able to open it.
-                self.report(format!("{why:#}")).await;
+                self.report_and_wait(format!("{error:#}")).await;
             }
             if matches!(*goal.borrow_and_update(), StoreGoal::HandOver { .. }) {
-                self.served_elsewhere(TAKEN_WITHIN).await;
+                self.wait_until_served_elsewhere(TAKEOVER_TIMEOUT).await;
                 self.inner.goal.send_if_modified(|goal| {
-                    let goes_on = matches!(goal, StoreGoal::HandOver { .. });
-                    if goes_on {
+                    let was_handing_over = matches!(goal, StoreGoal::HandOver { .. });
+                    if was_handing_over {
                         *goal = StoreGoal::Hold;
                     }
-                    goes_on
+                    was_handing_over
                 });
             }
         }
@@ -346,39 +351,40 @@ impl SharedStore {
 
     /// Waits until the store is free, and takes it. `None`: the nodes of this machine have a
     /// cluster that does not use it.
-    async fn open_store(&self, offered: &mut BTreeSet<NodeId>) -> Option<TakenStore> {
+    async fn acquire_lock(&self, offered: &mut BTreeSet<NodeId>) -> Option<SharedStoreLock> {
         loop {
             if self.inner.taker.lock().is_none() && self.has_successor() {
                 // This process is stopping, so others take the store first.
-                self.served_elsewhere(TAKEN_WITHIN).await;
+                self.wait_until_served_elsewhere(TAKEOVER_TIMEOUT).await;
             }
-            let folder = self.inner.folder.clone();
-            match tokio::task::spawn_blocking(move || folder.take()).await {
-                Ok(Ok(Some(taken))) => {
+            let directory = self.inner.directory.clone();
+            match tokio::task::spawn_blocking(move || directory.try_lock()).await {
+                Ok(Ok(Some(lock))) => {
                     let successors = self.successors();
                     offered.retain(|node| successors.iter().any(|entry| entry.node == *node));
-                    let Some(better) = better_holder(&self.inner.me, &successors, offered) else {
-                        return Some(taken);
+                    let Some(better) = better_holder(&self.inner.entry, &successors, offered)
+                    else {
+                        return Some(lock);
                     };
                     offered.insert(better);
-                    drop(taken);
-                    self.served_elsewhere(TAKEN_WITHIN).await;
+                    drop(lock);
+                    self.wait_until_served_elsewhere(TAKEOVER_TIMEOUT).await;
                 }
                 Ok(Ok(None))
-                    if !self.inner.folder.has_store()
-                        && !self.inner.folder.other_clusters().is_empty() =>
+                    if !self.inner.directory.has_store()
+                        && !self.inner.directory.other_clusters().is_empty() =>
                 {
                     tracing::info!(
                         "a cluster of this name runs on this machine with directories of its \
                          own: this node routes for it, and its app's data lies there"
                     );
-                    self.inner.folder.record_unshared_data();
+                    self.inner.directory.record_unshared_data();
                     // It never takes the store from now on, so no holder must wait for that.
                     *self.inner.taker.lock() = None;
                     return None;
                 }
-                Ok(Ok(None)) => tokio::time::sleep(LOOK_AGAIN).await,
-                Ok(Err(error)) => self.report(format!("{error:#}")).await,
+                Ok(Ok(None)) => tokio::time::sleep(POLL_INTERVAL).await,
+                Ok(Err(error)) => self.report_and_wait(format!("{error:#}")).await,
                 Err(_) => return None,
             }
         }
@@ -389,27 +395,31 @@ impl SharedStore {
     /// # Errors
     ///
     /// This process cannot open the store.
-    async fn serve(&self, taken: &TakenStore, offered: &BTreeSet<NodeId>) -> anyhow::Result<()> {
+    async fn serve(
+        &self,
+        lock: &SharedStoreLock,
+        offered: &BTreeSet<NodeId>,
+    ) -> anyhow::Result<()> {
         let SharedStoreInner {
             config,
             process,
             wiring,
             goal,
             trouble,
-            folder,
+            directory,
             ..
         } = &*self.inner;
         let mut goal = goal.subscribe();
         // Not cancelled when this process is told to stop: a store that is half open could not be
         // closed.
-        let mut node = match StoreNode::open(config, process, &**wiring, taken, folder).await {
+        let mut node = match StoreNode::open(config, process, &**wiring, lock, directory).await {
             Ok(node) => Arc::new(node),
             Err(error) if error.is::<OtherCluster>() => return Ok(()),
             Err(error) => return Err(error),
         };
         trouble.send_replace(None);
-        tracing::info!(data = %taken.path().display(), "serves the store that the nodes of this machine share");
-        folder.log_unshared_data();
+        tracing::info!(data = %lock.path().display(), "serves the store that the nodes of this machine share");
+        directory.log_unshared_data();
         *self.inner.node.lock() = Some(node.clone());
         tokio::select! {
             biased;
@@ -419,11 +429,13 @@ impl SharedStore {
                 tracing::info!("hands the shared store over to a process that other machines can reach");
             }
         }
-        let turns_by = match *goal.borrow() {
-            StoreGoal::HandOver { turns_by } | StoreGoal::Close { turns_by } => turns_by,
-            StoreGoal::Hold => clock::monotonic().saturating_add(TURNS_END_WITHIN),
+        let turn_deadline = match *goal.borrow() {
+            StoreGoal::HandOver { turn_deadline } | StoreGoal::Close { turn_deadline } => {
+                turn_deadline
+            }
+            StoreGoal::Hold => clock::monotonic().saturating_add(TURN_DRAIN_TIMEOUT),
         };
-        node.at_rest(turns_by).await;
+        node.quiesce(turn_deadline).await;
         *self.inner.node.lock() = None;
         // Metrics and the API may still use the node for a moment.
         let node = loop {
@@ -431,28 +443,28 @@ impl SharedStore {
                 Ok(node) => break node,
                 Err(in_use) => node = in_use,
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
-        node.close(taken, turns_by).await;
+        node.close(lock, turn_deadline).await;
         Ok(())
     }
 
     /// Resolves when other machines need the store, cannot reach it in this process, and could do
     /// so in another one.
     async fn better_holder_needed(&self, node: &StoreNode, offered: &BTreeSet<NodeId>) {
-        if is_open(&self.inner.me) {
+        if is_remotely_reachable(&self.inner.entry) {
             return std::future::pending().await;
         }
-        let (mut machines, mut told) = (OtherMachines::default(), false);
+        let (mut machines, mut has_warned) = (OtherMachines::default(), false);
         loop {
-            tokio::time::sleep(TRY_AGAIN).await;
-            if !machines.look(&node.member) {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            if !machines.check(&node.member) {
                 continue;
             }
-            if better_holder(&self.inner.me, &self.successors(), offered).is_some() {
+            if better_holder(&self.inner.entry, &self.successors(), offered).is_some() {
                 return;
             }
-            if !std::mem::replace(&mut told, true) {
+            if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(
                     "nodes on other machines cannot reach the data in the shared store: no \
                      process that could hold it was started with --advertise. Start a node with \
@@ -463,18 +475,18 @@ impl SharedStore {
     }
 
     /// Logs a problem, and waits a moment before the next try.
-    async fn report(&self, why: String) {
-        self.report_trouble(why);
-        tokio::time::sleep(TRY_AGAIN).await;
+    async fn report_and_wait(&self, reason: String) {
+        self.report_trouble(reason);
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 
     /// Logs a problem once, and tells callers that wait for the start.
-    fn report_trouble(&self, why: String) {
-        self.inner.trouble.send_if_modified(|known| {
-            let changed = known.as_ref() != Some(&why);
+    fn report_trouble(&self, reason: String) {
+        self.inner.trouble.send_if_modified(|current| {
+            let changed = current.as_ref() != Some(&reason);
             if changed {
-                tracing::error!("{why}");
-                *known = Some(why);
+                tracing::error!("{reason}");
+                *current = Some(reason);
             }
             changed
         });
@@ -483,28 +495,30 @@ impl SharedStore {
     /// Reports why this process cannot reach the store while another one has the lock and does not
     /// serve it.
     async fn watch_holder(self) {
-        let mut silent_since = None;
+        let mut unreachable_since = None;
         loop {
             tokio::select! {
                 biased;
                 () = self.inner.tasks.stopping() => return,
-                () = tokio::time::sleep(TRY_AGAIN / 2) => {}
+                () = tokio::time::sleep(RETRY_INTERVAL / 2) => {}
             }
-            let why = if self.holds() {
+            let reason = if self.is_holder() {
                 None
             } else {
-                self.inner.folder.why_unreachable()
+                self.inner.directory.unreachable_reason()
             };
             let now = clock::monotonic();
-            match why {
-                Some((why, usual))
-                    if now.saturating_since(*silent_since.get_or_insert(now)) >= usual =>
+            match reason {
+                Some((reason, grace_period))
+                    if now.saturating_since(*unreachable_since.get_or_insert(now))
+                        >= grace_period =>
                 {
-                    self.report_trouble(why);
+                    self.report_trouble(reason);
                 }
                 Some(_) => {}
                 None => {
-                    if silent_since.take().is_some() && !self.inner.folder.holder.peers().is_empty()
+                    if unreachable_since.take().is_some()
+                        && !self.inner.directory.holder.peers().is_empty()
                     {
                         self.inner.trouble.send_replace(None);
                     }
@@ -519,13 +533,13 @@ impl SharedStore {
 ///
 /// # Errors
 ///
-/// The folder cannot be written.
-pub fn show_single_holder(joined: &JoinedNode) -> anyhow::Result<Option<LocalRegistration>> {
+/// The directory cannot be written.
+pub fn register_single_holder(joined: &JoinedNode) -> anyhow::Result<Option<LocalRegistration>> {
     let (data, config) = (&joined.local.dir, &joined.local.config);
     match data.parent() {
-        Some(folder) if data_dir::is_shared_store(data) && !config.standalone => {
-            SharedStoreFolder::open(folder, &config.cluster)?
-                .show_holder(&joined.entry)
+        Some(directory) if data_dir::is_shared_store(data) && !config.standalone => {
+            SharedStoreDirectory::open(directory, &config.cluster)?
+                .register_holder(&joined.entry)
                 .map(Some)
         }
         Some(_) | None => Ok(None),
@@ -546,7 +560,7 @@ fn store_config(config: &Config) -> Config {
         // The node beside the app switches accounts when the user starts it. The store may come to
         // this process later, when another process has switched them.
         registry: RegistryConfig {
-            accounts: AccountsConfig::AsBefore,
+            accounts: AccountsConfig::Unchanged,
             ..config.registry.clone()
         },
         ..config.clone()
@@ -563,7 +577,7 @@ mod tests {
         config.registry.accounts = AccountsConfig::Off;
         assert_eq!(
             store_config(&config).registry.accounts,
-            AccountsConfig::AsBefore
+            AccountsConfig::Unchanged
         );
     }
 }

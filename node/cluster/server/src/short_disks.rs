@@ -5,10 +5,10 @@
 //! - A node whose disk hangs or is slow does the same. The transfer needs no write here: the other
 //!   voters elect the next leader. If most disks are slow, nothing moves, because an election needs
 //!   their syncs and would only stop the calls.
-//! - Where most copies have no room, the owner refuses to store more ([`DiskRoom::is_short_for`]).
+//! - Where most copies have no room, the owner refuses to store more ([`DiskMonitor::is_short_for`]).
 //! - On a full disk, the copies take no more data from other nodes, and get the rest later
 //!   (`Groups::set_full`). This is only so for groups that can store without this copy. In the
-//!   others, a copy catches up only as far as its disk has room ([`DiskRoom::room_for_backlog`]).
+//!   others, a copy catches up only as far as its disk has room ([`DiskMonitor::space_for_backlog`]).
 //! - Where the topics are over their budget on the node of one copy, the owner refuses events for
 //!   shards with a backlog. At the hard limit there, it refuses all events.
 
@@ -19,23 +19,23 @@ use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_cluster_core::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
-use callboard_os::disk_room::{DiskRoom, LimitedGroups, TopicPressure};
+use callboard_os::disk_space::{DiskMonitor, LimitedGroups, TopicPressure};
 use callboard_raft::{GroupStatus, RefusedData};
 use callboard_types::{GroupId, NodeId, ReplicaId};
 use callboard_util::Instant;
 use futures_util::future::join_all;
 
-use crate::health::{SLOW_SYNC, keeps_up};
+use crate::health::{SLOW_SYNC, is_keeping_up};
 use crate::joined_node::JoinedNode;
-use crate::placement::{GroupLeadership, is_heard};
+use crate::placement::{GroupLeadership, has_recent_contact};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The pause after a snapshot has not fitted. Its leader would otherwise fill the disk again at
 /// once.
-const SNAPSHOT_PAUSE: Duration = Duration::from_secs(10);
+const SNAPSHOT_BACKOFF: Duration = Duration::from_secs(10);
 /// A node leads for this long with a short or slow disk. By then, nodes on the same disk have told
 /// the same of theirs.
-const LEADS_FOR: Duration = Duration::from_secs(3);
+const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// Acts on the free room and the speed of this node's disk, and on what gossip says of the others.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ pub struct ShortDiskWatch {
     pub joined: Arc<JoinedNode>,
     pub gossip: GossipHandle,
     pub leadership: GroupLeadership,
-    pub disk: DiskRoom,
+    pub disk: DiskMonitor,
 }
 
 impl ShortDiskWatch {
@@ -81,12 +81,13 @@ impl ShortDiskWatch {
                 (false, false) | (true, true) => {}
             }
             let is_slow = self.is_slow();
-            self.gossip.publish(|me| {
-                me.topics_over_budget = disk.topic_pressure() > TopicPressure::WithinBudget;
-                me.topics_at_limit = disk.topic_pressure() == TopicPressure::AtLimit;
-                me.evicts_events = disk.evicts_events();
-                me.disk_short = disk.is_short();
-                me.disk_slow = is_slow;
+            self.gossip.publish(|announcement| {
+                announcement.topics_over_budget =
+                    disk.topic_pressure() > TopicPressure::WithinBudget;
+                announcement.topics_at_limit = disk.topic_pressure() == TopicPressure::AtLimit;
+                announcement.evicts_events = disk.evicts_events();
+                announcement.disk_short = disk.is_short();
+                announcement.disk_slow = is_slow;
             });
             let view = self.gossip.view().borrow().clone();
             let statuses = if disk.is_full() {
@@ -100,33 +101,33 @@ impl ShortDiskWatch {
                 .map(|status| status.group);
             let now = clock::monotonic();
             exhausted_at = match exhausted_at {
-                Some(at) => (now.saturating_since(at) < SNAPSHOT_PAUSE).then_some(at),
-                None => (!self.joined.groups().has_room_for_snapshots()).then_some(now),
+                Some(at) => (now.saturating_since(at) < SNAPSHOT_BACKOFF).then_some(at),
+                None => (!self.joined.groups().has_snapshot_budget()).then_some(now),
             };
-            let for_snapshots = exhausted_at.map_or_else(
-                || disk.room_for_snapshots(&self.joined.local.dir),
+            let snapshot_capacity = exhausted_at.map_or_else(
+                || disk.space_for_snapshots(&self.joined.local.dir),
                 |_| Some(0),
             );
             self.joined.groups().set_full(RefusedData {
                 entries: spared.collect(),
-                snapshots_beyond: for_snapshots.map(Into::into),
-                backlog_beyond: disk.room_for_backlog().map(Into::into),
+                snapshot_budget: snapshot_capacity.map(Into::into),
+                backlog_budget: disk.space_for_backlog().map(Into::into),
             });
             disk.set_limited(self.limited_groups(&view));
-            let pause = disk.check_interval().min(LOOK_AGAIN);
+            let interval = disk.check_interval().min(POLL_INTERVAL);
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
-                () = clock::next_beat(pause) => {}
+                () = clock::next_beat(interval) => {}
             }
         }
     }
 
     fn limited_groups(&self, view: &ClusterView) -> LimitedGroups {
         let mut limited = LimitedGroups::default();
-        for status in self.led(view) {
+        for status in self.groups_to_check(view) {
             if !can_store(&status, view) {
-                limited.without_room.insert(status.group);
+                limited.out_of_space.insert(status.group);
             }
             let running = status.members.values().filter(|node| view.is_up(**node));
             if running
@@ -152,7 +153,7 @@ impl ShortDiskWatch {
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
-                () = tokio::time::sleep(LEADS_FOR) => {}
+                () = tokio::time::sleep(HANDOVER_DELAY) => {}
             }
             let is_unfit = self.disk.is_short() || self.is_slow();
             if !was_unfit && self.is_slow() {
@@ -167,19 +168,19 @@ impl ShortDiskWatch {
             if was_unfit && is_unfit {
                 let view = self.gossip.view().borrow().clone();
                 let moves: Vec<_> = self
-                    .led(&view)
+                    .groups_to_check(&view)
                     .iter()
                     .filter_map(|status| next_leader(status, &view))
                     .collect();
                 let moves = moves
                     .into_iter()
                     .map(|(group, node, replica)| self.leadership.hand_over(group, node, replica));
-                let moved = tokio::select! {
+                let results = tokio::select! {
                     biased;
                     () = self.joined.tasks().stopping() => return,
-                    moved = join_all(moves) => moved,
+                    results = join_all(moves) => results,
                 };
-                for error in moved.into_iter().filter_map(Result::err) {
+                for error in results.into_iter().filter_map(Result::err) {
                     tracing::debug!(%error, "this node still leads a group, although its disk is full or slow");
                 }
             }
@@ -188,7 +189,7 @@ impl ShortDiskWatch {
     }
 
     /// The groups that this node leads. None as long as every disk has room and is fast.
-    fn led(&self, view: &ClusterView) -> Vec<GroupStatus> {
+    fn groups_to_check(&self, view: &ClusterView) -> Vec<GroupStatus> {
         if !view
             .nodes()
             .any(|report| report.disk_short || report.disk_slow || report.topics_over_budget)
@@ -204,12 +205,12 @@ impl ShortDiskWatch {
     }
 }
 
-fn has_room(view: &ClusterView, node: NodeId) -> bool {
+fn has_free_space(view: &ClusterView, node: NodeId) -> bool {
     view.is_up(node) && view.node(node).is_some_and(|report| !report.disk_short)
 }
 
 fn has_healthy_disk(view: &ClusterView, node: NodeId) -> bool {
-    has_room(view, node) && view.node(node).is_some_and(|report| !report.disk_slow)
+    has_free_space(view, node) && view.node(node).is_some_and(|report| !report.disk_slow)
 }
 
 /// The highest pressure of topics on the disk of a copy. A short disk does not count: its copy may
@@ -218,7 +219,7 @@ fn topic_pressure(status: &GroupStatus, view: &ClusterView) -> TopicPressure {
     let reports = status
         .members
         .values()
-        .filter(|node| has_room(view, **node))
+        .filter(|node| has_free_space(view, **node))
         .filter_map(|node| view.node(*node));
     let pressures =
         reports.map(
@@ -233,11 +234,11 @@ fn topic_pressure(status: &GroupStatus, view: &ClusterView) -> TopicPressure {
 
 /// Whether most copies have room.
 fn can_store(status: &GroupStatus, view: &ClusterView) -> bool {
-    most_voters(status, |node| has_room(view, node))
+    has_fit_majority(status, |node| has_free_space(view, node))
 }
 
 /// While the voters change, this must be so for the former and for the next ones.
-fn most_voters(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) -> bool {
+fn has_fit_majority(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) -> bool {
     let fits = |replica: &&ReplicaId| {
         status
             .members
@@ -253,7 +254,9 @@ fn most_voters(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) -> bool {
 /// The voter with a healthy disk that lacks the fewest entries. `None`: the group gains nothing by
 /// another leader.
 fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, NodeId, ReplicaId)> {
-    if status.group == GroupId::Meta || !most_voters(status, |node| has_healthy_disk(view, node)) {
+    if status.group == GroupId::Meta
+        || !has_fit_majority(status, |node| has_healthy_disk(view, node))
+    {
         return None;
     }
     let voters = status
@@ -261,7 +264,7 @@ fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, Nod
         .iter()
         .flatten()
         .copied()
-        .filter(|replica| is_heard(status, *replica));
+        .filter(|replica| has_recent_contact(status, *replica));
     let placed = voters.filter_map(|replica| {
         Some((
             *status.members.get(&replica)?,
@@ -269,11 +272,12 @@ fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, Nod
             status.lag(replica)?,
         ))
     });
-    let able = placed
-        .filter(|(node, replica, _)| has_healthy_disk(view, *node) && keeps_up(status, *replica));
-    let sound =
-        able.filter(|(node, _, _)| view.node(*node).is_some_and(|report| !report.data_damaged));
-    sound
+    let eligible = placed.filter(|(node, replica, _)| {
+        has_healthy_disk(view, *node) && is_keeping_up(status, *replica)
+    });
+    let intact =
+        eligible.filter(|(node, _, _)| view.node(*node).is_some_and(|report| !report.data_corrupt));
+    intact
         .min_by_key(|(_, _, lag)| *lag)
         .map(|(node, replica, _)| (status.group, node, replica))
 }
@@ -320,7 +324,7 @@ mod tests {
                 topics_at_limit: false,
                 disk_short: short.contains(&node),
                 disk_slow: slow.contains(&node),
-                data_damaged: false,
+                data_corrupt: false,
                 has_problems: false,
                 missed_firings: "".into(),
                 subscriptions: 0,
@@ -338,15 +342,15 @@ mod tests {
             members: (1..=3)
                 .map(|node| (ReplicaId(node), NodeId(node)))
                 .collect(),
-            agreed: true,
+            is_membership_committed: true,
             last_log: 9,
             last_term: 1,
             applied: 9,
-            expected: 7,
+            expected_index: 7,
             restricted: false,
             modulus: None,
             matched: BTreeMap::from([(ReplicaId(2), 7), (ReplicaId(3), 8)]),
-            heard: BTreeMap::from([
+            since_last_ack: BTreeMap::from([
                 (ReplicaId(2), Duration::ZERO),
                 (ReplicaId(3), Duration::ZERO),
             ]),

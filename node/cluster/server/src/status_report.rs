@@ -91,7 +91,7 @@ pub struct ReplicaReport {
     /// Whether it votes after the current change of voters. Meaningless while there is no change.
     pub incoming: bool,
     /// In the report of a leader: how long ago the member last answered it.
-    pub heard: Option<Duration>,
+    pub last_contact: Option<Duration>,
     /// In the report of a leader: the last entry that the member has acknowledged.
     pub matched: u64,
     /// In the report of a leader: how far the member has come, if it is far behind.
@@ -101,7 +101,7 @@ pub struct ReplicaReport {
 impl StatusReport {
     /// Whether the node knows of damage in its data. All its replicas share their files, so none of
     /// them is sound.
-    pub fn is_damaged(&self) -> bool {
+    pub fn is_corrupt(&self) -> bool {
         self.problems
             .iter()
             .any(|problem| problem.kind == ProblemKind::DamagedCopy)
@@ -115,7 +115,7 @@ impl StatusReport {
 
 impl GroupReport {
     /// The report of a replica on this node. `epoch` is given if the node owns the partition.
-    pub fn of(status: &GroupStatus, epoch: Option<Epoch>) -> Self {
+    pub fn from_status(status: &GroupStatus, epoch: Option<Epoch>) -> Self {
         let votes = |set: usize, replica: &ReplicaId| {
             status
                 .voters
@@ -127,7 +127,7 @@ impl GroupReport {
             node: *node,
             votes: votes(0, replica),
             incoming: votes(1, replica),
-            heard: status.heard.get(replica).copied(),
+            last_contact: status.since_last_ack.get(replica).copied(),
             matched: status.matched.get(replica).copied().unwrap_or(0),
             transfer: status.transfers.get(replica).copied(),
         };
@@ -143,19 +143,19 @@ impl GroupReport {
             quorum_ack: status.quorum_ack.filter(|_| status.is_leader()),
             members: status.members.iter().map(member).collect(),
             is_joint: status.voters.len() > 1,
-            expected: status.is_leader().then_some(status.expected),
+            expected: status.is_leader().then_some(status.expected_index),
             restricted: status.restricted,
             modulus: status.modulus,
         }
     }
 
     /// Whether the replica takes itself for the leader. It may not have heard of a higher term yet.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.role == ReplicaRole::Leader
     }
 
     /// The sets of voters. The group needs a majority of each set.
-    pub fn electorates(&self) -> Vec<BTreeSet<NodeId>> {
+    pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
         let set = |votes: fn(&ReplicaReport) -> bool| -> BTreeSet<NodeId> {
             self.members
                 .iter()
@@ -171,7 +171,7 @@ impl GroupReport {
     }
 }
 
-/// The answer to an operator's request for the node's status.
+/// The response to an operator's request for the node's status.
 pub fn encode(report: &StatusReport) -> wire::Report {
     let groups = report.groups.iter().map(encode_group).collect();
     let waiting_reminders = report.waiting_reminders.clone().into_iter().collect();
@@ -231,7 +231,7 @@ fn decode_problem(message: wire::ReportedProblem) -> Problem {
     } = message;
     let since = since_us.map(Timestamp::from_micros);
     Problem {
-        kind: ProblemKind::named(&kind),
+        kind: ProblemKind::from_name(&kind),
         subject,
         what,
         advice,
@@ -305,7 +305,7 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
         node: member.node.0,
         votes: member.votes,
         incoming: member.incoming,
-        heard_us: member.heard.map(micros),
+        heard_us: member.last_contact.map(micros),
         matched: member.matched,
         transfer: member.transfer.map(encode_transfer),
     };
@@ -379,7 +379,7 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
         node: NodeId(member.node),
         votes: member.votes,
         incoming: member.incoming,
-        heard: member.heard_us.map(Duration::from_micros),
+        last_contact: member.heard_us.map(Duration::from_micros),
         matched: member.matched,
         transfer: member.transfer.map(decode_transfer),
     };
@@ -416,7 +416,7 @@ mod tests {
             node: NodeId(node),
             votes,
             incoming,
-            heard: Some(Duration::from_micros(node)),
+            last_contact: Some(Duration::from_micros(node)),
             matched: 7,
             transfer: Some(TransferProgress {
                 stage: if votes {
@@ -462,7 +462,7 @@ mod tests {
             neighbour: Some(NodeId(9)),
             problems: vec![
                 Problem::new(ProblemKind::DiskFull, "what", "advice")
-                    .about("a")
+                    .with_subject("a")
                     .since(Timestamp(4)),
             ],
             waiting_reminders: BTreeMap::from([("Cat".to_owned(), 5)]),
@@ -489,9 +489,9 @@ mod tests {
                 .map(|set| set.into_iter().map(|node| node.0).collect())
                 .collect()
         };
-        assert_eq!(nodes(report.groups[0].electorates()), [vec![1]]);
+        assert_eq!(nodes(report.groups[0].voter_sets()), [vec![1]]);
         assert_eq!(
-            nodes(report.groups[1].electorates()),
+            nodes(report.groups[1].voter_sets()),
             [vec![1], vec![2]],
             "two while voters change"
         );

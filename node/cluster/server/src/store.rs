@@ -12,8 +12,8 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::{clock, descriptors};
 use callboard_config::{Config, NodeRole};
 use callboard_network::peer::NodeLinks;
-use callboard_os::memory_room::memory_size;
-use callboard_os::{disk_room, private_dir};
+use callboard_os::memory_pressure::memory_size;
+use callboard_os::{disk_space, private_dir};
 use callboard_raft::{Groups, GroupsConfig, StartError};
 use callboard_storage::{DiskPlan, StateDb};
 use callboard_types::{GroupId, NodeId};
@@ -23,23 +23,23 @@ use crate::owners::LocalOwners;
 use crate::transport::GroupTransport;
 
 /// An empty file in the store: the last start was refused because the log had lost its end.
-const LOST_END: &str = "LOST_END";
+const LOST_END_MARKER: &str = "LOST_END";
 /// Memory of the store of a gateway, which keeps only copies of small rows.
 const GATEWAY_MEMORY: u64 = 8 << 20;
 /// Other stores take up to this part of the memory, and no less than the smallest size.
-const MEMORY_PART: u64 = 8;
-const SMALLEST_MEMORY: u64 = 64 << 20;
+const MEMORY_DIVISOR: u64 = 8;
+const MIN_MEMORY: u64 = 64 << 20;
 /// More jobs than these hardly make compactions faster.
-const MOST_JOBS: usize = 16;
+const MAX_JOBS: usize = 16;
 /// The store is flushed when the log has grown by a quarter of the store's memory, but at the
 /// latest by this much, or after this time. Only then can the log be purged. A start after a crash
 /// applies the rest of the log again.
 const FLUSH_BYTES: u64 = 64 << 20;
-const FLUSH_EVERY: Duration = Duration::from_secs(60);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// Proposals in flight per group.
 const MAX_PROPOSALS: usize = 4_096;
 /// How often the store gets the time, by which it drops what has expired.
-const TELL_TIME_EVERY: Duration = Duration::from_secs(1);
+const CLOCK_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The store and the groups in it.
 #[derive(Clone)]
@@ -64,47 +64,47 @@ struct StoreShare {
 
 impl StoreShare {
     /// `memory` and `cores` are what the process may use.
-    fn of(config: &Config, memory: u64, cores: usize) -> Self {
-        let usual = match config.role {
+    fn new(config: &Config, memory: u64, cores: usize) -> Self {
+        let defaults = match config.role {
             Some(NodeRole::Gateway) => Self {
                 memory: GATEWAY_MEMORY,
                 background_jobs: 2,
             },
             Some(NodeRole::Storage) | None => Self {
-                memory: (memory / MEMORY_PART).max(SMALLEST_MEMORY),
-                background_jobs: (cores / 2).clamp(2, MOST_JOBS) as u8,
+                memory: (memory / MEMORY_DIVISOR).max(MIN_MEMORY),
+                background_jobs: (cores / 2).clamp(2, MAX_JOBS) as u8,
             },
         };
         Self {
-            memory: config.store_memory.unwrap_or(usual.memory),
-            background_jobs: config.store_jobs.unwrap_or(usual.background_jobs),
+            memory: config.store_memory.unwrap_or(defaults.memory),
+            background_jobs: config.store_jobs.unwrap_or(defaults.background_jobs),
         }
     }
 }
 
-/// Opens the store in the data directory. `alone` are the groups that continue with nothing but
+/// Opens the store in the data directory. `sole_replica_groups` are the groups that continue with nothing but
 /// their replica here.
 pub async fn open_store(
     config: &Config,
     dir: &Path,
-    alone: BTreeSet<GroupId>,
+    sole_replica_groups: BTreeSet<GroupId>,
     owners: Arc<dyn LocalOwners>,
     peers: &NodeLinks,
     tasks: &Tasks,
 ) -> anyhow::Result<OpenedStore> {
     let node = peers.identity().node;
     let wall_clock = Arc::new(AtomicI64::new(clock::wall().as_micros()));
-    let space = disk_room::free_bytes(dir);
+    let space = disk_space::free_bytes(dir);
     let disk = space
-        .map(|(_, size)| DiskPlan::of(size))
+        .map(|(_, size)| DiskPlan::new(size))
         .unwrap_or_default();
     let pauses_compactions = space.is_some_and(|(free, _)| free < 2 * disk.reserve());
-    let share = StoreShare::of(
+    let share = StoreShare::new(
         config,
         memory_size(),
         std::thread::available_parallelism().map_or(1, usize::from),
     );
-    if share.memory > memory_size().max(SMALLEST_MEMORY) {
+    if share.memory > memory_size().max(MIN_MEMORY) {
         tracing::warn!(
             memory_mib = memory_size() >> 20,
             "--store-memory is more than this process may use"
@@ -120,33 +120,33 @@ pub async fn open_store(
         sync: config.sync_log,
     };
     let path = dir.join(STORE);
-    let unusable = || format!("the store in {} cannot be opened", dir.display());
-    private_dir::create(&path).with_context(unusable)?;
+    let error_context = || format!("the store in {} cannot be opened", dir.display());
+    private_dir::create(&path).with_context(error_context)?;
     let is_loss_accepted =
-        path.join(LOST_END).exists() && !path.join(callboard_storage::MARK_FILE).exists();
+        path.join(LOST_END_MARKER).exists() && !path.join(callboard_storage::MARK_FILE).exists();
     let open = || {
         let (path, options) = (path.clone(), options.clone());
         tokio::task::spawn_blocking(move || callboard_storage::open(&path, &options))
     };
-    let stores = open().await?.with_context(unusable)?;
+    let stores = open().await?.with_context(error_context)?;
     tasks.spawn(
         TaskKind::Service,
         "store-clock",
-        tell_time(wall_clock, tasks.clone()),
+        update_store_clock(wall_clock, tasks.clone()),
     );
     let transport = Arc::new(GroupTransport(peers.clone()));
-    let flush_bytes = (share.memory / 4).min(FLUSH_BYTES).min(disk.flush());
-    let sized = GroupsConfig {
-        kept_log_bytes: disk.kept_log(),
+    let flush_bytes = (share.memory / 4).min(FLUSH_BYTES).min(disk.flush_bytes());
+    let raft_config = GroupsConfig {
+        kept_log_bytes: disk.retained_log_bytes(),
         transfer_rate: config.transfer_rate,
         flush_bytes,
         ..groups_config(node)
     };
     let recover = |stores| {
         Groups::recover(
-            sized.clone(),
+            raft_config.clone(),
             stores,
-            alone.clone(),
+            sole_replica_groups.clone(),
             owners.observer(),
             transport.clone(),
         )
@@ -157,8 +157,8 @@ pub async fn open_store(
     // RocksDB compacts as soon as it is open. If that meets damage, it refuses all writes, also
     // those of the start. A marked store compacts nothing, so an only copy then serves all that it
     // can read.
-    if matches!(&groups, Err(StartError::Storage(error)) if error.is_damage()) {
-        tokio::task::spawn_blocking(move || first_state.mark_damaged(true)).await?;
+    if matches!(&groups, Err(StartError::Storage(error)) if error.is_corruption()) {
+        tokio::task::spawn_blocking(move || first_state.mark_corrupt(true)).await?;
         match open().await? {
             Ok(stores) => {
                 state = Arc::downgrade(&stores.state);
@@ -168,21 +168,21 @@ pub async fn open_store(
         }
     }
     let groups = groups
-        .map_err(|error| with_way_out(error, dir))
-        .with_context(unusable)?;
+        .map_err(|error| with_recovery_hint(error, dir))
+        .with_context(error_context)?;
 
     if is_loss_accepted || groups.truncated_logs() > 0 {
-        let what = "the log had lost its end, and the node has started without it: acknowledged \
+        let description = "the log had lost its end, and the node has started without it: acknowledged \
                     writes may be lost";
         let advice =
             "check the latest data of your apps, or restore a backup. See `callboard help data`";
         tasks.problems().record(
-            Problem::new(ProblemKind::WritesLost, what, advice).about("start"),
+            Problem::new(ProblemKind::WritesLost, description, advice).with_subject("start"),
             1,
         );
     }
     // The file is absent after all but a refused start.
-    let _ = std::fs::remove_file(path.join(LOST_END));
+    let _ = std::fs::remove_file(path.join(LOST_END_MARKER));
     Ok(OpenedStore {
         groups,
         owners,
@@ -194,18 +194,18 @@ pub async fn open_store(
 
 /// Adds what an operator can do about a log that has lost its end, and notes the loss for the next
 /// start.
-fn with_way_out(error: StartError, dir: &Path) -> anyhow::Error {
+fn with_recovery_hint(error: StartError, dir: &Path) -> anyhow::Error {
     if !matches!(error, StartError::LostEnd { .. }) {
         return error.into();
     }
-    if let Err(error) = std::fs::write(dir.join(STORE).join(LOST_END), "") {
+    if let Err(error) = std::fs::write(dir.join(STORE).join(LOST_END_MARKER), "") {
         tracing::warn!(%error, "the next start cannot list the lost writes as a problem");
     }
 
-    let marks = dir.join(STORE).join(callboard_storage::MARK_FILE);
+    let mark_file = dir.join(STORE).join(callboard_storage::MARK_FILE);
     anyhow::Error::new(error).context(format!(
         "acknowledged writes are lost (to start without them, remove the file {})",
-        marks.display()
+        mark_file.display()
     ))
 }
 
@@ -220,18 +220,18 @@ pub fn groups_config(node: NodeId) -> GroupsConfig {
         kept_log_bytes: u64::MAX,
         transfer_rate: u64::MAX,
         flush_bytes: FLUSH_BYTES,
-        flush_every: FLUSH_EVERY,
+        flush_interval: FLUSH_INTERVAL,
         max_proposals: MAX_PROPOSALS,
     }
 }
 
-async fn tell_time(wall_clock: Arc<AtomicI64>, tasks: Tasks) {
+async fn update_store_clock(wall_clock: Arc<AtomicI64>, tasks: Tasks) {
     loop {
         wall_clock.store(clock::wall().as_micros(), Ordering::Relaxed);
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
-            () = clock::next_beat(TELL_TIME_EVERY) => {}
+            () = clock::next_beat(CLOCK_UPDATE_INTERVAL) => {}
         }
     }
 }
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn the_store_follows_the_machine_unless_a_flag_says_otherwise() {
         let share = |config: &Config, mib: u64, cores| {
-            let share = StoreShare::of(config, mib << 20, cores);
+            let share = StoreShare::new(config, mib << 20, cores);
             (share.memory >> 20, share.background_jobs)
         };
         let usual = Config::new("app");

@@ -111,12 +111,12 @@ impl SameProcess {
     }
 
     /// Whether the node is in this process, so that requests to it need no link.
-    pub(crate) fn has(&self, node: NodeId) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.nodes.read().contains_key(&node)
     }
 
     /// The other node of this process. Users see a process as one node.
-    pub(crate) fn neighbour_of(&self, node: NodeId) -> Option<Arc<PeerId>> {
+    pub(crate) fn find_neighbour(&self, node: NodeId) -> Option<Arc<PeerId>> {
         self.nodes
             .read()
             .values()
@@ -126,7 +126,7 @@ impl SameProcess {
     }
 
     /// The id of the sender and the handlers of the receiver, if both nodes are in this process.
-    fn between(&self, from: NodeId, to: NodeId) -> Option<(Arc<PeerId>, Arc<PeerHandlers>)> {
+    fn local_route(&self, from: NodeId, to: NodeId) -> Option<(Arc<PeerId>, Arc<PeerHandlers>)> {
         let nodes = self.nodes.read();
         Some((
             nodes.get(&from)?.id.clone(),
@@ -145,7 +145,7 @@ impl NodeClient for PeerLinks {
     ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
         Box::pin(async move {
             let lane = PeerLane::Calls;
-            let answer = match (self.process.between(self.node, to), kind) {
+            let response = match (self.process.local_route(self.node, to), kind) {
                 (Some((from, handlers)), _) => {
                     let call = PeerCall {
                         from,
@@ -153,8 +153,10 @@ impl NodeClient for PeerLinks {
                         body,
                         timeout: limit,
                     };
-                    match tokio::time::timeout(limit, handlers.answer(call, &self.tasks)).await {
-                        Ok(answer) => answer.map_err(PeerError::Refused),
+                    match tokio::time::timeout(limit, handlers.handle_local(call, &self.tasks))
+                        .await
+                    {
+                        Ok(response) => response.map_err(PeerError::Refused),
                         Err(_) => Err(PeerError::TimedOut),
                     }
                 }
@@ -168,7 +170,7 @@ impl NodeClient for PeerLinks {
                 }
                 (None, _) => self.peers.call(to, lane, kind, body, limit).await,
             };
-            answer.map_err(LinkError::from)
+            response.map_err(LinkError::from)
         })
     }
 }

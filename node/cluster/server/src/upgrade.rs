@@ -1,7 +1,7 @@
 //! Switches the protocol of a later version on, when all nodes have that version.
 //!
 //! Until then the nodes write nothing that the earlier version cannot read, so the operator can go
-//! back. A request that needs more asks [`MetaState::uses`] first. Only the node that takes the
+//! back. A request that needs more asks [`MetaState::uses_protocol`] first. Only the node that takes the
 //! request checks this: its copy of the meta state may be ahead of the copies of other nodes, but
 //! all of them have the program.
 
@@ -18,9 +18,9 @@ use callboard_types::NodeId;
 use crate::joined_node::JoinedNode;
 
 /// A committed change reaches this node within this time.
-const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many nodes a message names.
-const NAMED: usize = 10;
+const MAX_LISTED_NODES: usize = 10;
 
 /// Why an upgrade is not finished.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum Error {
     Older(String),
     /// These nodes have not answered. They may come back with the earlier version.
     #[error("these nodes do not answer: {0}. Start them, or remove them from the cluster")]
-    Silent(String),
+    Unresponsive(String),
     /// The meta group has not answered. The upgrade may still be finished.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
@@ -46,29 +46,34 @@ pub enum Error {
 }
 
 /// Has the cluster use the latest protocol of its nodes, and waits until this node knows it. This
-/// cannot be taken back. Repeating it is harmless. `answered`: the nodes that have just answered a
+/// cannot be taken back. Repeating it is harmless. `responsive`: the nodes that have just answered a
 /// question.
 ///
 /// # Errors
 ///
 /// See [`Error`].
-pub async fn finish(meta: &MetaClient, answered: &BTreeSet<NodeId>) -> Result<(), Error> {
+pub async fn finish(meta: &MetaClient, responsive: &BTreeSet<NodeId>) -> Result<(), Error> {
     let state = meta.state();
-    let protocol = target(&state);
-    if state.uses(protocol) {
+    let protocol = target_protocol(&state);
+    if state.uses_protocol(protocol) {
         return Ok(());
     }
-    may_finish(&state, answered)?;
+    check_can_finish(&state, responsive)?;
     match meta
         .propose(MetaCommand::FinishUpgrade { protocol })
         .await?
     {
         MetaResponse::Done => {}
-        MetaResponse::Rejected(why) => return Err(Error::Rejected(why)),
+        MetaResponse::Rejected(rejection) => return Err(Error::Rejected(rejection)),
     }
     let mut states = meta.watch();
-    let arrived = async { states.wait_for(|state| state.uses(protocol)).await.is_ok() };
-    if tokio::time::timeout(ARRIVES_WITHIN, arrived).await == Ok(true) {
+    let arrived = async {
+        states
+            .wait_for(|state| state.uses_protocol(protocol))
+            .await
+            .is_ok()
+    };
+    if tokio::time::timeout(PROPAGATION_TIMEOUT, arrived).await == Ok(true) {
         Ok(())
     } else {
         Err(Error::Late)
@@ -76,7 +81,7 @@ pub async fn finish(meta: &MetaClient, answered: &BTreeSet<NodeId>) -> Result<()
 }
 
 /// The latest protocol that any node speaks. This node may lack it.
-fn target(state: &MetaState) -> u32 {
+fn target_protocol(state: &MetaState) -> u32 {
     state
         .nodes
         .values()
@@ -86,16 +91,18 @@ fn target(state: &MetaState) -> u32 {
 
 /// The meta group checks the versions, too. But it names only one node, and does not know which
 /// nodes answer.
-fn may_finish(state: &MetaState, answered: &BTreeSet<NodeId>) -> Result<(), Error> {
-    if let Some(older) = names(state, state.nodes_without(target(state))) {
+fn check_can_finish(state: &MetaState, responsive: &BTreeSet<NodeId>) -> Result<(), Error> {
+    if let Some(older) = format_nodes(state, state.nodes_without_protocol(target_protocol(state))) {
         return Err(Error::Older(older));
     }
-    let silent = state
+    let unresponsive = state
         .nodes
         .keys()
         .copied()
-        .filter(|node| !answered.contains(node));
-    names(state, silent).map_or(Ok(()), |silent| Err(Error::Silent(silent)))
+        .filter(|node| !responsive.contains(node));
+    format_nodes(state, unresponsive).map_or(Ok(()), |unresponsive| {
+        Err(Error::Unresponsive(unresponsive))
+    })
 }
 
 /// What the status says about an upgrade that has begun.
@@ -105,14 +112,14 @@ pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
         .values()
         .map(|record| record.protocol)
         .max()
-        .filter(|latest| !state.uses(*latest))?;
-    match names(state, state.nodes_without(latest)) {
+        .filter(|latest| !state.uses_protocol(*latest))?;
+    match format_nodes(state, state.nodes_without_protocol(latest)) {
         Some(older) => {
-            let what =
+            let description =
                 format!("an upgrade is under way. These nodes have the earlier version: {older}");
             Some(Problem::new(
                 ProblemKind::UpgradeUnfinished,
-                what,
+                description,
                 "restart them one by one with the later version",
             ))
         }
@@ -125,22 +132,22 @@ pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
 }
 
 /// `None` if there are no nodes.
-fn names(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
+fn format_nodes(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
     let mut records = nodes.filter_map(|node| state.nodes.get(&node));
-    let named = records
+    let listed = records
         .by_ref()
-        .take(NAMED)
+        .take(MAX_LISTED_NODES)
         .map(|record| format!("{} at {}", record.name, record.address));
-    let named = named.collect::<Vec<_>>().join(", ");
+    let listed = listed.collect::<Vec<_>>().join(", ");
     match records.count() {
-        0 => (!named.is_empty()).then_some(named),
-        more => Some(format!("{named} and {more} more")),
+        0 => (!listed.is_empty()).then_some(listed),
+        more => Some(format!("{listed} and {more} more")),
     }
 }
 
 /// Has the links refuse older nodes as soon as an upgrade is finished. Runs until the node's tasks
 /// stop.
-pub(crate) async fn follow(joined: Arc<JoinedNode>) {
+pub(crate) async fn enforce_protocol(joined: Arc<JoinedNode>) {
     let (mut states, peers) = (joined.meta.watch(), &joined.local.peers);
     loop {
         let protocol = states.borrow_and_update().protocol;
@@ -187,13 +194,13 @@ mod tests {
             BTreeSet::from([1, 3].map(NodeId)),
         );
         assert!(
-            matches!(may_finish(&upgraded(&[1, 2]), &all), Err(Error::Older(names)) if names.ends_with("at c:1"))
+            matches!(check_can_finish(&upgraded(&[1, 2]), &all), Err(Error::Older(names)) if names.ends_with("at c:1"))
         );
         let state = upgraded(&[1, 2, 3]);
         assert!(
-            matches!(may_finish(&state, &two), Err(Error::Silent(names)) if names.ends_with("at b:1"))
+            matches!(check_can_finish(&state, &two), Err(Error::Unresponsive(names)) if names.ends_with("at b:1"))
         );
-        assert!(may_finish(&state, &all).is_ok());
+        assert!(check_can_finish(&state, &all).is_ok());
     }
 
     #[test]

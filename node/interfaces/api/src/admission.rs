@@ -4,7 +4,7 @@
 //! Requests that wait for others have limits of their own. While an app handles a call, it makes
 //! requests of its own (state, reminders, timers). With a single limit, many calls could use it up,
 //! and the requests that they need would be refused. Likewise, the start of a workflow waits for
-//! the answer of a worker.
+//! the response of a worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,9 +50,9 @@ impl RequestAdmission {
         config: &Config,
         metrics: Arc<Metrics>,
         resources: Arc<LiveResources>,
-        of_operators: watch::Receiver<Option<OperatorSecret>>,
+        operator_secret: watch::Receiver<Option<OperatorSecret>>,
     ) -> Self {
-        let counted = [(); 6].map(|()| OpenCounter::new(config.limits.requests));
+        let counters = [(); 6].map(|()| OpenCounter::new(config.limits.requests));
         let [
             calls,
             others,
@@ -60,9 +60,12 @@ impl RequestAdmission {
             workflows,
             workflow_workers,
             workflow_waits,
-        ] = counted.clone();
+        ] = counters.clone();
         metrics.compute(move || {
-            let count = counted.iter().map(|counter| counter.count()).sum::<usize>() as f64;
+            let count = counters
+                .iter()
+                .map(|counter| counter.count())
+                .sum::<usize>() as f64;
             vec![computed(
                 GAUGE,
                 "callboard_http_requests_in_flight",
@@ -72,8 +75,8 @@ impl RequestAdmission {
         });
         let (tokens, logs_calls) = (
             AcceptedTokens {
-                of_app: config.api_token.clone(),
-                of_operators,
+                app_token: config.api_token.clone(),
+                operator_secret,
             },
             config.api_logging,
         );
@@ -94,7 +97,7 @@ impl RequestAdmission {
 
     /// Whether the configuration allows this part of the API over `protocol`.
     pub(crate) fn offers(&self, protocol: ApiProtocol, label: Label) -> bool {
-        self.offers_group(protocol, group(label))
+        self.offers_group(protocol, endpoint_group(label))
     }
 
     /// The same for the release of a lock, which is a group of its own in Dapr.
@@ -109,7 +112,7 @@ impl RequestAdmission {
     }
 
     fn offers_group(&self, protocol: ApiProtocol, group: Option<EndpointGroup>) -> bool {
-        let Some(resources) = self.resources.with(ResourcePart::Api) else {
+        let Some(resources) = self.resources.current_with(ResourcePart::Api) else {
             return true;
         };
         let rules = resources.configuration.api.as_ref().zip(group);
@@ -119,7 +122,7 @@ impl RequestAdmission {
     /// Counts a request against its limit until the returned value is dropped. `None` if the limit
     /// is reached.
     pub(crate) fn admit(&self, label: Label) -> Option<OpenCount> {
-        self.counter(label).take()
+        self.counter(label).try_acquire()
     }
 
     fn counter(&self, label: Label) -> &Arc<OpenCounter> {
@@ -169,13 +172,13 @@ impl RequestAdmission {
 
     /// The entry for the log of API calls. `None`: the call is not logged. `method` gets whether
     /// paths are hidden.
-    pub(crate) fn log(
+    pub(crate) fn begin_log(
         &self,
         label: Label,
         headers: &HeaderMap,
         method: impl FnOnce(bool) -> String,
     ) -> Option<ApiLog> {
-        let logging = self.resources.with(ResourcePart::ApiLogging);
+        let logging = self.resources.current_with(ResourcePart::ApiLogging);
         let ApiLoggingSpec {
             enabled,
             obfuscate_urls,
@@ -198,7 +201,7 @@ impl RequestAdmission {
 }
 
 /// The name of a part of the API in a Configuration. `None` for parts that cannot be switched off.
-fn group(label: Label) -> Option<EndpointGroup> {
+fn endpoint_group(label: Label) -> Option<EndpointGroup> {
     let (name, version) = match label {
         Label::Invoke => ("invoke", "v1"),
         Label::ActorMethod
@@ -241,8 +244,8 @@ pub struct ApiLog {
 impl ApiLog {
     /// `protocol` is HTTP or gRPC, `code` a status of that protocol, and `size` the length of the
     /// answer.
-    pub fn write(self, protocol: &str, code: u16, size: Option<u64>, took: Duration) {
-        let duration = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    pub fn write(self, protocol: &str, code: u16, size: Option<u64>, elapsed: Duration) {
+        let duration = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         let Self { method, user_agent } = self;
         tracing::info!(
             method,

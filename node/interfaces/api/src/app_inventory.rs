@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock};
 use callboard_admin::apps::{AppComponentLine, AppSubscriptionLine};
 use callboard_config::{Config, WITHOUT_APP};
 use callboard_dapr::pubsub::subscription::TopicSubscription;
-use callboard_network::questions::{NodeQuestion, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_resources::{LiveResources, Resources};
-use callboard_util::human::shortened;
+use callboard_util::human::ellipsize;
 use serde::{Deserialize, Serialize};
 
 use crate::operations::metadata;
@@ -17,25 +17,25 @@ use crate::operations::metadata;
 /// a text.
 const MAX_COMPONENTS: usize = 1_000;
 const MAX_TARGETS: usize = 8;
-const MAX_TEXT: usize = 400;
+const MAX_TEXT_CHARS: usize = 400;
 
 /// Asks a node for the id and the namespace of its app. Gossip names only the apps that have a
 /// port.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct AppNameQuestion;
+pub(crate) struct AppNameQuery;
 
-impl NodeQuestion for AppNameQuestion {
+impl NodeQuery for AppNameQuery {
     const NAME: &'static str = "app-name";
-    type Answer = Option<[String; 2]>;
+    type Response = Option<[String; 2]>;
 }
 
 /// Asks the nodes of the app with this id. The others answer `None`.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct AppInventoryQuestion(pub String);
+pub(crate) struct AppInventoryQuery(pub String);
 
-impl NodeQuestion for AppInventoryQuestion {
+impl NodeQuery for AppInventoryQuery {
     const NAME: &'static str = "app-inventory";
-    type Answer = Option<AppInventory>;
+    type Response = Option<AppInventory>;
 }
 
 /// What one instance has. Its lines name no nodes.
@@ -46,44 +46,44 @@ pub(crate) struct AppInventory {
     pub subscriptions: Vec<AppSubscriptionLine>,
 }
 
-/// Adds the answers of this node. It answers already before its `subscriber` has started.
-pub fn answer(
-    handlers: QuestionHandlers,
+/// Adds the responses of this node. It answers already before its `subscriber` has started.
+pub fn register_handlers(
+    handlers: NodeQueryHandlers,
     config: Arc<Config>,
     resources: Arc<LiveResources>,
     subscriber: Arc<OnceLock<Subscriber>>,
-) -> QuestionHandlers {
+) -> NodeQueryHandlers {
     let names =
         (config.app_id != WITHOUT_APP).then(|| [config.app_id.clone(), config.namespace.clone()]);
-    let handlers = handlers.on(move |_: AppNameQuestion| names.clone());
+    let handlers = handlers.on(move |_: AppNameQuery| names.clone());
     handlers.on(
-        move |AppInventoryQuestion(app_id): AppInventoryQuestion| -> Option<AppInventory> {
-            let resources = resources.now();
+        move |AppInventoryQuery(app_id): AppInventoryQuery| -> Option<AppInventory> {
+            let resources = resources.current();
             let subscriptions = subscriber
                 .get()
                 .map(Subscriber::subscriptions)
                 .unwrap_or_default();
             (app_id == config.app_id).then(|| AppInventory {
                 namespace: config.namespace.clone(),
-                components: components(&resources),
+                components: component_lines(&resources),
                 subscriptions: subscriptions
                     .iter()
-                    .map(|one| subscription(one, &resources))
+                    .map(|entry| subscription_line(entry, &resources))
                     .collect(),
             })
         },
     )
 }
 
-fn components(resources: &Resources) -> Vec<AppComponentLine> {
+fn component_lines(resources: &Resources) -> Vec<AppComponentLine> {
     let line = |name: &str, kind: &str| AppComponentLine {
-        name: shortened(name, MAX_TEXT),
-        kind: shortened(kind, MAX_TEXT),
+        name: ellipsize(name, MAX_TEXT_CHARS),
+        kind: ellipsize(kind, MAX_TEXT_CHARS),
         ..AppComponentLine::default()
     };
-    let unused = resources.unused.iter().map(|one| AppComponentLine {
-        ignored: Some(shortened(&one.reason, MAX_TEXT)),
-        ..line(&one.name, &one.kind)
+    let unused = resources.unused.iter().map(|component| AppComponentLine {
+        ignored: Some(ellipsize(&component.reason, MAX_TEXT_CHARS)),
+        ..line(&component.name, &component.kind)
     });
     let stores = resources.stores.iter().map(|store| AppComponentLine {
         key_prefix: Some(store.prefix.clone()),
@@ -94,40 +94,49 @@ fn components(resources: &Resources) -> Vec<AppComponentLine> {
     let pubsubs = resources
         .pubsubs
         .iter()
-        .map(|one| line(&one.name, &one.kind));
-    let others = metadata::others(resources).filter(|one| {
+        .map(|component| line(&component.name, &component.kind));
+    let others = metadata::non_state_components(resources).filter(|component| {
         resources
-            .pubsub(one.name)
-            .is_none_or(|bus| bus.kind != one.kind)
+            .pubsub(component.name)
+            .is_none_or(|bus| bus.kind != component.kind)
     });
     unused
         .chain(stores)
         .chain(pubsubs)
-        .chain(others.map(|one| line(one.name, one.kind)))
+        .chain(others.map(|component| line(component.name, component.kind)))
         .take(MAX_COMPONENTS)
         .collect()
 }
 
-fn subscription(one: &TopicSubscription, resources: &Resources) -> AppSubscriptionLine {
+fn subscription_line(
+    subscription: &TopicSubscription,
+    resources: &Resources,
+) -> AppSubscriptionLine {
     let component = resources
-        .pubsub(&one.pubsub)
-        .filter(|component| component.may_subscribe(&one.topic));
-    let targets = match &one.actor {
+        .pubsub(&subscription.pubsub)
+        .filter(|component| component.may_subscribe(&subscription.topic));
+    let targets = match &subscription.actor {
         Some(actors) => vec![format!("{}.{}", actors.actor_type, actors.method)],
-        None => one
+        None => subscription
             .rules
             .iter()
             .take(MAX_TARGETS)
-            .map(|rule| shortened(&rule.path, MAX_TEXT))
+            .map(|rule| ellipsize(&rule.path, MAX_TEXT_CHARS))
             .collect(),
     };
     AppSubscriptionLine {
-        pubsub: one.pubsub.clone(),
-        topic: one.topic.clone(),
-        kind: one.kind.as_str().to_owned(),
-        group: component.map(|component| one.group.as_ref().unwrap_or(&component.group).clone()),
+        pubsub: subscription.pubsub.clone(),
+        topic: subscription.topic.clone(),
+        kind: subscription.kind.as_str().to_owned(),
+        group: component.map(|component| {
+            subscription
+                .group
+                .as_ref()
+                .unwrap_or(&component.group)
+                .clone()
+        }),
         targets,
-        dead_letter_topic: one.dead_letter_topic.clone(),
+        dead_letter_topic: subscription.dead_letter_topic.clone(),
         nodes: Vec::new(),
     }
 }

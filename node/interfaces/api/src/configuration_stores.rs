@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use callboard_network::questions::{NodeQuestion, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
 use callboard_resources::LiveResources;
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +12,11 @@ const MAX_STORES: usize = 100;
 
 /// Asks a node for its configuration stores.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct DefinedStoresQuestion;
+pub struct DefinedStoresQuery;
 
-impl NodeQuestion for DefinedStoresQuestion {
+impl NodeQuery for DefinedStoresQuery {
     const NAME: &'static str = "configuration-stores";
-    type Answer = Vec<DefinedStore>;
+    type Response = Vec<DefinedStore>;
 }
 
 /// A configuration store in the resource files of a node.
@@ -30,15 +30,15 @@ pub struct DefinedStore {
     pub is_encrypted: bool,
 }
 
-/// Adds the answer of this node. `namespace` is that of its app.
-pub fn answer(
-    handlers: QuestionHandlers,
+/// Adds the response of this node. `namespace` is that of its app.
+pub fn register_handlers(
+    handlers: NodeQueryHandlers,
     resources: Arc<LiveResources>,
     namespace: String,
-) -> QuestionHandlers {
-    handlers.on(move |_: DefinedStoresQuestion| -> Vec<DefinedStore> {
+) -> NodeQueryHandlers {
+    handlers.on(move |_: DefinedStoresQuery| -> Vec<DefinedStore> {
         let mut defined = Vec::new();
-        for store in resources.now().configurations.iter().take(MAX_STORES) {
+        for store in resources.current().configurations.iter().take(MAX_STORES) {
             let (namespace, name) = (namespace.clone(), store.name.clone());
             defined.push(DefinedStore {
                 namespace,

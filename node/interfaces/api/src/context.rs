@@ -80,7 +80,7 @@ pub struct NodeContext {
     /// Components, policies and the Configuration. They change when their files do.
     pub resources: Arc<LiveResources>,
     /// The pairs that callers have added to the node's metadata.
-    pub(crate) extended: RwLock<BTreeMap<String, String>>,
+    pub(crate) extended_metadata: RwLock<BTreeMap<String, String>>,
     /// Set by the code that starts and stops the node. Health checks and handlers read it.
     pub phase: watch::Sender<NodePhase>,
     /// The open subscriptions of apps to configuration items.
@@ -140,7 +140,7 @@ impl NodeContext {
             shared,
             store_blocks,
             resources,
-            extended: RwLock::default(),
+            extended_metadata: RwLock::default(),
             phase: watch::Sender::new(NodePhase::Starting),
             subscriptions: ConfigurationSubscriptions::default(),
             store_layouts: StoreLayouts::default(),

@@ -13,41 +13,41 @@ use callboard_actors::GatheredRows;
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ListedRow;
 use callboard_types::bucket::{self, StateBucket};
-use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, is_of_topics};
+use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, is_topic_namespace};
 
 /// What a filter decides about a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FilterVerdict {
-    Wanted,
+    Match,
     /// The row does not match, and neither does any row up to this position.
-    Jump(ScanPosition),
+    SkipTo(ScanPosition),
     /// The row does not match, and neither does any row behind it.
-    Beyond,
+    Stop,
 }
 
 /// A filter for sorted rows.
 pub trait RowFilter {
     /// No row up to this position matches. `None` if no row at all can match.
     fn start(&self) -> Option<ScanPosition>;
-    fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict;
+    fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict;
 
     /// Whether the rows of workflows can match.
-    fn shows_workflows(&self) -> bool {
+    fn includes_workflows(&self) -> bool {
         false
     }
 }
 
-/// The limits of one answer.
+/// The limits of one response.
 #[derive(Debug, Clone, Copy)]
-pub struct AnswerBounds {
-    /// The most rows in the answer.
+pub struct ResponseBounds {
+    /// The most rows in the response.
     pub limit: usize,
-    /// The row with which the answer reaches this size is its last one.
-    pub bytes: usize,
+    /// The row with which the response reaches this size is its last one.
+    pub max_bytes: usize,
     /// How many rows are read at a time.
-    pub page: usize,
-    /// After this many rows have been read, the answer ends with the current page.
-    pub visited: usize,
+    pub page_size: usize,
+    /// After this many rows have been read, the response ends with the current page.
+    pub max_visited: usize,
 }
 
 /// The rows that match, in order.
@@ -63,7 +63,7 @@ pub struct FilteredRows<R> {
 pub async fn walk<R, E, F>(
     filter: &impl RowFilter,
     after: Option<ScanPosition>,
-    bounds: AnswerBounds,
+    bounds: ResponseBounds,
     position: impl Fn(&R) -> ScanPosition,
     mut read: impl FnMut(ScanPosition, usize) -> F,
 ) -> Result<FilteredRows<R>, E>
@@ -78,40 +78,42 @@ where
     let mut after = after.map_or_else(|| start.clone(), |after| after.max(start.clone()));
     let (mut visited, mut bytes) = (0, 0);
     loop {
-        let GatheredRows { rows: page, more } = read(after.clone(), bounds.page).await?;
+        let GatheredRows { rows: page, more } = read(after.clone(), bounds.page_size).await?;
         // A page that is shorter because its rows are large counts as a whole one.
-        visited += bounds.page;
+        visited += bounds.page_size;
         for row in page {
-            let at = position(&row);
+            let row_position = position(&row);
             // The filter has skipped this row.
-            if at <= after {
+            if row_position <= after {
                 continue;
             }
-            let mut verdict = filter.judge(&at.0, &at.1);
-            if verdict == FilterVerdict::Wanted && at.0.is_of_service() && !filter.shows_workflows()
+            let mut verdict = filter.evaluate(&row_position.0, &row_position.1);
+            if verdict == FilterVerdict::Match
+                && row_position.0.is_service_key()
+                && !filter.includes_workflows()
             {
-                verdict = FilterVerdict::Jump(behind_type(&at.0));
+                verdict = FilterVerdict::SkipTo(after_type(&row_position.0));
             }
-            after = at;
+            after = row_position;
             match verdict {
-                FilterVerdict::Wanted => {
+                FilterVerdict::Match => {
                     bytes += row.size();
                     rows.push(row);
-                    if rows.len() == bounds.limit || bytes >= bounds.bytes {
+                    if rows.len() == bounds.limit || bytes >= bounds.max_bytes {
                         return Ok(FilteredRows {
                             rows,
                             more: Some(after),
                         });
                     }
                 }
-                FilterVerdict::Jump(to) => after = after.max(to),
-                FilterVerdict::Beyond => return Ok(FilteredRows { rows, more: None }),
+                FilterVerdict::SkipTo(to) => after = after.max(to),
+                FilterVerdict::Stop => return Ok(FilteredRows { rows, more: None }),
             }
         }
         if !more {
             return Ok(FilteredRows { rows, more: None });
         }
-        if visited >= bounds.visited {
+        if visited >= bounds.max_visited {
             return Ok(FilteredRows {
                 rows,
                 more: Some(after),
@@ -125,33 +127,33 @@ pub struct NamespaceRows<'a, J> {
     /// `None`: all namespaces.
     pub only: Option<&'a str>,
     /// Judges a row by the filter for its namespace, which is the first argument. See
-    /// [`judge_from_start`].
-    pub judge_in: J,
+    /// [`evaluate_from_start`].
+    pub evaluate_in: J,
 }
 
 impl<J: Fn(&str, &ActorKey, &str) -> FilterVerdict> RowFilter for NamespaceRows<'_, J> {
     fn start(&self) -> Option<ScanPosition> {
-        Some(before(self.only.unwrap_or_default(), "", ""))
+        Some(before_actor(self.only.unwrap_or_default(), "", ""))
     }
 
-    fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
-        let namespace = bucket::namespace_of_apps(&actor.namespace);
+    fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
+        let namespace = bucket::app_namespace(&actor.namespace);
         if self.only.is_some_and(|only| only != namespace) {
-            return FilterVerdict::Beyond;
+            return FilterVerdict::Stop;
         }
         // Lists of state do not show the rows of pub/sub. They follow all other rows of their
         // namespace.
-        let is_hidden = is_of_topics(&actor.namespace);
+        let is_hidden = is_topic_namespace(&actor.namespace);
         let verdict = if is_hidden {
-            FilterVerdict::Beyond
+            FilterVerdict::Stop
         } else {
-            (self.judge_in)(namespace, actor, key)
+            (self.evaluate_in)(namespace, actor, key)
         };
         match verdict {
-            FilterVerdict::Beyond if self.only.is_none() => {
-                FilterVerdict::Jump(behind_namespace(namespace))
+            FilterVerdict::Stop if self.only.is_none() => {
+                FilterVerdict::SkipTo(after_namespace(namespace))
             }
-            verdict @ (FilterVerdict::Wanted | FilterVerdict::Jump(_) | FilterVerdict::Beyond) => {
+            verdict @ (FilterVerdict::Match | FilterVerdict::SkipTo(_) | FilterVerdict::Stop) => {
                 verdict
             }
         }
@@ -170,37 +172,38 @@ impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
         self.filter.start()
     }
 
-    fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
-        let verdict = self.filter.judge(actor, key);
+    fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
+        let verdict = self.filter.evaluate(actor, key);
         let Some(has_instance) = &self.has_instance else {
             return verdict;
         };
-        if actor.is_companion() || (actor.is_instance() && verdict == FilterVerdict::Wanted) {
+        if actor.is_companion() || (actor.is_workflow_instance() && verdict == FilterVerdict::Match)
+        {
             if has_instance(actor) {
-                FilterVerdict::Wanted
+                FilterVerdict::Match
             } else {
-                FilterVerdict::Jump(behind_id(actor))
+                FilterVerdict::SkipTo(after_actor(actor))
             }
-        } else if verdict == FilterVerdict::Beyond {
-            FilterVerdict::Jump(before(COMPANIONS_NAMESPACE, "", ""))
+        } else if verdict == FilterVerdict::Stop {
+            FilterVerdict::SkipTo(before_actor(COMPANIONS_NAMESPACE, "", ""))
         } else {
             verdict
         }
     }
 
-    fn shows_workflows(&self) -> bool {
+    fn includes_workflows(&self) -> bool {
         self.has_instance.is_some()
     }
 }
 
 /// The verdict of a filter for a list that has not begun at the start of that filter: a jump goes
 /// at least there.
-pub fn judge_from_start(filter: &impl RowFilter, actor: &ActorKey, key: &str) -> FilterVerdict {
-    match filter.judge(actor, key) {
-        FilterVerdict::Jump(to) => filter.start().map_or(FilterVerdict::Beyond, |start| {
-            FilterVerdict::Jump(to.max(start))
+pub fn evaluate_from_start(filter: &impl RowFilter, actor: &ActorKey, key: &str) -> FilterVerdict {
+    match filter.evaluate(actor, key) {
+        FilterVerdict::SkipTo(to) => filter.start().map_or(FilterVerdict::Stop, |start| {
+            FilterVerdict::SkipTo(to.max(start))
         }),
-        verdict @ (FilterVerdict::Wanted | FilterVerdict::Beyond) => verdict,
+        verdict @ (FilterVerdict::Match | FilterVerdict::Stop) => verdict,
     }
 }
 
@@ -213,7 +216,7 @@ pub struct ActorRows<'a> {
 }
 
 impl ActorRows<'_> {
-    pub fn holds(&self, actor: &ActorKey) -> bool {
+    pub fn contains(&self, actor: &ActorKey) -> bool {
         *actor.namespace == *self.namespace
             && self
                 .actor_type
@@ -225,27 +228,31 @@ impl ActorRows<'_> {
 impl RowFilter for ActorRows<'_> {
     fn start(&self) -> Option<ScanPosition> {
         let id = self.actor_type.and(self.id).unwrap_or_default();
-        Some(before(
+        Some(before_actor(
             self.namespace,
             self.actor_type.unwrap_or_default(),
             id,
         ))
     }
 
-    fn judge(&self, actor: &ActorKey, _key: &str) -> FilterVerdict {
+    fn evaluate(&self, actor: &ActorKey, _key: &str) -> FilterVerdict {
         let (kind, id) = (&*actor.actor_type, &*actor.actor_id);
         if *actor.namespace != *self.namespace || self.actor_type.is_some_and(|only| kind > only) {
-            return FilterVerdict::Beyond;
+            return FilterVerdict::Stop;
         }
         match (self.actor_type, self.id) {
-            (Some(only), _) if kind < only => {
-                FilterVerdict::Jump(before(self.namespace, only, self.id.unwrap_or_default()))
+            (Some(only), _) if kind < only => FilterVerdict::SkipTo(before_actor(
+                self.namespace,
+                only,
+                self.id.unwrap_or_default(),
+            )),
+            (_, None) => FilterVerdict::Match,
+            (_, Some(only)) if id == only => FilterVerdict::Match,
+            (_, Some(only)) if id < only => {
+                FilterVerdict::SkipTo(before_actor(self.namespace, kind, only))
             }
-            (_, None) => FilterVerdict::Wanted,
-            (_, Some(only)) if id == only => FilterVerdict::Wanted,
-            (_, Some(only)) if id < only => FilterVerdict::Jump(before(self.namespace, kind, only)),
-            (Some(_), Some(_)) => FilterVerdict::Beyond,
-            (None, Some(_)) => FilterVerdict::Jump(behind_type(actor)),
+            (Some(_), Some(_)) => FilterVerdict::Stop,
+            (None, Some(_)) => FilterVerdict::SkipTo(after_type(actor)),
         }
     }
 }
@@ -258,62 +265,64 @@ pub struct PrefixRows<'a, A> {
     /// All apps that have registered types.
     pub apps: BTreeSet<&'a str>,
     /// Returns the app of a type.
-    pub app_of: A,
+    pub app_for_type: A,
 }
 
 impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
     fn start(&self) -> Option<ScanPosition> {
-        let first = self
+        let first_types = self
             .apps
             .iter()
-            .filter_map(|app| match rest(self.prefix, app) {
+            .filter_map(|app| match strip_part(self.prefix, app) {
                 PrefixRest::All => Some(""),
-                PrefixRest::Of(rest) => Some(first_part(rest)),
+                PrefixRest::Remainder(rest) => Some(first_part(rest)),
                 PrefixRest::None => None,
             });
-        first.min().map(|kind| before(self.namespace, kind, ""))
+        first_types
+            .min()
+            .map(|kind| before_actor(self.namespace, kind, ""))
     }
 
-    fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
+    fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
         let (kind, id) = (&*actor.actor_type, &*actor.actor_id);
         if *actor.namespace != *self.namespace {
-            return FilterVerdict::Beyond;
+            return FilterVerdict::Stop;
         }
-        let of_app = match rest(self.prefix, (self.app_of)(kind)) {
-            PrefixRest::All => return FilterVerdict::Wanted,
-            PrefixRest::Of(rest) => rest,
-            PrefixRest::None => return self.other_type(actor),
+        let type_prefix = match strip_part(self.prefix, (self.app_for_type)(kind)) {
+            PrefixRest::All => return FilterVerdict::Match,
+            PrefixRest::Remainder(rest) => rest,
+            PrefixRest::None => return self.skip_type(actor),
         };
-        let of_type = match rest(of_app, kind) {
-            PrefixRest::All => return FilterVerdict::Wanted,
-            PrefixRest::Of(rest) => rest,
-            PrefixRest::None => return self.other_type(actor),
+        let id_prefix = match strip_part(type_prefix, kind) {
+            PrefixRest::All => return FilterVerdict::Match,
+            PrefixRest::Remainder(rest) => rest,
+            PrefixRest::None => return self.skip_type(actor),
         };
-        match rest(of_type, id) {
-            PrefixRest::All => FilterVerdict::Wanted,
-            PrefixRest::Of(rest) => by_key(actor, key, rest),
+        match strip_part(id_prefix, id) {
+            PrefixRest::All => FilterVerdict::Match,
+            PrefixRest::Remainder(rest) => match_key_prefix(actor, key, rest),
             // An id that matches begins with the first part of the remaining prefix, so it does not
             // sort before that.
-            PrefixRest::None if id < first_part(of_type) => {
-                FilterVerdict::Jump(before(self.namespace, kind, first_part(of_type)))
+            PrefixRest::None if id < first_part(id_prefix) => {
+                FilterVerdict::SkipTo(before_actor(self.namespace, kind, first_part(id_prefix)))
             }
-            PrefixRest::None if id > of_type => FilterVerdict::Jump(behind_type(actor)),
-            PrefixRest::None => FilterVerdict::Jump(behind_id(actor)),
+            PrefixRest::None if id > id_prefix => FilterVerdict::SkipTo(after_type(actor)),
+            PrefixRest::None => FilterVerdict::SkipTo(after_actor(actor)),
         }
     }
 }
 
 /// Selects the rows of one actor or bucket whose key begins with a text.
-fn by_key(at: &ActorKey, key: &str, beginning: &str) -> FilterVerdict {
-    if key.starts_with(beginning) {
-        FilterVerdict::Wanted
-    } else if key < beginning {
+fn match_key_prefix(actor: &ActorKey, key: &str, key_prefix: &str) -> FilterVerdict {
+    if key.starts_with(key_prefix) {
+        FilterVerdict::Match
+    } else if key < key_prefix {
         // This position is right before the first key that may match.
-        let mut short = beginning.to_owned();
-        short.pop();
-        FilterVerdict::Jump((at.clone(), short))
+        let mut predecessor = key_prefix.to_owned();
+        predecessor.pop();
+        FilterVerdict::SkipTo((actor.clone(), predecessor))
     } else {
-        FilterVerdict::Jump(behind_id(at))
+        FilterVerdict::SkipTo(after_actor(actor))
     }
 }
 
@@ -326,23 +335,25 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for StateRowsByPrefix<'a, A> {
         self.0.start().or_else(|| Some(self.first_bucket()))
     }
 
-    fn judge(&self, at: &ActorKey, key: &str) -> FilterVerdict {
-        match StateBucket::at(at).filter(|bucket| bucket.namespace == self.0.namespace) {
+    fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
+        match StateBucket::from_storage_key(actor)
+            .filter(|bucket| bucket.namespace == self.0.namespace)
+        {
             Some(bucket) => {
-                let beginning = bucket.beginning();
-                match self.0.prefix.strip_prefix(&*beginning) {
-                    Some(rest) => by_key(at, key, rest),
-                    None if beginning.starts_with(self.0.prefix) => FilterVerdict::Wanted,
-                    None => FilterVerdict::Jump(behind_id(at)),
+                let bucket_prefix = bucket.full_key_prefix();
+                match self.0.prefix.strip_prefix(&*bucket_prefix) {
+                    Some(rest) => match_key_prefix(actor, key, rest),
+                    None if bucket_prefix.starts_with(self.0.prefix) => FilterVerdict::Match,
+                    None => FilterVerdict::SkipTo(after_actor(actor)),
                 }
             }
-            None => match self.0.judge(at, key) {
-                FilterVerdict::Beyond if *at.namespace == *self.0.namespace => {
-                    FilterVerdict::Jump(self.first_bucket())
+            None => match self.0.evaluate(actor, key) {
+                FilterVerdict::Stop if *actor.namespace == *self.0.namespace => {
+                    FilterVerdict::SkipTo(self.first_bucket())
                 }
-                verdict @ (FilterVerdict::Wanted
-                | FilterVerdict::Jump(_)
-                | FilterVerdict::Beyond) => verdict,
+                verdict @ (FilterVerdict::Match
+                | FilterVerdict::SkipTo(_)
+                | FilterVerdict::Stop) => verdict,
             },
         }
     }
@@ -351,24 +362,27 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for StateRowsByPrefix<'a, A> {
 impl<A> StateRowsByPrefix<'_, A> {
     /// Buckets sort right behind the actors of their namespace.
     fn first_bucket(&self) -> ScanPosition {
-        before(&bucket::namespace_of(self.0.namespace), "", "")
+        before_actor(&bucket::bucket_namespace(self.0.namespace), "", "")
     }
 }
 
 impl<A> PrefixRows<'_, A> {
     /// The verdict for a row whose type does not match.
-    fn other_type(&self, actor: &ActorKey) -> FilterVerdict {
+    fn skip_type(&self, actor: &ActorKey) -> FilterVerdict {
         let kind = &*actor.actor_type;
         // A type that matches begins with the remaining prefix, or is shorter and sorts before it.
-        let is_beyond = self.apps.iter().all(|app| match rest(self.prefix, app) {
-            PrefixRest::All => false,
-            PrefixRest::Of(rest) => kind > rest && !kind.starts_with(rest),
-            PrefixRest::None => true,
-        });
+        let is_beyond = self
+            .apps
+            .iter()
+            .all(|app| match strip_part(self.prefix, app) {
+                PrefixRest::All => false,
+                PrefixRest::Remainder(rest) => kind > rest && !kind.starts_with(rest),
+                PrefixRest::None => true,
+            });
         if is_beyond {
-            FilterVerdict::Beyond
+            FilterVerdict::Stop
         } else {
-            FilterVerdict::Jump(behind_type(actor))
+            FilterVerdict::SkipTo(after_type(actor))
         }
     }
 }
@@ -379,25 +393,25 @@ pub struct StoreValueRows(pub StateBucket);
 
 impl RowFilter for StoreValueRows {
     fn start(&self) -> Option<ScanPosition> {
-        Some((self.0.place(), String::new()))
+        Some((self.0.storage_key(), String::new()))
     }
 
-    fn judge(&self, at: &ActorKey, _key: &str) -> FilterVerdict {
+    fn evaluate(&self, actor: &ActorKey, _key: &str) -> FilterVerdict {
         let StateBucket {
             namespace,
             store,
             prefix,
             ..
         } = &self.0;
-        let is_wanted = |found: &StateBucket| {
+        let is_same_store = |found: &StateBucket| {
             found.namespace == *namespace && found.store == *store && found.prefix == *prefix
         };
-        match StateBucket::at(at).filter(is_wanted) {
+        match StateBucket::from_storage_key(actor).filter(is_same_store) {
             Some(found) if bucket::is_reserved(&found.partition_key) => {
-                FilterVerdict::Jump(behind_id(at))
+                FilterVerdict::SkipTo(after_actor(actor))
             }
-            Some(_) => FilterVerdict::Wanted,
-            None => FilterVerdict::Beyond,
+            Some(_) => FilterVerdict::Match,
+            None => FilterVerdict::Stop,
         }
     }
 }
@@ -406,16 +420,16 @@ impl RowFilter for StoreValueRows {
 enum PrefixRest<'a> {
     /// Nothing remains, so everything behind the part matches.
     All,
-    Of(&'a str),
+    Remainder(&'a str),
     /// The prefix does not match the part.
     None,
 }
 
-fn rest<'a>(prefix: &'a str, part: &str) -> PrefixRest<'a> {
+fn strip_part<'a>(prefix: &'a str, part: &str) -> PrefixRest<'a> {
     match prefix.strip_prefix(part) {
         Some(rest) => match rest.strip_prefix("||") {
             Some("") => PrefixRest::All,
-            Some(rest) => PrefixRest::Of(rest),
+            Some(rest) => PrefixRest::Remainder(rest),
             None if "||".starts_with(rest) => PrefixRest::All,
             None => PrefixRest::None,
         },
@@ -435,23 +449,23 @@ fn first_part(prefix: &str) -> &str {
 }
 
 /// The position before all rows of an actor. No row has an empty key.
-pub fn before(namespace: &str, actor_type: &str, id: &str) -> ScanPosition {
+pub fn before_actor(namespace: &str, actor_type: &str, id: &str) -> ScanPosition {
     (ActorKey::new(namespace, actor_type, id), String::new())
 }
 
 /// The position behind all actors, buckets and marks of a namespace. The keys of the last two
 /// continue it with a NUL.
-pub fn behind_namespace(namespace: &str) -> ScanPosition {
-    before(&format!("{namespace}\x01"), "", "")
+pub fn after_namespace(namespace: &str) -> ScanPosition {
+    before_actor(&format!("{namespace}\x01"), "", "")
 }
 
 /// The position behind all rows of the actor's type: before the next possible name.
-fn behind_type(actor: &ActorKey) -> ScanPosition {
-    before(&actor.namespace, &format!("{}\0", actor.actor_type), "")
+fn after_type(actor: &ActorKey) -> ScanPosition {
+    before_actor(&actor.namespace, &format!("{}\0", actor.actor_type), "")
 }
 
-fn behind_id(actor: &ActorKey) -> ScanPosition {
-    before(
+fn after_actor(actor: &ActorKey) -> ScanPosition {
+    before_actor(
         &actor.namespace,
         &actor.actor_type,
         &format!("{}\0", actor.actor_id),

@@ -54,7 +54,7 @@ use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::grpc::headers::{is_grpc, read_trace};
 use callboard_http::grpc::{Code, GrpcStatus, frame, status};
-use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::server::{RequestHandler, ServedResponse};
 use callboard_http::trace_context;
 use callboard_http::trace_context::InvalidTraceHeaders;
 use callboard_invoke::ServiceInvoker;
@@ -79,7 +79,7 @@ use super::span_tags::tag_headers;
 use crate::metrics::Label;
 use invoke::CalledService;
 use method::{CalledMethod, DaprMethod, TaskHubMethod};
-use record::CalledRpc;
+use record::RpcRecord;
 use reflection::ReflectionService;
 
 /// The gRPC API of a node; clones share it.
@@ -117,45 +117,47 @@ impl GrpcApi {
 }
 
 impl RequestHandler for GrpcApi {
-    async fn handle(&self, mut request: Request<Incoming>) -> Response<ServedAnswer> {
-        let Some(kind) = request
+    async fn handle(&self, mut request: Request<Incoming>) -> Response<ServedResponse> {
+        let Some(content_type) = request
             .headers()
             .get(CONTENT_TYPE)
-            .filter(|kind| is_grpc(kind))
+            .filter(|content_type| is_grpc(content_type))
             .cloned()
         else {
             return text(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "this port speaks gRPC only\n",
             )
-            .map(ServedAnswer::from);
+            .map(ServedResponse::from);
         };
         let started = clock::monotonic();
         let admission = &self.inner.admission;
-        let mut called = CalledMethod::of(request.uri().path());
+        let mut called_method = CalledMethod::from_path(request.uri().path());
         let offers = |rpc: &DaprMethod| match *rpc == DaprMethod::Unlock {
             true => admission.offers_unlock(ApiProtocol::Grpc),
             false => admission.offers(ApiProtocol::Grpc, rpc.label()),
         };
-        if let CalledMethod::Dapr(rpc) = &called
+        if let CalledMethod::Dapr(rpc) = &called_method
             && !offers(rpc)
         {
-            called = CalledMethod::NotOffered;
+            called_method = CalledMethod::NotOffered;
         }
-        let label = called.label();
-        let is_subscription = matches!(called, CalledMethod::Dapr(rpc) if rpc.is_subscription());
-        if called == CalledMethod::Dapr(DaprMethod::TaskHub(TaskHubMethod::CompleteActivity)) {
+        let label = called_method.label();
+        let is_subscription =
+            matches!(called_method, CalledMethod::Dapr(rpc) if rpc.is_subscription());
+        if called_method == CalledMethod::Dapr(DaprMethod::TaskHub(TaskHubMethod::CompleteActivity))
+        {
             request
                 .extensions_mut()
                 .insert(taskhub::ResultUpload::begin(&self.inner.node, self.client));
         }
         let slot = admission.admit(label);
-        let log = admission.log(label, request.headers(), |_| {
+        let log = admission.begin_log(label, request.headers(), |_| {
             request.uri().path().to_owned()
         });
         let (metrics, uri) = (admission.metrics.clone(), request.uri().clone());
         let (span, status, code, lengths) = (Span::none(), None, None, None);
-        let mut rpc = CalledRpc {
+        let mut rpc = RpcRecord {
             metrics,
             label,
             uri,
@@ -167,7 +169,7 @@ impl RequestHandler for GrpcApi {
             lengths,
         };
         // Only a message that is read as a whole counts.
-        let mut asked = 0;
+        let mut request_bytes = 0;
         let response = match &slot {
             Some(_) => {
                 let (mut head, body) = request.into_parts();
@@ -176,28 +178,29 @@ impl RequestHandler for GrpcApi {
                 }
                 // No limit here, because the call may stream. Each message is checked when it is
                 // read.
-                let (body, until_answer) = Body::received(body, head.version, u64::MAX);
+                let (body, until_response) = Body::received(body, head.version, u64::MAX);
                 let request = Request::from_parts(head, body);
                 let response = self
                     .inner
-                    .admitted(called, kind, request, &mut rpc.span)
+                    .handle_admitted(called_method, content_type, request, &mut rpc.span)
                     .await;
-                asked = until_answer.bytes();
+                request_bytes = until_response.bytes();
                 response
             }
-            None => unary::refused(overloaded()),
+            None => unary::error_response(overloaded()),
         };
-        let answered = response.body().length_in_memory();
-        rpc.status = status::code_in(response.headers()).or(answered.map(|_| Code::Ok));
+        let response_bytes = response.body().length_in_memory();
+        rpc.status =
+            status::code_from_headers(response.headers()).or(response_bytes.map(|_| Code::Ok));
         rpc.code = response.extensions().get::<ApiCode>().copied();
-        rpc.lengths = answered
-            .filter(|_| asked > 0)
-            .map(|answered| [asked, answered]);
+        rpc.lengths = response_bytes
+            .filter(|_| request_bytes > 0)
+            .map(|response_bytes| [request_bytes, response_bytes]);
         // A subscription lasts until the node closes its servers. As a request in progress, it
         // would delay that. There is another limit for the number of subscriptions.
         let slot = slot.filter(|_| !is_subscription);
-        response.map(|body| ServedAnswer {
-            body: body.observed(move |frame| rpc.read(frame)),
+        response.map(|body| ServedResponse {
+            body: body.observed(move |frame| rpc.observe_frame(frame)),
             slot,
         })
     }
@@ -212,24 +215,27 @@ impl RequestHandler for GrpcApi {
 
 impl GrpcApiInner {
     /// Answers an admitted call: trace, token, then the method itself. Begins its `span`.
-    async fn admitted(
+    async fn handle_admitted(
         self: &Arc<Self>,
-        called: CalledMethod,
-        kind: HeaderValue,
+        called_method: CalledMethod,
+        content_type: HeaderValue,
         mut request: Request<Body>,
         span: &mut Span,
     ) -> Response<Body> {
         let headers = request.headers_mut();
         let read = read_trace(headers).map_err(InvalidTraceHeaders::from);
         let trace = match read
-            .and_then(|()| trace_context::accept(headers, rand::random, export::samples))
+            .and_then(|()| trace_context::accept(headers, rand::random, export::should_sample))
         {
             Ok(trace) => trace,
             Err(invalid) => {
                 // The token is not checked yet, and behind a proxy a stranger may share the
                 // connection of a worker.
                 taskhub::settle_upload(request.extensions());
-                return unary::ended(GrpcStatus::new(Code::InvalidArgument, invalid.to_string()));
+                return unary::status_response(GrpcStatus::new(
+                    Code::InvalidArgument,
+                    invalid.to_string(),
+                ));
             }
         };
         *span = Span::request(&trace, || request.uri().path().to_owned());
@@ -244,20 +250,20 @@ impl GrpcApiInner {
             .authorize(RouteRight::App, request.headers_mut())
         {
             taskhub::settle_upload(request.extensions());
-            return unary::ended(unauthenticated(denied));
+            return unary::status_response(unauthenticated(denied));
         }
-        let mut response = match called {
+        let mut response = match called_method {
             CalledMethod::Dapr(rpc) => {
                 if rpc.label() == Label::Publish || trace.parent.is_some() {
                     request.extensions_mut().insert(trace.clone());
                 }
-                let mut response = self.answer(rpc, request, span).await;
-                // Clients that name a format expect it in the answer.
-                response.headers_mut().insert(CONTENT_TYPE, kind);
+                let mut response = self.handle_dapr_call(rpc, request, span).await;
+                // Clients that name a format expect it in the response.
+                response.headers_mut().insert(CONTENT_TYPE, content_type);
                 response
             }
-            CalledMethod::Unsupported(part) => unary::refused(part.refused()),
-            CalledMethod::NotOffered => unary::ended(GrpcStatus::new(
+            CalledMethod::Unsupported(part) => unary::error_response(part.to_error()),
+            CalledMethod::NotOffered => unary::status_response(GrpcStatus::new(
                 Code::Unimplemented,
                 "requested endpoint is not available",
             )),
@@ -269,15 +275,15 @@ impl GrpcApiInner {
                     .split_once('/')
                     .unwrap_or_default();
                 let why = format!("unknown method {name} for service {service}");
-                unary::ended(GrpcStatus::new(Code::Unimplemented, why))
+                unary::status_response(GrpcStatus::new(Code::Unimplemented, why))
             }
             CalledMethod::Reflection(version) => {
                 let request = request.map(|messages| streams::until_draining(&self.node, messages));
-                self.reflection.answer(version, request).await
+                self.reflection.handle(version, request).await
             }
-            CalledMethod::OfApp => Box::pin(self.invoker.proxy(request))
+            CalledMethod::Proxied => Box::pin(self.invoker.proxy(request))
                 .await
-                .unwrap_or_else(unary::ended),
+                .unwrap_or_else(unary::status_response),
         };
         if let Some(CalledService { app_id, method }) =
             response.extensions().get().filter(|_| span.is_recorded())
@@ -289,11 +295,11 @@ impl GrpcApiInner {
             span.set_attribute("rpc.service", "ServiceInvocation");
             span.set_attribute("net.peer.name", app_id);
         }
-        trace.answer(response.headers_mut());
+        trace.add_to_response(response.headers_mut());
         response
     }
 
-    async fn answer(
+    async fn handle_dapr_call(
         self: &Arc<Self>,
         rpc: DaprMethod,
         request: Request<Body>,
@@ -312,17 +318,20 @@ impl GrpcApiInner {
         if rpc == DaprMethod::SubscribeActorEvents {
             // The stream would delay the shutdown like a call.
             if *node.phase.borrow() == NodePhase::Draining {
-                return unary::ended(GrpcStatus::new(Code::Unavailable, "the node is stopping"));
+                return unary::status_response(GrpcStatus::new(
+                    Code::Unavailable,
+                    "the node is stopping",
+                ));
             }
             return Box::pin(events::subscribe(node, body)).await;
         }
         let limit = node.config.http.max_body;
         let message = if rpc.is_subscription() {
-            Box::pin(streams::first_message(node, frame::one(body, limit))).await
+            Box::pin(streams::first_message(node, frame::read_unary(body, limit))).await
         } else {
-            let message = frame::one(body, limit).await;
+            let message = frame::read_unary(body, limit).await;
             if let (DaprMethod::TaskHub(method), Err(error)) = (rpc, &message) {
-                Box::pin(taskhub::refuse_answer(node, method, &head, error)).await;
+                Box::pin(taskhub::refuse_response(node, method, &head, error)).await;
             }
             message.map_err(GrpcStatus::from)
         };
@@ -331,7 +340,7 @@ impl GrpcApiInner {
                 Box::pin(self.dispatch_large(rpc, head, body, span)).await
             }
             Ok(body) => self.dispatch(rpc, head, body, span).await,
-            Err(status) => unary::ended(status),
+            Err(status) => unary::status_response(status),
         }
     }
 
@@ -343,15 +352,15 @@ impl GrpcApiInner {
         span: &mut Span,
     ) -> Response<Body> {
         let api = self.clone();
-        let mut lent = std::mem::replace(span, Span::none());
-        let answer = begin_in_pool(&self.node, move |_| async move {
-            let response = api.dispatch(rpc, head, body, &mut lent).await;
-            Ok((response, lent))
+        let mut owned_span = std::mem::replace(span, Span::none());
+        let handling = begin_in_pool(&self.node, move |_| async move {
+            let response = api.dispatch(rpc, head, body, &mut owned_span).await;
+            Ok((response, owned_span))
         });
-        answer
+        handling
             .await
-            .map_or_else(unary::refused, |(response, lent)| {
-                *span = lent;
+            .map_or_else(unary::error_response, |(response, owned_span)| {
+                *span = owned_span;
                 response
             })
     }
@@ -367,98 +376,107 @@ impl GrpcApiInner {
         let node = &self.node;
         let limit = node.config.http.max_body;
         let span = (span, head.uri.path());
-        let source = || crate::operations::actors::source(&head.headers, &head.extensions);
+        let source = || crate::operations::actors::write_source(&head.headers, &head.extensions);
         match rpc {
             DaprMethod::InvokeActor => {
                 let calls = self.invoker.calls();
-                unary::answer(limit, body, |asked| {
-                    actors::invoke(node, calls, &head.headers, asked)
+                unary::handle(limit, body, |request| {
+                    actors::invoke(node, calls, &head.headers, request)
                 })
                 .await
             }
             DaprMethod::GetActorState => {
-                unary::answer(limit, body, |asked| actors::get_state(node, asked)).await
+                unary::handle(limit, body, |request| actors::get_state(node, request)).await
             }
             DaprMethod::ExecuteActorStateTransaction => {
-                unary::answer(limit, body, |asked| {
-                    actors::save_state(node, source(), asked)
+                unary::handle(limit, body, |request| {
+                    actors::save_state(node, source(), request)
                 })
                 .await
             }
             DaprMethod::RegisterActorReminder => {
-                unary::answer(limit, body, |asked| {
-                    actors::put_reminder(node, source(), asked)
+                unary::handle(limit, body, |request| {
+                    actors::put_reminder(node, source(), request)
                 })
                 .await
             }
             DaprMethod::UnregisterActorReminder => {
-                unary::answer(limit, body, |asked| {
-                    actors::delete_reminder(node, source(), asked)
+                unary::handle(limit, body, |request| {
+                    actors::delete_reminder(node, source(), request)
                 })
                 .await
             }
             DaprMethod::UnregisterActorRemindersByType => {
-                unary::answer(limit, body, |asked| {
-                    actors::delete_reminders(node, source(), asked)
+                unary::handle(limit, body, |request| {
+                    actors::delete_reminders(node, source(), request)
                 })
                 .await
             }
             DaprMethod::GetActorReminder => {
-                unary::answer(limit, body, |asked| actors::get_reminder(node, asked)).await
+                unary::handle(limit, body, |request| actors::get_reminder(node, request)).await
             }
             DaprMethod::ListActorReminders => {
-                unary::answer(limit, body, |asked| actors::list_reminders(node, asked)).await
+                unary::handle(limit, body, |request| actors::list_reminders(node, request)).await
             }
             DaprMethod::RegisterActorTimer => {
-                unary::answer(limit, body, |asked| {
-                    actors::put_timer(node, source(), asked)
+                unary::handle(limit, body, |request| {
+                    actors::put_timer(node, source(), request)
                 })
                 .await
             }
             DaprMethod::UnregisterActorTimer => {
-                unary::answer(limit, body, |asked| {
-                    actors::delete_timer(node, source(), asked)
+                unary::handle(limit, body, |request| {
+                    actors::delete_timer(node, source(), request)
                 })
                 .await
             }
             DaprMethod::GetState => {
-                stores::answer(span, limit, body, |asked| state::get(node, asked)).await
+                stores::handle(span, limit, body, |request| state::get(node, request)).await
             }
             DaprMethod::GetBulkState => {
-                stores::answer(span, limit, body, |asked| state::get_bulk(node, asked)).await
+                stores::handle(span, limit, body, |request| state::get_bulk(node, request)).await
             }
             DaprMethod::SaveState => {
-                stores::answer(span, limit, body, |asked| state::save(node, asked)).await
+                stores::handle(span, limit, body, |request| state::save(node, request)).await
             }
             DaprMethod::DeleteState => {
-                stores::answer(span, limit, body, |asked| state::delete(node, asked)).await
+                stores::handle(span, limit, body, |request| state::delete(node, request)).await
             }
             DaprMethod::DeleteBulkState => {
-                stores::answer(span, limit, body, |asked| state::delete_bulk(node, asked)).await
+                stores::handle(span, limit, body, |request| {
+                    state::delete_bulk(node, request)
+                })
+                .await
             }
             DaprMethod::ExecuteStateTransaction => {
-                stores::answer(span, limit, body, |asked| {
-                    state::transact(node, &head, asked)
+                stores::handle(span, limit, body, |request| {
+                    state::transact(node, &head, request)
                 })
                 .await
             }
             DaprMethod::QueryState => {
-                stores::answer(span, limit, body, |asked| state::query(node, asked)).await
+                stores::handle(span, limit, body, |request| state::query(node, request)).await
             }
             DaprMethod::GetSecret => {
-                stores::answer(span, limit, body, |asked| secrets::get(node, asked)).await
+                stores::handle(span, limit, body, |request| secrets::get(node, request)).await
             }
             DaprMethod::GetBulkSecret => {
-                stores::answer(span, limit, body, |asked| secrets::get_bulk(node, asked)).await
+                stores::handle(span, limit, body, |request| {
+                    secrets::get_bulk(node, request)
+                })
+                .await
             }
             DaprMethod::GetConfiguration => {
-                unary::answer(limit, body, |asked| configuration::get(node, asked)).await
+                unary::handle(limit, body, |request| configuration::get(node, request)).await
             }
             DaprMethod::SubscribeConfiguration => {
                 Box::pin(configuration::subscribe(node, body)).await
             }
             DaprMethod::UnsubscribeConfiguration => {
-                unary::answer(limit, body, |asked| configuration::unsubscribe(node, asked)).await
+                unary::handle(limit, body, |request| {
+                    configuration::unsubscribe(node, request)
+                })
+                .await
             }
             DaprMethod::TryLock => {
                 Box::pin(locks::lock(node, LockRequestKind::Take, limit, body)).await
@@ -467,76 +485,81 @@ impl GrpcApiInner {
                 Box::pin(locks::lock(node, LockRequestKind::Prolong, limit, body)).await
             }
             DaprMethod::Unlock => {
-                unary::answer(limit, body, |asked| locks::unlock(node, asked)).await
+                unary::handle(limit, body, |request| locks::unlock(node, request)).await
             }
             DaprMethod::ScheduleJob => {
-                unary::answer(limit, body, |asked| jobs::schedule(node, asked)).await
+                unary::handle(limit, body, |request| jobs::schedule(node, request)).await
             }
-            DaprMethod::GetJob => unary::answer(limit, body, |asked| jobs::get(node, asked)).await,
+            DaprMethod::GetJob => {
+                unary::handle(limit, body, |request| jobs::get(node, request)).await
+            }
             DaprMethod::DeleteJob => {
-                unary::answer(limit, body, |asked| jobs::delete(node, asked)).await
+                unary::handle(limit, body, |request| jobs::delete(node, request)).await
             }
             DaprMethod::DeleteJobsByPrefix => {
-                unary::answer(limit, body, |asked| jobs::delete_by_prefix(node, asked)).await
+                unary::handle(limit, body, |request| jobs::delete_by_prefix(node, request)).await
             }
             DaprMethod::ListJobs => {
-                unary::answer(limit, body, |asked| jobs::list(node, asked)).await
+                unary::handle(limit, body, |request| jobs::list(node, request)).await
             }
             DaprMethod::InvokeBinding => {
                 Box::pin(bindings::invoke(node, limit, head.headers, body)).await
             }
             DaprMethod::PublishEvent => {
-                Box::pin(unary::answer(limit, body, |asked| {
-                    publish::one(node, &head, span.0, asked)
+                Box::pin(unary::handle(limit, body, |request| {
+                    publish::single(node, &head, span.0, request)
                 }))
                 .await
             }
             DaprMethod::BulkPublishEvent => {
-                Box::pin(unary::answer(limit, body, |asked| {
-                    publish::bulk(node, &head, span.0, asked)
+                Box::pin(unary::handle(limit, body, |request| {
+                    publish::bulk(node, &head, span.0, request)
                 }))
                 .await
             }
             DaprMethod::StartWorkflow => {
-                Box::pin(unary::answer(limit, body, |asked| {
-                    workflows::start(node, &head.headers, asked)
+                Box::pin(unary::handle(limit, body, |request| {
+                    workflows::start(node, &head.headers, request)
                 }))
                 .await
             }
             DaprMethod::GetWorkflow => {
-                Box::pin(unary::answer(limit, body, |asked| {
-                    workflows::get(node, asked)
+                Box::pin(unary::handle(limit, body, |request| {
+                    workflows::get(node, request)
                 }))
                 .await
             }
             DaprMethod::RaiseEventWorkflow => {
-                Box::pin(unary::answer(limit, body, |asked| {
-                    workflows::raise(node, asked)
+                Box::pin(unary::handle(limit, body, |request| {
+                    workflows::raise(node, request)
                 }))
                 .await
             }
             DaprMethod::ControlWorkflow(control) => {
-                Box::pin(unary::answer(limit, body, |asked| {
-                    workflows::control(node, control, asked)
+                Box::pin(unary::handle(limit, body, |request| {
+                    workflows::control(node, control, request)
                 }))
                 .await
             }
-            DaprMethod::TaskHub(method) => taskhub::answer(node, method, &head, body).await,
+            DaprMethod::TaskHub(method) => taskhub::handle(node, method, &head, body).await,
             DaprMethod::GetMetadata => {
-                unary::answer(limit, body, |asked| metadata::get(node, asked)).await
+                unary::handle(limit, body, |request| metadata::get(node, request)).await
             }
             DaprMethod::SetMetadata => {
-                unary::answer(limit, body, |asked| metadata::set(node, asked)).await
+                unary::handle(limit, body, |request| metadata::set(node, request)).await
             }
             DaprMethod::Shutdown => {
-                unary::answer(limit, body, |()| shut_down(node, &head.headers)).await
+                unary::handle(limit, body, |()| shut_down(node, &head.headers)).await
             }
             DaprMethod::InvokeService => {
-                Box::pin(invoke::answer(&self.invoker, limit, head.headers, body)).await
+                Box::pin(invoke::handle(&self.invoker, limit, head.headers, body)).await
             }
-            DaprMethod::SubscribeActorEvents | DaprMethod::SubscribeTopicEvents => unary::ended(
-                GrpcStatus::new(Code::Internal, "the method takes a stream of messages"),
-            ),
+            DaprMethod::SubscribeActorEvents | DaprMethod::SubscribeTopicEvents => {
+                unary::status_response(GrpcStatus::new(
+                    Code::Internal,
+                    "the method takes a stream of messages",
+                ))
+            }
         }
     }
 }
@@ -547,18 +570,18 @@ async fn shut_down(
 ) -> Result<(), callboard_http::error::ApiError> {
     operations::shut_down(
         node,
-        ShutdownKind::asked(headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes)),
+        ShutdownKind::from_header(headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes)),
     );
     Ok(())
 }
 
 /// The error for a missing or wrong API token.
 fn unauthenticated(denied: AccessDenied) -> GrpcStatus {
-    let why = match denied {
+    let message = match denied {
         AccessDenied::MissingToken => "missing api token in request metadata",
         AccessDenied::WrongToken | AccessDenied::OtherRights => {
             "authentication error: api token mismatch"
         }
     };
-    GrpcStatus::of_http(StatusCode::UNAUTHORIZED, why)
+    GrpcStatus::from_http(StatusCode::UNAUTHORIZED, message)
 }

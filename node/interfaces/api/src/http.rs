@@ -35,7 +35,7 @@ use std::sync::Arc;
 use body::Body;
 use callboard_admin::AdminRoute;
 use callboard_console::ConsoleBackend;
-use callboard_http::server::{ConnectionTransport, RequestHandler, ServedAnswer};
+use callboard_http::server::{ConnectionTransport, RequestHandler, ServedResponse};
 use callboard_http::sites::SiteRules;
 use callboard_http::{body, error};
 use callboard_invoke::ServiceInvoker;
@@ -136,7 +136,7 @@ impl RequestHandler for HttpApi {
     fn handle(
         &self,
         mut request: Request<Incoming>,
-    ) -> impl Future<Output = Response<ServedAnswer>> + Send {
+    ) -> impl Future<Output = Response<ServedResponse>> + Send {
         // An extension costs allocations, so the calls of the node's own app get none.
         if self.transport != ConnectionTransport::Clear {
             request.extensions_mut().insert(self.transport);
@@ -179,7 +179,7 @@ pub struct PublicApi {
 }
 
 impl RequestHandler for PublicApi {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let inner = &self.inner;
         let response = match route::route(request.method(), request.uri().path()) {
             Ok(ApiRoute::Metadata) => inner.metadata(),
@@ -188,7 +188,7 @@ impl RequestHandler for PublicApi {
             Ok(ApiRoute::Admin(path)) if path.route == Ok(AdminRoute::CheckReady) => {
                 Box::pin(
                     self.readiness
-                        .answer(&inner.node, request.uri().query().unwrap_or_default()),
+                        .handle(&inner.node, request.uri().query().unwrap_or_default()),
                 )
                 .await
             }
@@ -213,7 +213,7 @@ impl RequestHandler for PublicApi {
             )
             | Err(_) => not_found(),
         };
-        response.map(ServedAnswer::from)
+        response.map(ServedResponse::from)
     }
 }
 
@@ -226,7 +226,7 @@ impl HttpApiInner {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         let api = self.clone();
-        Box::pin(large_requests::answer(
+        Box::pin(large_requests::handle(
             &self.node,
             parsed,
             request,
@@ -273,7 +273,7 @@ impl HttpApiInner {
             Ok(ApiRoute::Metadata) => self.metadata(),
             Ok(ApiRoute::MetadataKey { key }) => {
                 Box::pin(metadata::put(
-                    &node.extended,
+                    &node.extended_metadata,
                     key,
                     request.into_body(),
                     node.config.http.max_body,
@@ -282,7 +282,7 @@ impl HttpApiInner {
             }
             Ok(ApiRoute::Healthz) => self.healthz(request.uri().query()),
             Ok(ApiRoute::HealthzOutbound) => health::outbound(self.phase()),
-            Ok(ApiRoute::Unsupported(part)) => part.refused().into_response(),
+            Ok(ApiRoute::Unsupported(part)) => part.to_error().into_response(),
             Ok(ApiRoute::Shutdown) => shutdown(node, request.headers()),
             Ok(ApiRoute::Admin(path)) => Box::pin(admin::handle(node, path, request)).await,
             Ok(ApiRoute::Registry) => {
@@ -318,7 +318,7 @@ impl HttpApiInner {
     }
 
     fn metadata(&self) -> Response<Body> {
-        operations::metadata::of(&self.node, |metadata| metadata::get(&metadata))
+        operations::metadata::with_current(&self.node, |metadata| metadata::get(&metadata))
     }
 }
 
@@ -355,6 +355,6 @@ fn not_found() -> Response<Body> {
 /// `POST shutdown`: answers 204, then the node stops.
 fn shutdown(node: &Arc<NodeContext>, headers: &HeaderMap) -> Response<Body> {
     let forced = headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes);
-    operations::shut_down(node, operations::ShutdownKind::asked(forced));
+    operations::shut_down(node, operations::ShutdownKind::from_header(forced));
     no_content()
 }

@@ -2,7 +2,7 @@
 //!
 //! The handler of such a request begins in the compute pool, and returns to the workers when it
 //! first waits. By then it has parsed and checked the body. What it makes of the body counts as
-//! body memory until the request has its answer.
+//! body memory until the request has its response.
 //!
 //! Values of state and data of events stay text. So no limit applies to what is inside them.
 
@@ -44,8 +44,8 @@ impl ParsedPart {
         match self {
             Self::Few => budget.hold(0),
             Self::Outline => {
-                let values = outline_values(body);
-                OverBudget::at_most(values, MAX_VALUES, "JSON values outside of its data")?;
+                let values = count_outline_values(body);
+                OverBudget::check_limit(values, MAX_VALUES, "JSON values outside of its data")?;
                 budget.hold(values * VALUE_BYTES)
             }
             Self::Whole => budget.hold_json(body),
@@ -60,7 +60,7 @@ pub fn may_be_large(body: &Body) -> bool {
 }
 
 /// Collects the body of a request over HTTP, and runs its handler.
-pub async fn answer(
+pub async fn handle(
     node: &NodeContext,
     parsed: ParsedPart,
     request: Request<Body>,
@@ -76,11 +76,11 @@ pub async fn answer(
     if body.len() <= LARGE_BODY {
         return handling.await;
     }
-    let answer = begin_in_pool(node, move |budget| async move {
+    let response = begin_in_pool(node, move |budget| async move {
         let _memory = parsed.hold(&body, &budget)?;
         Ok(handling.await)
     });
-    answer.await.unwrap_or_else(ApiError::into_response)
+    response.await.unwrap_or_else(ApiError::into_response)
 }
 
 /// Runs `work` in the compute pool until it first waits.
@@ -114,7 +114,7 @@ pub fn hold_copies<'a>(
         return Ok(None);
     }
     let copies = metadata.len().saturating_mul(items) as u64;
-    OverBudget::at_most(
+    OverBudget::check_limit(
         copies,
         MAX_COPIES,
         "entries of metadata, counted once for each item",
@@ -123,16 +123,16 @@ pub fn hold_copies<'a>(
         .map(|(name, value)| name.len() + value.len())
         .sum::<usize>()
         .saturating_mul(items) as u64;
-    OverBudget::at_most(
+    OverBudget::check_limit(
         bytes,
         MAX_COPIED_BYTES,
         "bytes of metadata, counted once for each item",
     )?;
-    HeldMemory::of_tree(bytes + copies * VALUE_BYTES).map(Some)
+    HeldMemory::for_tree(bytes + copies * VALUE_BYTES).map(Some)
 }
 
 /// The values of a JSON text, without those inside of [`PAYLOADS`]. It does not check the syntax.
-fn outline_values(text: &[u8]) -> u64 {
+fn count_outline_values(text: &[u8]) -> u64 {
     let mut values = 1;
     // How many arrays and objects of a payload are open.
     let mut depth = 0_usize;
@@ -173,7 +173,7 @@ mod tests {
             (r#"["data",[1,2,3]]"#, 6),
             (r#"]""#, 1),
         ] {
-            assert_eq!(outline_values(text.as_bytes()), values, "{text}");
+            assert_eq!(count_outline_values(text.as_bytes()), values, "{text}");
         }
     }
 

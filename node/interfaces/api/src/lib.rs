@@ -1,16 +1,16 @@
 //! The APIs of the node: the Dapr API over HTTP and gRPC, and the cluster API.
 //!
-//! This crate decides what a request means, whether it is admitted, and how its answer or error is
+//! This crate decides what a request means, whether it is admitted, and how its response or error is
 //! written. The crates below it do the work. It opens no port: the binary binds the listeners and
 //! serves the handlers on them.
 //!
 //! ```text
-//! http, grpc   find the route or the method, decode the request, encode the answer
+//! http, grpc   find the route or the method, decode the request, encode the response
 //! admission    limits and the log of calls, the same for both
 //! rights       who may use a route, by its token
 //! operations   checks, calls and Dapr's errors, the same for both
 //! large_requests  handlers of large bodies begin in the compute pool
-//! statistics, configuration_stores, app_inventory  what the cluster API asks all nodes, and their answers
+//! statistics, configuration_stores, app_inventory  what the cluster API asks all nodes, and their responses
 //! context      the parts of the node that the operations use
 //! metrics      counts answers, operations on stores, and publishes
 //! ```

@@ -11,43 +11,50 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use callboard_cluster::operators::OperatorRole;
 use callboard_machine::meta::OperatorSecret;
-use callboard_network::mtls::authority::derived;
+use callboard_network::mtls::authority::derive_key;
 use parking_lot::Mutex;
 
-use super::rights::same;
+use super::rights::constant_time_eq;
 
 const TICKET_SECONDS: i64 = 5 * 60;
 pub(crate) const SESSION_SECONDS: i64 = 12 * 60 * 60;
 /// How many unused tickets a node keeps for each role. A further one replaces the oldest.
 const MAX_TICKETS: usize = 64;
-pub(crate) const SESSION: &str = "callboard-session-";
+pub(crate) const SESSION_PREFIX: &str = "callboard-session-";
 
-/// `ends`: seconds since 1970.
-pub(crate) fn session(secret: &OperatorSecret, role: OperatorRole, ends: i64) -> String {
-    let signature = derived(
+/// `expires_at`: seconds since 1970.
+pub(crate) fn sign_session(secret: &OperatorSecret, role: OperatorRole, expires_at: i64) -> String {
+    let signature = derive_key(
         &secret.secret,
-        &format!("console session of {} until {ends}", role.name()),
+        &format!("console session of {} until {expires_at}", role.name()),
     );
-    format!("{SESSION}{ends}-{}", URL_SAFE_NO_PAD.encode(signature))
+    format!(
+        "{SESSION_PREFIX}{expires_at}-{}",
+        URL_SAFE_NO_PAD.encode(signature)
+    )
 }
 
-pub(crate) fn role_of_session(
+pub(crate) fn verify_session(
     secret: &OperatorSecret,
-    given: &str,
+    candidate: &str,
     now: i64,
 ) -> Option<OperatorRole> {
-    let ends: i64 = given
-        .strip_prefix(SESSION)?
+    let expires_at: i64 = candidate
+        .strip_prefix(SESSION_PREFIX)?
         .split_once('-')?
         .0
         .parse()
         .ok()?;
-    let is_signed =
-        |role: &OperatorRole| same(given.as_bytes(), session(secret, *role, ends).as_bytes());
+    let is_signed = |role: &OperatorRole| {
+        constant_time_eq(
+            candidate.as_bytes(),
+            sign_session(secret, *role, expires_at).as_bytes(),
+        )
+    };
     OperatorRole::ALL
         .into_iter()
         .find(is_signed)
-        .filter(|_| now < ends)
+        .filter(|_| now < expires_at)
 }
 
 /// The tickets of login links that have not been used.
@@ -59,7 +66,7 @@ struct LoginTicket {
     role: OperatorRole,
     /// The ticket ends when the tokens are replaced.
     secret: OperatorSecret,
-    ends: i64,
+    expires_at: i64,
 }
 
 impl LoginTickets {
@@ -75,23 +82,23 @@ impl LoginTickets {
             text: text.clone(),
             role,
             secret,
-            ends: now.saturating_add(TICKET_SECONDS),
+            expires_at: now.saturating_add(TICKET_SECONDS),
         });
         text
     }
 
     pub(crate) fn redeem(
         &self,
-        given: &str,
+        candidate: &str,
         secret: &OperatorSecret,
         now: i64,
     ) -> Option<OperatorRole> {
         let mut tickets = self.0.lock();
-        let at = tickets
+        let index = tickets
             .iter()
-            .position(|ticket| same(given.as_bytes(), ticket.text.as_bytes()))?;
-        let ticket = tickets.remove(at)?;
-        (now < ticket.ends && ticket.secret == *secret).then_some(ticket.role)
+            .position(|ticket| constant_time_eq(candidate.as_bytes(), ticket.text.as_bytes()))?;
+        let ticket = tickets.remove(index)?;
+        (now < ticket.expires_at && ticket.secret == *secret).then_some(ticket.role)
     }
 }
 
@@ -113,12 +120,12 @@ mod tests {
     #[test]
     fn a_session_has_its_role_until_it_ends_or_the_tokens_are_replaced() {
         for role in OperatorRole::ALL {
-            let given = session(&SECRET, role, 100);
-            assert_eq!(role_of_session(&SECRET, &given, 99), Some(role));
-            assert_eq!(role_of_session(&SECRET, &given, 100), None);
-            assert_eq!(role_of_session(&ROTATED, &given, 99), None);
+            let given = sign_session(&SECRET, role, 100);
+            assert_eq!(verify_session(&SECRET, &given, 99), Some(role));
+            assert_eq!(verify_session(&SECRET, &given, 100), None);
+            assert_eq!(verify_session(&ROTATED, &given, 99), None);
             assert_eq!(
-                role_of_session(&SECRET, &given.replacen("100", "900", 1), 99),
+                verify_session(&SECRET, &given.replacen("100", "900", 1), 99),
                 None
             );
         }

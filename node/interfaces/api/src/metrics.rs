@@ -1,4 +1,4 @@
-//! What the API counts: its answers, operations on stores and workflows, and publishes.
+//! What the API counts: its responses, operations on stores and workflows, and publishes.
 
 pub mod components;
 pub mod publishes;
@@ -12,7 +12,7 @@ use callboard_config::metrics::MetricsSpec;
 use callboard_http::error::ApiCode;
 use callboard_http::grpc;
 use callboard_telemetry::metrics::calls::{GrpcCalls, HttpCall, HttpCalls};
-use callboard_telemetry::metrics::{Metrics, PortAnswers};
+use callboard_telemetry::metrics::{Metrics, PortResponses};
 use prometheus::{IntCounterVec, Opts};
 
 /// Which part of the API answered, over HTTP or gRPC.
@@ -70,7 +70,7 @@ pub enum Label {
 
 impl Label {
     /// Whether apps use this part of the API for their work.
-    const fn is_of_apps(self) -> bool {
+    const fn is_app_traffic(self) -> bool {
         match self {
             Label::Invoke
             | Label::ActorMethod
@@ -100,12 +100,12 @@ impl Label {
     }
 }
 
-/// The answers of the API.
+/// The responses of the API.
 pub struct ApiMetrics {
     /// The metrics of the whole node.
     pub all: Arc<Metrics>,
     /// Answers of the registry's own ports.
-    pub registry: PortAnswers,
+    pub registry: PortResponses,
     http: HttpCalls,
     grpc: GrpcCalls,
     errors: IntCounterVec,
@@ -116,8 +116,8 @@ pub struct ApiMetrics {
 impl ApiMetrics {
     /// Adds empty metrics to the page.
     pub fn register(spec: &MetricsSpec, all: Arc<Metrics>) -> Self {
-        let http = HttpCalls::answered(spec);
-        let grpc = GrpcCalls::answered(spec);
+        let http = HttpCalls::for_server(spec);
+        let grpc = GrpcCalls::for_server(spec);
         http.register(&all);
         grpc.register(&all);
         let errors = Opts::new(
@@ -125,7 +125,7 @@ impl ApiMetrics {
             "Error answers of the API, by code.",
         );
         let errors = all.register(IntCounterVec::new(errors, &["category", "error_code"]));
-        let registry = PortAnswers::register(&all, "registry");
+        let registry = PortResponses::register(&all, "registry");
         Self {
             all,
             registry,
@@ -136,26 +136,26 @@ impl ApiMetrics {
         }
     }
 
-    /// Counts one answer of the HTTP API.
-    pub fn answered(&self, label: Label, call: &HttpCall<'_>, code: Option<ApiCode>) {
+    /// Counts one response of the HTTP API.
+    pub fn record_http(&self, label: Label, call: &HttpCall<'_>, code: Option<ApiCode>) {
         self.http.record(call);
-        self.failed(code);
-        self.serves(label, call.status.as_u16() < 400);
+        self.record_error(code);
+        self.record_served(label, call.status.as_u16() < 400);
     }
 
-    /// Counts one answer of the gRPC API. For `method` and `lengths` see [`GrpcCalls::record`].
-    pub fn answered_grpc(
+    /// Counts one response of the gRPC API. For `method` and `lengths` see [`GrpcCalls::record`].
+    pub fn record_grpc(
         &self,
         label: Label,
         method: &str,
         status: grpc::Code,
         code: Option<ApiCode>,
         lengths: Option<[u64; 2]>,
-        took: Duration,
+        elapsed: Duration,
     ) {
-        self.grpc.record(method, status, lengths, took);
-        self.failed(code);
-        self.serves(
+        self.grpc.record(method, status, lengths, elapsed);
+        self.record_error(code);
+        self.record_served(
             label,
             !matches!(
                 status,
@@ -170,13 +170,13 @@ impl ApiMetrics {
         self.served.load(Ordering::Relaxed)
     }
 
-    fn serves(&self, label: Label, is_served: bool) {
-        if is_served && label.is_of_apps() {
+    fn record_served(&self, label: Label, is_served: bool) {
+        if is_served && label.is_app_traffic() {
             self.served.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn failed(&self, code: Option<ApiCode>) {
+    fn record_error(&self, code: Option<ApiCode>) {
         if let Some(code) = code {
             self.errors
                 .with_label_values(&[code.category(), code.as_str()])
@@ -199,19 +199,19 @@ mod tests {
             method: &Method::GET,
             path: "/v1.0/state/mystore/k",
             status,
-            asked: 0,
-            answered: 0,
-            took: Duration::from_micros(100),
+            request_bytes: 0,
+            response_bytes: 0,
+            duration: Duration::from_micros(100),
         };
-        metrics.answered(Label::State, &call(StatusCode::OK), None);
-        metrics.answered(
+        metrics.record_http(Label::State, &call(StatusCode::OK), None);
+        metrics.record_http(
             Label::State,
             &call(StatusCode::BAD_REQUEST),
             Some(ApiCode::StateStoreNotFound),
         );
-        metrics.answered(Label::Health, &call(StatusCode::NO_CONTENT), None);
+        metrics.record_http(Label::Health, &call(StatusCode::NO_CONTENT), None);
         let path = "/dapr.proto.runtime.v1.Dapr/GetState";
-        metrics.answered_grpc(
+        metrics.record_grpc(
             Label::State,
             path,
             grpc::Code::NotFound,
@@ -219,7 +219,7 @@ mod tests {
             None,
             Duration::ZERO,
         );
-        metrics.answered_grpc(
+        metrics.record_grpc(
             Label::State,
             path,
             grpc::Code::Unavailable,

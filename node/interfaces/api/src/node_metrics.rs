@@ -16,7 +16,7 @@ use callboard_cluster::{ClusterMember, STORE};
 use callboard_network::gossip::GossipHandle;
 use callboard_network::mtls::{RenewalCounters, SecuredLinks};
 use callboard_network::peer::LinkCounts;
-use callboard_os::disk_room::{bytes_in, free_bytes};
+use callboard_os::disk_space::{directory_size, free_bytes};
 use callboard_pubsub_server::broker::Broker;
 use callboard_raft::{GroupStatus, ReplicaRole};
 use callboard_registry_core::keys::RegistryTable;
@@ -31,7 +31,7 @@ use super::context::NodeContext;
 /// Adds the metrics of a running node.
 pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
     node.actors.register_metrics(metrics);
-    node.app().counted().register(metrics);
+    node.app().metrics().register(metrics);
     node.app().stats().register(metrics);
     node.components.register(metrics);
     node.publishes.register(metrics);
@@ -40,31 +40,34 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
     node.subscriber.counts().register(metrics);
     let node = node.clone();
     metrics.compute(move || {
-        let now = node.resources.now();
+        let current = node.resources.current();
         let namespace = |name: &str| {
-            let resiliency = now.resiliencies.iter().find(|one| one.name == name);
+            let resiliency = current
+                .resiliencies
+                .iter()
+                .find(|metadata| metadata.name == name);
             resiliency
-                .map(|one| one.namespace.clone())
+                .map(|metadata| metadata.namespace.clone())
                 .unwrap_or_default()
         };
-        let policies = now
+        let policies = current
             .executors
             .iter()
             .flat_map(|executors| executors.metrics(namespace))
             .collect();
         let (links, gossip) = (
-            links(node.cluster.joined.local.peers.counters()),
-            gossip(&node.cluster.gossip),
+            link_metrics(node.cluster.joined.local.peers.counters()),
+            gossip_metrics(&node.cluster.gossip),
         );
-        let certificate = certificate(node.cluster.joined.local.peers.secured().as_ref());
+        let certificate = certificate_metrics(node.cluster.joined.local.peers.secured().as_ref());
         [
             store_and_actors(&node),
             links,
             certificate,
             gossip,
             policies,
-            resources(&node),
-            registry(&node),
+            resource_metrics(&node),
+            registry_metrics(&node),
         ]
         .concat()
     });
@@ -198,15 +201,15 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
             node.actors.timers(),
         ),
     ];
-    let replicas = replicas(&groups.statuses(), owners);
-    let topics = topics(broker, node.subscriber.dropped_in_memory());
+    let replicas = replica_metrics(&groups.statuses(), owners);
+    let topics = topic_metrics(broker, node.subscriber.dropped_in_memory());
     [
         log.into(),
         gauges.into(),
         by_type.into(),
         replicas,
-        health(member),
-        backup(node),
+        health_metrics(member),
+        backup_metrics(node),
         topics,
     ]
     .concat()
@@ -214,7 +217,7 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
 
 /// The shards that this node owns. The figure of a whole topic is the sum, or for an age the
 /// maximum, over all nodes.
-fn topics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
+fn topic_metrics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
     let (TopicList { topics, .. }, counts, now) = (
         broker.owned_topics(),
         broker.counts(),
@@ -227,7 +230,7 @@ fn topics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
             ("topic", line.topic.clone()),
         ]
     };
-    let of_topics = |name: &str, help: &str, value: fn(&TopicLine) -> u64| {
+    let per_topic = |name: &str, help: &str, value: fn(&TopicLine) -> u64| {
         computed_by(
             GAUGE,
             name,
@@ -235,7 +238,7 @@ fn topics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
             topics.iter().map(|line| (labels(line), value(line) as f64)),
         )
     };
-    let of_groups = |name: &str, help: &str, value: &dyn Fn(&ConsumerGroupLine) -> f64| {
+    let per_group = |name: &str, help: &str, value: &dyn Fn(&ConsumerGroupLine) -> f64| {
         let mut samples = Vec::new();
         for line in &topics {
             for group in &line.groups {
@@ -259,32 +262,32 @@ fn topics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
     };
     let total = |name: &str, help: &str, count: u64| computed(COUNTER, name, help, count as f64);
     vec![
-        of_topics(
+        per_topic(
             "callboard_pubsub_kept_events",
             "Events that a topic keeps.",
             |line| line.events,
         ),
-        of_topics(
+        per_topic(
             "callboard_pubsub_kept_bytes",
             "Size of the events that a topic keeps.",
             |line| line.bytes,
         ),
-        of_topics(
+        per_topic(
             "callboard_pubsub_retained_events",
             "Kept events that no group needs.",
             |line| line.retained,
         ),
-        of_topics(
+        per_topic(
             "callboard_pubsub_retained_bytes",
             "Size of the retained events.",
             |line| line.retained_bytes,
         ),
-        of_topics(
+        per_topic(
             "callboard_pubsub_delayed_events",
             "Events that wait for their due time.",
             |line| line.delayed,
         ),
-        of_topics(
+        per_topic(
             "callboard_pubsub_next_due_timestamp_seconds",
             "When the next event is due; 0 if none.",
             |line| {
@@ -297,22 +300,22 @@ fn topics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
                     .unwrap_or(0)
             },
         ),
-        of_groups(
+        per_group(
             "callboard_pubsub_lag_events",
             "Events that a group has not handled.",
             &|group| group.lag as f64,
         ),
-        of_groups(
+        per_group(
             "callboard_pubsub_oldest_waiting_seconds",
             "Age of the oldest event that waits; 0 if none.",
             &age,
         ),
-        of_groups(
+        per_group(
             "callboard_pubsub_retrying_events",
             "Events that have failed, and get another attempt.",
             &|group| group.retrying as f64,
         ),
-        of_groups(
+        per_group(
             "callboard_pubsub_parked_events",
             "Events that a group has given up.",
             &|group| group.parked as f64,
@@ -336,7 +339,7 @@ fn topics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
 }
 
 /// A node without `--backup-to` has no sample.
-fn backup(node: &NodeContext) -> Vec<MetricFamily> {
+fn backup_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     let help = "Age of the last good backup. Until the node knows one, the time since its start.";
     let age = node
         .backup
@@ -352,19 +355,19 @@ fn backup(node: &NodeContext) -> Vec<MetricFamily> {
 
 /// What the alarms in `deploy/grafana/alarms.yaml` watch: the disk, and the cluster by this node's
 /// last survey.
-fn health(member: &ClusterMember) -> Vec<MetricFamily> {
+fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
     let gauge = |name: &str, help: &str, value: Option<f64>| {
-        computed_by(GAUGE, name, help, value.map(|one| ([], one)))
+        computed_by(GAUGE, name, help, value.map(|sample| ([], sample)))
     };
     let (summary, dir) = (member.recent_summary(), &member.joined.local.dir);
-    let counted =
+    let from_summary =
         |count: fn(&ClusterSummary) -> usize| summary.as_ref().map(|summary| count(summary) as f64);
-    let (room, sync) = (free_bytes(dir), member.joined.groups().slowest_sync());
+    let (disk_space, sync) = (free_bytes(dir), member.joined.groups().slowest_sync());
     let alarms = member.joined.groups().data_alarms();
     let has_lost_writes =
         alarms.lacks_writes || alarms.has_dropped_writes || !alarms.kept_stores.is_empty();
     vec![
-        problems(member),
+        problem_metrics(member),
         gauge(
             "callboard_lost_writes",
             "1 if this node lacks writes that it had confirmed, or keeps writes that the cluster \
@@ -374,7 +377,7 @@ fn health(member: &ClusterMember) -> Vec<MetricFamily> {
         gauge(
             "callboard_nodes_may_fail",
             "Nodes that may fail without loss of service.",
-            counted(|all| all.may_fail),
+            from_summary(|all| all.may_fail),
         ),
         gauge(
             "callboard_zone_may_fail",
@@ -388,18 +391,18 @@ fn health(member: &ClusterMember) -> Vec<MetricFamily> {
         gauge(
             "callboard_storage_nodes",
             "Registered storage nodes that do not leave.",
-            counted(|all| all.storage),
+            from_summary(|all| all.storage),
         ),
         gauge(
             "callboard_partitions_without_owner",
             "Partitions of the cluster that have no owner.",
-            counted(|all| all.unowned.len()),
+            from_summary(|all| all.unowned.len()),
         ),
         gauge(
             "callboard_copies_behind",
             "Voters on running nodes that lack entries older than two seconds, or do not answer \
              their leaders.",
-            counted(|all| all.behind),
+            from_summary(|all| all.behind),
         ),
         gauge(
             "callboard_log_slowest_sync_seconds",
@@ -409,24 +412,24 @@ fn health(member: &ClusterMember) -> Vec<MetricFamily> {
         gauge(
             "callboard_disk_free_bytes",
             "Free space for the data directory.",
-            room.map(|(free, _)| free as f64),
+            disk_space.map(|(free, _)| free as f64),
         ),
         gauge(
             "callboard_disk_size_bytes",
             "Size of the disk of the data directory.",
-            room.map(|(_, all)| all as f64),
+            disk_space.map(|(_, all)| all as f64),
         ),
         gauge(
             "callboard_data_bytes",
             "Size of the files of the store.",
-            Some(bytes_in(&dir.join(STORE)) as f64),
+            Some(directory_size(&dir.join(STORE)) as f64),
         ),
     ]
 }
 
 /// Each kind has a sample, so that an alarm sees the end of a problem. A node without replicas has
 /// none.
-fn problems(member: &ClusterMember) -> MetricFamily {
+fn problem_metrics(member: &ClusterMember) -> MetricFamily {
     let mut samples = Vec::new();
     if let Some(problems) = member.recent_problems() {
         for kind in ProblemKind::ALL {
@@ -438,7 +441,7 @@ fn problems(member: &ClusterMember) -> MetricFamily {
                 labels,
                 problems
                     .iter()
-                    .filter(|one| one.problem.kind == *kind)
+                    .filter(|entry| entry.problem.kind == *kind)
                     .count() as f64,
             ));
         }
@@ -452,15 +455,18 @@ fn problems(member: &ClusterMember) -> MetricFamily {
 }
 
 /// Metrics of the resource files that the node has read.
-fn resources(node: &NodeContext) -> Vec<MetricFamily> {
-    let resources = node.resources.now();
-    let labels = |one: &ResourceMetadata| {
+fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
+    let resources = node.resources.current();
+    let labels = |metadata: &ResourceMetadata| {
         [
-            ("name", one.name.clone()),
-            ("namespace", one.namespace.clone()),
+            ("name", metadata.name.clone()),
+            ("namespace", metadata.namespace.clone()),
         ]
     };
-    let policies = resources.resiliencies.iter().map(|one| (labels(one), 1.0));
+    let policies = resources
+        .resiliencies
+        .iter()
+        .map(|metadata| (labels(metadata), 1.0));
     let stores = resources
         .stores
         .iter()
@@ -512,9 +518,9 @@ fn resources(node: &NodeContext) -> Vec<MetricFamily> {
 }
 
 /// Sizes of the whole service registry. The metrics have the names of ServiceComb's service center.
-fn registry(node: &NodeContext) -> Vec<MetricFamily> {
+fn registry_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     let rows = node.registry.rows();
-    let of_table = |name: &str, help: &str, table| {
+    let table_gauge = |name: &str, help: &str, table| {
         let counts = rows.count_by_domain(table).into_iter();
         computed_by(
             GAUGE,
@@ -524,17 +530,17 @@ fn registry(node: &NodeContext) -> Vec<MetricFamily> {
         )
     };
     vec![
-        of_table(
+        table_gauge(
             "service_center_db_service_total",
             "Versions of registered services.",
             RegistryTable::Service,
         ),
-        of_table(
+        table_gauge(
             "service_center_db_instance_total",
             "Registered instances.",
             RegistryTable::Instance,
         ),
-        of_table(
+        table_gauge(
             "service_center_db_schema_total",
             "Contracts of registered services.",
             RegistryTable::Schema,
@@ -543,13 +549,13 @@ fn registry(node: &NodeContext) -> Vec<MetricFamily> {
 }
 
 /// One value for each replica on this node.
-fn replicas(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFamily> {
+fn replica_metrics(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFamily> {
     let owner = |status: &GroupStatus| match status.group {
         GroupId::Meta => None,
         GroupId::Partition(partition) => owners.get(partition),
     };
     let partition = |status: &GroupStatus| ("partition", group_name(status.group));
-    let each = |name, help, value: &dyn Fn(&GroupStatus) -> Option<f64>| {
+    let per_replica = |name, help, value: &dyn Fn(&GroupStatus) -> Option<f64>| {
         computed_by(
             GAUGE,
             name,
@@ -561,7 +567,10 @@ fn replicas(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFam
     };
     let roles = statuses.iter().map(|status| {
         (
-            [partition(status), ("role", role(status.role).to_owned())],
+            [
+                partition(status),
+                ("role", role_name(status.role).to_owned()),
+            ],
             1.0,
         )
     });
@@ -572,17 +581,17 @@ fn replicas(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFam
             "1, with the replica's role in its group as a label.",
             roles,
         ),
-        each(
+        per_replica(
             "callboard_partition_epoch",
             "The epoch in which this node is the partition's owner.",
             &|status| Some(owner(status)?.serving_state().ok()?.epoch().0 as f64),
         ),
-        each(
+        per_replica(
             "callboard_partition_applied_index",
             "The last log entry that the replica has applied.",
             &|status| Some(status.applied as f64),
         ),
-        each(
+        per_replica(
             "callboard_partition_lease_age_seconds",
             "Time since a quorum last answered this node, where it is the group's leader.",
             &|status| {
@@ -594,7 +603,7 @@ fn replicas(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFam
                 )
             },
         ),
-        each(
+        per_replica(
             "callboard_partition_lag_entries",
             "Entries that the slowest copy lacks, on the leader.",
             &|status| {
@@ -606,7 +615,7 @@ fn replicas(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFam
                 Some(lag.filter(|_| status.is_leader())? as f64)
             },
         ),
-        each(
+        per_replica(
             "callboard_partition_queue_depth",
             "Calls that wait for a turn at this node.",
             &|status| Some(owner(status)?.counts()?.waiting as f64),
@@ -614,7 +623,7 @@ fn replicas(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFam
     ]
 }
 
-const fn role(role: ReplicaRole) -> &'static str {
+const fn role_name(role: ReplicaRole) -> &'static str {
     match role {
         ReplicaRole::Leader => "leader",
         ReplicaRole::Candidate => "candidate",
@@ -623,7 +632,7 @@ const fn role(role: ReplicaRole) -> &'static str {
     }
 }
 
-fn links(count: LinkCounts) -> Vec<MetricFamily> {
+fn link_metrics(count: LinkCounts) -> Vec<MetricFamily> {
     let counters = [
         (
             "frames_sent",
@@ -728,7 +737,7 @@ fn links(count: LinkCounts) -> Vec<MetricFamily> {
 }
 
 /// The node's own certificate. Without encrypted links there is none.
-fn certificate(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
+fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
     let counter = |name: &str, help: &str, count: fn(&RenewalCounters) -> u64| {
         let count = secured.map(|secured| ([], count(secured.renewals()) as f64));
         computed_by(
@@ -739,21 +748,21 @@ fn certificate(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
         )
     };
     // A certificate that is not valid now counts as one that has expired.
-    let ends = |secured: &SecuredLinks| {
+    let expires_at = |secured: &SecuredLinks| {
         secured
             .material()
-            .ends(clock::wall())
+            .expires_at(clock::wall())
             .map_or(0, |end| end.as_micros())
     };
-    let ends = secured.map(|secured| ([], ends(secured) as f64 / 1e6));
-    let expiry =
+    let expires_at = secured.map(|secured| ([], expires_at(secured) as f64 / 1e6));
+    let expiry_help =
         "When the certificate of this node's links expires, in Unix time; 0 if it is not valid.";
     vec![
         computed_by(
             GAUGE,
             "callboard_certificate_expiry_timestamp_seconds",
-            expiry,
-            ends,
+            expiry_help,
+            expires_at,
         ),
         counter("init", "1 if links to other nodes are encrypted.", |_| 1),
         counter(
@@ -769,7 +778,7 @@ fn certificate(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
     ]
 }
 
-fn gossip(gossip: &GossipHandle) -> Vec<MetricFamily> {
+fn gossip_metrics(gossip: &GossipHandle) -> Vec<MetricFamily> {
     let count = gossip.counters();
     let counters = [
         ("datagrams_sent", "Datagrams sent.", &count.datagrams_sent),

@@ -24,7 +24,7 @@ use callboard_base::tasks::TaskKind;
 
 use super::context::NodeContext;
 
-/// How long a forced shutdown waits, so that the caller gets its answer.
+/// How long a forced shutdown waits, so that the caller gets its response.
 const FORCE_DELAY: Duration = Duration::from_millis(100);
 
 /// How a node stops.
@@ -37,7 +37,7 @@ pub enum ShutdownKind {
 
 impl ShutdownKind {
     /// `forced` is the value of the header `dapr-force-shutdown`.
-    pub fn asked(forced: Option<&[u8]>) -> Self {
+    pub fn from_header(forced: Option<&[u8]>) -> Self {
         if forced.is_some_and(|value| value.eq_ignore_ascii_case(b"true")) {
             ShutdownKind::Forced
         } else {
@@ -47,9 +47,9 @@ impl ShutdownKind {
 }
 
 /// Stops the node. Returns before it has stopped.
-pub fn shut_down(node: &Arc<NodeContext>, end: ShutdownKind) {
+pub fn shut_down(node: &Arc<NodeContext>, kind: ShutdownKind) {
     let shutdown = node.shutdown().clone();
-    match end {
+    match kind {
         ShutdownKind::Forced => {
             tracing::warn!("a forced shutdown was asked for over the API");
             node.tasks()

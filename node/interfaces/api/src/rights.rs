@@ -44,9 +44,9 @@ pub enum AccessDenied {
 /// The tokens that a node accepts.
 pub struct AcceptedTokens {
     /// `DAPR_API_TOKEN`.
-    pub of_app: Option<String>,
+    pub app_token: Option<String>,
     /// `None`: the cluster asks for no tokens.
-    pub of_operators: watch::Receiver<Option<OperatorSecret>>,
+    pub operator_secret: watch::Receiver<Option<OperatorSecret>>,
 }
 
 impl AcceptedTokens {
@@ -57,18 +57,18 @@ impl AcceptedTokens {
         right: RouteRight,
         headers: &mut HeaderMap,
     ) -> Result<Option<OperatorRole>, AccessDenied> {
-        let given = headers.remove(API_TOKEN);
-        let given = given.as_ref().map(|value| value.as_bytes());
-        let is_app = given
-            .zip(self.of_app.as_ref())
-            .is_some_and(|(given, token)| same(given, token.as_bytes()));
-        let of_authorization = password(headers).and_then(|password| self.role_of(&password));
-        if of_authorization.is_some() {
+        let presented = headers.remove(API_TOKEN);
+        let presented = presented.as_ref().map(|value| value.as_bytes());
+        let is_app = presented
+            .zip(self.app_token.as_ref())
+            .is_some_and(|(presented, token)| constant_time_eq(presented, token.as_bytes()));
+        let authorization_role = password(headers).and_then(|password| self.role_for(&password));
+        if authorization_role.is_some() {
             headers.remove(AUTHORIZATION);
         }
-        let role = of_authorization.or_else(|| self.role_of(given.filter(|_| !is_app)?));
-        let may_use_dapr = is_app || self.of_app.is_none();
-        let is_open = || self.of_app.is_none() && self.of_operators.borrow().is_none();
+        let role = authorization_role.or_else(|| self.role_for(presented.filter(|_| !is_app)?));
+        let may_use_dapr = is_app || self.app_token.is_none();
+        let is_open = || self.app_token.is_none() && self.operator_secret.borrow().is_none();
         let is_allowed = match right {
             _ if role == Some(OperatorRole::Operator) => true,
             RouteRight::Anyone => true,
@@ -77,7 +77,7 @@ impl AcceptedTokens {
             RouteRight::Read => role.is_some() || is_open(),
             RouteRight::Change => is_open(),
         };
-        match given {
+        match presented {
             _ if is_allowed => Ok(role),
             _ if is_app || role.is_some() => Err(AccessDenied::OtherRights),
             Some(_) => Err(AccessDenied::WrongToken),
@@ -85,14 +85,14 @@ impl AcceptedTokens {
         }
     }
 
-    fn role_of(&self, token: &[u8]) -> Option<OperatorRole> {
+    fn role_for(&self, token: &[u8]) -> Option<OperatorRole> {
         // Most requests with `Authorization` have it for an app.
         let secret = token
             .starts_with(b"callboard-")
-            .then(|| *self.of_operators.borrow())??;
+            .then(|| *self.operator_secret.borrow())??;
         OperatorRole::ALL
             .into_iter()
-            .find(|role| same(token, role.token(&secret).as_bytes()))
+            .find(|role| constant_time_eq(token, role.token(&secret).as_bytes()))
     }
 }
 
@@ -118,15 +118,16 @@ fn password(headers: &HeaderMap) -> Option<Vec<u8>> {
 
 /// What `Authorization` has behind this scheme.
 pub fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
-    let (given, credentials) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    given
+    let (actual_scheme, credentials) =
+        headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    actual_scheme
         .eq_ignore_ascii_case(scheme)
         .then(|| credentials.trim())
 }
 
 /// Compares in constant time, so that the duration does not show where a wrong token differs.
-pub fn same(given: &[u8], expected: &[u8]) -> bool {
-    given.ct_eq(expected).into()
+pub fn constant_time_eq(presented: &[u8], expected: &[u8]) -> bool {
+    presented.ct_eq(expected).into()
 }
 
 #[cfg(test)]
@@ -150,7 +151,7 @@ mod tests {
             ("a", "ab", false),
         ] {
             assert_eq!(
-                same(given.as_bytes(), expected.as_bytes()),
+                constant_time_eq(given.as_bytes(), expected.as_bytes()),
                 good,
                 "{given} {expected}"
             );
@@ -178,8 +179,8 @@ mod tests {
             (Some("app"), Some(SECRET), &operator, &all),
         ] {
             let tokens = AcceptedTokens {
-                of_app: of_app.map(str::to_owned),
-                of_operators: watch::channel(secret).1,
+                app_token: of_app.map(str::to_owned),
+                operator_secret: watch::channel(secret).1,
             };
             let may = |right: &RouteRight| {
                 tokens
@@ -200,8 +201,8 @@ mod tests {
     #[test]
     fn an_app_gets_its_own_authorization_and_never_that_of_an_operator() {
         let tokens = AcceptedTokens {
-            of_app: None,
-            of_operators: watch::channel(Some(SECRET)).1,
+            app_token: None,
+            operator_secret: watch::channel(Some(SECRET)).1,
         };
         let token = OperatorRole::Operator.token(&SECRET);
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("alice:{token}")));

@@ -7,14 +7,16 @@ use http::HeaderMap;
 
 /// Traces show the headers with this prefix, except those with these endings, which are binary or
 /// secret.
-const OF_USERS: &str = "dapr-";
-const HIDDEN: [&str; 2] = ["-bin", "-token"];
+const TRACED_HEADER_PREFIX: &str = "dapr-";
+const HIDDEN_SUFFIXES: [&str; 2] = ["-bin", "-token"];
 
 /// Adds the headers that users want to see.
 pub fn tag_headers(span: &mut Span, headers: &HeaderMap) {
     for (name, value) in headers {
         let name = name.as_str();
-        if name.starts_with(OF_USERS) && !HIDDEN.iter().any(|end| name.ends_with(end)) {
+        if name.starts_with(TRACED_HEADER_PREFIX)
+            && !HIDDEN_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+        {
             span.set_attribute(name.to_owned(), String::from_utf8_lossy(value.as_bytes()));
         }
     }

@@ -11,7 +11,7 @@ use callboard_base::tasks::Tasks;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::server::tls::TlsAcceptor;
 use callboard_http::server::{
-    HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
+    HttpServer, RequestHandler, ServedResponse, ServerLimits, ServerProtocols,
 };
 use callboard_os::listeners::BoundListeners;
 use http::header::{CONNECTION, HeaderValue, RETRY_AFTER};
@@ -25,20 +25,20 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 struct StartupResponder {
     /// Why the node cannot start yet, if it knows.
-    trouble: watch::Receiver<Option<String>>,
+    blocker: watch::Receiver<Option<String>>,
 }
 
 impl RequestHandler for StartupResponder {
-    async fn handle(&self, _request: Request<Incoming>) -> Response<ServedAnswer> {
-        let why = match &*self.trouble.borrow() {
-            Some(trouble) => format!("the node is starting: {trouble}"),
+    async fn handle(&self, _request: Request<Incoming>) -> Response<ServedResponse> {
+        let message = match &*self.blocker.borrow() {
+            Some(blocker) => format!("the node is starting: {blocker}"),
             None => "the node is starting and waits for other nodes of its cluster: its log says \
                      for whom"
                 .to_owned(),
         };
-        let error = ApiError::new(ApiCode::HealthNotReady, why)
+        let error = ApiError::new(ApiCode::HealthNotReady, message)
             .with_status(StatusCode::SERVICE_UNAVAILABLE);
-        let mut response = error.into_response().map(ServedAnswer::from);
+        let mut response = error.into_response().map(ServedResponse::from);
         response
             .headers_mut()
             .insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -49,26 +49,26 @@ impl RequestHandler for StartupResponder {
     }
 }
 
-/// Waits until the node has started. Begins to answer requests when that has taken `late`, or as
+/// Waits until the node has started. Begins to answer requests when that has taken `delay`, or as
 /// soon as there is trouble.
-pub async fn until<T>(
-    opened: impl Future<Output = T>,
-    late: Duration,
-    mut trouble: watch::Receiver<Option<String>>,
+pub async fn respond_until<T>(
+    startup: impl Future<Output = T>,
+    delay: Duration,
+    mut blocker: watch::Receiver<Option<String>>,
     listeners: &BoundListeners,
     tls: Option<&TlsAcceptor>,
     tasks: &Tasks,
 ) -> T {
-    tokio::pin!(opened);
-    let is_late = async {
-        if trouble.wait_for(Option::is_some).await.is_err() {
+    tokio::pin!(startup);
+    let blocked = async {
+        if blocker.wait_for(Option::is_some).await.is_err() {
             std::future::pending::<()>().await;
         }
     };
     tokio::select! {
         biased;
-        opened = &mut opened => return opened,
-        _ = tokio::time::timeout(late, is_late) => {}
+        startup = &mut startup => return startup,
+        _ = tokio::time::timeout(delay, blocked) => {}
     }
     let limits = ServerLimits {
         connections: descriptors::budget().api,
@@ -76,7 +76,7 @@ pub async fn until<T>(
     };
     let server = HttpServer::new(tasks.clone(), ServerProtocols::Http1, limits);
     let responder = || StartupResponder {
-        trouble: trouble.clone(),
+        blocker: blocker.clone(),
     };
     let ports = listeners.http.iter().chain(&listeners.public);
     let on_ports = ports.map(|listener| {
@@ -90,7 +90,7 @@ pub async fn until<T>(
             tracing::debug!(%error, "cannot answer requests while the node is starting");
         }
     }
-    let opened = opened.await;
+    let startup = startup.await;
     server.close(CLOSE_TIMEOUT).await;
-    opened
+    startup
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
 use callboard_network::meta::MetaClient;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_telemetry::stats::{
     CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedDeliveries, ReportedSteps,
     ReportedTurn, TraceNotice,
@@ -18,12 +18,12 @@ use serde::{Deserialize, Serialize};
 
 /// The pause between two notices, for each node that gets them. So a node sends 50 messages a
 /// second at most.
-const PAUSE_FOR_NODE: Duration = Duration::from_millis(20);
+const NOTICE_DELAY_PER_NODE: Duration = Duration::from_millis(20);
 /// In a larger cluster, notices would open links between all nodes. There a node keeps only the
 /// steps of the calls that came in at it, and has the others for a short time.
-const NOTIFIED_NODES: usize = 64;
+const MAX_NOTIFIED_NODES: usize = 64;
 /// How many traces or namespaces one question may name.
-pub const ASKED_TOGETHER: usize = 32;
+pub const MAX_QUERY_ITEMS: usize = 32;
 
 /// Selects calls by their callee.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -35,34 +35,34 @@ pub struct CalleeFilter {
 }
 
 impl CalleeFilter {
-    fn holds(&self, namespace: &str, actor_type: Option<&str>) -> bool {
+    fn matches(&self, namespace: &str, actor_type: Option<&str>) -> bool {
         self.namespace
             .as_deref()
-            .is_none_or(|wanted| wanted == namespace)
+            .is_none_or(|expected| expected == namespace)
             && self
                 .actor_type
                 .as_deref()
-                .is_none_or(|wanted| Some(wanted) == actor_type)
+                .is_none_or(|expected| Some(expected) == actor_type)
     }
 }
 
 /// Asks for the counts of the calls that came in at a node.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct CountsQuestion {
+pub struct CallCountsQuery {
     /// Which calls.
     pub filter: CalleeFilter,
     /// The period, which ends now.
     pub seconds: u64,
 }
 
-impl NodeQuestion for CountsQuestion {
+impl NodeQuery for CallCountsQuery {
     const NAME: &'static str = "counts";
-    type Answer = ReportedCounts;
+    type Response = ReportedCounts;
 }
 
 /// Asks for the last turns of an actor. Its owner may have changed, so any node may have some.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct LastTurnsQuestion {
+pub struct LastTurnsQuery {
     /// The namespaces in which the actor may be.
     pub namespaces: Vec<String>,
     /// The actor's type.
@@ -71,103 +71,112 @@ pub struct LastTurnsQuestion {
     pub id: String,
 }
 
-impl NodeQuestion for LastTurnsQuestion {
+impl NodeQuery for LastTurnsQuery {
     const NAME: &'static str = "last-turns";
-    type Answer = Vec<ReportedTurn>;
+    type Response = Vec<ReportedTurn>;
 }
 
 /// Asks for the slow and failed calls that came in at a node.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct NotableQuestion {
+pub struct NotableCallsQuery {
     /// Which calls.
     pub filter: CalleeFilter,
 }
 
-impl NodeQuestion for NotableQuestion {
+impl NodeQuery for NotableCallsQuery {
     const NAME: &'static str = "notable-calls";
-    type Answer = Vec<ReportedCall>;
+    type Response = Vec<ReportedCall>;
 }
 
 /// Asks for the deliveries that the app of a node has not answered yet.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct DeliveriesQuestion {
+pub struct RunningDeliveriesQuery {
     /// How many a node lists.
     pub limit: usize,
 }
 
-impl NodeQuestion for DeliveriesQuestion {
+impl NodeQuery for RunningDeliveriesQuery {
     const NAME: &'static str = "running-deliveries";
-    type Answer = ReportedDeliveries;
+    type Response = ReportedDeliveries;
 }
 
 /// Asks for the steps of traces.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct StepsQuestion {
+pub struct TraceStepsQuery {
     /// Their ids.
     pub traces: Vec<u128>,
 }
 
-impl NodeQuestion for StepsQuestion {
+impl NodeQuery for TraceStepsQuery {
     const NAME: &'static str = "steps";
-    type Answer = ReportedSteps;
+    type Response = ReportedSteps;
 }
 
 /// Asks a node to keep its steps of traces.
 #[derive(Debug, Serialize, Deserialize)]
-struct KeepQuestion {
+struct KeepTracesQuery {
     notices: Vec<TraceNotice>,
 }
 
-impl NodeQuestion for KeepQuestion {
+impl NodeQuery for KeepTracesQuery {
     const NAME: &'static str = "keep-traces";
-    type Answer = ();
+    type Response = ();
 }
 
-/// Adds the answers of this node.
-pub fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers {
-    let [counted, turns, notable, steps, kept, running] = [(); 6].map(|()| stats.clone());
+/// Adds the responses of this node.
+pub fn register_handlers(handlers: NodeQueryHandlers, stats: &CallStats) -> NodeQueryHandlers {
+    let [counts, turns, notable, steps, retention, running] = [(); 6].map(|()| stats.clone());
     handlers
-        .on(move |CountsQuestion { filter, seconds }: CountsQuestion| {
-            counted.counts(seconds, |name| {
-                filter.holds(
-                    &name.namespace,
-                    (name.kind == CalleeKind::Actor).then_some(name.callee.as_str()),
-                )
-            })
-        })
-        .on(move |asked: LastTurnsQuestion| -> Vec<ReportedTurn> {
+        .on(
+            move |CallCountsQuery { filter, seconds }: CallCountsQuery| {
+                counts.counts(seconds, |name| {
+                    filter.matches(
+                        &name.namespace,
+                        (name.kind == CalleeKind::Actor).then_some(name.callee.as_str()),
+                    )
+                })
+            },
+        )
+        .on(move |query: LastTurnsQuery| -> Vec<ReportedTurn> {
             let key = |namespace: &String| {
-                ActorKey::new(namespace.as_str(), &*asked.actor_type, &*asked.id)
+                ActorKey::new(namespace.as_str(), &*query.actor_type, &*query.id)
             };
-            let actors = asked.namespaces.iter().take(ASKED_TOGETHER).map(key);
+            let actors = query.namespaces.iter().take(MAX_QUERY_ITEMS).map(key);
             actors.flat_map(|actor| turns.last_turns(&actor)).collect()
         })
-        .on(move |NotableQuestion { filter }: NotableQuestion| {
+        .on(move |NotableCallsQuery { filter }: NotableCallsQuery| {
             let mut calls = notable.notable_calls();
-            calls.retain(|call| filter.holds(&call.namespace, Some(call.callee.as_str())));
+            calls.retain(|call| filter.matches(&call.namespace, Some(call.callee.as_str())));
             calls
         })
-        .on(move |StepsQuestion { mut traces }: StepsQuestion| {
-            traces.truncate(ASKED_TOGETHER);
+        .on(move |TraceStepsQuery { mut traces }: TraceStepsQuery| {
+            traces.truncate(MAX_QUERY_ITEMS);
             steps.steps(&traces)
         })
-        .on(move |DeliveriesQuestion { limit }: DeliveriesQuestion| {
-            running.running_deliveries(limit)
-        })
-        .on(move |KeepQuestion { notices }: KeepQuestion| kept.keep(&notices))
+        .on(
+            move |RunningDeliveriesQuery { limit }: RunningDeliveriesQuery| {
+                running.running_deliveries(limit)
+            },
+        )
+        .on(move |KeepTracesQuery { notices }: KeepTracesQuery| retention.keep(&notices))
 }
 
 /// Tells all nodes which traces to keep, until the tasks stop.
-pub async fn announce(stats: CallStats, questions: NodeQuestions, meta: MetaClient, tasks: Tasks) {
+pub async fn announce_notable_traces(
+    stats: CallStats,
+    queries: NodeQueryClient,
+    meta: MetaClient,
+    tasks: Tasks,
+) {
     let announcing = async {
         loop {
-            let question = KeepQuestion {
+            let query = KeepTracesQuery {
                 notices: stats.next_notices().await,
             };
             let nodes = meta.state().nodes.len().max(1);
-            if nodes <= NOTIFIED_NODES {
-                questions.ask_all(&question).await;
-                tokio::time::sleep(PAUSE_FOR_NODE * nodes as u32).await;
+            if nodes <= MAX_NOTIFIED_NODES {
+                queries.query_all(&query).await;
+                tokio::time::sleep(NOTICE_DELAY_PER_NODE * nodes as u32).await;
             }
         }
     };

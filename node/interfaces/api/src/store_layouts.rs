@@ -9,21 +9,21 @@ use callboard_util::Instant;
 use parking_lot::Mutex;
 
 /// By the place of the bucket. Only stores of the resource files get here.
-pub type StoreLayouts = Mutex<BTreeMap<ActorKey, KnownLayout>>;
+pub type StoreLayouts = Mutex<BTreeMap<ActorKey, CachedLayout>>;
 
 #[derive(Debug, Clone, Copy)]
-pub struct KnownLayout {
+pub struct CachedLayout {
     /// The store had this setting at the time.
     pub setting: PartitionBy,
-    pub found: StoredLayout,
+    pub layout: StoredLayout,
     pub read_at: Instant,
 }
 
 /// How a common bucket fits the setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoredLayout {
-    Same,
+    Matching,
     /// Only for `key`: the bucket has neither values nor the mark.
     Unmarked,
-    Other,
+    Conflicting,
 }

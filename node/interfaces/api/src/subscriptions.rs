@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -39,11 +39,13 @@ impl ConfigurationSubscriptions {
         }
         let mut open = self.open.lock();
         if open.len() >= MAX_SUBSCRIPTIONS {
-            let why = format!(
+            let message = format!(
                 "this node has its limit of {MAX_SUBSCRIPTIONS} subscriptions to configuration \
                  items"
             );
-            return Err(ApiError::new(ApiCode::TooManyRequests, why).retry_after(SOON));
+            return Err(
+                ApiError::new(ApiCode::TooManyRequests, message).retry_after(TRANSIENT_RETRY_AFTER)
+            );
         }
         open.insert(id, subscription);
         Ok(())

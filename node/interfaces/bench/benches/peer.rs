@@ -3,7 +3,7 @@
 //! `cargo bench -p callboard --bench peer`.
 //!
 //! A second process answers the calls. Each round measures both transports, so that a change in the
-//! machine's speed affects both. On a busy machine, the processor time per call (of both processes)
+//! machine's speed affects both. On a busy machine, the CPU time per call (of both processes)
 //! says more than the rate. The bare stream sends one frame per message, and passes each response
 //! to the task that waits for it.
 
@@ -38,10 +38,10 @@ use tonic::Status;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// First argument of the process that answers.
-const ANSWERS: &str = "__answers";
-const BODY: usize = 100;
+const SERVER_ARG: &str = "__answers";
+const BODY_BYTES: usize = 100;
 const WARM_UP: Duration = Duration::from_millis(500);
-const MEASURED: Duration = Duration::from_secs(2);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(2);
 const ROUNDS: usize = 5;
 const CONCURRENCY: [usize; 3] = [1, 64, 256];
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,28 +51,28 @@ fn main() -> anyhow::Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    if std::env::args().nth(1).as_deref() == Some(ANSWERS) {
-        return runtime.block_on(answers());
+    if std::env::args().nth(1).as_deref() == Some(SERVER_ARG) {
+        return runtime.block_on(serve());
     }
     let mut child = Command::new(std::env::current_exe()?)
-        .arg(ANSWERS)
+        .arg(SERVER_ARG)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .context("start the process that answers")?;
-    let measured = measure(&mut child, &runtime);
+    let result = measure(&mut child, &runtime);
     child.kill()?;
     child.wait()?;
-    measured
+    result
 }
 
 fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Result<()> {
-    let mut said = BufReader::new(child.stdout.take().context("it says nothing")?).lines();
+    let mut lines = BufReader::new(child.stdout.take().context("it says nothing")?).lines();
     let mut address =
-        || -> anyhow::Result<SocketAddr> { Ok(said.next().context("it ended")??.parse()?) };
+        || -> anyhow::Result<SocketAddr> { Ok(lines.next().context("it ended")??.parse()?) };
     let (link, bare) = (address()?, address()?);
-    let both = [std::process::id(), child.id()];
-    println!("{BODY} bytes there and back, two processes, medians of {ROUNDS} rounds");
+    let pids = [std::process::id(), child.id()];
+    println!("{BODY_BYTES} bytes there and back, two processes, medians of {ROUNDS} rounds");
     println!(
         "{:>9}  {:^26}  {:^26}  {:>5}",
         "", "calls per second", "processor, us per call", ""
@@ -84,8 +84,8 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
     for concurrency in CONCURRENCY {
         let (mut links, mut bares, mut batching) = (Vec::new(), Vec::new(), 0.0);
         for _ in 0..ROUNDS {
-            bares.push(runtime.block_on(over_bare_stream(bare, concurrency, both))?);
-            let (rate, frames) = runtime.block_on(over_link(link, concurrency, both))?;
+            bares.push(runtime.block_on(over_bare_stream(bare, concurrency, pids))?);
+            let (rate, frames) = runtime.block_on(over_link(link, concurrency, pids))?;
             links.push(rate);
             batching = frames;
         }
@@ -113,25 +113,28 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
 struct Rate {
     /// Per second.
     calls: f64,
-    /// Microseconds of processor time per call, of both processes together.
+    /// Microseconds of CPU time per call, of both processes together.
     cost: f64,
 }
 
-fn median(rates: &[Rate], of: fn(&Rate) -> f64) -> f64 {
-    let mut values: Vec<_> = rates.iter().map(of).collect();
+fn median(rates: &[Rate], figure: fn(&Rate) -> f64) -> f64 {
+    let mut values: Vec<_> = rates.iter().map(figure).collect();
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }
 
 /// Processor time of processes, in microseconds; 0 if it cannot be read.
-fn processor_time(processes: [u32; 2]) -> f64 {
-    const TICK: f64 = 10_000.0;
-    let of = |process: u32| -> Option<f64> {
+fn cpu_time(processes: [u32; 2]) -> f64 {
+    const MICROS_PER_TICK: f64 = 10_000.0;
+    let read_time = |process: u32| -> Option<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         let fields: Vec<_> = stat.rsplit(')').next()?.split_whitespace().collect();
-        Some((fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?) * TICK)
+        Some(
+            (fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?)
+                * MICROS_PER_TICK,
+        )
     };
-    processes.into_iter().filter_map(of).sum()
+    processes.into_iter().filter_map(read_time).sum()
 }
 
 fn identity(node: u64) -> NodeIdentity {
@@ -146,7 +149,7 @@ fn identity(node: u64) -> NodeIdentity {
 }
 
 /// Serves both transports until the process is killed.
-async fn answers() -> anyhow::Result<()> {
+async fn serve() -> anyhow::Result<()> {
     let tasks = Tasks::new();
     let peers = NodeLinks::new(
         PeerConfig::default(),
@@ -189,7 +192,7 @@ impl Peer for Echo {
         &self,
         request: tonic::Request<tonic::Streaming<Frames>>,
     ) -> Result<tonic::Response<Self::LinkStream>, Status> {
-        let answers = request.into_inner().map(|message| {
+        let responses = request.into_inner().map(|message| {
             let mut message = message?;
             for frame in &mut message.frames {
                 if let Some(Content::Request(Request { length, body, .. })) = frame.content.take() {
@@ -202,14 +205,14 @@ impl Peer for Echo {
             }
             Ok(message)
         });
-        Ok(tonic::Response::new(Box::pin(answers)))
+        Ok(tonic::Response::new(Box::pin(responses)))
     }
 }
 
 /// Starts `concurrency` tasks that send calls until the measurement ends.
 async fn run<F>(
     concurrency: usize,
-    both: [u32; 2],
+    pids: [u32; 2],
     tasks: &Tasks,
     call: impl Fn() -> F + Clone + Send + 'static,
 ) -> Rate
@@ -234,15 +237,15 @@ where
         });
     }
     tokio::time::sleep(WARM_UP).await;
-    let (begun, before, used) = (
+    let (started_at, calls_before, cpu_before) = (
         clock::runtime(),
         count.load(Ordering::Relaxed),
-        processor_time(both),
+        cpu_time(pids),
     );
-    tokio::time::sleep(MEASURED).await;
-    let calls = (count.load(Ordering::Relaxed) - before) as f64;
-    let cost = (processor_time(both) - used) / calls;
-    let calls = calls / begun.elapsed().as_secs_f64();
+    tokio::time::sleep(MEASUREMENT_TIME).await;
+    let calls = (count.load(Ordering::Relaxed) - calls_before) as f64;
+    let cost = (cpu_time(pids) - cpu_before) / calls;
+    let calls = calls / started_at.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
     Rate { calls, cost }
 }
@@ -251,18 +254,18 @@ where
 async fn over_link(
     address: SocketAddr,
     concurrency: usize,
-    both: [u32; 2],
+    pids: [u32; 2],
 ) -> anyhow::Result<(Rate, f64)> {
     let (tasks, directory) = (Tasks::new(), AddressDirectory::new());
     directory.set(NodeId(2), vec![address.to_string()]);
     let peers = NodeLinks::new(PeerConfig::default(), identity(1), directory, tasks.clone());
     peers.secure(None);
-    let body = Bytes::from(vec![7; BODY]);
-    let (calling, asked) = (peers.clone(), body.clone());
-    let rate = run(concurrency, both, &tasks, move || {
-        let (peers, body) = (calling.clone(), asked.clone());
+    let body = Bytes::from(vec![7; BODY_BYTES]);
+    let (client, request_body) = (peers.clone(), body.clone());
+    let rate = run(concurrency, pids, &tasks, move || {
+        let (peers, body) = (client.clone(), request_body.clone());
         async move {
-            let answer = peers
+            let response = peers
                 .call(
                     NodeId(2),
                     PeerLane::Calls,
@@ -271,7 +274,7 @@ async fn over_link(
                     CALL_TIMEOUT,
                 )
                 .await?;
-            anyhow::ensure!(answer.len() == BODY, "another body");
+            anyhow::ensure!(response.len() == BODY_BYTES, "another body");
             Ok(())
         }
     })
@@ -289,7 +292,7 @@ type Waiters = Arc<Mutex<HashMap<u64, oneshot::Sender<Bytes>>>>;
 async fn over_bare_stream(
     address: SocketAddr,
     concurrency: usize,
-    both: [u32; 2],
+    pids: [u32; 2],
 ) -> anyhow::Result<Rate> {
     let tasks = Tasks::new();
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?
@@ -298,44 +301,47 @@ async fn over_bare_stream(
         .initial_connection_window_size(8 << 20)
         .connect()
         .await?;
-    let (say, said) = mpsc::channel(1_024);
-    let mut heard = PeerClient::new(channel)
-        .link(ReceiverStream::new(said))
+    let (request_tx, request_rx) = mpsc::channel(1_024);
+    let mut responses = PeerClient::new(channel)
+        .link(ReceiverStream::new(request_rx))
         .await?
         .into_inner();
     let waiters = Waiters::default();
-    let answered = waiters.clone();
+    let reader_waiters = waiters.clone();
     tasks.spawn(tasks::TaskKind::Work, "reader", async move {
-        while let Ok(Some(message)) = heard.message().await {
+        while let Ok(Some(message)) = responses.message().await {
             for frame in message.frames {
                 if let Some(Content::Response(response)) = frame.content
-                    && let Some(waiter) = answered.lock().remove(&frame.call)
+                    && let Some(waiter) = reader_waiters.lock().remove(&frame.call)
                 {
                     let _ = waiter.send(response.body);
                 }
             }
         }
     });
-    let (body, last) = (Bytes::from(vec![7; BODY]), Arc::new(AtomicU64::new(0)));
-    let rate = run(concurrency, both, &tasks, move || {
-        let (say, body, waiters) = (say.clone(), body.clone(), waiters.clone());
-        let call = last.fetch_add(1, Ordering::Relaxed);
+    let (body, next_call_id) = (
+        Bytes::from(vec![7; BODY_BYTES]),
+        Arc::new(AtomicU64::new(0)),
+    );
+    let rate = run(concurrency, pids, &tasks, move || {
+        let (request_tx, body, waiters) = (request_tx.clone(), body.clone(), waiters.clone());
+        let call = next_call_id.fetch_add(1, Ordering::Relaxed);
         async move {
-            let (waiter, answer) = oneshot::channel();
+            let (waiter, response) = oneshot::channel();
             waiters.lock().insert(call, waiter);
             let request = Request {
                 kind: Kind::ActorRequest.into(),
                 timeout_ms: 1,
-                length: BODY as u64,
+                length: BODY_BYTES as u64,
                 body,
             };
             let frames = vec![Frame {
                 call,
                 content: Some(Content::Request(request)),
             }];
-            say.send(Frames { frames }).await?;
-            let answer = tokio::time::timeout(CALL_TIMEOUT, answer).await??;
-            anyhow::ensure!(answer.len() == BODY, "another body");
+            request_tx.send(Frames { frames }).await?;
+            let response = tokio::time::timeout(CALL_TIMEOUT, response).await??;
+            anyhow::ensure!(response.len() == BODY_BYTES, "another body");
             Ok(())
         }
     })

@@ -42,9 +42,9 @@ const STATE_KEY: &str = "n";
 /// The state key that `fill` writes.
 const FILL_KEY: &str = "filled";
 /// The largest body that the app accepts.
-const MAX_BODY: usize = 16 << 20;
+const MAX_BODY_BYTES: usize = 16 << 20;
 /// The number of idle connections to the sidecar that are kept.
-const MAX_IDLE: usize = 1_024;
+const MAX_IDLE_CONNECTIONS: usize = 1_024;
 /// The number of connections that the app serves at a time.
 const MAX_CONNECTIONS: usize = 16_384;
 /// The number of concurrent calls on one HTTP/2 connection.
@@ -145,7 +145,7 @@ async fn serve_connection(stream: TcpStream, app: Arc<EchoApp>) {
         EchoProtocol::Http => {
             let service = service_fn(|request| {
                 let app = Arc::clone(&app);
-                async move { Ok::<_, Infallible>(app.answer(request).await) }
+                async move { Ok::<_, Infallible>(app.handle(request).await) }
             });
             let _ = hyper::server::conn::http1::Builder::new()
                 .serve_connection(stream, service)
@@ -164,7 +164,7 @@ async fn serve_connection(stream: TcpStream, app: Arc<EchoApp>) {
 struct EchoApp {
     options: EchoOptions,
     sidecar: SocketAddr,
-    idle: Mutex<Vec<BenchConnection>>,
+    idle_connections: Mutex<Vec<BenchConnection>>,
     counts: EchoCounts,
     lateness: Mutex<LatenessRecorder>,
 }
@@ -184,7 +184,7 @@ struct LatenessRecorder {
     early: u64,
     fired: u64,
     /// Firings by actor id and reminder name.
-    seen: BTreeMap<String, u64>,
+    firings: BTreeMap<String, u64>,
 }
 
 type EchoResponse = Response<Full<Bytes>>;
@@ -195,16 +195,16 @@ impl EchoApp {
         Self {
             options,
             sidecar,
-            idle: Mutex::default(),
+            idle_connections: Mutex::default(),
             counts: EchoCounts::default(),
             lateness: Mutex::default(),
         }
     }
 
-    async fn answer(&self, request: http::Request<Incoming>) -> EchoResponse {
+    async fn handle(&self, request: http::Request<Incoming>) -> EchoResponse {
         let (parts, body) = request.into_parts();
-        let Ok(body) = Limited::new(body, MAX_BODY).collect().await else {
-            return text(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large");
+        let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
+            return text_response(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large");
         };
         let body = body.to_bytes();
         let path = parts.uri.path();
@@ -217,18 +217,20 @@ impl EchoApp {
             segments.next(),
         ) {
             (Some("echo"), None, ..) => {
-                add(&self.counts.echo);
+                increment_counter(&self.counts.echo);
                 Response::new(Full::new(body))
             }
             (Some("actors"), Some(_), Some(id), Some("method"), Some("rw")) => self.rw(id).await,
             (Some("actors"), Some(_), Some(id), Some("method"), Some("fill")) => {
                 match self.fill(id, &body).await {
                     Ok(()) => Response::new(Full::default()),
-                    Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+                    Err(error) => {
+                        text_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
+                    }
                 }
             }
             (Some("actors"), Some(_), Some(_), Some("method"), Some("noop")) => {
-                add(&self.counts.noop);
+                increment_counter(&self.counts.noop);
                 Response::new(Full::new(Bytes::from_static(b"ok")))
             }
             (Some("actors"), Some(_), Some(id), Some("method"), Some("remind")) => {
@@ -236,11 +238,11 @@ impl EchoApp {
                 Response::new(Full::default())
             }
             (Some("actors"), Some(_), Some(_), None, None) if parts.method == Method::DELETE => {
-                add(&self.counts.deactivated);
+                increment_counter(&self.counts.deactivated);
                 Response::new(Full::default())
             }
             (Some("dapr"), Some("config"), None, ..) => {
-                json(&serde_json::json!({ "entities": [self.options.actor_type] }))
+                json_response(&serde_json::json!({ "entities": [self.options.actor_type] }))
             }
             (Some("event"), None, ..) => {
                 // The data of a CloudEvent is in the same field as that of a reminder.
@@ -252,9 +254,9 @@ impl EchoApp {
                 self.reset();
                 Response::new(Full::default())
             }
-            (Some("stats"), None, ..) => json(&self.stats()),
-            (Some("dapr"), Some("subscribe"), None, ..) => json(&serde_json::json!([])),
-            _ => text(StatusCode::NOT_FOUND, "unknown path"),
+            (Some("stats"), None, ..) => json_response(&self.stats()),
+            (Some("dapr"), Some("subscribe"), None, ..) => json_response(&serde_json::json!([])),
+            _ => text_response(StatusCode::NOT_FOUND, "unknown path"),
         }
     }
 
@@ -262,12 +264,12 @@ impl EchoApp {
     async fn rw(&self, id: &str) -> EchoResponse {
         match self.increment(id).await {
             Ok(number) => {
-                add(&self.counts.rw);
+                increment_counter(&self.counts.rw);
                 Response::new(Full::from(number.to_string()))
             }
             Err(error) => {
-                add(&self.counts.rw_failed);
-                text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
+                increment_counter(&self.counts.rw_failed);
+                text_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
             }
         }
     }
@@ -275,7 +277,7 @@ impl EchoApp {
     async fn increment(&self, id: &str) -> anyhow::Result<u64> {
         let path = self.state_path(id);
         let (status, body) = self
-            .sidecar_call("GET", &format!("{path}/{STATE_KEY}"), b"")
+            .call_sidecar("GET", &format!("{path}/{STATE_KEY}"), b"")
             .await?;
         let number: u64 = match status {
             200 => serde_json::from_slice(&body).context("the state is not a number")?,
@@ -292,7 +294,7 @@ impl EchoApp {
     async fn fill(&self, id: &str, length: &[u8]) -> anyhow::Result<()> {
         let length = serde_json::from_slice(length)
             .ok()
-            .filter(|length| *length <= MAX_BODY);
+            .filter(|length| *length <= MAX_BODY_BYTES);
         let value = random_text(length.context("the body is not a size that the app accepts")?);
         self.upsert(&self.state_path(id), FILL_KEY, format!("\"{value}\""))
             .await
@@ -306,7 +308,7 @@ impl EchoApp {
     async fn upsert(&self, path: &str, key: &str, value: impl Display) -> anyhow::Result<()> {
         let write =
             format!(r#"[{{"operation":"upsert","request":{{"key":"{key}","value":{value}}}}}]"#);
-        match self.sidecar_call("POST", path, write.as_bytes()).await? {
+        match self.call_sidecar("POST", path, write.as_bytes()).await? {
             (200..300, _) => Ok(()),
             (other, body) => anyhow::bail!(
                 "state transaction: {other} {}",
@@ -317,7 +319,7 @@ impl EchoApp {
 
     /// Sends a request over a kept connection, or over a new one if that fails. The request may be
     /// sent twice, which is safe, because a write contains the new value itself.
-    async fn sidecar_call(
+    async fn call_sidecar(
         &self,
         method: &str,
         path: &str,
@@ -334,32 +336,32 @@ impl EchoApp {
             .chain([("content-type", "application/json")])
             .collect();
         let request = raw::request(method, path, &authority, &headers, body);
-        let kept = self.idle.lock().pop();
-        if let Some(mut connection) = kept
-            && let Ok(answer) = connection.fetch(&request).await
+        let pooled = self.idle_connections.lock().pop();
+        if let Some(mut connection) = pooled
+            && let Ok(response) = connection.fetch(&request).await
         {
-            self.keep(connection);
-            return Ok(answer);
+            self.return_to_pool(connection);
+            return Ok(response);
         }
         let mut connection = BenchConnection::open(self.sidecar).await?;
-        let answer = connection.fetch(&request).await?;
-        self.keep(connection);
-        Ok(answer)
+        let response = connection.fetch(&request).await?;
+        self.return_to_pool(connection);
+        Ok(response)
     }
 
-    fn keep(&self, connection: BenchConnection) {
-        let mut idle = self.idle.lock();
-        if connection.is_usable() && idle.len() < MAX_IDLE {
+    fn return_to_pool(&self, connection: BenchConnection) {
+        let mut idle = self.idle_connections.lock();
+        if connection.is_usable() && idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push(connection);
         }
     }
 
     fn record_reminder(&self, id: &str, name: &str, body: &[u8]) {
         let now = unix_now();
-        let due = due_of(body);
+        let due = parse_due_time(body);
         let mut lateness = self.lateness.lock();
         lateness.fired += 1;
-        *lateness.seen.entry(format!("{id}/{name}")).or_default() += 1;
+        *lateness.firings.entry(format!("{id}/{name}")).or_default() += 1;
         if let Some(due) = due {
             lateness.early += u64::from(now < due);
             lateness.late.record(now.saturating_sub(due));
@@ -391,7 +393,7 @@ impl EchoApp {
             deactivated: get(&self.counts.deactivated),
             reminders: ReminderStats {
                 fired: lateness.fired,
-                distinct: lateness.seen.len() as u64,
+                distinct: lateness.firings.len() as u64,
                 early: lateness.early,
                 lateness: lateness.late.summary(),
             },
@@ -400,7 +402,7 @@ impl EchoApp {
 }
 
 /// The due time in the reminder's data, in microseconds since 1970.
-fn due_of(body: &[u8]) -> Option<Duration> {
+fn parse_due_time(body: &[u8]) -> Option<Duration> {
     #[derive(Deserialize)]
     struct ActorCallback {
         data: DuePayload,
@@ -426,17 +428,17 @@ pub fn random_text(length: usize) -> String {
     Alphanumeric.sample_string(&mut rand::rng(), length)
 }
 
-fn add(count: &AtomicU64) {
+fn increment_counter(count: &AtomicU64) {
     count.fetch_add(1, Ordering::Relaxed);
 }
 
-fn text(status: StatusCode, text: &str) -> EchoResponse {
+fn text_response(status: StatusCode, text: &str) -> EchoResponse {
     let mut response = Response::new(Full::from(text.to_owned()));
     *response.status_mut() = status;
     response
 }
 
-fn json(value: &impl Serialize) -> EchoResponse {
+fn json_response(value: &impl Serialize) -> EchoResponse {
     let mut response = Response::new(Full::from(serde_json::to_vec(value).unwrap_or_default()));
     let json = http::HeaderValue::from_static("application/json");
     response

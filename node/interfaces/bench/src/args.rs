@@ -119,8 +119,8 @@ pub struct ReportOutput {
 }
 
 fn scenario(name: &str) -> Result<Scenario, String> {
-    let known = || Scenario::ALL.map(Scenario::name).join(", ");
-    Scenario::parse(name).ok_or_else(|| format!("unknown scenario; the scenarios are {}", known()))
+    let names = || Scenario::ALL.map(Scenario::name).join(", ");
+    Scenario::parse(name).ok_or_else(|| format!("unknown scenario; the scenarios are {}", names()))
 }
 
 fn rate(text: &str) -> Result<f64, String> {

@@ -11,7 +11,7 @@ use crate::http;
 
 /// The sums of the counters of all nodes of a place.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct PlaceCounts {
+pub struct SummedCounters {
     /// Syncs of the log, and writes to it.
     pub syncs: f64,
     pub writes: f64,
@@ -33,7 +33,7 @@ const APPLIED: &str = "callboard_partition_applied_index";
 /// # Errors
 ///
 /// The endpoint does not answer.
-pub async fn read(metrics: SocketAddr) -> anyhow::Result<Option<PlaceCounts>> {
+pub async fn read(metrics: SocketAddr) -> anyhow::Result<Option<SummedCounters>> {
     Ok(parse(&fetch(metrics).await?))
 }
 
@@ -58,7 +58,7 @@ pub async fn applied_by_partition(metrics: SocketAddr) -> anyhow::Result<BTreeMa
 
 async fn fetch(metrics: SocketAddr) -> anyhow::Result<String> {
     let request = http::request("GET", "/metrics", &metrics.to_string(), &[], b"");
-    let (status, body) = http::ask(metrics, &request)
+    let (status, body) = http::fetch_once(metrics, &request)
         .await
         .with_context(|| format!("metrics at {metrics}"))?;
     anyhow::ensure!(status == 200, "metrics at {metrics}: status {status}");
@@ -78,8 +78,8 @@ fn parse_applied(text: &str) -> BTreeMap<u32, u64> {
     text.lines().filter_map(replica).collect()
 }
 
-fn parse(text: &str) -> Option<PlaceCounts> {
-    Some(PlaceCounts {
+fn parse(text: &str) -> Option<SummedCounters> {
+    Some(SummedCounters {
         syncs: sum(text, SYNCS)?,
         writes: sum(text, WRITES)?,
         turns: sum(text, TURNS).unwrap_or(0.0),
@@ -100,21 +100,21 @@ fn sum(text: &str, name: &str) -> Option<f64> {
     values.fold(None, |sum, value| Some(sum.unwrap_or(0.0) + value))
 }
 
-impl PlaceCounts {
+impl SummedCounters {
     pub fn since(self, before: Self) -> Self {
-        self.with(before, |now, before| now - before)
+        self.zip_with(before, |now, before| now - before)
     }
 
-    pub fn and(self, other: Self) -> Self {
-        self.with(other, |one, other| one + other)
+    pub fn plus(self, other: Self) -> Self {
+        self.zip_with(other, |left, other| left + other)
     }
 
-    fn with(self, other: Self, of: impl Fn(f64, f64) -> f64) -> Self {
+    fn zip_with(self, other: Self, combine: impl Fn(f64, f64) -> f64) -> Self {
         Self {
-            syncs: of(self.syncs, other.syncs),
-            writes: of(self.writes, other.writes),
-            turns: of(self.turns, other.turns),
-            forwarded: of(self.forwarded, other.forwarded),
+            syncs: combine(self.syncs, other.syncs),
+            writes: combine(self.writes, other.writes),
+            turns: combine(self.turns, other.turns),
+            forwarded: combine(self.forwarded, other.forwarded),
         }
     }
 }
@@ -134,7 +134,7 @@ mod tests {
                     callboard_calls_forwarded_total 6\n";
         assert_eq!(
             parse(text),
-            Some(PlaceCounts {
+            Some(SummedCounters {
                 syncs: 7.0,
                 writes: 50.0,
                 turns: 9.0,

@@ -5,9 +5,9 @@ use anyhow::Context;
 use callboard_os::env::ProcessEnv;
 
 use crate::args::BenchArgs;
+use crate::deployment::BenchDeployment;
 use crate::load::{self, ArrivalModel, LoadPlan, RepeatMode};
-use crate::measurement::{print, sync_cost, until_interrupted};
-use crate::place::BenchPlace;
+use crate::measurement::{print, run_until_interrupted, sync_cost};
 use crate::report::{self, BenchReport, ScenarioRun};
 use crate::scenario::{self, Scenario};
 use crate::{counters, reminders};
@@ -18,18 +18,18 @@ use crate::{counters, reminders};
 ///
 /// There is nothing to measure, or it stopped during the measurement.
 pub fn run(args: BenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let report = until_interrupted(&args, env, async |places| {
-        BenchPlace::add_grpc(&args, env, places).await?;
-        BenchPlace::add_cluster(&args, env, places).await?;
+    let report = run_until_interrupted(&args, env, async |places| {
+        BenchDeployment::add_grpc(&args, env, places).await?;
+        BenchDeployment::add_cluster(&args, env, places).await?;
         measure(&args, places).await
     })?;
     print(report, &args.output, BenchReport::table)
 }
 
 /// Runs all scenarios at all places.
-async fn measure(args: &BenchArgs, places: &[BenchPlace]) -> anyhow::Result<BenchReport> {
+async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result<BenchReport> {
     let first = places.first().context("there is nothing to measure")?;
-    let sync_us = first.folder.as_deref().and_then(sync_cost);
+    let sync_us = first.directory.as_deref().and_then(sync_cost);
     let mut runs = Vec::new();
     // Runs that are compared follow each other directly, so that a change in the machine's speed
     // affects both.
@@ -70,10 +70,10 @@ async fn measure(args: &BenchArgs, places: &[BenchPlace]) -> anyhow::Result<Benc
         0 => None,
         count => {
             // The other results are still worth printing.
-            let measured =
+            let result =
                 reminders::measure(&first.targets[0], count, args.reminder_window, args.threads)
                     .await;
-            measured
+            result
                 .inspect_err(|error| eprintln!("callboard: cannot measure reminders: {error:#}"))
                 .ok()
         }
@@ -92,7 +92,7 @@ async fn measure(args: &BenchArgs, places: &[BenchPlace]) -> anyhow::Result<Benc
 /// Runs one scenario. Returns `None` if it cannot run at this place.
 async fn run_scenario(
     args: &BenchArgs,
-    place: &BenchPlace,
+    place: &BenchDeployment,
     scenario: Scenario,
     connections: usize,
     arrival: ArrivalModel,
@@ -108,12 +108,12 @@ async fn run_scenario(
             eprintln!(
                 "callboard: cannot run {}: {}",
                 scenario.name(),
-                scenario.needs()
+                scenario.requirement()
             );
         }
         return Ok(None);
     };
-    let to = place
+    let servers = place
         .targets
         .iter()
         .filter_map(|target| scenario.address(target))
@@ -121,7 +121,7 @@ async fn run_scenario(
     let before = read_counters(place, scenario).await;
     let (warm_up, duration) = (args.warm_up, args.duration);
     let plan = LoadPlan {
-        to,
+        servers,
         requests,
         connections,
         arrival,
@@ -133,18 +133,18 @@ async fn run_scenario(
     let after = read_counters(place, scenario).await;
     let mut run = ScenarioRun {
         nodes,
-        ..ScenarioRun::of(scenario.name(), connections, arrival, &outcome)
+        ..ScenarioRun::from_outcome(scenario.name(), connections, arrival, &outcome)
     };
     if let (Some(before), Some(after)) = (before, after) {
         add_counters(&mut run, scenario, &before, &after);
     }
-    eprintln!("{}", report::progress(&run));
+    eprintln!("{}", report::progress_line(&run));
     Ok(Some(run))
 }
 
 /// The counters of the nodes and the app at one moment.
 struct CounterReadings {
-    counters: counters::PlaceCounts,
+    counters: counters::SummedCounters,
     /// State transactions, as counted by the app.
     transactions: Option<u64>,
 }
@@ -156,32 +156,33 @@ fn add_counters(
     before: &CounterReadings,
     after: &CounterReadings,
 ) {
-    let counted = after.counters.since(before.counters);
-    run.forwarded =
-        (run.nodes > 1 && counted.turns > 0.0).then(|| counted.forwarded / counted.turns);
-    if scenario.writes() {
-        run.log_syncs = Some(counted.syncs);
-        run.log_writes = Some(counted.writes);
+    let delta = after.counters.since(before.counters);
+    run.forwarded = (run.nodes > 1 && delta.turns > 0.0).then(|| delta.forwarded / delta.turns);
+    if scenario.is_write() {
+        run.log_syncs = Some(delta.syncs);
+        run.log_writes = Some(delta.writes);
         let transactions = match (before.transactions, after.transactions) {
             (Some(before), Some(after)) => after.saturating_sub(before) as f64,
-            (_, None) | (None, _) => counted.writes,
+            (_, None) | (None, _) => delta.writes,
         };
-        run.transactions_per_sync = (counted.syncs > 0.0).then(|| transactions / counted.syncs);
+        run.transactions_per_sync = (delta.syncs > 0.0).then(|| transactions / delta.syncs);
     }
 }
 
-async fn read_counters(place: &BenchPlace, scenario: Scenario) -> Option<CounterReadings> {
+async fn read_counters(place: &BenchDeployment, scenario: Scenario) -> Option<CounterReadings> {
     if place.metrics.is_empty() || !scenario.is_turn() {
         return None;
     }
-    let mut counters = counters::PlaceCounts::default();
+    let mut counters = counters::SummedCounters::default();
     for metrics in &place.metrics {
-        counters = counters.and(counters::read(*metrics).await.ok()??);
+        counters = counters.plus(counters::read(*metrics).await.ok()??);
     }
     let mut transactions = Some(0);
     for target in &place.targets {
-        let seen = reminders::app_stats(target).await.ok();
-        transactions = transactions.zip(seen).map(|(sum, stats)| sum + stats.rw);
+        let app_stats = reminders::app_stats(target).await.ok();
+        transactions = transactions
+            .zip(app_stats)
+            .map(|(sum, stats)| sum + stats.rw);
     }
     Some(CounterReadings {
         counters,

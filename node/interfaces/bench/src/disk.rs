@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 use crate::stats::{LatencyRecorder, LatencySummary};
 
 /// The number of bytes that are written before each sync, like a small batch of the log.
-const WRITE: usize = 4 << 10;
+const WRITE_BYTES: usize = 4 << 10;
 /// The size of the file. It is overwritten from the start when it is full, like a recycled log
 /// file.
-const FILE: u64 = 4 << 20;
+const FILE_BYTES: u64 = 4 << 20;
 
-/// Writes and syncs a file in `folder` for `duration`.
+/// Writes and syncs a file in `directory` for `duration`.
 ///
 /// # Errors
 ///
 /// The file cannot be written.
-pub fn sync_cost(folder: &Path, duration: Duration) -> io::Result<LatencySummary> {
-    let path = folder.join(format!(".callboard-bench-{}", std::process::id()));
+pub fn sync_cost(directory: &Path, duration: Duration) -> io::Result<LatencySummary> {
+    let path = directory.join(format!(".callboard-bench-{}", std::process::id()));
     let result = measure(&path, duration);
     let removed = std::fs::remove_file(&path);
     let summary = result?;
@@ -29,19 +29,19 @@ pub fn sync_cost(folder: &Path, duration: Duration) -> io::Result<LatencySummary
 
 fn measure(path: &Path, duration: Duration) -> io::Result<LatencySummary> {
     let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
-    file.write_all(&vec![0; usize::try_from(FILE).unwrap_or(WRITE)])?;
+    file.write_all(&vec![0; usize::try_from(FILE_BYTES).unwrap_or(WRITE_BYTES)])?;
     file.sync_all()?;
-    let block = [7_u8; WRITE];
+    let block = [7_u8; WRITE_BYTES];
     let mut latencies = LatencyRecorder::default();
     let started = Instant::now();
-    let mut at = 0;
+    let mut offset = 0;
     while started.elapsed() < duration || latencies.is_empty() {
-        let wrote = Instant::now();
-        file.seek(SeekFrom::Start(at))?;
+        let write_started = Instant::now();
+        file.seek(SeekFrom::Start(offset))?;
         file.write_all(&block)?;
         file.sync_data()?;
-        latencies.record(wrote.elapsed());
-        at = (at + WRITE as u64) % FILE;
+        latencies.record(write_started.elapsed());
+        offset = (offset + WRITE_BYTES as u64) % FILE_BYTES;
     }
     Ok(latencies.summary())
 }

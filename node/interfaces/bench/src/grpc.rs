@@ -51,7 +51,7 @@ impl GrpcCall {
     /// `path` is `/service/method`. Returns `None` if the path or a value of the metadata has
     /// invalid characters.
     pub fn new(
-        to: SocketAddr,
+        address: SocketAddr,
         path: &str,
         metadata: &[(&'static str, &str)],
         message: &impl Message,
@@ -63,9 +63,9 @@ impl GrpcCall {
             headers.insert(*name, HeaderValue::from_str(value).ok()?);
         }
         Some(Self {
-            uri: format!("http://{to}{path}").parse().ok()?,
+            uri: format!("http://{address}{path}").parse().ok()?,
             headers,
-            body: frame::put(message),
+            body: frame::encode(message),
         })
     }
 }
@@ -79,12 +79,12 @@ pub struct GrpcConnection {
 }
 
 impl GrpcConnection {
-    pub async fn open(to: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect(to).await?;
+    pub async fn open(address: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let opened =
+        let handshake =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-        let (sender, connection) = opened.map_err(io::Error::other)?;
+        let (sender, connection) = handshake.map_err(io::Error::other)?;
         let mut driver = JoinSet::new();
         // Errors of the connection are ignored here, because the call that uses it gets them, too.
         driver.spawn(async move { drop(connection.await) });

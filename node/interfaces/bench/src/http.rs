@@ -1,6 +1,6 @@
 //! A minimal HTTP/1.1 client for the load generator.
 //!
-//! The load generator shares the processor with what it measures, so it must use as little of it as
+//! The load generator shares the CPU with what it measures, so it must use as little of it as
 //! possible. Requests are built once, and only the status and the end of a response are parsed. The
 //! client understands every well-formed response, with a content length, with chunks, without a
 //! body, or until the connection closes. It does not support TLS, HTTP/2, redirects and pipelining.
@@ -14,12 +14,12 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// How long a request with [`ask`] may take.
-const ASK_TIME: Duration = Duration::from_secs(5);
+/// How long a request with [`fetch_once`] may take.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest response head.
-const MAX_HEAD: usize = 64 << 10;
+const MAX_HEAD_BYTES: usize = 64 << 10;
 /// The largest response body that is returned.
-const MAX_BODY: usize = 64 << 20;
+const MAX_BODY_BYTES: usize = 64 << 20;
 
 /// One keep-alive connection.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ pub struct ResponseHead {
 }
 
 impl BenchConnection {
-    pub async fn open(to: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect(to).await?;
+    pub async fn open(address: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Self {
             stream,
@@ -82,22 +82,22 @@ impl BenchConnection {
         // the next request.
         self.closed = true;
         self.stream.write_all(request).await?;
-        let head = self.head().await?;
+        let head = self.read_head().await?;
         self.buffer.drain(..head.size);
         match head.length {
-            BodyLength::Known(length) => self.known(length, body).await?,
-            BodyLength::Chunked => self.chunked(body).await?,
-            BodyLength::UntilClose => self.until_close(body).await?,
+            BodyLength::Known(length) => self.read_sized(length, body).await?,
+            BodyLength::Chunked => self.read_chunked(body).await?,
+            BodyLength::UntilClose => self.read_until_close(body).await?,
         }
         self.closed = head.close || head.length == BodyLength::UntilClose;
         Ok(head.status)
     }
 
     /// Reads the head of the response. Informational responses are skipped.
-    async fn head(&mut self) -> io::Result<ResponseHead> {
+    async fn read_head(&mut self) -> io::Result<ResponseHead> {
         let mut searched = 0;
         loop {
-            if let Some(size) = find_end(&self.buffer, searched) {
+            if let Some(size) = find_head_end(&self.buffer, searched) {
                 let head =
                     parse(&self.buffer[..size]).ok_or_else(|| malformed("not an HTTP response"))?;
                 if head.status >= 200 {
@@ -107,7 +107,7 @@ impl BenchConnection {
                 searched = 0;
                 continue;
             }
-            if self.buffer.len() > MAX_HEAD {
+            if self.buffer.len() > MAX_HEAD_BYTES {
                 return Err(malformed("the response head is too large"));
             }
             searched = self.buffer.len().saturating_sub(3);
@@ -115,18 +115,18 @@ impl BenchConnection {
         }
     }
 
-    async fn known(&mut self, length: usize, body: Option<&mut Vec<u8>>) -> io::Result<()> {
+    async fn read_sized(&mut self, length: usize, body: Option<&mut Vec<u8>>) -> io::Result<()> {
         let Some(body) = body else {
             return self.skip(length).await;
         };
-        self.take(length, body).await
+        self.read_into(length, body).await
     }
 
     async fn skip(&mut self, mut length: usize) -> io::Result<()> {
         loop {
-            let have = length.min(self.buffer.len());
-            self.buffer.drain(..have);
-            length -= have;
+            let buffered = length.min(self.buffer.len());
+            self.buffer.drain(..buffered);
+            length -= buffered;
             if length == 0 {
                 return Ok(());
             }
@@ -134,14 +134,14 @@ impl BenchConnection {
         }
     }
 
-    async fn take(&mut self, mut length: usize, body: &mut Vec<u8>) -> io::Result<()> {
-        if body.len().saturating_add(length) > MAX_BODY {
+    async fn read_into(&mut self, mut length: usize, body: &mut Vec<u8>) -> io::Result<()> {
+        if body.len().saturating_add(length) > MAX_BODY_BYTES {
             return Err(malformed("the body is too large"));
         }
         loop {
-            let have = length.min(self.buffer.len());
-            body.extend(self.buffer.drain(..have));
-            length -= have;
+            let buffered = length.min(self.buffer.len());
+            body.extend(self.buffer.drain(..buffered));
+            length -= buffered;
             if length == 0 {
                 return Ok(());
             }
@@ -149,22 +149,22 @@ impl BenchConnection {
         }
     }
 
-    async fn chunked(&mut self, mut body: Option<&mut Vec<u8>>) -> io::Result<()> {
+    async fn read_chunked(&mut self, mut body: Option<&mut Vec<u8>>) -> io::Result<()> {
         loop {
-            let line = self.line().await?;
+            let line = self.read_line().await?;
             let size = line.split(';').next().unwrap_or_default().trim();
             let size =
                 usize::from_str_radix(size, 16).map_err(|_| malformed("not a chunk size"))?;
             if size == 0 {
-                while !self.line().await?.is_empty() {}
+                while !self.read_line().await?.is_empty() {}
                 return Ok(());
             }
-            self.known(size, body.as_deref_mut()).await?;
+            self.read_sized(size, body.as_deref_mut()).await?;
             self.skip(2).await?;
         }
     }
 
-    async fn until_close(&mut self, body: Option<&mut Vec<u8>>) -> io::Result<()> {
+    async fn read_until_close(&mut self, body: Option<&mut Vec<u8>>) -> io::Result<()> {
         let mut rest = std::mem::take(&mut self.buffer);
         let Some(body) = body else {
             while self.stream.read_buf(&mut rest).await? > 0 {
@@ -174,20 +174,20 @@ impl BenchConnection {
         };
         body.append(&mut rest);
         while self.stream.read_buf(body).await? > 0 {
-            if body.len() > MAX_BODY {
+            if body.len() > MAX_BODY_BYTES {
                 return Err(malformed("the body is too large"));
             }
         }
         Ok(())
     }
 
-    async fn line(&mut self) -> io::Result<String> {
+    async fn read_line(&mut self) -> io::Result<String> {
         loop {
             if let Some(end) = self.buffer.windows(2).position(|pair| pair == b"\r\n") {
                 let line: Vec<u8> = self.buffer.drain(..end + 2).take(end).collect();
                 return String::from_utf8(line).map_err(|_| malformed("a line is not text"));
             }
-            if self.buffer.len() > MAX_HEAD {
+            if self.buffer.len() > MAX_HEAD_BYTES {
                 return Err(malformed("a line is too long"));
             }
             self.fill().await?;
@@ -202,10 +202,10 @@ impl BenchConnection {
     }
 }
 
-/// Sends one request on a new connection. Fails after [`ASK_TIME`].
-pub async fn ask(to: SocketAddr, request: &[u8]) -> io::Result<(u16, Vec<u8>)> {
-    let answer = async { BenchConnection::open(to).await?.fetch(request).await };
-    tokio::time::timeout(ASK_TIME, answer)
+/// Sends one request on a new connection. Fails after [`FETCH_TIMEOUT`].
+pub async fn fetch_once(address: SocketAddr, request: &[u8]) -> io::Result<(u16, Vec<u8>)> {
+    let response = async { BenchConnection::open(address).await?.fetch(request).await };
+    tokio::time::timeout(FETCH_TIMEOUT, response)
         .await
         .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
 }
@@ -231,17 +231,17 @@ pub fn request(
     bytes.into()
 }
 
-fn malformed(what: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn malformed(reason: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// The end of the head. The search begins at `from`.
-pub fn find_end(buffer: &[u8], from: usize) -> Option<usize> {
+pub fn find_head_end(buffer: &[u8], from: usize) -> Option<usize> {
     buffer
         .get(from..)?
         .windows(4)
-        .position(|four| four == b"\r\n\r\n")
-        .map(|at| from + at + 4)
+        .position(|window| window == b"\r\n\r\n")
+        .map(|index| from + index + 4)
 }
 
 /// Parses the status line and the headers that say where the body ends. `None`: this is no HTTP
@@ -250,10 +250,10 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
     let mut lines = head
         .split(|byte| *byte == b'\n')
         .map(<[u8]>::trim_ascii_end);
-    let first = lines.next()?;
-    let rest = first.strip_prefix(b"HTTP/1.")?;
+    let status_line = lines.next()?;
+    let rest = status_line.strip_prefix(b"HTTP/1.")?;
     let status: u16 = std::str::from_utf8(rest.get(2..5)?).ok()?.parse().ok()?;
-    let mut found = ResponseHead {
+    let mut parsed = ResponseHead {
         status,
         length: BodyLength::UntilClose,
         close: rest.first() == Some(&b'0'),
@@ -265,21 +265,21 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
         };
         let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
         if name.eq_ignore_ascii_case(b"content-length") {
-            if found.length != BodyLength::Chunked {
-                found.length = BodyLength::Known(std::str::from_utf8(value).ok()?.parse().ok()?);
+            if parsed.length != BodyLength::Chunked {
+                parsed.length = BodyLength::Known(std::str::from_utf8(value).ok()?.parse().ok()?);
             }
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
             if value.eq_ignore_ascii_case(b"chunked") {
-                found.length = BodyLength::Chunked;
+                parsed.length = BodyLength::Chunked;
             }
         } else if name.eq_ignore_ascii_case(b"connection") && value.eq_ignore_ascii_case(b"close") {
-            found.close = true;
+            parsed.close = true;
         }
     }
     if status < 200 || status == 204 || status == 304 {
-        found.length = BodyLength::Known(0);
+        parsed.length = BodyLength::Known(0);
     }
-    Some(found)
+    Some(parsed)
 }
 
 #[cfg(test)]
@@ -288,21 +288,21 @@ mod tests {
 
     use super::*;
 
-    /// Sends requests to a server that responds with `answer` in two parts, once for each possible
+    /// Sends requests to a server that responds with `response` in two parts, once for each possible
     /// split.
-    async fn answered(answer: &'static [u8]) -> Vec<io::Result<(u16, Vec<u8>)>> {
+    async fn answered(response: &'static [u8]) -> Vec<io::Result<(u16, Vec<u8>)>> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut results = Vec::new();
-        for split in 0..answer.len() {
+        for split in 0..response.len() {
             let serve = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 stream.set_nodelay(true).unwrap();
                 let mut request = [0; 512];
                 assert!(stream.read(&mut request).await.unwrap() > 0);
-                stream.write_all(&answer[..split]).await.unwrap();
+                stream.write_all(&response[..split]).await.unwrap();
                 tokio::task::yield_now().await;
-                stream.write_all(&answer[split..]).await.unwrap();
+                stream.write_all(&response[split..]).await.unwrap();
             };
             let ask = async {
                 let mut connection = BenchConnection::open(address).await?;
@@ -315,7 +315,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_may_arrive_in_parts() {
-        let answers: [(&[u8], u16, &[u8]); 6] = [
+        let responses: [(&[u8], u16, &[u8]); 6] = [
             (b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", 200, b"hello"),
             (
                 b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nhel\r\n2;x=y\r\nlo\r\n0\r\nt: v\r\n\r\n",
@@ -327,13 +327,13 @@ mod tests {
             (b"HTTP/1.0 200 OK\r\n\r\nhello", 200, b"hello"),
             (b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 1\r\n\r\n!", 404, b"!"),
         ];
-        for (answer, status, body) in answers {
-            for result in answered(answer).await {
+        for (response, status, body) in responses {
+            for result in answered(response).await {
                 assert_eq!(
                     result.unwrap(),
                     (status, body.to_vec()),
                     "{}",
-                    String::from_utf8_lossy(answer)
+                    String::from_utf8_lossy(response)
                 );
             }
         }
@@ -341,13 +341,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_invalid_response_is_an_error() {
-        for answer in [
+        for response in [
             &b"SSH-2.0-x\r\n\r\n"[..],
             b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhi",
             b"HTTP/1.1 20",
         ] {
-            for result in answered(answer).await {
-                assert!(result.is_err(), "{}", String::from_utf8_lossy(answer));
+            for result in answered(response).await {
+                assert!(result.is_err(), "{}", String::from_utf8_lossy(response));
             }
         }
     }

@@ -13,8 +13,8 @@ use callboard_util::parse::duration::parse_go_duration;
 use clap::Parser;
 
 use crate::args::{BenchArgs, ReportOutput};
+use crate::deployment::BenchDeployment;
 use crate::load::RepeatMode;
-use crate::place::BenchPlace;
 use crate::report::{self, BenchReport, DerivedFigure, ScenarioRun};
 use crate::server_load::{ServerRun, table};
 use crate::{http, measurement, usage};
@@ -23,7 +23,7 @@ use crate::{http, measurement, usage};
 pub const SUBCOMMAND: &str = "ingress";
 
 /// How long nginx may take to start, and the node to serve the proxies.
-const START_TIME: Duration = Duration::from_secs(15);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The method of the echo app that every proxy calls.
 pub const BACKEND_PATH: &str = "/echo";
@@ -108,27 +108,28 @@ pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
     let (ingress, mut node_flags) = prepare(files.path())?;
     node_flags.extend(args.node_flags.iter().cloned());
-    let place = BenchArgs {
+    let node_args = BenchArgs {
         own: true,
         node_flags,
         ..BenchArgs::parse_from(["callboard bench"])
     };
-    let report = measurement::until_interrupted(&place, env, async |places| {
+    let report = measurement::run_until_interrupted(&node_args, env, async |places| {
         measure(args, &mut places[0], files.path(), ingress).await
     })?;
     measurement::print(report, &args.output, table)
 }
 
-/// Makes `files` a folder for proxies. Returns the address of the ingress, and the flags of a node
+/// Makes `files` a directory for proxies. Returns the address of the ingress, and the flags of a node
 /// that serves them.
 ///
 /// # Errors
 ///
-/// The folder cannot be written.
+/// The directory cannot be written.
 pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
     let (port, file) = (free_port()?, files.join("environment.yaml"));
     // Callouts of the same group start at the same time.
-    let group = (0..5).map(|at| format!("{}/SC{at}: {{group: all}}", ProxyKind::FiveAtOnce.name()));
+    let group =
+        (0..5).map(|index| format!("{}/SC{index}: {{group: all}}", ProxyKind::FiveAtOnce.name()));
     std::fs::create_dir_all(files)?;
     std::fs::write(
         &file,
@@ -146,7 +147,7 @@ pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
 ///
 /// # Errors
 ///
-/// The folder cannot be written.
+/// The directory cannot be written.
 pub fn write_pass_through(files: &Path, backend: SocketAddr) -> anyhow::Result<String> {
     let name = ProxyKind::PassThrough.name();
     write_bundle(files, name, 0, backend)?;
@@ -155,7 +156,7 @@ pub fn write_pass_through(files: &Path, backend: SocketAddr) -> anyhow::Result<S
 
 async fn measure(
     args: &IngressBenchArgs,
-    place: &mut BenchPlace,
+    place: &mut BenchDeployment,
     files: &Path,
     ingress: SocketAddr,
 ) -> anyhow::Result<BenchReport> {
@@ -190,7 +191,7 @@ async fn measure(
                 processes
             };
             let request = http::request("GET", &path, &address.to_string(), &[], b"");
-            answers(address, &request).await?;
+            wait_until_serving(address, &request).await?;
             let (name, connections) = (kind.name(), usize::from(*connections));
             let (warm_up, duration) = (args.warm_up, args.duration);
             let run = ServerRun {
@@ -212,7 +213,7 @@ async fn measure(
         version: env!("CARGO_PKG_VERSION"),
         machine: report::machine(),
         sync_us: None,
-        derived: compared(&runs),
+        derived: derive_figures(&runs),
         runs,
         reminders: None,
     })
@@ -220,39 +221,39 @@ async fn measure(
 
 /// The throughput of the proxy without policies, beside that of nginx. And how much longer a
 /// request with one callout takes than the two requests that the backend gets for it.
-fn compared(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
-    let of = |kind: ProxyKind| runs.iter().filter(move |run| run.scenario == kind.name());
-    let throughput = of(ProxyKind::PassThrough)
-        .zip(of(ProxyKind::Nginx))
-        .map(|(own, other)| DerivedFigure {
+fn derive_figures(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
+    let runs_for = |kind: ProxyKind| runs.iter().filter(move |run| run.scenario == kind.name());
+    let throughput = runs_for(ProxyKind::PassThrough)
+        .zip(runs_for(ProxyKind::Nginx))
+        .map(|(proxy, nginx)| DerivedFigure {
             name: format!(
                 "pass-through / nginx throughput, {} connections",
-                own.connections
+                proxy.connections
             ),
-            value: own.throughput / other.throughput,
+            value: proxy.throughput / nginx.throughput,
             unit: "",
         });
-    let added = of(ProxyKind::OneCallout)
-        .zip(of(ProxyKind::Direct))
-        .map(|(own, direct)| DerivedFigure {
+    let added = runs_for(ProxyKind::OneCallout)
+        .zip(runs_for(ProxyKind::Direct))
+        .map(|(proxy, direct)| DerivedFigure {
             name: format!(
                 "one-callout: p50 added to two direct requests, {} connections",
-                own.connections
+                proxy.connections
             ),
-            value: (own.latency_us.p50 - 2.0 * direct.latency_us.p50) / 1e3,
+            value: (proxy.latency_us.p50 - 2.0 * direct.latency_us.p50) / 1e3,
             unit: "ms",
         });
     throughput.chain(added).collect()
 }
 
-/// Waits until a request gets the backend's answer.
-pub async fn answers(address: SocketAddr, request: &Bytes) -> anyhow::Result<()> {
+/// Waits until a request gets the backend's response.
+pub async fn wait_until_serving(address: SocketAddr, request: &Bytes) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        let answer = http::ask(address, request).await;
-        match answer {
+        let response = http::fetch_once(address, request).await;
+        match response {
             Ok((200, _)) => return Ok(()),
-            _ if started.elapsed() < START_TIME => tokio::time::sleep(POLL_INTERVAL).await,
+            _ if started.elapsed() < START_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
             Ok((status, body)) => bail!("status {status}: {}", String::from_utf8_lossy(&body)),
             Err(error) => bail!("{address}: {error}"),
         }
@@ -266,21 +267,21 @@ fn write_bundle(
     callouts: usize,
     backend: SocketAddr,
 ) -> anyhow::Result<()> {
-    let top = files.join(name).join("apiproxy");
+    let root = files.join(name).join("apiproxy");
     let write = |path: &str, text: String| {
-        let path = top.join(path);
-        std::fs::create_dir_all(path.parent().unwrap_or(&top))?;
+        let path = root.join(path);
+        std::fs::create_dir_all(path.parent().unwrap_or(&root))?;
         std::fs::write(path, text)
     };
     let steps: String = (0..callouts)
-        .map(|at| format!("<Step><Name>SC{at}</Name></Step>"))
+        .map(|index| format!("<Step><Name>SC{index}</Name></Step>"))
         .collect();
-    for at in 0..callouts {
+    for index in 0..callouts {
         let callout = format!(
-            "<ServiceCallout name='SC{at}'><Response>r{at}</Response><HTTPTargetConnection>\
+            "<ServiceCallout name='SC{index}'><Response>r{index}</Response><HTTPTargetConnection>\
              <URL>http://{backend}{BACKEND_PATH}</URL></HTTPTargetConnection></ServiceCallout>"
         );
-        write(&format!("policies/SC{at}.xml"), callout)?;
+        write(&format!("policies/SC{index}.xml"), callout)?;
     }
     let target = format!(
         "<TargetEndpoint name='default'><HTTPTargetConnection><URL>http://{backend}</URL></HTTPTargetConnection>\
@@ -310,31 +311,31 @@ impl NginxProxy {
         program: &Path,
         files: &Path,
         backend: SocketAddr,
-        place: &mut BenchPlace,
+        place: &mut BenchDeployment,
     ) -> anyhow::Result<Option<Self>> {
-        let folder = files.join("nginx");
-        std::fs::create_dir_all(&folder)?;
-        let (port, shown) = (free_port()?, folder.display());
+        let directory = files.join("nginx");
+        std::fs::create_dir_all(&directory)?;
+        let (port, dir) = (free_port()?, directory.display());
         let config = format!(
-            "worker_processes auto; daemon off; pid {shown}/pid; error_log {shown}/error.log;\n\
+            "worker_processes auto; daemon off; pid {dir}/pid; error_log {dir}/error.log;\n\
              events {{ worker_connections 4096; }}\n\
              http {{ access_log off; keepalive_requests 1000000;\n\
-             client_body_temp_path {shown}/body; proxy_temp_path {shown}/proxy; fastcgi_temp_path {shown}/fastcgi;\n\
-             uwsgi_temp_path {shown}/uwsgi; scgi_temp_path {shown}/scgi;\n\
+             client_body_temp_path {dir}/body; proxy_temp_path {dir}/proxy; fastcgi_temp_path {dir}/fastcgi;\n\
+             uwsgi_temp_path {dir}/uwsgi; scgi_temp_path {dir}/scgi;\n\
              upstream backend {{ server {backend}; keepalive 128; keepalive_requests 1000000; }}\n\
              server {{ listen 127.0.0.1:{port};\n\
              location / {{ proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection \"\"; }} }} }}\n"
         );
-        let file = folder.join("nginx.conf");
+        let file = directory.join("nginx.conf");
         std::fs::write(&file, config)?;
-        let words = [
+        let argv = [
             program.into(),
             "-e".into(),
-            folder.join("error.log").into(),
+            directory.join("error.log").into(),
             "-c".into(),
             file.into(),
         ];
-        let command = AppCommand::of(words, AppOutput::Stderr).context("no command")?;
+        let command = AppCommand::from_args(argv, AppOutput::Stderr).context("no command")?;
         if command.is_missing() {
             eprintln!(
                 "callboard: cannot measure nginx: there is no program {}",
@@ -345,11 +346,13 @@ impl NginxProxy {
         place.stop_with_nodes(command.start(&[]).context("start nginx")?);
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let request = http::request("GET", BACKEND_PATH, &address.to_string(), &[], b"");
-        answers(address, &request).await.context("nginx")?;
-        let main = std::fs::read_to_string(folder.join("pid"))
+        wait_until_serving(address, &request)
+            .await
+            .context("nginx")?;
+        let master_pid = std::fs::read_to_string(directory.join("pid"))
             .ok()
             .and_then(|text| text.trim().parse().ok());
-        let processes = usage::children(main.context("nginx has no process id")?);
+        let processes = usage::children(master_pid.context("nginx has no process id")?);
         ensure!(!processes.is_empty(), "nginx has no workers");
         Ok(Some(Self { address, processes }))
     }
@@ -367,7 +370,7 @@ mod tests {
     #[test]
     fn a_callout_is_compared_with_two_direct_requests() {
         let run = |kind: ProxyKind, p50: f64| {
-            let mut run = ScenarioRun::of(
+            let mut run = ScenarioRun::from_outcome(
                 kind.name(),
                 1,
                 ArrivalModel::Closed,
@@ -376,7 +379,7 @@ mod tests {
             run.latency_us.p50 = p50;
             run
         };
-        let figures = compared(&[
+        let figures = derive_figures(&[
             run(ProxyKind::Direct, 100.0),
             run(ProxyKind::OneCallout, 350.0),
         ]);

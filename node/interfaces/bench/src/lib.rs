@@ -8,7 +8,7 @@
 //! [`main`] chooses what is measured: the jobs of a node beside a plain proxy (`table`), the Dapr
 //! API (`dapr_api`), the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub
 //! (`pubsub`), workflows (`workflow`), or clusters on a slow network (`scaling`, with [`relay`]).
-//! Each of them gets its nodes from `place`, and stops them through `measurement`.
+//! Each of them gets its nodes from `deployment`, and stops them through `measurement`.
 
 // The node reads clocks and starts tasks through its own modules. This program does not need that.
 #![allow(clippy::disallowed_methods)]
@@ -20,13 +20,13 @@ mod dapr_api;
 mod disk;
 mod grpc;
 // Public for the tests that need a cheap client, and for the fuzz tests.
+mod deployment;
 #[doc(hidden)]
 pub mod http;
 mod ingress;
 mod load;
 mod measurement;
 mod nats;
-mod place;
 mod plain_proxy;
 mod program;
 mod pubsub;

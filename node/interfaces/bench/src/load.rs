@@ -35,19 +35,19 @@ use crate::stats::LatencyRecorder;
 use crate::wire::{PreparedRequest, WireConnection};
 
 /// A request fails if its response takes longer.
-const RESPONSE_TIME: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the open loop may still send late requests after its end.
-const CATCH_UP: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest pause of the open loop between two batches of requests.
 const TICK: Duration = Duration::from_micros(50);
 /// The pause after a connection could not be opened.
-const RETRY: Duration = Duration::from_millis(20);
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
 /// The requests of a run, and how they are sent.
 #[derive(Debug, Clone)]
 pub struct LoadPlan {
     /// The servers, at least one. Connections are spread over them.
-    pub to: Arc<[SocketAddr]>,
+    pub servers: Arc<[SocketAddr]>,
     /// The requests, at least one, all of one protocol. Each connection sends them in order, but
     /// starts at another one.
     pub requests: Arc<[PreparedRequest]>,
@@ -114,23 +114,23 @@ pub async fn run_on_threads(plan: LoadPlan, threads: u8) -> anyhow::Result<LoadO
         .into_iter()
         .map(|plan| tokio::task::spawn_blocking(move || run(&plan)))
         .collect();
-    let mut whole = LoadOutcome::default();
+    let mut total = LoadOutcome::default();
     for part in parts {
         let part = part.await.context("the load generator failed")??;
-        whole.latencies.merge(&part.latencies);
-        whole.broken += part.broken;
-        whole.unsent += part.unsent;
-        whole.elapsed = whole.elapsed.max(part.elapsed);
+        total.latencies.merge(&part.latencies);
+        total.broken += part.broken;
+        total.unsent += part.unsent;
+        total.elapsed = total.elapsed.max(part.elapsed);
         for (status, count) in part.refused {
-            *whole.refused.entry(status).or_default() += count;
+            *total.refused.entry(status).or_default() += count;
         }
     }
-    Ok(whole)
+    Ok(total)
 }
 
 /// Divides the connections and the rate of a plan. Requests are divided only if each is sent once.
 fn divide(plan: LoadPlan, parts: usize) -> Vec<LoadPlan> {
-    let share = |whole: usize, part: usize| whole / parts + usize::from(part < whole % parts);
+    let share = |total: usize, part: usize| total / parts + usize::from(part < total % parts);
     let mut requests = plan.requests.iter();
     let part = |part: usize| LoadPlan {
         connections: share(plan.connections, part),
@@ -161,7 +161,7 @@ fn divide(plan: LoadPlan, parts: usize) -> Vec<LoadPlan> {
 /// The runtime or the timer cannot be created.
 fn run(plan: &LoadPlan) -> io::Result<LoadOutcome> {
     assert!(
-        !plan.requests.is_empty() && !plan.to.is_empty(),
+        !plan.requests.is_empty() && !plan.servers.is_empty(),
         "a plan has requests and servers"
     );
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -170,8 +170,8 @@ fn run(plan: &LoadPlan) -> io::Result<LoadOutcome> {
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async {
         match plan.arrival {
-            ArrivalModel::Closed => Ok(closed(plan).await),
-            ArrivalModel::Open(rate) => open(plan, rate).await,
+            ArrivalModel::Closed => Ok(run_closed_loop(plan).await),
+            ArrivalModel::Open(rate) => run_open_loop(plan, rate).await,
         }
     })
 }
@@ -181,62 +181,64 @@ fn run(plan: &LoadPlan) -> io::Result<LoadOutcome> {
 struct MeasuredSpan {
     start: Instant,
     /// The end of the warm-up.
-    counted: Instant,
+    warm_up_end: Instant,
     end: Instant,
 }
 
 impl MeasuredSpan {
-    fn of(plan: &LoadPlan) -> Self {
+    fn start_now(plan: &LoadPlan) -> Self {
         let start = Instant::now();
-        let counted = start + plan.warm_up;
+        let warm_up_end = start + plan.warm_up;
         Self {
             start,
-            counted,
-            end: counted + plan.duration,
+            warm_up_end,
+            end: warm_up_end + plan.duration,
         }
     }
 }
 
 type SharedRecorder = Rc<RefCell<LoadOutcome>>;
 
-async fn closed(plan: &LoadPlan) -> LoadOutcome {
-    let span = MeasuredSpan::of(plan);
+async fn run_closed_loop(plan: &LoadPlan) -> LoadOutcome {
+    let span = MeasuredSpan::start_now(plan);
     let outcome: SharedRecorder = Rc::default();
-    let taken = Rc::new(RefCell::new(0));
+    let next_index = Rc::new(RefCell::new(0));
     let mut callers = JoinSet::new();
     for number in 0..plan.connections {
-        let (plan, outcome, taken) = (plan.clone(), Rc::clone(&outcome), Rc::clone(&taken));
+        let (plan, outcome, next_index) =
+            (plan.clone(), Rc::clone(&outcome), Rc::clone(&next_index));
         callers.spawn_local(async move {
             let mut caller = LoadClient::new(&plan, number);
             loop {
                 let sent = Instant::now();
                 if plan.repeat == RepeatMode::Once {
-                    caller.at = taken.replace_with(|taken| *taken + 1);
+                    caller.next_request = next_index.replace_with(|next_index| *next_index + 1);
                 }
                 if sent >= span.end
-                    || (plan.repeat == RepeatMode::Once && caller.at >= plan.requests.len())
+                    || (plan.repeat == RepeatMode::Once
+                        && caller.next_request >= plan.requests.len())
                 {
                     return;
                 }
-                let answer = caller.exchange(&plan).await;
-                if sent >= span.counted {
-                    count(&outcome, &answer, sent.elapsed());
+                let response = caller.exchange(&plan).await;
+                if sent >= span.warm_up_end {
+                    record_response(&outcome, &response, sent.elapsed());
                 }
             }
         });
     }
     while callers.join_next().await.is_some() {}
-    let elapsed = span.counted.elapsed();
+    let elapsed = span.warm_up_end.elapsed();
     LoadOutcome {
         elapsed,
         ..outcome.take()
     }
 }
 
-async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
+async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let total = (rate * (plan.warm_up + plan.duration).as_secs_f64()).floor() as u64;
     let timer = KernelTimer::new()?;
-    let span = MeasuredSpan::of(plan);
+    let span = MeasuredSpan::start_now(plan);
     let due = move |number: u64| span.start + Duration::from_secs_f64(number as f64 / rate);
     let outcome: SharedRecorder = Rc::default();
     let next = Rc::new(RefCell::new(0_u64));
@@ -257,10 +259,10 @@ async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
                 permit.forget();
                 let due = due(next.replace_with(|number| *number + 1));
                 waiting.borrow_mut()[number] = Some(due);
-                let answer = caller.exchange(&plan).await;
+                let response = caller.exchange(&plan).await;
                 waiting.borrow_mut()[number] = None;
-                if due >= span.counted {
-                    count(&outcome, &answer, due.elapsed());
+                if due >= span.warm_up_end {
+                    record_response(&outcome, &response, due.elapsed());
                 }
             }
         });
@@ -268,15 +270,15 @@ async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let mut handed_out = 0;
     while handed_out < total {
         let now = Instant::now();
-        let is_due = ((now - span.start).as_secs_f64() * rate) as u64 + 1;
-        let is_due = is_due.min(total);
-        released.add_permits(usize::try_from(is_due - handed_out).unwrap_or(0));
-        handed_out = is_due;
+        let due_count = ((now - span.start).as_secs_f64() * rate) as u64 + 1;
+        let due_count = due_count.min(total);
+        released.add_permits(usize::try_from(due_count - handed_out).unwrap_or(0));
+        handed_out = due_count;
         timer
             .wait(due(handed_out).saturating_duration_since(now).max(TICK))
             .await?;
     }
-    let deadline = span.end + CATCH_UP;
+    let deadline = span.end + CATCH_UP_TIMEOUT;
     // Close the semaphore only after all permits are taken: `acquire` fails on a closed one even if
     // permits are left.
     while *next.borrow() < total && Instant::now() < deadline {
@@ -285,16 +287,16 @@ async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     released.close();
     let give_up = tokio::time::Instant::from_std(deadline.max(Instant::now()));
     while let Ok(Some(_)) = tokio::time::timeout_at(give_up, callers.join_next()).await {}
-    let elapsed = span.counted.elapsed();
+    let elapsed = span.warm_up_end.elapsed();
     callers.abort_all();
     let mut outcome = outcome.take();
     // Count the requests without a response. Their real latency is at least the time they have
     // waited.
     let never_sent = (*next.borrow()..total).map(due);
-    let never_answered = waiting.take().into_iter().flatten();
+    let in_flight = waiting.take().into_iter().flatten();
     for due in never_sent
-        .chain(never_answered)
-        .filter(|due| *due >= span.counted)
+        .chain(in_flight)
+        .filter(|due| *due >= span.warm_up_end)
     {
         outcome.latencies.record(due.elapsed());
         outcome.unsent += 1;
@@ -302,9 +304,9 @@ async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     Ok(LoadOutcome { elapsed, ..outcome })
 }
 
-fn count(outcome: &SharedRecorder, answer: &io::Result<u16>, latency: Duration) {
+fn record_response(outcome: &SharedRecorder, response: &io::Result<u16>, latency: Duration) {
     let mut outcome = outcome.borrow_mut();
-    match answer {
+    match response {
         Ok(200..300 | 304) => outcome.latencies.record(latency),
         Ok(status) => *outcome.refused.entry(*status).or_default() += 1,
         Err(_) => outcome.broken += 1,
@@ -313,43 +315,43 @@ fn count(outcome: &SharedRecorder, answer: &io::Result<u16>, latency: Duration) 
 
 /// A client with one connection, which it opens again after an error.
 struct LoadClient {
-    to: SocketAddr,
+    server: SocketAddr,
     connection: Option<WireConnection>,
     /// The index of the next request.
-    at: usize,
+    next_request: usize,
 }
 
 impl LoadClient {
     fn new(plan: &LoadPlan, number: usize) -> Self {
-        let to = plan.to[number % plan.to.len()];
+        let server = plan.servers[number % plan.servers.len()];
         Self {
-            to,
+            server,
             connection: None,
-            at: number * plan.requests.len() / plan.connections.max(1),
+            next_request: number * plan.requests.len() / plan.connections.max(1),
         }
     }
 
     async fn exchange(&mut self, plan: &LoadPlan) -> io::Result<u16> {
-        let request = &plan.requests[self.at % plan.requests.len()];
-        self.at = self.at.wrapping_add(1);
+        let request = &plan.requests[self.next_request % plan.requests.len()];
+        self.next_request = self.next_request.wrapping_add(1);
         let connection = match self
             .connection
             .as_mut()
             .filter(|connection| connection.is_usable())
         {
             Some(connection) => connection,
-            None => match WireConnection::open(self.to, request).await {
+            None => match WireConnection::open(self.server, request).await {
                 Ok(connection) => self.connection.insert(connection),
                 Err(error) => {
                     // Do not try again at once: the server may refuse connections because it is
                     // overloaded.
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                     return Err(error);
                 }
             },
         };
-        let answer = tokio::time::timeout(RESPONSE_TIME, connection.exchange(request)).await;
-        answer.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, connection.exchange(request)).await;
+        response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
     }
 }
 

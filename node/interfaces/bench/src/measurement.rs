@@ -9,24 +9,24 @@ use callboard_os::env::ProcessEnv;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::{BenchArgs, ReportOutput};
+use crate::deployment::BenchDeployment;
 use crate::disk;
-use crate::place::BenchPlace;
 use crate::report::BenchReport;
 use crate::stats::LatencySummary;
 
 /// How long the disk is measured.
-const DISK: Duration = Duration::from_secs(1);
+const DISK_MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 /// The exit code after Ctrl-C or SIGTERM.
-pub const INTERRUPTED: u8 = 130;
+pub const EXIT_INTERRUPTED: u8 = 130;
 
 /// Like [`with_places`], with the place of `args` as the first one.
-pub fn until_interrupted(
+pub fn run_until_interrupted(
     args: &BenchArgs,
     env: &ProcessEnv,
-    measure: impl AsyncFnOnce(&mut Vec<BenchPlace>) -> anyhow::Result<BenchReport>,
+    measure: impl AsyncFnOnce(&mut Vec<BenchDeployment>) -> anyhow::Result<BenchReport>,
 ) -> anyhow::Result<Option<BenchReport>> {
     with_places(async |places| {
-        BenchPlace::add(args, env, places).await?;
+        BenchDeployment::add(args, env, places).await?;
         measure(places).await
     })
 }
@@ -34,7 +34,7 @@ pub fn until_interrupted(
 /// Runs a measurement, and stops the places that it has started. Returns `None` after Ctrl-C or
 /// SIGTERM, which may also come while the nodes start.
 pub fn with_places<T>(
-    measure: impl AsyncFnOnce(&mut Vec<BenchPlace>) -> anyhow::Result<T>,
+    measure: impl AsyncFnOnce(&mut Vec<BenchDeployment>) -> anyhow::Result<T>,
 ) -> anyhow::Result<Option<T>> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -42,14 +42,14 @@ pub fn with_places<T>(
         .build()?;
     let report = runtime.block_on(async {
         let (interrupted, mut places) = (interruption()?, Vec::new());
-        let measured = tokio::select! {
+        let result = tokio::select! {
             report = measure(&mut places) => report.map(Some),
             () = interrupted => Ok(None),
         };
         for place in places {
             place.stop().await;
         }
-        measured
+        result
     });
     runtime.shutdown_background();
     report
@@ -76,7 +76,7 @@ pub fn print(
     table: impl FnOnce(&BenchReport) -> String,
 ) -> anyhow::Result<u8> {
     let Some(report) = report else {
-        return Ok(INTERRUPTED);
+        return Ok(EXIT_INTERRUPTED);
     };
     let json = serde_json::to_string_pretty(&report)?;
     if let Some(file) = &output.file {
@@ -92,13 +92,13 @@ pub fn print(
     Ok(u8::from(failed))
 }
 
-/// The cost of a sync in `folder`. If it cannot be measured, the report is made without it.
-pub fn sync_cost(folder: &Path) -> Option<LatencySummary> {
-    let cost = disk::sync_cost(folder, DISK);
+/// The cost of a sync in `directory`. If it cannot be measured, the report is made without it.
+pub fn sync_cost(directory: &Path) -> Option<LatencySummary> {
+    let cost = disk::sync_cost(directory, DISK_MEASUREMENT_TIME);
     cost.inspect_err(|error| {
         eprintln!(
             "callboard: cannot measure the disk of {}: {error}",
-            folder.display()
+            directory.display()
         )
     })
     .ok()

@@ -12,8 +12,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 /// The largest line or message that is read. It is the server's default limit.
-const MAX_MESSAGE: usize = 1 << 20;
-/// An answer of JetStream has this field if the request has failed.
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
+/// A response of JetStream has this field if the request has failed.
 const ERROR_FIELD: &[u8] = b"\"error\":";
 
 /// Equal requests that are sent together, and then waited for.
@@ -26,7 +26,7 @@ pub struct NatsCall {
 
 #[derive(Debug)]
 pub struct NatsMessage {
-    /// The subject for the answer, if the sender wants one.
+    /// The subject for the response, if the sender wants one.
     reply_to: Option<String>,
     payload: Vec<u8>,
 }
@@ -36,13 +36,13 @@ pub struct NatsMessage {
 pub struct NatsConnection {
     stream: BufReader<TcpStream>,
     inbox: String,
-    /// The answers to the last call were not all read.
+    /// The responses to the last call were not all read.
     is_broken: bool,
 }
 
 impl NatsConnection {
-    pub async fn open(to: SocketAddr) -> io::Result<Self> {
-        let mut stream = TcpStream::connect(to).await?;
+    pub async fn open(address: SocketAddr) -> io::Result<Self> {
+        let mut stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let inbox = format!("inbox.{}", stream.local_addr()?.port());
         stream
@@ -64,20 +64,20 @@ impl NatsConnection {
         !self.is_broken
     }
 
-    /// Sends the requests and reads all answers. Returns 200, or 500 if an answer is an error.
+    /// Sends the requests and reads all answers. Returns 200, or 500 if a response is an error.
     pub async fn exchange(&mut self, call: &NatsCall) -> io::Result<u16> {
-        let mut one = Vec::new();
+        let mut frame = Vec::new();
         write!(
-            one,
+            frame,
             "PUB {} {} {}\r\n",
             call.subject,
             self.inbox,
             call.payload.len()
         )?;
-        one.extend_from_slice(&call.payload);
-        one.extend_from_slice(b"\r\n");
+        frame.extend_from_slice(&call.payload);
+        frame.extend_from_slice(b"\r\n");
         self.is_broken = true;
-        self.stream.write_all(&one.repeat(call.count)).await?;
+        self.stream.write_all(&frame.repeat(call.count)).await?;
         let mut status = 200;
         for _ in 0..call.count {
             if self
@@ -99,15 +99,15 @@ impl NatsConnection {
         loop {
             let mut line = String::new();
             if (&mut self.stream)
-                .take(MAX_MESSAGE as u64)
+                .take(MAX_MESSAGE_BYTES as u64)
                 .read_line(&mut line)
                 .await?
                 == 0
             {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let words: Vec<&str> = line.split_ascii_whitespace().collect();
-            let (reply_to, size) = match words[..] {
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            let (reply_to, size) = match fields[..] {
                 ["MSG", _, _, size] => (None, size),
                 ["MSG", _, _, reply_to, size] => (Some(reply_to.to_owned()), size),
                 ["PING"] => {
@@ -125,7 +125,7 @@ impl NatsConnection {
             let size = size
                 .parse::<usize>()
                 .ok()
-                .filter(|size| *size <= MAX_MESSAGE);
+                .filter(|size| *size <= MAX_MESSAGE_BYTES);
             let size = size.ok_or(io::ErrorKind::InvalidData)?;
             let mut payload = vec![0; size + 2];
             self.stream.read_exact(&mut payload).await?;
@@ -153,13 +153,13 @@ mod tests {
     use super::*;
 
     /// The result of two publishes to a server that sends these bytes.
-    async fn answered(answers: &str) -> io::Result<u16> {
+    async fn answered(responses: &str) -> io::Result<u16> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = NatsConnection::open(listener.local_addr().unwrap())
             .await
             .unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
-        server.write_all(answers.as_bytes()).await.unwrap();
+        server.write_all(responses.as_bytes()).await.unwrap();
         server.shutdown().await.unwrap();
         client
             .exchange(&NatsCall {
@@ -172,7 +172,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_succeeds_only_if_each_publish_is_acknowledged() {
-        // The server writes two spaces where a message has no subject for an answer.
+        // The server writes two spaces where a message has no subject for a response.
         let (stored, refused) = (
             "MSG i 1  9\r\n{\"seq\":1}\r\n",
             "MSG i 1 12\r\n{\"error\":{}}\r\n",

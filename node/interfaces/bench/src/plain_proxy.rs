@@ -1,4 +1,4 @@
-//! A plain reverse proxy on hyper, in a process of its own. Its processor time per request is the
+//! A plain reverse proxy on hyper, in a process of its own. Its CPU time per request is the
 //! unit of the table.
 //!
 //! It has the libraries and the allocator of a node, and does the least that a sidecar must do: it
@@ -76,8 +76,8 @@ impl PlainProxyPool {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> anyhow::Result<Response<Full<Bytes>>> {
-        let kept = self.idle.lock().pop();
-        let mut sender = match kept {
+        let idle_sender = self.idle.lock().pop();
+        let mut sender = match idle_sender {
             Some(sender) => sender,
             None => self.connect().await?,
         };

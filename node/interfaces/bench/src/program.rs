@@ -14,40 +14,48 @@ use crate::{app, dapr_api, ingress, plain_proxy, pubsub, registry, scaling, tabl
 /// Runs what the command line asks for, and returns the exit code of the process.
 pub fn main() -> ExitCode {
     let argv: Vec<OsString> = std::env::args_os().collect();
-    let env = ProcessEnv::of_process();
+    let env = ProcessEnv::from_process();
     // Clap takes the subcommand for the name of the program.
-    let words = argv.iter().skip(1);
-    let measured = match argv.get(1).and_then(|word| word.to_str()) {
-        Some(supervisor::SUBCOMMAND) => return supervisor::main(words.skip(1).cloned()),
+    let subcommand_args = argv.iter().skip(1);
+    let result = match argv.get(1).and_then(|arg| arg.to_str()) {
+        Some(supervisor::SUBCOMMAND) => return supervisor::main(subcommand_args.skip(1).cloned()),
         Some(app::SUBCOMMAND) => {
             return exit_code(
                 "echo",
-                app::run(app::EchoOptions::parse_from(words)).map(|()| 0),
+                app::run(app::EchoOptions::parse_from(subcommand_args)).map(|()| 0),
             );
         }
         Some(plain_proxy::SUBCOMMAND) => {
-            plain_proxy::run(plain_proxy::PlainProxyArgs::parse_from(words)).map(|()| 0)
+            plain_proxy::run(plain_proxy::PlainProxyArgs::parse_from(subcommand_args)).map(|()| 0)
         }
-        Some(table::SUBCOMMAND) => table::run(&table::TableBenchArgs::parse_from(words), &env),
-        Some(scaling::SUBCOMMAND) => {
-            scaling::run(&scaling::ScalingBenchArgs::parse_from(words), &env)
+        Some(table::SUBCOMMAND) => {
+            table::run(&table::TableBenchArgs::parse_from(subcommand_args), &env)
         }
-        Some(registry::SUBCOMMAND) => {
-            registry::run(&registry::RegistryBenchArgs::parse_from(words), &env)
+        Some(scaling::SUBCOMMAND) => scaling::run(
+            &scaling::ScalingBenchArgs::parse_from(subcommand_args),
+            &env,
+        ),
+        Some(registry::SUBCOMMAND) => registry::run(
+            &registry::RegistryBenchArgs::parse_from(subcommand_args),
+            &env,
+        ),
+        Some(pubsub::SUBCOMMAND) => {
+            pubsub::run(&pubsub::PubsubBenchArgs::parse_from(subcommand_args), &env)
         }
-        Some(pubsub::SUBCOMMAND) => pubsub::run(&pubsub::PubsubBenchArgs::parse_from(words), &env),
-        Some(workflow::SUBCOMMAND) => {
-            workflow::run(&workflow::WorkflowBenchArgs::parse_from(words), &env)
-        }
-        Some(ingress::SUBCOMMAND) => {
-            ingress::run(&ingress::IngressBenchArgs::parse_from(words), &env)
-        }
-        Some(_) | None if table::is_meant(argv.get(1..).unwrap_or_default()) => {
+        Some(workflow::SUBCOMMAND) => workflow::run(
+            &workflow::WorkflowBenchArgs::parse_from(subcommand_args),
+            &env,
+        ),
+        Some(ingress::SUBCOMMAND) => ingress::run(
+            &ingress::IngressBenchArgs::parse_from(subcommand_args),
+            &env,
+        ),
+        Some(_) | None if table::is_implied_by(argv.get(1..).unwrap_or_default()) => {
             table::run(&table::TableBenchArgs::parse(), &env)
         }
         Some(_) | None => dapr_api::run(BenchArgs::parse(), &env),
     };
-    exit_code("callboard-bench", measured)
+    exit_code("callboard-bench", result)
 }
 
 /// Prints the error, if there is one, after the name of the program.

@@ -18,10 +18,10 @@ use clap::Parser;
 use serde_json::{Value, json};
 
 use crate::args::{BenchArgs, ReportOutput};
+use crate::deployment::BenchDeployment;
 use crate::http::BenchConnection;
 use crate::load::{ArrivalModel, LoadOutcome, RepeatMode};
 use crate::nats::{NatsCall, NatsConnection};
-use crate::place::BenchPlace;
 use crate::report::{self, BenchReport, DerivedFigure, ScenarioRun};
 use crate::scenario::SidecarTarget;
 use crate::server_load::{ServerRun, table};
@@ -32,16 +32,16 @@ use crate::{app, http, ingress, measurement, reminders};
 pub const SUBCOMMAND: &str = "pubsub";
 
 /// The number of events in one bulk publish.
-const BULK: usize = 100;
+const BULK_SIZE: usize = 100;
 /// How often each rate of the node is measured. The median counts.
 const ROUNDS: usize = 5;
 /// The number of keys that the writes of the state API use.
 const STATE_KEYS: usize = 1_000;
 /// How long `nats-server` may take to start, and a server to deliver an event.
-const LONGEST_WAIT: Duration = Duration::from_secs(30);
+const MAX_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause between two measured deliveries, so that the second does not wait for the first.
-const PAUSE: Duration = Duration::from_millis(5);
+const DELIVERY_GAP: Duration = Duration::from_millis(5);
 
 const STATE_WRITE: &str = "state-write";
 const PUBLISH: &str = "publish";
@@ -104,11 +104,11 @@ pub struct PubsubBenchArgs {
 }
 
 impl PubsubBenchArgs {
-    fn data(&self) -> String {
+    fn event_data(&self) -> String {
         "x".repeat(usize::from(self.body))
     }
 
-    async fn closed_loop(
+    async fn measure_closed_loop(
         &self,
         name: &'static str,
         (address, processes): (SocketAddr, &[u32]),
@@ -136,17 +136,20 @@ impl PubsubBenchArgs {
 ///
 /// The node or `nats-server` does not start, or does not deliver an event.
 pub fn run(args: &PubsubBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let files = tempfile::TempDir::new().context("make a folder for the resources")?;
-    std::fs::write(files.path().join("bench.yaml"), RESOURCES)?;
-    let mut node_flags = vec![format!("--resources-path={}", files.path().display())];
+    let resources_dir = tempfile::TempDir::new().context("make a folder for the resources")?;
+    std::fs::write(resources_dir.path().join("bench.yaml"), RESOURCES)?;
+    let mut node_flags = vec![format!(
+        "--resources-path={}",
+        resources_dir.path().display()
+    )];
     node_flags.extend(args.node_flags.iter().cloned());
-    let place = BenchArgs {
+    let deployment_args = BenchArgs {
         own: true,
         node_flags,
         ..BenchArgs::parse_from(["callboard bench"])
     };
-    let report = measurement::until_interrupted(&place, env, async |places| {
-        measure(args, &mut places[0]).await
+    let report = measurement::run_until_interrupted(&deployment_args, env, async |deployments| {
+        measure(args, &mut deployments[0]).await
     })?;
     measurement::print(report, &args.output, |report| {
         let has_nats = report.runs.iter().any(|run| run.scenario == NATS_PUBLISH);
@@ -154,17 +157,25 @@ pub fn run(args: &PubsubBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     })
 }
 
-async fn measure(args: &PubsubBenchArgs, place: &mut BenchPlace) -> anyhow::Result<BenchReport> {
-    let folder = place.folder.clone().context("the node has no folder")?;
-    let sync_us = measurement::sync_cost(&folder);
+async fn measure(
+    args: &PubsubBenchArgs,
+    deployment: &mut BenchDeployment,
+) -> anyhow::Result<BenchReport> {
+    let directory = deployment
+        .directory
+        .clone()
+        .context("the node has no folder")?;
+    let sync_us = measurement::sync_cost(&directory);
     // Deliveries come first: after the other runs, the store compacts what they have written.
-    let mut runs = vec![node_deliveries(args, &place.targets[0]).await?];
-    if let Some(nats) = JetStream::start(&args.nats_server, &folder.join("nats"), place).await? {
-        runs.push(nats.deliveries(args).await.context("nats-server")?);
-        runs.extend(nats.publishes(args).await.context("nats-server")?);
+    let mut runs = vec![measure_node_deliveries(args, &deployment.targets[0]).await?];
+    if let Some(nats) =
+        JetStream::start(&args.nats_server, &directory.join("nats"), deployment).await?
+    {
+        runs.push(nats.measure_deliveries(args).await.context("nats-server")?);
+        runs.extend(nats.measure_publishes(args).await.context("nats-server")?);
     }
-    runs.extend(node_publishes(args, place).await?);
-    let derived = compared(&runs, sync_us.map(|sync| sync.p50));
+    runs.extend(measure_node_publishes(args, deployment).await?);
+    let derived = derive_figures(&runs, sync_us.map(|sync| sync.p50));
     let version = env!("CARGO_PKG_VERSION");
     Ok(BenchReport {
         version,
@@ -176,7 +187,7 @@ async fn measure(args: &PubsubBenchArgs, place: &mut BenchPlace) -> anyhow::Resu
     })
 }
 
-fn request(target: &SidecarTarget, method: &str, path: &str, body: &Value) -> Bytes {
+fn json_request(target: &SidecarTarget, method: &str, path: &str, body: &Value) -> Bytes {
     let token = target
         .token
         .as_deref()
@@ -199,13 +210,13 @@ fn request(target: &SidecarTarget, method: &str, path: &str, body: &Value) -> By
     )
 }
 
-async fn node_publishes(
+async fn measure_node_publishes(
     args: &PubsubBenchArgs,
-    place: &BenchPlace,
+    deployment: &BenchDeployment,
 ) -> anyhow::Result<Vec<ScenarioRun>> {
-    let (target, data) = (&place.targets[0], args.data());
+    let (target, data) = (&deployment.targets[0], args.event_data());
     let post =
-        |path: &str, body: Value| PreparedRequest::from(request(target, "POST", path, &body));
+        |path: &str, body: Value| PreparedRequest::from(json_request(target, "POST", path, &body));
     let write = |key: usize| {
         post(
             "/v1.0/state/statestore",
@@ -213,19 +224,19 @@ async fn node_publishes(
         )
     };
     let entry = |id: usize| json!({ "entryId": id.to_string(), "event": data, "contentType": "application/json" });
-    let kinds: [(&'static str, Vec<PreparedRequest>); 3] = [
+    let scenarios: [(&'static str, Vec<PreparedRequest>); 3] = [
         (STATE_WRITE, (0..STATE_KEYS).map(write).collect()),
         (PUBLISH, vec![post("/v1.0/publish/bench/kept", json!(data))]),
         (
             PUBLISH_BULK,
             vec![post(
                 "/v1.0/publish/bulk/bench/kept",
-                (0..BULK).map(entry).collect(),
+                (0..BULK_SIZE).map(entry).collect(),
             )],
         ),
     ];
-    let server = (target.dapr, &place.processes[..]);
-    let purge = request(
+    let server = (target.dapr, &deployment.processes[..]);
+    let purge = json_request(
         target,
         "DELETE",
         "/cluster/v1/topics/events?pubsub=bench&topic=kept",
@@ -233,22 +244,22 @@ async fn node_publishes(
     );
     let mut runs = Vec::new();
     // Bulk publishes come last: the store compacts for a long time what they have written.
-    for in_turns in kinds.chunks(2) {
+    for interleaved in scenarios.chunks(2) {
         for _round in 0..ROUNDS {
             for connections in &args.connections {
-                for (name, requests) in in_turns {
+                for (name, requests) in interleaved {
                     runs.push(
-                        args.closed_loop(name, server, *connections, requests.clone())
+                        args.measure_closed_loop(name, server, *connections, requests.clone())
                             .await?,
                     );
                     if *name != STATE_WRITE {
-                        let (status, answer) = http::ask(target.dapr, &purge)
+                        let (status, response) = http::fetch_once(target.dapr, &purge)
                             .await
                             .context("purge the topic")?;
                         ensure!(
                             status == 200,
                             "cannot purge the topic: {}",
-                            String::from_utf8_lossy(&answer)
+                            String::from_utf8_lossy(&response)
                         );
                     }
                 }
@@ -257,18 +268,18 @@ async fn node_publishes(
     }
     runs.sort_by_key(|run| {
         (
-            kinds.iter().position(|(name, _)| *name == run.scenario),
+            scenarios.iter().position(|(name, _)| *name == run.scenario),
             run.connections,
         )
     });
     let median = |rounds: &mut [ScenarioRun]| {
-        rounds.sort_by(|one, other| one.throughput.total_cmp(&other.throughput));
+        rounds.sort_by(|a, b| a.throughput.total_cmp(&b.throughput));
         rounds[ROUNDS / 2].clone()
     };
     Ok(runs.chunks_exact_mut(ROUNDS).map(median).collect())
 }
 
-async fn node_deliveries(
+async fn measure_node_deliveries(
     args: &PubsubBenchArgs,
     target: &SidecarTarget,
 ) -> anyhow::Result<ScenarioRun> {
@@ -284,39 +295,39 @@ async fn publish_and_wait(
     duration: Duration,
 ) -> anyhow::Result<ScenarioRun> {
     reminders::reset_app_stats(target).await?;
-    let (mut connection, data) = (BenchConnection::open(target.dapr).await?, args.data());
+    let (mut connection, data) = (BenchConnection::open(target.dapr).await?, args.event_data());
     let (started, mut outcome) = (Instant::now(), LoadOutcome::default());
     while outcome.latencies.is_empty() || started.elapsed() < duration {
         let (sent, due) = (Instant::now(), u64::try_from(app::unix_now().as_micros())?);
-        let publish = request(
+        let publish = json_request(
             target,
             "POST",
             "/v1.0/publish/bench/delivered",
             &json!({ "due": due, "data": data }),
         );
-        let (status, answer) = connection.fetch(&publish).await?;
+        let (status, response) = connection.fetch(&publish).await?;
         ensure!(
             status == 204,
             "the node refuses an event: {}",
-            String::from_utf8_lossy(&answer)
+            String::from_utf8_lossy(&response)
         );
         outcome.latencies.record(sent.elapsed());
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(DELIVERY_GAP).await;
     }
     outcome.elapsed = started.elapsed();
-    let run = ScenarioRun::of(DELIVERY, 1, ArrivalModel::Closed, &outcome);
+    let run = ScenarioRun::from_outcome(DELIVERY, 1, ArrivalModel::Closed, &outcome);
     loop {
-        let arrived = reminders::app_stats(target).await?.reminders;
-        if arrived.fired >= outcome.latencies.len() {
+        let arrivals = reminders::app_stats(target).await?.reminders;
+        if arrivals.fired >= outcome.latencies.len() {
             return Ok(ScenarioRun {
-                latency_us: arrived.lateness,
+                latency_us: arrivals.lateness,
                 ..run
             });
         }
         ensure!(
-            started.elapsed() < duration + LONGEST_WAIT,
+            started.elapsed() < duration + MAX_WAIT,
             "the app has got only {} events",
-            arrived.fired
+            arrivals.fired
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -329,26 +340,26 @@ struct JetStream {
 }
 
 impl JetStream {
-    /// Returns `None` if the program does not exist. It stops with the nodes of `place`.
+    /// Returns `None` if the program does not exist. It stops with the nodes of `deployment`.
     async fn start(
         program: &Path,
-        folder: &Path,
-        place: &mut BenchPlace,
+        directory: &Path,
+        deployment: &mut BenchDeployment,
     ) -> anyhow::Result<Option<Self>> {
-        std::fs::create_dir_all(folder)?;
-        let (port, shown) = (ingress::free_port()?, folder.display());
+        std::fs::create_dir_all(directory)?;
+        let (port, store_dir) = (ingress::free_port()?, directory.display());
         let flags = [
             "--jetstream".to_owned(),
             "--addr=127.0.0.1".to_owned(),
             format!("--port={port}"),
-            format!("--store_dir={shown}"),
-            format!("--pid={shown}/pid"),
-            format!("--log={shown}/log"),
+            format!("--store_dir={store_dir}"),
+            format!("--pid={store_dir}/pid"),
+            format!("--log={store_dir}/log"),
         ];
-        let words = [program.as_os_str().to_owned()]
+        let argv = [program.as_os_str().to_owned()]
             .into_iter()
             .chain(flags.map(std::ffi::OsString::from));
-        let command = AppCommand::of(words, AppOutput::Stderr).context("no command")?;
+        let command = AppCommand::from_args(argv, AppOutput::Stderr).context("no command")?;
         if command.is_missing() {
             eprintln!(
                 "callboard: cannot measure JetStream: there is no program {}",
@@ -356,25 +367,23 @@ impl JetStream {
             );
             return Ok(None);
         }
-        place.stop_with_nodes(command.start(&[]).context("start nats-server")?);
+        deployment.stop_with_nodes(command.start(&[]).context("start nats-server")?);
         let (address, started) = (SocketAddr::from(([127, 0, 0, 1], port)), Instant::now());
         let mut connection = loop {
             match NatsConnection::open(address).await {
                 Ok(connection) => break connection,
-                Err(_) if started.elapsed() < LONGEST_WAIT => {
-                    tokio::time::sleep(POLL_INTERVAL).await
-                }
+                Err(_) if started.elapsed() < MAX_WAIT => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(error) => return Err(error).context("nats-server does not start"),
             }
         };
         let stream = json!({ "name": "bench", "subjects": ["bench.*"], "storage": "file" });
-        Self::ask(
+        Self::request(
             &mut connection,
             "$JS.API.STREAM.CREATE.bench",
             stream.to_string(),
         )
         .await?;
-        let process = std::fs::read_to_string(folder.join("pid"))
+        let process = std::fs::read_to_string(directory.join("pid"))
             .ok()
             .and_then(|text| text.trim().parse::<u32>().ok());
         Ok(Some(Self {
@@ -383,7 +392,7 @@ impl JetStream {
         }))
     }
 
-    async fn ask(
+    async fn request(
         connection: &mut NatsConnection,
         subject: &str,
         payload: String,
@@ -393,25 +402,25 @@ impl JetStream {
             payload: payload.into(),
             count: 1,
         };
-        let status = tokio::time::timeout(LONGEST_WAIT, connection.exchange(&call)).await??;
+        let status = tokio::time::timeout(MAX_WAIT, connection.exchange(&call)).await??;
         ensure!(status == 200, "nats-server refuses {subject}");
         Ok(())
     }
 
     /// This API has no bulk publish. A client sends many publishes, and then waits for all
     /// acknowledgements.
-    async fn publishes(&self, args: &PubsubBenchArgs) -> anyhow::Result<Vec<ScenarioRun>> {
+    async fn measure_publishes(&self, args: &PubsubBenchArgs) -> anyhow::Result<Vec<ScenarioRun>> {
         let mut runs = Vec::new();
-        for (name, count) in [(NATS_PUBLISH, 1), (NATS_PUBLISH_BULK, BULK)] {
+        for (name, count) in [(NATS_PUBLISH, 1), (NATS_PUBLISH_BULK, BULK_SIZE)] {
             for connections in &args.connections {
                 let call = NatsCall {
                     subject: "bench.kept".to_owned(),
-                    payload: args.data().into(),
+                    payload: args.event_data().into(),
                     count,
                 };
                 let requests = vec![PreparedRequest::Nats(call)];
                 runs.push(
-                    args.closed_loop(
+                    args.measure_closed_loop(
                         name,
                         (self.address, &self.processes[..]),
                         *connections,
@@ -420,13 +429,13 @@ impl JetStream {
                     .await?,
                 );
                 let mut connection = NatsConnection::open(self.address).await?;
-                Self::ask(&mut connection, "$JS.API.STREAM.PURGE.bench", String::new()).await?;
+                Self::request(&mut connection, "$JS.API.STREAM.PURGE.bench", String::new()).await?;
             }
         }
         Ok(runs)
     }
 
-    async fn deliveries(&self, args: &PubsubBenchArgs) -> anyhow::Result<ScenarioRun> {
+    async fn measure_deliveries(&self, args: &PubsubBenchArgs) -> anyhow::Result<ScenarioRun> {
         let mut publisher = NatsConnection::open(self.address).await?;
         let mut subscriber = NatsConnection::open(self.address).await?;
         let config = json!({
@@ -434,32 +443,32 @@ impl JetStream {
             "ack_policy": "explicit",
         });
         let consumer = json!({ "stream_name": "bench", "config": config }).to_string();
-        Self::ask(
+        Self::request(
             &mut subscriber,
             "$JS.API.CONSUMER.DURABLE.CREATE.bench.app",
             consumer,
         )
         .await?;
-        let (counted, mut outcome) = (Instant::now() + args.warm_up, LoadOutcome::default());
-        while outcome.latencies.is_empty() || counted.elapsed() < args.duration {
+        let (warm_up_end, mut outcome) = (Instant::now() + args.warm_up, LoadOutcome::default());
+        while outcome.latencies.is_empty() || warm_up_end.elapsed() < args.duration {
             let sent = Instant::now();
             let arrival = async {
-                let message = tokio::time::timeout(LONGEST_WAIT, subscriber.receive()).await??;
+                let message = tokio::time::timeout(MAX_WAIT, subscriber.receive()).await??;
                 let latency = sent.elapsed();
                 subscriber.acknowledge(&message).await?;
                 anyhow::Ok(latency)
             };
             let ((), latency) = tokio::try_join!(
-                Self::ask(&mut publisher, "bench.delivered", args.data()),
+                Self::request(&mut publisher, "bench.delivered", args.event_data()),
                 arrival
             )?;
-            if sent >= counted {
+            if sent >= warm_up_end {
                 outcome.latencies.record(latency);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(DELIVERY_GAP).await;
         }
-        outcome.elapsed = counted.elapsed();
-        Ok(ScenarioRun::of(
+        outcome.elapsed = warm_up_end.elapsed();
+        Ok(ScenarioRun::from_outcome(
             NATS_DELIVERY,
             1,
             ArrivalModel::Closed,
@@ -470,26 +479,30 @@ impl JetStream {
 
 /// Ratios of events or writes per second, and what a delivery takes beyond one sync of `sync_us`
 /// microseconds.
-fn compared(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigure> {
-    let of = |name: &'static str| runs.iter().filter(move |run| run.scenario == name);
+fn derive_figures(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigure> {
+    let runs_for = |name: &'static str| runs.iter().filter(move |run| run.scenario == name);
     let mut figures = Vec::new();
     for (first, second, factor) in [
         (PUBLISH, STATE_WRITE, 1.0),
-        (PUBLISH_BULK, PUBLISH, BULK as f64),
+        (PUBLISH_BULK, PUBLISH, BULK_SIZE as f64),
         (PUBLISH, NATS_PUBLISH, 1.0),
         (PUBLISH_BULK, NATS_PUBLISH_BULK, 1.0),
     ] {
-        figures.extend(of(first).zip(of(second)).map(|(own, other)| DerivedFigure {
-            name: format!(
-                "{first} / {second}, events per second, {} connections",
-                own.connections
-            ),
-            value: factor * own.throughput / other.throughput,
-            unit: "",
-        }));
+        figures.extend(
+            runs_for(first)
+                .zip(runs_for(second))
+                .map(|(run, baseline)| DerivedFigure {
+                    name: format!(
+                        "{first} / {second}, events per second, {} connections",
+                        run.connections
+                    ),
+                    value: factor * run.throughput / baseline.throughput,
+                    unit: "",
+                }),
+        );
     }
     figures.extend(
-        of(DELIVERY)
+        runs_for(DELIVERY)
             .zip(sync_us)
             .map(|(delivery, sync_us)| DerivedFigure {
                 name: format!("{DELIVERY}: p50 beyond one sync"),
@@ -507,7 +520,8 @@ mod tests {
     #[test]
     fn bulk_publishes_are_compared_by_their_events() {
         let run = |name, throughput| {
-            let mut run = ScenarioRun::of(name, 1, ArrivalModel::Closed, &LoadOutcome::default());
+            let mut run =
+                ScenarioRun::from_outcome(name, 1, ArrivalModel::Closed, &LoadOutcome::default());
             run.latency_us.p50 = 900.0;
             ScenarioRun { throughput, ..run }
         };
@@ -517,7 +531,7 @@ mod tests {
             run(PUBLISH_BULK, 200.0),
             run(DELIVERY, 1.0),
         ];
-        let values: Vec<_> = compared(&runs, Some(400.0))
+        let values: Vec<_> = derive_figures(&runs, Some(400.0))
             .iter()
             .map(|figure| figure.value)
             .collect();

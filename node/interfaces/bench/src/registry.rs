@@ -9,8 +9,8 @@ use callboard_util::parse::duration::parse_go_duration;
 use clap::Parser;
 
 use crate::args::{BenchArgs, ReportOutput};
+use crate::deployment::BenchDeployment;
 use crate::load::RepeatMode;
-use crate::place::BenchPlace;
 use crate::registry_calls::{RegistryCall, RegistryTarget};
 use crate::report::{self, BenchReport, ScenarioRun};
 use crate::server_load::{ServerRun, send, table};
@@ -21,9 +21,9 @@ use crate::{http, measurement};
 pub const SUBCOMMAND: &str = "registry";
 
 /// How long preparations and the removal of what was registered may take.
-const PREPARATION: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of connections for preparations and removals.
-const PREPARING: usize = 16;
+const SETUP_CONNECTIONS: usize = 16;
 
 /// Measure the service registry of a node, or any other server with its API.
 #[derive(Debug, Clone, Parser)]
@@ -79,36 +79,42 @@ pub struct RegistryBenchArgs {
 ///
 /// There is no registry, or it stopped during the measurement.
 pub fn run(args: &RegistryBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let place = BenchArgs {
+    let deployment_args = BenchArgs {
         own: args.url.is_none(),
         dapr_http: args.url.clone(),
         data_dir: args.data_dir.clone(),
         node_flags: args.node_flags.clone(),
         ..BenchArgs::parse_from(["callboard bench"])
     };
-    let report = measurement::until_interrupted(&place, env, async |places| {
-        measure(args, &places[0]).await
+    let report = measurement::run_until_interrupted(&deployment_args, env, async |deployments| {
+        measure(args, &deployments[0]).await
     })?;
     measurement::print(report, &args.output, table)
 }
 
-async fn measure(args: &RegistryBenchArgs, place: &BenchPlace) -> anyhow::Result<BenchReport> {
+async fn measure(
+    args: &RegistryBenchArgs,
+    deployment: &BenchDeployment,
+) -> anyhow::Result<BenchReport> {
     let processes = if args.url.is_some() {
         &args.pid
     } else {
-        &place.processes
+        &deployment.processes
     };
-    let target = RegistryTarget::new(&place.targets[0]);
+    let target = RegistryTarget::new(&deployment.targets[0]);
     let runs = measure_calls(args, &target, processes).await;
     if args.url.is_some()
-        && let Err(error) = remove(&target).await
+        && let Err(error) = remove_services(&target).await
     {
         eprintln!("callboard: the services of this measurement stay in the registry: {error:#}");
     }
     Ok(BenchReport {
         version: env!("CARGO_PKG_VERSION"),
         machine: report::machine(),
-        sync_us: place.folder.as_deref().and_then(measurement::sync_cost),
+        sync_us: deployment
+            .directory
+            .as_deref()
+            .and_then(measurement::sync_cost),
         runs: runs?,
         reminders: None,
         derived: Vec::new(),
@@ -124,7 +130,7 @@ async fn measure_calls(
     let mut runs = Vec::new();
     for connections in &args.connections {
         for call in &args.scenarios {
-            for instances in call.sizes(&args.instances) {
+            for instances in call.instance_counts(&args.instances) {
                 runs.push(
                     measure_call(args, target, processes, (*call, instances), *connections).await?,
                 );
@@ -136,13 +142,13 @@ async fn measure_calls(
 
 /// Registers the services and instances that the measured requests need.
 async fn prepare(target: &RegistryTarget, instances: &[u16]) -> anyhow::Result<()> {
-    let (services, instances) = target.preparations(instances);
+    let (services, instances) = target.setup_requests(instances);
     for requests in [services, instances] {
         let outcome = send(
             target.address,
             requests,
-            PREPARING,
-            PREPARATION,
+            SETUP_CONNECTIONS,
+            SETUP_TIMEOUT,
             RepeatMode::Once,
         )
         .await?;
@@ -156,16 +162,16 @@ async fn prepare(target: &RegistryTarget, instances: &[u16]) -> anyhow::Result<(
 }
 
 /// Removes every service of the measurement, with its instances.
-async fn remove(target: &RegistryTarget) -> anyhow::Result<()> {
-    let (status, body) = http::ask(target.address, &target.list()).await?;
+async fn remove_services(target: &RegistryTarget) -> anyhow::Result<()> {
+    let (status, body) = http::fetch_once(target.address, &target.list()).await?;
     ensure!(status == 200, "the list of services has status {status}");
-    let requests = target.removals(&serde_json::from_slice(&body)?);
+    let requests = target.removal_requests(&serde_json::from_slice(&body)?);
     if !requests.is_empty() {
         let outcome = send(
             target.address,
             requests,
-            PREPARING,
-            PREPARATION,
+            SETUP_CONNECTIONS,
+            SETUP_TIMEOUT,
             RepeatMode::Once,
         )
         .await?;
@@ -183,9 +189,9 @@ async fn measure_call(
 ) -> anyhow::Result<ScenarioRun> {
     let mut requests = target.requests(call, instances.unwrap_or(1), connections);
     if call == RegistryCall::FindUnchanged {
-        requests = vec![unchanged(target, instances.unwrap_or(1)).await?];
+        requests = vec![prepare_find_unchanged(target, instances.unwrap_or(1)).await?];
     }
-    let (repeat, warm_up) = match call.is_new() {
+    let (repeat, warm_up) = match call.creates_record() {
         true => (
             RepeatMode::Once,
             requests.split_off(requests.len() - requests.len() / 10),
@@ -207,14 +213,18 @@ async fn measure_call(
 }
 
 /// A find with the current revision of the registry.
-async fn unchanged(target: &RegistryTarget, instances: u16) -> anyhow::Result<PreparedRequest> {
-    let (status, body) = http::ask(target.address, &target.revision(instances)).await?;
-    let answer: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let revision = answer["services"]["updated"][0]["rev"].as_str();
+async fn prepare_find_unchanged(
+    target: &RegistryTarget,
+    instances: u16,
+) -> anyhow::Result<PreparedRequest> {
+    let (status, body) =
+        http::fetch_once(target.address, &target.revision_query(instances)).await?;
+    let response: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let revision = response["services"]["updated"][0]["rev"].as_str();
     let revision =
         revision.with_context(|| format!("a query without a revision, status {status}"))?;
     let request = target.find(instances, revision);
-    let (status, _) = http::ask(target.address, &request).await?;
+    let (status, _) = http::fetch_once(target.address, &request).await?;
     ensure!(
         status == 304,
         "a find with the revision that the registry has told has status {status}"

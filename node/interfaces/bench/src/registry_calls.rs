@@ -11,11 +11,11 @@ use crate::scenario::SidecarTarget;
 use crate::wire::PreparedRequest;
 
 /// The services that are registered again, and that get new instances.
-const SERVICES: usize = 100;
+const EXISTING_SERVICES: usize = 100;
 /// How many services or instances a run registers at most. Registries have a quota for each tenant.
-const NEW: usize = 15_000;
+const MAX_REGISTRATIONS: usize = 15_000;
 /// How many services one request removes.
-const REMOVED: usize = 100;
+const REMOVAL_BATCH_SIZE: usize = 100;
 
 /// One kind of request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -34,7 +34,7 @@ pub enum RegistryCall {
 
 impl RegistryCall {
     /// The numbers of instances with which it is measured. `None` if it does not depend on them.
-    pub fn sizes(self, instances: &[u16]) -> Vec<Option<u16>> {
+    pub fn instance_counts(self, instances: &[u16]) -> Vec<Option<u16>> {
         match self {
             Self::Register | Self::RegisterInstance | Self::RegisterAgain => vec![None],
             Self::Heartbeat | Self::Find | Self::FindUnchanged => {
@@ -57,7 +57,7 @@ impl RegistryCall {
 
     /// Whether each request registers a new service or instance. These requests must not be sent
     /// twice.
-    pub const fn is_new(self) -> bool {
+    pub const fn creates_record(self) -> bool {
         match self {
             Self::Register | Self::RegisterInstance => true,
             Self::RegisterAgain | Self::Heartbeat | Self::Find | Self::FindUnchanged => false,
@@ -78,23 +78,26 @@ impl RegistryTarget {
         Self {
             address: target.dapr,
             token: target.token.clone(),
-            domain: format!("bench-{}", target.run),
+            domain: format!("bench-{}", target.run_id),
         }
     }
 
     /// The requests that register what the measurement needs: first services, then instances.
-    pub fn preparations(&self, instances: &[u16]) -> (Vec<PreparedRequest>, Vec<PreparedRequest>) {
-        let names = (0..SERVICES)
-            .map(again)
-            .chain(instances.iter().map(|instances| provider(*instances)));
+    pub fn setup_requests(
+        &self,
+        instances: &[u16],
+    ) -> (Vec<PreparedRequest>, Vec<PreparedRequest>) {
+        let names = (0..EXISTING_SERVICES)
+            .map(existing_service_name)
+            .chain(instances.iter().map(|instances| provider_name(*instances)));
         let services = names
             .map(|name| self.register(&name, Some(&name)))
             .collect();
         let ids = instances
             .iter()
-            .flat_map(|all| (0..*all).map(|number| (provider(*all), number)));
-        let instances =
-            ids.map(|(service, number)| self.register_instance(&service, Some(&instance(number))));
+            .flat_map(|count| (0..*count).map(|number| (provider_name(*count), number)));
+        let instances = ids
+            .map(|(service, number)| self.register_instance(&service, Some(&instance_id(number))));
         (services, instances.collect())
     }
 
@@ -107,14 +110,16 @@ impl RegistryTarget {
         connections: u16,
     ) -> Vec<PreparedRequest> {
         match call {
-            RegistryCall::Register => (0..NEW)
+            RegistryCall::Register => (0..MAX_REGISTRATIONS)
                 .map(|number| self.register(&format!("new-{connections}-{number}"), None))
                 .collect(),
-            RegistryCall::RegisterInstance => (0..NEW)
-                .map(|number| self.register_instance(&again(number % SERVICES), None))
+            RegistryCall::RegisterInstance => (0..MAX_REGISTRATIONS)
+                .map(|number| {
+                    self.register_instance(&existing_service_name(number % EXISTING_SERVICES), None)
+                })
                 .collect(),
-            RegistryCall::RegisterAgain => (0..SERVICES)
-                .map(|number| self.register(&again(number), None))
+            RegistryCall::RegisterAgain => (0..EXISTING_SERVICES)
+                .map(|number| self.register(&existing_service_name(number), None))
                 .collect(),
             RegistryCall::Heartbeat => (0..instances)
                 .map(|number| self.heartbeat(instances, number))
@@ -157,8 +162,8 @@ impl RegistryTarget {
     fn heartbeat(&self, instances: u16, number: u16) -> PreparedRequest {
         let path = format!(
             "microservices/{}/instances/{}/heartbeat",
-            provider(instances),
-            instance(number)
+            provider_name(instances),
+            instance_id(number)
         );
         self.request("PUT", &path, &Value::Null).into()
     }
@@ -166,16 +171,15 @@ impl RegistryTarget {
     /// Finds the service that has this number of instances. `revision` is the one that the client
     /// already has.
     pub fn find(&self, instances: u16, revision: &str) -> Bytes {
-        let name = provider(instances);
+        let name = provider_name(instances);
         let path =
             format!("instances?appId=bench&serviceName={name}&version=0.0.0%2B&rev={revision}");
         self.request("GET", &path, &Value::Null)
     }
 
     /// The same find as a query for several services: this response has the revision in the body.
-    pub fn revision(&self, instances: u16) -> Bytes {
-        let service =
-            json!({ "appId": "bench", "serviceName": provider(instances), "version": "0.0.0+" });
+    pub fn revision_query(&self, instances: u16) -> Bytes {
+        let service = json!({ "appId": "bench", "serviceName": provider_name(instances), "version": "0.0.0+" });
         self.request(
             "POST",
             "instances/action?type=query",
@@ -189,7 +193,7 @@ impl RegistryTarget {
     }
 
     /// The requests that remove the services of a list.
-    pub fn removals(&self, list: &Value) -> Vec<PreparedRequest> {
+    pub fn removal_requests(&self, list: &Value) -> Vec<PreparedRequest> {
         let services = list["services"]
             .as_array()
             .map(Vec::as_slice)
@@ -205,7 +209,9 @@ impl RegistryTarget {
                 &json!({ "serviceIds": ids, "force": true }),
             )
         };
-        ids.chunks(REMOVED).map(|ids| removal(ids).into()).collect()
+        ids.chunks(REMOVAL_BATCH_SIZE)
+            .map(|ids| removal(ids).into())
+            .collect()
     }
 
     fn request(&self, method: &str, path: &str, body: &Value) -> Bytes {
@@ -231,16 +237,16 @@ impl RegistryTarget {
 }
 
 /// The name and id of a service that is registered again.
-fn again(number: usize) -> String {
+fn existing_service_name(number: usize) -> String {
     format!("again-{number}")
 }
 
 /// The name and id of the service with this number of instances.
-fn provider(instances: u16) -> String {
+fn provider_name(instances: u16) -> String {
     format!("provider-{instances}")
 }
 
-fn instance(number: u16) -> String {
+fn instance_id(number: u16) -> String {
     format!("instance-{number}")
 }
 
@@ -271,13 +277,13 @@ mod tests {
         let texts =
             [1, 64].map(|connections| target.requests(RegistryCall::Register, 1, connections));
         let bodies: BTreeSet<String> = texts.iter().flatten().map(text).collect();
-        assert_eq!(bodies.len(), 2 * NEW);
+        assert_eq!(bodies.len(), 2 * MAX_REGISTRATIONS);
     }
 
     #[test]
     fn heartbeats_are_for_the_instances_that_were_prepared() {
         let target = target();
-        let (_, instances) = target.preparations(&[3]);
+        let (_, instances) = target.setup_requests(&[3]);
         let beats = target.requests(RegistryCall::Heartbeat, 3, 64);
         assert_eq!((instances.len(), beats.len()), (3, 3));
         for (number, (instance, beat)) in instances.iter().zip(&beats).enumerate() {
@@ -295,16 +301,16 @@ mod tests {
 
     #[test]
     fn all_services_are_removed() {
-        let services: Vec<_> = (0..=REMOVED)
+        let services: Vec<_> = (0..=REMOVAL_BATCH_SIZE)
             .map(|number| json!({ "serviceId": number.to_string() }))
             .collect();
-        let removals = target().removals(&json!({ "services": services }));
+        let removals = target().removal_requests(&json!({ "services": services }));
         assert_eq!(removals.len(), 2);
         assert!(
             text(&removals[1]).contains(r#""serviceIds":["100"]"#),
             "{}",
             text(&removals[1])
         );
-        assert!(target().removals(&json!({})).is_empty());
+        assert!(target().removal_requests(&json!({})).is_empty());
     }
 }

@@ -2,7 +2,7 @@
 //! tool (`netem`) needs root, and is not on every machine.
 //!
 //! Each node gets a relay on a loopback address of its own, and advertises that address. So all
-//! streams and datagrams of other nodes reach it through its relay, and its answers on these
+//! streams and datagrams of other nodes reach it through its relay, and its responses on these
 //! streams take the same way back.
 //!
 //! - Delay, loss and a block are those of the node that a stream or datagram is addressed to.

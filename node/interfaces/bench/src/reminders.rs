@@ -21,13 +21,13 @@ const CONNECTIONS: usize = 64;
 /// The expected number of registrations per second. The first due time follows from it.
 const EXPECTED_RATE: f64 = 1_500.0;
 /// Extra time between the registrations and the first due time.
-const LEAD: Duration = Duration::from_secs(3);
+const LEAD_TIME: Duration = Duration::from_secs(3);
 /// How long to wait for firings after the last due time.
-const LATEST: Duration = Duration::from_secs(30);
+const FIRING_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Registers `count` reminders, whose due times are spread over `window`. Waits until all have
-/// fired, until [`LATEST`] after the last due time.
+/// fired, until [`FIRING_TIMEOUT`] after the last due time.
 ///
 /// # Errors
 ///
@@ -39,10 +39,10 @@ pub async fn measure(
     threads: u8,
 ) -> anyhow::Result<ReminderRun> {
     reset_app_stats(target).await?;
-    let lead = LEAD + Duration::from_secs_f64(f64::from(count) / EXPECTED_RATE);
-    let first = unix_now() + lead;
-    let due = |number: u32| first + window.mul_f64(f64::from(number) / f64::from(count));
-    let micros = |at: Duration| u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
+    let lead = LEAD_TIME + Duration::from_secs_f64(f64::from(count) / EXPECTED_RATE);
+    let first_due = unix_now() + lead;
+    let due = |number: u32| first_due + window.mul_f64(f64::from(number) / f64::from(count));
+    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let requests: Vec<PreparedRequest> = (0..count)
         .map(|number| {
             target
@@ -51,7 +51,7 @@ pub async fn measure(
         })
         .collect();
     let plan = LoadPlan {
-        to: Arc::from([target.dapr]),
+        servers: Arc::from([target.dapr]),
         requests: Arc::from(requests),
         connections: CONNECTIONS,
         arrival: ArrivalModel::Closed,
@@ -60,19 +60,24 @@ pub async fn measure(
         repeat: RepeatMode::Once,
     };
     let outcome = load::run_on_threads(plan, threads).await?;
-    if unix_now() > first {
+    if unix_now() > first_due {
         eprintln!(
             "callboard: registration took too long; the first reminders were due before it was \
              complete"
         );
     }
     let registered = outcome.latencies.len();
-    let firing = wait_for_firings(target, registered, first + window).await?;
+    let firing = wait_for_firings(target, registered, first_due + window).await?;
     Ok(ReminderRun {
         registered,
-        registration: ScenarioRun::of("remind", CONNECTIONS, ArrivalModel::Closed, &outcome),
+        registration: ScenarioRun::from_outcome(
+            "remind",
+            CONNECTIONS,
+            ArrivalModel::Closed,
+            &outcome,
+        ),
         firing: firing.reminders,
-        firing_seconds: unix_now().saturating_sub(first).as_secs_f64(),
+        firing_seconds: unix_now().saturating_sub(first_due).as_secs_f64(),
     })
 }
 
@@ -81,10 +86,10 @@ async fn wait_for_firings(
     registered: u64,
     last_due: Duration,
 ) -> anyhow::Result<EchoStats> {
-    let limit = Instant::now() + last_due.saturating_sub(unix_now()) + LATEST;
+    let deadline = Instant::now() + last_due.saturating_sub(unix_now()) + FIRING_TIMEOUT;
     loop {
         let stats = app_stats(target).await?;
-        if stats.reminders.distinct >= registered || Instant::now() >= limit {
+        if stats.reminders.distinct >= registered || Instant::now() >= deadline {
             return Ok(stats);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -97,7 +102,7 @@ async fn wait_for_firings(
 ///
 /// The app's address is not known, or it is not the echo app.
 pub async fn app_stats(target: &SidecarTarget) -> anyhow::Result<EchoStats> {
-    let (status, body) = ask(target, "GET").await?;
+    let (status, body) = request_stats(target, "GET").await?;
     anyhow::ensure!(
         status == 200,
         "the app answered /stats with status {status}; is it the echo app?"
@@ -106,14 +111,14 @@ pub async fn app_stats(target: &SidecarTarget) -> anyhow::Result<EchoStats> {
 }
 
 pub async fn reset_app_stats(target: &SidecarTarget) -> anyhow::Result<()> {
-    ask(target, "DELETE").await.map(drop)
+    request_stats(target, "DELETE").await.map(drop)
 }
 
-async fn ask(target: &SidecarTarget, method: &str) -> anyhow::Result<(u16, Vec<u8>)> {
+async fn request_stats(target: &SidecarTarget, method: &str) -> anyhow::Result<(u16, Vec<u8>)> {
     let app = target
         .app
         .context("reminders need the app's address; give --app, or --reminders 0")?;
-    http::ask(
+    http::fetch_once(
         app,
         &http::request(method, "/stats", &app.to_string(), &[], b""),
     )

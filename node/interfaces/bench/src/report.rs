@@ -64,7 +64,7 @@ pub struct ScenarioRun {
     pub refused: std::collections::BTreeMap<u16, u64>,
     /// In the open loop, latencies count from the time at which the request was due.
     pub latency_us: LatencySummary,
-    /// The processor time of the server per request, in microseconds. Not for the Dapr API.
+    /// The CPU time of the server per request, in microseconds. Not for the Dapr API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_us: Option<f64>,
     /// The share of turns that were forwarded to another node of the cluster.
@@ -95,7 +95,7 @@ pub struct DerivedFigure {
 }
 
 impl ScenarioRun {
-    pub fn of(
+    pub fn from_outcome(
         scenario: &'static str,
         connections: usize,
         arrival: ArrivalModel,
@@ -127,7 +127,7 @@ impl ScenarioRun {
 }
 
 /// Pairs of scenarios whose throughput is compared: first divided by second.
-const COMPARED: [(Scenario, Scenario); 5] = [
+const COMPARED_SCENARIOS: [(Scenario, Scenario); 5] = [
     (Scenario::Invoke, Scenario::Direct),
     (Scenario::Noop, Scenario::Direct),
     (Scenario::ReadWrite, Scenario::Noop),
@@ -149,12 +149,12 @@ pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
     counts.sort_unstable();
     counts.dedup();
     for connections in counts {
-        for (scenario, beside) in COMPARED {
-            let (scenario, beside) = (scenario.name(), beside.name());
+        for (scenario, baseline) in COMPARED_SCENARIOS {
+            let (scenario, baseline) = (scenario.name(), baseline.name());
             if let (Some(run), Some(other)) =
-                (closed(scenario, connections), closed(beside, connections))
+                (closed(scenario, connections), closed(baseline, connections))
             {
-                let name = format!("{scenario} / {beside} throughput, {connections} connections");
+                let name = format!("{scenario} / {baseline} throughput, {connections} connections");
                 derived.push(DerivedFigure {
                     name,
                     value: run.throughput / other.throughput,
@@ -193,12 +193,12 @@ pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
         .iter()
         .filter(|run| run.arrival == "open" && run.scenario != Scenario::Direct.name())
     {
-        let same = |direct: &&ScenarioRun| {
+        let is_baseline = |direct: &&ScenarioRun| {
             direct.scenario == Scenario::Direct.name()
                 && direct.rate == run.rate
                 && direct.connections == run.connections
         };
-        if let Some(direct) = runs.iter().find(same) {
+        if let Some(direct) = runs.iter().find(is_baseline) {
             let name = format!(
                 "{}: p50 added to direct at {:.0}/s",
                 run.scenario,
@@ -228,8 +228,8 @@ impl BenchReport {
     pub fn write_head(&self, out: &mut String) -> std::fmt::Result {
         writeln!(out, "callboard {} on {}", self.version, self.machine)?;
         match &self.sync_us {
-            Some(s) => {
-                let [p50, p99, max] = [s.p50, s.p99, s.max].map(ms);
+            Some(sync) => {
+                let [p50, p99, max] = [sync.p50, sync.p99, sync.max].map(format_millis);
                 writeln!(
                     out,
                     "one fdatasync of 4 KiB: p50 {p50} ms, p99 {p99} ms, max {max} ms"
@@ -248,10 +248,10 @@ impl BenchReport {
                 .iter()
                 .map(|reminders| &reminders.registration),
         ) {
-            writeln!(out, "{}", row(run))?;
+            writeln!(out, "{}", format_row(run))?;
         }
         if let Some(reminders) = &self.reminders {
-            writeln!(out, "\n{}", reminders.text())?;
+            writeln!(out, "\n{}", reminders.summary_line())?;
         }
         if !self.derived.is_empty() {
             writeln!(out)?;
@@ -270,13 +270,20 @@ impl BenchReport {
 const HEADER: &str = "scenario   nodes  loop        conn      req/s    p50 ms    p90 ms    p99 \
                       ms  p99.9 ms    max ms  errors  tx/sync  forwarded";
 
-fn row(run: &ScenarioRun) -> String {
+fn format_row(run: &ScenarioRun) -> String {
     let arrival = run.rate.map_or_else(
         || run.arrival.to_owned(),
         |rate| format!("open {rate:.0}/s"),
     );
-    let l = &run.latency_us;
-    let [p50, p90, p99, p999, max] = [l.p50, l.p90, l.p99, l.p999, l.max].map(ms);
+    let latency = &run.latency_us;
+    let [p50, p90, p99, p999, max] = [
+        latency.p50,
+        latency.p90,
+        latency.p99,
+        latency.p999,
+        latency.max,
+    ]
+    .map(format_millis);
     let per_sync = run
         .transactions_per_sync
         .map_or_else(|| "-".to_owned(), |value| format!("{value:.1}"));
@@ -291,14 +298,14 @@ fn row(run: &ScenarioRun) -> String {
 }
 
 impl ReminderRun {
-    fn text(&self) -> String {
+    fn summary_line(&self) -> String {
         let ReminderStats {
             fired,
             distinct,
             early,
             lateness,
         } = &self.firing;
-        let [p50, p99, max] = [lateness.p50, lateness.p99, lateness.max].map(ms);
+        let [p50, p99, max] = [lateness.p50, lateness.p99, lateness.max].map(format_millis);
         format!(
             "reminders: {} registered, {distinct} fired ({fired} firings, {early} early) within \
              {:.1} s; late by p50 {p50} ms, p99 {p99} ms, max {max} ms",
@@ -307,13 +314,13 @@ impl ReminderRun {
     }
 }
 
-pub fn ms(micros: f64) -> String {
+pub fn format_millis(micros: f64) -> String {
     format!("{:.3}", micros / 1e3)
 }
 
 /// One line that is printed after each run.
-pub fn progress(run: &ScenarioRun) -> String {
-    let ms = ms(run.latency_us.p50);
+pub fn progress_line(run: &ScenarioRun) -> String {
+    let ms = format_millis(run.latency_us.p50);
     let arrival = run.rate.map_or_else(
         || run.arrival.to_owned(),
         |rate| format!("open {rate:.0}/s"),
@@ -336,14 +343,14 @@ pub fn progress(run: &ScenarioRun) -> String {
 /// Describes this machine.
 pub fn machine() -> MachineInfo {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let value = |text: &str, key: &str| {
+    let find_field = |text: &str, key: &str| {
         let line = text.lines().find(|line| line.starts_with(key))?;
         Some(line.split_once(':')?.1.trim().to_owned())
     };
-    let memory = value(&read("/proc/meminfo"), "MemTotal")
+    let memory = find_field(&read("/proc/meminfo"), "MemTotal")
         .and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
     MachineInfo {
-        cpu: value(&read("/proc/cpuinfo"), "model name")
+        cpu: find_field(&read("/proc/cpuinfo"), "model name")
             .unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
@@ -372,7 +379,7 @@ mod tests {
             elapsed: Duration::from_secs(1),
             ..LoadOutcome::default()
         };
-        ScenarioRun::of(scenario.name(), connections, arrival, &outcome)
+        ScenarioRun::from_outcome(scenario.name(), connections, arrival, &outcome)
     }
 
     #[test]
@@ -422,7 +429,7 @@ mod tests {
             12,
             1_500,
         );
-        assert_eq!(row(&run).len(), HEADER.len());
+        assert_eq!(format_row(&run).len(), HEADER.len());
         let json = serde_json::to_value(&run).unwrap();
         for field in [
             "scenario",

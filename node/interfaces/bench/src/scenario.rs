@@ -12,7 +12,7 @@ use crate::wire::PreparedRequest;
 use crate::{grpc, http};
 
 /// The gRPC method that is called. The echo app accepts every method.
-const ECHO: &str = "/callboard.bench.Echo/Echo";
+const ECHO_METHOD: &str = "/callboard.bench.Echo/Echo";
 
 /// One kind of call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,7 +94,7 @@ impl Scenario {
     }
 
     /// What the user must do so that the scenario can run.
-    pub const fn needs(self) -> &'static str {
+    pub const fn requirement(self) -> &'static str {
         match self {
             Self::Direct => "it needs --app and an app that speaks HTTP",
             Self::Invoke
@@ -119,7 +119,7 @@ impl Scenario {
     }
 
     /// Whether each call is a durable write.
-    pub const fn writes(self) -> bool {
+    pub const fn is_write(self) -> bool {
         match self {
             Self::ReadWrite | Self::HotReadWrite | Self::State => true,
             Self::Direct
@@ -151,7 +151,7 @@ pub struct SidecarTarget {
     /// The size of each request's body in bytes.
     pub body: usize,
     /// Part of the actor ids, so that each run has new actors.
-    pub run: String,
+    pub run_id: String,
 }
 
 /// The requests of `scenario`. `None` if the target does not support it.
@@ -175,7 +175,7 @@ pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[Prepa
         Scenario::GrpcNoop => (0..target.actors)
             .map(|n| target.invoke_actor(to, n))
             .collect::<Option<_>>()?,
-        Scenario::GrpcProxy => Arc::from([target.proxied(to)?]),
+        Scenario::GrpcProxy => Arc::from([target.proxied_call(to)?]),
         Scenario::State => (0..target.actors)
             .map(|n| PreparedRequest::from(target.save(n)))
             .collect(),
@@ -183,22 +183,25 @@ pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[Prepa
 }
 
 impl SidecarTarget {
-    fn actor_path(&self, id: &str, rest: &str) -> String {
-        format!("/v1.0/actors/{}/{}-{id}/{rest}", self.actor_type, self.run)
+    fn actor_path(&self, id: &str, suffix: &str) -> String {
+        format!(
+            "/v1.0/actors/{}/{}-{id}/{suffix}",
+            self.actor_type, self.run_id
+        )
     }
 
     fn post(&self, to: SocketAddr, path: &str) -> Bytes {
-        self.post_body(to, path, "text/plain", &self.text())
+        self.post_body(to, path, "text/plain", &self.payload())
     }
 
-    fn text(&self) -> Vec<u8> {
+    fn payload(&self) -> Vec<u8> {
         vec![b'x'; self.body]
     }
 
     fn save(&self, number: usize) -> Bytes {
         let body = format!(
             r#"[{{"key":"{}-{number}","value":"{}"}}]"#,
-            self.run,
+            self.run_id,
             "x".repeat(self.body)
         );
         self.save_items(body.as_bytes())
@@ -228,19 +231,24 @@ impl SidecarTarget {
     fn invoke_actor(&self, to: SocketAddr, number: usize) -> Option<PreparedRequest> {
         let message = InvokeActorRequest {
             actor_type: self.actor_type.clone(),
-            actor_id: format!("{}-{number}", self.run),
+            actor_id: format!("{}-{number}", self.run_id),
             method: "noop".to_owned(),
-            data: self.text().into(),
+            data: self.payload().into(),
             ..InvokeActorRequest::default()
         };
-        self.call(to, "/dapr.proto.runtime.v1.Dapr/InvokeActor", &[], &message)
+        self.grpc_call(to, "/dapr.proto.runtime.v1.Dapr/InvokeActor", &[], &message)
     }
 
-    fn proxied(&self, to: SocketAddr) -> Option<PreparedRequest> {
-        self.call(to, ECHO, &[("dapr-app-id", &self.app_id)], &self.text())
+    fn proxied_call(&self, to: SocketAddr) -> Option<PreparedRequest> {
+        self.grpc_call(
+            to,
+            ECHO_METHOD,
+            &[("dapr-app-id", &self.app_id)],
+            &self.payload(),
+        )
     }
 
-    fn call(
+    fn grpc_call(
         &self,
         to: SocketAddr,
         path: &str,
@@ -277,9 +285,9 @@ impl SidecarTarget {
 
 /// The time in the format that the Dapr API accepts.
 fn rfc3339(micros: u64) -> String {
-    let at = chrono::DateTime::from_timestamp_micros(i64::try_from(micros).unwrap_or(i64::MAX))
+    let time = chrono::DateTime::from_timestamp_micros(i64::try_from(micros).unwrap_or(i64::MAX))
         .unwrap_or_default();
-    at.to_rfc3339_opts(chrono::SecondsFormat::Micros, true)
+    time.to_rfc3339_opts(chrono::SecondsFormat::Micros, true)
 }
 
 #[cfg(test)]
@@ -297,7 +305,7 @@ mod tests {
             token: Some("t".into()),
             actors: 3,
             body: 4,
-            run: "r1".into(),
+            run_id: "r1".into(),
         }
     }
 

@@ -1,18 +1,18 @@
-//! Measures one server: rates, latencies, and its processor time per request. The load generator
-//! shares the processor with the server, so the processor time says more than the rate.
+//! Measures one server: rates, latencies, and its CPU time per request. The load generator
+//! shares the CPU with the server, so the CPU time says more than the rate.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::load::{self, ArrivalModel, LoadOutcome, LoadPlan, RepeatMode};
-use crate::report::{BenchReport, ScenarioRun, ms};
+use crate::report::{BenchReport, ScenarioRun, format_millis};
 use crate::wire::PreparedRequest;
 use crate::{report, usage};
 
 const HEADER: &str =
     "request            instances  conn      req/s    p50 ms    p99 ms  server CPU us  errors";
 /// The column that only the service registry has.
-const INSTANCES: std::ops::Range<usize> = 18..28;
+const INSTANCES_COLUMN: std::ops::Range<usize> = 18..28;
 
 /// One run against a server.
 pub struct ServerRun<'a> {
@@ -47,16 +47,19 @@ impl ServerRun<'_> {
             self.duration,
             repeat,
         );
-        let (outcome, used) = usage::during(self.processes, sending).await;
-        let (outcome, used) = (outcome?, used.map(|used| used.time.as_secs_f64()));
+        let (outcome, cpu_usage) = usage::during(self.processes, sending).await;
+        let (outcome, cpu_usage) = (
+            outcome?,
+            cpu_usage.map(|cpu_usage| cpu_usage.time.as_secs_f64()),
+        );
         let sent = outcome.latencies.len() + outcome.errors();
         let run = ScenarioRun {
-            cpu_us: used
+            cpu_us: cpu_usage
                 .filter(|_| !self.processes.is_empty() && sent > 0)
-                .map(|used| used * 1e6 / sent as f64),
-            ..ScenarioRun::of(self.name, self.connections, ArrivalModel::Closed, &outcome)
+                .map(|cpu_usage| cpu_usage * 1e6 / sent as f64),
+            ..ScenarioRun::from_outcome(self.name, self.connections, ArrivalModel::Closed, &outcome)
         };
-        eprintln!("{}", report::progress(&run));
+        eprintln!("{}", report::progress_line(&run));
         Ok(run)
     }
 }
@@ -69,7 +72,7 @@ pub async fn send(
     repeat: RepeatMode,
 ) -> anyhow::Result<LoadOutcome> {
     let plan = LoadPlan {
-        to: [to].into(),
+        servers: [to].into(),
         requests: requests.into(),
         connections,
         arrival: ArrivalModel::Closed,
@@ -87,10 +90,10 @@ pub fn table(report: &BenchReport) -> String {
     let has_instances = report.runs.iter().any(|run| run.instances.is_some());
     for mut line in [HEADER.to_owned()]
         .into_iter()
-        .chain(report.runs.iter().map(row))
+        .chain(report.runs.iter().map(format_row))
     {
         if !has_instances {
-            line.replace_range(INSTANCES, "");
+            line.replace_range(INSTANCES_COLUMN, "");
         }
         out += &(line + "\n");
     }
@@ -100,11 +103,11 @@ pub fn table(report: &BenchReport) -> String {
     out
 }
 
-fn row(run: &ScenarioRun) -> String {
+fn format_row(run: &ScenarioRun) -> String {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let instances = or_dash(run.instances.map(|instances| instances.to_string()));
     let cpu = or_dash(run.cpu_us.map(|cpu| format!("{cpu:.0}")));
-    let [p50, p99] = [run.latency_us.p50, run.latency_us.p99].map(ms);
+    let [p50, p99] = [run.latency_us.p50, run.latency_us.p99].map(format_millis);
     let ScenarioRun {
         scenario,
         connections,
@@ -124,7 +127,7 @@ mod tests {
 
     #[test]
     fn a_row_is_as_wide_as_the_header() {
-        let run = ScenarioRun::of(
+        let run = ScenarioRun::from_outcome(
             "find-unchanged",
             64,
             ArrivalModel::Closed,
@@ -135,12 +138,16 @@ mod tests {
             cpu_us: Some(75.2),
             ..run.clone()
         };
-        assert_eq!([row(&run).len(), row(&measured).len()], [HEADER.len(); 2]);
-        assert!(
-            row(&run).ends_with(" -       0") && row(&measured).ends_with(" 75       0"),
-            "{}",
-            row(&measured)
+        assert_eq!(
+            [format_row(&run).len(), format_row(&measured).len()],
+            [HEADER.len(); 2]
         );
-        assert_eq!(HEADER[INSTANCES].trim(), "instances");
+        assert!(
+            format_row(&run).ends_with(" -       0")
+                && format_row(&measured).ends_with(" 75       0"),
+            "{}",
+            format_row(&measured)
+        );
+        assert_eq!(HEADER[INSTANCES_COLUMN].trim(), "instances");
     }
 }

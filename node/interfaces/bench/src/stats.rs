@@ -6,9 +6,9 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 /// Longer latencies are recorded as this one.
-const MAX: Duration = Duration::from_secs(120);
+const MAX_LATENCY: Duration = Duration::from_secs(120);
 /// The precision, in significant decimal digits.
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// A set of latencies.
 #[derive(Debug, Clone)]
@@ -16,8 +16,11 @@ pub struct LatencyRecorder(Histogram<u64>);
 
 impl Default for LatencyRecorder {
     fn default() -> Self {
-        let max = u64::try_from(MAX.as_nanos()).unwrap_or(u64::MAX);
-        Self(Histogram::new_with_bounds(1, max, DIGITS).expect("the bounds are in order"))
+        let max = u64::try_from(MAX_LATENCY.as_nanos()).unwrap_or(u64::MAX);
+        Self(
+            Histogram::new_with_bounds(1, max, SIGNIFICANT_DIGITS)
+                .expect("the bounds are in order"),
+        )
     }
 }
 
@@ -41,7 +44,7 @@ impl LatencyRecorder {
 
     pub fn summary(&self) -> LatencySummary {
         let micros = |nanos: u64| nanos as f64 / 1e3;
-        let at = |quantile: f64| micros(self.0.value_at_quantile(quantile));
+        let at_quantile = |quantile: f64| micros(self.0.value_at_quantile(quantile));
         LatencySummary {
             count: self.0.len(),
             mean: self.0.mean() / 1e3,
@@ -50,10 +53,10 @@ impl LatencyRecorder {
             } else {
                 micros(self.0.min())
             },
-            p50: at(0.5),
-            p90: at(0.9),
-            p99: at(0.99),
-            p999: at(0.999),
+            p50: at_quantile(0.5),
+            p90: at_quantile(0.9),
+            p99: at_quantile(0.99),
+            p999: at_quantile(0.999),
             max: micros(self.0.max()),
         }
     }

@@ -2,7 +2,7 @@
 //! other binaries.
 //!
 //! Rates differ much between machines, and between two minutes on one machine. So the table gives
-//! processor time in **H**, the processor time per request of a plain hyper proxy in the same
+//! CPU time in **H**, the CPU time per request of a plain hyper proxy in the same
 //! round. The compared runs take turns, and each figure is the median of the rounds.
 //!
 //! `row` says what is measured, `rounds` measures it with the servers of `servers`, `results` takes
@@ -16,6 +16,6 @@ mod rounds;
 mod row;
 mod servers;
 
-pub use args::{SUBCOMMAND, TableBenchArgs, is_meant};
-pub use markdown::aligned;
-pub use rounds::{run, turn_rate_of_three};
+pub use args::{SUBCOMMAND, TableBenchArgs, is_implied_by};
+pub use markdown::format_aligned;
+pub use rounds::{run, three_node_turn_rate};

@@ -1,4 +1,4 @@
-//! Reads from `/proc` what processes use: processor time, context switches and memory.
+//! Reads from `/proc` what processes use: CPU time, context switches and memory.
 //!
 //! The kernel counts the time of each thread in nanoseconds (`schedstat`). The sum for a process
 //! (`stat`) has only hundredths of a second, which is too coarse for an idle node. A thread that
@@ -9,53 +9,50 @@ use std::time::Duration;
 
 /// What threads have used.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ProcessorUsage {
+pub struct CpuUsage {
     pub time: Duration,
     /// How often a thread was put on a core.
     pub switches: u64,
 }
 
 /// The usage of each thread since its start, by its id.
-type UsageByThread = BTreeMap<u32, ProcessorUsage>;
+type UsageByThread = BTreeMap<u32, CpuUsage>;
 
 /// Runs `work`, and returns what the processes have used in that time. `None` if it cannot be read.
-pub async fn during<T>(
-    processes: &[u32],
-    work: impl Future<Output = T>,
-) -> (T, Option<ProcessorUsage>) {
-    let before = threads(processes);
+pub async fn during<T>(processes: &[u32], work: impl Future<Output = T>) -> (T, Option<CpuUsage>) {
+    let before = read_thread_usage(processes);
     let result = work.await;
     (
         result,
         before
-            .zip(threads(processes))
+            .zip(read_thread_usage(processes))
             .map(|(before, after)| difference(&before, &after)),
     )
 }
 
 /// The resident memory of all processes in bytes. `None` if it cannot be read.
 pub fn resident_memory(processes: &[u32]) -> Option<u64> {
-    let of = |process: &u32| {
+    let read_rss = |process: &u32| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
         let line = status
             .lines()
             .find_map(|line| line.strip_prefix("VmRSS:"))?;
         Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
     };
-    processes.iter().map(of).sum()
+    processes.iter().map(read_rss).sum()
 }
 
 /// The processes that a process has started.
 pub fn children(parent: u32) -> Vec<u32> {
     parents()
-        .filter(|(_, found)| *found == parent)
+        .filter(|(_, parent_id)| *parent_id == parent)
         .map(|(id, _)| id)
         .collect()
 }
 
 /// The id of each process, with that of its parent.
 pub fn parents() -> impl Iterator<Item = (u32, u32)> {
-    let parent_of = |id: u32| -> Option<u32> {
+    let read_parent = |id: u32| -> Option<u32> {
         let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
         stat.rsplit_once(')')?
             .1
@@ -66,30 +63,35 @@ pub fn parents() -> impl Iterator<Item = (u32, u32)> {
     };
     ids_in("/proc")
         .into_iter()
-        .filter_map(move |id| Some((id, parent_of(id)?)))
+        .filter_map(move |id| Some((id, read_parent(id)?)))
 }
 
-fn threads(processes: &[u32]) -> Option<UsageByThread> {
-    let mut all = UsageByThread::new();
+fn read_thread_usage(processes: &[u32]) -> Option<UsageByThread> {
+    let mut usage = UsageByThread::new();
     for process in processes {
-        let folder = format!("/proc/{process}/task");
-        let of = |id: u32| {
+        let directory = format!("/proc/{process}/task");
+        let read_thread = |id: u32| {
             Some((
                 id,
-                parse(&std::fs::read_to_string(format!("{folder}/{id}/schedstat")).ok()?)?,
+                parse_schedstat(
+                    &std::fs::read_to_string(format!("{directory}/{id}/schedstat")).ok()?,
+                )?,
             ))
         };
-        let found: Vec<_> = ids_in(&folder).into_iter().filter_map(of).collect();
-        if found.is_empty() {
+        let threads: Vec<_> = ids_in(&directory)
+            .into_iter()
+            .filter_map(read_thread)
+            .collect();
+        if threads.is_empty() {
             return None;
         }
-        all.extend(found);
+        usage.extend(threads);
     }
-    Some(all)
+    Some(usage)
 }
 
-fn ids_in(folder: &str) -> Vec<u32> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn ids_in(directory: &str) -> Vec<u32> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect()
@@ -97,17 +99,17 @@ fn ids_in(folder: &str) -> Vec<u32> {
 
 /// The fields are the time on a core, the time of waiting for one, and the number of times on a
 /// core.
-fn parse(schedstat: &str) -> Option<ProcessorUsage> {
+fn parse_schedstat(schedstat: &str) -> Option<CpuUsage> {
     let mut fields = schedstat.split_whitespace();
     let time = Duration::from_nanos(fields.next()?.parse().ok()?);
-    Some(ProcessorUsage {
+    Some(CpuUsage {
         time,
         switches: fields.nth(1)?.parse().ok()?,
     })
 }
 
-fn difference(before: &UsageByThread, after: &UsageByThread) -> ProcessorUsage {
-    let mut sum = ProcessorUsage::default();
+fn difference(before: &UsageByThread, after: &UsageByThread) -> CpuUsage {
+    let mut sum = CpuUsage::default();
     for (id, after) in after {
         let before = before.get(id).copied().unwrap_or_default();
         sum.time += after.time.saturating_sub(before.time);
@@ -122,15 +124,18 @@ mod tests {
 
     #[test]
     fn a_thread_that_has_ended_does_not_reduce_the_sum() {
-        let of =
-            |threads: [(u32, &str); 2]| threads.map(|(id, text)| (id, parse(text).unwrap())).into();
+        let of = |threads: [(u32, &str); 2]| {
+            threads
+                .map(|(id, text)| (id, parse_schedstat(text).unwrap()))
+                .into()
+        };
         let (before, after) = (
             of([(1, "100 7 2\n"), (2, "9000 7 90\n")]),
             of([(1, "150 8 3\n"), (3, "20 9 4\n")]),
         );
         assert_eq!(
             difference(&before, &after),
-            ProcessorUsage {
+            CpuUsage {
                 time: Duration::from_nanos(70),
                 switches: 5
             }
@@ -140,7 +145,7 @@ mod tests {
     #[test]
     fn only_a_running_process_has_a_usage() {
         let own = [std::process::id()];
-        assert!(threads(&own).is_some() && resident_memory(&own) > Some(0));
-        assert!(threads(&[u32::MAX]).is_none() && resident_memory(&[u32::MAX]).is_none());
+        assert!(read_thread_usage(&own).is_some() && resident_memory(&own) > Some(0));
+        assert!(read_thread_usage(&[u32::MAX]).is_none() && resident_memory(&[u32::MAX]).is_none());
     }
 }

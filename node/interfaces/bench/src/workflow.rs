@@ -18,12 +18,12 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use crate::args::{BenchArgs, ReportOutput};
+use crate::deployment::{BenchDeployment, resolve};
 use crate::load::{ArrivalModel, LoadOutcome, RepeatMode};
-use crate::place::{BenchPlace, resolve};
 use crate::report::{self, BenchReport, DerivedFigure, ScenarioRun};
 use crate::scenario::{self, Scenario};
 use crate::server_load::{ServerRun, table};
-use crate::workflow_worker::{self, ACTIVITIES, HubClient, NAME, RETRY};
+use crate::workflow_worker::{self, ACTIVITIES, HubClient, RETRY_DELAY, WORKFLOW_NAME};
 use crate::{app, counters, measurement, usage};
 
 /// The name of this measurement on the command line.
@@ -32,7 +32,7 @@ pub const SUBCOMMAND: &str = "workflow";
 /// The start of an instance is a step, and so is the result of each activity.
 const STEPS: i32 = ACTIVITIES + 1;
 /// How long the sidecar may take to become ready, and to run one instance.
-const LONGEST_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 const NOTES: &str = "
 A request of `workflow` is one instance with five activities in a row, from its start to its checked output.
@@ -86,7 +86,7 @@ pub struct WorkflowBenchArgs {
 /// The sidecar does not become ready, its app has other workflows, or an instance has a wrong
 /// output.
 pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let report = measurement::with_places(async |places| {
+    let report = measurement::with_places(async |deployments| {
         let (grpc, metrics) = if let Some(grpc) = &args.dapr_grpc {
             (
                 resolve(grpc).context("--dapr-grpc")?,
@@ -98,28 +98,28 @@ pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
             )
         } else {
             let node_flags = args.node_flags.clone();
-            let own = BenchArgs {
+            let node_args = BenchArgs {
                 own: true,
                 node_flags,
                 ..BenchArgs::parse_from(["callboard bench"])
             };
-            BenchPlace::add(&own, env, places).await?;
+            BenchDeployment::add(&node_args, env, deployments).await?;
             (
-                places[0].targets[0]
+                deployments[0].targets[0]
                     .dapr_grpc
                     .context("the node has no gRPC port")?,
-                places[0].metrics.first().copied(),
+                deployments[0].metrics.first().copied(),
             )
         };
         let connect = || workflow_worker::connect(grpc, env.get("DAPR_API_TOKEN"));
         let prefix = format!("bench-{:x}", app::unix_now().as_micros());
         let bench = WorkflowBench {
             args,
-            own: places.first(),
+            deployment: deployments.first(),
             metrics,
             client: connect()?,
             prefix,
-            started: Cell::new(0),
+            instances_started: Cell::new(0),
         };
         let mut worker = JoinSet::new();
         worker.spawn(workflow_worker::serve(connect()?));
@@ -134,19 +134,19 @@ pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
 struct WorkflowBench<'a> {
     args: &'a WorkflowBenchArgs,
     /// The node that this program has started.
-    own: Option<&'a BenchPlace>,
+    deployment: Option<&'a BenchDeployment>,
     metrics: Option<SocketAddr>,
     client: HubClient,
     /// The beginning of all ids. No earlier measurement has used it.
     prefix: String,
-    started: Cell<i64>,
+    instances_started: Cell<i64>,
 }
 
 impl WorkflowBench<'_> {
     async fn measure(&self) -> anyhow::Result<BenchReport> {
         let sync_us = self
-            .own
-            .and_then(|place| measurement::sync_cost(place.folder.as_deref()?));
+            .deployment
+            .and_then(|deployment| measurement::sync_cost(deployment.directory.as_deref()?));
         self.wait_until_ready().await?;
         let mut runs = Vec::new();
         let mut derived = Vec::new();
@@ -156,13 +156,13 @@ impl WorkflowBench<'_> {
                 value,
                 unit: "",
             };
-            let (workflows, commits) = self.workflows(connections).await?;
+            let (workflows, commits) = self.measure_workflows(connections).await?;
             let steps = workflows.throughput * f64::from(STEPS);
             derived.push(figure("steps per second", steps));
             derived.extend(commits.map(|commits| figure("commits per instance", commits)));
             runs.push(workflows);
-            if let Some(place) = self.own {
-                let turns = self.durable_turns(place, connections).await?;
+            if let Some(deployment) = self.deployment {
+                let turns = self.measure_durable_turns(deployment, connections).await?;
                 derived.push(figure(
                     "steps / durable turns of actors",
                     steps / turns.throughput,
@@ -184,27 +184,32 @@ impl WorkflowBench<'_> {
     /// Dapr refuses a start until its placement service knows the worker, so only a whole instance
     /// shows readiness.
     async fn wait_until_ready(&self) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        while let Err(status) = self.instance(self.next_number()).await {
-            let may_pass = !matches!(
+        let started = Instant::now();
+        while let Err(status) = self.run_instance(self.next_number()).await {
+            let is_transient = !matches!(
                 status.code(),
                 Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented
             );
             ensure!(
-                may_pass && begun.elapsed() < LONGEST_WAIT,
+                is_transient && started.elapsed() < MAX_WAIT,
                 "the sidecar runs no workflow: {status}"
             );
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
 
     /// One run, and the commits for each of its instances.
-    async fn workflows(&self, connections: usize) -> anyhow::Result<(ScenarioRun, Option<f64>)> {
+    async fn measure_workflows(
+        &self,
+        connections: usize,
+    ) -> anyhow::Result<(ScenarioRun, Option<f64>)> {
         self.closed_loop(connections, self.args.warm_up).await?;
-        let processes = self.own.map_or(&self.args.pid, |place| &place.processes);
+        let processes = self
+            .deployment
+            .map_or(&self.args.pid, |deployment| &deployment.processes);
         let before = self.log_entries().await?;
-        let (outcome, used) =
+        let (outcome, cpu_usage) =
             usage::during(processes, self.closed_loop(connections, self.args.duration)).await;
         let outcome = outcome?;
         let instances = outcome.latencies.len().max(1) as f64;
@@ -213,29 +218,29 @@ impl WorkflowBench<'_> {
             .await?
             .zip(before)
             .map(|(after, before)| (after - before) / instances);
-        let cpu_us = used
+        let cpu_us = cpu_usage
             .filter(|_| !processes.is_empty())
-            .map(|used| used.time.as_secs_f64() * 1e6 / instances);
+            .map(|cpu_usage| cpu_usage.time.as_secs_f64() * 1e6 / instances);
         let run = ScenarioRun {
             cpu_us,
-            ..ScenarioRun::of(SUBCOMMAND, connections, ArrivalModel::Closed, &outcome)
+            ..ScenarioRun::from_outcome(SUBCOMMAND, connections, ArrivalModel::Closed, &outcome)
         };
-        eprintln!("{}", report::progress(&run));
+        eprintln!("{}", report::progress_line(&run));
         Ok((run, commits))
     }
 
-    async fn durable_turns(
+    async fn measure_durable_turns(
         &self,
-        place: &BenchPlace,
+        deployment: &BenchDeployment,
         connections: usize,
     ) -> anyhow::Result<ScenarioRun> {
-        let target = &place.targets[0];
+        let target = &deployment.targets[0];
         let requests =
             scenario::requests(Scenario::ReadWrite, target).context("the node has no app")?;
         let WorkflowBenchArgs {
             warm_up, duration, ..
         } = *self.args;
-        let processes = &place.processes;
+        let processes = &deployment.processes;
         let run = ServerRun {
             name: "durable-turn",
             address: target.dapr,
@@ -260,14 +265,14 @@ impl WorkflowBench<'_> {
         connections: usize,
         duration: Duration,
     ) -> anyhow::Result<LoadOutcome> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut outcome = LoadOutcome::default();
         let mut running = JoinSet::new();
         loop {
-            while running.len() < connections && begun.elapsed() < duration {
+            while running.len() < connections && started.elapsed() < duration {
                 let number = self.next_number();
                 let sent = Instant::now();
-                let instance = self.instance(number);
+                let instance = self.run_instance(number);
                 running.spawn(async move {
                     instance.await.map(|state| (number, state, sent.elapsed()))
                 });
@@ -284,7 +289,7 @@ impl WorkflowBench<'_> {
                 Some(Err(status)) => *outcome.refused.entry(status.code() as u16).or_default() += 1,
                 None => {
                     return Ok(LoadOutcome {
-                        elapsed: begun.elapsed(),
+                        elapsed: started.elapsed(),
                         ..outcome
                     });
                 }
@@ -293,11 +298,15 @@ impl WorkflowBench<'_> {
     }
 
     fn next_number(&self) -> i64 {
-        self.started.replace(self.started.get() + 1)
+        self.instances_started
+            .replace(self.instances_started.get() + 1)
     }
 
     /// Runs the instance whose input is `number`.
-    fn instance(&self, number: i64) -> impl Future<Output = Result<WorkflowState, Status>> + use<> {
+    fn run_instance(
+        &self,
+        number: i64,
+    ) -> impl Future<Output = Result<WorkflowState, Status>> + use<> {
         let mut client = self.client.clone();
         let instance_id = format!("{}-{number}", self.prefix);
         let wait = GetInstanceRequest {
@@ -308,11 +317,11 @@ impl WorkflowBench<'_> {
         let input = Some(number.to_string());
         let start = CreateInstanceRequest {
             instance_id,
-            name: NAME.to_owned(),
+            name: WORKFLOW_NAME.to_owned(),
             input,
             ..Default::default()
         };
-        let ended = tokio::time::timeout(LONGEST_WAIT, async move {
+        let completion = tokio::time::timeout(MAX_WAIT, async move {
             client.start_instance(start).await?;
             Ok(client
                 .wait_for_instance_completion(wait)
@@ -322,7 +331,7 @@ impl WorkflowBench<'_> {
                 .unwrap_or_default())
         });
         async {
-            ended
+            completion
                 .await
                 .unwrap_or_else(|_| Err(Status::deadline_exceeded("the instance has not ended")))
         }

@@ -22,11 +22,11 @@ use tonic::service::interceptor::{InterceptedService, Interceptor};
 use tonic::transport::{Channel, Endpoint};
 
 /// The name of the workflow, and of its activity.
-pub const NAME: &str = "callboard-bench";
+pub const WORKFLOW_NAME: &str = "callboard-bench";
 /// How many activities an instance runs.
 pub const ACTIVITIES: i32 = 5;
 /// The pause before the next attempt to reach a sidecar.
-pub const RETRY: Duration = Duration::from_millis(200);
+pub const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A client of a sidecar's workflow service.
 pub type HubClient = TaskHubSidecarServiceClient<InterceptedService<Channel, SidecarToken>>;
@@ -70,7 +70,7 @@ pub async fn serve(mut client: HubClient) -> anyhow::Error {
     loop {
         if let Ok(mut stream) = client.get_work_items(GetWorkItemsRequest::default()).await {
             while let Ok(Some(item)) = stream.get_mut().message().await {
-                if answer(client.clone(), item).is_none() {
+                if handle_work_item(client.clone(), item).is_none() {
                     return anyhow!(
                         "the sidecar's app has other workflows; use a sidecar with an app id of \
                          its own"
@@ -78,13 +78,13 @@ pub async fn serve(mut client: HubClient) -> anyhow::Error {
                 }
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// `None`: the item belongs to another workflow. A lost answer shows as an instance that does not
 /// end.
-fn answer(mut client: HubClient, item: WorkItem) -> Option<()> {
+fn handle_work_item(mut client: HubClient, item: WorkItem) -> Option<()> {
     let completion_token = item.completion_token;
     match item.request {
         Some(Request::WorkflowRequest(turn)) => {
@@ -112,7 +112,7 @@ fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
     let mut completed = 0;
     for event in turn.past_events.into_iter().chain(turn.new_events) {
         match event.event_type {
-            Some(EventType::ExecutionStarted(start)) if start.name != NAME => return None,
+            Some(EventType::ExecutionStarted(start)) if start.name != WORKFLOW_NAME => return None,
             Some(EventType::ExecutionStarted(start)) => number = start.input,
             Some(EventType::TaskScheduled(_)) => scheduled = event.event_id + 1,
             Some(EventType::TaskCompleted(task)) if task.task_scheduled_id == completed => {
@@ -133,7 +133,7 @@ fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
     } else {
         let task_execution_id = format!("{}-{completed}", turn.instance_id);
         let task = ScheduleTaskAction {
-            name: NAME.to_owned(),
+            name: WORKFLOW_NAME.to_owned(),
             input: number,
             task_execution_id,
             ..Default::default()
@@ -158,7 +158,11 @@ fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
 }
 
 fn add_one(task: ActivityRequest) -> Option<ActivityResponse> {
-    let number: i64 = task.input.filter(|_| task.name == NAME)?.parse().ok()?;
+    let number: i64 = task
+        .input
+        .filter(|_| task.name == WORKFLOW_NAME)?
+        .parse()
+        .ok()?;
     let result = Some(number.saturating_add(1).to_string());
     let instance_id = task.workflow_instance?.instance_id;
     Some(ActivityResponse {

@@ -1,6 +1,6 @@
 //! `callboard backup URL`: one backup of the running cluster.
 //!
-//! The driver runs in this process, and reads the cluster over its API. So the folder and the
+//! The driver runs in this process, and reads the cluster over its API. So the directory and the
 //! credentials of the bucket are those of the operator, and no node sees the key.
 
 use std::io::Write;
@@ -25,8 +25,8 @@ use crate::progress_line::ProgressLine;
 use crate::table::printable;
 
 /// How many nodes may take the place of the chosen one, and how long each has to name its cluster.
-const SPARE_NODES: usize = 4;
-const SPARE_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+const MAX_FALLBACK_NODES: usize = 4;
+const FALLBACK_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {
@@ -42,27 +42,27 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let store = args.place.open(context.env)?;
-    let context = context.at(args.node);
+    let context = context.with_node(args.node);
     let source = ApiSource::new(clients(&context).await?);
     store
         .try_write()
         .await
         .map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
     let mut line = ProgressLine::new();
-    let show = |progress: &DriverProgress| {
+    let show_progress = |progress: &DriverProgress| {
         let base = progress.base.unwrap_or_default();
-        let waits = progress
+        let wait_reason = progress
             .trouble
             .as_ref()
-            .map(|why| format!(", waits: {}", printable(why)))
+            .map(|reason| format!(", waits: {}", printable(reason)))
             .unwrap_or_default();
         line.show(
             "Backing up",
             base.fraction,
-            &format!("{} rows{waits}", base.rows),
+            &format!("{} rows{wait_reason}", base.rows),
         );
     };
-    let result = driver::back_up_once(&source, &store, show).await;
+    let result = driver::back_up_once(&source, &store, show_progress).await;
     line.end();
     let summary =
         result.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
@@ -91,8 +91,8 @@ pub async fn run(
 /// wrong address or token fails here at once; the driver would try again for a minute.
 async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClient>> {
     let first = context.client()?;
-    let status = first.ask(GetStatus {}).await?;
-    let running = context.running();
+    let status = first.request(GetStatus {}).await?;
+    let running = context.running_nodes();
     let others = running
         .iter()
         .filter(|node| status.name.as_ref() == Some(&node.cluster));
@@ -102,15 +102,18 @@ async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClie
     // A backup that begins over TLS never goes on in clear text.
     let others = others.filter(|other| other.is_tls == first.endpoint.is_tls);
     // Several clusters may have one name, so each node must tell the id.
-    let confirmed = others.take(SPARE_NODES).map(async |other: ApiEndpoint| {
-        let other = OperatorClient::new(other, context.token());
-        let said = tokio::time::timeout(SPARE_ANSWERS_WITHIN, other.ask(GetStatus {}))
-            .await
-            .ok()?
-            .ok()?;
-        (said.cluster == status.cluster).then_some(other)
-    });
-    let others = join_all(confirmed).await;
+    let probes = others
+        .take(MAX_FALLBACK_NODES)
+        .map(async |other: ApiEndpoint| {
+            let other = OperatorClient::new(other, context.token());
+            let other_status =
+                tokio::time::timeout(FALLBACK_PROBE_TIMEOUT, other.request(GetStatus {}))
+                    .await
+                    .ok()?
+                    .ok()?;
+            (other_status.cluster == status.cluster).then_some(other)
+        });
+    let others = join_all(probes).await;
     Ok([first]
         .into_iter()
         .chain(others.into_iter().flatten())
@@ -123,16 +126,19 @@ pub fn status_line(backup: &BackupAge) -> String {
         None => "none yet".to_owned(),
         Some(seconds) => format!("{} old", human::seconds(seconds)),
     };
-    let key = if backup.encrypted {
+    let encryption = if backup.encrypted {
         "encrypted"
     } else {
         "not encrypted, without secrets"
     };
-    let base = backup
+    let full_progress = backup
         .full_percent
         .map(|percent| format!("; a full one is {percent} % done"))
         .unwrap_or_default();
-    printable(&format!("{age}, in {} ({key}){base}", backup.to))
+    printable(&format!(
+        "{age}, in {} ({encryption}){full_progress}",
+        backup.to
+    ))
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 
 use crate::operator_client::{ClusterApiError, OperatorClient};
 
-/// How long a node has for one answer. It may ask several other nodes for it.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+/// How long a node has for one response. It may ask several other nodes for it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks one node, and the next one when that does not answer.
 pub struct ApiSource {
@@ -42,7 +42,7 @@ impl ApiSource {
         }
     }
 
-    async fn ask<R, A>(&self, request: R, body: R::Body) -> Result<A, SourceError>
+    async fn call<R, A>(&self, request: R, body: R::Body) -> Result<A, SourceError>
     where
         R: AdminRequest<Response = RawJson>,
         A: DeserializeOwned,
@@ -50,25 +50,26 @@ impl ApiSource {
         let failures = self.failures.load(Ordering::Relaxed);
         let node = self.nodes.get(failures % self.nodes.len().max(1));
         let node = node.ok_or_else(|| SourceError::Refused("no node is named".to_owned()))?;
-        let answer = match tokio::time::timeout(ANSWER_LIMIT, node.send(request, body)).await {
-            Ok(answer) => read(answer),
+        let response = match tokio::time::timeout(RESPONSE_TIMEOUT, node.send(request, body)).await
+        {
+            Ok(response) => decode_response(response),
             Err(_) => Err(SourceError::Unavailable(format!(
                 "{} does not answer",
                 node.endpoint.url()
             ))),
         };
-        if matches!(answer, Err(SourceError::Unavailable(_))) {
+        if matches!(response, Err(SourceError::Unavailable(_))) {
             // Requests that fail together change the node once.
             self.failures.fetch_max(failures + 1, Ordering::Relaxed);
         }
-        answer
+        response
     }
 }
 
 #[async_trait]
 impl BackupSource for ApiSource {
     async fn cut(&self) -> Result<ClusterCut, SourceError> {
-        let cut: ClusterCut = self.ask(CutBackup {}, ()).await?;
+        let cut: ClusterCut = self.call(CutBackup {}, ()).await?;
         if *self.cluster.get_or_init(|| cut.cluster.clone()) != cut.cluster {
             return Err(SourceError::Refused(
                 "a node of another cluster has answered".to_owned(),
@@ -78,20 +79,23 @@ impl BackupSource for ApiSource {
     }
 
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError> {
-        self.ask(ReadBackupRows {}, written(request)?).await
+        self.call(ReadBackupRows {}, encode_request(request)?).await
     }
 
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {
-        self.ask(ReadBackupChanges {}, written(request)?).await
+        self.call(ReadBackupChanges {}, encode_request(request)?)
+            .await
     }
 }
 
-fn written(request: &impl Serialize) -> Result<RawJson, SourceError> {
-    RawJson::of(request).map_err(|error| SourceError::Refused(error.to_string()))
+fn encode_request(request: &impl Serialize) -> Result<RawJson, SourceError> {
+    RawJson::from_value(request).map_err(|error| SourceError::Refused(error.to_string()))
 }
 
-fn read<A: DeserializeOwned>(answer: Result<RawJson, ClusterApiError>) -> Result<A, SourceError> {
-    let body = answer.map_err(|error| match &error {
+fn decode_response<A: DeserializeOwned>(
+    response: Result<RawJson, ClusterApiError>,
+) -> Result<A, SourceError> {
+    let body = response.map_err(|error| match &error {
         ClusterApiError::Unanswered(cause) => SourceError::Unavailable(format!("{cause:#}")),
         ClusterApiError::Refused(refusal) => match refusal.status {
             StatusCode::CONFLICT => SourceError::ChangesLost,
@@ -116,11 +120,13 @@ mod tests {
     #[test]
     fn the_status_of_an_answer_says_whether_a_backup_can_go_on() {
         let outcome = |status: u16| {
-            let answer = match StatusCode::from_u16(status).unwrap() {
+            let response = match StatusCode::from_u16(status).unwrap() {
                 StatusCode::OK => Ok(RawJson("7".into())),
-                status => Err(ClusterApiError::Refused(AdminRefusal::of(status, b"7"))),
+                status => Err(ClusterApiError::Refused(AdminRefusal::from_response(
+                    status, b"7",
+                ))),
             };
-            match read::<u8>(answer) {
+            match decode_response::<u8>(response) {
                 Ok(_) => "done",
                 Err(SourceError::Unavailable(_)) => "again",
                 Err(SourceError::ChangesLost) => "lost",

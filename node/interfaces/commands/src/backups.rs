@@ -8,7 +8,7 @@ use callboard_backup::{
     ListedBackup, time_text,
 };
 use callboard_os::env::ProcessEnv;
-use callboard_util::human::{counted, size};
+use callboard_util::human::{pluralize, size};
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ impl BackupPlaceArgs {
             .key_file
             .clone()
             .or_else(|| env.get("CALLBOARD_BACKUP_KEY_FILE").map(PathBuf::from));
-        // An empty variable is a mistake of a script, and must not turn the encryption off.
+        // An empty variable is an error of a script, and must not turn the encryption off.
         let blank = || env.is_blank(KEY_VARIABLE).then(String::new);
         let key = BackupKey::load(file.as_deref(), |name| {
             env.get(name).map(str::to_owned).or_else(blank)
@@ -107,7 +107,7 @@ async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8>
         writeln!(out, "{note}")?;
     }
     fail_if_any(report.problems, &format!("backup {id} is damaged"))?;
-    let objects = counted(report.objects, "object", "objects");
+    let objects = pluralize(report.objects, "object", "objects");
     writeln!(
         out,
         "Backup {id} is whole: {rows} rows and {changes} changes in {objects}, {}.",
@@ -180,9 +180,9 @@ mod tests {
 
     use super::*;
 
-    async fn printed(folder: &std::path::Path, verify: bool) -> anyhow::Result<String> {
+    async fn printed(directory: &std::path::Path, verify: bool) -> anyhow::Result<String> {
         let place = BackupPlaceArgs {
-            url: folder.display().to_string(),
+            url: directory.display().to_string(),
             key_file: None,
         };
         let mut out = Vec::new();
@@ -201,17 +201,20 @@ mod tests {
 
     #[tokio::test]
     async fn backups_are_listed_and_a_missing_object_fails_the_command() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
         assert!(
-            printed(folder, false)
+            printed(directory, false)
                 .await
                 .unwrap()
                 .ends_with("has no backup.\n")
         );
-        assert!(printed(folder, true).await.is_err());
-        let store =
-            BackupStore::open(&BackupUrl::parse(folder.to_str().unwrap()).unwrap(), None).unwrap();
+        assert!(printed(directory, true).await.is_err());
+        let store = BackupStore::open(
+            &BackupUrl::parse(directory.to_str().unwrap()).unwrap(),
+            None,
+        )
+        .unwrap();
         let (cluster, cluster_name, version) = ("1".to_owned(), "shop".to_owned(), "0".to_owned());
         let origin = BackupOrigin {
             cluster,
@@ -236,19 +239,22 @@ mod tests {
             })
             .await
             .unwrap();
-        let (id, list) = (writer.id().as_str(), printed(folder, false).await.unwrap());
+        let (id, list) = (
+            writer.id().as_str(),
+            printed(directory, false).await.unwrap(),
+        );
         assert!(
             list.contains(&format!("{id}  shop")) && list.ends_with("whole, no secrets\n"),
             "{list}"
         );
         assert!(
-            printed(folder, true)
+            printed(directory, true)
                 .await
                 .unwrap()
                 .contains("is whole: 1 rows")
         );
-        std::fs::remove_dir_all(folder.join(id).join("rows")).unwrap();
-        let error = printed(folder, true).await.unwrap_err().to_string();
+        std::fs::remove_dir_all(directory.join(id).join("rows")).unwrap();
+        let error = printed(directory, true).await.unwrap_err().to_string();
         assert!(
             error.contains(&format!("{id}/rows/0000000001-")) && error.ends_with("is missing"),
             "{error}"

@@ -14,7 +14,7 @@ use callboard_util::human;
 use clap::Args;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-use crate::paging::{RowRange, pages};
+use crate::paging::{RowRange, fetch_pages};
 use crate::table;
 
 pub const TURN_TITLES: [&str; 6] = ["ACTOR", "METHOD", "HOST", "AGE", "WAITING", "NEXT"];
@@ -50,7 +50,7 @@ pub async fn run(
         limit,
         report: ReportArgs { form, node },
     } = args;
-    let context = &context.at(node);
+    let context = &context.with_node(node);
     let limit = PageLimit(limit.try_into()?);
     if active {
         let request = ListActivations {
@@ -59,10 +59,10 @@ pub async fn run(
             limit,
             ..Default::default()
         };
-        return activations(context, request, form, out).await;
+        return list_activations(context, request, form, out).await;
     }
     let calls = context
-        .ask(ListCalls {
+        .request(ListCalls {
             namespace,
             actor_type,
             limit,
@@ -71,7 +71,7 @@ pub async fn run(
     if form == OutputForm::Json {
         return table::json(&calls, out);
     }
-    let nodes = context.ask(ListNodes::default()).await?;
+    let nodes = context.request(ListNodes::default()).await?;
     if !calls.turns.is_empty() {
         table::print(out, &TURN_TITLES, &turn_rows(&calls, &nodes))?;
         writeln!(out)?;
@@ -80,30 +80,30 @@ pub async fn run(
         table::print(out, &DELIVERY_TITLES, &delivery_rows(&calls))?;
         writeln!(out)?;
     }
-    writeln!(out, "{}", tally(&calls))?;
+    writeln!(out, "{}", summary_line(&calls))?;
     for line in calls
         .cycles
         .iter()
         .map(cycle_line)
-        .chain(silent_line(&calls.silent, &nodes))
+        .chain(unresponsive_line(&calls.silent, &nodes))
     {
         writeln!(out, "{line}")?;
     }
     Ok(0)
 }
 
-async fn activations(
+async fn list_activations(
     context: &ClientContext<'_>,
     request: ListActivations,
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let range = RowRange::first(request.limit.0);
-    let pages = pages(context, request, &range).await?;
+    let pages = fetch_pages(context, request, &range).await?;
     if form == OutputForm::Json {
         return table::json(&pages.rows, out);
     }
-    let nodes = context.ask(ListNodes::default()).await?;
+    let nodes = context.request(ListNodes::default()).await?;
     let rows = pages.rows.into_iter().map(|actor| {
         [
             actor_name(&actor.namespace, &actor.actor_type, &actor.actor_id),
@@ -121,7 +121,7 @@ async fn activations(
         &["ACTOR", "HOST", "RUNS", "LAST TURN", "WAITING"],
         rows,
     )?;
-    if let Some(line) = silent_line(&pages.first.unwrap_or_default().silent, &nodes) {
+    if let Some(line) = unresponsive_line(&pages.first.unwrap_or_default().silent, &nodes) {
         writeln!(out, "{line}")?;
     }
     Ok(0)
@@ -129,7 +129,7 @@ async fn activations(
 
 /// The rows for [`TURN_TITLES`].
 pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> {
-    let waiter = |call: &CallSummary| {
+    let describe_waiter = |call: &CallSummary| {
         let caller = call
             .caller
             .as_ref()
@@ -156,7 +156,7 @@ pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> 
                 .unwrap_or_default(),
             human::millis(call.age_ms as f64),
             waiting.to_string(),
-            waiters.first().map(waiter).unwrap_or_default(),
+            waiters.first().map(describe_waiter).unwrap_or_default(),
         ]
     };
     calls.turns.iter().map(row).collect()
@@ -166,7 +166,7 @@ pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> 
 pub fn delivery_rows(calls: &RunningCalls) -> Vec<Vec<String>> {
     let row = |line: &DeliveryLine| {
         vec![
-            in_namespace(&line.namespace, &line.app),
+            qualified_name(&line.namespace, &line.app),
             line.kind.clone(),
             line.name.clone(),
             line.host.clone(),
@@ -177,8 +177,8 @@ pub fn delivery_rows(calls: &RunningCalls) -> Vec<Vec<String>> {
     calls.deliveries.iter().map(row).collect()
 }
 
-pub fn tally(calls: &RunningCalls) -> String {
-    let turns = human::counted(
+pub fn summary_line(calls: &RunningCalls) -> String {
+    let turns = human::pluralize(
         calls.running.saturating_sub(calls.delivering),
         "turn runs",
         "turns run",
@@ -187,12 +187,12 @@ pub fn tally(calls: &RunningCalls) -> String {
         0 => turns,
         count => format!(
             "{turns}, {}",
-            human::counted(count, "delivery runs", "deliveries run")
+            human::pluralize(count, "delivery runs", "deliveries run")
         ),
     };
     format!(
         "{running}, and {}.",
-        human::counted(calls.waiting, "call waits", "calls wait")
+        human::pluralize(calls.waiting, "call waits", "calls wait")
     )
 }
 
@@ -208,9 +208,9 @@ pub fn cycle_line(cycle: &CallCycle) -> String {
     )
 }
 
-/// Names the nodes whose part an answer lacks. They are given by id or by name.
-pub fn silent_line(silent: &[String], nodes: &NodesAnswer) -> Option<String> {
-    let names: Vec<_> = silent
+/// Names the nodes whose part a response lacks. They are given by id or by name.
+pub fn unresponsive_line(unresponsive: &[String], nodes: &NodesAnswer) -> Option<String> {
+    let names: Vec<_> = unresponsive
         .iter()
         .map(|node| table::printable(&node_name(node, nodes)))
         .collect();
@@ -232,11 +232,11 @@ fn node_name(id: &str, nodes: &NodesAnswer) -> String {
 }
 
 fn actor_name(namespace: &str, actor_type: &str, id: &str) -> String {
-    in_namespace(namespace, &format!("{actor_type}/{id}"))
+    qualified_name(namespace, &format!("{actor_type}/{id}"))
 }
 
 /// A name, with its namespace unless that is the usual one.
-pub fn in_namespace(namespace: &str, name: &str) -> String {
+pub fn qualified_name(namespace: &str, name: &str) -> String {
     if matches!(namespace, "" | "default") {
         name.to_owned()
     } else {
@@ -291,7 +291,7 @@ mod tests {
             "balance from bank, for 40 ms",
         ];
         assert_eq!(turn_rows(&calls, &nodes), [expected]);
-        assert_eq!(tally(&calls), "1 turn runs, and 2 calls wait.");
+        assert_eq!(summary_line(&calls), "1 turn runs, and 2 calls wait.");
     }
 
     #[test]

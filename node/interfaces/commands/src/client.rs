@@ -19,8 +19,8 @@ use crate::tls;
 
 /// Longest time to open a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Most bytes of an answer.
-const MAX_ANSWER: usize = 256 << 20;
+/// Most bytes of a response.
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// The address of a node's HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,8 +47,8 @@ impl ApiEndpoint {
                 is_tls: false,
             });
         };
-        let authority =
-            tls::authority(rest).with_context(|| format!("{text}: write https://host:port"))?;
+        let authority = tls::parse_authority(rest)
+            .with_context(|| format!("{text}: write https://host:port"))?;
         Ok(Self {
             authority,
             is_tls: true,
@@ -79,21 +79,23 @@ impl ApiEndpoint {
             .strip_prefix(UNIX_SOCKET)
             .filter(|_| !self.is_tls)
         {
-            let stream = self.reach(UnixStream::connect(path)).await?;
-            return ApiConnection::begin("localhost", stream).await;
+            let stream = self.connect_with_timeout(UnixStream::connect(path)).await?;
+            return ApiConnection::handshake("localhost", stream).await;
         }
-        let stream = self.reach(TcpStream::connect(&self.authority)).await?;
+        let stream = self
+            .connect_with_timeout(TcpStream::connect(&self.authority))
+            .await?;
         if self.is_tls {
             let stream = tls::handshake(&self.authority, stream)
                 .await
                 .with_context(|| self.url())?;
-            return ApiConnection::begin(&self.authority, stream).await;
+            return ApiConnection::handshake(&self.authority, stream).await;
         }
         tls::check_clear_text(&stream).with_context(|| self.url())?;
-        ApiConnection::begin(&self.authority, stream).await
+        ApiConnection::handshake(&self.authority, stream).await
     }
 
-    async fn reach<S>(
+    async fn connect_with_timeout<S>(
         &self,
         connect: impl Future<Output = std::io::Result<S>>,
     ) -> anyhow::Result<S> {
@@ -102,13 +104,13 @@ impl ApiEndpoint {
         connected.with_context(|| format!("cannot reach {}; does a node run there?", self.url()))
     }
 
-    /// Sends one request and reads the answer.
+    /// Sends one request and reads the response.
     ///
     /// # Errors
     ///
-    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
-    pub async fn ask(&self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
-        self.connect().await?.ask(request).await
+    /// The request is not valid HTTP, the connection fails, or the response has over 256 MiB.
+    pub async fn fetch(&self, request: ApiRequest) -> anyhow::Result<ApiResponse> {
+        self.connect().await?.fetch(request).await
     }
 }
 
@@ -122,7 +124,7 @@ pub struct ApiConnection {
 }
 
 impl ApiConnection {
-    async fn begin<S>(host: &str, stream: S) -> anyhow::Result<Self>
+    async fn handshake<S>(host: &str, stream: S) -> anyhow::Result<Self>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -157,21 +159,21 @@ impl ApiConnection {
         self.sender.send_request(request).await.with_context(closed)
     }
 
-    /// Sends one request and reads the answer.
+    /// Sends one request and reads the response.
     ///
     /// # Errors
     ///
-    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
-    pub async fn ask(&mut self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
+    /// The request is not valid HTTP, the connection fails, or the response has over 256 MiB.
+    pub async fn fetch(&mut self, request: ApiRequest) -> anyhow::Result<ApiResponse> {
         let mut response = self.send(request).await?;
         let status = response.status();
-        let body = http_body_util::Limited::new(response.body_mut(), MAX_ANSWER)
+        let body = http_body_util::Limited::new(response.body_mut(), MAX_RESPONSE_BYTES)
             .collect()
             .await;
         let body = body
             .map_err(|error| anyhow::anyhow!("the answer broke off: {error}"))?
             .to_bytes();
-        Ok(ApiAnswer { status, body })
+        Ok(ApiResponse { status, body })
     }
 }
 
@@ -212,23 +214,23 @@ impl ApiRequest {
     pub fn token(mut self, token: Option<&str>) -> Self {
         let user = std::env::var("USER")
             .unwrap_or_else(|_| format!("uid-{}", rustix::process::getuid().as_raw()));
-        let pair = BASE64_STANDARD.encode(format!("{user}:{}", token.unwrap_or_default()));
+        let credentials = BASE64_STANDARD.encode(format!("{user}:{}", token.unwrap_or_default()));
         self.headers
-            .push(("authorization".to_owned(), format!("Basic {pair}")));
+            .push(("authorization".to_owned(), format!("Basic {credentials}")));
         self
     }
 }
 
 /// An HTTP response with its whole body.
 #[derive(Debug, Clone)]
-pub struct ApiAnswer {
+pub struct ApiResponse {
     /// It may be that of an error.
     pub status: http::StatusCode,
     /// Empty if there is none.
     pub body: Bytes,
 }
 
-impl ApiAnswer {
+impl ApiResponse {
     /// The body as text. Bytes that are not UTF-8 are replaced.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use anyhow::{Context, bail};
 use callboard_admin::body::JsonLines;
 use callboard_admin::client::AdminClient;
-use callboard_admin::data::{RemindersAnswer, StateAnswer, StoredActorLine};
+use callboard_admin::data::{RemindersAnswer, StateResponse, StoredActorLine};
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{GetState, ListActors, ListNodes, ListReminders};
 use callboard_cluster::import_mark;
@@ -19,10 +19,10 @@ use serde_json::{Value, json};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
 use crate::loader::is_workflow_type;
 use crate::operator_client::OperatorClient;
-use crate::paging::{RowRange, pages};
+use crate::paging::{RowRange, fetch_pages};
 use crate::table;
 
-const NO_SNAPSHOT: &str = "Warning: this export has workflows, and it is no snapshot. An \
+const NO_SNAPSHOT_WARNING: &str = "Warning: this export has workflows, and it is no snapshot. An \
                            instance that takes a step during it may be damaged or stand still \
                            after an import. `callboard backup` copies running workflows safely.";
 
@@ -103,10 +103,10 @@ pub struct StateGetArgs {
 impl StateGetArgs {
     /// Checks that the arguments name one key of one actor.
     pub fn check(&self) -> Result<(), clap::Error> {
-        let wrong = |kind, text: &str| Err(clap::Error::raw(kind, format!("{text}\n")));
+        let usage_error = |kind, text: &str| Err(clap::Error::raw(kind, format!("{text}\n")));
         let Some(key) = self.key.as_ref().or(self.key_flag.as_ref()) else {
             let missing = "the key is missing: give app||type||id||key, or --type, --id and --key";
-            return wrong(ErrorKind::MissingRequiredArgument, missing);
+            return usage_error(ErrorKind::MissingRequiredArgument, missing);
         };
         let problem = match (&self.actor_type, key.split("||").count()) {
             (Some(_), _) | (None, 4) => return Ok(()),
@@ -116,7 +116,7 @@ impl StateGetArgs {
                  and --id"
             }
         };
-        wrong(ErrorKind::ValueValidation, &format!("{key}: {problem}"))
+        usage_error(ErrorKind::ValueValidation, &format!("{key}: {problem}"))
     }
 }
 
@@ -132,28 +132,30 @@ pub async fn actors(
         range,
         report: ReportArgs { form, node },
     } = args;
-    let context = &context.at(node);
+    let context = &context.with_node(node);
     let request = ListActors {
         namespace,
         actor_type: actor_type.clone(),
         prefix,
         ..Default::default()
     };
-    let actors = pages(context, request, &range).await?.rows;
+    let actors = fetch_pages(context, request, &range).await?.rows;
     if form == OutputForm::Json {
         return table::json(&actors, out);
     }
     if actors.is_empty()
-        && let Some(wanted) = &actor_type
+        && let Some(requested_type) = &actor_type
     {
-        let known = types(context).await?;
-        if !known.contains(wanted) {
-            let known = if known.is_empty() {
+        let known_types = fetch_actor_types(context).await?;
+        if !known_types.contains(requested_type) {
+            let known_types = if known_types.is_empty() {
                 "none".to_owned()
             } else {
-                Vec::from_iter(known).join(", ")
+                Vec::from_iter(known_types).join(", ")
             };
-            bail!("there are no actors of type {wanted}; types in this cluster: {known}");
+            bail!(
+                "there are no actors of type {requested_type}; types in this cluster: {known_types}"
+            );
         }
     }
     show_actors(actors, out)?;
@@ -179,8 +181,8 @@ pub fn show_actors(actors: Vec<StoredActorLine>, out: &mut impl Write) -> io::Re
 }
 
 /// The actor types that apps host now, and those of the first actors with state or reminders.
-async fn types(context: &ClientContext<'_>) -> anyhow::Result<BTreeSet<String>> {
-    let stored = pages(
+async fn fetch_actor_types(context: &ClientContext<'_>) -> anyhow::Result<BTreeSet<String>> {
+    let stored = fetch_pages(
         context,
         ListActors::default(),
         &RowRange::first(PageLimit::MAX.0),
@@ -188,7 +190,7 @@ async fn types(context: &ClientContext<'_>) -> anyhow::Result<BTreeSet<String>> 
     .await?
     .rows;
     let hosted = context
-        .ask(ListNodes::default())
+        .request(ListNodes::default())
         .await?
         .nodes
         .into_iter()
@@ -218,16 +220,16 @@ pub async fn reminders(
         id,
         ..Default::default()
     };
-    let pages = pages(&context.at(node), request, &range).await?;
-    let all = RemindersAnswer {
+    let pages = fetch_pages(&context.with_node(node), request, &range).await?;
+    let listing = RemindersAnswer {
         reminders: pages.rows,
         ..pages.first.unwrap_or_default()
     };
     if form == OutputForm::Json {
-        let all = json!({ "reminders": all.reminders, "givenUp": all.given_up, "moreGivenUp": all.more_given_up });
-        return table::json(&all, out);
+        let listing = json!({ "reminders": listing.reminders, "givenUp": listing.given_up, "moreGivenUp": listing.more_given_up });
+        return table::json(&listing, out);
     }
-    show_reminders(all, out)?;
+    show_reminders(listing, out)?;
     Ok(0)
 }
 
@@ -236,9 +238,9 @@ pub async fn reminders(
 /// # Errors
 ///
 /// `out` cannot be written.
-pub fn show_reminders(all: RemindersAnswer, out: &mut impl Write) -> io::Result<()> {
-    let rows = all.reminders.into_iter().map(|row| {
-        let period = without_zeros(&row.period);
+pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Result<()> {
+    let rows = listing.reminders.into_iter().map(|row| {
+        let period = strip_zero_units(&row.period);
         let occurrence = row.occurrence.to_string();
         [
             row.namespace,
@@ -265,9 +267,9 @@ pub fn show_reminders(all: RemindersAnswer, out: &mut impl Write) -> io::Result<
         ],
         rows,
     )?;
-    if !all.given_up.is_empty() {
+    if !listing.given_up.is_empty() {
         writeln!(out, "\nDropped firings:")?;
-        let rows = all.given_up.into_iter().map(|row| {
+        let rows = listing.given_up.into_iter().map(|row| {
             let occurrence = row.occurrence.to_string();
             [
                 row.namespace,
@@ -294,7 +296,7 @@ pub fn show_reminders(all: RemindersAnswer, out: &mut impl Write) -> io::Result<
             ],
             rows,
         )?;
-        if all.more_given_up {
+        if listing.more_given_up {
             writeln!(
                 out,
                 "There are older ones; --type and --id narrow them down."
@@ -306,25 +308,25 @@ pub fn show_reminders(all: RemindersAnswer, out: &mut impl Write) -> io::Result<
 
 /// Removes the units that are zero from a duration such as `0h0m5s0ms0μs`. Other texts do not
 /// change.
-fn without_zeros(period: &str) -> String {
-    let mut left = period;
-    let mut short = String::new();
-    while let Some(unit) = left
+fn strip_zero_units(period: &str) -> String {
+    let mut rest = period;
+    let mut stripped = String::new();
+    while let Some(unit_start) = rest
         .find(|c: char| !c.is_ascii_digit())
         .filter(|_| period.ends_with("μs"))
     {
-        let end = left[unit..]
+        let end = rest[unit_start..]
             .find(|c: char| c.is_ascii_digit())
-            .map_or(left.len(), |next| unit + next);
-        if &left[..unit] != "0" {
-            short.push_str(&left[..end]);
+            .map_or(rest.len(), |next| unit_start + next);
+        if &rest[..unit_start] != "0" {
+            stripped.push_str(&rest[..end]);
         }
-        left = &left[end..];
+        rest = &rest[end..];
     }
-    if short.is_empty() {
+    if stripped.is_empty() {
         period.to_owned()
     } else {
-        short
+        stripped
     }
 }
 
@@ -354,14 +356,14 @@ pub async fn state_get(
         id,
         ..Default::default()
     };
-    let answer = context.at(node).ask(request).await;
-    if answer
+    let response = context.with_node(node).request(request).await;
+    if response
         .as_ref()
         .is_err_and(|error| error.has_status(StatusCode::NOT_FOUND))
     {
         bail!("{name}: nothing is stored there; `callboard actors` lists the keys of each actor");
     }
-    let StateAnswer::One(row) = answer? else {
+    let StateResponse::One(row) = response? else {
         bail!("the node's answer is not one row")
     };
     match serde_json::from_str::<Value>(row.value.get()) {
@@ -377,7 +379,7 @@ pub async fn state_export(
     args: StateExportArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let client = context.at(args.node).client()?;
+    let client = context.with_node(args.node).client()?;
     let mut request = GetState {
         namespace: args.namespace,
         prefix: Some(args.prefix.unwrap_or_default()),
@@ -386,9 +388,9 @@ pub async fn state_export(
         ..Default::default()
     };
     let mut printed = 0;
-    let mut warning = Some(NO_SNAPSHOT);
+    let mut warning = Some(NO_SNAPSHOT_WARNING);
     while let Some(limit) = args.range.next_limit(printed) {
-        let lines = state_lines(
+        let lines = fetch_state_page(
             &client,
             GetState {
                 limit,
@@ -401,12 +403,12 @@ pub async fn state_export(
             _ => error.context("the export broke off; what was printed is incomplete"),
         })?;
         let mut page = PageProgress::default();
-        page.take(&lines.0, out)?;
+        page.write_rows(&lines.0, out)?;
         printed += page.rows;
         if let Some(warning) = warning.take_if(|_| page.has_workflows) {
             writeln!(io::stderr(), "{warning}")?;
         }
-        request.after = page.next(limit.0, request.after.as_deref());
+        request.after = page.next_cursor(limit.0, request.after.as_deref());
         if request.after.is_none() {
             break;
         }
@@ -415,14 +417,17 @@ pub async fn state_export(
 }
 
 /// One page of the rows that have the request's prefix.
-pub async fn state_lines(client: &OperatorClient, request: GetState) -> anyhow::Result<JsonLines> {
+pub async fn fetch_state_page(
+    client: &OperatorClient,
+    request: GetState,
+) -> anyhow::Result<JsonLines> {
     debug_assert!(
         request.prefix.is_some(),
         "without a prefix the node answers with one row"
     );
-    match client.ask(request).await? {
-        StateAnswer::Lines(lines) => Ok(lines),
-        StateAnswer::One(_) => bail!("the node's answer is not a list of lines"),
+    match client.request(request).await? {
+        StateResponse::Lines(lines) => Ok(lines),
+        StateResponse::One(_) => bail!("the node's answer is not a list of lines"),
     }
 }
 
@@ -431,7 +436,7 @@ pub async fn state_lines(client: &OperatorClient, request: GetState) -> anyhow::
 pub struct PageProgress {
     rows: usize,
     /// Rows of the page that were not written.
-    left_out: usize,
+    skipped: usize,
     /// Ended instances count, too: one may have ended between two pages.
     has_workflows: bool,
     /// The cursor of the last line.
@@ -447,7 +452,7 @@ impl PageProgress {
     /// # Errors
     ///
     /// A line has no end or is not a JSON object, or `out` cannot be written.
-    pub fn take(&mut self, data: &[u8], out: &mut impl Write) -> anyhow::Result<()> {
+    pub fn write_rows(&mut self, data: &[u8], out: &mut impl Write) -> anyhow::Result<()> {
         for line in data.split_inclusive(|byte| *byte == b'\n') {
             anyhow::ensure!(
                 line.ends_with(b"\n"),
@@ -460,7 +465,7 @@ impl PageProgress {
             self.has_workflows |= tail.actor_type.as_deref().is_some_and(is_workflow_type);
             // The marks of imports are about this cluster, and are no data of an app.
             if tail.store.as_deref() == Some(import_mark::STORE) {
-                self.left_out += 1;
+                self.skipped += 1;
             } else if !self.more {
                 out.write_all(line)?;
                 self.rows += 1;
@@ -470,8 +475,8 @@ impl PageProgress {
     }
 
     /// The cursor of the next page. `None` at the end.
-    pub fn next(self, limit: usize, after: Option<&str>) -> Option<String> {
-        let continues = self.more || self.rows + self.left_out >= limit;
+    pub fn next_cursor(self, limit: usize, after: Option<&str>) -> Option<String> {
+        let continues = self.more || self.rows + self.skipped >= limit;
         self.cursor
             .filter(|next| continues && Some(next.as_str()) != after)
     }
@@ -498,7 +503,7 @@ mod tests {
     fn export(text: &str) -> anyhow::Result<(String, usize, PageProgress)> {
         let mut passed = PageProgress::default();
         let mut out = Vec::new();
-        passed.take(text.as_bytes(), &mut out)?;
+        passed.write_rows(text.as_bytes(), &mut out)?;
         Ok((String::from_utf8(out)?, passed.rows, passed))
     }
 
@@ -508,11 +513,11 @@ mod tests {
         let mark = "{\"cursor\":\"7\",\"more\":true}\n";
         let (out, count, passed) = export(&format!("{rows}{mark}")).unwrap();
         assert_eq!((out.as_str(), count), (rows, 2));
-        assert_eq!(passed.next(1_000, Some("0")).as_deref(), Some("7"));
+        assert_eq!(passed.next_cursor(1_000, Some("0")).as_deref(), Some("7"));
         let (out, count, passed) = export(mark).unwrap();
         assert_eq!((out.as_str(), count), ("", 0));
-        assert_eq!(passed.next(1_000, None).as_deref(), Some("7"));
-        let next = |limit, after| export(rows).unwrap().2.next(limit, after);
+        assert_eq!(passed.next_cursor(1_000, None).as_deref(), Some("7"));
+        let next = |limit, after| export(rows).unwrap().2.next_cursor(limit, after);
         assert_eq!(
             next(2, None).as_deref(),
             Some("2"),
@@ -545,7 +550,7 @@ mod tests {
             ("0h0m0s0ms0μs", "0h0m0s0ms0μs"),
             ("0 0 * * *", "0 0 * * *"),
         ] {
-            assert_eq!(without_zeros(period), shown);
+            assert_eq!(strip_zero_units(period), shown);
         }
     }
 }

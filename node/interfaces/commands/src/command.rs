@@ -127,17 +127,17 @@ pub enum StateCommand {
 
 impl ClientCommand {
     /// Checks what clap's grammar cannot express, and takes the app ids of the run file of `stop`
-    /// from `app_ids_of`.
+    /// from `read_app_ids`.
     ///
     /// # Errors
     ///
     /// `stop` names no app or cannot read its run file, or `state get` names no whole key.
     pub fn complete(
         mut self,
-        app_ids_of: impl Fn(&Path) -> anyhow::Result<Vec<String>>,
+        read_app_ids: impl Fn(&Path) -> anyhow::Result<Vec<String>>,
     ) -> Result<Self, clap::Error> {
         if let Self::Stop(args) = &mut self {
-            args.collect_app_ids(app_ids_of)?;
+            args.collect_app_ids(read_app_ids)?;
         } else if let Self::State(StateCommand::Get(args)) = &self {
             args.check()?;
         }
@@ -188,7 +188,9 @@ impl ClientCommand {
             }
             Self::Schemas { args, service } => services::schemas(context, args, service, out).await,
             Self::Status(args) => operate::status(context, args, out).await,
-            Self::Nodes(args) => operate::nodes(&context.at(args.node), args.form, out).await,
+            Self::Nodes(args) => {
+                operate::nodes(&context.with_node(args.node), args.form, out).await
+            }
             Self::Partitions(args) => growth::partitions(context, args, out).await,
             Self::Drain(args) => operate::run(context, NodeOperation::Drain, args, out).await,
             Self::Leave(args) => operate::run(context, NodeOperation::Leave, args, out).await,
@@ -202,7 +204,7 @@ impl ClientCommand {
             Self::Restore(args) => restore::run(context, *args, out).await,
             Self::Proxies(command) => proxies::run(context, command, out).await,
             Self::ResetRootPassword(node) => {
-                services::reset_root_password(&context.at(node), out).await
+                services::reset_root_password(&context.with_node(node), out).await
             }
             Self::Token(args) => token::run(context, args, out).await,
             Self::State(StateCommand::Get(args)) => cluster::state_get(context, args, out).await,

@@ -31,9 +31,9 @@ pub async fn run(
     args: ConsoleArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let context = context.at(args.node);
-    let entry = context.ask(GetConsole { login: true }).await?;
-    let (link, mut remarks) = link(&entry, &context.endpoint()?.url())?;
+    let context = context.with_node(args.node);
+    let entry = context.request(GetConsole { login: true }).await?;
+    let (link, mut remarks) = console_link(&entry, &context.endpoint()?.url())?;
     if args.port.is_some_and(|port| Some(port) != entry.port) {
         remarks.push(
             "--port has no effect: the node serves the console, at its --console-port.".to_owned(),
@@ -48,12 +48,12 @@ pub async fn run(
 }
 
 /// The link to the console of the node whose API is at `url`, and what the user must know about it.
-fn link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<String>)> {
+fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<String>)> {
     let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
-    let dialled = authority
+    let host_and_port = authority
         .rsplit_once(':')
         .filter(|_| !authority.starts_with(UNIX_SOCKET));
-    let mut host = dialled.map_or(LOOPBACK, |(host, _)| host);
+    let mut host = host_and_port.map_or(LOOPBACK, |(host, _)| host);
     let is_local = host == "localhost"
         || host
             .trim_matches(['[', ']'])
@@ -108,7 +108,7 @@ mod tests {
                 local_only,
                 ..ConsoleEntry::default()
             };
-            let (link, said) = link(&entry, authority).unwrap();
+            let (link, said) = console_link(&entry, authority).unwrap();
             assert_eq!(
                 (link.as_str(), said.len()),
                 (expected, remarks),
@@ -116,7 +116,7 @@ mod tests {
             );
         }
         assert!(
-            link(&ConsoleEntry::default(), "localhost:1")
+            console_link(&ConsoleEntry::default(), "localhost:1")
                 .unwrap_err()
                 .to_string()
                 .contains("--console-port")

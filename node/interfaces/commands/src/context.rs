@@ -28,7 +28,7 @@ use crate::operator_client::{ClusterApiError, OperatorClient};
 #[derive(Debug, Args)]
 pub struct ReportArgs {
     /// Print JSON
-    #[arg(long = "json", action = ArgAction::SetTrue, value_parser = BoolValueParser::new().map(OutputForm::of))]
+    #[arg(long = "json", action = ArgAction::SetTrue, value_parser = BoolValueParser::new().map(OutputForm::from_json_flag))]
     pub form: OutputForm,
     #[command(flatten)]
     pub node: NodeSelector,
@@ -54,7 +54,7 @@ pub enum OutputForm {
 }
 
 impl OutputForm {
-    fn of(is_json: bool) -> Self {
+    fn from_json_flag(is_json: bool) -> Self {
         if is_json { Self::Json } else { Self::Table }
     }
 }
@@ -73,10 +73,10 @@ pub struct ClientContext<'a> {
     pub registry: NodeRegistry,
     pub program: ProgramName,
     pub selector: NodeSelector,
-    pub about: CommandScope,
+    pub scope: CommandScope,
     /// The user has been told which node the command asks.
-    pub told: Once,
-    found_token: OnceLock<String>,
+    pub announce_node: Once,
+    cached_token: OnceLock<String>,
     /// The realm of the node that was chosen first. The command stays in it, so that it does not go
     /// on with real data when an ephemeral node ends, and sends the token of one user to no node of
     /// another.
@@ -87,23 +87,23 @@ impl<'a> ClientContext<'a> {
     pub fn new(env: &'a ProcessEnv, program: ProgramName) -> Self {
         Self {
             env,
-            registry: NodeRegistry::of_user().with_services(),
+            registry: NodeRegistry::for_current_user().with_services(),
             program,
             selector: NodeSelector::default(),
-            about: CommandScope::Cluster,
-            told: Once::new(),
-            found_token: OnceLock::new(),
+            scope: CommandScope::Cluster,
+            announce_node: Once::new(),
+            cached_token: OnceLock::new(),
             realm: OnceLock::new(),
         }
     }
 
     /// Sends the requests to the node that the user has named.
-    pub fn at(self, selector: NodeSelector) -> Self {
+    pub fn with_node(self, selector: NodeSelector) -> Self {
         Self { selector, ..self }
     }
 
     /// Returns the nodes of this machine that the command may use, oldest first.
-    pub fn running(&self) -> Vec<RunningNode> {
+    pub fn running_nodes(&self) -> Vec<RunningNode> {
         let mut running = self.registry.running();
         if let Some(realm) = self
             .realm
@@ -136,15 +136,15 @@ impl<'a> ClientContext<'a> {
     pub fn token(&self) -> Option<&str> {
         let of_node = || {
             let endpoint = self.endpoint().ok()?;
-            let running = self.running();
+            let running = self.running_nodes();
             let node = local_tokens::node_at(&endpoint, &running)?;
             local_tokens::read(&self.registry, node, OperatorRole::Operator).ok()
         };
         // Only a token that was found is kept: a node that is starting has none yet.
         let found = || {
-            self.found_token
+            self.cached_token
                 .get()
-                .or_else(|| of_node().map(|token| self.found_token.get_or_init(|| token)))
+                .or_else(|| of_node().map(|token| self.cached_token.get_or_init(|| token)))
         };
         self.env
             .get("CALLBOARD_OPERATOR_TOKEN")
@@ -157,20 +157,24 @@ impl<'a> ClientContext<'a> {
     }
 
     /// A node that can reach `app_id`: the app's own node, or another.
-    pub fn endpoint_of(&self, app_id: &str) -> anyhow::Result<ApiEndpoint> {
-        let running = self.running();
-        let of_app: Vec<_> = running
+    pub fn endpoint_for_app(&self, app_id: &str) -> anyhow::Result<ApiEndpoint> {
+        let running = self.running_nodes();
+        let app_nodes: Vec<_> = running
             .iter()
             .filter(|entry| entry.app_id == app_id)
             .cloned()
             .collect();
 
-        match of_app.first() {
+        match app_nodes.first() {
             Some(first) if self.selector.address.is_none() => {
-                let is_clear = of_app
+                let is_unambiguous = app_nodes
                     .iter()
                     .all(|other| other.realm == first.realm || other.shares_cluster_with(first));
-                ensure!(is_clear, "--app-id {app_id}: {}", ask_which(&of_app));
+                ensure!(
+                    is_unambiguous,
+                    "--app-id {app_id}: {}",
+                    ambiguity_message(&app_nodes)
+                );
                 ApiEndpoint::parse(&first.http_address)
             }
             None if self.selector.address.is_none()
@@ -178,12 +182,12 @@ impl<'a> ClientContext<'a> {
                 && self.env.get("DAPR_HTTP_PORT").is_none() =>
             {
                 // Any node finds the apps of its cluster, and the services of its registry.
-                match any_of(&running, CommandScope::Cluster) {
+                match choose_any_in_cluster(&running, CommandScope::Cluster) {
                     Some(chosen) => Ok(chosen?.endpoint),
                     None => {
-                        let known = known(&running);
+                        let hint = running_nodes_hint(&running);
                         bail!(
-                            "no node with app id {app_id} runs here; name one with --address{known}"
+                            "no node with app id {app_id} runs here; name one with --address{hint}"
                         )
                     }
                 }
@@ -194,10 +198,10 @@ impl<'a> ClientContext<'a> {
 
     /// The node for the command. Prints a message if the user did not name it.
     pub fn endpoint(&self) -> anyhow::Result<ApiEndpoint> {
-        let running = self.running();
-        let chosen = choose(
+        let running = self.running_nodes();
+        let chosen = choose_node(
             &self.selector,
-            self.about,
+            self.scope,
             self.env.get("DAPR_HTTP_PORT"),
             &running,
         )
@@ -208,7 +212,7 @@ impl<'a> ClientContext<'a> {
                 );
             }
 
-            let data = data_dir::with_data(&data_dir::of_user(self.env));
+            let data = data_dir::list_with_data(&data_dir::user_data_root(self.env));
             if data.is_empty() || !running.is_empty() {
                 return error;
             }
@@ -227,12 +231,12 @@ impl<'a> ClientContext<'a> {
             self.realm.get_or_init(|| node.realm);
         }
 
-        if let Some(because) = &chosen.because {
-            self.told.call_once(|| {
+        if let Some(reason) = &chosen.reason {
+            self.announce_node.call_once(|| {
                 // The message may be lost if stderr is closed.
                 let _ = writeln!(
                     std::io::stderr(),
-                    "asking {}: {because}",
+                    "asking {}: {reason}",
                     chosen.endpoint.url()
                 );
             });
@@ -260,39 +264,43 @@ impl AdminClient for ClientContext<'_> {
 struct ChosenNode {
     endpoint: ApiEndpoint,
     /// Why this node was chosen, if the user did not name it.
-    because: Option<String>,
+    reason: Option<String>,
 }
 
 /// Chooses by flag, then by environment, then the only running node.
-fn choose(
+fn choose_node(
     selector: &NodeSelector,
-    about: CommandScope,
+    scope: CommandScope,
     port: Option<&str>,
     running: &[RunningNode],
 ) -> anyhow::Result<ChosenNode> {
-    let named = |endpoint| ChosenNode {
+    let explicit_choice = |endpoint| ChosenNode {
         endpoint,
-        because: None,
+        reason: None,
     };
     if let Some(address) = &selector.address {
-        return ApiEndpoint::parse(address).context("--address").map(named);
+        return ApiEndpoint::parse(address)
+            .context("--address")
+            .map(explicit_choice);
     }
     if let Some(app_id) = &selector.app_id {
-        let of_app: Vec<_> = running
+        let app_nodes: Vec<_> = running
             .iter()
             .filter(|entry| entry.app_id == *app_id)
             .cloned()
             .collect();
-        let of_name = running.iter().find(|entry| entry.node_name == *app_id);
-        return match (of_app.as_slice(), of_name) {
+        let named_node = running.iter().find(|entry| entry.node_name == *app_id);
+        return match (app_nodes.as_slice(), named_node) {
             ([], None) => bail!(
                 "--app-id {app_id}: no such node runs here{}",
-                known(running)
+                running_nodes_hint(running)
             ),
-            ([entry], _) | ([], Some(entry)) => ApiEndpoint::parse(&entry.http_address).map(named),
-            (several, _) => match any_of(several, about) {
+            ([entry], _) | ([], Some(entry)) => {
+                ApiEndpoint::parse(&entry.http_address).map(explicit_choice)
+            }
+            (candidates, _) => match choose_any_in_cluster(candidates, scope) {
                 Some(chosen) => chosen,
-                None => bail!("--app-id {app_id}: {}", ask_which(several)),
+                None => bail!("--app-id {app_id}: {}", ambiguity_message(candidates)),
             },
         };
     }
@@ -301,49 +309,54 @@ fn choose(
             let endpoint = ApiEndpoint::parse(port).context("DAPR_HTTP_PORT")?;
             Ok(ChosenNode {
                 endpoint,
-                because: Some("set by DAPR_HTTP_PORT".to_owned()),
+                reason: Some("set by DAPR_HTTP_PORT".to_owned()),
             })
         }
         ([], None) => {
             bail!("no node runs here; start one with `callboard run`, or name one with --address")
         }
         ([only], None) => {
-            let because = format!("the only node here, of app id {}", only.app_id);
+            let reason = format!("the only node here, of app id {}", only.app_id);
             Ok(ChosenNode {
                 endpoint: ApiEndpoint::parse(&only.http_address)?,
-                because: Some(because),
+                reason: Some(reason),
             })
         }
-        (several, None) => match any_of(several, about) {
+        (candidates, None) => match choose_any_in_cluster(candidates, scope) {
             Some(chosen) => chosen,
-            None => bail!(ask_which(several)),
+            None => bail!(ambiguity_message(candidates)),
         },
     }
 }
 
 /// One of several nodes, if the command is about their common cluster.
-fn any_of(several: &[RunningNode], about: CommandScope) -> Option<anyhow::Result<ChosenNode>> {
-    let first = several.first().filter(|_| about == CommandScope::Cluster)?;
-    several
+fn choose_any_in_cluster(
+    candidates: &[RunningNode],
+    scope: CommandScope,
+) -> Option<anyhow::Result<ChosenNode>> {
+    let first = candidates
+        .first()
+        .filter(|_| scope == CommandScope::Cluster)?;
+    candidates
         .iter()
         .all(|other| other.shares_cluster_with(first))
         .then(|| {
-            let because = format!(
+            let reason = format!(
                 "one of the {} nodes of cluster {} here",
-                several.len(),
+                candidates.len(),
                 first.cluster
             );
             Ok(ChosenNode {
                 endpoint: ApiEndpoint::parse(&first.http_address)?,
-                because: Some(because),
+                reason: Some(reason),
             })
         })
 }
 
 /// An error with one line for each node, and the flag that selects only that node.
-fn ask_which(several: &[RunningNode]) -> String {
+fn ambiguity_message(candidates: &[RunningNode]) -> String {
     let line = |entry: &RunningNode| {
-        let is_only_one = several
+        let has_unique_app_id = candidates
             .iter()
             .filter(|other| other.app_id == entry.app_id)
             .count()
@@ -356,20 +369,20 @@ fn ask_which(several: &[RunningNode]) -> String {
         } else {
             "node"
         };
-        match is_only_one {
+        match has_unique_app_id {
             true => format!("\n  --app-id {id}  ({kind} {node} at {address})"),
             false => format!("\n  --address {address}  ({kind} {node} of app id {id})"),
         }
     };
     format!(
         "{} nodes run here; say which one is meant:{}",
-        several.len(),
-        several.iter().map(line).collect::<String>()
+        candidates.len(),
+        candidates.iter().map(line).collect::<String>()
     )
 }
 
 /// A list of the running nodes for error messages.
-pub fn known(running: &[RunningNode]) -> String {
+pub fn running_nodes_hint(running: &[RunningNode]) -> String {
     if running.is_empty() {
         return String::new();
     }

@@ -70,36 +70,40 @@ pub async fn partitions(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let Some(PartitionAction::Split { to, report }) = args.action else {
-        return operate::partitions(&context.at(args.report.node), args.report.form, out).await;
+        return operate::partitions(&context.with_node(args.report.node), args.report.form, out)
+            .await;
     };
-    let context = &context.at(report.node);
-    let mut status = ask(context, &GetStatus {}).await?;
+    let context = &context.with_node(report.node);
+    let mut status = send_with_retries(context, &GetStatus {}).await?;
     // A repeat of an interrupted command waits for the same number.
     let next = status
         .partitions
         .splitting_to
         .unwrap_or(2 * status.partitions.total);
     let count = to.map_or_else(|| u32::try_from(next), Ok)?;
-    ask(context, &SplitPartitions { count }).await?;
-    let mut printed = String::new();
+    send_with_retries(context, &SplitPartitions { count }).await?;
+    let mut last_printed = String::new();
     while status.partitions.total < count as usize {
-        let waits = if status.nodes.down > 0 {
+        let wait_hint = if status.nodes.down > 0 {
             "; a split may wait for a node that is down: see `callboard nodes`"
         } else {
             ""
         };
-        tell(
-            &mut printed,
-            format!("{} of {count} partitions{waits}", status.partitions.total),
+        print_progress(
+            &mut last_printed,
+            format!(
+                "{} of {count} partitions{wait_hint}",
+                status.partitions.total
+            ),
         );
         tokio::time::sleep(RETRY_DELAY).await;
-        status = ask(context, &GetStatus {}).await?;
+        status = send_with_retries(context, &GetStatus {}).await?;
     }
     let tally = status.partitions;
     if report.form == OutputForm::Json {
         return table::json(&tally, out);
     }
-    finish(context, &format!("Partitions: {}.", tally.total), out).await
+    print_result(context, &format!("Partitions: {}.", tally.total), out).await
 }
 
 pub async fn remove(
@@ -107,19 +111,22 @@ pub async fn remove(
     args: RemoveArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let context = &context.at(args.report.node);
-    let id = id_of(&context.ask(ListNodes::default()).await?.nodes, &args.dead)?;
+    let context = &context.with_node(args.report.node);
+    let id = find_node_id(
+        &context.request(ListNodes::default()).await?.nodes,
+        &args.dead,
+    )?;
     let request = RemoveNode {
         node: id.clone().try_into()?,
         wait: WAIT_SECONDS,
     };
-    let mut printed = String::new();
+    let mut last_printed = String::new();
     loop {
-        match ask(context, &request).await {
-            Ok(left) if left.done => break,
-            Ok(left) => tell(
-                &mut printed,
-                format!("copies left to replace: {}", left.placed),
+        match send_with_retries(context, &request).await {
+            Ok(progress) if progress.done => break,
+            Ok(progress) => print_progress(
+                &mut last_printed,
+                format!("copies left to replace: {}", progress.placed),
             ),
             // The node was listed a moment ago. So another request or the cluster itself has
             // removed it.
@@ -130,7 +137,7 @@ pub async fn remove(
     if args.report.form == OutputForm::Json {
         return table::json(&serde_json::json!({ "removed": id }), out);
     }
-    finish(
+    print_result(
         context,
         &format!("The node {} is removed from the cluster.", args.dead),
         out,
@@ -140,27 +147,30 @@ pub async fn remove(
 
 /// The id of the node that the user means. A replacement may have the same name or address, so a
 /// node that is down comes first.
-fn id_of(nodes: &[ListedNode], word: &str) -> anyhow::Result<String> {
-    let is_named = |node: &ListedNode| {
-        node.id == word
-            || node.name == word
-            || node.address == word
-            || node.name.split('@').next() == Some(word)
+fn find_node_id(nodes: &[ListedNode], query: &str) -> anyhow::Result<String> {
+    let is_match = |node: &ListedNode| {
+        node.id == query
+            || node.name == query
+            || node.address == query
+            || node.name.split('@').next() == Some(query)
     };
-    let mut found: Vec<_> = nodes.iter().filter(|node| is_named(node)).collect();
-    if found.iter().any(|node| node.state == ListedNodeState::Down) {
-        found.retain(|node| node.state == ListedNodeState::Down);
+    let mut matches: Vec<_> = nodes.iter().filter(|node| is_match(node)).collect();
+    if matches
+        .iter()
+        .any(|node| node.state == ListedNodeState::Down)
+    {
+        matches.retain(|node| node.state == ListedNodeState::Down);
     }
-    match found.as_slice() {
-        [] => bail!("the cluster has no node {word}; `callboard nodes` lists them"),
+    match matches.as_slice() {
+        [] => bail!("the cluster has no node {query}; `callboard nodes` lists them"),
         [node] => Ok(node.id.clone()),
         several => {
-            let named = several
+            let descriptions = several
                 .iter()
                 .map(|node| format!("{} at {}", node.id, node.address));
             bail!(
-                "{word} names several nodes; give the id of one: {}",
-                named.collect::<Vec<_>>().join(", ")
+                "{query} names several nodes; give the id of one: {}",
+                descriptions.collect::<Vec<_>>().join(", ")
             )
         }
     }
@@ -171,24 +181,26 @@ pub async fn replicas(
     args: ReplicasArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let context = &context.at(args.report.node);
-    let copies = match args.count {
-        Some(count) => change(context, count, args.accept_one_copy.then_some("one-copy")).await?,
-        None => context.ask(GetReplicas {}).await?,
+    let context = &context.with_node(args.report.node);
+    let replication = match args.count {
+        Some(count) => {
+            set_replica_count(context, count, args.accept_one_copy.then_some("one-copy")).await?
+        }
+        None => context.request(GetReplicas {}).await?,
     };
     if args.report.form == OutputForm::Json {
-        return table::json(&copies, out);
+        return table::json(&replication, out);
     }
-    finish(context, &describe(&copies), out).await
+    print_result(context, &describe(&replication), out).await
 }
 
 /// Sets the number, and waits until all partitions have their copies.
-async fn change(
+async fn set_replica_count(
     context: &ClientContext<'_>,
     count: u32,
     accept: Option<&str>,
 ) -> anyhow::Result<ReplicasAnswer> {
-    let mut copies = ask(
+    let mut replication = send_with_retries(
         context,
         &SetReplicas {
             count,
@@ -196,37 +208,39 @@ async fn change(
         },
     )
     .await?;
-    let mut printed = String::new();
+    let mut last_printed = String::new();
     loop {
         ensure!(
-            copies.replicas == count,
+            replication.replicas == count,
             "another command has set the number of copies to {}",
-            copies.replicas
+            replication.replicas
         );
-        if copies.changing == 0 {
-            return Ok(copies);
+        if replication.changing == 0 {
+            return Ok(replication);
         }
         let ReplicasAnswer {
-            changing: left,
-            partitions: all,
+            changing: remaining,
+            partitions: total,
             ..
-        } = copies;
-        tell(
-            &mut printed,
-            format!("{left} of {all} partitions left; they wait for nodes that are down, if any"),
+        } = replication;
+        print_progress(
+            &mut last_printed,
+            format!(
+                "{remaining} of {total} partitions left; they wait for nodes that are down, if any"
+            ),
         );
         tokio::time::sleep(RETRY_DELAY).await;
-        copies = ask(context, &GetReplicas {}).await?;
+        replication = send_with_retries(context, &GetReplicas {}).await?;
     }
 }
 
-fn describe(copies: &ReplicasAnswer) -> String {
+fn describe(replication: &ReplicasAnswer) -> String {
     let ReplicasAnswer {
         replicas,
         possible,
         partitions,
         changing,
-    } = *copies;
+    } = *replication;
     let mut text = format!("Copies of each partition: {possible}.");
     if possible < replicas as usize {
         text.push_str(&format!(
@@ -243,46 +257,49 @@ fn describe(copies: &ReplicasAnswer) -> String {
 
 /// Sends a request that may be repeated. It is sent again while the cluster is busy, a limited
 /// number of times.
-async fn ask<R>(context: &ClientContext<'_>, request: &R) -> Result<R::Response, ClusterApiError>
+async fn send_with_retries<R>(
+    context: &ClientContext<'_>,
+    request: &R,
+) -> Result<R::Response, ClusterApiError>
 where
     R: AdminRequest<Body = ()> + Clone,
 {
     let mut attempts = 0;
     loop {
         attempts += 1;
-        match context.ask(request.clone()).await {
+        match context.request(request.clone()).await {
             Err(error)
                 if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && attempts < MAX_ATTEMPTS => {
             }
-            answer => return answer,
+            response => return response,
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Prints the progress if it has changed.
-fn tell(printed: &mut String, progress: String) {
-    if *printed != progress {
+fn print_progress(last_printed: &mut String, progress: String) {
+    if *last_printed != progress {
         // The line may be lost if stderr is closed.
         let _ = writeln!(std::io::stderr(), "{progress}");
-        *printed = progress;
+        *last_printed = progress;
     }
 }
 
 /// Prints the result, and what may fail from now on.
-async fn finish(
+async fn print_result(
     context: &ClientContext<'_>,
     result: &str,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     writeln!(out, "{result}")?;
-    let answer = context.ask(ListNodes::default()).await?;
+    let response = context.request(ListNodes::default()).await?;
     writeln!(
         out,
         "{}",
-        operate::may_fail(answer.storage_nodes, answer.may_fail)
+        operate::fault_tolerance_line(response.storage_nodes, response.may_fail)
     )?;
-    operate::print_problems(&answer.problems, out)?;
+    operate::print_problems(&response.problems, out)?;
     Ok(0)
 }
 
@@ -307,16 +324,16 @@ mod tests {
             node(4, "b", Down),
         ];
         for (word, id) in [("a", "2"), ("1", "1"), ("h:4", "4")] {
-            assert_eq!(id_of(&nodes, word).unwrap(), id);
+            assert_eq!(find_node_id(&nodes, word).unwrap(), id);
         }
         assert!(
-            id_of(&nodes, "b")
+            find_node_id(&nodes, "b")
                 .unwrap_err()
                 .to_string()
                 .ends_with("3 at h:3, 4 at h:4")
         );
         assert!(
-            id_of(&nodes, "c")
+            find_node_id(&nodes, "c")
                 .unwrap_err()
                 .to_string()
                 .contains("no node c")

@@ -68,7 +68,7 @@ struct ImportTarget<'a> {
     cluster: &'a str,
     overwrite: bool,
     /// When the import began, before all interruptions.
-    began: Timestamp,
+    started_at: Timestamp,
     /// `None` if its file cannot be written.
     progress: Option<ImportProgress>,
     totals: LoadTotals,
@@ -80,7 +80,7 @@ struct ImportRound {
     actors: Vec<LoadedActor>,
     /// For each of them: what the list of the progress gets, and whether it counts as one more
     /// actor.
-    notes: Vec<(RequestDigest, bool)>,
+    receipts: Vec<(RequestDigest, bool)>,
     size: RoundSize,
 }
 
@@ -90,18 +90,26 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let password = context.env.get("REDISCLI_AUTH");
-    if let Some(source) = foreign::ForeignSource::named(&args.directories, &args.foreign, password)?
+    if let Some(source) =
+        foreign::ForeignSource::from_args(&args.directories, &args.foreign, password)?
     {
         let mode = if args.overwrite {
             LoadMode::Overwrite
         } else {
             LoadMode::Keep
         };
-        return foreign::run(&context.at(args.node), source, args.foreign, mode, out).await;
+        return foreign::run(
+            &context.with_node(args.node),
+            source,
+            args.foreign,
+            mode,
+            out,
+        )
+        .await;
     }
-    let context = context.at(args.node);
+    let context = context.with_node(args.node);
     let node = context.client()?;
-    let status = node.ask(GetStatus {}).await?;
+    let status = node.request(GetStatus {}).await?;
     let cluster = status
         .cluster
         .as_deref()
@@ -111,8 +119,8 @@ pub async fn run(
         let path = directory
             .canonicalize()
             .unwrap_or_else(|_| directory.clone());
-        if let Entry::Vacant(place) = sources.entry(path) {
-            place.insert(ImportSource::take(directory)?);
+        if let Entry::Vacant(entry) = sources.entry(path) {
+            entry.insert(ImportSource::lock(directory)?);
         }
     }
     if !args.overwrite && sources.values().all(|source| source.is_imported(cluster)) {
@@ -127,25 +135,25 @@ pub async fn run(
         .values()
         .next()
         .and_then(|source| open_progress(source, now));
-    let began = progress.as_ref().map_or(now, |progress| progress.began);
+    let started_at = progress.as_ref().map_or(now, |progress| progress.began);
     let client = ImportClient::new(node);
     let totals = LoadTotals::default();
     let mut target = ImportTarget {
         client,
         cluster,
         overwrite: args.overwrite,
-        began,
+        started_at,
         progress,
         totals,
     };
     let mut copies = Vec::new();
-    let result = read_in(&context, &mut target, sources.values(), &mut copies).await;
+    let result = import_sources(&context, &mut target, sources.values(), &mut copies).await;
     for copy in copies {
         copy.close().await;
     }
     result?;
     for source in sources.values() {
-        if let Err(error) = source.mark(cluster) {
+        if let Err(error) = source.mark_imported(cluster) {
             print_note(format_args!(
                 "{} cannot be marked as imported: {error}. Nodes will keep logging that it can \
                  be imported. Another import would bring back what the cluster has deleted since",
@@ -166,7 +174,7 @@ pub async fn run(
 fn open_progress(source: &ImportSource, now: Timestamp) -> Option<ImportProgress> {
     match ImportProgress::open(&source.path, now) {
         Ok(progress) => {
-            if progress.continues() {
+            if progress.is_resumed() {
                 let path = progress.path().display();
                 print_note(format_args!(
                     "Continuing the import that was interrupted. To begin again, remove {path}"
@@ -185,7 +193,7 @@ fn open_progress(source: &ImportSource, now: Timestamp) -> Option<ImportProgress
 }
 
 /// Opens a copy of each directory and imports the rows, until the user interrupts it.
-async fn read_in(
+async fn import_sources(
     context: &ClientContext<'_>,
     target: &mut ImportTarget<'_>,
     sources: impl Iterator<Item = &ImportSource>,
@@ -194,7 +202,7 @@ async fn read_in(
     // From now on a signal does not end the process, so that the copies can be removed.
     let shutdown = ShutdownSignal::default();
     let _signals = signals::watch(&shutdown)?;
-    let mut latest = LatestCopies::default();
+    let mut latest = LatestReplicas::default();
     for source in sources {
         let copy = source.open().await?;
         latest.add(
@@ -208,7 +216,7 @@ async fn read_in(
     let partitions = latest.readers();
     for batch in partitions
         .iter()
-        .flat_map(|reader| batches(reader.clone(), target.began))
+        .flat_map(|reader| batches(reader.clone(), target.started_at))
     {
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
         check_layout(context, batch.context("read the copy of the store")?).await?;
@@ -230,7 +238,7 @@ async fn check_layout(context: &ClientContext<'_>, batch: ImportBatch) -> anyhow
     // The task that watches for signals must get its turn.
     tokio::task::consume_budget().await;
     if let Some(ActorOp::Upsert { key, .. }) = batch.ops.first().filter(|_| batch.is_first)
-        && let Some(layout) = SourceLayout::of_row(&batch.actor, key)
+        && let Some(layout) = SourceLayout::from_row(&batch.actor, key)
         && !layout.fits(context).await?
     {
         return Err(layout.conflict());
@@ -245,20 +253,20 @@ fn print_note(text: impl Display) {
 
 /// The latest copy of each partition.
 #[derive(Default)]
-struct LatestCopies {
-    copies: BTreeMap<(ClusterId, PartitionId), (CopyPosition, PartitionReader, bool)>,
+struct LatestReplicas {
+    replicas: BTreeMap<(ClusterId, PartitionId), (SourcePosition, PartitionReader, bool)>,
     /// The most partitions that a copy of each cluster knows of.
     partitions: BTreeMap<ClusterId, PartitionMap>,
 }
 
 /// How recent a copy is: the recovery generation of its cluster, and the revision of its last
 /// entry.
-type CopyPosition = (u64, u64);
+type SourcePosition = (u64, u64);
 
-impl LatestCopies {
-    /// Adds the partitions of a copy. If `is_wanted` is false, its partitions are only compared
+impl LatestReplicas {
+    /// Adds the partitions of a copy. If `should_import` is false, its partitions are only compared
     /// with others and not imported.
-    fn add(&mut self, copy: &StoreCopy, is_wanted: bool) {
+    fn add(&mut self, copy: &StoreCopy, should_import: bool) {
         let state = copy.cluster();
         let cluster = state.cluster.unwrap_or(ClusterId(0));
         let map = self
@@ -275,11 +283,12 @@ impl LatestCopies {
             );
             let place = (cluster, partition.id());
             if self
-                .copies
+                .replicas
                 .get(&place)
                 .is_none_or(|(known, ..)| *known < position)
             {
-                self.copies.insert(place, (position, reader, is_wanted));
+                self.replicas
+                    .insert(place, (position, reader, should_import));
             }
         }
     }
@@ -287,7 +296,7 @@ impl LatestCopies {
     fn print_missing(&self) {
         for (cluster, map) in &self.partitions {
             let partitions = map.count();
-            let found = self.copies.keys().filter(|(of, _)| of == cluster).count();
+            let found = self.replicas.keys().filter(|(id, _)| id == cluster).count();
             if found < partitions as usize {
                 print_note(format_args!(
                     "Note: {found} of the {partitions} partitions of a cluster are there; the \
@@ -298,8 +307,11 @@ impl LatestCopies {
     }
 
     fn readers(self) -> Vec<PartitionReader> {
-        let all = || self.copies.keys().copied();
-        let wanted = self.copies.iter().filter(|(_, (.., is_wanted))| *is_wanted);
+        let all = || self.replicas.keys().copied();
+        let wanted = self
+            .replicas
+            .iter()
+            .filter(|(_, (.., is_wanted))| *is_wanted);
         let reader = |((cluster, partition), (_, reader, _)): (
             &(ClusterId, PartitionId),
             &(_, PartitionReader, _),
@@ -310,7 +322,7 @@ impl LatestCopies {
                 return reader.clone();
             };
             let is_child = |child| {
-                map.parent_of(child)
+                map.parent_range(child)
                     .is_some_and(|parent| parent.partition == *partition)
             };
             let last_child = all()
@@ -318,7 +330,7 @@ impl LatestCopies {
                 .map(|(_, child)| child)
                 .max();
             last_child
-                .and_then(|child| map.parent_of(child))
+                .and_then(|child| map.parent_range(child))
                 .map_or_else(|| reader.clone(), |split| reader.within(split.halves()[0]))
         };
         wanted.map(reader).collect()
@@ -330,12 +342,12 @@ impl ImportTarget<'_> {
     async fn import(&mut self, partitions: Vec<PartitionReader>) -> anyhow::Result<()> {
         let revisions: Result<Vec<u64>, _> =
             partitions.iter().map(PartitionReader::revision).collect();
-        let highest = revisions
+        let max_revision = revisions
             .context("read the copy of the store")?
             .into_iter()
             .max();
         self.client
-            .raise_revisions(highest.unwrap_or_default())
+            .raise_revisions(max_revision.unwrap_or_default())
             .await?;
         let (mut round, mut line, count) = (
             ImportRound::default(),
@@ -343,29 +355,29 @@ impl ImportTarget<'_> {
             partitions.len(),
         );
         for (done, reader) in partitions.into_iter().enumerate() {
-            for batch in batches(reader, self.began) {
+            for batch in batches(reader, self.started_at) {
                 let ImportBatch {
                     actor,
                     is_first,
                     ops,
                 } = batch.context("read the copy of the store")?;
                 // The time must be the same in each run, since the digest covers it.
-                let request = progress::digest(
+                let digest = progress::digest(
                     self.cluster,
                     self.overwrite,
-                    &encode_ops(&actor, self.began, &ops),
+                    &encode_ops(&actor, self.started_at, &ops),
                 );
                 if self
                     .progress
                     .as_ref()
-                    .is_some_and(|progress| progress.has(request))
+                    .is_some_and(|progress| progress.contains(digest))
                 {
                     continue;
                 }
                 ops.iter().for_each(|op| round.size.add(&actor, op));
-                round.notes.push((
-                    request,
-                    is_first && !bucket::is_of_buckets(&actor.namespace),
+                round.receipts.push((
+                    digest,
+                    is_first && !bucket::is_bucket_namespace(&actor.namespace),
                 ));
                 round.actors.push(LoadedActor { actor, ops });
                 if round.size.is_full() {
@@ -381,23 +393,28 @@ impl ImportTarget<'_> {
         self.send(round).await
     }
 
-    async fn send(&mut self, ImportRound { actors, notes, .. }: ImportRound) -> anyhow::Result<()> {
-        let (progress, mut counted) = (&mut self.progress, 0);
-        let committed = |at: usize| {
-            let (request, is_counted) = notes[at];
-            counted += u64::from(is_counted);
-            if let Some(Err(error)) = progress.as_mut().map(|progress| progress.add(request)) {
+    async fn send(
+        &mut self,
+        ImportRound {
+            actors, receipts, ..
+        }: ImportRound,
+    ) -> anyhow::Result<()> {
+        let (progress, mut actor_count) = (&mut self.progress, 0);
+        let on_commit = |index: usize| {
+            let (digest, is_counted) = receipts[index];
+            actor_count += u64::from(is_counted);
+            if let Some(Err(error)) = progress.as_mut().map(|progress| progress.add(digest)) {
                 print_note(format_args!(
                     "If this import is interrupted, parts of it will be done again: {error}"
                 ));
                 *progress = None;
             }
         };
-        let sent = self
+        let result = self
             .client
-            .load(&actors, self.overwrite, &mut self.totals, committed)
+            .load(&actors, self.overwrite, &mut self.totals, on_commit)
             .await;
-        self.totals.actors += counted;
-        sent
+        self.totals.actors += actor_count;
+        result
     }
 }

@@ -11,7 +11,7 @@ use crate::client::ApiRequest;
 use crate::context::{ClientContext, NodeSelector};
 
 /// Characters that must be escaped in a request line. All others are sent as given.
-const PATH: &AsciiSet = &CONTROLS
+const PATH_ESCAPES: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
     .add(b'<')
@@ -53,7 +53,7 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     // Here `--app-id` is the app to invoke and does not select the node.
-    let context = context.at(NodeSelector {
+    let context = context.with_node(NodeSelector {
         app_id: None,
         address: args.address,
     });
@@ -69,13 +69,13 @@ pub async fn run(
     };
     // Any node can reach every app, so an app on another machine is invoked through a node of this
     // one.
-    let endpoint = context.endpoint_of(&args.app_id)?;
-    let method = utf8_percent_encode(args.method.trim_start_matches('/'), PATH);
+    let endpoint = context.endpoint_for_app(&args.app_id)?;
+    let method = utf8_percent_encode(args.method.trim_start_matches('/'), PATH_ESCAPES);
     let mut request = ApiRequest {
         method: args.verb.to_ascii_uppercase(),
         path: format!(
             "/v1.0/invoke/{}/method/{method}",
-            utf8_percent_encode(&args.app_id, PATH)
+            utf8_percent_encode(&args.app_id, PATH_ESCAPES)
         ),
         headers: Vec::new(),
         body: body.into(),
@@ -99,17 +99,17 @@ pub async fn run(
             .headers
             .push(("content-type".into(), "application/json".into()));
     }
-    let answer = endpoint.ask(request).await?;
-    if !answer.status.is_success() {
+    let response = endpoint.fetch(request).await?;
+    if !response.status.is_success() {
         bail!(
             "app {} answered {}: {}",
             args.app_id,
-            answer.status,
-            answer.text().trim()
+            response.status,
+            response.text().trim()
         );
     }
-    out.write_all(&answer.body)?;
-    if !answer.body.is_empty() && !answer.body.ends_with(b"\n") {
+    out.write_all(&response.body)?;
+    if !response.body.is_empty() && !response.body.ends_with(b"\n") {
         writeln!(out)?;
     }
     match context.program {

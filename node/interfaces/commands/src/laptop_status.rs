@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, StatusAnswer};
-use callboard_util::human::counted;
+use callboard_util::human::pluralize;
 
 use crate::table::printable;
 
@@ -14,14 +14,14 @@ use crate::table::printable;
 const MAX_NAMES: usize = 8;
 
 pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
-    let up: Vec<_> = nodes
+    let live_nodes: Vec<_> = nodes
         .iter()
         .filter(|node| node.state != ListedNodeState::Down)
         .collect();
-    let first = format!(
+    let headline = format!(
         "{}: {} in cluster {}.",
         verdict(&status.problems),
-        counted(up.len(), "node runs", "nodes run"),
+        pluralize(live_nodes.len(), "node runs", "nodes run"),
         status.name.as_deref().unwrap_or_default(),
     );
     let data = match status.ephemeral {
@@ -34,8 +34,8 @@ pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
         .splitting_to
         .map(|target| format!(" It splits: {total} of {target} partitions."));
     [
-        printable(&first),
-        printable(&apps(&up)),
+        printable(&headline),
+        printable(&format_apps(&live_nodes)),
         data.to_owned() + &splits.unwrap_or_default(),
     ]
 }
@@ -49,7 +49,7 @@ pub fn verdict(problems: &[ListedProblem]) -> &'static str {
     }
 }
 
-fn apps(nodes: &[&ListedNode]) -> String {
+fn format_apps(nodes: &[&ListedNode]) -> String {
     let mut apps: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for node in nodes {
         if let Some(app) = &node.app {
@@ -58,22 +58,25 @@ fn apps(nodes: &[&ListedNode]) -> String {
                 .extend(node.types.iter().cloned());
         }
     }
-    let named = apps.into_iter().map(|(app, types)| match types.is_empty() {
+    let app_list = apps.into_iter().map(|(app, types)| match types.is_empty() {
         true => app.to_owned(),
-        false => format!("{app} (actors: {})", some_of(types.into_iter().collect())),
+        false => format!(
+            "{app} (actors: {})",
+            join_truncated(types.into_iter().collect())
+        ),
     });
-    let named = some_of(named.collect());
+    let app_list = join_truncated(app_list.collect());
     format!(
         "Apps: {}.",
-        if named.is_empty() {
+        if app_list.is_empty() {
             "none"
         } else {
-            named.as_str()
+            app_list.as_str()
         }
     )
 }
 
-fn some_of(mut names: Vec<String>) -> String {
+fn join_truncated(mut names: Vec<String>) -> String {
     if names.len() > MAX_NAMES {
         let more = names.split_off(MAX_NAMES).len();
         names.push(format!("and {more} more"));

@@ -27,12 +27,12 @@ use callboard_dapr::reminder::job;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_registry_core::restore::{append_row, is_stored_first};
-use callboard_types::{ActorKey, SHARDS_NAMESPACE, bucket, is_of_actor_keys};
+use callboard_types::{ActorKey, SHARDS_NAMESPACE, bucket, is_actor_idempotency_namespace};
 
-pub use self::client::{ImportClient, parsed};
+pub use self::client::{ImportClient, parse_response};
 pub use self::reminders::remaining_reminder;
 use self::round::LoadRound;
-pub use self::round::{BatchRoom, REMINDER_TEXTS, RoundSize};
+pub use self::round::{BatchCapacity, REMINDER_OVERHEAD_BYTES, RoundSize};
 pub use self::totals::LoadTotals;
 use crate::operator_client::OperatorClient;
 
@@ -43,7 +43,7 @@ mod totals;
 
 /// The most bytes of registry rows in one commit, unless one row has more. The leader holds other
 /// writes meanwhile.
-const REGISTRY_BYTES: usize = 256 << 10;
+const MAX_REGISTRY_BYTES: usize = 256 << 10;
 
 /// What becomes of rows that the cluster has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,18 +66,18 @@ pub struct RowLoader {
     /// The table of the registry rows for the next request, and their bytes.
     registry: (Option<u8>, Vec<u8>),
     /// The rows that come last, as JSON lines, and how many there are.
-    held: Option<BufWriter<File>>,
-    held_rows: u64,
+    deferred: Option<BufWriter<File>>,
+    deferred_rows: u64,
     /// The actor of the last row that was pushed.
-    last: Option<ActorKey>,
+    last_actor: Option<ActorKey>,
     /// How many steps were taken or left out. A step is a row, or the deletion of an actor.
     steps: u64,
     /// The highest revision that the source is known to have given out.
-    highest: u64,
+    highest_revision: u64,
     /// The cluster's revisions were raised above this one.
-    raised: Option<u64>,
+    raised_above: Option<u64>,
     /// How many steps of a restore the cluster has counted.
-    marked_steps: u64,
+    recorded_steps: u64,
     totals: LoadTotals,
 }
 
@@ -88,22 +88,22 @@ impl RowLoader {
             mode,
             round: LoadRound::default(),
             registry: (None, Vec::new()),
-            held: None,
-            held_rows: 0,
-            last: None,
+            deferred: None,
+            deferred_rows: 0,
+            last_actor: None,
             steps: 0,
-            highest: 0,
-            raised: None,
-            marked_steps: 0,
+            highest_revision: 0,
+            raised_above: None,
+            recorded_steps: 0,
             totals: LoadTotals::default(),
         }
     }
 
     /// Loads for a run of a restore. It leaves out the first `steps`, and tells the cluster of the
     /// later ones.
-    pub fn of_restore(node: OperatorClient, run: u64, steps: u64) -> Self {
+    pub fn for_restore(node: OperatorClient, run: u64, steps: u64) -> Self {
         let mut loader = Self {
-            marked_steps: steps,
+            recorded_steps: steps,
             ..Self::new(node, LoadMode::Replace)
         };
         loader.client.run = Some(run);
@@ -112,7 +112,7 @@ impl RowLoader {
 
     /// Takes a row. Sends a request if it has enough rows for one.
     pub async fn push(&mut self, record: BackupRecord) -> anyhow::Result<()> {
-        let comes_last = match &record {
+        let is_deferred = match &record {
             BackupRecord::ActorType { .. } => false,
             BackupRecord::Registry { key, .. } => {
                 ensure!(
@@ -122,17 +122,21 @@ impl RowLoader {
                 !is_stored_first(key)
             }
             // The owner forgets the idempotency keys of an actor when it replaces the actor.
-            BackupRecord::State { actor, .. } if is_of_actor_keys(&actor.namespace) => true,
+            BackupRecord::State { actor, .. }
+                if is_actor_idempotency_namespace(&actor.namespace) =>
+            {
+                true
+            }
             BackupRecord::State { actor, key, .. } => {
                 self.begin_actor(actor).await?;
                 &*actor.namespace == SHARDS_NAMESPACE && key.as_str() == HEAD_KEY
             }
             // An export has them far behind the rows of their instance.
-            BackupRecord::Reminder { actor, .. } if actor.is_instance() => true,
+            BackupRecord::Reminder { actor, .. } if actor.is_workflow_instance() => true,
             BackupRecord::Reminder { actor, .. } => self.begin_actor(actor).await.map(|()| true)?,
         };
-        if comes_last {
-            self.hold(&record).context("write a temporary file")
+        if is_deferred {
+            self.defer(&record).context("write a temporary file")
         } else {
             self.stage(record).await
         }
@@ -145,24 +149,24 @@ impl RowLoader {
 
     /// Sends all that is left.
     pub async fn finish(self) -> anyhow::Result<LoadTotals> {
-        self.finish_showing(|_| {}).await
+        self.finish_with_progress(|_| {}).await
     }
 
     /// As [`Self::finish`]. `progress` gets the fraction of the rows that come last, from 0 to 1.
-    pub async fn finish_showing(
+    pub async fn finish_with_progress(
         mut self,
         mut progress: impl FnMut(f64),
     ) -> anyhow::Result<LoadTotals> {
         self.flush().await?;
-        if let Some(held) = self.held.take() {
-            let mut file = held
+        if let Some(deferred) = self.deferred.take() {
+            let mut file = deferred
                 .into_inner()
                 .map_err(|error| error.into_error())
                 .context("write a temporary file")?;
             file.rewind()?;
             for (done, line) in BufReader::new(file).split(b'\n').enumerate() {
                 self.stage(BackupRecord::from_line(&line?)?).await?;
-                progress(done as f64 / self.held_rows as f64);
+                progress(done as f64 / self.deferred_rows as f64);
             }
             self.flush().await?;
         }
@@ -172,17 +176,18 @@ impl RowLoader {
     /// Counts the actor at its first row, and deletes it if it is to be replaced. State stores and
     /// the jobs of an app are never deleted as a whole.
     async fn begin_actor(&mut self, actor: &ActorKey) -> anyhow::Result<()> {
-        if self.last.as_ref() == Some(actor) || bucket::is_of_buckets(&actor.namespace) {
+        if self.last_actor.as_ref() == Some(actor) || bucket::is_bucket_namespace(&actor.namespace)
+        {
             return Ok(());
         }
-        self.last = Some(actor.clone());
-        if job::app_of(&actor.actor_type).is_some() {
+        self.last_actor = Some(actor.clone());
+        if job::parse_app_id(&actor.actor_type).is_some() {
             return Ok(());
         }
         self.totals.actors += 1;
         // In an import, too, a workflow instance is replaced or kept as a whole.
-        if self.mode == LoadMode::Replace || actor.is_instance() {
-            if !self.is_done() {
+        if self.mode == LoadMode::Replace || actor.is_workflow_instance() {
+            if !self.is_step_done() {
                 self.add(actor, ActorOp::DeleteActor).await?;
             }
             self.steps += 1;
@@ -190,20 +195,20 @@ impl RowLoader {
         Ok(())
     }
 
-    fn hold(&mut self, record: &BackupRecord) -> std::io::Result<()> {
-        let file = match self.held.take() {
+    fn defer(&mut self, record: &BackupRecord) -> std::io::Result<()> {
+        let file = match self.deferred.take() {
             Some(file) => file,
             None => BufWriter::new(tempfile::tempfile()?),
         };
         let mut line = Vec::new();
         record.write_line(&mut line);
-        self.held_rows += 1;
-        self.held.insert(file).write_all(&line)
+        self.deferred_rows += 1;
+        self.deferred.insert(file).write_all(&line)
     }
 
     /// Puts a row into the next request.
     async fn stage(&mut self, record: BackupRecord) -> anyhow::Result<()> {
-        if !self.is_done() {
+        if !self.is_step_done() {
             match record {
                 BackupRecord::ActorType {
                     namespace,
@@ -225,7 +230,7 @@ impl RowLoader {
                     self.add_to_registry(&key, &value).await?
                 }
                 BackupRecord::State { actor, key, value } => {
-                    self.highest = self.highest.max(value.revision);
+                    self.highest_revision = self.highest_revision.max(value.revision);
                     self.add(
                         &actor,
                         ActorOp::Upsert {
@@ -251,15 +256,15 @@ impl RowLoader {
     }
 
     /// Whether an earlier run has taken the next step.
-    fn is_done(&self) -> bool {
-        self.steps < self.marked_steps
+    fn is_step_done(&self) -> bool {
+        self.steps < self.recorded_steps
     }
 
     async fn add(&mut self, actor: &ActorKey, op: ActorOp) -> anyhow::Result<()> {
-        let mut waiting = Some(op);
-        while let Some(op) = waiting.take().and_then(|op| self.round.add(actor, op)) {
+        let mut pending = Some(op);
+        while let Some(op) = pending.take().and_then(|op| self.round.add(actor, op)) {
             self.flush().await?;
-            waiting = Some(op);
+            pending = Some(op);
         }
         Ok(())
     }
@@ -267,7 +272,7 @@ impl RowLoader {
     async fn add_to_registry(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         let table = key.first().copied();
         if self.registry.0 != table
-            || self.registry.1.len() + key.len() + value.len() > REGISTRY_BYTES
+            || self.registry.1.len() + key.len() + value.len() > MAX_REGISTRY_BYTES
         {
             self.flush().await?;
         }
@@ -280,9 +285,9 @@ impl RowLoader {
     /// Sends all steps that were counted, and then tells the cluster their number.
     async fn flush(&mut self) -> anyhow::Result<()> {
         // A restore has raised the revisions at its beginning.
-        if self.client.run.is_none() && self.raised < Some(self.highest) {
-            self.client.raise_revisions(self.highest).await?;
-            self.raised = Some(self.highest);
+        if self.client.run.is_none() && self.raised_above < Some(self.highest_revision) {
+            self.client.raise_revisions(self.highest_revision).await?;
+            self.raised_above = Some(self.highest_revision);
         }
         let rows = std::mem::take(&mut self.registry.1);
         if let Some(run) = self.client.run.filter(|_| !rows.is_empty()) {
@@ -300,14 +305,14 @@ impl RowLoader {
                 |_| {},
             )
             .await?;
-        if let Some(run) = self.client.run.filter(|_| self.marked_steps < self.steps) {
+        if let Some(run) = self.client.run.filter(|_| self.recorded_steps < self.steps) {
             self.client
-                .ask(RecordRestoreProgress {
+                .request(RecordRestoreProgress {
                     run,
                     steps: self.steps,
                 })
                 .await?;
-            self.marked_steps = self.steps;
+            self.recorded_steps = self.steps;
         }
         Ok(())
     }
@@ -315,5 +320,5 @@ impl RowLoader {
 
 /// Whether the actors of this type are workflow instances.
 pub fn is_workflow_type(actor_type: &str) -> bool {
-    ActorKey::new("", actor_type, "").is_instance()
+    ActorKey::new("", actor_type, "").is_workflow_instance()
 }

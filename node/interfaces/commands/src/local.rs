@@ -15,11 +15,11 @@ use clap::{Args, ValueEnum};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::context::{ClientContext, known};
+use crate::context::{ClientContext, running_nodes_hint};
 use crate::table;
 
 /// How long `stop` waits for a node to drain. The node continues to drain after that.
-const STOP_WAIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often `stop` checks whether the node has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -40,14 +40,14 @@ impl StopArgs {
     /// Adds the apps of the other two arguments to `app_ids`.
     pub fn collect_app_ids(
         &mut self,
-        app_ids_of: impl Fn(&std::path::Path) -> anyhow::Result<Vec<String>>,
+        read_app_ids: impl Fn(&std::path::Path) -> anyhow::Result<Vec<String>>,
     ) -> Result<(), clap::Error> {
         self.app_ids.append(&mut self.ids);
         if let Some(file) = self.run_file.take() {
-            let unread =
+            let read_error =
                 |error| clap::Error::raw(ErrorKind::Io, format!("--run-file {file}: {error:#}\n"));
             self.app_ids
-                .extend(app_ids_of(file.as_ref()).map_err(unread)?);
+                .extend(read_app_ids(file.as_ref()).map_err(read_error)?);
         }
         if self.app_ids.is_empty() {
             let missing = "--app-id: missing: say which app to stop\n";
@@ -112,8 +112,8 @@ pub fn list(
     args: &ListArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let rows: Vec<_> = context.registry.running().iter().map(as_json).collect();
-    let (columns, none) = match context.program {
+    let rows: Vec<_> = context.registry.running().iter().map(to_json).collect();
+    let (columns, empty_message) = match context.program {
         ProgramName::Callboard => (COLUMNS, "No nodes run here."),
         ProgramName::Dapr | ProgramName::Daprd => (DAPR_COLUMNS, "No Dapr instances found."),
     };
@@ -125,7 +125,7 @@ pub fn list(
     match form {
         ListForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&rows)?)?,
         ListForm::Yaml => write!(out, "{}", serde_yaml_ng::to_string(&rows)?)?,
-        ListForm::Table if rows.is_empty() => writeln!(out, "{none}")?,
+        ListForm::Table if rows.is_empty() => writeln!(out, "{empty_message}")?,
         ListForm::Table => {
             let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
             let cells = |row: &Value| -> Vec<String> {
@@ -142,16 +142,16 @@ pub fn list(
 }
 
 /// The fields of `dapr list -o json`, and some more.
-fn as_json(entry: &RunningNode) -> Value {
-    let shown = |path: Option<&PathBuf>| {
+fn to_json(entry: &RunningNode) -> Value {
+    let format_path = |path: Option<&PathBuf>| {
         path.map(|path| path.display().to_string())
             .unwrap_or_default()
     };
     // Between a program and the one that has started it, there is a supervisor.
-    let app = port_holder::children(entry.pid)
+    let app_pid = port_holder::children(entry.pid)
         .flat_map(port_holder::children)
         .next();
-    let launcher = entry
+    let launcher_pid = entry
         .template
         .as_ref()
         .and_then(|_| port_holder::parent(port_holder::parent(entry.pid)?));
@@ -162,16 +162,16 @@ fn as_json(entry: &RunningNode) -> Value {
         "appPort": entry.app_port.unwrap_or(0),
         "metricsEnabled": entry.metrics_port.is_some(),
         "command": entry.command,
-        "age": age(entry.created),
-        "created": local_time(entry.created),
+        "age": format_age(entry.created),
+        "created": format_local_time(entry.created),
         "daprdPid": entry.pid,
-        "cliPid": launcher.unwrap_or(entry.pid),
-        "appPid": app.unwrap_or(0),
+        "cliPid": launcher_pid.unwrap_or(entry.pid),
+        "appPid": app_pid.unwrap_or(0),
         "maxRequestBodySize": entry.max_body,
         "httpReadBufferSize": entry.read_buffer,
-        "runTemplatePath": shown(entry.template.as_ref().map(|template| &template.path)),
-        "appLogPath": shown(entry.app_log.as_ref()),
-        "daprdLogPath": shown(entry.node_log.as_ref()),
+        "runTemplatePath": format_path(entry.template.as_ref().map(|template| &template.path)),
+        "appLogPath": format_path(entry.app_log.as_ref()),
+        "daprdLogPath": format_path(entry.node_log.as_ref()),
         "runTemplateName": entry.template.as_ref().map(|template| &*template.name).unwrap_or_default(),
         "metricsPort": entry.metrics_port,
         "internalGrpcPort": entry.peer_port,
@@ -184,18 +184,18 @@ fn as_json(entry: &RunningNode) -> Value {
 }
 
 /// A time of this machine's clock, in the unusual form that Dapr's launcher prints.
-fn local_time(seconds: u64) -> String {
-    let at = i64::try_from(seconds)
+fn format_local_time(seconds: u64) -> String {
+    let time = i64::try_from(seconds)
         .ok()
         .and_then(|seconds| DateTime::from_timestamp(seconds, 0))
         .unwrap_or_default();
-    at.with_timezone(&Local)
+    time.with_timezone(&Local)
         .format("%Y-%m-%d %H:%M.%S")
         .to_string()
 }
 
 /// `45s`, `12m`, `3h`, `2d`.
-fn age(created: u64) -> String {
+fn format_age(created: u64) -> String {
     let seconds = std::time::UNIX_EPOCH
         .elapsed()
         .unwrap_or_default()
@@ -211,11 +211,11 @@ fn age(created: u64) -> String {
 
 /// Prints the log file of a running app. If there is none, the error says where its output goes.
 pub fn logs(context: &ClientContext<'_>, app_id: &str, out: &mut impl Write) -> anyhow::Result<u8> {
-    let running = context.running();
+    let running = context.running_nodes();
     let Some(entry) = running.iter().rev().find(|entry| entry.app_id == app_id) else {
-        let known = known(&running);
+        let hint = running_nodes_hint(&running);
         bail!(
-            "no node of app {app_id} runs here{known}; `run -f` keeps logs in .dapr/logs of each \
+            "no node of app {app_id} runs here{hint}; `run -f` keeps logs in .dapr/logs of each \
              app's folder"
         );
     };
@@ -248,40 +248,40 @@ pub async fn stop(
     args: &StopArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let running = context.running();
-    let (mut failed, mut found) = (0, 0);
+    let running = context.running_nodes();
+    let (mut exit_code, mut total_stopped) = (0, 0);
     for app_id in &args.app_ids {
         let mut stopped = 0;
         for entry in running.iter().filter(|entry| entry.app_id == *app_id) {
-            match stop_one(entry).await {
+            match stop_node(entry).await {
                 Ok(()) => stopped += 1,
                 Err(error) => {
                     writeln!(out, "failed to stop app id {app_id}: {error}")?;
-                    failed = 1;
+                    exit_code = 1;
                 }
             }
         }
-        found += stopped;
+        total_stopped += stopped;
         if stopped > 0 {
             writeln!(out, "✅  app stopped successfully: {app_id}")?;
-        } else if failed == 0 {
+        } else if exit_code == 0 {
             writeln!(
                 out,
                 "failed to stop app id {app_id}: couldn't find app id {app_id}{}",
-                known(&running)
+                running_nodes_hint(&running)
             )?;
         }
     }
     // Of several apps, some may have ended by themselves.
-    Ok(if found == 0 { 1 } else { failed })
+    Ok(if total_stopped == 0 { 1 } else { exit_code })
 }
 
 /// Whether the node's process still runs. Its pid may belong to another process by now.
 fn is_running(entry: &RunningNode) -> bool {
-    port_holder::started(entry.pid) == Some(entry.started_ticks)
+    port_holder::start_ticks(entry.pid) == Some(entry.started_ticks)
 }
 
-async fn stop_one(entry: &RunningNode) -> anyhow::Result<()> {
+async fn stop_node(entry: &RunningNode) -> anyhow::Result<()> {
     // A service may name any pid in its entry.
     ensure!(
         entry.realm.service_user.is_none(),
@@ -294,13 +294,13 @@ async fn stop_one(entry: &RunningNode) -> anyhow::Result<()> {
         return Ok(());
     };
     kill_process(pid, Signal::TERM)?;
-    let asked = Instant::now();
+    let signalled_at = Instant::now();
     while is_running(entry) {
-        if asked.elapsed() > STOP_WAIT {
+        if signalled_at.elapsed() > STOP_TIMEOUT {
             bail!(
                 "process {} still drains after {} s",
                 entry.pid,
-                STOP_WAIT.as_secs()
+                STOP_TIMEOUT.as_secs()
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -19,7 +19,7 @@ pub fn read(
     role: OperatorRole,
 ) -> anyhow::Result<String> {
     for dir in registry.member_dirs(node) {
-        let file = role.file(&data_dir::shared_data_of(&dir).unwrap_or(dir));
+        let file = role.file(&data_dir::shared_data_dir(&dir).unwrap_or(dir));
         match node.read_file(&file) {
             Ok(line) => return Ok(printable(line.trim())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -54,8 +54,10 @@ pub fn node_at<'a>(endpoint: &ApiEndpoint, running: &'a [RunningNode]) -> Option
     running.iter().find(is_registered).or_else(|| {
         let mut addresses = endpoint.authority.to_socket_addrs().ok()?;
         // Only an address of this machine can be bound.
-        let here = addresses.find(|address| UdpSocket::bind((address.ip(), 0)).is_ok())?;
-        running.iter().find(|entry| entry.http_port == here.port())
+        let local_address = addresses.find(|address| UdpSocket::bind((address.ip(), 0)).is_ok())?;
+        running
+            .iter()
+            .find(|entry| entry.http_port == local_address.port())
     })
 }
 

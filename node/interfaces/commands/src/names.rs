@@ -11,7 +11,7 @@ use callboard_registry_core::names::OwnedKind;
 use clap::{Args, Subcommand};
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-use crate::paging::{RowRange, pages};
+use crate::paging::{RowRange, fetch_pages};
 use crate::table;
 
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ enum NameAction {
 #[derive(Debug, Args)]
 struct OwnedNameArgs {
     /// What the name stands for
-    #[arg(value_parser = OwnedKind::ALL.map(OwnedKind::word))]
+    #[arg(value_parser = OwnedKind::ALL.map(OwnedKind::as_str))]
     kind: String,
     /// The name, as apps write it
     name: String,
@@ -86,9 +86,9 @@ pub async fn run(
                     report,
                 },
         }) => {
-            let context = &context.at(report.node);
+            let context = &context.with_node(report.node);
             let row = context
-                .ask(ShareName {
+                .request(ShareName {
                     namespace,
                     kind,
                     name,
@@ -107,9 +107,9 @@ pub async fn run(
                     report,
                 },
         }) => {
-            let context = &context.at(report.node);
+            let context = &context.with_node(report.node);
             let row = context
-                .ask(MoveName {
+                .request(MoveName {
                     namespace,
                     kind,
                     name,
@@ -124,9 +124,9 @@ pub async fn run(
             namespace,
             report,
         })) => {
-            let context = &context.at(report.node);
+            let context = &context.with_node(report.node);
             let row = context
-                .ask(FreeName {
+                .request(FreeName {
                     namespace,
                     kind,
                     name,
@@ -139,8 +139,8 @@ pub async fn run(
             print(context, vec![row], report.form, out).await
         }
         None => {
-            let context = &context.at(report.node);
-            let found = pages(
+            let context = &context.with_node(report.node);
+            let found = fetch_pages(
                 context,
                 ListNames {
                     namespace,
@@ -175,7 +175,7 @@ async fn print(
         table::show(out, &["NAMESPACE", "KIND", "NAME", "APPS", "REASON"], rows)?;
     }
     if !context
-        .ask(ListNames {
+        .request(ListNames {
             limit: PageLimit(1),
             ..Default::default()
         })

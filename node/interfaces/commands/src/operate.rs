@@ -49,50 +49,53 @@ pub async fn status(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let ReportArgs { form, node } = args.report;
-    let context = &context.at(node);
+    let context = &context.with_node(node);
     if context.env.get("DAPR_HTTP_PORT").is_none() {
         // The status names its cluster, and no other one runs here. So the user needs no message
         // about the choice.
-        context.told.call_once(|| ());
+        context.announce_node.call_once(|| ());
     }
-    let answer = if args.wait {
-        until_may_stop(context, args.timeout).await?
+    let response = if args.wait {
+        wait_until_may_stop(context, args.timeout).await?
     } else {
-        context.ask(GetStatus {}).await?
+        context.request(GetStatus {}).await?
     };
     if form == OutputForm::Json {
-        return json(&answer, out);
+        return json(&response, out);
     }
-    let backups = answer.backups.iter().map(backup::status_line);
+    let backups = response.backups.iter().map(backup::status_line);
     let mut lines: Vec<String> = Vec::new();
-    if answer.nodes.storage == 1 {
-        let nodes = context.ask(ListNodes::default()).await?;
-        lines.extend(laptop_status::lines(&answer, &nodes.nodes));
+    if response.nodes.storage == 1 {
+        let nodes = context.request(ListNodes::default()).await?;
+        lines.extend(laptop_status::lines(&response, &nodes.nodes));
         lines.extend(backups.map(|line| format!("Backup: {line}.")));
     } else {
-        lines.extend(status_lines(&answer));
-        lines.extend(zone_line(&answer));
-        lines.extend(answer.transfers.iter().map(transfer_line));
+        lines.extend(status_lines(&response));
+        lines.extend(zone_line(&response));
+        lines.extend(response.transfers.iter().map(transfer_line));
         lines.extend(backups.map(|line| format!("Backup      {line}")));
-        lines.push(format!("{}.", verdict(&answer.problems)));
+        lines.push(format!("{}.", verdict(&response.problems)));
     }
     for line in lines {
         writeln!(out, "{line}")?;
     }
-    print_problems(&answer.problems, out)?;
+    print_problems(&response.problems, out)?;
     Ok(0)
 }
 
 /// Asks until the status allows the next stop, and prints what it waits for. The node may still be
 /// starting.
-async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Result<StatusAnswer> {
-    let mut printed = String::new();
-    let asking = async {
+async fn wait_until_may_stop(
+    context: &ClientContext<'_>,
+    seconds: u32,
+) -> anyhow::Result<StatusAnswer> {
+    let mut last_reason = String::new();
+    let poll = async {
         loop {
-            let why = match context.ask(GetStatus {}).await {
-                Ok(answer) => match hindrances(&answer) {
-                    Some(why) => why,
-                    None => return Ok(answer),
+            let reason = match context.request(GetStatus {}).await {
+                Ok(response) => match stop_blockers(&response) {
+                    Some(reason) => reason,
+                    None => return Ok(response),
                 },
                 // No wait mends a wrong token.
                 Err(error)
@@ -103,22 +106,22 @@ async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Re
                 }
                 Err(error) => format!("{:#}", anyhow::Error::new(error)),
             };
-            if why != printed {
+            if reason != last_reason {
                 // The line may be lost if stderr is closed.
-                let _ = writeln!(std::io::stderr(), "Waiting: {why}");
-                printed = why;
+                let _ = writeln!(std::io::stderr(), "Waiting: {reason}");
+                last_reason = reason;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     };
-    let answer = tokio::time::timeout(Duration::from_secs(seconds.into()), asking).await;
-    answer
+    let response = tokio::time::timeout(Duration::from_secs(seconds.into()), poll).await;
+    response
         .ok()
-        .with_context(|| format!("after {seconds} s, no node may be stopped yet: {printed}"))?
+        .with_context(|| format!("after {seconds} s, no node may be stopped yet: {last_reason}"))?
 }
 
 /// Why no node may be stopped. `None`: one may.
-fn hindrances(status: &StatusAnswer) -> Option<String> {
+fn stop_blockers(status: &StatusAnswer) -> Option<String> {
     (!status.may_stop).then(|| match status.problems.as_slice() {
         [] => "a node stops, or copies are moving".to_owned(),
         problems => problems
@@ -134,22 +137,22 @@ pub async fn nodes(
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let answer = context.ask(ListNodes::default()).await?;
+    let response = context.request(ListNodes::default()).await?;
     if form == OutputForm::Json {
-        return json(&answer, out);
+        return json(&response, out);
     }
     let titles = [
         "NAME", "ID", "STATE", "ROLE", "ZONE", "ADDRESS", "APP", "TYPES", "LEADS", "HOLDS",
         "VERSION",
     ];
-    let rows: Vec<_> = answer.nodes.into_iter().map(node_row).collect();
+    let rows: Vec<_> = response.nodes.into_iter().map(node_row).collect();
     table::print(out, &titles, &rows)?;
     writeln!(
         out,
         "\n* the node that answers. {}",
-        may_fail(answer.storage_nodes, answer.may_fail)
+        fault_tolerance_line(response.storage_nodes, response.may_fail)
     )?;
-    print_problems(&answer.problems, out)?;
+    print_problems(&response.problems, out)?;
     Ok(0)
 }
 
@@ -158,9 +161,9 @@ pub async fn partitions(
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let answer = context.ask(ListPartitions {}).await?;
+    let response = context.request(ListPartitions {}).await?;
     if form == OutputForm::Json {
-        return json(&answer, out);
+        return json(&response, out);
     }
     let titles = [
         "PARTITION",
@@ -173,20 +176,24 @@ pub async fn partitions(
         "APPLIED",
         "LEASE",
     ];
-    let groups = answer
+    let groups = response
         .partitions
         .iter()
-        .chain([&answer.meta])
-        .chain(&answer.registry);
+        .chain([&response.meta])
+        .chain(&response.registry);
     let rows: Vec<_> = groups.map(partition_row).collect();
     table::print(out, &titles, &rows)?;
-    let silent: Vec<_> = answer
+    let unresponsive: Vec<_> = response
         .silent
         .iter()
         .map(|node| node.name.as_str())
         .collect();
-    if !silent.is_empty() {
-        writeln!(out, "\nUp, but without an answer: {}", silent.join(", "))?;
+    if !unresponsive.is_empty() {
+        writeln!(
+            out,
+            "\nUp, but without an answer: {}",
+            unresponsive.join(", ")
+        )?;
     }
     Ok(0)
 }
@@ -199,11 +206,11 @@ pub enum NodeOperation {
 }
 
 impl NodeOperation {
-    async fn ask(self, client: &OperatorClient) -> Result<DepartureAnswer, ClusterApiError> {
+    async fn send(self, client: &OperatorClient) -> Result<DepartureAnswer, ClusterApiError> {
         match self {
             NodeOperation::Drain => {
                 client
-                    .ask(DrainNode {
+                    .request(DrainNode {
                         node: None,
                         wait: WAIT_SECONDS,
                     })
@@ -211,7 +218,7 @@ impl NodeOperation {
             }
             NodeOperation::Leave => {
                 client
-                    .ask(LeaveCluster {
+                    .request(LeaveCluster {
                         node: None,
                         wait: WAIT_SECONDS,
                     })
@@ -220,7 +227,7 @@ impl NodeOperation {
         }
     }
 
-    const fn done(self) -> &'static str {
+    const fn success_message(self) -> &'static str {
         match self {
             NodeOperation::Drain => {
                 "Drained: the node holds nothing. After a restart it takes part again."
@@ -237,50 +244,53 @@ pub async fn run(
     args: ReportArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let mut context = context.at(args.node);
-    context.about = CommandScope::Node;
+    let mut context = context.with_node(args.node);
+    context.scope = CommandScope::Node;
     let client = context.client()?;
-    let mut printed = None;
+    let mut last_line = None;
     loop {
-        let answer = step(&client, operation, printed.is_some()).await?;
-        if answer.done {
+        let response = send_with_retries(&client, operation, last_line.is_some()).await?;
+        if response.done {
             match args.form {
-                OutputForm::Json => json(&answer, out)?,
-                OutputForm::Table => writeln!(out, "{}", operation.done()).map(|()| 0)?,
+                OutputForm::Json => json(&response, out)?,
+                OutputForm::Table => {
+                    writeln!(out, "{}", operation.success_message()).map(|()| 0)?
+                }
             };
             return Ok(0);
         }
-        let left = progress(&answer);
-        if printed.as_ref() != Some(&left) {
+        let line = format_progress(&response);
+        if last_line.as_ref() != Some(&line) {
             // The line may be lost if stderr is closed.
-            let _ = writeln!(std::io::stderr(), "{left}");
-            printed = Some(left);
+            let _ = writeln!(std::io::stderr(), "{line}");
+            last_line = Some(line);
         }
     }
 }
 
 /// Sends one request. Repeats it if the node is busy, or has answered before.
-async fn step(
+async fn send_with_retries(
     client: &OperatorClient,
     operation: NodeOperation,
-    begun: bool,
+    has_responded: bool,
 ) -> anyhow::Result<DepartureAnswer> {
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        tries += 1;
-        match operation.ask(client).await {
+        attempts += 1;
+        match operation.send(client).await {
             Err(error)
-                if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && tries < MAX_ATTEMPTS => {}
-            Err(ClusterApiError::Unanswered(_)) if begun && tries < MAX_ATTEMPTS => {}
-            Err(ClusterApiError::Unanswered(error)) if begun => {
-                let what = if operation == NodeOperation::Leave {
+                if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && attempts < MAX_ATTEMPTS => {
+            }
+            Err(ClusterApiError::Unanswered(_)) if has_responded && attempts < MAX_ATTEMPTS => {}
+            Err(ClusterApiError::Unanswered(error)) if has_responded => {
+                let hint = if operation == NodeOperation::Leave {
                     "; it may have left by now: ask another node"
                 } else {
                     ""
                 };
-                bail!("the node no longer answers: {error:#}{what}");
+                bail!("the node no longer answers: {error:#}{hint}");
             }
-            answer => return Ok(answer?),
+            response => return Ok(response?),
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -355,7 +365,7 @@ fn status_lines(status: &StatusAnswer) -> Vec<String> {
                 "open"
             }
         ),
-        may_fail(storage, status.may_fail),
+        fault_tolerance_line(storage, status.may_fail),
     ]
 }
 
@@ -366,12 +376,12 @@ fn transfer_line(transfer: &ListedTransfer) -> String {
         to,
         ..
     } = transfer;
-    let left = transfer
+    let time_left = transfer
         .seconds_left
         .map(|seconds| format!(", {} left", human::seconds(seconds)))
         .unwrap_or_default();
     let line = format!(
-        "partition {partition} from {} to {}: {}{left}",
+        "partition {partition} from {} to {}: {}{time_left}",
         from.name,
         to.name,
         transfer.progress()
@@ -380,7 +390,7 @@ fn transfer_line(transfer: &ListedTransfer) -> String {
 }
 
 /// Says that `spare` of the storage nodes may fail.
-pub fn may_fail(storage_nodes: usize, spare: usize) -> String {
+pub fn fault_tolerance_line(storage_nodes: usize, spare: usize) -> String {
     if storage_nodes == 1 {
         return "One node stores the data, so it has the only copy.".to_owned();
     }
@@ -451,12 +461,12 @@ fn node_row(node: ListedNode) -> Vec<String> {
 }
 
 fn partition_row(group: &ListedGroup) -> Vec<String> {
-    let seated = |seat: &str| {
-        let of_seat = group
+    let names_in_seat = |seat: &str| {
+        let replicas = group
             .replicas
             .iter()
             .filter(|replica| replica.seat.as_deref() == Some(seat));
-        of_seat
+        replicas
             .map(|replica| replica.name.as_str())
             .collect::<Vec<_>>()
             .join(", ")
@@ -466,19 +476,19 @@ fn partition_row(group: &ListedGroup) -> Vec<String> {
         optional(group.owner.as_ref().map(|node| &node.name)),
         optional(group.epoch),
         optional(group.leader.as_ref().map(|node| &node.name)),
-        seated("voter"),
-        seated("learner"),
+        names_in_seat("voter"),
+        names_in_seat("learner"),
         optional((group.settled < group.version).then_some("yes")),
         optional(group.applied),
         group.lease_age_ms.map(human::millis).unwrap_or_default(),
     ]
 }
 
-fn progress(left: &DepartureAnswer) -> String {
+fn format_progress(departure: &DepartureAnswer) -> String {
     format!(
         "{} replicas left, {} of them leading",
-        left.held.max(left.placed),
-        left.led
+        departure.held.max(departure.placed),
+        departure.led
     )
 }
 
@@ -511,7 +521,7 @@ mod tests {
                  is.",
             ]
         );
-        assert!(may_fail(3, 0).starts_with("No storage node"));
+        assert!(fault_tolerance_line(3, 0).starts_with("No storage node"));
     }
 
     #[test]
@@ -550,7 +560,7 @@ mod tests {
     #[test]
     fn the_wait_ends_when_a_node_may_be_stopped() {
         let why = |may_stop| {
-            hindrances(&StatusAnswer {
+            stop_blockers(&StatusAnswer {
                 may_fail: 0,
                 may_stop,
                 ..Default::default()
@@ -602,6 +612,6 @@ mod tests {
             placed: 3,
             ..Default::default()
         };
-        assert_eq!(progress(&left), "3 replicas left, 0 of them leading");
+        assert_eq!(format_progress(&left), "3 replicas left, 0 of them leading");
     }
 }

@@ -6,7 +6,7 @@ use callboard_admin::client::{AdminCallError, AdminClient, AdminRefusal};
 use callboard_admin::{EncodedRequest, UnwritableRequest};
 use http::StatusCode;
 
-use crate::client::{ApiAnswer, ApiEndpoint, ApiRequest};
+use crate::client::{ApiEndpoint, ApiRequest, ApiResponse};
 use crate::table::printable;
 
 /// The cluster API of one node. Each request has a connection of its own.
@@ -25,7 +25,7 @@ impl OperatorClient {
     }
 
     /// Adds the operator's credentials.
-    pub fn authorized(&self, request: EncodedRequest) -> ApiRequest {
+    pub fn authorize(&self, request: EncodedRequest) -> ApiRequest {
         let EncodedRequest {
             method,
             target,
@@ -52,17 +52,17 @@ impl AdminClient for OperatorClient {
         request: EncodedRequest,
     ) -> Result<http::Response<Bytes>, ClusterApiError> {
         self.endpoint
-            .ask(self.authorized(request))
+            .fetch(self.authorize(request))
             .await
             .map(Into::into)
             .map_err(ClusterApiError::Unanswered)
     }
 }
 
-impl From<ApiAnswer> for http::Response<Bytes> {
-    fn from(answer: ApiAnswer) -> Self {
-        let mut response = Self::new(answer.body);
-        *response.status_mut() = answer.status;
+impl From<ApiResponse> for http::Response<Bytes> {
+    fn from(api_response: ApiResponse) -> Self {
+        let mut response = Self::new(api_response.body);
+        *response.status_mut() = api_response.status;
         response
     }
 }
@@ -72,7 +72,7 @@ impl From<ApiAnswer> for http::Response<Bytes> {
 pub enum ClusterApiError {
     #[error(transparent)]
     Unwritable(UnwritableRequest),
-    /// No node was found or reached, or its answer broke off.
+    /// No node was found or reached, or its response broke off.
     #[error(transparent)]
     Unanswered(anyhow::Error),
     #[error("{}", refusal_text(.0))]
@@ -126,7 +126,8 @@ mod tests {
     #[test]
     fn an_error_of_the_api_is_shown_as_text() {
         let text = |status, body: &str| {
-            ClusterApiError::Refused(AdminRefusal::of(status, body.as_bytes())).to_string()
+            ClusterApiError::Refused(AdminRefusal::from_response(status, body.as_bytes()))
+                .to_string()
         };
         for (body, reason) in [
             (

@@ -29,10 +29,10 @@ impl RowRange {
 
     /// The size of the next page after `read` rows. `None`: the user wants no more.
     pub fn next_limit(&self, read: usize) -> Option<PageLimit> {
-        let left = self
+        let remaining = self
             .limit
             .map_or(usize::MAX, |limit| limit.saturating_sub(read));
-        (left > 0).then_some(PageLimit(left.min(PageLimit::MAX.0)))
+        (remaining > 0).then_some(PageLimit(remaining.min(PageLimit::MAX.0)))
     }
 }
 
@@ -43,8 +43,8 @@ pub trait PagedRequest: AdminRequest<Body = ()> {
     /// The same request for another page.
     fn page(&self, limit: PageLimit, after: Option<String>) -> Self;
 
-    /// Takes the rows and the cursor of the next page out of an answer.
-    fn take_rows(answer: &mut Self::Response) -> (Vec<Self::Row>, Option<String>);
+    /// Takes the rows and the cursor of the next page out of a response.
+    fn take_rows(response: &mut Self::Response) -> (Vec<Self::Row>, Option<String>);
 }
 
 macro_rules! paged {
@@ -63,7 +63,7 @@ macro_rules! paged {
     )*};
 }
 
-// Request => the field of its answer that has the rows: their type.
+// Request => the field of its response that has the rows: their type.
 paged! {
     GetWorkflow => events: workflows::WorkflowEventLine;
     ListActivations => actors: calls::ActiveActor;
@@ -82,12 +82,12 @@ paged! {
 /// The rows of several pages.
 pub struct RowPages<R: PagedRequest> {
     pub rows: Vec<R::Row>,
-    /// The first answer, without its rows. `None`: the limit is 0.
+    /// The first response, without its rows. `None`: the limit is 0.
     pub first: Option<R::Response>,
 }
 
 /// Reads all rows of `range`. It replaces the request's own `limit` and `after`.
-pub async fn pages<R: PagedRequest>(
+pub async fn fetch_pages<R: PagedRequest>(
     context: &ClientContext<'_>,
     request: R,
     range: &RowRange,
@@ -99,8 +99,8 @@ pub async fn pages<R: PagedRequest>(
     };
     let mut after = range.after.clone();
     while let Some(limit) = range.next_limit(pages.rows.len()) {
-        let answer = client.ask(request.page(limit, after.clone())).await?;
-        after = pages.add(answer, after.as_deref());
+        let response = client.request(request.page(limit, after.clone())).await?;
+        after = pages.add(response, after.as_deref());
         if after.is_none() {
             break;
         }
@@ -109,12 +109,12 @@ pub async fn pages<R: PagedRequest>(
 }
 
 impl<R: PagedRequest> RowPages<R> {
-    /// Adds the rows of an answer. Returns the cursor of the next page, or `None` at the end. A
+    /// Adds the rows of a response. Returns the cursor of the next page, or `None` at the end. A
     /// page without rows is not the end.
-    fn add(&mut self, mut answer: R::Response, after: Option<&str>) -> Option<String> {
-        let (rows, next) = R::take_rows(&mut answer);
+    fn add(&mut self, mut response: R::Response, after: Option<&str>) -> Option<String> {
+        let (rows, next) = R::take_rows(&mut response);
         self.rows.extend(rows);
-        self.first.get_or_insert(answer);
+        self.first.get_or_insert(response);
         next.filter(|next| Some(next.as_str()) != after)
     }
 }

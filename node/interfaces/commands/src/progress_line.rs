@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use callboard_util::human;
 
 /// The pause before the first line, and between two lines on a terminal.
-const ON_TERMINAL: Duration = Duration::from_secs(1);
+const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two lines in a log.
-const IN_LOG: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Erases the line of the cursor (ECMA-48, EL).
 const ERASE: &str = "\r\x1b[2K";
 
@@ -20,10 +20,10 @@ pub struct ProgressLine {
     /// The title of the current phase.
     title: String,
     /// When that phase began, and which fraction was done then.
-    began: (Instant, f64),
-    next: Instant,
+    phase_start: (Instant, f64),
+    next_update: Instant,
     is_terminal: bool,
-    is_shown: bool,
+    is_on_screen: bool,
 }
 
 impl ProgressLine {
@@ -31,35 +31,35 @@ impl ProgressLine {
         let (now, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
         Self {
             title: String::new(),
-            began: (now, 0.0),
-            next: now + ON_TERMINAL,
+            phase_start: (now, 0.0),
+            next_update: now + TERMINAL_INTERVAL,
             is_terminal,
-            is_shown: false,
+            is_on_screen: false,
         }
     }
 
     /// `fraction`: from 0 to 1. Another `title` begins another phase, with an estimate of its own.
     pub fn show(&mut self, title: &str, fraction: f64, detail: &str) {
         let now = Instant::now();
-        if self.title != title || fraction < self.began.1 {
-            (self.title, self.began) = (title.to_owned(), (now, fraction));
+        if self.title != title || fraction < self.phase_start.1 {
+            (self.title, self.phase_start) = (title.to_owned(), (now, fraction));
         }
-        if now < self.next {
+        if now < self.next_update {
             return;
         }
-        self.next = now
+        self.next_update = now
             + if self.is_terminal {
-                ON_TERMINAL
+                TERMINAL_INTERVAL
             } else {
-                IN_LOG
+                LOG_INTERVAL
             };
-        let line = text(
+        let line = format_line(
             title,
             fraction,
             detail,
-            time_left(now - self.began.0, self.began.1, fraction),
+            time_left(now - self.phase_start.0, self.phase_start.1, fraction),
         );
-        self.is_shown = self.is_terminal;
+        self.is_on_screen = self.is_terminal;
         // The line may be lost if stderr is closed.
         let _ = match self.is_terminal {
             true => write!(std::io::stderr(), "{ERASE}{line}"),
@@ -69,7 +69,7 @@ impl ProgressLine {
 
     /// Removes the line from the terminal, so that other text can follow.
     pub fn end(&mut self) {
-        if std::mem::take(&mut self.is_shown) {
+        if std::mem::take(&mut self.is_on_screen) {
             let _ = write!(std::io::stderr(), "{ERASE}");
         }
     }
@@ -81,23 +81,24 @@ impl Drop for ProgressLine {
     }
 }
 
-/// Assumes that the work goes on as fast as it has. `None`: nothing was done in `spent`.
-fn time_left(spent: Duration, from: f64, to: f64) -> Option<Duration> {
-    let seconds = spent.as_secs_f64() * (1.0 - to) / (to - from);
+/// Assumes that the work goes on as fast as it has. `None`: nothing was done in `elapsed`.
+fn time_left(elapsed: Duration, from: f64, to: f64) -> Option<Duration> {
+    let seconds = elapsed.as_secs_f64() * (1.0 - to) / (to - from);
     Duration::try_from_secs_f64(seconds)
         .ok()
         .filter(|_| to > from)
 }
 
-fn text(title: &str, fraction: f64, detail: &str, left: Option<Duration>) -> String {
-    let left = left.map(|left| format!("about {} left", human::seconds(left.as_secs().max(1))));
+fn format_line(title: &str, fraction: f64, detail: &str, remaining: Option<Duration>) -> String {
+    let remaining = remaining
+        .map(|remaining| format!("about {} left", human::seconds(remaining.as_secs().max(1))));
     let parts = [
         format!("{:.0} %", (fraction.clamp(0.0, 1.0) * 100.0).floor()),
         detail.to_owned(),
     ];
     let parts: Vec<_> = parts
         .into_iter()
-        .chain(left)
+        .chain(remaining)
         .filter(|part| !part.is_empty())
         .collect();
     format!("{title}: {}", parts.join(", "))
@@ -110,7 +111,7 @@ mod tests {
     #[test]
     fn the_time_left_follows_from_the_speed_so_far() {
         let line = |seconds, from, to| {
-            text(
+            format_line(
                 "Reading",
                 to,
                 "7 rows",

@@ -12,16 +12,16 @@ use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
 use callboard_ingress_core::bundle::{BundleKind, ProblemList};
 use callboard_ingress_core::flow::compile;
 use callboard_ingress_core::routing::ProxyTable;
-use callboard_ingress_server::deployments::{caller_of, shared_flows};
+use callboard_ingress_server::deployments::{shared_flows, stub_caller};
 use callboard_ingress_server::sources::{
-    BundleSource, bundles_below, read_bundle, read_environment,
+    BundleSource, find_bundles, read_bundle, read_environment,
 };
 use callboard_util::human;
 use clap::{Args, Subcommand};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::client::{ApiAnswer, ApiRequest};
+use crate::client::{ApiRequest, ApiResponse};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
 use crate::operator_client::ClusterApiError;
 use crate::table;
@@ -92,45 +92,48 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     match command {
-        ProxyCommand::List(report) => list(&context.at(report.node), report.form, out).await,
+        ProxyCommand::List(report) => list(&context.with_node(report.node), report.form, out).await,
         ProxyCommand::Deploy {
             bundle,
             revision,
             to,
         } => {
-            let context = &context.at(to.node);
-            let place = place_of(context, to.env).await?;
+            let context = &context.with_node(to.node);
+            let environment = resolve_environment(context, to.env).await?;
             match revision {
                 Some(revision) => {
                     let name = bundle.display().to_string();
                     let deployed =
-                        deploy_revision(context, "apis", (&name, revision), &place).await;
+                        deploy_revision(context, "apis", (&name, revision), &environment).await;
                     if deployed.is_err() {
-                        deploy_revision(context, "sharedflows", (&name, revision), &place)
+                        deploy_revision(context, "sharedflows", (&name, revision), &environment)
                             .await
                             .or(deployed)?;
                     }
-                    writeln!(out, "Revision {revision} of {name} is deployed in {place}")?;
+                    writeln!(
+                        out,
+                        "Revision {revision} of {name} is deployed in {environment}"
+                    )?;
                     Ok(0)
                 }
-                None => deploy(context, &bundle, &place, out).await,
+                None => deploy(context, &bundle, &environment, out).await,
             }
         }
         ProxyCommand::Undeploy { name, from } => {
-            let context = &context.at(from.node);
-            let place = place_of(context, from.env).await?;
+            let context = &context.with_node(from.node);
+            let environment = resolve_environment(context, from.env).await?;
             let path = |kind| {
                 format!(
                     "/v1/o/callboard/e/{}/{kind}/{}/deployments",
-                    encode(&place),
+                    encode(&environment),
                     encode(&name)
                 )
             };
-            if ask(context, "DELETE", path("apis"), Vec::new())
+            if call_management_api(context, "DELETE", path("apis"), Vec::new())
                 .await
                 .is_err()
             {
-                ask(context, "DELETE", path("sharedflows"), Vec::new()).await?;
+                call_management_api(context, "DELETE", path("sharedflows"), Vec::new()).await?;
             }
             writeln!(out, "{name} is not served any more")?;
             Ok(0)
@@ -140,7 +143,14 @@ pub async fn run(
             environment,
         } => check(&bundles, environment.as_deref(), out),
         ProxyCommand::Trace { name, wait, report } => {
-            trace(&context.at(report.node), &name, wait, report.form, out).await
+            trace(
+                &context.with_node(report.node),
+                &name,
+                wait,
+                report.form,
+                out,
+            )
+            .await
         }
         ProxyCommand::Environment { file, node } => {
             // The cluster gets the texts of certificates and keys, not the names of files on this
@@ -149,10 +159,10 @@ pub async fn run(
             let environment = read_environment(Some(&file))?;
             let text = serde_json::to_vec_pretty(&environment.settings)?;
             context
-                .at(node)
+                .with_node(node)
                 .send(SetEnvironment {}, text.into())
                 .await
-                .map_err(only_message)?;
+                .map_err(simplify_error)?;
             writeln!(out, "The cluster has the environment of {}", file.display())?;
             Ok(0)
         }
@@ -164,32 +174,32 @@ fn encode(text: &str) -> String {
 }
 
 /// Sends a request to Apigee's management API, which is no part of the cluster API.
-async fn ask(
+async fn call_management_api(
     context: &ClientContext<'_>,
     method: &str,
     path: String,
     body: Vec<u8>,
-) -> anyhow::Result<ApiAnswer> {
+) -> anyhow::Result<ApiResponse> {
     let request = ApiRequest {
         method: method.to_owned(),
         path,
         headers: Vec::new(),
         body: body.into(),
     };
-    let answer = context
+    let response = context
         .endpoint()?
-        .ask(request.token(context.token()))
+        .fetch(request.token(context.token()))
         .await?;
-    if answer.status.is_success() {
-        return Ok(answer);
+    if response.status.is_success() {
+        return Ok(response);
     }
     Err(anyhow!(
-        AdminRefusal::of(answer.status, &answer.body).message
+        AdminRefusal::from_response(response.status, &response.body).message
     ))
 }
 
 /// Shows a refusal of the cluster API like one of the management API.
-fn only_message(error: ClusterApiError) -> anyhow::Error {
+fn simplify_error(error: ClusterApiError) -> anyhow::Error {
     if let ClusterApiError::Refused(refusal) = error {
         anyhow!(refusal.message)
     } else {
@@ -202,11 +212,14 @@ async fn list(
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let answer = context.ask(ListProxies {}).await.map_err(only_message)?;
+    let response = context
+        .request(ListProxies {})
+        .await
+        .map_err(simplify_error)?;
     if form == OutputForm::Json {
-        return table::json(&answer, out);
+        return table::json(&response, out);
     }
-    if answer.port.is_none() {
+    if response.port.is_none() {
         writeln!(
             out,
             "This node serves no proxies: it has no --ingress-port. --app-id or --address asks \
@@ -225,7 +238,7 @@ async fn list(
             state,
         ]
     };
-    let rows: Vec<_> = answer.proxies.into_iter().map(row).collect();
+    let rows: Vec<_> = response.proxies.into_iter().map(row).collect();
     table::print(
         out,
         &["NAME", "KIND", "REVISION", "ENVIRONMENT", "PATHS", "STATE"],
@@ -235,21 +248,24 @@ async fn list(
 }
 
 /// The environment that the user names, or that the node serves.
-async fn place_of(context: &ClientContext<'_>, given: Option<String>) -> anyhow::Result<String> {
-    if let Some(place) = given {
-        return Ok(place);
+async fn resolve_environment(
+    context: &ClientContext<'_>,
+    requested: Option<String>,
+) -> anyhow::Result<String> {
+    if let Some(environment) = requested {
+        return Ok(environment);
     }
     Ok(context
-        .ask(ListProxies {})
+        .request(ListProxies {})
         .await
-        .map_err(only_message)?
+        .map_err(simplify_error)?
         .environment)
 }
 
 async fn deploy(
     context: &ClientContext<'_>,
     path: &Path,
-    place: &str,
+    environment: &str,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let BundleSource {
@@ -263,28 +279,31 @@ async fn deploy(
         "/v1/o/callboard/{kind}?action=import&name={}",
         encode(&name)
     );
-    let imported = ask(context, "POST", import, files.to_zip()?).await?;
+    let imported = call_management_api(context, "POST", import, files.to_zip()?).await?;
     let imported: Value = serde_json::from_slice(&imported.body)?;
     let revision = imported["revision"]
         .as_str()
         .and_then(|number| number.parse().ok())
         .unwrap_or_default();
-    let warnings = match deploy_revision(context, kind, (&name, revision), place).await {
+    let warnings = match deploy_revision(context, kind, (&name, revision), environment).await {
         Ok(warnings) => warnings,
-        Err(refused) => {
+        Err(error) => {
             // Removes what this command has imported. The node keeps a revision that is deployed.
             let path = format!(
                 "/v1/o/callboard/{kind}/{}/revisions/{revision}",
                 encode(&name)
             );
-            let _ = ask(context, "DELETE", path, Vec::new()).await;
-            return Err(refused);
+            let _ = call_management_api(context, "DELETE", path, Vec::new()).await;
+            return Err(error);
         }
     };
     for warning in warnings {
         writeln!(out, "note: {warning}")?;
     }
-    writeln!(out, "Revision {revision} of {name} is deployed in {place}")?;
+    writeln!(
+        out,
+        "Revision {revision} of {name} is deployed in {environment}"
+    )?;
     Ok(0)
 }
 
@@ -292,18 +311,22 @@ async fn deploy_revision(
     context: &ClientContext<'_>,
     kind: &str,
     (name, revision): (&str, u32),
-    place: &str,
+    environment: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let (place, name) = (encode(place), encode(name));
-    let path = format!("/v1/o/callboard/e/{place}/{kind}/{name}/revisions/{revision}/deployments");
-    let answer: Value =
-        serde_json::from_slice(&ask(context, "POST", path, Vec::new()).await?.body)?;
-    Ok(serde_json::from_value(answer["warnings"].clone()).unwrap_or_default())
+    let (environment, name) = (encode(environment), encode(name));
+    let path =
+        format!("/v1/o/callboard/e/{environment}/{kind}/{name}/revisions/{revision}/deployments");
+    let response: Value = serde_json::from_slice(
+        &call_management_api(context, "POST", path, Vec::new())
+            .await?
+            .body,
+    )?;
+    Ok(serde_json::from_value(response["warnings"].clone()).unwrap_or_default())
 }
 
 /// Prints a line for each bundle, with its errors and warnings, and then the counts.
 ///
-/// Bundles that the user names must be able to run together. Those that are found in a folder are
+/// Bundles that the user names must be able to run together. Those that are found in a directory are
 /// checked one by one, because unrelated bundles often have the same path.
 fn check(
     paths: &[PathBuf],
@@ -311,26 +334,26 @@ fn check(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let environment = read_environment(environment)?;
-    let with_found = paths.iter().flat_map(|path| match bundles_below(path) {
+    let bundle_paths = paths.iter().flat_map(|path| match find_bundles(path) {
         found if found.is_empty() => vec![path.clone()],
         found => found,
     });
-    let read: Vec<_> = with_found
+    let bundles: Vec<_> = bundle_paths
         .map(|path| (path.clone(), read_bundle(&path)))
         .collect();
-    let known: Vec<BundleSource> = read
+    let readable: Vec<BundleSource> = bundles
         .iter()
         .filter_map(|(_, bundle)| bundle.as_ref().ok().cloned())
         .collect();
-    let (all_shared, mut proxies, mut broken) = (shared_flows(&known), Vec::new(), 0);
-    // A shared flow with mistakes is not deployed, so a proxy that calls it can be.
+    let (all_shared, mut proxies, mut broken) = (shared_flows(&readable), Vec::new(), 0);
+    // A shared flow with errors is not deployed, so a proxy that calls it can be.
     let mut shared = all_shared.clone();
-    for flow in known
+    for flow in readable
         .iter()
         .filter(|bundle| bundle.kind == BundleKind::SharedFlow)
     {
         if compile(
-            caller_of(flow).source(&all_shared, &environment.settings),
+            stub_caller(flow).source(&all_shared, &environment.settings),
             &mut ProblemList::default(),
         )
         .is_none()
@@ -338,7 +361,7 @@ fn check(
             shared.remove(&flow.name);
         }
     }
-    for (path, bundle) in &read {
+    for (path, bundle) in &bundles {
         let mut problems = ProblemList::default();
         let failure = match bundle {
             Err(error) => Some(error.to_string()),
@@ -346,7 +369,7 @@ fn check(
                 let mut shared = shared.clone();
                 shared.insert(bundle.name.clone(), bundle.files.clone());
                 let called = compile(
-                    caller_of(bundle).source(&shared, &environment.settings),
+                    stub_caller(bundle).source(&shared, &environment.settings),
                     &mut problems,
                 );
                 called.is_none().then(|| problems.to_string())
@@ -380,16 +403,16 @@ fn check(
             writeln!(out, "    note: {warning}")?;
         }
     }
-    if read.len() > 1 {
+    if bundles.len() > 1 {
         writeln!(
             out,
             "{} bundles: {} can be deployed, {broken} cannot",
-            read.len(),
-            read.len() - broken
+            bundles.len(),
+            bundles.len() - broken
         )?;
     }
     if broken > 0 {
-        bail!("{broken} of {} bundles cannot be deployed", read.len());
+        bail!("{broken} of {} bundles cannot be deployed", bundles.len());
     }
     Ok(0)
 }
@@ -401,22 +424,22 @@ async fn trace(
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let answer = context
-        .ask(TraceProxy {
+    let response = context
+        .request(TraceProxy {
             name: name.to_owned(),
             wait: Some(wait),
         })
         .await
-        .map_err(only_message)?;
+        .map_err(simplify_error)?;
     if form == OutputForm::Json {
-        return table::json(&answer, out);
+        return table::json(&response, out);
     }
     writeln!(
         out,
         "{}: {} in {} ms",
-        answer.request, answer.status, answer.took
+        response.request, response.status, response.took
     )?;
-    for step in &answer.steps {
+    for step in &response.steps {
         let skipped = if step.skipped { " (skipped)" } else { "" };
         writeln!(
             out,
@@ -441,6 +464,6 @@ async fn trace(
 
 /// A value as one short line.
 fn one_line(value: &str) -> String {
-    const LENGTH: usize = 100;
-    human::shortened(&value.replace(['\n', '\r'], " "), LENGTH)
+    const MAX_LENGTH: usize = 100;
+    human::ellipsize(&value.replace(['\n', '\r'], " "), MAX_LENGTH)
 }

@@ -54,34 +54,37 @@ pub async fn run(
         Some(file) => std::fs::read(file).with_context(|| format!("--data-file {file}"))?,
         None => args.data.unwrap_or_default().into_bytes(),
     };
-    let query = query(args.metadata.as_deref().unwrap_or("{}"))?;
+    let query = metadata_query(args.metadata.as_deref().unwrap_or("{}"))?;
     let request = ApiRequest {
         method: "POST".to_owned(),
         path: format!(
             "/v1.0/publish/{}/{}{query}",
-            escaped(&args.pubsub),
-            escaped(&args.topic)
+            escape(&args.pubsub),
+            escape(&args.topic)
         ),
         headers: vec![("content-type".to_owned(), content_type(&body).to_owned())],
         body: body.into(),
     };
     // The app's id decides the event's source and its scopes, so no other node may take its place.
-    let context = context.at(NodeSelector {
+    let context = context.with_node(NodeSelector {
         app_id: args.publish_app_id,
         address: args.address,
     });
-    let answer = context
+    let response = context
         .endpoint()?
-        .ask(request.api_token(context.api_token()))
+        .fetch(request.api_token(context.api_token()))
         .await?;
     anyhow::ensure!(
-        answer.status != http::StatusCode::UNAUTHORIZED,
+        response.status != http::StatusCode::UNAUTHORIZED,
         "the node needs its token in DAPR_API_TOKEN"
     );
     anyhow::ensure!(
-        answer.status.is_success(),
+        response.status.is_success(),
         "{}",
-        refusal_text(&AdminRefusal::of(answer.status, &answer.body))
+        refusal_text(&AdminRefusal::from_response(
+            response.status,
+            &response.body
+        ))
     );
     match context.program {
         ProgramName::Dapr => writeln!(out, "✅  Event published successfully")?,
@@ -103,7 +106,7 @@ fn content_type(body: &[u8]) -> &'static str {
     }
 }
 
-fn query(metadata: &str) -> anyhow::Result<String> {
+fn metadata_query(metadata: &str) -> anyhow::Result<String> {
     let entries: Map<String, Value> =
         serde_json::from_str(metadata).context("--metadata is no JSON object")?;
     let mut query = String::new();
@@ -114,14 +117,14 @@ fn query(metadata: &str) -> anyhow::Result<String> {
         let separator = if query.is_empty() { '?' } else { '&' };
         query.push_str(&format!(
             "{separator}metadata.{}={}",
-            escaped(name),
-            escaped(&text)
+            escape(name),
+            escape(&text)
         ));
     }
     Ok(query)
 }
 
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
@@ -131,12 +134,12 @@ mod tests {
 
     #[test]
     fn metadata_becomes_a_query_and_a_whole_cloud_event_keeps_its_envelope() {
-        assert_eq!(query("{}").unwrap(), "");
+        assert_eq!(metadata_query("{}").unwrap(), "");
         assert_eq!(
-            query(r#"{"key":"a&b","ttl":60}"#).unwrap(),
+            metadata_query(r#"{"key":"a&b","ttl":60}"#).unwrap(),
             "?metadata.key=a%26b&metadata.ttl=60"
         );
-        assert!(query("key=a").is_err());
+        assert!(metadata_query("key=a").is_err());
         let whole = br#"{"id":"1","source":"s","specversion":"1.0","type":"t","data":7}"#;
         assert_eq!(content_type(whole), "application/cloudevents+json");
         assert_eq!(content_type(br#"{"id":"1","data":7}"#), "application/json");

@@ -36,33 +36,33 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let ReportArgs { form, node } = args.report;
-    let context = &context.at(node);
-    let answer = context
-        .ask(RecoverCluster {
+    let context = &context.with_node(node);
+    let response = context
+        .request(RecoverCluster {
             accept: args.accept_data_loss.then_some(AcceptedLoss::DataLoss),
         })
         .await?;
     match form {
-        OutputForm::Json => drop(json(&answer, out)?),
-        OutputForm::Table => lines(&answer)
+        OutputForm::Json => drop(json(&response, out)?),
+        OutputForm::Table => report_lines(&response)
             .iter()
             .try_for_each(|line| writeln!(out, "{line}"))?,
     }
     if !args.accept_data_loss {
         if form == OutputForm::Table {
-            let at = match (&context.selector.address, &context.selector.app_id) {
+            let node_flag = match (&context.selector.address, &context.selector.app_id) {
                 (Some(address), _) => format!(" --address {address}"),
                 (None, Some(app_id)) => format!(" --app-id {app_id}"),
                 (None, None) => String::new(),
             };
             writeln!(
                 out,
-                "\nNothing has been changed. To continue without them: callboard recover --accept-data-loss{at}"
+                "\nNothing has been changed. To continue without them: callboard recover --accept-data-loss{node_flag}"
             )?;
         }
         return Ok(0);
     }
-    served(context, answer.generation).await?;
+    wait_until_serving(context, response.generation).await?;
     if form == OutputForm::Table {
         writeln!(
             out,
@@ -73,11 +73,11 @@ pub async fn run(
 }
 
 /// Waits until the cluster has this recovery generation and every partition has an owner.
-async fn served(context: &ClientContext<'_>, generation: u64) -> anyhow::Result<()> {
+async fn wait_until_serving(context: &ClientContext<'_>, generation: u64) -> anyhow::Result<()> {
     for _ in 0..MAX_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The node does not answer while it restarts.
-        let Ok(status) = context.ask(GetStatus {}).await else {
+        let Ok(status) = context.request(GetStatus {}).await else {
             continue;
         };
         if status.generation == generation && status.partitions.unowned.is_empty() {
@@ -90,7 +90,7 @@ async fn served(context: &ClientContext<'_>, generation: u64) -> anyhow::Result<
     )
 }
 
-fn lines(answer: &RecoveryAnswer) -> Vec<String> {
+fn report_lines(response: &RecoveryAnswer) -> Vec<String> {
     let node = |node: &RecoveryNode| {
         format!(
             "  {} ({})",
@@ -99,17 +99,17 @@ fn lines(answer: &RecoveryAnswer) -> Vec<String> {
         )
     };
     let mut lines = vec!["These nodes do not answer, and are given up for good:".to_owned()];
-    lines.extend(answer.lost.iter().map(node));
-    if !answer.alone.is_empty() {
+    lines.extend(response.lost.iter().map(node));
+    if !response.alone.is_empty() {
         lines.push(
             "Groups that have lost their majority continue with the latest copy that is left:"
                 .to_owned(),
         );
         let mut by_node: Vec<(String, Vec<String>)> = Vec::new();
-        for row in &answer.alone {
+        for row in &response.alone {
             let name = optional(row.node.name.as_ref());
             let group = row.partition.to_string();
-            match by_node.iter_mut().find(|(known, _)| *known == name) {
+            match by_node.iter_mut().find(|(node_name, _)| *node_name == name) {
                 Some((_, groups)) => groups.push(group),
                 None => by_node.push((name, vec![group])),
             }
@@ -120,15 +120,15 @@ fn lines(answer: &RecoveryAnswer) -> Vec<String> {
                 .map(|(name, groups)| format!("  on {name}: {}", groups.join(", "))),
         );
     }
-    let gone = answer
+    let lost_partitions = response
         .gone
         .iter()
         .map(u32::to_string)
         .collect::<Vec<_>>()
         .join(", ");
-    if !gone.is_empty() {
+    if !lost_partitions.is_empty() {
         lines.push(format!(
-            "Nothing is left of these partitions, and they begin empty: {gone}"
+            "Nothing is left of these partitions, and they begin empty: {lost_partitions}"
         ));
     }
     lines.extend(
@@ -150,13 +150,13 @@ mod tests {
 
     #[test]
     fn lost_nodes_and_partitions_are_named() {
-        let answer = serde_json::from_slice::<RecoveryAnswer>(
+        let response = serde_json::from_slice::<RecoveryAnswer>(
             br#"{"lost":[{"id":"b","name":"n2","address":"10.0.0.2:50002"}],"gone":[3,7],
                 "begun":false,"generation":1,"left":[],
                 "alone":[{"partition":"meta","node":{"id":"a","name":"n1"}},
                     {"partition":0,"node":{"id":"a","name":"n1"}}]}"#,
         );
-        let lines = lines(&answer.unwrap());
+        let lines = report_lines(&response.unwrap());
         for line in ["  n2 (10.0.0.2:50002)", "  on n1: meta, 0"] {
             assert!(lines.iter().any(|printed| printed == line), "{lines:#?}");
         }

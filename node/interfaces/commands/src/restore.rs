@@ -29,8 +29,8 @@ use callboard_registry_core::restore_mark::{
     OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
 };
 use callboard_types::{
-    COMPANIONS_NAMESPACE, ShardKey, Timestamp, bucket, is_of_actor_keys, is_of_topics,
-    target_namespace,
+    COMPANIONS_NAMESPACE, ShardKey, Timestamp, bucket, is_actor_idempotency_namespace,
+    is_topic_namespace, target_namespace,
 };
 use callboard_util::human::size;
 use chrono::DateTime;
@@ -39,24 +39,24 @@ use parking_lot::Mutex;
 
 use crate::backups::BackupPlaceArgs;
 use crate::context::{ClientContext, NodeSelector};
-use crate::loader::{ImportClient, LoadTotals, RowLoader, is_workflow_type, parsed};
+use crate::loader::{ImportClient, LoadTotals, RowLoader, is_workflow_type, parse_response};
 use crate::progress_line::ProgressLine;
 use crate::store_layout::SourceLayout;
 use crate::table::printable;
 
 /// The progress is shown again after this many rows.
-const SHOWN_EVERY: usize = 256;
+const PROGRESS_INTERVAL_ROWS: usize = 256;
 const INCOMPLETE: &str = "the restore is not complete. While `callboard status` names it, its \
                           data answers 503. Run the same command again, or `callboard restore \
                           --abandon`";
-/// The shard of such an event is `PartitionMap::shard_beside`, and events keep their order only
+/// The shard of such an event is `PartitionMap::colocated_shard`, and events keep their order only
 /// within one shard.
 const ORDER_MAY_CHANGE: &str = "Warning: outboxes and actors may publish to other shards than in \
      the backup, so their new events can overtake their restored ones. To keep the order, let \
      them publish nothing until `callboard topics` shows no lag. If you back this cluster up \
      before that, the same holds after a restore of that backup. See `callboard help \
      backup-restore`.";
-const CHILDREN_STAY: &str = "Warning: a child workflow is restored only if --type and --id cover \
+const CHILDREN_NOT_RESTORED: &str = "Warning: a child workflow is restored only if --type and --id cover \
                              it, too. If another child has ended since the backup, its parent \
                              waits for ever. `callboard workflows show` names such a child.";
 const NO_SUCH_ACTOR: &str = "the backup has no such actor at that moment; no actor was changed";
@@ -71,7 +71,7 @@ pub struct RestoreArgs {
     #[arg(long, conflicts_with_all = ["url", "key_file", "at", "type", "overwrite"])]
     abandon: bool,
     /// Restore this moment, such as 2026-03-01T14:30:00Z; without this the latest one
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<Timestamp>,
     #[command(flatten)]
     rows: RestoredRows,
@@ -128,11 +128,11 @@ pub async fn run(
         place,
         abandon,
         at,
-        rows: wanted,
+        rows: selection,
         overwrite,
         node,
     } = args;
-    let context = context.at(node);
+    let context = context.with_node(node);
     let store = place
         .filter(|_| !abandon)
         .map(|place| place.open(context.env))
@@ -140,12 +140,12 @@ pub async fn run(
     let node = context.client()?;
     let client = ImportClient::new(node.clone());
     let Some(store) = store else {
-        return give_up(&client, out).await;
+        return abandon_restore(&client, out).await;
     };
-    let target: RestoreTarget = parsed(client.ask(InspectRestoreTarget {}).await)?;
-    let point = choose(&store, at, &wanted, overwrite, &target).await?;
+    let target: RestoreTarget = parse_response(client.request(InspectRestoreTarget {}).await)?;
+    let point = choose_point(&store, at, &selection, overwrite, &target).await?;
     let mut request = RestoreRequest {
-        plan: wanted.plan(&point, at, target.open.as_ref()),
+        plan: selection.plan(&point, at, target.open.as_ref()),
         sequence: env!("CARGO_PKG_VERSION").to_owned(),
         overwrite,
         highest: point
@@ -157,18 +157,20 @@ pub async fn run(
         Some(open) => open.check_continues(&request.plan)?,
         None => request.check_data(target.data.as_deref())?,
     }
-    describe(&point, at, &wanted, out)?;
+    describe_backup(&point, at, &selection, out)?;
 
-    let (mut rows, contents) = read(&store, &point, &wanted).await?;
+    let (mut rows, contents) = read_backup(&store, &point, &selection).await?;
     if overwrite && target.open.is_none() {
         check_layouts(&context, &store, &point, &contents.layouts).await?;
     }
-    if !wanted.is_whole() {
+    if !selection.is_whole() {
         request.plan.namespace = contents.only_namespace()?;
         check_not_half_done(&mut rows, &request.plan)?;
     }
-    let begun = client.send(BeginRestore {}, RawJson::of(&request)?).await;
-    let RestoreMark { run, open } = parsed(begun)?;
+    let response = client
+        .send(BeginRestore {}, RawJson::from_value(&request)?)
+        .await;
+    let RestoreMark { run, open } = parse_response(response)?;
     let open = open.context("the node's answer names no restore")?;
     if open.keeps_topics {
         writeln!(
@@ -183,48 +185,48 @@ pub async fn run(
     if target.open.is_some() {
         writeln!(out, "Continuing the restore that was interrupted.")?;
     }
-    let done = if open.phase == RestorePhase::Completing {
+    let completed_steps = if open.phase == RestorePhase::Completing {
         u64::MAX
     } else {
         open.steps
     };
-    let loader = RowLoader::of_restore(node, run, done);
-    let mut unseen = UnseenNames::of(&wanted);
+    let loader = RowLoader::for_restore(node, run, completed_steps);
+    let mut unseen = UnseenNames::new(&selection);
     let totals = load(rows, loader, &open, &mut unseen)
         .await
         .context(INCOMPLETE)?;
     let completed: RestoreMark =
-        parsed(client.ask(CompleteRestore { run }).await).context(INCOMPLETE)?;
+        parse_response(client.request(CompleteRestore { run }).await).context(INCOMPLETE)?;
     // The backup may only have the deletion of an actor.
     ensure!(
-        wanted.is_whole() || totals.actors + totals.of_actors.reminders.written > 0,
+        selection.is_whole() || totals.actors + totals.actor_rows.reminders.written > 0,
         "{NO_SUCH_ACTOR}"
     );
-    writeln!(out, "Restored {}.", summary(&totals))?;
+    writeln!(out, "Restored {}.", format_totals(&totals))?;
     describe_successor(&completed, out)?;
-    if !wanted.is_whole() && wanted.ids.is_empty() {
+    if !selection.is_whole() && selection.ids.is_empty() {
         writeln!(
             out,
             "Actors that had no keys and no reminders at that moment are not changed, and not \
              deleted."
         )?;
     }
-    let lacking = unseen.flags();
+    let missing = unseen.flags();
     ensure!(
-        lacking.is_empty(),
-        "the backup has nothing of {lacking} at that moment; only the others are restored"
+        missing.is_empty(),
+        "the backup has nothing of {missing} at that moment; only the others are restored"
     );
     Ok(0)
 }
 
-fn moment(text: &str) -> Result<Timestamp, String> {
+fn parse_time(text: &str) -> Result<Timestamp, String> {
     let time = DateTime::parse_from_rfc3339(text)
         .map_err(|_| "write it with its zone, as 2026-03-01T14:30:00Z")?;
     Ok(Timestamp::from_micros(time.timestamp_micros()))
 }
 
-async fn give_up(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<u8> {
-    let mark: RestoreMark = parsed(client.ask(AbandonRestore {}).await)?;
+async fn abandon_restore(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<u8> {
+    let mark: RestoreMark = parse_response(client.request(AbandonRestore {}).await)?;
     match &mark.open {
         None => writeln!(out, "No restore was open. The cluster serves all its data.")?,
         Some(OpenRestore {
@@ -276,10 +278,10 @@ fn check_not_half_done(rows: &mut FoldedRows, plan: &RestorePlan) -> anyhow::Res
     Ok(())
 }
 
-fn describe(
+fn describe_backup(
     point: &RestorePoint,
     at: Option<Timestamp>,
-    wanted: &RestoredRows,
+    selection: &RestoredRows,
     out: &mut impl Write,
 ) -> std::io::Result<()> {
     let cluster = printable(&point.summary.origin.cluster_name);
@@ -295,14 +297,14 @@ fn describe(
     if at.is_some_and(|at| at > point.time) {
         writeln!(out, "The backup ends before the moment of --at.")?;
     }
-    if wanted
+    if selection
         .types
         .iter()
         .any(|actor_type| is_workflow_type(actor_type))
     {
-        writeln!(out, "{CHILDREN_STAY}")?;
+        writeln!(out, "{CHILDREN_NOT_RESTORED}")?;
     }
-    if wanted.is_whole() && !point.summary.origin.has_secrets {
+    if selection.is_whole() && !point.summary.origin.has_secrets {
         writeln!(
             out,
             "It was made without a key, so it has no secrets. See `callboard help backup-restore`."
@@ -311,13 +313,17 @@ fn describe(
     Ok(())
 }
 
-/// Whose backup is meant, if the URL has those of several clusters. `own` is the id of the target.
-fn cluster_choice(wanted: &RestoredRows, overwrite: bool, own: String) -> ClusterChoice {
-    match (wanted.is_whole(), overwrite) {
-        // A mistake is undone from the cluster's own backup.
-        (false, _) => ClusterChoice::Prefer(own),
+/// Whose backup is meant, if the URL has those of several clusters. `target_cluster` is the id of the target.
+fn cluster_choice(
+    selection: &RestoredRows,
+    overwrite: bool,
+    target_cluster: String,
+) -> ClusterChoice {
+    match (selection.is_whole(), overwrite) {
+        // An error is undone from the cluster's own backup.
+        (false, _) => ClusterChoice::Prefer(target_cluster),
         // A new cluster may already back itself up to the same URL.
-        (true, false) => ClusterChoice::Avoid(own),
+        (true, false) => ClusterChoice::Avoid(target_cluster),
         // The user may mean the cluster's own backup or that of its predecessor, and a wrong guess
         // destroys data.
         (true, true) => ClusterChoice::Any,
@@ -325,10 +331,10 @@ fn cluster_choice(wanted: &RestoredRows, overwrite: bool, own: String) -> Cluste
 }
 
 /// What to restore.
-async fn choose(
+async fn choose_point(
     store: &BackupStore,
     at: Option<Timestamp>,
-    wanted: &RestoredRows,
+    selection: &RestoredRows,
     overwrite: bool,
     target: &RestoreTarget,
 ) -> anyhow::Result<RestorePoint> {
@@ -341,28 +347,33 @@ async fn choose(
     {
         return Ok(point);
     }
-    let cluster = cluster_choice(wanted, overwrite, target.cluster.clone());
+    let cluster = cluster_choice(selection, overwrite, target.cluster.clone());
     Ok(store.choose(BackupChoice { at, cluster }).await?)
 }
 
 /// Reads and checks the whole backup.
-async fn read(
+async fn read_backup(
     store: &BackupStore,
     point: &RestorePoint,
-    wanted: &RestoredRows,
+    selection: &RestoredRows,
 ) -> anyhow::Result<(FoldedRows, BackupContents)> {
     let contents = Arc::new(Mutex::new(BackupContents::default()));
-    let (seen, wanted) = (contents.clone(), wanted.clone());
+    let (shared_contents, selection) = (contents.clone(), selection.clone());
     let keep = move |name: &RecordName| {
-        let is_kept = wanted.has(name);
+        let is_kept = selection.contains(name);
         if is_kept {
-            seen.lock().see(name, &wanted);
+            shared_contents.lock().record(name, &selection);
         }
         is_kept
     };
-    let (mut line, all) = (ProgressLine::new(), point.summary.bytes);
-    let progress =
-        move |done: u64| line.show("Reading", done as f64 / all.max(1) as f64, &size(done));
+    let (mut line, total_bytes) = (ProgressLine::new(), point.summary.bytes);
+    let progress = move |done: u64| {
+        line.show(
+            "Reading",
+            done as f64 / total_bytes.max(1) as f64,
+            &size(done),
+        )
+    };
     let rows = store
         .fold(point, &std::env::temp_dir(), keep, progress)
         .await
@@ -370,11 +381,11 @@ async fn read(
     Ok((rows, std::mem::take(&mut contents.lock())))
 }
 
-fn layout_of(name: &RecordName) -> Option<SourceLayout> {
+fn layout_for(name: &RecordName) -> Option<SourceLayout> {
     let RecordName::State { actor, key } = name else {
         return None;
     };
-    SourceLayout::of_row(actor, key)
+    SourceLayout::from_row(actor, key)
 }
 
 /// If a layout does not fit the cluster, this reads the backup again: its rows may be gone at the
@@ -389,12 +400,12 @@ async fn check_layouts(
         if layout.fits(context).await? {
             continue;
         }
-        let unfit = Some(layout.clone());
+        let conflicting = Some(layout.clone());
         let mut rows = store
             .fold(
                 point,
                 &std::env::temp_dir(),
-                move |name| layout_of(name) == unfit,
+                move |name| layout_for(name) == conflicting,
                 drop,
             )
             .await?;
@@ -412,7 +423,7 @@ async fn load(
     unseen: &mut UnseenNames,
 ) -> anyhow::Result<LoadTotals> {
     let mut line = ProgressLine::new();
-    for done in 0_usize.. {
+    for index in 0_usize.. {
         // This blocks on files. The command has nothing else to do meanwhile.
         let Some(row) = rows.next() else { break };
         let row = row?;
@@ -421,25 +432,27 @@ async fn load(
         {
             continue;
         }
-        unseen.see(&row);
+        unseen.mark_seen(&row);
         loader.push(row).await?;
-        if done.is_multiple_of(SHOWN_EVERY) {
+        if index.is_multiple_of(PROGRESS_INTERVAL_ROWS) {
             line.show("Restoring", rows.fraction(), &loader.totals().to_string());
         }
     }
     loader
-        .finish_showing(|fraction| line.show("Restoring reminders and the registry", fraction, ""))
+        .finish_with_progress(|fraction| {
+            line.show("Restoring reminders and the registry", fraction, "")
+        })
         .await
 }
 
 /// Whether a restore without topics leaves these rows out. The idempotency keys and companions of
 /// actors are restored.
 pub(crate) fn belongs_to_topics(namespace: &str) -> bool {
-    namespace != COMPANIONS_NAMESPACE && is_of_topics(target_namespace(namespace))
+    namespace != COMPANIONS_NAMESPACE && is_topic_namespace(target_namespace(namespace))
 }
 
-fn summary(totals: &LoadTotals) -> String {
-    let reminders = totals.of_actors.reminders.written + totals.of_actors.reminders.same;
+fn format_totals(totals: &LoadTotals) -> String {
+    let reminders = totals.actor_rows.reminders.written + totals.actor_rows.reminders.same;
     format!(
         "{totals}, {reminders} reminders and jobs, and {} rows of the registry",
         totals.registry
@@ -447,15 +460,16 @@ fn summary(totals: &LoadTotals) -> String {
 }
 
 impl BackupContents {
-    fn see(&mut self, name: &RecordName, wanted: &RestoredRows) {
+    fn record(&mut self, name: &RecordName, selection: &RestoredRows) {
         let (RecordName::State { actor, .. } | RecordName::Reminder { actor, .. }) = name else {
             return;
         };
-        if wanted.is_whole() {
-            self.layouts.extend(layout_of(name));
+        if selection.is_whole() {
+            self.layouts.extend(layout_for(name));
             // The shard without a topic has only consumer groups.
             self.has_topics = self.has_topics
-                || ShardKey::at(actor).is_some_and(|shard| !shard.topic.name.is_empty());
+                || ShardKey::from_storage_key(actor)
+                    .is_some_and(|shard| !shard.topic.name.is_empty());
         } else if !actor.is_companion() {
             self.namespaces
                 .insert(target_namespace(&actor.namespace).to_owned());
@@ -475,17 +489,17 @@ impl BackupContents {
 }
 
 impl UnseenNames {
-    fn of(wanted: &RestoredRows) -> Self {
+    fn new(selection: &RestoredRows) -> Self {
         Self {
-            types: wanted.types.iter().cloned().collect(),
-            ids: wanted.ids.iter().cloned().collect(),
+            types: selection.types.iter().cloned().collect(),
+            ids: selection.ids.iter().cloned().collect(),
         }
     }
 
-    fn see(&mut self, row: &BackupRecord) {
+    fn mark_seen(&mut self, row: &BackupRecord) {
         // An actor of which the backup has only idempotency keys is not replaced.
         if let BackupRecord::State { actor, .. } | BackupRecord::Reminder { actor, .. } = row
-            && !is_of_actor_keys(&actor.namespace)
+            && !is_actor_idempotency_namespace(&actor.namespace)
         {
             self.types.remove(&*actor.actor_type);
             self.ids.remove(&*actor.actor_id);
@@ -532,7 +546,7 @@ impl RestoredRows {
         }
     }
 
-    fn has(&self, name: &RecordName) -> bool {
+    fn contains(&self, name: &RecordName) -> bool {
         match name {
             RecordName::Reminder { .. } if self.without_reminders => false,
             RecordName::State { actor, .. }
@@ -545,14 +559,21 @@ impl RestoredRows {
             RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } => {
                 let [namespace, actor_type, actor_id] = actor.primary();
                 let namespace = target_namespace(namespace);
-                let is_named = !bucket::is_of_buckets(namespace)
+                let is_selected = !bucket::is_bucket_namespace(namespace)
                     && self
                         .namespace
                         .as_deref()
                         .is_none_or(|only| only == namespace)
-                    && self.types.iter().any(|one| one.as_str() == actor_type)
-                    && (self.ids.is_empty() || self.ids.iter().any(|one| one.as_str() == actor_id));
-                self.is_whole() || is_named
+                    && self
+                        .types
+                        .iter()
+                        .any(|selected| selected.as_str() == actor_type)
+                    && (self.ids.is_empty()
+                        || self
+                            .ids
+                            .iter()
+                            .any(|selected| selected.as_str() == actor_id));
+                self.is_whole() || is_selected
             }
         }
     }
@@ -571,18 +592,18 @@ mod tests {
         let cat = ActorKey::new("default", "Cat", "tom");
         let shard = callboard_types::TopicKey::new("default", "pubsub", "orders")
             .shard(0)
-            .place();
-        let keys = [&shard, &cat].map(callboard_types::keys_place);
+            .storage_key();
+        let keys = [&shard, &cat].map(callboard_types::idempotency_storage_key);
         assert_eq!(
             keys.map(|place| belongs_to_topics(&place.namespace)),
             [true, false]
         );
-        let names = [shard, callboard_types::marks_place(&cat), cat];
+        let names = [shard, callboard_types::marks_storage_key(&cat), cat];
         let names = names.map(|actor| RecordName::State {
             actor,
             key: String::new(),
         });
-        let kept = |rows: RestoredRows| names.each_ref().map(|name| rows.has(name));
+        let kept = |rows: RestoredRows| names.each_ref().map(|name| rows.contains(name));
         assert_eq!(kept(RestoredRows::default()), [true; 3]);
         assert_eq!(
             kept(RestoredRows {
@@ -600,8 +621,11 @@ mod tests {
 
     #[test]
     fn a_companion_is_restored_with_its_primary() {
-        let actor =
-            callboard_types::companion_place(&ActorKey::new("default", "Cat", "tom"), "group", "");
+        let actor = callboard_types::companion_storage_key(
+            &ActorKey::new("default", "Cat", "tom"),
+            "group",
+            "",
+        );
         let name = RecordName::State {
             actor,
             key: String::new(),
@@ -611,7 +635,7 @@ mod tests {
                 without_topics: true,
                 ..RestoredRows::default()
             }
-            .has(&name)
+            .contains(&name)
         );
         let only = |id: &str| RestoredRows {
             types: vec!["Cat".to_owned()],
@@ -619,7 +643,7 @@ mod tests {
             ..RestoredRows::default()
         };
         assert_eq!(
-            ["tom", "felix"].map(|id| only(id).has(&name)),
+            ["tom", "felix"].map(|id| only(id).contains(&name)),
             [true, false]
         );
     }
@@ -628,9 +652,9 @@ mod tests {
     fn consumer_groups_alone_are_no_topics() {
         let shard = callboard_types::TopicKey::new("default", "pubsub", "orders")
             .shard(0)
-            .place();
+            .storage_key();
         let (groups, cat) = (
-            ShardKey::of_groups("default", "pubsub").place(),
+            ShardKey::for_groups("default", "pubsub").storage_key(),
             ActorKey::new("default", "Cat", "tom"),
         );
         let mut contents = BackupContents::default();
@@ -640,7 +664,7 @@ mod tests {
             (shard, true),
             (cat, true),
         ] {
-            contents.see(
+            contents.record(
                 &RecordName::State {
                     actor,
                     key: String::new(),
@@ -675,7 +699,7 @@ mod tests {
             ["Cat", "Dog"].map(str::to_owned).to_vec(),
             ["tom", "felics"].map(str::to_owned).to_vec(),
         );
-        let mut unseen = UnseenNames::of(&RestoredRows {
+        let mut unseen = UnseenNames::new(&RestoredRows {
             types,
             ids,
             ..RestoredRows::default()
@@ -685,19 +709,20 @@ mod tests {
             expires_at: None,
             revision: 1,
         };
-        let keys = callboard_types::keys_place(&ActorKey::new("default", "Dog", "felics"));
-        unseen.see(&BackupRecord::State {
+        let keys =
+            callboard_types::idempotency_storage_key(&ActorKey::new("default", "Dog", "felics"));
+        unseen.mark_seen(&BackupRecord::State {
             actor: keys,
             key: "k".to_owned(),
             value: value.clone(),
         });
-        unseen.see(&BackupRecord::State {
+        unseen.mark_seen(&BackupRecord::State {
             actor: ActorKey::new("default", "Cat", "tom"),
             key: "k".to_owned(),
             value,
         });
         assert_eq!(unseen.flags(), "--type Dog, --id felics");
-        assert_eq!(UnseenNames::of(&RestoredRows::default()).flags(), "");
+        assert_eq!(UnseenNames::new(&RestoredRows::default()).flags(), "");
     }
 
     #[test]
@@ -711,7 +736,7 @@ mod tests {
             state("default", "Cat", "felix"),
             state("default", "Dog", "tom"),
             state("test", "Cat", "tom"),
-            state(&bucket::namespace_of("default"), "Cat", "tom"),
+            state(&bucket::bucket_namespace("default"), "Cat", "tom"),
             RecordName::Reminder {
                 actor: ActorKey::new("default", "Cat", "tom"),
                 name: "nap".to_owned(),
@@ -720,7 +745,7 @@ mod tests {
         ];
         let kept = |rows: &RestoredRows| {
             (0..names.len())
-                .filter(|at| rows.has(&names[*at]))
+                .filter(|at| rows.contains(&names[*at]))
                 .collect::<Vec<_>>()
         };
         let cats = RestoredRows {

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::cluster::{self, RemindersArgs};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
-use crate::paging::{RowRange, pages};
+use crate::paging::{RowRange, fetch_pages};
 use crate::table;
 
 #[derive(Debug, Args)]
@@ -139,21 +139,24 @@ pub async fn reminders(
     args: RemindersCommand,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let (verb, actors, chosen) = match args.change {
+    let (verb, actors, selection) = match args.change {
         None => return cluster::reminders(context, args.list, out).await,
         Some(ReminderAction::Fire {
             actors,
-            chosen,
+            chosen: selection,
             dropped,
-        }) => (ScheduleVerb::Fire { dropped }, actors, chosen),
-        Some(ReminderAction::Delete { actors, chosen }) => (ScheduleVerb::Delete, actors, chosen),
+        }) => (ScheduleVerb::Fire { dropped }, actors, selection),
+        Some(ReminderAction::Delete {
+            actors,
+            chosen: selection,
+        }) => (ScheduleVerb::Delete, actors, selection),
     };
     let owner = ScheduleOwnerFilter {
         actor_type: Some(actors.actor_type),
         id: actors.id,
         app: None,
     };
-    change(context, verb, &owner, chosen, out).await
+    fire_or_delete(context, verb, &owner, selection, out).await
 }
 
 pub async fn jobs(
@@ -168,23 +171,33 @@ pub async fn jobs(
         range,
         report,
     } = args;
-    let (verb, app, chosen) = match action {
+    let (verb, app, selection) = match action {
         None => {
             let request = ListJobs {
                 namespace,
                 app,
                 ..Default::default()
             };
-            return list_jobs(&context.at(report.node), request, &range, report.form, out).await;
+            return list_jobs(
+                &context.with_node(report.node),
+                request,
+                &range,
+                report.form,
+                out,
+            )
+            .await;
         }
         Some(JobAction::Fire {
             app,
-            chosen,
+            chosen: selection,
             dropped,
-        }) => (ScheduleVerb::Fire { dropped }, app, chosen),
-        Some(JobAction::Delete { app, chosen }) => (ScheduleVerb::Delete, app, chosen),
+        }) => (ScheduleVerb::Fire { dropped }, app, selection),
+        Some(JobAction::Delete {
+            app,
+            chosen: selection,
+        }) => (ScheduleVerb::Delete, app, selection),
     };
-    change(
+    fire_or_delete(
         context,
         verb,
         &ScheduleOwnerFilter {
@@ -192,7 +205,7 @@ pub async fn jobs(
             id: None,
             app: Some(app),
         },
-        chosen,
+        selection,
         out,
     )
     .await
@@ -205,19 +218,19 @@ async fn list_jobs(
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let jobs = pages(context, request.clone(), range).await?.rows;
+    let jobs = fetch_pages(context, request.clone(), range).await?.rows;
     let ListJobs { namespace, app, .. } = request;
-    let latest = ListDroppedFirings {
+    let dropped_request = ListDroppedFirings {
         namespace,
         app,
         limit: PageLimit::MAX,
         ..Default::default()
     };
-    let mut given_up = context.ask(latest).await?.rows;
+    let mut dropped_firings = context.request(dropped_request).await?.rows;
     // The others are those of reminders.
-    given_up.retain(|row| row.app.is_some());
+    dropped_firings.retain(|row| row.app.is_some());
     if form == OutputForm::Json {
-        return table::json(&json!({ "jobs": jobs, "givenUp": given_up }), out);
+        return table::json(&json!({ "jobs": jobs, "givenUp": dropped_firings }), out);
     }
     let rows = jobs.into_iter().map(|row| {
         let app = row.app.unwrap_or_default();
@@ -244,9 +257,9 @@ async fn list_jobs(
         ],
         rows,
     )?;
-    if !given_up.is_empty() {
+    if !dropped_firings.is_empty() {
         writeln!(out, "\nThe latest dropped firings:")?;
-        let rows = given_up.into_iter().map(|row| {
+        let rows = dropped_firings.into_iter().map(|row| {
             let app = row.app.unwrap_or_default();
             [
                 row.namespace,
@@ -277,20 +290,20 @@ async fn list_jobs(
 
 /// Repeats the request until the node has handled all pages. Returns 1 if it has failed for any of
 /// them.
-async fn change(
+async fn fire_or_delete(
     context: ClientContext<'_>,
     verb: ScheduleVerb,
     owner: &ScheduleOwnerFilter,
-    chosen: ScheduleChoice,
+    selection: ScheduleChoice,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let ScheduleChoice {
         names: ScheduleNames { name, all },
         namespace,
         node,
-    } = chosen;
-    let context = context.at(node);
-    let did = match verb {
+    } = selection;
+    let context = context.with_node(node);
+    let past_tense = match verb {
         ScheduleVerb::Fire { .. } => "Fired",
         ScheduleVerb::Delete => "Deleted",
     };
@@ -314,11 +327,11 @@ async fn change(
                     occurrence: None,
                     after,
                 };
-                context.ask(request).await
+                context.request(request).await
             }
             ScheduleVerb::Delete => {
                 context
-                    .ask(DeleteReminders {
+                    .request(DeleteReminders {
                         namespace,
                         actor_type,
                         app,
@@ -339,7 +352,7 @@ async fn change(
             .map_err(anyhow::Error::new)
             .map_err(|error| match done {
                 0 => error,
-                _ => error.context(format!("{did} {done}, but not the rest")),
+                _ => error.context(format!("{past_tense} {done}, but not the rest")),
             })?;
         for failure in &page.failed {
             // The line may be lost if stderr is closed.
@@ -353,8 +366,8 @@ async fn change(
         after = page.next;
     }
     match failed {
-        0 => writeln!(out, "{did} {done}.")?,
-        _ => writeln!(out, "{did} {done}; {failed} failed.")?,
+        0 => writeln!(out, "{past_tense} {done}.")?,
+        _ => writeln!(out, "{past_tense} {done}; {failed} failed.")?,
     }
     Ok(u8::from(failed > 0))
 }

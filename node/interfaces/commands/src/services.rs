@@ -12,7 +12,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-use crate::paging::{PagedRequest, RowRange, pages};
+use crate::paging::{PagedRequest, RowRange, fetch_pages};
 use crate::table;
 
 #[derive(Debug, Args)]
@@ -56,14 +56,14 @@ pub async fn services(
             ],
         )
     };
-    let request = args.services(None);
+    let request = args.services_request(None);
     list(context, args, None, request, titles, cells, out).await
 }
 
 pub async fn instances(
     context: ClientContext<'_>,
     args: RegistryListArgs,
-    of: Option<String>,
+    service_name: Option<String>,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let ListServices {
@@ -72,7 +72,7 @@ pub async fn instances(
         service,
         limit,
         after,
-    } = args.services(of.clone());
+    } = args.services_request(service_name.clone());
     let request = ListInstances {
         domain,
         project,
@@ -89,7 +89,7 @@ pub async fn instances(
     list(
         context,
         args,
-        of,
+        service_name,
         request,
         ["HOST", "STATUS", "ENDPOINTS"],
         cells,
@@ -101,7 +101,7 @@ pub async fn instances(
 pub async fn schemas(
     context: ClientContext<'_>,
     args: RegistryListArgs,
-    of: String,
+    service_name: String,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let ListServices {
@@ -110,7 +110,7 @@ pub async fn schemas(
         service,
         limit,
         after,
-    } = args.services(Some(of.clone()));
+    } = args.services_request(Some(service_name.clone()));
     let request = ListSchemas {
         domain,
         project,
@@ -127,7 +127,7 @@ pub async fn schemas(
     list(
         context,
         args,
-        Some(of),
+        Some(service_name),
         request,
         ["SCHEMA", "BYTES", "SUMMARY"],
         cells,
@@ -137,7 +137,7 @@ pub async fn schemas(
 }
 
 impl RegistryListArgs {
-    fn services(&self, service: Option<String>) -> ListServices {
+    fn services_request(&self, service: Option<String>) -> ListServices {
         ListServices {
             domain: self.domain.clone(),
             project: self.project.clone(),
@@ -157,19 +157,22 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
     cells: impl Fn(R::Row) -> (ServiceLabel, [String; N]),
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let named = args.services(service.clone());
+    let service_request = args.services_request(service.clone());
     let RegistryListArgs { range, report, .. } = args;
-    let context = &context.at(report.node);
-    let found = pages(context, request, &range).await?.rows;
+    let context = &context.with_node(report.node);
+    let found = fetch_pages(context, request, &range).await?.rows;
     if report.form == OutputForm::Json {
         return table::json(&found, out);
     }
     if let Some(service) = service.filter(|_| found.is_empty() && range.after.is_none())
-        && pages(context, named, &range).await?.rows.is_empty()
+        && fetch_pages(context, service_request, &range)
+            .await?
+            .rows
+            .is_empty()
     {
         bail!("there is no service {service}; `callboard services` lists them");
     }
-    let rows = found.into_iter().map(cells).map(|(label, own)| {
+    let rows = found.into_iter().map(cells).map(|(label, row_cells)| {
         let ServiceLabel {
             domain,
             project,
@@ -181,7 +184,7 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
         } = label;
         [domain, project, environment, application, name, version]
             .into_iter()
-            .chain(own)
+            .chain(row_cells)
             .collect::<Vec<_>>()
     });
     table::show(out, &[SERVICE_TITLES, &titles[..]].concat(), rows)?;

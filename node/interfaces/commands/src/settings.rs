@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 
 use crate::context::{ClientContext, NodeSelector};
 use crate::operator_client::ClusterApiError;
-use crate::paging::{RowRange, pages};
+use crate::paging::{RowRange, fetch_pages};
 use crate::table;
 
 #[derive(Debug, Subcommand)]
@@ -80,7 +80,7 @@ pub struct SettingPlace {
 }
 
 impl SettingPlace {
-    async fn history(
+    async fn fetch_history(
         self,
         context: &ClientContext<'_>,
         key: String,
@@ -97,7 +97,7 @@ impl SettingPlace {
         match kie {
             true => {
                 context
-                    .ask(GetKieHistory {
+                    .request(GetKieHistory {
                         domain,
                         project,
                         key,
@@ -107,7 +107,7 @@ impl SettingPlace {
             }
             false => {
                 context
-                    .ask(GetSettingHistory {
+                    .request(GetSettingHistory {
                         namespace,
                         store,
                         key,
@@ -174,7 +174,7 @@ impl SettingPlace {
         match kie {
             true => {
                 context
-                    .ask(DeleteKieValue {
+                    .request(DeleteKieValue {
                         domain,
                         project,
                         key,
@@ -184,7 +184,7 @@ impl SettingPlace {
             }
             false => {
                 context
-                    .ask(DeleteSetting {
+                    .request(DeleteSetting {
                         namespace,
                         store,
                         key,
@@ -195,7 +195,7 @@ impl SettingPlace {
     }
 
     /// One key of kie is the item that `set` would change. A list covers all that the flags allow.
-    async fn items(
+    async fn fetch_items(
         &self,
         context: &ClientContext<'_>,
         key: Option<String>,
@@ -207,20 +207,24 @@ impl SettingPlace {
                 key,
                 ..Default::default()
             };
-            return Ok(pages(context, request, &RowRange::default()).await?.rows);
+            return Ok(fetch_pages(context, request, &RowRange::default())
+                .await?
+                .rows);
         }
-        let usual = key.is_some().then_some("default");
-        let domain = self.domain.as_deref().or(usual).map(str::to_owned);
-        let project = self.project.as_deref().or(usual).map(str::to_owned);
+        let default_scope = key.is_some().then_some("default");
+        let domain = self.domain.as_deref().or(default_scope).map(str::to_owned);
+        let project = self.project.as_deref().or(default_scope).map(str::to_owned);
         let request = ListKieValues {
             domain,
             project,
             key,
             ..Default::default()
         };
-        let mut items = pages(context, request, &RowRange::default()).await?.rows;
-        if let Some(wanted) = self.labels.as_deref().or(usual.map(|_| "")) {
-            items.retain(|item| label_set(&item.labels) == label_set(wanted));
+        let mut items = fetch_pages(context, request, &RowRange::default())
+            .await?
+            .rows;
+        if let Some(labels) = self.labels.as_deref().or(default_scope.map(|_| "")) {
+            items.retain(|item| label_set(&item.labels) == label_set(labels));
         }
         Ok(items)
     }
@@ -241,7 +245,7 @@ pub async fn run(
     let (SettingCommand::Get { place, .. }
     | SettingCommand::Set { place, .. }
     | SettingCommand::Delete { place, .. }) = &mut command;
-    let context = &context.at(std::mem::take(&mut place.node));
+    let context = &context.with_node(std::mem::take(&mut place.node));
     match command {
         SettingCommand::Get {
             key: Some(key),
@@ -249,7 +253,7 @@ pub async fn run(
             json,
             place,
         } => {
-            let history = place.history(context, key).await?;
+            let history = place.fetch_history(context, key).await?;
             if json {
                 return table::json(&history, out);
             }
@@ -264,12 +268,16 @@ pub async fn run(
         SettingCommand::Get {
             key, json, place, ..
         } => {
-            let items = place.items(context, key.clone()).await?;
+            let items = place.fetch_items(context, key.clone()).await?;
             match key {
-                Some(key) if json => return table::json(only(&items, &key)?, out),
+                Some(key) if json => return table::json(single_item(&items, &key)?, out),
                 Some(key) => {
-                    let value = only(&items, &key)?.value.clone();
-                    writeln!(out, "{}", printed(value, std::io::stdout().is_terminal()))?;
+                    let value = single_item(&items, &key)?.value.clone();
+                    writeln!(
+                        out,
+                        "{}",
+                        format_value(value, std::io::stdout().is_terminal())
+                    )?;
                 }
                 None if json => return table::json(&items, out),
                 None if place.kie => {
@@ -311,8 +319,8 @@ pub async fn run(
             writeln!(out, "Set {key}.")?;
             // The item is set, so the command succeeds also if the node does not list the stores.
             if let Some(store) = &store
-                && let Ok(known) = context.ask(ListSettingStores::default()).await
-                && let Some(warning) = known.warning(&namespace, store)
+                && let Ok(stores) = context.request(ListSettingStores::default()).await
+                && let Some(warning) = stores.warning(&namespace, store)
             {
                 // The line may be lost if stderr is closed.
                 let _ = writeln!(std::io::stderr(), "Warning: {}", table::printable(&warning));
@@ -327,7 +335,7 @@ pub async fn run(
 }
 
 /// A pipe gets the exact value. A terminal gets its lines without control characters.
-fn printed(value: String, is_terminal: bool) -> String {
+fn format_value(value: String, is_terminal: bool) -> String {
     if is_terminal {
         value
             .split('\n')
@@ -340,7 +348,7 @@ fn printed(value: String, is_terminal: bool) -> String {
 }
 
 /// The one item with this key.
-fn only<'a>(items: &'a [SettingLine], key: &str) -> anyhow::Result<&'a SettingLine> {
+fn single_item<'a>(items: &'a [SettingLine], key: &str) -> anyhow::Result<&'a SettingLine> {
     match items {
         [item] => Ok(item),
         [] => bail!("{key}: nothing is stored there; without a key, this command lists the items"),
@@ -365,9 +373,11 @@ mod tests {
             store: store.into(),
             ..Default::default()
         };
-        assert_eq!(only(&[item("a")], "k").unwrap(), &item("a"));
-        assert!(only(&[], "k").is_err());
-        let error = only(&[item("a"), item("b")], "k").unwrap_err().to_string();
+        assert_eq!(single_item(&[item("a")], "k").unwrap(), &item("a"));
+        assert!(single_item(&[], "k").is_err());
+        let error = single_item(&[item("a"), item("b")], "k")
+            .unwrap_err()
+            .to_string();
         assert!(
             error.ends_with("\n  --namespace n --store a\n  --namespace n --store b"),
             "{error}"
@@ -378,7 +388,7 @@ mod tests {
     fn only_a_pipe_gets_the_control_characters_of_a_value() {
         let value = "a\x1b[2J\x07\nb";
         assert_eq!(
-            [true, false].map(|is_terminal| printed(value.to_owned(), is_terminal)),
+            [true, false].map(|is_terminal| format_value(value.to_owned(), is_terminal)),
             ["a [2J \nb", value]
         );
     }

@@ -9,7 +9,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::ListStoreValues;
 use callboard_types::ActorKey;
-use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, RESERVED_STORES, StateBucket};
+use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, RESERVED_STORE_PREFIX, StateBucket};
 
 use crate::context::ClientContext;
 use crate::table::printable;
@@ -24,13 +24,13 @@ pub struct SourceLayout {
 
 impl SourceLayout {
     /// What a row shows. `None`: it is in no common bucket of an app.
-    pub fn of_row(place: &ActorKey, key: &str) -> Option<Self> {
-        let bucket = StateBucket::at(place)?;
+    pub fn from_row(bucket_key: &ActorKey, key: &str) -> Option<Self> {
+        let bucket = StateBucket::from_storage_key(bucket_key)?;
         let is_common =
-            bucket.partition_key.is_empty() && !bucket.store.starts_with(RESERVED_STORES);
+            bucket.partition_key.is_empty() && !bucket.store.starts_with(RESERVED_STORE_PREFIX);
         is_common.then(|| Self {
             bucket,
-            partition_by: shown_by(key),
+            partition_by: infer_partition_by(key),
         })
     }
 
@@ -52,12 +52,12 @@ impl SourceLayout {
         };
         // The common bucket comes first.
         let first = context
-            .ask(request)
+            .request(request)
             .await?
             .values
             .into_iter()
             .find(|first| first.partition_key.is_empty());
-        Ok(first.is_none_or(|first| shown_by(&first.line.key) == self.partition_by))
+        Ok(first.is_none_or(|first| infer_partition_by(&first.line.key) == self.partition_by))
     }
 
     /// The error for a layout that does not [fit](Self::fits).
@@ -71,7 +71,7 @@ impl SourceLayout {
     }
 }
 
-fn shown_by(key: &str) -> PartitionBy {
+fn infer_partition_by(key: &str) -> PartitionBy {
     if key == BY_KEY_MARK {
         PartitionBy::Key
     } else {

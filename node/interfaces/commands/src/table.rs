@@ -7,23 +7,23 @@ use serde::Serialize;
 use serde_json::Value;
 
 /// Longest cell. The rest is cut off; the JSON output has the whole text.
-const MAX_CELL: usize = 60;
+const MAX_CELL_WIDTH: usize = 60;
 
 /// Prints `rows` under `titles`, each column as wide as its widest cell.
 pub fn print(out: &mut impl Write, titles: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
-    print_within(out, titles, rows, MAX_CELL)
+    print_with_max_width(out, titles, rows, MAX_CELL_WIDTH)
 }
 
 /// As [`print()`], with another length of the longest cell.
-pub fn print_within(
+pub fn print_with_max_width(
     out: &mut impl Write,
     titles: &[&str],
     rows: &[Vec<String>],
-    max_cell: usize,
+    max_width: usize,
 ) -> io::Result<()> {
     let rows: Vec<Vec<String>> = rows
         .iter()
-        .map(|row| row.iter().map(|cell| fit(cell, max_cell)).collect())
+        .map(|row| row.iter().map(|cell| fit(cell, max_width)).collect())
         .collect();
     let width = |column: usize| {
         let cells = rows
@@ -36,16 +36,16 @@ pub fn print_within(
             .unwrap_or(0)
     };
     let widths: Vec<_> = (0..titles.len()).map(width).collect();
-    let mut line = |cells: &mut dyn Iterator<Item = &str>| {
+    let mut write_line = |cells: &mut dyn Iterator<Item = &str>| {
         let padded: Vec<_> = cells
             .zip(&widths)
             .map(|(cell, width)| format!("{cell:width$}"))
             .collect();
         writeln!(out, "{}", padded.join("  ").trim_end())
     };
-    line(&mut titles.iter().copied())?;
+    write_line(&mut titles.iter().copied())?;
     rows.iter()
-        .try_for_each(|row| line(&mut row.iter().map(String::as_str)))
+        .try_for_each(|row| write_line(&mut row.iter().map(String::as_str)))
 }
 
 /// As [`print()`], but prints `None.` if there are no rows.
@@ -63,8 +63,8 @@ pub fn show<R: Into<Vec<String>>>(
 }
 
 /// Prints the output of `--json`, and returns the exit code 0.
-pub fn json(answer: &impl Serialize, out: &mut impl Write) -> anyhow::Result<u8> {
-    writeln!(out, "{}", serde_json::to_string_pretty(answer)?)?;
+pub fn json(response: &impl Serialize, out: &mut impl Write) -> anyhow::Result<u8> {
+    writeln!(out, "{}", serde_json::to_string_pretty(response)?)?;
     Ok(0)
 }
 
@@ -107,8 +107,8 @@ const fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-fn fit(cell: &str, max_cell: usize) -> String {
-    human::shortened(&printable(cell), max_cell)
+fn fit(cell: &str, max_width: usize) -> String {
+    human::ellipsize(&printable(cell), max_width)
 }
 
 #[cfg(test)]
@@ -141,11 +141,11 @@ mod tests {
 
     #[test]
     fn control_characters_are_not_printed() {
-        assert_eq!(fit("a\x1b[2J", MAX_CELL), "a [2J");
-        assert_eq!(fit("a\u{202e}b\u{2066}ü", MAX_CELL), "a b ü");
+        assert_eq!(fit("a\x1b[2J", MAX_CELL_WIDTH), "a [2J");
+        assert_eq!(fit("a\u{202e}b\u{2066}ü", MAX_CELL_WIDTH), "a b ü");
         assert_eq!(
-            fit(&"y".repeat(100), MAX_CELL).chars().count(),
-            MAX_CELL + 1
+            fit(&"y".repeat(100), MAX_CELL_WIDTH).chars().count(),
+            MAX_CELL_WIDTH + 1
         );
     }
 }

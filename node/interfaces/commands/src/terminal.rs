@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use callboard_os::env::ProcessEnv;
 
 /// Columns and rows of a terminal that does not tell its size.
-const USUAL_SIZE: (usize, usize) = (80, 24);
+const DEFAULT_SIZE: (usize, usize) = (80, 24);
 
 /// The terminal at the standard output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,27 +22,27 @@ pub struct TerminalScreen {
 
 impl TerminalScreen {
     /// `None`: the output is a pipe, a file, or a terminal that knows no escape sequences.
-    pub fn of_stdout(env: &ProcessEnv) -> Option<Self> {
+    pub fn detect(env: &ProcessEnv) -> Option<Self> {
         if !std::io::stdout().is_terminal() || env.get("TERM") == Some("dumb") {
             return None;
         }
-        let (columns, rows) = measure().unwrap_or(USUAL_SIZE);
-        let given = |name: &str| {
+        let (columns, rows) = query_size().unwrap_or(DEFAULT_SIZE);
+        let size_from_env = |name: &str| {
             env.get(name)?
                 .parse::<usize>()
                 .ok()
                 .filter(|size| *size > 0)
         };
         Some(Self {
-            columns: given("COLUMNS").unwrap_or(columns),
-            rows: given("LINES").unwrap_or(rows),
+            columns: size_from_env("COLUMNS").unwrap_or(columns),
+            rows: size_from_env("LINES").unwrap_or(rows),
             has_styles: env.get("NO_COLOR").is_none(),
         })
     }
 }
 
 /// Asks `stty` for the columns and rows.
-fn measure() -> Option<(usize, usize)> {
+fn query_size() -> Option<(usize, usize)> {
     let terminal = std::io::stdout().as_fd().try_clone_to_owned().ok()?;
     let output = Command::new("stty")
         .arg("size")

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use callboard_http::client::tls::{self, ClientTls};
-use callboard_http::server::tls::stays_on_machine;
+use callboard_http::server::tls::is_local_connection;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -22,7 +22,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const HTTPS_PORT: u16 = 443;
 
 /// The `host:port` of the text behind `https://`. `None`: it is no host with an optional port.
-pub fn authority(text: &str) -> Option<String> {
+pub fn parse_authority(text: &str) -> Option<String> {
     let text = text.trim_end_matches('/');
     let has_port = text.contains(':') && !text.ends_with(']');
     let authority = if has_port {
@@ -45,10 +45,10 @@ pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<Tls
     let name = server_name(authority).context("the host is not valid")?;
     stream.set_nodelay(true)?;
     let handshake = TlsConnector::from(client_config()?).connect(name, stream);
-    let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
+    let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
         .await
         .context("no answer to the TLS handshake")?;
-    opened.map_err(|error| {
+    result.map_err(|error| {
         let advice = advice(&error);
         anyhow::Error::new(error).context(advice)
     })
@@ -60,7 +60,7 @@ pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<Tls
 pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
     static WARNED: Once = Once::new();
     let peer = stream.peer_addr()?;
-    if stays_on_machine(stream.local_addr()?.ip(), peer.ip()) {
+    if is_local_connection(stream.local_addr()?.ip(), peer.ip()) {
         return Ok(());
     }
     if ca_file().is_some() {
@@ -147,7 +147,7 @@ mod tests {
             ("ann@board-1:3500", None),
             ("unix:/tmp/a.socket", None),
         ] {
-            assert_eq!(authority(text).as_deref(), expected, "{text}");
+            assert_eq!(parse_authority(text).as_deref(), expected, "{text}");
         }
     }
 }

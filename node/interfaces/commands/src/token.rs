@@ -21,7 +21,7 @@ use crate::context::{ClientContext, NodeSelector};
 use crate::local_tokens::{node_at, read};
 
 /// A storage node has written replaced tokens within this time.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(10);
+const TOKEN_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
@@ -51,12 +51,12 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     if args.generate {
-        writeln!(out, "{}", token::write(&token::generate()))?;
+        writeln!(out, "{}", token::encode(&token::generate()))?;
         return Ok(0);
     }
-    let context = context.at(args.node);
+    let context = context.with_node(args.node);
     let endpoint = context.endpoint()?;
-    let running = context.running();
+    let running = context.running_nodes();
     let node = node_at(&endpoint, &running).with_context(|| {
         format!(
             "{}: no node of this user on this machine; the token is read from the node's data \
@@ -76,7 +76,7 @@ pub async fn run(
         return Ok(0);
     }
     if args.rotate {
-        context.ask(RotateKeys {}).await?;
+        context.request(RotateKeys {}).await?;
     }
     let file: PathBuf = node.data_dir.join(keyring::TOKEN);
     let text = match node.read_file(&file) {
@@ -88,8 +88,8 @@ pub async fn run(
         text => text.with_context(|| format!("read {}", file.display()))?,
     };
 
-    let secret = token::read(&text).with_context(|| format!("read {}", file.display()))?;
-    writeln!(out, "{}", token::write(&secret))?;
+    let secret = token::decode(&text).with_context(|| format!("read {}", file.display()))?;
+    writeln!(out, "{}", token::encode(&secret))?;
     Ok(0)
 }
 
@@ -100,14 +100,14 @@ async fn rotate(
     node: &RunningNode,
     role: OperatorRole,
 ) -> anyhow::Result<()> {
-    let former = read(&context.registry, node, role)?;
-    context.ask(RotateTokens {}).await?;
+    let old_token = read(&context.registry, node, role)?;
+    context.request(RotateTokens {}).await?;
     let written = async {
-        while read(&context.registry, node, role)? == former {
+        while read(&context.registry, node, role)? == old_token {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         anyhow::Ok(())
     };
-    let written = tokio::time::timeout(WRITTEN_WITHIN, written).await;
+    let written = tokio::time::timeout(TOKEN_WRITE_TIMEOUT, written).await;
     written.context("the tokens are replaced, but the storage node here does not have them yet")?
 }

@@ -16,15 +16,15 @@ use callboard_admin::stats::{CallFigures, ClusterStats};
 use callboard_util::human;
 use clap::Args;
 
-use crate::calls::{self, in_namespace};
+use crate::calls::{self, qualified_name};
 use crate::context::{ClientContext, OutputForm, ReportArgs};
 use crate::error_text::describe_error;
 use crate::table;
 use crate::terminal::TerminalScreen;
 
-const FRAME_PAUSE: Duration = Duration::from_secs(1);
-/// The longest wait for the answers of one frame.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest wait for the responses of one frame.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most rows of each table.
 const MAX_ROWS: usize = 50;
 
@@ -54,41 +54,41 @@ pub async fn run(
         seconds,
         report: ReportArgs { form, node },
     } = args;
-    let context = &context.at(node);
-    let is_live = form == OutputForm::Table && TerminalScreen::of_stdout(context.env).is_some();
+    let context = &context.with_node(node);
+    let is_live = form == OutputForm::Table && TerminalScreen::detect(context.env).is_some();
     let seconds = StatsSeconds(seconds.unwrap_or(if is_live { 10 } else { 60 }));
-    let stats = GetStats {
+    let request = GetStats {
         namespace,
         actor_type,
         seconds,
     };
     if form == OutputForm::Json {
-        return table::json(&context.ask(stats).await?, out);
+        return table::json(&context.request(request).await?, out);
     }
-    let first = TopFrame::ask(context, &stats).await?;
+    let first = TopFrame::fetch(context, &request).await?;
     if !is_live {
-        out.write_all(first.text(MAX_ROWS)?.as_bytes())?;
+        out.write_all(first.render(MAX_ROWS)?.as_bytes())?;
         return Ok(0);
     }
     write!(out, "\x1b[2J")?;
     let mut frame: anyhow::Result<TopFrame> = Ok(first);
     // The user may resize the window.
-    while let Some(screen) = TerminalScreen::of_stdout(context.env) {
+    while let Some(screen) = TerminalScreen::detect(context.env) {
         let text = match &frame {
-            Ok(frame) => frame.fitted(screen.rows)?,
+            Ok(frame) => frame.render_to_fit(screen.rows)?,
             Err(error) => table::printable(&format!("Asking again: {}", describe_error(error))),
         };
-        out.write_all(painted(&text, screen).as_bytes())?;
+        out.write_all(paint(&text, screen).as_bytes())?;
         out.flush()?;
-        tokio::time::sleep(FRAME_PAUSE).await;
-        frame = TopFrame::ask(context, &stats).await;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        frame = TopFrame::fetch(context, &request).await;
     }
     Ok(0)
 }
 
 /// Writes over the last frame. The last row and the last column stay empty, so the terminal does
 /// not scroll.
-fn painted(text: &str, screen: TerminalScreen) -> String {
+fn paint(text: &str, screen: TerminalScreen) -> String {
     let mut painted = "\x1b[H".to_owned();
     for line in text.lines().take(screen.rows.saturating_sub(1)) {
         painted.extend(line.chars().take(screen.columns.saturating_sub(1)));
@@ -97,7 +97,7 @@ fn painted(text: &str, screen: TerminalScreen) -> String {
     painted + "\x1b[J"
 }
 
-/// The answers that one frame shows.
+/// The responses that one frame shows.
 #[derive(Default)]
 struct TopFrame {
     stats: ClusterStats,
@@ -106,24 +106,24 @@ struct TopFrame {
 }
 
 impl TopFrame {
-    async fn ask(context: &ClientContext<'_>, request: &GetStats) -> anyhow::Result<Self> {
+    async fn fetch(context: &ClientContext<'_>, request: &GetStats) -> anyhow::Result<Self> {
         let GetStats {
             namespace,
             actor_type,
             ..
         } = request.clone();
-        let stats = context.ask(request.clone());
-        let calls = context.ask(ListCalls {
+        let stats = context.request(request.clone());
+        let calls = context.request(ListCalls {
             namespace,
             actor_type,
             ..Default::default()
         });
-        let nodes = context.ask(ListNodes::default());
-        let answers = tokio::time::timeout(
-            ANSWER_TIMEOUT,
+        let nodes = context.request(ListNodes::default());
+        let responses = tokio::time::timeout(
+            RESPONSE_TIMEOUT,
             futures_util::future::try_join3(stats, calls, nodes),
         );
-        let (stats, calls, nodes) = answers.await.context("the node does not answer")??;
+        let (stats, calls, nodes) = responses.await.context("the node does not answer")??;
         Ok(Self {
             stats,
             calls,
@@ -132,18 +132,18 @@ impl TopFrame {
     }
 
     /// The text with the longest tables that leave one row of the screen empty.
-    fn fitted(&self, rows: usize) -> io::Result<String> {
+    fn render_to_fit(&self, rows: usize) -> io::Result<String> {
         for limit in (2..=MAX_ROWS.min(rows)).rev() {
-            let text = self.text(limit)?;
+            let text = self.render(limit)?;
             if text.lines().count() < rows {
                 return Ok(text);
             }
         }
-        self.text(1)
+        self.render(1)
     }
 
     /// `limit`: the most rows of each table.
-    fn text(&self, limit: usize) -> io::Result<String> {
+    fn render(&self, limit: usize) -> io::Result<String> {
         let mut out = Vec::new();
         for line in self.heading(limit) {
             writeln!(out, "{}", table::printable(&line))?;
@@ -151,7 +151,7 @@ impl TopFrame {
         let stats = &self.stats;
         let methods = stats.methods.iter().map(|row| {
             figure_row(
-                in_namespace(
+                qualified_name(
                     &row.namespace,
                     &format!("{}.{}", row.actor_type, row.method),
                 ),
@@ -160,12 +160,15 @@ impl TopFrame {
         });
         let handlers = stats.handlers.iter().map(|row| {
             let name = format!("{}: {} {}", row.app, row.kind, row.name);
-            figure_row(in_namespace(&row.namespace, name.trim_end()), &row.figures)
+            figure_row(
+                qualified_name(&row.namespace, name.trim_end()),
+                &row.figures,
+            )
         });
         let apps = stats
             .apps
             .iter()
-            .map(|row| figure_row(in_namespace(&row.namespace, &row.app), &row.figures));
+            .map(|row| figure_row(qualified_name(&row.namespace, &row.app), &row.figures));
         let nodes = stats
             .nodes
             .iter()
@@ -214,12 +217,12 @@ impl TopFrame {
             format!(
                 "{}. {}",
                 nodes_tally(&self.nodes),
-                calls::tally(&self.calls)
+                calls::summary_line(&self.calls)
             ),
             format!("Last {} s: {figures}.", self.stats.seconds),
         ];
         lines.extend(self.calls.cycles.iter().take(limit).map(calls::cycle_line));
-        lines.extend(calls::silent_line(&self.stats.silent, &self.nodes));
+        lines.extend(calls::unresponsive_line(&self.stats.silent, &self.nodes));
         lines
     }
 }
@@ -230,11 +233,14 @@ fn nodes_tally(nodes: &NodesAnswer) -> String {
         .iter()
         .filter(|node| node.state == ListedNodeState::Down)
         .count();
-    let up = human::counted(nodes.nodes.len() - down, "node runs", "nodes run");
+    let up = human::pluralize(nodes.nodes.len() - down, "node runs", "nodes run");
     if down == 0 {
         up
     } else {
-        format!("{up}, and {}", human::counted(down, "is down", "are down"))
+        format!(
+            "{up}, and {}",
+            human::pluralize(down, "is down", "are down")
+        )
     }
 }
 
@@ -292,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_frame_has_the_totals_and_the_tables_that_are_not_empty() {
-        let text = with_methods(1).text(MAX_ROWS).unwrap();
+        let text = with_methods(1).render(MAX_ROWS).unwrap();
         let expected = [
             "0 nodes run. 0 turns run, and 0 calls wait.",
             "Last 10 s: 2.0 calls a second, 1 of 20 failed, p50 1.5 ms, p99 30 ms.",
@@ -305,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_frame_never_scrolls_the_terminal() {
-        let text = with_methods(100).fitted(10).unwrap();
+        let text = with_methods(100).render_to_fit(10).unwrap();
         assert_eq!(
             (text.lines().count(), text.lines().last()),
             (9, Some("and 96 more"))
@@ -316,7 +322,7 @@ mod tests {
             has_styles: false,
         };
         assert_eq!(
-            painted("abc\nd\ne\n", screen),
+            paint("abc\nd\ne\n", screen),
             "\x1b[Hab\x1b[K\nd\x1b[K\n\x1b[J"
         );
     }

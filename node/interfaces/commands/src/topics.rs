@@ -189,7 +189,7 @@ struct OneOrAllEvents {
 
 impl OneOrAllEvents {
     /// `None`: all of them.
-    fn one(self) -> Option<String> {
+    fn into_event(self) -> Option<String> {
         self.event.filter(|_| !self.all)
     }
 }
@@ -208,8 +208,8 @@ pub async fn run(
     match action {
         None => {
             let list = context
-                .at(report.node)
-                .ask(ListTopics {
+                .with_node(report.node)
+                .request(ListTopics {
                     namespace,
                     pubsub,
                     topic: None,
@@ -245,7 +245,7 @@ pub async fn run(
             after,
             report,
         }) => {
-            let context = context.at(report.node);
+            let context = context.with_node(report.node);
             let limit = PageLimit(limit.into());
             let columns = if parked.is_some() {
                 &EVENT_COLUMNS[..PARKED_COLUMNS]
@@ -260,7 +260,7 @@ pub async fn run(
             let page = match parked {
                 Some(group) => {
                     context
-                        .ask(ListParked {
+                        .request(ListParked {
                             namespace,
                             pubsub,
                             topic,
@@ -272,7 +272,7 @@ pub async fn run(
                 }
                 None => {
                     context
-                        .ask(ListEvents {
+                        .request(ListEvents {
                             namespace,
                             pubsub,
                             topic,
@@ -297,8 +297,8 @@ pub async fn run(
             report,
         }) => {
             let event = context
-                .at(report.node)
-                .ask(GetEvent {
+                .with_node(report.node)
+                .request(GetEvent {
                     namespace,
                     pubsub,
                     topic,
@@ -324,12 +324,12 @@ pub async fn run(
                 pubsub,
                 topic,
                 group,
-                event: events.one(),
+                event: events.into_event(),
             };
             writeln!(
                 out,
                 "Queued {} for delivery.",
-                changed(context.at(node).ask(request).await?)
+                format_event_count(context.with_node(node).request(request).await?)
             )?;
         }
         Some(TopicAction::SendBack {
@@ -348,12 +348,12 @@ pub async fn run(
                 pubsub,
                 topic,
                 group,
-                event: events.one(),
+                event: events.into_event(),
             };
             writeln!(
                 out,
                 "Sent {} back.",
-                changed(context.at(node).ask(request).await?)
+                format_event_count(context.with_node(node).request(request).await?)
             )?;
         }
         Some(TopicAction::Seek {
@@ -379,7 +379,7 @@ pub async fn run(
                 to,
                 apply_again,
             };
-            print_seek(out, &context.at(node).ask(request).await?)?;
+            print_seek(out, &context.with_node(node).request(request).await?)?;
         }
         Some(TopicAction::Discard(ParkedChoice { of, events })) => {
             let GroupChoice {
@@ -397,12 +397,12 @@ pub async fn run(
                 pubsub,
                 topic,
                 group,
-                event: events.one(),
+                event: events.into_event(),
             };
             writeln!(
                 out,
                 "Deleted {}.",
-                changed(context.at(node).ask(request).await?)
+                format_event_count(context.with_node(node).request(request).await?)
             )?;
         }
         Some(TopicAction::Purge {
@@ -422,7 +422,7 @@ pub async fn run(
             writeln!(
                 out,
                 "Deleted {}.",
-                changed(context.at(node).ask(request).await?)
+                format_event_count(context.with_node(node).request(request).await?)
             )?;
         }
         Some(TopicAction::RemoveGroup(chosen)) => {
@@ -437,8 +437,8 @@ pub async fn run(
                 node,
             } = chosen;
             context
-                .at(node)
-                .ask(RemoveConsumerGroup {
+                .with_node(node)
+                .request(RemoveConsumerGroup {
                     namespace,
                     pubsub,
                     topic,
@@ -452,8 +452,8 @@ pub async fn run(
 }
 
 /// How many events the node has changed, such as `2 events`.
-fn changed(change: TopicChange) -> String {
-    human::counted(change.done, "event", "events")
+fn format_event_count(change: TopicChange) -> String {
+    human::pluralize(change.done, "event", "events")
 }
 
 /// One row for each group. A topic without a group has one row, too.
@@ -467,12 +467,12 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
         groups,
         ..
     } = line;
-    let mut own = vec![namespace.clone(), line.pubsub_names(), topic.clone()];
-    own.extend(
+    let mut topic_cells = vec![namespace.clone(), line.pubsub_names(), topic.clone()];
+    topic_cells.extend(
         [events.saturating_sub(*retained), *retained, *dropped].map(|count| count.to_string()),
     );
     let with_group = |line: &ConsumerGroupLine| {
-        let mut row = own.clone();
+        let mut row = topic_cells.clone();
         row.push(line.group.clone());
         row.extend(
             [line.subscribers, line.lag, line.retrying, line.parked].map(|count| count.to_string()),
@@ -481,7 +481,7 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
         row
     };
     if groups.is_empty() {
-        vec![own.clone()]
+        vec![topic_cells.clone()]
     } else {
         groups.iter().map(with_group).collect()
     }
@@ -514,7 +514,7 @@ fn print_delayed(out: &mut impl Write, topics: &[TopicLine]) -> std::io::Result<
 }
 
 fn print_seek(out: &mut impl Write, counts: &SeekCounts) -> std::io::Result<()> {
-    let events = |count: u64| human::counted(count, "event", "events");
+    let events = |count: u64| human::pluralize(count, "event", "events");
     writeln!(
         out,
         "The group gets {} again, and skips {}.",

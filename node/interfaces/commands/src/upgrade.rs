@@ -25,11 +25,11 @@ pub async fn run(
     args: UpgradeArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let context = context.at(args.report.node);
+    let context = context.with_node(args.report.node);
     let progress = if args.finish {
-        context.ask(FinishUpgrade {}).await?
+        context.request(FinishUpgrade {}).await?
     } else {
-        context.ask(GetUpgrade {}).await?
+        context.request(GetUpgrade {}).await?
     };
     if args.report.form == OutputForm::Json {
         writeln!(out, "{}", serde_json::to_string(&progress)?)?;

@@ -20,14 +20,14 @@ use self::args::{
     WorkflowSubcommand,
 };
 use crate::context::{ClientContext, NodeSelector};
-use crate::paging::{RowRange, pages};
+use crate::paging::{RowRange, fetch_pages};
 use crate::table::{self, printable};
 
 mod args;
 mod print;
 
 /// The most instances of a table, unless the user says otherwise.
-const TABLE_ROWS: usize = 1_000;
+const DEFAULT_TABLE_ROWS: usize = 1_000;
 
 pub async fn run(
     context: ClientContext<'_>,
@@ -53,10 +53,13 @@ pub async fn run(
          --address"
     );
     // Any node reaches the instances of an app that does not run here.
-    let local_app = app_id
-        .clone()
-        .filter(|app| context.running().iter().any(|node| node.app_id == *app));
-    let context = context.at(NodeSelector {
+    let local_app = app_id.clone().filter(|app| {
+        context
+            .running_nodes()
+            .iter()
+            .any(|node| node.app_id == *app)
+    });
+    let context = context.with_node(NodeSelector {
         app_id: local_app,
         address,
     });
@@ -68,13 +71,13 @@ pub async fn run(
     match action.unwrap_or(WorkflowSubcommand::List(list)) {
         WorkflowSubcommand::List(args) => scope.list(args, out).await?,
         WorkflowSubcommand::Show { id, json: true } => {
-            return table::json(&scope.details(id).await?, out);
+            return table::json(&scope.fetch_details(id).await?, out);
         }
         WorkflowSubcommand::Show { id, json: false } => {
-            print::timeline(out, &scope.details(id).await?)?
+            print::timeline(out, &scope.fetch_details(id).await?)?
         }
         WorkflowSubcommand::History { id, output } => {
-            print::history(out, &scope.details(id).await?, output)?
+            print::history(out, &scope.fetch_details(id).await?, output)?
         }
         WorkflowSubcommand::Change(args) => {
             writeln!(out, "{}", printable(&scope.change(args).await?))?
@@ -118,29 +121,29 @@ impl WorkflowScope<'_> {
         let is_capped =
             limit.is_none() && matches!(output, WorkflowForm::Short | WorkflowForm::Wide);
         let range = if is_capped {
-            RowRange::first(TABLE_ROWS)
+            RowRange::first(DEFAULT_TABLE_ROWS)
         } else {
             RowRange { limit, after: None }
         };
-        let mut lines = pages(&self.context, request, &range).await?.rows;
+        let mut lines = fetch_pages(&self.context, request, &range).await?.rows;
         lines.reverse();
         print::instances(out, &lines, output)?;
-        if is_capped && lines.len() == TABLE_ROWS {
+        if is_capped && lines.len() == DEFAULT_TABLE_ROWS {
             warn("These are the newest instances. --limit or --before shows older ones.");
         }
         Ok(())
     }
 
     /// The instance with its whole history.
-    async fn details(&self, id: String) -> anyhow::Result<WorkflowDetails> {
-        let (namespace, app) = self.one_app().await?;
+    async fn fetch_details(&self, id: String) -> anyhow::Result<WorkflowDetails> {
+        let (namespace, app) = self.resolve_app().await?;
         let request = GetWorkflow {
             namespace,
             app,
             id,
             ..Default::default()
         };
-        let pages = pages(&self.context, request, &RowRange::default()).await?;
+        let pages = fetch_pages(&self.context, request, &RowRange::default()).await?;
         Ok(WorkflowDetails {
             events: pages.rows,
             ..pages.first.unwrap_or_default()
@@ -149,7 +152,7 @@ impl WorkflowScope<'_> {
 
     /// Returns the line that confirms the change.
     async fn change(&self, args: WorkflowChangeArgs) -> anyhow::Result<String> {
-        let (namespace, app) = self.one_app().await?;
+        let (namespace, app) = self.resolve_app().await?;
         let node = &self.context;
         Ok(match args {
             WorkflowChangeArgs::Run {
@@ -174,7 +177,7 @@ impl WorkflowScope<'_> {
                     is_blocked: true,
                     waiting: Some(why),
                     ..
-                }) = self.details(started.id.clone()).await
+                }) = self.fetch_details(started.id.clone()).await
                 {
                     warn(&why);
                 }
@@ -259,7 +262,7 @@ impl WorkflowScope<'_> {
             force,
             ..
         } = args;
-        let (namespace, app) = self.one_app().await?;
+        let (namespace, app) = self.resolve_app().await?;
         for id in &ids {
             let request = PurgeWorkflow {
                 namespace: namespace.clone(),
@@ -268,7 +271,7 @@ impl WorkflowScope<'_> {
                 force,
             };
             self.context
-                .ask(request)
+                .request(request)
                 .await
                 .with_context(|| printable(id))?;
             print::purged(out, id)?;
@@ -296,11 +299,11 @@ impl WorkflowScope<'_> {
         let mut purged = 0;
         let mut failed = 0;
         loop {
-            let page = self.context.ask(request.clone()).await?;
+            let page = self.context.request(request.clone()).await?;
             page.purged
                 .iter()
                 .try_for_each(|id| print::purged(out, id))?;
-            page.failed.iter().for_each(|why| warn(why));
+            page.failed.iter().for_each(|failure| warn(failure));
             purged += page.purged.len();
             failed += page.failed.len();
             request.after = page.next;
@@ -311,34 +314,34 @@ impl WorkflowScope<'_> {
         writeln!(
             out,
             "Purged {}.",
-            human::counted(purged, "instance", "instances")
+            human::pluralize(purged, "instance", "instances")
         )?;
         ensure!(
             failed == 0,
             "{} not purged",
-            human::counted(failed, "instance is", "instances are")
+            human::pluralize(failed, "instance is", "instances are")
         );
         Ok(())
     }
 
     /// The namespace and the app that the user has named, or else the only app that runs.
-    async fn one_app(&self) -> anyhow::Result<(Option<String>, String)> {
+    async fn resolve_app(&self) -> anyhow::Result<(Option<String>, String)> {
         if let Some(app) = &self.app {
             return Ok((self.namespace.clone(), app.clone()));
         }
-        let mut apps = self.context.ask(ListApps {}).await?.apps;
+        let mut apps = self.context.request(ListApps {}).await?.apps;
         apps.retain(|app| {
             self.namespace
                 .as_ref()
                 .is_none_or(|namespace| *namespace == app.namespace)
         });
-        let [only] = apps.as_slice() else {
+        let [app] = apps.as_slice() else {
             bail!(
                 "{}: name the app with --app-id",
-                human::counted(apps.len(), "app runs", "apps run")
+                human::pluralize(apps.len(), "app runs", "apps run")
             )
         };
-        Ok((Some(only.namespace.clone()), only.id.clone()))
+        Ok((Some(app.namespace.clone()), app.id.clone()))
     }
 }
 

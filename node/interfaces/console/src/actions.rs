@@ -30,7 +30,7 @@ use crate::words;
 /// One action on many reminders or workflows handles at most this many pages.
 const MAX_PAGES: usize = 200;
 /// How many failures an action lists.
-const FAILURES_SHOWN: usize = 5;
+const MAX_LISTED_FAILURES: usize = 5;
 
 /// The script takes this element out of the page, and shows it where the user is.
 #[derive(Template)]
@@ -41,14 +41,14 @@ struct ActionOutcome {
 }
 
 impl ActionOutcome {
-    fn done(title: &str, body: Markup) -> Self {
+    fn success(title: &str, body: Markup) -> Self {
         Self {
             is_ok: true,
             body: notice(Tone::Good, title, body),
         }
     }
 
-    fn failed(title: &str, body: Markup) -> Self {
+    fn failure(title: &str, body: Markup) -> Self {
         Self {
             is_ok: false,
             body: notice(Tone::Bad, title, body),
@@ -76,14 +76,17 @@ pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, Consol
             };
             (
                 status,
-                ActionOutcome::failed("That has failed.", plain(words::sentence(&refusal.message))),
+                ActionOutcome::failure(
+                    "That has failed.",
+                    plain(words::sentence(&refusal.message)),
+                ),
             )
         }
     };
     (
         status,
         ConsolePage::new("outcome", "", "Result")
-            .still()
+            .without_refresh()
             .with(markup(&outcome)),
     )
 }
@@ -101,35 +104,37 @@ async fn perform(
         .unwrap_or_default()
         .replace("\r\n", "\n");
     Ok(Some(match action {
-        DrainNode::NAME => confirmed::<DrainNode>(visit, form, (), "The drain has begun.").await?,
+        DrainNode::NAME => run_simple::<DrainNode>(visit, form, (), "The drain has begun.").await?,
         SetActorValue::NAME => {
-            confirmed::<SetActorValue>(visit, form, RawJson(body.into()), "The value is saved.")
+            run_simple::<SetActorValue>(visit, form, RawJson(body.into()), "The value is saved.")
                 .await?
         }
         DeleteActorValue::NAME => {
-            confirmed::<DeleteActorValue>(visit, form, (), "The value is deleted.").await?
+            run_simple::<DeleteActorValue>(visit, form, (), "The value is deleted.").await?
         }
         DeleteActor::NAME => {
-            confirmed::<DeleteActor>(visit, form, (), "The actor is deleted.").await?
+            run_simple::<DeleteActor>(visit, form, (), "The actor is deleted.").await?
         }
         RemoveConsumerGroup::NAME => {
-            confirmed::<RemoveConsumerGroup>(visit, form, (), "The group is removed.").await?
+            run_simple::<RemoveConsumerGroup>(visit, form, (), "The group is removed.").await?
         }
         DeleteSetting::NAME => {
-            confirmed::<DeleteSetting>(visit, form, (), "The item is deleted.").await?
+            run_simple::<DeleteSetting>(visit, form, (), "The item is deleted.").await?
         }
         SetKieValue::NAME => {
-            confirmed::<SetKieValue>(visit, form, body, "The item is saved.").await?
+            run_simple::<SetKieValue>(visit, form, body, "The item is saved.").await?
         }
         DeleteKieValue::NAME => {
-            confirmed::<DeleteKieValue>(visit, form, (), "The item is deleted.").await?
+            run_simple::<DeleteKieValue>(visit, form, (), "The item is deleted.").await?
         }
-        SetSetting::NAME => set_item(visit, request(form)?, body).await?,
-        CallActor::NAME => {
-            actor_answer(&visit.send(request::<CallActor>(form)?, body.into()).await?)
-        }
+        SetSetting::NAME => set_item(visit, parse_request(form)?, body).await?,
+        CallActor::NAME => call_outcome(
+            &visit
+                .send(parse_request::<CallActor>(form)?, body.into())
+                .await?,
+        ),
         FireReminders::NAME => {
-            let first: FireReminders = request(form)?;
+            let first: FireReminders = parse_request(form)?;
             change_all(visit, "Fired", move |after| FireReminders {
                 after,
                 ..first.clone()
@@ -137,47 +142,51 @@ async fn perform(
             .await?
         }
         DeleteReminders::NAME => {
-            let first: DeleteReminders = request(form)?;
+            let first: DeleteReminders = parse_request(form)?;
             change_all(visit, "Deleted", move |after| DeleteReminders {
                 after,
                 ..first.clone()
             })
             .await?
         }
-        RedeliverParked::NAME => events(
+        RedeliverParked::NAME => topic_outcome(
             "Events that are queued for delivery",
-            visit.ask(request::<RedeliverParked>(form)?).await?,
+            visit
+                .request(parse_request::<RedeliverParked>(form)?)
+                .await?,
         ),
-        SendBackLetters::NAME => events(
+        SendBackLetters::NAME => topic_outcome(
             "Events that were sent back",
-            visit.ask(request::<SendBackLetters>(form)?).await?,
+            visit
+                .request(parse_request::<SendBackLetters>(form)?)
+                .await?,
         ),
-        DiscardParked::NAME => events(
+        DiscardParked::NAME => topic_outcome(
             "Deleted events",
-            visit.ask(request::<DiscardParked>(form)?).await?,
+            visit.request(parse_request::<DiscardParked>(form)?).await?,
         ),
-        PurgeTopic::NAME => events(
+        PurgeTopic::NAME => topic_outcome(
             "Deleted events",
-            visit.ask(request::<PurgeTopic>(form)?).await?,
+            visit.request(parse_request::<PurgeTopic>(form)?).await?,
         ),
         RaiseWorkflowEvent::NAME => {
-            confirmed::<RaiseWorkflowEvent>(visit, form, body, "The event is raised.").await?
+            run_simple::<RaiseWorkflowEvent>(visit, form, body, "The event is raised.").await?
         }
         SuspendWorkflow::NAME => {
-            confirmed::<SuspendWorkflow>(visit, form, body, "It is suspended.").await?
+            run_simple::<SuspendWorkflow>(visit, form, body, "It is suspended.").await?
         }
         ResumeWorkflow::NAME => {
-            confirmed::<ResumeWorkflow>(visit, form, body, "It is resumed.").await?
+            run_simple::<ResumeWorkflow>(visit, form, body, "It is resumed.").await?
         }
         TerminateWorkflow::NAME => {
-            confirmed::<TerminateWorkflow>(visit, form, body, "It is terminated.").await?
+            run_simple::<TerminateWorkflow>(visit, form, body, "It is terminated.").await?
         }
         PurgeWorkflow::NAME => {
-            confirmed::<PurgeWorkflow>(visit, form, (), "The instance is deleted.").await?
+            run_simple::<PurgeWorkflow>(visit, form, (), "The instance is deleted.").await?
         }
-        RerunWorkflow::NAME => rerun(visit, request(form)?, body).await?,
+        RerunWorkflow::NAME => rerun(visit, parse_request(form)?, body).await?,
         PurgeWorkflows::NAME => {
-            let first: PurgeWorkflows = request(form)?;
+            let first: PurgeWorkflows = parse_request(form)?;
             change_all(visit, "Purged", move |after| PurgeWorkflows {
                 after,
                 ..first.clone()
@@ -185,39 +194,39 @@ async fn perform(
             .await?
         }
         TraceProxy::NAME => {
-            let trace = visit.ask(request::<TraceProxy>(form)?).await?;
+            let trace = visit.request(parse_request::<TraceProxy>(form)?).await?;
             ActionOutcome {
                 is_ok: true,
-                body: proxies::trace(&trace),
+                body: proxies::render_trace(&trace),
             }
         }
         _ => return Ok(None),
     }))
 }
 
-fn request<R: ConsoleAction>(mut form: FormValues) -> Result<R, InvalidParameter> {
+fn parse_request<R: ConsoleAction>(mut form: FormValues) -> Result<R, InvalidParameter> {
     form.0
         .retain(|name, value| !value.is_empty() || !R::OPTIONAL.contains(&name.as_str()));
     from_fields(&form.0)
 }
 
 /// Runs an action whose outcome is one fixed sentence.
-async fn confirmed<R: ConsoleAction>(
+async fn run_simple<R: ConsoleAction>(
     visit: &PageVisit,
     form: FormValues,
     body: R::Body,
     sentence: &str,
 ) -> ApiResult<ActionOutcome> {
-    visit.send(request::<R>(form)?, body).await?;
-    Ok(ActionOutcome::done(sentence, Markup::default()))
+    visit.send(parse_request::<R>(form)?, body).await?;
+    Ok(ActionOutcome::success(sentence, Markup::default()))
 }
 
 /// The outcome has a warning if no running app defines the store.
 async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResult<ActionOutcome> {
     visit.send(item.clone(), value).await?;
-    let known = visit.ask(ListSettingStores::default()).await.ok();
-    let warning = known.and_then(|known| {
-        known.warning(
+    let stores = visit.request(ListSettingStores::default()).await.ok();
+    let warning = stores.and_then(|stores| {
+        stores.warning(
             &item.namespace.unwrap_or_default(),
             &item.store.unwrap_or_default(),
         )
@@ -244,29 +253,32 @@ async fn rerun(
 ) -> ApiResult<ActionOutcome> {
     let namespace = request.namespace.clone().unwrap_or_default();
     let started = visit.send(request, input).await?;
-    Ok(ActionOutcome::done(
+    Ok(ActionOutcome::success(
         "It runs again.",
         workflows::instance_link(&namespace, &started.app, &started.id),
     ))
 }
 
-fn actor_answer(answer: &MethodAnswer) -> ActionOutcome {
-    let took = human::millis(answer.duration_ms);
-    let body = match answer.body.as_str() {
+fn call_outcome(response: &MethodAnswer) -> ActionOutcome {
+    let duration = human::millis(response.duration_ms);
+    let body = match response.body.as_str() {
         "" => inline("dim", "The answer has no body."),
-        body => code(&words::pretty(body)),
+        body => code(&words::pretty_json(body)),
     };
-    let body = body.note(if answer.is_partial {
+    let body = body.note(if response.is_partial {
         "The answer is cut, or is no text."
     } else {
         ""
     });
-    ActionOutcome::done(&format!("Status {}, after {took}", answer.status), body)
+    ActionOutcome::success(
+        &format!("Status {}, after {duration}", response.status),
+        body,
+    )
 }
 
-fn events(what: &str, change: TopicChange) -> ActionOutcome {
-    ActionOutcome::done(
-        &format!("{what}: {}.", human::count(change.done)),
+fn topic_outcome(label: &str, change: TopicChange) -> ActionOutcome {
+    ActionOutcome::success(
+        &format!("{label}: {}.", human::count(change.done)),
         Markup::default(),
     )
 }
@@ -309,30 +321,30 @@ async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
     let mut failures = Vec::new();
     let mut next = None;
     for _ in 0..MAX_PAGES {
-        let page: ChangedPage = visit.ask(page_after(next)).await?.into();
+        let page: ChangedPage = visit.request(page_after(next)).await?.into();
         done += page.done;
         failed += page.failed.len();
         failures.extend(page.failed);
-        failures.truncate(FAILURES_SHOWN);
+        failures.truncate(MAX_LISTED_FAILURES);
         next = page.next;
         if next.is_none() {
             break;
         }
     }
     let title = format!("{verb}: {}.", human::count(done));
-    let rest = if next.is_some() {
+    let truncation_note = if next.is_some() {
         "There are more. The command line handles all of them."
     } else {
         ""
     };
     let details = failures
         .iter()
-        .map(|why| inline("item", why))
+        .map(|failure| inline("item", failure))
         .collect::<Markup>()
-        .note(rest);
+        .note(truncation_note);
     Ok(match failed {
-        0 => ActionOutcome::done(&title, details),
-        _ => ActionOutcome::failed(
+        0 => ActionOutcome::success(&title, details),
+        _ => ActionOutcome::failure(
             &format!("{title} Failed: {}.", human::count(failed)),
             details,
         ),

@@ -80,32 +80,32 @@ pub fn chart(label: &str, points: &[(f64, String)]) -> Markup {
         is_stretched: true,
         ..SvgDrawing::new("chart", label, WIDTH, HEIGHT)
     };
-    let top = points
+    let max_value = points
         .iter()
         .map(|(value, _)| *value)
         .fold(f64::MIN_POSITIVE, f64::max);
     let step = WIDTH / (points.len().max(2) - 1) as f64;
-    let corner = |(at, (value, _)): (usize, &(f64, String))| {
+    let vertex = |(index, (value, _)): (usize, &(f64, String))| {
         format!(
             "{:.1} {:.1}",
-            at as f64 * step,
-            HEIGHT - 1.0 - value / top * (HEIGHT - 6.0)
+            index as f64 * step,
+            HEIGHT - 1.0 - value / max_value * (HEIGHT - 6.0)
         )
     };
     let line = points
         .iter()
         .enumerate()
-        .map(corner)
+        .map(vertex)
         .collect::<Vec<_>>()
         .join("L");
     if !line.is_empty() {
         drawing.shape("area", format!("M{line}V{HEIGHT}H0z"), "");
         drawing.shape("line", format!("M{line}"), "");
     }
-    for (at, (_, tooltip)) in points.iter().enumerate() {
+    for (index, (_, tooltip)) in points.iter().enumerate() {
         drawing.shape(
             "probe",
-            rectangle((at as f64 - 0.5) * step, 0.0, step, HEIGHT),
+            rectangle((index as f64 - 0.5) * step, 0.0, step, HEIGHT),
             tooltip,
         );
     }
@@ -115,9 +115,9 @@ pub fn chart(label: &str, points: &[(f64, String)]) -> Markup {
 /// One bar of a waterfall: a part of the time from zero to `total`.
 pub fn bar(class: &str, start: f64, length: f64, total: f64) -> Markup {
     const WIDTH: f64 = 1_000.0;
-    const THINNEST: f64 = 4.0;
+    const MIN_WIDTH: f64 = 4.0;
     let scale = WIDTH / total.max(0.001);
-    let x = (start * scale).clamp(0.0, WIDTH - THINNEST);
+    let x = (start * scale).clamp(0.0, WIDTH - MIN_WIDTH);
     let label = format!("{} from {}", human::millis(length), human::millis(start));
     let mut drawing = SvgDrawing {
         is_stretched: true,
@@ -125,7 +125,7 @@ pub fn bar(class: &str, start: f64, length: f64, total: f64) -> Markup {
     };
     drawing.shape(
         class,
-        rectangle(x, 0.0, (length * scale).min(WIDTH - x).max(THINNEST), 12.0),
+        rectangle(x, 0.0, (length * scale).min(WIDTH - x).max(MIN_WIDTH), 12.0),
         &label,
     );
     markup(&drawing)
@@ -143,7 +143,7 @@ pub struct RingSector {
 /// of a copy.
 pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
     const CENTRE: f64 = 180.0;
-    const MOST_BANDS: usize = 7;
+    const MAX_BANDS: usize = 7;
     let mut drawing = SvgDrawing::new(
         "ring",
         "The partitions, with their owners and copies",
@@ -152,32 +152,35 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
     );
     let point =
         |radius: f64, angle: f64| (CENTRE + radius * angle.sin(), CENTRE - radius * angle.cos());
-    let corner = |radius: f64, angle: f64| {
+    let vertex = |radius: f64, angle: f64| {
         let (x, y) = point(radius, angle);
         format!("{x:.1} {y:.1}")
     };
-    let share = TAU / sectors.len().max(1) as f64;
-    let gap = (share * 0.08).min(0.016);
-    for (at, sector) in sectors.iter().enumerate() {
-        let (from, to) = (at as f64 * share + gap, (at + 1) as f64 * share - gap);
-        let is_long = u8::from(to - from > TAU / 2.0);
-        for (place, class) in sector.bands.iter().take(MOST_BANDS).enumerate() {
-            let outer = if place == 0 {
+    let sector_angle = TAU / sectors.len().max(1) as f64;
+    let gap = (sector_angle * 0.08).min(0.016);
+    for (index, sector) in sectors.iter().enumerate() {
+        let (from, to) = (
+            index as f64 * sector_angle + gap,
+            (index + 1) as f64 * sector_angle - gap,
+        );
+        let large_arc = u8::from(to - from > TAU / 2.0);
+        for (band, class) in sector.bands.iter().take(MAX_BANDS).enumerate() {
+            let outer = if band == 0 {
                 156.0
             } else {
-                133.0 - 12.0 * place as f64
+                133.0 - 12.0 * band as f64
             };
-            let inner = outer - if place == 0 { 31.0 } else { 8.0 };
+            let inner = outer - if band == 0 { 31.0 } else { 8.0 };
             let path = format!(
-                "M{}A{outer} {outer} 0 {is_long} 1 {}L{}A{inner} {inner} 0 {is_long} 0 {}z",
-                corner(outer, from),
-                corner(outer, to),
-                corner(inner, to),
-                corner(inner, from)
+                "M{}A{outer} {outer} 0 {large_arc} 1 {}L{}A{inner} {inner} 0 {large_arc} 0 {}z",
+                vertex(outer, from),
+                vertex(outer, to),
+                vertex(inner, to),
+                vertex(inner, from)
             );
             drawing.shape(format!("band {class}"), path, &sector.tooltip);
         }
-        if at.is_multiple_of(sectors.len().div_ceil(32)) {
+        if index.is_multiple_of(sectors.len().div_ceil(32)) {
             drawing.text(
                 "tick",
                 point(169.0, from.midpoint(to)),

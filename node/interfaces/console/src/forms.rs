@@ -27,7 +27,7 @@ impl FormValues {
     }
 
     /// `None` if the field is missing or empty.
-    pub fn given(&self, name: &str) -> Option<String> {
+    pub fn non_empty(&self, name: &str) -> Option<String> {
         non_empty(self.get(name))
     }
 

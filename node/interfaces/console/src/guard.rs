@@ -34,10 +34,15 @@ impl OriginGuard {
     /// Why a request is refused, whatever it asks for.
     pub fn refusal(&self, client: IpAddr, head: &mut Parts) -> Option<String> {
         // With DNS rebinding, a page can add these headers itself.
-        let is_of_proxy =
+        let is_proxy_header =
             |name: &&HeaderName| **name == FORWARDED || name.as_str().starts_with("x-forwarded-");
-        let of_proxy: Vec<HeaderName> = head.headers.keys().filter(is_of_proxy).cloned().collect();
-        for name in of_proxy {
+        let proxy_headers: Vec<HeaderName> = head
+            .headers
+            .keys()
+            .filter(is_proxy_header)
+            .cloned()
+            .collect();
+        for name in proxy_headers {
             head.headers.remove(name);
         }
         self.sites.refusal(client, head, LinkUse::Allowed)
@@ -53,16 +58,16 @@ impl OriginGuard {
 /// Browsers send `Sec-Fetch-Site` only over TLS and to this machine. Other programs send neither
 /// header.
 fn is_same_origin(headers: &HeaderMap) -> bool {
-    let text = |name: &str| {
+    let header = |name: &str| {
         headers
             .get(name)
             .map(|value| value.to_str().unwrap_or_default())
     };
-    match (text("sec-fetch-site"), text("origin")) {
+    match (header("sec-fetch-site"), header("origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin
             .split_once("://")
-            .is_some_and(|(_, host)| Some(host) == text("host")),
+            .is_some_and(|(_, host)| Some(host) == header("host")),
         (None, None) => true,
     }
 }

@@ -1,4 +1,4 @@
-//! The pages. Each asks the cluster API, and arranges the answers. If one answer is missing, its
+//! The pages. Each asks the cluster API, and arranges the responses. If one response is missing, its
 //! panel says why, and the others are shown.
 //!
 //! | path | `data-page` | panels |
@@ -118,7 +118,7 @@ pub const SECTIONS: [NavigationLink; 12] = [
 ];
 
 /// `None`: there is no page at this path.
-pub async fn show(visit: &PageVisit) -> Option<ConsolePage> {
+pub async fn build_page(visit: &PageVisit) -> Option<ConsolePage> {
     Some(match visit.path.as_str() {
         "/" => overview::page(visit).await,
         "/cluster" => cluster::page(visit).await,
@@ -147,6 +147,6 @@ pub async fn show(visit: &PageVisit) -> Option<ConsolePage> {
 }
 
 pub fn not_found() -> ConsolePage {
-    let page = ConsolePage::new("not-found", "", "There is no such page").still();
+    let page = ConsolePage::new("not-found", "", "There is no such page").without_refresh();
     page.lead("This port serves only the console. The APIs of the node have other ports.")
 }

@@ -1,4 +1,4 @@
-//! The port of the console: the headers of every answer, the files, the login, and the frame around
+//! The port of the console: the headers of every response, the files, the login, and the frame around
 //! each page.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -10,7 +10,7 @@ use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
 use callboard_admin::requests::GetConsole;
 use callboard_http::body::Body;
 use callboard_http::error::{json, no_content, text};
-use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::server::{RequestHandler, ServedResponse};
 use futures_util::future::BoxFuture;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use http::request::Parts;
@@ -21,13 +21,13 @@ use crate::forms::FormValues;
 use crate::guard::OriginGuard;
 use crate::pages::{self, NavigationLink, SECTIONS};
 use crate::view::{ConsolePage, markup};
-use crate::visit::{ACTION_TIME, ConsoleBackend, PageVisit, READ_TIME};
+use crate::visit::{ACTION_TIMEOUT, ConsoleBackend, PageVisit, READ_TIMEOUT};
 use crate::{actions, words};
 
 /// The largest form.
-const MAX_FORM: u64 = 4 << 20;
+const MAX_FORM_BYTES: u64 = 4 << 20;
 
-/// Every answer has these headers. The policy allows only the console's own files: no inline script
+/// Every response has these headers. The policy allows only the console's own files: no inline script
 /// or style.
 const HEADERS: [(&str, &str); 7] = [
     (
@@ -44,7 +44,7 @@ const HEADERS: [(&str, &str); 7] = [
 ];
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &str); 3] = [
+const STATIC_FILES: [(&str, &str, &str); 3] = [
     (
         "/console.css",
         "text/css; charset=utf-8",
@@ -72,10 +72,12 @@ pub struct ConsoleServer {
 }
 
 impl RequestHandler for ConsoleServer {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let (head, incoming) = request.into_parts();
-        let (body, _until_answer) = Body::received(incoming, head.version, MAX_FORM);
-        self.boxed_answer(head, body).await.map(ServedAnswer::from)
+        let (body, _until_response) = Body::received(incoming, head.version, MAX_FORM_BYTES);
+        self.boxed_response(head, body)
+            .await
+            .map(ServedResponse::from)
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -88,8 +90,8 @@ impl RequestHandler for ConsoleServer {
 
 impl ConsoleServer {
     /// With the box, the pages compile in this crate, and not in the one that serves them.
-    fn boxed_answer(&self, head: Parts, body: Body) -> BoxFuture<'_, Response<Body>> {
-        Box::pin(self.answer(head, body))
+    fn boxed_response(&self, head: Parts, body: Body) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(self.respond(head, body))
     }
 
     /// `allowed_hosts`: the names by which a browser on this machine may ask for the console,
@@ -103,16 +105,16 @@ impl ConsoleServer {
         }
     }
 
-    async fn answer(&self, mut head: Parts, body: Body) -> Response<Body> {
+    async fn respond(&self, mut head: Parts, body: Body) -> Response<Body> {
         let refusal = self.guard.refusal(self.client, &mut head);
-        let mut response = match (refusal, self.visit(&head)) {
+        let mut response = match (refusal, self.parse_visit(&head)) {
             (Some(refusal), _) => text(StatusCode::FORBIDDEN, refusal),
             (None, None) => text(StatusCode::BAD_REQUEST, "the query has an invalid escape"),
             (None, Some(visit)) if head.method == Method::GET || head.method == Method::HEAD => {
-                show(visit, &head.headers).await
+                handle_get(visit, &head.headers).await
             }
             (None, Some(visit)) if head.method == Method::POST => {
-                self.change(visit, &head.headers, body).await
+                self.handle_post(visit, &head.headers, body).await
             }
             (None, Some(_)) => text(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -127,16 +129,16 @@ impl ConsoleServer {
         response
     }
 
-    fn visit(&self, head: &Parts) -> Option<PageVisit> {
+    fn parse_visit(&self, head: &Parts) -> Option<PageVisit> {
         let names = [AUTHORIZATION, HeaderName::from_static("dapr-api-token")];
-        let given = names
+        let credentials = names
             .into_iter()
             .filter_map(|name| Some((name.clone(), head.headers.get(&name)?.clone())));
         Some(PageVisit {
             backend: self.backend.clone(),
             client: self.client,
-            credentials: given.collect(),
-            time_limit: READ_TIME,
+            credentials: credentials.collect(),
+            time_limit: READ_TIMEOUT,
             path: head.uri.path().to_owned(),
             query: FormValues::parse(head.uri.query().unwrap_or_default())?,
             page_token: self.guard.page_token().to_owned(),
@@ -144,13 +146,13 @@ impl ConsoleServer {
         })
     }
 
-    async fn change(
+    async fn handle_post(
         &self,
         mut visit: PageVisit,
         headers: &HeaderMap,
         body: Body,
     ) -> Response<Body> {
-        let body = match body.collect(MAX_FORM).await {
+        let body = match body.collect(MAX_FORM_BYTES).await {
             Ok(body) => body,
             Err(error) => return text(error.status(), error.to_string()),
         };
@@ -170,24 +172,27 @@ impl ConsoleServer {
                 None => text(StatusCode::UNAUTHORIZED, "this token or link is not valid"),
             };
         }
-        match visit.ask(GetConsole::default()).await {
+        match visit.request(GetConsole::default()).await {
             Ok(entry) => visit.entry = entry,
             Err(refusal) => return text(refusal.status, words::sentence(&refusal.message)),
         }
-        visit.time_limit = ACTION_TIME;
+        visit.time_limit = ACTION_TIMEOUT;
         let (status, page) = actions::run(&visit, form).await;
-        framed(status, &visit, &page)
+        page_response(status, &visit, &page)
     }
 }
 
-async fn show(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body> {
-    if let Some((_, kind, content)) = FILES.into_iter().find(|(path, ..)| *path == visit.path) {
-        return typed(StatusCode::OK, kind, Body::full(content));
+async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body> {
+    if let Some((_, content_type, content)) = STATIC_FILES
+        .into_iter()
+        .find(|(path, ..)| *path == visit.path)
+    {
+        return content_response(StatusCode::OK, content_type, Body::full(content));
     }
     if visit.path == "/favicon.ico" {
         return no_content();
     }
-    match visit.ask(GetConsole::default()).await {
+    match visit.request(GetConsole::default()).await {
         Ok(entry) => visit.entry = entry,
         Err(refusal)
             if refusal.status == StatusCode::UNAUTHORIZED
@@ -220,9 +225,9 @@ async fn show(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body> {
             .insert(LOCATION, HeaderValue::from_static("/"));
         return response;
     }
-    match pages::show(&visit).await {
-        Some(page) => framed(StatusCode::OK, &visit, &page),
-        None => framed(StatusCode::NOT_FOUND, &visit, &pages::not_found()),
+    match pages::build_page(&visit).await {
+        Some(page) => page_response(StatusCode::OK, &visit, &page),
+        None => page_response(StatusCode::NOT_FOUND, &visit, &pages::not_found()),
     }
 }
 
@@ -243,7 +248,7 @@ struct PageDocument<'a> {
     links: Vec<NavigationLink>,
 }
 
-fn framed(status: StatusCode, visit: &PageVisit, page: &ConsolePage) -> Response<Body> {
+fn page_response(status: StatusCode, visit: &PageVisit, page: &ConsolePage) -> Response<Body> {
     let role = match visit.entry.role {
         Some(ConsoleRole::Operator) => "Operator",
         Some(ConsoleRole::Reader) => "Reader",
@@ -268,19 +273,19 @@ fn framed(status: StatusCode, visit: &PageVisit, page: &ConsolePage) -> Response
 }
 
 fn html(status: StatusCode, document: &impl Template) -> Response<Body> {
-    typed(
+    content_response(
         status,
         "text/html; charset=utf-8",
         Body::full(markup(document).to_string()),
     )
 }
 
-fn typed(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+fn content_response(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response
         .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 

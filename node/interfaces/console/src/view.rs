@@ -39,7 +39,7 @@ impl Markup {
     }
 
     /// Hidden until the user opens `summary`, unless it is empty.
-    pub fn behind(self, summary: &str) -> Self {
+    pub fn collapsed(self, summary: &str) -> Self {
         if self.is_empty() {
             self
         } else {
@@ -130,7 +130,7 @@ impl ConsolePage {
         Self { tools, ..self }
     }
 
-    pub fn still(self) -> Self {
+    pub fn without_refresh(self) -> Self {
         Self {
             is_still: true,
             ..self
@@ -188,10 +188,10 @@ pub fn plain(text: impl ToString) -> Markup {
 
 /// A text with classes of the style sheet, such as `mono` or `dim`.
 pub fn inline(class: &str, text: impl ToString) -> Markup {
-    explained(class, text, "")
+    inline_with_tooltip(class, text, "")
 }
 
-pub fn explained(class: &str, text: impl ToString, tooltip: &str) -> Markup {
+pub fn inline_with_tooltip(class: &str, text: impl ToString, tooltip: &str) -> Markup {
     markup(&InlineText {
         class,
         text: text.to_string(),
@@ -426,14 +426,14 @@ impl ActionForm {
         }
     }
 
-    /// A form that leads to a page. `kept`: parameters of that page which have no field.
-    pub fn filter(path: &str, kept: Vec<(&'static str, String)>, button: &str) -> Self {
+    /// A form that leads to a page. `hidden`: parameters of that page which have no field.
+    pub fn filter(path: &str, hidden: Vec<(&'static str, String)>, button: &str) -> Self {
         let (target, button) = (path.to_owned(), button.to_owned());
         Self {
             name: "filter",
             method: "get",
             target,
-            hidden: kept,
+            hidden: hidden,
             button,
             ..Self::default()
         }

@@ -16,15 +16,15 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::forms::{ConsoleAction, FormValues};
-use crate::view::{ActionForm, Markup, Tone, explained, inline, link, notice};
+use crate::view::{ActionForm, Markup, Tone, inline, inline_with_tooltip, link, notice};
 use crate::words;
 
-/// How long a page waits for one answer.
-pub const READ_TIME: Duration = Duration::from_secs(5);
+/// How long a page waits for one response.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an action waits: longer than a call of an actor may wait and run by default.
-pub const ACTION_TIME: Duration = Duration::from_secs(120);
-/// The largest answer of the cluster API.
-const MAX_ANSWER: u64 = 64 << 20;
+pub const ACTION_TIMEOUT: Duration = Duration::from_secs(120);
+/// The largest response of the cluster API.
+const MAX_RESPONSE_BYTES: u64 = 64 << 20;
 /// All but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -32,14 +32,14 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// The answer of the cluster API, when it comes.
-pub type BackendAnswer<'a> = Pin<Box<dyn Future<Output = Response<Body>> + Send + 'a>>;
+/// The response of the cluster API, when it comes.
+pub type BackendResponse<'a> = Pin<Box<dyn Future<Output = Response<Body>> + Send + 'a>>;
 
 /// The node behind a console.
 pub trait ConsoleBackend: Send + Sync + 'static {
     /// Answers a request below `/cluster/v1/` with the rights of its token or session, as if
     /// `client` had sent it.
-    fn send(&self, client: IpAddr, request: Request<Body>) -> BackendAnswer<'_>;
+    fn send(&self, client: IpAddr, request: Request<Body>) -> BackendResponse<'_>;
 
     /// Exchanges a token or the ticket of a login link for a session. `None`: it is not valid.
     fn log_in(&self, secret: &str) -> Option<String>;
@@ -53,10 +53,10 @@ pub struct ApiRefusal {
 }
 
 impl ApiRefusal {
-    fn unavailable(why: impl ToString) -> Self {
+    fn unavailable(reason: impl ToString) -> Self {
         Self {
             status: StatusCode::SERVICE_UNAVAILABLE,
-            message: why.to_string(),
+            message: reason.to_string(),
         }
     }
 
@@ -97,9 +97,9 @@ pub type ApiResult<T> = Result<T, ApiRefusal>;
 
 /// The address of a page. Parameters without a value are left out.
 pub fn url(path: &str, parameters: &[(&str, &str)]) -> String {
-    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query: Vec<String> = given
-        .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)))
+    let non_empty = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let query: Vec<String> = non_empty
+        .map(|(name, value)| format!("{}={}", percent_encode(name), percent_encode(value)))
         .collect();
     if query.is_empty() {
         path.to_owned()
@@ -108,7 +108,7 @@ pub fn url(path: &str, parameters: &[(&str, &str)]) -> String {
     }
 }
 
-pub fn escaped(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
@@ -138,7 +138,7 @@ impl AdminClient for PageVisit {
         *request.method_mut() = encoded.method;
         *request.headers_mut() = self.credentials.clone();
         let limit = self.time_limit;
-        let late = |_| {
+        let timeout_error = |_| {
             ApiRefusal::unavailable(format!(
                 "the cluster has not answered within {} s",
                 limit.as_secs()
@@ -146,10 +146,10 @@ impl AdminClient for PageVisit {
         };
         let response = tokio::time::timeout(limit, self.backend.send(self.client, request))
             .await
-            .map_err(late)?;
+            .map_err(timeout_error)?;
         let (head, body) = response.into_parts();
         let body = body
-            .collect(MAX_ANSWER)
+            .collect(MAX_RESPONSE_BYTES)
             .await
             .map_err(ApiRefusal::unavailable)?;
         Ok(Response::from_parts(head, body))
@@ -178,15 +178,15 @@ impl PageVisit {
     /// The links below one page of a list. `cursor`: the parameter of this page that says where the
     /// list begins.
     pub fn pager(&self, cursor: &str, next: Option<&str>) -> Markup {
-        let at = |after: &str| {
+        let page_url = |after: &str| {
             let mut parameters = self.query.pairs();
             parameters.retain(|(name, _)| *name != cursor);
             parameters.push((cursor, after));
             url(&self.path, &parameters)
         };
-        let first =
-            (!self.query.get(cursor).is_empty()).then(|| link("button", "First page", at("")));
-        let next = next.map(|next| link("button", "Next page", at(next)));
+        let first = (!self.query.get(cursor).is_empty())
+            .then(|| link("button", "First page", page_url("")));
+        let next = next.map(|next| link("button", "Next page", page_url(next)));
         first
             .into_iter()
             .chain(next)
@@ -196,11 +196,11 @@ impl PageVisit {
 }
 
 /// A time of the cluster API as the distance from now. The exact time is its tooltip.
-pub fn moment(at: &str) -> Markup {
-    explained(
+pub fn relative_time(timestamp: &str) -> Markup {
+    inline_with_tooltip(
         "time",
-        words::distance(at, clock::wall().as_micros() / 1_000),
-        at,
+        words::format_relative(timestamp, clock::wall().as_micros() / 1_000),
+        timestamp,
     )
 }
 

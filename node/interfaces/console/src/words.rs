@@ -8,9 +8,9 @@ use serde::de::IgnoredAny;
 const MAX_INDENT: usize = 12;
 
 /// The milliseconds from now to a time in RFC 3339. They are negative if it has passed.
-pub fn until(at: &str, now_ms: i64) -> Option<i64> {
+pub fn millis_until(timestamp: &str, now_ms: i64) -> Option<i64> {
     Some(
-        chrono::DateTime::parse_from_rfc3339(at)
+        chrono::DateTime::parse_from_rfc3339(timestamp)
             .ok()?
             .timestamp_millis()
             .saturating_sub(now_ms),
@@ -18,9 +18,9 @@ pub fn until(at: &str, now_ms: i64) -> Option<i64> {
 }
 
 /// `in 5 s` or `3 min ago`, for a time in RFC 3339. Another text stays as it is.
-pub fn distance(at: &str, now_ms: i64) -> String {
-    let Some(ms) = until(at, now_ms) else {
-        return at.to_owned();
+pub fn format_relative(timestamp: &str, now_ms: i64) -> String {
+    let Some(ms) = millis_until(timestamp, now_ms) else {
+        return timestamp.to_owned();
     };
     let span = human::seconds(ms.unsigned_abs() / 1_000);
     match ms {
@@ -32,39 +32,39 @@ pub fn distance(at: &str, now_ms: i64) -> String {
 
 /// A message of the cluster API, with a capital letter and a full stop.
 pub fn sentence(message: &str) -> String {
-    let mut letters = message.trim().trim_end_matches('.').chars();
-    let first = letters.next().map(|first| first.to_ascii_uppercase());
-    first.into_iter().chain(letters).chain(['.']).collect()
+    let mut chars = message.trim().trim_end_matches('.').chars();
+    let first = chars.next().map(|first| first.to_ascii_uppercase());
+    first.into_iter().chain(chars).chain(['.']).collect()
 }
 
 /// JSON with one member on each line. Another text stays as it is.
 ///
 /// This changes only the white space. A parser would also round large numbers, and an edit would
 /// then store them.
-pub fn pretty(text: &str) -> String {
+pub fn pretty_json(text: &str) -> String {
     let line_break = |depth: usize| format!("\n{}", "  ".repeat(depth.min(MAX_INDENT)));
     if serde_json::from_str::<IgnoredAny>(text).is_err() {
         return text.to_owned();
     }
     let (mut out, mut depth, mut has_opened) = (String::new(), 0_usize, false);
-    let mut letters = text.chars();
-    while let Some(letter) = letters
+    let mut chars = text.chars();
+    while let Some(character) = chars
         .by_ref()
-        .find(|letter| !letter.is_ascii_whitespace())
+        .find(|character| !character.is_ascii_whitespace())
     {
-        let closes = matches!(letter, '}' | ']');
+        let closes = matches!(character, '}' | ']');
         depth = depth.saturating_sub(usize::from(closes));
         // An empty object or array stays on its line.
         if closes != has_opened {
             out.push_str(&line_break(depth));
         }
-        out.push(letter);
-        has_opened = matches!(letter, '{' | '[');
+        out.push(character);
+        has_opened = matches!(character, '{' | '[');
         depth += usize::from(has_opened);
-        match letter {
+        match character {
             ',' => out.push_str(&line_break(depth)),
             ':' => out.push(' '),
-            '"' => copy_string(&mut letters, &mut out),
+            '"' => copy_string(&mut chars, &mut out),
             _ => {}
         }
     }
@@ -72,11 +72,11 @@ pub fn pretty(text: &str) -> String {
 }
 
 /// Copies the rest of a JSON string, with its closing quote.
-fn copy_string(letters: &mut std::str::Chars<'_>, out: &mut String) {
-    while let Some(letter) = letters.next() {
-        out.push(letter);
-        match letter {
-            '\\' => out.extend(letters.next()),
+fn copy_string(chars: &mut std::str::Chars<'_>, out: &mut String) {
+    while let Some(character) = chars.next() {
+        out.push(character);
+        match character {
+            '\\' => out.extend(chars.next()),
             '"' => return,
             _ => {}
         }
@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_time_is_shown_relative_to_now() {
-        let distances = [0, 59_500, 65_000].map(|now| distance("1970-01-01T00:01:00.000Z", now));
+        let distances =
+            [0, 59_500, 65_000].map(|now| format_relative("1970-01-01T00:01:00.000Z", now));
         assert_eq!(distances, ["in 60 s", "now", "5 s ago"]);
     }
 
@@ -98,7 +99,7 @@ mod tests {
         let stored = r#"{"a":[12345678901234567890123,1.10],"b \" {,":{},"c":"\\"}"#;
         let shown = "{\n  \"a\": [\n    12345678901234567890123,\n    1.10\n  ],\n  \"b \\\" {,\": {},\n  \
                      \"c\": \"\\\\\"\n}";
-        assert_eq!(pretty(stored), shown);
-        assert_eq!(pretty("no { JSON"), "no { JSON");
+        assert_eq!(pretty_json(stored), shown);
+        assert_eq!(pretty_json("no { JSON"), "no { JSON");
     }
 }

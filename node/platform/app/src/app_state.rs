@@ -7,7 +7,7 @@
 //!
 //! The app's process counts as ended only on proof: a refused connection while no request is under
 //! way, or the report of the parent process. All steps then start again, with a higher process
-//! number. A connection reset, a time-out or a failed check proves nothing.
+//! number. A connection reset, a timeout or a failed check proves nothing.
 //!
 //! A server that shuts down gracefully closes its port first, and then finishes its requests.
 //! During that time, the app gets no new requests, but its running turns still count.
@@ -43,11 +43,11 @@ pub enum AppEvent {
     Gone,
     /// A health probe succeeded or failed.
     Probed { healthy: bool },
-    /// The answer to `/dapr/config`. `None` if the app hosts no types.
+    /// The response to `/dapr/config`. `None` if the app hosts no types.
     Config(Option<HostedTypes>),
-    /// The answer to a later request for `/dapr/config`. Another process may listen now, even if
+    /// The response to a later request for `/dapr/config`. Another process may listen now, even if
     /// the port was never seen closed.
-    ConfigAgain(HostedTypes),
+    ConfigRefreshed(HostedTypes),
 }
 
 /// What the supervisor does next.
@@ -64,7 +64,7 @@ pub enum ObservationStep {
 
 /// A change of the app that is logged for the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AppNews {
+pub enum AppStatusChange {
     /// The app's port has closed.
     Gone,
     /// The app's port is open, but its health checks fail.
@@ -73,7 +73,7 @@ pub enum AppNews {
     Healthy,
 }
 
-impl AppNews {
+impl AppStatusChange {
     /// `None` if the change is none of these, for example if the port has just opened.
     pub fn between(before: &AppView, after: &AppView) -> Option<Self> {
         match (before.port_open, after.port_open) {
@@ -112,7 +112,7 @@ impl AppState {
         &self.view
     }
 
-    pub fn next(&self) -> ObservationStep {
+    pub fn next_step(&self) -> ObservationStep {
         if !self.view.port_open {
             ObservationStep::Dial
         } else if self.plan.threshold.is_some() && !self.view.healthy && !self.view.config_read {
@@ -125,7 +125,7 @@ impl AppState {
     }
 
     /// Applies one observation. Returns whether the view changed.
-    pub fn on(&mut self, event: AppEvent) -> bool {
+    pub fn apply(&mut self, event: AppEvent) -> bool {
         match event {
             AppEvent::Accepted => self.on_accepted(),
             // The first refusal proves that no process of the app runs, even if this node never saw
@@ -136,7 +136,7 @@ impl AppState {
             AppEvent::Probed { healthy: true } => self.on_healthy(),
             AppEvent::Probed { healthy: false } => self.on_failure(),
             AppEvent::Config(types) => self.on_config(types),
-            AppEvent::ConfigAgain(types) => self.on_config_again(types),
+            AppEvent::ConfigRefreshed(types) => self.on_config_refreshed(types),
         }
     }
 
@@ -214,23 +214,23 @@ impl AppState {
             return false;
         }
         self.view.config_read = true;
-        self.take_types(types);
+        self.set_types(types);
         true
     }
 
-    fn on_config_again(&mut self, types: HostedTypes) -> bool {
-        let is_known = self
+    fn on_config_refreshed(&mut self, types: HostedTypes) -> bool {
+        let is_unchanged = self
             .types
             .as_ref()
-            .is_some_and(|known| known.digest == types.digest);
-        if !self.view.config_read || is_known {
+            .is_some_and(|current| current.digest == types.digest);
+        if !self.view.config_read || is_unchanged {
             return false;
         }
-        self.take_types(Some(types));
+        self.set_types(Some(types));
         self.view.healthy
     }
 
-    fn take_types(&mut self, types: Option<HostedTypes>) {
+    fn set_types(&mut self, types: Option<HostedTypes>) {
         self.types = types.map(Arc::new);
         if self.view.healthy {
             self.view.hosted = self.types.clone();
@@ -265,15 +265,15 @@ mod tests {
     #[test]
     fn without_checks_an_open_port_is_a_healthy_app_and_its_config_is_read_once() {
         let mut app = plain();
-        assert_eq!(app.next(), ObservationStep::Dial);
-        assert!(app.on(AppEvent::Accepted));
+        assert_eq!(app.next_step(), ObservationStep::Dial);
+        assert!(app.apply(AppEvent::Accepted));
         assert!(app.view().healthy);
-        assert_eq!(app.next(), ObservationStep::ReadConfig);
-        assert!(app.on(AppEvent::Config(types())));
-        assert_eq!(app.next(), ObservationStep::Watch);
+        assert_eq!(app.next_step(), ObservationStep::ReadConfig);
+        assert!(app.apply(AppEvent::Config(types())));
+        assert_eq!(app.next_step(), ObservationStep::Watch);
         assert!(app.view().hosted.is_some());
         assert!(
-            !app.on(AppEvent::Config(None)),
+            !app.apply(AppEvent::Config(None)),
             "a second answer of the same process is ignored"
         );
         assert!(app.view().hosted.is_some());
@@ -289,25 +289,25 @@ mod tests {
         };
         let mut app = checked(1);
         assert!(
-            !app.on(AppEvent::ConfigAgain(cats())),
+            !app.apply(AppEvent::ConfigRefreshed(cats())),
             "the first answer is still missing"
         );
-        app.on(AppEvent::Accepted);
-        app.on(AppEvent::Probed { healthy: true });
-        app.on(AppEvent::Config(types()));
+        app.apply(AppEvent::Accepted);
+        app.apply(AppEvent::Probed { healthy: true });
+        app.apply(AppEvent::Config(types()));
         assert!(
-            !app.on(AppEvent::ConfigAgain(HostedTypes::default())),
+            !app.apply(AppEvent::ConfigRefreshed(HostedTypes::default())),
             "the answer is the same"
         );
-        assert!(app.on(AppEvent::ConfigAgain(cats())));
+        assert!(app.apply(AppEvent::ConfigRefreshed(cats())));
         assert_eq!(app.view().hosted.as_deref(), Some(&cats()));
         assert_eq!(app.view().app_process, 0);
-        app.on(AppEvent::Probed { healthy: false });
+        app.apply(AppEvent::Probed { healthy: false });
         assert!(
-            !app.on(AppEvent::ConfigAgain(HostedTypes::default())),
+            !app.apply(AppEvent::ConfigRefreshed(HostedTypes::default())),
             "an unhealthy app hosts nothing"
         );
-        app.on(AppEvent::Probed { healthy: true });
+        app.apply(AppEvent::Probed { healthy: true });
         assert_eq!(app.view().hosted.as_deref(), Some(&HostedTypes::default()));
     }
 
@@ -315,23 +315,23 @@ mod tests {
     fn the_first_refused_connection_proves_that_the_process_has_ended() {
         let mut app = plain();
         assert!(
-            app.on(AppEvent::Refused),
+            app.apply(AppEvent::Refused),
             "even if the port was never seen open: the node may have restarted"
         );
-        assert!(!app.on(AppEvent::Refused));
+        assert!(!app.apply(AppEvent::Refused));
         assert_eq!(app.view().app_process, 1);
-        app.on(AppEvent::Accepted);
-        app.on(AppEvent::Config(types()));
-        assert!(app.on(AppEvent::Refused));
+        app.apply(AppEvent::Accepted);
+        app.apply(AppEvent::Config(types()));
+        assert!(app.apply(AppEvent::Refused));
         assert_eq!(app.view().app_process, 2);
         assert!(app.view().hosted.is_none() && !app.view().config_read && !app.view().healthy);
         assert!(
-            !app.on(AppEvent::Refused),
+            !app.apply(AppEvent::Refused),
             "the same end is not counted twice"
         );
-        app.on(AppEvent::Accepted);
+        app.apply(AppEvent::Accepted);
         assert_eq!(
-            app.next(),
+            app.next_step(),
             ObservationStep::ReadConfig,
             "the next process is asked again"
         );
@@ -340,17 +340,17 @@ mod tests {
     #[test]
     fn a_process_that_has_closed_its_port_lives_until_its_last_request_has_ended() {
         let mut app = plain();
-        app.on(AppEvent::Accepted);
-        app.on(AppEvent::Config(types()));
-        assert!(app.on(AppEvent::Closed));
+        app.apply(AppEvent::Accepted);
+        app.apply(AppEvent::Config(types()));
+        assert!(app.apply(AppEvent::Closed));
         assert!(app.view().hosted.is_none() && !app.view().port_open);
-        assert!(!app.on(AppEvent::Closed));
+        assert!(!app.apply(AppEvent::Closed));
         assert_eq!(app.view().app_process, 0);
-        assert!(app.on(AppEvent::Refused));
+        assert!(app.apply(AppEvent::Refused));
         assert_eq!(app.view().app_process, 1);
-        app.on(AppEvent::Accepted);
-        app.on(AppEvent::Closed);
-        assert!(app.on(AppEvent::Accepted));
+        app.apply(AppEvent::Accepted);
+        app.apply(AppEvent::Closed);
+        assert!(app.apply(AppEvent::Accepted));
         assert_eq!(
             app.view().app_process,
             2,
@@ -361,41 +361,41 @@ mod tests {
     #[test]
     fn with_checks_nothing_is_hosted_before_the_first_success() {
         let mut app = checked(3);
-        app.on(AppEvent::Accepted);
+        app.apply(AppEvent::Accepted);
         assert!(!app.view().healthy);
-        assert_eq!(app.next(), ObservationStep::Probe);
-        assert!(!app.on(AppEvent::Probed { healthy: false }));
-        assert!(app.on(AppEvent::Probed { healthy: true }));
-        assert_eq!(app.next(), ObservationStep::ReadConfig);
-        app.on(AppEvent::Config(types()));
+        assert_eq!(app.next_step(), ObservationStep::Probe);
+        assert!(!app.apply(AppEvent::Probed { healthy: false }));
+        assert!(app.apply(AppEvent::Probed { healthy: true }));
+        assert_eq!(app.next_step(), ObservationStep::ReadConfig);
+        app.apply(AppEvent::Config(types()));
         assert!(app.view().hosted.is_some());
     }
 
     #[test]
     fn the_threshold_counts_failures_in_a_row() {
         let mut app = checked(3);
-        app.on(AppEvent::Accepted);
-        app.on(AppEvent::Probed { healthy: true });
-        app.on(AppEvent::Config(types()));
+        app.apply(AppEvent::Accepted);
+        app.apply(AppEvent::Probed { healthy: true });
+        app.apply(AppEvent::Config(types()));
         for healthy in [false, false, true, false, false] {
-            assert!(!app.on(AppEvent::Probed { healthy }));
+            assert!(!app.apply(AppEvent::Probed { healthy }));
             assert!(app.view().healthy);
         }
-        assert!(app.on(AppEvent::Probed { healthy: false }));
+        assert!(app.apply(AppEvent::Probed { healthy: false }));
         assert!(!app.view().healthy && app.view().hosted.is_none());
         assert!(app.view().config_read, "the types are kept");
-        assert_eq!(app.next(), ObservationStep::Watch);
+        assert_eq!(app.next_step(), ObservationStep::Watch);
     }
 
     #[test]
     fn one_success_restores_the_types_without_asking_again() {
         let mut app = checked(1);
-        app.on(AppEvent::Accepted);
-        app.on(AppEvent::Probed { healthy: true });
-        app.on(AppEvent::Config(types()));
-        app.on(AppEvent::Probed { healthy: false });
+        app.apply(AppEvent::Accepted);
+        app.apply(AppEvent::Probed { healthy: true });
+        app.apply(AppEvent::Config(types()));
+        app.apply(AppEvent::Probed { healthy: false });
         assert!(app.view().hosted.is_none());
-        assert!(app.on(AppEvent::Probed { healthy: true }));
+        assert!(app.apply(AppEvent::Probed { healthy: true }));
         assert!(app.view().hosted.is_some());
         assert_eq!(
             app.view().app_process,
@@ -407,12 +407,12 @@ mod tests {
     #[test]
     fn a_config_that_arrives_while_unhealthy_hosts_nothing_yet() {
         let mut app = checked(1);
-        app.on(AppEvent::Accepted);
-        app.on(AppEvent::Probed { healthy: true });
-        app.on(AppEvent::Probed { healthy: false });
-        app.on(AppEvent::Config(types()));
+        app.apply(AppEvent::Accepted);
+        app.apply(AppEvent::Probed { healthy: true });
+        app.apply(AppEvent::Probed { healthy: false });
+        app.apply(AppEvent::Config(types()));
         assert!(app.view().hosted.is_none());
-        app.on(AppEvent::Probed { healthy: true });
+        app.apply(AppEvent::Probed { healthy: true });
         assert!(app.view().hosted.is_some());
     }
 
@@ -422,8 +422,8 @@ mod tests {
             threshold: None,
             read_config: false,
         });
-        app.on(AppEvent::Accepted);
-        assert_eq!(app.next(), ObservationStep::Watch);
+        app.apply(AppEvent::Accepted);
+        assert_eq!(app.next_step(), ObservationStep::Watch);
         assert!(app.view().config_read && app.view().hosted.is_none());
     }
 
@@ -433,12 +433,12 @@ mod tests {
             threshold: Some(1),
             read_config: false,
         });
-        app.on(AppEvent::Accepted);
-        assert_eq!(app.next(), ObservationStep::Probe);
+        app.apply(AppEvent::Accepted);
+        assert_eq!(app.next_step(), ObservationStep::Probe);
         assert!(!app.view().config_read, "it is not ready before that");
-        app.on(AppEvent::Probed { healthy: true });
+        app.apply(AppEvent::Probed { healthy: true });
         assert!(app.view().config_read && app.view().healthy);
-        assert_eq!(app.next(), ObservationStep::Watch);
+        assert_eq!(app.next_step(), ObservationStep::Watch);
     }
 
     #[test]
@@ -446,35 +446,35 @@ mod tests {
         let mut app = checked(1);
         let mut news = |event| {
             let before = app.view().clone();
-            app.on(event);
-            AppNews::between(&before, app.view())
+            app.apply(event);
+            AppStatusChange::between(&before, app.view())
         };
         assert_eq!(news(AppEvent::Refused), None, "the app had not started yet");
         assert_eq!(news(AppEvent::Accepted), None);
         assert_eq!(
             news(AppEvent::Probed { healthy: true }),
-            Some(AppNews::Healthy)
+            Some(AppStatusChange::Healthy)
         );
         assert_eq!(news(AppEvent::Config(types())), None);
         assert_eq!(
             news(AppEvent::Probed { healthy: false }),
-            Some(AppNews::Unhealthy)
+            Some(AppStatusChange::Unhealthy)
         );
         assert_eq!(news(AppEvent::Probed { healthy: false }), None);
         assert_eq!(
             news(AppEvent::Probed { healthy: true }),
-            Some(AppNews::Healthy)
+            Some(AppStatusChange::Healthy)
         );
-        assert_eq!(news(AppEvent::Refused), Some(AppNews::Gone));
+        assert_eq!(news(AppEvent::Refused), Some(AppStatusChange::Gone));
         assert_eq!(news(AppEvent::Gone), None);
         assert_eq!(news(AppEvent::Accepted), None);
-        assert_eq!(news(AppEvent::Gone), Some(AppNews::Gone));
+        assert_eq!(news(AppEvent::Gone), Some(AppStatusChange::Gone));
     }
 
     #[test]
     fn a_reported_exit_counts_even_before_the_port_has_opened() {
         let mut app = plain();
-        assert!(app.on(AppEvent::Gone));
+        assert!(app.apply(AppEvent::Gone));
         assert_eq!(app.view().app_process, 1);
     }
 }

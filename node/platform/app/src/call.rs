@@ -25,9 +25,9 @@ pub(super) fn is_firing<B>(request: &HttpRequest<B>) -> bool {
         return false;
     }
     // `/actors/{type}/{id}/method/remind/{name}`
-    let mut names = request.uri().path().split('/').skip(5);
+    let mut segments = request.uri().path().split('/').skip(5);
     matches!(
-        (names.next(), names.next()),
+        (segments.next(), segments.next()),
         (Some("remind" | "timer"), Some(_))
     )
 }
@@ -55,7 +55,7 @@ impl AppCall {
     }
 
     /// The same request, with the id of its call chain.
-    pub fn within(&self, chain: Option<&ReentrancyId>) -> Self {
+    pub fn with_chain(&self, chain: Option<&ReentrancyId>) -> Self {
         let mut call = self.clone();
         if let Some(chain) = chain.and_then(|chain| HeaderValue::from_str(chain.as_str()).ok()) {
             call.headers.insert(REENTRANCY_ID, chain);

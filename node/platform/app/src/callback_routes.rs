@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_dapr::pubsub::subscription::{TopicSubscription, route_of_method};
+use callboard_dapr::pubsub::subscription::{TopicSubscription, actor_method_route};
 use callboard_policy::path_readings;
 use callboard_resources::Resources;
 use parking_lot::Mutex;
@@ -25,9 +25,9 @@ use tokio::time::Instant;
 
 /// How long requests wait for the list of a process that has started. Later ones are refused at
 /// once.
-const LISTED_WITHIN: Duration = Duration::from_secs(1);
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time, a request from outside makes the node ask the app again.
-const FRESH_FOR: Duration = Duration::from_secs(10);
+const LIST_TTL: Duration = Duration::from_secs(10);
 
 /// Why a request from outside does not reach the app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +53,7 @@ pub struct CallbackRoutes {
     /// The process of the app that is served with `listed`.
     settled: watch::Sender<Option<u64>>,
     /// A process, and until when requests wait for its list.
-    awaited: Mutex<Option<(u64, Instant)>>,
+    list_deadline: Mutex<Option<(u64, Instant)>>,
     age: watch::Sender<RouteListAge>,
 }
 
@@ -64,7 +64,7 @@ enum RouteListAge {
     Unknown,
     /// The list needs no check before this instant.
     Fresh(Instant),
-    /// The node asks again. Requests wait for the answer until this instant.
+    /// The node asks again. Requests wait for the response until this instant.
     Stale(Instant),
 }
 
@@ -73,7 +73,7 @@ impl CallbackRoutes {
     pub fn set_listed<'a>(&self, routes: impl IntoIterator<Item = &'a str>) {
         let routes = Arc::new(route_set(routes));
         self.listed
-            .send_if_modified(|known| std::mem::replace(known, routes.clone()) != routes);
+            .send_if_modified(|current| std::mem::replace(current, routes.clone()) != routes);
     }
 
     /// The routes in the last list of the app, and each change of them.
@@ -94,16 +94,16 @@ impl CallbackRoutes {
     /// Waits for [`settle`](Self::settle), unless requests have already waited too long for this
     /// process.
     pub(super) async fn wait_for_list(&self, app_process: u64) {
-        let until = {
-            let mut awaited = self.awaited.lock();
-            awaited.take_if(|(process, _)| *process != app_process);
-            awaited
-                .get_or_insert_with(|| (app_process, clock::runtime() + LISTED_WITHIN))
+        let deadline = {
+            let mut list_deadline = self.list_deadline.lock();
+            list_deadline.take_if(|(process, _)| *process != app_process);
+            list_deadline
+                .get_or_insert_with(|| (app_process, clock::runtime() + LIST_TIMEOUT))
                 .1
         };
         let mut settled = self.settled.subscribe();
         let _ = tokio::time::timeout_at(
-            until,
+            deadline,
             settled.wait_for(|process| *process == Some(app_process)),
         )
         .await;
@@ -112,31 +112,31 @@ impl CallbackRoutes {
     /// Notes that the app has just been asked, and waits until a request needs a later list.
     pub async fn wait_until_stale(&self) {
         self.age
-            .send_replace(RouteListAge::Fresh(clock::runtime() + FRESH_FOR));
+            .send_replace(RouteListAge::Fresh(clock::runtime() + LIST_TTL));
         let mut ages = self.age.subscribe();
         let _ = ages
             .wait_for(|age| matches!(age, RouteListAge::Stale(_)))
             .await;
     }
 
-    /// If the list is old, lets the node ask again, and waits briefly for the answer.
+    /// If the list is old, lets the node ask again, and waits briefly for the response.
     pub(super) async fn refresh(&self) {
         let now = clock::runtime();
         self.age.send_if_modified(|age| {
-            let has_expired = matches!(*age, RouteListAge::Fresh(until) if until <= now);
+            let has_expired = matches!(*age, RouteListAge::Fresh(deadline) if deadline <= now);
             if has_expired {
-                *age = RouteListAge::Stale(now + LISTED_WITHIN);
+                *age = RouteListAge::Stale(now + LIST_TIMEOUT);
             }
             has_expired
         });
         let age = *self.age.borrow();
-        let RouteListAge::Stale(until) = age else {
+        let RouteListAge::Stale(deadline) = age else {
             return;
         };
         let mut ages = self.age.subscribe();
         // Boxed, because it is rare.
         let _ = Box::pin(tokio::time::timeout_at(
-            until,
+            deadline,
             ages.wait_for(|age| matches!(age, RouteListAge::Fresh(_))),
         ))
         .await;
@@ -145,34 +145,35 @@ impl CallbackRoutes {
     /// Whether the app may read the path as one of the routes. A path with `..` may lead anywhere.
     pub(super) fn contains(&self, path: &str, resources: Option<&Arc<Resources>>) -> bool {
         let listed = self.listed.borrow().clone();
-        let declared = resources.map(|resources| self.declared_in(resources));
+        let declared = resources.map(|resources| self.declared_routes(resources));
         let has_path = |routes: Arc<RouteSet>| {
             !routes.is_empty()
-                && (path_readings::climbs(path) || keys_of(path).any(|key| routes.contains(&key)))
+                && (path_readings::has_traversal(path)
+                    || lookup_keys(path).any(|key| routes.contains(&key)))
         };
         has_path(listed) || declared.is_some_and(has_path)
     }
 
-    fn declared_in(&self, resources: &Arc<Resources>) -> Arc<RouteSet> {
+    fn declared_routes(&self, resources: &Arc<Resources>) -> Arc<RouteSet> {
         let (version, routes) = &mut *self.declared.lock();
         if version.as_ptr() != Arc::as_ptr(resources) {
-            let of_topics: Vec<String> = resources
+            let topic_routes: Vec<String> = resources
                 .subscriptions
                 .iter()
                 .map(Arc::as_ref)
-                .flat_map(routes_of)
+                .flat_map(delivery_routes)
                 .collect();
-            let of_cron = resources
+            let cron_routes = resources
                 .bindings
                 .iter()
                 .filter_map(|binding| Some(binding.cron()?.route.path()));
-            let of_others = resources.unsupported_routes.iter().map(String::as_str);
+            let other_routes = resources.unsupported_routes.iter().map(String::as_str);
             *routes = Arc::new(route_set(
-                of_topics
+                topic_routes
                     .iter()
                     .map(String::as_str)
-                    .chain(of_cron)
-                    .chain(of_others),
+                    .chain(cron_routes)
+                    .chain(other_routes),
             ));
             *version = Arc::downgrade(resources);
         }
@@ -182,33 +183,36 @@ impl CallbackRoutes {
 
 /// The routes at which a subscription delivers events. That of an actor's method lacks the id of
 /// the actor.
-pub fn routes_of(subscription: &TopicSubscription) -> Vec<String> {
-    let of_actors = subscription
+pub fn delivery_routes(subscription: &TopicSubscription) -> Vec<String> {
+    let actor_routes = subscription
         .actor
         .iter()
-        .map(|to| route_of_method(&to.actor_type, &to.method));
+        .map(|target| actor_method_route(&target.actor_type, &target.method));
     subscription
         .rules
         .iter()
         .map(|rule| rule.path.clone())
-        .chain(of_actors)
+        .chain(actor_routes)
         .collect()
 }
 
-/// The route of a call to `/actors/{type}/{id}/method/{method}`, as [`routes_of`] writes it.
-pub(super) fn route_of_actor_call(path: &str) -> Option<String> {
+/// The route of a call to `/actors/{type}/{id}/method/{method}`, as [`delivery_routes`] writes it.
+pub(super) fn actor_call_route(path: &str) -> Option<String> {
     let (actor_type, rest) = path.strip_prefix("/actors/")?.split_once('/')?;
     let (_id, rest) = rest.split_once('/')?;
-    Some(route_of_method(actor_type, rest.strip_prefix("method/")?))
+    Some(actor_method_route(
+        actor_type,
+        rest.strip_prefix("method/")?,
+    ))
 }
 
 fn route_set<'a>(routes: impl IntoIterator<Item = &'a str>) -> RouteSet {
-    routes.into_iter().flat_map(keys_of).collect()
+    routes.into_iter().flat_map(lookup_keys).collect()
 }
 
-fn keys_of(path: &str) -> impl Iterator<Item = String> {
+fn lookup_keys(path: &str) -> impl Iterator<Item = String> {
     let readings = path_readings::readings(path).into_iter();
-    readings.map(|reading| path_readings::folded(reading.trim_matches('/')).into_owned())
+    readings.map(|reading| path_readings::fold_case(reading.trim_matches('/')).into_owned())
 }
 
 #[cfg(test)]
@@ -246,7 +250,7 @@ mod tests {
         };
         let requests = async {
             routes.refresh().await;
-            tokio::time::advance(FRESH_FOR).await;
+            tokio::time::advance(LIST_TTL).await;
             assert!(!routes.contains("/next", None));
             routes.refresh().await;
             assert!(routes.contains("/next", None));

@@ -1,13 +1,13 @@
 //! [`AppChannel`] admits requests to the app, and sends them. Its modules add the kinds of
 //! requests.
 
-pub mod answer;
 pub mod bindings;
-mod counted;
 pub mod events;
 mod grpc;
 pub mod jobs;
 mod liveness;
+mod request_metrics;
+pub mod response;
 mod supervise;
 pub mod topics;
 mod transport;
@@ -25,7 +25,7 @@ use callboard_http::client::http1::{OPEN, SendError, WriteGate};
 use callboard_http::client::net::DialError;
 use callboard_http::server::{OpenCount, OpenCounter};
 use callboard_http::{internal_headers, tunnel};
-use callboard_resources::middleware::{PipelineRun, through};
+use callboard_resources::middleware::{PipelineRun, run_pipeline};
 use callboard_resources::{LiveResources, ResourcePart};
 use callboard_telemetry::stats::CallStats;
 use callboard_util::Instant;
@@ -35,19 +35,19 @@ use http::{HeaderMap, Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
-use super::app_state::{AppEvent, AppNews, AppState, ObservationPlan};
+use super::app_state::{AppEvent, AppState, AppStatusChange, ObservationPlan};
 use super::callback_routes::{CallbackRefusal, CallbackRoutes};
 use super::error::Error;
 use super::grants::TypeGrants;
 use super::limits::ChannelLimits;
-use super::shares::{AppShares, user_of_callback, user_of_invocation};
+use super::shares::{AppShares, callback_user, invocation_user};
 use super::view::AppView;
 use super::{call, callback_routes};
 use crate::metrics::AppCalls;
-use answer::AppAnswer;
 use bindings::TickReceiver;
-use counted::SentRequest;
 use events::ActorEventStreams;
+use request_metrics::SentRequest;
+use response::AppResponse;
 use transport::AppTransport;
 
 /// The header with the API token in requests to the node, and with the app token in requests to the
@@ -55,7 +55,7 @@ use transport::AppTransport;
 pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");
 
 /// How long an invocation waits for an app that starts. The same as for calls of actors.
-pub const STARTS_WITHIN: Duration = Duration::from_secs(5);
+pub const APP_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which routes of the app an invocation may reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub enum RouteAccess {
     WithoutCallbacks,
 }
 
-/// One request that the app is handling. Held until its answer has ended.
+/// One request that the app is handling. Held until its response has ended.
 #[derive(Debug)]
 pub struct AppSlot {
     /// One of `--app-max-concurrency`.
@@ -90,7 +90,7 @@ pub(crate) struct AppChannelInner {
     /// Whether requests may go to the app: always, unless health checks say otherwise.
     gate: AtomicBool,
     health: Option<HealthCheck>,
-    own_id: HeaderValue,
+    app_id: HeaderValue,
     host: HeaderValue,
     token: Option<HeaderValue>,
     /// `--app-max-concurrency`.
@@ -98,30 +98,30 @@ pub(crate) struct AppChannelInner {
     shares: Option<AppShares>,
     /// Counts the requests that the app is handling.
     calls: Arc<OpenCounter>,
-    /// Counts the requests of turns that were sent to the app and have no whole answer yet.
-    in_app: Arc<OpenCounter>,
+    /// Counts the requests of turns that were sent to the app and have no whole response yet.
+    turns_in_flight: Arc<OpenCounter>,
     /// The node stops.
     draining: AtomicBool,
     limits: ChannelLimits,
     tasks: Tasks,
     events: ActorEventStreams,
-    counted: Arc<AppCalls>,
+    metrics: Arc<AppCalls>,
     stats: CallStats,
     /// Wakes the supervisor, because a connection failed or a type was called that no app hosts.
-    noticed: Notify,
+    wake_supervisor: Notify,
     /// When a connection last broke during a call.
     broken_at: watch::Sender<Option<tokio::time::Instant>>,
     /// When an actor was last called whose type no app hosts, in microseconds of the monotonic
     /// clock.
-    missed_type: AtomicU64,
+    missed_type_at: AtomicU64,
     /// When the first request after the app's last response was sent, in the same unit.
     /// [`Instant::MAX`]: none was.
-    silent_since: AtomicU64,
+    unanswered_since: AtomicU64,
     /// `--commit-at-turn-end`, if it names a type.
     commit_at_turn_end: OnceLock<Vec<String>>,
     grants: Mutex<TypeGrants>,
     /// Takes the ticks of cron bindings. It holds this channel, so the channel does not hold it.
-    ticks: OnceLock<Weak<dyn TickReceiver>>,
+    tick_receiver: OnceLock<Weak<dyn TickReceiver>>,
     callback_routes: CallbackRoutes,
     /// Whether the node asks the app for its subscriptions.
     lists_routes: bool,
@@ -136,11 +136,11 @@ impl AppChannel {
         app_token: Option<String>,
         tasks: &Tasks,
         limits: ChannelLimits,
-        counted: AppCalls,
+        metrics: AppCalls,
     ) -> AppChannel {
         let transport = config
             .as_ref()
-            .and_then(|app| AppTransport::to(app, tasks, limits));
+            .and_then(|app| AppTransport::for_app(app, tasks, limits));
         let health = config.as_ref().and_then(|app| app.health.clone());
         let plan = ObservationPlan {
             threshold: health.as_ref().map(|check| check.threshold.max(1)),
@@ -157,30 +157,30 @@ impl AppChannel {
             view: watch::Sender::new(AppView::default()),
             gate: AtomicBool::new(health.is_none()),
             health,
-            own_id: header_value(app_id, "app id"),
+            app_id: header_value(app_id, "app id"),
             host: header_value(&host, "app address"),
             token: app_token.map(|token| header_value(&token, "APP_API_TOKEN")),
             slots: config
                 .as_ref()
                 .and_then(|app| app.max_concurrency)
-                .map(|most| Arc::new(Semaphore::new(most))),
-            shares: config.as_ref().and_then(AppShares::of),
+                .map(|max| Arc::new(Semaphore::new(max))),
+            shares: config.as_ref().and_then(AppShares::for_app),
             calls: OpenCounter::new(usize::MAX),
-            in_app: OpenCounter::new(usize::MAX),
+            turns_in_flight: OpenCounter::new(usize::MAX),
             draining: AtomicBool::new(false),
             transport,
             limits,
             tasks: tasks.clone(),
             events: ActorEventStreams::default(),
-            counted: Arc::new(counted),
+            metrics: Arc::new(metrics),
             stats: CallStats::default(),
-            noticed: Notify::new(),
+            wake_supervisor: Notify::new(),
             broken_at: watch::Sender::new(None),
-            missed_type: AtomicU64::new(0),
-            silent_since: AtomicU64::new(Instant::MAX.0),
+            missed_type_at: AtomicU64::new(0),
+            unanswered_since: AtomicU64::new(Instant::MAX.0),
             commit_at_turn_end: OnceLock::new(),
             grants: Mutex::default(),
-            ticks: OnceLock::new(),
+            tick_receiver: OnceLock::new(),
             callback_routes: CallbackRoutes::default(),
             lists_routes: config.as_ref().is_some_and(|app| app.read_subscriptions),
         });
@@ -217,7 +217,7 @@ impl AppChannel {
 
     /// The same channel, with `spec.appHttpPipeline` of these resources.
     #[must_use]
-    pub fn with_pipeline_of(self, resources: Arc<LiveResources>) -> Self {
+    pub fn with_pipeline(self, resources: Arc<LiveResources>) -> Self {
         Self {
             resources: Some(resources),
             ..self
@@ -230,13 +230,16 @@ impl AppChannel {
     /// The node's own requests do not pass it: they have no token, and reminders must not use up a
     /// rate limit.
     pub fn pipeline<B>(&self, request: &mut Request<B>) -> Option<PipelineRun> {
-        let resources = self.resources.as_ref()?.with(ResourcePart::AppPipeline)?;
+        let resources = self
+            .resources
+            .as_ref()?
+            .current_with(ResourcePart::AppPipeline)?;
         self.inner
             .speaks_http()
             .then(|| resources.app_pipeline.begin(request.uri_mut(), None))
     }
 
-    /// Sends a request and reads the whole answer. The request's URI needs only path and query.
+    /// Sends a request and reads the whole response. The request's URI needs only path and query.
     /// Adds the app token, and waits for a slot of `--app-max-concurrency`.
     ///
     /// `gate` is called right before the first byte is written. If it returns false, the call fails
@@ -245,7 +248,7 @@ impl AppChannel {
     /// # Errors
     ///
     /// The app gave no complete answer. [`Error::class`] says whether it may have run the request.
-    /// An answer with any status is no error.
+    /// A response with any status is no error.
     pub async fn call_if(
         &self,
         mut request: Request<Bytes>,
@@ -262,7 +265,7 @@ impl AppChannel {
                     self.pipeline(&mut request)
                 } {
                     None => call(request).await,
-                    run => Box::pin(through(run, request, std::convert::identity, call)).await,
+                    run => Box::pin(run_pipeline(run, request, std::convert::identity, call)).await,
                 }
             }
             Some(AppTransport::Grpc(_)) => {
@@ -278,8 +281,8 @@ impl AppChannel {
     /// # Errors
     ///
     /// The app is not healthy, so the node does not ask it for its subscriptions.
-    pub async fn refusal_of_method(&self, path: &str) -> Result<Option<CallbackRefusal>, Error> {
-        let Some(route) = callback_routes::route_of_actor_call(path) else {
+    pub async fn method_refusal(&self, path: &str) -> Result<Option<CallbackRefusal>, Error> {
+        let Some(route) = callback_routes::actor_call_route(path) else {
             return Ok(None);
         };
         if self.inner.lists_routes {
@@ -294,7 +297,7 @@ impl AppChannel {
         gate: WriteGate<'_>,
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
-        let _slot = inner.slot(user_of_callback(request.uri())).await?;
+        let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
         let sent = OnceLock::new();
         let gate = || gate() && inner.count_sent(&sent);
         inner
@@ -314,7 +317,10 @@ impl AppChannel {
     /// # Errors
     ///
     /// As [`AppChannel::call_if`], but never `Unhealthy` or `Forbidden`.
-    pub async fn call_regardless(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
+    pub async fn call_ignoring_health(
+        &self,
+        request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, Error> {
         match &self.inner.transport {
             Some(transport @ (AppTransport::Http1(_) | AppTransport::Http2(_))) => {
                 self.call_on(transport, request, OPEN).await
@@ -330,26 +336,26 @@ impl AppChannel {
         gate: WriteGate<'_>,
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
-        let _slot = inner.slot(user_of_callback(request.uri())).await?;
+        let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
         let sent = OnceLock::new();
         let gate = || gate() && inner.count_sent(&sent);
-        let answer = inner
+        let response = inner
             .send(transport, request.map(Body::full), &gate)
             .await?;
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         let body = inner.read_whole(body, inner.limits.body).await?;
         Ok(Response::from_parts(head, body))
     }
 
-    /// Sends a request with a streaming body, and returns the answer as soon as its head has
+    /// Sends a request with a streaming body, and returns the response as soon as its head has
     /// arrived.
     ///
     /// # Errors
     ///
     /// [`Error::NotInitialized`], [`Error::Unhealthy`] or [`Error::NotSent`] if nothing was sent.
-    /// [`Error::Lost`] if no head came within [`ChannelLimits::answer`]. [`Error::Invalid`] if the
+    /// [`Error::Lost`] if no head came within [`ChannelLimits::response`]. [`Error::Invalid`] if the
     /// request's body fails or the app's protocol cannot carry the request, and [`Error::TooLarge`]
-    /// for too large an answer of a gRPC app.
+    /// for too large a response of a gRPC app.
     pub fn forward(
         &self,
         request: Request<Body>,
@@ -369,44 +375,44 @@ impl AppChannel {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Error> {
         let inner = &self.inner;
-        let waits = !request.headers().contains_key(internal_headers::AT_ONCE);
-        let user = user_of_invocation(request.headers());
-        let begun = self
-            .begin(waits, user)
+        let wait_for_start = !request.headers().contains_key(internal_headers::FAIL_FAST);
+        let user = invocation_user(request.headers());
+        let admission = self
+            .admit(wait_for_start, user)
             .await
             .inspect_err(|error| inner.count_unsent(&request, error));
-        let (slot, transport) = begun?;
+        let (slot, transport) = admission?;
         // After `begin`, which may have waited for another process of the app. A gRPC app takes no
         // events at routes.
         if access == RouteAccess::WithoutCallbacks && inner.speaks_http() {
             self.refuse_callback_route(request.uri().path()).await?;
         }
-        let late = |_elapsed| {
+        let timeout_error = |_elapsed| {
             Error::Lost(format!(
                 "no answer within {} s",
-                inner.limits.answer.as_secs()
+                inner.limits.response.as_secs()
             ))
         };
         if tunnel::is_tunnel(&request) {
             internal_headers::strip(request.headers_mut());
             let opened = Box::pin(inner.open_tunnel(transport, request));
-            return tokio::time::timeout(inner.limits.answer, opened)
+            return tokio::time::timeout(inner.limits.response, opened)
                 .await
-                .map_err(late)?;
+                .map_err(timeout_error)?;
         }
         if let AppTransport::Grpc(_) = transport {
             let invoked = Box::pin(grpc::invoke(inner, transport, request));
-            return tokio::time::timeout(inner.limits.answer, invoked)
+            return tokio::time::timeout(inner.limits.response, invoked)
                 .await
-                .map_err(late)?;
+                .map_err(timeout_error)?;
         }
         internal_headers::strip(request.headers_mut());
         let sent = inner.send(transport, request, OPEN);
-        let answer = tokio::time::timeout(inner.limits.answer, sent)
+        let response = tokio::time::timeout(inner.limits.response, sent)
             .await
-            .map_err(late)??;
-        let (head, body) = answer.into_parts();
-        let body = answer::streamed_from_app(body, Some(inner.clone()), Some(slot)).await;
+            .map_err(timeout_error)??;
+        let (head, body) = response.into_parts();
+        let body = response::stream_app_body(body, Some(inner.clone()), Some(slot)).await;
         Ok(Response::from_parts(head, body))
     }
 
@@ -417,7 +423,7 @@ impl AppChannel {
             // Boxed, because it is rare.
             Box::pin(self.wait_for_routes()).await?;
         }
-        let resources = self.resources.as_ref().map(|resources| resources.now());
+        let resources = self.resources.as_ref().map(|resources| resources.current());
         if routes.contains(path, resources.as_ref()) {
             Err(CallbackRefusal::Closed)
         } else {
@@ -436,7 +442,7 @@ impl AppChannel {
         let started = views
             .wait_for(|view| view.config_read)
             .map_ok(|view| view.app_process);
-        if let Ok(Ok(app_process)) = tokio::time::timeout(STARTS_WITHIN, started).await {
+        if let Ok(Ok(app_process)) = tokio::time::timeout(APP_START_TIMEOUT, started).await {
             self.callback_routes().wait_for_list(app_process).await;
         }
         self.knows_routes()
@@ -450,8 +456,8 @@ impl AppChannel {
     }
 
     /// The metrics of the requests to the app.
-    pub fn counted(&self) -> &AppCalls {
-        &self.inner.counted
+    pub fn metrics(&self) -> &AppCalls {
+        &self.inner.metrics
     }
 
     /// Host and port of the app, as its requests have them in `Host`. Empty without an app.
@@ -481,20 +487,20 @@ impl AppChannel {
 
     /// Reports that a type was called that the app has not named. The app is then asked again, at
     /// most once a second.
-    pub fn miss_type(&self) {
+    pub fn report_missing_type(&self) {
         let now = clock::monotonic();
-        let before = Instant(self.inner.missed_type.swap(now.0, Ordering::AcqRel));
+        let last_miss = Instant(self.inner.missed_type_at.swap(now.0, Ordering::AcqRel));
         // Wake the supervisor only for the first call. It wakes by itself soon after that.
-        if now.saturating_since(before) > supervise::WATCH_EVERY {
-            self.inner.noticed.notify_one();
+        if now.saturating_since(last_miss) > supervise::WATCH_INTERVAL {
+            self.inner.wake_supervisor.notify_one();
         }
     }
 
     /// Reports that the app's process has ended. Only its parent may call this, because only it
     /// knows for certain.
-    pub fn process_gone(&self) {
+    pub fn report_process_exit(&self) {
         self.inner.observe(AppEvent::Gone);
-        self.inner.noticed.notify_one();
+        self.inner.wake_supervisor.notify_one();
     }
 
     /// When a connection last broke during a call. The app's process may have ended then, even if
@@ -522,22 +528,29 @@ impl AppChannel {
 
     /// Takes a slot for a request to the app, and connects to the app.
     ///
-    /// A server that shuts down may have closed its port before the node notices it. With `waits`,
+    /// A server that shuts down may have closed its port before the node notices it. With `wait_for_start`,
     /// the request then waits for the app's next process. This is safe, because nothing of the
     /// request has been sent.
-    async fn begin(&self, waits: bool, user: &str) -> Result<(AppSlot, &AppTransport), Error> {
+    async fn admit(
+        &self,
+        wait_for_start: bool,
+        user: &str,
+    ) -> Result<(AppSlot, &AppTransport), Error> {
         if !self.is_starting() {
             self.inner.transport_if_healthy()?;
         }
-        let slot = self.inner.slot(user).await?;
+        let slot = self.inner.acquire_slot(user).await?;
         let mut views = self.inner.view.subscribe();
         let mut connected = self.connect().await;
         // If the view has changed, the app may have started again already.
         let has_changed = || self.is_starting() || views.has_changed().unwrap_or(false);
-        if connected.is_err() && waits && has_changed() {
+        if connected.is_err() && wait_for_start && has_changed() {
             let started =
                 Box::pin(views.wait_for(|view| !view.is_starting() || self.is_draining()));
-            if tokio::time::timeout(STARTS_WITHIN, started).await.is_ok() {
+            if tokio::time::timeout(APP_START_TIMEOUT, started)
+                .await
+                .is_ok()
+            {
                 connected = self.connect().await;
             }
         }
@@ -547,19 +560,19 @@ impl AppChannel {
     async fn connect(&self) -> Result<&AppTransport, Error> {
         let transport = self.inner.transport_if_healthy()?;
         transport
-            .reach()
+            .ensure_connected()
             .await
-            .map_err(|error| self.inner.failed(error))?;
+            .map_err(|error| self.inner.handle_send_error(error))?;
         Ok(transport)
     }
 
     /// Waits until the app is handling no request.
-    pub async fn quiet(&self) {
-        self.inner.calls.ended().await;
+    pub async fn wait_until_idle(&self) {
+        self.inner.calls.wait_for_zero().await;
     }
 
     /// Why the app cannot be called at the moment. `None` if it can, or if there is no app.
-    pub fn absence(&self) -> Option<String> {
+    pub fn unavailable_reason(&self) -> Option<String> {
         let port = self.inner.transport.as_ref()?.address().port;
         let view = self.inner.view.borrow();
         match (view.port_open, view.healthy, view.config_read) {
@@ -567,7 +580,7 @@ impl AppChannel {
             (true, false, _) => Some(format!(
                 "the app at port {port} has not passed its health check"
             )),
-            (true, true, false) if view.named.is_some() => {
+            (true, true, false) if view.declared.is_some() => {
                 Some("the app waits until the cluster grants its actor types".to_owned())
             }
             (true, true, false) => Some(format!(
@@ -580,10 +593,10 @@ impl AppChannel {
 
 impl AppChannelInner {
     /// Waits until the app may get one more request. `user`: whose share it uses.
-    async fn slot(&self, user: &str) -> Result<AppSlot, Error> {
+    async fn acquire_slot(&self, user: &str) -> Result<AppSlot, Error> {
         // A request that waits for its slot counts, too. A node that stops ends its app when no
         // request is left.
-        let count = self.calls.take();
+        let count = self.calls.try_acquire();
         let share = match &self.shares {
             None => None,
             Some(shares) => Some(Box::pin(shares.permit(user)).await?),
@@ -629,10 +642,10 @@ impl AppChannelInner {
         transport: &'a AppTransport,
         request: Request<Body>,
         gate: WriteGate<'a>,
-    ) -> impl Future<Output = Result<Response<AppAnswer>, Error>> {
-        let mut sent = SentRequest::new(&self.counted, &request);
+    ) -> impl Future<Output = Result<Response<AppResponse>, Error>> {
+        let mut sent = SentRequest::new(&self.metrics, &request);
         self.exchange(transport, request, gate)
-            .inspect(move |answer| sent.ended(answer))
+            .inspect(move |response| sent.set_result(response))
     }
 
     /// Like [`send`](Self::send), over any protocol. The caller counts the request.
@@ -641,13 +654,13 @@ impl AppChannelInner {
         transport: &'a AppTransport,
         mut request: Request<Body>,
         gate: WriteGate<'a>,
-    ) -> impl Future<Output = Result<Response<AppAnswer>, Error>> {
-        self.address_to_app(request.headers_mut());
-        self.note_request();
+    ) -> impl Future<Output = Result<Response<AppResponse>, Error>> {
+        self.set_host_and_token(request.headers_mut());
+        self.record_request();
         transport
             .send(request, gate)
-            .inspect_ok(|_response| self.note_response())
-            .map_err(|error| self.failed(error))
+            .inspect_ok(|_response| self.record_response())
+            .map_err(|error| self.handle_send_error(error))
     }
 
     /// Opens a websocket of the app. It has a connection of its own, and counts as a call only
@@ -662,13 +675,13 @@ impl AppChannelInner {
                 "the app has no websockets: they need --app-protocol http or https".to_owned(),
             ));
         };
-        self.address_to_app(request.headers_mut());
+        self.set_host_and_token(request.headers_mut());
         tunnel::open(pool.address(), request, &self.tasks)
             .await
-            .map_err(|error| self.failed(error))
+            .map_err(|error| self.handle_send_error(error))
     }
 
-    fn address_to_app(&self, headers: &mut HeaderMap) {
+    fn set_host_and_token(&self, headers: &mut HeaderMap) {
         headers.insert(HOST, self.host.clone());
         match &self.token {
             Some(token) => {
@@ -680,24 +693,24 @@ impl AppChannelInner {
         }
     }
 
-    fn failed(&self, error: SendError) -> Error {
+    fn handle_send_error(&self, error: SendError) -> Error {
         match error {
             SendError::Dial(DialError::Refused(address)) => {
-                self.port_refused();
-                self.noticed.notify_one();
+                self.on_port_refused();
+                self.wake_supervisor.notify_one();
                 Error::NotSent(DialError::Refused(address).to_string())
             }
             SendError::Dial(
                 error @ (DialError::Timeout(_) | DialError::Io(..) | DialError::Tls(_)),
             ) => {
                 // The accept queue of a frozen app fills up.
-                self.note_request();
+                self.record_request();
                 Error::NotSent(error.to_string())
             }
             SendError::NotSent(text) | SendError::Busy(text) => Error::NotSent(text),
             SendError::Forbidden => Error::Forbidden,
             SendError::Lost(text) | SendError::Malformed(text) => {
-                self.connection_failed();
+                self.on_connection_failed();
                 Error::Lost(text)
             }
             SendError::Body(text) => Error::Invalid(text),
@@ -706,12 +719,13 @@ impl AppChannelInner {
 
     /// Counts a request that is about to be sent, until `sent` is dropped.
     fn count_sent(&self, sent: &OnceLock<Option<OpenCount>>) -> bool {
-        sent.get_or_init(|| self.in_app.take()).is_some()
+        sent.get_or_init(|| self.turns_in_flight.try_acquire())
+            .is_some()
     }
 
     /// The port has refused a connection.
-    fn port_refused(&self) {
-        let is_busy = self.in_app.count() > 0;
+    fn on_port_refused(&self) {
+        let is_busy = self.turns_in_flight.count() > 0;
         self.observe(if is_busy {
             AppEvent::Closed
         } else {
@@ -720,9 +734,9 @@ impl AppChannelInner {
     }
 
     /// Reports that a connection broke during a call. The supervisor then checks the port at once.
-    fn connection_failed(&self) {
+    fn on_connection_failed(&self) {
         self.broken_at.send_replace(Some(clock::runtime()));
-        self.noticed.notify_one();
+        self.wake_supervisor.notify_one();
     }
 
     /// Applies an observation, and publishes the view if it has changed.
@@ -731,29 +745,29 @@ impl AppChannelInner {
         let before = state.view().clone();
         // The process's parent has already logged the exit, and whether it was intended.
         let is_reported = matches!(event, AppEvent::Gone);
-        if !state.on(event) {
+        if !state.apply(event) {
             return;
         }
-        let view = self.shown(&state);
+        let view = self.effective_view(&state);
         self.gate
             .store(self.health.is_none() || view.healthy, Ordering::Release);
-        match AppNews::between(&before, &view).filter(|_| !is_reported) {
-            Some(AppNews::Gone) if self.draining.load(Ordering::Acquire) => {
+        match AppStatusChange::between(&before, &view).filter(|_| !is_reported) {
+            Some(AppStatusChange::Gone) if self.draining.load(Ordering::Acquire) => {
                 tracing::debug!("the app has closed its port")
             }
-            Some(AppNews::Gone) => {
+            Some(AppStatusChange::Gone) => {
                 tracing::warn!(
                     "the app's port is closed: the node sends nothing to the app until it \
                      listens again"
                 )
             }
-            Some(AppNews::Unhealthy) => {
+            Some(AppStatusChange::Unhealthy) => {
                 tracing::warn!(
                     "the app's health checks fail: the node sends nothing to the app until they \
                      pass"
                 )
             }
-            Some(AppNews::Healthy) => tracing::info!("the app is healthy"),
+            Some(AppStatusChange::Healthy) => tracing::info!("the app is healthy"),
             None => {}
         }
         // Published under the lock, so that the views keep their order.
@@ -763,14 +777,14 @@ impl AppChannelInner {
     /// Publishes the view after a change of the app's streams.
     fn publish(&self) {
         let state = self.state.lock();
-        self.view.send_replace(self.shown(&state));
+        self.view.send_replace(self.effective_view(&state));
     }
 
     /// What the app reports, with `--commit-at-turn-end` and the grants applied to its types.
-    fn shown(&self, state: &AppState) -> AppView {
-        let mut view = self.reported(state);
+    fn effective_view(&self, state: &AppState) -> AppView {
+        let mut view = self.reported_view(state);
         if let (Some(names), Some(hosted)) = (self.commit_at_turn_end.get(), &mut view.hosted) {
-            let (types, refused) = hosted.committing_at_turn_end(names);
+            let (types, refused) = hosted.with_commit_at_turn_end(names);
             for actor_type in refused {
                 tracing::error!(
                     %actor_type,
@@ -780,8 +794,8 @@ impl AppChannelInner {
             }
             *hosted = Arc::new(types);
         }
-        view.named = view.hosted.take();
-        if let Some(named) = &view.named {
+        view.declared = view.hosted.take();
+        if let Some(named) = &view.declared {
             view.hosted = self.grants.lock().hosted(named);
             // What waits for the app's types also waits for the decision about them.
             view.config_read &= view.hosted.is_some();
@@ -790,7 +804,7 @@ impl AppChannelInner {
     }
 
     /// The view, combined from the app's state and its streams.
-    fn reported(&self, state: &AppState) -> AppView {
+    fn reported_view(&self, state: &AppState) -> AppView {
         let mut view = state.view().clone();
         if self.speaks_http() {
             return view;
@@ -806,10 +820,10 @@ impl AppChannelInner {
     }
 }
 
-fn header_value(text: &str, what: &'static str) -> HeaderValue {
+fn header_value(text: &str, label: &'static str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or_else(|_| {
         tracing::error!(
-            "the {what} has characters that are not allowed in a header; it is sent empty"
+            "the {label} has characters that are not allowed in a header; it is sent empty"
         );
         HeaderValue::from_static("")
     })

@@ -4,7 +4,7 @@ use callboard_types::ErrorClass;
 
 use super::callback_routes::CallbackRefusal;
 
-/// Why a call to the app has no answer.
+/// Why a call to the app has no response.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The node has no app to call: it runs without `--app-port`.
@@ -26,18 +26,18 @@ pub enum Error {
     /// Like `Lost`, but the app still runs. Only used for reminders, whose failure policy counts it
     /// as an attempt.
     #[error("error invoking app channel: {0}")]
-    Silent(String),
-    /// The request was sent, and no answer came within the limit. The app may have run it, or may
+    Unresponsive(String),
+    /// The request was sent, and no response came within the limit. The app may have run it, or may
     /// still be running it.
     #[error("error invoking app channel: {0}")]
     TimedOut(String),
     /// The request is malformed, or its body failed while it was sent.
     #[error("{0}")]
     Invalid(String),
-    /// The app has run the request, but its answer is too large to hold.
+    /// The app has run the request, but its response is too large to hold.
     #[error("response body is larger than {limit} bytes")]
     TooLarge {
-        /// The largest answer in bytes.
+        /// The largest response in bytes.
         limit: u64,
     },
 }
@@ -50,9 +50,10 @@ impl Error {
             Error::NotInitialized | Error::Unhealthy | Error::NotSent(_) | Error::Forbidden => {
                 ErrorClass::Busy
             }
-            Error::Lost(_) | Error::Silent(_) | Error::TimedOut(_) | Error::TooLarge { .. } => {
-                ErrorClass::Unknown
-            }
+            Error::Lost(_)
+            | Error::Unresponsive(_)
+            | Error::TimedOut(_)
+            | Error::TooLarge { .. } => ErrorClass::Unknown,
             Error::Invalid(_) => ErrorClass::Rejected,
         }
     }

@@ -20,20 +20,20 @@ pub enum TypeGrants {
 }
 
 impl TypeGrants {
-    /// The part of the `named` types that the app hosts. `None`: it hosts none so far, and a
+    /// The part of the `declared` types that the app hosts. `None`: it hosts none so far, and a
     /// decision is missing.
-    pub(super) fn hosted(&self, named: &Arc<HostedTypes>) -> Option<Arc<HostedTypes>> {
-        let Self::Decided(decided) = self else {
-            return Some(named.clone());
+    pub(super) fn hosted(&self, declared: &Arc<HostedTypes>) -> Option<Arc<HostedTypes>> {
+        let Self::Decided(decisions) = self else {
+            return Some(declared.clone());
         };
-        let mut types = named.types.clone();
-        types.retain(|name, _| decided.get(&**name) == Some(&true));
-        let waits = types.is_empty()
-            && named
+        let mut types = declared.types.clone();
+        types.retain(|name, _| decisions.get(&**name) == Some(&true));
+        let is_pending = types.is_empty()
+            && declared
                 .types
                 .keys()
-                .any(|name| !decided.contains_key(&**name));
-        (!waits).then(|| Arc::new(HostedTypes::new(types, named.warnings.clone())))
+                .any(|name| !decisions.contains_key(&**name));
+        (!is_pending).then(|| Arc::new(HostedTypes::new(types, declared.warnings.clone())))
     }
 }
 

@@ -14,15 +14,15 @@ use tokio::sync::watch;
 
 use super::callback_routes::{CallbackRoutes, RouteSet};
 
-/// The file in the folder of the notes about the app: its id and its routes. It exists only if the
+/// The file in the directory of the notes about the app: its id and its routes. It exists only if the
 /// app has had routes.
-const KNOWN_ROUTES: &str = "callback-routes";
+const ROUTES_FILE: &str = "callback-routes";
 
 /// Restores the routes from `dir`, and saves each change. Call it before the app is asked.
-pub fn keep(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks) {
-    let path = dir.join(KNOWN_ROUTES);
+pub fn persist(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks) {
+    let path = dir.join(ROUTES_FILE);
     match read(&path, app_id) {
-        Ok(known) => routes.set_listed(known.iter().map(String::as_str)),
+        Ok(saved_routes) => routes.set_listed(saved_routes.iter().map(String::as_str)),
         Err(error) => {
             tracing::warn!(file = %path.display(), %error, "the app's earlier routes are not known")
         }
@@ -30,24 +30,24 @@ pub fn keep(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks) {
     tasks.spawn(
         TaskKind::Service,
         "known-routes",
-        follow(routes.listed(), app_id.to_owned(), path, tasks.clone()),
+        save_changes(routes.listed(), app_id.to_owned(), path, tasks.clone()),
     );
 }
 
-/// Another app may have had the same address, and so the same folder.
+/// Another app may have had the same address, and so the same directory.
 fn read(path: &Path, app_id: &str) -> io::Result<RouteSet> {
     let Some(line) = read_line(path)? else {
         return Ok(RouteSet::new());
     };
-    let (of_app, routes): (String, RouteSet) = serde_json::from_str(&line)?;
-    Ok(if of_app == app_id {
+    let (saved_app_id, routes): (String, RouteSet) = serde_json::from_str(&line)?;
+    Ok(if saved_app_id == app_id {
         routes
     } else {
         RouteSet::new()
     })
 }
 
-async fn follow(
+async fn save_changes(
     mut listed: watch::Receiver<Arc<RouteSet>>,
     app_id: String,
     path: PathBuf,
@@ -62,7 +62,7 @@ async fn follow(
         let line = serde_json::to_string(&(&app_id, &**listed.borrow_and_update()));
         let file = path.clone();
         let written = tokio::task::spawn_blocking(move || write_line(&file, &line?)).await;
-        if let Err(error) = written.unwrap_or_else(|ended| Err(ended.into())) {
+        if let Err(error) = written.unwrap_or_else(|join_error| Err(join_error.into())) {
             tracing::warn!(file = %path.display(), %error, "a restart would forget the app's routes");
         }
     }

@@ -38,8 +38,8 @@ mod view;
 
 pub use callback_routes::CallbackRefusal;
 pub use channel::{
-    API_TOKEN, AppChannel, AppSlot, RouteAccess, STARTS_WITHIN, answer, bindings, events, jobs,
-    topics,
+    API_TOKEN, APP_START_TIMEOUT, AppChannel, AppSlot, RouteAccess, bindings, events, jobs,
+    response, topics,
 };
 pub use error::Error;
 pub use grants::TypeGrants;

@@ -6,7 +6,7 @@ use callboard_config::metrics::MetricsSpec;
 use callboard_http::grpc;
 use callboard_telemetry::metrics::Metrics;
 use callboard_telemetry::metrics::calls::{
-    GrpcCalls, HttpCall, HttpCalls, latencies, milliseconds, register_counts, status_name,
+    GrpcCalls, HttpCall, HttpCalls, latency_histogram, milliseconds, register_counts, status_name,
 };
 use http::StatusCode;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
@@ -32,36 +32,36 @@ impl AppCalls {
     /// Empty metrics, with the buckets and labels of `spec`. The page shows them after
     /// [`AppCalls::register`].
     pub fn new(spec: &MetricsSpec) -> Self {
-        let probes = latencies(
+        let probes = latency_histogram(
             spec,
             "dapr_http_healthprobes_roundtrip_latency",
             &["status"],
         );
-        let grpc_probes = latencies(
+        let grpc_probes = latency_histogram(
             spec,
             "dapr_grpc_io_healthprobes_roundtrip_latency",
             &["grpc_client_status"],
         );
-        let jobs = latencies(
+        let jobs = latency_histogram(
             spec,
             "dapr_component_job_latencies",
             &["operation", "success"],
         );
-        let results = |name, help| {
+        let counter = |name, help| {
             IntCounterVec::new(Opts::new(name, help), &["operation"]).expect("the names are valid")
         };
         let job_results = [
-            results(
+            counter(
                 "dapr_component_job_success_count",
                 "Jobs that the app has run.",
             ),
-            results(
+            counter(
                 "dapr_component_job_failure_count",
                 "Jobs that the app has refused, or not answered.",
             ),
         ];
-        let calls = HttpCalls::sent(spec);
-        let grpc = GrpcCalls::sent(spec);
+        let calls = HttpCalls::for_client(spec);
+        let grpc = GrpcCalls::for_client(spec);
         Self {
             calls,
             grpc,
@@ -109,39 +109,39 @@ impl AppCalls {
         method: &str,
         status: grpc::Code,
         lengths: Option<[u64; 2]>,
-        took: Duration,
+        elapsed: Duration,
     ) {
-        self.grpc.record(method, status, lengths, took);
+        self.grpc.record(method, status, lengths, elapsed);
     }
 
     /// Counts a job. `is_success`: the app has run it.
-    pub fn ran_job(&self, is_success: bool, took: Duration) {
+    pub fn record_job(&self, is_success: bool, elapsed: Duration) {
         const OPERATION: &str = "job_trigger_op";
-        let (success, results) = if is_success {
+        let (success, result_index) = if is_success {
             ("true", 0)
         } else {
             ("false", 1)
         };
         self.jobs
             .with_label_values(&[OPERATION, success])
-            .observe(milliseconds(took));
-        self.job_results[results]
+            .observe(milliseconds(elapsed));
+        self.job_results[result_index]
             .with_label_values(&[OPERATION])
             .inc();
     }
 
     /// Counts a health check.
-    pub fn probed(&self, status: StatusCode, took: Duration) {
+    pub fn record_probe(&self, status: StatusCode, elapsed: Duration) {
         self.probes
             .with_label_values(&[status.as_str()])
-            .observe(milliseconds(took));
+            .observe(milliseconds(elapsed));
     }
 
     /// Counts a health check over gRPC. It is not among the other calls.
-    pub fn probed_grpc(&self, status: grpc::Code, took: Duration) {
+    pub fn record_grpc_probe(&self, status: grpc::Code, elapsed: Duration) {
         self.grpc_probes
             .with_label_values(&[status_name(status)])
-            .observe(milliseconds(took));
+            .observe(milliseconds(elapsed));
     }
 }
 
@@ -161,14 +161,14 @@ mod tests {
             method,
             path,
             status: StatusCode::IM_A_TEAPOT,
-            asked: 10,
-            answered: 2_000,
-            took,
+            request_bytes: 10,
+            response_bytes: 2_000,
+            duration: took,
         };
         let app = AppCalls::new(&MetricsSpec::default());
         app.register(&metrics);
-        app.probed(StatusCode::OK, took);
-        app.probed_grpc(grpc::Code::Unavailable, took);
+        app.record_probe(StatusCode::OK, took);
+        app.record_grpc_probe(grpc::Code::Unavailable, took);
         app.record(&call);
         app.record_grpc(
             "/dapr.proto.runtime.v1.AppCallback/OnInvoke",

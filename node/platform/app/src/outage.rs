@@ -17,7 +17,7 @@ pub const START_GRACE: Duration = Duration::from_secs(60);
 /// How long a node may run on after its app has ended.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
 /// An app that ends again within this time is in a crash loop, and gets no grace.
-const CRASH_LOOP: Duration = Duration::from_secs(60);
+const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(60);
 
 /// Since when the app has been away.
 #[derive(Debug)]
@@ -25,9 +25,9 @@ pub struct AppOutage {
     /// When the app was last healthy. `None`: not yet.
     healthy_at: Option<Instant>,
     /// When the app was last away after it had been healthy.
-    away_at: Option<Instant>,
+    down_at: Option<Instant>,
     /// From this instant on, an app that is still away is listed.
-    listed_from: Instant,
+    grace_until: Instant,
 }
 
 impl AppOutage {
@@ -35,8 +35,8 @@ impl AppOutage {
     pub fn new(now: Instant) -> Self {
         Self {
             healthy_at: None,
-            away_at: None,
-            listed_from: now.saturating_add(START_GRACE),
+            down_at: None,
+            grace_until: now.saturating_add(START_GRACE),
         }
     }
 
@@ -45,15 +45,15 @@ impl AppOutage {
         if view.healthy {
             self.healthy_at = Some(now);
         }
-        let finishes_turns = view.is_ending
+        let is_draining = view.is_ending
             && self
                 .healthy_at
                 .is_some_and(|at| now.saturating_since(at) < MAX_DRAIN);
-        if view.healthy || finishes_turns {
-            let was_away = self
-                .away_at
-                .is_some_and(|at| now.saturating_since(at) < CRASH_LOOP);
-            self.listed_from = if was_away {
+        if view.healthy || is_draining {
+            let was_recently_down = self
+                .down_at
+                .is_some_and(|at| now.saturating_since(at) < CRASH_LOOP_WINDOW);
+            self.grace_until = if was_recently_down {
                 now
             } else {
                 now.saturating_add(EXIT_GRACE)
@@ -61,12 +61,12 @@ impl AppOutage {
             return None;
         }
 
-        self.away_at = self.healthy_at.and(Some(now));
-        if view.is_starting() && now < self.listed_from {
+        self.down_at = self.healthy_at.and(Some(now));
+        if view.is_starting() && now < self.grace_until {
             return None;
         }
 
-        let (what, advice) = if view.port_open {
+        let (symptom, advice) = if view.port_open {
             ("fails its health checks", "read the log of the app")
         } else {
             (
@@ -76,7 +76,7 @@ impl AppOutage {
         };
         Some(Problem::new(
             ProblemKind::AppDown,
-            format!("app {app_id} {what}"),
+            format!("app {app_id} {symptom}"),
             advice,
         ))
     }

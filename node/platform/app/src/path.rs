@@ -20,7 +20,7 @@ pub struct BadEscape(pub String);
 
 /// `/actors/{type}/{id}`
 pub fn actor(actor: &ActorKey) -> Uri {
-    of_names(instance(actor, 0))
+    into_uri(instance_path(actor, 0))
 }
 
 /// `/actors/{type}/{id}/method/remind/{name}`
@@ -40,7 +40,7 @@ pub fn timer(actor: &ActorKey, name: &str) -> Uri {
 ///
 /// The query is not valid in a URI, or the URI would be too long.
 pub fn method(actor: &ActorKey, method: &str, query: Option<&str>) -> Result<Uri, InvalidUri> {
-    let mut path = instance(
+    let mut path = instance_path(
         actor,
         "/method/?".len() + method.len() + query.map_or(0, str::len),
     );
@@ -57,7 +57,7 @@ pub fn method(actor: &ActorKey, method: &str, query: Option<&str>) -> Result<Uri
 pub fn job(name: &str) -> Uri {
     let mut path = "/job/".to_owned();
     push_segment(&mut path, name);
-    of_names(path)
+    into_uri(path)
 }
 
 /// `/configuration/{store}/{key}`
@@ -66,20 +66,20 @@ pub fn configuration(store: &str, key: &str) -> Uri {
     push_segment(&mut path, store);
     path.push('/');
     push_segment(&mut path, key);
-    of_names(path)
+    into_uri(path)
 }
 
-fn callback(actor: &ActorKey, of: &str, name: &str) -> Uri {
-    let mut path = instance(actor, of.len() + name.len());
-    path.push_str(of);
+fn callback(actor: &ActorKey, infix: &str, name: &str) -> Uri {
+    let mut path = instance_path(actor, infix.len() + name.len());
+    path.push_str(infix);
     push_segment(&mut path, name);
-    of_names(path)
+    into_uri(path)
 }
 
-/// The path of an actor's instance, with capacity for `more` bytes.
-fn instance(actor: &ActorKey, more: usize) -> String {
+/// The path of an actor's instance, with capacity for `additional` bytes.
+fn instance_path(actor: &ActorKey, additional: usize) -> String {
     let mut path = String::with_capacity(
-        "/actors//".len() + actor.actor_type.len() + actor.actor_id.len() + more,
+        "/actors//".len() + actor.actor_type.len() + actor.actor_id.len() + additional,
     );
     path.push_str("/actors/");
     push_segment(&mut path, &actor.actor_type);
@@ -90,7 +90,7 @@ fn instance(actor: &ActorKey, more: usize) -> String {
 
 /// A path of encoded names of limited length is always a valid URI. The fallback only avoids a
 /// panic in the code.
-fn of_names(path: String) -> Uri {
+fn into_uri(path: String) -> Uri {
     Uri::try_from(path).unwrap_or_default()
 }
 
@@ -119,8 +119,8 @@ pub fn push_method(path: &mut String, method: &str) {
 /// Appends a normalised method unchanged. Escapes in it stay, and a `%` that starts no escape gets
 /// one: it stands for itself.
 pub fn push_verbatim(path: &mut String, method: &[u8]) {
-    for (at, byte) in method.iter().copied().enumerate() {
-        if is_plain(byte) || starts_with_escape(&method[at..]) {
+    for (index, byte) in method.iter().copied().enumerate() {
+        if is_plain(byte) || starts_with_escape(&method[index..]) {
             path.push(byte as char);
         } else {
             path.push_str(percent_encode_byte(byte));

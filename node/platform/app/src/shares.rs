@@ -6,42 +6,42 @@ use std::time::Duration;
 use callboard_base::descriptors;
 use callboard_base::shares::PermitShares;
 use callboard_config::{AppConfig, AppProtocol};
-use callboard_http::client::http1::CONNECTION_WAIT;
+use callboard_http::client::http1::CONNECTION_WAIT_TIMEOUT;
 use http::{HeaderMap, Uri};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Error;
 
 /// A smaller limit is not divided: each request that is held back would be a large part of it.
-const SMALLEST: usize = 16;
+const MIN_DIVIDED_LIMIT: usize = 16;
 
 /// The shares of the connections to the app, or of `--app-max-concurrency` if that is lower.
 pub struct AppShares {
     permits: PermitShares,
-    longest_wait: Duration,
+    max_wait: Duration,
 }
 
 impl AppShares {
     /// `None`: there is no limit to divide.
-    pub fn of(app: &AppConfig) -> Option<Self> {
+    pub fn for_app(app: &AppConfig) -> Option<Self> {
         let connections = match app.protocol {
             AppProtocol::Http | AppProtocol::Https => Some(descriptors::budget().to_app),
             AppProtocol::H2c | AppProtocol::Grpc | AppProtocol::Grpcs => None,
         };
-        let most = connections
+        let limit = connections
             .into_iter()
             .chain(app.max_concurrency)
             .min()
-            .filter(|most| *most >= SMALLEST)?;
+            .filter(|limit| *limit >= MIN_DIVIDED_LIMIT)?;
         // With `--app-max-concurrency`, the user wants requests to wait.
-        let longest_wait = if app.max_concurrency.is_some() {
+        let max_wait = if app.max_concurrency.is_some() {
             Duration::MAX
         } else {
-            CONNECTION_WAIT
+            CONNECTION_WAIT_TIMEOUT
         };
         Some(Self {
-            permits: PermitShares::reserving(most - most / 8, most / 16),
-            longest_wait,
+            permits: PermitShares::with_reserved(limit - limit / 8, limit / 16),
+            max_wait,
         })
     }
 
@@ -51,12 +51,12 @@ impl AppShares {
             return Ok(permit);
         }
         // Boxed, because waiting is rare and would make the future of each call larger.
-        let waited = Box::pin(tokio::time::timeout(
-            self.longest_wait,
+        let result = Box::pin(tokio::time::timeout(
+            self.max_wait,
             self.permits.permit(user),
         ))
         .await;
-        waited
+        result
             .ok()
             .flatten()
             .ok_or_else(|| Error::NotSent("all connections to the app are in use".to_owned()))
@@ -65,7 +65,7 @@ impl AppShares {
 
 /// Whose share a request of the node itself uses: that of its actor type, or of its kind, such as
 /// `job`.
-pub fn user_of_callback(uri: &Uri) -> &str {
+pub fn callback_user(uri: &Uri) -> &str {
     let path = uri.path();
     path.strip_prefix("/actors/")
         .unwrap_or(path)
@@ -76,7 +76,7 @@ pub fn user_of_callback(uri: &Uri) -> &str {
 
 /// Whose share an invocation uses: that of the app that calls, or of the ingress. Only nodes write
 /// this header.
-pub fn user_of_invocation(headers: &HeaderMap) -> &str {
+pub fn invocation_user(headers: &HeaderMap) -> &str {
     headers
         .get("dapr-caller-app-id")
         .and_then(|caller| caller.to_str().ok())
@@ -94,14 +94,14 @@ mod tests {
             ("/actors/Cat/b", "Cat"),
             ("/job/nap", "job"),
         ] {
-            assert_eq!(user_of_callback(&Uri::from_static(path)), user);
+            assert_eq!(callback_user(&Uri::from_static(path)), user);
         }
     }
 
     #[test]
     fn one_type_does_not_take_all_of_the_concurrency_of_the_app() {
         let limited = |most| {
-            AppShares::of(&AppConfig {
+            AppShares::for_app(&AppConfig {
                 max_concurrency: Some(most),
                 ..AppConfig::new(1)
             })
@@ -112,6 +112,6 @@ mod tests {
             .collect();
         assert_eq!(held.len(), 15);
         assert!(shares.permits.try_permit("Works").is_some());
-        assert!(limited(SMALLEST - 1).is_none());
+        assert!(limited(MIN_DIVIDED_LIMIT - 1).is_none());
     }
 }

@@ -23,7 +23,7 @@ pub struct AppView {
     pub hosted: Option<Arc<HostedTypes>>,
     /// The types that it names, while it is healthy. It hosts those that [`crate::TypeGrants`]
     /// allows.
-    pub named: Option<Arc<HostedTypes>>,
+    pub declared: Option<Arc<HostedTypes>>,
     /// The event stream that serves each type. If it changes, instances of the type are doubtful,
     /// even if the process runs.
     pub streams: Arc<ServedTypes>,

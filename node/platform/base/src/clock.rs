@@ -18,9 +18,9 @@ use crate::simulated;
 
 /// What the monotonic clock shows at the start of the process. So there are times before it, such
 /// as that of the last call of an actor that another node has handed over.
-const BEFORE_START: Duration = Duration::from_secs(365 * 24 * 3600);
+const START_OFFSET: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Two readings within this time count as simultaneous.
-const SIMULTANEOUS: Duration = Duration::from_millis(5);
+const MAX_READING_GAP: Duration = Duration::from_millis(5);
 /// Most repetitions if the thread was interrupted between two readings.
 const MAX_REPEATS: usize = 8;
 
@@ -39,28 +39,28 @@ pub fn monotonic() -> Instant {
     static START: OnceLock<Duration> = OnceLock::new();
     let now = since_boot();
     let since_start = now.saturating_sub(*START.get_or_init(|| now));
-    Instant(u64::try_from((BEFORE_START + since_start).as_micros()).unwrap_or(u64::MAX))
+    Instant(u64::try_from((START_OFFSET + since_start).as_micros()).unwrap_or(u64::MAX))
 }
 
 /// The wall clock at the first reading, plus the time since then, including time in which the
 /// machine was suspended. Use it where time must neither jump nor stand still.
 pub fn steady() -> Timestamp {
     static FIRST: OnceLock<(Duration, Timestamp)> = OnceLock::new();
-    let (at, wall) = *FIRST.get_or_init(|| (since_boot(), wall()));
-    wall.saturating_add(since_boot().saturating_sub(at))
+    let (first_uptime, wall) = *FIRST.get_or_init(|| (since_boot(), wall()));
+    wall.saturating_add(since_boot().saturating_sub(first_uptime))
 }
 
 /// Reads both clocks at the same moment, so that they can be compared. Repeats the reading if the
 /// thread was interrupted in between.
-pub fn both() -> (Instant, Timestamp) {
-    let mut read = (monotonic(), wall());
+pub fn monotonic_and_wall() -> (Instant, Timestamp) {
+    let mut readings = (monotonic(), wall());
     for _ in 0..MAX_REPEATS {
-        if monotonic().saturating_since(read.0) < SIMULTANEOUS {
+        if monotonic().saturating_since(readings.0) < MAX_READING_GAP {
             break;
         }
-        read = (monotonic(), wall());
+        readings = (monotonic(), wall());
     }
-    read
+    readings
 }
 
 /// The runtime's clock, for deadlines of its timers. Tests can pause it.
@@ -68,11 +68,11 @@ pub fn runtime() -> tokio::time::Instant {
     tokio::time::Instant::now()
 }
 
-/// Waits for the next multiple of `every` on the wall clock. Loops that look at something from time
+/// Waits for the next multiple of `period` on the wall clock. Loops that look at something from time
 /// to time pause with this. They then wake together, and with the heartbeats of all nodes: an idle
 /// node pays for each time that it wakes.
-pub fn next_beat(every: Duration) -> tokio::time::Sleep {
-    tokio::time::sleep(wall().until_multiple_of(every))
+pub fn next_beat(period: Duration) -> tokio::time::Sleep {
+    tokio::time::sleep(wall().until_next_multiple(period))
 }
 
 /// The moments of [`next_beat`] as an interval, for a loop that also waits for other events. The
@@ -80,10 +80,10 @@ pub fn next_beat(every: Duration) -> tokio::time::Sleep {
 ///
 /// # Panics
 ///
-/// If `every` is zero.
-pub fn beats(every: Duration) -> tokio::time::Interval {
-    let next = runtime() + wall().until_multiple_of(every);
-    let mut beats = tokio::time::interval_at(next.checked_sub(every).unwrap_or(next), every);
+/// If `period` is zero.
+pub fn beats(period: Duration) -> tokio::time::Interval {
+    let next = runtime() + wall().until_next_multiple(period);
+    let mut beats = tokio::time::interval_at(next.checked_sub(period).unwrap_or(next), period);
     beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     beats
 }
@@ -101,33 +101,33 @@ pub fn since_boot() -> Duration {
 #[derive(Debug, Clone)]
 pub struct OwnClock {
     verdict: Arc<watch::Sender<ClockVerdict>>,
-    steadiness: Arc<Mutex<ClockJumpDetector>>,
+    jump_detector: Arc<Mutex<ClockJumpDetector>>,
 }
 
 impl Default for OwnClock {
     fn default() -> Self {
         Self {
             verdict: Arc::new(watch::Sender::new(ClockVerdict::Good)),
-            steadiness: Arc::default(),
+            jump_detector: Arc::default(),
         }
     }
 }
 
 impl OwnClock {
     /// Records that the clock agrees with those of the other nodes. Wakes the callers of
-    /// [`is_good`](Self::is_good).
+    /// [`wait_until_good`](Self::wait_until_good).
     pub fn set_good(&self) {
         self.verdict.send_replace(ClockVerdict::Good);
     }
 
     /// Records that the clock differs from those of the other nodes by `micros`, which is not 0.
-    /// Wakes the callers of [`is_off`](Self::is_off).
+    /// Wakes the callers of [`wait_until_off`](Self::wait_until_off).
     pub fn set_off(&self, micros: i64) {
         self.verdict.send_replace(ClockVerdict::Off(micros));
     }
 
     /// Resolves when the clock is good, at once if it is good now.
-    pub async fn is_good(&self) {
+    pub async fn wait_until_good(&self) {
         // `wait_for` cannot fail: `self` holds the sender.
         let _ = self
             .verdict
@@ -137,7 +137,7 @@ impl OwnClock {
     }
 
     /// Resolves when the clock is off, at once if it is off now.
-    pub async fn is_off(&self) {
+    pub async fn wait_until_off(&self) {
         let _ = self
             .verdict
             .subscribe()
@@ -147,15 +147,15 @@ impl OwnClock {
 
     /// Whether the wall clock can be trusted to decide that something is due. False if the clock
     /// was set forward a moment ago. `wall` must be read right after `now`.
-    pub fn tells_due(&self, now: Instant, wall: Timestamp) -> bool {
-        self.steadiness.lock().is_trusted(now, wall)
+    pub fn is_trusted(&self, now: Instant, wall: Timestamp) -> bool {
+        self.jump_detector.lock().is_trusted(now, wall)
     }
 
     /// Microseconds by which the clock is off. 0 if it is good.
     pub fn off_by(&self) -> i64 {
         match *self.verdict.borrow() {
             ClockVerdict::Good => 0,
-            ClockVerdict::Off(by) => by,
+            ClockVerdict::Off(micros) => micros,
         }
     }
 }

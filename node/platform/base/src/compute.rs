@@ -2,7 +2,7 @@
 //!
 //! The workers carry Raft and all requests, so they must never compute for long. The threads of the
 //! pool have a lower priority. One user, which is a proxy or an app, gets as many of them as the
-//! machine has processors. The pool has four times as many, and hands them out in the order of
+//! machine has CPUs. The pool has four times as many, and hands them out in the order of
 //! arrival. So the backlog of one user delays no other. If several users hold all of them, each
 //! user can still get one of the spare threads.
 //!
@@ -33,9 +33,9 @@ const FULL_SHARES: usize = 4;
 /// Threads beyond the full shares. One user gets at most one of them.
 const SPARE_THREADS: usize = 16;
 /// The longest wait for a thread. The limits on requests and on body memory bound what waits.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
+const MAX_WAIT: Duration = Duration::from_secs(10);
 /// Bytes. Parsers and evaluators recurse up to their limits of depth.
-const STACK: usize = 16 << 20;
+const STACK_BYTES: usize = 16 << 20;
 /// The steps of an evaluation for which a worker waits: about 30 ms.
 const WORKER_STEPS: u64 = 1 << 23;
 /// See nice(2).
@@ -46,7 +46,7 @@ const NICENESS: i32 = 5;
 static THREADS: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread()
         .thread_name("compute")
-        .thread_stack_size(STACK)
+        .thread_stack_size(STACK_BYTES)
         .on_thread_start(lower_priority)
         .build()
 });
@@ -60,7 +60,7 @@ pub fn lower_priority() {
 /// The pool of a node: [`Tasks::compute`](crate::tasks::Tasks::compute).
 #[derive(Debug)]
 pub struct ComputePool {
-    all: Arc<Semaphore>,
+    threads: Arc<Semaphore>,
     spare: Arc<Semaphore>,
     users: Mutex<HashMap<String, ComputeShare>>,
     /// The permits of one user.
@@ -77,9 +77,9 @@ struct ComputeShare {
 /// The right to compute on one thread, until this is dropped.
 #[derive(Debug)]
 pub struct ComputePermit {
-    _of_user: OwnedSemaphorePermit,
-    _of_pool: OwnedSemaphorePermit,
-    _spare_of_user: Option<OwnedSemaphorePermit>,
+    _user_permit: OwnedSemaphorePermit,
+    _pool_permit: OwnedSemaphorePermit,
+    _user_spare_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Default for ComputePool {
@@ -91,7 +91,7 @@ impl Default for ComputePool {
 impl ComputePool {
     fn with_share(share: usize) -> Self {
         Self {
-            all: Arc::new(Semaphore::new(share * FULL_SHARES)),
+            threads: Arc::new(Semaphore::new(share * FULL_SHARES)),
             spare: Arc::new(Semaphore::new(SPARE_THREADS)),
             users: Mutex::default(),
             share,
@@ -126,31 +126,31 @@ impl ComputePool {
         start: impl FnOnce(WorkBudget) -> BoxFuture<'static, T>,
     ) -> T {
         let job = Arc::new(ComputeJob {
-            place: Mutex::default(),
+            location: Mutex::default(),
             is_cancelled: AtomicBool::new(false),
             memory: HeldMemory::with_headroom(),
         });
         let mut work = start(WorkBudget::new(steps, Some(job.clone())));
-        let _caller = JobCaller(&job);
+        let _cancel_on_drop = CancelJobOnDrop(&job);
         loop {
             let until_offload = std::future::poll_fn(|cx| match work.as_mut().poll(cx) {
-                Poll::Pending if *job.place.lock() == JobPlace::Queue => Poll::Ready(None),
+                Poll::Pending if *job.location.lock() == JobLocation::Queue => Poll::Ready(None),
                 Poll::Pending => Poll::Pending,
-                Poll::Ready(done) => Poll::Ready(Some(done)),
+                Poll::Ready(output) => Poll::Ready(Some(output)),
             });
-            if let Some(done) = until_offload.await {
-                return done;
+            if let Some(output) = until_offload.await {
+                return output;
             }
             let (Ok(permit), Ok(threads)) = (self.admit(user).await, &*THREADS) else {
-                *job.place.lock() = JobPlace::Refused;
+                *job.location.lock() = JobLocation::Refused;
                 continue;
             };
-            *job.place.lock() = JobPlace::Pool;
+            *job.location.lock() = JobLocation::Pool;
             match poll_on(threads, permit, work).await {
-                (Poll::Ready(done), _) => return done,
-                (Poll::Pending, rest) => work = rest,
+                (Poll::Ready(output), _) => return output,
+                (Poll::Pending, pending_work) => work = pending_work,
             }
-            *job.place.lock() = JobPlace::Worker;
+            *job.location.lock() = JobLocation::Worker;
         }
     }
 
@@ -161,7 +161,7 @@ impl ComputePool {
     ///
     /// [`OverBudget::Busy`] after ten seconds.
     pub async fn admit(&self, user: &str) -> Result<ComputePermit, OverBudget> {
-        tokio::time::timeout(LONGEST_WAIT, self.turn_of(user))
+        tokio::time::timeout(MAX_WAIT, self.acquire(user))
             .await
             .ok()
             .flatten()
@@ -170,28 +170,28 @@ impl ComputePool {
 
     /// The permits of the user come first, so that no user has more than its share in a common
     /// queue.
-    async fn turn_of(&self, user: &str) -> Option<ComputePermit> {
-        let ComputeShare { threads, spare } = self.share_of(user);
-        let of_user = threads.acquire_owned().await.ok()?;
+    async fn acquire(&self, user: &str) -> Option<ComputePermit> {
+        let ComputeShare { threads, spare } = self.share_for(user);
+        let user_permit = threads.acquire_owned().await.ok()?;
         let spare_thread = async {
             (
                 spare.acquire_owned().await.ok(),
                 self.spare.clone().acquire_owned().await,
             )
         };
-        let (spare_of_user, of_pool) = tokio::select! {
+        let (user_spare_permit, pool_permit) = tokio::select! {
             biased;
-            of_pool = self.all.clone().acquire_owned() => (None, of_pool),
+            pool_permit = self.threads.clone().acquire_owned() => (None, pool_permit),
             permits = spare_thread => permits,
         };
         Some(ComputePermit {
-            _of_user: of_user,
-            _of_pool: of_pool.ok()?,
-            _spare_of_user: spare_of_user,
+            _user_permit: user_permit,
+            _pool_permit: pool_permit.ok()?,
+            _user_spare_permit: user_spare_permit,
         })
     }
 
-    fn share_of(&self, user: &str) -> ComputeShare {
+    fn share_for(&self, user: &str) -> ComputeShare {
         let mut users = self.users.lock();
         if let Some(share) = users.get(user) {
             return share.clone();
@@ -236,13 +236,13 @@ async fn poll_on<T: Send + 'static>(
 /// What a piece of work and its caller share.
 #[derive(Debug)]
 struct ComputeJob {
-    place: Mutex<JobPlace>,
+    location: Mutex<JobLocation>,
     is_cancelled: AtomicBool,
     memory: HeldMemory,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum JobPlace {
+enum JobLocation {
     #[default]
     Worker,
     Queue,
@@ -252,9 +252,9 @@ enum JobPlace {
 }
 
 /// Cancels the job when it is dropped.
-struct JobCaller<'a>(&'a ComputeJob);
+struct CancelJobOnDrop<'a>(&'a ComputeJob);
 
-impl Drop for JobCaller<'_> {
+impl Drop for CancelJobOnDrop<'_> {
     fn drop(&mut self) {
         self.0.is_cancelled.store(true, Ordering::Relaxed);
     }
@@ -286,24 +286,24 @@ impl WorkHost for ComputeJob {
         if simulated::machine().is_some() {
             return Poll::Ready(Ok(()));
         }
-        let mut place = self.place.lock();
-        match *place {
-            JobPlace::Pool => Poll::Ready(Ok(())),
-            JobPlace::Refused => Poll::Ready(Err(OverBudget::Busy)),
-            JobPlace::Worker | JobPlace::Queue => {
-                *place = JobPlace::Queue;
+        let mut location = self.location.lock();
+        match *location {
+            JobLocation::Pool => Poll::Ready(Ok(())),
+            JobLocation::Refused => Poll::Ready(Err(OverBudget::Busy)),
+            JobLocation::Worker | JobLocation::Queue => {
+                *location = JobLocation::Queue;
                 Poll::Pending
             }
         }
     }
 
     fn isolate(&self, request: &[&str], budget: &WorkBudget) -> Result<Vec<String>, OverBudget> {
-        if *self.place.lock() == JobPlace::Pool {
-            return evaluator::ask(request, budget);
+        if *self.location.lock() == JobLocation::Pool {
+            return evaluator::evaluate_in_child(request, budget);
         }
         // The work has waited since its last offload. It blocks a worker here, so it gets only a
         // moment.
-        evaluator::ask(request, &budget.renewed(WORKER_STEPS))
+        evaluator::evaluate_in_child(request, &budget.renewed(WORKER_STEPS))
     }
 }
 

@@ -18,16 +18,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::shares::FairShares;
 
 /// The soft limit is not raised above this. No share would grow.
-const ENOUGH: u64 = 1 << 20;
+const MAX_SOFT_LIMIT: u64 = 1 << 20;
 /// Below this limit the node warns.
-const FEW: usize = 4_096;
+const LOW_LIMIT_THRESHOLD: usize = 4_096;
 /// The most connections of a port, or to all servers together. They need memory, too.
-pub const MOST_CONNECTIONS: usize = 20_000;
+pub const MAX_CONNECTIONS: usize = 20_000;
 /// A store with so large a share keeps all its files open. They hold more than 100 GiB.
 const ALL_FILES: usize = 2_048;
 
 static BUDGET: OnceLock<DescriptorBudget> = OnceLock::new();
-static INHERITED: OnceLock<u64> = OnceLock::new();
+static INHERITED_LIMIT: OnceLock<u64> = OnceLock::new();
 
 /// The connections to instances of services, HTTP endpoints and URLs.
 pub static TO_SERVICES: LazyLock<Arc<FairShares>> =
@@ -84,7 +84,7 @@ pub struct DescriptorBudget {
 
 impl DescriptorBudget {
     /// The shares of `limit` descriptors.
-    pub fn of(limit: usize, parts: OptionalParts) -> Self {
+    pub fn new(limit: usize, parts: OptionalParts) -> Self {
         // The sums of the weights below.
         let optional = [
             (parts.app, 1 + 6),
@@ -93,10 +93,10 @@ impl DescriptorBudget {
         ];
         let optional: usize = optional
             .into_iter()
-            .map(|(is_there, weight)| if is_there { weight } else { 0 })
+            .map(|(is_present, weight)| if is_present { weight } else { 0 })
             .sum();
         let unit = (limit / 16 * 11 / (14 + 2 + 2 + 3 + 2 + 2 + optional)).max(2);
-        let share = |weight: usize| unit.saturating_mul(weight).min(MOST_CONNECTIONS);
+        let share = |weight: usize| unit.saturating_mul(weight).min(MAX_CONNECTIONS);
         Self {
             api: share(14),
             grpc: share(2),
@@ -117,29 +117,29 @@ impl DescriptorBudget {
     }
 }
 
-/// The shares of this process. Before [`share_out`], they are those of a process without a limit.
+/// The shares of this process. Before [`init_budget`], they are those of a process without a limit.
 pub fn budget() -> DescriptorBudget {
     BUDGET
         .get()
         .copied()
-        .unwrap_or_else(|| DescriptorBudget::of(usize::MAX, OptionalParts::default()))
+        .unwrap_or_else(|| DescriptorBudget::new(usize::MAX, OptionalParts::default()))
 }
 
 /// Raises the soft limit of open files to the hard one, and divides it. A node calls this once,
 /// before it opens its store and its ports.
-pub fn share_out(parts: OptionalParts) {
+pub fn init_budget(parts: OptionalParts) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.unwrap_or(ENOUGH).min(ENOUGH);
-    if let Some(inherited) = current.filter(|inherited| *inherited < wanted) {
-        INHERITED.get_or_init(|| inherited);
-        set_soft_limit(wanted);
+    let target = maximum.unwrap_or(MAX_SOFT_LIMIT).min(MAX_SOFT_LIMIT);
+    if let Some(inherited) = current.filter(|inherited| *inherited < target) {
+        INHERITED_LIMIT.get_or_init(|| inherited);
+        set_soft_limit(target);
     }
     let limit = getrlimit(Resource::Nofile)
         .current
         .and_then(|limit| usize::try_from(limit).ok());
     let limit = limit.unwrap_or(usize::MAX);
-    let budget = BUDGET.get_or_init(|| DescriptorBudget::of(limit, parts));
-    if limit < FEW {
+    let budget = BUDGET.get_or_init(|| DescriptorBudget::new(limit, parts));
+    if limit < LOW_LIMIT_THRESHOLD {
         tracing::warn!(
             "this process may open only {limit} files, so its HTTP API takes {} connections: \
              raise the hard limit (`ulimit -Hn`, or LimitNOFILE of systemd)",
@@ -148,10 +148,10 @@ pub fn share_out(parts: OptionalParts) {
     }
 }
 
-/// The soft limit that [`share_out`] has found, if it has raised it. Programs that the node starts
+/// The soft limit that [`init_budget`] has found, if it has raised it. Programs that the node starts
 /// must get this one: those that use select(2) fail with descriptors above 1,023.
 pub fn inherited_limit() -> Option<u64> {
-    INHERITED.get().copied()
+    INHERITED_LIMIT.get().copied()
 }
 
 /// Sets the soft limit of open files, if the system allows it. Otherwise the limit stays.
@@ -178,7 +178,7 @@ mod tests {
                     ingress: has & 2 != 0,
                     registry: has & 4 != 0,
                 };
-                let budget = DescriptorBudget::of(limit, parts);
+                let budget = DescriptorBudget::new(limit, parts);
                 let always = budget.api + budget.grpc + 2 * budget.monitoring + budget.peers;
                 let connections = always
                     + budget.to_services

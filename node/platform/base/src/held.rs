@@ -2,7 +2,7 @@
 //! requests that are each small enough could together use all memory of the machine.
 //!
 //! A body counts with its declared length (`Body::counted`), from its first bytes until
-//! the request has its answer.
+//! the request has its response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use callboard_util::work::OverBudget;
 
-/// The usual limit is this part of the memory, and at most [`USUAL_LIMIT`].
-const USUAL_PART: u64 = 4;
-const USUAL_LIMIT: u64 = 1 << 30;
+/// The usual limit is this part of the memory, and at most [`MAX_DEFAULT_LIMIT`].
+const DEFAULT_LIMIT_DIVISOR: u64 = 4;
+const MAX_DEFAULT_LIMIT: u64 = 1 << 30;
 
 /// Smaller answers do not count: the number of concurrent requests is limited, so they need little
 /// memory.
-const SMALL_ANSWER: usize = 64 << 10;
+const SMALL_RESPONSE: usize = 64 << 10;
 /// See [`HeldMemory::with_headroom`].
 const LARGE_BODY: u64 = 1 << 20;
 
@@ -51,26 +51,26 @@ struct BodyMemory {
 pub struct BodyMemoryFull;
 
 /// Sets the limit of this process in bytes.
-pub fn limit(bytes: u64) {
+pub fn set_limit(bytes: u64) {
     BODIES.limit.store(bytes, Ordering::Relaxed);
 }
 
 /// The limit if the user gives none. `memory`: how many bytes the process can get.
-pub fn usual_limit(memory: u64) -> u64 {
-    (memory / USUAL_PART).min(USUAL_LIMIT)
+pub fn default_limit(memory: u64) -> u64 {
+    (memory / DEFAULT_LIMIT_DIVISOR).min(MAX_DEFAULT_LIMIT)
 }
 
 /// The memory of one body. It counts until this is dropped.
 #[derive(Debug)]
 pub struct HeldMemory {
-    of: &'static BodyMemory,
+    pool: &'static BodyMemory,
     bytes: AtomicU64,
     leaves_headroom: bool,
 }
 
 impl Default for HeldMemory {
     fn default() -> Self {
-        Self::within(&BODIES)
+        Self::in_pool(&BODIES)
     }
 }
 
@@ -84,7 +84,7 @@ impl HeldMemory {
     /// sixteenth of the limit to the calls of apps, and the large ones a quarter.
     pub fn with_headroom() -> Self {
         Self {
-            of: &BODIES,
+            pool: &BODIES,
             bytes: AtomicU64::new(0),
             leaves_headroom: true,
         }
@@ -95,16 +95,16 @@ impl HeldMemory {
     /// # Errors
     ///
     /// All bodies together would be larger than the limit.
-    pub fn of_body(bytes: u64) -> Result<Self, BodyMemoryFull> {
-        let memory = Self::within(&BODIES);
+    pub fn for_body(bytes: u64) -> Result<Self, BodyMemoryFull> {
+        let memory = Self::in_pool(&BODIES);
         memory.grow_to(bytes)?;
         Ok(memory)
     }
 
     /// For the head of an HTTP/2 request with so many fields and bytes. `None`: it needs more than
     /// 16 KiB, and such heads hold 64 MiB together.
-    pub fn of_head(fields: usize, bytes: usize) -> Option<Self> {
-        let memory = Self::within(&HEADS);
+    pub fn for_head(fields: usize, bytes: usize) -> Option<Self> {
+        let memory = Self::in_pool(&HEADS);
         memory
             .grow_to((fields * FIELD_BYTES + bytes).saturating_sub(SMALL_HEAD) as u64)
             .ok()?;
@@ -116,8 +116,8 @@ impl HeldMemory {
     /// # Errors
     ///
     /// [`OverBudget::TooLarge`] or [`OverBudget::NoMemory`].
-    pub fn of_tree(bytes: u64) -> Result<Self, OverBudget> {
-        Self::of_body(bytes).map_err(|_full| {
+    pub fn for_tree(bytes: u64) -> Result<Self, OverBudget> {
+        Self::for_body(bytes).map_err(|_full| {
             if bytes > Self::default().limit() {
                 OverBudget::TooLarge
             } else {
@@ -126,20 +126,20 @@ impl HeldMemory {
         })
     }
 
-    /// For an answer, or for a body that the node keeps after its request has ended. It counts even
+    /// For a response, or for a body that the node keeps after its request has ended. It counts even
     /// above the limit, so that new bodies are refused.
     pub fn without_limit(bytes: u64) -> Self {
         BODIES.held.fetch_add(bytes, Ordering::Relaxed);
         Self {
-            of: &BODIES,
+            pool: &BODIES,
             bytes: AtomicU64::new(bytes),
             leaves_headroom: false,
         }
     }
 
-    const fn within(of: &'static BodyMemory) -> Self {
+    const fn in_pool(pool: &'static BodyMemory) -> Self {
         Self {
-            of,
+            pool,
             bytes: AtomicU64::new(0),
             leaves_headroom: false,
         }
@@ -154,7 +154,7 @@ impl HeldMemory {
     ///
     /// # Errors
     ///
-    /// As [`HeldMemory::of_body`].
+    /// As [`HeldMemory::for_body`].
     pub fn grow_to(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
         self.grow_by(bytes.saturating_sub(self.bytes()))
     }
@@ -163,7 +163,7 @@ impl HeldMemory {
     ///
     /// # Errors
     ///
-    /// As [`HeldMemory::of_body`].
+    /// As [`HeldMemory::for_body`].
     pub fn resize(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
         self.shrink_by(self.bytes().saturating_sub(bytes));
         self.grow_to(bytes)
@@ -171,57 +171,57 @@ impl HeldMemory {
 
     /// The limit for all bodies, in bytes.
     pub fn limit(&self) -> u64 {
-        self.of.limit.load(Ordering::Relaxed)
+        self.pool.limit.load(Ordering::Relaxed)
     }
 
     /// How many bytes all bodies together may have when this one has grown to `bytes`.
     pub(crate) fn limit_at(&self, bytes: u64) -> u64 {
-        let limit = self.of.limit.load(Ordering::Relaxed);
+        let limit = self.pool.limit.load(Ordering::Relaxed);
         if !self.leaves_headroom {
             return limit;
         }
         limit - limit / if bytes > LARGE_BODY { 4 } else { 16 }
     }
 
-    pub(crate) fn shrink_by(&self, less: u64) {
-        self.bytes.fetch_sub(less, Ordering::Relaxed);
-        self.of.held.fetch_sub(less, Ordering::Relaxed);
+    pub(crate) fn shrink_by(&self, bytes: u64) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.pool.held.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn grow_by(&self, more: u64) -> Result<(), BodyMemoryFull> {
-        if more == 0 {
+    pub(crate) fn grow_by(&self, additional: u64) -> Result<(), BodyMemoryFull> {
+        if additional == 0 {
             return Ok(());
         }
-        let limit = self.limit_at(self.bytes().saturating_add(more));
-        let grown = |held: u64| held.checked_add(more).filter(|held| *held <= limit);
-        self.of
+        let limit = self.limit_at(self.bytes().saturating_add(additional));
+        let grown = |held: u64| held.checked_add(additional).filter(|held| *held <= limit);
+        self.pool
             .held
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown)
             .map_err(|_held| BodyMemoryFull)?;
-        self.bytes.fetch_add(more, Ordering::Relaxed);
+        self.bytes.fetch_add(additional, Ordering::Relaxed);
         Ok(())
     }
 }
 
 impl Drop for HeldMemory {
     fn drop(&mut self) {
-        self.of
+        self.pool
             .held
             .fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
     }
 }
 
-/// An answer that counts until nothing needs its bytes any more.
-pub struct HeldAnswer {
+/// A response that counts until nothing needs its bytes any more.
+pub struct HeldResponse {
     bytes: Bytes,
     _memory: HeldMemory,
 }
 
-impl HeldAnswer {
+impl HeldResponse {
     /// The same bytes, counted until they are dropped. `memory`: the result of
-    /// [`announced`](Self::announced).
+    /// [`announced`](Self::reserve_declared).
     pub fn hold(bytes: Bytes, memory: Option<HeldMemory>) -> Bytes {
-        if bytes.len() < SMALL_ANSWER {
+        if bytes.len() < SMALL_RESPONSE {
             return bytes;
         }
         let memory = memory.unwrap_or_else(|| HeldMemory::without_limit(bytes.len() as u64));
@@ -231,28 +231,28 @@ impl HeldAnswer {
         })
     }
 
-    /// As [`hold`](Self::hold), for an answer that the node can still refuse.
+    /// As [`hold`](Self::hold), for a response that the node can still refuse.
     ///
     /// # Errors
     ///
-    /// As [`HeldMemory::of_body`].
-    pub fn within_limit(bytes: Bytes) -> Result<Bytes, BodyMemoryFull> {
-        if bytes.len() < SMALL_ANSWER {
+    /// As [`HeldMemory::for_body`].
+    pub fn try_hold(bytes: Bytes) -> Result<Bytes, BodyMemoryFull> {
+        if bytes.len() < SMALL_RESPONSE {
             return Ok(bytes);
         }
-        let memory = HeldMemory::of_body(bytes.len() as u64)?;
+        let memory = HeldMemory::for_body(bytes.len() as u64)?;
         Ok(Self::hold(bytes, Some(memory)))
     }
 
-    /// The memory for an answer whose length is declared. `None` if the length is unknown or small.
-    pub fn announced(length: Option<u64>) -> Option<HeldMemory> {
+    /// The memory for a response whose length is declared. `None` if the length is unknown or small.
+    pub fn reserve_declared(length: Option<u64>) -> Option<HeldMemory> {
         length
-            .filter(|length| *length >= SMALL_ANSWER as u64)
+            .filter(|length| *length >= SMALL_RESPONSE as u64)
             .map(HeldMemory::without_limit)
     }
 }
 
-impl AsRef<[u8]> for HeldAnswer {
+impl AsRef<[u8]> for HeldResponse {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -270,7 +270,7 @@ mod tests {
         };
         let fill = |mebibytes: u64, leaves_headroom: bool| -> Vec<HeldMemory> {
             let bodies = std::iter::repeat_with(|| HeldMemory {
-                of: &MEMORY,
+                pool: &MEMORY,
                 bytes: AtomicU64::new(0),
                 leaves_headroom,
             });
@@ -289,9 +289,9 @@ mod tests {
             limit: AtomicU64::new(100),
         };
         let (first, second, third) = (
-            HeldMemory::within(&MEMORY),
-            HeldMemory::within(&MEMORY),
-            HeldMemory::within(&MEMORY),
+            HeldMemory::in_pool(&MEMORY),
+            HeldMemory::in_pool(&MEMORY),
+            HeldMemory::in_pool(&MEMORY),
         );
         first.grow_to(60).unwrap();
         assert!(second.grow_to(41).is_err());
@@ -303,6 +303,6 @@ mod tests {
         third.grow_to(60).unwrap();
         drop((second, third));
         assert_eq!(MEMORY.held.load(Ordering::Relaxed), 0);
-        assert_eq!([400, u64::MAX].map(usual_limit), [100, 1 << 30]);
+        assert_eq!([400, u64::MAX].map(default_limit), [100, 1 << 30]);
     }
 }

@@ -51,7 +51,7 @@ impl Problem {
 
     /// Sets the subject.
     #[must_use]
-    pub fn about(self, subject: impl Into<String>) -> Self {
+    pub fn with_subject(self, subject: impl Into<String>) -> Self {
         Self {
             subject: subject.into(),
             ..self

@@ -118,13 +118,13 @@ impl TcpStream {
     }
 
     /// A connection whose bytes travel in another way, for example through other nodes.
-    pub fn over(stream: impl SimulatedStream + 'static) -> Self {
+    pub fn from_stream(stream: impl SimulatedStream + 'static) -> Self {
         Self(Either::Right(Box::new(stream)))
     }
 
     /// The address of the other end. `None` if this is no open connection of the operating system.
     pub fn peer_addr(&self) -> Option<SocketAddr> {
-        self.of_system()?.peer_addr().ok()?.as_socket()
+        self.os_socket()?.peer_addr().ok()?.as_socket()
     }
 
     /// The address of this end.
@@ -154,14 +154,14 @@ impl TcpStream {
     /// Whether the kernel knows that the other side has closed the connection, and all that it sent
     /// was read. The runtime learns this a little later.
     pub fn has_ended(&self) -> bool {
-        self.of_system()
+        self.os_socket()
             .is_some_and(|socket| matches!(socket.peek(&mut [MaybeUninit::uninit()]), Ok(0)))
     }
 
     /// Whether the other side has reset the connection after closing it, which no read reports. It
     /// does that if more data arrives.
     pub fn is_reset_after_end(&self) -> bool {
-        self.of_system()
+        self.os_socket()
             .is_some_and(|socket| matches!(socket.take_error(), Ok(Some(_))))
     }
 
@@ -169,7 +169,7 @@ impl TcpStream {
     pub fn keep_alive(&self, probes: &TcpKeepalive) {
         // This fails only on a broken socket, which the next read or write reports.
         let _ = self
-            .of_system()
+            .os_socket()
             .map(|socket| socket.set_tcp_keepalive(probes));
     }
 
@@ -177,11 +177,11 @@ impl TcpStream {
     pub fn reset_on_drop(&self) {
         // This fails only on a broken socket.
         let _ = self
-            .of_system()
+            .os_socket()
             .map(|socket| socket.set_linger(Some(Duration::ZERO)));
     }
 
-    fn of_system(&self) -> Option<SockRef<'_>> {
+    fn os_socket(&self) -> Option<SockRef<'_>> {
         match &self.0 {
             Either::Left(stream) => Some(SockRef::from(stream)),
             Either::Right(_) => None,
@@ -207,7 +207,7 @@ impl AsyncRead for TcpStream {
     }
 }
 
-const JOINED_BYTES: usize = 1_024;
+const MAX_COALESCED_BYTES: usize = 1_024;
 
 impl AsyncWrite for TcpStream {
     fn poll_write(
@@ -226,7 +226,7 @@ impl AsyncWrite for TcpStream {
         // The head and the body of a small message. Joining them costs less than the longer way of
         // `writev`.
         if let [head, body] = bufs
-            && let Some(joined) = [0; JOINED_BYTES].get_mut(..head.len() + body.len())
+            && let Some(joined) = [0; MAX_COALESCED_BYTES].get_mut(..head.len() + body.len())
         {
             let (first, second) = joined.split_at_mut(head.len());
             first.copy_from_slice(head);
@@ -354,7 +354,7 @@ impl UdpSocket {
 }
 
 /// Whether this machine has the address.
-pub fn is_of_this_machine(address: IpAddr) -> bool {
+pub fn is_local_address(address: IpAddr) -> bool {
     // The kernel chooses the address itself as the source. A UDP socket sends nothing when it
     // connects.
     let source = || {

@@ -77,13 +77,13 @@ impl Tasks {
                 self.0.services.lock().push(name);
                 let service = future.instrument(tracing::info_span!("task", name));
                 self.0.tracker.spawn(async move {
-                    let mut ended = EndsNode {
+                    let mut guard = ServiceGuard {
                         tasks: &tasks,
                         name,
                         returned: false,
                     };
                     service.await;
-                    ended.returned = true;
+                    guard.returned = true;
                 });
             }
         }
@@ -92,16 +92,16 @@ impl Tasks {
     /// Runs `future` to its end, even if the caller leaves. While the caller waits, the work runs
     /// in the caller's own task, which saves a switch between tasks. When the caller leaves, the
     /// work moves to its own task.
-    pub fn carry<F>(&self, name: &'static str, future: F) -> CarriedWork<F::Output>
+    pub fn run_to_completion<F>(&self, name: &'static str, future: F) -> RunToCompletion<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send,
     {
-        CarriedWork {
+        RunToCompletion {
             work: Some(Box::pin(future)),
             name,
             tasks: self.clone(),
-            stops: false,
+            cancel_on_stop: false,
         }
     }
 
@@ -158,37 +158,37 @@ impl Tasks {
     }
 }
 
-/// Work that outlives its caller; see [`Tasks::carry`].
-pub struct CarriedWork<T: Send + 'static> {
+/// Work that outlives its caller; see [`Tasks::run_to_completion`].
+pub struct RunToCompletion<T: Send + 'static> {
     work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
     name: &'static str,
     tasks: Tasks,
-    stops: bool,
+    cancel_on_stop: bool,
 }
 
-impl<T: Send + 'static> CarriedWork<T> {
+impl<T: Send + 'static> RunToCompletion<T> {
     /// Drops the work when services must stop, if its caller has left by then.
     #[must_use]
     pub fn until_stop(mut self) -> Self {
-        self.stops = true;
+        self.cancel_on_stop = true;
         self
     }
 }
 
-impl<T: Send + 'static> Future for CarriedWork<T> {
+impl<T: Send + 'static> Future for RunToCompletion<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
         let Some(work) = &mut self.work else {
             return Poll::Pending;
         };
-        let done = std::task::ready!(work.as_mut().poll(cx));
+        let output = std::task::ready!(work.as_mut().poll(cx));
         self.work = None;
-        Poll::Ready(done)
+        Poll::Ready(output)
     }
 }
 
-impl<T: Send + 'static> Drop for CarriedWork<T> {
+impl<T: Send + 'static> Drop for RunToCompletion<T> {
     fn drop(&mut self) {
         // A runtime that shuts down drops its tasks. Then no task can be spawned to continue the
         // work.
@@ -196,12 +196,12 @@ impl<T: Send + 'static> Drop for CarriedWork<T> {
             && tokio::runtime::Handle::try_current().is_ok()
             && !std::thread::panicking()
         {
-            let (tasks, stops) = (self.tasks.clone(), self.stops);
+            let (tasks, cancel_on_stop) = (self.tasks.clone(), self.cancel_on_stop);
             self.tasks.spawn(TaskKind::Work, self.name, async move {
                 tokio::select! {
                     biased;
                     _ = work => {}
-                    () = tasks.stopping(), if stops => {}
+                    () = tasks.stopping(), if cancel_on_stop => {}
                 }
             });
         }
@@ -209,17 +209,17 @@ impl<T: Send + 'static> Drop for CarriedWork<T> {
 }
 
 /// Ends the node if its service returns or panics before the node stops.
-struct EndsNode<'a> {
+struct ServiceGuard<'a> {
     tasks: &'a Tasks,
     name: &'static str,
     returned: bool,
 }
 
-impl Drop for EndsNode<'_> {
+impl Drop for ServiceGuard<'_> {
     fn drop(&mut self) {
         let mut services = self.tasks.0.services.lock();
-        if let Some(at) = services.iter().position(|name| *name == self.name) {
-            services.swap_remove(at);
+        if let Some(index) = services.iter().position(|name| *name == self.name) {
+            services.swap_remove(index);
         }
         drop(services);
         // If the service has neither returned nor panicked, the runtime has dropped it while
@@ -242,19 +242,19 @@ pub struct ShutdownSignal {
     /// Exit with code 1 at once.
     pub forced: CancellationToken,
     /// Whether the program restarts with the same command line after a graceful end.
-    again: Arc<AtomicBool>,
+    restart_requested: Arc<AtomicBool>,
 }
 
 impl ShutdownSignal {
     /// Ends the node gracefully and restarts it.
     pub fn restart(&self) {
-        self.again.store(true, Ordering::Release);
+        self.restart_requested.store(true, Ordering::Release);
         self.graceful.cancel();
     }
 
     /// Whether [`restart`](Self::restart) was called, and the end has not been forced since.
     pub fn is_restart(&self) -> bool {
-        self.again.load(Ordering::Acquire) && !self.forced.is_cancelled()
+        self.restart_requested.load(Ordering::Acquire) && !self.forced.is_cancelled()
     }
 }
 

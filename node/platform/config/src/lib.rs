@@ -1,4 +1,4 @@
-//! The resolved settings of one node: flags, environment and defaults are merged, and all mistakes
+//! The resolved settings of one node: flags, environment and defaults are merged, and all errors
 //! were reported.
 //!
 //! Every value can be used as it is: units have types, names are checked, and paths are absolute or
@@ -38,7 +38,7 @@ pub struct Config {
     pub node_name: String,
     /// `--zone`: nodes of one zone may fail together. Empty: none.
     pub zone: String,
-    /// The folder with the token by which the node asks Kubernetes, if a flag makes it ask.
+    /// The directory with the token by which the node asks Kubernetes, if a flag makes it ask.
     pub kubernetes_credentials: Option<PathBuf>,
     /// Where the secrets of stores that are not local come from.
     pub secrets: SecretsConfig,
@@ -66,24 +66,24 @@ pub struct Config {
     /// `--commit-at-turn-end`: the actor types of the app whose writes commit together at the end
     /// of a turn.
     pub commit_at_turn_end: Vec<String>,
-    /// `--resources-path`: folders of YAML resources.
+    /// `--resources-path`: directories of YAML resources.
     pub resources: Vec<PathBuf>,
     /// There is a state store with the default name beside those of `resources`, since the user has
     /// not named these.
     pub default_store: bool,
     /// `--built-in-broker`: it is no problem that a Component names a broker on another host.
-    pub means_built_in_broker: bool,
+    pub confirms_built_in_broker: bool,
     /// `--config`: Configuration files. For each top-level key of the spec the last file counts.
     pub configurations: Vec<PathBuf>,
     /// The user has given `--config`. Otherwise `configurations` has at most the file in the home
     /// directory.
-    pub names_configuration: bool,
+    pub has_explicit_configuration: bool,
     /// `--ignore-middleware`: the handlers of pipelines that do not run, by name or type.
     pub ignored_middleware: Vec<String>,
     /// The `dapr-api-token` that clients must send, from `DAPR_API_TOKEN`.
     pub api_token: Option<String>,
     /// At the start, `spec.httpPipeline` asks clients for a bearer token.
-    pub asks_for_bearer: bool,
+    pub requires_bearer: bool,
     /// The `dapr-api-token` that the node sends to its app, from `APP_API_TOKEN`.
     pub app_token: Option<String>,
     /// `--enable-api-logging`. `None`: the Configuration files decide.
@@ -94,7 +94,7 @@ pub struct Config {
     pub wants_name_owners: bool,
     /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read
     /// has found damage.
-    pub data_check: Duration,
+    pub data_check_interval: Duration,
     /// `--transfer-rate`: the bytes a second that the node sends to all copies that are behind.
     pub transfer_rate: u64,
     /// `--split-size`: the node asks for more partitions when its own have more bytes on disk than
@@ -144,17 +144,17 @@ impl Config {
     /// Whether clients of the registry can call the node's app on a separate port. They are not
     /// authenticated. So if other machines can reach the node, the user must ask for this port.
     pub fn opens_app_endpoint(&self) -> bool {
-        let is_asked_for = self.registry.app_port.is_some() || self.registry.has_own_ports();
-        self.app.is_some() && (is_asked_for || self.peer_listen.iter().all(IpAddr::is_loopback))
+        let is_requested = self.registry.app_port.is_some() || self.registry.has_own_ports();
+        self.app.is_some() && (is_requested || self.peer_listen.iter().all(IpAddr::is_loopback))
     }
 
     /// The addresses on which the ports with this purpose listen. Empty: the node has no such port.
     pub fn listen_addresses(&self, purpose: PortPurpose) -> Vec<IpAddr> {
-        let or_of_apis = |own: &Vec<IpAddr>| {
-            if own.is_empty() {
+        let or_api_addresses = |configured: &Vec<IpAddr>| {
+            if configured.is_empty() {
                 self.http.listen.clone()
             } else {
-                own.clone()
+                configured.clone()
             }
         };
         let has_registry = self.registry.has_own_ports();
@@ -165,18 +165,19 @@ impl Config {
             PortPurpose::Metrics => (self.ports.metrics.is_some(), self.metrics_listen.clone()),
             PortPurpose::Console => (
                 self.ports.console.is_some(),
-                or_of_apis(&self.console_listen),
+                or_api_addresses(&self.console_listen),
             ),
             PortPurpose::Public => (true, self.http.public.iter().map(SocketAddr::ip).collect()),
-            PortPurpose::Registry => (has_registry, or_of_apis(&self.registry.listen)),
+            PortPurpose::Registry => (has_registry, or_api_addresses(&self.registry.listen)),
             // Clients that reach the registry must reach the app that they find there.
-            PortPurpose::AppEndpoint if has_registry && !self.is_reachable(PortPurpose::Peer) => {
-                (self.opens_app_endpoint(), or_of_apis(&self.registry.listen))
-            }
+            PortPurpose::AppEndpoint if has_registry && !self.is_reachable(PortPurpose::Peer) => (
+                self.opens_app_endpoint(),
+                or_api_addresses(&self.registry.listen),
+            ),
             PortPurpose::AppEndpoint => (self.opens_app_endpoint(), self.peer_listen.clone()),
             PortPurpose::Ingress => (
                 self.ingress.port.is_some(),
-                or_of_apis(&self.ingress.listen),
+                or_api_addresses(&self.ingress.listen),
             ),
         };
         if is_open { addresses } else { Vec::new() }
@@ -202,7 +203,7 @@ impl Config {
             .into_iter()
             .any(|purpose| self.is_reachable(purpose))
             || self.api_token.is_some()
-            || self.asks_for_bearer
+            || self.requires_bearer
             || self.mtls != MtlsConfig::default()
     }
 
@@ -230,17 +231,17 @@ impl Config {
             commit_at_turn_end: Vec::new(),
             resources: Vec::new(),
             default_store: false,
-            means_built_in_broker: false,
+            confirms_built_in_broker: false,
             configurations: Vec::new(),
-            names_configuration: false,
+            has_explicit_configuration: false,
             ignored_middleware: Vec::new(),
             api_token: None,
-            asks_for_bearer: false,
+            requires_bearer: false,
             app_token: None,
             api_logging: None,
             sync_log: true,
             wants_name_owners: false,
-            data_check: Duration::from_secs(24 * 60 * 60),
+            data_check_interval: Duration::from_secs(24 * 60 * 60),
             transfer_rate: 64 << 20,
             split_size: 4 << 30,
             store_memory: None,
@@ -330,7 +331,7 @@ pub fn all_interfaces() -> Vec<IpAddr> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MtlsConfig {
     /// `--enable-mtls`: if this node forms a cluster, its links are encrypted.
-    pub wanted: bool,
+    pub enabled: bool,
     /// `--join-token` or `CALLBOARD_JOIN_TOKEN`.
     pub token: Option<ClusterSecret>,
     /// `--tls-cert`, `--tls-key` and `--tls-ca`.
@@ -365,14 +366,14 @@ pub struct ServerCertificate {
 pub struct BackupConfig {
     /// `--backup-to`, as the user wrote it. It was checked, and may have a secret.
     pub url: String,
-    /// The folder that `url` names. `None`: it names a bucket.
-    pub folder: Option<PathBuf>,
+    /// The directory that `url` names. `None`: it names a bucket.
+    pub directory: Option<PathBuf>,
     /// The names of the variables that are set, and that the client of the bucket reads.
     pub variables: Vec<String>,
     /// `--backup-every`: the time from one full backup to the next.
-    pub every: Duration,
+    pub interval: Duration,
     /// `--backup-keep`: how long old backups stay.
-    pub keep: Duration,
+    pub retention: Duration,
     /// `--backup-key-file`.
     pub key_file: Option<PathBuf>,
     /// `CALLBOARD_BACKUP_KEY`. The file counts more.
@@ -382,8 +383,8 @@ pub struct BackupConfig {
 impl std::fmt::Debug for BackupConfig {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("BackupConfig")
-            .field("every", &self.every)
-            .field("keep", &self.keep)
+            .field("every", &self.interval)
+            .field("keep", &self.retention)
             .finish_non_exhaustive()
     }
 }
@@ -606,7 +607,7 @@ pub struct IngressConfig {
     pub trusted_proxies: Vec<IpNet>,
     /// `--ingress-route`: path and target, such as `/shop` and `app:shop`.
     pub routes: Vec<(String, String)>,
-    /// `--proxies-path`: a folder with bundles.
+    /// `--proxies-path`: a directory with bundles.
     pub proxies: Option<PathBuf>,
     /// `--ingress-environment`: an environment file, in place of the cluster's.
     pub environment: Option<PathBuf>,
@@ -650,7 +651,7 @@ impl Default for RegistryScope {
 pub enum AccountsConfig {
     /// The cluster's setting does not change.
     #[default]
-    AsBefore,
+    Unchanged,
     /// On, for the whole cluster. The account `root` gets this password when it is created.
     On {
         /// In plain text. It does not change the password of an existing account.
@@ -661,13 +662,13 @@ pub enum AccountsConfig {
 }
 
 /// Upper limit for gRPC metadata. Links between nodes can carry twice as much.
-const MOST_METADATA: usize = 8 << 20;
+const MAX_METADATA: usize = 8 << 20;
 
 impl HttpConfig {
     /// The largest metadata of one gRPC call, in bytes. As in Dapr, much larger than the header
     /// block of an HTTP request.
-    pub fn metadata(&self) -> usize {
-        self.read_buffer.saturating_mul(1 << 10).min(MOST_METADATA)
+    pub fn max_metadata_bytes(&self) -> usize {
+        self.read_buffer.saturating_mul(1 << 10).min(MAX_METADATA)
     }
 }
 
@@ -815,7 +816,7 @@ pub struct NodeLimits {
     pub retry_for: Duration,
     /// How long a call waits for a host of its actor type.
     pub host_wait: Duration,
-    /// How long a turn waits for the app's answer.
+    /// How long a turn waits for the app's response.
     pub turn: Duration,
     /// A turn or a wait that lasts this long is logged. Zero: never.
     pub slow_call: Duration,

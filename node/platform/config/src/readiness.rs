@@ -14,7 +14,7 @@ pub enum AppReadiness {
     Probes(Vec<ReadinessProbe>),
     /// `--app-readiness-of-pod`: the condition `Ready` of the pod with this name, in the node's
     /// namespace.
-    OfPod(String),
+    Pod(String),
 }
 
 /// A `readinessProbe` that works over the network. Its port is a number.

@@ -22,7 +22,7 @@ pub struct KubernetesAccess {
     pub host: String,
     /// `KUBERNETES_SERVICE_PORT`.
     pub port: u16,
-    /// The folder with `token` and `ca.crt`.
+    /// The directory with `token` and `ca.crt`.
     pub credentials: PathBuf,
 }
 

@@ -159,10 +159,10 @@ impl HostedTypes {
     /// The same types, of which the named ones commit at the end of a turn. A reentrant type
     /// cannot: its turns overlap, and a write does not name its turn. Such a type is not hosted,
     /// and the second value lists it.
-    pub fn committing_at_turn_end(&self, names: &[String]) -> (Self, Vec<Arc<str>>) {
+    pub fn with_commit_at_turn_end(&self, names: &[String]) -> (Self, Vec<Arc<str>>) {
         let (mut types, mut refused) = (BTreeMap::new(), Vec::new());
         for (name, config) in &self.types {
-            let commit_at_turn_end = names.iter().any(|named| named.as_str() == &**name);
+            let commit_at_turn_end = names.iter().any(|candidate| candidate.as_str() == &**name);
             if commit_at_turn_end && config.reentrancy.enabled {
                 refused.push(name.clone());
             } else {
@@ -185,7 +185,7 @@ impl Default for HostedTypes {
     }
 }
 
-/// Reads the answer to `GET /dapr/config`.
+/// Reads the response to `GET /dapr/config`.
 ///
 /// # Errors
 ///
@@ -193,7 +193,7 @@ impl Default for HostedTypes {
 /// then hosts nothing.
 pub fn parse(body: &[u8]) -> Result<HostedTypes, Error> {
     match ConfigDocument::parse(body) {
-        Ok(document) => document.effective(),
+        Ok(document) => document.resolve(),
         Err(error @ json::Error::Field { .. }) => Err(Error::Json(error)),
         Err(error) if body.trim_ascii_start().starts_with(b"{") => Err(Error::Json(error)),
         Err(json::Error::Syntax(error)) => {
@@ -221,8 +221,8 @@ struct TypeSettings {
     reentrancy: Option<(bool, Option<i64>)>,
 }
 
-const IDLE: &str = "actorIdleTimeout";
-const DRAIN: &str = "drainOngoingCallTimeout";
+const IDLE_FIELD: &str = "actorIdleTimeout";
+const DRAIN_FIELD: &str = "drainOngoingCallTimeout";
 
 impl ConfigDocument {
     fn parse(body: &[u8]) -> Result<Self, json::Error> {
@@ -245,9 +245,11 @@ impl ConfigDocument {
         })
     }
 
-    fn effective(self) -> Result<HostedTypes, Error> {
+    fn resolve(self) -> Result<HostedTypes, Error> {
         let mut warnings = ConfigWarnings::default();
-        let top = self.settings.top(self.drain_rebalanced, &mut warnings)?;
+        let top = self
+            .settings
+            .resolve_top_level(self.drain_rebalanced, &mut warnings)?;
         let mut types: BTreeMap<Arc<str>, ActorTypeConfig> = BTreeMap::new();
         for name in self.entities {
             match names::check_hosted_type(&name) {
@@ -263,13 +265,13 @@ impl ConfigDocument {
             return Err(Error::TooManyTypes(types.len()));
         }
         for (entities, settings) in self.blocks {
-            let config = settings.of_block(&entities, self.drain_rebalanced, &mut warnings);
+            let config = settings.resolve_block(&entities, self.drain_rebalanced, &mut warnings);
             for name in entities {
                 match types.get_mut(name.as_str()) {
-                    Some(of_type) => *of_type = config,
+                    Some(type_config) => *type_config = config,
                     None => warnings.add(format!(
                         "entitiesConfig names {:?}, which entities does not",
-                        short(&name)
+                        truncate_name(&name)
                     )),
                 }
             }
@@ -290,27 +292,26 @@ impl TypeSettings {
             )),
         };
         Ok(Self {
-            idle: text(IDLE)?,
-            drain: text(DRAIN)?,
+            idle: text(IDLE_FIELD)?,
+            drain: text(DRAIN_FIELD)?,
             reentrancy,
         })
     }
 
     /// A bad duration is an error.
-    fn top(
+    fn resolve_top_level(
         &self,
         drain_rebalanced: bool,
         warnings: &mut ConfigWarnings,
     ) -> Result<ActorTypeConfig, Error> {
         let mut read = |field, text: &Option<String>| match text {
             None => Ok(None),
-            Some(text) => {
-                timeout(field, text, warnings).map_err(|source| Error::Duration { field, source })
-            }
+            Some(text) => parse_timeout(field, text, warnings)
+                .map_err(|source| Error::Duration { field, source }),
         };
         Ok(ActorTypeConfig {
-            idle_timeout: read(IDLE, &self.idle)?.unwrap_or(DEFAULT_IDLE_TIMEOUT),
-            drain_timeout: read(DRAIN, &self.drain)?,
+            idle_timeout: read(IDLE_FIELD, &self.idle)?.unwrap_or(DEFAULT_IDLE_TIMEOUT),
+            drain_timeout: read(DRAIN_FIELD, &self.drain)?,
             drain_rebalanced,
             reentrancy: self.reentrancy(warnings),
             commit_at_turn_end: false,
@@ -318,15 +319,15 @@ impl TypeSettings {
     }
 
     /// A bad duration becomes the default, with a warning.
-    fn of_block(
+    fn resolve_block(
         &self,
         entities: &[String],
         drain_rebalanced: bool,
         warnings: &mut ConfigWarnings,
     ) -> ActorTypeConfig {
         let mut read = |field, text: &Option<String>| {
-            timeout(field, text.as_ref()?, warnings).unwrap_or_else(|error| {
-                let types = short(&entities.join(", "));
+            parse_timeout(field, text.as_ref()?, warnings).unwrap_or_else(|error| {
+                let types = truncate_name(&entities.join(", "));
                 warnings.add(format!(
                     "invalid {field} of {types}, the default holds: {error}"
                 ));
@@ -334,8 +335,8 @@ impl TypeSettings {
             })
         };
         ActorTypeConfig {
-            idle_timeout: read(IDLE, &self.idle).unwrap_or(DEFAULT_IDLE_TIMEOUT),
-            drain_timeout: read(DRAIN, &self.drain),
+            idle_timeout: read(IDLE_FIELD, &self.idle).unwrap_or(DEFAULT_IDLE_TIMEOUT),
+            drain_timeout: read(DRAIN_FIELD, &self.drain),
             drain_rebalanced,
             reentrancy: self.reentrancy(warnings),
             commit_at_turn_end: false,
@@ -366,7 +367,7 @@ impl TypeSettings {
 }
 
 /// A negative time counts as not given, with a warning.
-fn timeout(
+fn parse_timeout(
     field: &str,
     text: &str,
     warnings: &mut ConfigWarnings,
@@ -389,7 +390,7 @@ impl ConfigWarnings {
     }
 }
 
-fn short(text: &str) -> String {
+fn truncate_name(text: &str) -> String {
     text.chars().take(names::MAX_NAME).collect()
 }
 

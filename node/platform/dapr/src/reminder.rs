@@ -143,7 +143,7 @@ impl StoredSchedule {
         repeats: Option<u64>,
         registered: Timestamp,
     ) -> Result<Self, String> {
-        match job::app_of(actor_type) {
+        match job::parse_app_id(actor_type) {
             Some(_) => JobSchedule::new(due_time, period, repeats, ttl, registered)
                 .map(StoredSchedule::Job)
                 .map_err(|error| error.to_string()),
@@ -183,12 +183,12 @@ impl StoredSchedule {
             ..
         } = self.plan();
         let end = expires_at.map_or(now, |end| end.min(now));
-        let most = repeats.map_or(u64::MAX, |total| {
+        let max_steps = repeats.map_or(u64::MAX, |total| {
             total.saturating_sub(occurrence).saturating_sub(1)
         });
         let (last, steps) = match self {
-            StoredSchedule::Reminder(schedule) => schedule.last_up_to(next, end, most),
-            StoredSchedule::Job(schedule) => schedule.last_up_to(next, end, most),
+            StoredSchedule::Reminder(schedule) => schedule.last_up_to(next, end, max_steps),
+            StoredSchedule::Job(schedule) => schedule.last_up_to(next, end, max_steps),
         };
         (last, steps.saturating_add(1))
     }
@@ -221,12 +221,12 @@ fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> 
         (Some(_), None) => Ok(FailurePolicy::Drop),
         (None, Some(constant)) => Ok(FailurePolicy::Constant {
             interval_micros: constant
-                .given("interval")
-                .map_or(Some(0), interval_micros)
+                .non_null("interval")
+                .map_or(Some(0), parse_interval_micros)
                 .ok_or(malformed.clone())?,
             max_retries: match constant
-                .given("maxRetries")
-                .or_else(|| constant.given("max_retries"))
+                .non_null("maxRetries")
+                .or_else(|| constant.non_null("max_retries"))
             {
                 None => None,
                 Some(text) => Some(text.trim_matches('"').parse().map_err(|_| malformed)?),
@@ -238,7 +238,7 @@ fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> 
 
 /// A length of time in JSON: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's `"1.5s"`) or a
 /// number of seconds.
-fn interval_micros(text: &str) -> Option<u64> {
+fn parse_interval_micros(text: &str) -> Option<u64> {
     // The tree of a long text could be very large.
     if text.len() > duration::MAX_TIME_TEXT && !text.starts_with('"') {
         return None;
@@ -306,10 +306,10 @@ impl ReminderView<'_> {
         }
         let every = period
             .interval
-            .go_text()
+            .to_go_string()
             .map(|text| format!("@every {text}"));
-        let whole = every.filter(|text| parse_period(text) == Ok(Some(period)));
-        Some(whole.unwrap_or_else(|| self.period.to_owned()))
+        let lossless = every.filter(|text| parse_period(text) == Ok(Some(period)));
+        Some(lossless.unwrap_or_else(|| self.period.to_owned()))
     }
 
     /// The JSON object, without members that are absent.

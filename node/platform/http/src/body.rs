@@ -5,7 +5,7 @@
 //! body holds one chunk in memory at a time; only [`Body::collect`], which has a limit, holds more.
 //!
 //! If a request's body is too large, the rest of it is read for a moment and dropped. Most clients
-//! read the answer only after they have sent everything.
+//! read the response only after they have sent everything.
 //!
 //! A body that is collected must arrive fast enough. A client that stops sending, or sends very
 //! slowly, gets an error. Otherwise its request would count against the node's limits for ever.
@@ -29,10 +29,10 @@ pub enum Error {
     /// The body is larger than the limit for requests or the limit of [`Body::collect`].
     #[error("stream too large: --max-body-size sets the limit")]
     TooLarge,
-    /// No data arrived for [`SILENCE`].
+    /// No data arrived for [`CHUNK_TIMEOUT`].
     #[error("the body stopped coming")]
-    Silent,
-    /// The body arrived more slowly than [`COLLECT_TIME`] and [`COLLECT_RATE`] allow.
+    Stalled,
+    /// The body arrived more slowly than [`COLLECT_TIMEOUT`] and [`MIN_COLLECT_RATE`] allow.
     #[error("the body came too slowly")]
     Slow,
     /// The connection failed, or the data broke the rules of HTTP.
@@ -51,7 +51,7 @@ impl Error {
     pub const fn status(&self) -> StatusCode {
         match self {
             Error::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Error::Silent | Error::Slow => StatusCode::REQUEST_TIMEOUT,
+            Error::Stalled | Error::Slow => StatusCode::REQUEST_TIMEOUT,
             Error::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
             Error::Read(_) | Error::Aborted(_) => StatusCode::BAD_REQUEST,
         }
@@ -59,14 +59,14 @@ impl Error {
 }
 
 /// The longest pause inside a body that is collected.
-pub const SILENCE: Duration = Duration::from_secs(30);
+pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a collected body of any size may take.
-pub const COLLECT_TIME: Duration = Duration::from_secs(60);
-/// A body may take longer than [`COLLECT_TIME`] if it arrives at this rate, in bytes per second.
-pub const COLLECT_RATE: u64 = 16 << 10;
+pub const COLLECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A body may take longer than [`COLLECT_TIMEOUT`] if it arrives at this rate, in bytes per second.
+pub const MIN_COLLECT_RATE: u64 = 16 << 10;
 /// How much is read of a body that is too large, and for how long.
 const DISCARD_BYTES: u64 = 64 << 20;
-const DISCARD_TIME: Duration = Duration::from_secs(2);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The next frame of a body from the network. Returns an error if the body ends before its declared
 /// length, or, in HTTP/2 without a length, before the end of its stream: hyper reports a reset with
@@ -80,19 +80,19 @@ pub(crate) fn poll_incoming(
     if frame.is_some() || incoming.is_end_stream() {
         return Poll::Ready(frame.map(|frame| frame.map_err(Error::from)));
     }
-    let why = match incoming.size_hint().exact() {
+    let reason = match incoming.size_hint().exact() {
         Some(missing) => (missing > 0).then_some("the body is shorter than its content-length"),
         // In HTTP/1, hyper itself reports a missing last chunk.
         None => (version == Version::HTTP_2)
             .then_some("the stream was reset before the end of the body"),
     };
-    Poll::Ready(why.map(|why| Err(Error::Aborted(why.to_owned()))))
+    Poll::Ready(reason.map(|reason| Err(Error::Aborted(reason.to_owned()))))
 }
 
 /// A boxed stream of frames.
 pub type BoxBody = Pin<Box<dyn HttpBody<Data = Bytes, Error = Error> + Send>>;
 
-/// The body of a request or an answer.
+/// The body of a request or a response.
 pub struct Body {
     kind: BodyKind,
     /// See [`Body::counted`].
@@ -106,7 +106,7 @@ enum BodyKind {
         incoming: Incoming,
         version: Version,
         /// How many more bytes are allowed. `None` if the body was too large.
-        left: Option<u64>,
+        remaining: Option<u64>,
     },
     Channel(mpsc::Receiver<Result<Bytes, Error>>),
     /// The rest of a body in memory that ends with trailers.
@@ -115,7 +115,7 @@ enum BodyKind {
 }
 
 impl Body {
-    const fn of(kind: BodyKind) -> Self {
+    const fn from_kind(kind: BodyKind) -> Self {
         Self { kind, memory: None }
     }
 
@@ -136,40 +136,40 @@ impl Body {
 
     /// A body without data, whose length is known to be 0.
     pub const fn empty() -> Self {
-        Self::of(BodyKind::Empty)
+        Self::from_kind(BodyKind::Empty)
     }
 
     /// A body in memory. Its length is known, and it is sent as one chunk.
     pub fn full(bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
         if bytes.is_empty() {
-            Self::of(BodyKind::Empty)
+            Self::from_kind(BodyKind::Empty)
         } else {
-            Self::of(BodyKind::Full(bytes))
+            Self::from_kind(BodyKind::Full(bytes))
         }
     }
 
     /// A body in memory that ends with trailers.
-    pub fn ending(bytes: Bytes, trailers: HeaderMap) -> Self {
-        Self::of(BodyKind::Ending(bytes, Box::new(trailers)))
+    pub fn with_trailers(bytes: Bytes, trailers: HeaderMap) -> Self {
+        Self::from_kind(BodyKind::Ending(bytes, Box::new(trailers)))
     }
 
     /// The body of a request, of which at most `limit` bytes are read. `version` is that of the
     /// request.
     pub fn incoming(incoming: Incoming, version: Version, limit: u64) -> Self {
         if incoming.is_end_stream() {
-            Self::of(BodyKind::Empty)
+            Self::from_kind(BodyKind::Empty)
         } else {
-            Self::of(BodyKind::Incoming {
+            Self::from_kind(BodyKind::Incoming {
                 incoming,
                 version,
-                left: Some(limit),
+                remaining: Some(limit),
             })
         }
     }
 
     /// Like [`Body::incoming`], with [`Body::counted`] memory. It counts until the second value is
-    /// dropped, which should be when the request has its answer.
+    /// dropped, which should be when the request has its response.
     pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
         let memory = HeldMemory::unread();
         (
@@ -181,7 +181,7 @@ impl Body {
     /// A body fed by the returned sender, `capacity` chunks ahead of its reader.
     pub fn channel(capacity: usize) -> (mpsc::Sender<Result<Bytes, Error>>, Self) {
         let (sender, receiver) = mpsc::channel(capacity);
-        (sender, Self::of(BodyKind::Channel(receiver)))
+        (sender, Self::from_kind(BodyKind::Channel(receiver)))
     }
 
     /// A body whose reader gets this error.
@@ -194,7 +194,7 @@ impl Body {
 
     /// A body that `body` produces frame by frame, with its trailers and its size hint.
     pub fn stream(body: impl HttpBody<Data = Bytes, Error = Error> + Send + 'static) -> Self {
-        Self::of(BodyKind::Stream(Box::pin(body)))
+        Self::from_kind(BodyKind::Stream(Box::pin(body)))
     }
 
     /// The length, if it is known in advance.
@@ -221,9 +221,11 @@ impl Body {
     /// [`Error::TooLarge`].
     pub fn is_declared_too_large(&self) -> bool {
         match &self.kind {
-            BodyKind::Incoming { incoming, left, .. } => {
-                left.is_none_or(|left| incoming.size_hint().lower() > left)
-            }
+            BodyKind::Incoming {
+                incoming,
+                remaining,
+                ..
+            } => remaining.is_none_or(|remaining| incoming.size_hint().lower() > remaining),
             BodyKind::Empty
             | BodyKind::Full(_)
             | BodyKind::Channel(_)
@@ -232,9 +234,9 @@ impl Body {
         }
     }
 
-    fn exceed(&mut self) {
-        if let BodyKind::Incoming { left, .. } = &mut self.kind {
-            *left = None;
+    fn mark_too_large(&mut self) {
+        if let BodyKind::Incoming { remaining, .. } = &mut self.kind {
+            *remaining = None;
         }
     }
 
@@ -260,7 +262,7 @@ impl Body {
     /// # Errors
     ///
     /// [`Error::TooLarge`] above `limit` or above the body's own limit, and otherwise as
-    /// [`Body::chunk_in_time`].
+    /// [`Body::next_chunk_paced`].
     pub async fn collect(mut self, limit: u64) -> Result<Bytes, Error> {
         match self.kind {
             BodyKind::Empty => return Ok(Bytes::new()),
@@ -271,7 +273,7 @@ impl Body {
             | BodyKind::Ending(..)
             | BodyKind::Stream(_) => {}
         }
-        let collected = self.gather(limit).await;
+        let collected = self.read_to_end(limit).await;
         if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
             self.discard().await;
         }
@@ -279,7 +281,7 @@ impl Body {
     }
 
     /// Like [`Body::collect`], for a request whose body may be wrapped in a [stream](Body::stream).
-    /// `collect` drops a stream that is too large at once, which is right only for an answer.
+    /// `collect` drops a stream that is too large at once, which is right only for a response.
     ///
     /// # Errors
     ///
@@ -288,7 +290,7 @@ impl Body {
         if !matches!(self.kind, BodyKind::Stream(_)) {
             return self.collect(limit).await;
         }
-        let collected = self.gather(limit).await;
+        let collected = self.read_to_end(limit).await;
         if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
             discard_rest(&mut self).await;
         }
@@ -296,18 +298,18 @@ impl Body {
     }
 
     /// Records that the node holds this many bytes of the body.
-    fn count(&self, bytes: u64) -> Result<(), Error> {
+    fn charge_memory(&self, bytes: u64) -> Result<(), Error> {
         self.memory
             .as_ref()
             .map_or(Ok(()), |memory| memory.grow_to(bytes).map_err(Error::from))
     }
 
-    async fn gather(&mut self, limit: u64) -> Result<Bytes, Error> {
+    async fn read_to_end(&mut self, limit: u64) -> Result<Bytes, Error> {
         if self.is_declared_too_large() || self.size_hint().lower() > limit {
             return Err(Error::TooLarge);
         }
         let mut pace = CollectPace::default();
-        let Some(first) = self.chunk_in_time(&mut pace).await? else {
+        let Some(first) = self.next_chunk_paced(&mut pace).await? else {
             return Ok(Bytes::new());
         };
         if first.len() as u64 > limit {
@@ -318,8 +320,8 @@ impl Body {
         }
         // Reserve memory for the rest at once. Otherwise, bodies that arrive together could all run
         // out of it.
-        self.count(first.len() as u64 + self.size_hint().lower())?;
-        let Some(mut next) = self.chunk_in_time(&mut pace).await? else {
+        self.charge_memory(first.len() as u64 + self.size_hint().lower())?;
+        let Some(mut next) = self.next_chunk_paced(&mut pace).await? else {
             return Ok(first);
         };
         let expected = self.size_hint().lower().min(limit).min(MAX_RESERVE);
@@ -330,7 +332,7 @@ impl Body {
                 return Err(Error::TooLarge);
             }
             whole.extend_from_slice(&next);
-            match self.chunk_in_time(&mut pace).await? {
+            match self.next_chunk_paced(&mut pace).await? {
                 Some(chunk) => next = chunk,
                 None => return Ok(whole.freeze()),
             }
@@ -354,21 +356,24 @@ impl Body {
     ///
     /// [`Error::Silent`] or [`Error::Slow`] if the chunk is late, [`Error::NoMemory`] if the node
     /// cannot hold it, and otherwise as [`Body::next_chunk`].
-    pub async fn chunk_in_time(&mut self, pace: &mut CollectPace) -> Result<Option<Bytes>, Error> {
+    pub async fn next_chunk_paced(
+        &mut self,
+        pace: &mut CollectPace,
+    ) -> Result<Option<Bytes>, Error> {
         // Usually the chunk has already arrived, and no timer is needed.
         let ready = std::future::poll_fn(|cx| Poll::Ready(self.poll_chunk(cx))).await;
         let chunk = match ready {
             Poll::Ready(chunk) => chunk,
             Poll::Pending => {
-                let (until, late) = pace.deadline();
-                tokio::time::timeout_at(until, self.next_chunk())
+                let (deadline, timeout_error) = pace.deadline();
+                tokio::time::timeout_at(deadline, self.next_chunk())
                     .await
-                    .unwrap_or(Err(late))
+                    .unwrap_or(Err(timeout_error))
             }
         };
         if let Ok(Some(chunk)) = &chunk {
             pace.received += chunk.len() as u64;
-            self.count(pace.received)?;
+            self.charge_memory(pace.received)?;
         }
         chunk
     }
@@ -385,7 +390,7 @@ impl Body {
     }
 
     /// Reads and drops the rest of the body, within limits, so that a client that is still sending
-    /// can read the answer.
+    /// can read the response.
     pub async fn discard(&mut self) {
         if let BodyKind::Incoming { incoming, .. } = &mut self.kind {
             discard_rest(incoming).await;
@@ -394,19 +399,19 @@ impl Body {
 }
 
 async fn discard_rest(body: &mut (impl HttpBody<Data = Bytes> + Unpin)) {
-    let mut left = DISCARD_BYTES;
+    let mut remaining = DISCARD_BYTES;
     let reading = async {
         while let Some(Ok(frame)) =
             std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
         {
-            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
-            if left == 0 {
+            remaining = remaining.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
+            if remaining == 0 {
                 return;
             }
         }
     };
     // Whether it was read to its end does not matter.
-    let _ = tokio::time::timeout(DISCARD_TIME, reading).await;
+    let _ = tokio::time::timeout(DISCARD_TIMEOUT, reading).await;
 }
 
 /// Measures how fast a collected body arrives.
@@ -424,11 +429,11 @@ impl CollectPace {
         let now = callboard_base::clock::runtime();
         let since = *self.since.get_or_insert(now);
         let (silent, slow) = (
-            now + SILENCE,
-            since + COLLECT_TIME + Duration::from_secs(self.received / COLLECT_RATE),
+            now + CHUNK_TIMEOUT,
+            since + COLLECT_TIMEOUT + Duration::from_secs(self.received / MIN_COLLECT_RATE),
         );
         if silent < slow {
-            (silent, Error::Silent)
+            (silent, Error::Stalled)
         } else {
             (slow, Error::Slow)
         }
@@ -456,23 +461,25 @@ impl HttpBody for Body {
             BodyKind::Incoming {
                 incoming,
                 version,
-                left: Some(left),
+                remaining: Some(remaining),
             } => {
                 let frame = match std::task::ready!(poll_incoming(incoming, *version, cx)) {
                     Some(Ok(frame)) => frame,
                     end => return Poll::Ready(end),
                 };
                 let length = frame.data_ref().map_or(0, Bytes::len) as u64;
-                match left.checked_sub(length) {
-                    Some(rest) => *left = rest,
+                match remaining.checked_sub(length) {
+                    Some(rest) => *remaining = rest,
                     None => {
-                        self.exceed();
+                        self.mark_too_large();
                         return Poll::Ready(Some(Err(Error::TooLarge)));
                     }
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
-            BodyKind::Incoming { left: None, .. } => Poll::Ready(None),
+            BodyKind::Incoming {
+                remaining: None, ..
+            } => Poll::Ready(None),
             BodyKind::Channel(receiver) => receiver
                 .poll_recv(cx)
                 .map(|chunk| chunk.map(|chunk| chunk.map(Frame::data))),

@@ -11,9 +11,9 @@ use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
 
 /// Smaller bodies fit into one packet anyway.
-const MIN_COMPRESSED: usize = 1_400;
+const MIN_GZIP_BYTES: usize = 1_400;
 /// So many bytes are unpacked at a time.
-const PIECE: u64 = 64 << 10;
+const CHUNK_BYTES: u64 = 64 << 10;
 
 /// Whether a client accepts answers in gzip.
 pub fn accepts_gzip(headers: &HeaderMap) -> bool {
@@ -36,14 +36,14 @@ pub fn accepts_gzip(headers: &HeaderMap) -> bool {
 /// The body in gzip, if it is large enough to be worth it.
 pub fn gzip(headers: &mut HeaderMap, body: Bytes) -> Bytes {
     headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
-    if body.len() < MIN_COMPRESSED {
+    if body.len() < MIN_GZIP_BYTES {
         return body;
     }
-    let mut packed = Vec::with_capacity(body.len() / 4);
-    match GzEncoder::new(&*body, Compression::fast()).read_to_end(&mut packed) {
+    let mut compressed = Vec::with_capacity(body.len() / 4);
+    match GzEncoder::new(&*body, Compression::fast()).read_to_end(&mut compressed) {
         Ok(_) => {
             headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            packed.into()
+            compressed.into()
         }
         // Reading from memory cannot fail.
         Err(_) => body,
@@ -58,7 +58,7 @@ pub enum DecodeError {
     TooLarge,
     /// It does not have the format that its header names.
     #[error("the body cannot be unpacked")]
-    Damaged,
+    Corrupt,
     /// Its coding is neither gzip nor deflate, or it has several.
     #[error("the body has a Content-Encoding other than gzip or deflate")]
     Unsupported,
@@ -84,8 +84,8 @@ pub fn decode(
         .get_all(CONTENT_ENCODING)
         .iter()
         .map(|value| value.as_bytes().to_ascii_lowercase());
-    let named = values.collect::<Vec<_>>().join(&b',');
-    let codings = named.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+    let joined = values.collect::<Vec<_>>().join(&b',');
+    let codings = joined.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
     // Some clients write the character set here.
     let codings: Vec<_> = codings
         .filter(|coding| !matches!(*coding, b"" | b"identity" | b"utf-8" | b"utf8"))
@@ -93,33 +93,33 @@ pub fn decode(
     let decoded = match codings[..] {
         _ if body.is_empty() => return Ok(body),
         [] => return Ok(body),
-        [b"gzip" | b"x-gzip"] => read(MultiGzDecoder::new(&*body), limit, hold)?,
-        [b"deflate"] => read(ZlibDecoder::new(&*body), limit, hold)?,
+        [b"gzip" | b"x-gzip"] => read_limited(MultiGzDecoder::new(&*body), limit, hold)?,
+        [b"deflate"] => read_limited(ZlibDecoder::new(&*body), limit, hold)?,
         _ => return Err(DecodeError::Unsupported),
     };
     headers.remove(CONTENT_ENCODING);
     Ok(decoded.into())
 }
 
-fn read(
+fn read_limited(
     mut decoder: impl Read,
     limit: u64,
     mut hold: impl FnMut(u64) -> Result<(), OverBudget>,
 ) -> Result<Vec<u8>, DecodeError> {
     let mut decoded = Vec::new();
-    let mut piece = Vec::new();
+    let mut chunk = Vec::new();
     while decoder
         .by_ref()
-        .take(PIECE)
-        .read_to_end(&mut piece)
-        .map_err(|_| DecodeError::Damaged)?
+        .take(CHUNK_BYTES)
+        .read_to_end(&mut chunk)
+        .map_err(|_| DecodeError::Corrupt)?
         > 0
     {
-        if (decoded.len() + piece.len()) as u64 > limit {
+        if (decoded.len() + chunk.len()) as u64 > limit {
             return Err(DecodeError::TooLarge);
         }
-        hold(piece.len() as u64)?;
-        decoded.append(&mut piece);
+        hold(chunk.len() as u64)?;
+        decoded.append(&mut chunk);
     }
     Ok(decoded)
 }
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn large_bodies_are_compressed_for_clients_that_ask() {
-        for (accepted, answer) in [
+        for (accepted, response) in [
             ("gzip, deflate", true),
             ("deflate;q=1, GZIP ; q=0.5", true),
             ("gzip;q=0", false),
@@ -146,9 +146,9 @@ mod tests {
             ("", false),
         ] {
             let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, accepted.parse().unwrap())]);
-            assert_eq!(accepts_gzip(&headers), answer, "{accepted}");
+            assert_eq!(accepts_gzip(&headers), response, "{accepted}");
         }
-        for (length, is_compressed) in [(MIN_COMPRESSED - 1, false), (MIN_COMPRESSED, true)] {
+        for (length, is_compressed) in [(MIN_GZIP_BYTES - 1, false), (MIN_GZIP_BYTES, true)] {
             let (mut headers, plain) = (HeaderMap::new(), Bytes::from(vec![b'a'; length]));
             let sent = gzip(&mut headers, plain.clone());
             assert_eq!(
@@ -189,7 +189,7 @@ mod tests {
         );
         assert_eq!(
             decode(&mut huge, Bytes::from("no gzip"), 100),
-            Err(DecodeError::Damaged)
+            Err(DecodeError::Corrupt)
         );
     }
 
@@ -225,7 +225,7 @@ mod tests {
             u64::MAX,
             |bytes| {
                 asked += bytes;
-                if asked > PIECE {
+                if asked > CHUNK_BYTES {
                     Err(OverBudget::NoMemory)
                 } else {
                     Ok(())
@@ -233,6 +233,6 @@ mod tests {
             },
         );
         assert_eq!(unpacked, Err(DecodeError::Budget(OverBudget::NoMemory)));
-        assert_eq!(asked, 2 * PIECE);
+        assert_eq!(asked, 2 * CHUNK_BYTES);
     }
 }

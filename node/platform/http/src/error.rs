@@ -1,6 +1,6 @@
 //! Errors of the API: a table of codes for HTTP and gRPC, and their format over HTTP.
 //!
-//! An answer over HTTP is `{"errorCode":"<CODE>","message":"<text>"}`, with `details` if a client
+//! A response over HTTP is `{"errorCode":"<CODE>","message":"<text>"}`, with `details` if a client
 //! can use them. The table has each code with its usual status. The texts are Dapr's, because SDKs
 //! compare them. Codes that Dapr does not have are marked as such. Each response has its
 //! [`ApiCode`] as an extension, so that the metrics can count codes without reading bodies.
@@ -21,7 +21,7 @@ use super::grpc::Code as GrpcCode;
 use super::grpc::detail::ErrorDetail;
 
 /// The `Retry-After` of errors that do not last long.
-pub const SOON: Duration = Duration::from_secs(1);
+pub const TRANSIENT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Parts of codes, and the category of the codes that have them. The first one counts.
 const CATEGORIES: [(&str, &str); 14] = [
@@ -187,9 +187,9 @@ codes! {
     Conflict = "ERR_CONFLICT", CONFLICT, Aborted;
     /// Not in Dapr: another request has used the idempotency key.
     IdempotencyKeyReused = "ERR_IDEMPOTENCY_KEY_REUSED", UNPROCESSABLE_ENTITY, InvalidArgument;
-    /// Not in Dapr: the call with this idempotency key has taken effect, and its answer was too
+    /// Not in Dapr: the call with this idempotency key has taken effect, and its response was too
     /// large to keep.
-    AnswerNotKept = "ERR_ANSWER_NOT_KEPT", GONE, AlreadyExists;
+    ResponseNotKept = "ERR_ANSWER_NOT_KEPT", GONE, AlreadyExists;
     /// Not in Dapr: the cluster API has no such resource.
     NotFound = "ERR_NOT_FOUND", NOT_FOUND, NotFound;
     /// Not in Dapr: the request was sent, and its outcome is not known.
@@ -198,7 +198,7 @@ codes! {
     Error = "ERROR", INTERNAL_SERVER_ERROR, Unknown;
 }
 
-/// An error of the API, which becomes an answer over HTTP or gRPC.
+/// An error of the API, which becomes a response over HTTP or gRPC.
 #[derive(Debug, Clone)]
 pub struct ApiError {
     /// The status over HTTP.
@@ -211,7 +211,7 @@ pub struct ApiError {
     pub message: Cow<'static, str>,
     /// More information for programs. Empty for most errors.
     pub details: Vec<ErrorDetail>,
-    /// When the client may try again. `None`: the answer has no `Retry-After`.
+    /// When the client may try again. `None`: the response has no `Retry-After`.
     pub retry_after: Option<Duration>,
     /// Certainly nothing was sent to the callee.
     pub is_unsent: bool,
@@ -223,7 +223,7 @@ impl From<OverBudget> for ApiError {
     fn from(over: OverBudget) -> Self {
         if over.is_transient() {
             Self::new(ApiCode::Overloaded, over.to_string())
-                .retry_after(SOON)
+                .retry_after(TRANSIENT_RETRY_AFTER)
                 .unsent(true)
         } else {
             Self::bad_request(over)
@@ -279,31 +279,34 @@ impl ApiError {
     }
 
     /// `invalid request: …`
-    pub fn bad_request(why: impl std::fmt::Display) -> Self {
-        Self::new(ApiCode::BadRequest, format!("invalid request: {why}"))
+    pub fn bad_request(reason: impl std::fmt::Display) -> Self {
+        Self::new(ApiCode::BadRequest, format!("invalid request: {reason}"))
     }
 
     /// `failed to read request body: …`
-    pub fn body_read(why: impl std::fmt::Display) -> Self {
+    pub fn body_read(reason: impl std::fmt::Display) -> Self {
         Self::new(
             ApiCode::BodyRead,
-            format!("failed to read request body: {why}"),
+            format!("failed to read request body: {reason}"),
         )
     }
 
     /// `failed deserializing HTTP body: …`
-    pub fn malformed(why: impl std::fmt::Display) -> Self {
+    pub fn malformed(reason: impl std::fmt::Display) -> Self {
         Self::new(
             ApiCode::MalformedRequest,
-            format!("failed deserializing HTTP body: {why}"),
+            format!("failed deserializing HTTP body: {reason}"),
         )
     }
 
     /// The error for a body that could not be read: 408 if it was too slow, 503 if there is no
     /// memory for it, or else the result of `otherwise`.
-    pub fn unread(error: body::Error, otherwise: impl FnOnce(body::Error) -> Self) -> Self {
+    pub fn from_body_error(
+        error: body::Error,
+        otherwise: impl FnOnce(body::Error) -> Self,
+    ) -> Self {
         match error {
-            body::Error::Silent | body::Error::Slow => Self::new(
+            body::Error::Stalled | body::Error::Slow => Self::new(
                 ApiCode::RequestTimeout,
                 format!("failed to read request body: {error}"),
             ),
@@ -317,19 +320,19 @@ impl ApiError {
     /// 503 with `Retry-After`: the node has no memory for the body. Nothing was sent to the callee.
     pub fn no_memory(full: BodyMemoryFull) -> Self {
         Self::new(ApiCode::Overloaded, full.to_string())
-            .retry_after(SOON)
+            .retry_after(TRANSIENT_RETRY_AFTER)
             .unsent(true)
     }
 
     /// `failed to invoke, id: …, err: …`
-    pub fn invoke(id: &str, why: impl std::fmt::Display) -> Self {
+    pub fn invoke(id: &str, reason: impl std::fmt::Display) -> Self {
         Self::new(
             ApiCode::DirectInvoke,
-            format!("failed to invoke, id: {id}, err: {why}"),
+            format!("failed to invoke, id: {id}, err: {reason}"),
         )
     }
 
-    /// The answer over HTTP, with the [`ApiCode`] in its extensions.
+    /// The response over HTTP, with the [`ApiCode`] in its extensions.
     pub fn into_response(self) -> Response<Body> {
         #[derive(Serialize)]
         struct ErrorShape<'a> {
@@ -435,8 +438,8 @@ mod tests {
 
     #[test]
     fn only_a_body_that_did_not_come_in_time_is_408() {
-        let code = |error| ApiError::unread(error, ApiError::malformed).code;
-        for late in [body::Error::Silent, body::Error::Slow] {
+        let code = |error| ApiError::from_body_error(error, ApiError::malformed).code;
+        for late in [body::Error::Stalled, body::Error::Slow] {
             assert_eq!(code(late), ApiCode::RequestTimeout);
         }
         for other in [body::Error::TooLarge, body::Error::Aborted("gone".into())] {

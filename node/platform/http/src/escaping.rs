@@ -31,7 +31,7 @@ pub fn query_unescape(text: &str) -> Result<Cow<'_, str>, UnescapeError> {
 ///
 /// An escape is malformed, or the result is not UTF-8.
 pub fn path_unescape(text: &str) -> Result<Cow<'_, str>, UnescapeError> {
-    unescape(text, PlusMeaning::Itself)
+    unescape(text, PlusMeaning::Literal)
 }
 
 fn unescape(text: &str, plus: PlusMeaning) -> Result<Cow<'_, str>, UnescapeError> {
@@ -54,7 +54,7 @@ pub enum PlusMeaning {
     /// In a query.
     Space,
     /// In a path.
-    Itself,
+    Literal,
 }
 
 /// Decodes `%XX`. Refuses malformed escapes; the error quotes them.
@@ -77,7 +77,7 @@ pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, Unescap
             .iter()
             .map(|&byte| if byte == b'+' { b' ' } else { byte })
             .collect(),
-        PlusMeaning::Itself => Cow::Borrowed(text),
+        PlusMeaning::Literal => Cow::Borrowed(text),
     };
     let decoded: Cow<'_, [u8]> = percent_encoding::percent_decode(&text).into();
     Ok(decoded.into_owned())
@@ -90,14 +90,14 @@ pub fn escape_target(target: &[u8]) -> String {
     let mut escaped = String::with_capacity(target.len());
     let mut is_query = false;
     for chunk in target.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            is_query |= letter == '?';
-            match letter {
+        for character in chunk.valid().chars() {
+            is_query |= character == '?';
+            match character {
                 '<' => escaped.push_str("%3C"),
                 '>' => escaped.push_str("%3E"),
                 '"' if is_query => escaped.push_str("%22"),
                 '`' if !is_query => escaped.push_str("%60"),
-                _ => escaped.push(letter),
+                _ => escaped.push(character),
             }
         }
         escaped.extend(

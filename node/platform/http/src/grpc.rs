@@ -1,7 +1,7 @@
 //! gRPC with clients and apps, on top of the node's HTTP server and client.
 //!
 //! ```text
-//!   frame     messages in the body of a request or an answer
+//!   frame     messages in the body of a request or a response
 //!   status    the status in the trailers, and its HTTP equivalent
 //!   headers   HTTP headers as gRPC metadata
 //!   detail    error details for programs
@@ -20,7 +20,7 @@ pub use status::GrpcStatus;
 pub use tonic::Code;
 
 /// JSON text as the API sends it: a `BytesValue` in an `Any`.
-pub fn packed(json: &[u8]) -> Any {
+pub fn pack_json(json: &[u8]) -> Any {
     Any {
         type_url: "type.googleapis.com/google.protobuf.BytesValue".to_owned(),
         value: json.to_vec().encode_to_vec(),

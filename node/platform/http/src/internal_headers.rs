@@ -10,7 +10,7 @@ use super::escaping::{PlusMeaning, UnescapeError, percent_decode};
 
 /// The method, if decoding the path would change it.
 pub const METHOD: HeaderName = HeaderName::from_static("callboard-method");
-/// The type URL of the data in a request or an answer.
+/// The type URL of the data in a request or a response.
 pub const TYPE_URL: HeaderName = HeaderName::from_static("callboard-type-url");
 /// The complete gRPC status that the app has answered with.
 pub const STATUS: HeaderName = HeaderName::from_static("callboard-app-status");
@@ -18,7 +18,7 @@ pub const STATUS: HeaderName = HeaderName::from_static("callboard-app-status");
 pub const PROXIED: HeaderName = HeaderName::from_static("callboard-proxied");
 
 /// The call does not wait for an app that restarts: a policy of the user says how often to try.
-pub const AT_ONCE: HeaderName = HeaderName::from_static("callboard-at-once");
+pub const FAIL_FAST: HeaderName = HeaderName::from_static("callboard-at-once");
 
 /// The route of the ingress has opened this path of the app, although it may be a callback.
 pub const OPENED: HeaderName = HeaderName::from_static("callboard-opened");
@@ -56,7 +56,7 @@ pub fn method(headers: &HeaderMap, uri: &Uri) -> Result<Vec<u8>, UnescapeError> 
         Some(method) => Ok(method.as_bytes().to_vec()),
         None => percent_decode(
             uri.path().trim_start_matches('/').as_bytes(),
-            PlusMeaning::Itself,
+            PlusMeaning::Literal,
         ),
     }
 }
@@ -68,7 +68,7 @@ pub fn strip(headers: &mut HeaderMap) {
         TYPE_URL,
         STATUS,
         PROXIED,
-        AT_ONCE,
+        FAIL_FAST,
         OPENED,
         CLOSED,
         IDEMPOTENCY_KEY,
@@ -77,9 +77,9 @@ pub fn strip(headers: &mut HeaderMap) {
     }
 }
 
-/// Prepares an answer for a caller over HTTP: removes all of these headers. If a gRPC app has
+/// Prepares a response for a caller over HTTP: removes all of these headers. If a gRPC app has
 /// answered with a typed message, the content type becomes protobuf.
-pub fn show_type(headers: &mut HeaderMap) {
+pub fn prepare_for_http_caller(headers: &mut HeaderMap) {
     if headers.contains_key(TYPE_URL) {
         headers.insert(CONTENT_TYPE, PROTOBUF);
     }

@@ -1,5 +1,5 @@
 //! Bodies that are observed while they are read. The metrics need this, because they count the end
-//! of an answer.
+//! of a response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -32,11 +32,11 @@ impl Body {
         }
     }
 
-    /// Keeps `held` for as long as the body streams.
+    /// Keeps `guard` for as long as the body streams.
     #[must_use]
-    pub fn holding(self, held: impl Send + Unpin + 'static) -> Self {
+    pub fn holding(self, guard: impl Send + Unpin + 'static) -> Self {
         self.observed(move |_frame| {
-            let _held = &held;
+            let _guard = &guard;
         })
     }
 }

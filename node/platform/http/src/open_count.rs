@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub struct OpenCounter {
     open: AtomicUsize,
-    most: usize,
-    none_left: Notify,
+    limit: usize,
+    reached_zero: Notify,
 }
 
 /// One open connection or request. Dropping it lowers the count.
@@ -23,18 +23,18 @@ pub struct OpenCount {
 }
 
 impl OpenCounter {
-    /// A counter at 0 that allows `most` at a time.
-    pub fn new(most: usize) -> Arc<Self> {
+    /// A counter at 0 that allows `limit` at a time.
+    pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             open: AtomicUsize::new(0),
-            most,
-            none_left: Notify::new(),
+            limit,
+            reached_zero: Notify::new(),
         })
     }
 
     /// Counts one more. `None` if the limit is reached.
-    pub fn take(self: &Arc<Self>) -> Option<OpenCount> {
-        if self.open.fetch_add(1, Ordering::AcqRel) < self.most {
+    pub fn try_acquire(self: &Arc<Self>) -> Option<OpenCount> {
+        if self.open.fetch_add(1, Ordering::AcqRel) < self.limit {
             return Some(OpenCount {
                 counter: self.clone(),
                 _permit: None,
@@ -44,15 +44,15 @@ impl OpenCounter {
         None
     }
 
-    /// How many are open. A refused [`take`](Self::take) counts for a moment.
+    /// How many are open. A refused [`take`](Self::try_acquire) counts for a moment.
     pub fn count(&self) -> usize {
         self.open.load(Ordering::Acquire)
     }
 
     /// Resolves when the count is 0.
-    pub async fn ended(&self) {
+    pub async fn wait_for_zero(&self) {
         loop {
-            let mut notified = std::pin::pin!(self.none_left.notified());
+            let mut notified = std::pin::pin!(self.reached_zero.notified());
             // Registered before the count is read, so that no end is missed.
             notified.as_mut().enable();
             if self.count() == 0 {
@@ -64,7 +64,7 @@ impl OpenCounter {
 
     fn release(&self) {
         if self.open.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.none_left.notify_waiters();
+            self.reached_zero.notify_waiters();
         }
     }
 }

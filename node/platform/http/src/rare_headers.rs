@@ -7,7 +7,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// Above this number of names, the hash is cheaper.
-const FEW: usize = 16;
+const MAX_LINEAR_SCAN: usize = 16;
 
 /// Methods of [`HeaderMap`] with the same results, for a long name that is mostly absent.
 pub trait RareHeaders {
@@ -22,7 +22,7 @@ pub trait RareHeaders {
 impl RareHeaders for HeaderMap {
     #[inline]
     fn has_rare(&self, name: &HeaderName) -> bool {
-        if self.keys_len() > FEW {
+        if self.keys_len() > MAX_LINEAR_SCAN {
             return self.contains_key(name);
         }
         self.keys().any(|other| other.as_str() == name.as_str())
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_header_is_found_among_few_and_among_many() {
         let mut headers = HeaderMap::new();
-        for number in 0..2 * FEW {
+        for number in 0..2 * MAX_LINEAR_SCAN {
             let name = HeaderName::try_from(format!("x-{number}")).unwrap();
             assert!(!headers.has_rare(&name));
             headers.insert(&name, number.into());

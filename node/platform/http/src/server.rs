@@ -5,8 +5,8 @@
 //!
 //! There are limits for the number of connections (503 above it), the size of a request's head (431
 //! above it), the time in which a head must arrive, and the time that a connection may be idle. The
-//! handler decides how long an answer may take: during a request, a connection is cut only if its
-//! client does not read. If an HTTP/2 client does not read one of its answers, only this one ends
+//! handler decides how long a response may take: during a request, a connection is cut only if its
+//! client does not read. If an HTTP/2 client does not read one of its responses, only this one ends
 //! (`unread`). Compressed headers are measured before they are decoded (`header_guard`). Over
 //! HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
 //!
@@ -39,13 +39,13 @@ use std::time::Duration;
 use callboard_base::sockets::BoundTcp;
 use callboard_base::tasks::{TaskKind, Tasks};
 pub use header_guard::HeaderGuard;
-pub use table::{ConnectionPlace, ConnectionTable, PortGroup};
+pub use table::{ConnectionSlot, ConnectionTable, PortGroup};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-pub use self::handler::{RequestHandler, ServedAnswer};
+pub use self::handler::{RequestHandler, ServedResponse};
 pub use self::limits::{ServerLimits, ServerProtocols};
 use self::shared::ServerShared;
 pub use self::stream::ConnectionTransport;
@@ -61,11 +61,11 @@ pub struct HttpServer {
 
 /// How many connections above the limit are answered with 503 at a time: a sixteenth of the limit,
 /// and at most this many. Further ones are just closed.
-const REFUSALS: usize = 64;
-/// How long such an answer may take.
-const REFUSAL_TIME: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_REFUSALS: usize = 64;
+/// How long such a response may take.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failed accept. Its usual cause is a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
     connection: close\r\ncontent-length: 68\r\n\r\n{\"errorCode\":\"ERR_OVERLOADED\",\"message\":\"too many open connections\"}";
@@ -87,8 +87,9 @@ impl HttpServer {
         let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
         let table = ConnectionTable::in_group(limits.connections, group);
         let connections = OpenCounter::new(usize::MAX);
-        let refusals = OpenCounter::new((limits.connections / 16).clamp(1, REFUSALS));
-        let streams = OpenCounter::new(connection::STREAMS as usize);
+        let refusals =
+            OpenCounter::new((limits.connections / 16).clamp(1, MAX_CONCURRENT_REFUSALS));
+        let streams = OpenCounter::new(connection::MAX_STREAMS as usize);
         let shared = ServerShared {
             tasks,
             limits,
@@ -116,7 +117,7 @@ impl HttpServer {
         listener: impl Into<BoundTcp>,
         handler: H,
     ) -> io::Result<()> {
-        self.accept_on(name, listener.into().start()?, handler);
+        self.spawn_accept_loop(name, listener.into().start()?, handler);
         Ok(())
     }
 
@@ -132,7 +133,7 @@ impl HttpServer {
         acceptor: TlsAcceptor,
         handler: H,
     ) -> io::Result<()> {
-        self.accept_on(
+        self.spawn_accept_loop(
             name,
             TlsListener {
                 listener: listener.into().start()?,
@@ -163,7 +164,7 @@ impl HttpServer {
             listener: listener.into().start()?,
             acceptor,
         };
-        self.accept_on(name, OptionalTlsListener(listener), handler);
+        self.spawn_accept_loop(name, OptionalTlsListener(listener), handler);
         Ok(())
     }
 
@@ -179,7 +180,7 @@ impl HttpServer {
         handler: H,
     ) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        self.accept_on(name, UnixListener::from_std(listener)?, handler);
+        self.spawn_accept_loop(name, UnixListener::from_std(listener)?, handler);
         Ok(())
     }
 
@@ -216,17 +217,18 @@ impl HttpServer {
     /// many connections were cut during a request.
     pub async fn close(&self, grace: Duration) -> usize {
         self.shared.closing.cancel();
-        let ended = tokio::time::timeout(grace, self.shared.connections.ended()).await;
-        let left = if ended.is_ok() {
+        let drain_result =
+            tokio::time::timeout(grace, self.shared.connections.wait_for_zero()).await;
+        let busy_connections = if drain_result.is_ok() {
             0
         } else {
-            self.shared.table.busy()
+            self.shared.table.busy_count()
         };
         self.shared.cut.cancel();
-        left
+        busy_connections
     }
 
-    fn accept_on<L: AcceptConnections, H: RequestHandler>(
+    fn spawn_accept_loop<L: AcceptConnections, H: RequestHandler>(
         &self,
         name: &'static str,
         listener: L,
@@ -254,11 +256,11 @@ impl ServerShared {
             biased;
             () = self.closing.cancelled() => {}
             () = self.tasks.stopping() => {}
-            () = self.accept_all(&listener, &handler) => {}
+            () = self.accept_loop(&listener, &handler) => {}
         }
     }
 
-    async fn accept_all<L: AcceptConnections, H: RequestHandler>(
+    async fn accept_loop<L: AcceptConnections, H: RequestHandler>(
         self: &Arc<Self>,
         listener: &L,
         handler: &H,
@@ -266,12 +268,12 @@ impl ServerShared {
         loop {
             match listener.next().await {
                 Ok((stream, client)) => {
-                    let place = self.table.admit(client.ip()).await;
-                    self.on_connection(stream, place, handler.connected(client));
+                    let slot = self.table.admit(client.ip()).await;
+                    self.on_connection(stream, slot, handler.connected(client));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -280,19 +282,19 @@ impl ServerShared {
     fn on_connection<S: ServerStream, H: RequestHandler>(
         self: &Arc<Self>,
         stream: S,
-        place: Option<ConnectionPlace>,
+        slot: Option<ConnectionSlot>,
         handler: H,
     ) {
-        match place.zip(self.connections.take()) {
-            Some((place, counted)) => {
-                let task = connection::run(self.clone(), stream, handler, place, counted);
+        match slot.zip(self.connections.try_acquire()) {
+            Some((slot, count_guard)) => {
+                let task = connection::run(self.clone(), stream, handler, slot, count_guard);
                 self.tasks.spawn(TaskKind::Work, "connection", task);
             }
             None => {
                 // If there are too many refusals as well, just close the connection.
-                if let Some(counted) = self.refusals.take() {
+                if let Some(count_guard) = self.refusals.try_acquire() {
                     self.tasks
-                        .spawn(TaskKind::Work, "refusal", refuse(stream, counted));
+                        .spawn(TaskKind::Work, "refusal", refuse(stream, count_guard));
                 }
             }
         }
@@ -300,16 +302,16 @@ impl ServerShared {
 }
 
 /// Answers that there are too many connections. Reads first, because closing a socket with unread
-/// data would discard the answer.
-async fn refuse<S: ServerStream>(mut stream: S, _counted: OpenCount) {
-    let answered = async {
+/// data would discard the response.
+async fn refuse<S: ServerStream>(mut stream: S, _count_guard: OpenCount) {
+    let respond = async {
         let mut request = [0; 4096];
         let _read = stream.read(&mut request).await?;
         stream.write_all(REFUSAL).await?;
         stream.shutdown().await
     };
     // The connection is closed in any case.
-    let _ = tokio::time::timeout(REFUSAL_TIME, answered).await;
+    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, respond).await;
 }
 
 #[cfg(test)]

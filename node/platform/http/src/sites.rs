@@ -20,7 +20,7 @@ use crate::rare_headers::RareHeaders;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Names of the machine inside its containers.
-const OF_CONTAINERS: [&str; 4] = [
+const CONTAINER_HOST_NAMES: [&str; 4] = [
     "host.docker.internal",
     "gateway.docker.internal",
     "host.containers.internal",
@@ -32,7 +32,7 @@ const OF_CONTAINERS: [&str; 4] = [
 pub enum LinkUse {
     /// The request only shows something.
     Allowed,
-    /// The request may have an effect, even if the page cannot read the answer.
+    /// The request may have an effect, even if the page cannot read the response.
     Refused,
 }
 
@@ -50,15 +50,15 @@ impl SiteRules {
     /// Takes `--allowed-origins`, `--allowed-hosts` and the node's own ports. `*` in a list allows
     /// all.
     pub fn new(origins: &[String], hosts: &[String], ports: Vec<u16>) -> Self {
-        let small = |texts: &[String]| {
+        let normalize = |texts: &[String]| {
             texts
                 .iter()
                 .map(|text| text.trim().to_ascii_lowercase())
                 .collect()
         };
         Self {
-            origins: small(origins),
-            hosts: small(hosts),
+            origins: normalize(origins),
+            hosts: normalize(hosts),
             ports,
         }
     }
@@ -73,24 +73,25 @@ impl SiteRules {
             // app is checked below, because the app would answer it, and might allow every page.
             return None;
         }
-        let asked = host_of(head);
-        let foreign = asked
+        let target = host_and_port(head);
+        let foreign_target = target
             .as_ref()
             .filter(|(host, _)| !self.admits_host(host, head));
         let is_forwarded = headers
             .keys()
             .any(|name| *name == FORWARDED || name.as_str().starts_with("x-forwarded-"));
-        if is_forwarded && foreign.is_none_or(|(_, port)| !self.ports.contains(port)) {
+        if is_forwarded && foreign_target.is_none_or(|(_, port)| !self.ports.contains(port)) {
             return None;
         }
-        let host = asked.as_ref().map(|(host, _)| *host);
-        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let host = target.as_ref().map(|(host, _)| *host);
+        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let site = headers
             .get_rare(&FETCH_SITE)
             .and_then(|value| value.to_str().ok());
         // The browser sent the request to a server of the page's own site, and that server has
         // forwarded it.
-        let is_passed_on = foreign.is_none() && matches!(site, Some("same-origin" | "same-site"));
+        let is_passed_on =
+            foreign_target.is_none() && matches!(site, Some("same-origin" | "same-site"));
         if let Some(origin) = headers.get(ORIGIN).filter(|_| !is_passed_on) {
             let origin = origin.to_str().unwrap_or_default();
             if !self.admits_origin(origin, host) {
@@ -99,24 +100,24 @@ impl SiteRules {
                 ));
             }
         } else if site == Some("cross-site") {
-            // If the user follows a link, the other site cannot read the answer.
+            // If the user follows a link, the other site cannot read the response.
             let is_link = link == LinkUse::Allowed
                 && head.method == Method::GET
-                && (text("sec-fetch-dest"), text("sec-fetch-user"))
+                && (header("sec-fetch-dest"), header("sec-fetch-user"))
                     == (Some("document"), Some("?1"));
             // Requests for images and scripts name their page only in `Referer`.
-            if !is_link && !self.admits_origin(text("referer").unwrap_or_default(), host) {
+            if !is_link && !self.admits_origin(header("referer").unwrap_or_default(), host) {
                 return Some("a web page of another site may not use this node".to_owned());
             }
         }
-        let (host, _) = foreign.filter(|_| client.is_loopback())?;
+        let (host, _) = foreign_target.filter(|_| client.is_loopback())?;
         Some(format!(
             "{host} is no name of this machine; --allowed-hosts can allow it"
         ))
     }
 
-    /// `asked`: the host that the request is for. Pages of this host are allowed.
-    fn admits_origin(&self, origin: &str, asked: Option<&str>) -> bool {
+    /// `target_host`: the host that the request is for. Pages of this host are allowed.
+    fn admits_origin(&self, origin: &str, target_host: Option<&str>) -> bool {
         let origin = origin.to_ascii_lowercase();
         if is_listed(&self.origins, &origin) {
             return true;
@@ -127,13 +128,13 @@ impl SiteRules {
         let origin = format!(
             "{}://{}",
             url.scheme_str().unwrap_or_default(),
-            url.authority().map_or("", |at| at.as_str())
+            url.authority().map_or("", |authority| authority.as_str())
         );
         let host = url.host().unwrap_or_default();
         is_listed(&self.origins, &origin)
-            || asked.is_some_and(|asked| asked.eq_ignore_ascii_case(host))
-            || is_this_machine(bare(host))
-            || address_in_hosts_file(bare(host)).is_some_and(|address| address.is_loopback())
+            || target_host.is_some_and(|target_host| target_host.eq_ignore_ascii_case(host))
+            || is_this_machine(trim_host(host))
+            || address_in_hosts_file(trim_host(host)).is_some_and(|address| address.is_loopback())
     }
 
     fn admits_host(&self, host: &str, head: &Parts) -> bool {
@@ -142,7 +143,7 @@ impl SiteRules {
             return true;
         }
         let host = host.to_ascii_lowercase();
-        let name = bare(&host);
+        let name = trim_host(&host);
         if let Ok(address) = name.parse::<IpAddr>() {
             // 0.0.0.0 is this machine, too, but browsers may not say which page sends such a
             // request.
@@ -152,7 +153,7 @@ impl SiteRules {
         }
         // A name without a dot is no public site: it belongs to this machine or its network.
         !name.contains('.')
-            || OF_CONTAINERS.contains(&name)
+            || CONTAINER_HOST_NAMES.contains(&name)
             || is_listed(&self.hosts, name)
             || is_this_machine(name)
             || address_in_hosts_file(name).is_some()
@@ -166,23 +167,23 @@ fn is_listed(allowed: &[String], name: &str) -> bool {
 }
 
 /// The host and port that the request is for.
-fn host_of(head: &Parts) -> Option<(&str, u16)> {
-    let given = match head.uri.authority() {
+fn host_and_port(head: &Parts) -> Option<(&str, u16)> {
+    let host_port = match head.uri.authority() {
         Some(authority) => authority.as_str(),
         None => head.headers.get(HOST)?.to_str().ok()?,
     };
-    let (name, port) = match given
+    let (name, port) = match host_port
         .rsplit_once(':')
         .map(|(name, port)| (name, port.parse()))
     {
         Some((name, Ok(port))) => (name, port),
-        Some((_, Err(_))) | None => (given, 80),
+        Some((_, Err(_))) | None => (host_port, 80),
     };
     Some((name, port)).filter(|(name, _)| !name.is_empty())
 }
 
 /// The host without the brackets of an IPv6 address and the last dot of a full name.
-fn bare(host: &str) -> &str {
+fn trim_host(host: &str) -> &str {
     host.trim_start_matches('[')
         .trim_end_matches(']')
         .trim_end_matches('.')
@@ -202,10 +203,10 @@ fn is_this_machine(name: &str) -> bool {
 fn address_in_hosts_file(name: &str) -> Option<IpAddr> {
     let text = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     text.lines().find_map(|line| {
-        let mut words = line.split('#').next()?.split_whitespace();
-        let address = words.next()?.parse().ok()?;
-        words
-            .any(|known| known.eq_ignore_ascii_case(name))
+        let mut fields = line.split('#').next()?.split_whitespace();
+        let address = fields.next()?.parse().ok()?;
+        fields
+            .any(|alias| alias.eq_ignore_ascii_case(name))
             .then_some(address)
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! Each request gets a span: a child of the caller's `traceparent`, or the root of a new trace if
 //! that header is missing or malformed. The app gets the `traceparent` of this span, and so does
-//! the caller, unless the app's answer has its own. `tracestate` is passed on only with a valid
+//! the caller, unless the app's response has its own. `tracestate` is passed on only with a valid
 //! parent. `baggage` is checked, passed on unchanged and returned; if it is malformed, the request
 //! is refused.
 //!
@@ -28,13 +28,13 @@ pub const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 pub const BAGGAGE: HeaderName = HeaderName::from_static("baggage");
 
 /// Limits of the W3C baggage specification.
-const BAGGAGE_BYTES: usize = 8_192;
-const BAGGAGE_MEMBERS: usize = 180;
-const BAGGAGE_MEMBER_BYTES: usize = 4_096;
+const MAX_BAGGAGE_BYTES: usize = 8_192;
+const MAX_BAGGAGE_MEMBERS: usize = 180;
+const MAX_BAGGAGE_MEMBER_BYTES: usize = 4_096;
 /// How many headers the runtime may add to a request, with a reserve.
-pub const ROOM: usize = 64;
+pub const RESERVED_HEADERS: usize = 64;
 /// The length of the binary form in bytes.
-const BINARY: usize = 29;
+const BINARY_LEN: usize = 29;
 const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// A span of a trace, as in the header `traceparent`.
@@ -50,7 +50,7 @@ pub struct SpanContext {
 
 impl SpanContext {
     /// Reads the header `traceparent`.
-    pub fn of(headers: &HeaderMap) -> Option<Self> {
+    pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
         headers
             .get(&TRACEPARENT)
             .and_then(|value| parse_traceparent(value.as_bytes()))
@@ -101,8 +101,8 @@ impl SpanContext {
             (36..52, self.span),
             (53..55, self.is_sampled.into()),
         ] {
-            for (place, digit) in text[digits].iter_mut().rev().enumerate() {
-                *digit = DIGITS[(number >> (4 * place)) as usize & 15];
+            for (position, digit) in text[digits].iter_mut().rev().enumerate() {
+                *digit = DIGITS[(number >> (4 * position)) as usize & 15];
             }
         }
         HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static(""))
@@ -117,7 +117,7 @@ pub fn mark_turn(
     taken: Option<SpanContext>,
     random: impl Fn() -> u64,
 ) -> SpanContext {
-    let context = match SpanContext::of(headers) {
+    let context = match SpanContext::from_headers(headers) {
         Some(recorded) if taken.is_none_or(|taken| taken.mark() != recorded.mark()) => {
             return recorded;
         }
@@ -136,7 +136,7 @@ pub fn mark_turn(
     context
 }
 
-/// The trace context of a request. It goes to the app and, unless the app's answer has its own,
+/// The trace context of a request. It goes to the app and, unless the app's response has its own,
 /// back to the caller.
 #[derive(Debug, Clone)]
 pub struct TraceContext {
@@ -168,20 +168,20 @@ pub enum InvalidTraceHeaders {
 #[error("invalid baggage header: {0}")]
 pub struct InvalidBaggage(&'static str);
 
-/// Replaces the trace headers of a request by those of its new span. `samples` says whether a new
+/// Replaces the trace headers of a request by those of its new span. `should_sample` says whether a new
 /// trace is recorded.
 ///
 /// # Errors
 ///
-/// The `baggage` is malformed, or the map cannot take [`ROOM`] more headers.
+/// The `baggage` is malformed, or the map cannot take [`RESERVED_HEADERS`] more headers.
 pub fn accept(
     headers: &mut HeaderMap,
     random: impl FnOnce() -> (u128, u64),
-    samples: impl FnOnce(u128) -> bool,
+    should_sample: impl FnOnce(u128) -> bool,
 ) -> Result<TraceContext, InvalidTraceHeaders> {
     // Only a map that is large already can reach the limit of its type.
-    if headers.len() > ROOM {
-        headers.try_reserve(ROOM)?;
+    if headers.len() > RESERVED_HEADERS {
+        headers.try_reserve(RESERVED_HEADERS)?;
     }
     let baggage = match headers.get(&BAGGAGE) {
         Some(value) => {
@@ -191,13 +191,13 @@ pub fn accept(
         None => None,
     };
     let (fresh_trace, span_id) = random();
-    let parent = SpanContext::of(headers);
+    let parent = SpanContext::from_headers(headers);
     let context = match parent {
         Some(parent) => parent.child(span_id),
         None => SpanContext {
             trace: fresh_trace.max(1),
             span: span_id.max(1),
-            is_sampled: samples(fresh_trace),
+            is_sampled: should_sample(fresh_trace),
         },
     };
     let tracestate = if parent.is_some() {
@@ -229,8 +229,8 @@ pub fn accept(
 }
 
 impl TraceContext {
-    /// Adds the trace headers to an answer. Headers that the app has set stay.
-    pub fn answer(self, headers: &mut HeaderMap) {
+    /// Adds the trace headers to a response. Headers that the app has set stay.
+    pub fn add_to_response(self, headers: &mut HeaderMap) {
         if !headers.contains_key(&TRACEPARENT) {
             headers.insert(TRACEPARENT, self.traceparent);
             if let Some(state) = self.tracestate {
@@ -246,20 +246,16 @@ impl TraceContext {
 /// Parses a `traceparent` of version 00, or of a later version that begins in the same way.
 fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
     let (text, rest) = value.trim_ascii().split_first_chunk::<55>()?;
-    let ends_well = match hex_number(&text[..2])? {
+    let has_valid_end = match parse_hex(&text[..2])? {
         0 => rest.is_empty(),
         0xff => false,
         _ => rest.first().is_none_or(|next| *next == b'-'),
     };
-    if !ends_well || [text[2], text[35], text[52]] != *b"---" {
+    if !has_valid_end || [text[2], text[35], text[52]] != *b"---" {
         return None;
     }
-    let trace =
-        u128::from(hex_number(&text[3..19])?) << 64 | u128::from(hex_number(&text[19..35])?);
-    let (span, is_sampled) = (
-        hex_number(&text[36..52])?,
-        hex_number(&text[53..])? & 1 == 1,
-    );
+    let trace = u128::from(parse_hex(&text[3..19])?) << 64 | u128::from(parse_hex(&text[19..35])?);
+    let (span, is_sampled) = (parse_hex(&text[36..52])?, parse_hex(&text[53..])? & 1 == 1);
     (trace != 0 && span != 0).then_some(SpanContext {
         trace,
         span,
@@ -268,10 +264,10 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
 }
 
 /// At most 16 hexadecimal digits in lower case. It has no branch on a digit: the digits are random,
-/// so the processor would predict a third of these branches wrongly. Inlined, the loop has a known
+/// so the CPU would predict a third of these branches wrongly. Inlined, the loop has a known
 /// length and is unrolled.
 #[inline(always)]
-fn hex_number(digits: &[u8]) -> Option<u64> {
+fn parse_hex(digits: &[u8]) -> Option<u64> {
     /// The value of each digit. All other bytes have a value above 15.
     static VALUES: [u8; 256] = {
         let mut values = [u8::MAX; 256];
@@ -293,13 +289,13 @@ fn hex_number(digits: &[u8]) -> Option<u64> {
 
 /// Converts a `traceparent` into the form of `grpc-trace-bin`: a version, then each field with its
 /// number before it.
-pub(crate) fn to_binary(parent: &HeaderValue) -> Option<[u8; BINARY]> {
+pub(crate) fn to_binary(parent: &HeaderValue) -> Option<[u8; BINARY_LEN]> {
     let SpanContext {
         trace,
         span,
         is_sampled,
     } = parse_traceparent(parent.as_bytes())?;
-    let mut binary = [0; BINARY];
+    let mut binary = [0; BINARY_LEN];
     binary[2..18].copy_from_slice(&trace.to_be_bytes());
     binary[18] = 1;
     binary[19..27].copy_from_slice(&span.to_be_bytes());
@@ -309,8 +305,8 @@ pub(crate) fn to_binary(parent: &HeaderValue) -> Option<[u8; BINARY]> {
 }
 
 /// Converts the binary form back into a `traceparent`.
-pub(crate) fn of_binary(binary: &[u8]) -> Option<HeaderValue> {
-    let binary: &[u8; BINARY] = binary.try_into().ok()?;
+pub(crate) fn from_binary(binary: &[u8]) -> Option<HeaderValue> {
+    let binary: &[u8; BINARY_LEN] = binary.try_into().ok()?;
     if (binary[0], binary[1], binary[18], binary[27]) != (0, 0, 1, 2) {
         return None;
     }
@@ -326,7 +322,7 @@ pub(crate) fn of_binary(binary: &[u8]) -> Option<HeaderValue> {
 
 /// Checks a `baggage` header: a list of `key=value` with optional properties, separated by commas.
 fn check_baggage(value: &[u8]) -> Result<(), InvalidBaggage> {
-    if value.len() > BAGGAGE_BYTES {
+    if value.len() > MAX_BAGGAGE_BYTES {
         return Err(InvalidBaggage("it is longer than 8192 bytes"));
     }
     if value.iter().all(u8::is_ascii_whitespace) {
@@ -335,10 +331,10 @@ fn check_baggage(value: &[u8]) -> Result<(), InvalidBaggage> {
     let mut members = 0;
     for member in value.split(|byte| *byte == b',') {
         members += 1;
-        if members > BAGGAGE_MEMBERS {
+        if members > MAX_BAGGAGE_MEMBERS {
             return Err(InvalidBaggage("it has more than 180 members"));
         }
-        if member.len() > BAGGAGE_MEMBER_BYTES {
+        if member.len() > MAX_BAGGAGE_MEMBER_BYTES {
             return Err(InvalidBaggage("a member is longer than 4096 bytes"));
         }
         check_member(member)?;
@@ -367,14 +363,15 @@ fn check_member(member: &[u8]) -> Result<(), InvalidBaggage> {
 }
 
 fn split_once(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
-    let at = bytes.iter().position(|byte| *byte == separator)?;
-    Some((&bytes[..at], &bytes[at + 1..]))
+    let index = bytes.iter().position(|byte| *byte == separator)?;
+    Some((&bytes[..index], &bytes[index + 1..]))
 }
 
 fn check_key(key: &[u8]) -> Result<(), InvalidBaggage> {
     let key = key.trim_ascii();
-    let token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
-    if key.is_empty() || !key.iter().all(token) {
+    let is_token_byte =
+        |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
+    if key.is_empty() || !key.iter().all(is_token_byte) {
         return Err(InvalidBaggage("a key is not a token"));
     }
     Ok(())
@@ -382,9 +379,9 @@ fn check_key(key: &[u8]) -> Result<(), InvalidBaggage> {
 
 fn check_value(value: &[u8]) -> Result<(), InvalidBaggage> {
     let value = value.trim_ascii();
-    let octet =
+    let is_value_byte =
         |byte: &u8| matches!(byte, 0x21 | 0x23..=0x2b | 0x2d..=0x3a | 0x3c..=0x5b | 0x5d..=0x7e);
-    if !value.iter().all(octet) {
+    if !value.iter().all(is_value_byte) {
         return Err(InvalidBaggage(
             "a value has a character that is not allowed",
         ));
@@ -419,7 +416,7 @@ mod tests {
                 .to_digit(16)
                 .filter(|_| !byte.is_ascii_uppercase());
             assert_eq!(
-                hex_number(&[byte, b'f']),
+                parse_hex(&[byte, b'f']),
                 value.map(|value| u64::from(value) * 16 + 15),
                 "{byte}"
             );
@@ -486,7 +483,7 @@ mod tests {
     #[test]
     fn a_turn_never_keeps_the_mark_that_came_with_its_call() {
         let mut map = headers(&[("traceparent", PARENT)]);
-        let given = SpanContext::of(&map);
+        let given = SpanContext::from_headers(&map);
         let turn = mark_turn(&mut map, given, || 7);
         assert_eq!(
             map[TRACEPARENT],
@@ -500,7 +497,7 @@ mod tests {
         let mut untraced = headers(&[]);
         let turn = mark_turn(&mut untraced, None, || 7);
         assert_eq!(
-            SpanContext::of(&untraced),
+            SpanContext::from_headers(&untraced),
             Some(SpanContext {
                 is_sampled: false,
                 ..turn
@@ -536,13 +533,13 @@ mod tests {
     fn the_answer_keeps_what_the_app_set() {
         let mut map = headers(&[("traceparent", PARENT), ("baggage", "k=v")]);
         let span = accept(&mut map, || (1, 2), |_trace| false).unwrap();
-        let mut answer = headers(&[("traceparent", "app")]);
-        span.clone().answer(&mut answer);
-        assert_eq!(answer[TRACEPARENT], "app");
-        assert_eq!(answer[BAGGAGE], "k=v");
-        let mut answer = headers(&[]);
-        span.clone().answer(&mut answer);
-        assert_eq!(answer[TRACEPARENT], span.traceparent);
+        let mut response = headers(&[("traceparent", "app")]);
+        span.clone().add_to_response(&mut response);
+        assert_eq!(response[TRACEPARENT], "app");
+        assert_eq!(response[BAGGAGE], "k=v");
+        let mut response = headers(&[]);
+        span.clone().add_to_response(&mut response);
+        assert_eq!(response[TRACEPARENT], span.traceparent);
     }
 
     #[test]

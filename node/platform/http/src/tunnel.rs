@@ -2,7 +2,7 @@
 //!
 //! The HTTP/2 connection between two nodes cannot be upgraded, because many calls share it. So
 //! inside the cluster a websocket is an ordinary request: its body has the client's data, and the
-//! body of the answer has the server's data. [`ClientTunnel`] turns the client's connection into
+//! body of the response has the server's data. [`ClientTunnel`] turns the client's connection into
 //! such a request, and [`open`] turns the request into an upgrade at the server.
 //!
 //! Source: RFC 6455, section 4, for the upgrade. The node does not read the frames.
@@ -32,11 +32,11 @@ use super::open_count::{OpenCount, OpenCounter};
 use super::tunnel_mark::TunnelMark;
 pub use super::tunnel_mark::is_tunnel;
 
-/// Marks a request between nodes, or its answer, as part of a websocket.
+/// Marks a request between nodes, or its response, as part of a websocket.
 const TUNNEL: HeaderName = HeaderName::from_static("callboard-tunnel");
 /// How many chunks of each direction wait for their reader, and how large they are in bytes.
-const CHUNKS: usize = 4;
-const CHUNK: usize = 8 << 10;
+const BUFFERED_CHUNKS: usize = 4;
+const CHUNK_BYTES: usize = 8 << 10;
 /// How long one side may still send after the other has ended.
 const LINGER: Duration = Duration::from_secs(5);
 
@@ -44,7 +44,7 @@ const LINGER: Duration = Duration::from_secs(5);
 static OPEN: LazyLock<Arc<OpenCounter>> = LazyLock::new(|| OpenCounter::new(usize::MAX));
 /// The limit for all websockets that pass through this process. Each has a connection to its server
 /// or to another node.
-static PLACES: LazyLock<Arc<FairShares>> =
+static PERMITS: LazyLock<Arc<FairShares>> =
     LazyLock::new(|| FairShares::new(descriptors::budget().websockets));
 
 /// Where a websocket enters the node.
@@ -63,37 +63,39 @@ pub enum TunnelEntry {
 /// # Errors
 ///
 /// The user or the entry has its share of the websockets.
-pub fn admit(entry: TunnelEntry, user: &str) -> Result<FairPermit, TooMany> {
-    PLACES.take_within(entry, user).ok_or(TooMany)
+pub fn admit(entry: TunnelEntry, user: &str) -> Result<FairPermit, TooManyWebsockets> {
+    PERMITS
+        .try_acquire_in_group(entry, user)
+        .ok_or(TooManyWebsockets)
 }
 
 /// Resolves when no client of this process has a websocket open.
 pub async fn all_ended() {
-    OPEN.ended().await;
+    OPEN.wait_for_zero().await;
 }
 
 /// Too many websockets are open.
 #[derive(Debug, thiserror::Error)]
 #[error("too many websockets are open on this node")]
-pub struct TooMany;
+pub struct TooManyWebsockets;
 
 /// Whether the client asks for a websocket.
-pub fn is_wanted<B>(request: &Request<B>) -> bool {
-    let wanted = request.headers().get(UPGRADE);
+pub fn is_requested<B>(request: &Request<B>) -> bool {
+    let protocol = request.headers().get(UPGRADE);
     request.method() == Method::GET
-        && wanted.is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(b"websocket"))
+        && protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Adds the headers of the upgrade. They are not forwarded, because they belong to one connection.
-pub fn mark(headers: &mut HeaderMap) {
+pub fn add_upgrade_headers(headers: &mut HeaderMap) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
 }
 
 /// The client's side of a websocket.
 pub struct ClientTunnel {
-    sent: mpsc::Sender<Result<Bytes, body::Error>>,
-    counted: OpenCount,
+    to_server: mpsc::Sender<Result<Bytes, body::Error>>,
+    count_guard: OpenCount,
 }
 
 impl ClientTunnel {
@@ -106,15 +108,21 @@ impl ClientTunnel {
         request: &mut Request<Body>,
         entry: TunnelEntry,
         user: &str,
-    ) -> Result<Self, TooMany> {
-        let counted = OPEN.take().ok_or(TooMany)?.holding(admit(entry, user)?);
-        let (sent, body) = Body::channel(CHUNKS);
+    ) -> Result<Self, TooManyWebsockets> {
+        let count_guard = OPEN
+            .try_acquire()
+            .ok_or(TooManyWebsockets)?
+            .holding(admit(entry, user)?);
+        let (to_server, body) = Body::channel(BUFFERED_CHUNKS);
         *request.body_mut() = body;
         request.extensions_mut().insert(TunnelMark);
-        Ok(Self { sent, counted })
+        Ok(Self {
+            to_server,
+            count_guard,
+        })
     }
 
-    /// The answer for the client. If the server accepts the upgrade, the client's connection
+    /// The response for the client. If the server accepts the upgrade, the client's connection
     /// becomes a websocket.
     pub fn join(
         self,
@@ -125,19 +133,25 @@ impl ClientTunnel {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return response;
         }
-        let received = std::mem::take(response.body_mut());
-        mark(response.headers_mut());
-        pass(client, self.sent, received, Some(self.counted), tasks);
+        let from_server = std::mem::take(response.body_mut());
+        add_upgrade_headers(response.headers_mut());
+        spawn_relay(
+            client,
+            self.to_server,
+            from_server,
+            Some(self.count_guard),
+            tasks,
+        );
         response
     }
 }
 
-/// Opens the websocket at its server, on a connection of its own. An answer other than 101 is the
+/// Opens the websocket at its server, on a connection of its own. A response other than 101 is the
 /// server's refusal.
 ///
 /// # Errors
 ///
-/// There is no connection, or no answer.
+/// There is no connection, or no response.
 pub async fn open(
     server: &ServerAddress,
     request: Request<Body>,
@@ -151,7 +165,7 @@ pub async fn open(
 ///
 /// # Errors
 ///
-/// There is no answer.
+/// There is no response.
 pub async fn open_on(
     stream: ClientStream,
     server: &ServerAddress,
@@ -167,23 +181,23 @@ pub async fn open_on(
     });
     let (mut head, from_client) = request.into_parts();
     head.version = http::Version::HTTP_11;
-    mark(&mut head.headers);
+    add_upgrade_headers(&mut head.headers);
     if server.is_external {
         egress::mark(&mut head.headers);
     }
-    let sent = sender
+    let result = sender
         .send_request(Request::from_parts(head, Body::empty()))
         .await;
-    let mut response = sent.map_err(|error| SendError::Lost(error.to_string()))?;
+    let mut response = result.map_err(|error| SendError::Lost(error.to_string()))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(
             response.map(|incoming| Body::incoming(incoming, http::Version::HTTP_11, u64::MAX))
         );
     }
-    let (received, body) = Body::channel(CHUNKS);
-    pass(
+    let (to_client, body) = Body::channel(BUFFERED_CHUNKS);
+    spawn_relay(
         hyper::upgrade::on(&mut response),
-        received,
+        to_client,
         from_client,
         None,
         tasks,
@@ -192,50 +206,50 @@ pub async fn open_on(
 }
 
 /// Passes bytes on in both directions until one side ends, or the node stops.
-fn pass(
+fn spawn_relay(
     connection: OnUpgrade,
-    out: mpsc::Sender<Result<Bytes, body::Error>>,
-    back: Body,
-    counted: Option<OpenCount>,
+    read_sink: mpsc::Sender<Result<Bytes, body::Error>>,
+    write_source: Body,
+    count_guard: Option<OpenCount>,
     tasks: &Tasks,
 ) {
     let stopping = tasks.clone();
     tasks.spawn(TaskKind::Work, "websocket", async move {
-        let passed = async {
+        let relaying = async {
             match connection.await {
-                Ok(connection) => pass_both(connection, out, back).await,
+                Ok(connection) => relay(connection, read_sink, write_source).await,
                 Err(error) => tracing::debug!(%error, "a websocket was not opened"),
             }
         };
         tokio::select! {
             biased;
             () = stopping.stopping() => {}
-            () = passed => {}
+            () = relaying => {}
         }
-        drop(counted);
+        drop(count_guard);
     });
 }
 
-async fn pass_both(
+async fn relay(
     connection: Upgraded,
-    out: mpsc::Sender<Result<Bytes, body::Error>>,
-    mut back: Body,
+    read_sink: mpsc::Sender<Result<Bytes, body::Error>>,
+    mut write_source: Body,
 ) {
     let (mut reader, mut writer) = tokio::io::split(TokioIo::new(connection));
     // Either side may close its connection at any time, so a failure counts as the end.
     let reading = pin!(async move {
-        let mut read = BytesMut::new();
+        let mut buffer = BytesMut::new();
         loop {
-            read.reserve(CHUNK);
-            if !matches!(reader.read_buf(&mut read).await, Ok(1..))
-                || out.send(Ok(read.split().freeze())).await.is_err()
+            buffer.reserve(CHUNK_BYTES);
+            if !matches!(reader.read_buf(&mut buffer).await, Ok(1..))
+                || read_sink.send(Ok(buffer.split().freeze())).await.is_err()
             {
                 return;
             }
         }
     });
     let writing = pin!(async move {
-        while let Ok(Some(chunk)) = back.next_chunk().await {
+        while let Ok(Some(chunk)) = write_source.next_chunk().await {
             if writer.write_all(&chunk).await.is_err() || writer.flush().await.is_err() {
                 return;
             }
@@ -265,7 +279,7 @@ pub fn decode_request<B>(request: &mut Request<B>) {
 }
 
 /// Replaces status 101, which HTTP/2 does not have.
-pub fn encode_answer<B>(response: &mut Response<B>) {
+pub fn encode_response<B>(response: &mut Response<B>) {
     // Only nodes may set this header, not apps.
     response.headers_mut().remove(TUNNEL);
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -278,8 +292,8 @@ pub fn encode_answer<B>(response: &mut Response<B>) {
     }
 }
 
-/// Restores the status that [`encode_answer`] has replaced.
-pub fn decode_answer<B>(response: &mut Response<B>) {
+/// Restores the status that [`encode_response`] has replaced.
+pub fn decode_response<B>(response: &mut Response<B>) {
     if response.headers_mut().remove(TUNNEL).is_some() {
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     }

@@ -11,10 +11,10 @@ use callboard_util::Instant;
 use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
 
-use crate::keys::{WebKey, named};
+use crate::keys::{WebKey, find_by_id};
 
 #[derive(Debug)]
-struct KnownKeys {
+struct CachedKeys {
     keys: Arc<[WebKey]>,
     received: Instant,
 }
@@ -22,29 +22,29 @@ struct KnownKeys {
 /// One key set, shared by all requests that need it.
 #[derive(Debug)]
 pub struct KeyCache {
-    fresh: Duration,
-    known: Mutex<Option<KnownKeys>>,
+    refresh_after: Duration,
+    cached: Mutex<Option<CachedKeys>>,
     /// When the last fetch ended. The request that fetches holds the lock.
-    fetched: AsyncMutex<Option<Instant>>,
+    last_fetch: AsyncMutex<Option<Instant>>,
 }
 
 impl KeyCache {
     /// How long keys count while their server does not answer. It may have withdrawn one.
-    pub const USABLE: Duration = Duration::from_secs(60 * 60);
+    pub const MAX_AGE: Duration = Duration::from_secs(60 * 60);
     /// The least time from the end of a fetch to the next one. So the requests that have waited do
     /// not fetch again.
-    pub const PAUSE: Duration = Duration::from_secs(5);
+    pub const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(5);
 
-    /// Keys that are older than `fresh` are fetched again.
-    pub fn new(fresh: Duration) -> Self {
+    /// Keys that are older than `refresh_after` are fetched again.
+    pub fn new(refresh_after: Duration) -> Self {
         debug_assert!(
-            fresh <= Self::USABLE,
+            refresh_after <= Self::MAX_AGE,
             "keys are fetched again while they still count"
         );
         Self {
-            fresh,
-            known: Mutex::new(None),
-            fetched: AsyncMutex::new(None),
+            refresh_after,
+            cached: Mutex::new(None),
+            last_fetch: AsyncMutex::new(None),
         }
     }
 
@@ -58,38 +58,39 @@ impl KeyCache {
         now: impl Fn() -> Instant,
         fetch: impl FnOnce() -> F,
     ) -> Option<Arc<[WebKey]>> {
-        let permit = if self.has_key(id, self.fresh, now()) {
+        let permit = if self.has_key(id, self.refresh_after, now()) {
             None
-        } else if self.has_key(id, Self::USABLE, now()) {
+        } else if self.has_key(id, Self::MAX_AGE, now()) {
             // Only one request waits. The others use the old keys.
-            self.fetched.try_lock()
+            self.last_fetch.try_lock()
         } else {
-            Some(self.fetched.lock().await)
+            Some(self.last_fetch.lock().await)
         };
-        if let Some(mut fetched) = permit
-            && fetched.is_none_or(|ended| now().saturating_since(ended) >= Self::PAUSE)
+        if let Some(mut last_fetch) = permit
+            && last_fetch
+                .is_none_or(|ended| now().saturating_since(ended) >= Self::MIN_FETCH_INTERVAL)
         {
             if let Some(keys) = fetch().await {
-                *self.known.lock() = Some(KnownKeys {
+                *self.cached.lock() = Some(CachedKeys {
                     keys: keys.into(),
                     received: now(),
                 });
             }
-            *fetched = Some(now());
+            *last_fetch = Some(now());
         }
-        self.not_older(Self::USABLE, now())
+        self.keys_with_max_age(Self::MAX_AGE, now())
     }
 
-    fn has_key(&self, id: Option<&str>, age: Duration, now: Instant) -> bool {
-        self.not_older(age, now)
-            .is_some_and(|keys| named(&keys, id).next().is_some())
+    fn has_key(&self, id: Option<&str>, max_age: Duration, now: Instant) -> bool {
+        self.keys_with_max_age(max_age, now)
+            .is_some_and(|keys| find_by_id(&keys, id).next().is_some())
     }
 
-    fn not_older(&self, age: Duration, now: Instant) -> Option<Arc<[WebKey]>> {
-        let known = self.known.lock();
-        known
+    fn keys_with_max_age(&self, max_age: Duration, now: Instant) -> Option<Arc<[WebKey]>> {
+        let cached = self.cached.lock();
+        cached
             .as_ref()
-            .filter(|known| now.saturating_since(known.received) <= age)
-            .map(|known| known.keys.clone())
+            .filter(|cached| now.saturating_since(cached.received) <= max_age)
+            .map(|cached| cached.keys.clone())
     }
 }

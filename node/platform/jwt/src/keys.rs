@@ -32,61 +32,61 @@ pub struct WebKey {
 impl WebKey {
     /// Whether this key has signed the message. Only algorithms with a public key count, so never
     /// `none` or `HS256`.
-    pub(crate) fn verifies(&self, algorithm: &str, message: &[u8], signed: &[u8]) -> bool {
+    pub(crate) fn verifies(&self, algorithm: &str, message: &[u8], signature_bytes: &[u8]) -> bool {
         if !["", "sig"].contains(&self.purpose.as_str())
             || !["", algorithm].contains(&self.alg.as_str())
         {
             return false;
         }
-        let bytes = |text: &str| {
+        let decode = |text: &str| {
             BASE64_URL_SAFE_NO_PAD
                 .decode(text.trim_end_matches('='))
                 .unwrap_or_default()
         };
         // Some issuers write a zero before a number, which ring refuses.
-        let number = |text: &str| {
-            bytes(text)
+        let decode_number = |text: &str| {
+            decode(text)
                 .into_iter()
                 .skip_while(|byte| *byte == 0)
                 .collect::<Vec<u8>>()
         };
-        let rsa = |parameters: &RsaParameters| {
+        let verify_rsa = |parameters: &RsaParameters| {
             let key = RsaPublicKeyComponents {
-                n: number(&self.n),
-                e: number(&self.e),
+                n: decode_number(&self.n),
+                e: decode_number(&self.e),
             };
-            key.verify(parameters, message, signed).is_ok()
+            key.verify(parameters, message, signature_bytes).is_ok()
         };
-        let curve = |parameters: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
+        let verify_curve = |parameters: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
             UnparsedPublicKey::new(parameters, key)
-                .verify(message, signed)
+                .verify(message, signature_bytes)
                 .is_ok()
         };
         // 4 marks a point with both coordinates.
-        let point = || [vec![4], bytes(&self.x), bytes(&self.y)].concat();
+        let point = || [vec![4], decode(&self.x), decode(&self.y)].concat();
         match (algorithm, self.kty.as_str(), self.crv.as_str()) {
-            ("RS256", "RSA", _) => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
-            ("RS384", "RSA", _) => rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
-            ("RS512", "RSA", _) => rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
-            ("PS256", "RSA", _) => rsa(&signature::RSA_PSS_2048_8192_SHA256),
-            ("PS384", "RSA", _) => rsa(&signature::RSA_PSS_2048_8192_SHA384),
-            ("PS512", "RSA", _) => rsa(&signature::RSA_PSS_2048_8192_SHA512),
-            ("ES256", "EC", "P-256") => curve(&signature::ECDSA_P256_SHA256_FIXED, point()),
-            ("ES384", "EC", "P-384") => curve(&signature::ECDSA_P384_SHA384_FIXED, point()),
-            ("EdDSA", "OKP", "Ed25519") => curve(&signature::ED25519, bytes(&self.x)),
+            ("RS256", "RSA", _) => verify_rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
+            ("RS384", "RSA", _) => verify_rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
+            ("RS512", "RSA", _) => verify_rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
+            ("PS256", "RSA", _) => verify_rsa(&signature::RSA_PSS_2048_8192_SHA256),
+            ("PS384", "RSA", _) => verify_rsa(&signature::RSA_PSS_2048_8192_SHA384),
+            ("PS512", "RSA", _) => verify_rsa(&signature::RSA_PSS_2048_8192_SHA512),
+            ("ES256", "EC", "P-256") => verify_curve(&signature::ECDSA_P256_SHA256_FIXED, point()),
+            ("ES384", "EC", "P-384") => verify_curve(&signature::ECDSA_P384_SHA384_FIXED, point()),
+            ("EdDSA", "OKP", "Ed25519") => verify_curve(&signature::ED25519, decode(&self.x)),
             (_, _, _) => false,
         }
     }
 }
 
 /// The keys that a token with this `kid` may use. It needs no `kid` if there is only one key.
-pub fn named<'a>(keys: &'a [WebKey], id: Option<&'a str>) -> impl Iterator<Item = &'a WebKey> {
+pub fn find_by_id<'a>(keys: &'a [WebKey], id: Option<&'a str>) -> impl Iterator<Item = &'a WebKey> {
     keys.iter()
         .filter(move |key| id.map_or(keys.len() == 1, |id| key.kid == id))
 }
 
 /// The first 256 readable keys of a document `{"keys": [...]}`. `None`: it is no key set.
-pub fn key_set(document: &Value) -> Option<Vec<WebKey>> {
+pub fn parse_key_set(document: &Value) -> Option<Vec<WebKey>> {
     let keys = document["keys"].as_array()?;
     Some(
         keys.iter()

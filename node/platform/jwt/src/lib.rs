@@ -17,5 +17,6 @@ mod token;
 
 pub use cache::KeyCache;
 pub use token::{
-    Hs512Secret, SignedToken, TokenError, TokenFields, TokenHeader, WITH_PAIR, WITH_SECRET, sign,
+    ASYMMETRIC_ALGORITHMS, Hs512Secret, SYMMETRIC_ALGORITHMS, SignedToken, TokenError, TokenFields,
+    TokenHeader, sign,
 };

@@ -19,26 +19,27 @@ const FIELD_1: u8 = 0xa1;
 
 /// The label and the bytes of the first key. Lines may be indented, and their ends may be spelled
 /// `\n` as in JSON.
-pub fn block(text: &str) -> Option<(String, Vec<u8>)> {
+pub fn decode_block(text: &str) -> Option<(String, Vec<u8>)> {
     let text = text.replace("\\n", "\n");
-    let found = text
+    let section = text
         .split("-----BEGIN ")
         .skip(1)
-        .find(|found| !found.starts_with("EC PARAMETERS"))?;
-    let (label, rest) = found.split_once("-----")?;
+        .find(|section| !section.starts_with("EC PARAMETERS"))?;
+    let (label, rest) = section.split_once("-----")?;
     let encoded: String = rest.split_once("-----END")?.0.split_whitespace().collect();
     Some((label.to_owned(), BASE64_STANDARD.decode(encoded).ok()?))
 }
 
 /// A public key, or that of a certificate. The dates and the issuer of a certificate do not count.
 pub fn public_key(text: &str) -> Option<WebKey> {
-    let (label, der) = block(text)?;
+    let (label, der) = decode_block(text)?;
     let key = match &*label {
-        "RSA PUBLIC KEY" => of_rsa(&der)?,
-        "PUBLIC KEY" => of_key_info(first(&der)?)?,
+        "RSA PUBLIC KEY" => rsa_to_jwk(&der)?,
+        "PUBLIC KEY" => key_info_to_jwk(first_content(&der)?)?,
         "CERTIFICATE" => {
-            let mut fields = values(first(first(&der)?)?).filter(|(tag, _)| *tag != FIELD_0);
-            of_key_info(fields.nth(5)?.1)?
+            let mut fields =
+                der_values(first_content(first_content(&der)?)?).filter(|(tag, _)| *tag != FIELD_0);
+            key_info_to_jwk(fields.nth(5)?.1)?
         }
         _ => return None,
     };
@@ -47,45 +48,48 @@ pub fn public_key(text: &str) -> Option<WebKey> {
 
 /// The private number and the public point of an `EC PRIVATE KEY`.
 pub fn curve_pair(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let fields = first(der)?;
-    let (_, public) = values(fields).find(|(tag, _)| *tag == FIELD_1)?;
-    Some((values(fields).nth(1)?.1, first(public)?.get(1..)?))
+    let fields = first_content(der)?;
+    let (_, public) = der_values(fields).find(|(tag, _)| *tag == FIELD_1)?;
+    Some((
+        der_values(fields).nth(1)?.1,
+        first_content(public)?.get(1..)?,
+    ))
 }
 
 /// `info`: the content of a `SubjectPublicKeyInfo`.
-fn of_key_info(info: &[u8]) -> Option<Value> {
+fn key_info_to_jwk(info: &[u8]) -> Option<Value> {
     // A bit string begins with the number of its unused bits.
-    let key = values(info).nth(1)?.1.get(1..)?;
-    let of_curve = |name: &str| {
+    let key = der_values(info).nth(1)?.1.get(1..)?;
+    let curve_to_jwk = |name: &str| {
         let point = key.strip_prefix(&[4])?;
         let (x, y) = point.split_at(point.len() / 2);
-        Some(json!({"kty": "EC", "crv": name, "x": encoded(x), "y": encoded(y)}))
+        Some(json!({"kty": "EC", "crv": name, "x": base64url(x), "y": base64url(y)}))
     };
-    values(first(info)?).find_map(|(_, id)| match id {
-        RSA => of_rsa(key),
-        P256 => of_curve("P-256"),
-        P384 => of_curve("P-384"),
-        ED25519 => Some(json!({"kty": "OKP", "crv": "Ed25519", "x": encoded(key)})),
+    der_values(first_content(info)?).find_map(|(_, id)| match id {
+        RSA => rsa_to_jwk(key),
+        P256 => curve_to_jwk("P-256"),
+        P384 => curve_to_jwk("P-384"),
+        ED25519 => Some(json!({"kty": "OKP", "crv": "Ed25519", "x": base64url(key)})),
         _ => None,
     })
 }
 
-fn of_rsa(der: &[u8]) -> Option<Value> {
-    let mut numbers = values(first(der)?).map(|(_, number)| encoded(number));
+fn rsa_to_jwk(der: &[u8]) -> Option<Value> {
+    let mut numbers = der_values(first_content(der)?).map(|(_, number)| base64url(number));
     let (modulus, exponent) = (numbers.next()?, numbers.next()?);
     Some(json!({"kty": "RSA", "n": modulus, "e": exponent}))
 }
 
-fn encoded(bytes: &[u8]) -> String {
+fn base64url(bytes: &[u8]) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-fn first(der: &[u8]) -> Option<&[u8]> {
-    values(der).next().map(|(_, content)| content)
+fn first_content(der: &[u8]) -> Option<&[u8]> {
+    der_values(der).next().map(|(_, content)| content)
 }
 
 /// The tags and contents of DER values that follow each other, up to the first broken one.
-fn values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+fn der_values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, length, rest) = match der {
             [tag, length @ 0..=0x7f, rest @ ..] | [tag, 0x81, length, rest @ ..] => {
@@ -96,8 +100,8 @@ fn values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
             }
             _ => return None,
         };
-        let (content, behind) = rest.split_at_checked(length)?;
-        der = behind;
+        let (content, remaining) = rest.split_at_checked(length)?;
+        der = remaining;
         Some((tag, content))
     })
 }

@@ -22,13 +22,13 @@ use crate::keys::WebKey;
 use crate::pem;
 
 /// The algorithms with a shared secret.
-pub const WITH_SECRET: [&str; 3] = ["HS256", "HS384", "HS512"];
+pub const SYMMETRIC_ALGORITHMS: [&str; 3] = ["HS256", "HS384", "HS512"];
 /// The algorithms with a pair of keys.
-pub const WITH_PAIR: [&str; 9] = [
+pub const ASYMMETRIC_ALGORITHMS: [&str; 9] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
 ];
 /// In bytes.
-const MAX_TOKEN: usize = 256 << 10;
+const MAX_TOKEN_BYTES: usize = 256 << 10;
 
 /// The header or the claims of a token.
 pub type TokenFields = Map<String, Value>;
@@ -109,21 +109,23 @@ pub struct SignedToken<'a, H = TokenFields, C = TokenFields> {
 
 impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
     fn decode(text: &'a str) -> Result<Self, TokenError> {
-        let bytes = |part: &str| {
+        let decode_part = |part: &str| {
             BASE64_URL_SAFE_NO_PAD
                 .decode(part)
                 .map_err(|_| TokenError::Encoding)
         };
-        let parts = text.rsplit_once('.').filter(|_| text.len() <= MAX_TOKEN);
+        let parts = text
+            .rsplit_once('.')
+            .filter(|_| text.len() <= MAX_TOKEN_BYTES);
         let (signed, signature) = parts.ok_or(TokenError::Structure)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenError::Structure)?;
         Ok(Self {
-            header: parse_json(&bytes(header)?)
-                .map_err(|why| TokenError::Header(why.to_string()))?,
-            claims: parse_json(&bytes(claims)?)
-                .map_err(|why| TokenError::Claims(why.to_string()))?,
+            header: parse_json(&decode_part(header)?)
+                .map_err(|error| TokenError::Header(error.to_string()))?,
+            claims: parse_json(&decode_part(claims)?)
+                .map_err(|error| TokenError::Claims(error.to_string()))?,
             signed: signed.as_bytes(),
-            signature: bytes(signature).ok(),
+            signature: decode_part(signature).ok(),
         })
     }
 
@@ -308,45 +310,45 @@ fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, Token
 }
 
 fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>, TokenError> {
-    let (label, der) = pem::block(key).ok_or(TokenError::UnreadableKey)?;
+    let (label, der) = pem::decode_block(key).ok_or(TokenError::UnreadableKey)?;
     let is_pkcs8 = label == "PRIVATE KEY";
     let random = SystemRandom::new();
-    let rsa = |padding: &'static dyn RsaEncoding| -> Result<Vec<u8>, TokenError> {
+    let sign_rsa = |padding: &'static dyn RsaEncoding| -> Result<Vec<u8>, TokenError> {
         let pair = if is_pkcs8 {
             RsaKeyPair::from_pkcs8(&der)
         } else {
             RsaKeyPair::from_der(&der)
         };
         let pair = pair.map_err(|_| TokenError::UnreadableKey)?;
-        let mut made = vec![0; pair.public().modulus_len()];
-        pair.sign(padding, &random, message, &mut made)
+        let mut output = vec![0; pair.public().modulus_len()];
+        pair.sign(padding, &random, message, &mut output)
             .map_err(|_| TokenError::SigningFailed)?;
-        Ok(made)
+        Ok(output)
     };
-    let curve = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, TokenError> {
+    let sign_ecdsa = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, TokenError> {
         let pair = match pem::curve_pair(&der).filter(|_| !is_pkcs8) {
             Some((private, public)) => {
                 EcdsaKeyPair::from_private_key_and_public_key(kind, private, public, &random)
             }
             None => EcdsaKeyPair::from_pkcs8(kind, &der, &random),
         };
-        let made = pair
+        let output = pair
             .map_err(|_| TokenError::UnreadableKey)?
             .sign(&random, message);
-        Ok(made
+        Ok(output
             .map_err(|_| TokenError::SigningFailed)?
             .as_ref()
             .to_vec())
     };
     match algorithm {
-        "RS256" => rsa(&signature::RSA_PKCS1_SHA256),
-        "RS384" => rsa(&signature::RSA_PKCS1_SHA384),
-        "RS512" => rsa(&signature::RSA_PKCS1_SHA512),
-        "PS256" => rsa(&signature::RSA_PSS_SHA256),
-        "PS384" => rsa(&signature::RSA_PSS_SHA384),
-        "PS512" => rsa(&signature::RSA_PSS_SHA512),
-        "ES256" => curve(&signature::ECDSA_P256_SHA256_FIXED_SIGNING),
-        "ES384" => curve(&signature::ECDSA_P384_SHA384_FIXED_SIGNING),
+        "RS256" => sign_rsa(&signature::RSA_PKCS1_SHA256),
+        "RS384" => sign_rsa(&signature::RSA_PKCS1_SHA384),
+        "RS512" => sign_rsa(&signature::RSA_PKCS1_SHA512),
+        "PS256" => sign_rsa(&signature::RSA_PSS_SHA256),
+        "PS384" => sign_rsa(&signature::RSA_PSS_SHA384),
+        "PS512" => sign_rsa(&signature::RSA_PSS_SHA512),
+        "ES256" => sign_ecdsa(&signature::ECDSA_P256_SHA256_FIXED_SIGNING),
+        "ES384" => sign_ecdsa(&signature::ECDSA_P384_SHA384_FIXED_SIGNING),
         "EdDSA" => {
             let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der)
                 .map_err(|_| TokenError::UnreadableKey)?;

@@ -1,9 +1,9 @@
-//! The folder in which a node notes what it has given to its app: instances of actors, and running
+//! The directory in which a node notes what it has given to its app: instances of actors, and running
 //! handlers.
 //!
 //! The next node of the same app process must find these notes. It finds a data directory that the
 //! user has named. But nodes of one app may swap their default directories at a restart, and an
-//! ephemeral node gets a new one. For those, the folder is named after the app's address.
+//! ephemeral node gets a new one. For those, the directory is named after the app's address.
 
 use std::fs::File;
 use std::io;
@@ -18,16 +18,16 @@ use crate::discovery;
 /// Names of nodes and clusters have no `@`.
 const HOSTS: &str = "@hosts";
 
-/// Whether a node has run with a folder before.
+/// Whether a node has run with a directory before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FolderAge {
+pub enum DirectoryAge {
     /// Nothing shows that.
     New,
     /// A node has. So a file that it lacks is lost.
     Used,
 }
 
-/// Such a folder. No other process uses it while this exists.
+/// Such a directory. No other process uses it while this exists.
 #[derive(Debug)]
 pub struct HeldAppDir {
     /// It exists, and only the node's user can enter it.
@@ -35,12 +35,12 @@ pub struct HeldAppDir {
     _lock: File,
 }
 
-/// Makes and locks the folder. `None`: the notes belong into the data directory, or another node
+/// Makes and locks the directory. `None`: the notes belong into the data directory, or another node
 /// has the same app.
 ///
 /// # Errors
 ///
-/// The folder cannot be made.
+/// The directory cannot be made.
 pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAppDir>> {
     let Some(app) = &config.app else {
         return Ok(None);
@@ -49,11 +49,11 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
         DataDirChoice::Explicit(_) => return Ok(None),
         // The state of its actors ends with the node.
         DataDirChoice::Ephemeral if config.join.is_empty() => return Ok(None),
-        DataDirChoice::Ephemeral => discovery::make_user_folder().map_err(io::Error::other)?,
-        DataDirChoice::Default { folder, .. }
-        | DataDirChoice::Standalone { folder, .. }
-        | DataDirChoice::Advertised { folder, .. }
-        | DataDirChoice::Shared { folder, .. } => folder.clone(),
+        DataDirChoice::Ephemeral => discovery::make_user_directory().map_err(io::Error::other)?,
+        DataDirChoice::Default { directory, .. }
+        | DataDirChoice::Standalone { directory, .. }
+        | DataDirChoice::Advertised { directory, .. }
+        | DataDirChoice::Shared { directory, .. } => directory.clone(),
     };
     let address = app
         .loopback_address()

@@ -45,9 +45,9 @@ const UNKNOWN_EXIT: u8 = 1;
 /// Exit code of an app that was ended by SIGKILL.
 const KILLED: u8 = 128 + 9;
 /// The exit codes after SIGINT and SIGTERM.
-const BY_SIGNAL: [u8; 2] = [128 + 2, 128 + 15];
+const SIGNAL_EXIT_CODES: [u8; 2] = [128 + 2, 128 + 15];
 /// If a program signals the app and the node together, both have the signal within this time.
-const SIGNALLED_WITHIN: Duration = Duration::from_millis(200);
+const SIGNAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The app's command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,12 +88,12 @@ pub struct LineOutput {
 
 impl AppCommand {
     /// `None` for an empty command line.
-    pub fn of(words: impl IntoIterator<Item = OsString>, output: AppOutput) -> Option<Self> {
-        let mut words = words.into_iter();
-        let program = words.next()?;
+    pub fn from_args(args: impl IntoIterator<Item = OsString>, output: AppOutput) -> Option<Self> {
+        let mut args = args.into_iter();
+        let program = args.next()?;
         Some(Self {
             program,
-            args: words.collect(),
+            args: args.collect(),
             output,
             dir: None,
             supervisor: this_binary(),
@@ -140,15 +140,14 @@ impl AppCommand {
         }
         let path = std::env::var_os("PATH");
         path.is_some_and(|path| {
-            !std::env::split_paths(&path).any(|folder| folder.join(program).exists())
+            !std::env::split_paths(&path).any(|directory| directory.join(program).exists())
         })
     }
 
     /// The command line as one text, for logs and lists.
     pub fn text(&self) -> String {
-        let words = std::iter::once(&self.program).chain(&self.args);
-        words
-            .map(|word| word.to_string_lossy().into_owned())
+        let args = std::iter::once(&self.program).chain(&self.args);
+        args.map(|arg| arg.to_string_lossy().into_owned())
             .collect::<Vec<_>>()
             .join(" ")
     }
@@ -237,7 +236,7 @@ pub enum AppEnd {
     /// It exited by itself, with this code.
     ByItself(u8),
     /// It exited after the node had asked it to.
-    Asked,
+    Requested,
     /// It did not exit within its grace period and was killed.
     Killed,
 }
@@ -261,7 +260,7 @@ impl AppGroup {
 
     /// Resolves when all copied output is written. Call it before waiting for the app's exit, and
     /// limit the wait: a process that the app has left running may keep the output open.
-    pub fn heard(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn output_flushed(&self) -> impl Future<Output = ()> + Send + 'static {
         let pumps = self.pumps.clone();
         async move { pumps.wait().await }
     }
@@ -302,7 +301,7 @@ impl AppGroup {
 
     /// Waits for the first of two events. If the app exits by itself, the node is told to drain. If
     /// `drained` is cancelled first, the app is stopped.
-    pub async fn until(
+    pub async fn run_until_drained(
         mut self,
         drained: &CancellationToken,
         shutdown: &ShutdownSignal,
@@ -314,16 +313,19 @@ impl AppGroup {
             () = drained.cancelled() => None,
         };
         if let Some(code) = exited {
-            if BY_SIGNAL.contains(&code) {
+            if SIGNAL_EXIT_CODES.contains(&code) {
                 // systemd and terminals signal the app and the node together.
-                let told = async {
+                let node_stopping = async {
                     tokio::select! {
                         () = drained.cancelled() => {}
                         () = shutdown.graceful.cancelled() => {}
                     }
                 };
-                if tokio::time::timeout(SIGNALLED_WITHIN, told).await.is_ok() {
-                    return AppEnd::Asked;
+                if tokio::time::timeout(SIGNAL_TIMEOUT, node_stopping)
+                    .await
+                    .is_ok()
+                {
+                    return AppEnd::Requested;
                 }
             }
             shutdown.graceful.cancel();
@@ -332,7 +334,7 @@ impl AppGroup {
         if self.stop(grace).await == KILLED {
             AppEnd::Killed
         } else {
-            AppEnd::Asked
+            AppEnd::Requested
         }
     }
 
@@ -369,10 +371,9 @@ pub fn environment(config: &Config, ports: &BoundPorts) -> Vec<(String, String)>
 }
 
 /// The variables that a run file has for this node's app.
-pub fn variables_of_run_file() -> BTreeMap<String, String> {
-    let given = std::env::var(APP_VARIABLES).ok();
-    given
-        .and_then(|text| serde_json::from_str(&text).ok())
+pub fn run_file_variables() -> BTreeMap<String, String> {
+    let json = std::env::var(APP_VARIABLES).ok();
+    json.and_then(|text| serde_json::from_str(&text).ok())
         .unwrap_or_default()
 }
 
@@ -404,7 +405,7 @@ fn pump_lines<W: Write>(
     mut file: Option<impl Write>,
 ) -> io::Result<()> {
     let mut line = Vec::with_capacity(256);
-    let mut at_start = true;
+    let mut at_line_start = true;
     loop {
         line.clear();
         if from.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
@@ -416,15 +417,15 @@ fn pump_lines<W: Write>(
         let _ = file.as_mut().map(|file| file.write_all(&line));
         let Some(prefix) = prefix else { continue };
         let mut to = to();
-        let begun = if at_start {
+        let prefix_result = if at_line_start {
             to.write_all(prefix.as_bytes())
         } else {
             Ok(())
         };
-        let _ = begun
+        let _ = prefix_result
             .and_then(|()| to.write_all(&line))
             .and_then(|()| to.flush());
-        at_start = line.ends_with(b"\n");
+        at_line_start = line.ends_with(b"\n");
     }
 }
 
@@ -473,9 +474,9 @@ mod tests {
 
     #[test]
     fn a_missing_program_is_detected_and_an_empty_command_is_no_app() {
-        assert_eq!(AppCommand::of([], AppOutput::Inherited), None);
+        assert_eq!(AppCommand::from_args([], AppOutput::Inherited), None);
         let missing = |program: &str| {
-            AppCommand::of(words(&[program]), AppOutput::Inherited)
+            AppCommand::from_args(words(&[program]), AppOutput::Inherited)
                 .unwrap()
                 .is_missing()
         };
@@ -485,7 +486,8 @@ mod tests {
                 && missing("/no/such/program")
         );
         assert!(!missing("sh") && !missing("/bin/sh") && !missing("./Cargo.toml"));
-        let command = AppCommand::of(words(&["sh", "-c", "exit 3"]), AppOutput::Inherited).unwrap();
+        let command =
+            AppCommand::from_args(words(&["sh", "-c", "exit 3"]), AppOutput::Inherited).unwrap();
         assert_eq!(command.text(), "sh -c exit 3");
     }
 

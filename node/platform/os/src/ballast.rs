@@ -18,14 +18,14 @@ use std::path::Path;
 use callboard_storage::DiskPlan;
 use rustix::fs::FallocateFlags;
 
-use super::disk_room::free_bytes;
+use super::disk_space::free_bytes;
 
 const FILE: &str = "emergency-ballast";
 /// Enough for the small files that a start writes.
-const SMALLEST: u64 = 2 << 20;
+const MIN_BYTES: u64 = 2 << 20;
 /// A disk that loses more between two looks is being filled by another program, which would take
 /// the ballast's room, too.
-const FILLING: u64 = 1 << 20;
+const FILLING_THRESHOLD: u64 = 1 << 20;
 
 /// What a running node knows when it looks at its ballast. All numbers are bytes.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ pub struct BallastFacts {
 impl BallastFacts {
     /// The size that the ballast should have. On a full disk it keeps a quarter, for the next
     /// start.
-    pub fn wanted(self) -> u64 {
+    pub fn target_size(self) -> u64 {
         let Self {
             plan,
             held,
@@ -56,21 +56,21 @@ impl BallastFacts {
             free,
             free_before,
         } = self;
-        if free < held && free_before.saturating_sub(free) < FILLING {
+        if free < held && free_before.saturating_sub(free) < FILLING_THRESHOLD {
             return held / 4;
         }
         let needed = (2 * store.min(plan.ballast()))
             .next_power_of_two()
-            .clamp(SMALLEST, plan.ballast());
+            .clamp(MIN_BYTES, plan.ballast());
         // It takes all above the reserve, so it is whole again before writes return.
-        let spare = free.saturating_sub(plan.reserve() + debt) / SMALLEST * SMALLEST;
+        let spare = free.saturating_sub(plan.reserve() + debt) / MIN_BYTES * MIN_BYTES;
         needed.clamp(held, held + spare)
     }
 }
 
 /// The bytes that the ballast in this data directory holds. The copy of a directory may have a
 /// sparse file.
-pub fn held(dir: &Path) -> u64 {
+pub fn allocated_bytes(dir: &Path) -> u64 {
     std::fs::metadata(dir.join(FILE))
         .map_or(0, |file| file.len().min(file.blocks().saturating_mul(512)))
 }
@@ -87,13 +87,13 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
         .truncate(false)
         .mode(0o600)
         .open(dir.join(FILE))?;
-    if bytes <= held(dir) {
+    if bytes <= allocated_bytes(dir) {
         tracing::warn!(dir = %dir.display(), kept_bytes = bytes, "the disk is full: the node uses the room of its ballast");
         return file.set_len(bytes);
     }
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     // ZFS reports success, and allocates nothing.
-    if held(dir) < bytes {
+    if allocated_bytes(dir) < bytes {
         Err(io::ErrorKind::Unsupported.into())
     } else {
         Ok(())
@@ -103,8 +103,8 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
 /// Gives up the whole ballast if the disk is full. Call it with the directory's lock, before the
 /// first write.
 pub(super) fn release_if_full(dir: &Path) {
-    let held = held(dir);
-    let is_full = |(free, size)| free < held.saturating_mul(4).min(DiskPlan::of(size).ballast());
+    let held = allocated_bytes(dir);
+    let is_full = |(free, size)| free < held.saturating_mul(4).min(DiskPlan::new(size).ballast());
     if free_bytes(dir).is_some_and(is_full)
         && let Err(error) = resize(dir, 0)
     {
@@ -133,14 +133,14 @@ mod tests {
         ] {
             let [held, store, free_before, free] = facts.map(|mib: u64| mib << 20);
             let found = BallastFacts {
-                plan: DiskPlan::of(1 << 30),
+                plan: DiskPlan::new(1 << 30),
                 held,
                 store,
                 debt: 0,
                 free,
                 free_before,
             }
-            .wanted();
+            .target_size();
             assert_eq!(found >> 20, wanted, "{facts:?}");
         }
     }

@@ -18,7 +18,7 @@
 //! others into a cluster with mTLS, `operator-token` and `reader-token` of a storage node are for
 //! commands, `opened` lists actors whose instances the app may still hold, `handlers` those whose
 //! handlers it may still run, `callback-routes` the routes that it has last named (without
-//! `--data-dir` these three are in the folder that `app-dir` names: `app_dir.rs`), `past-events`
+//! `--data-dir` these three are in the directory that `app-dir` names: `app_dir.rs`), `past-events`
 //! keeps listed problems across a restart, `claimed-by` names the cluster for which the node has
 //! stopped, `place` has what it needs to join again without its store.
 
@@ -34,12 +34,12 @@ use rustix::fs::Access;
 
 pub use super::dir_lock::{LOCK, lock_if_free};
 use super::env::ProcessEnv;
-use super::{ballast, checked, port_holder, temporary_data};
+use super::{ballast, checksum, port_holder, temporary_data};
 use crate::discovery;
 
 /// How long to wait for a lock. A killed process keeps its lock for a moment.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long to wait for a lock whose process drains.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Last word in the lock file while its process drains.
@@ -55,7 +55,7 @@ const APPS: &str = "@apps";
 pub const DATA: &str = "data";
 /// In that data directory: a file with the cluster's id, written when its node has joined or formed
 /// a cluster.
-pub const FOUNDED: &str = "founded";
+pub const BOOTSTRAPPED: &str = "founded";
 
 /// Where a node keeps its data, according to its flags.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,16 +65,16 @@ pub enum DataDirChoice {
     /// The first of `<folder>/<name>`, `<folder>/<name>-2`, ... that no process has locked. It has
     /// its own store.
     Default {
-        /// The folder of the cluster's nodes.
-        folder: PathBuf,
+        /// The directory of the cluster's nodes.
+        directory: PathBuf,
         /// The node's name.
         name: String,
     },
     /// For a single node (`--standalone`): the store that the nodes of this machine have shared so
     /// far, if it exists and is not locked. Otherwise as `Default`.
     Standalone {
-        /// The folder of the cluster's nodes.
-        folder: PathBuf,
+        /// The directory of the cluster's nodes.
+        directory: PathBuf,
         /// The node's name.
         name: String,
     },
@@ -82,20 +82,20 @@ pub enum DataDirChoice {
     /// directory, if it is not locked. Otherwise as `Shared`. A node that already has its own data
     /// keeps using that.
     Advertised {
-        /// The folder of the cluster's nodes.
-        folder: PathBuf,
+        /// The directory of the cluster's nodes.
+        directory: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// The store below `folder` that the nodes of this cluster share on this machine. The data of
+    /// The store below `directory` that the nodes of this cluster share on this machine. The data of
     /// the app is in a directory beside it, found as for `Default`.
     Shared {
-        /// The folder of the cluster's nodes.
-        folder: PathBuf,
+        /// The directory of the cluster's nodes.
+        directory: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// A temporary folder, removed at exit.
+    /// A temporary directory, removed at exit.
     Ephemeral,
 }
 
@@ -110,14 +110,14 @@ impl DataDirChoice {
     pub fn candidates(&self) -> Vec<PathBuf> {
         match self {
             Self::Explicit(path) => vec![path.clone(), path.join(DATA)],
-            Self::Default { folder, name } => vec![folder.join(name)],
-            Self::Standalone { folder, name }
-            | Self::Advertised { folder, name }
-            | Self::Shared { folder, name } => {
+            Self::Default { directory, name } => vec![directory.join(name)],
+            Self::Standalone { directory, name }
+            | Self::Advertised { directory, name }
+            | Self::Shared { directory, name } => {
                 vec![
-                    folder.join(name),
-                    folder.join(APPS).join(name),
-                    folder.join(SHARED).join(DATA),
+                    directory.join(name),
+                    directory.join(APPS).join(name),
+                    directory.join(SHARED).join(DATA),
                 ]
             }
             Self::Ephemeral => Vec::new(),
@@ -160,10 +160,13 @@ impl HeldDataDir {
 
     /// Notes in the lock file that the directory will soon be free, so that the next process waits
     /// for it. Errors are ignored: then that process fails or takes another directory.
-    pub fn drains(&self) {
+    pub fn mark_draining(&self) {
         // The next process tries the lock of the parent directory first, if that is locked, too.
         let parent = self.path.parent().filter(|_| self._shared_lock.is_some());
-        parent.into_iter().chain([self.path()]).for_each(drains);
+        parent
+            .into_iter()
+            .chain([self.path()])
+            .for_each(mark_draining);
     }
 
     /// Whether the directory is removed when this is dropped.
@@ -175,7 +178,7 @@ impl HeldDataDir {
 /// The directory in which the nodes of this user keep their data, with a subdirectory for each
 /// cluster. For a service whose user has no home directory, it is the one that the service manager
 /// names, or else that of the system.
-pub fn of_user(env: &ProcessEnv) -> PathBuf {
+pub fn user_data_root(env: &ProcessEnv) -> PathBuf {
     let absolute = |path: &str| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
     // Users that a service manager or Debian has made for one service have these as their home.
     let home = || {
@@ -183,7 +186,7 @@ pub fn of_user(env: &ProcessEnv) -> PathBuf {
             .filter(|home| !["/", "/nonexistent"].contains(home))
             .and_then(absolute)
     };
-    let of_service = || {
+    let service_dir = || {
         env.get("STATE_DIRECTORY")
             .and_then(|path| absolute(path.split(':').next()?))
     };
@@ -191,25 +194,25 @@ pub fn of_user(env: &ProcessEnv) -> PathBuf {
         .get("XDG_DATA_HOME")
         .and_then(absolute)
         .or_else(|| Some(home()?.join(".local/share")));
-    base.or_else(of_service)
+    base.or_else(service_dir)
         .unwrap_or_else(|| "/var/lib".into())
         .join("callboard")
 }
 
 /// The data directories below `base` that have a store: those of single nodes and that of the
 /// shared store.
-pub fn with_data(base: &Path) -> Vec<PathBuf> {
-    let below = |path: PathBuf| {
+pub fn list_with_data(base: &Path) -> Vec<PathBuf> {
+    let children = |path: PathBuf| {
         fs::read_dir(path)
             .into_iter()
             .flatten()
             .flatten()
             .map(|entry| entry.path())
     };
-    let is_of_node = |path: &PathBuf| !path.is_symlink() && path.join("store").is_dir();
-    let mut found: Vec<_> = below(base.to_owned())
-        .flat_map(|cluster| below(cluster.clone()).chain([cluster.join(SHARED).join(DATA)]))
-        .filter(is_of_node)
+    let has_store = |path: &PathBuf| !path.is_symlink() && path.join("store").is_dir();
+    let mut found: Vec<_> = children(base.to_owned())
+        .flat_map(|cluster| children(cluster.clone()).chain([cluster.join(SHARED).join(DATA)]))
+        .filter(has_store)
         .collect();
     found.sort();
     found
@@ -220,7 +223,7 @@ pub fn with_data(base: &Path) -> Vec<PathBuf> {
 pub enum Error {
     /// Another process has its lock.
     #[error("--data-dir {path}: in use by {by}; stop it or give another folder", path = .path.display())]
-    Taken {
+    InUse {
         /// The directory.
         path: PathBuf,
         /// The process, as the lock file names it.
@@ -303,26 +306,28 @@ pub fn hold(
             wait_for_lock(|| hold_shared(path, cluster))
         }
         DataDirChoice::Explicit(path) => hold_path(path, cluster, None),
-        DataDirChoice::Default { folder, name } => hold_default(folder, name, cluster),
-        DataDirChoice::Standalone { folder, name } | DataDirChoice::Advertised { folder, name }
-            if has_own_data(folder, name, cluster, list_groups) =>
+        DataDirChoice::Default { directory, name } => hold_default(directory, name, cluster),
+        DataDirChoice::Standalone { directory, name }
+        | DataDirChoice::Advertised { directory, name }
+            if has_own_data(directory, name, cluster, list_groups) =>
         {
-            hold_default(folder, name, cluster)
+            hold_default(directory, name, cluster)
         }
-        DataDirChoice::Standalone { folder, name } => {
-            match has_shared_store(&folder.join(SHARED)) {
-                true => take_shared(folder, cluster)?
-                    .map_or_else(|| hold_default(folder, name, cluster), Ok),
-                false => hold_default(folder, name, cluster),
+        DataDirChoice::Standalone { directory, name } => {
+            match has_shared_store(&directory.join(SHARED)) {
+                true => take_shared(directory, cluster)?
+                    .map_or_else(|| hold_default(directory, name, cluster), Ok),
+                false => hold_default(directory, name, cluster),
             }
         }
-        DataDirChoice::Advertised { folder, name } => take_shared(folder, cluster)?
-            .map_or_else(|| hold_beside_shared(folder, name, cluster), Ok),
-        DataDirChoice::Shared { folder, name } => hold_beside_shared(folder, name, cluster),
+        DataDirChoice::Advertised { directory, name } => take_shared(directory, cluster)?
+            .map_or_else(|| hold_beside_shared(directory, name, cluster), Ok),
+        DataDirChoice::Shared { directory, name } => hold_beside_shared(directory, name, cluster),
         DataDirChoice::Ephemeral => {
-            let folder = discovery::temporary();
-            let failed = |why| Error::unusable(&folder, "make a temporary folder in it", why);
-            let temporary = temporary_data::make(&folder).map_err(failed)?;
+            let directory = discovery::temp_dir();
+            let failed =
+                |error| Error::unusable(&directory, "make a temporary folder in it", error);
+            let temporary = temporary_data::create(&directory).map_err(failed)?;
             let held = hold_path(temporary.path(), cluster, None)?;
             Ok(HeldDataDir {
                 _temporary: Some(temporary),
@@ -333,59 +338,65 @@ pub fn hold(
 }
 
 /// Locks the directory for the data of an app whose node uses the shared store.
-fn hold_beside_shared(folder: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
-    check_format(&folder.join(SHARED))?;
-    let held = hold_default(&folder.join(APPS), name, cluster)?;
+fn hold_beside_shared(directory: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
+    check_format(&directory.join(SHARED))?;
+    let held = hold_default(&directory.join(APPS), name, cluster)?;
     Ok(HeldDataDir {
-        shared: Some(folder.join(SHARED)),
+        shared: Some(directory.join(SHARED)),
         ..held
     })
 }
 
 /// Whether a node has its own data. Beside a shared store its directory may hold an empty store, so
 /// only then the store is opened, after the last process of the node has ended.
-fn has_own_data(folder: &Path, name: &str, cluster: &str, list_groups: ListGroups) -> bool {
-    let own = folder.join(name);
-    let holds = || {
-        drop(wait_for_lock(|| hold_now(&own, cluster)));
-        holds_data(&own, list_groups).unwrap_or(true)
+fn has_own_data(directory: &Path, name: &str, cluster: &str, list_groups: ListGroups) -> bool {
+    let node_dir = directory.join(name);
+    let has_partitions = || {
+        drop(wait_for_lock(|| try_hold(&node_dir, cluster)));
+        holds_data(&node_dir, list_groups).unwrap_or(true)
     };
-    own.join("store").is_dir() && (!has_shared_store(&folder.join(SHARED)) || holds())
+    node_dir.join("store").is_dir()
+        && (!has_shared_store(&directory.join(SHARED)) || has_partitions())
 }
 
 /// Locks the shared store as the data directory of one node. `None` if it is in use.
-fn take_shared(folder: &Path, cluster: &str) -> Result<Option<HeldDataDir>, Error> {
-    match wait_for_lock(|| hold_shared(&folder.join(SHARED), cluster)) {
+fn take_shared(directory: &Path, cluster: &str) -> Result<Option<HeldDataDir>, Error> {
+    match wait_for_lock(|| hold_shared(&directory.join(SHARED), cluster)) {
         Ok(held) => Ok(Some(held)),
-        Err(Error::Taken { .. }) => Ok(None),
+        Err(Error::InUse { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 fn hold_shared(shared: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
-    let parent = hold_now(shared, cluster)?;
+    let parent = try_hold(shared, cluster)?;
     Ok(HeldDataDir {
         _shared_lock: Some(parent._lock),
-        ..hold_now(&shared.join(DATA), cluster)?
+        ..try_hold(&shared.join(DATA), cluster)?
     })
 }
 
 /// Whether this is the data directory of any node, running or not.
-pub fn is_of_a_node(path: &Path) -> bool {
+pub fn is_data_dir(path: &Path) -> bool {
     path.join(LOCK).is_file() && path.join(CLUSTER).is_file() && path.join("store").is_dir()
 }
 
 /// The data directory of the shared store, if the node with the data directory `path` uses that
 /// store.
-pub fn shared_data_of(path: &Path) -> Option<PathBuf> {
-    let apps = path.parent().filter(|folder| folder.ends_with(APPS))?;
+pub fn shared_data_dir(path: &Path) -> Option<PathBuf> {
+    let apps = path
+        .parent()
+        .filter(|directory| directory.ends_with(APPS))?;
     Some(apps.with_file_name(SHARED).join(DATA))
 }
 
 /// Whether this is the data directory of the shared store.
 pub fn is_shared_store(path: &Path) -> bool {
     let name = |path: &Path, name: &str| path.file_name().is_some_and(|found| found == name);
-    name(path, DATA) && path.parent().is_some_and(|folder| name(folder, SHARED))
+    name(path, DATA)
+        && path
+            .parent()
+            .is_some_and(|directory| name(directory, SHARED))
 }
 
 /// The shared store beside the data directory `path` of a node, if there is one.
@@ -397,7 +408,7 @@ pub fn shared_store_beside(path: &Path) -> Option<PathBuf> {
 
 /// Whether this directory has a shared store.
 pub fn has_shared_store(shared: &Path) -> bool {
-    shared.join(DATA).join(FOUNDED).exists()
+    shared.join(DATA).join(BOOTSTRAPPED).exists()
 }
 
 /// Whether the data directory of a stopped node has partitions. The store of a gateway has none.
@@ -421,15 +432,15 @@ pub fn holds_data(path: &Path, list_groups: ListGroups) -> anyhow::Result<bool> 
         .any(|group| matches!(group, GroupId::Partition(_))))
 }
 
-fn hold_default(folder: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
+fn hold_default(directory: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
     for number in 1..=MAX_SAME_NAME {
         let name = if number == 1 {
             name.to_owned()
         } else {
             format!("{name}-{number}")
         };
-        match hold_path(&folder.join(&name), cluster, Some(name)) {
-            Err(Error::Taken { .. }) => {}
+        match hold_path(&directory.join(&name), cluster, Some(name)) {
+            Err(Error::InUse { .. }) => {}
             other => return other,
         }
     }
@@ -439,21 +450,21 @@ fn hold_default(folder: &Path, name: &str, cluster: &str) -> Result<HeldDataDir,
 }
 
 fn hold_path(path: &Path, cluster: &str, name: Option<String>) -> Result<HeldDataDir, Error> {
-    wait_for_lock(|| hold_now(path, cluster)).map(|held| HeldDataDir { name, ..held })
+    wait_for_lock(|| try_hold(path, cluster)).map(|held| HeldDataDir { name, ..held })
 }
 
 fn wait_for_lock(hold: impl Fn() -> Result<HeldDataDir, Error>) -> Result<HeldDataDir, Error> {
-    let (mut timeout, mut drain) = (LOCK_TIMEOUT, DRAIN_TIMEOUT);
+    let (mut timeout, mut drain_timeout) = (LOCK_TIMEOUT, DRAIN_TIMEOUT);
     loop {
         match hold() {
             // Without this wait, a node that is restarted right after a kill or during a drain
             // would take the next free name.
-            Err(Error::Taken { is_draining, .. })
-                if !timeout.is_zero() || (!drain.is_zero() && is_draining) =>
+            Err(Error::InUse { is_draining, .. })
+                if !timeout.is_zero() || (!drain_timeout.is_zero() && is_draining) =>
             {
-                std::thread::sleep(LOCK_RETRY_PAUSE);
-                timeout = timeout.saturating_sub(LOCK_RETRY_PAUSE);
-                drain = drain.saturating_sub(LOCK_RETRY_PAUSE);
+                std::thread::sleep(LOCK_RETRY_DELAY);
+                timeout = timeout.saturating_sub(LOCK_RETRY_DELAY);
+                drain_timeout = drain_timeout.saturating_sub(LOCK_RETRY_DELAY);
             }
             held => return held,
         }
@@ -465,35 +476,35 @@ fn wait_for_lock(hold: impl Fn() -> Result<HeldDataDir, Error>) -> Result<HeldDa
 /// # Errors
 ///
 /// As for [`hold`].
-pub fn hold_now(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
+pub fn try_hold(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     check_format(path)?;
-    let made = fs::create_dir_all(path).and_then(|()| path.canonicalize());
-    let path = made.map_err(|why| Error::unusable(path, making(path), why))?;
+    let canonical = fs::create_dir_all(path).and_then(|()| path.canonicalize());
+    let path = canonical.map_err(|error| Error::unusable(path, describe_creation(path), error))?;
     let file = path.join(LOCK);
     let failed =
-        |tried: &str, why| Error::unusable(&path, format!("{tried} {}", file.display()), why);
+        |tried: &str, error| Error::unusable(&path, format!("{tried} {}", file.display()), error);
     let open = OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .open(&file);
-    let mut lock = open.map_err(|why| failed("open", why))?;
+    let mut lock = open.map_err(|error| failed("open", error))?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            let by = signature(&mut lock);
-            return Err(Error::Taken {
+            let by = read_holder(&mut lock);
+            return Err(Error::InUse {
                 is_draining: by.lines().last() == Some(DRAINING),
                 by,
                 path,
             });
         }
-        Err(TryLockError::Error(why)) => return Err(failed("lock", why)),
+        Err(TryLockError::Error(error)) => return Err(failed("lock", error)),
     }
     ballast::release_if_full(&path);
-    sign(&mut lock).map_err(|why| failed("write", why))?;
-    check_cluster(&path, cluster)?;
+    write_holder(&mut lock).map_err(|error| failed("write", error))?;
+    ensure_cluster(&path, cluster)?;
     Ok(HeldDataDir {
         path,
         name: None,
@@ -504,7 +515,7 @@ pub fn hold_now(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     })
 }
 
-/// Checks the format of a data directory, or of the folder of a shared store. Call it before the
+/// Checks the format of a data directory, or of the directory of a shared store. Call it before the
 /// lock, which writes.
 ///
 /// # Errors
@@ -534,29 +545,29 @@ pub struct DataDirHolder {
 }
 
 /// The process that has locked the directory. `None` if it is not locked.
-pub fn holder_of(path: &Path) -> Option<DataDirHolder> {
+pub fn find_holder(path: &Path) -> Option<DataDirHolder> {
     let mut lock = File::open(path.join(LOCK)).ok()?;
     let Err(TryLockError::WouldBlock) = lock.try_lock_shared() else {
         return None;
     };
-    let text = signature(&mut lock);
+    let text = read_holder(&mut lock);
     Some(DataDirHolder {
-        pid: pid_of(&text),
+        pid: parse_pid(&text),
         text,
     })
 }
 
-/// Whether the process that has locked the directory last still runs. Unlike [`holder_of`], this
+/// Whether the process that has locked the directory last still runs. Unlike [`find_holder`], this
 /// never locks it, so that it cannot keep away a node that starts at this moment.
 pub fn is_in_use(path: &Path) -> bool {
-    let signed = File::open(path.join(LOCK))
+    let holder_pid = File::open(path.join(LOCK))
         .ok()
-        .and_then(|mut lock| pid_of(&signature(&mut lock)));
-    signed.is_some_and(|pid| port_holder::started(pid).is_some())
+        .and_then(|mut lock| parse_pid(&read_holder(&mut lock)));
+    holder_pid.is_some_and(|pid| port_holder::start_ticks(pid).is_some())
 }
 
-fn pid_of(signature: &str) -> Option<u32> {
-    signature
+fn parse_pid(holder: &str) -> Option<u32> {
+    holder
         .strip_prefix("process ")?
         .split(' ')
         .next()?
@@ -566,54 +577,54 @@ fn pid_of(signature: &str) -> Option<u32> {
 
 /// Notes in the lock file that this process will soon release the directory, so that the next
 /// process waits for it. Errors are ignored.
-pub fn drains(path: &Path) {
+pub fn mark_draining(path: &Path) {
     let lock = OpenOptions::new().append(true).open(path.join(LOCK));
     let _ = lock.and_then(|mut lock| writeln!(lock, "{DRAINING}"));
 }
 
 /// Reads which process has written the lock file.
-fn signature(lock: &mut File) -> String {
-    let mut by = String::new();
+fn read_holder(lock: &mut File) -> String {
+    let mut holder = String::new();
     let read = lock
         .seek(SeekFrom::Start(0))
-        .and_then(|_| lock.read_to_string(&mut by));
-    let by = by.trim();
-    if read.is_ok() && !by.is_empty() {
-        by.to_owned()
+        .and_then(|_| lock.read_to_string(&mut holder));
+    let holder = holder.trim();
+    if read.is_ok() && !holder.is_empty() {
+        holder.to_owned()
     } else {
         "another process".to_owned()
     }
 }
 
 /// Writes pid and command of this process into the lock file.
-fn sign(lock: &mut File) -> io::Result<()> {
+fn write_holder(lock: &mut File) -> io::Result<()> {
     let pid = std::process::id();
     let holder = port_holder::PortHolder {
         pid,
-        command: port_holder::command_of(pid),
+        command: port_holder::command_line(pid),
     };
     lock.set_len(0)?;
     lock.seek(SeekFrom::Start(0))?;
     writeln!(lock, "{holder}")
 }
 
-fn check_cluster(path: &Path, cluster: &str) -> Result<(), Error> {
-    if found_cluster(path, cluster)?.is_some() {
+fn ensure_cluster(path: &Path, cluster: &str) -> Result<(), Error> {
+    if verify_cluster(path, cluster)?.is_some() {
         return Ok(());
     }
     let file = path.join(CLUSTER);
     write_cluster(&file, cluster)
-        .map_err(|why| Error::unusable(path, format!("write {}", file.display()), why))
+        .map_err(|error| Error::unusable(path, format!("write {}", file.display()), error))
 }
 
 /// Checks that the directory belongs to `cluster`. `None` if it has no cluster yet.
-fn found_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
+fn verify_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
     let file = path.join(CLUSTER);
     let read = match fs::read_to_string(&file) {
         // A crash between creating and writing the file leaves it empty. Then the directory has no
         // data yet.
         Ok(text) if text.trim().is_empty() => return Ok(None),
-        read => read.and_then(|text| checked::open(text.trim()).map(str::to_owned)),
+        read => read.and_then(|text| checksum::open(text.trim()).map(str::to_owned)),
     };
     match read {
         Ok(found) if found == cluster => Ok(Some(found)),
@@ -628,17 +639,17 @@ fn found_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
             tracing::warn!(file = %file.display(), %error, "the name of the cluster is written again");
             Ok(None)
         }
-        Err(why) => Err(Error::unusable(
+        Err(error) => Err(Error::unusable(
             path,
             format!("read {}", file.display()),
-            why,
+            error,
         )),
     }
 }
 
 fn write_cluster(file: &Path, cluster: &str) -> io::Result<()> {
     let mut file = File::create(file)?;
-    writeln!(file, "{}", checked::seal(cluster))?;
+    writeln!(file, "{}", checksum::seal(cluster))?;
     file.sync_all()
 }
 
@@ -652,52 +663,55 @@ fn write_cluster(file: &Path, cluster: &str) -> io::Result<()> {
 pub fn check(choice: &DataDirChoice, cluster: &str) -> Result<(), Error> {
     match choice {
         DataDirChoice::Explicit(path) => check_path(path, cluster),
-        DataDirChoice::Default { folder, name } => check_path(&folder.join(name), cluster),
-        DataDirChoice::Standalone { folder, name } | DataDirChoice::Advertised { folder, name }
-            if folder.join(name).join("store").is_dir() =>
+        DataDirChoice::Default { directory, name } => check_path(&directory.join(name), cluster),
+        DataDirChoice::Standalone { directory, name }
+        | DataDirChoice::Advertised { directory, name }
+            if directory.join(name).join("store").is_dir() =>
         {
-            check_path(&folder.join(name), cluster)
+            check_path(&directory.join(name), cluster)
         }
-        DataDirChoice::Standalone { folder, name } => {
-            check_format(&folder.join(SHARED))?;
-            check_path(&folder.join(name), cluster)
+        DataDirChoice::Standalone { directory, name } => {
+            check_format(&directory.join(SHARED))?;
+            check_path(&directory.join(name), cluster)
         }
-        DataDirChoice::Shared { folder, name } | DataDirChoice::Advertised { folder, name } => {
-            check_format(&folder.join(SHARED))?;
-            check_path(&folder.join(APPS).join(name), cluster)
+        DataDirChoice::Shared { directory, name }
+        | DataDirChoice::Advertised { directory, name } => {
+            check_format(&directory.join(SHARED))?;
+            check_path(&directory.join(APPS).join(name), cluster)
         }
         DataDirChoice::Ephemeral => {
-            let folder = discovery::temporary();
-            allowed(&folder, Access::WRITE_OK | Access::EXEC_OK)
-                .map_err(|why| Error::unusable(&folder, "make a temporary folder in it", why))
+            let directory = discovery::temp_dir();
+            check_access(&directory, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
+                Error::unusable(&directory, "make a temporary folder in it", error)
+            })
         }
     }
 }
 
 fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
     check_format(path)?;
-    let folder = existing(path);
-    if !folder.is_dir() {
+    let directory = nearest_existing(path);
+    if !directory.is_dir() {
         return Err(Error::unusable(
             path,
-            making(path),
+            describe_creation(path),
             io::ErrorKind::NotADirectory.into(),
         ));
     }
-    allowed(&folder, Access::WRITE_OK | Access::EXEC_OK).map_err(|why| {
-        let tried = if folder == path {
+    check_access(&directory, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
+        let tried = if directory == path {
             "write in it".to_owned()
         } else {
-            making(path)
+            describe_creation(path)
         };
-        Error::unusable(path, tried, why)
+        Error::unusable(path, tried, error)
     })?;
     for (name, access) in [
         (LOCK, Access::READ_OK | Access::WRITE_OK),
         (CLUSTER, Access::READ_OK),
     ] {
         let file = path.join(name);
-        match allowed(&file, access) {
+        match check_access(&file, access) {
             Ok(()) if file.is_dir() => {
                 let tried = format!("open {}", file.display());
                 return Err(Error::unusable(
@@ -706,36 +720,36 @@ fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
                     io::ErrorKind::IsADirectory.into(),
                 ));
             }
-            Err(why) if why.kind() != io::ErrorKind::NotFound => {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(Error::unusable(
                     path,
                     format!("open {}", file.display()),
-                    why,
+                    error,
                 ));
             }
             Ok(()) | Err(_) => {}
         }
     }
-    found_cluster(path, cluster).map(drop)
+    verify_cluster(path, cluster).map(drop)
 }
 
-fn allowed(path: &Path, access: Access) -> io::Result<()> {
+fn check_access(path: &Path, access: Access) -> io::Result<()> {
     Ok(rustix::fs::access(path, access)?)
 }
 
 /// Describes the failed attempt to create a directory, and the obstacle.
-fn making(path: &Path) -> String {
-    let folder = existing(path);
-    match (folder == path, folder.is_dir()) {
+fn describe_creation(path: &Path) -> String {
+    let directory = nearest_existing(path);
+    match (directory == path, directory.is_dir()) {
         (true, true) => "open it".to_owned(),
         (true, false) => "use it, since it is not a folder".to_owned(),
-        (false, true) => format!("make it in {}", folder.display()),
-        (false, false) => format!("make it, since {} is not a folder", folder.display()),
+        (false, true) => format!("make it in {}", directory.display()),
+        (false, false) => format!("make it, since {} is not a folder", directory.display()),
     }
 }
 
 /// The path itself, or its nearest parent that exists.
-fn existing(path: &Path) -> PathBuf {
+fn nearest_existing(path: &Path) -> PathBuf {
     let full = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let found = full
         .ancestors()

@@ -1,7 +1,7 @@
 //! The registry of this user's nodes on this machine: nodes find each other here without a flag,
 //! and commands find nodes.
 //!
-//! Each cluster name has a folder below the user's runtime directory, and nodes that are clusters
+//! Each cluster name has a directory below the user's runtime directory, and nodes that are clusters
 //! of their own share one. A node keeps one file there, locked for the life of its process. The
 //! file says where other nodes reach it, which cluster it belongs to, and what commands such as
 //! `callboard list` need (`running_nodes`). The kernel unlocks the file however the process ends,
@@ -12,15 +12,15 @@
 //! unlocks when its own file names it. So exactly one node makes the cluster, and the others find
 //! it.
 //!
-//! The folder says what runs here at this moment. What belongs to the cluster is in data
-//! directories. Deliberately absent: other machines, and other users of this one; a folder that
+//! The directory says what runs here at this moment. What belongs to the cluster is in data
+//! directories. Deliberately absent: other machines, and other users of this one; a directory that
 //! belongs to another user is refused. Only the commands of root also find the nodes that systemd
 //! runs (`services`).
 
 mod api_address;
+mod directory;
 mod entry;
 mod error;
-mod folder;
 mod forming;
 mod peer_filter;
 mod running_nodes;
@@ -33,61 +33,61 @@ use std::time::Duration;
 
 pub use api_address::{UNIX_SOCKET, api_authority};
 use callboard_base::tasks::{TaskKind, Tasks};
-pub use entry::{LocalEntry, NodeRealm, RunTemplate, RunningNode, this_place};
+use directory::UserDirectory;
+pub use directory::{LocalRegistration, make_user_directory, temp_dir, user_directory};
+pub use entry::{LocalEntry, NodeRealm, RunTemplate, RunningNode, current_location};
 pub use error::Error;
-use folder::UserFolder;
-pub use folder::{LocalRegistration, make_user_folder, of_user, temporary};
 pub use forming::FormingGuard;
 pub use peer_filter::PeerFilter;
 pub use running_nodes::NodeRegistry;
 use tokio::sync::watch;
 
-/// How often a node looks for changes in the folder.
+/// How often a node looks for changes in the directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The nodes of this user on this machine with one cluster name. Clones share the folder.
+/// The nodes of this user on this machine with one cluster name. Clones share the directory.
 #[derive(Debug, Clone)]
 pub struct LocalNodes {
-    folder: UserFolder,
+    directory: UserDirectory,
     filter: PeerFilter,
 }
 
 impl LocalNodes {
-    /// The folder of `cluster` below `$XDG_RUNTIME_DIR/callboard`, or below `callboard-<uid>` in
-    /// the temporary folder.
+    /// The directory of `cluster` below `$XDG_RUNTIME_DIR/callboard`, or below `callboard-<uid>` in
+    /// the temporary directory.
     ///
     /// # Errors
     ///
     /// It cannot be made, or belongs to another user.
     pub fn open(cluster: &str) -> Result<Self, Error> {
-        Self::below(&folder::of_user(), cluster)
+        Self::open_in(&directory::user_directory(), cluster)
     }
 
-    /// The folder of the nodes that are clusters of their own. Commands find them there; nodes do
+    /// The directory of the nodes that are clusters of their own. Commands find them there; nodes do
     /// not look there.
     ///
     /// # Errors
     ///
     /// As for [`LocalNodes::open`].
     pub fn standalone() -> Result<Self, Error> {
-        Self::standalone_below(&folder::of_user())
+        Self::standalone_in(&directory::user_directory())
     }
 
-    fn standalone_below(base: &Path) -> Result<Self, Error> {
+    fn standalone_in(base: &Path) -> Result<Self, Error> {
         Ok(Self {
-            folder: UserFolder::of_standalone(base)?,
+            directory: UserDirectory::for_standalone(base)?,
             filter: PeerFilter::Durable,
         })
     }
 
-    /// The same below another folder than the user's.
+    /// The same below another directory than the user's.
     ///
     /// # Errors
     ///
     /// As for [`LocalNodes::open`].
-    pub fn below(base: &Path, cluster: &str) -> Result<Self, Error> {
+    pub fn open_in(base: &Path, cluster: &str) -> Result<Self, Error> {
         Ok(Self {
-            folder: UserFolder::of_cluster(base, cluster)?,
+            directory: UserDirectory::for_cluster(base, cluster)?,
             filter: PeerFilter::Durable,
         })
     }
@@ -103,33 +103,33 @@ impl LocalNodes {
     ///
     /// # Errors
     ///
-    /// If the folder cannot be written.
+    /// If the directory cannot be written.
     pub fn register(&self, entry: &LocalEntry) -> Result<LocalRegistration, Error> {
-        self.folder.register(entry)
+        self.directory.register(entry)
     }
 
-    /// An earlier process that runs as the node of `own`, which is registered.
-    pub fn earlier_process(&self, own: &LocalEntry) -> Option<LocalEntry> {
+    /// An earlier process that runs as the node of `current`, which is registered.
+    pub fn earlier_process(&self, current: &LocalEntry) -> Option<LocalEntry> {
         let is_earlier = |entry: &LocalEntry| {
-            entry.node == own.node
-                && entry.pid != own.pid
-                && (entry.started, entry.pid) < (own.started, own.pid)
+            entry.node == current.node
+                && entry.pid != current.pid
+                && (entry.started, entry.pid) < (current.started, current.pid)
         };
-        self.folder.all_entries().into_iter().find(is_earlier)
+        self.directory.all_entries().into_iter().find(is_earlier)
     }
 
     /// The running nodes that pass the filter, sorted by id. This one is not left out.
     pub fn peers(&self) -> Vec<LocalEntry> {
-        self.filter.apply(self.folder.entries())
+        self.filter.apply(self.directory.entries())
     }
 
     /// Waits at most `timeout` until no other process forms the cluster.
     ///
     /// # Errors
     ///
-    /// If another process still forms it, or the folder cannot be written.
-    pub async fn forming(&self, timeout: Duration) -> Result<FormingGuard, Error> {
-        forming::take(self.folder.path(), timeout).await
+    /// If another process still forms it, or the directory cannot be written.
+    pub async fn lock_forming(&self, timeout: Duration) -> Result<FormingGuard, Error> {
+        forming::acquire(self.directory.path(), timeout).await
     }
 
     /// The nodes that run, looked up again every second until `tasks` stop.
@@ -148,10 +148,10 @@ impl LocalNodes {
                 let Ok(found) = tokio::task::spawn_blocking(move || local.peers()).await else {
                     continue;
                 };
-                sender.send_if_modified(|known| {
-                    let changed = **known != found;
+                sender.send_if_modified(|current| {
+                    let changed = **current != found;
                     if changed {
-                        *known = Arc::new(found);
+                        *current = Arc::new(found);
                     }
                     changed
                 });

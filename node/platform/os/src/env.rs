@@ -18,7 +18,7 @@ static BUCKET_VARIABLES: OnceLock<Vec<String>> = OnceLock::new();
 
 /// Closes the variables by which this process reaches the bucket of its backups. Call it before
 /// resources are read. Only the first call counts.
-pub fn close_bucket_variables(names: &[String]) {
+pub fn protect_bucket_variables(names: &[String]) {
     BUCKET_VARIABLES.get_or_init(|| names.to_vec());
 }
 
@@ -27,7 +27,7 @@ pub fn is_node_secret(name: &str) -> bool {
     NODE_SECRETS.contains(&name)
         || BUCKET_VARIABLES
             .get()
-            .is_some_and(|names| names.iter().any(|own| own == name))
+            .is_some_and(|names| names.iter().any(|protected| protected == name))
 }
 
 /// Variables by name. Without values that are not UTF-8: no setting can have one.
@@ -37,8 +37,8 @@ pub struct ProcessEnv(BTreeMap<String, String>);
 impl ProcessEnv {
     /// The environment of this process. Without `HOME`, which services often lack, it has the
     /// user's home from the system. `PWD` is the working directory. A program that starts another
-    /// one in a folder often leaves the variable as it was.
-    pub fn of_process() -> Self {
+    /// one in a directory often leaves the variable as it was.
+    pub fn from_process() -> Self {
         let variables = std::env::vars_os()
             .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
         let mut env = Self(variables.collect());
@@ -48,11 +48,11 @@ impl ProcessEnv {
         {
             env.0.insert("HOME".to_owned(), home);
         }
-        if let Some(folder) = std::env::current_dir()
+        if let Some(directory) = std::env::current_dir()
             .ok()
             .and_then(|path| path.into_os_string().into_string().ok())
         {
-            env.0.insert("PWD".to_owned(), folder);
+            env.0.insert("PWD".to_owned(), directory);
         }
         env
     }
@@ -77,7 +77,7 @@ impl ProcessEnv {
 
     /// Whether `name` has a value that means true, for Go's `strconv.ParseBool` or for people
     /// (`yes`, `on`).
-    pub fn truthy(&self, name: &str) -> bool {
+    pub fn is_truthy(&self, name: &str) -> bool {
         self.get(name).is_some_and(|v| {
             matches!(
                 v.to_ascii_lowercase().as_str(),

@@ -13,14 +13,14 @@
 pub mod app_dir;
 pub mod app_process;
 pub mod ballast;
-pub mod checked;
+pub mod checksum;
 pub mod data_dir;
 mod dir_lock;
 pub mod discovery;
-pub mod disk_room;
+pub mod disk_space;
 pub mod env;
 pub mod listeners;
-pub mod memory_room;
+pub mod memory_pressure;
 pub mod own_files;
 pub mod port_holder;
 pub mod private_dir;

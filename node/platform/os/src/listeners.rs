@@ -50,7 +50,7 @@ pub struct BoundPorts {
 }
 
 /// Most free numbers that are tried until one is free on all addresses.
-const ATTEMPTS: usize = 64;
+const MAX_BIND_ATTEMPTS: usize = 64;
 
 /// Every listener of the node, ready to accept.
 #[derive(Debug, Default)]
@@ -157,7 +157,7 @@ pub enum Error {
     #[error(
         "--{flag} {port}: {transport} {address} is in use by {by}; stop it or give another port"
     )]
-    Taken {
+    InUse {
         /// The flag of the port, without dashes in front.
         flag: &'static str,
         /// Its number.
@@ -226,7 +226,7 @@ struct BoundSockets {
 }
 
 impl BoundSockets {
-    fn number(&self) -> Option<u16> {
+    fn port(&self) -> Option<u16> {
         self.listeners
             .first()?
             .local_addr()
@@ -242,17 +242,17 @@ impl ListenSpec {
         }
         if self.port.number != 0 && !avoid.contains(&self.port.number) {
             match self.bind_at(self.port.number) {
-                Err(Error::Taken { .. }) => {}
+                Err(Error::InUse { .. }) => {}
                 other => return other,
             }
         }
-        for _ in 0..ATTEMPTS {
-            let number = self.free_number()?;
+        for _ in 0..MAX_BIND_ATTEMPTS {
+            let number = self.find_free_port()?;
             if avoid.contains(&number) {
                 continue;
             }
             match self.bind_at(number) {
-                Err(Error::Taken { .. }) => {}
+                Err(Error::InUse { .. }) => {}
                 other => return other,
             }
         }
@@ -263,13 +263,13 @@ impl ListenSpec {
     }
 
     /// A number that is free on the first usable address, chosen by the kernel.
-    fn free_number(&self) -> Result<u16, Error> {
+    fn find_free_port(&self) -> Result<u16, Error> {
         for ip in &self.addresses {
             let address = SocketAddr::new(*ip, 0);
             match BoundTcp::bind(address).and_then(|listener| listener.local_addr()) {
                 Ok(found) => return Ok(found.port()),
-                Err(error) if lacks_address(&error) => {}
-                Err(error) => return Err(self.refused(PortTransport::Tcp, address, error)),
+                Err(error) if is_address_unavailable(&error) => {}
+                Err(error) => return Err(self.bind_error(PortTransport::Tcp, address, error)),
             }
         }
         Err(Error::NoAddress {
@@ -290,17 +290,19 @@ impl ListenSpec {
             let address = SocketAddr::new(*ip, number);
             match BoundTcp::bind(address) {
                 Ok(listener) => sockets.listeners.push(listener),
-                Err(error) if lacks_address(&error) && self.addresses.len() > 1 => continue,
-                Err(error) => return Err(self.refused(PortTransport::Tcp, address, error)),
+                Err(error) if is_address_unavailable(&error) && self.addresses.len() > 1 => {
+                    continue;
+                }
+                Err(error) => return Err(self.bind_error(PortTransport::Tcp, address, error)),
             }
-            let is_of_family = |other: &BoundUdp| {
+            let is_same_family = |other: &BoundUdp| {
                 other
                     .local_addr()
                     .is_ok_and(|other| other.is_ipv4() == address.is_ipv4())
             };
-            if self.gossips && !sockets.gossip.iter().any(is_of_family) {
+            if self.gossips && !sockets.gossip.iter().any(is_same_family) {
                 let socket = BoundUdp::bind(address)
-                    .map_err(|error| self.refused(PortTransport::Udp, address, error))?;
+                    .map_err(|error| self.bind_error(PortTransport::Udp, address, error))?;
                 sockets.gossip.push(socket);
             }
         }
@@ -313,19 +315,24 @@ impl ListenSpec {
         Ok(sockets)
     }
 
-    fn refused(&self, transport: PortTransport, address: SocketAddr, source: io::Error) -> Error {
+    fn bind_error(
+        &self,
+        transport: PortTransport,
+        address: SocketAddr,
+        source: io::Error,
+    ) -> Error {
         let (flag, port) = (self.flag, address.port());
         if source.kind() == io::ErrorKind::AddrInUse {
-            let by = port_holder::of_port(transport, address.ip(), port);
+            let by = port_holder::find(transport, address.ip(), port);
             let by = by.map_or("another user's process".into(), |by| by.to_string());
-            Error::Taken {
+            Error::InUse {
                 flag,
                 port,
                 transport,
                 address,
                 by,
             }
-        } else if lacks_address(&source) {
+        } else if is_address_unavailable(&source) {
             Error::NoAddress {
                 flag,
                 addresses: self.addresses.clone(),
@@ -410,7 +417,7 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
         for (slot, spec) in bound.iter_mut().zip(&specs) {
             if let Some(spec) = spec.as_ref().filter(|spec| spec.port.explicit == explicit) {
                 *slot = spec.bind(&avoid)?;
-                avoid.extend(slot.number());
+                avoid.extend(slot.port());
             }
         }
     }
@@ -435,20 +442,20 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
         nacos,
         nacos_grpc,
     ] = bound;
-    let number = |slot: &BoundSockets| slot.number().unwrap_or_default();
+    let number = |slot: &BoundSockets| slot.port().unwrap_or_default();
     let ports = BoundPorts {
         http: number(&http),
         grpc: number(&grpc),
         peer: number(&peer),
-        metrics: metrics.number(),
-        registry: registry.number(),
-        configuration: configuration.number(),
-        nacos: nacos.number(),
-        nacos_grpc: nacos_grpc.number(),
-        ingress: ingress.number(),
-        ingress_tls: ingress_tls.number(),
-        app_endpoint: app_endpoint.number(),
-        console: console.number(),
+        metrics: metrics.port(),
+        registry: registry.port(),
+        configuration: configuration.port(),
+        nacos: nacos.port(),
+        nacos_grpc: nacos_grpc.port(),
+        ingress: ingress.port(),
+        ingress_tls: ingress_tls.port(),
+        app_endpoint: app_endpoint.port(),
+        console: console.port(),
     };
     registry
         .listeners
@@ -478,16 +485,16 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
 ///
 /// As for [`bind`].
 pub fn bind_peer(config: &Config) -> Result<PeerListeners, Error> {
-    let door = ListenSpec {
+    let spec = ListenSpec {
         flag: "dapr-internal-grpc-port",
         port: config.ports.peer,
         addresses: config.peer_listen.clone(),
         gossips: true,
     };
     let avoid: Vec<u16> = config.app.iter().map(|app| app.port).collect();
-    let peer = door.bind(&avoid)?;
+    let peer = spec.bind(&avoid)?;
     Ok(PeerListeners {
-        port: peer.number().unwrap_or_default(),
+        port: peer.port().unwrap_or_default(),
         links: peer.listeners,
         gossip: peer.gossip,
     })
@@ -530,7 +537,7 @@ fn bind_unix(dir: &Path, app_id: &str, api: &str) -> Result<UnixSocket, Error> {
 }
 
 /// Whether the machine does not have this address or address family.
-fn lacks_address(error: &io::Error) -> bool {
+fn is_address_unavailable(error: &io::Error) -> bool {
     const EAFNOSUPPORT: i32 = 97;
     error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(EAFNOSUPPORT)
 }

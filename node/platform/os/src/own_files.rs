@@ -7,7 +7,7 @@
 //! | setting | resource files, Configurations, bundles, certificates, the program | file bindings, which could replace them |
 //!
 //! A path is judged after its symbolic links are resolved. Files are also compared by device and
-//! inode, so a second mount of a folder opens nothing. Nothing is cached, because Kubernetes
+//! inode, so a second mount of a directory opens nothing. Nothing is cached, because Kubernetes
 //! replaces a key by changing a link.
 //!
 //! All calls here block.
@@ -25,11 +25,11 @@ use super::env::ProcessEnv;
 use crate::discovery;
 
 /// Has the variables, the command line and the memory of the node.
-pub const PROCESSES: &str = "/proc";
+pub const PROC_DIR: &str = "/proc";
 /// The reason of each refusal.
-pub const IS_OWN: &str = "it belongs to the node itself";
+pub const REFUSAL_REASON: &str = "it belongs to the node itself";
 
-/// The files and folders of a node, as its user has named them. They need not exist. `/proc` and
+/// The files and directories of a node, as its user has named them. They need not exist. `/proc` and
 /// data directories are closed even if they are not listed.
 #[derive(Debug, Clone, Default)]
 pub struct OwnFiles {
@@ -37,16 +37,16 @@ pub struct OwnFiles {
     pub secrets: Vec<PathBuf>,
     /// Their content decides what the node does.
     pub settings: Vec<PathBuf>,
-    /// The YAML files in these folders are settings. Apps may keep other files there.
-    pub resource_folders: Vec<PathBuf>,
+    /// The YAML files in these directories are settings. Apps may keep other files there.
+    pub resource_directories: Vec<PathBuf>,
 }
 
 impl OwnFiles {
-    /// The files that `config` names, and the folders in which the other nodes of this user keep
+    /// The files that `config` names, and the directories in which the other nodes of this user keep
     /// theirs.
-    pub fn of(config: &Config) -> Self {
-        let env = ProcessEnv::of_process();
-        let mut secrets = vec![data_dir::of_user(&env), discovery::of_user()];
+    pub fn from_config(config: &Config) -> Self {
+        let env = ProcessEnv::from_process();
+        let mut secrets = vec![data_dir::user_data_root(&env), discovery::user_directory()];
         let mut settings = config.configurations.clone();
         if let DataDir::Path(path) = &config.data {
             secrets.push(path.clone());
@@ -61,7 +61,7 @@ impl OwnFiles {
         }
         if let Some(backup) = &config.backup {
             secrets.extend(backup.key_file.clone());
-            secrets.extend(backup.folder.clone());
+            secrets.extend(backup.directory.clone());
             // Some variables name a file with credentials, such as `AWS_WEB_IDENTITY_TOKEN_FILE`.
             let values = backup.variables.iter().filter_map(|name| env.get(name));
             secrets.extend(
@@ -81,7 +81,7 @@ impl OwnFiles {
         secrets.extend(config.ingress.environment.clone());
         settings.extend(config.ingress.proxies.clone());
         settings.extend(std::env::current_exe().ok());
-        let (resource_folders, single_files): (Vec<_>, Vec<_>) = config
+        let (resource_directories, single_files): (Vec<_>, Vec<_>) = config
             .resources
             .iter()
             .cloned()
@@ -90,7 +90,7 @@ impl OwnFiles {
         Self {
             secrets,
             settings,
-            resource_folders,
+            resource_directories,
         }
     }
 
@@ -101,29 +101,29 @@ impl OwnFiles {
     /// The file cannot be opened, or it is a secret of a node
     /// ([`io::ErrorKind::PermissionDenied`]).
     pub fn open(&self, path: &Path) -> io::Result<File> {
-        let closed = ClosedFiles::of(&self.secrets, &[]);
-        closed.check(path)?;
+        let protected = ProtectedFiles::new(&self.secrets, &[]);
+        protected.check(path)?;
         let file = File::open(path)?;
-        closed.check_open(&file)?;
+        protected.check_open(&file)?;
         Ok(file)
     }
 
     /// What a file binding may not use at this moment.
-    pub fn closed_to_bindings(&self) -> ClosedFiles {
-        // A resource file may be a link to another folder.
+    pub fn protected_from_bindings(&self) -> ProtectedFiles {
+        // A resource file may be a link to another directory.
         let entries = self
-            .resource_folders
+            .resource_directories
             .iter()
-            .filter_map(|folder| folder.read_dir().ok())
+            .filter_map(|directory| directory.read_dir().ok())
             .flatten()
             .flatten();
         let resources: Vec<PathBuf> = entries
             .map(|entry| entry.path())
             .filter(|path| is_yaml(path))
             .collect();
-        ClosedFiles::of(
+        ProtectedFiles::new(
             self.secrets.iter().chain(&self.settings).chain(&resources),
-            &self.resource_folders,
+            &self.resource_directories,
         )
     }
 }
@@ -131,23 +131,26 @@ impl OwnFiles {
 /// Where closed files are at one moment. Each refusal has the kind
 /// [`io::ErrorKind::PermissionDenied`].
 #[derive(Debug)]
-pub struct ClosedFiles {
+pub struct ProtectedFiles {
     /// Each is closed with all that is below it.
     trees: Vec<ResolvedFile>,
-    resource_folders: Vec<ResolvedFile>,
+    resource_directories: Vec<ResolvedFile>,
 }
 
-impl ClosedFiles {
-    fn of<'a>(trees: impl IntoIterator<Item = &'a PathBuf>, resource_folders: &[PathBuf]) -> Self {
-        let find = |path: &PathBuf| ResolvedFile::at(&resolve(path));
+impl ProtectedFiles {
+    fn new<'a>(
+        trees: impl IntoIterator<Item = &'a PathBuf>,
+        resource_directories: &[PathBuf],
+    ) -> Self {
+        let find = |path: &PathBuf| ResolvedFile::new(&resolve(path));
         let trees = trees
             .into_iter()
             .map(find)
-            .chain([ResolvedFile::at(Path::new(PROCESSES))])
+            .chain([ResolvedFile::new(Path::new(PROC_DIR))])
             .collect();
         Self {
             trees,
-            resource_folders: resource_folders.iter().map(find).collect(),
+            resource_directories: resource_directories.iter().map(find).collect(),
         }
     }
 
@@ -155,7 +158,7 @@ impl ClosedFiles {
     ///
     /// # Errors
     ///
-    /// It leads to a closed file, or into a closed folder.
+    /// It leads to a closed file, or into a closed directory.
     pub fn check(&self, path: &Path) -> io::Result<()> {
         if resolve(path).ancestors().any(|part| self.contains(part)) {
             Err(refusal())
@@ -171,7 +174,7 @@ impl ClosedFiles {
     ///
     /// As [`Self::check`], or the system does not tell the path.
     pub fn check_open(&self, file: impl AsFd) -> io::Result<PathBuf> {
-        let path = std::fs::read_link(format!("{PROCESSES}/self/fd/{}", file.as_fd().as_raw_fd()))?;
+        let path = std::fs::read_link(format!("{PROC_DIR}/self/fd/{}", file.as_fd().as_raw_fd()))?;
         self.check(&path).map(|()| path)
     }
 
@@ -182,29 +185,29 @@ impl ClosedFiles {
     /// As [`Self::check`], or the node may need the entry on its way to a closed file.
     pub fn check_change(&self, path: &Path) -> io::Result<()> {
         let path = resolve(path);
-        let is_on_the_way = self
+        let is_ancestor = self
             .trees
             .iter()
-            .chain(&self.resource_folders)
-            .any(|own| own.path.starts_with(&path));
-        if is_on_the_way {
+            .chain(&self.resource_directories)
+            .any(|protected| protected.path.starts_with(&path));
+        if is_ancestor {
             Err(refusal())
         } else {
             self.check(&path)
         }
     }
 
-    /// Whether an entry of a folder that is not closed is closed itself. `path` must have no links.
+    /// Whether an entry of a directory that is not closed is closed itself. `path` must have no links.
     pub fn contains(&self, path: &Path) -> bool {
         let has_resources =
-            |folder: &Path| ResolvedFile::at(folder).is_among(&self.resource_folders);
-        ResolvedFile::at(path).is_among(&self.trees)
-            || data_dir::is_of_a_node(path)
+            |directory: &Path| ResolvedFile::new(directory).is_among(&self.resource_directories);
+        ResolvedFile::new(path).is_among(&self.trees)
+            || data_dir::is_data_dir(path)
             || (is_yaml(path) && path.parent().is_some_and(has_resources))
     }
 }
 
-/// Whether a file in a resource folder is read as a resource.
+/// Whether a file in a resource directory is read as a resource.
 pub fn is_yaml(path: &Path) -> bool {
     let extension = path
         .extension()
@@ -222,10 +225,13 @@ struct ResolvedFile {
 }
 
 impl ResolvedFile {
-    fn at(path: &Path) -> Self {
+    fn new(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
-            identity: path.metadata().ok().map(|facts| (facts.dev(), facts.ino())),
+            identity: path
+                .metadata()
+                .ok()
+                .map(|metadata| (metadata.dev(), metadata.ino())),
         }
     }
 
@@ -238,7 +244,7 @@ impl ResolvedFile {
     }
 }
 
-/// The absolute path without links and `..`. Parts that do not exist count as folders.
+/// The absolute path without links and `..`. Parts that do not exist count as directories.
 fn resolve(path: &Path) -> PathBuf {
     let step = |mut resolved: PathBuf, part: Component<'_>| {
         if part == Component::ParentDir {
@@ -255,7 +261,7 @@ fn resolve(path: &Path) -> PathBuf {
 }
 
 fn refusal() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, IS_OWN)
+    io::Error::new(io::ErrorKind::PermissionDenied, REFUSAL_REASON)
 }
 
 #[cfg(test)]
@@ -301,7 +307,7 @@ mod tests {
         ] {
             assert_eq!(
                 own.open(&at(name)).unwrap_err().to_string(),
-                IS_OWN,
+                REFUSAL_REASON,
                 "{name}"
             );
         }
@@ -310,7 +316,7 @@ mod tests {
         }
         for name in ["key", "authority"] {
             assert!(
-                own.closed_to_bindings()
+                own.protected_from_bindings()
                     .check_open(File::open(at(name)).unwrap())
                     .is_err(),
                 "{name}"

@@ -15,7 +15,7 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use callboard_base::simulated;
-use callboard_base::sockets::is_of_this_machine;
+use callboard_base::sockets::is_local_address;
 use callboard_config::JOIN_TOKEN_PREFIX;
 use rustix::process::{Pid, geteuid, getpgrp, getpid};
 
@@ -68,10 +68,10 @@ impl fmt::Display for PortHolder {
 }
 
 /// The process that uses `port` on an address that conflicts with `ip`.
-pub fn of_port(transport: PortTransport, ip: IpAddr, port: u16) -> Option<PortHolder> {
+pub fn find(transport: PortTransport, ip: IpAddr, port: u16) -> Option<PortHolder> {
     holders(transport, ip, port).next().map(|pid| PortHolder {
         pid,
-        command: command_of(pid),
+        command: command_line(pid),
     })
 }
 
@@ -82,7 +82,7 @@ pub fn listener_started(address: SocketAddr) -> Option<Duration> {
         return None;
     }
     let ticks = holders(PortTransport::Tcp, address.ip(), address.port())
-        .filter_map(started)
+        .filter_map(start_ticks)
         .min()?;
     Some(Duration::from_millis(ticks.saturating_mul(TICK_MS)))
 }
@@ -90,7 +90,7 @@ pub fn listener_started(address: SocketAddr) -> Option<Duration> {
 /// The workers of a server may share a socket, or each have one.
 fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Item = u32> {
     let (tables, open) = transport.tables();
-    let is_it = |row: &SocketRow<'_>| {
+    let is_conflicting = |row: &SocketRow<'_>| {
         row.state == open && row.local.port() == port && conflicts(row.local.ip(), ip)
     };
     let tables: Vec<_> = tables
@@ -100,8 +100,8 @@ fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Ite
     let rows = tables
         .iter()
         .flat_map(|table| table.lines().skip(1))
-        .filter_map(SocketRow::of)
-        .filter(is_it);
+        .filter_map(SocketRow::parse)
+        .filter(is_conflicting);
     let sockets: Vec<_> = rows
         .map(|row| PathBuf::from(format!("socket:[{}]", row.inode)))
         .collect();
@@ -112,9 +112,10 @@ fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Ite
 
 /// Whether a connection that was accepted at `local` comes from another user of this machine. That
 /// is assumed if it comes from this machine, and the kernel does not say that it is this user's.
-pub fn is_of_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
+pub fn is_from_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
     // A closed socket has no inode, and the kernel shows it as root's.
-    let is_it = |row: &SocketRow<'_>| row.local == remote && row.remote == local && row.inode != 0;
+    let is_client_socket =
+        |row: &SocketRow<'_>| row.local == remote && row.remote == local && row.inode != 0;
     let user = || {
         let mut tables = PortTransport::Tcp
             .tables()
@@ -125,18 +126,18 @@ pub fn is_of_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
             table
                 .lines()
                 .skip(1)
-                .filter_map(SocketRow::of)
-                .find(is_it)
+                .filter_map(SocketRow::parse)
+                .find(is_client_socket)
                 .map(|row| row.user)
         })
     };
     // The kernel may leave a row out while other sockets come and go.
-    (local.ip().is_loopback() || is_of_this_machine(remote.ip()))
+    (local.ip().is_loopback() || is_local_address(remote.ip()))
         && (0..3).find_map(|_| user()) != Some(geteuid().as_raw())
 }
 
 /// The addresses on which the processes of a group listen for TCP connections.
-pub fn listening(group: i32) -> BTreeSet<SocketAddr> {
+pub fn listening_addresses(group: i32) -> BTreeSet<SocketAddr> {
     let (tables, open) = PortTransport::Tcp.tables();
     let tables: Vec<_> = tables
         .into_iter()
@@ -145,7 +146,7 @@ pub fn listening(group: i32) -> BTreeSet<SocketAddr> {
     let sockets: Vec<_> = tables
         .iter()
         .flat_map(|table| table.lines().skip(1))
-        .filter_map(SocketRow::of)
+        .filter_map(SocketRow::parse)
         .collect();
     let open: Vec<_> = sockets.iter().filter(|row| row.state == open).collect();
     let members = processes()
@@ -157,11 +158,11 @@ pub fn listening(group: i32) -> BTreeSet<SocketAddr> {
 }
 
 /// The shortened command line of `pid`. Empty if the process has ended.
-pub(crate) fn command_of(pid: u32) -> String {
+pub(crate) fn command_line(pid: u32) -> String {
     let raw = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let words = raw.split(|byte| *byte == 0).filter(|word| !word.is_empty());
-    let line = words
-        .map(|word| without_token(&String::from_utf8_lossy(word)))
+    let args = raw.split(|byte| *byte == 0).filter(|arg| !arg.is_empty());
+    let line = args
+        .map(|arg| redact_token(&String::from_utf8_lossy(arg)))
         .collect::<Vec<_>>()
         .join(" ");
     let line: String = line
@@ -175,16 +176,16 @@ pub(crate) fn command_of(pid: u32) -> String {
 }
 
 /// Removes a join token from the word, because it is secret.
-fn without_token(word: &str) -> String {
-    match word.split_once(JOIN_TOKEN_PREFIX) {
+fn redact_token(arg: &str) -> String {
+    match arg.split_once(JOIN_TOKEN_PREFIX) {
         Some((before, _)) => format!("{before}{JOIN_TOKEN_PREFIX}..."),
-        None => word.to_owned(),
+        None => arg.to_owned(),
     }
 }
 
 /// When `pid` started, in clock ticks since boot. Together with the pid it identifies a process for
 /// good. `None` if the process has ended, even if its parent has not waited for it yet.
-pub fn started(pid: u32) -> Option<u64> {
+pub fn start_ticks(pid: u32) -> Option<u64> {
     let fields = stat(pid)?;
     if has_ended(&fields) {
         None
@@ -204,14 +205,14 @@ pub fn is_stopped(pid: u32) -> bool {
 
 /// The other running processes of this process's group.
 pub(crate) fn others_in_group() -> Vec<Pid> {
-    let (me, group) = (getpid(), getpgrp().as_raw_nonzero().to_string());
-    let is_of_group = |pid: &u32| {
+    let (own_pid, group) = (getpid(), getpgrp().as_raw_nonzero().to_string());
+    let is_in_group = |pid: &u32| {
         stat(*pid).is_some_and(|fields| !has_ended(&fields) && fields.get(2) == Some(&group))
     };
     let pids = processes()
-        .filter(is_of_group)
+        .filter(is_in_group)
         .filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-    pids.filter(|pid| *pid != me).collect()
+    pids.filter(|pid| *pid != own_pid).collect()
 }
 
 /// Whether a process has ended. Its parent may not have waited for it yet.
@@ -264,7 +265,7 @@ struct SocketRow<'a> {
 }
 
 impl<'a> SocketRow<'a> {
-    fn of(line: &'a str) -> Option<Self> {
+    fn parse(line: &'a str) -> Option<Self> {
         let columns: Vec<_> = line.split_whitespace().collect();
         let address = |column: usize| {
             let (ip, port) = columns.get(column)?.split_once(':')?;
@@ -285,20 +286,20 @@ impl<'a> SocketRow<'a> {
 }
 
 /// Whether a listener on one address prevents another on the other address, with the same port.
-fn conflicts(held: IpAddr, wanted: IpAddr) -> bool {
+fn conflicts(held: IpAddr, requested: IpAddr) -> bool {
     let any6 = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
-    held == wanted
+    held == requested
         || held == any6
-        || wanted == any6
-        || (held.is_ipv4() == wanted.is_ipv4()
-            && (held.is_unspecified() || wanted.is_unspecified()))
+        || requested == any6
+        || (held.is_ipv4() == requested.is_ipv4()
+            && (held.is_unspecified() || requested.is_unspecified()))
 }
 
 /// The kernel prints addresses as hexadecimal 32-bit words in the machine's byte order.
 fn parse_ip(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| {
+    let word = |index: usize| {
         Some(
-            u32::from_str_radix(hex.get(at * 8..at * 8 + 8)?, 16)
+            u32::from_str_radix(hex.get(index * 8..index * 8 + 8)?, 16)
                 .ok()?
                 .to_ne_bytes(),
         )
@@ -321,15 +322,15 @@ mod tests {
         let (localhost, own) = (IpAddr::V4(Ipv4Addr::LOCALHOST), std::process::id());
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let holder = of_port(PortTransport::Tcp, localhost, port).unwrap();
+        let holder = find(PortTransport::Tcp, localhost, port).unwrap();
         assert_eq!(holder.pid, own);
         assert!(!holder.command.is_empty());
         drop(listener);
-        assert_eq!(of_port(PortTransport::Tcp, localhost, port), None);
+        assert_eq!(find(PortTransport::Tcp, localhost, port), None);
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = socket.local_addr().unwrap().port();
         assert_eq!(
-            of_port(PortTransport::Udp, localhost, port).map(|holder| holder.pid),
+            find(PortTransport::Udp, localhost, port).map(|holder| holder.pid),
             Some(own)
         );
     }
@@ -339,12 +340,12 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let connection = std::net::TcpStream::connect(address).unwrap();
-        let found = listening(rustix::process::getpgrp().as_raw_pid());
+        let found = listening_addresses(rustix::process::getpgrp().as_raw_pid());
         assert!(
             found.contains(&address) && !found.contains(&connection.local_addr().unwrap()),
             "{found:?}"
         );
-        assert!(listening(i32::MAX).is_empty());
+        assert!(listening_addresses(i32::MAX).is_empty());
     }
 
     #[test]
@@ -373,9 +374,9 @@ mod tests {
     #[test]
     fn only_a_running_process_has_a_start_time() {
         let own = std::process::id();
-        assert!(started(own).is_some());
-        assert_eq!(started(own), started(own));
-        assert_eq!(started(u32::MAX), None);
+        assert!(start_ticks(own).is_some());
+        assert_eq!(start_ticks(own), start_ticks(own));
+        assert_eq!(start_ticks(u32::MAX), None);
     }
 
     #[test]
@@ -384,9 +385,9 @@ mod tests {
             .stdin(std::process::Stdio::piped())
             .spawn()
             .unwrap();
-        assert!(started(child.id()).is_some());
+        assert!(start_ticks(child.id()).is_some());
         drop(child.stdin.take());
-        while started(child.id()).is_some() {
+        while start_ticks(child.id()).is_some() {
             std::thread::yield_now();
         }
         child.wait().unwrap();

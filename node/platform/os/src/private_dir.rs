@@ -5,11 +5,11 @@ use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-/// Makes the folder with mode 0700, or gives an existing one that mode.
+/// Makes the directory with mode 0700, or gives an existing one that mode.
 ///
 /// # Errors
 ///
-/// The folder cannot be made, or it belongs to another user.
+/// The directory cannot be made, or it belongs to another user.
 pub fn create(path: &Path) -> std::io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     match std::fs::metadata(path)?.permissions().mode() & 0o077 {

@@ -16,7 +16,7 @@ pub enum ProgramName {
 
 impl ProgramName {
     /// Reads the last part of the path by which the program was called.
-    pub fn of(argv0: &OsStr) -> Self {
+    pub fn from_argv0(argv0: &OsStr) -> Self {
         match Path::new(argv0).file_name().and_then(OsStr::to_str) {
             Some("dapr") => Self::Dapr,
             Some("daprd") => Self::Daprd,

@@ -1,6 +1,6 @@
 //! SIGINT and SIGTERM: the first signal makes the node drain, the second one ends it at once.
 //! SIGHUP does the same in a terminal, because its window has been closed. Otherwise the node reads
-//! its files again (`ResourceSource::follow`).
+//! its files again (`ResourceSource::watch`).
 
 use std::io::{self, IsTerminal};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ use crate::program_name::ProgramName;
 
 /// Signals within this time count as one. A wrapper process may forward a signal that the whole
 /// process group has already received.
-const SAME_SIGNAL: Duration = Duration::from_millis(200);
+const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// True until the process watches signals.
 static IS_STARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
@@ -118,7 +118,7 @@ async fn relay(mut signals: SignalWatch, shutdown: &ShutdownSignal) {
     if !shutdown.is_restart() {
         tracing::info!(signal, "the node drains; a second signal ends it at once");
         shutdown.graceful.cancel();
-        tokio::time::sleep(SAME_SIGNAL).await;
+        tokio::time::sleep(SIGNAL_DEBOUNCE).await;
         // Discards the signals that have arrived in this time.
         while let Ok(_same) = tokio::time::timeout(Duration::ZERO, signals.next()).await {}
         signal = signals.next().await;

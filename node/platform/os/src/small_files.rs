@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::checked;
+use super::checksum;
 
 /// Replaces a file with this line and its checksum.
 ///
@@ -14,7 +14,7 @@ use super::checked;
 ///
 /// The file cannot be written or synced.
 pub fn write_line(path: &Path, line: &str) -> std::io::Result<()> {
-    write_whole(path, format!("{}\n", checked::seal(line)).as_bytes())
+    write_atomic(path, format!("{}\n", checksum::seal(line)).as_bytes())
 }
 
 /// What [`write_line`] has written. `None`: there is no such file.
@@ -26,7 +26,7 @@ pub fn read_line(path: &Path) -> std::io::Result<Option<String>> {
     match std::fs::read(path) {
         // Bytes that are no text are damage, too.
         Ok(bytes) => {
-            checked::open(String::from_utf8_lossy(&bytes).trim()).map(|line| Some(line.to_owned()))
+            checksum::open(String::from_utf8_lossy(&bytes).trim()).map(|line| Some(line.to_owned()))
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -38,8 +38,8 @@ pub fn read_line(path: &Path) -> std::io::Result<Option<String>> {
 /// # Errors
 ///
 /// The file cannot be written or synced.
-pub fn write_whole(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    write_for(0o666, path, content)
+pub fn write_atomic(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    write_with_mode(0o666, path, content)
 }
 
 /// The same for a file that only the node's user may read.
@@ -48,21 +48,21 @@ pub fn write_whole(path: &Path, content: &[u8]) -> std::io::Result<()> {
 ///
 /// The file cannot be written or synced.
 pub fn write_secret(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    write_for(0o600, path, content)
+    write_with_mode(0o600, path, content)
 }
 
 /// The file gets this mode, without the bits of the user's umask.
-fn write_for(mode: u32, path: &Path, content: &[u8]) -> std::io::Result<()> {
-    let next = path.with_extension("next");
+fn write_with_mode(mode: u32, path: &Path, content: &[u8]) -> std::io::Result<()> {
+    let temp_path = path.with_extension("next");
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(mode)
-        .open(&next)?;
+        .open(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
-    std::fs::rename(&next, path)?;
+    std::fs::rename(&temp_path, path)?;
     path.parent()
-        .map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }

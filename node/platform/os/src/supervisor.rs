@@ -43,11 +43,11 @@ pub const OPEN_FILES: &str = "CALLBOARD_APP_OPEN_FILES";
 /// The grace period if the node has not set [`GRACE_MS`].
 const LEFT_BEHIND_GRACE: Duration = Duration::from_secs(5);
 /// Grace period of the app after the node has ended.
-const GRACE: Duration = Duration::from_secs(2);
+const ORPHAN_GRACE: Duration = Duration::from_secs(2);
 /// Time between two checks for remaining processes in the group.
 const GROUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the remaining processes are killed. They may start new ones meanwhile.
-const KILLS: u32 = 50;
+const MAX_KILL_ROUNDS: u32 = 50;
 /// Without `pidfd` (old kernels, some sandboxes) the supervisor polls app and node this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -67,7 +67,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         eprintln!("callboard: {SUBCOMMAND} is internal; use `callboard run -- <command>`");
         return ExitCode::from(CANNOT_RUN);
     };
-    let parent = ParentProcess::of(node);
+    let parent = ParentProcess::new(node);
     // The supervisor ends its whole process group, so the group must not contain other processes.
     if getpgrp() != getpid() && setpgid(None, None).is_err() {
         eprintln!("callboard: cannot give the app a process group of its own");
@@ -133,7 +133,7 @@ fn supervise(
     let child_fd = i32::try_from(child.id())
         .ok()
         .and_then(Pid::from_raw)
-        .and_then(watch);
+        .and_then(open_pidfd);
     loop {
         if let Ok(Some(status)) = child.try_wait() {
             // A wrapper such as `npm run` ends before its program. A second signal would disturb
@@ -154,12 +154,12 @@ fn supervise(
             .into_iter()
             .flatten()
             .collect();
-        let wait = if fds.len() == 2 {
+        let timeout = if fds.len() == 2 {
             None
         } else {
             Some(POLL_INTERVAL)
         };
-        wait_for(&fds, wait);
+        wait_for(&fds, timeout);
     }
 }
 
@@ -168,13 +168,13 @@ fn supervise(
 fn kill_left_behind(grace: Duration) {
     let checks =
         u32::try_from(grace.as_millis() / GROUP_CHECK_INTERVAL.as_millis()).unwrap_or(u32::MAX);
-    for check in 0..checks.saturating_add(KILLS) {
-        let left = port_holder::others_in_group();
-        if left.is_empty() {
+    for check in 0..checks.saturating_add(MAX_KILL_ROUNDS) {
+        let remaining = port_holder::others_in_group();
+        if remaining.is_empty() {
             return;
         }
         if check >= checks {
-            for pid in left {
+            for pid in remaining {
                 let _ = kill_process(pid, Signal::KILL);
             }
         }
@@ -186,8 +186,8 @@ fn kill_left_behind(grace: Duration) {
 fn end_group(child_fd: Option<&OwnedFd>) {
     let _ = kill_current_process_group(Signal::TERM);
     match child_fd {
-        Some(fd) => wait_for(&[fd], Some(GRACE)),
-        None => std::thread::sleep(GRACE),
+        Some(fd) => wait_for(&[fd], Some(ORPHAN_GRACE)),
+        None => std::thread::sleep(ORPHAN_GRACE),
     }
     let _ = kill_current_process_group(Signal::KILL);
 }
@@ -203,7 +203,7 @@ fn wait_for(fds: &[&OwnedFd], timeout: Option<Duration>) {
     let _ = poll(&mut polled, timeout.as_ref());
 }
 
-fn watch(pid: Pid) -> Option<OwnedFd> {
+fn open_pidfd(pid: Pid) -> Option<OwnedFd> {
     pidfd_open(pid, PidfdFlags::empty()).ok()
 }
 
@@ -214,10 +214,10 @@ struct ParentProcess {
 }
 
 impl ParentProcess {
-    fn of(pid: Pid) -> Self {
+    fn new(pid: Pid) -> Self {
         Self {
             pid,
-            fd: watch(pid),
+            fd: open_pidfd(pid),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The data directories of nodes that keep nothing: temporary folders, removed at exit.
+//! The data directories of nodes that keep nothing: temporary directories, removed at exit.
 
 use std::fs;
 use std::io;
@@ -8,12 +8,12 @@ use tempfile::TempDir;
 
 use super::dir_lock::{LOCK, lock_if_free};
 
-/// How the names of these folders begin, and no folder that a user has named.
+/// How the names of these directories begin, and no directory that a user has named.
 const PREFIX: &str = "callboard-ephemeral-";
 
-/// Makes a folder below `parent`, and removes those of nodes that were killed. Otherwise a node
+/// Makes a directory below `parent`, and removes those of nodes that were killed. Otherwise a node
 /// that is killed again and again, as in a container with too little memory, would fill the disk.
-pub fn make(parent: &Path) -> io::Result<TempDir> {
+pub fn create(parent: &Path) -> io::Result<TempDir> {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_temporary = entry
             .file_name()
@@ -28,11 +28,11 @@ pub fn make(parent: &Path) -> io::Result<TempDir> {
     tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)
 }
 
-/// Whether the node of this folder has ended. One that is just starting has not signed its lock
+/// Whether the node of this directory has ended. One that is just starting has not signed its lock
 /// yet.
-fn is_left_behind(folder: &Path) -> bool {
-    let is_signed = fs::metadata(folder.join(LOCK)).is_ok_and(|lock| lock.len() > 0);
-    is_signed && matches!(lock_if_free(folder), Ok(Some(_)))
+fn is_left_behind(directory: &Path) -> bool {
+    let has_holder = fs::metadata(directory.join(LOCK)).is_ok_and(|lock| lock.len() > 0);
+    has_holder && matches!(lock_if_free(directory), Ok(Some(_)))
 }
 
 #[cfg(test)]
@@ -42,18 +42,18 @@ mod tests {
     #[test]
     fn only_folders_of_nodes_that_have_ended_are_removed() {
         let parent = tempfile::tempdir().unwrap();
-        let folder = |name: &str, lock: &str| {
+        let directory = |name: &str, lock: &str| {
             let path = parent.path().join(name);
             fs::create_dir(&path).unwrap();
             fs::write(path.join(LOCK), lock).unwrap();
             path
         };
-        let ended = folder("callboard-ephemeral-a", "process 1");
-        let running = folder("callboard-ephemeral-b", "process 2");
-        let starting = folder("callboard-ephemeral-c", "");
-        let named = folder("callboard-data", "process 3");
+        let ended = directory("callboard-ephemeral-a", "process 1");
+        let running = directory("callboard-ephemeral-b", "process 2");
+        let starting = directory("callboard-ephemeral-c", "");
+        let named = directory("callboard-data", "process 3");
         let _lock = lock_if_free(&running).unwrap().expect("it is free");
-        let made = make(parent.path()).unwrap();
+        let made = create(parent.path()).unwrap();
         assert!(!ended.exists());
         assert!(
             [&running, &starting, &named]

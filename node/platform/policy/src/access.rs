@@ -26,7 +26,7 @@ use serde::Deserialize;
 /// The trust domain of nodes whose configuration names none.
 pub const DEFAULT_TRUST_DOMAIN: &str = "public";
 
-/// `spec.accessControl` of a Configuration resource, as it is written. [`AccessList::read`] checks
+/// `spec.accessControl` of a Configuration resource, as it is written. [`AccessList::from_spec`] checks
 /// it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
@@ -38,7 +38,7 @@ pub struct AccessSpec {
 
 impl AccessSpec {
     /// The first rule that would have no effect.
-    pub fn fault(&self) -> Option<String> {
+    pub fn find_ineffective_rule(&self) -> Option<String> {
         let mut seen = BTreeMap::new();
         self.policies.iter().flatten().find_map(|policy| {
             let app = &policy.app_id;
@@ -50,7 +50,7 @@ impl AccessSpec {
             }
             let operations = policy.operations.iter().flatten();
             let denying = operations
-                .filter(|operation| AccessAction::read(&operation.action) == AccessAction::Deny);
+                .filter(|operation| AccessAction::parse(&operation.action) == AccessAction::Deny);
             let mut verbs = denying.flat_map(|operation| operation.http_verb.iter().flatten());
             let unknown = verbs.find(|verb| {
                 !VERBS
@@ -146,7 +146,7 @@ enum AccessAction {
 
 impl AccessAction {
     /// Every text but `allow` denies.
-    fn read(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         if text.eq_ignore_ascii_case("allow") {
             AccessAction::Allow
         } else {
@@ -154,8 +154,8 @@ impl AccessAction {
         }
     }
 
-    fn given(text: &str) -> Option<Self> {
-        (!text.is_empty()).then(|| Self::read(text))
+    fn parse_optional(text: &str) -> Option<Self> {
+        (!text.is_empty()).then(|| Self::parse(text))
     }
 }
 
@@ -177,20 +177,20 @@ struct AppPolicy {
 /// One name on the path of an operation.
 #[derive(Debug, Clone, PartialEq)]
 struct OperationNode {
-    name: OperationName,
+    name: OperationSegment,
     /// The rule of the operation that ends here.
     rule: Option<AccessRule>,
-    below: Vec<OperationNode>,
+    children: Vec<OperationNode>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum OperationName {
+enum OperationSegment {
     /// `*`
     One,
     /// `**`
     Any,
     /// A name, with or without a `*` in it; `folded` is the same in lower case.
-    Like { exact: String, folded: String },
+    Pattern { exact: String, folded: String },
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -201,7 +201,7 @@ struct AccessRule {
 
 impl AccessList {
     /// A list that denies every call.
-    pub fn closed() -> Self {
+    pub fn deny_all() -> Self {
         Self {
             default: AccessAction::Deny,
             policies: BTreeMap::new(),
@@ -213,22 +213,23 @@ impl AccessList {
     /// # Errors
     ///
     /// A policy lacks its app id, namespace or trust domain.
-    pub fn read(spec: &AccessSpec) -> Result<Option<Self>, IncompleteIdentity> {
-        let given = spec.policies.as_deref().unwrap_or_default();
-        if spec.trust_domain.is_empty() && spec.default_action.is_empty() && given.is_empty() {
+    pub fn from_spec(spec: &AccessSpec) -> Result<Option<Self>, IncompleteIdentity> {
+        let policy_specs = spec.policies.as_deref().unwrap_or_default();
+        if spec.trust_domain.is_empty() && spec.default_action.is_empty() && policy_specs.is_empty()
+        {
             return Ok(None);
         }
-        let lacking = |lacks: fn(&PolicySpec) -> bool| {
-            given
+        let apps_where = |predicate: fn(&PolicySpec) -> bool| {
+            policy_specs
                 .iter()
-                .filter(|policy| lacks(policy))
+                .filter(|policy| predicate(policy))
                 .map(|policy| policy.app_id.clone())
                 .collect::<Vec<_>>()
         };
         let incomplete = IncompleteIdentity {
-            no_trust_domain: lacking(|policy| policy.trust_domain.is_empty()),
-            no_namespace: lacking(|policy| policy.namespace.is_empty()),
-            no_name: given.iter().any(|policy| policy.app_id.is_empty()),
+            no_trust_domain: apps_where(|policy| policy.trust_domain.is_empty()),
+            no_namespace: apps_where(|policy| policy.namespace.is_empty()),
+            no_name: policy_specs.iter().any(|policy| policy.app_id.is_empty()),
         };
         if incomplete.no_name
             || !incomplete.no_namespace.is_empty()
@@ -239,21 +240,21 @@ impl AccessList {
         // Without a default action, a list denies, unless it says explicitly that it has no
         // policies.
         let is_empty = spec.policies.as_ref().is_some_and(Vec::is_empty);
-        let unsaid = if is_empty {
+        let implicit_default = if is_empty {
             AccessAction::Allow
         } else {
             AccessAction::Deny
         };
         let mut policies: BTreeMap<String, BTreeMap<String, AppPolicy>> = BTreeMap::new();
-        for policy in given {
-            let read = AppPolicy::read(policy);
+        for policy in policy_specs {
+            let app_policy = AppPolicy::from_spec(policy);
             policies
                 .entry(policy.namespace.clone())
                 .or_default()
-                .insert(policy.app_id.clone(), read);
+                .insert(policy.app_id.clone(), app_policy);
         }
         Ok(Some(Self {
-            default: AccessAction::given(&spec.default_action).unwrap_or(unsaid),
+            default: AccessAction::parse_optional(&spec.default_action).unwrap_or(implicit_default),
             policies,
         }))
     }
@@ -271,7 +272,7 @@ impl AccessList {
     }
 
     /// Whether the caller has a policy of its own. The default action decides for all others.
-    pub fn names(&self, caller: Option<&CallerIdentity>) -> bool {
+    pub fn has_policy_for(&self, caller: Option<&CallerIdentity>) -> bool {
         self.policy(caller).is_some()
     }
 
@@ -283,16 +284,16 @@ impl AccessList {
 }
 
 impl AppPolicy {
-    fn read(spec: &PolicySpec) -> Self {
+    fn from_spec(spec: &PolicySpec) -> Self {
         let mut operations = Vec::new();
         for operation in spec.operations.iter().flatten() {
-            let names: Vec<&str> = operation.name.trim_matches('/').split('/').collect();
-            let rule = rule_at(&mut operations, &names);
-            let action = AccessAction::read(&operation.action);
+            let segments: Vec<&str> = operation.name.trim_matches('/').split('/').collect();
+            let rule = rule_entry(&mut operations, &segments);
+            let action = AccessAction::parse(&operation.action);
             // If an operation is written twice, the stricter action counts.
-            let stricter = |known: AccessAction| {
-                if known == AccessAction::Deny {
-                    known
+            let stricter = |existing: AccessAction| {
+                if existing == AccessAction::Deny {
+                    existing
                 } else {
                     action
                 }
@@ -312,13 +313,13 @@ impl AppPolicy {
                 }
             }
             for verb in verbs {
-                let known = rule.verbs.entry(verb).or_insert(action);
-                *known = stricter(*known);
+                let existing = rule.verbs.entry(verb).or_insert(action);
+                *existing = stricter(*existing);
             }
         }
         Self {
             trust_domain: spec.trust_domain.clone(),
-            default: AccessAction::given(&spec.default_action),
+            default: AccessAction::parse_optional(&spec.default_action),
             operations,
         }
     }
@@ -328,8 +329,8 @@ impl AppPolicy {
         match operation {
             CalledOperation::Http { path, verb } => {
                 let path = path.to_lowercase();
-                let names: Vec<&str> = path.split('/').collect();
-                let verbs = &find(&self.operations, &names, LetterCase::Folded)?.verbs;
+                let segments: Vec<&str> = path.split('/').collect();
+                let verbs = &find_rule(&self.operations, &segments, LetterCase::Folded)?.verbs;
                 // Some apps read `post` as `POST`.
                 let denied = verbs
                     .get(&verb.to_ascii_uppercase())
@@ -345,8 +346,8 @@ impl AppPolicy {
                     .copied()
             }
             CalledOperation::Grpc { method } => {
-                let names: Vec<&str> = method.split('/').collect();
-                find(&self.operations, &names, LetterCase::Exact).map(|rule| rule.action)
+                let segments: Vec<&str> = method.split('/').collect();
+                find_rule(&self.operations, &segments, LetterCase::Exact).map(|rule| rule.action)
             }
         }
     }
@@ -361,69 +362,71 @@ enum LetterCase {
 }
 
 /// The rule of an operation. Inserts its names if they do not exist.
-fn rule_at<'a>(nodes: &'a mut Vec<OperationNode>, names: &[&str]) -> &'a mut Option<AccessRule> {
-    let (name, rest) = names
+fn rule_entry<'a>(
+    nodes: &'a mut Vec<OperationNode>,
+    segments: &[&str],
+) -> &'a mut Option<AccessRule> {
+    let (name, rest) = segments
         .split_first()
-        .map_or(("", names), |(name, rest)| (*name, rest));
-    let name = OperationName::read(name);
-    let at = nodes
+        .map_or(("", segments), |(name, rest)| (*name, rest));
+    let name = OperationSegment::parse(name);
+    let index = nodes
         .iter()
         .position(|node| node.name == name)
         .unwrap_or_else(|| {
             nodes.push(OperationNode {
                 name,
                 rule: None,
-                below: Vec::new(),
+                children: Vec::new(),
             });
             nodes.len() - 1
         });
-    let node = &mut nodes[at];
+    let node = &mut nodes[index];
     if rest.is_empty() {
         &mut node.rule
     } else {
-        rule_at(&mut node.below, rest)
+        rule_entry(&mut node.children, rest)
     }
 }
 
-fn find<'a>(
+fn find_rule<'a>(
     nodes: &'a [OperationNode],
-    names: &[&str],
+    segments: &[&str],
     case: LetterCase,
 ) -> Option<&'a AccessRule> {
-    let (name, rest) = names.split_first()?;
+    let (name, rest) = segments.split_first()?;
     let is_last = rest.is_empty();
     // An operation further down may fit if this one does not: `/orders/new` beside
     // `/orders/*/items`.
     nodes
         .iter()
-        .filter(|node| node.fits(name, is_last, case))
+        .filter(|node| node.matches(name, is_last, case))
         .find_map(|node| {
             // A single `*` covers one more name, not several.
             if let Some(rule) = node
                 .rule
                 .as_ref()
-                .filter(|_| is_last || node.name != OperationName::One)
+                .filter(|_| is_last || node.name != OperationSegment::One)
             {
                 return Some(rule);
             }
             if is_last {
                 // `/orders/*` also covers `/orders`, unless another operation does.
-                let wild = node
-                    .below
-                    .iter()
-                    .find(|node| matches!(node.name, OperationName::One | OperationName::Any))?;
-                return wild.rule.as_ref();
+                let wildcard = node.children.iter().find(|node| {
+                    matches!(node.name, OperationSegment::One | OperationSegment::Any)
+                })?;
+                return wildcard.rule.as_ref();
             }
-            find(&node.below, rest, case)
+            find_rule(&node.children, rest, case)
         })
 }
 
 impl OperationNode {
-    fn fits(&self, name: &str, is_last: bool, case: LetterCase) -> bool {
+    fn matches(&self, name: &str, is_last: bool, case: LetterCase) -> bool {
         match &self.name {
-            OperationName::One => is_last || !self.below.is_empty(),
-            OperationName::Any => true,
-            OperationName::Like { exact, folded } => is_like(
+            OperationSegment::One => is_last || !self.children.is_empty(),
+            OperationSegment::Any => true,
+            OperationSegment::Pattern { exact, folded } => matches_pattern(
                 name,
                 if case == LetterCase::Exact {
                     exact
@@ -435,12 +438,12 @@ impl OperationNode {
     }
 }
 
-impl OperationName {
-    fn read(text: &str) -> Self {
+impl OperationSegment {
+    fn parse(text: &str) -> Self {
         match text {
-            "*" => OperationName::One,
-            "**" => OperationName::Any,
-            text => OperationName::Like {
+            "*" => OperationSegment::One,
+            "**" => OperationSegment::Any,
+            text => OperationSegment::Pattern {
                 exact: text.to_owned(),
                 folded: text.to_lowercase(),
             },
@@ -449,7 +452,7 @@ impl OperationName {
 }
 
 /// Whether a name matches a pattern, in which each `*` covers any letters or none.
-fn is_like(name: &str, pattern: &str) -> bool {
+fn matches_pattern(name: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();
     let Some(mut rest) = name.strip_prefix(first) else {
@@ -460,10 +463,10 @@ fn is_like(name: &str, pattern: &str) -> bool {
     };
     // The earliest match of each part leaves the most text for the later parts.
     for part in parts {
-        let Some(at) = rest.find(part) else {
+        let Some(index) = rest.find(part) else {
             return false;
         };
-        rest = &rest[at + part.len()..];
+        rest = &rest[index + part.len()..];
     }
     rest.ends_with(last)
 }

@@ -12,12 +12,12 @@
 //! | drop empty names and `.` | most of them |
 //!
 //! The node does not know the server. So it decides on all [`readings`], and refuses a path if they
-//! lead to different decisions ([`agreed`]). A path with `..` in any reading ([`climbs`]) is
+//! lead to different decisions ([`evaluate_unambiguous`]). A path with `..` in any reading ([`has_traversal`]) is
 //! refused whatever the rules are.
 //!
 //! Express and ASP.NET also ignore the case of letters, and a slash at the end. These are no
 //! further readings of the path, because they change how a rule is read, too. A rule that guards a
-//! path compares both sides [`folded`].
+//! path compares both sides [`fold_case`].
 //!
 //! Source: RFC 3986, sections 3.3 and 7.3; CWE-436, "Interpretation Conflict".
 
@@ -49,7 +49,7 @@ pub fn is_plain(path: &str) -> bool {
         |byte: u8| matches!(byte, b'%' | b'\\' | b';' | b'?' | b'#') || !byte.is_ascii_graphic();
     !path.bytes().any(is_special)
         && !path.contains("//")
-        && !path.split('/').any(|name| name == ".")
+        && !path.split('/').any(|segment| segment == ".")
 }
 
 /// All readings, decoded, each once. They keep `..`. The first one has the names that the client
@@ -60,30 +60,30 @@ pub fn readings(path: &str) -> Vec<Cow<'_, str>> {
     }
     let decoded = |path: &str| {
         [
-            decode_names(path),
+            decode_segments(path),
             decode(path),
             decode_fully(path).into_owned(),
         ]
     };
     let mut all = Vec::new();
-    add_new(
+    extend_unique(
         &mut all,
-        [decoded(path), decoded(&bare_names(path))].concat(),
+        [decoded(path), decoded(&strip_parameters(path))].concat(),
     );
-    for step in [before_query, with_slashes, bare_names] {
+    for step in [strip_query, replace_backslashes, strip_parameters] {
         let more = all.iter().map(|reading| step(reading)).collect();
-        add_new(&mut all, more);
+        extend_unique(&mut all, more);
     }
     all.into_iter().map(Cow::Owned).collect()
 }
 
 /// Whether a reading has the name `..`. A server could then leave the part of its paths that a rule
 /// has allowed.
-pub fn climbs(path: &str) -> bool {
+pub fn has_traversal(path: &str) -> bool {
     path.contains(['.', '%'])
         && readings(path)
             .iter()
-            .any(|reading| reading.split('/').any(|name| name == ".."))
+            .any(|reading| reading.split('/').any(|segment| segment == ".."))
 }
 
 /// The result of `rule` for the path as it was sent. The rule may be written with escapes, or
@@ -92,7 +92,10 @@ pub fn climbs(path: &str) -> bool {
 /// # Errors
 ///
 /// The rule has another result for one of the readings.
-pub fn agreed(path: &str, rule: impl Fn(&str) -> bool) -> Result<bool, AmbiguousPath> {
+pub fn evaluate_unambiguous(
+    path: &str,
+    rule: impl Fn(&str) -> bool,
+) -> Result<bool, AmbiguousPath> {
     let as_sent = rule(path);
     if is_plain(path) {
         return Ok(as_sent);
@@ -100,9 +103,10 @@ pub fn agreed(path: &str, rule: impl Fn(&str) -> bool) -> Result<bool, Ambiguous
     let holds =
         |reading: &str| rule(reading) || rule(&utf8_percent_encode(reading, ESCAPED).to_string());
     // A reading that has the names of the sent path is only another spelling of it.
-    let same_names = decode_names(path);
-    let agrees =
-        |reading: &Cow<'_, str>| (as_sent && *reading == same_names) || holds(reading) == as_sent;
+    let same_segments = decode_segments(path);
+    let agrees = |reading: &Cow<'_, str>| {
+        (as_sent && *reading == same_segments) || holds(reading) == as_sent
+    };
     if readings(path).iter().all(agrees) {
         Ok(as_sent)
     } else {
@@ -117,7 +121,7 @@ pub fn agreed(path: &str, rule: impl Fn(&str) -> bool) -> Result<bool, Ambiguous
 /// # Errors
 ///
 /// As [`names::check_id`], or [`names::Error::Ambiguous`].
-pub fn check_outside_id(id: &str) -> Result<(), names::Error> {
+pub fn check_external_id(id: &str) -> Result<(), names::Error> {
     names::check_id(id)?;
     if readings(id) == [id] {
         Ok(())
@@ -128,7 +132,7 @@ pub fn check_outside_id(id: &str) -> Result<(), names::Error> {
 
 /// The text as a server that ignores case compares it. Some servers compare capital letters, so `ſ`
 /// counts as `s`.
-pub fn folded(text: &str) -> Cow<'_, str> {
+pub fn fold_case(text: &str) -> Cow<'_, str> {
     let is_folded = text
         .bytes()
         .all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
@@ -158,8 +162,8 @@ pub fn decode_fully(text: &str) -> Cow<'_, str> {
     Cow::Owned(String::from_utf8_lossy(&decoded).into_owned())
 }
 
-fn add_new(all: &mut Vec<String>, more: Vec<String>) {
-    for reading in more.iter().map(|reading| without_empty_names(reading)) {
+fn extend_unique(all: &mut Vec<String>, more: Vec<String>) {
+    for reading in more.iter().map(|reading| remove_empty_segments(reading)) {
         if !all.contains(&reading) {
             all.push(reading);
         }
@@ -170,44 +174,44 @@ fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-fn decode_names(path: &str) -> String {
+fn decode_segments(path: &str) -> String {
     path.split('/')
-        .map(|name| decode(name).replace('/', "%2F"))
+        .map(|segment| decode(segment).replace('/', "%2F"))
         .collect::<Vec<_>>()
         .join("/")
 }
 
-fn before_query(path: &str) -> String {
+fn strip_query(path: &str) -> String {
     path.split(['?', '#', '\0'])
         .next()
         .unwrap_or_default()
         .to_owned()
 }
 
-fn with_slashes(path: &str) -> String {
+fn replace_backslashes(path: &str) -> String {
     path.replace('\\', "/")
 }
 
-fn bare_names(path: &str) -> String {
-    let names = path
+fn strip_parameters(path: &str) -> String {
+    let segments = path
         .split('/')
-        .map(|name| name.split(';').next().unwrap_or_default().trim_ascii());
-    names.collect::<Vec<_>>().join("/")
+        .map(|segment| segment.split(';').next().unwrap_or_default().trim_ascii());
+    segments.collect::<Vec<_>>().join("/")
 }
 
 /// A slash at the beginning or the end stays.
-fn without_empty_names(path: &str) -> String {
-    let names: Vec<&str> = path
+fn remove_empty_segments(path: &str) -> String {
+    let segments: Vec<&str> = path
         .split('/')
-        .filter(|name| !matches!(*name, "" | "."))
+        .filter(|segment| !matches!(*segment, "" | "."))
         .collect();
     let begin = if path.starts_with('/') { "/" } else { "" };
-    let end = if !names.is_empty() && (path.ends_with('/') || path.ends_with("/.")) {
+    let end = if !segments.is_empty() && (path.ends_with('/') || path.ends_with("/.")) {
         "/"
     } else {
         ""
     };
-    format!("{begin}{}{end}", names.join("/"))
+    format!("{begin}{}{end}", segments.join("/"))
 }
 
 #[cfg(test)]
@@ -250,7 +254,7 @@ mod tests {
             "..%00",
             "..%3F",
         ] {
-            assert!(climbs(&format!("/public/{name}/admin")), "{name}");
+            assert!(has_traversal(&format!("/public/{name}/admin")), "{name}");
         }
         for path in [
             "/public%2F..%2Fadmin",
@@ -259,7 +263,7 @@ mod tests {
             "/ng/..%2fadmin",
             "..",
         ] {
-            assert!(climbs(path), "{path}");
+            assert!(has_traversal(path), "{path}");
         }
         for path in [
             "/a..b/c",
@@ -270,7 +274,7 @@ mod tests {
             "/a;..",
             "",
         ] {
-            assert!(!climbs(path), "{path}");
+            assert!(!has_traversal(path), "{path}");
         }
     }
 
@@ -292,7 +296,7 @@ mod tests {
             ("/caf%C3%A9/", "/café/x", Err(AmbiguousPath)),
         ] {
             assert_eq!(
-                agreed(path, |path| path.starts_with(prefix)),
+                evaluate_unambiguous(path, |path| path.starts_with(prefix)),
                 expected,
                 "{prefix} {path}"
             );
@@ -310,13 +314,13 @@ mod tests {
             "100%",
             "a..b",
         ] {
-            assert_eq!(check_outside_id(id), Ok(()), "{id}");
+            assert_eq!(check_external_id(id), Ok(()), "{id}");
         }
         for id in [
             "%61nn", "%2561nn", "%2e%2e", "x%2Fann", "ann;x", "ann ", " ann", "a/b", "a\\b", "a?",
             "a#", "..",
         ] {
-            assert!(check_outside_id(id).is_err(), "{id}");
+            assert!(check_external_id(id).is_err(), "{id}");
         }
     }
 
@@ -325,7 +329,7 @@ mod tests {
         fn a_path_that_does_not_climb_keeps_its_first_name_in_every_reading(rest in "([a./;\\\\ ]|%2[eEfF5]|%5c|%3[bf]){0,12}") {
             let path = format!("/public/{rest}");
             let is_inside = |reading: &Cow<'_, str>| reading.starts_with("/public/") && !reading.contains("/../");
-            prop_assert!(climbs(&path) || readings(&path).iter().all(is_inside));
+            prop_assert!(has_traversal(&path) || readings(&path).iter().all(is_inside));
         }
     }
 }

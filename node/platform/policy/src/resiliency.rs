@@ -28,15 +28,15 @@ use spec::{BreakerScope, ResiliencyResource, TargetPolicies};
 
 /// How many breakers are kept if a resource does not say it: one per method of an app, one per
 /// actor of an actor type.
-const BREAKERS_OF_APP: usize = 100;
-const BREAKERS_OF_ACTORS: usize = 5_000;
+const DEFAULT_APP_BREAKERS: usize = 100;
+const DEFAULT_ACTOR_BREAKERS: usize = 5_000;
 
 /// The policy for the search for an app that has no node. A resource may replace it, but not with
 /// fewer retries.
-const BUILT_IN: &str = "DaprBuiltInServiceRetries";
+const LOOKUP_RETRY_POLICY: &str = "DaprBuiltInServiceRetries";
 /// Other built-in policies of Dapr's runtime. They have no effect here, because no retry is needed
 /// or the reminder has its own.
-const WITHOUT_EFFECT: [&str; 3] = [
+const IGNORED_BUILT_INS: [&str; 3] = [
     "DaprBuiltInActorRetries",
     "DaprBuiltInActorReminderRetries",
     "DaprBuiltInInitializationRetries",
@@ -68,7 +68,7 @@ pub struct ResiliencyRule {
     /// Only for actors: which of them share a breaker.
     pub scope: BreakerScope,
     /// Breakers kept at a time.
-    pub breakers: usize,
+    pub max_breakers: usize,
 }
 
 /// The rules of one kind of target.
@@ -82,7 +82,7 @@ pub struct TargetRules<T = ResiliencyRule> {
 
 impl<T> TargetRules<T> {
     /// The rule of an app id or an actor type: its own, or the default one.
-    pub fn of(&self, target: &str) -> Option<&T> {
+    pub fn get(&self, target: &str) -> Option<&T> {
         self.named.get(target).or(self.others.as_ref())
     }
 
@@ -92,14 +92,14 @@ impl<T> TargetRules<T> {
     }
 
     /// The same targets, with each rule converted.
-    pub fn map<U>(self, mut to: impl FnMut(T) -> U) -> TargetRules<U> {
+    pub fn map<U>(self, mut convert: impl FnMut(T) -> U) -> TargetRules<U> {
         TargetRules {
             named: self
                 .named
                 .into_iter()
-                .map(|(name, rule)| (name, to(rule)))
+                .map(|(name, rule)| (name, convert(rule)))
                 .collect(),
-            others: self.others.map(to),
+            others: self.others.map(convert),
         }
     }
 }
@@ -116,12 +116,12 @@ pub struct ComponentRules<T = ResiliencyRule> {
 
 impl<T> ComponentRules<T> {
     /// The rule of a pub/sub component: its own, or the default one.
-    pub fn of_pubsub(&self, name: &str) -> Option<&T> {
+    pub fn for_pubsub(&self, name: &str) -> Option<&T> {
         self.named.get(name).or(self.pubsubs.as_ref())
     }
 
     /// The rule of a binding: its own, or the default one.
-    pub fn of_binding(&self, name: &str) -> Option<&T> {
+    pub fn for_binding(&self, name: &str) -> Option<&T> {
         self.named.get(name).or(self.bindings.as_ref())
     }
 
@@ -134,15 +134,15 @@ impl<T> ComponentRules<T> {
     }
 
     /// The same components, with each rule converted.
-    pub fn map<U>(self, to: impl Fn(T) -> U) -> ComponentRules<U> {
+    pub fn map<U>(self, convert: impl Fn(T) -> U) -> ComponentRules<U> {
         ComponentRules {
             named: self
                 .named
                 .into_iter()
-                .map(|(name, rule)| (name, to(rule)))
+                .map(|(name, rule)| (name, convert(rule)))
                 .collect(),
-            pubsubs: self.pubsubs.map(&to),
-            bindings: self.bindings.map(to),
+            pubsubs: self.pubsubs.map(&convert),
+            bindings: self.bindings.map(convert),
         }
     }
 }
@@ -169,8 +169,8 @@ pub struct ResiliencyPolicies {
 
 impl ResiliencyPolicies {
     /// From the resources in their order.
-    pub fn of<'a>(resources: impl IntoIterator<Item = &'a ResiliencyResource>) -> Self {
-        let mut all = ResiliencyResource::default();
+    pub fn from_resources<'a>(resources: impl IntoIterator<Item = &'a ResiliencyResource>) -> Self {
+        let mut merged = ResiliencyResource::default();
         for resource in resources {
             let ResiliencyResource {
                 name,
@@ -182,35 +182,43 @@ impl ResiliencyPolicies {
                 inbound,
                 outbound,
             } = resource.clone();
-            all.name = name;
-            all.timeouts.extend(timeouts);
-            all.retries.extend(retries);
-            all.breakers.extend(breakers);
-            all.apps.extend(apps);
-            all.actors.extend(actors);
-            all.inbound.extend(inbound);
-            all.outbound.extend(outbound);
+            merged.name = name;
+            merged.timeouts.extend(timeouts);
+            merged.retries.extend(retries);
+            merged.breakers.extend(breakers);
+            merged.apps.extend(apps);
+            merged.actors.extend(actors);
+            merged.inbound.extend(inbound);
+            merged.outbound.extend(outbound);
         }
         let mut missing = Vec::new();
-        let apps = all.rules("App", "app", &all.apps, BREAKERS_OF_APP, &mut missing);
-        let actors = all.rules(
-            "Actor",
-            "actor",
-            &all.actors,
-            BREAKERS_OF_ACTORS,
+        let apps = merged.rules(
+            "App",
+            "app",
+            &merged.apps,
+            DEFAULT_APP_BREAKERS,
             &mut missing,
         );
-        let inbound = all.component_rules("Inbound", &all.inbound, &mut missing);
-        let outbound = all.component_rules("Outbound", &all.outbound, &mut missing);
-        let mut lookup_retry = all
+        let actors = merged.rules(
+            "Actor",
+            "actor",
+            &merged.actors,
+            DEFAULT_ACTOR_BREAKERS,
+            &mut missing,
+        );
+        let inbound = merged.component_rules("Inbound", &merged.inbound, &mut missing);
+        let outbound = merged.component_rules("Outbound", &merged.outbound, &mut missing);
+        let mut lookup_retry = merged
             .retries
-            .get(BUILT_IN)
+            .get(LOOKUP_RETRY_POLICY)
             .unwrap_or(&DEFAULT_LOOKUP_RETRY)
             .clone();
-        lookup_retry.most = lookup_retry.most.map(|most| most.max(MIN_LOOKUP_RETRIES));
-        let without_effect = WITHOUT_EFFECT
+        lookup_retry.max_retries = lookup_retry
+            .max_retries
+            .map(|max| max.max(MIN_LOOKUP_RETRIES));
+        let without_effect = IGNORED_BUILT_INS
             .into_iter()
-            .filter(|name| all.retries.contains_key(*name))
+            .filter(|name| merged.retries.contains_key(*name))
             .collect();
         Self {
             apps,
@@ -230,13 +238,13 @@ impl ResiliencyResource {
         level: &str,
         kind: &str,
         targets: &BTreeMap<String, TargetPolicies>,
-        breakers: usize,
+        max_breakers: usize,
         missing: &mut Vec<String>,
     ) -> TargetRules {
-        let named = self.named_rules(kind, targets, breakers, missing);
+        let named = self.named_rules(kind, targets, max_breakers, missing);
         TargetRules {
             named,
-            others: self.default_rule(&[level], kind, breakers),
+            others: self.default_rule(&[level], kind, max_breakers),
         }
     }
 
@@ -247,20 +255,20 @@ impl ResiliencyResource {
         targets: &BTreeMap<String, TargetPolicies>,
         missing: &mut Vec<String>,
     ) -> ComponentRules {
-        let of_all = format!("Component{direction}");
-        let of_type = |level: &str, kind: &str| {
-            let own = format!("{level}{of_all}");
+        let direction_level = format!("Component{direction}");
+        let default_for = |level: &str, kind: &str| {
+            let type_level = format!("{level}{direction_level}");
             self.default_rule(
-                &[own.as_str(), of_all.as_str(), "Component"],
+                &[type_level.as_str(), direction_level.as_str(), "Component"],
                 kind,
-                BREAKERS_OF_APP,
+                DEFAULT_APP_BREAKERS,
             )
         };
         let named = self.named_rules("component", targets, 1, missing);
         ComponentRules {
             named,
-            pubsubs: of_type("Pubsub", "pubsub"),
-            bindings: of_type("Binding", "binding"),
+            pubsubs: default_for("Pubsub", "pubsub"),
+            bindings: default_for("Binding", "binding"),
         }
     }
 
@@ -268,11 +276,11 @@ impl ResiliencyResource {
         &self,
         kind: &str,
         targets: &BTreeMap<String, TargetPolicies>,
-        breakers: usize,
+        max_breakers: usize,
         missing: &mut Vec<String>,
     ) -> BTreeMap<String, ResiliencyRule> {
         let named = targets.iter().map(|(name, target)| {
-            let known = [
+            let undefined = [
                 target
                     .timeout
                     .as_ref()
@@ -286,32 +294,38 @@ impl ResiliencyResource {
                     .as_ref()
                     .filter(|name| !self.breakers.contains_key(*name)),
             ];
-            missing.extend(known.into_iter().flatten().cloned());
+            missing.extend(undefined.into_iter().flatten().cloned());
             (
                 name.clone(),
-                self.rule(format!("{kind}_{name}"), target, breakers),
+                self.rule(format!("{kind}_{name}"), target, max_breakers),
             )
         });
         named.collect()
     }
 
     /// The rule of the targets that no resource names. The closest of the `levels` comes first.
-    fn default_rule(&self, levels: &[&str], kind: &str, breakers: usize) -> Option<ResiliencyRule> {
+    fn default_rule(
+        &self,
+        levels: &[&str],
+        kind: &str,
+        max_breakers: usize,
+    ) -> Option<ResiliencyRule> {
         let others = TargetPolicies {
             resource: self.name.clone(),
-            timeout: default(levels, "TimeoutPolicy", &self.timeouts),
-            retry: default(levels, "RetryPolicy", &self.retries),
-            breaker: default(levels, "CircuitBreakerPolicy", &self.breakers),
+            timeout: find_default(levels, "TimeoutPolicy", &self.timeouts),
+            retry: find_default(levels, "RetryPolicy", &self.retries),
+            breaker: find_default(levels, "CircuitBreakerPolicy", &self.breakers),
             ..TargetPolicies::default()
         };
-        let is_any = others.timeout.is_some() || others.retry.is_some() || others.breaker.is_some();
-        is_any.then(|| ResiliencyRule {
+        let has_default =
+            others.timeout.is_some() || others.retry.is_some() || others.breaker.is_some();
+        has_default.then(|| ResiliencyRule {
             is_named: false,
-            ..self.rule(kind.to_owned(), &others, breakers)
+            ..self.rule(kind.to_owned(), &others, max_breakers)
         })
     }
 
-    fn rule(&self, target: String, names: &TargetPolicies, breakers: usize) -> ResiliencyRule {
+    fn rule(&self, target: String, names: &TargetPolicies, max_breakers: usize) -> ResiliencyRule {
         let timeout = names
             .timeout
             .as_ref()
@@ -330,16 +344,20 @@ impl ResiliencyResource {
                 .as_ref()
                 .and_then(|name| self.breakers.get(name).cloned()),
             scope: names.scope,
-            breakers: names.breakers.unwrap_or(breakers),
+            max_breakers: names.max_breakers.unwrap_or(max_breakers),
         }
     }
 }
 
 /// The name of the default policy that exists: of this kind of target, or of all.
-fn default<T>(levels: &[&str], what: &str, policies: &BTreeMap<String, T>) -> Option<String> {
+fn find_default<T>(
+    levels: &[&str],
+    suffix: &str,
+    policies: &BTreeMap<String, T>,
+) -> Option<String> {
     levels
         .iter()
         .chain(&[""])
-        .map(|level| format!("Default{level}{what}"))
+        .map(|level| format!("Default{level}{suffix}"))
         .find(|name| policies.contains_key(name))
 }

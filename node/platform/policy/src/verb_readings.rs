@@ -21,7 +21,7 @@ pub const MAX_OTHER_VERBS: usize = 2;
 
 /// A parameter counts with so many verbs, and each with so many letters. A form may have megabytes.
 const MAX_LISTED: usize = 16;
-const MAX_LETTERS: usize = 64;
+const MAX_VERB_CHARS: usize = 64;
 
 const OVERRIDES: [&str; 3] = [
     "x-http-method-override",
@@ -37,9 +37,13 @@ pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
     query: &str,
 ) -> BTreeSet<String> {
     let mut verbs = BTreeSet::new();
-    let mut add =
-        |list: &str| verbs.extend(list.split(',').map(|named| named.trim().to_uppercase()));
-    if verb.bytes().any(|letter| letter.is_ascii_lowercase()) {
+    let mut add = |list: &str| {
+        verbs.extend(
+            list.split(',')
+                .map(|candidate| candidate.trim().to_uppercase()),
+        )
+    };
+    if verb.bytes().any(|byte| byte.is_ascii_lowercase()) {
         add(verb);
     }
     for (_, value) in headers
@@ -48,24 +52,26 @@ pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
     {
         add(&String::from_utf8_lossy(value.as_ref()));
     }
-    verbs.extend(named_verbs(query.as_bytes()));
-    besides(verb, verbs)
+    verbs.extend(method_parameters(query.as_bytes()));
+    normalize_others(verb, verbs)
 }
 
 /// As [`other_verbs`], for a URL-encoded body. It stops when it has more than [`MAX_OTHER_VERBS`].
 pub fn verbs_in_form(verb: &str, form: &[u8]) -> BTreeSet<String> {
     let mut verbs = BTreeSet::new();
-    for named in named_verbs(form).filter(|named| !named.is_empty() && named != verb) {
-        verbs.insert(named);
+    for candidate in
+        method_parameters(form).filter(|candidate| !candidate.is_empty() && candidate != verb)
+    {
+        verbs.insert(candidate);
         if verbs.len() > MAX_OTHER_VERBS {
             break;
         }
     }
-    besides(verb, verbs)
+    normalize_others(verb, verbs)
 }
 
 /// The values of `_method` in URL-encoded pairs, in capital letters.
-fn named_verbs(pairs: &[u8]) -> impl Iterator<Item = String> {
+fn method_parameters(pairs: &[u8]) -> impl Iterator<Item = String> {
     let lists = pairs.split(|byte| b"&;".contains(byte)).filter_map(|pair| {
         let pair = String::from_utf8_lossy(pair);
         let (name, value) = pair.split_once('=')?;
@@ -78,12 +84,12 @@ fn named_verbs(pairs: &[u8]) -> impl Iterator<Item = String> {
     });
     lists.flat_map(|list| {
         list.splitn(MAX_LISTED, ',')
-            .map(|named| named.trim().chars().take(MAX_LETTERS).collect())
+            .map(|candidate| candidate.trim().chars().take(MAX_VERB_CHARS).collect())
             .collect::<Vec<String>>()
     })
 }
 
-fn besides(verb: &str, mut verbs: BTreeSet<String>) -> BTreeSet<String> {
+fn normalize_others(verb: &str, mut verbs: BTreeSet<String>) -> BTreeSet<String> {
     verbs.retain(|other| !other.is_empty() && other != verb);
     if verbs.contains("HEAD") && verb != "GET" {
         verbs.insert("GET".to_owned());
@@ -93,12 +99,12 @@ fn besides(verb: &str, mut verbs: BTreeSet<String>) -> BTreeSet<String> {
 
 /// CGI and WSGI servers take `_` in the name of a header for `-`.
 fn is_override(header: &str) -> bool {
-    let letters = || {
+    let normalized = || {
         header
             .bytes()
-            .map(|letter| if letter == b'_' { b'-' } else { letter })
+            .map(|byte| if byte == b'_' { b'-' } else { byte })
     };
-    OVERRIDES.iter().any(|name| letters().eq(name.bytes()))
+    OVERRIDES.iter().any(|name| normalized().eq(name.bytes()))
 }
 
 #[cfg(test)]

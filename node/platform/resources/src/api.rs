@@ -5,7 +5,7 @@
 //! available over it.
 //!
 //! A rule without a protocol or a version counts for all of them. A rule that would have no effect
-//! is a mistake.
+//! is an error.
 //!
 //! Source: Dapr's page "How-To: Selectively enable Dapr APIs on the Dapr sidecar".
 
@@ -71,7 +71,7 @@ pub struct EndpointGroup {
 }
 
 impl ApiRule {
-    fn is_over(&self, protocol: ApiProtocol) -> bool {
+    fn matches_protocol(&self, protocol: ApiProtocol) -> bool {
         let name = match protocol {
             ApiProtocol::Http => "http",
             ApiProtocol::Grpc => "grpc",
@@ -81,19 +81,21 @@ impl ApiRule {
 
     /// The version may also be written as in a path: `v1.0`, `v1.0-alpha1`.
     fn has_version(&self, version: &str) -> bool {
-        let given = self.version.to_ascii_lowercase();
-        let short = given
+        let configured = self.version.to_ascii_lowercase();
+        let short = configured
             .strip_prefix("v1.0")
             .map(|rest| format!("v1{}", rest.trim_start_matches('-')));
-        given.is_empty() || short.unwrap_or(given) == version
+        configured.is_empty() || short.unwrap_or(configured) == version
     }
 
-    fn is_of(&self, group: EndpointGroup) -> bool {
-        let is_same = SAME_IN_ALL_VERSIONS.contains(&group.name) && self.names_a_group();
-        self.name.eq_ignore_ascii_case(group.name) && (is_same || self.has_version(group.version))
+    fn matches_group(&self, group: EndpointGroup) -> bool {
+        let covers_all_versions =
+            SAME_IN_ALL_VERSIONS.contains(&group.name) && self.is_known_group();
+        self.name.eq_ignore_ascii_case(group.name)
+            && (covers_all_versions || self.has_version(group.version))
     }
 
-    fn names_a_group(&self) -> bool {
+    fn is_known_group(&self) -> bool {
         let group = GROUPS
             .iter()
             .find(|(name, _)| self.name.eq_ignore_ascii_case(name));
@@ -103,7 +105,7 @@ impl ApiRule {
 
 impl ApiRules {
     /// Rules that offer no group over any protocol.
-    pub fn closed() -> Self {
+    pub fn deny_all() -> Self {
         // No group has an empty name.
         let none = |protocol: &str| ApiRule {
             protocol: protocol.to_owned(),
@@ -116,11 +118,11 @@ impl ApiRules {
     }
 
     /// The first rule that would leave open what its user wants to close.
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(super) fn find_ineffective_rule(&self) -> Option<String> {
         let mut all = self.allowed.iter().chain(&self.denied).flatten();
-        if let Some(rule) =
-            all.find(|rule| !rule.is_over(ApiProtocol::Http) && !rule.is_over(ApiProtocol::Grpc))
-        {
+        if let Some(rule) = all.find(|rule| {
+            !rule.matches_protocol(ApiProtocol::Http) && !rule.matches_protocol(ApiProtocol::Grpc)
+        }) {
             return Some(format!(
                 "the protocol {:?} is neither http nor grpc",
                 rule.protocol
@@ -130,7 +132,7 @@ impl ApiRules {
             .denied
             .iter()
             .flatten()
-            .find(|rule| !rule.names_a_group())?;
+            .find(|rule| !rule.is_known_group())?;
         Some(format!(
             "Dapr has no API {name:?} with the version {version:?}, so the rule denies nothing"
         ))
@@ -144,9 +146,12 @@ impl ApiRules {
     /// Whether clients may use the group over this protocol.
     pub fn offers(&self, protocol: ApiProtocol, group: EndpointGroup) -> bool {
         let of = |rules: &Option<Vec<ApiRule>>| {
-            let rules = rules.iter().flatten().filter(|rule| rule.is_over(protocol));
+            let rules = rules
+                .iter()
+                .flatten()
+                .filter(|rule| rule.matches_protocol(protocol));
             rules.fold((false, false), |(_, found), rule| {
-                (true, found || rule.is_of(group))
+                (true, found || rule.matches_group(group))
             })
         };
         let ((is_limited, is_allowed), (_, is_denied)) = (of(&self.allowed), of(&self.denied));

@@ -1,7 +1,7 @@
 //! Bindings: Components of the types `bindings.cron`, `bindings.http`, `bindings.smtp` and
 //! `bindings.localstorage`.
 //!
-//! This module reads and checks their settings, so `--check` finds a mistake. The crate
+//! This module reads and checks their settings, so `--check` finds an error. The crate
 //! `callboard-bindings` runs them. No error here contains the value of a setting that may be a
 //! secret.
 //!
@@ -30,12 +30,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use super::document::{ComponentSpec, EnvVars, ResourceDocument, is_truthy};
 use super::endpoint::HttpEndpoint;
 use super::error::IgnoreReason;
-use super::files::read_named;
+use super::files::read_referenced;
 use super::misspelling::resembles;
 use super::secrets::SecretStores;
 
 /// The types of bindings begin with this.
-pub(super) const TYPE: &str = "bindings.";
+pub(super) const TYPE_PREFIX: &str = "bindings.";
 const CRON: &str = "bindings.cron";
 const HTTP: &str = "bindings.http";
 const SMTP: &str = "bindings.smtp";
@@ -44,7 +44,7 @@ const LOCAL_STORAGE: &str = "bindings.localstorage";
 pub const BINDING_TYPES: [&str; 4] = [CRON, HTTP, SMTP, LOCAL_STORAGE];
 
 /// The settings of a mail. A request may have each of them, too.
-const OF_MAIL: [&str; 6] = [
+const MAIL_SETTINGS: [&str; 6] = [
     "emailFrom",
     "emailTo",
     "emailCC",
@@ -52,16 +52,16 @@ const OF_MAIL: [&str; 6] = [
     "subject",
     "priority",
 ];
-const OF_TLS: [&str; 3] = ["MTLSRootCA", "MTLSClientCert", "MTLSClientKey"];
+const TLS_SETTINGS: [&str; 3] = ["MTLSRootCA", "MTLSClientCert", "MTLSClientKey"];
 /// What is escaped in the route of an input binding.
-const IN_ROUTE: &AsciiSet = &NON_ALPHANUMERIC
+const ROUTE_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
     .remove(b'%');
 /// The default of `maxResponseBodySize`.
-const ANSWER_BYTES: u64 = 100 << 20;
+const DEFAULT_MAX_RESPONSE_BYTES: u64 = 100 << 20;
 
 /// A binding, with its secrets and variables resolved.
 pub struct BindingComponent {
@@ -88,12 +88,12 @@ pub enum BindingTarget {
     Http(Box<HttpBinding>),
     /// An output binding: mail.
     Smtp(SmtpBinding),
-    /// An output binding: files in a folder.
-    LocalStorage(Arc<FolderBinding>),
+    /// An output binding: files in a directory.
+    LocalStorage(Arc<DirectoryBinding>),
 }
 
 /// The settings of `bindings.localstorage`.
-pub struct FolderBinding {
+pub struct DirectoryBinding {
     /// `rootPath`. A relative path begins at the node's working directory.
     pub root: PathBuf,
     /// They stay closed, also if they are below `root`.
@@ -121,12 +121,12 @@ pub struct HttpBinding {
     pub path: String,
     /// The query of `url`, without the question mark. May be empty.
     pub query: String,
-    /// `responseTimeout`: the time for the request and the whole answer.
+    /// `responseTimeout`: the time for the request and the whole response.
     pub timeout: Option<Duration>,
     /// `errorIfNot2XX`, unless a request has its own.
     pub needs_success: bool,
     /// `maxResponseBodySize` in bytes.
-    pub answer_bytes: u64,
+    pub response_bytes: u64,
 }
 
 /// The settings of `bindings.smtp`.
@@ -151,14 +151,14 @@ struct UnusedSettings(Vec<(String, String)>);
 impl UnusedSettings {
     /// Removes a setting. An empty one counts as missing.
     fn take(&mut self, name: &str) -> Option<String> {
-        let at = self
+        let index = self
             .0
             .iter()
-            .position(|(given, _)| given.eq_ignore_ascii_case(name))?;
-        Some(self.0.remove(at).1).filter(|text| !text.trim().is_empty())
+            .position(|(key, _)| key.eq_ignore_ascii_case(name))?;
+        Some(self.0.remove(index).1).filter(|text| !text.trim().is_empty())
     }
 
-    fn needed(&mut self, name: &str) -> Result<String, String> {
+    fn require(&mut self, name: &str) -> Result<String, String> {
         self.take(name)
             .map(|text| text.trim().to_owned())
             .ok_or_else(|| format!("{name} not set"))
@@ -182,12 +182,15 @@ impl BindingComponent {
                 None => item.value.text(env)?.unwrap_or_default(),
             };
             // Otherwise the binding would trust the public authorities in place of its own.
-            if let Some(meant) = OF_TLS.iter().find(|meant| resembles(&item.name, meant)) {
-                if !OF_TLS
+            if let Some(intended) = TLS_SETTINGS
+                .iter()
+                .find(|intended| resembles(&item.name, intended))
+            {
+                if !TLS_SETTINGS
                     .iter()
                     .any(|known| known.eq_ignore_ascii_case(&item.name))
                 {
-                    return Err(format!("{} has no effect: write {meant}", item.name).into());
+                    return Err(format!("{} has no effect: write {intended}", item.name).into());
                 }
                 if let Some(variable) = item.value.variable().filter(|_| text.trim().is_empty()) {
                     return Err(format!("{}: {variable} has no text", item.name).into());
@@ -198,18 +201,21 @@ impl BindingComponent {
         let direction = settings
             .take("direction")
             .map(|text| text.to_ascii_lowercase());
-        let (target, needed) = match spec.kind.as_str() {
+        let (target, required_direction) = match spec.kind.as_str() {
             CRON => (
-                BindingTarget::Cron(cron(&name, direction.is_some(), &mut settings)?),
+                BindingTarget::Cron(parse_cron(&name, direction.is_some(), &mut settings)?),
                 "input",
             ),
             HTTP => (
-                BindingTarget::Http(Box::new(web_server(&name, &mut settings, own_files)?)),
+                BindingTarget::Http(Box::new(parse_http(&name, &mut settings, own_files)?)),
                 "output",
             ),
-            SMTP => (BindingTarget::Smtp(mail_server(&mut settings)?), "output"),
+            SMTP => (BindingTarget::Smtp(parse_smtp(&mut settings)?), "output"),
             LOCAL_STORAGE => (
-                BindingTarget::LocalStorage(Arc::new(folder(&mut settings, own_files)?)),
+                BindingTarget::LocalStorage(Arc::new(parse_local_storage(
+                    &mut settings,
+                    own_files,
+                )?)),
                 "output",
             ),
             kind => return Err(format!("components of type {kind} are not supported").into()),
@@ -222,11 +228,11 @@ impl BindingComponent {
                 unused.join(", ")
             );
         }
-        let has_effect = direction.is_none_or(|direction| direction.contains(needed));
+        let has_effect = direction.is_none_or(|direction| direction.contains(required_direction));
         if !has_effect {
             tracing::warn!(
                 name,
-                "the binding has no effect: its direction lacks {needed}"
+                "the binding has no effect: its direction lacks {required_direction}"
             );
         }
         Ok(Self {
@@ -259,22 +265,22 @@ pub(super) fn input_route(document: &ResourceDocument) -> Option<String> {
     })
 }
 
-fn cron(
+fn parse_cron(
     name: &str,
     is_declared: bool,
     settings: &mut UnusedSettings,
 ) -> Result<CronBinding, String> {
-    let schedule = settings.needed("schedule")?.replace("@midnight", "@daily");
-    JobSchedule::new("", &schedule, None, "", clock::wall()).map_err(|why| why.to_string())?;
-    let job = job::name_of_ticks(name, crc32c::crc32c(schedule.as_bytes()));
+    let schedule = settings.require("schedule")?.replace("@midnight", "@daily");
+    JobSchedule::new("", &schedule, None, "", clock::wall()).map_err(|error| error.to_string())?;
+    let job = job::cron_binding_job_name(name, crc32c::crc32c(schedule.as_bytes()));
     names::check_reminder_name(&job)
-        .map_err(|why| format!("its name cannot be part of a job's name: {why}"))?;
+        .map_err(|error| format!("its name cannot be part of a job's name: {error}"))?;
     let route = settings.take("route").unwrap_or_else(|| name.to_owned());
     let route = format!(
         "/{}",
-        utf8_percent_encode(route.trim_start_matches('/'), IN_ROUTE)
+        utf8_percent_encode(route.trim_start_matches('/'), ROUTE_ESCAPES)
     );
-    let route = Uri::try_from(route).map_err(|why| format!("route: {why}"))?;
+    let route = Uri::try_from(route).map_err(|error| format!("route: {error}"))?;
     Ok(CronBinding {
         schedule,
         job,
@@ -283,25 +289,28 @@ fn cron(
     })
 }
 
-fn folder(settings: &mut UnusedSettings, own_files: &OwnFiles) -> Result<FolderBinding, String> {
-    let root = PathBuf::from(settings.needed("rootPath")?);
+fn parse_local_storage(
+    settings: &mut UnusedSettings,
+    own_files: &OwnFiles,
+) -> Result<DirectoryBinding, String> {
+    let root = PathBuf::from(settings.require("rootPath")?);
     own_files
-        .closed_to_bindings()
+        .protected_from_bindings()
         .check(&root)
-        .map_err(|why| format!("rootPath: {why}"))?;
-    Ok(FolderBinding {
+        .map_err(|error| format!("rootPath: {error}"))?;
+    Ok(DirectoryBinding {
         root,
         own_files: own_files.clone(),
     })
 }
 
-fn web_server(
+fn parse_http(
     name: &str,
     settings: &mut UnusedSettings,
     own_files: &OwnFiles,
 ) -> Result<HttpBinding, String> {
     let invalid = || "url is no URL with http:// or https:// and a host".to_owned();
-    let url: Uri = settings.needed("url")?.parse().map_err(|_| invalid())?;
+    let url: Uri = settings.require("url")?.parse().map_err(|_| invalid())?;
     let scheme = url
         .scheme_str()
         .filter(|scheme| ["http", "https"].contains(scheme))
@@ -329,14 +338,17 @@ fn web_server(
     ) {
         (Some(header), Some(token)) => {
             let header = HeaderName::try_from(header.trim())
-                .map_err(|why| format!("securityTokenHeader: {why}"))?;
+                .map_err(|error| format!("securityTokenHeader: {error}"))?;
             headers.push((header, secret_header(token.trim())?));
         }
         (None, Some(_)) => return Err("securityToken needs securityTokenHeader".to_owned()),
         (Some(_) | None, None) => {}
     }
-    let [root_ca, certificate, private_key] =
-        OF_TLS.map(|name| settings.take(name).map(|text| pem(name, text, own_files)));
+    let [root_ca, certificate, private_key] = TLS_SETTINGS.map(|name| {
+        settings
+            .take(name)
+            .map(|text| load_pem(name, text, own_files))
+    });
     let (root_ca, certificate) = (root_ca.transpose()?, certificate.transpose()?);
     let tls = ClientTls {
         root_ca,
@@ -345,9 +357,12 @@ fn web_server(
     };
     if tls != ClientTls::default() {
         if scheme != "https" {
-            return Err(format!("{} need a url with https://", OF_TLS.join(", ")));
+            return Err(format!(
+                "{} need a url with https://",
+                TLS_SETTINGS.join(", ")
+            ));
         }
-        tls::endpoint(&tls).map_err(|why| format!("{}: {why}", OF_TLS.join(", ")))?;
+        tls::endpoint(&tls).map_err(|error| format!("{}: {error}", TLS_SETTINGS.join(", ")))?;
     }
     let mut hasher = DefaultHasher::new();
     tls.hash(&mut hasher);
@@ -357,17 +372,17 @@ fn web_server(
         .map(|text| parse_go_duration(text.trim()))
         .transpose();
     // As in Dapr, 0 and less mean that there is no limit.
-    let bytes = |text: String| {
+    let parse_size = |text: String| {
         if text.starts_with('-') {
             Ok(0)
         } else {
             quantity::parse(text.trim())
         }
     };
-    let answer_bytes = settings
+    let response_bytes = settings
         .take("maxResponseBodySize")
-        .map_or(Ok(ANSWER_BYTES), bytes);
-    let answer_bytes = answer_bytes.map_err(|why| format!("maxResponseBodySize: {why}"))?;
+        .map_or(Ok(DEFAULT_MAX_RESPONSE_BYTES), parse_size);
+    let response_bytes = response_bytes.map_err(|error| format!("maxResponseBodySize: {error}"))?;
     Ok(HttpBinding {
         endpoint: HttpEndpoint {
             name,
@@ -375,20 +390,20 @@ fn web_server(
             headers,
             tls,
             tls_digest: hasher.finish(),
-            lacks: None,
+            missing_secret: None,
         },
         path: url.path().to_owned(),
         query: url.query().unwrap_or_default().to_owned(),
         timeout: timeout
-            .map_err(|why| format!("responseTimeout: {why}"))?
+            .map_err(|error| format!("responseTimeout: {error}"))?
             .filter(|timeout| !timeout.is_zero()),
         needs_success: settings
             .take("errorIfNot2XX")
             .is_none_or(|text| is_truthy(&text)),
-        answer_bytes: if answer_bytes == 0 {
+        response_bytes: if response_bytes == 0 {
             u64::MAX
         } else {
-            answer_bytes
+            response_bytes
         },
     })
 }
@@ -402,18 +417,18 @@ fn secret_header(text: &str) -> Result<HeaderValue, String> {
 }
 
 /// The text itself if it is PEM, or else the content of the file that it names.
-fn pem(name: &str, text: String, own_files: &OwnFiles) -> Result<String, String> {
+fn load_pem(name: &str, text: String, own_files: &OwnFiles) -> Result<String, String> {
     if text.contains("-----BEGIN") {
         return Ok(text);
     }
-    read_named(Path::new(text.trim()), own_files)
-        .map_err(|why| format!("{name} is neither PEM nor a file that it may read: {why}"))
+    read_referenced(Path::new(text.trim()), own_files)
+        .map_err(|error| format!("{name} is neither PEM nor a file that it may read: {error}"))
 }
 
-fn mail_server(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
-    let host = settings.needed("host")?;
+fn parse_smtp(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
+    let host = settings.require("host")?;
     let port = settings
-        .needed("port")?
+        .require("port")?
         .parse::<u16>()
         .ok()
         .filter(|port| *port > 0);
@@ -428,7 +443,7 @@ fn mail_server(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
     let trusts_any = settings
         .take("skipTLSVerify")
         .is_some_and(|text| is_truthy(&text));
-    let defaults = OF_MAIL
+    let defaults = MAIL_SETTINGS
         .into_iter()
         .filter_map(|name| Some((name, settings.take(name)?)))
         .collect();
@@ -481,7 +496,7 @@ mod tests {
         .unwrap();
         assert_eq!((often.route.path(), often.is_declared), ("/b", false));
         assert_eq!((daily.route.path(), daily.is_declared), ("/a/b%20c", true));
-        assert!(job::is_of_ticks(&often.job) && often.job != daily.job);
+        assert!(job::is_cron_binding_job(&often.job) && often.job != daily.job);
         assert_eq!(of(&[("schedule", "@daily")]).unwrap().job, daily.job);
         assert!(of(&[("schedule", "@daily"), ("direction", "output")]).is_none());
     }
@@ -505,13 +520,13 @@ mod tests {
             ("authorization", "Basic dG9tOnBAc3M=")
         );
         assert!(value.is_sensitive() && web.needs_success);
-        assert_eq!(web.answer_bytes, 1_024);
+        assert_eq!(web.response_bytes, 1_024);
     }
 
     #[test]
     fn a_wrong_setting_of_a_binding_is_named_without_its_secret() {
         let url = ("url", "https://shop");
-        let mistakes = [
+        let errors = [
             (CRON, vec![("route", "/a")], "schedule not set"),
             (CRON, vec![("schedule", "often")], "neither @every"),
             (HTTP, vec![("url", "ftp://tom:hush@shop")], "url is no URL"),
@@ -558,7 +573,7 @@ mod tests {
                 "belongs to the node",
             ),
         ];
-        for (kind, settings, said) in mistakes {
+        for (kind, settings, said) in errors {
             let why = read(kind, &settings).unwrap_err();
             assert!(
                 why.contains(said) && !why.contains("hush"),

@@ -14,11 +14,11 @@ const ADVICE: &str = "if the built-in broker is meant, start with --built-in-bro
                       or add `- {name: builtInBroker, value: \"true\"}` to spec.metadata";
 
 /// The Components that name a broker on another host, and lack the setting `builtInBroker`.
-pub(super) fn remote(components: &[Arc<PubsubComponent>]) -> Vec<String> {
+pub(super) fn unconfirmed_remote(components: &[Arc<PubsubComponent>]) -> Vec<String> {
     let remote = components
         .iter()
-        .filter(|one| one.is_remote && !one.rules.is_confirmed);
-    remote.map(|one| one.name.clone()).collect()
+        .filter(|component| component.is_remote && !component.rules.is_confirmed);
+    remote.map(|component| component.name.clone()).collect()
 }
 
 /// The line of `--check` for such a Component.
@@ -33,7 +33,7 @@ pub(super) fn remote_problem(name: String) -> Problem {
         format!("the Component {name} {REMOTE}"),
         ADVICE,
     )
-    .about(name)
+    .with_subject(name)
 }
 
 /// A line of `--check` for each subscription that the broker cannot obey.
@@ -44,10 +44,10 @@ pub(super) fn refused_subscriptions(
     let refusal = |subscription: &Arc<TopicSubscription>| {
         let component = components
             .iter()
-            .find(|one| one.name == subscription.pubsub)?;
-        let why = subscription.terms(component).err()?;
+            .find(|candidate| candidate.name == subscription.pubsub)?;
+        let reason = subscription.terms(component).err()?;
         Some(format!(
-            "Subscription to {:?} of {:?}: {why}",
+            "Subscription to {:?} of {:?}: {reason}",
             subscription.topic, subscription.pubsub
         ))
     };

@@ -22,9 +22,9 @@ use serde_yaml_ng::Value;
 use super::api::ApiRules;
 use super::document::ResourceDocument;
 use super::error::IgnoreReason;
-use super::misspelling::{lost_rule, lost_workflow_setting, mentions};
+use super::misspelling::{find_misplaced_rule, find_misplaced_workflow_setting, mentions};
 use super::secrets::SecretRules;
-use super::startup_config::{is_enabled, trust_domain_of};
+use super::startup_config::{is_enabled, parse_trust_domain};
 use super::telemetry_parts::{LoggingSpec, TelemetryParts};
 use super::workflow::settings::WorkflowSpec;
 
@@ -142,124 +142,132 @@ impl Configuration {
     }
 
     /// Adds a document. Returns the parts of it that have no effect.
-    pub(super) fn take(&mut self, document: ResourceDocument) -> Result<Vec<IgnoreReason>, String> {
-        if let Some(why) =
-            lost_rule(&document.whole).or_else(|| lost_workflow_setting(&document.whole))
+    pub(super) fn merge(
+        &mut self,
+        document: ResourceDocument,
+    ) -> Result<Vec<IgnoreReason>, String> {
+        if let Some(reason) = find_misplaced_rule(&document.whole)
+            .or_else(|| find_misplaced_workflow_setting(&document.whole))
         {
-            return Err(why);
+            return Err(reason);
         }
         let spec: ConfigurationSpec = document.spec()?;
-        if let Some(given) = spec.http_pipeline {
-            self.api_pipeline = typed(given).map_err(|why| format!("spec.httpPipeline: {why}"))?;
+        if let Some(part) = spec.http_pipeline {
+            self.api_pipeline =
+                deserialize(part).map_err(|reason| format!("spec.httpPipeline: {reason}"))?;
         }
-        if let Some(given) = spec.app_http_pipeline {
+        if let Some(part) = spec.app_http_pipeline {
             self.app_pipeline =
-                typed(given).map_err(|why| format!("spec.appHttpPipeline: {why}"))?;
+                deserialize(part).map_err(|reason| format!("spec.appHttpPipeline: {reason}"))?;
         }
-        if let Some(given) = spec.components {
-            let given: DeniedComponents =
-                typed(given).map_err(|why| format!("spec.components: {why}"))?;
-            self.denied_components = given.deny.unwrap_or_default();
+        if let Some(part) = spec.components {
+            let part: DeniedComponents =
+                deserialize(part).map_err(|reason| format!("spec.components: {reason}"))?;
+            self.denied_components = part.deny.unwrap_or_default();
         }
-        if let Some(given) = spec.workflow {
-            let settings = typed(given).and_then(WorkflowSpec::settings);
-            self.workflow = settings.map_err(|why| format!("spec.workflow: {why}"))?;
+        if let Some(part) = spec.workflow {
+            let settings = deserialize(part).and_then(WorkflowSpec::into_settings);
+            self.workflow = settings.map_err(|reason| format!("spec.workflow: {reason}"))?;
         }
         if spec.features.as_ref().is_some_and(wants_signing) {
             return Err(format!("spec.features: {HISTORY_SIGNING} is not supported"));
         }
         self.wants_mtls = spec.mtls.as_ref().map_or(self.wants_mtls, is_enabled);
-        let mut found: Vec<_> = spec
+        let mut reasons: Vec<_> = spec
             .other
             .iter()
-            .flat_map(|(key, value)| ignored(key, value))
+            .flat_map(|(key, value)| ignored_parts(key, value))
             .collect();
-        self.telemetry.take(&spec.other);
+        self.telemetry.merge(&spec.other);
         let features = spec
             .features
             .map(serde_yaml_ng::from_value::<Vec<FeatureFlag>>)
             .transpose();
         let features = features.unwrap_or_else(|error| {
-            found.push(IgnoreReason::BrokenPart(format!(
+            reasons.push(IgnoreReason::BrokenPart(format!(
                 "configuration spec.features: {error}"
             )));
             None
         });
-        if let Some(given) = features {
-            self.hot_reload = given
+        if let Some(part) = features {
+            self.hot_reload = part
                 .iter()
                 .all(|feature| feature.name != HOT_RELOAD || feature.enabled);
-            let on = given
+            let on = part
                 .into_iter()
                 .filter(|feature| feature.enabled && feature.name != HOT_RELOAD);
             self.features = on.map(|feature| feature.name).collect();
         }
-        if let Some(given) = spec.access_control {
+        if let Some(part) = spec.access_control {
             self.trust_domain =
-                trust_domain_of(&given).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
-            let list = sound(given, AccessSpec::fault).and_then(|spec| {
-                AccessList::read(&spec).map_err(|incomplete| incomplete.to_string())
-            });
-            self.access = or_closed(
+                parse_trust_domain(&part).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
+            let list =
+                deserialize_checked(part, AccessSpec::find_ineffective_rule).and_then(|spec| {
+                    AccessList::from_spec(&spec).map_err(|incomplete| incomplete.to_string())
+                });
+            self.access = or_deny_all(
                 "accessControl",
                 list,
-                Some(AccessList::closed()),
-                &mut found,
+                Some(AccessList::deny_all()),
+                &mut reasons,
             );
         }
-        if let Some(given) = spec.api {
-            let rules = or_closed(
+        if let Some(part) = spec.api {
+            let rules = or_deny_all(
                 "api",
-                sound(given, ApiRules::fault),
-                ApiRules::closed(),
-                &mut found,
+                deserialize_checked(part, ApiRules::find_ineffective_rule),
+                ApiRules::deny_all(),
+                &mut reasons,
             );
             self.api = Some(rules).filter(|rules| !rules.is_empty());
         }
-        if let Some(given) = spec.secrets {
-            let rules = sound(given, SecretRules::fault);
-            self.secrets = or_closed("secrets", rules, SecretRules::closed(), &mut found);
+        if let Some(part) = spec.secrets {
+            let rules = deserialize_checked(part, SecretRules::find_ineffective_rule);
+            self.secrets = or_deny_all("secrets", rules, SecretRules::deny_all(), &mut reasons);
         }
-        Ok(found)
+        Ok(reasons)
     }
 }
 
-/// Whether `spec.features` switches the signing on, also if the list has a mistake.
+/// Whether `spec.features` switches the signing on, also if the list has an error.
 fn wants_signing(features: &Value) -> bool {
     let mut features = features.as_sequence().into_iter().flatten();
     features.any(|feature| mentions(feature, HISTORY_SIGNING) && is_enabled(feature))
 }
 
-fn typed<T: DeserializeOwned>(given: Value) -> Result<T, String> {
-    serde_yaml_ng::from_value(given).map_err(|error| error.to_string())
+fn deserialize<T: DeserializeOwned>(value: Value) -> Result<T, String> {
+    serde_yaml_ng::from_value(value).map_err(|error| error.to_string())
 }
 
-/// Reads rules, unless `fault` finds a mistake in them.
-fn sound<T: DeserializeOwned>(given: Value, fault: fn(&T) -> Option<String>) -> Result<T, String> {
-    let rules = typed(given)?;
+/// Reads rules, unless `fault` finds an error in them.
+fn deserialize_checked<T: DeserializeOwned>(
+    value: Value,
+    fault: fn(&T) -> Option<String>,
+) -> Result<T, String> {
+    let rules = deserialize(value)?;
     match fault(&rules) {
         Some(fault) => Err(fault),
         None => Ok(rules),
     }
 }
 
-/// The rules of a part. If they cannot be read, notes the error and returns `closed`.
-fn or_closed<T>(
+/// The rules of a part. If they cannot be read, notes the error and returns `deny_all`.
+fn or_deny_all<T>(
     part: &str,
     rules: Result<T, String>,
-    closed: T,
-    found: &mut Vec<IgnoreReason>,
+    deny_all: T,
+    ignored: &mut Vec<IgnoreReason>,
 ) -> T {
-    rules.unwrap_or_else(|why| {
-        found.push(IgnoreReason::Closed(format!(
-            "configuration spec.{part}: {why}"
+    rules.unwrap_or_else(|reason| {
+        ignored.push(IgnoreReason::Closed(format!(
+            "configuration spec.{part}: {reason}"
         )));
-        closed
+        deny_all
     })
 }
 
 /// The parts of an unknown key that have no effect.
-fn ignored(key: &str, value: &Value) -> Vec<IgnoreReason> {
+fn ignored_parts(key: &str, value: &Value) -> Vec<IgnoreReason> {
     match key {
         "tracing"
             if value
@@ -270,9 +278,9 @@ fn ignored(key: &str, value: &Value) -> Vec<IgnoreReason> {
                 "configuration spec.tracing.stdout".to_owned(),
             )]
         }
-        "tracing" => broken::<TracingSpec>(key, value),
-        "logging" => broken::<LoggingSpec>(key, value),
-        "metric" | "metrics" => broken::<MetricsSpec>(key, value),
+        "tracing" => validate_part::<TracingSpec>(key, value),
+        "logging" => validate_part::<LoggingSpec>(key, value),
+        "metric" | "metrics" => validate_part::<MetricsSpec>(key, value),
         _ => vec![IgnoreReason::UnsupportedPart(format!(
             "configuration spec.{key}"
         ))],
@@ -280,7 +288,7 @@ fn ignored(key: &str, value: &Value) -> Vec<IgnoreReason> {
 }
 
 /// The error in a part that another module reads.
-fn broken<T: DeserializeOwned>(key: &str, value: &Value) -> Vec<IgnoreReason> {
+fn validate_part<T: DeserializeOwned>(key: &str, value: &Value) -> Vec<IgnoreReason> {
     let error = serde_yaml_ng::from_value::<Option<T>>(value.clone()).err();
     error
         .into_iter()

@@ -32,7 +32,7 @@ pub(crate) struct ResourceDocument {
     pub scopes: Option<Vec<String>>,
     #[serde(default)]
     auth: Option<ResourceAuth>,
-    /// All fields, also the unknown ones, to find mistakes in them.
+    /// All fields, also the unknown ones, to find errors in them.
     #[serde(skip)]
     pub whole: serde_yaml_ng::Value,
 }
@@ -240,19 +240,19 @@ pub fn merge_keys(value: &mut serde_yaml_ng::Value) -> Result<(), serde_yaml_ng:
 
 /// Renames fields that differ from [`FIELDS`] only in capital letters, and removes fields without a
 /// value: for Dapr these are the same as missing ones.
-fn spell(value: &mut serde_yaml_ng::Value) {
+fn normalize_fields(value: &mut serde_yaml_ng::Value) {
     if let Some(items) = value.as_sequence_mut() {
-        items.iter_mut().for_each(spell);
+        items.iter_mut().for_each(normalize_fields);
     }
     let Some(fields) = value.as_mapping_mut() else {
         return;
     };
     fields.retain(|_, field| !field.is_null());
-    let wrong: Vec<_> = fields
+    let renames: Vec<_> = fields
         .keys()
-        .filter_map(|key| Some((key.clone(), respelled(key.as_str()?)?)))
+        .filter_map(|key| Some((key.clone(), canonical_spelling(key.as_str()?)?)))
         .collect();
-    for (key, field) in wrong {
+    for (key, field) in renames {
         if !fields.contains_key(field)
             && let Some(value) = fields.remove(&key)
         {
@@ -268,14 +268,14 @@ fn spell(value: &mut serde_yaml_ng::Value) {
                     .as_mapping_mut()
                     .into_iter()
                     .flat_map(serde_yaml_ng::Mapping::values_mut)
-                    .for_each(spell);
+                    .for_each(normalize_fields);
             }
-            Some(_) | None => spell(field),
+            Some(_) | None => normalize_fields(field),
         }
     }
 }
 
-fn respelled(key: &str) -> Option<&'static str> {
+fn canonical_spelling(key: &str) -> Option<&'static str> {
     FIELDS
         .iter()
         .copied()
@@ -286,31 +286,31 @@ fn respelled(key: &str) -> Option<&'static str> {
 pub(super) fn split(text: &str) -> Vec<&str> {
     let mut documents = Vec::new();
     let mut start = 0;
-    let mut at = 0;
+    let mut offset = 0;
     for line in text.split_inclusive('\n') {
         let trimmed = line.trim_end();
         if trimmed == "---" || trimmed.starts_with("--- ") {
-            documents.push(&text[start..at]);
+            documents.push(&text[start..offset]);
             // A document in braces may begin on the same line.
             let rest = line[3..].trim_start();
-            start = at + line.len() - if rest.starts_with('{') { rest.len() } else { 0 };
+            start = offset + line.len() - if rest.starts_with('{') { rest.len() } else { 0 };
         }
-        at += line.len();
+        offset += line.len();
     }
     documents.push(&text[start..]);
     documents
 }
 
 impl ResourceDocument {
-    /// Reads a document of a resource folder. Returns `None` if it has only comments, or is a file
+    /// Reads a document of a resource directory. Returns `None` if it has only comments, or is a file
     /// of Docker Compose.
     pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
         let Some(document) = Self::parse_configuration(text)? else {
             return Ok(None);
         };
         if document.kind.is_empty() {
-            let is_of_compose = document.whole.get("services").is_some();
-            return if is_of_compose {
+            let is_compose_file = document.whole.get("services").is_some();
+            return if is_compose_file {
                 Ok(None)
             } else {
                 Err("a resource without a kind".to_owned())
@@ -321,10 +321,10 @@ impl ResourceDocument {
         }
         if ["Component", "HTTPEndpoint", "Subscription", WORKFLOW_POLICY]
             .contains(&document.kind.as_str())
-            && let Some(why) = misspelling::lost_limit(&document.whole)
+            && let Some(reason) = misspelling::find_misplaced_limit(&document.whole)
         {
             return Err(format!(
-                "{} {:?}: {why}",
+                "{} {:?}: {reason}",
                 document.kind, document.metadata.name
             ));
         }
@@ -339,7 +339,7 @@ impl ResourceDocument {
             return Ok(None);
         }
         merge_keys(&mut value).map_err(|error| error.to_string())?;
-        spell(&mut value);
+        normalize_fields(&mut value);
         unquoted::quote_names(&mut value);
         let whole = misspelling::without_anchors(&value, text);
         let mut document: Self =
@@ -363,11 +363,11 @@ impl ResourceDocument {
 
     pub(super) fn is_for(&self, reader: ResourceReader<'_>) -> bool {
         let namespace = &self.metadata.namespace;
-        let elsewhere = reader
+        let is_other_namespace = reader
             .namespace
-            .is_some_and(|own| !namespace.is_empty() && own != namespace);
-        let scoped = self.scopes.as_deref().unwrap_or_default();
-        !elsewhere && (scoped.is_empty() || scoped.iter().any(|app| app == reader.app_id))
+            .is_some_and(|node_namespace| !namespace.is_empty() && node_namespace != namespace);
+        let scopes = self.scopes.as_deref().unwrap_or_default();
+        !is_other_namespace && (scopes.is_empty() || scopes.iter().any(|app| app == reader.app_id))
     }
 
     /// `spec.type` of a component.
@@ -381,7 +381,7 @@ impl ResourceDocument {
         let found = settings.find(|item| {
             item["name"]
                 .as_str()
-                .is_some_and(|given| given.eq_ignore_ascii_case(name))
+                .is_some_and(|key| key.eq_ignore_ascii_case(name))
         })?;
         found["value"]
             .as_str()
@@ -399,8 +399,8 @@ impl ResourceDocument {
     /// Whether this is a Configuration with rules. `spec.mtls` is none: it is meant for Dapr's
     /// control plane.
     pub(super) fn has_rules(&self) -> bool {
-        let is_given = |part: &str| part != "mtls" && self.spec.get(part).is_some();
-        self.kind == "Configuration" && misspelling::RULE_PARTS.into_iter().any(is_given)
+        let is_present = |part: &str| part != "mtls" && self.spec.get(part).is_some();
+        self.kind == "Configuration" && misspelling::RULE_PARTS.into_iter().any(is_present)
     }
 
     /// The secret store that the document names.
@@ -475,7 +475,7 @@ pub fn may_be_read(variable: &str) -> bool {
         && !is_node_secret(variable)
         && !["DAPR_", "CALLBOARD_"]
             .iter()
-            .any(|own| variable.starts_with(own))
+            .any(|prefix| variable.starts_with(prefix))
 }
 
 impl ComponentSpec {
@@ -507,9 +507,9 @@ pub fn is_truthy(text: &str) -> bool {
 pub(super) fn expand(text: &str, env: EnvVars) -> String {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        expanded.push_str(&rest[..at]);
-        let after = &rest[at + 1..];
+    while let Some(dollar) = rest.find('$') {
+        expanded.push_str(&rest[..dollar]);
+        let after = &rest[dollar + 1..];
         let (name, tail) = match after
             .strip_prefix('{')
             .and_then(|inner| inner.split_once('}'))

@@ -30,13 +30,13 @@ pub struct DecryptionError;
 
 impl StateEncryption {
     /// Returns `None` if the component has no key.
-    pub(super) fn of(
+    pub(super) fn from_spec(
         spec: &ComponentSpec,
         secret_store: Option<&str>,
         env: EnvVars,
         secrets: &SecretStores,
     ) -> Result<Option<Self>, IgnoreReason> {
-        let key = |name: &str| -> Result<Option<LessSafeKey>, IgnoreReason> {
+        let read_key = |name: &str| -> Result<Option<LessSafeKey>, IgnoreReason> {
             let Some(item) = spec
                 .settings()
                 .find(|item| item.name.eq_ignore_ascii_case(name))
@@ -47,11 +47,11 @@ impl StateEncryption {
                 Some(reference) => Some(secrets.require(secret_store, reference, env)?),
                 None => item.value.text(env)?,
             };
-            parse(&text.unwrap_or_default())
+            parse_key(&text.unwrap_or_default())
                 .map(Some)
                 .ok_or_else(|| format!("{name} is not a key of 32 or 64 hexadecimal digits").into())
         };
-        match (key(PRIMARY)?, key(SECONDARY)?) {
+        match (read_key(PRIMARY)?, read_key(SECONDARY)?) {
             (Some(primary), secondary) => Ok(Some(Self { primary, secondary })),
             (None, Some(_)) => Err(format!("there is a {SECONDARY} but no {PRIMARY}").into()),
             (None, None) => Ok(None),
@@ -97,11 +97,11 @@ impl StateEncryption {
 
 /// Whether a text speaks of encryption, in any spelling. No other setting of Dapr's state stores
 /// does.
-pub(super) fn may_be_in(text: &str) -> bool {
+pub(super) fn is_mentioned_in(text: &str) -> bool {
     text.to_ascii_lowercase().contains("crypt")
 }
 
-fn parse(text: &str) -> Option<LessSafeKey> {
+fn parse_key(text: &str) -> Option<LessSafeKey> {
     let text = text.trim();
     if !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return None;
@@ -113,7 +113,7 @@ fn parse(text: &str) -> Option<LessSafeKey> {
     };
     let bytes: Option<Vec<u8>> = (0..text.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok())
+        .map(|index| u8::from_str_radix(&text[index..index + 2], 16).ok())
         .collect();
     UnboundKey::new(algorithm, &bytes?)
         .ok()
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     fn encryption(primary: &str, secondary: Option<&str>) -> StateEncryption {
-        let key = |digit: &str| parse(&digit.repeat(32)).expect("a key");
+        let key = |digit: &str| parse_key(&digit.repeat(32)).expect("a key");
         StateEncryption {
             primary: key(primary),
             secondary: secondary.map(key),
@@ -154,10 +154,10 @@ mod tests {
             ("0F".repeat(32), true),
             ("0f".repeat(24), false),
         ] {
-            assert_eq!(parse(&text).is_some(), good, "{text}");
+            assert_eq!(parse_key(&text).is_some(), good, "{text}");
         }
         for text in ["", "+f", &"+1".repeat(16), &"é".repeat(16), &"0".repeat(31)] {
-            assert!(parse(text).is_none(), "{text}");
+            assert!(parse_key(text).is_none(), "{text}");
         }
     }
 }

@@ -26,19 +26,19 @@ pub struct HttpEndpoint {
     pub tls_digest: u64,
     /// The secret that was not found, if any. Calls to the endpoint then fail, so that none is sent
     /// without its secret.
-    pub lacks: Option<String>,
+    pub missing_secret: Option<String>,
 }
 
 /// Resolves the values of one resource, and remembers the first secret that was not found.
-struct ResourceTexts<'a> {
+struct ResourceValueResolver<'a> {
     env: EnvVars,
     secrets: &'a SecretStores,
     store: Option<String>,
-    lacks: Option<String>,
+    missing_secret: Option<String>,
 }
 
-impl ResourceTexts<'_> {
-    fn of(&mut self, what: &str, value: &ResourceValue) -> Result<Option<String>, String> {
+impl ResourceValueResolver<'_> {
+    fn resolve(&mut self, field: &str, value: &ResourceValue) -> Result<Option<String>, String> {
         let Some(reference) = value.secret() else {
             return value.text(self.env);
         };
@@ -47,8 +47,9 @@ impl ResourceTexts<'_> {
             .find(self.store.as_deref(), reference, self.env)
         {
             Ok(text) => Ok(Some(text)),
-            Err(why) => {
-                self.lacks.get_or_insert_with(|| format!("{what}: {why}"));
+            Err(reason) => {
+                self.missing_secret
+                    .get_or_insert_with(|| format!("{field}: {reason}"));
                 Ok(None)
             }
         }
@@ -85,11 +86,11 @@ impl HttpEndpoint {
         secrets: &SecretStores,
     ) -> Result<Self, String> {
         let name = document.metadata.name.clone();
-        let mut texts = ResourceTexts {
+        let mut resolver = ResourceValueResolver {
             env,
             secrets,
             store: document.secret_store().map(str::to_owned),
-            lacks: None,
+            missing_secret: None,
         };
         let spec: EndpointSpec = document.spec()?;
         let base_url = spec.base_url.trim_end_matches('/').to_owned();
@@ -101,8 +102,8 @@ impl HttpEndpoint {
         }
         let mut headers = Vec::new();
         for header in spec.headers.into_iter().flatten() {
-            let value = texts
-                .of(&format!("header {:?}", header.name), &header.value)?
+            let value = resolver
+                .resolve(&format!("header {:?}", header.name), &header.value)?
                 .unwrap_or_default();
             let parsed = HeaderName::try_from(&header.name)
                 .ok()
@@ -111,10 +112,10 @@ impl HttpEndpoint {
         }
         let tls = spec.client_tls.map_or_else(
             || Ok(ClientTls::default()),
-            |tls| tls.resolve(&name, &mut texts),
+            |tls| tls.resolve(&name, &mut resolver),
         )?;
-        if let Some(why) = &texts.lacks {
-            tracing::warn!(name, "calls of the endpoint will fail: {why}");
+        if let Some(reason) = &resolver.missing_secret {
+            tracing::warn!(name, "calls of the endpoint will fail: {reason}");
         }
         let mut hasher = DefaultHasher::new();
         tls.hash(&mut hasher);
@@ -124,18 +125,22 @@ impl HttpEndpoint {
             headers,
             tls,
             tls_digest: hasher.finish(),
-            lacks: texts.lacks,
+            missing_secret: resolver.missing_secret,
         })
     }
 }
 
 impl TlsSpec {
-    fn resolve(self, name: &str, texts: &mut ResourceTexts<'_>) -> Result<ClientTls, String> {
+    fn resolve(
+        self,
+        name: &str,
+        resolver: &mut ResourceValueResolver<'_>,
+    ) -> Result<ClientTls, String> {
         let mut text =
-            |what: &str, value: Option<ResourceValue>| -> Result<Option<String>, String> {
+            |field: &str, value: Option<ResourceValue>| -> Result<Option<String>, String> {
                 let Some(value) = value else { return Ok(None) };
-                let text = texts
-                    .of(what, &value)?
+                let text = resolver
+                    .resolve(field, &value)?
                     .filter(|text| !text.trim().is_empty());
                 // Otherwise the endpoint would trust the public authorities in place of its own.
                 let source = value
@@ -143,19 +148,19 @@ impl TlsSpec {
                     .map(|secret| secret.name.as_str())
                     .or(value.variable());
                 if let (None, Some(source)) = (&text, source) {
-                    texts
-                        .lacks
-                        .get_or_insert_with(|| format!("{what}: {source} has no text"));
+                    resolver
+                        .missing_secret
+                        .get_or_insert_with(|| format!("{field}: {source} has no text"));
                 }
                 Ok(text)
             };
-        if let Some(given) = self.renegotiation.as_ref().and_then(|value| value.as_str())
-            && !given.is_empty()
-            && given != "RenegotiateNever"
+        if let Some(mode) = self.renegotiation.as_ref().and_then(|value| value.as_str())
+            && !mode.is_empty()
+            && mode != "RenegotiateNever"
         {
             tracing::warn!(
                 name,
-                "clientTLS.renegotiation {given}: connections never renegotiate here"
+                "clientTLS.renegotiation {mode}: connections never renegotiate here"
             );
         }
         let tls = ClientTls {
@@ -165,7 +170,7 @@ impl TlsSpec {
         };
         // Check the settings now, so that an error is reported at the start and not at the first
         // call. If a secret is missing, the endpoint is not used anyway.
-        if texts.lacks.is_none() {
+        if resolver.missing_secret.is_none() {
             callboard_http::client::tls::endpoint(&tls)
                 .map_err(|error| format!("clientTLS: {error}"))?;
         }

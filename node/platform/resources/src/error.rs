@@ -5,10 +5,10 @@ use std::path::PathBuf;
 /// Why no resources can be used at all. An error in one resource is only reported.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A resource folder cannot be listed.
+    /// A resource directory cannot be listed.
     #[error("the folder {} (--resources-path) cannot be read: {why}", path.display())]
     Read {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The error of the system.
         why: std::io::Error,
@@ -42,7 +42,7 @@ pub struct IgnoredResource {
     pub(crate) path: PathBuf,
     pub(crate) kind: String,
     pub(crate) name: String,
-    pub(crate) why: IgnoreReason,
+    pub(crate) reason: IgnoreReason,
 }
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(crate) enum IgnoreReason {
     Broken(String),
     /// The resource needs a secret that cannot be read.
     NoSecret {
-        why: String,
+        reason: String,
         /// For readers of the cluster API. It has only names.
         public: String,
     },
@@ -68,19 +68,19 @@ pub(crate) enum IgnoreReason {
 }
 
 impl From<String> for IgnoreReason {
-    fn from(why: String) -> Self {
-        IgnoreReason::Broken(why)
+    fn from(reason: String) -> Self {
+        IgnoreReason::Broken(reason)
     }
 }
 
 impl IgnoredResource {
     /// The error, if the resource has one.
     pub(crate) fn fault(&self) -> Option<&String> {
-        match &self.why {
-            IgnoreReason::Broken(why)
-            | IgnoreReason::NoSecret { why, .. }
-            | IgnoreReason::BrokenPart(why)
-            | IgnoreReason::Closed(why) => Some(why),
+        match &self.reason {
+            IgnoreReason::Broken(reason)
+            | IgnoreReason::NoSecret { reason, .. }
+            | IgnoreReason::BrokenPart(reason)
+            | IgnoreReason::Closed(reason) => Some(reason),
             IgnoreReason::Unsupported(_)
             | IgnoreReason::OtherKind(_)
             | IgnoreReason::UnsupportedPart(_) => None,
@@ -89,41 +89,41 @@ impl IgnoredResource {
 
     /// The name of the resource, and why it has no effect.
     pub(crate) fn summary(&self) -> String {
-        let (IgnoreReason::Unsupported(why)
-        | IgnoreReason::Broken(why)
-        | IgnoreReason::NoSecret { why, .. }
-        | IgnoreReason::BrokenPart(why)
-        | IgnoreReason::Closed(why)
-        | IgnoreReason::OtherKind(why)
-        | IgnoreReason::UnsupportedPart(why)) = &self.why;
-        format!("{} ({why})", self.name)
+        let (IgnoreReason::Unsupported(reason)
+        | IgnoreReason::Broken(reason)
+        | IgnoreReason::NoSecret { reason, .. }
+        | IgnoreReason::BrokenPart(reason)
+        | IgnoreReason::Closed(reason)
+        | IgnoreReason::OtherKind(reason)
+        | IgnoreReason::UnsupportedPart(reason)) = &self.reason;
+        format!("{} ({reason})", self.name)
     }
 
-    pub(crate) fn tell(&self) {
+    pub(crate) fn log(&self) {
         let Self {
             path,
             kind,
             name,
-            why,
+            reason,
         } = self;
         let path = path.display();
-        match why {
-            IgnoreReason::Unsupported(why)
-            | IgnoreReason::Broken(why)
-            | IgnoreReason::NoSecret { why, .. } => {
-                tracing::warn!(%path, kind, name, "the resource is ignored: {why}");
+        match reason {
+            IgnoreReason::Unsupported(reason)
+            | IgnoreReason::Broken(reason)
+            | IgnoreReason::NoSecret { reason, .. } => {
+                tracing::warn!(%path, kind, name, "the resource is ignored: {reason}");
             }
-            IgnoreReason::BrokenPart(why) => {
-                tracing::warn!(%path, kind, name, "a part of the resource is ignored: {why}");
+            IgnoreReason::BrokenPart(reason) => {
+                tracing::warn!(%path, kind, name, "a part of the resource is ignored: {reason}");
             }
-            IgnoreReason::Closed(why) => {
-                tracing::error!(%path, name, "rules that cannot be read deny everything that they guard: {why}");
+            IgnoreReason::Closed(reason) => {
+                tracing::error!(%path, name, "rules that cannot be read deny everything that they guard: {reason}");
             }
             IgnoreReason::OtherKind(other) => {
                 tracing::warn!(%path, name, "the file is of kind {other}; it is read as a Configuration");
             }
-            IgnoreReason::UnsupportedPart(what) => {
-                tracing::info!(%path, kind, name, "{what} is not supported and is ignored")
+            IgnoreReason::UnsupportedPart(part) => {
+                tracing::info!(%path, kind, name, "{part} is not supported and is ignored")
             }
         }
     }

@@ -4,7 +4,7 @@
 //! The rules are pure code in [`callboard_policy::resiliency`]. A [`PolicyExecutor`] applies one
 //! rule and keeps the state of its circuit breakers. It runs everything that is a
 //! [`RepeatableCall`]: invocations, proxied gRPC calls, and calls of actors. The call itself
-//! applies the time limit of an attempt ([`PolicyExecutor::within`]), because each kind of call
+//! applies the time limit of an attempt ([`PolicyExecutor::with_timeout`]), because each kind of call
 //! ends at another point.
 //!
 //! If the user's policy demands a retry, a call is sent again even if the attempt before may have
@@ -36,7 +36,7 @@ const BREAKER: &str = "circuitbreaker";
 /// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptOutcome {
-    /// The answer goes to the caller, and counts for the circuit breaker as a success.
+    /// The response goes to the caller, and counts for the circuit breaker as a success.
     Succeeded,
     /// The retry policy decides by the kind whether another attempt follows.
     Failed(FailureKind),
@@ -44,7 +44,7 @@ pub enum AttemptOutcome {
     Refused,
 }
 
-/// Why a call has no answer, and how its policies count that.
+/// Why a call has no response, and how its policies count that.
 #[derive(Debug)]
 pub struct CallFailure {
     /// What the caller gets if no attempt follows. Boxed, to keep results small.
@@ -72,22 +72,22 @@ impl From<CallFailure> for ApiError {
 /// A call that may be attempted more than once.
 pub trait RepeatableCall {
     /// The result of one attempt, good or bad. The caller gets that of the last one.
-    type Answer: Send;
+    type Response: Send;
 
     /// Whether the request can be sent again.
     fn can_repeat(&self) -> bool;
 
     /// Sends the request once, and applies the time limit of an attempt.
-    fn attempt(&mut self) -> impl Future<Output = Self::Answer> + Send;
+    fn attempt(&mut self) -> impl Future<Output = Self::Response> + Send;
 
-    /// How the retry policy and the circuit breaker count this answer.
-    fn outcome(answer: &Self::Answer) -> AttemptOutcome;
+    /// How the retry policy and the circuit breaker count this response.
+    fn outcome(response: &Self::Response) -> AttemptOutcome;
 
-    /// The answer if the circuit breaker allows no attempt.
-    fn refused(&self, why: BreakerRefusal) -> Self::Answer;
+    /// The response if the circuit breaker allows no attempt.
+    fn refused(&self, refusal: BreakerRefusal) -> Self::Response;
 }
 
-/// An attempt had no answer within its time limit.
+/// An attempt had no response within its time limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("context deadline exceeded: no answer within {}", format_go(*.0))]
 pub struct CallTimeout(pub Duration);
@@ -120,9 +120,9 @@ pub struct PolicyExecutor {
     /// By the state of the call's breaker. Without a breaker, it counts as closed.
     calls: [AtomicU64; BreakerState::ALL.len()],
     retries: AtomicU64,
-    late: AtomicU64,
+    timeouts: AtomicU64,
     /// How often a breaker has changed to each state.
-    turned: [AtomicU64; BreakerState::ALL.len()],
+    transitions: [AtomicU64; BreakerState::ALL.len()],
 }
 
 impl PolicyExecutors {
@@ -170,10 +170,10 @@ impl PolicyExecutors {
         {
             let PolicyExecutor {
                 rule,
-                calls: called,
+                calls: call_counts,
                 retries,
-                late,
-                turned,
+                timeouts,
+                transitions,
                 ..
             } = executor;
             let labels = |policy: &str, status: &str| {
@@ -189,23 +189,28 @@ impl PolicyExecutors {
             let read = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
             for (policy, is_set, activated) in [
                 ("retry", rule.retry.is_some(), retries),
-                ("timeout", rule.timeout.is_some(), late),
+                ("timeout", rule.timeout.is_some(), timeouts),
             ] {
                 if is_set {
-                    calls.push((labels(policy, ""), called.iter().map(read).sum::<f64>()));
+                    calls.push((
+                        labels(policy, ""),
+                        call_counts.iter().map(read).sum::<f64>(),
+                    ));
                     activations.push((labels(policy, ""), read(activated)));
                 }
             }
             if rule.breaker.is_some() {
-                let now = executor.state();
-                for ((state, called), turned) in
-                    BreakerState::ALL.into_iter().zip(called).zip(turned)
+                let current = executor.state();
+                for ((state, call_counts), transitions) in BreakerState::ALL
+                    .into_iter()
+                    .zip(call_counts)
+                    .zip(transitions)
                 {
-                    calls.push((labels(BREAKER, state.as_str()), read(called)));
-                    activations.push((labels(BREAKER, state.as_str()), read(turned)));
+                    calls.push((labels(BREAKER, state.as_str()), read(call_counts)));
+                    activations.push((labels(BREAKER, state.as_str()), read(transitions)));
                     states.push((
                         labels(BREAKER, state.as_str()),
-                        f64::from(u8::from(state == now)),
+                        f64::from(u8::from(state == current)),
                     ));
                 }
             }
@@ -233,69 +238,69 @@ impl PolicyExecutors {
 
 impl PolicyExecutor {
     fn new(rule: ResiliencyRule) -> Self {
-        let most = NonZeroUsize::new(rule.breakers).unwrap_or(NonZeroUsize::MIN);
+        let capacity = NonZeroUsize::new(rule.max_breakers).unwrap_or(NonZeroUsize::MIN);
         // `LruCache::new` would allocate room for all breakers at once.
         let mut breakers = LruCache::unbounded();
-        breakers.resize(most);
-        let (retries, late) = (AtomicU64::default(), AtomicU64::default());
-        let (calls, turned) = Default::default();
+        breakers.resize(capacity);
+        let (retries, timeouts) = (AtomicU64::default(), AtomicU64::default());
+        let (calls, transitions) = Default::default();
         Self {
             rule,
             breakers: Mutex::new(breakers),
             calls,
             retries,
-            late,
-            turned,
+            timeouts,
+            transitions,
         }
     }
 
     /// Makes a call, and retries it as the policy says. Each `part` of the target has its own
     /// circuit breaker.
-    pub async fn run<C: RepeatableCall>(&self, part: &str, call: &mut C) -> C::Answer {
+    pub async fn run<C: RepeatableCall>(&self, part: &str, call: &mut C) -> C::Response {
         let state = self
             .rule
             .breaker
             .as_ref()
             .map_or(BreakerState::Closed, |settings| {
-                self.breaker(part, settings, |breaker, now| breaker.state(settings, now))
+                self.with_breaker(part, settings, |breaker, now| breaker.state(settings, now))
             });
         self.calls[state as usize].fetch_add(1, Ordering::Relaxed);
         let retry = self.rule.retry.as_ref().filter(|_| call.can_repeat());
         let mut attempts = retry.map(|retry| RetryAttempts::new(retry, clock::monotonic()));
         loop {
-            let out = match self.admit(part) {
-                Ok(out) => out,
+            let breaker_attempt = match self.admit(part) {
+                Ok(breaker_attempt) => breaker_attempt,
                 Err(refusal) => return call.refused(refusal),
             };
-            let answer = call.attempt().await;
-            let outcome = C::outcome(&answer);
-            if let Some(out) = out {
-                out.ended(if outcome == AttemptOutcome::Succeeded {
+            let response = call.attempt().await;
+            let outcome = C::outcome(&response);
+            if let Some(breaker_attempt) = breaker_attempt {
+                breaker_attempt.finish(if outcome == AttemptOutcome::Succeeded {
                     CallEnd::Succeeded
                 } else {
                     CallEnd::Failed
                 });
             }
             let AttemptOutcome::Failed(failure) = outcome else {
-                return answer;
+                return response;
             };
             let next = |attempts: &mut RetryAttempts<'_>| {
                 attempts.next(failure, clock::monotonic(), rand::random())
             };
-            let Some(pause) = attempts.as_mut().and_then(next) else {
-                return answer;
+            let Some(delay) = attempts.as_mut().and_then(next) else {
+                return response;
             };
             tracing::debug!(
                 target = self.rule.target,
                 part,
                 ?failure,
-                ?pause,
+                pause = ?delay,
                 "a call failed and is retried"
             );
             self.retries.fetch_add(1, Ordering::Relaxed);
-            // The answer may hold a connection or a slot, so drop it before the pause.
-            drop(answer);
-            tokio::time::sleep(pause).await;
+            // The response may hold a connection or a slot, so drop it before the pause.
+            drop(response);
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -303,22 +308,22 @@ impl PolicyExecutor {
     ///
     /// # Errors
     ///
-    /// The time is over. `doing` is then dropped, and the timeout is counted.
-    pub async fn within<T>(&self, doing: impl Future<Output = T>) -> Result<T, CallTimeout> {
+    /// The time is over. `future` is then dropped, and the timeout is counted.
+    pub async fn with_timeout<T>(&self, future: impl Future<Output = T>) -> Result<T, CallTimeout> {
         let Some(limit) = self.rule.timeout else {
-            return Ok(doing.await);
+            return Ok(future.await);
         };
-        tokio::time::timeout(limit, doing)
+        tokio::time::timeout(limit, future)
             .await
             .map_err(|_elapsed| {
-                self.was_late();
+                self.record_timeout();
                 CallTimeout(limit)
             })
     }
 
     /// Counts an attempt whose time limit was applied by its caller.
-    pub fn was_late(&self) {
-        self.late.fetch_add(1, Ordering::Relaxed);
+    pub fn record_timeout(&self) {
+        self.timeouts.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Asks the circuit breaker for an attempt. `None` if the rule has no breaker.
@@ -326,7 +331,8 @@ impl PolicyExecutor {
         let Some(settings) = &self.rule.breaker else {
             return Ok(None);
         };
-        let pass = self.breaker(part, settings, |breaker, now| breaker.admit(settings, now))?;
+        let pass =
+            self.with_breaker(part, settings, |breaker, now| breaker.admit(settings, now))?;
         Ok(Some(BreakerAttempt {
             executor: self,
             settings,
@@ -335,22 +341,22 @@ impl PolicyExecutor {
         }))
     }
 
-    /// Calls `ask` with the breaker, and logs if that changes the breaker's state.
-    fn breaker<T>(
+    /// Calls `operation` with the breaker, and logs if that changes the breaker's state.
+    fn with_breaker<T>(
         &self,
         part: &str,
         settings: &BreakerSettings,
-        ask: impl FnOnce(&mut CircuitBreaker, callboard_util::Instant) -> T,
+        operation: impl FnOnce(&mut CircuitBreaker, callboard_util::Instant) -> T,
     ) -> T {
         let now = clock::monotonic();
         let mut breakers = self.breakers.lock();
         let breaker = breakers.get_or_insert_mut_ref(part, || CircuitBreaker::new(settings, now));
-        let before = breaker.last();
-        let answer = ask(breaker, now);
-        let after = breaker.last();
+        let before = breaker.last_state();
+        let result = operation(breaker, now);
+        let after = breaker.last_state();
         drop(breakers);
         if before != after {
-            self.turned[after as usize].fetch_add(1, Ordering::Relaxed);
+            self.transitions[after as usize].fetch_add(1, Ordering::Relaxed);
             let (before, after) = (before.as_str(), after.as_str());
             tracing::info!(
                 target = self.rule.target,
@@ -358,7 +364,7 @@ impl PolicyExecutor {
                 "a circuit breaker was {before} and is {after}"
             );
         }
-        answer
+        result
     }
 
     /// The worst state of the target's breakers.
@@ -385,23 +391,24 @@ struct BreakerAttempt<'a> {
 }
 
 impl BreakerAttempt<'_> {
-    fn ended(mut self, end: CallEnd) {
+    fn finish(mut self, end: CallEnd) {
         self.report(end);
     }
 
     fn report(&mut self, end: CallEnd) {
         if let Some(pass) = self.pass.take() {
             let settings = self.settings;
-            self.executor.breaker(self.part, settings, |breaker, now| {
-                breaker.ended(settings, pass, end, now)
-            });
+            self.executor
+                .with_breaker(self.part, settings, |breaker, now| {
+                    breaker.record_result(settings, pass, end, now)
+                });
         }
     }
 }
 
 impl Drop for BreakerAttempt<'_> {
     fn drop(&mut self) {
-        self.report(CallEnd::Left);
+        self.report(CallEnd::Abandoned);
     }
 }
 

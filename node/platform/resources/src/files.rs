@@ -19,65 +19,65 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 }
 
 /// As [`read_text`], for a file that a resource names. That must not be a secret of a node.
-pub(super) fn read_named(path: &Path, own_files: &OwnFiles) -> io::Result<String> {
+pub(super) fn read_referenced(path: &Path, own_files: &OwnFiles) -> io::Result<String> {
     let mut bytes = Vec::new();
     own_files.open(path)?.read_to_end(&mut bytes)?;
     decode(bytes)
 }
 
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let wide = |word: fn([u8; 2]) -> u16| {
+    let decode_utf16 = |word: fn([u8; 2]) -> u16| {
         let words = bytes[2..]
             .chunks(2)
             .map(|pair| word([pair[0], pair.get(1).copied().unwrap_or_default()]));
         String::from_utf16(&words.collect::<Vec<_>>()).map_err(io::Error::other)
     };
     match bytes.as_slice() {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
+        [0xff, 0xfe, ..] => decode_utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => decode_utf16(u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, text @ ..] => String::from_utf8(text.to_vec()).map_err(io::Error::other),
         _ => String::from_utf8(bytes).map_err(io::Error::other),
     }
 }
 
-/// The texts of all files, ordered by folder and then by name.
+/// The texts of all files, ordered by directory and then by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResourceFiles {
     /// The files of `--resources-path`.
     pub resources: Vec<(PathBuf, String)>,
-    /// Files of resource folders that cannot be read, and why.
+    /// Files of resource directories that cannot be read, and why.
     pub unreadable: Vec<(PathBuf, String)>,
     /// The files of `--config`, in the order of the flags. Variables in them are not expanded yet.
     pub configurations: Vec<(PathBuf, String)>,
 }
 
 impl ResourceFiles {
-    /// Reads all files. `instead` returns the text for a file that cannot be read.
+    /// Reads all files. `fallback` returns the text for a file that cannot be read.
     ///
     /// # Errors
     ///
-    /// [`Error::Read`] if a folder cannot be listed, and [`Error::Configuration`] if a
+    /// [`Error::Read`] if a directory cannot be listed, and [`Error::Configuration`] if a
     /// Configuration file cannot be read.
     pub fn read(
-        folders: &[PathBuf],
+        directories: &[PathBuf],
         configurations: &[PathBuf],
-        instead: impl Fn(&Path) -> Option<String>,
+        fallback: impl Fn(&Path) -> Option<String>,
     ) -> Result<Self, Error> {
-        let read = |path: &Path| read_text(path).or_else(|why| instead(path).ok_or(why));
+        let read = |path: &Path| read_text(path).or_else(|error| fallback(path).ok_or(error));
         let (mut resources, mut unreadable) = (Vec::new(), Vec::new());
-        for folder in folders {
-            for path in yaml_files(folder)? {
+        for directory in directories {
+            for path in yaml_files(directory)? {
                 match read(&path) {
                     Ok(text) => resources.push((path, text)),
-                    Err(why) => unreadable.push((path, why.to_string())),
+                    Err(error) => unreadable.push((path, error.to_string())),
                 }
             }
         }
         let configuration = |path: &PathBuf| match read(path) {
             Ok(text) => Ok((path.clone(), text)),
-            Err(why) => Err(Error::Configuration {
+            Err(error) => Err(Error::Configuration {
                 path: path.clone(),
-                why: why.to_string(),
+                why: error.to_string(),
             }),
         };
         let configurations = configurations
@@ -99,29 +99,29 @@ impl ResourceFiles {
     /// Replaces the text of a file.
     pub fn replace(&mut self, path: &Path, text: &str) {
         let files = self.resources.iter_mut().chain(&mut self.configurations);
-        for (_, old) in files.filter(|(known, _)| known == path) {
+        for (_, old) in files.filter(|(file_path, _)| file_path == path) {
             text.clone_into(old);
         }
     }
 
     /// The text of a resource file or a Configuration file.
     pub fn text(&self, path: &Path) -> Option<&str> {
-        let found = self.all().find(|(known, _)| known == path);
+        let found = self.all().find(|(file_path, _)| file_path == path);
         found.map(|(_, text)| text.as_str())
     }
 }
 
-/// The YAML files of a folder, ordered by name. If the path is a file, returns only that.
-fn yaml_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
-    let failed = |why| Error::Read {
-        path: folder.to_owned(),
-        why,
+/// The YAML files of a directory, ordered by name. If the path is a file, returns only that.
+fn yaml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let failed = |error| Error::Read {
+        path: directory.to_owned(),
+        why: error,
     };
-    if folder.is_file() {
-        return Ok(vec![folder.to_owned()]);
+    if directory.is_file() {
+        return Ok(vec![directory.to_owned()]);
     }
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(failed)? {
+    for entry in std::fs::read_dir(directory).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if path.is_file() && is_yaml(&path) {
             files.push(path);
@@ -131,7 +131,7 @@ fn yaml_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(files)
 }
 
-/// Whether the path is that of a single file, and the user has deleted it. If its whole folder is
+/// Whether the path is that of a single file, and the user has deleted it. If its whole directory is
 /// away, that may be only for a moment.
 pub fn is_deleted(path: &Path) -> bool {
     is_yaml(path) && matches!(path.try_exists(), Ok(false)) && path.with_file_name(".").is_dir()
@@ -140,20 +140,20 @@ pub fn is_deleted(path: &Path) -> bool {
 /// Shows whether files have changed, without reading them: their paths, their times of change, and
 /// their sizes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FolderState(Vec<(PathBuf, Option<(SystemTime, u64)>)>);
+pub struct DirectoryState(Vec<(PathBuf, Option<(SystemTime, u64)>)>);
 
-impl FolderState {
-    /// `files`: those that are not in one of the folders.
-    pub fn at<'a>(folders: &[PathBuf], files: impl Iterator<Item = &'a PathBuf>) -> Self {
-        let found = folders
+impl DirectoryState {
+    /// `files`: those that are not in one of the directories.
+    pub fn capture<'a>(directories: &[PathBuf], files: impl Iterator<Item = &'a PathBuf>) -> Self {
+        let found = directories
             .iter()
-            .flat_map(|folder| yaml_files(folder).unwrap_or_default());
-        let each = found.chain(files.cloned()).map(|path| {
-            let known = std::fs::metadata(&path)
+            .flat_map(|directory| yaml_files(directory).unwrap_or_default());
+        let entries = found.chain(files.cloned()).map(|path| {
+            let stamp = std::fs::metadata(&path)
                 .and_then(|data| Ok((data.modified()?, data.len())))
                 .ok();
-            (path, known)
+            (path, stamp)
         });
-        Self(each.collect())
+        Self(entries.collect())
     }
 }

@@ -22,21 +22,21 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-/// The largest answer in bytes.
-const MAX_ANSWER: u64 = 8 << 20;
+/// The largest response in bytes.
+const MAX_RESPONSE: u64 = 8 << 20;
 /// The longest name of an object.
 const MAX_NAME: usize = 253;
 const CONNECTION: PoolLimits = PoolLimits {
     connections: 1,
     idle: 0,
-    idle_for: Duration::ZERO,
+    idle_timeout: Duration::ZERO,
     head: 16 << 10,
 };
 
-/// Limits the connections of this process to the API server, and the memory for their answers.
+/// Limits the connections of this process to the API server, and the memory for their responses.
 static REQUESTS: Semaphore = Semaphore::const_new(4);
 
-/// Why the API server gives no object. The message quotes no answer, because that may have secrets.
+/// Why the API server gives no object. The message quotes no response, because that may have secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KubernetesError {
     /// The status 404.
@@ -55,7 +55,7 @@ pub enum KubernetesError {
 
 /// Whether an object can have this name. Such a name is one segment of a path, and needs no
 /// escaping.
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_name(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     name.len() <= MAX_NAME
         && name.starts_with(is_plain)
@@ -66,7 +66,7 @@ pub fn is_name(name: &str) -> bool {
 ///
 /// # Errors
 ///
-/// The credentials cannot be read, the server refuses or does not answer, or its answer is too
+/// The credentials cannot be read, the server refuses or does not answer, or its response is too
 /// large or no `T`.
 pub async fn get<T: DeserializeOwned>(
     access: &KubernetesAccess,
@@ -103,7 +103,7 @@ async fn send<T: DeserializeOwned>(
     let (status, body) = tokio::time::timeout(timeout, exchange(access, request, body, timeout))
         .await
         .map_err(|_| KubernetesError::Unavailable(format!("no answer within {timeout:?}")))?
-        .map_err(|why| KubernetesError::Unavailable(format!("{why:#}")))?;
+        .map_err(|error| KubernetesError::Unavailable(format!("{error:#}")))?;
     match status {
         StatusCode::OK | StatusCode::CREATED => serde_json::from_slice(&body)
             .map_err(|_| KubernetesError::Unavailable("its answer is malformed".to_owned())),
@@ -120,8 +120,8 @@ async fn exchange(
     timeout: Duration,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
     let _permit = REQUESTS.acquire().await?;
-    let token = credential(access, "token").await?;
-    let root_ca = Some(credential(access, "ca.crt").await?);
+    let token = read_credential(access, "token").await?;
+    let root_ca = Some(read_credential(access, "ca.crt").await?);
     let config = tls::endpoint(&ClientTls {
         root_ca,
         ..ClientTls::default()
@@ -143,14 +143,14 @@ async fn exchange(
         .body(body)?;
     let pool = Http1Pool::new(address, CONNECTION);
     let (head, body) = pool.send(request, OPEN).await?.into_parts();
-    let body = body.collect(MAX_ANSWER).await?;
+    let body = body.collect(MAX_RESPONSE).await?;
     Ok((
         head.status,
-        body.with_context(|| format!("its answer has more than {MAX_ANSWER} bytes"))?,
+        body.with_context(|| format!("its answer has more than {MAX_RESPONSE} bytes"))?,
     ))
 }
 
-async fn credential(access: &KubernetesAccess, name: &str) -> anyhow::Result<String> {
+async fn read_credential(access: &KubernetesAccess, name: &str) -> anyhow::Result<String> {
     let path = access.credentials.join(name);
     tokio::fs::read_to_string(&path)
         .await

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A request passes a pipeline in two steps. [`HttpPipeline::begin`] replaces its path at once, so
-//! that the caller decides route and rights by the final path. [`through`] then runs the checks in
+//! that the caller decides route and rights by the final path. [`run_pipeline`] then runs the checks in
 //! their order. Each check sees the path that the request had at its place in the pipeline.
 //!
 //! Source: Dapr's page "Configure middleware components".
@@ -88,11 +88,11 @@ impl HttpPipeline {
     }
 
     /// Whether a request needs a bearer token.
-    pub fn asks_for_token(&self) -> bool {
+    pub fn requires_token(&self) -> bool {
         self.0.iter().any(|middleware| middleware.kind == BEARER)
     }
 
-    /// Applies all aliases to `uri`. The request must then go [`through`] the returned checks.
+    /// Applies all aliases to `uri`. The request must then go [`run_pipeline`] the returned checks.
     /// `client`: the peer of the connection, if the request has one.
     pub fn begin(&self, uri: &mut Uri, client: Option<IpAddr>) -> PipelineRun {
         let mut checks = Vec::new();
@@ -109,9 +109,9 @@ impl HttpPipeline {
 }
 
 impl PipelineRun {
-    /// The status and the text of the first check that refuses. Adds the headers for the answer to
+    /// The status and the text of the first check that refuses. Adds the headers for the response to
     /// `added`.
-    async fn refusal(
+    async fn run_checks(
         self,
         headers: &HeaderMap,
         added: &mut HeaderMap,
@@ -124,13 +124,13 @@ impl PipelineRun {
                     }
                 }
                 MiddlewareStep::RateLimit(rates) => {
-                    let left = rates.take(
-                        &rate_limit::client_of(headers, self.client),
+                    let remaining = rates.take(
+                        &rate_limit::client_key(headers, self.client),
                         uri.path(),
                         clock::monotonic(),
                     );
-                    rates.describe(left, added);
-                    if left.is_none() {
+                    rates.add_headers(remaining, added);
+                    if remaining.is_none() {
                         return Some((
                             StatusCode::TOO_MANY_REQUESTS,
                             "You have reached maximum request limit.",
@@ -144,13 +144,13 @@ impl PipelineRun {
     }
 }
 
-/// Calls `next`, unless a check refuses the request. A refusal is an answer, and `body` makes its
+/// Calls `next`, unless a check refuses the request. A refusal is a response, and `body` makes its
 /// body.
 ///
 /// # Errors
 ///
 /// The error of `next`.
-pub async fn through<B, A, E, F>(
+pub async fn run_pipeline<B, A, E, F>(
     run: Option<PipelineRun>,
     request: Request<B>,
     body: fn(Bytes) -> A,
@@ -163,10 +163,10 @@ where
         return next(request).await;
     };
     // Boxed, so that requests without a pipeline have a small future.
-    Box::pin(checked(run, request, body, next)).await
+    Box::pin(check_and_call(run, request, body, next)).await
 }
 
-async fn checked<B, A, E, F>(
+async fn check_and_call<B, A, E, F>(
     run: PipelineRun,
     request: Request<B>,
     body: fn(Bytes) -> A,
@@ -176,9 +176,11 @@ where
     F: Future<Output = Result<Response<A>, E>>,
 {
     let ((head, content), mut added) = (request.into_parts(), HeaderMap::new());
-    let refusal = run.refusal(&head.headers, &mut added).await;
+    let refusal = run.run_checks(&head.headers, &mut added).await;
     let mut response = match refusal {
-        Some((status, why)) => text(status, why).map(|_| body(Bytes::from_static(why.as_bytes()))),
+        Some((status, message)) => {
+            text(status, message).map(|_| body(Bytes::from_static(message.as_bytes())))
+        }
         None => next(Request::from_parts(head, content)).await?,
     };
     response.headers_mut().extend(added);

@@ -1,7 +1,7 @@
 //! Finds fields that are misspelled or in the wrong place. Pure code.
 //!
 //! Dapr ignores fields that it does not know, and real files have many: from Kubernetes, from newer
-//! versions, and as holders of YAML anchors. So an unknown field is a mistake only if it looks like
+//! versions, and as holders of YAML anchors. So an unknown field is an error only if it looks like
 //! a rule that the user relies on.
 
 use serde_yaml_ng::Value;
@@ -55,7 +55,7 @@ const LIMITS: [(&str, Option<&str>); 4] = [
 ];
 
 /// Users or tools choose the names below these fields.
-const FREE: [&str; 5] = [
+const FREE_FORM_FIELDS: [&str; 5] = [
     "labels",
     "annotations",
     "managedFields",
@@ -63,16 +63,17 @@ const FREE: [&str; 5] = [
     "value",
 ];
 
-/// Whether `given` is `name`, or differs from it by case, separators and a few typing errors.
-pub fn resembles(given: &str, name: &str) -> bool {
-    let plain = |text: &str| {
+/// Whether `candidate` is `name`, or differs from it by case, separators and a few typing errors.
+pub fn resembles(candidate: &str, name: &str) -> bool {
+    let normalize = |text: &str| {
         text.chars()
             .filter(char::is_ascii_alphanumeric)
             .collect::<String>()
             .to_ascii_lowercase()
     };
-    let errors = if name.len() < 8 { 1 } else { 2 };
-    given.len() <= 2 * name.len() && strsim::osa_distance(&plain(given), &plain(name)) <= errors
+    let max_distance = if name.len() < 8 { 1 } else { 2 };
+    candidate.len() <= 2 * name.len()
+        && strsim::osa_distance(&normalize(candidate), &normalize(name)) <= max_distance
 }
 
 /// Whether a text, which may not be valid YAML, has a word of a Configuration's rules.
@@ -114,7 +115,7 @@ pub(super) fn without_anchors(document: &Value, text: &str) -> Value {
 }
 
 /// The first rule of a Configuration that is not in one of the [`RULE_PARTS`].
-pub(super) fn lost_rule(document: &Value) -> Option<String> {
+pub(super) fn find_misplaced_rule(document: &Value) -> Option<String> {
     let rule_field = |_parent: &str, name: &str| {
         let is_rule = RULE_FIELDS
             .iter()
@@ -125,51 +126,52 @@ pub(super) fn lost_rule(document: &Value) -> Option<String> {
             )
         })
     };
-    let lost = |name: &str, value: &Value| {
+    let check_field = |name: &str, value: &Value| {
         let part = RULE_PARTS.iter().find(|part| resembles(name, part));
         let misspelled =
             part.map(|part| format!("{name} has no effect: write {part}, directly below spec"));
         misspelled
             .or_else(|| rule_field("", name))
-            .or_else(|| find_below(name, value, &rule_field))
+            .or_else(|| find_nested(name, value, &rule_field))
     };
     fields(document).find_map(|(name, value)| match name {
         "spec" => fields(value)
             .filter(|(part, _)| !RULE_PARTS.contains(part))
-            .find_map(|(part, of)| lost(part, of)),
-        "metadata" => fields(value).find_map(|(field, of)| lost(field, of)),
-        _ => lost(name, value),
+            .find_map(|(part, inner)| check_field(part, inner)),
+        "metadata" => fields(value).find_map(|(field, inner)| check_field(field, inner)),
+        _ => check_field(name, value),
     })
 }
 
 /// The first setting of workflows that a Configuration has outside `spec.workflow`.
-pub(super) fn lost_workflow_setting(document: &Value) -> Option<String> {
-    find_below("", document, &|_, name| {
+pub(super) fn find_misplaced_workflow_setting(document: &Value) -> Option<String> {
+    find_nested("", document, &|_, name| {
         let is_setting = WORKFLOW_FIELDS.iter().any(|field| resembles(name, field));
-        let is_lost = is_setting && document["spec"]["workflow"].get(name).is_none();
-        is_lost.then(|| format!("{name} has no effect in its place: put it below spec.workflow"))
+        let is_misplaced = is_setting && document["spec"]["workflow"].get(name).is_none();
+        is_misplaced
+            .then(|| format!("{name} has no effect in its place: put it below spec.workflow"))
     })
 }
 
 /// The first of the [`LIMITS`] that a Component or an HTTPEndpoint has under a wrong name or in a
 /// wrong place.
-pub(super) fn lost_limit(document: &Value) -> Option<String> {
-    let lost = |parent: &str, name: &str| {
-        let (field, place) = LIMITS
+pub(super) fn find_misplaced_limit(document: &Value) -> Option<String> {
+    let check_field = |parent: &str, name: &str| {
+        let (field, expected_parent) = LIMITS
             .into_iter()
             .find(|(field, _)| resembles(name, field))?;
-        match place {
+        match expected_parent {
             _ if name != field => Some(format!("{name} has no effect: write {field}")),
             Some("") if !parent.is_empty() => Some(format!(
                 "{name} has no effect below {parent}: put it beside spec"
             )),
-            Some(place) if place != parent => Some(format!(
-                "{name} has no effect in its place: put it below {place}"
+            Some(expected_parent) if expected_parent != parent => Some(format!(
+                "{name} has no effect in its place: put it below {expected_parent}"
             )),
             Some(_) | None => None,
         }
     };
-    find_below("", document, &lost)
+    find_nested("", document, &check_field)
 }
 
 /// Whether a field or a text anywhere in the value resembles `word`.
@@ -183,21 +185,24 @@ pub(super) fn mentions(value: &Value, word: &str) -> bool {
 
 /// The first mistake that `check` finds in a field below `parent`. It gets the names of the field's
 /// parent and of the field.
-fn find_below(
+fn find_nested(
     parent: &str,
     value: &Value,
     check: &impl Fn(&str, &str) -> Option<String>,
 ) -> Option<String> {
-    if FREE.iter().any(|free| free.eq_ignore_ascii_case(parent)) {
+    if FREE_FORM_FIELDS
+        .iter()
+        .any(|free| free.eq_ignore_ascii_case(parent))
+    {
         return None;
     }
     if let Some(items) = value.as_sequence() {
         return items
             .iter()
-            .find_map(|item| find_below(parent, item, check));
+            .find_map(|item| find_nested(parent, item, check));
     }
     fields(value)
-        .find_map(|(name, inner)| check(parent, name).or_else(|| find_below(name, inner, check)))
+        .find_map(|(name, inner)| check(parent, name).or_else(|| find_nested(name, inner, check)))
 }
 
 fn fields(value: &Value) -> impl Iterator<Item = (&str, &Value)> {

@@ -21,40 +21,40 @@ use super::error::IgnoreReason;
 use super::misspelling::{mentions, resembles};
 use super::same_server;
 use super::secrets::SecretStores;
-use super::store::CONNECTION;
+use super::store::CONNECTION_SETTINGS;
 
-const TYPE: &str = "pubsub.";
+const TYPE_PREFIX: &str = "pubsub.";
 
 /// Whether the document is a pub/sub component of any type.
 pub(super) fn is_component(document: &ResourceDocument) -> bool {
     document.kind == "Component"
         && document
             .spec_type()
-            .is_some_and(|kind| kind.starts_with(TYPE))
+            .is_some_and(|kind| kind.starts_with(TYPE_PREFIX))
 }
 
 /// Whether the user has meant the document as a pub/sub component, even if its kind or its type is
 /// misspelled.
-pub(super) fn is_meant(document: &ResourceDocument) -> bool {
+pub(super) fn is_intended_component(document: &ResourceDocument) -> bool {
     document
         .spec_type()
-        .is_some_and(|kind| kind.starts_with(TYPE))
+        .is_some_and(|kind| kind.starts_with(TYPE_PREFIX))
         || SCOPE_SETTINGS
             .iter()
             .any(|setting| mentions(&document.whole, setting))
 }
 
 /// Whether a text, which may not be valid YAML, looks like a pub/sub component.
-pub(super) fn may_be_in(text: &str) -> bool {
+pub(super) fn is_mentioned_in(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    text.contains(TYPE)
+    text.contains(TYPE_PREFIX)
         || SCOPE_SETTINGS
             .iter()
             .any(|setting| text.contains(&setting.to_ascii_lowercase()))
 }
 
 /// Reads a Component. `uuid` replaces the placeholder `{uuid}`.
-pub(super) fn component(
+pub(super) fn parse_component(
     document: ResourceDocument,
     reader: ResourceReader<'_>,
     secrets: &SecretStores,
@@ -70,11 +70,11 @@ pub(super) fn component(
         .collect();
     let spec: ComponentSpec = document.spec()?;
     for scope in mentioned {
-        let is_it = |name: &str| name.trim().eq_ignore_ascii_case(scope);
+        let is_exact = |name: &str| name.trim().eq_ignore_ascii_case(scope);
         let is_misspelled = spec
             .settings()
-            .any(|item| resembles(&item.name, scope) && !is_it(&item.name));
-        if is_misspelled || !spec.settings().any(|item| is_it(&item.name)) {
+            .any(|item| resembles(&item.name, scope) && !is_exact(&item.name));
+        if is_misspelled || !spec.settings().any(|item| is_exact(&item.name)) {
             return Err(format!(
                 "topics would have no limit: write {scope} as a name in spec.metadata"
             )
@@ -100,7 +100,7 @@ pub(super) fn component(
         uuid,
     };
     let mut component = PubsubComponent::read(&name, &spec.kind, &spec.version, &settings, user)
-        .map_err(|why| why.to_string())?;
+        .map_err(|error| error.to_string())?;
     component.server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
     component.is_remote = is_remote_broker(&spec.kind, |name| {
         same_server::setting(&spec, name, secret_store.as_deref(), secrets, reader.env)
@@ -109,15 +109,15 @@ pub(super) fn component(
 }
 
 /// Reads a Subscription, in the form of `v1alpha1` or of `v2alpha1`.
-pub(super) fn subscription(document: ResourceDocument) -> Result<TopicSubscription, String> {
+pub(super) fn parse_subscription(document: ResourceDocument) -> Result<TopicSubscription, String> {
     let spec: serde_json::Value = document.spec()?;
     let spec = SubscriptionSpec::from_json(spec.to_string().as_bytes());
     spec.and_then(|spec| spec.compile(SubscriptionKind::Declarative, &WorkBudget::default()))
-        .map_err(|why| why.to_string())
+        .map_err(|error| error.to_string())
 }
 
 /// Logs what the component is, and which settings have no effect.
-pub(super) fn tell(component: &PubsubComponent) {
+pub(super) fn log_component(component: &PubsubComponent) {
     let PubsubComponent {
         name,
         kind,
@@ -125,20 +125,20 @@ pub(super) fn tell(component: &PubsubComponent) {
         ignored,
         ..
     } = component;
-    let what = if *is_local {
+    let description = if *is_local {
         "keeps no events, and reaches only this node"
     } else {
         "is the built-in broker"
     };
     let text = match ignored.as_slice() {
-        [] => format!("pub/sub {name} ({kind}) {what}"),
+        [] => format!("pub/sub {name} ({kind}) {description}"),
         some => format!(
-            "pub/sub {name} ({kind}) {what}: these settings have no effect: {}",
+            "pub/sub {name} ({kind}) {description}: these settings have no effect: {}",
             some.join(", ")
         ),
     };
     if ignored.iter().all(|name| {
-        CONNECTION
+        CONNECTION_SETTINGS
             .iter()
             .any(|known| known.eq_ignore_ascii_case(name))
     }) {
@@ -170,7 +170,7 @@ pub(crate) mod tests {
             own_files: &Default::default(),
             ignored_middleware: &[],
         };
-        Resources::of(
+        Resources::from_files(
             ResourceFiles {
                 resources,
                 ..ResourceFiles::default()
@@ -253,7 +253,7 @@ pub(crate) mod tests {
         let found: Vec<_> = found.collect();
         assert_eq!(found, [("old", 1, true), ("new", 2, false)]);
         assert_eq!(
-            resources.notes[0],
+            resources.warnings[0],
             "topic old has no subscriber: there is no pub/sub p"
         );
         assert_eq!(

@@ -11,15 +11,15 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use callboard_policy::resiliency::breaker::BreakerSettings;
-use callboard_policy::resiliency::retry::{RetryMatcher, RetryPause, RetryPolicy};
+use callboard_policy::resiliency::retry::{RetryBackoff, RetryMatcher, RetryPolicy};
 use callboard_policy::resiliency::spec::{BreakerScope, ResiliencyResource, TargetPolicies};
 use callboard_util::parse::duration::parse_go_duration;
 use serde::Deserialize;
 
 /// Dapr's default pause between constant attempts, and its default longest pause between
 /// exponential ones.
-const PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(5);
+const DEFAULT_MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 type NamedSpecs<T> = Option<BTreeMap<String, T>>;
 
@@ -121,11 +121,11 @@ pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResourc
     let targets = spec.targets.unwrap_or_default();
     let mut resource = ResiliencyResource {
         name: name.to_owned(),
-        timeouts: each("timeout", policies.timeouts, |text| duration(&text))?,
-        retries: each("retry", policies.retries, retry)?,
-        breakers: each("circuit breaker", policies.circuit_breakers, breaker)?,
-        apps: each("app", targets.apps, |target| target.read())?,
-        actors: each("actor type", targets.actors, |target| {
+        timeouts: parse_each("timeout", policies.timeouts, |text| parse_duration(&text))?,
+        retries: parse_each("retry", policies.retries, parse_retry)?,
+        breakers: parse_each("circuit breaker", policies.circuit_breakers, parse_breaker)?,
+        apps: parse_each("app", targets.apps, |target| target.read())?,
+        actors: parse_each("actor type", targets.actors, |target| {
             if target.circuit_breaker.is_some() && target.circuit_breaker_scope.is_none() {
                 return Err(
                     "a circuit breaker of actors needs a circuitBreakerScope: type, id or both"
@@ -134,11 +134,11 @@ pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResourc
             }
             target.read()
         })?,
-        inbound: each("component", targets.components.clone(), |both| {
-            both.inbound.unwrap_or_default().read()
+        inbound: parse_each("component", targets.components.clone(), |component| {
+            component.inbound.unwrap_or_default().read()
         })?,
-        outbound: each("component", targets.components, |both| {
-            both.outbound.unwrap_or_default().read()
+        outbound: parse_each("component", targets.components, |component| {
+            component.outbound.unwrap_or_default().read()
         })?,
     };
     let all = [
@@ -153,29 +153,31 @@ pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResourc
     Ok(resource)
 }
 
-fn each<S, T>(
-    what: &str,
-    named: NamedSpecs<S>,
+fn parse_each<S, T>(
+    kind: &str,
+    specs: NamedSpecs<S>,
     read: fn(S) -> Result<T, String>,
 ) -> Result<BTreeMap<String, T>, String> {
-    let named = named.unwrap_or_default().into_iter();
-    named
+    let specs = specs.unwrap_or_default().into_iter();
+    specs
         .map(|(name, spec)| {
             read(spec)
-                .map_err(|why| format!("{what} {name}: {why}"))
+                .map_err(|error| format!("{kind} {name}: {error}"))
                 .map(|read| (name, read))
         })
         .collect()
 }
 
-fn retry(spec: RetrySpec) -> Result<RetryPolicy, String> {
-    let or = |given: Option<YamlScalar>, usual| given.map_or(Ok(usual), |text| duration(&text));
-    let pause = match spec.policy.as_deref().unwrap_or("constant") {
+fn parse_retry(spec: RetrySpec) -> Result<RetryPolicy, String> {
+    let duration_or = |value: Option<YamlScalar>, default| {
+        value.map_or(Ok(default), |text| parse_duration(&text))
+    };
+    let backoff = match spec.policy.as_deref().unwrap_or("constant") {
         policy if policy.eq_ignore_ascii_case("constant") => {
-            RetryPause::Constant(or(spec.duration, PAUSE)?)
+            RetryBackoff::Constant(duration_or(spec.duration, DEFAULT_RETRY_DELAY)?)
         }
-        policy if policy.eq_ignore_ascii_case("exponential") => RetryPause::Exponential {
-            longest: or(spec.max_interval, LONGEST_PAUSE)?,
+        policy if policy.eq_ignore_ascii_case("exponential") => RetryBackoff::Exponential {
+            max_delay: duration_or(spec.max_interval, DEFAULT_MAX_RETRY_DELAY)?,
         },
         policy => {
             return Err(format!(
@@ -184,31 +186,36 @@ fn retry(spec: RetrySpec) -> Result<RetryPolicy, String> {
         }
     };
     // Any negative number means no limit.
-    let most = spec.max_retries.map_or(Ok(-1), |text| whole(&text))?;
+    let max_retries = spec
+        .max_retries
+        .map_or(Ok(-1), |text| parse_integer(&text))?;
     let text = |list: Option<YamlScalar>| list.map(|list| list.to_string()).unwrap_or_default();
     let matching = spec.matching.unwrap_or_default();
     let matching = RetryMatcher::parse(&text(matching.http), &text(matching.grpc))
         .map_err(|error| error.to_string())?;
     Ok(RetryPolicy {
-        pause,
-        most: (most >= 0).then(|| u32::try_from(most).unwrap_or(u32::MAX)),
+        backoff,
+        max_retries: (max_retries >= 0).then(|| u32::try_from(max_retries).unwrap_or(u32::MAX)),
         matching,
     })
 }
 
-fn breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
-    let usual = BreakerSettings::default();
-    let span = |given: Option<YamlScalar>| given.map_or(Ok(Duration::ZERO), |text| duration(&text));
-    let tries = spec.max_requests.map_or(Ok(0), |text| whole(&text))?;
+fn parse_breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
+    let defaults = BreakerSettings::default();
+    let duration_or_zero =
+        |value: Option<YamlScalar>| value.map_or(Ok(Duration::ZERO), |text| parse_duration(&text));
+    let tries = spec
+        .max_requests
+        .map_or(Ok(0), |text| parse_integer(&text))?;
     Ok(BreakerSettings {
-        tries: u32::try_from(tries)
+        trial_calls: u32::try_from(tries)
             .map_err(|_| format!("maxRequests {tries} is not a count"))?
-            .max(usual.tries),
-        interval: span(spec.interval)?,
-        pause: Some(span(spec.timeout)?)
-            .filter(|pause| !pause.is_zero())
-            .unwrap_or(usual.pause),
-        trip: spec.trip.map_or(Ok(usual.trip), |text| {
+            .max(defaults.trial_calls),
+        interval: duration_or_zero(spec.interval)?,
+        open_duration: Some(duration_or_zero(spec.timeout)?)
+            .filter(|timeout| !timeout.is_zero())
+            .unwrap_or(defaults.open_duration),
+        trip: spec.trip.map_or(Ok(defaults.trip), |text| {
             trip::compile(&text.to_string()).map_err(|e| e.to_string())
         })?,
     })
@@ -216,7 +223,7 @@ fn breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
 
 impl TargetSpec {
     fn read(self) -> Result<TargetPolicies, String> {
-        let named = |name: Option<String>| name.filter(|name| !name.is_empty());
+        let non_empty = |name: Option<String>| name.filter(|name| !name.is_empty());
         let scope = match self.circuit_breaker_scope.as_deref() {
             None | Some("" | "type") => BreakerScope::Type,
             Some("id" | "both") => BreakerScope::Id,
@@ -224,21 +231,21 @@ impl TargetSpec {
         };
         let breakers = self
             .circuit_breaker_cache_size
-            .map_or(Ok(0), |text| whole(&text))?;
+            .map_or(Ok(0), |text| parse_integer(&text))?;
         let breakers = usize::try_from(breakers)
             .map_err(|_| format!("circuitBreakerCacheSize {breakers} is negative"))?;
         Ok(TargetPolicies {
             resource: String::new(),
-            timeout: named(self.timeout),
-            retry: named(self.retry),
-            breaker: named(self.circuit_breaker),
+            timeout: non_empty(self.timeout),
+            retry: non_empty(self.retry),
+            breaker: non_empty(self.circuit_breaker),
             scope,
-            breakers: Some(breakers).filter(|breakers| *breakers > 0),
+            max_breakers: Some(breakers).filter(|breakers| *breakers > 0),
         })
     }
 }
 
-fn whole(text: &YamlScalar) -> Result<i64, String> {
+fn parse_integer(text: &YamlScalar) -> Result<i64, String> {
     text.to_string()
         .trim()
         .parse()
@@ -246,7 +253,7 @@ fn whole(text: &YamlScalar) -> Result<i64, String> {
 }
 
 /// `1m30s`, or a number of milliseconds.
-fn duration(text: &YamlScalar) -> Result<Duration, String> {
+fn parse_duration(text: &YamlScalar) -> Result<Duration, String> {
     let text = text.to_string();
     match text.trim().parse() {
         Ok(millis) => Ok(Duration::from_millis(millis)),

@@ -28,11 +28,11 @@ use super::workflow::access::{self, WorkflowAccessList};
 use super::{binding, broker_checks, document, files, pubsub, secrets, store};
 
 /// The types of lock stores begin with this.
-const LOCKS: &str = "lock.";
+const LOCK_TYPE_PREFIX: &str = "lock.";
 /// The types of configuration stores begin with this.
-const CONFIGURATIONS: &str = "configuration.";
+const CONFIGURATION_TYPE_PREFIX: &str = "configuration.";
 
-/// The kinds of resources that have an effect in a resource folder. Only these need names of their
+/// The kinds of resources that have an effect in a resource directory. Only these need names of their
 /// own.
 const USED_KINDS: [&str; 4] = ["Component", "HTTPEndpoint", "Resiliency", WORKFLOW_POLICY];
 
@@ -83,7 +83,7 @@ pub struct Resources {
     /// `spec.appHttpPipeline`, for calls of the app.
     pub app_pipeline: HttpPipeline,
     /// Warnings about the resources as a whole.
-    pub(crate) notes: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// The resources that are ignored as a whole.
     pub unused: Vec<UnusedResource>,
     /// The text of each resource, to find out which ones have changed.
@@ -110,21 +110,21 @@ pub struct ResourceCheck {
 }
 
 impl Resources {
-    /// Reads all resource folders and Configuration files.
+    /// Reads all resource directories and Configuration files.
     ///
     /// # Errors
     ///
-    /// A folder or a Configuration file cannot be read, a resource is defined twice, or a rule
+    /// A directory or a Configuration file cannot be read, a resource is defined twice, or a rule
     /// would have no effect.
     pub fn load(
-        folders: &[PathBuf],
+        directories: &[PathBuf],
         configurations: &[PathBuf],
         reader: ResourceReader<'_>,
     ) -> Result<Self, Error> {
-        let (resources, complaints) = Self::read(folders, configurations, reader)?;
-        complaints.iter().for_each(IgnoredResource::tell);
-        resources.tell_missing();
-        resources.tell_stores(None);
+        let (resources, complaints) = Self::read(directories, configurations, reader)?;
+        complaints.iter().for_each(IgnoredResource::log);
+        resources.log_policy_warnings();
+        resources.log_components(None);
         Ok(resources)
     }
 
@@ -134,16 +134,16 @@ impl Resources {
     ///
     /// As [`Resources::load`].
     pub fn check(
-        folders: &[PathBuf],
+        directories: &[PathBuf],
         configurations: &[PathBuf],
         reader: ResourceReader<'_>,
     ) -> Result<ResourceCheck, Error> {
-        let (resources, complaints) = Self::read(folders, configurations, reader)?;
+        let (resources, complaints) = Self::read(directories, configurations, reader)?;
         let (broken, others): (Vec<_>, Vec<_>) = complaints
             .iter()
             .partition(|complaint| complaint.fault().is_some());
-        others.iter().for_each(|other| other.tell());
-        resources.tell_stores(None);
+        others.iter().for_each(|other| other.log());
+        resources.log_components(None);
         let broken = broken.into_iter().filter_map(|complaint| {
             let IgnoredResource {
                 path, kind, name, ..
@@ -159,13 +159,13 @@ impl Resources {
                 complaint.fault()?
             ))
         });
-        let missing = resources.missing().map(|name| {
+        let missing = resources.undefined_policies().map(|name| {
             format!("Resiliency: a target names the policy {name}, which no resource defines")
         });
         let refused =
             broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
         let faults = broken.chain(missing).chain(refused).collect();
-        let remote_brokers = broker_checks::remote(&resources.pubsubs);
+        let remote_brokers = broker_checks::unconfirmed_remote(&resources.pubsubs);
         Ok(ResourceCheck {
             faults,
             ignored: others.len(),
@@ -184,40 +184,44 @@ impl Resources {
     }
 
     fn read(
-        folders: &[PathBuf],
+        directories: &[PathBuf],
         configurations: &[PathBuf],
         reader: ResourceReader<'_>,
     ) -> Result<(Self, Vec<IgnoredResource>), Error> {
-        let files = ResourceFiles::read(folders, configurations, |_| None)?;
-        Self::of(
+        let files = ResourceFiles::read(directories, configurations, |_| None)?;
+        Self::from_files(
             files,
             reader,
-            &|path| files::read_named(path, reader.own_files),
+            &|path| files::read_referenced(path, reader.own_files),
             None,
         )
     }
 
     /// The policies that a target names but no resource defines.
-    fn missing(&self) -> impl Iterator<Item = &String> {
+    fn undefined_policies(&self) -> impl Iterator<Item = &String> {
         self.executors
             .iter()
             .flat_map(|executors| &executors.policies.missing)
     }
 
     /// Logs each note, each store and each pub/sub component of the files, unless it is the same as
-    /// `before`.
-    fn tell_stores(&self, before: Option<&Self>) {
-        for note in self
-            .notes
+    /// `previous`.
+    fn log_components(&self, previous: Option<&Self>) {
+        for warning in self
+            .warnings
             .iter()
-            .filter(|note| before.is_none_or(|before| !before.notes.contains(note)))
+            .filter(|warning| previous.is_none_or(|previous| !previous.warnings.contains(warning)))
         {
-            tracing::warn!("{note}");
+            tracing::warn!("{warning}");
         }
-        let is_known =
-            |one: &Arc<PubsubComponent>| before.is_some_and(|before| before.pubsubs.contains(one));
-        for component in self.defined_pubsubs().filter(|one| !is_known(one)) {
-            pubsub::tell(component);
+        let is_known = |candidate: &Arc<PubsubComponent>| {
+            previous.is_some_and(|previous| previous.pubsubs.contains(candidate))
+        };
+        for component in self
+            .defined_pubsubs()
+            .filter(|candidate| !is_known(candidate))
+        {
+            pubsub::log_component(component);
         }
         for store in self
             .stores
@@ -227,14 +231,14 @@ impl Resources {
         {
             let key = ("Component".to_owned(), store.name.clone());
             let text = self.texts.get(&key);
-            if text.is_some() && text != before.and_then(|before| before.texts.get(&key)) {
-                store.tell();
+            if text.is_some() && text != previous.and_then(|previous| previous.texts.get(&key)) {
+                store.log();
             }
         }
     }
 
-    fn tell_missing(&self) {
-        for name in self.missing() {
+    fn log_policy_warnings(&self) {
+        for name in self.undefined_policies() {
             tracing::warn!(
                 "a target of a Resiliency names the policy {name}, which no resource defines"
             );
@@ -279,36 +283,36 @@ impl Resources {
             .find(|store| store.name == name)
     }
 
-    /// Parses the files. `read` returns the file of a secret store. `before` are the old resources,
+    /// Parses the files. `read` returns the file of a secret store. `previous` are the old resources,
     /// for state stores whose secrets cannot be read again.
     ///
     /// # Errors
     ///
     /// A Configuration file cannot be parsed, a resource is defined twice, or a rule would have no
     /// effect.
-    pub fn of(
+    pub fn from_files(
         files: ResourceFiles,
         reader: ResourceReader<'_>,
         read: secrets::ReadFile<'_>,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<(Self, Vec<IgnoredResource>), Error> {
         let mut found = FoundDocuments::default();
         for (path, text) in &files.resources {
-            found.take_file(text, path, reader)?;
+            found.add_file(text, path, reader)?;
         }
-        for (path, why) in &files.unreadable {
-            found.miss_file(path, why);
+        for (path, reason) in &files.unreadable {
+            found.add_unreadable_file(path, reason);
         }
-        let uuid = before.map_or_else(
+        let uuid = previous.map_or_else(
             || uuid::Uuid::new_v4().to_string(),
-            |before| before.uuid.clone(),
+            |previous| previous.uuid.clone(),
         );
         let mut resources = Resources {
             uuid,
             ..Resources::default()
         };
         for (path, text) in &files.configurations {
-            resources.take_configuration(text, path, reader, &mut found)?;
+            resources.add_configuration(text, path, reader, &mut found)?;
         }
         resources.workflow_access = found.workflow_access(reader.app_id, &files)?;
         let FoundDocuments {
@@ -323,25 +327,26 @@ impl Resources {
             .into_iter()
             .partition(|(_, document)| resources.configuration.denies(document));
         for (path, document) in denied {
-            let why = IgnoreReason::Unsupported("spec.components.deny names its type".to_owned());
+            let reason =
+                IgnoreReason::Unsupported("spec.components.deny names its type".to_owned());
             complaints.push(IgnoredResource {
                 path,
                 kind: document.kind,
                 name: document.metadata.name,
-                why,
+                reason,
             });
         }
         if !names_stores {
             resources
                 .stores
-                .push(Arc::new(StateComponent::of_app(reader.app_id)));
+                .push(Arc::new(StateComponent::default_for_app(reader.app_id)));
         }
         resources.has_default_pubsub =
-            !names_pubsubs && before.is_none_or(|before| before.has_default_pubsub);
+            !names_pubsubs && previous.is_none_or(|previous| previous.has_default_pubsub);
         if resources.has_default_pubsub {
             resources
                 .pubsubs
-                .push(Arc::new(PubsubComponent::of_app(reader.app_id)));
+                .push(Arc::new(PubsubComponent::default_for_app(reader.app_id)));
         }
         resources.texts.extend(texts);
         resources.files = files;
@@ -354,21 +359,21 @@ impl Resources {
             documents.iter().filter_map(component).collect();
         let (stores, others): (Vec<_>, Vec<_>) = documents
             .into_iter()
-            .partition(|(_, one)| secrets::is_store(one));
-        let mut complain = |taken: Result<(), IgnoreReason>, path, (kind, name): ResourceKey| {
-            complaints.extend(taken.err().map(|why| IgnoredResource {
+            .partition(|(_, candidate)| secrets::is_store(candidate));
+        let mut complain = |result: Result<(), IgnoreReason>, path, (kind, name): ResourceKey| {
+            complaints.extend(result.err().map(|reason| IgnoredResource {
                 path,
                 kind,
                 name,
-                why,
+                reason,
             }));
         };
         let mut secrets = SecretStores::default();
-        let former_secrets = before.map(|before| &before.secrets);
+        let former_secrets = previous.map(|previous| &previous.secrets);
         for (path, document) in stores {
             let key = document.key();
             complain(
-                secrets.take(document, reader, read, former_secrets),
+                secrets.add(document, reader, read, former_secrets),
                 path,
                 key,
             );
@@ -382,27 +387,29 @@ impl Resources {
         for (path, document) in others {
             let key = document.key();
             complain(
-                resources.take(document, reader, &secrets, &mut policies, before),
+                resources.add_document(document, reader, &secrets, &mut policies, previous),
                 path,
                 key,
             );
         }
         complaints.extend(broken_builtin);
-        resources.notes = resources
+        resources.warnings = resources
             .configuration
             .secrets
             .check_names(&secret_stores, &secrets)
             .map_err(Error::WithoutEffect)?;
-        resources.notes.extend(without_component(&resources));
+        resources
+            .warnings
+            .extend(orphaned_subscription_warnings(&resources));
         for stores in [
             &resources.stores,
             &resources.locks,
             &resources.configurations,
         ] {
-            resources.notes.extend(twin_stores::warnings(stores));
+            resources.warnings.extend(twin_stores::warnings(stores));
         }
         resources.secrets = secrets;
-        resources.make_pipelines(reader, &complaints)?;
+        resources.build_pipelines(reader, &complaints)?;
         let faults = complaints
             .iter()
             .filter_map(|complaint| Some((complaint.path.clone(), complaint.fault()?.clone())));
@@ -423,23 +430,23 @@ impl Resources {
             let spec_type = components.get(&(complaint.kind.clone(), complaint.name.clone()));
             resources
                 .unused
-                .extend(UnusedResource::of(complaint, spec_type));
+                .extend(UnusedResource::from_ignored(complaint, spec_type));
         }
         if !policies.is_empty() {
-            resources.executors = Some(Arc::new(PolicyExecutors::new(ResiliencyPolicies::of(
-                &policies,
-            ))));
+            resources.executors = Some(Arc::new(PolicyExecutors::new(
+                ResiliencyPolicies::from_resources(&policies),
+            )));
         }
         Ok((resources, complaints))
     }
 
-    fn take(
+    fn add_document(
         &mut self,
         document: ResourceDocument,
         reader: ResourceReader<'_>,
         secrets: &SecretStores,
         policies: &mut Vec<spec::ResiliencyResource>,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<(), IgnoreReason> {
         let name = document.metadata.name.clone();
         match document.kind.as_str() {
@@ -449,22 +456,22 @@ impl Resources {
                 )?));
             }
             "Component" if pubsub::is_component(&document) => {
-                self.pubsubs.push(Arc::new(pubsub::component(
+                self.pubsubs.push(Arc::new(pubsub::parse_component(
                     document, reader, secrets, &self.uuid,
                 )?));
             }
             "Subscription" => self
                 .subscriptions
-                .push(Arc::new(pubsub::subscription(document)?)),
-            "Component" => self.take_component(document, reader, secrets, before)?,
+                .push(Arc::new(pubsub::parse_subscription(document)?)),
+            "Component" => self.add_component(document, reader, secrets, previous)?,
             "Resiliency" => {
                 let metadata = document.metadata.clone();
                 let read = document
                     .spec()
                     .and_then(|spec| crate::resiliency::read(&name, spec));
-                policies.push(
-                    read.map_err(|why| format!("Could not read resiliency policy {name}: {why}"))?,
-                );
+                policies.push(read.map_err(|reason| {
+                    format!("Could not read resiliency policy {name}: {reason}")
+                })?);
                 self.resiliencies.push(metadata);
             }
             "Configuration" => {
@@ -482,16 +489,16 @@ impl Resources {
         Ok(())
     }
 
-    fn take_component(
+    fn add_component(
         &mut self,
         document: ResourceDocument,
         reader: ResourceReader<'_>,
         secrets: &SecretStores,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<(), IgnoreReason> {
         if document
             .spec_type()
-            .is_some_and(|kind| kind.starts_with(LOCKS))
+            .is_some_and(|kind| kind.starts_with(LOCK_TYPE_PREFIX))
         {
             self.locks.push(Arc::new(StateComponent::from_document(
                 document, reader, secrets,
@@ -500,7 +507,7 @@ impl Resources {
         }
         if document
             .spec_type()
-            .is_some_and(|kind| kind.starts_with(CONFIGURATIONS))
+            .is_some_and(|kind| kind.starts_with(CONFIGURATION_TYPE_PREFIX))
         {
             let store = StateComponent::from_document(document, reader, secrets)?;
             self.configurations.push(Arc::new(StateComponent {
@@ -523,7 +530,7 @@ impl Resources {
         }
         if let Some(kind) = document
             .spec_type()
-            .filter(|kind| kind.starts_with(binding::TYPE))
+            .filter(|kind| kind.starts_with(binding::TYPE_PREFIX))
         {
             self.unsupported_bindings
                 .insert(document.metadata.name.clone(), kind.to_owned());
@@ -534,7 +541,7 @@ impl Resources {
             let name = document.metadata.name.clone();
             self.middleware.insert(
                 name,
-                pipelines::middleware(document, reader.env, secrets, before)?,
+                pipelines::parse_middleware(document, reader.env, secrets, previous)?,
             );
             return Ok(());
         }
@@ -552,44 +559,44 @@ impl Resources {
             Ok(store) => Arc::new(store),
             // The secrets with the store's keys may not be readable at the moment. The old keys are
             // still valid, so keep the store.
-            Err(why) => {
-                let known = before
-                    .filter(|before| before.texts.contains_key(&key))
-                    .and_then(|one| one.store(&key.1));
-                self.stores.extend(known.cloned());
-                return Err(why);
+            Err(reason) => {
+                let previous_store = previous
+                    .filter(|previous| previous.texts.contains_key(&key))
+                    .and_then(|resources| resources.store(&key.1));
+                self.stores.extend(previous_store.cloned());
+                return Err(reason);
             }
         };
-        let actors = self
+        let actor_store = self
             .stores
             .iter()
-            .find(|other| other.is_of_actors && store.is_of_actors);
-        if let Some(first) = actors {
+            .find(|other| other.is_actor_store && store.is_actor_store);
+        if let Some(first) = actor_store {
             let (first, second) = (&first.name, &store.name);
-            let why = format!(
+            let reason = format!(
                 "{first} is already the actor state store, {second} cannot be a second one"
             );
-            return Err(IgnoreReason::Unsupported(why));
+            return Err(IgnoreReason::Unsupported(reason));
         }
         self.stores.push(store);
         Ok(())
     }
 
     /// Reads a Configuration file. It may also contain a Resiliency or a WorkflowAccessPolicy.
-    fn take_configuration(
+    fn add_configuration(
         &mut self,
         text: &str,
         path: &Path,
         reader: ResourceReader<'_>,
         found: &mut FoundDocuments,
     ) -> Result<(), Error> {
-        let broken = |why| Error::Configuration {
+        let broken = |reason| Error::Configuration {
             path: path.to_owned(),
-            why,
+            why: reason,
         };
         for text in document::split(&document::expand(text, reader.env)) {
-            if access::may_be_in(text) {
-                found.take_file(text, path, reader)?;
+            if access::is_mentioned_in(text) {
+                found.add_file(text, path, reader)?;
                 continue;
             }
             let Some(document) = ResourceDocument::parse_configuration(text).map_err(broken)?
@@ -597,28 +604,28 @@ impl Resources {
                 continue;
             };
             if document.kind == "Resiliency" {
-                found.take(document, text, path, reader)?;
+                found.add_document(document, text, path, reader)?;
                 continue;
             }
-            let (given, name) = document.key();
+            let (declared_kind, name) = document.key();
             let kind = "Configuration".to_owned();
             // Several files may have the same name, and all of them count.
             self.texts
                 .entry((kind.clone(), name.clone()))
                 .or_default()
                 .push_str(text);
-            let mut reasons = self.configuration.take(document).map_err(broken)?;
+            let mut reasons = self.configuration.merge(document).map_err(broken)?;
             // Like Dapr, use the file all the same: it may have access rules.
-            if !given.is_empty() && given != kind {
-                reasons.push(IgnoreReason::OtherKind(given));
+            if !declared_kind.is_empty() && declared_kind != kind {
+                reasons.push(IgnoreReason::OtherKind(declared_kind));
             }
-            for why in reasons {
+            for reason in reasons {
                 let (path, kind, name) = (path.to_owned(), kind.clone(), name.clone());
                 found.complaints.push(IgnoredResource {
                     path,
                     kind,
                     name,
-                    why,
+                    reason,
                 });
             }
         }
@@ -641,7 +648,7 @@ struct FoundDocuments {
 }
 
 impl FoundDocuments {
-    fn take_file(
+    fn add_file(
         &mut self,
         text: &str,
         path: &Path,
@@ -649,27 +656,31 @@ impl FoundDocuments {
     ) -> Result<(), Error> {
         for text in document::split(text) {
             match ResourceDocument::parse(text) {
-                Ok(Some(other)) if other.kind != WORKFLOW_POLICY && access::may_be_in(text) => {
+                Ok(Some(other))
+                    if other.kind != WORKFLOW_POLICY && access::is_mentioned_in(text) =>
+                {
                     return Err(broken_policy(
                         path,
                         &format!("the kind of its document is {}", other.kind),
                     ));
                 }
-                Err(why) if access::may_be_in(text) => return Err(broken_policy(path, &why)),
-                Ok(Some(document)) => self.take(document, text, path, reader)?,
+                Err(reason) if access::is_mentioned_in(text) => {
+                    return Err(broken_policy(path, &reason));
+                }
+                Ok(Some(document)) => self.add_document(document, text, path, reader)?,
                 Ok(None) => {}
-                Err(why) => {
+                Err(reason) => {
                     // If a broken document looks like a state store, there must be no default
                     // store: it would store values without encryption.
-                    self.names_stores |= store::may_be_in(text);
-                    self.names_pubsubs |= pubsub::may_be_in(text);
-                    let why = IgnoreReason::Broken(format!("it is not valid: {why}"));
+                    self.names_stores |= store::is_mentioned_in(text);
+                    self.names_pubsubs |= pubsub::is_mentioned_in(text);
+                    let reason = IgnoreReason::Broken(format!("it is not valid: {reason}"));
                     let (path, kind, name) = (path.to_owned(), String::new(), String::new());
                     self.complaints.push(IgnoredResource {
                         path,
                         kind,
                         name,
-                        why,
+                        reason,
                     });
                 }
             }
@@ -684,35 +695,35 @@ impl FoundDocuments {
         app_id: &str,
         files: &ResourceFiles,
     ) -> Result<WorkflowAccessList, Error> {
-        let mut list = WorkflowAccessList::of_app(app_id);
+        let mut list = WorkflowAccessList::for_app(app_id);
         if !files.unreadable.is_empty() {
-            list.close();
+            list.deny_by_default();
         }
         for (path, document) in self
             .documents
             .extract_if(.., |(_, document)| document.kind == WORKFLOW_POLICY)
         {
-            list.take(document)
-                .map_err(|why| broken_policy(&path, &why))?;
+            list.add_policy(document)
+                .map_err(|reason| broken_policy(&path, &reason))?;
         }
         Ok(list)
     }
 
     /// Notes a file that cannot be read. It may have a state store, so there must be no default
     /// store.
-    fn miss_file(&mut self, path: &Path, why: &str) {
+    fn add_unreadable_file(&mut self, path: &Path, reason: &str) {
         self.names_stores = true;
         self.names_pubsubs = true;
-        let why = IgnoreReason::Broken(format!("the file cannot be read: {why}"));
+        let reason = IgnoreReason::Broken(format!("the file cannot be read: {reason}"));
         self.complaints.push(IgnoredResource {
             path: path.to_owned(),
             kind: String::new(),
             name: String::new(),
-            why,
+            reason,
         });
     }
 
-    fn take(
+    fn add_document(
         &mut self,
         document: ResourceDocument,
         text: &str,
@@ -720,8 +731,8 @@ impl FoundDocuments {
         reader: ResourceReader<'_>,
     ) -> Result<(), Error> {
         let key = document.key();
-        self.names_stores |= store::is_meant_as_store(&document);
-        self.names_pubsubs |= pubsub::is_meant(&document);
+        self.names_stores |= store::is_intended_store(&document);
+        self.names_pubsubs |= pubsub::is_intended_component(&document);
         if secrets::is_store(&document) {
             self.secret_stores.insert(key.1.clone());
         }
@@ -746,24 +757,24 @@ impl FoundDocuments {
     }
 }
 
-fn broken_policy(path: &Path, why: &str) -> Error {
+fn broken_policy(path: &Path, reason: &str) -> Error {
     Error::WithoutEffect(format!(
-        "{}: a {WORKFLOW_POLICY} cannot be used: {why}",
+        "{}: a {WORKFLOW_POLICY} cannot be used: {reason}",
         path.display()
     ))
 }
 
 /// A warning for each Subscription whose component does not exist.
-fn without_component(resources: &Resources) -> Vec<String> {
-    let lacking = resources
+fn orphaned_subscription_warnings(resources: &Resources) -> Vec<String> {
+    let orphaned = resources
         .subscriptions
         .iter()
-        .filter(|one| resources.pubsub(&one.pubsub).is_none());
-    lacking
-        .map(|one| {
+        .filter(|subscription| resources.pubsub(&subscription.pubsub).is_none());
+    orphaned
+        .map(|subscription| {
             format!(
                 "topic {} has no subscriber: there is no pub/sub {}",
-                one.topic, one.pubsub
+                subscription.topic, subscription.pubsub
             )
         })
         .collect()

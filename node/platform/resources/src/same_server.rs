@@ -14,7 +14,7 @@ pub(super) fn identity(
     secrets: &SecretStores,
     env: EnvVars,
 ) -> Option<ServerIdentity> {
-    ServerIdentity::of(&spec.kind, |name| {
+    ServerIdentity::from_settings(&spec.kind, |name| {
         setting(spec, name, secret_store, secrets, env)
     })
 }

@@ -59,7 +59,7 @@ enum SecretStore {
 
 impl SecretStore {
     /// The names under which `other` gives this store's secret `name`, or a part of it.
-    fn names_in(&self, other: &Self, name: &str) -> Vec<String> {
+    fn aliases_in(&self, other: &Self, name: &str) -> Vec<String> {
         if let Self::Env { prefix: own, .. } = self
             && let Self::Env { prefix, .. } = other
         {
@@ -78,12 +78,12 @@ impl SecretStore {
         // One file may have several paths, so the values decide.
         let is_shared = |text: &String| {
             own.get(name)
-                .is_some_and(|texts| texts.values().any(|one| one == text))
+                .is_some_and(|texts| texts.values().any(|value| value == text))
         };
         let shared = secrets
             .iter()
-            .filter(|(there, texts)| there.starts_with(name) && texts.values().any(is_shared));
-        shared.map(|(there, _)| there.clone()).collect()
+            .filter(|(alias, texts)| alias.starts_with(name) && texts.values().any(is_shared));
+        shared.map(|(alias, _)| alias.clone()).collect()
     }
 }
 
@@ -96,7 +96,7 @@ pub struct SecretStores {
     /// The names of the stores that lack a stand-in.
     unsupported: BTreeSet<String>,
     /// The names of the stores that have the stand-in, and so the same secrets.
-    stood_in: BTreeSet<String>,
+    using_stand_in: BTreeSet<String>,
     /// The app cannot read the store [`BUILTIN`]. Resources can, as in Dapr.
     hides_builtin: bool,
 }
@@ -128,7 +128,7 @@ struct SecretScope {
 
 impl SecretRules {
     /// Rules that deny all secrets of all stores.
-    pub fn closed() -> Self {
+    pub fn deny_all() -> Self {
         Self {
             scopes: Vec::new(),
             denies_all: true,
@@ -137,7 +137,7 @@ impl SecretRules {
 
     /// The first mistake in the rules. Because of it, the app could read a secret that its user
     /// wants to deny.
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(super) fn find_ineffective_rule(&self) -> Option<String> {
         let mut stores = BTreeSet::new();
         self.scopes.iter().find_map(
             |SecretScope {
@@ -196,18 +196,19 @@ impl SecretRules {
     /// A list of allowed secrets excludes all others. Without such a list, the denied secrets are
     /// excluded, and the others have the default access, which is `allow` if the file does not set
     /// it to `deny`.
-    pub fn allow(&self, store: &str, name: &str) -> bool {
+    pub fn allows(&self, store: &str, name: &str) -> bool {
         if self.denies_all {
             return false;
         }
         let Some(scope) = self.scopes.iter().find(|scope| scope.store_name == store) else {
             return true;
         };
-        let lists = |names: &[String]| names.iter().any(|listed| listed == name);
+        let is_listed_in = |names: &[String]| names.iter().any(|listed| listed == name);
         match scope.allowed_secrets.is_empty() {
-            false => lists(&scope.allowed_secrets),
+            false => is_listed_in(&scope.allowed_secrets),
             true => {
-                !lists(&scope.denied_secrets) && !scope.default_access.eq_ignore_ascii_case("deny")
+                !is_listed_in(&scope.denied_secrets)
+                    && !scope.default_access.eq_ignore_ascii_case("deny")
             }
         }
     }
@@ -227,34 +228,35 @@ fn is_supported(kind: &str, config: &SecretsConfig) -> bool {
 }
 
 impl SecretStores {
-    /// Adds the store of a document. `before`: the stores that these replace.
-    pub(crate) fn take(
+    /// Adds the store of a document. `previous`: the stores that these replace.
+    pub(crate) fn add(
         &mut self,
         document: ResourceDocument,
         reader: ResourceReader<'_>,
         read: ReadFile<'_>,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<(), IgnoreReason> {
         let name = document.metadata.name.clone();
         let kind = document.spec_type().unwrap_or_default().to_owned();
         let store = if is_supported(&kind, reader.secrets) {
-            let before = before.and_then(|before| before.of_kubernetes(&name));
+            let previous = previous.and_then(|previous| previous.kubernetes_store(&name));
             document
                 .spec()
-                .and_then(|spec: ComponentSpec| self.open(&spec, reader, read, before))
+                .and_then(|spec: ComponentSpec| self.open(&spec, reader, read, previous))
         } else if let Some(stand_in) = &reader.secrets.stand_in {
             self.open_stand_in(&name, stand_in, read)
         } else {
-            let place = if kind == KUBERNETES {
+            let qualifier = if kind == KUBERNETES {
                 " outside a pod"
             } else {
                 ""
             };
-            let why =
-                format!("secret stores of type {kind} are not supported{place}; {STAND_IN_HINT}");
+            let reason = format!(
+                "secret stores of type {kind} are not supported{qualifier}; {STAND_IN_HINT}"
+            );
             self.unsupported.insert(name.clone());
             return self
-                .insert(name, Err(why))
+                .insert(name, Err(reason))
                 .map_err(IgnoreReason::Unsupported);
         };
         self.insert(name, store).map_err(IgnoreReason::Broken)
@@ -267,7 +269,7 @@ impl SecretStores {
         is_denied: bool,
         reader: ResourceReader<'_>,
         read: ReadFile<'_>,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Option<IgnoredResource> {
         if self.stores.contains_key(BUILTIN) {
             return None;
@@ -280,15 +282,15 @@ impl SecretStores {
             .filter(|_| config.is_kubernetes_mode)
         {
             Some(access) => {
-                let before = before.and_then(|before| before.of_kubernetes(BUILTIN));
+                let previous = previous.and_then(|previous| previous.kubernetes_store(BUILTIN));
                 let namespace = reader.namespace.map(str::to_owned);
                 Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(
-                    access, namespace, before,
+                    access, namespace, previous,
                 ))))
             }
             None => self.open_stand_in(BUILTIN, config.stand_in.as_ref()?, read),
         };
-        let why = IgnoreReason::Broken(self.insert(BUILTIN.to_owned(), store).err()?);
+        let reason = IgnoreReason::Broken(self.insert(BUILTIN.to_owned(), store).err()?);
         let Some(SecretsStandIn::File(path)) = config.stand_in.clone() else {
             return None;
         };
@@ -296,15 +298,15 @@ impl SecretStores {
             path,
             kind: "Component".to_owned(),
             name: BUILTIN.to_owned(),
-            why,
+            reason,
         })
     }
 
     /// Keeps the store or its error, and returns the error.
     fn insert(&mut self, name: String, store: Result<SecretStore, String>) -> Result<(), String> {
-        let taken = store.as_ref().map(|_| ()).map_err(Clone::clone);
+        let result = store.as_ref().map(|_| ()).map_err(Clone::clone);
         self.stores.insert(name, store);
-        taken
+        result
     }
 
     fn open(
@@ -312,7 +314,7 @@ impl SecretStores {
         spec: &ComponentSpec,
         reader: ResourceReader<'_>,
         read: ReadFile<'_>,
-        before: Option<&KubernetesSecrets>,
+        previous: Option<&KubernetesSecrets>,
     ) -> Result<SecretStore, String> {
         let setting = |name: &str| spec.setting(name, reader.env);
         match (spec.kind.as_str(), &reader.secrets.kubernetes) {
@@ -326,7 +328,8 @@ impl SecretStores {
                 let separator =
                     setting("nestedSeparator")?.unwrap_or_else(|| DEFAULT_SEPARATOR.to_owned());
                 let multi_valued = setting("multiValued")?.is_some_and(|text| is_truthy(&text));
-                file(Path::new(&path), &separator, multi_valued, read).map(SecretStore::File)
+                read_secrets_file(Path::new(&path), &separator, multi_valued, read)
+                    .map(SecretStore::File)
             }
             (KUBERNETES, Some(access)) => {
                 if setting("kubeconfigPath")?.is_some_and(|path| !path.is_empty()) {
@@ -342,7 +345,7 @@ impl SecretStores {
                 Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(
                     access.clone(),
                     namespace,
-                    before,
+                    previous,
                 ))))
             }
             (kind, _) => Err(format!("secret stores of type {kind} are not supported")),
@@ -355,7 +358,7 @@ impl SecretStores {
         stand_in: &SecretsStandIn,
         read: ReadFile<'_>,
     ) -> Result<SecretStore, String> {
-        self.stood_in.insert(name.to_owned());
+        self.using_stand_in.insert(name.to_owned());
         match stand_in {
             SecretsStandIn::Env { prefix } => Ok(SecretStore::Env {
                 prefix: prefix.clone(),
@@ -363,15 +366,15 @@ impl SecretStores {
             }),
             SecretsStandIn::File(path) => {
                 self.files.insert(path.clone());
-                let secrets = file(path, DEFAULT_SEPARATOR, true, read);
+                let secrets = read_secrets_file(path, DEFAULT_SEPARATOR, true, read);
                 secrets
                     .map(SecretStore::File)
-                    .map_err(|why| format!("--secrets-from: {why}"))
+                    .map_err(|reason| format!("--secrets-from: {reason}"))
             }
         }
     }
 
-    fn of_kubernetes(&self, store: &str) -> Option<&KubernetesSecrets> {
+    fn kubernetes_store(&self, store: &str) -> Option<&KubernetesSecrets> {
         let Ok(SecretStore::Kubernetes(secrets)) = self.stores.get(store)? else {
             return None;
         };
@@ -383,39 +386,45 @@ impl SecretStores {
     pub(super) fn refresh_interval(&self) -> Option<Duration> {
         self.stores
             .keys()
-            .filter_map(|store| self.of_kubernetes(store)?.refresh_interval())
+            .filter_map(|store| self.kubernetes_store(store)?.refresh_interval())
             .min()
     }
 
     /// Whether the app may read a secret. The stores of the stand-in share their secrets, so one of
     /// them without a scope obeys the scopes of all the others. Nor does it give what a local store
     /// denies.
-    pub fn allow(&self, rules: &SecretRules, store: &str, name: &str) -> bool {
-        if self.stood_in.contains(store) && !rules.has_scope(store) {
-            let own = self.stores.get(store).and_then(|own| own.as_ref().ok());
+    pub fn allows(&self, rules: &SecretRules, store: &str, name: &str) -> bool {
+        if self.using_stand_in.contains(store) && !rules.has_scope(store) {
+            let this_store = self
+                .stores
+                .get(store)
+                .and_then(|this_store| this_store.as_ref().ok());
             let is_denied_locally = self
                 .stores
                 .iter()
-                .filter(|(other, _)| !self.stood_in.contains(*other))
+                .filter(|(other, _)| !self.using_stand_in.contains(*other))
                 .any(|(other, opened)| {
-                    let mut names = own
+                    let mut names = this_store
                         .into_iter()
                         .zip(opened)
-                        .flat_map(|(own, opened)| own.names_in(opened, name));
-                    names.any(|there| !rules.allow(other, &there))
+                        .flat_map(|(this_store, opened)| this_store.aliases_in(opened, name));
+                    names.any(|alias| !rules.allows(other, &alias))
                 });
             return !is_denied_locally
-                && self.stood_in.iter().all(|other| rules.allow(other, name));
+                && self
+                    .using_stand_in
+                    .iter()
+                    .all(|other| rules.allows(other, name));
         }
-        rules.allow(store, name)
+        rules.allows(store, name)
     }
 
     /// Adds the name of the flag to the message about a missing store, if a stand-in would provide
     /// that store.
     pub fn with_hint(&self, store: &str, message: &str) -> String {
-        let lacks_builtin =
+        let is_builtin_missing =
             store == BUILTIN && !self.hides_builtin && !self.stores.contains_key(BUILTIN);
-        if lacks_builtin || self.unsupported.contains(store) {
+        if is_builtin_missing || self.unsupported.contains(store) {
             format!("{message}; {STAND_IN_HINT}")
         } else {
             message.to_owned()
@@ -512,7 +521,7 @@ impl SecretStores {
             .ok_or(SecretLookupError::UnknownStore)?;
         store
             .as_ref()
-            .map_err(|why| SecretLookupError::UnusableStore(why.clone()))
+            .map_err(|reason| SecretLookupError::UnusableStore(reason.clone()))
     }
 
     /// As [`Self::find`], for a resource that is ignored without the secret.
@@ -522,14 +531,14 @@ impl SecretStores {
         reference: &SecretKeyRef,
         env: EnvVars,
     ) -> Result<String, IgnoreReason> {
-        self.find(store, reference, env).map_err(|why| {
+        self.find(store, reference, env).map_err(|reason| {
             let store = store.unwrap_or(BUILTIN);
             let public = format!(
                 "the secret {:?} cannot be read from the store {store:?}",
                 reference.name
             );
             IgnoreReason::NoSecret {
-                why,
+                reason,
                 public: self.with_hint(store, &public),
             }
         })
@@ -562,11 +571,11 @@ impl SecretStores {
             }
             Some(Ok(SecretStore::Kubernetes(secrets))) => secrets
                 .resolve(name)
-                .map_err(|why| format!("secret {name:?}: {why}"))?
+                .map_err(|reason| format!("secret {name:?}: {reason}"))?
                 .remove(key),
-            Some(Err(why)) => {
+            Some(Err(reason)) => {
                 return Err(format!(
-                    "secret {name:?}: store {store:?} cannot be used: {why}"
+                    "secret {name:?}: store {store:?} cannot be used: {reason}"
                 ));
             }
             None => {
@@ -583,16 +592,16 @@ impl SecretStores {
     }
 }
 
-fn file(
+fn read_secrets_file(
     path: &Path,
     separator: &str,
     multi_valued: bool,
     read: ReadFile<'_>,
 ) -> Result<BTreeMap<String, SecretTexts>, String> {
-    let text = read(path).map_err(|why| format!("read {}: {why}", path.display()))?;
+    let text = read(path).map_err(|reason| format!("read {}: {reason}", path.display()))?;
     // The parser's error about a wrong type would quote the value.
     let root: Value =
-        serde_json::from_str(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+        serde_json::from_str(&text).map_err(|reason| format!("{}: {reason}", path.display()))?;
     let Value::Object(root) = root else {
         return Err(format!("{}: expected a JSON object", path.display()));
     };
@@ -622,27 +631,27 @@ fn file(
 }
 
 /// Collects all values below `value`, by their path.
-fn flatten(at: &str, value: &Value, separator: &str, texts: &mut SecretTexts) {
-    let below = |name: &str| {
-        if at.is_empty() {
+fn flatten(path: &str, value: &Value, separator: &str, texts: &mut SecretTexts) {
+    let child_path = |name: &str| {
+        if path.is_empty() {
             name.to_owned()
         } else {
-            format!("{at}{separator}{name}")
+            format!("{path}{separator}{name}")
         }
     };
     match value {
         Value::Null => {}
-        Value::Bool(flag) => drop(texts.insert(at.to_owned(), flag.to_string())),
-        Value::Number(number) => drop(texts.insert(at.to_owned(), number.to_string())),
-        Value::String(text) => drop(texts.insert(at.to_owned(), text.clone())),
+        Value::Bool(flag) => drop(texts.insert(path.to_owned(), flag.to_string())),
+        Value::Number(number) => drop(texts.insert(path.to_owned(), number.to_string())),
+        Value::String(text) => drop(texts.insert(path.to_owned(), text.clone())),
         Value::Array(values) => {
             for (n, value) in values.iter().enumerate() {
-                flatten(&below(&n.to_string()), value, separator, texts);
+                flatten(&child_path(&n.to_string()), value, separator, texts);
             }
         }
         Value::Object(values) => {
             for (name, value) in values {
-                flatten(&below(name), value, separator, texts);
+                flatten(&child_path(name), value, separator, texts);
             }
         }
     }

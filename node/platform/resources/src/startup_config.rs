@@ -35,7 +35,7 @@ struct StartupSpec {
 ///
 /// A file cannot be read, or is not a Configuration.
 pub fn wants_mtls(configurations: &[PathBuf], env: EnvVars) -> Result<bool, Error> {
-    let last = read::<StartupSpec>(configurations, env)?
+    let last = read_specs::<StartupSpec>(configurations, env)?
         .into_iter()
         .filter_map(|spec| spec.mtls)
         .next_back();
@@ -62,9 +62,9 @@ pub(super) fn is_enabled(part: &Value) -> bool {
 /// A file cannot be read, or is not a Configuration.
 pub fn trust_domain(configurations: &[PathBuf], env: EnvVars) -> Result<Option<String>, Error> {
     let mut domain = None;
-    for spec in read::<StartupSpec>(configurations, env)? {
+    for spec in read_specs::<StartupSpec>(configurations, env)? {
         if let Some(control) = spec.access_control {
-            domain = trust_domain_of(&control);
+            domain = parse_trust_domain(&control);
         }
     }
     Ok(domain)
@@ -72,12 +72,12 @@ pub fn trust_domain(configurations: &[PathBuf], env: EnvVars) -> Result<Option<S
 
 /// Whether a file has `spec.accessControl`. A file that cannot be read has none.
 pub fn has_access_list(configurations: &[PathBuf], env: EnvVars) -> bool {
-    read::<StartupSpec>(configurations, env)
+    read_specs::<StartupSpec>(configurations, env)
         .is_ok_and(|specs| specs.iter().any(|spec| spec.access_control.is_some()))
 }
 
 /// The trust domain in `spec.accessControl`, also if another part of it is broken.
-pub(super) fn trust_domain_of(access_control: &Value) -> Option<String> {
+pub(super) fn parse_trust_domain(access_control: &Value) -> Option<String> {
     let domain = access_control.get("trustDomain")?.as_str()?;
     (!domain.trim().is_empty()).then(|| domain.to_owned())
 }
@@ -99,7 +99,7 @@ pub enum TracingSpecError {
 ///
 /// A file cannot be read, or is not a Configuration, or the settings have the wrong form.
 pub fn tracing(configurations: &[PathBuf], env: EnvVars) -> Result<TracingSpec, TracingSpecError> {
-    let specs = read::<StartupSpec>(configurations, env)?;
+    let specs = read_specs::<StartupSpec>(configurations, env)?;
     let last = specs
         .into_iter()
         .filter_map(|spec| spec.tracing)
@@ -109,13 +109,13 @@ pub fn tracing(configurations: &[PathBuf], env: EnvVars) -> Result<TracingSpec, 
 }
 
 /// `spec.metrics`: each setting of the last file that has it. Those that cannot be read are
-/// ignored; see [`Configuration::take`](super::Configuration::take).
+/// ignored; see [`Configuration::merge`](super::Configuration::merge).
 ///
 /// # Errors
 ///
 /// A file cannot be read, or is not a Configuration.
 pub fn metrics(configurations: &[PathBuf], env: EnvVars) -> Result<MetricsSpec, Error> {
-    let specs = read::<StartupSpec>(configurations, env)?;
+    let specs = read_specs::<StartupSpec>(configurations, env)?;
     let specs = specs
         .into_iter()
         .filter_map(|spec| spec.metrics.or(spec.metric));
@@ -125,7 +125,7 @@ pub fn metrics(configurations: &[PathBuf], env: EnvVars) -> Result<MetricsSpec, 
 }
 
 /// The specs of all files, in order.
-fn read<T: serde::de::DeserializeOwned>(
+fn read_specs<T: serde::de::DeserializeOwned>(
     configurations: &[PathBuf],
     env: EnvVars,
 ) -> Result<Vec<T>, Error> {

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use callboard_dapr::pubsub::server_identity::ServerIdentity;
-use callboard_types::bucket::{PartitionBy, RESERVED_STORES};
+use callboard_types::bucket::{PartitionBy, RESERVED_STORE_PREFIX};
 
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument, ResourceValue, is_truthy};
@@ -23,16 +23,16 @@ use super::misspelling::{mentions, resembles};
 use super::same_server;
 use super::secrets::SecretStores;
 
-pub(super) const TYPE: &str = "state.";
+pub(super) const TYPE_PREFIX: &str = "state.";
 /// The name of the store that exists without any file.
 pub(super) const DEFAULT_NAME: &str = "statestore";
-const PREFIX: &str = "keyPrefix";
+const KEY_PREFIX: &str = "keyPrefix";
 const PARTITION_BY: &str = "partitionBy";
-const OF_ACTORS: &str = "actorStateStore";
+const ACTOR_STATE_STORE: &str = "actorStateStore";
 const OUTBOX: &str = "outboxPublishPubsub";
 const OUTBOX_TOPIC: &str = "outboxPublishTopic";
 /// Dapr needs these for its outbox, because its events and its state are in two stores.
-const OF_OUTBOX_CARRIER: [&str; 2] = ["outboxPubsub", "outboxDiscardWhenMissingState"];
+const OUTBOX_CARRIER_SETTINGS: [&str; 2] = ["outboxPubsub", "outboxDiscardWhenMissingState"];
 const TIME_TO_LIVE: &str = "ttlInSeconds";
 /// The longest name and the longest prefix in bytes.
 const MAX_NAME: usize = 256;
@@ -56,7 +56,7 @@ pub struct StateComponent {
     /// `partitionBy`. Only a store for state can have another one than the default.
     pub partition_by: PartitionBy,
     /// Whether the store is marked as the one for actors.
-    pub is_of_actors: bool,
+    pub is_actor_store: bool,
     /// `None`: values are stored as they are.
     pub encryption: Option<Arc<StateEncryption>>,
     /// How many seconds a value is kept if its request sets no time. `None`: for ever.
@@ -87,27 +87,27 @@ pub(super) fn is_store(document: &ResourceDocument) -> bool {
     document.kind == "Component"
         && document
             .spec_type()
-            .is_some_and(|kind| kind.starts_with(TYPE))
+            .is_some_and(|kind| kind.starts_with(TYPE_PREFIX))
 }
 
 /// Whether the user has meant the document as a state store, even if its kind or its type is
 /// misspelled.
-pub(super) fn is_meant_as_store(document: &ResourceDocument) -> bool {
+pub(super) fn is_intended_store(document: &ResourceDocument) -> bool {
     let kind = document.spec_type();
-    kind.is_some_and(|kind| kind.starts_with(TYPE))
+    kind.is_some_and(|kind| kind.starts_with(TYPE_PREFIX))
         || ((kind.is_some() || document.kind == "Component")
             && mentions(&document.whole, encryption::PRIMARY))
 }
 
 /// Whether a text, which may not be valid YAML, looks like a state store.
-pub(super) fn may_be_in(text: &str) -> bool {
+pub(super) fn is_mentioned_in(text: &str) -> bool {
     let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
-    text.to_ascii_lowercase().contains(TYPE)
+    text.to_ascii_lowercase().contains(TYPE_PREFIX)
         || words.any(|word| resembles(word, encryption::PRIMARY))
 }
 
 /// Settings for the connection to a server.
-pub(super) const CONNECTION: [&str; 9] = [
+pub(super) const CONNECTION_SETTINGS: [&str; 9] = [
     "redisHost",
     "redisUsername",
     "redisPassword",
@@ -121,7 +121,7 @@ pub(super) const CONNECTION: [&str; 9] = [
 
 impl StateComponent {
     /// The store of an app if no file defines one.
-    pub fn of_app(app_id: &str) -> Self {
+    pub fn default_for_app(app_id: &str) -> Self {
         Self {
             name: DEFAULT_NAME.to_owned(),
             kind: "state.callboard".to_owned(),
@@ -129,7 +129,7 @@ impl StateComponent {
             server: None,
             prefix: app_id.to_owned(),
             partition_by: PartitionBy::default(),
-            is_of_actors: true,
+            is_actor_store: true,
             encryption: None,
             time_to_live: None,
             outbox: None,
@@ -149,27 +149,28 @@ impl StateComponent {
         if name.len() > MAX_NAME || name.contains('\0') {
             return Err(format!("its name has more than {MAX_NAME} bytes, or a NUL").into());
         }
-        if name.starts_with(RESERVED_STORES) {
+        if name.starts_with(RESERVED_STORE_PREFIX) {
             return Err(format!(
-                "names that begin with {RESERVED_STORES} are reserved for the node's own stores"
+                "names that begin with {RESERVED_STORE_PREFIX} are reserved for the node's own stores"
             )
             .into());
         }
-        let prefix = prefix(
-            &spec.setting(PREFIX, reader.env)?.unwrap_or_default(),
+        let prefix = resolve_prefix(
+            &spec.setting(KEY_PREFIX, reader.env)?.unwrap_or_default(),
             &name,
             reader,
         )?;
-        let partition_by = partition_by(&spec, reader)?;
-        let is_of_actors = spec
-            .setting(OF_ACTORS, reader.env)?
+        let partition_by = parse_partition_by(&spec, reader)?;
+        let is_actor_store = spec
+            .setting(ACTOR_STATE_STORE, reader.env)?
             .is_some_and(|mark| is_truthy(&mark));
         let encryption =
-            StateEncryption::of(&spec, secret_store.as_deref(), reader.env, secrets)?.map(Arc::new);
+            StateEncryption::from_spec(&spec, secret_store.as_deref(), reader.env, secrets)?
+                .map(Arc::new);
         let is_encryption_meant = mentions_key
             || spec
                 .settings()
-                .any(|item| encryption::may_be_in(&item.name));
+                .any(|item| encryption::is_mentioned_in(&item.name));
         if encryption.is_none() && is_encryption_meant {
             return Err(format!(
                 "values would not be encrypted: write {} in spec.metadata",
@@ -205,15 +206,19 @@ impl StateComponent {
             .and_then(|ttl| u32::try_from(ttl).ok())
             .filter(|ttl| *ttl > 0);
         let mut known = vec![
-            PREFIX,
+            KEY_PREFIX,
             PARTITION_BY,
-            OF_ACTORS,
+            ACTOR_STATE_STORE,
             TIME_TO_LIVE,
             encryption::PRIMARY,
             encryption::SECONDARY,
         ];
         if outbox.is_some() {
-            known.extend([OUTBOX, OUTBOX_TOPIC].into_iter().chain(OF_OUTBOX_CARRIER));
+            known.extend(
+                [OUTBOX, OUTBOX_TOPIC]
+                    .into_iter()
+                    .chain(OUTBOX_CARRIER_SETTINGS),
+            );
         }
         let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
         let ignored = spec
@@ -230,7 +235,7 @@ impl StateComponent {
             server,
             prefix,
             partition_by,
-            is_of_actors,
+            is_actor_store,
             encryption,
             time_to_live,
             outbox,
@@ -244,30 +249,30 @@ impl StateComponent {
     }
 
     /// Logs that this is the built-in store, and which settings have no effect.
-    pub(super) fn tell(&self) {
+    pub(super) fn log(&self) {
         let Self {
             name,
             kind,
             ignored,
             ..
         } = self;
-        let (use_of, items) = match kind.split('.').next() {
+        let (purpose, hint) = match kind.split('.').next() {
             Some("configuration") => ("configuration", ". Apps write its items over the state API"),
             Some("lock") => ("lock", ""),
             Some(_) | None => ("state", ""),
         };
         // Most files have these, and users know that the built-in store connects to no server.
-        let is_of_server = |name: &&String| {
-            CONNECTION
+        let is_connection_setting = |name: &&String| {
+            CONNECTION_SETTINGS
                 .iter()
                 .any(|known| known.eq_ignore_ascii_case(name))
         };
-        let is_expected = ignored.iter().all(|name| is_of_server(&name));
+        let is_expected = ignored.iter().all(|name| is_connection_setting(&name));
         let ignored = match ignored.as_slice() {
             [] => String::new(),
             some => format!(": these settings have no effect: {}", some.join(", ")),
         };
-        let text = format!("{use_of} store {name} ({kind}) is the built-in one{ignored}{items}");
+        let text = format!("{purpose} store {name} ({kind}) is the built-in one{ignored}{hint}");
         if is_expected {
             tracing::info!("{text}");
         } else {
@@ -283,7 +288,7 @@ impl StateComponent {
                 "state store {name} encrypts its values, but not the events of its outbox"
             );
         }
-        if self.is_of_actors && self.encryption.is_some() {
+        if self.is_actor_store && self.encryption.is_some() {
             tracing::warn!(
                 "state store {name} encrypts only the values of the state API, not the state of \
                  actors"
@@ -292,8 +297,8 @@ impl StateComponent {
     }
 }
 
-/// A mistake is an error, because the setting cannot be changed once the store has values.
-fn partition_by(
+/// An error is an error, because the setting cannot be changed once the store has values.
+fn parse_partition_by(
     spec: &ComponentSpec,
     reader: ResourceReader<'_>,
 ) -> Result<PartitionBy, IgnoreReason> {
@@ -321,18 +326,22 @@ fn partition_by(
         .as_str()
     {
         "" | "prefix" => Ok(PartitionBy::Prefix),
-        "key" if spec.kind.starts_with(TYPE) => Ok(PartitionBy::Key),
+        "key" if spec.kind.starts_with(TYPE_PREFIX) => Ok(PartitionBy::Key),
         "key" => Err(format!("{PARTITION_BY}: key is only for state stores").into()),
         _ => Err(format!("{PARTITION_BY} is neither prefix nor key").into()),
     }
 }
 
 /// The prefix for a strategy. A text that is not a strategy is itself the prefix.
-fn prefix(strategy: &str, store: &str, reader: ResourceReader<'_>) -> Result<String, String> {
+fn resolve_prefix(
+    strategy: &str,
+    store: &str,
+    reader: ResourceReader<'_>,
+) -> Result<String, String> {
     let app_id = reader.app_id;
     if strategy.len() > MAX_NAME || strategy.contains(SEPARATOR) || strategy.contains('\0') {
         return Err(format!(
-            "{PREFIX} has more than {MAX_NAME} bytes, a {SEPARATOR:?} or a NUL"
+            "{KEY_PREFIX} has more than {MAX_NAME} bytes, a {SEPARATOR:?} or a NUL"
         ));
     }
     Ok(

@@ -30,49 +30,51 @@ pub struct TelemetryParts {
 
 impl TelemetryParts {
     /// Adds the parts of a later file. One with an error changes nothing.
-    pub(super) fn take(&mut self, parts: &BTreeMap<String, Value>) {
-        if let Some(given) =
-            part::<LoggingSpec>(parts, "logging").and_then(|logging| logging.api_logging)
+    pub(super) fn merge(&mut self, parts: &BTreeMap<String, Value>) {
+        if let Some(spec) =
+            parse_part::<LoggingSpec>(parts, "logging").and_then(|logging| logging.api_logging)
         {
-            self.api_logging = given;
+            self.api_logging = spec;
         }
-        if let Some(given) = part(parts, "tracing") {
-            self.tracing = given;
+        if let Some(spec) = parse_part(parts, "tracing") {
+            self.tracing = spec;
         }
-        if let Some(given) = part::<MetricsSpec>(parts, "metrics").or_else(|| part(parts, "metric"))
+        if let Some(spec) =
+            parse_part::<MetricsSpec>(parts, "metrics").or_else(|| parse_part(parts, "metric"))
         {
-            self.metrics = given.or(std::mem::take(&mut self.metrics));
+            self.metrics = spec.or(std::mem::take(&mut self.metrics));
         }
     }
 
     /// Applies the sampling rate, if it has changed. Returns the other parts that have changed and
     /// are read only when the node starts.
-    pub(super) fn follow(&self, before: &Self, env: EnvVars) -> Vec<&'static str> {
-        if self.tracing != before.tracing {
+    pub(super) fn apply_changes(&self, previous: &Self, env: EnvVars) -> Vec<&'static str> {
+        if self.tracing != previous.tracing {
             // The rate may also come from the environment. It is the same for all collectors.
-            match settings::of(&self.tracing, env, "", "") {
+            match settings::resolve(&self.tracing, env, "", "") {
                 Ok(collectors) => collectors
                     .first()
                     .into_iter()
                     .for_each(|collector| export::set_rate(collector.rate)),
-                Err(why) => tracing::warn!("the changed spec.tracing is not used: {why}"),
+                Err(error) => tracing::warn!("the changed spec.tracing is not used: {error}"),
             }
         }
-        let late = [
-            ("spec.metrics", self.metrics != before.metrics),
+        let needs_restart = [
+            ("spec.metrics", self.metrics != previous.metrics),
             (
                 "spec.tracing",
-                !self.tracing.has_same_collectors(&before.tracing),
+                !self.tracing.has_same_collectors(&previous.tracing),
             ),
         ];
-        late.into_iter()
+        needs_restart
+            .into_iter()
             .filter(|(_, has_changed)| *has_changed)
             .map(|(part, _)| part)
             .collect()
     }
 }
 
-fn part<T: DeserializeOwned>(parts: &BTreeMap<String, Value>, key: &str) -> Option<T> {
+fn parse_part<T: DeserializeOwned>(parts: &BTreeMap<String, Value>, key: &str) -> Option<T> {
     serde_yaml_ng::from_value(parts.get(key)?.clone()).ok()
 }
 
@@ -84,13 +86,13 @@ mod tests {
     fn a_change_that_needs_a_restart_is_told_apart_from_others() {
         let parts = |yaml: &str| {
             let mut parts = TelemetryParts::default();
-            parts.take(&serde_yaml_ng::from_str(yaml).unwrap());
+            parts.merge(&serde_yaml_ng::from_str(yaml).unwrap());
             parts
         };
         let before = parts(
             "tracing: {samplingRate: 0, zipkin: {endpointAddress: http://a}}\nmetrics: {enabled: true}",
         );
-        let late = |yaml: &str| parts(yaml).follow(&before, |_| None);
+        let late = |yaml: &str| parts(yaml).apply_changes(&before, |_| None);
         let none: [&str; 0] = [];
         let same = "zipkin: {endpointAddress: http://a}}\nmetrics: {enabled: true}";
         assert_eq!(

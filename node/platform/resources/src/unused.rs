@@ -15,10 +15,13 @@ pub struct UnusedResource {
 
 impl UnusedResource {
     /// `None`: only a part of the resource is ignored.
-    pub(crate) fn of(ignored: &IgnoredResource, spec_type: Option<&String>) -> Option<Self> {
+    pub(crate) fn from_ignored(
+        ignored: &IgnoredResource,
+        spec_type: Option<&String>,
+    ) -> Option<Self> {
         let kind = spec_type.unwrap_or(&ignored.kind).clone();
         let path = ignored.path.display();
-        let reason = match &ignored.why {
+        let reason = match &ignored.reason {
             // An error may quote a password, so only the log has its text.
             IgnoreReason::Broken(_) => {
                 format!("{path} has an error: the node's log has the details")
@@ -50,7 +53,7 @@ mod tests {
             (
                 "bindings.http",
                 IgnoreReason::NoSecret {
-                    why: "hunter2".into(),
+                    reason: "hunter2".into(),
                     public: String::new(),
                 },
             ),
@@ -59,9 +62,9 @@ mod tests {
                 path: "db.yaml".into(),
                 kind: "Component".into(),
                 name: "db".into(),
-                why,
+                reason: why,
             };
-            let reason = UnusedResource::of(&ignored, Some(&kind.to_owned()))
+            let reason = UnusedResource::from_ignored(&ignored, Some(&kind.to_owned()))
                 .unwrap()
                 .reason;
             assert!(

@@ -21,7 +21,7 @@ use std::time::Duration;
 use callboard_config::metrics::MetricsSpec;
 use callboard_http::body::Body;
 use callboard_http::error::text;
-use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::server::{RequestHandler, ServedResponse};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -33,12 +33,12 @@ use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricT
 use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts, Registry, TextEncoder};
 
 /// Answers of a port that Dapr does not have.
-pub struct PortAnswers {
+pub struct PortResponses {
     requests: IntCounterVec,
     seconds: Histogram,
 }
 
-impl PortAnswers {
+impl PortResponses {
     /// Adds empty metrics to the page. Their names begin with `callboard_{port}`.
     pub fn register(metrics: &Metrics, port: &str) -> Self {
         let requests = Opts::new(
@@ -46,17 +46,17 @@ impl PortAnswers {
             format!("Requests to the {port}, by status."),
         );
         let help = "Time from the headers of a request to the headers of its answer.";
-        let seconds = seconds(&format!("callboard_{port}_request_seconds"), help);
+        let seconds = seconds_histogram(&format!("callboard_{port}_request_seconds"), help);
         Self {
             requests: metrics.register(IntCounterVec::new(requests, &["status"])),
             seconds: metrics.register(Histogram::with_opts(seconds)),
         }
     }
 
-    /// Counts one answer.
-    pub fn record(&self, status: StatusCode, took: Duration) {
+    /// Counts one response.
+    pub fn record(&self, status: StatusCode, elapsed: Duration) {
         self.requests.with_label_values(&[status.as_str()]).inc();
-        self.seconds.observe(took.as_secs_f64());
+        self.seconds.observe(elapsed.as_secs_f64());
     }
 }
 
@@ -84,12 +84,12 @@ impl Metrics {
     /// All metrics, as Prometheus reads them.
     pub fn page(&self) -> Response<Body> {
         let mut response = Response::new(Body::full(self.render()));
-        let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-        response.headers_mut().insert(CONTENT_TYPE, kind);
+        let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+        response.headers_mut().insert(CONTENT_TYPE, content_type);
         response
     }
 
-    /// Adds a metric to the page. A wrong or duplicate name is a mistake in this program, so it
+    /// Adds a metric to the page. A wrong or duplicate name is an error in this program, so it
     /// panics at every start.
     pub fn register<C: Collector + Clone + 'static>(&self, metric: prometheus::Result<C>) -> C {
         let register = |metric: C| {
@@ -133,7 +133,7 @@ impl Metrics {
             for sample in family.mut_metric() {
                 sample
                     .mut_label()
-                    .sort_by(|one, other| one.name().cmp(other.name()));
+                    .sort_by(|left, right| left.name().cmp(right.name()));
             }
         }
         let text = TextEncoder::new().encode_to_string(&page);
@@ -209,7 +209,7 @@ pub fn computed_by<const LABELS: usize>(
 }
 
 /// A histogram of times. All of them have the same buckets.
-pub fn seconds(name: &str, help: &str) -> HistogramOpts {
+pub fn seconds_histogram(name: &str, help: &str) -> HistogramOpts {
     let buckets = [
         1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
         10.0,
@@ -222,16 +222,16 @@ pub fn seconds(name: &str, help: &str) -> HistogramOpts {
 pub struct MetricsPort(pub Arc<Metrics>);
 
 impl RequestHandler for MetricsPort {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
         if !is_read || !matches!(request.uri().path(), "/" | "/metrics") {
             return text(
                 StatusCode::NOT_FOUND,
                 "not found; the metrics are at /metrics\n",
             )
-            .map(ServedAnswer::from);
+            .map(ServedResponse::from);
         }
-        self.0.page().map(ServedAnswer::from)
+        self.0.page().map(ServedResponse::from)
     }
 }
 

@@ -30,13 +30,13 @@ mod watch;
 pub mod waterfall;
 
 pub use counts::{CallCounts, CalleeKind, DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, SeriesName};
-pub use memory::{CallStats, SLOW};
+pub use memory::{CallStats, SLOW_THRESHOLD};
 pub use reports::{
     ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep,
     ReportedSteps, ReportedTurn,
 };
 pub use steps::{CallStepKind, StepLink, TraceNotice};
-pub use turns::TURNS_OF_ACTOR;
+pub use turns::MAX_TURNS_PER_ACTOR;
 pub use watch::{
-    AppWatch, CallWatch, DeliveryWatch, MailboxWatch, StepWatch, method_of, status_of,
+    AppWatch, CallWatch, DeliveryWatch, MailboxWatch, StepWatch, method_from_path, response_status,
 };

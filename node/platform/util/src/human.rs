@@ -12,16 +12,16 @@ use chrono::{DateTime, SecondsFormat};
 pub fn count(number: impl Display) -> String {
     let mut text = number.to_string();
     let first_digit = usize::from(text.starts_with('-'));
-    for at in (first_digit + 1..text.len()).rev().skip(2).step_by(3) {
-        text.insert(at, ',');
+    for index in (first_digit + 1..text.len()).rev().skip(2).step_by(3) {
+        text.insert(index, ',');
     }
     text
 }
 
 /// A whole number with its singular or plural: `1 node runs`, `2 nodes run`.
-pub fn counted(number: impl Display, one: &str, many: &str) -> String {
+pub fn pluralize(number: impl Display, singular: &str, plural: &str) -> String {
     let number = count(number);
-    format!("{number} {}", if number == "1" { one } else { many })
+    format!("{number} {}", if number == "1" { singular } else { plural })
 }
 
 /// A measured value: `0.42`, `7.3`, `1,250`. A negative one is `0`.
@@ -73,7 +73,7 @@ pub fn rfc3339(at: Timestamp) -> String {
 }
 
 /// At most `limit` characters of a text, and an ellipsis if it has more.
-pub fn shortened(text: &str, limit: usize) -> String {
+pub fn ellipsize(text: &str, limit: usize) -> String {
     match text.char_indices().nth(limit) {
         Some((end, _)) => format!("{}\u{2026}", &text[..end]),
         None => text.to_owned(),
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn only_one_has_the_singular() {
         assert_eq!(
-            [0, 1, 1_001].map(|number| counted(number, "node", "nodes")),
+            [0, 1, 1_001].map(|number| pluralize(number, "node", "nodes")),
             ["0 nodes", "1 node", "1,001 nodes"]
         );
     }
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn a_text_is_cut_between_characters() {
         assert_eq!(
-            ["", "äö", "äöü"].map(|text| shortened(text, 2)),
+            ["", "äö", "äöü"].map(|text| ellipsize(text, 2)),
             ["", "äö", "äö\u{2026}"]
         );
     }

@@ -22,31 +22,31 @@ pub enum ClockVerdict {
 const SLEW_MICROS: i64 = 100_000;
 /// After the wall clock was set forward, no reminder fires for this long. If the new time is wrong,
 /// the other nodes notice it meanwhile.
-pub const DOUBT: Duration = Duration::from_secs(5);
+pub const JUMP_QUARANTINE: Duration = Duration::from_secs(5);
 
 /// Time synchronisation may set the clock back by less than this. That is not reported: it hardly
 /// delays reminders.
-const SET_BACK: Duration = Duration::from_secs(1);
+const MIN_REPORTED_SET_BACK: Duration = Duration::from_secs(1);
 
 /// Notices when this node's wall clock is set forward.
 #[derive(Debug, Default)]
 pub struct ClockJumpDetector {
     /// The wall clock minus the monotonic clock, in microseconds.
-    apart: Option<i64>,
-    set_at: Option<Instant>,
+    offset: Option<i64>,
+    jumped_at: Option<Instant>,
 }
 
 impl ClockJumpDetector {
     /// Whether something that is due by `wall` may fire.
     pub fn is_trusted(&mut self, now: Instant, wall: Timestamp) -> bool {
-        let apart = wall
+        let offset = wall
             .as_micros()
             .saturating_sub(i64::try_from(now.0).unwrap_or(i64::MAX));
-        let grown = apart.saturating_sub(*self.apart.get_or_insert(apart));
-        let is_doubtful =
-            grown > SLEW_MICROS && now.saturating_since(*self.set_at.get_or_insert(now)) < DOUBT;
+        let jump = offset.saturating_sub(*self.offset.get_or_insert(offset));
+        let is_doubtful = jump > SLEW_MICROS
+            && now.saturating_since(*self.jumped_at.get_or_insert(now)) < JUMP_QUARANTINE;
         if !is_doubtful {
-            (self.apart, self.set_at) = (Some(apart), None);
+            (self.offset, self.jumped_at) = (Some(offset), None);
         }
         !is_doubtful
     }
@@ -62,11 +62,11 @@ pub struct ClockSetBack {
 
 impl ClockSetBack {
     /// By how much the clock was set back. Each time is reported only once.
-    pub fn note(&mut self, wall: Timestamp) -> Option<Duration> {
+    pub fn observe(&mut self, wall: Timestamp) -> Option<Duration> {
         self.latest = self.latest.max(Some(wall));
-        let by = self.latest?.saturating_since(wall);
-        let was_reported = std::mem::replace(&mut self.is_reported, by >= SET_BACK);
-        (self.is_reported && !was_reported).then_some(by)
+        let step = self.latest?.saturating_since(wall);
+        let was_reported = std::mem::replace(&mut self.is_reported, step >= MIN_REPORTED_SET_BACK);
+        (self.is_reported && !was_reported).then_some(step)
     }
 }
 
@@ -84,12 +84,12 @@ impl ClockSetForward {
     const REPORTED_FOR: Duration = Duration::from_secs(3_600);
 
     /// By how much the clock was set forward in the last hour, unless it was set back again.
-    pub fn note(&mut self, now: Instant, wall: Timestamp) -> Option<Duration> {
+    pub fn observe(&mut self, now: Instant, wall: Timestamp) -> Option<Duration> {
         let (then, wall_then) = *self.before.get_or_insert((now, wall));
-        let passed = now.saturating_since(then);
-        let by = wall.saturating_since(wall_then).saturating_sub(passed);
-        if by >= Self::STEP && passed < Self::REPORTED_FOR {
-            return Some(by);
+        let elapsed = now.saturating_since(then);
+        let step = wall.saturating_since(wall_then).saturating_sub(elapsed);
+        if step >= Self::STEP && elapsed < Self::REPORTED_FOR {
+            return Some(step);
         }
         self.before = Some((now, wall));
         None
@@ -103,8 +103,8 @@ mod tests {
     #[test]
     fn a_clock_that_was_set_back_is_reported_once_until_it_has_caught_up() {
         let mut clock = ClockSetBack::default();
-        let told =
-            [100, 101, 41, 42, 101, 102, 90].map(|second| clock.note(Timestamp::from_secs(second)));
+        let told = [100, 101, 41, 42, 101, 102, 90]
+            .map(|second| clock.observe(Timestamp::from_secs(second)));
         let seconds = told.map(|by| by.map_or(0, |by| by.as_secs()));
         assert_eq!(seconds, [0, 0, 60, 0, 0, 0, 12]);
     }
@@ -123,7 +123,7 @@ mod tests {
             (3_604, 3_833),
         ];
         let told = readings
-            .map(|(now, wall)| clock.note(Instant(now * 1_000_000), Timestamp::from_secs(wall)));
+            .map(|(now, wall)| clock.observe(Instant(now * 1_000_000), Timestamp::from_secs(wall)));
         assert_eq!(
             told.map(|by| by.map_or(0, |by| by.as_secs())),
             [0, 0, 500, 500, 0, 100, 100, 0]

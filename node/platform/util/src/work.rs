@@ -4,7 +4,7 @@
 //! A limit on the bytes of an input does not limit the work that it causes. So such code counts its
 //! steps, and asks for the memory of a tree before it builds it. Counted steps do not depend on the
 //! machine: an input that is over its budget on one node is over it on all nodes. Only
-//! [`WorkBudget::isolate`] pays with processor time.
+//! [`WorkBudget::isolate`] pays with CPU time.
 //!
 //! A budget keeps its first error. Code that can only say "nothing found" thus hides no limit: the
 //! owner of the budget asks [`WorkBudget::check`] before it trusts a result.
@@ -80,7 +80,7 @@ impl OverBudget {
     /// # Errors
     ///
     /// [`OverBudget::Shape`] if `count` is above `limit`.
-    pub const fn at_most(count: u64, limit: u64, what: &'static str) -> Result<(), Self> {
+    pub const fn check_limit(count: u64, limit: u64, what: &'static str) -> Result<(), Self> {
         if count <= limit {
             Ok(())
         } else {
@@ -108,7 +108,7 @@ pub trait WorkHost: Debug + Send + Sync {
     /// on such a thread.
     fn poll_offload(&self) -> Poll<Result<(), OverBudget>>;
 
-    /// Blocks while a child process answers `request`. Its processor time and its memory count for
+    /// Blocks while a child process answers `request`. Its CPU time and its memory count for
     /// `budget`.
     ///
     /// # Errors
@@ -200,9 +200,14 @@ impl WorkBudget {
     ///
     /// # Errors
     ///
-    /// As [`OverBudget::at_most`]. An earlier error of this budget takes its place.
-    pub fn at_most(&self, count: u64, limit: u64, what: &'static str) -> Result<(), OverBudget> {
-        OverBudget::at_most(count, limit, what).map_err(|error| self.fail(error))
+    /// As [`OverBudget::check_limit`]. An earlier error of this budget takes its place.
+    pub fn check_limit(
+        &self,
+        count: u64,
+        limit: u64,
+        what: &'static str,
+    ) -> Result<(), OverBudget> {
+        OverBudget::check_limit(count, limit, what).map_err(|error| self.fail(error))
     }
 
     /// Pays for work before it is done.
@@ -241,10 +246,10 @@ impl WorkBudget {
     ///
     /// # Errors
     ///
-    /// As [`JsonShape::of`], [`spend`](Self::spend) and [`hold`](Self::hold).
+    /// As [`JsonShape::measure`], [`spend`](Self::spend) and [`hold`](Self::hold).
     pub fn hold_json(&self, text: &[u8]) -> Result<WorkMemory, OverBudget> {
         self.spend(text.len() as u64)?;
-        let shape = JsonShape::of(text).map_err(|error| self.fail(error))?;
+        let shape = JsonShape::measure(text).map_err(|error| self.fail(error))?;
         self.spend(shape.values * NODE_STEPS)?;
         self.hold(shape.tree_bytes)
     }

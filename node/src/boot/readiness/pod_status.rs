@@ -16,7 +16,7 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_cluster_core::view::{ClusterView, NodePresence, ViewRole};
 use callboard_config::secrets::KubernetesAccess;
-use callboard_network::questions::{NodeQuestion, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
 use callboard_resources::kubernetes_api;
 use callboard_types::NodeId;
 use callboard_util::Instant;
@@ -27,7 +27,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 /// The interval of a sidecar's questions.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a storage node has read all pods.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
 /// [`kubernetes_api`] allows a process four requests at a time. One stays free for secret stores.
@@ -39,14 +39,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_PODS: usize = 4_096;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct PodQuestion {
+struct PodReadinessQuery {
     namespace: String,
     name: String,
 }
 
-impl NodeQuestion for PodQuestion {
+impl NodeQuery for PodReadinessQuery {
     const NAME: &'static str = "pod-readiness";
-    type Answer = PodReadiness;
+    type Response = PodReadiness;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ enum PodReadiness {
 
 /// Announces the readiness of the node's own pod. It never returns.
 pub(super) async fn follow(node: &NodeContext, name: &str) {
-    let question = PodQuestion {
+    let query = PodReadinessQuery {
         namespace: node.config.namespace.clone(),
         name: name.to_owned(),
     };
@@ -72,12 +72,12 @@ pub(super) async fn follow(node: &NodeContext, name: &str) {
     let mut has_warned = false;
 
     loop {
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(QUERY_INTERVAL).await;
         let Some(source) = storage_node(node, choice) else {
             continue;
         };
 
-        match node.cluster.questions.ask(source, &question).await {
+        match node.cluster.queries.query(source, &query).await {
             Some(PodReadiness::Pending) => {}
             Some(PodReadiness::Known { is_ready }) => {
                 has_warned = false;
@@ -103,7 +103,7 @@ fn storage_node(node: &NodeContext, choice: usize) -> Option<NodeId> {
     let members = node.cluster.gossip.members().borrow().clone();
     let storage: Vec<_> = members
         .live()
-        .filter(|member| member.said.role == ViewRole::Storage)
+        .filter(|member| member.announcement.role == ViewRole::Storage)
         .collect();
     Some(storage[choice.checked_rem(storage.len())?].node)
 }
@@ -113,25 +113,25 @@ fn storage_node(node: &NodeContext, choice: usize) -> Option<NodeId> {
 pub struct PodCache {
     /// Empty until the node gossips.
     view: OnceLock<watch::Receiver<Arc<ClusterView>>>,
-    pods: Mutex<BTreeMap<PodQuestion, CachedPod>>,
+    pods: Mutex<BTreeMap<PodReadinessQuery, CachedPod>>,
 }
 
 struct CachedPod {
     readiness: PodReadiness,
-    asked_at: Instant,
+    queried_at: Instant,
 }
 
 impl PodCache {
     /// Lets this node tell sidecars whether their pods are ready. `access` is `None` outside
     /// Kubernetes.
-    pub fn answer(
+    pub fn register_handlers(
         self: Arc<Self>,
-        handlers: QuestionHandlers,
+        handlers: NodeQueryHandlers,
         access: Option<KubernetesAccess>,
         tasks: &Tasks,
-    ) -> QuestionHandlers {
+    ) -> NodeQueryHandlers {
         let Some(access) = access else {
-            return handlers.on(|_: PodQuestion| PodReadiness::Unreadable {
+            return handlers.on(|_: PodReadinessQuery| PodReadiness::Unreadable {
                 reason: "it runs in no pod".to_owned(),
             });
         };
@@ -142,7 +142,7 @@ impl PodCache {
         tasks.spawn(TaskKind::Service, "pod-status", async move {
             refreshing.await;
         });
-        handlers.on(move |pod: PodQuestion| self.get(pod))
+        handlers.on(move |pod: PodReadinessQuery| self.get(pod))
     }
 
     /// Supplies the members whose pods may be read. Until then, each question is pending.
@@ -150,8 +150,10 @@ impl PodCache {
         self.view.get_or_init(|| view);
     }
 
-    fn get(&self, pod: PodQuestion) -> PodReadiness {
-        if !kubernetes_api::is_name(&pod.namespace) || !kubernetes_api::is_name(&pod.name) {
+    fn get(&self, pod: PodReadinessQuery) -> PodReadiness {
+        if !kubernetes_api::is_valid_name(&pod.namespace)
+            || !kubernetes_api::is_valid_name(&pod.name)
+        {
             return PodReadiness::Unreadable {
                 reason: "no pod can have this name".to_owned(),
             };
@@ -176,12 +178,12 @@ impl PodCache {
             };
         }
 
-        let asked_at = clock::monotonic();
+        let queried_at = clock::monotonic();
         let cached = pods.entry(pod).or_insert(CachedPod {
             readiness: PodReadiness::Pending,
-            asked_at,
+            queried_at,
         });
-        cached.asked_at = asked_at;
+        cached.queried_at = queried_at;
         cached.readiness.clone()
     }
 
@@ -191,12 +193,12 @@ impl PodCache {
             let now = clock::monotonic();
             self.pods
                 .lock()
-                .retain(|_, cached| now.saturating_since(cached.asked_at) < IDLE_TIMEOUT);
+                .retain(|_, cached| now.saturating_since(cached.queried_at) < IDLE_TIMEOUT);
 
-            let wanted: Vec<_> = self.pods.lock().keys().cloned().collect();
+            let pods: Vec<_> = self.pods.lock().keys().cloned().collect();
             let access = &access;
-            let reads = stream::iter(wanted)
-                .map(|pod| async move { (Self::read(access, &pod).await, pod) });
+            let reads =
+                stream::iter(pods).map(|pod| async move { (Self::read(access, &pod).await, pod) });
             let mut results = reads.buffer_unordered(CONCURRENT_READS);
             while let Some((readiness, pod)) = results.next().await {
                 self.pods
@@ -207,7 +209,7 @@ impl PodCache {
         }
     }
 
-    async fn read(access: &KubernetesAccess, pod: &PodQuestion) -> PodReadiness {
+    async fn read(access: &KubernetesAccess, pod: &PodReadinessQuery) -> PodReadiness {
         // With this version, the API server responds from its cache.
         let path = format!(
             "/api/v1/namespaces/{}/pods/{}?resourceVersion=0",
@@ -219,8 +221,8 @@ impl PodCache {
                     .as_array()
                     .into_iter()
                     .flatten();
-                let is_ready =
-                    conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
+                let is_ready = conditions
+                    .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
                 PodReadiness::Known { is_ready }
             }
             Err(error) => PodReadiness::Unreadable {
@@ -239,7 +241,7 @@ mod tests {
         let cache = PodCache::default();
         cache.connect(watch::channel(Arc::default()).1);
 
-        let readiness = cache.get(PodQuestion {
+        let readiness = cache.get(PodReadinessQuery {
             namespace: "shop".to_owned(),
             name: "invented".to_owned(),
         });

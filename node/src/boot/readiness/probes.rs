@@ -26,12 +26,12 @@ use tokio::time::MissedTickBehavior;
 use url::{Position, Url};
 
 /// The largest head of a response, and the largest gRPC response, in bytes.
-const MAX_RESPONSE: usize = 64 << 10;
-const CONNECTION: PoolLimits = PoolLimits {
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+const POOL_LIMITS: PoolLimits = PoolLimits {
     connections: 1,
     idle: 0,
-    idle_for: Duration::ZERO,
-    head: MAX_RESPONSE,
+    idle_timeout: Duration::ZERO,
+    head: MAX_RESPONSE_BYTES,
 };
 const MAX_REDIRECTS: usize = 10;
 /// Apps recognize probes by this prefix, for example to keep them out of their logs.
@@ -48,7 +48,7 @@ pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: 
         let states = Mutex::new(vec![ProbeState::default(); probes.len()]);
         let running = probes.iter().enumerate().map(|(index, probe)| {
             let states = &states;
-            repeat(node, probe, host, move |has_passed| {
+            run_periodically(node, probe, host, move |has_passed| {
                 let mut states = states.lock();
                 states[index].record(probe, has_passed);
                 super::announce(node, states.iter().all(|state| state.is_ready));
@@ -67,7 +67,7 @@ pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: 
 
 /// Runs one probe in each of its periods, and reports whether it has passed, until `report` says
 /// that this is final.
-async fn repeat(
+async fn run_periodically(
     node: &NodeContext,
     probe: &ReadinessProbe,
     host: &str,
@@ -194,7 +194,7 @@ async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow:
             });
         }
 
-        let pool = Http1Pool::new(address.clone(), CONNECTION);
+        let pool = Http1Pool::new(address.clone(), POOL_LIMITS);
         let (head, body) = pool
             .send(http_request(&url, action)?, OPEN)
             .await?
@@ -202,7 +202,7 @@ async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow:
         // A connection that closes with unread data is reset, and many servers log that. Only the
         // status decides: some servers end a body by closing the connection without TLS's
         // `close_notify`.
-        let _ = body.collect(MAX_RESPONSE as u64).await;
+        let _ = body.collect(MAX_RESPONSE_BYTES as u64).await;
         ensure!(
             head.status.is_success() || head.status.is_redirection(),
             "the status is {}",
@@ -250,17 +250,17 @@ async fn grpc_check(address: ServerAddress, service: String, tasks: &Tasks) -> a
         .header(CONTENT_TYPE, GRPC)
         .header(TE, "trailers")
         .header(USER_AGENT, AGENT)
-        .body(Body::full(frame::put(&service)))?;
+        .body(Body::full(frame::encode(&service)))?;
 
-    let pool = Http2Pool::new(address, MAX_RESPONSE, Duration::MAX, tasks.clone())?;
+    let pool = Http2Pool::new(address, MAX_RESPONSE_BYTES, Duration::MAX, tasks.clone())?;
     let response = pool
         .send(request, OPEN)
         .await?
         .into_body()
-        .collect(MAX_RESPONSE as u64)
+        .collect(MAX_RESPONSE_BYTES as u64)
         .await?;
     ensure!(
-        response == Some(frame::put(&SERVING)),
+        response == Some(frame::encode(&SERVING)),
         "the status is not SERVING"
     );
     Ok(())

@@ -45,12 +45,12 @@ impl LocalOwners for ActorOwners {
     }
 
     fn handed_turns(&self) -> usize {
-        self.0.handed_turns().awaited()
+        self.0.handed_turns().awaited_count()
     }
 
-    fn set_sound_copy(&self, partition: PartitionId, has_sound_copy: bool) {
+    fn set_intact_replica(&self, partition: PartitionId, has_sound_copy: bool) {
         if let Some(owner) = self.0.get(partition) {
-            owner.set_sound_copy(has_sound_copy);
+            owner.set_has_intact_replica(has_sound_copy);
         }
     }
 
@@ -90,8 +90,8 @@ impl LocalOwners for ActorOwners {
 pub struct RegistryGroupOwners(pub Arc<NameKeeper>);
 
 impl GroupOwners for RegistryGroupOwners {
-    fn is_on(&self) -> bool {
-        self.0.is_on()
+    fn is_enabled(&self) -> bool {
+        self.0.is_enabled()
     }
 
     fn changes(&self) -> watch::Receiver<()> {

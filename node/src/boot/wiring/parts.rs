@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use callboard_actors::host::service::HostService;
 use callboard_actors::host::sessions::HostSessions;
-use callboard_actors::host::{ActorHost, HostLimits, LeftActors};
+use callboard_actors::host::{ActorHost, HostLimits, LeftoverActors};
 use callboard_actors::known_partitions::KnownPartitions;
 use callboard_actors::owner::host_client::HostClient;
 use callboard_actors::owner::{OwnerContext, StoreHandover};
@@ -25,8 +25,8 @@ use callboard_cluster::local_node::ProcessContext;
 use callboard_cluster::status::ProblemLister;
 use callboard_cluster::{ClusterMember, StartingMember};
 use callboard_config::{Config, NodeLimits};
-use callboard_os::app_dir::FolderAge;
-use callboard_os::disk_room::DiskRoom;
+use callboard_os::app_dir::DirectoryAge;
+use callboard_os::disk_space::DiskMonitor;
 use callboard_pubsub_server::group_claims::GroupClaims;
 use callboard_pubsub_server::group_problems;
 use callboard_pubsub_server::lag_trends::LagTrends;
@@ -45,12 +45,12 @@ use super::type_claims;
 /// Reads what an earlier process of this node may have left in its app.
 pub fn left_actors_reader(
     config: &Config,
-) -> impl FnOnce(PathBuf, FolderAge) -> io::Result<LeftActors> + Send + use<> {
+) -> impl FnOnce(PathBuf, DirectoryAge) -> io::Result<LeftoverActors> + Send + use<> {
     let app = config.app.clone();
     let limits = FenceLimits {
         activations: config.limits.activations,
     };
-    move |folder, age| LeftActors::read(&folder, age, app.as_ref(), limits)
+    move |directory, age| LeftoverActors::read(&directory, age, app.as_ref(), limits)
 }
 
 /// `None`: the node has no `--backup-to`.
@@ -59,25 +59,25 @@ pub fn open_backup(config: &Config) -> anyhow::Result<Option<ContinuousBackup>> 
         return Ok(None);
     };
     let backup = ContinuousBackup::open(config)?;
-    backup.prepare_folder().context("--backup-to")?;
+    backup.prepare_directory().context("--backup-to")?;
     Ok(Some(backup))
 }
 
 pub fn start_app(joined: &JoinedNode) -> AppChannel {
     let config = &joined.local.config;
-    let limits = ChannelLimits::of(config);
+    let limits = ChannelLimits::from_config(config);
     let token = config.app_token.clone();
-    let counted = AppCalls::new(&config.metrics);
+    let metrics = AppCalls::new(&config.metrics);
     let app = AppChannel::start(
         config.app.clone(),
         &config.app_id,
         token,
         joined.tasks(),
         limits,
-        counted,
+        metrics,
     )
     .with_commit_at_turn_end(config.commit_at_turn_end.clone())
-    .with_pipeline_of(joined.local.process.resources.clone());
+    .with_pipeline(joined.local.process.resources.clone());
     if config
         .app
         .as_ref()
@@ -89,25 +89,25 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
             .app_dir
             .as_ref()
             .unwrap_or(&joined.local.dir);
-        known_routes::keep(app.callback_routes(), &config.app_id, dir, joined.tasks());
+        known_routes::persist(app.callback_routes(), &config.app_id, dir, joined.tasks());
     }
     app.stats().set_app(&config.namespace, &config.app_id);
-    app.grant_types(type_claims::first_grants(
+    app.grant_types(type_claims::initial_grants(
         config.wants_name_owners || joined.meta.state().has_name_owners(),
     ));
     app
 }
 
-pub fn watch_disk(joined: &JoinedNode) -> DiskRoom {
+pub fn watch_disk(joined: &JoinedNode) -> DiskMonitor {
     let groups = joined.groups().clone();
-    DiskRoom::watch(
+    DiskMonitor::watch(
         joined.local.dir.clone(),
         move |plan| groups.compaction_debt(plan),
         joined.tasks(),
     )
 }
 
-pub fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftActors) -> ActorHost {
+pub fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftoverActors) -> ActorHost {
     let NodeLimits {
         timers,
         turn,
@@ -133,7 +133,7 @@ pub fn owner_context(
     host: ActorHost,
     handover: StoreHandover,
     owners: &PartitionOwners,
-    disk: DiskRoom,
+    disk: DiskMonitor,
 ) -> anyhow::Result<OwnerContext> {
     let joined = &starting.joined;
     let config = &joined.local.config;
@@ -229,7 +229,7 @@ pub fn start_actors(
     )
 }
 
-pub fn registry_context(joined: &JoinedNode, disk: DiskRoom) -> RegistryContext {
+pub fn registry_context(joined: &JoinedNode, disk: DiskMonitor) -> RegistryContext {
     let ProcessContext {
         shutdown, tasks, ..
     } = joined.local.process.clone();
@@ -240,7 +240,7 @@ pub fn registry_context(joined: &JoinedNode, disk: DiskRoom) -> RegistryContext 
         meta: joined.meta.clone(),
         links: joined.links.clone(),
         tasks,
-        stops: shutdown.graceful,
+        shutdown: shutdown.graceful,
         accounts: joined.local.config.registry.accounts.clone(),
         disk,
         proxies: joined.local.config.registry.proxies,
@@ -296,7 +296,7 @@ pub fn subscriber_sync(
     SubscriberSync {
         node: joined.node(),
         gossip: member.gossip.clone(),
-        questions: member.questions.clone(),
+        queries: member.queries.clone(),
         broker: blocks.broker.clone(),
         subscriber: blocks.subscriber.clone(),
         claims: GroupClaims {
@@ -317,7 +317,7 @@ pub fn workers_context(joined: &JoinedNode) -> WorkersContext {
         config: joined.local.config.clone(),
         resources: joined.local.process.resources.clone(),
         links: joined.links.clone(),
-        questions: Arc::default(),
+        queries: Arc::default(),
         tasks: joined.tasks().clone(),
     }
 }
@@ -328,13 +328,13 @@ pub fn start_workflows(
     workers: Workers,
     telemetry: Arc<InstanceTelemetry>,
 ) -> Workflows {
-    let questions = member.questions.clone();
+    let queries = member.queries.clone();
     let live = member.joined.local.process.resources.clone();
-    workers.start(member.gossip.clone(), questions.clone());
+    workers.start(member.gossip.clone(), queries.clone());
     Workflows::new(WorkflowParts {
         actors,
         workers,
-        questions,
+        queries,
         live,
         telemetry,
         tasks: member.joined.tasks().clone(),
@@ -347,7 +347,7 @@ pub fn problem_lister(blocks: &BuildingBlocks) -> ProblemLister {
     let backup = blocks.backup.clone();
     let trends = LagTrends::default();
     Box::new(move |problems: &NodeProblems| {
-        group_problems::list(&broker, &trends, problems);
+        group_problems::update(&broker, &trends, problems);
         if let Some(backup) = &backup {
             backup.list_problems(problems);
         }

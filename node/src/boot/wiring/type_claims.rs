@@ -10,12 +10,12 @@ use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, Owne
 use callboard_registry_server::NameKeeper;
 
 /// The pause after claims that the leader has not stored.
-const CLAIM_AGAIN: Duration = Duration::from_secs(1);
+const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// What the app may host before its first claims are decided. `has_owners`: names have owners, or
 /// will have.
-pub fn first_grants(has_owners: bool) -> TypeGrants {
-    grants_of(has_owners.then(ClaimPreview::default))
+pub fn initial_grants(has_owners: bool) -> TypeGrants {
+    to_grants(has_owners.then(ClaimPreview::default))
 }
 
 /// Claims the types that the app names, and follows their owners, until the node's tasks stop.
@@ -30,33 +30,33 @@ pub async fn follow(namespace: String, names: Arc<NameKeeper>, app: AppChannel, 
 async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
     let mut views = app.watch();
     let mut owners = names.changes();
-    let mut named = None;
+    let mut declared = None;
     loop {
         // An app that restarts names no types for a moment. It keeps its grants, and its refusals
         // stay listed.
-        named = views.borrow_and_update().named.clone().or(named);
-        let types = named.iter().flat_map(|named| named.types.keys());
+        declared = views.borrow_and_update().declared.clone().or(declared);
+        let types = declared.iter().flat_map(|declared| declared.types.keys());
         let claims: BTreeSet<NameClaim> = types
             .map(|text| names.name(namespace, OwnedKind::ActorType, text).into())
             .collect();
-        let decided = names.claim(OwnedKind::ActorType, &claims).await;
-        let is_stored = decided.as_ref().is_none_or(|decided| decided.is_stored);
-        app.grant_types(grants_of(decided));
+        let preview = names.claim(OwnedKind::ActorType, &claims).await;
+        let is_stored = preview.as_ref().is_none_or(|preview| preview.is_stored);
+        app.grant_types(to_grants(preview));
         tokio::select! {
             biased;
             _ = views.changed() => {}
             _ = owners.changed() => {}
-            () = tokio::time::sleep(CLAIM_AGAIN), if !is_stored => {}
+            () = tokio::time::sleep(CLAIM_RETRY_DELAY), if !is_stored => {}
         }
     }
 }
 
 /// `None`: names have no owners.
-fn grants_of(decided: Option<ClaimPreview>) -> TypeGrants {
-    let Some(decided) = decided else {
+fn to_grants(preview: Option<ClaimPreview>) -> TypeGrants {
+    let Some(preview) = preview else {
         return TypeGrants::All;
     };
-    let grants = decided
+    let grants = preview
         .verdicts
         .into_iter()
         .filter_map(|(claim, verdict)| match verdict {

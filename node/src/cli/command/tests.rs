@@ -28,15 +28,15 @@ fn daprd_takes_one_dash_or_two_and_a_value_with_or_without_equals() {
         "daprd -app-id=shop -app-port=8080",
     ] {
         let run = run_of(line, ProgramName::Daprd);
-        assert_eq!(run.given.text("app-id"), Some("shop"), "{line}");
-        assert_eq!(run.given.text("app-port"), Some("8080"), "{line}");
-        assert!(run.mistakes.is_empty(), "{line}");
+        assert_eq!(run.flags.text("app-id"), Some("shop"), "{line}");
+        assert_eq!(run.flags.text("app-port"), Some("8080"), "{line}");
+        assert!(run.errors.is_empty(), "{line}");
     }
 }
 
 #[test]
 fn switches_work_as_in_go() {
-    let given = |flag: &str| run_of(&format!("daprd --app-id a {flag}"), ProgramName::Daprd).given;
+    let given = |flag: &str| run_of(&format!("daprd --app-id a {flag}"), ProgramName::Daprd).flags;
     assert_eq!(
         given("-enable-metrics=false").text("enable-metrics"),
         Some("false")
@@ -63,10 +63,10 @@ fn unsupported_commands_of_dapr_are_refused_with_a_reason() {
         } else {
             ProgramName::Callboard
         };
-        let Err(ParseStop::Mistakes(mistakes)) = parse(&argv(line), program) else {
+        let Err(ParseStop::Usage(errors)) = parse(&argv(line), program) else {
             panic!("{line} is accepted")
         };
-        assert!(mistakes.to_string().contains(why), "{mistakes}");
+        assert!(errors.to_string().contains(why), "{errors}");
     }
 }
 
@@ -76,8 +76,8 @@ fn a_negative_number_is_accepted_as_a_value() {
         "daprd -app-id a -app-max-concurrency -1 -dapr-http-port -1",
         ProgramName::Daprd,
     );
-    assert_eq!(run.given.text("app-max-concurrency"), Some("-1"));
-    assert_eq!(run.given.text("dapr-http-port"), Some("-1"));
+    assert_eq!(run.flags.text("app-max-concurrency"), Some("-1"));
+    assert_eq!(run.flags.text("dapr-http-port"), Some("-1"));
 }
 
 #[test]
@@ -94,9 +94,9 @@ fn the_command_line_of_daprs_sidecar_injector_is_accepted() {
                 appconfig --app-max-concurrency -1 --max-body-size 4Mi --metrics-port 9090 \
                 --enable-metrics=true";
     let run = run_of(line, ProgramName::Daprd);
-    assert!(run.mistakes.is_empty(), "{}", run.mistakes);
+    assert!(run.errors.is_empty(), "{}", run.errors);
     assert_eq!(
-        run.given.list("dapr-listen-addresses"),
+        run.flags.list("dapr-listen-addresses"),
         ["[::1]", "127.0.0.1"]
     );
 }
@@ -107,9 +107,9 @@ fn repeated_paths_are_all_kept_and_other_flags_use_the_last_value() {
         "daprd --app-id a --app-id b --resources-path x --components-path y --config c --config d",
         ProgramName::Daprd,
     );
-    assert_eq!(run.given.list("resources-path"), ["x", "y"]);
-    assert_eq!(run.given.list("config"), ["c", "d"]);
-    assert_eq!(run.given.text("app-id"), Some("b"));
+    assert_eq!(run.flags.list("resources-path"), ["x", "y"]);
+    assert_eq!(run.flags.list("config"), ["c", "d"]);
+    assert_eq!(run.flags.text("app-id"), Some("b"));
 }
 
 #[test]
@@ -120,8 +120,8 @@ fn dapr_run_takes_an_app_with_or_without_the_separator() {
     ] {
         let run = run_of(line, ProgramName::Dapr);
         assert_eq!(app_of(&run), ["python", "app.py", "--x"], "{line}");
-        assert_eq!(run.given.text("app-id"), Some("shop"), "{line}");
-        assert_eq!(run.given.text("app-port"), Some("80"), "{line}");
+        assert_eq!(run.flags.text("app-id"), Some("shop"), "{line}");
+        assert_eq!(run.flags.text("app-port"), Some("80"), "{line}");
     }
 }
 
@@ -131,7 +131,7 @@ fn dapr_run_has_the_short_flags_of_dapr() {
         "dapr run -a i -p 1 -P grpc -H 2 -G 3 -I 4 -M 5 -d r -c f -u s",
         ProgramName::Dapr,
     );
-    let get = |name| run.given.text(name);
+    let get = |name| run.flags.text(name);
     assert_eq!(get("app-protocol"), Some("grpc"));
     assert_eq!(get("dapr-http-port"), Some("2"));
     assert_eq!(get("dapr-grpc-port"), Some("3"));
@@ -163,14 +163,14 @@ fn the_registrys_ports_have_usual_numbers() {
         ),
     ] {
         let run = run_of(&format!("callboard run {flags}"), ProgramName::Callboard);
-        assert_eq!(run.given.list("registry-port"), ports, "{flags}");
+        assert_eq!(run.flags.list("registry-port"), ports, "{flags}");
     }
 }
 
-fn mistakes_of(words: &[&str]) -> Vec<(String, String)> {
+fn errors_of(words: &[&str]) -> Vec<(String, String)> {
     let argv: Vec<_> = words.iter().map(OsString::from).collect();
     match parse(&argv, ProgramName::Callboard) {
-        Err(ParseStop::Mistakes(found)) => found
+        Err(ParseStop::Usage(found)) => found
             .iter()
             .map(|m| (m.subject.clone(), m.problem.clone()))
             .collect(),
@@ -202,7 +202,7 @@ fn the_error_for_a_missing_separator_shows_the_right_command_line() {
             "callboard run -- app-id shop",
         ),
     ] {
-        let found = mistakes_of(&line.split(' ').collect::<Vec<_>>());
+        let found = errors_of(&line.split(' ').collect::<Vec<_>>());
         assert_eq!(found.len(), 1, "{line}: {found:?}");
         assert_eq!(found[0].0, stray, "{line}");
         assert!(
@@ -214,14 +214,14 @@ fn the_error_for_a_missing_separator_shows_the_right_command_line() {
             "{works}"
         );
     }
-    let found = mistakes_of(&["callboard", "run", "sh", "-c", "echo it's $HOME"]);
+    let found = errors_of(&["callboard", "run", "sh", "-c", "echo it's $HOME"]);
     assert!(
         found[0]
             .1
             .ends_with(r"callboard run -- sh -c 'echo it'\''s $HOME'"),
         "{found:?}"
     );
-    let found = mistakes_of(&["callboard", "run", "--no-such", "1", "python", "app.py"]);
+    let found = errors_of(&["callboard", "run", "--no-such", "1", "python", "app.py"]);
     assert_eq!(
         found
             .iter()
@@ -260,11 +260,11 @@ fn daprd_ignores_words_that_are_no_flags() {
             panic!("{line}")
         };
         assert_eq!(
-            (run.ignored, run.given.text("app-id")),
+            (run.ignored, run.flags.text("app-id")),
             (words.into_iter().map(str::to_owned).collect(), Some("x")),
             "{line}"
         );
-        assert!(run.mistakes.is_empty(), "{line}");
+        assert!(run.errors.is_empty(), "{line}");
     }
 }
 
@@ -293,7 +293,7 @@ fn dapr_and_daprd_print_daprs_version() {
 
 #[test]
 fn missing_arguments_are_reported_together_with_unknown_flags() {
-    let found = mistakes_of(&["callboard", "invoke", "--no-such", "1", "--app-id", "a"]);
+    let found = errors_of(&["callboard", "invoke", "--no-such", "1", "--app-id", "a"]);
     let expected = [
         ("--no-such", "unknown; --help lists the flags"),
         ("--method <PATH>", "missing"),
@@ -302,7 +302,7 @@ fn missing_arguments_are_reported_together_with_unknown_flags() {
         found,
         expected.map(|(subject, problem)| (subject.to_owned(), problem.to_owned()))
     );
-    let found = mistakes_of(&["callboard", "actors", "--no-such=1", "--limit", "x"]);
+    let found = errors_of(&["callboard", "actors", "--no-such=1", "--limit", "x"]);
     assert!(
         found.len() == 2 && found[1].1.contains("'x'") && found[1].1.contains("--limit"),
         "{found:?}"
@@ -311,7 +311,7 @@ fn missing_arguments_are_reported_together_with_unknown_flags() {
 
 #[test]
 fn the_error_for_flags_without_run_shows_the_right_command_line() {
-    let found = mistakes_of(&[
+    let found = errors_of(&[
         "callboard",
         "--app-id",
         "a",
@@ -333,18 +333,18 @@ fn unknown_flags_are_reported_together_with_suggestions() {
         ProgramName::Callboard,
     );
     let subjects: Vec<_> = run
-        .mistakes
+        .errors
         .iter()
-        .map(|mistake| mistake.subject.as_str())
+        .map(|error| error.subject.as_str())
         .collect();
     assert_eq!(subjects, ["--app-prot", "--nonsense"]);
-    let first = run.mistakes.iter().next().unwrap();
+    let first = run.errors.iter().next().unwrap();
     assert!(
         first.problem.contains("--app-port") || first.problem.contains("--app-protocol"),
         "{}",
         first.problem
     );
-    assert_eq!(run.given.text("app-id"), Some("a"));
+    assert_eq!(run.flags.text("app-id"), Some("a"));
 }
 
 #[test]
@@ -484,8 +484,8 @@ fn the_long_help_of_a_node_names_each_variable_at_the_flag_that_it_sets() {
                 .split([' ', '['])
                 .find_map(|word| word.strip_prefix("--"))
                 .expect("a flag");
-            let mut given = GivenFlags::default();
-            given.or_env(&ProcessEnv::from([(variable, "a value")]));
+            let mut given = FlagValues::default();
+            given.fill_from_env(&ProcessEnv::from([(variable, "a value")]));
             assert_eq!(given.text(flag), Some("a value"), "{entry}");
             named += 1;
         }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::cli::usage_errors::UsageErrors;
 
 /// Annotations after `dapr.io/`, and the flags that get their values.
-pub const AS_FLAGS: [(&str, &str); 29] = [
+pub const FLAG_ANNOTATIONS: [(&str, &str); 29] = [
     ("app-id", "app-id"),
     ("app-port", "app-port"),
     ("app-protocol", "app-protocol"),
@@ -51,22 +51,22 @@ pub const AS_FLAGS: [(&str, &str); 29] = [
     ("block-shutdown-duration", "dapr-block-shutdown-duration"),
 ];
 
-/// The annotations that are not read yet, and the mistakes in the others.
+/// The annotations that are not read yet, and the errors in the others.
 pub struct PodAnnotations {
     unread: BTreeMap<String, String>,
-    pub mistakes: UsageErrors,
+    pub errors: UsageErrors,
 }
 
 impl PodAnnotations {
-    pub fn new(all: &BTreeMap<String, String>) -> Self {
+    pub fn new(annotations: &BTreeMap<String, String>) -> Self {
         let is_ours = |name: &str| name.starts_with("dapr.io/") || name.starts_with("callboard/");
-        let ours = all.iter().filter(|(name, _)| is_ours(name));
+        let ours = annotations.iter().filter(|(name, _)| is_ours(name));
         let unread = ours
             .map(|(name, value)| (name.clone(), value.trim().to_owned()))
             .collect();
         Self {
             unread,
-            mistakes: UsageErrors::default(),
+            errors: UsageErrors::default(),
         }
     }
 
@@ -80,7 +80,7 @@ impl PodAnnotations {
             "true" | "t" | "yes" | "y" | "on" | "1" => Some(true),
             "false" | "f" | "no" | "n" | "off" | "0" => Some(false),
             _ => {
-                self.mistakes.add(name, "write true or false");
+                self.errors.add(name, "write true or false");
                 None
             }
         }
@@ -89,7 +89,7 @@ impl PodAnnotations {
     pub fn number(&mut self, name: &str) -> Option<u32> {
         let number = self.text(name)?.parse().ok();
         if number.is_none() {
-            self.mistakes.add(name, "write a whole number");
+            self.errors.add(name, "write a whole number");
         }
         number
     }
@@ -131,7 +131,7 @@ impl PodAnnotations {
                         );
                     }
                     None => self
-                        .mistakes
+                        .errors
                         .add(name, "write VOLUME:PATH, several with commas"),
                 }
             }
@@ -143,20 +143,20 @@ impl PodAnnotations {
     ///
     /// # Errors
     ///
-    /// All mistakes.
+    /// All errors.
     pub fn finish(self) -> Result<Vec<String>, UsageErrors> {
         let warnings = self
             .unread
             .keys()
             .map(|name| format!("the annotation {name} has no effect in Callboard"));
-        if self.mistakes.is_empty() {
+        if self.errors.is_empty() {
             Ok(warnings.collect())
         } else {
-            Err(self.mistakes)
+            Err(self.errors)
         }
     }
 
-    /// Reads `A=1,B=2`. A comma belongs to the value, unless `NAME=` follows it. A mistake shows no
+    /// Reads `A=1,B=2`. A comma belongs to the value, unless `NAME=` follows it. An error shows no
     /// value.
     fn assignments(&mut self, annotation: &str) -> Vec<(String, String)> {
         let Some(text) = self.text(annotation) else {
@@ -165,22 +165,22 @@ impl PodAnnotations {
         let is_name = |name: &str| {
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         };
-        let mut found: Vec<(String, String)> = Vec::new();
+        let mut pairs: Vec<(String, String)> = Vec::new();
         for part in text.trim_end_matches(',').split(',') {
             if let Some((name, value)) = part
                 .split_once('=')
                 .filter(|(name, _)| is_name(name.trim()))
             {
-                found.push((name.trim().to_owned(), value.trim().to_owned()));
-            } else if let Some((_, value)) = found.last_mut() {
+                pairs.push((name.trim().to_owned(), value.trim().to_owned()));
+            } else if let Some((_, value)) = pairs.last_mut() {
                 value.extend([",", part]);
             } else {
-                self.mistakes
+                self.errors
                     .add(annotation, "write NAME=VALUE, several with commas");
                 break;
             }
         }
-        found
+        pairs
     }
 }
 

@@ -1,6 +1,6 @@
 //! `callboard injector`: the webhook that the API server asks before it creates a pod.
 //!
-//! It keeps nothing, calls nothing, and an answer tells nothing about other pods. So it need not
+//! It keeps nothing, calls nothing, and a response tells nothing about other pods. So it need not
 //! know who asks.
 //!
 //! Source: "Dynamic Admission Control" in the documentation of Kubernetes, `admission.k8s.io/v1`.
@@ -19,7 +19,7 @@ use callboard_config::ServerCertificate;
 use callboard_http::body::Body;
 use callboard_http::error;
 use callboard_http::server::{
-    HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols, tls,
+    HttpServer, RequestHandler, ServedResponse, ServerLimits, ServerProtocols, tls,
 };
 use callboard_util::work::parse_json;
 use clap::Args;
@@ -28,16 +28,16 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::provisioner::random_text;
+use super::provisioner::random_token;
 use super::sidecar::{self, PodChange, SidecarSettings};
 
 /// The largest request in bytes. The API server takes no larger object.
-const MAX_REVIEW: u64 = 3 << 20;
+const MAX_REVIEW_BYTES: u64 = 3 << 20;
 /// Bytes for all requests in progress.
 const BODY_MEMORY: u64 = 32 << 20;
 const MAX_CONNECTIONS: usize = 256;
 /// Time for the requests in progress at the end.
-const GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub struct InjectorArgs {
@@ -81,7 +81,7 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     };
     let listener = listener.with_context(|| format!("--port {}", args.port))?;
     listener.set_nonblocking(true)?;
-    held::limit(BODY_MEMORY);
+    held::set_limit(BODY_MEMORY);
     let limits = ServerLimits {
         connections: MAX_CONNECTIONS,
         head: 16 << 10,
@@ -100,7 +100,7 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
         () = shutdown.graceful.cancelled() => {}
         () = tasks.failed() => bail!("a task of the injector has failed"),
     }
-    server.close(GRACE).await;
+    server.close(SHUTDOWN_GRACE).await;
     tasks.stop();
     Ok(0)
 }
@@ -109,23 +109,23 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
 struct InjectorWebhook(Arc<SidecarSettings>);
 
 impl RequestHandler for InjectorWebhook {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let (head, body) = request.into_parts();
-        let answer = match (head.method.as_str(), head.uri.path()) {
+        let response = match (head.method.as_str(), head.uri.path()) {
             ("GET", "/healthz") => error::no_content(),
             ("POST", "/inject") => {
-                let (body, _until_answer) = Body::received(body, head.version, MAX_REVIEW);
+                let (body, _until_response) = Body::received(body, head.version, MAX_REVIEW_BYTES);
                 match body
-                    .collect(MAX_REVIEW)
+                    .collect(MAX_REVIEW_BYTES)
                     .await
                     .map(|bytes| parse_json::<AdmissionReview>(&bytes))
                 {
-                    Ok(Ok(review)) => error::json(decide(review.request, &self.0).to_string()),
-                    Ok(Err(why)) => error::text(
+                    Ok(Ok(review)) => error::json(review_pod(review.request, &self.0).to_string()),
+                    Ok(Err(reason)) => error::text(
                         StatusCode::BAD_REQUEST,
-                        format!("not an AdmissionReview: {why}"),
+                        format!("not an AdmissionReview: {reason}"),
                     ),
-                    Err(why) => error::text(why.status(), why.to_string()),
+                    Err(reason) => error::text(reason.status(), reason.to_string()),
                 }
             }
             _ => error::text(
@@ -133,7 +133,7 @@ impl RequestHandler for InjectorWebhook {
                 "the injector has POST /inject and GET /healthz",
             ),
         };
-        answer.map(ServedAnswer::from)
+        response.map(ServedResponse::from)
     }
 }
 
@@ -149,11 +149,13 @@ struct PodCreation {
 }
 
 /// The AdmissionReview that answers the request.
-fn decide(request: PodCreation, settings: &SidecarSettings) -> Value {
-    let pod = serde_json::from_value(request.object).map_err(|why| format!("not a pod: {why}"));
-    let nonce = random_text();
-    let change =
-        pod.and_then(|pod| sidecar::inject(pod, settings, &nonce).map_err(|why| why.to_string()));
+fn review_pod(request: PodCreation, settings: &SidecarSettings) -> Value {
+    let pod =
+        serde_json::from_value(request.object).map_err(|reason| format!("not a pod: {reason}"));
+    let nonce = random_token();
+    let change = pod.and_then(|pod| {
+        sidecar::inject(pod, settings, &nonce).map_err(|reason| reason.to_string())
+    });
     let mut response = match change {
         Ok(PodChange { patch, warnings }) if patch.is_empty() => {
             json!({ "allowed": true, "warnings": warnings })
@@ -162,7 +164,7 @@ fn decide(request: PodCreation, settings: &SidecarSettings) -> Value {
             let patch = BASE64_STANDARD.encode(Value::Array(patch).to_string());
             json!({ "allowed": true, "warnings": warnings, "patchType": "JSONPatch", "patch": patch })
         }
-        Err(why) => json!({ "allowed": false, "status": { "code": 400, "message": why } }),
+        Err(reason) => json!({ "allowed": false, "status": { "code": 400, "message": reason } }),
     };
     response["uid"] = Value::String(request.uid);
     json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response })

@@ -33,11 +33,11 @@ use serde_json::{Value, json};
 
 use crate::cli::cluster_flags::{SERVICE_ACCOUNT, kubernetes_access_with};
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// After this many failed passes in a row the process ends, so that its pod shows the failure.
 const MAX_FAILURES: u32 = 30;
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const FIELD_MANAGER: &str = "callboard-provisioner";
 /// Names the release of a Secret. Argo CD would prune a Secret with the usual label,
 /// `app.kubernetes.io/instance`.
@@ -141,7 +141,7 @@ impl SecretProvisioner {
                 "the secrets are incomplete after {MAX_FAILURES} attempts"
             );
             tokio::time::sleep(if was_complete {
-                INTERVAL
+                RECONCILE_INTERVAL
             } else {
                 RETRY_INTERVAL
             })
@@ -159,10 +159,14 @@ impl SecretProvisioner {
         let Some(name) = &self.args.tokens else {
             return errors;
         };
-        match self.ensure_own_tokens(name).await {
+        match self.ensure_release_tokens(name).await {
             Ok(join_token) => {
                 for namespace in &self.args.app_namespace {
-                    errors.extend(self.ensure_copy(namespace, name, &join_token).await.err());
+                    errors.extend(
+                        self.ensure_app_tokens(namespace, name, &join_token)
+                            .await
+                            .err(),
+                    );
                 }
                 self.join_token = Some(join_token);
             }
@@ -172,7 +176,7 @@ impl SecretProvisioner {
     }
 
     /// Completes the Secret in the release's namespace, and returns its join token.
-    async fn ensure_own_tokens(&self, name: &str) -> anyhow::Result<ReleaseJoinToken> {
+    async fn ensure_release_tokens(&self, name: &str) -> anyhow::Result<ReleaseJoinToken> {
         let secret = self.read(&self.args.namespace, name).await?;
         let stored = secret.data.get(JOIN_TOKEN).map(|stored| ReleaseJoinToken {
             base64: stored.clone(),
@@ -183,7 +187,7 @@ impl SecretProvisioner {
             .unwrap_or_else(|| {
                 tracing::info!("generating a join token for a new cluster");
                 ReleaseJoinToken {
-                    base64: BASE64_STANDARD.encode(token::write(&token::generate())),
+                    base64: BASE64_STANDARD.encode(token::encode(&token::generate())),
                     is_generated: true,
                 }
             });
@@ -198,7 +202,7 @@ impl SecretProvisioner {
     }
 
     /// Completes the Secret in a namespace with apps.
-    async fn ensure_copy(
+    async fn ensure_app_tokens(
         &self,
         namespace: &str,
         name: &str,
@@ -234,7 +238,7 @@ impl SecretProvisioner {
     ) -> anyhow::Result<()> {
         for key in ["api-token", "app-token"] {
             data.entry(key.to_owned())
-                .or_insert_with(|| BASE64_STANDARD.encode(random_text()));
+                .or_insert_with(|| BASE64_STANDARD.encode(random_token()));
         }
         self.write(secret, &data).await
     }
@@ -269,7 +273,7 @@ impl SecretProvisioner {
         let name = &self.args.release;
         let path =
             format!("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/{name}");
-        let current: Value = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
+        let current: Value = kubernetes_api::get(&self.access, &path, REQUEST_TIMEOUT).await?;
         if current["webhooks"][0]["clientConfig"]["caBundle"] == bundle {
             return Ok(());
         }
@@ -281,12 +285,12 @@ impl SecretProvisioner {
             "webhooks": [{ "name": webhook, "clientConfig": { "caBundle": bundle } }],
         });
         let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true");
-        kubernetes_api::apply(&self.access, &path, &object, TIMEOUT).await
+        kubernetes_api::apply(&self.access, &path, &object, REQUEST_TIMEOUT).await
     }
 
     async fn read(&self, namespace: &str, name: &str) -> anyhow::Result<ProvisionedSecret> {
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
-        let object = match kubernetes_api::get(&self.access, &path, TIMEOUT).await {
+        let object = match kubernetes_api::get(&self.access, &path, REQUEST_TIMEOUT).await {
             Err(KubernetesError::NotFound) => Value::Null,
             result => result.with_context(|| format!("read {path}"))?,
         };
@@ -334,13 +338,13 @@ impl SecretProvisioner {
             None => format!(
                 "{}?fieldManager={FIELD_MANAGER}-{}",
                 secret.path,
-                random_text()
+                random_token()
             ),
         };
 
         let object =
             json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data });
-        let written = kubernetes_api::apply(&self.access, &path, &object, TIMEOUT).await;
+        let written = kubernetes_api::apply(&self.access, &path, &object, REQUEST_TIMEOUT).await;
         written.with_context(|| format!("write {}", secret.path))?;
         tracing::info!(path = secret.path, "wrote a Secret");
         Ok(())
@@ -348,7 +352,7 @@ impl SecretProvisioner {
 }
 
 /// Returns 256 random bits as letters, digits, `-` and `_`.
-pub(super) fn random_text() -> String {
+pub(super) fn random_token() -> String {
     BASE64_URL_SAFE_NO_PAD.encode(token::generate().0)
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The node is a native sidecar: an init container that restarts. So it serves before the app
 //! starts, ends after the app, and lets a Job complete. It comes after the pod's own init
-//! containers, which may prepare its volumes. It is a gateway, because its folder ends with the
+//! containers, which may prepare its volumes. It is a gateway, because its directory ends with the
 //! pod.
 //!
 //! The node's own code checks the flags that annotations stand for. So a wrong value refuses the
@@ -23,17 +23,17 @@ use callboard_os::program_name::ProgramName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::annotations::{AS_FLAGS, PodAnnotations, secret_variable};
-use crate::cli::flags::GivenFlags;
+use super::annotations::{FLAG_ANNOTATIONS, PodAnnotations, secret_variable};
+use crate::cli::flags::FlagValues;
 use crate::cli::resolve;
 use crate::cli::usage_errors::UsageErrors;
 
 /// As in Dapr, so that `kubectl logs -c daprd` works, and no pod gets both sidecars.
 const CONTAINER: &str = "daprd";
 /// Has the node's data directory and its temporary files. A node that crashes comes back as itself.
-const DATA: &str = "/var/lib/callboard";
-const RESOURCES: &str = "/etc/callboard/resources";
-const CONFIGURATION: &str = "/etc/callboard/configuration";
+const DATA_PATH: &str = "/var/lib/callboard";
+const RESOURCES_PATH: &str = "/etc/callboard/resources";
+const CONFIGURATION_PATH: &str = "/etc/callboard/configuration";
 /// The volume, and the default ConfigMap, with the resource files of a namespace.
 const RESOURCE_FILES: &str = "callboard-resources";
 /// The volume and the ConfigMap with the Configurations of a namespace. Each has the key
@@ -78,7 +78,7 @@ pub struct SidecarSettings {
 #[serde(default)]
 pub struct AdmittedPod {
     metadata: PodMetadata,
-    spec: PodParts,
+    spec: PodSpec,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -92,7 +92,7 @@ struct PodMetadata {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct PodParts {
+struct PodSpec {
     containers: Vec<AppContainer>,
     init_containers: Vec<Value>,
     volumes: Vec<Value>,
@@ -126,17 +126,17 @@ pub struct PodChange {
 ///
 /// # Errors
 ///
-/// All mistakes in its annotations. The pod must be refused.
+/// All errors in its annotations. The pod must be refused.
 pub fn inject(
     mut pod: AdmittedPod,
     settings: &SidecarSettings,
     nonce: &str,
 ) -> Result<PodChange, UsageErrors> {
-    let mut asked = PodAnnotations::new(&pod.metadata.annotations);
-    if asked.switch("dapr.io/enabled") != Some(true) {
-        return asked.finish().map(|_| PodChange::default());
+    let mut annotations = PodAnnotations::new(&pod.metadata.annotations);
+    if annotations.switch("dapr.io/enabled") != Some(true) {
+        return annotations.finish().map(|_| PodChange::default());
     }
-    let PodParts {
+    let PodSpec {
         containers,
         init_containers,
         ..
@@ -151,80 +151,80 @@ pub fn inject(
             warnings: vec![warning],
         });
     }
-    let mut flags = flags(&mut asked, &pod.metadata.name);
+    let mut flags = flags_from_annotations(&mut annotations, &pod.metadata.name);
     let mut warnings = Vec::new();
     if flags.contains_key("app-port") {
         flags.extend(readiness_flag(&pod.spec, settings, &mut warnings));
     }
-    let (launch, mistakes) = resolve::attempt(
-        given(&flags),
+    let (launch, errors) = resolve::resolve_lenient(
+        to_flag_values(&flags),
         &ProcessEnv::default(),
         ProgramName::Callboard,
         None,
     );
-    asked.mistakes.extend(mistakes);
-    let mounts = add_volumes(&mut pod.spec, &mut asked, &mut flags);
+    annotations.errors.extend(errors);
+    let mounts = add_volumes(&mut pod.spec, &mut annotations, &mut flags);
     let env = add_variables(
         &mut pod.spec.containers,
-        &mut asked,
+        &mut annotations,
         &flags,
         settings,
         nonce,
     );
-    let number = |flag: &str| {
+    let port_for = |flag: &str| {
         flags
             .get(flag)
             .and_then(|port| port.parse::<u16>().ok())
             .unwrap_or_default()
     };
-    for (flag, _) in PORTS.iter().filter(|(flag, _)| number(flag) == 0) {
-        asked
-            .mistakes
+    for (flag, _) in PORTS.iter().filter(|(flag, _)| port_for(flag) == 0) {
+        annotations
+            .errors
             .add(format!("--{flag}"), "a pod needs a fixed port");
     }
-    let metrics = launch
+    let metrics_port = launch
         .config
         .ports
         .metrics
         .is_some()
-        .then(|| number("metrics-port"));
-    let peer = number("dapr-internal-grpc-port");
+        .then(|| port_for("metrics-port"));
+    let peer = port_for("dapr-internal-grpc-port");
     let mut ports = vec![
         json!({ "name": "dapr-internal", "containerPort": peer }),
         json!({ "name": "dapr-gossip", "containerPort": peer, "protocol": "UDP" }),
     ];
-    ports.extend(metrics.map(|port| json!({ "name": "dapr-metrics", "containerPort": port })));
-    let health = number("dapr-public-port");
+    ports.extend(metrics_port.map(|port| json!({ "name": "dapr-metrics", "containerPort": port })));
+    let health_port = port_for("dapr-public-port");
     let mut security = settings.security_context.clone();
-    if let Some(kind) = asked.text("dapr.io/sidecar-seccomp-profile-type") {
+    if let Some(kind) = annotations.text("dapr.io/sidecar-seccomp-profile-type") {
         security.insert("seccompProfile".to_owned(), json!({ "type": kind }));
     }
     // Only the owner of a socket may connect to it.
     if let Some(user) = app_user(&pod.spec).filter(|_| flags.contains_key("unix-domain-socket")) {
         security.insert("runAsUser".to_owned(), json!(user));
     }
-    let lifecycle = asked
+    let lifecycle = annotations
         .number("callboard/drain-seconds")
-        .map(|seconds| drain_first(&mut pod.spec.containers, seconds, &launch.config.app_id));
+        .map(|seconds| add_drain_hooks(&mut pod.spec.containers, seconds, &launch.config.app_id));
     pod.spec.init_containers.push(json!({
         "name": CONTAINER,
         "restartPolicy": "Always",
         "image": settings.image,
         "imagePullPolicy": settings.image_pull_policy,
-        "args": arguments(&flags, &mut asked, settings),
+        "args": arguments(&flags, &mut annotations, settings),
         "env": env,
         "ports": ports,
         "volumeMounts": mounts,
         // The app starts after this probe, so the probe must not wait for the app.
         "startupProbe": {
-            "httpGet": { "path": "/v1.0/healthz/outbound", "port": health },
+            "httpGet": { "path": "/v1.0/healthz/outbound", "port": health_port },
             "periodSeconds": 1,
             "failureThreshold": 600,
         },
-        "livenessProbe": probe(&mut asked, "liveness", "/v1.0/healthz/outbound", health),
-        "readinessProbe": probe(&mut asked, "readiness", "/v1.0/healthz", health),
+        "livenessProbe": probe(&mut annotations, "liveness", "/v1.0/healthz/outbound", health_port),
+        "readinessProbe": probe(&mut annotations, "readiness", "/v1.0/healthz", health_port),
         "lifecycle": lifecycle,
-        "resources": resources(&mut asked, settings),
+        "resources": resources(&mut annotations, settings),
         "securityContext": security,
     }));
     let pull_secrets = settings
@@ -232,8 +232,13 @@ pub fn inject(
         .iter()
         .map(|name| json!({ "name": name }));
     add_missing(&mut pod.spec.image_pull_secrets, pull_secrets);
-    mark(&mut pod.metadata, &launch.config.app_id, metrics, settings);
-    warnings.extend(asked.finish()?);
+    add_labels(
+        &mut pod.metadata,
+        &launch.config.app_id,
+        metrics_port,
+        settings,
+    );
+    warnings.extend(annotations.finish()?);
     Ok(PodChange {
         warnings,
         patch: patch(&pod),
@@ -242,24 +247,28 @@ pub fn inject(
 
 /// The user of the first container. `None`: only its image knows it, or it is root, which the node
 /// must not be.
-fn app_user(pod: &PodParts) -> Option<u64> {
-    let own = pod
+fn app_user(pod: &PodSpec) -> Option<u64> {
+    let container_user = pod
         .containers
         .first()?
         .other
         .get("securityContext")
         .and_then(|context| context["runAsUser"].as_u64());
-    own.or_else(|| pod.security_context["runAsUser"].as_u64())
+    container_user
+        .or_else(|| pod.security_context["runAsUser"].as_u64())
         .filter(|user| *user != 0)
 }
 
 /// The flags that annotations stand for, by name.
-fn flags(asked: &mut PodAnnotations, pod_name: &str) -> BTreeMap<&'static str, String> {
+fn flags_from_annotations(
+    annotations: &mut PodAnnotations,
+    pod_name: &str,
+) -> BTreeMap<&'static str, String> {
     let mut flags = BTreeMap::from(PORTS.map(|(flag, port)| (flag, port.to_owned())));
-    flags.insert("data-dir", format!("{DATA}/node"));
-    for (name, flag) in AS_FLAGS {
+    flags.insert("data-dir", format!("{DATA_PATH}/node"));
+    for (name, flag) in FLAG_ANNOTATIONS {
         flags.extend(
-            asked
+            annotations
                 .text(&format!("dapr.io/{name}"))
                 .map(|value| (flag, value)),
         );
@@ -269,7 +278,7 @@ fn flags(asked: &mut PodAnnotations, pod_name: &str) -> BTreeMap<&'static str, S
         .or_insert_with(|| pod_name.to_owned())
         .is_empty()
     {
-        asked.mistakes.add(
+        annotations.errors.add(
             "dapr.io/app-id",
             "missing, and the pod has no name that could stand for it",
         );
@@ -280,7 +289,7 @@ fn flags(asked: &mut PodAnnotations, pod_name: &str) -> BTreeMap<&'static str, S
 /// The flag by which the node follows the startup and readiness probes of all containers. `None` if
 /// it can follow none.
 fn readiness_flag(
-    pod: &PodParts,
+    pod: &PodSpec,
     settings: &SidecarSettings,
     warnings: &mut Vec<String>,
 ) -> Option<(&'static str, String)> {
@@ -336,30 +345,30 @@ fn container_probe(container: &Map<String, Value>, field: &str) -> Option<Value>
         .values_mut()
         .filter_map(|action| action.get_mut("port"))
     {
-        if let Some(named) = declared
+        if let Some(named_port) = declared
             .into_iter()
             .flatten()
-            .find(|one| one["name"] == *port)
+            .find(|entry| entry["name"] == *port)
         {
-            *port = named["containerPort"].clone();
+            *port = named_port["containerPort"].clone();
         }
     }
     Some(probe)
 }
 
-fn given(flags: &BTreeMap<&'static str, String>) -> GivenFlags {
-    let mut given = GivenFlags::default();
+fn to_flag_values(flags: &BTreeMap<&'static str, String>) -> FlagValues {
+    let mut values = FlagValues::default();
     for (&flag, value) in flags {
-        given.set(flag, value.as_str());
+        values.set(flag, value.as_str());
     }
-    given
+    values
 }
 
 /// The command line of the node. The injector does not check further flags, because these can name
 /// files.
 fn arguments(
     flags: &BTreeMap<&str, String>,
-    asked: &mut PodAnnotations,
+    annotations: &mut PodAnnotations,
     settings: &SidecarSettings,
 ) -> Vec<String> {
     let fixed = [
@@ -373,52 +382,51 @@ fn arguments(
         // The storage nodes have the console, and the app may need the port.
         "--enable-console=false",
     ];
-    let mut words = Vec::from(fixed.map(str::to_owned));
-    words.push(format!("--join={}", settings.join));
-    words.extend(
+    let mut args = Vec::from(fixed.map(str::to_owned));
+    args.push(format!("--join={}", settings.join));
+    args.extend(
         flags
             .iter()
             .map(|(flag, value)| format!("--{flag}={value}")),
     );
-    words.extend(settings.extra_args.iter().cloned());
-    words.extend(
-        asked
+    args.extend(settings.extra_args.iter().cloned());
+    args.extend(
+        annotations
             .text("callboard/args")
             .unwrap_or_default()
             .split_whitespace()
             .map(str::to_owned),
     );
-    words
+    args
 }
 
 /// Adds the node's volumes to the pod, and their paths to the flags. Returns the mounts of the
 /// node.
 fn add_volumes(
-    pod: &mut PodParts,
-    asked: &mut PodAnnotations,
+    pod: &mut PodSpec,
+    annotations: &mut PodAnnotations,
     flags: &mut BTreeMap<&'static str, String>,
 ) -> Vec<Value> {
-    let mut mounts = asked.mounts();
+    let mut mounts = annotations.mounts();
     let mut add = |name: &str, kind: &str, source: Value, path: &str| {
         pod.volumes.push(json!({ "name": name, kind: source }));
         mounts.push(json!({ "name": name, "mountPath": path }));
     };
-    add("callboard-data", "emptyDir", json!({}), DATA);
+    add("callboard-data", "emptyDir", json!({}), DATA_PATH);
     // A pod waits for files that it has named: they may have the rules that guard its app.
-    let named = asked.text("callboard/resources");
-    let files =
-        json!({ "name": named.as_deref().unwrap_or(RESOURCE_FILES), "optional": named.is_none() });
-    add(RESOURCE_FILES, "configMap", files, RESOURCES);
-    flags.insert("resources-path", RESOURCES.to_owned());
-    if let Some(name) = asked.text("dapr.io/config") {
+    let config_map = annotations.text("callboard/resources");
+    let files = json!({ "name": config_map.as_deref().unwrap_or(RESOURCE_FILES), "optional": config_map.is_none() });
+    add(RESOURCE_FILES, "configMap", files, RESOURCES_PATH);
+    flags.insert("resources-path", RESOURCES_PATH.to_owned());
+    if let Some(name) = annotations.text("dapr.io/config") {
         let items = json!([{ "key": format!("{name}.yaml"), "path": "config.yaml" }]);
         add(
             CONFIGURATION_FILES,
             "configMap",
             json!({ "name": CONFIGURATION_FILES, "items": items }),
-            CONFIGURATION,
+            CONFIGURATION_PATH,
         );
-        flags.insert("config", format!("{CONFIGURATION}/config.yaml"));
+        flags.insert("config", format!("{CONFIGURATION_PATH}/config.yaml"));
     }
     if let Some(path) = flags.get("unix-domain-socket") {
         add(
@@ -438,7 +446,7 @@ fn add_volumes(
 /// Tells the app's containers the ports and the tokens. Returns the variables of the node.
 fn add_variables(
     apps: &mut [AppContainer],
-    asked: &mut PodAnnotations,
+    annotations: &mut PodAnnotations,
     flags: &BTreeMap<&str, String>,
     settings: &SidecarSettings,
     nonce: &str,
@@ -448,25 +456,25 @@ fn add_variables(
         field("POD_NAME", "metadata.name"),
         field("POD_IP", "status.podIP"),
         field("NAMESPACE", "metadata.namespace"),
-        json!({ "name": "TMPDIR", "value": DATA }),
+        json!({ "name": "TMPDIR", "value": DATA_PATH }),
         secret_variable("CALLBOARD_JOIN_TOKEN", &settings.secret, "join-token"),
     ];
-    for variable in asked.variables() {
+    for variable in annotations.variables() {
         match has_named(&env, &variable["name"]) {
-            true => asked.mistakes.add(
+            true => annotations.errors.add(
                 variable["name"].to_string(),
                 "the node already has this variable",
             ),
             false => env.push(variable),
         }
     }
-    let of_flags = [
+    let flag_variables = [
         ("APP_ID", "app-id"),
         ("APP_PROTOCOL", "app-protocol"),
         ("DAPR_HTTP_PORT", "dapr-http-port"),
         ("DAPR_GRPC_PORT", "dapr-grpc-port"),
     ];
-    let mut for_apps: Vec<Value> = of_flags
+    let mut app_env: Vec<Value> = flag_variables
         .into_iter()
         .filter_map(|(name, flag)| {
             flags
@@ -474,7 +482,7 @@ fn add_variables(
                 .map(|value| json!({ "name": name, "value": value }))
         })
         .collect();
-    let wants_api_token = asked
+    let wants_api_token = annotations
         .switch("callboard/api-token")
         .unwrap_or(settings.api_token);
     let api_token =
@@ -484,25 +492,27 @@ fn add_variables(
         secret_variable(APP_TOKEN_PREFIX, &settings.secret, "app-token"),
         json!({ "name": "APP_API_TOKEN", "value": format!("$({APP_TOKEN_PREFIX})-{nonce}") }),
     ];
-    for (name, key, of_chart) in [
+    for (name, key, from_chart) in [
         ("DAPR_API_TOKEN", "api-token", Vec::from_iter(api_token)),
         ("APP_API_TOKEN", "app-token", app_token),
     ] {
-        let named = asked
+        let from_annotation = annotations
             .text(&format!("dapr.io/{key}-secret"))
             .map(|secret| secret_variable(name, &secret, "token"));
         // Both sides need the same token, so one that either side already has counts more than the
         // chart's.
-        let mut known = env.iter().chain(apps.iter().flat_map(|app| &app.env));
-        let known = known.find(|variable| variable["name"] == name).cloned();
-        let token = named.or(known).map_or(of_chart, |own| vec![own]);
+        let mut existing = env.iter().chain(apps.iter().flat_map(|app| &app.env));
+        let existing = existing.find(|variable| variable["name"] == name).cloned();
+        let token = from_annotation
+            .or(existing)
+            .map_or(from_chart, |custom| vec![custom]);
         env.retain(|variable| variable["name"] != name);
         env.extend(token.clone());
-        for_apps.extend(token);
+        app_env.extend(token);
     }
     for app in apps {
         // First, so that the app's own variables can refer to them.
-        let missing: Vec<Value> = for_apps
+        let missing: Vec<Value> = app_env
             .iter()
             .filter(|ours| !has_named(&app.env, &ours["name"]))
             .cloned()
@@ -518,7 +528,7 @@ fn add_variables(
 /// Lets the node hand its actors over while the app still runs. Returns the `lifecycle` of the
 /// node. The kubelet starts the `preStop` hooks of all containers at once, but sends a sidecar its
 /// signal only after the app has ended.
-fn drain_first(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Value {
+fn add_drain_hooks(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Value {
     for app in apps {
         app.lifecycle
             .entry("preStop")
@@ -529,11 +539,11 @@ fn drain_first(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Value {
 }
 
 /// `kind`: `liveness` or `readiness`.
-fn probe(asked: &mut PodAnnotations, kind: &str, path: &str, port: u16) -> Value {
-    let mut number = |name: &str, usual: u32| {
-        asked
+fn probe(annotations: &mut PodAnnotations, kind: &str, path: &str, port: u16) -> Value {
+    let mut number = |name: &str, default: u32| {
+        annotations
             .number(&format!("dapr.io/sidecar-{kind}-probe-{name}"))
-            .unwrap_or(usual)
+            .unwrap_or(default)
     };
     json!({
         "httpGet": { "path": path, "port": port },
@@ -547,32 +557,37 @@ fn probe(asked: &mut PodAnnotations, kind: &str, path: &str, port: u16) -> Value
 /// If a pod says anything about a resource, the chart's values for it do not count: a request must
 /// not exceed a limit.
 fn resources(
-    asked: &mut PodAnnotations,
+    annotations: &mut PodAnnotations,
     settings: &SidecarSettings,
 ) -> BTreeMap<String, Map<String, Value>> {
-    let mut all = settings.resources.clone();
+    let mut resources = settings.resources.clone();
     for resource in ["cpu", "memory"] {
-        let given = ["request", "limit"].map(|kind| {
+        let overrides = ["request", "limit"].map(|kind| {
             (
                 kind,
-                asked.text(&format!("dapr.io/sidecar-{resource}-{kind}")),
+                annotations.text(&format!("dapr.io/sidecar-{resource}-{kind}")),
             )
         });
-        if given.iter().all(|(_, amount)| amount.is_none()) {
+        if overrides.iter().all(|(_, amount)| amount.is_none()) {
             continue;
         }
-        for (kind, amount) in given {
-            let amounts = all.entry(format!("{kind}s")).or_default();
+        for (kind, amount) in overrides {
+            let amounts = resources.entry(format!("{kind}s")).or_default();
             amounts.remove(resource);
             amounts.extend(amount.map(|amount| (resource.to_owned(), Value::String(amount))));
         }
     }
-    all
+    resources
 }
 
 /// Adds the labels by which policies and monitors find the pod. A pod that tells Prometheus of its
 /// own port keeps that.
-fn mark(pod: &mut PodMetadata, app_id: &str, metrics: Option<u16>, settings: &SidecarSettings) {
+fn add_labels(
+    pod: &mut PodMetadata,
+    app_id: &str,
+    metrics: Option<u16>,
+    settings: &SidecarSettings,
+) {
     let labels = [
         ("callboard/sidecar-of", settings.release.clone()),
         ("dapr.io/app-id", app_id.to_owned()),

@@ -15,7 +15,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::cli::cluster_flags::kubernetes_access;
-use crate::cli::flags::GivenFlags;
+use crate::cli::flags::FlagValues;
 
 /// The flag that names the machine.
 pub const FLAG: &str = "zone-of-kubernetes-node";
@@ -27,11 +27,11 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// # Errors
 ///
 /// The API server does not answer or refuses, the machine has no zone, or `--zone` is given, too.
-pub async fn find(given: &GivenFlags, env: &ProcessEnv) -> anyhow::Result<String> {
-    let found = async {
-        ensure!(!given.has("zone"), "leave out --zone");
-        let machine = given.text(FLAG).context("the name is empty")?;
-        let access = kubernetes_access(given, env).context(
+pub async fn find(flags: &FlagValues, env: &ProcessEnv) -> anyhow::Result<String> {
+    let lookup = async {
+        ensure!(!flags.has("zone"), "leave out --zone");
+        let machine = flags.text(FLAG).context("the name is empty")?;
+        let access = kubernetes_access(flags, env).context(
             "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set: this is no pod",
         )?;
         let path = format!(
@@ -46,5 +46,5 @@ pub async fn find(given: &GivenFlags, env: &ProcessEnv) -> anyhow::Result<String
         zone.map(str::to_owned)
             .with_context(|| format!("the machine {machine} has no label {LABEL}"))
     };
-    found.await.with_context(|| format!("--{FLAG}"))
+    lookup.await.with_context(|| format!("--{FLAG}"))
 }

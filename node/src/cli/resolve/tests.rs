@@ -1,4 +1,4 @@
-//! How flags and environment become settings: defaults, precedence and mistakes.
+//! How flags and environment become settings: defaults, precedence and errors.
 
 use std::net::IpAddr;
 
@@ -11,8 +11,8 @@ fn home() -> ProcessEnv {
     ProcessEnv::from([("HOME", "/home/u")])
 }
 
-fn given(pairs: &[(&'static str, &str)]) -> GivenFlags {
-    let mut given = GivenFlags::default();
+fn given(pairs: &[(&'static str, &str)]) -> FlagValues {
+    let mut given = FlagValues::default();
     for (name, value) in pairs {
         given.set(name, *value);
     }
@@ -20,17 +20,17 @@ fn given(pairs: &[(&'static str, &str)]) -> GivenFlags {
 }
 
 fn launch_as(program: ProgramName, pairs: &[(&'static str, &str)], env: &ProcessEnv) -> NodeLaunch {
-    resolve(given(pairs), env, program, None).unwrap_or_else(|mistakes| panic!("{mistakes}"))
+    resolve(given(pairs), env, program, None).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
 fn launch(pairs: &[(&'static str, &str)]) -> NodeLaunch {
     launch_as(ProgramName::Callboard, pairs, &home())
 }
 
-fn mistakes(pairs: &[(&'static str, &str)]) -> Vec<String> {
+fn errors(pairs: &[(&'static str, &str)]) -> Vec<String> {
     match resolve(given(pairs), &home(), ProgramName::Callboard, None) {
         Ok(launch) => panic!("accepted: {launch:?}"),
-        Err(mistakes) => mistakes
+        Err(errors) => errors
             .iter()
             .map(|m| format!("{}: {}", m.subject, m.problem))
             .collect(),
@@ -61,7 +61,7 @@ fn without_flags_a_node_uses_the_loopback_address_and_preferred_ports() {
     assert_eq!(
         launch.data,
         data_dir::DataDirChoice::Shared {
-            folder: "/home/u/.local/share/callboard/default".into(),
+            directory: "/home/u/.local/share/callboard/default".into(),
             name: "app".into()
         }
     );
@@ -99,7 +99,7 @@ fn daprd_has_fixed_ports_on_all_interfaces_and_requires_an_app_id() {
         callboard_config::all_interfaces()
     );
     assert_eq!(launch.log.output, logging::LogOutput::Stdout);
-    let error = resolve(GivenFlags::default(), &home(), ProgramName::Daprd, None).unwrap_err();
+    let error = resolve(FlagValues::default(), &home(), ProgramName::Daprd, None).unwrap_err();
     assert!(error.to_string().contains("--app-id"), "{error}");
 }
 
@@ -107,7 +107,7 @@ fn daprd_has_fixed_ports_on_all_interfaces_and_requires_an_app_id() {
 fn an_empty_name_is_a_mistake_and_not_the_default() {
     for flag in ["app-id", "data-dir", "cluster", "node-name"] {
         for value in ["", " "] {
-            let found = mistakes(&[(flag, value)]);
+            let found = errors(&[(flag, value)]);
             assert!(
                 found.len() == 1 && found[0].starts_with(&format!("--{flag}: empty")),
                 "{flag}: {found:?}"
@@ -337,20 +337,20 @@ fn flags_override_the_environment_and_the_environment_overrides_defaults() {
 #[test]
 fn the_data_folder_is_in_the_users_data_home() {
     let env = ProcessEnv::from([("HOME", "/h"), ("XDG_DATA_HOME", "/xdg")]);
-    let folder = |launch: NodeLaunch| launch.data;
+    let directory = |launch: NodeLaunch| launch.data;
     assert_eq!(
-        folder(launch_as(
+        directory(launch_as(
             ProgramName::Callboard,
             &[("app-id", "a b"), ("cluster", "blue")],
             &env
         )),
         data_dir::DataDirChoice::Shared {
-            folder: "/xdg/callboard/blue".into(),
+            directory: "/xdg/callboard/blue".into(),
             name: "a_b".into()
         }
     );
     assert_eq!(
-        folder(launch_as(
+        directory(launch_as(
             ProgramName::Callboard,
             &[("node-name", "n1")],
             &env
@@ -359,39 +359,39 @@ fn the_data_folder_is_in_the_users_data_home() {
     );
     let relative = ProcessEnv::from([("HOME", "/h"), ("XDG_DATA_HOME", "xdg")]);
     assert!(
-        matches!(folder(launch_as(ProgramName::Callboard, &[], &relative)),
-        data_dir::DataDirChoice::Shared { folder, .. } if folder.starts_with("/h/.local/share"))
+        matches!(directory(launch_as(ProgramName::Callboard, &[], &relative)),
+        data_dir::DataDirChoice::Shared { directory, .. } if directory.starts_with("/h/.local/share"))
     );
     let service = ProcessEnv::from([
         ("HOME", "/"),
         ("STATE_DIRECTORY", "/var/lib/shop:/var/lib/other"),
     ]);
     assert!(
-        matches!(folder(launch_as(ProgramName::Daprd, &[("app-id", "x")], &service)),
-        data_dir::DataDirChoice::Shared { folder, .. } if folder.starts_with("/var/lib/shop"))
+        matches!(directory(launch_as(ProgramName::Daprd, &[("app-id", "x")], &service)),
+        data_dir::DataDirChoice::Shared { directory, .. } if directory.starts_with("/var/lib/shop"))
     );
 }
 
 #[test]
 fn only_nodes_without_flags_about_other_nodes_share_a_store() {
-    let (folder, name) = (
+    let (directory, name) = (
         PathBuf::from("/home/u/.local/share/callboard/default"),
         "app".to_owned(),
     );
     let own = || data_dir::DataDirChoice::Default {
-        folder: folder.clone(),
+        directory: directory.clone(),
         name: name.clone(),
     };
     let standalone = || data_dir::DataDirChoice::Standalone {
-        folder: folder.clone(),
+        directory: directory.clone(),
         name: name.clone(),
     };
     let advertised = || data_dir::DataDirChoice::Advertised {
-        folder: folder.clone(),
+        directory: directory.clone(),
         name: name.clone(),
     };
     let shared = || data_dir::DataDirChoice::Shared {
-        folder: folder.clone(),
+        directory: directory.clone(),
         name: name.clone(),
     };
     for (flag, value, data) in [
@@ -468,11 +468,11 @@ fn a_service_without_a_home_folder_keeps_its_data_in_that_of_the_system() {
             ProgramName::Daprd,
         ] {
             let data = launch_as(program, &[("app-id", "x")], &env).data;
-            let folder = "/var/lib/callboard/default".into();
+            let directory = "/var/lib/callboard/default".into();
             assert_eq!(
                 data,
                 data_dir::DataDirChoice::Shared {
-                    folder,
+                    directory,
                     name: "x".into()
                 },
                 "{program:?}"
@@ -483,7 +483,7 @@ fn a_service_without_a_home_folder_keeps_its_data_in_that_of_the_system() {
 
 #[test]
 fn all_mistakes_are_reported_together_with_their_flags() {
-    let found = mistakes(&[
+    let found = errors(&[
         ("app-id", "a.b"),
         ("app-port", "70000"),
         ("app-protocol", "soap"),
@@ -521,7 +521,7 @@ fn all_mistakes_are_reported_together_with_their_flags() {
         "--cluster \"../up\"",
     ] {
         assert!(
-            found.iter().any(|mistake| mistake.starts_with(flag)),
+            found.iter().any(|error| error.starts_with(flag)),
             "{flag} is not in {found:#?}"
         );
     }
@@ -530,7 +530,7 @@ fn all_mistakes_are_reported_together_with_their_flags() {
 #[test]
 fn flags_that_exclude_each_other_are_a_mistake() {
     let one = |pairs: &[(&'static str, &str)], words: &str| {
-        let found = mistakes(pairs);
+        let found = errors(pairs);
         assert!(
             found.len() == 1 && found[0].contains(words),
             "{pairs:?}: {found:?}"
@@ -587,7 +587,7 @@ fn the_flags_about_the_cluster_are_checked_and_read() {
         (&[("advertise", "0.0.0.0")], "without a port"),
         (&[("advertise", "me:50002")], "without a port"),
     ] {
-        let found = mistakes(pairs);
+        let found = errors(pairs);
         assert!(
             found.len() == 1 && found[0].contains(words),
             "{pairs:?}: {found:?}"
@@ -627,14 +627,14 @@ fn encrypted_links_need_a_token_or_three_files_and_errors_never_show_the_token()
         (&[("join-token", "swordfish")][..], "not a join token"),
         (&[("tls-cert", "a"), ("tls-key", "b")], "all three"),
     ] {
-        let found = mistakes(pairs);
+        let found = errors(pairs);
         assert!(
             found.len() == 1 && found[0].contains(words) && !found[0].contains("swordfish"),
             "{found:?}"
         );
     }
-    let token = callboard_network::mtls::token::write(&callboard_network::mtls::token::generate());
-    let both = mistakes(&[
+    let token = callboard_network::mtls::token::encode(&callboard_network::mtls::token::generate());
+    let both = errors(&[
         ("join-token", &token),
         ("tls-cert", "a"),
         ("tls-key", "b"),
@@ -645,7 +645,7 @@ fn encrypted_links_need_a_token_or_three_files_and_errors_never_show_the_token()
         "{both:?}"
     );
     let config = launch(&[("join-token", &token), ("enable-mtls", "true")]).config;
-    assert!(config.mtls.wanted && config.mtls.token.is_some());
+    assert!(config.mtls.enabled && config.mtls.token.is_some());
     assert!(!format!("{config:?}").contains(&token));
     assert!(
         launch(&[("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")])
@@ -799,7 +799,7 @@ fn wrong_settings_of_the_registry_are_mistakes() {
         ("registry-instance-properties", "=a", "NAME=VALUE"),
         ("app-contract", "/nowhere", "no such file"),
     ] {
-        let found = mistakes(&[(flag, value)]);
+        let found = errors(&[(flag, value)]);
         assert!(
             found.len() == 1 && found[0].contains(words),
             "--{flag} {value}: {found:?}"
@@ -843,15 +843,15 @@ fn a_node_that_does_not_sync_its_log_warns() {
 #[test]
 fn a_safety_flag_without_effect_is_a_mistake_and_such_a_variable_is_named() {
     for flag in ["enable-mtls", "join-token", "tls-cert"] {
-        assert_eq!(mistakes(&[(flag, "")]).len(), 1, "{flag}");
+        assert_eq!(errors(&[(flag, "")]).len(), 1, "{flag}");
     }
     assert!(
         launch(&[("enable-mtls", "true"), ("join-token", "")])
             .config
             .mtls
-            .wanted
+            .enabled
     );
-    let found = mistakes(&[("registry-tls-cert", "a"), ("registry-tls-key", "b")]);
+    let found = errors(&[("registry-tls-cert", "a"), ("registry-tls-key", "b")]);
     assert!(
         found.len() == 1 && found[0].contains("needs --registry-port"),
         "{found:?}"

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{RunFileApp, print_line};
 
-/// How long to wait for the app's first answer. After that the next app is started. A first start
+/// How long to wait for the app's first response. After that the next app is started. A first start
 /// may have to compile the app.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to ask the node.
@@ -18,35 +18,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The start of one app.
 pub struct AppStart<'a> {
-    member: &'a RunFileApp,
+    app: &'a RunFileApp,
     registry: &'a NodeRegistry,
     /// Pids of nodes that ran before. One of them may have the same app id.
-    others: BTreeSet<u32>,
+    existing_pids: BTreeSet<u32>,
     /// Cancelled when the app's node has ended.
     pub ended: CancellationToken,
 }
 
 impl<'a> AppStart<'a> {
     /// Must be called before the node is started.
-    pub fn of(member: &'a RunFileApp, registry: &'a NodeRegistry) -> Self {
-        let others = registry.running().iter().map(|entry| entry.pid).collect();
+    pub fn new(app: &'a RunFileApp, registry: &'a NodeRegistry) -> Self {
+        let existing_pids = registry.running().iter().map(|entry| entry.pid).collect();
         Self {
-            member,
+            app,
             registry,
-            others,
+            existing_pids,
             ended: CancellationToken::new(),
         }
     }
 
     /// Waits until the app answers, has ended, or takes too long. Prints which of them happened.
     pub async fn wait(&mut self, shutdown: &ShutdownSignal) {
-        let app_id = &self.member.app_id;
+        let app_id = &self.app.app_id;
         let node = tokio::select! {
             biased;
             () = shutdown.graceful.cancelled() => return,
             // The task that waits for the node has printed its exit code.
             () = self.ended.cancelled() => return,
-            node = tokio::time::timeout(START_TIMEOUT, self.answers()) => node,
+            node = tokio::time::timeout(START_TIMEOUT, self.wait_until_healthy()) => node,
         };
         match node {
             Ok(node) => {
@@ -57,7 +57,7 @@ impl<'a> AppStart<'a> {
                 ));
                 print_line(&format!(
                     "ℹ️  Writing log files to directory : {}",
-                    self.member.logs().display()
+                    self.app.log_directory().display()
                 ));
             }
             Err(_) => {
@@ -71,23 +71,23 @@ impl<'a> AppStart<'a> {
     }
 
     /// Waits until the node answers, and the app if the node has started it.
-    async fn answers(&self) -> RunningNode {
+    async fn wait_until_healthy(&self) -> RunningNode {
         // An app that is started separately may start later, so it is not waited for.
-        let path = if self.member.command.is_empty() {
+        let path = if self.app.command.is_empty() {
             "/v1.0/healthz/outbound"
         } else {
             "/v1.0/healthz"
         };
         loop {
             let running = self.registry.running();
-            let is_own = |entry: &RunningNode| {
-                entry.app_id == self.member.app_id && !self.others.contains(&entry.pid)
+            let is_new_node = |entry: &RunningNode| {
+                entry.app_id == self.app.app_id && !self.existing_pids.contains(&entry.pid)
             };
-            if let Some(entry) = running.into_iter().find(is_own)
+            if let Some(entry) = running.into_iter().find(is_new_node)
                 && let Ok(endpoint) = ApiEndpoint::parse(&entry.http_address)
-                && let Ok(answer) = endpoint.ask(ApiRequest::get(path)).await
+                && let Ok(response) = endpoint.fetch(ApiRequest::get(path)).await
                 // With a pipeline that asks for a token, only the node's start can be seen.
-                && (answer.status.is_success() || answer.status == http::StatusCode::UNAUTHORIZED)
+                && (response.status.is_success() || response.status == http::StatusCode::UNAUTHORIZED)
             {
                 return entry;
             }
@@ -103,16 +103,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_stops_when_the_app_has_ended_or_takes_too_long() {
         let dir = tempfile::tempdir().unwrap();
-        let member = super::super::members("apps: [{appID: shop, command: [x]}]", dir.path())
+        let member = super::super::parse_apps("apps: [{appID: shop, command: [x]}]", dir.path())
             .unwrap()
             .remove(0);
-        let registry = NodeRegistry::at(dir.path());
+        let registry = NodeRegistry::new(dir.path());
         let began = tokio::time::Instant::now();
-        AppStart::of(&member, &registry)
+        AppStart::new(&member, &registry)
             .wait(&ShutdownSignal::default())
             .await;
         assert_eq!(began.elapsed(), START_TIMEOUT);
-        let mut start = AppStart::of(&member, &registry);
+        let mut start = AppStart::new(&member, &registry);
         start.ended.cancel();
         start.wait(&ShutdownSignal::default()).await;
         assert_eq!(began.elapsed(), START_TIMEOUT);

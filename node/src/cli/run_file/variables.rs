@@ -20,45 +20,45 @@ struct FileVariables {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct SectionVariables {
-    env: WrittenTexts,
+    env: LiteralTexts,
 }
 
 /// A map of texts, or a list of texts and such maps.
 #[derive(Default)]
-struct WrittenTexts(Value);
+struct LiteralTexts(Value);
 
 /// Replaces the variables in `file` by their texts in `yaml`, from which it was read. If they have
 /// another form, nothing changes, and the caller reports that.
-pub fn keep_texts(file: &mut Map<String, Value>, yaml: &str) {
-    let Ok(written) = serde_yaml_ng::from_str::<FileVariables>(yaml) else {
+pub fn restore_literals(file: &mut Map<String, Value>, yaml: &str) {
+    let Ok(literals) = serde_yaml_ng::from_str::<FileVariables>(yaml) else {
         return;
     };
-    let put = |section: &mut Value, written: SectionVariables| {
+    let put = |section: &mut Value, literals: SectionVariables| {
         if let Some(env) = section.get_mut("env") {
-            *env = written.env.0;
+            *env = literals.env.0;
         }
     };
     if let Some(common) = file.get_mut("common") {
-        put(common, written.common);
+        put(common, literals.common);
     }
     let apps = file
         .get_mut("apps")
         .and_then(Value::as_array_mut)
         .into_iter()
         .flatten();
-    apps.zip(written.apps)
-        .for_each(|(app, written)| put(app, written));
+    apps.zip(literals.apps)
+        .for_each(|(app, literals)| put(app, literals));
 }
 
-impl<'de> Deserialize<'de> for WrittenTexts {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(WrittenTextsVisitor).map(Self)
+impl<'de> Deserialize<'de> for LiteralTexts {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(LiteralTextsVisitor).map(Self)
     }
 }
 
-struct WrittenTextsVisitor;
+struct LiteralTextsVisitor;
 
-impl<'de> Visitor<'de> for WrittenTextsVisitor {
+impl<'de> Visitor<'de> for LiteralTextsVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -75,7 +75,7 @@ impl<'de> Visitor<'de> for WrittenTextsVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(WrittenTexts(item)) = items.next_element()? {
+        while let Some(LiteralTexts(item)) = items.next_element()? {
             list.push(item);
         }
         Ok(Value::Array(list))
@@ -86,7 +86,7 @@ impl<'de> Visitor<'de> for WrittenTextsVisitor {
         while let Some(name) = entries.next_key::<String>()? {
             let value = match name.as_str() {
                 // A merge key has other variables.
-                "<<" => entries.next_value::<WrittenTexts>()?.0,
+                "<<" => entries.next_value::<LiteralTexts>()?.0,
                 _ => entries.next_value::<Option<String>>()?.into(),
             };
             map.insert(name, value);

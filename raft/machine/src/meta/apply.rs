@@ -47,7 +47,10 @@ impl MetaState {
             } => self.bootstrap(*cluster, settings),
             MetaCommand::PutNode { node, record } => self.put_node(*node, record.clone()),
             MetaCommand::StartNode { node, record } => {
-                let role = self.nodes.get(node).map_or(record.role, |known| known.role);
+                let role = self
+                    .nodes
+                    .get(node)
+                    .map_or(record.role, |stored| stored.role);
                 self.put_node(
                     *node,
                     NodeRecord {
@@ -67,11 +70,11 @@ impl MetaState {
                 app_id,
                 types,
             } => self.register_types(namespace, app_id, types),
-            MetaCommand::GroupInitialized { partition } => self.group_initialized(*partition),
+            MetaCommand::GroupInitialized { partition } => self.mark_initialized(*partition),
             MetaCommand::PlaceMeta { version, replicas } => {
                 self.place(GroupId::Meta, *version, replicas)
             }
-            MetaCommand::Settled { group, version } => self.settled(*group, *version),
+            MetaCommand::Settled { group, version } => self.mark_settled(*group, *version),
             MetaCommand::SetReplicas { replicas } => self.set_replicas(*replicas),
             MetaCommand::SetPartitions { partitions } => self.set_partitions(*partitions),
             MetaCommand::BeginSplit { partition, version } => {
@@ -129,15 +132,15 @@ impl MetaState {
         check_name("node name", &record.name)?;
         check_optional_name("zone", &record.zone)?;
         check_optional_name("address", &record.address)?;
-        if let Some(known) = self
+        if let Some(stored) = self
             .nodes
             .get(&node)
-            .filter(|known| known.node_start > record.node_start)
+            .filter(|stored| stored.node_start > record.node_start)
         {
             record = NodeRecord {
                 role: record.role,
                 leaving: record.leaving,
-                ..known.clone()
+                ..stored.clone()
             };
         }
         if record.protocol < self.protocol {
@@ -157,7 +160,7 @@ impl MetaState {
         }
         let mut changed = vec![MetaKey::Node(node)];
         if record.operator_secret.map(|new| new.version)
-            > self.operator_secret.map(|known| known.version)
+            > self.operator_secret.map(|stored| stored.version)
         {
             self.operator_secret = record.operator_secret;
             changed.push(MetaKey::Cluster);
@@ -165,7 +168,7 @@ impl MetaState {
         debug_assert!(
             self.nodes
                 .get(&node)
-                .is_none_or(|known| known.node_start <= record.node_start),
+                .is_none_or(|stored| stored.node_start <= record.node_start),
             "an earlier start of a node never replaces a later one"
         );
         self.nodes.insert(node, record);
@@ -174,18 +177,19 @@ impl MetaState {
 
     /// Whether the node holds replicas that no other node could take.
     fn is_last_storage(&self, node: NodeId) -> bool {
-        let takes = |(other, record): (&NodeId, &NodeRecord)| {
+        let can_take_over = |(other, record): (&NodeId, &NodeRecord)| {
             *other != node && record.role == StoredRole::Storage && !record.leaving
         };
-        self.placement_rows().any(|(_, row)| row.on(node).is_some())
-            && !self.nodes.iter().any(takes)
+        self.placement_rows()
+            .any(|(_, row)| row.replica_on(node).is_some())
+            && !self.nodes.iter().any(can_take_over)
     }
 
     fn remove_node(&mut self, node: NodeId) -> AppliedRows {
         self.check_bootstrapped()?;
         if let Some((group, _)) = self
             .placement_rows()
-            .find(|(_, record)| record.on(node).is_some())
+            .find(|(_, record)| record.replica_on(node).is_some())
         {
             return Err(MetaRejection::NodeInUse { node, group });
         }
@@ -224,22 +228,22 @@ impl MetaState {
         if !stored.is_settled() {
             held.extend(&stored.former);
         }
-        self.check_nodes_of(replicas)?;
+        self.check_placement(replicas)?;
         let is_held =
             |placed: &ReplicaPlacement| held.iter().any(|held| held.is_same_replica(placed));
         // The replica that formed the meta group has a fixed id, which `next_replica` does not
         // count.
-        let formed = |placed: &ReplicaPlacement| {
+        let is_bootstrap_replica = |placed: &ReplicaPlacement| {
             group == GroupId::Meta && version == 1 && placed.replica == FIRST_META_REPLICA
         };
-        let fresh: Vec<_> = replicas
+        let new_replicas: Vec<_> = replicas
             .iter()
             .copied()
-            .filter(|placed| !is_held(placed) && !formed(placed))
+            .filter(|placed| !is_held(placed) && !is_bootstrap_replica(placed))
             .collect();
-        let next_replica = self.hand_out(&fresh)?;
+        let next_replica = self.check_new_replicas(&new_replicas)?;
         debug_assert!(
-            fresh
+            new_replicas
                 .iter()
                 .all(|placed| (self.next_replica..next_replica).contains(&placed.replica.0)),
             "a new replica takes an id that was free, and that is then used up"
@@ -260,7 +264,7 @@ impl MetaState {
         Ok(dirty)
     }
 
-    fn settled(&mut self, group: GroupId, version: u64) -> AppliedRows {
+    fn mark_settled(&mut self, group: GroupId, version: u64) -> AppliedRows {
         self.check_bootstrapped()?;
         let row = self.row_mut(group)?;
         if version > row.version {
@@ -355,10 +359,10 @@ impl MetaState {
 
     fn finish_upgrade(&mut self, protocol: u32) -> AppliedRows {
         self.check_bootstrapped()?;
-        if self.uses(protocol) {
+        if self.uses_protocol(protocol) {
             return Ok(Vec::new());
         }
-        if let Some(node) = self.nodes_without(protocol).next() {
+        if let Some(node) = self.nodes_without_protocol(protocol).next() {
             return Err(MetaRejection::OlderNode(node));
         }
         self.protocol = protocol;
@@ -411,7 +415,7 @@ impl MetaState {
     }
 
     /// A group is initialised by the only replica of its row, so its membership is that of the row.
-    fn group_initialized(&mut self, partition: PartitionId) -> AppliedRows {
+    fn mark_initialized(&mut self, partition: PartitionId) -> AppliedRows {
         self.check_bootstrapped()?;
         let record = self.row_mut(GroupId::Partition(partition))?;
         if record.initialized {
@@ -428,7 +432,7 @@ impl MetaState {
             .ok_or(MetaRejection::NotBootstrapped)
     }
 
-    fn check_nodes_of(&self, replicas: &[ReplicaPlacement]) -> Result<(), MetaRejection> {
+    fn check_placement(&self, replicas: &[ReplicaPlacement]) -> Result<(), MetaRejection> {
         if replicas.is_empty() || replicas.len() > limits::MAX_PLACEMENTS {
             return Err(MetaRejection::ReplicaCount {
                 given: replicas.len(),
@@ -453,10 +457,10 @@ impl MetaState {
     /// The new value of `next_replica`. The rule "a replica id is never used again": each new
     /// replica has its own id at or above `next_replica`, which then rises above all of them. A
     /// node that has become a gateway keeps its replicas but gets no others.
-    fn hand_out(&self, fresh: &[ReplicaPlacement]) -> Result<u64, MetaRejection> {
+    fn check_new_replicas(&self, new_replicas: &[ReplicaPlacement]) -> Result<u64, MetaRejection> {
         let mut next = self.next_replica;
         let mut seen = BTreeSet::new();
-        for placed in fresh {
+        for placed in new_replicas {
             if self
                 .nodes
                 .get(&placed.node)
@@ -478,7 +482,7 @@ impl MetaState {
 }
 
 fn check_settings(settings: &ClusterSettings) -> Result<(), MetaRejection> {
-    let invalid = |why: String| Err(MetaRejection::InvalidSetting(why));
+    let invalid = |reason: String| Err(MetaRejection::InvalidSetting(reason));
     check_name("cluster name", &settings.name)?;
     if !(1..=MAX_PARTITIONS).contains(&settings.partitions) {
         return invalid(format!(
@@ -501,9 +505,9 @@ fn check_settings(settings: &ClusterSettings) -> Result<(), MetaRejection> {
         ));
     }
     if !(1..=limits::MAX_SETTING_MS).contains(&settings.max_clock_offset_ms) {
-        let given = settings.max_clock_offset_ms;
+        let offset_ms = settings.max_clock_offset_ms;
         return invalid(format!(
-            "clock offset is {given} ms, not 1 to {}",
+            "clock offset is {offset_ms} ms, not 1 to {}",
             limits::MAX_SETTING_MS
         ));
     }

@@ -988,7 +988,7 @@ fn an_upgrade_is_finished_only_when_every_registered_node_has_the_protocol() {
         MetaRejection::OlderNode(NodeId(2))
     );
     accept(&mut state, &start_with(2, 4, NEXT_PROTOCOL));
-    assert!(!state.uses(NEXT_PROTOCOL));
+    assert!(!state.uses_protocol(NEXT_PROTOCOL));
     assert_eq!(
         state.row(&MetaKey::Protocol),
         None,
@@ -1001,7 +1001,7 @@ fn an_upgrade_is_finished_only_when_every_registered_node_has_the_protocol() {
             []
         );
     }
-    assert!(state.uses(NEXT_PROTOCOL));
+    assert!(state.uses_protocol(NEXT_PROTOCOL));
     assert_eq!(MetaState::load(state.rows()), state);
 }
 

@@ -1,4 +1,4 @@
-//! The commands in the meta log, and the answers to them.
+//! The commands in the meta log, and the responses to them.
 
 use std::borrow::Cow;
 
@@ -138,7 +138,7 @@ pub enum MetaCommand {
 /// The replica that forms the meta group.
 pub const FIRST_META_REPLICA: ReplicaId = ReplicaId(1);
 
-/// The answer to a proposal after its entry has been applied.
+/// The response to a proposal after its entry has been applied.
 #[derive(Debug, Clone, PartialEq)]
 pub enum MetaResponse {
     /// The command took effect, or was a repeat that changes nothing.
@@ -147,7 +147,7 @@ pub enum MetaResponse {
     Rejected(MetaRejection),
 }
 
-/// Why a command of the meta log changed nothing. Every replica gives the same answer.
+/// Why a command of the meta log changed nothing. Every replica gives the same response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MetaRejection {
     /// A second `Bootstrap`.

@@ -20,12 +20,12 @@ pub const LATEST_PROTOCOL: u32 = 4;
 
 impl MetaState {
     /// Whether nodes may send and store what `protocol` has added. Once true, it stays true.
-    pub fn uses(&self, protocol: u32) -> bool {
+    pub fn uses_protocol(&self, protocol: u32) -> bool {
         self.protocol >= protocol
     }
 
     /// The registered nodes that do not speak `protocol`, whether or not they are up.
-    pub fn nodes_without(&self, protocol: u32) -> impl Iterator<Item = NodeId> {
+    pub fn nodes_without_protocol(&self, protocol: u32) -> impl Iterator<Item = NodeId> {
         self.nodes
             .iter()
             .filter(move |(_, record)| record.protocol < protocol)

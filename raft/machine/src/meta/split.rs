@@ -49,10 +49,10 @@ impl MetaState {
     }
 
     /// The split that the leader of a partition with this range must commit before it claims.
-    pub fn due_split(&self, own: HashRange) -> Option<SplitCommand> {
-        let planned = self.partition_map().range(own.partition).modulus;
+    pub fn due_split(&self, range: HashRange) -> Option<SplitCommand> {
+        let planned = self.partition_map().range(range.partition).modulus;
         let recovery_generation = self.recovery_generation;
-        if own.modulus < planned {
+        if range.modulus < planned {
             // The leader has not applied the split yet, and this changes nothing. Or a recovery has
             // chosen an older copy.
             return Some(SplitCommand {
@@ -63,7 +63,7 @@ impl MetaState {
         }
         let is_due = self
             .running_split()
-            .is_some_and(|(parent, _)| parent == own);
+            .is_some_and(|(parent, _)| parent == range);
         is_due.then_some(SplitCommand {
             modulus: 2 * planned,
             forks: true,
@@ -78,11 +78,11 @@ impl MetaState {
             .as_mut()
             .ok_or(MetaRejection::NotBootstrapped)?;
         if map.doubled_to(partitions) != partitions {
-            let (first, most) = (settings.partitions, map.most());
-            let why = format!(
+            let (first, most) = (settings.partitions, map.max_count());
+            let reason = format!(
                 "partitions only double, from {first} up to {most}, so there cannot be {partitions}"
             );
-            return Err(MetaRejection::InvalidSetting(why));
+            return Err(MetaRejection::InvalidSetting(reason));
         }
         if partitions <= target {
             return Ok(Vec::new());
@@ -96,7 +96,7 @@ impl MetaState {
         let is_next =
             map.next_to_split().partition == partition && map.count() < self.target_partitions();
         let row = self.row_mut(GroupId::Partition(partition))?;
-        if !is_next || !row.is_at_rest() || row.version.checked_add(1) != Some(version) {
+        if !is_next || !row.is_stable() || row.version.checked_add(1) != Some(version) {
             return Err(MetaRejection::StaleTable {
                 given: version,
                 stored: row.version,
@@ -121,12 +121,12 @@ impl MetaState {
         row.is_splitting = false;
         // Not settled: a recovery may have changed the parent's row. No replica is dropped until
         // the child has compared.
-        let of_child = PartitionRecord {
+        let child_row = PartitionRecord {
             version: 1,
             settled: 0,
             ..row.clone()
         };
-        self.partitions.insert(child, of_child);
+        self.partitions.insert(child, child_row);
         Ok(vec![MetaKey::Partition(parent), MetaKey::Partition(child)])
     }
 }

@@ -21,7 +21,7 @@ pub struct ClusterSettings {
     pub hash_version: u32,
     /// Version of the positions on the ring. All nodes must place partitions by the same ones.
     pub ring_version: u32,
-    /// A host session lapses after this long without an answer from the owner, in milliseconds.
+    /// A host session lapses after this long without a response from the owner, in milliseconds.
     pub host_lease_ms: u64,
     /// How far a node's wall clock may be from the voters' median, in milliseconds.
     pub max_clock_offset_ms: u64,
@@ -112,23 +112,25 @@ impl PartitionRecord {
     }
 
     /// Whether the group neither forms, moves nor splits. Only then may a split begin.
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_stable(&self) -> bool {
         self.initialized && self.is_settled() && !self.is_splitting
     }
 
     /// The replicas that should vote, the preferred leader first.
     pub fn voters(&self) -> impl Iterator<Item = &ReplicaPlacement> {
-        self.replicas.iter().filter(|placed| !placed.learner)
+        self.replicas.iter().filter(|placement| !placement.learner)
     }
 
     /// The replicas that should follow the log without a vote.
     pub fn learners(&self) -> impl Iterator<Item = &ReplicaPlacement> {
-        self.replicas.iter().filter(|placed| placed.learner)
+        self.replicas.iter().filter(|placement| placement.learner)
     }
 
     /// The replica that `node` holds.
-    pub fn on(&self, node: NodeId) -> Option<&ReplicaPlacement> {
-        self.replicas.iter().find(|placed| placed.node == node)
+    pub fn replica_on(&self, node: NodeId) -> Option<&ReplicaPlacement> {
+        self.replicas
+            .iter()
+            .find(|placement| placement.node == node)
     }
 
     /// The replicas that the group may have, whether or not the row still names them. A settled
@@ -142,7 +144,8 @@ impl PartitionRecord {
 
     /// The replica that the group may have on `node`.
     pub fn possible_replica_on(&self, node: NodeId) -> Option<&ReplicaPlacement> {
-        self.possible_replicas().find(|placed| placed.node == node)
+        self.possible_replicas()
+            .find(|placement| placement.node == node)
     }
 }
 

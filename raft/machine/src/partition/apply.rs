@@ -47,27 +47,30 @@ pub fn apply<T: PartitionRows>(
     index: u64,
     command: &PartitionCommand,
 ) -> Result<ApplyOutcome, T::Error> {
-    let epoch = current_epoch(tables)?;
-    let revision_offset = tables.revision_offset();
-    let clock = tables.clock()?;
+    let epoch_before = current_epoch(tables)?;
+    let offset_before = tables.revision_offset();
+    let clock_before = tables.clock()?;
     let outcome = apply_command(tables, index, command)?;
     debug_assert!(
-        tables.revision_offset() >= revision_offset,
+        tables.revision_offset() >= offset_before,
         "revisions never go back"
     );
     if matches!(command, PartitionCommand::Claim(_)) {
         debug_assert_eq!(
             current_epoch(tables)?,
-            epoch.next(),
+            epoch_before.next(),
             "a claim begins the next epoch"
         );
     } else {
         debug_assert_eq!(
             current_epoch(tables)?,
-            epoch,
+            epoch_before,
             "only a claim changes the epoch"
         );
-        debug_assert!(tables.clock()? >= clock, "only a claim lowers the clock");
+        debug_assert!(
+            tables.clock()? >= clock_before,
+            "only a claim lowers the clock"
+        );
     }
     Ok(outcome)
 }
@@ -80,7 +83,7 @@ fn apply_command<T: PartitionRows>(
     match command {
         PartitionCommand::Claim(claim) => apply_claim(tables, index, claim),
         PartitionCommand::Actor(command) if tables.hold().refuses(&command.actor, &command.ops) => {
-            Ok(restoring())
+            Ok(rejected_by_restore())
         }
         PartitionCommand::Actor(command) => apply_actor(tables, index, command),
         PartitionCommand::Batch(batch) => apply_batch(tables, index, batch),
@@ -88,9 +91,9 @@ fn apply_command<T: PartitionRows>(
             if let Some(lineage) = tables.lineage().split(split, current_epoch(tables)?) {
                 tables.set_lineage(lineage)?;
             }
-            Ok(ApplyOutcome::quiet(PartitionResponse::Done))
+            Ok(ApplyOutcome::without_effects(PartitionResponse::Done))
         }
-        PartitionCommand::Noop { epoch } => Ok(ApplyOutcome::quiet(
+        PartitionCommand::Noop { epoch } => Ok(ApplyOutcome::without_effects(
             fenced(tables, *epoch)?.unwrap_or(PartitionResponse::Done),
         )),
     }
@@ -102,42 +105,42 @@ fn apply_batch<T: PartitionRows>(
     batch: &BatchCommand,
 ) -> Result<ApplyOutcome, T::Error> {
     if let Some(refusal) = fenced(tables, batch.epoch)? {
-        return Ok(ApplyOutcome::quiet(refusal));
+        return Ok(ApplyOutcome::without_effects(refusal));
     }
     if !batch
         .commands
         .iter()
         .all(|command| tables.hold().admits(batch.run, &command.actor))
     {
-        return Ok(restoring());
+        return Ok(rejected_by_restore());
     }
     if let Some(hold) = &batch.hold {
         if !hold.may_replace(tables.hold()) {
-            return Ok(restoring());
+            return Ok(rejected_by_restore());
         }
         tables.set_hold(hold.clone())?;
     }
     raise_revisions(tables, index, batch.revision_floor)?;
-    let mut all = ApplyOutcome::quiet(PartitionResponse::Done);
-    let mut rejected = Vec::new();
+    let mut outcome = ApplyOutcome::without_effects(PartitionResponse::Done);
+    let mut rejected_primaries = Vec::new();
     for command in &batch.commands {
-        if command.actor.is_companion() && rejected.contains(&command.actor.primary()) {
+        if command.actor.is_companion() && rejected_primaries.contains(&command.actor.primary()) {
             continue;
         }
         let ApplyOutcome { response, effects } = apply_actor(tables, index, command)?;
         if response != PartitionResponse::Done && !command.actor.is_companion() {
-            rejected.push(command.actor.primary());
+            rejected_primaries.push(command.actor.primary());
         }
-        all.effects.extend(effects);
-        if all.response == PartitionResponse::Done {
-            all.response = response;
+        outcome.effects.extend(effects);
+        if outcome.response == PartitionResponse::Done {
+            outcome.response = response;
         }
     }
-    Ok(all)
+    Ok(outcome)
 }
 
-fn restoring() -> ApplyOutcome {
-    ApplyOutcome::quiet(PartitionResponse::Rejected(CommandRejection::Restoring))
+fn rejected_by_restore() -> ApplyOutcome {
+    ApplyOutcome::without_effects(PartitionResponse::Rejected(CommandRejection::Restoring))
 }
 
 /// Gives the entry at `index` at least the revision `floor`.
@@ -198,14 +201,14 @@ fn apply_actor<T: PartitionRows>(
     command: &ActorCommand,
 ) -> Result<ApplyOutcome, T::Error> {
     if let Some(fenced) = fenced(tables, command.epoch)? {
-        return Ok(ApplyOutcome::quiet(fenced));
+        return Ok(ApplyOutcome::without_effects(fenced));
     }
-    if let Some(answer) = answer_to_known_write(tables, command)? {
-        return Ok(ApplyOutcome::quiet(answer));
+    if let Some(response) = deduplicate_write(tables, command)? {
+        return Ok(ApplyOutcome::without_effects(response));
     }
-    let outcome = match CommandDraft::of(tables, index, command)? {
+    let outcome = match CommandDraft::prepare(tables, index, command)? {
         Ok(changes) => commit(tables, index, command, changes)?,
-        Err(rejection) => ApplyOutcome::quiet(PartitionResponse::Rejected(rejection)),
+        Err(rejection) => ApplyOutcome::without_effects(PartitionResponse::Rejected(rejection)),
     };
     if let Some((activation, number)) = command.write {
         let response = outcome.response.clone();
@@ -246,17 +249,17 @@ fn commit<T: PartitionRows>(
 /// first claim.
 fn fenced<T: PartitionRows>(
     tables: &T,
-    given: Epoch,
+    epoch: Epoch,
 ) -> Result<Option<PartitionResponse>, T::Error> {
     let current = current_epoch(tables)?;
-    let is_owner = given == current && current > tables.lineage().ended_epoch;
+    let is_owner = epoch == current && current > tables.lineage().ended_epoch;
     Ok((!is_owner).then_some(PartitionResponse::Fenced { current }))
 }
 
-/// The rule "a repeated write gets its first answer": the number of the activation's last write
-/// gets the same answer again, a lower number is refused. A higher number, or a write of another
-/// activation or epoch, has no answer yet.
-fn answer_to_known_write<T: PartitionRows>(
+/// The rule "a repeated write gets its first response": the number of the activation's last write
+/// gets the same response again, a lower number is refused. A higher number, or a write of another
+/// activation or epoch, has no response yet.
+fn deduplicate_write<T: PartitionRows>(
     tables: &T,
     command: &ActorCommand,
 ) -> Result<Option<PartitionResponse>, T::Error> {
@@ -306,7 +309,7 @@ fn advance_clock<T: PartitionRows>(tables: &mut T, now: Timestamp) -> Result<(),
 }
 
 impl ApplyOutcome {
-    fn quiet(response: PartitionResponse) -> Self {
+    fn without_effects(response: PartitionResponse) -> Self {
         Self {
             response,
             effects: Vec::new(),

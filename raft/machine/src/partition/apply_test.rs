@@ -37,7 +37,7 @@ fn only_the_current_epoch_may_write() {
     let current = Epoch(2);
     for epoch in [0, 1, 3, u64::MAX] {
         for command in [
-            owners(
+            owner_command(
                 epoch,
                 vec![
                     upsert("food", "tuna"),
@@ -46,26 +46,26 @@ fn only_the_current_epoch_may_write() {
                 ],
             ),
             write(epoch, 1, 1, vec![upsert("food", "tuna")]),
-            at(9 * SECOND, owners(epoch, vec![])),
+            with_time(9 * SECOND, owner_command(epoch, vec![])),
             PartitionCommand::Noop {
                 epoch: Epoch(epoch),
             },
         ] {
             assert_eq!(
-                partition.apply_in_vain(&command).response,
+                partition.apply_expecting_no_change(&command).response,
                 PartitionResponse::Fenced { current }
             );
         }
     }
     assert_eq!(
         partition
-            .apply_in_vain(&PartitionCommand::Noop { epoch: current })
+            .apply_expecting_no_change(&PartitionCommand::Noop { epoch: current })
             .response,
         PartitionResponse::Done
     );
     assert_eq!(
         partition
-            .apply(&owners(2, vec![upsert("food", "tuna")]))
+            .apply(&owner_command(2, vec![upsert("food", "tuna")]))
             .response,
         PartitionResponse::Done
     );
@@ -80,13 +80,13 @@ fn nothing_is_written_before_the_first_claim() {
     };
     assert_eq!(
         partition
-            .apply_in_vain(&owners(0, vec![upsert("food", "tuna")]))
+            .apply_expecting_no_change(&owner_command(0, vec![upsert("food", "tuna")]))
             .response,
         fenced
     );
     assert_eq!(
         partition
-            .apply_in_vain(&PartitionCommand::Noop { epoch: Epoch::NONE })
+            .apply_expecting_no_change(&PartitionCommand::Noop { epoch: Epoch::NONE })
             .response,
         fenced
     );
@@ -95,9 +95,9 @@ fn nothing_is_written_before_the_first_claim() {
 #[test]
 fn a_command_before_a_claim_takes_effect_and_the_same_after_it_is_fenced() {
     let mut partition = SamplePartition::claimed(1);
-    partition.apply(&owners(1, vec![upsert("food", "tuna")]));
+    partition.apply(&owner_command(1, vec![upsert("food", "tuna")]));
     partition.apply(&claim(2, 0));
-    partition.apply_in_vain(&owners(1, vec![upsert("food", "salmon")]));
+    partition.apply_expecting_no_change(&owner_command(1, vec![upsert("food", "salmon")]));
     assert_eq!(partition.value("food"), Some(Bytes::from("tuna")));
 }
 
@@ -106,13 +106,18 @@ fn the_clock_is_the_highest_seen_in_commands_that_took_effect() {
     let mut partition = SamplePartition::claimed(1);
     for (now, clock) in [(5, 5), (3, 5), (-1, 5), (8, 8), (i64::MIN, 8)] {
         assert_eq!(
-            partition.apply(&at(now, owners(1, vec![]))).response,
+            partition
+                .apply(&with_time(now, owner_command(1, vec![])))
+                .response,
             PartitionResponse::Done
         );
         assert_eq!(partition.clock(), Timestamp(clock));
     }
     partition.run(vec![put_reminder("nap", 1, true)]);
-    partition.apply_in_vain(&at(99, owners(1, vec![put_reminder("nap", 1, false)])));
+    partition.apply_expecting_no_change(&with_time(
+        99,
+        owner_command(1, vec![put_reminder("nap", 1, false)]),
+    ));
     partition.apply(&claim(2, 42));
     assert_eq!(partition.clock(), Timestamp(42));
     partition.apply(&claim(2, 41));
@@ -130,7 +135,7 @@ fn a_claim_lowers_a_clock_that_is_ahead_of_it_by_more_than_the_offset() {
         (i64::MIN, Some(stored as u64 + (1 << 63))),
     ] {
         let mut partition = SamplePartition::claimed(1);
-        partition.apply(&at(stored, owners(1, vec![])));
+        partition.apply(&with_time(stored, owner_command(1, vec![])));
         let effects = partition.apply(&claim(2, now)).effects;
         let lowerings: Vec<_> = effects[1..].to_vec();
         assert_eq!(
@@ -147,7 +152,7 @@ fn a_claim_lowers_a_clock_that_is_ahead_of_it_by_more_than_the_offset() {
 #[test]
 fn the_highest_possible_clock_is_lowered_by_the_whole_difference() {
     let mut partition = SamplePartition::claimed(1);
-    partition.apply(&at(i64::MAX, owners(1, vec![])));
+    partition.apply(&with_time(i64::MAX, owner_command(1, vec![])));
     let effects = partition.apply(&claim(2, i64::MIN)).effects;
     assert_eq!(
         effects[1..],
@@ -168,14 +173,16 @@ fn a_repeated_write_answers_the_first_outcome_and_changes_nothing() {
     );
     // A second execution would be rejected, because the reminder exists.
     assert_eq!(
-        partition.apply_in_vain(&write(1, 4, 1, ops())).response,
+        partition
+            .apply_expecting_no_change(&write(1, 4, 1, ops()))
+            .response,
         PartitionResponse::Done
     );
-    // The answer is the same after commands of the owner, and for a repeat with other content.
+    // The response is the same after commands of the owner, and for a repeat with other content.
     partition.run(vec![delete("food")]);
     assert_eq!(
         partition
-            .apply_in_vain(&at(77, write(1, 4, 1, vec![upsert("food", "rat")])))
+            .apply_expecting_no_change(&with_time(77, write(1, 4, 1, vec![upsert("food", "rat")])))
             .response,
         PartitionResponse::Done
     );
@@ -196,8 +203,11 @@ fn a_repeated_rejected_write_gets_the_same_rejection() {
     });
     assert_eq!(partition.apply(&command).response, rejected);
     partition.run(vec![delete_reminder("nap")]);
-    // The command has become valid, but a repeat gets the first answer.
-    assert_eq!(partition.apply_in_vain(&command).response, rejected);
+    // The command has become valid, but a repeat gets the first response.
+    assert_eq!(
+        partition.apply_expecting_no_change(&command).response,
+        rejected
+    );
     assert_eq!(partition.value("food"), None);
 }
 
@@ -209,20 +219,20 @@ fn a_lower_write_number_of_the_same_activation_is_refused() {
         |given| PartitionResponse::Rejected(CommandRejection::StaleWrite { given, last: 3 });
     assert_eq!(
         partition
-            .apply_in_vain(&write(1, 4, 2, vec![delete("food")]))
+            .apply_expecting_no_change(&write(1, 4, 2, vec![delete("food")]))
             .response,
         stale(2)
     );
     assert_eq!(
         partition
-            .apply_in_vain(&write(1, 4, 0, vec![delete("food")]))
+            .apply_expecting_no_change(&write(1, 4, 0, vec![delete("food")]))
             .response,
         stale(0)
     );
     // The refusal does not replace the record of the last write.
     assert_eq!(
         partition
-            .apply_in_vain(&write(1, 4, 3, vec![delete("food")]))
+            .apply_expecting_no_change(&write(1, 4, 3, vec![delete("food")]))
             .response,
         PartitionResponse::Done
     );
@@ -317,7 +327,10 @@ fn an_expired_value_is_overwritten_and_deleted_like_any_other() {
         expires_at: Some(Timestamp(1)),
     };
     partition.run(vec![expired("a"), expired("b")]);
-    partition.apply(&at(50, owners(1, vec![upsert("a", "2"), delete("b")])));
+    partition.apply(&with_time(
+        50,
+        owner_command(1, vec![upsert("a", "2"), delete("b")]),
+    ));
     let rows: Vec<_> = partition
         .tables
         .state_rows()
@@ -336,7 +349,7 @@ fn a_command_takes_effect_only_if_every_key_is_as_it_expects() {
         (Some(first + 1), Some(first)),
         (Some(0), Some(first)),
     ] {
-        let outcome = partition.apply_in_vain(&owners(
+        let outcome = partition.apply_expecting_no_change(&owner_command(
             1,
             vec![upsert("b", "1"), expect("a", expected), delete("a")],
         ));
@@ -354,7 +367,7 @@ fn a_command_takes_effect_only_if_every_key_is_as_it_expects() {
         key: "b".to_owned(),
         revision: None,
     };
-    let outcome = partition.apply_in_vain(&owners(
+    let outcome = partition.apply_expecting_no_change(&owner_command(
         1,
         vec![expect("a", Some(first)), expect("b", Some(first))],
     ));
@@ -405,7 +418,7 @@ fn a_value_that_has_expired_by_the_highest_clock_does_not_count() {
         expires_at: Some(Timestamp(10)),
     }]);
     let written = partition.index;
-    let is_there = |now| at(now, owners(1, vec![expect("a", Some(written))]));
+    let is_there = |now| with_time(now, owner_command(1, vec![expect("a", Some(written))]));
     assert_eq!(
         partition.apply(&is_there(9)).response,
         PartitionResponse::Done
@@ -414,10 +427,13 @@ fn a_value_that_has_expired_by_the_highest_clock_does_not_count() {
         key: "a".to_owned(),
         revision: None,
     });
-    assert_eq!(partition.apply_in_vain(&is_there(10)).response, gone);
-    partition.apply(&at(10, owners(1, vec![expect("a", None)])));
     assert_eq!(
-        partition.apply_in_vain(&is_there(9)).response,
+        partition.apply_expecting_no_change(&is_there(10)).response,
+        gone
+    );
+    partition.apply(&with_time(10, owner_command(1, vec![expect("a", None)])));
+    assert_eq!(
+        partition.apply_expecting_no_change(&is_there(9)).response,
         gone,
         "a lower clock does not bring it back"
     );
@@ -431,7 +447,7 @@ fn a_rejected_operation_undoes_those_before_it() {
         put_reminder("nap", 5, false),
         put_reminder("eat", 5, false),
     ]);
-    let outcome = partition.apply_in_vain(&owners(
+    let outcome = partition.apply_expecting_no_change(&owner_command(
         1,
         vec![
             upsert("food", "rat"),
@@ -493,7 +509,7 @@ fn deleting_an_actor_removes_its_rows_and_no_others() {
     assert_eq!(partition.tables, without_cat);
     assert_eq!(
         partition
-            .apply_in_vain(&owners(1, vec![ActorOp::DeleteActor]))
+            .apply_expecting_no_change(&owner_command(1, vec![ActorOp::DeleteActor]))
             .response,
         PartitionResponse::Done
     );
@@ -514,7 +530,7 @@ fn a_numbered_delete_of_the_actor_leaves_only_its_own_record() {
     assert_eq!(partition.tables.last_write(&cat()), Ok(Some(last)));
     assert_eq!(partition.tables.state_rows().count(), 0);
     assert_eq!(
-        partition.apply_in_vain(&command).response,
+        partition.apply_expecting_no_change(&command).response,
         PartitionResponse::Done
     );
 }

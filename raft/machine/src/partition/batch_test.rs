@@ -1,9 +1,9 @@
 //! A batch does what its commands do, and its floor raises all later revisions.
 
-use callboard_types::{ActorKey, Epoch, Timestamp, companion_place};
+use callboard_types::{ActorKey, Epoch, Timestamp, companion_storage_key};
 use proptest::prelude::*;
 
-use super::samples::{SamplePartition, cat, owners, upsert};
+use super::samples::{SamplePartition, cat, owner_command, upsert};
 use super::{
     ActorCommand, ActorOp, BatchCommand, CommandRejection, HoldScope, PartitionCommand,
     PartitionResponse, PartitionRows, RestoreHold,
@@ -71,7 +71,7 @@ fn a_companion_is_written_only_if_its_primary_is_not_rejected() {
         unreachable!()
     };
     for primary in batch.commands.clone() {
-        let actor = companion_place(&primary.actor, "group", "");
+        let actor = companion_storage_key(&primary.actor, "group", "");
         batch.commands.push(ActorCommand {
             actor,
             ops: vec![upsert("k", "v")],
@@ -90,7 +90,8 @@ fn a_companion_is_written_only_if_its_primary_is_not_rejected() {
 #[test]
 fn a_batch_of_an_old_epoch_changes_nothing() {
     let mut partition = SamplePartition::claimed(2);
-    let outcome = partition.apply_in_vain(&batch(1, 1_000, vec![("a", vec![upsert("k", "v")])]));
+    let outcome =
+        partition.apply_expecting_no_change(&batch(1, 1_000, vec![("a", vec![upsert("k", "v")])]));
     assert_eq!(
         outcome.response,
         PartitionResponse::Fenced { current: Epoch(2) }
@@ -107,7 +108,7 @@ fn only_the_current_run_of_a_restore_writes_what_it_holds() {
     };
     let hold = |run, scope| of_restore(Some(RestoreHold { run, scope }), None, Vec::new());
     let rows = |run| of_restore(None, run, vec![("hobbit", vec![upsert("k", "v")])]);
-    let write = || owners(1, vec![upsert("k", "own")]);
+    let write = || owner_command(1, vec![upsert("k", "own")]);
     let cats = |ids: &[&str]| HoldScope::Actors {
         namespace: "default".to_owned(),
         types: ["cat".to_owned()].into(),
@@ -142,7 +143,7 @@ fn only_the_current_run_of_a_restore_writes_what_it_holds() {
         } else {
             let refusal = PartitionResponse::Rejected(CommandRejection::Restoring);
             assert_eq!(
-                partition.apply_in_vain(&command).response,
+                partition.apply_expecting_no_change(&command).response,
                 refusal,
                 "{command:?}"
             );

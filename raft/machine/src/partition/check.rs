@@ -9,7 +9,7 @@ use crate::limits::{
     LimitExceeded, MAX_ACTOR_ID_BYTES, MAX_ACTOR_TYPE_BYTES, MAX_COMMAND_BYTES,
     MAX_DROP_DATA_BYTES, MAX_EVENT_BYTES, MAX_GROUP_BYTES, MAX_NAMESPACE_BYTES, MAX_OPS,
     MAX_PUBSUB_BYTES, MAX_REMINDER_DATA_BYTES, MAX_REMINDER_NAME_BYTES, MAX_STATE_KEY_BYTES,
-    MAX_STATE_VALUE_BYTES, MAX_TIME_TEXT_BYTES, MAX_TOPIC_BYTES, within,
+    MAX_STATE_VALUE_BYTES, MAX_TIME_TEXT_BYTES, MAX_TOPIC_BYTES, check_limit,
 };
 
 /// Checks a command before it is proposed.
@@ -34,16 +34,16 @@ pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
         .count();
     // The owner adds this operation to a command of a restore, which may be full.
     let uncounted = usize::from(ops.contains(&ActorOp::Key(KeyOp::ForgetAll)));
-    within(
+    check_limit(
         "number of operations",
         ops.len() - conditions - uncounted,
         MAX_OPS,
     )?;
-    within("number of conditions", conditions, MAX_OPS)?;
-    let mut total: usize = 0;
+    check_limit("number of conditions", conditions, MAX_OPS)?;
+    let mut total_bytes: usize = 0;
     for op in ops {
-        total = total.saturating_add(check_op(op)?);
-        within("transaction", total, MAX_COMMAND_BYTES)?;
+        total_bytes = total_bytes.saturating_add(check_op(op)?);
+        check_limit("transaction", total_bytes, MAX_COMMAND_BYTES)?;
     }
     Ok(())
 }
@@ -56,9 +56,9 @@ pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
 pub fn check_actor(actor: &ActorKey) -> Result<(), LimitExceeded> {
     let namespace =
         marked_namespace(&actor.namespace).unwrap_or(target_namespace(&actor.namespace));
-    within("namespace", namespace.len(), MAX_NAMESPACE_BYTES)?;
-    within("actor type", actor.actor_type.len(), MAX_ACTOR_TYPE_BYTES)?;
-    within("actor id", actor.actor_id.len(), MAX_ACTOR_ID_BYTES)
+    check_limit("namespace", namespace.len(), MAX_NAMESPACE_BYTES)?;
+    check_limit("actor type", actor.actor_type.len(), MAX_ACTOR_TYPE_BYTES)?;
+    check_limit("actor id", actor.actor_id.len(), MAX_ACTOR_ID_BYTES)
 }
 
 /// Checks one operation, and returns the bytes that it carries.
@@ -73,12 +73,12 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
             value,
             expires_at: _,
         } => {
-            within("state key", key.len(), MAX_STATE_KEY_BYTES)?;
-            within("state value", value.len(), MAX_STATE_VALUE_BYTES)?;
+            check_limit("state key", key.len(), MAX_STATE_KEY_BYTES)?;
+            check_limit("state value", value.len(), MAX_STATE_VALUE_BYTES)?;
             Ok(key.len() + value.len())
         }
         ActorOp::Delete { key } | ActorOp::Expect { key, revision: _ } => {
-            within("state key", key.len(), MAX_STATE_KEY_BYTES)?;
+            check_limit("state key", key.len(), MAX_STATE_KEY_BYTES)?;
             Ok(key.len())
         }
         ActorOp::PutReminder {
@@ -87,7 +87,7 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
             due: _,
             overwrite: _,
         } => {
-            within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
+            check_limit("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len() + check_spec(spec)?)
         }
         ActorOp::DeleteReminder { name }
@@ -98,7 +98,7 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
             next: _,
             skipped: _,
         } => {
-            within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
+            check_limit("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len())
         }
         ActorOp::ReminderDropped {
@@ -109,26 +109,26 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
             skipped: _,
             reason,
         } => {
-            within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
+            check_limit("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len() + reason.len())
         }
         ActorOp::ReminderDiscarded { name, due: _, data } => {
             let data = data.as_ref().map_or(0, |data| data.len());
-            within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
-            within("data of a dropped reminder", data, MAX_DROP_DATA_BYTES)?;
+            check_limit("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
+            check_limit("data of a dropped reminder", data, MAX_DROP_DATA_BYTES)?;
             Ok(name.len() + data)
         }
         ActorOp::Intent { id: _, record } => Ok(record.as_ref().map_or(0, |record| record.len())),
         ActorOp::DeleteActor | ActorOp::Key(KeyOp::ForgetAll) => Ok(0),
         ActorOp::Key(KeyOp::Use {
             key,
-            answer,
+            response,
             max_keys: _,
         }) => {
-            within("idempotency key", key.id.len(), MAX_STATE_KEY_BYTES)?;
+            check_limit("idempotency key", key.id.len(), MAX_STATE_KEY_BYTES)?;
             Ok(key.id.len()
                 + key.fingerprint.len()
-                + answer.as_ref().map_or(0, |answer| answer.len()))
+                + response.as_ref().map_or(0, |response| response.len()))
         }
         ActorOp::Topic { shard, op } => Ok(check_shard(shard)? + check_topic_op(op)?),
     }
@@ -136,13 +136,13 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
 
 fn check_shard(shard: &ShardKey) -> Result<usize, LimitExceeded> {
     let topic = &shard.topic;
-    within("namespace", topic.namespace.len(), MAX_NAMESPACE_BYTES)?;
-    within(
+    check_limit("namespace", topic.namespace.len(), MAX_NAMESPACE_BYTES)?;
+    check_limit(
         "name of the pub/sub component",
         topic.pubsub.len(),
         MAX_PUBSUB_BYTES,
     )?;
-    within("topic name", topic.name.len(), MAX_TOPIC_BYTES)?;
+    check_limit("topic name", topic.name.len(), MAX_TOPIC_BYTES)?;
     Ok(topic.namespace.len() + topic.pubsub.len() + topic.name.len())
 }
 
@@ -152,7 +152,7 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
         TopicOp::Publish { events, limit: _ } => {
             events
                 .iter()
-                .try_for_each(|event| within("event", event.size(), MAX_EVENT_BYTES))?;
+                .try_for_each(|event| check_limit("event", event.size(), MAX_EVENT_BYTES))?;
             ("", events.iter().map(|event| event.size()).sum::<usize>())
         }
         TopicOp::Retain { .. } | TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
@@ -167,7 +167,7 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
         TopicOp::ShareStart { topic, group, .. } => (group.as_str(), topic.len()),
         TopicOp::Park { group, reason, .. } => (group.as_str(), reason.len()),
         TopicOp::Register { topic, group, .. } | TopicOp::Unregister { topic, group } => {
-            within("topic name", topic.len(), MAX_TOPIC_BYTES)?;
+            check_limit("topic name", topic.len(), MAX_TOPIC_BYTES)?;
             (group.as_str(), topic.len())
         }
         TopicOp::Join { group, .. }
@@ -180,20 +180,20 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
         | TopicOp::Discard { group, .. }
         | TopicOp::Seen { group, .. } => (group.as_str(), 0),
     };
-    within("name of the consumer group", group.len(), MAX_GROUP_BYTES)?;
+    check_limit("name of the consumer group", group.len(), MAX_GROUP_BYTES)?;
     Ok(group.len() + bytes)
 }
 
 fn check_spec(spec: &ReminderSpec) -> Result<usize, LimitExceeded> {
     let data = spec.data.as_ref().map_or(0, |data| data.len());
-    within("reminder data", data, MAX_REMINDER_DATA_BYTES)?;
-    within(
+    check_limit("reminder data", data, MAX_REMINDER_DATA_BYTES)?;
+    check_limit(
         "reminder due time",
         spec.due_time.len(),
         MAX_TIME_TEXT_BYTES,
     )?;
-    within("reminder period", spec.period.len(), MAX_TIME_TEXT_BYTES)?;
-    within("reminder ttl", spec.ttl.len(), MAX_TIME_TEXT_BYTES)?;
+    check_limit("reminder period", spec.period.len(), MAX_TIME_TEXT_BYTES)?;
+    check_limit("reminder ttl", spec.ttl.len(), MAX_TIME_TEXT_BYTES)?;
     Ok(data + spec.due_time.len() + spec.period.len() + spec.ttl.len())
 }
 

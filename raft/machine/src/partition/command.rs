@@ -1,4 +1,4 @@
-//! The commands in a partition's log, and the answers to them.
+//! The commands in a partition's log, and the responses to them.
 //!
 //! A command has everything that it needs: the time at which it was made, the epoch that it belongs
 //! to, and absolute times instead of lengths. The rules are in [`apply`](super::apply()) and in the
@@ -24,23 +24,23 @@ pub enum PartitionCommand {
     Actor(ActorCommand),
     /// Shows that the log accepts entries; changes nothing.
     Noop {
-        /// Any other epoch than the current one gets the answer `Fenced`.
+        /// Any other epoch than the current one gets the response `Fenced`.
         epoch: Epoch,
     },
     /// Changes of many actors, from a restore or an import; or of one actor and its companions.
     Batch(BatchCommand),
-    /// Halves the partition. The answer is `Done`, also for a repeat.
+    /// Halves the partition. The response is `Done`, also for a repeat.
     Split(SplitCommand),
 }
 
-/// Many [`ActorCommand`]s in one entry. Each takes effect or is rejected by itself. The answer is
+/// Many [`ActorCommand`]s in one entry. Each takes effect or is rejected by itself. The response is
 /// `Done` if all have taken effect, else that of the first one that has not.
 ///
-/// The command of a [companion](callboard_types::companion_place) is skipped after that of its
+/// The command of a [companion](callboard_types::companion_storage_key) is skipped after that of its
 /// primary was rejected.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BatchCommand {
-    /// Any other epoch than the current one gets the answer `Fenced`.
+    /// Any other epoch than the current one gets the response `Fenced`.
     pub epoch: Epoch,
     /// Values that this entry and all later ones write have at least this revision. 0 changes
     /// nothing.
@@ -72,12 +72,12 @@ pub struct ClaimCommand {
 /// One transaction on the rows of one actor.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ActorCommand {
-    /// The epoch of the proposer. Any other epoch than the current one gets the answer `Fenced`.
+    /// The epoch of the proposer. Any other epoch than the current one gets the response `Fenced`.
     pub epoch: Epoch,
     /// All operations are on the rows of this actor, except those that name a shard.
     pub actor: ActorKey,
     /// The activation and write number that this command belongs to. A repeat of the last write
-    /// gets its first answer again. `None`: the owner's own commands (results of reminders, admin),
+    /// gets its first response again. `None`: the owner's own commands (results of reminders, admin),
     /// which are not repeated without a check.
     pub write: Option<(Activation, WriteNumber)>,
     /// Wall clock of the proposer, by which relative times were made absolute.
@@ -203,19 +203,19 @@ impl ActorOp {
 
     /// About how many bytes of an app's data the operation brings. 0: a full disk takes it.
     pub fn added_bytes(&self) -> u64 {
-        const ROW: usize = 64;
+        const ROW_OVERHEAD: usize = 64;
         let bytes = if let Self::Upsert { key, value, .. } = self {
-            ROW + key.len() + value.len()
+            ROW_OVERHEAD + key.len() + value.len()
         } else if let Self::PutReminder { name, spec, .. } = self {
-            ROW + name.len() + spec.data.as_ref().map_or(0, Bytes::len)
+            ROW_OVERHEAD + name.len() + spec.data.as_ref().map_or(0, Bytes::len)
         } else if let Self::Topic {
             op: TopicOp::Publish { events, .. },
             ..
         } = self
         {
             events.iter().map(|event| event.size()).sum()
-        } else if let Self::Key(KeyOp::Use { key, answer, .. }) = self {
-            ROW + key.id.len() + answer.as_ref().map_or(0, |answer| answer.len())
+        } else if let Self::Key(KeyOp::Use { key, response, .. }) = self {
+            ROW_OVERHEAD + key.id.len() + response.as_ref().map_or(0, |response| response.len())
         } else {
             0
         };
@@ -223,10 +223,10 @@ impl ActorOp {
     }
 }
 
-/// The answer to a proposal after its entry has been applied.
+/// The response to a proposal after its entry has been applied.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionResponse {
-    /// The answer to a `Claim`: the epoch that it began.
+    /// The response to a `Claim`: the epoch that it began.
     Claimed {
         /// The epoch before it, plus one.
         epoch: Epoch,
@@ -260,7 +260,7 @@ pub enum CommandRejection {
         last: u64,
     },
     /// The key has another visible value than the command expects.
-    #[error("{}", found(key, *revision))]
+    #[error("{}", describe_revision(key, *revision))]
     Unexpected {
         /// The key of the first `Expect` that does not hold.
         key: String,
@@ -281,7 +281,7 @@ pub enum CommandRejection {
     Key(KeyRefusal),
 }
 
-fn found(key: &str, revision: Option<u64>) -> String {
+fn describe_revision(key: &str, revision: Option<u64>) -> String {
     match revision {
         Some(revision) => format!("key {key} is at {revision}"),
         None => format!("there is nothing under key {key}"),
@@ -324,7 +324,7 @@ pub enum PartitionEffect {
         by_micros: u64,
     },
     /// A shard has another head or other groups, or a restore has written it. Acknowledgements and
-    /// attempts have no effect. For `ShardKey::of_groups`: a group was registered or forgotten.
+    /// attempts have no effect. For `ShardKey::for_groups`: a group was registered or forgotten.
     ShardChanged {
         /// The shard.
         shard: ShardKey,

@@ -26,7 +26,7 @@ use callboard_types::{ActorKey, Timestamp};
 
 use super::command::{ActorCommand, ActorOp, CommandRejection, PartitionEffect};
 use super::key_draft::KeyDraft;
-use super::row::{DroppedFiring, IntentId, ReminderSpec, StateValue, StoredReminder, visible};
+use super::row::{DroppedFiring, IntentId, ReminderSpec, StateValue, StoredReminder, is_visible};
 use super::table::PartitionRows;
 use super::topic_draft::{TopicDraft, restored_shard};
 use crate::limits;
@@ -43,7 +43,7 @@ pub(super) struct CommandDraft<'a, T> {
 #[derive(Default)]
 pub(super) struct CommandWrites {
     /// The actor was deleted: its state and last write are deleted first, then `state` is written.
-    wipe: bool,
+    deletes_actor: bool,
     /// By key; `None`: deleted.
     state: BTreeMap<String, Option<StateValue>>,
     reminders: BTreeMap<String, ReminderChange>,
@@ -73,7 +73,7 @@ struct ReportedOccurrence<'a> {
 
 impl<'a, T: PartitionRows> CommandDraft<'a, T> {
     /// Takes all operations of the command, or none.
-    pub(super) fn of(
+    pub(super) fn prepare(
         tables: &'a T,
         index: u64,
         command: &'a ActorCommand,
@@ -91,14 +91,14 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         };
         for (position, op) in command.ops.iter().enumerate() {
             let position = u32::try_from(position).unwrap_or(u32::MAX);
-            if let Err(rejection) = draft.take(position, op)? {
+            if let Err(rejection) = draft.stage(position, op)? {
                 return Ok(Err(rejection));
             }
         }
         Ok(Ok(draft.changes))
     }
 
-    fn take(
+    fn stage(
         &mut self,
         position: u32,
         op: &ActorOp,
@@ -149,14 +149,14 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 skipped,
             } => {
                 let (reminder_version, number) = (*reminder_version, *occurrence);
-                let of = ReportedOccurrence {
+                let reported = ReportedOccurrence {
                     name,
                     reminder_version,
                     number,
                     next: *next,
                     skipped: *skipped,
                 };
-                self.occurrence_fired(position, &of)?;
+                self.record_fired(position, &reported)?;
             }
             ActorOp::ReminderDropped {
                 name,
@@ -167,14 +167,14 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 reason,
             } => {
                 let (reminder_version, number) = (*reminder_version, *occurrence);
-                let of = ReportedOccurrence {
+                let reported = ReportedOccurrence {
                     name,
                     reminder_version,
                     number,
                     next: *next,
                     skipped: *skipped,
                 };
-                self.occurrence_dropped(position, &of, reason)?;
+                self.record_dropped(position, &reported, reason)?;
             }
             ActorOp::ReminderDiscarded { name, due, data } => {
                 let firing = DroppedFiring {
@@ -193,7 +193,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
             }
             ActorOp::Intent { id, record } => self.changes.intents.push((*id, record.clone())),
             ActorOp::Key(op) => {
-                let verdict = self.changes.keys.take(
+                let verdict = self.changes.keys.stage(
                     self.tables,
                     &self.command.actor,
                     self.command.now,
@@ -206,7 +206,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 let verdict = self
                     .changes
                     .topics
-                    .take(self.tables, self.command, shard, op)?;
+                    .stage(self.tables, self.command, shard, op)?;
                 return Ok(verdict.map_err(CommandRejection::Topic));
             }
         }
@@ -218,12 +218,12 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
     fn revision(&self, key: &str) -> Result<Option<u64>, T::Error> {
         let value = match self.changes.state.get(key) {
             Some(changed) => changed.clone(),
-            None if self.changes.wipe => None,
+            None if self.changes.deletes_actor => None,
             None => self.tables.state(&self.command.actor, key)?,
         };
         let clock = self.command.now.max(self.tables.clock()?);
         Ok(value
-            .filter(|value| visible(value, clock))
+            .filter(|value| is_visible(value, clock))
             .map(|value| value.revision))
     }
 
@@ -255,26 +255,32 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         Ok(Ok(()))
     }
 
-    fn occurrence_fired(
+    fn record_fired(
         &mut self,
         position: u32,
-        of: &ReportedOccurrence<'_>,
+        reported: &ReportedOccurrence<'_>,
     ) -> Result<(), T::Error> {
-        let change = self.touch(position, of.name)?;
-        if let Some(reminder) = change.after.take_if(|reminder| of.is_pending_in(reminder)) {
-            change.after = of.advance(reminder);
+        let change = self.touch(position, reported.name)?;
+        if let Some(reminder) = change
+            .after
+            .take_if(|reminder| reported.is_pending_in(reminder))
+        {
+            change.after = reported.advance(reminder);
         }
         Ok(())
     }
 
-    fn occurrence_dropped(
+    fn record_dropped(
         &mut self,
         position: u32,
-        of: &ReportedOccurrence<'_>,
+        reported: &ReportedOccurrence<'_>,
         reason: &str,
     ) -> Result<(), T::Error> {
-        let change = self.touch(position, of.name)?;
-        let Some(mut reminder) = change.after.take_if(|reminder| of.is_pending_in(reminder)) else {
+        let change = self.touch(position, reported.name)?;
+        let Some(mut reminder) = change
+            .after
+            .take_if(|reminder| reported.is_pending_in(reminder))
+        else {
             return Ok(());
         };
         let (due, occurrence, data) = (
@@ -283,15 +289,15 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
             reminder.spec.data.clone().unwrap_or_default(),
         );
         reminder.dropped = reminder.dropped.saturating_add(1);
-        change.after = of.advance(reminder);
+        change.after = reported.advance(reminder);
         let firing = DroppedFiring {
             actor: self.command.actor.clone(),
-            name: of.name.to_owned(),
-            reminder_version: of.reminder_version,
+            name: reported.name.to_owned(),
+            reminder_version: reported.reminder_version,
             occurrence,
             due,
             dropped_at: self.command.now,
-            reason: limits::cut(reason, limits::MAX_DROP_REASON_BYTES).to_owned(),
+            reason: limits::truncate(reason, limits::MAX_DROP_REASON_BYTES).to_owned(),
             data: (data.len() <= limits::MAX_DROP_DATA_BYTES).then_some(data),
         };
         self.changes.dropped.push((position, firing));
@@ -300,7 +306,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
 
     /// Records of dropped firings stay: they belong to the partition and not to the actor.
     fn delete_actor(&mut self, position: u32) -> Result<(), T::Error> {
-        self.changes.wipe = true;
+        self.changes.deletes_actor = true;
         self.changes.state.clear();
         for (name, reminder) in self.tables.reminders(&self.command.actor)? {
             let untouched = || ReminderChange {
@@ -363,13 +369,14 @@ impl CommandWrites {
         index: u64,
         actor: &ActorKey,
     ) -> Result<Vec<PartitionEffect>, T::Error> {
-        if self.wipe {
+        if self.deletes_actor {
             tables.delete_all_state(actor)?;
             tables.delete_last_write(actor)?;
         }
-        let mut restored = None;
+        let mut restore_effect = None;
         for (key, value) in self.state {
-            restored = restored.or_else(|| restored_shard(actor, &key, &value.as_ref()?.value));
+            restore_effect =
+                restore_effect.or_else(|| restored_shard(actor, &key, &value.as_ref()?.value));
             match value {
                 Some(value) => tables.put_state(actor, &key, value)?,
                 None => tables.delete_state(actor, &key)?,
@@ -383,7 +390,7 @@ impl CommandWrites {
             tables.set_intent(id, record)?;
         }
         let mut effects = write_reminders(tables, actor, self.reminders)?;
-        effects.extend(restored);
+        effects.extend(restore_effect);
         self.topics.write(tables, actor, &mut effects)?;
         Ok(effects)
     }

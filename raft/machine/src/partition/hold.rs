@@ -51,8 +51,8 @@ impl RestoreHold {
                 types,
                 ids,
             } => {
-                let [of_actor, actor_type, actor_id] = actor.primary();
-                namespace.as_str() == target_namespace(of_actor)
+                let [actor_namespace, actor_type, actor_id] = actor.primary();
+                namespace.as_str() == target_namespace(actor_namespace)
                     && types.contains(actor_type)
                     && (ids.is_empty() || ids.contains(actor_id))
             }
@@ -104,7 +104,7 @@ impl RestoreHold {
 
 #[cfg(test)]
 mod tests {
-    use callboard_types::{companion_place, keys_place};
+    use callboard_types::{companion_storage_key, idempotency_storage_key};
 
     use super::super::idempotency::{IdempotencyKey, KeyOp};
     use super::super::samples::cat;
@@ -120,11 +120,11 @@ mod tests {
         };
         let hold = RestoreHold { run: 5, scope };
         assert_eq!(
-            [Some(5), None].map(|run| hold.admits(run, &keys_place(&cat()))),
+            [Some(5), None].map(|run| hold.admits(run, &idempotency_storage_key(&cat()))),
             [true, false]
         );
         assert_eq!(
-            [Some(5), None].map(|run| hold.admits(run, &companion_place(&cat(), "g", ""))),
+            [Some(5), None].map(|run| hold.admits(run, &companion_storage_key(&cat(), "g", ""))),
             [true, false]
         );
         let key = Box::new(IdempotencyKey {
@@ -136,7 +136,7 @@ mod tests {
             &cat(),
             &[ActorOp::Key(KeyOp::Use {
                 key,
-                answer: None,
+                response: None,
                 max_keys: 1
             })]
         ));

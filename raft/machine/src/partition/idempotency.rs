@@ -1,6 +1,6 @@
 //! Idempotency keys: a command that uses a key takes effect at most once while the key lasts.
 //!
-//! Each used key is a row under the `keys_place` of the command's actor or shard, and expires at
+//! Each used key is a row under the `idempotency_storage_key` of the command's actor or shard, and expires at
 //! the end of its window. One more row counts the keys.
 //!
 //! # Invariants
@@ -44,8 +44,8 @@ pub enum KeyOp {
     Use {
         /// The key of the request.
         key: Box<IdempotencyKey>,
-        /// See [`UsedKey::answer`].
-        answer: Option<Bytes>,
+        /// See [`UsedKey::response`].
+        response: Option<Bytes>,
         /// The proposer names the limit, so that all replicas apply the same one.
         max_keys: u64,
     },
@@ -81,7 +81,7 @@ impl KeyRefusal {
     pub fn from_number(number: u64) -> Option<Self> {
         [Self::Repeated, Self::Reused, Self::Full, Self::Reentrant]
             .into_iter()
-            .find(|one| *one as u64 == number)
+            .find(|refusal| *refusal as u64 == number)
     }
 }
 
@@ -92,16 +92,16 @@ pub struct UsedKey {
     pub fingerprint: String,
     /// What a repetition gets. The machine does not interpret it. `None`: there was none, or it was
     /// too large.
-    pub answer: Option<Bytes>,
+    pub response: Option<Bytes>,
 }
 
 impl UsedKey {
     /// Decodes the row. A damaged one matches no request, so its key stays in use.
-    pub fn of(row: &StateValue) -> Self {
+    pub fn decode(row: &StateValue) -> Self {
         TopicRow::from_row(&row.value)
-            .map(|(fingerprint, answer)| Self {
+            .map(|(fingerprint, response)| Self {
                 fingerprint,
-                answer,
+                response,
             })
             .unwrap_or_default()
     }
@@ -120,7 +120,7 @@ pub struct KeyUsage(BTreeMap<Timestamp, (u64, u64)>);
 
 impl KeyUsage {
     /// Decodes the row [`USAGE_KEY`], without the periods that have ended by `now`.
-    pub fn of(row: Option<&StateValue>, now: Timestamp) -> Self {
+    pub fn decode(row: Option<&StateValue>, now: Timestamp) -> Self {
         let periods = row.and_then(|row| Vec::<(Timestamp, (u64, u64))>::from_row(&row.value));
         Self(
             periods
@@ -138,20 +138,20 @@ impl KeyUsage {
             .fold(0, |sum, (keys, _)| sum.saturating_add(*keys))
     }
 
-    /// The bytes of their answers.
+    /// The bytes of their responses.
     pub fn bytes(&self) -> u64 {
         self.0
             .values()
             .fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
-    pub(super) fn add(&mut self, expires_at: Timestamp, window_micros: u64, answer_bytes: u64) {
+    pub(super) fn add(&mut self, expires_at: Timestamp, window_micros: u64, response_bytes: u64) {
         // With powers of two, nodes that have different windows share most ends of periods.
         let period = (window_micros / PERIODS).next_power_of_two();
         let end = Timestamp::from_micros(expires_at.as_micros() | (period - 1).cast_signed());
         let (keys, bytes) = self.0.entry(end).or_default();
         *keys = keys.saturating_add(1);
-        *bytes = bytes.saturating_add(answer_bytes);
+        *bytes = bytes.saturating_add(response_bytes);
     }
 
     /// The row expires with its last period.

@@ -1,9 +1,9 @@
 //! Commands that use an idempotency key.
 
-use callboard_types::{Timestamp, keys_place};
+use callboard_types::{Timestamp, idempotency_storage_key};
 
 use super::idempotency::{IdempotencyKey, KeyOp, KeyRefusal, KeyUsage, USAGE_KEY};
-use super::samples::{SamplePartition, at, cat, expect, owners, upsert};
+use super::samples::{SamplePartition, cat, expect, owner_command, upsert, with_time};
 use super::{
     ActorOp, CommandRejection, PartitionCommand, PartitionResponse, PartitionRows, StateValue,
 };
@@ -18,16 +18,16 @@ fn use_key(id: &str, fingerprint: &str, max_keys: u64) -> ActorOp {
     };
     ActorOp::Key(KeyOp::Use {
         key: Box::new(key),
-        answer: Some("purr".into()),
+        response: Some("purr".into()),
         max_keys,
     })
 }
 
 /// A write with a key, for an actor that may have two keys.
 fn keyed(now: i64, id: &str, fingerprint: &str) -> PartitionCommand {
-    at(
+    with_time(
         now,
-        owners(1, vec![upsert("food", "fish"), use_key(id, fingerprint, 2)]),
+        owner_command(1, vec![upsert("food", "fish"), use_key(id, fingerprint, 2)]),
     )
 }
 
@@ -36,7 +36,9 @@ fn refused(refusal: KeyRefusal) -> PartitionResponse {
 }
 
 fn row(partition: &SamplePartition, key: &str) -> StateValue {
-    let Ok(row) = partition.tables.state(&keys_place(&cat()), key);
+    let Ok(row) = partition
+        .tables
+        .state(&idempotency_storage_key(&cat()), key);
     row.expect("a row")
 }
 
@@ -62,7 +64,7 @@ fn a_key_is_used_once_within_its_window_and_a_limit_forgets_none() {
                 "{id} at {now}"
             ),
             Some(refusal) => assert_eq!(
-                partition.apply_in_vain(&command).response,
+                partition.apply_expecting_no_change(&command).response,
                 refused(refusal),
                 "{id} at {now}"
             ),
@@ -73,13 +75,13 @@ fn a_key_is_used_once_within_its_window_and_a_limit_forgets_none() {
 #[test]
 fn a_rejected_command_uses_no_key() {
     let mut partition = SamplePartition::claimed(1);
-    partition.apply_in_vain(&owners(
+    partition.apply_expecting_no_change(&owner_command(
         1,
         vec![use_key("a", "x", 2), expect("food", Some(7))],
     ));
-    let twice = owners(1, vec![use_key("a", "x", 2), use_key("a", "x", 2)]);
+    let twice = owner_command(1, vec![use_key("a", "x", 2), use_key("a", "x", 2)]);
     assert_eq!(
-        partition.apply_in_vain(&twice).response,
+        partition.apply_expecting_no_change(&twice).response,
         refused(KeyRefusal::Repeated)
     );
 }
@@ -91,7 +93,9 @@ fn the_state_of_an_actor_does_not_reach_its_keys_and_only_a_restore_forgets_them
     assert_eq!(partition.value("a"), None);
     partition.run(vec![ActorOp::DeleteActor, upsert("a", "forged")]);
     assert_eq!(
-        partition.apply_in_vain(&keyed(0, "a", "x")).response,
+        partition
+            .apply_expecting_no_change(&keyed(0, "a", "x"))
+            .response,
         refused(KeyRefusal::Repeated)
     );
     partition.run(vec![ActorOp::Key(KeyOp::ForgetAll)]);
@@ -105,12 +109,12 @@ fn the_state_of_an_actor_does_not_reach_its_keys_and_only_a_restore_forgets_them
 fn the_usage_stays_small_and_counts_every_key_that_lasts() {
     let mut partition = SamplePartition::claimed(1);
     for now in 0..3 * WINDOW {
-        partition.apply(&at(
+        partition.apply(&with_time(
             now,
-            owners(1, vec![use_key(&now.to_string(), "x", u64::MAX)]),
+            owner_command(1, vec![use_key(&now.to_string(), "x", u64::MAX)]),
         ));
         let row = row(&partition, USAGE_KEY);
-        let usage = KeyUsage::of(Some(&row), Timestamp(now));
+        let usage = KeyUsage::decode(Some(&row), Timestamp(now));
         let lasting = (now + 1).min(WINDOW) as u64;
         assert!(
             (lasting..=lasting + lasting / 8).contains(&usage.keys()),

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_types::{ActorKey, Timestamp, keys_place};
+use callboard_types::{ActorKey, Timestamp, idempotency_storage_key};
 
 use super::idempotency::{KeyOp, KeyRefusal, KeyUsage, USAGE_KEY, UsedKey};
-use super::row::{StateValue, visible};
+use super::row::{StateValue, is_visible};
 use super::table::PartitionRows;
 use super::topic::TopicRow;
 
@@ -22,7 +22,7 @@ pub(super) struct KeyDraft {
 
 impl KeyDraft {
     /// The rule "a key is used once". `target` and `now` are the actor and the time of the command.
-    pub(super) fn take<T: PartitionRows>(
+    pub(super) fn stage<T: PartitionRows>(
         &mut self,
         tables: &T,
         target: &ActorKey,
@@ -31,7 +31,7 @@ impl KeyDraft {
     ) -> Result<Result<(), KeyRefusal>, T::Error> {
         let KeyOp::Use {
             key,
-            answer,
+            response,
             max_keys,
         } = op
         else {
@@ -41,20 +41,20 @@ impl KeyDraft {
             };
             return Ok(Ok(()));
         };
-        let place = keys_place(target);
+        let keys_actor = idempotency_storage_key(target);
         let clock = now.max(tables.clock()?);
         if let Some(row) = self
-            .row(tables, &place, &key.id)?
-            .filter(|row| visible(row, clock))
+            .row(tables, &keys_actor, &key.id)?
+            .filter(|row| is_visible(row, clock))
         {
-            let is_repeated = UsedKey::of(&row).is_repeated_by(key);
+            let is_repeated = UsedKey::decode(&row).is_repeated_by(key);
             return Ok(Err(if is_repeated {
                 KeyRefusal::Repeated
             } else {
                 KeyRefusal::Reused
             }));
         }
-        let mut usage = KeyUsage::of(self.row(tables, &place, USAGE_KEY)?.as_ref(), clock);
+        let mut usage = KeyUsage::decode(self.row(tables, &keys_actor, USAGE_KEY)?.as_ref(), clock);
         if usage.keys() >= *max_keys {
             return Ok(Err(KeyRefusal::Full));
         }
@@ -62,9 +62,9 @@ impl KeyDraft {
         usage.add(
             expires_at,
             key.window_micros,
-            answer.as_ref().map_or(0, Bytes::len) as u64,
+            response.as_ref().map_or(0, Bytes::len) as u64,
         );
-        let value = (key.fingerprint.clone(), answer.clone()).to_row();
+        let value = (key.fingerprint.clone(), response.clone()).to_row();
         self.rows.insert(
             key.id.clone(),
             StateValue {
@@ -80,13 +80,13 @@ impl KeyDraft {
     fn row<T: PartitionRows>(
         &self,
         tables: &T,
-        place: &ActorKey,
+        keys_actor: &ActorKey,
         key: &str,
     ) -> Result<Option<StateValue>, T::Error> {
         match self.rows.get(key) {
             Some(changed) => Ok(Some(changed.clone())),
             None if self.forgets_all => Ok(None),
-            None => tables.state(place, key),
+            None => tables.state(keys_actor, key),
         }
     }
 
@@ -97,11 +97,15 @@ impl KeyDraft {
         target: &ActorKey,
     ) -> Result<(), T::Error> {
         if self.forgets_all {
-            tables.delete_all_state(&keys_place(target))?;
+            tables.delete_all_state(&idempotency_storage_key(target))?;
         }
         for (key, row) in self.rows {
             let revision = index.saturating_add(tables.revision_offset());
-            tables.put_state(&keys_place(target), &key, StateValue { revision, ..row })?;
+            tables.put_state(
+                &idempotency_storage_key(target),
+                &key,
+                StateValue { revision, ..row },
+            )?;
         }
         Ok(())
     }

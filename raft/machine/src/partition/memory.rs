@@ -46,8 +46,9 @@ impl MemoryTables {
 
     /// Every reminder, by actor and name.
     pub fn reminder_rows(&self) -> impl Iterator<Item = (&ActorKey, &str, &StoredReminder)> {
-        self.reminders.iter().flat_map(|(actor, of)| {
-            of.iter()
+        self.reminders.iter().flat_map(|(actor, by_name)| {
+            by_name
+                .iter()
                 .map(move |(name, row)| (actor, name.as_str(), row))
         })
     }
@@ -179,13 +180,13 @@ impl PartitionRows for MemoryTables {
         Ok(self
             .reminders
             .get(actor)
-            .and_then(|of| of.get(name))
+            .and_then(|by_name| by_name.get(name))
             .cloned())
     }
 
     fn reminders(&self, actor: &ActorKey) -> Result<Vec<(String, StoredReminder)>, Infallible> {
         let rows = self.reminders.get(actor).into_iter().flatten();
-        let bare = |reminder: &StoredReminder| StoredReminder {
+        let without_data = |reminder: &StoredReminder| StoredReminder {
             spec: ReminderSpec {
                 data: None,
                 ..reminder.spec.clone()
@@ -193,7 +194,7 @@ impl PartitionRows for MemoryTables {
             ..*reminder
         };
         Ok(rows
-            .map(|(name, reminder)| (name.clone(), bare(reminder)))
+            .map(|(name, reminder)| (name.clone(), without_data(reminder)))
             .collect())
     }
 
@@ -267,9 +268,9 @@ fn remove_inner<V>(
     actor: &ActorKey,
     name: &str,
 ) -> Option<V> {
-    let of = rows.get_mut(actor)?;
-    let removed = of.remove(name);
-    if of.is_empty() {
+    let by_name = rows.get_mut(actor)?;
+    let removed = by_name.remove(name);
+    if by_name.is_empty() {
         rows.remove(actor);
     }
     removed

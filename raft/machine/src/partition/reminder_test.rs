@@ -27,7 +27,10 @@ fn gone(name: &str, reminder_version: u64) -> PartitionEffect {
 /// A partition with reminder `nap`, due at 5, and the reminder's version.
 fn with_nap() -> (SamplePartition, u64) {
     let mut partition = SamplePartition::claimed(1);
-    partition.apply(&at(3, owners(1, vec![put_reminder("nap", 5, false)])));
+    partition.apply(&with_time(
+        3,
+        owner_command(1, vec![put_reminder("nap", 5, false)]),
+    ));
     let reminder_version = partition.index;
     (partition, reminder_version)
 }
@@ -35,7 +38,10 @@ fn with_nap() -> (SamplePartition, u64) {
 #[test]
 fn a_created_reminder_waits_for_its_first_occurrence() {
     let mut partition = SamplePartition::claimed(1);
-    let outcome = partition.apply(&at(3, owners(1, vec![put_reminder("nap", 5, false)])));
+    let outcome = partition.apply(&with_time(
+        3,
+        owner_command(1, vec![put_reminder("nap", 5, false)]),
+    ));
     let expected = StoredReminder {
         spec: spec("1s"),
         reminder_version: partition.index,
@@ -53,7 +59,8 @@ fn a_created_reminder_waits_for_its_first_occurrence() {
 fn a_reminder_is_replaced_only_with_overwrite() {
     let (mut partition, reminder_version) = with_nap();
     partition.run(vec![dropped("nap", reminder_version, 1, Some(7))]);
-    let outcome = partition.apply_in_vain(&owners(1, vec![put_reminder("nap", 9, false)]));
+    let outcome =
+        partition.apply_expecting_no_change(&owner_command(1, vec![put_reminder("nap", 9, false)]));
     assert_eq!(
         outcome.response,
         PartitionResponse::Rejected(CommandRejection::ReminderExists {
@@ -109,16 +116,16 @@ fn deleting_an_absent_reminder_is_no_error_and_has_no_effect() {
     let mut partition = SamplePartition::claimed(1);
     assert_eq!(
         partition
-            .apply_in_vain(&owners(1, vec![delete_reminder("nap")]))
+            .apply_expecting_no_change(&owner_command(1, vec![delete_reminder("nap")]))
             .response,
         PartitionResponse::Done
     );
-    let both = owners(
+    let both = owner_command(
         1,
         vec![put_reminder("nap", 1, false), delete_reminder("nap")],
     );
     assert_eq!(
-        partition.apply_in_vain(&both).response,
+        partition.apply_expecting_no_change(&both).response,
         PartitionResponse::Done
     );
 }
@@ -165,7 +172,9 @@ fn an_outcome_of_another_version_or_occurrence_has_no_effect() {
             dropped(name, reminder_version, occurrence, Some(8)),
         ] {
             assert_eq!(
-                partition.apply_in_vain(&owners(1, vec![op])).response,
+                partition
+                    .apply_expecting_no_change(&owner_command(1, vec![op]))
+                    .response,
                 PartitionResponse::Done
             );
         }
@@ -179,8 +188,8 @@ fn a_reminder_registered_again_by_its_own_callback_is_not_ended_by_the_old_versi
     partition.apply(&write(1, 1, 1, vec![put_reminder("nap", 50, true)]));
     let again = partition.reminder("nap");
     assert!(again.is_some());
-    partition.apply_in_vain(&owners(1, vec![fired("nap", old, 1, None)]));
-    partition.apply_in_vain(&owners(1, vec![dropped("nap", old, 1, None)]));
+    partition.apply_expecting_no_change(&owner_command(1, vec![fired("nap", old, 1, None)]));
+    partition.apply_expecting_no_change(&owner_command(1, vec![dropped("nap", old, 1, None)]));
     assert_eq!(partition.reminder("nap"), again);
 }
 
@@ -188,7 +197,7 @@ fn a_reminder_registered_again_by_its_own_callback_is_not_ended_by_the_old_versi
 fn a_reminder_deleted_by_its_own_callback_stays_deleted() {
     let (mut partition, reminder_version) = with_nap();
     partition.apply(&write(1, 1, 1, vec![delete_reminder("nap")]));
-    partition.apply_in_vain(&owners(
+    partition.apply_expecting_no_change(&owner_command(
         1,
         vec![fired("nap", reminder_version, 1, Some(50))],
     ));
@@ -198,9 +207,9 @@ fn a_reminder_deleted_by_its_own_callback_stays_deleted() {
 #[test]
 fn a_dropped_occurrence_is_counted_and_kept() {
     let (mut partition, reminder_version) = with_nap();
-    let outcome = partition.apply(&at(
+    let outcome = partition.apply(&with_time(
         8,
-        owners(1, vec![dropped("nap", reminder_version, 1, Some(6))]),
+        owner_command(1, vec![dropped("nap", reminder_version, 1, Some(6))]),
     ));
     let Some(moved) = partition.reminder("nap") else {
         panic!("lost")
@@ -210,9 +219,9 @@ fn a_dropped_occurrence_is_counted_and_kept() {
         (2, Timestamp(6), 1)
     );
     assert_eq!(outcome.effects, [set("nap", moved)]);
-    let outcome = partition.apply(&at(
+    let outcome = partition.apply(&with_time(
         9,
-        owners(1, vec![dropped("nap", reminder_version, 2, None)]),
+        owner_command(1, vec![dropped("nap", reminder_version, 2, None)]),
     ));
     assert_eq!(outcome.effects, [gone("nap", reminder_version)]);
     let firing = |occurrence, due, dropped_at| DroppedFiring {

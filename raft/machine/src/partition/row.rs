@@ -17,7 +17,7 @@ pub struct StateValue {
 
 /// Whether a read may return `value`. `clock` is the reader's, but never below the partition's
 /// stored one, so that an expired value stays expired.
-pub fn visible(value: &StateValue, clock: Timestamp) -> bool {
+pub fn is_visible(value: &StateValue, clock: Timestamp) -> bool {
     value.expires_at.is_none_or(|end| clock < end)
 }
 
@@ -122,9 +122,9 @@ mod tests {
             expires_at,
             revision: 1,
         };
-        assert!(visible(&value(None), Timestamp::MAX));
-        assert!(visible(&value(Some(Timestamp(10))), Timestamp(9)));
-        assert!(!visible(&value(Some(Timestamp(10))), Timestamp(10)));
-        assert!(!visible(&value(Some(Timestamp(10))), Timestamp(11)));
+        assert!(is_visible(&value(None), Timestamp::MAX));
+        assert!(is_visible(&value(Some(Timestamp(10))), Timestamp(9)));
+        assert!(!is_visible(&value(Some(Timestamp(10))), Timestamp(10)));
+        assert!(!is_visible(&value(Some(Timestamp(10))), Timestamp(11)));
     }
 }

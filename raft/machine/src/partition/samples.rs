@@ -43,7 +43,7 @@ impl SamplePartition {
     }
 
     /// Applies a command that must not change any row.
-    pub(super) fn apply_in_vain(&mut self, command: &PartitionCommand) -> ApplyOutcome {
+    pub(super) fn apply_expecting_no_change(&mut self, command: &PartitionCommand) -> ApplyOutcome {
         let before = self.tables.clone();
         let outcome = self.apply(command);
         assert_eq!(self.tables, before, "{command:?} wrote");
@@ -53,7 +53,7 @@ impl SamplePartition {
 
     /// Applies operations of the owner at epoch 1.
     pub(super) fn run(&mut self, ops: Vec<ActorOp>) -> ApplyOutcome {
-        self.apply(&owners(1, ops))
+        self.apply(&owner_command(1, ops))
     }
 
     pub(super) fn value(&self, key: &str) -> Option<Bytes> {
@@ -87,7 +87,7 @@ pub(super) fn claim(nonce: u64, now: i64) -> PartitionCommand {
 }
 
 /// The owner's own command, without a write number.
-pub(super) fn owners(epoch: u64, ops: Vec<ActorOp>) -> PartitionCommand {
+pub(super) fn owner_command(epoch: u64, ops: Vec<ActorOp>) -> PartitionCommand {
     PartitionCommand::Actor(ActorCommand {
         epoch: Epoch(epoch),
         actor: cat(),
@@ -114,7 +114,7 @@ pub(super) fn write(
     })
 }
 
-pub(super) fn at(now: i64, command: PartitionCommand) -> PartitionCommand {
+pub(super) fn with_time(now: i64, command: PartitionCommand) -> PartitionCommand {
     match command {
         PartitionCommand::Actor(command) => PartitionCommand::Actor(ActorCommand {
             now: Timestamp(now),

@@ -15,7 +15,7 @@ use super::hold::RestoreHold;
 use super::lineage::PartitionLineage;
 use super::row::{DroppedFiring, IntentId, PartitionOwnership, StateValue, StoredReminder};
 
-/// The last write of an actor, so that a repeat gets the same answer. Its response is always `Done`
+/// The last write of an actor, so that a repeat gets the same response. Its response is always `Done`
 /// or `Rejected`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LastWrite {

@@ -1,7 +1,7 @@
 //! The shards of topics: events, the cursors of consumer groups, attempts and parked events.
 //!
 //! A shard is a sequence of events with positions from its own counter, so it can be restored into
-//! any partition. Its rows are state rows under `ShardKey::place`. The owner of the partition
+//! any partition. Its rows are state rows under `ShardKey::storage_key`. The owner of the partition
 //! decides what to deliver and when; this module only keeps what must survive a crash.
 //!
 //! # Invariants
@@ -38,7 +38,7 @@ pub use history::{ActorBinding, DeadLetterRecord, GroupHistory, GroupReplay, Sto
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
     EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY,
-    JOINED_KEY, MARK_LIFE, ParkedRecord, ShardHead, ShardProgress, StoredEvent, batch_end,
-    event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+    JOINED_KEY, MARK_TTL, ParkedRecord, ShardHead, ShardProgress, StoredEvent, batch_end,
+    candidate_event_keys, event_key, mark_key, parked_key, parked_keys, progress_key,
 };
 pub use terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};

@@ -18,26 +18,26 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_types::{ActorKey, ShardKey, Timestamp, marks_place};
+use callboard_types::{ActorKey, ShardKey, Timestamp, marks_storage_key};
 
 use super::command::{ActorCommand, PartitionEffect};
-use super::row::{StateValue, visible};
+use super::row::{StateValue, is_visible};
 use super::table::PartitionRows;
 use super::topic::{
     BacklogLimit, BacklogOverflow, CursorTerms, EventBatch, EventRecord, EventStamp,
     FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, GroupTerms, HEAD_KEY, JOINED_KEY,
-    MARK_LIFE, ParkedRecord, ShardHead, StoredEvent, TopicOp, TopicRejection, TopicRow, batch_end,
-    event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+    MARK_TTL, ParkedRecord, ShardHead, StoredEvent, TopicOp, TopicRejection, TopicRow, batch_end,
+    candidate_event_keys, event_key, mark_key, parked_key, parked_keys, progress_key,
 };
 use crate::limits;
 use crate::limits::MAX_GROUPS;
 
 /// A full shard removes one in this many of its retained events beyond its need, so that few
 /// publishes must delete.
-const SPARE_ROOM: u64 = 16;
+const EXTRA_EVICTION_DIVISOR: u64 = 16;
 /// Retained events leave one in this many parts of the limit free. A new group or a seek makes them
 /// wait again, and publishers need room until that group has caught up.
-const CATCH_UP_ROOM: u64 = 8;
+const CATCH_UP_RESERVE_DIVISOR: u64 = 8;
 
 /// Whether an operation is accepted, or the error of the disk.
 type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Error>;
@@ -56,7 +56,7 @@ pub(crate) struct TopicDraft {
 
 /// The changes of one shard.
 struct ShardWrites {
-    place: ActorKey,
+    storage_key: ActorKey,
     /// As the table has it. `None`: the shard does not exist.
     stored_head: Option<ShardHead>,
     head: ShardHead,
@@ -68,7 +68,7 @@ struct ShardWrites {
     /// operations.
     groups: BTreeMap<String, GroupProgress>,
     /// A group was added, moved or removed.
-    has_other_groups: bool,
+    groups_changed: bool,
 }
 
 /// One shard while an operation changes it.
@@ -88,7 +88,7 @@ impl TopicDraft {
     }
 
     /// Takes one operation of the command. After a rejection the draft must be dropped.
-    pub(crate) fn take<T: PartitionRows>(
+    pub(crate) fn stage<T: PartitionRows>(
         &mut self,
         tables: &T,
         command: &ActorCommand,
@@ -105,7 +105,7 @@ impl TopicDraft {
                 revision: *revision,
                 position: *position,
             };
-            return self.see(tables, command, mark_key(shard, group), stamp);
+            return self.mark_seen(tables, command, mark_key(shard, group), stamp);
         }
         if self.is_outdated && !matches!(op, TopicOp::Guard { .. }) {
             return Ok(Ok(()));
@@ -132,7 +132,7 @@ impl TopicDraft {
                 attempts,
                 next_at,
             } => {
-                edit.attempt(
+                edit.record_attempt(
                     group,
                     *position,
                     FailedAttempts {
@@ -195,29 +195,29 @@ impl TopicDraft {
     }
 
     /// The rule "an actor commits at most one turn for an event".
-    fn see<T: PartitionRows>(
+    fn mark_seen<T: PartitionRows>(
         &mut self,
         tables: &T,
         command: &ActorCommand,
         key: String,
-        at: EventStamp,
+        stamp: EventStamp,
     ) -> OpVerdict<T> {
         let clock = command.now.max(tables.clock()?);
         let row = match self.marks.get(&key) {
             Some(changed) => Some(changed.clone()),
-            None => tables.state(&marks_place(&command.actor), &key)?,
+            None => tables.state(&marks_storage_key(&command.actor), &key)?,
         };
         let mark = row
-            .filter(|row| visible(row, clock))
+            .filter(|row| is_visible(row, clock))
             .and_then(|row| EventStamp::from_row(&row.value));
-        if mark.is_some_and(|mark| at <= mark) {
+        if mark.is_some_and(|mark| stamp <= mark) {
             return Ok(Err(TopicRejection::AlreadySeen));
         }
-        let expires_at = Some(clock.saturating_add(MARK_LIFE));
+        let expires_at = Some(clock.saturating_add(MARK_TTL));
         self.marks.insert(
             key,
             StateValue {
-                value: at.to_row(),
+                value: stamp.to_row(),
                 expires_at,
                 revision: 0,
             },
@@ -234,17 +234,21 @@ impl TopicDraft {
     ) -> Result<(), T::Error> {
         let revision = self.revision;
         for (key, mark) in self.marks {
-            tables.put_state(&marks_place(actor), &key, StateValue { revision, ..mark })?;
+            tables.put_state(
+                &marks_storage_key(actor),
+                &key,
+                StateValue { revision, ..mark },
+            )?;
         }
         for (shard, writes) in self.shards {
             let ShardWrites {
-                place,
+                storage_key,
                 stored_head,
                 head,
                 cleared,
                 mut rows,
                 groups,
-                has_other_groups,
+                groups_changed,
             } = writes;
             let before = stored_head.unwrap_or_default();
             debug_assert!(head.next >= before.next, "no position is given out twice");
@@ -262,8 +266,8 @@ impl TopicDraft {
                     .all(|progress| progress.cursor.max(head.first) >= head.first_waiting()),
                 "no group needs a retained event"
             );
-            let has_other_head = head != before;
-            if has_other_head || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
+            let head_changed = head != before;
+            if head_changed || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
                 rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
             }
             if stored_head.is_none() && rows.contains_key(HEAD_KEY) {
@@ -277,12 +281,12 @@ impl TopicDraft {
                     .map(|(group, progress)| (progress_key(group), Some(progress.to_row()))),
             );
             for keys in cleared {
-                tables.delete_state_range(&place, keys)?;
+                tables.delete_state_range(&storage_key, keys)?;
             }
             for (key, row) in rows {
                 match row {
                     Some(value) => tables.put_state(
-                        &place,
+                        &storage_key,
                         &key,
                         StateValue {
                             value,
@@ -290,10 +294,10 @@ impl TopicDraft {
                             revision,
                         },
                     )?,
-                    None => tables.delete_state(&place, &key)?,
+                    None => tables.delete_state(&storage_key, &key)?,
                 }
             }
-            if has_other_head || has_other_groups {
+            if head_changed || groups_changed {
                 effects.push(PartitionEffect::ShardChanged { shard, head });
             }
         }
@@ -304,11 +308,11 @@ impl TopicDraft {
 /// The effect of a plain write of this state row, if it is the last row of a shard that a restore
 /// brings.
 pub(crate) fn restored_shard(
-    place: &ActorKey,
+    storage_key: &ActorKey,
     key: &str,
     value: &Bytes,
 ) -> Option<PartitionEffect> {
-    let shard = ShardKey::at(place)?;
+    let shard = ShardKey::from_storage_key(storage_key)?;
     let head = match key {
         HEAD_KEY => ShardHead::from_row(value)?,
         GROUPS_KEY => ShardHead::default(),
@@ -328,18 +332,18 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let writes = match shards.entry(shard.clone()) {
             Entry::Occupied(writes) => writes.into_mut(),
             Entry::Vacant(slot) => {
-                let place = shard.place();
+                let storage_key = shard.storage_key();
                 let stored_head = tables
-                    .state(&place, HEAD_KEY)?
+                    .state(&storage_key, HEAD_KEY)?
                     .and_then(|row| ShardHead::from_row(&row.value));
                 slot.insert(ShardWrites {
-                    place,
+                    storage_key,
                     stored_head,
                     head: stored_head.unwrap_or_default(),
                     cleared: Vec::new(),
                     rows: BTreeMap::new(),
                     groups: BTreeMap::new(),
-                    has_other_groups: false,
+                    groups_changed: false,
                 })
             }
         };
@@ -362,23 +366,23 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let count = head.pinned().saturating_add(events.len() as u64);
         let size = head
             .pinned_bytes()
-            .saturating_add(events.iter().map(size_of_event).sum());
+            .saturating_add(events.iter().map(event_size).sum());
         // What remains for the events that the shard has.
-        let room = limit.events.saturating_sub(count);
-        let room_bytes = limit.bytes.saturating_sub(size);
-        let has_backlog =
-            |head: ShardHead| head.waiting() > room || head.waiting_bytes() > room_bytes;
-        if has_backlog(head) {
+        let max_events = limit.events.saturating_sub(count);
+        let max_bytes = limit.bytes.saturating_sub(size);
+        let exceeds_capacity =
+            |head: ShardHead| head.waiting() > max_events || head.waiting_bytes() > max_bytes;
+        if exceeds_capacity(head) {
             // The owner marks delivered events only once in a second.
             let delivered = self.slowest_cursor()?;
             self.set_first_waiting(delivered)?;
         }
         let can_fit = count <= limit.events && size <= limit.bytes;
-        if !can_fit || has_backlog(self.writes.head) {
+        if !can_fit || exceeds_capacity(self.writes.head) {
             match limit.overflow {
                 BacklogOverflow::Admit => {}
                 BacklogOverflow::DropOldest if can_fit => {
-                    let before = self.first_within(room, room_bytes)?;
+                    let before = self.first_within(max_events, max_bytes)?;
                     self.purge(before)?;
                 }
                 BacklogOverflow::Refuse | BacklogOverflow::DropOldest => {
@@ -389,8 +393,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             }
         }
         self.evict(
-            room.saturating_sub(limit.events / CATCH_UP_ROOM),
-            room_bytes.saturating_sub(limit.bytes / CATCH_UP_ROOM),
+            max_events.saturating_sub(limit.events / CATCH_UP_RESERVE_DIVISOR),
+            max_bytes.saturating_sub(limit.bytes / CATCH_UP_RESERVE_DIVISOR),
         )?;
         self.append_or_delay(events);
         debug_assert!(
@@ -407,22 +411,22 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     /// Deletes retained events until the kept ones fit into this room, or until none is retained.
-    fn evict(&mut self, room: u64, room_bytes: u64) -> Result<(), T::Error> {
+    fn evict(&mut self, max_events: u64, max_bytes: u64) -> Result<(), T::Error> {
         let head = self.writes.head;
-        if head.retained.events == 0 || (head.events() <= room && head.bytes() <= room_bytes) {
+        if head.retained.events == 0 || (head.events() <= max_events && head.bytes() <= max_bytes) {
             return Ok(());
         }
         let before = self
-            .first_within(room, room_bytes)?
+            .first_within(max_events, max_bytes)?
             .min(head.first_waiting());
-        self.trim(before + (head.first_waiting() - before) / SPARE_ROOM)
+        self.trim(before + (head.first_waiting() - before) / EXTRA_EVICTION_DIVISOR)
     }
 
     /// The first position from which the kept events fit into this room.
-    fn first_within(&self, room: u64, room_bytes: u64) -> Result<u64, T::Error> {
+    fn first_within(&self, max_events: u64, max_bytes: u64) -> Result<u64, T::Error> {
         let head = self.writes.head;
-        let by_count = head.first.max(head.next.saturating_sub(room));
-        self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))
+        let by_count = head.first.max(head.next.saturating_sub(max_events));
+        self.first_at_offset(by_count, head.next_offset.saturating_sub(max_bytes))
     }
 
     /// Gives the events their positions, and stores them in as few rows as [`EventBatch`] allows.
@@ -438,7 +442,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             let head = &mut self.writes.head;
             let (position, offset) = (head.next, head.next_offset);
             head.next = position.saturating_add(1);
-            head.next_offset = offset.saturating_add(size_of_event(event));
+            head.next_offset = offset.saturating_add(event_size(event));
             let (event, only_group) = (event.clone(), only_group.map(str::to_owned));
             batch.push(StoredEvent {
                 position,
@@ -470,18 +474,18 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     /// The row that has this event. `None`: the event is not kept.
-    fn batch_of(&self, position: u64) -> Result<Option<EventBatch>, T::Error> {
+    fn read_batch(&self, position: u64) -> Result<Option<EventBatch>, T::Error> {
         if !(self.writes.head.first..self.writes.head.next).contains(&position) {
             return Ok(None);
         }
-        keys_of_event(position)
+        candidate_event_keys(position)
             .find_map(|key| self.get::<EventBatch>(&key).transpose())
             .transpose()
     }
 
     fn event(&self, position: u64) -> Result<Option<StoredEvent>, T::Error> {
         Ok(self
-            .batch_of(position)?
+            .read_batch(position)?
             .and_then(|mut batch| batch.take(position)))
     }
 
@@ -491,14 +495,14 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     fn first_at_offset(&self, mut low: u64, offset: u64) -> Result<u64, T::Error> {
         let next = self.writes.head.next;
         let (mut high, mut step) = (low, 1_u64);
-        while high < next && self.offset_of(high)? < offset {
+        while high < next && self.offset_at(high)? < offset {
             low = high + 1;
             high = high.saturating_add(step).min(next);
             step = step.saturating_mul(2);
         }
         while low < high {
             let middle = low.midpoint(high);
-            if self.offset_of(middle)? < offset {
+            if self.offset_at(middle)? < offset {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -507,7 +511,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(low)
     }
 
-    fn offset_of(&self, position: u64) -> Result<u64, T::Error> {
+    fn offset_at(&self, position: u64) -> Result<u64, T::Error> {
         Ok(self
             .event(position)?
             .map_or(self.writes.head.next_offset, |stored| stored.offset))
@@ -534,7 +538,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn set_first_waiting(&mut self, position: u64) -> Result<(), T::Error> {
         if position != self.writes.head.first_waiting() {
-            let offset = self.offset_of(position)?;
+            let offset = self.offset_at(position)?;
             let head = &mut self.writes.head;
             head.retained.events = position.saturating_sub(head.first);
             head.retained.bytes = offset.saturating_sub(head.first_offset);
@@ -566,7 +570,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         if before <= first {
             return Ok(());
         }
-        let batch = self.batch_of(before)?.unwrap_or_default().0;
+        let batch = self.read_batch(before)?.unwrap_or_default().0;
         let (removed, kept): (Vec<_>, Vec<_>) = batch
             .into_iter()
             .partition(|stored| stored.position < before);
@@ -591,7 +595,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     /// Without a group, all events but the retained ones are still needed.
     fn slowest_cursor(&self) -> Result<u64, T::Error> {
         let mut cursors = Vec::new();
-        for group in self.joined()? {
+        for group in self.joined_groups()? {
             cursors.push(self.read_progress(&group)?.cursor);
         }
         Ok(cursors
@@ -601,14 +605,14 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn join(&mut self, group: &str, position: u64, terms: CursorTerms) -> OpVerdict<T> {
-        let mut joined = self.joined()?;
-        let Err(at) = joined.binary_search_by(|one| one.as_str().cmp(group)) else {
+        let mut joined = self.joined_groups()?;
+        let Err(index) = joined.binary_search_by(|name| name.as_str().cmp(group)) else {
             return Ok(Ok(()));
         };
         if joined.len() >= MAX_GROUPS {
             return Ok(Err(TopicRejection::TooManyGroups));
         }
-        joined.insert(at, group.to_owned());
+        joined.insert(index, group.to_owned());
         self.put(JOINED_KEY.to_owned(), &joined);
         let cursor = position
             .min(self.writes.head.next)
@@ -619,7 +623,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             ..GroupProgress::default()
         };
         self.writes.groups.insert(group.to_owned(), progress);
-        self.writes.has_other_groups = true;
+        self.writes.groups_changed = true;
         self.unretain_needed()?;
         Ok(Ok(()))
     }
@@ -627,15 +631,18 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     fn leave(&mut self, group: &str) -> Result<(), T::Error> {
         self.discard_all(group)?;
         let next = self.writes.head.next;
-        if let Some(lost) = self.progress(group)?.map(|left| left.lost_by_leaving(next)) {
+        if let Some(lost) = self
+            .progress_mut(group)?
+            .map(|progress| progress.lost_by_leaving(next))
+        {
             self.count_dropped(lost);
             self.unbind(group)?;
             self.writes.groups.remove(group);
-            let mut joined = self.joined()?;
-            joined.retain(|one| one != group);
+            let mut joined = self.joined_groups()?;
+            joined.retain(|name| name != group);
             self.put(JOINED_KEY.to_owned(), &joined);
             self.writes.rows.insert(progress_key(group), None);
-            self.writes.has_other_groups = true;
+            self.writes.groups_changed = true;
         }
         Ok(())
     }
@@ -643,7 +650,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     fn acknowledge(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
         self.prepare_outcomes(group, positions)?;
         let next = self.writes.head.next;
-        if let Some(progress) = self.progress(group)? {
+        if let Some(progress) = self.progress_mut(group)? {
             positions
                 .iter()
                 .filter(|position| **position < next)
@@ -654,14 +661,14 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn drop_events(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
         let next = self.writes.head.next;
-        let before = self
-            .progress(group)?
+        let lag_before = self
+            .progress_mut(group)?
             .map_or(0, |progress| progress.lag(next));
         self.acknowledge(group, positions)?;
-        let after = self
-            .progress(group)?
+        let lag_after = self
+            .progress_mut(group)?
             .map_or(0, |progress| progress.lag(next));
-        self.count_dropped(before.saturating_sub(after));
+        self.count_dropped(lag_before.saturating_sub(lag_after));
         Ok(())
     }
 
@@ -669,20 +676,20 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.writes.head.dropped = self.writes.head.dropped.saturating_add(events);
     }
 
-    fn attempt(
+    fn record_attempt(
         &mut self,
         group: &str,
         position: u64,
         failed: FailedAttempts,
     ) -> Result<(), T::Error> {
         let next = self.writes.head.next;
-        if let Some(progress) = self.progress(group)?
+        if let Some(progress) = self.progress_mut(group)?
             && position < next
             && !progress.is_acknowledged(position)
             && progress
                 .attempts
                 .get(&position)
-                .is_none_or(|known| known.attempts <= failed.attempts)
+                .is_none_or(|recorded| recorded.attempts <= failed.attempts)
         {
             progress.attempts.insert(position, failed);
         }
@@ -705,19 +712,19 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             self.prepare_outcomes(group, &[position])?;
         }
         let progress = self
-            .progress(group)?
+            .progress_mut(group)?
             .filter(|progress| !progress.is_acknowledged(position));
         let Some(progress) = progress else {
             return Ok(());
         };
-        let size = size_of_event(&stored.event);
+        let size = event_size(&stored.event);
         progress.acknowledge(position);
         progress.parked = progress.parked.saturating_add(1);
         progress.parked_bytes = progress.parked_bytes.saturating_add(size);
         let head = &mut self.writes.head;
         head.parked = head.parked.saturating_add(1);
         head.parked_bytes = head.parked_bytes.saturating_add(size);
-        let reason = limits::cut(reason, limits::MAX_DROP_REASON_BYTES).to_owned();
+        let reason = limits::truncate(reason, limits::MAX_DROP_REASON_BYTES).to_owned();
         self.put(
             parked_key(group, position),
             &ParkedRecord {
@@ -748,7 +755,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let Some(parked) = self.get::<ParkedRecord>(&key)? else {
             return Ok(None);
         };
-        self.count_unparked(group, 1, size_of_event(&parked.stored.event))?;
+        self.count_unparked(group, 1, event_size(&parked.stored.event))?;
         self.writes.rows.insert(key, None);
         Ok(Some(parked.stored))
     }
@@ -762,7 +769,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn discard_all(&mut self, group: &str) -> Result<(), T::Error> {
         let parked = self
-            .progress(group)?
+            .progress_mut(group)?
             .map(|progress| (progress.parked, progress.parked_bytes));
         if let Some((events, bytes)) = parked.filter(|(events, _)| *events > 0) {
             self.count_unparked(group, events, bytes)?;
@@ -773,7 +780,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn count_unparked(&mut self, group: &str, events: u64, bytes: u64) -> Result<(), T::Error> {
-        if let Some(progress) = self.progress(group)? {
+        if let Some(progress) = self.progress_mut(group)? {
             progress.parked = progress.parked.saturating_sub(events);
             progress.parked_bytes = progress.parked_bytes.saturating_sub(bytes);
         }
@@ -793,28 +800,28 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let mut records = self
             .get::<Vec<GroupRecord>>(GROUPS_KEY)?
             .unwrap_or_default();
-        match records
-            .binary_search_by(|one| (one.topic.as_str(), one.group.as_str()).cmp(&(topic, group)))
-        {
-            Ok(at) => {
-                let known = &mut records[at];
-                known.seen_at = known.seen_at.max(self.now);
-                known.terms = GroupTerms {
-                    gets_all_if_first: known.terms.gets_all_if_first,
+        match records.binary_search_by(|record| {
+            (record.topic.as_str(), record.group.as_str()).cmp(&(topic, group))
+        }) {
+            Ok(index) => {
+                let existing = &mut records[index];
+                existing.seen_at = existing.seen_at.max(self.now);
+                existing.terms = GroupTerms {
+                    gets_all_if_first: existing.terms.gets_all_if_first,
                     ..terms
                 };
             }
             Err(_) if records.len() >= MAX_GROUPS => return Ok(Err(TopicRejection::TooManyGroups)),
-            Err(at) => {
+            Err(index) => {
                 let (topic, group) = (topic.to_owned(), group.to_owned());
                 let order = records
                     .iter()
-                    .map(|one| one.order)
+                    .map(|record| record.order)
                     .max()
                     .unwrap_or(0)
                     .saturating_add(1);
                 records.insert(
-                    at,
+                    index,
                     GroupRecord {
                         topic,
                         group,
@@ -824,7 +831,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                         terms,
                     },
                 );
-                self.writes.has_other_groups = true;
+                self.writes.groups_changed = true;
             }
         }
         self.put(GROUPS_KEY.to_owned(), &records);
@@ -835,22 +842,22 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let mut records = self
             .get::<Vec<GroupRecord>>(GROUPS_KEY)?
             .unwrap_or_default();
-        if let Some(at) = records
+        if let Some(index) = records
             .iter()
-            .position(|one| one.topic == topic && one.group == group)
+            .position(|record| record.topic == topic && record.group == group)
         {
-            records.remove(at);
+            records.remove(index);
             self.writes.rows.insert(
                 GROUPS_KEY.to_owned(),
                 (!records.is_empty()).then(|| records.to_row()),
             );
-            self.writes.has_other_groups = true;
+            self.writes.groups_changed = true;
         }
         Ok(())
     }
 
     /// The groups that have a cursor, sorted. A shard without a head has none.
-    fn joined(&self) -> Result<Vec<String>, T::Error> {
+    fn joined_groups(&self) -> Result<Vec<String>, T::Error> {
         if self.writes.stored_head.is_none() && !self.writes.rows.contains_key(JOINED_KEY) {
             return Ok(Vec::new());
         }
@@ -870,8 +877,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     /// The progress of a group, for an operation to change. `None`: it has not joined.
-    fn progress(&mut self, group: &str) -> Result<Option<&mut GroupProgress>, T::Error> {
-        if !self.writes.groups.contains_key(group) && self.joined()?.iter().any(|one| one == group)
+    fn progress_mut(&mut self, group: &str) -> Result<Option<&mut GroupProgress>, T::Error> {
+        if !self.writes.groups.contains_key(group)
+            && self.joined_groups()?.iter().any(|name| name == group)
         {
             let progress = self.read_progress(group)?;
             self.writes.groups.insert(group.to_owned(), progress);
@@ -885,13 +893,14 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn get<R: TopicRow>(&self, key: &str) -> Result<Option<R>, T::Error> {
-        let is_in = |keys: &Range<String>| (keys.start.as_str()..keys.end.as_str()).contains(&key);
+        let contains_key =
+            |keys: &Range<String>| (keys.start.as_str()..keys.end.as_str()).contains(&key);
         let row = match self.writes.rows.get(key) {
             Some(changed) => changed.clone(),
-            None if self.writes.cleared.iter().any(is_in) => None,
+            None if self.writes.cleared.iter().any(contains_key) => None,
             None => self
                 .tables
-                .state(&self.writes.place, key)?
+                .state(&self.writes.storage_key, key)?
                 .map(|row| row.value),
         };
         Ok(row.and_then(|row| R::from_row(&row)))
@@ -915,6 +924,6 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 }
 
-fn size_of_event(event: &EventRecord) -> u64 {
+fn event_size(event: &EventRecord) -> u64 {
     event.size() as u64
 }

@@ -21,7 +21,7 @@ pub trait RegistryRows {
     /// # Errors
     ///
     /// The store cannot be read.
-    fn has_below(&self, prefix: &Bytes) -> Result<bool, Self::Error>;
+    fn contains_prefix(&self, prefix: &Bytes) -> Result<bool, Self::Error>;
     /// Creates or replaces a row. `revision` is the log index of the entry that writes it.
     ///
     /// # Errors
@@ -39,21 +39,26 @@ pub trait RegistryRows {
     /// # Errors
     ///
     /// The store cannot be read or written.
-    fn delete_below(&mut self, prefix: &Bytes) -> Result<(), Self::Error>;
+    fn delete_prefix(&mut self, prefix: &Bytes) -> Result<(), Self::Error>;
 
-    /// The log index and the answer of a command that took effect.
+    /// The log index and the response of a command that took effect.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn outcome(&self, id: u128) -> Result<Option<(u64, Bytes)>, Self::Error>;
     /// Records that command `id` took effect at log index `revision`, so that a repeat gets
-    /// `answer`.
+    /// `response`.
     ///
     /// # Errors
     ///
     /// The store cannot be written.
-    fn keep_outcome(&mut self, id: u128, revision: u64, answer: &Bytes) -> Result<(), Self::Error>;
+    fn record_outcome(
+        &mut self,
+        id: u128,
+        revision: u64,
+        response: &Bytes,
+    ) -> Result<(), Self::Error>;
     /// Forgets outcomes of entries before log index `before`: at least one if there is any; two are
     /// enough.
     ///
@@ -67,17 +72,17 @@ pub trait RegistryRows {
 ///
 /// # Errors
 ///
-/// Only those of `rows`. A check that does not hold is the answer [`RegistryResponse::Conflict`].
+/// Only those of `rows`. A check that does not hold is the response [`RegistryResponse::Conflict`].
 pub fn apply<R: RegistryRows>(
     rows: &mut R,
     index: u64,
     command: &RegistryCommand,
 ) -> Result<(RegistryResponse, bool), R::Error> {
-    if let Some((revision, answer)) = rows.outcome(command.id)? {
-        return Ok((RegistryResponse::Done { revision, answer }, false));
+    if let Some((revision, response)) = rows.outcome(command.id)? {
+        return Ok((RegistryResponse::Done { revision, response }, false));
     }
     for check in &command.checks {
-        if !holds(rows, check)? {
+        if !is_satisfied(rows, check)? {
             return Ok((RegistryResponse::Conflict, false));
         }
     }
@@ -85,24 +90,24 @@ pub fn apply<R: RegistryRows>(
         match write {
             RowWrite::Put { key, value } => rows.put(key, index, value)?,
             RowWrite::Delete { key } => rows.delete(key)?,
-            RowWrite::DeleteBelow { prefix } => rows.delete_below(prefix)?,
+            RowWrite::DeleteBelow { prefix } => rows.delete_prefix(prefix)?,
         }
     }
-    rows.keep_outcome(command.id, index, &command.answer)?;
+    rows.record_outcome(command.id, index, &command.response)?;
     rows.forget_outcomes(index.saturating_sub(MAX_OUTCOMES))?;
     Ok((
         RegistryResponse::Done {
             revision: index,
-            answer: command.answer.clone(),
+            response: command.response.clone(),
         },
         true,
     ))
 }
 
-fn holds<R: RegistryRows>(rows: &R, check: &RowCheck) -> Result<bool, R::Error> {
+fn is_satisfied<R: RegistryRows>(rows: &R, check: &RowCheck) -> Result<bool, R::Error> {
     match check {
         RowCheck::Revision { key, revision } => Ok(rows.revision(key)? == *revision),
         RowCheck::Present { key } => Ok(rows.revision(key)?.is_some()),
-        RowCheck::NoneBelow { prefix } => Ok(!rows.has_below(prefix)?),
+        RowCheck::NoneBelow { prefix } => Ok(!rows.contains_prefix(prefix)?),
     }
 }

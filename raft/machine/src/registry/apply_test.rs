@@ -15,7 +15,7 @@ fn command(id: u128, checks: Vec<RowCheck>, writes: Vec<RowWrite>) -> RegistryCo
         id,
         checks,
         writes,
-        answer: Bytes::from(id.to_string()),
+        response: Bytes::from(id.to_string()),
     }
 }
 
@@ -34,7 +34,7 @@ fn run(rows: &mut MemoryRows, index: u64, command: &RegistryCommand) -> Registry
 fn done(revision: u64, id: u128) -> RegistryResponse {
     RegistryResponse::Done {
         revision,
-        answer: Bytes::from(id.to_string()),
+        response: Bytes::from(id.to_string()),
     }
 }
 

@@ -1,18 +1,18 @@
-//! The command in the registry's log, and the answers to it.
+//! The command in the registry's log, and the responses to it.
 
 use bytes::Bytes;
 
 /// One transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryCommand {
-    /// Random. The proposer repeats a command under the same id if it has not got the answer.
+    /// Random. The proposer repeats a command under the same id if it has not got the response.
     pub id: u128,
     /// All must hold before the first write, or the command changes nothing.
     pub checks: Vec<RowCheck>,
     /// In this order.
     pub writes: Vec<RowWrite>,
     /// Returned with [`RegistryResponse::Done`], also if another node repeats the command.
-    pub answer: Bytes,
+    pub response: Bytes,
 }
 
 /// What must be true of the rows when the command is applied.
@@ -59,15 +59,15 @@ pub enum RowWrite {
     },
 }
 
-/// The answer to a proposal after its entry has been applied.
+/// The response to a proposal after its entry has been applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RegistryResponse {
     /// The command took effect at this log index; a repeated one took effect the first time.
     Done {
         /// The log index, which is the revision of the rows that it wrote.
         revision: u64,
-        /// The [`RegistryCommand::answer`] of the command that took effect.
-        answer: Bytes,
+        /// The [`RegistryCommand::response`] of the command that took effect.
+        response: Bytes,
     },
     /// A row is not as the command expects. Nothing was written.
     Conflict,

@@ -23,7 +23,7 @@ impl RegistryRows for MemoryRows {
         Ok(self.rows.get(key).map(|(revision, _)| *revision))
     }
 
-    fn has_below(&self, prefix: &Bytes) -> Result<bool, Infallible> {
+    fn contains_prefix(&self, prefix: &Bytes) -> Result<bool, Infallible> {
         Ok(self
             .rows
             .range(prefix.clone()..)
@@ -41,7 +41,7 @@ impl RegistryRows for MemoryRows {
         Ok(())
     }
 
-    fn delete_below(&mut self, prefix: &Bytes) -> Result<(), Infallible> {
+    fn delete_prefix(&mut self, prefix: &Bytes) -> Result<(), Infallible> {
         self.rows.retain(|key, _| !key.starts_with(prefix));
         Ok(())
     }
@@ -50,8 +50,13 @@ impl RegistryRows for MemoryRows {
         Ok(self.outcomes.get(&id).cloned())
     }
 
-    fn keep_outcome(&mut self, id: u128, revision: u64, answer: &Bytes) -> Result<(), Infallible> {
-        self.outcomes.insert(id, (revision, answer.clone()));
+    fn record_outcome(
+        &mut self,
+        id: u128,
+        revision: u64,
+        response: &Bytes,
+    ) -> Result<(), Infallible> {
+        self.outcomes.insert(id, (revision, response.clone()));
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use openraft::metrics::SerdeInstant;
 use openraft_rt_tokio::TokioWatch;
 
 use super::*;
-use crate::tests::{claim, first, start_in};
+use crate::tests::{claim, first_partition, start_in};
 use crate::type_config::StoredMembership;
 
 /// The lease as it would be if a second voter counted, and the quorum had last answered `ago`
@@ -30,13 +30,15 @@ fn acked(lease: &OwnerLease, ago: Duration) -> OwnerLease {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_answer_of_a_quorum_an_owner_may_act_for_the_lease_time() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let lease = claim(&first(&groups)).await;
+    let lease = claim(&first_partition(&groups)).await;
     let lease_time = lease.source.replica.timing.election_max;
     acked(&lease, Duration::ZERO)
         .check()
         .expect("just answered");
     assert!(
-        acked(&lease, lease::usable(lease_time)).check().is_err(),
+        acked(&lease, lease::usable_duration(lease_time))
+            .check()
+            .is_err(),
         "the quorum may have another leader by its own clocks"
     );
     assert!(acked(&lease, lease_time).check().is_err());
@@ -46,7 +48,7 @@ async fn after_an_answer_of_a_quorum_an_owner_may_act_for_the_lease_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_resigned_may_not_act() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let lease = claim(&first(&groups)).await;
+    let lease = claim(&first_partition(&groups)).await;
     lease.check().expect("it owns the partition");
     lease.resign();
     assert!(lease.check().is_err());
@@ -56,8 +58,8 @@ async fn an_owner_that_resigned_may_not_act() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_may_not_act_after_a_later_claim() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let earlier = claim(&first(&groups)).await;
-    let later = claim(&first(&groups)).await;
+    let earlier = claim(&first_partition(&groups)).await;
+    let later = claim(&first_partition(&groups)).await;
     assert!(earlier.check().is_err());
     later.check().expect("it owns the partition");
     groups.shutdown().await;
@@ -66,8 +68,8 @@ async fn an_owner_may_not_act_after_a_later_claim() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_may_not_act_while_its_leadership_is_transferred() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let lease = claim(&first(&groups)).await;
-    lease.source.replica.stop_leading(lease.claimed.term);
+    let lease = claim(&first_partition(&groups)).await;
+    lease.source.replica.stop_leading(lease.terms.term);
     assert!(lease.check().is_err());
     groups.shutdown().await;
 }

@@ -55,7 +55,7 @@ async fn an_answer_that_does_not_fit_the_request_is_an_error() {
             .recv()
             .await
             .unwrap()
-            .answer(&ReplicaResponse::Voted(VoteResponse::new(
+            .respond(&ReplicaResponse::Voted(VoteResponse::new(
                 vote(),
                 None,
                 true,
@@ -64,7 +64,7 @@ async fn an_answer_that_does_not_fit_the_request_is_an_error() {
             .recv()
             .await
             .unwrap()
-            .answer(&ReplicaResponse::Received(SnapshotReceipt::GoOn));
+            .respond(&ReplicaResponse::Received(SnapshotReceipt::Continue));
     });
     let appended = RaftNetworkV2::append_entries(&mut peer, append(0, &[1]), option()).await;
     assert!(

@@ -1,4 +1,4 @@
-//! Appends overlap, openraft gets their answers in order, and no answer stands for an append that
+//! Appends overlap, openraft gets their responses in order, and no response stands for an append that
 //! may not have arrived.
 
 use futures_util::FutureExt;
@@ -10,7 +10,7 @@ use crate::network::scripted_test::{ScriptedMessage, ScriptedReplica, TERM, appe
 use crate::type_config::{LeaderId, ReplicaMember};
 
 const SMALL: usize = 100;
-const SUCCESS: ReplicaResponse = ReplicaResponse::Appended(AppendAnswer::Success);
+const SUCCESS: ReplicaResponse = ReplicaResponse::Appended(AppendResponse::Success);
 
 /// The test plays openraft and the other replica. The clock stands still while anything can run.
 struct PipelineRig {
@@ -122,9 +122,9 @@ async fn appends_overlap_and_their_answers_come_in_order() {
     let first = pipeline.send(append(0, &[SMALL])).await;
     let second = pipeline.send(append(1, &[SMALL, SMALL])).await;
     assert_eq!([sent(&first).2, sent(&second).2], [false, true]);
-    second.answer(&SUCCESS);
+    second.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [0; 0]);
-    first.answer(&SUCCESS);
+    first.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1, 3]);
 }
 
@@ -137,9 +137,9 @@ async fn an_answer_is_withheld_while_an_append_without_entries_follows_it() {
     // The log has the next entry a moment before openraft sends it.
     pipeline.log_end.send_replace(Some(log_id(TERM, 2)));
     let empty = pipeline.send(committed(1, append(1, &[]))).await;
-    first.answer(&SUCCESS);
+    first.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [0; 0]);
-    empty.answer(&SUCCESS);
+    empty.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1]);
 }
 
@@ -150,7 +150,7 @@ async fn the_commit_index_alone_delays_neither_an_answer_nor_the_next_write() {
     let first = pipeline.send(append(0, &[SMALL])).await;
     pipeline.make(committed(1, append(1, &[])));
     assert!(pipeline.sends_nothing().await);
-    first.answer(&SUCCESS);
+    first.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1]);
     let (_empty, _) = pipeline.message().await;
     pipeline.make(append(1, &[SMALL]));
@@ -165,7 +165,7 @@ async fn small_appends_are_spaced_by_the_round_trip_and_batches_are_not() {
         let mut pipeline = rig.run();
         let first = pipeline.send(append(0, &[SMALL])).await;
         tokio::time::advance(Duration::from_millis(round_trip)).await;
-        first.answer(&SUCCESS);
+        first.respond(&SUCCESS);
         assert_eq!(pipeline.acknowledged(), [1]);
         let _second = pipeline.send(append(1, &[size])).await;
         pipeline.make(append(2, &[SMALL]));
@@ -186,7 +186,7 @@ async fn the_bytes_in_flight_are_limited_and_many_take_the_other_lane() {
     assert_eq!([first.lane, second.lane], [RaftLane::Raft, RaftLane::Bulk]);
     pipeline.make(append(2, &[SMALL]));
     assert!(pipeline.sends_nothing().await);
-    first.answer(&SUCCESS);
+    first.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1]);
     pipeline.message().await;
 }
@@ -201,7 +201,7 @@ async fn only_the_backlog_counts_for_the_rate_of_transfers() {
         pipeline.make(committed(2 + index, append(index, &[1 << 20])));
         let (message, after) = pipeline.message().await;
         waits.push(after.as_secs_f64().round() as u64);
-        message.answer(&SUCCESS);
+        message.respond(&SUCCESS);
         assert_eq!(pipeline.acknowledged(), [index + 1]);
     }
     assert_eq!(waits, [0, 1, 1, 0]);
@@ -215,7 +215,7 @@ async fn a_conflict_names_the_end_of_the_log_of_the_replica() {
         pipeline
             .send(append(9, &[SMALL]))
             .await
-            .answer(&ReplicaResponse::Appended(AppendAnswer::Conflict {
+            .respond(&ReplicaResponse::Appended(AppendResponse::Conflict {
                 log_end,
             }));
         let outcome = pipeline.outcomes.next().await.unwrap().unwrap();
@@ -236,10 +236,10 @@ async fn the_conflict_of_an_append_that_has_overtaken_another_only_ends_the_pipe
     pipeline
         .send(append(1, &[SMALL]))
         .await
-        .answer(&ReplicaResponse::Appended(AppendAnswer::Conflict {
+        .respond(&ReplicaResponse::Appended(AppendResponse::Conflict {
             log_end: 1,
         }));
-    first.answer(&SUCCESS);
+    first.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1]);
     assert!(pipeline.outcomes.is_done());
 }
@@ -263,7 +263,7 @@ async fn after_a_refusal_one_entry_goes_alone() {
     assert_eq!(sent(&alone).0.entries.len(), 1);
     pipeline.make(append(4, &[SMALL]));
     assert!(pipeline.sends_nothing().await);
-    alone.answer(&SUCCESS);
+    alone.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1]);
     assert!(pipeline.outcomes.is_done());
     drop(pipeline);
@@ -286,7 +286,7 @@ async fn a_leader_tells_a_replica_what_that_has_confirmed_in_its_term() {
         request.vote.leader_id = LeaderId { term, voted_for: 1 };
         let message = pipeline.send(request).await;
         assert_eq!(sent(&message).1, told);
-        message.answer(&SUCCESS);
+        message.respond(&SUCCESS);
         assert_eq!(pipeline.acknowledged(), [entries as u64]);
     }
 }
@@ -315,7 +315,7 @@ async fn a_follower_learns_late_what_is_committed_and_gets_entries_at_once() {
             (next.entries.len(), next.leader_commit, began.elapsed()),
             (entries, Some(log_id(TERM, commit)), at)
         );
-        message.answer(&SUCCESS);
+        message.respond(&SUCCESS);
         assert_eq!(pipeline.acknowledged().len(), 1);
     }
 }

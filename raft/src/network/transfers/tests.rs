@@ -38,16 +38,16 @@ fn the_log_is_kept_for_as_long_as_the_transfer_makes_progress() {
     let mut now = Instant::now();
     let transfers = with_snapshot(70, now);
     for _ in 0..100 {
-        now += STALL / 2;
+        now += STALL_TIMEOUT / 2;
         assert_eq!(transfers.limit_purge(999, None, now), 70);
         transfers.snapshot_advanced(TWO, 1, now).unwrap();
     }
     for index in 70..170 {
         transfers.log_advanced(TWO, index, 999, now).unwrap();
-        now += STALL / 2;
+        now += STALL_TIMEOUT / 2;
         assert_eq!(transfers.limit_purge(999, None, now), index);
     }
-    assert_eq!(transfers.limit_purge(999, None, now + STALL), 999);
+    assert_eq!(transfers.limit_purge(999, None, now + STALL_TIMEOUT), 999);
 }
 
 #[test]
@@ -165,9 +165,13 @@ fn a_short_backlog_is_not_reported() {
     let now = Instant::now();
     let transfers = StateTransfers::default();
     transfers.log_advanced(TWO, 10, 99, now).unwrap();
-    assert_eq!(transfers.progress(TWO, now + STALL), None);
+    assert_eq!(transfers.progress(TWO, now + STALL_TIMEOUT), None);
     transfers
-        .log_advanced(TWO, 20, 99, now + SHOWN_AFTER)
+        .log_advanced(TWO, 20, 99, now + MIN_REPORTED_DURATION)
         .unwrap();
-    assert!(transfers.progress(TWO, now + SHOWN_AFTER).is_some());
+    assert!(
+        transfers
+            .progress(TWO, now + MIN_REPORTED_DURATION)
+            .is_some()
+    );
 }

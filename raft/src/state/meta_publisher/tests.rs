@@ -4,7 +4,7 @@ use callboard_machine::meta::{ClusterSettings, NodeRecord, StoredRole};
 use callboard_types::{ClusterId, NodeId, Timestamp};
 
 use super::*;
-use crate::convert::follow::{MetaAt, MetaUpdate};
+use crate::convert::follow::{MetaLogPosition, MetaUpdate};
 
 fn bootstrap() -> Arc<MetaCommand> {
     let settings = ClusterSettings {
@@ -63,11 +63,11 @@ impl Source {
             self.state.apply(command);
         }
         self.publisher
-            .applied(upto, commands.to_vec(), || Arc::new(self.state.clone()));
+            .on_applied(upto, commands.to_vec(), || Arc::new(self.state.clone()));
     }
 
-    fn update(&self, after: MetaAt) -> Option<MetaUpdate> {
-        self.publisher.known.lock().update(after)
+    fn update(&self, after: MetaLogPosition) -> Option<MetaUpdate> {
+        self.publisher.current.lock().update_after(after)
     }
 }
 
@@ -77,8 +77,8 @@ fn source() -> Source {
     source
 }
 
-fn at(generation: u64, index: u64) -> MetaAt {
-    MetaAt {
+fn at(generation: u64, index: u64) -> MetaLogPosition {
+    MetaLogPosition {
         recovery_generation: generation,
         index,
     }
@@ -88,30 +88,30 @@ fn at(generation: u64, index: u64) -> MetaAt {
 fn a_follower_catches_up_with_its_source_by_entries() {
     let mut source = source();
     let follower = MetaPublisher::default();
-    let update = source.update(follower.at()).unwrap();
+    let update = source.update(follower.position()).unwrap();
     assert!(
         matches!(&update, MetaUpdate::Entries { entries, upto: 2, .. } if entries.len() == 2),
         "{update:?}"
     );
     let fed = follower.feed(update.clone()).unwrap().unwrap();
-    assert_eq!((fed.before, fed.at), (at(0, 0), at(0, 2)));
+    assert_eq!((fed.before, fed.position), (at(0, 0), at(0, 2)));
     assert_eq!(*follower.state(), source.state);
     // The same update again changes nothing, and the source has nothing more.
     assert!(follower.feed(update).unwrap().is_none());
-    assert_eq!(source.update(follower.at()), None);
+    assert_eq!(source.update(follower.position()), None);
     // An entry without a command only changes the position.
     let watch = follower.watch();
     source.apply(5, &[]);
     follower
-        .feed(source.update(follower.at()).unwrap())
+        .feed(source.update(follower.position()).unwrap())
         .unwrap();
     assert_eq!(
-        (follower.at(), watch.has_changed().unwrap()),
+        (follower.position(), watch.has_changed().unwrap()),
         (at(0, 5), false)
     );
     source.apply(6, &[(6, put(2, "b"))]);
     follower
-        .feed(source.update(follower.at()).unwrap())
+        .feed(source.update(follower.position()).unwrap())
         .unwrap();
     assert_eq!(
         (
@@ -122,9 +122,15 @@ fn a_follower_catches_up_with_its_source_by_entries() {
     );
     // The follower passes on the entries that it has received.
     let next = MetaPublisher::default();
-    next.feed(follower.known.lock().update(next.at()).unwrap())
-        .unwrap();
-    assert_eq!((next.at(), &*next.state()), (at(0, 6), &source.state));
+    next.feed(
+        follower
+            .current
+            .lock()
+            .update_after(next.position())
+            .unwrap(),
+    )
+    .unwrap();
+    assert_eq!((next.position(), &*next.state()), (at(0, 6), &source.state));
 }
 
 #[test]
@@ -139,11 +145,11 @@ fn a_follower_that_is_far_behind_is_sent_the_whole_state() {
     let fed = follower.feed(update).unwrap().unwrap();
     assert!(fed.dirty.is_none());
     assert_eq!(
-        (follower.at(), &*follower.state()),
-        (source.publisher.at(), &source.state)
+        (follower.position(), &*follower.state()),
+        (source.publisher.position(), &source.state)
     );
     // While the source still keeps the entries, it sends entries.
-    let reach = source.publisher.known.lock().from;
+    let reach = source.publisher.current.lock().from;
     assert!(matches!(
         source.update(at(0, reach)),
         Some(MetaUpdate::Entries { .. })
@@ -167,7 +173,7 @@ fn an_update_that_leaves_a_gap_is_refused() {
         Err(FeedError::Gap { has: 0, needs: 4 })
     ));
     assert_eq!(
-        (follower.at(), &*follower.state()),
+        (follower.position(), &*follower.state()),
         (at(0, 0), &MetaState::default())
     );
     // From an update that overlaps, only the later entries are taken.
@@ -202,18 +208,18 @@ fn after_a_recovery_a_follower_takes_the_state_of_the_recovered_cluster_and_refu
     };
     follower.feed(lost).unwrap();
     source.apply(4, &[(4, raise(1))]);
-    let update = source.update(follower.at()).unwrap();
+    let update = source.update(follower.position()).unwrap();
     assert!(matches!(update, MetaUpdate::Snapshot { index: 4, .. }));
     follower.feed(update).unwrap();
     assert_eq!(
-        (follower.at(), &*follower.state()),
+        (follower.position(), &*follower.state()),
         (at(1, 4), &source.state)
     );
     // A node that missed the recovery has nothing to send, and its state is refused.
     let stale = MetaPublisher::default();
     stale.load(99, Arc::new(self::source().state));
-    assert_eq!(stale.known.lock().update(follower.at()), None);
-    let snapshot = stale.known.lock().update(at(0, 0)).unwrap();
+    assert_eq!(stale.current.lock().update_after(follower.position()), None);
+    let snapshot = stale.current.lock().update_after(at(0, 0)).unwrap();
     assert!(matches!(
         follower.feed(snapshot),
         Err(FeedError::Generation { given: 0, seen: 1 })
@@ -234,11 +240,11 @@ fn a_replica_behind_the_publisher_changes_nothing_until_it_has_caught_up() {
     };
     replica.apply(2, &[(1, bootstrap()), (2, put(1, "a"))]);
     assert_eq!(
-        (replica.publisher.at(), &*replica.publisher.state()),
+        (replica.publisher.position(), &*replica.publisher.state()),
         (at(0, 6), &ahead.state)
     );
     replica.apply(7, &[(5, put(2, "b")), (6, put(3, "c")), (7, put(4, "d"))]);
-    assert_eq!(replica.publisher.at(), at(0, 7));
+    assert_eq!(replica.publisher.position(), at(0, 7));
     assert_eq!(*replica.publisher.state(), replica.state);
     // The publisher keeps each command once.
     let Some(MetaUpdate::Entries { entries, .. }) = replica.update(at(0, 0)) else {
@@ -267,7 +273,7 @@ fn the_commands_kept_for_followers_are_limited_in_bytes_too() {
         };
         source.apply(index, &[(index, Arc::new(register))]);
     }
-    let known = source.publisher.known.lock();
+    let known = source.publisher.current.lock();
     assert!(known.bytes <= TAIL_BYTES && known.tail.len() < 40 && !known.tail.is_empty());
     assert_eq!(
         known.bytes,
@@ -282,13 +288,17 @@ async fn a_follower_gets_an_update_when_there_is_one_and_an_empty_one_after_its_
     publisher.load(here.index, Arc::new(source().state));
     assert!(
         publisher
-            .update(here, Duration::from_millis(20))
+            .wait_for_update(here, Duration::from_millis(20))
             .await
             .is_empty()
     );
     let waiting = {
         let publisher = publisher.clone();
-        tokio::spawn(async move { publisher.update(here, Duration::from_secs(60)).await })
+        tokio::spawn(async move {
+            publisher
+                .wait_for_update(here, Duration::from_secs(60))
+                .await
+        })
     };
     tokio::task::yield_now().await;
     publisher

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use callboard_machine::partition::{StateValue, visible};
+use callboard_machine::partition::{StateValue, is_visible};
 use callboard_storage::codec::state_value_expiry;
 use callboard_storage::{Error, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, Timestamp};
@@ -21,12 +21,12 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or a key is damaged.
-    pub fn actors_of_state(
+    pub fn state_row_actors(
         &self,
         actors: &Range<ActorKey>,
         limit: usize,
     ) -> Result<Vec<ActorKey>, Error> {
-        self.actors_of(&STATE, actors, limit)
+        self.row_actors(&STATE, actors, limit)
     }
 
     /// The actor of each of the first `limit` reminders in a range of actors.
@@ -34,15 +34,15 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or a key is damaged.
-    pub fn actors_of_reminders(
+    pub fn reminder_row_actors(
         &self,
         actors: &Range<ActorKey>,
         limit: usize,
     ) -> Result<Vec<ActorKey>, Error> {
-        self.actors_of(&REMINDERS, actors, limit)
+        self.row_actors(&REMINDERS, actors, limit)
     }
 
-    fn actors_of(
+    fn row_actors(
         &self,
         rows: &RowLocation,
         actors: &Range<ActorKey>,
@@ -51,13 +51,13 @@ impl PartitionReader {
         if actors.is_empty() {
             return Ok(Vec::new());
         }
-        let before = |actor| (rows.of_actor)(self.state.row_prefix(), actor).start;
+        let first_key = |actor| (rows.actor_range)(self.state.row_prefix(), actor).start;
         let keys = self.view()?.keys(
             rows.table,
-            before(&actors.start)..before(&actors.end),
+            first_key(&actors.start)..first_key(&actors.end),
             limit.min(MAX_SCAN),
         )?;
-        keys.iter().map(|key| (rows.actor_of)(key)).collect()
+        keys.iter().map(|key| (rows.parse_actor)(key)).collect()
     }
 }
 
@@ -84,15 +84,15 @@ impl<'a> ActorSeek<'a> {
             reminders,
         };
         if let Some(actor) = query.after {
-            seek.pass(actor);
+            seek.skip_actor(actor);
         }
         seek
     }
 
     /// Continues after every row of `actor`.
-    fn pass(&mut self, actor: &ActorKey) {
-        self.state.pass(self.row_prefix, actor);
-        self.reminders.pass(self.row_prefix, actor);
+    fn skip_actor(&mut self, actor: &ActorKey) {
+        self.state.skip_actor(self.row_prefix, actor);
+        self.reminders.skip_actor(self.row_prefix, actor);
     }
 
     pub fn next(&mut self) -> Result<Option<ActorKey>, Error> {
@@ -107,7 +107,7 @@ impl<'a> ActorSeek<'a> {
             (state, reminder) => state.or(reminder),
         };
         if let Some(actor) = &actor {
-            self.pass(actor);
+            self.skip_actor(actor);
         }
         Ok(actor)
     }
@@ -121,22 +121,22 @@ impl<'a> ActorSeek<'a> {
         let mut listed = VisibleKeys {
             clock,
             max: max_keys,
-            seen: 0,
+            examined: 0,
             keys: Vec::new(),
-            more: false,
+            has_more: false,
         };
-        let mut failed = None;
+        let mut failure = None;
         self.view.visit(
             StateTable::State,
             keyspace::actor_range(self.row_prefix, &actor),
             &mut |key, row| {
-                listed.take(key, row).unwrap_or_else(|error| {
-                    failed = Some(error);
+                listed.visit(key, row).unwrap_or_else(|error| {
+                    failure = Some(error);
                     false
                 })
             },
         )?;
-        if let Some(error) = failed {
+        if let Some(error) = failure {
             return Err(error);
         }
         let reminders = keyspace::actor_reminders_range(self.row_prefix, &actor);
@@ -147,7 +147,7 @@ impl<'a> ActorSeek<'a> {
         Ok(ActorRow {
             actor,
             keys: listed.keys,
-            more_keys: listed.more,
+            more_keys: listed.has_more,
             reminders,
         })
     }
@@ -158,18 +158,18 @@ struct VisibleKeys {
     clock: Timestamp,
     max: usize,
     /// How many keys were looked at.
-    seen: usize,
+    examined: usize,
     keys: Vec<String>,
     /// There is another visible key, or one that was not looked at.
-    more: bool,
+    has_more: bool,
 }
 
 impl VisibleKeys {
     /// Looks at the next row. False: no further row is needed.
-    fn take(&mut self, key: &[u8], row: &[u8]) -> Result<bool, Error> {
-        self.seen += 1;
-        if self.seen > MAX_SCAN {
-            self.more = true;
+    fn visit(&mut self, key: &[u8], row: &[u8]) -> Result<bool, Error> {
+        self.examined += 1;
+        if self.examined > MAX_SCAN {
+            self.has_more = true;
             return Ok(false);
         }
         // The value is not needed, and may be large.
@@ -178,63 +178,63 @@ impl VisibleKeys {
             expires_at: state_value_expiry(row)?,
             revision: 0,
         };
-        if visible(&head, self.clock) {
-            self.more = self.keys.len() == self.max;
-            if !self.more {
+        if is_visible(&head, self.clock) {
+            self.has_more = self.keys.len() == self.max;
+            if !self.has_more {
                 self.keys.push(keyspace::parse_actor_state(key)?.2);
             }
         }
-        Ok(!self.more)
+        Ok(!self.has_more)
     }
 }
 
 /// How the rows of a table are found.
 struct RowLocation {
     table: StateTable,
-    actor_of: fn(&[u8]) -> Result<ActorKey, Error>,
-    of_namespace: fn(u64, &str) -> Range<Bytes>,
+    parse_actor: fn(&[u8]) -> Result<ActorKey, Error>,
+    namespace_range: fn(u64, &str) -> Range<Bytes>,
     /// The rows of the actors of a type whose ids begin with the last argument.
-    of_type: fn(u64, &str, &str, &str) -> Range<Bytes>,
-    of_actor: fn(u64, &ActorKey) -> Range<Bytes>,
+    type_range: fn(u64, &str, &str, &str) -> Range<Bytes>,
+    actor_range: fn(u64, &ActorKey) -> Range<Bytes>,
 }
 
 static STATE: RowLocation = RowLocation {
     table: StateTable::State,
-    actor_of: |key| Ok(keyspace::parse_actor_state(key)?.1),
-    of_namespace: keyspace::namespace_range,
-    of_type: keyspace::type_range,
-    of_actor: keyspace::actor_range,
+    parse_actor: |key| Ok(keyspace::parse_actor_state(key)?.1),
+    namespace_range: keyspace::namespace_range,
+    type_range: keyspace::type_range,
+    actor_range: keyspace::actor_range,
 };
 
 static REMINDERS: RowLocation = RowLocation {
     table: StateTable::Reminder,
-    actor_of: |key| Ok(keyspace::parse_reminder(key)?.1),
-    of_namespace: keyspace::namespace_reminders_range,
-    of_type: keyspace::type_reminders_range,
-    of_actor: keyspace::actor_reminders_range,
+    parse_actor: |key| Ok(keyspace::parse_reminder(key)?.1),
+    namespace_range: keyspace::namespace_reminders_range,
+    type_range: keyspace::type_reminders_range,
+    actor_range: keyspace::actor_reminders_range,
 };
 
 /// The part of a table that is still to be read.
 struct TableWalk {
     rows: &'static RowLocation,
-    left: Range<Bytes>,
+    remaining: Range<Bytes>,
 }
 
 impl TableWalk {
     fn new(rows: &'static RowLocation, row_prefix: u64, query: &ActorQuery<'_>) -> Self {
-        let left = match query.actor_type {
+        let remaining = match query.actor_type {
             Some(actor_type) => {
-                (rows.of_type)(row_prefix, query.namespace, actor_type, query.id_prefix)
+                (rows.type_range)(row_prefix, query.namespace, actor_type, query.id_prefix)
             }
-            None => (rows.of_namespace)(row_prefix, query.namespace),
+            None => (rows.namespace_range)(row_prefix, query.namespace),
         };
-        Self { rows, left }
+        Self { rows, remaining }
     }
 
-    fn pass(&mut self, row_prefix: u64, actor: &ActorKey) {
-        let behind = (self.rows.of_actor)(row_prefix, actor).end;
-        if behind > self.left.start {
-            self.left.start = behind;
+    fn skip_actor(&mut self, row_prefix: u64, actor: &ActorKey) {
+        let actor_end = (self.rows.actor_range)(row_prefix, actor).end;
+        if actor_end > self.remaining.start {
+            self.remaining.start = actor_end;
         }
     }
 
@@ -245,25 +245,25 @@ impl TableWalk {
         row_prefix: u64,
         id_prefix: &str,
     ) -> Result<Option<ActorKey>, Error> {
-        while !self.left.is_empty() {
+        while !self.remaining.is_empty() {
             let Some((key, _)) = view
-                .scan(self.rows.table, self.left.clone(), 1)?
+                .scan(self.rows.table, self.remaining.clone(), 1)?
                 .into_iter()
                 .next()
             else {
                 break;
             };
-            let actor = (self.rows.actor_of)(&key)?;
-            let is_listed = !actor.is_of_service();
+            let actor = (self.rows.parse_actor)(&key)?;
+            let is_listed = !actor.is_service_key();
             if is_listed && actor.actor_id.starts_with(id_prefix) {
                 return Ok(Some(actor));
             }
             let ids = |prefix: &str| {
-                (self.rows.of_type)(row_prefix, &actor.namespace, &actor.actor_type, prefix)
+                (self.rows.type_range)(row_prefix, &actor.namespace, &actor.actor_type, prefix)
             };
-            let wanted = ids(id_prefix).start;
-            self.left.start = if is_listed && key < wanted {
-                wanted
+            let prefix_start = ids(id_prefix).start;
+            self.remaining.start = if is_listed && key < prefix_start {
+                prefix_start
             } else {
                 ids("").end
             };

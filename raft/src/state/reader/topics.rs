@@ -4,14 +4,16 @@ use bytes::Bytes;
 use callboard_machine::partition::topic::{
     DelayedId, DelayedRecord, EventBatch, EventStamp, GROUPS_KEY, GroupProgress, GroupRecord,
     HEAD_KEY, JOINED_KEY, ParkedRecord, ShardHead, ShardProgress, StoredEvent, TopicRow, batch_end,
-    event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+    candidate_event_keys, event_key, mark_key, parked_key, parked_keys, progress_key,
 };
 use callboard_storage::{CacheLookup, Error, StateTable, StateView, keyspace};
-use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, TopicKey, marks_place};
+use callboard_types::{
+    ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, TopicKey, marks_storage_key,
+};
 
 use super::{MAX_SCAN, PartitionReader, SCAN_BYTES};
 use crate::convert::corrupt;
-use crate::state::partition_tables::state_value;
+use crate::state::partition_tables::decode_state_value;
 
 impl PartitionReader {
     /// The shards of all namespaces that follow `after` in the store. The list is empty only at its
@@ -25,7 +27,7 @@ impl PartitionReader {
         after: Option<&ShardKey>,
         limit: usize,
     ) -> Result<Vec<(ShardKey, ShardHead)>, Error> {
-        self.row_of_each_shard(after, HEAD_KEY, limit.min(MAX_SCAN))
+        self.scan_shard_rows(after, HEAD_KEY, limit.min(MAX_SCAN))
     }
 
     /// The size of the backlogs of all shards, and that of their retained events, in bytes. It
@@ -57,9 +59,9 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or the row is damaged.
     pub fn head(&self, shard: &ShardKey) -> Result<ShardHead, Error> {
-        let key = keyspace::actor_state(self.state.row_prefix(), &shard.place(), HEAD_KEY);
+        let key = keyspace::actor_state(self.state.row_prefix(), &shard.storage_key(), HEAD_KEY);
         Ok(self
-            .current()?
+            .checked_db()?
             .get(StateTable::State, &key)?
             .map(|row| decode(&row))
             .transpose()?
@@ -73,16 +75,16 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn shard(&self, shard: &ShardKey) -> Result<ShardProgress, Error> {
-        let (row_prefix, view, place) = (
+        let (row_prefix, view, storage_key) = (
             self.state.row_prefix(),
-            self.current()?.view()?,
-            shard.place(),
+            self.checked_db()?.view()?,
+            shard.storage_key(),
         );
-        let key = |key: &str| keyspace::actor_state(row_prefix, &place, key);
+        let key = |key: &str| keyspace::actor_state(row_prefix, &storage_key, key);
         let Some(head) = read::<ShardHead>(&*view, &key(HEAD_KEY))? else {
             return Ok(ShardProgress::default());
         };
-        let mut found = ShardProgress {
+        let mut shard_progress = ShardProgress {
             head,
             ..ShardProgress::default()
         };
@@ -90,9 +92,9 @@ impl PartitionReader {
             let mut progress =
                 read::<GroupProgress>(&*view, &key(&progress_key(&group)))?.unwrap_or_default();
             progress.skip_to(head.first);
-            found.groups.insert(group, progress);
+            shard_progress.groups.insert(group, progress);
         }
-        Ok(found)
+        Ok(shard_progress)
     }
 
     /// The kept events of a shard from a position on, in order. The list may end early because they
@@ -107,7 +109,7 @@ impl PartitionReader {
         from: u64,
         limit: usize,
     ) -> Result<Vec<StoredEvent>, Error> {
-        let place = shard.place();
+        let storage_key = shard.storage_key();
         let head = self.head(shard)?;
         // With exact bounds, the scan passes no deleted rows.
         let from = from.max(head.first);
@@ -117,10 +119,11 @@ impl PartitionReader {
         if from >= end {
             return Ok(Vec::new());
         }
-        let key =
-            |position| keyspace::actor_state(self.state.row_prefix(), &place, &event_key(position));
+        let key = |position| {
+            keyspace::actor_state(self.state.row_prefix(), &storage_key, &event_key(position))
+        };
         let (last, mut rows, mut bytes) = (key(end - 1), Vec::new(), 0);
-        self.current()?.visit(
+        self.checked_db()?.visit(
             StateTable::State,
             key(from)..keyspace::after(&key(batch_end(end - 1))),
             &mut |key, row| {
@@ -173,7 +176,7 @@ impl PartitionReader {
         Ok(range.start)
     }
 
-    /// The row that has this event if it is kept, and if the store has the answer in memory. The
+    /// The row that has this event if it is kept, and if the store has the response in memory. The
     /// batch may be empty.
     ///
     /// # Errors
@@ -184,10 +187,10 @@ impl PartitionReader {
         shard: &ShardKey,
         position: u64,
     ) -> Result<CacheLookup<EventBatch>, Error> {
-        let place = shard.place();
-        for key in keys_of_event(position) {
-            let key = keyspace::actor_state(self.state.row_prefix(), &place, &key);
-            match self.current()?.get_cached(StateTable::State, &key)? {
+        let storage_key = shard.storage_key();
+        for key in candidate_event_keys(position) {
+            let key = keyspace::actor_state(self.state.row_prefix(), &storage_key, &key);
+            match self.checked_db()?.get_cached(StateTable::State, &key)? {
                 CacheLookup::Hit(Some(row)) => return decode(&row).map(CacheLookup::Hit),
                 CacheLookup::Hit(None) => {}
                 CacheLookup::Miss => return Ok(CacheLookup::Miss),
@@ -213,7 +216,7 @@ impl PartitionReader {
         };
         let range = keyspace::actor_keys_range(
             self.state.row_prefix(),
-            &shard.place(),
+            &shard.storage_key(),
             &from.max(first).keys_from(),
         );
         let mut rows = Vec::new();
@@ -238,7 +241,8 @@ impl PartitionReader {
         limit: usize,
     ) -> Result<Vec<ParkedRecord>, Error> {
         let keys = parked_key(group, from)..parked_keys(group).end;
-        let range = keyspace::actor_keys_range(self.state.row_prefix(), &shard.place(), &keys);
+        let range =
+            keyspace::actor_keys_range(self.state.row_prefix(), &shard.storage_key(), &keys);
         let mut rows = Vec::new();
         self.scan(StateTable::State, range, limit, |(_, row)| {
             rows.push(decode::<ParkedRecord>(row)?);
@@ -253,10 +257,10 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or the row is damaged.
     pub fn groups(&self, namespace: &str, pubsub: &str) -> Result<Vec<GroupRecord>, Error> {
-        let place = ShardKey::of_groups(namespace, pubsub).place();
-        let row = self.current()?.get(
+        let storage_key = ShardKey::for_groups(namespace, pubsub).storage_key();
+        let row = self.checked_db()?.get(
             StateTable::State,
-            &keyspace::actor_state(self.state.row_prefix(), &place, GROUPS_KEY),
+            &keyspace::actor_state(self.state.row_prefix(), &storage_key, GROUPS_KEY),
         )?;
         row.map_or(Ok(Vec::new()), |row| decode(&row))
     }
@@ -270,7 +274,7 @@ impl PartitionReader {
     pub fn all_groups(&self) -> Result<Vec<(TopicKey, GroupRecord)>, Error> {
         let mut all = Vec::new();
         for (shard, records) in
-            self.row_of_each_shard::<Vec<GroupRecord>>(None, GROUPS_KEY, MAX_SCAN)?
+            self.scan_shard_rows::<Vec<GroupRecord>>(None, GROUPS_KEY, MAX_SCAN)?
         {
             let topic = |record: &GroupRecord| TopicKey {
                 name: record.topic.as_str().into(),
@@ -286,13 +290,17 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or the row is damaged.
-    pub fn seen(
+    pub fn last_seen_stamp(
         &self,
         actor: &ActorKey,
         shard: &ShardKey,
         group: &str,
     ) -> Result<Option<EventStamp>, Error> {
-        let mark = self.state(&marks_place(actor), &mark_key(shard, group), Timestamp::MIN)?;
+        let mark = self.state(
+            &marks_storage_key(actor),
+            &mark_key(shard, group),
+            Timestamp::MIN,
+        )?;
         mark.map(|mark| decode_value(&mark.value)).transpose()
     }
 
@@ -307,11 +315,15 @@ impl PartitionReader {
         actor: &ActorKey,
         shard: &ShardKey,
     ) -> Result<Vec<(String, EventStamp)>, Error> {
-        const MOST: usize = 16;
+        const MAX_MARKS: usize = 16;
         let keys = mark_key(shard, "")..mark_key(shard, &char::MAX.to_string());
-        let range = keyspace::actor_keys_range(self.state.row_prefix(), &marks_place(actor), &keys);
+        let range =
+            keyspace::actor_keys_range(self.state.row_prefix(), &marks_storage_key(actor), &keys);
         let mut marks = Vec::new();
-        for (key, row) in self.current()?.scan(StateTable::State, range, MOST)? {
+        for (key, row) in self
+            .checked_db()?
+            .scan(StateTable::State, range, MAX_MARKS)?
+        {
             let (_, _, key) = keyspace::parse_actor_state(&key)?;
             marks.push((
                 key.strip_prefix(&keys.start).unwrap_or(&key).to_owned(),
@@ -323,7 +335,7 @@ impl PartitionReader {
 
     /// The shards that have a row with this key. It seeks from shard to shard, so their events cost
     /// nothing.
-    fn row_of_each_shard<R: TopicRow>(
+    fn scan_shard_rows<R: TopicRow>(
         &self,
         after: Option<&ShardKey>,
         key: &str,
@@ -332,17 +344,17 @@ impl PartitionReader {
         let (row_prefix, view) = (self.state.row_prefix(), self.view()?);
         let mut range = keyspace::namespace_range(row_prefix, SHARDS_NAMESPACE);
         if let Some(after) = after {
-            range.start = keyspace::actor_range(row_prefix, &after.place()).end;
+            range.start = keyspace::actor_range(row_prefix, &after.storage_key()).end;
         }
         let mut found = Vec::new();
         while found.len() < limit {
             let Some(first) = view.keys(StateTable::State, range.clone(), 1)?.pop() else {
                 break;
             };
-            let (_, place, _) = keyspace::parse_actor_state(&first)?;
-            range.start = keyspace::actor_range(row_prefix, &place).end;
-            let row = read::<R>(&view, &keyspace::actor_state(row_prefix, &place, key))?;
-            found.extend(ShardKey::at(&place).zip(row));
+            let (_, storage_key, _) = keyspace::parse_actor_state(&first)?;
+            range.start = keyspace::actor_range(row_prefix, &storage_key).end;
+            let row = read::<R>(&view, &keyspace::actor_state(row_prefix, &storage_key, key))?;
+            found.extend(ShardKey::from_storage_key(&storage_key).zip(row));
         }
         Ok(found)
     }
@@ -355,7 +367,7 @@ fn read<R: TopicRow>(view: &dyn StateView, key: &[u8]) -> Result<Option<R>, Erro
 }
 
 fn decode<R: TopicRow>(row: &Bytes) -> Result<R, Error> {
-    decode_value(&state_value(row)?.value)
+    decode_value(&decode_state_value(row)?.value)
 }
 
 fn decode_value<R: TopicRow>(value: &Bytes) -> Result<R, Error> {

@@ -27,7 +27,7 @@ pub static STORE_CHANCES: OnceLock<StoreChances> = OnceLock::new();
 pub struct Disk {
     pub stores: MemoryDisk,
     /// How long a sync takes, beyond one millisecond. `Duration::MAX`: the disk hangs.
-    pub slowness: Duration,
+    pub sync_delay: Duration,
     committer: Option<LogCommitter>,
     /// The batch whose sync runs, and since when.
     syncing: Option<(CommitBatch, Duration)>,
@@ -43,7 +43,7 @@ impl Disk {
         if self
             .syncing
             .as_ref()
-            .is_some_and(|(_, since)| now() - *since > self.slowness)
+            .is_some_and(|(_, since)| now() - *since > self.sync_delay)
         {
             self.commit();
         }
@@ -55,7 +55,7 @@ impl Disk {
             self.syncing = self
                 .committer
                 .as_ref()
-                .and_then(LogCommitter::begin_waiting)
+                .and_then(LogCommitter::begin_queued_batch)
                 .map(|batch| (batch, now()));
         }
     }
@@ -82,7 +82,7 @@ pub struct CurrentDisk;
 
 impl SimulatedEngine for CurrentDisk {
     fn open(&self, dir: &Path) -> Result<StorePair, Error> {
-        // The product and operators remove or rename the folders of a store. Then the next store is
+        // The product and operators remove or rename the directories of a store. Then the next store is
         // empty.
         let is_new = std::fs::create_dir(dir.join("state")).is_ok();
         Ok(with(current(), |disk| {

@@ -58,9 +58,9 @@ extern "C" fn clock_gettime(clock: c_int, time: &mut Timespec) -> c_int {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: c_uint) -> isize {
     let mut random = Random::new(Random::new(RANDOM.fetch_add(1, Ordering::Relaxed)).next());
-    for at in 0..length {
+    for index in 0..length {
         // SAFETY: the caller gives a buffer of `length` bytes.
-        unsafe { buffer.add(at).write(random.next() as u8) };
+        unsafe { buffer.add(index).write(random.next() as u8) };
     }
     length as isize
 }

@@ -21,11 +21,11 @@ use super::{Host, OUTSIDE, current, now};
 use crate::random::Random;
 
 /// Most bytes in one direction of a connection that are written and not read.
-const WINDOW: usize = 256 << 10;
+const WINDOW_BYTES: usize = 256 << 10;
 /// Most datagrams that wait at a port.
-const DATAGRAMS: usize = 256;
+const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// Linux repeats a SYN after this time.
-const SYN_AGAIN: Duration = Duration::from_secs(1);
+const SYN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 static NETWORK: LazyLock<Mutex<Network>> = LazyLock::new(Mutex::default);
 
@@ -52,7 +52,7 @@ pub struct Firewall {
     /// Connections that the first machine opens to the second. Those in the other direction work.
     pub tcp: BTreeSet<(Host, Host)>,
     pub udp: BTreeSet<(Host, Host)>,
-    /// A new connection is refused at once. Otherwise it gets no answer.
+    /// A new connection is refused at once. Otherwise it gets no response.
     pub rejects: bool,
     /// Connections that are open go on.
     pub keeps_open: bool,
@@ -62,7 +62,7 @@ pub struct Firewall {
 pub struct Network {
     pub firewall: Firewall,
     /// Machines without power.
-    pub dark: BTreeSet<Host>,
+    pub powered_off: BTreeSet<Host>,
     /// What each message between two nodes takes at least.
     pub steady_delay: Duration,
     /// Some messages take up to this much longer, and some datagrams are lost or arrive twice.
@@ -71,7 +71,7 @@ pub struct Network {
     pub has_slow_apps: bool,
     /// A hash of every byte that was sent, and of its time.
     pub digest: u64,
-    dice: Random,
+    rng: Random,
     last_id: u64,
     ports: BTreeMap<(Host, u16), Port<(u64, SocketAddr)>>,
     datagram_ports: BTreeMap<(Host, u16), Port<(Bytes, SocketAddr)>>,
@@ -125,37 +125,38 @@ fn wake(waker: &mut Option<Waker>) {
 
 impl Network {
     pub fn seed(&mut self, seed: u64) {
-        self.dice = Random::new(seed.rotate_left(32));
+        self.rng = Random::new(seed.rotate_left(32));
     }
 
     /// Delivers what is due.
     pub fn deliver(&mut self) {
         let Self {
             firewall,
-            dark,
+            powered_off,
             connections,
             busy,
             datagrams,
             datagram_ports,
             ..
         } = self;
-        let is_lit = |(from, to): (Host, Host)| !dark.contains(&from) && !dark.contains(&to);
+        let has_power =
+            |(from, to): (Host, Host)| !powered_off.contains(&from) && !powered_off.contains(&to);
         busy.retain(|id| {
             let Some(Connection { hosts, pipes, .. }) = connections.get_mut(id) else {
                 return false;
             };
-            let way = (hosts[0], hosts[1]);
-            if is_lit(way) && (firewall.keeps_open || !firewall.tcp.contains(&way)) {
+            let route = (hosts[0], hosts[1]);
+            if has_power(route) && (firewall.keeps_open || !firewall.tcp.contains(&route)) {
                 pipes.iter_mut().for_each(Pipe::deliver);
             }
             pipes.iter().any(|pipe| !pipe.in_flight.is_empty())
         });
         while let Some(next) = datagrams.first_entry().filter(|next| next.key().0 <= now()) {
             let Datagram { from, to, bytes } = next.remove();
-            let passes = is_lit((from.0, to.0)) && !firewall.udp.contains(&(from.0, to.0));
+            let passes = has_power((from.0, to.0)) && !firewall.udp.contains(&(from.0, to.0));
             if let Some(port) = datagram_ports
                 .get_mut(&to)
-                .filter(|port| passes && port.queue.len() < DATAGRAMS)
+                .filter(|port| passes && port.queue.len() < MAX_QUEUED_DATAGRAMS)
             {
                 port.push((bytes, (ip(from.0), from.1).into()));
             }
@@ -170,11 +171,13 @@ impl Network {
             .connections
             .iter()
             .flat_map(|(id, connection)| [0, 1].map(|side| (*id, side, connection)));
-        let own: Vec<_> = ends
-            .filter(|(_, side, of)| of.owners[*side] == owner)
+        let owned: Vec<_> = ends
+            .filter(|(_, side, connection)| connection.owners[*side] == owner)
             .map(|(id, side, _)| (id, side))
             .collect();
-        own.into_iter().for_each(|(id, side)| self.close(id, side));
+        owned
+            .into_iter()
+            .for_each(|(id, side)| self.close(id, side));
     }
 
     fn next_id(&mut self) -> u64 {
@@ -186,7 +189,7 @@ impl Network {
         if from == to {
             return Duration::ZERO;
         }
-        let jitter = if self.dice.one_in(8) {
+        let jitter = if self.rng.one_in(8) {
             self.jitter.as_millis() as u64
         } else {
             0
@@ -196,10 +199,10 @@ impl Network {
         } else {
             self.steady_delay
         };
-        steady + self.dice.millis(0, 2 + jitter)
+        steady + self.rng.millis(0, 2 + jitter)
     }
 
-    fn note(&mut self, bytes: &[u8]) {
+    fn update_digest(&mut self, bytes: &[u8]) {
         self.digest = xxh3_64_with_seed(bytes, self.digest ^ now().as_millis() as u64);
     }
 
@@ -207,7 +210,7 @@ impl Network {
         let Some([from, to]) = self.connections.get(&id).map(|connection| connection.hosts) else {
             return;
         };
-        self.note(&bytes);
+        self.update_digest(&bytes);
         let due = now() + self.delay(from, to);
         let pipe = &mut self
             .connections
@@ -238,13 +241,13 @@ impl Network {
         }
     }
 
-    /// `None`: the SYN gets no answer.
+    /// `None`: the SYN gets no response.
     fn open(&mut self, from: Host, address: SocketAddr) -> Option<io::Result<SimStream>> {
         let refused = Some(Err(ErrorKind::ConnectionRefused.into()));
         let Some(to) = host_at(from, address) else {
             return refused;
         };
-        if self.dark.contains(&to) {
+        if self.powered_off.contains(&to) {
             return None;
         }
         if self.firewall.tcp.contains(&(from, to)) {
@@ -273,7 +276,7 @@ impl Network {
     }
 
     /// The key and the id of a new port.
-    fn choose(&mut self, host: Host, address: SocketAddr) -> io::Result<((Host, u16), u64)> {
+    fn allocate_port(&mut self, host: Host, address: SocketAddr) -> io::Result<((Host, u16), u64)> {
         if address.is_ipv6() {
             return Err(ErrorKind::AddrNotAvailable.into());
         }
@@ -339,10 +342,9 @@ impl Pipe {
 pub async fn connect(from: Host, address: SocketAddr) -> io::Result<SimStream> {
     let delay = {
         let mut network = state();
-        let is_slow =
-            network.has_slow_apps && address.ip().is_loopback() && network.dice.one_in(30);
+        let is_slow = network.has_slow_apps && address.ip().is_loopback() && network.rng.one_in(30);
         if is_slow {
-            network.dice.millis(0, 2_500)
+            network.rng.millis(0, 2_500)
         } else {
             network.delay(from, host_at(from, address).unwrap_or(from))
         }
@@ -354,7 +356,7 @@ pub async fn connect(from: Host, address: SocketAddr) -> io::Result<SimStream> {
         if let Some(opened) = state().open(from, address) {
             return opened;
         }
-        tokio::time::sleep(SYN_AGAIN).await;
+        tokio::time::sleep(SYN_RETRY_DELAY).await;
     }
 }
 
@@ -365,7 +367,7 @@ pub fn connect_local(host: Host, port: u16) -> Option<SimStream> {
 
 pub fn listen(host: Host, address: SocketAddr) -> io::Result<SimListener> {
     let mut network = state();
-    let (key, id) = network.choose(host, address)?;
+    let (key, id) = network.allocate_port(host, address)?;
     Port::add(&mut network.ports, key, id)?;
     Ok(SimListener {
         key,
@@ -376,7 +378,7 @@ pub fn listen(host: Host, address: SocketAddr) -> io::Result<SimListener> {
 
 pub fn bind(host: Host, address: SocketAddr) -> io::Result<SimDatagrams> {
     let mut network = state();
-    let (key, id) = network.choose(host, address)?;
+    let (key, id) = network.allocate_port(host, address)?;
     Port::add(&mut network.datagram_ports, key, id)?;
     Ok(SimDatagrams {
         key,
@@ -447,11 +449,11 @@ impl SimulatedDatagrams for SimDatagrams {
         let Some(host) = host_at(from.0, to) else {
             return;
         };
-        network.note(datagram);
-        let copies = if network.jitter.is_zero() || !network.dice.one_in(4) {
+        network.update_digest(datagram);
+        let copies = if network.jitter.is_zero() || !network.rng.one_in(4) {
             1
         } else {
-            network.dice.below(3)
+            network.rng.below(3)
         };
         for _ in 0..copies {
             let key = (now() + network.delay(from.0, host), network.next_id());
@@ -544,20 +546,21 @@ impl AsyncWrite for SimStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let (mut network, side) = (state(), self.side);
-        let is_reset = |of: &Connection| of.is_closed[1 - side] && of.pipes[1 - side].has_ended;
+        let is_reset =
+            |conn: &Connection| conn.is_closed[1 - side] && conn.pipes[1 - side].has_ended;
         let connection = network
             .connections
             .get_mut(&self.id)
-            .filter(|of| !is_reset(of) && !of.pipes[side].is_shut);
+            .filter(|conn| !is_reset(conn) && !conn.pipes[side].is_shut);
         let Some(connection) = connection else {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         };
         let pipe = &mut connection.pipes[side];
-        if pipe.unread >= WINDOW {
+        if pipe.unread >= WINDOW_BYTES {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let length = bytes.len().min(WINDOW - pipe.unread);
+        let length = bytes.len().min(WINDOW_BYTES - pipe.unread);
         if length > 0 {
             network.send(self.id, side, Bytes::copy_from_slice(&bytes[..length]));
         }

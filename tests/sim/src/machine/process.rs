@@ -24,7 +24,7 @@ pub struct Process<T> {
 impl<T> Process<T> {
     pub fn start(main: impl Future<Output = T> + 'static) -> Self {
         let (idle, blocking) = (Arc::new(Notify::new()), Arc::new(BlockingGate::default()));
-        let (parks, spawns, starts, stops) = (
+        let (on_park, on_spawn, on_start, on_stop) = (
             idle.clone(),
             blocking.clone(),
             blocking.clone(),
@@ -32,12 +32,12 @@ impl<T> Process<T> {
         );
         let runtime = Builder::new_current_thread()
             .enable_time()
-            .on_thread_park(move || parks.notify_waiters())
+            .on_thread_park(move || on_park.notify_waiters())
             .max_blocking_threads(1)
             .thread_keep_alive(Duration::ZERO)
-            .thread_name_fn(move || spawns.note_spawn())
-            .on_thread_start(move || starts.wait_until_open())
-            .on_thread_stop(move || stops.note_end())
+            .thread_name_fn(move || on_spawn.record_spawn())
+            .on_thread_start(move || on_start.wait_until_open())
+            .on_thread_stop(move || on_stop.record_exit())
             .build();
         let main = FuturesUnordered::from_iter([Box::pin(main) as LocalBoxFuture<'static, T>]);
         Self {
@@ -109,7 +109,7 @@ struct GateState {
 }
 
 impl BlockingGate {
-    fn note_spawn(&self) -> String {
+    fn record_spawn(&self) -> String {
         self.state.lock().has_thread = true;
         "blocking".to_owned()
     }
@@ -119,7 +119,7 @@ impl BlockingGate {
             .wait_while(&mut self.state.lock(), |state| !state.is_open);
     }
 
-    fn note_end(&self) {
+    fn record_exit(&self) {
         *self.state.lock() = GateState::default();
         self.changed.notify_all();
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use callboard_tests::app::App;
 use callboard_tests::events::until_counted;
 use callboard_tests::node::{Node, Setup, document};
-use callboard_tests::process::{forget_peak, peak};
+use callboard_tests::process::{peak_memory, reset_peak_memory};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use chrono::{SecondsFormat, TimeDelta, Utc};
 use parking_lot::Mutex;
@@ -90,8 +90,8 @@ impl ReadingNode {
     async fn warm_up(&self) -> u64 {
         self.publish(0..WARM_UP, None).await;
         self.until_read(WARM_UP).await;
-        let warm = peak(self.node.id());
-        forget_peak(self.node.id());
+        let warm = peak_memory(self.node.id());
+        reset_peak_memory(self.node.id());
         warm
     }
 
@@ -106,7 +106,7 @@ impl ReadingNode {
     }
 
     fn expect_flat(&self, phase: &str, warm: u64) {
-        let most = peak(self.node.id());
+        let most = peak_memory(self.node.id());
         println!(
             "{phase}: {} MiB, and {} MiB in the warm-up",
             most >> 20,

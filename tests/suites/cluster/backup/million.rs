@@ -12,7 +12,7 @@ use callboard_tests::cluster::Cluster;
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
-use callboard_tests::process::{Process, forget_peak, peak};
+use callboard_tests::process::{Process, peak_memory, reset_peak_memory};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use serde_json::json;
 
@@ -36,16 +36,16 @@ const MEMORY: u64 = 320 << 20;
 const LOST: Duration = Duration::from_secs(10);
 
 /// Starts SeaweedFS with the bucket `shop`. Returns it with its S3 port.
-async fn start_s3(folder: &Path) -> (Process, u16) {
+async fn start_s3(directory: &Path) -> (Process, u16) {
     let account = json!({"accessKey": VARIABLES[1].1, "secretKey": VARIABLES[2].1});
     let identity = json!({"name": "tests", "credentials": [account], "actions": ["Admin", "Read", "Write", "List"]});
     std::fs::write(
-        folder.join("s3.json"),
+        directory.join("s3.json"),
         json!({"identities": [identity]}).to_string(),
     )
     .expect("write a file");
     let mut command = Command::new(std::env::var(WEED).unwrap_or_else(|_| "weed".to_owned()));
-    command.current_dir(folder).args([
+    command.current_dir(directory).args([
         "server",
         "-dir=.",
         "-ip=127.0.0.1",
@@ -69,7 +69,7 @@ async fn start_s3(folder: &Path) -> (Process, u16) {
             .arg(format!("-{part}.port.grpc={}", ports::free()));
         SocketAddr::from(([127, 0, 0, 1], port))
     });
-    let server = Process::start(&mut command, &folder.join("log"));
+    let server = Process::start(&mut command, &directory.join("log"));
     eventually(TIMEOUT * 2, "the S3 server answers", async || {
         request(s3, "GET", "/").try_send().await.ok()
     })
@@ -127,8 +127,8 @@ async fn count_herd(node: &Node) -> u64 {
 async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
     let actors: u64 =
         std::env::var(ACTORS).map_or(1_000_000, |given| given.parse().expect("a number"));
-    let folder = tempfile::tempdir().expect("a folder");
-    let (_server, port) = start_s3(folder.path()).await;
+    let directory = tempfile::tempdir().expect("a folder");
+    let (_server, port) = start_s3(directory.path()).await;
     let url =
         |name: &str| format!("s3://shop/{name}?endpoint=http://127.0.0.1:{port}&region=us-east-1");
     let (continuous, single) = (url("continuous"), url("single"));
@@ -143,7 +143,7 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
         }
     };
     let configs = vec![json!({"entities": [CAT]}); 3];
-    let mut cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), prepare).await;
+    let mut cluster = Cluster::with_setup(&configs, [127, 0, 0, 1].into(), prepare).await;
     let service = add_reminder_and_service(cluster.node(1)).await;
     let begun = Instant::now();
     import_herd(cluster.node(1), actors).await;
@@ -151,18 +151,18 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
 
     let load = TransferLoad::start(&[cluster.node(1).http(), cluster.node(2).http()]);
     let expect_no_failure = |phase: &str| {
-        let (p99, failed) = load.take_figures();
+        let (p99, failed) = load.take_stats();
         println!("{phase}: p99 {p99:.1?}, {failed} failed calls");
         assert_eq!(failed, 0, "{phase}");
     };
     busy(PHASE).await;
     expect_no_failure("without backups");
     let mut before: Vec<u64> = (0..3)
-        .map(|at| forget_peak(cluster.node(at).id()))
+        .map(|at| reset_peak_memory(cluster.node(at).id()))
         .collect();
     let begun = Instant::now();
-    let driver = cluster.join_as(&["--role=gateway"], json!({})).await;
-    before.push(forget_peak(cluster.node(driver).id()));
+    let driver = cluster.join_with_args(&["--role=gateway"], json!({})).await;
+    before.push(reset_peak_memory(cluster.node(driver).id()));
     cluster
         .node(driver)
         .wait_log("a full backup is made", COMMAND)
@@ -172,13 +172,13 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
     busy(PHASE).await;
     expect_no_failure("with a segment every few seconds");
     for (at, before) in before.into_iter().enumerate() {
-        let growth = peak(cluster.node(at).id()).saturating_sub(before);
+        let growth = peak_memory(cluster.node(at).id()).saturating_sub(before);
         println!("node {at} has grown by {} MiB at most", growth >> 20);
         assert!(growth <= MEMORY);
     }
     let between = change_marker(cluster.node(1)).await;
 
-    let (before_command, begun) = (load.advanced().await, Instant::now());
+    let (before_command, begun) = (load.wait_for_progress().await, Instant::now());
     let mut command = start(cluster.node(1), &["backup", &single]);
     let is_under_way =
         async || (command.log().contains("Backing up") || !command.is_running()).then_some(());
@@ -191,7 +191,7 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
         memory >> 20
     );
     assert!(memory <= MEMORY);
-    load.advanced().await;
+    load.wait_for_progress().await;
     until_saved(cluster.node(1), TIMEOUT).await;
     // The disks are lost at a moment that the test does not choose by the backup.
     busy(PHASE).await;
@@ -201,7 +201,7 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
 
     let (app, begun) = (App::hosting(&[CAT]).await, Instant::now());
     let (node, memory) = restored(&app, &[&continuous]).await;
-    let (took, of_node) = (begun.elapsed(), peak(node.id()));
+    let (took, of_node) = (begun.elapsed(), peak_memory(node.id()));
     println!(
         "the restore took {took:.1?} and {} MiB; the node had {} MiB at most",
         memory >> 20,

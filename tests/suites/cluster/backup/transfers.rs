@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use callboard_tests::cluster::relaying;
+use callboard_tests::cluster::relay_body;
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::Node;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
@@ -23,11 +23,11 @@ use crate::CAT;
 const WORKERS: usize = 4;
 const LINKS: usize = 8;
 /// The pause of a caller after a failed call.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The workers run until this is dropped.
 pub struct TransferLoad {
-    seen: Arc<Mutex<TransferRecords>>,
+    records: Arc<Mutex<TransferRecords>>,
     _workers: JoinSet<()>,
 }
 
@@ -40,25 +40,25 @@ struct TransferRecords {
 }
 
 impl TransferLoad {
-    pub fn start(entrances: &[SocketAddr]) -> Self {
-        let (seen, mut workers) = (Arc::<Mutex<TransferRecords>>::default(), JoinSet::new());
+    pub fn start(endpoints: &[SocketAddr]) -> Self {
+        let (records, mut workers) = (Arc::<Mutex<TransferRecords>>::default(), JoinSet::new());
         for worker in 0..WORKERS {
-            workers.spawn(transfer(
-                entrances[worker % entrances.len()],
+            workers.spawn(run_worker(
+                endpoints[worker % endpoints.len()],
                 worker,
-                seen.clone(),
+                records.clone(),
             ));
         }
         Self {
-            seen,
+            records,
             _workers: workers,
         }
     }
 
     /// Waits until each worker has done a whole further round. Returns the rounds of each.
-    pub async fn advanced(&self) -> Vec<usize> {
+    pub async fn wait_for_progress(&self) -> Vec<usize> {
         let rounds = || {
-            self.seen
+            self.records
                 .lock()
                 .rounds
                 .iter()
@@ -77,31 +77,32 @@ impl TransferLoad {
     }
 
     /// The p99 of the calls since the last time, and how many of them have failed.
-    pub fn take_figures(&self) -> (Duration, usize) {
-        let mut seen = self.seen.lock();
-        let mut latencies = std::mem::take(&mut seen.latencies);
+    pub fn take_stats(&self) -> (Duration, usize) {
+        let mut records = self.records.lock();
+        let mut latencies = std::mem::take(&mut records.latencies);
         latencies.sort();
         (
             latencies
                 .get(latencies.len() * 99 / 100)
                 .copied()
                 .unwrap_or_default(),
-            std::mem::take(&mut seen.failed),
+            std::mem::take(&mut records.failed),
         )
     }
 
     /// When the oldest round was acknowledged that a cluster with these rounds lacks.
     pub fn first_lost(&self, restored: &[usize]) -> Option<Instant> {
-        let seen = self.seen.lock();
-        seen.rounds
+        let records = self.records.lock();
+        records
+            .rounds
             .iter()
             .zip(restored)
-            .filter_map(|(rounds, has)| rounds.get(*has).copied())
+            .filter_map(|(rounds, restored_count)| rounds.get(*restored_count).copied())
             .min()
     }
 }
 
-async fn transfer(to: SocketAddr, worker: usize, seen: Arc<Mutex<TransferRecords>>) {
+async fn run_worker(endpoint: SocketAddr, worker: usize, records: Arc<Mutex<TransferRecords>>) {
     let session = Session::default();
     for n in 1..i64::MAX {
         let writes = [
@@ -116,36 +117,43 @@ async fn transfer(to: SocketAddr, worker: usize, seen: Arc<Mutex<TransferRecords
             ),
         ];
         for (id, values) in writes {
-            let begun = Instant::now();
-            while !try_save(&session, to, &id, &values).await {
-                seen.lock().failed += 1;
-                busy(RETRY).await;
+            let started_at = Instant::now();
+            while !try_save(&session, endpoint, &id, &values).await {
+                records.lock().failed += 1;
+                busy(RETRY_DELAY).await;
             }
-            seen.lock().latencies.push(begun.elapsed());
+            records.lock().latencies.push(started_at.elapsed());
         }
-        seen.lock().rounds[worker].push(Instant::now());
+        records.lock().rounds[worker].push(Instant::now());
     }
 }
 
 /// Saves the fields of `values` in one transaction, inside a turn. Returns whether that is
 /// acknowledged.
-async fn try_save(session: &Session, to: SocketAddr, id: &str, values: &Value) -> bool {
+async fn try_save(session: &Session, endpoint: SocketAddr, id: &str, values: &Value) -> bool {
     let fields = values.as_object().expect("an object").iter();
     let operations: Value = fields
         .map(|(key, value)| json!({"operation": "upsert", "request": {"key": key, "value": value}}))
         .collect();
-    let asked = relaying("PUT", &format!("/v1.0/actors/{CAT}/{id}/state"), operations);
-    let call = request(to, "POST", &format!("/v1.0/actors/{CAT}/{id}/method/relay")).json(&asked);
+    let relayed = relay_body("PUT", &format!("/v1.0/actors/{CAT}/{id}/state"), operations);
+    let call = request(
+        endpoint,
+        "POST",
+        &format!("/v1.0/actors/{CAT}/{id}/method/relay"),
+    )
+    .json(&relayed);
     session
         .send(call)
         .await
-        .is_ok_and(|answer| answer.status == 200 && answer.json()["status"] == 204)
+        .is_ok_and(|response| response.status == 200 && response.json()["status"] == 204)
 }
 
-pub async fn save(to: SocketAddr, id: &str, values: Value) {
+pub async fn save(endpoint: SocketAddr, id: &str, values: Value) {
     let session = Session::default();
     eventually(TIMEOUT, "the value is saved", async || {
-        try_save(&session, to, id, &values).await.then_some(())
+        try_save(&session, endpoint, id, &values)
+            .await
+            .then_some(())
     })
     .await;
 }
@@ -177,16 +185,16 @@ pub async fn restored_transfers(node: &Node) -> Vec<usize> {
         );
         let mut chain: Vec<i64> = Vec::new();
         for link in (0..LINKS).map(|link| format!("link-{worker}-{link}")) {
-            let noted = values
+            let recorded = values
                 .iter()
                 .filter(|((id, key), _)| *id == link && key != "last");
-            let noted: Vec<i64> = noted.map(|(_, n)| *n).collect();
+            let recorded: Vec<i64> = recorded.map(|(_, n)| *n).collect();
             assert_eq!(
-                noted.iter().copied().max().unwrap_or(0),
+                recorded.iter().copied().max().unwrap_or(0),
                 value(&link, "last"),
                 "{link} is not whole"
             );
-            chain.extend(noted);
+            chain.extend(recorded);
         }
         chain.sort_unstable();
         let rounds = chain.len() as i64;

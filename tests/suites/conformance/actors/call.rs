@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_tests::app::{App, Reply, TOO_SHORT};
+use callboard_tests::app::{App, Reply, TRUNCATED_RESPONSE};
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::runtime::InvokeActorRequest;
 use callboard_tests::http::send_chunks;
@@ -13,7 +13,7 @@ use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
 use serde_json::json;
 use tonic::Code;
 
-use crate::stage::{CAT, DOG, at, stage, unique};
+use crate::stage::{CAT, DOG, actor_path_prefix, stage, unique};
 
 /// actors/call/local.go
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn a_call_reaches_the_handler_of_its_own_type_only() {
     for round in 1..=2 {
         for kind in [CAT, DOG] {
             stage.node.call(kind, &id, "foo").await.expect(200);
-            assert_eq!(stage.app.count(&at(kind, &id)), round);
+            assert_eq!(stage.app.count(&actor_path_prefix(kind, &id)), round);
         }
     }
 }
@@ -43,7 +43,7 @@ async fn every_listed_verb_arrives_at_the_app_as_put() {
             .send()
             .await
             .expect(200);
-        let calls = stage.app.calls_to(&at(CAT, &id));
+        let calls = stage.app.calls_to(&actor_path_prefix(CAT, &id));
         assert_eq!(calls.len(), 1);
         assert_eq!(calls[0].method, "PUT");
         assert_eq!(calls[0].path, format!("/actors/{CAT}/{id}/method/foo"));
@@ -59,17 +59,17 @@ async fn every_listed_verb_arrives_at_the_app_as_put() {
 async fn a_verb_that_is_not_listed_is_an_invoke_attempt_without_app_id() {
     let stage = stage().await;
     let id = unique("patch");
-    let answer = stage
+    let response = stage
         .node
         .request("PATCH", &format!("/v1.0/actors/{CAT}/{id}/method/foo"))
         .send()
         .await;
-    answer.expect_error(
+    response.expect_error(
         404,
         "ERR_DIRECT_INVOKE",
         "failed getting app id either from the URL path or the header dapr-app-id",
     );
-    assert_eq!(stage.app.count(&at(CAT, &id)), 0);
+    assert_eq!(stage.app.count(&actor_path_prefix(CAT, &id)), 0);
 }
 
 /// actors/call/badmethod.go
@@ -77,7 +77,9 @@ async fn a_verb_that_is_not_listed_is_an_invoke_attempt_without_app_id() {
 async fn a_method_the_app_does_not_know_is_500() {
     let stage = stage().await;
     let id = unique("bad");
-    stage.app.answers(&at(CAT, &id), 404, "");
+    stage
+        .app
+        .respond_with(&actor_path_prefix(CAT, &id), 404, "");
     stage.node.call(CAT, &id, "foo").await.expect_error(
         500,
         "ERR_ACTOR_INVOKE_METHOD",
@@ -91,7 +93,9 @@ async fn every_success_of_the_app_is_an_answer_with_its_status() {
     let stage = stage().await;
     for (status, body) in [(201, "made"), (204, "")] {
         let id = unique("success");
-        stage.app.answers(&at(CAT, &id), status, body);
+        stage
+            .app
+            .respond_with(&actor_path_prefix(CAT, &id), status, body);
         assert_eq!(
             stage.node.call(CAT, &id, "foo").await.expect(status).text(),
             body
@@ -106,14 +110,16 @@ async fn any_other_status_of_the_app_is_500_with_status_and_body_in_the_text() {
     for status in [302, 400, 403, 500, 503] {
         let id = unique("status");
         let body = "custom error";
-        stage.app.answers(&at(CAT, &id), status, body);
+        stage
+            .app
+            .respond_with(&actor_path_prefix(CAT, &id), status, body);
         stage.node.call(CAT, &id, "foo").await.expect_error(
             500,
             "ERR_ACTOR_INVOKE_METHOD",
             &format!("error invoke actor method: error from actor service: ({status}) {body}"),
         );
         assert_eq!(
-            stage.app.count(&at(CAT, &id)),
+            stage.app.count(&actor_path_prefix(CAT, &id)),
             1,
             "an error of the app is not retried"
         );
@@ -125,14 +131,14 @@ async fn any_other_status_of_the_app_is_500_with_status_and_body_in_the_text() {
 async fn an_error_response_header_passes_with_status_200() {
     let stage = stage().await;
     let id = unique("errorheader");
-    stage.app.on(&at(CAT, &id), async |_| {
+    stage.app.on(&actor_path_prefix(CAT, &id), async |_| {
         Reply::ok()
             .header("X-DaprErrorResponseHeader", "true")
             .body("<fault/>")
     });
-    let answer = stage.node.call(CAT, &id, "foo").await.expect(200);
-    assert_eq!(answer.header("x-daprerrorresponseheader"), Some("true"));
-    assert_eq!(answer.text(), "<fault/>");
+    let response = stage.node.call(CAT, &id, "foo").await.expect(200);
+    assert_eq!(response.header("x-daprerrorresponseheader"), Some("true"));
+    assert_eq!(response.text(), "<fault/>");
 }
 
 /// dapr.md 2.2
@@ -140,11 +146,11 @@ async fn an_error_response_header_passes_with_status_200() {
 async fn a_reminder_cancel_header_on_a_plain_method_is_500() {
     let stage = stage().await;
     let id = unique("cancelheader");
-    stage.app.on(&at(CAT, &id), async |_| {
+    stage.app.on(&actor_path_prefix(CAT, &id), async |_| {
         Reply::ok().header("X-DaprReminderCancel", "true")
     });
-    let answer = stage.node.call(CAT, &id, "foo").await;
-    answer.expect_error(
+    let response = stage.node.call(CAT, &id, "foo").await;
+    response.expect_error(
         500,
         "ERR_ACTOR_INVOKE_METHOD",
         "error invoke actor method: reminder has been canceled",
@@ -158,18 +164,18 @@ async fn a_response_body_comes_back_byte_for_byte() {
     for (body, kind) in bodies() {
         let id = unique("body");
         let sent = body.clone();
-        stage.app.on(&at(CAT, &id), move |_| {
+        stage.app.on(&actor_path_prefix(CAT, &id), move |_| {
             let reply = Reply::ok().header("content-type", kind).body(sent.clone());
             async { reply }
         });
-        let answer = stage.node.call(CAT, &id, "foo").await.expect(200);
-        assert_eq!(answer.body, body);
+        let response = stage.node.call(CAT, &id, "foo").await.expect(200);
+        assert_eq!(response.body, body);
         assert_eq!(
-            answer.header("content-type"),
+            response.header("content-type"),
             Some(kind),
             "also when it is no valid media type"
         );
-        if let Some(length) = answer.header("content-length") {
+        if let Some(length) = response.header("content-length") {
             assert_eq!(length, body.len().to_string());
         }
     }
@@ -192,14 +198,14 @@ fn bodies() -> Vec<(Bytes, &'static str)> {
     ]
 }
 
-/// actors/call/responsebody.go: an answer that is shorter than its Content-Length. Dapr forwards
+/// actors/call/responsebody.go: a response that is shorter than its Content-Length. Dapr forwards
 /// the incomplete body.
 #[tokio::test]
 async fn a_truncated_answer_is_an_error() {
-    let app = App::raw(json!({"entities": [CAT]}), |_| TOO_SHORT.into()).await;
+    let app = App::raw(json!({"entities": [CAT]}), |_| TRUNCATED_RESPONSE.into()).await;
     let node = Setup::default().app(&app).ready().await;
-    let answer = node.call(CAT, "a", "foo").await;
-    assert_eq!(answer.status, 500, "{}", answer.text());
+    let response = node.call(CAT, "a", "foo").await;
+    assert_eq!(response.status, 500, "{}", response.text());
 }
 
 /// actors/call/h2c/responsebody.go, actors/call/h2c/resiliency.go, local parts without the timeout
@@ -264,18 +270,18 @@ async fn traversal_in_a_method_never_leaves_the_actors_prefix() {
     }
     let paths: Vec<_> = stage
         .app
-        .calls_to(&at(CAT, &id))
+        .calls_to(&actor_path_prefix(CAT, &id))
         .into_iter()
         .map(|call| call.path)
         .collect();
     assert_eq!(paths, vec![format!("/actors/{CAT}/{id}/method/secret"); 3]);
     for path in ["../../../../secret", "foo/../../../../../secret"] {
-        let answer = stage
+        let response = stage
             .node
             .post(&format!("/v1.0/actors/{CAT}/{id}/method/{path}"))
             .send()
             .await;
-        answer.expect_error(404, "ERR_DIRECT_INVOKE", "failed getting app id");
+        response.expect_error(404, "ERR_DIRECT_INVOKE", "failed getting app id");
     }
     assert_eq!(stage.app.count("/secret"), 0);
 }
@@ -286,16 +292,16 @@ async fn forbidden_characters_in_type_id_or_method_are_400_before_the_app() {
     let stage = stage().await;
     let id = unique("chars");
     for method in ["a%23b", "a%3Fb", "a%00b"] {
-        let answer = stage.node.call(CAT, &id, method).await;
-        answer.expect_error(
+        let response = stage.node.call(CAT, &id, method).await;
+        response.expect_error(
             400,
             "ERR_BAD_REQUEST",
             "method contains forbidden character",
         );
     }
     for method in ["a%0Db", "a%7Fb", "a%1Fb"] {
-        let answer = stage.node.call(CAT, &id, method).await;
-        answer.expect_error(
+        let response = stage.node.call(CAT, &id, method).await;
+        response.expect_error(
             400,
             "ERR_BAD_REQUEST",
             "method contains control character at position 1",
@@ -304,13 +310,13 @@ async fn forbidden_characters_in_type_id_or_method_are_400_before_the_app() {
     for bad in [
         "a%23b", "a%3Fb", "a%00b", "a%2Fb", "a%5Cb", "a%0Ab", "%2E", "%2E%2E",
     ] {
-        let answer = stage.node.call(CAT, bad, "foo").await;
+        let response = stage.node.call(CAT, bad, "foo").await;
         // The cleaning of the path removes `.` and `..` only where they are not encoded.
-        answer.expect_error(400, "ERR_BAD_REQUEST", "invalid request: invalid actorId");
-        let answer = stage.node.call(bad, &id, "foo").await;
-        answer.expect_error(400, "ERR_BAD_REQUEST", "invalid request: invalid actorType");
+        response.expect_error(400, "ERR_BAD_REQUEST", "invalid request: invalid actorId");
+        let response = stage.node.call(bad, &id, "foo").await;
+        response.expect_error(400, "ERR_BAD_REQUEST", "invalid request: invalid actorType");
     }
-    assert_eq!(stage.app.count(&at(CAT, &id)), 0);
+    assert_eq!(stage.app.count(&actor_path_prefix(CAT, &id)), 0);
 }
 
 /// dapr.md 1.2: one decoding per segment. In Dapr `+` is a space; here it is a plus, as in every
@@ -376,8 +382,8 @@ async fn a_body_over_the_limit_is_400_and_never_reaches_the_app() {
         .send()
         .await
         .expect(200);
-    let answer = node.post(path).body(vec![b'x'; 1001]).send().await;
-    answer.expect_error(
+    let response = node.post(path).body(vec![b'x'; 1001]).send().await;
+    response.expect_error(
         400,
         "ERR_BAD_REQUEST",
         "invalid request: failed to read body: stream too large",
@@ -409,11 +415,11 @@ async fn the_bodies_of_waiting_calls_have_one_limit_together() {
     gate.open();
     let mut answered = 0;
     for call in calls {
-        let answer = call.await.expect("the call is made");
-        if answer.status == 200 {
+        let response = call.await.expect("the call is made");
+        if response.status == 200 {
             answered += 1;
         } else {
-            answer.expect_error(503, "ERR_OVERLOADED", "--max-body-memory");
+            response.expect_error(503, "ERR_OVERLOADED", "--max-body-memory");
         }
     }
     assert_eq!(answered + refused, 10);
@@ -562,8 +568,8 @@ async fn a_call_that_waits_for_an_absent_app_fails_and_names_the_app() {
         .start()
         .await;
     let begun = std::time::Instant::now();
-    let answer = node.call(CAT, "a", "foo").await;
-    answer.expect_error(
+    let response = node.call(CAT, "a", "foo").await;
+    response.expect_error(
         500,
         "ERR_ACTOR_INVOKE_METHOD",
         &format!("the app at port {port} has not answered"),
@@ -580,11 +586,11 @@ async fn a_call_that_waits_for_an_absent_app_fails_and_names_the_app() {
 async fn request_data_and_content_type_reach_the_app() {
     let stage = stage().await;
     let id = unique("roundtrip");
-    stage.app.on(&at(CAT, &id), async |call| {
+    stage.app.on(&actor_path_prefix(CAT, &id), async |call| {
         Reply::ok().header("content-type", "x/echo").body(call.body)
     });
     let path = format!("/v1.0/actors/{CAT}/{id}/method/foo");
-    let answer = stage
+    let response = stage
         .node
         .post(&path)
         .header("content-type", "x/own; utf-8")
@@ -592,10 +598,10 @@ async fn request_data_and_content_type_reach_the_app() {
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "data");
-    assert_eq!(answer.header("content-type"), Some("x/echo"));
+    assert_eq!(response.text(), "data");
+    assert_eq!(response.header("content-type"), Some("x/echo"));
     assert_eq!(
-        stage.app.calls_to(&at(CAT, &id))[0].header("content-type"),
+        stage.app.calls_to(&actor_path_prefix(CAT, &id))[0].header("content-type"),
         Some("x/own; utf-8")
     );
 }
@@ -612,7 +618,7 @@ async fn caller_headers_of_a_client_are_replaced_by_the_nodes_own() {
         .header("dapr-caller-app-id", "liar")
         .header("dapr-caller-namespace", "lies");
     request.send().await.expect(200);
-    let call = &stage.app.calls_to(&at(CAT, &id))[0];
+    let call = &stage.app.calls_to(&actor_path_prefix(CAT, &id))[0];
     let said = ["dapr-caller-app-id", "dapr-caller-namespace"].map(|name| call.header(name));
     assert_eq!(said, [Some(stage.node.app_id()), Some("default")]);
 }

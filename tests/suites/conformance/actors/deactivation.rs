@@ -21,7 +21,7 @@ async fn an_actor_idle_for_its_types_timeout_gets_one_delete() {
     let ended = eventually(
         Duration::from_secs(5),
         "the actor gets its DELETE",
-        async || (stage.app.count_of("DELETE", &path) > 0).then(|| begun.elapsed()),
+        async || (stage.app.count_with_method("DELETE", &path) > 0).then(|| begun.elapsed()),
     )
     .await;
     assert!(
@@ -56,7 +56,7 @@ async fn calls_keep_an_actor_active() {
             busy(Duration::from_millis(200)).await;
             stage
                 .app
-                .count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
+                .count_with_method("DELETE", &format!("/actors/{BRIEF}/{id}"))
         },
     )
     .await;
@@ -94,13 +94,13 @@ async fn at_exit_every_active_actor_gets_one_delete_and_no_other_does() {
         node.call(kind, id, "foo").await.expect(200);
     }
     node.terminate();
-    let status = node.wait_end(TIMEOUT).await;
+    let status = node.wait_exit(TIMEOUT).await;
     assert_eq!(status.code(), Some(0), "{status}");
     for path in ["/actors/abc/123", "/actors/abc/456", "/actors/def/123"] {
-        assert_eq!(app.count_of("DELETE", path), 1, "{path}");
+        assert_eq!(app.count_with_method("DELETE", path), 1, "{path}");
     }
-    assert_eq!(app.count_of("DELETE", "/actors/xyz"), 0);
-    assert_eq!(app.count_of("DELETE", "/actors/"), 3);
+    assert_eq!(app.count_with_method("DELETE", "/actors/xyz"), 0);
+    assert_eq!(app.count_with_method("DELETE", "/actors/"), 3);
 }
 
 /// dapr.md 4.2, 3.3: any answer to DELETE ends the actor.
@@ -113,17 +113,17 @@ async fn a_delete_the_app_refuses_still_ends_the_activation() {
     });
     node.call(CAT, "a", "foo").await.expect(200);
     eventually(TIMEOUT, "the DELETE is sent", async || {
-        (app.count_of("DELETE", "/actors/cat/a") == 1).then_some(())
+        (app.count_with_method("DELETE", "/actors/cat/a") == 1).then_some(())
     })
     .await;
     eventually(TIMEOUT, "nothing is active", async || {
-        (node.active(CAT).await == 0).then_some(())
+        (node.active_actors(CAT).await == 0).then_some(())
     })
     .await;
     node.call(CAT, "a", "foo").await.expect(200);
 }
 
-/// DESIGN 2.4: a turn ends when the app's answer is complete, after any time.
+/// DESIGN 2.4: a turn ends when the app's response is complete, after any time.
 #[tokio::test]
 async fn a_turn_longer_than_the_idle_timeout_runs_to_its_end() {
     let stage = stage().await;
@@ -155,7 +155,7 @@ async fn a_turn_longer_than_the_idle_timeout_runs_to_its_end() {
         async || {
             stage
                 .app
-                .count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
+                .count_with_method("DELETE", &format!("/actors/{BRIEF}/{id}"))
         },
     )
     .await;

@@ -19,14 +19,14 @@ async fn a_registration_that_is_not_json_is_400() {
             "{\"dueTime\":\"1h\",\"period\":{}}",
             "{\"dueTime\":\"1h\"}x",
         ] {
-            let answer = stage
+            let response = stage
                 .node
                 .post(&format!("/v1.0/actors/{CAT}/{id}/{kind}/r"))
                 .body(body)
                 .send()
                 .await;
-            assert_eq!(answer.status, 400, "{kind} {body}: {}", answer.text());
-            answer.expect_error(
+            assert_eq!(response.status, 400, "{kind} {body}: {}", response.text());
+            response.expect_error(
                 400,
                 "ERR_MALFORMED_REQUEST",
                 "failed deserializing HTTP body: ",
@@ -34,13 +34,13 @@ async fn a_registration_that_is_not_json_is_400() {
         }
     }
     let body = json!({"dueTime": "1h", "overwrite": "yes"});
-    let answer = stage
+    let response = stage
         .node
         .post(&format!("/v1.0/actors/{CAT}/{id}/reminders/r"))
         .json(&body)
         .send()
         .await;
-    answer.expect_error(
+    response.expect_error(
         400,
         "ERR_MALFORMED_REQUEST",
         "failed deserializing HTTP body: ",
@@ -55,13 +55,13 @@ async fn a_name_with_forbidden_characters_is_400() {
     for kind in ["reminders", "timers"] {
         for name in ["a%2Fb", "a%5Cb", "a%23b", "a%3Fb", "a%00b", "a%0Ab"] {
             let path = format!("/v1.0/actors/{CAT}/{id}/{kind}/{name}");
-            let answer = stage
+            let response = stage
                 .node
                 .post(&path)
                 .json(&json!({"dueTime": "1h"}))
                 .send()
                 .await;
-            answer.expect_error(400, "ERR_BAD_REQUEST", "invalid request: name contains ");
+            response.expect_error(400, "ERR_BAD_REQUEST", "invalid request: name contains ");
         }
     }
 }
@@ -79,12 +79,12 @@ async fn a_reminder_name_of_500_characters_is_accepted_and_one_of_600_refused() 
         .send()
         .await
         .expect_empty();
-    let answer = stage
+    let response = stage
         .node
         .post(&url(600))
         .json(&json!({"dueTime": "1h"}))
         .send()
         .await;
-    assert!([400, 500].contains(&answer.status), "{}", answer.status);
-    assert!(answer.json()["errorCode"].is_string());
+    assert!([400, 500].contains(&response.status), "{}", response.status);
+    assert!(response.json()["errorCode"].is_string());
 }

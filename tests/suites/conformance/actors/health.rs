@@ -73,8 +73,8 @@ async fn with_the_check_on_an_app_without_types_is_polled() {
 #[tokio::test]
 async fn a_custom_health_path_is_used() {
     let app = App::hosting(&[CAT]).await;
-    app.answers("/customhealthz", 200, "");
-    app.answers("/healthz", 500, "");
+    app.respond_with("/customhealthz", 200, "");
+    app.respond_with("/healthz", 500, "");
     let node = Setup::default()
         .app(&app)
         .args(&CHECKED)
@@ -94,7 +94,7 @@ async fn a_custom_health_path_is_used() {
 #[tokio::test]
 async fn every_2xx_of_the_probe_is_healthy() {
     let app = App::hosting(&[CAT]).await;
-    app.answers("/healthz", 299, "");
+    app.respond_with("/healthz", 299, "");
     let node = Setup::default().app(&app).args(&CHECKED).ready().await;
     node.call(CAT, "a", "foo").await.expect(200);
 }
@@ -103,11 +103,11 @@ async fn every_2xx_of_the_probe_is_healthy() {
 #[tokio::test]
 async fn the_configuration_is_asked_for_once_and_after_the_first_healthy_probe() {
     let app = App::hosting(&[CAT]).await;
-    app.answers("/healthz", 500, "");
+    app.respond_with("/healthz", 500, "");
     let mut node = Setup::default().app(&app).args(&CHECKED).start().await;
     app.wait_for(2, "/healthz", TIMEOUT).await;
     assert_eq!(app.count("/dapr/config"), 0);
-    app.answers("/healthz", 200, "");
+    app.respond_with("/healthz", 200, "");
     node.wait_ready().await;
     node.call(CAT, "a", "foo").await.expect(200);
     let asked = app.calls_to("/dapr/config");
@@ -127,7 +127,7 @@ async fn a_type_that_the_app_begins_to_host_is_found_when_it_is_called() {
     node.call("dog", "a", "foo").await.expect(200);
     node.call(CAT, "a", "foo").await.expect(200);
     assert_eq!(
-        app.count_of("DELETE", "/actors/cat/a"),
+        app.count_with_method("DELETE", "/actors/cat/a"),
         0,
         "the others go on"
     );
@@ -137,14 +137,15 @@ async fn a_type_that_the_app_begins_to_host_is_found_when_it_is_called() {
 #[tokio::test]
 async fn an_unhealthy_app_gets_no_calls_until_it_recovers() {
     let app = App::hosting(&[CAT]).await;
-    app.answers("/hello", 200, "hi");
+    app.respond_with("/hello", 200, "hi");
     let node = Setup::default().app(&app).args(&CHECKED).ready().await;
     node.call(CAT, "a", "foo").await.expect(200);
-    app.answers("/healthz", 500, "");
+    app.respond_with("/healthz", 500, "");
     eventually(TIMEOUT, "the app counts as unhealthy", async || {
-        let answer = node.get("/v1.0/invoke/myapp/method/hello").send().await;
-        (answer.status == 500)
-            .then(|| answer.expect_error(500, "ERR_DIRECT_INVOKE", "app is not in a healthy state"))
+        let response = node.get("/v1.0/invoke/myapp/method/hello").send().await;
+        (response.status == 500).then(|| {
+            response.expect_error(500, "ERR_DIRECT_INVOKE", "app is not in a healthy state")
+        })
     })
     .await;
     let invoked = app.count("/hello");
@@ -154,7 +155,7 @@ async fn an_unhealthy_app_gets_no_calls_until_it_recovers() {
         .expect(500);
     assert_eq!(app.count("/hello"), invoked, "the app is not touched");
     eventually(TIMEOUT, "its actors are deactivated", async || {
-        (app.count_of("DELETE", "/actors/cat/a") == 1).then_some(())
+        (app.count_with_method("DELETE", "/actors/cat/a") == 1).then_some(())
     })
     .await;
     eventually(TIMEOUT, "its types are withdrawn", async || {
@@ -164,7 +165,7 @@ async fn an_unhealthy_app_gets_no_calls_until_it_recovers() {
             .then_some(())
     })
     .await;
-    app.answers("/healthz", 200, "");
+    app.respond_with("/healthz", 200, "");
     node.call(CAT, "a", "foo").await.expect(200);
     node.get("/v1.0/invoke/myapp/method/hello")
         .send()
@@ -187,7 +188,7 @@ async fn a_probe_over_its_timeout_is_a_failure() {
         std::future::pending::<()>().await;
         Reply::ok()
     });
-    app.answers("/hello", 200, "hi");
+    app.respond_with("/hello", 200, "hi");
     eventually(TIMEOUT, "the app counts as unhealthy", async || {
         (node
             .get("/v1.0/invoke/myapp/method/hello")
@@ -247,7 +248,7 @@ async fn a_configuration_that_cannot_be_read_is_an_empty_one() {
         (200, ""),
     ] {
         let app = App::plain().await;
-        app.answers("/dapr/config", status, body);
+        app.respond_with("/dapr/config", status, body);
         let node = Setup::default().app(&app).ready().await;
         let metadata = node.metadata().await;
         assert_eq!(metadata["actorRuntime"]["runtimeStatus"], "RUNNING");
@@ -272,7 +273,7 @@ async fn an_invalid_duration_disables_all_types_at_the_top_level_but_none_in_a_b
             .is_none_or(Vec::is_empty)
     );
     let problem = node
-        .listed_problem("actor-config-refused")
+        .find_problem("actor-config-refused")
         .await
         .expect("the problem is listed");
     assert!(
@@ -282,10 +283,10 @@ async fn an_invalid_duration_disables_all_types_at_the_top_level_but_none_in_a_b
 
     let corrected = r#"{"entities": ["cat"], "actorIdleTimeout": "1d12h", "drainOngoingCallTimeout": "-30m",
         "entitiesConfig": [{"entities": ["cat"], "actorIdleTimeout": "sometimes"}]}"#;
-    app.answers("/dapr/config", 200, corrected);
+    app.respond_with("/dapr/config", 200, corrected);
     eventually(TIMEOUT, "the type is hosted", async || {
         (node.call(CAT, "a", "foo").await.status == 200).then_some(())
     })
     .await;
-    assert_eq!(node.listed_problem("actor-config-refused").await, None);
+    assert_eq!(node.find_problem("actor-config-refused").await, None);
 }

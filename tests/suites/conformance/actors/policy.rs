@@ -30,7 +30,10 @@ async fn attempts_are(
         .expect("an object")
         .extend(policy.as_object().expect("an object").clone());
     stage.node.remind(CAT, &id, "test", body).await;
-    stage.app.wait_answered(attempts, &callback, TIMEOUT).await;
+    stage
+        .app
+        .wait_for_responses(attempts, &callback, TIMEOUT)
+        .await;
     stays(quiet, "the number of attempts", attempts, async || {
         stage.app.count(&callback)
     })
@@ -128,19 +131,19 @@ async fn a_firing_that_is_given_up_is_shown_and_the_schedule_continues() {
     let stage = stage().await;
     let id = unique("dropped");
     let callback = format!("/actors/{CAT}/{id}/method/remind/r");
-    stage.app.answers(&callback, 500, "");
+    stage.app.respond_with(&callback, 500, "");
     let body = json!({"dueTime": "0s", "period": "300ms", "failurePolicy": {"drop": {}}});
     stage.node.remind(CAT, &id, "r", body).await;
-    stage.app.wait_answered(3, &callback, TIMEOUT).await;
+    stage.app.wait_for_responses(3, &callback, TIMEOUT).await;
     callboard_tests::wait::eventually(TIMEOUT, "the given-up firings are shown", async || {
-        let answer = stage
+        let response = stage
             .node
             .get("/cluster/v1/reminders?limit=1000")
             .send()
             .await
             .expect(200)
             .json();
-        let given_up = answer["givenUp"].as_array().expect("a list");
+        let given_up = response["givenUp"].as_array().expect("a list");
         (given_up.iter().filter(|firing| firing["id"] == id).count() >= 3).then_some(())
     })
     .await;

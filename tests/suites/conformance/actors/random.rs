@@ -43,7 +43,7 @@ fn name(rng: &mut StdRng, start: &str) -> String {
 /// The decoded segments of a path.
 fn decoded(path: &str) -> Vec<String> {
     let segment = |text: &str| {
-        percent_decode(text.as_bytes(), PlusMeaning::Itself).expect("only whole escapes")
+        percent_decode(text.as_bytes(), PlusMeaning::Literal).expect("only whole escapes")
     };
     path.split('/')
         .map(|text| String::from_utf8(segment(text)).expect("UTF-8"))
@@ -58,7 +58,7 @@ async fn an_odd_name_is_the_same_over_http_over_grpc_and_at_the_app() {
         .collect();
     let app = App::hosting(&types.iter().map(String::as_str).collect::<Vec<_>>()).await;
     app.on("/actors/", async |call| Reply::ok().body(call.path));
-    app.answers("/job/", 200, "");
+    app.respond_with("/job/", 200, "");
     let node = Setup::default().app(&app).ready().await;
     let mut client = client(&node).await;
     let rounds: Vec<_> = (0..ROUNDS)
@@ -134,12 +134,12 @@ async fn is_the_same(node: &Node, app: &App, mut client: Client, names: RoundNam
             name.as_str()
         ]
     );
-    let answer = client
+    let response = client
         .invoke_actor(call(&kind, &id, &name))
         .await
         .expect("an answer")
         .into_inner();
-    assert_eq!(answer.data, seen.as_bytes());
+    assert_eq!(response.data, seen.as_bytes());
 
     node.put_state(&url_kind, &url_id, &key, json!("by http"))
         .await

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_tests::app::Reply;
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::wait::{Gate, TIMEOUT, stays};
 use tokio::task::JoinHandle;
 
-use crate::stage::{CAT, DEEP, LOOP, LOW, PLAIN, Stage, at, stage, unique};
+use crate::stage::{CAT, DEEP, LOOP, LOW, PLAIN, Stage, actor_path_prefix, stage, unique};
 
 const HEADER: &str = "dapr-reentrancy-id";
 
 fn hold(stage: &Stage, kind: &str, id: &str) -> Arc<Gate> {
     let gate = Arc::new(Gate::closed());
-    stage.app.hold_at(&at(kind, id), &gate);
+    stage.app.hold_at(&actor_path_prefix(kind, id), &gate);
     gate
 }
 
-fn enter(stage: &Stage, kind: &str, id: &str, chain: Option<&str>) -> JoinHandle<Answer> {
+fn enter(stage: &Stage, kind: &str, id: &str, chain: Option<&str>) -> JoinHandle<TestResponse> {
     let mut request = stage
         .node
         .post(&format!("/v1.0/actors/{kind}/{id}/method/foo"));
@@ -29,9 +29,12 @@ fn enter(stage: &Stage, kind: &str, id: &str, chain: Option<&str>) -> JoinHandle
 }
 
 /// Makes one call, and returns the id of the chain that it starts.
-async fn begin(stage: &Stage, kind: &str, id: &str) -> (JoinHandle<Answer>, String) {
+async fn begin(stage: &Stage, kind: &str, id: &str) -> (JoinHandle<TestResponse>, String) {
     let first = enter(stage, kind, id, None);
-    let calls = stage.app.wait_for(1, &at(kind, id), TIMEOUT).await;
+    let calls = stage
+        .app
+        .wait_for(1, &actor_path_prefix(kind, id), TIMEOUT)
+        .await;
     let chain = calls[0]
         .header(HEADER)
         .expect("a reentrant actor's call carries the id")
@@ -50,7 +53,7 @@ async fn each_top_level_call_gets_an_id_of_its_own() {
     }
     let mut ids: Vec<_> = stage
         .app
-        .calls_to(&at(LOOP, &id))
+        .calls_to(&actor_path_prefix(LOOP, &id))
         .iter()
         .map(|call| call.header(HEADER).expect("an id").to_owned())
         .collect();
@@ -68,7 +71,10 @@ async fn a_type_without_reentrancy_sends_no_id_also_when_it_is_on_for_others() {
     for kind in [CAT, PLAIN] {
         let id = unique("none");
         stage.node.call(kind, &id, "foo").await.expect(200);
-        assert_eq!(stage.app.calls_to(&at(kind, &id))[0].header(HEADER), None);
+        assert_eq!(
+            stage.app.calls_to(&actor_path_prefix(kind, &id))[0].header(HEADER),
+            None
+        );
     }
 }
 
@@ -79,13 +85,16 @@ async fn an_id_given_to_a_type_without_reentrancy_does_not_enter_a_running_turn(
     let id = unique("refused");
     let gate = hold(stage, CAT, &id);
     let first = enter(stage, CAT, &id, Some("chain"));
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     let second = enter(stage, CAT, &id, Some("chain"));
     stays(
         Duration::from_secs(1),
         "the number of turns",
         1,
-        async || stage.app.count(&at(CAT, &id)),
+        async || stage.app.count(&actor_path_prefix(CAT, &id)),
     )
     .await;
     gate.open();
@@ -103,14 +112,17 @@ async fn a_call_with_the_id_of_the_running_turn_enters_at_once() {
     let mut sent = vec![first];
     for depth in 2..=20 {
         sent.push(enter(stage, LOOP, &id, Some(&chain)));
-        stage.app.wait_for(depth, &at(LOOP, &id), TIMEOUT).await;
+        stage
+            .app
+            .wait_for(depth, &actor_path_prefix(LOOP, &id), TIMEOUT)
+            .await;
     }
     let stranger = enter(stage, LOOP, &id, Some("another-chain"));
     stays(
         Duration::from_millis(500),
         "the number of turns",
         20,
-        async || stage.app.count(&at(LOOP, &id)),
+        async || stage.app.count(&actor_path_prefix(LOOP, &id)),
     )
     .await;
     gate.open();
@@ -118,7 +130,7 @@ async fn a_call_with_the_id_of_the_running_turn_enters_at_once() {
         sent.await.expect("sent").expect(200);
     }
     stranger.await.expect("sent").expect(200);
-    let calls = stage.app.calls_to(&at(LOOP, &id));
+    let calls = stage.app.calls_to(&actor_path_prefix(LOOP, &id));
     assert!(
         calls[..20]
             .iter()
@@ -142,13 +154,16 @@ async fn a_call_with_the_id_of_a_waiting_call_joins_it() {
         Duration::from_millis(500),
         "the number of turns",
         1,
-        async || stage.app.count(&at(LOOP, &id)),
+        async || stage.app.count(&actor_path_prefix(LOOP, &id)),
     )
     .await;
     gate.let_through(1);
     first.await.expect("sent").expect(200);
     // Both calls are inside at the same time: the gate has let neither of them through.
-    stage.app.wait_for(3, &at(LOOP, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(3, &actor_path_prefix(LOOP, &id), TIMEOUT)
+        .await;
     gate.open();
     for sent in waiting {
         sent.await.expect("sent").expect(200);
@@ -165,13 +180,16 @@ async fn depth_is(kind: &str, limit: usize) {
     let mut sent = vec![first];
     for depth in 2..=limit {
         sent.push(enter(stage, kind, &id, Some(&chain)));
-        stage.app.wait_for(depth, &at(kind, &id), TIMEOUT).await;
+        stage
+            .app
+            .wait_for(depth, &actor_path_prefix(kind, &id), TIMEOUT)
+            .await;
     }
     for _ in 0..3 {
         let over = enter(stage, kind, &id, Some(&chain)).await.expect("sent");
         over.expect_error(500, "ERR_ACTOR_STACK_DEPTH", "maximum stack depth exceeded");
     }
-    assert_eq!(stage.app.count(&at(kind, &id)), limit);
+    assert_eq!(stage.app.count(&actor_path_prefix(kind, &id)), limit);
     gate.open();
     for sent in sent {
         sent.await.expect("sent").expect(200);
@@ -209,7 +227,10 @@ async fn hops(kind: &str, limit: usize, entries: usize) {
     let mut count = 1;
     for round in 1..limit {
         sent.push(enter(stage, kind, &id, Some(&chain)));
-        stage.app.wait_for(round + 1, &at(kind, &id), TIMEOUT).await;
+        stage
+            .app
+            .wait_for(round + 1, &actor_path_prefix(kind, &id), TIMEOUT)
+            .await;
         let other = format!("{id}x{round}");
         let between = hold(stage, kind, &other);
         between.open();
@@ -218,7 +239,7 @@ async fn hops(kind: &str, limit: usize, entries: usize) {
             .expect("sent")
             .expect(200);
         assert_eq!(
-            stage.app.calls_to(&at(kind, &other))[0].header(HEADER),
+            stage.app.calls_to(&actor_path_prefix(kind, &other))[0].header(HEADER),
             Some(chain.as_str())
         );
         count += 2;
@@ -257,11 +278,11 @@ async fn a_chain_through_another_actor_comes_back() {
             let url = format!("/v1.0/actors/{LOOP}/{other}/method/middle");
             let chain = call.header(HEADER).unwrap_or_default().to_owned();
             async move {
-                let answer = callboard_tests::http::request(node, "POST", &url)
+                let response = callboard_tests::http::request(node, "POST", &url)
                     .header(HEADER, &chain)
                     .send()
                     .await;
-                Reply::status(answer.status).body(answer.body)
+                Reply::status(response.status).body(response.body)
             }
         });
     stage
@@ -270,16 +291,16 @@ async fn a_chain_through_another_actor_comes_back() {
             let url = format!("/v1.0/actors/{LOOP}/{own}/method/end");
             let chain = call.header(HEADER).unwrap_or_default().to_owned();
             async move {
-                let answer = callboard_tests::http::request(node, "POST", &url)
+                let response = callboard_tests::http::request(node, "POST", &url)
                     .header(HEADER, &chain)
                     .send()
                     .await;
-                Reply::status(answer.status).body(answer.body)
+                Reply::status(response.status).body(response.body)
             }
         });
     stage
         .app
-        .answers(&format!("/actors/{LOOP}/{a}/method/end"), 200, "came back");
+        .respond_with(&format!("/actors/{LOOP}/{a}/method/end"), 200, "came back");
     assert_eq!(
         stage.node.call(LOOP, &a, "start").await.expect(200).text(),
         "came back"

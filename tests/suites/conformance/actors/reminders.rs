@@ -446,18 +446,18 @@ async fn the_reminders_of_an_actor_are_listed_by_exact_id() {
     let stage = stage().await;
     let id = unique("list");
     let list = async |id: &str| -> Vec<Value> {
-        let answer = stage
+        let response = stage
             .node
             .get(&format!("/v1.0/actors/{CAT}/{id}/reminders"))
             .send()
             .await
             .expect(200)
             .json();
-        let entries = answer
+        let entries = response
             .as_array()
             .cloned()
-            .or_else(|| answer["reminders"].as_array().cloned());
-        entries.unwrap_or_else(|| panic!("no list in {answer}"))
+            .or_else(|| response["reminders"].as_array().cloned());
+        entries.unwrap_or_else(|| panic!("no list in {response}"))
     };
     assert!(list(&id).await.is_empty());
     for n in 0..5 {
@@ -512,8 +512,8 @@ async fn reminders_of_a_type_that_is_not_hosted_here_are_403() {
         ("GET", ""),
         ("DELETE", ""),
     ] {
-        let answer = stage.node.request(verb, url).body(body).send().await;
-        answer.expect_error(403, "ERR_ACTOR_REMINDER_NON_HOSTED", message);
+        let response = stage.node.request(verb, url).body(body).send().await;
+        response.expect_error(403, "ERR_ACTOR_REMINDER_NON_HOSTED", message);
     }
 }
 
@@ -547,7 +547,7 @@ async fn each_type_and_id_fires_exactly_once() {
         Duration::from_secs(1),
         "the number of firings",
         30,
-        async || app.count_of("PUT", "/actors/"),
+        async || app.count_with_method("PUT", "/actors/"),
     )
     .await;
 }
@@ -582,7 +582,7 @@ async fn a_reminder_of_a_type_hosted_nowhere_waits_for_a_host() {
     let mut node = Setup::default().app(&app).ready().await;
     node.remind(CAT, "a", "r", json!({"dueTime": "1s"})).await;
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     app.stop().await;
     let other = App::listening(json!({"entities": [DOG]}), port).await;
     node.restart_ready().await;
@@ -634,7 +634,7 @@ async fn a_callback_may_register_its_own_name_again() {
         .await;
     let calls = stage
         .app
-        .wait_answered(4, &callback(&id, "r"), TIMEOUT)
+        .wait_for_responses(4, &callback(&id, "r"), TIMEOUT)
         .await;
     let rounds: Vec<_> = calls
         .iter()

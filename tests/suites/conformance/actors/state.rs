@@ -17,7 +17,7 @@ async fn active(prefix: &str) -> String {
     id
 }
 
-async fn write(id: &str, operations: Value) -> callboard_tests::http::Answer {
+async fn write(id: &str, operations: Value) -> callboard_tests::http::TestResponse {
     stage()
         .await
         .node
@@ -56,12 +56,12 @@ async fn a_read_needs_a_hosted_type_but_no_activation() {
 async fn a_write_to_an_actor_that_is_not_active_is_refused() {
     let stage = stage().await;
     let id = unique("inactive");
-    let answer = write(
+    let response = write(
         &id,
         json!([{"operation": "upsert", "request": {"key": "k", "value": 1}}]),
     )
     .await;
-    answer.expect_error(
+    response.expect_error(
         400,
         "ERR_ACTOR_INSTANCE_MISSING",
         "actor instance is missing",
@@ -95,9 +95,9 @@ async fn what_is_written_is_read_back_as_compact_json() {
         )
         .await
         .expect_empty();
-        let answer = stage.node.get_state(CAT, &id, "k").await.expect(200);
-        assert_eq!(answer.json(), value);
-        assert_eq!(answer.header("content-type"), Some("application/json"));
+        let response = stage.node.get_state(CAT, &id, "k").await.expect(200);
+        assert_eq!(response.json(), value);
+        assert_eq!(response.header("content-type"), Some("application/json"));
     }
     let body = r#"[ { "operation" : "upsert" , "request" : { "key" : "k" , "value" : { "foo" : [ 12, 4 ] } } } ]"#;
     // The .NET SDK sends it without a JSON content type.
@@ -215,8 +215,8 @@ async fn a_refused_transaction_writes_nothing() {
             "operation type increment not supported",
         ),
     ] {
-        let answer = write(&id, json!([good, bad])).await;
-        answer.expect_error(
+        let response = write(&id, json!([good, bad])).await;
+        response.expect_error(
             500,
             SAVE,
             &format!("error saving actor transaction state: {message}"),
@@ -242,8 +242,8 @@ async fn a_transaction_that_is_not_json_is_400() {
         "[1]",
         "[{\"operation\":1}]",
     ] {
-        let answer = stage.node.post(&path).body(body).send().await;
-        answer.expect_error(
+        let response = stage.node.post(&path).body(body).send().await;
+        response.expect_error(
             400,
             "ERR_MALFORMED_REQUEST",
             "failed deserializing HTTP body: ",
@@ -262,9 +262,9 @@ async fn a_key_with_a_ttl_shows_its_expiry_and_is_gone_after_it() {
         {"operation": "upsert", "request": {"key": "long", "value": "v"}}
     ]);
     write(&id, operations).await.expect_empty();
-    let answer = stage.node.get_state(CAT, &id, "short").await.expect(200);
-    assert_eq!(answer.text(), "\"v\"");
-    let expiry = answer
+    let response = stage.node.get_state(CAT, &id, "short").await.expect(200);
+    assert_eq!(response.text(), "\"v\"");
+    let expiry = response
         .header("metadata.ttlExpireTime")
         .expect("the expiry is shown");
     let expiry = DateTime::parse_from_rfc3339(expiry)
@@ -285,8 +285,8 @@ async fn a_key_with_a_ttl_shows_its_expiry_and_is_gone_after_it() {
             .is_none()
     );
     eventually(Duration::from_secs(5), "the key is gone", async || {
-        let answer = stage.node.get_state(CAT, &id, "short").await;
-        (answer.status == 204).then(|| answer.expect_empty())
+        let response = stage.node.get_state(CAT, &id, "short").await;
+        (response.status == 204).then(|| response.expect_empty())
     })
     .await;
     assert!(
@@ -462,13 +462,13 @@ async fn a_type_reserved_for_workflows_is_403_for_state_reminders_and_timers() {
         ("POST", "timers/t", "{\"dueTime\":\"1h\"}"),
         ("DELETE", "timers/t", ""),
     ] {
-        let answer = stage
+        let response = stage
             .node
             .request(verb, &format!("{base}/{path}"))
             .body(body)
             .send()
             .await;
-        answer.expect_error(403, "ERR_ACTOR_TYPE_RESERVED", &message);
+        response.expect_error(403, "ERR_ACTOR_TYPE_RESERVED", &message);
     }
 }
 

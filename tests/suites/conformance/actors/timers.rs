@@ -90,7 +90,7 @@ async fn three_repetitions_tick_exactly_three_times_also_when_they_fail() {
     let stage = stage().await;
     for status in [200, 500] {
         let id = unique("three");
-        stage.app.answers(&callback(&id, "t"), status, "");
+        stage.app.respond_with(&callback(&id, "t"), status, "");
         let begun = Instant::now();
         set(&id, "t", json!({"dueTime": "1s", "period": "R3/PT1S"})).await;
         let calls = stage.app.wait_for(3, &callback(&id, "t"), TIMEOUT).await;
@@ -210,14 +210,14 @@ async fn a_ticking_timer_keeps_its_actor_active() {
     assert_eq!(
         stage
             .app
-            .count_of("DELETE", &format!("/actors/{BRIEF}/{id}")),
+            .count_with_method("DELETE", &format!("/actors/{BRIEF}/{id}")),
         0
     );
     stage.node.delete(&path).send().await.expect_empty();
     eventually(TIMEOUT, "it idles afterwards", async || {
         (stage
             .app
-            .count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
+            .count_with_method("DELETE", &format!("/actors/{BRIEF}/{id}"))
             == 1)
             .then_some(())
     })
@@ -253,13 +253,13 @@ async fn timers_do_not_survive_their_node() {
 #[tokio::test]
 async fn a_timer_of_a_type_that_is_not_hosted_is_500_and_deleting_it_204() {
     let stage = stage().await;
-    let answer = stage
+    let response = stage
         .node
         .post("/v1.0/actors/nobody/a/timers/t")
         .json(&json!({"dueTime": "1h"}))
         .send()
         .await;
-    answer.expect_error(
+    response.expect_error(
         500,
         "ERR_ACTOR_TIMER_CREATE",
         "error creating actor timer: can't create timer for actor nobody||a: actor type not \

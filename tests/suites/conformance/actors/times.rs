@@ -7,14 +7,14 @@ use crate::stage::{CAT, stage, unique};
 const REMINDER: &str = "ERR_ACTOR_REMINDER_CREATE";
 const TIMER: &str = "ERR_ACTOR_TIMER_CREATE";
 
-async fn register(kind: &str, body: &Value) -> callboard_tests::http::Answer {
+async fn register(kind: &str, body: &Value) -> callboard_tests::http::TestResponse {
     let stage = stage().await;
     let id = unique("time");
     let path = format!("/v1.0/actors/{CAT}/{id}/{kind}/t");
-    let answer = stage.node.post(&path).json(body).send().await;
+    let response = stage.node.post(&path).json(body).send().await;
     // A reminder that fires soon must not continue while other tests run.
     stage.node.delete(&path).send().await.expect_empty();
-    answer
+    response
 }
 
 /// dapr.md 2.9 together with sdk-clients 5; DESIGN 5
@@ -53,8 +53,8 @@ async fn reminders_accept_the_time_formats_of_all_sdks() {
         json!({"dueTime": "1h", "period": "1h", "ttl": far}),
         json!({"dueTime": "1h", "period": "1h", "ttl": ""}),
     ] {
-        let answer = register("reminders", &body).await;
-        assert_eq!(answer.status, 204, "{body}: {}", answer.text());
+        let response = register("reminders", &body).await;
+        assert_eq!(response.status, 204, "{body}: {}", response.text());
     }
 }
 
@@ -100,9 +100,9 @@ async fn reminders_refuse_invalid_schedules() {
             "unsupported period format: R0",
         ),
     ] {
-        let answer = register("reminders", &body).await;
-        assert_eq!(answer.status, 500, "{body}: {}", answer.text());
-        answer.expect_error(
+        let response = register("reminders", &body).await;
+        assert_eq!(response.status, 500, "{body}: {}", response.text());
+        response.expect_error(
             500,
             REMINDER,
             &format!("error creating actor reminder: {message}"),
@@ -117,19 +117,19 @@ async fn a_negative_or_zero_period_is_one_shot_or_refused() {
     for period in ["-1h59m59s0ms0μs", "-1s", "0s", "PT0S"] {
         let id = unique("spin");
         let path = format!("/v1.0/actors/{CAT}/{id}/reminders/t");
-        let answer = stage
+        let response = stage
             .node
             .post(&path)
             .json(&json!({"dueTime": "0s", "period": period}))
             .send()
             .await;
         assert!(
-            [204, 400, 500].contains(&answer.status),
+            [204, 400, 500].contains(&response.status),
             "{period}: {}",
-            answer.status
+            response.status
         );
         let callback = format!("/actors/{CAT}/{id}/method/remind/t");
-        if answer.status == 204 {
+        if response.status == 204 {
             stage
                 .app
                 .wait_for(1, &callback, callboard_tests::wait::TIMEOUT)
@@ -163,8 +163,8 @@ async fn timers_accept_the_time_formats_of_all_sdks() {
         json!({"dueTime": "1h", "period": "1h", "ttl": far}),
         json!({"dueTime": "PT0.1S"}),
     ] {
-        let answer = register("timers", &body).await;
-        assert_eq!(answer.status, 204, "{body}: {}", answer.text());
+        let response = register("timers", &body).await;
+        assert_eq!(response.status, 204, "{body}: {}", response.text());
     }
 }
 
@@ -197,9 +197,9 @@ async fn timers_refuse_invalid_schedules() {
             "has already expired",
         ),
     ] {
-        let answer = register("timers", &body).await;
-        assert_eq!(answer.status, 500, "{body}: {}", answer.text());
-        let said = answer.json()["message"]
+        let response = register("timers", &body).await;
+        assert_eq!(response.status, 500, "{body}: {}", response.text());
+        let said = response.json()["message"]
             .as_str()
             .unwrap_or_default()
             .to_owned();
@@ -207,6 +207,6 @@ async fn timers_refuse_invalid_schedules() {
             said.starts_with("error creating actor timer: ") && said.contains(message),
             "{body}: {said}"
         );
-        answer.expect_error(500, TIMER, message);
+        response.expect_error(500, TIMER, message);
     }
 }

@@ -9,12 +9,14 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually, stays};
 use serde_json::json;
 
-use crate::stage::{BRIEF, CAT, Stage, at, gives_back, settled, stage, unique};
+use crate::stage::{
+    BRIEF, CAT, Stage, actor_path_prefix, idle_resources, stage, unique, wait_for_release,
+};
 
 /// Makes every turn of an actor wait at a gate.
 fn hold(stage: &Stage, id: &str) -> Arc<Gate> {
     let gate = Arc::new(Gate::closed());
-    stage.app.hold_at(&at(CAT, id), &gate);
+    stage.app.hold_at(&actor_path_prefix(CAT, id), &gate);
     gate
 }
 
@@ -34,21 +36,29 @@ async fn a_second_call_to_an_actor_waits_for_the_first() {
     let gate = hold(stage, &id);
     let url = format!("/v1.0/actors/{CAT}/{id}/method/foo");
     let first = tokio::spawn(stage.node.post(&url).send());
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     let second = tokio::spawn(stage.node.post(&url).send());
     stays(
         Duration::from_secs(1),
         "the number of turns",
         1,
-        async || stage.app.count(&at(CAT, &id)),
+        async || stage.app.count(&actor_path_prefix(CAT, &id)),
     )
     .await;
     gate.let_through(1);
     first.await.expect("sent").expect(200);
-    stage.app.wait_for(2, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(2, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     gate.let_through(1);
     second.await.expect("sent").expect(200);
-    assert!(one_after_another(stage.app.calls_to(&at(CAT, &id))));
+    assert!(one_after_another(
+        stage.app.calls_to(&actor_path_prefix(CAT, &id))
+    ));
 }
 
 /// actors/lock/call/local/chain/http.go (twin of chain/grpc.go)
@@ -66,19 +76,28 @@ async fn an_actor_that_waits_holds_up_no_other() {
         )
     };
     let first = call(&one);
-    stage.app.wait_for(1, &at(CAT, &one), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &one), TIMEOUT)
+        .await;
     let second = call(&other);
-    stage.app.wait_for(1, &at(CAT, &other), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &other), TIMEOUT)
+        .await;
     let third = call(&one);
     stays(
         Duration::from_secs(1),
         "the number of turns",
         1,
-        async || stage.app.count(&at(CAT, &one)),
+        async || stage.app.count(&actor_path_prefix(CAT, &one)),
     )
     .await;
     gates.iter().for_each(|gate| gate.let_through(1));
-    stage.app.wait_for(2, &at(CAT, &one), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(2, &actor_path_prefix(CAT, &one), TIMEOUT)
+        .await;
     gates[0].let_through(1);
     for sent in [first, second, third] {
         sent.await.expect("sent").expect(200);
@@ -102,7 +121,10 @@ async fn waiting_calls_are_served_in_the_order_of_their_arrival() {
                 .post(&format!("/v1.0/actors/{CAT}/{id}/method/m{n}"))
                 .send(),
         ));
-        stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+        stage
+            .app
+            .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+            .await;
         eventually(TIMEOUT, "it waits behind those before it", async || {
             (stage
                 .node
@@ -117,7 +139,7 @@ async fn waiting_calls_are_served_in_the_order_of_their_arrival() {
     for sent in sent {
         sent.await.expect("sent").expect(200);
     }
-    let turns = stage.app.calls_to(&at(CAT, &id));
+    let turns = stage.app.calls_to(&actor_path_prefix(CAT, &id));
     let order: Vec<_> = turns
         .iter()
         .map(|turn| turn.path.rsplit('m').next().expect("a number").to_owned())
@@ -134,11 +156,14 @@ async fn a_caller_that_leaves_the_queue_does_not_affect_the_other_calls() {
     let gate = hold(stage, &id);
     let url = |n: usize| format!("/v1.0/actors/{CAT}/{id}/method/m{n}");
     let first = tokio::spawn(stage.node.post(&url(0)).send());
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     let leaving = stage
         .node
         .post(&url(1))
-        .within(Duration::from_millis(200))
+        .timeout(Duration::from_millis(200))
         .try_send()
         .await;
     assert!(leaving.is_err(), "the actor is held");
@@ -149,7 +174,7 @@ async fn a_caller_that_leaves_the_queue_does_not_affect_the_other_calls() {
         Duration::from_millis(500),
         "the number of turns",
         1,
-        async || stage.app.count(&at(CAT, &id)),
+        async || stage.app.count(&actor_path_prefix(CAT, &id)),
     )
     .await;
     gate.open();
@@ -157,7 +182,7 @@ async fn a_caller_that_leaves_the_queue_does_not_affect_the_other_calls() {
     for sent in rest {
         sent.await.expect("sent").expect(200);
     }
-    let turns = stage.app.calls_to(&at(CAT, &id));
+    let turns = stage.app.calls_to(&actor_path_prefix(CAT, &id));
     assert!(one_after_another(turns.clone()));
     assert!(
         turns.iter().all(|turn| !turn.path.ends_with("/m1")),
@@ -165,7 +190,7 @@ async fn a_caller_that_leaves_the_queue_does_not_affect_the_other_calls() {
     );
 }
 
-/// DESIGN 2.4: a caller that times out gets its answer, but the turn keeps the actor locked.
+/// DESIGN 2.4: a caller that times out gets its response, but the turn keeps the actor locked.
 #[tokio::test]
 async fn a_caller_that_leaves_a_running_turn_does_not_end_it() {
     let stage = stage().await;
@@ -176,23 +201,25 @@ async fn a_caller_that_leaves_a_running_turn_does_not_end_it() {
         stage
             .node
             .post(&url)
-            .within(Duration::from_millis(300))
+            .timeout(Duration::from_millis(300))
             .try_send()
             .await
             .is_err()
     );
-    assert_eq!(stage.app.count(&at(CAT, &id)), 1);
+    assert_eq!(stage.app.count(&actor_path_prefix(CAT, &id)), 1);
     let second = tokio::spawn(stage.node.post(&url).send());
     stays(
         Duration::from_secs(1),
         "the number of turns",
         1,
-        async || stage.app.count(&at(CAT, &id)),
+        async || stage.app.count(&actor_path_prefix(CAT, &id)),
     )
     .await;
     gate.open();
     second.await.expect("sent").expect(200);
-    assert!(one_after_another(stage.app.calls_to(&at(CAT, &id))));
+    assert!(one_after_another(
+        stage.app.calls_to(&actor_path_prefix(CAT, &id))
+    ));
 }
 
 /// actors/lock/reminders/local/http.go (twin of remote/grpc.go); dapr.md 5.2
@@ -207,7 +234,10 @@ async fn a_reminder_takes_its_actors_turn_like_a_call() {
             .remind(CAT, &id, name, json!({"dueTime": "0s"}))
             .await;
     }
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     let call = tokio::spawn(
         stage
             .node
@@ -218,12 +248,15 @@ async fn a_reminder_takes_its_actors_turn_like_a_call() {
         Duration::from_secs(1),
         "the number of turns",
         1,
-        async || stage.app.count(&at(CAT, &id)),
+        async || stage.app.count(&actor_path_prefix(CAT, &id)),
     )
     .await;
     gate.open();
     call.await.expect("sent").expect(200);
-    let turns = stage.app.wait_answered(3, &at(CAT, &id), TIMEOUT).await;
+    let turns = stage
+        .app
+        .wait_for_responses(3, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     assert_eq!(turns.len(), 3);
     assert!(one_after_another(turns));
 }
@@ -244,18 +277,27 @@ async fn a_timer_takes_its_actors_turn_like_a_call() {
             .await
             .expect_empty();
     }
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     stays(
         Duration::from_secs(1),
         "the number of turns",
         1,
-        async || stage.app.count(&at(CAT, &id)),
+        async || stage.app.count(&actor_path_prefix(CAT, &id)),
     )
     .await;
     gate.let_through(1);
-    stage.app.wait_for(2, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(2, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     gate.let_through(1);
-    let turns = stage.app.wait_answered(2, &at(CAT, &id), TIMEOUT).await;
+    let turns = stage
+        .app
+        .wait_for_responses(2, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     assert!(one_after_another(turns));
 }
 
@@ -275,9 +317,12 @@ async fn a_timer_that_blocks_delays_no_other_actor() {
             .await
             .expect_empty();
     }
-    stage.app.wait_answered(3, &at(CAT, &free), TIMEOUT).await;
+    stage
+        .app
+        .wait_for_responses(3, &actor_path_prefix(CAT, &free), TIMEOUT)
+        .await;
     assert_eq!(
-        stage.app.count(&at(CAT, &held)),
+        stage.app.count(&actor_path_prefix(CAT, &held)),
         1,
         "ticks of one timer overlap"
     );
@@ -307,11 +352,16 @@ async fn round(node: &Node, app: &App, name: &str, actors: usize) {
         .await;
     }
     for n in 0..actors {
-        app.wait_for(1, &at(BRIEF, &format!("{name}-r{n}")), TIMEOUT)
-            .await;
+        app.wait_for(
+            1,
+            &actor_path_prefix(BRIEF, &format!("{name}-r{n}")),
+            TIMEOUT,
+        )
+        .await;
     }
     eventually(TIMEOUT, "every actor has had its DELETE", async || {
-        (app.count_of("DELETE", &format!("/actors/{BRIEF}/{name}-")) == 2 * actors).then_some(())
+        (app.count_with_method("DELETE", &format!("/actors/{BRIEF}/{name}-")) == 2 * actors)
+            .then_some(())
     })
     .await;
 }
@@ -325,7 +375,7 @@ async fn many_calls_and_reminders_leak_no_resources() {
     let app = App::configured(json!({"entities": [BRIEF], "actorIdleTimeout": "100ms"})).await;
     let node = Setup::default().app(&app).ready().await;
     round(&node, &app, "warm", 20).await;
-    let before = settled(&node, &app).await;
+    let before = idle_resources(&node, &app).await;
     assert_eq!(
         (
             before.requests,
@@ -337,7 +387,7 @@ async fn many_calls_and_reminders_leak_no_resources() {
         (0, 0, 0, 0, 0)
     );
     round(&node, &app, "many", 300).await;
-    gives_back(&node, &app, &before).await;
+    wait_for_release(&node, &app, &before).await;
 }
 
 /// P8: a full mailbox answers instead of hanging: 1,024 calls wait, and the node asks one more to
@@ -367,17 +417,17 @@ async fn a_full_mailbox_answers_429_and_serves_those_that_wait() {
     gate.open();
     let mut served = 0;
     for call in sent {
-        let answer = call.await.expect("sent");
-        if answer.status == 200 {
+        let response = call.await.expect("sent");
+        if response.status == 200 {
             served += 1;
         } else {
-            let answer = answer.expect(429);
+            let response = response.expect(429);
             assert!(
-                answer
+                response
                     .header("retry-after")
                     .is_some_and(|after| after.parse::<u64>().is_ok())
             );
-            assert!(answer.json()["errorCode"].is_string());
+            assert!(response.json()["errorCode"].is_string());
         }
     }
     assert_eq!(served, 1_025);

@@ -1,29 +1,29 @@
-//! Finds which modules of a crate use which, folder by folder, and the cycles among them.
+//! Finds which modules of a crate use which, directory by directory, and the cycles among them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use super::source::{Mentions, Segments};
 
-/// This many files of one folder may use each other, but not at the top of a crate.
-const SMALL_CYCLE: usize = 3;
+/// This many files of one directory may use each other, but not at the top of a crate.
+const MAX_CYCLE_FILES: usize = 3;
 
-/// The name of a folder's own file among its modules: `lib.rs`, `mod.rs`, or `a.rs` beside `a/`.
+/// The name of a directory's own file among its modules: `lib.rs`, `mod.rs`, or `a.rs` beside `a/`.
 const OWN_FILE: &str = "self";
 
-/// A module that uses another one of the same folder, and that other one.
+/// A module that uses another one of the same directory, and that other one.
 type Edge<'a> = (&'a str, &'a str);
 
-/// Modules of one folder that use each other.
+/// Modules of one directory that use each other.
 pub struct ModuleCycle<'a> {
-    folder: String,
+    directory: String,
     /// With the names that make each edge.
     edges: BTreeMap<Edge<'a>, BTreeSet<&'a str>>,
 }
 
 impl fmt::Display for ModuleCycle<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "{}", self.folder)?;
+        writeln!(out, "{}", self.directory)?;
         for ((user, used), names) in &self.edges {
             writeln!(
                 out,
@@ -35,8 +35,8 @@ impl fmt::Display for ModuleCycle<'_> {
     }
 }
 
-/// The folders that hold the root of a crate. `sources` has the path and the text of each file.
-pub fn crates(sources: &[(String, String)]) -> BTreeSet<&str> {
+/// The directories that hold the root of a crate. `sources` has the path and the text of each file.
+pub fn crate_roots(sources: &[(String, String)]) -> BTreeSet<&str> {
     sources
         .iter()
         .filter_map(|(path, _)| {
@@ -47,22 +47,22 @@ pub fn crates(sources: &[(String, String)]) -> BTreeSet<&str> {
 }
 
 /// The cycles that break the rule, in all crates of `sources`.
-pub fn cycles(sources: &[(String, String)]) -> Vec<ModuleCycle<'_>> {
+pub fn find_cycles(sources: &[(String, String)]) -> Vec<ModuleCycle<'_>> {
     let mut found = Vec::new();
-    for root in crates(sources) {
+    for root in crate_roots(sources) {
         let tree = ModuleTree::read(root, sources);
-        for (folder, graph) in tree.folders() {
+        for (directory, graph) in tree.directories() {
             for members in graph.cycles() {
                 let files: usize = members
                     .iter()
-                    .map(|member| tree.count_files(&folder, member))
+                    .map(|member| tree.count_files(&directory, member))
                     .sum();
-                if folder.is_empty() || files > SMALL_CYCLE {
+                if directory.is_empty() || files > MAX_CYCLE_FILES {
                     let mut edges = graph.uses.clone();
                     edges
                         .retain(|(user, used), _| members.contains(user) && members.contains(used));
                     found.push(ModuleCycle {
-                        folder: [&[root], &folder[..]].concat().join("/"),
+                        directory: [&[root], &directory[..]].concat().join("/"),
                         edges,
                     });
                 }
@@ -82,11 +82,11 @@ impl<'a> ModuleTree<'a> {
             .any(|(path, _)| path.strip_prefix(root) == Some("/lib.rs"));
         let root_file = if has_library { "lib" } else { "main" };
         let files = sources.iter().filter_map(|(path, text)| {
-            let within = path
+            let relative_path = path
                 .strip_prefix(root)?
                 .strip_prefix('/')?
                 .strip_suffix(".rs")?;
-            let mut module: Segments = within.split('/').collect();
+            let mut module: Segments = relative_path.split('/').collect();
             module.pop_if(|file| ["mod", root_file].contains(file));
             Some((module, Mentions::read(text)))
         });
@@ -123,39 +123,39 @@ impl<'a> ModuleTree<'a> {
         None
     }
 
-    fn folders(&self) -> BTreeMap<Segments<'a>, FolderGraph<'a>> {
-        let mut folders: BTreeMap<_, FolderGraph> = BTreeMap::new();
+    fn directories(&self) -> BTreeMap<Segments<'a>, DirectoryGraph<'a>> {
+        let mut directories: BTreeMap<_, DirectoryGraph> = BTreeMap::new();
         for (module, mentions) in &self.0 {
-            for (home, name) in mentions
+            for (defining_module, name) in mentions
                 .used
                 .iter()
                 .filter_map(|path| self.resolve(module, path))
             {
-                let (folder, edge) = common_folder(module, &home);
-                folders
-                    .entry(folder)
+                let (directory, edge) = common_directory(module, &defining_module);
+                directories
+                    .entry(directory)
                     .or_default()
                     .uses
                     .entry(edge)
                     .or_default()
                     .insert(name);
             }
-            for (home, _) in mentions
-                .continued
+            for (defining_module, _) in mentions
+                .impl_types
                 .iter()
                 .filter_map(|path| self.resolve(module, path))
             {
-                let (folder, (part, whole)) = common_folder(module, &home);
-                if !folder.is_empty() {
-                    folders
-                        .entry(folder)
+                let (directory, (part, whole)) = common_directory(module, &defining_module);
+                if !directory.is_empty() {
+                    directories
+                        .entry(directory)
                         .or_default()
                         .same_type
                         .extend([(part, whole), (whole, part)]);
                 }
             }
             if let [top] = module[..] {
-                folders
+                directories
                     .entry(Vec::new())
                     .or_default()
                     .uses
@@ -164,14 +164,14 @@ impl<'a> ModuleTree<'a> {
                     .insert("mod");
             }
         }
-        for FolderGraph { uses, same_type } in folders.values_mut() {
-            uses.retain(|(user, used), _| !reached(same_type, user).contains(used));
+        for DirectoryGraph { uses, same_type } in directories.values_mut() {
+            uses.retain(|(user, used), _| !reachable_from(same_type, user).contains(used));
         }
-        folders
+        directories
     }
 
-    fn count_files(&self, folder: &[&'a str], member: &'a str) -> usize {
-        let module = [folder, &[member]].concat();
+    fn count_files(&self, directory: &[&'a str], member: &'a str) -> usize {
+        let module = [directory, &[member]].concat();
         if member == OWN_FILE {
             1
         } else {
@@ -183,15 +183,15 @@ impl<'a> ModuleTree<'a> {
     }
 }
 
-/// The modules of one folder. A subfolder is one module, with all that its files use.
+/// The modules of one directory. A subfolder is one module, with all that its files use.
 #[derive(Default)]
-struct FolderGraph<'a> {
+struct DirectoryGraph<'a> {
     uses: BTreeMap<Edge<'a>, BTreeSet<&'a str>>,
     /// The modules that have methods of the same type, in both directions.
     same_type: Vec<Edge<'a>>,
 }
 
-impl<'a> FolderGraph<'a> {
+impl<'a> DirectoryGraph<'a> {
     /// The strongly connected components with several modules.
     fn cycles(&self) -> BTreeSet<BTreeSet<&'a str>> {
         let forward: Vec<_> = self.uses.keys().copied().collect();
@@ -199,24 +199,24 @@ impl<'a> FolderGraph<'a> {
         let users: BTreeSet<_> = forward.iter().map(|&(user, _)| user).collect();
         let components = users
             .into_iter()
-            .map(|user| &reached(&forward, user) & &reached(&backward, user));
+            .map(|user| &reachable_from(&forward, user) & &reachable_from(&backward, user));
         components.filter(|members| members.len() > 1).collect()
     }
 }
 
-/// The deepest folder that holds both modules, and the two of its own modules in which they are.
-fn common_folder<'a>(user: &[&'a str], used: &[&'a str]) -> (Segments<'a>, Edge<'a>) {
+/// The deepest directory that holds both modules, and the two of its own modules in which they are.
+fn common_directory<'a>(user: &[&'a str], used: &[&'a str]) -> (Segments<'a>, Edge<'a>) {
     let depth = user
         .iter()
         .zip(used)
-        .take_while(|(one, other)| one == other)
+        .take_while(|(left, right)| left == right)
         .count();
     let member = |module: &[&'a str]| module.get(depth).copied().unwrap_or(OWN_FILE);
     (user[..depth].to_vec(), (member(user), member(used)))
 }
 
 /// `start`, and all modules to which edges lead from it.
-fn reached<'a>(edges: &[Edge<'a>], start: &'a str) -> BTreeSet<&'a str> {
+fn reachable_from<'a>(edges: &[Edge<'a>], start: &'a str) -> BTreeSet<&'a str> {
     let mut reached = BTreeSet::from([start]);
     while let Some((_, next)) = edges
         .iter()

@@ -13,12 +13,12 @@ pub struct Mentions<'a> {
     /// The paths in the code and in each private `use`. A `pub use` only passes a name on.
     pub used: Vec<Segments<'a>>,
     /// The `T` of each `impl T` and `impl Trait for T`.
-    pub continued: Vec<Segments<'a>>,
+    pub impl_types: Vec<Segments<'a>>,
 }
 
 impl<'a> Mentions<'a> {
     pub fn read(text: &'a str) -> Self {
-        let tokens = tokens(text);
+        let tokens = tokenize(text);
         let mut mentions = Self::default();
         let mut rest = &tokens[..];
         loop {
@@ -38,7 +38,7 @@ impl<'a> Mentions<'a> {
                 }
                 ["}" | ";" | "]", "impl", header @ ..] => {
                     rest = header;
-                    mentions.continued.push(self_type(header));
+                    mentions.impl_types.push(self_type(header));
                 }
                 // Neither a field, a method nor a new name is a path.
                 ["." | "mod" | "fn", name, after @ ..]
@@ -128,7 +128,7 @@ fn is_word(token: &str) -> bool {
 }
 
 /// The words, literals and signs of a text, without its comments.
-fn tokens(mut text: &str) -> Vec<&str> {
+fn tokenize(mut text: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     loop {
         text = text.trim_start();
@@ -145,19 +145,19 @@ fn tokens(mut text: &str) -> Vec<&str> {
 
 /// The bytes of the first token, or `None` if it does not end before the text does.
 fn token_length(text: &str) -> Option<usize> {
-    let through = |start: usize, end: &str| Some(start + text[start..].find(end)? + end.len());
+    let offset_after = |start: usize, end: &str| Some(start + text[start..].find(end)? + end.len());
     match text.as_bytes() {
         [b'/', b'/', ..] => text.find('\n'),
         [b':', b':', ..] | [b'-', b'>', ..] => Some(2),
-        [b'\'', b'\\', ..] => through(3, "'"),
+        [b'\'', b'\\', ..] => offset_after(3, "'"),
         [b'\'', _, b'\'', ..] => Some(3),
         [b'"', ..] => {
-            let mut at = 1;
+            let mut offset = 1;
             loop {
-                match text.as_bytes().get(at)? {
-                    b'"' => return Some(at + 1),
-                    b'\\' => at += 2,
-                    _ => at += 1,
+                match text.as_bytes().get(offset)? {
+                    b'"' => return Some(offset + 1),
+                    b'\\' => offset += 2,
+                    _ => offset += 1,
                 }
             }
         }
@@ -166,7 +166,7 @@ fn token_length(text: &str) -> Option<usize> {
             let (hashes, rest) = rest.split_at(rest.find(|next| next != '#')?);
             let is_raw_string = ["r", "br"].contains(&word) && rest.starts_with('"');
             if is_raw_string {
-                through(word.len() + hashes.len() + 1, &format!("\"{hashes}"))
+                offset_after(word.len() + hashes.len() + 1, &format!("\"{hashes}"))
             } else {
                 Some(word.len())
             }

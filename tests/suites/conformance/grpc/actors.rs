@@ -24,7 +24,7 @@ use callboard_tests::wait::{Gate, TIMEOUT, stays};
 use prost::Message;
 use tonic::Code;
 
-use crate::stage::{CAT, DOG, LOOP, at, stage, unique};
+use crate::stage::{CAT, DOG, LOOP, actor_path_prefix, stage, unique};
 
 fn reminder(kind: &str, id: &str, name: &str, due_time: &str) -> RegisterActorReminderRequest {
     RegisterActorReminderRequest {
@@ -42,12 +42,12 @@ async fn get_state(client: &mut Client, id: &str, key: &str) -> (Bytes, HashMap<
         actor_id: id.to_owned(),
         key: key.to_owned(),
     };
-    let answer = client
+    let response = client
         .get_actor_state(asked)
         .await
         .expect("an answer")
         .into_inner();
-    (answer.data, answer.metadata)
+    (response.data, response.metadata)
 }
 
 /// actors/call/grpc.go, actors/call/responsebody.go, actors/grpc/content_roundtrip.go
@@ -55,10 +55,11 @@ async fn get_state(client: &mut Client, id: &str, key: &str) -> (Bytes, HashMap<
 async fn a_call_reaches_its_own_type_with_its_bytes_and_metadata() {
     let stage = stage().await;
     let (mut client, id) = (client(&stage.node).await, unique("grpc"));
-    stage.app.on(
-        &at(CAT, &id),
-        |call| async move { Reply::ok().body(call.body) },
-    );
+    stage
+        .app
+        .on(&actor_path_prefix(CAT, &id), |call| async move {
+            Reply::ok().body(call.body)
+        });
     for (round, body) in [
         "null",
         "",
@@ -83,13 +84,13 @@ async fn a_call_reaches_its_own_type_with_its_bytes_and_metadata() {
                 metadata,
                 ..call(kind, &id, "foo")
             };
-            let answer = client
+            let response = client
                 .invoke_actor(asked)
                 .await
                 .expect("an answer")
                 .into_inner();
-            assert_eq!(answer.data, if kind == CAT { *body } else { "" });
-            let calls = stage.app.calls_to(&at(kind, &id));
+            assert_eq!(response.data, if kind == CAT { *body } else { "" });
+            let calls = stage.app.calls_to(&actor_path_prefix(kind, &id));
             assert_eq!(calls.len(), round + 1);
             assert_eq!(
                 (calls[round].method.as_str(), calls[round].text().as_str()),
@@ -133,7 +134,7 @@ async fn calls_of_one_actor_take_turns_and_hold_up_no_other() {
     static GATE: Gate = Gate::closed();
     let stage = stage().await;
     let (client, id, other) = (client(&stage.node).await, unique("turn"), unique("turn"));
-    stage.app.on(&at(CAT, &id), |_| async {
+    stage.app.on(&actor_path_prefix(CAT, &id), |_| async {
         GATE.enter().await;
         Reply::ok()
     });
@@ -141,7 +142,10 @@ async fn calls_of_one_actor_take_turns_and_hold_up_no_other() {
         let (mut client, asked) = (client.clone(), call(CAT, &id, "foo"));
         tokio::spawn(async move { client.invoke_actor(asked).await.map(|_| ()) })
     });
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     client
         .clone()
         .invoke_actor(call(CAT, &other, "foo"))
@@ -151,14 +155,14 @@ async fn calls_of_one_actor_take_turns_and_hold_up_no_other() {
         Duration::from_millis(200),
         "turns under way",
         1,
-        async || stage.app.count(&at(CAT, &id)),
+        async || stage.app.count(&actor_path_prefix(CAT, &id)),
     )
     .await;
     GATE.let_through(2);
     for call in calls {
         call.await.expect("sent").expect("an answer");
     }
-    assert_eq!(stage.app.count(&at(CAT, &id)), 2);
+    assert_eq!(stage.app.count(&actor_path_prefix(CAT, &id)), 2);
 }
 
 /// Beyond Dapr: a caller whose deadline has passed gets an error with the reason, and its turn does
@@ -168,7 +172,7 @@ async fn a_call_whose_deadline_passes_in_the_queue_fails_with_the_reason_and_get
     static GATE: Gate = Gate::closed();
     let stage = stage().await;
     let (mut client, id) = (client(&stage.node).await, unique("late"));
-    stage.app.on(&at(CAT, &id), |_| async {
+    stage.app.on(&actor_path_prefix(CAT, &id), |_| async {
         GATE.enter().await;
         Reply::ok()
     });
@@ -176,7 +180,10 @@ async fn a_call_whose_deadline_passes_in_the_queue_fails_with_the_reason_and_get
         let (mut client, asked) = (client.clone(), call(CAT, &id, "foo"));
         async move { client.invoke_actor(asked).await.map(|_| ()) }
     });
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     let mut late = tonic::Request::new(call(CAT, &id, "foo"));
     late.set_timeout(Duration::from_secs(3));
     assert_eq!(
@@ -189,7 +196,7 @@ async fn a_call_whose_deadline_passes_in_the_queue_fails_with_the_reason_and_get
         .invoke_actor(call(CAT, &id, "foo"))
         .await
         .expect("an answer");
-    assert_eq!(stage.app.count(&at(CAT, &id)), 2);
+    assert_eq!(stage.app.count(&actor_path_prefix(CAT, &id)), 2);
 }
 
 /// actors/lock/call/reentry/local/grpc.go
@@ -199,9 +206,9 @@ async fn a_call_chain_comes_back_to_its_actor_by_the_id_in_its_metadata() {
     let stage = stage().await;
     let (mut client, id) = (client(&stage.node).await, unique("chain"));
     let (nested, own) = (client.clone(), id.clone());
-    stage
-        .app
-        .on(&format!("{}method/outer", at(LOOP, &id)), move |outer| {
+    stage.app.on(
+        &format!("{}method/outer", actor_path_prefix(LOOP, &id)),
+        move |outer| {
             let (mut nested, own) = (nested.clone(), own.clone());
             async move {
                 let chain = outer
@@ -219,14 +226,15 @@ async fn a_call_chain_comes_back_to_its_actor_by_the_id_in_its_metadata() {
                     500
                 })
             }
-        });
+        },
+    );
     client
         .invoke_actor(call(LOOP, &id, "outer"))
         .await
         .expect("an answer");
     let seen: Vec<_> = stage
         .app
-        .calls_to(&at(LOOP, &id))
+        .calls_to(&actor_path_prefix(LOOP, &id))
         .iter()
         .map(|call| call.header("dapr-reentrancy-id").map(str::to_owned))
         .collect();
@@ -254,8 +262,8 @@ async fn a_reminders_failure_policy_says_how_often_a_firing_is_tried() {
         (Policy::Drop(JobFailurePolicyDrop {}), 1),
     ] {
         let id = unique("policy");
-        let callback = format!("{}method/remind/r", at(CAT, &id));
-        stage.app.answers(&callback, 500, "");
+        let callback = format!("{}method/remind/r", actor_path_prefix(CAT, &id));
+        stage.app.respond_with(&callback, 500, "");
         let failure_policy = Some(JobFailurePolicy {
             policy: Some(policy),
         });
@@ -267,7 +275,10 @@ async fn a_reminders_failure_policy_says_how_often_a_firing_is_tried() {
             .register_actor_reminder(asked)
             .await
             .expect("it is taken");
-        stage.app.wait_answered(attempts, &callback, TIMEOUT).await;
+        stage
+            .app
+            .wait_for_responses(attempts, &callback, TIMEOUT)
+            .await;
         stays(
             Duration::from_secs(2),
             "the number of attempts",
@@ -353,7 +364,11 @@ async fn a_reminder_fires_at_once_with_its_bytes_as_base64() {
         .expect("it is kept");
     let fired = stage
         .app
-        .wait_for(1, &format!("{}method/remind/r", at(CAT, &id)), TIMEOUT)
+        .wait_for(
+            1,
+            &format!("{}method/remind/r", actor_path_prefix(CAT, &id)),
+            TIMEOUT,
+        )
         .await;
     assert_eq!(
         fired[0].text(),
@@ -446,7 +461,7 @@ async fn reminders_are_listed_and_deleted_by_actor_and_by_type() {
     }
 }
 
-/// These reminders do not fit into one answer of a list.
+/// These reminders do not fit into one response of a list.
 #[tokio::test]
 async fn the_reminders_of_an_actor_are_deleted_however_large_they_are() {
     let stage = stage().await;
@@ -513,7 +528,11 @@ async fn a_timer_ticks_with_its_callback_and_its_bytes_as_base64() {
         .expect("it is kept");
     let ticked = stage
         .app
-        .wait_for(1, &format!("{}method/timer/t", at(CAT, &id)), TIMEOUT)
+        .wait_for(
+            1,
+            &format!("{}method/timer/t", actor_path_prefix(CAT, &id)),
+            TIMEOUT,
+        )
         .await;
     let data = STANDARD.encode("mydata");
     assert_eq!(

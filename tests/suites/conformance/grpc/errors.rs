@@ -9,22 +9,22 @@ use callboard_tests::grpc::runtime::{
     RegisterActorReminderRequest, RegisterActorTimerRequest, TransactionalActorStateOperation,
 };
 use callboard_tests::grpc::{Client, call, client, reason};
-use callboard_tests::http::Outgoing;
+use callboard_tests::http::TestRequest;
 use serde_json::json;
 use tonic::{Code, Response, Status};
 
-use crate::stage::{CAT, LOW, at, stage, unique};
+use crate::stage::{CAT, LOW, actor_path_prefix, stage, unique};
 
 /// Sends both requests and compares the errors.
 async fn same<T: std::fmt::Debug>(
-    http: Outgoing,
+    http: TestRequest,
     grpc: impl Future<Output = Result<Response<T>, Status>>,
     code: Code,
     error_code: &str,
 ) {
-    let answer = http.send().await;
+    let response = http.send().await;
     let refused = grpc.await.expect_err("an error");
-    let json = answer.json();
+    let json = response.json();
     assert_eq!(
         (json["errorCode"].as_str(), reason(&refused).as_str()),
         (Some(error_code), error_code),
@@ -61,14 +61,16 @@ async fn a_failure_has_the_same_code_and_message_over_http_and_grpc() {
     let stage = stage().await;
     let (node, id) = (&stage.node, unique("errors"));
     let client = &mut client(node).await;
-    stage.app.on(&at(CAT, &id), |call| async move {
-        Reply::status(if call.path.ends_with("/unknown") {
-            404
-        } else {
-            500
-        })
-        .body("why")
-    });
+    stage
+        .app
+        .on(&actor_path_prefix(CAT, &id), |call| async move {
+            Reply::status(if call.path.ends_with("/unknown") {
+                404
+            } else {
+                500
+            })
+            .body("why")
+        });
     let path = |kind: &str, rest: &str| format!("/v1.0/actors/{kind}/{id}/{rest}");
 
     for method in ["unknown", "broken"] {
@@ -235,7 +237,7 @@ async fn a_chain_that_is_too_deep_is_refused_alike_over_http_and_grpc() {
     let id = unique("deep");
     let (nested, own) = (client(&stage.node).await, id.clone());
     // Each entry makes the next call, and answers with the result of that call.
-    stage.app.on(&at(LOW, &id), move |outer| {
+    stage.app.on(&actor_path_prefix(LOW, &id), move |outer| {
         let (mut nested, own) = (nested.clone(), own.clone());
         async move {
             let chain = outer
@@ -247,24 +249,24 @@ async fn a_chain_that_is_too_deep_is_refused_alike_over_http_and_grpc() {
                 .metadata
                 .insert("dapr-reentrancy-id".to_owned(), chain);
             match Box::pin(nested.invoke_actor(asked)).await {
-                Ok(answer) => Reply::ok().body(answer.into_inner().data),
+                Ok(response) => Reply::ok().body(response.into_inner().data),
                 Err(status) => {
                     Reply::ok().body(format!("{:?}: {}", status.code(), status.message()))
                 }
             }
         }
     });
-    let answer = client(&stage.node)
+    let response = client(&stage.node)
         .await
         .invoke_actor(call(LOW, &id, "foo"))
         .await
         .expect("an answer")
         .into_inner();
     assert_eq!(
-        answer.data,
+        response.data,
         "ResourceExhausted: maximum stack depth exceeded"
     );
-    assert_eq!(stage.app.count(&at(LOW, &id)), 12);
+    assert_eq!(stage.app.count(&actor_path_prefix(LOW, &id)), 12);
 }
 
 /// dapr.md 2.2, 2.3: errors that have another text over gRPC.

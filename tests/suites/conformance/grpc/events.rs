@@ -82,18 +82,18 @@ async fn the_types_of_a_stream_are_listed_and_called_with_data_and_content_type(
     });
     let host = host.await.expect("the stream is taken");
     hosted(&node, 1).await;
-    let answer = node
+    let response = node
         .post("/v1.0/actors/cat/a/method/foo")
         .header("content-type", "a/b")
         .body("in")
         .send()
         .await;
-    let answer = answer.expect(200);
+    let response = response.expect(200);
     assert_eq!(
-        (answer.text().as_str(), answer.header("content-type")),
+        (response.text().as_str(), response.header("content-type")),
         ("in", Some("c/d"))
     );
-    let asked = host.asked();
+    let asked = host.requests();
     let [ResponseType::InvokeRequest(asked)] = &asked[..] else {
         panic!("{asked:?}")
     };
@@ -151,7 +151,7 @@ async fn a_reentrant_type_gets_a_chain_of_its_own_with_each_call() {
         node.call(CAT, "a", "foo").await.expect(200);
     }
     let chains: Vec<_> = host
-        .asked()
+        .requests()
         .into_iter()
         .map(|asked| match asked {
             ResponseType::InvokeRequest(asked) => asked.metadata["Dapr-Reentrancy-Id"].clone(),
@@ -246,11 +246,11 @@ async fn reminders_and_timers_come_over_the_stream() {
     let json =
         <Vec<u8> as Message>::decode(&fired.data.expect("data").value[..]).expect("a BytesValue");
     assert_eq!(json, b"\"bXlkYXRh\"");
-    // As over HTTP, an answer that asks to cancel the reminder counts as a success and stops
+    // As over HTTP, a response that asks to cancel the reminder counts as a success and stops
     // nothing.
     eventually(TIMEOUT, "it fires again", async || {
         let firings = host
-            .asked()
+            .requests()
             .iter()
             .filter(|asked| matches!(asked, ResponseType::ReminderRequest(_)))
             .count();
@@ -321,7 +321,7 @@ async fn a_firing_that_is_answered_with_not_found_is_not_retried() {
     }
     let firings = |id: &str| {
         let of = |asked: &&ResponseType| matches!(asked, ResponseType::ReminderRequest(asked) if asked.actor_id == id);
-        host.asked().iter().filter(of).count()
+        host.requests().iter().filter(of).count()
     };
     eventually(TIMEOUT, "the other one is tried again", async || {
         (firings("busy") > 1).then_some(())
@@ -388,7 +388,7 @@ async fn an_app_that_reconnects_deactivates_an_old_actor_before_its_next_call() 
         node.call(CAT, "a", "foo").await.expect(200).text(),
         "second"
     );
-    let asked = second.asked();
+    let asked = second.requests();
     assert!(
         matches!(
             &asked[..],
@@ -420,18 +420,18 @@ async fn a_newer_stream_takes_a_type_and_leaves_it_to_the_older_one() {
         .expect("it is taken");
     assert_eq!(node.call(CAT, "a", "foo").await.expect(200).text(), "newer");
     assert_eq!(
-        older.asked().iter().find_map(deactivated),
+        older.requests().iter().find_map(deactivated),
         Some((CAT.to_owned(), "a".to_owned()))
     );
     drop(newer);
     eventually(TIMEOUT, "the older one is asked again", async || {
-        let answer = node.call(CAT, "a", "foo").await;
+        let response = node.call(CAT, "a", "foo").await;
         // A call that was being sent to the newer stream when that one ended has an unknown
         // outcome.
-        if answer.status == 500 && answer.text().contains("the app's event stream has ended") {
+        if response.status == 500 && response.text().contains("the app's event stream has ended") {
             return None;
         }
-        (answer.expect(200).text() == "older").then_some(())
+        (response.expect(200).text() == "older").then_some(())
     })
     .await;
 }
@@ -441,18 +441,18 @@ async fn a_newer_stream_takes_a_type_and_leaves_it_to_the_older_one() {
 async fn types_with_a_stream_each_do_not_notice_each_other() {
     let node = Setup::default().ready().await;
     let (cats, dogs) = (
-        StreamHost::of(&node, &[CAT]).await,
-        StreamHost::of(&node, &[DOG]).await,
+        StreamHost::hosting(&node, &[CAT]).await,
+        StreamHost::hosting(&node, &[DOG]).await,
     );
     hosted(&node, 2).await;
     for kind in [CAT, DOG] {
         node.call(kind, "a", "foo").await.expect(200);
     }
-    assert_eq!((cats.asked().len(), dogs.asked().len()), (1, 1));
+    assert_eq!((cats.requests().len(), dogs.requests().len()), (1, 1));
     drop(cats);
     hosted(&node, 1).await;
     node.call(DOG, "a", "foo").await.expect(200);
-    let asked = dogs.asked();
+    let asked = dogs.requests();
     assert!(
         asked.len() == 2
             && asked
@@ -468,7 +468,7 @@ async fn types_with_a_stream_each_do_not_notice_each_other() {
 async fn a_turn_whose_stream_breaks_has_an_unknown_outcome() {
     let node = Setup::default().ready().await;
     let host = StreamHost::start(&node, initial(), |_| {
-        // This message answers no request, so the turn never gets an answer.
+        // This message answers no request, so the turn never gets a response.
         Some(RequestType::InitialRequest(Initial::default()))
     });
     let host = host.await.expect("it is taken");
@@ -477,15 +477,15 @@ async fn a_turn_whose_stream_breaks_has_an_unknown_outcome() {
         tokio::spawn(request.send())
     };
     eventually(TIMEOUT, "the app is asked", async || {
-        (host.asked().len() == 1).then_some(())
+        (host.requests().len() == 1).then_some(())
     })
     .await;
     drop(host);
-    let answer = call.await.expect("sent").expect(500);
+    let response = call.await.expect("sent").expect(500);
     assert!(
-        answer.text().contains("event stream has ended"),
+        response.text().contains("event stream has ended"),
         "{}",
-        answer.text()
+        response.text()
     );
 }
 
@@ -505,7 +505,7 @@ async fn a_node_that_stops_ends_actors_and_stream() {
     node.terminate();
     host.wait_for(TIMEOUT, "the actor is ended", deactivated)
         .await;
-    let ended = host.ended().await.expect("a status");
+    let ended = host.wait_ended().await.expect("a status");
     assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }

@@ -10,7 +10,7 @@ use callboard_tests::app::{App, Call, MAX_STREAMS, Reply};
 use callboard_tests::grpc::common::http_extension::Verb;
 use callboard_tests::grpc::common::{HttpExtension, InvokeRequest, InvokeResponse};
 use callboard_tests::grpc::runtime::InvokeServiceRequest;
-use callboard_tests::grpc::{answer, client, message, reason, refusal, said};
+use callboard_tests::grpc::{client, message, metadata_value, ok_reply, reason, refusal};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
 use futures_util::future::join_all;
@@ -53,7 +53,7 @@ async fn echo(setup: Setup) -> (App, Node) {
             return refusal(Code::NotFound, "not%20here");
         }
         let content_type = request.content_type;
-        answer(&InvokeResponse {
+        ok_reply(&InvokeResponse {
             data: request.data,
             content_type,
         })
@@ -89,17 +89,17 @@ async fn random_methods_and_data_of_a_grpc_caller_reach_an_http_app_unchanged() 
             type_url: String::new(),
             value: value.clone(),
         });
-        let answer = client
+        let response = client
             .invoke_service(request)
             .await
             .unwrap_or_else(|status| panic!("{method:?}: {status}"));
         assert_eq!(
-            answer.into_inner().data.expect("data").value,
+            response.into_inner().data.expect("data").value,
             value,
             "{method:?}"
         );
         let seen = app.invocations().pop().expect("a call");
-        let path = percent_decode(seen.path.as_bytes(), PlusMeaning::Itself).expect("a path");
+        let path = percent_decode(seen.path.as_bytes(), PlusMeaning::Literal).expect("a path");
         assert_eq!(
             (String::from_utf8_lossy(&path), seen.query.as_deref()),
             (format!("/{method}").into(), Some("a=1&b=%20"))
@@ -110,7 +110,7 @@ async fn random_methods_and_data_of_a_grpc_caller_reach_an_http_app_unchanged() 
 #[tokio::test]
 async fn a_percent_sign_in_a_grpc_method_is_literal() {
     let Stage { node, app } = plain_stage().await;
-    app.answers("/100%25", 200, "");
+    app.respond_with("/100%25", 200, "");
     client(node)
         .await
         .invoke_service(asked("100%", Verb::Get, ""))
@@ -137,17 +137,17 @@ async fn a_grpc_caller_reaches_an_http_app() {
     request
         .metadata_mut()
         .insert("x-mine", "3".parse().expect("a value"));
-    let answer = client.invoke_service(request).await.expect("an answer");
-    let metadata = |name| said(answer.metadata(), name);
+    let response = client.invoke_service(request).await.expect("an answer");
+    let metadata = |name| metadata_value(response.metadata(), name);
     assert_eq!(
         (metadata("dapr-http-status"), metadata("x-own")),
         (Some("201"), Some("2"))
     );
-    let answer = answer.into_inner();
+    let response = response.into_inner();
     assert_eq!(
         (
-            answer.content_type.as_str(),
-            &answer.data.expect("data").value[..]
+            response.content_type.as_str(),
+            &response.data.expect("data").value[..]
         ),
         ("c/d", &b"/b%2Fc a=1&b=%20 in"[..])
     );
@@ -173,7 +173,10 @@ async fn a_grpc_caller_reaches_an_http_app() {
         (refused.code(), refused.message()),
         (Code::NotFound, "Not Found")
     );
-    assert_eq!(said(refused.metadata(), "dapr-http-status"), Some("404"));
+    assert_eq!(
+        metadata_value(refused.metadata(), "dapr-http-status"),
+        Some("404")
+    );
     assert_eq!(reason(&refused), "Not Found");
 
     let nowhere = InvokeServiceRequest {
@@ -323,7 +326,7 @@ async fn calls_over_the_concurrency_limit_of_an_app_wait() {
         );
         busy(Duration::from_millis(100)).await;
         UNDER_WAY.fetch_sub(1, Ordering::SeqCst);
-        answer(&InvokeResponse::default())
+        ok_reply(&InvokeResponse::default())
     });
     let client = client(&node).await;
     let calls = (0..150).map(async |_| {
@@ -350,7 +353,7 @@ async fn calls_over_the_limit_of_a_shared_connection_open_another_one() {
     let (app, node) = echo(Setup::default()).await;
     app.on(ON_INVOKE, |_| async {
         GATE.enter().await;
-        answer(&InvokeResponse::default())
+        ok_reply(&InvokeResponse::default())
     });
     // One connection of a client carries a thousand calls at a time.
     let clients = [
@@ -418,7 +421,9 @@ async fn an_app_whose_port_accepts_and_says_nothing_is_reached_when_it_speaks() 
         .expect("sent")
         .expect_err("the app has not answered");
     let app = App::listening(serde_json::json!({}), address.port()).await;
-    app.on(ON_INVOKE, |_| async { answer(&InvokeResponse::default()) });
+    app.on(ON_INVOKE, |_| async {
+        ok_reply(&InvokeResponse::default())
+    });
     eventually(TIMEOUT, "the app is found", async || {
         client
             .invoke_service(asked("m", Verb::Post, ""))
@@ -499,7 +504,9 @@ async fn an_app_that_was_down_is_reached_again() {
         .expect_err("the app is down");
     assert_eq!(refused.code(), Code::Internal);
     let back = App::listening(serde_json::json!({}), port).await;
-    back.on(ON_INVOKE, |_| async { answer(&InvokeResponse::default()) });
+    back.on(ON_INVOKE, |_| async {
+        ok_reply(&InvokeResponse::default())
+    });
     node.wait_ready().await;
     client
         .invoke_service(asked("m", Verb::Post, ""))
@@ -515,7 +522,9 @@ async fn a_grpc_app_is_asked_for_its_health() {
     const HEALTH: &str = "/dapr.proto.runtime.v1.AppCallbackHealthCheck/HealthCheck";
     let app = App::plain().await;
     app.on(HEALTH, |_| async { refusal(Code::Unimplemented, "") });
-    app.on(ON_INVOKE, |_| async { answer(&InvokeResponse::default()) });
+    app.on(ON_INVOKE, |_| async {
+        ok_reply(&InvokeResponse::default())
+    });
     let setup = Setup::default()
         .app(&app)
         .args(&["--app-protocol=grpc", "--enable-app-health-check"]);

@@ -5,7 +5,7 @@ use callboard_tests::app::App;
 use callboard_tests::grpc::runtime::{
     GetMetadataRequest, InvokeActorRequest, SetMetadataRequest, ShutdownRequest,
 };
-use callboard_tests::grpc::{call, client, frame, reason, said};
+use callboard_tests::grpc::{call, client, frame, metadata_value, reason};
 use callboard_tests::http::request;
 use callboard_tests::node::Setup;
 use callboard_tests::wait::TIMEOUT;
@@ -117,7 +117,7 @@ async fn a_message_over_the_limit_is_refused_with_its_size() {
         refused.message(),
         format!("grpc: received message larger than max (2064 vs. 1000){flag}")
     );
-    app.answers("/actors/", 200, &"x".repeat(2_048));
+    app.respond_with("/actors/", 200, &"x".repeat(2_048));
     let refused = client
         .invoke_actor(call(CAT, "a", "foo"))
         .await
@@ -144,7 +144,7 @@ async fn a_shutdown_request_over_grpc_ends_the_node() {
             .shutdown(asked)
             .await
             .expect("an answer");
-        assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(code));
+        assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(code));
     }
 }
 
@@ -163,11 +163,11 @@ async fn trace_and_baggage_are_forwarded_to_the_app_and_returned() {
     asked
         .metadata_mut()
         .insert("baggage", "k=v".parse().expect("a value"));
-    let answer = client.invoke_actor(asked).await.expect("an answer");
-    assert_eq!(said(answer.metadata(), "baggage"), Some("k=v"));
+    let response = client.invoke_actor(asked).await.expect("an answer");
+    assert_eq!(metadata_value(response.metadata(), "baggage"), Some("k=v"));
     let seen = stage
         .app
-        .calls_to(&crate::stage::at(CAT, &id))
+        .calls_to(&crate::stage::actor_path_prefix(CAT, &id))
         .pop()
         .expect("a call");
     assert!(
@@ -221,17 +221,17 @@ async fn the_answer_has_the_content_type_of_the_request_and_metadata_may_be_larg
     let call = request(stage.node.grpc(), "POST", path)
         .h2()
         .header("content-type", "application/grpc+proto");
-    let answer = call
+    let response = call
         .header("x-large", &"x".repeat(60_000))
         .body(frame(&GetMetadataRequest {}))
         .send()
         .await
         .expect(200);
     assert_eq!(
-        answer.header("content-type"),
+        response.header("content-type"),
         Some("application/grpc+proto")
     );
-    assert!(answer.body.len() > 5);
+    assert!(response.body.len() > 5);
 }
 
 /// dapr.md 0.4: tools can list the services by reflection.
@@ -246,11 +246,11 @@ async fn reflection_lists_the_service() {
             .h2()
             .header("content-type", "application/grpc")
             .body(message);
-        let answer = call.send().await.expect(200);
+        let response = call.send().await.expect(200);
         assert!(
-            answer.text().contains("dapr.proto.runtime.v1.Dapr"),
+            response.text().contains("dapr.proto.runtime.v1.Dapr"),
             "{version}: {:?}",
-            answer.headers
+            response.headers
         );
     }
 }

@@ -1,7 +1,7 @@
 //! gRPC calls of services that only the app implements.
 
 use callboard_tests::grpc::runtime::SetMetadataRequest as Pair;
-use callboard_tests::grpc::{ECHO, echoing, frame, next};
+use callboard_tests::grpc::{ECHO, frame, next_frame, start_echo_app};
 use callboard_tests::http::request;
 use callboard_tests::node::Setup;
 
@@ -17,7 +17,7 @@ fn pair(value: &str) -> Pair {
 /// daprd/serviceinvocation/grpc: proxied calls; dapr.md 1.9
 #[tokio::test]
 async fn a_stream_passes_message_by_message_both_ways_with_its_trailers() {
-    let app = echoing().await;
+    let app = start_echo_app().await;
     let setup = Setup::default()
         .app(&app)
         .arg("--app-protocol=grpc")
@@ -33,27 +33,30 @@ async fn a_stream_passes_message_by_message_both_ways_with_its_trailers() {
             .header("x-mine-bin", "AAI")
             .chunked();
         sender.send(frame(&pair("0"))).await.expect("there is room");
-        let answer = call.open().await.expect("an answer");
+        let response = call.open().await.expect("an answer");
         assert_eq!(
             (
-                answer.headers()["x-own"].as_bytes(),
-                answer.status().as_u16()
+                response.headers()["x-own"].as_bytes(),
+                response.status().as_u16()
             ),
             (&b"1"[..], 200)
         );
-        let mut body = answer.into_body();
-        assert_eq!(next(&mut body).await.expect("a message"), frame(&pair("0")));
+        let mut body = response.into_body();
+        assert_eq!(
+            next_frame(&mut body).await.expect("a message"),
+            frame(&pair("0"))
+        );
         for n in 1..5 {
             let message = frame(&pair(&n.to_string()));
             sender.send(message.clone()).await.expect("there is room");
             assert_eq!(
-                next(&mut body).await.expect("a message"),
+                next_frame(&mut body).await.expect("a message"),
                 message,
                 "before the next one is sent"
             );
         }
         drop(sender);
-        let trailers = next(&mut body).await.expect_err("trailers");
+        let trailers = next_frame(&mut body).await.expect_err("trailers");
         let ends =
             ["grpc-status", "grpc-message", "x-end-bin"].map(|name| trailers[name].as_bytes());
         assert_eq!(ends, [&b"10"[..], b"done", b"AAE"]);

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_tests::app::{App, Reply, TOO_SHORT};
+use callboard_tests::app::{App, Reply, TRUNCATED_RESPONSE};
 use callboard_tests::node::Setup;
 use callboard_tests::raw::{read_request, send};
 use callboard_tests::wait::{TIMEOUT, busy};
@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use super::echoing_body;
+use super::body_echo_app;
 use crate::stage::{Stage, plain_stage};
 
 /// daprd/serviceinvocation/http/contentlength.go, local part
@@ -33,34 +33,36 @@ async fn a_response_body_comes_back_byte_for_byte() {
         app.on("/body", move |_| async move {
             Reply::ok().header("content-type", "x/own").body(body)
         });
-        let answer = node
+        let response = node
             .get("/v1.0/invoke/myapp/method/body")
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.body, body);
+        assert_eq!(response.body, body);
         assert!(
-            answer
+            response
                 .header("content-length")
                 .is_none_or(|length| length == body.len().to_string())
         );
     }
 }
 
-/// daprd/serviceinvocation/http/contentlength.go: an answer shorter than its Content-Length. Dapr
+/// daprd/serviceinvocation/http/contentlength.go: a response shorter than its Content-Length. Dapr
 /// forwards it.
 #[tokio::test]
 async fn a_truncated_answer_is_an_error() {
-    let app = App::raw(json!({}), |_| TOO_SHORT.into()).await;
+    let app = App::raw(json!({}), |_| TRUNCATED_RESPONSE.into()).await;
     let node = Setup::default().app(&app).ready().await;
-    let answer = node.get("/v1.0/invoke/myapp/method/stale").try_send().await;
+    let response = node.get("/v1.0/invoke/myapp/method/stale").try_send().await;
     assert!(
-        answer.as_ref().map_or(true, |answer| answer.status >= 500),
-        "{answer:?}"
+        response
+            .as_ref()
+            .map_or(true, |response| response.status >= 500),
+        "{response:?}"
     );
 }
 
-/// Without a length, the end of the connection is the end of such an answer.
+/// Without a length, the end of the connection is the end of such a response.
 #[tokio::test]
 async fn a_client_of_http_1_0_can_tell_a_truncated_answer_from_a_complete_one() {
     // The app answers once on each connection. It says so, or the node could send the second call
@@ -72,7 +74,7 @@ async fn a_client_of_http_1_0_can_tell_a_truncated_answer_from_a_complete_one() 
             return;
         };
         send(&mut stream, BEGUN).await;
-        // So the node has begun to pass the answer on.
+        // So the node has begun to pass the response on.
         busy(Duration::from_millis(100)).await;
         if !head.contains("/cut") {
             send(&mut stream, "0\r\n\r\n").await;
@@ -87,20 +89,20 @@ async fn a_client_of_http_1_0_can_tell_a_truncated_answer_from_a_complete_one() 
             &format!("GET /v1.0/invoke/myapp/method/{method} HTTP/1.0\r\n\r\n"),
         )
         .await;
-        let mut answer = Vec::new();
-        let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer))
+        let mut response = Vec::new();
+        let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response))
             .await
             .expect("an end in time");
         assert_eq!(
             read.err().map(|error| error.kind()),
             error,
             "{method}: {}",
-            answer.escape_ascii()
+            response.escape_ascii()
         );
         assert!(
-            error.is_some() || answer.ends_with(b"\r\n\r\nhello"),
+            error.is_some() || response.ends_with(b"\r\n\r\nhello"),
             "{}",
-            answer.escape_ascii()
+            response.escape_ascii()
         );
     }
 }
@@ -124,13 +126,13 @@ async fn every_status_of_the_app_passes_unchanged() {
                 .header("x-own", "1")
                 .body(body)
         });
-        let answer = node
+        let response = node
             .get("/v1.0/invoke/myapp/method/status")
             .send()
             .await
             .expect(status);
-        assert_eq!(answer.text(), body);
-        assert_eq!(answer.header("x-own"), Some("1"));
+        assert_eq!(response.text(), body);
+        assert_eq!(response.header("x-own"), Some("1"));
     }
     assert_eq!(
         app.count("/elsewhere"),
@@ -149,31 +151,31 @@ async fn an_error_with_a_json_body_passes_through() {
             .header("content-type", "application/json")
             .body("{\"error\":\"bad\"}")
     });
-    let answer = node
+    let response = node
         .post("/v1.0/invoke/myapp/method/bad")
         .body("x")
         .send()
         .await
         .expect(400);
-    assert_eq!(answer.text(), "{\"error\":\"bad\"}");
-    assert_eq!(answer.header("content-type"), Some("application/json"));
+    assert_eq!(response.text(), "{\"error\":\"bad\"}");
+    assert_eq!(response.header("content-type"), Some("application/json"));
 }
 
 /// daprd/serviceinvocation/http/streaming/fixedlengthrequest.go; bodies on verbs that seldom have
 /// one
 #[tokio::test]
 async fn a_fixed_length_body_reaches_the_app_with_its_length() {
-    let app = echoing_body().await;
+    let app = body_echo_app().await;
     let node = Setup::default().app(&app).ready().await;
     for verb in ["GET", "POST", "PUT", "DELETE", "PATCH"] {
         let body = Bytes::from(vec![b'f'; 100_000]);
-        let answer = node
+        let response = node
             .request(verb, "/v1.0/invoke/myapp/method/fixed")
             .body(body.clone())
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.body, body);
+        assert_eq!(response.body, body);
         assert_eq!(
             app.invocations()
                 .pop()
@@ -187,7 +189,7 @@ async fn a_fixed_length_body_reaches_the_app_with_its_length() {
 /// dapr.md 1.8, 10
 #[tokio::test]
 async fn a_body_over_the_limit_is_500_and_one_at_the_limit_passes() {
-    let app = echoing_body().await;
+    let app = body_echo_app().await;
     let node = Setup::default()
         .app(&app)
         .arg("--max-body-size=10k")
@@ -199,8 +201,8 @@ async fn a_body_over_the_limit_is_500_and_one_at_the_limit_passes() {
         .send()
         .await
         .expect(200);
-    let answer = node.post(url).body(vec![b'x'; 10_001]).send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "stream too large");
+    let response = node.post(url).body(vec![b'x'; 10_001]).send().await;
+    response.expect_error(500, "ERR_DIRECT_INVOKE", "stream too large");
     let node = Setup::default().app(&app).ready().await;
     node.post(url)
         .body(vec![b'x'; 4 << 20])
@@ -231,7 +233,7 @@ async fn a_response_may_be_larger_than_the_limit_of_requests() {
 }
 
 /// dapr.md 10: the node does not use a pooled connection that the app has closed after a short
-/// keep-alive. This app closes each connection right after its first answer, and the answer does
+/// keep-alive. This app closes each connection right after its first response, and the response does
 /// not announce it.
 #[tokio::test]
 async fn a_connection_that_the_app_has_closed_is_not_used_again() {
@@ -252,6 +254,6 @@ async fn a_connection_that_the_app_has_closed_is_not_used_again() {
             "call {n}"
         );
         // The app has closed the connection by then.
-        app.wait_answered(n, "/a", TIMEOUT).await;
+        app.wait_for_responses(n, "/a", TIMEOUT).await;
     }
 }

@@ -34,20 +34,20 @@ async fn a_url_in_the_targets_place_is_called_directly() {
         format!("http:%2F%2F127.0.0.1:{port}"),
         format!("http%3A%2F%2F127.0.0.1%3A{port}"),
     ] {
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/{target}/method/hello/x?a=1"))
             .send()
             .await;
-        assert_eq!(answer.status, 200, "{target}: {}", answer.text());
-        assert_eq!(answer.text(), "/hello/x|a=1", "{target}");
+        assert_eq!(response.status, 200, "{target}: {}", response.text());
+        assert_eq!(response.text(), "/hello/x|a=1", "{target}");
     }
-    let answer = node
+    let response = node
         .get("/hello")
         .header("dapr-app-id", &format!("http://127.0.0.1:{port}"))
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "/hello|");
+    assert_eq!(response.text(), "/hello|");
     for call in outside.calls() {
         for name in [
             "dapr-caller-app-id",
@@ -73,9 +73,9 @@ async fn a_redirect_of_a_url_target_is_the_callers_to_follow() {
         let reply = Reply::status(301).header("location", &to);
         async { reply }
     });
-    outside.answers("/goal", 200, "arrived");
+    outside.respond_with("/goal", 200, "arrived");
     let node = node_without_app().await;
-    let answer = node
+    let response = node
         .get(&format!(
             "/v1.0/invoke/http://127.0.0.1:{}/method/start",
             outside.port()
@@ -83,7 +83,7 @@ async fn a_redirect_of_a_url_target_is_the_callers_to_follow() {
         .send()
         .await
         .expect(301);
-    assert_eq!(answer.header("location"), Some(goal.as_str()));
+    assert_eq!(response.header("location"), Some(goal.as_str()));
     assert_eq!(outside.count("/goal"), 0);
     let followed = callboard_tests::http::request(outside.address, "GET", "/goal")
         .send()
@@ -120,14 +120,14 @@ async fn a_named_endpoint_is_called_with_its_headers_and_listed_in_metadata() {
         .collect();
     names.sort_unstable();
     assert_eq!(names, ["bank", "shop"]);
-    let answer = node
+    let response = node
         .post("/v1.0/invoke/shop/method/hello?a=1")
         .header("x-kept", "mine")
         .body("b")
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "/base/hello|a=1");
+    assert_eq!(response.text(), "/base/hello|a=1");
     let call = outside.calls_to("/base/hello").pop().expect("a call");
     assert_eq!(call.header("x-own"), Some("set"));
     assert_eq!(call.header("x-kept"), Some("over"));
@@ -160,7 +160,7 @@ async fn a_named_endpoint_is_called_with_its_headers_and_listed_in_metadata() {
 #[tokio::test]
 async fn an_endpoint_is_called_through_the_proxy_of_the_environment() {
     let (proxy, here) = (App::plain().await, outside().await);
-    proxy.answers("/", 200, "through");
+    proxy.respond_with("/", 200, "through");
     let node = Setup::default()
         .env(
             "HTTP_PROXY",
@@ -250,13 +250,13 @@ async fn ten_events_of_an_endpoint_arrive() {
         .resource("one.yaml", &endpoint("feed", &spec))
         .ready()
         .await;
-    let answer = node
+    let response = node
         .get("/v1.0/invoke/feed/method/events")
         .header("accept", "text/event-stream")
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text().matches("data: ").count(), 10);
+    assert_eq!(response.text().matches("data: ").count(), 10);
 }
 
 fn tls_spec(port: u16, root: Option<&str>, pair: Option<&(String, String)>) -> String {
@@ -286,8 +286,8 @@ async fn an_endpoint_with_client_pki_is_reached_and_one_with_an_untrusted_certif
         Authority::new("callboard test root"),
         Authority::new("somebody else"),
     );
-    let app = App::secured(serde_json::json!({}), authority.server()).await;
-    app.answers("/", 200, "ok-TLS");
+    let app = App::with_tls(serde_json::json!({}), authority.server_config()).await;
+    app.respond_with("/", 200, "ok-TLS");
     let (port, root, right, wrong) = (
         app.port(),
         authority.pem(),
@@ -324,22 +324,22 @@ async fn an_endpoint_with_client_pki_is_reached_and_one_with_an_untrusted_certif
         .ready()
         .await;
     for name in ["good", "secret"] {
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/{name}/method/a"))
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.text(), "ok-TLS", "{name}");
+        assert_eq!(response.text(), "ok-TLS", "{name}");
     }
-    let answer = node.get("/v1.0/invoke/wrong/method/a").send().await;
-    answer.expect_error(
+    let response = node.get("/v1.0/invoke/wrong/method/a").send().await;
+    response.expect_error(
         500,
         "ERR_DIRECT_INVOKE",
         "failed to invoke, id: wrong, err: ",
     );
     assert_eq!(node.error_count("ERR_DIRECT_INVOKE").await, 1);
-    let answer = node.get("/v1.0/invoke/distrust/method/a").send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "failed to verify certificate");
+    let response = node.get("/v1.0/invoke/distrust/method/a").send().await;
+    response.expect_error(500, "ERR_DIRECT_INVOKE", "failed to verify certificate");
 }
 
 fn secret_store(name: &str, kind: &str, metadata: &str) -> String {
@@ -421,13 +421,13 @@ async fn an_endpoint_that_lacks_a_secret_is_listed_and_refuses_calls() {
         ("unset", "store \"env\" has no text"),
     ] {
         let begun = std::time::Instant::now();
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/{name}/method/a"))
             .header("authorization", "mine")
             .send()
             .await;
-        let answer = answer.expect_error(500, "ERR_DIRECT_INVOKE", why);
-        let message = answer.json()["message"]
+        let response = response.expect_error(500, "ERR_DIRECT_INVOKE", why);
+        let message = response.json()["message"]
             .as_str()
             .expect("a message")
             .to_owned();

@@ -35,7 +35,7 @@ async fn hop_by_hop_headers_and_those_named_in_connection_are_not_forwarded() {
     for name in HOP_BY_HOP {
         request = request.header(name, if name == "te" { "trailers" } else { "x" });
     }
-    let answer = request
+    let response = request
         .header("x-kept", "kept")
         .header("X-Upper", "Value")
         .header("data-bin", "x")
@@ -65,17 +65,17 @@ async fn hop_by_hop_headers_and_those_named_in_connection_are_not_forwarded() {
         "an absent content type stays absent"
     );
     for name in ["x-private", "keep-alive", "dapr-app-id"] {
-        assert_eq!(answer.header(name), None, "{name} came back");
+        assert_eq!(response.header(name), None, "{name} came back");
     }
-    assert_eq!(answer.header("x-public"), Some("2"));
-    assert_eq!(answer.header("content-type"), Some("x/own; odd"));
+    assert_eq!(response.header("x-public"), Some("2"));
+    assert_eq!(response.header("content-type"), Some("x/own; odd"));
 }
 
 /// dapr.md 1.4, 15.6
 #[tokio::test]
 async fn caller_and_callee_are_the_nodes_own_and_cannot_be_forged() {
     let Stage { node, app } = plain_stage().await;
-    app.answers("/who", 200, "");
+    app.respond_with("/who", 200, "");
     let request = node.get("/v1.0/invoke/myapp/method/who");
     let request = request
         .header("dapr-caller-app-id", "liar")
@@ -94,7 +94,7 @@ async fn caller_and_callee_are_the_nodes_own_and_cannot_be_forged() {
     }
 }
 
-/// A header that is given twice stays two values, and cookies of an answer are not joined.
+/// A header that is given twice stays two values, and cookies of a response are not joined.
 #[tokio::test]
 async fn repeated_headers_stay_repeated() {
     let Stage { node, app } = plain_stage().await;
@@ -107,8 +107,8 @@ async fn repeated_headers_stay_repeated() {
         .get("/v1.0/invoke/myapp/method/twice")
         .header("x-many", "1")
         .header("x-many", "2");
-    let answer = request.send().await.expect(200);
-    let cookies: Vec<_> = answer
+    let response = request.send().await.expect(200);
+    let cookies: Vec<_> = response
         .headers
         .get_all("set-cookie")
         .iter()

@@ -8,21 +8,21 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, stays};
 use rand::prelude::*;
 
-use super::{echo_stage, echoing_body, echoing_path};
+use super::{body_echo_app, echo_stage, path_echo_app};
 
 async fn invoke(node: &Node, method: &str) -> (u16, String) {
-    let answer = node
+    let response = node
         .get(&format!("/v1.0/invoke/myapp/method/{method}"))
         .send()
         .await;
-    (answer.status, answer.text())
+    (response.status, response.text())
 }
 
 /// daprd/serviceinvocation/http/reservedchars/pathcorrectness.go. Unlike Dapr, the node forwards
 /// what a URL can carry.
 #[tokio::test]
 async fn methods_that_apps_read_in_different_ways_are_400_and_never_reach_them() {
-    let app = echoing_path().await;
+    let app = path_echo_app().await;
     let node = Setup::default().app(&app).ready().await;
     for method in [
         "test%00stream",
@@ -31,11 +31,11 @@ async fn methods_that_apps_read_in_different_ways_are_400_and_never_reach_them()
         "admin%2F..%2Fpublic",
         "%2E%2E%2Fsecret",
     ] {
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/myapp/method/{method}"))
             .send()
             .await;
-        answer.expect_error(
+        response.expect_error(
             400,
             "ERR_DIRECT_INVOKE",
             "failed to invoke, id: myapp, err: rpc error: code = InvalidArgument desc = invalid \
@@ -82,13 +82,13 @@ async fn a_path_arrives_unchanged_except_for_dot_segments() {
         ("/admin/../public", "/public|"),
         ("/x%2Fy", "/x%2Fy|"),
     ] {
-        let answer = node
+        let response = node
             .get(path)
             .header("dapr-app-id", "myapp")
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.text(), seen, "{path}");
+        assert_eq!(response.text(), seen, "{path}");
     }
 }
 
@@ -198,7 +198,7 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
         "%252e%252e%252F",
     ];
     const REFUSED: [&str; 4] = ["%00", "%0a", "%7F", "/%2E%2E%2F"];
-    let app = echoing_body().await;
+    let app = body_echo_app().await;
     let node = Setup::default().app(&app).ready().await;
     let seed = rand::random::<u64>();
     let mut random = StdRng::seed_from_u64(seed);
@@ -250,21 +250,21 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
                 request = request.header("dapr-app-id", "myapp");
             }
             app.forget_calls();
-            let answer = request.send().await;
+            let response = request.send().await;
             let calls = app.invocations();
             let Some(expected) = &expected else {
-                assert_eq!((answer.status, calls.len()), (400, 0), "{what}");
-                assert_eq!(answer.json()["errorCode"], "ERR_DIRECT_INVOKE", "{what}");
+                assert_eq!((response.status, calls.len()), (400, 0), "{what}");
+                assert_eq!(response.json()["errorCode"], "ERR_DIRECT_INVOKE", "{what}");
                 continue;
             };
             // Some servers read a name such as `%20..` as `..`. The path could then lead to a
             // callback of the app.
-            if callboard_policy::path_readings::climbs(expected) {
-                assert_eq!((answer.status, calls.len()), (403, 0), "{what}");
+            if callboard_policy::path_readings::has_traversal(expected) {
+                assert_eq!((response.status, calls.len()), (403, 0), "{what}");
                 continue;
             }
-            assert_eq!(answer.status, 200, "{what}: {}", answer.text());
-            assert_eq!(answer.body, body, "{what}");
+            assert_eq!(response.status, 200, "{what}: {}", response.text());
+            assert_eq!(response.body, body, "{what}");
             let [seen] = calls.as_slice() else {
                 panic!("{what}: {} calls", calls.len())
             };
@@ -307,7 +307,7 @@ async fn callbacks_of_actors_cannot_be_invoked() {
         );
     }
     // A path of the app's own.
-    app.answers("/actors/42", 200, "an actor of a film");
+    app.respond_with("/actors/42", 200, "an actor of a film");
     node.get("/v1.0/invoke/myapp/method/actors/42")
         .send()
         .await
@@ -319,7 +319,7 @@ async fn callbacks_of_actors_cannot_be_invoked() {
 async fn a_path_like_a_callback_waits_until_the_app_has_named_its_types() {
     let (app, gate) = (App::plain().await, Arc::new(Gate::closed()));
     app.hold_at("/dapr/config", &gate);
-    app.answers("/actors/42", 200, "an actor of a film");
+    app.respond_with("/actors/42", 200, "an actor of a film");
     let node = Setup::default().app(&app).start().await;
     app.wait_for(1, "/dapr/config", TIMEOUT).await;
     let call = tokio::spawn(node.get("/v1.0/invoke/myapp/method/actors/42").send());

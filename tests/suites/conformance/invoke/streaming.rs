@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_tests::app::{App, Reply};
-use callboard_tests::http::{length_of, send_chunks};
+use callboard_tests::http::{read_body_length, send_chunks};
 use callboard_tests::node::Setup;
-use callboard_tests::process::{forget_peak, peak};
+use callboard_tests::process::{peak_memory, reset_peak_memory};
 use callboard_tests::wait::{TIMEOUT, busy};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -45,8 +45,8 @@ async fn a_large_error_answer_to_a_chunked_request_is_whole_and_not_retried() {
     app.on("/fail", async |_| Reply::status(500).body(vec![b'e'; MIB]));
     let (request, sender) = node.post("/v1.0/invoke/myapp/method/fail").chunked();
     tokio::spawn(send_chunks(sender, Bytes::from_static(b"chunk"), 10));
-    let answer = request.send().await.expect(500);
-    assert_eq!(answer.body, vec![b'e'; MIB]);
+    let response = request.send().await.expect(500);
+    assert_eq!(response.body, vec![b'e'; MIB]);
     assert_eq!(app.count("/fail"), 1);
 }
 
@@ -79,7 +79,7 @@ async fn chunks_pass_before_the_body_ends() {
     let (request, sender) = node.post("/v1.0/invoke/myapp/method/talk").chunked();
     let opening = tokio::spawn(request.open());
     sender.send(Bytes::from_static(b"one")).await.expect("sent");
-    let mut answer = opening.await.expect("sent").expect("an answer").into_body();
+    let mut response = opening.await.expect("sent").expect("an answer").into_body();
     let next = async |body: &mut Incoming| {
         let frame = tokio::time::timeout(TIMEOUT, body.frame())
             .await
@@ -88,11 +88,11 @@ async fn chunks_pass_before_the_body_ends() {
             .expect("whole");
         frame.into_data().expect("data")
     };
-    assert_eq!(next(&mut answer).await, "one");
+    assert_eq!(next(&mut response).await, "one");
     sender.send(Bytes::from_static(b"two")).await.expect("sent");
-    assert_eq!(next(&mut answer).await, "two");
+    assert_eq!(next(&mut response).await, "two");
     drop(sender);
-    assert!(answer.frame().await.is_none());
+    assert!(response.frame().await.is_none());
 }
 
 /// daprd/serviceinvocation/http/sse.go for the own app; dapr.md 1.8
@@ -122,10 +122,10 @@ async fn server_sent_events_arrive_one_by_one() {
     let request = node
         .get("/v1.0/invoke/myapp/method/events")
         .header("accept", "text/event-stream");
-    let answer = request.open().await.expect("an answer");
-    assert_eq!(answer.headers()["content-type"], "text/event-stream");
-    assert_eq!(answer.headers()["cache-control"], "no-cache");
-    let mut body = answer.into_body();
+    let response = request.open().await.expect("an answer");
+    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    assert_eq!(response.headers()["cache-control"], "no-cache");
+    let mut body = response.into_body();
     for n in 0..10 {
         release.send(()).await.expect("the app listens");
         let frame = tokio::time::timeout(TIMEOUT, body.frame())
@@ -142,23 +142,23 @@ async fn server_sent_events_arrive_one_by_one() {
 async fn an_upload_of_256_mebibytes_grows_the_node_by_less_than_80() {
     let app = App::plain().await;
     app.on_stream("/up", async |request| {
-        Reply::ok().body(length_of(request.into_body()).await.to_string())
+        Reply::ok().body(read_body_length(request.into_body()).await.to_string())
     });
     let node = Setup::default()
         .app(&app)
         .arg("--max-body-size=512Mi")
         .ready()
         .await;
-    let before = forget_peak(node.id());
+    let before = reset_peak_memory(node.id());
     let (request, sender) = node.post("/v1.0/invoke/myapp/method/up").chunked();
     tokio::spawn(send_chunks(sender, Bytes::from(vec![b'u'; MIB]), 256));
-    let answer = request
-        .within(Duration::from_secs(120))
+    let response = request
+        .timeout(Duration::from_secs(120))
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), (256 * MIB).to_string());
-    let grown = peak(node.id()) - before;
+    assert_eq!(response.text(), (256 * MIB).to_string());
+    let grown = peak_memory(node.id()) - before;
     assert!(grown < MEMORY, "the node has grown by {} MiB", grown >> 20);
 }
 
@@ -172,15 +172,15 @@ async fn a_download_of_256_mebibytes_grows_the_node_by_less_than_80() {
         reply
     });
     let node = Setup::default().app(&app).ready().await;
-    let before = forget_peak(node.id());
-    let answer = node
+    let before = reset_peak_memory(node.id());
+    let response = node
         .get("/v1.0/invoke/myapp/method/down")
         .open()
         .await
         .expect("an answer");
-    assert_eq!(answer.status(), 200);
-    assert_eq!(length_of(answer.into_body()).await, 256 * MIB);
-    let grown = peak(node.id()) - before;
+    assert_eq!(response.status(), 200);
+    assert_eq!(read_body_length(response.into_body()).await, 256 * MIB);
+    let grown = peak_memory(node.id()) - before;
     assert!(grown < MEMORY, "the node has grown by {} MiB", grown >> 20);
 }
 
@@ -214,15 +214,15 @@ async fn a_slow_stream_is_not_cut_as_idle() {
     );
 }
 
-/// If the app stops in the middle of an answer, the caller does not get a complete one.
+/// If the app stops in the middle of a response, the caller does not get a complete one.
 #[tokio::test]
 async fn a_truncated_chunked_answer_is_not_forwarded_as_complete() {
     let begun = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n";
     let app = App::raw(json!({}), |_| begun.into()).await;
     let node = Setup::default().app(&app).ready().await;
-    let answer = node
+    let response = node
         .get("/v1.0/invoke/myapp/method/broken")
         .try_send()
         .await;
-    assert!(answer.is_err() || answer.is_ok_and(|answer| answer.status == 500));
+    assert!(response.is_err() || response.is_ok_and(|response| response.status == 500));
 }

@@ -10,7 +10,7 @@ use callboard_tests::ports;
 use callboard_tests::wait::stays;
 use serde_json::json;
 
-use super::{echo_stage, echoing_path};
+use super::{echo_stage, path_echo_app};
 use crate::stage::{Stage, node_without_app};
 
 const NO_APP_ID: &str = "failed getting app id either from the URL path or the header dapr-app-id";
@@ -18,7 +18,7 @@ const NO_APP_ID: &str = "failed getting app id either from the URL path or the h
 /// dapr.md 1.1
 #[tokio::test]
 async fn path_header_and_basic_forms_reach_the_same_method() {
-    let app = echoing_path().await;
+    let app = path_echo_app().await;
     let node = Setup::default().app(&app).ready().await;
     for path in [
         "/v1.0/invoke/myapp/method/a/b?x=1&y=%20",
@@ -30,22 +30,22 @@ async fn path_header_and_basic_forms_reach_the_same_method() {
             "{path}"
         );
     }
-    let answer = node
+    let response = node
         .get("/a/b?x=1&y=%20")
         .header("dapr-app-id", "myapp")
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "/a/b|x=1&y=%20");
+    assert_eq!(response.text(), "/a/b|x=1&y=%20");
     for user in ["dapr-app-id", "Dapr-App-ID"] {
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:myapp")));
-        let answer = node
+        let response = node
             .get("/a/b?x=1&y=%20")
             .header("authorization", &basic)
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.text(), "/a/b|x=1&y=%20");
+        assert_eq!(response.text(), "/a/b|x=1&y=%20");
         let seen = app.invocations().pop().expect("a call");
         assert_eq!(
             seen.header("authorization"),
@@ -54,13 +54,13 @@ async fn path_header_and_basic_forms_reach_the_same_method() {
         );
     }
     // The header names the target, so the whole path is the method.
-    let answer = node
+    let response = node
         .get("/v1.0/other/thing")
         .header("dapr-app-id", "myapp")
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "/v1.0/other/thing|");
+    assert_eq!(response.text(), "/v1.0/other/thing|");
     assert_eq!(
         node.get("/")
             .header("dapr-app-id", "myapp")
@@ -90,13 +90,13 @@ async fn an_app_id_header_on_a_real_route_is_ignored() {
         .json();
     assert_eq!(metadata["id"], "myapp");
     // This route does not exist for another verb, so the call goes to the app.
-    let answer = node
+    let response = node
         .delete("/v1.0/metadata")
         .header("dapr-app-id", "myapp")
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.text(), "/v1.0/metadata|");
+    assert_eq!(response.text(), "/v1.0/metadata|");
 }
 
 /// dapr.md 0.2, 1.6, 15.1
@@ -114,31 +114,31 @@ async fn a_path_that_names_no_app_is_404_in_the_error_form() {
         ("GET", "/v1.0/actors/cat/a"),
         ("OPTIONS", "/v1.0/metadata"),
     ] {
-        let answer = node.request(verb, path).send().await;
-        assert_eq!(answer.status, 404, "{verb} {path}");
-        answer.expect_error(404, "ERR_DIRECT_INVOKE", NO_APP_ID);
+        let response = node.request(verb, path).send().await;
+        assert_eq!(response.status, 404, "{verb} {path}");
+        response.expect_error(404, "ERR_DIRECT_INVOKE", NO_APP_ID);
     }
     // A user other than `dapr-app-id`, or more than one colon, names no target.
     for user in ["someone:myapp", "dapr-app-id:myapp:x", "dapr-app-id"] {
         let basic = format!("Basic {}", BASE64_STANDARD.encode(user));
-        let answer = node.get("/a").header("authorization", &basic).send().await;
-        answer.expect_error(404, "ERR_DIRECT_INVOKE", NO_APP_ID);
+        let response = node.get("/a").header("authorization", &basic).send().await;
+        response.expect_error(404, "ERR_DIRECT_INVOKE", NO_APP_ID);
     }
 }
 
 /// DESIGN 5: an exception from Dapr's behaviour.
 #[tokio::test]
 async fn an_invoke_url_with_an_app_alone_is_400() {
-    let app = echoing_path().await;
+    let app = path_echo_app().await;
     let node = Setup::default().app(&app).ready().await;
     for path in [
         "/v1.0/invoke/myapp",
         "/v1.0/invoke/myapp/",
         "/v1.0/invoke/myapp/other",
     ] {
-        let answer = node.get(path).send().await;
-        assert_eq!(answer.status, 400, "{path}: {}", answer.text());
-        assert!(answer.json()["errorCode"].is_string());
+        let response = node.get(path).send().await;
+        assert_eq!(response.status, 400, "{path}: {}", response.text());
+        assert!(response.json()["errorCode"].is_string());
     }
     assert_eq!(app.invocations().len(), 0);
 }
@@ -164,23 +164,23 @@ async fn a_target_names_an_app_its_namespace_or_nothing() {
             .text(),
         "/a|"
     );
-    let answer = node.get("/v1.0/invoke/a.b.c/method/a").send().await;
-    answer.expect_error(
+    let response = node.get("/v1.0/invoke/a.b.c/method/a").send().await;
+    response.expect_error(
         500,
         "ERR_DIRECT_INVOKE",
         "failed to invoke, id: a.b.c, err: invalid app id a.b.c",
     );
-    let answer = node.get("/v1.0/invoke/stranger/method/a").send().await;
-    answer.expect_error(
+    let response = node.get("/v1.0/invoke/stranger/method/a").send().await;
+    response.expect_error(
         500,
         "ERR_DIRECT_INVOKE",
         "failed to invoke, id: stranger, err: ",
     );
-    let answer = node
+    let response = node
         .get("/v1.0/invoke/myapp.elsewhere/method/a")
         .send()
         .await;
-    answer.expect_error(
+    response.expect_error(
         500,
         "ERR_DIRECT_INVOKE",
         "failed to invoke, id: myapp.elsewhere, err: ",
@@ -190,7 +190,7 @@ async fn a_target_names_an_app_its_namespace_or_nothing() {
 /// dapr.md 1.3: the namespace of a node is `NAMESPACE`.
 #[tokio::test]
 async fn the_own_namespace_comes_from_the_environment() {
-    let app = echoing_path().await;
+    let app = path_echo_app().await;
     let node = Setup::default()
         .app(&app)
         .env("NAMESPACE", "theatre")
@@ -217,7 +217,7 @@ async fn verbs_reach_the_app_unchanged() {
     for verb in [
         "GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "PROPFIND",
     ] {
-        let answer = node
+        let response = node
             .request(verb, "/v1.0/invoke/myapp/method/verb")
             .send()
             .await
@@ -227,7 +227,7 @@ async fn verbs_reach_the_app_unchanged() {
             verb
         );
         assert_eq!(
-            answer.header("content-length"),
+            response.header("content-length"),
             Some("6"),
             "the length of \"/verb|\", also without it: {verb}"
         );
@@ -256,22 +256,22 @@ async fn an_answer_keeps_its_type_also_for_a_caller_that_accepts_events() {
 #[tokio::test]
 async fn invoking_a_node_without_an_app_says_so() {
     let node = node_without_app().await;
-    let answer = node.get("/v1.0/invoke/myapp/method/a").send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "app channel");
+    let response = node.get("/v1.0/invoke/myapp/method/a").send().await;
+    response.expect_error(500, "ERR_DIRECT_INVOKE", "app channel");
 }
 
 /// dapr.md 1.6: the app is gone.
 #[tokio::test]
 async fn invoking_an_app_that_is_gone_is_500() {
-    let app = echoing_path().await;
+    let app = path_echo_app().await;
     let node = Setup::default().app(&app).ready().await;
     node.get("/v1.0/invoke/myapp/method/a")
         .send()
         .await
         .expect(200);
     app.stop().await;
-    let answer = node.get("/v1.0/invoke/myapp/method/a").send().await;
-    answer.expect_error(
+    let response = node.get("/v1.0/invoke/myapp/method/a").send().await;
+    response.expect_error(
         500,
         "ERR_DIRECT_INVOKE",
         "failed to invoke, id: myapp, err: ",
@@ -325,12 +325,12 @@ async fn an_app_that_hangs_up_is_500_and_called_once() {
     let app = callboard_tests::app::App::plain().await;
     app.on("/bye", async |_| callboard_tests::app::Reply::hang_up());
     let node = Setup::default().app(&app).ready().await;
-    let answer = node
+    let response = node
         .post("/v1.0/invoke/myapp/method/bye")
         .json(&json!({}))
         .send()
         .await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "error invoking app channel: ");
+    response.expect_error(500, "ERR_DIRECT_INVOKE", "error invoking app channel: ");
     assert_eq!(
         app.count("/bye"),
         1,

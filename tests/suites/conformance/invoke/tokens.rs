@@ -10,7 +10,7 @@ use crate::stage::{Stage, plain_stage};
 #[tokio::test]
 async fn the_app_sees_its_own_token_on_every_call() {
     let app = App::hosting(&["cat"]).await;
-    app.answers("/hello", 200, "");
+    app.respond_with("/hello", 200, "");
     let setup = Setup::default()
         .app(&app)
         .env("APP_API_TOKEN", "abc")
@@ -44,7 +44,7 @@ async fn the_app_sees_its_own_token_on_every_call() {
 #[tokio::test]
 async fn without_an_app_token_the_app_sees_none() {
     let Stage { node, app } = plain_stage().await;
-    app.answers("/hello", 200, "");
+    app.respond_with("/hello", 200, "");
     node.get("/v1.0/invoke/myapp/method/hello")
         .header("dapr-api-token", "other")
         .send()
@@ -57,7 +57,7 @@ async fn without_an_app_token_the_app_sees_none() {
 #[tokio::test]
 async fn the_api_token_is_asked_for_everywhere_but_at_the_health_endpoints() {
     let app = App::plain().await;
-    app.answers("/hello", 200, "");
+    app.respond_with("/hello", 200, "");
     let node = Setup::default()
         .app(&app)
         .env("DAPR_API_TOKEN", "secret")
@@ -74,13 +74,13 @@ async fn the_api_token_is_asked_for_everywhere_but_at_the_health_endpoints() {
             if let Some(token) = token {
                 request = request.header("dapr-api-token", token);
             }
-            let answer = request.send().await.expect(401);
+            let response = request.send().await.expect(401);
             assert!(
-                answer
+                response
                     .header("content-type")
                     .is_some_and(|kind| kind.starts_with("text/plain"))
             );
-            assert_eq!(answer.text().trim(), "invalid api token");
+            assert_eq!(response.text().trim(), "invalid api token");
         }
     }
     assert_eq!(app.count("/hello"), 0);

@@ -2,27 +2,29 @@
 
 use std::time::Duration;
 
-use callboard_tests::raw::{Ending, Raw};
+use callboard_tests::raw::{RawConnection, RawOutcome};
 use callboard_tests::wait::{TIMEOUT, eventually};
 
 use super::Victim;
-use crate::stage::{gives_back, settled};
+use crate::stage::{idle_resources, wait_for_release};
 
 /// The node reads a request head for at most 10 s (dapr.md 0.1). Add some time for a busy machine.
 const HEADER_BOUND: Duration = Duration::from_secs(15);
 
-async fn send(victim: &Victim, bytes: &[u8]) -> Ending {
-    let mut raw = Raw::connect(victim.node.http()).await;
+async fn send(victim: &Victim, bytes: &[u8]) -> RawOutcome {
+    let mut raw = RawConnection::connect(victim.node.http()).await;
     // The node may close the connection before it has read everything.
     let _ = raw.write(bytes).await;
-    raw.ending(HEADER_BOUND).await
+    raw.read_outcome(HEADER_BOUND).await
 }
 
-fn is_refused(ending: &Ending, what: &str) {
+fn is_refused(ending: &RawOutcome, what: &str) {
     match ending {
-        Ending::Answered(status, _) => assert!((400..500).contains(status), "{what}: {status}"),
-        Ending::Closed => {}
-        Ending::Hangs => panic!("{what}: neither answered nor closed"),
+        RawOutcome::Responded(status, _) => {
+            assert!((400..500).contains(status), "{what}: {status}")
+        }
+        RawOutcome::Closed => {}
+        RawOutcome::TimedOut => panic!("{what}: neither answered nor closed"),
     }
 }
 
@@ -95,14 +97,14 @@ async fn bad_chunking_is_refused_and_runs_no_method() {
         "5hello\r\n0\r\n\r\n",
         "5;\x00\r\nhello\r\n0\r\n\r\n",
     ] {
-        let mut raw = Raw::connect(victim.node.http()).await;
+        let mut raw = RawConnection::connect(victim.node.http()).await;
         let _ = raw.write(format!("{head}{body}").as_bytes()).await;
         raw.finish_writing().await;
-        let ending = raw.ending(HEADER_BOUND).await;
+        let ending = raw.read_outcome(HEADER_BOUND).await;
         match &ending {
             // A server may accept chunk extensions.
-            Ending::Answered(200, _) if body.contains(';') => {}
-            other @ (Ending::Answered(..) | Ending::Closed | Ending::Hangs) => {
+            RawOutcome::Responded(200, _) if body.contains(';') => {}
+            other @ (RawOutcome::Responded(..) | RawOutcome::Closed | RawOutcome::TimedOut) => {
                 is_refused(other, body)
             }
         }
@@ -115,12 +117,12 @@ async fn bad_chunking_is_refused_and_runs_no_method() {
 #[tokio::test]
 async fn a_head_that_never_ends_is_cut() {
     let victim = Victim::start().await;
-    let mut silent = Raw::connect(victim.node.http()).await;
-    let mut half = Raw::connect(victim.node.http()).await;
+    let mut silent = RawConnection::connect(victim.node.http()).await;
+    let mut half = RawConnection::connect(victim.node.http()).await;
     half.write(b"GET /v1.0/healthz HTTP/1.1\r\nHost: a\r\nX-")
         .await
         .expect("written");
-    let mut slow = Raw::connect(victim.node.http()).await;
+    let mut slow = RawConnection::connect(victim.node.http()).await;
     let address = victim.node.http();
     let dripping = tokio::spawn(async move {
         // The client sends one header per second, without an end.
@@ -135,20 +137,23 @@ async fn a_head_that_never_ends_is_cut() {
             {
                 return true;
             }
-            if !matches!(slow.ending(Duration::from_secs(1)).await, Ending::Hangs) {
+            if !matches!(
+                slow.read_outcome(Duration::from_secs(1)).await,
+                RawOutcome::TimedOut
+            ) {
                 return true;
             }
         }
         false
     });
-    is_refused(&half.ending(HEADER_BOUND).await, "half a head");
+    is_refused(&half.read_outcome(HEADER_BOUND).await, "half a head");
     assert!(
         dripping.await.expect("dripped"),
         "a head that drips is never cut at {address}"
     );
     // A connection that sends nothing may stay idle, as keep-alive does, but must not stop other
     // connections.
-    drop(silent.ending(Duration::from_millis(10)).await);
+    drop(silent.read_outcome(Duration::from_millis(10)).await);
     victim.must_be_unharmed().await;
 }
 
@@ -162,7 +167,7 @@ async fn incomplete_bodies_do_not_disturb_the_node() {
     let victim = Victim::start().await;
     let mut open = Vec::new();
     for n in 0..50 {
-        let mut raw = Raw::connect(victim.node.http()).await;
+        let mut raw = RawConnection::connect(victim.node.http()).await;
         let request = format!(
             "POST /v1.0/actors/cat/half{n}/method/foo HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\nabc"
         );
@@ -176,7 +181,7 @@ async fn incomplete_bodies_do_not_disturb_the_node() {
         "actors/cat/half/method/foo",
         "metadata/half",
     ] {
-        let mut raw = Raw::connect(victim.node.http()).await;
+        let mut raw = RawConnection::connect(victim.node.http()).await;
         let request =
             format!("PUT /v1.0/{path} HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n[");
         raw.write(request.as_bytes()).await.expect("written");
@@ -192,7 +197,10 @@ async fn incomplete_bodies_do_not_disturb_the_node() {
     }
     for mut raw in open.drain(..25) {
         raw.finish_writing().await;
-        is_refused(&raw.ending(HEADER_BOUND).await, "a body that ends early");
+        is_refused(
+            &raw.read_outcome(HEADER_BOUND).await,
+            "a body that ends early",
+        );
     }
     drop(open);
     for (path, mut raw) in patient {
@@ -221,13 +229,13 @@ async fn silent_connections_block_no_calls_and_are_released() {
         .call("cat", "meanwhile", "foo")
         .await
         .expect(200);
-    let before = settled(&victim.node, &victim.app).await;
+    let before = idle_resources(&victim.node, &victim.app).await;
     let mut open = Vec::new();
     for _ in 0..SILENT {
-        open.push(Raw::connect(victim.node.http()).await);
+        open.push(RawConnection::connect(victim.node.http()).await);
     }
     eventually(HEADER_BOUND, "the node has them all", async || {
-        (victim.node.held().await.sockets >= before.sockets + SILENT).then_some(())
+        (victim.node.resource_counts().await.sockets >= before.sockets + SILENT).then_some(())
     })
     .await;
     victim
@@ -236,7 +244,7 @@ async fn silent_connections_block_no_calls_and_are_released() {
         .await
         .expect(200);
     drop(open);
-    gives_back(&victim.node, &victim.app, &before).await;
+    wait_for_release(&victim.node, &victim.app, &before).await;
     victim.must_be_unharmed().await;
 }
 
@@ -245,7 +253,7 @@ async fn silent_connections_block_no_calls_and_are_released() {
 async fn a_request_with_two_framings_is_refused_or_read_by_its_chunks() {
     let victim = Victim::start().await;
     let bytes = b"POST /v1.0/actors/cat/first/method/foo HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nPUT /v1.0/actors/cat/second/method/foo HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
-    let mut raw = Raw::connect(victim.node.http()).await;
+    let mut raw = RawConnection::connect(victim.node.http()).await;
     let _ = raw.write(bytes).await;
     raw.finish_writing().await;
     raw.read_to_end(Duration::from_secs(2)).await;
@@ -265,13 +273,13 @@ async fn a_request_with_two_framings_is_refused_or_read_by_its_chunks() {
     victim.must_be_unharmed().await;
 }
 
-/// A request of the gossip library, which any program can send. The answer would be forty times as
+/// A request of the gossip library, which any program can send. The response would be forty times as
 /// long.
 #[tokio::test]
 async fn gossip_does_not_answer_an_unauthenticated_datagram() {
     let victim = Victim::start().await;
     let (magic, nothing) = (45_139_u16.to_le_bytes(), [0_u8; 2]);
-    let question = [
+    let query = [
         &magic[..],
         &[0, 0],
         &nothing,
@@ -284,12 +292,7 @@ async fn gossip_does_not_answer_an_unauthenticated_datagram() {
         .expect("a socket");
     // With the seal that a node of another cluster would write, and without one.
     for (form, seal) in [(1, 0), (2, 40)] {
-        let datagram = [
-            &[0xCB, form, 0, 0, 0, 0, 0, 1],
-            &question[..],
-            &vec![0; seal],
-        ]
-        .concat();
+        let datagram = [&[0xCB, form, 0, 0, 0, 0, 0, 1], &query[..], &vec![0; seal]].concat();
         socket
             .send_to(&datagram, victim.node.peer())
             .await
@@ -300,8 +303,8 @@ async fn gossip_does_not_answer_an_unauthenticated_datagram() {
         (strange + victim.node.metric("callboard_gossip_malformed_total").await >= 2).then_some(())
     })
     .await;
-    let answer =
+    let response =
         tokio::time::timeout(Duration::from_millis(500), socket.recv(&mut [0; 2_000])).await;
-    assert!(answer.is_err(), "{answer:?}");
+    assert!(response.is_err(), "{response:?}");
     victim.must_be_unharmed().await;
 }

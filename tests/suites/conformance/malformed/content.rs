@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use callboard_tests::app::Reply;
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::node::Setup;
-use callboard_tests::raw::{Raw, Whole};
+use callboard_tests::raw::{RawConnection, StrictResponse};
 use callboard_tests::wait::TIMEOUT;
 use rand::prelude::*;
 use serde_json::{Value, json};
@@ -56,19 +56,19 @@ const TOLERATED: [(&str, &str, u16, &str); 9] = [
     ("timers/t", "null", 204, ""),
 ];
 
-fn is_refused(answer: &Answer, what: &str) {
+fn is_refused(response: &TestResponse, what: &str) {
     assert!(
-        (400..=499).contains(&answer.status),
+        (400..=499).contains(&response.status),
         "{what}: {} {}",
-        answer.status,
-        answer.text()
+        response.status,
+        response.text()
     );
 }
 
-fn is_answered(answer: &Answer, status: u16, code: &str, what: &str) {
-    assert_eq!(answer.status, status, "{what}: {}", answer.text());
+fn is_answered(response: &TestResponse, status: u16, code: &str, what: &str) {
+    assert_eq!(response.status, status, "{what}: {}", response.text());
     if !code.is_empty() {
-        assert_eq!(answer.json()["errorCode"], code, "{what}");
+        assert_eq!(response.json()["errorCode"], code, "{what}");
     }
 }
 
@@ -85,23 +85,23 @@ async fn bodies_that_are_never_valid_are_400_everywhere() {
     for body in texts.chain([deep, deep_object, no_text, vec![0; 64], vec![0xff; 64]]) {
         let shown = String::from_utf8_lossy(&body[..body.len().min(60)]).into_owned();
         for path in ["state", "reminders/r", "timers/t"] {
-            let answer = victim
+            let response = victim
                 .node
                 .post(&format!("/v1.0/actors/cat/a/{path}"))
                 .body(body.clone())
                 .send()
                 .await;
-            is_answered(&answer, 400, MALFORMED, &format!("{path} {shown}"));
+            is_answered(&response, 400, MALFORMED, &format!("{path} {shown}"));
         }
     }
     let ttl = "[{\"operation\":\"upsert\",\"request\":{\"key\":\"k\",\"metadata\":{\"ttlInSeconds\":{}}}}]";
-    let answer = victim
+    let response = victim
         .node
         .post("/v1.0/actors/cat/a/state")
         .body(ttl)
         .send()
         .await;
-    is_refused(&answer, "a TTL of the wrong type");
+    is_refused(&response, "a TTL of the wrong type");
     victim.node.get_state("cat", "a", "k").await.expect_empty();
     victim.must_be_unharmed().await;
 }
@@ -111,27 +111,27 @@ async fn bodies_with_missing_fields_get_their_specified_answer() {
     let victim = Victim::start().await;
     victim.node.call("cat", "a", "foo").await.expect(200);
     for (path, body, status, code) in TOLERATED {
-        let answer = victim
+        let response = victim
             .node
             .post(&format!("/v1.0/actors/cat/a/{path}"))
             .body(body)
             .send()
             .await;
-        is_answered(&answer, status, code, &format!("{path} {body}"));
+        is_answered(&response, status, code, &format!("{path} {body}"));
     }
     let long = format!("{{\"dueTime\":\"{}\"}}", "9".repeat(100_000));
     for (path, code) in [
         ("reminders/r", "ERR_ACTOR_REMINDER_CREATE"),
         ("timers/t", "ERR_ACTOR_TIMER_CREATE"),
     ] {
-        let answer = victim
+        let response = victim
             .node
             .post(&format!("/v1.0/actors/cat/a/{path}"))
             .body(long.clone())
             .send()
             .await;
         is_answered(
-            &answer,
+            &response,
             500,
             code,
             &format!("{path} with a due time of 100,000 digits"),
@@ -139,13 +139,13 @@ async fn bodies_with_missing_fields_get_their_specified_answer() {
     }
     // Only the reminder routes read the body of a DELETE.
     for (path, status) in [("state", 404), ("reminders/r", 400), ("timers/t", 204)] {
-        let answer = victim
+        let response = victim
             .node
             .delete(&format!("/v1.0/actors/cat/a/{path}"))
             .body("{")
             .send()
             .await;
-        is_answered(&answer, status, "", &format!("DELETE {path}"));
+        is_answered(&response, status, "", &format!("DELETE {path}"));
     }
     victim.must_be_unharmed().await;
 }
@@ -166,13 +166,13 @@ async fn deep_and_large_values_are_stored_as_they_are() {
         let body = format!(
             "[{{\"operation\":\"upsert\",\"request\":{{\"key\":\"k\",\"value\":{value}}}}}]"
         );
-        let answer = victim
+        let response = victim
             .node
             .post("/v1.0/actors/cat/a/state")
             .body(body)
             .send()
             .await;
-        is_answered(&answer, 204, "", &what);
+        is_answered(&response, 204, "", &what);
         assert!(
             victim
                 .node
@@ -206,13 +206,13 @@ async fn giant_names_and_keys_are_refused() {
             ("GET", format!("/cluster/v1/state?key={name}")),
         ];
         for (method, url) in &named {
-            let answer = roomy
+            let response = roomy
                 .request(method, url)
                 .body("{\"dueTime\":\"1h\"}")
                 .send()
                 .await;
             is_answered(
-                &answer,
+                &response,
                 400,
                 "ERR_BAD_REQUEST",
                 &format!("{method} with {length}"),
@@ -228,22 +228,22 @@ async fn giant_names_and_keys_are_refused() {
         // A request head that exceeds the buffer is refused, or the connection is closed while it
         // is being sent.
         for (method, url) in named.iter().chain(&unbounded) {
-            if let Ok(answer) = victim.node.request(method, url).body("x").try_send().await {
-                is_refused(&answer, &format!("{method} with {length}"));
+            if let Ok(response) = victim.node.request(method, url).body("x").try_send().await {
+                is_refused(&response, &format!("{method} with {length}"));
             }
         }
     }
     for length in [5_000, 60_000, 3_000_000] {
         let operations =
             json!([{"operation": "upsert", "request": {"key": "k".repeat(length), "value": 1}}]);
-        let answer = victim
+        let response = victim
             .node
             .post("/v1.0/actors/cat/a/state")
             .json(&operations)
             .send()
             .await;
         is_answered(
-            &answer,
+            &response,
             400,
             "ERR_BAD_REQUEST",
             &format!("a key of {length}"),
@@ -252,14 +252,14 @@ async fn giant_names_and_keys_are_refused() {
     let operations: Vec<_> = (0..20_000)
         .map(|n| json!({"operation": "upsert", "request": {"key": format!("k{n}"), "value": n}}))
         .collect();
-    let answer = victim
+    let response = victim
         .node
         .post("/v1.0/actors/cat/a/state")
         .json(&operations)
         .send()
         .await;
     is_answered(
-        &answer,
+        &response,
         400,
         "ERR_BAD_REQUEST",
         "twenty thousand operations",
@@ -310,30 +310,30 @@ async fn nul_and_traversal_in_names_are_refused_and_never_reach_the_app() {
                 format!("/cluster/v1/actors?type={bad}&limit=99999999999999999999&after={bad}"),
             ),
         ] {
-            let (answer, what) = send(method, &url).await;
-            is_refused(&answer, &what);
+            let (response, what) = send(method, &url).await;
+            is_refused(&response, &what);
         }
         let is_text = !["%ff%fe", "%c0%af"].contains(&bad);
-        let (answer, what) = send("DELETE", &format!("/v1.0/actors/cat/a/timers/{bad}")).await;
-        is_answered(&answer, if is_text { 204 } else { 400 }, "", &what);
-        let (answer, what) = send("PUT", &format!("/v1.0/metadata/{bad}")).await;
+        let (response, what) = send("DELETE", &format!("/v1.0/actors/cat/a/timers/{bad}")).await;
+        is_answered(&response, if is_text { 204 } else { 400 }, "", &what);
+        let (response, what) = send("PUT", &format!("/v1.0/metadata/{bad}")).await;
         let label = match bad {
             ".." => 404,
             _ if is_text => 204,
             _ => 400,
         };
-        is_answered(&answer, label, "", &what);
-        let (answer, what) = send("GET", &format!("/v1.0/invoke/{bad}/method/a")).await;
+        is_answered(&response, label, "", &what);
+        let (response, what) = send("GET", &format!("/v1.0/invoke/{bad}/method/a")).await;
         let (status, code) = if is_text {
             (500, "ERR_DIRECT_INVOKE")
         } else {
             (400, "")
         };
-        is_answered(&answer, status, code, &what);
+        is_answered(&response, status, code, &what);
     }
     // `%25` is an escaped percent sign: the name is `a%00`, four plain characters.
-    let (answer, what) = send("POST", "/v1.0/actors/cat/a%2500/reminders/r").await;
-    is_answered(&answer, 204, "", &what);
+    let (response, what) = send("POST", "/v1.0/actors/cat/a%2500/reminders/r").await;
+    is_answered(&response, 204, "", &what);
     assert_eq!(victim.app.invocations().len(), before);
     victim.must_be_unharmed().await;
 }
@@ -440,21 +440,21 @@ fn random_request(random: &mut StdRng) -> String {
     )
 }
 
-/// An answer of the node itself must have a known status and form. An answer of the app may be
+/// A response of the node itself must have a known status and form. A response of the app may be
 /// anything.
-fn is_an_answer(answer: &Whole, what: &str) {
-    if answer.header("x-of") == Some("app") {
+fn is_an_response(response: &StrictResponse, what: &str) {
+    if response.header("x-of") == Some("app") {
         return;
     }
-    let text = String::from_utf8_lossy(&answer.body);
-    let kind = answer.header("content-type").unwrap_or_default();
-    match answer.status {
+    let text = String::from_utf8_lossy(&response.body);
+    let kind = response.header("content-type").unwrap_or_default();
+    match response.status {
         200 | 204 => {}
         // Only the cluster API tells a wrong method from a wrong path.
         405 if what.contains("/cluster/") => {
-            assert!(answer.header("allow").is_some(), "{what}: {text}")
+            assert!(response.header("allow").is_some(), "{what}: {text}")
         }
-        // Its answers have no body to check.
+        // Its responses have no body to check.
         400 | 404 | 500 if what.starts_with("HEAD ") => {}
         // dapr.md 0.1: the node refuses an invalid escape with a plain text.
         400 if kind.starts_with("text/plain") => {
@@ -468,9 +468,9 @@ fn is_an_answer(answer: &Whole, what: &str) {
             assert!(
                 kind.starts_with("application/json"),
                 "{what}: {} of {kind:?}: {text}",
-                answer.status
+                response.status
             );
-            let error: Value = serde_json::from_slice(&answer.body)
+            let error: Value = serde_json::from_slice(&response.body)
                 .unwrap_or_else(|why| panic!("{what}: {why}: {text}"));
             for part in ["errorCode", "message"] {
                 assert!(
@@ -521,18 +521,18 @@ async fn random_requests_are_answered() {
         let (to, places) = (victim.node.http(), places.clone());
         sent.spawn(async move {
             let _place = places.acquire().await.expect("never closed");
-            let answer = Raw::connect(to)
+            let response = RawConnection::connect(to)
                 .await
                 .exchange(request.as_bytes(), TIMEOUT)
                 .await;
-            (answer, request)
+            (response, request)
         });
     }
     while let Some(answered) = sent.join_next().await {
-        let (answer, request) = answered.expect("sent");
-        let answer = answer.unwrap_or_else(|why| panic!("{request:?}: {why}"));
-        is_an_answer(&answer, &request);
-        *statuses.entry(answer.status).or_default() += 1;
+        let (response, request) = answered.expect("sent");
+        let response = response.unwrap_or_else(|why| panic!("{request:?}: {why}"));
+        is_an_response(&response, &request);
+        *statuses.entry(response.status).or_default() += 1;
     }
     println!("{statuses:?}");
     // The requests must reach answers of many kinds.

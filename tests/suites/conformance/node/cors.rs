@@ -16,25 +16,25 @@ async fn without_origins_there_is_no_cors() {
     let preflight = node
         .request("OPTIONS", "/v1.0/metadata")
         .header("origin", ORIGIN);
-    let answer = preflight
+    let response = preflight
         .header("access-control-request-method", "GET")
         .send()
         .await
         .expect(404);
-    assert_eq!(answer.header("access-control-allow-origin"), None);
-    assert_eq!(answer.header("vary"), None);
-    // Dapr executes the request, and only the browser hides the answer from the page.
-    let answer = node
+    assert_eq!(response.header("access-control-allow-origin"), None);
+    assert_eq!(response.header("vary"), None);
+    // Dapr executes the request, and only the browser hides the response from the page.
+    let response = node
         .get("/v1.0/metadata")
         .header("origin", ORIGIN)
         .send()
         .await
         .expect(403);
-    assert_eq!(answer.header("access-control-allow-origin"), None);
+    assert_eq!(response.header("access-control-allow-origin"), None);
     assert!(
-        answer.text().contains("--allowed-origins"),
+        response.text().contains("--allowed-origins"),
         "{}",
-        answer.text()
+        response.text()
     );
     node.get("/v1.0/metadata")
         .header("origin", "http://localhost:8080")
@@ -55,28 +55,28 @@ async fn a_star_allows_every_origin() {
     let preflight = node
         .request("OPTIONS", "/v1.0/metadata")
         .header("origin", ORIGIN);
-    let answer = preflight
+    let response = preflight
         .header("access-control-request-method", "PUT")
         .send()
         .await
         .expect(200);
-    let allowed = answer
+    let allowed = response
         .header("access-control-allow-origin")
         .expect("the origin is allowed");
     assert!([ORIGIN, "*"].contains(&allowed));
-    assert!(answer.header("vary").is_some());
+    assert!(response.header("vary").is_some());
     assert!(
-        answer
+        response
             .header("access-control-allow-methods")
             .is_some_and(|methods| methods.contains("PUT"))
     );
-    let answer = node
+    let response = node
         .get("/v1.0/metadata")
         .header("origin", ORIGIN)
         .send()
         .await
         .expect(200);
-    assert!(answer.header("access-control-allow-origin").is_some());
+    assert!(response.header("access-control-allow-origin").is_some());
 }
 
 /// dapr.md 0.1
@@ -98,13 +98,13 @@ async fn a_list_allows_exactly_its_origins() {
             let request = request
                 .header("access-control-request-method", method)
                 .header("access-control-request-headers", "x-any");
-            let answer = request.send().await.expect(200);
+            let response = request.send().await.expect(200);
             assert_eq!(
-                answer.header("access-control-allow-origin"),
+                response.header("access-control-allow-origin"),
                 allowed.then_some(origin),
                 "{origin} {method}"
             );
-            assert!(answer.header("vary").is_some());
+            assert!(response.header("vary").is_some());
         }
     }
 }
@@ -182,7 +182,7 @@ async fn a_foreign_page_reads_no_metrics_and_no_metadata_of_other_ports_but_moni
 #[tokio::test]
 async fn a_link_of_another_site_runs_no_method() {
     let app = App::hosting(&["cat"]).await;
-    app.answers("/pay", 200, "");
+    app.respond_with("/pay", 200, "");
     let node = Setup::default().app(&app).ready().await;
     let follow = |path: &str| {
         let request = node

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// A user with a home folder, and `dapr` in it.
+/// A user with a home directory, and `dapr` in it.
 struct User {
     home: TempDir,
 }
@@ -85,7 +85,12 @@ async fn a_short_program_gets_daprs_start_and_exit_lines_and_no_warning() {
         "-c",
         "echo hello; sleep 1; echo bye",
     ]);
-    assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(0), "{}", run.log());
+    assert_eq!(
+        run.wait_exit(TIMEOUT).await.code(),
+        Some(0),
+        "{}",
+        run.log()
+    );
     let log = run.log();
     let up = "You're up and running! Both Dapr and your app logs will appear here.";
     assert_in_order(
@@ -109,7 +114,7 @@ async fn a_program_that_cannot_be_started_is_not_up_and_running() {
     let user = User::new();
     let mut run = user.start(&["run", "--app-id", "none", "--", "./no-such-program"]);
     assert_eq!(
-        run.wait_end(TIMEOUT).await.code(),
+        run.wait_exit(TIMEOUT).await.code(),
         Some(127),
         "{}",
         run.log()
@@ -133,7 +138,12 @@ async fn a_generated_app_id_is_stable_and_differs_between_programs() {
     let mut ids = Vec::new();
     for script in ["true", "exit 0", "true"] {
         let mut run = user.start(&["run", "--", "sh", "-c", script]);
-        assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(0), "{}", run.log());
+        assert_eq!(
+            run.wait_exit(TIMEOUT).await.code(),
+            Some(0),
+            "{}",
+            run.log()
+        );
         // The log has all starts.
         let log = run.log();
         let (_, last) = log
@@ -164,7 +174,12 @@ async fn the_files_of_dapr_init_are_read_from_the_home() {
     );
     user.write(".dapr/config.yaml", "kind: [");
     let mut run = user.start(&["run", "--app-id", "old", "--", "sh", "-c", "sleep 1"]);
-    assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(0), "{}", run.log());
+    assert_eq!(
+        run.wait_exit(TIMEOUT).await.code(),
+        Some(0),
+        "{}",
+        run.log()
+    );
     let log = run.log();
     assert_eq!(
         log.matches("state store statestore (state.redis) is the built-in one")
@@ -246,7 +261,12 @@ async fn the_apps_of_a_run_file_start_one_after_the_other() {
     };
     assert!(kept("_app_").contains("first begins") && kept("_daprd_").contains("INFO"));
     run.signal(Signal::TERM);
-    assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(0), "{}", run.log());
+    assert_eq!(
+        run.wait_exit(TIMEOUT).await.code(),
+        Some(0),
+        "{}",
+        run.log()
+    );
     assert_eq!(
         run.log().matches("Exited App successfully").count(),
         2,

@@ -98,7 +98,7 @@ impl Start {
         seconds("dapr-block-shutdown-duration").unwrap_or(0) + grace + AFTER_GRACE
     }
 
-    /// Looks for mistakes, with the data folder in `home`.
+    /// Looks for errors, with the data directory in `home`.
     fn check(&self, home: &Path) -> Output {
         let here = |text: &String| text.replace(DATA, &home.join("data").to_string_lossy());
         let mut command = Command::new(callboard());
@@ -122,7 +122,7 @@ impl Start {
             .expect("run the check")
     }
 
-    /// Asserts that the binary accepts it, and that the check would find a mistake.
+    /// Asserts that the binary accepts it, and that the check would find an error.
     #[track_caller]
     fn passes(&self) {
         let home = tempfile::tempdir().expect("a folder");
@@ -205,10 +205,10 @@ fn the_chart_has_the_version_of_the_binary_and_the_same_alarms() {
 fn the_sample_resources_load_without_a_warning() {
     let home = tempfile::tempdir().expect("a folder");
     let data = home.path().join("data");
-    let check = |folder: &Path| {
+    let check = |directory: &Path| {
         let words = [
             "run".to_owned(),
-            format!("--resources-path={}", folder.display()),
+            format!("--resources-path={}", directory.display()),
             format!("--data-dir={DATA}"),
         ];
         Start {

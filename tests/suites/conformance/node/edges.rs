@@ -5,18 +5,20 @@ use std::process::Command;
 use callboard_tests::app::App;
 use callboard_tests::grpc::common::{HttpExtension, InvokeRequest, InvokeResponse};
 use callboard_tests::grpc::runtime::InvokeServiceRequest;
-use callboard_tests::grpc::{ECHO, answer, client, echoing, frame};
+use callboard_tests::grpc::{ECHO, client, frame, ok_reply, start_echo_app};
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::raw::Raw;
+use callboard_tests::raw::RawConnection;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use rustix::fs::{Mode, OFlags};
 
 #[tokio::test]
 async fn a_grpc_app_gets_no_header_that_it_could_not_pass_on() {
     const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
-    let app = echoing().await;
-    app.on(ON_INVOKE, |_| async { answer(&InvokeResponse::default()) });
+    let app = start_echo_app().await;
+    app.on(ON_INVOKE, |_| async {
+        ok_reply(&InvokeResponse::default())
+    });
     let node = Setup::default()
         .app(&app)
         .arg("--app-protocol=grpc")
@@ -48,13 +50,13 @@ async fn a_grpc_app_gets_no_header_that_it_could_not_pass_on() {
 #[tokio::test]
 async fn json_in_a_query_reaches_the_app() {
     let app = App::plain().await;
-    app.answers("/find", 200, "found");
+    app.respond_with("/find", 200, "found");
     let node = Setup::default().app(&app).ready().await;
     let query = r#"q={"a":1}"#;
     let head = format!(
         "GET /v1.0/invoke/myapp/method/find?{query} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
     );
-    let found = Raw::connect(node.http())
+    let found = RawConnection::connect(node.http())
         .await
         .exchange(head.as_bytes(), TIMEOUT)
         .await
@@ -97,7 +99,7 @@ async fn a_component_may_have_a_number_as_its_name_and_its_scope() {
 async fn with_few_files_the_grpc_port_keeps_many_silent_streams_and_they_do_not_fail_the_stop() {
     const STREAMS: usize = 100;
     let mut node = Setup::default()
-        .through(&["prlimit", "--nofile=1024:1024"])
+        .wrapped_by(&["prlimit", "--nofile=1024:1024"])
         .ready()
         .await;
     let methods = [
@@ -120,7 +122,7 @@ async fn with_few_files_the_grpc_port_keeps_many_silent_streams_and_they_do_not_
     .await;
     node.terminate();
     assert_eq!(
-        node.wait_end(TIMEOUT).await.code(),
+        node.wait_exit(TIMEOUT).await.code(),
         Some(0),
         "{}",
         node.log()
@@ -130,8 +132,8 @@ async fn with_few_files_the_grpc_port_keeps_many_silent_streams_and_they_do_not_
 #[tokio::test]
 async fn a_signal_while_the_node_reads_its_settings_is_an_orderly_stop() {
     for signal in [Node::interrupt, Node::terminate] {
-        let folder = tempfile::tempdir().expect("a folder");
-        let pipe = folder.path().join("config.yaml");
+        let directory = tempfile::tempdir().expect("a folder");
+        let pipe = directory.path().join("config.yaml");
         assert!(
             Command::new("mkfifo")
                 .arg(&pipe)
@@ -157,7 +159,7 @@ async fn a_signal_while_the_node_reads_its_settings_is_an_orderly_stop() {
         .await;
         signal(&node);
         assert_eq!(
-            node.wait_end(TIMEOUT).await.code(),
+            node.wait_exit(TIMEOUT).await.code(),
             Some(0),
             "{}",
             node.log()

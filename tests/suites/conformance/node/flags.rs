@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use callboard_tests::app::App;
-use callboard_tests::node::{Manner, Setup};
+use callboard_tests::node::{InvokedAs, Setup};
 use callboard_tests::wait::{TIMEOUT, stays};
 use serde_json::json;
 
@@ -75,9 +75,9 @@ async fn rules_that_cannot_be_read_deny_what_they_guard_and_the_node_starts() {
     }
     node.get("/v1.0/metadata").send().await.expect(404);
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     let mut checked = setup.arg("--check").spawn();
-    assert_eq!(checked.wait_end(TIMEOUT).await.code(), Some(2));
+    assert_eq!(checked.wait_exit(TIMEOUT).await.code(), Some(2));
     assert!(
         parts.iter().all(|part| checked.log().contains(*part)),
         "{}",
@@ -160,7 +160,7 @@ async fn flags_of_parts_that_do_not_exist_here_are_accepted() {
                 "--mode=standalone",
                 "--control-plane-trust-domain=localhost",
             ])
-            .manner(Manner::Daprd)
+            .invoked_as(InvokedAs::Daprd)
             .args(&[
                 "-log-level",
                 "debug",
@@ -187,7 +187,7 @@ async fn flags_of_parts_that_do_not_exist_here_are_accepted() {
 async fn mistakes_on_the_command_line_end_with_a_message() {
     for (setup, said) in [
         (Setup::new("with.dot"), "app"),
-        (Setup::new("").manner(Manner::Daprd), "app"),
+        (Setup::new("").invoked_as(InvokedAs::Daprd), "app"),
         (Setup::new(""), "--app-id: empty"),
         (Setup::default().arg("--cluster="), "--cluster: empty"),
         (
@@ -207,7 +207,7 @@ async fn mistakes_on_the_command_line_end_with_a_message() {
         ),
     ] {
         let mut node = setup.spawn();
-        let status = node.wait_end(TIMEOUT).await;
+        let status = node.wait_exit(TIMEOUT).await;
         assert!(!status.success(), "{status}");
         assert!(node.log().contains(said), "{}", node.log());
         assert!(!node.log().contains("panicked"), "{}", node.log());
@@ -216,7 +216,7 @@ async fn mistakes_on_the_command_line_end_with_a_message() {
     let same = ([127, 0, 0, 1], setup.http_port()).into();
     let mut node = setup.app_at(same).spawn();
     assert!(
-        !node.wait_end(TIMEOUT).await.success(),
+        !node.wait_exit(TIMEOUT).await.success(),
         "the app's port is a port of the node"
     );
 }
@@ -224,12 +224,12 @@ async fn mistakes_on_the_command_line_end_with_a_message() {
 /// A port that the user gives and that is in use is an error that names the process that has it.
 #[tokio::test]
 async fn a_given_port_that_is_taken_is_an_error_that_says_so() {
-    for manner in [Manner::Run, Manner::Daprd] {
-        let setup = Setup::default().manner(manner);
+    for manner in [InvokedAs::Run, InvokedAs::Daprd] {
+        let setup = Setup::default().invoked_as(manner);
         let port = setup.http_port();
         let _holder = TcpListener::bind(("0.0.0.0", port)).expect("the port is free");
         let mut node = setup.spawn();
-        assert!(!node.wait_end(TIMEOUT).await.success());
+        assert!(!node.wait_exit(TIMEOUT).await.success());
         assert!(node.log().contains(&port.to_string()), "{}", node.log());
         assert!(
             node.log().contains(&std::process::id().to_string()),
@@ -247,7 +247,7 @@ async fn a_data_directory_in_use_is_an_error_that_names_its_holder() {
     let mut second = Setup::new("other")
         .arg(format!("--data-dir={}", first.data().display()))
         .spawn();
-    assert!(!second.wait_end(TIMEOUT).await.success());
+    assert!(!second.wait_exit(TIMEOUT).await.success());
     assert!(
         second.log().contains(&first.data().display().to_string()),
         "{}",
@@ -270,9 +270,9 @@ async fn a_data_directory_in_use_is_an_error_that_names_its_holder() {
 async fn data_of_another_cluster_is_refused() {
     let mut node = Setup::default().arg("--cluster=one").start().await;
     node.terminate();
-    node.wait_end(TIMEOUT).await;
+    node.wait_exit(TIMEOUT).await;
     let mut other = node.setup().clone().arg("--cluster=two").spawn();
-    let status = other.wait_end(TIMEOUT).await;
+    let status = other.wait_exit(TIMEOUT).await;
     assert!(!status.success(), "{status}");
     assert!(
         other.log().contains("one") && other.log().contains("two"),
@@ -301,11 +301,11 @@ async fn an_ephemeral_node_says_so_and_leaves_no_data() {
         "{said}"
     );
     node.terminate();
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
     assert_eq!(left(), 0);
 }
 
-/// A folder that cannot be used: one log line names it, the failed operation, and the system's
+/// A directory that cannot be used: one log line names it, the failed operation, and the system's
 /// reason once.
 #[tokio::test]
 async fn an_unusable_data_directory_is_reported_in_one_line() {
@@ -323,7 +323,7 @@ async fn an_unusable_data_directory_is_reported_in_one_line() {
         let mut node = Setup::default()
             .arg(format!("--data-dir={}", path.display()))
             .spawn();
-        assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(1));
+        assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(1));
         let log = node.log();
         let lines: Vec<_> = log
             .lines()
@@ -345,10 +345,10 @@ async fn a_check_says_ok_or_lists_every_mistake() {
     let node = Setup::default().start().await;
     let check = async |setup: Setup| {
         let mut checked = setup.arg("--check").spawn();
-        let status = checked.wait_end(TIMEOUT).await;
+        let status = checked.wait_exit(TIMEOUT).await;
         (status.code(), checked.log())
     };
-    // The check runs beside the node that uses the folder and the ports.
+    // The check runs beside the node that uses the directory and the ports.
     let (code, log) = check(node.setup().clone()).await;
     assert_eq!(code, Some(0), "{log}");
     assert!(log.lines().any(|line| line == "ok"), "{log}");
@@ -356,8 +356,8 @@ async fn a_check_says_ok_or_lists_every_mistake() {
         .send()
         .await
         .expect_empty();
-    for manner in [Manner::Run, Manner::Daprd] {
-        let setup = Setup::default().manner(manner);
+    for manner in [InvokedAs::Run, InvokedAs::Daprd] {
+        let setup = Setup::default().invoked_as(manner);
         let none = setup.home().join("none");
         let (code, log) = check(setup.args(&[
             "--no-such-flag=1",
@@ -408,14 +408,14 @@ async fn metrics_can_be_switched_off_and_api_logging_on() {
 #[tokio::test]
 async fn logs_are_json_when_asked_for() {
     for (manner, flag) in [
-        (Manner::Daprd, "--log-as-json"),
-        (Manner::Run, "--log-as-json"),
-        (Manner::Run, "--log-format=json"),
+        (InvokedAs::Daprd, "--log-as-json"),
+        (InvokedAs::Run, "--log-as-json"),
+        (InvokedAs::Run, "--log-format=json"),
     ] {
-        let node = Setup::default().manner(manner).arg(flag).ready().await;
+        let node = Setup::default().invoked_as(manner).arg(flag).ready().await;
         let log = node.log();
         // `callboard run` also tells its user that the node is ready.
-        let is_log = |line: &&str| manner == Manner::Daprd || line.starts_with('{');
+        let is_log = |line: &&str| manner == InvokedAs::Daprd || line.starts_with('{');
         let lines: Vec<_> = log.lines().filter(is_log).collect();
         assert!(!lines.is_empty(), "{log}");
         for line in lines {
@@ -438,17 +438,17 @@ async fn logs_are_json_when_asked_for() {
 /// A program that collects the log also reads why a node has not started.
 #[tokio::test]
 async fn an_error_that_ends_the_start_is_a_json_line_too() {
-    for manner in [Manner::Run, Manner::Daprd] {
+    for manner in [InvokedAs::Run, InvokedAs::Daprd] {
         for (wrong, subject, code) in [
             ("--app-port=x", "--app-port x: ", 2),
             ("--data-dir=/proc/nowhere/data", "/proc/nowhere/data: ", 1),
         ] {
             let mut node = Setup::default()
-                .manner(manner)
+                .invoked_as(manner)
                 .args(&["--log-as-json", wrong])
                 .spawn();
             assert_eq!(
-                node.wait_end(TIMEOUT).await.code(),
+                node.wait_exit(TIMEOUT).await.code(),
                 Some(code),
                 "{}",
                 node.log()

@@ -26,8 +26,8 @@ async fn a_ready_node_answers_204_on_the_api_and_the_public_port() {
             request(address, "GET", path).send().await.expect_empty();
         }
     }
-    let answer = node.get("/v1.0/healthz?appid=other").send().await;
-    answer.expect_error(
+    let response = node.get("/v1.0/healthz?appid=other").send().await;
+    response.expect_error(
         500,
         "ERR_HEALTH_APPID_NOT_MATCH",
         "dapr app-id does not match",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_tests::app::App;
 use callboard_tests::binary::callboard;
 use callboard_tests::http::request;
-use callboard_tests::node::{Manner, Setup, live_in};
+use callboard_tests::node::{InvokedAs, Setup, set_home};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -62,8 +62,8 @@ async fn the_child_gets_the_environment_sdks_read() {
 /// ends with its child.
 #[tokio::test]
 async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let dapr = folder.path().join("dapr");
+    let directory = tempfile::tempdir().expect("a folder");
+    let dapr = directory.path().join("dapr");
     symlink(callboard(), &dapr).expect("link dapr");
     let app = App::hosting(&["cat"]).await;
     let (http, grpc) = (ports::free(), ports::free());
@@ -86,10 +86,10 @@ async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
     ]);
     command.args(["--", "sh", "-c", "echo child $$; exec sleep 600"]);
     command
-        .env("XDG_DATA_HOME", folder.path())
-        .env("XDG_RUNTIME_DIR", folder.path())
-        .env("HOME", folder.path());
-    let mut run = Process::start(&mut command, &folder.path().join("log"));
+        .env("XDG_DATA_HOME", directory.path())
+        .env("XDG_RUNTIME_DIR", directory.path())
+        .env("HOME", directory.path());
+    let mut run = Process::start(&mut command, &directory.path().join("log"));
     for line in [
         "You're up and running!",
         "dapr initialized. Status: Running.",
@@ -107,12 +107,12 @@ async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
     .await;
     let stop = tokio::process::Command::new(&dapr)
         .args(["stop", "--app-id", "myapp"])
-        .env("XDG_DATA_HOME", folder.path())
-        .env("XDG_RUNTIME_DIR", folder.path())
-        .env("HOME", folder.path())
+        .env("XDG_DATA_HOME", directory.path())
+        .env("XDG_RUNTIME_DIR", directory.path())
+        .env("HOME", directory.path())
         .output();
     // Both run at the same time: the test must collect the process so that `stop` sees its end.
-    let (stop, _) = tokio::join!(stop, run.wait_end(TIMEOUT));
+    let (stop, _) = tokio::join!(stop, run.wait_exit(TIMEOUT));
     let stop = stop.expect("run stop");
     let said = [stop.stdout, stop.stderr].concat();
     assert!(stop.status.success(), "{}", String::from_utf8_lossy(&said));
@@ -133,9 +133,9 @@ async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
 /// Multi-app run files: each app has a node of its own, and they call each other.
 #[tokio::test]
 async fn the_apps_of_a_run_file_start_together_reach_each_other_and_end_together() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let (shop, till) = (App::plain().await, App::plain().await);
-    shop.answers("/buy", 200, "sold");
+    shop.respond_with("/buy", 200, "sold");
     let entry = |name: &str, app: &App, http: u16| {
         let free = [ports::free(), ports::free(), ports::free()];
         json!({
@@ -145,26 +145,31 @@ async fn the_apps_of_a_run_file_start_together_reach_each_other_and_end_together
     };
     let http = [ports::free(), ports::free()];
     let apps = json!({"version": 1, "apps": [entry("shop", &shop, http[0]), entry("till", &till, http[1])]});
-    let file = folder.path().join("dapr.yaml");
+    let file = directory.path().join("dapr.yaml");
     std::fs::write(&file, apps.to_string()).expect("write a run file");
     let mut command = Command::new(callboard());
     command.args(["run", "-f"]).arg(&file);
     command
-        .env("XDG_DATA_HOME", folder.path())
-        .env("XDG_RUNTIME_DIR", folder.path())
-        .env("HOME", folder.path());
-    let mut run = Process::start(&mut command, &folder.path().join("log"));
+        .env("XDG_DATA_HOME", directory.path())
+        .env("XDG_RUNTIME_DIR", directory.path())
+        .env("HOME", directory.path());
+    let mut run = Process::start(&mut command, &directory.path().join("log"));
     eventually(TIMEOUT, "one app calls the other", async || {
         let address = ([127, 0, 0, 1], http[1]).into();
-        let answer = request(address, "GET", "/v1.0/invoke/shop/method/buy")
+        let response = request(address, "GET", "/v1.0/invoke/shop/method/buy")
             .try_send()
             .await
             .ok()?;
-        (answer.status == 200 && answer.text() == "sold").then_some(())
+        (response.status == 200 && response.text() == "sold").then_some(())
     })
     .await;
     run.signal(Signal::TERM);
-    assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(0), "{}", run.log());
+    assert_eq!(
+        run.wait_exit(TIMEOUT).await.code(),
+        Some(0),
+        "{}",
+        run.log()
+    );
     assert_eq!(
         run.log().matches("Exited App successfully").count(),
         2,
@@ -178,7 +183,7 @@ async fn the_apps_of_a_run_file_start_together_reach_each_other_and_end_together
 async fn as_daprd_it_serves_the_same_api() {
     let app = App::hosting(&["cat"]).await;
     let setup = Setup::default()
-        .manner(Manner::Daprd)
+        .invoked_as(InvokedAs::Daprd)
         .app(&app)
         .args(&["-log-level", "info"]);
     let node = setup.ready().await;
@@ -197,21 +202,21 @@ const IN_TERMINAL: [&str; 3] = [
 /// close.
 #[tokio::test]
 async fn only_run_in_a_terminal_ends_when_the_window_is_closed() {
-    for manner in [Manner::Run, Manner::Daprd] {
+    for manner in [InvokedAs::Run, InvokedAs::Daprd] {
         let mut node = Setup::default()
-            .manner(manner)
-            .through(&IN_TERMINAL)
+            .invoked_as(manner)
+            .wrapped_by(&IN_TERMINAL)
             .start()
             .await;
         node.hang_up();
         match manner {
-            Manner::Run => assert_eq!(
-                node.wait_end(TIMEOUT).await.code(),
+            InvokedAs::Run => assert_eq!(
+                node.wait_exit(TIMEOUT).await.code(),
                 Some(0),
                 "{}",
                 node.log()
             ),
-            Manner::Daprd => {
+            InvokedAs::Daprd => {
                 node.wait_log("SIGHUP: the files with resources are read again", TIMEOUT)
                     .await
             }
@@ -230,7 +235,7 @@ async fn a_hang_up_does_not_end_a_node_that_starts() {
     let lock = std::fs::File::open(&path).expect("open the lock file");
     lock.lock().expect("lock the folder");
     let mut node = setup.spawn();
-    // It says this before it locks its folder.
+    // It says this before it locks its directory.
     node.wait_log("--unsafe-no-sync", TIMEOUT).await;
     node.hang_up();
     drop(lock);
@@ -243,7 +248,7 @@ async fn run_ends_when_its_child_does() {
     let mut node = Setup::default()
         .command(&["sh", "-c", "sleep 1; exit 7"])
         .spawn();
-    let status = node.wait_end(TIMEOUT).await;
+    let status = node.wait_exit(TIMEOUT).await;
     assert_eq!(status.code(), Some(7), "{status}");
 }
 
@@ -257,7 +262,12 @@ async fn an_app_command_without_the_separator_gets_a_usage_hint() {
         .env("XDG_DATA_HOME", home.path())
         .env("XDG_RUNTIME_DIR", home.path());
     let mut run = Process::start(&mut command, &home.path().join("log"));
-    assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(2), "{}", run.log());
+    assert_eq!(
+        run.wait_exit(TIMEOUT).await.code(),
+        Some(2),
+        "{}",
+        run.log()
+    );
     assert!(
         run.log()
             .contains("run --app-id x -- python app.py --debug\n"),
@@ -280,11 +290,11 @@ async fn a_node_whose_output_is_not_read_serves_and_stops_gracefully() {
     drop((node.stdout.take(), node.stderr.take()));
     let address = ([127, 0, 0, 1], setup.http_port()).into();
     eventually(TIMEOUT, "the node answers", async || {
-        let answer = request(address, "GET", "/v1.0/healthz")
+        let response = request(address, "GET", "/v1.0/healthz")
             .try_send()
             .await
             .ok()?;
-        (answer.status == 204).then_some(())
+        (response.status == 204).then_some(())
     })
     .await;
     let id = node
@@ -318,7 +328,7 @@ async fn the_loss_of_the_app_is_a_warning() {
         eventually(TIMEOUT, &what, async || found(node.log()).then_some(())).await;
     };
     said("INFO", "the app is healthy").await;
-    app.answers("/healthz", 500, "");
+    app.respond_with("/healthz", 500, "");
     said("WARN", "health checks fail").await;
     app.stop().await;
     said("WARN", "the app's port is closed").await;
@@ -335,7 +345,7 @@ async fn the_loss_of_the_app_is_a_warning() {
     let mut ended = Setup::default()
         .command(&["sh", "-c", "sleep 1; exit 3"])
         .spawn();
-    assert_eq!(ended.wait_end(TIMEOUT).await.code(), Some(3));
+    assert_eq!(ended.wait_exit(TIMEOUT).await.code(), Some(3));
     assert!(
         ended
             .log()
@@ -350,22 +360,23 @@ async fn a_bench_that_is_interrupted_during_its_start_leaves_nothing() {
     let home = tempfile::tempdir().expect("a folder");
     let mut command = Command::new(callboard().with_file_name("callboard-bench"));
     command.args(["--self", "--", "--app-channel-address=127.0.0.2"]);
-    live_in(&mut command, home.path());
+    set_home(&mut command, home.path());
     let mut bench = Process::start(&mut command, &home.path().join("log"));
     let (data, name) = (
         home.path().join("share/callboard"),
         format!("bench-{}-0-alone", bench.id()),
     );
-    let folders = || {
+    let directories = || {
         std::fs::read_dir(&data)
             .into_iter()
             .flatten()
             .flatten()
-            .map(|folder| folder.path())
+            .map(|directory| directory.path())
     };
     let node: u32 = eventually(TIMEOUT, "the node has locked its data", async || {
-        let lock = folders()
-            .find_map(|folder| std::fs::read_to_string(folder.join(&name).join("lock")).ok())?;
+        let lock = directories().find_map(|directory| {
+            std::fs::read_to_string(directory.join(&name).join("lock")).ok()
+        })?;
         lock.strip_prefix("process ")?
             .split(' ')
             .next()?
@@ -375,13 +386,13 @@ async fn a_bench_that_is_interrupted_during_its_start_leaves_nothing() {
     .await;
     bench.signal(Signal::INT);
     assert_eq!(
-        bench.wait_end(TIMEOUT).await.code(),
+        bench.wait_exit(TIMEOUT).await.code(),
         Some(130),
         "{}",
         bench.log()
     );
     assert_eq!(
-        folders().count(),
+        directories().count(),
         0,
         "its data is left in {}",
         data.display()

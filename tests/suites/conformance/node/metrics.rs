@@ -6,7 +6,7 @@ use std::sync::Arc;
 use callboard_tests::app::App;
 use callboard_tests::docs::root;
 use callboard_tests::grpc::runtime::GetStateRequest;
-use callboard_tests::grpc::{ECHO, client, echoing, frame};
+use callboard_tests::grpc::{ECHO, client, frame, start_echo_app};
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
@@ -52,7 +52,7 @@ async fn requests(node: &Node, method: &str, path: &str) -> u64 {
 #[tokio::test]
 async fn calls_have_daprs_metrics_and_labels() {
     let app = App::hosting(&["cat"]).await;
-    app.answers("/orders", 200, "OK");
+    app.respond_with("/orders", 200, "OK");
     let node = node(&app, json!({"enabled": true})).await;
     ask(&node).await;
     for (method, path) in [
@@ -124,7 +124,7 @@ async fn calls_have_daprs_metrics_and_labels() {
 #[tokio::test]
 async fn a_forwarded_grpc_call_counts_with_the_status_of_its_end() {
     const WAIT: &str = "/my.own.Service/Wait";
-    let (app, gate) = (echoing().await, Arc::new(Gate::closed()));
+    let (app, gate) = (start_echo_app().await, Arc::new(Gate::closed()));
     app.hold_at(WAIT, &gate);
     let node = Setup::default()
         .app(&app)
@@ -159,7 +159,7 @@ async fn a_forwarded_grpc_call_counts_with_the_status_of_its_end() {
 #[tokio::test]
 async fn a_configuration_says_which_paths_and_verbs_are_labels() {
     let app = App::hosting(&["cat"]).await;
-    app.answers("/orders", 200, "OK");
+    app.respond_with("/orders", 200, "OK");
     let few = node(&app, json!({"http": {"increasedCardinality": false}})).await;
     ask(&few).await;
     assert_eq!(
@@ -181,7 +181,7 @@ async fn a_configuration_says_which_paths_and_verbs_are_labels() {
 #[tokio::test]
 async fn a_rule_changes_a_label_of_the_metric_that_it_names() {
     let app = App::hosting(&["cat"]).await;
-    app.answers("/orders", 200, "OK");
+    app.respond_with("/orders", 200, "OK");
     let rule = |name: &str, label: &str, instead: &str, regex: &str| {
         let labels = json!([{"name": label, "regex": {instead: regex}}]);
         json!({"name": name, "labels": labels})
@@ -306,7 +306,7 @@ async fn all_metrics_of_the_dashboard_and_those_of_dapr_exist() {
             .expect("read the alarms"),
     );
     let app = App::hosting(&["cat"]).await;
-    app.answers("/orders", 200, "OK");
+    app.respond_with("/orders", 200, "OK");
     let orders = "apiVersion: dapr.io/v2alpha1\nkind: Subscription\nmetadata: {name: orders}\n\
                   spec: {pubsubname: pubsub, topic: orders, routes: {default: /orders}}\n";
     let setup = Setup::default().app(&app).resource("orders.yaml", orders);

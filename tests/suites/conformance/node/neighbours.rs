@@ -10,8 +10,8 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 
 async fn reaches_shop(till: &Node) {
     eventually(TIMEOUT, "an app of the other node is invoked", async || {
-        let answer = till.post("/v1.0/invoke/shop/method/buy").send().await;
-        (answer.status == 200).then_some(())
+        let response = till.post("/v1.0/invoke/shop/method/buy").send().await;
+        (response.status == 200).then_some(())
     })
     .await;
 }
@@ -23,7 +23,7 @@ async fn two_nodes_that_come_back_with_each_others_ports_find_each_other() {
     let runtime = tempfile::tempdir().expect("a folder");
     let runtime = runtime.path().display().to_string();
     let app = App::hosting(&["cat"]).await;
-    app.answers("/buy", 200, "");
+    app.respond_with("/buy", 200, "");
     let local = |name: &str| {
         Setup::new(name)
             .arg("--standalone=false")
@@ -35,8 +35,8 @@ async fn two_nodes_that_come_back_with_each_others_ports_find_each_other() {
     let ports = (shop.peer().port(), till.peer().port());
     shop.kill();
     till.kill();
-    shop.change(|setup| setup.peer_port(ports.1));
-    till.change(|setup| setup.peer_port(ports.0));
+    shop.reconfigure(|setup| setup.peer_port(ports.1));
+    till.reconfigure(|setup| setup.peer_port(ports.0));
     till.restart().await;
     shop.restart_ready().await;
     reaches_shop(&till).await;
@@ -47,15 +47,15 @@ async fn a_node_that_waits_for_its_cluster_says_so_and_can_be_stopped() {
     let mut node = Setup::default()
         .arg(format!("--join=127.0.0.1:{}", ports::free()))
         .spawn();
-    let answer = eventually(TIMEOUT, "callers are told", async || {
+    let response = eventually(TIMEOUT, "callers are told", async || {
         node.get("/v1.0/healthz")
-            .within(Duration::from_secs(2))
+            .timeout(Duration::from_secs(2))
             .try_send()
             .await
             .ok()
     })
     .await;
-    answer.expect_error(503, "ERR_HEALTH_NOT_READY", "waits for other nodes");
+    response.expect_error(503, "ERR_HEALTH_NOT_READY", "waits for other nodes");
     node.terminate();
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use callboard_tests::app::App;
 use callboard_tests::node::Setup;
-use callboard_tests::raw::{Ending, Raw};
+use callboard_tests::raw::{RawConnection, RawOutcome};
 use callboard_tests::wait::TIMEOUT;
 use http::Version;
 use tokio::net::TcpStream;
@@ -15,19 +15,21 @@ use crate::stage::{node_without_app, stage};
 #[tokio::test]
 async fn http_1_and_h2c_by_prior_knowledge_and_upgrade_are_served() {
     let node = node_without_app().await;
-    let answer = node.get("/v1.0/healthz").send().await.expect_empty();
-    assert_eq!(answer.version, Version::HTTP_11);
-    let answer = node.get("/v1.0/healthz").h2().send().await.expect_empty();
-    assert_eq!(answer.version, Version::HTTP_2);
-    let mut raw = Raw::connect(node.http()).await;
+    let response = node.get("/v1.0/healthz").send().await.expect_empty();
+    assert_eq!(response.version, Version::HTTP_11);
+    let response = node.get("/v1.0/healthz").h2().send().await.expect_empty();
+    assert_eq!(response.version, Version::HTTP_2);
+    let mut raw = RawConnection::connect(node.http()).await;
     let upgrade = "GET /v1.0/healthz HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n\r\n";
     raw.write(upgrade.as_bytes()).await.expect("written");
-    match raw.ending(TIMEOUT).await {
-        Ending::Answered(101, bytes) => {
+    match raw.read_outcome(TIMEOUT).await {
+        RawOutcome::Responded(101, bytes) => {
             let head = String::from_utf8_lossy(&bytes).to_lowercase();
             assert!(head.contains("upgrade: h2c"), "{head}");
         }
-        other @ (Ending::Answered(..) | Ending::Closed | Ending::Hangs) => panic!("{other:?}"),
+        other @ (RawOutcome::Responded(..) | RawOutcome::Closed | RawOutcome::TimedOut) => {
+            panic!("{other:?}")
+        }
     }
 }
 
@@ -42,7 +44,7 @@ async fn h2c_can_be_switched_off() {
     assert!(
         node.get("/v1.0/healthz")
             .h2()
-            .within(Duration::from_secs(5))
+            .timeout(Duration::from_secs(5))
             .try_send()
             .await
             .is_err()
@@ -60,8 +62,8 @@ async fn paths_are_cleaned_before_they_are_routed() {
         "/./v1.0/./healthz",
         "/v1.0/healthz/",
     ] {
-        let answer = node.get(path).send().await;
-        assert_eq!(answer.status, 204, "{path}: {}", answer.text());
+        let response = node.get(path).send().await;
+        assert_eq!(response.status, 204, "{path}: {}", response.text());
     }
 }
 
@@ -74,15 +76,18 @@ async fn a_malformed_escape_in_a_parameter_is_400_in_text() {
         "/v1.0/actors/cat/a%/state/k",
         "/v1.0/actors/cat/a/state/k%2",
     ] {
-        let answer = node.get(path).send().await.expect(400);
-        let kind = answer.header("content-type").unwrap_or_default().to_owned();
+        let response = node.get(path).send().await.expect(400);
+        let kind = response
+            .header("content-type")
+            .unwrap_or_default()
+            .to_owned();
         assert!(kind.starts_with("text/plain"), "{path}: {kind}");
         assert!(
-            answer
+            response
                 .text()
                 .starts_with("failed to unescape request parameter "),
             "{path}: {}",
-            answer.text()
+            response.text()
         );
     }
 }
@@ -91,7 +96,7 @@ async fn a_malformed_escape_in_a_parameter_is_400_in_text() {
 #[tokio::test]
 async fn headers_up_to_the_buffer_pass_and_larger_ones_are_refused() {
     let app = App::plain().await;
-    app.answers("/a", 200, "");
+    app.respond_with("/a", 200, "");
     let small = Setup::default().app(&app).ready().await;
     let large = Setup::default()
         .app(&app)
@@ -124,12 +129,15 @@ async fn headers_up_to_the_buffer_pass_and_larger_ones_are_refused() {
         );
     }
     for node in [&small, &large] {
-        let answer = node
+        let response = node
             .get(url)
             .header("x-long", &"x".repeat(200_000))
             .try_send()
             .await;
-        assert!(answer.is_err() || answer.is_ok_and(|answer| (400..500).contains(&answer.status)));
+        assert!(
+            response.is_err()
+                || response.is_ok_and(|response| (400..500).contains(&response.status))
+        );
         node.get("/v1.0/healthz").send().await.expect_empty();
     }
 }
@@ -163,11 +171,14 @@ async fn the_ports_are_open_on_ipv4_and_ipv6() {
 #[tokio::test]
 async fn unix_sockets_serve_the_api_and_its_commands_in_place_of_ports() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let node = Setup::default()
-        .arg(format!("--unix-domain-socket={}", folder.path().display()))
+        .arg(format!(
+            "--unix-domain-socket={}",
+            directory.path().display()
+        ))
         .spawn();
-    let path = folder.path().join("dapr-myapp-http.socket");
+    let path = directory.path().join("dapr-myapp-http.socket");
     let mut stream = callboard_tests::wait::eventually(TIMEOUT, "the socket answers", async || {
         tokio::net::UnixStream::connect(&path).await.ok()
     })

@@ -28,7 +28,7 @@ const SAVED: &str = "POST /v1.0/state/statestore: 204\nPOST /v1.0/actors/cat/a/s
 /// the next start.
 async fn has_saved(mut node: Node, report: PathBuf) {
     assert_eq!(
-        node.wait_end(TIMEOUT).await.code(),
+        node.wait_exit(TIMEOUT).await.code(),
         Some(0),
         "{}",
         node.log()
@@ -37,7 +37,7 @@ async fn has_saved(mut node: Node, report: PathBuf) {
         std::fs::read_to_string(&report).expect("a report of the app"),
         SAVED
     );
-    node.change(|setup| setup.command(&[]));
+    node.reconfigure(|setup| setup.command(&[]));
     node.restart().await;
     assert_eq!(
         node.get("/v1.0/state/statestore/last")
@@ -57,7 +57,7 @@ async fn has_saved(mut node: Node, report: PathBuf) {
 fn sharing() -> Setup {
     let setup = Setup::default();
     let home = setup.home().to_owned();
-    setup.of_user(&home)
+    setup.user_home(&home)
 }
 
 #[tokio::test]
@@ -111,7 +111,7 @@ async fn beside(setup: Setup) {
     node.call("cat", "a", "foo").await.expect(200);
     node.terminate();
     app.signal(Signal::TERM);
-    assert!(app.wait_end(TIMEOUT).await.success(), "{}", app.log());
+    assert!(app.wait_exit(TIMEOUT).await.success(), "{}", app.log());
     has_saved(node, report).await;
 }
 
@@ -125,7 +125,10 @@ async fn a_node_that_is_restarted_alone_does_not_wait_for_its_whole_grace_time()
         .ready()
         .await;
     node.terminate();
-    assert_eq!(node.wait_end(Duration::from_secs(20)).await.code(), Some(0));
+    assert_eq!(
+        node.wait_exit(Duration::from_secs(20)).await.code(),
+        Some(0)
+    );
 }
 
 #[tokio::test]
@@ -144,7 +147,7 @@ async fn an_app_that_ignores_sigterm_is_killed_after_the_grace_time_with_its_chi
     .await;
     let begun = Instant::now();
     node.terminate();
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(1));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(1));
     let took = begun.elapsed().as_secs_f64();
     assert!(
         (1.9..10.0).contains(&took),

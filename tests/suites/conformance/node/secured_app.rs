@@ -3,15 +3,15 @@
 use callboard_proto::Any;
 use callboard_tests::app::App;
 use callboard_tests::grpc::common::{InvokeRequest, InvokeResponse};
-use callboard_tests::grpc::{answer, message};
+use callboard_tests::grpc::{message, ok_reply};
 use callboard_tests::node::Setup;
 use callboard_tests::tls::self_signed;
 use serde_json::json;
 
 #[tokio::test]
 async fn an_app_of_protocol_https_hosts_actors_and_is_invoked() {
-    let app = App::secured(json!({"entities": ["cat"]}), self_signed()).await;
-    app.answers("/hello", 200, "from behind the door");
+    let app = App::with_tls(json!({"entities": ["cat"]}), self_signed()).await;
+    app.respond_with("/hello", 200, "from behind the door");
     let node = Setup::default()
         .app(&app)
         .arg("--app-protocol=https")
@@ -30,7 +30,7 @@ async fn an_app_of_protocol_https_hosts_actors_and_is_invoked() {
 
 #[tokio::test]
 async fn an_app_of_protocol_grpcs_is_invoked() {
-    let app = App::secured(json!({}), self_signed()).await;
+    let app = App::with_tls(json!({}), self_signed()).await;
     app.on(
         "/dapr.proto.runtime.v1.AppCallback/OnInvoke",
         |call| async move {
@@ -40,7 +40,7 @@ async fn an_app_of_protocol_grpcs_is_invoked() {
                 type_url: String::new(),
                 value,
             });
-            answer(&InvokeResponse {
+            ok_reply(&InvokeResponse {
                 data,
                 content_type: "text/plain".to_owned(),
             })

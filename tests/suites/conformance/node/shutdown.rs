@@ -21,11 +21,16 @@ async fn blocked(setup: Setup) -> (App, Arc<Gate>, Node, tokio::task::JoinHandle
             Reply::ok().body("done")
         }
     });
-    app.answers("/quick", 200, "");
+    app.respond_with("/quick", 200, "");
     let node = setup.app(&app).ready().await;
     let request = node.get("/v1.0/invoke/myapp/method/block");
-    let call =
-        tokio::spawn(async move { request.try_send().await.ok().map(|answer| answer.status) });
+    let call = tokio::spawn(async move {
+        request
+            .try_send()
+            .await
+            .ok()
+            .map(|response| response.status)
+    });
     app.wait_for(1, "/block", TIMEOUT).await;
     (app, gate, node, call)
 }
@@ -36,7 +41,7 @@ async fn shutdown_by_the_api_ends_with_code_0() {
     let app = App::plain().await;
     let mut node = Setup::default().app(&app).ready().await;
     node.post("/v1.0/shutdown").send().await.expect_empty();
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// daprd/shutdown/api/force.go (twin of forcegrpc.go); dapr.md 7.3
@@ -50,7 +55,7 @@ async fn a_forced_shutdown_answers_and_ends_with_code_1() {
             .send()
             .await
             .expect_empty();
-        assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(1));
+        assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(1));
         assert!(
             begun.elapsed() < Duration::from_secs(3),
             "it has nothing to wait for"
@@ -64,7 +69,7 @@ async fn an_idle_node_ends_within_its_grace() {
     let app = App::plain().await;
     let mut node = Setup::default().app(&app).ready().await;
     node.terminate();
-    assert_eq!(node.wait_end(Duration::from_secs(5)).await.code(), Some(0));
+    assert_eq!(node.wait_exit(Duration::from_secs(5)).await.code(), Some(0));
 }
 
 /// daprd/shutdown/graceful/timeout.go
@@ -74,7 +79,7 @@ async fn a_call_that_outlasts_the_grace_is_cut_and_the_node_ends_with_code_1() {
         blocked(Setup::default().arg("--dapr-graceful-shutdown-seconds=2")).await;
     let begun = Instant::now();
     node.terminate();
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(1));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(1));
     assert!(
         begun.elapsed() >= Duration::from_millis(1900),
         "after {:?}",
@@ -93,18 +98,18 @@ async fn a_call_under_way_finishes_and_later_ones_fail() {
         blocked(Setup::default().arg("--dapr-graceful-shutdown-seconds=20")).await;
     node.terminate();
     eventually(TIMEOUT, "new calls are refused", async || {
-        let answer = node
+        let response = node
             .get("/v1.0/invoke/myapp/method/quick")
-            .within(Duration::from_secs(5))
+            .timeout(Duration::from_secs(5))
             .try_send()
             .await;
-        (!answer.is_ok_and(|answer| answer.status == 200)).then_some(())
+        (!response.is_ok_and(|response| response.status == 200)).then_some(())
     })
     .await;
     assert!(node.is_running());
     gate.open();
     assert_eq!(call.await.expect("sent"), Some(200));
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
     assert_eq!(app.count("/block"), 1);
 }
 
@@ -127,7 +132,7 @@ async fn a_call_to_an_endpoint_under_way_finishes() {
     node.terminate();
     gate.open();
     call.await.expect("sent").expect(200);
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// On the console, the first interrupt drains the node and the second one ends it at once.
@@ -137,12 +142,12 @@ async fn a_second_interrupt_ends_at_once() {
         blocked(Setup::default().arg("--dapr-graceful-shutdown-seconds=60")).await;
     node.interrupt();
     eventually(TIMEOUT, "new calls are refused", async || {
-        let answer = node
+        let response = node
             .get("/v1.0/invoke/myapp/method/quick")
-            .within(Duration::from_secs(5))
+            .timeout(Duration::from_secs(5))
             .try_send()
             .await;
-        (!answer.is_ok_and(|answer| answer.status == 200)).then_some(())
+        (!response.is_ok_and(|response| response.status == 200)).then_some(())
     })
     .await;
     assert!(node.is_running());
@@ -153,7 +158,7 @@ async fn a_second_interrupt_ends_at_once() {
         (!node.is_running()).then_some(())
     })
     .await;
-    let status = node.wait_end(limit).await;
+    let status = node.wait_exit(limit).await;
     assert!(!status.success(), "{status}");
 }
 
@@ -166,24 +171,24 @@ async fn the_first_signal_does_not_cut_a_drain_that_has_begun_before() {
     node.post("/v1.0/shutdown").send().await.expect_empty();
     node.terminate();
     eventually(TIMEOUT, "new calls are refused", async || {
-        let answer = node
+        let response = node
             .get("/v1.0/invoke/myapp/method/quick")
-            .within(Duration::from_secs(5))
+            .timeout(Duration::from_secs(5))
             .try_send()
             .await;
-        (!answer.is_ok_and(|answer| answer.status == 200)).then_some(())
+        (!response.is_ok_and(|response| response.status == 200)).then_some(())
     })
     .await;
     gate.open();
     assert_eq!(call.await.expect("sent"), Some(200));
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// daprd/shutdown/block/timeout.go; dapr.md 7.3
 #[tokio::test]
 async fn a_blocked_shutdown_serves_until_its_duration_has_passed() {
     let app = App::plain().await;
-    app.answers("/quick", 200, "");
+    app.respond_with("/quick", 200, "");
     let mut node = Setup::default()
         .app(&app)
         .arg("--dapr-block-shutdown-duration=3s")
@@ -198,7 +203,7 @@ async fn a_blocked_shutdown_serves_until_its_duration_has_passed() {
             .expect(200);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
     assert!(
         begun.elapsed() >= Duration::from_secs(3),
         "after {:?}",
@@ -210,7 +215,7 @@ async fn a_blocked_shutdown_serves_until_its_duration_has_passed() {
 #[tokio::test]
 async fn a_blocked_shutdown_ends_when_the_app_turns_unhealthy() {
     let app = App::plain().await;
-    app.answers("/quick", 200, "");
+    app.respond_with("/quick", 200, "");
     let setup = Setup::default()
         .app(&app)
         .args(&["--enable-app-health-check", "--app-health-probe-interval=1"]);
@@ -230,8 +235,8 @@ async fn a_blocked_shutdown_ends_when_the_app_turns_unhealthy() {
             .expect(200);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    app.answers("/healthz", 503, "");
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    app.respond_with("/healthz", 503, "");
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// daprd/shutdown/block/app/invocation/callee.go; here one node has both the caller and the callee
@@ -242,7 +247,7 @@ async fn a_call_under_way_finishes_in_a_blocked_shutdown() {
     node.terminate();
     gate.open();
     assert_eq!(call.await.expect("sent"), Some(200));
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// dapr.md 2.1; DESIGN 2.4: the end of an activation is a turn, which may save. The node refuses
@@ -280,18 +285,18 @@ async fn while_a_node_drains_an_ending_actor_may_save_and_new_calls_are_503() {
     node.call("cat", "a", "foo").await.expect(200);
     node.terminate();
     eventually(TIMEOUT, "the DELETE is sent", async || {
-        (app.count_of("DELETE", "/actors/cat/a") == 1).then_some(())
+        (app.count_with_method("DELETE", "/actors/cat/a") == 1).then_some(())
     })
     .await;
-    let answer = node
+    let response = node
         .post("/v1.0/actors/cat/b/method/foo")
-        .within(Duration::from_secs(10))
+        .timeout(Duration::from_secs(10))
         .send()
         .await;
-    answer.expect_error(503, "ERR_ACTOR_RUNTIME_CLOSED", "actor runtime is closed");
+    response.expect_error(503, "ERR_ACTOR_RUNTIME_CLOSED", "actor runtime is closed");
     assert_eq!(app.count("/actors/cat/b"), 0);
     gate.open();
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
     node.restart_ready().await;
     assert_eq!(
         node.get_state("cat", "a", "last").await.expect(200).json(),
@@ -316,8 +321,8 @@ async fn a_node_that_stops_does_not_flood_an_app_that_answers_no_delete() {
     });
     node.call("cat", "a", "foo").await.expect(200);
     node.terminate();
-    node.wait_end(TIMEOUT).await;
-    let asked = app.count_of("DELETE", "/actors/cat/a");
+    node.wait_exit(TIMEOUT).await;
+    let asked = app.count_with_method("DELETE", "/actors/cat/a");
     assert!(
         (1..10).contains(&asked),
         "{asked} times: once a second is enough"
@@ -337,7 +342,7 @@ async fn an_app_that_is_slow_to_end_an_actor_does_not_hold_its_node() {
     app.hold_at("/actors/cat/a", &gate);
     let begun = Instant::now();
     node.terminate();
-    let status = node.wait_end(TIMEOUT).await;
+    let status = node.wait_exit(TIMEOUT).await;
     assert_eq!(status.code(), Some(0), "{}", node.log());
     assert!(begun.elapsed() < 3 * GRACE, "after {:?}", begun.elapsed());
 }

@@ -35,13 +35,13 @@ fn trace_id(header: Option<&str>) -> String {
 async fn the_app_gets_a_traceparent_with_and_without_an_incoming_one() {
     const INCOMING: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let app = App::hosting(&["cat"]).await;
-    app.answers("/trace", 200, "");
+    app.respond_with("/trace", 200, "");
     let node = Setup::default().app(&app).ready().await;
     for (url, seen) in [
         ("/v1.0/invoke/myapp/method/trace", "/trace"),
         ("/v1.0/actors/cat/a/method/foo", "/actors/cat/a/"),
     ] {
-        let answer = node.post(url).send().await.expect(200);
+        let response = node.post(url).send().await.expect(200);
         let own = trace_id(
             app.calls_to(seen)
                 .pop()
@@ -49,7 +49,7 @@ async fn the_app_gets_a_traceparent_with_and_without_an_incoming_one() {
                 .header("traceparent"),
         );
         assert_eq!(
-            trace_id(answer.header("traceparent")),
+            trace_id(response.header("traceparent")),
             own,
             "the answer names the trace"
         );
@@ -57,7 +57,7 @@ async fn the_app_gets_a_traceparent_with_and_without_an_incoming_one() {
             .post(url)
             .header("traceparent", INCOMING)
             .header("tracestate", "vendor=1");
-        let answer = request.send().await.expect(200);
+        let response = request.send().await.expect(200);
         let call = app.calls_to(seen).pop().expect("a call");
         assert_eq!(
             trace_id(call.header("traceparent")),
@@ -65,7 +65,7 @@ async fn the_app_gets_a_traceparent_with_and_without_an_incoming_one() {
         );
         assert_eq!(call.header("tracestate"), Some("vendor=1"));
         assert_eq!(
-            trace_id(answer.header("traceparent")),
+            trace_id(response.header("traceparent")),
             "0af7651916cd43dd8448eb211c80319c"
         );
     }
@@ -89,19 +89,19 @@ async fn the_app_gets_a_traceparent_with_and_without_an_incoming_one() {
 #[tokio::test]
 async fn baggage_is_forwarded_and_echoed_unchanged_and_refused_when_invalid() {
     let Stage { node, app } = plain_stage().await;
-    app.answers("/trace", 200, "");
+    app.respond_with("/trace", 200, "");
     let url = "/v1.0/invoke/myapp/method/trace";
     for baggage in [
         "key1=value1,key2=value2",
         "userId=am%C3%A9lie;prop=1, serverNode=DF%2028",
     ] {
-        let answer = node
+        let response = node
             .get(url)
             .header("baggage", baggage)
             .send()
             .await
             .expect(200);
-        assert_eq!(answer.header("baggage"), Some(baggage));
+        assert_eq!(response.header("baggage"), Some(baggage));
         assert_eq!(
             app.calls_to("/trace")
                 .pop()
@@ -112,19 +112,19 @@ async fn baggage_is_forwarded_and_echoed_unchanged_and_refused_when_invalid() {
     }
     let before = app.count("/trace");
     for baggage in ["invalid-baggage", "=value", "key", "a=b,,=c"] {
-        let answer = node
+        let response = node
             .get(url)
             .header("baggage", baggage)
             .send()
             .await
             .expect(400);
         assert!(
-            answer.text().contains("invalid baggage header"),
+            response.text().contains("invalid baggage header"),
             "{baggage}: {}",
-            answer.text()
+            response.text()
         );
         assert!(
-            answer
+            response
                 .header("content-type")
                 .is_some_and(|kind| kind.starts_with("text/plain"))
         );
@@ -200,7 +200,7 @@ async fn spans_reach_the_collector_of_the_variables_and_are_named_without_ids() 
 #[tokio::test]
 async fn an_invocation_over_grpc_is_named_after_the_app_and_its_method() {
     let (app, node, collector) = observed(&[]).await;
-    app.answers("/cats", 200, "");
+    app.respond_with("/cats", 200, "");
     let message = InvokeRequest {
         method: "cats".to_owned(),
         ..InvokeRequest::default()
@@ -313,7 +313,7 @@ async fn two_collectors_of_a_configuration_both_get_the_spans() {
     let (app, collector) = (App::hosting(&["cat"]).await, App::plain().await);
     let paths = ["/v1/traces", "/api/v2/spans"];
     let [otel, zipkin] = paths.map(|path| {
-        collector.answers(path, 200, "");
+        collector.respond_with(path, 200, "");
         format!("http://127.0.0.1:{}{path}", collector.port())
     });
     let otel = json!({"endpointAddress": otel, "protocol": "http"});
@@ -389,7 +389,7 @@ async fn a_reminder_and_a_timer_that_fire_have_a_trace_of_their_own() {
 async fn spans_have_daprs_tags(app: &App, node: &Node, zipkin: &App) {
     const INVOKE: &str = "/v1.0/invoke/myapp/method/cats";
     const GET_STATE: &str = "/dapr.proto.runtime.v1.Dapr/GetState";
-    app.answers("/cats", 200, "");
+    app.respond_with("/cats", 200, "");
     node.get(INVOKE).send().await.expect(200);
     let asked = GetStateRequest {
         store_name: "statestore".into(),
@@ -450,7 +450,7 @@ fn zipkin_spans(zipkin: &App) -> Vec<Value> {
 #[tokio::test]
 async fn zipkin_gets_spans_too_and_an_unreachable_collector_fails_no_call() {
     let (app, collector) = (App::hosting(&["cat"]).await, App::plain().await);
-    collector.answers("/api/v2/spans", 202, "");
+    collector.respond_with("/api/v2/spans", 202, "");
     let port = collector.port();
     let setup = Setup::default().app(&app);
     let file = setup.home().join("config.yaml");

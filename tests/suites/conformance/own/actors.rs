@@ -7,7 +7,7 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT};
 use serde_json::{Value, json};
 
-use crate::stage::{CAT, at, stage, unique};
+use crate::stage::{CAT, actor_path_prefix, stage, unique};
 
 /// The node deletes state and reminders in one commit, after the app has received its DELETE.
 #[tokio::test]
@@ -48,7 +48,9 @@ async fn deleting_an_actor_deletes_its_state_and_its_reminders() {
             .expect(404);
     }
     assert_eq!(
-        stage.app.count_of("DELETE", &format!("/actors/{CAT}/{id}")),
+        stage
+            .app
+            .count_with_method("DELETE", &format!("/actors/{CAT}/{id}")),
         1,
         "its activation has ended"
     );
@@ -86,14 +88,17 @@ async fn an_actor_is_not_deleted_while_a_turn_runs() {
     let stage = stage().await;
     let id = unique("running");
     let gate = Arc::new(Gate::closed());
-    stage.app.hold_at(&at(CAT, &id), &gate);
+    stage.app.hold_at(&actor_path_prefix(CAT, &id), &gate);
     let call = tokio::spawn(
         stage
             .node
             .post(&format!("/v1.0/actors/{CAT}/{id}/method/foo"))
             .send(),
     );
-    stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
+    stage
+        .app
+        .wait_for(1, &actor_path_prefix(CAT, &id), TIMEOUT)
+        .await;
     stage
         .node
         .put_state(CAT, &id, "k", json!(1))
@@ -251,9 +256,9 @@ async fn actors_with_state_or_reminders_are_listed_without_waking_them() {
     // The app still had instances from before the restart, and got a DELETE for them. A DELETE
     // activates no actor.
     assert_eq!(
-        app.count_of("PUT", "/actors/"),
+        app.count_with_method("PUT", "/actors/"),
         0,
         "listing activates no actor"
     );
-    assert_eq!(node.active(CAT).await, 0);
+    assert_eq!(node.active_actors(CAT).await, 0);
 }

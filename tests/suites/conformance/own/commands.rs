@@ -90,8 +90,8 @@ async fn calls_schedules_and_configuration_are_handled_on_the_command_line() {
         gate.open();
         calls
     };
-    let (answer, calls) = tokio::join!(node.call(CAT, "tom", "sleep"), look);
-    answer.expect(200);
+    let (response, calls) = tokio::join!(node.call(CAT, "tom", "sleep"), look);
+    response.expect(200);
     assert!(
         calls.contains("cat/tom  sleep") && calls.contains("1 turn runs"),
         "{calls}"
@@ -154,7 +154,7 @@ async fn the_commands_cover_all_namespaces_or_the_one_that_is_named() {
         };
         setup.env("NAMESPACE", NAMESPACES[at]).arg(role)
     };
-    let cluster = Cluster::prepared(&members, [127, 0, 0, 1].into(), prepare).await;
+    let cluster = Cluster::with_setup(&members, [127, 0, 0, 1].into(), prepare).await;
     for (at, namespace) in NAMESPACES.into_iter().enumerate().skip(1) {
         let node = cluster.node(at);
         node.call(CAT, "tom", "foo").await.expect(200);

@@ -18,10 +18,10 @@ use crate::stage::CAT;
 /// indexes, and its manifest has no timeline.
 const BACKUP: &str = "tests/suites/conformance/own/early_backup";
 
-/// All files and folders below `folder`, with the bytes of each file.
-fn contents(folder: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+/// All files and directories below `directory`, with the bytes of each file.
+fn contents(directory: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(folder).expect("list a folder") {
+    for entry in fs::read_dir(directory).expect("list a folder") {
         let path = entry.expect("read an entry").path();
         if path.is_dir() {
             found.extend(contents(&path));
@@ -36,15 +36,15 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 async fn an_early_data_directory_is_refused_untouched_with_the_way_by_backup() {
     let mut early = Setup::default().start().await;
     early.terminate();
-    early.wait_end(TIMEOUT).await;
+    early.wait_exit(TIMEOUT).await;
     let data = early.data();
     // The ballast is too large to compare.
     fs::write(data.join("emergency-ballast"), "").expect("empty the ballast");
     fs::write(data.join("store/FORMAT"), "1\n").expect("write the format");
     let before = contents(&data);
 
-    early.start_again();
-    assert!(!early.wait_end(TIMEOUT).await.success());
+    early.respawn();
+    assert!(!early.wait_exit(TIMEOUT).await.success());
     let node = Setup::default().start().await;
     let import = node.run_command(&["import", &data.display().to_string()]);
     assert!(!import.status.success());

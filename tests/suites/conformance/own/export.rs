@@ -1,4 +1,4 @@
-//! `GET /cluster/v1/state?prefix=` over more rows than one answer may visit.
+//! `GET /cluster/v1/state?prefix=` over more rows than one response may visit.
 
 use callboard_tests::app::App;
 use callboard_tests::http::{Session, encode, request};
@@ -12,7 +12,7 @@ use crate::stage::CAT;
 const ACTORS: usize = 105;
 /// Keys of one actor, written in one transaction. A page has the same number of rows.
 const KEYS: usize = 1_000;
-/// The most rows that one answer visits (`node/interfaces/api/src/http/admin/pages.rs`). There are
+/// The most rows that one response visits (`node/interfaces/api/src/http/admin/pages.rs`). There are
 /// more rows than that.
 const VISITED: usize = 100_000;
 const _: () = assert!(ACTORS * KEYS > VISITED);
@@ -46,7 +46,7 @@ async fn filled(node: &Node) -> Vec<String> {
         .buffer_unordered(8)
         .collect::<Vec<_>>()
         .await;
-    // One row on each side of the prefix; the answer must leave both out.
+    // One row on each side of the prefix; the response must leave both out.
     for (kind, id) in [("bat", "a1"), ("dog", "a1")] {
         node.call(kind, id, "foo").await.expect(200);
         node.put_state(kind, id, "k", json!(1)).await.expect_empty();
@@ -71,13 +71,16 @@ async fn page(
         "/cluster/v1/state?prefix={}&limit={limit}&after={after}",
         encode(prefix)
     );
-    let answer = session
+    let response = session
         .send(request(node.http(), "GET", &url))
         .await
         .expect("an answer")
         .expect(200);
-    assert_eq!(answer.header("content-type"), Some("application/x-ndjson"));
-    answer
+    assert_eq!(
+        response.header("content-type"),
+        Some("application/x-ndjson")
+    );
+    response
         .text()
         .lines()
         .map(|line| serde_json::from_str(line).expect("a JSON line"))

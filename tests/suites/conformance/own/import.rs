@@ -11,7 +11,7 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::stage::{CAT, at};
+use crate::stage::{CAT, actor_path_prefix};
 
 /// All stored rows, without the values that each store counts itself, and without the reminder that
 /// fires meanwhile.
@@ -59,9 +59,9 @@ async fn rows(node: &Node) -> BTreeSet<String> {
 }
 
 /// Every file with its content, except the mark that an import leaves.
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).expect("a folder") {
+    for entry in std::fs::read_dir(directory).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             found.extend(files(&path));
@@ -143,7 +143,7 @@ async fn two_data_directories_are_imported_into_a_running_cluster_and_stay_uncha
         "in use by process",
     );
     till.terminate();
-    till.wait_end(TIMEOUT).await;
+    till.wait_exit(TIMEOUT).await;
     let before = [shop.data(), till.data()].map(|path| files(&path));
 
     let text = printed(&node.run_command(&["import", &of_shop, &of_till]));
@@ -180,7 +180,7 @@ async fn existing_rows_are_kept_unless_the_import_replaces_them() {
         save(&old, "tom", key, "old").await;
     }
     old.terminate();
-    old.wait_end(TIMEOUT).await;
+    old.wait_exit(TIMEOUT).await;
     let (dir, mark) = (
         old.data().display().to_string(),
         old.data().join("imported"),
@@ -189,7 +189,7 @@ async fn existing_rows_are_kept_unless_the_import_replaces_them() {
     let app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).ready().await;
     save(&node, "felix", "food", "own").await;
-    let deleted = || app.count_of("DELETE", &format!("/actors/{CAT}/felix"));
+    let deleted = || app.count_with_method("DELETE", &format!("/actors/{CAT}/felix"));
     let value = async |key| node.get_state(CAT, "felix", key).await.expect(200).json();
 
     printed(&node.run_command(&["import", &dir]));
@@ -224,17 +224,21 @@ async fn an_actor_in_a_turn_gets_its_rows_after_it() {
     let mut old = Setup::default().app(&app).ready().await;
     save(&old, "felix", "food", "old").await;
     old.terminate();
-    old.wait_end(TIMEOUT).await;
+    old.wait_exit(TIMEOUT).await;
 
     let node = Arc::new(Setup::default().app(&app).ready().await);
     let gate = Arc::new(Gate::closed());
-    app.hold_at(&at(CAT, "felix"), &gate);
+    app.hold_at(&actor_path_prefix(CAT, "felix"), &gate);
     let call = tokio::spawn(
         node.post(&format!("/v1.0/actors/{CAT}/felix/method/slow"))
             .send(),
     );
-    app.wait_for(1, &format!("{}method/slow", at(CAT, "felix")), TIMEOUT)
-        .await;
+    app.wait_for(
+        1,
+        &format!("{}method/slow", actor_path_prefix(CAT, "felix")),
+        TIMEOUT,
+    )
+    .await;
     let (asked, dir) = (node.clone(), old.data().display().to_string());
     let import = tokio::task::spawn_blocking(move || asked.run_command(&["import", &dir]));
     let refused = "callboard_mailbox_rejections_total{reason=\"turn_running\"}";
@@ -272,19 +276,27 @@ async fn an_interrupted_import_resumes_and_skips_finished_rows() {
     let app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).ready().await;
     let gate = Arc::new(Gate::closed());
-    app.hold_at(&at(CAT, "felix"), &gate);
+    app.hold_at(&actor_path_prefix(CAT, "felix"), &gate);
     let call = tokio::spawn(
         node.post(&format!("/v1.0/actors/{CAT}/felix/method/slow"))
             .send(),
     );
-    app.wait_for(1, &format!("{}method/slow", at(CAT, "felix")), TIMEOUT)
-        .await;
+    app.wait_for(
+        1,
+        &format!("{}method/slow", actor_path_prefix(CAT, "felix")),
+        TIMEOUT,
+    )
+    .await;
     let mut import = node
         .client_command(&["import", &dir])
         .spawn()
         .expect("run the command");
-    app.wait_answered(1, &format!("{}method/remind/soon", at(CAT, "tom")), TIMEOUT)
-        .await;
+    app.wait_for_responses(
+        1,
+        &format!("{}method/remind/soon", actor_path_prefix(CAT, "tom")),
+        TIMEOUT,
+    )
+    .await;
     eventually(TIMEOUT, "the answer for tom is noted", async || {
         std::fs::read_to_string(&list)
             .is_ok_and(|text| text.lines().count() == 2)
@@ -315,7 +327,7 @@ async fn an_interrupted_import_resumes_and_skips_finished_rows() {
 async fn a_folder_that_cannot_be_imported_is_refused_with_the_reason() {
     let mut old = Setup::default().ready().await;
     old.terminate();
-    old.wait_end(TIMEOUT).await;
+    old.wait_exit(TIMEOUT).await;
     let dir = old.data().display().to_string();
     refused(&old.run_command(&["import", &dir]), "does a node run there");
     let node = Setup::default().start().await;

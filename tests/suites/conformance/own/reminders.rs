@@ -14,7 +14,7 @@ use crate::stage::CAT;
 async fn firings_that_were_given_up_are_shown_and_kept() {
     let app = App::hosting(&[CAT]).await;
     let mut node = Setup::default().app(&app).ready().await;
-    app.answers("/actors/cat/lost/", 500, "");
+    app.respond_with("/actors/cat/lost/", 500, "");
     node.remind(
         CAT,
         "lost",
@@ -22,21 +22,22 @@ async fn firings_that_were_given_up_are_shown_and_kept() {
         json!({"dueTime": "0s", "period": "1h", "failurePolicy": {"drop": {}}}),
     )
     .await;
-    app.wait_answered(1, "/actors/cat/lost/", TIMEOUT).await;
+    app.wait_for_responses(1, "/actors/cat/lost/", TIMEOUT)
+        .await;
     let shown = async |node: &Node| {
-        let answer = node
+        let response = node
             .get("/cluster/v1/reminders?type=cat")
             .send()
             .await
             .expect(200)
             .json();
-        let given_up = answer["givenUp"]
+        let given_up = response["givenUp"]
             .as_array()?
             .iter()
             .find(|firing| firing["id"] == "lost")?
             .clone();
         assert_eq!(given_up["name"], "bell");
-        let row = answer["reminders"]
+        let row = response["reminders"]
             .as_array()?
             .iter()
             .find(|row| row["id"] == "lost")?

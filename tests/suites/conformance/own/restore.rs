@@ -10,7 +10,7 @@ use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::stage::{CAT, at};
+use crate::stage::{CAT, actor_path_prefix};
 
 fn succeeded(output: &Output) -> String {
     let text = [&output.stdout, &output.stderr]
@@ -181,7 +181,7 @@ async fn named_actors_become_as_they_were_and_the_others_are_not_disturbed() {
             "{id}"
         );
         assert_eq!(
-            app.count_of("DELETE", &format!("/actors/{CAT}/{id}")),
+            app.count_with_method("DELETE", &format!("/actors/{CAT}/{id}")),
             ended,
             "{id}"
         );
@@ -242,7 +242,7 @@ async fn a_group_continues_at_its_cursor_in_a_cluster_with_other_partitions() {
         assert_eq!(names, [json!("waiting"), json!("later")], "{key}");
     }
     // The backup has the delivered events, too.
-    app.answers("/audit", 200, "");
+    app.respond_with("/audit", 200, "");
     let audit = json!({"pubsubname": "pubsub", "topic": "orders", "route": "/audit", "metadata": {"consumerID": "audit"}});
     node.write_resource("audit.yaml", &document("Subscription", "audit", audit));
     app.wait_for(3 * KEYS, "/audit", TIMEOUT).await;
@@ -260,13 +260,17 @@ async fn a_group_continues_at_its_cursor_in_a_cluster_with_other_partitions() {
 /// Starts a turn of the actor that lasts until the gate opens. A restore of the actor waits for it.
 async fn keep_busy(node: &Node, app: &App, id: &str) -> Arc<Gate> {
     let gate = Arc::new(Gate::closed());
-    app.hold_at(&at(CAT, id), &gate);
+    app.hold_at(&actor_path_prefix(CAT, id), &gate);
     tokio::spawn(
         node.post(&format!("/v1.0/actors/{CAT}/{id}/method/slow"))
             .try_send(),
     );
-    app.wait_for(1, &format!("{}method/slow", at(CAT, id)), TIMEOUT)
-        .await;
+    app.wait_for(
+        1,
+        &format!("{}method/slow", actor_path_prefix(CAT, id)),
+        TIMEOUT,
+    )
+    .await;
     gate
 }
 
@@ -377,7 +381,7 @@ async fn an_interrupted_restore_holds_all_data_and_excludes_others_until_it_is_r
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_undo_holds_only_its_actors_on_all_nodes_and_writes_nothing_after_it_is_abandoned() {
-    let cluster = Cluster::each(&[json!({"entities": [CAT]}), json!({}), json!({})]).await;
+    let cluster = Cluster::from_configs(&[json!({"entities": [CAT]}), json!({}), json!({})]).await;
     let node = cluster.node(0);
     save(node, "felix", "food", "fish").await;
     let url = back_up(node);
@@ -408,7 +412,7 @@ async fn an_undo_holds_only_its_actors_on_all_nodes_and_writes_nothing_after_it_
             .await
             .expect(204);
     }
-    let ticks = format!("{}method/remind/tick", at(CAT, "anna"));
+    let ticks = format!("{}method/remind/tick", actor_path_prefix(CAT, "anna"));
     let before = cluster.app(0).count(&ticks);
     assert!(
         succeeded(&cluster.node(1).run_command(&["restore", "--abandon"])).contains("Abandoned")

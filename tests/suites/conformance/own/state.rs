@@ -20,7 +20,7 @@ async fn node_with_state() -> (App, Node) {
 #[tokio::test]
 async fn a_full_key_gives_value_and_expiry() {
     let (_app, node) = node_with_state().await;
-    let answer = node
+    let response = node
         .get(&format!(
             "/cluster/v1/state?key={}",
             encode("myapp||cat||hobbit||food")
@@ -29,15 +29,15 @@ async fn a_full_key_gives_value_and_expiry() {
         .await
         .expect(200)
         .json();
-    assert_eq!(answer["value"], "ants");
-    assert!(answer.get("expiresAt").is_none(), "{answer}");
+    assert_eq!(response["value"], "ants");
+    assert!(response.get("expiresAt").is_none(), "{response}");
     let with = json!([{"operation": "upsert", "request": {"key": "t", "value": 1, "metadata": {"ttlInSeconds": "3600"}}}]);
     node.post("/v1.0/actors/cat/hobbit/state")
         .json(&with)
         .send()
         .await
         .expect_empty();
-    let answer = node
+    let response = node
         .get(&format!(
             "/cluster/v1/state?key={}",
             encode("myapp||cat||hobbit||t")
@@ -46,9 +46,9 @@ async fn a_full_key_gives_value_and_expiry() {
         .await
         .expect(200)
         .json();
-    assert_eq!(answer["value"], 1);
+    assert_eq!(response["value"], 1);
     let shown = node.get_state(CAT, "hobbit", "t").await.expect(200);
-    let expiry = answer["expiresAt"].as_str();
+    let expiry = response["expiresAt"].as_str();
     let expiry =
         chrono::DateTime::parse_from_rfc3339(expiry.expect("an expiry")).expect("RFC 3339");
     let header = shown.header("metadata.ttlExpireTime").expect("shown");
@@ -107,14 +107,14 @@ async fn an_app_id_that_contains_bars_is_shown_and_found_by_parts_and_by_prefix(
     node.put_state(CAT, "hobbit", "food", json!("ants"))
         .await
         .expect_empty();
-    let answer = node
+    let response = node
         .get("/cluster/v1/state?type=cat&id=hobbit&key=food")
         .send()
         .await
         .expect(200)
         .json();
     assert_eq!(
-        (&answer["key"], &answer["value"]),
+        (&response["key"], &response["value"]),
         (&json!("a||b||cat||hobbit||food"), &json!("ants"))
     );
     node.get(&format!(

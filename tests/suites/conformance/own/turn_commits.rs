@@ -47,7 +47,7 @@ async fn a_turn_reads_its_writes_and_only_a_successful_one_keeps_them() {
         Some(json!("eat"))
     );
     assert!(
-        app.count_of("DELETE", "/actors/cat/tom") >= 1,
+        app.count_with_method("DELETE", "/actors/cat/tom") >= 1,
         "a failed turn with writes ends its activation"
     );
     node.wait_log(

@@ -9,7 +9,7 @@ use callboard_tests::wait::{Gate, TIMEOUT, busy};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::{fails, guarded};
+use super::{fail_times, node_with_resiliency};
 
 /// Policies for the type `cat`; the type `dog` has none.
 fn of_cats(policies: Value, target: Value) -> Value {
@@ -21,7 +21,7 @@ fn of_cats(policies: Value, target: Value) -> Value {
 async fn a_turn_that_failed_is_run_again_where_its_types_policy_says_so() {
     let app = App::hosting(&["cat", "dog"]).await;
     let retry = json!({"policy": "constant", "duration": "10ms", "maxRetries": 3});
-    let node = guarded(
+    let node = node_with_resiliency(
         &app,
         of_cats(
             json!({"retries": {"often": retry}}),
@@ -29,7 +29,7 @@ async fn a_turn_that_failed_is_run_again_where_its_types_policy_says_so() {
         ),
     )
     .await;
-    fails(&app, "/actors/cat/a/method/foo", 500, 3);
+    fail_times(&app, "/actors/cat/a/method/foo", 500, 3);
     node.call("cat", "a", "foo").await.expect(200);
     assert_eq!(app.count("/actors/cat/a/method/foo"), 4);
     for (kind, count) in [("cat", 4), ("dog", 1)] {
@@ -50,7 +50,7 @@ async fn a_turn_that_takes_too_long_frees_its_caller_and_the_next_one_begins_aft
     static GATE: Gate = Gate::closed();
     let app = App::hosting(&["cat", "dog"]).await;
     let policies = json!({"timeouts": {"short": "500ms"}});
-    let node = guarded(&app, of_cats(policies, json!({"timeout": "short"}))).await;
+    let node = node_with_resiliency(&app, of_cats(policies, json!({"timeout": "short"}))).await;
     for actor in ["cat/a", "cat/b", "dog/a"] {
         app.on(&format!("/actors/{actor}/method/slow"), async |_| {
             GATE.enter().await;
@@ -92,7 +92,7 @@ async fn a_turn_of_a_chain_that_takes_too_long_is_not_run_beside_itself() {
     let app = App::configured(json!({"entities": ["cat"], "reentrancy": {"enabled": true}})).await;
     let retry = json!({"policy": "constant", "duration": "10ms", "maxRetries": 3});
     let policies = json!({"timeouts": {"short": "500ms"}, "retries": {"often": retry}});
-    let node = guarded(
+    let node = node_with_resiliency(
         &app,
         of_cats(policies, json!({"timeout": "short", "retry": "often"})),
     )
@@ -151,8 +151,8 @@ async fn an_open_breaker_of_one_actor_lets_others_of_its_type_through() {
     for (scope, others) in [("id", 200), ("type", 500)] {
         let app = App::hosting(&["cat", "dog"]).await;
         let target = json!({"circuitBreaker": "fuse", "circuitBreakerScope": scope});
-        let node = guarded(&app, of_cats(breaker.clone(), target)).await;
-        app.answers("/actors/cat/bad/", 500, "failed");
+        let node = node_with_resiliency(&app, of_cats(breaker.clone(), target)).await;
+        app.respond_with("/actors/cat/bad/", 500, "failed");
         for _ in 0..2 {
             node.call("cat", "bad", "foo").await.expect_error(
                 500,

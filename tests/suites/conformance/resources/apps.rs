@@ -6,13 +6,13 @@ use callboard_tests::node::{Setup, document};
 use callboard_tests::wait::TIMEOUT;
 use serde_json::json;
 
-use super::{fails, guarded, invoke, retries};
+use super::{fail_times, invoke, node_with_resiliency, retry_spec};
 
 /// daprd/resiliency/apps/defaultretry.go
 #[tokio::test]
 async fn the_default_policy_retries_failures_and_returns_the_last_answer() {
     let app = App::plain().await;
-    let node = guarded(&app, retries("DefaultAppRetryPolicy", 3)).await;
+    let node = node_with_resiliency(&app, retry_spec("DefaultAppRetryPolicy", 3)).await;
     app.on("/foo", async |call| Reply::ok().body(call.body));
     assert_eq!(invoke(&node).await.expect(200).text(), "ping");
     assert_eq!(app.count("/foo"), 1);
@@ -23,11 +23,11 @@ async fn the_default_policy_retries_failures_and_returns_the_last_answer() {
             .header("content-type", "a/b")
             .body("bad")
     });
-    let answer = invoke(&node).await.expect(400);
+    let response = invoke(&node).await.expect(400);
     let seen = (
-        answer.header("x-own"),
-        answer.header("content-type"),
-        answer.text(),
+        response.header("x-own"),
+        response.header("content-type"),
+        response.text(),
     );
     assert_eq!(seen, (Some("1"), Some("a/b"), "bad".to_owned()));
     let calls = app.calls_to("/foo");
@@ -46,12 +46,12 @@ async fn a_named_app_has_its_own_policies_instead_of_the_default_ones() {
         |most: i64| json!({"policy": "constant", "duration": "10ms", "maxRetries": most});
     let retries = json!({"DefaultRetryPolicy": constant(1), "often": constant(5)});
     let targets = json!({"apps": {"myapp": {"retry": "often"}, "other": {}}});
-    let node = guarded(
+    let node = node_with_resiliency(
         &app,
         json!({"policies": {"retries": retries}, "targets": targets}),
     )
     .await;
-    app.answers("/foo", 500, "");
+    app.respond_with("/foo", 500, "");
     invoke(&node).await.expect(500);
     assert_eq!(app.count("/foo"), 6);
 }
@@ -60,8 +60,8 @@ async fn a_named_app_has_its_own_policies_instead_of_the_default_ones() {
 #[tokio::test]
 async fn a_body_of_unknown_length_goes_out_once_whatever_the_policy() {
     let app = App::plain().await;
-    let node = guarded(&app, retries("DefaultAppRetryPolicy", 3)).await;
-    app.answers("/foo", 500, "failed");
+    let node = node_with_resiliency(&app, retry_spec("DefaultAppRetryPolicy", 3)).await;
+    app.respond_with("/foo", 500, "failed");
     let (request, sender) = node.post("/v1.0/invoke/myapp/method/foo").chunked();
     sender
         .send(Bytes::from_static(b"one"))
@@ -79,8 +79,8 @@ async fn a_body_of_unknown_length_goes_out_once_whatever_the_policy() {
 #[tokio::test]
 async fn a_call_succeeds_when_the_app_recovers_in_time() {
     let app = App::plain().await;
-    let node = guarded(&app, retries("DefaultAppRetryPolicy", 3)).await;
-    fails(&app, "/foo", 503, 3);
+    let node = node_with_resiliency(&app, retry_spec("DefaultAppRetryPolicy", 3)).await;
+    fail_times(&app, "/foo", 503, 3);
     assert_eq!(invoke(&node).await.expect(200).text(), "ping");
     assert_eq!(app.count("/foo"), 4);
 }
@@ -90,7 +90,7 @@ async fn a_call_succeeds_when_the_app_recovers_in_time() {
 async fn a_call_without_an_answer_is_repeated_where_the_policy_says_so_and_never_without_one() {
     let app = App::plain().await;
     app.on("/foo", async |_| Reply::hang_up());
-    let node = guarded(&app, retries("DefaultAppRetryPolicy", 2)).await;
+    let node = node_with_resiliency(&app, retry_spec("DefaultAppRetryPolicy", 2)).await;
     invoke(&node)
         .await
         .expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: myapp");
@@ -115,7 +115,7 @@ async fn a_policy_that_cannot_be_read_is_named_and_the_node_runs() {
         .await;
     node.wait_log("Could not read resiliency policy myresiliency", TIMEOUT)
         .await;
-    app.answers("/foo", 500, "");
+    app.respond_with("/foo", 500, "");
     invoke(&node).await.expect(500);
     assert_eq!(app.count("/foo"), 1, "nothing of it is in force");
     assert!(node.metadata().await.get("resiliencies").is_none());

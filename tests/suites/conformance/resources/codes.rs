@@ -4,7 +4,7 @@ use callboard_tests::app::{App, Reply};
 use callboard_tests::node::{Node, Setup, document};
 use serde_json::{Value, json};
 
-use super::guarded;
+use super::node_with_resiliency;
 
 fn matching(codes: &str, most: i64) -> Value {
     let matching = json!({"httpStatusCodes": codes});
@@ -24,18 +24,18 @@ async fn node(codes: &str, most: i64) -> (App, Node) {
             .and_then(|code| code.parse().ok());
         Reply::status(code.expect("a code"))
     });
-    let node = guarded(&app, matching(codes, most)).await;
+    let node = node_with_resiliency(&app, matching(codes, most)).await;
     (app, node)
 }
 
 /// The returned status, and how often the app was called.
 async fn outcome(app: &App, node: &Node, code: u16) -> (u16, usize) {
     app.forget_calls();
-    let answer = node
+    let response = node
         .get(&format!("/v1.0/invoke/myapp/method/status/{code}"))
         .send()
         .await;
-    (answer.status, app.count("/status/"))
+    (response.status, app.count("/status/"))
 }
 
 const LISTED: &str = "100,101,102,200,304,403,505,501-503,509,546,547";
@@ -53,18 +53,18 @@ async fn failures_with_a_listed_code_are_repeated_and_no_success_is() {
 }
 
 /// daprd/resiliency/apps/retrymatchinghttp.go: one server sends only the status 101, another one
-/// sends an interim status and then an answer.
+/// sends an interim status and then a response.
 #[tokio::test]
 async fn an_answer_of_101_is_a_failure_and_interim_ones_are_none() {
     let app = App::raw(json!({}), |path| {
-        let answer = match path {
+        let response = match path {
             "/status/101" => "HTTP/1.1 101 Switching Protocols\r\n\r\n",
             "/status/102" => {
                 "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
             }
             _ => "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n",
         };
-        answer.into()
+        response.into()
     })
     .await;
     let yaml = document("Resiliency", "codes", matching(LISTED, 3));
@@ -75,11 +75,15 @@ async fn an_answer_of_101_is_a_failure_and_interim_ones_are_none() {
         .await;
     for (code, status, count) in [(100, 200, 1), (102, 200, 1), (101, 101, 4)] {
         let path = format!("/status/{code}");
-        let answer = node
+        let response = node
             .get(&format!("/v1.0/invoke/myapp/method{path}"))
             .send()
             .await;
-        assert_eq!((answer.status, app.count(&path)), (status, count), "{code}");
+        assert_eq!(
+            (response.status, app.count(&path)),
+            (status, count),
+            "{code}"
+        );
     }
 }
 

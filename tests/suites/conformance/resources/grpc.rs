@@ -4,8 +4,8 @@ use bytes::Bytes;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::grpc::common::{HttpExtension, InvokeRequest, InvokeResponse};
 use callboard_tests::grpc::runtime::InvokeServiceRequest;
-use callboard_tests::grpc::{ECHO, answer, client, frame, message, next};
-use callboard_tests::http::{Outgoing, request};
+use callboard_tests::grpc::{ECHO, client, frame, message, next_frame, ok_reply};
+use callboard_tests::http::{TestRequest, request};
 use callboard_tests::node::{Node, Setup, document};
 use serde_json::json;
 use tonic::Code;
@@ -24,7 +24,7 @@ async fn node(codes: &str) -> (App, Node) {
     app.on(ON_INVOKE, move |call| async move {
         let request: InvokeRequest = message(call.body);
         match request.method.as_str() {
-            "0" => answer(&InvokeResponse::default()),
+            "0" => ok_reply(&InvokeResponse::default()),
             code => ends(code),
         }
     });
@@ -43,7 +43,7 @@ async fn node(codes: &str) -> (App, Node) {
 }
 
 /// A request of a client to the app's own service.
-fn passed(node: &Node, path: &str) -> Outgoing {
+fn passed(node: &Node, path: &str) -> TestRequest {
     let call = request(node.grpc(), "POST", path)
         .h2()
         .header("content-type", "application/grpc");
@@ -60,14 +60,14 @@ fn asks(method: &str) -> InvokeRequest {
 /// The final status of a proxied call of `OnInvoke`, and how often the app was called.
 async fn outcome(app: &App, node: &Node, code: &str) -> (String, usize) {
     app.forget_calls();
-    let answer = passed(node, ON_INVOKE)
+    let response = passed(node, ON_INVOKE)
         .body(frame(&asks(code)))
         .send()
         .await
         .expect(200);
     // A successful call has its status after its message.
     (
-        answer.header("grpc-status").unwrap_or("0").to_owned(),
+        response.header("grpc-status").unwrap_or("0").to_owned(),
         app.count(ON_INVOKE),
     )
 }
@@ -124,25 +124,25 @@ async fn calls_of_an_unknown_service_are_repeated_also_when_the_status_comes_las
     let call = passed(&node, ECHO).body(frame(&asks("any")));
     let mut body = call.open().await.expect("an answer").into_body();
     assert_eq!(
-        next(&mut body).await.expect_err("trailers")["grpc-message"],
+        next_frame(&mut body).await.expect_err("trailers")["grpc-message"],
         "no"
     );
     assert_eq!(app.count(ECHO), 3);
     app.forget_calls();
     app.on(ECHO, async |call| {
-        answer(&asks("well")).header("x-length", &call.body.len().to_string())
+        ok_reply(&asks("well")).header("x-length", &call.body.len().to_string())
     });
     let sent = frame(&asks("any"));
-    let answer = passed(&node, ECHO)
+    let response = passed(&node, ECHO)
         .body(sent.clone())
         .send()
         .await
         .expect(200);
     assert_eq!(
-        answer.header("x-length"),
+        response.header("x-length"),
         Some(sent.len().to_string().as_str())
     );
-    assert_eq!((answer.body, app.count(ECHO)), (frame(&asks("well")), 1));
+    assert_eq!((response.body, app.count(ECHO)), (frame(&asks("well")), 1));
 }
 
 /// dapr.md 1.9: a call that cannot be sent twice must say so.
@@ -150,7 +150,7 @@ async fn calls_of_an_unknown_service_are_repeated_also_when_the_status_comes_las
 async fn a_call_that_is_marked_as_a_stream_passes_under_a_retry_policy() {
     let (app, node) = node("14").await;
     app.on(ECHO, async |call| {
-        answer(&asks(&call.body.len().to_string()))
+        ok_reply(&asks(&call.body.len().to_string()))
     });
     let messages = || Bytes::from([frame(&asks("one")), frame(&asks("two"))].concat());
     let refused = passed(&node, ECHO)
@@ -162,11 +162,11 @@ async fn a_call_that_is_marked_as_a_stream_passes_under_a_retry_policy() {
         (refused.header("grpc-status"), app.count(ECHO)),
         (Some("9"), 0)
     );
-    let answer = passed(&node, ECHO)
+    let response = passed(&node, ECHO)
         .header("dapr-stream", "true")
         .body(messages())
         .send()
         .await
         .expect(200);
-    assert_eq!(answer.body, frame(&asks(&messages().len().to_string())));
+    assert_eq!(response.body, frame(&asks(&messages().len().to_string())));
 }

@@ -6,13 +6,13 @@ use callboard_tests::app::{App, Reply};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::json;
 
-use super::{guarded, invoke};
+use super::{invoke, node_with_resiliency};
 
 /// daprd/resiliency/apps/defaulttimeout.go
 #[tokio::test]
 async fn a_call_within_its_timeout_succeeds() {
     let app = App::plain().await;
-    let node = guarded(
+    let node = node_with_resiliency(
         &app,
         json!({"policies": {"timeouts": {"DefaultTimeoutPolicy": "30s"}}}),
     )
@@ -28,7 +28,7 @@ async fn an_attempt_that_takes_too_long_is_given_up_and_the_next_may_succeed() {
     let app = App::plain().await;
     let retry = json!({"policy": "constant", "duration": "10ms", "maxRetries": 1});
     let policies = json!({"timeouts": {"DefaultAppTimeoutPolicy": "700ms"}, "retries": {"DefaultRetryPolicy": retry}});
-    let node = guarded(&app, json!({"policies": policies})).await;
+    let node = node_with_resiliency(&app, json!({"policies": policies})).await;
     app.on("/foo", async |_| {
         GATE.enter().await;
         Reply::ok()
@@ -59,8 +59,8 @@ async fn a_breaker_opens_after_three_failures_and_closes_with_the_first_success_
     let app = App::plain().await;
     let breaker = json!({"maxRequests": 1, "timeout": "3s", "trip": "consecutiveFailures >= 3"});
     let policies = json!({"circuitBreakers": {"DefaultAppCircuitBreakerPolicy": breaker}});
-    let node = guarded(&app, json!({"policies": policies})).await;
-    app.answers("/foo", 500, "failed");
+    let node = node_with_resiliency(&app, json!({"policies": policies})).await;
+    app.respond_with("/foo", 500, "failed");
     for _ in 0..3 {
         assert_eq!(invoke(&node).await.expect(500).text(), "failed");
     }
@@ -75,7 +75,7 @@ async fn a_breaker_opens_after_three_failures_and_closes_with_the_first_success_
         .expect(200);
     let open = "dapr_resiliency_cb_state{name=\"myresiliency\",target=\"app\",status=\"open\"}";
     assert_eq!(node.metric(open).await, 1);
-    app.answers("/foo", 200, "well");
+    app.respond_with("/foo", 200, "well");
     let pause = TIMEOUT + Duration::from_secs(3);
     eventually(pause, "the app is asked again", async || {
         (invoke(&node).await.status == 200).then_some(())

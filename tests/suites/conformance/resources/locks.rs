@@ -1,8 +1,8 @@
 //! Distributed locks.
 
 use callboard_tests::grpc::runtime::{TryLockRequest, TryLockResponse, UnlockRequest};
-use callboard_tests::grpc::{client, frame, message, said};
-use callboard_tests::http::{Answer, request};
+use callboard_tests::grpc::{client, frame, message, metadata_value};
+use callboard_tests::http::{TestResponse, request};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ const STORE: &str =
 
 const TOKEN: &str = "callboard-fencing-token";
 
-async fn send(node: &Node, path: &str, resource: &str, owner: &str, seconds: i32) -> Answer {
+async fn send(node: &Node, path: &str, resource: &str, owner: &str, seconds: i32) -> TestResponse {
     let body = json!({"resourceId": resource, "lockOwner": owner, "expiryInSeconds": seconds});
     node.post(&format!("/v1.0-alpha1/{path}"))
         .json(&body)
@@ -93,14 +93,14 @@ async fn only_its_owner_prolongs_a_lock_and_each_grant_has_a_higher_token() {
     let node = Setup::default().resource("locks.yaml", STORE).ready().await;
     let number = |token: Option<&str>| token.map(|token| token.parse::<u64>().expect("a number"));
     let token = async |verb: &str, owner: &str, seconds: i32| {
-        let answer = send(&node, &format!("{verb}/locks"), "door", owner, seconds)
+        let response = send(&node, &format!("{verb}/locks"), "door", owner, seconds)
             .await
             .expect(200);
         assert_eq!(
-            answer.json(),
-            json!({"success": answer.header(TOKEN).is_some()})
+            response.json(),
+            json!({"success": response.header(TOKEN).is_some()})
         );
-        number(answer.header(TOKEN))
+        number(response.header(TOKEN))
     };
     assert_eq!(
         token("prolong", "ann", 600).await,
@@ -125,15 +125,15 @@ async fn only_its_owner_prolongs_a_lock_and_each_grant_has_a_higher_token() {
         expiry_in_seconds: 600,
     };
     let taken = eventually(TIMEOUT, "the lock expires", async || {
-        let answer = client(&node)
+        let response = client(&node)
             .await
             .try_lock_alpha1(wanted.clone())
             .await
             .expect("an answer");
-        answer.get_ref().success.then_some(answer)
+        response.get_ref().success.then_some(response)
     })
     .await;
-    tokens.push(number(said(taken.metadata(), TOKEN)));
+    tokens.push(number(metadata_value(taken.metadata(), TOKEN)));
     assert_eq!(
         token("prolong", "ann", 600).await,
         None,
@@ -168,7 +168,7 @@ async fn an_incomplete_lock_request_is_refused() {
         ("door", "", 1, "LockOwner"),
         ("door", "ann", 0, "ExpiryInSeconds"),
     ] {
-        let answer = send(&node, "lock/locks", resource, owner, seconds).await;
-        answer.expect_error(400, "ERR_MALFORMED_REQUEST", lacking);
+        let response = send(&node, "lock/locks", resource, owner, seconds).await;
+        response.expect_error(400, "ERR_MALFORMED_REQUEST", lacking);
     }
 }

@@ -7,7 +7,7 @@ use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::{Value, json};
 
-use super::{guarded, invoke, retries};
+use super::{invoke, node_with_resiliency, retry_spec};
 
 /// The node notices a changed file in less time.
 const NOTICED: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ fn policy(most: i64) -> String {
     document(
         "Resiliency",
         "second",
-        retries("DefaultAppRetryPolicy", most),
+        retry_spec("DefaultAppRetryPolicy", most),
     )
 }
 
@@ -39,8 +39,8 @@ async fn attempts(app: &App, node: &Node) -> usize {
 #[tokio::test]
 async fn policies_are_added_changed_and_removed_with_their_files() {
     let app = App::plain().await;
-    app.answers("/foo", 500, "");
-    let node = guarded(&app, json!({})).await;
+    app.respond_with("/foo", 500, "");
+    let node = node_with_resiliency(&app, json!({})).await;
     assert_eq!(attempts(&app, &node).await, 1);
     node.write_resource("second.yaml", &policy(2));
     listed(
@@ -79,8 +79,8 @@ async fn endpoints_are_added_changed_and_removed_with_their_files() {
         node.write_resource("far.yaml", &endpoint(path));
         let expected = format!("{path}/foo");
         eventually(TIMEOUT, path, async || {
-            let answer = far().await;
-            (answer.status == 200 && answer.text() == expected).then_some(())
+            let response = far().await;
+            (response.status == 200 && response.text() == expected).then_some(())
         })
         .await;
     }
@@ -103,8 +103,8 @@ async fn endpoints_are_added_changed_and_removed_with_their_files() {
 #[tokio::test]
 async fn a_file_that_becomes_invalid_is_logged_and_its_last_version_stays_in_effect() {
     let app = App::plain().await;
-    app.answers("/foo", 500, "");
-    let node = guarded(&app, retries("DefaultAppRetryPolicy", 2)).await;
+    app.respond_with("/foo", 500, "");
+    let node = node_with_resiliency(&app, retry_spec("DefaultAppRetryPolicy", 2)).await;
     let broken = [
         "kind: Resiliency\nmetadata: [".to_owned(),
         policy(1).replace("constant", "sometimes"),
@@ -125,7 +125,7 @@ async fn a_file_that_becomes_invalid_is_logged_and_its_last_version_stays_in_eff
         assert_eq!(attempts(&app, &node).await, 3, "{broken}");
     }
     let problem = eventually(TIMEOUT, "a problem", async || {
-        node.listed_problem("resource-invalid").await
+        node.find_problem("resource-invalid").await
     })
     .await;
     assert!(
@@ -146,7 +146,7 @@ async fn a_file_that_becomes_invalid_is_logged_and_its_last_version_stays_in_eff
         (attempts(&app, &node).await == 2).then_some(())
     })
     .await;
-    assert_eq!(node.listed_problem("resource-invalid").await, None);
+    assert_eq!(node.find_problem("resource-invalid").await, None);
 }
 
 /// daprd/hotreload/selfhosted/actorstateupdate.go
@@ -189,7 +189,10 @@ async fn another_actor_store_is_refused_and_no_actor_notices_a_change_of_the_fir
         json!(1)
     );
     assert_eq!(
-        (node.active("cat").await, app.count_of("DELETE", "/actors/")),
+        (
+            node.active_actors("cat").await,
+            app.count_with_method("DELETE", "/actors/")
+        ),
         (1, 0)
     );
 }
@@ -199,7 +202,7 @@ async fn another_actor_store_is_refused_and_no_actor_notices_a_change_of_the_fir
 async fn a_changed_configuration_takes_effect_unless_reload_is_disabled() {
     let denied = json!({"denied": [{"name": "invoke", "version": "v1", "protocol": "http"}]});
     let app = App::plain().await;
-    app.answers("/foo", 200, "");
+    app.respond_with("/foo", 200, "");
     for reloads in [true, false] {
         let features = json!([{"name": "HotReload", "enabled": reloads}]);
         let setup = Setup::default()
@@ -231,7 +234,7 @@ async fn a_changed_configuration_takes_effect_unless_reload_is_disabled() {
 async fn log_and_trace_settings_reload_and_those_that_need_a_restart_are_logged() {
     const SPANS: &str = "/api/v2/spans";
     let (app, collector) = (App::hosting(&["cat"]).await, App::plain().await);
-    collector.answers(SPANS, 202, "");
+    collector.respond_with(SPANS, 202, "");
     let collects = format!("http://127.0.0.1:{}{SPANS}", collector.port());
     let spec = |rate: &str, is_on: bool| {
         json!({

@@ -16,8 +16,8 @@ const CLOUD: &str =
 
 #[tokio::test]
 async fn an_app_reads_its_allowed_secrets_over_http_and_grpc() {
-    let folder = tempfile::tempdir().expect("make a folder");
-    let file = folder.path().join("secrets.json");
+    let directory = tempfile::tempdir().expect("make a folder");
+    let file = directory.path().join("secrets.json");
     std::fs::write(
         &file,
         r#"{"redis": {"password": "p", "user": "u"}, "token": "t"}"#,
@@ -125,8 +125,8 @@ async fn no_secret_of_the_node_is_in_a_store_of_its_environment() {
 #[tokio::test]
 async fn without_a_secret_store_the_error_says_so() {
     let node = node_without_app().await;
-    let answer = node.get("/v1.0/secrets/vault/key").send().await;
-    answer.expect_error(
+    let response = node.get("/v1.0/secrets/vault/key").send().await;
+    response.expect_error(
         500,
         "ERR_SECRET_STORES_NOT_CONFIGURED",
         "secret store is not configured",
@@ -149,8 +149,8 @@ async fn field_names_ignore_case_and_secret_references_may_be_empty() {
 
 #[tokio::test]
 async fn a_file_or_the_environment_stands_in_for_remote_stores() {
-    let folder = tempfile::tempdir().expect("make a folder");
-    let file = folder.path().join("secrets.json");
+    let directory = tempfile::tempdir().expect("make a folder");
+    let file = directory.path().join("secrets.json");
     std::fs::write(&file, r#"{"token": "t", "root": "r", "db": {"user": "u"}}"#)
         .expect("write the secrets");
     let rules = json!({"secrets": {"scopes": [{"storeName": "cloud", "deniedSecrets": ["root"]}]}});

@@ -10,7 +10,7 @@ use callboard_tests::grpc::runtime::{
     QueryStateRequest, SaveStateRequest, TransactionalStateOperation,
 };
 use callboard_tests::grpc::{client, frame, reason};
-use callboard_tests::http::{Answer, Outgoing, request};
+use callboard_tests::http::{TestRequest, TestResponse, request};
 use callboard_tests::node::Setup;
 use prost::Message;
 use serde_json::{Value, json};
@@ -58,23 +58,23 @@ fn details(status: &Status) -> Vec<Value> {
 
 /// Sends both requests, compares the errors with each other, and returns the details.
 async fn same<T: std::fmt::Debug>(
-    http: Outgoing,
+    http: TestRequest,
     grpc: impl Future<Output = Result<Response<T>, Status>>,
     (status, code): (u16, Code),
     (error_code, part): (&str, &str),
 ) -> Vec<Value> {
-    let answer = http
+    let response = http
         .send()
         .await
         .expect_error(status, error_code, part)
         .json();
     let refused = grpc.await.expect_err("an error");
     assert_eq!(
-        (answer["message"].as_str(), code),
+        (response["message"].as_str(), code),
         (Some(refused.message()), refused.code()),
         "{refused:?}"
     );
-    match answer["details"].as_array() {
+    match response["details"].as_array() {
         Some(shown) => {
             assert_eq!(*shown, details(&refused));
             shown.clone()
@@ -369,7 +369,7 @@ async fn malformed_bodies_are_refused() {
     save(node, json!([{"key": key, "value": "kept"}]))
         .await
         .expect_empty();
-    let sent = async |path: &str, body: &str| -> Answer {
+    let sent = async |path: &str, body: &str| -> TestResponse {
         node.post(&format!("/v1.0/state/{STORE}{path}"))
             .body(body.replace("KEY", &key))
             .send()
@@ -431,8 +431,8 @@ async fn unsupported_features_are_named_alike_over_http_and_grpc() {
             "cryptography API",
         ),
     ] {
-        let answer = node.request(verb, path).send().await;
-        let answer = answer
+        let response = node.request(verb, path).send().await;
+        let response = response
             .expect_error(
                 501,
                 "ERR_API_UNIMPLEMENTED",
@@ -454,7 +454,7 @@ async fn unsupported_features_are_named_alike_over_http_and_grpc() {
         assert_eq!(refused.header("grpc-status"), Some("12"), "{method}");
         assert_eq!(
             refused.header("grpc-message"),
-            answer["message"].as_str(),
+            response["message"].as_str(),
             "{method}"
         );
     }

@@ -43,12 +43,12 @@ async fn a_value_is_read_back_as_it_was_saved() {
         save(node, json!([{"key": key, "value": value}]))
             .await
             .expect_empty();
-        let answer = get(node, &key).await.expect(200);
+        let response = get(node, &key).await.expect(200);
         assert_eq!(
-            (answer.json(), answer.header("content-type")),
+            (response.json(), response.header("content-type")),
             (value, Some("application/json"))
         );
-        assert_eq!(answer.header(TTL_EXPIRES), None);
+        assert_eq!(response.header(TTL_EXPIRES), None);
     }
     // Without a value, with PUT, and with names as the .NET SDK writes them.
     node.put(&format!("/v1.0/state/{STORE}"))
@@ -76,12 +76,15 @@ async fn a_value_is_read_back_as_it_was_saved() {
 async fn http_and_grpc_see_the_same_keys() {
     let node = &stage().await.node;
     let (key, mut client) = (unique("doors"), client(node).await);
-    let answer = client
+    let response = client
         .get_state(of(&key))
         .await
         .expect("an answer")
         .into_inner();
-    assert_eq!((answer.data.as_ref(), answer.etag.as_str()), (&b""[..], ""));
+    assert_eq!(
+        (response.data.as_ref(), response.etag.as_str()),
+        (&b""[..], "")
+    );
     // Over gRPC a value is bytes; where the node puts bytes into JSON, they are base64 text.
     let item = StateItem {
         key: key.clone(),
@@ -95,13 +98,13 @@ async fn http_and_grpc_see_the_same_keys() {
     client.save_state(saved).await.expect("saved");
     let found = get(node, &key).await.expect(200);
     assert_eq!(found.body.as_ref(), [0, 255, 7]);
-    let answer = client
+    let response = client
         .get_state(of(&key))
         .await
         .expect("an answer")
         .into_inner();
     assert_eq!(
-        (answer.data.as_ref(), Some(answer.etag.as_str())),
+        (response.data.as_ref(), Some(response.etag.as_str())),
         (&[0, 255, 7][..], found.header("etag"))
     );
     let bulk = node
@@ -112,7 +115,7 @@ async fn http_and_grpc_see_the_same_keys() {
         .expect(200);
     assert_eq!(
         bulk.json(),
-        json!([{"key": key, "data": "AP8H", "etag": answer.etag}])
+        json!([{"key": key, "data": "AP8H", "etag": response.etag}])
     );
 
     save(node, json!([{"key": key, "value": {"a": 1}}]))
@@ -198,7 +201,7 @@ async fn one_of_several_first_writes_wins() {
     let statuses: Vec<u16> = futures_util::future::join_all((0..10).map(write))
         .await
         .iter()
-        .map(|answer| answer.status)
+        .map(|response| response.status)
         .collect();
     assert_eq!(
         statuses.iter().filter(|status| **status == 204).count(),
@@ -258,12 +261,14 @@ async fn a_key_with_a_ttl_shows_its_expiry_and_expires() {
         states: vec![item(ttl)],
     };
     client.save_state(saved("3")).await.expect("saved");
-    let answer = client
+    let response = client
         .get_state(of(&key))
         .await
         .expect("an answer")
         .into_inner();
-    let expires: DateTime<Utc> = answer.metadata["ttlExpireTime"].parse().expect("RFC 3339");
+    let expires: DateTime<Utc> = response.metadata["ttlExpireTime"]
+        .parse()
+        .expect("RFC 3339");
     let left = expires - Utc::now();
     assert!(
         left.num_milliseconds() > 0 && left.num_seconds() <= 4,
@@ -272,15 +277,15 @@ async fn a_key_with_a_ttl_shows_its_expiry_and_expires() {
     let found = get(node, &key).await.expect(200);
     assert_eq!(
         found.header(TTL_EXPIRES),
-        Some(answer.metadata["ttlExpireTime"].as_str())
+        Some(response.metadata["ttlExpireTime"].as_str())
     );
     eventually(Duration::from_secs(10), "the key is gone", async || {
-        let answer = client
+        let response = client
             .get_state(of(&key))
             .await
             .expect("an answer")
             .into_inner();
-        answer.data.is_empty().then_some(())
+        response.data.is_empty().then_some(())
     })
     .await;
     get(node, &key).await.expect_empty();
@@ -447,8 +452,8 @@ async fn what_was_saved_survives_kill_9() {
     node.kill();
     node.restart().await;
     let found = eventually(TIMEOUT, "the store answers", async || {
-        let answer = get(&node, "k7").await;
-        (answer.status == 200).then_some(answer)
+        let response = get(&node, "k7").await;
+        (response.status == 200).then_some(response)
     })
     .await;
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use callboard_tests::node::Setup;
-use callboard_tests::process::resident;
+use callboard_tests::process::resident_memory;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::StreamExt;
 use futures_util::stream;
@@ -54,9 +54,9 @@ async fn hundreds_of_requests_of_a_mebibyte_leave_less_than_50_in_memory() {
             .buffer_unordered(AT_A_TIME)
             .collect::<()>()
             .await;
-        let before = *before.get_or_insert_with(|| resident(node.id()));
+        let before = *before.get_or_insert_with(|| resident_memory(node.id()));
         eventually(TIMEOUT, "memory is given back", async || {
-            let grown = resident(node.id()).saturating_sub(before);
+            let grown = resident_memory(node.id()).saturating_sub(before);
             println!("{path}: grown by {} MiB", grown >> 20);
             (grown < LEFT).then_some(())
         })

@@ -5,7 +5,7 @@ use callboard_tests::events::subscribed;
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::common::StateItem;
 use callboard_tests::grpc::runtime::{ExecuteStateTransactionRequest, TransactionalStateOperation};
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ fn upsert(request: Value) -> Value {
     json!({"operation": "upsert", "request": request})
 }
 
-async fn transact(node: &Node, store: &str, operations: Value) -> Answer {
+async fn transact(node: &Node, store: &str, operations: Value) -> TestResponse {
     let request = node
         .post(&format!("/v1.0/state/{store}/transaction"))
         .json(&json!({"operations": operations}));
@@ -60,7 +60,7 @@ async fn transact(node: &Node, store: &str, operations: Value) -> Answer {
 #[tokio::test]
 async fn each_upsert_of_a_committed_transaction_is_one_event_over_both_protocols() {
     let app = App::plain().await;
-    app.answers("/orders", 200, "");
+    app.respond_with("/orders", 200, "");
     let setup = with_store(Setup::new("shop").app(&app), "store", "pubsub", "orders");
     let node = subscribed(setup, "orders", json!({})).ready().await;
 
@@ -165,7 +165,7 @@ async fn each_upsert_of_a_committed_transaction_is_one_event_over_both_protocols
 async fn a_transaction_whose_events_are_refused_changes_nothing_and_in_memory_gets_them_after_the_commit()
  {
     let app = App::plain().await;
-    app.answers("/near", 200, "");
+    app.respond_with("/near", 200, "");
     let limits = [("maxEvents", "1"), ("allowedTopics", "orders")];
     let mut setup = with(
         Setup::new("shop").app(&app),

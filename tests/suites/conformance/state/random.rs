@@ -110,13 +110,13 @@ async fn comes_back(mut client: Client, key: String, json: String, bytes: Vec<u8
         .await
         .expect_empty();
     assert_eq!(get(node, &key).await.expect(200).json(), json, "{key:?}");
-    let answer = client
+    let response = client
         .get_state(of.clone())
         .await
         .expect("an answer")
         .into_inner();
     assert_eq!(
-        serde_json::from_slice::<String>(&answer.data).expect("a text"),
+        serde_json::from_slice::<String>(&response.data).expect("a text"),
         json,
         "{key:?}"
     );
@@ -167,8 +167,8 @@ async fn odd_names_of_stores_work_over_http_and_grpc() {
     let mut client = client(&node).await;
     for (n, name) in names.iter().enumerate() {
         let url = path(name, "k");
-        let folder = url.strip_suffix("/k").expect("a key");
-        node.post(folder)
+        let directory = url.strip_suffix("/k").expect("a key");
+        node.post(directory)
             .json(&json!([{"key": "k", "value": n}]))
             .send()
             .await

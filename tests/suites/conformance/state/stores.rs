@@ -19,12 +19,12 @@ fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
 
 /// The rows of a prefix, from `/cluster/v1/state`.
 async fn rows(node: &Node, prefix: &str) -> Vec<Value> {
-    let answer = node
+    let response = node
         .get(&format!("/cluster/v1/state?prefix={}", encode(prefix)))
         .send()
         .await
         .expect(200);
-    answer
+    response
         .text()
         .lines()
         .map(|line| serde_json::from_str(line).expect("a JSON line"))
@@ -204,13 +204,13 @@ async fn a_store_with_an_encryption_key_encrypts_its_values() {
     assert!(!shown[0].to_string().contains("nobody"), "{shown:?}");
     // A running node may delete a file after the test has listed it.
     node.kill();
-    let mut folders = vec![node.data()];
+    let mut directories = vec![node.data()];
     let mut files = 0;
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).expect("a folder") {
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory).expect("a folder") {
             let path = entry.expect("an entry").path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else {
                 let bytes = std::fs::read(&path).expect("a file");
                 assert!(

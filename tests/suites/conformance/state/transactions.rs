@@ -3,14 +3,14 @@
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::common::{Etag, StateItem};
 use callboard_tests::grpc::runtime::{ExecuteStateTransactionRequest, TransactionalStateOperation};
-use callboard_tests::http::Answer;
+use callboard_tests::http::TestResponse;
 use callboard_tests::node::Node;
 use serde_json::{Value, json};
 
 use super::{STORE, etag, get, path, save};
 use crate::stage::{stage, unique};
 
-async fn transact(node: &Node, operations: Value) -> Answer {
+async fn transact(node: &Node, operations: Value) -> TestResponse {
     let url = format!("/v1.0/state/{STORE}/transaction");
     node.post(&url)
         .json(&json!({"operations": operations}))
@@ -156,22 +156,22 @@ async fn a_read_never_sees_a_part_of_a_transaction() {
                 get(node, &from).await.expect(200),
                 get(node, &to).await.expect(200),
             );
-            let row = |key: &str, found: &Answer, change: i64| {
+            let row = |key: &str, found: &TestResponse, change: i64| {
                 let value = found.json().as_i64().expect("a number") + change;
                 json!({"operation": "upsert", "request": {"key": key, "value": value, "etag": found.header("etag")}})
             };
-            let answer = transact(
+            let response = transact(
                 node,
                 json!([row(&from, &mine, -amount), row(&to, &yours, amount)]),
             )
             .await;
             tries += 1;
-            match answer.status {
+            match response.status {
                 204 => return,
                 _ if tries < 100 => {
-                    drop(answer.expect_error(500, "ERR_STATE_TRANSACTION", "etag mismatch"))
+                    drop(response.expect_error(500, "ERR_STATE_TRANSACTION", "etag mismatch"))
                 }
-                _ => panic!("{}", answer.text()),
+                _ => panic!("{}", response.text()),
             }
         }
     };

@@ -7,7 +7,7 @@ use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 
-use super::{entry, local_component, publish, publish_numbers, subscribing};
+use super::{entry, local_component, publish, publish_numbers, subscribing_app};
 
 pub(super) fn redis(name: &str, host: &str, more: &[(&str, &str)]) -> String {
     let mut settings = vec![json!({"name": "redisHost", "value": host})];
@@ -39,7 +39,7 @@ async fn two_names_share_their_topics_also_with_other_addresses_after_a_restore(
             .resource("a.yaml", &redis("out", first, &[]))
             .resource("b.yaml", &redis("in", second, &[]))
     };
-    let app = subscribing(json!([entry("in", "orders", "/in/orders")])).await;
+    let app = subscribing_app(json!([entry("in", "orders", "/in/orders")])).await;
     let mut old = with_hosts("localhost:6379", "127.0.0.1")
         .app(&app)
         .ready()
@@ -60,7 +60,7 @@ async fn two_names_share_their_topics_also_with_other_addresses_after_a_restore(
     printed(&old, &["backup", &url]);
     old.kill();
 
-    let app = subscribing(json!([entry("in", "later", "/in/later")])).await;
+    let app = subscribing_app(json!([entry("in", "later", "/in/later")])).await;
     let node = with_hosts("localhost:1", "localhost:2")
         .app(&app)
         .ready()
@@ -77,7 +77,7 @@ async fn a_later_name_closes_its_protected_topic_on_a_node_that_lacks_its_file()
     let prepare = |at: usize, setup: Setup| {
         if at == 0 {
             return setup
-                .named("shop")
+                .with_app_id("shop")
                 .resource("local.yaml", &local_component());
         }
         let subscription = |name, topic| {
@@ -93,12 +93,12 @@ async fn a_later_name_closes_its_protected_topic_on_a_node_that_lacks_its_file()
             subscription("pay", "p*"),
         ];
         setup
-            .named("spy")
+            .with_app_id("spy")
             .resource("in.yaml", &files.join("\n---\n"))
     };
     let configs = ["Cat", "Dog"].map(|kind| json!({"entities": [kind]}));
-    let cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
-    cluster.app(1).answers("/in/", 200, "");
+    let cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    cluster.app(1).respond_with("/in/", 200, "");
     let shop = cluster.node(0);
     let spy = cluster.node(1);
     publish(spy, "in", "post", json!("open")).await;
@@ -140,8 +140,8 @@ async fn a_later_name_closes_its_protected_topic_on_a_node_that_lacks_its_file()
 async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases() {
     let mut failing = entry("in", "orders", "/orders");
     failing["deadLetterTopic"] = json!("dead");
-    let app = subscribing(json!([failing, entry("out", "de*", "/in/dead")])).await;
-    app.answers("/orders", 200, r#"{"status": "DROP"}"#);
+    let app = subscribing_app(json!([failing, entry("out", "de*", "/in/dead")])).await;
+    app.respond_with("/orders", 200, r#"{"status": "DROP"}"#);
     let outbox = json!([{"name": "outboxPublishPubsub", "value": "out"}, {"name": "outboxPublishTopic", "value": "orders"}]);
     let store = document(
         "Component",
@@ -164,8 +164,8 @@ async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases()
         .send()
         .await
         .expect_empty();
-    app.wait_answered(1, "/in/dead", TIMEOUT).await;
-    app.answers("/orders", 200, "");
+    app.wait_for_responses(1, "/in/dead", TIMEOUT).await;
+    app.respond_with("/orders", 200, "");
     assert_eq!(
         printed(
             &node,
@@ -173,7 +173,7 @@ async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases()
         ),
         "Sent 1 event back.\n"
     );
-    app.wait_answered(2, "/orders", TIMEOUT).await;
+    app.wait_for_responses(2, "/orders", TIMEOUT).await;
     printed(
         &node,
         &[
@@ -185,7 +185,7 @@ async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases()
             "--pubsub=in",
         ],
     );
-    app.wait_answered(2, "/in/dead", TIMEOUT).await;
+    app.wait_for_responses(2, "/in/dead", TIMEOUT).await;
     printed(
         &node,
         &[

@@ -5,7 +5,7 @@ use callboard_tests::node::{Setup, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use super::{LOCAL, entry, publish, publish_numbers, subscribing, with_components};
+use super::{LOCAL, entry, publish, publish_numbers, subscribing_app, with_components};
 
 fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
     let settings: Vec<_> = settings
@@ -37,7 +37,7 @@ async fn data_at(app: &App, path: &str, count: usize) -> Vec<Value> {
 async fn wildcards_routing_keys_sessions_and_queues_work_as_with_their_brokers() {
     let mut failing = with_metadata(entry("rabbit", "bad", "/fails"), json!({"routingKey": "k"}));
     failing["deadLetterTopic"] = json!("dead");
-    let app = subscribing(json!([
+    let app = subscribing_app(json!([
         entry("mqtt", "$share/g/dev/+/temp", "/in/mqtt"),
         with_metadata(
             entry("rabbit", "logs", "/in/rabbit"),
@@ -48,8 +48,8 @@ async fn wildcards_routing_keys_sessions_and_queues_work_as_with_their_brokers()
         entry("bus", "jobs", "/session"),
     ]))
     .await;
-    app.answers("/fails", 200, r#"{"status": "DROP"}"#);
-    app.answers("/session", 500, "");
+    app.respond_with("/fails", 200, r#"{"status": "DROP"}"#);
+    app.respond_with("/session", 500, "");
     let rabbit = [("exchangeKind", "topic"), ("concurrencyMode", "single")];
     let bus = [("maxDeliveryCount", "2"), ("redeliverInterval", "200ms")];
     let setup = Setup::default()
@@ -109,7 +109,7 @@ async fn wildcards_routing_keys_sessions_and_queues_work_as_with_their_brokers()
 
 #[tokio::test]
 async fn a_change_of_events_refuses_a_wildcard_and_a_seek_takes_it() {
-    let app = subscribing(json!([entry("kept", "orders.*", "/in/orders")])).await;
+    let app = subscribing_app(json!([entry("kept", "orders.*", "/in/orders")])).await;
     let kept = component("kept", "pubsub.callboard", &[("retention", "1h")]);
     let node = Setup::new("shop")
         .resource("kept.yaml", &kept)
@@ -178,8 +178,8 @@ async fn a_publish_a_bulk_entry_and_an_outbox_refuse_a_time_that_cannot_be_read(
         ("/v1.0/publish/bulk/pubsub/t", bulk),
         ("/v1.0/state/s/transaction", json!({"operations": [upsert]})),
     ] {
-        let answer = node.post(path).json(&body).send().await;
-        answer.expect_error(
+        let response = node.post(path).json(&body).send().await;
+        response.expect_error(
             400,
             "ERR_PUBSUB_REQUEST_METADATA",
             "ScheduledEnqueueTimeUtc must be",
@@ -197,13 +197,13 @@ async fn a_remote_broker_and_a_refused_subscription_are_problems_and_fail_the_ch
         .clone()
         .args(&["--check", "--built-in-broker"])
         .spawn();
-    assert!(check.wait_end(TIMEOUT).await.success(), "{}", check.log());
+    assert!(check.wait_exit(TIMEOUT).await.success(), "{}", check.log());
 
     let urgent = with_metadata(entry("mq", "t", "/in/t"), json!({"maxPriority": "3"}));
     let setup = setup.resource("urgent.yaml", &document("Subscription", "urgent", urgent));
     let mut check = setup.clone().arg("--check").spawn();
     assert_eq!(
-        check.wait_end(TIMEOUT).await.code(),
+        check.wait_exit(TIMEOUT).await.code(),
         Some(2),
         "{}",
         check.log()
@@ -212,10 +212,10 @@ async fn a_remote_broker_and_a_refused_subscription_are_problems_and_fail_the_ch
         assert!(check.log().contains(word), "{}", check.log());
     }
 
-    let app = subscribing(json!([entry("mq", "plain", "/in/plain")])).await;
+    let app = subscribing_app(json!([entry("mq", "plain", "/in/plain")])).await;
     let node = setup.app(&app).ready().await;
     for kind in ["broker-not-reached", "subscription-refused"] {
-        eventually(TIMEOUT, kind, async || node.listed_problem(kind).await).await;
+        eventually(TIMEOUT, kind, async || node.find_problem(kind).await).await;
     }
     publish(&node, "mq", "plain", json!(1)).await;
     assert_eq!(data_at(&app, "/in/plain", 1).await, [1]);
@@ -228,7 +228,7 @@ async fn a_remote_broker_and_a_refused_subscription_are_problems_and_fail_the_ch
         ),
     );
     let is_gone = async || {
-        node.listed_problem("broker-not-reached")
+        node.find_problem("broker-not-reached")
             .await
             .is_none()
             .then_some(())
@@ -241,8 +241,8 @@ async fn a_publisher_cannot_forge_a_dead_letter_in_memory() {
     const LABEL: &str = "callboard-dead-letter-topic";
     let mut failing = entry(LOCAL, "orders", "/fails");
     failing["deadLetterTopic"] = json!("dead");
-    let app = subscribing(json!([failing, entry(LOCAL, "dead", "/in/dead")])).await;
-    app.answers("/fails", 500, "");
+    let app = subscribing_app(json!([failing, entry(LOCAL, "dead", "/in/dead")])).await;
+    app.respond_with("/fails", 500, "");
     let node = with_components().app(&app).ready().await;
     publish(
         &node,
@@ -264,8 +264,8 @@ async fn a_publisher_cannot_forge_a_dead_letter_in_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_apps_share_the_jobs_of_a_queue() {
     let list = json!([entry("bus", "jobs", "/in/jobs")]);
-    let first = subscribing(list.clone()).await;
-    let second = subscribing(list).await;
+    let first = subscribing_app(list.clone()).await;
+    let second = subscribing_app(list).await;
     let file = component("bus", "pubsub.azure.servicebus.queues", &[]);
     let setup = |id: &str, app: &App| {
         Setup::new(id)

@@ -13,7 +13,7 @@ use callboard_tests::grpc::runtime::{
     SubscribeTopicEventsResponseAlpha1 as ToApp, TopicEventBulkRequest, TopicEventBulkResponse,
     TopicEventBulkResponseEntry, TopicEventRequest, TopicEventResponse, TopicSubscription,
 };
-use callboard_tests::grpc::{answer, client, message, reason, refusal};
+use callboard_tests::grpc::{client, message, ok_reply, reason, refusal};
 use callboard_tests::node::{Node, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::aliases::redis;
-use super::{DURABLE, LOCAL, entry, listed, publish, publish_numbers, with_components};
+use super::{DURABLE, LOCAL, entry, list_subscriptions, publish, publish_numbers, with_components};
 
 const LIST: &str = "/dapr.proto.runtime.v1.AppCallback/ListTopicSubscriptions";
 const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnTopicEvent";
@@ -131,9 +131,9 @@ async fn a_grpc_app_gets_events_and_batches_also_after_its_restart() {
                 ..to("bulk")
             },
         ];
-        answer(&ListTopicSubscriptionsResponse { subscriptions })
+        ok_reply(&ListTopicSubscriptionsResponse { subscriptions })
     });
-    app.on(ON_EVENT, async |_| answer(&TopicEventResponse::default()));
+    app.on(ON_EVENT, async |_| ok_reply(&TopicEventResponse::default()));
     app.on(ON_BULK, async |_| refusal(Code::Unimplemented, ""));
     app.on(ON_BULK_ALPHA, async |call| {
         let entries = message::<TopicEventBulkRequest>(call.body)
@@ -143,7 +143,7 @@ async fn a_grpc_app_gets_events_and_batches_also_after_its_restart() {
             entry_id: entry.entry_id,
             status: 0,
         });
-        answer(&TopicEventBulkResponse {
+        ok_reply(&TopicEventBulkResponse {
             statuses: statuses.collect(),
         })
     });
@@ -158,7 +158,7 @@ async fn a_grpc_app_gets_events_and_batches_also_after_its_restart() {
         .ready()
         .await;
     let _stream = OpenedStream::to(&node, LOCAL, "stream").await;
-    let kinds: Vec<_> = listed(&node)
+    let kinds: Vec<_> = list_subscriptions(&node)
         .await
         .iter()
         .map(|one| one["type"].clone())
@@ -169,7 +169,7 @@ async fn a_grpc_app_gets_events_and_batches_also_after_its_restart() {
     );
 
     publish(&node, DURABLE, "single?metadata.own=1", json!({"a": 1})).await;
-    let call = app.wait_answered(1, ON_EVENT, TIMEOUT).await.remove(0);
+    let call = app.wait_for_responses(1, ON_EVENT, TIMEOUT).await.remove(0);
     assert_eq!(
         (call.header("dapr-api-token"), call.header("own")),
         (Some("of-the-app"), Some("1"))
@@ -194,7 +194,7 @@ async fn a_grpc_app_gets_events_and_batches_also_after_its_restart() {
 
     publish_numbers(&node, DURABLE, "bulk", 2).await;
     let batch: TopicEventBulkRequest = message(
-        app.wait_answered(1, ON_BULK_ALPHA, TIMEOUT)
+        app.wait_for_responses(1, ON_BULK_ALPHA, TIMEOUT)
             .await
             .remove(0)
             .body,
@@ -264,7 +264,7 @@ async fn a_stream_needs_no_app_port_and_its_answers_are_obeyed() {
         .await;
     publish(&node, DURABLE, "file", json!(1)).await;
     assert_eq!(
-        listed(&node).await[0]["type"],
+        list_subscriptions(&node).await[0]["type"],
         "DECLARATIVE",
         "it is listed without an app"
     );
@@ -294,7 +294,7 @@ async fn a_stream_needs_no_app_port_and_its_answers_are_obeyed() {
     assert_eq!(reason(&refused), "DAPR_PUBSUB_NOT_FOUND");
 
     let mut stream = OpenedStream::to(&node, LOCAL, "t").await;
-    let shown = listed(&node).await.pop().expect("the stream");
+    let shown = list_subscriptions(&node).await.pop().expect("the stream");
     assert_eq!(
         (&shown["type"], &shown["rules"]),
         (&json!("STREAMING"), &json!([{"path": "/"}]))
@@ -338,7 +338,7 @@ async fn a_stream_needs_no_app_port_and_its_answers_are_obeyed() {
         Code::Unavailable
     );
     drop((stream, last));
-    assert!(node.wait_end(TIMEOUT).await.success());
+    assert!(node.wait_exit(TIMEOUT).await.success());
 }
 
 /// SDKs find their handler by the name of the component.
@@ -346,9 +346,9 @@ async fn a_stream_needs_no_app_port_and_its_answers_are_obeyed() {
 async fn an_event_through_an_alias_has_the_name_of_the_subscription() {
     let app = App::plain().await;
     app.on(LIST, async |_| {
-        answer(&ListTopicSubscriptionsResponse::default())
+        ok_reply(&ListTopicSubscriptionsResponse::default())
     });
-    app.on(ON_EVENT, async |_| answer(&TopicEventResponse::default()));
+    app.on(ON_EVENT, async |_| ok_reply(&TopicEventResponse::default()));
     let subscription = document("Subscription", "a", entry("second", "called", "/called"));
     let files = [
         redis("first", "localhost", &[]),

@@ -8,14 +8,15 @@ use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use super::{
-    DURABLE, LOCAL, entry, listed, local_component, publish, subscribing, with_components,
+    DURABLE, LOCAL, entry, list_subscriptions, local_component, publish, subscribing_app,
+    with_components,
 };
 
 /// Has the node read its files, and waits until the topic `file` has this route.
 async fn reloaded(node: &Node, route: Option<&str>) {
     node.hang_up();
     eventually(TIMEOUT, &format!("the route is {route:?}"), async || {
-        let all = listed(node).await;
+        let all = list_subscriptions(node).await;
         let found = all
             .iter()
             .find(|one| one["topic"] == "file")
@@ -28,7 +29,7 @@ async fn reloaded(node: &Node, route: Option<&str>) {
 /// daprd/hotreload/selfhosted/{pubsub,subscriptions}
 #[tokio::test]
 async fn files_that_change_touch_only_their_own_subscriptions() {
-    let app = subscribing(json!([entry(LOCAL, "own", "/held")])).await;
+    let app = subscribing_app(json!([entry(LOCAL, "own", "/held")])).await;
     let gate = Arc::new(Gate::closed());
     app.hold_at("/held", &gate);
     let node = with_components().app(&app).ready().await;
@@ -52,9 +53,9 @@ async fn files_that_change_touch_only_their_own_subscriptions() {
     reloaded(&node, None).await;
     publish(&node, LOCAL, "file", json!("removed")).await;
     gate.open();
-    app.wait_answered(2, "/held", TIMEOUT).await;
+    app.wait_for_responses(2, "/held", TIMEOUT).await;
 
-    let answers = async |status: u16| {
+    let responses = async |status: u16| {
         node.hang_up();
         let asked = async || {
             node.post("/v1.0/publish/local/other")
@@ -69,9 +70,9 @@ async fn files_that_change_touch_only_their_own_subscriptions() {
         .await;
     };
     node.remove_resource("local.yaml");
-    answers(404).await;
+    responses(404).await;
     node.write_resource("local.yaml", &local_component());
-    answers(204).await;
+    responses(204).await;
     publish(&node, LOCAL, "own", json!(2)).await;
     assert_eq!(app.wait_for(3, "/held", TIMEOUT).await[2].json()["data"], 2);
     assert_eq!(app.count("/in/"), 2);
@@ -87,7 +88,7 @@ async fn files_that_change_touch_only_their_own_subscriptions() {
 async fn a_stop_acknowledges_the_event_at_work_and_keeps_later_ones() {
     let mut orders = entry(DURABLE, "orders", "/held");
     orders["deadLetterTopic"] = json!("dead");
-    let app = subscribing(json!([orders, entry(DURABLE, "dead", "/in/dead")])).await;
+    let app = subscribing_app(json!([orders, entry(DURABLE, "dead", "/in/dead")])).await;
     let gate = Arc::new(Gate::closed());
     app.hold_at("/held", &gate);
     let mut node = with_components().app(&app).ready().await;
@@ -110,7 +111,7 @@ async fn a_stop_acknowledges_the_event_at_work_and_keeps_later_ones() {
     node.wait_log("the subscriptions take no more events", TIMEOUT)
         .await;
     gate.open();
-    assert!(node.wait_end(TIMEOUT).await.success());
+    assert!(node.wait_exit(TIMEOUT).await.success());
     assert_eq!(app.count("/held"), 1);
     node.restart_ready().await;
     // With one key, the first event would come before the second if it had not been acknowledged.
@@ -126,7 +127,7 @@ async fn a_stop_acknowledges_the_event_at_work_and_keeps_later_ones() {
 /// daprd/pubsub/grpc/appready.go
 #[tokio::test]
 async fn an_unhealthy_app_gets_its_events_when_it_is_healthy_again() {
-    let app = subscribing(json!([
+    let app = subscribing_app(json!([
         entry(DURABLE, "t", "/in/t"),
         entry(LOCAL, "t", "/in/local")
     ]))
@@ -137,7 +138,7 @@ async fn an_unhealthy_app_gets_its_events_when_it_is_healthy_again() {
         "--app-health-threshold=1",
     ];
     let node = with_components().app(&app).args(&checks).ready().await;
-    app.answers("/healthz", 500, "");
+    app.respond_with("/healthz", 500, "");
     node.wait_log("health checks fail", TIMEOUT).await;
     for pubsub in [DURABLE, LOCAL] {
         publish(&node, pubsub, "t", json!("early")).await;
@@ -145,7 +146,7 @@ async fn an_unhealthy_app_gets_its_events_when_it_is_healthy_again() {
     let probes = app.count("/healthz");
     app.wait_for(probes + 1, "/healthz", TIMEOUT).await;
     assert_eq!(app.count("/in/"), 0);
-    app.answers("/healthz", 200, "");
+    app.respond_with("/healthz", 200, "");
     assert_eq!(
         app.wait_for(1, "/in/t", TIMEOUT).await[0].json()["data"],
         "early"
@@ -161,7 +162,7 @@ async fn an_unhealthy_app_gets_its_events_when_it_is_healthy_again() {
 #[tokio::test]
 async fn a_node_serves_actors_before_its_app_names_subscriptions_and_asks_again_after_an_error() {
     let (app, gate) = (App::hosting(&["cat"]).await, Arc::new(Gate::closed()));
-    app.answers("/in/", 200, "");
+    app.respond_with("/in/", 200, "");
     let held = gate.clone();
     app.on("/dapr/subscribe", move |_| {
         let gate = held.clone();
@@ -177,7 +178,7 @@ async fn a_node_serves_actors_before_its_app_names_subscriptions_and_asks_again_
         app.wait_for(1, "/dapr/subscribe", TIMEOUT).await[0].ended,
         None
     );
-    app.answers(
+    app.respond_with(
         "/dapr/subscribe",
         200,
         &json!([entry(DURABLE, "t", "/in/t")]).to_string(),

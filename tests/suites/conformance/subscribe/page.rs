@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use callboard_tests::app::App;
-use callboard_tests::docs::{Page, root, words};
+use callboard_tests::docs::{Page, root, split_shell_words};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::wait::TIMEOUT;
@@ -34,7 +34,7 @@ fn with_resource(setup: Setup, name: &str) -> Setup {
 
 /// Sends the request of a block that is one `curl` command.
 async fn curl(node: &Node, block: &str) {
-    let words = words(&block.replace("\\\n", " "));
+    let words = split_shell_words(&block.replace("\\\n", " "));
     let value = |flag: &str| {
         words
             .iter()
@@ -112,7 +112,7 @@ async fn the_subscriber_gets_the_events_of_the_publisher_and_of_the_outbox() {
 async fn a_payment_reaches_the_actor_of_its_account() {
     let deposit = "/actors/Account/anna/method/Deposit";
     let app = App::hosting(&["Account"]).await;
-    app.answers(deposit, 200, "");
+    app.respond_with(deposit, 200, "");
     let node = with_resource(Setup::default().app(&app), "payments.yaml")
         .ready()
         .await;

@@ -11,7 +11,8 @@ use callboard_tests::wait::{Gate, TIMEOUT, eventually, stays};
 use serde_json::{Value, json};
 
 use super::{
-    DURABLE, LOCAL, entry, listed, publish, publish_numbers, subscribing, with_components,
+    DURABLE, LOCAL, entry, list_subscriptions, publish, publish_numbers, subscribing_app,
+    with_components,
 };
 
 async fn first(app: &App, path: &str) -> Call {
@@ -34,7 +35,7 @@ async fn the_winning_subscription_and_its_first_matching_rule_choose_the_route()
         rule("event.data.n == 1", "/in/rule"),
         rule("true", "/in/lost"),
     ];
-    let app = subscribing(json!([
+    let app = subscribing_app(json!([
         entry("unknown", "t", "/in/lost"),
         routed("broken", json!({"rules": [rule("event.type ==", "/in/lost")]})),
         entry(DURABLE, "v1", "in/a/b/c/d"),
@@ -119,7 +120,7 @@ async fn the_winning_subscription_and_its_first_matching_rule_choose_the_route()
         assert_eq!(call.header("pubsubname"), Some(DURABLE));
     }
     assert_eq!(app.count("/in/"), expected.len());
-    let all = listed(&node).await;
+    let all = list_subscriptions(&node).await;
     assert!(
         all.iter().any(|one| one["pubsubname"] == "unknown"),
         "{all:?}"
@@ -155,7 +156,7 @@ async fn the_winning_subscription_and_its_first_matching_rule_choose_the_route()
 /// daprd/subscriptions/programmatic, with `--disable-init-endpoints`
 #[tokio::test]
 async fn a_flag_keeps_the_node_from_asking_the_app() {
-    let app = subscribing(json!([entry(LOCAL, "asked", "/in/asked")])).await;
+    let app = subscribing_app(json!([entry(LOCAL, "asked", "/in/asked")])).await;
     let setup = with_components().resource(
         "a.yaml",
         &document("Subscription", "a", entry(LOCAL, "file", "/in/file")),
@@ -173,7 +174,7 @@ async fn a_flag_keeps_the_node_from_asking_the_app() {
         (
             app.count("/dapr/subscribe"),
             app.count("/in/asked"),
-            listed(&node).await.len()
+            list_subscriptions(&node).await.len()
         ),
         (0, 0, 1)
     );
@@ -181,13 +182,13 @@ async fn a_flag_keeps_the_node_from_asking_the_app() {
 
 #[tokio::test]
 async fn a_dropped_event_is_parked_if_its_dead_letter_topic_cannot_take_it() {
-    let app = subscribing(json!([with(
+    let app = subscribing_app(json!([with(
         entry(DURABLE, "own", "/drops"),
         "deadLetterTopic",
         json!("own")
     )]))
     .await;
-    app.answers("/drops", 200, r#"{"status":"DROP"}"#);
+    app.respond_with("/drops", 200, r#"{"status":"DROP"}"#);
     let node = with_components().app(&app).ready().await;
     node.wait_log("the deadLetterTopic own of topic own is not used", TIMEOUT)
         .await;
@@ -220,9 +221,9 @@ async fn answers_decide_between_success_retry_and_dead_letter() {
             json!({"rawPayload": "true"}),
         ));
     }
-    let app = subscribing(list.into()).await;
-    app.answers("/fails/", 503, "");
-    app.answers("/drops/", 200, r#"{"status":"DROP"}"#);
+    let app = subscribing_app(list.into()).await;
+    app.respond_with("/fails/", 503, "");
+    app.respond_with("/drops/", 200, r#"{"status":"DROP"}"#);
     let node = with_components()
         .app(&app)
         .env("APP_API_TOKEN", "of-the-app")
@@ -289,7 +290,7 @@ async fn events_arrive_alone_or_in_batches_and_only_failed_entries_come_again() 
             single,
         ]
     };
-    let app = subscribing(json!([of(DURABLE), of(LOCAL)].concat())).await;
+    let app = subscribing_app(json!([of(DURABLE), of(LOCAL)].concat())).await;
     let has_failed = AtomicBool::new(false);
     app.on("/bulk/", move |call| {
         let status = |entry: &Value| {
@@ -368,7 +369,7 @@ async fn an_event_that_has_expired_or_runs_into_the_inbound_timeout_is_a_dead_le
         list.push(entry(pubsub, "dead", &format!("/in/{pubsub}")));
         targets[pubsub] = json!({"inbound": {"timeout": "short", "retry": "once"}});
     }
-    let app = subscribing(list.into()).await;
+    let app = subscribing_app(list.into()).await;
     app.hold_at("/held/", &Arc::new(Gate::closed()));
     let once = json!({"policy": "constant", "duration": "10ms", "maxRetries": 1});
     let policies = json!({"timeouts": {"short": "500ms"}, "retries": {"once": once}});

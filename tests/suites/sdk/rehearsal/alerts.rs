@@ -18,10 +18,10 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 
 const RULES: &str = "deploy/grafana/alarms.yaml";
-const SCRAPE_EVERY: Duration = Duration::from_secs(2);
+const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
 /// The last scrape is repeated for this long. That is more than any alert waits, so what the day
 /// has left behind fires.
-const AFTERWARDS: Duration = Duration::from_secs(15 * 60);
+const PADDING_DURATION: Duration = Duration::from_secs(15 * 60);
 
 /// The value of each series at one moment.
 type Scrape = BTreeMap<String, String>;
@@ -55,9 +55,9 @@ impl MetricsRecorder {
 
     pub async fn expect_no_alert(self) {
         // The next scrape may have begun already.
-        let wanted = self.scrapes.lock().len() + 2;
+        let target_count = self.scrapes.lock().len() + 2;
         eventually(TIMEOUT, "a last scrape", async || {
-            (self.scrapes.lock().len() >= wanted).then_some(())
+            (self.scrapes.lock().len() >= target_count).then_some(())
         })
         .await;
         self.task.abort();
@@ -70,7 +70,7 @@ impl MetricsRecorder {
                 .any(|name| name.starts_with("callboard_nodes_may_fail")),
             "{series:?}"
         );
-        let repeats = (AFTERWARDS.as_secs() / SCRAPE_EVERY.as_secs()) as usize;
+        let repeats = (PADDING_DURATION.as_secs() / SCRAPE_INTERVAL.as_secs()) as usize;
         let input = series.into_iter().map(|name| {
             let padded = scrapes
                 .iter()
@@ -81,10 +81,10 @@ impl MetricsRecorder {
             json!({ "series": name, "values": values.join(" ") })
         });
 
-        let interval = format!("{}s", SCRAPE_EVERY.as_secs());
+        let interval = format!("{}s", SCRAPE_INTERVAL.as_secs());
         let end = format!(
             "{}s",
-            (SCRAPE_EVERY * scrapes.len() as u32 + AFTERWARDS).as_secs()
+            (SCRAPE_INTERVAL * scrapes.len() as u32 + PADDING_DURATION).as_secs()
         );
         let fired = format!(r#"max_over_time(ALERTS{{alertstate="firing"}}[{end}])"#);
         let test = json!({
@@ -104,18 +104,18 @@ impl MetricsRecorder {
             .arg(file.path())
             .output()
             .expect("run promtool");
-        let said = [output.stdout, output.stderr].concat();
+        let report = [output.stdout, output.stderr].concat();
         assert!(
             output.status.success(),
             "alerts would fire: {}",
-            String::from_utf8_lossy(&said)
+            String::from_utf8_lossy(&report)
         );
     }
 }
 
 async fn record(targets: Arc<Mutex<BTreeSet<SocketAddr>>>, scrapes: Arc<Mutex<Vec<Scrape>>>) {
     let rules = fs::read_to_string(root().join(RULES)).expect("read the alerts");
-    let mut ticks = tokio::time::interval(SCRAPE_EVERY);
+    let mut ticks = tokio::time::interval(SCRAPE_INTERVAL);
     loop {
         ticks.tick().await;
         let targets = targets.lock().clone();
@@ -129,7 +129,7 @@ async fn record(targets: Arc<Mutex<BTreeSet<SocketAddr>>>, scrapes: Arc<Mutex<Ve
 async fn scrape(target: SocketAddr, rules: &str) -> Scrape {
     let labels = format!(r#"job="callboard",instance="{target}""#);
     let page = request(target, "GET", "/metrics")
-        .within(SCRAPE_EVERY)
+        .timeout(SCRAPE_INTERVAL)
         .try_send()
         .await
         .ok()

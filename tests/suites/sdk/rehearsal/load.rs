@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use callboard_tests::http::{Outgoing, request};
+use callboard_tests::http::{TestRequest, request};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -21,10 +21,10 @@ const ACCOUNTS: usize = 16;
 /// Each of these has an actor of its own, which is free whenever it is called.
 const SHELVES: usize = 16;
 /// The pause of a customer between two short calls, and between two quick orders.
-const PAUSE: Duration = Duration::from_millis(400);
+const THINK_TIME: Duration = Duration::from_millis(400);
 /// The limit of a call, which is that of the SDKs, and of a workflow.
-const CALL_LIMIT: Duration = Duration::from_secs(60);
-const WORKFLOW_LIMIT: Duration = Duration::from_secs(300);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const WORKFLOW_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy)]
 pub struct WorkflowSizes {
@@ -41,23 +41,23 @@ pub struct ShopLoad {
 
 #[derive(Default)]
 struct Customers {
-    entrances: Vec<SocketAddr>,
-    stops: AtomicBool,
+    endpoints: Vec<SocketAddr>,
+    is_stopping: AtomicBool,
     /// The number of orders that have begun. Order n pays n + 1 into the account n modulo
     /// [`ACCOUNTS`].
     orders: AtomicUsize,
     slow_orders_placed: AtomicUsize,
     /// The calls of each shelf.
-    looks: Mutex<BTreeMap<usize, u64>>,
+    shelf_calls: Mutex<BTreeMap<usize, u64>>,
     workflows: AtomicUsize,
-    waits: Mutex<Vec<Duration>>,
+    latencies: Mutex<Vec<Duration>>,
     failures: Mutex<Vec<String>>,
 }
 
 impl ShopLoad {
-    pub fn start(entrances: Vec<SocketAddr>, sizes: WorkflowSizes) -> Self {
+    pub fn start(endpoints: Vec<SocketAddr>, sizes: WorkflowSizes) -> Self {
         let customers = Arc::new(Customers {
-            entrances,
+            endpoints,
             ..Customers::default()
         });
         let mut tasks = JoinSet::new();
@@ -72,11 +72,11 @@ impl ShopLoad {
             tasks.spawn(
                 customers
                     .clone()
-                    .place_orders(PAUSE * number / QUICK_CUSTOMERS, Duration::ZERO),
+                    .place_orders(THINK_TIME * number / QUICK_CUSTOMERS, Duration::ZERO),
             );
         }
         for shelf in 0..SHELVES {
-            tasks.spawn(customers.clone().look_at(shelf));
+            tasks.spawn(customers.clone().poll_shelf(shelf));
         }
         tasks.spawn(customers.clone().run_workflows("restock", sizes.steps));
         tasks.spawn(
@@ -90,23 +90,23 @@ impl ShopLoad {
     /// Waits until some more slow orders have ended.
     pub async fn advance(&self) {
         let placed = || self.customers.slow_orders_placed.load(Ordering::Relaxed);
-        let wanted = placed() + 4;
-        eventually(CALL_LIMIT, "slow orders end", async || {
-            (placed() >= wanted).then_some(())
+        let target = placed() + 4;
+        eventually(CALL_TIMEOUT, "slow orders end", async || {
+            (placed() >= target).then_some(())
         })
         .await;
     }
 
     /// How long each short call since the last time has taken.
-    pub fn take_waits(&self) -> Vec<Duration> {
-        std::mem::take(&mut *self.customers.waits.lock())
+    pub fn take_latencies(&self) -> Vec<Duration> {
+        std::mem::take(&mut *self.customers.latencies.lock())
     }
 
-    pub fn expect_no_failure(&self, when: &str) {
+    pub fn expect_no_failure(&self, phase: &str) {
         let failures = self.customers.failures.lock();
         assert!(
             failures.is_empty(),
-            "{when}: {} calls have failed: {failures:#?}",
+            "{phase}: {} calls have failed: {failures:#?}",
             failures.len()
         );
     }
@@ -114,7 +114,7 @@ impl ShopLoad {
     /// Waits for the running calls and workflows, and compares the books with what the customers
     /// have done. `auditor` is a sidecar of the app, because no other may read its actors.
     pub async fn stop_and_audit(mut self, auditor: SocketAddr) -> String {
-        self.customers.stops.store(true, Ordering::Relaxed);
+        self.customers.is_stopping.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
             ended.expect("no customer panics");
         }
@@ -125,84 +125,85 @@ impl ShopLoad {
         let orders = customers.orders.load(Ordering::Relaxed);
         let (reminders, events) = books.audit_orders(orders).await;
         books.audit_accounts(orders).await;
-        let looks = customers.looks.lock().clone();
-        for (shelf, count) in &looks {
+        let shelf_calls = customers.shelf_calls.lock().clone();
+        for (shelf, count) in &shelf_calls {
             assert_eq!(
-                books.stored("Shelf", *shelf, "total").await,
+                books.read_number("Shelf", *shelf, "total").await,
                 *count,
                 "calls of shelf {shelf}"
             );
         }
 
-        let looks: u64 = looks.values().sum();
+        let shelf_calls: u64 = shelf_calls.values().sum();
         let workflows = customers.workflows.load(Ordering::Relaxed);
         format!(
-            "{orders} orders, {looks} short calls and {workflows} workflows, each once. \
+            "{orders} orders, {shelf_calls} short calls and {workflows} workflows, each once. \
              Of what comes at least once, {reminders} reminders and {events} events came again"
         )
     }
 }
 
 impl Customers {
-    fn goes_on(&self) -> bool {
-        !self.stops.load(Ordering::Relaxed)
+    fn is_running(&self) -> bool {
+        !self.is_stopping.load(Ordering::Relaxed)
     }
 
-    fn request(&self, number: usize, method: &str, path: &str) -> Outgoing {
-        request(self.entrances[number % self.entrances.len()], method, path).within(CALL_LIMIT)
+    fn request(&self, number: usize, method: &str, path: &str) -> TestRequest {
+        request(self.endpoints[number % self.endpoints.len()], method, path).timeout(CALL_TIMEOUT)
     }
 
     /// Sends the request once, and notes a failure.
-    async fn send(&self, what: &str, request: Outgoing) {
+    async fn send(&self, label: &str, request: TestRequest) {
         match request.try_send().await {
-            Ok(answer) if (200..300).contains(&answer.status) => {}
-            Ok(answer) => {
-                self.failures
-                    .lock()
-                    .push(format!("{what}: {} {}", answer.status, answer.text()))
-            }
-            Err(error) => self.failures.lock().push(format!("{what}: {error}")),
+            Ok(response) if (200..300).contains(&response.status) => {}
+            Ok(response) => self.failures.lock().push(format!(
+                "{label}: {} {}",
+                response.status,
+                response.text()
+            )),
+            Err(error) => self.failures.lock().push(format!("{label}: {error}")),
         }
     }
 
-    async fn place_orders(self: Arc<Self>, first_after: Duration, takes: Duration) {
-        busy(first_after).await;
-        while self.goes_on() {
+    async fn place_orders(self: Arc<Self>, initial_delay: Duration, duration: Duration) {
+        busy(initial_delay).await;
+        while self.is_running() {
             let number = self.orders.fetch_add(1, Ordering::Relaxed);
-            let order = json!({ "account": (number % ACCOUNTS).to_string(), "amount": number + 1, "seconds": takes.as_secs() });
+            let order = json!({ "account": (number % ACCOUNTS).to_string(), "amount": number + 1, "seconds": duration.as_secs() });
             let path = format!("/v1.0/actors/Order/{number}/method/place");
             self.send(&path, self.request(number, "POST", &path).json(&order))
                 .await;
 
-            if takes.is_zero() {
-                busy(PAUSE).await;
+            if duration.is_zero() {
+                busy(THINK_TIME).await;
             } else {
                 self.slow_orders_placed.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
 
-    async fn look_at(self: Arc<Self>, shelf: usize) {
+    async fn poll_shelf(self: Arc<Self>, shelf: usize) {
         let path = format!("/v1.0/actors/Shelf/{shelf}/method/look");
-        busy(PAUSE * shelf as u32 / SHELVES as u32).await;
-        while self.goes_on() {
+        busy(THINK_TIME * shelf as u32 / SHELVES as u32).await;
+        while self.is_running() {
             let began = Instant::now();
             self.send(&path, self.request(shelf, "POST", &path)).await;
-            self.waits.lock().push(began.elapsed());
-            *self.looks.lock().entry(shelf).or_default() += 1;
-            busy(PAUSE).await;
+            self.latencies.lock().push(began.elapsed());
+            *self.shelf_calls.lock().entry(shelf).or_default() += 1;
+            busy(THINK_TIME).await;
         }
     }
 
     /// Runs one instance after the other. Each returns its input.
     async fn run_workflows(self: Arc<Self>, name: &'static str, size: u64) {
-        while self.goes_on() {
+        while self.is_running() {
             let number = self.workflows.fetch_add(1, Ordering::Relaxed);
             let start = format!("/v1.0/workflows/dapr/{name}/start?instanceID={name}-{number}");
             self.send(&start, self.request(number, "POST", &start).json(&size))
                 .await;
 
-            let output = tokio::time::timeout(WORKFLOW_LIMIT, self.output_of(name, number)).await;
+            let output =
+                tokio::time::timeout(WORKFLOW_TIMEOUT, self.wait_for_output(name, number)).await;
             assert_eq!(
                 output,
                 Ok(json!(size.to_string())),
@@ -212,7 +213,7 @@ impl Customers {
     }
 
     /// Waits for the end of a workflow.
-    async fn output_of(&self, name: &str, number: usize) -> Value {
+    async fn wait_for_output(&self, name: &str, number: usize) -> Value {
         let path = format!("/v1.0/workflows/dapr/{name}-{number}");
         loop {
             busy(SLOW_ORDER / 4).await;
@@ -240,8 +241,8 @@ impl Books {
         let mut repeated = (0, 0);
         for order in 0..orders {
             let runs = [
-                self.stored("Order", order, "begun").await,
-                self.stored("Order", order, "placed").await,
+                self.read_number("Order", order, "begun").await,
+                self.read_number("Order", order, "placed").await,
             ];
             assert_eq!(runs, [1, 1], "how often order {order} has begun and ended");
 
@@ -250,8 +251,8 @@ impl Books {
                 &format!("order {order} is shipped and mailed"),
                 async || {
                     let counts = (
-                        self.stored("Order", order, "shipped").await,
-                        self.stored("Order", order, "mailed").await,
+                        self.read_number("Order", order, "shipped").await,
+                        self.read_number("Order", order, "mailed").await,
                     );
                     (counts.0 > 0 && counts.1 > 0).then_some(counts)
                 },
@@ -270,13 +271,14 @@ impl Books {
                 .map(|order| order as u64 + 1)
                 .sum();
             assert_eq!(
-                self.stored("Account", account, "total").await,
+                self.read_number("Account", account, "total").await,
                 paid,
                 "account {account}"
             );
 
             let booked = async || {
-                Some(self.stored("Ledger", account, "total").await).filter(|booked| *booked >= paid)
+                Some(self.read_number("Ledger", account, "total").await)
+                    .filter(|booked| *booked >= paid)
             };
             assert_eq!(
                 eventually(TIMEOUT, "the ledger has all payments", booked).await,
@@ -287,18 +289,18 @@ impl Books {
     }
 
     /// A number in the state of an actor. 0 if it has none.
-    async fn stored(&self, kind: &str, id: usize, key: &str) -> u64 {
-        let answer = request(
+    async fn read_number(&self, kind: &str, id: usize, key: &str) -> u64 {
+        let response = request(
             self.0,
             "GET",
             &format!("/v1.0/actors/{kind}/{id}/state/{key}"),
         )
         .send()
         .await;
-        if answer.status == 204 {
+        if response.status == 204 {
             0
         } else {
-            answer.expect(200).json().as_u64().expect("a number")
+            response.expect(200).json().as_u64().expect("a number")
         }
     }
 }

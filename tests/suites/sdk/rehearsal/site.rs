@@ -18,9 +18,9 @@ use super::alerts::MetricsRecorder;
 use crate::{Kit, STARTED_WITHIN, python};
 
 /// The grace time of the chart's storage nodes, and the default of Kubernetes for an app.
-const GRACE: Duration = Duration::from_secs(30);
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// All replicas have moved within this time.
-const SETTLES_WITHIN: Duration = Duration::from_secs(180);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// What a pod runs.
 #[derive(Debug, Clone, Copy)]
@@ -38,7 +38,7 @@ struct Pod {
 pub struct ShopSite {
     storage: Vec<Node>,
     /// The sidecars of the callers. They stay.
-    entrances: Vec<Node>,
+    caller_sidecars: Vec<Node>,
     /// The oldest first.
     apps: VecDeque<Pod>,
     workers: VecDeque<Pod>,
@@ -50,7 +50,7 @@ impl ShopSite {
     pub async fn open() -> Self {
         let mut site = Self {
             storage: Vec::new(),
-            entrances: Vec::new(),
+            caller_sidecars: Vec::new(),
             apps: VecDeque::new(),
             workers: VecDeque::new(),
             metrics: MetricsRecorder::start(),
@@ -61,8 +61,8 @@ impl ShopSite {
         site.settle().await;
 
         // They have the app id of the worker, so that they can start its workflows.
-        site.entrances = join_all([(); 2].map(|()| site.sidecar("stock").ready())).await;
-        site.entrances
+        site.caller_sidecars = join_all([(); 2].map(|()| site.sidecar("stock").ready())).await;
+        site.caller_sidecars
             .iter()
             .for_each(|node| site.metrics.watch(node));
         for program in [Program::App, Program::App, Program::Worker] {
@@ -71,11 +71,11 @@ impl ShopSite {
         site
     }
 
-    pub fn entrances(&self) -> Vec<SocketAddr> {
-        self.entrances.iter().map(Node::http).collect()
+    pub fn endpoints(&self) -> Vec<SocketAddr> {
+        self.caller_sidecars.iter().map(Node::http).collect()
     }
 
-    pub fn sidecar_of_app(&self) -> SocketAddr {
+    pub fn app_sidecar(&self) -> SocketAddr {
         self.apps[0].sidecar.http()
     }
 
@@ -89,7 +89,7 @@ impl ShopSite {
         } = self.pods(program).pop_front().expect("an older pod");
 
         process.signal(Signal::TERM);
-        process.wait_end(GRACE).await;
+        process.wait_exit(GRACE_PERIOD).await;
         stop(&mut sidecar).await;
         self.metrics.forget(&sidecar);
         expect_no_exception(&process);
@@ -107,7 +107,7 @@ impl ShopSite {
         for _ in 0..nodes {
             self.add_storage_node().await;
         }
-        eventually(SETTLES_WITHIN, "the partitions split", async || {
+        eventually(SETTLE_TIMEOUT, "the partitions split", async || {
             (self.settle().await > before).then_some(())
         })
         .await;
@@ -118,20 +118,24 @@ impl ShopSite {
     pub async fn shrink(&mut self, nodes: usize) {
         for _ in 0..nodes {
             let mut node = self.storage.pop().expect("a storage node");
-            let leave = format!("/cluster/v1/leave?wait={}", SETTLES_WITHIN.as_secs());
+            let leave = format!("/cluster/v1/leave?wait={}", SETTLE_TIMEOUT.as_secs());
             node.post(&leave)
-                .within(SETTLES_WITHIN)
+                .timeout(SETTLE_TIMEOUT)
                 .send()
                 .await
                 .expect(200);
-            assert!(node.wait_end(GRACE * 2).await.success(), "{}", node.log());
+            assert!(
+                node.wait_exit(GRACE_PERIOD * 2).await.success(),
+                "{}",
+                node.log()
+            );
             self.metrics.forget(&node);
             self.settle().await;
         }
     }
 
     /// No call of a handler has failed, and no alert would fire.
-    pub async fn expect_no_trouble(self) {
+    pub async fn expect_healthy(self) {
         self.apps
             .iter()
             .for_each(|pod| expect_no_exception(&pod.process));
@@ -145,7 +149,7 @@ impl ShopSite {
         }
     }
 
-    fn joining(&self, setup: Setup) -> Setup {
+    fn with_join_peers(&self, setup: Setup) -> Setup {
         let peers: Vec<_> = self
             .storage
             .iter()
@@ -160,16 +164,19 @@ impl ShopSite {
     }
 
     fn sidecar(&self, app_id: &str) -> Setup {
-        self.joining(Setup::new(app_id).splitting().arg("--role=gateway"))
+        self.with_join_peers(Setup::new(app_id).splitting().arg("--role=gateway"))
     }
 
     async fn add_storage_node(&mut self) {
         let name = format!("--node-name=storage-{}", self.storage.len());
-        let grace = format!("--dapr-graceful-shutdown-seconds={}", GRACE.as_secs());
+        let grace = format!(
+            "--dapr-graceful-shutdown-seconds={}",
+            GRACE_PERIOD.as_secs()
+        );
         let setup = Setup::new("callboard")
             .splitting()
             .args(&["--role=storage", &name, &grace]);
-        let node = self.joining(setup).ready().await;
+        let node = self.with_join_peers(setup).ready().await;
         self.metrics.watch(&node);
         self.storage.push(node);
     }
@@ -208,7 +215,7 @@ impl ShopSite {
 
     /// Waits until nothing moves or splits, and a node may fail. Returns the number of partitions.
     async fn settle(&self) -> u64 {
-        eventually(SETTLES_WITHIN, "the cluster settles", async || {
+        eventually(SETTLE_TIMEOUT, "the cluster settles", async || {
             // A survey asks every node, so it must not be a load of its own.
             tokio::time::sleep(Duration::from_millis(250)).await;
             let status = self.storage[0]
@@ -217,12 +224,12 @@ impl ShopSite {
                 .await
                 .expect(200)
                 .json();
-            let is_whole =
+            let is_healthy =
                 status["nodes"]["storage"] == self.storage.len() && status["mayFail"].as_u64()? > 0;
-            let is_at_rest = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
+            let is_stable = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
             status["partitions"]["total"]
                 .as_u64()
-                .filter(|_| is_whole && is_at_rest)
+                .filter(|_| is_healthy && is_stable)
         })
         .await
     }
@@ -246,5 +253,9 @@ fn expect_no_exception(process: &Process) {
 
 async fn stop(node: &mut Node) {
     node.terminate();
-    assert!(node.wait_end(GRACE * 2).await.success(), "{}", node.log());
+    assert!(
+        node.wait_exit(GRACE_PERIOD * 2).await.success(),
+        "{}",
+        node.log()
+    );
 }

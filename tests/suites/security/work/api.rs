@@ -49,7 +49,7 @@ fn rule_rows() -> [(&'static str, String, String); 5] {
 
 /// An app with the subscriptions of [`rule_rows`], and with some that are hard to compile.
 pub async fn subscribing_app() -> App {
-    let hard = [
+    let expensive_rules = [
         format!("{}1", "1+".repeat(2_000)),
         format!("event{}", ".a".repeat(2_000)),
         nested("[", "", "]", 2_000),
@@ -58,10 +58,10 @@ pub async fn subscribing_app() -> App {
     let rules = rule_rows()
         .map(|(topic, rule, _)| (topic, rule))
         .into_iter()
-        .chain(hard.map(|rule| ("refused", rule)));
+        .chain(expensive_rules.map(|rule| ("refused", rule)));
     let entry = |(topic, rule)| json!({"pubsubname": "pubsub", "topic": topic, "routes": {"rules": [{"match": rule, "path": "/"}]}});
     let app = App::hosting(&["Cart"]).await;
-    app.answers(
+    app.respond_with(
         "/dapr/subscribe",
         200,
         &rules.map(entry).collect::<Value>().to_string(),
@@ -77,7 +77,7 @@ fn object(members: usize) -> String {
     format!(
         "{{{}\"\":\"\"}}",
         (0..members)
-            .map(|at| format!(r#""{at}":"","#))
+            .map(|index| format!(r#""{index}":"","#))
             .collect::<String>()
     )
 }
@@ -86,7 +86,7 @@ fn object(members: usize) -> String {
 fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
     let numbers = list("0", 1_500_000);
     let empty = json("empty items", list("{}", 1_000_000));
-    let saving = |name, member: &str, text: &str| {
+    let save_body = |name, member: &str, text: &str| {
         json(name, format!(r#"[{{"key":"large","{member}":{text}}}]"#))
     };
     let deletes = list(r#"{"operation":"delete","request":{"key":"a"}}"#, 10_000);
@@ -94,21 +94,21 @@ fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
         "copied metadata",
         format!(r#"{{"operations":{deletes},"metadata":{}}}"#, object(2_000)),
     );
-    let due = |name, data: &str| json(name, format!(r#"{{"dueTime":"1h","data":{data}}}"#));
+    let job_body = |name, data: &str| json(name, format!(r#"{{"dueTime":"1h","data":{data}}}"#));
     let members = json(
         "many members",
         format!(r#"{{{}"":0}}"#, r#""":0,"#.repeat(700_000)),
     );
     vec![
-        (STATE, saving("wide value", "value", &numbers), 204),
+        (STATE, save_body("wide value", "value", &numbers), 204),
         (
             STATE,
-            saving("deep value", "value", &nested("[", "", "]", 100_000)),
+            save_body("deep value", "value", &nested("[", "", "]", 100_000)),
             204,
         ),
         (
             STATE,
-            saving(
+            save_body(
                 "tree in metadata",
                 "metadata",
                 &format!(r#"{{"data":{numbers}}}"#),
@@ -135,10 +135,10 @@ fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
         ("/v1.0/bindings/any", members, 413),
         (
             "/v1.0-alpha1/jobs/honest",
-            due("honest", &list("0", 30_000)),
+            job_body("honest", &list("0", 30_000)),
             204,
         ),
-        ("/v1.0-alpha1/jobs/wide", due("wide", &numbers), 413),
+        ("/v1.0-alpha1/jobs/wide", job_body("wide", &numbers), 413),
         ("/v1.0/publish/bulk/pubsub/any", empty.clone(), 413),
         (
             "/v1.0/publish/pubsub/any",
@@ -152,7 +152,12 @@ fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
 /// Each contract is stored. The node reads what it can of it.
 fn contract_rows() -> [(&'static str, String); 4] {
     let laughs: String = (1..10)
-        .map(|at| format!("a{at}: &a{at} {}\n", list(&format!("*a{}", at - 1), 10)))
+        .map(|index| {
+            format!(
+                "a{index}: &a{index} {}\n",
+                list(&format!("*a{}", index - 1), 10)
+            )
+        })
         .collect();
     [
         ("aliases", format!("a0: &a0 1\n{laughs}")),
@@ -166,7 +171,7 @@ fn contract_rows() -> [(&'static str, String); 4] {
 fn shared_references(title: &str) -> String {
     let shared = json!({"get": {"parameters": vec![json!({"$ref": "#/circle"}); 250]}});
     let paths: Value = (0..60)
-        .map(|at| (format!("/{at}"), json!({"$ref": "#/shared"})))
+        .map(|index| (format!("/{index}"), json!({"$ref": "#/shared"})))
         .collect();
     json!({"swagger": "2.0", "title": title, "circle": {"$ref": "#/circle"}, "shared": shared, "paths": paths})
         .to_string()
@@ -175,32 +180,32 @@ fn shared_references(title: &str) -> String {
 /// Sends all rows to the node of [`subscribing_app`].
 pub async fn attack(node: &Node) {
     for (path, body, status) in json_rows() {
-        let answer = body.to(node.post(path)).send().await;
+        let response = body.to(node.post(path)).send().await;
         assert_eq!(
-            answer.status,
+            response.status,
             status,
             "{path}, {}: {:.200}",
             body.name,
-            answer.text()
+            response.text()
         );
     }
     let empty = SaveStateRequest {
         store_name: "statestore".into(),
         states: vec![StateItem::default(); 500_000],
     };
-    let refused = grpc::client(node)
+    let refusal = grpc::client(node)
         .await
         .save_state(empty)
         .await
         .expect_err("too many fields");
-    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
     // Each of these fits into the memory, but not all together.
     let large = json(
         "large metadata",
         format!(r#"[{{"key":"a","metadata":{}}}]"#, object(250_000)),
     );
-    for answer in join_all((0..12).map(|_| large.to(node.post(STATE)).send())).await {
-        assert!([204, 503].contains(&answer.status), "{}", answer.text());
+    for response in join_all((0..12).map(|_| large.to(node.post(STATE)).send())).await {
+        assert!([204, 503].contains(&response.status), "{}", response.text());
     }
     attack_rules(node).await;
     attack_registry(node).await;
@@ -242,17 +247,17 @@ async fn attack_registry(node: &Node) {
             .map(|(id, text)| json!({"schemaId": id, "summary": id, "schema": text}));
         let body = json!({"schemas": schemas.collect::<Value>()});
         // The registry waits only some seconds for its leader, and other tests may take the
-        // processors.
+        // CPUs.
         eventually(
             WORK_TIMEOUT,
             "the registry reads the contracts",
             async || {
-                let answer = node
+                let response = node
                     .post(&format!("{SERVICES}/stock/schemas"))
                     .json(&body)
                     .send()
                     .await;
-                (answer.status < 500).then_some(answer)
+                (response.status < 500).then_some(response)
             },
         )
         .await
@@ -261,14 +266,14 @@ async fn attack_registry(node: &Node) {
         upload(&[(name.to_owned(), text)]).await.expect(200);
     }
     let many: Vec<_> = (0..90)
-        .map(|at| (format!("s{at}"), shared_references(&at.to_string())))
+        .map(|index| (format!("s{index}"), shared_references(&index.to_string())))
         .collect();
     upload(&many).await.expect(413);
 
     // Each policy grows to nearly 2 MB.
     let policy = format!("a: &x {}\nb: {}", "x".repeat(20_000), list("*x", 90));
-    for at in 0..80 {
-        let value = json!({"key": format!("servicecomb.retry.p{at}"), "value": policy});
+    for index in 0..80 {
+        let value = json!({"key": format!("servicecomb.retry.p{index}"), "value": policy});
         node.post("/v1/default/kie/kv")
             .json(&value)
             .send()
@@ -279,13 +284,13 @@ async fn attack_registry(node: &Node) {
         WORK_TIMEOUT,
         "the list of policies is refused",
         async || {
-            let answer = node
+            let response = node
                 .get("/v1/default/gov/retry")
-                .within(WORK_TIMEOUT)
+                .timeout(WORK_TIMEOUT)
                 .send()
                 .await;
-            assert_ne!(answer.status, 200);
-            (answer.status == 413).then_some(())
+            assert_ne!(response.status, 200);
+            (response.status == 413).then_some(())
         },
     )
     .await;

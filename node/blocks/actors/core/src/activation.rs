@@ -123,7 +123,7 @@ impl ActivationLife {
     }
 
     /// Marks it to end: after its running turn, or at once if none runs.
-    pub(crate) fn end_for(&mut self, reason: EndReason) {
+    pub(crate) fn mark_ending(&mut self, reason: EndReason) {
         match self.ending {
             None => self.ending = Some(reason),
             Some(first) if reason.is_fenced() && !first.is_fenced() => self.ending = Some(reason),
@@ -163,14 +163,14 @@ mod tests {
     #[test]
     fn the_first_reason_to_end_stays_unless_a_later_one_fences() {
         let mut life = ActivationLife::begin(Activation(1), Instant(0));
-        life.end_for(EndReason::Withdrawn);
-        life.end_for(EndReason::WriteUnknown);
+        life.mark_ending(EndReason::Withdrawn);
+        life.mark_ending(EndReason::WriteUnknown);
         assert_eq!(life.ending, Some(EndReason::Withdrawn));
         assert!(!life.is_fenced());
-        life.end_for(EndReason::WriteFenced);
+        life.mark_ending(EndReason::WriteFenced);
         assert_eq!(life.ending, Some(EndReason::WriteFenced));
         assert!(life.is_fenced());
-        life.end_for(EndReason::Superseded);
+        life.mark_ending(EndReason::Superseded);
         assert_eq!(life.ending, Some(EndReason::WriteFenced));
     }
 }

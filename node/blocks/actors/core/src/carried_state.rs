@@ -37,7 +37,7 @@ const TURNS_AFTER_UNFIT: u8 = 64;
 pub struct CarriedValue {
     /// As the app gave it.
     pub value: Bytes,
-    /// Only for the answer: the rows end before it.
+    /// Only for the response: the rows end before it.
     pub expires_at: Option<Timestamp>,
     /// The ETag. 0 while an output gate holds the value.
     pub revision: u64,
@@ -55,7 +55,7 @@ pub struct CarriedState {
 impl CarriedState {
     /// Whether the rows may travel: they are small, and no value expires until `horizon`. No clock
     /// that decides about expiry may reach `horizon` before the rows end.
-    pub fn is_fit(&self, horizon: Timestamp) -> bool {
+    pub fn can_carry(&self, horizon: Timestamp) -> bool {
         let bytes: usize = self
             .rows
             .iter()
@@ -77,34 +77,34 @@ impl CarriedState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CarryPlan {
     /// How many more turns get the rows, unless one reads.
-    wanted: u8,
+    turns_to_carry: u8,
     /// How many more turns get no rows, whatever they do.
-    paused: u8,
+    turns_to_skip: u8,
 }
 
 impl CarryPlan {
     /// The plan of an activation that has had no turn.
     pub const FIRST: Self = Self {
-        wanted: 1,
-        paused: 0,
+        turns_to_carry: 1,
+        turns_to_skip: 0,
     };
 
     /// A turn begins. Returns whether the owner reads the rows for it.
     pub const fn begin_turn(&mut self) -> bool {
-        let carries = self.wanted > 0 && self.paused == 0;
-        self.wanted = self.wanted.saturating_sub(1);
-        self.paused = self.paused.saturating_sub(1);
+        let carries = self.turns_to_carry > 0 && self.turns_to_skip == 0;
+        self.turns_to_carry = self.turns_to_carry.saturating_sub(1);
+        self.turns_to_skip = self.turns_to_skip.saturating_sub(1);
         carries
     }
 
     /// The app has read the state in a turn, with or without the rows.
-    pub const fn note_read(&mut self) {
-        self.wanted = TURNS_AFTER_READ;
+    pub const fn record_read(&mut self) {
+        self.turns_to_carry = TURNS_AFTER_READ;
     }
 
     /// The rows could not travel.
-    pub const fn note_unfit(&mut self) {
-        self.paused = TURNS_AFTER_UNFIT;
+    pub const fn record_unfit(&mut self) {
+        self.turns_to_skip = TURNS_AFTER_UNFIT;
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
             (2, MAX_CARRIED_BYTES / 2 - 1, false),
         ] {
             assert_eq!(
-                state(keys, bytes, None).is_fit(HORIZON),
+                state(keys, bytes, None).can_carry(HORIZON),
                 is_fit,
                 "{keys} keys of {bytes} bytes"
             );
@@ -150,7 +150,7 @@ mod tests {
     fn rows_do_not_travel_if_a_value_may_expire_before_they_end() {
         for (seconds, is_fit) in [(99, false), (100, false), (101, true)] {
             assert_eq!(
-                state(1, 1, Some(Timestamp::from_secs(seconds))).is_fit(HORIZON),
+                state(1, 1, Some(Timestamp::from_secs(seconds))).can_carry(HORIZON),
                 is_fit,
                 "{seconds}"
             );
@@ -165,11 +165,11 @@ mod tests {
             if plan.begin_turn() {
                 turns.push(turn);
                 if !is_fit(turn) {
-                    plan.note_unfit();
+                    plan.record_unfit();
                 }
             }
             if reads(turn) {
-                plan.note_read();
+                plan.record_read();
             }
         }
         turns

@@ -32,16 +32,16 @@ use serde::{Deserialize, Serialize};
 /// The node guesses only about calls that are at least this old.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(3);
 /// How many turns, and how many waiting calls, take part in the guessing.
-const GUESSED: usize = 512;
+const MAX_GUESSED_CALLS: usize = 512;
 /// How far the wall clocks of two owners may differ without spoiling a guess, in microseconds.
-const CLOCK_SLACK: i64 = 50_000;
+const CLOCK_SLACK_MICROS: i64 = 50_000;
 /// How many edges one search for cycles follows. Cycles beyond that are found when the earlier ones
 /// are gone.
-const STEPS: usize = 2_000_000;
+const MAX_SEARCH_STEPS: usize = 2_000_000;
 /// How many calls the text of a cycle names.
-const NAMED_CALLS: usize = 12;
+const MAX_DISPLAYED_CALLS: usize = 12;
 /// How many characters of a type, an id or a method a text shows.
-const NAME_LENGTH: usize = 80;
+const MAX_NAME_CHARS: usize = 80;
 
 /// Names one call at one owner. The order is that of arrival.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -135,7 +135,7 @@ impl fmt::Display for LiveCall {
         write!(
             f,
             "{actor_type:.most$}/{actor_id:.most$}.{method:.most$}",
-            most = NAME_LENGTH
+            most = MAX_NAME_CHARS
         )
     }
 }
@@ -155,20 +155,26 @@ pub struct WaitCycle {
 
 impl WaitCycle {
     /// How long until the victim may fail; zero if it may now. `None`: never. A cycle must have
-    /// lasted for `after`, because a turn may have sent its call without waiting for it. `survey`
-    /// is how long the owners took to report.
-    pub fn breaks_in(&self, after: Duration, survey: Duration) -> Option<Duration> {
-        let breaks = self.is_certain && !after.is_zero();
-        breaks.then(|| after.saturating_add(survey).saturating_sub(self.age))
+    /// lasted for `min_age`, because a turn may have sent its call without waiting for it.
+    /// `survey_time` is how long the owners took to report.
+    pub fn breaks_in(&self, min_age: Duration, survey_time: Duration) -> Option<Duration> {
+        let breaks = self.is_certain && !min_age.is_zero();
+        breaks.then(|| min_age.saturating_add(survey_time).saturating_sub(self.age))
     }
 
     /// `Account/a.transfer -> Account/b.deposit -> Account/a.balance`. `calls` is the list in which
     /// it was found.
-    pub fn text(&self, calls: &[LiveCall]) -> String {
+    pub fn describe(&self, calls: &[LiveCall]) -> String {
         let name = |member: &usize| calls[*member].to_string();
-        let mut names: Vec<String> = self.members.iter().take(NAMED_CALLS).map(name).collect();
-        if self.members.len() > NAMED_CALLS {
-            names[NAMED_CALLS - 1] = format!("({} more)", self.members.len() - NAMED_CALLS);
+        let mut names: Vec<String> = self
+            .members
+            .iter()
+            .take(MAX_DISPLAYED_CALLS)
+            .map(name)
+            .collect();
+        if self.members.len() > MAX_DISPLAYED_CALLS {
+            names[MAX_DISPLAYED_CALLS - 1] =
+                format!("({} more)", self.members.len() - MAX_DISPLAYED_CALLS);
             names.push(name(&self.victim));
         }
         names.join(" -> ")
@@ -176,10 +182,10 @@ impl WaitCycle {
 }
 
 /// The cycles among these calls: first the certain ones, then the suspected ones.
-pub fn cycles(calls: &[LiveCall]) -> Vec<WaitCycle> {
+pub fn find_cycles(calls: &[LiveCall]) -> Vec<WaitCycle> {
     let mut graph = WaitGraph::new(calls);
-    let mut found = graph.close_cycles(&BTreeSet::new());
-    let explained: BTreeSet<usize> = found
+    let mut cycles = graph.close_cycles(&BTreeSet::new());
+    let explained: BTreeSet<usize> = cycles
         .iter()
         .flat_map(|cycle| cycle.members.iter().copied())
         .collect();
@@ -188,11 +194,11 @@ pub fn cycles(calls: &[LiveCall]) -> Vec<WaitCycle> {
         .close_cycles(&explained)
         .into_iter()
         .filter(|cycle| cycle.age >= SUSPECT_AFTER);
-    found.extend(suspected.map(|cycle| WaitCycle {
+    cycles.extend(suspected.map(|cycle| WaitCycle {
         is_certain: false,
         ..cycle
     }));
-    found
+    cycles
 }
 
 /// Which call waits for which. All numbers are positions in `calls`.
@@ -214,13 +220,13 @@ impl<'a> WaitGraph<'a> {
         let mut roots = BTreeMap::<&str, Vec<usize>>::new();
         // If a caller inside a chain has left, the first turn may not wait for the calls behind it.
         let mut broken_chains = BTreeSet::<&str>::new();
-        for (at, turn) in calls.iter().enumerate().filter(|(_, call)| !call.waits) {
-            holders.entry(turn.mailbox()).or_default().push(at);
+        for (index, turn) in calls.iter().enumerate().filter(|(_, call)| !call.waits) {
+            holders.entry(turn.mailbox()).or_default().push(index);
             if let Some(mark) = turn.mark {
-                marks.entry(mark).or_default().push(at);
+                marks.entry(mark).or_default().push(index);
             }
             match turn.chain.as_deref() {
-                Some(chain) if turn.begins_chain => roots.entry(chain).or_default().push(at),
+                Some(chain) if turn.begins_chain => roots.entry(chain).or_default().push(index),
                 Some(chain) if turn.is_abandoned => broken_chains.extend([chain]),
                 Some(_) | None => {}
             }
@@ -232,17 +238,17 @@ impl<'a> WaitGraph<'a> {
             is_awaited: vec![false; count],
             sender: vec![None; count],
         };
-        for (at, call) in calls.iter().enumerate() {
+        for (index, call) in calls.iter().enumerate() {
             if call.waits {
-                graph.awaited[at] = holders.get(&call.mailbox()).cloned().unwrap_or_default();
+                graph.awaited[index] = holders.get(&call.mailbox()).cloned().unwrap_or_default();
             }
-            graph.sender[at] = call.cause.and_then(|cause| only(marks.get(&cause)?));
+            graph.sender[index] = call.cause.and_then(|cause| single_turn(marks.get(&cause)?));
             let chain = call
                 .chain
                 .as_deref()
                 .filter(|chain| !call.begins_chain && !broken_chains.contains(chain));
-            if let Some(turn) = graph.sender[at].or_else(|| only(roots.get(chain?)?)) {
-                graph.add_cause(turn, at);
+            if let Some(turn) = graph.sender[index].or_else(|| single_turn(roots.get(chain?)?)) {
+                graph.add_cause(turn, index);
             }
         }
         graph
@@ -260,30 +266,33 @@ impl<'a> WaitGraph<'a> {
     /// part.
     fn guess_causes(&mut self, explained: &BTreeSet<usize>) {
         let calls = self.calls;
-        let is_old = |at: &usize| calls[*at].age() >= SUSPECT_AFTER && !explained.contains(at);
+        let is_old =
+            |index: &usize| calls[*index].age() >= SUSPECT_AFTER && !explained.contains(index);
         let mut old: Vec<usize> = (0..calls.len()).filter(is_old).collect();
-        old.sort_by_key(|at| calls[*at].id);
+        old.sort_by_key(|index| calls[*index].id);
         let (mut waiting, mut turns): (Vec<usize>, Vec<usize>) =
-            old.into_iter().partition(|at| calls[*at].waits);
+            old.into_iter().partition(|index| calls[*index].waits);
         let mut mailboxes = BTreeSet::new();
-        waiting.retain(|at| calls[*at].caller.is_some() && mailboxes.insert(calls[*at].mailbox()));
-        waiting.truncate(GUESSED);
-        turns.truncate(GUESSED);
+        waiting.retain(|index| {
+            calls[*index].caller.is_some() && mailboxes.insert(calls[*index].mailbox())
+        });
+        waiting.truncate(MAX_GUESSED_CALLS);
+        turns.truncate(MAX_GUESSED_CALLS);
         let mut senders: BTreeSet<usize> = self.sender.iter().flatten().copied().collect();
-        for at in waiting.into_iter().chain(turns.iter().rev().copied()) {
-            if self.sender[at].is_some() {
+        for index in waiting.into_iter().chain(turns.iter().rev().copied()) {
+            if self.sender[index].is_some() {
                 continue;
             }
-            let free = turns
+            let candidates = turns
                 .iter()
-                .filter(|turn| **turn != at && !senders.contains(*turn));
-            let likeliest = free
-                .filter_map(|turn| Some((likelihood(&calls[*turn], &calls[at])?, *turn)))
+                .filter(|turn| **turn != index && !senders.contains(*turn));
+            let likeliest = candidates
+                .filter_map(|turn| Some((likelihood(&calls[*turn], &calls[index])?, *turn)))
                 .max();
             if let Some((_, turn)) = likeliest {
                 senders.insert(turn);
-                self.sender[at] = Some(turn);
-                self.add_cause(turn, at);
+                self.sender[index] = Some(turn);
+                self.add_cause(turn, index);
             }
         }
     }
@@ -292,21 +301,22 @@ impl<'a> WaitGraph<'a> {
     /// `ignored` out.
     fn close_cycles(&self, ignored: &BTreeSet<usize>) -> Vec<WaitCycle> {
         let calls = self.calls;
-        let may_close =
-            |at: &usize| calls[*at].waits && self.is_awaited[*at] && !ignored.contains(at);
+        let may_close = |index: &usize| {
+            calls[*index].waits && self.is_awaited[*index] && !ignored.contains(index)
+        };
         let mut waiting: Vec<usize> = (0..calls.len()).filter(may_close).collect();
-        waiting.sort_by_key(|at| calls[*at].id);
+        waiting.sort_by_key(|index| calls[*index].id);
         let mut is_added: Vec<bool> = calls.iter().map(|call| !call.waits).collect();
-        let (mut found, mut steps) = (Vec::new(), STEPS);
+        let (mut cycles, mut steps) = (Vec::new(), MAX_SEARCH_STEPS);
         for victim in waiting {
-            match self.way_back(victim, &is_added, &mut steps) {
+            match self.shortest_cycle(victim, &is_added, &mut steps) {
                 Some(members) => {
                     let age = members
                         .iter()
-                        .map(|at| calls[*at].age())
+                        .map(|index| calls[*index].age())
                         .min()
                         .unwrap_or_default();
-                    found.push(WaitCycle {
+                    cycles.push(WaitCycle {
                         is_certain: true,
                         members,
                         victim,
@@ -316,27 +326,34 @@ impl<'a> WaitGraph<'a> {
                 None => is_added[victim] = true,
             }
         }
-        found
+        cycles
     }
 
     /// The shortest way from a call back to itself. It ends with that call.
-    fn way_back(&self, call: usize, is_added: &[bool], steps: &mut usize) -> Option<Vec<usize>> {
+    fn shortest_cycle(
+        &self,
+        call: usize,
+        is_added: &[bool],
+        steps: &mut usize,
+    ) -> Option<Vec<usize>> {
         let mut reached_from: BTreeMap<usize, usize> = BTreeMap::new();
         let mut queue = VecDeque::from([call]);
-        while let Some(at) = queue.pop_front() {
-            for &next in &self.awaited[at] {
+        while let Some(index) = queue.pop_front() {
+            for &next in &self.awaited[index] {
                 *steps = steps.checked_sub(1)?;
                 if next == call {
-                    let back = std::iter::successors(Some(at), |at| reached_from.get(at).copied());
-                    let mut way: Vec<usize> = back.collect();
-                    way.reverse();
-                    way.rotate_left(1);
-                    return Some(way);
+                    let back = std::iter::successors(Some(index), |index| {
+                        reached_from.get(index).copied()
+                    });
+                    let mut path: Vec<usize> = back.collect();
+                    path.reverse();
+                    path.rotate_left(1);
+                    return Some(path);
                 }
                 if is_added[next]
                     && let Entry::Vacant(entry) = reached_from.entry(next)
                 {
-                    entry.insert(at);
+                    entry.insert(index);
                     queue.push_back(next);
                 }
             }
@@ -346,7 +363,7 @@ impl<'a> WaitGraph<'a> {
 }
 
 /// A context that two turns have is no proof.
-fn only(turns: &[usize]) -> Option<usize> {
+fn single_turn(turns: &[usize]) -> Option<usize> {
     if let [turn] = turns {
         Some(*turn)
     } else {
@@ -370,9 +387,13 @@ fn likelihood(turn: &LiveCall, call: &LiveCall) -> Option<(bool, bool, i64)> {
     };
     let is_other_actor = turn.mailbox() != call.mailbox();
     let is_in_calling_app = turn.host_app.as_ref().is_none_or(|app| app == caller);
-    let may_have = is_related || (chain.is_none() && is_other_actor && is_in_calling_app);
-    let ran = turn.since <= call.id.arrived.saturating_add(CLOCK_SLACK);
-    (may_have && ran && !are_siblings).then_some((is_related, is_other_actor, turn.since))
+    let may_have_sent = is_related || (chain.is_none() && is_other_actor && is_in_calling_app);
+    let was_running = turn.since <= call.id.arrived.saturating_add(CLOCK_SLACK_MICROS);
+    (may_have_sent && was_running && !are_siblings).then_some((
+        is_related,
+        is_other_actor,
+        turn.since,
+    ))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ const MILLION: u32 = 1_000_000;
 
 /// How long to wait, on a clock that may be fast by `drift_ppm` parts per million, to be sure that
 /// the span is over on the other machine.
-pub fn longer_by_drift(span: Duration, drift_ppm: u32) -> Duration {
+pub fn add_drift_margin(span: Duration, drift_ppm: u32) -> Duration {
     let nanos = span
         .as_nanos()
         .saturating_mul(u128::from(drift_ppm))
@@ -21,17 +21,17 @@ mod tests {
     #[test]
     fn a_span_grows_by_the_drift_rounded_up_and_saturates() {
         assert_eq!(
-            longer_by_drift(Duration::from_secs(1), 1_000),
+            add_drift_margin(Duration::from_secs(1), 1_000),
             Duration::from_millis(1_001)
         );
         assert_eq!(
-            longer_by_drift(Duration::from_nanos(1), 1),
+            add_drift_margin(Duration::from_nanos(1), 1),
             Duration::from_nanos(2)
         );
         assert_eq!(
-            longer_by_drift(Duration::from_secs(1), 0),
+            add_drift_margin(Duration::from_secs(1), 0),
             Duration::from_secs(1)
         );
-        assert_eq!(longer_by_drift(Duration::MAX, u32::MAX), Duration::MAX);
+        assert_eq!(add_drift_margin(Duration::MAX, u32::MAX), Duration::MAX);
     }
 }

@@ -15,7 +15,7 @@
 //! remove its latest reminders, it ignores all rows and asks for another scan.
 //!
 //! *One occurrence at a time.* A firing that was taken is *pending* until its outcome is known,
-//! also while it waits for another attempt. Until [`DueTable::resolved`] the next occurrence of the
+//! also while it waits for another attempt. Until [`DueTable::resolve`] the next occurrence of the
 //! reminder is held back.
 //!
 //! *A few firings per actor.* An actor runs one turn at a time, so it gets only a few firings at a
@@ -37,7 +37,7 @@
 //!
 //! Effects arrive late, so the table may hand out a firing whose reminder was deleted or changed a
 //! moment ago. The shell reads the row right before it dispatches. If the row is absent or has
-//! another version, the shell calls [`DueTable::resolved`] and forgets the firing.
+//! another version, the shell calls [`DueTable::resolve`] and forgets the firing.
 //!
 //! *Invariants.* No firing is handed out before it is due. No reminder of the index is forgotten.
 //! At most one firing per reminder is pending. Memory: at most 2 x `window` reminders queued or set
@@ -88,16 +88,16 @@ struct PendingFiring {
     /// When its next attempt may be taken; `None` while one is under way.
     waits_until: Option<Timestamp>,
     /// No effect has replaced or removed the reminder since the firing was taken.
-    current: bool,
+    is_current: bool,
     /// The next firing of the reminder, held back until this one is resolved.
     successor: Option<DueEntry>,
-    /// The value of [`DueTable::hosts`] when the latest attempt was taken.
-    hosts: u64,
+    /// The value of [`DueTable::hosts_version`] when the latest attempt was taken.
+    hosts_version: u64,
 }
 
 /// What happened to a reminder while a scan ran.
 #[derive(Debug)]
-struct ScanNote {
+struct ChangeDuringScan {
     /// Rows at or below this version are out of date, or known already.
     floor: ReminderVersion,
     /// The last form in which it was put, unless the reminder was removed.
@@ -107,8 +107,8 @@ struct ScanNote {
 #[derive(Debug)]
 struct RunningScan {
     after: Option<DueKey>,
-    void: bool,
-    notes: BTreeMap<ReminderId, ScanNote>,
+    is_invalidated: bool,
+    changes: BTreeMap<ReminderId, ChangeDuringScan>,
 }
 
 /// The reminders of one partition that are due next.
@@ -126,7 +126,7 @@ pub struct DueTable {
     parked: BTreeSet<(Arc<str>, Arc<str>)>,
     slow: SlowTypes,
     /// Counts the reported changes of hosts, and of what the shell holds.
-    hosts: u64,
+    hosts_version: u64,
     scan: Option<RunningScan>,
     rescan: RescanPace,
 }
@@ -134,12 +134,12 @@ pub struct DueTable {
 impl DueTable {
     /// An empty table that has scanned nothing. Panics if a limit that must be at least 1 is 0.
     pub fn new(limits: DueLimits) -> Self {
-        let room = limits
+        let smallest_limit = limits
             .window
             .min(limits.pending)
             .min(limits.running_per_actor)
             .min(limits.pending_per_actor);
-        assert!(room > 0, "a table without room never fires");
+        assert!(smallest_limit > 0, "a table without room never fires");
         Self {
             limits,
             cursor: ScanCursor::Start,
@@ -148,7 +148,7 @@ impl DueTable {
             waiting: BTreeSet::new(),
             parked: BTreeSet::new(),
             slow: SlowTypes::default(),
-            hosts: 0,
+            hosts_version: 0,
             scan: None,
             rescan: RescanPace::default(),
         }
@@ -157,15 +157,15 @@ impl DueTable {
     /// An effect: the reminder exists in this form. A form older than the known one changes
     /// nothing.
     pub fn put(&mut self, entry: DueEntry) {
-        self.note(&entry.key.id, entry.version(), Some(&entry));
-        self.take_in(entry);
+        self.record_change(&entry.key.id, entry.version(), Some(&entry));
+        self.upsert(entry);
         self.evict();
     }
 
     /// An effect: the reminder of this version is gone.
     pub fn remove(&mut self, id: &ReminderId, reminder_version: u64) {
         let up_to = (reminder_version, u64::MAX);
-        self.note(id, up_to, None);
+        self.record_change(id, up_to, None);
         if self.queue.version(id).is_some_and(|known| known <= up_to) {
             self.queue.remove(id);
         }
@@ -180,7 +180,7 @@ impl DueTable {
             pending.successor = None;
         }
         if pending.firing.version() <= up_to {
-            pending.current = false;
+            pending.is_current = false;
             if pending.waits_until.is_some() {
                 self.release(id);
             }
@@ -188,9 +188,9 @@ impl DueTable {
     }
 
     /// Takes up to `max` firings that are due, earliest first. Each is pending until
-    /// [`resolved`](Self::resolved).
+    /// [`resolved`](Self::resolve).
     pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<ReminderFiring> {
-        self.return_slow(now);
+        self.readmit_slow(now);
         let mut firings = Vec::new();
         while firings.len() < max {
             let waiting = self.waiting.first().map(|(at, _)| *at);
@@ -216,13 +216,13 @@ impl DueTable {
     pub fn is_current(&self, firing: &ReminderFiring) -> bool {
         self.pending
             .get(&firing.id)
-            .is_some_and(|pending| pending.is_under_way(firing) && pending.current)
+            .is_some_and(|pending| pending.is_in_flight(firing) && pending.is_current)
     }
 
     /// The log has the outcome of a firing, or its reminder was found changed or gone: the firing
     /// is not repeated, and the next one may be taken.
-    pub fn resolved(&mut self, firing: &ReminderFiring) {
-        self.note(&firing.id, firing.version(), None);
+    pub fn resolve(&mut self, firing: &ReminderFiring) {
+        self.record_change(&firing.id, firing.version(), None);
         if self
             .pending
             .get(&firing.id)
@@ -235,13 +235,13 @@ impl DueTable {
     /// The app failed an attempt: the next one is taken at `at`. If the reminder was replaced or
     /// removed meanwhile, only its next firing may be taken.
     pub fn retry_at(&mut self, firing: &ReminderFiring, at: Timestamp) {
-        self.wait(firing, at, 1);
+        self.reschedule(firing, at, 1);
     }
 
     /// The attempt never reached the app (no host, fenced, busy): the same attempt is taken again
     /// at `at`.
-    pub fn again_at(&mut self, firing: &ReminderFiring, at: Timestamp) {
-        self.wait(firing, at, 0);
+    pub fn postpone(&mut self, firing: &ReminderFiring, at: Timestamp) {
+        self.reschedule(firing, at, 0);
     }
 
     /// No host has the type of this firing. The firing leaves the memory but stays due in the
@@ -250,18 +250,18 @@ impl DueTable {
     /// that wait for another attempt leave the memory, and begin with attempt 1 when they come
     /// back.
     ///
-    /// False: nothing was changed, and the caller has to use [`again_at`](Self::again_at). Too many
+    /// False: nothing was changed, and the caller has to use [`postpone`](Self::postpone). Too many
     /// types are parked, or the hosts have changed since the firing was taken.
     #[must_use]
     pub fn park(&mut self, firing: &ReminderFiring) -> bool {
         let Some(pending) = self
             .pending
             .get(&firing.id)
-            .filter(|pending| pending.is_under_way(firing))
+            .filter(|pending| pending.is_in_flight(firing))
         else {
             return true;
         };
-        if pending.hosts != self.hosts {
+        if pending.hosts_version != self.hosts_version {
             return false;
         }
         let actor = &firing.id.actor;
@@ -288,13 +288,13 @@ impl DueTable {
         true
     }
 
-    /// The hosts may have changed: `hosts` returns whether a (namespace, type) has a host. Types
+    /// The hosts may have changed: `has_host` returns whether a (namespace, type) has a host. Types
     /// that have one again fire again. To be called after each change.
-    pub fn unpark(&mut self, hosts: impl Fn(&str, &str) -> bool) {
-        self.hosts += 1;
+    pub fn unpark(&mut self, has_host: impl Fn(&str, &str) -> bool) {
+        self.hosts_version += 1;
         let before = self.parked.len();
         self.parked
-            .retain(|(namespace, actor_type)| !hosts(namespace, actor_type));
+            .retain(|(namespace, actor_type)| !has_host(namespace, actor_type));
         if self.parked.len() < before {
             self.start_over();
         }
@@ -303,42 +303,42 @@ impl DueTable {
     /// The shell holds the work of this firing in its own memory. The table forgets the firing,
     /// which stays due in the index, so it comes again whenever the table starts over.
     ///
-    /// False: nothing was changed, and the caller has to use [`again_at`](Self::again_at). The
+    /// False: nothing was changed, and the caller has to use [`postpone`](Self::postpone). The
     /// shell may have dropped the work since the firing was taken.
     #[must_use]
     pub fn hold(&mut self, firing: &ReminderFiring) -> bool {
         let is_held = self
             .pending
             .get(&firing.id)
-            .is_none_or(|pending| pending.hosts == self.hosts);
+            .is_none_or(|pending| pending.hosts_version == self.hosts_version);
         if is_held {
-            self.resolved(firing);
+            self.resolve(firing);
         }
         is_held
     }
 
     /// The firings that the shell has [held](Self::hold) come again, and so do those of the parked
-    /// types that `hosts` accepts. The shell may call this often: [`take_due`](Self::take_due)
+    /// types that `has_host` accepts. The shell may call this often: [`take_due`](Self::take_due)
     /// starts over only after a pass and a rest.
-    pub fn refire(&mut self, hosts: impl Fn(&str, &str) -> bool) {
-        self.hosts += 1;
+    pub fn refire(&mut self, has_host: impl Fn(&str, &str) -> bool) {
+        self.hosts_version += 1;
         self.parked
-            .retain(|(namespace, actor_type)| !hosts(namespace, actor_type));
-        self.rescan.is_wanted = true;
+            .retain(|(namespace, actor_type)| !has_host(namespace, actor_type));
+        self.rescan.is_requested = true;
     }
 
     /// The scan that is needed, if any. It counts as running until [`refill`](Self::refill) or
     /// [`refill_failed`](Self::refill_failed); it must read the index after this call.
-    pub fn wants_refill(&mut self) -> Option<IndexScan> {
+    pub fn begin_refill(&mut self) -> Option<IndexScan> {
         if self.scan.is_some() {
             return None;
         }
         // Only when no scan from the cursor is needed: then starting over once serves all actors
         // that wait for it.
-        if self.queue.is_starved() && !self.has_room_beyond_the_cursor() {
+        if self.queue.is_starved() && !self.should_scan_ahead() {
             self.start_over();
         }
-        if !self.has_room_beyond_the_cursor() {
+        if !self.should_scan_ahead() {
             return None;
         }
         let after = match &self.cursor {
@@ -347,19 +347,19 @@ impl DueTable {
         };
         self.scan = Some(RunningScan {
             after: after.clone(),
-            void: false,
-            notes: BTreeMap::new(),
+            is_invalidated: false,
+            changes: BTreeMap::new(),
         });
         Some(IndexScan {
             after,
-            limit: self.limits.window - self.queue.ready(),
+            limit: self.limits.window - self.queue.ready_len(),
         })
     }
 
     /// The rows of the running scan; `exhausted`: the index has none after them.
     pub fn refill(&mut self, rows: Vec<DueEntry>, exhausted: bool) {
         let Some(scan) = self.scan.take() else { return };
-        if scan.void {
+        if scan.is_invalidated {
             return;
         }
         self.rescan.count_rows(rows.len());
@@ -376,20 +376,24 @@ impl DueTable {
         };
         for row in rows {
             if scan
-                .notes
+                .changes
                 .get(&row.key.id)
-                .is_none_or(|note| row.version() > note.floor)
+                .is_none_or(|change| row.version() > change.floor)
             {
-                self.take_in(row);
+                self.upsert(row);
             }
         }
-        for entry in scan.notes.into_values().filter_map(|note| note.latest) {
-            self.take_in(entry);
+        for entry in scan
+            .changes
+            .into_values()
+            .filter_map(|change| change.latest)
+        {
+            self.upsert(entry);
         }
         self.evict();
     }
 
-    /// The running scan failed; [`wants_refill`](Self::wants_refill) asks for it again.
+    /// The running scan failed; [`begin_refill`](Self::begin_refill) asks for it again.
     pub fn refill_failed(&mut self) {
         self.scan = None;
     }
@@ -415,12 +419,12 @@ impl DueTable {
         self.queue.len()
     }
 
-    fn has_room_beyond_the_cursor(&self) -> bool {
-        self.cursor != ScanCursor::End && self.queue.ready() <= self.limits.window / 2
+    fn should_scan_ahead(&self) -> bool {
+        self.cursor != ScanCursor::End && self.queue.ready_len() <= self.limits.window / 2
     }
 
     fn next_queued(&self) -> Option<Timestamp> {
-        self.queue.next().filter(|_| !self.is_full())
+        self.queue.next_due().filter(|_| !self.is_full())
     }
 
     fn take_queued(&mut self, now: Timestamp) -> Option<ReminderFiring> {
@@ -435,9 +439,9 @@ impl DueTable {
         let pending = PendingFiring {
             firing: firing.clone(),
             waits_until: None,
-            current: true,
+            is_current: true,
             successor: None,
-            hosts: self.hosts,
+            hosts_version: self.hosts_version,
         };
         let before = self.pending.insert(id, pending);
         assert!(before.is_none(), "a pending reminder is not queued");
@@ -455,24 +459,24 @@ impl DueTable {
             .get_mut(&id)
             .expect("a waiting firing is pending");
         pending.waits_until = None;
-        pending.hosts = self.hosts;
+        pending.hosts_version = self.hosts_version;
         Some(pending.firing.clone())
     }
 
-    fn wait(&mut self, firing: &ReminderFiring, at: Timestamp, consumed: u32) {
+    fn reschedule(&mut self, firing: &ReminderFiring, at: Timestamp, attempts_used: u32) {
         let parked = self.is_parked(&firing.id.actor);
         let Some(pending) = self
             .pending
             .get_mut(&firing.id)
-            .filter(|pending| pending.is_under_way(firing))
+            .filter(|pending| pending.is_in_flight(firing))
         else {
             return;
         };
-        if parked || !pending.current {
+        if parked || !pending.is_current {
             self.release(&firing.id);
             return;
         }
-        pending.firing.attempt = pending.firing.attempt.saturating_add(consumed);
+        pending.firing.attempt = pending.firing.attempt.saturating_add(attempts_used);
         pending.waits_until = Some(at);
         self.waiting.insert((at, firing.id.clone()));
         self.queue.pause(&firing.id.actor);
@@ -491,7 +495,7 @@ impl DueTable {
             None => self.queue.end(&id.actor),
         }
         if let Some(next) = pending.successor {
-            self.take_in(next);
+            self.upsert(next);
             self.evict();
         }
         self.count_end(&id.actor);
@@ -499,14 +503,14 @@ impl DueTable {
 
     /// Updates a reminder to this form, unless a later one is known. A reminder that does not
     /// belong in memory is left to the index.
-    fn take_in(&mut self, entry: DueEntry) {
+    fn upsert(&mut self, entry: DueEntry) {
         let version = entry.version();
         let covered = self.covers(&entry.key);
         if let Some(pending) = self.pending.get_mut(&entry.key.id) {
             if pending.firing.version() >= version {
                 return;
             }
-            pending.current = false;
+            pending.is_current = false;
             if pending.waits_until.is_none() {
                 let known = pending.successor.as_ref().map(DueEntry::version);
                 if known.is_none_or(|known| known < version) {
@@ -532,7 +536,7 @@ impl DueTable {
         let actor = &key.id.actor;
         self.cursor.covers(key)
             && !self.is_parked(actor)
-            && !self.slow.has(actor)
+            && !self.slow.contains(actor)
             && !self.queue.leaves_out(key)
     }
 
@@ -552,36 +556,42 @@ impl DueTable {
         if let Some(last) = self.queue.evict(self.limits.window) {
             self.cursor = ScanCursor::At(last);
         }
-        self.void_scan();
+        self.invalidate_scan();
     }
 
     /// Empties the queue, so that the index is scanned from its start.
     fn start_over(&mut self) {
         self.queue.clear();
         self.cursor = ScanCursor::Start;
-        self.void_scan();
+        self.invalidate_scan();
     }
 
-    fn void_scan(&mut self) {
+    fn invalidate_scan(&mut self) {
         if let Some(scan) = &mut self.scan {
-            scan.make_void();
+            scan.invalidate();
         }
     }
 
     /// Notes for the rows of a running scan that versions up to `floor` of the reminder are out of
     /// date.
-    fn note(&mut self, id: &ReminderId, floor: ReminderVersion, latest: Option<&DueEntry>) {
-        let room = 2 * self.limits.window;
-        let Some(scan) = self.scan.as_mut().filter(|scan| !scan.void) else {
+    fn record_change(
+        &mut self,
+        id: &ReminderId,
+        floor: ReminderVersion,
+        latest: Option<&DueEntry>,
+    ) {
+        let max_changes = 2 * self.limits.window;
+        let Some(scan) = self.scan.as_mut().filter(|scan| !scan.is_invalidated) else {
             return;
         };
-        match scan.notes.get(id) {
-            Some(note) if note.floor > floor || (note.floor == floor && latest.is_some()) => {}
-            None if scan.notes.len() >= room => scan.make_void(),
+        match scan.changes.get(id) {
+            Some(change) if change.floor > floor || (change.floor == floor && latest.is_some()) => {
+            }
+            None if scan.changes.len() >= max_changes => scan.invalidate(),
             Some(_) | None => {
-                scan.notes.insert(
+                scan.changes.insert(
                     id.clone(),
-                    ScanNote {
+                    ChangeDuringScan {
                         floor,
                         latest: latest.cloned(),
                     },
@@ -592,15 +602,15 @@ impl DueTable {
 }
 
 impl PendingFiring {
-    fn is_under_way(&self, firing: &ReminderFiring) -> bool {
+    fn is_in_flight(&self, firing: &ReminderFiring) -> bool {
         self.waits_until.is_none() && self.firing.version() == firing.version()
     }
 }
 
 impl RunningScan {
-    fn make_void(&mut self) {
-        self.void = true;
-        self.notes = BTreeMap::new();
+    fn invalidate(&mut self) {
+        self.is_invalidated = true;
+        self.changes = BTreeMap::new();
     }
 }
 

@@ -18,16 +18,16 @@
 //! A *sealed* instance gets no other turn: its running turns end, then the app gets a `DELETE`. The
 //! fence seals an instance that is *in doubt*, which means that its state may be outdated: after a
 //! higher token, a lapsed session, a superseded epoch or an unanswered `DELETE`, or if an earlier
-//! process of this node opened it. Only an answer to `DELETE` ends the doubt, or proof that the
-//! app's process is gone ([`ActivationFence::app_gone`]).
+//! process of this node opened it. Only a response to `DELETE` ends the doubt, or proof that the
+//! app's process is gone ([`ActivationFence::on_app_gone`]).
 //!
 //! A turn that began before the doubt may still write and make calls of its own chain, until a
 //! higher token comes or its drain time is over. The owner checks its token too, and a short delay
 //! must not make a turn lose half of its writes.
 //!
 //! After a planned change of the owner, an instance gets a token of the new epoch
-//! ([`ActivationFence::retoken`]), even in the middle of a turn. Until then its writes still get
-//! the old token. No owner accepts that one, so the writer tries again with the new one.
+//! ([`ActivationFence::renew_token`]), even in the middle of a turn. Until then its writes still
+//! get the old token. No owner accepts that one, so the writer tries again with the new one.
 //!
 //! Invariants:
 //!
@@ -67,14 +67,15 @@ use std::sync::Arc;
 use callboard_types::{ActorKey, AncestorEpoch, Epoch, FencingToken, PartitionId, WriteNumber};
 use smallvec::SmallVec;
 
-pub use self::carried::{CarriedRead, WriteAnswer};
+pub use self::carried::{CarriedRead, WriteResponse};
 use self::instance::{HostedInstance, InstanceState, TurnInFlight};
 use self::lease_wait::OwnershipChange;
 pub use self::session::{
-    ADOPTED_WITHIN, DispatchPermit, ExpiredHosts, HostLeases, OwnerLeases, SessionConfig, SessionId,
+    ADOPTION_TIMEOUT, DispatchPermit, ExpiredHosts, HostLeases, OwnerLeases, SessionConfig,
+    SessionId,
 };
 pub use self::verdict::{
-    CloseVerdict, DeleteAnswer, DispatchHeader, DispatchVerdict, FenceLimits, InstanceRemoval,
+    CloseVerdict, DeleteResponse, DispatchHeader, DispatchVerdict, FenceLimits, InstanceRemoval,
     RemovalId, RemovalProgress, SealReport, SealedActivation, SealedTurn, TokenRenewal, TurnPass,
     WriteToken,
 };
@@ -107,8 +108,8 @@ pub struct ActivationFence {
 }
 
 impl ActivationFence {
-    /// A fence that knows no instance and no epoch. After a restart, [`list`](Self::list) adds the
-    /// instances that the app may still have.
+    /// A fence that knows no instance and no epoch. After a restart, [`list`](Self::add_leftover)
+    /// adds the instances that the app may still have.
     pub fn new(limits: FenceLimits) -> Self {
         Self {
             limits,
@@ -125,21 +126,21 @@ impl ActivationFence {
     }
 
     /// Adds an actor whose instance an earlier process of this node may have left in the app.
-    pub fn list(&mut self, actor: ActorKey) {
+    pub fn add_leftover(&mut self, actor: ActorKey) {
         if self.instances.find(&actor).is_none() {
-            let at = self.instances.insert(HostedInstance::listed(actor));
-            self.doubtful.insert(at);
+            let slot = self.instances.insert(HostedInstance::leftover(actor));
+            self.doubtful.insert(slot);
         }
     }
 
     /// Removes a listed actor: the earlier process knew that its instance had ended.
-    pub fn unlist(&mut self, actor: &ActorKey) {
-        if let Some(at) = self
+    pub fn remove_leftover(&mut self, actor: &ActorKey) {
+        if let Some(slot) = self
             .instances
             .find(actor)
-            .filter(|at| self.instances[*at].highest().is_none())
+            .filter(|slot| self.instances[*slot].highest_token().is_none())
         {
-            self.forget(at);
+            self.forget(slot);
         }
     }
 
@@ -150,29 +151,29 @@ impl ActivationFence {
             return DispatchVerdict::Fenced;
         }
         self.raise_floor(token.partition, (token.recovery_generation, token.epoch));
-        let Some(at) = self.instances.find(actor) else {
-            return self.open_newcomer(actor, dispatch);
+        let Some(slot) = self.instances.find(actor) else {
+            return self.open_new_instance(actor, dispatch);
         };
-        let instance = &mut self.instances[at];
+        let instance = &mut self.instances[slot];
         if instance
-            .highest()
+            .highest_token()
             .is_some_and(|highest| token.rank() < highest.rank())
         {
             return DispatchVerdict::Fenced;
         }
-        let same = instance.token == Some(token);
-        instance.saw(token);
+        let is_same_token = instance.token == Some(token);
+        instance.observe_token(token);
         match instance.state {
-            InstanceState::Live if same => self.dispatch(at, dispatch),
+            InstanceState::Live if is_same_token => self.dispatch(slot, dispatch),
             InstanceState::Sealed | InstanceState::Removing(_)
-                if same && instance.is_in(dispatch.chain) =>
+                if is_same_token && instance.runs_chain(dispatch.chain) =>
             {
-                self.dispatch(at, dispatch)
+                self.dispatch(slot, dispatch)
             }
             InstanceState::Live | InstanceState::Sealed => {
-                DispatchVerdict::Seal(self.remove_sealed(at))
+                DispatchVerdict::Seal(self.remove_sealed(slot))
             }
-            InstanceState::Closing(_) if same => DispatchVerdict::Sealed,
+            InstanceState::Closing(_) if is_same_token => DispatchVerdict::Sealed,
             InstanceState::Closing(removal) => {
                 instance.state = InstanceState::Removing(removal);
                 DispatchVerdict::Sealed
@@ -180,7 +181,7 @@ impl ActivationFence {
             InstanceState::Removing(_) | InstanceState::CutOff => DispatchVerdict::Sealed,
             InstanceState::Vacant if dispatch.opens => {
                 instance.occupy(token);
-                self.dispatch_first(at, dispatch)
+                self.dispatch_first(slot, dispatch)
             }
             InstanceState::Vacant => DispatchVerdict::NotActive,
         }
@@ -190,88 +191,93 @@ impl ActivationFence {
     /// before it writes the first byte: since the pass was given, the instance may have been
     /// sealed, or the app restarted.
     pub fn may_send(&mut self, actor: &ActorKey, pass: TurnPass) -> bool {
-        let Some(at) = self.instances.find(actor) else {
+        let Some(slot) = self.instances.find(actor) else {
             return false;
         };
-        let instance = &mut self.instances[at];
-        let Some(which) = instance
+        let instance = &mut self.instances[slot];
+        let Some(index) = instance
             .in_flight
             .iter()
-            .position(|flight| flight.serial == pass.serial)
+            .position(|turn| turn.serial == pass.serial)
         else {
             return false;
         };
-        let chain = instance.in_flight[which].chain.as_ref();
-        let may = instance.state == InstanceState::Live
-            || (instance.keeps_running() && instance.is_in(chain));
-        instance.in_flight[which].sent |= may;
-        may
+        let chain = instance.in_flight[index].chain.as_ref();
+        let is_allowed = instance.state == InstanceState::Live
+            || (instance.may_finish_turns() && instance.runs_chain(chain));
+        instance.in_flight[index].sent |= is_allowed;
+        is_allowed
     }
 
-    /// A dispatched turn has ended: the app's answer is complete, or its process is gone.
-    pub fn ended(&mut self, actor: &ActorKey, pass: TurnPass) -> RemovalProgress {
-        let Some(at) = self.complete_flight(actor, pass) else {
+    /// A dispatched turn has ended: the app's response is complete, or its process is gone.
+    pub fn end_turn(&mut self, actor: &ActorKey, pass: TurnPass) -> RemovalProgress {
+        let Some(slot) = self.remove_turn(actor, pass) else {
             return RemovalProgress::Gone;
         };
-        self.instances[at].given = true;
-        self.left_in_flight(at)
+        self.instances[slot].has_reached_app = true;
+        self.settle_after_turn(slot)
     }
 
     /// A turn that had its pass certainly did not reach the app. If no other turn has reached it,
     /// there is no instance: the fence forgets it, and a removal that waits has nothing to do.
-    pub fn not_dispatched(&mut self, actor: &ActorKey, pass: TurnPass) -> RemovalProgress {
-        let Some(at) = self.complete_flight(actor, pass) else {
+    pub fn cancel_turn(&mut self, actor: &ActorKey, pass: TurnPass) -> RemovalProgress {
+        let Some(slot) = self.remove_turn(actor, pass) else {
             return RemovalProgress::Gone;
         };
-        self.left_in_flight(at)
+        self.settle_after_turn(slot)
     }
 
     /// The drain time of the instance's turns is over. The host stops waiting for them, and refuses
     /// their writes. But the app gets no other instance of the actor before the last of them has
     /// ended and `DELETE` is answered.
     pub fn cut_off(&mut self, actor: &ActorKey) {
-        let Some(at) = self.instances.find(actor) else {
+        let Some(slot) = self.instances.find(actor) else {
             return;
         };
-        let lives_on =
-            self.instances[at].state == InstanceState::Live && self.counting_token(at).is_some();
-        let instance = &mut self.instances[at];
-        if lives_on || instance.in_flight.is_empty() {
+        let is_still_valid =
+            self.instances[slot].state == InstanceState::Live && self.valid_token(slot).is_some();
+        let instance = &mut self.instances[slot];
+        if is_still_valid || instance.in_flight.is_empty() {
             return;
         }
         self.running -= instance.running().count();
         // A turn that has not reached the app is not sent any more.
-        instance.in_flight.retain(|flight| flight.sent);
+        instance.in_flight.retain(|turn| turn.sent);
         instance
             .in_flight
             .iter_mut()
-            .for_each(|flight| flight.cut = true);
+            .for_each(|turn| turn.is_cut_off = true);
         if !instance.in_flight.is_empty() {
             instance.state = InstanceState::CutOff;
-            self.doubtful.remove(&at);
+            self.doubtful.remove(&slot);
         }
-        self.left_in_flight(at);
+        self.settle_after_turn(slot);
     }
 
     /// Whether the removal still has a `DELETE` to send.
-    pub fn still_removing(&self, actor: &ActorKey, removal: RemovalId) -> bool {
+    pub fn is_removing(&self, actor: &ActorKey, removal: RemovalId) -> bool {
         self.instances
             .find(actor)
-            .is_some_and(|at| self.instances[at].state.removal() == Some(removal))
+            .is_some_and(|slot| self.instances[slot].state.removal() == Some(removal))
     }
 
-    /// A removal is over. Without an answer the instance stays sealed, and the next dispatch tries
+    /// A removal is over. Without a response the instance stays sealed, and the next dispatch tries
     /// to remove it again.
-    pub fn removed(&mut self, actor: &ActorKey, removal: RemovalId, answer: DeleteAnswer) {
-        let Some(at) = self.instances.find(actor) else {
+    pub fn finish_removal(
+        &mut self,
+        actor: &ActorKey,
+        removal: RemovalId,
+        response: DeleteResponse,
+    ) {
+        let Some(slot) = self.instances.find(actor) else {
             return;
         };
-        if self.instances[at].state.removal() != Some(removal) {
+        if self.instances[slot].state.removal() != Some(removal) {
             return;
         }
-        match answer {
-            DeleteAnswer::Answered => self.remove_at_once(at),
-            DeleteAnswer::NoAnswer => self.leave_sealed(at),
+        match response {
+            DeleteResponse::Received => self.drop_instance(slot),
+            DeleteResponse::Missing => self.leave_sealed(slot),
         }
     }
 
@@ -280,25 +286,27 @@ impl ActivationFence {
         if self.is_below_floor(&token) {
             return CloseVerdict::Fenced;
         }
-        self.note_closed(token);
-        let Some(at) = self.instances.find(actor) else {
+        self.record_closed(token);
+        let Some(slot) = self.instances.find(actor) else {
             return CloseVerdict::NotActive;
         };
-        let instance = &mut self.instances[at];
+        let instance = &mut self.instances[slot];
         if instance
-            .highest()
+            .highest_token()
             .is_some_and(|highest| token.rank() < highest.rank())
         {
             return CloseVerdict::Fenced;
         }
-        let same = instance.token == Some(token);
+        let is_same_token = instance.token == Some(token);
         match instance.state {
-            InstanceState::Live if same => {
-                let removal = self.removal_of(at);
-                self.instances[at].state = InstanceState::Closing(removal.id);
+            InstanceState::Live if is_same_token => {
+                let removal = self.new_removal(slot);
+                self.instances[slot].state = InstanceState::Closing(removal.id);
                 CloseVerdict::Delete(removal)
             }
-            InstanceState::Sealed if same => CloseVerdict::Delete(self.remove_sealed(at)),
+            InstanceState::Sealed if is_same_token => {
+                CloseVerdict::Delete(self.remove_sealed(slot))
+            }
             // The owner's activation was never opened here, and the owner may not end an older
             // instance.
             InstanceState::Live
@@ -313,11 +321,11 @@ impl ActivationFence {
     /// proposed one after the other in the order of their numbers: the partition refuses an older
     /// number after a newer one.
     pub fn token_for_write(&mut self, actor: &ActorKey) -> WriteToken {
-        let Some(at) = self.instances.find(actor) else {
+        let Some(slot) = self.instances.find(actor) else {
             return WriteToken::Missing;
         };
-        let instance = &self.instances[at];
-        let in_turn = instance.keeps_running() && instance.running().any(|flight| flight.sent);
+        let instance = &self.instances[slot];
+        let in_turn = instance.may_finish_turns() && instance.running().any(|turn| turn.sent);
         let may_write = in_turn
             || matches!(
                 instance.state,
@@ -328,11 +336,11 @@ impl ActivationFence {
             .filter(|token| may_write && !self.is_superseded(token))
         {
             Some(token) => {
-                self.begin_write(at);
+                self.begin_write(slot);
                 self.last_write += 1;
                 WriteToken::Token(token, WriteNumber(self.last_write))
             }
-            None if self.instances[at].state == InstanceState::Vacant => WriteToken::Missing,
+            None if self.instances[slot].state == InstanceState::Vacant => WriteToken::Missing,
             None => WriteToken::Sealed,
         }
     }
@@ -365,9 +373,9 @@ impl ActivationFence {
             });
             report
                 .running
-                .extend(instance.running().map(|flight| SealedTurn {
+                .extend(instance.running().map(|turn| SealedTurn {
                     actor: actor.clone(),
-                    chain: flight.chain.clone(),
+                    chain: turn.chain.clone(),
                 }));
         }
         report
@@ -382,7 +390,7 @@ impl ActivationFence {
         epoch: Epoch,
         change: OwnershipChange,
     ) -> SealReport {
-        self.note_change(partition, (generation, epoch), change);
+        self.record_ownership_change(partition, (generation, epoch), change);
         if !self.floors.contains_key(&partition) {
             // No token of this partition was ever seen, so there is no need to look at a million
             // instances.
@@ -410,7 +418,7 @@ impl ActivationFence {
             .any(|ancestor| self.floors.contains_key(&ancestor.partition));
         for ancestor in ancestors {
             let floor = (ancestor.recovery_generation, ancestor.epoch.next());
-            self.note_change(ancestor.partition, floor, change);
+            self.record_ownership_change(ancestor.partition, floor, change);
             self.raise_floor(ancestor.partition, floor);
         }
         if !has_seen_any {
@@ -428,7 +436,12 @@ impl ActivationFence {
 
     /// Remembers whether the partition's latest change of the owner was planned. A late seal of an
     /// older epoch does not count.
-    fn note_change(&mut self, partition: PartitionId, floor: TokenFloor, change: OwnershipChange) {
+    fn record_ownership_change(
+        &mut self,
+        partition: PartitionId,
+        floor: TokenFloor,
+        change: OwnershipChange,
+    ) {
         if self
             .floors
             .get(&partition)
@@ -471,7 +484,9 @@ impl ActivationFence {
         self.mark_doubtful(|instance| {
             instance.session == Some(session)
                 && partition.is_none_or(|partition| {
-                    instance.highest().is_some_and(|t| t.partition == partition)
+                    instance
+                        .highest_token()
+                        .is_some_and(|t| t.partition == partition)
                 })
         })
     }
@@ -498,7 +513,7 @@ impl ActivationFence {
     ///
     /// An instance in a turn may be in doubt, and stays so. Only that turn gains by the token: it
     /// may go on writing.
-    pub fn retoken(
+    pub fn renew_token(
         &mut self,
         actor: &ActorKey,
         renewal: TokenRenewal,
@@ -512,15 +527,15 @@ impl ActivationFence {
         if self.is_below_floor(&to) || to.rank() <= from.rank() {
             return false;
         }
-        let Some(at) = self.instances.find(actor) else {
+        let Some(slot) = self.instances.find(actor) else {
             return false;
         };
-        let instance = &mut self.instances[at];
+        let instance = &mut self.instances[slot];
         if instance.token != Some(from) {
             return false;
         }
 
-        if is_in_turn && instance.state != InstanceState::CutOff && !instance.is_waited_for() {
+        if is_in_turn && instance.state != InstanceState::CutOff && !instance.has_higher_token() {
             instance.token = Some(to);
         } else if instance.state == InstanceState::Live && instance.in_flight.is_empty() {
             instance.occupy(to);
@@ -535,16 +550,16 @@ impl ActivationFence {
     /// Begins to remove a sealed instance although no dispatch waits for it. `None`: there is none,
     /// or its removal is under way.
     pub fn begin_removal(&mut self, actor: &ActorKey) -> Option<InstanceRemoval> {
-        let at = self.instances.find(actor)?;
-        if self.instances[at].state != InstanceState::Sealed {
+        let slot = self.instances.find(actor)?;
+        if self.instances[slot].state != InstanceState::Sealed {
             return None;
         }
-        Some(self.remove_sealed(at))
+        Some(self.remove_sealed(slot))
     }
 
     /// The app's process is provably gone, and its instances with it: the fence forgets them all
     /// without `DELETE`. Returns how many. A failed health check or a reset connection is no proof.
-    pub fn app_gone(&mut self) -> usize {
+    pub fn on_app_gone(&mut self) -> usize {
         let gone = self.instances.len();
         self.running = 0;
         self.instances.clear();
@@ -555,29 +570,36 @@ impl ActivationFence {
     /// The app takes no further requests, and ends when it has answered the running ones. The fence
     /// forgets instances without a turn. It seals the others: their turns may still write. Returns
     /// how many it has forgotten.
-    pub fn app_closes(&mut self) -> usize {
-        let is_at_rest = |state, turns: usize| state != InstanceState::Vacant && turns == 0;
-        let at_rest = self
+    pub fn on_app_closing(&mut self) -> usize {
+        let is_idle = |state, turns: usize| state != InstanceState::Vacant && turns == 0;
+        let idle = self
             .instances
             .iter()
-            .filter(|(_, one)| is_at_rest(one.state, one.in_flight.len()));
-        let at_rest: Vec<usize> = at_rest.map(|(at, _)| at).collect();
-        at_rest.iter().for_each(|at| self.remove_at_once(*at));
+            .filter(|(_, instance)| is_idle(instance.state, instance.in_flight.len()));
+        let idle: Vec<usize> = idle.map(|(slot, _)| slot).collect();
+        idle.iter().for_each(|slot| self.drop_instance(*slot));
         self.seal_all();
-        at_rest.len()
+        idle.len()
     }
 
     /// The token of the instance, if the instance is not in doubt.
     pub fn current_token(&self, actor: &ActorKey) -> Option<FencingToken> {
         self.instances
             .find(actor)
-            .and_then(|at| self.counting_token(at))
+            .and_then(|slot| self.valid_token(slot))
     }
 
     /// At most `max` actors whose instance is sealed and whose removal has not begun. `can_end`:
     /// whether the app can be asked to delete the actor.
-    pub fn must_delete(&self, max: usize, can_end: impl Fn(&ActorKey) -> bool) -> Vec<ActorKey> {
-        let doubtful = self.doubtful.iter().map(|&at| &self.instances[at].actor);
+    pub fn pending_removals(
+        &self,
+        max: usize,
+        can_end: impl Fn(&ActorKey) -> bool,
+    ) -> Vec<ActorKey> {
+        let doubtful = self
+            .doubtful
+            .iter()
+            .map(|&slot| &self.instances[slot].actor);
         doubtful
             .filter(|actor| can_end(actor))
             .take(max)
@@ -587,17 +609,17 @@ impl ActivationFence {
 
     /// The number of the actor's instance. Each instance gets another number, even under the same
     /// token. `None`: there is no instance.
-    pub fn life(&self, actor: &ActorKey) -> Option<u64> {
+    pub fn instance_number(&self, actor: &ActorKey) -> Option<u64> {
         let instance = &self.instances[self.instances.find(actor)?];
-        (instance.state != InstanceState::Vacant).then_some(instance.life)
+        (instance.state != InstanceState::Vacant).then_some(instance.number)
     }
 
     /// Whether the app may have an instance of the actor. An instance that was cut off does not
     /// count.
     pub fn has_instance(&self, actor: &ActorKey) -> bool {
-        self.instances.find(actor).is_some_and(|at| {
+        self.instances.find(actor).is_some_and(|slot| {
             !matches!(
-                self.instances[at].state,
+                self.instances[slot].state,
                 InstanceState::CutOff | InstanceState::Vacant
             )
         })
@@ -607,12 +629,12 @@ impl ActivationFence {
     pub fn in_flight(&self, actor: &ActorKey) -> usize {
         self.instances
             .find(actor)
-            .map_or(0, |at| self.instances[at].running().count())
+            .map_or(0, |slot| self.instances[slot].running().count())
     }
 
     /// Whether the app runs a turn of the actor, even one that was cut off, or its deactivation.
     pub fn has_turn(&self, actor: &ActorKey) -> bool {
-        let is_removed = |at| self.instances[at].state.removal().is_some();
+        let is_removed = |slot| self.instances[slot].state.removal().is_some();
         self.is_in_turn(actor) || self.instances.find(actor).is_some_and(is_removed)
     }
 
@@ -621,17 +643,17 @@ impl ActivationFence {
     pub fn is_in_turn(&self, actor: &ActorKey) -> bool {
         self.instances
             .find(actor)
-            .is_some_and(|at| !self.instances[at].in_flight.is_empty())
+            .is_some_and(|slot| !self.instances[slot].in_flight.is_empty())
     }
 
     /// Whether the app runs a turn of the actor that may not write any more.
     pub fn is_cut_off(&self, actor: &ActorKey) -> bool {
-        self.instances.find(actor).is_some_and(|at| {
-            let instance = &self.instances[at];
+        self.instances.find(actor).is_some_and(|slot| {
+            let instance = &self.instances[slot];
             let is_superseded = instance
                 .token
                 .is_some_and(|token| self.is_superseded(&token));
-            is_superseded || instance.is_waited_for() || instance.state == InstanceState::CutOff
+            is_superseded || instance.has_higher_token() || instance.state == InstanceState::CutOff
         })
     }
 
@@ -641,12 +663,12 @@ impl ActivationFence {
     }
 
     /// How many valid instances of each type the app has.
-    pub fn live(&self) -> BTreeMap<Arc<str>, usize> {
+    pub fn live_counts(&self) -> BTreeMap<Arc<str>, usize> {
         let mut counts = BTreeMap::new();
         let live = self
             .instances
             .iter()
-            .filter(|(at, _)| self.counting_token(*at).is_some());
+            .filter(|(slot, _)| self.valid_token(*slot).is_some());
         for (_, instance) in live {
             *counts.entry(instance.actor.actor_type.clone()).or_default() += 1;
         }
@@ -666,7 +688,7 @@ impl ActivationFence {
     /// Those of [`opened`](Self::opened) in some slots. An instance keeps its slot until the fence
     /// forgets it.
     pub fn opened_in(&self, slots: Range<usize>) -> impl Iterator<Item = &ActorKey> {
-        let instances = slots.filter_map(|at| self.instances.get(at));
+        let instances = slots.filter_map(|slot| self.instances.get(slot));
         instances
             .filter(|instance| instance.state != InstanceState::Vacant)
             .map(|instance| &instance.actor)
@@ -688,8 +710,8 @@ impl ActivationFence {
     }
 
     /// The token of an instance whose calls are valid.
-    fn counting_token(&self, at: usize) -> Option<FencingToken> {
-        let instance = &self.instances[at];
+    fn valid_token(&self, slot: usize) -> Option<FencingToken> {
+        let instance = &self.instances[slot];
         match instance.state {
             InstanceState::Live | InstanceState::Closing(_) => {
                 instance.token.filter(|token| !self.is_below_floor(token))
@@ -716,46 +738,50 @@ impl ActivationFence {
                 .is_some_and(|&floor| (token.recovery_generation, token.epoch) < floor)
     }
 
-    fn open_newcomer(&mut self, actor: &ActorKey, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
+    fn open_new_instance(
+        &mut self,
+        actor: &ActorKey,
+        dispatch: DispatchHeader<'_>,
+    ) -> DispatchVerdict {
         if !dispatch.opens {
             return DispatchVerdict::NotActive;
         }
         if self.instances.len() >= self.limits.activations {
             return DispatchVerdict::Full;
         }
-        let at = self
+        let slot = self
             .instances
             .insert(HostedInstance::live(actor.clone(), dispatch.token));
-        self.dispatch_first(at, dispatch)
+        self.dispatch_first(slot, dispatch)
     }
 
-    fn dispatch_first(&mut self, at: usize, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
+    fn dispatch_first(&mut self, slot: usize, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
         self.serial += 1;
-        self.instances[at].life = self.serial;
+        self.instances[slot].number = self.serial;
         DispatchVerdict::Go {
-            pass: self.pass(at, dispatch),
+            pass: self.issue_pass(slot, dispatch),
             record: true,
         }
     }
 
-    fn dispatch(&mut self, at: usize, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
+    fn dispatch(&mut self, slot: usize, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
         DispatchVerdict::Go {
-            pass: self.pass(at, dispatch),
+            pass: self.issue_pass(slot, dispatch),
             record: false,
         }
     }
 
-    fn pass(&mut self, at: usize, dispatch: DispatchHeader<'_>) -> TurnPass {
+    fn issue_pass(&mut self, slot: usize, dispatch: DispatchHeader<'_>) -> TurnPass {
         self.serial += 1;
         self.running += 1;
-        let instance = &mut self.instances[at];
+        let instance = &mut self.instances[slot];
         instance.session = dispatch.session;
         instance.idle_deadline = dispatch.idle_deadline;
         instance.in_flight.push(TurnInFlight {
             serial: self.serial,
             chain: dispatch.chain.cloned(),
             sent: false,
-            cut: false,
+            is_cut_off: false,
             rows: instance.writes.begin_turn(),
             has_read: false,
         });
@@ -765,15 +791,15 @@ impl ActivationFence {
     }
 
     /// What still runs after a turn has ended.
-    fn left_in_flight(&mut self, at: usize) -> RemovalProgress {
-        let instance = &self.instances[at];
+    fn settle_after_turn(&mut self, slot: usize) -> RemovalProgress {
+        let instance = &self.instances[slot];
         match (instance.running().count(), instance.in_flight.is_empty()) {
-            (0, true) if !instance.given => {
-                self.remove_at_once(at);
+            (0, true) if !instance.has_reached_app => {
+                self.drop_instance(slot);
                 RemovalProgress::Gone
             }
             (0, true) if instance.state == InstanceState::CutOff => {
-                self.leave_sealed(at);
+                self.leave_sealed(slot);
                 RemovalProgress::Gone
             }
             (0, _) => RemovalProgress::Quiet,
@@ -782,23 +808,21 @@ impl ActivationFence {
     }
 
     /// Takes a turn out of its instance's list.
-    fn complete_flight(&mut self, actor: &ActorKey, pass: TurnPass) -> Option<usize> {
-        let at = self.instances.find(actor)?;
-        let flights = &mut self.instances[at].in_flight;
-        let flight = flights
-            .iter()
-            .position(|flight| flight.serial == pass.serial)?;
-        self.running -= usize::from(!flights.remove(flight).cut);
-        if flights.is_empty() {
+    fn remove_turn(&mut self, actor: &ActorKey, pass: TurnPass) -> Option<usize> {
+        let slot = self.instances.find(actor)?;
+        let turns = &mut self.instances[slot].in_flight;
+        let turn = turns.iter().position(|turn| turn.serial == pass.serial)?;
+        self.running -= usize::from(!turns.remove(turn).is_cut_off);
+        if turns.is_empty() {
             // An instance at rest needs no memory for turns.
-            *flights = Vec::new();
+            *turns = Vec::new();
         }
-        Some(at)
+        Some(slot)
     }
 
-    fn removal_of(&mut self, at: usize) -> InstanceRemoval {
+    fn new_removal(&mut self, slot: usize) -> InstanceRemoval {
         self.serial += 1;
-        let instance = &self.instances[at];
+        let instance = &self.instances[slot];
         let id = RemovalId {
             serial: self.serial,
         };
@@ -809,33 +833,33 @@ impl ActivationFence {
         }
     }
 
-    fn remove_sealed(&mut self, at: usize) -> InstanceRemoval {
-        let removal = self.removal_of(at);
-        self.doubtful.remove(&at);
-        self.instances[at].state = InstanceState::Removing(removal.id);
+    fn remove_sealed(&mut self, slot: usize) -> InstanceRemoval {
+        let removal = self.new_removal(slot);
+        self.doubtful.remove(&slot);
+        self.instances[slot].state = InstanceState::Removing(removal.id);
         removal
     }
 
     /// Seals the instance. Its removal has not begun, or has failed.
-    fn leave_sealed(&mut self, at: usize) {
-        self.instances[at].state = InstanceState::Sealed;
-        self.doubtful.insert(at);
+    fn leave_sealed(&mut self, slot: usize) {
+        self.instances[slot].state = InstanceState::Sealed;
+        self.doubtful.insert(slot);
     }
 
     /// The instance is not in the app. If a dispatch with a higher token waits, the fence keeps the
     /// entry, so that it can refuse lower tokens.
-    fn remove_at_once(&mut self, at: usize) {
-        if self.instances[at].is_waited_for() {
-            self.running -= self.instances[at].running().count();
-            self.instances[at].leave_flight();
+    fn drop_instance(&mut self, slot: usize) {
+        if self.instances[slot].has_higher_token() {
+            self.running -= self.instances[slot].running().count();
+            self.instances[slot].vacate();
         } else {
-            self.forget(at);
+            self.forget(slot);
         }
     }
 
-    fn forget(&mut self, at: usize) {
-        self.running -= self.instances.remove(at).running().count();
-        self.doubtful.remove(&at);
+    fn forget(&mut self, slot: usize) {
+        self.running -= self.instances.remove(slot).running().count();
+        self.doubtful.remove(&slot);
     }
 
     /// Seals the instances that `selects` accepts, and forgets the vacant entries among them.
@@ -844,21 +868,21 @@ impl ActivationFence {
             .instances
             .iter()
             .filter(|(_, instance)| selects(instance))
-            .map(|(at, _)| at)
+            .map(|(slot, _)| slot)
             .collect();
         let mut sealed = 0;
-        for at in selected {
-            match self.instances[at].state {
+        for slot in selected {
+            match self.instances[slot].state {
                 InstanceState::Live => {
-                    self.leave_sealed(at);
+                    self.leave_sealed(slot);
                     sealed += 1;
                 }
                 InstanceState::Closing(removal) => {
-                    self.instances[at].state = InstanceState::Removing(removal);
+                    self.instances[slot].state = InstanceState::Removing(removal);
                     sealed += 1;
                 }
                 InstanceState::Sealed | InstanceState::Removing(_) | InstanceState::CutOff => {}
-                InstanceState::Vacant => self.forget(at),
+                InstanceState::Vacant => self.forget(slot),
             }
         }
         sealed

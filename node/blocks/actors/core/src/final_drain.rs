@@ -125,7 +125,7 @@ impl FinalDrain {
     /// can stall, too.
     pub fn observe(&mut self, now: Instant, running: &[LiveCall]) -> NeededCalls {
         let oldest = running.iter().min_by_key(|turn| (turn.since, turn.id));
-        self.follow_oldest(now, oldest);
+        self.track_oldest(now, oldest);
         self.record_durations(running);
 
         NeededCalls {
@@ -193,7 +193,7 @@ impl FinalDrain {
         }
     }
 
-    fn follow_oldest(&mut self, now: Instant, oldest: Option<&LiveCall>) {
+    fn track_oldest(&mut self, now: Instant, oldest: Option<&LiveCall>) {
         let previous = std::mem::replace(&mut self.oldest, oldest.map(|turn| turn.id));
         if previous.is_some() && previous != self.oldest {
             self.progressed_at = now;

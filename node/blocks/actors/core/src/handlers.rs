@@ -20,7 +20,7 @@
 //!   it.
 //! - A write is refused at any time if its context names a turn of the same actor that was cut off.
 //!   So is a publish.
-//! - A server gives up by closing the connection, or by an answer such as 504. It does so when a
+//! - A server gives up by closing the connection, or by a response such as 504. It does so when a
 //!   handler is slow, but also when it has crashed, and a quarantine would turn each crash into an
 //!   outage. So an actor with a *disconnected* handler gets its turns, but may write its state only
 //!   in them.
@@ -57,7 +57,7 @@ impl ActorDigest {
     pub const ALL: Self = Self(0);
 
     /// Never [`Self::ALL`].
-    pub fn of(actor: &ActorKey) -> Self {
+    pub fn new(actor: &ActorKey) -> Self {
         Self(key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id).max(1))
     }
 }
@@ -89,7 +89,7 @@ impl TurnContext {
         let same_trace = self
             .turn
             .zip(other.turn)
-            .is_some_and(|(one, other)| one.trace == other.trace);
+            .is_some_and(|(this, other)| this.trace == other.trace);
         same_trace || (self.chain.is_some() && self.chain == other.chain)
     }
 }
@@ -113,7 +113,7 @@ impl AppMoment {
 /// What the host knows of a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HandlerState {
-    /// The host waits for its answer.
+    /// The host waits for its response.
     Running,
     /// It may run until this time, in this process.
     Orphan(AppMoment),
@@ -215,7 +215,7 @@ impl HandlerTable {
     /// Adds a handler whose request is about to go to the app, and returns its slot.
     pub fn begin(&mut self, actor: &ActorKey, handler: AppHandler) -> usize {
         debug_assert_eq!(handler.state, HandlerState::Running);
-        for slot in slots_of(&self.by_actor, handler.actor) {
+        for slot in slots_for(&self.by_actor, handler.actor) {
             let earlier = &mut self.handlers[slot];
             let is_cut_off = earlier.state != HandlerState::Running;
             if is_cut_off && !earlier.is_repeated && earlier.context.is_related(handler.context) {
@@ -251,7 +251,7 @@ impl HandlerTable {
     /// more.
     pub fn cut_off(&mut self, actor: &ActorKey) {
         let running = self
-            .of(ActorDigest::of(actor))
+            .handlers_for(ActorDigest::new(actor))
             .filter(|handler| handler.is_running());
         let marks: Vec<_> = running.filter_map(|handler| handler.context.turn).collect();
         self.by_mark
@@ -264,10 +264,10 @@ impl HandlerTable {
         if let HandlerState::Disconnected(_) = state {
             // The latest one is enough, so an actor that crashes again and again does not fill the
             // table.
-            let mut of_actor = slots_of(&self.by_actor, self.handlers[slot].actor);
-            let earlier = of_actor
+            let mut actor_slots = slots_for(&self.by_actor, self.handlers[slot].actor);
+            let earlier = actor_slots
                 .find(|at| matches!(self.handlers[*at].state, HandlerState::Disconnected(_)));
-            drop(of_actor);
+            drop(actor_slots);
             if let Some(earlier) = earlier {
                 self.set_state(earlier, HandlerState::Failed);
             }
@@ -302,7 +302,7 @@ impl HandlerTable {
             .orphans
             .iter()
             .copied()
-            .filter(|at| !may_run(&self.handlers[*at]))
+            .filter(|slot| !may_run(&self.handlers[*slot]))
             .collect();
         for slot in expired {
             let is_of_app = matches!(self.handlers[slot].state, HandlerState::Disconnected(_));
@@ -326,7 +326,7 @@ impl HandlerTable {
     /// orphan.
     pub fn is_quarantined(&self, actor: &ActorKey, now: impl Fn() -> AppMoment) -> bool {
         !self.orphans.is_empty()
-            && [ActorDigest::ALL, ActorDigest::of(actor)]
+            && [ActorDigest::ALL, ActorDigest::new(actor)]
                 .into_iter()
                 .any(|actor| self.has_orphan(actor, now()))
     }
@@ -345,17 +345,20 @@ impl HandlerTable {
     ) -> Result<WriteOrigin, OrphanWrite> {
         let origin = self.origin_by_context(actor, context, target)?;
         // A trace is foreign only if the traces of all orphans are known.
-        let is_of_client = || {
+        let is_from_other_client = || {
             (target, origin) == (WriteTarget::Reminder, WriteOrigin::OtherTrace)
                 && !self.has_orphan(ActorDigest::ALL, now())
                 && !self
-                    .of(ActorDigest::of(actor))
+                    .handlers_for(ActorDigest::new(actor))
                     .any(|handler| handler.context.is_related(context))
         };
-        if self.is_quarantined(actor, &now) && !is_of_client() {
+        if self.is_quarantined(actor, &now) && !is_from_other_client() {
             return Err(OrphanWrite::Quarantined);
         }
-        let has_turn = || self.of(ActorDigest::of(actor)).any(AppHandler::is_running);
+        let has_turn = || {
+            self.handlers_for(ActorDigest::new(actor))
+                .any(AppHandler::is_running)
+        };
         if target == WriteTarget::State && self.is_in_doubt(actor, context, &now) && !has_turn() {
             return Err(OrphanWrite::Disconnected);
         }
@@ -370,7 +373,7 @@ impl HandlerTable {
         context: TurnContext,
         now: impl Fn() -> AppMoment,
     ) -> bool {
-        let handlers = || self.of(ActorDigest::of(actor));
+        let handlers = || self.handlers_for(ActorDigest::new(actor));
         !self.orphans.is_empty()
             && handlers().any(|handler| handler.is_disconnected(now()))
             && !handlers()
@@ -408,16 +411,16 @@ impl HandlerTable {
         if context == TurnContext::default() {
             return Ok(WriteOrigin::Unknown);
         }
-        let actor = ActorDigest::of(actor);
+        let actor = ActorDigest::new(actor);
         let related = || {
-            self.of(actor)
+            self.handlers_for(actor)
                 .filter(|handler| handler.context.is_related(context))
         };
         let is_running = AppHandler::is_running;
         // A retry may have the mark of its failed attempt.
-        let named = related().filter(|handler| handler.context.is_same_turn(context));
-        if let Some(named) = named.max_by_key(|handler| handler.is_running()) {
-            return if is_running(named) {
+        let same_turn = related().filter(|handler| handler.context.is_same_turn(context));
+        if let Some(same_turn) = same_turn.max_by_key(|handler| handler.is_running()) {
+            return if is_running(same_turn) {
                 Ok(WriteOrigin::Turn)
             } else {
                 Err(OrphanWrite::CutOff)
@@ -447,8 +450,8 @@ impl HandlerTable {
     /// limit.
     fn remember(&mut self, slot: usize) {
         let AppHandler { actor, state, .. } = self.handlers[slot];
-        let of_actor = self
-            .of(actor)
+        let actor_count = self
+            .handlers_for(actor)
             .filter(|handler| handler.state == state)
             .count();
         let queue = if state == HandlerState::Failed {
@@ -457,29 +460,30 @@ impl HandlerTable {
             &mut self.cut_off
         };
         queue.push_back(slot);
-        let oldest = if of_actor > MAX_CUT_OFF_PER_ACTOR {
+        let oldest = if actor_count > MAX_CUT_OFF_PER_ACTOR {
             queue
                 .iter()
                 .position(|slot| self.handlers[*slot].actor == actor)
         } else {
             (queue.len() > MAX_CUT_OFF).then_some(0)
         };
-        if let Some(slot) = oldest.and_then(|at| queue.remove(at)) {
+        if let Some(slot) = oldest.and_then(|index| queue.remove(index)) {
             self.forget(slot);
             self.changed.push(slot);
         }
     }
 
     fn has_orphan(&self, actor: ActorDigest, now: AppMoment) -> bool {
-        self.of(actor).any(|handler| handler.is_orphan(now))
+        self.handlers_for(actor)
+            .any(|handler| handler.is_orphan(now))
     }
 
-    fn of(&self, actor: ActorDigest) -> impl Iterator<Item = &AppHandler> {
-        slots_of(&self.by_actor, actor).map(|slot| &self.handlers[slot])
+    fn handlers_for(&self, actor: ActorDigest) -> impl Iterator<Item = &AppHandler> {
+        slots_for(&self.by_actor, actor).map(|slot| &self.handlers[slot])
     }
 }
 
-fn slots_of(
+fn slots_for(
     by_actor: &BTreeSet<(ActorDigest, usize)>,
     actor: ActorDigest,
 ) -> impl Iterator<Item = usize> {

@@ -25,10 +25,10 @@
 //! good enough here.
 //!
 //! *Which nodes count as hosts* ([`HostArrivals`]): a host that withdraws stops counting at once.
-//! One that arrives counts after [`STABLE`], or at once if no other host counts. Without this
+//! One that arrives counts after [`HOST_WARMUP`], or at once if no other host counts. Without this
 //! delay, a rolling restart would move the actors away and back again. When nothing has changed for
-//! [`REBALANCE`], the owner also moves idle activations to the hosts that it would choose at that
-//! time.
+//! [`REBALANCE_DELAY`], the owner also moves idle activations to the hosts that it would choose at
+//! that time.
 //!
 //! Sources: rendezvous hashing is from Thaler and Ravishankar, "Using Name-Based Mappings to
 //! Increase Hit Rates", 1998; the weights are the logarithmic method of Schindelhauer and
@@ -44,13 +44,13 @@ use callboard_util::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long a host must have offered a type before it counts in addition to others.
-pub const STABLE: Duration = Duration::from_secs(2);
+pub const HOST_WARMUP: Duration = Duration::from_secs(2);
 
 /// How long the hosts must have been the same before idle activations are moved to them.
-pub const REBALANCE: Duration = Duration::from_secs(10);
+pub const REBALANCE_DELAY: Duration = Duration::from_secs(10);
 
 /// A host gets up to this multiple of its fair share.
-const FILL: f64 = 1.25;
+const MAX_LOAD_FACTOR: f64 = 1.25;
 
 const KEEP_SEED: u64 = 0x686f_7374_6b65_6570; // "hostkeep"
 const PICK_SEED: u64 = 0x686f_7374_7069_636b; // "hostpick"
@@ -60,7 +60,7 @@ const PICK_SEED: u64 = 0x686f_7374_7069_636b; // "hostpick"
 pub struct HostArrivals {
     counts_from: BTreeMap<NodeId, Instant>,
     /// When the set of hosts that count last changed.
-    changed: Instant,
+    changed_at: Instant,
 }
 
 impl HostArrivals {
@@ -69,17 +69,17 @@ impl HostArrivals {
         let before = std::mem::take(&mut self.counts_from);
         let offered: Vec<_> = hosts.into_iter().collect();
         let stays = |node: &NodeId| offered.contains(node);
-        let one_counts = before
+        let has_stable_host = before
             .iter()
             .any(|(node, from)| stays(node) && *from <= now);
         if before
             .iter()
             .any(|(node, from)| !stays(node) && *from <= now)
         {
-            self.changed = now;
+            self.changed_at = now;
         }
-        let arrival = if one_counts {
-            now.saturating_add(STABLE)
+        let arrival = if has_stable_host {
+            now.saturating_add(HOST_WARMUP)
         } else {
             now
         };
@@ -87,9 +87,9 @@ impl HostArrivals {
             let from = before
                 .get(&node)
                 .copied()
-                .filter(|from| one_counts || *from <= now)
+                .filter(|from| has_stable_host || *from <= now)
                 .unwrap_or(arrival);
-            self.changed = self.changed.max(from);
+            self.changed_at = self.changed_at.max(from);
             self.counts_from.insert(node, from);
         }
     }
@@ -113,29 +113,29 @@ impl HostArrivals {
 
     /// When idle activations may be moved to the hosts, if nothing else changes.
     pub fn rebalance_from(&self) -> Instant {
-        self.changed.saturating_add(REBALANCE)
+        self.changed_at.saturating_add(REBALANCE_DELAY)
     }
 }
 
 /// When the number of partitions that each node leads, by the table, last changed.
 #[derive(Debug, Clone, Default)]
 pub struct LeadershipTimes {
-    known: BTreeMap<NodeId, u32>,
-    changed: Instant,
+    leader_counts: BTreeMap<NodeId, u32>,
+    changed_at: Instant,
 }
 
 impl LeadershipTimes {
     /// Records how many partitions each node leads at `now`. Nodes that lead none do not matter.
     pub fn observe(&mut self, now: Instant, leads: impl IntoIterator<Item = (NodeId, u32)>) {
         let leads = leads.into_iter().filter(|(_, count)| *count > 0).collect();
-        if self.known != leads {
-            (self.known, self.changed) = (leads, now);
+        if self.leader_counts != leads {
+            (self.leader_counts, self.changed_at) = (leads, now);
         }
     }
 
     /// When idle activations may be moved to the hosts, if nothing else changes.
     pub fn rebalance_from(&self) -> Instant {
-        self.changed.saturating_add(REBALANCE)
+        self.changed_at.saturating_add(REBALANCE_DELAY)
     }
 }
 
@@ -157,14 +157,18 @@ impl HostSelector {
     /// The hosts, each once, and how many of the `partitions` each one leads by the table.
     pub fn new(leads: impl IntoIterator<Item = (NodeId, u32)>, partitions: u32) -> Self {
         let leads: BTreeMap<_, _> = leads.into_iter().collect();
-        let full = FILL * f64::from(partitions) / leads.len().max(1) as f64;
+        let max_share = MAX_LOAD_FACTOR * f64::from(partitions) / leads.len().max(1) as f64;
         let host = |(node, leads): (NodeId, u32)| {
             let leads = f64::from(leads);
-            let keep = if leads > full { full / leads } else { 1.0 };
+            let keep = if leads > max_share {
+                max_share / leads
+            } else {
+                1.0
+            };
             HostCandidate {
                 node,
                 keep,
-                weight: (full - keep * leads).max(0.0),
+                weight: (max_share - keep * leads).max(0.0),
             }
         };
         Self {
@@ -180,13 +184,14 @@ impl HostSelector {
     /// The host of an actor whose owner is `owner`. `None`: no host has the type.
     pub fn choose(&self, owner: NodeId, actor: &ActorKey) -> Option<NodeId> {
         let actor = key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id);
-        let own = self.hosts.iter().find(|host| host.node == owner);
-        if own.is_some_and(|host| {
-            unit(xxh3_64_with_seed(&actor.to_le_bytes(), KEEP_SEED)) < host.keep
+        let owner_host = self.hosts.iter().find(|host| host.node == owner);
+        if owner_host.is_some_and(|host| {
+            to_unit_interval(xxh3_64_with_seed(&actor.to_le_bytes(), KEEP_SEED)) < host.keep
         }) {
             return Some(owner);
         }
-        self.rendezvous(owner, actor).or(own.map(|host| host.node))
+        self.rendezvous(owner, actor)
+            .or(owner_host.map(|host| host.node))
     }
 
     /// The host with the smallest random number, which is exponential with rate `weight`, so that
@@ -199,7 +204,7 @@ impl HostSelector {
             bytes[..8].copy_from_slice(&actor.to_le_bytes());
             bytes[8..].copy_from_slice(&host.node.0.to_le_bytes());
             let weight = if all_full { 1.0 } else { host.weight };
-            -unit(xxh3_64_with_seed(&bytes, PICK_SEED)).ln() / weight
+            -to_unit_interval(xxh3_64_with_seed(&bytes, PICK_SEED)).ln() / weight
         };
         others()
             .map(|host| (draw(host), host.node))
@@ -209,7 +214,7 @@ impl HostSelector {
 }
 
 /// A number greater than 0 and less than 1.
-fn unit(hash: u64) -> f64 {
+fn to_unit_interval(hash: u64) -> f64 {
     ((hash >> 12) as f64 + 0.5) / (1_u64 << 52) as f64
 }
 
@@ -231,14 +236,14 @@ mod tests {
         let mut leads = LeadershipTimes::default();
         let (first, second, gateway) = ((NodeId(1), 8), (NodeId(2), 8), (NodeId(3), 0));
         leads.observe(Instant(SECOND), [first, second]);
-        let from = Instant(SECOND).saturating_add(REBALANCE);
+        let from = Instant(SECOND).saturating_add(REBALANCE_DELAY);
         leads.observe(Instant(2 * SECOND), [first, second, gateway]);
         leads.observe(Instant(3 * SECOND), [first, second]);
         assert_eq!(leads.rebalance_from(), from);
         leads.observe(Instant(4 * SECOND), [first]);
         assert_eq!(
             leads.rebalance_from(),
-            Instant(4 * SECOND).saturating_add(REBALANCE)
+            Instant(4 * SECOND).saturating_add(REBALANCE_DELAY)
         );
     }
 
@@ -263,7 +268,7 @@ mod tests {
     ) -> Vec<(NodeId, NodeId)> {
         let place = |actor: ActorKey| {
             let owner =
-                NodeId(u64::from(PartitionMap::new(partitions).partition_of(&actor).0) % storage);
+                NodeId(u64::from(PartitionMap::new(partitions).partition_for(&actor).0) % storage);
             (owner, hosts.choose(owner, &actor).expect("there are hosts"))
         };
         actors(count).map(place).collect()
@@ -445,7 +450,7 @@ mod tests {
             let partitions = leads.iter().sum::<u32>() + homeless;
             prop_assume!(partitions > 0);
             let hosts = HostSelector::new((0..).map(NodeId).zip(leads.iter().copied()), partitions).hosts;
-            let full = FILL * f64::from(partitions) / hosts.len() as f64;
+            let full = MAX_LOAD_FACTOR * f64::from(partitions) / hosts.len() as f64;
             let kept: Vec<_> = hosts.iter().zip(&leads).map(|(host, leads)| host.keep * f64::from(*leads)).collect();
             let handed_out = f64::from(partitions) - kept.iter().sum::<f64>();
             let weights: f64 = hosts.iter().map(|host| host.weight).sum();

@@ -20,18 +20,18 @@ pub struct IdleQueue {
     order: BTreeSet<(Instant, usize)>,
     /// The entry of each slot, by slot number; [`Instant::MAX`]: none. Slot numbers are small and
     /// dense.
-    of_slot: Vec<Instant>,
+    by_slot: Vec<Instant>,
 }
 
 impl IdleQueue {
     /// The actor of `slot` is at rest, and becomes idle at `deadline`.
-    pub fn rest(&mut self, slot: usize, deadline: Instant) {
-        if self.of_slot.len() <= slot {
-            self.of_slot.resize(slot + 1, Instant::MAX);
+    pub fn schedule(&mut self, slot: usize, deadline: Instant) {
+        if self.by_slot.len() <= slot {
+            self.by_slot.resize(slot + 1, Instant::MAX);
         }
-        if deadline < self.of_slot[slot] {
+        if deadline < self.by_slot[slot] {
             self.remove(slot);
-            self.of_slot[slot] = deadline;
+            self.by_slot[slot] = deadline;
             self.order.insert((deadline, slot));
         }
     }
@@ -39,7 +39,7 @@ impl IdleQueue {
     /// The activation of `slot` is over.
     pub fn remove(&mut self, slot: usize) {
         let entry = self
-            .of_slot
+            .by_slot
             .get_mut(slot)
             .map_or(Instant::MAX, |entry| replace(entry, Instant::MAX));
         if entry < Instant::MAX {
@@ -69,7 +69,7 @@ impl IdleQueue {
     /// Removes all entries, because the epoch is over.
     pub fn clear(&mut self) {
         self.order.clear();
-        self.of_slot.clear();
+        self.by_slot.clear();
     }
 }
 
@@ -80,9 +80,9 @@ mod tests {
     #[test]
     fn slots_are_due_in_the_order_of_their_deadlines_and_not_before() {
         let mut idle = IdleQueue::default();
-        idle.rest(3, Instant(30));
-        idle.rest(1, Instant(10));
-        idle.rest(2, Instant(20));
+        idle.schedule(3, Instant(30));
+        idle.schedule(1, Instant(10));
+        idle.schedule(2, Instant(20));
         assert_eq!(idle.next(), Some(Instant(10)));
         assert_eq!(idle.pop(Instant(9)), None);
         assert_eq!(idle.pop(Instant(20)), Some(1));
@@ -94,10 +94,10 @@ mod tests {
     #[test]
     fn a_later_deadline_leaves_the_entry_and_an_earlier_one_moves_it() {
         let mut idle = IdleQueue::default();
-        idle.rest(0, Instant(10));
-        idle.rest(0, Instant(50));
+        idle.schedule(0, Instant(10));
+        idle.schedule(0, Instant(50));
         assert_eq!(idle.next(), Some(Instant(10)));
-        idle.rest(0, Instant(5));
+        idle.schedule(0, Instant(5));
         assert_eq!(idle.pop(Instant(5)), Some(0));
         assert_eq!(idle.next(), None);
     }
@@ -105,8 +105,8 @@ mod tests {
     #[test]
     fn a_slot_that_is_removed_or_never_idle_is_never_due() {
         let mut idle = IdleQueue::default();
-        idle.rest(0, Instant(10));
-        idle.rest(1, Instant::MAX);
+        idle.schedule(0, Instant(10));
+        idle.schedule(1, Instant::MAX);
         idle.remove(0);
         idle.remove(7);
         assert_eq!(idle.next(), None);

@@ -42,7 +42,7 @@
 //!   asked in `node/blocks/actors/server/src/host/service.rs`).
 //! - A host answers a read from the rows of a turn only under the lease that they name, and only if
 //!   no write or expiry can have changed them (`carried_state.rs`, `fence/carried.rs`).
-//! - A reminder is never early, and ends only by the answer of its app, by its policy, or by its
+//! - A reminder is never early, and ends only by the response of its app, by its policy, or by its
 //!   choice for missed firings (`{due,missed}.rs`,
 //!   `node/blocks/actors/server/src/owner/reminder_firing.rs`).
 //! - A call fails as a deadlock only if contexts that the node has made prove the cycle, the cycle

@@ -4,7 +4,7 @@
 //! An actor runs one turn at a time. If it is free, a call starts at once. Otherwise the call waits
 //! in the actor's queue, or is refused if the queue is full. When the turn ends, the next call
 //! starts. A nested call, made by the running turn itself, joins that turn without waiting: the
-//! turn cannot end without its answer.
+//! turn cannot end without its response.
 //!
 //! The table is plain data behind a mutex that the shell holds only briefly. The caller's own task
 //! runs its turn: [`Mailboxes::admit`] says whether it may, [`Mailboxes::finish`] says which calls
@@ -57,7 +57,7 @@ pub use self::inherit::InheritedEntry;
 pub use self::inspect::{
     ActivationStatus, ActivationSummary, ActiveState, MailboxCounts, RunningEntry, WaitingCall,
 };
-use self::queue::{QueuePlace, QueuedCall};
+use self::queue::{CallGroup, QueuedCall};
 pub use self::reentrancy::ReentrancyPolicy;
 use self::reentrancy::{LockHolder, TurnEntry};
 use self::slot::{MailboxSlot, SlotWorkBox};
@@ -83,12 +83,12 @@ pub struct Mailboxes {
     passed_over: BTreeMap<Arc<str>, BTreeSet<usize>>,
     counts: MailboxCounts,
     /// The number of the last activation.
-    minted: u64,
+    last_activation: u64,
     /// The last serial number of an entry or a waiter.
     serial: u64,
     phase: EpochPhase,
     /// Where to look next for an activation that can make room.
-    hand: usize,
+    clock_hand: usize,
 }
 
 /// Whether turns start.
@@ -127,10 +127,10 @@ impl Mailboxes {
             idle: IdleQueue::default(),
             passed_over: BTreeMap::new(),
             counts: MailboxCounts::default(),
-            minted: 0,
+            last_activation: 0,
             serial: 0,
             phase: EpochPhase::Open,
-            hand: 0,
+            clock_hand: 0,
         }
     }
 
@@ -139,50 +139,50 @@ impl Mailboxes {
         self.base.token(activation)
     }
 
-    /// Asks for a turn. `fresh` makes the id of another chain. It is called only if the call has no
-    /// id, its type has reentrancy on, and the call is not refused.
+    /// Asks for a turn. `new_chain` makes the id of another chain. It is called only if the call
+    /// has no id, its type has reentrancy on, and the call is not refused.
     pub fn admit(
         &mut self,
         now: Instant,
         request: TurnRequest<'_>,
-        fresh: impl FnOnce() -> ReentrancyId,
+        new_chain: impl FnOnce() -> ReentrancyId,
     ) -> TurnAdmission {
         let reentrancy = request.config.reentrancy;
         let kind = TurnKind::from(request.kind);
-        let given = reentrancy.chain_of(kind, request.chain);
+        let request_chain = reentrancy.effective_chain(kind, request.chain);
         let found = self.slots.find(request.actor);
-        let way = match found {
-            Some(slot) => self.admission_of(slot, &request, given),
-            None => self.admission_of_newcomer(),
+        let path = match found {
+            Some(slot) => self.admission_path(slot, &request, request_chain),
+            None => self.admission_path_for_new_actor(),
         };
-        let way = match way {
-            Ok(way) => way,
+        let path = match path {
+            Ok(path) => path,
             Err(refusal) => return TurnAdmission::Refused(refusal),
         };
         let slot = found.unwrap_or_else(|| self.insert(request.actor, request.config));
         self.slots[slot].config = request.config;
         let chain = || {
-            given
+            request_chain
                 .cloned()
-                .or_else(|| reentrancy.applies_to(kind).then(fresh))
+                .or_else(|| reentrancy.applies_to(kind).then(new_chain))
         };
-        match way {
+        match path {
             AdmissionPath::Start => {
                 self.begin(now, slot, kind, chain());
                 TurnAdmission::Start(self.enter(now, slot, Some(request.call)))
             }
             AdmissionPath::Enter => TurnAdmission::Start(self.enter(now, slot, Some(request.call))),
-            AdmissionPath::Join(at) => {
-                let member = self.arrival(request.call);
+            AdmissionPath::Join(index) => {
+                let member = self.register_waiter(request.call);
                 TurnAdmission::Queued {
-                    position: self.slots[slot].work.queue.join(at, member),
+                    position: self.slots[slot].work.queue.join(index, member),
                 }
             }
             AdmissionPath::Wait => {
-                let member = self.arrival(request.call);
-                let place = QueuePlace::new(kind, chain(), member);
+                let member = self.register_waiter(request.call);
+                let group = CallGroup::new(kind, chain(), member);
                 TurnAdmission::Queued {
-                    position: self.slots[slot].work.queue.push_back(place),
+                    position: self.slots[slot].work.queue.push_back(group),
                 }
             }
         }
@@ -194,21 +194,21 @@ impl Mailboxes {
     /// Does nothing if the entry is not running: it has ended already, or its epoch has.
     pub fn finish(&mut self, now: Instant, turn: TurnId, end: TurnEnd) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
-        let Some(entry) = self.entry_of(turn) else {
+        let Some(entry) = self.find_entry(turn) else {
             return effects;
         };
         self.leave(turn.slot, entry);
         let slot = &mut self.slots[turn.slot];
         let holder = slot.work.holder.as_ref().expect("an entry has a turn");
-        let (kind, over) = (holder.kind, holder.entries.is_empty());
+        let (kind, is_turn_over) = (holder.kind, holder.entries.is_empty());
         if let Some(life) = &mut slot.life {
-            after_entry(life, kind, end);
+            apply_entry_end(life, kind, end);
         }
-        if over {
+        if is_turn_over {
             slot.work.holder = None;
             // No app has the instance: no request reached one, or its `DELETE` has been answered.
             if kind == TurnKind::Deactivate || slot.life.is_some_and(|life| !life.opened) {
-                self.end_life(turn.slot);
+                self.remove_activation(turn.slot);
             }
             self.settle(now, turn.slot, &mut effects);
         }
@@ -218,7 +218,7 @@ impl Mailboxes {
 
     /// Removes a waiting call; the others keep their order. A call that has its turn but has not
     /// been dispatched gives the turn back. After the dispatch, callers do not cancel a call but
-    /// finish it when the app's answer is complete.
+    /// finish it when the app's response is complete.
     pub fn cancel(&mut self, now: Instant, actor: &ActorKey, call: CallId) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
         let Some(slot) = self.slots.find(actor) else {
@@ -251,7 +251,7 @@ impl Mailboxes {
     /// The request of an entry goes to its host. Returns the fencing token for it, or `None` if the
     /// epoch is over.
     pub fn dispatch(&mut self, turn: TurnId) -> Option<FencingToken> {
-        self.entry_of(turn)?;
+        self.find_entry(turn)?;
         let slot = &mut self.slots[turn.slot];
         let entries = &mut slot.work.holder.as_mut()?.entries;
         entries
@@ -269,7 +269,7 @@ impl Mailboxes {
     /// instead: that turn is not valid any more.
     pub fn reopen(&mut self, now: Instant, turn: TurnId) -> (TurnAdmission, MailboxEffects) {
         let mut effects = MailboxEffects::new();
-        let Some(entry) = self.entry_of(turn) else {
+        let Some(entry) = self.find_entry(turn) else {
             let refusal = if self.phase == EpochPhase::Ended {
                 TurnRefusal::EpochOver
             } else {
@@ -279,7 +279,8 @@ impl Mailboxes {
         };
         let slot = &mut self.slots[turn.slot];
         let holder = slot.work.holder.as_ref().expect("an entry has a turn");
-        let (kind, chain, alone) = (holder.kind, holder.chain.clone(), holder.entries.len() == 1);
+        let (kind, chain, is_only_entry) =
+            (holder.kind, holder.chain.clone(), holder.entries.len() == 1);
         let Some(call) = entry.call else {
             // The host does not have the activation, so its deactivation is done.
             return (
@@ -288,24 +289,24 @@ impl Mailboxes {
             );
         };
         let life = slot.life.as_mut().expect("a turn has an activation");
-        life.opened &= !alone;
-        life.end_for(EndReason::Superseded);
-        if alone {
+        life.opened &= !is_only_entry;
+        life.mark_ending(EndReason::Superseded);
+        if is_only_entry {
             // Before the entry leaves its turn, so that `settle` finds the call at the front of the
             // queue.
-            let member = self.arrival(call);
+            let member = self.register_waiter(call);
             self.slots[turn.slot]
                 .work
                 .queue
-                .push_front(QueuePlace::new(kind, chain, member));
+                .push_front(CallGroup::new(kind, chain, member));
         }
         self.leave(turn.slot, entry);
-        if alone {
+        if is_only_entry {
             self.slots[turn.slot].work.holder = None;
             self.settle(now, turn.slot, &mut effects);
         }
         self.report_drained(&mut effects);
-        if !alone {
+        if !is_only_entry {
             return (TurnAdmission::Refused(TurnRefusal::Superseded), effects);
         }
         match take_start(&mut effects, call) {
@@ -317,7 +318,7 @@ impl Mailboxes {
     /// Sets the host of a running turn's activation. Later turns of the activation go to the same
     /// host.
     pub fn assign_host(&mut self, turn: TurnId, host: NodeId) {
-        if self.entry_of(turn).is_some()
+        if self.find_entry(turn).is_some()
             && let Some(life) = &mut self.slots[turn.slot].life
         {
             life.host = Some(host);
@@ -326,7 +327,7 @@ impl Mailboxes {
 
     /// The plan of a running turn's activation. `None` if the turn has ended.
     pub fn carry_plan(&mut self, turn: TurnId) -> Option<&mut CarryPlan> {
-        self.entry_of(turn)?;
+        self.find_entry(turn)?;
         self.slots[turn.slot]
             .life
             .as_mut()
@@ -334,7 +335,7 @@ impl Mailboxes {
     }
 
     /// What happens to a request to a known actor.
-    fn admission_of(
+    fn admission_path(
         &self,
         slot: usize,
         request: &TurnRequest<'_>,
@@ -355,7 +356,7 @@ impl Mailboxes {
                 .work
                 .holder
                 .as_ref()
-                .filter(|holder| holder.is_of(chain))
+                .filter(|holder| holder.has_chain(chain))
             {
                 return match slot.life {
                     Some(life) if life.is_fenced() => Err(TurnRefusal::Superseded),
@@ -365,11 +366,13 @@ impl Mailboxes {
                     Some(_) | None => Ok(AdmissionPath::Enter),
                 };
             }
-            if let Some((at, members)) = slot.work.queue.find_chain(chain) {
+            if let Some((index, members)) = slot.work.queue.find_chain(chain) {
                 if !reentrancy.allows_another(members) {
                     return Err(TurnRefusal::StackDepth);
                 }
-                return self.room_to_wait(slot).map(|()| AdmissionPath::Join(at));
+                return self
+                    .check_queue_capacity(slot)
+                    .map(|()| AdmissionPath::Join(index));
             }
         }
         if slot.is_at_rest() && self.phase == EpochPhase::Open {
@@ -381,12 +384,14 @@ impl Mailboxes {
             | RequestKind::Reminder
             | RequestKind::Timer
             | RequestKind::Exclusive
-            | RequestKind::Restore => self.room_to_wait(slot).map(|()| AdmissionPath::Wait),
+            | RequestKind::Restore => self
+                .check_queue_capacity(slot)
+                .map(|()| AdmissionPath::Wait),
         }
     }
 
     /// What happens to a request to an actor without a slot.
-    fn admission_of_newcomer(&self) -> Result<AdmissionPath, TurnRefusal> {
+    fn admission_path_for_new_actor(&self) -> Result<AdmissionPath, TurnRefusal> {
         match self.phase {
             EpochPhase::Ended => Err(TurnRefusal::EpochOver),
             EpochPhase::Open | EpochPhase::Quiesced { .. }
@@ -405,7 +410,7 @@ impl Mailboxes {
         }
     }
 
-    fn room_to_wait(&self, slot: &MailboxSlot) -> Result<(), TurnRefusal> {
+    fn check_queue_capacity(&self, slot: &MailboxSlot) -> Result<(), TurnRefusal> {
         if slot.work.queue.waiting() >= self.limits.mailbox {
             Err(TurnRefusal::MailboxFull)
         } else if self.counts.waiting >= self.limits.waiting {
@@ -425,7 +430,7 @@ impl Mailboxes {
     }
 
     /// A call that is about to wait.
-    fn arrival(&mut self, call: CallId) -> QueuedCall {
+    fn register_waiter(&mut self, call: CallId) -> QueuedCall {
         self.counts.waiting += 1;
         QueuedCall {
             call,
@@ -442,8 +447,8 @@ impl Mailboxes {
         );
         state.work.holder = Some(LockHolder::new(kind, chain));
         if state.life.is_none() {
-            self.minted += 1;
-            state.life = Some(ActivationLife::begin(Activation(self.minted), now));
+            self.last_activation += 1;
+            state.life = Some(ActivationLife::begin(Activation(self.last_activation), now));
             self.counts.activations += 1;
         }
     }
@@ -473,7 +478,7 @@ impl Mailboxes {
     }
 
     /// The running entry that a turn id names.
-    fn entry_of(&self, turn: TurnId) -> Option<TurnEntry> {
+    fn find_entry(&self, turn: TurnId) -> Option<TurnEntry> {
         let holder = self.slots.get(turn.slot)?.work.holder.as_ref()?;
         holder
             .entries
@@ -509,37 +514,37 @@ impl Mailboxes {
                 ));
                 return;
             }
-            self.end_life(slot);
+            self.remove_activation(slot);
         }
         let state = &mut self.slots[slot];
         if self.phase == EpochPhase::Open
-            && let Some(place) = state
+            && let Some(group) = state
                 .work
                 .allocated()
                 .and_then(|work| work.queue.pop_front())
         {
-            self.start_place(now, slot, place, effects);
+            self.start_group(now, slot, group, effects);
         } else if state.life.is_some() {
             if state.is_at_rest() {
                 state.work = SlotWorkBox::default();
             }
-            self.idle.rest(slot, state.idle_deadline());
+            self.idle.schedule(slot, state.idle_deadline());
         } else if state.work.queue.is_empty() {
             self.slots.remove(slot);
         }
     }
 
     /// The calls of a place that has left the queue get their turn.
-    fn start_place(
+    fn start_group(
         &mut self,
         now: Instant,
         slot: usize,
-        place: QueuePlace,
+        group: CallGroup,
         effects: &mut MailboxEffects,
     ) {
-        self.counts.waiting -= place.members.len();
-        self.begin(now, slot, place.kind, place.chain);
-        for member in place.members {
+        self.counts.waiting -= group.members.len();
+        self.begin(now, slot, group.kind, group.chain);
+        for member in group.members {
             let start = self.enter(now, slot, Some(member.call));
             effects.push(MailboxEffect::Start {
                 call: member.call,
@@ -567,7 +572,7 @@ impl Mailboxes {
     }
 
     /// The activation is over: no app has its instance.
-    fn end_life(&mut self, slot: usize) {
+    fn remove_activation(&mut self, slot: usize) {
         let state = &mut self.slots[slot];
         assert!(state.life.take().is_some(), "an activation ends once");
         self.idle.remove(slot);
@@ -584,10 +589,10 @@ impl Mailboxes {
 }
 
 /// What the end of an entry means for the activation.
-fn after_entry(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
+fn apply_entry_end(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
     match (kind, end) {
-        // A deactivation ends the activation whatever the answer. An entry that was not dispatched
-        // changes nothing.
+        // A deactivation ends the activation whatever the response. An entry that was not
+        // dispatched changes nothing.
         (
             TurnKind::Deactivate,
             TurnEnd::Done | TurnEnd::NotDispatched | TurnEnd::Lost | TurnEnd::Cut,
@@ -601,22 +606,24 @@ fn after_entry(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
         }
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Lost) => {
             life.opened = true;
-            life.end_for(EndReason::HostLost);
+            life.mark_ending(EndReason::HostLost);
         }
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Cut) => life.cut_off(),
         // Its `DELETE` has been answered, or none was needed.
         (TurnKind::Exclusive, TurnEnd::Done) => life.opened = false,
-        (TurnKind::Exclusive, TurnEnd::Lost | TurnEnd::Cut) => life.end_for(EndReason::HostLost),
+        (TurnKind::Exclusive, TurnEnd::Lost | TurnEnd::Cut) => {
+            life.mark_ending(EndReason::HostLost)
+        }
     }
 }
 
 /// Takes the start of one call out of the effects.
 fn take_start(effects: &mut MailboxEffects, call: CallId) -> Option<TurnStart> {
-    let at = effects.iter().position(|effect| match effect {
+    let index = effects.iter().position(|effect| match effect {
         MailboxEffect::Start { call: started, .. } => *started == call,
         MailboxEffect::Deactivate(_) | MailboxEffect::Drained => false,
     })?;
-    match effects.remove(at) {
+    match effects.remove(index) {
         MailboxEffect::Start { start, .. } => Some(start),
         MailboxEffect::Deactivate(_) | MailboxEffect::Drained => None,
     }

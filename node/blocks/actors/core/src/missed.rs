@@ -24,16 +24,16 @@ use callboard_dapr::reminder::{StoredSchedule, job};
 use callboard_types::Timestamp;
 
 /// The longest text of rules, in bytes. Gossip carries it.
-pub const MAX_RULES: usize = 512;
+pub const MAX_RULES_BYTES: usize = 512;
 /// In a name, this text comes before the choice: `tick.missed-latest`.
-const IN_NAME: &str = ".missed-";
+const NAME_MARKER: &str = ".missed-";
 /// In a rule, this stands for the type of the app's jobs.
-const JOBS: &str = "@jobs";
+const JOBS_TARGET: &str = "@jobs";
 /// A firing is on time for one period, but at least for the first of these times and at most for
 /// the second. The second is longer than a fail-over or a restart, so that these drop no daily
 /// reminder.
-const LEAST_TOLERANCE: Duration = Duration::from_secs(1);
-const MOST_TOLERANCE: Duration = Duration::from_secs(20);
+const MIN_TOLERANCE: Duration = Duration::from_secs(1);
+const MAX_TOLERANCE: Duration = Duration::from_secs(20);
 
 /// Which of its missed firings a reminder or job gets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -85,32 +85,32 @@ impl MissedFirings {
 
     /// The choice for one reminder or job: that in its name, else that of the most exact one of the
     /// `rules`. Of two rules that are equally exact, the later one counts.
-    pub fn chosen(rules: &str, actor_type: &str, name: &str) -> Self {
+    pub fn resolve(rules: &str, actor_type: &str, name: &str) -> Self {
         if let Some(choice) = name
-            .rsplit_once(IN_NAME)
-            .and_then(|(_, word)| Self::named(word))
+            .rsplit_once(NAME_MARKER)
+            .and_then(|(_, word)| Self::from_name(word))
         {
             return choice;
         }
-        let kind = if job::app_of(actor_type).is_some() {
-            JOBS
+        let kind = if job::parse_app_id(actor_type).is_some() {
+            JOBS_TARGET
         } else {
             actor_type
         };
         let matching = rules
             .split(',')
-            .filter_map(read_rule)
+            .filter_map(parse_rule)
             .filter_map(|(target, choice)| {
-                let exactness = match target.strip_prefix(kind) {
+                let specificity = match target.strip_prefix(kind) {
                     _ if target.is_empty() => 0,
                     Some("") => 1,
                     Some(rest) if rest.strip_prefix('/') == Some(name) => 2,
                     Some(_) | None => return None,
                 };
-                Some((exactness, choice))
+                Some((specificity, choice))
             });
         matching
-            .max_by_key(|(exactness, _)| *exactness)
+            .max_by_key(|(specificity, _)| *specificity)
             .map_or(Self::All, |(_, choice)| choice)
     }
 
@@ -144,7 +144,7 @@ impl MissedFirings {
         }
     }
 
-    fn named(word: &str) -> Option<Self> {
+    fn from_name(word: &str) -> Option<Self> {
         [Self::All, Self::Latest, Self::None]
             .into_iter()
             .find(|choice| choice.name() == word)
@@ -153,15 +153,15 @@ impl MissedFirings {
 
 /// Whether the text is a list of rules, such as
 /// `latest,Cart=none,Cart/bill=all,@jobs/backup=latest`.
-pub fn are_rules(text: &str) -> bool {
-    let is_plain = text.len() <= MAX_RULES && !text.contains(char::is_control);
-    text.is_empty() || (is_plain && text.split(',').all(|rule| read_rule(rule).is_some()))
+pub fn is_valid_rule_list(text: &str) -> bool {
+    let is_plain = text.len() <= MAX_RULES_BYTES && !text.contains(char::is_control);
+    text.is_empty() || (is_plain && text.split(',').all(|rule| parse_rule(rule).is_some()))
 }
 
 /// What a rule is for, and its choice. An empty text means everything.
-fn read_rule(rule: &str) -> Option<(&str, MissedFirings)> {
+fn parse_rule(rule: &str) -> Option<(&str, MissedFirings)> {
     let (target, word) = rule.rsplit_once('=').unwrap_or(("", rule));
-    Some((target.trim(), MissedFirings::named(word.trim())?))
+    Some((target.trim(), MissedFirings::from_name(word.trim())?))
 }
 
 /// Whether a firing is too late. One that the app has already got belongs to its failure policy.
@@ -173,8 +173,8 @@ fn is_missed(schedule: &StoredSchedule, firing: OverdueFiring, now: Timestamp) -
         .next(firing.due, firing.number)
         .map(|next| next.saturating_since(firing.due));
     let tolerance = period
-        .unwrap_or(MOST_TOLERANCE)
-        .clamp(LEAST_TOLERANCE, MOST_TOLERANCE);
+        .unwrap_or(MAX_TOLERANCE)
+        .clamp(MIN_TOLERANCE, MAX_TOLERANCE);
     firing.attempt <= 1
         && !is_back_to_back
         && now.saturating_since(firing.due.max(firing.registered)) > tolerance

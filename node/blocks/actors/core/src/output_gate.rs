@@ -5,7 +5,7 @@
 //!   running turn --succeeds--> waiting batches --one at a time--> commit in flight --> durable
 //! ```
 //!
-//! The next turn starts at once, and reads through all three. An answer names the last commit that
+//! The next turn starts at once, and reads through all three. A response names the last commit that
 //! its turn built on, and may leave only when that commit is durable. Turns that end during a
 //! commit share the next one, so a busy actor needs far fewer commits than turns.
 //!
@@ -56,7 +56,7 @@ pub enum CommitFate {
     Failed,
 }
 
-/// When a write that the gate has taken gets its answer.
+/// When a write that the gate has taken gets its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeldWrite {
     /// At once: it belongs to the running turn.
@@ -111,7 +111,7 @@ impl<K: Ord, V> GateBatch<K, V> {
         self.values.values().map(|(value, _)| value)
     }
 
-    fn has_room_for(&self, later: &Self, limits: GateLimits) -> bool {
+    fn can_merge(&self, later: &Self, limits: GateLimits) -> bool {
         let replaced = later.values.keys().filter_map(|key| self.values.get(key));
         let (keys, bytes) =
             replaced.fold((0, 0), |(keys, bytes), (_, size)| (keys + 1, bytes + size));
@@ -179,9 +179,9 @@ impl<K: Ord, V> OutputGate<K, V> {
         Ok(())
     }
 
-    /// The answer to a write that needs no look at its content: a repeated one, or one that comes
+    /// The response to a write that needs no look at its content: a repeated one, or one that comes
     /// too late.
-    pub fn known_answer(
+    pub fn known_result(
         &self,
         number: Option<WriteNumber>,
     ) -> Option<Result<HeldWrite, GateRefusal>> {
@@ -207,14 +207,14 @@ impl<K: Ord, V> OutputGate<K, V> {
         number: Option<WriteNumber>,
         write: GateBatch<K, V>,
     ) -> Result<HeldWrite, GateRefusal> {
-        if let Some(answer) = self.known_answer(number) {
-            return answer;
+        if let Some(result) = self.known_result(number) {
+            return result;
         }
         if !self
             .turn
             .as_ref()
             .unwrap_or(&GateBatch::default())
-            .has_room_for(&write, self.limits)
+            .can_merge(&write, self.limits)
         {
             return Err(GateRefusal::TooLarge);
         }
@@ -238,7 +238,7 @@ impl<K: Ord, V> OutputGate<K, V> {
         }
     }
 
-    /// Ends the running turn and keeps its writes. Returns the commit that its answer waits for,
+    /// Ends the running turn and keeps its writes. Returns the commit that its response waits for,
     /// also if it has written nothing: it may have read what earlier turns wrote.
     pub fn keep_turn(&mut self) -> CommitNumber {
         let turn = self.turn.take().unwrap_or_default();
@@ -272,7 +272,7 @@ impl<K: Ord, V> OutputGate<K, V> {
             match self
                 .ended
                 .back_mut()
-                .filter(|last| is_waiting && last.has_room_for(&batch, limits))
+                .filter(|last| is_waiting && last.can_merge(&batch, limits))
             {
                 Some(last) => last.merge(batch),
                 None => self.ended.push_back(batch),
@@ -286,7 +286,7 @@ impl<K: Ord, V> OutputGate<K, V> {
         CommitNumber(self.durable + self.ended.len() as u64 + u64::from(self.has_failed))
     }
 
-    /// The batch to commit, unless a commit is in flight. [`Self::committed`] or [`Self::fail`]
+    /// The batch to commit, unless a commit is in flight. [`Self::finish_commit`] or [`Self::fail`]
     /// must follow.
     pub fn begin_commit(&mut self) -> Option<&GateBatch<K, V>> {
         if self.in_flight {
@@ -297,7 +297,7 @@ impl<K: Ord, V> OutputGate<K, V> {
     }
 
     /// The commit in flight is durable.
-    pub fn committed(&mut self) {
+    pub fn finish_commit(&mut self) {
         if std::mem::take(&mut self.in_flight) {
             self.ended.pop_front();
             self.durable += 1;
@@ -313,7 +313,7 @@ impl<K: Ord, V> OutputGate<K, V> {
     }
 
     /// `None` while the commit waits or is in flight.
-    pub fn fate(&self, commit: CommitNumber) -> Option<CommitFate> {
+    pub fn outcome(&self, commit: CommitNumber) -> Option<CommitFate> {
         if commit.0 <= self.durable {
             Some(CommitFate::Durable)
         } else {

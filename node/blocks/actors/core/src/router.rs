@@ -17,14 +17,14 @@
 //! | cut off by a planned change, with an idempotency key | the key knows | same, from the cut on |
 //! | all hosts have quarantined the actor | no | as long as the call may wait for its turn |
 //! | no host has the type; the app is away, nothing sent | no | [`RouteLimits::host_wait`], or an earlier deadline |
-//! | refused: mailbox full, invalid, fenced | no | never: the answer is clear |
-//! | cut off without a key; sent and no answer | perhaps | never |
+//! | refused: mailbox full, invalid, fenced | no | never: the response is clear |
+//! | cut off without a key; sent and no response | perhaps | never |
 //!
 //! Time counts from the first of several failures in a row, not from the arrival of the call:
 //! waiting in a mailbox is not a failure, and a call whose owner moves after a long wait has the
 //! full time to find the next one. An app that is away may take seconds to fail an attempt, as if
 //! the call had waited for its turn. Such a call is tried for [`RouteLimits::retry_for`] after the
-//! first attempt. [`RouteLimits::longest`] limits all of it.
+//! first attempt. [`RouteLimits::max_age`] limits all of it.
 //!
 //! The wait for a host may become longer or shorter meanwhile ([`RoutedCall::set_host_wait`]): a
 //! host that restarts needs more time.
@@ -44,14 +44,14 @@ pub struct RouteLimits {
     /// How long to wait for a host of the type.
     pub host_wait: Duration,
     /// No call is tried again when it is older.
-    pub longest: Duration,
+    pub max_age: Duration,
 }
 
-/// If an answer took at least this long, an owner had accepted the call. The failure then begins a
+/// If a response took at least this long, an owner had accepted the call. The failure then begins a
 /// new streak.
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
 
-/// Why an attempt has no answer from the actor.
+/// Why an attempt has no response from the actor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouteFailure {
     /// The node does not own the partition, or not yet, or no owner is known.
@@ -77,7 +77,7 @@ pub enum RetryDecision {
     Retry,
     /// No attempt had an effect, and there is no time left.
     TimeUp,
-    /// The failure is the answer.
+    /// The failure is the response.
     Final,
 }
 
@@ -87,7 +87,7 @@ pub struct RoutedCall {
     limits: RouteLimits,
     arrived: Instant,
     deadline: Option<Instant>,
-    trouble: Option<FailureStreak>,
+    streak: Option<FailureStreak>,
 }
 
 /// Failures in a row.
@@ -104,7 +104,7 @@ impl RoutedCall {
             limits,
             arrived: now,
             deadline,
-            trouble: None,
+            streak: None,
         }
     }
 
@@ -114,25 +114,30 @@ impl RoutedCall {
     }
 
     /// The attempt that began at `began` has failed.
-    pub fn failed(&mut self, failure: RouteFailure, began: Instant, now: Instant) -> RetryDecision {
+    pub fn on_failure(
+        &mut self,
+        failure: RouteFailure,
+        began: Instant,
+        now: Instant,
+    ) -> RetryDecision {
         if failure == RouteFailure::Final {
             return RetryDecision::Final;
         }
-        let trouble = self.trouble_after(failure, began, now);
-        self.trouble = Some(trouble);
-        if now < self.until(&trouble) {
+        let streak = self.streak_after(failure, began, now);
+        self.streak = Some(streak);
+        if now < self.retry_deadline(&streak) {
             RetryDecision::Retry
         } else {
             RetryDecision::TimeUp
         }
     }
 
-    fn trouble_after(&self, failure: RouteFailure, began: Instant, now: Instant) -> FailureStreak {
+    fn streak_after(&self, failure: RouteFailure, began: Instant, now: Instant) -> FailureStreak {
         let took_long = now.saturating_since(began) >= ACCEPTED_AFTER;
         let is_away_again = self
-            .trouble
-            .is_some_and(|trouble| trouble.no_host_since.is_some());
-        let taken_in = match failure {
+            .streak
+            .is_some_and(|streak| streak.no_host_since.is_some());
+        let was_accepted = match failure {
             RouteFailure::Cut | RouteFailure::Quarantined => true,
             RouteFailure::NotOwner => took_long,
             // Only the first of several: otherwise an app that takes long to fail each attempt
@@ -141,33 +146,33 @@ impl RoutedCall {
             // A node that does not answer takes time, too, but has not accepted the call.
             RouteFailure::Unreachable | RouteFailure::Final => false,
         };
-        let before = self.trouble.filter(|_| !taken_in);
-        let mut trouble = before.unwrap_or(FailureStreak {
+        let before = self.streak.filter(|_| !was_accepted);
+        let mut streak = before.unwrap_or(FailureStreak {
             since: now,
             no_host_since: None,
         });
-        trouble.no_host_since = match failure {
+        streak.no_host_since = match failure {
             RouteFailure::NoHost | RouteFailure::AppAway if took_long => Some(now),
-            RouteFailure::NoHost | RouteFailure::AppAway => trouble.no_host_since.or(Some(now)),
+            RouteFailure::NoHost | RouteFailure::AppAway => streak.no_host_since.or(Some(now)),
             RouteFailure::NotOwner
             | RouteFailure::Unreachable
             | RouteFailure::Cut
             | RouteFailure::Quarantined
             | RouteFailure::Final => None,
         };
-        trouble
+        streak
     }
 
-    fn until(&self, trouble: &FailureStreak) -> Instant {
+    fn retry_deadline(&self, streak: &FailureStreak) -> Instant {
         let limits = &self.limits;
-        let owned = self
+        let owner_deadline = self
             .deadline
-            .unwrap_or_else(|| trouble.since.saturating_add(limits.retry_for));
-        let hosted = trouble
+            .unwrap_or_else(|| streak.since.saturating_add(limits.retry_for));
+        let host_deadline = streak
             .no_host_since
             .map_or(Instant::MAX, |since| since.saturating_add(limits.host_wait));
-        owned
-            .min(hosted)
-            .min(self.arrived.saturating_add(limits.longest))
+        owner_deadline
+            .min(host_deadline)
+            .min(self.arrived.saturating_add(limits.max_age))
     }
 }

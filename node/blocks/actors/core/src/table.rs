@@ -13,10 +13,10 @@ use slab::Slab;
 
 /// A table counts as crowded when one place in so many is free, so that some actors end before it
 /// is full.
-const SPARE_PART: usize = 16;
+const HEADROOM_DIVISOR: usize = 16;
 
 /// The value of a slot. It contains the name of its actor.
-pub trait OfActor {
+pub trait HasActorKey {
     fn actor(&self) -> &ActorKey;
 }
 
@@ -28,7 +28,7 @@ pub struct ActorTable<T> {
     hasher: RandomState,
 }
 
-impl<T: OfActor> ActorTable<T> {
+impl<T: HasActorKey> ActorTable<T> {
     pub fn find(&self, actor: &ActorKey) -> Option<usize> {
         self.index
             .find(self.hasher.hash_one(actor), |&slot| {
@@ -81,7 +81,7 @@ impl<T: OfActor> ActorTable<T> {
 
     /// Whether the table is nearly full, if it may have `limit` actors.
     pub fn is_crowded(&self, limit: usize) -> bool {
-        self.len() >= limit - limit / SPARE_PART
+        self.len() >= limit - limit / HEADROOM_DIVISOR
     }
 
     /// All slot numbers are below this one.
@@ -123,7 +123,7 @@ impl<T> IndexMut<usize> for ActorTable<T> {
 mod tests {
     use super::*;
 
-    impl OfActor for ActorKey {
+    impl HasActorKey for ActorKey {
         fn actor(&self) -> &ActorKey {
             self
         }

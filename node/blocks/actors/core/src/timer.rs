@@ -2,9 +2,9 @@
 //!
 //! Timers exist in the memory of the node where they were created and end with it. For each tick
 //! the node asks the actor's owner for a turn, as any caller does, and then calls
-//! [`TimerTable::finished`]. Only then is the next tick queued, at the previous *scheduled* instant
-//! plus the period. So ticks of one timer never overlap, lateness does not accumulate, and ticks
-//! that became due while a callback ran follow at once.
+//! [`TimerTable::finish_tick`]. Only then is the next tick queued, at the previous *scheduled*
+//! instant plus the period. So ticks of one timer never overlap, lateness does not accumulate, and
+//! ticks that became due while a callback ran follow at once.
 //!
 //! A timer is replaced by creating one of the same name. Every creation has its own `instance`
 //! number. After a replacement or deletion, a tick that was taken before is not current any more.
@@ -125,7 +125,7 @@ struct TimerEntry {
     /// The tick that is queued or under way.
     occurrence: u64,
     due: Timestamp,
-    out: bool,
+    is_in_flight: bool,
 }
 
 /// The timers of one node.
@@ -170,7 +170,7 @@ impl TimerTable {
         let key = format!("{}||{}||{}", actor.actor_type, actor.actor_id, name);
         let schedule =
             Schedule::timer(&key, &request.due_time, &request.period, &request.ttl, wall)?
-                .moved(wall, now);
+                .shifted(wall, now);
         if self.entry(actor, name).is_none() && self.len >= self.limit {
             return Err(Error::Full { limit: self.limit });
         }
@@ -187,7 +187,7 @@ impl TimerTable {
             request: Arc::new(request),
             occurrence: 1,
             due,
-            out: false,
+            is_in_flight: false,
         };
         self.timers
             .entry(actor.clone())
@@ -199,13 +199,13 @@ impl TimerTable {
 
     /// Deletes a timer; returns whether it existed.
     pub fn remove(&mut self, actor: &ActorKey, name: &str) -> bool {
-        let Some(of_actor) = self.timers.get_mut(actor) else {
+        let Some(timers) = self.timers.get_mut(actor) else {
             return false;
         };
-        let Some((name, entry)) = of_actor.remove_entry(name) else {
+        let Some((name, entry)) = timers.remove_entry(name) else {
             return false;
         };
-        if of_actor.is_empty() {
+        if timers.is_empty() {
             self.timers.remove(actor);
         }
         self.queue
@@ -216,11 +216,11 @@ impl TimerTable {
 
     /// Deletes all timers of an actor, because its activation ended; returns how many there were.
     pub fn remove_actor(&mut self, actor: &ActorKey) -> usize {
-        let Some(of_actor) = self.timers.remove(actor) else {
+        let Some(timers) = self.timers.remove(actor) else {
             return 0;
         };
-        let count = of_actor.len();
-        for (name, entry) in of_actor {
+        let count = timers.len();
+        for (name, entry) in timers {
             self.queue
                 .remove(&(entry.due, entry.instance, actor.clone(), name));
         }
@@ -229,7 +229,7 @@ impl TimerTable {
     }
 
     /// Takes up to `max` ticks that are due, earliest first. Each is under way until
-    /// [`finished`](Self::finished).
+    /// [`finished`](Self::finish_tick).
     pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<TimerTick> {
         let mut ticks = Vec::new();
         while ticks.len() < max && self.queue.first().is_some_and(|(due, ..)| *due <= now) {
@@ -237,9 +237,9 @@ impl TimerTable {
                 break;
             };
             let entry = self.entry_mut(&actor, &name);
-            let entry = entry.filter(|entry| entry.instance == instance && !entry.out);
+            let entry = entry.filter(|entry| entry.instance == instance && !entry.is_in_flight);
             let entry = entry.expect("the queue holds exactly the entries that are not out");
-            entry.out = true;
+            entry.is_in_flight = true;
             let (occurrence, request) = (entry.occurrence, Arc::clone(&entry.request));
             ticks.push(TimerTick {
                 actor,
@@ -255,10 +255,10 @@ impl TimerTable {
 
     /// Another node has a timer of the same actor and name. Only the one that was created last
     /// stays. Returns whether that is the other node's.
-    pub fn gives_way(&mut self, actor: &ActorKey, name: &str, other: u64) -> bool {
+    pub fn yield_to_newer(&mut self, actor: &ActorKey, name: &str, other_instance: u64) -> bool {
         let is_later = self
             .entry(actor, name)
-            .is_some_and(|own| own.instance > other);
+            .is_some_and(|entry| entry.instance > other_instance);
         if !is_later {
             self.remove(actor, name);
         }
@@ -269,16 +269,16 @@ impl TimerTable {
     /// or deleted.
     pub fn is_current(&self, actor: &ActorKey, name: &str, instance: u64, occurrence: u64) -> bool {
         self.entry(actor, name)
-            .is_some_and(|entry| entry.is_out_with(instance, occurrence))
+            .is_some_and(|entry| entry.has_tick_in_flight(instance, occurrence))
     }
 
     /// The callback of a tick has returned, with or without success: queues the next tick or ends
     /// the timer.
-    pub fn finished(&mut self, tick: &TimerTick) {
+    pub fn finish_tick(&mut self, tick: &TimerTick) {
         let Some(entry) = self.entry_mut(&tick.actor, &tick.name) else {
             return;
         };
-        if !entry.is_out_with(tick.instance, tick.occurrence) {
+        if !entry.has_tick_in_flight(tick.instance, tick.occurrence) {
             return;
         }
         let Some(next) = entry.schedule.next(entry.due, entry.occurrence) else {
@@ -287,7 +287,7 @@ impl TimerTable {
         };
         entry.due = next;
         entry.occurrence += 1;
-        entry.out = false;
+        entry.is_in_flight = false;
         self.queue.insert((
             next,
             tick.instance,
@@ -303,16 +303,22 @@ impl TimerTable {
 
     /// The timers of an actor: name, registration, and when the next tick is due unless one is
     /// under way.
-    pub fn of(
+    pub fn for_actor(
         &self,
         actor: &ActorKey,
     ) -> impl Iterator<Item = (&str, &TimerRequest, Option<Timestamp>)> {
         let timers = self.timers.get(actor).into_iter().flatten();
-        timers.map(|(name, entry)| (&**name, &*entry.request, (!entry.out).then_some(entry.due)))
+        timers.map(|(name, entry)| {
+            (
+                &**name,
+                &*entry.request,
+                (!entry.is_in_flight).then_some(entry.due),
+            )
+        })
     }
 
     /// How many timers the actors of each type have.
-    pub fn by_type(&self) -> BTreeMap<Arc<str>, usize> {
+    pub fn count_by_type(&self) -> BTreeMap<Arc<str>, usize> {
         let mut counts = BTreeMap::new();
         for (actor, timers) in &self.timers {
             *counts.entry(actor.actor_type.clone()).or_default() += timers.len();
@@ -340,8 +346,8 @@ impl TimerTable {
 }
 
 impl TimerEntry {
-    fn is_out_with(&self, instance: u64, occurrence: u64) -> bool {
-        self.out && self.instance == instance && self.occurrence == occurrence
+    fn has_tick_in_flight(&self, instance: u64, occurrence: u64) -> bool {
+        self.is_in_flight && self.instance == instance && self.occurrence == occurrence
     }
 }
 

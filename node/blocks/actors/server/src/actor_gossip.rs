@@ -25,19 +25,19 @@ use callboard_types::{Epoch, NodeId, PartitionId};
 use callboard_util::Instant;
 use tokio::sync::watch;
 
-use crate::owner::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts, TypeKey};
+use crate::owner::host_client::{HostClient, HostDirectory, ReportingNodes, TypeHosts, TypeKey};
 use crate::protocol::convert;
 use crate::runtime::Actors;
 
 /// How often the node looks which partitions it owns.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 /// A node answers within this time which actor types its app hosts.
-const HOSTED_LIMIT: Duration = Duration::from_secs(2);
+const HOSTED_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Within this time after its start, a node has received gossip from all others.
-const HEARD_WITHIN: Duration = Duration::from_secs(5);
+const GOSSIP_WARMUP: Duration = Duration::from_secs(5);
 /// A host that this node has not reached for this long gets no actors from it. A link may be lost
 /// for a moment.
-const UNREACHED_FOR: Duration = Duration::from_secs(3);
+const UNREACHABLE_GRACE: Duration = Duration::from_secs(3);
 
 /// What the loops of both directions need.
 #[derive(Clone)]
@@ -80,39 +80,44 @@ impl ActorGossip {
                 .iter()
                 .map(|state| (state.id(), state.epoch()))
                 .collect();
-            gossip.publish(|me| {
-                if me.owned != owned {
-                    me.owned = owned;
+            gossip.publish(|announcement| {
+                if announcement.owned != owned {
+                    announcement.owned = owned;
                 }
-                offer(me, &view);
+                announce_app(announcement, &view);
             });
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
                 changed = app.changed() => if changed.is_err() { return },
-                () = clock::next_beat(LOOK_AGAIN) => {}
+                () = clock::next_beat(PUBLISH_INTERVAL) => {}
             }
         }
     }
 
     async fn follow(self, mut updates: ClusterUpdates) {
-        let mut known = KnownHosts::default();
-        let began = clock::monotonic();
+        let mut known_hosts = KnownHosts::default();
+        let started_at = clock::monotonic();
         loop {
             let latest = updates.borrow_and_update().clone();
             if let Some(cluster) = latest {
-                self.learn(&cluster, &mut known, began);
+                self.apply_update(&cluster, &mut known_hosts, started_at);
             }
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
                 changed = updates.changed() => if changed.is_err() { return },
-                _ = known.hosted.changed() => {}
+                _ = known_hosts.hosted.changed() => {}
             }
         }
     }
 
-    fn learn(&self, cluster: &KnownCluster, known: &mut KnownHosts, began: Instant) {
+    fn apply_update(
+        &self,
+        cluster: &KnownCluster,
+        known_hosts: &mut KnownHosts,
+        started_at: Instant,
+    ) {
         let view = &cluster.view;
         self.actors
             .partitions()
@@ -125,38 +130,44 @@ impl ActorGossip {
                     .update(*partition, *epoch, report.node);
             }
         }
-        self.sessions(view, &cluster.state);
-        known.ask_hosted_types(self, view);
-        let heard = if clock::monotonic().saturating_since(began) < HEARD_WITHIN {
-            HeardNodes::From(known.answering_nodes(view))
+        self.update_owner_nodes(view, &cluster.state);
+        known_hosts.fetch_hosted_types(self, view);
+        let heard = if clock::monotonic().saturating_since(started_at) < GOSSIP_WARMUP {
+            ReportingNodes::Only(known_hosts.reporting_nodes(view))
         } else {
-            HeardNodes::All
+            ReportingNodes::All
         };
-        let restarting = known.restarting(self, view);
+        let restarting = known_hosts.restarting_types(self, view);
         self.hosts.set_view(view.clone());
         self.hosts.set_directory(HostDirectory {
-            types: known.type_hosts(self, cluster),
-            heard,
+            types: known_hosts.type_hosts(self, cluster),
+            reported: heard,
             restarting,
         });
     }
 
     /// Finds the nodes that may own partitions whose actors are in this node's app.
-    fn sessions(&self, view: &ClusterView, state: &MetaState) {
-        let with_app = self.hosts.local().has_app();
-        let holds = |node: NodeId| state.partitions.values().any(|row| row.on(node).is_some());
+    fn update_owner_nodes(&self, view: &ClusterView, state: &MetaState) {
+        let has_app = self.hosts.local().has_app();
+        let holds_replica = |node: NodeId| {
+            state
+                .partitions
+                .values()
+                .any(|row| row.replica_on(node).is_some())
+        };
         // A node that no row names still owns what it has not handed over yet.
-        let may_own =
-            |report: &&Arc<NodeReport>| with_app && (holds(report.node) || !report.owns.is_empty());
+        let may_own = |report: &&Arc<NodeReport>| {
+            has_app && (holds_replica(report.node) || !report.owns.is_empty())
+        };
         let owners: BTreeSet<NodeId> = view
             .running_except(self.node)
             .filter(may_own)
             .map(|report| report.node)
             .collect();
-        self.owner_nodes.send_if_modified(|known| {
-            let changed = **known != owners;
+        self.owner_nodes.send_if_modified(|current| {
+            let changed = **current != owners;
             if changed {
-                *known = Arc::new(owners);
+                *current = Arc::new(owners);
             }
             changed
         });
@@ -164,8 +175,8 @@ impl ActorGossip {
 }
 
 /// Writes the app's health and actor types into the announcement.
-fn offer(me: &mut gossip::NodeAnnouncement, view: &AppView) {
-    if let Some(app) = &mut me.app {
+fn announce_app(announcement: &mut gossip::NodeAnnouncement, view: &AppView) {
+    if let Some(app) = &mut announcement.app {
         app.healthy = view.healthy;
     }
     let types: BTreeMap<Arc<str>, u64> = match &view.hosted {
@@ -176,8 +187,8 @@ fn offer(me: &mut gossip::NodeAnnouncement, view: &AppView) {
             .collect(),
         None => BTreeMap::new(),
     };
-    if me.types != types {
-        me.types = types;
+    if announcement.types != types {
+        announcement.types = types;
     }
 }
 
@@ -187,26 +198,26 @@ struct KnownHosts {
     hosted: DigestCache<HostedTypes>,
     /// Nodes that have answered what their app hosts, or have published that they leave, since this
     /// node started.
-    heard: BTreeSet<NodeId>,
+    reported: BTreeSet<NodeId>,
     restarting: RestartingSet<TypeKey>,
-    unreached: UnreachedNodes,
+    unreachable: UnreachableNodes,
     arrivals: HashMap<TypeKey, HostArrivals>,
     leads: LeadershipTimes,
 }
 
 impl KnownHosts {
     /// Asks for the types of each digest that is new.
-    fn ask_hosted_types(&mut self, sync: &ActorGossip, view: &ClusterView) {
+    fn fetch_hosted_types(&mut self, gossip: &ActorGossip, view: &ClusterView) {
         self.hosted.retain(|node| view.is_up(node));
         let digests = view
-            .running_except(sync.node)
+            .running_except(gossip.node)
             .filter_map(|report| Some((report.node, *report.types.values().next()?)));
         self.hosted.update(digests, |node| {
-            let links = sync.links.clone();
+            let links = gossip.links.clone();
             Box::pin(async move {
                 let hosted = convert::decode_hosted(
                     links
-                        .ask(node, &wire::HostedQuery {}, HOSTED_LIMIT)
+                        .request(node, &wire::HostedQuery {}, HOSTED_QUERY_TIMEOUT)
                         .await
                         .ok()?,
                 );
@@ -217,20 +228,20 @@ impl KnownHosts {
 
     /// The nodes that have told this one which actor types their apps host, and those that leave. A
     /// node stays in this set, because at first gossip may report it as down although it is up.
-    fn answering_nodes(&mut self, view: &ClusterView) -> BTreeSet<NodeId> {
+    fn reporting_nodes(&mut self, view: &ClusterView) -> BTreeSet<NodeId> {
         let leaving = view
             .nodes()
             .filter(|report| report.presence == NodePresence::Leaving)
             .map(|report| report.node);
-        self.heard
+        self.reported
             .extend(leaving.chain(self.hosted.iter().map(|(node, _)| node)));
-        self.heard.clone()
+        self.reported.clone()
     }
 
     /// The types of nodes that stop in order, or have done so a moment ago.
-    fn restarting(&mut self, sync: &ActorGossip, view: &ClusterView) -> HashSet<TypeKey> {
+    fn restarting_types(&mut self, gossip: &ActorGossip, view: &ClusterView) -> HashSet<TypeKey> {
         let leaving = view
-            .running_except(sync.node)
+            .running_except(gossip.node)
             .filter(|report| report.presence == NodePresence::Leaving);
         // The app may have ended before its node, so the node may not announce these types any
         // more.
@@ -248,7 +259,7 @@ impl KnownHosts {
 
     fn type_hosts(
         &mut self,
-        sync: &ActorGossip,
+        gossip: &ActorGossip,
         cluster: &KnownCluster,
     ) -> HashMap<TypeKey, TypeHosts> {
         let KnownCluster {
@@ -261,7 +272,7 @@ impl KnownHosts {
         let mut offers: HashMap<TypeKey, Vec<NodeId>> = HashMap::new();
         // A node that leaves is up, but hosts no new actors.
         for report in view
-            .running_except(sync.node)
+            .running_except(gossip.node)
             .filter(|report| report.presence == NodePresence::Up)
         {
             for name in report.types.keys() {
@@ -271,19 +282,22 @@ impl KnownHosts {
                     .push(report.node);
             }
         }
-        let local = sync.hosts.local().hosted();
+        let local = gossip.hosts.local().hosted();
         let hosted_here = |key: &TypeKey| {
-            *key.0 == *sync.actors.namespace()
+            *key.0 == *gossip.actors.namespace()
                 && local
                     .as_ref()
                     .is_some_and(|hosted| hosted.types.contains_key(&key.1))
         };
-        self.unreached.observe(now, cut_off.iter().copied());
-        let unreached = &self.unreached;
+        self.unreachable.observe(now, cut_off.iter().copied());
+        let unreachable = &self.unreachable;
         self.arrivals.retain(|key, _| offers.contains_key(key));
         self.leads.observe(
             now,
-            state.nodes.keys().map(|&node| (node, table.leads(node))),
+            state
+                .nodes
+                .keys()
+                .map(|&node| (node, table.leader_count(node))),
         );
         let partitions = u32::try_from(table.rows.len()).unwrap_or(u32::MAX);
         let types = offers.into_iter().filter_map(|(key, mut hosts)| {
@@ -291,10 +305,12 @@ impl KnownHosts {
                 .iter()
                 .find_map(|host| self.hosted.get(*host)?.types.get(&key.1).copied())?;
             let arrivals = self.arrivals.entry(key.clone()).or_default();
-            let own = hosted_here(&key).then_some(sync.node);
-            unreached.leave_out(now, &mut hosts, own.is_some());
-            arrivals.observe(now, hosts.iter().copied().chain(own));
-            let leads = arrivals.hosts(now).map(|node| (node, table.leads(node)));
+            let local_host = hosted_here(&key).then_some(gossip.node);
+            unreachable.retain_reachable(now, &mut hosts, local_host.is_some());
+            arrivals.observe(now, hosts.iter().copied().chain(local_host));
+            let leads = arrivals
+                .hosts(now)
+                .map(|node| (node, table.leader_count(node)));
             let selector = HostSelector::new(leads, partitions);
             let steady_from = arrivals.rebalance_from().max(self.leads.rebalance_from());
             let commits = |host: &NodeId| {
@@ -312,7 +328,7 @@ impl KnownHosts {
                     hosts,
                     committing,
                     selector,
-                    steady_from,
+                    rebalance_from: steady_from,
                 },
             ))
         });
@@ -323,11 +339,11 @@ impl KnownHosts {
 /// Nodes that this one needs and has no link to, and since when. Gossip may still say that they are
 /// up, because it also comes over other nodes.
 #[derive(Debug, Default)]
-struct UnreachedNodes {
+struct UnreachableNodes {
     since: BTreeMap<NodeId, Instant>,
 }
 
-impl UnreachedNodes {
+impl UnreachableNodes {
     fn observe(&mut self, now: Instant, cut_off: impl Iterator<Item = NodeId>) {
         let before = std::mem::take(&mut self.since);
         self.since = cut_off
@@ -336,15 +352,15 @@ impl UnreachedNodes {
     }
 
     /// Removes hosts that are not reached, if another one is left. Otherwise callers learn from the
-    /// failed request why there is no answer.
-    fn leave_out(&self, now: Instant, hosts: &mut Vec<NodeId>, hosted_here: bool) {
-        let is_reached = |host: &NodeId| {
+    /// failed request why there is no response.
+    fn retain_reachable(&self, now: Instant, hosts: &mut Vec<NodeId>, hosted_here: bool) {
+        let is_reachable = |host: &NodeId| {
             self.since
                 .get(host)
-                .is_none_or(|since| now.saturating_since(*since) < UNREACHED_FOR)
+                .is_none_or(|since| now.saturating_since(*since) < UNREACHABLE_GRACE)
         };
-        if hosted_here || hosts.iter().any(is_reached) {
-            hosts.retain(is_reached);
+        if hosted_here || hosts.iter().any(is_reachable) {
+            hosts.retain(is_reachable);
         }
     }
 }
@@ -357,12 +373,12 @@ mod tests {
     fn a_host_that_is_not_reached_for_long_gets_no_actors_if_another_one_can_have_them() {
         let first = NodeId(1);
         let second = NodeId(2);
-        let left = |unreached: &UnreachedNodes, seconds: u64, hosted_here| {
+        let left = |unreached: &UnreachableNodes, seconds: u64, hosted_here| {
             let mut hosts = vec![first, second];
-            unreached.leave_out(Instant(seconds * 1_000_000), &mut hosts, hosted_here);
+            unreached.retain_reachable(Instant(seconds * 1_000_000), &mut hosts, hosted_here);
             hosts
         };
-        let mut unreached = UnreachedNodes::default();
+        let mut unreached = UnreachableNodes::default();
         unreached.observe(Instant(0), [first].into_iter());
         unreached.observe(Instant(2_000_000), [first, second].into_iter());
         assert_eq!(left(&unreached, 2, false), [first, second]);

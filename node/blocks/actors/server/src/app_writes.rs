@@ -1,7 +1,7 @@
 //! Writes of this node's app: state and reminders of actors that are active in it.
 //!
 //! Each such write carries the fencing token of the actor's activation. The owner refuses the token
-//! of an activation that has been replaced. A write whose answer may get lost also has a number:
+//! of an activation that has been replaced. A write whose response may get lost also has a number:
 //! the log answers a repeated number as it did the first time. A write that a hand-over has
 //! overtaken is sent again under the activation's new token.
 //!
@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use callboard_actors_core::fence::{WriteAnswer, WriteToken};
+use callboard_actors_core::fence::{WriteResponse, WriteToken};
 use callboard_actors_core::handlers::{TurnContext, WriteOrigin, WriteTarget};
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
@@ -21,7 +21,7 @@ use http::HeaderMap;
 
 use crate::error::Error;
 use crate::host::ActorHost;
-use crate::host::handlers::context_of;
+use crate::host::handlers::turn_context;
 use crate::host::write_lock::{WriteLock, WriteLockGuard};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::{ActorRequest, WriteAuthor};
@@ -39,8 +39,8 @@ pub enum WriteSource {
 
 impl WriteSource {
     /// A request of the Dapr API. `span` is `None` if it came without a `traceparent`.
-    pub fn of_request(span: Option<SpanContext>, headers: &HeaderMap) -> Self {
-        Self::App(context_of(span, headers))
+    pub fn from_request(span: Option<SpanContext>, headers: &HeaderMap) -> Self {
+        Self::App(turn_context(span, headers))
     }
 }
 
@@ -89,11 +89,11 @@ impl AppWrites {
         now: Timestamp,
     ) -> Result<(), Error> {
         let watch = self.host.stats().write(actor);
-        let saved = self.save(actor, source, ops, now).await;
+        let result = self.save(actor, source, ops, now).await;
         if let Some(watch) = watch {
-            watch.end(saved.as_ref().err());
+            watch.end(result.as_ref().err());
         }
-        saved
+        result
     }
 
     /// Where the write comes from. The error means that it may come from a handler whose turn was
@@ -127,10 +127,10 @@ impl AppWrites {
             self.tasks.problems().record(writes_in_doubt(actor), 1);
         }
         if self.stop.is_closed() {
-            return Box::pin(self.save_at_end(actor, origin, ops, now)).await;
+            return Box::pin(self.save_during_shutdown(actor, origin, ops, now)).await;
         }
         let ticket = self
-            .ticket(actor, origin)
+            .acquire_ticket(actor, origin)
             .await?
             .filter(|ticket| ticket.instance == instance);
         let mut ticket = ticket.ok_or(Error::NotActive)?;
@@ -138,7 +138,7 @@ impl AppWrites {
         let token = ticket.author.token;
         if self
             .router
-            .serving_state_of(token.partition)
+            .serving_state(token.partition)
             .is_ok_and(|owner| owner.epoch() == token.epoch)
         {
             ticket.author.number = None;
@@ -149,7 +149,7 @@ impl AppWrites {
     /// Writes while the node stops. If the actor's activation has already ended, the app may still
     /// save its state, as long as no other app can have had the actor. A turn that was cut off may
     /// not.
-    async fn save_at_end(
+    async fn save_during_shutdown(
         &self,
         actor: &ActorKey,
         origin: WriteOrigin,
@@ -160,27 +160,27 @@ impl AppWrites {
         // state.
         let may_be_stale =
             self.host.is_inherited(actor) || self.router.catalog.was_hosted_elsewhere(actor);
-        let mut unknown = None;
-        if let Ok(Some(ticket)) = self.ticket(actor, origin).await {
+        let mut unknown_outcome = None;
+        if let Ok(Some(ticket)) = self.acquire_ticket(actor, origin).await {
             match self.write_as(ticket, actor, ops.clone(), now).await {
                 Err(Error::Owner(OwnerError::Fenced)) => {}
                 // The owner may have crashed, and the next one refuses the activation. Saving twice
                 // changes nothing.
-                Err(error @ Error::Owner(OwnerError::Unknown(_))) => unknown = Some(error),
-                written => return written,
+                Err(error @ Error::Owner(OwnerError::Unknown(_))) => unknown_outcome = Some(error),
+                result => return result,
             }
         }
         if may_be_stale || self.host.is_in_turn(actor) {
-            return Err(unknown.unwrap_or(Error::NotActive));
+            return Err(unknown_outcome.unwrap_or(Error::NotActive));
         }
         match (
             self.router
                 .call_owner(actor, ActorRequest::LastSave { ops, now })
                 .await,
-            unknown,
+            unknown_outcome,
         ) {
             (Ok(()), _) => Ok(()),
-            (Err(_), Some(unknown)) => Err(unknown),
+            (Err(_), Some(unknown_outcome)) => Err(unknown_outcome),
             (Err(Error::Owner(OwnerError::Fenced)), None) => Err(Error::NotActive),
             (Err(error), None) => Err(error),
         }
@@ -204,30 +204,30 @@ impl AppWrites {
                 ..
             }
         );
-        let (mut ended, mut unknown) = (None, None);
+        let (mut ended_token, mut unknown_outcome) = (None, None);
         while let Some(ticket) = self
-            .ticket_of_reminder(actor, source)
+            .acquire_reminder_ticket(actor, source)
             .await
-            .map_err(|error| unknown.take().unwrap_or(error))?
+            .map_err(|error| unknown_outcome.take().unwrap_or(error))?
         {
             let token = ticket.author.token;
-            let written = self.write_as(ticket, actor, vec![op.clone()], now).await;
+            let result = self.write_as(ticket, actor, vec![op.clone()], now).await;
             // The activation may simply have ended in the meantime, maybe because its owner has
             // crashed. That must not fail a request that comes from outside the actor, so try again
             // with the next activation, or without one.
-            let has_ended = matches!(written, Err(Error::Owner(OwnerError::Fenced)))
-                || may_repeat && matches!(written, Err(Error::Owner(OwnerError::Unknown(_))));
-            if !has_ended || ended.replace(token) == Some(token) {
-                return written.map_err(|error| unknown.unwrap_or(error));
+            let has_ended = matches!(result, Err(Error::Owner(OwnerError::Fenced)))
+                || may_repeat && matches!(result, Err(Error::Owner(OwnerError::Unknown(_))));
+            if !has_ended || ended_token.replace(token) == Some(token) {
+                return result.map_err(|error| unknown_outcome.unwrap_or(error));
             }
             // If the next attempt fails, this one may still have taken effect.
-            if let Err(error @ Error::Owner(OwnerError::Unknown(_))) = written {
-                unknown = Some(error);
+            if let Err(error @ Error::Owner(OwnerError::Unknown(_))) = result {
+                unknown_outcome = Some(error);
             }
         }
         self.write(actor, vec![op], now)
             .await
-            .map_err(|error| unknown.unwrap_or(error))
+            .map_err(|error| unknown_outcome.unwrap_or(error))
     }
 
     /// Commits a write that belongs to no activation. The data is on disk when this returns. The
@@ -251,7 +251,7 @@ impl AppWrites {
     }
 
     /// Commits a write of an activation. The write goes on if the caller leaves, so that the
-    /// activation's next write gets its number only after this one has an answer.
+    /// activation's next write gets its number only after this one has a response.
     fn write_as(
         &self,
         ticket: WriteTicket,
@@ -267,7 +267,7 @@ impl AppWrites {
         let router = self.router.clone();
         let host = self.host.clone();
         let actor = actor.clone();
-        self.tasks.carry("write", async move {
+        self.tasks.run_to_completion("write", async move {
             let _write_guard = write_guard;
             let mut request = ActorRequest::Commit {
                 author: Some(author),
@@ -279,7 +279,7 @@ impl AppWrites {
                 // A write without a number has its owner on this node, so no state comes with the
                 // turns of its token.
                 if author.number.is_some() {
-                    host.write_answered(&actor, author.token, answer_of(&result));
+                    host.finish_write(&actor, author.token, classify_write(&result));
                 }
 
                 // The partition may have been handed over. The write has had no effect then, and
@@ -306,7 +306,7 @@ impl AppWrites {
 
     /// Waits for the actor's earlier writes, then returns its activation in this node's app, if it
     /// has one.
-    async fn ticket(
+    async fn acquire_ticket(
         &self,
         actor: &ActorKey,
         origin: WriteOrigin,
@@ -330,9 +330,9 @@ impl AppWrites {
         }
     }
 
-    /// Like [`Self::ticket`]. `None` also if the request comes from outside the instance: it has
-    /// another trace, or the instance is in doubt and has no turn.
-    async fn ticket_of_reminder(
+    /// Like [`Self::acquire_ticket`]. `None` also if the request comes from outside the instance:
+    /// it has another trace, or the instance is in doubt and has no turn.
+    async fn acquire_reminder_ticket(
         &self,
         actor: &ActorKey,
         source: WriteSource,
@@ -341,7 +341,7 @@ impl AppWrites {
         if origin == WriteOrigin::OtherTrace {
             return Ok(None);
         }
-        match self.ticket(actor, origin).await {
+        match self.acquire_ticket(actor, origin).await {
             Err(Error::NotActive) if !self.host.has_turn(actor) => Ok(None),
             ticket => ticket,
         }
@@ -349,20 +349,20 @@ impl AppWrites {
 }
 
 /// Only success and the refusal of its content prove that a write will not take effect later.
-fn answer_of(result: &Result<(), Error>) -> WriteAnswer {
+fn classify_write(result: &Result<(), Error>) -> WriteResponse {
     if matches!(result, Ok(()) | Err(Error::Owner(OwnerError::Rejected(_)))) {
-        WriteAnswer::Final
+        WriteResponse::Final
     } else {
-        WriteAnswer::Uncertain
+        WriteResponse::Uncertain
     }
 }
 
 fn writes_in_doubt(ActorKey { actor_type, .. }: &ActorKey) -> Problem {
-    let what = format!(
+    let summary = format!(
         "the app has given up a handler of {actor_type}; if that ran on, it may have written \
          during a later turn"
     );
     let advice = "look for a crash or a server timeout in the app's log, and let turns pass \
                   their traceparent on";
-    Problem::new(ProblemKind::WritesInDoubt, what, advice).about(&**actor_type)
+    Problem::new(ProblemKind::WritesInDoubt, summary, advice).with_subject(&**actor_type)
 }

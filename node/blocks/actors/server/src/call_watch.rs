@@ -12,7 +12,7 @@ use std::time::Duration;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::NodeLimits;
-use callboard_network::questions::NodeQuestions;
+use callboard_network::queries::NodeQueryClient;
 use callboard_types::{NodeId, PartitionId};
 
 use crate::live_calls::CallSurvey;
@@ -21,22 +21,22 @@ use crate::partition_owners::PartitionOwners;
 use crate::protocol::TURN_WAIT;
 
 /// The longest and the shortest pause between two looks.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Younger calls are not searched for cycles.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
 /// After a survey, the watch rests for this time for each call in it, up to the second time. Under
 /// overload many calls are stuck, and the surveys of all owners would add to the load.
-const REST_PER_CALL: Duration = Duration::from_millis(1);
-const LONGEST_REST: Duration = Duration::from_secs(5);
+const COOLDOWN_PER_CALL: Duration = Duration::from_millis(1);
+const MAX_COOLDOWN: Duration = Duration::from_secs(5);
 /// How many slow calls, and how many cycles, one look names in the log.
-const LINES: usize = 16;
+const MAX_LOG_LINES: usize = 16;
 
 /// The task that watches the calls in this node's partitions.
 pub(crate) struct DeadlockWatch {
     pub node: NodeId,
     pub owners: PartitionOwners,
-    pub questions: NodeQuestions,
+    pub queries: NodeQueryClient,
     pub limits: Arc<NodeLimits>,
     pub tasks: Tasks,
 }
@@ -45,29 +45,29 @@ impl DeadlockWatch {
     /// Runs until the node's tasks stop.
     pub async fn run(self) {
         loop {
-            let look = async {
-                self.list_stuck_turns();
+            let check = async {
+                self.report_stuck_turns();
                 let (cycle_in, slow_in) = (self.break_cycles().await, self.log_slow_calls());
                 // A call that begins now must be seen before its time is up.
                 let limits = [self.limits.slow_call, self.limits.deadlock]
                     .into_iter()
                     .filter(|time| !time.is_zero());
-                let pause = limits
+                let interval = limits
                     .chain(cycle_in)
                     .chain(slow_in)
-                    .fold(LONGEST_PAUSE, Duration::min);
-                tokio::time::sleep(pause.max(SHORTEST_PAUSE)).await;
+                    .fold(MAX_CHECK_INTERVAL, Duration::min);
+                tokio::time::sleep(interval.max(MIN_CHECK_INTERVAL)).await;
             };
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
-                () = look => {}
+                () = check => {}
             }
         }
     }
 
     /// Lists the types with a turn that has run for longer than a call waits.
-    fn list_stuck_turns(&self) {
+    fn report_stuck_turns(&self) {
         let owned = self.owners.serving();
         let turns = owned
             .iter()
@@ -77,13 +77,13 @@ impl DeadlockWatch {
             .collect();
 
         let problems = by_type.into_iter().map(|(subject, turn)| {
-            let what = format!(
+            let summary = format!(
                 "the turn {turn} has run for more than {TURN_WAIT:?}, so calls of \
                  its actor time out"
             );
             let advice = "`callboard calls` shows such turns and their apps. If a handler hangs, \
                           restart its app";
-            Problem::new(ProblemKind::TurnStuck, what, advice).about(subject)
+            Problem::new(ProblemKind::TurnStuck, summary, advice).with_subject(subject)
         });
         self.tasks.problems().set(ProblemKind::TurnStuck, problems);
     }
@@ -93,13 +93,16 @@ impl DeadlockWatch {
         let after = Some(self.limits.slow_call).filter(|after| !after.is_zero())?;
         let mut slow = SlowCalls::default();
         for state in self.owners.serving() {
-            state.scheduler.calls.find_slow(after, LINES, &mut slow);
+            state
+                .scheduler
+                .calls
+                .find_slow(after, MAX_LOG_LINES, &mut slow);
         }
         for line in &slow.lines {
             tracing::warn!("{line}");
         }
-        if slow.unnamed > 0 {
-            let more = slow.unnamed;
+        if slow.omitted > 0 {
+            let more = slow.omitted;
             tracing::warn!(
                 "{more} more calls have run or waited for {after:?}: `callboard calls` lists them"
             );
@@ -110,7 +113,7 @@ impl DeadlockWatch {
     /// Returns when the next victim on this node may fail.
     async fn break_cycles(&self) -> Option<Duration> {
         let after = self.limits.deadlock;
-        let least = if after.is_zero() {
+        let min_age = if after.is_zero() {
             STUCK_AFTER
         } else {
             STUCK_AFTER.min(after)
@@ -119,31 +122,31 @@ impl DeadlockWatch {
             .owners
             .serving()
             .iter()
-            .any(|state| state.scheduler.calls.has_stuck_call(least))
+            .any(|state| state.scheduler.calls.has_stuck_call(min_age))
         {
-            self.list(&[]);
+            self.report_cycles(&[]);
             return None;
         }
-        let survey = CallSurvey::take(&self.questions, least).await;
+        let survey = CallSurvey::take(&self.queries, min_age).await;
         let (mut next_in, mut lines) = (None::<Duration>, 0);
-        let mut lasting = Vec::new();
+        let mut problems = Vec::new();
         for cycle in survey
             .cycles
             .iter()
             .filter(|cycle| survey.calls[cycle.victim].id.owner == self.node.0)
         {
-            let (victim, text) = (&survey.calls[cycle.victim], cycle.text(&survey.calls));
+            let (victim, text) = (&survey.calls[cycle.victim], cycle.describe(&survey.calls));
             let owner = self.owners.get(PartitionId(victim.id.partition));
             let Some(state) = owner.and_then(|owner| owner.serving_state().ok()) else {
                 continue;
             };
-            let line = match cycle.breaks_in(after, survey.took) {
-                Some(left) if left.is_zero() => {
+            let line = match cycle.breaks_in(after, survey.duration) {
+                Some(remaining) if remaining.is_zero() => {
                     state.scheduler.calls.refuse(victim, &text);
                     continue;
                 }
-                Some(left) => {
-                    next_in = Some(next_in.map_or(left, |next| next.min(left)));
+                Some(remaining) => {
+                    next_in = Some(next_in.map_or(remaining, |next| next.min(remaining)));
                     format!(
                         "These calls wait for each other: {text}. If that lasts for {after:?}, \
                          the last one fails"
@@ -160,20 +163,20 @@ impl DeadlockWatch {
             } else {
                 ProblemKind::DeadlockSuspected
             };
-            lasting.push(cycle_problem(kind, text));
-            if lines < LINES && state.scheduler.calls.note_cycle(victim, &line) {
+            problems.push(cycle_problem(kind, text));
+            if lines < MAX_LOG_LINES && state.scheduler.calls.record_cycle(victim, &line) {
                 lines += 1;
                 tracing::warn!("{line}");
             }
         }
-        self.list(&lasting);
+        self.report_cycles(&problems);
         let surveyed = u32::try_from(survey.calls.len()).unwrap_or(u32::MAX);
-        let rest = REST_PER_CALL.saturating_mul(surveyed).min(LONGEST_REST);
-        tokio::time::sleep(rest).await;
-        next_in.map(|left| left.saturating_sub(rest))
+        let cooldown = COOLDOWN_PER_CALL.saturating_mul(surveyed).min(MAX_COOLDOWN);
+        tokio::time::sleep(cooldown).await;
+        next_in.map(|remaining| remaining.saturating_sub(cooldown))
     }
 
-    fn list(&self, cycles: &[Problem]) {
+    fn report_cycles(&self, cycles: &[Problem]) {
         for kind in [ProblemKind::Deadlock, ProblemKind::DeadlockSuspected] {
             self.tasks.problems().set(
                 kind,
@@ -196,5 +199,5 @@ fn cycle_problem(kind: ProblemKind, cycle: String) -> Problem {
         format!("these calls {verb} for each other: {cycle}"),
         advice,
     )
-    .about(cycle)
+    .with_subject(cycle)
 }

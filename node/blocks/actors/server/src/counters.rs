@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use callboard_actors_core::mailbox::TurnRefusal;
-use callboard_telemetry::metrics::{Metrics, seconds};
+use callboard_telemetry::metrics::{Metrics, seconds_histogram};
 use http::Response;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, Opts};
 
 use crate::protocol::owner_error::Error as OwnerError;
 
-/// Counts the requests of this node. Only `taken` counts requests of other nodes.
+/// Counts the requests of this node. Only `received` counts requests of other nodes.
 #[derive(Debug)]
 pub struct ActorCounters {
     forwarded: IntCounter,
-    taken: IntCounter,
+    received: IntCounter,
     refusals: [IntCounter; REASONS.len()],
 }
 
@@ -29,7 +29,7 @@ const REASONS: [&str; 6] = [
 
 /// The index of a refusal in [`REASONS`]. `EpochOver` does not count: the call goes to the next
 /// owner.
-const fn reason(refusal: TurnRefusal) -> Option<usize> {
+const fn reason_index(refusal: TurnRefusal) -> Option<usize> {
     match refusal {
         TurnRefusal::StackDepth => Some(0),
         TurnRefusal::MailboxFull => Some(1),
@@ -53,7 +53,7 @@ impl Default for ActorCounters {
                 "callboard_calls_forwarded_total",
                 "Requests to owners on other nodes.",
             )),
-            taken: counter(Opts::new(
+            received: counter(Opts::new(
                 "callboard_calls_taken_total",
                 "Requests of other nodes to owners on this node.",
             )),
@@ -65,7 +65,7 @@ impl Default for ActorCounters {
 impl ActorCounters {
     /// Adds the metrics to the page.
     pub fn register(&self, metrics: &Metrics) {
-        for counter in [&self.forwarded, &self.taken]
+        for counter in [&self.forwarded, &self.received]
             .into_iter()
             .chain(&self.refusals)
         {
@@ -73,21 +73,21 @@ impl ActorCounters {
         }
     }
 
-    pub(super) fn failed(&self, error: &OwnerError) {
+    pub(super) fn record_failure(&self, error: &OwnerError) {
         if let OwnerError::Refused(refusal) = error
-            && let Some(reason) = reason(*refusal)
+            && let Some(reason) = reason_index(*refusal)
         {
             self.refusals[reason].inc();
         }
     }
 
     /// Repeated requests count each time.
-    pub(super) fn forwarded(&self) {
+    pub(super) fn record_forwarded(&self) {
         self.forwarded.inc();
     }
 
-    pub(super) fn taken(&self) {
-        self.taken.inc();
+    pub(super) fn record_received(&self) {
+        self.received.inc();
     }
 }
 
@@ -127,42 +127,42 @@ impl Default for HostCounters {
             let opts = Opts::new(format!("dapr_runtime_actor_{name}_total"), help);
             IntCounterVec::new(opts, labels).expect("the names are valid")
         };
-        let fired = ["actor_type", "success"];
-        let turns = seconds(
+        let labels = ["actor_type", "success"];
+        let turns = seconds_histogram(
             "callboard_hosted_turn_seconds",
             "Time that turns took in this node's app.",
         );
         Self {
-            turns: HistogramVec::new(turns, &fired[..1]).expect("the names are valid"),
+            turns: HistogramVec::new(turns, &labels[..1]).expect("the names are valid"),
             deactivated: counter(
                 "deactivated",
                 "Actors that the app has removed.",
-                &fired[..1],
+                &labels[..1],
             ),
             not_deactivated: counter(
                 "deactivated_failed",
                 "Actors that the app did not remove when asked.",
-                &fired[..1],
+                &labels[..1],
             ),
             moved: counter(
                 "rebalanced",
                 "Actors that the app had to give up for another host.",
-                &fired[..1],
+                &labels[..1],
             ),
             reminders: counter(
                 "reminders_fired",
                 "Reminders that the app was asked to handle.",
-                &fired,
+                &labels,
             ),
             timers: counter(
                 "timers_fired",
                 "Ticks of timers that the app was asked to handle.",
-                &fired,
+                &labels,
             ),
             dropped: counter(
                 "timers_dropped",
                 "Ticks whose timer did not exist any more.",
-                &fired[..1],
+                &labels[..1],
             ),
             carried_reads: IntCounter::new(
                 "callboard_carried_reads_total",
@@ -194,31 +194,31 @@ impl HostCounters {
         metrics.register(Ok(self.pings.clone()));
     }
 
-    pub(super) fn turn_ended(&self, actor_type: &str, took: Duration) {
+    pub(super) fn record_turn(&self, actor_type: &str, duration: Duration) {
         self.turns
             .with_label_values(&[actor_type])
-            .observe(took.as_secs_f64());
+            .observe(duration.as_secs_f64());
     }
 
-    pub(super) fn pinged(&self) {
+    pub(super) fn record_ping(&self) {
         self.pings.inc();
     }
 
-    pub(super) fn carried_read(&self) {
+    pub(super) fn record_carried_read(&self) {
         self.carried_reads.inc();
     }
 
     /// An actor moves to another host.
-    pub(super) fn moved(&self, actor_type: &str) {
+    pub(super) fn record_move(&self, actor_type: &str) {
         self.moved.with_label_values(&[actor_type]).inc();
     }
 
     /// A tick had its turn, but its timer does not exist any more.
-    pub(super) fn dropped(&self, actor_type: &str) {
+    pub(super) fn record_dropped_tick(&self, actor_type: &str) {
         self.dropped.with_label_values(&[actor_type]).inc();
     }
 
-    pub(super) fn deactivated(&self, actor_type: &str, is_done: bool) {
+    pub(super) fn record_deactivation(&self, actor_type: &str, is_done: bool) {
         let counter = if is_done {
             &self.deactivated
         } else {
@@ -227,19 +227,19 @@ impl HostCounters {
         counter.with_label_values(&[actor_type]).inc();
     }
 
-    pub(super) fn fired<B, E>(
+    pub(super) fn record_firing<B, E>(
         &self,
         callback: Callback,
         actor_type: &str,
-        answer: &Result<Response<B>, E>,
+        response: &Result<Response<B>, E>,
     ) {
         let counter = match callback {
             Callback::Reminder => &self.reminders,
             Callback::Timer => &self.timers,
         };
-        let success = if answer
+        let success = if response
             .as_ref()
-            .is_ok_and(|answer| answer.status().is_success())
+            .is_ok_and(|response| response.status().is_success())
         {
             "true"
         } else {
@@ -262,8 +262,8 @@ mod tests {
             Metrics::new("own", &MetricsSpec::default()),
         );
         counters.register(&metrics);
-        counters.moved("cat");
-        counters.dropped("cat");
+        counters.record_move("cat");
+        counters.record_dropped_tick("cat");
         let text = metrics.render();
         for name in ["rebalanced", "timers_dropped"] {
             let counted =
@@ -284,7 +284,7 @@ mod tests {
             OwnerError::Refused(TurnRefusal::EpochOver),
             OwnerError::Fenced,
         ] {
-            counters.failed(&error);
+            counters.record_failure(&error);
         }
         let text = metrics.render();
         let counted: Vec<_> = text

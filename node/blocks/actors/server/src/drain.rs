@@ -8,12 +8,12 @@ use callboard_actors_core::final_drain::{FinalDrain, NeededCalls};
 use callboard_actors_core::mailbox::MailboxCounts;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_network::questions::NodeQuestions;
+use callboard_network::queries::NodeQueryClient;
 use callboard_types::{NodeId, PartitionMap};
 use callboard_util::Instant;
 
 use crate::host::ActorHost;
-use crate::live_calls::turns_at;
+use crate::live_calls::fetch_hosted_turns;
 use crate::owner::{NextOwner, OwnerState, PartitionOwner};
 use crate::owner_cache::OwnerCache;
 use crate::partition_owners::PartitionOwners;
@@ -30,7 +30,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(50);
 /// When the running turns of this node's partitions must have ended, if it is told to stop now. The
 /// rest of its grace time is for the moves of the partitions, and for the `DELETE` of the actors in
 /// its app.
-pub fn turns_by(grace: Duration) -> Instant {
+pub fn turn_deadline(grace: Duration) -> Instant {
     clock::monotonic().saturating_add(grace / 10 * 9)
 }
 
@@ -40,18 +40,18 @@ pub(crate) struct ActorDrain<'a> {
     pub owner_cache: &'a OwnerCache,
     pub host: &'a ActorHost,
     pub stop: &'a StopFlags,
-    pub questions: &'a NodeQuestions,
+    pub queries: &'a NodeQueryClient,
     pub problems: &'a NodeProblems,
     pub node: NodeId,
     pub partitions: PartitionMap,
 }
 
 impl ActorDrain<'_> {
-    /// Waits for running turns until `turns_by`: those in this node's app, those that it has handed
-    /// over, and those of partitions that no other node has taken. Then starts no more turns, and
-    /// ends every activation with a `DELETE` to the app within the rest of `grace`. Returns false
-    /// if the time was not enough.
-    pub async fn run(&self, grace: Duration, turns_by: Instant) -> bool {
+    /// Waits for running turns until `turn_deadline`: those in this node's app, those that it has
+    /// handed over, and those of partitions that no other node has taken. Then starts no more
+    /// turns, and ends every activation with a `DELETE` to the app within the rest of `grace`.
+    /// Returns false if the time was not enough.
+    pub async fn run(&self, grace: Duration, turn_deadline: Instant) -> bool {
         let end = clock::monotonic().saturating_add(grace);
         for state in self.owners.serving() {
             state.stop_firing();
@@ -60,25 +60,30 @@ impl ActorDrain<'_> {
 
         let has_other_owners = self.owners.serving().len() < self.partitions.count() as usize;
         if has_other_owners {
-            self.finish_hosted_turns(turns_by).await;
+            self.finish_hosted_turns(turn_deadline).await;
         }
-        let has_cut_none = self.finish_handed_turns(turns_by).await;
+        let has_cut_none = self.finish_handed_turns(turn_deadline).await;
         let now = clock::monotonic();
         self.wait_for_successors(
             now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2)),
         )
         .await;
-        OwnerState::at_rest(&self.owners.serving(), NextOwner::AfterRestart, turns_by).await;
+        OwnerState::quiesce(
+            &self.owners.serving(),
+            NextOwner::AfterRestart,
+            turn_deadline,
+        )
+        .await;
 
         // A turn that waits for a held call now gets an error, and may then end in time.
-        let is_blocked = clock::monotonic() >= turns_by && self.has_blocked_turns();
+        let is_blocked = clock::monotonic() >= turn_deadline && self.has_blocked_turns();
         if is_blocked {
-            let what = "a stop has refused calls that running turns may have needed, so those \
+            let summary = "a stop has refused calls that running turns may have needed, so those \
                         may have ended only in part";
             let advice =
                 "run two storage nodes and two instances of the app: see `callboard help clusters`";
             self.problems
-                .record(Problem::new(ProblemKind::TurnsCut, what, advice), 1);
+                .record(Problem::new(ProblemKind::TurnsCut, summary, advice), 1);
         }
 
         self.stop.close();
@@ -120,24 +125,24 @@ impl ActorDrain<'_> {
         self.owners
             .serving()
             .iter()
-            .any(|state| state.scheduler.runs_calls())
+            .any(|state| state.scheduler.has_running_calls())
     }
 
-    /// Waits until this node's app has no turn, until `by` at most.
-    async fn finish_hosted_turns(&self, by: Instant) {
+    /// Waits until this node's app has no turn, until `deadline` at most.
+    async fn finish_hosted_turns(&self, deadline: Instant) {
         self.stop.serve_only(NeededCalls::default());
         tokio::select! {
             biased;
-            _in_time = self.wait_until(by, |host, _counts| host.is_quiet()) => {}
-            () = self.serve_nested_calls(by) => {}
+            _in_time = self.wait_until(deadline, |host, _counts| host.is_quiet()) => {}
+            () = self.serve_nested_calls(deadline) => {}
         }
         self.stop.serve_only(NeededCalls::default());
     }
 
     /// Lets the turns in this node's app call actors that no other app hosts. Runs until it is
     /// dropped.
-    async fn serve_nested_calls(&self, by: Instant) {
-        let mut final_drain = FinalDrain::new(clock::monotonic(), by);
+    async fn serve_nested_calls(&self, deadline: Instant) {
+        let mut final_drain = FinalDrain::new(clock::monotonic(), deadline);
         // In a rollout, other apps take all calls, and the owners need not be asked.
         while !self.stop.has_held_call() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -149,7 +154,7 @@ impl ActorDrain<'_> {
                 .ranges()
                 .filter_map(|range| self.owner_cache.owner(range.partition));
             let owners = owners.chain([self.node]).collect();
-            let turns = turns_at(self.questions, owners, self.node).await;
+            let turns = fetch_hosted_turns(self.queries, owners, self.node).await;
             self.stop
                 .serve_only(final_drain.observe(clock::monotonic(), &turns));
             tokio::time::sleep(SURVEY_INTERVAL).await;
@@ -157,10 +162,10 @@ impl ActorDrain<'_> {
     }
 
     /// Waits for the turns that other owners have inherited, because their responses pass through
-    /// this node. Cuts off those that still run at `by`, and returns false then.
-    async fn finish_handed_turns(&self, by: Instant) -> bool {
+    /// this node. Cuts off those that still run at `deadline`, and returns false then.
+    async fn finish_handed_turns(&self, deadline: Instant) -> bool {
         let handed = self.owners.handed_turns();
-        while !handed.is_empty() && clock::monotonic() < by {
+        while !handed.is_empty() && clock::monotonic() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
 
@@ -176,18 +181,18 @@ impl ActorDrain<'_> {
         let owners = self.owners.all();
         let is_taken = |owner: &Arc<PartitionOwner>| {
             owner
-                .handed_over()
-                .is_none_or(|epoch| self.owner_cache.knows_later(owner.id(), epoch))
+                .handed_over_epoch()
+                .is_none_or(|epoch| self.owner_cache.has_later_epoch(owner.id(), epoch))
         };
         loop {
-            let own: usize = owners
+            let owned_activations: usize = owners
                 .iter()
                 .filter_map(|owner| owner.counts())
                 .map(|counts| counts.activations)
                 .sum();
-            let activations: usize = self.host.active().values().sum();
+            let activations: usize = self.host.active_counts().values().sum();
             let untaken = owners.iter().filter(|owner| !is_taken(owner)).count();
-            if activations <= own && untaken == 0 {
+            if activations <= owned_activations && untaken == 0 {
                 return;
             }
             if clock::monotonic() >= deadline {

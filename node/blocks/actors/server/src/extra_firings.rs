@@ -16,7 +16,7 @@ use http::Response;
 
 use crate::error::Error;
 use crate::owner::host_client::HostClient;
-use crate::owner::reminder_firing::{callback, job_error, job_headers};
+use crate::owner::reminder_firing::{job_error, job_headers, reminder_callback};
 use crate::protocol::ActorTurn;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::ActorRouter;
@@ -35,7 +35,7 @@ pub struct ExtraFiring {
 }
 
 impl ExtraFiring {
-    /// Returns the app's answer, with any status.
+    /// Returns the app's response, with any status.
     pub(crate) async fn run(
         self,
         router: &ActorRouter,
@@ -47,18 +47,18 @@ impl ExtraFiring {
             data,
             step,
         } = self;
-        let Some(app_id) = job::app_of(&actor.actor_type) else {
-            let call = callback(&actor, &name, data.as_deref(), step);
+        let Some(app_id) = job::parse_app_id(&actor.actor_type) else {
+            let call = reminder_callback(&actor, &name, data.as_deref(), step);
             return router
                 .turn(&Arc::new(ActorTurn::call(actor, call, None)))
                 .await;
         };
         let host = hosts
             .catalog()
-            .instance_of(&actor.namespace, app_id)
+            .choose_instance(&actor.namespace, app_id)
             .ok_or(OwnerError::NoHost)?;
         let (data, headers) = (
-            jobs::stored(data.as_deref()),
+            jobs::decode_data(data.as_deref()),
             step.map(job_headers).unwrap_or_default(),
         );
         Ok(hosts

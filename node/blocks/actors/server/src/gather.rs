@@ -24,9 +24,9 @@ use crate::protocol::scan::{self, ListedRow, PAGE_BYTES, PartitionScan, RowList,
 use crate::router::{ActorRouter, RouteTarget};
 
 /// How many rows of a bucket are read at a time.
-const STATE_PAGE: usize = 1_000;
+const STATE_PAGE_ROWS: usize = 1_000;
 /// How many dropped firings a partition keeps.
-pub(crate) const DROPPED_KEPT: usize = callboard_machine::limits::MAX_DROPPED as usize;
+pub(crate) const MAX_DROPPED_FIRINGS: usize = callboard_machine::limits::MAX_DROPPED as usize;
 
 /// The first rows of all partitions, in order.
 #[derive(Debug)]
@@ -44,30 +44,30 @@ pub(crate) struct RowGatherer {
 }
 
 impl RowGatherer {
-    /// The first rows by `order` among the `wanted` rows of all partitions: `limit` rows, or as
+    /// The first rows by `order` among the `filter` rows of all partitions: `limit` rows, or as
     /// many as reach [`PAGE_BYTES`].
     pub async fn gather<R: ListedRow>(
         &self,
         scan: PartitionScan,
         limit: usize,
         order: fn(&R, &R) -> Ordering,
-        wanted: impl Fn(&R) -> bool,
+        filter: impl Fn(&R) -> bool,
     ) -> Result<GatheredRows<R>, Error> {
-        let until = clock::monotonic().saturating_add(self.router.limits.retry_for);
+        let deadline = clock::monotonic().saturating_add(self.router.limits.retry_for);
         let mut gathered = GatheredRows {
             rows: Vec::new(),
             more: false,
         };
         // One after the other, so that few rows are in memory.
-        let mut open = VecDeque::from_iter(self.router.partitions.map().ranges());
-        while let Some(range) = open.pop_front() {
-            match self.list(range, &scan, until).await {
+        let mut pending = VecDeque::from_iter(self.router.partitions.map().ranges());
+        while let Some(range) = pending.pop_front() {
+            match self.list(range, &scan, deadline).await {
                 Ok((rows, more)) => {
                     gathered.more |= more;
-                    gathered.merge(rows.into_iter().filter(&wanted), limit, order);
+                    gathered.merge(rows.into_iter().filter(&filter), limit, order);
                 }
                 Err(OwnerError::NotServing(_)) if self.router.partitions.has_split(range) => {
-                    open.extend(range.halves())
+                    pending.extend(range.halves())
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -85,30 +85,29 @@ impl RowGatherer {
         let after = after.map(|key| (bucket.clone(), key.to_owned()));
         let scan = PartitionScan {
             list: RowList::State {
-                of: Some(bucket.clone()),
+                only_actor: Some(bucket.clone()),
                 after,
             },
-            limit: STATE_PAGE,
+            limit: STATE_PAGE_ROWS,
         };
-        let (scan, until) = (
+        let (scan, deadline) = (
             &scan,
             clock::monotonic().saturating_add(self.router.limits.retry_for),
         );
-        let ask = |range| async move {
+        let fetch = |range| async move {
             // Boxed, because the compiler cannot handle a future that is nested so deeply.
-            Ok(Box::pin(
-                self.router
-                    .at_owner(range, until, |target| self.page(target, range, scan)),
-            )
+            Ok(Box::pin(self.router.query_owner(range, deadline, |target| {
+                self.fetch_page(target, range, scan)
+            }))
             .await?)
         };
         let mut pages = self
             .router
-            .across_ranges(|range| range.contains(bucket), ask)
+            .query_ranges(|range| range.contains(bucket), fetch)
             .await?;
-        let ScanPage { rows, more } = pages.pop().ok_or_else(other_rows)?;
-        let rows = StateRow::take(rows).ok_or_else(other_rows)?;
-        let more = more || rows.len() >= STATE_PAGE;
+        let ScanPage { rows, more } = pages.pop().ok_or_else(wrong_row_kind)?;
+        let rows = StateRow::take(rows).ok_or_else(wrong_row_kind)?;
+        let more = more || rows.len() >= STATE_PAGE_ROWS;
         Ok((rows, more))
     }
 
@@ -118,7 +117,7 @@ impl RowGatherer {
         &self,
         range: HashRange,
         scan: &PartitionScan,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(Vec<R>, bool), OwnerError> {
         let mut scan = scan.clone();
         let mut rows: Vec<R> = Vec::new();
@@ -126,17 +125,19 @@ impl RowGatherer {
         loop {
             let page = self
                 .router
-                .at_owner(range, until, |target| self.page(target, range, &scan))
+                .query_owner(range, deadline, |target| {
+                    self.fetch_page(target, range, &scan)
+                })
                 .await?;
             let more = page.more;
             let found = R::take(page.rows);
-            rows.extend(found.ok_or_else(other_rows)?);
+            rows.extend(found.ok_or_else(wrong_row_kind)?);
             let at_limit = rows.len() >= limit;
-            let has_room = !at_limit && rows.iter().map(R::size).sum::<usize>() < PAGE_BYTES;
+            let has_capacity = !at_limit && rows.iter().map(R::size).sum::<usize>() < PAGE_BYTES;
             match rows.last() {
-                Some(last) if more && has_room => {
+                Some(last) if more && has_capacity => {
                     scan = PartitionScan {
-                        list: last.list_behind(&scan.list),
+                        list: last.list_after(&scan.list),
                         limit: limit - rows.len(),
                     };
                 }
@@ -145,18 +146,20 @@ impl RowGatherer {
         }
     }
 
-    async fn page(
+    async fn fetch_page(
         &self,
         target: RouteTarget,
         range: HashRange,
         scan: &PartitionScan,
     ) -> Result<ScanPage, OwnerError> {
         match target {
-            RouteTarget::Local(owner) => owner.serving_all_of(range)?.reads.list(scan).await,
+            RouteTarget::Local(owner) => {
+                owner.serving_state_for_range(range)?.reads.list(scan).await
+            }
             RouteTarget::Remote(node) => {
                 let page = self
                     .router
-                    .ask_owner(node, range.partition, &scan::encode_scan(range, scan))
+                    .send_to_owner(node, range.partition, &scan::encode_scan(range, scan))
                     .await?;
                 scan::decode_page(&scan.list, page)
                     .map_err(|error| OwnerError::Unknown(error.to_string().into()))
@@ -168,16 +171,16 @@ impl RowGatherer {
     /// Answers another node that asks for rows of a partition.
     pub async fn handle_scan(self, message: wire::Scan) -> Result<wire::Scanned, wire::ActorError> {
         let (range, scan) = scan::decode_scan(message).map_err(wire::ActorError::malformed)?;
-        let page = match self.router.serving_all_of(range) {
+        let page = match self.router.serving_state_for_range(range) {
             Ok(state) => state.reads.list(&scan).await,
             Err(error) => Err(error),
         };
         page.map(scan::encode_page)
-            .map_err(|error| self.router.refused(range.partition, &error))
+            .map_err(|error| self.router.encode_refusal(range.partition, &error))
     }
 }
 
-fn other_rows() -> OwnerError {
+fn wrong_row_kind() -> OwnerError {
     OwnerError::Storage("the owner listed rows of another kind".to_owned())
 }
 
@@ -205,9 +208,9 @@ impl<R: ListedRow> GatheredRows<R> {
             bytes += row.size();
             fits
         };
-        let kept = self.rows.iter().take(limit).take_while(fits).count();
-        self.more |= kept < self.rows.len();
-        self.rows.truncate(kept);
+        let keep_count = self.rows.iter().take(limit).take_while(fits).count();
+        self.more |= keep_count < self.rows.len();
+        self.rows.truncate(keep_count);
     }
 }
 
@@ -288,7 +291,7 @@ mod tests {
             more: false,
         };
         for start in [0, 1] {
-            let mut kept: Vec<_> = (1..=DROPPED_KEPT as i64)
+            let mut kept: Vec<_> = (1..=MAX_DROPPED_FIRINGS as i64)
                 .map(|n| firing("noisy", 1_000 * n))
                 .collect();
             kept.extend([firing("quiet", 10 + start), firing("quiet", 20 + start)]);

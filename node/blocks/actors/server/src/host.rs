@@ -38,5 +38,5 @@ pub(crate) mod write_lock;
 
 pub use actor_host::{ActorHost, HostLimits};
 pub(crate) use dispatch::TurnDispatch;
-pub use left_actors::LeftActors;
+pub use left_actors::LeftoverActors;
 pub(crate) use removal::OngoingTurns;

@@ -16,7 +16,7 @@ use crate::owner::host_catalog::HostCatalog;
 use crate::partition_owners::PartitionOwners;
 use crate::unhosted::{UnhostedTypes, WaitingWork};
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that keeps them in the node's list of problems.
 pub(crate) struct HostProblems {
@@ -36,8 +36,8 @@ impl HostProblems {
         let mut app = self.catalog.local().app();
         let mut logged = Vec::new();
         loop {
-            let quarantine = self.quarantine();
-            let commit_modes = self.commit_modes();
+            let quarantine = self.check_quarantine();
+            let commit_modes = self.check_commit_modes();
             let unhosted = self.unhosted_types();
 
             let lines: Vec<_> = quarantine
@@ -58,7 +58,7 @@ impl HostProblems {
                 biased;
                 Ok(()) = app.changed() => {}
                 () = self.tasks.stopping() => return,
-                () = clock::next_beat(CHECK_EVERY) => {}
+                () = clock::next_beat(CHECK_INTERVAL) => {}
             }
         }
     }
@@ -79,27 +79,27 @@ impl HostProblems {
         })
     }
 
-    fn quarantine(&self) -> Option<Problem> {
+    fn check_quarantine(&self) -> Option<Problem> {
         let host = self.catalog.local();
         let actors = host.handlers().expire();
         host.hosted().filter(|hosted| !hosted.types.is_empty())?;
-        let which = match actors.len() {
+        let affected = match actors.len() {
             0 => return None,
             _ if actors.contains(&ActorDigest::ALL) => "any actor".to_owned(),
-            count => human::counted(count, "actor", "actors"),
+            count => human::pluralize(count, "actor", "actors"),
         };
         let timeout = host.handlers().orphan_timeout;
         Some(Problem::new(
             ProblemKind::ActorsQuarantined,
             format!(
-                "the app may still run handlers of {which} that were cut off; such actors run \
+                "the app may still run handlers of {affected} that were cut off; such actors run \
                  elsewhere, or wait"
             ),
             format!("wait for {timeout:?} (--orphan-timeout), or restart the app"),
         ))
     }
 
-    fn commit_modes(&self) -> Vec<Problem> {
+    fn check_commit_modes(&self) -> Vec<Problem> {
         let Some(hosted) = self.catalog.local().hosted() else {
             return Vec::new();
         };
@@ -108,33 +108,33 @@ impl HostProblems {
             .iter()
             .filter(|name| !hosted.types.contains_key(name.as_str()))
             .map(|name| {
-                let what = format!(
+                let summary = format!(
                     "--commit-at-turn-end names {name}, but the app has no such type, \
                      or it is reentrant"
                 );
                 Problem::new(
                     ProblemKind::CommitModesDiffer,
-                    what,
+                    summary,
                     "correct the flag, or switch reentrancy off",
                 )
-                .about(name)
+                .with_subject(name)
             });
-        let single = hosted
+        let per_write_types = hosted
             .types
             .iter()
             .filter(|(_, config)| !config.commit_at_turn_end)
             .map(|(name, _)| name);
-        let any_of = |name: &Arc<str>| ActorKey::new(self.namespace.clone(), name.clone(), "");
-        let differing = single
-            .filter(|name| self.catalog.has_flag_elsewhere(&any_of(name)))
+        let type_key = |name: &Arc<str>| ActorKey::new(self.namespace.clone(), name.clone(), "");
+        let differing = per_write_types
+            .filter(|name| self.catalog.commits_at_turn_end_elsewhere(&type_key(name)))
             .map(|name| {
-                let what = format!(
+                let summary = format!(
                     "each write of {name} commits by itself, although other hosts \
                      commit whole turns"
                 );
                 let advice =
                     format!("give --commit-at-turn-end {name} to all instances of the app");
-                Problem::new(ProblemKind::CommitModesDiffer, what, advice).about(&**name)
+                Problem::new(ProblemKind::CommitModesDiffer, summary, advice).with_subject(&**name)
             });
         not_hosted.chain(differing).collect()
     }

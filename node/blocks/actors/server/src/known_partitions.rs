@@ -33,7 +33,7 @@ impl KnownPartitions {
     /// The partition exists. So do all with a lower number, because partitions split in their
     /// order.
     pub(crate) fn learn(&self, partition: PartitionId) {
-        if partition.0 < self.at_start.most() {
+        if partition.0 < self.at_start.max_count() {
             self.count.fetch_max(partition.0 + 1, Ordering::AcqRel);
         }
     }

@@ -73,7 +73,7 @@
 //! (`node/blocks/actors/core/src/output_gate.rs`). The next turn starts at once; turns that end
 //! during a commit share the next one.
 //!
-//! A call with an **idempotency key** has a gate, too. The key and the answer join the turn's
+//! A call with an **idempotency key** has a gate, too. The key and the response join the turn's
 //! commit, as hidden state rows that expire (`owner/turn_keys.rs`).
 //!
 //! **General state** (`/v1.0/state`) takes the way of a write: keys with the same store and prefix
@@ -125,16 +125,16 @@
 //! # Tasks
 //!
 //! A turn outlives its caller: it moves to a task of its own when the caller leaves
-//! (`Tasks::carry`). Each task keeps the `OwnerState` of its own epoch, so a late task cannot
-//! change a newer one.
+//! (`Tasks::run_to_completion`). Each task keeps the `OwnerState` of its own epoch, so a late task
+//! cannot change a newer one.
 //!
 //! # Guarantees
 //!
 //! - After a split, each half serves and lists only its own actors; a shared row is deleted only
 //!   when no half uses it
 //!   (`owner/requests.rs`; `raft/src/state/range_view.rs`; `raft/src/state/shared_rows.rs`).
-//! - With an output gate, an answer leaves only when all that it built on is durable; a failed turn
-//!   leaves nothing; an activation ends after its commits (`owner/turn_commits.rs`;
+//! - With an output gate, a response leaves only when all that it built on is durable; a failed
+//!   turn leaves nothing; an activation ends after its commits (`owner/turn_commits.rs`;
 //!   `owner/gates.rs`, `retire`).
 //! - A running turn ends at exactly one owner; after a hand-over, its response leaves only with
 //!   that owner's verdict (`owner/handover.rs`; `owner/handed_turns.rs`).
@@ -178,7 +178,7 @@ mod unhosted;
 
 pub use actor_gossip::ActorGossip;
 pub use app_writes::WriteSource;
-pub use drain::turns_by;
+pub use drain::turn_deadline;
 pub use error::Error;
 pub use extra_firings::ExtraFiring;
 pub use gather::GatheredRows;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use callboard_actors_core::deadlock::{self, LiveCall, WaitCycle};
 use callboard_actors_core::mailbox::ActivationSummary;
 use callboard_base::clock;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_types::{ActorKey, NodeId};
 use callboard_util::Instant;
 use futures_util::future::join_all;
@@ -22,14 +22,14 @@ use crate::owner::OwnerState;
 use crate::partition_owners::PartitionOwners;
 
 /// How many turns, and how many waiting calls, one node reports: the oldest ones.
-const REPORTED: usize = 4_096;
-/// How many bytes of names one answer has.
-const NAME_BYTES: usize = 1 << 20;
-/// How many actors or timers one answer lists.
-const LISTED: usize = 1_000;
-/// How many slots of the mailboxes one answer looks at, and how many under one lock.
-const SLOTS_VISITED: usize = 1 << 18;
-const SLOTS_AT_ONCE: usize = 512;
+const MAX_REPORTED_CALLS: usize = 4_096;
+/// How many bytes of names one response has.
+const MAX_NAME_BYTES: usize = 1 << 20;
+/// How many actors or timers one response lists.
+const MAX_LISTED: usize = 1_000;
+/// How many slots of the mailboxes one response looks at, and how many under one lock.
+const MAX_SLOTS_SCANNED: usize = 1 << 18;
+const SLOTS_PER_LOCK: usize = 512;
 
 /// The calls of all nodes, and the cycles among them.
 #[derive(Debug, Default)]
@@ -43,50 +43,45 @@ pub struct CallSurvey {
     /// How many calls wait.
     pub waiting: usize,
     /// The nodes that have not answered.
-    pub silent: BTreeSet<NodeId>,
-    /// The time from the first question to the last answer.
-    pub took: Duration,
+    pub unresponsive: BTreeSet<NodeId>,
+    /// The time from the first question to the last response.
+    pub duration: Duration,
 }
 
 impl CallSurvey {
-    /// Asks all nodes for the calls that have run or waited for `least`.
-    pub async fn take(questions: &NodeQuestions, least: Duration) -> Self {
+    /// Asks all nodes for the calls that have run or waited for `min_age`.
+    pub async fn take(queries: &NodeQueryClient, min_age: Duration) -> Self {
         let began = clock::monotonic();
-        let gathered = questions.ask_all(&CallsQuestion { least }).await;
-        let took = clock::monotonic().saturating_since(began);
+        let gathered = queries.query_all(&LiveCallsQuery { least: min_age }).await;
+        let duration = clock::monotonic().saturating_since(began);
         let mut survey = Self {
-            silent: gathered.silent,
-            took,
+            unresponsive: gathered.unresponsive,
+            duration,
             ..Self::default()
         };
-        for answer in gathered.answers.into_values() {
-            survey.calls.extend(answer.calls);
-            survey.running += answer.running;
-            survey.waiting += answer.waiting;
+        for response in gathered.responses.into_values() {
+            survey.calls.extend(response.calls);
+            survey.running += response.running;
+            survey.waiting += response.waiting;
         }
         survey
             .calls
             .sort_by_key(|call| (std::cmp::Reverse(call.age_ms), call.id));
-        survey.cycles = deadlock::cycles(&survey.calls);
+        survey.cycles = deadlock::find_cycles(&survey.calls);
         survey
     }
 }
 
 /// Asks these owners for the turns that run in the app of `host`.
-pub(crate) async fn turns_at(
-    questions: &NodeQuestions,
+pub(crate) async fn fetch_hosted_turns(
+    queries: &NodeQueryClient,
     owners: BTreeSet<NodeId>,
     host: NodeId,
 ) -> Vec<LiveCall> {
-    let question = CallsQuestion {
+    let query = LiveCallsQuery {
         least: Duration::ZERO,
     };
-    let responses = join_all(
-        owners
-            .into_iter()
-            .map(|owner| questions.ask(owner, &question)),
-    )
-    .await;
+    let responses = join_all(owners.into_iter().map(|owner| queries.query(owner, &query))).await;
 
     let calls = responses
         .into_iter()
@@ -96,25 +91,25 @@ pub(crate) async fn turns_at(
 }
 
 #[derive(Serialize, Deserialize)]
-struct CallsQuestion {
+struct LiveCallsQuery {
     least: Duration,
 }
 
 #[derive(Serialize, Deserialize)]
-struct CallsAnswer {
+struct CallsResponse {
     calls: Vec<LiveCall>,
     running: usize,
     waiting: usize,
 }
 
-impl NodeQuestion for CallsQuestion {
+impl NodeQuery for LiveCallsQuery {
     const NAME: &'static str = "calls";
-    type Answer = CallsAnswer;
+    type Response = CallsResponse;
 }
 
 /// Asks for active actors, in the order of their positions: partition, then slot.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ActivationsQuestion {
+pub struct LiveActivationsQuery {
     /// `None`: all namespaces.
     pub namespace: Option<String>,
     /// `None`: all types.
@@ -129,7 +124,7 @@ pub struct ActivationsQuestion {
 
 /// The active actors of one owner.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct ActivationsAnswer {
+pub struct ActivationsResponse {
     /// The actors with their positions.
     pub actors: Vec<((u32, usize), LiveActivation)>,
     /// The first position that the node has not looked at. `None`: it has looked at all.
@@ -138,9 +133,9 @@ pub struct ActivationsAnswer {
     pub active: usize,
 }
 
-impl NodeQuestion for ActivationsQuestion {
+impl NodeQuery for LiveActivationsQuery {
     const NAME: &'static str = "activations";
-    type Answer = ActivationsAnswer;
+    type Response = ActivationsResponse;
 }
 
 /// An active actor, as its owner sees it.
@@ -160,12 +155,12 @@ pub struct LiveActivation {
 
 /// Asks what a node knows of one actor: namespace, type and id.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct LiveActorQuestion(pub [String; 3]);
+pub struct LiveActorQuery(pub [String; 3]);
 
 /// What one node knows of an actor. Only the owner has an activation and calls, but any node may
 /// keep timers.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct LiveActorAnswer {
+pub struct LiveActorResponse {
     /// The partition of the actor.
     pub partition: u32,
     /// Whether this node owns it.
@@ -179,9 +174,9 @@ pub struct LiveActorAnswer {
     pub timers: Vec<(String, String, Option<Duration>)>,
 }
 
-impl NodeQuestion for LiveActorQuestion {
+impl NodeQuery for LiveActorQuery {
     const NAME: &'static str = "actor";
-    type Answer = LiveActorAnswer;
+    type Response = LiveActorResponse;
 }
 
 /// Answers the questions for this node.
@@ -194,12 +189,12 @@ pub(crate) struct LiveCallReporter {
 }
 
 impl LiveCallReporter {
-    pub fn serve(self, handlers: QuestionHandlers) -> QuestionHandlers {
-        let (of_calls, of_all) = (self.clone(), self.clone());
+    pub fn serve(self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
+        let (for_calls, for_activations) = (self.clone(), self.clone());
         handlers
-            .on(move |question: CallsQuestion| of_calls.calls(question.least))
-            .on(move |question: ActivationsQuestion| of_all.activations(&question))
-            .on(move |question: LiveActorQuestion| self.actor(&question))
+            .on(move |query: LiveCallsQuery| for_calls.calls(query.least))
+            .on(move |query: LiveActivationsQuery| for_activations.activations(&query))
+            .on(move |query: LiveActorQuery| self.actor(&query))
     }
 
     /// The partitions whose lease this node holds. The calls of any other one may have moved on.
@@ -211,8 +206,8 @@ impl LiveCallReporter {
             .collect()
     }
 
-    fn calls(&self, least: Duration) -> CallsAnswer {
-        let (owned, before) = (self.owned(), clock::monotonic().saturating_sub(least));
+    fn calls(&self, min_age: Duration) -> CallsResponse {
+        let (owned, before) = (self.owned(), clock::monotonic().saturating_sub(min_age));
         let ages: Vec<(bool, Instant)> = owned
             .iter()
             .flat_map(|state| state.scheduler.calls.ages())
@@ -227,8 +222,8 @@ impl LiveCallReporter {
             let count = starts.len();
             (
                 count,
-                if count > REPORTED {
-                    before.min(*starts.select_nth_unstable(REPORTED).1)
+                if count > MAX_REPORTED_CALLS {
+                    before.min(*starts.select_nth_unstable(MAX_REPORTED_CALLS).1)
                 } else {
                     before
                 },
@@ -236,107 +231,109 @@ impl LiveCallReporter {
         });
         let mut calls = Vec::new();
         for state in &owned {
-            let wanted = |waits: bool, since: Instant| {
+            let is_reported = |waits: bool, since: Instant| {
                 since <= if waits { waits_until } else { turns_until }
             };
-            state.scheduler.calls.report(wanted, &mut calls);
+            state.scheduler.calls.report(is_reported, &mut calls);
         }
         calls.sort_by_key(|call| (call.waits, call.since));
-        CallsAnswer {
+        CallsResponse {
             calls: within_budget(calls),
             running,
             waiting,
         }
     }
 
-    fn activations(&self, question: &ActivationsQuestion) -> ActivationsAnswer {
+    fn activations(&self, query: &LiveActivationsQuery) -> ActivationsResponse {
         let owned = self.owned();
-        let is = |wanted: &Option<String>, name: &str| {
-            wanted.as_deref().is_none_or(|wanted| wanted == name)
+        let is_match = |filter: &Option<String>, name: &str| {
+            filter.as_deref().is_none_or(|filter| filter == name)
         };
-        let wanted = |key: &ActorKey| {
-            is(&question.namespace, &key.namespace)
-                && is(&question.actor_type, &key.actor_type)
-                && key.actor_id.starts_with(&question.prefix)
+        let filter = |key: &ActorKey| {
+            is_match(&query.namespace, &key.namespace)
+                && is_match(&query.actor_type, &key.actor_type)
+                && key.actor_id.starts_with(&query.prefix)
         };
         let active = owned.iter().map(|state| state.active_count()).sum();
-        let mut answer = ActivationsAnswer {
+        let mut response = ActivationsResponse {
             active,
-            ..ActivationsAnswer::default()
+            ..ActivationsResponse::default()
         };
         let (mut visited, mut bytes) = (0, 0);
-        for state in owned.iter().filter(|state| state.id().0 >= question.from.0) {
+        for state in owned.iter().filter(|state| state.id().0 >= query.from.0) {
             let partition = state.id().0;
-            let mut rest = Some(if partition == question.from.0 {
-                question.from.1
+            let mut next_slot = Some(if partition == query.from.0 {
+                query.from.1
             } else {
                 0
             });
-            while let Some(from) = rest {
-                if visited >= SLOTS_VISITED {
-                    return ActivationsAnswer {
+            while let Some(from) = next_slot {
+                if visited >= MAX_SLOTS_SCANNED {
+                    return ActivationsResponse {
                         stopped_at: Some((partition, from)),
-                        ..answer
+                        ..response
                     };
                 }
-                visited += SLOTS_AT_ONCE;
+                visited += SLOTS_PER_LOCK;
                 let found;
-                (found, rest) = state.activations_from((from, SLOTS_AT_ONCE), wanted);
+                (found, next_slot) = state.activations_from((from, SLOTS_PER_LOCK), filter);
                 for (slot, summary) in found {
-                    if answer.actors.len() >= question.limit.min(LISTED) || bytes >= NAME_BYTES {
-                        return ActivationsAnswer {
+                    if response.actors.len() >= query.limit.min(MAX_LISTED)
+                        || bytes >= MAX_NAME_BYTES
+                    {
+                        return ActivationsResponse {
                             stopped_at: Some((partition, slot)),
-                            ..answer
+                            ..response
                         };
                     }
                     let activation = live_activation(state, &summary);
                     bytes += activation.actor.iter().map(String::len).sum::<usize>();
-                    answer.actors.push(((partition, slot), activation));
+                    response.actors.push(((partition, slot), activation));
                 }
             }
         }
-        answer
+        response
     }
 
-    fn actor(&self, question: &LiveActorQuestion) -> LiveActorAnswer {
-        let [namespace, actor_type, id] = question.0.each_ref().map(String::as_str);
+    fn actor(&self, query: &LiveActorQuery) -> LiveActorResponse {
+        let [namespace, actor_type, id] = query.0.each_ref().map(String::as_str);
         let actor = ActorKey::new(namespace, actor_type, id);
         let (partition, timers) = (
-            self.partitions.map().partition_of(&actor),
-            self.host.timers().of(&actor, LISTED),
+            self.partitions.map().partition_for(&actor),
+            self.host.timers().for_actor(&actor, MAX_LISTED),
         );
-        let answer = LiveActorAnswer {
+        let response = LiveActorResponse {
             partition: partition.0,
             timers,
-            ..LiveActorAnswer::default()
+            ..LiveActorResponse::default()
         };
         let Some(state) = self
             .owned()
             .into_iter()
             .find(|state| state.id() == partition)
         else {
-            return answer;
+            return response;
         };
         let activation = state
             .activation(&actor)
             .map(|summary| live_activation(&state, &summary));
-        let calls = within_budget(state.scheduler.calls.calls_of(&actor));
-        LiveActorAnswer {
+        let calls = within_budget(state.scheduler.calls.calls_for(&actor));
+        LiveActorResponse {
             owns: true,
             activation,
             calls,
-            ..answer
+            ..response
         }
     }
 }
 
-/// The first calls, as far as their names fit into one answer.
+/// The first calls, as far as their names fit into one response.
 fn within_budget(calls: Vec<LiveCall>) -> Vec<LiveCall> {
     let mut bytes = 0;
     let fits = |call: &LiveCall| {
         bytes +=
             call.namespace.len() + call.actor_type.len() + call.actor_id.len() + call.method.len();
-        bytes <= NAME_BYTES
+        bytes <= MAX_NAME_BYTES
     };
     calls.into_iter().take_while(fits).collect()
 }
@@ -350,7 +347,7 @@ fn live_activation(state: &OwnerState, summary: &ActivationSummary) -> LiveActiv
     LiveActivation {
         actor: [namespace, actor_type, actor_id].map(|name| name.to_string()),
         host: summary.host.map(|host| host.0),
-        method: state.scheduler.calls.method_of(&summary.actor),
+        method: state.scheduler.calls.running_method(&summary.actor),
         last_turn: clock::monotonic().saturating_since(summary.last_start),
         waiting: summary.waiting,
     }

@@ -22,10 +22,10 @@ use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::{ActorRouter, RouteTarget};
 
 /// The most actors in one entry. Each holds one of the partition's turns meanwhile.
-const BATCH_ACTORS: usize = 512;
+const MAX_BATCH_ACTORS: usize = 512;
 /// The most bytes of rows in one entry, unless one actor has more. A large entry delays the writes
 /// behind it.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Sends batches to the owners of partitions, and answers other nodes that do so.
 #[derive(Clone)]
@@ -46,24 +46,26 @@ impl BatchLoader {
     pub async fn load(&self, actors: Vec<LoadedActor>, terms: LoadTerms) -> BatchOutcome {
         let map = self.router.partitions.map();
         let mut partitions: BTreeMap<PartitionId, Vec<PlannedBatch>> = BTreeMap::new();
-        for (at, one) in actors.into_iter().enumerate() {
+        for (index, loaded) in actors.into_iter().enumerate() {
             add_to_batches(
-                partitions.entry(map.partition_of(&one.actor)).or_default(),
-                at,
-                one,
+                partitions
+                    .entry(map.partition_for(&loaded.actor))
+                    .or_default(),
+                index,
+                loaded,
             );
         }
         let mut loads = Vec::new();
         for (partition, batches) in partitions {
             loads.push(self.load_partition(map.range(partition), batches, terms));
         }
-        let mut all = BatchOutcome::default();
+        let mut total = BatchOutcome::default();
         for outcome in join_all(loads).await {
-            all.of_actors += outcome.of_actors;
-            all.of_stores += outcome.of_stores;
-            all.left.extend(outcome.left);
+            total.of_actors += outcome.of_actors;
+            total.of_stores += outcome.of_stores;
+            total.left.extend(outcome.left);
         }
-        all
+        total
     }
 
     /// Sends a load without actors to every partition. One that fails does not keep it from the
@@ -71,7 +73,7 @@ impl BatchLoader {
     pub async fn broadcast(&self, load: PartitionLoad) -> Result<(), Error> {
         let load = &load;
         self.router
-            .across_ranges(
+            .query_ranges(
                 |_| true,
                 |range| async move { Ok(self.send(range, load).await?) },
             )
@@ -86,7 +88,7 @@ impl BatchLoader {
         batches: Vec<PlannedBatch>,
         terms: LoadTerms,
     ) -> BatchOutcome {
-        let (mut all, mut has_failed) = (BatchOutcome::default(), false);
+        let (mut total, mut has_failed) = (BatchOutcome::default(), false);
         for PlannedBatch {
             actors, positions, ..
         } in batches
@@ -99,13 +101,13 @@ impl BatchLoader {
                 };
                 match self.send(range, &load).await {
                     Ok(outcome) => {
-                        all.of_actors += outcome.of_actors;
-                        all.of_stores += outcome.of_stores;
-                        all.left.extend(
+                        total.of_actors += outcome.of_actors;
+                        total.of_stores += outcome.of_stores;
+                        total.left.extend(
                             outcome
                                 .left
                                 .into_iter()
-                                .filter_map(|at| positions.get(at).copied()),
+                                .filter_map(|index| positions.get(index).copied()),
                         );
                         continue;
                     }
@@ -115,9 +117,9 @@ impl BatchLoader {
                 }
                 has_failed = true;
             }
-            all.left.extend(positions);
+            total.left.extend(positions);
         }
-        all
+        total
     }
 
     /// A batch may be repeated: it writes the same rows.
@@ -126,12 +128,11 @@ impl BatchLoader {
         range: HashRange,
         load: &PartitionLoad,
     ) -> Result<BatchOutcome, OwnerError> {
-        let until = clock::monotonic().saturating_add(self.router.limits.retry_for);
+        let deadline = clock::monotonic().saturating_add(self.router.limits.retry_for);
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
-        Box::pin(
-            self.router
-                .at_owner(range, until, |target| self.send_once(target, range, load)),
-        )
+        Box::pin(self.router.query_owner(range, deadline, |target| {
+            self.send_once(target, range, load)
+        }))
         .await
     }
 
@@ -142,13 +143,19 @@ impl BatchLoader {
         load: &PartitionLoad,
     ) -> Result<BatchOutcome, OwnerError> {
         match target {
-            RouteTarget::Local(owner) => owner.serving_all_of(range)?.requests.load(load).await,
+            RouteTarget::Local(owner) => {
+                owner
+                    .serving_state_for_range(range)?
+                    .requests
+                    .load(load)
+                    .await
+            }
             RouteTarget::Remote(node) => {
-                let answer = self
+                let response = self
                     .router
-                    .ask_owner(node, range.partition, &load::encode_load(range, load))
+                    .send_to_owner(node, range.partition, &load::encode_load(range, load))
                     .await?;
-                load::decode_outcome(answer)
+                load::decode_outcome(response)
                     .map_err(|error| OwnerError::Unknown(error.to_string().into()))
             }
             RouteTarget::Unknown => Err(OwnerError::NotServing(range.partition)),
@@ -158,34 +165,38 @@ impl BatchLoader {
     /// Answers another node that sends a batch.
     pub async fn handle_load(self, message: wire::Load) -> Result<wire::Loaded, wire::ActorError> {
         let (range, load) = load::decode_load(message).map_err(wire::ActorError::malformed)?;
-        if load.actors.iter().any(|one| !range.contains(&one.actor)) {
+        if load
+            .actors
+            .iter()
+            .any(|loaded| !range.contains(&loaded.actor))
+        {
             return Err(wire::ActorError::malformed(
                 "an actor belongs to another partition",
             ));
         }
-        let outcome = match self.router.serving_all_of(range) {
+        let outcome = match self.router.serving_state_for_range(range) {
             Ok(state) => state.requests.load(&load).await,
             Err(error) => Err(error),
         };
         outcome
             .map(load::encode_outcome)
-            .map_err(|error| self.router.refused(range.partition, &error))
+            .map_err(|error| self.router.encode_refusal(range.partition, &error))
     }
 }
 
 /// Adds the actor to the last batch if that has room, else to another one.
-fn add_to_batches(batches: &mut Vec<PlannedBatch>, at: usize, one: LoadedActor) {
-    let bytes: usize = one
+fn add_to_batches(batches: &mut Vec<PlannedBatch>, index: usize, loaded: LoadedActor) {
+    let bytes: usize = loaded
         .ops
         .iter()
-        .map(|op| check_op(op).unwrap_or(BATCH_BYTES))
+        .map(|op| check_op(op).unwrap_or(MAX_BATCH_BYTES))
         .sum();
-    let has_room = |last: &mut PlannedBatch| {
-        last.actors.len() < BATCH_ACTORS && last.bytes + bytes <= BATCH_BYTES
+    let has_capacity = |last: &mut PlannedBatch| {
+        last.actors.len() < MAX_BATCH_ACTORS && last.bytes + bytes <= MAX_BATCH_BYTES
     };
-    let mut batch = batches.pop_if(has_room).unwrap_or_default();
-    batch.actors.push(one);
-    batch.positions.push(at);
+    let mut batch = batches.pop_if(has_capacity).unwrap_or_default();
+    batch.actors.push(loaded);
+    batch.positions.push(index);
     batch.bytes += bytes;
     batches.push(batch);
 }
@@ -221,9 +232,9 @@ mod tests {
                 .map(|batch| batch.positions.len())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(lengths(&[1; BATCH_ACTORS + 2]), [BATCH_ACTORS, 2]);
+        assert_eq!(lengths(&[1; MAX_BATCH_ACTORS + 2]), [MAX_BATCH_ACTORS, 2]);
         assert_eq!(
-            lengths(&[1, BATCH_BYTES - 1, 1, 2 * BATCH_BYTES, 1]),
+            lengths(&[1, MAX_BATCH_BYTES - 1, 1, 2 * MAX_BATCH_BYTES, 1]),
             [2, 1, 1, 1]
         );
     }

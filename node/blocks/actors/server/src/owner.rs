@@ -18,9 +18,9 @@
 //!   turn              TurnRunner         runs one turn at its host
 //!   turn_record       TurnRecord         tells the tracker, the statistics and the trace what a call does
 //!   turn_gate         TurnGate           tells the caller of a turn whether its writes may commit
-//!   turn_commits      TurnCommits        holds the writes of a turn, commits them at its end, releases its answer
+//!   turn_commits      TurnCommits        holds the writes of a turn, commits them at its end, releases its response
 //!   turn_events                          checks the event that a turn handles, and those that it publishes
-//!   turn_keys                            checks the idempotency key of a call, and gives a repetition its answer
+//!   turn_keys                            checks the idempotency key of a call, and gives a repetition its response
 //!   intents           ReminderIntents    reports the reminders of other clients that a failed turn takes with it
 //!   state_carrier     StateCarrier       reads the state of a small actor for a host on another node
 //!   held_reads        HeldReads          lets a turn read what is held
@@ -47,7 +47,7 @@
 //! Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache
 //! Consistency", 1989). The owner calls [`OwnerLease::check`](callboard_raft::OwnerLease::check)
 //! right before each dispatch, before each proposal, before and after each read, and before it
-//! releases an answer.
+//! releases a response.
 //!
 //! **The fencing token** covers a process that pauses after such a check. Each dispatch and each
 //! write carries the epoch, and the host and the log refuse an old one (the sequencers of Burrows,

@@ -11,7 +11,7 @@ use tokio::sync::futures::Notified;
 /// The last known owner of each partition.
 #[derive(Default)]
 pub struct OwnerCache {
-    known: Mutex<BTreeMap<PartitionId, (Epoch, NodeId)>>,
+    owners: Mutex<BTreeMap<PartitionId, (Epoch, NodeId)>>,
     changed: Notify,
 }
 
@@ -19,26 +19,26 @@ impl OwnerCache {
     /// Records an owner if its epoch is not lower than the known one. A hint without an epoch
     /// ([`Epoch::NONE`]) therefore never replaces an owner whose epoch is known.
     pub fn update(&self, partition: PartitionId, epoch: Epoch, owner: NodeId) {
-        let mut known = self.known.lock();
-        let entry = known.entry(partition).or_insert((epoch, owner));
+        let mut owners = self.owners.lock();
+        let entry = owners.entry(partition).or_insert((epoch, owner));
         if epoch >= entry.0 && *entry != (epoch, owner) {
             *entry = (epoch, owner);
         }
-        drop(known);
+        drop(owners);
         self.changed.notify_waiters();
     }
 
     /// Whether a later epoch than this one is known.
-    pub(crate) fn knows_later(&self, partition: PartitionId, epoch: Epoch) -> bool {
-        self.known
+    pub(crate) fn has_later_epoch(&self, partition: PartitionId, epoch: Epoch) -> bool {
+        self.owners
             .lock()
             .get(&partition)
-            .is_some_and(|(known, _)| *known > epoch)
+            .is_some_and(|(known_epoch, _)| *known_epoch > epoch)
     }
 
     /// Removes an owner that has turned out to be wrong.
     pub(crate) fn invalidate(&self, partition: PartitionId, owner: NodeId) {
-        let mut known = self.known.lock();
+        let mut known = self.owners.lock();
         if known
             .get(&partition)
             .is_some_and(|(_, known)| *known == owner)
@@ -48,7 +48,7 @@ impl OwnerCache {
     }
 
     pub(crate) fn owner(&self, partition: PartitionId) -> Option<NodeId> {
-        self.known.lock().get(&partition).map(|(_, owner)| *owner)
+        self.owners.lock().get(&partition).map(|(_, owner)| *owner)
     }
 
     /// Resolves at the next [`update`](Self::update).

@@ -19,7 +19,7 @@ use crate::router::{ActorRouter, RouteTarget};
 /// The pause between two tries.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long one partition is tried before another one is chosen.
-const TRY_TIME: Duration = Duration::from_millis(700);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Which owner has proved that it serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,43 +40,43 @@ impl OwnershipProver {
     /// Tries partitions until the owner of one has proved that it serves. After `timeout`, returns
     /// the last error.
     pub async fn prove(&self, timeout: Duration) -> Result<OwnershipProof, OwnerError> {
-        let until = clock::monotonic().saturating_add(timeout);
+        let deadline = clock::monotonic().saturating_add(timeout);
         loop {
             let error = match self
-                .prove_once(until.min(clock::monotonic().saturating_add(TRY_TIME)))
+                .prove_once(deadline.min(clock::monotonic().saturating_add(ATTEMPT_TIMEOUT)))
                 .await
             {
                 Ok(proof) => return Ok(proof),
                 Err(error) => error,
             };
-            if clock::monotonic() >= until {
+            if clock::monotonic() >= deadline {
                 return Err(error);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn prove_once(&self, until: Instant) -> Result<OwnershipProof, OwnerError> {
+    async fn prove_once(&self, deadline: Instant) -> Result<OwnershipProof, OwnerError> {
         let states = self.router.owners.serving();
-        let chance = rand::random::<u32>();
-        let Some(state) = states.get(chance as usize % states.len().max(1)) else {
+        let random = rand::random::<u32>();
+        let Some(state) = states.get(random as usize % states.len().max(1)) else {
             let map = self.router.partitions.map();
             let all = map.ranges().map(|range| range.partition);
             let owned: Vec<_> = all
                 .filter(|partition| self.router.knows_owner(*partition))
                 .collect();
-            let any = PartitionId(chance % map.count());
+            let fallback = PartitionId(random % map.count());
             let partition = owned
-                .get(chance as usize % owned.len().max(1))
+                .get(random as usize % owned.len().max(1))
                 .copied()
-                .unwrap_or(any);
+                .unwrap_or(fallback);
             return self
-                .prove_at_owner(partition, until)
+                .prove_at_owner(partition, deadline)
                 .await
                 .map(|()| OwnershipProof::Reached(partition));
         };
-        let left = until.saturating_since(clock::monotonic());
-        match tokio::time::timeout(left, state.reads.prove()).await {
+        let remaining = deadline.saturating_since(clock::monotonic());
+        match tokio::time::timeout(remaining, state.reads.prove_ownership()).await {
             Ok(proof) => proof.map(|()| OwnershipProof::Owned(state.id())),
             Err(_) => Err(OwnerError::Unknown(
                 format!("the log of partition {} does not commit", state.id()).into(),
@@ -89,18 +89,20 @@ impl OwnershipProver {
     async fn prove_at_owner(
         &self,
         partition: PartitionId,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), OwnerError> {
         self.router
-            .at_owner(
+            .query_owner(
                 self.router.partitions.map().range(partition),
-                until,
+                deadline,
                 |target| async move {
                     match target {
-                        RouteTarget::Local(owner) => owner.serving_state()?.reads.prove().await,
+                        RouteTarget::Local(owner) => {
+                            owner.serving_state()?.reads.prove_ownership().await
+                        }
                         RouteTarget::Remote(node) => self
                             .router
-                            .ask_owner(
+                            .send_to_owner(
                                 node,
                                 partition,
                                 &wire::Prove {
@@ -122,12 +124,12 @@ impl OwnershipProver {
         message: wire::Prove,
     ) -> Result<wire::Nothing, wire::ActorError> {
         let partition = PartitionId(message.partition);
-        let proof = match self.router.serving_state_of(partition) {
-            Ok(state) => state.reads.prove().await,
+        let proof = match self.router.serving_state(partition) {
+            Ok(state) => state.reads.prove_ownership().await,
             Err(error) => Err(error),
         };
         proof
             .map(|()| wire::Nothing {})
-            .map_err(|error| self.router.refused(partition, &error))
+            .map_err(|error| self.router.encode_refusal(partition, &error))
     }
 }

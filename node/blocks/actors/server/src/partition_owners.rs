@@ -18,9 +18,9 @@ use crate::owner::{HandedTurns, OwnerContext, OwnerServices, OwnerState, Partiti
 use crate::protocol::convert_handover;
 
 /// How long the next owner has to accept a hand-over. Calls go on meanwhile.
-const OFFER_LIMIT: Duration = Duration::from_secs(1);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long calls wait for the next owner to confirm the notice of a hand-over.
-const NOTICE_LIMIT: Duration = Duration::from_secs(2);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle of the owners; clones share them. As the [`ApplyObserver`] of the logs, it passes applied
 /// effects to the owners.
@@ -55,8 +55,9 @@ impl PartitionOwners {
     /// The number of due reminders that wait for a permit, by type. All owners of the node share
     /// the permits.
     pub fn waiting_reminders(&self) -> BTreeMap<String, u64> {
-        let any = self.by_partition.read().values().next().cloned();
-        any.map(|owner| owner.waiting_reminders())
+        let any_owner = self.by_partition.read().values().next().cloned();
+        any_owner
+            .map(|owner| owner.waiting_reminders())
             .unwrap_or_default()
     }
 
@@ -78,12 +79,12 @@ impl PartitionOwners {
         };
         let _no_jobs = owner.finish_jobs(cause).await;
         if let Err(error) = links
-            .ask(
+            .request(
                 to,
                 &wire::HandoverOffer {
                     partition: partition.0,
                 },
-                OFFER_LIMIT,
+                OFFER_TIMEOUT,
             )
             .await
         {
@@ -94,7 +95,7 @@ impl PartitionOwners {
         let ended = owner.end_epoch(cause).await;
         if let Some(notice) = &ended.notice {
             let message = convert_handover::encode_notice(partition, notice);
-            if let Err(error) = links.ask(to, &message, NOTICE_LIMIT).await {
+            if let Err(error) = links.request(to, &message, NOTICE_TIMEOUT).await {
                 tracing::info!(%partition, %to, %error, "the next owner has not confirmed the hand-over: the partition stays");
                 return None;
             }
@@ -120,8 +121,8 @@ impl PartitionOwners {
         tasks: Tasks,
     ) {
         loop {
-            let now = held.borrow_and_update().clone();
-            self.follow(now.values().cloned(), &context, &tasks);
+            let replicas = held.borrow_and_update().clone();
+            self.reconcile(replicas.values().cloned(), &context, &tasks);
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
@@ -131,13 +132,13 @@ impl PartitionOwners {
     }
 
     /// Creates owners for new replicas, and retires those whose replica is gone.
-    pub(crate) fn follow(
+    pub(crate) fn reconcile(
         &self,
         held: impl IntoIterator<Item = PartitionReplica>,
         context: &OwnerContext,
         tasks: &Tasks,
     ) {
-        let mut fresh: BTreeMap<_, _> = held
+        let mut new_replicas: BTreeMap<_, _> = held
             .into_iter()
             .map(|partition| (partition.id(), partition))
             .collect();
@@ -145,17 +146,17 @@ impl PartitionOwners {
         map.retain(|id, owner| {
             // The node may have dropped its replica and received a new one, which needs an owner of
             // its own.
-            let stays = fresh
+            let stays = new_replicas
                 .get(id)
                 .is_some_and(|partition| partition.replica_id() == owner.replica_id());
             if stays {
-                fresh.remove(id);
+                new_replicas.remove(id);
             } else {
                 owner.retire();
             }
             stays
         });
-        for (id, partition) in fresh {
+        for (id, partition) in new_replicas {
             let owner = PartitionOwner::new(partition, context.clone(), self.services.clone());
             map.insert(id, owner.clone());
             tasks.spawn(TaskKind::Work, "owner", owner.run_until_retired());
@@ -164,12 +165,12 @@ impl PartitionOwners {
 }
 
 impl ApplyObserver for PartitionOwners {
-    fn applied(&self, partition: PartitionId, effects: &[PartitionEffect]) {
+    fn on_applied(&self, partition: PartitionId, effects: &[PartitionEffect]) {
         if effects.is_empty() {
             return;
         }
         if let Some(owner) = self.get(partition) {
-            owner.applied(effects);
+            owner.on_applied(effects);
         }
     }
 }

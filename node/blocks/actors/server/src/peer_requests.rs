@@ -23,29 +23,29 @@ pub fn serve(
 ) -> PeerHandlers {
     let host = Arc::new(host);
     actors
-        .answer_peers(handlers)
+        .register_peer_handlers(handlers)
         .serve_from(&host, HostService::dispatch)
         .serve(&host, HostService::deactivate)
         .serve(&host, HostService::run_job)
         .serve_from(&host, HostService::retoken)
-        .serve(&host, HostService::quiet)
-        .serve(&host, answer_hosted)
-        .serve(&(actors.clone(), host.clone()), answer_offer)
-        .serve(&(actors.clone(), host.clone()), answer_handover)
-        .serve(actors.owners().handed_turns(), answer_outcome)
-        .serve(actors.owners().handed_turns(), answer_verdict)
-        .serve_from(&(actors.clone(), host), answer_seal)
-        .serve_from(&(actors.clone(), hosts), answer_ping)
+        .serve(&host, HostService::wait_quiet)
+        .serve(&host, handle_hosted_query)
+        .serve(&(actors.clone(), host.clone()), handle_handover_offer)
+        .serve(&(actors.clone(), host.clone()), handle_handover_notice)
+        .serve(actors.owners().handed_turns(), handle_await_turn)
+        .serve(actors.owners().handed_turns(), handle_turn_verdict)
+        .serve_from(&(actors.clone(), host), handle_seal)
+        .serve_from(&(actors.clone(), hosts), handle_ping)
 }
 
-async fn answer_hosted(
+async fn handle_hosted_query(
     host: Arc<HostService>,
     _: wire::HostedQuery,
 ) -> Result<wire::Hosted, PeerFailure> {
     Ok(host.hosted())
 }
 
-async fn answer_offer(
+async fn handle_handover_offer(
     (actors, host): (Actors, Arc<HostService>),
     offer: wire::HandoverOffer,
 ) -> Result<wire::Nothing, PeerFailure> {
@@ -55,28 +55,28 @@ async fn answer_offer(
     // The registry has a log, but no actors.
     let partition = PartitionId(offer.partition);
     if partition != PartitionId::REGISTRY {
-        owner_of(&actors, partition)?;
+        find_owner(&actors, partition)?;
     }
     Ok(wire::Nothing {})
 }
 
-async fn answer_handover(
+async fn handle_handover_notice(
     (actors, host): (Actors, Arc<HostService>),
     notice: wire::HandoverNotice,
 ) -> Result<wire::Nothing, PeerFailure> {
     let (partition, notice) = convert_handover::decode_notice(host.cluster, notice)?;
-    owner_of(&actors, partition)?.expect_handover(notice);
+    find_owner(&actors, partition)?.expect_handover(notice);
     Ok(wire::Nothing {})
 }
 
-fn owner_of(actors: &Actors, partition: PartitionId) -> Result<Arc<PartitionOwner>, PeerFailure> {
+fn find_owner(actors: &Actors, partition: PartitionId) -> Result<Arc<PartitionOwner>, PeerFailure> {
     actors
         .owners()
         .get(partition)
         .ok_or_else(|| PeerFailure::rejected("the partition is not held here"))
 }
 
-async fn answer_outcome(
+async fn handle_await_turn(
     handed: HandedTurns,
     turn: wire::AwaitTurn,
 ) -> Result<wire::TurnOutcome, PeerFailure> {
@@ -89,7 +89,7 @@ async fn answer_outcome(
     })
 }
 
-async fn answer_verdict(
+async fn handle_turn_verdict(
     handed: HandedTurns,
     verdict: wire::TurnVerdict,
 ) -> Result<wire::Nothing, PeerFailure> {
@@ -98,7 +98,7 @@ async fn answer_verdict(
     Ok(wire::Nothing {})
 }
 
-async fn answer_seal(
+async fn handle_seal(
     (actors, host): (Actors, Arc<HostService>),
     from: Arc<PeerId>,
     seal: wire::Seal,
@@ -112,13 +112,13 @@ async fn answer_seal(
 }
 
 /// Answers the ping of a host with the partitions that this node owns at this moment.
-async fn answer_ping(
+async fn handle_ping(
     (actors, hosts): (Actors, HostClient),
     from: Arc<PeerId>,
     ping: wire::Ping,
 ) -> Result<wire::Pong, PeerFailure> {
     let host = from.node;
-    hosts.host_answered(host, ping.session);
+    hosts.record_session(host, ping.session);
     // The next owner waits only for the leases of registered hosts. No other host may get a lease.
     if !hosts.is_registered(host) {
         return Ok(wire::Pong::default());
@@ -132,7 +132,7 @@ async fn answer_ping(
         .all()
         .into_iter()
         .partition(|owner| owner.confirm(host, lease_end));
-    let handing = others.iter().filter(|owner| owner.hands_over());
+    let handing = others.iter().filter(|owner| owner.is_handing_over());
     Ok(wire::Pong {
         partitions: owned.iter().map(|owner| owner.id().0).collect(),
         handing: handing.map(|owner| owner.id().0).collect(),

@@ -32,7 +32,7 @@ use http::Response;
 use serde::{Deserialize, Serialize};
 
 pub use self::actor_turn::{ActorTurn, EventMark, TickRef};
-pub(crate) use self::actor_turn::{LONGEST_WAIT, TURN_WAIT, turn_mark};
+pub(crate) use self::actor_turn::{MAX_WAIT, TURN_WAIT, turn_mark};
 
 /// A request to the owner of an actor.
 #[derive(Debug, Clone)]
@@ -117,7 +117,7 @@ pub struct ServiceRequest {
     pub range: HashRange,
     /// Only the service knows the format.
     pub body: Bytes,
-    /// Whether the router may send the request again after its answer was lost.
+    /// Whether the router may send the request again after its response was lost.
     pub is_idempotent: bool,
 }
 
@@ -192,20 +192,20 @@ pub struct WriteAuthor {
     /// The owner refuses the write if this is not the actor's current token.
     pub token: FencingToken,
     /// By this number the log recognises a write that is sent again. `None`: the owner is on the
-    /// node of the app. No answer can get lost then, so the write is never sent again, and the log
-    /// need not remember it.
+    /// node of the app. No response can get lost then, so the write is never sent again, and the
+    /// log need not remember it.
     pub number: Option<WriteNumber>,
     /// If the write is discarded with a turn, the owner reports that, unless the write is that
     /// turn's own.
     pub origin: WriteOrigin,
 }
 
-/// Marks the first answer of an activation: its host is crowded, so the owner ends idle activations
-/// there.
+/// Marks the first response of an activation: its host is crowded, so the owner ends idle
+/// activations there.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CrowdedHost;
 
-/// Marks a host's answer to a turn in which the app has read the state.
+/// Marks a host's response to a turn in which the app has read the state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StateWasRead;
 
@@ -218,7 +218,7 @@ pub(crate) struct HostLeaseEnd {
     pub at: Instant,
 }
 
-/// An owner's answer to an [`ActorRequest`].
+/// An owner's response to an [`ActorRequest`].
 #[derive(Debug)]
 pub enum ActorResponse {
     /// The app's response to a turn, with any status.
@@ -233,12 +233,12 @@ pub enum ActorResponse {
     Reminders(Vec<(String, StoredReminder)>),
     /// What has become of the rows of an import.
     Imported(ImportedRows),
-    /// The answer of a service.
+    /// The response of a service.
     Service(Bytes),
 }
 
-/// Gives each answer its type. The error is an answer of another kind: only a node with a bug sends
-/// one.
+/// Gives each response its type. The error is a response of another kind: only a node with a bug
+/// sends one.
 macro_rules! typed_responses {
     ($($answer:ty: $pattern:pat => $value:expr,)*) => {$(
         impl TryFrom<ActorResponse> for $answer {

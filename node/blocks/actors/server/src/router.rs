@@ -40,21 +40,21 @@ use crate::owner_cache::OwnerCache;
 use crate::partition_owners::PartitionOwners;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::{
-    ActorRequest, ActorResponse, ActorTurn, LONGEST_WAIT, TURN_WAIT, convert, failure,
+    ActorRequest, ActorResponse, ActorTurn, MAX_WAIT, TURN_WAIT, convert, failure,
 };
 use crate::stop_flags::StopFlags;
 
 /// The pause before a retry, unless the ownership changes earlier.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A quarantine lasts for many seconds, so its calls pause for this much longer.
-const QUARANTINE_PAUSE: Duration = Duration::from_millis(200);
+const QUARANTINE_BACKOFF: Duration = Duration::from_millis(200);
 /// How many hosted types the error names if no app hosts the requested one.
-const NAMED_TYPES: usize = 8;
-/// How long the router waits for the answer of another node, in addition to the time that the
+const MAX_TYPES_IN_ERROR: usize = 8;
+/// How long the router waits for the response of another node, in addition to the time that the
 /// request may wait for its turn.
-const ANSWER_MARGIN: Duration = Duration::from_secs(30 * 60);
-/// How long to wait for one answer of another node before the owner is looked up again.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const RESPONSE_MARGIN: Duration = Duration::from_secs(30 * 60);
+/// How long to wait for one response of another node before the owner is looked up again.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Finds owners, and sends requests to them.
 pub struct ActorRouter {
@@ -121,9 +121,9 @@ impl ActorRouter {
         }
         let owns = self
             .owners
-            .get(self.partition_of(actor))
+            .get(self.partition_for_actor(actor))
             .is_some_and(|owner| owner.is_serving());
-        let is_hosted = !needs_host || self.catalog.hosted_elsewhere(actor);
+        let is_hosted = !needs_host || self.catalog.is_hosted_elsewhere(actor);
         if !owns && is_hosted {
             Ok(())
         } else {
@@ -142,7 +142,7 @@ impl ActorRouter {
             self.catalog.may_restart(actor),
             self.catalog.local().is_draining(),
         ) {
-            (true, false) => LONGEST_WAIT,
+            (true, false) => MAX_WAIT,
             (true, true) => wait * 2,
             (false, _) => wait,
         }
@@ -154,7 +154,7 @@ impl ActorRouter {
         let hosts = &self.catalog;
         hosts.local().is_draining()
             && hosts.hosts(self.node, &turn.actor)
-            && !hosts.hosted_elsewhere(&turn.actor)
+            && !hosts.is_hosted_elsewhere(&turn.actor)
             && self.stop.serves_as_last_host(turn)
     }
 
@@ -167,11 +167,11 @@ impl ActorRouter {
             clock::monotonic(),
         );
         while hosts.type_config(actor).is_none() {
-            self.catalog.local().missing_type();
+            self.catalog.local().report_missing_type();
             let until = began.saturating_add(self.host_wait(actor)).min(deadline);
-            let left = until.saturating_since(clock::monotonic());
-            if left.is_zero() {
-                return Err(self.no_host(actor));
+            let remaining = until.saturating_since(clock::monotonic());
+            if remaining.is_zero() {
+                return Err(self.no_host_error(actor));
             }
             let changed = async {
                 tokio::select! {
@@ -179,8 +179,8 @@ impl ActorRouter {
                     changed = directory.changed() => changed,
                 }
             };
-            if let Ok(Err(_node_ends)) = tokio::time::timeout(left, changed).await {
-                return Err(self.no_host(actor));
+            if let Ok(Err(_node_ends)) = tokio::time::timeout(remaining, changed).await {
+                return Err(self.no_host_error(actor));
             }
         }
         Ok(())
@@ -189,15 +189,15 @@ impl ActorRouter {
     /// The error when no app hosts the type. If this node's own app might host it but cannot be
     /// reached, the error says why. Otherwise it names types that apps host: the name may be
     /// misspelt.
-    fn no_host(&self, actor: &ActorKey) -> Error {
+    fn no_host_error(&self, actor: &ActorKey) -> Error {
         let why = self
             .catalog
             .local()
-            .absence()
+            .unavailable_reason()
             .map(|why| format!(": {why}"))
             .unwrap_or_else(|| {
                 let directory = self.catalog.directory().borrow().clone();
-                let own = self
+                let local_types = self
                     .catalog
                     .local()
                     .hosted()
@@ -206,11 +206,12 @@ impl ActorRouter {
                     .types
                     .keys()
                     .filter(|(namespace, _)| *namespace == actor.namespace);
-                let types = own
+                let types = local_types
                     .iter()
                     .flat_map(|hosted| hosted.types.keys())
                     .chain(others.map(|(_, name)| name));
-                let types: BTreeSet<_> = types.map(|name| &**name).take(NAMED_TYPES).collect();
+                let types: BTreeSet<_> =
+                    types.map(|name| &**name).take(MAX_TYPES_IN_ERROR).collect();
                 if types.is_empty() {
                     "; no running app hosts actors".into()
                 } else {
@@ -244,7 +245,7 @@ impl ActorRouter {
     where
         R: TryFrom<ActorResponse, Error = OwnerError>,
     {
-        if actor.is_of_service()
+        if actor.is_service_key()
             && !matches!(
                 request,
                 ActorRequest::Service(_) | ActorRequest::Import { .. }
@@ -263,7 +264,7 @@ impl ActorRouter {
         let limits = RouteLimits {
             retry_for: self.limits.retry_for,
             host_wait: self.limits.host_wait,
-            longest: LONGEST_WAIT,
+            max_age: MAX_WAIT,
         };
         let mut began = clock::monotonic();
         let mut route = RoutedCall::new(
@@ -271,7 +272,7 @@ impl ActorRouter {
             request.turn().and_then(|turn| turn.caller_deadline),
             began,
         );
-        let (mut tries, mut may_be_written, mut was_cut) = (0, false, false);
+        let (mut attempts, mut may_be_written, mut was_cut) = (0, false, false);
         loop {
             self.check_not_closed(actor, request)?;
             if let ActorRequest::Turn(turn) = &mut *request {
@@ -280,38 +281,39 @@ impl ActorRouter {
                     Arc::make_mut(turn).last_host = last_host;
                 }
             }
-            let partition = self.partition_for(actor, request);
+            let partition = self.partition_for_request(actor, request);
             if matches!(request, ActorRequest::Service(request) if self.partitions.has_split(request.range))
             {
                 return Err(OwnerError::NotServing(partition).into());
             }
-            let target = self.next_target(partition, tries);
-            tries += 1;
-            let answer = match &target {
+            let target = self.next_target(partition, attempts);
+            attempts += 1;
+            let response = match &target {
                 RouteTarget::Local(owner) => match owner.wait_until_serving().await {
-                    Ok(state) => state.requests.answer(actor, request).await,
+                    Ok(state) => state.requests.handle(actor, request).await,
                     Err(error) => Err(error),
                 },
                 RouteTarget::Remote(node) => self.forward(*node, partition, actor, request).await,
                 RouteTarget::Unknown => Err(OwnerError::NotServing(partition)),
             };
-            let error = match answer {
-                Ok(answer) => return Ok(answer.try_into()?),
+            let error = match response {
+                Ok(response) => return Ok(response.try_into()?),
                 Err(error) => error,
             };
-            self.counters.failed(&error);
+            self.counters.record_failure(&error);
             // The turn had begun, so a call that may run again has its whole time to wait for the
             // next one.
             if let (OwnerError::Cut, ActorRequest::Turn(turn)) = (&error, &mut *request) {
-                *turn = Arc::new(turn.again());
+                *turn = Arc::new(turn.for_retry());
                 was_cut = true;
             }
             route.set_host_wait(self.host_wait(actor));
-            let decision = route.failed(failure_of(&error, request), began, clock::monotonic());
+            let decision =
+                route.on_failure(classify_failure(&error, request), began, clock::monotonic());
             may_be_written |= request.is_write() && matches!(error, OwnerError::Unknown(_));
             let is_quarantined = matches!(error, OwnerError::Quarantined);
             let error = if may_be_written {
-                after_lost_answer(error)
+                after_lost_response(error)
             } else {
                 error
             };
@@ -325,48 +327,48 @@ impl ActorRouter {
                 RetryDecision::Retry => {}
             }
             if is_quarantined {
-                Box::pin(tokio::time::sleep(QUARANTINE_PAUSE)).await;
+                Box::pin(tokio::time::sleep(QUARANTINE_BACKOFF)).await;
             }
-            self.pause(&target).await;
+            self.wait_before_retry(&target).await;
             began = clock::monotonic();
         }
     }
 
     fn final_error(&self, actor: &ActorKey, error: OwnerError) -> Error {
         if matches!(error, OwnerError::NoHost) {
-            self.no_host(actor)
+            self.no_host_error(actor)
         } else {
             error.into()
         }
     }
 
-    pub(crate) fn partition_of(&self, actor: &ActorKey) -> PartitionId {
-        self.partitions.map().partition_of(actor)
+    pub(crate) fn partition_for_actor(&self, actor: &ActorKey) -> PartitionId {
+        self.partitions.map().partition_for(actor)
     }
 
     /// The partition whose owner answers the request. A request for a service names it.
-    fn partition_for(&self, actor: &ActorKey, request: &ActorRequest) -> PartitionId {
+    fn partition_for_request(&self, actor: &ActorKey, request: &ActorRequest) -> PartitionId {
         if let ActorRequest::Service(request) = request {
             request.range.partition
         } else {
-            self.partition_of(actor)
+            self.partition_for_actor(actor)
         }
     }
 
     /// Chooses the local owner if it serves, else the last known owner, else the partition's
     /// replicas in turn.
-    fn next_target(&self, partition: PartitionId, tries: usize) -> RouteTarget {
-        let here = self.owners.get(partition);
-        if let Some(owner) = &here
+    fn next_target(&self, partition: PartitionId, attempts: usize) -> RouteTarget {
+        let local_owner = self.owners.get(partition);
+        if let Some(owner) = &local_owner
             && owner.is_serving()
         {
             return RouteTarget::Local(owner.clone());
         }
-        let me = self.node;
+        let local_node = self.node;
         if let Some(owner) = self
             .owner_cache
             .owner(partition)
-            .filter(|owner| *owner != me)
+            .filter(|owner| *owner != local_node)
         {
             return RouteTarget::Remote(owner);
         }
@@ -377,21 +379,21 @@ impl ActorRouter {
             .into_iter()
             .flat_map(|record| &record.replicas)
             .map(|placed| placed.node)
-            .filter(|node| *node != me)
+            .filter(|node| *node != local_node)
             .collect();
-        match (replicas.get(tries % replicas.len().max(1)), here) {
+        match (replicas.get(attempts % replicas.len().max(1)), local_owner) {
             // Every second try goes to the replica on this node, which may be about to own the
             // partition.
             (Some(node), None) => RouteTarget::Remote(*node),
-            (Some(node), Some(_)) if tries % 2 == 1 => RouteTarget::Remote(*node),
+            (Some(node), Some(_)) if attempts % 2 == 1 => RouteTarget::Remote(*node),
             (_, Some(owner)) => RouteTarget::Local(owner),
             (None, None) => RouteTarget::Unknown,
         }
     }
 
-    /// Waits until this node knows an owner for every partition. After `for_all`, one partition
+    /// Waits until this node knows an owner for every partition. After `timeout`, one partition
     /// with an owner is enough.
-    pub(crate) async fn served(&self, for_all: Duration) {
+    pub(crate) async fn wait_for_owners(&self, timeout: Duration) {
         let all = async {
             for HashRange { partition, .. } in self.partitions.map().ranges() {
                 while !self.knows_owner(partition) {
@@ -399,47 +401,47 @@ impl ActorRouter {
                         .owners
                         .get(partition)
                         .map_or(RouteTarget::Unknown, RouteTarget::Local);
-                    self.pause(&target).await;
+                    self.wait_before_retry(&target).await;
                 }
             }
         };
-        if tokio::time::timeout(for_all, all).await.is_err() {
+        if tokio::time::timeout(timeout, all).await.is_err() {
             while !self
                 .partitions
                 .map()
                 .ranges()
                 .any(|range| self.knows_owner(range.partition))
             {
-                self.pause(&RouteTarget::Unknown).await;
+                self.wait_before_retry(&RouteTarget::Unknown).await;
             }
         }
     }
 
     /// Whether this node owns the partition, or has heard of its owner.
     pub(crate) fn knows_owner(&self, partition: PartitionId) -> bool {
-        let here = self
+        let is_local_owner = self
             .owners
             .get(partition)
             .is_some_and(|owner| owner.is_serving());
-        here || self.owner_cache.owner(partition).is_some()
+        is_local_owner || self.owner_cache.owner(partition).is_some()
     }
 
     /// Waits before the next try. Ends early if the local owner begins to serve, or the owner cache
     /// changes.
-    async fn pause(&self, target: &RouteTarget) {
+    async fn wait_before_retry(&self, target: &RouteTarget) {
         match target {
             RouteTarget::Local(owner) if !owner.is_serving() => {
-                let _ = tokio::time::timeout(POLL_INTERVAL, owner.served()).await;
+                let _ = tokio::time::timeout(RETRY_DELAY, owner.wait_for_epoch()).await;
             }
-            RouteTarget::Local(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            RouteTarget::Local(_) => tokio::time::sleep(RETRY_DELAY).await,
             RouteTarget::Remote(_) | RouteTarget::Unknown => {
-                let _ = tokio::time::timeout(POLL_INTERVAL, self.owner_cache.changed()).await;
+                let _ = tokio::time::timeout(RETRY_DELAY, self.owner_cache.changed()).await;
             }
         }
     }
 
-    /// Sends the request to the owner on another node. If the answer is lost, the request may have
-    /// had an effect.
+    /// Sends the request to the owner on another node. If the response is lost, the request may
+    /// have had an effect.
     async fn forward(
         &self,
         to: NodeId,
@@ -447,12 +449,12 @@ impl ActorRouter {
         actor: &ActorKey,
         request: &ActorRequest,
     ) -> Result<ActorResponse, OwnerError> {
-        let limit = request
+        let timeout = request
             .timeout()
             .unwrap_or(TURN_WAIT)
-            .saturating_add(ANSWER_MARGIN);
+            .saturating_add(RESPONSE_MARGIN);
         // In a block, so that the message is no part of the future of each call.
-        let asked = {
+        let pending_response = {
             let message = convert::encode_actor_request(actor, request);
             if message.encoded_len() > MAX_BODY {
                 let text = format!(
@@ -461,19 +463,24 @@ impl ActorRouter {
                 );
                 return Err(OwnerError::TooLarge(text));
             }
-            self.node_client.ask(to, &message, limit)
+            self.node_client.request(to, &message, timeout)
         };
-        self.counters.forwarded();
-        match asked.await {
-            Ok(answer) => convert::decode_actor_response(answer)
+        self.counters.record_forwarded();
+        match pending_response.await {
+            Ok(response) => convert::decode_actor_response(response)
                 .map_err(|error| OwnerError::Unknown(error.to_string().into())),
-            Err(error) => Err(self.forward_failed(to, partition, error)),
+            Err(error) => Err(self.handle_forward_error(to, partition, error)),
         }
     }
 
     /// Turns the failure of a forwarded request into an owner's error, and corrects the owner
     /// cache.
-    fn forward_failed(&self, to: NodeId, partition: PartitionId, error: LinkError) -> OwnerError {
+    fn handle_forward_error(
+        &self,
+        to: NodeId,
+        partition: PartitionId,
+        error: LinkError,
+    ) -> OwnerError {
         match error {
             LinkError::NotSent(_) => {
                 self.owner_cache.invalidate(partition, to);
@@ -504,76 +511,80 @@ impl ActorRouter {
         }
     }
 
-    /// Runs `ask` for all wanted ranges at once. A range that has split meanwhile is asked again,
+    /// Runs `query` for all wanted ranges at once. A range that has split meanwhile is asked again,
     /// as its two halves.
-    pub(crate) async fn across_ranges<R, F>(
+    pub(crate) async fn query_ranges<R, F>(
         &self,
         is_wanted: impl Fn(HashRange) -> bool,
-        ask: impl Fn(HashRange) -> F,
+        query: impl Fn(HashRange) -> F,
     ) -> Result<Vec<R>, Error>
     where
         F: Future<Output = Result<R, Error>>,
     {
-        let (mut open, mut answers) = (Vec::from_iter(self.partitions.map().ranges()), Vec::new());
-        while !open.is_empty() {
-            open.retain(|range| is_wanted(*range));
-            let asked = join_all(Vec::from_iter(open.iter().copied().map(&ask))).await;
-            for (range, answer) in std::mem::take(&mut open).into_iter().zip(asked) {
-                match answer {
+        let (mut pending, mut responses) =
+            (Vec::from_iter(self.partitions.map().ranges()), Vec::new());
+        while !pending.is_empty() {
+            pending.retain(|range| is_wanted(*range));
+            let results = join_all(Vec::from_iter(pending.iter().copied().map(&query))).await;
+            for (range, response) in std::mem::take(&mut pending).into_iter().zip(results) {
+                match response {
                     Err(Error::Owner(OwnerError::NotServing(_)))
                         if self.partitions.has_split(range) =>
                     {
-                        open.extend(range.halves());
+                        pending.extend(range.halves());
                     }
-                    answer => answers.push(answer),
+                    response => responses.push(response),
                 }
             }
         }
-        answers.into_iter().collect()
+        responses.into_iter().collect()
     }
 
     /// Runs a request about a whole partition that changes nothing: tries one target after the
-    /// other until the owner has answered, the partition has split, or `until` has passed.
-    pub(crate) async fn at_owner<R, F>(
+    /// other until the owner has answered, the partition has split, or `deadline` has passed.
+    pub(crate) async fn query_owner<R, F>(
         &self,
         range: HashRange,
-        until: Instant,
-        ask: impl Fn(RouteTarget) -> F,
+        deadline: Instant,
+        query: impl Fn(RouteTarget) -> F,
     ) -> Result<R, OwnerError>
     where
         F: Future<Output = Result<R, OwnerError>>,
     {
-        let (partition, mut tries) = (range.partition, 0);
+        let (partition, mut attempts) = (range.partition, 0);
         loop {
-            let target = self.next_target(partition, tries);
-            tries += 1;
-            let left = until.saturating_since(clock::monotonic());
-            let asked = tokio::time::timeout(left, ask(target.clone())).await;
-            match asked.unwrap_or(Err(OwnerError::NotServing(partition))) {
-                Ok(answer) => return Ok(answer),
+            let target = self.next_target(partition, attempts);
+            attempts += 1;
+            let remaining = deadline.saturating_since(clock::monotonic());
+            let result = tokio::time::timeout(remaining, query(target.clone())).await;
+            match result.unwrap_or(Err(OwnerError::NotServing(partition))) {
+                Ok(response) => return Ok(response),
                 // Try again: the request changes nothing, so it may be repeated.
                 Err(OwnerError::NotServing(_) | OwnerError::Unknown(_)) => {}
                 Err(error) => return Err(error),
             }
-            if clock::monotonic() >= until
+            if clock::monotonic() >= deadline
                 || self.tasks.is_stopping()
                 || self.partitions.has_split(range)
             {
                 return Err(OwnerError::NotServing(partition));
             }
-            self.pause(&target).await;
+            self.wait_before_retry(&target).await;
         }
     }
 
     /// Sends such a request to another node, once.
-    pub(crate) async fn ask_owner<R: PeerRequest>(
+    pub(crate) async fn send_to_owner<R: PeerRequest>(
         &self,
         node: NodeId,
         partition: PartitionId,
         request: &R,
     ) -> Result<R::Response, OwnerError> {
-        let answer = self.node_client.ask(node, request, ANSWER_LIMIT).await;
-        answer.map_err(|error| self.forward_failed(node, partition, error))
+        let response = self
+            .node_client
+            .request(node, request, RESPONSE_TIMEOUT)
+            .await;
+        response.map_err(|error| self.handle_forward_error(node, partition, error))
     }
 
     /// Whether the node stops and therefore refuses to begin this turn. A call from inside a
@@ -591,16 +602,16 @@ impl ActorRouter {
         self: Arc<Self>,
         message: wire::ActorRequest,
     ) -> Result<wire::ActorResponse, wire::ActorError> {
-        self.counters.taken();
+        self.counters.record_received();
         let length = message.encoded_len() as u64;
         let (actor, request) = convert::decode_actor_request(self.cluster, message)
             .map_err(wire::ActorError::malformed)?;
-        let waits = matches!(request, ActorRequest::Turn(_));
-        let memory = waits.then(|| HeldMemory::of_body(length)).transpose();
+        let is_turn = matches!(request, ActorRequest::Turn(_));
+        let memory = is_turn.then(|| HeldMemory::for_body(length)).transpose();
         let _memory = memory.map_err(|_| {
             failure::encode(&OwnerError::Refused(TurnRefusal::TooManyWaiting), None)
         })?;
-        let partition = self.partition_for(&actor, &request);
+        let partition = self.partition_for_request(&actor, &request);
         let state = match self.owners.get(partition) {
             // The turn would never begin here. The node that forwarded it retries until another
             // owner takes the partition.
@@ -608,17 +619,17 @@ impl ActorRouter {
             Some(owner) => owner.wait_until_serving().await,
             None => Err(OwnerError::NotServing(partition)),
         };
-        let answer = match state {
-            Ok(state) => state.requests.answer(&actor, &request).await,
+        let response = match state {
+            Ok(state) => state.requests.handle(&actor, &request).await,
             Err(error) => Err(error),
         };
-        answer
+        response
             .map(convert::encode_actor_response)
-            .map_err(|error| self.refused(partition, &error))
+            .map_err(|error| self.encode_refusal(partition, &error))
     }
 
     /// The state of the partition's epoch, if this node owns it.
-    pub(crate) fn serving_state_of(
+    pub(crate) fn serving_state(
         &self,
         partition: PartitionId,
     ) -> Result<Arc<OwnerState>, OwnerError> {
@@ -629,15 +640,22 @@ impl ActorRouter {
     }
 
     /// The same, if the partition has exactly these keys.
-    pub(crate) fn serving_all_of(&self, range: HashRange) -> Result<Arc<OwnerState>, OwnerError> {
+    pub(crate) fn serving_state_for_range(
+        &self,
+        range: HashRange,
+    ) -> Result<Arc<OwnerState>, OwnerError> {
         self.owners
             .get(range.partition)
             .ok_or(OwnerError::NotServing(range.partition))?
-            .serving_all_of(range)
+            .serving_state_for_range(range)
     }
 
     /// The refusal for another node. It names the partition's owner, if known.
-    pub(crate) fn refused(&self, partition: PartitionId, error: &OwnerError) -> wire::ActorError {
+    pub(crate) fn encode_refusal(
+        &self,
+        partition: PartitionId,
+        error: &OwnerError,
+    ) -> wire::ActorError {
         let hint = self
             .owner_cache
             .owner(partition)
@@ -648,14 +666,18 @@ impl ActorRouter {
 
 /// Sorts an error for the retry rule. If the request is idempotent, a lost answer counts as "not
 /// reached".
-fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
+fn classify_failure(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
     match error {
         OwnerError::NotServing(_) => RouteFailure::NotOwner,
         OwnerError::Cut if request.turn().is_some_and(|turn| turn.key.is_some()) => {
             RouteFailure::Cut
         }
         OwnerError::NoHost => RouteFailure::NoHost,
-        OwnerError::Quarantined if request.timeout().is_some_and(|left| !left.is_zero()) => {
+        OwnerError::Quarantined
+            if request
+                .timeout()
+                .is_some_and(|remaining| !remaining.is_zero()) =>
+        {
             RouteFailure::Quarantined
         }
         OwnerError::App(AppError::NotSent(_) | AppError::Unhealthy)
@@ -680,10 +702,10 @@ fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
     }
 }
 
-/// The error of a write of which an earlier attempt got no answer. That attempt may have taken
+/// The error of a write of which an earlier attempt got no response. That attempt may have taken
 /// effect, even if the next owner refuses the write. Only the log's own answer is certain.
-fn after_lost_answer(error: OwnerError) -> OwnerError {
-    // A restore refuses a write before the log looks for its first answer.
+fn after_lost_response(error: OwnerError) -> OwnerError {
+    // A restore refuses a write before the log looks for its first response.
     let is_held = matches!(
         error,
         OwnerError::Rejected(callboard_machine::partition::CommandRejection::Restoring)
@@ -714,7 +736,7 @@ fn has_foreign_shard(actor: &ActorKey, request: &ActorRequest, map: PartitionMap
         return false;
     };
     ops.iter()
-        .any(|op| matches!(op, ActorOp::Topic { shard, .. } if shard.number % map.most() != map.shard_beside(actor)))
+        .any(|op| matches!(op, ActorOp::Topic { shard, .. } if shard.number % map.max_count() != map.colocated_shard(actor)))
 }
 
 #[cfg(test)]
@@ -738,8 +760,13 @@ mod tests {
             ops: vec![ActorOp::Topic { shard, op }],
             now: clock::wall(),
         };
-        let is_foreign =
-            |number| has_foreign_shard(&topic.shard(number).place(), &write, PartitionMap::new(4));
+        let is_foreign = |number| {
+            has_foreign_shard(
+                &topic.shard(number).storage_key(),
+                &write,
+                PartitionMap::new(4),
+            )
+        };
         assert_eq!(
             [7, 3, 2].map(is_foreign),
             [false, true, true],
@@ -774,7 +801,7 @@ mod tests {
                 ..ActorTurn::call(ActorKey::new("default", "Cat", "felix"), call, None)
             };
             assert_eq!(
-                failure_of(&OwnerError::Cut, &ActorRequest::Turn(Arc::new(turn))),
+                classify_failure(&OwnerError::Cut, &ActorRequest::Turn(Arc::new(turn))),
                 failure
             );
         }
@@ -805,7 +832,7 @@ mod tests {
                 now: clock::wall(),
             };
             assert_eq!(
-                failure_of(&OwnerError::Unknown("lost".into()), &write),
+                classify_failure(&OwnerError::Unknown("lost".into()), &write),
                 failure
             );
         }
@@ -818,11 +845,11 @@ mod tests {
             OwnerError::NotServing(PartitionId(3)),
             OwnerError::DiskFull,
         ] {
-            let told = after_lost_answer(refusal);
+            let told = after_lost_response(refusal);
             assert!(matches!(told, OwnerError::Unknown(_)), "{told}");
         }
         let rejection = CommandRejection::ReminderExists { name: "r".into() };
-        let told = after_lost_answer(OwnerError::Rejected(rejection));
+        let told = after_lost_response(OwnerError::Rejected(rejection));
         assert!(matches!(told, OwnerError::Rejected(_)), "{told}");
     }
 }

@@ -24,7 +24,7 @@ use callboard_machine::partition::{
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::PeerHandlers;
-use callboard_network::questions::{NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQueryClient, NodeQueryHandlers};
 use callboard_os::discovery::LocalNodes;
 use callboard_raft::{ActorRow, DueCursor, Groups, StateRow};
 use callboard_telemetry::metrics::Metrics;
@@ -41,7 +41,7 @@ use crate::counters::ActorCounters;
 use crate::drain::ActorDrain;
 use crate::error::Error;
 use crate::extra_firings::ExtraFiring;
-use crate::gather::{DROPPED_KEPT, GatheredRows, RowGatherer, latest_first};
+use crate::gather::{GatheredRows, MAX_DROPPED_FIRINGS, RowGatherer, latest_first};
 use crate::host::ActorHost;
 use crate::host_problems::HostProblems;
 use crate::known_partitions::KnownPartitions;
@@ -97,11 +97,12 @@ impl Actors {
         local: Option<LocalNodes>,
     ) -> Self {
         let (node, cluster, tasks) = (context.node, context.cluster, context.tasks.clone());
-        owners.follow(groups.partitions(), &context, &tasks);
-        let held =
-            owners
-                .clone()
-                .follow_held_partitions(groups.held(), context.clone(), tasks.clone());
+        owners.reconcile(groups.partitions(), &context, &tasks);
+        let held = owners.clone().follow_held_partitions(
+            groups.watch_partitions(),
+            context.clone(),
+            tasks.clone(),
+        );
         tasks.spawn(TaskKind::Service, "partitions", held);
 
         let (host, stop) = (
@@ -198,14 +199,14 @@ impl Actors {
         }
     }
 
-    /// Waits until this node knows an owner for every partition. After `for_all`, one partition
+    /// Waits until this node knows an owner for every partition. After `timeout`, one partition
     /// with an owner is enough.
-    pub async fn served(&self, for_all: Duration) {
-        self.inner.router.served(for_all).await;
+    pub async fn wait_for_owners(&self, timeout: Duration) {
+        self.inner.router.wait_for_owners(timeout).await;
     }
 
     /// Adds the questions of [`live_calls`](crate::live_calls) to those that this node answers.
-    pub fn answer_live_calls(&self, handlers: QuestionHandlers) -> QuestionHandlers {
+    pub fn register_live_call_handlers(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let (router, host) = (&self.inner.router, self.inner.host.clone());
         LiveCallReporter {
             owners: router.owners.clone(),
@@ -216,7 +217,7 @@ impl Actors {
     }
 
     /// Starts the task that logs slow calls and breaks deadlocks.
-    pub fn watch_calls(&self, questions: NodeQuestions) {
+    pub fn watch_calls(&self, queries: NodeQueryClient) {
         let ActorRouter {
             node,
             owners,
@@ -228,7 +229,7 @@ impl Actors {
         let watch = DeadlockWatch {
             node: *node,
             owners,
-            questions,
+            queries,
             limits,
             tasks: tasks.clone(),
         };
@@ -246,12 +247,12 @@ impl Actors {
     }
 
     /// Lets running turns end, and removes all actors from the app, within `grace`. Turns have
-    /// until `turns_by`. Returns false if the time was not enough.
+    /// until `turn_deadline`. Returns false if the time was not enough.
     pub async fn drain(
         &self,
-        questions: &NodeQuestions,
+        queries: &NodeQueryClient,
         grace: Duration,
-        turns_by: Instant,
+        turn_deadline: Instant,
     ) -> bool {
         let ActorRouter {
             node,
@@ -268,12 +269,12 @@ impl Actors {
             owner_cache,
             host: &self.inner.host,
             stop,
-            questions,
+            queries,
             problems: tasks.problems(),
             node: *node,
             partitions,
         }
-        .run(grace, turns_by)
+        .run(grace, turn_deadline)
         .await
     }
 
@@ -324,7 +325,7 @@ impl Actors {
 
     /// The last known configuration of each actor type that apps of other nodes have hosted.
     pub fn configured_types(&self) -> HashMap<TypeKey, ActorTypeConfig> {
-        self.inner.router.catalog.configured()
+        self.inner.router.catalog.known_configs()
     }
 
     /// How many actors are active in the app, by type. Types that the app hosts are listed even
@@ -337,7 +338,7 @@ impl Actors {
         counts.extend(
             self.inner
                 .host
-                .active()
+                .active_counts()
                 .into_iter()
                 .map(|(name, count)| (name.to_string(), count)),
         );
@@ -354,21 +355,21 @@ impl Actors {
         self.inner.services.add(name, service);
     }
 
-    /// Sends a request to the service at the owner of each wanted range, and returns their answers
-    /// in no order.
+    /// Sends a request to the service at the owner of each wanted range, and returns their
+    /// responses in no order.
     ///
     /// # Errors
     ///
     /// [`Error::Owner`] with the error of a service, or if no owner with that service answers in
     /// time. The other owners may have answered.
-    pub async fn ask_services(
+    pub async fn call_services(
         &self,
         is_wanted: impl Fn(HashRange) -> bool,
         request: impl Fn(HashRange) -> ServiceRequest,
     ) -> Result<Vec<Bytes>, Error> {
         self.inner
             .router
-            .across_ranges(is_wanted, |range| self.ask_service(request(range)))
+            .query_ranges(is_wanted, |range| self.call_service(request(range)))
             .await
     }
 
@@ -379,7 +380,7 @@ impl Actors {
     ///
     /// [`Error::Owner`] with the error of the service, or if no owner with that service answers in
     /// time.
-    pub async fn ask_service_at(
+    pub async fn call_service_for_key(
         &self,
         key: &ActorKey,
         service: &'static str,
@@ -387,23 +388,23 @@ impl Actors {
         is_idempotent: bool,
     ) -> Result<Bytes, Error> {
         loop {
-            let range = self.partitions().map().range_of(key);
+            let range = self.partitions().map().range_for(key);
             let request = ServiceRequest {
                 service: service.into(),
                 range,
                 body: body.clone(),
                 is_idempotent,
             };
-            match self.ask_service(request).await {
+            match self.call_service(request).await {
                 Err(Error::Owner(OwnerError::NotServing(_)))
                     if self.partitions().has_split(range) => {}
-                answer => return answer,
+                response => return response,
             }
         }
     }
 
-    async fn ask_service(&self, request: ServiceRequest) -> Result<Bytes, Error> {
-        let about = self.key(
+    async fn call_service(&self, request: ServiceRequest) -> Result<Bytes, Error> {
+        let service_key = self.key(
             Arc::from(&*request.service),
             request.range.partition.0.to_string().into(),
         );
@@ -411,16 +412,16 @@ impl Actors {
         Box::pin(
             self.inner
                 .router
-                .call_owner(&about, ActorRequest::Service(Box::new(request))),
+                .call_owner(&service_key, ActorRequest::Service(Box::new(request))),
         )
         .await
     }
 
     /// Waits until the owners of this node have no [`RunningJob`](crate::owner::RunningJob). After
     /// [`drain`](Self::drain), they begin none.
-    pub async fn work_ended(&self) {
+    pub async fn wait_for_jobs(&self) {
         for state in self.owners().serving() {
-            state.drain.work_ended().await;
+            state.drain.wait_for_work().await;
         }
     }
 
@@ -468,7 +469,7 @@ impl Actors {
     ///
     /// [`Error::Orphan`] if that turn was cut off, whenever it commits. Its events must not be
     /// stored.
-    pub fn gated_turn_of(&self, span: SpanContext) -> Result<Option<ActorKey>, Error> {
+    pub fn find_gated_turn(&self, span: SpanContext) -> Result<Option<ActorKey>, Error> {
         Ok(self.inner.host.handlers().gated_turn(span)?)
     }
 
@@ -659,7 +660,7 @@ impl Actors {
 impl Actors {
     /// Whether this node's app hosts the type; only then may it register reminders and timers. If
     /// the app has not been reached yet, this waits for it, `host_wait` at most.
-    pub async fn hosts(&self, actor_type: &str) -> bool {
+    pub async fn hosts_type(&self, actor_type: &str) -> bool {
         let mut app = self.inner.host.app();
         if self.inner.host.has_app() {
             let _ = tokio::time::timeout(
@@ -683,12 +684,12 @@ impl Actors {
             || (namespace == self.namespace() && self.inner.host.type_config(actor_type).is_some())
     }
 
-    /// Like [`hosts`](Self::hosts). An actor that is active in the app counts as hosted, even if
-    /// the app shuts down and takes no more calls. Its instance is then in doubt, but its last turn
-    /// may still set reminders and timers.
+    /// Like [`hosts`](Self::hosts_type). An actor that is active in the app counts as hosted, even
+    /// if the app shuts down and takes no more calls. Its instance is then in doubt, but its last
+    /// turn may still set reminders and timers.
     pub async fn hosts_actor(&self, actor: &ActorKey) -> bool {
         let host = &self.inner.host;
-        host.is_active(actor) || host.has_turn(actor) || self.hosts(&actor.actor_type).await
+        host.is_active(actor) || host.has_turn(actor) || self.hosts_type(&actor.actor_type).await
     }
 
     /// Registers a reminder. It is on disk when this returns.
@@ -794,22 +795,23 @@ impl Actors {
         found.ok_or_else(|| Error::ReminderNotFound(name.to_owned()))
     }
 
-    /// The actor's first `most` reminders, ordered by name.
+    /// The actor's first `limit` reminders, ordered by name.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if they are too large for one answer, or the owner does not answer in time.
+    /// [`Error::Owner`] if they are too large for one response, or the owner does not answer in
+    /// time.
     pub async fn reminders(
         &self,
         actor: &ActorKey,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
         self.inner
             .router
             .call_owner(
                 actor,
                 ActorRequest::Reminders {
-                    limit: most,
+                    limit: limit,
                     app: None,
                 },
             )
@@ -825,22 +827,22 @@ impl Actors {
     pub async fn app_reminders(
         &self,
         actor: &ActorKey,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
         let router = &self.inner.router;
         router
             .call_owner(
                 actor,
                 ActorRequest::Reminders {
-                    limit: most,
+                    limit: limit,
                     app: Some(router.node),
                 },
             )
             .await
     }
 
-    /// The first `most` reminders that `source` can delete. Another trace cannot delete what a turn
-    /// holds.
+    /// The first `limit` reminders that `source` can delete. Another trace cannot delete what a
+    /// turn holds.
     ///
     /// # Errors
     ///
@@ -849,7 +851,7 @@ impl Actors {
         &self,
         actor: &ActorKey,
         source: WriteSource,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
         let router = &self.inner.router;
         let origin = self
@@ -858,11 +860,11 @@ impl Actors {
             .origin(actor, source, WriteTarget::Reminder)?;
         let app = (origin != WriteOrigin::OtherTrace).then_some(router.node);
         router
-            .call_owner(actor, ActorRequest::Reminders { limit: most, app })
+            .call_owner(actor, ActorRequest::Reminders { limit: limit, app })
             .await
     }
 
-    /// Fires a reminder or job once, without a change of its schedule. Returns the app's answer,
+    /// Fires a reminder or job once, without a change of its schedule. Returns the app's response,
     /// with any status.
     ///
     /// # Errors
@@ -873,7 +875,7 @@ impl Actors {
     }
 
     /// The namespaces in which an app with this id runs and is healthy.
-    pub fn namespaces_of_app(&self, app_id: &str) -> Vec<String> {
+    pub fn app_namespaces(&self, app_id: &str) -> Vec<String> {
         self.inner.router.catalog.namespaces_of_app(app_id)
     }
 
@@ -908,7 +910,7 @@ impl Actors {
 
     /// How many timers the actors of each type have on this node.
     pub fn timers(&self) -> BTreeMap<Arc<str>, usize> {
-        self.inner.host.timers().by_type()
+        self.inner.host.timers().count_by_type()
     }
 }
 
@@ -945,7 +947,10 @@ impl Actors {
             .gatherer
             .gather(
                 PartitionScan {
-                    list: RowList::State { of: None, after },
+                    list: RowList::State {
+                        only_actor: None,
+                        after,
+                    },
                     limit,
                 },
                 limit,
@@ -964,7 +969,7 @@ impl Actors {
     /// store.
     pub async fn scan_actors(
         &self,
-        wanted: ActorFilter,
+        filter: ActorFilter,
         after: Option<ActorKey>,
         limit: usize,
     ) -> Result<GatheredRows<ActorRow>, Error> {
@@ -973,7 +978,7 @@ impl Actors {
             .gatherer
             .gather(
                 PartitionScan {
-                    list: RowList::Actors { wanted, after },
+                    list: RowList::Actors { filter, after },
                     limit,
                 },
                 limit,
@@ -1038,26 +1043,26 @@ impl Actors {
             .await
     }
 
-    /// The latest `limit` dropped firings of all partitions that are `wanted`, the latest first.
+    /// The latest `limit` dropped firings of all partitions that are `filter`, the latest first.
     ///
     /// # Errors
     ///
     /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
     /// store.
-    pub async fn dropped(
+    pub async fn scan_dropped(
         &self,
-        wanted: impl Fn(&DroppedFiring) -> bool,
+        filter: impl Fn(&DroppedFiring) -> bool,
         limit: usize,
     ) -> Result<Vec<DroppedFiring>, Error> {
         // Read all that each partition keeps: a wanted firing may be older than many unwanted ones.
         let all = PartitionScan {
             list: RowList::Dropped,
-            limit: DROPPED_KEPT,
+            limit: MAX_DROPPED_FIRINGS,
         };
         Ok(self
             .inner
             .gatherer
-            .gather(all, limit, latest_first, wanted)
+            .gather(all, limit, latest_first, filter)
             .await?
             .rows)
     }
@@ -1067,7 +1072,7 @@ impl Actors {
 impl Actors {
     /// Adds what other nodes ask of this node's owners: forwarded requests, rows, and proofs of
     /// ownership.
-    pub fn answer_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub fn register_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers
             .serve(&self.inner.router, ActorRouter::handle_forwarded)
             .serve(&self.inner.gatherer, RowGatherer::handle_scan)

@@ -34,7 +34,7 @@ impl StopFlags {
             .needed_calls
             .lock()
             .as_ref()
-            .is_none_or(|needed| turn.is_among(needed));
+            .is_none_or(|needed| turn.is_needed(needed));
         if !is_served {
             self.has_held_call.store(true, Ordering::Release);
         }

@@ -9,45 +9,45 @@ use std::time::Duration;
 use std::{fs, io};
 
 use callboard_cluster_core::placement::DrainCause;
-use callboard_os::checked;
+use callboard_os::checksum;
 use callboard_proto::calls as wire;
 use callboard_util::Instant;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::host::sessions::PING_EVERY;
+use crate::host::sessions::PING_INTERVAL;
 use crate::owner::{NextOwner, OwnerState, StoreHandover};
 use crate::protocol::convert_handover;
 use crate::runtime::Actors;
 
 /// The file in which the last holder has described the partitions that it has quiesced.
-const HANDED: &str = "handed";
+const HANDOVER_FILE: &str = "handed";
 /// How late the ping of a host may arrive. Calls wait meanwhile, so this is short.
-const PING_DELAY: Duration = Duration::from_millis(100);
+const MAX_PING_DELAY: Duration = Duration::from_millis(100);
 
-/// Quiesces and retires all owners within `limit`, and writes their state into the data directory
+/// Quiesces and retires all owners within `timeout`, and writes their state into the data directory
 /// `dir`. Turns that run after `by` are cut off.
 ///
-/// Then it waits for the next ping of the hosts, whose answer tells them of the hand-over. A host
-/// that misses this answer ends its actors when its lease ends.
-pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration) {
-    let handed = Mutex::new(BTreeMap::new());
+/// Then it waits for the next ping of the hosts, whose response tells them of the hand-over. A host
+/// that misses this response ends its actors when its lease ends.
+pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Duration) {
+    let notices = Mutex::new(BTreeMap::new());
     let owners = actors.owners().all();
     let quiesced = async {
-        OwnerState::at_rest(&actors.owners().serving(), NextOwner::StartsAtOnce, by).await;
+        OwnerState::quiesce(&actors.owners().serving(), NextOwner::StartsAtOnce, by).await;
         let retired = owners.iter().map(|owner| async {
             let ended = owner.hand_over(DrainCause::Shutdown { by }).await;
             owner.retire();
             // No turn can go on: this node closes its links before the next one starts.
-            let at_rest = ended.notice.filter(|notice| notice.turns.is_empty());
-            handed
+            let idle_notice = ended.notice.filter(|notice| notice.turns.is_empty());
+            notices
                 .lock()
-                .extend(at_rest.map(|notice| (owner.id(), notice)));
+                .extend(idle_notice.map(|notice| (owner.id(), notice)));
         });
         join_all(retired).await;
     };
-    if tokio::time::timeout(limit, quiesced).await.is_err() {
+    if tokio::time::timeout(timeout, quiesced).await.is_err() {
         tracing::info!(
             "some partitions of the shared store are not handed over: their active actors end"
         );
@@ -55,13 +55,13 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration
     actors.owners().handed_turns().cut_all();
 
     let handover = StoreHandover {
-        partitions: handed.into_inner(),
+        partitions: notices.into_inner(),
         types: actors.configured_types(),
     };
     if let Err(error) = write_handover(dir, &handover) {
         tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
     }
-    tokio::time::sleep(PING_EVERY + PING_DELAY).await;
+    tokio::time::sleep(PING_INTERVAL + MAX_PING_DELAY).await;
 }
 
 /// Reads and removes what the last holder has written down: it is valid for the next epoch only.
@@ -70,7 +70,7 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration
 ///
 /// The file exists, and cannot be read or removed.
 pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
-    let file = path.join(HANDED);
+    let file = path.join(HANDOVER_FILE);
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -81,7 +81,7 @@ pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
     fs::remove_file(&file)?;
     // If this cannot be read, the active actors end, which is always safe.
     let handover =
-        checked::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
+        checksum::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
     Ok(handover
         .map(convert_handover::decode_store_handover)
         .unwrap_or_default())
@@ -89,8 +89,8 @@ pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
 
 fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
     fs::write(
-        path.join(HANDED),
-        checked::seal_bytes(convert_handover::encode_store_handover(handover).encode_to_vec()),
+        path.join(HANDOVER_FILE),
+        checksum::seal_bytes(convert_handover::encode_store_handover(handover).encode_to_vec()),
     )
 }
 

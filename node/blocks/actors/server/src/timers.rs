@@ -10,7 +10,7 @@ use callboard_app::call::AppCall;
 use callboard_app::path;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_telemetry::stats::status_of;
+use callboard_telemetry::stats::response_status;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::NodeId;
 
@@ -22,7 +22,7 @@ use crate::router::ActorRouter;
 use crate::stop_flags::StopFlags;
 
 /// How many ticks are started at a time.
-const BATCH: usize = 256;
+const TICK_BATCH_SIZE: usize = 256;
 /// The timer table is checked at least this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -45,9 +45,9 @@ impl TimerRunner {
             let due = if draining {
                 Vec::new()
             } else {
-                self.host.timers().take_due(now, BATCH)
+                self.host.timers().take_due(now, TICK_BATCH_SIZE)
             };
-            let more = due.len() == BATCH;
+            let more = due.len() == TICK_BATCH_SIZE;
             for tick in due {
                 tasks.spawn(TaskKind::Work, "timer", self.clone().tick(tick));
             }
@@ -87,7 +87,7 @@ impl TimerRunner {
                     .stats()
                     .actor_call("", &tick.actor, "timer", None, &mut call.headers);
             let (instance, occurrence) = (tick.instance, tick.occurrence);
-            let kept = TickRef {
+            let tick_ref = TickRef {
                 node: self.node,
                 name: tick.name.to_string(),
                 instance,
@@ -96,32 +96,32 @@ impl TimerRunner {
             let call = ActorTurn::call(tick.actor.clone(), call, None);
             let mut turn = Arc::new(ActorTurn {
                 kind: RequestKind::Timer,
-                tick: Some(kept),
+                tick: Some(tick_ref),
                 ..call
             });
             let timers = self.host.timers();
             let exists = || timers.is_current(&tick.actor, &tick.name, instance, occurrence);
-            let answer = loop {
-                let answer = self.router.turn(&turn).await;
+            let response = loop {
+                let response = self.router.turn(&turn).await;
                 // While the actor is busy, its timer waits.
                 let is_busy = matches!(
-                    answer,
+                    response,
                     Err(Error::Owner(
                         OwnerError::NoTurn(..) | OwnerError::Quarantined
                     ))
                 );
                 if !is_busy || !exists() || self.tasks.is_stopping() {
-                    break answer;
+                    break response;
                 }
-                turn = Arc::new(turn.again());
+                turn = Arc::new(turn.for_retry());
             };
-            span.set_outcome(&answer);
-            if matches!(answer, Err(Error::Owner(OwnerError::Unwanted))) {
+            span.set_outcome(&response);
+            if matches!(response, Err(Error::Owner(OwnerError::Unwanted))) {
                 watch.discard();
             } else {
-                watch.end(status_of(&answer));
+                watch.end(response_status(&response));
             }
-            match answer {
+            match response {
                 Ok(response) if response.status().is_success() => {}
                 // It was deleted, or the actor has created it again on another node.
                 Err(Error::Owner(OwnerError::Unwanted)) if exists() => {
@@ -142,6 +142,6 @@ impl TimerRunner {
                 }
             }
         }
-        self.host.timers().finished(&tick);
+        self.host.timers().finish_tick(&tick);
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
 use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, StoredRole};
-use callboard_network::meta::{MetaClient, log_second_copy};
+use callboard_network::meta::{MetaClient, log_two_node_notice};
 use callboard_os::discovery::LocalNodes;
 use callboard_types::{ClusterId, NodeId};
 
 use crate::host::ActorHost;
 
 /// The pause between two attempts to register the app's types with the cluster.
-const REGISTER_PAUSE: Duration = Duration::from_millis(500);
+const REGISTER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The task that registers the app's types in the meta group.
 pub(crate) struct TypeRegistrar {
@@ -57,13 +57,17 @@ impl TypeRegistrar {
                 Some(_) => self.become_storage().await,
                 None => true,
             };
-            let again = if done { Duration::MAX } else { REGISTER_PAUSE };
+            let retry_delay = if done {
+                Duration::MAX
+            } else {
+                REGISTER_RETRY_DELAY
+            };
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
                 changed = app.changed() => if changed.is_err() { return },
                 changed = meta.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(again) => {}
+                () = tokio::time::sleep(retry_delay) => {}
             }
         }
     }
@@ -110,14 +114,14 @@ impl TypeRegistrar {
         let (true, Some(record)) = (self.may_store, gateway) else {
             return true;
         };
-        let beside = self
+        let local_peers = self
             .neighbours
             .as_ref()
             .map(LocalNodes::peers)
             .unwrap_or_default();
-        if beside
+        if local_peers
             .iter()
-            .any(|entry| entry.shares && entry.cluster == Some(self.cluster))
+            .any(|entry| entry.uses_shared_store && entry.cluster == Some(self.cluster))
         {
             return true;
         }
@@ -131,7 +135,7 @@ impl TypeRegistrar {
             .await
             .is_ok();
         if done {
-            log_second_copy(&self.meta.state(), node);
+            log_two_node_notice(&self.meta.state(), node);
         }
         done
     }

@@ -11,7 +11,7 @@ use callboard_util::Instant;
 use crate::protocol::handover::TypeKey;
 
 /// An app that is back within this time has only restarted.
-const LISTED_AFTER: Duration = Duration::from_secs(10);
+const PROBLEM_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Further types are left out.
 const MAX_ENTRIES: usize = 256;
 
@@ -73,21 +73,21 @@ impl UnhostedTypes {
         let lasting = self
             .0
             .iter()
-            .filter(|(_, times)| now.saturating_since(times.first) >= LISTED_AFTER);
+            .filter(|(_, times)| now.saturating_since(times.first) >= PROBLEM_GRACE_PERIOD);
         lasting
-            .map(|((actor_type, work), _)| problem(actor_type, *work))
+            .map(|((actor_type, work), _)| no_host_problem(actor_type, *work))
             .collect()
     }
 }
 
-fn problem((namespace, actor_type): &TypeKey, work: WaitingWork) -> Problem {
-    if let Some(app_id) = job::app_of(actor_type) {
-        let what = format!(
+fn no_host_problem((namespace, actor_type): &TypeKey, work: WaitingWork) -> Problem {
+    if let Some(app_id) = job::parse_app_id(actor_type) {
+        let summary = format!(
             "due jobs wait for the app {app_id} in the namespace {namespace}, which does not run"
         );
         let advice = "start the app, or delete its jobs";
-        return Problem::new(ProblemKind::NoHost, what, advice)
-            .about(format!("{namespace}/{app_id}/jobs"));
+        return Problem::new(ProblemKind::NoHost, summary, advice)
+            .with_subject(format!("{namespace}/{app_id}/jobs"));
     }
 
     let (name, advice) = match work {
@@ -100,12 +100,12 @@ fn problem((namespace, actor_type): &TypeKey, work: WaitingWork) -> Problem {
             "start an app with that type, or correct `actorType` of the subscription",
         ),
     };
-    let what = format!(
+    let summary = format!(
         "{name} wait for the actor type {actor_type}, which no app in the namespace {namespace} \
          hosts"
     );
-    Problem::new(ProblemKind::NoHost, what, advice)
-        .about(format!("{namespace}/{actor_type}/{name}"))
+    Problem::new(ProblemKind::NoHost, summary, advice)
+        .with_subject(format!("{namespace}/{actor_type}/{name}"))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use callboard_types::{PartitionId, Timestamp};
 use crate::{BackupRecord, CommandChanges, RecordChange, RecordName};
 
 /// The records of a page of a scan.
-pub fn of_rows(
+pub fn from_rows(
     log: PartitionId,
     rows: &[CapturedWrite],
     has_secrets: bool,
@@ -28,35 +28,35 @@ pub fn of_rows(
             None
         }
     };
-    Ok(of_writes(log, rows, has_secrets)?
+    Ok(decode_writes(log, rows, has_secrets)?
         .into_iter()
         .filter_map(record)
         .collect())
 }
 
 /// The changes of commands. A command that has changed only secrets may be left out.
-pub fn of_commands(
+pub fn from_commands(
     log: PartitionId,
     commands: &[CapturedCommand],
     has_secrets: bool,
 ) -> Result<Vec<CommandChanges>, Error> {
-    let mut found = Vec::new();
+    let mut decoded = Vec::new();
     for command in commands {
-        let changes = of_writes(log, &command.writes, has_secrets)?;
+        let changes = decode_writes(log, &command.writes, has_secrets)?;
         if !changes.is_empty() {
-            found.push(CommandChanges {
+            decoded.push(CommandChanges {
                 log: log.0,
                 clock: Timestamp::from_micros(command.clock),
                 changes,
             });
         }
     }
-    Ok(found)
+    Ok(decoded)
 }
 
 /// The actor types. All other rows of the meta group describe the nodes of one cluster, and are of
 /// no use to another.
-pub fn of_types(state: &MetaState) -> Vec<BackupRecord> {
+pub fn actor_types(state: &MetaState) -> Vec<BackupRecord> {
     let record =
         |((namespace, actor_type), app): (&(String, String), &String)| BackupRecord::ActorType {
             namespace: namespace.clone(),
@@ -66,7 +66,7 @@ pub fn of_types(state: &MetaState) -> Vec<BackupRecord> {
     state.types.iter().map(record).collect()
 }
 
-fn of_writes(
+fn decode_writes(
     log: PartitionId,
     writes: &[CapturedWrite],
     has_secrets: bool,
@@ -75,7 +75,7 @@ fn of_writes(
     for write in writes {
         let row = CapturedRow::decode(log, write)?;
         if has_secrets || !is_secret(&row) {
-            changes.push(change_of(row));
+            changes.push(to_change(row));
         }
     }
     Ok(changes)
@@ -91,7 +91,7 @@ fn is_secret(row: &CapturedRow) -> bool {
     }
 }
 
-fn change_of(row: CapturedRow) -> RecordChange {
+fn to_change(row: CapturedRow) -> RecordChange {
     match row {
         CapturedRow::Value(actor, key, Some(value)) => {
             RecordChange::Put(BackupRecord::State { actor, key, value })
@@ -132,7 +132,7 @@ mod tests {
     use callboard_storage::codec::StoredValue;
     use callboard_storage::keyspace;
     use callboard_types::ActorKey;
-    use callboard_types::bucket::{CACHES_STORE, MAPS_STORE, OAUTH_STORE, namespace_of};
+    use callboard_types::bucket::{CACHES_STORE, MAPS_STORE, OAUTH_STORE, bucket_namespace};
 
     use super::*;
 
@@ -145,7 +145,7 @@ mod tests {
             )
         };
         let of_store = |store: &str| {
-            let bucket = ActorKey::new(namespace_of("default"), store, "\0");
+            let bucket = ActorKey::new(bucket_namespace("default"), store, "\0");
             (PartitionId(0), keyspace::actor_state(1, &bucket, "key"))
         };
         for ((log, key), is_secret) in [
@@ -180,8 +180,8 @@ mod tests {
             }];
             for has_secrets in [false, true] {
                 let (rows, changes) = (
-                    of_rows(log, &writes, has_secrets),
-                    of_commands(log, &commands, has_secrets),
+                    from_rows(log, &writes, has_secrets),
+                    from_commands(log, &commands, has_secrets),
                 );
                 let wanted = usize::from(has_secrets || !is_secret);
                 assert_eq!(

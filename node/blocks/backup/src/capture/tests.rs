@@ -29,7 +29,7 @@ where
 }
 
 fn source(
-    answer: impl Fn(u32, Bytes) -> Result<Vec<u8>, LinkError> + Send + Sync + 'static,
+    response: impl Fn(u32, Bytes) -> Result<Vec<u8>, LinkError> + Send + Sync + 'static,
 ) -> ClusterSource {
     let placed = |node: u64| ReplicaPlacement {
         node: NodeId(node),
@@ -61,7 +61,7 @@ fn source(
         ..MetaState::default()
     };
     ClusterSource {
-        links: Arc::new(ScriptedCaptureNodes(answer)),
+        links: Arc::new(ScriptedCaptureNodes(response)),
         meta: watch::channel(Arc::new(state)).1,
         view: watch::channel(Arc::default()).1,
         generation: 0,
@@ -204,7 +204,7 @@ async fn changes_are_lost_only_if_no_node_that_is_up_may_have_them() {
         })
     };
     // `Err(true)`: the changes are lost.
-    for (answers, wanted) in [
+    for (responses, wanted) in [
         ([upto(5), upto(8)], Ok(8)),
         ([Err(lost()), upto(9)], Ok(9)),
         ([upto(5), Err(lost())], Err(false)),
@@ -212,7 +212,7 @@ async fn changes_are_lost_only_if_no_node_that_is_up_may_have_them() {
         ([refused(), upto(5)], Err(false)),
         ([upto(5), upto(5)], Err(true)),
     ] {
-        let source = source(move |node, _| answers[node as usize].clone());
+        let source = source(move |node, _| responses[node as usize].clone());
         let history = source.history(&source.state());
         let mut range = ChangeRange {
             history,

@@ -13,28 +13,28 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::{BaseProgress, Error};
-use crate::history::{HistoryPlace, LogPositions};
+use crate::history::{HistoryPosition, LogPositions};
 use crate::source::{BackupSource, BaseScan, ClusterCut, SourceError};
 use crate::{BackupCut, BackupOrigin, BackupStore, BackupSummary, BackupWriter};
 
-/// How many pages of rows are read at a time. With more, a backup would take the processors from
+/// How many pages of rows are read at a time. With more, a backup would take the CPUs from
 /// the calls.
-const SCANS_AT_ONCE: usize = 2;
+const MAX_CONCURRENT_SCANS: usize = 2;
 /// How many pages of changes are read at a time.
-const RANGES_AT_ONCE: usize = 8;
+const MAX_CONCURRENT_RANGES: usize = 8;
 /// A cluster without writes gets a manifest this often. It shows that the backup has reached that
 /// time.
-const IDLE_MANIFEST: Duration = Duration::from_secs(60);
+const IDLE_MANIFEST_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause between two checks that the earlier objects are still in the store.
-const CHECK_EVERY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct OpenBackup {
     writer: BackupWriter,
     has_secrets: bool,
     /// The writer has all changes up to here.
-    taken: LogPositions,
+    positions: LogPositions,
     /// The logs whose rows are not all read. Each has the number of its rows that are.
-    unread: VecDeque<(BaseScan, u64)>,
+    pending_scans: VecDeque<(BaseScan, u64)>,
     rows: u64,
     /// The last manifest, and the positions in it. `None`: the backup cannot be restored yet.
     committed: Option<(BackupSummary, LogPositions)>,
@@ -49,7 +49,7 @@ impl OpenBackup {
     /// before that cut.
     pub(super) fn begin(
         store: &BackupStore,
-        latest: HistoryPlace,
+        latest: HistoryPosition,
         cut: &ClusterCut,
         is_continuous: bool,
     ) -> Result<Self, Error> {
@@ -63,8 +63,8 @@ impl OpenBackup {
                 at,
             )?,
             has_secrets,
-            taken: LogPositions::after(latest, cut),
-            unread: cut
+            positions: LogPositions::after(latest, cut),
+            pending_scans: cut
                 .ends
                 .keys()
                 .map(|log| (first_page(cut, *log, has_secrets), 0))
@@ -84,16 +84,16 @@ impl OpenBackup {
         let Some((writer, summary)) = store.resume(&origin(store, cut)).await? else {
             return Ok(None);
         };
-        let Some(taken) = LogPositions::of(&summary) else {
+        let Some(positions) = LogPositions::from_summary(&summary) else {
             return Ok(None);
         };
         Ok(Some(Self {
             writer,
             has_secrets: store.is_encrypted(),
-            taken: taken.clone(),
-            unread: VecDeque::new(),
+            positions: positions.clone(),
+            pending_scans: VecDeque::new(),
             rows: summary.rows,
-            committed: Some((summary, taken)),
+            committed: Some((summary, positions)),
             check_due: clock::runtime(),
             opened: clock::runtime(),
         }))
@@ -105,51 +105,51 @@ impl OpenBackup {
     }
 
     pub(super) fn has_rows_to_read(&self) -> bool {
-        !self.unread.is_empty()
+        !self.pending_scans.is_empty()
     }
 
     /// Assumes that each log has as many rows as the finished ones have on average.
     pub(super) fn progress(&self) -> BaseProgress {
-        let logs = self.taken.ends.len() as f64;
-        let finished = logs - self.unread.len() as f64;
-        let of_open: u64 = self.unread.iter().map(|(_, rows)| rows).sum();
-        let usual = (self.rows - of_open) as f64 / finished.max(1.0);
-        let begun = self
-            .unread
+        let logs = self.positions.ends.len() as f64;
+        let finished = logs - self.pending_scans.len() as f64;
+        let unfinished_rows: u64 = self.pending_scans.iter().map(|(_, rows)| rows).sum();
+        let average_rows = (self.rows - unfinished_rows) as f64 / finished.max(1.0);
+        let partial = self
+            .pending_scans
             .iter()
-            .map(|(_, rows)| *rows as f64 / usual.max(*rows as f64 * 1.25).max(1.0));
-        let begun = if finished > 0.0 {
-            begun.sum::<f64>()
+            .map(|(_, rows)| *rows as f64 / average_rows.max(*rows as f64 * 1.25).max(1.0));
+        let partial = if finished > 0.0 {
+            partial.sum::<f64>()
         } else {
             0.0
         };
         BaseProgress {
             rows: self.rows,
-            fraction: (finished + begun) / logs.max(1.0),
+            fraction: (finished + partial) / logs.max(1.0),
         }
     }
 
     /// Reads the next page of a few logs.
     pub(super) async fn read_rows(&mut self, source: &dyn BackupSource) -> Result<(), Error> {
         let scans: Vec<BaseScan> = self
-            .unread
+            .pending_scans
             .iter()
-            .take(SCANS_AT_ONCE)
+            .take(MAX_CONCURRENT_SCANS)
             .map(|(scan, _)| scan.clone())
             .collect();
-        let asked: Vec<_> = scans.iter().map(|scan| source.scan(scan)).collect();
-        let pages = join_all(asked).await;
-        let mut at = 0;
+        let requests: Vec<_> = scans.iter().map(|scan| source.scan(scan)).collect();
+        let pages = join_all(requests).await;
+        let mut index = 0;
         for page in pages {
             let page = page?;
             self.writer.add_rows(&page.records).await?;
             let count = page.records.len() as u64;
             self.rows += count;
             if page.next.is_none() {
-                self.unread.remove(at);
-            } else if let Some((scan, rows)) = self.unread.get_mut(at) {
+                self.pending_scans.remove(index);
+            } else if let Some((scan, rows)) = self.pending_scans.get_mut(index) {
                 (scan.cursor, *rows) = (page.next, *rows + count);
-                at += 1;
+                index += 1;
             }
         }
         Ok(())
@@ -162,14 +162,14 @@ impl OpenBackup {
         source: &dyn BackupSource,
         cut: &ClusterCut,
     ) -> Result<(), Error> {
-        if !self.taken.lead_to(cut) {
+        if !self.positions.lead_to(cut) {
             return Err(SourceError::ChangesLost.into());
         }
-        while self.taken.ends != cut.ends {
-            match self.taken.add_fork(cut) {
+        while self.positions.ends != cut.ends {
+            match self.positions.add_fork(cut) {
                 // The scan of the parent leaves the child's rows out since the split.
                 Some(log) if self.committed.is_none() => self
-                    .unread
+                    .pending_scans
                     .push_back((first_page(cut, log, self.has_secrets), 0)),
                 Some(_) => {}
                 None => self.read_changes(source, cut).await?,
@@ -178,14 +178,15 @@ impl OpenBackup {
         if self.has_rows_to_read() {
             return Ok(());
         }
-        self.check().await?;
+        self.check_objects().await?;
         let at = Timestamp::from_micros(cut.at_micros);
         let is_current = self.committed.as_ref().is_some_and(|(summary, positions)| {
-            *positions == self.taken
-                && (summary.last_cut..summary.last_cut.saturating_add(IDLE_MANIFEST)).contains(&at)
+            *positions == self.positions
+                && (summary.last_cut..summary.last_cut.saturating_add(IDLE_MANIFEST_INTERVAL))
+                    .contains(&at)
         });
         if !is_current {
-            let resume = serde_json::to_value(&self.taken).unwrap_or_default();
+            let resume = serde_json::to_value(&self.positions).unwrap_or_default();
             let summary = self
                 .writer
                 .commit(BackupCut {
@@ -194,17 +195,17 @@ impl OpenBackup {
                     resume,
                 })
                 .await?;
-            self.committed = Some((summary, self.taken.clone()));
+            self.committed = Some((summary, self.positions.clone()));
         }
         Ok(())
     }
 
     /// Without this, a backup that has lost an object would get further changes, and would count as
     /// a good one.
-    async fn check(&mut self) -> Result<(), Error> {
+    async fn check_objects(&mut self) -> Result<(), Error> {
         if clock::runtime() >= self.check_due {
             self.writer.check().await?;
-            self.check_due = clock::runtime() + CHECK_EVERY;
+            self.check_due = clock::runtime() + CHECK_INTERVAL;
         }
         Ok(())
     }
@@ -215,23 +216,25 @@ impl OpenBackup {
         source: &dyn BackupSource,
         cut: &ClusterCut,
     ) -> Result<(), Error> {
-        let ranges = self.taken.ranges_to(cut, self.has_secrets, RANGES_AT_ONCE);
-        let asked: Vec<_> = ranges.iter().map(|range| source.changes(range)).collect();
-        if asked.is_empty() {
+        let ranges = self
+            .positions
+            .ranges_to(cut, self.has_secrets, MAX_CONCURRENT_RANGES);
+        let requests: Vec<_> = ranges.iter().map(|range| source.changes(range)).collect();
+        if requests.is_empty() {
             return Err(SourceError::Unavailable("the cut contradicts itself".to_owned()).into());
         }
-        let pages = join_all(asked).await;
+        let pages = join_all(requests).await;
         for (range, page) in ranges.into_iter().zip(pages) {
             let page = page?;
             if page.reached <= range.after || page.reached > range.until {
-                let why = format!(
+                let reason = format!(
                     "log {} has answered with other entries than were asked for",
                     range.log
                 );
-                return Err(SourceError::Unavailable(why).into());
+                return Err(SourceError::Unavailable(reason).into());
             }
             self.writer.add_changes(&page.commands).await?;
-            self.taken.ends.insert(range.log, page.reached);
+            self.positions.ends.insert(range.log, page.reached);
         }
         Ok(())
     }

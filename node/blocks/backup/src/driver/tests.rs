@@ -197,9 +197,9 @@ async fn restored(store: &BackupStore) -> Option<Vec<BackupRecord>> {
         })
         .await
         .ok()?;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let rows = store
-        .fold(&point, folder.path(), |_: &RecordName| true, |_| ())
+        .fold(&point, directory.path(), |_: &RecordName| true, |_| ())
         .await
         .unwrap();
     Some(rows.map(Result::unwrap).collect())
@@ -316,8 +316,15 @@ async fn changes_reach_the_last_backup_while_a_new_base_is_made() {
 async fn a_cut_without_changes_writes_nothing() {
     let (cluster, store) = (CountingCluster::with(2), BackupStore::in_memory(None));
     let mut driver = BackupDriver::new(&cluster, &store, Some(HOUR));
-    let last_cut =
-        |driver: &BackupDriver<'_>| driver.whole.as_ref().unwrap().summary().unwrap().last_cut;
+    let last_cut = |driver: &BackupDriver<'_>| {
+        driver
+            .complete
+            .as_ref()
+            .unwrap()
+            .summary()
+            .unwrap()
+            .last_cut
+    };
     settle(&mut driver).await;
     let before = last_cut(&driver);
     driver.saved_until = None;
@@ -349,9 +356,9 @@ async fn a_backup_that_has_lost_any_object_gets_a_new_base() {
         "manifests/0000000003",
     ] {
         let cluster = CountingCluster::with(9);
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let store = BackupStore::open(
-            &BackupUrl::parse(folder.path().to_str().unwrap()).unwrap(),
+            &BackupUrl::parse(directory.path().to_str().unwrap()).unwrap(),
             None,
         )
         .unwrap();
@@ -360,9 +367,9 @@ async fn a_backup_that_has_lost_any_object_gets_a_new_base() {
             cluster.write(0, Some(value));
             settle(&mut driver).await;
         }
-        let whole = driver.whole.as_mut().unwrap();
+        let whole = driver.complete.as_mut().unwrap();
         whole.check_due = clock::runtime();
-        let beside = folder
+        let beside = directory
             .path()
             .join(whole.summary().unwrap().id.as_str())
             .join(lost);
@@ -400,8 +407,8 @@ async fn the_backup_of_an_older_copy_of_the_data_is_the_latest_one() {
 
 #[tokio::test]
 async fn a_failure_of_the_store_is_told_at_once_and_one_of_the_cluster_is_not() {
-    let (cluster, folder) = (CountingCluster::with(2), tempfile::tempdir().unwrap());
-    let path = folder.path().join("backups");
+    let (cluster, directory) = (CountingCluster::with(2), tempfile::tempdir().unwrap());
+    let path = directory.path().join("backups");
     let store =
         BackupStore::open(&BackupUrl::parse(path.to_str().unwrap()).unwrap(), None).unwrap();
     store.try_write().await.unwrap();
@@ -413,14 +420,14 @@ async fn a_failure_of_the_store_is_told_at_once_and_one_of_the_cluster_is_not() 
 
     std::fs::remove_dir(&path).unwrap();
     std::fs::write(&path, "no folder").unwrap();
-    assert!(store.prepare_folder().is_err() && store.try_write().await.is_err());
+    assert!(store.prepare_directory().is_err() && store.try_write().await.is_err());
     while driver.step().await.is_ok() {
-        assert!(driver.whole.is_none());
-        driver.pause().await;
+        assert!(driver.complete.is_none());
+        driver.sleep_until_due().await;
     }
     let progress = driver.progress();
     assert!(
-        progress.lacks_store && progress.trouble.is_some(),
+        progress.is_store_failing && progress.trouble.is_some(),
         "{progress:?}"
     );
 }
@@ -463,7 +470,7 @@ async fn play(events: Vec<BackupEvent>) {
             BackupEvent::ReadRows if driver.has_rows_to_read() => drop(driver.read_rows().await),
             BackupEvent::ReadRows => {}
             BackupEvent::Cut => {
-                let is_saved = driver.take_cut().await.is_ok() && driver.whole.is_some();
+                let is_saved = driver.take_cut().await.is_ok() && driver.complete.is_some();
                 at_cuts.push(cluster.rows());
                 let rows = restored(&store).await;
                 assert!(

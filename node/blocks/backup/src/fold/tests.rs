@@ -78,19 +78,19 @@ fn folded(
     until: Timestamp,
     memory: usize,
 ) -> Vec<BackupRecord> {
-    let mut folder = RowFolder::new(
+    let mut directory = RowFolder::new(
         EntrySorter::new(std::env::temp_dir(), memory),
         |_: &RecordName| true,
     );
     for row in base {
         let mut line = Vec::new();
         row.write_line(&mut line);
-        folder.add(ObjectLine::Row(row, &line), until).unwrap();
+        directory.add(ObjectLine::Row(row, &line), until).unwrap();
     }
     for command in commands {
-        folder.add(ObjectLine::Command(command), until).unwrap();
+        directory.add(ObjectLine::Command(command), until).unwrap();
     }
-    folder.finish().unwrap().map(Result::unwrap).collect()
+    directory.finish().unwrap().map(Result::unwrap).collect()
 }
 
 proptest! {
@@ -123,7 +123,7 @@ proptest! {
 fn a_trim_deletes_the_events_of_its_range_and_no_others() {
     let place = callboard_types::TopicKey::new("default", "pubsub", "orders")
         .shard(3)
-        .place();
+        .storage_key();
     let value = StateValue {
         value: Bytes::from_static(&[1, 0]),
         expires_at: None,

@@ -1,4 +1,4 @@
-//! Whole backups in memory and in a folder: written, continued, damaged, removed and read again.
+//! Whole backups in memory and in a directory: written, continued, damaged, removed and read again.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -82,16 +82,16 @@ async fn restored(store: &BackupStore, at: Option<i64>) -> Result<Vec<BackupReco
         .collect()
 }
 
-fn in_folder(folder: &std::path::Path, key: Option<BackupKey>) -> BackupStore {
-    BackupStore::open(&BackupUrl::parse(folder.to_str().unwrap()).unwrap(), key).unwrap()
+fn in_directory(directory: &std::path::Path, key: Option<BackupKey>) -> BackupStore {
+    BackupStore::open(&BackupUrl::parse(directory.to_str().unwrap()).unwrap(), key).unwrap()
 }
 
-fn files(folder: PathBuf) -> Vec<PathBuf> {
-    match std::fs::read_dir(&folder) {
+fn files(directory: PathBuf) -> Vec<PathBuf> {
+    match std::fs::read_dir(&directory) {
         Ok(entries) => entries
             .flat_map(|entry| files(entry.unwrap().path()))
             .collect(),
-        Err(_) => vec![folder],
+        Err(_) => vec![directory],
     }
 }
 
@@ -197,15 +197,15 @@ async fn two_writers_of_one_backup_leave_two_whole_branches() {
 #[tokio::test]
 async fn a_flipped_bit_or_a_missing_object_is_named() {
     for key in [None, key("k")] {
-        let folder = tempfile::tempdir().unwrap();
-        let store = in_folder(folder.path(), key);
+        let directory = tempfile::tempdir().unwrap();
+        let store = in_directory(directory.path(), key);
         let mut writer = backup(&store, origin("1"), 0).await;
         add(&mut writer, "c", 5).await;
-        let files = files(folder.path().to_owned());
+        let files = files(directory.path().to_owned());
         assert_eq!(files.len(), 5);
         for file in files {
             let object = file
-                .strip_prefix(folder.path())
+                .strip_prefix(directory.path())
                 .unwrap()
                 .to_str()
                 .unwrap()
@@ -217,7 +217,7 @@ async fn a_flipped_bit_or_a_missing_object_is_named() {
             std::fs::write(&file, flipped).unwrap();
             assert_eq!(
                 restored(&store, None).await,
-                Err(Error::damaged(&object, "its checksum is wrong"))
+                Err(Error::corrupt(&object, "its checksum is wrong"))
             );
             std::fs::remove_file(&file).unwrap();
             let problems = match store.choose(BackupChoice::default()).await {
@@ -258,7 +258,7 @@ async fn with_a_key_only_what_was_written_with_it_is_read() {
     );
     assert_eq!(
         restored(&with(key("x")), None).await,
-        Err(Error::OtherKey(id.to_string()))
+        Err(Error::WrongKey(id.to_string()))
     );
     assert!(with(key("x")).resume(&origin("1")).await.unwrap().is_none());
     assert!(matches!(
@@ -275,14 +275,14 @@ async fn with_a_key_only_what_was_written_with_it_is_read() {
             r#""lastCut":"1970-01-01T00:00:03"#,
         )
         .into_bytes();
-    let name = ManifestName::of(1, second(3), &forged);
+    let name = ManifestName::new(1, second(3), &forged);
     store
         .put(&id, &format!("manifests/{name}"), forged)
         .await
         .unwrap();
     assert_eq!(
         restored(&store, None).await,
-        Err(Error::damaged(
+        Err(Error::corrupt(
             &name.path(&id),
             "it was changed without the key"
         ))
@@ -297,9 +297,9 @@ async fn with_a_key_only_what_was_written_with_it_is_read() {
 
 #[tokio::test]
 async fn retention_removes_only_the_old_continuous_backups_of_its_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("not/there yet");
-    let store = in_folder(&place, None);
+    let directory = tempfile::tempdir().unwrap();
+    let place = directory.path().join("not/there yet");
+    let store = in_directory(&place, None);
     assert!(store.list().await.unwrap().is_empty());
     let mut old = backup(&store, origin("1"), 0).await;
     let of_command = backup(
@@ -340,7 +340,7 @@ async fn retention_removes_only_the_old_continuous_backups_of_its_cluster() {
         restored(&store, None).await,
         Err(Error::NoChoice(_))
     ));
-    let named = in_folder(&place.join(of_other.id().as_str()), None);
+    let named = in_directory(&place.join(of_other.id().as_str()), None);
     assert_eq!(restored(&named, None).await.unwrap(), ["a", "b"].map(row));
     assert!(matches!(
         named.begin(origin("1"), second(0)),
@@ -350,11 +350,11 @@ async fn retention_removes_only_the_old_continuous_backups_of_its_cluster() {
 
 #[tokio::test]
 async fn a_commit_that_has_failed_is_repeated_and_loses_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = in_folder(folder.path(), None);
+    let directory = tempfile::tempdir().unwrap();
+    let store = in_directory(directory.path(), None);
     let mut writer = store.begin(origin("1"), second(0)).unwrap();
     writer.add_rows(&[row("a")]).await.unwrap();
-    let obstacle = folder.path().join(writer.id().as_str());
+    let obstacle = directory.path().join(writer.id().as_str());
     std::fs::write(&obstacle, "").unwrap();
     assert!(writer.commit(cut(1)).await.unwrap_err().is_transient());
     assert!(writer.has_uncommitted());
@@ -369,11 +369,11 @@ async fn a_long_chain_is_listed_in_ranges_and_no_name_is_lost() {
     let store = BackupStore::in_memory(None);
     let id = BackupId::new(second(0), "1", 0);
     // The second range is empty, and the last number is in the range without an end.
-    let numbers = (1..RANGE_NUMBERS)
-        .chain(2 * RANGE_NUMBERS..=2 * RANGE_NUMBERS + 1)
+    let numbers = (1..MANIFESTS_PER_RANGE)
+        .chain(2 * MANIFESTS_PER_RANGE..=2 * MANIFESTS_PER_RANGE + 1)
         .chain([9_999_999_999]);
     let names: Vec<_> = numbers
-        .map(|number| ManifestName::of(number, second(1), b""))
+        .map(|number| ManifestName::new(number, second(1), b""))
         .collect();
     for name in names
         .iter()
@@ -440,7 +440,7 @@ async fn the_newest_backup_with_a_manifest_is_continued() {
     for began in [10, 20] {
         store
             .put(
-                &BackupId::new(second(began), "1", u32::MAX).continuous(),
+                &BackupId::new(second(began), "1", u32::MAX).into_continuous(),
                 "rows/x",
                 Vec::new(),
             )
@@ -489,10 +489,10 @@ async fn a_request_to_s3_is_signed_and_repeated_and_its_refusal_shows_no_secret(
                 "<Error><Code>{code}</Code><CanonicalRequest>token:SECRET</CanonicalRequest></Error>"
             );
             let length = body.len();
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
             );
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
             streams.push(stream);
         }
         (String::from_utf8(head).unwrap().to_lowercase(), streams)

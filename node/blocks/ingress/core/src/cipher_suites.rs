@@ -35,11 +35,11 @@ pub struct ExcludedSuites([bool; SUITES.len()]);
 impl ExcludedSuites {
     /// What a list of protocols or of ciphers does not name. An empty list allows all, and so does
     /// the protocol `TLS`.
-    pub(crate) fn by_list(allowed: &[impl AsRef<str>]) -> Self {
+    pub(crate) fn from_allowed(allowed: &[impl AsRef<str>]) -> Self {
         let is_named = |name: &str| {
             allowed
                 .iter()
-                .any(|one| one.as_ref().eq_ignore_ascii_case(name))
+                .any(|entry| entry.as_ref().eq_ignore_ascii_case(name))
         };
         Self(SUITES.map(|(version, _, name)| {
             !allowed.is_empty() && !["TLS", version, name].into_iter().any(is_named)
@@ -47,11 +47,11 @@ impl ExcludedSuites {
     }
 
     pub(crate) fn union(self, other: Self) -> Self {
-        Self(std::array::from_fn(|at| self.0[at] || other.0[at]))
+        Self(std::array::from_fn(|index| self.0[index] || other.0[index]))
     }
 
     /// Whether no suite is left for a connection.
-    pub(crate) fn is_all(self) -> bool {
+    pub(crate) fn excludes_all(self) -> bool {
         !self.0.contains(&false)
     }
 

@@ -62,9 +62,9 @@ impl BundleCompiler<'_> {
     }
 
     /// A variable of this policy, such as `servicecallout.SC.failed`.
-    pub fn own_variable(&mut self, kind: &str, name: &str) -> VariableId {
-        let full = format!("{kind}.{}.{name}", self.step);
-        self.names.output(&full)
+    pub fn policy_variable(&mut self, kind: &str, name: &str) -> VariableId {
+        let full_name = format!("{kind}.{}.{name}", self.step);
+        self.names.output(&full_name)
     }
 
     /// A template that a variable holds may have any variable and any function.
@@ -79,8 +79,8 @@ impl BundleCompiler<'_> {
         for message in [VariableId::REQUEST, VariableId::MESSAGE] {
             self.names.read_body(message);
         }
-        let of_environment = self.environment.property_sets.iter();
-        let mut known: Vec<String> = of_environment
+        let environment_sets = self.environment.property_sets.iter();
+        let mut property_names: Vec<String> = environment_sets
             .flat_map(|(set, pairs)| {
                 pairs
                     .keys()
@@ -92,12 +92,12 @@ impl BundleCompiler<'_> {
                 .strip_prefix("resources/properties/")
                 .and_then(|name| name.strip_suffix(".properties"));
             let text = String::from_utf8_lossy(text);
-            let named = set
+            let keys = set
                 .into_iter()
-                .flat_map(|set| properties(&text).map(move |(key, _)| (set, key)));
-            known.extend(named.map(|(set, key)| format!("propertyset.{set}.{key}")));
+                .flat_map(|set| parse_properties(&text).map(move |(key, _)| (set, key)));
+            property_names.extend(keys.map(|(set, key)| format!("propertyset.{set}.{key}")));
         }
-        for name in known {
+        for name in property_names {
             self.names.id(&name);
         }
     }
@@ -105,7 +105,7 @@ impl BundleCompiler<'_> {
     /// The condition of an element. `None`: it has no condition, or an invalid one, which is
     /// reported.
     pub fn condition(&mut self, element: &XmlElement) -> Option<FlowCondition> {
-        let text = element.text_of("Condition")?;
+        let text = element.child_text("Condition")?;
         match condition::parse(
             text,
             self.environment.condition_precedence.into(),
@@ -150,7 +150,7 @@ impl BundleCompiler<'_> {
             return;
         }
         for (name, file) in self.names.never_set() {
-            self.problems.enter(file);
+            self.problems.enter_file(file);
             self.problems.warn(format!(
                 "it reads {name}, which neither the node nor a step sets"
             ));
@@ -173,7 +173,7 @@ impl BundleCompiler<'_> {
             .files
             .get(&format!("resources/properties/{set}.properties"))?;
         let text = String::from_utf8_lossy(file);
-        properties(&text)
+        parse_properties(&text)
             .find(|(name, _)| *name == key)
             .map(|(_, value)| value.to_owned())
     }
@@ -182,11 +182,11 @@ impl BundleCompiler<'_> {
     /// secrets. `private.propertyset.*` has the same values: policies that take a key demand such a
     /// name.
     pub fn set_properties(&mut self) {
-        self.names.secrets = spellings(self.environment.secrets_of_flows());
+        self.names.secrets = spellings(self.environment.flow_secrets());
         let mentioned = self
             .names
-            .below("propertyset.")
-            .chain(self.names.below("private.propertyset."));
+            .with_prefix("propertyset.")
+            .chain(self.names.with_prefix("private.propertyset."));
         let mentioned: Vec<String> = mentioned.map(str::to_owned).collect();
         for name in mentioned {
             let property = name
@@ -196,14 +196,15 @@ impl BundleCompiler<'_> {
                 self.names.set_constant(&name, &value);
             } else if let Some((set, key)) = property {
                 let sets = &self.environment.property_sets;
-                self.names.lacks_secret |= sets.get(set).is_some_and(|set| set.contains_key(key));
+                self.names.has_missing_secret |=
+                    sets.get(set).is_some_and(|set| set.contains_key(key));
             }
         }
     }
 }
 
 /// The keys and values of a file of properties.
-fn properties(text: &str) -> impl Iterator<Item = (&str, &str)> {
+fn parse_properties(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = text
         .lines()
         .map(str::trim)

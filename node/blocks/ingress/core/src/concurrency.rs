@@ -14,28 +14,28 @@ pub(crate) struct ConcurrencyCap {
 
 /// The place of a running call. It is free again when this is dropped.
 #[derive(Debug)]
-pub struct CallPlace {
+pub struct ConcurrencyPermit {
     free: Arc<Mutex<u32>>,
 }
 
 impl ConcurrencyCap {
-    pub fn new(most: NonZeroU32) -> Self {
+    pub fn new(max_calls: NonZeroU32) -> Self {
         Self {
-            free: Arc::new(Mutex::new(most.get())),
+            free: Arc::new(Mutex::new(max_calls.get())),
         }
     }
 
     /// `None`: all places are taken.
-    pub fn take(&self) -> Option<CallPlace> {
+    pub fn try_acquire(&self) -> Option<ConcurrencyPermit> {
         let mut free = self.free.lock();
         *free = free.checked_sub(1)?;
-        Some(CallPlace {
+        Some(ConcurrencyPermit {
             free: self.free.clone(),
         })
     }
 }
 
-impl Drop for CallPlace {
+impl Drop for ConcurrencyPermit {
     fn drop(&mut self) {
         *self.free.lock() += 1;
     }

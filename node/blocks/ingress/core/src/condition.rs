@@ -18,7 +18,7 @@ use crate::variable::{FlowState, FlowValue, VariableId};
 use comparison::ValueComparison;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
-pub(crate) use readings::{RequestName, RequestReadings};
+pub(crate) use readings::{AmbiguousPart, RequestReadings};
 
 /// Why a condition is neither true nor false. The request fails, because either guess could skip a
 /// check.
@@ -159,7 +159,7 @@ pub(crate) fn applies(
     };
     match condition.readings(state)? {
         RequestReadings::NONE => Ok(false),
-        readings if readings.has_usual() => Ok(true),
+        readings if readings.has_standard() => Ok(true),
         _ => Err(UndecidedCondition::Readings),
     }
 }
@@ -176,15 +176,15 @@ pub(crate) fn first_applying<'a, T>(
     state: &FlowState,
 ) -> Result<Vec<(&'a T, RequestReadings)>, UndecidedCondition> {
     let mut found = Vec::new();
-    let mut left = RequestReadings::ALL;
+    let mut unmatched = RequestReadings::ALL;
     for choice in choices {
-        let taken =
-            left & condition(choice).map_or(Ok(left), |condition| condition.readings(state))?;
-        if taken != RequestReadings::NONE {
-            found.push((choice, taken));
+        let matched = unmatched
+            & condition(choice).map_or(Ok(unmatched), |condition| condition.readings(state))?;
+        if matched != RequestReadings::NONE {
+            found.push((choice, matched));
         }
-        left = left & !taken;
-        if left == RequestReadings::NONE {
+        unmatched = unmatched & !matched;
+        if unmatched == RequestReadings::NONE {
             break;
         }
     }
@@ -197,18 +197,18 @@ pub(crate) fn first_applying<'a, T>(
 fn union(
     parts: impl Iterator<Item = Result<RequestReadings, UndecidedCondition>>,
 ) -> Result<RequestReadings, UndecidedCondition> {
-    let mut all = RequestReadings::NONE;
+    let mut combined = RequestReadings::NONE;
     let mut undecided = None;
     for part in parts {
         match part {
-            Ok(readings) => all = all | readings,
-            Err(why) => undecided = Some(why),
+            Ok(readings) => combined = combined | readings,
+            Err(error) => undecided = Some(error),
         }
-        if all == RequestReadings::ALL {
-            return Ok(all);
+        if combined == RequestReadings::ALL {
+            return Ok(combined);
         }
     }
-    undecided.map_or(Ok(all), Err)
+    undecided.map_or(Ok(combined), Err)
 }
 
 #[cfg(test)]

@@ -93,21 +93,23 @@ impl ClientDirectory {
 
     /// An app without a known developer is left out.
     pub(crate) fn add_app(&mut self, app: &DeveloperApp) {
-        let (developer, place) = (app.developer.to_ascii_lowercase(), self.apps.len());
+        let (developer, app_index) = (app.developer.to_ascii_lowercase(), self.apps.len());
         if !self.developers.contains_key(&developer) {
             return;
         }
-        for (at, credential) in app.credentials.iter().enumerate() {
+        for (index, credential) in app.credentials.iter().enumerate() {
             // A key that this node lacks never matches.
             if let Some(key) = credential.consumer_key.text().filter(|key| !key.is_empty()) {
-                self.keys.entry(key.to_owned()).or_insert((place, at));
+                self.keys
+                    .entry(key.to_owned())
+                    .or_insert((app_index, index));
             }
         }
         let app_id = id_or_derived(&app.app_id, &format!("{developer}/{}", app.name));
         self.apps_by_developer
             .entry(developer.clone())
             .or_default()
-            .push(place);
+            .push(app_index);
         self.apps.push(DeveloperApp {
             app_id,
             developer,
@@ -173,14 +175,14 @@ impl ClientDirectory {
         &self.apps
     }
 
-    pub(crate) fn apps_of(&self, developer: &AppDeveloper) -> Vec<&DeveloperApp> {
-        let places = self
+    pub(crate) fn apps_for(&self, developer: &AppDeveloper) -> Vec<&DeveloperApp> {
+        let indices = self
             .apps_by_developer
             .get(&developer.email.to_ascii_lowercase());
-        places
+        indices
             .into_iter()
             .flatten()
-            .filter_map(|place| self.apps.get(*place))
+            .filter_map(|app_index| self.apps.get(*app_index))
             .collect()
     }
 }
@@ -204,9 +206,9 @@ fn id_or_derived(id: &str, name: &str) -> String {
 impl<'a> KnownClient<'a> {
     /// Whether this is the secret of the key. It compares hashes, so its time tells nothing about
     /// the secret.
-    pub fn has_secret(&self, given: &str) -> bool {
+    pub fn has_secret(&self, candidate: &str) -> bool {
         self.secret()
-            .is_some_and(|secret| Sha256::digest(secret) == Sha256::digest(given))
+            .is_some_and(|secret| Sha256::digest(secret) == Sha256::digest(candidate))
     }
 
     /// Whether it is an app that cannot keep a secret (RFC 6749, section 2.1): it has none, but it
@@ -229,20 +231,22 @@ impl<'a> KnownClient<'a> {
         let approved = credential
             .api_products
             .iter()
-            .filter(|one| one.status == ApprovalStatus::Approved);
-        approved.filter_map(move |one| directory.product(&one.apiproduct))
+            .filter(|key_product| key_product.status == ApprovalStatus::Approved);
+        approved.filter_map(move |key_product| directory.product(&key_product.apiproduct))
     }
 
     /// The scopes that its tokens can have, each once.
     pub fn scopes(&self) -> Vec<String> {
-        let (own, mut all) = (&self.credential.scopes, Vec::new());
+        let (key_scopes, mut scopes) = (&self.credential.scopes, Vec::new());
         for scope in self.products().flat_map(|product| &product.scopes) {
-            if !scope.is_empty() && (own.is_empty() || own.contains(scope)) && !all.contains(scope)
+            if !scope.is_empty()
+                && (key_scopes.is_empty() || key_scopes.contains(scope))
+                && !scopes.contains(scope)
             {
-                all.push(scope.clone());
+                scopes.push(scope.clone());
             }
         }
-        all
+        scopes
     }
 
     /// The first usable product that allows the environment, the proxy, the path and all verbs of
@@ -251,28 +255,32 @@ impl<'a> KnownClient<'a> {
     /// # Errors
     ///
     /// A product allows only some of the ways in which a server may read the path.
-    pub(crate) fn grant(
+    pub(crate) fn find_grant(
         &self,
         state: &FlowState,
-        usable: impl Fn(&ApiProduct) -> bool,
+        is_usable: impl Fn(&ApiProduct) -> bool,
     ) -> Result<Option<ProductGrant<'a>>, AmbiguousPath> {
         let (proxy, path) = (&state.facts.proxy, state.facts.path_suffix.as_str());
         let verb = state
             .message(VariableId::REQUEST)
             .map_or("", |request| request.verb.as_str());
         let other_verbs = state.other_verbs();
-        let has_other_verbs = |product| {
-            let has_verb =
-                |verb: &String| matches!(grant_of(product, &proxy.proxy, verb, path), Ok(Some(_)));
+        let allows_other_verbs = |product| {
+            let has_verb = |verb: &String| {
+                matches!(
+                    match_product(product, &proxy.proxy, verb, path),
+                    Ok(Some(_))
+                )
+            };
             other_verbs.len() <= MAX_OTHER_VERBS && other_verbs.iter().all(has_verb)
         };
         let mut ambiguous = None;
         for product in self.products() {
-            if !usable(product) || !is_listed(&product.environments, &proxy.environment) {
+            if !is_usable(product) || !is_listed(&product.environments, &proxy.environment) {
                 continue;
             }
-            match grant_of(product, &proxy.proxy, verb, path) {
-                Ok(Some(grant)) if has_other_verbs(product) => return Ok(Some(grant)),
+            match match_product(product, &proxy.proxy, verb, path) {
+                Ok(Some(grant)) if allows_other_verbs(product) => return Ok(Some(grant)),
                 Ok(_) => {}
                 Err(error) => ambiguous = Some(error),
             }
@@ -287,7 +295,7 @@ fn is_listed(names: &[String], name: &str) -> bool {
 }
 
 /// Of several operations that match, the one with the longest resource counts.
-fn grant_of<'a>(
+fn match_product<'a>(
     product: &'a ApiProduct,
     proxy: &str,
     verb: &str,
@@ -298,8 +306,8 @@ fn grant_of<'a>(
         let has_path = |path: &str| {
             resources.is_empty() || resources.iter().any(|resource| covers(resource, path))
         };
-        let is_allowed =
-            is_listed(&product.proxies, proxy) && path_readings::agreed(path, has_path)?;
+        let is_allowed = is_listed(&product.proxies, proxy)
+            && path_readings::evaluate_unambiguous(path, has_path)?;
         return Ok(is_allowed.then_some(ProductGrant {
             product,
             group: None,
@@ -307,30 +315,30 @@ fn grant_of<'a>(
         }));
     }
     let mut candidates: Vec<ProductGrant<'a>> = Vec::new();
-    for (at, group) in product
+    for (index, group) in product
         .operations()
         .iter()
         .enumerate()
         .filter(|(_, group)| group.api_source == proxy)
     {
-        let whole = ProductGrant {
+        let group_grant = ProductGrant {
             product,
-            group: Some((at, group)),
+            group: Some((index, group)),
             operation: None,
         };
-        candidates.extend(group.operations.is_empty().then_some(whole));
-        let of_verb = group
+        candidates.extend(group.operations.is_empty().then_some(group_grant));
+        let allowing_verb = group
             .operations
             .iter()
             .filter(|operation| is_listed(&operation.methods, verb));
-        candidates.extend(of_verb.map(|operation| ProductGrant {
+        candidates.extend(allowing_verb.map(|operation| ProductGrant {
             operation: Some(operation),
-            ..whole
+            ..group_grant
         }));
     }
     candidates.sort_by_key(|grant| std::cmp::Reverse(grant.resource().trim_end_matches('*').len()));
     for grant in candidates {
-        if path_readings::agreed(path, |path| covers(grant.resource(), path))? {
+        if path_readings::evaluate_unambiguous(path, |path| covers(grant.resource(), path))? {
             return Ok(Some(grant));
         }
     }

@@ -272,8 +272,8 @@ impl EntityAttributes {
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0
             .iter()
-            .find(|one| one.name == name)
-            .map(|one| one.value.as_str())
+            .find(|attribute| attribute.name == name)
+            .map(|attribute| attribute.value.as_str())
     }
 }
 
@@ -293,19 +293,19 @@ impl<'de> Visitor<'de> for AttributesVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-        let mut all = Vec::new();
-        while let Some(one) = list.next_element::<EntityAttribute>()? {
-            all.push(one);
+        let mut attributes = Vec::new();
+        while let Some(attribute) = list.next_element::<EntityAttribute>()? {
+            attributes.push(attribute);
         }
-        Ok(EntityAttributes(all))
+        Ok(EntityAttributes(attributes))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut all = Vec::new();
+        let mut attributes = Vec::new();
         while let Some((name, value)) = map.next_entry::<String, String>()? {
-            all.push(EntityAttribute { name, value });
+            attributes.push(EntityAttribute { name, value });
         }
-        Ok(EntityAttributes(all))
+        Ok(EntityAttributes(attributes))
     }
 }
 
@@ -320,14 +320,14 @@ impl ApiProduct {
 
     /// Refuses a product that would allow more than its author expects.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let wrong = |why: &str| Err(format!("the API product {:?} {why}", self.name));
+        let invalid = |reason: &str| Err(format!("the API product {:?} {reason}", self.name));
         if self.name.is_empty() {
-            return wrong("needs a name");
+            return invalid("needs a name");
         }
         if !self.operations().is_empty()
             && (!self.proxies.is_empty() || !self.api_resources.is_empty())
         {
-            return wrong("has an operationGroup, so it cannot have proxies or apiResources");
+            return invalid("has an operationGroup, so it cannot have proxies or apiResources");
         }
         let quotas = self.operations().iter().map(|group| &group.quota);
         let quotas = quotas.map(|quota| (&quota.limit, &quota.interval, &quota.time_unit));
@@ -338,10 +338,10 @@ impl ApiProduct {
                 .iter()
                 .any(|number| !number.is_empty() && number.parse::<u64>().is_err())
             {
-                return wrong("needs whole numbers for its quota and its interval");
+                return invalid("needs whole numbers for its quota and its interval");
             }
-            if !unit.is_empty() && seconds_of(unit).is_none() {
-                return wrong(
+            if !unit.is_empty() && time_unit_seconds(unit).is_none() {
+                return invalid(
                     "needs second, minute, hour, day, week or month as the time unit of its quota",
                 );
             }
@@ -351,7 +351,7 @@ impl ApiProduct {
 }
 
 /// The length of a quota's time unit. `None`: there is no such unit.
-pub(crate) fn seconds_of(unit: &str) -> Option<u64> {
+pub(crate) fn time_unit_seconds(unit: &str) -> Option<u64> {
     Some(match unit.trim().to_ascii_lowercase().as_str() {
         "second" => 1,
         "minute" => 60,

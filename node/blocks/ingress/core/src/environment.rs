@@ -62,7 +62,7 @@ pub struct IngressEnvironment {
     pub hosts: BTreeMap<String, String>,
     /// What the ingress publishes without a bundle: `/shop: app:shop`, or a target with settings.
     pub routes: BTreeMap<String, ShortOrFull<String, RouteSettings>>,
-    /// How long the target of a route may send nothing: before its answer, and in it. Also for
+    /// How long the target of a route may send nothing: before its response, and in it. Also for
     /// routes of the command line.
     pub route_seconds: Option<NonZeroU32>,
     /// Private addresses that calls may reach if their host came from a request: `10.1.0.0/16`,
@@ -89,7 +89,7 @@ pub struct IngressEnvironment {
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct FormatChoices {
-    /// The answer of a route without a target begins with the headers of the request, except for
+    /// The response of a route without a target begins with the headers of the request, except for
     /// its credentials.
     pub null_route_echoes: bool,
     /// A callout with a payload and without a verb is a POST.
@@ -99,7 +99,7 @@ pub struct FormatChoices {
     pub set_path_always_counts: bool,
     /// A callout without a `Response` fails if its server cannot be reached.
     pub unreachable_is_fault: bool,
-    /// The answer to a callout stays readable if its status is a failure.
+    /// The response to a callout stays readable if its status is a failure.
     pub keeps_failed_answer: bool,
     /// The last part of the fault's code if a callout needs a variable that has no value.
     pub unresolved_code: String,
@@ -234,7 +234,7 @@ impl Default for ServerTls {
 }
 
 impl ServerTls {
-    pub(crate) fn is_on(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         *self != Self::Switch(false)
     }
 
@@ -249,7 +249,8 @@ impl ServerTls {
         else {
             return None;
         };
-        let excluded = ExcludedSuites::by_list(&protocols).union(ExcludedSuites::by_list(&ciphers));
+        let excluded =
+            ExcludedSuites::from_allowed(&protocols).union(ExcludedSuites::from_allowed(&ciphers));
         Some(TlsChoice {
             trust_store,
             key_store,
@@ -306,7 +307,7 @@ pub struct CalloutOptions {
     /// How often a failed call is repeated. If it may have reached the server, only an idempotent
     /// call is. A policy repeats only a tenth of its calls, and one more each second.
     pub retries: u32,
-    /// How long the answer to a GET is kept.
+    /// How long the response to a GET is kept.
     pub cache_seconds: u64,
     /// Standard headers that are part of the cache's key, such as `Accept`. Credentials and unknown
     /// headers always are.
@@ -345,13 +346,14 @@ impl IngressEnvironment {
         }
         // The log must not show lines of the file, because they may have keys.
         let options = serde_saphyr::options! { with_snippet: false };
-        let read: Self = serde_saphyr::from_str_with_options(text, options)
+        let environment: Self = serde_saphyr::from_str_with_options(text, options)
             .map_err(|error| InvalidEnvironment::Syntax(without_secrets(&error)))?;
-        read.api_products
+        environment
+            .api_products
             .iter()
             .try_for_each(ApiProduct::check)
             .map_err(InvalidEnvironment::Product)?;
-        Ok(read)
+        Ok(environment)
     }
 
     /// The secrets that the file names, each with the place for its text.
@@ -376,7 +378,7 @@ impl IngressEnvironment {
                     .filter_map(|route| route.full_mut()?.jwt.as_mut()?.key_mut()),
             )
             .chain(self.apps.iter_mut().flat_map(DeveloperApp::secrets_mut))
-            .chain(self.api_keys.iter_mut().map(|known| &mut known.key));
+            .chain(self.api_keys.iter_mut().map(|api_key| &mut api_key.key));
         values.filter_map(|value| match value {
             EnvironmentValue::Text(_) => None,
             EnvironmentValue::Named { source, text } => Some((&*source, text)),
@@ -384,37 +386,37 @@ impl IngressEnvironment {
     }
 
     /// The texts of the named secrets that can get into the variables of a flow.
-    pub(crate) fn secrets_of_flows(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn flow_secrets(&self) -> impl Iterator<Item = &str> {
         let values = self
             .key_value_maps
             .values()
             .chain(self.property_sets.values())
             .flat_map(BTreeMap::values);
         let values = values.chain(self.apps.iter().flat_map(DeveloperApp::secrets));
-        // A server may repeat a token in its answer.
+        // A server may repeat a token in its response.
         let values = values.chain(self.tokens.values());
         values
-            .chain(self.api_keys.iter().map(|known| &known.key))
+            .chain(self.api_keys.iter().map(|api_key| &api_key.key))
             .filter_map(EnvironmentValue::secret)
     }
 
-    /// The hooks of the proxies that are deployed in `place`. If the file and the API have one at a
-    /// point, both run.
+    /// The hooks of the proxies that are deployed in `environment`. If the file and the API have
+    /// one at a point, both run.
     pub fn hooks_in<'a>(
         &'a self,
-        place: &'a str,
+        environment: &'a str,
     ) -> impl Iterator<Item = (HookPoint, &'a FlowHook)> {
         let attached = self
             .attached_hooks
             .iter()
-            .filter(move |one| one.environment == place);
-        let of_file = self
+            .filter(move |entry| entry.environment == environment);
+        let from_file = self
             .flow_hooks
             .iter()
-            .filter(move |_| self.name.is_empty() || self.name == place);
-        of_file
+            .filter(move |_| self.name.is_empty() || self.name == environment);
+        from_file
             .map(|(point, hook)| (*point, hook))
-            .chain(attached.map(|one| (one.point, &one.hook)))
+            .chain(attached.map(|entry| (entry.point, &entry.hook)))
     }
 
     pub(crate) fn target_server(&self, name: &str) -> Option<&TargetServer> {
@@ -424,13 +426,13 @@ impl IngressEnvironment {
     }
 
     /// The name of a store, which a bundle may give as `ref://name`.
-    pub fn store_name<'a>(&'a self, given: &'a str) -> &'a str {
-        match given.strip_prefix("ref://") {
+    pub fn store_name<'a>(&'a self, name: &'a str) -> &'a str {
+        match name.strip_prefix("ref://") {
             Some(reference) => self
                 .references
                 .get(reference)
                 .map_or(reference, String::as_str),
-            None => given,
+            None => name,
         }
     }
 }

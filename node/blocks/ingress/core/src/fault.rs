@@ -1,4 +1,4 @@
-//! Faults: what ends a flow, and the answer that the client gets if no fault rule makes another
+//! Faults: what ends a flow, and the response that the client gets if no fault rule makes another
 //! one.
 
 use callboard_policy::path_readings::AmbiguousPath;
@@ -12,16 +12,16 @@ use crate::message::HttpMessage;
 /// Why a flow has stopped. The client gets it as JSON, unless a fault rule makes another answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowFault {
-    /// `errorcode` in the answer, such as `steps.servicecallout.ExecutionFailed`.
+    /// `errorcode` in the response, such as `steps.servicecallout.ExecutionFailed`.
     pub code: String,
-    /// `faultstring` in the answer.
+    /// `faultstring` in the response.
     pub text: String,
     /// The status of that answer.
     pub status: StatusCode,
-    /// `detail.reason` in the answer.
+    /// `detail.reason` in the response.
     pub reason: Option<&'static str>,
-    /// The answer that RaiseFault has made, or that a target has sent. `None`: the usual one.
-    pub answer: Option<Box<HttpMessage>>,
+    /// The response that RaiseFault has made, or that a target has sent. `None`: the usual one.
+    pub response: Option<Box<HttpMessage>>,
     /// Servers may read the request in different ways, or the cache may or may not have an entry.
     /// `continueOnError` does not skip such a fault, because a later check may depend on the step
     /// that has failed.
@@ -63,7 +63,7 @@ impl FlowFault {
             text: text.into(),
             status,
             reason: None,
-            answer: None,
+            response: None,
             is_ambiguous: false,
         }
     }
@@ -77,7 +77,7 @@ impl FlowFault {
     }
 
     /// A fault of a policy of this type.
-    pub(crate) fn of_step(kind: &str, code: &str, text: impl Into<String>) -> Self {
+    pub(crate) fn for_step(kind: &str, code: &str, text: impl Into<String>) -> Self {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             format!("steps.{kind}.{code}"),
@@ -99,19 +99,19 @@ impl FlowFault {
     }
 
     /// The node lacks memory or threads at the moment: 503 with `Retry-After`.
-    pub fn overloaded(why: &str) -> Self {
+    pub fn overloaded(text: &str) -> Self {
         let fault = Self::unavailable(
             "ServiceUnavailable",
             StatusCode::SERVICE_UNAVAILABLE,
-            why,
+            text,
             None,
         );
-        let mut answer = fault.message();
-        answer
+        let mut response = fault.message();
+        response
             .headers
             .insert(RETRY_AFTER, HeaderValue::from_static("1"));
         Self {
-            answer: Some(Box::new(answer)),
+            response: Some(Box::new(response)),
             ..fault
         }
     }
@@ -130,25 +130,25 @@ impl FlowFault {
         self.code.rsplit('.').next().unwrap_or(&self.code)
     }
 
-    /// The answer to the client.
+    /// The response to the client.
     pub fn message(&self) -> HttpMessage {
-        match &self.answer {
-            Some(answer) => (**answer).clone(),
-            None => self.usual_message(),
+        match &self.response {
+            Some(response) => (**response).clone(),
+            None => self.default_message(),
         }
     }
 
-    /// The same fault for a client that knows nothing of bundles. An answer that it already has
+    /// The same fault for a client that knows nothing of bundles. A response that it already has
     /// stays.
     #[must_use]
-    pub fn in_plain_words(self) -> Self {
-        if self.answer.is_some() {
+    pub fn with_plain_response(self) -> Self {
+        if self.response.is_some() {
             return self;
         }
-        let mut answer = HttpMessage::response(self.status);
+        let mut response = HttpMessage::response(self.status);
         let text = match self.status {
             StatusCode::UNAUTHORIZED if self.code.starts_with("steps.jwt.") => {
-                answer
+                response
                     .headers
                     .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
                 if self.name() == "TokenExpired" {
@@ -161,17 +161,17 @@ impl FlowFault {
             StatusCode::TOO_MANY_REQUESTS => "The rate limit is reached",
             _ => self.text.as_str(),
         };
-        answer.set_content(plain_error(self.status, text));
-        answer
+        response.set_content(plain_error(self.status, text));
+        response
             .headers
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         Self {
-            answer: Some(Box::new(answer)),
+            response: Some(Box::new(response)),
             ..self
         }
     }
 
-    fn usual_message(&self) -> HttpMessage {
+    fn default_message(&self) -> HttpMessage {
         let mut message = HttpMessage::response(self.status);
         let mut detail = json!({ "errorcode": self.code });
         if let Some(reason) = self.reason {

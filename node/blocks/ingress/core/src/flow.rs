@@ -1,4 +1,4 @@
-//! Flows: the steps of a proxy, from the client's request to the answer.
+//! Flows: the steps of a proxy, from the client's request to the response.
 //!
 //! ```text
 //!   steps      a step and its condition; shared flows that a step calls

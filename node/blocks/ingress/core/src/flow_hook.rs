@@ -15,7 +15,7 @@ pub enum HookPoint {
     /// After the response flows of the target.
     #[serde(rename = "PostTargetFlowHook")]
     PostTarget,
-    /// Just before the client gets its answer, also after a fault.
+    /// Just before the client gets its response, also after a fault.
     #[serde(rename = "PostProxyFlowHook")]
     PostProxy,
 }

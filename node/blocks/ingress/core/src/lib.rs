@@ -3,7 +3,7 @@
 //! Teams describe API proxies in the Apigee format: bundles of XML files with flows, policies and
 //! targets. A bundle is compiled once, when it is deployed. Then [`flow::run`] takes each request
 //! through the steps of its proxy. It asks an [`outside::Outside`] to send calls, and goes on with
-//! the answers.
+//! the responses.
 //!
 //! | module | what |
 //! |---|---|

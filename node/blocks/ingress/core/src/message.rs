@@ -174,12 +174,12 @@ impl HttpMessage {
         content_type(&self.headers)
     }
 
-    /// Whether the content type is not `wanted`, or the message has neither a type nor a body. Then
-    /// the body need not have this format.
-    pub(crate) fn has_other_type(&self, wanted: &str) -> bool {
+    /// Whether the content type is not `expected`, or the message has neither a type nor a body.
+    /// Then the body need not have this format.
+    pub(crate) fn has_other_type(&self, expected: &str) -> bool {
         match self.content_type() {
             "" => self.bytes().is_none_or(|body| body.is_empty()),
-            kind => !kind.to_ascii_lowercase().contains(wanted),
+            kind => !kind.to_ascii_lowercase().contains(expected),
         }
     }
 
@@ -275,8 +275,8 @@ pub fn normalized_path(path: &str) -> Cow<'_, str> {
             part => parts.push(part),
         }
     }
-    let ends_open = ["/", "/.", "/.."].iter().any(|end| decoded.ends_with(end));
-    let end = if ends_open && !parts.is_empty() {
+    let has_trailing_slash = ["/", "/.", "/.."].iter().any(|end| decoded.ends_with(end));
+    let end = if has_trailing_slash && !parts.is_empty() {
         "/"
     } else {
         ""
@@ -304,22 +304,22 @@ pub(crate) fn id_and_method(path: &str) -> Option<(String, String)> {
 
 /// Removes `Connection` and the headers that it names. `Upgrade` stays, because flows recognise
 /// websockets by it.
-pub fn strip_named(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = headers
+pub fn strip_connection_options(headers: &mut HeaderMap) {
+    let options: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
         .filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
         .filter(|name| *name != UPGRADE)
         .collect();
-    for name in named.iter().chain(&[CONNECTION]) {
+    for name in options.iter().chain(&[CONNECTION]) {
         headers.remove(name);
     }
 }
 
 /// Removes the headers that belong to one connection, also those that `Connection` names.
 pub fn strip_connection(headers: &mut HeaderMap) {
-    strip_named(headers);
+    strip_connection_options(headers);
     for name in [CONTENT_LENGTH, TE, TRAILER, TRANSFER_ENCODING, UPGRADE] {
         headers.remove(name);
     }

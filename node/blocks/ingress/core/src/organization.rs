@@ -18,7 +18,7 @@ mod servers;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::call::{OrganizationAnswer, OrganizationCall, OrganizationError, WrittenEntries};
+pub use self::call::{OrganizationCall, OrganizationError, OrganizationResponse, WrittenEntries};
 use crate::directory::ClientDirectory;
 use crate::entity::{ApiProduct, AppDeveloper, DeveloperApp};
 use crate::environment::IngressEnvironment;
@@ -59,7 +59,7 @@ enum OrganizationPart<'a> {
     },
 }
 
-fn part_of<'a>(path: &'a [&'a str]) -> Option<OrganizationPart<'a>> {
+fn parse_path<'a>(path: &'a [&'a str]) -> Option<OrganizationPart<'a>> {
     Some(match path {
         ["apiproducts", rest @ ..] => OrganizationPart::Products(rest),
         ["developers", rest @ ..] => OrganizationPart::Developers(rest),
@@ -92,9 +92,9 @@ fn part_of<'a>(path: &'a [&'a str]) -> Option<OrganizationPart<'a>> {
     })
 }
 
-/// Whether [`Organization::answer`] is responsible for this [`OrganizationCall::path`].
-pub fn is_of_organization(path: &[&str]) -> bool {
-    part_of(path).is_some()
+/// Whether [`Organization::handle`] is responsible for this [`OrganizationCall::path`].
+pub fn is_organization_path(path: &[&str]) -> bool {
+    parse_path(path).is_some()
 }
 
 impl Organization {
@@ -104,32 +104,35 @@ impl Organization {
     ///
     /// 400 for a wrong body, 404 for an unknown name or path, 409 for a name that is taken. The
     /// organization may then have a part of the change, and must not be stored.
-    pub fn answer(
+    pub fn handle(
         &mut self,
         call: &OrganizationCall<'_>,
-    ) -> Result<OrganizationAnswer, OrganizationError> {
+    ) -> Result<OrganizationResponse, OrganizationError> {
         self.revision += u64::from(call.verb != "GET");
-        match part_of(call.path).ok_or_else(|| call.unknown())? {
-            OrganizationPart::Products(rest) => products::answer(self, call, rest),
-            OrganizationPart::Developers(rest) => apps::of_developers(self, call, rest),
-            OrganizationPart::Apps(rest) => apps::of_all(self, call, rest),
-            OrganizationPart::Servers { environment, rest } => servers::answer(
+        match parse_path(call.path).ok_or_else(|| call.unknown_route())? {
+            OrganizationPart::Products(rest) => products::handle(self, call, rest),
+            OrganizationPart::Developers(rest) => apps::handle_developers(self, call, rest),
+            OrganizationPart::Apps(rest) => apps::handle_all_apps(self, call, rest),
+            OrganizationPart::Servers { environment, rest } => servers::handle(
                 &mut self.target_servers,
                 call,
-                call.place(environment),
+                call.storage_environment(environment),
                 rest,
             ),
             OrganizationPart::Hooks { environment, rest } => {
-                hooks::answer(&mut self.flow_hooks, call, environment, rest)
+                hooks::handle(&mut self.flow_hooks, call, environment, rest)
             }
             OrganizationPart::Maps {
                 environment,
                 proxy,
                 rest,
-            } => maps::answer(
+            } => maps::handle(
                 &mut self.maps,
                 call,
-                (call.place(environment), &maps::scope_of(proxy)),
+                (
+                    call.storage_environment(environment),
+                    &maps::scope_for(proxy),
+                ),
                 rest,
             ),
         }

@@ -46,7 +46,7 @@ pub enum CallDestination {
 
 impl CallDestination {
     /// Whether both are the same, whatever their TLS settings are.
-    pub(crate) fn is_same_place(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_address(&self, other: &Self) -> bool {
         match (self, other) {
             (
                 Self::Http { host, port, .. },
@@ -102,32 +102,36 @@ pub struct TlsChoice {
 impl TlsChoice {
     /// The settings of a bundle, completed by those of its server. A key's store and alias belong
     /// together.
-    pub(crate) fn merged(of_bundle: Option<&Self>, of_server: Option<Self>) -> Option<Self> {
-        let (Some(own), Some(other)) = (of_bundle, &of_server) else {
-            return of_bundle.cloned().or(of_server);
+    pub(crate) fn merged(from_bundle: Option<&Self>, from_server: Option<Self>) -> Option<Self> {
+        let (Some(bundle), Some(server)) = (from_bundle, &from_server) else {
+            return from_bundle.cloned().or(from_server);
         };
-        let key = if own.key_store.is_some() { own } else { other };
+        let key = if bundle.key_store.is_some() {
+            bundle
+        } else {
+            server
+        };
         Some(Self {
             key_store: key.key_store.clone(),
             key_alias: key.key_alias.clone(),
-            trust_store: own
+            trust_store: bundle
                 .trust_store
                 .clone()
-                .or_else(|| other.trust_store.clone()),
-            excluded: own.excluded.union(other.excluded),
-            ..own.clone()
+                .or_else(|| server.trust_store.clone()),
+            excluded: bundle.excluded.union(server.excluded),
+            ..bundle.clone()
         })
     }
 }
 
-/// What happens with the answer.
+/// What happens with the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AnswerUse {
+pub enum ResponseUse {
     /// The flow reads the body. The number is its limit in bytes.
     Whole(u64),
     /// The body goes to the client as it arrives.
     Streamed,
-    /// The flow does not use the answer. It waits only until the server is reached.
+    /// The flow does not use the response. It waits only until the server is reached.
     Detached,
 }
 
@@ -146,16 +150,16 @@ pub struct OutboundCall {
     pub message: HttpMessage,
     /// The longest wait for a new connection.
     pub connect_timeout: Duration,
-    /// The time limit of the call: until the last byte if the flow reads the answer, or until the
-    /// head if the answer goes to the client.
+    /// The time limit of the call: until the last byte if the flow reads the response, or until the
+    /// head if the response goes to the client.
     pub timeout: Duration,
-    /// The longest wait for the head of the answer, and between two parts of its body.
+    /// The longest wait for the head of the response, and between two parts of its body.
     pub idle_timeout: Duration,
-    /// Whether the node reads the body of the answer, streams it, or drops it.
-    pub answer: AnswerUse,
+    /// Whether the node reads the body of the response, streams it, or drops it.
+    pub response: ResponseUse,
 }
 
-/// Why a call has no answer. Clients may see the text of an error.
+/// Why a call has no response. Clients may see the text of an error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// Nothing was sent, so any request can be repeated. Only traces show the reason.
@@ -172,7 +176,7 @@ pub enum CallError {
     /// A time limit has ended the call. The server may have received it.
     #[error("timeout")]
     Timeout,
-    /// The body exceeds the limit of [`AnswerUse::Whole`].
+    /// The body exceeds the limit of [`ResponseUse::Whole`].
     #[error("the answer is too large")]
     TooLarge,
     /// The call failed after the server had received at least a part of the request.
@@ -197,7 +201,7 @@ pub enum CallError {
 impl CallError {
     /// Whether the server has failed. `None`: unknown, because the server may not have received the
     /// call.
-    pub fn is_of_server(&self) -> Option<bool> {
+    pub fn is_server_failure(&self) -> Option<bool> {
         match self {
             Self::Unreachable(_) | Self::Handshake { .. } | Self::Timeout | Self::Broken(_) => {
                 Some(true)
@@ -268,7 +272,7 @@ pub enum QuotaKind {
 
 /// The state of a quota after a [`QuotaRequest`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct QuotaAnswer {
+pub struct QuotaResponse {
     /// The request fits into the quota, and is counted.
     pub is_allowed: bool,
     /// The count, including this request if it is allowed.
@@ -281,16 +285,16 @@ pub struct QuotaAnswer {
 pub trait Outside:
     CacheStore + message_log::MessageLog + scripts::ScriptOutside + tokens::TokenStore + Send + Sync
 {
-    /// Sends the call once. An answer with any status is `Ok`.
+    /// Sends the call once. A response with any status is `Ok`.
     fn send(
         &self,
         call: OutboundCall,
     ) -> impl Future<Output = Result<HttpMessage, CallError>> + Send;
 
-    /// Reads the body of an answer that was to be streamed, within this time. `limit`: in bytes.
-    fn read_answer(
+    /// Reads the body of a response that was to be streamed, within this time. `limit`: in bytes.
+    fn read_response(
         &self,
-        answer: HttpMessage,
+        response: HttpMessage,
         limit: u64,
         timeout: Duration,
     ) -> impl Future<Output = Result<HttpMessage, CallError>> + Send;
@@ -299,11 +303,11 @@ pub trait Outside:
     fn directory(&self) -> &ClientDirectory;
 
     /// Waits before a call is repeated.
-    fn pause(&self, time: Duration) -> impl Future<Output = ()> + Send;
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send;
 
     /// Counts a request against a quota. It does not fail: without the cluster, this node counts
     /// alone.
-    fn count(&self, request: QuotaRequest) -> impl Future<Output = QuotaAnswer> + Send;
+    fn count(&self, request: QuotaRequest) -> impl Future<Output = QuotaResponse> + Send;
 
     /// A value from this node's cache. `None`: there is none, or it has expired.
     fn cached(&self, key: &ScopedKey) -> Option<FlowValue>;

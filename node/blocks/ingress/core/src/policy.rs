@@ -26,7 +26,7 @@ mod xsl;
 use access_entity::AccessEntity;
 use assign_message::AssignMessage;
 use caches::CachePolicy;
-pub use caches::GivenText;
+pub use caches::TextOrRef;
 use checks::CheckPolicy;
 use convert::ConvertPolicy;
 use cors::CorsStep;
@@ -92,7 +92,7 @@ pub const POLICY_TYPES: [&str; 36] = [
     "XSL",
 ];
 /// Policies that only report. Callboard has its own metrics and logs, so they do nothing.
-const REPORTS: [&str; 3] = ["DataCapture", "StatisticsCollector", "TraceCapture"];
+const REPORTING_POLICIES: [&str; 3] = ["DataCapture", "StatisticsCollector", "TraceCapture"];
 
 #[derive(Debug, Clone)]
 pub enum PolicyAction {
@@ -149,12 +149,12 @@ fn use_of_variables(policy: &XmlElement) -> VariableUse {
 impl CompiledPolicy {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let is_enabled = element.flag("enabled", true);
+        let is_enabled = element.attribute_flag("enabled", true);
         warn_of_unknown(element, compiler);
         let action = if is_enabled {
             let outer =
                 std::mem::replace(&mut compiler.names.current_use, use_of_variables(element));
-            let parsed = action(element, compiler);
+            let parsed = parse_action(element, compiler);
             compiler.names.current_use = outer;
             parsed?
         } else {
@@ -170,9 +170,9 @@ impl CompiledPolicy {
         Some(Self {
             name: compiler.step.clone(),
             is_enabled,
-            continues_on_error: fails_open || element.flag("continueOnError", false),
+            continues_on_error: fails_open || element.attribute_flag("continueOnError", false),
             owner: compiler.owner.clone(),
-            failure: FailureVariables::of(element, compiler),
+            failure: FailureVariables::for_policy(element, compiler),
             action,
         })
     }
@@ -181,7 +181,7 @@ impl CompiledPolicy {
     /// without it.
     pub fn check(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
         let mut problems = ProblemList::default();
-        let mut apart = BundleCompiler {
+        let mut scratch = BundleCompiler {
             names: VariableNames::default(),
             problems: &mut problems,
             environment: compiler.environment,
@@ -189,7 +189,7 @@ impl CompiledPolicy {
             step: element.attribute("name").unwrap_or_default().to_owned(),
             owner: compiler.owner.clone(),
         };
-        action(element, &mut apart);
+        parse_action(element, &mut scratch);
         for error in problems.errors {
             compiler
                 .problems
@@ -203,29 +203,33 @@ impl CompiledPolicy {
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        let ended = self.act(state, outside).await;
-        self.end(ended, state)
+        let result = self.run_action(state, outside).await;
+        self.end(result, state)
     }
 
     /// Sets the variables of a failure. The fault ends the flow, unless `continueOnError` is set.
     pub fn end(
         &self,
-        ended: Result<(), FlowFault>,
+        result: Result<(), FlowFault>,
         state: &mut FlowState,
     ) -> Result<(), FlowFault> {
-        self.failure.set(ended.as_ref().err(), state);
+        self.failure.set(result.as_ref().err(), state);
         let continues =
             self.continues_on_error && !matches!(self.action, PolicyAction::RaiseFault(_));
-        match ended {
+        match result {
             Err(fault) if continues && !fault.is_ambiguous => {
                 state.set_named("fault.name", fault.name());
                 Ok(())
             }
-            ended => ended,
+            result => result,
         }
     }
 
-    async fn act(&self, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    async fn run_action(
+        &self,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         let step = &*self.name;
         match &self.action {
             PolicyAction::AssignMessage(assign) => assign.run(step, state),
@@ -311,13 +315,13 @@ fn warn_of_unknown(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     if element.name != "Javascript" && POLICY_TYPES.contains(&&*element.name) {
         warn_of_properties(element, compiler.problems);
     }
-    let Some((_, known)) = ELEMENTS.iter().find(|(kind, _)| *kind == element.name) else {
+    let Some((_, valid_names)) = ELEMENTS.iter().find(|(kind, _)| *kind == element.name) else {
         return;
     };
     for child in element
         .children
         .iter()
-        .filter(|child| !known.contains(&&*child.name))
+        .filter(|child| !valid_names.contains(&&*child.name))
     {
         compiler.problems.warn(format!(
             "line {}: {} has no element <{}>",
@@ -326,7 +330,7 @@ fn warn_of_unknown(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     }
 }
 
-fn action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<PolicyAction> {
+fn parse_action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<PolicyAction> {
     let name = &*element.name;
     Some(
         match POLICY_TYPES
@@ -376,12 +380,15 @@ fn action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Pol
                 };
                 PolicyAction::Assert {
                     condition,
-                    truth: compiler.own_variable("assertcondition", "truthValue"),
-                    expression: compiler.own_variable("assertcondition", "expression"),
-                    text: element.text_of("Condition").unwrap_or_default().to_owned(),
+                    truth: compiler.policy_variable("assertcondition", "truthValue"),
+                    expression: compiler.policy_variable("assertcondition", "expression"),
+                    text: element
+                        .child_text("Condition")
+                        .unwrap_or_default()
+                        .to_owned(),
                 }
             }
-            _ if REPORTS.contains(&name) => {
+            _ if REPORTING_POLICIES.contains(&name) => {
                 compiler.problems.warn(format!(
                     "line {}: <{name}> records nothing here",
                     element.line

@@ -2,16 +2,16 @@
 
 use std::collections::HashMap;
 
-use crate::outside::{QuotaAnswer, QuotaKind, QuotaRequest, ScopedKey};
+use crate::outside::{QuotaKind, QuotaRequest, QuotaResponse, ScopedKey};
 
 /// How many keys of one policy are counted at a time. Ended windows are dropped first.
 const MAX_KEYS: usize = 100_000;
 /// How often ended windows are looked for, in milliseconds.
-const CLEAN_EVERY: u64 = 1_000;
+const CLEANUP_INTERVAL_MS: u64 = 1_000;
 /// A rolling window moves in this many steps.
-const STEPS: i64 = 20;
+const ROLLING_STEPS: i64 = 20;
 /// If a count is later than now by more than this, in milliseconds, the clock was set back.
-const SET_BACK: i64 = 1_000;
+const CLOCK_ROLLBACK_THRESHOLD_MS: i64 = 1_000;
 
 /// The current windows of all quotas that one node counts.
 #[derive(Debug, Default)]
@@ -29,9 +29,9 @@ struct PolicyWindows {
 
 impl PolicyWindows {
     /// The window of a key. `None`: there are too many keys.
-    fn window(&mut self, key: &str, now: i64) -> Option<&mut QuotaWindow> {
+    fn get_or_create(&mut self, key: &str, now: i64) -> Option<&mut QuotaWindow> {
         if self.windows.len() >= MAX_KEYS && !self.windows.contains_key(key) {
-            if now.abs_diff(self.cleaned_at) >= CLEAN_EVERY {
+            if now.abs_diff(self.cleaned_at) >= CLEANUP_INTERVAL_MS {
                 self.cleaned_at = now;
                 self.windows
                     .retain(|_, window| window.ends_at > now && !window.is_later_than(now));
@@ -62,9 +62,9 @@ impl QuotaWindow {
 
     /// Whether the clock was set back after the last count.
     fn is_later_than(&self, now: i64) -> bool {
-        self.steps
-            .last()
-            .is_some_and(|(begun, _)| *begun > now.saturating_add(SET_BACK))
+        self.steps.last().is_some_and(|(started_at, _)| {
+            *started_at > now.saturating_add(CLOCK_ROLLBACK_THRESHOLD_MS)
+        })
     }
 
     /// Drops the counts that are outside of the window at `now`.
@@ -79,7 +79,7 @@ impl QuotaWindow {
         match request.kind {
             QuotaKind::Rolling => {
                 self.steps
-                    .retain(|(begun, _)| begun.saturating_add(window) > now);
+                    .retain(|(started_at, _)| started_at.saturating_add(window) > now);
                 self.ends_at = now.saturating_add(window);
             }
             QuotaKind::Flexible if now < self.ends_at => {}
@@ -103,12 +103,12 @@ impl QuotaWindow {
     fn add(&mut self, request: &QuotaRequest, now: i64) {
         let step = match request.kind {
             QuotaKind::Rolling => {
-                (i64::try_from(request.window).unwrap_or(i64::MAX) / STEPS).max(1)
+                (i64::try_from(request.window).unwrap_or(i64::MAX) / ROLLING_STEPS).max(1)
             }
             QuotaKind::Calendar { .. } | QuotaKind::Flexible => i64::MAX,
         };
         match self.steps.last_mut() {
-            Some((begun, count)) if now.saturating_sub(*begun) < step => {
+            Some((started_at, count)) if now.saturating_sub(*started_at) < step => {
                 *count = count.saturating_add(request.weight)
             }
             Some(_) | None => self.steps.push((now, request.weight)),
@@ -124,7 +124,7 @@ impl QuotaBook {
     }
 
     /// Whether the book has a window for this key.
-    pub fn knows(&mut self, key: &ScopedKey) -> bool {
+    pub fn contains_key(&mut self, key: &ScopedKey) -> bool {
         self.policy(key).windows.contains_key(&key.key)
     }
 
@@ -140,8 +140,10 @@ impl QuotaBook {
     /// Starts with the count of another node, unless this node already counts the key.
     pub fn take_over(&mut self, request: &QuotaRequest, used: u64, now: i64) {
         if used > 0
-            && !self.knows(&request.key)
-            && let Some(window) = self.policy(&request.key).window(&request.key.key, now)
+            && !self.contains_key(&request.key)
+            && let Some(window) = self
+                .policy(&request.key)
+                .get_or_create(&request.key.key, now)
         {
             window.advance(request, now);
             window.steps.push((now, used));
@@ -149,10 +151,13 @@ impl QuotaBook {
     }
 
     /// Counts a request if it is allowed. `now`: in milliseconds since 1970.
-    pub fn count(&mut self, request: &QuotaRequest, now: i64) -> QuotaAnswer {
-        let Some(window) = self.policy(&request.key).window(&request.key.key, now) else {
+    pub fn count(&mut self, request: &QuotaRequest, now: i64) -> QuotaResponse {
+        let Some(window) = self
+            .policy(&request.key)
+            .get_or_create(&request.key.key, now)
+        else {
             // There are too many keys, so requests of new clients are refused.
-            return QuotaAnswer {
+            return QuotaResponse {
                 is_allowed: false,
                 used: request.allowed,
                 expires_at: now,
@@ -163,7 +168,7 @@ impl QuotaBook {
         if is_allowed && request.weight > 0 {
             window.add(request, now);
         }
-        QuotaAnswer {
+        QuotaResponse {
             is_allowed,
             used: window.used(),
             expires_at: window.ends_at,

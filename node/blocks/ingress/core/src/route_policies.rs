@@ -21,7 +21,7 @@ pub const KEY_PROPERTY: (&str, &str) = ("route", "key");
 /// In `methods`, any other word is a method of an actor.
 pub const VERBS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 /// The default of `jwt.leeway`, in seconds.
-const LEEWAY: u16 = 60;
+const DEFAULT_LEEWAY_SECS: u16 = 60;
 
 /// A bundle while it is written. Each policy has the name of its setting.
 struct RouteBundle<'a> {
@@ -35,7 +35,7 @@ struct RouteBundle<'a> {
 /// # Errors
 ///
 /// A setting is invalid, or has no meaning for this route.
-pub fn bundle_of(base_path: &str, route: &RouteSettings) -> Result<BundleFiles, String> {
+pub fn build_route_bundle(base_path: &str, route: &RouteSettings) -> Result<BundleFiles, String> {
     let mut bundle = RouteBundle {
         route,
         files: BundleFiles::new(BundleKind::Proxy),
@@ -56,26 +56,26 @@ pub fn bundle_of(base_path: &str, route: &RouteSettings) -> Result<BundleFiles, 
     let limit = route
         .rate_limit
         .as_ref()
-        .map(|given| bundle.rate_limit(given))
+        .map(|setting| bundle.rate_limit(setting))
         .transpose()?;
-    bundle.allow_from()?;
-    bundle.cors(&verbs)?;
-    bundle.verbs(&verbs);
+    bundle.add_address_check()?;
+    bundle.add_cors(&verbs)?;
+    bundle.add_http_method_check(&verbs);
     if let Some((RateLimitScope::Client, quota)) = &limit {
         bundle.add("Quota", "rateLimit", quota, "");
     }
-    bundle.api_key()?;
+    bundle.add_api_key_check()?;
     if let Some(jwt) = &route.jwt {
-        bundle.jwt(jwt)?;
+        bundle.add_jwt_check(jwt)?;
     }
-    bundle.actor_methods(&methods)?;
+    bundle.add_actor_method_check(&methods)?;
     if let Some((_, quota)) = limit
         .as_ref()
         .filter(|(scope, _)| *scope != RateLimitScope::Client)
     {
         bundle.add("Quota", "rateLimit", quota, "");
     }
-    bundle.idempotency_key()?;
+    bundle.add_idempotency_key()?;
     let RouteBundle {
         mut files, steps, ..
     } = bundle;
@@ -89,19 +89,19 @@ pub fn bundle_of(base_path: &str, route: &RouteSettings) -> Result<BundleFiles, 
 }
 
 impl RouteBundle<'_> {
-    fn allow_from(&mut self) -> Result<(), String> {
+    fn add_address_check(&mut self) -> Result<(), String> {
         let route = self.route;
         let Some(allowed) = &route.allow_from else {
             return Ok(());
         };
         let mut sources = String::new();
-        for given in allowed {
-            let network = given
+        for entry in allowed {
+            let network = entry
                 .parse::<IpNet>()
                 .ok()
-                .or_else(|| given.parse::<IpAddr>().ok().map(IpNet::from));
+                .or_else(|| entry.parse::<IpAddr>().ok().map(IpNet::from));
             let network = network
-                .ok_or_else(|| format!("allowFrom: {given:?} is no address and no network"))?;
+                .ok_or_else(|| format!("allowFrom: {entry:?} is no address and no network"))?;
             let (address, mask) = (network.addr(), network.prefix_len());
             sources.push_str(&format!(
                 "<SourceAddress mask='{mask}'>{address}</SourceAddress>"
@@ -115,7 +115,7 @@ impl RouteBundle<'_> {
         Ok(())
     }
 
-    fn cors(&mut self, verbs: &[&str]) -> Result<(), String> {
+    fn add_cors(&mut self, verbs: &[&str]) -> Result<(), String> {
         let cors = match &self.route.cors {
             None => return Ok(()),
             Some(ShortOrFull::Short(origins)) => RouteCors {
@@ -127,16 +127,17 @@ impl RouteBundle<'_> {
         let is_origin = |origin: &String| {
             origin == "*" || (origin.contains("://") && !origin.contains(['*', '{']))
         };
-        if let Some(wrong) = cors.origins.iter().find(|origin| !is_origin(origin)) {
+        if let Some(invalid) = cors.origins.iter().find(|origin| !is_origin(origin)) {
             return Err(format!(
-                "cors: {wrong:?} is no origin; write https://HOST, or *"
+                "cors: {invalid:?} is no origin; write https://HOST, or *"
             ));
         }
         if cors.credentials && cors.origins.iter().any(|origin| origin == "*") {
             return Err("cors: with credentials, name each origin".to_owned());
         }
         // A star would not allow `Authorization`.
-        let asked = || "{request.header.access-control-request-headers.values.string}".to_owned();
+        let requested_headers =
+            || "{request.header.access-control-request-headers.values.string}".to_owned();
         let exposed: Vec<&str> = cors
             .expose
             .iter()
@@ -157,7 +158,7 @@ impl RouteBundle<'_> {
                 "AllowHeaders",
                 cors.headers
                     .as_ref()
-                    .map_or_else(asked, |names| names.join(", ")),
+                    .map_or_else(requested_headers, |names| names.join(", ")),
             ),
             ("ExposeHeaders", exposed.join(", ")),
             ("AllowCredentials", cors.credentials.to_string()),
@@ -179,9 +180,9 @@ impl RouteBundle<'_> {
         Ok(())
     }
 
-    fn verbs(&mut self, verbs: &[&str]) {
+    fn add_http_method_check(&mut self, verbs: &[&str]) {
         if !verbs.is_empty() {
-            let others: Vec<String> = verbs
+            let mismatches: Vec<String> = verbs
                 .iter()
                 .map(|verb| format!("request.verb != \"{verb}\""))
                 .collect();
@@ -189,19 +190,24 @@ impl RouteBundle<'_> {
                 "<Headers><Header name='Allow'>{}</Header></Headers>",
                 verbs.join(", ")
             );
-            let answer = refusal(
+            let response = refusal(
                 StatusCode::METHOD_NOT_ALLOWED,
                 "The route does not take this HTTP method",
                 &allow,
             );
-            self.add("RaiseFault", "methods", &answer, &others.join(" and "));
+            self.add(
+                "RaiseFault",
+                "methods",
+                &response,
+                &mismatches.join(" and "),
+            );
         }
     }
 
-    fn actor_methods(&mut self, methods: &[&str]) -> Result<(), String> {
+    fn add_actor_method_check(&mut self, methods: &[&str]) -> Result<(), String> {
         let Some(first) = methods.first() else {
-            if self.needs_actors("methods").is_ok() {
-                let answer = refusal(
+            if self.require_actor_route("methods").is_ok() {
+                let response = refusal(
                     StatusCode::NOT_FOUND,
                     "The path needs the id of an actor and a method",
                     "",
@@ -209,35 +215,40 @@ impl RouteBundle<'_> {
                 self.add(
                     "RaiseFault",
                     "actorMethods",
-                    &answer,
+                    &response,
                     "ingress.actor.method = \"/\"",
                 );
             }
             return Ok(());
         };
-        self.needs_actors(&format!(
+        self.require_actor_route(&format!(
             "methods: {first:?} is no HTTP method in capital letters, so it"
         ))?;
-        if let Some(wrong) = methods
+        if let Some(invalid) = methods
             .iter()
             .find(|name| name.is_empty() || name.contains('"'))
         {
-            return Err(format!("methods: {wrong:?} is no name of a method"));
+            return Err(format!("methods: {invalid:?} is no name of a method"));
         }
-        let others: Vec<String> = methods
+        let mismatches: Vec<String> = methods
             .iter()
             .map(|name| format!("ingress.actor.method != \"/{name}\""))
             .collect();
-        let answer = refusal(
+        let response = refusal(
             StatusCode::NOT_FOUND,
             "The route does not publish this method",
             "",
         );
-        self.add("RaiseFault", "actorMethods", &answer, &others.join(" and "));
+        self.add(
+            "RaiseFault",
+            "actorMethods",
+            &response,
+            &mismatches.join(" and "),
+        );
         Ok(())
     }
 
-    fn api_key(&mut self) -> Result<(), String> {
+    fn add_api_key_check(&mut self) -> Result<(), String> {
         let route = self.route;
         let (variable, kind, name) = match &route.api_key {
             None | Some(ShortOrFull::Short(false)) => return Ok(()),
@@ -272,12 +283,12 @@ impl RouteBundle<'_> {
         Ok(())
     }
 
-    fn jwt(&mut self, jwt: &RouteJwt) -> Result<(), String> {
+    fn add_jwt_check(&mut self, jwt: &RouteJwt) -> Result<(), String> {
         let value = format!(
             "<Value ref='propertyset.{}.{}'/>",
             KEY_PROPERTY.0, KEY_PROPERTY.1
         );
-        let (key, usual) = match (&jwt.jwks, &jwt.public_key, &jwt.secret) {
+        let (key, default_algorithms) = match (&jwt.jwks, &jwt.public_key, &jwt.secret) {
             (Some(url), None, None) if url.contains("://") => (
                 element("PublicKey", &format!("<JWKS uri='{}'/>", escape_xml(url))),
                 "RS256,ES256",
@@ -289,7 +300,7 @@ impl RouteBundle<'_> {
             }
         };
         let algorithms = if jwt.algorithms.is_empty() {
-            usual.to_owned()
+            default_algorithms.to_owned()
         } else {
             jwt.algorithms.join(",")
         };
@@ -303,13 +314,13 @@ impl RouteBundle<'_> {
         }
         settings.push_str(&text_element(
             "TimeAllowance",
-            &format!("{}s", jwt.leeway.unwrap_or(LEEWAY)),
+            &format!("{}s", jwt.leeway.unwrap_or(DEFAULT_LEEWAY_SECS)),
         ));
         self.add("VerifyJWT", "jwt", &settings, "");
         let Some(claim) = &jwt.actor_id else {
             return Ok(());
         };
-        self.needs_actors("jwt.actorId")?;
+        self.require_actor_route("jwt.actorId")?;
         if claim.is_empty() || claim.contains('\'') {
             return Err(format!("jwt.actorId: {claim:?} is no name of a claim"));
         }
@@ -317,14 +328,14 @@ impl RouteBundle<'_> {
         // values for equal.
         let claim = format!("'jwt.jwt.decoded.claim.{claim}'");
         let differs = format!("not (ingress.actor.id =| {claim} and {claim} =| ingress.actor.id)");
-        let answer = refusal(StatusCode::FORBIDDEN, "The token is not for this actor", "");
-        self.add("RaiseFault", "actorId", &answer, &differs);
+        let response = refusal(StatusCode::FORBIDDEN, "The token is not for this actor", "");
+        self.add("RaiseFault", "actorId", &response, &differs);
         Ok(())
     }
 
     /// Passes the client's key on, and says whose it is: each route, API key and user has keys of
     /// its own. The values are digests, because a claim may have any character.
-    fn idempotency_key(&mut self) -> Result<(), String> {
+    fn add_idempotency_key(&mut self) -> Result<(), String> {
         if !self.route.idempotency_key {
             return Ok(());
         }
@@ -361,9 +372,9 @@ impl RouteBundle<'_> {
     /// Who is counted, and the settings of the `Quota`.
     fn rate_limit(
         &self,
-        given: &ShortOrFull<String, RouteRateLimit>,
+        setting: &ShortOrFull<String, RouteRateLimit>,
     ) -> Result<(RateLimitScope, String), String> {
-        let limit = match given {
+        let limit = match setting {
             ShortOrFull::Full(limit) => Some(limit.clone()),
             ShortOrFull::Short(text) => text.split_once('/').and_then(|(requests, per)| {
                 Some(RouteRateLimit {
@@ -384,7 +395,7 @@ impl RouteBundle<'_> {
             (false, Some(_)) => RateLimitScope::User,
             (false, None) => RateLimitScope::Client,
         });
-        let counted = match scope {
+        let identifier = match scope {
             RateLimitScope::Key if !has_key => {
                 return Err("rateLimit by key needs apiKey".to_owned());
             }
@@ -395,19 +406,19 @@ impl RouteBundle<'_> {
             RateLimitScope::Key => "client_id",
             RateLimitScope::User => "jwt.jwt.decoded.claim.sub",
             RateLimitScope::Actor => self
-                .needs_actors("rateLimit by actor")
+                .require_actor_route("rateLimit by actor")
                 .map(|()| "ingress.actor.id")?,
             RateLimitScope::Route => "",
         };
         let quota = format!(
             "<Allow count='{requests}'/><Interval>1</Interval><TimeUnit>{per}</TimeUnit>\
-             <Identifier ref='{counted}'/><Distributed>true</Distributed>"
+             <Identifier ref='{identifier}'/><Distributed>true</Distributed>"
         );
         Ok((scope, quota))
     }
 
     /// Checks that the path of a request is `/ID/METHOD`.
-    fn needs_actors(&self, setting: &str) -> Result<(), String> {
+    fn require_actor_route(&self, setting: &str) -> Result<(), String> {
         let is_type = self
             .route
             .to

@@ -4,7 +4,9 @@
 //! the target's own address, or with none, becomes a path of the route. It gets no host: the client
 //! knows best which one it has called.
 
-use callboard_util::parse::location::{behind, is_absolute_path, on_same_host, path_at};
+use callboard_util::parse::location::{
+    is_absolute_path, on_same_host, strip_origin, strip_segments,
+};
 use http::HeaderMap;
 use http::header::{HeaderValue, LOCATION};
 
@@ -23,7 +25,7 @@ pub struct RouteRedirects {
 
 impl RouteRedirects {
     /// `None`: such a target has no paths of its own.
-    pub fn of(target: &TargetUrl) -> Option<Self> {
+    pub fn for_target(target: &TargetUrl) -> Option<Self> {
         let server = match &target.destination {
             CallDestination::Http { host, port, .. } if host.contains(':') => {
                 Some(format!("[{}]:{port}", host.trim_matches(['[', ']'])))
@@ -38,38 +40,40 @@ impl RouteRedirects {
         })
     }
 
-    /// Changes the `Location` in the answer to `request`, whose path has `suffix` behind the
+    /// Changes the `Location` in the response to `request`, whose path has `suffix` behind the
     /// route's `base_path`.
     pub fn rewrite(
         &self,
-        answer: &mut HeaderMap,
+        response: &mut HeaderMap,
         request: &HttpMessage,
         base_path: &str,
         suffix: &str,
     ) {
-        let Some(location) = answer.get(LOCATION).and_then(text_of) else {
+        let Some(location) = response.get(LOCATION).and_then(header_str) else {
             return;
         };
         let published =
-            self.published(location, &client_prefix(request, base_path, suffix), suffix);
+            self.public_location(location, &client_prefix(request, base_path, suffix), suffix);
         if let Some(location) = published.and_then(|text| HeaderValue::try_from(text).ok()) {
-            answer.insert(LOCATION, location);
+            response.insert(LOCATION, location);
         }
     }
 
     /// `None`: the route does not publish this location.
-    fn published(&self, location: &str, prefix: &str, suffix: &str) -> Option<String> {
+    fn public_location(&self, location: &str, prefix: &str, suffix: &str) -> Option<String> {
         let path = if is_absolute_path(location) {
             location.to_owned()
         } else {
-            path_at(location, self.server.as_ref()?)?
+            strip_origin(location, self.server.as_ref()?)?
         };
         // The target may have added the prefix itself. But its own paths may also begin like the
         // prefix.
-        if self.path.is_empty() && repeats(&path, prefix) > repeats(suffix, prefix) {
+        if self.path.is_empty() && count_leading(&path, prefix) > count_leading(suffix, prefix) {
             return Some(path);
         }
-        Some(on_same_host(&[prefix, behind(&path, &self.path)?].concat()))
+        Some(on_same_host(
+            &[prefix, strip_segments(&path, &self.path)?].concat(),
+        ))
     }
 }
 
@@ -79,7 +83,7 @@ fn client_prefix(request: &HttpMessage, base_path: &str, suffix: &str) -> String
     let forwarded = request
         .headers
         .get("x-forwarded-prefix")
-        .and_then(text_of)
+        .and_then(header_str)
         .unwrap_or_default();
     let outer = forwarded
         .trim_end_matches('/')
@@ -90,11 +94,11 @@ fn client_prefix(request: &HttpMessage, base_path: &str, suffix: &str) -> String
 }
 
 /// How often a location has these segments at its beginning.
-fn repeats(location: &str, segments: &str) -> usize {
-    let first = behind(location, segments).filter(|_| !segments.is_empty());
-    std::iter::successors(first, |rest| behind(rest, segments)).count()
+fn count_leading(location: &str, segments: &str) -> usize {
+    let first = strip_segments(location, segments).filter(|_| !segments.is_empty());
+    std::iter::successors(first, |rest| strip_segments(rest, segments)).count()
 }
 
-fn text_of(value: &HeaderValue) -> Option<&str> {
+fn header_str(value: &HeaderValue) -> Option<&str> {
     std::str::from_utf8(value.as_bytes()).ok()
 }

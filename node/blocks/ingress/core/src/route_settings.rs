@@ -103,12 +103,12 @@ pub struct RouteCors {
     pub origins: Vec<String>,
     /// The headers that they may send. `None`: any.
     pub headers: Option<Vec<String>>,
-    /// The headers of an answer that they may read, besides `Retry-After` and those that browsers
+    /// The headers of a response that they may read, besides `Retry-After` and those that browsers
     /// always show.
     pub expose: Vec<String>,
     /// They may send cookies.
     pub credentials: bool,
-    /// For how many seconds a browser may keep the answer to a preflight request. `None`: 1,800.
+    /// For how many seconds a browser may keep the response to a preflight request. `None`: 1,800.
     pub max_age: Option<u32>,
 }
 

@@ -28,14 +28,14 @@ impl TokenSources {
     /// # Errors
     ///
     /// A name is invalid.
-    pub fn of(route: &RouteSettings) -> Result<Self, String> {
+    pub fn for_route(route: &RouteSettings) -> Result<Self, String> {
         let Some(jwt) = &route.jwt else {
             return Ok(Self::default());
         };
         let mut names = jwt.query.iter().chain(&jwt.cookie);
-        if let Some(wrong) = names.find(|name| HeaderName::from_bytes(name.as_bytes()).is_err()) {
+        if let Some(invalid) = names.find(|name| HeaderName::from_bytes(name.as_bytes()).is_err()) {
             return Err(format!(
-                "jwt: {wrong:?} is no name of a cookie or a parameter"
+                "jwt: {invalid:?} is no name of a cookie or a parameter"
             ));
         }
         let origins = match &route.cors {
@@ -56,7 +56,7 @@ impl TokenSources {
             let token = pairs::values(&request.query, name).next();
             if let Some(token) = token {
                 pairs::remove(&mut request.query, name, None);
-                offer(&mut request.headers, token.as_bytes());
+                set_token_if_absent(&mut request.headers, token.as_bytes());
             }
         }
         if let Some(name) = &self.cookie {
@@ -72,19 +72,24 @@ impl TokenSources {
             .iter()
             .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
             .map(<[u8]>::trim_ascii);
-        let Some(token) = cookies.clone().find_map(|cookie| value_of(cookie, name)) else {
+        let Some(token) = cookies
+            .clone()
+            .find_map(|cookie| cookie_value(cookie, name))
+        else {
             return;
         };
         if self.trusts_page(headers) {
-            offer(headers, token);
+            set_token_if_absent(headers, token);
         }
-        let checked = headers
+        let bearer_token = headers
             .get(AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        let kept: Vec<&[u8]> = cookies
-            .filter(|cookie| value_of(cookie, name).is_none_or(|token| Some(token) == checked))
+        let retained: Vec<&[u8]> = cookies
+            .filter(|cookie| {
+                cookie_value(cookie, name).is_none_or(|token| Some(token) == bearer_token)
+            })
             .collect();
-        match HeaderValue::from_bytes(&kept.join(&b"; "[..])) {
+        match HeaderValue::from_bytes(&retained.join(&b"; "[..])) {
             Ok(line) if !line.is_empty() => headers.insert(COOKIE, line),
             Ok(_) | Err(_) => headers.remove(COOKIE),
         };
@@ -98,7 +103,7 @@ impl TokenSources {
                 .get(name)
                 .map(|value| value.to_str().unwrap_or_default())
         };
-        let page = text("origin").or_else(|| text("referer")).map(origin_of);
+        let page = text("origin").or_else(|| text("referer")).map(url_origin);
         if page.is_some_and(|page| {
             self.origins
                 .iter()
@@ -117,19 +122,19 @@ impl TokenSources {
             .strip_prefix("https://")
             .or_else(|| page.strip_prefix("http://").filter(|_| is_plain));
         host.zip(text("x-forwarded-host"))
-            .is_some_and(|(host, own)| host.eq_ignore_ascii_case(own))
+            .is_some_and(|(host, request_host)| host.eq_ignore_ascii_case(request_host))
     }
 }
 
 /// Makes this the token of the request, unless it has one.
-fn offer(headers: &mut HeaderMap, token: &[u8]) {
+fn set_token_if_absent(headers: &mut HeaderMap, token: &[u8]) {
     if let Ok(bearer) = HeaderValue::from_bytes(&[&b"Bearer "[..], token].concat()) {
         headers.entry(AUTHORIZATION).or_insert(bearer);
     }
 }
 
 /// The value of a cookie with this name, without its quotes.
-fn value_of<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
+fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let value = cookie
         .strip_prefix(name.as_bytes())?
         .trim_ascii_start()
@@ -143,7 +148,7 @@ fn value_of<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
 }
 
 /// A URL without its path.
-fn origin_of(url: &str) -> &str {
+fn url_origin(url: &str) -> &str {
     url.match_indices('/')
         .nth(2)
         .map_or(url, |(path, _)| &url[..path])

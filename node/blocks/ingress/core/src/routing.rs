@@ -15,7 +15,7 @@ use crate::flow::endpoint::{
 };
 use crate::flow::{CompiledProxy, ProxySource, compile};
 use crate::message::host::{host_name, normalized_host};
-use crate::route_policies::{KEY_PROPERTY, VERBS, bundle_of};
+use crate::route_policies::{KEY_PROPERTY, VERBS, build_route_bundle};
 use crate::route_redirects::RouteRedirects;
 use crate::route_settings::{RouteSettings, ShortOrFull};
 use crate::route_tokens::TokenSources;
@@ -38,9 +38,9 @@ pub struct RoutedEndpoint {
 pub struct ProxyTable {
     proxies: HashMap<String, Arc<CompiledProxy>>,
     /// The most exact base paths first.
-    by_part: HashMap<String, Vec<RoutedEndpoint>>,
+    by_first_segment: HashMap<String, Vec<RoutedEndpoint>>,
     /// The base paths of proxies that cannot be served.
-    closed: Vec<BasePath>,
+    closed_paths: Vec<BasePath>,
 }
 
 /// Two endpoints have the same base path.
@@ -63,21 +63,21 @@ impl RoutedEndpoint {
 
     /// The path without the base path of this endpoint, if it begins with that.
     pub fn suffix_in<'a>(&self, path: &'a str) -> &'a str {
-        self.entry().base_path.suffix_of(path).unwrap_or(path)
+        self.entry().base_path.path_suffix(path).unwrap_or(path)
     }
 
     /// Of the endpoints that match a request, the one with the highest rank gets it.
     fn rank(&self) -> ((usize, usize), bool) {
         (
-            self.entry().base_path.exactness(),
+            self.entry().base_path.specificity(),
             self.entry().host.is_some(),
         )
     }
 }
 
-/// The first segment of the path, in small letters: the key of `by_part`.
-fn first_part(path: &str) -> Cow<'_, str> {
-    path_readings::folded(
+/// The first segment of the path, in small letters: the key of `by_first_segment`.
+fn first_segment(path: &str) -> Cow<'_, str> {
+    path_readings::fold_case(
         path.trim_start_matches('/')
             .split('/')
             .next()
@@ -102,22 +102,27 @@ impl ProxyTable {
             }
             table.proxies.insert(proxy.name.clone(), proxy);
         }
-        for endpoints in table.by_part.values_mut() {
-            endpoints.sort_by_key(|one| std::cmp::Reverse(one.rank()));
+        for endpoints in table.by_first_segment.values_mut() {
+            endpoints.sort_by_key(|candidate| std::cmp::Reverse(candidate.rank()));
         }
         Ok(table)
     }
 
-    /// Keeps requests for a proxy with mistakes away from endpoints with shorter base paths. The
+    /// Keeps requests for a proxy with errors away from endpoints with shorter base paths. The
     /// proxy may have guarded a part of what those publish.
-    pub fn close_paths_of(&mut self, files: &BundleFiles) {
-        let endpoints = files
-            .documents("proxies")
-            .filter_map(|(_, text)| XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok());
+    pub fn close_base_paths(&mut self, files: &BundleFiles) {
+        let endpoints = files.documents("proxies").filter_map(|(_, text)| {
+            XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok()
+        });
         let base_path = |endpoint: XmlElement| {
-            BasePath::parse(endpoint.child("HTTPProxyConnection")?.text_of("BasePath")?).ok()
+            BasePath::parse(
+                endpoint
+                    .child("HTTPProxyConnection")?
+                    .child_text("BasePath")?,
+            )
+            .ok()
         };
-        self.closed.extend(endpoints.filter_map(base_path));
+        self.closed_paths.extend(endpoints.filter_map(base_path));
     }
 
     fn add(&mut self, added: RoutedEndpoint) -> Result<(), PathConflict> {
@@ -127,19 +132,19 @@ impl ProxyTable {
             base_path,
             ..
         } = added.entry();
-        let part = first_part(&identity.base_path).into_owned();
-        let known = self.by_part.entry(part).or_default();
-        let same = known
-            .iter()
-            .find(|one| one.entry().base_path == *base_path && one.entry().host == *host);
-        if let Some(same) = same {
+        let segment = first_segment(&identity.base_path).into_owned();
+        let endpoints = self.by_first_segment.entry(segment).or_default();
+        let conflict = endpoints.iter().find(|candidate| {
+            candidate.entry().base_path == *base_path && candidate.entry().host == *host
+        });
+        if let Some(conflict) = conflict {
             return Err(PathConflict {
                 path: identity.base_path.clone(),
-                first: same.proxy.name.clone(),
+                first: conflict.proxy.name.clone(),
                 second: added.proxy.name.clone(),
             });
         }
-        known.push(added);
+        endpoints.push(added);
         Ok(())
     }
 
@@ -154,23 +159,25 @@ impl ProxyTable {
         host: &str,
         path: &'a str,
     ) -> Result<Option<(&RoutedEndpoint, &'a str)>, AmbiguousPath> {
-        if path_readings::climbs(path) {
+        if path_readings::has_traversal(path) {
             return Err(AmbiguousPath);
         }
-        let Some((chosen, suffix)) = self.most_exact(host, path) else {
+        let Some((chosen, suffix)) = self.most_specific_match(host, path) else {
             return Ok(None);
         };
         let closed = self
-            .closed
+            .closed_paths
             .iter()
-            .filter(|closed| closed.exactness() > chosen.entry().base_path.exactness());
+            .filter(|closed| closed.specificity() > chosen.entry().base_path.specificity());
         for closed in closed.clone() {
-            if path_readings::agreed(path, |reading| closed.suffix_of(reading).is_some())? {
+            if path_readings::evaluate_unambiguous(path, |reading| {
+                closed.path_suffix(reading).is_some()
+            })? {
                 return Ok(None);
             }
         }
-        path_readings::agreed(path, |reading| {
-            chosen.entry().base_path.suffix_of(reading).is_some()
+        path_readings::evaluate_unambiguous(path, |reading| {
+            chosen.entry().base_path.path_suffix(reading).is_some()
         })?;
         let has_better = |reading: &str| {
             let better = self
@@ -181,31 +188,39 @@ impl ProxyTable {
                 .chain(closed.clone());
             base_paths.any(|base_path| base_path.covers_in_any_case(reading))
         };
-        if path_readings::agreed(path, has_better)? {
+        if path_readings::evaluate_unambiguous(path, has_better)? {
             Err(AmbiguousPath)
         } else {
             Ok(Some((chosen, suffix)))
         }
     }
 
-    fn most_exact<'a>(&self, host: &str, path: &'a str) -> Option<(&RoutedEndpoint, &'a str)> {
+    fn most_specific_match<'a>(
+        &self,
+        host: &str,
+        path: &'a str,
+    ) -> Option<(&RoutedEndpoint, &'a str)> {
         self.candidates(host, path)
-            .find_map(|one| Some((one, one.entry().base_path.suffix_of(path)?)))
+            .find_map(|candidate| Some((candidate, candidate.entry().base_path.path_suffix(path)?)))
     }
 
     /// The endpoints of the host that may have the path, the most exact ones first.
     fn candidates(&self, host: &str, path: &str) -> impl Iterator<Item = &RoutedEndpoint> {
         let name = host_name(host);
         // An endpoint at `/` gets the requests that match no other one.
-        let endpoints = [self.by_part.get(&*first_part(path)), self.by_part.get("")]
-            .into_iter()
-            .flatten()
-            .flatten();
-        endpoints.filter(move |one| {
-            one.entry()
+        let endpoints = [
+            self.by_first_segment.get(&*first_segment(path)),
+            self.by_first_segment.get(""),
+        ]
+        .into_iter()
+        .flatten()
+        .flatten();
+        endpoints.filter(move |candidate| {
+            candidate
+                .entry()
                 .host
                 .as_ref()
-                .is_none_or(|wanted| wanted == name)
+                .is_none_or(|required_host| required_host == name)
         })
     }
 
@@ -217,11 +232,11 @@ impl ProxyTable {
     /// The endpoint of a proxy. Without a name it is `default`, or the only one.
     pub fn endpoint(&self, proxy: &str, name: &str) -> Option<RoutedEndpoint> {
         let proxy = self.proxy(proxy)?;
-        let wanted = if name.is_empty() { "default" } else { name };
+        let endpoint_name = if name.is_empty() { "default" } else { name };
         let found = proxy
             .endpoints
             .iter()
-            .position(|one| one.identity.endpoint == wanted);
+            .position(|candidate| candidate.identity.endpoint == endpoint_name);
         let only = (name.is_empty() && proxy.endpoints.len() == 1).then_some(0);
         Some(RoutedEndpoint {
             proxy: proxy.clone(),
@@ -256,10 +271,10 @@ pub fn plain_route(path: &str, target: &str) -> Result<CompiledProxy, String> {
 /// The path, the target or a setting is invalid.
 pub fn compile_route(
     path: &str,
-    given: &ShortOrFull<String, RouteSettings>,
+    settings: &ShortOrFull<String, RouteSettings>,
     environment: &IngressEnvironment,
 ) -> Result<CompiledProxy, String> {
-    let route = match given {
+    let route = match settings {
         ShortOrFull::Short(target) => RouteSettings {
             to: target.clone(),
             ..RouteSettings::default()
@@ -273,11 +288,14 @@ pub fn compile_route(
     let host = host.ok_or_else(|| {
         format!("{path}: it must begin with a slash, or with a host name without a port")
     })?;
-    BasePath::parse(base).map_err(|why| format!("{path}: {why}"))?;
-    let token_sources = TokenSources::of(&route).map_err(|why| format!("{path}: {why}"))?;
-    let url = target_url(&route).map_err(|why| format!("{path}: {why}"))?;
-    let target = route_target(&route, &url, environment).map_err(|why| format!("{path}: {why}"))?;
-    let files = Arc::new(bundle_of(base, &route).map_err(|why| format!("{path}: {why}"))?);
+    BasePath::parse(base).map_err(|reason| format!("{path}: {reason}"))?;
+    let token_sources =
+        TokenSources::for_route(&route).map_err(|reason| format!("{path}: {reason}"))?;
+    let url = target_url(&route).map_err(|reason| format!("{path}: {reason}"))?;
+    let target =
+        route_target(&route, &url, environment).map_err(|reason| format!("{path}: {reason}"))?;
+    let files =
+        Arc::new(build_route_bundle(base, &route).map_err(|reason| format!("{path}: {reason}"))?);
     let mut environment = Cow::Borrowed(environment);
     // Hooks are for bundles. A route has all its checks in its settings.
     if !environment.flow_hooks.is_empty() || !environment.attached_hooks.is_empty() {
@@ -298,7 +316,7 @@ pub fn compile_route(
         files: &files,
         shared_flows: &shared_flows,
         environment: &environment,
-        place: if environment.name.is_empty() {
+        environment_name: if environment.name.is_empty() {
             "default"
         } else {
             environment.name.as_str()
@@ -323,7 +341,7 @@ pub fn compile_route(
         }];
         endpoint.flows.faults.is_plain = true;
         endpoint.token_sources = token_sources.clone();
-        endpoint.redirects = RouteRedirects::of(&url).filter(|_| !route.keep_redirects);
+        endpoint.redirects = RouteRedirects::for_target(&url).filter(|_| !route.keep_redirects);
         (endpoint.needs_tls, endpoint.compresses) = (route.https_only, route.compress);
     }
     Ok(proxy)
@@ -349,7 +367,7 @@ fn route_target(
     url: &TargetUrl,
     environment: &IngressEnvironment,
 ) -> Result<TargetEndpoint, String> {
-    let mut connection = HttpConnection::to(&url.text);
+    let mut connection = HttpConnection::for_url(&url.text);
     if let Some(store) = &route.trust_store {
         if !url.text.starts_with("https:")
             || !environment
@@ -361,7 +379,7 @@ fn route_target(
                     .to_owned(),
             );
         }
-        connection.tls = Some(TlsSettings::trusting(store));
+        connection.tls = Some(TlsSettings::with_trust_store(store));
     }
     if !route.open_callbacks.is_empty()
         && !matches!(route.to.split_once(':'), Some(("app" | "service", _)))
@@ -510,9 +528,9 @@ mod tests {
                 .map(|path| ingress.get(&proxy, path, &[]).status.as_u16()),
             [404; 2]
         );
-        assert_eq!(ingress.lines(), ["GET /add?n=1"]);
+        assert_eq!(ingress.request_lines(), ["GET /add?n=1"]);
         assert_eq!(
-            ingress.last().destination,
+            ingress.last_call().destination,
             CallDestination::Actor {
                 kind: "Cart".to_owned(),
                 id: "a b".to_owned()
@@ -541,9 +559,9 @@ mod tests {
         let proxy = Arc::new(plain_route("/shop", "app:shop/x").unwrap());
         let ingress = TestIngress::default();
         ingress.get(&proxy, "/shop/cart?a=1", &[]);
-        assert_eq!(ingress.lines(), ["GET /x/cart?a=1"]);
+        assert_eq!(ingress.request_lines(), ["GET /x/cart?a=1"]);
         assert_eq!(
-            ingress.last().destination,
+            ingress.last_call().destination,
             CallDestination::App("shop".to_owned())
         );
     }

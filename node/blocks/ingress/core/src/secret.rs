@@ -95,15 +95,15 @@ impl<'de> Visitor<'de> for EnvironmentValueVisitor {
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<Self::Value, A::Error> {
-        let (word, rest) = data.variant::<String>()?;
+        let (scalar_or_key, payload) = data.variant::<String>()?;
         let mut is_mapping = false;
-        let name = rest.newtype_variant_seed(SecretNameSeed {
+        let name = payload.newtype_variant_seed(SecretNameSeed {
             is_mapping: &mut is_mapping,
         });
         if !is_mapping {
-            return Ok(EnvironmentValue::Text(word));
+            return Ok(EnvironmentValue::Text(scalar_or_key));
         }
-        let source = match word.as_str() {
+        let source = match scalar_or_key.as_str() {
             "file" => SecretSource::File(name?),
             "env" => SecretSource::Env(name?),
             // The error does not show the word, because it may be a secret.

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 
 use expression::FunctionExpression;
 use functions::TemplateFunction;
-pub(crate) use functions::{HashKind, escape_xml, hash_named};
+pub(crate) use functions::{HashKind, escape_xml, parse_hash_kind};
 use parse::ExpressionTime;
 pub use parse::TemplateSyntax;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
@@ -22,7 +22,7 @@ use crate::message::pairs::{PATH_VALUE, QUERY_VALUE};
 use crate::variable::{FlowState, VariableId, VariableNames};
 
 /// The longest template that a variable may hold, in bytes.
-const LONGEST_LATE: u64 = 1 << 20;
+const MAX_RUNTIME_TEMPLATE_BYTES: u64 = 1 << 20;
 /// Characters that are escaped in the id of an actor and in a claim, so that it stays one name of a
 /// path.
 const ID_VALUE: &AsciiSet = &PATH_VALUE.add(b'/').add(b'%').add(b';').add(b'\\');
@@ -84,30 +84,31 @@ impl MessageTemplate {
     }
 
     /// Parses a template that a variable holds, while a request runs.
-    pub(crate) fn parse_late(text: &str, state: &FlowState) -> Self {
+    pub(crate) fn parse_at_runtime(text: &str, state: &FlowState) -> Self {
         // The parser may read the rest of the text for each brace before a name.
-        let begins =
+        let opens_placeholder =
             |pair: &&[u8]| pair[0] == b'{' && (pair[1].is_ascii_alphabetic() || pair[1] == b'_');
-        let braces = text.as_bytes().windows(2).filter(begins).count() as u64;
+        let braces = text.as_bytes().windows(2).filter(opens_placeholder).count() as u64;
         let bytes = text.len() as u64;
-        let is_short = state
-            .budget
-            .at_most(bytes, LONGEST_LATE, "bytes in a template");
-        if is_short
+        let size_check =
+            state
+                .budget
+                .check_limit(bytes, MAX_RUNTIME_TEMPLATE_BYTES, "bytes in a template");
+        if size_check
             .and_then(|()| state.budget.spend(braces * bytes))
             .is_err()
         {
             return Self::default();
         }
         let names = state.names();
-        let known = |name: &str| names.find(name).map(TemplateVariable::Known);
-        let mut find =
-            |name: &str| known(name).unwrap_or_else(|| TemplateVariable::Named(name.to_owned()));
+        let lookup = |name: &str| names.find(name).map(TemplateVariable::Known);
+        let mut resolve =
+            |name: &str| lookup(name).unwrap_or_else(|| TemplateVariable::Named(name.to_owned()));
         parse::parse(
             text,
             &TemplateSyntax::default(),
             ExpressionTime::WhenUsed,
-            &mut find,
+            &mut resolve,
         )
         .0
     }
@@ -143,7 +144,7 @@ impl MessageTemplate {
         state: &FlowState,
         ignores_unresolved: bool,
     ) -> Result<String, UnresolvedVariable> {
-        self.render_with(state, ignores_unresolved, |before, value, in_path| {
+        self.render_with(state, ignores_unresolved, |before, value, path_escapes| {
             let is_path = before
                 .split_once("://")
                 .map_or(before, |(_, rest)| rest)
@@ -154,15 +155,15 @@ impl MessageTemplate {
             let parameter = before
                 .split_once('?')
                 .and_then(|(_, query)| query.rsplit('&').next());
-            let escaped = match is_path {
+            let escapes = match is_path {
                 true if before.starts_with("callboard://actor/") => ID_VALUE,
-                true => in_path,
+                true => path_escapes,
                 false if parameter.is_some_and(|parameter| parameter.contains('=')) => {
                     PARAMETER_VALUE
                 }
                 false => QUERY_VALUE,
             };
-            utf8_percent_encode(value, escaped).to_string()
+            utf8_percent_encode(value, escapes).to_string()
         })
     }
 
@@ -172,8 +173,8 @@ impl MessageTemplate {
         state: &FlowState,
         ignores_unresolved: bool,
     ) -> Result<String, UnresolvedVariable> {
-        self.render_with(state, ignores_unresolved, |_, value, in_path| {
-            utf8_percent_encode(value, in_path).to_string()
+        self.render_with(state, ignores_unresolved, |_, value, path_escapes| {
+            utf8_percent_encode(value, path_escapes).to_string()
         })
     }
 
@@ -206,7 +207,7 @@ impl MessageTemplate {
                 TemplatePart::Variable { variable, default } => {
                     match (variable.text(state), default) {
                         (Some(text), _) => {
-                            escape(&rendered, &text, variable.escaped_in_path(state)).into()
+                            escape(&rendered, &text, variable.path_escapes(state)).into()
                         }
                         (None, Some(default)) => default.into(),
                         (None, None) if ignores_unresolved => continue,
@@ -230,8 +231,8 @@ impl MessageTemplate {
                 }
             };
             // No policy may use half a text. The flow replaces its fault by that of the budget.
-            let paid = meter.add(text.len()).and_then(|()| state.budget.check());
-            paid.map_err(|error| UnresolvedVariable(format!("({error})")))?;
+            let charged = meter.add(text.len()).and_then(|()| state.budget.check());
+            charged.map_err(|error| UnresolvedVariable(format!("({error})")))?;
             rendered.push_str(&text);
         }
         Ok(rendered)
@@ -289,7 +290,7 @@ impl FunctionArgument {
 impl TemplateVariable {
     /// A claim of a token is an id: the user `%61nn` must not get the path of `ann`. Other
     /// variables may hold a path.
-    fn escaped_in_path(&self, state: &FlowState) -> &'static AsciiSet {
+    fn path_escapes(&self, state: &FlowState) -> &'static AsciiSet {
         if self.name(state).starts_with("jwt.") {
             ID_VALUE
         } else {

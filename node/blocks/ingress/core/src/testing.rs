@@ -24,7 +24,7 @@ use crate::message::{HttpMessage, MessageContent, PathSuffix, header_value};
 use crate::organization::Organization;
 use crate::outside::message_log::{LoggedSeverity, MessageLog, SyslogServer};
 use crate::outside::{
-    CallDestination, CallError, MapEntry, OutboundCall, Outside, QuotaAnswer, QuotaRequest,
+    CallDestination, CallError, MapEntry, OutboundCall, Outside, QuotaRequest, QuotaResponse,
     ScopedKey,
 };
 use crate::quota::QuotaBook;
@@ -34,41 +34,42 @@ use crate::variable::context::{ClientFacts, FlowClock};
 /// A clock that tests move.
 #[derive(Debug, Default)]
 pub struct TestClock {
-    now: AtomicI64,
-    set_by: AtomicI64,
-    drawn: AtomicU64,
+    elapsed_ms: AtomicI64,
+    wall_offset_ms: AtomicI64,
+    next_random: AtomicU64,
 }
 
 impl TestClock {
     /// Lets time pass, on the wall clock and on the steady one.
     pub fn advance(&self, milliseconds: i64) {
-        self.now.fetch_add(milliseconds, Ordering::SeqCst);
+        self.elapsed_ms.fetch_add(milliseconds, Ordering::SeqCst);
     }
 
     /// Sets the wall clock, as time synchronisation does.
-    pub fn set(&self, milliseconds: i64) {
-        self.set_by.fetch_add(milliseconds, Ordering::SeqCst);
+    pub fn shift_wall_clock(&self, milliseconds: i64) {
+        self.wall_offset_ms
+            .fetch_add(milliseconds, Ordering::SeqCst);
     }
 }
 
 impl FlowClock for TestClock {
     fn now(&self) -> i64 {
-        self.steady() + self.set_by.load(Ordering::SeqCst)
+        self.steady() + self.wall_offset_ms.load(Ordering::SeqCst)
     }
 
     fn steady(&self) -> i64 {
-        1_494_390_266_000 + self.now.load(Ordering::SeqCst)
+        1_494_390_266_000 + self.elapsed_ms.load(Ordering::SeqCst)
     }
 
     fn random(&self) -> u128 {
-        self.drawn.fetch_add(1, Ordering::SeqCst).into()
+        self.next_random.fetch_add(1, Ordering::SeqCst).into()
     }
 }
 
 /// The body of a streamed answer, after a flow has read it.
 pub const STREAMED: &str = "a body that came in parts";
 /// A map whose owner never answers.
-pub const SILENT_MAP: &str = "silent";
+pub const UNRESPONSIVE_MAP: &str = "silent";
 
 type TestServer = Arc<dyn Fn(&OutboundCall) -> Result<HttpMessage, CallError> + Send + Sync>;
 
@@ -95,22 +96,22 @@ pub struct TestIngress {
 }
 
 /// What the stub of the conformance cases answers.
-pub fn usual_answer() -> HttpMessage {
-    let mut answer = HttpMessage::response(StatusCode::OK);
-    answer
+pub fn default_response() -> HttpMessage {
+    let mut response = HttpMessage::response(StatusCode::OK);
+    response
         .headers
         .insert("x-s", header_value("one").expect("a header"));
-    answer.headers.insert(
+    response.headers.insert(
         "content-type",
         header_value("application/json").expect("a header"),
     );
-    answer.set_content(r#"{"a":"x","n":[1,2]}"#);
-    answer
+    response.set_content(r#"{"a":"x","n":[1,2]}"#);
+    response
 }
 
 impl Default for TestIngress {
     fn default() -> Self {
-        Self::new(|_| Ok(usual_answer()))
+        Self::new(|_| Ok(default_response()))
     }
 }
 
@@ -185,7 +186,7 @@ impl TestIngress {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let suffix = proxy.endpoints[0]
             .base_path
-            .suffix_of(path)
+            .path_suffix(path)
             .expect("the base path")
             .to_owned();
         let mut message = HttpMessage {
@@ -238,7 +239,7 @@ impl TestIngress {
     }
 
     /// The request lines of the calls that came.
-    pub fn lines(&self) -> Vec<String> {
+    pub fn request_lines(&self) -> Vec<String> {
         let line = |call: &OutboundCall| {
             let HttpMessage {
                 verb, path, query, ..
@@ -250,7 +251,7 @@ impl TestIngress {
     }
 
     /// The latest call. Panics if there was none.
-    pub fn last(&self) -> OutboundCall {
+    pub fn last_call(&self) -> OutboundCall {
         self.calls.lock().last().cloned().expect("a call")
     }
 }
@@ -273,28 +274,28 @@ impl Outside for TestIngress {
         (self.server)(&call)
     }
 
-    async fn read_answer(
+    async fn read_response(
         &self,
-        mut answer: HttpMessage,
+        mut response: HttpMessage,
         _: u64,
         _: Duration,
     ) -> Result<HttpMessage, CallError> {
-        if answer.content == MessageContent::Streamed {
-            answer.set_content(STREAMED);
+        if response.content == MessageContent::Streamed {
+            response.set_content(STREAMED);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn directory(&self) -> &ClientDirectory {
         &self.directory
     }
 
-    async fn pause(&self, time: Duration) {
+    async fn sleep(&self, time: Duration) {
         self.clock
             .advance(i64::try_from(time.as_millis()).expect("a short time"));
     }
 
-    async fn count(&self, request: QuotaRequest) -> QuotaAnswer {
+    async fn count(&self, request: QuotaRequest) -> QuotaResponse {
         self.quotas.lock().count(&request, self.clock.now())
     }
 
@@ -307,7 +308,7 @@ impl Outside for TestIngress {
     }
 
     async fn map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
-        if entry.key.store == SILENT_MAP {
+        if entry.key.store == UNRESPONSIVE_MAP {
             std::future::pending::<()>().await;
         }
         Ok(self
@@ -345,26 +346,26 @@ pub struct TestBundle {
     /// Of the proxy endpoint's connection.
     pub properties: String,
     /// Policies that are no steps of the PreFlow.
-    pub loose: Vec<String>,
+    pub unattached_policies: Vec<String>,
 }
 
 impl TestBundle {
     /// A proxy whose request PreFlow runs these policies, given as XML.
-    pub fn of(policies: &[&str]) -> Self {
+    pub fn new(policies: &[&str]) -> Self {
         Self {
             policies: policies.iter().map(|text| (*text).to_owned()).collect(),
             ..Self::default()
         }
     }
 
-    /// Shows variables as headers of the answer, each as `d-<number>`.
+    /// Shows variables as headers of the response, each as `d-<number>`.
     pub fn dump(mut self, variables: &[&str]) -> Self {
         let headers: String = variables
             .iter()
             .enumerate()
-            .map(|(at, variable)| format!("<Header name='d-{at}'>{{{variable}}}</Header>"))
+            .map(|(index, variable)| format!("<Header name='d-{index}'>{{{variable}}}</Header>"))
             .collect();
-        self.loose.push(format!(
+        self.unattached_policies.push(format!(
             "<AssignMessage name='DUMP'><IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables>\
              <Set><Headers>{headers}</Headers></Set></AssignMessage>"
         ));
@@ -387,7 +388,7 @@ impl TestBundle {
 
     /// Adds policies that only run if other XML names them.
     pub fn with_policies(mut self, policies: &[&str]) -> Self {
-        self.loose
+        self.unattached_policies
             .extend(policies.iter().map(|text| (*text).to_owned()));
         self
     }
@@ -402,18 +403,23 @@ impl TestBundle {
     pub fn files(&self) -> BundleFiles {
         let mut bundle = BundleFiles::new(BundleKind::Proxy);
         let mut steps = String::new();
-        for (at, policy) in self.policies.iter().chain(&self.loose).enumerate() {
+        for (index, policy) in self
+            .policies
+            .iter()
+            .chain(&self.unattached_policies)
+            .enumerate()
+        {
             let name = policy
                 .split("name=")
                 .nth(1)
                 .and_then(|rest| rest.split(['\'', '"']).nth(1))
                 .unwrap_or_default();
-            if at < self.policies.len() {
+            if index < self.policies.len() {
                 steps.push_str(&format!("<Step><Name>{name}</Name></Step>"));
             }
             bundle
                 .files
-                .insert(format!("policies/{at:03}.xml"), policy.clone().into());
+                .insert(format!("policies/{index:03}.xml"), policy.clone().into());
         }
         let target_name = self.target_name.unwrap_or("default");
         let route = match self.target.is_empty() {
@@ -457,7 +463,7 @@ impl TestBundle {
             files: &files,
             shared_flows,
             environment,
-            place: "test",
+            environment_name: "test",
         };
         (compile(source, &mut problems).map(Arc::new), problems)
     }
@@ -470,6 +476,6 @@ impl TestBundle {
 }
 
 /// Whether a call goes to this host.
-pub fn is_for(call: &OutboundCall, wanted: &str) -> bool {
-    matches!(&call.destination, CallDestination::Http { host, .. } if host == wanted)
+pub fn is_call_to(call: &OutboundCall, expected_host: &str) -> bool {
+    matches!(&call.destination, CallDestination::Http { host, .. } if host == expected_host)
 }

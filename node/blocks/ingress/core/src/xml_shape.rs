@@ -13,7 +13,7 @@ pub const MAX_DEPTH: u32 = 100;
 /// Of one element, with its declarations of namespaces.
 const MAX_ATTRIBUTES: u64 = 256;
 /// Bytes in the name of an element, an attribute or a namespace.
-const MAX_NAME: u64 = 1_024;
+const MAX_NAME_BYTES: u64 = 1_024;
 /// What the parser needs for a node, in a vector that has just doubled its capacity.
 const NODE_BYTES: u64 = 448;
 /// So many bytes are compared or copied in one step.
@@ -22,17 +22,17 @@ const BYTES_PER_STEP: u64 = 16;
 /// The size of an XML document.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct XmlShape<'a> {
-    /// What the parser may get. It ends early if the document has a mistake, which the parser then
+    /// What the parser may get. It ends early if the document has an error, which the parser then
     /// names.
     pub text: &'a str,
     /// As for [`MAX_NODES`].
     pub nodes: u64,
     /// The steps to take the text of every element.
     pub text_steps: u64,
-    texts: u64,
+    text_nodes: u64,
     parser_steps: u64,
     /// The longest name of a namespace that the parser cannot borrow from the text, in bytes.
-    copied_name: u64,
+    max_copied_name_bytes: u64,
 }
 
 /// An element whose end tag is still to come.
@@ -44,56 +44,59 @@ struct OpenTag<'a> {
 
 impl<'a> XmlShape<'a> {
     /// Measures a text, and pays for its tree.
-    pub fn paid(text: &'a str, budget: &WorkBudget) -> Result<(Self, WorkMemory), OverBudget> {
+    pub fn measure_and_charge(
+        text: &'a str,
+        budget: &WorkBudget,
+    ) -> Result<(Self, WorkMemory), OverBudget> {
         let bytes = text.len() as u64;
         budget.spend(2 * bytes)?;
-        let shape = Self::of(text).map_err(|error| budget.fail(error))?;
-        let nodes = shape.nodes + shape.texts;
+        let shape = Self::measure(text).map_err(|error| budget.fail(error))?;
+        let nodes = shape.nodes + shape.text_nodes;
         budget.spend(shape.reading_steps())?;
-        let memory =
-            budget.hold(2 * bytes + nodes * NODE_BYTES + 2 * shape.nodes * shape.copied_name)?;
+        let memory = budget
+            .hold(2 * bytes + nodes * NODE_BYTES + 2 * shape.nodes * shape.max_copied_name_bytes)?;
         Ok((shape, memory))
     }
 
     /// What the parser needs to read the text.
     pub fn reading_steps(&self) -> u64 {
-        self.parser_steps + (self.nodes + self.texts) * NODE_STEPS
+        self.parser_steps + (self.nodes + self.text_nodes) * NODE_STEPS
     }
 
     /// Measures a text. The caller pays.
-    pub fn of(text: &'a str) -> Result<Self, OverBudget> {
+    pub fn measure(text: &'a str) -> Result<Self, OverBudget> {
         let mut shape = Self::default();
-        let mut open: Vec<OpenTag<'a>> = Vec::new();
+        let mut open_tags: Vec<OpenTag<'a>> = Vec::new();
         let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut is_well_formed = true;
         while is_well_formed && !rest.is_empty() {
             let token;
             (token, rest) = rest.split_at(token_length(rest).unwrap_or(rest.len()));
-            shape.text_steps += open.len() as u64 * (2 + token.len() as u64 / BYTES_PER_STEP);
+            shape.text_steps += open_tags.len() as u64 * (2 + token.len() as u64 / BYTES_PER_STEP);
             match token.as_bytes() {
                 [b'<', b'/', ..] => {
-                    is_well_formed = open
+                    is_well_formed = open_tags
                         .pop()
-                        .is_some_and(|tag| tag.name == name_of(&token[2..]))
+                        .is_some_and(|tag| tag.name == leading_name(&token[2..]))
                 }
                 [b'<', b'!', b'-' | b'[', ..] | [b'<', b'?', ..] => shape.nodes += 1,
                 [b'<', b'!', ..] => is_well_formed = false,
                 [b'<', ..] => {
-                    OverBudget::at_most(
-                        open.len() as u64 + 1,
+                    OverBudget::check_limit(
+                        open_tags.len() as u64 + 1,
                         MAX_DEPTH.into(),
                         "levels of nesting",
                     )?;
                     let tag = shape.add_element(
                         &token[1..],
-                        open.last().map_or(0, |parent| parent.namespaces),
+                        open_tags.last().map_or(0, |parent| parent.namespaces),
                     )?;
-                    open.extend((!token.ends_with("/>")).then_some(tag));
+                    open_tags.extend((!token.ends_with("/>")).then_some(tag));
                 }
-                _ if open.is_empty() => is_well_formed = token.trim_ascii().is_empty(),
-                _ => shape.texts += 1,
+                _ if open_tags.is_empty() => is_well_formed = token.trim_ascii().is_empty(),
+                _ => shape.text_nodes += 1,
             }
-            OverBudget::at_most(shape.nodes, MAX_NODES, "XML nodes")?;
+            OverBudget::check_limit(shape.nodes, MAX_NODES, "XML nodes")?;
         }
         Ok(Self {
             text: &text[..text.len() - rest.len()],
@@ -107,27 +110,27 @@ impl<'a> XmlShape<'a> {
         tag: &'a str,
         mut namespaces: u64,
     ) -> Result<OpenTag<'a>, OverBudget> {
-        let length = |name: &str| {
-            OverBudget::at_most(name.len() as u64, MAX_NAME, "bytes in an XML name")
+        let checked_length = |name: &str| {
+            OverBudget::check_limit(name.len() as u64, MAX_NAME_BYTES, "bytes in an XML name")
                 .map(|()| name.len() as u64)
         };
-        let name = name_of(tag);
-        let mut name_bytes = length(name)?;
+        let name = leading_name(tag);
+        let mut name_bytes = checked_length(name)?;
         let mut attributes = 0;
         let mut rest = &tag[name.len()..];
-        while let Some((before, value, behind)) = next_value(rest) {
-            let attribute = name_of(before.trim_ascii_start());
-            name_bytes += length(attribute)?;
+        while let Some((before, value, after)) = next_value(rest) {
+            let attribute = leading_name(before.trim_ascii_start());
+            name_bytes += checked_length(attribute)?;
             attributes += 1;
-            OverBudget::at_most(attributes, MAX_ATTRIBUTES, "attributes in one element")?;
+            OverBudget::check_limit(attributes, MAX_ATTRIBUTES, "attributes in one element")?;
             if attribute == "xmlns" || attribute.starts_with("xmlns:") {
                 namespaces += 1;
-                let bytes = length(value)?;
+                let bytes = checked_length(value)?;
                 if value.contains(['&', '\t', '\r', '\n']) {
-                    self.copied_name = self.copied_name.max(bytes);
+                    self.max_copied_name_bytes = self.max_copied_name_bytes.max(bytes);
                 }
             }
-            rest = behind;
+            rest = after;
         }
         self.nodes += 1 + attributes;
         self.parser_steps +=
@@ -147,27 +150,27 @@ fn token_length(text: &str) -> Option<usize> {
         }
     }
     let mut rest = text;
-    while let Some((_, _, behind)) = next_value(rest) {
-        rest = behind;
+    while let Some((_, _, after)) = next_value(rest) {
+        rest = after;
     }
     Some(text.len() - rest.len() + rest.find('>')? + 1)
 }
 
 /// The next quoted value of a tag, between what stands before and behind its quotes.
 fn next_value(tag: &str) -> Option<(&str, &str, &str)> {
-    let (at, quote) = tag
+    let (index, quote) = tag
         .bytes()
         .enumerate()
         .find(|(_, byte)| matches!(byte, b'"' | b'\'' | b'>'))?;
     if quote == b'>' {
         return None;
     }
-    let inside = &tag[at + 1..];
-    let (value, behind) = inside.split_once(char::from(quote)).unwrap_or((inside, ""));
-    Some((&tag[..at], value, behind))
+    let inside = &tag[index + 1..];
+    let (value, after) = inside.split_once(char::from(quote)).unwrap_or((inside, ""));
+    Some((&tag[..index], value, after))
 }
 
-fn name_of(text: &str) -> &str {
+fn leading_name(text: &str) -> &str {
     let end = text
         .bytes()
         .position(|byte| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'='));
@@ -207,7 +210,7 @@ mod tests {
             (format!("no XML {}", "<a>".repeat(200)), ""),
             ("<p><br></p>".repeat(200), ""),
         ] {
-            let error = XmlShape::of(&text).err();
+            let error = XmlShape::measure(&text).err();
             let what = if let Some(OverBudget::Shape { what, .. }) = error {
                 what
             } else {
@@ -223,13 +226,13 @@ mod tests {
             inside in r#"(<b/>|<b c='>"' />|<b>ü</b >|<!--<b>-->|<!\[CDATA\[<b>\]\]>|<\?p '\?>|[x'"> ]|<b>|</b>|</r>){0,6}"#,
         ) {
             let text = format!("<r>{inside}</r>");
-            let shape = XmlShape::of(&text).unwrap();
+            let shape = XmlShape::measure(&text).unwrap();
             let parsed = uppsala::Parser::new().parse(shape.text);
             prop_assert_eq!(parsed.is_ok(), uppsala::Parser::new().parse(&text).is_ok());
             if let Ok(document) = parsed {
                 let size = |node| 1 + document.element(node).map_or(0, |element| element.attributes.len() as u64);
                 let nodes: u64 = document.descendants(document.root()).into_iter().map(size).sum();
-                prop_assert_eq!(nodes, shape.nodes + shape.texts);
+                prop_assert_eq!(nodes, shape.nodes + shape.text_nodes);
             }
         }
     }

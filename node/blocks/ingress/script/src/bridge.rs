@@ -21,7 +21,7 @@ use crate::host::{FieldFamily, ScriptHost, ScriptValue};
 /// Bytes that the scripts of one request may hold.
 pub(crate) const MAX_MEMORY: usize = 64 << 20;
 /// The parts of the model that are compiled when a script first uses them.
-const PARTS: [(&str, &str); 3] = [
+const LAZY_MODEL_PARTS: [(&str, &str); 3] = [
     ("messages", include_str!("model/messages.js")),
     ("calls", include_str!("model/calls.js")),
     ("crypto", include_str!("model/crypto.js")),
@@ -37,13 +37,13 @@ const SHORT_ZONES: [(&str, &str); 5] = [
 
 /// Where the calls of the model go: to a [`ScriptHost`], or to the process that has it.
 pub(crate) trait ModelHost {
-    fn interrupts(&self) -> bool;
+    fn should_interrupt(&self) -> bool;
 
     fn call(&self, operation: String, arguments: Vec<ScriptValue>) -> Result<ScriptValue, String>;
 }
 
 impl ModelHost for Rc<dyn ScriptHost> {
-    fn interrupts(&self) -> bool {
+    fn should_interrupt(&self) -> bool {
         self.must_end()
     }
 
@@ -67,27 +67,30 @@ impl HostSlot {
 }
 
 /// The function `host` of the model.
-pub(crate) fn function<'js>(ctx: &Ctx<'js>, slot: HostSlot) -> rquickjs::Result<Function<'js>> {
+pub(crate) fn host_function<'js>(
+    ctx: &Ctx<'js>,
+    slot: HostSlot,
+) -> rquickjs::Result<Function<'js>> {
     let call = move |ctx: Ctx<'js>,
                      operation: String,
-                     given: Rest<Value<'js>>|
+                     script_arguments: Rest<Value<'js>>|
           -> rquickjs::Result<Value<'js>> {
-        if let Some((_, text)) = PARTS.iter().find(|(name, _)| *name == operation) {
+        if let Some((_, text)) = LAZY_MODEL_PARTS.iter().find(|(name, _)| *name == operation) {
             return ctx.eval::<Value<'js>, _>(*text);
         }
-        let arguments = given
+        let arguments = script_arguments
             .0
             .iter()
             .map(from_script)
             .collect::<rquickjs::Result<Vec<_>>>()?;
-        let answer = match slot.get().filter(|host| !host.interrupts()) {
+        let response = match slot.get().filter(|host| !host.should_interrupt()) {
             Some(_) if operation == "digest" => digest_text(&arguments),
             Some(host) => host.call(operation, arguments),
             None => Err("the script must end".to_owned()),
         };
-        match answer {
+        match response {
             Ok(value) => into_script(&ctx, value),
-            Err(why) => Err(Exception::throw_message(&ctx, &why)),
+            Err(reason) => Err(Exception::throw_message(&ctx, &reason)),
         }
     };
     Function::new(ctx.clone(), call)
@@ -105,11 +108,11 @@ fn dispatch(
         ("get", [Text(name)]) => host.variable(name),
         ("set", [Text(name), value]) => host.set_variable(name, value.clone()).map(|()| Null)?,
         ("fields", [Text(message), Text(kind)]) => {
-            Text(json!(host.fields(message, family(kind))?).to_string())
+            Text(json!(host.fields(message, parse_family(kind))?).to_string())
         }
         ("setField", [Text(message), Text(kind), Text(name), Text(values)]) => {
             let values: Vec<String> = serde_json::from_str(values).map_err(invalid)?;
-            host.set_field(message, family(kind), name, &values)
+            host.set_field(message, parse_family(kind), name, &values)
                 .map(|()| Null)?
         }
         ("print", [Text(text)]) => {
@@ -120,8 +123,8 @@ fn dispatch(
             host.send(serde_json::from_str(request).map_err(invalid)?)?,
         )),
         ("wait", [Number(milliseconds)]) => {
-            match host.next_answer(Duration::from_millis(*milliseconds as u64)) {
-                Some(answer) => Text(json!(answer).to_string()),
+            match host.next_response(Duration::from_millis(*milliseconds as u64)) {
+                Some(response) => Text(json!(response).to_string()),
                 None => Null,
             }
         }
@@ -136,7 +139,7 @@ fn dispatch(
     })
 }
 
-fn family(kind: &str) -> FieldFamily {
+fn parse_family(kind: &str) -> FieldFamily {
     match kind {
         "headers" => FieldFamily::Headers,
         "query" => FieldFamily::Query,
@@ -146,11 +149,11 @@ fn family(kind: &str) -> FieldFamily {
 
 fn digest_text(arguments: &[ScriptValue]) -> Result<ScriptValue, String> {
     use ScriptValue::Text;
-    let [Text(algorithm), Text(text), Text(form)] = arguments else {
+    let [Text(algorithm), Text(text), Text(encoding)] = arguments else {
         return Err("digest has got a value of the wrong type".to_owned());
     };
     let hash = digest(algorithm, text.as_bytes())?;
-    Ok(Text(if form == "hex" {
+    Ok(Text(if encoding == "hex" {
         hex::encode(&hash)
     } else {
         BASE64_STANDARD.encode(&hash)
@@ -177,12 +180,12 @@ fn local_time(pattern: &str, zone: &str, time: i64) -> Result<i64, String> {
         .iter()
         .find(|(short, _)| *short == zone)
         .map_or(zone, |(_, name)| *name);
-    let known = name
+    let time_zone = name
         .parse::<Tz>()
         .map_err(|_| format!("there is no time zone {zone}"))?;
     let moment = DateTime::from_timestamp_millis(time).ok_or("the time is out of range")?;
-    let seconds = moment
-        .with_timezone(&known)
+    let offset_seconds = moment
+        .with_timezone(&time_zone)
         .offset()
         .fix()
         .local_minus_utc();
@@ -190,10 +193,10 @@ fn local_time(pattern: &str, zone: &str, time: i64) -> Result<i64, String> {
         .split('\'')
         .step_by(2)
         .any(|unquoted| unquoted.contains(['z', 'Z', 'X']));
-    if seconds != 0 && shows_zone {
+    if offset_seconds != 0 && shows_zone {
         return Err("a pattern can show the time zone only for UTC".to_owned());
     }
-    Ok(time + i64::from(seconds) * 1_000)
+    Ok(time + i64::from(offset_seconds) * 1_000)
 }
 
 fn from_script(value: &Value<'_>) -> rquickjs::Result<ScriptValue> {

@@ -5,7 +5,7 @@ use crate::realm;
 use crate::survey::{self, ScriptSurvey};
 
 /// Bytes of one file. Each run reads the file again.
-const MAX_FILE: usize = 4 << 20;
+const MAX_FILE_BYTES: usize = 4 << 20;
 
 impl ScriptFile {
     /// Compiles the text without running it, and adds what it may use to `survey`. Faults show
@@ -15,17 +15,17 @@ impl ScriptFile {
     ///
     /// The text is too long, has a syntax error, or uses E4X or Java. The error names the line.
     pub fn new(name: &str, text: &str, survey: &mut ScriptSurvey) -> Result<Self, String> {
-        if text.len() > MAX_FILE {
-            return Err(format!("{name} has more than {} MiB", MAX_FILE >> 20));
+        if text.len() > MAX_FILE_BYTES {
+            return Err(format!("{name} has more than {} MiB", MAX_FILE_BYTES >> 20));
         }
         let file = Self {
             name: name.to_owned(),
             text: without_strict_mode(text.trim_start_matches('\u{feff}')),
         };
-        let tokens = survey::tokens(&file.text);
-        if let Some((line, what)) = survey::first_foreign(&tokens) {
+        let tokens = survey::tokenize(&file.text);
+        if let Some((line, feature)) = survey::find_unsupported_feature(&tokens) {
             return Err(format!(
-                "{name}, line {line}: {what}, which scripts cannot use here"
+                "{name}, line {line}: {feature}, which scripts cannot use here"
             ));
         }
         realm::check_syntax(&file.name, &file.text)?;

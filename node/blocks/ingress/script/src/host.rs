@@ -46,7 +46,7 @@ pub struct ScriptRequest {
 /// How a call of `httpClient` has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-pub enum ScriptAnswer {
+pub enum ScriptResponse {
     /// The server has answered, with any status.
     Response {
         /// Such as 200.
@@ -58,7 +58,7 @@ pub enum ScriptAnswer {
         /// Empty if there is none.
         body: String,
     },
-    /// There is no answer.
+    /// There is no response.
     Failed {
         /// The text of `getError()`.
         error: String,
@@ -120,5 +120,5 @@ pub trait ScriptHost {
 
     /// Waits until one of the calls ends, and returns its number. `None`: the time has passed, or
     /// the script must end.
-    fn next_answer(&self, longest: Duration) -> Option<(u32, ScriptAnswer)>;
+    fn next_response(&self, timeout: Duration) -> Option<(u32, ScriptResponse)>;
 }

@@ -26,7 +26,7 @@ mod remote;
 mod survey;
 mod wire;
 
-pub use host::{FieldFamily, ScriptAnswer, ScriptHost, ScriptRequest, ScriptValue};
+pub use host::{FieldFamily, ScriptHost, ScriptRequest, ScriptResponse, ScriptValue};
 pub use program::{ScriptFile, ScriptProgram};
 pub use realm::{ScriptEngine, ScriptFailure, ScriptRealm};
 pub use remote::{RemoteRealm, serve_realms};

@@ -15,13 +15,13 @@ use crate::host::ScriptHost;
 use crate::program::ScriptProgram;
 
 /// Bytes of stack for a script. Its thread must have more.
-const MAX_STACK: usize = 1 << 20;
+const MAX_STACK_BYTES: usize = 1 << 20;
 /// The same for the check of the syntax, which runs on any thread.
-const MAX_CHECK_STACK: usize = 512 << 10;
+const MAX_CHECK_STACK_BYTES: usize = 512 << 10;
 /// Characters of an exception that a fault shows.
-const MAX_SHOWN: usize = 2_000;
+const MAX_EXCEPTION_CHARS: usize = 2_000;
 /// The errors that the engine itself throws.
-const OF_ENGINE: [&str; 6] = [
+const ENGINE_ERRORS: [&str; 6] = [
     "TypeError",
     "ReferenceError",
     "SyntaxError",
@@ -46,7 +46,7 @@ pub enum ScriptFailure {
     /// The node has ended the script after this time.
     #[error("Javascript runtime exceeded limit of {}ms", .0.as_millis())]
     TimeLimit(Duration),
-    /// The node has found no process or no processor for the script in time.
+    /// The node has found no process or no CPU for the script in time.
     #[error("too many scripts are running")]
     Busy,
     /// The node has no body memory left for the realm, or for what the script writes.
@@ -82,7 +82,7 @@ pub trait ScriptEngine {
 pub struct ScriptRealm {
     // Values are dropped before their contexts, and these before the runtime.
     /// What `model/context.js` has returned for the next step.
-    next: Option<Persistent<Object<'static>>>,
+    next_model: Option<Persistent<Object<'static>>>,
     /// What the steps share.
     shared: Option<Persistent<Object<'static>>>,
     /// One for each step. A stored function may still use the context of an earlier step.
@@ -102,51 +102,53 @@ impl ScriptRealm {
     pub fn new() -> Result<Self, ScriptFailure> {
         let runtime = Runtime::new().map_err(|_| out_of_memory())?;
         runtime.set_memory_limit(MAX_MEMORY);
-        runtime.set_max_stack_size(MAX_STACK);
+        runtime.set_max_stack_size(MAX_STACK_BYTES);
         let host = HostSlot::default();
-        let asked = host.clone();
+        let interrupt_host = host.clone();
         runtime.set_interrupt_handler(Some(Box::new(move || {
-            asked.get().is_some_and(|host| host.interrupts())
+            interrupt_host
+                .get()
+                .is_some_and(|host| host.should_interrupt())
         })));
         let mut realm = Self {
-            next: None,
+            next_model: None,
             shared: None,
             contexts: Vec::new(),
             runtime,
             host,
             keeps_objects: false,
         };
-        realm.next = Some(realm.prepare()?);
+        realm.next_model = Some(realm.prepare()?);
         Ok(realm)
     }
 
-    pub(crate) fn run_for(
+    pub(crate) fn run_with_host(
         &mut self,
         program: &ScriptProgram,
         host: Rc<dyn ModelHost>,
     ) -> Result<(), ScriptFailure> {
-        let model = match self.next.take() {
+        let model = match self.next_model.take() {
             Some(model) => model,
             None => self.prepare()?,
         };
         let context = self.contexts.last().cloned().ok_or_else(out_of_memory)?;
         self.host.set(Some(host.clone()));
-        let (ended, keeps_objects) = context.with(|ctx| {
-            let ended = run_step(&ctx, model, program).map_err(|_| failure(&ctx));
+        let (result, keeps_objects) = context.with(|ctx| {
+            let result = run_step(&ctx, model, program).map_err(|_| take_failure(&ctx));
             let shared = self
                 .shared
                 .clone()
                 .and_then(|shared| shared.restore(&ctx).ok());
             let keeps_objects =
                 shared.is_some_and(|shared| shared.get::<_, bool>("isUsed").unwrap_or(false));
-            (ended, keeps_objects)
+            (result, keeps_objects)
         });
         self.keeps_objects = keeps_objects;
         self.host.set(None);
-        if host.interrupts() {
+        if host.should_interrupt() {
             Err(ScriptFailure::Interrupted)
         } else {
-            ended
+            result
         }
     }
 
@@ -156,7 +158,7 @@ impl ScriptRealm {
         self.contexts.push(context.clone());
         let (host, known) = (self.host.clone(), self.shared.clone());
         let (model, shared) =
-            context.with(|ctx| install(&ctx, host, known).map_err(|_| failure(&ctx)))?;
+            context.with(|ctx| install(&ctx, host, known).map_err(|_| take_failure(&ctx)))?;
         self.shared = Some(shared);
         Ok(model)
     }
@@ -168,7 +170,7 @@ impl ScriptEngine for ScriptRealm {
         program: &ScriptProgram,
         host: Rc<dyn ScriptHost>,
     ) -> Result<(), ScriptFailure> {
-        self.run_for(program, Rc::new(host))
+        self.run_with_host(program, Rc::new(host))
     }
 
     fn keeps_objects(&self) -> bool {
@@ -186,8 +188,9 @@ fn install<'js>(
         Some(shared) => shared.restore(ctx)?,
         None => Object::new(ctx.clone())?,
     };
-    let make: Function<'js> = ctx.eval(include_str!("model/context.js"))?;
-    let model: Object<'js> = make.call((bridge::function(ctx, host)?, shared.clone()))?;
+    let create_model: Function<'js> = ctx.eval(include_str!("model/context.js"))?;
+    let model: Object<'js> =
+        create_model.call((bridge::host_function(ctx, host)?, shared.clone()))?;
     Ok((Persistent::save(ctx, model), Persistent::save(ctx, shared)))
 }
 
@@ -228,7 +231,7 @@ fn run_step<'js>(
 pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), String> {
     let runtime = Runtime::new().map_err(|error| error.to_string())?;
     runtime.set_memory_limit(MAX_MEMORY);
-    runtime.set_max_stack_size(MAX_CHECK_STACK);
+    runtime.set_max_stack_size(MAX_CHECK_STACK_BYTES);
     let context = Context::full(&runtime).map_err(|error| error.to_string())?;
     context.with(|ctx| {
         let _ = evaluate(&ctx, name, &format!("throw 0;{text}"));
@@ -257,7 +260,7 @@ fn out_of_memory() -> ScriptFailure {
 }
 
 /// Takes the exception that has ended a script.
-fn failure(ctx: &Ctx<'_>) -> ScriptFailure {
+fn take_failure(ctx: &Ctx<'_>) -> ScriptFailure {
     let thrown = ctx.catch();
     match describe(&thrown) {
         // The engine throws `null` if it has no memory for an error.
@@ -275,33 +278,35 @@ fn describe(thrown: &Value<'_>) -> (String, bool) {
     let Ok(Coerced(text)) = thrown.get::<Coerced<String>>() else {
         return (String::new(), false);
     };
-    let text: String = text.chars().take(MAX_SHOWN).collect();
+    let text: String = text.chars().take(MAX_EXCEPTION_CHARS).collect();
     let Some(error) = thrown.as_object().filter(|_| thrown.is_error()) else {
         return (text, false);
     };
     let property = |name: &str| error.get::<_, String>(name).unwrap_or_default();
-    let is_of_engine = OF_ENGINE.contains(&property("name").as_str());
-    let text = match (place(&property("stack")), is_of_engine) {
+    let is_engine_error = ENGINE_ERRORS.contains(&property("name").as_str());
+    let text = match (source_location(&property("stack")), is_engine_error) {
         (Some((file, line)), true) => format!("{text}. ({file}:{line})"),
         (Some((file, line)), false) => format!("{text} ({}#{line})", file.replace('.', "_")),
         (None, _) => text,
     };
-    (text, is_of_engine)
+    (text, is_engine_error)
 }
 
 /// The first file and line of the bundle in a stack. Its lines are `at name (file:line:column)`, or
 /// lack the name.
-fn place(stack: &str) -> Option<(String, u32)> {
+fn source_location(stack: &str) -> Option<(String, u32)> {
     stack.lines().find_map(|frame| {
         let frame = frame.trim().strip_prefix("at ")?;
-        let place = frame.split_once(" (").map_or(frame, |(_, place)| place);
-        let mut parts = place.trim_end_matches(')').split(':');
+        let location = frame
+            .split_once(" (")
+            .map_or(frame, |(_, location)| location);
+        let mut parts = location.trim_end_matches(')').split(':');
         // The library gives this name to the files of the model.
         let file = parts
             .next()
             .filter(|file| *file != "eval_script" && *file != "<input>")?;
         Some((
-            file.chars().take(MAX_SHOWN).collect::<String>(),
+            file.chars().take(MAX_EXCEPTION_CHARS).collect::<String>(),
             parts.next()?.parse::<u32>().ok()?,
         ))
     })

@@ -22,8 +22,8 @@ use crate::realm::{ScriptEngine, ScriptFailure, ScriptRealm};
 use crate::wire::{RealmOrder, RealmReport, RealmWire, unexpected};
 
 /// How many answers a process remembers, and the bytes of the longest text in one.
-const MAX_REMEMBERED: usize = 64;
-const MAX_REMEMBERED_TEXT: usize = 16 << 10;
+const MAX_CACHED_RESPONSES: usize = 64;
+const MAX_CACHED_TEXT_BYTES: usize = 16 << 10;
 
 /// The node's side. To end a script, let the stream fail: the result is
 /// [`ScriptFailure::Interrupted`].
@@ -49,7 +49,7 @@ impl<S: Read + Write> RemoteRealm<S> {
     /// The stream has failed.
     pub fn renew(&mut self) -> io::Result<()> {
         self.keeps_objects = false;
-        match self.ask(&RealmOrder::Renew)? {
+        match self.round_trip(&RealmOrder::Renew)? {
             RealmReport::Ready => Ok(()),
             RealmReport::Written { .. } | RealmReport::Call { .. } | RealmReport::Ended { .. } => {
                 Err(unexpected())
@@ -57,7 +57,7 @@ impl<S: Read + Write> RemoteRealm<S> {
         }
     }
 
-    fn ask(&mut self, order: &RealmOrder<'_>) -> io::Result<RealmReport> {
+    fn round_trip(&mut self, order: &RealmOrder<'_>) -> io::Result<RealmReport> {
         order.send(self.stream.get_mut())?;
         RealmReport::receive(&mut self.stream)
     }
@@ -69,31 +69,31 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
         program: &ScriptProgram,
         host: Rc<dyn ScriptHost>,
     ) -> Result<(), ScriptFailure> {
-        let mut report = self.ask(&RealmOrder::Run(Cow::Borrowed(program)));
+        let mut report = self.round_trip(&RealmOrder::Run(Cow::Borrowed(program)));
         // Such a write fails only if the script has written too much. Then all that follows fails,
         // too.
-        let mut written = Ok(());
+        let mut write_result = Ok(());
         loop {
             match report {
                 Ok(RealmReport::Written { name, value }) => {
-                    written = written.and_then(|()| host.set_variable(&name, value));
+                    write_result = write_result.and_then(|()| host.set_variable(&name, value));
                     report = RealmReport::receive(&mut self.stream);
                 }
                 Ok(RealmReport::Call {
                     operation,
                     arguments,
                 }) => {
-                    let result = written
+                    let result = write_result
                         .clone()
                         .and_then(|()| host.call(operation, arguments));
-                    report = self.ask(&RealmOrder::Return(result));
+                    report = self.round_trip(&RealmOrder::Return(result));
                 }
                 Ok(RealmReport::Ended {
                     result,
                     keeps_objects,
                 }) => {
                     self.keeps_objects = keeps_objects;
-                    return written.map_err(ScriptFailure::Engine).and(result);
+                    return write_result.map_err(ScriptFailure::Engine).and(result);
                 }
                 Ok(RealmReport::Ready) | Err(_) => return Err(ScriptFailure::Interrupted),
             }
@@ -113,7 +113,7 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
 pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
     let node = Rc::new(RemoteFlow {
         stream: RefCell::new(BufReader::new(stream)),
-        answers: RefCell::default(),
+        responses: RefCell::default(),
     });
     let mut realm: Option<ScriptRealm> = None;
     let mut order = RealmOrder::receive(&mut *node.stream.borrow_mut())?;
@@ -126,8 +126,8 @@ pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
             }
             RealmOrder::Run(program) => {
                 let realm = realm.as_mut().ok_or_else(unexpected)?;
-                let result = realm.run_for(&program, node.clone());
-                node.answers.borrow_mut().clear();
+                let result = realm.run_with_host(&program, node.clone());
+                node.responses.borrow_mut().clear();
                 RealmReport::Ended {
                     result,
                     keeps_objects: realm.keeps_objects(),
@@ -135,15 +135,15 @@ pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
             }
             RealmOrder::Return(_) => return Err(unexpected()),
         };
-        order = node.tell(&report)?;
+        order = node.round_trip(&report)?;
     }
 }
 
 /// The flow of a script, at the other end of a stream.
 struct RemoteFlow<S> {
     stream: RefCell<BufReader<S>>,
-    /// What this step has read since its last write, by [`stable_question`].
-    answers: RefCell<HashMap<Vec<String>, ScriptValue>>,
+    /// What this step has read since its last write, by [`cache_key`].
+    responses: RefCell<HashMap<Vec<String>, ScriptValue>>,
 }
 
 impl<S: Read + Write> RemoteFlow<S> {
@@ -152,7 +152,7 @@ impl<S: Read + Write> RemoteFlow<S> {
         operation: String,
         mut arguments: Vec<ScriptValue>,
     ) -> Result<ScriptValue, String> {
-        let lost = || "the node does not answer".to_owned();
+        let disconnected = || "the node does not answer".to_owned();
         // Only a header can refuse a value, and the script may catch that error.
         if let ("set", [ScriptValue::Text(name), value]) =
             (operation.as_str(), arguments.as_mut_slice())
@@ -165,18 +165,18 @@ impl<S: Read + Write> RemoteFlow<S> {
             return report
                 .send(self.stream.borrow_mut().get_mut())
                 .map(|()| ScriptValue::Null)
-                .map_err(|_| lost());
+                .map_err(|_| disconnected());
         }
-        match self.tell(&RealmReport::Call {
+        match self.round_trip(&RealmReport::Call {
             operation,
             arguments,
         }) {
             Ok(RealmOrder::Return(result)) => result,
-            Ok(RealmOrder::Renew | RealmOrder::Run(_)) | Err(_) => Err(lost()),
+            Ok(RealmOrder::Renew | RealmOrder::Run(_)) | Err(_) => Err(disconnected()),
         }
     }
 
-    fn tell(&self, report: &RealmReport) -> io::Result<RealmOrder<'static>> {
+    fn round_trip(&self, report: &RealmReport) -> io::Result<RealmOrder<'static>> {
         let mut stream = self.stream.borrow_mut();
         report.send(stream.get_mut())?;
         RealmOrder::receive(&mut *stream)
@@ -185,41 +185,41 @@ impl<S: Read + Write> RemoteFlow<S> {
 
 impl<S: Read + Write> ModelHost for RemoteFlow<S> {
     /// The node kills the process instead.
-    fn interrupts(&self) -> bool {
+    fn should_interrupt(&self) -> bool {
         false
     }
 
     fn call(&self, operation: String, arguments: Vec<ScriptValue>) -> Result<ScriptValue, String> {
-        let mut answers = self.answers.borrow_mut();
-        let Some(question) = stable_question(&operation, &arguments) else {
-            answers.clear();
+        let mut responses = self.responses.borrow_mut();
+        let Some(key) = cache_key(&operation, &arguments) else {
+            responses.clear();
             return self.forward(operation, arguments);
         };
-        if let Some(answer) = answers.get(&question) {
-            return Ok(answer.clone());
+        if let Some(response) = responses.get(&key) {
+            return Ok(response.clone());
         }
-        let answer = self.forward(operation, arguments)?;
+        let response = self.forward(operation, arguments)?;
         let is_long =
-            matches!(&answer, ScriptValue::Text(text) if text.len() > MAX_REMEMBERED_TEXT);
-        if !is_long && answers.len() < MAX_REMEMBERED {
-            answers.insert(question, answer.clone());
+            matches!(&response, ScriptValue::Text(text) if text.len() > MAX_CACHED_TEXT_BYTES);
+        if !is_long && responses.len() < MAX_CACHED_RESPONSES {
+            responses.insert(key, response.clone());
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-/// The words of a call whose answer only the script can change. The variables `system.*` have the
+/// The words of a call whose response only the script can change. The variables `system.*` have the
 /// time and random ids.
-fn stable_question(operation: &str, arguments: &[ScriptValue]) -> Option<Vec<String>> {
+fn cache_key(operation: &str, arguments: &[ScriptValue]) -> Option<Vec<String>> {
     use ScriptValue::Text;
-    let words: &[&str] = match (operation, arguments) {
+    let parts: &[&str] = match (operation, arguments) {
         ("flow", []) => &[operation],
         ("get", [Text(name)]) if !name.starts_with("system.") => &[operation, name],
         ("fields", [Text(message), Text(kind)]) => &[operation, message, kind],
         _ => return None,
     };
-    words
+    parts
         .iter()
-        .map(|word| (word.len() <= MAX_REMEMBERED_TEXT).then(|| (*word).to_owned()))
+        .map(|part| (part.len() <= MAX_CACHED_TEXT_BYTES).then(|| (*part).to_owned()))
         .collect()
 }

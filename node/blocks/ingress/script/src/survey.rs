@@ -9,9 +9,9 @@ use std::iter::Peekable;
 use std::str::CharIndices;
 
 /// The methods of `context` whose first argument is the name of a variable.
-const NAMING: [&str; 3] = ["getVariable", "setVariable", "removeVariable"];
+const VARIABLE_METHODS: [&str; 3] = ["getVariable", "setVariable", "removeVariable"];
 /// After these words, a slash begins a regular expression.
-const BEFORE_VALUE: [&str; 8] = [
+const KEYWORDS_BEFORE_VALUE: [&str; 8] = [
     "return", "typeof", "case", "in", "of", "else", "void", "throw",
 ];
 const JAVA_PACKAGES: [&str; 9] = [
@@ -54,12 +54,13 @@ pub(crate) enum ScriptToken<'a> {
 impl ScriptSurvey {
     pub(crate) fn add(&mut self, tokens: &[(usize, ScriptToken<'_>)]) {
         use ScriptToken::{Mark, Pattern, Text, Word};
-        for (at, (_, token)) in tokens.iter().enumerate() {
+        for (index, (_, token)) in tokens.iter().enumerate() {
             let word = match token {
                 Word(word) => *word,
                 Text(text) => {
                     self.literals.insert(text.clone());
-                    if text.contains("://") && is_passed_on(&tokens[..at], &tokens[at + 1..]) {
+                    if text.contains("://") && is_passed_on(&tokens[..index], &tokens[index + 1..])
+                    {
                         self.addresses.insert(text.clone());
                     }
                     text.as_str()
@@ -68,10 +69,10 @@ impl ScriptSurvey {
             };
             self.uses_content |= ["content", "body"].contains(&word);
             self.uses_request |= ["request", "proxyRequest", "targetRequest"].contains(&word);
-            if !NAMING.contains(&word) {
+            if !VARIABLE_METHODS.contains(&word) {
                 continue;
             }
-            let (text, named, written) = match &tokens[at + 1..] {
+            let (text, mentioned, written) = match &tokens[index + 1..] {
                 [(_, Mark('(')), (_, Text(name)), (_, Mark(',' | ')')), ..] => {
                     (name.as_str(), &mut self.variables, &mut self.written)
                 }
@@ -82,7 +83,7 @@ impl ScriptSurvey {
                 ),
                 _ => ("", &mut self.prefixes, &mut self.written_prefixes),
             };
-            named.insert(text.to_owned());
+            mentioned.insert(text.to_owned());
             if word != "getVariable" {
                 written.insert(text.to_owned());
             }
@@ -92,9 +93,9 @@ impl ScriptSurvey {
 
 /// Whether the literal between these tokens is assigned, returned, or given to a function that may
 /// call it.
-fn is_passed_on(before: &[(usize, ScriptToken<'_>)], behind: &[(usize, ScriptToken<'_>)]) -> bool {
+fn is_passed_on(before: &[(usize, ScriptToken<'_>)], after: &[(usize, ScriptToken<'_>)]) -> bool {
     use ScriptToken::{Mark, Text, Word};
-    let is_examined = matches!(behind, [(_, Mark('=' | '!' | '.')), ..]);
+    let is_examined = matches!(after, [(_, Mark('=' | '!' | '.')), ..]);
     let is_value = match before {
         [.., (_, Mark('=' | '!' | '<' | '>')), (_, Mark('='))] => false,
         [.., (_, Mark('.')), (_, Word(method)), (_, Mark('('))] => ["get", "send"].contains(method),
@@ -113,11 +114,13 @@ fn is_passed_on(before: &[(usize, ScriptToken<'_>)], behind: &[(usize, ScriptTok
 }
 
 /// The line and the name of the first thing that only the vendor's engine has.
-pub(crate) fn first_foreign(tokens: &[(usize, ScriptToken<'_>)]) -> Option<(usize, String)> {
+pub(crate) fn find_unsupported_feature(
+    tokens: &[(usize, ScriptToken<'_>)],
+) -> Option<(usize, String)> {
     use ScriptToken::{Mark, Word};
-    (0..tokens.len()).find_map(|at| {
-        let is_member = at > 0 && tokens[at - 1].1 == Mark('.');
-        let what = match &tokens[at..] {
+    (0..tokens.len()).find_map(|index| {
+        let is_member = index > 0 && tokens[index - 1].1 == Mark('.');
+        let feature = match &tokens[index..] {
             [(_, Mark('.')), (_, Word("asXML")), ..] => "asXML is E4X".to_owned(),
             [(_, Mark('.')), (_, Mark('@')), ..] => "@ is E4X".to_owned(),
             [(_, Mark('=')), (_, Mark('<')), (_, Word(_)), ..] => {
@@ -153,50 +156,50 @@ pub(crate) fn first_foreign(tokens: &[(usize, ScriptToken<'_>)]) -> Option<(usiz
             }
             _ => return None,
         };
-        Some((tokens[at].0, what))
+        Some((tokens[index].0, feature))
     })
 }
 
 /// The tokens of a text, each with its line. Any text has tokens: the engine finds the syntax
 /// errors.
-pub(crate) fn tokens(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
+pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '$';
-    let mut found = Vec::new();
+    let mut tokens = Vec::new();
     let mut letters = text.char_indices().peekable();
     // For each open brace: whether it is the `${` of a template.
     let mut braces: Vec<bool> = Vec::new();
-    let (mut line, mut counted) = (1, 0);
-    while let Some((at, letter)) = letters.next() {
-        line += text[counted..at].matches('\n').count();
-        counted = at;
+    let (mut line, mut counted_until) = (1, 0);
+    while let Some((index, letter)) = letters.next() {
+        line += text[counted_until..index].matches('\n').count();
+        counted_until = index;
         let resumes_template = letter == '}' && braces.pop() == Some(true);
         let token = match letter {
             _ if letter.is_whitespace() => continue,
             _ if is_word(letter) => {
                 while letters.next_if(|(_, next)| is_word(*next)).is_some() {}
-                ScriptToken::Word(&text[at..letters.peek().map_or(text.len(), |(end, _)| *end)])
+                ScriptToken::Word(&text[index..letters.peek().map_or(text.len(), |(end, _)| *end)])
             }
-            '/' if text[at..].starts_with("//") || text[at..].starts_with("/*") => {
-                let close = if text[at..].starts_with("//") {
+            '/' if text[index..].starts_with("//") || text[index..].starts_with("/*") => {
+                let close = if text[index..].starts_with("//") {
                     "\n"
                 } else {
                     "*/"
                 };
-                let end = text[at + 2..]
+                let end = text[index + 2..]
                     .find(close)
-                    .map_or(text.len(), |length| at + 2 + length + close.len());
+                    .map_or(text.len(), |length| index + 2 + length + close.len());
                 while letters.next_if(|(next, _)| *next < end).is_some() {}
                 continue;
             }
-            '/' if expects_value(found.last()) => {
+            '/' if expects_value(tokens.last()) => {
                 skip_pattern(&mut letters);
                 ScriptToken::Pattern
             }
-            '\'' | '"' => ScriptToken::Text(literal(&mut letters, letter).0),
+            '\'' | '"' => ScriptToken::Text(read_literal(&mut letters, letter).0),
             _ if letter == '`' || resumes_template => {
-                let (part, goes_on) = literal(&mut letters, '`');
-                found.push((line, ScriptToken::Text(part)));
-                if !goes_on {
+                let (part, has_substitution) = read_literal(&mut letters, '`');
+                tokens.push((line, ScriptToken::Text(part)));
+                if !has_substitution {
                     continue;
                 }
                 braces.push(true);
@@ -208,22 +211,22 @@ pub(crate) fn tokens(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
             }
             _ => ScriptToken::Mark(letter),
         };
-        found.push((line, token));
+        tokens.push((line, token));
     }
-    found
+    tokens
 }
 
 fn expects_value(before: Option<&(usize, ScriptToken<'_>)>) -> bool {
     match before.map(|(_, token)| token) {
         None => true,
-        Some(ScriptToken::Word(word)) => BEFORE_VALUE.contains(word),
+        Some(ScriptToken::Word(word)) => KEYWORDS_BEFORE_VALUE.contains(word),
         Some(ScriptToken::Mark(mark)) => !")]+-".contains(*mark),
         Some(ScriptToken::Text(_) | ScriptToken::Pattern) => false,
     }
 }
 
 /// Reads up to the closing quote. `true`: a `${` has ended this part of a template.
-fn literal(letters: &mut Peekable<CharIndices<'_>>, quote: char) -> (String, bool) {
+fn read_literal(letters: &mut Peekable<CharIndices<'_>>, quote: char) -> (String, bool) {
     let mut text = String::new();
     while let Some((_, letter)) = letters.next() {
         match letter {
@@ -260,7 +263,7 @@ mod tests {
 
     fn survey(text: &str) -> ScriptSurvey {
         let mut survey = ScriptSurvey::default();
-        survey.add(&tokens(text));
+        survey.add(&tokenize(text));
         survey
     }
 

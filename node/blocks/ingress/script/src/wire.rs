@@ -13,7 +13,7 @@ use crate::program::{ScriptFile, ScriptProgram};
 use crate::realm::ScriptFailure;
 
 /// Bytes of a message. A character that takes one byte in the engine can take two in UTF-8.
-const MAX_MESSAGE: u64 = 2 * MAX_MEMORY as u64;
+const MAX_MESSAGE_BYTES: u64 = 2 * MAX_MEMORY as u64;
 /// Items of a list.
 const MAX_ITEMS: u32 = 1 << 16;
 
@@ -46,18 +46,18 @@ pub(crate) enum RealmReport {
 
 /// A message, or a part of one.
 pub(crate) trait RealmWire: Sized {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()>;
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()>;
 
-    fn get(input: &mut dyn Read) -> io::Result<Self>;
+    fn decode(input: &mut dyn Read) -> io::Result<Self>;
 
     fn send(&self, out: impl Write) -> io::Result<()> {
         let mut out = BufWriter::new(out);
-        self.put(&mut out)?;
+        self.encode(&mut out)?;
         out.flush()
     }
 
     fn receive(input: impl Read) -> io::Result<Self> {
-        Self::get(&mut input.take(MAX_MESSAGE))
+        Self::decode(&mut input.take(MAX_MESSAGE_BYTES))
     }
 }
 
@@ -65,80 +65,80 @@ pub(crate) fn unexpected() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 
-fn get<T: RealmWire>(input: &mut dyn Read) -> io::Result<T> {
-    T::get(input)
+fn decode<T: RealmWire>(input: &mut dyn Read) -> io::Result<T> {
+    T::decode(input)
 }
 
-fn put_variant(out: &mut dyn Write, tag: u8, field: &impl RealmWire) -> io::Result<()> {
-    [tag].put(out)?;
-    field.put(out)
+fn encode_variant(out: &mut dyn Write, tag: u8, field: &impl RealmWire) -> io::Result<()> {
+    [tag].encode(out)?;
+    field.encode(out)
 }
 
-fn put_length(out: &mut dyn Write, length: usize) -> io::Result<()> {
+fn encode_length(out: &mut dyn Write, length: usize) -> io::Result<()> {
     u32::try_from(length)
         .map_err(|_| unexpected())?
         .to_le_bytes()
-        .put(out)
+        .encode(out)
 }
 
 impl RealmWire for RealmOrder<'_> {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Renew => [0].put(out),
+            Self::Renew => [0].encode(out),
             Self::Run(program) => {
-                put_variant(out, 1, &program.files).and_then(|()| program.properties.put(out))
+                encode_variant(out, 1, &program.files).and_then(|()| program.properties.encode(out))
             }
-            Self::Return(Ok(value)) => put_variant(out, 2, value),
-            Self::Return(Err(why)) => put_variant(out, 3, why),
+            Self::Return(Ok(value)) => encode_variant(out, 2, value),
+            Self::Return(Err(reason)) => encode_variant(out, 3, reason),
         }
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        Ok(match get::<[u8; 1]>(input)? {
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        Ok(match decode::<[u8; 1]>(input)? {
             [0] => Self::Renew,
             [1] => Self::Run(Cow::Owned(ScriptProgram {
-                files: get(input)?,
-                properties: get(input)?,
+                files: decode(input)?,
+                properties: decode(input)?,
             })),
-            [2] => Self::Return(Ok(get(input)?)),
-            [3] => Self::Return(Err(get(input)?)),
+            [2] => Self::Return(Ok(decode(input)?)),
+            [3] => Self::Return(Err(decode(input)?)),
             _ => return Err(unexpected()),
         })
     }
 }
 
 impl RealmWire for RealmReport {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Ready => [0].put(out),
+            Self::Ready => [0].encode(out),
             Self::Call {
                 operation,
                 arguments,
-            } => put_variant(out, 1, operation).and_then(|()| arguments.put(out)),
+            } => encode_variant(out, 1, operation).and_then(|()| arguments.encode(out)),
             Self::Written { name, value } => {
-                put_variant(out, 3, name).and_then(|()| value.put(out))
+                encode_variant(out, 3, name).and_then(|()| value.encode(out))
             }
             Self::Ended {
                 result,
                 keeps_objects,
-            } => put_variant(out, 2, result).and_then(|()| keeps_objects.put(out)),
+            } => encode_variant(out, 2, result).and_then(|()| keeps_objects.encode(out)),
         }
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        Ok(match get::<[u8; 1]>(input)? {
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        Ok(match decode::<[u8; 1]>(input)? {
             [0] => Self::Ready,
             [1] => Self::Call {
-                operation: get(input)?,
-                arguments: get(input)?,
+                operation: decode(input)?,
+                arguments: decode(input)?,
             },
             [2] => Self::Ended {
-                result: get(input)?,
-                keeps_objects: get(input)?,
+                result: decode(input)?,
+                keeps_objects: decode(input)?,
             },
             [3] => Self::Written {
-                name: get(input)?,
-                value: get(input)?,
+                name: decode(input)?,
+                value: decode(input)?,
             },
             _ => return Err(unexpected()),
         })
@@ -146,11 +146,11 @@ impl RealmWire for RealmReport {
 }
 
 impl RealmWire for Result<(), ScriptFailure> {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Ok(()) => [0].put(out),
-            Err(ScriptFailure::Thrown(text)) => put_variant(out, 1, text),
-            Err(ScriptFailure::Engine(text)) => put_variant(out, 2, text),
+            Ok(()) => [0].encode(out),
+            Err(ScriptFailure::Thrown(text)) => encode_variant(out, 1, text),
+            Err(ScriptFailure::Engine(text)) => encode_variant(out, 2, text),
             // Only the node ends a script for these reasons.
             Err(
                 ScriptFailure::Interrupted
@@ -161,33 +161,33 @@ impl RealmWire for Result<(), ScriptFailure> {
         }
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        Ok(match get::<[u8; 1]>(input)? {
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        Ok(match decode::<[u8; 1]>(input)? {
             [0] => Ok(()),
-            [1] => Err(ScriptFailure::Thrown(get(input)?)),
-            [2] => Err(ScriptFailure::Engine(get(input)?)),
+            [1] => Err(ScriptFailure::Thrown(decode(input)?)),
+            [2] => Err(ScriptFailure::Engine(decode(input)?)),
             _ => return Err(unexpected()),
         })
     }
 }
 
 impl RealmWire for ScriptValue {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Null => [0].put(out),
-            Self::Boolean(value) => put_variant(out, 1, value),
-            Self::Number(number) => put_variant(out, 2, &number.to_le_bytes()),
-            Self::Text(text) => put_variant(out, 3, text),
-            Self::Message => [4].put(out),
+            Self::Null => [0].encode(out),
+            Self::Boolean(value) => encode_variant(out, 1, value),
+            Self::Number(number) => encode_variant(out, 2, &number.to_le_bytes()),
+            Self::Text(text) => encode_variant(out, 3, text),
+            Self::Message => [4].encode(out),
         }
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        Ok(match get::<[u8; 1]>(input)? {
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        Ok(match decode::<[u8; 1]>(input)? {
             [0] => Self::Null,
-            [1] => Self::Boolean(get(input)?),
-            [2] => Self::Number(f64::from_le_bytes(get(input)?)),
-            [3] => Self::Text(get(input)?),
+            [1] => Self::Boolean(decode(input)?),
+            [2] => Self::Number(f64::from_le_bytes(decode(input)?)),
+            [3] => Self::Text(decode(input)?),
             [4] => Self::Message,
             _ => return Err(unexpected()),
         })
@@ -195,55 +195,55 @@ impl RealmWire for ScriptValue {
 }
 
 impl RealmWire for ScriptFile {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.name.put(out)?;
-        self.text.put(out)
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.name.encode(out)?;
+        self.text.encode(out)
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
         Ok(Self {
-            name: get(input)?,
-            text: get(input)?,
+            name: decode(input)?,
+            text: decode(input)?,
         })
     }
 }
 
 impl RealmWire for (String, String) {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.0.put(out)?;
-        self.1.put(out)
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.encode(out)?;
+        self.1.encode(out)
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        Ok((get(input)?, get(input)?))
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        Ok((decode(input)?, decode(input)?))
     }
 }
 
 impl<T: RealmWire> RealmWire for Vec<T> {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
-        put_length(out, self.len())?;
-        self.iter().try_for_each(|item| item.put(out))
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
+        encode_length(out, self.len())?;
+        self.iter().try_for_each(|item| item.encode(out))
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        let length = u32::from_le_bytes(get(input)?);
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        let length = u32::from_le_bytes(decode(input)?);
         if length > MAX_ITEMS {
             Err(unexpected())
         } else {
-            (0..length).map(|_| get(input)).collect()
+            (0..length).map(|_| decode(input)).collect()
         }
     }
 }
 
 impl RealmWire for String {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
-        put_length(out, self.len())?;
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
+        encode_length(out, self.len())?;
         out.write_all(self.as_bytes())
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        let length = u32::from_le_bytes(get(input)?);
-        if u64::from(length) > MAX_MESSAGE {
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        let length = u32::from_le_bytes(decode(input)?);
+        if u64::from(length) > MAX_MESSAGE_BYTES {
             return Err(unexpected());
         }
         let mut bytes = vec![0; length as usize];
@@ -253,21 +253,21 @@ impl RealmWire for String {
 }
 
 impl RealmWire for bool {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
-        [u8::from(*self)].put(out)
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
+        [u8::from(*self)].encode(out)
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
-        Ok(get::<[u8; 1]>(input)? != [0])
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
+        Ok(decode::<[u8; 1]>(input)? != [0])
     }
 }
 
 impl<const N: usize> RealmWire for [u8; N] {
-    fn put(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(self)
     }
 
-    fn get(input: &mut dyn Read) -> io::Result<Self> {
+    fn decode(input: &mut dyn Read) -> io::Result<Self> {
         let mut bytes = [0; N];
         input.read_exact(&mut bytes)?;
         Ok(bytes)

@@ -1,4 +1,5 @@
-//! Limits the work that continues after clients have their answers: for each server, and in total.
+//! Limits the work that continues after clients have their responses: for each server, and in
+//! total.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,12 +13,12 @@ use prometheus::{IntCounter, IntCounterVec, Opts};
 /// Further work is skipped.
 const MAX_RUNNING: usize = 1_000;
 /// The same for one server: if it hangs, places for other servers remain.
-const MAX_OF_SERVER: usize = 200;
+const MAX_PER_SERVER: usize = 200;
 /// The shortest time between two log lines about skipped work.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Counts work that was skipped, and work that has failed after the answer.
-pub fn failures() -> prometheus::Result<IntCounterVec> {
+/// Counts work that was skipped, and work that has failed after the response.
+pub fn failure_counter() -> prometheus::Result<IntCounterVec> {
     let help = "Callouts without a response, and flows after the answer, that were left out or \
                 have failed.";
     IntCounterVec::new(
@@ -31,7 +32,7 @@ pub struct BackgroundWork {
     /// Its name in metrics and in the log.
     name: &'static str,
     running: Arc<Mutex<HashMap<String, usize>>>,
-    left_out: IntCounter,
+    skipped: IntCounter,
     failed: IntCounter,
     unlogged: Mutex<UnloggedWork>,
 }
@@ -52,12 +53,12 @@ pub struct BackgroundSlot {
 
 impl BackgroundWork {
     pub fn new(name: &'static str, failures: &IntCounterVec) -> Self {
-        let [left_out, failed] =
+        let [skipped, failed] =
             ["left-out", "failed"].map(|reason| failures.with_label_values(&[name, reason]));
         Self {
             name,
             running: Arc::default(),
-            left_out,
+            skipped,
             failed,
             unlogged: Mutex::default(),
         }
@@ -65,36 +66,36 @@ impl BackgroundWork {
 
     /// `None`: too much work is in progress. The new work is then counted as skipped.
     pub fn begin(&self, server: &str) -> Option<BackgroundSlot> {
-        let slot = self.place(server);
+        let slot = self.try_acquire(server);
         if slot.is_none() {
-            self.leave_out(server);
+            self.record_skipped(server);
         }
         slot
     }
 
-    fn place(&self, server: &str) -> Option<BackgroundSlot> {
+    fn try_acquire(&self, server: &str) -> Option<BackgroundSlot> {
         let mut running = self.running.lock();
         if running.values().sum::<usize>() >= MAX_RUNNING {
             return None;
         }
-        let of_server = running.entry(server.to_owned()).or_default();
-        if *of_server >= MAX_OF_SERVER {
+        let server_count = running.entry(server.to_owned()).or_default();
+        if *server_count >= MAX_PER_SERVER {
             return None;
         }
-        *of_server += 1;
+        *server_count += 1;
         Some(BackgroundSlot {
             running: self.running.clone(),
             server: server.to_owned(),
         })
     }
 
-    fn leave_out(&self, server: &str) {
-        self.left_out.inc();
+    fn record_skipped(&self, server: &str) {
+        self.skipped.inc();
         let (mut unlogged, now) = (self.unlogged.lock(), clock::monotonic());
         unlogged.count += 1;
         if unlogged
             .logged_at
-            .is_none_or(|logged| now.saturating_since(logged) >= LOG_EVERY)
+            .is_none_or(|logged| now.saturating_since(logged) >= LOG_INTERVAL)
         {
             let (work, count) = (self.name, unlogged.count);
             tracing::warn!(
@@ -110,8 +111,8 @@ impl BackgroundWork {
         }
     }
 
-    /// Counts a callout, or a flow, that has failed after the client had its answer.
-    pub fn has_failed(&self) {
+    /// Counts a callout, or a flow, that has failed after the client had its response.
+    pub fn record_failure(&self) {
         self.failed.inc();
     }
 }
@@ -119,9 +120,9 @@ impl BackgroundWork {
 impl Drop for BackgroundSlot {
     fn drop(&mut self) {
         let mut running = self.running.lock();
-        if let Some(of_server) = running.get_mut(&self.server) {
-            *of_server -= 1;
-            if *of_server == 0 {
+        if let Some(server_count) = running.get_mut(&self.server) {
+            *server_count -= 1;
+            if *server_count == 0 {
                 running.remove(&self.server);
             }
         }
@@ -134,13 +135,13 @@ mod tests {
 
     #[test]
     fn one_server_leaves_places_for_others() {
-        let work = BackgroundWork::new("test", &failures().unwrap());
+        let work = BackgroundWork::new("test", &failure_counter().unwrap());
         let slow: Vec<_> = (0..MAX_RUNNING)
             .filter_map(|_| work.begin("slow"))
             .collect();
         assert_eq!(
-            (slow.len(), work.left_out.get()),
-            (MAX_OF_SERVER, (MAX_RUNNING - MAX_OF_SERVER) as u64)
+            (slow.len(), work.skipped.get()),
+            (MAX_PER_SERVER, (MAX_RUNNING - MAX_PER_SERVER) as u64)
         );
         assert!(work.begin("other").is_some());
         drop(slow);

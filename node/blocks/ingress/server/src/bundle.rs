@@ -1,4 +1,4 @@
-//! A bundle that has been read, from a folder or from the cluster.
+//! A bundle that has been read, from a directory or from the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
@@ -11,22 +11,22 @@ use callboard_ingress_core::flow::ProxySource;
 use callboard_registry_core::bundles::BundleFile;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::environment::{LoadedEnvironment, USUAL_ENVIRONMENT};
+use super::environment::{DEFAULT_ENVIRONMENT, LoadedEnvironment};
 
 /// A bundle that is to be served.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BundleSource {
-    /// By the top folder of its files.
+    /// By the top directory of its files.
     pub kind: BundleKind,
     /// Proxies call a shared flow by this name.
     pub name: String,
     /// The cluster numbers the imports of a name.
     pub revision: u32,
-    /// Where it is deployed. Empty: a folder of this node has it.
+    /// Where it is deployed. Empty: a directory of this node has it.
     pub environment: String,
     /// Read, but not compiled yet.
     pub files: Arc<BundleFiles>,
-    /// The folder or zip on this node. Empty: the cluster has it.
+    /// The directory or zip on this node. Empty: the cluster has it.
     pub origin: PathBuf,
     /// Paths and digests of its files, if the cluster has it.
     pub listing: Vec<(String, BundleFile)>,
@@ -47,7 +47,7 @@ impl BundleSource {
         shared_flows: &'a BTreeMap<String, Arc<BundleFiles>>,
         environment: &'a IngressEnvironment,
     ) -> ProxySource<'a> {
-        let place = self.place(environment);
+        let place = self.environment_name(environment);
         let Self {
             name,
             revision,
@@ -60,16 +60,16 @@ impl BundleSource {
             files,
             shared_flows,
             environment,
-            place,
+            environment_name: place,
         }
     }
 
-    /// The environment in which it runs. A bundle of a folder runs in that of the node.
-    pub(crate) fn place<'a>(&'a self, environment: &'a IngressEnvironment) -> &'a str {
+    /// The environment in which it runs. A bundle of a directory runs in that of the node.
+    pub(crate) fn environment_name<'a>(&'a self, environment: &'a IngressEnvironment) -> &'a str {
         [&*self.environment, &*environment.name]
             .into_iter()
             .find(|name| !name.is_empty())
-            .unwrap_or(USUAL_ENVIRONMENT)
+            .unwrap_or(DEFAULT_ENVIRONMENT)
     }
 
     /// Equal digests mean equal proxies.
@@ -100,10 +100,10 @@ pub(crate) fn missing_hook_flows<'a>(
     bundles: &'a [BundleSource],
     settings: &'a IngressEnvironment,
 ) -> BTreeSet<&'a str> {
-    let of_kind = |kind| bundles.iter().filter(move |bundle| bundle.kind == kind);
-    let hooks =
-        of_kind(BundleKind::Proxy).flat_map(|proxy| settings.hooks_in(proxy.place(settings)));
+    let with_kind = |kind| bundles.iter().filter(move |bundle| bundle.kind == kind);
+    let hooks = with_kind(BundleKind::Proxy)
+        .flat_map(|proxy| settings.hooks_in(proxy.environment_name(settings)));
     let mut needed: BTreeSet<&str> = hooks.map(|(_, hook)| hook.shared_flow.as_str()).collect();
-    needed.retain(|name| of_kind(BundleKind::SharedFlow).all(|flow| flow.name != *name));
+    needed.retain(|name| with_kind(BundleKind::SharedFlow).all(|flow| flow.name != *name));
     needed
 }

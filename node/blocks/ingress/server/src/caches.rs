@@ -30,11 +30,11 @@ use super::memory::FlowMemory;
 
 const SERVICE: &str = "ingress-cache";
 /// How long a flow waits for a change. Meanwhile another node can take over the partition.
-const CHANGED_WITHIN: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two questions for removals.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long such a question may take.
-const POLLED_WITHIN: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct FlowCaches {
     /// What only this node has.
@@ -63,10 +63,10 @@ impl FlowCaches {
         &self,
         environment: &str,
         id: &CacheEntryId,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Option<EncodedCacheValue>, CacheError> {
-        let place = self.bucket(environment).place();
-        let read = tokio::time::timeout(within, Box::pin(self.actors.state(&place, &id.0))).await;
+        let key = self.bucket(environment).actor_key();
+        let read = tokio::time::timeout(timeout, Box::pin(self.actors.state(&key, &id.0))).await;
         let Some(stored) = read.map_err(unavailable)?.map_err(unavailable)? else {
             return Ok(None);
         };
@@ -80,10 +80,10 @@ impl FlowCaches {
     pub async fn populate(&self, environment: &str, write: CacheWrite) -> Result<(), CacheError> {
         let proxy = write.row.proxy.clone();
         let outcome: Result<(), CacheError> = self
-            .ask(
+            .call_owner(
                 environment,
                 CacheRequest::Change(CacheChange::Write(write)),
-                CHANGED_WITHIN,
+                CHANGE_TIMEOUT,
             )
             .await?;
         if outcome == Err(CacheError::Full) {
@@ -99,10 +99,10 @@ impl FlowCaches {
     ) -> Result<(), CacheError> {
         self.memory
             .remove_older(vec![(removal.clone(), Duration::ZERO)]);
-        self.ask(
+        self.call_owner(
             environment,
             CacheRequest::Change(CacheChange::Remove(removal)),
-            CHANGED_WITHIN,
+            CHANGE_TIMEOUT,
         )
         .await?
     }
@@ -110,34 +110,34 @@ impl FlowCaches {
     /// Drops the responses that flows of other nodes have invalidated. It never returns.
     pub async fn follow_removals(&self, environment: impl Fn() -> String) {
         // No response in memory is affected by a removal before this time.
-        let mut known_until = clock::monotonic();
+        let mut synced_until = clock::monotonic();
         loop {
             clock::next_beat(POLL_INTERVAL).await;
-            let begun = clock::monotonic();
+            let poll_started = clock::monotonic();
             if !self.memory.is_empty() {
                 let request = CacheRequest::Removals {
-                    max_age: begun.saturating_since(known_until) + POLLED_WITHIN,
+                    max_age: poll_started.saturating_since(synced_until) + POLL_TIMEOUT,
                 };
                 let Ok(removals) = self
-                    .ask::<AgedRemovals>(&environment(), request, POLLED_WITHIN)
+                    .call_owner::<AgedRemovals>(&environment(), request, POLL_TIMEOUT)
                     .await
                 else {
                     continue;
                 };
                 self.memory.remove_older(removals);
             }
-            known_until = begun;
+            synced_until = poll_started;
         }
     }
 
-    async fn ask<A: DeserializeOwned>(
+    async fn call_owner<A: DeserializeOwned>(
         &self,
         environment: &str,
         request: CacheRequest,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<A, CacheError> {
         let bucket = self.bucket(environment);
-        let place = bucket.place();
+        let key = bucket.actor_key();
         let body = Bytes::from(serde_json::to_vec(&(bucket, request)).map_err(unavailable)?);
         let request = |range| ServiceRequest {
             service: SERVICE.into(),
@@ -145,15 +145,16 @@ impl FlowCaches {
             body: body.clone(),
             is_idempotent: true,
         };
-        let asked = Box::pin(
+        let call = Box::pin(
             self.actors
-                .ask_services(|range| range.contains(&place), request),
+                .call_services(|range| range.contains(&key), request),
         );
-        let answers = tokio::time::timeout(within, asked)
+        let responses = tokio::time::timeout(timeout, call)
             .await
             .map_err(unavailable)?
             .map_err(unavailable)?;
-        serde_json::from_slice(answers.first().ok_or(CacheError::Unavailable)?).map_err(unavailable)
+        serde_json::from_slice(responses.first().ok_or(CacheError::Unavailable)?)
+            .map_err(unavailable)
     }
 
     fn bucket(&self, environment: &str) -> CacheBucket {
@@ -165,10 +166,11 @@ impl FlowCaches {
 }
 
 fn cache_full(proxy: &str) -> Problem {
-    let what = format!("the cache of the proxy {proxy} was full, and has refused entries");
+    let summary = format!("the cache of the proxy {proxy} was full, and has refused entries");
     let advice = "let its entries expire sooner, or raise `cacheMegabytes` in the environment of \
                   the ingress";
-    Problem::new(ProblemKind::AppLimitReached, what, advice).about(format!("cache/{proxy}"))
+    Problem::new(ProblemKind::AppLimitReached, summary, advice)
+        .with_subject(format!("cache/{proxy}"))
 }
 
 fn unavailable(error: impl std::error::Error) -> CacheError {

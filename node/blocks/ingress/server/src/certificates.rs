@@ -24,7 +24,7 @@ impl HostCertificates {
             let Some((chain, key)) = pair.texts() else {
                 continue;
             };
-            let key = certified(chain, key)
+            let key = parse_certified_key(chain, key)
                 .map_err(|error| format!("the certificate of {host}: {error}"))?;
             hosts.insert(host.to_ascii_lowercase(), Arc::new(key));
         }
@@ -38,17 +38,17 @@ impl HostCertificates {
     /// The certificate for the host, for `*.` and its domain, or for `*`.
     pub(crate) fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let host = host.to_ascii_lowercase();
-        let wild = host
+        let wildcard = host
             .split_once('.')
             .map(|(_, domain)| format!("*.{domain}"))
             .unwrap_or_default();
-        [&*host, &*wild, "*"]
+        [&*host, &*wildcard, "*"]
             .into_iter()
             .find_map(|name| self.0.get(name).cloned())
     }
 }
 
-fn certified(chain: &str, key: &str) -> Result<CertifiedKey, Box<dyn std::error::Error>> {
+fn parse_certified_key(chain: &str, key: &str) -> Result<CertifiedKey, Box<dyn std::error::Error>> {
     // The errors of the PEM reader may quote a line of the key.
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.map_err(|_| "it is no valid PEM text")?;

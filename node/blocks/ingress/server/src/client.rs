@@ -22,11 +22,11 @@ use super::environment::LoadedEnvironment;
 
 /// Many servers close a connection that was idle for 5 seconds. A request that is just being sent
 /// would be lost.
-const IDLE_FOR: Duration = Duration::from_secs(4);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: PoolLimits = PoolLimits {
     connections: 2_048,
     idle: 128,
-    idle_for: IDLE_FOR,
+    idle_timeout: IDLE_TIMEOUT,
     head: 64 << 10,
 };
 /// How many calls of a server may wait until another one ends. Each waits no longer than a
@@ -34,7 +34,7 @@ const LIMITS: PoolLimits = PoolLimits {
 const MAX_WAITING: usize = 512;
 /// How many servers have connections. Unused connections are dropped first.
 const MAX_POOLS: usize = 4_096;
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Calls share connections if all of this is equal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -79,11 +79,11 @@ impl OutboundClient {
                 tokio::select! {
                     biased;
                     () = stopping.stopping() => return,
-                    () = tokio::time::sleep(SWEEP_EVERY) => {}
+                    () = tokio::time::sleep(SWEEP_INTERVAL) => {}
                 }
-                pools.lock().retain(|_, known| {
-                    known.pool.sweep();
-                    !known.pool.is_empty()
+                pools.lock().retain(|_, entry| {
+                    entry.pool.sweep();
+                    !entry.pool.is_empty()
                 });
             }
         });
@@ -110,31 +110,31 @@ impl OutboundClient {
             return Err(CallError::Refused("this is no server".to_owned()));
         };
         let timeout = call.connect_timeout;
-        let usual = if *is_tls { 443 } else { 80 };
-        let bare = if host.contains(':') {
+        let default_port = if *is_tls { 443 } else { 80 };
+        let url_host = if host.contains(':') {
             format!("[{host}]")
         } else {
             host.clone()
         };
-        let authority = if *port == usual {
-            bare
+        let authority = if *port == default_port {
+            url_host
         } else {
-            format!("{bare}:{port}")
+            format!("{url_host}:{port}")
         };
         let (is_tls, host, port, is_trusted) = match environment.replacement(host, *port) {
             Some(url) => {
-                let (is_tls, host, port) = replaced(url)?;
+                let (is_tls, host, port) = parse_replacement(url)?;
                 (is_tls, host, port, true)
             }
             None => (*is_tls, host.clone(), *port, call.is_trusted),
         };
         let pinned = match is_trusted {
-            true if host.parse().is_ok_and(is_metadata) => return Err(refused(&host)),
+            true if host.parse().is_ok_and(is_metadata) => return Err(forbidden_address(&host)),
             true => None,
-            false => Some(checked(&host, port, environment, timeout).await?),
+            false => Some(resolve_permitted_address(&host, port, environment, timeout).await?),
         };
         let tls = tls.clone().filter(|_| is_tls);
-        let environment_at = Arc::as_ptr(environment) as usize;
+        let environment_address = Arc::as_ptr(environment) as usize;
         let key = ServerKey {
             is_tls,
             host,
@@ -142,20 +142,20 @@ impl OutboundClient {
             pinned,
             tls,
             connect_timeout: timeout,
-            environment: environment_at,
+            environment: environment_address,
         };
-        let pool = self.pool(key, environment)?;
+        let pool = self.get_or_create_pool(key, environment)?;
         Ok(OutboundServer { pool, authority })
     }
 
-    fn pool(
+    fn get_or_create_pool(
         &self,
         key: ServerKey,
         environment: &Arc<LoadedEnvironment>,
     ) -> Result<Arc<Http1Pool>, CallError> {
         let mut pools = self.pools.lock();
-        if let Some(known) = pools.get(&key) {
-            return Ok(known.pool.clone());
+        if let Some(entry) = pools.get(&key) {
+            return Ok(entry.pool.clone());
         }
         let choice = key.tls.as_deref().cloned().unwrap_or_default();
         let tls = key
@@ -168,7 +168,7 @@ impl OutboundClient {
             .map_or_else(|| key.host.clone(), |address| address.to_string());
         if pools.len() >= MAX_POOLS {
             // Calls in progress keep their connections.
-            pools.retain(|_, known| !known.pool.is_unused());
+            pools.retain(|_, entry| !entry.pool.is_unused());
             if pools.len() >= MAX_POOLS {
                 return Err(CallError::Refused(
                     "too many servers are called at a time".to_owned(),
@@ -183,7 +183,8 @@ impl OutboundClient {
             timeout,
             is_external: true,
         };
-        let pool = Http1Pool::with_queue(address, LIMITS, MAX_WAITING, timeout).within(&TO_TARGETS);
+        let pool = Http1Pool::with_queue(address, LIMITS, MAX_WAITING, timeout)
+            .with_shared_limit(&TO_TARGETS);
         pools.insert(
             key,
             ServerPool {
@@ -195,12 +196,12 @@ impl OutboundClient {
     }
 }
 
-fn refused(host: &str) -> CallError {
+fn forbidden_address(host: &str) -> CallError {
     CallError::Refused(format!("the address of {host} may not be called"))
 }
 
 /// The server that the environment names in place of another one.
-pub fn replaced(url: &str) -> Result<(bool, String, u16), CallError> {
+pub fn parse_replacement(url: &str) -> Result<(bool, String, u16), CallError> {
     match TargetUrl::parse(url, true, None).map(|url| url.destination) {
         Ok(CallDestination::Http {
             is_tls, host, port, ..
@@ -212,16 +213,16 @@ pub fn replaced(url: &str) -> Result<(bool, String, u16), CallError> {
 }
 
 /// An address of the host that may be called.
-async fn checked(
+async fn resolve_permitted_address(
     host: &str,
     port: u16,
     environment: &LoadedEnvironment,
     timeout: Duration,
 ) -> Result<IpAddr, CallError> {
-    let found = tokio::time::timeout(timeout, tokio::net::lookup_host((host, port))).await;
-    let found =
-        found.map_err(|_| CallError::Unreachable(format!("{host} was not resolved in time")))?;
-    let addresses: Vec<IpAddr> = found
+    let resolved = tokio::time::timeout(timeout, tokio::net::lookup_host((host, port))).await;
+    let resolved =
+        resolved.map_err(|_| CallError::Unreachable(format!("{host} was not resolved in time")))?;
+    let addresses: Vec<IpAddr> = resolved
         .map_err(|error| CallError::Unreachable(error.to_string()))?
         .map(|address| address.ip())
         .collect();
@@ -229,7 +230,7 @@ async fn checked(
         &environment.settings.allowed_private_hosts,
         &environment.settings.choices,
     );
-    let is_good = |address: &IpAddr| {
+    let is_permitted = |address: &IpAddr| {
         let is_public = choices.allows_private_hosts
             || !egress::is_private(*address)
             || egress::is_allowed(rules, host, port, *address);
@@ -240,10 +241,10 @@ async fn checked(
     match addresses
         .first()
         .copied()
-        .filter(|_| addresses.iter().all(is_good))
+        .filter(|_| addresses.iter().all(is_permitted))
     {
         Some(address) => Ok(address),
-        None => Err(refused(host)),
+        None => Err(forbidden_address(host)),
     }
 }
 
@@ -263,7 +264,7 @@ pub(crate) fn tls_target(
         trust_store,
         ..choice.clone()
     })?;
-    let config = tls::endpoint_without(&keys, &choice.excluded.numbers())
+    let config = tls::endpoint_without_suites(&keys, &choice.excluded.numbers())
         .map_err(|error| error.to_string())?;
     let config = if choice.ignores_errors {
         tls::without_verification(&config)
@@ -342,7 +343,7 @@ mod tests {
             environment: 0,
         };
         let client = OutboundClient::start(&Tasks::new());
-        let pool = client.pool(key, &Arc::default()).unwrap();
+        let pool = client.get_or_create_pool(key, &Arc::default()).unwrap();
         let sending = pool.send(Request::new(Body::empty()), OPEN);
         tokio::select! {
             ended = sending => panic!("the call has ended before it was answered: {}", ended.is_ok()),

@@ -25,7 +25,7 @@ pub type ActorCaller =
 
 /// The parts of the node that the ingress uses.
 pub struct IngressContext {
-    /// The ports, routes, folder and environment file from the command line.
+    /// The ports, routes, directory and environment file from the command line.
     pub config: IngressConfig,
     /// Calls apps and services; from [`ServiceInvoker::for_ingress`].
     pub invoker: ServiceInvoker,

@@ -1,4 +1,4 @@
-//! What is deployed on this node: routes, bundles of a folder, and bundles of the cluster.
+//! What is deployed on this node: routes, bundles of a directory, and bundles of the cluster.
 //!
 //! Everything that is served is replaced in one step. If a bundle cannot be compiled, its former
 //! revision stays.
@@ -16,9 +16,9 @@ use callboard_ingress_core::routing::{PathConflict, ProxyTable, compile_route};
 
 use super::bundle::{BundleSource, kind_name, missing_hook_flows};
 use super::certificates::HostCertificates;
+pub use super::environment::DEFAULT_ENVIRONMENT;
 use super::environment::LoadedEnvironment;
-pub use super::environment::USUAL_ENVIRONMENT;
-use super::sources::WantedDeployments;
+use super::sources::DesiredDeployments;
 use super::store::ClusterOrganization;
 
 /// What is served at the moment. A deployment replaces it as a whole; requests that have begun keep
@@ -36,35 +36,34 @@ pub struct ServedProxies {
     /// All bundles, also those that cannot be served. Routes are not among them.
     pub deployed: Vec<DeployedBundle>,
     /// The node cannot read its environment file, and has no earlier one. So it serves nothing.
-    pub(crate) lacks_environment: bool,
-    /// A route has a mistake, or the path of another one.
-    pub(crate) lacks_route: bool,
+    pub(crate) is_environment_missing: bool,
+    /// A route has an error, or the path of another one.
+    pub(crate) has_unserved_route: bool,
     /// The certificates of the environment cannot be used, so `certificates` are the former ones.
     pub(crate) has_stale_certificates: bool,
 }
 
 impl ServedProxies {
-    /// The shared flows of this node's folder.
-    pub(crate) fn own_shared_flows(&self) -> impl Iterator<Item = BundleSource> {
-        let own = self
-            .deployed
-            .iter()
-            .filter(|one| one.kind == BundleKind::SharedFlow && one.environment.is_empty());
-        own.filter_map(|flow| Some(flow.last_good.as_ref()?.0.clone()))
+    /// The shared flows of this node's directory.
+    pub(crate) fn local_shared_flows(&self) -> impl Iterator<Item = BundleSource> {
+        let local = self.deployed.iter().filter(|bundle| {
+            bundle.kind == BundleKind::SharedFlow && bundle.environment.is_empty()
+        });
+        local.filter_map(|flow| Some(flow.last_good.as_ref()?.0.clone()))
     }
 
     /// The bundles, without the proxies that were compiled with other hooks. Those may not go on:
     /// they would skip a hook.
     fn usable_with(&self, settings: &IngressEnvironment) -> Vec<DeployedBundle> {
-        let own = &self.environment.settings;
+        let current = &self.environment.settings;
         let mut bundles = self.deployed.clone();
         for bundle in &mut bundles {
             let Some((source, _)) = bundle.last_good.as_deref() else {
                 continue;
             };
-            if own
-                .hooks_in(source.place(own))
-                .ne(settings.hooks_in(source.place(settings)))
+            if current
+                .hooks_in(source.environment_name(current))
+                .ne(settings.hooks_in(source.environment_name(settings)))
             {
                 bundle.proxy = None;
             }
@@ -82,7 +81,7 @@ pub struct DeployedBundle {
     pub name: String,
     /// The wanted revision. With an `error`, an earlier one may be served.
     pub revision: u32,
-    /// Empty: it comes from a folder of this node.
+    /// Empty: it comes from a directory of this node.
     pub environment: String,
     /// What it was compiled from.
     digest: u64,
@@ -99,18 +98,18 @@ type SharedFlows = BTreeMap<String, Arc<BundleFiles>>;
 
 /// Compiles the wanted deployments. Unchanged proxies are reused, with their counters.
 pub(crate) fn compile_all(
-    wanted: &WantedDeployments,
+    desired: &DesiredDeployments,
     before: &ServedProxies,
     config: &IngressConfig,
 ) -> ServedProxies {
     // Without it, proxies would run without their keys and limits.
-    if wanted.lacks_environment {
+    if desired.is_environment_missing {
         return ServedProxies {
-            lacks_environment: true,
+            is_environment_missing: true,
             ..ServedProxies::default()
         };
     }
-    let environment = wanted.environment.clone();
+    let environment = desired.environment.clone();
     let settings = &environment.settings;
     let certificates = HostCertificates::new(&settings.certificates).map(Arc::new);
     let has_stale_certificates = certificates.is_err();
@@ -119,52 +118,57 @@ pub(crate) fn compile_all(
         before.certificates.clone()
     });
     let (mut proxies, mut deployed) = (all_routes(config, &environment), Vec::new());
-    let lacks_route = proxies.len() < config.routes.len() + settings.routes.len()
+    let has_unserved_route = proxies.len() < config.routes.len() + settings.routes.len()
         || ProxyTable::new(proxies.clone()).is_err();
     let earlier = before.usable_with(settings);
-    for bundle in &wanted.bundles {
+    for bundle in &desired.bundles {
         let BundleSource {
             kind,
             name,
             revision,
-            environment: place,
+            environment: environment_name,
             ..
         } = bundle;
-        let shared = shared_flows_for(bundle, &wanted.bundles, settings);
+        let shared = shared_flows_for(bundle, &desired.bundles, settings);
         let digest = bundle.digest(&shared, &environment);
-        let is_same = |known: &&DeployedBundle| {
-            known.kind == *kind && known.name == *name && known.environment == *place
+        let is_same = |previous: &&DeployedBundle| {
+            previous.kind == *kind
+                && previous.name == *name
+                && previous.environment == *environment_name
         };
-        let known = earlier.iter().find(is_same);
-        let made = match (kind, known) {
+        let previous = earlier.iter().find(is_same);
+        let result = match (kind, previous) {
             (BundleKind::SharedFlow, _) => Ok(None),
-            (BundleKind::Proxy, Some(known)) if known.digest == digest && known.error.is_none() => {
-                Ok(known.proxy.clone())
+            (BundleKind::Proxy, Some(previous))
+                if previous.digest == digest && previous.error.is_none() =>
+            {
+                Ok(previous.proxy.clone())
             }
-            (BundleKind::Proxy, _) if place.is_empty() => {
-                compiled_aloud(bundle.source(&shared, settings)).map(Some)
+            (BundleKind::Proxy, _) if environment_name.is_empty() => {
+                compile_and_log_warnings(bundle.source(&shared, settings)).map(Some)
             }
-            (BundleKind::Proxy, _) => compiled(bundle.source(&shared, settings)).map(Some),
+            (BundleKind::Proxy, _) => compile_proxy(bundle.source(&shared, settings)).map(Some),
         };
-        let (proxy, last_good, error) = match made {
+        let (proxy, last_good, error) = match result {
             Ok(proxy) => (proxy, Some(Arc::new((bundle.clone(), shared))), None),
             Err(error) => {
-                let last_good = known.and_then(|known| known.last_good.clone());
+                let last_good = previous.and_then(|previous| previous.last_good.clone());
                 // The former revision goes on, but not with a key that the environment has lost.
                 let stale = last_good
                     .as_deref()
                     .filter(|_| environment != before.environment);
-                let renewed = stale
-                    .and_then(|(bundle, shared)| compiled(bundle.source(shared, settings)).ok());
+                let renewed = stale.and_then(|(bundle, shared)| {
+                    compile_proxy(bundle.source(shared, settings)).ok()
+                });
                 (
-                    renewed.or_else(|| known?.proxy.clone()),
+                    renewed.or_else(|| previous?.proxy.clone()),
                     last_good,
                     Some(error),
                 )
             }
         };
         proxies.extend(proxy.clone());
-        let (kind, name, environment) = (*kind, name.clone(), place.clone());
+        let (kind, name, environment) = (*kind, name.clone(), environment_name.clone());
         deployed.push(DeployedBundle {
             kind,
             name,
@@ -176,18 +180,18 @@ pub(crate) fn compile_all(
             error,
         });
     }
-    let mut table = table(proxies, &mut deployed, &earlier);
-    for (bundle, _) in wanted
+    let mut table = build_table(proxies, &mut deployed, &earlier);
+    for (bundle, _) in desired
         .bundles
         .iter()
         .zip(&deployed)
         .filter(|(_, deployed)| deployed.proxy.is_none())
     {
-        table.close_paths_of(&bundle.files);
+        table.close_base_paths(&bundle.files);
     }
     let (organization, directory) = (
-        wanted.organization.clone(),
-        wanted.organization.content.directory(settings),
+        desired.organization.clone(),
+        desired.organization.content.directory(settings),
     );
     ServedProxies {
         table,
@@ -196,40 +200,43 @@ pub(crate) fn compile_all(
         organization,
         directory,
         deployed,
-        lacks_environment: false,
-        lacks_route,
+        is_environment_missing: false,
+        has_unserved_route,
         has_stale_certificates,
     }
 }
 
 /// What this node serves besides the deployments of the cluster: routes, and the bundles of its
-/// folder.
-pub(crate) fn own_proxies(
+/// directory.
+pub(crate) fn local_proxies(
     served: &ServedProxies,
     config: &IngressConfig,
     environment: &LoadedEnvironment,
 ) -> Vec<Arc<CompiledProxy>> {
-    let of_folder = served
+    let local_bundles = served
         .deployed
         .iter()
         .filter(|bundle| bundle.environment.is_empty());
     all_routes(config, environment)
         .into_iter()
-        .chain(of_folder.filter_map(|bundle| bundle.proxy.clone()))
+        .chain(local_bundles.filter_map(|bundle| bundle.proxy.clone()))
         .collect()
 }
 
 /// Routes without a bundle, of the command line and of the environment.
 fn all_routes(config: &IngressConfig, environment: &LoadedEnvironment) -> Vec<Arc<CompiledProxy>> {
-    routes(&config.routes, &environment.settings)
+    compile_routes(&config.routes, &environment.settings)
 }
 
 /// If two routes have the same path, the first one is served. So those with checks come first.
-fn routes(of_flags: &[(String, String)], settings: &IngressEnvironment) -> Vec<Arc<CompiledProxy>> {
-    let of_flags = of_flags
+fn compile_routes(
+    flag_routes: &[(String, String)],
+    settings: &IngressEnvironment,
+) -> Vec<Arc<CompiledProxy>> {
+    let flag_routes = flag_routes
         .iter()
         .map(|(path, target)| (path, ShortOrFull::Short(target.clone())));
-    let mut given: Vec<_> = of_flags
+    let mut definitions: Vec<_> = flag_routes
         .chain(
             settings
                 .routes
@@ -237,8 +244,8 @@ fn routes(of_flags: &[(String, String)], settings: &IngressEnvironment) -> Vec<A
                 .map(|(path, route)| (path, route.clone())),
         )
         .collect();
-    given.sort_by_key(|(_, route)| matches!(route, ShortOrFull::Short(_)));
-    let routes = given.iter().filter_map(|(path, route)| {
+    definitions.sort_by_key(|(_, route)| matches!(route, ShortOrFull::Short(_)));
+    let routes = definitions.iter().filter_map(|(path, route)| {
         let route = compile_route(path, route, settings);
         route
             .inspect_err(|error| tracing::error!(error, "a route is not served"))
@@ -266,14 +273,14 @@ fn shared_flows_for(
     bundles: &[BundleSource],
     settings: &IngressEnvironment,
 ) -> SharedFlows {
-    let own = bundles
+    let same_environment = bundles
         .iter()
-        .filter(|bundle| bundle.place(settings) == caller.place(settings));
-    shared_flows(bundles.iter().chain(own))
+        .filter(|bundle| bundle.environment_name(settings) == caller.environment_name(settings));
+    shared_flows(bundles.iter().chain(same_environment))
 }
 
 /// Checks whether a bundle can be deployed beside the others, and beside what only this node serves
-/// (`own`). A shared flow is compiled as a part of a proxy that calls it. Returns the warnings.
+/// (`local`). A shared flow is compiled as a part of a proxy that calls it. Returns the warnings.
 ///
 /// # Errors
 ///
@@ -282,26 +289,26 @@ pub(crate) fn check(
     bundle: BundleSource,
     others: &[BundleSource],
     environment: &LoadedEnvironment,
-    own: Vec<Arc<CompiledProxy>>,
+    local: Vec<Arc<CompiledProxy>>,
 ) -> Result<Vec<String>, String> {
     let settings = &environment.settings;
     let mut shared = shared_flows_for(&bundle, others, settings);
     let mut warnings = Vec::new();
     if bundle.kind == BundleKind::SharedFlow {
-        let caller = caller_of(&bundle);
+        let caller = stub_caller(&bundle);
         shared.insert(bundle.name, bundle.files);
-        compiled_noting(caller.source(&shared, settings), &mut warnings)?;
+        compile_with_warnings(caller.source(&shared, settings), &mut warnings)?;
         return Ok(warnings);
     }
-    let proxy = compiled_noting(bundle.source(&shared, settings), &mut warnings)?;
+    let proxy = compile_with_warnings(bundle.source(&shared, settings), &mut warnings)?;
     let is_replaced = |other: &&BundleSource| {
         other.name == bundle.name && other.environment == bundle.environment
     };
     let served = others
         .iter()
         .filter(|other| other.kind == BundleKind::Proxy && !is_replaced(other));
-    let served = served.filter_map(|other| compiled(other.source(&shared, settings)).ok());
-    match conflict(&proxy, own.into_iter().chain(served)) {
+    let served = served.filter_map(|other| compile_proxy(other.source(&shared, settings)).ok());
+    match find_conflict(&proxy, local.into_iter().chain(served)) {
         Some(conflict) if conflict.first == conflict.second => Err(format!(
             "{conflict}: this node serves it already, from a folder or another environment"
         )),
@@ -311,7 +318,7 @@ pub(crate) fn check(
 }
 
 /// A path of this proxy that belongs to another one.
-fn conflict(
+fn find_conflict(
     proxy: &Arc<CompiledProxy>,
     mut others: impl Iterator<Item = Arc<CompiledProxy>>,
 ) -> Option<PathConflict> {
@@ -330,8 +337,8 @@ pub(crate) fn check_environment(
 ) -> Result<(), String> {
     let check = |bundle: &BundleSource, settings: &IngressEnvironment| -> Result<(), String> {
         let proxy =
-            compiled(bundle.source(&shared_flows_for(bundle, bundles, settings), settings))?;
-        let conflict = conflict(&proxy, routes(&[], settings).into_iter());
+            compile_proxy(bundle.source(&shared_flows_for(bundle, bundles, settings), settings))?;
+        let conflict = find_conflict(&proxy, compile_routes(&[], settings).into_iter());
         conflict.map_or(Ok(()), |conflict| Err(conflict.to_string()))
     };
     let problems = bundles
@@ -344,10 +351,10 @@ pub(crate) fn check_environment(
         });
     let missing = &missing_hook_flows(bundles, &after.settings)
         - &missing_hook_flows(bundles, &before.settings);
-    let of_hooks = missing
+    let hook_problems = missing
         .iter()
         .map(|name| format!("a flow hook needs the shared flow {name}; deploy it first"));
-    let problems: Vec<String> = problems.chain(of_hooks).collect();
+    let problems: Vec<String> = problems.chain(hook_problems).collect();
     if problems.is_empty() {
         Ok(())
     } else {
@@ -357,7 +364,7 @@ pub(crate) fn check_environment(
 
 /// A proxy that only calls this shared flow. It keeps the kind of the flow, because it stands for
 /// any caller.
-pub fn caller_of(shared_flow: &BundleSource) -> BundleSource {
+pub fn stub_caller(shared_flow: &BundleSource) -> BundleSource {
     let mut files = BundleFiles::new(BundleKind::SharedFlow);
     let name = &shared_flow.name;
     let call =
@@ -377,22 +384,24 @@ pub fn caller_of(shared_flow: &BundleSource) -> BundleSource {
 /// # Errors
 ///
 /// The list of all problems.
-pub(crate) fn compiled(source: ProxySource<'_>) -> Result<Arc<CompiledProxy>, String> {
-    compiled_noting(source, &mut Vec::new())
+pub(crate) fn compile_proxy(source: ProxySource<'_>) -> Result<Arc<CompiledProxy>, String> {
+    compile_with_warnings(source, &mut Vec::new())
 }
 
-/// As [`compiled`], and logs the warnings. This is for the bundles of a folder, because no command
-/// has shown theirs.
-pub(crate) fn compiled_aloud(source: ProxySource<'_>) -> Result<Arc<CompiledProxy>, String> {
+/// As [`compile_proxy`], and logs the warnings. This is for the bundles of a directory, because no
+/// command has shown theirs.
+pub(crate) fn compile_and_log_warnings(
+    source: ProxySource<'_>,
+) -> Result<Arc<CompiledProxy>, String> {
     let mut warnings = Vec::new();
-    let proxy = compiled_noting(source, &mut warnings);
+    let proxy = compile_with_warnings(source, &mut warnings);
     for warning in warnings {
         tracing::warn!(bundle = source.name, %warning, "a bundle may not do what its author expects");
     }
     proxy
 }
 
-fn compiled_noting(
+fn compile_with_warnings(
     source: ProxySource<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<Arc<CompiledProxy>, String> {
@@ -410,9 +419,9 @@ fn compiled_noting(
 }
 
 /// If two proxies have the same base path, only the first one is served, or the one that
-/// [`newcomer`] leaves. The other one goes on with its former revision, if that has another path.
-/// `before`: what was served so far.
-fn table(
+/// [`find_newcomer`] leaves. The other one goes on with its former revision, if that has another
+/// path. `before`: what was served so far.
+fn build_table(
     mut proxies: Vec<Arc<CompiledProxy>>,
     deployed: &mut [DeployedBundle],
     before: &[DeployedBundle],
@@ -424,8 +433,8 @@ fn table(
                 // Names do not tell which proxy it is: one may be deployed in several environments.
                 let fits = |count| ProxyTable::new(proxies[..count].iter().cloned()).is_ok();
                 let second = (1..proxies.len()).take_while(|count| fits(*count)).count();
-                let refused =
-                    proxies.remove(newcomer(&proxies, second, deployed, before).unwrap_or(second));
+                let refused = proxies
+                    .remove(find_newcomer(&proxies, second, deployed, before).unwrap_or(second));
                 let is_refused = |proxy: &Arc<CompiledProxy>| Arc::ptr_eq(proxy, &refused);
                 match deployed
                     .iter_mut()
@@ -433,7 +442,8 @@ fn table(
                 {
                     Some(bundle) => {
                         bundle.error = Some(conflict.to_string());
-                        bundle.proxy = former(bundle, before).filter(|former| !is_refused(former));
+                        bundle.proxy =
+                            previous_proxy(bundle, before).filter(|former| !is_refused(former));
                         proxies.extend(bundle.proxy.clone());
                     }
                     None => tracing::error!(%conflict, "a route is not served"),
@@ -444,44 +454,48 @@ fn table(
 }
 
 /// What was served of this bundle so far.
-fn former(bundle: &DeployedBundle, before: &[DeployedBundle]) -> Option<Arc<CompiledProxy>> {
+fn previous_proxy(
+    bundle: &DeployedBundle,
+    before: &[DeployedBundle],
+) -> Option<Arc<CompiledProxy>> {
     let DeployedBundle {
         kind,
         name,
         environment,
         ..
     } = bundle;
-    let is_same = |known: &&DeployedBundle| {
-        known.kind == *kind && known.name == *name && known.environment == *environment
+    let is_same = |previous: &&DeployedBundle| {
+        previous.kind == *kind && previous.name == *name && previous.environment == *environment
     };
     before.iter().find(is_same)?.proxy.clone()
 }
 
 /// The place of an earlier proxy that wants a path of `second`, if `second` has this path already
-/// and the earlier one has not. Only for bundles of this node's folder: they are in the order of
+/// and the earlier one has not. Only for bundles of this node's directory: they are in the order of
 /// their names, so a new one may come first.
-fn newcomer(
+fn find_newcomer(
     proxies: &[Arc<CompiledProxy>],
     second: usize,
     deployed: &[DeployedBundle],
     before: &[DeployedBundle],
 ) -> Option<usize> {
-    let collide = |one: &Arc<CompiledProxy>, other: &Arc<CompiledProxy>| {
-        conflict(one, std::iter::once(other.clone())).is_some()
+    let collide = |proxy: &Arc<CompiledProxy>, other: &Arc<CompiledProxy>| {
+        find_conflict(proxy, std::iter::once(other.clone())).is_some()
     };
-    let of_folder = |proxy: &Arc<CompiledProxy>| {
-        let is_its = |own: &Arc<CompiledProxy>| Arc::ptr_eq(own, proxy);
+    let local_bundle = |proxy: &Arc<CompiledProxy>| {
+        let is_same_proxy = |candidate: &Arc<CompiledProxy>| Arc::ptr_eq(candidate, proxy);
         deployed.iter().find(|bundle| {
-            bundle.environment.is_empty() && bundle.proxy.as_ref().is_some_and(is_its)
+            bundle.environment.is_empty() && bundle.proxy.as_ref().is_some_and(is_same_proxy)
         })
     };
-    let has_had = |bundle: &DeployedBundle, wanted: &Arc<CompiledProxy>| {
-        former(bundle, before).is_some_and(|former| collide(&former, wanted))
+    let served_path_before = |bundle: &DeployedBundle, claimant: &Arc<CompiledProxy>| {
+        previous_proxy(bundle, before).is_some_and(|former| collide(&former, claimant))
     };
     let second = &proxies[second];
-    let at = proxies.iter().position(|first| collide(first, second))?;
-    let (taker, owner) = (of_folder(&proxies[at])?, of_folder(second)?);
-    (has_had(owner, &proxies[at]) && !has_had(taker, second)).then_some(at)
+    let index = proxies.iter().position(|first| collide(first, second))?;
+    let (newcomer, owner) = (local_bundle(&proxies[index])?, local_bundle(second)?);
+    (served_path_before(owner, &proxies[index]) && !served_path_before(newcomer, second))
+        .then_some(index)
 }
 
 impl DeployedBundle {
@@ -502,7 +516,7 @@ mod tests {
     fn bundle(kind: BundleKind, file: &str, text: &'static str) -> BundleSource {
         let mut files = BundleFiles::new(kind);
         files.files.insert(file.to_owned(), text.into());
-        let (name, environment) = ("shop".to_owned(), USUAL_ENVIRONMENT.to_owned());
+        let (name, environment) = ("shop".to_owned(), DEFAULT_ENVIRONMENT.to_owned());
         let (files, origin) = (Arc::new(files), PathBuf::new());
         BundleSource {
             kind,
@@ -522,7 +536,7 @@ mod tests {
         let shop = bundle(BundleKind::Proxy, "proxies/default.xml", endpoint);
         let environment = |text: &str| LoadedEnvironment::parse(text, "", None).unwrap();
         let (free, taken) = (environment(""), environment("routes: {/shop: 'app:a'}"));
-        let routes = |with: &LoadedEnvironment| routes(&[], &with.settings);
+        let routes = |with: &LoadedEnvironment| compile_routes(&[], &with.settings);
         let check = |with: &LoadedEnvironment| check(shop.clone(), &[], &free, routes(with));
         assert_eq!(check(&free), Ok(Vec::new()));
         assert_eq!(
@@ -546,8 +560,8 @@ mod tests {
     fn a_route_with_checks_does_not_fall_to_one_without() {
         let parse = |text: &str| LoadedEnvironment::parse(text, "", None);
         let checked = parse("routes: {/shop: {to: 'app:a', httpsOnly: true}}").unwrap();
-        let served = table(
-            routes(
+        let served = build_table(
+            compile_routes(
                 &[("/shop".to_owned(), "app:a".to_owned())],
                 &checked.settings,
             ),
@@ -570,7 +584,7 @@ mod tests {
         Arc::new(plain_route(path, "app:a").unwrap())
     }
 
-    /// A bundle of the node's folder.
+    /// A bundle of the node's directory.
     fn deployed(name: &str, proxy: &Arc<CompiledProxy>) -> DeployedBundle {
         DeployedBundle {
             kind: BundleKind::Proxy,
@@ -588,7 +602,7 @@ mod tests {
     fn a_revision_whose_path_is_taken_leaves_the_former_one() {
         let (former, next) = (proxy("/former"), proxy("/taken"));
         let mut bundles = [deployed("shop", &next)];
-        let served = table(
+        let served = build_table(
             vec![proxy("/taken"), next],
             &mut bundles,
             &[deployed("shop", &former)],
@@ -603,7 +617,7 @@ mod tests {
         // The bundle `a` is new, or has had another path.
         for (before, has_former) in [(&before[1..], false), (&before[..], true)] {
             let mut bundles = [deployed("a", &second), deployed("shop", &shop)];
-            let served = table(vec![second.clone(), shop.clone()], &mut bundles, before);
+            let served = build_table(vec![second.clone(), shop.clone()], &mut bundles, before);
             let (found, _) = served.find("", "/shop").unwrap().unwrap();
             assert!(Arc::ptr_eq(&found.proxy, &shop));
             assert!(bundles[0].error.is_some() && bundles[1].error.is_none());
@@ -615,7 +629,7 @@ mod tests {
         let environment = Arc::new(LoadedEnvironment::parse(environment, "", None).unwrap());
         let bundles = vec![bundle(BundleKind::Proxy, "proxies/default.xml", endpoint)];
         compile_all(
-            &WantedDeployments {
+            &DesiredDeployments {
                 environment,
                 bundles,
                 ..Default::default()
@@ -672,7 +686,7 @@ mod tests {
                 .contains("deploy it")
         );
 
-        let mut wanted = WantedDeployments {
+        let mut wanted = DesiredDeployments {
             bundles,
             ..Default::default()
         };
@@ -684,7 +698,7 @@ mod tests {
         let before = compile_all(&wanted, &before, &IngressConfig::default());
         assert!(before.table.proxy("shop").is_some());
         let after = compile_all(
-            &WantedDeployments {
+            &DesiredDeployments {
                 environment,
                 ..wanted
             },
@@ -721,7 +735,7 @@ mod tests {
                     bundle(BundleKind::SharedFlow, "sharedflows/a.xml", "<Broken"),
                 ),
             ];
-            let wanted = WantedDeployments {
+            let wanted = DesiredDeployments {
                 environment: environment.clone(),
                 bundles,
                 ..Default::default()

@@ -9,7 +9,7 @@
 
 use std::net::IpAddr;
 
-use callboard_http::client::egress::plain;
+use callboard_http::client::egress::canonical_ip;
 use callboard_ingress_core::outside::CallDestination;
 use ipnet::IpNet;
 
@@ -18,7 +18,7 @@ const IN_CLUSTER: &str = "callboard://";
 
 /// Whether the address is outside of the public internet.
 pub fn is_private(address: IpAddr) -> bool {
-    match plain(address) {
+    match canonical_ip(address) {
         IpAddr::V4(v4) => {
             let [first, second, ..] = v4.octets();
             v4.is_private()
@@ -53,10 +53,12 @@ pub fn is_allowed(rules: &[String], host: &str, port: u16, address: IpAddr) -> b
         .filter(|rule| !rule.starts_with(IN_CLUSTER))
         .any(|rule| {
             if let Ok(network) = rule.parse::<IpNet>() {
-                return network.contains(&plain(address));
+                return network.contains(&canonical_ip(address));
             }
-            let (name, wanted) = match rule.rsplit_once(':') {
-                Some((name, wanted)) if !name.contains(':') => (name, wanted.parse::<u16>().ok()),
+            let (name, rule_port) = match rule.rsplit_once(':') {
+                Some((name, rule_port)) if !name.contains(':') => {
+                    (name, rule_port.parse::<u16>().ok())
+                }
                 Some(_) | None => (&**rule, None),
             };
             let is_same = match name.strip_prefix("*.") {
@@ -65,7 +67,7 @@ pub fn is_allowed(rules: &[String], host: &str, port: u16, address: IpAddr) -> b
                     .is_some_and(|before| before.ends_with('.')),
                 None => name.eq_ignore_ascii_case(host),
             };
-            is_same && wanted.is_none_or(|wanted| wanted == port)
+            is_same && rule_port.is_none_or(|rule_port| rule_port == port)
         })
 }
 
@@ -79,12 +81,12 @@ pub fn is_allowed_in_cluster(rules: &[String], destination: &CallDestination) ->
         CallDestination::Actor { kind, .. } => ("actor", kind),
         CallDestination::Http { .. } | CallDestination::Proxy(_) => return true,
     };
-    let named = rules
+    let cluster_rules = rules
         .iter()
         .filter_map(|rule| rule.strip_prefix(IN_CLUSTER)?.split_once('/'));
-    named
+    cluster_rules
         .into_iter()
-        .any(|(allowed, wanted)| allowed == kind && (wanted == "*" || wanted == name))
+        .any(|(rule_kind, rule_name)| rule_kind == kind && (rule_name == "*" || rule_name == name))
 }
 
 #[cfg(test)]

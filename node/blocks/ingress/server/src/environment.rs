@@ -11,11 +11,11 @@ use callboard_ingress_core::outside::TlsChoice;
 use callboard_ingress_core::route_settings::ShortOrFull;
 use callboard_ingress_core::routing::compile_route;
 use callboard_ingress_core::secret::{EnvironmentValue, SecretSource};
-use callboard_os::own_files::{IS_OWN, PROCESSES};
+use callboard_os::own_files::{PROC_DIR, REFUSAL_REASON};
 use callboard_resources::may_be_read;
 
 /// The environment of deployments if the node's environment file names no other one.
-pub const USUAL_ENVIRONMENT: &str = "default";
+pub const DEFAULT_ENVIRONMENT: &str = "default";
 
 /// An environment in which all certificates and keys are PEM texts or named secrets, not paths.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -24,22 +24,27 @@ pub struct LoadedEnvironment {
     /// Where it comes from. Empty: there is none.
     pub source: String,
     /// The named secrets that this node has tried to read and lacks, each with the reason.
-    pub missing: Vec<String>,
+    pub missing_secrets: Vec<String>,
     /// How many of the target servers come from the organization. They follow those of the file.
     managed_servers: usize,
 }
 
 impl LoadedEnvironment {
-    /// `folder`: the folder for relative paths of PEM files. `None`: the text is the cluster's, and
-    /// may have no paths. Named secrets are not read.
+    /// `directory`: the directory for relative paths of PEM files. `None`: the text is the
+    /// cluster's, and may have no paths. Named secrets are not read.
     ///
     /// # Errors
     ///
     /// The text is no environment, or a file that it names cannot be read.
-    pub(crate) fn parse(text: &str, source: &str, folder: Option<&Path>) -> Result<Self, String> {
+    pub(crate) fn parse(
+        text: &str,
+        source: &str,
+        directory: Option<&Path>,
+    ) -> Result<Self, String> {
         let mut settings = IngressEnvironment::parse(text).map_err(|error| error.to_string())?;
-        for (named, _) in settings.named_secrets() {
-            check_source(named).map_err(|why| format!("{named} cannot be a secret: {why}"))?;
+        for (secret, _) in settings.named_secrets() {
+            check_source(secret)
+                .map_err(|reason| format!("{secret} cannot be a secret: {reason}"))?;
         }
         let pairs = settings
             .key_stores
@@ -47,12 +52,13 @@ impl LoadedEnvironment {
             .flat_map(BTreeMap::iter_mut)
             .chain(&mut settings.certificates);
         for (name, KeyPair { certificate, key }) in pairs {
-            read_pem(certificate, folder)
-                .map_err(|why| format!("the certificate of {name}: {why}"))?;
-            read_pem(key, folder).map_err(|why| format!("the key of {name}: {why}"))?;
+            read_pem(certificate, directory)
+                .map_err(|reason| format!("the certificate of {name}: {reason}"))?;
+            read_pem(key, directory).map_err(|reason| format!("the key of {name}: {reason}"))?;
         }
         for (name, store) in &mut settings.trust_stores {
-            read_pem(store, folder).map_err(|why| format!("the trust store {name}: {why}"))?;
+            read_pem(store, directory)
+                .map_err(|reason| format!("the trust store {name}: {reason}"))?;
         }
         // If a route with checks were left out, one with a shorter path could get its requests.
         for (path, route) in settings
@@ -60,7 +66,8 @@ impl LoadedEnvironment {
             .iter()
             .filter(|(_, route)| matches!(route, ShortOrFull::Full(_)))
         {
-            compile_route(path, route, &settings).map_err(|why| format!("the route {why}"))?;
+            compile_route(path, route, &settings)
+                .map_err(|reason| format!("the route {reason}"))?;
         }
         // Hosts in URLs are compared in small letters.
         settings
@@ -74,7 +81,7 @@ impl LoadedEnvironment {
         Ok(Self {
             settings,
             source: source.to_owned(),
-            missing: Vec::new(),
+            missing_secrets: Vec::new(),
             managed_servers: 0,
         })
     }
@@ -143,23 +150,23 @@ impl LoadedEnvironment {
         if hosts.is_empty() {
             return None;
         }
-        let of_host = hosts
+        let host_entry = hosts
             .get(&format!("{host}:{port}"))
             .or_else(|| hosts.get(host));
-        of_host.or_else(|| hosts.get("*")).map(String::as_str)
+        host_entry.or_else(|| hosts.get("*")).map(String::as_str)
     }
 }
 
 /// Replaces a path by the text of its file. The error does not show the path: it may be a key in
 /// another form.
-fn read_pem(value: &mut EnvironmentValue, folder: Option<&Path>) -> Result<(), String> {
+fn read_pem(value: &mut EnvironmentValue, directory: Option<&Path>) -> Result<(), String> {
     if let EnvironmentValue::Text(text) = value
         && !text.contains("-----BEGIN")
     {
-        let folder = folder.ok_or(
+        let directory = directory.ok_or(
             "the environment of the cluster needs a PEM text, {file: PATH} or {env: NAME}",
         )?;
-        let read = std::fs::read_to_string(folder.join(text.as_str()));
+        let read = std::fs::read_to_string(directory.join(text.as_str()));
         *text = read
             .map_err(|error| format!("it is no PEM text, and no file that can be read: {error}"))?;
     }
@@ -169,8 +176,8 @@ fn read_pem(value: &mut EnvironmentValue, folder: Option<&Path>) -> Result<(), S
 /// Refuses a name that no node would read. It needs neither the file nor the variable.
 pub(crate) fn check_source(source: &SecretSource) -> Result<(), &'static str> {
     match source {
-        SecretSource::Env(name) if !may_be_read(name) => Err(IS_OWN),
-        SecretSource::File(path) if Path::new(path).starts_with(PROCESSES) => Err(IS_OWN),
+        SecretSource::Env(name) if !may_be_read(name) => Err(REFUSAL_REASON),
+        SecretSource::File(path) if Path::new(path).starts_with(PROC_DIR) => Err(REFUSAL_REASON),
         SecretSource::File(path) if !Path::new(path).is_absolute() => {
             Err("its path must begin with /")
         }

@@ -1,4 +1,4 @@
-//! Runs the flow of a request, and after its answer the steps that may follow it.
+//! Runs the flow of a request, and after its response the steps that may follow it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,15 +23,15 @@ use super::outside::RequestOutside;
 use super::traces::RequestTrace;
 
 impl RequestOutside {
-    /// The answer of an endpoint, for a client or for another proxy.
+    /// The response of an endpoint, for a client or for another proxy.
     pub async fn run_flow(
         self: Arc<Self>,
         routed: &RoutedEndpoint,
         mut request: ClientRequest,
     ) -> Response<Body> {
         let proxy = &routed.proxy;
-        request.is_traced = self.ingress.traces.wants(&proxy.name);
-        let line = request
+        request.is_traced = self.ingress.traces.is_requested(&proxy.name);
+        let request_line = request
             .is_traced
             .then(|| format!("{} {}", request.message.verb, request.message.path));
         let is_head = request.message.verb == "HEAD";
@@ -56,7 +56,7 @@ impl RequestOutside {
             })
         });
         let finished = flow.await;
-        let trace = line.map(|request| RequestTrace {
+        let trace = request_line.map(|request| RequestTrace {
             proxy: proxy.name.clone(),
             revision: proxy.revision,
             request,
@@ -64,51 +64,53 @@ impl RequestOutside {
             took: clock::monotonic().saturating_since(started).as_millis() as u64,
             steps: finished.trace.steps.clone(),
         });
-        if !finished.has_more() {
+        if !finished.has_post_client_flow() {
             self.ingress.traces.publish(trace);
-            // Only routes compress or have a cap, and they have no steps after the answer.
-            let place = finished.place();
-            let mut response = self.response(finished.response, is_head);
-            if let Some(is_wanted) = wants_gzip
-                && gzip::offer(&mut response)
-                && is_wanted
+            // Only routes compress or have a cap, and they have no steps after the response.
+            let permit = finished.permit();
+            let mut response = self.build_response(finished.response, is_head);
+            if let Some(is_accepted) = wants_gzip
+                && gzip::mark_if_compressible(&mut response)
+                && is_accepted
             {
-                response = gzip::compressed(
+                response = gzip::compress(
                     response,
                     self.ingress.context.tasks.clone(),
                     self.user.clone(),
                 );
             }
-            return match place {
-                Some(place) => response.map(|body| WatchedBody::holding(body, place)),
+            return match permit {
+                Some(permit) => response.map(|body| WatchedBody::holding(body, permit)),
                 None => response,
             };
         }
-        let response = self.response(finished.response.clone(), is_head);
-        let (sent, is_sent) = oneshot::channel();
-        self.run_after(finished, trace, is_sent);
-        response.map(|body| WatchedBody::holding(body, sent))
+        let response = self.build_response(finished.response.clone(), is_head);
+        let (sent_tx, sent_rx) = oneshot::channel();
+        self.run_after(finished, trace, sent_rx);
+        response.map(|body| WatchedBody::holding(body, sent_tx))
     }
 
-    /// Runs the steps that follow an answer when it has been sent. A trace has them, too.
+    /// Runs the steps that follow a response when it has been sent. A trace has them, too.
     fn run_after(
         self: Arc<Self>,
         finished: FinishedFlow,
         trace: Option<RequestTrace>,
-        is_sent: oneshot::Receiver<()>,
+        sent_rx: oneshot::Receiver<()>,
     ) {
         let tasks = self.ingress.context.tasks.clone();
         tasks.spawn(TaskKind::Work, "post-client-flow", async move {
             // The sender is dropped with the body.
-            let _ = is_sent.await;
+            let _ = sent_rx.await;
             let ingress = &self.ingress;
-            // A place is taken only after the answer was sent. Otherwise slow clients could use up
-            // all places.
-            let trace = match ingress.after_answers.begin(finished.proxy_name()) {
+            // A place is taken only after the response was sent. Otherwise slow clients could use
+            // up all places.
+            let trace = match ingress.post_client_flows.begin(finished.proxy_name()) {
                 Some(_running) => {
                     let outside = self.clone();
                     let flow = self.compute().drive(&self.user, REQUEST_STEPS, |budget| {
-                        Box::pin(async move { finished.after_client(budget, &*outside).await })
+                        Box::pin(
+                            async move { finished.run_post_client_flow(budget, &*outside).await },
+                        )
                     });
                     let steps = flow.await.steps;
                     trace.map(|trace| RequestTrace { steps, ..trace })
@@ -120,7 +122,7 @@ impl RequestOutside {
     }
 }
 
-/// The body of an answer, with a value that is dropped when the answer is sent.
+/// The body of a response, with a value that is dropped when the response is sent.
 pub struct WatchedBody<T> {
     body: Body,
     _held: T,

@@ -1,4 +1,4 @@
-//! Looks for changes of folders, files and the cluster's deployments, and serves what is new.
+//! Looks for changes of directories, files and the cluster's deployments, and serves what is new.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,29 +13,29 @@ use tokio::sync::watch;
 
 use super::certificates::HostCertificates;
 use super::deployments::{
-    DeployedBundle, ServedProxies, caller_of, compile_all, compiled_aloud, shared_flows,
+    DeployedBundle, ServedProxies, compile_all, compile_and_log_warnings, shared_flows, stub_caller,
 };
 use super::environment::LoadedEnvironment;
 use super::secrets::NodeSecrets;
-use super::sources::WantedDeployments;
+use super::sources::DesiredDeployments;
 use super::store::{BundleStore, ClusterDeployments, ClusterOrganization};
 use super::{IngressContext, health, probes, sources};
 
 /// How long a request waits for the deployments of a node that has just started.
-const LONGEST_START: Duration = Duration::from_secs(10);
-/// How often folders and files are read.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often directories and files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause between two readings of the cluster's rows, which may change often.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_RELOAD_DELAY: Duration = Duration::from_millis(50);
 
-/// What this node serves. A task keeps it in line with the folder, the environment file and the
+/// What this node serves. A task keeps it in line with the directory, the environment file and the
 /// cluster.
 pub(crate) struct LiveDeployments {
     pub config: IngressConfig,
     pub store: BundleStore,
     /// This node changes the organization for one request at a time. Otherwise most changes would
     /// begin again.
-    pub organization_turn: tokio::sync::Mutex<()>,
+    pub organization_lock: tokio::sync::Mutex<()>,
     secrets: NodeSecrets,
     tasks: Tasks,
     served: RwLock<Arc<ServedProxies>>,
@@ -53,12 +53,12 @@ impl LiveDeployments {
         Self {
             store: BundleStore {
                 registry,
-                folder: context.dir.join("bundles"),
+                directory: context.dir.join("bundles"),
                 keeps_copies: config.port.is_some(),
             },
             config,
-            organization_turn: tokio::sync::Mutex::default(),
-            secrets: NodeSecrets::of_process(context.own_files.clone()),
+            organization_lock: tokio::sync::Mutex::default(),
+            secrets: NodeSecrets::from_process(context.own_files.clone()),
             tasks: context.tasks.clone(),
             served: RwLock::default(),
             changes: watch::Sender::default(),
@@ -84,12 +84,12 @@ impl LiveDeployments {
     /// get a request. `false`: this takes too long, or the node lacks its environment file.
     pub async fn wait_until_complete(&self) -> bool {
         if *self.is_complete.borrow() {
-            return !self.served.read().lacks_environment;
+            return !self.served.read().is_environment_missing;
         }
         let mut complete = self.is_complete.subscribe();
         let reached =
-            tokio::time::timeout(LONGEST_START, complete.wait_for(|complete| *complete)).await;
-        reached.is_ok_and(|reached| reached.is_ok()) && !self.served().lacks_environment
+            tokio::time::timeout(STARTUP_TIMEOUT, complete.wait_for(|complete| *complete)).await;
+        reached.is_ok_and(|reached| reached.is_ok()) && !self.served().is_environment_missing
     }
 
     /// Serves what is deployed, until the node stops.
@@ -100,14 +100,14 @@ impl LiveDeployments {
     pub fn start(self: Arc<Self>) -> anyhow::Result<()> {
         if !self.is_serving() {
             // The node may have served proxies before.
-            self.store.forget_files(&[], &[]);
+            self.store.remove_unused_files(&[], &[]);
             return Ok(());
         }
-        let local = sources::local(
+        let local = sources::read_local(
             &self.config,
             None,
             &self.secrets,
-            &WantedDeployments::default(),
+            &DesiredDeployments::default(),
         );
         if let Some(path) = &self.config.environment {
             // Without it, proxies would run without their keys and limits.
@@ -127,22 +127,22 @@ impl LiveDeployments {
         Ok(())
     }
 
-    async fn follow(self: &Arc<Self>, mut last: WantedDeployments) {
+    async fn follow(self: &Arc<Self>, mut last: DesiredDeployments) {
         let mut rows = self.store.registry.watch();
         // After a restart the rows may be old.
-        let mut catching_up = pin!(tokio::time::timeout(LONGEST_START, async {
+        let mut catching_up = pin!(tokio::time::timeout(STARTUP_TIMEOUT, async {
             while !self.store.registry.catch_up().await {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }));
         let (mut has_caught_up, mut was_complete) = (false, false);
         loop {
-            let (wanted, is_complete) = self.wanted(&last).await;
+            let (desired, is_complete) = self.load_desired(&last).await;
             // Old copies are removed when the node has everything, even if nothing else has
             // changed.
-            if wanted != last || (is_complete && !was_complete) {
-                self.change_to(&wanted, is_complete).await;
-                last = wanted;
+            if desired != last || (is_complete && !was_complete) {
+                self.change_to(&desired, is_complete).await;
+                last = desired;
             }
             was_complete = is_complete;
             if has_caught_up && !*self.is_complete.borrow() {
@@ -164,39 +164,39 @@ impl LiveDeployments {
                 }
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
                 changed = rows.changed() => if changed.is_ok() {
-                    tokio::time::sleep(SHORTEST_PAUSE).await;
+                    tokio::time::sleep(MIN_RELOAD_DELAY).await;
                 },
             }
         }
     }
 
-    async fn change_to(self: &Arc<Self>, wanted: &WantedDeployments, is_complete: bool) {
-        for problem in &wanted.problems {
+    async fn change_to(self: &Arc<Self>, desired: &DesiredDeployments, is_complete: bool) {
+        for problem in &desired.problems {
             tracing::error!(problem, "a change is not served");
         }
         let deployments = self.clone();
-        let copy = wanted.clone();
+        let snapshot = desired.clone();
         let compiling = tokio::task::spawn_blocking(move || {
             if is_complete {
-                let file = copy
-                    .of_cluster
+                let file = snapshot
+                    .cluster_environment
                     .as_ref()
                     .map_or("", |file| file.summary.digest.as_str());
-                deployments.store.forget_files(
-                    &copy.bundles,
-                    &[file, copy.organization.summary.digest.as_str()],
+                deployments.store.remove_unused_files(
+                    &snapshot.bundles,
+                    &[file, snapshot.organization.summary.digest.as_str()],
                 );
             }
-            compile_all(&copy, &deployments.served(), &deployments.config)
+            compile_all(&snapshot, &deployments.served(), &deployments.config)
         });
         match compiling.await {
-            Ok(served) => self.serve(wanted, served),
+            Ok(served) => self.serve(desired, served),
             Err(error) => tracing::error!(%error, "the deployments cannot be compiled"),
         }
     }
 
-    fn serve(&self, wanted: &WantedDeployments, served: ServedProxies) {
-        health::report(self.tasks.problems(), wanted, &served, &self.config);
+    fn serve(&self, desired: &DesiredDeployments, served: ServedProxies) {
+        health::report(self.tasks.problems(), desired, &served, &self.config);
         for bundle in &served.deployed {
             let DeployedBundle {
                 name,
@@ -209,13 +209,13 @@ impl LiveDeployments {
                 None => tracing::debug!(name, revision, "a bundle is served"),
             }
         }
-        for secret in &served.environment.missing {
+        for secret in &served.environment.missing_secrets {
             tracing::error!(
                 secret,
                 "this node lacks a secret of the environment, and refuses what needs it"
             );
         }
-        if served.lacks_environment {
+        if served.is_environment_missing {
             tracing::error!(
                 "the ingress refuses all requests until it can read its environment file"
             );
@@ -231,83 +231,87 @@ impl LiveDeployments {
     }
 
     /// What is to be served, and whether the node can read all of it.
-    async fn wanted(&self, last: &WantedDeployments) -> (WantedDeployments, bool) {
+    async fn load_desired(&self, last: &DesiredDeployments) -> (DesiredDeployments, bool) {
         let deployments = self.store.deployments().await;
         // A node with a file of its own does not fetch the secrets of the cluster's.
         let uses_cluster = self.config.environment.is_none();
         let stored = deployments
             .as_ref()
-            .and_then(|all| all.environment.as_ref())
+            .and_then(|cluster| cluster.environment.as_ref())
             .filter(|_| uses_cluster);
         let read = match stored {
             Some(stored) => {
                 self.store
-                    .read_environment(stored, last.of_cluster.as_ref())
+                    .read_environment(stored, last.cluster_environment.as_ref())
                     .await
             }
             None => None,
         };
-        let is_unread = stored.is_some() && read.is_none();
-        let of_cluster = if is_unread {
-            last.of_cluster.clone()
+        let is_environment_unreadable = stored.is_some() && read.is_none();
+        let cluster_environment = if is_environment_unreadable {
+            last.cluster_environment.clone()
         } else {
             read
         };
         let organization = match &deployments {
-            Some(all) => self.store.read_organization(all, &last.organization).await,
+            Some(cluster) => {
+                self.store
+                    .read_organization(cluster, &last.organization)
+                    .await
+            }
             None => Some(last.organization.clone()),
         };
-        let lacks_organization = organization.is_none();
+        let is_organization_missing = organization.is_none();
         let organization = organization.unwrap_or_else(|| last.organization.clone());
-        let before = WantedDeployments {
+        let before = DesiredDeployments {
             organization,
             ..last.clone()
         };
         let (config, secrets) = (self.config.clone(), self.secrets.clone());
         let local = tokio::task::spawn_blocking(move || {
-            sources::local(&config, of_cluster, &secrets, &before)
+            sources::read_local(&config, cluster_environment, &secrets, &before)
         });
-        let mut wanted = match local.await {
+        let mut desired = match local.await {
             Ok(local) => local,
             Err(error) => {
                 tracing::error!(%error, "the folder of proxies cannot be read");
                 return (last.clone(), false);
             }
         };
-        if is_unread {
-            wanted
+        if is_environment_unreadable {
+            desired
                 .problems
                 .push("the cluster's environment: no replica of the registry sends it".to_owned());
-            wanted.lacks_environment |= wanted.of_cluster.is_none();
+            desired.is_environment_missing |= desired.cluster_environment.is_none();
         }
-        if lacks_organization {
+        if is_organization_missing {
             tracing::warn!(
                 "the latest apps, target servers and maps of the cluster are not here yet"
             );
             // The first change makes the document, so a node that has served without it may go on.
-            wanted.lacks_environment |=
+            desired.is_environment_missing |=
                 last.organization.summary.digest.is_empty() && !self.has_served();
         }
         let Some(deployments) = deployments else {
             // The cluster may have an environment file or flow hooks, which the bundles of the
-            // folder would need.
-            wanted.lacks_environment |= !wanted.bundles.is_empty();
-            return (wanted, false);
+            // directory would need.
+            desired.is_environment_missing |= !desired.bundles.is_empty();
+            return (desired, false);
         };
-        let own = wanted.environment.settings.name.clone();
+        let environment_name = desired.environment.settings.name.clone();
         let deployed = self
             .store
-            .bundles_of(&deployments, &own, &last.bundles)
+            .read_bundles(&deployments, &environment_name, &last.bundles)
             .await;
-        wanted.bundles.extend(deployed.bundles);
+        desired.bundles.extend(deployed.bundles);
         (
-            wanted,
-            deployed.is_complete && !is_unread && !lacks_organization,
+            desired,
+            deployed.is_complete && !is_environment_unreadable && !is_organization_missing,
         )
     }
 
     fn has_served(&self) -> bool {
-        *self.is_complete.borrow() && !self.served().lacks_environment
+        *self.is_complete.borrow() && !self.served().is_environment_missing
     }
 
     /// The organization that these rows name. `None`: it cannot be read.
@@ -315,8 +319,8 @@ impl LiveDeployments {
         &self,
         deployments: &ClusterDeployments,
     ) -> Option<Arc<ClusterOrganization>> {
-        let known = self.served().organization.clone();
-        self.store.read_organization(deployments, &known).await
+        let cached = self.served().organization.clone();
+        self.store.read_organization(deployments, &cached).await
     }
 
     /// The environment for a bundle that is being deployed: that of this node, or of the cluster if
@@ -327,9 +331,9 @@ impl LiveDeployments {
         cluster: Option<&DocumentSummary>,
     ) -> Option<Arc<LoadedEnvironment>> {
         let served = self.served();
-        let own = (!served.lacks_environment).then(|| served.environment.clone());
+        let local = (!served.is_environment_missing).then(|| served.environment.clone());
         let Some(stored) = cluster.filter(|_| !self.is_serving()) else {
-            return own;
+            return local;
         };
         let file = self.store.read_environment(stored, None).await?;
         file.load("").map(Arc::new).ok()
@@ -339,30 +343,30 @@ impl LiveDeployments {
 /// All problems of the proxies and the environment file in a node's settings, for a check without a
 /// node. The log gets the warnings.
 pub fn problems(config: &IngressConfig) -> Vec<String> {
-    let local = sources::local(
+    let local = sources::read_local(
         config,
         None,
-        &NodeSecrets::of_process(Default::default()),
-        &WantedDeployments::default(),
+        &NodeSecrets::from_process(Default::default()),
+        &DesiredDeployments::default(),
     );
     let settings = &local.environment.settings;
-    let of_certificates = HostCertificates::new(&settings.certificates).err();
+    let certificate_problem = HostCertificates::new(&settings.certificates).err();
     let shared = shared_flows(&local.bundles);
-    let of_bundles = local.bundles.iter().filter_map(|bundle| {
+    let bundle_problems = local.bundles.iter().filter_map(|bundle| {
         let proxy = match bundle.kind {
             BundleKind::Proxy => bundle.clone(),
-            BundleKind::SharedFlow => caller_of(bundle),
+            BundleKind::SharedFlow => stub_caller(bundle),
         };
-        let error = compiled_aloud(proxy.source(&shared, settings)).err()?;
+        let error = compile_and_log_warnings(proxy.source(&shared, settings)).err()?;
         Some(format!("{}: {error}", bundle.origin.display()))
     });
-    let of_bundles: Vec<String> = of_bundles.collect();
-    let of_secrets = local.environment.missing.clone();
+    let bundle_problems: Vec<String> = bundle_problems.collect();
+    let secret_problems = local.environment.missing_secrets.clone();
     local
         .problems
         .into_iter()
-        .chain(of_secrets)
-        .chain(of_certificates)
-        .chain(of_bundles)
+        .chain(secret_problems)
+        .chain(certificate_problem)
+        .chain(bundle_problems)
         .collect()
 }

@@ -19,10 +19,10 @@ const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// The beginnings of the headers that only a proxy may write.
-const OF_PROXIES: [&str; 4] = ["x-forwarded-", "forwarded", "x-real-ip", "x-original-"];
+const PROXY_ONLY_PREFIXES: [&str; 4] = ["x-forwarded-", "forwarded", "x-real-ip", "x-original-"];
 /// The same for headers that no peer may write: those of nodes, and those by which frameworks
 /// replace the path.
-const CLOSED: [&str; 6] = [
+const FORBIDDEN_PREFIXES: [&str; 6] = [
     "dapr-caller-",
     "dapr-callee-",
     "dapr-api-call",
@@ -43,7 +43,7 @@ pub struct IngressPeer {
 }
 
 impl IngressPeer {
-    pub fn of(
+    pub fn new(
         address: IpAddr,
         scheme: &'static str,
         headers: &HeaderMap,
@@ -73,7 +73,7 @@ impl IngressPeer {
     /// The address of the client: the last one that a trusted proxy names, or else that of the
     /// peer.
     pub fn client(&self, headers: &HeaderMap) -> IpAddr {
-        let named = || {
+        let forwarded_client = || {
             headers
                 .get_all(FORWARDED_FOR)
                 .iter()
@@ -87,17 +87,17 @@ impl IngressPeer {
                 .ok()
         };
         self.is_trusted
-            .then(named)
+            .then(forwarded_client)
             .flatten()
             .unwrap_or(self.address)
     }
 
     /// Replaces what the peer says about the client. `prefix`: the part of the path that the target
     /// does not see.
-    pub fn describe(&self, headers: &mut HeaderMap, host: &str, prefix: &str) {
+    pub fn set_forwarded_headers(&self, headers: &mut HeaderMap, host: &str, prefix: &str) {
         let is_forged = |name: &&HeaderName| {
-            begins_with_any(name, &CLOSED)
-                || (!self.is_trusted && begins_with_any(name, &OF_PROXIES))
+            begins_with_any(name, &FORBIDDEN_PREFIXES)
+                || (!self.is_trusted && begins_with_any(name, &PROXY_ONLY_PREFIXES))
         };
         for name in headers
             .keys()
@@ -138,15 +138,15 @@ impl IngressPeer {
 }
 
 /// CGI and WSGI servers take `_` in the name of a header for `-`.
-fn begins_with_any(name: &HeaderName, beginnings: &[&str]) -> bool {
+fn begins_with_any(name: &HeaderName, prefixes: &[&str]) -> bool {
     let letters = || {
         name.as_str()
             .bytes()
             .map(|letter| if letter == b'_' { b'-' } else { letter })
     };
-    beginnings
+    prefixes
         .iter()
-        .any(|beginning| letters().take(beginning.len()).eq(beginning.bytes()))
+        .any(|prefix| letters().take(prefix.len()).eq(prefix.bytes()))
 }
 
 #[cfg(test)]
@@ -158,7 +158,7 @@ mod tests {
             trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
             ..IngressConfig::default()
         };
-        IngressPeer::of(address.parse().unwrap(), scheme, headers, &config)
+        IngressPeer::new(address.parse().unwrap(), scheme, headers, &config)
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Compresses the answers of routes with `compress`. Each part leaves when it arrives, so no body
+//! Compresses the responses of routes with `compress`. Each part leaves when it arrives, so no body
 //! is held in memory. Large parts are compressed in the compute pool.
 
 use std::io::Write;
@@ -21,11 +21,11 @@ use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame};
 
 /// A shorter body fits into one packet anyway. In bytes.
-const SHORTEST: u64 = 1_024;
+const MIN_BODY_BYTES: u64 = 1_024;
 
-/// Whether the answer is worth compressing. If so, caches are told that it depends on what a client
-/// accepts.
-pub fn offer(response: &mut Response<Body>) -> bool {
+/// Whether the response is worth compressing. If so, caches are told that it depends on what a
+/// client accepts.
+pub fn mark_if_compressible(response: &mut Response<Body>) -> bool {
     let text = |name: HeaderName| {
         response
             .headers()
@@ -34,30 +34,30 @@ pub fn offer(response: &mut Response<Body>) -> bool {
             .unwrap_or_default()
             .to_ascii_lowercase()
     };
-    let kind = text(CONTENT_TYPE);
+    let content_type = text(CONTENT_TYPE);
     // A stream of events would keep the memory of its encoder for hours.
     let is_text = ["text/", "json", "xml", "javascript"]
         .iter()
-        .any(|part| kind.contains(*part))
-        && !kind.starts_with("text/event-stream");
-    let is_worth = is_text
+        .any(|part| content_type.contains(*part))
+        && !content_type.starts_with("text/event-stream");
+    let is_compressible = is_text
         && response.status() != StatusCode::PARTIAL_CONTENT
         && response
             .body()
             .known_length()
-            .is_none_or(|length| length >= SHORTEST)
+            .is_none_or(|length| length >= MIN_BODY_BYTES)
         && text(CONTENT_ENCODING).is_empty()
         && !text(CACHE_CONTROL).contains("no-transform");
-    if is_worth {
+    if is_compressible {
         response
             .headers_mut()
             .append(VARY, HeaderValue::from_static("Accept-Encoding"));
     }
-    is_worth
+    is_compressible
 }
 
 /// `user` names whose share of the compute pool it takes.
-pub fn compressed(mut response: Response<Body>, tasks: Tasks, user: String) -> Response<Body> {
+pub fn compress(mut response: Response<Body>, tasks: Tasks, user: String) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(ACCEPT_RANGES);
@@ -73,19 +73,19 @@ pub fn compressed(mut response: Response<Body>, tasks: Tasks, user: String) -> R
     let encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
     response.map(|body| {
         let parts = try_unfold(
-            GzipPacker {
+            GzipChunkEncoder {
                 body,
                 encoder,
                 tasks,
                 user,
             },
-            GzipPacker::next_part,
+            GzipChunkEncoder::next_chunk,
         );
         Body::stream(GzipBody(Box::pin(parts)))
     })
 }
 
-struct GzipPacker {
+struct GzipChunkEncoder {
     body: Body,
     /// `None`: the body has ended. It writes into memory, which cannot fail.
     encoder: Option<GzEncoder<Vec<u8>>>,
@@ -93,9 +93,9 @@ struct GzipPacker {
     user: String,
 }
 
-impl GzipPacker {
+impl GzipChunkEncoder {
     /// Trailers are dropped, because they may describe the plain bytes.
-    async fn next_part(mut self) -> Result<Option<(Bytes, Self)>, body::Error> {
+    async fn next_chunk(mut self) -> Result<Option<(Bytes, Self)>, body::Error> {
         let Some(mut encoder) = self.encoder.take() else {
             return Ok(None);
         };
@@ -106,21 +106,21 @@ impl GzipPacker {
             )));
         };
         let is_small = plain.len() <= INLINE_BYTES;
-        let pack = move || {
+        let compress_chunk = move || {
             let _ = encoder.write_all(&plain).and_then(|()| encoder.flush());
             encoder
         };
         let encoder = if is_small {
-            Ok(pack())
+            Ok(compress_chunk())
         } else {
             self.tasks
                 .compute()
-                .run(&self.user, 0, move |_| pack())
+                .run(&self.user, 0, move |_| compress_chunk())
                 .await
         };
         let encoder = encoder.map_err(|busy| body::Error::Aborted(busy.to_string()))?;
-        let packed = std::mem::take(self.encoder.insert(encoder).get_mut());
-        Ok(Some((Bytes::from(packed), self)))
+        let output = std::mem::take(self.encoder.insert(encoder).get_mut());
+        Ok(Some((Bytes::from(output), self)))
     }
 }
 
@@ -158,8 +158,12 @@ mod tests {
             response
                 .headers_mut()
                 .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-            assert_eq!(offer(&mut response), is_worth, "{kind} {length}");
-            let (mut head, body) = compressed(response, Tasks::new(), String::new()).into_parts();
+            assert_eq!(
+                mark_if_compressible(&mut response),
+                is_worth,
+                "{kind} {length}"
+            );
+            let (mut head, body) = compress(response, Tasks::new(), String::new()).into_parts();
             let packed = body.collect(1_000).await.unwrap();
             assert_eq!(
                 compression::decode(&mut head.headers, packed, 20_000, |_| Ok(())),
@@ -177,7 +181,7 @@ mod tests {
         }
         for (length, is_sent) in [(INLINE_BYTES, true), (INLINE_BYTES + 1, false)] {
             let plain = Response::new(Body::full(vec![b'a'; length]));
-            let packed = compressed(plain, tasks.clone(), "route".to_owned()).into_body();
+            let packed = compress(plain, tasks.clone(), "route".to_owned()).into_body();
             assert_eq!(packed.collect(1_000).await.is_ok(), is_sent, "{length}");
         }
     }

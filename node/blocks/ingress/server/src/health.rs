@@ -9,62 +9,63 @@ use callboard_ingress_core::bundle::BundleKind;
 
 use super::bundle::{kind_name, missing_hook_flows};
 use super::deployments::ServedProxies;
-use super::sources::WantedDeployments;
+use super::sources::DesiredDeployments;
 
 const SEE_LOG: &str = "read the reason in the log of that node, and correct it";
 
-/// Replaces the problems of the ingress. `served` is what the node has made of `wanted`.
+/// Replaces the problems of the ingress. `served` is what the node has made of `desired`.
 pub(crate) fn report(
     problems: &NodeProblems,
-    wanted: &WantedDeployments,
+    desired: &DesiredDeployments,
     served: &ServedProxies,
     config: &IngressConfig,
 ) {
-    let what = "the ingress refuses all requests, because it cannot read its environment";
+    let summary = "the ingress refuses all requests, because it cannot read its environment";
     let down = served
-        .lacks_environment
-        .then(|| Problem::new(ProblemKind::IngressDown, what, SEE_LOG));
+        .is_environment_missing
+        .then(|| Problem::new(ProblemKind::IngressDown, summary, SEE_LOG));
     problems.set(ProblemKind::IngressDown, down);
-    let flaws = if served.lacks_environment {
+    let degradations = if served.is_environment_missing {
         Vec::new()
     } else {
-        flaws(wanted, served, config)
+        find_degradations(desired, served, config)
     };
-    problems.set(ProblemKind::IngressDegraded, flaws);
+    problems.set(ProblemKind::IngressDegraded, degradations);
 }
 
-fn flaws(
-    wanted: &WantedDeployments,
+fn find_degradations(
+    desired: &DesiredDeployments,
     served: &ServedProxies,
     config: &IngressConfig,
 ) -> Vec<Problem> {
-    let lacks_certificates = served.has_stale_certificates || served.certificates.is_empty();
+    let has_no_usable_certificates =
+        served.has_stale_certificates || served.certificates.is_empty();
     let checks = [
         (
             "files",
-            !wanted.problems.is_empty(),
+            !desired.problems.is_empty(),
             "the ingress cannot read a bundle or the latest environment",
         ),
         (
             "routes",
-            served.lacks_route,
+            served.has_unserved_route,
             "the ingress does not serve one of its routes",
         ),
         (
             "secrets",
-            !served.environment.missing.is_empty(),
+            !served.environment.missing_secrets.is_empty(),
             "the ingress lacks a secret, and refuses what needs it",
         ),
         (
             "certificates",
-            config.tls_port.is_some() && lacks_certificates,
+            config.tls_port.is_some() && has_no_usable_certificates,
             "the environment has no usable certificates for the TLS port of the ingress",
         ),
     ];
-    let flaw = |what: String| Problem::new(ProblemKind::IngressDegraded, what, SEE_LOG);
+    let degraded = |summary: String| Problem::new(ProblemKind::IngressDegraded, summary, SEE_LOG);
     let failed = checks.into_iter().filter(|(_, has_failed, _)| *has_failed);
-    let mut found: Vec<_> = failed
-        .map(|(subject, _, what)| flaw(what.to_owned()).about(subject))
+    let mut problems: Vec<_> = failed
+        .map(|(subject, _, summary)| degraded(summary.to_owned()).with_subject(subject))
         .collect();
     for bundle in served
         .deployed
@@ -72,46 +73,53 @@ fn flaws(
         .filter(|bundle| bundle.error.is_some())
     {
         let kind = kind_name(bundle.kind);
-        let what = format!(
+        let summary = format!(
             "the ingress cannot serve revision {} of the {kind} {}",
             bundle.revision, bundle.name
         );
-        found.push(flaw(what).about(format!("{kind}/{}/{}", bundle.environment, bundle.name)));
+        problems.push(
+            degraded(summary)
+                .with_subject(format!("{kind}/{}/{}", bundle.environment, bundle.name)),
+        );
     }
-    for name in missing_hook_flows(&wanted.bundles, &served.environment.settings) {
-        let what = format!("a flow hook fails, because its shared flow {name} is not deployed");
+    for name in missing_hook_flows(&desired.bundles, &served.environment.settings) {
+        let summary = format!("a flow hook fails, because its shared flow {name} is not deployed");
         let problem = Problem::new(
             ProblemKind::IngressDegraded,
-            what,
+            summary,
             "deploy the shared flow, or remove the hook",
         );
-        found.push(problem.about(format!("hook/{name}")));
+        problems.push(problem.with_subject(format!("hook/{name}")));
     }
-    found.extend(folder_without_hook(wanted));
-    found
+    problems.extend(directory_without_hook(desired));
+    problems
 }
 
-/// The proxies of a folder run in the environment that the file names. So another name takes their
-/// hooks away.
-fn folder_without_hook(wanted: &WantedDeployments) -> Option<Problem> {
-    let settings = &wanted.environment.settings;
-    let proxy = wanted
+/// The proxies of a directory run in the environment that the file names. So another name takes
+/// their hooks away.
+fn directory_without_hook(desired: &DesiredDeployments) -> Option<Problem> {
+    let settings = &desired.environment.settings;
+    let proxy = desired
         .bundles
         .iter()
-        .find(|one| one.kind == BundleKind::Proxy && one.environment.is_empty())?;
-    let place = proxy.place(settings);
-    let lacks = |point| settings.hooks_in(place).all(|(own, _)| own != point);
+        .find(|bundle| bundle.kind == BundleKind::Proxy && bundle.environment.is_empty())?;
+    let environment = proxy.environment_name(settings);
+    let is_missing = |point| {
+        settings
+            .hooks_in(environment)
+            .all(|(attached, _)| attached != point)
+    };
     let other = settings
         .attached_hooks
         .iter()
-        .find(|hook| lacks(hook.point))?;
+        .find(|hook| is_missing(hook.point))?;
     let point = other.point.name();
-    let what = format!(
-        "the proxies of the folder run in {place}, without the {point} of {}",
+    let summary = format!(
+        "the proxies of the folder run in {environment}, without the {point} of {}",
         other.environment
     );
     let advice = "correct `name` in the environment file, or give that environment such a hook too";
-    Some(Problem::new(ProblemKind::IngressDegraded, what, advice).about("folder"))
+    Some(Problem::new(ProblemKind::IngressDegraded, summary, advice).with_subject("folder"))
 }
 
 #[cfg(test)]
@@ -124,15 +132,15 @@ mod tests {
 
     #[test]
     fn a_name_that_takes_a_hook_from_the_proxies_of_a_folder_is_listed() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("apiproxy")).unwrap();
-        std::fs::write(folder.path().join("apiproxy/a.xml"), "<a/>").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("apiproxy")).unwrap();
+        std::fs::write(directory.path().join("apiproxy/a.xml"), "<a/>").unwrap();
         let config = IngressConfig {
-            proxies: Some(folder.path().to_owned()),
+            proxies: Some(directory.path().to_owned()),
             ..IngressConfig::default()
         };
         let hook = r#"{"environment": "default", "point": "PreProxyFlowHook", "hook": {"sharedFlow": "guard"}}"#;
-        let mut last = WantedDeployments::default();
+        let mut last = DesiredDeployments::default();
         std::sync::Arc::make_mut(&mut last.organization)
             .content
             .flow_hooks
@@ -143,13 +151,13 @@ mod tests {
                 summary: Default::default(),
                 text: text.to_owned(),
             };
-            let wanted = sources::local(
+            let wanted = sources::read_local(
                 &config,
                 Some(file),
-                &NodeSecrets::of_process(Default::default()),
+                &NodeSecrets::from_process(Default::default()),
                 &last,
             );
-            let found = flaws(&wanted, &ServedProxies::default(), &config);
+            let found = find_degradations(&wanted, &ServedProxies::default(), &config);
             assert_eq!(
                 found.iter().any(|problem| problem.subject == "folder"),
                 is_listed,
@@ -164,9 +172,9 @@ mod tests {
             routes: vec![("/a".to_owned(), "app:a".to_owned())],
             ..IngressConfig::default()
         };
-        let secrets = NodeSecrets::of_process(Default::default());
+        let secrets = NodeSecrets::from_process(Default::default());
         let problems = NodeProblems::default();
-        let mut wanted = WantedDeployments::default();
+        let mut wanted = DesiredDeployments::default();
         for (environment, expected) in [
             ("name: [", Some((ProblemKind::IngressDown, ""))),
             ("name: prod", None),
@@ -185,7 +193,7 @@ mod tests {
                 summary: Default::default(),
                 text: environment.to_owned(),
             };
-            wanted = sources::local(&config, Some(file), &secrets, &wanted);
+            wanted = sources::read_local(&config, Some(file), &secrets, &wanted);
             report(
                 &problems,
                 &wanted,

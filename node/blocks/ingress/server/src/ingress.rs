@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_base::tasks::TaskKind;
 use callboard_http::body::Body;
-use callboard_telemetry::metrics::PortAnswers;
+use callboard_telemetry::metrics::PortResponses;
 use http::header::HeaderValue;
 use http::{Request, Response};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -24,7 +24,7 @@ use super::syslog::SyslogQueues;
 use super::traces::TraceRequests;
 
 /// The largest body that policies read, unless the user allows more.
-const LARGEST_BODY: u64 = 10 << 20;
+const DEFAULT_MAX_PARSED_BODY: u64 = 10 << 20;
 
 /// The ingress of a node: the deployed proxies, and the connections, caches and limits that their
 /// requests share.
@@ -40,10 +40,10 @@ pub struct Ingress {
     pub traces: TraceRequests,
     /// Callouts without a response.
     pub(crate) detached: BackgroundWork,
-    /// Flows that run after the answer.
-    pub(crate) after_answers: BackgroundWork,
+    /// Flows that run after the response.
+    pub(crate) post_client_flows: BackgroundWork,
     pub(crate) syslog: SyslogQueues,
-    pub(crate) answers: PortAnswers,
+    pub(crate) responses: PortResponses,
 }
 
 impl Ingress {
@@ -55,7 +55,7 @@ impl Ingress {
     /// The environment file cannot be read, or is invalid. A broken bundle is no error: the others
     /// are served.
     pub fn start(context: IngressContext) -> anyhow::Result<Arc<Self>> {
-        let failures = context.metrics.register(background::failures());
+        let failures = context.metrics.register(background::failure_counter());
         let ingress = Arc::new(Self {
             deployments: Arc::new(LiveDeployments::new(&context)),
             client: OutboundClient::start(&context.tasks),
@@ -65,9 +65,9 @@ impl Ingress {
             oauth_tokens: ReplicatedTokens::new(context.store.clone()),
             traces: TraceRequests::default(),
             detached: BackgroundWork::new("callout", &failures),
-            after_answers: BackgroundWork::new("post-client-flow", &failures),
+            post_client_flows: BackgroundWork::new("post-client-flow", &failures),
             syslog: SyslogQueues::new(&failures),
-            answers: PortAnswers::register(&context.metrics, "ingress"),
+            responses: PortResponses::register(&context.metrics, "ingress"),
             context,
         });
         ingress.deployments.clone().start()?;
@@ -93,13 +93,14 @@ impl Ingress {
         self.deployments.served()
     }
 
-    /// Answers a request of the management API; see [`subject_of`](crate::management::subject_of).
+    /// Answers a request of the management API; see
+    /// [`subject_for_path`](crate::management::subject_for_path).
     pub async fn manage(&self, subject: ManagedSubject, request: Request<Body>) -> Response<Body> {
         ManagementApi {
             deployments: &self.deployments,
             maps: &self.maps,
         }
-        .answer(subject, request)
+        .handle(subject, request)
         .await
     }
 
@@ -119,8 +120,8 @@ impl Ingress {
     }
 
     /// The largest body of a request that policies read.
-    pub(crate) fn largest_body(&self) -> u64 {
-        self.context.max_body.max(LARGEST_BODY)
+    pub(crate) fn max_parsed_body(&self) -> u64 {
+        self.context.max_body.max(DEFAULT_MAX_PARSED_BODY)
     }
 
     /// Tells the next ingress how many ingresses a request has passed. Only a node of this cluster

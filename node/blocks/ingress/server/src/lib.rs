@@ -5,13 +5,13 @@
 //!
 //! ```text
 //!   ingress      what all requests share; `context`: what it needs from the node
-//!   server       takes a request of a client, and sends the answer
+//!   server       takes a request of a client, and sends the response
 //!   forwarded    what the ingress believes of a client, and tells a target
-//!   flows        runs the flow of a request, and the steps that follow its answer
+//!   flows        runs the flow of a request, and the steps that follow its response
 //!   outside      sends the calls that flows ask for, and reads the bodies that they need
 //!   scripts      the processes that run scripts
-//!   gzip         compresses the answers of routes
-//!   background   limits the work after clients have their answers
+//!   gzip         compresses the responses of routes
+//!   background   limits the work after clients have their responses
 //!   pace         ends calls if the transfer of a body stops
 //!   client       connections to servers outside the cluster
 //!   egress       which addresses may be called
@@ -26,7 +26,7 @@
 //!   spans        describes requests and calls to the collector of traces
 //!   environment  the environment file
 //!   secrets      the files and variables of this node that it names
-//!   sources      where bundles come from: a folder; `store`: the cluster
+//!   sources      where bundles come from: a directory; `store`: the cluster
 //!   deployments  compiles them, and checks them before a deployment
 //!   follow       watches them, and replaces what is served
 //!   management   bundles, products, developers, apps, target servers and maps, in the shape of the vendor's API
@@ -60,7 +60,7 @@
 //! For example, `GET /v1/weather?near=Berlin`:
 //!
 //! 1. `server.rs`: reads the request, and finds the proxy by host and path.
-//! 2. `flows.rs`: starts the flow, and the steps that follow its answer.
+//! 2. `flows.rs`: starts the flow, and the steps that follow its response.
 //! 3. `node/blocks/ingress/core/src/flow/run.rs`: runs the flows of the proxy. The bundle was
 //!    compiled when it was deployed.
 //! 4. `node/blocks/ingress/core/src/policy`: a policy reads and writes variables. ServiceCallout
@@ -78,7 +78,7 @@
 //!
 //! - A host that came from a request is called only at a public address, and at the one that was
 //!   checked (`egress.rs`).
-//! - A proxy with a mistake is not deployed, and what is served changes as a whole
+//! - A proxy with an error is not deployed, and what is served changes as a whole
 //!   (`deployments.rs`, `follow.rs`).
 
 // The future of a flow contains the futures of all kinds of calls. Its layout is deeper than the

@@ -2,7 +2,7 @@
 //! tools work.
 //!
 //! An import accepts an incomplete bundle, because tools send its parts one by one. A deployment
-//! needs a bundle without errors. Otherwise its answer lists all errors.
+//! needs a bundle without errors. Otherwise its response lists all errors.
 
 mod organization;
 
@@ -14,11 +14,11 @@ use callboard_base::clock;
 use callboard_http::body::Body;
 use callboard_http::error;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
-use callboard_ingress_core::organization::is_of_organization;
+use callboard_ingress_core::organization::is_organization_path;
 use callboard_ingress_core::routing::compile_route;
 use callboard_registry_core::bundles::{self, BundleDeployment};
 use callboard_registry_core::environment::put_request;
-use callboard_registry_core::{RegistryAnswer, RegistryRequest, RowStore, Verb};
+use callboard_registry_core::{HandlerResponse, RegistryRequest, RowStore, Verb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -26,26 +26,26 @@ use serde_json::{Value, json};
 
 use super::bundle::{BundleSource, kind_name};
 use super::certificates::HostCertificates;
-use super::deployments::{DeployedBundle, check, check_environment, own_proxies};
-use super::environment::{LoadedEnvironment, USUAL_ENVIRONMENT};
+use super::deployments::{DeployedBundle, check, check_environment, local_proxies};
+use super::environment::{DEFAULT_ENVIRONMENT, LoadedEnvironment};
 use super::follow::LiveDeployments;
 use super::maps::KeyValueMaps;
 use super::store::{ClusterDeployments, ClusterEnvironment, ClusterOrganization};
 
 /// The largest zip, and the largest single file.
-const MAX_BODY: u64 = 15 << 20;
+const MAX_BODY_BYTES: u64 = 15 << 20;
 /// Files that are stored at a time.
-const STORED_TOGETHER: usize = 16;
+const MAX_CONCURRENT_WRITES: usize = 16;
 /// How long a deployment waits until this node serves it.
-pub(crate) const SERVED_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a request is refused.
 pub struct ManagementError(pub StatusCode, pub String);
 
-type Managed = Result<Value, ManagementError>;
+type ManagementResult = Result<Value, ManagementError>;
 
-fn refuse(status: StatusCode, why: impl Into<String>) -> ManagementError {
-    ManagementError(status, why.into())
+fn refuse(status: StatusCode, reason: impl Into<String>) -> ManagementError {
+    ManagementError(status, reason.into())
 }
 
 impl ManagementError {
@@ -90,19 +90,19 @@ impl ManagementCall<'_> {
 pub enum ManagedSubject {
     /// Bundles and their deployments.
     Bundles,
-    /// Products, developers, apps, target servers, flow hooks and key value maps. Their answers
+    /// Products, developers, apps, target servers, flow hooks and key value maps. Their responses
     /// have secrets.
     Organization,
 }
 
 /// The part of this API that has the path. `None`: it belongs to another API.
-pub fn subject_of(path: &str) -> Option<ManagedSubject> {
+pub fn subject_for_path(path: &str) -> Option<ManagedSubject> {
     if !path.starts_with("/v1/o/") && !path.starts_with("/v1/organizations/") {
         return None;
     }
     let decoded = segments(path);
     let names: Vec<&str> = decoded.iter().map(String::as_str).collect();
-    Some(if is_of_organization(&names) {
+    Some(if is_organization_path(&names) {
         ManagedSubject::Organization
     } else {
         ManagedSubject::Bundles
@@ -121,7 +121,7 @@ fn segments(path: &str) -> Vec<String> {
         .collect()
 }
 
-fn kind_of(segment: &str) -> Option<BundleKind> {
+fn parse_bundle_kind(segment: &str) -> Option<BundleKind> {
     match segment {
         "apis" => Some(BundleKind::Proxy),
         "sharedflows" => Some(BundleKind::SharedFlow),
@@ -129,7 +129,7 @@ fn kind_of(segment: &str) -> Option<BundleKind> {
     }
 }
 
-fn number(text: &str) -> Result<u32, ManagementError> {
+fn parse_revision(text: &str) -> Result<u32, ManagementError> {
     text.parse()
         .map_err(|_| refuse(StatusCode::BAD_REQUEST, format!("{text:?} is no revision")))
 }
@@ -142,11 +142,11 @@ pub(crate) struct ManagementApi<'a> {
 }
 
 impl ManagementApi<'_> {
-    /// `subject`: the part for which the caller has the right. The request gets no answer of
+    /// `subject`: the part for which the caller has the right. The request gets no response of
     /// another part.
-    pub async fn answer(&self, subject: ManagedSubject, request: Request<Body>) -> Response<Body> {
+    pub async fn handle(&self, subject: ManagedSubject, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let body = match body.collect(MAX_BODY).await {
+        let body = match body.collect(MAX_BODY_BYTES).await {
             Ok(body) => body,
             Err(error) => return refuse(error.status(), error.to_string()).into_response(),
         };
@@ -164,22 +164,22 @@ impl ManagementApi<'_> {
         // A load balancer may have sent the client's last request to another node.
         self.deployments.store.registry.catch_up().await;
         if subject == ManagedSubject::Organization {
-            return Box::pin(organization::answer(self, &call))
+            return Box::pin(organization::handle(self, &call))
                 .await
                 .unwrap_or_else(ManagementError::into_response);
         }
-        let answered = match (call.verb.as_str(), &*call.path, call.parameter("format")) {
+        let result = match (call.verb.as_str(), &*call.path, call.parameter("format")) {
             (
                 "GET",
                 [kind @ ("apis" | "sharedflows"), name, "revisions", revision],
                 Some("bundle"),
             ) => self.export(kind, name, revision).await,
             _ => self
-                .managed(&call)
+                .dispatch(&call)
                 .await
                 .map(|value| error::json(value.to_string())),
         };
-        answered.unwrap_or_else(ManagementError::into_response)
+        result.unwrap_or_else(ManagementError::into_response)
     }
 
     /// A revision as a zip that can be imported again.
@@ -189,9 +189,11 @@ impl ManagementApi<'_> {
         name: &str,
         revision: &str,
     ) -> Result<Response<Body>, ManagementError> {
-        let kind = kind_of(kind).unwrap_or(BundleKind::Proxy);
-        let found = self.revision(kind, name, number(revision)?).await?;
-        let zip = tokio::task::spawn_blocking(move || found.files.to_zip()).await;
+        let kind = parse_bundle_kind(kind).unwrap_or(BundleKind::Proxy);
+        let bundle = self
+            .load_revision(kind, name, parse_revision(revision)?)
+            .await?;
+        let zip = tokio::task::spawn_blocking(move || bundle.files.to_zip()).await;
         let zip =
             zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let zip =
@@ -203,7 +205,7 @@ impl ManagementApi<'_> {
         Ok(response)
     }
 
-    async fn managed(&self, call: &ManagementCall<'_>) -> Managed {
+    async fn dispatch(&self, call: &ManagementCall<'_>) -> ManagementResult {
         let not_found = || {
             refuse(
                 StatusCode::NOT_FOUND,
@@ -213,7 +215,7 @@ impl ManagementApi<'_> {
         let verb = call.verb.as_str();
         match (verb, &*call.path) {
             ("GET", []) => Ok(
-                json!({ "name": self.organization(), "environments": self.environments().await }),
+                json!({ "name": self.organization_name(), "environments": self.environments().await }),
             ),
             ("GET", ["environments" | "e"]) => Ok(json!(self.environments().await)),
             ("GET", ["environments" | "e", _, "virtualhosts"]) => Ok(json!(["default"])),
@@ -221,27 +223,46 @@ impl ManagementApi<'_> {
                 "name": name, "port": self.deployments.config.port.map(|port| port.number).unwrap_or_default().to_string(),
                 "hostAliases": ["localhost"],
             })),
-            ("GET", ["environments" | "e", place, "deployments"]) => {
-                self.of_environment(place).await
+            ("GET", ["environments" | "e", environment_name, "deployments"]) => {
+                self.list_environment_deployments(environment_name).await
             }
-            (_, ["environments" | "e", place, kind, name, rest @ ..]) => {
-                let kind = kind_of(kind).ok_or_else(not_found)?;
+            (
+                _,
+                [
+                    "environments" | "e",
+                    environment_name,
+                    kind,
+                    name,
+                    rest @ ..,
+                ],
+            ) => {
+                let kind = parse_bundle_kind(kind).ok_or_else(not_found)?;
                 match (verb, rest) {
                     ("POST", ["revisions", revision, "deployments"]) => {
-                        self.deploy(place, kind, name, number(revision)?).await
-                    }
-                    ("DELETE", ["revisions", revision, "deployments"]) => {
-                        self.undeploy(place, kind, name, Some(number(revision)?))
+                        self.deploy(environment_name, kind, name, parse_revision(revision)?)
                             .await
                     }
-                    ("DELETE", ["deployments"]) => self.undeploy(place, kind, name, None).await,
-                    ("GET", ["deployments"]) => self.deployed_revision(place, kind, name).await,
+                    ("DELETE", ["revisions", revision, "deployments"]) => {
+                        self.undeploy(
+                            environment_name,
+                            kind,
+                            name,
+                            Some(parse_revision(revision)?),
+                        )
+                        .await
+                    }
+                    ("DELETE", ["deployments"]) => {
+                        self.undeploy(environment_name, kind, name, None).await
+                    }
+                    ("GET", ["deployments"]) => {
+                        self.deployed_revision(environment_name, kind, name).await
+                    }
                     _ => Err(not_found()),
                 }
             }
             (_, [kind, rest @ ..]) => {
-                let kind = kind_of(kind).ok_or_else(not_found)?;
-                self.of_kind(call, kind, rest)
+                let kind = parse_bundle_kind(kind).ok_or_else(not_found)?;
+                self.dispatch_bundle_request(call, kind, rest)
                     .await
                     .unwrap_or_else(|| Err(not_found()))
             }
@@ -250,16 +271,16 @@ impl ManagementApi<'_> {
     }
 
     /// `None`: there is no such endpoint.
-    async fn of_kind(
+    async fn dispatch_bundle_request(
         &self,
         call: &ManagementCall<'_>,
         kind: BundleKind,
         path: &[&str],
-    ) -> Option<Managed> {
+    ) -> Option<ManagementResult> {
         let kind_text = kind_name(kind);
         Some(match (call.verb.as_str(), path) {
             ("GET", []) => {
-                self.read(|rows| json!(bundles::names(rows, kind_text)))
+                self.read_rows(|rows| json!(bundles::names(rows, kind_text)))
                     .await
             }
             ("POST", []) => self.import(call, kind).await,
@@ -281,7 +302,7 @@ impl ManagementApi<'_> {
                 .revisions(kind, name)
                 .await
                 .map(|revisions| json!(revisions)),
-            ("GET", [name, "deployments"]) => self.of_bundle(kind, name).await,
+            ("GET", [name, "deployments"]) => self.list_bundle_deployments(kind, name).await,
             ("POST", [name, "deployments"]) => self.change_deployment(call, kind, name).await,
             ("DELETE", [name, "revisions", revision]) => {
                 let path = ["bundles", kind_text, name, revision];
@@ -289,7 +310,7 @@ impl ManagementApi<'_> {
                     .await
                     .map(|_| json!({ "name": name, "revision": revision }))
             }
-            ("GET", [name, "revisions", revision, rest @ ..]) => match number(revision) {
+            ("GET", [name, "revisions", revision, rest @ ..]) => match parse_revision(revision) {
                 Ok(number) => self.describe(kind, name, number, rest).await,
                 Err(refused) => Err(refused),
             },
@@ -300,7 +321,7 @@ impl ManagementApi<'_> {
         })
     }
 
-    fn organization(&self) -> String {
+    fn organization_name(&self) -> String {
         self.deployments
             .served()
             .environment
@@ -309,7 +330,7 @@ impl ManagementApi<'_> {
             .clone()
     }
 
-    async fn read<T>(&self, read: impl FnOnce(&RowStore) -> T) -> Result<T, ManagementError> {
+    async fn read_rows<T>(&self, read: impl FnOnce(&RowStore) -> T) -> Result<T, ManagementError> {
         let found = self.deployments.store.registry.read_rows(read).await;
         found.ok_or_else(|| {
             refuse(
@@ -320,12 +341,15 @@ impl ManagementApi<'_> {
     }
 
     async fn environments(&self) -> Vec<String> {
-        let mut names = self.read(bundles::environments).await.unwrap_or_default();
-        let own = self.deployments.served().environment.settings.name.clone();
-        names.push(if own.is_empty() {
-            USUAL_ENVIRONMENT.to_owned()
+        let mut names = self
+            .read_rows(bundles::environments)
+            .await
+            .unwrap_or_default();
+        let local_name = self.deployments.served().environment.settings.name.clone();
+        names.push(if local_name.is_empty() {
+            DEFAULT_ENVIRONMENT.to_owned()
         } else {
-            own
+            local_name
         });
         names.sort();
         names.dedup();
@@ -338,7 +362,7 @@ impl ManagementApi<'_> {
         name: &str,
     ) -> Result<Vec<String>, ManagementError> {
         let revisions = self
-            .read(|rows| bundles::revisions(rows, (kind_name(kind), name)))
+            .read_rows(|rows| bundles::revisions(rows, (kind_name(kind), name)))
             .await?;
         if revisions.is_empty() {
             return Err(refuse(StatusCode::NOT_FOUND, format!("there is no {name}")));
@@ -356,7 +380,7 @@ impl ManagementApi<'_> {
         path: &[&str],
         query: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<RegistryAnswer, ManagementError> {
+    ) -> Result<HandlerResponse, ManagementError> {
         self.commit(bundles::request(
             verb,
             path,
@@ -370,31 +394,40 @@ impl ManagementApi<'_> {
     pub async fn commit(
         &self,
         request: RegistryRequest,
-    ) -> Result<RegistryAnswer, ManagementError> {
-        let answer = self.deployments.store.registry.answer(request).await;
-        match answer.status.is_success() {
-            true => Ok(answer),
+    ) -> Result<HandlerResponse, ManagementError> {
+        let response = self
+            .deployments
+            .store
+            .registry
+            .handle_request(request)
+            .await;
+        match response.status.is_success() {
+            true => Ok(response),
             false => Err(refuse(
-                answer.status,
-                String::from_utf8_lossy(&answer.body).into_owned(),
+                response.status,
+                String::from_utf8_lossy(&response.body).into_owned(),
             )),
         }
     }
 
-    async fn import(&self, call: &ManagementCall<'_>, kind: BundleKind) -> Managed {
-        let zip = zip_of(call).await?;
+    async fn import(&self, call: &ManagementCall<'_>, kind: BundleKind) -> ManagementResult {
+        let zip = read_zip(call).await?;
         let files = tokio::task::spawn_blocking(move || BundleFiles::from_zip(&zip)).await;
         let files =
             files.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let files = files.map_err(|error| refuse(StatusCode::BAD_REQUEST, error.to_string()))?;
         if files.kind != kind {
-            let why = format!("the zip has {}, not {}", files.kind.folder(), kind.folder());
-            return Err(refuse(StatusCode::BAD_REQUEST, why));
+            let reason = format!(
+                "the zip has {}, not {}",
+                files.kind.directory(),
+                kind.directory()
+            );
+            return Err(refuse(StatusCode::BAD_REQUEST, reason));
         }
         let name = call
             .parameter("name")
             .map(str::to_owned)
-            .or_else(|| super::sources::name_of(&files));
+            .or_else(|| super::sources::declared_name(&files));
         let name =
             name.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the bundle needs a name"))?;
         let revision = self.add_revision(&files, &name).await?;
@@ -409,16 +442,16 @@ impl ManagementApi<'_> {
             .await?;
         let revision: String = serde_json::from_slice(&created.body).unwrap_or_default();
         let path = ["bundles", kind, name, &revision];
-        let stored = files.files.iter().map(|(file, content)| async {
+        let writes = files.files.iter().map(|(file, content)| async {
             self.store(Verb::Put, &path, &[("path", file)], content.clone())
                 .await
         });
-        let stored: Vec<_> = stored.collect();
-        stream::iter(stored)
-            .buffer_unordered(STORED_TOGETHER)
+        let writes: Vec<_> = writes.collect();
+        stream::iter(writes)
+            .buffer_unordered(MAX_CONCURRENT_WRITES)
             .try_collect::<Vec<_>>()
             .await?;
-        number(&revision)
+        parse_revision(&revision)
     }
 
     /// Adds a file to a revision.
@@ -429,22 +462,22 @@ impl ManagementApi<'_> {
         name: &str,
         revision: &str,
         part: &str,
-    ) -> Managed {
-        let root = XmlElement::of_bundle(&String::from_utf8_lossy(&call.body)).ok();
-        let own_name = root.and_then(|root| root.attribute("name").map(str::to_owned));
-        let given = call.parameter("name").map(str::to_owned).or(own_name);
-        let given =
-            given.filter(|name| !name.is_empty() && !name.split('/').any(|part| part == ".."));
-        let given =
-            given.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the part needs a name"))?;
+    ) -> ManagementResult {
+        let root = XmlElement::parse_bundle_file(&String::from_utf8_lossy(&call.body)).ok();
+        let declared_name = root.and_then(|root| root.attribute("name").map(str::to_owned));
+        let part_name = call.parameter("name").map(str::to_owned).or(declared_name);
+        let part_name =
+            part_name.filter(|name| !name.is_empty() && !name.split('/').any(|part| part == ".."));
+        let part_name =
+            part_name.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the part needs a name"))?;
         let path = match part {
-            "policies" | "proxies" | "targets" | "sharedflows" => format!("{part}/{given}.xml"),
+            "policies" | "proxies" | "targets" | "sharedflows" => format!("{part}/{part_name}.xml"),
             "resources" | "resourcefiles" => {
-                let folder = call.parameter("type").unwrap_or_default();
-                if folder.is_empty() || folder.contains(['/', '.']) {
+                let directory = call.parameter("type").unwrap_or_default();
+                if directory.is_empty() || directory.contains(['/', '.']) {
                     return Err(refuse(StatusCode::BAD_REQUEST, "the resource needs a type"));
                 }
-                format!("resources/{folder}/{given}")
+                format!("resources/{directory}/{part_name}")
             }
             _ => {
                 return Err(refuse(
@@ -456,7 +489,7 @@ impl ManagementApi<'_> {
         let bundle = ["bundles", kind_name(kind), name, revision];
         self.store(Verb::Put, &bundle, &[("path", &path)], call.body.clone())
             .await?;
-        Ok(json!({ "name": given }))
+        Ok(json!({ "name": part_name }))
     }
 
     /// What a revision has, or one of its proxy endpoints.
@@ -466,13 +499,14 @@ impl ManagementApi<'_> {
         name: &str,
         revision: u32,
         path: &[&str],
-    ) -> Managed {
-        let BundleSource { files, .. } = self.revision(kind, name, revision).await?;
-        let names = |folder: &str| -> Vec<String> {
-            let documents = files.documents(folder).filter_map(|(path, text)| {
-                let root = XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok();
-                let own = root.and_then(|root| root.attribute("name").map(str::to_owned));
-                own.or_else(|| Some(path.rsplit('/').next()?.trim_end_matches(".xml").to_owned()))
+    ) -> ManagementResult {
+        let BundleSource { files, .. } = self.load_revision(kind, name, revision).await?;
+        let names = |directory: &str| -> Vec<String> {
+            let documents = files.documents(directory).filter_map(|(path, text)| {
+                let root = XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok();
+                let declared_name = root.and_then(|root| root.attribute("name").map(str::to_owned));
+                declared_name
+                    .or_else(|| Some(path.rsplit('/').next()?.trim_end_matches(".xml").to_owned()))
             });
             documents.collect()
         };
@@ -485,20 +519,20 @@ impl ManagementApi<'_> {
             ["policies" | "proxies" | "targets"] => Ok(json!(names(path[0]))),
             ["proxies", endpoint] => {
                 let roots = files.documents("proxies").filter_map(|(_, text)| {
-                    XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok()
+                    XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok()
                 });
-                let found = roots
+                let endpoint_root = roots
                     .into_iter()
                     .find(|root| root.attribute("name") == Some(endpoint));
-                let found = found.ok_or_else(|| {
+                let endpoint_root = endpoint_root.ok_or_else(|| {
                     refuse(
                         StatusCode::NOT_FOUND,
                         format!("there is no endpoint {endpoint}"),
                     )
                 })?;
-                let path = found
+                let path = endpoint_root
                     .child("HTTPProxyConnection")
-                    .and_then(|connection| connection.text_of("BasePath"));
+                    .and_then(|connection| connection.child_text("BasePath"));
                 let connection =
                     json!({ "basePath": path.unwrap_or("/"), "virtualHost": ["default"] });
                 Ok(json!({ "name": endpoint, "connection": connection }))
@@ -512,43 +546,58 @@ impl ManagementApi<'_> {
 
     /// Deploys a revision in place of another one, if it has no errors. Answers when this node
     /// serves it.
-    async fn deploy(&self, place: &str, kind: BundleKind, name: &str, revision: u32) -> Managed {
-        let warnings = self.check_revision(place, kind, name, revision).await?;
+    async fn deploy(
+        &self,
+        environment_name: &str,
+        kind: BundleKind,
+        name: &str,
+        revision: u32,
+    ) -> ManagementResult {
+        let warnings = self
+            .check_revision(environment_name, kind, name, revision)
+            .await?;
         let (text, kind_text) = (revision.to_string(), kind_name(kind));
         self.store(
             Verb::Put,
-            &["deployments", place, kind_text, name],
+            &["deployments", environment_name, kind_text, name],
             &[("revision", &text)],
             Bytes::new(),
         )
         .await?;
-        if self.serves_environment(place) {
-            let is_it = |one: &DeployedBundle| {
-                (&*one.name, one.kind, one.revision, &*one.environment)
-                    == (name, kind, revision, place)
+        if self.serves_environment(environment_name) {
+            let is_this_revision = |bundle: &DeployedBundle| {
+                (
+                    &*bundle.name,
+                    bundle.kind,
+                    bundle.revision,
+                    &*bundle.environment,
+                ) == (name, kind, revision, environment_name)
             };
             let mut changes = self.deployments.changes();
             let is_served = changes.wait_for(|_| {
                 let served = self.deployments.served();
-                served.deployed.iter().any(is_it)
+                served.deployed.iter().any(is_this_revision)
             });
             // The deployment is in the log, so it will be served, even if this takes longer.
-            let _ = tokio::time::timeout(SERVED_WITHIN, is_served).await;
+            let _ = tokio::time::timeout(SERVE_TIMEOUT, is_served).await;
             let served = self.deployments.served();
-            let refused = served.deployed.iter().find(|one| is_it(one));
-            if let Some(error) = refused.and_then(|bundle| bundle.error.as_ref()) {
+            let deployed = served
+                .deployed
+                .iter()
+                .find(|bundle| is_this_revision(bundle));
+            if let Some(error) = deployed.and_then(|bundle| bundle.error.as_ref()) {
                 return Err(refuse(
                     StatusCode::CONFLICT,
                     format!("it is deployed, but not served here: {error}"),
                 ));
             }
         }
-        let mut answer = deployment(kind, place, name, revision, "deployed");
-        answer["warnings"] = warnings.into();
-        Ok(answer)
+        let mut response = deployment_json(kind, environment_name, name, revision, "deployed");
+        response["warnings"] = warnings.into();
+        Ok(response)
     }
 
-    async fn revision(
+    async fn load_revision(
         &self,
         kind: BundleKind,
         name: &str,
@@ -570,61 +619,66 @@ impl ManagementApi<'_> {
     /// Compiles the revision as this node would serve it. Returns the warnings.
     async fn check_revision(
         &self,
-        place: &str,
+        environment_name: &str,
         kind: BundleKind,
         name: &str,
         revision: u32,
     ) -> Result<Vec<String>, ManagementError> {
-        let found = self.revision(kind, name, revision).await?;
+        let found = self.load_revision(kind, name, revision).await?;
         let bundle = BundleSource {
-            environment: place.to_owned(),
+            environment: environment_name.to_owned(),
             ..found
         };
-        let deployments = self.known_deployments().await?;
+        let deployments = self.load_deployments().await?;
         // A node without an environment of its own serves the deployments of all environments.
-        let own = self.deployments.served().environment.settings.name.clone();
-        let beside = if self.serves_environment(place) {
-            &*own
+        let local_name = self.deployments.served().environment.settings.name.clone();
+        let peer_environment = if self.serves_environment(environment_name) {
+            &*local_name
         } else {
-            place
+            environment_name
         };
         let others = self
             .deployments
             .store
-            .bundles_of(&deployments, beside, &[])
+            .read_bundles(&deployments, peer_environment, &[])
             .await
             .bundles;
-        let environment = self.known_environment(&deployments).await?;
-        let of_node = own_proxies(
+        let environment = self.load_environment(&deployments).await?;
+        let local = local_proxies(
             &self.deployments.served(),
             &self.deployments.config,
             &environment,
         );
-        let checked =
-            tokio::task::spawn_blocking(move || check(bundle, &others, &environment, of_node));
-        let checked = checked
+        let check_result =
+            tokio::task::spawn_blocking(move || check(bundle, &others, &environment, local));
+        let check_result = check_result
             .await
             .map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        checked.map_err(|problems| refuse(StatusCode::BAD_REQUEST, problems))
+        check_result.map_err(|problems| refuse(StatusCode::BAD_REQUEST, problems))
     }
 
-    /// What the cluster has deployed in an environment, and the shared flows of this node's folder.
-    async fn bundles_in(&self, rows: &ClusterDeployments, place: &str) -> Vec<BundleSource> {
-        let of_cluster = self
+    /// What the cluster has deployed in an environment, and the shared flows of this node's
+    /// directory.
+    async fn bundles_in(
+        &self,
+        rows: &ClusterDeployments,
+        environment_name: &str,
+    ) -> Vec<BundleSource> {
+        let cluster_bundles = self
             .deployments
             .store
-            .bundles_of(rows, place, &[])
+            .read_bundles(rows, environment_name, &[])
             .await
             .bundles;
         self.deployments
             .served()
-            .own_shared_flows()
-            .chain(of_cluster)
+            .local_shared_flows()
+            .chain(cluster_bundles)
             .collect()
     }
 
     /// The environment file, with what the management API has added.
-    async fn known_environment(
+    async fn load_environment(
         &self,
         rows: &ClusterDeployments,
     ) -> Result<Arc<LoadedEnvironment>, ManagementError> {
@@ -632,51 +686,51 @@ impl ManagementApi<'_> {
             .deployments
             .environment_for(rows.environment.as_ref())
             .await;
-        let why = "this node cannot read the environment file";
-        let file = file.ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))?;
-        Ok(file.with_managed(&self.known_organization(rows).await?.content))
+        let reason = "this node cannot read the environment file";
+        let file = file.ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, reason))?;
+        Ok(file.with_managed(&self.load_organization(rows).await?.content))
     }
 
-    async fn known_organization(
+    async fn load_organization(
         &self,
         rows: &ClusterDeployments,
     ) -> Result<Arc<ClusterOrganization>, ManagementError> {
-        let why = "this node cannot read the target servers of the cluster";
+        let reason = "this node cannot read the target servers of the cluster";
         self.deployments
             .organization_for(rows)
             .await
-            .ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))
+            .ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, reason))
     }
 
-    pub async fn known_deployments(&self) -> Result<ClusterDeployments, ManagementError> {
-        let why = "this node does not know yet what is deployed";
+    pub async fn load_deployments(&self) -> Result<ClusterDeployments, ManagementError> {
+        let reason = "this node does not know yet what is deployed";
         self.deployments
             .store
             .deployments()
             .await
-            .ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))
+            .ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, reason))
     }
 
-    fn serves_environment(&self, place: &str) -> bool {
-        let own = self.deployments.served().environment.settings.name.clone();
-        self.deployments.is_serving() && (own.is_empty() || own == place)
+    fn serves_environment(&self, environment_name: &str) -> bool {
+        let local_name = self.deployments.served().environment.settings.name.clone();
+        self.deployments.is_serving() && (local_name.is_empty() || local_name == environment_name)
     }
 
     /// `revision`: only if this one is deployed.
     async fn undeploy(
         &self,
-        place: &str,
+        environment_name: &str,
         kind: BundleKind,
         name: &str,
         revision: Option<u32>,
-    ) -> Managed {
+    ) -> ManagementResult {
         if kind == BundleKind::SharedFlow {
             let environment = self
-                .known_environment(&self.known_deployments().await?)
+                .load_environment(&self.load_deployments().await?)
                 .await?;
             if let Some((point, _)) = environment
                 .settings
-                .hooks_in(place)
+                .hooks_in(environment_name)
                 .find(|(_, hook)| hook.shared_flow == name)
             {
                 return Err(refuse(
@@ -685,18 +739,24 @@ impl ManagementApi<'_> {
                 ));
             }
         }
-        let path = ["deployments", place, kind_name(kind), name];
+        let path = ["deployments", environment_name, kind_name(kind), name];
         let revision = revision.map(|revision| revision.to_string());
         let query: Vec<_> = revision
             .iter()
             .map(|revision| ("revision", &**revision))
             .collect();
-        let answer = self
+        let response = self
             .store(Verb::Delete, &path, &query, Bytes::new())
             .await?;
-        let before: Option<BundleDeployment> = serde_json::from_slice(&answer.body).ok();
+        let before: Option<BundleDeployment> = serde_json::from_slice(&response.body).ok();
         let revision = before.map_or(0, |deployment| deployment.revision);
-        Ok(deployment(kind, place, name, revision, "undeployed"))
+        Ok(deployment_json(
+            kind,
+            environment_name,
+            name,
+            revision,
+            "undeployed",
+        ))
     }
 
     /// Deploys or undeploys, as a form says: `action=undeploy&env=test&revision=1`.
@@ -705,7 +765,7 @@ impl ManagementApi<'_> {
         call: &ManagementCall<'_>,
         kind: BundleKind,
         name: &str,
-    ) -> Managed {
+    ) -> ManagementResult {
         let form = String::from_utf8_lossy(&call.body).into_owned();
         let fields: Vec<_> = callboard_ingress_core::message::pairs::pairs(&form)
             .chain(call.query.iter().cloned())
@@ -716,23 +776,23 @@ impl ManagementApi<'_> {
                 .find(|(key, _)| key == name)
                 .map(|(_, value)| &**value)
         };
-        let place = field("env").unwrap_or(USUAL_ENVIRONMENT);
+        let environment_name = field("env").unwrap_or(DEFAULT_ENVIRONMENT);
         match field("action") {
             Some("undeploy") => {
                 self.undeploy(
-                    place,
+                    environment_name,
                     kind,
                     name,
-                    field("revision").map(number).transpose()?,
+                    field("revision").map(parse_revision).transpose()?,
                 )
                 .await
             }
             Some("deploy") => {
                 self.deploy(
-                    place,
+                    environment_name,
                     kind,
                     name,
-                    number(field("revision").unwrap_or_default())?,
+                    parse_revision(field("revision").unwrap_or_default())?,
                 )
                 .await
             }
@@ -743,66 +803,86 @@ impl ManagementApi<'_> {
         }
     }
 
-    async fn deployed_revision(&self, place: &str, kind: BundleKind, name: &str) -> Managed {
-        let deployed = self.read(|rows| bundles::deployed(rows, place)).await?;
-        let found = deployed
+    async fn deployed_revision(
+        &self,
+        environment_name: &str,
+        kind: BundleKind,
+        name: &str,
+    ) -> ManagementResult {
+        let deployed = self
+            .read_rows(|rows| bundles::deployed(rows, environment_name))
+            .await?;
+        let deployment = deployed
             .into_iter()
-            .find(|(known, bundle, _)| known == kind_name(kind) && bundle == name);
-        let (_, _, found) = found.ok_or_else(|| {
+            .find(|(deployed_kind, bundle, _)| deployed_kind == kind_name(kind) && bundle == name);
+        let (_, _, deployment) = deployment.ok_or_else(|| {
             refuse(
                 StatusCode::NOT_FOUND,
-                format!("{name} is not deployed in {place}"),
+                format!("{name} is not deployed in {environment_name}"),
             )
         })?;
         Ok(
-            json!({ "environment": place, "name": name, "revision": [revision_entry(found.revision)] }),
+            json!({ "environment": environment_name, "name": name, "revision": [revision_entry(deployment.revision)] }),
         )
     }
 
-    async fn of_environment(&self, place: &str) -> Managed {
-        let deployed = self.read(|rows| bundles::deployed(rows, place)).await?;
-        let of_kind = |kind: BundleKind| -> Vec<Value> {
-            let chosen = deployed
+    async fn list_environment_deployments(&self, environment_name: &str) -> ManagementResult {
+        let deployed = self
+            .read_rows(|rows| bundles::deployed(rows, environment_name))
+            .await?;
+        let entries_for = |kind: BundleKind| -> Vec<Value> {
+            let matching = deployed
                 .iter()
-                .filter(|(known, ..)| known == kind_name(kind));
-            chosen
-                .map(|(_, name, found)| json!({ "name": name, "revision": [revision_entry(found.revision)] }))
+                .filter(|(deployed_kind, ..)| deployed_kind == kind_name(kind));
+            matching
+                .map(|(_, name, deployment)| json!({ "name": name, "revision": [revision_entry(deployment.revision)] }))
                 .collect()
         };
         Ok(
-            json!({ "name": place, "aPIProxy": of_kind(BundleKind::Proxy), "sharedFlow": of_kind(BundleKind::SharedFlow) }),
+            json!({ "name": environment_name, "aPIProxy": entries_for(BundleKind::Proxy), "sharedFlow": entries_for(BundleKind::SharedFlow) }),
         )
     }
 
-    async fn of_bundle(&self, kind: BundleKind, name: &str) -> Managed {
-        let places = self.read(|rows| {
+    async fn list_bundle_deployments(&self, kind: BundleKind, name: &str) -> ManagementResult {
+        let by_environment = self.read_rows(|rows| {
             let names = bundles::environments(rows);
             names
                 .into_iter()
-                .map(|place| (bundles::deployed(rows, &place), place))
+                .map(|environment_name| {
+                    (bundles::deployed(rows, &environment_name), environment_name)
+                })
                 .collect::<Vec<_>>()
         });
-        let entry = |(deployed, place): (Vec<(String, String, BundleDeployment)>, String)| {
-            let (_, _, found) = deployed
-                .into_iter()
-                .find(|(known, bundle, _)| known == kind_name(kind) && bundle == name)?;
-            Some(json!({ "name": place, "revision": [revision_entry(found.revision)] }))
+        let entry = |(deployed, environment_name): (
+            Vec<(String, String, BundleDeployment)>,
+            String,
+        )| {
+            let (_, _, deployment) = deployed.into_iter().find(|(deployed_kind, bundle, _)| {
+                deployed_kind == kind_name(kind) && bundle == name
+            })?;
+            Some(
+                json!({ "name": environment_name, "revision": [revision_entry(deployment.revision)] }),
+            )
         };
-        let environments: Vec<Value> = places.await?.into_iter().filter_map(entry).collect();
+        let environments: Vec<Value> = by_environment
+            .await?
+            .into_iter()
+            .filter_map(entry)
+            .collect();
         Ok(json!({ "name": name, "environment": environments }))
     }
 
     /// Replaces the cluster's environment file, if everything that is deployed can run with it.
     pub async fn set_environment(&self, text: Bytes) -> Result<(), ManagementError> {
-        let shown = String::from_utf8_lossy(&text).into_owned();
-        let wrong = |why: String| refuse(StatusCode::BAD_REQUEST, why);
-        let environment = LoadedEnvironment::parse(&shown, "", None).map_err(wrong)?;
-        HostCertificates::new(&environment.settings.certificates).map_err(wrong)?;
+        let yaml = String::from_utf8_lossy(&text).into_owned();
+        let bad_request = |reason: String| refuse(StatusCode::BAD_REQUEST, reason);
+        let environment = LoadedEnvironment::parse(&yaml, "", None).map_err(bad_request)?;
+        HostCertificates::new(&environment.settings.certificates).map_err(bad_request)?;
         for (path, route) in &environment.settings.routes {
-            compile_route(path, route, &environment.settings).map_err(wrong)?;
+            compile_route(path, route, &environment.settings).map_err(bad_request)?;
         }
         let document = ClusterEnvironment::document(text, &environment.settings);
-        let deployments = self.known_deployments().await?;
+        let deployments = self.load_deployments().await?;
         let bundles = self
             .bundles_in(&deployments, &environment.settings.name)
             .await;
@@ -812,18 +892,18 @@ impl ManagementApi<'_> {
             .environment_for(deployments.environment.as_ref())
             .await
             .unwrap_or_default();
-        let managed = self.known_organization(&deployments).await?;
+        let managed = self.load_organization(&deployments).await?;
         let (before, environment) = (
             before.with_managed(&managed.content),
             environment.with_managed(&managed.content),
         );
-        let checked =
+        let check_result =
             tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &environment));
-        let checked = checked
+        let check_result = check_result
             .await
             .map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        checked.map_err(wrong)?;
-        let request = put_request(USUAL_ENVIRONMENT, document, clock::wall().as_secs());
+        check_result.map_err(bad_request)?;
+        let request = put_request(DEFAULT_ENVIRONMENT, document, clock::wall().as_secs());
         self.commit(request).await.map(|_| ())
     }
 }
@@ -832,19 +912,25 @@ fn revision_entry(revision: u32) -> Value {
     json!({ "name": revision.to_string(), "state": "deployed", "configuration": { "basePath": "/" }, "server": [] })
 }
 
-fn deployment(kind: BundleKind, place: &str, name: &str, revision: u32, state: &str) -> Value {
+fn deployment_json(
+    kind: BundleKind,
+    environment_name: &str,
+    name: &str,
+    revision: u32,
+    state: &str,
+) -> Value {
     let title = match kind {
         BundleKind::Proxy => "aPIProxy",
         BundleKind::SharedFlow => "sharedFlow",
     };
     json!({
-        title: name, "name": revision.to_string(), "environment": place, "revision": revision.to_string(), "state": state,
+        title: name, "name": revision.to_string(), "environment": environment_name, "revision": revision.to_string(), "state": state,
         "configuration": { "basePath": "/" }, "server": [{ "status": state, "type": ["message-processor"] }],
     })
 }
 
 /// The zip of an import: the body itself, or the first file of a form.
-async fn zip_of(call: &ManagementCall<'_>) -> Result<Bytes, ManagementError> {
+async fn read_zip(call: &ManagementCall<'_>) -> Result<Bytes, ManagementError> {
     let content_type = call
         .headers
         .get(CONTENT_TYPE)

@@ -2,7 +2,7 @@
 //! they survive restarts.
 //!
 //! The built-in store has one bucket for each map. A node reads a value at most once in
-//! [`KNOWN_FOR`], so that flows can read their settings from a map. If the map's owner does not
+//! [`CACHE_TTL`], so that flows can read their settings from a map. If the map's owner does not
 //! answer, the last known value counts.
 
 use std::time::Duration;
@@ -19,15 +19,15 @@ use callboard_util::Instant;
 use moka::sync::Cache;
 
 /// How long another node's flows may see the former value.
-const KNOWN_FOR: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long a flow waits for a value.
-const READ_WITHIN: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a flow waits until its value is stored. Meanwhile another node can take over the map.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of all values that the node keeps in memory, in bytes.
-const KNOWN_BYTES: u64 = 16 << 20;
+const MAX_CACHE_BYTES: u64 = 16 << 20;
 
-const SILENT: &str = "the owner of the map does not answer";
+const OWNER_UNRESPONSIVE: &str = "the owner of the map does not answer";
 
 /// What a flow has written under a key. `None`: it has deleted the value of the environment or of
 /// the bundle.
@@ -35,29 +35,29 @@ type WrittenValue = Option<String>;
 
 pub struct KeyValueMaps {
     actors: Actors,
-    known: Cache<(String, ScopedKey), KnownValue>,
+    cache: Cache<(String, ScopedKey), CachedMapValue>,
 }
 
 #[derive(Clone)]
-struct KnownValue {
+struct CachedMapValue {
     /// The last value that was read or written; `None`: no flow has changed the key. Or why it was
     /// never read.
     last: Result<Option<WrittenValue>, String>,
-    since: Instant,
+    cached_at: Instant,
 }
 
-impl KnownValue {
-    fn now(last: Result<Option<WrittenValue>, String>) -> Self {
+impl CachedMapValue {
+    fn new(last: Result<Option<WrittenValue>, String>) -> Self {
         Self {
             last,
-            since: clock::monotonic(),
+            cached_at: clock::monotonic(),
         }
     }
 }
 
 impl KeyValueMaps {
     pub fn new(actors: Actors) -> Self {
-        let weight = |(_, key): &(String, ScopedKey), value: &KnownValue| {
+        let weight = |(_, key): &(String, ScopedKey), value: &CachedMapValue| {
             let size = key.key.len()
                 + value
                     .last
@@ -71,8 +71,8 @@ impl KeyValueMaps {
         };
         Self {
             actors,
-            known: Cache::builder()
-                .max_capacity(KNOWN_BYTES)
+            cache: Cache::builder()
+                .max_capacity(MAX_CACHE_BYTES)
                 .weigher(weight)
                 .build(),
         }
@@ -88,17 +88,18 @@ impl KeyValueMaps {
         environment: &str,
         key: &ScopedKey,
     ) -> Result<Option<WrittenValue>, String> {
-        let (place, begun) = ((environment.to_owned(), key.clone()), clock::monotonic());
-        let known = self.known.get(&place);
-        if let Some(known) = known
+        let (cache_key, started) = ((environment.to_owned(), key.clone()), clock::monotonic());
+        let cached = self.cache.get(&cache_key);
+        if let Some(cached) = cached
             .as_ref()
-            .filter(|known| begun.saturating_since(known.since) < KNOWN_FOR)
+            .filter(|cached| started.saturating_since(cached.cached_at) < CACHE_TTL)
         {
-            return known.last.clone();
+            return cached.last.clone();
         }
-        let stored = tokio::time::timeout(READ_WITHIN, self.stored(environment, key)).await;
+        let stored =
+            tokio::time::timeout(READ_TIMEOUT, self.read_from_store(environment, key)).await;
         let read = stored
-            .unwrap_or_else(|_| Err(SILENT.to_owned()))
+            .unwrap_or_else(|_| Err(OWNER_UNRESPONSIVE.to_owned()))
             .or_else(|why| {
                 tracing::debug!(
                     map = key.store,
@@ -106,17 +107,17 @@ impl KeyValueMaps {
                     why,
                     "the value of a map cannot be read"
                 );
-                known.and_then(|known| known.last.ok()).ok_or(why)
+                cached.and_then(|cached| cached.last.ok()).ok_or(why)
             });
         // A flow of this node may have written the key meanwhile.
-        let entry = self
-            .known
-            .entry(place)
-            .or_insert_with_if(|| KnownValue::now(read), |known| known.since <= begun);
+        let entry = self.cache.entry(cache_key).or_insert_with_if(
+            || CachedMapValue::new(read),
+            |cached| cached.cached_at <= started,
+        );
         entry.into_value().last
     }
 
-    async fn stored(
+    async fn read_from_store(
         &self,
         environment: &str,
         key: &ScopedKey,
@@ -138,33 +139,33 @@ impl KeyValueMaps {
     /// # Errors
     ///
     /// The owner of the map does not answer, or the map is too large to be listed.
-    pub async fn written(
+    pub async fn list_written(
         &self,
         environment: &str,
         map: &ScopedKey,
     ) -> Result<WrittenEntries, String> {
-        let (bucket, mut all, mut bytes) =
+        let (bucket, mut entries, mut bytes) =
             (self.bucket(environment, map)?, WrittenEntries::new(), 0);
         loop {
-            let after = all.keys().next_back().cloned();
+            let after = entries.keys().next_back().cloned();
             let page = Box::pin(self.actors.state_page(&bucket, after.as_deref())).await;
             let (rows, more) = page.map_err(|error| error.to_string())?;
             let is_last = !more || rows.is_empty();
             for row in rows {
                 bytes += (row.key.len() + row.value.value.len() + 100) as u64;
-                all.insert(
+                entries.insert(
                     row.key,
                     serde_json::from_slice(&row.value.value).map_err(|error| error.to_string())?,
                 );
             }
-            if bytes > KNOWN_BYTES {
+            if bytes > MAX_CACHE_BYTES {
                 return Err(format!(
                     "flows have written more than {} MiB into this map",
-                    KNOWN_BYTES >> 20
+                    MAX_CACHE_BYTES >> 20
                 ));
             }
             if is_last {
-                return Ok(all);
+                return Ok(entries);
             }
         }
     }
@@ -197,15 +198,17 @@ impl KeyValueMaps {
         let ops = vec![op];
         check_ops(&ops).map_err(|exceeded| exceeded.to_string())?;
         let written = tokio::time::timeout(
-            WRITTEN_WITHIN,
+            WRITE_TIMEOUT,
             self.actors.write(&bucket, ops, clock::wall()),
         )
         .await;
         written
-            .map_err(|_| SILENT.to_owned())?
+            .map_err(|_| OWNER_UNRESPONSIVE.to_owned())?
             .map_err(|error| error.to_string())?;
-        self.known
-            .insert((environment.to_owned(), key), KnownValue::now(Ok(value)));
+        self.cache.insert(
+            (environment.to_owned(), key),
+            CachedMapValue::new(Ok(value)),
+        );
         Ok(())
     }
 
@@ -216,7 +219,7 @@ impl KeyValueMaps {
             prefix: format!("{environment}/{}{}", key.scope, key.store).replace('\0', ""),
             partition_key: String::new(),
         };
-        let bucket = bucket.place();
+        let bucket = bucket.storage_key();
         check_actor(&bucket).map_err(|exceeded| exceeded.to_string())?;
         Ok(bucket)
     }

@@ -19,9 +19,9 @@ struct CachedValue {
     time_to_live: Duration,
 }
 
-struct OwnExpiry;
+struct PerEntryExpiry;
 
-impl Expiry<CacheEntryId, CachedValue> for OwnExpiry {
+impl Expiry<CacheEntryId, CachedValue> for PerEntryExpiry {
     fn expire_after_create(
         &self,
         _: &CacheEntryId,
@@ -55,7 +55,7 @@ impl Default for FlowMemory {
         let cache = Cache::builder()
             .max_capacity(CACHE_BYTES)
             .weigher(weight)
-            .expire_after(OwnExpiry);
+            .expire_after(PerEntryExpiry);
         Self {
             cache: cache.support_invalidation_closures().build(),
         }

@@ -2,7 +2,7 @@
 //! crashes.
 //!
 //! Each key has a bucket of its own, so the tokens are spread over all partitions. A node uses what
-//! it has read for [`KNOWN_FOR`]. After that it asks the owner again, and it refuses the token if
+//! it has read for [`CACHE_TTL`]. After that it asks the owner again, and it refuses the token if
 //! the owner does not answer.
 
 use std::time::Duration;
@@ -19,34 +19,34 @@ use callboard_util::Instant;
 use moka::sync::Cache;
 
 /// How long a revoked token may still be accepted.
-const KNOWN_FOR: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 /// How long a flow waits for a read or a write. Meanwhile another node can take over the partition.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a read or a write is sent.
-const ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// The maximum size of all values that the node keeps in memory, in bytes.
-const KNOWN_BYTES: u64 = 16 << 20;
+const MAX_CACHE_BYTES: u64 = 16 << 20;
 
 pub struct ReplicatedTokens {
     actors: Actors,
     /// By environment and key.
-    known: Cache<(String, String), KnownToken>,
+    cache: Cache<(String, String), CachedTokenRead>,
 }
 
 #[derive(Clone)]
-struct KnownToken {
+struct CachedTokenRead {
     /// `None`: this node has written the key, and has not read it since.
     read: Option<Option<StoredToken>>,
     /// When the read began, or when the write ended.
     since: Instant,
 }
 
-impl KnownToken {
+impl CachedTokenRead {
     /// What was read, if a reader may use it at `now`.
-    fn usable(self, freshness: TokenFreshness, now: Instant) -> Option<Option<StoredToken>> {
+    fn into_fresh(self, freshness: TokenFreshness, now: Instant) -> Option<Option<StoredToken>> {
         let read = self
             .read
-            .filter(|_| now.saturating_since(self.since) < KNOWN_FOR)?;
+            .filter(|_| now.saturating_since(self.since) < CACHE_TTL)?;
         match freshness {
             TokenFreshness::Latest => None,
             TokenFreshness::RecentIfPresent => read.map(Some),
@@ -57,8 +57,8 @@ impl KnownToken {
 
 impl ReplicatedTokens {
     pub fn new(actors: Actors) -> Self {
-        let weight = |_: &(String, String), known: &KnownToken| {
-            let size = known
+        let weight = |_: &(String, String), cached: &CachedTokenRead| {
+            let size = cached
                 .read
                 .iter()
                 .flatten()
@@ -69,8 +69,8 @@ impl ReplicatedTokens {
         };
         Self {
             actors,
-            known: Cache::builder()
-                .max_capacity(KNOWN_BYTES)
+            cache: Cache::builder()
+                .max_capacity(MAX_CACHE_BYTES)
                 .weigher(weight)
                 .build(),
         }
@@ -82,26 +82,27 @@ impl ReplicatedTokens {
         key: &str,
         freshness: TokenFreshness,
     ) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
-        let (place, begun) = ((environment.to_owned(), key.to_owned()), clock::monotonic());
+        let (cache_key, started) = ((environment.to_owned(), key.to_owned()), clock::monotonic());
         if let Some(read) = self
-            .known
-            .get(&place)
-            .and_then(|known| known.usable(freshness, begun))
+            .cache
+            .get(&cache_key)
+            .and_then(|cached| cached.into_fresh(freshness, started))
         {
             return Ok(read);
         }
         let bucket = self.bucket(environment, key);
-        let read = tokio::time::timeout(ANSWERED_WITHIN, Box::pin(self.stored(&bucket, key))).await;
+        let read =
+            tokio::time::timeout(STORE_TIMEOUT, Box::pin(self.read_from_store(&bucket, key))).await;
         let read = read.unwrap_or(Err(TokenStoreUnavailable))?;
         // Tokens that a stranger invents must not take the place of real ones.
         if read.is_some() || freshness == TokenFreshness::Recent {
-            let known = KnownToken {
+            let cached = CachedTokenRead {
                 read: Some(read.clone()),
-                since: begun,
+                since: started,
             };
-            self.known
-                .entry(place)
-                .or_insert_with_if(|| known, |other| other.since < begun);
+            self.cache
+                .entry(cache_key)
+                .or_insert_with_if(|| cached, |other| other.since < started);
         }
         Ok(read)
     }
@@ -113,10 +114,10 @@ impl ReplicatedTokens {
     ) -> Result<bool, TokenStoreUnavailable> {
         let bucket = self.bucket(environment, &write.key);
         let written =
-            tokio::time::timeout(ANSWERED_WITHIN, Box::pin(self.commit(&bucket, &write))).await;
-        self.known.insert(
+            tokio::time::timeout(STORE_TIMEOUT, Box::pin(self.commit(&bucket, &write))).await;
+        self.cache.insert(
             (environment.to_owned(), write.key),
-            KnownToken {
+            CachedTokenRead {
                 read: None,
                 since: clock::monotonic(),
             },
@@ -124,12 +125,12 @@ impl ReplicatedTokens {
         written.unwrap_or(Err(TokenStoreUnavailable))
     }
 
-    async fn stored(
+    async fn read_from_store(
         &self,
         bucket: &ActorKey,
         key: &str,
     ) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             match self.actors.state(bucket, key).await {
                 Ok(read) => {
                     return Ok(read.map(|read| StoredToken {
@@ -153,7 +154,7 @@ impl ReplicatedTokens {
         let expires_at = Some(Timestamp::from_micros(
             write.kept_until.saturating_mul(1_000),
         ));
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let ops = vec![
                 ActorOp::Expect {
                     key: write.key.clone(),
@@ -169,7 +170,7 @@ impl ReplicatedTokens {
                 Ok(()) => return Ok(true),
                 Err(error) => tracing::debug!(%error, "the write of an OAuth token has failed"),
             }
-            let stored = self.stored(bucket, &write.key).await?;
+            let stored = self.read_from_store(bucket, &write.key).await?;
             if stored
                 .as_ref()
                 .is_some_and(|stored| stored.value == write.value)
@@ -190,7 +191,7 @@ impl ReplicatedTokens {
             prefix: environment.replace('\0', ""),
             partition_key: key.to_owned(),
         };
-        bucket.place()
+        bucket.storage_key()
     }
 }
 
@@ -214,11 +215,11 @@ mod tests {
             (Some(None), Recent, 500, false),
             (None, Recent, 0, false),
         ] {
-            let usable = KnownToken {
+            let usable = CachedTokenRead {
                 read,
                 since: Instant(0),
             }
-            .usable(freshness, Instant(milliseconds * 1_000));
+            .into_fresh(freshness, Instant(milliseconds * 1_000));
             assert_eq!(
                 usable.is_some(),
                 is_used,

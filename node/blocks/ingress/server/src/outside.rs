@@ -1,4 +1,4 @@
-//! Sends the calls that a flow asks for, and gives it the answers.
+//! Sends the calls that a flow asks for, and gives it the responses.
 
 mod bodies;
 mod cache;
@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_app::answer;
-use callboard_app::answer::AppAnswer;
 use callboard_app::call::REENTRANCY_ID;
+use callboard_app::response;
+use callboard_app::response::AppResponse;
 use callboard_base::clock;
 use callboard_base::compute::ComputePool;
-use callboard_base::held::{HeldAnswer, HeldMemory};
+use callboard_base::held::{HeldMemory, HeldResponse};
 use callboard_base::tasks::TaskKind;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{OPEN, SendError};
@@ -33,13 +33,13 @@ use callboard_ingress_core::outside::tokens::{
     StoredToken, TokenFreshness, TokenStore, TokenStoreUnavailable, TokenWrite,
 };
 use callboard_ingress_core::outside::{
-    AnswerUse, CallDestination, CallError, MapEntry, OutboundCall, Outside, ProxyChoice,
-    QuotaAnswer, QuotaRequest, ScopedKey,
+    CallDestination, CallError, MapEntry, OutboundCall, Outside, ProxyChoice, QuotaRequest,
+    QuotaResponse, ResponseUse, ScopedKey,
 };
 use callboard_ingress_core::variable::FlowValue;
 use callboard_ingress_core::variable::context::ClientFacts;
 use callboard_invoke::callbacks;
-use callboard_invoke::method::{InvokedMethod, WantedMethod};
+use callboard_invoke::method::{InvokedMethod, RequestedMethod};
 use callboard_policy::path_readings::AmbiguousPath;
 use callboard_util::work::WorkMemory;
 use futures_util::future::BoxFuture;
@@ -61,7 +61,7 @@ pub const MAX_HOPS: u32 = 8;
 /// How often this request has passed an ingress.
 pub const HOPS: HeaderName = HeaderName::from_static("x-callboard-hops");
 /// How much of an unused answer is read, so that its connection can be used again.
-const MAX_UNREAD: usize = 1 << 20;
+const MAX_DRAIN_BYTES: usize = 1 << 20;
 
 /// The node's services for one request.
 pub struct RequestOutside {
@@ -79,22 +79,23 @@ pub struct RequestOutside {
     /// The client's body, if no policy reads it.
     pub request_body: Mutex<Option<Body>>,
     /// The target's body, if no policy reads it.
-    pub answer_body: Mutex<Option<Body>>,
-    /// The client's connection, if it wants a websocket. It is ready as soon as the answer is sent.
+    pub response_body: Mutex<Option<Body>>,
+    /// The client's connection, if it wants a websocket. It is ready as soon as the response is
+    /// sent.
     pub websocket: Mutex<Option<OnUpgrade>>,
     /// The memory for the bodies that the flow has read.
     pub memory: Mutex<Vec<Arc<HeldMemory>>>,
     /// The same for what these bodies have gained when they were unpacked.
-    pub unpacked: Mutex<Vec<WorkMemory>>,
+    pub decompression_memory: Mutex<Vec<WorkMemory>>,
     /// The process that has the objects which scripts have stored for later steps.
     pub script: Mutex<Option<ScriptLease>>,
 }
 
 impl Outside for RequestOutside {
     async fn send(&self, mut call: OutboundCall) -> Result<HttpMessage, CallError> {
-        match call.answer {
-            AnswerUse::Detached => self.send_detached(call).await,
-            AnswerUse::Whole(limit) => {
+        match call.response {
+            ResponseUse::Detached => self.send_detached(call).await,
+            ResponseUse::Whole(limit) => {
                 let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
                 let progress = self.watch_upload(&call);
                 let whole = async {
@@ -104,13 +105,13 @@ impl Outside for RequestOutside {
                         .into_parts();
                     let body = match body.as_full() {
                         Some(_) => body,
-                        None => IdleLimit::on(body, idle_timeout),
+                        None => IdleLimit::wrap(body, idle_timeout),
                     };
-                    let mut message = message_of(head, call.message.verb == "HEAD");
+                    let mut message = message_from_head(head, call.message.verb == "HEAD");
                     let body = self
-                        .read(body, &mut message.headers, limit)
+                        .read_body(body, &mut message.headers, limit)
                         .await
-                        .map_err(bodies::of_answer)?;
+                        .map_err(bodies::response_body_error)?;
                     if !body.is_empty() {
                         message.content = MessageContent::Whole(body);
                     }
@@ -118,22 +119,22 @@ impl Outside for RequestOutside {
                 };
                 tokio::time::timeout(timeout, whole)
                     .await
-                    .unwrap_or_else(|_| Err(progress.late()))
+                    .unwrap_or_else(|_| Err(progress.timeout_error()))
             }
-            AnswerUse::Streamed => {
+            ResponseUse::Streamed => {
                 let progress = self.watch_upload(&call);
                 let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
                 let waiting = progress.wait(idle_timeout, self.exchange(&mut call));
-                let answer = tokio::time::timeout(timeout, waiting).await;
-                let (head, body) = answer
-                    .unwrap_or_else(|_| Err(progress.late()))?
+                let response = tokio::time::timeout(timeout, waiting).await;
+                let (head, body) = response
+                    .unwrap_or_else(|_| Err(progress.timeout_error()))?
                     .into_parts();
-                let mut message = message_of(head, call.message.verb == "HEAD");
+                let mut message = message_from_head(head, call.message.verb == "HEAD");
                 match body.as_full() {
                     Some(whole) if whole.is_empty() => {}
                     Some(whole) => message.content = MessageContent::Whole(whole),
                     None => {
-                        *self.answer_body.lock() = Some(IdleLimit::on(body, call.idle_timeout));
+                        *self.response_body.lock() = Some(IdleLimit::wrap(body, call.idle_timeout));
                         message.content = MessageContent::Streamed;
                     }
                 }
@@ -142,13 +143,13 @@ impl Outside for RequestOutside {
         }
     }
 
-    async fn read_answer(
+    async fn read_response(
         &self,
-        answer: HttpMessage,
+        response: HttpMessage,
         limit: u64,
         timeout: Duration,
     ) -> Result<HttpMessage, CallError> {
-        let whole = self.whole_answer(answer, limit);
+        let whole = self.buffer_response(response, limit);
         tokio::time::timeout(timeout, whole)
             .await
             .unwrap_or(Err(CallError::Timeout))
@@ -158,11 +159,11 @@ impl Outside for RequestOutside {
         &self.served.directory
     }
 
-    async fn pause(&self, time: Duration) {
+    async fn sleep(&self, time: Duration) {
         tokio::time::sleep(time).await;
     }
 
-    async fn count(&self, request: QuotaRequest) -> QuotaAnswer {
+    async fn count(&self, request: QuotaRequest) -> QuotaResponse {
         self.ingress.context.quotas.count(request).await
     }
 
@@ -185,14 +186,14 @@ impl Outside for RequestOutside {
             .await
         {
             Ok(Some(written)) => Ok(written),
-            Ok(None) => self.unwritten(entry),
+            Ok(None) => self.initial_map_value(entry),
             // The initial value from the environment or the bundle is better than an error.
-            Err(why) => self.unwritten(entry)?.map(Some).ok_or(why),
+            Err(error) => self.initial_map_value(entry)?.map(Some).ok_or(error),
         }
     }
 
     async fn set_map_value(&self, entry: MapEntry, value: Option<String>) -> Result<(), String> {
-        let is_changed = value.is_some() || self.unwritten(&entry) != Ok(None);
+        let is_changed = value.is_some() || self.initial_map_value(&entry) != Ok(None);
         self.ingress
             .maps
             .write(
@@ -232,7 +233,7 @@ impl RequestOutside {
         user: String,
         hops: u32,
     ) -> Self {
-        let (request_body, answer_body, websocket) =
+        let (request_body, response_body, websocket) =
             (Mutex::default(), Mutex::default(), Mutex::default());
         let (memory, script, trace) = (Mutex::default(), Mutex::default(), TraceHeaders::default());
         Self {
@@ -244,10 +245,10 @@ impl RequestOutside {
             hops,
             trace,
             request_body,
-            answer_body,
+            response_body,
             websocket,
             memory,
-            unpacked: Mutex::default(),
+            decompression_memory: Mutex::default(),
             script,
         }
     }
@@ -258,7 +259,7 @@ impl RequestOutside {
 
     /// What a map has under a key that no flow has written. It fails if this node lacks the named
     /// secret.
-    fn unwritten(&self, entry: &MapEntry) -> Result<Option<String>, String> {
+    fn initial_map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
         let settings = &self.served.environment.settings;
         if let Some(value) = self
             .served
@@ -269,13 +270,13 @@ impl RequestOutside {
             return Ok(Some(value.to_owned()));
         }
         let maps = &settings.key_value_maps;
-        let given = maps
+        let configured = maps
             .get(&entry.key.store)
             .and_then(|map| map.get(&entry.key.key));
-        let Some(given) = given else {
+        let Some(configured) = configured else {
             return Ok(entry.initial.clone());
         };
-        let text = given
+        let text = configured
             .text()
             .ok_or("the node lacks the secret of this key")?;
         Ok(Some(text.to_owned()))
@@ -297,7 +298,7 @@ impl RequestOutside {
 
     /// Refuses a callee in the cluster that a client may have chosen, unless the environment allows
     /// it.
-    fn check_choice(&self, call: &OutboundCall) -> Result<(), CallError> {
+    fn check_destination(&self, call: &OutboundCall) -> Result<(), CallError> {
         let rules = &self.served.environment.settings.allowed_private_hosts;
         match call.is_trusted || egress::is_allowed_in_cluster(rules, &call.destination) {
             true => Ok(()),
@@ -308,8 +309,8 @@ impl RequestOutside {
     }
 
     /// Connects with the callee, and sends it nothing.
-    async fn reach(&self, call: &OutboundCall) -> Result<(), CallError> {
-        self.check_choice(call)?;
+    async fn check_reachable(&self, call: &OutboundCall) -> Result<(), CallError> {
+        self.check_destination(call)?;
         match &call.destination {
             CallDestination::Http { .. } => {
                 let server = self
@@ -317,14 +318,14 @@ impl RequestOutside {
                     .client
                     .server(call, &self.served.environment)
                     .await?;
-                server.pool.reach().await.map_err(of_send)
+                server.pool.ensure_connected().await.map_err(map_send_error)
             }
             CallDestination::App(name) | CallDestination::Service(name) => {
                 match self.ingress.context.invoker.reach(name).await {
-                    // The service refuses this caller. This is an answer, as in `to_cluster`.
+                    // The service refuses this caller. This is a response, as in `call_cluster`.
                     Err(error) if error.status == StatusCode::FORBIDDEN => Ok(()),
-                    reached => {
-                        reached.map_err(|error| CallError::Unreachable(error.message.into_owned()))
+                    result => {
+                        result.map_err(|error| CallError::Unreachable(error.message.into_owned()))
                     }
                 }
             }
@@ -332,18 +333,20 @@ impl RequestOutside {
         }
     }
 
-    /// Sends the request, and waits for the head of the answer.
+    /// Sends the request, and waits for the head of the response.
     async fn exchange(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
-        self.check_choice(call)?;
+        self.check_destination(call)?;
         match &call.destination {
-            CallDestination::Http { .. } => self.to_server(call).await,
-            CallDestination::App(_) | CallDestination::Service(_) => self.to_cluster(call).await,
-            CallDestination::Actor { .. } if callbacks::fires(&call.message.path) => {
-                Ok(closed_path())
+            CallDestination::Http { .. } => self.call_server(call).await,
+            CallDestination::App(_) | CallDestination::Service(_) => self.call_cluster(call).await,
+            CallDestination::Actor { .. }
+                if callbacks::fires_reminder_or_timer(&call.message.path) =>
+            {
+                Ok(closed_path_response())
             }
             CallDestination::Actor { kind, id } => {
                 let (kind, id, actors) = (kind.clone(), id.clone(), &self.ingress.context.actors);
-                let mut request = self.request(&mut call.message)?;
+                let mut request = self.build_request(&mut call.message)?;
                 // With this id, a client could enter a turn of the actor that still runs.
                 request.headers_mut().remove(REENTRANCY_ID);
                 if !call.opens_callback {
@@ -355,20 +358,24 @@ impl RequestOutside {
             }
             CallDestination::Proxy(choice) => {
                 let choice = choice.clone();
-                self.to_proxy(&choice, call).await
+                self.call_proxy(&choice, call).await
             }
         }
     }
 
-    async fn to_server(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
+    async fn call_server(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         let client = &self.ingress.client;
         let server = client.server(call, &self.served.environment).await?;
         if call.message.content == MessageContent::Streamed {
             // The body can be sent only once, so the node first makes sure that there is a
             // connection.
-            server.pool.reach().await.map_err(of_send)?;
+            server
+                .pool
+                .ensure_connected()
+                .await
+                .map_err(map_send_error)?;
         }
-        let mut request = self.request(&mut call.message)?;
+        let mut request = self.build_request(&mut call.message)?;
         let headers = request.headers_mut();
         if !headers.contains_key(HOST) {
             let host = HeaderValue::from_str(&server.authority);
@@ -378,29 +385,29 @@ impl RequestOutside {
             );
         }
         headers.insert(HOPS, self.ingress.write_hops(self.hops + 1));
-        let mut span = spans::of_call(&mut request, &server.authority);
+        let mut span = spans::begin_call_span(&mut request, &server.authority);
         if let Some(websocket) = self.begin_websocket(call, &mut request)? {
             let opened =
                 tunnel::open(server.pool.address(), request, &self.ingress.context.tasks).await;
             span.set_outcome(&opened);
-            return Ok(self.join_websocket(websocket, opened.map_err(of_send)?));
+            return Ok(self.join_websocket(websocket, opened.map_err(map_send_error)?));
         }
         let sent = server.pool.send(request, OPEN).await;
         span.set_outcome(&sent);
-        let (head, exchange) = sent.map_err(of_send)?.into_parts();
+        let (head, exchange) = sent.map_err(map_send_error)?.into_parts();
         Ok(Response::from_parts(
             head,
-            answer::streamed(AppAnswer::Http1(exchange)).await,
+            response::stream_body(AppResponse::Http1(exchange)).await,
         ))
     }
 
-    /// Begins a websocket to the target, if the client wants one and this call is for its answer.
+    /// Begins a websocket to the target, if the client wants one and this call is for its response.
     fn begin_websocket(
         &self,
         call: &OutboundCall,
         request: &mut Request<Body>,
     ) -> Result<Option<ClientTunnel>, CallError> {
-        if call.answer != AnswerUse::Streamed || self.websocket.lock().is_none() {
+        if call.response != ResponseUse::Streamed || self.websocket.lock().is_none() {
             return Ok(None);
         }
         // This is no failure of the server: otherwise a load balancer would leave out all its
@@ -413,26 +420,26 @@ impl RequestOutside {
 
     /// The client's connection is taken only when a server accepts: a load balancer may have to try
     /// several.
-    fn join_websocket(&self, websocket: ClientTunnel, answer: Response<Body>) -> Response<Body> {
+    fn join_websocket(&self, websocket: ClientTunnel, response: Response<Body>) -> Response<Body> {
         let client = self
             .websocket
             .lock()
-            .take_if(|_| answer.status() == StatusCode::SWITCHING_PROTOCOLS);
+            .take_if(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
         match client {
-            Some(client) => websocket.join(client, answer, &self.ingress.context.tasks),
-            None => answer,
+            Some(client) => websocket.join(client, response, &self.ingress.context.tasks),
+            None => response,
         }
     }
 
     /// Calls an app or a service of the registry.
-    async fn to_cluster(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
+    async fn call_cluster(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         // The invoker would refuse this path, too. But that would look like a failure of the app.
-        InvokedMethod::read(WantedMethod::Path(&call.message.path))
+        InvokedMethod::parse(RequestedMethod::Path(&call.message.path))
             .map_err(|_| CallError::Path(AmbiguousPath))?;
-        let mut request = self.request(&mut call.message)?;
+        let mut request = self.build_request(&mut call.message)?;
         // An app that no node serves may have these paths, too. The node of an app knows its other
         // callbacks.
-        let is_notice = callbacks::is_notice(
+        let is_notice = callbacks::is_notification(
             request.method(),
             request.uri(),
             request.headers(),
@@ -441,7 +448,7 @@ impl RequestOutside {
         if callbacks::is_reserved(&call.message.path, |_| true)
             || (is_notice && !call.opens_callback)
         {
-            return Ok(closed_path());
+            return Ok(closed_path_response());
         }
         if call.opens_callback {
             request.extensions_mut().insert(callbacks::OpenedCallback);
@@ -457,21 +464,21 @@ impl RequestOutside {
             ));
         };
         let websocket = self.begin_websocket(call, &mut request)?;
-        let invoked = self.ingress.context.invoker.invoke(
+        let invocation = self.ingress.context.invoker.invoke(
             name,
-            WantedMethod::Path(&call.message.path),
+            RequestedMethod::Path(&call.message.path),
             request,
         );
-        match Box::pin(invoked).await {
+        match Box::pin(invocation).await {
             Ok(mut response) => {
-                internal_headers::show_type(response.headers_mut());
+                internal_headers::prepare_for_http_caller(response.headers_mut());
                 Ok(match websocket {
                     Some(websocket) => self.join_websocket(websocket, response),
                     None => response,
                 })
             }
-            // An access list denies the call, or it is a callback. This is an answer, and no failed
-            // call.
+            // An access list denies the call, or it is a callback. This is a response, and no
+            // failed call.
             Err(error) if error.status == StatusCode::FORBIDDEN => Ok(error.into_response()),
             Err(ApiError {
                 message,
@@ -483,14 +490,14 @@ impl RequestOutside {
     }
 
     /// Runs another proxy of this node, with variables of its own.
-    fn to_proxy<'a>(
+    fn call_proxy<'a>(
         &'a self,
         choice: &'a ProxyChoice,
         call: &'a OutboundCall,
     ) -> BoxFuture<'a, Result<Response<Body>, CallError>> {
         Box::pin(async move {
             if self.depth >= MAX_DEPTH {
-                return Ok(answer_of(&too_deep()));
+                return Ok(fault_response(&circular_reference_fault()));
             }
             let (table, path) = (&self.served.table, call.message.path.clone());
             let found = match choice {
@@ -509,12 +516,12 @@ impl RequestOutside {
                 }
             };
             let Some((routed, suffix)) = found else {
-                let wanted = match choice {
+                let name = match choice {
                     ProxyChoice::Named { proxy, .. } | ProxyChoice::Within { proxy, .. } => proxy,
                     ProxyChoice::ByPath => &path,
                 };
                 return Err(CallError::Refused(format!(
-                    "this ingress has no proxy {wanted}"
+                    "this ingress has no proxy {name}"
                 )));
             };
             let mut message = call.message.clone();
@@ -522,8 +529,8 @@ impl RequestOutside {
                 depth: self.depth + 1,
                 ..self.without_bodies()
             };
-            if call.answer == AnswerUse::Streamed {
-                // The client gets the answer of this proxy, so a websocket is for it, too.
+            if call.response == ResponseUse::Streamed {
+                // The client gets the response of this proxy, so a websocket is for it, too.
                 *inner.websocket.lock() = self.websocket.lock().take();
             }
             let is_streamed = message.content == MessageContent::Streamed;
@@ -533,9 +540,12 @@ impl RequestOutside {
                 None
             };
             if let Some(body) = body {
-                message.content = match inner.take_in(body, &mut message.headers, &routed).await {
+                message.content = match inner
+                    .accept_request_body(body, &mut message.headers, &routed)
+                    .await
+                {
                     Ok(content) => content,
-                    Err(fault) => return Ok(answer_of(&fault)),
+                    Err(fault) => return Ok(fault_response(&fault)),
                 };
             }
             if *choice != ProxyChoice::ByPath {
@@ -565,18 +575,20 @@ impl RequestOutside {
         mut call: OutboundCall,
     ) -> BoxFuture<'_, Result<HttpMessage, CallError>> {
         Box::pin(async move {
-            let (server, until) = (
+            let (server, deadline) = (
                 format!("{:?}", call.destination),
                 clock::runtime() + call.timeout,
             );
             let Some(slot) = self.ingress.detached.begin(&server) else {
-                // The flow does not need the answer. So it goes on, although too many callouts are
-                // in progress.
+                // The flow does not need the response. So it goes on, although too many callouts
+                // are in progress.
                 return Ok(HttpMessage::response(StatusCode::OK));
             };
-            let reached =
-                tokio::time::timeout(call.connect_timeout.min(call.timeout), self.reach(&call))
-                    .await;
+            let reached = tokio::time::timeout(
+                call.connect_timeout.min(call.timeout),
+                self.check_reachable(&call),
+            )
+            .await;
             reached.unwrap_or_else(|_| Err(CallError::Unreachable("timeout".to_owned())))?;
             let outside = self.without_bodies();
             // The request may end before this call, which still has its body.
@@ -588,23 +600,24 @@ impl RequestOutside {
                 .spawn(TaskKind::Work, "callout", async move {
                     let _held = (slot, memory);
                     let sent: BoxFuture<'_, _> = Box::pin(async {
-                        // The answer is read only to use its connection again.
+                        // The response is read only to use its connection again.
                         let mut body = outside.exchange(&mut call).await?.into_body();
-                        let mut left = MAX_UNREAD;
+                        let mut remaining_bytes = MAX_DRAIN_BYTES;
                         while let Some(Ok(frame)) =
                             poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
                         {
-                            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
-                            if left == 0 {
+                            remaining_bytes = remaining_bytes
+                                .saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+                            if remaining_bytes == 0 {
                                 break;
                             }
                         }
                         Ok::<_, CallError>(())
                     });
-                    let sent = tokio::time::timeout_at(until, sent).await;
+                    let sent = tokio::time::timeout_at(deadline, sent).await;
                     if let Err(error) = sent.unwrap_or(Err(CallError::Timeout)) {
                         tracing::debug!(%error, "a callout without a response has failed");
-                        outside.ingress.detached.has_failed();
+                        outside.ingress.detached.record_failure();
                     }
                 });
             Ok(HttpMessage::response(StatusCode::OK))
@@ -638,10 +651,10 @@ impl RequestOutside {
     }
 
     /// The request with its body. The headers are moved out of the message.
-    fn request(&self, message: &mut HttpMessage) -> Result<Request<Body>, CallError> {
-        let refused = |what: &str| CallError::Refused(format!("{what} is not valid"));
-        let mark = if message.query.is_empty() { "" } else { "?" };
-        let target = format!("{}{mark}{}", message.path, message.query);
+    fn build_request(&self, message: &mut HttpMessage) -> Result<Request<Body>, CallError> {
+        let invalid = |part: &str| CallError::Refused(format!("{part} is not valid"));
+        let separator = if message.query.is_empty() { "" } else { "?" };
+        let target = format!("{}{separator}{}", message.path, message.query);
         let mut request = Request::new(match &message.content {
             MessageContent::Absent => Body::empty(),
             MessageContent::Whole(bytes) => Body::full(bytes.clone()),
@@ -657,9 +670,9 @@ impl RequestOutside {
             }
         });
         *request.method_mut() = Method::from_bytes(message.verb.as_bytes())
-            .map_err(|_| refused(&format!("the verb {:?}", message.verb)))?;
+            .map_err(|_| invalid(&format!("the verb {:?}", message.verb)))?;
         // The client gets this text, and the path may have keys.
-        *request.uri_mut() = Uri::try_from(target).map_err(|_| refused("the path"))?;
+        *request.uri_mut() = Uri::try_from(target).map_err(|_| invalid("the path"))?;
         *request.headers_mut() = std::mem::take(&mut message.headers);
         self.trace.add_to(request.headers_mut());
         if message.content == MessageContent::Absent
@@ -673,18 +686,18 @@ impl RequestOutside {
         Ok(request)
     }
 
-    /// The answer with its body. `is_head`: the request was a HEAD.
-    pub fn response(&self, mut message: HttpMessage, is_head: bool) -> Response<Body> {
+    /// The response with its body. `is_head`: the request was a HEAD.
+    pub fn build_response(&self, mut message: HttpMessage, is_head: bool) -> Response<Body> {
         // A copied header must not give the length of another message.
-        strip(
+        strip_connection_headers(
             &mut message.headers,
             is_head && message.content == MessageContent::Absent,
         );
         let mut response = Response::new(match message.content {
             MessageContent::Absent => Body::empty(),
             // A slow client keeps it after the flow has ended.
-            MessageContent::Whole(bytes) => Body::full(HeldAnswer::hold(bytes, None)),
-            MessageContent::Streamed => self.answer_body.lock().take().unwrap_or_default(),
+            MessageContent::Whole(bytes) => Body::full(HeldResponse::hold(bytes, None)),
+            MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         });
         *response.status_mut() = message.status;
         if !message.reason.is_empty()
@@ -694,18 +707,20 @@ impl RequestOutside {
         }
         *response.headers_mut() = message.headers;
         if message.status == StatusCode::SWITCHING_PROTOCOLS {
-            tunnel::mark(response.headers_mut());
+            tunnel::add_upgrade_headers(response.headers_mut());
         }
         response
     }
 }
 
-fn closed_path() -> Response<Body> {
+fn closed_path_response() -> Response<Body> {
     let text = "this path of an app is only for its node";
-    answer_of(&FlowFault::new(StatusCode::FORBIDDEN, "ingress.PathClosed", text).in_plain_words())
+    fault_response(
+        &FlowFault::new(StatusCode::FORBIDDEN, "ingress.PathClosed", text).with_plain_response(),
+    )
 }
 
-pub fn too_deep() -> FlowFault {
+pub fn circular_reference_fault() -> FlowFault {
     FlowFault::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "messaging.adaptors.http.flow.CircularRefCountLimit",
@@ -713,8 +728,8 @@ pub fn too_deep() -> FlowFault {
     )
 }
 
-/// A fault as an answer.
-pub fn answer_of(fault: &FlowFault) -> Response<Body> {
+/// A fault as a response.
+pub fn fault_response(fault: &FlowFault) -> Response<Body> {
     let HttpMessage {
         status,
         headers,
@@ -729,9 +744,9 @@ pub fn answer_of(fault: &FlowFault) -> Response<Body> {
     response
 }
 
-/// Removes the headers of a connection. `keeps_length`: a HEAD gets the length of the answer to a
+/// Removes the headers of a connection. `keeps_length`: a HEAD gets the length of the response to a
 /// GET.
-fn strip(headers: &mut HeaderMap, keeps_length: bool) {
+fn strip_connection_headers(headers: &mut HeaderMap, keeps_length: bool) {
     let length = headers
         .get(CONTENT_LENGTH)
         .cloned()
@@ -740,8 +755,8 @@ fn strip(headers: &mut HeaderMap, keeps_length: bool) {
     headers.extend(length.map(|length| (CONTENT_LENGTH, length)));
 }
 
-fn message_of(mut head: http::response::Parts, is_head: bool) -> HttpMessage {
-    strip(&mut head.headers, is_head);
+fn message_from_head(mut head: http::response::Parts, is_head: bool) -> HttpMessage {
+    strip_connection_headers(&mut head.headers, is_head);
     let reason = head.extensions.get::<hyper::ext::ReasonPhrase>();
     let reason = reason.map(|reason| String::from_utf8_lossy(reason.as_bytes()).into_owned());
     HttpMessage {
@@ -751,7 +766,7 @@ fn message_of(mut head: http::response::Parts, is_head: bool) -> HttpMessage {
     }
 }
 
-fn of_send(error: SendError) -> CallError {
+fn map_send_error(error: SendError) -> CallError {
     match error {
         SendError::Dial(DialError::Tls(cause)) => CallError::Handshake {
             reason: tls::failure_reason(&cause),

@@ -20,35 +20,35 @@ pub struct UploadProgress(Arc<Mutex<UploadState>>);
 #[derive(Default)]
 struct UploadState {
     /// When its last part was sent.
-    moved_at: Option<Instant>,
+    last_frame_at: Option<Instant>,
     /// The server is ready for more, but the client does not send it.
     waits_for_client: bool,
 }
 
 impl UploadProgress {
     /// Why a call has taken too long.
-    pub fn late(&self) -> CallError {
+    pub fn timeout_error(&self) -> CallError {
         match self.0.lock().waits_for_client {
             true => CallError::Refused("the client has stopped sending its request".to_owned()),
             false => CallError::Timeout,
         }
     }
 
-    /// Waits for an answer, but not for longer than `idle` after the last part of the request.
+    /// Waits for a response, but not for longer than `idle` after the last part of the request.
     pub async fn wait<T>(
         &self,
         idle: Duration,
         work: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let (begun, mut work) = (callboard_base::clock::runtime(), std::pin::pin!(work));
+        let (started_at, mut work) = (callboard_base::clock::runtime(), std::pin::pin!(work));
         loop {
-            let end = || self.0.lock().moved_at.unwrap_or(begun) + idle;
-            let until = end();
+            let idle_deadline = || self.0.lock().last_frame_at.unwrap_or(started_at) + idle;
+            let deadline = idle_deadline();
             tokio::select! {
                 biased;
-                answer = &mut work => return answer,
-                () = tokio::time::sleep_until(until) => if end() <= until {
-                    return Err(self.late());
+                response = &mut work => return response,
+                () = tokio::time::sleep_until(deadline) => if idle_deadline() <= deadline {
+                    return Err(self.timeout_error());
                 },
             }
         }
@@ -72,7 +72,7 @@ impl HttpBody for WatchedUpload {
         let mut state = self.progress.0.lock();
         state.waits_for_client = frame.is_pending();
         if frame.is_ready() {
-            state.moved_at = Some(callboard_base::clock::runtime());
+            state.last_frame_at = Some(callboard_base::clock::runtime());
         }
         drop(state);
         frame
@@ -91,15 +91,15 @@ impl HttpBody for WatchedUpload {
 pub struct IdleLimit {
     body: Body,
     limit: Duration,
-    end: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
 }
 
 impl IdleLimit {
-    pub fn on(body: Body, limit: Duration) -> Body {
+    pub fn wrap(body: Body, limit: Duration) -> Body {
         Body::stream(Self {
             body,
             limit,
-            end: Box::pin(tokio::time::sleep(limit)),
+            timer: Box::pin(tokio::time::sleep(limit)),
         })
     }
 }
@@ -113,13 +113,13 @@ impl HttpBody for IdleLimit {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
-            let next = callboard_base::clock::runtime() + self.limit;
-            self.end.as_mut().reset(next);
+            let deadline = callboard_base::clock::runtime() + self.limit;
+            self.timer.as_mut().reset(deadline);
             return Poll::Ready(frame);
         }
-        std::task::ready!(self.end.as_mut().poll(cx));
+        std::task::ready!(self.timer.as_mut().poll(cx));
         self.body = Body::empty();
-        Poll::Ready(Some(Err(body::Error::Silent)))
+        Poll::Ready(Some(Err(body::Error::Stalled)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -154,7 +154,7 @@ mod tests {
                 .wait(Duration::from_secs(1), server)
                 .await
                 .expect_err("nothing moves");
-            assert_eq!(late.is_of_server(), is_of_server);
+            assert_eq!(late.is_server_failure(), is_of_server);
         }
     }
 }

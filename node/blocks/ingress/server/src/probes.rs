@@ -19,43 +19,43 @@ use super::{ServedProxies, client};
 const LIMITS: PoolLimits = PoolLimits {
     connections: 1,
     idle: 0,
-    idle_for: Duration::ZERO,
+    idle_timeout: Duration::ZERO,
     head: 64 << 10,
 };
 
 /// Probes the servers of these proxies until the next deployment replaces them.
 pub fn start(served: &Arc<ServedProxies>, tasks: &Tasks) {
     for (balancer, monitor) in served.table.proxies().flat_map(|proxy| &proxy.monitored) {
-        for server in 0..balancer.servers.len() {
+        for server_index in 0..balancer.servers.len() {
             let (balancer, monitor) = (balancer.clone(), monitor.clone());
-            let (served, stopping) = (Arc::downgrade(served), tasks.clone());
+            let (served, shutdown) = (Arc::downgrade(served), tasks.clone());
             tasks.spawn(TaskKind::Work, "target-probe", async move {
                 tokio::select! {
                     biased;
-                    () = stopping.stopping() => {}
-                    () = probe_often(&served, &balancer, &monitor, server) => {}
+                    () = shutdown.stopping() => {}
+                    () = probe_periodically(&served, &balancer, &monitor, server_index) => {}
                 }
             });
         }
     }
 }
 
-async fn probe_often(
+async fn probe_periodically(
     served: &Weak<ServedProxies>,
     balancer: &LoadBalancer,
     monitor: &HealthMonitor,
-    server: usize,
+    server_index: usize,
 ) {
-    while let Some(now) = served.upgrade() {
-        let environment = now.environment.clone();
-        drop(now);
-        let asked = tokio::time::timeout(
+    while let Some(proxies) = served.upgrade() {
+        let environment = proxies.environment.clone();
+        drop(proxies);
+        let result = tokio::time::timeout(
             monitor.timeout,
-            probe(&environment, balancer, monitor, server),
+            probe(&environment, balancer, monitor, server_index),
         )
         .await;
-        balancer.probed(server, asked.unwrap_or(false));
-        tokio::time::sleep(monitor.every).await;
+        balancer.record_probe(server_index, result.unwrap_or(false));
+        tokio::time::sleep(monitor.interval).await;
     }
 }
 
@@ -63,22 +63,26 @@ async fn probe(
     environment: &LoadedEnvironment,
     balancer: &LoadBalancer,
     monitor: &HealthMonitor,
-    server: usize,
+    server_index: usize,
 ) -> bool {
-    let chosen = &balancer.servers[server];
-    let port = monitor.port.unwrap_or(chosen.port);
+    let target = &balancer.servers[server_index];
+    let port = monitor.port.unwrap_or(target.port);
     let (is_tls, host, port) = match environment
-        .replacement(&chosen.host, port)
-        .map(client::replaced)
+        .replacement(&target.host, port)
+        .map(client::parse_replacement)
     {
         Some(Ok((is_tls, host, port))) => (is_tls, host, port),
         Some(Err(_)) => return false,
         None => {
-            let wanted = monitor.request.as_ref().and_then(|request| request.is_tls);
-            (wanted.unwrap_or(chosen.is_tls), chosen.host.clone(), port)
+            let tls_override = monitor.request.as_ref().and_then(|request| request.is_tls);
+            (
+                tls_override.unwrap_or(target.is_tls),
+                target.host.clone(),
+                port,
+            )
         }
     };
-    let tls = match (is_tls, &chosen.tls) {
+    let tls = match (is_tls, &target.tls) {
         (false, _) => None,
         // The same settings as for calls: the server may need a client certificate.
         (true, Some(choice)) => match client::tls_target(choice, &host, environment) {
@@ -106,25 +110,28 @@ async fn probe(
         return address.connect().await.is_ok();
     };
     let host = address.authority();
-    let Some(sent) = request_of(request, &host) else {
+    let Some(http_request) = build_probe_request(request, &host) else {
         return false;
     };
-    match Http1Pool::new(address, LIMITS).send(sent, OPEN).await {
-        Ok(answer) => {
-            let has = |(name, value): &(String, String)| {
-                answer
+    match Http1Pool::new(address, LIMITS)
+        .send(http_request, OPEN)
+        .await
+    {
+        Ok(response) => {
+            let has_header = |(name, value): &(String, String)| {
+                response
                     .headers()
                     .get(name)
                     .is_some_and(|found| found == value)
             };
-            request.success.contains(&answer.status().as_u16())
-                && request.success_headers.iter().all(has)
+            request.success.contains(&response.status().as_u16())
+                && request.success_headers.iter().all(has_header)
         }
         Err(_) => false,
     }
 }
 
-fn request_of(probe: &ProbeRequest, host: &str) -> Option<Request<Body>> {
+fn build_probe_request(probe: &ProbeRequest, host: &str) -> Option<Request<Body>> {
     let mut request = Request::new(Body::full(probe.payload.clone()));
     *request.method_mut() = Method::from_bytes(probe.verb.as_bytes()).ok()?;
     *request.uri_mut() = probe.path.parse().ok()?;

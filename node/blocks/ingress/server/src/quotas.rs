@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_cluster_core::view::{ClusterView, NodePresence};
-use callboard_ingress_core::outside::{QuotaAnswer, QuotaKind, QuotaRequest, ScopedKey};
+use callboard_ingress_core::outside::{QuotaKind, QuotaRequest, QuotaResponse, ScopedKey};
 use callboard_ingress_core::quota::QuotaBook;
 use callboard_machine::meta::StoredRole;
 use callboard_network::meta::MetaClient;
@@ -23,11 +23,11 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long another node may take to count.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Within this time after its start, a node has received gossip from all members that are up.
-const HEARD_WITHIN: Duration = Duration::from_secs(10);
+const GOSSIP_WARM_UP: Duration = Duration::from_secs(10);
 /// How many nodes are asked before this one counts by itself.
-const ATTEMPTS: usize = 2;
+const MAX_ATTEMPTS: usize = 2;
 
 /// What this node counts. Clones share it.
 #[derive(Clone)]
@@ -54,43 +54,45 @@ pub struct SharedQuotas {
 
 impl SharedQuotas {
     /// Counts a request here, or where all nodes count it.
-    pub async fn count(&self, request: QuotaRequest) -> QuotaAnswer {
+    pub async fn count(&self, request: QuotaRequest) -> QuotaResponse {
         if request.is_distributed {
             let owners = self.owners(&request.key);
-            for (at, owner) in owners.iter().enumerate().take(ATTEMPTS) {
-                let next = owners.get(at + 1).copied();
+            for (index, owner) in owners.iter().enumerate().take(MAX_ATTEMPTS) {
+                let next = owners.get(index + 1).copied();
                 if *owner == self.node {
-                    return self.counts.count_for_all(&request, next).await;
+                    return self.counts.count_as_owner(&request, next).await;
                 }
                 let call = wire::QuotaCall {
                     next: next.map(|next| next.0),
                     ..encode(&request)
                 };
-                if let Some(answer) = self.counts.ask(*owner, &call).await {
-                    return answer;
+                if let Some(response) = self.counts.call_peer(*owner, &call).await {
+                    return response;
                 }
             }
         }
-        self.counts.book.lock().count(&request, now())
+        self.counts.book.lock().count(&request, now_millis())
     }
 
     /// The nodes that may count for a key, the first one before the others. All nodes find the same
     /// order: the members are agreed, and gossip only says which of them are down.
     fn owners(&self, key: &ScopedKey) -> Vec<NodeId> {
-        let text = format!("{}\0{}\0{}", key.store, key.scope, key.key);
+        let hash_input = format!("{}\0{}\0{}", key.store, key.scope, key.key);
         let (view, members) = (self.view.borrow().clone(), self.members.state());
         // A node that has just started has no gossip from other nodes yet.
-        let is_new = clock::monotonic().saturating_since(self.started) < HEARD_WITHIN;
-        let is_here = |node: &NodeId| match view.node(*node) {
+        let is_new = clock::monotonic().saturating_since(self.started) < GOSSIP_WARM_UP;
+        let is_up = |node: &NodeId| match view.node(*node) {
             Some(report) => report.presence == NodePresence::Up,
             None => is_new || *node == self.node,
         };
-        let storing = members
+        let storage_nodes = members
             .nodes
             .iter()
             .filter(|(_, record)| record.role == StoredRole::Storage && !record.leaving);
-        let mut nodes: Vec<NodeId> = storing.map(|(node, _)| *node).filter(is_here).collect();
-        nodes.sort_by_key(|node| std::cmp::Reverse(xxh3_64_with_seed(text.as_bytes(), node.0)));
+        let mut nodes: Vec<NodeId> = storage_nodes.map(|(node, _)| *node).filter(is_up).collect();
+        nodes.sort_by_key(|node| {
+            std::cmp::Reverse(xxh3_64_with_seed(hash_input.as_bytes(), node.0))
+        });
         nodes
     }
 }
@@ -111,28 +113,30 @@ impl QuotaCounts {
 
     /// Counts as the node that all others ask. `next`: the node that has counted while this one was
     /// away.
-    async fn count_for_all(&self, request: &QuotaRequest, next: Option<NodeId>) -> QuotaAnswer {
-        let is_known = self.book.lock().knows(&request.key);
+    async fn count_as_owner(&self, request: &QuotaRequest, next: Option<NodeId>) -> QuotaResponse {
+        let is_known = self.book.lock().contains_key(&request.key);
         if let Some(next) = next.filter(|_| !is_known) {
             let call = wire::QuotaCall {
                 takes_over: true,
                 ..encode(request)
             };
-            if let Some(before) = self.ask(next, &call).await {
-                self.book.lock().take_over(request, before.used, now());
+            if let Some(previous) = self.call_peer(next, &call).await {
+                self.book
+                    .lock()
+                    .take_over(request, previous.used, now_millis());
             }
         }
-        self.book.lock().count(request, now())
+        self.book.lock().count(request, now_millis())
     }
 
     /// `None`: the node does not answer.
-    async fn ask(&self, node: NodeId, call: &wire::QuotaCall) -> Option<QuotaAnswer> {
-        match self.links.ask(node, call, ANSWER_TIME).await {
+    async fn call_peer(&self, node: NodeId, call: &wire::QuotaCall) -> Option<QuotaResponse> {
+        match self.links.request(node, call, COUNT_TIMEOUT).await {
             Ok(wire::QuotaResult {
                 allowed,
                 used,
                 expires_at,
-            }) => Some(QuotaAnswer {
+            }) => Some(QuotaResponse {
                 is_allowed: allowed,
                 used,
                 expires_at,
@@ -171,16 +175,16 @@ impl QuotaCounts {
             weight,
             is_distributed: true,
         };
-        let QuotaAnswer {
+        let QuotaResponse {
             is_allowed,
             used,
             expires_at,
         } = match takes_over {
-            true => QuotaAnswer {
-                used: self.book.lock().used(&request, now()),
-                ..QuotaAnswer::default()
+            true => QuotaResponse {
+                used: self.book.lock().used(&request, now_millis()),
+                ..QuotaResponse::default()
             },
-            false => self.count_for_all(&request, next.map(NodeId)).await,
+            false => self.count_as_owner(&request, next.map(NodeId)).await,
         };
         Ok(wire::QuotaResult {
             allowed: is_allowed,
@@ -191,7 +195,7 @@ impl QuotaCounts {
 }
 
 /// Milliseconds since 1970.
-fn now() -> i64 {
+fn now_millis() -> i64 {
     clock::wall().as_micros() / 1_000
 }
 

@@ -32,12 +32,12 @@ use self::process::{FRESH_BYTES, ScriptProcess};
 use self::step::{AdmittedScript, RequestRealm, ScriptedRequest};
 
 /// So many processes are allowed, however small the node is.
-const FEWEST_PROCESSES: usize = 16;
+const MIN_PROCESS_LIMIT: usize = 16;
 /// Further processes end when their request does.
 const MAX_IDLE: usize = 16;
 /// So does a process that still has more bytes with its next realm.
 const MAX_IDLE_BYTES: u64 = 12 << 20;
-const LONGEST_IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type IdleScriptThreads = Mutex<Vec<(ThreadId, SyncSender<ScriptSession>)>>;
 
@@ -57,7 +57,7 @@ struct ScriptSession {
     steps: Receiver<QueuedScript>,
     outside: Arc<dyn ScriptedRequest>,
     runtime: Handle,
-    _places: [OwnedSemaphorePermit; 2],
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
 pub struct QueuedScript {
@@ -71,21 +71,21 @@ impl Default for ScriptPool {
         // Small scripts that wait for a slow server must leave half of the body memory to bodies.
         let by_memory =
             usize::try_from(HeldMemory::default().limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
-        let most = descriptors::budget()
+        let max_processes = descriptors::budget()
             .scripts
             .min(by_memory)
-            .max(FEWEST_PROCESSES);
-        let shares = PermitShares::reserving(most / 4 * 3, most / 8);
+            .max(MIN_PROCESS_LIMIT);
+        let shares = PermitShares::with_reserved(max_processes / 4 * 3, max_processes / 8);
         Self {
             idle: Arc::default(),
-            processes: Arc::new(Semaphore::new(most)),
+            processes: Arc::new(Semaphore::new(max_processes)),
             shares,
         }
     }
 }
 
 impl ScriptPool {
-    pub async fn places(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
+    pub async fn acquire_permits(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
         Some([
             self.shares.permit(user).await?,
             self.processes.clone().acquire_owned().await.ok()?,
@@ -96,17 +96,17 @@ impl ScriptPool {
     pub fn lease(
         &self,
         outside: Arc<dyn ScriptedRequest>,
-        places: [OwnedSemaphorePermit; 2],
+        permits: [OwnedSemaphorePermit; 2],
     ) -> Option<ScriptLease> {
         let (lease, steps) = sync_channel(1);
         let session = ScriptSession {
             steps,
             outside,
             runtime: Handle::current(),
-            _places: places,
+            _permits: permits,
         };
-        let waiting = self.idle.lock().pop();
-        if let Some((_, thread)) = waiting {
+        let idle_thread = self.idle.lock().pop();
+        if let Some((_, thread)) = idle_thread {
             thread.try_send(session).ok()?;
         } else {
             let idle = Arc::downgrade(&self.idle);
@@ -133,17 +133,17 @@ fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) ->
             session.runtime.clone(),
         );
         for QueuedScript { step, done } in &session.steps {
-            let (result, is_kept) = realm.run(step);
-            if done.send((result, is_kept)).is_err() || !is_kept {
+            let (result, keeps_realm) = realm.run(step);
+            if done.send((result, keeps_realm)).is_err() || !keeps_realm {
                 break;
             }
         }
-        let is_fit = process
+        let is_reusable = process
             .renew()
             .and_then(|()| process.memory())
             .is_ok_and(|bytes| bytes <= MAX_IDLE_BYTES);
         let (sender, next) = sync_channel(1);
-        match idle.upgrade().filter(|_| is_fit) {
+        match idle.upgrade().filter(|_| is_reusable) {
             Some(idle) if idle.lock().len() < MAX_IDLE => {
                 idle.lock().push((std::thread::current().id(), sender))
             }
@@ -166,9 +166,11 @@ fn next_session(
     next: &Receiver<ScriptSession>,
     idle: &Weak<IdleScriptThreads>,
 ) -> Option<ScriptSession> {
-    next.recv_timeout(LONGEST_IDLE).ok().or_else(|| {
-        let own = std::thread::current().id();
-        idle.upgrade()?.lock().retain(|(thread, _)| *thread != own);
+    next.recv_timeout(IDLE_TIMEOUT).ok().or_else(|| {
+        let thread_id = std::thread::current().id();
+        idle.upgrade()?
+            .lock()
+            .retain(|(thread, _)| *thread != thread_id);
         // This fails at once, unless a request has just taken the sender from the list.
         next.recv().ok()
     })

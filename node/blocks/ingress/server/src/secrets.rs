@@ -13,7 +13,7 @@ use callboard_os::own_files::OwnFiles;
 use super::environment::{LoadedEnvironment, check_source};
 
 /// The largest file with a secret. A trust store may have many certificates.
-const MAX_SECRET: u64 = 1 << 20;
+const MAX_SECRET_BYTES: u64 = 1 << 20;
 
 /// The variables and files of this node, without those that an environment may not read.
 #[derive(Clone)]
@@ -23,23 +23,25 @@ pub(crate) struct NodeSecrets {
 }
 
 impl NodeSecrets {
-    pub fn of_process(own_files: OwnFiles) -> Self {
+    pub fn from_process(own_files: OwnFiles) -> Self {
         Self {
-            variables: ProcessEnv::of_process(),
+            variables: ProcessEnv::from_process(),
             own_files,
         }
     }
 
     /// Reads all named secrets again. One that cannot be read has no value afterwards: removing a
     /// file revokes a key.
-    pub fn fill(&self, environment: &mut LoadedEnvironment) {
-        environment.missing.clear();
+    pub fn reload_into(&self, environment: &mut LoadedEnvironment) {
+        environment.missing_secrets.clear();
         for (source, text) in environment.settings.named_secrets() {
-            let read = self.read(source);
-            if let Err(why) = &read {
-                environment.missing.push(format!("{source}: {why}"));
+            let result = self.read(source);
+            if let Err(reason) = &result {
+                environment
+                    .missing_secrets
+                    .push(format!("{source}: {reason}"));
             }
-            *text = read.ok();
+            *text = result.ok();
         }
     }
 
@@ -65,17 +67,17 @@ impl NodeSecrets {
     /// The content without the line breaks at its end, which editors and `echo` add.
     fn read_file(&self, path: &Path) -> std::io::Result<String> {
         // Opening a pipe would wait without an end.
-        let facts = path.metadata()?;
-        if !facts.is_file() || facts.len() > MAX_SECRET {
+        let metadata = path.metadata()?;
+        if !metadata.is_file() || metadata.len() > MAX_SECRET_BYTES {
             return Err(std::io::Error::other(format!(
                 "it is no regular file of at most {} MiB",
-                MAX_SECRET >> 20
+                MAX_SECRET_BYTES >> 20
             )));
         }
         let mut text = String::new();
         self.own_files
             .open(path)?
-            .take(MAX_SECRET)
+            .take(MAX_SECRET_BYTES)
             .read_to_string(&mut text)?;
         Ok(text.trim_end_matches(['\n', '\r']).to_owned())
     }
@@ -83,14 +85,14 @@ impl NodeSecrets {
 
 #[cfg(test)]
 mod tests {
-    use callboard_os::own_files::IS_OWN;
+    use callboard_os::own_files::REFUSAL_REASON;
 
     use super::*;
 
     #[test]
     fn an_environment_reads_files_and_variables_but_not_those_of_the_node() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         std::fs::create_dir(at("data")).unwrap();
         for (name, text) in [
             ("data/token", "s3cret"),
@@ -115,9 +117,9 @@ mod tests {
         assert_eq!(file("database").unwrap(), "from a file");
         assert_eq!(variable("KEY").unwrap(), "from a variable");
         for own in ["data/token", "data/../data/token", "link", "variables"] {
-            assert_eq!(file(own).unwrap_err(), IS_OWN, "{own}");
+            assert_eq!(file(own).unwrap_err(), REFUSAL_REASON, "{own}");
         }
-        assert_eq!(variable("DAPR_API_TOKEN").unwrap_err(), IS_OWN);
+        assert_eq!(variable("DAPR_API_TOKEN").unwrap_err(), REFUSAL_REASON);
         for missing in ["empty", "none", ".", "/dev/zero"] {
             assert!(file(missing).is_err(), "{missing}");
         }

@@ -1,4 +1,4 @@
-//! Takes the requests of clients, and sends them the answers of proxies.
+//! Takes the requests of clients, and sends them the responses of proxies.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -6,13 +6,15 @@ use std::sync::Arc;
 use callboard_base::clock;
 use callboard_base::shares::{RequestShares, client_network};
 use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, SOON};
-use callboard_http::server::{OpenCounter, RequestHandler, ServedAnswer};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
+use callboard_http::server::{OpenCounter, RequestHandler, ServedResponse};
 use callboard_http::tunnel;
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::flow::ClientRequest;
 use callboard_ingress_core::message::host::normalized_host;
-use callboard_ingress_core::message::{HttpMessage, PathSuffix, normalized_path, strip_named};
+use callboard_ingress_core::message::{
+    HttpMessage, PathSuffix, normalized_path, strip_connection_options,
+};
 use callboard_ingress_core::variable::context::ClientFacts;
 use http::header::{COOKIE, HOST, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -21,7 +23,7 @@ use hyper::body::Incoming;
 use super::Ingress;
 use super::flows::WatchedBody;
 use super::forwarded::IngressPeer;
-use super::outside::{HOPS, MAX_HOPS, RequestOutside, answer_of, too_deep};
+use super::outside::{HOPS, MAX_HOPS, RequestOutside, circular_reference_fault, fault_response};
 use super::spans::{self, TraceHeaders};
 
 /// The ingress port; clones share it.
@@ -31,9 +33,9 @@ pub struct IngressServer {
     slots: Arc<OpenCounter>,
     /// The requests in progress, by proxy and client. If the servers of a proxy hang, other proxies
     /// still get places.
-    shares: RequestShares,
+    proxy_shares: RequestShares,
     /// The same by client alone, who could otherwise take a share of each proxy.
-    clients: RequestShares,
+    client_shares: RequestShares,
     client: SocketAddr,
     scheme: &'static str,
 }
@@ -50,8 +52,8 @@ impl IngressServer {
         Self {
             ingress,
             slots,
-            shares,
-            clients,
+            proxy_shares: shares,
+            client_shares: clients,
             client: (Ipv4Addr::LOCALHOST, 0).into(),
             scheme: "http",
         }
@@ -59,7 +61,7 @@ impl IngressServer {
 
     /// The same server for ports with TLS.
     #[must_use]
-    pub fn secured(&self) -> Self {
+    pub fn with_tls(&self) -> Self {
         Self {
             scheme: "https",
             ..self.clone()
@@ -70,21 +72,21 @@ impl IngressServer {
 impl RequestHandler for IngressServer {
     const IS_PUBLISHED: bool = true;
 
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
-        let (started, slot) = (clock::monotonic(), self.slots.take());
-        let line = tracing::enabled!(target: "access", tracing::Level::DEBUG)
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+        let (started, slot) = (clock::monotonic(), self.slots.try_acquire());
+        let request_line = tracing::enabled!(target: "access", tracing::Level::DEBUG)
             .then(|| format!("{} {}", request.method(), request.uri().path()));
         let response = match slot {
-            Some(_) => self.answer(request).await,
+            Some(_) => self.respond(request).await,
             None => overloaded("too many requests are in progress"),
         };
-        let took = clock::monotonic().saturating_since(started);
-        self.ingress.answers.record(response.status(), took);
-        if let Some(request) = line {
+        let elapsed = clock::monotonic().saturating_since(started);
+        self.ingress.responses.record(response.status(), elapsed);
+        if let Some(request) = request_line {
             let (status, client) = (response.status().as_u16(), self.client.ip());
-            tracing::debug!(target: "access", %client, request, status, ms = took.as_millis() as u64);
+            tracing::debug!(target: "access", %client, request, status, ms = elapsed.as_millis() as u64);
         }
-        response.map(|body| ServedAnswer { body, slot })
+        response.map(|body| ServedResponse { body, slot })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -96,14 +98,14 @@ impl RequestHandler for IngressServer {
 }
 
 impl IngressServer {
-    async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
+    async fn respond(&self, mut request: Request<Incoming>) -> Response<Body> {
         // A node that has just started does not know yet what the cluster has deployed.
         if !self.ingress.deployments.wait_until_complete().await {
             return overloaded("the node does not know all proxies yet");
         }
-        let Some(host) = normalized_host(host_of(&request)) else {
+        let Some(host) = normalized_host(request_host(&request)) else {
             let text = "Servers may read this host in different ways";
-            return answer_of(&FlowFault::new(
+            return fault_response(&FlowFault::new(
                 StatusCode::BAD_REQUEST,
                 "protocol.http.InvalidHost",
                 text,
@@ -113,7 +115,7 @@ impl IngressServer {
         let served = self.ingress.served();
         let found = match served.table.find(&host, &path) {
             Ok(found) => found,
-            Err(ambiguous) => return answer_of(&ambiguous.into()),
+            Err(ambiguous) => return fault_response(&ambiguous.into()),
         };
         let Some((routed, suffix)) = found else {
             let text = format!("Unable to identify proxy for host: {host} and url: {path}");
@@ -122,9 +124,9 @@ impl IngressServer {
                 "messaging.adaptors.http.flow.ApplicationNotFound",
                 text,
             );
-            return answer_of(&fault);
+            return fault_response(&fault);
         };
-        let peer = IngressPeer::of(
+        let peer = IngressPeer::new(
             self.client.ip(),
             self.scheme,
             request.headers(),
@@ -133,24 +135,24 @@ impl IngressServer {
         if routed.entry().needs_tls && !peer.is_confidential {
             let text = "This path is served only over TLS";
             let fault = FlowFault::new(StatusCode::FORBIDDEN, "ingress.TlsRequired", text);
-            return answer_of(&routed.entry().refusal(fault));
+            return fault_response(&routed.entry().refusal(fault));
         }
         let hops = request
             .headers_mut()
             .remove(HOPS)
             .map_or(0, |hops| self.ingress.read_hops(&hops));
         if hops >= MAX_HOPS {
-            return answer_of(&too_deep());
+            return fault_response(&circular_reference_fault());
         }
         let (routed, suffix) = (routed.clone(), suffix.to_owned());
         let (version, network) = (
             request.version(),
             client_network(peer.client(request.headers())),
         );
-        let of_proxy = self
-            .shares
-            .take_within(version, &routed.proxy.name, network);
-        let Some(counted) = of_proxy.zip(self.clients.take(version, network)) else {
+        let proxy_slot =
+            self.proxy_shares
+                .try_acquire_in_group(version, &routed.proxy.name, network);
+        let Some(slots) = proxy_slot.zip(self.client_shares.try_acquire(version, network)) else {
             return overloaded("too many requests to this proxy are in progress");
         };
         let client = ClientFacts {
@@ -168,26 +170,29 @@ impl IngressServer {
             user,
             hops,
         );
-        if tunnel::is_wanted(&request) {
+        if tunnel::is_requested(&request) {
             *outside.websocket.lock() = Some(hyper::upgrade::on(&mut request));
         }
         // First, because the client could name headers that the node or a policy adds: the target
         // would not get them.
-        strip_named(request.headers_mut());
+        strip_connection_options(request.headers_mut());
         let base_path = &routed.entry().identity.base_path;
-        let mut span = spans::of_request(&mut request, base_path);
+        let mut span = spans::begin_request_span(&mut request, base_path);
         if span.is_recorded() {
-            outside.trace = TraceHeaders::of(request.headers());
+            outside.trace = TraceHeaders::from_headers(request.headers());
         }
-        peer.describe(request.headers_mut(), &host, base_path);
+        peer.set_forwarded_headers(request.headers_mut(), &host, base_path);
         let (mut head, body) = request.into_parts();
         let body = Body::incoming(body, head.version, u64::MAX);
         join_cookies(&mut head.headers);
-        let content = match outside.take_in(body, &mut head.headers, &routed).await {
+        let content = match outside
+            .accept_request_body(body, &mut head.headers, &routed)
+            .await
+        {
             Ok(content) => content,
             Err(fault) => {
                 span.set_status(fault.status);
-                return answer_of(&routed.entry().refusal(fault));
+                return fault_response(&routed.entry().refusal(fault));
             }
         };
         let message = HttpMessage {
@@ -205,25 +210,25 @@ impl IngressServer {
             content,
             ..HttpMessage::request()
         };
-        let flow = ClientRequest {
+        let client_request = ClientRequest {
             message,
             client,
             path_suffix: suffix,
             is_traced: false,
         };
-        let response = Arc::new(outside).run_flow(&routed, flow).await;
+        let response = Arc::new(outside).run_flow(&routed, client_request).await;
         span.set_status(response.status());
         response.map(|body| match body.as_full() {
             Some(whole) if whole.is_empty() => body,
             // Until its end, it is a request in progress.
-            Some(_) | None => WatchedBody::holding(body, counted),
+            Some(_) | None => WatchedBody::holding(body, slots),
         })
     }
 }
 
-fn overloaded(why: &'static str) -> Response<Body> {
-    ApiError::new(ApiCode::Overloaded, why)
-        .retry_after(SOON)
+fn overloaded(reason: &'static str) -> Response<Body> {
+    ApiError::new(ApiCode::Overloaded, reason)
+        .retry_after(TRANSIENT_RETRY_AFTER)
         .into_response()
 }
 
@@ -241,11 +246,11 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-fn host_of(request: &Request<Incoming>) -> &[u8] {
+fn request_host(request: &Request<Incoming>) -> &[u8] {
     let authority = request
         .uri()
         .authority()
         .map(|authority| authority.as_str().as_bytes());
-    let named = || request.headers().get(HOST).map(HeaderValue::as_bytes);
-    authority.or_else(named).unwrap_or_default()
+    let host_header = || request.headers().get(HOST).map(HeaderValue::as_bytes);
+    authority.or_else(host_header).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! Where bundles and the environment come from: the command line, and a folder. `store` reads those
-//! of the cluster.
+//! Where bundles and the environment come from: the command line, and a directory. `store` reads
+//! those of the cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::store::{ClusterEnvironment, ClusterOrganization};
 /// Why the bundle or the environment at a path cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IngressFileError {
-    /// The file or folder cannot be read.
+    /// The file or directory cannot be read.
     #[error("{0}: {1}")]
     Read(PathBuf, std::io::Error),
     /// The files are not a bundle.
@@ -30,13 +30,13 @@ pub enum IngressFileError {
 /// The environment and the bundles of this node. `cluster`: the cluster's environment file, used if
 /// the command line names none. `last`: replaces what cannot be read now, and gives the
 /// organization.
-pub(crate) fn local(
+pub(crate) fn read_local(
     config: &IngressConfig,
     cluster: Option<ClusterEnvironment>,
     secrets: &NodeSecrets,
-    last: &WantedDeployments,
-) -> WantedDeployments {
-    let read = match (&config.environment, &cluster) {
+    last: &DesiredDeployments,
+) -> DesiredDeployments {
+    let result = match (&config.environment, &cluster) {
         (None, Some(file)) => {
             let source = "the cluster's environment";
             file.load(source)
@@ -45,40 +45,45 @@ pub(crate) fn local(
         (path, _) => read_environment(path.as_deref()).map_err(|error| error.to_string()),
     };
     let organization = last.organization.clone();
-    let mut wanted = WantedDeployments {
-        of_cluster: cluster,
+    let mut desired = DesiredDeployments {
+        cluster_environment: cluster,
         organization,
-        ..WantedDeployments::default()
+        ..DesiredDeployments::default()
     };
-    let mut environment = read.unwrap_or_else(|problem| {
-        wanted.problems.push(problem);
-        wanted.lacks_environment = last.environment.source.is_empty();
+    let mut environment = result.unwrap_or_else(|problem| {
+        desired.problems.push(problem);
+        desired.is_environment_missing = last.environment.source.is_empty();
         LoadedEnvironment::clone(&last.environment)
     });
-    secrets.fill(&mut environment);
-    environment.set_managed(&wanted.organization.content);
+    secrets.reload_into(&mut environment);
+    environment.set_managed(&desired.organization.content);
     // An unchanged environment keeps its connections.
     let is_same = environment == *last.environment;
-    wanted.environment = if is_same {
+    desired.environment = if is_same {
         last.environment.clone()
     } else {
         Arc::new(environment)
     };
-    for (path, read) in config.proxies.as_deref().map(of_folder).unwrap_or_default() {
-        match read {
-            Ok(bundle) => wanted.bundles.push(bundle),
+    for (path, result) in config
+        .proxies
+        .as_deref()
+        .map(read_directory)
+        .unwrap_or_default()
+    {
+        match result {
+            Ok(bundle) => desired.bundles.push(bundle),
             Err(problem) => {
-                wanted.problems.push(problem.to_string());
-                wanted.bundles.extend(
+                desired.problems.push(problem.to_string());
+                desired.bundles.extend(
                     last.bundles
                         .iter()
-                        .filter(|known| known.origin == path)
+                        .filter(|bundle| bundle.origin == path)
                         .cloned(),
                 );
             }
         }
     }
-    wanted
+    desired
 }
 
 /// # Errors
@@ -88,30 +93,30 @@ pub fn read_environment(path: Option<&Path>) -> Result<LoadedEnvironment, Ingres
     let Some(path) = path else {
         return Ok(LoadedEnvironment::default());
     };
-    let shown = path.display().to_string();
+    let source = path.display().to_string();
     let text = std::fs::read_to_string(path)
         .map_err(|error| IngressFileError::Read(path.to_owned(), error))?;
-    let folder = path.parent().unwrap_or(Path::new("."));
-    LoadedEnvironment::parse(&text, &shown, Some(folder))
-        .map_err(|why| IngressFileError::Environment(path.to_owned(), why))
+    let directory = path.parent().unwrap_or(Path::new("."));
+    LoadedEnvironment::parse(&text, &source, Some(directory))
+        .map_err(|reason| IngressFileError::Environment(path.to_owned(), reason))
 }
 
-/// The bundles of a folder, by path. The folder is a bundle itself, or has bundles as folders and
-/// zips.
-fn of_folder(folder: &Path) -> Vec<(PathBuf, Result<BundleSource, IngressFileError>)> {
+/// The bundles of a directory, by path. The directory is a bundle itself, or has bundles as
+/// directories and zips.
+fn read_directory(directory: &Path) -> Vec<(PathBuf, Result<BundleSource, IngressFileError>)> {
     let read = |path: PathBuf| {
-        let bundle = read_with(&path, FollowedLinks::All);
+        let bundle = read_bundle_with(&path, FollowedLinks::All);
         (path, bundle)
     };
-    if is_bundle(folder) || inner_kind(folder).is_some() {
-        return vec![read(folder.to_owned())];
+    if is_bundle(directory) || inner_kind(directory).is_some() {
+        return vec![read(directory.to_owned())];
     }
-    let entries = match std::fs::read_dir(folder) {
+    let entries = match std::fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) => {
             return vec![(
-                folder.to_owned(),
-                Err(IngressFileError::Read(folder.to_owned(), error)),
+                directory.to_owned(),
+                Err(IngressFileError::Read(directory.to_owned(), error)),
             )];
         }
     };
@@ -129,33 +134,37 @@ fn of_folder(folder: &Path) -> Vec<(PathBuf, Result<BundleSource, IngressFileErr
 fn is_bundle(path: &Path) -> bool {
     [BundleKind::Proxy, BundleKind::SharedFlow]
         .iter()
-        .any(|kind| path.join(kind.folder()).is_dir())
+        .any(|kind| path.join(kind.directory()).is_dir())
 }
 
 fn is_zip(path: &Path) -> bool {
-    path.extension().is_some_and(|ending| ending == "zip")
+    path.extension().is_some_and(|extension| extension == "zip")
 }
 
-/// The zips in a folder, and the bundles at any depth below it. Links and hidden folders are not
-/// entered. Empty: the path is a bundle itself, or has none.
-pub fn bundles_below(top: &Path) -> Vec<PathBuf> {
-    let (mut found, mut folders) = (Vec::new(), Vec::new());
-    if !is_bundle(top) && inner_kind(top).is_none() {
-        folders.push(top.to_owned());
+/// The zips in a directory, and the bundles at any depth below it. Links and hidden directories are
+/// not entered. Empty: the path is a bundle itself, or has none.
+pub fn find_bundles(root: &Path) -> Vec<PathBuf> {
+    let (mut found, mut directories) = (Vec::new(), Vec::new());
+    if !is_bundle(root) && inner_kind(root).is_none() {
+        directories.push(root.to_owned());
     }
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(&directory)
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let path = entry.path();
-            if is_bundle(&path) || (folder == top && is_zip(&path)) {
+            if is_bundle(&path) || (directory == root && is_zip(&path)) {
                 found.push(path.clone());
             }
-            let shared = path.join(BundleKind::SharedFlow.folder());
-            if shared.is_dir() && path.join(BundleKind::Proxy.folder()).is_dir() {
+            let shared = path.join(BundleKind::SharedFlow.directory());
+            if shared.is_dir() && path.join(BundleKind::Proxy.directory()).is_dir() {
                 found.push(shared);
             }
             let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
             if !is_hidden && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                folders.push(path);
+                directories.push(path);
             }
         }
     }
@@ -163,47 +172,47 @@ pub fn bundles_below(top: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The kind of a bundle whose inner folder this is: `apiproxy` or `sharedflowbundle`.
+/// The kind of a bundle whose inner directory this is: `apiproxy` or `sharedflowbundle`.
 fn inner_kind(path: &Path) -> Option<BundleKind> {
     let name = std::path::absolute(path).ok()?.file_name()?.to_owned();
     [BundleKind::Proxy, BundleKind::SharedFlow]
         .into_iter()
-        .find(|kind| name == kind.folder() && path.is_dir())
+        .find(|kind| name == kind.directory() && path.is_dir())
 }
 
-/// Which symbolic links in the folder of a bundle are followed. Any other one is an error.
+/// Which symbolic links in the directory of a bundle are followed. Any other one is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FollowedLinks {
-    /// For the node's own folder. Its operator has made the links, or Kubernetes has.
+    /// For the node's own directory. Its operator has made the links, or Kubernetes has.
     All,
     /// For a bundle that is sent to the cluster. Its author must not get other files of the user
     /// who deploys it.
     Inner,
 }
 
-/// Reads a bundle that is to be deployed. `path`: a zip, the folder of a bundle, or its inner
-/// folder such as `apiproxy`.
+/// Reads a bundle that is to be deployed. `path`: a zip, the directory of a bundle, or its inner
+/// directory such as `apiproxy`.
 ///
 /// # Errors
 ///
-/// It is no bundle, or a symbolic link leaves its folder.
+/// It is no bundle, or a symbolic link leaves its directory.
 pub fn read_bundle(path: &Path) -> Result<BundleSource, IngressFileError> {
-    read_with(path, FollowedLinks::Inner)
+    read_bundle_with(path, FollowedLinks::Inner)
 }
 
-fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, IngressFileError> {
-    let given = path;
+fn read_bundle_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, IngressFileError> {
+    let source_path = path;
     let outer = inner_kind(path)
         .and_then(|_kind| Some(std::path::absolute(path).ok()?.parent()?.to_owned()));
     let path = outer.as_deref().unwrap_or(path);
     let unreadable = |error| IngressFileError::Read(path.to_owned(), error);
     let files = if path.is_dir() {
         let mut found = Vec::new();
-        collect(path, path, links, &mut found).map_err(unreadable)?;
-        // A folder with both kinds means its proxy, unless the user names the inner folder.
-        let has_proxy = path.join(BundleKind::Proxy.folder()).is_dir();
-        if let Some(kind) = inner_kind(given).or(has_proxy.then_some(BundleKind::Proxy)) {
-            found.retain(|(name, _)| Path::new(name).starts_with(kind.folder()));
+        collect_files(path, path, links, &mut found).map_err(unreadable)?;
+        // A directory with both kinds means its proxy, unless the user names the inner directory.
+        let has_proxy = path.join(BundleKind::Proxy.directory()).is_dir();
+        if let Some(kind) = inner_kind(source_path).or(has_proxy.then_some(BundleKind::Proxy)) {
+            found.retain(|(name, _)| Path::new(name).starts_with(kind.directory()));
         }
         BundleFiles::from_paths(found)
     } else {
@@ -211,10 +220,10 @@ fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, IngressF
     };
     let files = files.map_err(|error| IngressFileError::Bundle(path.to_owned(), error))?;
     let (name, kind) = (
-        name_of(&files).unwrap_or_else(|| name_of_path(path)),
+        declared_name(&files).unwrap_or_else(|| name_from_path(path)),
         files.kind,
     );
-    let (environment, files, origin) = (String::new(), Arc::new(files), given.to_owned());
+    let (environment, files, origin) = (String::new(), Arc::new(files), source_path.to_owned());
     Ok(BundleSource {
         kind,
         name,
@@ -226,52 +235,52 @@ fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, IngressF
     })
 }
 
-/// The name of a folder or a zip. That of `.` is the name of the current folder.
-fn name_of_path(path: &Path) -> String {
-    let whole = std::path::absolute(path).unwrap_or_default();
-    whole
+/// The name of a directory or a zip. That of `.` is the name of the current directory.
+fn name_from_path(path: &Path) -> String {
+    let absolute = std::path::absolute(path).unwrap_or_default();
+    absolute
         .file_stem()
         .map(|name| name.to_string_lossy().into_owned())
         .unwrap_or_default()
 }
 
 /// The name that the root document gives.
-pub(crate) fn name_of(files: &BundleFiles) -> Option<String> {
+pub(crate) fn declared_name(files: &BundleFiles) -> Option<String> {
     let roots = files
         .documents("")
-        .filter_map(|(_, text)| XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok());
-    let mut named = roots.filter_map(|root| root.attribute("name").map(str::to_owned));
-    named.next().filter(|name| !name.is_empty())
+        .filter_map(|(_, text)| XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok());
+    let mut names = roots.filter_map(|root| root.attribute("name").map(str::to_owned));
+    names.next().filter(|name| !name.is_empty())
 }
 
-fn collect(
-    top: &Path,
-    folder: &Path,
+fn collect_files(
+    root: &Path,
+    directory: &Path,
     links: FollowedLinks,
     found: &mut Vec<(String, Bytes)>,
 ) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path
-            .strip_prefix(top)
+            .strip_prefix(root)
             .unwrap_or(&path)
             .to_string_lossy()
             .into_owned();
         let kinds = [BundleKind::Proxy, BundleKind::SharedFlow];
         if !kinds
             .iter()
-            .any(|kind| Path::new(&name).starts_with(kind.folder()))
+            .any(|kind| Path::new(&name).starts_with(kind.directory()))
         {
             continue;
         }
         let is_checked = links == FollowedLinks::Inner && path.is_symlink();
-        if is_checked && !path.canonicalize()?.starts_with(top.canonicalize()?) {
+        if is_checked && !path.canonicalize()?.starts_with(root.canonicalize()?) {
             return Err(std::io::Error::other(format!(
                 "{name} is a symbolic link that leaves the folder"
             )));
         }
         if path.is_dir() {
-            collect(top, &path, links, found)?;
+            collect_files(root, &path, links, found)?;
         } else {
             found.push((name, std::fs::read(&path)?.into()));
         }
@@ -281,16 +290,16 @@ fn collect(
 
 /// Everything that the deployments of a node are made from.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct WantedDeployments {
+pub(crate) struct DesiredDeployments {
     pub environment: Arc<LoadedEnvironment>,
     pub organization: Arc<ClusterOrganization>,
     pub bundles: Vec<BundleSource>,
     /// What could not be read. The version that was read before is used instead.
     pub problems: Vec<String>,
     /// The cluster's environment file as this node has read it last. `None`: the node uses none.
-    pub of_cluster: Option<ClusterEnvironment>,
-    /// As [`crate::ServedProxies::lacks_environment`].
-    pub lacks_environment: bool,
+    pub cluster_environment: Option<ClusterEnvironment>,
+    /// As [`crate::ServedProxies::is_environment_missing`].
+    pub is_environment_missing: bool,
 }
 
 #[cfg(test)]
@@ -301,47 +310,47 @@ mod tests {
     fn an_environment_that_cannot_be_used_leaves_the_last_one_and_never_an_empty_one() {
         let (config, secrets) = (
             IngressConfig::default(),
-            NodeSecrets::of_process(Default::default()),
+            NodeSecrets::from_process(Default::default()),
         );
-        let next = |text: &str, last: &WantedDeployments| {
+        let next = |text: &str, last: &DesiredDeployments| {
             let file = ClusterEnvironment {
                 summary: Default::default(),
                 text: text.to_owned(),
             };
-            local(&config, Some(file), &secrets, last)
+            read_local(&config, Some(file), &secrets, last)
         };
-        let first = next("name: [", &WantedDeployments::default());
-        assert!(first.lacks_environment);
+        let first = next("name: [", &DesiredDeployments::default());
+        assert!(first.is_environment_missing);
         let kept = next("name: [", &next("name: prod", &first));
-        assert!(!kept.lacks_environment && kept.environment.settings.name == "prod");
+        assert!(!kept.is_environment_missing && kept.environment.settings.name == "prod");
     }
 
     #[test]
     fn bundles_are_found_at_any_depth() {
         let top = tempfile::tempdir().unwrap();
-        for folder in [
+        for directory in [
             "a b/apiproxy",
             "a b/test/c/sharedflowbundle",
             ".git/d/apiproxy",
             "e/docs",
         ] {
-            std::fs::create_dir_all(top.path().join(folder)).unwrap();
+            std::fs::create_dir_all(top.path().join(directory)).unwrap();
         }
         assert_eq!(
-            bundles_below(top.path()),
-            ["a b", "a b/test/c"].map(|folder| top.path().join(folder))
+            find_bundles(top.path()),
+            ["a b", "a b/test/c"].map(|directory| top.path().join(directory))
         );
-        assert!(bundles_below(&top.path().join("a b")).is_empty());
+        assert!(find_bundles(&top.path().join("a b")).is_empty());
     }
 
     #[test]
     fn a_folder_may_have_a_proxy_and_a_shared_flow() {
         let top = tempfile::tempdir().unwrap();
-        for folder in ["a/apiproxy", "a/sharedflowbundle"] {
-            std::fs::create_dir_all(top.path().join(folder)).unwrap();
-            std::fs::write(top.path().join(folder).join("a.xml"), "<a/>").unwrap();
+        for directory in ["a/apiproxy", "a/sharedflowbundle"] {
+            std::fs::create_dir_all(top.path().join(directory)).unwrap();
+            std::fs::write(top.path().join(directory).join("a.xml"), "<a/>").unwrap();
         }
-        let kinds: Vec<_> = bundles_below(top.path())
+        let kinds: Vec<_> = find_bundles(top.path())
             .iter()
             .map(|path| read_bundle(path).unwrap().kind)
             .collect();
@@ -352,9 +361,9 @@ mod tests {
     fn the_current_folder_has_a_name() {
         let here = std::env::current_dir().unwrap();
         assert_eq!(
-            name_of_path(Path::new(".")),
+            name_from_path(Path::new(".")),
             here.file_stem().unwrap().to_str().unwrap()
         );
-        assert_eq!(name_of_path(Path::new("some/shop.zip")), "shop");
+        assert_eq!(name_from_path(Path::new("some/shop.zip")), "shop");
     }
 }

@@ -8,7 +8,7 @@ use http::{HeaderMap, Request};
 
 /// Begins the span of a request to the proxy at this base path. The rest of the path is no part of
 /// the span's name, because there would be too many names.
-pub fn of_request<B>(request: &mut Request<B>, base_path: &str) -> Span {
+pub fn begin_request_span<B>(request: &mut Request<B>, base_path: &str) -> Span {
     let mut span = Span::received(request.headers_mut(), || format!("CallProxy{base_path}"));
     span.set_attribute("http.request.method", request.method());
     span.set_attribute("url.path", request.uri().path());
@@ -17,7 +17,7 @@ pub fn of_request<B>(request: &mut Request<B>, base_path: &str) -> Span {
 
 /// Begins the span of a call. It does not show the path, into which a bundle may have written a
 /// key.
-pub fn of_call<B>(request: &mut Request<B>, server: &str) -> Span {
+pub fn begin_call_span<B>(request: &mut Request<B>, server: &str) -> Span {
     let mut span = Span::child(request.headers_mut(), SpanKind::Client, || {
         "CallServer".to_owned()
     });
@@ -35,7 +35,7 @@ pub struct TraceHeaders {
 }
 
 impl TraceHeaders {
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub fn from_headers(headers: &HeaderMap) -> Self {
         Self {
             parent: headers.get(&TRACEPARENT).cloned(),
             state: headers.get(&TRACESTATE).cloned(),

@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 
 use super::bundle::{BundleSource, kind_name};
-use super::environment::{LoadedEnvironment, USUAL_ENVIRONMENT};
+use super::environment::{DEFAULT_ENVIRONMENT, LoadedEnvironment};
 
 /// The name under which the registry has the organization, beside the environment file.
 pub const ORGANIZATION: &str = "organization";
@@ -86,9 +86,9 @@ impl ClusterOrganization {
     fn new(summary: DocumentSummary, mut content: Organization) -> Option<Self> {
         if !summary.excerpt.is_empty() {
             for hook in serde_json::from_str::<Vec<AttachedHook>>(&summary.excerpt).ok()? {
-                content
-                    .flow_hooks
-                    .retain(|own| own.environment != hook.environment || own.point != hook.point);
+                content.flow_hooks.retain(|existing| {
+                    existing.environment != hook.environment || existing.point != hook.point
+                });
                 content.flow_hooks.push(hook);
             }
         }
@@ -117,7 +117,7 @@ pub struct ClusterBundles {
 pub struct BundleStore {
     pub registry: Arc<ServiceRegistry>,
     /// Has the copies, each named by its digest.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Only a node that serves proxies makes copies.
     pub keeps_copies: bool,
 }
@@ -126,16 +126,16 @@ impl BundleStore {
     /// What the cluster has deployed. `None`: this node has not received the registry's rows yet.
     pub async fn deployments(&self) -> Option<ClusterDeployments> {
         let read = self.registry.read_rows(|rows| ClusterDeployments {
-            environment: environment::summary(rows, USUAL_ENVIRONMENT),
+            environment: environment::summary(rows, DEFAULT_ENVIRONMENT),
             organization: environment::summary(rows, ORGANIZATION),
             deployed: bundles::environments(rows)
                 .into_iter()
-                .flat_map(|place| {
-                    bundles::deployed(rows, &place).into_iter().map(
+                .flat_map(|environment_name| {
+                    bundles::deployed(rows, &environment_name).into_iter().map(
                         move |(kind, name, deployment)| DeployedRevision {
-                            environment: place.clone(),
+                            environment: environment_name.clone(),
                             listing: bundles::files(rows, (&kind, &name), deployment.revision),
-                            kind: kind_of_name(&kind),
+                            kind: parse_kind(&kind),
                             name,
                             revision: deployment.revision,
                             deployed_at: deployment.deployed_at,
@@ -149,23 +149,24 @@ impl BundleStore {
 
     /// The bundles of an environment; with an empty name, those of all. `last`: what was read
     /// before.
-    pub async fn bundles_of(
+    pub async fn read_bundles(
         &self,
         deployments: &ClusterDeployments,
         environment: &str,
         last: &[BundleSource],
     ) -> ClusterBundles {
-        let mut found = ClusterBundles {
+        let mut result = ClusterBundles {
             bundles: Vec::new(),
             is_complete: true,
         };
-        let wanted = deployments
+        let revisions = deployments
             .deployed
             .iter()
-            .filter(|one| environment.is_empty() || one.environment == environment);
-        let mut wanted: Vec<&DeployedRevision> = wanted.collect();
+            .filter(|deployed| environment.is_empty() || deployed.environment == environment);
+        let mut revisions: Vec<&DeployedRevision> = revisions.collect();
         // If two proxies have the same path, every node serves the one that was deployed first.
-        wanted.sort_by_key(|one| (one.deployed_at, &one.name, &one.environment));
+        revisions
+            .sort_by_key(|deployed| (deployed.deployed_at, &deployed.name, &deployed.environment));
         for DeployedRevision {
             environment,
             kind,
@@ -173,23 +174,25 @@ impl BundleStore {
             revision,
             listing,
             ..
-        } in wanted
+        } in revisions
         {
-            let is_same = |known: &&BundleSource| {
-                known.name == *name && known.environment == *environment && known.kind == *kind
+            let is_same = |previous: &&BundleSource| {
+                previous.name == *name
+                    && previous.environment == *environment
+                    && previous.kind == *kind
             };
             let last = last.iter().find(is_same);
             if let Some(last) =
                 last.filter(|last| last.revision == *revision && last.listing == *listing)
             {
-                found.bundles.push(last.clone());
+                result.bundles.push(last.clone());
                 continue;
             }
             match self
                 .read_files((kind_name(*kind), name), *revision, listing)
                 .await
             {
-                Some(files) => found.bundles.push(BundleSource {
+                Some(files) => result.bundles.push(BundleSource {
                     kind: *kind,
                     name: name.clone(),
                     revision: *revision,
@@ -200,12 +203,12 @@ impl BundleStore {
                 }),
                 None => {
                     tracing::warn!(name, revision, "the files of a bundle are not here yet");
-                    found.bundles.extend(last.cloned());
-                    found.is_complete = false;
+                    result.bundles.extend(last.cloned());
+                    result.is_complete = false;
                 }
             }
         }
-        found
+        result
     }
 
     /// A revision, deployed or not. `None`: there is no such revision, or no replica of the
@@ -217,13 +220,13 @@ impl BundleStore {
         revision: u32,
     ) -> Option<BundleSource> {
         let bundle = (kind_name(kind), name);
-        let listed = self.registry.read_rows(|rows| {
+        let lookup = self.registry.read_rows(|rows| {
             let is_known = bundles::revisions(rows, bundle)
                 .iter()
                 .any(|(number, _)| *number == revision);
             is_known.then(|| bundles::files(rows, bundle, revision))
         });
-        let listing = listed.await??;
+        let listing = lookup.await??;
         let files = Arc::new(self.read_files(bundle, revision, &listing).await?);
         let (environment, origin) = (String::new(), PathBuf::new());
         Some(BundleSource {
@@ -243,14 +246,14 @@ impl BundleStore {
         revision: u32,
         listing: &[(String, BundleFile)],
     ) -> Option<BundleFiles> {
-        let mut files = BundleFiles::new(kind_of_name(bundle.0));
-        let read = listing.iter().map(|(path, file)| async move {
+        let mut files = BundleFiles::new(parse_kind(bundle.0));
+        let reads = listing.iter().map(|(path, file)| async move {
             Some((
                 path.clone(),
                 self.read_file(bundle, revision, path, file).await?,
             ))
         });
-        for file in join_all(read).await {
+        for file in join_all(reads).await {
             let (path, content) = file?;
             files.files.insert(path, content);
         }
@@ -261,25 +264,27 @@ impl BundleStore {
     /// registry answers.
     pub async fn read_environment(
         &self,
-        wanted: &DocumentSummary,
+        summary: &DocumentSummary,
         last: Option<&ClusterEnvironment>,
     ) -> Option<ClusterEnvironment> {
-        if last.is_some_and(|last| last.summary == *wanted) {
+        if last.is_some_and(|last| last.summary == *summary) {
             return last.cloned();
         }
-        if wanted.digest.is_empty() {
+        if summary.digest.is_empty() {
             return Some(ClusterEnvironment {
-                summary: wanted.clone(),
-                text: wanted.excerpt.clone(),
+                summary: summary.clone(),
+                text: summary.excerpt.clone(),
             });
         }
-        let key = environment::content_key(USUAL_ENVIRONMENT).bytes().clone();
+        let key = environment::content_key(DEFAULT_ENVIRONMENT)
+            .bytes()
+            .clone();
         let content = self
-            .read_row(key, &wanted.digest, environment::digest)
+            .read_row(key, &summary.digest, environment::digest)
             .await?;
         Some(ClusterEnvironment {
-            summary: wanted.clone(),
-            text: environment::text_of(&content)?.to_owned(),
+            summary: summary.clone(),
+            text: environment::strip_salt(&content)?.to_owned(),
         })
     }
 
@@ -290,22 +295,24 @@ impl BundleStore {
         deployments: &ClusterDeployments,
         last: &Arc<ClusterOrganization>,
     ) -> Option<Arc<ClusterOrganization>> {
-        let Some(wanted) = &deployments.organization else {
+        let Some(summary) = &deployments.organization else {
             return Some(Arc::default());
         };
-        if last.summary == *wanted {
+        if last.summary == *summary {
             return Some(last.clone());
         }
-        if wanted.digest.is_empty() {
-            return ClusterOrganization::new(wanted.clone(), Organization::default()).map(Arc::new);
+        if summary.digest.is_empty() {
+            return ClusterOrganization::new(summary.clone(), Organization::default())
+                .map(Arc::new);
         }
         let key = environment::content_key(ORGANIZATION).bytes().clone();
         let row = self
-            .read_row(key, &wanted.digest, environment::digest)
+            .read_row(key, &summary.digest, environment::digest)
             .await?;
-        let read = move || serde_json::from_str::<Organization>(environment::text_of(&row)?).ok();
-        let content = tokio::task::spawn_blocking(read).await.ok()??;
-        ClusterOrganization::new(wanted.clone(), content).map(Arc::new)
+        let parse =
+            move || serde_json::from_str::<Organization>(environment::strip_salt(&row)?).ok();
+        let content = tokio::task::spawn_blocking(parse).await.ok()??;
+        ClusterOrganization::new(summary.clone(), content).map(Arc::new)
     }
 
     async fn read_file(
@@ -319,32 +326,32 @@ impl BundleStore {
         self.read_row(key, &file.digest, digest).await
     }
 
-    /// A large row with the `wanted` digest: from this node's disk, or from a replica of the
-    /// registry.
+    /// A large row with the `expected_digest` digest: from this node's disk, or from a replica of
+    /// the registry.
     async fn read_row(
         &self,
         key: Bytes,
-        wanted: &str,
-        digest_of: fn(&[u8]) -> String,
+        expected_digest: &str,
+        compute_digest: fn(&[u8]) -> String,
     ) -> Option<Bytes> {
-        let kept = self.folder.join(wanted);
-        let is_right = |content: &[u8]| digest_of(content) == wanted;
-        if let Some(content) = tokio::fs::read(&kept)
+        let cache_path = self.directory.join(expected_digest);
+        let has_digest = |content: &[u8]| compute_digest(content) == expected_digest;
+        if let Some(content) = tokio::fs::read(&cache_path)
             .await
             .ok()
-            .filter(|content| is_right(content))
+            .filter(|content| has_digest(content))
         {
             return Some(content.into());
         }
         let LargeRow::Found { value, .. } = self.registry.read_large(key).await? else {
             return None;
         };
-        if !is_right(&value) {
+        if !has_digest(&value) {
             return None;
         }
         // With this copy, the node can restart without another node.
         if self.keeps_copies
-            && let Err(error) = self.keep(&kept, &value).await
+            && let Err(error) = self.write_copy(&cache_path, &value).await
         {
             tracing::warn!(%error, "a file of a bundle or the environment file cannot be kept on disk");
         }
@@ -352,8 +359,8 @@ impl BundleStore {
     }
 
     /// Writes a copy that only the node's user can read, because it may contain credentials.
-    async fn keep(&self, path: &Path, content: &[u8]) -> std::io::Result<()> {
-        private_dir::create(&self.folder)?;
+    async fn write_copy(&self, path: &Path, content: &[u8]) -> std::io::Result<()> {
+        private_dir::create(&self.directory)?;
         let mut options = tokio::fs::OpenOptions::new();
         let mut file = options
             .write(true)
@@ -367,8 +374,8 @@ impl BundleStore {
     }
 
     /// Removes all copies but those of these bundles, and those with these digests.
-    pub fn forget_files(&self, bundles: &[BundleSource], digests: &[&str]) {
-        let Ok(kept) = std::fs::read_dir(&self.folder) else {
+    pub fn remove_unused_files(&self, bundles: &[BundleSource], digests: &[&str]) {
+        let Ok(entries) = std::fs::read_dir(&self.directory) else {
             return;
         };
         let mut used: HashSet<String> = bundles
@@ -377,7 +384,7 @@ impl BundleStore {
             .map(|content| digest(content))
             .collect();
         used.extend(digests.iter().map(|digest| (*digest).to_owned()));
-        for file in kept.flatten().filter(|file| {
+        for file in entries.flatten().filter(|file| {
             !file
                 .file_name()
                 .to_str()
@@ -390,7 +397,7 @@ impl BundleStore {
     }
 }
 
-fn kind_of_name(name: &str) -> BundleKind {
+fn parse_kind(name: &str) -> BundleKind {
     if name == kind_name(BundleKind::Proxy) {
         BundleKind::Proxy
     } else {

@@ -23,24 +23,24 @@ use super::client;
 use super::environment::LoadedEnvironment;
 
 /// The time limit for a connection, and for one line.
-const TIME_LIMIT: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection without lines is closed after this time.
-const IDLE_FOR: Duration = Duration::from_secs(4);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The lines that wait, by server.
 pub struct SyslogQueues {
     pub queues: Mutex<HashMap<SyslogServer, mpsc::Sender<String>>>,
-    pub left_out: IntCounter,
+    pub dropped: IntCounter,
     pub failed: IntCounter,
 }
 
 impl SyslogQueues {
     pub fn new(failures: &IntCounterVec) -> Self {
-        let [left_out, failed] =
+        let [dropped, failed] =
             ["left-out", "failed"].map(|reason| failures.with_label_values(&["syslog", reason]));
         Self {
             queues: Mutex::default(),
-            left_out,
+            dropped,
             failed,
         }
     }
@@ -52,11 +52,11 @@ pub(super) async fn deliver(
     environment: &LoadedEnvironment,
     lines: &mut mpsc::Receiver<String>,
 ) -> io::Result<()> {
-    let mut connection = timeout(TIME_LIMIT, SyslogConnection::open(server, environment)).await??;
+    let mut connection = timeout(IO_TIMEOUT, SyslogConnection::open(server, environment)).await??;
     loop {
-        let next = timeout(IDLE_FOR, lines.recv()).await;
+        let next = timeout(IDLE_TIMEOUT, lines.recv()).await;
         match next {
-            Ok(Some(line)) => timeout(TIME_LIMIT, connection.send(line)).await??,
+            Ok(Some(line)) => timeout(IO_TIMEOUT, connection.send(line)).await??,
             Ok(None) => return Ok(()),
             // A line that has just come is still delivered.
             Err(_) => lines.close(),
@@ -72,13 +72,13 @@ enum SyslogConnection {
 impl SyslogConnection {
     async fn open(server: &SyslogServer, environment: &LoadedEnvironment) -> io::Result<Self> {
         let (host, port) = match environment.replacement(&server.host, server.port) {
-            Some(url) => client::replaced(url)
+            Some(url) => client::parse_replacement(url)
                 .map(|(_, host, port)| (host, port))
                 .map_err(io::Error::other)?,
             None => (server.host.clone(), server.port),
         };
         let tls = match &server.transport {
-            SyslogTransport::Udp => return Self::of_datagrams(&host, port).await,
+            SyslogTransport::Udp => return Self::open_udp(&host, port).await,
             SyslogTransport::Tcp => None,
             SyslogTransport::Tls(keys) => {
                 Some(client::tls_target(keys, &host, environment).map_err(io::Error::other)?)
@@ -88,7 +88,7 @@ impl SyslogConnection {
             host,
             port,
             tls: None,
-            timeout: TIME_LIMIT,
+            timeout: IO_TIMEOUT,
             is_external: true,
         };
         let stream = address.connect().await.map_err(io::Error::other)?;
@@ -101,29 +101,32 @@ impl SyslogConnection {
         Ok(Self::Stream(Box::new(secured)))
     }
 
-    async fn of_datagrams(host: &str, port: u16) -> io::Result<Self> {
-        let found: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await?.collect();
-        egress::check(&found)?;
+    async fn open_udp(host: &str, port: u16) -> io::Result<Self> {
+        let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await?.collect();
+        egress::check(&addresses)?;
         // UDP does not show where a server listens. IPv4 is the better guess.
-        let to = *found
+        let destination = *addresses
             .iter()
             .find(|address| address.is_ipv4())
-            .or(found.first())
+            .or(addresses.first())
             .ok_or(io::ErrorKind::NotFound)?;
-        let any = if to.is_ipv4() {
+        let local_ip = if destination.is_ipv4() {
             IpAddr::from(Ipv4Addr::UNSPECIFIED)
         } else {
             IpAddr::from(Ipv6Addr::UNSPECIFIED)
         };
         Ok(Self::Datagrams(
-            BoundUdp::bind(SocketAddr::new(any, 0))?.start()?,
-            to,
+            BoundUdp::bind(SocketAddr::new(local_ip, 0))?.start()?,
+            destination,
         ))
     }
 
     async fn send(&mut self, mut line: String) -> io::Result<()> {
         match self {
-            Self::Datagrams(socket, to) => socket.send_to(line.as_bytes(), *to).await.map(|_| ()),
+            Self::Datagrams(socket, destination) => socket
+                .send_to(line.as_bytes(), *destination)
+                .await
+                .map(|_| ()),
             Self::Stream(stream) => {
                 line.push('\n');
                 stream.write_all(line.as_bytes()).await?;

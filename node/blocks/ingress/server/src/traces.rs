@@ -22,25 +22,25 @@ pub struct RequestTrace {
     pub revision: u32,
     /// The verb and the path, without the query.
     pub request: String,
-    /// That of the answer to the client.
+    /// That of the response to the client.
     pub status: u16,
     /// Milliseconds.
     pub took: u64,
-    /// In their order, also those that ran after the answer.
+    /// In their order, also those that ran after the response.
     pub steps: Vec<TracedStep>,
 }
 
 /// The clients that wait for a trace, by proxy. A request is traced only while one waits.
 #[derive(Default)]
 pub struct TraceRequests {
-    is_wanted: AtomicBool,
+    has_waiters: AtomicBool,
     waiting: Mutex<HashMap<String, Vec<oneshot::Sender<RequestTrace>>>>,
 }
 
 impl TraceRequests {
     /// Waits for the trace of a proxy's next request on this node. `None`: too many clients wait
     /// already.
-    pub fn next(&self, proxy: &str) -> Option<oneshot::Receiver<RequestTrace>> {
+    pub fn subscribe_next(&self, proxy: &str) -> Option<oneshot::Receiver<RequestTrace>> {
         let mut waiting = self.waiting.lock();
         waiting
             .values_mut()
@@ -50,13 +50,13 @@ impl TraceRequests {
         }
         let (sender, receiver) = oneshot::channel();
         waiting.entry(proxy.to_owned()).or_default().push(sender);
-        self.is_wanted.store(true, Ordering::Release);
+        self.has_waiters.store(true, Ordering::Release);
         Some(receiver)
     }
 
     /// Whether a client waits for a trace of this proxy.
-    pub(crate) fn wants(&self, proxy: &str) -> bool {
-        self.is_wanted.load(Ordering::Acquire) && self.waiting.lock().contains_key(proxy)
+    pub(crate) fn is_requested(&self, proxy: &str) -> bool {
+        self.has_waiters.load(Ordering::Acquire) && self.waiting.lock().contains_key(proxy)
     }
 
     /// Sends the trace to all clients that wait for it. `None`: the request was not traced.
@@ -67,6 +67,7 @@ impl TraceRequests {
             // This fails if the client has gone.
             let _ = sender.send(trace.clone());
         }
-        self.is_wanted.store(!waiting.is_empty(), Ordering::Release);
+        self.has_waiters
+            .store(!waiting.is_empty(), Ordering::Release);
     }
 }

@@ -19,7 +19,7 @@ fn statistics_show_only_the_host_of_a_url() {
         ("shop.prod", "shop.prod"),
         ("https://me:secret@a.test:8443/b?key=secret", "a.test:8443"),
     ] {
-        assert_eq!(shown_target(target), shown);
+        assert_eq!(redact_target(target), shown);
     }
 }
 
@@ -49,7 +49,7 @@ impl InvokeRig {
         let resources =
             LiveResources::new(Resources::load(&[file.path().to_owned()], &[], reader).unwrap());
         let token = Some("app-token".to_owned());
-        let (limits, counted) = (ChannelLimits::of(&config), AppCalls::default());
+        let (limits, counted) = (ChannelLimits::from_config(&config), AppCalls::default());
         let app = AppChannel::start(
             config.app.clone(),
             &config.app_id,
@@ -535,8 +535,8 @@ fn endpoint(name: &str, port: u16, root: Option<&str>, client: &(String, String)
 async fn a_tls_endpoint_needs_the_right_root_and_the_right_client_certificate() {
     let tasks = Tasks::new();
     let (authority, stranger) = (Authority::new("own"), Authority::new("stranger"));
-    let server = App::secured(json!({}), authority.server()).await;
-    server.answers("/x", 200, "ok-TLS");
+    let server = App::with_tls(json!({}), authority.server_config()).await;
+    server.respond_with("/x", 200, "ok-TLS");
     let (port, root) = (server.port(), authority.pem());
     let (right, wrong) = (authority.issue(), stranger.issue());
     let yaml = [

@@ -6,7 +6,7 @@ use callboard_machine::partition::topic::DeadLetterRecord;
 /// The names of that metadata begin with this.
 const PREFIX: &str = "callboard-dead-letter-";
 /// A value is cut after this many characters.
-const MAX_VALUE: usize = 1_024;
+const MAX_VALUE_CHARS: usize = 1_024;
 
 /// Whether the name is that of such metadata, in any case of letters.
 pub(crate) fn is_label(name: &str) -> bool {
@@ -33,21 +33,21 @@ pub fn label(metadata: &mut EventMetadata, letter: Option<&DeadLetterRecord>) {
         ("attempts", &attempts.to_string()),
         ("reason", reason),
     ] {
-        metadata.insert(format!("{PREFIX}{name}"), header_text(value));
+        metadata.insert(format!("{PREFIX}{name}"), sanitize_header_value(value));
     }
 }
 
 /// gRPC allows only printable ASCII in a header.
-fn header_text(text: &str) -> String {
-    let printable = |letter: char| {
-        if letter.is_ascii_graphic() || letter == ' ' {
-            letter
+fn sanitize_header_value(text: &str) -> String {
+    let printable = |character: char| {
+        if character.is_ascii_graphic() || character == ' ' {
+            character
         } else {
             '?'
         }
     };
     text.chars()
-        .take(MAX_VALUE)
+        .take(MAX_VALUE_CHARS)
         .collect::<String>()
         .trim()
         .chars()

@@ -1,4 +1,4 @@
-//! What an app gets with an event, and what its answer means.
+//! What an app gets with an event, and what its response means.
 //!
 //! Sources: Dapr's "Pub/sub API reference", the part "Expected HTTP Response", and its page
 //! "Publish and subscribe to bulk messages".
@@ -38,8 +38,8 @@ pub enum AppVerdict {
     /// The event is not wanted.
     Drop(DropReason),
     /// The app could not take the event. No attempt is counted.
-    Away,
-    /// The connection or the stream has ended without an answer, perhaps because of another event.
+    Unavailable,
+    /// The connection or the stream has ended without a response, perhaps because of another event.
     /// No attempt is counted.
     Interrupted,
 }
@@ -49,7 +49,7 @@ pub enum AppVerdict {
 pub enum DropReason {
     /// The status `DROP`.
     #[error("the app has answered DROP")]
-    Answer,
+    Requested,
     /// 404 for a single event.
     #[error("the app has answered 404")]
     NotFound,
@@ -71,7 +71,7 @@ impl DropReason {
     pub fn is_parked(self) -> bool {
         match self {
             Self::NotFound | Self::NoHandler => true,
-            Self::Answer | Self::NoRoute | Self::Expired => false,
+            Self::Requested | Self::NoRoute | Self::Expired => false,
         }
     }
 }
@@ -79,7 +79,7 @@ impl DropReason {
 /// One event of a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchEntry<'a> {
-    /// The `entryId`, unique in its batch. The answer names the event by it.
+    /// The `entryId`, unique in its batch. The response names the event by it.
     pub id: &'a str,
     /// A JSON object, unless the subscription is raw.
     pub payload: &'a [u8],
@@ -90,36 +90,36 @@ pub struct BatchEntry<'a> {
 impl AppVerdict {
     /// A failure without a status code. Every retry policy matches it.
     pub fn failure(reason: impl Into<String>) -> Self {
-        Self::Failure(FailureKind::NoAnswer, reason.into())
+        Self::Failure(FailureKind::NoResponse, reason.into())
     }
 
     /// No attempt can succeed, for this reason.
-    pub fn unusable(why: impl Display) -> Self {
-        Self::Unusable(why.to_string())
+    pub fn unusable(reason: impl Display) -> Self {
+        Self::Unusable(reason.to_string())
     }
 
     /// Why the attempt is an error in statistics and traces. `DROP` is a decision of the app, and
     /// no error.
     pub fn error(&self) -> Option<String> {
         match self {
-            Self::Success | Self::Away | Self::Drop(DropReason::Answer) => None,
+            Self::Success | Self::Unavailable | Self::Drop(DropReason::Requested) => None,
             Self::Failure(_, reason) | Self::Unusable(reason) => Some(reason.clone()),
             Self::Interrupted => {
                 Some("the app has ended the connection without an answer".to_owned())
             }
-            Self::Drop(why) => Some(why.to_string()),
+            Self::Drop(reason) => Some(reason.to_string()),
         }
     }
 
-    /// Reads the answer of an HTTP app to a single event. A body without a status is a success.
-    pub fn of_http(status: u16, body: &[u8]) -> Self {
+    /// Reads the response of an HTTP app to a single event. A body without a status is a success.
+    pub fn from_http(status: u16, body: &[u8]) -> Self {
         match status {
             200..=299 => {
-                let answer = JsonFields::parse(body).unwrap_or_default();
-                text(&answer, "status")
+                let response = JsonFields::parse(body).unwrap_or_default();
+                string_field(&response, "status")
                     .as_deref()
                     .filter(|name| !name.is_empty())
-                    .map_or(Self::Success, Self::named)
+                    .map_or(Self::Success, Self::from_status)
             }
             404 => Self::Drop(DropReason::NotFound),
             _ => Self::Failure(
@@ -129,47 +129,53 @@ impl AppVerdict {
         }
     }
 
-    /// Reads the answer of an HTTP app to a batch: one verdict for each of `ids`. An event without
-    /// a status has failed.
-    pub fn of_http_batch(status: u16, body: &[u8], ids: &[&str]) -> Vec<Self> {
+    /// Reads the response of an HTTP app to a batch: one verdict for each of `ids`. An event
+    /// without a status has failed.
+    pub fn from_http_batch(status: u16, body: &[u8], ids: &[&str]) -> Vec<Self> {
         match status {
             200..=299 => {
-                let answer = JsonFields::parse(body).unwrap_or_default();
-                let statuses = answer
-                    .given("statuses")
+                let response = JsonFields::parse(body).unwrap_or_default();
+                let statuses = response
+                    .non_null("statuses")
                     .and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list).ok());
-                let given = statuses.into_iter().flatten().filter_map(|entry| {
+                let entries = statuses.into_iter().flatten().filter_map(|entry| {
                     let entry = JsonFields::parse(entry.get().as_bytes()).ok()?;
-                    Some((text(&entry, "entryId")?, text(&entry, "status")?))
+                    Some((
+                        string_field(&entry, "entryId")?,
+                        string_field(&entry, "status")?,
+                    ))
                 });
-                let given: Vec<_> = given.collect();
-                Self::of_entries(
-                    given
+                let entries: Vec<_> = entries.collect();
+                Self::from_entries(
+                    entries
                         .iter()
-                        .map(|(id, status)| (&**id, Self::named(status))),
+                        .map(|(id, status)| (&**id, Self::from_status(status))),
                     ids,
                 )
             }
             404 => vec![Self::Drop(DropReason::NoHandler); ids.len()],
-            _ => vec![Self::of_http(status, body); ids.len()],
+            _ => vec![Self::from_http(status, body); ids.len()],
         }
     }
 
     /// Finds the verdict for each of `ids` among those that the app has given. Other ids are
     /// ignored.
-    pub fn of_entries<'a>(given: impl Iterator<Item = (&'a str, Self)>, ids: &[&str]) -> Vec<Self> {
-        let mut given: BTreeMap<&str, Self> = given.collect();
+    pub fn from_entries<'a>(
+        verdicts: impl Iterator<Item = (&'a str, Self)>,
+        ids: &[&str],
+    ) -> Vec<Self> {
+        let mut verdicts: BTreeMap<&str, Self> = verdicts.collect();
         let missing = || Self::failure("the app's answer has no status for the event");
         ids.iter()
-            .map(|id| given.remove(*id).unwrap_or_else(missing))
+            .map(|id| verdicts.remove(*id).unwrap_or_else(missing))
             .collect()
     }
 
     /// The verdict for `SUCCESS`, `RETRY` or `DROP`. Every other name is a failure.
-    pub fn named(status: &str) -> Self {
+    pub fn from_status(status: &str) -> Self {
         match status {
             "SUCCESS" => Self::Success,
-            "DROP" => Self::Drop(DropReason::Answer),
+            "DROP" => Self::Drop(DropReason::Requested),
             "RETRY" => Self::failure("the app has answered RETRY"),
             _ => Self::failure("the app has answered with an unknown status"),
         }
@@ -181,11 +187,11 @@ impl AppVerdict {
         match self {
             Self::Success => Some(("success", "success")),
             Self::Failure(..) | Self::Unusable(_) | Self::Interrupted => Some(("retry", "retry")),
-            Self::Drop(DropReason::Answer | DropReason::NoRoute) => Some(("drop", "success")),
+            Self::Drop(DropReason::Requested | DropReason::NoRoute) => Some(("drop", "success")),
             Self::Drop(DropReason::NotFound | DropReason::NoHandler | DropReason::Expired) => {
                 Some(("drop", "drop"))
             }
-            Self::Away => None,
+            Self::Unavailable => None,
         }
     }
 }
@@ -193,13 +199,13 @@ impl AppVerdict {
 /// The body of a batch for an HTTP app. `head` is a JSON object with the other fields of the batch.
 /// The envelopes keep their bytes.
 pub fn batch_body(head: &Value, entries: &[BatchEntry<'_>], content_type: &str) -> Bytes {
-    let mut body = opened(head);
+    let mut body = unclosed_object(head);
     body.extend_from_slice(b"\"entries\":[");
-    for (at, entry) in entries.iter().enumerate() {
-        if at > 0 {
+    for (index, entry) in entries.iter().enumerate() {
+        if index > 0 {
             body.push(b',');
         }
-        body.extend(opened(
+        body.extend(unclosed_object(
             &json!({"entryId": entry.id, "metadata": entry.metadata, "contentType": content_type}),
         ));
         body.extend_from_slice(b"\"event\":");
@@ -226,8 +232,8 @@ pub fn entry_type(subscription: &TopicSubscription) -> &'static str {
 /// The entries of an event's metadata that the app gets as headers, with names in small letters.
 /// The publisher chooses the names, so those that change the meaning of a request, or that apps
 /// trust, are left out.
-pub fn passed_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (String, &str)> {
-    const NAMES: [&str; 8] = [
+pub fn forwarded_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (String, &str)> {
+    const RESERVED_NAMES: [&str; 8] = [
         "connection",
         "expect",
         "host",
@@ -239,7 +245,7 @@ pub fn passed_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (String
     ];
     const PREFIXES: [&str; 5] = ["callboard-", "content-", "dapr-", "grpc-", "proxy-"];
     let is_reserved = |name: &str| {
-        NAMES.contains(&name)
+        RESERVED_NAMES.contains(&name)
             || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             || name.ends_with("-bin")
     };
@@ -252,7 +258,7 @@ pub fn passed_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (String
 }
 
 /// The text of a JSON object that has at least one member, ready for one more.
-fn opened(object: &Value) -> Vec<u8> {
+fn unclosed_object(object: &Value) -> Vec<u8> {
     let mut text = object.to_string().into_bytes();
     text.pop();
     text.push(b',');
@@ -260,7 +266,7 @@ fn opened(object: &Value) -> Vec<u8> {
 }
 
 /// A member of an object, if it is a string.
-fn text<'a>(object: &JsonFields<'a>, name: &'static str) -> Option<Cow<'a, str>> {
+fn string_field<'a>(object: &JsonFields<'a>, name: &'static str) -> Option<Cow<'a, str>> {
     object.text(name).ok().flatten()
 }
 
@@ -288,20 +294,20 @@ mod tests {
             (500, r#"{"status":"SUCCESS"}"#, retry),
         ] {
             assert_eq!(
-                AppVerdict::of_http(status, body.as_bytes()).labels(),
+                AppVerdict::from_http(status, body.as_bytes()).labels(),
                 labels,
                 "{status} {body}"
             );
         }
         assert!(matches!(
-            AppVerdict::of_http(503, b""),
+            AppVerdict::from_http(503, b""),
             AppVerdict::Failure(FailureKind::Http(503), _)
         ));
     }
 
     #[test]
     fn an_event_of_a_batch_succeeds_only_if_the_answer_says_so() {
-        let answer = json!({"statuses": [
+        let response = json!({"statuses": [
             {"entryId": "c", "status": "DROP"},
             {"entryId": "other", "status": "SUCCESS"},
             {"entryId": "a", "status": "SUCCESS"},
@@ -309,7 +315,7 @@ mod tests {
         ]});
         let read = |status, body: &str| -> Vec<_> {
             let verdicts =
-                AppVerdict::of_http_batch(status, body.as_bytes(), &["a", "b", "c", "d"]);
+                AppVerdict::from_http_batch(status, body.as_bytes(), &["a", "b", "c", "d"]);
             verdicts
                 .iter()
                 .filter_map(AppVerdict::labels)
@@ -317,13 +323,13 @@ mod tests {
                 .collect()
         };
         assert_eq!(
-            read(200, &answer.to_string()),
+            read(200, &response.to_string()),
             ["success", "retry", "drop", "retry"]
         );
         assert_eq!(read(200, ""), ["retry"; 4]);
-        assert_eq!(read(500, &answer.to_string()), ["retry"; 4]);
+        assert_eq!(read(500, &response.to_string()), ["retry"; 4]);
         assert_eq!(
-            AppVerdict::of_http_batch(404, b"", &["a"]),
+            AppVerdict::from_http_batch(404, b"", &["a"]),
             [AppVerdict::Drop(DropReason::NoHandler)]
         );
     }
@@ -359,7 +365,7 @@ mod tests {
         ];
         let metadata = EventMetadata::from(names.map(|name| (name.to_owned(), "1".to_owned())));
         assert_eq!(
-            passed_metadata(&metadata).collect::<Vec<_>>(),
+            forwarded_metadata(&metadata).collect::<Vec<_>>(),
             [("ttlinseconds".to_owned(), "1")]
         );
     }

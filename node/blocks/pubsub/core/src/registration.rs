@@ -60,21 +60,26 @@ pub struct CursorStart {
 impl CursorStart {
     /// `registry` has all groups of the component. `None`: the group is not registered for this
     /// topic.
-    pub fn of(registry: &[GroupRecord], topic: &str, group: &str, head: ShardHead) -> Option<Self> {
+    pub fn for_group(
+        registry: &[GroupRecord],
+        topic: &str,
+        group: &str,
+        head: ShardHead,
+    ) -> Option<Self> {
         let covering = || registry.iter().filter(|record| record.covers(topic));
-        let own = covering()
+        let registration = covering()
             .filter(|record| record.group == group)
             .min_by_key(|record| record.order)?;
-        let is_first =
-            !covering().any(|other| other.terms.ends_with.is_none() && other.order < own.order);
-        let gets_all = is_first && own.terms.gets_all_if_first;
+        let is_first = !covering()
+            .any(|other| other.terms.ends_with.is_none() && other.order < registration.order);
+        let gets_all = is_first && registration.terms.gets_all_if_first;
         let is_late = !is_first || head.retained.events > 0;
         let terms = CursorTerms {
-            is_ephemeral: own.terms.ends_with.is_some(),
-            skips_expired_by: is_late.then_some(own.seen_at),
+            is_ephemeral: registration.terms.ends_with.is_some(),
+            skips_expired_by: is_late.then_some(registration.seen_at),
         };
         Some(Self {
-            since: own.since.filter(|_| !gets_all),
+            since: registration.since.filter(|_| !gets_all),
             terms,
         })
     }
@@ -94,7 +99,7 @@ mod tests {
         for (order, (pattern, group)) in (1..).zip(groups) {
             let is_ephemeral = *group == UUID_PLACEHOLDER;
             let settings = GroupSettings {
-                start: GroupStart::usual(broker, is_ephemeral),
+                start: GroupStart::default_for(broker, is_ephemeral),
                 is_ephemeral,
                 ..GroupSettings::default()
             };
@@ -126,7 +131,7 @@ mod tests {
             });
         }
         let starts = groups.iter().filter_map(|(_, group)| {
-            CursorStart::of(&registry, topic, group, ShardHead::default())
+            CursorStart::for_group(&registry, topic, group, ShardHead::default())
         });
         starts.map(|start| start.since.is_none()).collect()
     }

@@ -21,8 +21,8 @@ use callboard_types::ErrorClass;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 
-/// How many bytes of the app's answer the reason of a failure has.
-const SHOWN_BYTES: usize = 256;
+/// How many bytes of the app's response the reason of a failure has.
+const MAX_QUOTED_BYTES: usize = 256;
 
 /// What has become of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,33 +61,35 @@ pub async fn deliver(
     // The SDKs read the argument of a method as JSON, and not all of them know the media type of
     // CloudEvents.
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    leave_publisher(&mut headers);
+    detach_from_publisher(&mut headers);
     let mut turn = ActorTurn::call(actor, AppCall { uri, headers, body }, None);
     turn.event = mark.filter(|_| target.is_transactional).map(Box::new);
-    turn.answer_within = timeout;
+    turn.response_timeout = timeout;
     let turn = Arc::new(turn);
     // Boxed, because the compiler cannot handle a future that is nested so deeply.
     let response = Box::pin(actors.router().turn(&turn)).await;
     if let Err(Error::NoHost(actor, _)) = &response {
         actors.report_unhosted_event(actor);
     }
-    outcome(response, turn.event.is_some())
+    classify_response(response, turn.event.is_some())
 }
 
 /// The turn that has published the event does not wait for this call, so the call must not have the
 /// mark of its trace. A recorded delivery has another one already.
-fn leave_publisher(headers: &mut HeaderMap) {
-    if let Some(given) = SpanContext::of(headers).filter(|_| !span::is_recorded(headers)) {
-        mark_turn(headers, Some(given), rand::random);
+fn detach_from_publisher(headers: &mut HeaderMap) {
+    if let Some(context) =
+        SpanContext::from_headers(headers).filter(|_| !span::is_recorded(headers))
+    {
+        mark_turn(headers, Some(context), rand::random);
     }
 }
 
-fn outcome(answer: Result<Response<Bytes>, Error>, has_mark: bool) -> ActorTurnOutcome {
-    match answer {
+fn classify_response(response: Result<Response<Bytes>, Error>, has_mark: bool) -> ActorTurnOutcome {
+    match response {
         Ok(response) if is_success(&response) => ActorTurnOutcome::Done,
         Ok(response) => {
             let (status, body) = (response.status().as_u16(), response.body());
-            let text = String::from_utf8_lossy(&body[..body.len().min(SHOWN_BYTES)]);
+            let text = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]);
             ActorTurnOutcome::Failed(format!("the actor has failed with status {status}: {text}"))
         }
         // A deployment uses up no attempt of an event.
@@ -119,7 +121,7 @@ mod tests {
     fn only_a_success_of_the_actor_acknowledges_and_only_a_turn_that_may_have_run_is_an_attempt() {
         let answer = |status: u16, header: &str| {
             let response = Response::builder().status(status).header(header, "1");
-            outcome(
+            classify_response(
                 Ok(response
                     .body(Bytes::from_static(b"no fish"))
                     .expect("a response")),
@@ -146,7 +148,7 @@ mod tests {
         );
         for error in [Error::Closed, Error::Owner(OwnerError::NoHost)] {
             assert!(matches!(
-                outcome(Err(error), false),
+                classify_response(Err(error), false),
                 ActorTurnOutcome::NotSent(_)
             ));
         }
@@ -154,12 +156,13 @@ mod tests {
 
     #[test]
     fn an_event_that_may_have_committed_with_its_mark_is_never_given_up() {
-        let unknown = |has_mark| outcome(Err(OwnerError::Unknown("lost".into()).into()), has_mark);
+        let unknown =
+            |has_mark| classify_response(Err(OwnerError::Unknown("lost".into()).into()), has_mark);
         assert!(matches!(unknown(true), ActorTurnOutcome::NotSent(_)));
         assert!(matches!(unknown(false), ActorTurnOutcome::Failed(_)));
         let crashed = OwnerError::App(callboard_app::Error::Lost("reset".into()));
         assert!(matches!(
-            outcome(Err(crashed.into()), true),
+            classify_response(Err(crashed.into()), true),
             ActorTurnOutcome::Lost(_)
         ));
     }
@@ -170,9 +173,9 @@ mod tests {
         let given =
             HeaderValue::from_static("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
         headers.insert("traceparent", given);
-        let publisher = SpanContext::of(&headers).expect("a span");
-        leave_publisher(&mut headers);
-        let call = SpanContext::of(&headers).expect("a span");
+        let publisher = SpanContext::from_headers(&headers).expect("a span");
+        detach_from_publisher(&mut headers);
+        let call = SpanContext::from_headers(&headers).expect("a span");
         assert!(call.trace == publisher.trace && call.mark() != publisher.mark());
     }
 }

@@ -4,7 +4,7 @@
 //! A node records its components in the table of its namespace, and caches the result. Before it
 //! uses a name that has aliases, it invalidates the caches of all nodes. Those neither publish nor
 //! deliver until they have read the table again. A node that misses the notice reads the table
-//! after [`READ_EVERY`].
+//! after [`REFRESH_INTERVAL`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::Config;
 use callboard_dapr::pubsub::aliases::AliasTable;
 use callboard_dapr::pubsub::component::PubsubComponent;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_resources::LiveResources;
 use callboard_types::PartitionId;
 use futures_util::FutureExt;
@@ -26,13 +26,13 @@ use tokio::sync::{Mutex, Notify, watch};
 use crate::broker::Broker;
 
 /// How often a node that uses pub/sub reads the table without a notice.
-pub const READ_EVERY: Duration = Duration::from_secs(10);
+pub const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a failure.
-const READ_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a request waits for the reads of other requests.
-const QUEUED_FOR: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a request reads the table while notices keep coming.
-const READS: usize = 32;
+const MAX_READS: usize = 32;
 
 /// Invalidates the cache of a node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,9 +43,9 @@ enum AliasNotice {
     Restored,
 }
 
-impl NodeQuestion for AliasNotice {
+impl NodeQuery for AliasNotice {
     const NAME: &'static str = "pubsub-aliases";
-    type Answer = ();
+    type Response = ();
 }
 
 /// What a node knows of its table. It exists before the [`AliasResolver`], because other nodes
@@ -54,7 +54,7 @@ impl NodeQuestion for AliasNotice {
 pub struct AliasCache {
     state: watch::Sender<CachedAliases>,
     /// Asks the resolver's task to read the table.
-    wanted: Notify,
+    refresh_requested: Notify,
 }
 
 #[derive(Default)]
@@ -64,7 +64,7 @@ pub(crate) struct CachedAliases {
     /// How many notices have come.
     notices: u64,
     /// How many had come before the last read.
-    read_after: u64,
+    notices_at_read: u64,
     /// How many were [`AliasNotice::Restored`].
     restores: u64,
 }
@@ -73,22 +73,22 @@ impl CachedAliases {
     fn find(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
         self.components
             .iter()
-            .find(|(known, _)| known == file)
+            .find(|(cached, _)| cached == file)
             .map(|(_, resolved)| resolved.clone())
     }
 
     fn is_valid(&self) -> bool {
-        self.notices == self.read_after
+        self.notices == self.notices_at_read
     }
 }
 
 impl AliasCache {
     /// Adds the handler for the notices of other nodes. `namespace` is that of this node.
-    pub fn answer(
+    pub fn register_handler(
         self: &Arc<Self>,
-        handlers: QuestionHandlers,
+        handlers: NodeQueryHandlers,
         namespace: String,
-    ) -> QuestionHandlers {
+    ) -> NodeQueryHandlers {
         let cache = self.clone();
         handlers.on(move |notice: AliasNotice| {
             if matches!(&notice, AliasNotice::Changed(changed) if *changed != namespace) {
@@ -98,7 +98,7 @@ impl AliasCache {
                 state.notices += 1;
                 state.restores += u64::from(matches!(notice, AliasNotice::Restored));
             });
-            cache.wanted.notify_one();
+            cache.refresh_requested.notify_one();
         })
     }
 }
@@ -118,7 +118,7 @@ pub struct AliasResolver {
     namespace: String,
     resources: Arc<LiveResources>,
     broker: Broker,
-    questions: NodeQuestions,
+    queries: NodeQueryClient,
     cache: Arc<AliasCache>,
     /// Its holder is the only one that fills the cache.
     declared: Mutex<DeclaredComponents>,
@@ -130,7 +130,7 @@ impl AliasResolver {
         config: &Config,
         resources: Arc<LiveResources>,
         broker: Broker,
-        questions: NodeQuestions,
+        queries: NodeQueryClient,
         cache: Arc<AliasCache>,
         tasks: &Tasks,
     ) -> Arc<Self> {
@@ -139,14 +139,14 @@ impl AliasResolver {
             namespace: config.namespace.clone(),
             resources,
             broker,
-            questions,
+            queries,
             cache,
             declared: Mutex::default(),
         });
         let follower = resolver.clone();
         let stop = tasks.stop_token();
         tasks.spawn(TaskKind::Service, "pubsub-aliases", async move {
-            stop.run_until_cancelled(follower.follow()).await;
+            stop.run_until_cancelled(follower.refresh_loop()).await;
         });
         resolver
     }
@@ -161,7 +161,7 @@ impl AliasResolver {
         &self,
         file: &Arc<PubsubComponent>,
     ) -> Result<Arc<PubsubComponent>, Error> {
-        match self.valid(file) {
+        match self.get_cached(file) {
             Some(resolved) => Ok(resolved),
             None => self.resolve_in_cluster(&file.name).await,
         }
@@ -170,7 +170,7 @@ impl AliasResolver {
     /// Tells all nodes that a restore has written its rows. Call it before the partitions serve
     /// again.
     pub async fn invalidate_all(&self) {
-        self.questions.ask_all(&AliasNotice::Restored).boxed().await;
+        self.queries.query_all(&AliasNotice::Restored).boxed().await;
     }
 
     /// After a restore: a name that has events of its own in the backup is no longer an alias.
@@ -187,32 +187,31 @@ impl AliasResolver {
     /// The last result for a file, even if a notice has come since. `None`: [`Self::changes`] will
     /// announce it.
     pub(crate) fn last_known(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
-        let known = if file.is_local {
+        let resolved = if file.is_local {
             Some(file.clone())
         } else {
             self.cache.state.borrow().find(file)
         };
-        if known.is_none() {
-            self.cache.wanted.notify_one();
+        if resolved.is_none() {
+            self.cache.refresh_requested.notify_one();
         }
-        known
+        resolved
     }
 
     /// Whether a resolved component still has its stored name and its rights.
     pub(crate) fn is_current(&self, resolved: &PubsubComponent) -> bool {
         let state = self.cache.state.borrow();
         state.is_valid()
-            && state
-                .components
-                .iter()
-                .any(|(_, now)| now.name == resolved.name && now.sharing == resolved.sharing)
+            && state.components.iter().any(|(_, current)| {
+                current.name == resolved.name && current.sharing == resolved.sharing
+            })
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<CachedAliases> {
         self.cache.state.subscribe()
     }
 
-    fn valid(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
+    fn get_cached(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
         if file.is_local {
             return Some(file.clone());
         }
@@ -226,19 +225,19 @@ impl AliasResolver {
     ) -> BoxFuture<'a, Result<Arc<PubsubComponent>, Error>> {
         Box::pin(async move {
             let unavailable = || Error::Owner(OwnerError::NotServing(PartitionId(0)));
-            let mut declared = tokio::time::timeout(QUEUED_FOR, self.declared.lock())
+            let mut declared = tokio::time::timeout(LOCK_TIMEOUT, self.declared.lock())
                 .await
                 .map_err(|_| unavailable())?;
             let mut outcome: Result<(), Error> = Ok(());
-            for _ in 0..READS {
-                let file = self.resources.now().pubsub(name).cloned();
+            for _ in 0..MAX_READS {
+                let file = self.resources.current().pubsub(name).cloned();
                 let file =
                     file.ok_or_else(|| Error::Invalid(format!("pubsub {name} is removed")))?;
-                if let Some(resolved) = self.valid(&file) {
+                if let Some(resolved) = self.get_cached(&file) {
                     return Ok(resolved);
                 }
                 outcome?;
-                self.cache.wanted.notify_one();
+                self.cache.refresh_requested.notify_one();
                 outcome = self.refresh(&mut declared).await;
             }
             Err(unavailable())
@@ -246,14 +245,14 @@ impl AliasResolver {
     }
 
     /// A node without a pub/sub file reads nothing until its first publish, subscription or notice.
-    async fn follow(&self) {
+    async fn refresh_loop(&self) {
         let mut files = self.resources.changes();
         let mut is_used = false;
         let mut has_failed = false;
         loop {
             is_used |= self
                 .resources
-                .now()
+                .current()
                 .defined_pubsubs()
                 .any(|file| !file.is_local);
             if is_used {
@@ -264,12 +263,16 @@ impl AliasResolver {
                 }
                 has_failed = outcome.is_err();
             }
-            let pause = if has_failed { READ_AGAIN } else { READ_EVERY };
+            let delay = if has_failed {
+                RETRY_DELAY
+            } else {
+                REFRESH_INTERVAL
+            };
             tokio::select! {
                 biased;
-                () = self.cache.wanted.notified() => is_used = true,
+                () = self.cache.refresh_requested.notified() => is_used = true,
                 Ok(()) = files.changed() => {}
-                () = tokio::time::sleep(pause), if is_used => {}
+                () = tokio::time::sleep(delay), if is_used => {}
             }
         }
     }
@@ -278,7 +281,7 @@ impl AliasResolver {
     /// others.
     async fn refresh(&self, declared: &mut DeclaredComponents) -> Result<(), Error> {
         let restores = self.cache.state.borrow().restores;
-        let resources = self.resources.now();
+        let resources = self.resources.current();
         let (mut files, new): (Vec<_>, Vec<_>) = (resources
             .pubsubs
             .iter()
@@ -309,10 +312,10 @@ impl AliasResolver {
             if state.restores != restores {
                 return false;
             }
-            let is_other = state.components != components;
+            let has_changed = state.components != components;
             state.components = components;
-            state.read_after = notices;
-            is_other
+            state.notices_at_read = notices;
+            has_changed
         });
         outcome
     }
@@ -329,8 +332,8 @@ impl AliasResolver {
             .iter()
             .any(|file| !table.aliases(&file.name).is_empty());
         if has_aliases {
-            self.questions
-                .ask_all(&AliasNotice::Changed(self.namespace.clone()))
+            self.queries
+                .query_all(&AliasNotice::Changed(self.namespace.clone()))
                 .boxed()
                 .await;
         }
@@ -350,7 +353,7 @@ fn log_aliases(table: &AliasTable, component: &PubsubComponent) {
             aliases.join(", ")
         );
     }
-    for other in table.apart_from(component) {
+    for other in table.unshared_names(component) {
         tracing::warn!(
             "pub/sub {name} names the same broker as {other}, but they share no topics, because \
              they were in use before. Give publishers and subscribers the same name"

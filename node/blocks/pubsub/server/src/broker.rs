@@ -25,19 +25,19 @@
 mod alias_rows;
 mod batcher;
 mod context;
+mod dead_letters;
 mod delayed;
 mod delivery;
 mod ephemeral;
-mod figures;
 mod handle;
 mod keyed;
-mod letters;
 mod operators;
 mod outliers;
 mod partition;
 mod runner;
 mod seek;
 mod shard_log;
+mod stats;
 mod upkeep;
 
 pub use context::BrokerCounts;

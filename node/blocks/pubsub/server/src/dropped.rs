@@ -17,7 +17,7 @@ pub(crate) enum DropCause<'a> {
 
 /// Adds `count` events to the problem of this topic and cause.
 pub(crate) fn record(problems: &NodeProblems, topic: &TopicKey, cause: DropCause<'_>, count: u64) {
-    let (subject, what, advice) = match cause {
+    let (subject, description, advice) = match cause {
         DropCause::Overflow => (
             "full".to_owned(),
             format!("the topic {topic} was full, and has dropped events that were still needed"),
@@ -45,7 +45,7 @@ pub(crate) fn record(problems: &NodeProblems, topic: &TopicKey, cause: DropCause
     let subject = format!("{}/{topic}/{subject}", topic.namespace);
     if count > 0 {
         problems.record(
-            Problem::new(ProblemKind::EventsDropped, what, advice).about(subject),
+            Problem::new(ProblemKind::EventsDropped, description, advice).with_subject(subject),
             count,
         );
     }

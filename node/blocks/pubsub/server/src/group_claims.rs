@@ -17,7 +17,7 @@ use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
 use callboard_pubsub_core::registration::GroupSettings;
-use callboard_pubsub_core::shard::retention::GROUP_LIFE;
+use callboard_pubsub_core::shard::retention::GROUP_TTL;
 use callboard_registry_core::names::{
     ClaimPreview, ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod,
 };
@@ -31,9 +31,9 @@ use crate::alias_resolver::AliasResolver;
 use crate::broker::Broker;
 
 /// The most records of one app in one Component.
-const APP_RECORDS: usize = 1_000;
+const MAX_APP_RECORDS: usize = 1_000;
 /// Only an app with fewer records gets one in the last quarter of a Component.
-const FEW_RECORDS: usize = 32;
+const MAX_APP_RECORDS_NEARLY_FULL: usize = 32;
 /// The subject of the problem of an app that has used its share.
 const SUBJECT: &str = "subscriptions";
 
@@ -45,7 +45,7 @@ pub(crate) type WantedGroups = BTreeMap<RegisteredGroup, GroupSettings>;
 /// Knows which apps own which consumer groups.
 pub trait GroupOwners: Send + Sync {
     /// Whether names have owners.
-    fn is_on(&self) -> bool;
+    fn is_enabled(&self) -> bool;
 
     /// Changes whenever a claim may get another verdict.
     fn changes(&self) -> watch::Receiver<()>;
@@ -76,8 +76,8 @@ pub struct GroupClaims {
 impl GroupClaims {
     /// Keeps the groups that the app owns. False: the leader has not stored all claims, so call
     /// this again.
-    pub(crate) async fn keep_owned(&self, wanted: &mut WantedGroups) -> bool {
-        let resources = self.resources.now();
+    pub(crate) async fn retain_owned(&self, groups: &mut WantedGroups) -> bool {
+        let resources = self.resources.current();
         let claim = |(topic, group): &RegisteredGroup| {
             let mut files = resources
                 .pubsubs
@@ -92,30 +92,30 @@ impl GroupClaims {
                 is_of_component,
             }
         };
-        let claims = wanted.keys().map(claim).collect();
-        let Some(decided) = self.names.claim(&claims).await else {
+        let claims = groups.keys().map(claim).collect();
+        let Some(preview) = self.names.claim(&claims).await else {
             return true;
         };
-        wanted
-            .retain(|group, _| decided.verdicts.get(&claim(group)) == Some(&ClaimVerdict::Granted));
-        decided.is_stored
+        groups
+            .retain(|group, _| preview.verdicts.get(&claim(group)) == Some(&ClaimVerdict::Granted));
+        preview.is_stored
     }
 
-    /// Takes the next `most` groups out of `due` that fit into the app's share. Those that do not
+    /// Takes the next `limit` groups out of `due` that fit into the app's share. Those that do not
     /// fit go to `refused`.
     pub(crate) async fn next_within_share(
         &self,
         due: &mut WantedGroups,
-        most: usize,
+        limit: usize,
         refused: &mut Vec<RegisteredGroup>,
     ) -> Result<WantedGroups, Error> {
         let mut shares = BTreeMap::new();
         let mut next = WantedGroups::new();
-        while next.len() < most
+        while next.len() < limit
             && let Some(((topic, group), settings)) = due.pop_first()
         {
-            if self.names.is_on() && !shares.contains_key(&topic.pubsub) {
-                let records = self.broker.registered(&topic).boxed().await?;
+            if self.names.is_enabled() && !shares.contains_key(&topic.pubsub) {
+                let records = self.broker.registered_groups(&topic).boxed().await?;
                 shares.insert(
                     topic.pubsub.clone(),
                     ComponentShare::new(records, self.names.owned()),
@@ -123,7 +123,7 @@ impl GroupClaims {
             }
             if shares
                 .get_mut(&topic.pubsub)
-                .is_none_or(|share| share.take(&topic.name, &group))
+                .is_none_or(|share| share.try_reserve(&topic.name, &group))
             {
                 next.insert((topic, group), settings);
             } else {
@@ -136,9 +136,9 @@ impl GroupClaims {
     /// Makes room for a refused subscription: removes the app's expired records in the Component of
     /// `topic`. The broker does this only for topics that have events.
     pub(crate) async fn remove_expired(&self, topic: &TopicKey) -> Result<(), Error> {
-        let records = self.broker.registered(topic).boxed().await?;
+        let records = self.broker.registered_groups(topic).boxed().await?;
         let owned = self.names.owned();
-        for record in expired(records, &owned, clock::wall()) {
+        for record in expired_records(records, &owned, clock::wall()) {
             let topic = TopicKey::new(&*topic.namespace, &*topic.pubsub, record.topic.as_str());
             self.broker
                 .unregister(&topic, &record.group)
@@ -150,35 +150,37 @@ impl GroupClaims {
     }
 
     /// Lists the subscriptions that do not fit as one problem. Without any, it clears that problem.
-    pub(crate) fn list_refused(&self, refused: &[RegisteredGroup]) {
+    pub(crate) fn report_refused(&self, refused: &[RegisteredGroup]) {
         let problems = &self.problems;
         let Some((topic, _)) = refused.first() else {
             return problems.clear(ProblemKind::AppLimitReached, SUBJECT);
         };
         let app_id = &self.app_id;
-        let what = format!(
+        let description = format!(
             "the app {app_id} has used its share of the subscriptions of {:?}, so it gets no \
              events of {:?}",
             topic.pubsub, topic.name
         );
         let advice = "remove groups that it does not need, with `callboard topics remove-group`";
-        problems.raise(Problem::new(ProblemKind::AppLimitReached, what, advice).about(SUBJECT));
+        problems.raise(
+            Problem::new(ProblemKind::AppLimitReached, description, advice).with_subject(SUBJECT),
+        );
     }
 }
 
-fn is_own(record: &GroupRecord, owned: &BTreeMap<String, OwnedPeriod>) -> bool {
+fn is_owned(record: &GroupRecord, owned: &BTreeMap<String, OwnedPeriod>) -> bool {
     owned
         .get(&record.group)
         .is_some_and(|period| period.contains(&record.seen_at.as_secs()))
 }
 
-fn expired(
+fn expired_records(
     mut records: Vec<GroupRecord>,
     owned: &BTreeMap<String, OwnedPeriod>,
     now: Timestamp,
 ) -> Vec<GroupRecord> {
     records.retain(|record| {
-        is_own(record, owned) && now.saturating_since(record.seen_at) >= GROUP_LIFE
+        is_owned(record, owned) && now.saturating_since(record.seen_at) >= GROUP_TTL
     });
     records
 }
@@ -188,15 +190,15 @@ struct ComponentShare {
     /// The topics of each group.
     topics: BTreeMap<String, BTreeSet<String>>,
     own_groups: BTreeSet<String>,
-    own: usize,
-    all: usize,
+    app_records: usize,
+    total_records: usize,
 }
 
 impl ComponentShare {
     fn new(records: Vec<GroupRecord>, owned: BTreeMap<String, OwnedPeriod>) -> Self {
-        let own = records
+        let app_records = records
             .iter()
-            .filter(|record| is_own(record, &owned))
+            .filter(|record| is_owned(record, &owned))
             .count();
         let own_groups = owned
             .into_iter()
@@ -206,8 +208,8 @@ impl ComponentShare {
         let mut share = Self {
             topics: BTreeMap::new(),
             own_groups,
-            own,
-            all: records.len(),
+            app_records,
+            total_records: records.len(),
         };
         for GroupRecord { topic, group, .. } in records {
             share.topics.entry(group).or_default().insert(topic);
@@ -216,20 +218,20 @@ impl ComponentShare {
     }
 
     /// Whether the app may register this record. A new one is counted.
-    fn take(&mut self, topic: &str, group: &str) -> bool {
+    fn try_reserve(&mut self, topic: &str, group: &str) -> bool {
         let topics = self.topics.entry(group.to_owned()).or_default();
         // A Component file may give the app a group of another app.
         if self.own_groups.insert(group.to_owned()) {
-            self.own += topics.len();
+            self.app_records += topics.len();
         }
-        let limit = if self.all < MAX_GROUPS / 4 * 3 {
-            APP_RECORDS
+        let limit = if self.total_records < MAX_GROUPS / 4 * 3 {
+            MAX_APP_RECORDS
         } else {
-            FEW_RECORDS
+            MAX_APP_RECORDS_NEARLY_FULL
         };
-        if self.own < limit && topics.insert(topic.to_owned()) {
-            self.own += 1;
-            self.all += 1;
+        if self.app_records < limit && topics.insert(topic.to_owned()) {
+            self.app_records += 1;
+            self.total_records += 1;
         }
         topics.contains(topic)
     }
@@ -252,7 +254,7 @@ mod tests {
             );
             let topics: Vec<_> = (0..4_100)
                 .map(|n| n.to_string())
-                .filter(|topic| share.take(topic, group))
+                .filter(|topic| share.try_reserve(topic, group))
                 .collect();
             let record = |topic| GroupRecord {
                 topic,
@@ -262,7 +264,7 @@ mod tests {
             records.extend(topics.iter().cloned().map(record));
             topics.len()
         };
-        assert_eq!(subscribe("a", &[]), APP_RECORDS);
+        assert_eq!(subscribe("a", &[]), MAX_APP_RECORDS);
         assert_eq!(
             subscribe("second-of-a", &["a"]),
             0,
@@ -270,11 +272,16 @@ mod tests {
         );
         assert_eq!(
             ["b", "c", "d", "e"].map(|app| subscribe(app, &[])),
-            [APP_RECORDS, APP_RECORDS, 72, FEW_RECORDS]
+            [
+                MAX_APP_RECORDS,
+                MAX_APP_RECORDS,
+                72,
+                MAX_APP_RECORDS_NEARLY_FULL
+            ]
         );
         assert_eq!(
             subscribe("a", &["a"]),
-            APP_RECORDS,
+            MAX_APP_RECORDS,
             "an app keeps what it has"
         );
     }
@@ -286,18 +293,18 @@ mod tests {
             group: "shop".to_owned(),
             ..GroupRecord::default()
         };
-        let records: Vec<_> = (0..APP_RECORDS).map(record).collect();
+        let records: Vec<_> = (0..MAX_APP_RECORDS).map(record).collect();
         let of_thief = BTreeMap::from([("shop".to_owned(), i64::MIN..1)]);
         let of_shop = BTreeMap::from([("shop".to_owned(), 1..i64::MAX)]);
-        let end = Timestamp(0).saturating_add(GROUP_LIFE);
+        let end = Timestamp(0).saturating_add(GROUP_TTL);
         for (owned, now, count) in [
             (&of_thief, Timestamp(1), 0),
-            (&of_thief, end, APP_RECORDS),
+            (&of_thief, end, MAX_APP_RECORDS),
             (&of_shop, end, 0),
         ] {
-            assert_eq!(expired(records.clone(), owned, now).len(), count);
+            assert_eq!(expired_records(records.clone(), owned, now).len(), count);
         }
-        assert!(ComponentShare::new(records.clone(), of_shop).take("orders", "shop"));
-        assert!(!ComponentShare::new(records, of_thief).take("orders", "thief"));
+        assert!(ComponentShare::new(records.clone(), of_shop).try_reserve("orders", "shop"));
+        assert!(!ComponentShare::new(records, of_thief).try_reserve("orders", "thief"));
     }
 }

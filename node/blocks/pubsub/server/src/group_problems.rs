@@ -8,7 +8,7 @@ use crate::broker::Broker;
 use crate::lag_trends::LagTrends;
 
 /// Brings the list up to date for the partitions that this node owns.
-pub fn list(broker: &Broker, trends: &LagTrends, problems: &NodeProblems) {
+pub fn update(broker: &Broker, trends: &LagTrends, problems: &NodeProblems) {
     let topics = broker.owned_topics().topics;
     problems.set(ProblemKind::EventsParked, parked_events(&topics));
     problems.set(
@@ -22,7 +22,7 @@ fn parked_events(topics: &[TopicLine]) -> Vec<Problem> {
     let mut parked = Vec::new();
     for line in topics {
         for group in line.groups.iter().filter(|group| group.parked > 0) {
-            let what = format!(
+            let description = format!(
                 "the group {} has given up events of the topic {}",
                 group.group, line.topic
             );
@@ -31,7 +31,9 @@ fn parked_events(topics: &[TopicLine]) -> Vec<Problem> {
                 "{}/{}/{}/{}",
                 line.namespace, line.pubsub, line.topic, group.group
             );
-            parked.push(Problem::new(ProblemKind::EventsParked, what, advice).about(subject));
+            parked.push(
+                Problem::new(ProblemKind::EventsParked, description, advice).with_subject(subject),
+            );
         }
     }
     parked

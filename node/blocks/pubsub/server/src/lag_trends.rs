@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 /// How long a lag is watched before it is judged.
 const WINDOW: Duration = Duration::from_secs(60);
 /// A smaller lag may be only the events that the app handles at the moment.
-const LEAST_LAG: u64 = 10;
+const MIN_LAG: u64 = 10;
 /// A group whose oldest event is younger keeps up, whatever its lag is.
-const LEAST_WAIT_SECS: i64 = 15;
+const MIN_WAIT_SECS: i64 = 15;
 
 /// The recent lags of each group that has one.
 #[derive(Default)]
@@ -28,9 +28,9 @@ impl LagTrends {
     /// Takes one sample of each group, and returns a problem for each that falls behind. Call it
     /// about once a second.
     pub(crate) fn observe(&self, topics: &[TopicLine], now: Timestamp) -> Vec<Problem> {
-        let late = rfc3339(Timestamp::from_secs(now.as_secs() - LEAST_WAIT_SECS));
+        let cutoff = rfc3339(Timestamp::from_secs(now.as_secs() - MIN_WAIT_SECS));
         let mut trends = self.0.lock();
-        let mut before = std::mem::take(&mut *trends);
+        let mut previous = std::mem::take(&mut *trends);
         let mut problems = Vec::new();
         for TopicLine {
             namespace,
@@ -40,24 +40,25 @@ impl LagTrends {
             ..
         } in topics
         {
-            for group in groups.iter().filter(|group| group.lag >= LEAST_LAG) {
+            for group in groups.iter().filter(|group| group.lag >= MIN_LAG) {
                 let subject = format!("{namespace}/{pubsub}/{topic}/{}", group.group);
-                let mut samples = before.remove(&subject).unwrap_or_default();
+                let mut samples = previous.remove(&subject).unwrap_or_default();
                 samples.add(now, group.lag);
                 if group
                     .oldest_at
                     .as_ref()
-                    .is_some_and(|oldest| *oldest <= late)
+                    .is_some_and(|oldest| *oldest <= cutoff)
                     && samples.falls_behind(group, now)
                 {
-                    let what = format!(
+                    let description = format!(
                         "the group {} does not keep up with the topic {topic}",
                         group.group
                     );
                     let advice = "start or add instances of its app, or look for handlers that \
                          hang or fail: see `callboard top`";
                     problems.push(
-                        Problem::new(ProblemKind::LagGrowing, what, advice).about(subject.as_str()),
+                        Problem::new(ProblemKind::LagGrowing, description, advice)
+                            .with_subject(subject.as_str()),
                     );
                 }
                 trends.insert(subject, samples);
@@ -94,17 +95,17 @@ impl LagSamples {
         }
         let lags: Vec<u64> = self.0.iter().map(|(_, lag)| *lag).collect();
         let third = lags.len().div_ceil(3);
-        let before = lags[..third].iter().sum::<u64>() / third as u64;
+        let baseline = lags[..third].iter().sum::<u64>() / third as u64;
         let recent = &lags[lags.len() - third..];
         let catches_up = recent.iter().rev().is_sorted() && recent.last() < recent.first();
         // A lag may stand still while the app is stopped. If that lasts, the group is listed as
         // absent.
-        let least = if group.subscribers == 0 {
-            before + 1
+        let threshold = if group.subscribers == 0 {
+            baseline + 1
         } else {
-            before
+            baseline
         };
-        !catches_up && recent.iter().all(|lag| *lag >= least)
+        !catches_up && recent.iter().all(|lag| *lag >= threshold)
     }
 }
 

@@ -5,20 +5,20 @@
 //!   asking     asks each process of the app for its subscriptions
 //!   local      `pubsub.in-memory`: a queue for each subscription, in the place of the broker
 //!   running    the deliveries at work, so that a slow handler does not get its event a second time
-//!   handler    one attempt: expiry, route, policies, and what follows from the app's answer
+//!   handler    one attempt: expiry, route, policies, and what follows from the app's response
 //!   isolation  after a crash of the app, the events that were at work are tried one at a time
 //!   calls      the request to an app over HTTP or gRPC, to a stream, or to an actor
-//!   streams    matches the answers of a stream with its events
+//!   streams    matches the responses of a stream with its events
 //!   metrics    counts the deliveries
 //! ```
 //!
 //! This side stores nothing. An event for which it has no subscription, or no healthy app, is given
 //! back.
 
-mod asking;
 mod calls;
 mod handler;
 mod isolation;
+mod listing;
 mod local;
 mod metrics;
 mod running;
@@ -36,7 +36,7 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::Config;
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::envelope::OutgoingEvent;
-use callboard_dapr::pubsub::subscription::{TopicSubscription, winners};
+use callboard_dapr::pubsub::subscription::{TopicSubscription, effective_subscriptions};
 use callboard_http::server::OpenCounter;
 use callboard_proto::dapr::runtime::{
     SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest,
@@ -54,9 +54,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::alias_resolver::AliasResolver;
 use crate::broker::EventReceiver;
-use asking::{ListRequests, ListedEntries};
 use calls::PendingEvent;
 use handler::{SubscriberParts, TopicHandler};
+use listing::{ListRequests, ListedEntries};
 use local::LocalQueue;
 pub use metrics::DeliveryCounts;
 use running::{DeliveryClaim, RunningDeliveries};
@@ -64,11 +64,11 @@ use streams::{StreamEnds, TopicStream};
 /// The most subscriptions of files and of the app's list that a node serves, and the most streams.
 const MAX_SUBSCRIPTIONS: usize = 1_000;
 /// Events up to this size are parsed and routed on the task that has brought them, in bytes.
-const READ_AT_ONCE: usize = 16 << 10;
+const MAX_INLINE_BYTES: usize = 16 << 10;
 /// The longest wait for subscriptions that are starting.
-const STARTS_WITHIN: Duration = Duration::from_secs(3);
+const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that the app's list of subscriptions adds to the start of a node.
-const LISTED_WITHIN: Duration = Duration::from_millis(500);
+const FIRST_LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why the node refuses a stream, or an event for `pubsub.in-memory`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +87,7 @@ pub enum Error {
 /// What the cluster must know of this node's subscriptions. Those of `pubsub.in-memory` are not
 /// among them.
 #[derive(Debug, Default)]
-pub struct OwnOffers {
+pub struct LocalOffers {
     /// Rises with each change.
     pub version: u64,
     /// All subscriptions. Their groups must be registered, so that events are kept while the app is
@@ -107,13 +107,13 @@ struct SubscriberInner {
     tasks: Tasks,
     table: Mutex<SubscriptionTable>,
     running: Arc<RunningDeliveries>,
-    offers: watch::Sender<Arc<OwnOffers>>,
+    offers: watch::Sender<Arc<LocalOffers>>,
     /// The last version of the offers that the node has tried to register.
     announced: watch::Sender<u64>,
     /// False while a subscription waits for the stored name of its component.
     is_resolved: watch::Sender<bool>,
     /// Whether the first request for the app's subscriptions has ended, or none is made.
-    is_asked: watch::Sender<bool>,
+    has_queried_app: watch::Sender<bool>,
     /// After this time, publishers of `pubsub.in-memory` do not wait for that request.
     publishers_wait_until: OnceLock<Instant>,
     streams_end: CancellationToken,
@@ -125,7 +125,7 @@ struct SubscriptionTable {
     /// What the table was built from.
     resources: Weak<Resources>,
     programmatic: Vec<Arc<TopicSubscription>>,
-    /// The entries of the app's list that have a mistake.
+    /// The entries of the app's list that have an error.
     invalid: Vec<Problem>,
     streams: Vec<(Arc<TopicSubscription>, Arc<TopicStream>)>,
     /// The winners, and then the streams.
@@ -160,7 +160,7 @@ impl Subscriber {
         aliases: Arc<AliasResolver>,
         tasks: &Tasks,
     ) -> Self {
-        let asks = app.is_initialized()
+        let reads_list = app.is_initialized()
             && config
                 .app
                 .as_ref()
@@ -174,10 +174,10 @@ impl Subscriber {
             actors,
             resources,
             counts: DeliveryCounts::new(&config.metrics, &config.namespace),
-            at_work: OpenCounter::new(usize::MAX),
+            in_flight: OpenCounter::new(usize::MAX),
             draining: tasks.stop_token(),
             isolation: Arc::default(),
-            list_requests: asks.then(ListRequests::default),
+            list_requests: reads_list.then(ListRequests::default),
             dropped_in_memory: AtomicU64::new(0),
         };
         let subscriber = Self(Arc::new(SubscriberInner {
@@ -189,7 +189,7 @@ impl Subscriber {
             offers: watch::Sender::new(Arc::default()),
             announced: watch::Sender::new(0),
             is_resolved: watch::Sender::new(true),
-            is_asked: watch::Sender::new(!asks),
+            has_queried_app: watch::Sender::new(!reads_list),
             publishers_wait_until: OnceLock::new(),
             streams_end: tasks.stop_token(),
             ended_streams: Arc::default(),
@@ -198,7 +198,7 @@ impl Subscriber {
         tasks.spawn(
             TaskKind::Service,
             "subscriptions",
-            subscriber.clone().follow(),
+            subscriber.clone().watch_sources(),
         );
         subscriber
     }
@@ -224,50 +224,51 @@ impl Subscriber {
         self.0.parts.dropped_in_memory.load(Ordering::Relaxed)
     }
 
-    /// What the node must tell the cluster. The reader calls [`announced`](Self::announced) for
+    /// What the node must tell the cluster. The reader calls [`announced`](Self::mark_announced) for
     /// each version.
-    pub fn offers(&self) -> watch::Receiver<Arc<OwnOffers>> {
+    pub fn offers(&self) -> watch::Receiver<Arc<LocalOffers>> {
         self.0.offers.subscribe()
     }
 
     /// Reports that the groups of this version of the offers are registered, or that the attempt
     /// has failed.
-    pub fn announced(&self, version: u64) {
+    pub fn mark_announced(&self, version: u64) {
         self.0.announced.send_replace(version);
     }
 
     /// Waits up to half a second for the app's list. If there are subscriptions, it then waits up
     /// to three seconds until the cluster knows their groups. A list that comes later still counts.
-    pub async fn started(&self) {
-        let _ = tokio::time::timeout(LISTED_WITHIN, self.asked()).await;
-        let _ = tokio::time::timeout(STARTS_WITHIN, self.registered()).await;
+    pub async fn wait_until_started(&self) {
+        let _ = tokio::time::timeout(FIRST_LIST_TIMEOUT, self.wait_until_queried()).await;
+        let _ = tokio::time::timeout(START_TIMEOUT, self.wait_until_registered()).await;
     }
 
-    async fn asked(&self) {
+    async fn wait_until_queried(&self) {
         let _ = self
             .0
-            .is_asked
+            .has_queried_app
             .subscribe()
-            .wait_for(|is_asked| *is_asked)
+            .wait_for(|has_queried_app| *has_queried_app)
             .await;
     }
 
     /// `pubsub.in-memory` has no history, so its first publishers wait for the list of an app that
     /// is slow to give it.
     async fn wait_for_list(&self) {
-        let is_asked = *self.0.is_asked.borrow();
-        let is_awaited = !is_asked && self.0.parts.app.watch().borrow().healthy;
+        let has_queried_app = *self.0.has_queried_app.borrow();
+        let is_awaited = !has_queried_app && self.0.parts.app.watch().borrow().healthy;
         if is_awaited {
             let now = clock::monotonic();
-            let end = *self
+            let deadline = *self
                 .0
                 .publishers_wait_until
-                .get_or_init(|| now.saturating_add(STARTS_WITHIN));
-            let _ = tokio::time::timeout(end.saturating_since(now), self.asked()).await;
+                .get_or_init(|| now.saturating_add(START_TIMEOUT));
+            let _ = tokio::time::timeout(deadline.saturating_since(now), self.wait_until_queried())
+                .await;
         }
     }
 
-    async fn registered(&self) {
+    async fn wait_until_registered(&self) {
         let _ = self
             .0
             .is_resolved
@@ -308,7 +309,7 @@ impl Subscriber {
     ) -> Result<(), Error> {
         self.wait_for_list().await;
         let shard = self.0.parts.topic(component, topic).shard(0);
-        for (served, queue) in self.queues_of(component, topic) {
+        for (served, queue) in self.queues_for(component, topic) {
             for event in &events {
                 let (shard, event) = (shard.clone(), event.clone());
                 let pending = PendingEvent {
@@ -332,14 +333,14 @@ impl Subscriber {
         Ok(())
     }
 
-    fn queues_of(
+    fn queues_for(
         &self,
         component: &PubsubComponent,
         topic: &str,
     ) -> Vec<(ServedSubscription, LocalQueue)> {
         // The publisher may have found a component that the table does not have yet.
-        let is_current =
-            self.0.table.lock().resources.as_ptr() == Arc::as_ptr(&self.0.parts.resources.now());
+        let is_current = self.0.table.lock().resources.as_ptr()
+            == Arc::as_ptr(&self.0.parts.resources.current());
         if !is_current {
             self.refresh();
         }
@@ -394,7 +395,7 @@ impl Subscriber {
             stream,
         };
         self.refresh();
-        let _ = tokio::time::timeout(STARTS_WITHIN, self.registered()).await;
+        let _ = tokio::time::timeout(START_TIMEOUT, self.wait_until_registered()).await;
         Ok((opened, events))
     }
 
@@ -410,14 +411,14 @@ impl Subscriber {
         }
     }
 
-    /// After [`drain`](Self::drain): waits up to `limit` for the answers to the events at work, and
+    /// After [`drain`](Self::drain): waits up to `limit` for the responses to the events at work, and
     /// ends all streams.
     pub async fn finish(&self, limit: Duration) {
-        let _ = tokio::time::timeout(limit, self.0.parts.at_work.ended()).await;
+        let _ = tokio::time::timeout(limit, self.0.parts.in_flight.wait_for_zero()).await;
         self.0.streams_end.cancel();
     }
 
-    async fn follow(self) {
+    async fn watch_sources(self) {
         let parts = &self.0.parts;
         let (mut files, mut views) = (parts.resources.changes(), parts.app.watch());
         let mut aliases = self.0.aliases.changes();
@@ -435,8 +436,8 @@ impl Subscriber {
         let lists = async {
             match &parts.list_requests {
                 Some(requests) => {
-                    asking::follow(&parts.app, &parts.tasks, requests, |list| {
-                        self.take_list(list)
+                    listing::follow(&parts.app, &parts.tasks, requests, |list| {
+                        self.apply_list(list)
                     })
                     .await
                 }
@@ -452,7 +453,7 @@ impl Subscriber {
     }
 
     /// `None`: the app has not named its subscriptions, so the former ones stay.
-    fn take_list(&self, list: Option<ListedEntries>) {
+    fn apply_list(&self, list: Option<ListedEntries>) {
         let mut table = self.0.table.lock();
         if let Some(list) = list {
             table.programmatic.clear();
@@ -474,27 +475,27 @@ impl Subscriber {
             }
         }
         self.rebuild(&mut table, true);
-        self.0.is_asked.send_replace(true);
+        self.0.has_queried_app.send_replace(true);
     }
 
     fn refresh(&self) {
         let mut table = self.0.table.lock();
-        let is_asked = *self.0.is_asked.borrow();
-        self.rebuild(&mut table, is_asked);
+        let has_queried_app = *self.0.has_queried_app.borrow();
+        self.rebuild(&mut table, has_queried_app);
     }
 
     /// Makes the table agree with the files, the app's list and the streams. A subscription that
-    /// has not changed keeps its handler. Until the app `is_asked`, files get no events: the app's
+    /// has not changed keeps its handler. Until the app `has_queried_app`, files get no events: the app's
     /// list may replace them.
-    fn rebuild(&self, table: &mut SubscriptionTable, is_asked: bool) {
+    fn rebuild(&self, table: &mut SubscriptionTable, has_queried_app: bool) {
         let parts = &self.0.parts;
-        let resources = parts.resources.now();
+        let resources = parts.resources.current();
         table.resources = Arc::downgrade(&resources);
         let takes_events = !parts.draining.is_cancelled();
-        let is_app_healthy = is_asked && parts.app.watch().borrow().healthy;
-        let mut of_app = winners(&table.programmatic, &resources.subscriptions);
+        let is_app_healthy = has_queried_app && parts.app.watch().borrow().healthy;
+        let mut from_app = effective_subscriptions(&table.programmatic, &resources.subscriptions);
         let mut refused = table.invalid.clone();
-        if let Some(first) = of_app.get(MAX_SUBSCRIPTIONS) {
+        if let Some(first) = from_app.get(MAX_SUBSCRIPTIONS) {
             tracing::error!(
                 "the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out"
             );
@@ -503,23 +504,23 @@ impl Subscriber {
                  refused"
             );
             refused.push(refusal(&first.pubsub, &first.topic, &advice));
-            of_app.truncate(MAX_SUBSCRIPTIONS);
+            from_app.truncate(MAX_SUBSCRIPTIONS);
         }
-        let of_streams = table
+        let from_streams = table
             .streams
             .iter()
             .cloned()
             .map(|(subscription, stream)| (subscription, Some(stream)));
-        let all: Vec<_> = of_app
+        let all: Vec<_> = from_app
             .into_iter()
             .map(|subscription| (subscription, None))
-            .chain(of_streams)
+            .chain(from_streams)
             .collect();
         table.listed = all
             .iter()
             .map(|(subscription, _)| subscription.clone())
             .collect();
-        let (mut before, logged) = (
+        let (mut previous, logged) = (
             std::mem::take(&mut table.served),
             std::mem::take(&mut table.forbidden),
         );
@@ -561,22 +562,22 @@ impl Subscriber {
             }
             let terms = match subscription.terms(component) {
                 Ok(terms) => terms,
-                Err(why) => {
+                Err(reason) => {
                     refused.push(refusal(
                         &subscription.pubsub,
                         &subscription.topic,
-                        &format!("correct it: {why}"),
+                        &format!("correct it: {reason}"),
                     ));
                     continue;
                 }
             };
-            let subscription = subscription.with_defaults_of(component);
+            let subscription = subscription.with_component_defaults(component);
             let is_healthy = takes_events && (stream.is_some() || is_app_healthy);
-            let served = match before
+            let served = match previous
                 .iter()
-                .position(|one| one.handler.is_for(&subscription, component, &stream))
+                .position(|entry| entry.handler.is_for(&subscription, component, &stream))
             {
-                Some(at) => before.remove(at),
+                Some(index) => previous.remove(index),
                 None => self.serve(TopicHandler::new(
                     parts.clone(),
                     subscription,
@@ -590,13 +591,13 @@ impl Subscriber {
                 ..served
             });
         }
-        for ended in before {
+        for ended in previous {
             ended.handler.closed.cancel();
         }
         parts
             .problems
             .set(ProblemKind::SubscriptionRefused, refused);
-        self.offer(&table.served);
+        self.update_offers(&table.served);
         self.0.is_resolved.send_replace(is_resolved);
     }
 
@@ -641,7 +642,7 @@ impl Subscriber {
                 }
             }
             waiting
-                .hand_over(&handler, self.queue_after(&handler))
+                .hand_over(&handler, self.successor_queue(&handler))
                 .await;
         };
         tokio::select! {
@@ -652,25 +653,25 @@ impl Subscriber {
     }
 
     /// The queue of the subscription that has replaced one.
-    fn queue_after(&self, ended: &TopicHandler) -> Option<LocalQueue> {
+    fn successor_queue(&self, ended: &TopicHandler) -> Option<LocalQueue> {
         let table = self.0.table.lock();
         let next = table
             .served
             .iter()
-            .find(|one| !one.handler.closed.is_cancelled() && one.handler.replaces(ended))?;
+            .find(|entry| !entry.handler.closed.is_cancelled() && entry.handler.replaces(ended))?;
         next.queue.clone()
     }
 
-    fn offer(&self, served: &[ServedSubscription]) {
+    fn update_offers(&self, served: &[ServedSubscription]) {
         let (mut all, mut healthy) = (Vec::new(), Vec::<SubscriberOffer>::new());
-        for one in served.iter().filter(|one| one.queue.is_none()) {
-            let offer = &one.handler.offer;
+        for entry in served.iter().filter(|entry| entry.queue.is_none()) {
+            let offer = &entry.handler.offer;
             all.push(offer.clone());
-            if one.is_healthy {
+            if entry.is_healthy {
                 match healthy.iter().position(|first| is_same_group(first, offer)) {
-                    Some(at) if takes_share(&healthy[at], offer) => {
-                        healthy[at].window += offer.window;
-                        healthy[at].add_bindings(offer);
+                    Some(index) if can_share_requests(&healthy[index], offer) => {
+                        healthy[index].window += offer.window;
+                        healthy[index].add_bindings(offer);
                     }
                     Some(_) => {}
                     None => healthy.push(offer.clone()),
@@ -680,7 +681,7 @@ impl Subscriber {
         self.0.offers.send_if_modified(|offers| {
             let changed = offers.all != all || offers.healthy != healthy;
             if changed {
-                *offers = Arc::new(OwnOffers {
+                *offers = Arc::new(LocalOffers {
                     version: offers.version + 1,
                     all,
                     healthy,
@@ -691,7 +692,7 @@ impl Subscriber {
     }
 
     /// The handler with the most free slots, among those of the offer that the owner has used.
-    fn handler_of(&self, request: &DeliveryRequest) -> Option<Arc<TopicHandler>> {
+    fn choose_handler(&self, request: &DeliveryRequest) -> Option<Arc<TopicHandler>> {
         let (table, topic) = (self.0.table.lock(), &request.shard.topic);
         let offers = self.0.offers.borrow().clone();
         let covering = offers.healthy.iter().filter(|offer| {
@@ -707,33 +708,33 @@ impl Subscriber {
         let handlers = table
             .served
             .iter()
-            .filter(|one| one.is_healthy && one.queue.is_none())
-            .map(|one| &one.handler);
-        let sharing = handlers.filter(|handler| takes_share(offer, &handler.offer));
+            .filter(|entry| entry.is_healthy && entry.queue.is_none())
+            .map(|entry| &entry.handler);
+        let sharing = handlers.filter(|handler| can_share_requests(offer, &handler.offer));
         let sharing = sharing.filter(|handler| self.0.aliases.is_current(&handler.component));
         sharing.max_by_key(|handler| handler.free_slots()).cloned()
     }
 
     async fn deliver(self, request: DeliveryRequest) -> Vec<DeliveryOutcome> {
-        let handler = self.handler_of(&request);
+        let handler = self.choose_handler(&request);
         let (mut claims, mut events, mut awaited) = (Vec::new(), Vec::new(), Vec::new());
-        for one in request.events {
+        for delivered in request.events {
             let (claim, outcome) =
                 self.0
                     .running
-                    .claim(&request.shard, &request.group, one.position);
+                    .claim(&request.shard, &request.group, delivered.position);
             awaited.push(outcome);
             if let Some(claim) = claim {
                 claims.push(claim);
                 let shard = request.shard.clone();
                 events.push(PendingEvent {
                     shard,
-                    position: one.position,
-                    revision: one.revision,
+                    position: delivered.position,
+                    revision: delivered.revision,
                     marks: request.marks.clone(),
-                    attempt: one.attempt,
+                    attempt: delivered.attempt,
                     is_isolated: request.is_isolated,
-                    event: one.event,
+                    event: delivered.event,
                 });
             }
         }
@@ -756,7 +757,7 @@ impl Subscriber {
         let Some(handler) = handler.filter(|_| !events.is_empty()) else {
             return;
         };
-        let Some(slot) = handler.slot().await else {
+        let Some(slot) = handler.acquire_slot().await else {
             return;
         };
         // The first poll runs on the task of the link, and other calls wait for it.
@@ -764,7 +765,7 @@ impl Subscriber {
             .iter()
             .map(|one| one.event.payload.len())
             .sum::<usize>()
-            > READ_AT_ONCE
+            > MAX_INLINE_BYTES
         {
             tokio::task::yield_now().await;
         }
@@ -775,7 +776,11 @@ impl Subscriber {
             }
             drop(slot);
         };
-        self.0.tasks.carry("delivery", work).until_stop().await;
+        self.0
+            .tasks
+            .run_to_completion("delivery", work)
+            .until_stop()
+            .await;
     }
 
     /// Takes the deliveries of the broker while a clone of this subscriber exists.
@@ -794,11 +799,11 @@ impl EventReceiver for SubscriberInner {
 }
 
 impl StreamingSubscription {
-    /// Takes the app's answer to an event. An answer to no open event is ignored.
-    pub fn processed(&self, answer: &SubscribeTopicEventsRequestProcessedAlpha1) {
-        self.stream.answered(
-            &answer.id,
-            calls::verdict_of(answer.status.as_ref().map_or(0, |given| given.status)),
+    /// Takes the app's response to an event. A response to no open event is ignored.
+    pub fn handle_response(&self, response: &SubscribeTopicEventsRequestProcessedAlpha1) {
+        self.stream.complete(
+            &response.id,
+            calls::verdict_for_status(response.status.as_ref().map_or(0, |status| status.status)),
         );
     }
 
@@ -823,18 +828,19 @@ impl Drop for StreamingSubscription {
 
 /// The problem of a subscription that gets no events.
 fn refusal(pubsub: &str, topic: &str, advice: &str) -> Problem {
-    let what = format!(
+    let description = format!(
         "the subscription to the topic {topic:?} of {pubsub:?} is refused, and gets no events"
     );
-    Problem::new(ProblemKind::SubscriptionRefused, what, advice).about(format!("{pubsub}/{topic}"))
+    Problem::new(ProblemKind::SubscriptionRefused, description, advice)
+        .with_subject(format!("{pubsub}/{topic}"))
 }
 
-fn is_same_group(one: &SubscriberOffer, other: &SubscriberOffer) -> bool {
-    (&one.pubsub, &one.topic, &one.group) == (&other.pubsub, &other.topic, &other.group)
+fn is_same_group(first: &SubscriberOffer, other: &SubscriberOffer) -> bool {
+    (&first.pubsub, &first.topic, &first.group) == (&other.pubsub, &other.topic, &other.group)
 }
 
 /// Whether a subscription can take the requests that owners make for the `first` one of its topic
 /// and group.
-fn takes_share(first: &SubscriberOffer, other: &SubscriberOffer) -> bool {
-    is_same_group(first, other) && first.orders_like(other)
+fn can_share_requests(first: &SubscriberOffer, other: &SubscriberOffer) -> bool {
+    is_same_group(first, other) && first.has_same_ordering(other)
 }

@@ -13,12 +13,12 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_cluster_core::view::NodePresence;
 use callboard_machine::partition::topic::NodeRun;
-use callboard_network::digest_cache::{DigestAnswer, DigestCache};
+use callboard_network::digest_cache::{DigestCache, DigestResponse};
 use callboard_network::gossip::GossipHandle;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
-use callboard_pubsub_core::shard::retention::WATCHED_FOR;
+use callboard_pubsub_core::shard::retention::MIN_WATCH_TIME;
 use callboard_types::{NodeId, TopicKey};
 use callboard_util::Instant;
 use futures_util::future::{BoxFuture, join_all};
@@ -31,30 +31,33 @@ use crate::group_claims::{GroupClaims, RegisteredGroup, WantedGroups};
 use crate::subscriber::Subscriber;
 
 /// A group is registered again after this time, so that the cluster knows that it still runs.
-const REGISTER_EVERY: Duration = Duration::from_secs(12 * 3_600);
+const REREGISTER_INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// How often a node with groups looks whether one of them must be registered again.
-const LOOK_EVERY: Duration = Duration::from_secs(3_600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The pause after a registration that has failed.
-const REGISTER_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many groups are registered at a time.
-const REGISTERED_AT_ONCE: usize = 32;
+const MAX_CONCURRENT_REGISTRATIONS: usize = 32;
 
 /// Asks a node for the subscriptions that take events.
 #[derive(Debug, Serialize, Deserialize)]
-struct OffersQuestion;
+struct OffersQuery;
 
-impl NodeQuestion for OffersQuestion {
+impl NodeQuery for OffersQuery {
     const NAME: &'static str = "subscriber-offers";
-    type Answer = Vec<SubscriberOffer>;
+    type Response = Vec<SubscriberOffer>;
 }
 
 /// The offers of this node whose groups are registered.
 pub type PublishedOffers = watch::Sender<Vec<SubscriberOffer>>;
 
-/// Adds the answer of this node.
-pub fn answer(handlers: QuestionHandlers, published: &PublishedOffers) -> QuestionHandlers {
+/// Adds the response of this node.
+pub fn register_handler(
+    handlers: NodeQueryHandlers,
+    published: &PublishedOffers,
+) -> NodeQueryHandlers {
     let published = published.subscribe();
-    handlers.on(move |_: OffersQuestion| -> Vec<SubscriberOffer> { published.borrow().clone() })
+    handlers.on(move |_: OffersQuery| -> Vec<SubscriberOffer> { published.borrow().clone() })
 }
 
 /// What the loops of both directions need.
@@ -64,14 +67,14 @@ pub struct SubscriberSync {
     /// Carries the digest of each node's offers.
     pub gossip: GossipHandle,
     /// Asks other nodes for their offers.
-    pub questions: NodeQuestions,
+    pub queries: NodeQueryClient,
     /// Gets the offers of all nodes.
     pub broker: Broker,
     /// Makes the offers of this node.
     pub subscriber: Subscriber,
     /// Decides which of them the app may have.
     pub claims: GroupClaims,
-    /// The same that [`answer`] has got.
+    /// The same that [`register_handler`] has got.
     pub published: PublishedOffers,
 }
 
@@ -85,7 +88,7 @@ impl SubscriberSync {
                 biased;
                 () = stop.cancelled() => {}
                 () = self.announce() => {}
-                () = self.follow() => {}
+                () = self.sync_directory() => {}
             }
         });
     }
@@ -95,43 +98,43 @@ impl SubscriberSync {
             self.subscriber.offers(),
             BTreeMap::<RegisteredGroup, Instant>::new(),
         );
-        let mut failure = None::<String>;
-        let began = clock::monotonic();
-        let mut wanted_before = WantedGroups::new();
+        let mut last_failure = None::<String>;
+        let started_at = clock::monotonic();
+        let mut previous_groups = WantedGroups::new();
         let mut owners = self.claims.names.changes();
         let mut files = self.claims.resources.changes();
         loop {
-            let own = offers.borrow_and_update().clone();
-            let mut wanted: WantedGroups = own
+            let local_offers = offers.borrow_and_update().clone();
+            let mut groups: WantedGroups = local_offers
                 .all
                 .iter()
-                .map(|offer| (group_of(offer), offer.group_settings))
+                .map(|offer| (group_key(offer), offer.group_settings))
                 .collect();
-            let is_claimed = self.claims.keep_owned(&mut wanted).await;
+            let is_claimed = self.claims.retain_owned(&mut groups).await;
             // A group with other settings registers again.
-            registered.retain(|group, _| wanted.get(group) == wanted_before.get(group));
-            wanted_before.clone_from(&wanted);
-            self.publish(&own.healthy, &registered);
-            let failed = self.register_due(wanted, &mut registered, began).await;
-            if let Some(why) = failed.as_ref().filter(|_| failed != failure) {
+            registered.retain(|group, _| groups.get(group) == previous_groups.get(group));
+            previous_groups.clone_from(&groups);
+            self.publish(&local_offers.healthy, &registered);
+            let failure = self.register_due(groups, &mut registered, started_at).await;
+            if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
                 tracing::warn!(
-                    "a subscription waits, because its consumer group is not registered: {why}"
+                    "a subscription waits, because its consumer group is not registered: {reason}"
                 );
             }
-            failure = failed;
-            self.publish(&own.healthy, &registered);
-            self.subscriber.announced(own.version);
-            let again = if failure.is_some() || !is_claimed {
-                REGISTER_AGAIN
+            last_failure = failure;
+            self.publish(&local_offers.healthy, &registered);
+            self.subscriber.mark_announced(local_offers.version);
+            let delay = if last_failure.is_some() || !is_claimed {
+                RETRY_DELAY
             } else {
-                LOOK_EVERY
+                CHECK_INTERVAL
             };
             tokio::select! {
                 biased;
                 _ = offers.changed() => {}
                 _ = owners.changed() => {}
                 Ok(()) = files.changed() => {}
-                () = tokio::time::sleep(again), if !own.all.is_empty() => {}
+                () = tokio::time::sleep(delay), if !local_offers.all.is_empty() => {}
             }
         }
     }
@@ -139,22 +142,22 @@ impl SubscriberSync {
     /// Registers the groups that are new or were registered long ago. Returns the last error.
     async fn register_due(
         &self,
-        mut wanted: WantedGroups,
+        mut groups: WantedGroups,
         registered: &mut BTreeMap<RegisteredGroup, Instant>,
-        began: Instant,
+        started_at: Instant,
     ) -> Option<String> {
         let now = clock::monotonic();
-        wanted.retain(|group, _| {
+        groups.retain(|group, _| {
             registered
                 .get(group)
-                .is_none_or(|at| now.saturating_since(*at) >= REGISTER_EVERY)
+                .is_none_or(|at| now.saturating_since(*at) >= REREGISTER_INTERVAL)
         });
         let mut failure = None;
         let mut refused = Vec::new();
-        while !wanted.is_empty() {
+        while !groups.is_empty() {
             let next = match self
                 .claims
-                .next_within_share(&mut wanted, REGISTERED_AT_ONCE, &mut refused)
+                .next_within_share(&mut groups, MAX_CONCURRENT_REGISTRATIONS, &mut refused)
                 .await
             {
                 Ok(next) => next,
@@ -169,15 +172,15 @@ impl SubscriberSync {
                     Ok(group) => {
                         registered.insert(group, now);
                     }
-                    Err(why) => failure = Some(why),
+                    Err(reason) => failure = Some(reason),
                 }
             }
         }
-        self.claims.list_refused(&refused);
+        self.claims.report_refused(&refused);
         // After a failure or a long stop, an expired record may be one that a subscriber still
         // wants.
         if failure.is_none()
-            && now.saturating_since(began) >= WATCHED_FOR
+            && now.saturating_since(started_at) >= MIN_WATCH_TIME
             && let Some((topic, _)) = refused.first()
         {
             failure = self
@@ -221,7 +224,7 @@ impl SubscriberSync {
     ) {
         let offers: Vec<_> = healthy
             .iter()
-            .filter(|offer| registered.contains_key(&group_of(offer)))
+            .filter(|offer| registered.contains_key(&group_key(offer)))
             .cloned()
             .collect();
         if *self.published.borrow() != offers {
@@ -231,11 +234,11 @@ impl SubscriberSync {
         }
     }
 
-    async fn follow(&self) {
+    async fn sync_directory(&self) {
         let me = self.node;
         let mut view = self.gossip.view();
-        let mut own = self.published.subscribe();
-        let mut known = DigestCache::default();
+        let mut local_offers = self.published.subscribe();
+        let mut remote_offers = DigestCache::default();
         let mut has_changed = true;
         loop {
             let digests: BTreeMap<NodeId, u64> = view
@@ -249,33 +252,36 @@ impl SubscriberSync {
                 .map(|report| (report.node, report.subscriptions))
                 .collect();
             self.broker.set_nodes(&view.borrow());
-            has_changed |= known.retain(|node| digests.contains_key(&node));
-            has_changed |= known.update(digests, |node| self.ask(node));
+            has_changed |= remote_offers.retain(|node| digests.contains_key(&node));
+            has_changed |= remote_offers.update(digests, |node| self.fetch_offers(node));
             if has_changed {
-                let mut all: Vec<_> = own
+                let mut all: Vec<_> = local_offers
                     .borrow_and_update()
                     .iter()
                     .map(|offer| (me, offer.clone()))
                     .collect();
-                for (node, offers) in known.iter() {
+                for (node, offers) in remote_offers.iter() {
                     all.extend(offers.iter().map(|offer| (node, offer.clone())));
                 }
                 self.broker.set_directory(SubscriberDirectory::new(all));
             }
             has_changed = tokio::select! {
                 biased;
-                _ = own.changed() => true,
-                has_answered = known.changed() => has_answered,
+                _ = local_offers.changed() => true,
+                has_response = remote_offers.changed() => has_response,
                 Ok(()) = view.changed() => false,
             };
         }
     }
 
-    fn ask(&self, node: NodeId) -> BoxFuture<'static, DigestAnswer<Vec<SubscriberOffer>>> {
-        let questions = self.questions.clone();
+    fn fetch_offers(
+        &self,
+        node: NodeId,
+    ) -> BoxFuture<'static, DigestResponse<Vec<SubscriberOffer>>> {
+        let queries = self.queries.clone();
         Box::pin(async move {
-            questions
-                .ask(node, &OffersQuestion)
+            queries
+                .query(node, &OffersQuery)
                 .await
                 .map(|offers| (digest(&offers), offers))
         })
@@ -291,7 +297,7 @@ fn digest(offers: &[SubscriberOffer]) -> u64 {
     }
 }
 
-fn group_of(offer: &SubscriberOffer) -> RegisteredGroup {
+fn group_key(offer: &SubscriberOffer) -> RegisteredGroup {
     (
         TopicKey::new(
             offer.namespace.as_str(),

@@ -34,7 +34,7 @@ fn main() -> std::io::Result<()> {
     };
     for (seed, stream) in listener.incoming().enumerate() {
         registry.run(&self_registration(&node, now()));
-        if let Err(error) = answer(stream?, &mut registry, seed as u64) {
+        if let Err(error) = serve_connection(stream?, &mut registry, seed as u64) {
             eprintln!("{error}");
         }
     }
@@ -70,14 +70,18 @@ fn now() -> i64 {
         .map_or(0, |since| since.as_secs() as i64)
 }
 
-fn answer(mut stream: TcpStream, registry: &mut MemoryRegistry, seed: u64) -> std::io::Result<()> {
+fn serve_connection(
+    mut stream: TcpStream,
+    registry: &mut MemoryRegistry,
+    seed: u64,
+) -> std::io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut line = String::new();
     reader.read_line(&mut line)?;
-    let mut words = line.split_whitespace();
+    let mut parts = line.split_whitespace();
     let (method, uri) = (
-        words.next().unwrap_or("GET").to_owned(),
-        words.next().unwrap_or("/").to_owned(),
+        parts.next().unwrap_or("GET").to_owned(),
+        parts.next().unwrap_or("/").to_owned(),
     );
     let mut headers = HeaderMap::new();
     loop {
@@ -105,16 +109,16 @@ fn answer(mut stream: TcpStream, registry: &mut MemoryRegistry, seed: u64) -> st
         client,
         ..RegistryRequest::new(&method, &uri, headers, body.into(), now(), seed)
     };
-    let (answer, _changes) = registry.run(&request);
+    let (response, _changes) = registry.run(&request);
     write!(
         stream,
         "HTTP/1.1 {}\r\nconnection: close\r\ncontent-length: {}\r\n",
-        answer.status,
-        answer.body.len()
+        response.status,
+        response.body.len()
     )?;
-    for (name, value) in &answer.headers {
+    for (name, value) in &response.headers {
         write!(stream, "{name}: {}\r\n", value.to_str().unwrap_or_default())?;
     }
     stream.write_all(b"\r\n")?;
-    stream.write_all(&answer.body)
+    stream.write_all(&response.body)
 }

@@ -11,10 +11,10 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::answer::Failure;
 use crate::draft::Draft;
 use crate::keys::{RegistryTable, RowKey};
 use crate::model::{ENVIRONMENTS, MicroService};
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
 /// The namespace of all AppIds. It never changes.
@@ -29,7 +29,7 @@ pub struct Application {
 }
 
 impl Application {
-    pub fn of(tenant: &Tenant, name: &str) -> Self {
+    pub fn new(tenant: &Tenant, name: &str) -> Self {
         Self {
             domain: tenant.domain.clone(),
             project: tenant.project.clone(),
@@ -80,27 +80,28 @@ impl Application {
     fn has_services(&self, draft: &Draft<'_>) -> bool {
         ENVIRONMENTS
             .iter()
-            .any(|environment| draft.has_below(&services_of_application(self, environment)))
+            .any(|environment| draft.has_prefix(&application_services_prefix(self, environment)))
     }
 }
 
 /// Call this whenever a service is created.
-pub fn keep_application(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) {
-    let application = Application::of(tenant, &service.app_id);
+pub fn record_application(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) {
+    let application = Application::new(tenant, &service.app_id);
     draft.put(&application_key(&application.app_id()), &application);
 }
 
 /// Call this whenever a service has been deleted.
-pub fn forget_application(
+pub fn remove_unused_application(
     tenant: &Tenant,
     service: &MicroService,
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
-    let application = Application::of(tenant, &service.app_id);
+    let application = Application::new(tenant, &service.app_id);
     let row = application_key(&application.app_id());
     draft.get(&row)?;
-    let is_used =
-        |environment| draft.keeps_below(&services_of_application(&application, environment));
+    let is_used = |environment| {
+        draft.has_prefix_after_writes(&application_services_prefix(&application, environment))
+    };
     if !ENVIRONMENTS.into_iter().any(is_used) {
         draft.delete(&row);
     }
@@ -108,10 +109,11 @@ pub fn forget_application(
 }
 
 /// Call this before all services of a domain are deleted.
-pub fn forget_applications(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    let services = draft.keyed_below(&services_of_domain(domain))?;
-    let application = |texts: Vec<String>| {
-        let [domain, project, _environment, name, _service, _version] = texts.try_into().ok()?;
+pub fn remove_applications(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
+    let services = draft.scan_with_keys(&domain_services_prefix(domain))?;
+    let to_app_id = |key_parts: Vec<String>| {
+        let [domain, project, _environment, name, _service, _version] =
+            key_parts.try_into().ok()?;
         Some(
             Application {
                 domain,
@@ -123,7 +125,7 @@ pub fn forget_applications(domain: &str, draft: &mut Draft<'_>) -> Result<(), Fa
     };
     let app_ids: BTreeSet<String> = services
         .into_iter()
-        .filter_map(|(texts, _)| application(texts))
+        .filter_map(|(key_parts, _)| to_app_id(key_parts))
         .collect();
     app_ids
         .iter()
@@ -137,12 +139,12 @@ fn application_key(app_id: &str) -> RowKey<Application> {
 }
 
 /// All services of all tenants in a domain.
-fn services_of_domain(domain: &str) -> RowKey<IgnoredAny> {
+fn domain_services_prefix(domain: &str) -> RowKey<IgnoredAny> {
     RowKey::new(RegistryTable::ServiceName, &[domain])
 }
 
 /// The ids of all services that an application has in an environment.
-pub fn services_of_application(application: &Application, environment: &str) -> RowKey<String> {
+pub fn application_services_prefix(application: &Application, environment: &str) -> RowKey<String> {
     let Application {
         domain,
         project,

@@ -9,15 +9,15 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::{Call, Route, RunsAt};
 use crate::draft::{Draft, read};
 use crate::keys::{RegistryTable, RowKey};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
 /// Bytes of all files of a revision together.
-pub(crate) const MAX_REVISION: u64 = 15 << 20;
+pub(crate) const MAX_REVISION_BYTES: u64 = 15 << 20;
 const MAX_FILES: usize = 5_000;
 /// The maximum number of revisions of all proxies and shared flows together.
 const MAX_BUNDLES: usize = 100_000;
@@ -98,15 +98,15 @@ fn deployment_key(environment: &str, (kind, name): BundleName<'_>) -> RowKey<Bun
     RowKey::new(RegistryTable::BundleDeployment, &[environment, kind, name])
 }
 
-pub(crate) fn refuse(status: StatusCode, why: &str) -> Failure {
-    Failure::Answer(Box::new(RegistryAnswer::text(status, why.to_owned())))
+pub(crate) fn refuse(status: StatusCode, reason: &str) -> Failure {
+    Failure::Response(Box::new(HandlerResponse::text(status, reason.to_owned())))
 }
 
 /// Kind and name in the path.
-fn named<'a>(call: &'a Call<'_>, at: usize) -> Result<BundleName<'a>, Failure> {
-    let (kind, name) = (call.parameter(at), call.parameter(at + 1));
-    let is_inner = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
-    if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(is_inner) {
+fn bundle_from_path<'a>(call: &'a Call<'_>, index: usize) -> Result<BundleName<'a>, Failure> {
+    let (kind, name) = (call.parameter(index), call.parameter(index + 1));
+    let is_allowed = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
+    if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(is_allowed) {
         return Err(refuse(
             StatusCode::BAD_REQUEST,
             &format!("{name:?} is no name of a bundle"),
@@ -118,21 +118,21 @@ fn named<'a>(call: &'a Call<'_>, at: usize) -> Result<BundleName<'a>, Failure> {
 /// Creates the next revision, without files. If there are too many, removes the oldest ones that
 /// are not deployed.
 fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let bundle = named(call, 1)?;
-    let known = draft.keyed_below(&RowKey::<BundleRevision>::new(
+    let bundle = bundle_from_path(call, 1)?;
+    let existing = draft.scan_with_keys(&RowKey::<BundleRevision>::new(
         RegistryTable::BundleRevision,
         &[bundle.0, bundle.1],
     ))?;
     let all = RowKey::<BundleRevision>::new(RegistryTable::BundleRevision, &[]);
-    if known.is_empty() && draft.keyed_below(&all)?.len() >= MAX_BUNDLES {
+    if existing.is_empty() && draft.scan_with_keys(&all)?.len() >= MAX_BUNDLES {
         return Err(refuse(
             StatusCode::BAD_REQUEST,
             "there are too many bundles: delete some",
         ));
     }
-    let mut numbers: Vec<u32> = known
+    let mut numbers: Vec<u32> = existing
         .iter()
-        .filter_map(|(texts, _)| texts.last()?.parse().ok())
+        .filter_map(|(key_parts, _)| key_parts.last()?.parse().ok())
         .collect();
     numbers.sort_unstable();
     let last = numbers.last().copied().unwrap_or(0);
@@ -140,7 +140,7 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut removed = 0;
     for number in numbers {
         if removed < surplus && !is_deployed(draft, bundle, Some(&number.to_string()))? {
-            remove(bundle, &number.to_string(), draft);
+            remove_revision(bundle, &number.to_string(), draft);
             removed += 1;
         }
     }
@@ -152,12 +152,12 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             created_at: call.request.now,
         },
     );
-    Ok(RegistryAnswer::json(&revision))
+    Ok(HandlerResponse::json(&revision))
 }
 
 /// Adds or replaces a file of a revision. Its path is in the query.
 fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (bundle, revision) = (named(call, 1)?, call.parameter(3));
+    let (bundle, revision) = (bundle_from_path(call, 1)?, call.parameter(3));
     let path = call.request.query("path").unwrap_or_default();
     let (row, content) = (revision_key(bundle, revision), call.request.body.clone());
     if draft.peek(&row)?.is_none() {
@@ -170,20 +170,20 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the revision is deployed: import another one",
         ));
     }
-    let files = draft.keyed_below(&RowKey::<BundleFile>::new(
+    let files = draft.scan_with_keys(&RowKey::<BundleFile>::new(
         RegistryTable::BundleFile,
         &[bundle.0, bundle.1, revision],
     ))?;
     let others = files
         .iter()
-        .filter(|(texts, _)| texts.last().is_none_or(|known| known != path));
+        .filter(|(key_parts, _)| key_parts.last().is_none_or(|file_path| file_path != path));
     let size = others.map(|(_, file)| file.size).sum::<u64>() + content.len() as u64;
-    if size > MAX_REVISION || files.len() >= MAX_FILES {
-        let why = format!(
+    if size > MAX_REVISION_BYTES || files.len() >= MAX_FILES {
+        let reason = format!(
             "a bundle has at most {MAX_FILES} files and {} MiB",
-            MAX_REVISION >> 20
+            MAX_REVISION_BYTES >> 20
         );
-        return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &why));
+        return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &reason));
     }
     let file = BundleFile {
         digest: digest(&content),
@@ -197,7 +197,7 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ),
         content,
     );
-    Ok(RegistryAnswer::json(&file))
+    Ok(HandlerResponse::json(&file))
 }
 
 fn is_deployed(
@@ -205,31 +205,31 @@ fn is_deployed(
     bundle: BundleName<'_>,
     revision: Option<&str>,
 ) -> Result<bool, Failure> {
-    let all = draft.keyed_below(&RowKey::<BundleDeployment>::new(
+    let deployments = draft.scan_with_keys(&RowKey::<BundleDeployment>::new(
         RegistryTable::BundleDeployment,
         &[],
     ))?;
-    Ok(all.iter().any(|(texts, deployment)| {
-        let is_same = matches!(&**texts, [_, kind, name] if (&**kind, &**name) == bundle);
+    Ok(deployments.iter().any(|(key_parts, deployment)| {
+        let is_same = matches!(&**key_parts, [_, kind, name] if (&**kind, &**name) == bundle);
         is_same && revision.is_none_or(|revision| revision == deployment.revision.to_string())
     }))
 }
 
-fn remove(bundle: BundleName<'_>, revision: &str, draft: &mut Draft<'_>) {
+fn remove_revision(bundle: BundleName<'_>, revision: &str, draft: &mut Draft<'_>) {
     draft.delete(&revision_key(bundle, revision));
     for table in [RegistryTable::BundleFile, RegistryTable::BundleContent] {
-        draft.delete_below(&RowKey::<()>::new(table, &[bundle.0, bundle.1, revision]));
+        draft.delete_prefix(&RowKey::<()>::new(table, &[bundle.0, bundle.1, revision]));
     }
 }
 
 /// Deletes all revisions of a bundle.
 fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let bundle = named(call, 1)?;
-    let known = draft.keyed_below(&RowKey::<BundleRevision>::new(
+    let bundle = bundle_from_path(call, 1)?;
+    let existing = draft.scan_with_keys(&RowKey::<BundleRevision>::new(
         RegistryTable::BundleRevision,
         &[bundle.0, bundle.1],
     ))?;
-    if known.is_empty() {
+    if existing.is_empty() {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such bundle"));
     }
     if is_deployed(draft, bundle, None)? {
@@ -238,14 +238,14 @@ fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the bundle is deployed: undeploy it first",
         ));
     }
-    for (texts, _) in known {
-        remove(bundle, texts.last().map_or("", String::as_str), draft);
+    for (key_parts, _) in existing {
+        remove_revision(bundle, key_parts.last().map_or("", String::as_str), draft);
     }
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 fn delete_revision(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (bundle, revision) = (named(call, 1)?, call.parameter(3));
+    let (bundle, revision) = (bundle_from_path(call, 1)?, call.parameter(3));
     if draft.get(&revision_key(bundle, revision))?.is_none() {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     }
@@ -255,29 +255,29 @@ fn delete_revision(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the revision is deployed: undeploy it first",
         ));
     }
-    remove(bundle, revision, draft);
-    Ok(RegistryAnswer::empty())
+    remove_revision(bundle, revision, draft);
+    Ok(HandlerResponse::empty())
 }
 
 /// Deploys the revision in the query, in place of another one.
 fn deploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (environment, bundle) = (call.parameter(1), named(call, 2)?);
+    let (environment, bundle) = (call.parameter(1), bundle_from_path(call, 2)?);
     let revision = call.request.query("revision").unwrap_or_default();
-    let known = revision_key(bundle, revision);
-    let (Ok(number), Some(_)) = (revision.parse(), draft.peek(&known)?) else {
+    let key = revision_key(bundle, revision);
+    let (Ok(number), Some(_)) = (revision.parse(), draft.peek(&key)?) else {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     };
-    draft.expect_present(&known);
+    draft.expect_present(&key);
     let deployment = BundleDeployment {
         revision: number,
         deployed_at: call.request.now,
     };
     draft.put(&deployment_key(environment, bundle), &deployment);
-    Ok(RegistryAnswer::json(&deployment))
+    Ok(HandlerResponse::json(&deployment))
 }
 
 fn undeploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let key = deployment_key(call.parameter(1), named(call, 2)?);
+    let key = deployment_key(call.parameter(1), bundle_from_path(call, 2)?);
     let wanted = call.request.query("revision");
     match draft
         .get(&key)?
@@ -285,7 +285,7 @@ fn undeploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     {
         Some(deployment) => {
             draft.delete(&key);
-            Ok(RegistryAnswer::json(&deployment))
+            Ok(HandlerResponse::json(&deployment))
         }
         None => Err(refuse(
             StatusCode::NOT_FOUND,
@@ -316,32 +316,41 @@ pub fn request(
 fn rows<T: serde::de::DeserializeOwned>(
     rows: &RowStore,
     table: RegistryTable,
-    texts: &[&str],
+    key_parts: &[&str],
 ) -> Vec<(Vec<String>, T)> {
-    let prefix = RowKey::<T>::new(table, texts);
-    let found = rows.below(prefix.bytes());
-    found
-        .filter_map(|row| Some((crate::keys::texts(row.key()), read(row.value()).ok()?)))
+    let prefix = RowKey::<T>::new(table, key_parts);
+    let entries = rows.scan(prefix.bytes());
+    entries
+        .filter_map(|row| {
+            Some((
+                crate::keys::decode_parts(row.key()),
+                read(row.value()).ok()?,
+            ))
+        })
         .collect()
 }
 
 /// What is deployed in an environment: kind, name, deployment.
 pub fn deployed(store: &RowStore, environment: &str) -> Vec<(String, String, BundleDeployment)> {
-    let found = rows(store, RegistryTable::BundleDeployment, &[environment]);
-    found
+    let entries = rows(store, RegistryTable::BundleDeployment, &[environment]);
+    entries
         .into_iter()
-        .filter_map(|(texts, deployment)| {
-            Some((texts.get(1)?.clone(), texts.get(2)?.clone(), deployment))
+        .filter_map(|(key_parts, deployment)| {
+            Some((
+                key_parts.get(1)?.clone(),
+                key_parts.get(2)?.clone(),
+                deployment,
+            ))
         })
         .collect()
 }
 
 /// All environments in which something is deployed.
 pub fn environments(store: &RowStore) -> Vec<String> {
-    let found = rows::<BundleDeployment>(store, RegistryTable::BundleDeployment, &[]);
-    let mut names: Vec<String> = found
+    let entries = rows::<BundleDeployment>(store, RegistryTable::BundleDeployment, &[]);
+    let mut names: Vec<String> = entries
         .into_iter()
-        .filter_map(|(texts, _)| texts.first().cloned())
+        .filter_map(|(key_parts, _)| key_parts.first().cloned())
         .collect();
     names.dedup();
     names
@@ -353,23 +362,23 @@ pub fn files(
     (kind, name): BundleName<'_>,
     revision: u32,
 ) -> Vec<(String, BundleFile)> {
-    let found = rows(
+    let entries = rows(
         store,
         RegistryTable::BundleFile,
         &[kind, name, &revision.to_string()],
     );
-    found
+    entries
         .into_iter()
-        .filter_map(|(texts, file)| Some((texts.last()?.clone(), file)))
+        .filter_map(|(key_parts, file)| Some((key_parts.last()?.clone(), file)))
         .collect()
 }
 
 /// The revisions of a bundle, in their order.
 pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, BundleRevision)> {
-    let found = rows(store, RegistryTable::BundleRevision, &[kind, name]);
-    let numbered = found
+    let entries = rows(store, RegistryTable::BundleRevision, &[kind, name]);
+    let numbered = entries
         .into_iter()
-        .filter_map(|(texts, revision)| Some((texts.last()?.parse().ok()?, revision)));
+        .filter_map(|(key_parts, revision)| Some((key_parts.last()?.parse().ok()?, revision)));
     let mut revisions: Vec<_> = numbered.collect();
     revisions.sort_by_key(|(number, _)| *number);
     revisions
@@ -377,10 +386,10 @@ pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, Bu
 
 /// The names of all bundles of a kind.
 pub fn names(store: &RowStore, kind: &str) -> Vec<String> {
-    let found = rows::<BundleRevision>(store, RegistryTable::BundleRevision, &[kind]);
-    let mut names: Vec<String> = found
+    let entries = rows::<BundleRevision>(store, RegistryTable::BundleRevision, &[kind]);
+    let mut names: Vec<String> = entries
         .into_iter()
-        .filter_map(|(texts, _)| texts.get(1).cloned())
+        .filter_map(|(key_parts, _)| key_parts.get(1).cloned())
         .collect();
     names.dedup();
     names
@@ -398,7 +407,7 @@ mod tests {
         query: &[(&str, &str)],
         body: &str,
     ) -> (u16, String) {
-        let (answer, _) = registry.run(&request(
+        let (response, _) = registry.run(&request(
             verb,
             path,
             query,
@@ -406,8 +415,8 @@ mod tests {
             7,
         ));
         (
-            answer.status.as_u16(),
-            String::from_utf8_lossy(&answer.body).into_owned(),
+            response.status.as_u16(),
+            String::from_utf8_lossy(&response.body).into_owned(),
         )
     }
 
@@ -487,7 +496,7 @@ mod tests {
             &[],
             "",
         );
-        let half = "x".repeat(MAX_REVISION as usize / 2 + 1);
+        let half = "x".repeat(MAX_REVISION_BYTES as usize / 2 + 1);
         let revision = ["bundles", "proxy", "a", "1"];
         assert_eq!(
             run(&mut registry, Verb::Put, &revision, &[("path", "1")], &half).0,

@@ -1,9 +1,9 @@
 //! What a handler is given, and how an API declares its handlers.
 
-use crate::answer::Handled;
 use crate::caller::CallerAccess;
 use crate::draft::Draft;
 use crate::request::{RegistryRequest, Verb};
+use crate::response::Handled;
 use crate::settings::RegistrySettings;
 use crate::tenant::Tenant;
 
@@ -23,8 +23,8 @@ pub struct Call<'a> {
 
 impl Call<'_> {
     /// The path segment at this place.
-    pub fn parameter(&self, at: usize) -> &str {
-        self.path.get(at).copied().unwrap_or_default()
+    pub fn parameter(&self, index: usize) -> &str {
+        self.path.get(index).copied().unwrap_or_default()
     }
 
     /// The service that calls.

@@ -35,30 +35,35 @@ pub struct CallerAccount {
 
 impl CallerAccess {
     /// Whether lists show this service to the caller.
-    pub(crate) fn sees(&self, service: &MicroService) -> bool {
-        self.grant.covers(&ServiceLabels::of(service))
+    pub(crate) fn may_see(&self, service: &MicroService) -> bool {
+        self.grant.covers(&ServiceLabels::from_service(service))
     }
 
     /// Whether the caller may change this service, and so its dependencies.
     pub(crate) fn may_change(&self, service: &MicroService) -> bool {
-        self.changeable.covers(&ServiceLabels::of(service))
+        self.changeable
+            .covers(&ServiceLabels::from_service(service))
     }
 
     /// Whether the caller may use this domain.
     pub(crate) fn has_domain(&self, domain: &str) -> bool {
-        if self.namespace.as_ref().is_some_and(|own| own != domain) {
+        if self
+            .namespace
+            .as_ref()
+            .is_some_and(|allowed| allowed != domain)
+        {
             return false;
         }
         self.caller.as_ref().is_none_or(|caller| {
             caller
                 .domains
                 .iter()
-                .any(|own| own == domain || own == ALL_DOMAINS)
+                .any(|allowed| allowed == domain || allowed == ALL_DOMAINS)
         })
     }
 
     /// The domain that the caller means by this name: `default` is its namespace, if it has one.
-    pub(crate) fn domain_named<'a>(&'a self, name: &'a str) -> &'a str {
+    pub(crate) fn resolve_domain<'a>(&'a self, name: &'a str) -> &'a str {
         self.namespace
             .as_deref()
             .filter(|_| name == "default")
@@ -95,7 +100,7 @@ pub struct ServiceLabels {
 }
 
 impl ServiceLabels {
-    pub fn of(service: &MicroService) -> Self {
+    pub fn from_service(service: &MicroService) -> Self {
         let MicroService {
             environment,
             app_id,
@@ -109,7 +114,7 @@ impl ServiceLabels {
         }
     }
 
-    fn has(&self, label: &str, value: &str) -> bool {
+    fn has_label(&self, label: &str, value: &str) -> bool {
         match label {
             "environment" => self.environment == value,
             "appId" => self.app_id == value,
@@ -137,7 +142,7 @@ impl ServiceGrant {
             ServiceGrant::Matching(allowed) => allowed.iter().any(|labels| {
                 labels
                     .iter()
-                    .all(|(label, value)| service.has(label, value))
+                    .all(|(label, value)| service.has_label(label, value))
             }),
             ServiceGrant::Nothing => false,
         }

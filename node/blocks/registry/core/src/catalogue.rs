@@ -6,7 +6,6 @@
 //! Dubbo publishes in Nacos (`dubbo`). Signatures of requests are checked only if
 //! [`crate::accounts`] are on.
 
-pub mod answer;
 mod detail;
 mod dubbo;
 mod entries;
@@ -20,6 +19,7 @@ mod methods;
 #[cfg(test)]
 mod methods_test;
 mod query;
+pub mod response;
 mod routes;
 #[cfg(test)]
 mod tests;

@@ -26,11 +26,11 @@ mod tests;
 
 pub use derive::derive;
 pub(crate) use documents::context_path;
-pub use documents::{ContractDocument, DocumentPlaces};
-pub(crate) use dubbo::of_dubbo_metadata;
+pub use documents::{ContractDocument, DocumentLocations};
+pub(crate) use dubbo::parse_dubbo_metadata;
 pub(crate) use learned::LearnedMethods;
-pub use learned::{ContractQuestion, ContractSource, LearnedContract, MAX_LEARNED};
+pub use learned::{ContractQuery, ContractSource, LearnedContract, MAX_LEARNED_BYTES};
 pub(crate) use methods::{ContractMethods, DubboService, MethodParameter, ServiceMethod};
-pub(crate) use names::{forget_false_names, with_true_names};
+pub(crate) use names::{clear_generated_names, pair_methods};
 pub(crate) use operations::VERBS;
-pub(crate) use rows::{derived_rows, dubbo_key, forget_methods, methods_key};
+pub(crate) use rows::{delete_derived_rows, derived_rows, dubbo_key, methods_key};

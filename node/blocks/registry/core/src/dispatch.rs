@@ -9,7 +9,6 @@ use http::StatusCode;
 use http::header::ALLOW;
 
 use crate::accounts::access::authorize;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::{Call, Route, RouteHandler, RunsAt};
 use crate::caller::CallerAccess;
 use crate::contract::derived_rows;
@@ -17,12 +16,13 @@ use crate::draft::{Draft, Transaction};
 use crate::error::{ErrorCode, RegistryError};
 use crate::kie::error::{KieError, KieErrorCode};
 use crate::request::{NACOS_CALL, RegistryRequest};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::settings::RegistrySettings;
 use crate::tenant::{MAX_TENANT_NAME, Tenant};
 use crate::{accounts, bundles, catalogue, document, engines, kie, nacos, names, v4};
 
 /// The endpoint of a request: its tenant, its path below the root of the API, its methods.
-fn find<'a>(
+fn find_endpoint<'a>(
     request: &'a RegistryRequest,
     settings: &RegistrySettings,
 ) -> Option<(Tenant, Vec<&'a str>, &'static [Route])> {
@@ -81,7 +81,7 @@ fn find<'a>(
             Some((tenant, Vec::new(), engines::sign_in::ROUTES))
         }
         ["internal", "dependencies"] if request.is_internal => {
-            Some((v4_tenant(""), path, v4::FOUND))
+            Some((v4_tenant(""), path, v4::INTERNAL_DEPENDENCIES))
         }
         ["internal", "accounts"] if request.is_internal => {
             Some((v4_tenant(""), path, accounts::switch::ROUTES))
@@ -110,9 +110,9 @@ fn find<'a>(
             Vec::new(),
             nacos::http_routes(&path, settings),
         )),
-        ["v1", "health"] => Some((kie::tenant_of(request, ""), Vec::new(), kie::HEALTH)),
+        ["v1", "health"] => Some((kie::request_tenant(request, ""), Vec::new(), kie::HEALTH)),
         ["v1", project, rest @ ..] => Some((
-            kie::tenant_of(request, project),
+            kie::request_tenant(request, project),
             rest.to_vec(),
             kie::routes(rest)?,
         )),
@@ -130,43 +130,43 @@ fn find<'a>(
 
 /// Which node must run the request.
 pub fn runs_at(request: &RegistryRequest, settings: &RegistrySettings) -> RunsAt {
-    let routes = find(request, settings).map_or(&[][..], |(_, _, routes)| routes);
+    let routes = find_endpoint(request, settings).map_or(&[][..], |(_, _, routes)| routes);
     routes
         .iter()
         .find(|(verb, _, _)| Some(*verb) == request.verb)
-        .map_or(RunsAt::AnyNode, |(_, place, _)| *place)
+        .map_or(RunsAt::AnyNode, |(_, node, _)| *node)
 }
 
 /// Runs the handler of a request. [`complete`] does the rest.
 ///
 /// # Errors
 ///
-/// As [`admit`], or the handler's [`Failure`]. An answer in it has the form of the request's API.
+/// As [`admit`], or the handler's [`Failure`]. A response in it has the form of the request's API.
 pub fn handle(
     request: &RegistryRequest,
     settings: &RegistrySettings,
     draft: &mut Draft<'_>,
 ) -> Handled {
-    let handled = hold_body(request, draft).and_then(|()| admit(request, settings, draft));
-    let handled = handled.and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
+    let result = reserve_body_memory(request, draft).and_then(|()| admit(request, settings, draft));
+    let result = result.and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
     // A handler may have gone on without a row or a document.
     draft
         .budget()
         .check()
         .map_err(|over| over_budget(request, over))?;
     if engines::has_path(request) {
-        handled.map_err(engines::error::reword)
+        result.map_err(engines::error::convert_failure)
     } else if catalogue::has_path(request) {
-        handled.map_err(|failure| catalogue::answer::reword(request, failure))
+        result.map_err(|failure| catalogue::response::convert_failure(request, failure))
     } else {
-        handled
+        result
     }
 }
 
 /// The bodies of nodes are files and rows, and become no trees.
-fn hold_body(request: &RegistryRequest, draft: &mut Draft<'_>) -> Result<(), Failure> {
+fn reserve_body_memory(request: &RegistryRequest, draft: &mut Draft<'_>) -> Result<(), Failure> {
     if !request.is_internal && !request.body.is_empty() {
-        draft.keep([document::hold_body(&request.body, draft.budget())?]);
+        draft.hold_memory([document::reserve_for_body(&request.body, draft.budget())?]);
     }
     Ok(())
 }
@@ -174,20 +174,20 @@ fn hold_body(request: &RegistryRequest, draft: &mut Draft<'_>) -> Result<(), Fai
 /// 413 in the form of the request's API. If the request can succeed later, the registry is
 /// unavailable.
 pub fn over_budget(request: &RegistryRequest, over: OverBudget) -> Failure {
-    let answer = if over.is_transient() {
+    let response = if over.is_transient() {
         refusal(request, ErrorCode::Unavailable, &over.to_string())
     } else {
-        let answer = refusal(
+        let response = refusal(
             request,
             ErrorCode::InvalidParameters,
             &format!("{over}: send or ask for less at once"),
         );
-        RegistryAnswer {
+        HandlerResponse {
             status: StatusCode::PAYLOAD_TOO_LARGE,
-            ..answer
+            ..response
         }
     };
-    Failure::Answer(Box::new(answer))
+    Failure::Response(Box::new(response))
 }
 
 /// Finishes a request after [`handle`]. This needs no rows and can take long, so no lock should be
@@ -198,7 +198,7 @@ pub fn over_budget(request: &RegistryRequest, over: OverBudget) -> Failure {
 /// The failure in `handled`. Or error 400001: the transaction is too large for one log entry, or
 /// the budget has ended.
 pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBudget) -> Handled {
-    let answer = handled?;
+    let response = handled?;
     for (digest, text) in std::mem::take(&mut transaction.contracts) {
         transaction
             .writes
@@ -214,7 +214,7 @@ pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBu
         );
         return Err(RegistryError::invalid(detail).into());
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// The call and its handler, if the caller may make the call. The node uses it also for websockets
@@ -222,7 +222,7 @@ pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBu
 ///
 /// # Errors
 ///
-/// An answer: 404 or 405 if there is no such endpoint or method, 400 for an invalid tenant or body,
+/// A response: 404 or 405 if there is no such endpoint or method, 400 for an invalid tenant or body,
 /// 401 or 403 if the caller may not make the call. Or [`Failure::Corrupt`]: a stored row cannot be
 /// read.
 pub fn admit<'a>(
@@ -230,24 +230,25 @@ pub fn admit<'a>(
     settings: &'a RegistrySettings,
     draft: &Draft<'_>,
 ) -> Result<(Call<'a>, RouteHandler), Failure> {
-    let Some((tenant, path, routes)) = find(request, settings) else {
-        let answer = RegistryAnswer::text(StatusCode::NOT_FOUND, "404 page not found\n");
-        return Err(Failure::Answer(Box::new(answer)));
+    let Some((tenant, path, routes)) = find_endpoint(request, settings) else {
+        let response = HandlerResponse::text(StatusCode::NOT_FOUND, "404 page not found\n");
+        return Err(Failure::Response(Box::new(response)));
     };
     let Some((_, _, handler)) = routes
         .iter()
         .find(|(verb, _, _)| Some(*verb) == request.verb)
     else {
         let allowed: Vec<&str> = routes.iter().map(|(verb, _, _)| verb.name()).collect();
-        let answer = RegistryAnswer::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-        return Err(Failure::Answer(Box::new(
-            answer.header(ALLOW, &allowed.join(", ")),
+        let response =
+            HandlerResponse::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+        return Err(Failure::Response(Box::new(
+            response.header(ALLOW, &allowed.join(", ")),
         )));
     };
     // Otherwise the header would be ignored, and the request would use the default domain.
     if ["x-domain-name", "x-tenant-name"]
         .iter()
-        .any(|name| request.has_garbled(name))
+        .any(|name| request.has_non_utf8_header(name))
     {
         return Err(RegistryError::invalid("the name of a domain must be text in UTF-8").into());
     }
@@ -263,26 +264,26 @@ pub fn admit<'a>(
         access: CallerAccess::default(),
     };
     let access = authorize(&call, draft)?;
-    let access = engines::ports::within_engine(request, access, draft)?;
-    let access = names::within_namespace(request, access)?;
+    let access = engines::ports::restrict_to_engine(request, access, draft)?;
+    let access = names::restrict_to_namespace(request, access)?;
     if crate::restore::is_held(&call, draft) {
-        let answer = refusal(
+        let response = refusal(
             request,
             ErrorCode::Unavailable,
             "a restore of the registry has not ended",
         );
-        return Err(Failure::Answer(Box::new(RegistryAnswer {
+        return Err(Failure::Response(Box::new(HandlerResponse {
             status: StatusCode::SERVICE_UNAVAILABLE,
-            ..answer
+            ..response
         })));
     }
     Ok((Call { access, ..call }, *handler))
 }
 
-/// An answer of the node itself, in the form of the API that the request is for.
-pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> RegistryAnswer {
+/// A response of the node itself, in the form of the API that the request is for.
+pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> HandlerResponse {
     if code == ErrorCode::Unavailable && catalogue::has_path(request) {
-        return catalogue::answer::unavailable(request);
+        return catalogue::response::unavailable(request);
     }
     let is_kie = request.path.first().is_some_and(|root| root == "v1");
     let failure = match is_kie {
@@ -291,13 +292,13 @@ pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> Regi
         false => RegistryError::new(code, detail).into(),
     };
     match if engines::has_path(request) {
-        engines::error::reword(failure)
+        engines::error::convert_failure(failure)
     } else {
         failure
     } {
-        Failure::Answer(answer) => *answer,
+        Failure::Response(response) => *response,
         Failure::NeedsRows(_) | Failure::Corrupt(_) => {
-            RegistryAnswer::text(StatusCode::INTERNAL_SERVER_ERROR, detail.to_owned())
+            HandlerResponse::text(StatusCode::INTERNAL_SERVER_ERROR, detail.to_owned())
         }
     }
 }
@@ -314,8 +315,8 @@ mod tests {
         for (length, status) in [(MAX_TENANT_NAME, 200), (MAX_TENANT_NAME + 1, 400)] {
             let path = ["v4", "default", "registry", "microservices"];
             let request = RegistryRequest::internal(Verb::Get, &path, &"d".repeat(length), "", 0);
-            let (answer, _) = crate::memory::MemoryRegistry::default().run(&request);
-            assert_eq!(answer.status, status, "{length}");
+            let (response, _) = crate::memory::MemoryRegistry::default().run(&request);
+            assert_eq!(response.status, status, "{length}");
         }
     }
 
@@ -355,7 +356,7 @@ mod tests {
             }
             assert_eq!(
                 complete(
-                    Ok(RegistryAnswer::empty()),
+                    Ok(HandlerResponse::empty()),
                     &mut draft.finish(),
                     &WorkBudget::default()
                 )
@@ -373,7 +374,7 @@ mod tests {
         let mut transaction = draft.finish();
         assert!(transaction.writes.is_empty());
         complete(
-            Ok(RegistryAnswer::empty()),
+            Ok(HandlerResponse::empty()),
             &mut transaction,
             &WorkBudget::default(),
         )

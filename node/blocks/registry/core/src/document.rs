@@ -19,7 +19,7 @@ pub const MAX_DOCUMENT: usize = 1 << 20;
 const MAX_DEPTH: usize = 64;
 const MAX_VALUES: usize = 200_000;
 /// In bytes, of all texts in the document together.
-const MAX_TEXTS: usize = 2 * MAX_DOCUMENT;
+const MAX_STRING_BYTES: usize = 2 * MAX_DOCUMENT;
 
 /// Of the body of a request. A list or an object takes several hundred bytes of memory, even if it
 /// is empty. A body of 2 MiB with real instances has fewer.
@@ -36,7 +36,7 @@ const TREE_STEPS: u64 = 4;
 const VALUE_BYTES: usize = 96;
 const COLLECTION_BYTES: usize = 256;
 /// A tree asks for its memory in pieces of so many bytes.
-const PIECE_BYTES: usize = 4 << 10;
+const RESERVATION_BYTES: usize = 4 << 10;
 
 /// A contract or a policy.
 #[derive(Debug)]
@@ -62,24 +62,24 @@ pub fn read(text: &str, budget: &WorkBudget) -> Result<DocumentTree, String> {
     budget
         .spend(text.len() as u64 * PARSING_STEPS)
         .map_err(|over| over.to_string())?;
-    let left = Left {
+    let limits = DocumentLimits {
         budget: Some(budget.clone()),
-        ..Left::new(MAX_VALUES, MAX_VALUES, MAX_TEXTS)
+        ..DocumentLimits::new(MAX_VALUES, MAX_VALUES, MAX_STRING_BYTES)
     };
     let root = if text.trim_start().starts_with('{') {
-        json(text.as_bytes(), &left)
-            .map_err(|error| format!("it cannot be read as JSON: {}", end_of(&error)))?
+        parse_json(text.as_bytes(), &limits)
+            .map_err(|error| format!("it cannot be read as JSON: {}", error_tail(&error)))?
     } else {
-        yaml(text, &left)
-            .map_err(|error| format!("it cannot be read as YAML: {}", end_of(&error)))?
+        parse_yaml(text, &limits)
+            .map_err(|error| format!("it cannot be read as YAML: {}", error_tail(&error)))?
     };
     Ok(DocumentTree {
         root,
-        memory: left.memory.into_inner(),
+        memory: limits.memory.into_inner(),
     })
 }
 
-fn yaml(text: &str, left: &Left) -> Result<Value, serde_saphyr::Error> {
+fn parse_yaml(text: &str, limits: &DocumentLimits) -> Result<Value, serde_saphyr::Error> {
     // The parser copies anchors and expands aliases before it hands out a value. This keeps that
     // work linear.
     let copied_events = (text.len() + 1_000).min(MAX_VALUES);
@@ -91,12 +91,12 @@ fn yaml(text: &str, left: &Left) -> Result<Value, serde_saphyr::Error> {
         alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: copied_events },
         budget: serde_saphyr::budget! {
             max_recorded_anchor_events: copied_events,
-            max_recorded_anchor_bytes: 2 * MAX_TEXTS,
-            max_total_scalar_bytes: 2 * MAX_TEXTS,
+            max_recorded_anchor_bytes: 2 * MAX_STRING_BYTES,
+            max_total_scalar_bytes: 2 * MAX_STRING_BYTES,
         },
     };
     let seed = ValueSeed {
-        left,
+        limits,
         depth: MAX_DEPTH,
     };
     serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| {
@@ -109,10 +109,12 @@ fn yaml(text: &str, left: &Left) -> Result<Value, serde_saphyr::Error> {
 /// # Errors
 ///
 /// The budget has ended.
-pub fn hold_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
+pub fn reserve_for_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
     let length = body.len() as u64;
     budget.spend(length * TREE_STEPS)?;
-    let shape = JsonShape::of(body).ok().filter(|shape| shape.values > 1);
+    let shape = JsonShape::measure(body)
+        .ok()
+        .filter(|shape| shape.values > 1);
     budget.spend(shape.map_or(length / 2, |shape| shape.values) * NODE_STEPS)?;
     budget.hold(
         shape
@@ -127,16 +129,16 @@ pub fn hold_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBud
 ///
 /// The text is no JSON, or exceeds a limit. The error says what and where.
 pub fn read_body(text: &[u8]) -> serde_json::Result<Value> {
-    json(
+    parse_json(
         text,
-        &Left::new(MAX_BODY_VALUES, MAX_BODY_COLLECTIONS, text.len()),
+        &DocumentLimits::new(MAX_BODY_VALUES, MAX_BODY_COLLECTIONS, text.len()),
     )
 }
 
-fn json(text: &[u8], left: &Left) -> serde_json::Result<Value> {
+fn parse_json(text: &[u8], limits: &DocumentLimits) -> serde_json::Result<Value> {
     let mut json = serde_json::Deserializer::from_slice(text);
     let value = ValueSeed {
-        left,
+        limits,
         depth: MAX_DEPTH,
     }
     .deserialize(&mut json)?;
@@ -144,13 +146,13 @@ fn json(text: &[u8], left: &Left) -> serde_json::Result<Value> {
 }
 
 /// The end of an error's text. The beginning says where the error is, and can be long.
-fn end_of(error: &impl fmt::Display) -> String {
+fn error_tail(error: &impl fmt::Display) -> String {
     let text = error.to_string();
     text[text.ceil_char_boundary(text.len().saturating_sub(100))..].to_owned()
 }
 
 /// How much the rest of the document may have.
-struct Left {
+struct DocumentLimits {
     values: ReadBudget,
     collections: ReadBudget,
     texts: ReadBudget,
@@ -161,17 +163,17 @@ struct Left {
     memory: RefCell<Vec<WorkMemory>>,
 }
 
-impl Left {
+impl DocumentLimits {
     fn new(values: usize, collections: usize, texts: usize) -> Self {
-        let of = |most, unit| ReadBudget {
-            most,
-            left: Cell::new(most),
+        let allowance = |max, unit| ReadBudget {
+            max,
+            remaining: Cell::new(max),
             unit,
         };
         Self {
-            values: of(values, "values"),
-            collections: of(collections, "lists and objects"),
-            texts: of(texts, "bytes of text"),
+            values: allowance(values, "values"),
+            collections: allowance(collections, "lists and objects"),
+            texts: allowance(texts, "bytes of text"),
             budget: None,
             unpaid: Cell::new(0),
             memory: RefCell::default(),
@@ -183,7 +185,7 @@ impl Left {
         if let Some(budget) = self
             .budget
             .as_ref()
-            .filter(|_| self.unpaid.get() >= PIECE_BYTES)
+            .filter(|_| self.unpaid.get() >= RESERVATION_BYTES)
         {
             let bytes = self.unpaid.take() as u64;
             budget.spend(bytes * TREE_STEPS).map_err(E::custom)?;
@@ -196,30 +198,35 @@ impl Left {
 }
 
 struct ReadBudget {
-    most: usize,
-    left: Cell<usize>,
+    max: usize,
+    remaining: Cell<usize>,
     unit: &'static str,
 }
 
 impl ReadBudget {
     fn take<E: Error>(&self, amount: usize) -> Result<(), E> {
-        let Self { most, left, unit } = self;
-        let rest = left.get().checked_sub(amount);
-        left.set(rest.ok_or_else(|| E::custom(format_args!("it has more than {most} {unit}")))?);
+        let Self {
+            max,
+            remaining,
+            unit,
+        } = self;
+        let rest = remaining.get().checked_sub(amount);
+        remaining
+            .set(rest.ok_or_else(|| E::custom(format_args!("it has more than {max} {unit}")))?);
         Ok(())
     }
 }
 
 #[derive(Clone, Copy)]
 struct ValueSeed<'a> {
-    left: &'a Left,
+    limits: &'a DocumentLimits,
     depth: usize,
 }
 
 impl ValueSeed<'_> {
-    fn deeper<E: Error>(self) -> Result<Self, E> {
-        self.left.collections.take(1)?;
-        self.left.grow(COLLECTION_BYTES)?;
+    fn descend<E: Error>(self) -> Result<Self, E> {
+        self.limits.collections.take(1)?;
+        self.limits.grow(COLLECTION_BYTES)?;
         let depth = self.depth.checked_sub(1);
         let depth = depth
             .ok_or_else(|| E::custom(format_args!("it is nested more than {MAX_DEPTH} times")))?;
@@ -231,8 +238,8 @@ impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
-        self.left.values.take(1)?;
-        self.left.grow(VALUE_BYTES)?;
+        self.limits.values.take(1)?;
+        self.limits.grow(VALUE_BYTES)?;
         source.deserialize_any(self)
     }
 }
@@ -240,8 +247,8 @@ impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
 impl<'de> Visitor<'de> for ValueSeed<'_> {
     type Value = Value;
 
-    fn expecting(&self, form: &mut fmt::Formatter<'_>) -> fmt::Result {
-        form.write_str("a value")
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a value")
     }
 
     fn visit_unit<E: Error>(self) -> Result<Value, E> {
@@ -277,13 +284,13 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
-        self.left.texts.take(value.len())?;
-        self.left.grow(value.len())?;
+        self.limits.texts.take(value.len())?;
+        self.limits.grow(value.len())?;
         Ok(value.into())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let seed = self.deeper()?;
+        let seed = self.descend()?;
         let mut values = Vec::new();
         while let Some(value) = items.next_element_seed(seed)? {
             values.push(value);
@@ -292,7 +299,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
-        let seed = self.deeper()?;
+        let seed = self.descend()?;
         let mut values = Map::new();
         while let Some(name) = fields.next_key_seed(seed)? {
             let name = match name {

@@ -2,8 +2,8 @@
 //!
 //! A handler works on a draft as if no other request ran. `Draft::get` remembers the revision that
 //! it saw. If that has changed, the commit is refused, and the handler runs again on the newer
-//! rows. The commit does not depend on reads with `Draft::peek` or `Draft::below`: use them if a
-//! read only informs the answer.
+//! rows. The commit does not depend on reads with `Draft::peek` or `Draft::scan`: use them if a
+//! read only informs the response.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -15,17 +15,17 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::answer::Failure;
 use crate::keys::RowKey;
 use crate::login::LoginResult;
 use crate::model::NewDependency;
+use crate::response::Failure;
 use crate::store::{RowStore, StoredRow};
 
 /// The steps to read one byte of a row.
 const ROW_STEPS: u64 = 2;
 /// The steps for the access rules in work of the node itself, which runs on a worker. They take
 /// some milliseconds.
-const OWN_STEPS: u64 = 1 << 23;
+const INTERNAL_BUDGET_STEPS: u64 = 1 << 23;
 
 /// Finds a large row, which not every node holds. `None`: it is not here; the handler fails with
 /// [`Failure::NeedsRows`], and runs again when the node has fetched the row.
@@ -50,19 +50,19 @@ pub struct Draft<'a> {
     stored: &'a RowStore,
     large: LargeRows<'a>,
     seed: u64,
-    drawn: u64,
+    generated_ids: u64,
     checks: BTreeMap<Bytes, RowCheck>,
     written: BTreeMap<Bytes, Option<Bytes>>,
-    cleared: Vec<Bytes>,
+    deleted_prefixes: Vec<Bytes>,
     writes: Vec<RowWrite>,
     renewed: Vec<Bytes>,
-    found: Vec<NewDependency>,
+    new_dependencies: Vec<NewDependency>,
     login: Option<LoginResult>,
     contracts: BTreeMap<String, String>,
     /// Of the request. It also pays for the rows that are read.
-    of_request: Option<WorkBudget>,
+    request_budget: Option<WorkBudget>,
     /// Takes its place in work of the node itself.
-    of_node: OnceCell<WorkBudget>,
+    internal_budget: OnceCell<WorkBudget>,
     memory: Vec<WorkMemory>,
 }
 
@@ -75,9 +75,9 @@ pub struct Transaction {
     pub writes: Vec<RowWrite>,
     /// Keys of instances that are alive. The leader renews their leases.
     pub renewed: Vec<Bytes>,
-    /// What the leader stores afterwards, by `v4::dependencies::record`. The answer does not wait
+    /// What the leader stores afterwards, by `v4::dependencies::record`. The response does not wait
     /// for it.
-    pub found: Vec<NewDependency>,
+    pub new_dependencies: Vec<NewDependency>,
     /// Contracts that are stored, by digest. [`complete`](crate::complete) adds what is derived
     /// from them.
     pub contracts: BTreeMap<String, String>,
@@ -108,17 +108,17 @@ impl<'a> Draft<'a> {
             stored,
             large,
             seed,
-            drawn: 0,
+            generated_ids: 0,
             checks: BTreeMap::new(),
             written: BTreeMap::new(),
-            cleared: Vec::new(),
+            deleted_prefixes: Vec::new(),
             writes: Vec::new(),
             renewed: Vec::new(),
-            found: Vec::new(),
+            new_dependencies: Vec::new(),
             login: None,
             contracts: BTreeMap::new(),
-            of_request: None,
-            of_node: OnceCell::new(),
+            request_budget: None,
+            internal_budget: OnceCell::new(),
             memory: Vec::new(),
         }
     }
@@ -126,28 +126,28 @@ impl<'a> Draft<'a> {
     /// The draft of a request, whose `budget` pays for its body, and for rows, patterns and
     /// documents.
     #[must_use]
-    pub fn within(self, budget: WorkBudget) -> Self {
+    pub fn with_budget(self, budget: WorkBudget) -> Self {
         Self {
-            of_request: Some(budget),
+            request_budget: Some(budget),
             ..self
         }
     }
 
     /// Pays for work whose amount clients choose.
     pub(crate) fn budget(&self) -> &WorkBudget {
-        self.of_request.as_ref().unwrap_or_else(|| {
-            self.of_node
-                .get_or_init(|| WorkBudget::new(OWN_STEPS, None))
+        self.request_budget.as_ref().unwrap_or_else(|| {
+            self.internal_budget
+                .get_or_init(|| WorkBudget::new(INTERNAL_BUDGET_STEPS, None))
         })
     }
 
     /// This memory counts until the handler has ended.
-    pub(crate) fn keep(&mut self, memory: impl IntoIterator<Item = WorkMemory>) {
+    pub(crate) fn hold_memory(&mut self, memory: impl IntoIterator<Item = WorkMemory>) {
         self.memory.extend(memory);
     }
 
     fn read<T: DeserializeOwned>(&self, value: &[u8]) -> Result<T, Failure> {
-        if let Some(budget) = &self.of_request {
+        if let Some(budget) = &self.request_budget {
             budget.spend(NODE_STEPS + value.len() as u64 * ROW_STEPS)?;
         }
         read(value)
@@ -173,7 +173,7 @@ impl<'a> Draft<'a> {
         let value = match self.written.get(key.bytes()) {
             Some(written) => written.as_deref(),
             None if self
-                .cleared
+                .deleted_prefixes
                 .iter()
                 .any(|prefix| key.bytes().starts_with(prefix)) =>
             {
@@ -194,9 +194,9 @@ impl<'a> Draft<'a> {
         &mut self,
         key: &RowKey<T>,
     ) -> Result<Option<T>, Failure> {
-        let found = (self.large)(key.bytes())
+        let row = (self.large)(key.bytes())
             .ok_or_else(|| Failure::NeedsRows(vec![key.bytes().clone()]))?;
-        let (revision, value) = match found {
+        let (revision, value) = match row {
             LargeRow::Found { revision, value } => (Some(revision), Some(value)),
             LargeRow::Absent => (None, None),
         };
@@ -210,71 +210,79 @@ impl<'a> Draft<'a> {
 
     /// The stored rows whose key begins with `prefix`, in key order, without what this draft has
     /// written.
-    pub(crate) fn below<T: DeserializeOwned>(&self, prefix: &RowKey<T>) -> Result<Vec<T>, Failure> {
+    pub(crate) fn scan<T: DeserializeOwned>(&self, prefix: &RowKey<T>) -> Result<Vec<T>, Failure> {
         self.stored
-            .below(prefix.bytes())
+            .scan(prefix.bytes())
             .map(|row| self.read(row.value()))
             .collect()
     }
 
-    /// As [`Draft::below`], with the texts of each key.
-    pub(crate) fn keyed_below<T: DeserializeOwned>(
+    /// As [`Draft::scan`], with the texts of each key.
+    pub(crate) fn scan_with_keys<T: DeserializeOwned>(
         &self,
         prefix: &RowKey<T>,
     ) -> Result<Vec<(Vec<String>, T)>, Failure> {
-        let rows = self.stored.below(prefix.bytes());
-        rows.map(|row| Ok((crate::keys::texts(row.key()), self.read(row.value())?)))
-            .collect()
+        let rows = self.stored.scan(prefix.bytes());
+        rows.map(|row| {
+            Ok((
+                crate::keys::decode_parts(row.key()),
+                self.read(row.value())?,
+            ))
+        })
+        .collect()
     }
 
-    /// The stored rows below `prefix` as they are: JSON texts, which an answer can hold unchanged.
-    pub(crate) fn texts_below<T>(
+    /// The stored rows below `prefix` as they are: JSON texts, which a response can hold unchanged.
+    pub(crate) fn scan_raw<T>(
         &self,
         prefix: &'a RowKey<T>,
     ) -> impl Iterator<Item = &'a [u8]> + use<'a, T> {
-        self.stored.below(prefix.bytes()).map(StoredRow::value)
+        self.stored.scan(prefix.bytes()).map(StoredRow::value)
     }
 
-    /// As [`Draft::texts_below`], with key and revision of each row.
-    pub(crate) fn revised_below<T>(
+    /// As [`Draft::scan_raw`], with key and revision of each row.
+    pub(crate) fn scan_with_revisions<T>(
         &self,
         prefix: &'a RowKey<T>,
     ) -> impl Iterator<Item = (&'a [u8], u64, &'a [u8])> + use<'a, T> {
         self.stored
-            .below(prefix.bytes())
+            .scan(prefix.bytes())
             .map(|row| (row.key(), row.revision(), row.value()))
     }
 
-    /// As [`Draft::texts_below`], with the keys, and without the rows before the key `first`.
-    pub(crate) fn rows_from<T>(
+    /// As [`Draft::scan_raw`], with the keys, and without the rows before the key `first`.
+    pub(crate) fn scan_from<T>(
         &self,
         prefix: &'a RowKey<T>,
         first: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a, T> {
         self.stored
-            .below_from(prefix.bytes(), first)
+            .scan_from(prefix.bytes(), first)
             .map(|row| (row.key(), row.value()))
     }
 
     /// Whether a stored key begins with `prefix`. The commit does not depend on it.
-    pub(crate) fn has_below<T>(&self, prefix: &RowKey<T>) -> bool {
-        self.stored.below(prefix.bytes()).next().is_some()
+    pub(crate) fn has_prefix<T>(&self, prefix: &RowKey<T>) -> bool {
+        self.stored.scan(prefix.bytes()).next().is_some()
     }
 
     /// Whether a key begins with `prefix` after what this draft has written. The commit does not
     /// depend on it.
-    pub(crate) fn keeps_below<T>(&self, prefix: &RowKey<T>) -> bool {
+    pub(crate) fn has_prefix_after_writes<T>(&self, prefix: &RowKey<T>) -> bool {
         let prefix = prefix.bytes();
         let mut written = self
             .written
             .range(prefix.clone()..)
             .take_while(|(key, _)| key.starts_with(prefix));
-        let stays = |key: &[u8]| {
+        let is_untouched = |key: &[u8]| {
             !self.written.contains_key(key)
-                && !self.cleared.iter().any(|cleared| key.starts_with(cleared))
+                && !self
+                    .deleted_prefixes
+                    .iter()
+                    .any(|cleared| key.starts_with(cleared))
         };
         written.any(|(_, value)| value.is_some())
-            || self.stored.below(prefix).any(|row| stays(row.key()))
+            || self.stored.scan(prefix).any(|row| is_untouched(row.key()))
     }
 
     /// How many rows the tenant of `key` has in the key's table.
@@ -314,10 +322,10 @@ impl<'a> Draft<'a> {
 
     /// Deletes every row whose key begins with `prefix`, also rows that are added before the
     /// commit.
-    pub(crate) fn delete_below<T>(&mut self, prefix: &RowKey<T>) {
+    pub(crate) fn delete_prefix<T>(&mut self, prefix: &RowKey<T>) {
         self.written
             .retain(|key, _| !key.starts_with(prefix.bytes()));
-        self.cleared.push(prefix.bytes().clone());
+        self.deleted_prefixes.push(prefix.bytes().clone());
         self.writes.push(RowWrite::DeleteBelow {
             prefix: prefix.bytes().clone(),
         });
@@ -333,7 +341,7 @@ impl<'a> Draft<'a> {
     }
 
     /// The commit is refused if there is a row below `prefix` by then.
-    pub(crate) fn expect_none_below<T>(&mut self, prefix: &RowKey<T>) {
+    pub(crate) fn expect_empty_prefix<T>(&mut self, prefix: &RowKey<T>) {
         let check = RowCheck::NoneBelow {
             prefix: prefix.bytes().clone(),
         };
@@ -357,16 +365,16 @@ impl<'a> Draft<'a> {
 
     /// 32 random hexadecimal digits: the same ones when the handler runs again.
     pub(crate) fn new_id(&mut self) -> String {
-        self.drawn += 1;
+        self.generated_ids += 1;
         format!(
             "{:032x}",
-            xxh3_128_with_seed(&self.drawn.to_be_bytes(), self.seed)
+            xxh3_128_with_seed(&self.generated_ids.to_be_bytes(), self.seed)
         )
     }
 
     /// The request has shown these dependencies, which are not stored yet.
-    pub(crate) fn note_found(&mut self, found: Vec<NewDependency>) {
-        self.found.extend(found);
+    pub(crate) fn record_dependencies(&mut self, dependencies: Vec<NewDependency>) {
+        self.new_dependencies.extend(dependencies);
     }
 
     /// The rows without what this draft has written.
@@ -385,8 +393,8 @@ impl<'a> Draft<'a> {
     }
 
     /// Takes back the dependencies that were noted.
-    pub(crate) fn take_found(&mut self) -> Vec<NewDependency> {
-        std::mem::take(&mut self.found)
+    pub(crate) fn take_dependencies(&mut self) -> Vec<NewDependency> {
+        std::mem::take(&mut self.new_dependencies)
     }
 
     /// Ends the draft. A transaction without writes needs no commit.
@@ -395,7 +403,7 @@ impl<'a> Draft<'a> {
             checks,
             writes,
             renewed,
-            found,
+            new_dependencies,
             contracts,
             ..
         } = self;
@@ -403,7 +411,7 @@ impl<'a> Draft<'a> {
             checks: checks.into_values().collect(),
             writes,
             renewed,
-            found,
+            new_dependencies,
             contracts,
         }
     }

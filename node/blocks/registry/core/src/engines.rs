@@ -13,8 +13,8 @@ mod offers;
 pub mod ports;
 mod routes;
 mod rows;
-mod show;
 pub mod sign_in;
+mod view;
 
 pub use routes::{has_path, routes};
 

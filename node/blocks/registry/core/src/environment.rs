@@ -13,13 +13,13 @@ use bytes::Bytes;
 use http::StatusCode;
 use sha2::{Digest, Sha256};
 
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::bundles::{refuse, request};
 use crate::call::{Call, Route, RunsAt};
 use crate::draft::{Draft, read};
 use crate::error::RegistryError;
 use crate::keys::{RegistryTable, RowKey};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
 /// The largest environment file.
@@ -75,7 +75,7 @@ pub fn digest(content: &[u8]) -> String {
 }
 
 /// The file in the large row. `None`: the row has another form.
-pub fn text_of(content: &[u8]) -> Option<&str> {
+pub fn strip_salt(content: &[u8]) -> Option<&str> {
     std::str::from_utf8(content)
         .ok()?
         .split_once('\n')
@@ -95,7 +95,7 @@ pub fn put_request(name: &str, document: IngressDocument, now: i64) -> RegistryR
     )
 }
 
-/// Replaces a document only if its row still has the [`digest`] `expected`. Otherwise the answer
+/// Replaces a document only if its row still has the [`digest`] `expected`. Otherwise the response
 /// is 412. An empty digest expects that there is no row.
 pub fn replace_request(
     name: &str,
@@ -139,10 +139,10 @@ fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     write(
         call,
         call.parameter(1),
-        &given_text(call, MAX_ENVIRONMENT)?,
+        &body_text(call, MAX_ENVIRONMENT)?,
         draft,
     )?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
@@ -154,8 +154,8 @@ fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the document has changed",
         ));
     }
-    write(call, name, &given_text(call, MAX_REPLACED)?, draft)?;
-    Ok(RegistryAnswer::empty())
+    write(call, name, &body_text(call, MAX_REPLACED)?, draft)?;
+    Ok(HandlerResponse::empty())
 }
 
 fn write(call: &Call<'_>, name: &str, text: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
@@ -165,8 +165,8 @@ fn write(call: &Call<'_>, name: &str, text: &str, draft: &mut Draft<'_>) -> Resu
         .ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the salt is missing"))?;
     let excerpt = call.request.query("excerpt").unwrap_or_default().to_owned();
     if excerpt.len() > MAX_EXCERPT {
-        let why = format!("the flow hooks have at most {} KiB", MAX_EXCERPT >> 10);
-        return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &why));
+        let reason = format!("the flow hooks have at most {} KiB", MAX_EXCERPT >> 10);
+        return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &reason));
     }
     draft.put(&excerpt_key(name), &excerpt);
     let content = format!("{salt}\n{text}");
@@ -175,12 +175,12 @@ fn write(call: &Call<'_>, name: &str, text: &str, draft: &mut Draft<'_>) -> Resu
     Ok(())
 }
 
-fn given_text(call: &Call<'_>, limit: usize) -> Result<String, Failure> {
+fn body_text(call: &Call<'_>, limit: usize) -> Result<String, Failure> {
     let text = std::str::from_utf8(&call.request.body)
         .map_err(|error| RegistryError::invalid(error.to_string()))?;
     if text.len() > limit {
-        let why = format!("an environment has at most {} MiB", limit >> 20);
-        return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &why));
+        let reason = format!("an environment has at most {} MiB", limit >> 20);
+        return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &reason));
     }
     Ok(text.to_owned())
 }
@@ -209,7 +209,7 @@ mod tests {
         assert!(
             registry
                 .store
-                .below(b"")
+                .scan(b"")
                 .all(|row| !String::from_utf8_lossy(row.value()).contains("s3cret"))
         );
         let (_, content) = registry.rows.rows.get(content_key("prod").bytes()).unwrap();
@@ -217,7 +217,7 @@ mod tests {
             summary(&registry.store, "prod").unwrap().digest,
             digest(content)
         );
-        text_of(content).unwrap().to_owned()
+        strip_salt(content).unwrap().to_owned()
     }
 
     #[test]

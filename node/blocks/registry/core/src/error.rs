@@ -4,7 +4,7 @@ use callboard_util::work::OverBudget;
 use http::StatusCode;
 use serde::Serialize;
 
-use crate::answer::{Failure, RegistryAnswer};
+use crate::response::{Failure, HandlerResponse};
 
 /// An error of the registry. Its HTTP status is the first three digits of its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub enum ErrorCode {
     BadNewPassword = 400_206,
     /// The token is not valid, or the service for which a permission is needed is unknown.
     Unauthorized = 401_201,
-    /// A login fails. The answer does not say whether the name exists.
+    /// A login fails. The response does not say whether the name exists.
     WrongCredentials = 401_202,
     /// The request has no token.
     NoAuthorization = 401_204,
@@ -99,10 +99,10 @@ pub enum ErrorCode {
 }
 
 impl ErrorCode {
-    /// Whether the answer is an error with this code.
-    pub(crate) fn is_in(self, answer: &RegistryAnswer) -> bool {
+    /// Whether the response is an error with this code.
+    pub(crate) fn is_in(self, response: &HandlerResponse) -> bool {
         let code = (self as u32).to_string();
-        serde_json::from_slice::<serde_json::Value>(&answer.body)
+        serde_json::from_slice::<serde_json::Value>(&response.body)
             .is_ok_and(|body| body["errorCode"] == code)
     }
 
@@ -173,10 +173,10 @@ impl RegistryError {
         Self::new(ErrorCode::InvalidParameters, detail)
     }
 
-    pub(crate) fn into_answer(self) -> RegistryAnswer {
+    pub(crate) fn into_response(self) -> HandlerResponse {
         let status = StatusCode::from_u16((self.code as u32 / 1000) as u16)
             .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        RegistryAnswer::json_with(status, &self.body())
+        HandlerResponse::json_with(status, &self.body())
     }
 
     /// The error as JSON, also for lists of results.
@@ -207,7 +207,7 @@ pub struct ErrorBody<'a> {
 }
 
 /// Only ends the handler. The budget keeps the error, and [`over_budget`](crate::over_budget) makes
-/// the answer.
+/// the response.
 impl From<OverBudget> for Failure {
     fn from(over: OverBudget) -> Self {
         RegistryError::invalid(over.to_string()).into()
@@ -216,6 +216,6 @@ impl From<OverBudget> for Failure {
 
 impl From<RegistryError> for Failure {
     fn from(error: RegistryError) -> Self {
-        Failure::Answer(Box::new(error.into_answer()))
+        Failure::Response(Box::new(error.into_response()))
     }
 }

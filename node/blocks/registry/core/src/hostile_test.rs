@@ -1,4 +1,4 @@
-//! Hostile requests. Each must soon get the answer that the API's table of errors gives.
+//! Hostile requests. Each must soon get the response that the API's table of errors gives.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ fn shop() -> TestClient {
     for name in ["stock", "web"] {
         let instance = json!({"instanceId": "i", "hostName": "h", "endpoints": ["rest://a:1"]});
         let service = json!({"serviceId": name, "serviceName": name, "version": "1.0.0"});
-        client.done(
+        client.expect_ok(
             "POST microservices",
             &json!({"service": service, "instances": [instance]}),
         );
@@ -26,16 +26,16 @@ fn shop() -> TestClient {
     client
 }
 
-/// Sends requests, each with the error code of its answer. Empty: it succeeds.
+/// Sends requests, each with the error code of its response. Empty: it succeeds.
 fn check(client: &mut TestClient, cases: impl IntoIterator<Item = (String, Value, &'static str)>) {
     for (line, body, code) in cases {
         let begun = Instant::now();
-        let (status, answer) = client.send(&line, &body);
+        let (status, response) = client.send(&line, &body);
         let took = begun.elapsed();
         let line: String = line.chars().take(100).collect();
         let found = ["errorCode", "error_code", "Code"]
             .into_iter()
-            .find_map(|name| answer[name].as_str());
+            .find_map(|name| response[name].as_str());
         assert_eq!(
             found.filter(|found| *found != "200").unwrap_or_default(),
             code,
@@ -170,8 +170,8 @@ fn hostile_queries_get_the_documented_answer() {
             .into_iter()
             .map(|(line, code)| (line, Value::Null, code)),
     );
-    client.done(&find("latest&rev="), &Value::Null);
-    assert_eq!(client.found(&find("0.0.0%252B")), ["i"]);
+    client.expect_ok(&find("latest&rev="), &Value::Null);
+    assert_eq!(client.find_instance_ids(&find("0.0.0%252B")), ["i"]);
 }
 
 #[test]
@@ -277,12 +277,12 @@ fn contracts_are_stored_whatever_they_say() {
     );
     let detail = "GET /pop/v1/sam/service/describeAppServiceDetail?AppId=default&ServiceName=stock";
     check(&mut client, [(detail.to_owned(), Value::Null, "")]);
-    let (_, answer) = client.send(detail, &Value::Null);
+    let (_, response) = client.send(detail, &Value::Null);
     assert!(
-        answer["Data"]["Warnings"]
+        response["Data"]["Warnings"]
             .as_array()
             .is_some_and(|warnings| warnings.len() >= 4),
-        "{answer:.1000}"
+        "{response:.1000}"
     );
 }
 
@@ -294,14 +294,14 @@ fn requests_for_much_work_end_soon() {
     let rules: Value = (0..100)
         .map(|at| json!({"ruleType": "BLACK", "attribute": "Description", "pattern": slow(at)}))
         .collect();
-    client.done("POST microservices/stock/rules", &json!({"rules": rules}));
+    client.expect_ok("POST microservices/stock/rules", &json!({"rules": rules}));
     let caller =
         json!({"serviceId": "caller", "serviceName": "caller", "description": "a".repeat(256)});
-    client.done("POST microservices", &json!({"service": caller}));
+    client.expect_ok("POST microservices", &json!({"service": caller}));
     let values: Value = (0..2_000)
         .map(|at| json!({"key": format!("{}{at}", "a".repeat(900))}))
         .collect();
-    client.done(
+    client.expect_ok(
         "POST /v1/default/kie/file?override=force",
         &json!({"data": values}),
     );

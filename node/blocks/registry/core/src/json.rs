@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::document;
 
 /// Objects in these fields have names that the user chose, so they stay as they are.
-const FREE_NAMES: [&str; 5] = ["properties", "property", "tags", "labels", "spec"];
+const FREE_FORM_FIELDS: [&str; 5] = ["properties", "property", "tags", "labels", "spec"];
 
 /// Reads a `T`, whose fields have these names in camel case.
 ///
@@ -20,29 +20,35 @@ const FREE_NAMES: [&str; 5] = ["properties", "property", "tags", "labels", "spec
 /// where.
 pub fn read<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T, String> {
     let value = document::read_body(text).map_err(|error| error.to_string())?;
-    T::deserialize(StrictValue(tidy(value, names))).map_err(|error| error.to_string())
+    T::deserialize(StrictValue(normalize(value, names))).map_err(|error| error.to_string())
 }
 
-fn tidy(value: Value, names: &[&str]) -> Value {
+fn normalize(value: Value, names: &[&str]) -> Value {
     match value {
         Value::Object(fields) => {
-            let mut tidied = Map::new();
+            let mut normalized = Map::new();
             for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
-                let name = match names.iter().find(|known| known.eq_ignore_ascii_case(&name)) {
-                    Some(known) => (*known).to_owned(),
+                let name = match names
+                    .iter()
+                    .find(|canonical| canonical.eq_ignore_ascii_case(&name))
+                {
+                    Some(canonical) => (*canonical).to_owned(),
                     None => name,
                 };
-                let is_free = value.is_object() && FREE_NAMES.contains(&&*name);
-                let value = if is_free {
+                let is_free_form = value.is_object() && FREE_FORM_FIELDS.contains(&&*name);
+                let value = if is_free_form {
                     without_nulls(value)
                 } else {
-                    tidy(value, names)
+                    normalize(value, names)
                 };
-                tidied.insert(name, value);
+                normalized.insert(name, value);
             }
-            Value::Object(tidied)
+            Value::Object(normalized)
         }
-        Value::Array(values) => values.into_iter().map(|value| tidy(value, names)).collect(),
+        Value::Array(values) => values
+            .into_iter()
+            .map(|value| normalize(value, names))
+            .collect(),
         plain @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => plain,
     }
 }

@@ -92,7 +92,7 @@ pub enum RegistryTable {
     BundleContent = 131,
     /// environment: a salt, a line break, and the environment file of the ingress.
     IngressEnvironmentContent = 132,
-    /// a `ContractQuestion` in JSON: the methods that these instances tell. No replica stores such
+    /// a `ContractQuery` in JSON: the methods that these instances tell. No replica stores such
     /// a row.
     LearnedMethods = 200,
 }
@@ -137,18 +137,18 @@ const ESCAPE: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowKey<T> {
     bytes: Bytes,
-    holds: PhantomData<fn() -> T>,
+    value_type: PhantomData<fn() -> T>,
 }
 
 impl<T> RowKey<T> {
     /// The key with these texts; with fewer texts than the table has, the prefix of all keys that
     /// begin with them.
-    pub fn new(table: RegistryTable, texts: &[&str]) -> Self {
+    pub fn new(table: RegistryTable, parts: &[&str]) -> Self {
         let mut key =
-            BytesMut::with_capacity(1 + texts.iter().map(|text| text.len() + 1).sum::<usize>());
+            BytesMut::with_capacity(1 + parts.iter().map(|part| part.len() + 1).sum::<usize>());
         key.put_u8(table as u8);
-        for text in texts {
-            for byte in text.bytes() {
+        for part in parts {
+            for byte in part.bytes() {
                 if byte <= ESCAPE {
                     key.put_u8(ESCAPE);
                 }
@@ -158,15 +158,15 @@ impl<T> RowKey<T> {
         }
         Self {
             bytes: key.freeze(),
-            holds: PhantomData,
+            value_type: PhantomData,
         }
     }
 
     /// The inverse of [`Self::bytes`].
-    pub(crate) fn of_bytes(bytes: Bytes) -> Self {
+    pub(crate) fn from_bytes(bytes: Bytes) -> Self {
         Self {
             bytes,
-            holds: PhantomData,
+            value_type: PhantomData,
         }
     }
 
@@ -183,29 +183,29 @@ pub(crate) fn revision_floor_key() -> RowKey<u64> {
 }
 
 /// The texts of a key.
-pub(crate) fn texts(key: &[u8]) -> Vec<String> {
-    let mut texts = Vec::new();
-    let mut text = Vec::new();
+pub(crate) fn decode_parts(key: &[u8]) -> Vec<String> {
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
     let mut bytes = key.iter().skip(1);
     while let Some(byte) = bytes.next() {
         match *byte {
-            END => texts.push(String::from_utf8_lossy(&std::mem::take(&mut text)).into_owned()),
-            ESCAPE => text.extend(bytes.next().map(|escaped| escaped.saturating_sub(1))),
-            plain => text.push(plain),
+            END => parts.push(String::from_utf8_lossy(&std::mem::take(&mut part)).into_owned()),
+            ESCAPE => part.extend(bytes.next().map(|escaped| escaped.saturating_sub(1))),
+            plain => part.push(plain),
         }
     }
-    texts
+    parts
 }
 
 /// The prefix by which rows are counted: the table and two texts. In most tables these texts are
 /// the tenant.
-pub(crate) fn family(key: &[u8]) -> &[u8] {
+pub(crate) fn count_prefix(key: &[u8]) -> &[u8] {
     let mut ends = key
         .iter()
         .enumerate()
         .skip(1)
         .filter(|(_, byte)| **byte == END)
-        .map(|(at, _)| at + 1);
+        .map(|(index, _)| index + 1);
     match (ends.next(), ends.next()) {
         (Some(_), Some(second)) if second < key.len() => &key[..second],
         _ => &key[..key.len().min(1)],
@@ -235,12 +235,18 @@ mod tests {
     #[test]
     fn a_family_is_a_tenant_or_a_table() {
         assert_eq!(
-            family(&key(&["d", "p", "s", "i"])),
+            count_prefix(&key(&["d", "p", "s", "i"])),
             key(&["d", "p"]).as_ref()
         );
-        assert_eq!(family(&key(&["name"])), [RegistryTable::Instance as u8]);
-        assert_eq!(family(&key(&["d", "p"])), [RegistryTable::Instance as u8]);
-        assert_eq!(family(b""), b"");
+        assert_eq!(
+            count_prefix(&key(&["name"])),
+            [RegistryTable::Instance as u8]
+        );
+        assert_eq!(
+            count_prefix(&key(&["d", "p"])),
+            [RegistryTable::Instance as u8]
+        );
+        assert_eq!(count_prefix(b""), b"");
     }
 
     proptest! {
@@ -251,7 +257,7 @@ mod tests {
         ) {
             let of = |texts: &[String]| key(&texts.iter().map(String::as_str).collect::<Vec<_>>());
             prop_assert_eq!(of(&one).cmp(&of(&other)), one.cmp(&other));
-            prop_assert_eq!(texts(&of(&one)), one);
+            prop_assert_eq!(decode_parts(&of(&one)), one);
         }
     }
 }

@@ -41,6 +41,6 @@ mod values;
 #[cfg(test)]
 mod test_client;
 
-pub(crate) use address::tenant_of;
+pub(crate) use address::request_tenant;
 pub use address::{is_for_values, reads_default_values};
 pub(crate) use routes::{HEALTH, routes};

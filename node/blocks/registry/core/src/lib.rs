@@ -1,7 +1,7 @@
 //! What the service registry answers. Pure: no clock, no task, no I/O, no randomness.
 //!
 //! A request comes in as a [`RegistryRequest`], with the time and a random seed in it. Its handler
-//! reads and writes rows through a [`Draft`], as if it were alone, and returns an answer
+//! reads and writes rows through a [`Draft`], as if it were alone, and returns a response
 //! ([`handle`]). The node then commits the draft by the registry's Raft group: if another request
 //! has changed a row that the handler read, it runs again. This is optimistic concurrency control
 //! (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). A handler that
@@ -27,7 +27,7 @@
 //! | derived rows | `applications`, [`contract`] | what `v4` writes for the catalogue |
 //! | a call | `call`, `caller`, `settings`, [`cluster`], `token` | what a handler is given |
 //! | rows | [`draft`], [`store`], [`keys`] | what one request reads and writes; the rows of a node; every table |
-//! | messages | [`request`], `error`, [`answer`], `model`, `login`, `tenant` | what comes in and goes out |
+//! | messages | [`request`], `error`, [`response`], `model`, `login`, `tenant` | what comes in and goes out |
 //! | texts | `json`, `document`, `wildcard` | reads texts of users, within limits |
 //!
 //! # Guarantees
@@ -43,7 +43,6 @@
 //!   `raft/machine/src/partition/hold.rs`).
 
 pub mod accounts;
-pub mod answer;
 mod applications;
 pub mod bundles;
 mod call;
@@ -67,6 +66,7 @@ mod model;
 pub mod nacos;
 pub mod names;
 pub mod request;
+pub mod response;
 pub mod restore;
 pub mod restore_mark;
 mod settings;
@@ -76,7 +76,6 @@ mod token;
 pub mod v4;
 mod wildcard;
 
-pub use answer::{Failure, Handled, RegistryAnswer};
 pub use call::{Call, RunsAt};
 pub use caller::CallerAccess;
 pub use catalogue::has_path as is_for_catalogue;
@@ -87,6 +86,7 @@ pub use error::ErrorCode;
 pub use login::LoginResult;
 pub use model::NewDependency;
 pub use request::{RegistryRequest, SidecarCaller, Verb};
+pub use response::{Failure, Handled, HandlerResponse};
 pub use settings::RegistrySettings;
 pub use store::{RowChange, RowStore};
 pub use tenant::Tenant;

@@ -9,21 +9,21 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::answer::Failure;
 use crate::applications::Application;
 use crate::contract::{self, ContractMethods, ServiceMethod};
 use crate::draft::{Draft, read};
 use crate::keys::{self, RegistryTable, RowKey};
 use crate::model::{MicroServiceInstance, SchemaRecord};
+use crate::response::Failure;
 use crate::store::RowStore;
 use crate::tenant::Tenant;
 use crate::v4::schemas::stored_schemas;
 
 /// Texts of the key that names a service.
-const NAME_TEXTS: usize = 6;
+const NAME_PARTS: usize = 6;
 
 /// The place of a row: the texts that name its service, and its own id within the service.
-pub type ListingCursor = [String; NAME_TEXTS + 1];
+pub type ListingCursor = [String; NAME_PARTS + 1];
 
 /// What is asked for.
 #[derive(Debug, Clone, Default)]
@@ -134,10 +134,10 @@ impl SchemaOverview {
     /// # Errors
     ///
     /// [`Failure::Corrupt`]: the row cannot be read.
-    pub fn methods_in(row: &[u8]) -> Result<Vec<ServiceMethod>, Failure> {
+    pub fn decode_methods(row: &[u8]) -> Result<Vec<ServiceMethod>, Failure> {
         let mut methods = read::<ContractMethods>(row)?.methods;
         for method in &mut methods {
-            contract::forget_false_names(method);
+            contract::clear_generated_names(method);
         }
         Ok(methods)
     }
@@ -150,7 +150,7 @@ impl SchemaOverview {
 
 /// The part of an instance's row that is needed to count it.
 #[derive(Deserialize)]
-struct StatusOfInstance {
+struct InstanceStatusField {
     #[serde(default)]
     status: String,
 }
@@ -173,16 +173,16 @@ impl RegistryListing {
                 .unwrap_or_default();
             let instances = tenant.instances(&service.service_id);
             let (mut count, mut up) = (0, 0);
-            for text in draft.texts_below(&instances) {
+            for text in draft.scan_raw(&instances) {
                 count += 1;
-                up += usize::from(read::<StatusOfInstance>(text)?.status == "UP");
+                up += usize::from(read::<InstanceStatusField>(text)?.status == "UP");
             }
             let overview = ServiceOverview {
                 service: service.clone(),
                 instances: count,
                 up,
                 registered_by: row.register_by,
-                catalogue_app_id: Application::of(&tenant, &service.application).app_id(),
+                catalogue_app_id: Application::new(&tenant, &service.application).app_id(),
             };
             Ok(vec![(String::new(), overview)])
         })
@@ -194,15 +194,15 @@ impl RegistryListing {
     ///
     /// [`Failure::Corrupt`]: a stored row cannot be read.
     pub fn instances(&self, store: &RowStore) -> Result<ListingPage<InstanceOverview>, Failure> {
-        self.page(store, |service, after, room| {
+        self.page(store, |service, after, capacity| {
             let tenant = service.tenant();
-            let (all, id) = (
+            let (prefix, id) = (
                 tenant.instances(&service.service_id),
                 after.unwrap_or_default(),
             );
             let first = tenant.instance(&service.service_id, id);
             let rows = store
-                .below_from(all.bytes(), first.bytes())
+                .scan_from(prefix.bytes(), first.bytes())
                 .filter(|row| row.key() != first.bytes());
             let overview = |row: &[u8]| {
                 let instance: MicroServiceInstance = read(row)?;
@@ -225,7 +225,9 @@ impl RegistryListing {
                     },
                 ))
             };
-            rows.take(room).map(|row| overview(row.value())).collect()
+            rows.take(capacity)
+                .map(|row| overview(row.value()))
+                .collect()
         })
     }
 
@@ -236,7 +238,7 @@ impl RegistryListing {
     /// [`Failure::Corrupt`]: a stored row cannot be read.
     pub fn schemas(&self, store: &RowStore) -> Result<ListingPage<SchemaOverview>, Failure> {
         let draft = Draft::new(store, &|_| None, 0);
-        self.page(store, |service, after, room| {
+        self.page(store, |service, after, capacity| {
             let tenant = service.tenant();
             let row = draft
                 .peek(&tenant.service(&service.service_id))?
@@ -252,7 +254,7 @@ impl RegistryListing {
                     .into_iter()
                     .map(|(schema, record)| (schema, Some(record))),
             );
-            let rest = schemas
+            let remaining = schemas
                 .into_iter()
                 .filter(|(schema, _)| after.is_none_or(|after| &**schema > after));
             let overview = |(schema, record): (String, Option<SchemaRecord>)| {
@@ -270,16 +272,20 @@ impl RegistryListing {
                     },
                 )
             };
-            Ok(rest.take(room).map(overview).collect())
+            Ok(remaining.take(capacity).map(overview).collect())
         })
     }
 
-    /// Collects rows, one service after the other. `rows_of` gets a service, the id of its last row
+    /// Collects rows, one service after the other. `service_rows` gets a service, the id of its last row
     /// on the page before, and how many rows the page still takes. It returns rows with their ids.
     fn page<T>(
         &self,
         store: &RowStore,
-        rows_of: impl Fn(&ServiceIdentity, Option<&str>, usize) -> Result<Vec<(String, T)>, Failure>,
+        service_rows: impl Fn(
+            &ServiceIdentity,
+            Option<&str>,
+            usize,
+        ) -> Result<Vec<(String, T)>, Failure>,
     ) -> Result<ListingPage<T>, Failure> {
         let mut page = ListingPage {
             rows: Vec::new(),
@@ -290,27 +296,32 @@ impl RegistryListing {
             (Some(domain), None) => vec![domain],
             (None, _) => Vec::new(),
         };
-        let names = |texts: &[&str]| RowKey::<String>::new(RegistryTable::ServiceName, texts);
-        let place = self
+        let name_key = |parts: &[&str]| RowKey::<String>::new(RegistryTable::ServiceName, parts);
+        let cursor = self
             .after
             .as_ref()
             .map(|after| after.each_ref().map(String::as_str));
-        let (wanted, first) = (
-            names(&tenant),
-            names(place.as_ref().map_or(&[][..], |texts| &texts[..NAME_TEXTS])),
+        let (prefix, first) = (
+            name_key(&tenant),
+            name_key(
+                cursor
+                    .as_ref()
+                    .map_or(&[][..], |parts| &parts[..NAME_PARTS]),
+            ),
         );
-        for row in store.below_from(wanted.bytes(), first.bytes()) {
-            let Some(service) = ServiceIdentity::of(keys::texts(row.key()), read(row.value())?)
+        for row in store.scan_from(prefix.bytes(), first.bytes()) {
+            let Some(service) =
+                ServiceIdentity::from_key_parts(keys::decode_parts(row.key()), read(row.value())?)
             else {
                 continue;
             };
-            if !self.has(&service) {
+            if !self.matches(&service) {
                 continue;
             }
-            let after = place
+            let after = cursor
                 .filter(|_| row.key() == first.bytes())
-                .map(|texts| texts[NAME_TEXTS]);
-            let rows = rows_of(&service, after, self.limit - page.rows.len())?;
+                .map(|parts| parts[NAME_PARTS]);
+            let rows = service_rows(&service, after, self.limit - page.rows.len())?;
             let last = rows.last().map(|(id, _)| id.clone());
             page.rows.extend(rows.into_iter().map(|(_, row)| row));
             if page.rows.len() >= self.limit {
@@ -321,8 +332,8 @@ impl RegistryListing {
         Ok(page)
     }
 
-    fn has(&self, service: &ServiceIdentity) -> bool {
-        let is_named = |wanted: &String| [&service.name, &service.service_id].contains(&wanted);
+    fn matches(&self, service: &ServiceIdentity) -> bool {
+        let is_named = |filter: &String| [&service.name, &service.service_id].contains(&filter);
         self.project
             .as_ref()
             .is_none_or(|project| *project == service.project)
@@ -331,8 +342,8 @@ impl RegistryListing {
 }
 
 impl ServiceIdentity {
-    fn of(texts: Vec<String>, service_id: String) -> Option<Self> {
-        let [domain, project, environment, application, name, version] = texts.try_into().ok()?;
+    fn from_key_parts(parts: Vec<String>, service_id: String) -> Option<Self> {
+        let [domain, project, environment, application, name, version] = parts.try_into().ok()?;
         Some(Self {
             domain,
             project,

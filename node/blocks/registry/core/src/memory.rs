@@ -9,12 +9,12 @@ use callboard_util::work::WorkBudget;
 
 use crate::accounts::create_root;
 use crate::accounts::guard::LoginGuard;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::dispatch::{complete, handle};
 use crate::draft::{Draft, LargeRow, Transaction};
 use crate::kie::track::PollLog;
 use crate::login::LoginResult;
 use crate::request::RegistryRequest;
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::settings::{AccountSettings, RegistrySettings};
 use crate::store::{RowChange, RowStore};
 use crate::token::TokenSigner;
@@ -55,32 +55,35 @@ impl MemoryRegistry {
     }
 
     /// Removes what has expired by the time of the request, runs it, commits what it writes, and
-    /// returns its answer and what has changed.
-    pub fn run(&mut self, request: &RegistryRequest) -> (RegistryAnswer, Vec<RowChange>) {
+    /// returns its response and what has changed.
+    pub fn run(&mut self, request: &RegistryRequest) -> (HandlerResponse, Vec<RowChange>) {
         self.now = Duration::from_secs(request.now.unsigned_abs());
         let expired = self.leases.expired(self.now);
         let mut changes =
             self.write(|draft| remove_expired(&expired, draft).expect("every row can be read"));
         let mut request = request.clone();
         self.guard.add_locks(&mut request);
-        let (handled, login, transaction) = self.draft(&request);
+        let (handled, login, transaction) = self.run_handler(&request);
         if let Some(result) = login {
             self.guard.record(result, request.now);
         }
-        let answer = match handled {
-            Ok(answer) => answer,
-            Err(Failure::Answer(answer)) => {
-                return (self.polls.complete(&request, *answer), changes);
+        let response = match handled {
+            Ok(response) => response,
+            Err(Failure::Response(response)) => {
+                return (self.polls.complete(&request, *response), changes);
             }
             Err(failure) => panic!("{failure:?}"),
         };
-        let found = transaction.found.clone();
+        let new_dependencies = transaction.new_dependencies.clone();
         changes.extend(self.commit(transaction));
-        changes.extend(self.write(|draft| dependencies::record(&found, draft)));
-        (self.polls.complete(&request, answer), changes)
+        changes.extend(self.write(|draft| dependencies::record(&new_dependencies, draft)));
+        (self.polls.complete(&request, response), changes)
     }
 
-    fn draft(&self, request: &RegistryRequest) -> (Handled, Option<LoginResult>, Transaction) {
+    fn run_handler(
+        &self,
+        request: &RegistryRequest,
+    ) -> (Handled, Option<LoginResult>, Transaction) {
         let large = |key: &Bytes| {
             let found = self
                 .rows
@@ -97,7 +100,7 @@ impl MemoryRegistry {
         let budget = self
             .steps
             .map_or_else(WorkBudget::default, |steps| WorkBudget::new(steps, None));
-        let mut draft = Draft::new(&self.store, &large, request.seed).within(budget);
+        let mut draft = Draft::new(&self.store, &large, request.seed).with_budget(budget);
         let handled = handle(request, &self.settings, &mut draft);
         let (login, mut transaction) = (draft.take_login(), draft.finish());
         (
@@ -128,7 +131,7 @@ impl MemoryRegistry {
             id: self.index.into(),
             checks: transaction.checks,
             writes: transaction.writes,
-            answer: Bytes::new(),
+            response: Bytes::new(),
         };
         let Ok((response, _changed)) = registry::apply(&mut self.rows, self.index, &command);
         assert!(
@@ -138,7 +141,7 @@ impl MemoryRegistry {
         let changes = self.store.apply(self.index, &command.writes);
         changes
             .iter()
-            .for_each(|change| self.leases.follow(change, self.now));
+            .for_each(|change| self.leases.apply_change(change, self.now));
         changes
     }
 }

@@ -16,7 +16,7 @@ pub const CALLBOARD: &str = "callboard";
 /// `framework` of a service that a client of Nacos has created.
 pub const NACOS_FRAMEWORK: &str = "nacos";
 /// Properties of instances that begin with this are set by nodes, and are no metadata of the app.
-pub const OWN_PROPERTIES: &str = "callboard.";
+pub const RESERVED_PROPERTY_PREFIX: &str = "callboard.";
 /// The property of an instance with the connection of Nacos that has registered it last.
 pub const CONNECTION: &str = "callboard.connection";
 
@@ -123,14 +123,14 @@ model! {
 
 impl MicroService {
     /// Whether a client of Nacos has created this service.
-    pub fn is_of_nacos(&self) -> bool {
+    pub fn is_from_nacos(&self) -> bool {
         self.framework
             .as_ref()
             .is_some_and(|framework| framework.name == NACOS_FRAMEWORK)
     }
 
     /// Whether only apps with nodes of this cluster provide this service.
-    pub fn is_of_nodes(&self) -> bool {
+    pub fn is_provided_by_nodes(&self) -> bool {
         self.register_by == SIDECAR
             && self
                 .framework

@@ -14,7 +14,7 @@
 //! | module | what |
 //! |---|---|
 //! | `messages` | reads the messages of clients |
-//! | `operation` | turns one into a request of the registry, and its answer into a message |
+//! | `operation` | turns one into a request of the registry, and its response into a message |
 //! | `routes`, `services`, `configs`, `login` | the handlers |
 //! | `subjects` | which subscribers a change of a row concerns |
 //! | `name`, `instance` | names and instances, in both forms |
@@ -33,10 +33,10 @@ mod subjects;
 
 pub use messages::{NacosMessage, NacosRefusal, NacosRequest};
 pub use name::NacosName;
-pub(crate) use name::{application_of, domain_of};
+pub(crate) use name::{group_to_application, namespace_to_domain};
 pub use operation::{NacosLogin, NacosOperation};
 pub(crate) use routes::{http_routes, routes};
-pub use services::{LeaseName, renewal};
+pub use services::{LeaseName, renewal_request};
 pub use subjects::{NacosInterest, NacosSubject};
 
 #[cfg(test)]

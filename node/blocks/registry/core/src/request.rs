@@ -96,7 +96,7 @@ impl RegistryRequest {
             .map(decode)
             .collect();
         let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned();
-        let (client, locks, verb) = (String::new(), Vec::new(), Verb::of(method));
+        let (client, locks, verb) = (String::new(), Vec::new(), Verb::from_method(method));
         Self {
             verb,
             path,
@@ -164,18 +164,20 @@ impl RegistryRequest {
     }
 
     /// Lets the domain `default` mean this one. So does every domain in a request of a node.
-    pub(crate) fn replace_default_domain(&mut self, own: &str) {
+    pub(crate) fn replace_default_domain(&mut self, replacement: &str) {
         for header in DOMAIN_HEADERS {
-            let means_own =
+            let should_replace =
                 self.is_internal || self.header(header).is_none_or(|domain| domain == "default");
-            if means_own && let Ok(own) = HeaderValue::from_bytes(own.as_bytes()) {
-                self.headers.insert(header, own);
+            if should_replace
+                && let Ok(replacement) = HeaderValue::from_bytes(replacement.as_bytes())
+            {
+                self.headers.insert(header, replacement);
             }
         }
     }
 
     /// Whether a header is no text in UTF-8.
-    pub(crate) fn has_garbled(&self, name: &str) -> bool {
+    pub(crate) fn has_non_utf8_header(&self, name: &str) -> bool {
         self.headers
             .get(name)
             .is_some_and(|value| std::str::from_utf8(value.as_bytes()).is_err())
@@ -197,7 +199,7 @@ pub enum Verb {
 
 impl Verb {
     /// `None`: no endpoint has this method.
-    pub fn of(method: &http::Method) -> Option<Self> {
+    pub fn from_method(method: &http::Method) -> Option<Self> {
         match method.as_str() {
             "GET" => Some(Verb::Get),
             "POST" => Some(Verb::Post),

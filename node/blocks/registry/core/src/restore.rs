@@ -15,14 +15,14 @@ use bytes::{Buf, BufMut, Bytes};
 use callboard_machine::registry::is_large;
 use http::StatusCode;
 
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::bundles::{refuse, request};
 use crate::call::{Call, Route, RunsAt};
 use crate::draft::{Draft, read};
-use crate::keys::{RegistryTable, RowKey, revision_floor_key, texts};
+use crate::keys::{RegistryTable, RowKey, decode_parts, revision_floor_key};
 use crate::kie::edit::count_restored;
 use crate::model::{CONNECTION, MicroService, MicroServiceInstance};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::restore_mark::{MarkChange, OpenRestore, RestoreMark, RestorePhase, RestoreRefusal};
 use crate::store::RowStore;
 use crate::tenant::Tenant;
@@ -70,7 +70,7 @@ pub fn floor_request(floor: u64, now: i64) -> RegistryRequest {
     )
 }
 
-/// Changes the mark. The answer is the changed [`RestoreMark`] as JSON, or status 400 with a
+/// Changes the mark. The response is the changed [`RestoreMark`] as JSON, or status 400 with a
 /// [`RestoreRefusal`] as text.
 pub fn mark_request(change: &MarkChange, now: i64) -> RegistryRequest {
     request(
@@ -136,7 +136,7 @@ pub fn stored_by_users(rows: &RowStore) -> Option<&'static str> {
     ];
     tables
         .into_iter()
-        .find_map(|(table, name)| rows.below(&[table as u8]).next().map(|_| name))
+        .find_map(|(table, name)| rows.scan(&[table as u8]).next().map(|_| name))
 }
 
 /// The methods below `/internal/restore`.
@@ -163,32 +163,32 @@ fn put_mark(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let now = call.request.now.saturating_mul(1_000_000);
     let generation = call.settings.recovery_generation;
     let mark = stored
-        .changed(read(&call.request.body)?, now, generation)
-        .map_err(|why| refused(&why))?;
+        .apply(read(&call.request.body)?, now, generation)
+        .map_err(|refusal| refusal_failure(&refusal))?;
     draft.put(&mark_key(), &mark);
     if mark.open.as_ref().is_some_and(|open| open.plan.is_whole()) {
         draft.put(&hold_key(), &true);
     } else {
         draft.delete(&hold_key());
     }
-    Ok(RegistryAnswer::json(&mark))
+    Ok(HandlerResponse::json(&mark))
 }
 
-fn refused(why: &RestoreRefusal) -> Failure {
-    refuse(StatusCode::BAD_REQUEST, &why.to_string())
+fn refusal_failure(refusal: &RestoreRefusal) -> Failure {
+    refuse(StatusCode::BAD_REQUEST, &refusal.to_string())
 }
 
 fn put_floor(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let floor: u64 = read(&call.request.body)?;
     let floor = floor.max(draft.get(&revision_floor_key())?.unwrap_or_default());
     draft.put(&revision_floor_key(), &floor);
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let RestoreMark { run, open } = sending_run(call, draft)?;
+    let RestoreMark { run, open } = check_sending_run(call, draft)?;
     let open = open.filter(|open| open.phase == RestorePhase::Loading);
-    let open = open.ok_or_else(|| refused(&RestoreRefusal::Replaced))?;
+    let open = open.ok_or_else(|| refusal_failure(&RestoreRefusal::Replaced))?;
     let mut body = call.request.body.clone();
     while !body.is_empty() {
         let row = take_part(&mut body)
@@ -212,11 +212,11 @@ fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             put_row(call, key, value, draft)?;
         }
     }
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// The mark, if the run of the request may go on.
-fn sending_run(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RestoreMark, Failure> {
+fn check_sending_run(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RestoreMark, Failure> {
     let mark = draft.get(&mark_key())?.unwrap_or_default();
     let run = call
         .request
@@ -224,7 +224,7 @@ fn sending_run(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RestoreMark, Fa
         .and_then(|run| run.parse().ok())
         .unwrap_or_default();
     mark.check_run(run, call.settings.recovery_generation)
-        .map_err(|why| refused(&why))?;
+        .map_err(|refusal| refusal_failure(&refusal))?;
     Ok(mark)
 }
 
@@ -240,17 +240,17 @@ fn put_row(
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     let is_in = |table: RegistryTable| key.first() == Some(&(table as u8));
-    let texts = texts(&key);
-    let text = |at: usize| texts.get(at).map_or("", String::as_str);
+    let parts = decode_parts(&key);
+    let part = |index: usize| parts.get(index).map_or("", String::as_str);
     let tenant = Tenant {
-        domain: text(0).to_owned(),
-        project: text(1).to_owned(),
+        domain: part(0).to_owned(),
+        project: part(1).to_owned(),
     };
     if is_in(RegistryTable::Service) {
         return restore_service(&tenant, &read::<MicroService>(&value)?, draft);
     }
     if is_in(RegistryTable::ConfigurationChange) {
-        return count_restored(call, text(0), draft);
+        return count_restored(call, part(0), draft);
     }
     // Its connection has ended, or has registered it in another state since.
     if is_in(RegistryTable::Instance)
@@ -260,14 +260,14 @@ fn put_row(
     {
         return Ok(());
     }
-    let is_wanted = if is_in(RegistryTable::ServiceName) || is_in(RegistryTable::ServiceAlias) {
+    let should_store = if is_in(RegistryTable::ServiceName) || is_in(RegistryTable::ServiceAlias) {
         draft
             .peek(&tenant.service(&read::<String>(&value)?))?
             .is_some()
     } else if is_in(RegistryTable::Instance) || is_in(RegistryTable::InstanceChange) {
-        let service = draft.peek(&tenant.service(text(2)))?;
+        let service = draft.peek(&tenant.service(part(2)))?;
         let has_nodes =
-            |service: &MicroService| service.is_of_nodes() || is_center(&tenant, service);
+            |service: &MicroService| service.is_provided_by_nodes() || is_center(&tenant, service);
         service.is_some_and(|service| is_in(RegistryTable::InstanceChange) || !has_nodes(&service))
     } else {
         !is_in(RegistryTable::Restore)
@@ -275,16 +275,16 @@ fn put_row(
     if is_in(RegistryTable::BundleRevision) {
         // The cluster may have another revision with this number. Its files must not mix with those
         // that follow.
-        let stored: Option<serde_json::Value> = draft.peek(&RowKey::of_bytes(key.clone()))?;
+        let stored: Option<serde_json::Value> = draft.peek(&RowKey::from_bytes(key.clone()))?;
         if stored.is_some() && stored != read(&value).ok() {
-            draft.delete_below(&RowKey::<()>::new(
+            draft.delete_prefix(&RowKey::<()>::new(
                 RegistryTable::BundleFile,
-                &[text(0), text(1), text(2)],
+                &[part(0), part(1), part(2)],
             ));
         }
     }
-    if is_wanted {
-        draft.put_bytes(&RowKey::of_bytes(key.clone()), value);
+    if should_store {
+        draft.put_bytes(&RowKey::from_bytes(key.clone()), value);
     }
     Ok(())
 }

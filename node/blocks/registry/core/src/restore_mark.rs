@@ -210,7 +210,7 @@ impl RestoreMark {
     /// # Errors
     ///
     /// Another restore is open, or the run of the step has ended.
-    pub fn changed(
+    pub fn apply(
         self,
         change: MarkChange,
         now: i64,
@@ -224,11 +224,11 @@ impl RestoreMark {
         match change {
             MarkChange::Begin(request) => Ok(Self {
                 run: next_run,
-                open: Some(begun(self.open, *request, now, generation)?),
+                open: Some(begin_run(self.open, *request, now, generation)?),
             }),
             MarkChange::Abandon => Ok(Self {
                 run: next_run,
-                open: self.open.map(|open| open.abandoned(generation)),
+                open: self.open.map(|open| open.abandon(generation)),
             }),
             MarkChange::Of(run, step) => {
                 self.check_run(run, generation)?;
@@ -242,7 +242,7 @@ impl RestoreMark {
                     },
                     None => Self {
                         run,
-                        open: self.open.and_then(|open| open.after(step)),
+                        open: self.open.and_then(|open| open.advance(step)),
                     },
                 })
             }
@@ -296,7 +296,7 @@ impl RestoreMark {
     }
 }
 
-fn begun(
+fn begin_run(
     open: Option<OpenRestore>,
     request: RestoreRequest,
     now: i64,
@@ -350,9 +350,10 @@ impl OpenRestore {
         }
     }
 
-    fn abandoned(self, generation: u64) -> Self {
-        let is_whole = self.phase == RestorePhase::Completing && self.generation >= generation;
-        if is_whole {
+    fn abandon(self, generation: u64) -> Self {
+        let is_fully_loaded =
+            self.phase == RestorePhase::Completing && self.generation >= generation;
+        if is_fully_loaded {
             self
         } else {
             Self {
@@ -364,7 +365,7 @@ impl OpenRestore {
     }
 
     /// A step that does not fit the phase is a late repetition, and changes nothing.
-    fn after(self, step: RunStep) -> Option<Self> {
+    fn advance(self, step: RunStep) -> Option<Self> {
         use RestorePhase::{Abandoning, Checking, Completing, Loading};
         match (self.phase, step) {
             (Checking, RunStep::Accept { keeps_topics }) => Some(Self {
@@ -441,7 +442,7 @@ impl RestorePlan {
 /// The backup, and the flags of the command. Long lists are cut.
 impl std::fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        const SHOWN: usize = 5;
+        const MAX_LISTED: usize = 5;
         write!(
             f,
             "backup {}",
@@ -457,10 +458,10 @@ impl std::fmt::Display for RestorePlan {
         for (flag, names) in [("--type", &self.types), ("--id", &self.ids)] {
             names
                 .iter()
-                .take(SHOWN)
+                .take(MAX_LISTED)
                 .try_for_each(|name| write!(f, " {flag} {}", name.escape_debug()))?;
-            if names.len() > SHOWN {
-                write!(f, " and {} more", names.len() - SHOWN)?;
+            if names.len() > MAX_LISTED {
+                write!(f, " and {} more", names.len() - MAX_LISTED)?;
             }
         }
         let flags = [
@@ -469,7 +470,7 @@ impl std::fmt::Display for RestorePlan {
         ];
         flags
             .into_iter()
-            .filter(|(_, is_given)| *is_given)
+            .filter(|(_, is_set)| *is_set)
             .try_for_each(|(flag, _)| f.write_str(flag))
     }
 }
@@ -537,7 +538,7 @@ mod tests {
                 Err(RestoreRefusal::Replaced),
             ),
         ] {
-            let changed = mark.clone().changed(change.clone(), 0, 0);
+            let changed = mark.clone().apply(change.clone(), 0, 0);
             mark = changed.clone().unwrap_or(mark);
             assert_eq!(
                 changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))),
@@ -592,7 +593,7 @@ mod tests {
             (6, MarkChange::Abandon, Ok(Some((Abandoning, 0)))),
             (6, MarkChange::Of(3, RunStep::Close), Ok(None)),
         ] {
-            let changed = mark.clone().changed(change.clone(), 0, generation);
+            let changed = mark.clone().apply(change.clone(), 0, generation);
             mark = changed.clone().unwrap_or(mark);
             assert_eq!(
                 changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))),

@@ -24,7 +24,7 @@ const SMALL_CHANGE: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub struct RowStore {
     rows: BTreeSet<RowByKey>,
-    /// Rows of each [`keys::family`].
+    /// Rows of each [`keys::count_prefix`].
     counts: HashMap<Box<[u8]>, usize>,
     /// Of all keys and values.
     bytes: usize,
@@ -86,12 +86,12 @@ impl RowStore {
     }
 
     /// All rows whose key begins with `prefix`, in key order.
-    pub(crate) fn below<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a StoredRow> {
-        self.below_from(prefix, prefix)
+    pub(crate) fn scan<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a StoredRow> {
+        self.scan_from(prefix, prefix)
     }
 
     /// The rows whose key begins with `prefix`, in key order, from the key `first` on.
-    pub fn below_from<'a>(
+    pub fn scan_from<'a>(
         &'a self,
         prefix: &'a [u8],
         first: &[u8],
@@ -112,13 +112,13 @@ impl RowStore {
     }
 
     /// A copy of the rows of these tables.
-    pub fn only(&self, tables: &[RegistryTable]) -> Self {
+    pub fn clone_tables(&self, tables: &[RegistryTable]) -> Self {
         let mut copy = Self {
             index: self.index,
             ..Self::default()
         };
         for table in tables {
-            for row in self.below(&[*table as u8]) {
+            for row in self.scan(&[*table as u8]) {
                 copy.put(row.clone());
             }
         }
@@ -127,18 +127,21 @@ impl RowStore {
 
     /// How many rows the tenant of `key` has in its table.
     pub fn count(&self, key: &[u8]) -> usize {
-        self.counts.get(keys::family(key)).copied().unwrap_or(0)
+        self.counts
+            .get(keys::count_prefix(key))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// How many rows each domain has in a table whose keys begin with a domain.
     pub fn count_by_domain(&self, table: RegistryTable) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
-        for (family, count) in self
+        for (prefix, count) in self
             .counts
             .iter()
-            .filter(|(family, _)| family.first() == Some(&(table as u8)))
+            .filter(|(prefix, _)| prefix.first() == Some(&(table as u8)))
         {
-            let domain = keys::texts(family).into_iter().next();
+            let domain = keys::decode_parts(prefix).into_iter().next();
             *counts.entry(domain.unwrap_or_default()).or_default() += count;
         }
         counts
@@ -159,9 +162,13 @@ impl RowStore {
                 RowWrite::Put { .. } => {}
                 RowWrite::Delete { key } => changes.extend(self.delete(index, key)),
                 RowWrite::DeleteBelow { prefix } => {
-                    let below: Vec<Box<[u8]>> =
-                        self.below(prefix).map(|row| row.key().into()).collect();
-                    changes.extend(below.iter().filter_map(|key| self.delete(index, key)));
+                    let deleted_keys: Vec<Box<[u8]>> =
+                        self.scan(prefix).map(|row| row.key().into()).collect();
+                    changes.extend(
+                        deleted_keys
+                            .iter()
+                            .filter_map(|key| self.delete(index, key)),
+                    );
                 }
             }
         }
@@ -187,7 +194,7 @@ impl RowStore {
             None => {
                 *self
                     .counts
-                    .entry(keys::family(row.key()).into())
+                    .entry(keys::count_prefix(row.key()).into())
                     .or_default() += 1
             }
         }
@@ -204,10 +211,10 @@ impl RowStore {
         }
         let RowByKey(row) = self.rows.take(key)?;
         self.bytes -= row.size();
-        if let Some(count) = self.counts.get_mut(keys::family(key)) {
+        if let Some(count) = self.counts.get_mut(keys::count_prefix(key)) {
             *count -= 1;
             if *count == 0 {
-                self.counts.remove(keys::family(key));
+                self.counts.remove(keys::count_prefix(key));
             }
         }
         Some(RowChange {
@@ -225,17 +232,17 @@ impl RowStore {
         (from, to): (&[u8], Option<&[u8]>),
         rows: Vec<StoredRow>,
     ) -> Vec<RowChange> {
-        let is_gone = |key: &&[u8]| {
+        let is_stale = |key: &&[u8]| {
             rows.binary_search_by(|copied| copied.key().cmp(key))
                 .is_err()
         };
-        let gone: Vec<Box<[u8]>> = self
+        let stale_keys: Vec<Box<[u8]>> = self
             .range(from, to)
             .map(StoredRow::key)
-            .filter(is_gone)
+            .filter(is_stale)
             .map(Box::from)
             .collect();
-        let mut changes: Vec<_> = gone
+        let mut changes: Vec<_> = stale_keys
             .iter()
             .filter_map(|key| self.delete(index, key))
             .collect();

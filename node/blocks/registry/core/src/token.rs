@@ -41,9 +41,9 @@ impl TokenSigner {
     }
 
     /// `now`: in seconds since the Unix epoch.
-    pub fn sign(&self, claims: TokenClaims, life: Duration, now: i64) -> String {
+    pub fn sign(&self, claims: TokenClaims, lifetime: Duration, now: i64) -> String {
         self.0.sign(&json!(ExpiringClaims {
-            exp: now.saturating_add(life.num_seconds()),
+            exp: now.saturating_add(lifetime.num_seconds()),
             claims
         }))
     }
@@ -66,17 +66,17 @@ impl TokenSigner {
 }
 
 /// How long a token is valid: `15m` to `24h`, in Go's format. Empty: 12 hours.
-pub fn life(text: &str) -> Result<Duration, RegistryError> {
+pub fn parse_lifetime(text: &str) -> Result<Duration, RegistryError> {
     if text.is_empty() {
         return Ok(Duration::hours(12));
     }
-    let valid = seconds(text).filter(|seconds| (15 * 60..=24 * 3600).contains(seconds));
+    let valid = parse_seconds(text).filter(|seconds| (15 * 60..=24 * 3600).contains(seconds));
     let invalid = || RegistryError::invalid("tokenExpirationTime is a duration from 15m to 24h");
     valid.map(Duration::seconds).ok_or_else(invalid)
 }
 
 /// Reads whole hours, minutes and seconds: `1h30m`.
-fn seconds(text: &str) -> Option<i64> {
+fn parse_seconds(text: &str) -> Option<i64> {
     let parts = text.split_inclusive(|letter: char| !letter.is_ascii_digit());
     parts
         .map(|part| {
@@ -133,7 +133,11 @@ mod tests {
             ("1h30m", 90),
             ("3600s", 60),
         ] {
-            assert_eq!(life(text).unwrap(), Duration::minutes(minutes), "{text}");
+            assert_eq!(
+                parse_lifetime(text).unwrap(),
+                Duration::minutes(minutes),
+                "{text}"
+            );
         }
         for text in [
             "10s",
@@ -147,7 +151,7 @@ mod tests {
             "15m1",
             "99999999999h",
         ] {
-            assert!(life(text).is_err(), "{text}");
+            assert!(parse_lifetime(text).is_err(), "{text}");
         }
     }
 }

@@ -35,4 +35,4 @@ pub mod validate;
 mod version_rule;
 pub mod watch;
 
-pub(crate) use routes::{FOUND, SYNCER, admin_routes, govern_routes, routes};
+pub(crate) use routes::{INTERNAL_DEPENDENCIES, SYNCER, admin_routes, govern_routes, routes};

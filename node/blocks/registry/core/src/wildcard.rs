@@ -3,19 +3,19 @@
 
 /// Whether the whole text matches. `*` in the pattern stands for any text.
 pub fn matches_wildcard(pattern: &str, text: &str) -> bool {
-    let Some((begin, rest)) = pattern.split_once('*') else {
+    let Some((prefix, rest)) = pattern.split_once('*') else {
         return pattern == text;
     };
-    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
     let Some(mut text) = text
-        .strip_prefix(begin)
-        .and_then(|text| text.strip_suffix(end))
+        .strip_prefix(prefix)
+        .and_then(|text| text.strip_suffix(suffix))
     else {
         return false;
     };
     middle.split('*').all(|part| {
         let found = text.find(part);
-        text = found.map_or(text, |at| &text[at + part.len()..]);
+        text = found.map_or(text, |index| &text[index + part.len()..]);
         found.is_some()
     })
 }

@@ -2,40 +2,40 @@
 //!
 //! Requests run side by side, each on the latest rows. The group refuses a commit if a row has
 //! changed that the handler has read. Then the handler runs again. A request that was committed
-//! before gets its first answer.
+//! before gets its first response.
 
 use std::sync::Arc;
 
 use callboard_base::held;
 use callboard_machine::registry::{RegistryResponse, RowWrite};
-use callboard_os::memory_room::memory_size;
+use callboard_os::memory_pressure::memory_size;
 use callboard_proto::calls as wire;
 use callboard_raft::{ProposeError, RegistryReplica};
 use callboard_registry_core::accounts::password::hashes_passwords;
 use callboard_registry_core::{
-    Failure, RegistryAnswer, RegistryRequest, RegistrySettings, RunsAt, Transaction, Verb, runs_at,
+    Failure, HandlerResponse, RegistryRequest, RegistrySettings, RunsAt, Transaction, Verb, runs_at,
 };
 use callboard_types::{GroupId, PartitionId};
 use prost::Message;
 
 use crate::context::RegistryContext;
-use crate::found::FoundQueue;
+use crate::found::DependencyQueue;
 use crate::large::read_row;
 use crate::leader::{NotLeading, RegistryLeader, command};
 use crate::polls::LongPolls;
-use crate::refusals::{answer_of, unavailable};
+use crate::refusals::{failure_response, unavailable};
 use crate::rows::LocalRows;
 use crate::runner::{DraftedRequest, HandlerRunner};
 use crate::settings::SharedSettings;
-use crate::wire::{RequestId, decode_answer, encode_answer};
+use crate::wire::{RequestId, decode_response, encode_response};
 
 /// How often a request runs again because others have changed what it read.
 const MAX_RUNS: usize = 32;
 
 /// What the leader has done for a request.
-pub struct LeaderAnswer {
-    pub answer: RegistryAnswer,
-    /// The log index that a node must have reached to see what the answer is about; 0: any.
+pub struct LeaderResponse {
+    pub response: HandlerResponse,
+    /// The log index that a node must have reached to see what the response is about; 0: any.
     pub revision: u64,
 }
 
@@ -46,7 +46,7 @@ pub struct RequestCommitter {
     settings: Arc<SharedSettings>,
     leader: Arc<RegistryLeader>,
     runner: Arc<HandlerRunner>,
-    found: Arc<FoundQueue>,
+    dependencies: Arc<DependencyQueue>,
     polls: Arc<LongPolls>,
     /// A request takes this lock after a conflict, so that such requests run one at a time.
     contended: tokio::sync::Mutex<()>,
@@ -61,12 +61,12 @@ impl RequestCommitter {
         settings: Arc<SharedSettings>,
         leader: Arc<RegistryLeader>,
         runner: Arc<HandlerRunner>,
-        found: Arc<FoundQueue>,
+        dependencies: Arc<DependencyQueue>,
         polls: Arc<LongPolls>,
     ) -> Self {
         let (contended, memory_limit) = (
             tokio::sync::Mutex::default(),
-            held::usual_limit(memory_size()),
+            held::default_limit(memory_size()),
         );
         Self {
             context,
@@ -74,7 +74,7 @@ impl RequestCommitter {
             settings,
             leader,
             runner,
-            found,
+            dependencies,
             polls,
             contended,
             memory_limit,
@@ -89,29 +89,29 @@ impl RequestCommitter {
         id: RequestId,
         mut request: RegistryRequest,
         sent_before: bool,
-    ) -> Result<LeaderAnswer, NotLeading> {
+    ) -> Result<LeaderResponse, NotLeading> {
         let replica = self.context.groups.registry().ok_or(NotLeading(None))?;
         self.leader.admit(&replica, &mut request)?;
-        let first_answer = || {
+        let original_response = || {
             if sent_before {
-                known_answer(&replica, id)
+                stored_response(&replica, id)
             } else {
                 None
             }
         };
-        if let Some(known) = first_answer() {
-            return Ok(known);
+        if let Some(original) = original_response() {
+            return Ok(original);
         }
-        if only_reads(&request, &self.settings.get()) {
+        if is_read_only(&request, &self.settings.get()) {
             replica.confirm().await.map_err(not_leading)?;
         }
-        let mut alone = None;
+        let mut contention_guard = None;
         for _ in 0..MAX_RUNS {
-            self.rows.reach(replica.applied_index()).await;
+            self.rows.wait_for_index(replica.applied_index()).await;
             let drafted = match hashes_passwords(&request) {
                 true => {
                     self.runner
-                        .draft_slowly(&request, |request| self.leader.add_locks(request))
+                        .draft_with_hashing(&request, |request| self.leader.add_locks(request))
                         .await
                 }
                 false => {
@@ -125,11 +125,11 @@ impl RequestCommitter {
                 // A large row was replaced while the handler ran.
                 continue;
             }
-            let (answer, transaction) =
-                self.settle(&request, self.runner.finish(&request, drafted).await);
+            let (response, transaction) =
+                self.record_side_effects(&request, self.runner.finish(&request, drafted).await);
             if transaction.writes.is_empty() {
-                let answer = self.polls.complete(&request, answer);
-                // The caller's node waits until it has the rows of this answer. A heartbeat has
+                let response = self.polls.complete(&request, response);
+                // The caller's node waits until it has the rows of this response. A heartbeat has
                 // changed none.
                 let revision = if request.verb == Some(Verb::Put) {
                     0
@@ -137,45 +137,45 @@ impl RequestCommitter {
                     replica.applied_index()
                 };
                 // The first run may have been committed meanwhile. Then the repeated request gets
-                // the first answer.
-                return Ok(first_answer().unwrap_or(LeaderAnswer { answer, revision }));
+                // the first response.
+                return Ok(original_response().unwrap_or(LeaderResponse { response, revision }));
             }
             // A deletion is always allowed, although it may also write a small row.
             if request.verb != Some(Verb::Delete)
-                && let Some(full) = self.lacks_room(&transaction.writes)
+                && let Some(reason) = self.capacity_refusal(&transaction.writes)
             {
-                return Ok(LeaderAnswer {
-                    answer: unavailable(&request, full),
+                return Ok(LeaderResponse {
+                    response: unavailable(&request, reason),
                     revision: 0,
                 });
             }
-            let answer = encode_answer(&answer).encode_to_vec().into();
+            let response = encode_response(&response).encode_to_vec().into();
             match replica
-                .propose(command(id, transaction, answer))
+                .propose(command(id, transaction, response))
                 .await
                 .map_err(not_leading)?
             {
-                RegistryResponse::Done { revision, answer } => {
-                    return Ok(committed_answer(revision, &answer));
+                RegistryResponse::Done { revision, response } => {
+                    return Ok(committed_response(revision, &response));
                 }
                 // Requests that change the same row can conflict again and again. So they run one
                 // at a time.
-                RegistryResponse::Conflict if alone.is_none() => {
-                    alone = Some(self.contended.lock().await)
+                RegistryResponse::Conflict if contention_guard.is_none() => {
+                    contention_guard = Some(self.contended.lock().await)
                 }
                 RegistryResponse::Conflict => {}
             }
         }
-        let answer = unavailable(&request, "too many other requests change the same rows");
-        Ok(LeaderAnswer {
-            answer,
+        let response = unavailable(&request, "too many other requests change the same rows");
+        Ok(LeaderResponse {
+            response,
             revision: 0,
         })
     }
 
     /// Why these writes cannot be stored. Every node has the rows in memory.
-    fn lacks_room(&self, writes: &[RowWrite]) -> Option<&'static str> {
-        let is_short = || {
+    fn capacity_refusal(&self, writes: &[RowWrite]) -> Option<&'static str> {
+        let is_disk_low = || {
             self.context
                 .disk
                 .is_short_for(GroupId::Partition(PartitionId::REGISTRY))
@@ -183,7 +183,7 @@ impl RequestCommitter {
         if writes
             .iter()
             .any(|write| matches!(write, RowWrite::Put { .. }))
-            && is_short()
+            && is_disk_low()
         {
             return Some("the disks that store the registry are nearly full");
         }
@@ -193,51 +193,52 @@ impl RequestCommitter {
         is_full.then_some("the registry has as much as a quarter of its leader's memory, or 1 GiB")
     }
 
-    /// Records leases, logins and dependencies of a request. Returns the answer, and what is to be
+    /// Records leases, logins and dependencies of a request. Returns the response, and what is to be
     /// committed.
-    fn settle(
+    fn record_side_effects(
         &self,
         request: &RegistryRequest,
         drafted: DraftedRequest,
-    ) -> (RegistryAnswer, Transaction) {
+    ) -> (HandlerResponse, Transaction) {
         let DraftedRequest {
             handled,
             login,
             mut transaction,
         } = drafted;
         self.leader.record(login, &transaction.renewed, request.now);
-        self.found.note(std::mem::take(&mut transaction.found));
+        self.dependencies
+            .enqueue(std::mem::take(&mut transaction.new_dependencies));
         match handled {
-            Ok(answer) => (answer, transaction),
-            Err(failure) => (answer_of(request, failure), Transaction::default()),
+            Ok(response) => (response, transaction),
+            Err(failure) => (failure_response(request, failure), Transaction::default()),
         }
     }
 }
 
 /// Whether no commit will prove that this node still leads. Some searches are sent with `POST`.
-fn only_reads(request: &RegistryRequest, settings: &RegistrySettings) -> bool {
+fn is_read_only(request: &RegistryRequest, settings: &RegistrySettings) -> bool {
     request.verb == Some(Verb::Get) || runs_at(request, settings) == RunsAt::AnyNode
 }
 
 fn not_leading(error: ProposeError) -> NotLeading {
     match error {
         ProposeError::NotReady { leader, .. } => NotLeading(leader),
-        ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_) => {
+        ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Corrupt(_) => {
             NotLeading(None)
         }
     }
 }
 
-/// The answer of a request that was committed, if the replica still has it.
-fn known_answer(replica: &RegistryReplica, id: RequestId) -> Option<LeaderAnswer> {
-    let (revision, answer) = replica.outcome(id).ok()??;
-    Some(committed_answer(revision, &answer))
+/// The response of a request that was committed, if the replica still has it.
+fn stored_response(replica: &RegistryReplica, id: RequestId) -> Option<LeaderResponse> {
+    let (revision, response) = replica.outcome(id).ok()??;
+    Some(committed_response(revision, &response))
 }
 
-fn committed_answer(revision: u64, answer: &[u8]) -> LeaderAnswer {
-    // This node or another one has encoded it. Anything else becomes an answer with status 500.
-    let answer = decode_answer(wire::RegistryAnswer::decode(answer).unwrap_or_default());
-    LeaderAnswer { answer, revision }
+fn committed_response(revision: u64, response: &[u8]) -> LeaderResponse {
+    // This node or another one has encoded it. Anything else becomes a response with status 500.
+    let response = decode_response(wire::RegistryAnswer::decode(response).unwrap_or_default());
+    LeaderResponse { response, revision }
 }
 
 #[cfg(test)]
@@ -247,7 +248,7 @@ mod tests {
     #[test]
     fn a_search_that_is_sent_with_post_only_reads() {
         let only_reads = |path: &[&str]| {
-            only_reads(
+            is_read_only(
                 &RegistryRequest::internal(Verb::Post, path, "", "", 0),
                 &RegistrySettings::default(),
             )

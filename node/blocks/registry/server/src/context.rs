@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
-use callboard_cluster_core::seek;
+use callboard_cluster_core::meta_peers;
 use callboard_config::AccountsConfig;
 use callboard_machine::meta::PartitionRecord;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
-use callboard_os::disk_room::DiskRoom;
+use callboard_os::disk_space::DiskMonitor;
 use callboard_raft::Groups;
 use callboard_registry_core::SidecarCaller;
 use callboard_types::{NodeId, PartitionId};
@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 /// How long a request waits for a leader, for a replica, or for rows.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause between two attempts to reach another node.
-pub const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
+pub const ATTEMPT_DELAY: Duration = Duration::from_millis(50);
 /// The pause after a request of this node itself has failed.
-pub const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Which clients a port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,11 +46,11 @@ pub struct RegistryContext {
     /// The registry works until these stop.
     pub tasks: Tasks,
     /// Cancelled when the node begins to stop.
-    pub stops: CancellationToken,
+    pub shutdown: CancellationToken,
     /// Whether this node switches accounts on or off when it starts.
     pub accounts: AccountsConfig,
     /// How full the disks are. The leader refuses new rows if they are nearly full.
-    pub disk: DiskRoom,
+    pub disk: DiskMonitor,
     /// How many trusted proxies are in front of this node.
     pub proxies: usize,
     /// Whether this node calls registered instances, for their contracts and their health.
@@ -78,14 +78,14 @@ impl RegistryContext {
 
     /// Another node that may have a replica of the registry. Successive turns go through all of
     /// them.
-    pub(crate) fn holder(&self, turn: usize) -> Option<NodeId> {
+    pub(crate) fn replica_node(&self, attempt: usize) -> Option<NodeId> {
         let state = self.meta.state();
         let row = state.partitions.get(&PartitionId::REGISTRY);
-        let holders: Vec<NodeId> = row
+        let candidates: Vec<NodeId> = row
             .into_iter()
             .flat_map(PartitionRecord::possible_replicas)
             .map(|placed| placed.node)
             .collect();
-        seek::leader(holders, self.node, turn)
+        meta_peers::next_leader_candidate(candidates, self.node, attempt)
     }
 }

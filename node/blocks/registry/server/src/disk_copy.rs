@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_os::disk_room::DiskRoom;
+use callboard_os::disk_space::DiskMonitor;
 use callboard_raft::{CopiedChange, RegistryCopy, RegistryRow, RegistryUpdate};
 use callboard_registry_core::RowChange;
 use callboard_registry_core::store::StoredRow;
@@ -18,27 +18,27 @@ use crate::rows::LocalRows;
 
 /// After all rows could not be written, the next attempt waits this long. Updates wait for each
 /// attempt.
-const RETRY_PAUSE: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 pub struct DiskCopy {
     copy: RegistryCopy,
-    room: DiskRoom,
+    disk_space: DiskMonitor,
     /// The changes that are not on disk yet. `None`: the disk lacks more than these.
     changes: Option<Vec<CopiedChange>>,
     /// The disk is complete up to this log index.
     index: u64,
     /// When all rows could not be written.
-    failed: Option<Instant>,
+    failed_at: Option<Instant>,
 }
 
 impl DiskCopy {
-    pub fn new(copy: RegistryCopy, room: DiskRoom) -> Self {
+    pub fn new(copy: RegistryCopy, disk_space: DiskMonitor) -> Self {
         Self {
             copy,
-            room,
+            disk_space,
             changes: None,
             index: 0,
-            failed: None,
+            failed_at: None,
         }
     }
 
@@ -59,10 +59,10 @@ impl DiskCopy {
     }
 
     /// These rows have changed in memory.
-    pub fn note(&mut self, changes: &[RowChange]) {
-        if let Some(noted) = &mut self.changes {
-            noted.extend(changes.iter().map(|change| match &change.after {
-                Some(row) => CopiedChange::Put(copied(row)),
+    pub fn record(&mut self, changes: &[RowChange]) {
+        if let Some(pending) = &mut self.changes {
+            pending.extend(changes.iter().map(|change| match &change.after {
+                Some(row) => CopiedChange::Put(to_registry_row(row)),
                 None => CopiedChange::Delete(Bytes::copy_from_slice(&change.key)),
             }));
         }
@@ -70,7 +70,7 @@ impl DiskCopy {
 
     /// Ends the notes of changes: the next [`DiskCopy::save`] writes all rows. Until then the disk
     /// keeps the old ones.
-    pub fn fall_behind(&mut self) {
+    pub fn mark_stale(&mut self) {
         self.changes = None;
     }
 
@@ -78,17 +78,17 @@ impl DiskCopy {
     ///
     /// All rows need room beside the old ones. So on a disk that is nearly full, the old ones stay.
     pub async fn save(&mut self, rows: &Arc<LocalRows>, index: u64) -> Result<(), Error> {
-        let has_just_failed = |failed| clock::monotonic().saturating_since(failed) < RETRY_PAUSE;
+        let has_just_failed = |failed| clock::monotonic().saturating_since(failed) < RETRY_DELAY;
         match self.changes.take() {
             Some(changes) if changes.is_empty() && index == self.index => {}
-            Some(changes) => self.copy.change(changes, index)?,
-            None if self.room.is_short() || self.failed.is_some_and(has_just_failed) => {
+            Some(changes) => self.copy.write_changes(changes, index)?,
+            None if self.disk_space.is_short() || self.failed_at.is_some_and(has_just_failed) => {
                 return Ok(());
             }
             None => self
                 .save_all(rows.clone(), index)
                 .await
-                .inspect_err(|_| self.failed = Some(clock::monotonic()))?,
+                .inspect_err(|_| self.failed_at = Some(clock::monotonic()))?,
         }
         (self.changes, self.index) = (Some(Vec::new()), index);
         Ok(())
@@ -96,10 +96,11 @@ impl DiskCopy {
 
     /// The rows do not change meanwhile, because the task that changes them waits here.
     async fn save_all(&mut self, rows: Arc<LocalRows>, index: u64) -> Result<(), Error> {
-        let former = self.copy.clone();
+        let old_copy = self.copy.clone();
         let saving = tokio::task::spawn_blocking(move || {
-            let first_from = |key: &[u8]| rows.read().below_from(b"", key).next().map(copied);
-            former.replace(
+            let first_from =
+                |key: &[u8]| rows.read().scan_from(b"", key).next().map(to_registry_row);
+            old_copy.replace(
                 std::iter::successors(first_from(b""), |row| {
                     first_from(&keyspace::after(&row.key))
                 }),
@@ -111,7 +112,7 @@ impl DiskCopy {
     }
 }
 
-fn copied(row: &StoredRow) -> RegistryRow {
+fn to_registry_row(row: &StoredRow) -> RegistryRow {
     let (key, value) = (
         Bytes::copy_from_slice(row.key()),
         Bytes::copy_from_slice(row.value()),
@@ -135,7 +136,7 @@ mod tests {
     struct NoPartitions;
 
     impl ApplyObserver for NoPartitions {
-        fn applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
+        fn on_applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
     }
 
     /// The copy of a node that has no replica, and rows for it.
@@ -149,7 +150,7 @@ mod tests {
             kept_log_bytes: u64::MAX,
             transfer_rate: u64::MAX,
             flush_bytes: u64::MAX,
-            flush_every: long,
+            flush_interval: long,
             max_proposals: 1,
         };
         let groups = Groups::open(
@@ -172,7 +173,7 @@ mod tests {
         )
         .await;
         (
-            DiskCopy::new(groups.registry_copy(0).unwrap(), DiskRoom::default()),
+            DiskCopy::new(groups.registry_copy(0).unwrap(), DiskMonitor::default()),
             rows,
         )
     }
@@ -189,13 +190,13 @@ mod tests {
     async fn a_disk_that_is_nearly_full_takes_changes_but_no_second_copy_of_all_rows() {
         let (mut copy, rows) = open(&MemoryDisk::new()).await;
         copy.save(&rows, 1).await.unwrap();
-        copy.room.set_short(true);
+        copy.disk_space.set_short(true);
         copy.save(&rows, 2).await.unwrap();
         assert_eq!(stored_index(&copy), Some(2));
-        copy.fall_behind();
+        copy.mark_stale();
         copy.save(&rows, 3).await.unwrap();
         assert_eq!(stored_index(&copy), Some(2));
-        copy.room.set_short(false);
+        copy.disk_space.set_short(false);
         copy.save(&rows, 4).await.unwrap();
         assert_eq!(stored_index(&copy), Some(4));
     }
@@ -208,7 +209,9 @@ mod tests {
         disk.crash();
         assert!(copy.save(&rows, 1).await.is_err());
         assert!(copy.save(&rows, 2).await.is_ok(), "there is no attempt");
-        copy.failed = copy.failed.map(|failed| failed.saturating_sub(RETRY_PAUSE));
+        copy.failed_at = copy
+            .failed_at
+            .map(|failed| failed.saturating_sub(RETRY_DELAY));
         assert!(copy.save(&rows, 3).await.is_err());
     }
 }

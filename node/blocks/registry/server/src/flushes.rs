@@ -12,16 +12,16 @@ use callboard_raft::Groups;
 use crate::rows::LocalRows;
 
 /// The first pause before a flush; each further one is twice as long.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 const FLUSHES: u32 = 6;
 
 /// Flushes after each of the first changes of the rows, with growing pauses.
 pub async fn flush_first_rows(rows: &LocalRows, groups: &Groups) {
-    let mut flushed = 0;
+    let mut flushed_index = 0;
     for flush in 0..FLUSHES {
-        rows.reach(flushed + 1).await;
-        tokio::time::sleep(FIRST_PAUSE * (1 << flush)).await;
-        flushed = rows.index();
+        rows.wait_for_index(flushed_index + 1).await;
+        tokio::time::sleep(INITIAL_DELAY * (1 << flush)).await;
+        flushed_index = rows.index();
         if let Err(error) = groups.flush().await {
             return tracing::warn!(%error, "the first rows of the registry are not on disk yet");
         }

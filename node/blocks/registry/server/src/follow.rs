@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_network::peer::StoredBody;
-use callboard_os::disk_room::DiskRoom;
+use callboard_os::disk_space::DiskMonitor;
 use callboard_proto::calls as wire;
 use callboard_raft::{RegistryReplica, RegistryRow, RegistryUpdate};
-use callboard_registry_core::accounts::switch::{is_switch, settings_of};
+use callboard_registry_core::accounts::switch::{is_switch, load_settings};
 use callboard_registry_core::store::StoredRow;
 use callboard_registry_core::{RowChange, RowStore};
 use callboard_storage::Error;
 
-use crate::context::{ATTEMPT_PAUSE, RegistryContext};
+use crate::context::{ATTEMPT_DELAY, RegistryContext};
 use crate::disk_copy::DiskCopy;
 use crate::leader::RegistryLeader;
 use crate::names::NameKeeper;
@@ -35,11 +35,11 @@ use crate::watchers::WatcherTable;
 /// How long a replica waits for a change before it answers a follower.
 const FOLLOW_WAIT: Duration = Duration::from_secs(5);
 /// How much longer the follower waits for that answer.
-const ANSWER_TIME: Duration = Duration::from_secs(3);
+const RESPONSE_MARGIN: Duration = Duration::from_secs(3);
 /// How long a node that stops waits between two updates.
-const STOPPING_PAUSE: Duration = Duration::from_millis(200);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A replica that has not heard from its group for this long may lack changes.
-const IN_TOUCH_WITHIN: Duration = Duration::from_secs(3);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long such a replica waits for a change.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
 /// About how many bytes an update has. On its way into the rows, an update is in memory several
@@ -75,38 +75,39 @@ impl RowFollower {
             .groups
             .registry_copy(self.context.recovery_generation);
         let mut disk = copy
-            .inspect_err(report)
+            .inspect_err(warn_unusable_copy)
             .ok()
             .map(|copy| DiskCopy::new(copy, self.context.disk.clone()));
-        let (mut position, mut turn) = (FollowPosition::default(), 0);
+        let (mut position, mut attempt) = (FollowPosition::default(), 0);
         if self.context.groups.registry().is_none()
             && let Some(disk) = &mut disk
             && let Err(error) = self.load(disk, &mut position).await
         {
-            report(&error);
+            warn_unusable_copy(&error);
         }
         loop {
             // A stopping node asks without waiting, so that its links can close.
-            let stops = self.context.stops.is_cancelled();
+            let is_stopping = self.context.shutdown.is_cancelled();
             let update = tokio::select! {
                 biased;
                 () = self.context.tasks.stopping() => return,
-                () = self.context.stops.cancelled(), if !stops => continue,
-                update = self.next_update(&position, turn, if stops { Duration::ZERO } else { FOLLOW_WAIT }) => update,
+                () = self.context.shutdown.cancelled(), if !is_stopping => continue,
+                update = self.next_update(&position, attempt, if is_stopping { Duration::ZERO } else { FOLLOW_WAIT }) => update,
             };
-            if stops {
-                tokio::time::sleep(STOPPING_PAUSE).await;
+            if is_stopping {
+                tokio::time::sleep(SHUTDOWN_POLL_INTERVAL).await;
             }
             match update {
                 Some(update) => {
-                    self.take_update(&mut position, update, disk.as_mut()).await;
+                    self.apply_update(&mut position, update, disk.as_mut())
+                        .await;
                     if let Some(disk) = &mut disk {
                         self.save(disk, &position).await;
                     }
                 }
                 None => {
-                    turn += 1;
-                    tokio::time::sleep(ATTEMPT_PAUSE).await;
+                    attempt += 1;
+                    tokio::time::sleep(ATTEMPT_DELAY).await;
                 }
             }
         }
@@ -115,7 +116,7 @@ impl RowFollower {
     /// Takes the rows that this node's disk has.
     async fn load(&self, disk: &mut DiskCopy, position: &mut FollowPosition) -> Result<(), Error> {
         while let Some(update) = disk.load(position.copy_from.as_deref(), UPDATE_BYTES)? {
-            self.take_update(position, update, None).await;
+            self.apply_update(position, update, None).await;
             if position.copy_from.is_none() {
                 tracing::debug!(
                     index = position.index,
@@ -130,33 +131,34 @@ impl RowFollower {
     async fn save(&self, disk: &mut DiskCopy, position: &FollowPosition) {
         // A replica stores the rows itself.
         if self.context.groups.registry().is_some() {
-            disk.fall_behind();
+            disk.mark_stale();
         } else if position.copy_from.is_none()
             && let Err(error) = disk.save(&self.rows, position.index).await
         {
-            report(&error);
+            warn_unusable_copy(&error);
         }
     }
 
-    /// `None`: neither this node's replica nor the node that was asked at this `turn` has an
+    /// `None`: neither this node's replica nor the node that was asked at this `attempt` has an
     /// update, or can say that there is none.
     async fn next_update(
         &self,
         position: &FollowPosition,
-        turn: usize,
+        attempt: usize,
         wait: Duration,
     ) -> Option<RegistryUpdate> {
-        let own = self
+        let local_replica = self
             .context
             .groups
             .registry()
-            .filter(|replica| is_source(replica, position));
-        if let Some(replica) = own
-            && let Some(update) = update_of(&replica, position, wait, &self.context.disk).await
+            .filter(|replica| can_serve(replica, position));
+        if let Some(replica) = local_replica
+            && let Some(update) =
+                wait_for_update(&replica, position, wait, &self.context.disk).await
         {
             return Some(update);
         }
-        let source = self.context.holder(turn)?;
+        let source = self.context.replica_node(attempt)?;
         let FollowPosition {
             index,
             copy_from: from,
@@ -169,7 +171,7 @@ impl RowFollower {
         match self
             .context
             .links
-            .ask(source, &request, wait + ANSWER_TIME)
+            .request(source, &request, wait + RESPONSE_MARGIN)
             .await
         {
             Ok(StoredBody(update)) => Some(update),
@@ -180,18 +182,18 @@ impl RowFollower {
         }
     }
 
-    async fn take_update(
+    async fn apply_update(
         &self,
         position: &mut FollowPosition,
         update: RegistryUpdate,
         mut disk: Option<&mut DiskCopy>,
     ) {
         if let (Some(disk), RegistryUpdate::Copy { .. }) = (&mut disk, &update) {
-            disk.fall_behind();
+            disk.mark_stale();
         }
         let mut observe = |rows: &RowStore, changes: Vec<RowChange>| {
             if let Some(disk) = &mut disk {
-                disk.note(&changes);
+                disk.record(&changes);
             }
             self.on_changes(rows, changes);
         };
@@ -227,7 +229,7 @@ impl RowFollower {
             }
         }
         if position.copy_from.is_none() {
-            self.rows.complete(position.index).await;
+            self.rows.mark_complete(position.index).await;
         }
     }
 
@@ -235,7 +237,7 @@ impl RowFollower {
     fn on_changes(&self, rows: &RowStore, changes: Vec<RowChange>) {
         if changes.iter().any(|change| is_switch(&change.key)) {
             self.settings
-                .change(|settings| settings.accounts = settings_of(rows));
+                .change(|settings| settings.accounts = load_settings(rows));
             // Clients that watch must connect again, because they may need a token now.
             self.watchers.end_all();
         }
@@ -249,36 +251,36 @@ impl RowFollower {
 
 /// Waits for something that the follower lacks, and returns it. After `wait` the update is empty.
 /// `None`: another replica may have more.
-pub async fn update_of(
+pub async fn wait_for_update(
     replica: &RegistryReplica,
     position: &FollowPosition,
     wait: Duration,
-    disk: &DiskRoom,
+    disk: &DiskMonitor,
 ) -> Option<RegistryUpdate> {
-    if !is_source(replica, position) {
+    if !can_serve(replica, position) {
         return None;
     }
     // On a full disk, a replica hears from its leader and takes no changes.
-    let silence = || {
+    let since_contact = || {
         if disk.is_full() {
             Duration::MAX
         } else {
-            replica.silence()
+            replica.staleness()
         }
     };
     if position.copy_from.is_none() {
-        let wait = if silence() < IN_TOUCH_WITHIN {
+        let wait = if since_contact() < CONTACT_TIMEOUT {
             wait
         } else {
             wait.min(SHORT_WAIT)
         };
-        let mut applied = replica.applied();
+        let mut applied = replica.watch_applied();
         // After the time, or if the replica has ended, the update is empty.
         let _ =
             tokio::time::timeout(wait, applied.wait_for(|applied| *applied > position.index)).await;
     }
     match replica.update(position.index, position.copy_from.as_deref(), UPDATE_BYTES) {
-        Ok(update) => is_current(&update, position, silence()).then_some(update),
+        Ok(update) => is_current(&update, position, since_contact()).then_some(update),
         Err(error) => {
             tracing::error!(%error, "the rows of the registry cannot be read");
             None
@@ -286,22 +288,22 @@ pub async fn update_of(
     }
 }
 
-fn report(error: &Error) {
+fn warn_unusable_copy(error: &Error) {
     tracing::warn!(%error, "this node's copy of the registry cannot be used, so a restart needs another node");
 }
 
 /// Whether the replica is as new as the follower. A replica that has applied nothing has not joined
 /// its group yet.
-fn is_source(replica: &RegistryReplica, position: &FollowPosition) -> bool {
+fn can_serve(replica: &RegistryReplica, position: &FollowPosition) -> bool {
     replica.applied_index() >= position.index.max(1)
 }
 
-/// Whether the follower needs no other replica: the update has news, or there is none. `silence`:
+/// Whether the follower needs no other replica: the update has news, or there is none. `since_contact`:
 /// for how long the replica has not heard from its group.
-fn is_current(update: &RegistryUpdate, position: &FollowPosition, silence: Duration) -> bool {
+fn is_current(update: &RegistryUpdate, position: &FollowPosition, since_contact: Duration) -> bool {
     match update {
         RegistryUpdate::Entries { entries: _, upto } => {
-            *upto > position.index || silence < IN_TOUCH_WITHIN
+            *upto > position.index || since_contact < CONTACT_TIMEOUT
         }
         RegistryUpdate::Copy { .. } => true,
     }

@@ -6,57 +6,57 @@
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_registry_core::v4::dependencies::found_request;
-use callboard_registry_core::{NewDependency, RegistryAnswer, RegistryRequest};
+use callboard_registry_core::v4::dependencies::store_discovered_request;
+use callboard_registry_core::{HandlerResponse, NewDependency, RegistryRequest};
 use tokio::sync::{mpsc, watch};
 
-use crate::context::RETRY_PAUSE;
+use crate::context::RETRY_DELAY;
 
 /// How many new dependencies may wait. Others are dropped: the next find shows them again.
-const MAX_WAITING: usize = 1_024;
+const QUEUE_CAPACITY: usize = 1_024;
 /// Dependencies that are stored by one request.
-const MAX_STORED: usize = 256;
+const MAX_BATCH: usize = 256;
 /// How many attempts a request has.
-const MAX_TRIES: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 /// The dependencies that finds have shown on this node.
-pub struct FoundQueue {
-    waiting: mpsc::Sender<NewDependency>,
+pub struct DependencyQueue {
+    sender: mpsc::Sender<NewDependency>,
     /// How many of them the leader has not stored yet.
     unstored: watch::Sender<usize>,
 }
 
-/// Takes dependencies from the [`FoundQueue`], and has the leader store them.
-pub struct FoundWriter {
-    waiting: mpsc::Receiver<NewDependency>,
+/// Takes dependencies from the [`DependencyQueue`], and has the leader store them.
+pub struct DependencyWriter {
+    receiver: mpsc::Receiver<NewDependency>,
     unstored: watch::Sender<usize>,
 }
 
-impl FoundQueue {
-    pub fn new() -> (Self, FoundWriter) {
-        let (sender, receiver) = mpsc::channel(MAX_WAITING);
+impl DependencyQueue {
+    pub fn new() -> (Self, DependencyWriter) {
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let unstored = watch::Sender::default();
         (
             Self {
-                waiting: sender,
+                sender: sender,
                 unstored: unstored.clone(),
             },
-            FoundWriter {
-                waiting: receiver,
+            DependencyWriter {
+                receiver: receiver,
                 unstored,
             },
         )
     }
 
     /// Adds dependencies, as far as the queue has room.
-    pub fn note(&self, found: Vec<NewDependency>) {
-        for dependency in found {
-            let Ok(place) = self.waiting.try_reserve() else {
+    pub fn enqueue(&self, dependencies: Vec<NewDependency>) {
+        for dependency in dependencies {
+            let Ok(permit) = self.sender.try_reserve() else {
                 return;
             };
             // Counted first: it may be stored before `send` returns.
             self.unstored.send_modify(|unstored| *unstored += 1);
-            place.send(dependency);
+            permit.send(dependency);
         }
     }
 
@@ -74,32 +74,32 @@ impl FoundQueue {
     }
 }
 
-impl FoundWriter {
+impl DependencyWriter {
     /// Sends its requests by `send`, until the queue is dropped.
-    pub async fn run<A: Future<Output = RegistryAnswer>>(
+    pub async fn run<A: Future<Output = HandlerResponse>>(
         mut self,
         send: impl Fn(RegistryRequest) -> A,
     ) {
-        let mut found = Vec::new();
-        while self.waiting.recv_many(&mut found, MAX_STORED).await > 0 {
-            store(&found, &send).await;
+        let mut batch = Vec::new();
+        while self.receiver.recv_many(&mut batch, MAX_BATCH).await > 0 {
+            store(&batch, &send).await;
             self.unstored
-                .send_modify(|unstored| *unstored -= found.len());
-            found.clear();
+                .send_modify(|unstored| *unstored -= batch.len());
+            batch.clear();
         }
     }
 }
 
-async fn store<A: Future<Output = RegistryAnswer>>(
-    found: &[NewDependency],
+async fn store<A: Future<Output = HandlerResponse>>(
+    batch: &[NewDependency],
     send: &impl Fn(RegistryRequest) -> A,
 ) {
-    for _ in 0..MAX_TRIES {
-        let answer = send(found_request(found, clock::wall().as_secs())).await;
-        if answer.status.is_success() {
+    for _ in 0..MAX_ATTEMPTS {
+        let response = send(store_discovered_request(batch, clock::wall().as_secs())).await;
+        if response.status.is_success() {
             return;
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     tracing::warn!(
         "the registry cannot store which services use which; the next searches try again"

@@ -2,4 +2,4 @@
 //! them from here.
 
 pub use crate::nacos::envelope::NacosEnvelope;
-pub use crate::wire::{decode_answer, decode_request, encode_request};
+pub use crate::wire::{decode_request, decode_response, encode_request};

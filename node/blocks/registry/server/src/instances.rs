@@ -22,16 +22,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LIMITS: PoolLimits = PoolLimits {
     connections: 1,
     idle: 1,
-    idle_for: Duration::ZERO,
+    idle_timeout: Duration::ZERO,
     head: 64 << 10,
 };
 
 /// Whether the instance passes its health check.
 pub async fn is_healthy(probe: &InstanceProbe) -> bool {
-    let checked = async {
+    let check = async {
         match probe {
             InstanceProbe::Connect(url) => {
-                let address = address_of(&url.parse::<Uri>().ok()?)?;
+                let address = server_address(&url.parse::<Uri>().ok()?)?;
                 Some(address.connect().await.is_ok())
             }
             InstanceProbe::Get(url) => {
@@ -40,19 +40,19 @@ pub async fn is_healthy(probe: &InstanceProbe) -> bool {
             }
         }
     };
-    tokio::time::timeout(PROBE_TIMEOUT, checked).await == Ok(Some(true))
+    tokio::time::timeout(PROBE_TIMEOUT, check).await == Ok(Some(true))
 }
 
-/// Status and body of the answer. A body of more than `limit` bytes counts as empty. `None`: there
-/// is no answer.
+/// Status and body of the response. A body of more than `limit` bytes counts as empty. `None`: there
+/// is no response.
 pub async fn fetch(method: Method, url: &str, limit: u64) -> Option<(StatusCode, Bytes)> {
     let url: Uri = url.parse().ok()?;
-    let address = address_of(&url)?;
+    let address = server_address(&url)?;
     let mut request = json_request(method, url.path_and_query()?.as_str())?;
     request
         .headers_mut()
         .insert(HOST, address.authority().parse().ok()?);
-    let pool = Http1Pool::new(address, LIMITS).within(&TO_SERVICES);
+    let pool = Http1Pool::new(address, LIMITS).with_shared_limit(&TO_SERVICES);
     let (head, exchange) = pool.send(request, OPEN).await.ok()?.into_parts();
     Some((
         head.status,
@@ -73,7 +73,7 @@ pub fn json_request(method: Method, path: &str) -> Option<Request<Body>> {
     request.method(method).body(Body::empty()).ok()
 }
 
-fn address_of(url: &Uri) -> Option<ServerAddress> {
+fn server_address(url: &Uri) -> Option<ServerAddress> {
     let (host, is_https) = (url.host()?, url.scheme_str() == Some("https"));
     let tls = match is_https {
         true => {

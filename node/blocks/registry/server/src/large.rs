@@ -9,12 +9,12 @@ use callboard_proto::calls as wire;
 use callboard_raft::{RegistryReplica, RegistryRow};
 use callboard_registry_core::draft::LargeRow;
 
-use crate::context::{ATTEMPT_PAUSE, REQUEST_TIMEOUT, RegistryContext};
+use crate::context::{ATTEMPT_DELAY, REQUEST_TIMEOUT, RegistryContext};
 use crate::rows::LocalRows;
 
 /// About how many bytes of rows are read at once. A message between nodes has at most 64 MiB, and a
 /// row 16 MiB.
-pub const PIECE: usize = 16 << 20;
+pub const CHUNK_BYTES: usize = 16 << 20;
 
 /// The large rows that a request reads, by key.
 pub type FetchedRows = BTreeMap<Bytes, LargeRow>;
@@ -35,7 +35,7 @@ pub fn read_row(replica: &RegistryReplica, key: &Bytes) -> Option<LargeRow> {
 
 /// Reads the rows of the first keys, until these rows have `limit` bytes or more. `None`: as for
 /// [`read_row`].
-pub fn read_piece(
+pub fn read_chunk(
     keys: &[Bytes],
     limit: usize,
     read: impl Fn(&Bytes) -> Option<LargeRow>,
@@ -86,19 +86,19 @@ impl LargeRowReader {
             .filter(|replica| replica.applied_index() >= index)
         {
             fetched.extend(
-                read_piece(&keys, PIECE, |key| read_row(&replica, key)).unwrap_or_default(),
+                read_chunk(&keys, CHUNK_BYTES, |key| read_row(&replica, key)).unwrap_or_default(),
             );
             return true;
         }
-        let until = clock::monotonic().saturating_add(REQUEST_TIMEOUT);
-        for turn in 0.. {
+        let deadline = clock::monotonic().saturating_add(REQUEST_TIMEOUT);
+        for attempt in 0.. {
             if let Some(wire::RegistryRows { rows, unread }) =
-                self.fetch_from_another(&keys, index, turn).await
+                self.fetch_remote(&keys, index, attempt).await
             {
-                let read = keys.len().saturating_sub(unread as usize);
+                let read_count = keys.len().saturating_sub(unread as usize);
                 fetched.extend(
                     keys.into_iter()
-                        .take(read)
+                        .take(read_count)
                         .map(|key| (key, LargeRow::Absent)),
                 );
                 fetched.extend(rows.into_iter().map(
@@ -110,28 +110,28 @@ impl LargeRowReader {
                 ));
                 return true;
             }
-            if clock::monotonic() >= until {
+            if clock::monotonic() >= deadline {
                 break;
             }
-            tokio::time::sleep(ATTEMPT_PAUSE).await;
+            tokio::time::sleep(ATTEMPT_DELAY).await;
         }
         false
     }
 
-    async fn fetch_from_another(
+    async fn fetch_remote(
         &self,
         keys: &[Bytes],
         index: u64,
-        turn: usize,
+        attempt: usize,
     ) -> Option<wire::RegistryRows> {
-        let holder = self.context.holder(turn)?;
+        let node = self.context.replica_node(attempt)?;
         let request = wire::RegistryRead {
             keys: keys.to_vec(),
             index,
         };
         self.context
             .links
-            .ask(holder, &request, REQUEST_TIMEOUT)
+            .request(node, &request, REQUEST_TIMEOUT)
             .await
             .ok()
     }
@@ -156,7 +156,7 @@ mod tests {
                 .iter()
                 .map(|key| Bytes::from_static(key.as_bytes()))
                 .collect();
-            read_piece(&keys, 100, read).map(|rows| rows.len())
+            read_chunk(&keys, 100, read).map(|rows| rows.len())
         };
         assert_eq!(count(&["a", "absent", "b", "c", "damaged"]), Some(3));
         assert_eq!(count(&["c", "absent"]), Some(2));

@@ -25,7 +25,7 @@ use callboard_types::NodeId;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
-use crate::context::{ATTEMPT_PAUSE, RegistryContext};
+use crate::context::{ATTEMPT_DELAY, RegistryContext};
 use crate::instances::is_healthy;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
@@ -45,9 +45,9 @@ const MAX_SILENCE: Duration = Duration::from_secs(3);
 /// How long the leader waits until expired instances are removed. Together with
 /// [`EXPIRY_INTERVAL`], this is shorter than [`MAX_SILENCE`]: otherwise the leader would take the
 /// wait for a pause of its node.
-const REMOVED_WITHIN: Duration = Duration::from_secs(1);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The request has no answer, but may have been committed. Holds the node to ask next, if this node
+/// The request has no response, but may have been committed. Holds the node to ask next, if this node
 /// knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotLeading(pub Option<NodeId>);
@@ -100,14 +100,14 @@ impl RegistryLeader {
         tokio::select! {
             biased;
             _ = leading.wait_for(|leading| !leading) => {}
-            () = self.keep_leases(replica) => {}
+            () = self.maintain_leases(replica) => {}
             () = self.remove_idle_versions(replica) => {}
             () = self.probe_instances(), if self.context.calls_instances => {}
         }
         *self.duties.lock() = None;
     }
 
-    async fn keep_leases(&self, replica: &RegistryReplica) {
+    async fn maintain_leases(&self, replica: &RegistryReplica) {
         let index = loop {
             match replica.confirm().await {
                 Ok(index) => break index,
@@ -116,31 +116,31 @@ impl RegistryLeader {
                     tracing::debug!(%error, "the leader of the registry waits for a quorum")
                 }
             }
-            tokio::time::sleep(ATTEMPT_PAUSE).await;
+            tokio::time::sleep(ATTEMPT_DELAY).await;
         };
-        self.rows.reach(index).await;
+        self.rows.wait_for_index(index).await;
         self.settings
             .change(|settings| settings.leads_since = clock::wall());
         {
             let rows = self.rows.read();
-            let leases = LeaseTable::of(&rows, lease_time());
+            let leases = LeaseTable::from_store(&rows, lease_time());
             *self.duties.lock() = Some(LeaderDuties {
                 leases,
                 logins: LoginGuard::default(),
                 has_quorum: true,
             });
         }
-        let mut looked = lease_time();
+        let mut last_check = lease_time();
         loop {
             clock::next_beat(EXPIRY_INTERVAL).await;
             let now = lease_time();
             let has_quorum = replica
-                .quorum_silence()
+                .time_since_quorum_ack()
                 .is_some_and(|silence| silence < MAX_SILENCE);
-            let was_paused = now.saturating_sub(looked) > MAX_SILENCE;
-            looked = now;
+            let was_paused = now.saturating_sub(last_check) > MAX_SILENCE;
+            last_check = now;
             let expired = match &mut *self.duties.lock() {
-                Some(duties) => duties.look(now, has_quorum, was_paused),
+                Some(duties) => duties.poll_expired(now, has_quorum, was_paused),
                 None => return,
             };
             if expired.is_empty() {
@@ -148,13 +148,16 @@ impl RegistryLeader {
             }
             // Without a quorum, this would wait until there is one, and heartbeats would succeed
             // meanwhile. The lease table returns instances again that are not removed now.
-            let what = "instances without heartbeats";
-            let removed = self.commit(replica, what, |draft| remove_expired(&expired, draft));
-            if tokio::time::timeout(REMOVED_WITHIN, removed)
+            let subject = "instances without heartbeats";
+            let removal = self.commit(replica, subject, |draft| remove_expired(&expired, draft));
+            if tokio::time::timeout(REMOVAL_TIMEOUT, removal)
                 .await
                 .unwrap_or(false)
             {
-                tracing::info!(instances = expired.len(), "{what} have left the registry");
+                tracing::info!(
+                    instances = expired.len(),
+                    "{subject} have left the registry"
+                );
             }
         }
     }
@@ -176,7 +179,7 @@ impl RegistryLeader {
     }
 
     async fn probe(&self, key: Bytes) {
-        let probe = InstanceProbe::of_row(&self.rows.read(), &key);
+        let probe = InstanceProbe::for_row(&self.rows.read(), &key);
         let Some(probe) = probe else { return };
         match is_healthy(&probe).await {
             true => self.record(None, &[key], 0),
@@ -190,21 +193,22 @@ impl RegistryLeader {
     async fn remove_idle_versions(&self, replica: &RegistryReplica) {
         let mut idle = IdleVersions::default();
         loop {
-            let kept = self.settings.get().quotas.idle_versions;
-            let old = match kept {
+            let retained = self.settings.get().quotas.idle_versions;
+            let expired = match retained {
                 0 => Vec::new(),
-                _ => idle.look(&self.rows.read(), kept, lease_time()),
+                _ => idle.scan(&self.rows.read(), retained, lease_time()),
             };
-            let what = "versions of services without instances";
-            if !old.is_empty()
+            let subject = "versions of services without instances";
+            if !expired.is_empty()
                 && self
-                    .commit(replica, what, |draft| remove_idle(&old, draft))
+                    .commit(replica, subject, |draft| remove_idle(&expired, draft))
                     .await
             {
-                let services: Vec<&String> = old.iter().map(|(_, service_id)| service_id).collect();
+                let services: Vec<&String> =
+                    expired.iter().map(|(_, service_id)| service_id).collect();
                 tracing::info!(
                     ?services,
-                    "{what} have left the registry: each has {kept} newer ones, or is of Nacos"
+                    "{subject} have left the registry: each has {retained} newer ones, or is of Nacos"
                 );
             }
             tokio::time::sleep(IDLE_INTERVAL).await;
@@ -215,7 +219,7 @@ impl RegistryLeader {
     async fn commit(
         &self,
         replica: &RegistryReplica,
-        what: &str,
+        subject: &str,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), Failure>,
     ) -> bool {
         let transaction = {
@@ -231,12 +235,12 @@ impl RegistryLeader {
             {
                 Ok(RegistryResponse::Done { .. }) => true,
                 result @ (Ok(RegistryResponse::Conflict) | Err(_)) => {
-                    tracing::debug!(?result, "{what} stay for now");
+                    tracing::debug!(?result, "{subject} stay for now");
                     false
                 }
             },
             Err(failure) => {
-                tracing::error!(?failure, "{what} cannot be changed");
+                tracing::error!(?failure, "{subject} cannot be changed");
                 false
             }
         }
@@ -248,7 +252,7 @@ impl RegistryLeader {
             let now = lease_time();
             changes
                 .iter()
-                .for_each(|change| duties.leases.follow(change, now));
+                .for_each(|change| duties.leases.apply_change(change, now));
         }
     }
 
@@ -273,12 +277,12 @@ impl RegistryLeader {
         Ok(())
     }
 
-    /// Counts the login of a request, and renews the leases of its instances. `at`: seconds since
+    /// Counts the login of a request, and renews the leases of its instances. `timestamp`: seconds since
     /// the Unix epoch.
-    pub fn record(&self, login: Option<LoginResult>, renewed: &[Bytes], at: i64) {
+    pub fn record(&self, login: Option<LoginResult>, renewed: &[Bytes], timestamp: i64) {
         if let Some(duties) = &mut *self.duties.lock() {
             if let Some(login) = login {
-                duties.logins.record(login, at);
+                duties.logins.record(login, timestamp);
             }
             let now = lease_time();
             renewed
@@ -305,13 +309,13 @@ struct LeaderDuties {
 
 impl LeaderDuties {
     /// The instances that have expired.
-    fn look(&mut self, now: Duration, has_quorum: bool, was_paused: bool) -> Vec<Bytes> {
-        let heard_all = self.has_quorum && !was_paused;
+    fn poll_expired(&mut self, now: Duration, has_quorum: bool, was_paused: bool) -> Vec<Bytes> {
+        let was_reachable = self.has_quorum && !was_paused;
         self.has_quorum = has_quorum;
         if !has_quorum {
             return Vec::new();
         }
-        if !heard_all {
+        if !was_reachable {
             self.leases.restart(now);
         }
         self.leases.expired(now)
@@ -323,14 +327,14 @@ fn lease_time() -> Duration {
     Duration::from_micros(clock::monotonic().0)
 }
 
-/// The log entry of a transaction. `answer`: what the request gets if it comes again.
-pub fn command(id: RequestId, transaction: Transaction, answer: Bytes) -> RegistryCommand {
+/// The log entry of a transaction. `response`: what the request gets if it comes again.
+pub fn command(id: RequestId, transaction: Transaction, response: Bytes) -> RegistryCommand {
     let Transaction { checks, writes, .. } = transaction;
     RegistryCommand {
         id,
         checks,
         writes,
-        answer,
+        response,
     }
 }
 
@@ -351,7 +355,7 @@ mod tests {
         };
         let look = |(second, has_quorum, was_paused): &(u64, bool, bool)| {
             duties
-                .look(Duration::from_secs(*second), *has_quorum, *was_paused)
+                .poll_expired(Duration::from_secs(*second), *has_quorum, *was_paused)
                 .len()
         };
         looks.iter().map(look).collect()

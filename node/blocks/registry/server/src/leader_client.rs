@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_registry_core::accounts::password::hashes_passwords;
-use callboard_registry_core::{RegistryAnswer, RegistryRequest, Verb};
+use callboard_registry_core::{HandlerResponse, RegistryRequest, Verb};
 use callboard_types::NodeId;
 
-use crate::committer::{LeaderAnswer, RequestCommitter};
-use crate::context::{ATTEMPT_PAUSE, REQUEST_TIMEOUT, RegistryContext};
+use crate::committer::{LeaderResponse, RequestCommitter};
+use crate::context::{ATTEMPT_DELAY, REQUEST_TIMEOUT, RegistryContext};
 use crate::leader::NotLeading;
 use crate::refusals::unavailable;
 use crate::rows::LocalRows;
-use crate::wire::{RequestId, decode_answer, encode_request};
+use crate::wire::{RequestId, decode_response, encode_request};
 
 /// How long a request waits for one leader. Then it goes to the next one, which may know it
 /// already.
@@ -43,12 +43,13 @@ impl LeaderClient {
         }
     }
 
-    /// Waits for the leader's answer, and then until this node has what the request has changed.
-    pub async fn answer(&self, id: RequestId, request: &RegistryRequest) -> RegistryAnswer {
-        match self.ask(id, request).await {
-            Some(LeaderAnswer { answer, revision }) => {
-                let _ = tokio::time::timeout(REQUEST_TIMEOUT, self.rows.reach(revision)).await;
-                answer
+    /// Waits for the leader's response, and then until this node has what the request has changed.
+    pub async fn execute(&self, id: RequestId, request: &RegistryRequest) -> HandlerResponse {
+        match self.call_leader(id, request).await {
+            Some(LeaderResponse { response, revision }) => {
+                let _ =
+                    tokio::time::timeout(REQUEST_TIMEOUT, self.rows.wait_for_index(revision)).await;
+                response
             }
             None => unavailable(request, "the registry has no leader that can be reached"),
         }
@@ -57,16 +58,16 @@ impl LeaderClient {
     /// Waits until this node has everything that the leader has now. `false`: this takes too long,
     /// or no leader can be reached.
     pub async fn catch_up(&self) -> bool {
-        let asked = RegistryRequest::internal(
+        let request = RegistryRequest::internal(
             Verb::Get,
             &["v4", "default", "registry", "version"],
             "",
             "",
             0,
         );
-        match self.ask(rand::random(), &asked).await {
-            Some(LeaderAnswer { revision, .. }) => {
-                tokio::time::timeout(REQUEST_TIMEOUT, self.rows.reach(revision))
+        match self.call_leader(rand::random(), &request).await {
+            Some(LeaderResponse { revision, .. }) => {
+                tokio::time::timeout(REQUEST_TIMEOUT, self.rows.wait_for_index(revision))
                     .await
                     .is_ok()
             }
@@ -74,63 +75,73 @@ impl LeaderClient {
         }
     }
 
-    /// Finds the leader, and waits for its answer.
-    async fn ask(&self, id: RequestId, request: &RegistryRequest) -> Option<LeaderAnswer> {
-        let until = clock::monotonic().saturating_add(REQUEST_TIMEOUT);
+    /// Finds the leader, and waits for its response.
+    async fn call_leader(
+        &self,
+        id: RequestId,
+        request: &RegistryRequest,
+    ) -> Option<LeaderResponse> {
+        let deadline = clock::monotonic().saturating_add(REQUEST_TIMEOUT);
         let mut hint = None;
         for attempt in 0.. {
-            let limit = match hashes_passwords(request) {
+            let timeout = match hashes_passwords(request) {
                 true => HASHING_TIMEOUT,
-                false => until
+                false => deadline
                     .saturating_since(clock::monotonic())
                     .min(ATTEMPT_TIMEOUT),
             };
-            match self.ask_once(id, request, hint, (attempt, limit)).await {
-                Ok(answer) => return Some(answer),
+            match self
+                .try_call_leader(id, request, hint, (attempt, timeout))
+                .await
+            {
+                Ok(response) => return Some(response),
                 Err(NotLeading(leader)) => hint = leader,
             }
-            if clock::monotonic() >= until {
+            if clock::monotonic() >= deadline {
                 break;
             }
-            tokio::time::sleep(ATTEMPT_PAUSE).await;
+            tokio::time::sleep(ATTEMPT_DELAY).await;
         }
         None
     }
 
-    async fn ask_once(
+    async fn try_call_leader(
         &self,
         id: RequestId,
         request: &RegistryRequest,
         hint: Option<NodeId>,
-        (attempt, limit): (usize, Duration),
-    ) -> Result<LeaderAnswer, NotLeading> {
+        (attempt, timeout): (usize, Duration),
+    ) -> Result<LeaderResponse, NotLeading> {
         let sent_before = attempt > 0;
-        let run =
-            tokio::time::timeout(limit, self.committer.run(id, request.clone(), sent_before)).await;
+        let local_result = tokio::time::timeout(
+            timeout,
+            self.committer.run(id, request.clone(), sent_before),
+        )
+        .await;
         // A run that was cancelled may have been committed.
-        let sent_before = sent_before || run.is_err();
-        let own = match run.unwrap_or(Err(NotLeading(None))) {
-            Ok(answer) => return Ok(answer),
+        let sent_before = sent_before || local_result.is_err();
+        let local_hint = match local_result.unwrap_or(Err(NotLeading(None))) {
+            Ok(response) => return Ok(response),
             Err(NotLeading(leader)) => leader,
         };
         // What this node's replica knows may be old, so every second attempt asks another node.
-        let known = hint.or(own.filter(|_| attempt.is_multiple_of(2)));
-        let known = known.filter(|leader| *leader != self.context.node);
-        let leader = known.or_else(|| self.context.holder(attempt / 2));
+        let likely_leader = hint.or(local_hint.filter(|_| attempt.is_multiple_of(2)));
+        let likely_leader = likely_leader.filter(|leader| *leader != self.context.node);
+        let leader = likely_leader.or_else(|| self.context.replica_node(attempt / 2));
         let leader = leader.ok_or(NotLeading(None))?;
         let call = encode_request(id, request, sent_before);
         let result = self
             .context
             .links
-            .ask(leader, &call, limit)
+            .request(leader, &call, timeout)
             .await
             .map_err(|error| {
                 tracing::debug!(%leader, %error, "a request to the registry has no answer yet");
                 NotLeading(None)
             })?;
         match result.answer {
-            Some(answer) => Ok(LeaderAnswer {
-                answer: decode_answer(answer),
+            Some(response) => Ok(LeaderResponse {
+                response: decode_response(response),
                 revision: result.revision,
             }),
             None => Err(NotLeading(

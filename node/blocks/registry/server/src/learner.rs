@@ -1,8 +1,8 @@
 //! Asks instances, and the app of this node, for their contracts when the catalogue or a consumer
 //! wants one.
 //!
-//! Nothing is asked before, and nothing is stored. An answer stays in memory for a short time, also
-//! the answer that an instance has no contract. So clients cannot make a node flood an app with
+//! Nothing is asked before, and nothing is stored. A response stays in memory for a short time, also
+//! the response that an instance has no contract. So clients cannot make a node flood an app with
 //! requests.
 
 use std::collections::BTreeMap;
@@ -14,11 +14,11 @@ use callboard_base::clock;
 use callboard_base::compute::ComputePool;
 use callboard_http::body::Body;
 use callboard_registry_core::contract::{
-    ContractDocument, ContractQuestion, ContractSource, DocumentPlaces, LearnedContract,
-    MAX_LEARNED,
+    ContractDocument, ContractQuery, ContractSource, DocumentLocations, LearnedContract,
+    MAX_LEARNED_BYTES,
 };
 use callboard_registry_core::draft::LargeRow;
-use callboard_registry_core::{RegistryAnswer, RegistryRequest, Verb};
+use callboard_registry_core::{HandlerResponse, RegistryRequest, Verb};
 use callboard_types::NodeId;
 use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use futures_util::future::BoxFuture;
@@ -29,20 +29,20 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::context::RegistryContext;
 use crate::instances::{fetch, json_request};
-use crate::wire::{decode_answer, encode_request};
+use crate::wire::{decode_response, encode_request};
 
 /// How long the instances of one question may take together. Clients of the catalogue wait for ten
 /// seconds.
-const ASKED_WITHIN: Duration = Duration::from_secs(8);
-/// How long an answer is used.
-const KEPT_FOR: Duration = Duration::from_secs(30);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a response is used.
+const CACHE_TTL: Duration = Duration::from_secs(30);
 /// The same if the instance has not answered every request.
-const KEPT_AFTER_FAILURE: Duration = Duration::from_secs(2);
+const FAILURE_CACHE_TTL: Duration = Duration::from_secs(2);
 /// How many instances are asked at a time. Each may send some megabytes.
-const MAX_ASKING: usize = 4;
+const MAX_CONCURRENT_FETCHES: usize = 4;
 /// With more answers, or more bytes in them, all are forgotten.
-const MAX_KEPT: usize = 1_024;
-const MAX_KEPT_BYTES: usize = 32 << 20;
+const MAX_CACHE_ENTRIES: usize = 1_024;
+const MAX_CACHE_BYTES: usize = 32 << 20;
 /// A node asks another one for the methods of its app at this path, followed by the names of the
 /// service.
 const PATH: [&str; 2] = ["internal", "learned-contract"];
@@ -56,9 +56,9 @@ pub struct DescribedApp {
     /// Domain, project, environment, application and name of its service.
     pub service: [String; 5],
     /// The text of `--app-contract`. Consumers get it in place of what the app tells.
-    pub given: Option<Bytes>,
+    pub configured_contract: Option<Bytes>,
     /// From `--app-metadata`.
-    pub places: DocumentPlaces,
+    pub locations: DocumentLocations,
     /// The way to the app.
     pub call: OwnAppCall,
 }
@@ -67,8 +67,8 @@ impl DescribedApp {
     /// A client can register an instance with the id of any node. It must not get the contract of
     /// another tenant. `domain` replaces the one of the app's settings.
     fn provides(&self, service: &[String], domain: Option<&str>) -> bool {
-        let [own, rest @ ..] = &self.service;
-        matches!(service, [first, others @ ..] if first == domain.unwrap_or(own) && others == rest)
+        let [own_domain, rest @ ..] = &self.service;
+        matches!(service, [first, others @ ..] if first == domain.unwrap_or(own_domain) && others == rest)
     }
 }
 
@@ -76,46 +76,50 @@ impl DescribedApp {
 #[derive(Clone, Copy)]
 enum DocumentOrigin<'a> {
     /// With the start of the instance, as in [`ContractSource::Instance`].
-    Url(&'a DocumentPlaces, &'a str),
+    Url(&'a DocumentLocations, &'a str),
     App(&'a DescribedApp),
-    Given(&'a DescribedApp),
+    Configured(&'a DescribedApp),
 }
 
 impl<'a> DocumentOrigin<'a> {
-    fn places(self) -> &'a DocumentPlaces {
+    fn locations(self) -> &'a DocumentLocations {
         match self {
-            Self::Url(places, _) => places,
-            Self::App(app) | Self::Given(app) => &app.places,
+            Self::Url(locations, _) => locations,
+            Self::App(app) | Self::Configured(app) => &app.locations,
         }
     }
 
-    fn key(self) -> String {
+    fn cache_key(self) -> String {
         match self {
-            Self::Url(places, start) => format!("{places:?} {start}"),
+            Self::Url(locations, start) => format!("{locations:?} {start}"),
             Self::App(_) => "app".to_owned(),
-            Self::Given(_) => "given".to_owned(),
+            Self::Configured(_) => "given".to_owned(),
         }
     }
 
-    /// The document, or no bytes if there is no such document. `None`: there is no answer.
-    async fn document(self, kind: ContractDocument) -> Option<Bytes> {
+    /// The document, or no bytes if there is no such document. `None`: there is no response.
+    async fn fetch_document(self, kind: ContractDocument) -> Option<Bytes> {
         let (method, _) = kind.request();
         let (status, body) = match self {
-            Self::Url(places, _) => fetch(method, &places.url(kind), MAX_LEARNED as u64).await?,
-            Self::App(app) if app.places.is_at_management_port(kind) => {
-                fetch(method, &app.places.url(kind), MAX_LEARNED as u64).await?
+            Self::Url(locations, _) => {
+                fetch(method, &locations.url(kind), MAX_LEARNED_BYTES as u64).await?
+            }
+            Self::App(app) if app.locations.is_at_management_port(kind) => {
+                fetch(method, &app.locations.url(kind), MAX_LEARNED_BYTES as u64).await?
             }
             Self::App(app) => {
-                let request = json_request(method, &app.places.path(kind))?;
+                let request = json_request(method, &app.locations.path(kind))?;
                 let (head, body) = (app.call)(request).await?.into_parts();
                 (
                     head.status,
-                    body.collect(MAX_LEARNED as u64).await.unwrap_or_default(),
+                    body.collect(MAX_LEARNED_BYTES as u64)
+                        .await
+                        .unwrap_or_default(),
                 )
             }
-            Self::Given(app) => (
+            Self::Configured(app) => (
                 StatusCode::OK,
-                app.given
+                app.configured_contract
                     .clone()
                     .filter(|_| kind == ContractDocument::OpenApi)
                     .unwrap_or_default(),
@@ -131,7 +135,7 @@ impl<'a> DocumentOrigin<'a> {
 
 /// What an origin has told.
 #[derive(Clone, Default)]
-struct ToldContract {
+struct FetchedContract {
     row: Option<Bytes>,
     /// Only of this node's app.
     for_chassis: Option<Bytes>,
@@ -141,9 +145,9 @@ struct ToldContract {
 pub struct ContractLearner {
     context: Arc<RegistryContext>,
     app: OnceLock<DescribedApp>,
-    places: Semaphore,
+    fetch_permits: Semaphore,
     /// By the key of the origin, with the time until which each is used.
-    kept: Mutex<BTreeMap<String, (Instant, ToldContract)>>,
+    cache: Mutex<BTreeMap<String, (Instant, FetchedContract)>>,
 }
 
 impl ContractLearner {
@@ -151,8 +155,8 @@ impl ContractLearner {
         Self {
             context,
             app: OnceLock::new(),
-            places: Semaphore::new(MAX_ASKING),
-            kept: Mutex::default(),
+            fetch_permits: Semaphore::new(MAX_CONCURRENT_FETCHES),
+            cache: Mutex::default(),
         }
     }
 
@@ -162,13 +166,15 @@ impl ContractLearner {
     }
 
     /// The row that answers a question of the catalogue.
-    pub async fn row(&self, question: &ContractQuestion) -> LargeRow {
-        let until = clock::runtime() + ASKED_WITHIN;
-        for source in &question.sources {
+    pub async fn row(&self, query: &ContractQuery) -> LargeRow {
+        let deadline = clock::runtime() + FETCH_TIMEOUT;
+        for source in &query.sources {
             let row = match source {
-                ContractSource::Node(node) => self.of_node(node, &question.service, until).await,
+                ContractSource::Node(node) => {
+                    self.fetch_from_node(node, &query.service, deadline).await
+                }
                 ContractSource::Instance { places, start } if self.context.calls_instances => {
-                    self.told(DocumentOrigin::Url(places, start), until)
+                    self.get_or_fetch(DocumentOrigin::Url(places, start), deadline)
                         .await
                         .row
                 }
@@ -184,27 +190,28 @@ impl ContractLearner {
     /// The contracts of this node's app, as Java Chassis 3 asks for them. `None`: the app has none.
     pub async fn for_chassis(&self) -> Option<Bytes> {
         let app = self.app.get()?;
-        let origin = if app.given.is_some() {
-            DocumentOrigin::Given(app)
+        let origin = if app.configured_contract.is_some() {
+            DocumentOrigin::Configured(app)
         } else {
             DocumentOrigin::App(app)
         };
-        self.told(origin, clock::runtime() + ASKED_WITHIN)
+        self.get_or_fetch(origin, clock::runtime() + FETCH_TIMEOUT)
             .await
             .for_chassis
     }
 
     /// Answers a node that asks for the methods of this node's app. `None`: the request is another
     /// one.
-    pub async fn answer_node(&self, request: &RegistryRequest) -> Option<RegistryAnswer> {
+    pub async fn handle_peer_request(&self, request: &RegistryRequest) -> Option<HandlerResponse> {
         let (path, service) = request.path.split_at_checked(PATH.len())?;
         if !request.is_internal || !path.iter().map(String::as_str).eq(PATH) {
             return None;
         }
         Some(
-            match Box::pin(self.of_own_app(service, clock::runtime() + ASKED_WITHIN)).await {
-                Some(row) => RegistryAnswer::text(StatusCode::OK, row),
-                None => RegistryAnswer::text(
+            match Box::pin(self.fetch_from_own_app(service, clock::runtime() + FETCH_TIMEOUT)).await
+            {
+                Some(row) => HandlerResponse::text(StatusCode::OK, row),
+                None => HandlerResponse::text(
                     StatusCode::NOT_FOUND,
                     "the app of this node tells no contract",
                 ),
@@ -212,91 +219,98 @@ impl ContractLearner {
         )
     }
 
-    async fn of_own_app(&self, service: &[String], until: Instant) -> Option<Bytes> {
+    async fn fetch_from_own_app(&self, service: &[String], deadline: Instant) -> Option<Bytes> {
         let app = self
             .app
             .get()
             .filter(|app| app.provides(service, self.context.own_domain()))?;
-        self.told(DocumentOrigin::App(app), until).await.row
+        self.get_or_fetch(DocumentOrigin::App(app), deadline)
+            .await
+            .row
     }
 
-    async fn of_node(&self, node: &str, service: &[String], until: Instant) -> Option<Bytes> {
+    async fn fetch_from_node(
+        &self,
+        node: &str,
+        service: &[String],
+        deadline: Instant,
+    ) -> Option<Bytes> {
         let node = NodeId(u64::from_str_radix(node, 16).ok()?);
         if node == self.context.node {
-            return self.of_own_app(service, until).await;
+            return self.fetch_from_own_app(service, deadline).await;
         }
         let mut request = RegistryRequest::internal(Verb::Get, &PATH, "", "", 0);
         request.path.extend_from_slice(service);
         let call = encode_request(rand::random(), &request, false);
-        let limit = until.saturating_duration_since(clock::runtime());
-        let answer = decode_answer(
+        let limit = deadline.saturating_duration_since(clock::runtime());
+        let response = decode_response(
             self.context
                 .links
-                .ask(node, &call, limit)
+                .request(node, &call, limit)
                 .await
                 .ok()?
                 .answer?,
         );
-        answer.status.is_success().then_some(answer.body)
+        response.status.is_success().then_some(response.body)
     }
 
-    async fn told(&self, origin: DocumentOrigin<'_>, until: Instant) -> ToldContract {
-        let key = origin.key();
-        if let Some(told) = self.known(&key) {
-            return told;
+    async fn get_or_fetch(&self, origin: DocumentOrigin<'_>, deadline: Instant) -> FetchedContract {
+        let key = origin.cache_key();
+        if let Some(contract) = self.cached(&key) {
+            return contract;
         }
-        let Ok(Ok(_place)) = timeout_at(until, self.places.acquire()).await else {
-            return ToldContract::default();
+        let Ok(Ok(_permit)) = timeout_at(deadline, self.fetch_permits.acquire()).await else {
+            return FetchedContract::default();
         };
         // Another request may have asked meanwhile.
-        if let Some(told) = self.known(&key) {
-            return told;
+        if let Some(contract) = self.cached(&key) {
+            return contract;
         }
-        let asked = ask(origin, self.context.tasks.compute(), until).await;
-        let (told, kept_for) = asked.unwrap_or((ToldContract::default(), KEPT_AFTER_FAILURE));
-        self.keep(key, told.clone(), kept_for);
-        told
+        let fetched = fetch_contract(origin, self.context.tasks.compute(), deadline).await;
+        let (contract, ttl) = fetched.unwrap_or((FetchedContract::default(), FAILURE_CACHE_TTL));
+        self.insert_cached(key, contract.clone(), ttl);
+        contract
     }
 
-    fn known(&self, key: &str) -> Option<ToldContract> {
-        self.kept
+    fn cached(&self, key: &str) -> Option<FetchedContract> {
+        self.cache
             .lock()
             .get(key)
-            .filter(|(until, _)| *until > clock::runtime())
-            .map(|(_, told)| told.clone())
+            .filter(|(expires_at, _)| *expires_at > clock::runtime())
+            .map(|(_, contract)| contract.clone())
     }
 
-    fn keep(&self, key: String, told: ToldContract, kept_for: Duration) {
-        let (mut kept, now) = (self.kept.lock(), clock::runtime());
-        kept.retain(|_, (until, _)| *until > now);
-        let texts = kept
+    fn insert_cached(&self, key: String, contract: FetchedContract, ttl: Duration) {
+        let (mut cache, now) = (self.cache.lock(), clock::runtime());
+        cache.retain(|_, (expires_at, _)| *expires_at > now);
+        let texts = cache
             .values()
-            .flat_map(|(_, told)| told.row.iter().chain(&told.for_chassis));
+            .flat_map(|(_, contract)| contract.row.iter().chain(&contract.for_chassis));
         let bytes: usize = texts
             .map(Bytes::len)
-            .chain(kept.keys().map(String::len))
+            .chain(cache.keys().map(String::len))
             .sum();
-        if kept.len() >= MAX_KEPT || bytes > MAX_KEPT_BYTES {
-            kept.clear();
+        if cache.len() >= MAX_CACHE_ENTRIES || bytes > MAX_CACHE_BYTES {
+            cache.clear();
         }
-        kept.insert(key, (now + kept_for, told));
+        cache.insert(key, (now + ttl, contract));
     }
 }
 
 /// Asks for one document after another, and returns how long the result may be used. Documents are
 /// read in the compute pool. `None`: one is over its budget.
-async fn ask(
+async fn fetch_contract(
     origin: DocumentOrigin<'_>,
     pool: &ComputePool,
-    until: Instant,
-) -> Option<(ToldContract, Duration)> {
+    deadline: Instant,
+) -> Option<(FetchedContract, Duration)> {
     let mut learned = LearnedContract::default();
-    let mut kept_for = KEPT_FOR;
+    let mut ttl = CACHE_TTL;
     for kind in ContractDocument::ALL {
-        let Ok(Some(body)) = timeout_at(until, origin.document(kind)).await else {
-            kept_for = KEPT_AFTER_FAILURE;
+        let Ok(Some(body)) = timeout_at(deadline, origin.fetch_document(kind)).await else {
+            ttl = FAILURE_CACHE_TTL;
             // A firewall may close only the management port.
-            if origin.places().is_at_management_port(kind) {
+            if origin.locations().is_at_management_port(kind) {
                 continue;
             }
             break;
@@ -304,7 +318,7 @@ async fn ask(
         if body.is_empty() {
             continue;
         }
-        learned = in_pool(pool, move |budget| {
+        learned = run_in_pool(pool, move |budget| {
             learned.read(kind, body, budget);
             learned
         })
@@ -314,30 +328,30 @@ async fn ask(
         }
     }
     let name = match origin {
-        DocumentOrigin::App(app) | DocumentOrigin::Given(app) => app.service.last().cloned(),
+        DocumentOrigin::App(app) | DocumentOrigin::Configured(app) => app.service.last().cloned(),
         DocumentOrigin::Url(..) => None,
     };
     let finish = move |budget: &WorkBudget| {
         let for_chassis = name.and_then(|name| learned.for_chassis(&name, budget));
-        ToldContract {
+        FetchedContract {
             for_chassis,
             row: learned.into_row(),
         }
     };
-    Some((in_pool(pool, finish).await?, kept_for))
+    Some((run_in_pool(pool, finish).await?, ttl))
 }
 
-async fn in_pool<T: Send + 'static>(
+async fn run_in_pool<T: Send + 'static>(
     pool: &ComputePool,
     work: impl FnOnce(&WorkBudget) -> T + Send + 'static,
 ) -> Option<T> {
-    let done = pool.run("learned contracts", REQUEST_STEPS, |budget| {
+    let job = pool.run("learned contracts", REQUEST_STEPS, |budget| {
         let result = work(budget);
         budget.check().map(|()| result)
     });
-    done.await
+    job.await
         .flatten()
-        .inspect_err(|over| tracing::warn!("cannot read the contract of an instance: {over}"))
+        .inspect_err(|error| tracing::warn!("cannot read the contract of an instance: {error}"))
         .ok()
 }
 
@@ -353,8 +367,8 @@ mod tests {
         let call: OwnAppCall = Box::new(|_| std::future::ready(None).boxed());
         let app = DescribedApp {
             service: service("bank"),
-            given: None,
-            places: DocumentPlaces::default(),
+            configured_contract: None,
+            locations: DocumentLocations::default(),
             call,
         };
         assert!(app.provides(&service("bank"), None) && !app.provides(&service("stranger"), None));

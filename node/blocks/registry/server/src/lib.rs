@@ -74,7 +74,7 @@
 //! - A node shows a registry write from the moment it is acknowledged there (`leader_client.rs`,
 //!   `answer`).
 //! - No instance expires without a quorum, or because the leader has changed (`leader.rs`,
-//!   `LeaderDuties::look`).
+//!   `LeaderDuties::poll_expired`).
 
 mod committer;
 mod context;

@@ -12,7 +12,7 @@ use callboard_base::problems::{Problem, ProblemKind};
 use callboard_registry_core::names::{
     self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName, OwnedPeriod,
 };
-use callboard_registry_core::{RegistryAnswer, RegistryRequest, RowChange};
+use callboard_registry_core::{HandlerResponse, RegistryRequest, RowChange};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell, watch};
@@ -24,7 +24,7 @@ use crate::rows::LocalRows;
 use crate::watchers::WatcherTable;
 
 /// How long a refused service is listed after the app's last attempt.
-const LISTED_FOR: Duration = Duration::from_secs(3_600);
+const LISTING_TTL: Duration = Duration::from_secs(3_600);
 /// How many refused names of one kind are listed.
 const MAX_LISTED: usize = 10;
 
@@ -61,7 +61,7 @@ impl NameKeeper {
     }
 
     /// Whether names have owners in this cluster.
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.context.has_name_owners()
     }
 
@@ -96,47 +96,48 @@ impl NameKeeper {
         kind: OwnedKind,
         claims: &BTreeSet<NameClaim>,
     ) -> Option<ClaimPreview> {
-        let decided = self.store(claims).await;
-        self.list(kind, decided.as_ref());
-        decided
+        let preview = self.store(claims).await;
+        self.report_refusals(kind, preview.as_ref());
+        preview
     }
 
     /// The stored names of one kind that the app has, or has lost to their present owners.
     pub fn owned(&self, kind: OwnedKind) -> BTreeMap<String, OwnedPeriod> {
-        names::periods_of(&self.rows.read(), &self.context.app, kind)
+        names::ownership_periods(&self.rows.read(), &self.context.app, kind)
     }
 
     /// Marks a request as one of this node's app, if names have owners.
-    pub fn of_app(&self, request: RegistryRequest) -> RegistryRequest {
-        if self.is_on() {
+    pub fn attribute_to_app(&self, request: RegistryRequest) -> RegistryRequest {
+        if self.is_enabled() {
             names::through_sidecar(request, &self.context.app)
         } else {
             request
         }
     }
 
-    /// Lists the name or the limit for which this answer refuses the app, if it does.
-    pub(crate) fn on_answer(&self, answer: &RegistryAnswer) {
-        if let Some(name) = names::refused_service(answer) {
+    /// Lists the name or the limit for which this response refuses the app, if it does.
+    pub(crate) fn on_response(&self, response: &HandlerResponse) {
+        if let Some(name) = names::refused_service(response) {
             let mut refused = self.refused_services.lock();
             if refused.len() < MAX_LISTED || refused.contains_key(&name) {
-                refused.insert(name, clock::runtime() + LISTED_FOR);
+                refused.insert(name, clock::runtime() + LISTING_TTL);
                 self.service_refused.notify_one();
             }
         }
-        if let Some(limit) = answer
+        if let Some(limit) = response
             .headers
             .get(LIMIT_REACHED)
             .and_then(|value| value.to_str().ok())
         {
-            let what = format!(
+            let summary = format!(
                 "the registry refuses the app {}: it has {limit}",
                 self.context.app.app_id
             );
             let advice =
                 "let the app delete what it does not need; `callboard help owners` has the limits";
             self.context.tasks.problems().record(
-                Problem::new(ProblemKind::AppLimitReached, what, advice).about("registry"),
+                Problem::new(ProblemKind::AppLimitReached, summary, advice)
+                    .with_subject("registry"),
                 1,
             );
         }
@@ -147,7 +148,7 @@ impl NameKeeper {
     pub(crate) async fn claim_id(&self) -> bool {
         self.store(&BTreeSet::new())
             .await
-            .is_none_or(|decided| decided.is_stored)
+            .is_none_or(|preview| preview.is_stored)
     }
 
     pub(crate) fn on_changes(&self, changes: &[RowChange]) {
@@ -156,13 +157,13 @@ impl NameKeeper {
         }
     }
 
-    /// Tells the users of [`Self::changes`] when the setting changes. `was_on`: the setting before
+    /// Tells the users of [`Self::changes`] when the setting changes. `was_enabled`: the setting before
     /// they have begun.
-    pub(crate) async fn follow_setting(&self, mut was_on: bool, watchers: &WatcherTable) {
+    pub(crate) async fn follow_setting(&self, mut was_enabled: bool, watchers: &WatcherTable) {
         let mut meta = self.context.meta.watch();
         loop {
-            if self.is_on() != was_on {
-                was_on = !was_on;
+            if self.is_enabled() != was_enabled {
+                was_enabled = !was_enabled;
                 self.changes.send_replace(());
                 // Apps that watch must connect again, because they may have another domain.
                 watchers.end_all();
@@ -181,37 +182,37 @@ impl NameKeeper {
                 .lock()
                 .retain(|_, until| *until > clock::runtime());
             let refused = self.refused_services.lock().clone();
-            let decided = self
-                .is_on()
+            let preview = self
+                .is_enabled()
                 .then(|| self.preview(&refused.keys().cloned().map(NameClaim::from).collect()));
-            self.list(OwnedKind::Service, decided.as_ref());
-            let first_end = refused.into_values().min();
+            self.report_refusals(OwnedKind::Service, preview.as_ref());
+            let next_expiry = refused.into_values().min();
             tokio::select! {
                 biased;
-                _ = changes.changed(), if first_end.is_some() => {}
+                _ = changes.changed(), if next_expiry.is_some() => {}
                 () = self.service_refused.notified() => {}
-                () = tokio::time::sleep_until(first_end.unwrap_or_else(clock::runtime)), if first_end.is_some() => {}
+                () = tokio::time::sleep_until(next_expiry.unwrap_or_else(clock::runtime)), if next_expiry.is_some() => {}
             }
         }
     }
 
     async fn store(&self, claims: &BTreeSet<NameClaim>) -> Option<ClaimPreview> {
-        if !self.is_on() {
+        if !self.is_enabled() {
             return None;
         }
         // Both requests are boxed, because their futures are large and rare.
         self.caught_up
             .get_or_init(|| self.router.leader.catch_up().boxed())
             .await;
-        let known = self.preview(claims);
-        if known.is_stored {
-            return Some(known);
+        let preview = self.preview(claims);
+        if preview.is_stored {
+            return Some(preview);
         }
         let request = names::claim_request(&self.context.app, claims, clock::wall().as_secs());
-        let answer = self.router.answer(request).boxed().await;
-        if !answer.status.is_success() {
-            let why = String::from_utf8_lossy(&answer.body);
-            tracing::warn!(%why, "the names of the app are not stored yet, so it cannot use new ones");
+        let response = self.router.dispatch(request).boxed().await;
+        if !response.status.is_success() {
+            let reason = String::from_utf8_lossy(&response.body);
+            tracing::warn!(why = %reason, "the names of the app are not stored yet, so it cannot use new ones");
         }
         Some(self.preview(claims))
     }
@@ -232,30 +233,30 @@ impl NameKeeper {
     }
 
     /// Replaces the problems about names of this kind.
-    fn list(&self, kind: OwnedKind, decided: Option<&ClaimPreview>) {
+    fn report_refusals(&self, kind: OwnedKind, preview: Option<&ClaimPreview>) {
         let problem = |(NameClaim { name, .. }, verdict): (&NameClaim, &ClaimVerdict)| {
             let ClaimVerdict::Refused(refusal) = verdict else {
                 return None;
             };
             let app = &self.context.app;
-            let (what, advice) = refusal.explain(app, name);
+            let (summary, advice) = refusal.explain(app, name);
             let subject = format!(
                 "{}/{}/{}/{}",
                 app.namespace,
                 app.app_id,
-                kind.word(),
+                kind.as_str(),
                 name.text
             );
-            Some(Problem::new(ProblemKind::NameRefused, what, advice).about(subject))
+            Some(Problem::new(ProblemKind::NameRefused, summary, advice).with_subject(subject))
         };
-        let verdicts = decided.into_iter().flat_map(|decided| &decided.verdicts);
+        let verdicts = preview.into_iter().flat_map(|preview| &preview.verdicts);
         let problems: Vec<_> = verdicts.filter_map(problem).take(MAX_LISTED).collect();
         let mut listed = self.listed.lock();
-        let of_kind = listed.entry(kind).or_default();
-        for problem in problems.iter().filter(|problem| !of_kind.contains(problem)) {
+        let current = listed.entry(kind).or_default();
+        for problem in problems.iter().filter(|problem| !current.contains(problem)) {
             tracing::warn!("{problem}");
         }
-        *of_kind = problems;
+        *current = problems;
         self.context
             .tasks
             .problems()

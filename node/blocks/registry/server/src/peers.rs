@@ -8,21 +8,21 @@ use callboard_network::peer::{PeerFailure, StoredBody};
 use callboard_proto::calls as wire;
 use callboard_raft::RegistryUpdate;
 use callboard_registry_core::draft::LargeRow;
-use callboard_registry_core::{RegistryAnswer, RegistryRequest};
+use callboard_registry_core::{HandlerResponse, RegistryRequest};
 use callboard_types::ErrorClass;
 
-use crate::committer::{LeaderAnswer, RequestCommitter};
+use crate::committer::{LeaderResponse, RequestCommitter};
 use crate::context::RegistryContext;
-use crate::follow::{FollowPosition, update_of};
-use crate::large::{PIECE, read_piece, read_row};
+use crate::follow::{FollowPosition, wait_for_update};
+use crate::large::{CHUNK_BYTES, read_chunk, read_row};
 use crate::leader::NotLeading;
 use crate::learner::ContractLearner;
 use crate::refusals::unavailable;
-use crate::wire::{decode_request, encode_answer};
+use crate::wire::{decode_request, encode_response};
 
-/// The longest body of an answer to a request of another node. The rest of the message is for its
+/// The longest body of a response to a request of another node. The rest of the message is for its
 /// headers.
-const MAX_ANSWER: usize = MAX_BODY - (64 << 10);
+const MAX_RESPONSE: usize = MAX_BODY - (64 << 10);
 /// The longest that a follower may ask to wait.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
@@ -56,18 +56,18 @@ impl RegistryPeerService {
         let sent_before = call.sent_before;
         let (id, request) = decode_request(call)
             .ok_or_else(|| PeerFailure::rejected("the id of a request has 16 bytes"))?;
-        if let Some(answer) = self.learner.answer_node(&request).await {
+        if let Some(response) = self.learner.handle_peer_request(&request).await {
             return Ok(wire::RegistryResult {
-                answer: Some(encode_answer(&answer)),
+                answer: Some(encode_response(&response)),
                 revision: 0,
                 leader: 0,
             });
         }
         let result = match self.committer.run(id, request.clone(), sent_before).await {
-            Ok(LeaderAnswer { answer, revision }) => {
-                let answer = encode_answer(&sendable(&request, answer));
+            Ok(LeaderResponse { response, revision }) => {
+                let response = encode_response(&limit_size(&request, response));
                 wire::RegistryResult {
-                    answer: Some(answer),
+                    answer: Some(response),
                     revision,
                     leader: 0,
                 }
@@ -97,15 +97,15 @@ impl RegistryPeerService {
         };
         let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
         let Some(replica) = self.context.groups.registry() else {
-            return Err(behind());
+            return Err(stale_replica());
         };
         let update = tokio::select! {
             biased;
-            // A stopping node answers at once, because its links wait for its answers.
-            () = self.context.stops.cancelled() => None,
-            update = update_of(&replica, &position, wait, &self.context.disk) => update,
+            // A stopping node answers at once, because its links wait for its responses.
+            () = self.context.shutdown.cancelled() => None,
+            update = wait_for_update(&replica, &position, wait, &self.context.disk) => update,
         };
-        update.map(StoredBody).ok_or_else(behind)
+        update.map(StoredBody).ok_or_else(stale_replica)
     }
 
     /// Sends rows that only replicas have: those of the first keys, if all are too large for one
@@ -120,10 +120,11 @@ impl RegistryPeerService {
             .groups
             .registry()
             .filter(|replica| replica.applied_index() >= index);
-        let replica = replica.ok_or_else(behind)?;
-        let read = read_piece(&keys, PIECE, |key| read_row(&replica, key)).ok_or_else(behind)?;
-        let unread = (keys.len() - read.len()) as u64;
-        let rows = read.into_iter().filter_map(|(key, row)| match row {
+        let replica = replica.ok_or_else(stale_replica)?;
+        let chunk = read_chunk(&keys, CHUNK_BYTES, |key| read_row(&replica, key))
+            .ok_or_else(stale_replica)?;
+        let unread = (keys.len() - chunk.len()) as u64;
+        let rows = chunk.into_iter().filter_map(|(key, row)| match row {
             LargeRow::Found { revision, value } => Some(wire::RegistryRow {
                 key,
                 revision,
@@ -138,21 +139,21 @@ impl RegistryPeerService {
     }
 }
 
-/// The answer, or an error if one message between nodes cannot hold it. Only a read can have such
-/// an answer.
-fn sendable(request: &RegistryRequest, answer: RegistryAnswer) -> RegistryAnswer {
-    if answer.body.len() <= MAX_ANSWER {
-        return answer;
+/// The response, or an error if one message between nodes cannot hold it. Only a read can have such
+/// a response.
+fn limit_size(request: &RegistryRequest, response: HandlerResponse) -> HandlerResponse {
+    if response.body.len() <= MAX_RESPONSE {
+        return response;
     }
-    let why = format!(
-        "the leader's answer has more than {MAX_ANSWER} bytes: ask without noCache, or ask the \
+    let detail = format!(
+        "the leader's answer has more than {MAX_RESPONSE} bytes: ask without noCache, or ask the \
          leader"
     );
-    unavailable(request, &why)
+    unavailable(request, &detail)
 }
 
 /// Another node may have what was asked for.
-fn behind() -> PeerFailure {
+fn stale_replica() -> PeerFailure {
     PeerFailure::new(
         ErrorClass::Busy,
         0,
@@ -177,13 +178,13 @@ mod tests {
             0,
         );
         let sent = |length| {
-            sendable(
+            limit_size(
                 &request,
-                RegistryAnswer::text(StatusCode::OK, vec![0_u8; length]),
+                HandlerResponse::text(StatusCode::OK, vec![0_u8; length]),
             )
         };
-        assert_eq!(sent(MAX_ANSWER).status, StatusCode::OK);
-        let refused = sent(MAX_ANSWER + 1);
+        assert_eq!(sent(MAX_RESPONSE).status, StatusCode::OK);
+        let refused = sent(MAX_RESPONSE + 1);
         assert_eq!(refused.status, StatusCode::INTERNAL_SERVER_ERROR);
         assert!(String::from_utf8_lossy(&refused.body).contains("noCache"));
     }

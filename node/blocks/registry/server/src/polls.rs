@@ -1,11 +1,11 @@
-//! Long polls for configuration values: the answer waits until a value changes.
+//! Long polls for configuration values: the response waits until a value changes.
 
 use std::sync::Arc;
 
 use callboard_registry_core::keys::RegistryTable;
 use callboard_registry_core::kie::poll::{PollWait, plan_poll};
 use callboard_registry_core::kie::track::PollLog;
-use callboard_registry_core::{Draft, RegistryAnswer, RegistryRequest, RowChange, admit};
+use callboard_registry_core::{Draft, HandlerResponse, RegistryRequest, RowChange, admit};
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
@@ -14,16 +14,16 @@ use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
 
 /// How many changes may wait for a poll. With more, the poll ends.
-const MAX_WAITING: usize = 256;
+const MAX_QUEUED_CHANGES: usize = 256;
 
 /// The polls that wait on this node.
 pub struct LongPolls {
     rows: Arc<LocalRows>,
     settings: Arc<SharedSettings>,
     /// Ends every wait.
-    stops: CancellationToken,
+    shutdown: CancellationToken,
     changes: broadcast::Sender<Arc<Vec<RowChange>>>,
-    /// The clients that have polled, and their answers.
+    /// The clients that have polled, and their responses.
     log: Mutex<PollLog>,
 }
 
@@ -31,13 +31,13 @@ impl LongPolls {
     pub fn new(
         rows: Arc<LocalRows>,
         settings: Arc<SharedSettings>,
-        stops: CancellationToken,
+        shutdown: CancellationToken,
     ) -> Self {
         Self {
             rows,
             settings,
-            stops,
-            changes: broadcast::Sender::new(MAX_WAITING),
+            shutdown,
+            changes: broadcast::Sender::new(MAX_QUEUED_CHANGES),
             log: Mutex::default(),
         }
     }
@@ -51,9 +51,13 @@ impl LongPolls {
         }
     }
 
-    /// Records a poll, and adds the recorded polls to the answers that show them.
-    pub fn complete(&self, request: &RegistryRequest, answer: RegistryAnswer) -> RegistryAnswer {
-        self.log.lock().complete(request, answer)
+    /// Records a poll, and adds the recorded polls to the responses that show them.
+    pub fn complete(
+        &self,
+        request: &RegistryRequest,
+        response: HandlerResponse,
+    ) -> HandlerResponse {
+        self.log.lock().complete(request, response)
     }
 
     /// If the request is a long poll that its caller may make, waits for a change. Returns the
@@ -67,7 +71,7 @@ impl LongPolls {
             plan_poll(&request, &rows).filter(|_| is_admitted())
         };
         let Some(wait) = planned else { return request };
-        let ends = async {
+        let relevant_change = async {
             // An error means that changes were missed.
             while let Ok(changes) = changes.recv().await {
                 if changes.iter().any(|change| wait.ends(change)) {
@@ -77,10 +81,12 @@ impl LongPolls {
         };
         tokio::select! {
             biased;
-            () = self.stops.cancelled() => {}
-            _ = tokio::time::timeout(wait.at_most, ends) => {}
+            () = self.shutdown.cancelled() => {}
+            _ = tokio::time::timeout(wait.timeout, relevant_change) => {}
         }
-        let PollWait { then, .. } = wait;
+        let PollWait {
+            follow_up: then, ..
+        } = wait;
         then
     }
 }

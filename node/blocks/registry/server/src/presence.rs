@@ -6,17 +6,17 @@ use callboard_base::clock;
 use callboard_registry_core::v4::sidecar::{
     RegisteredStatus, SidecarContract, change_status, unregister,
 };
-use callboard_registry_core::{RegistryAnswer, RegistryRequest, Tenant};
+use callboard_registry_core::{HandlerResponse, RegistryRequest, Tenant};
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::RETRY_PAUSE;
+use crate::context::RETRY_DELAY;
 use crate::names::NameKeeper;
 use crate::requests::RequestRouter;
 
 /// How often the instance is registered again, which is its heartbeat.
-const BEAT_EVERY: Duration = Duration::from_secs(30);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a node that stops waits until its instance is gone.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -59,29 +59,31 @@ pub(crate) struct InstanceKeeper<'a> {
     pub router: &'a RequestRouter,
     pub names: &'a NameKeeper,
     pub kind: OwnInstanceKind,
-    pub stops: &'a CancellationToken,
+    pub shutdown: &'a CancellationToken,
 }
 
 impl InstanceKeeper<'_> {
-    /// Keeps the instance registered until the node stops. `status_of` tells the instance's status
+    /// Keeps the instance registered until the node stops. `to_status` tells the instance's status
     /// from `state`.
     pub async fn run<F, T>(
         &self,
-        own: OwnInstance<F>,
+        instance: OwnInstance<F>,
         mut state: watch::Receiver<T>,
-        status_of: impl Fn(&T) -> RegisteredStatus,
+        to_status: impl Fn(&T) -> RegisteredStatus,
     ) where
         F: Fn(RegisteredStatus, i64) -> RegistryRequest,
     {
         let mut registered: Option<OwnRegistration> = None;
         loop {
-            let status = status_of(&state.borrow_and_update());
+            let status = to_status(&state.borrow_and_update());
             let result = tokio::select! {
                 biased;
-                () = self.stops.cancelled() => break,
-                result = self.register(&own, registered.as_ref(), status) => result,
+                () = self.shutdown.cancelled() => break,
+                result = self.register(&instance, registered.as_ref(), status) => result,
             };
-            let pause = result.as_ref().map_or_else(|pause| *pause, |_| BEAT_EVERY);
+            let delay = result
+                .as_ref()
+                .map_or_else(|delay| *delay, |_| HEARTBEAT_INTERVAL);
             registered = result.ok();
             let changed = async {
                 if state.changed().await.is_err() {
@@ -90,61 +92,68 @@ impl InstanceKeeper<'_> {
             };
             tokio::select! {
                 biased;
-                () = self.stops.cancelled() => break,
+                () = self.shutdown.cancelled() => break,
                 () = changed => {}
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
-        self.remove(&own, registered.as_ref()).await;
+        self.remove(&instance, registered.as_ref()).await;
     }
 
     /// Removes the instance, if it is registered.
-    async fn remove<F>(&self, own: &OwnInstance<F>, registered: Option<&OwnRegistration>) {
+    async fn remove<F>(&self, instance: &OwnInstance<F>, registered: Option<&OwnRegistration>) {
         if let Some(OwnRegistration { service_id, .. }) = registered {
             let request = unregister(
-                &own.tenant,
-                [service_id, &own.instance_id],
+                &instance.tenant,
+                [service_id, &instance.instance_id],
                 clock::wall().as_secs(),
             );
-            // Without an answer, the instance expires.
-            let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.answer(request)).await;
+            // Without a response, the instance expires.
+            let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.execute(request)).await;
         }
     }
 
     /// Registers the instance, or sends its heartbeat, and changes its status if that is another
-    /// one than `before`. An error is the time until the next attempt.
+    /// one than `previous`. An error is the time until the next attempt.
     async fn register<F: Fn(RegisteredStatus, i64) -> RegistryRequest>(
         &self,
-        own: &OwnInstance<F>,
-        before: Option<&OwnRegistration>,
+        instance: &OwnInstance<F>,
+        previous: Option<&OwnRegistration>,
         status: RegisteredStatus,
     ) -> Result<OwnRegistration, Duration> {
-        if self.kind == OwnInstanceKind::SidecarPort && self.names.is_on() {
-            self.remove(own, before).await;
-            return Err(BEAT_EVERY);
+        if self.kind == OwnInstanceKind::SidecarPort && self.names.is_enabled() {
+            self.remove(instance, previous).await;
+            return Err(HEARTBEAT_INTERVAL);
         }
         // This deletes the services that another app has registered under this name, so it must
         // come first.
         if self.kind == OwnInstanceKind::App && !self.names.claim_id().await {
-            return Err(RETRY_PAUSE);
+            return Err(RETRY_DELAY);
         }
         let now = clock::wall().as_secs();
-        let service_id = self.service_of((own.registration)(status, now)).await?;
-        let mut has_contract = before.is_some_and(|before| before.has_contract);
-        if let Some(contract) = &own.contract {
+        let service_id = self
+            .send_registration((instance.registration)(status, now))
+            .await?;
+        let mut has_contract = previous.is_some_and(|previous| previous.has_contract);
+        if let Some(contract) = &instance.contract {
             has_contract = self
-                .keep_contract(contract, &own.tenant, &service_id, has_contract)
+                .ensure_contract(contract, &instance.tenant, &service_id, has_contract)
                 .await;
         }
-        if before.is_none_or(|before| before.status != status) {
+        if previous.is_none_or(|previous| previous.status != status) {
             // Registering an instance again does not change its status.
-            let request = change_status(&own.tenant, [&service_id, &own.instance_id], status, now);
-            self.answer(request)
+            let request = change_status(
+                &instance.tenant,
+                [&service_id, &instance.instance_id],
+                status,
+                now,
+            );
+            self.execute(request)
                 .await
                 .status
                 .is_success()
                 .then_some(())
-                .ok_or(RETRY_PAUSE)?;
+                .ok_or(RETRY_DELAY)?;
         }
         Ok(OwnRegistration {
             service_id,
@@ -159,7 +168,7 @@ impl InstanceKeeper<'_> {
     /// `was_done`: another node may have stored a contract since then, because its app has another
     /// version. That one stays. Otherwise the two nodes would replace each other's with every
     /// heartbeat.
-    async fn keep_contract(
+    async fn ensure_contract(
         &self,
         contract: &SidecarContract,
         tenant: &Tenant,
@@ -167,49 +176,53 @@ impl InstanceKeeper<'_> {
         was_done: bool,
     ) -> bool {
         let now = clock::wall().as_secs();
-        let stored = self.answer(contract.search(tenant, service, now)).await;
-        if contract.is_shown_by(&stored) || was_done && stored.status.is_success() {
+        let stored = self
+            .execute(contract.existence_request(tenant, service, now))
+            .await;
+        if contract.is_confirmed_by(&stored) || was_done && stored.status.is_success() {
             return true;
         }
-        let answer = self.answer(contract.upload(tenant, service, now)).await;
-        if !answer.status.is_success() {
-            let why = String::from_utf8_lossy(&answer.body);
-            tracing::warn!(%why, "the registry does not take the contract of the app (--app-contract)");
+        let response = self
+            .execute(contract.upload_request(tenant, service, now))
+            .await;
+        if !response.status.is_success() {
+            let reason = String::from_utf8_lossy(&response.body);
+            tracing::warn!(why = %reason, "the registry does not take the contract of the app (--app-contract)");
         }
-        !answer.status.is_server_error()
+        !response.status.is_server_error()
     }
 
-    async fn answer(&self, request: RegistryRequest) -> RegistryAnswer {
+    async fn execute(&self, request: RegistryRequest) -> HandlerResponse {
         let request = if self.kind == OwnInstanceKind::App {
-            self.names.of_app(request)
+            self.names.attribute_to_app(request)
         } else {
             request
         };
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
-        let answer = Box::pin(self.router.answer(request)).await;
-        self.names.on_answer(&answer);
-        answer
+        let response = Box::pin(self.router.dispatch(request)).await;
+        self.names.on_response(&response);
+        response
     }
 
     /// Registers an instance, and returns the id of its service.
-    async fn service_of(&self, registration: RegistryRequest) -> Result<String, Duration> {
-        let answer = self.answer(registration).await;
-        let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    async fn send_registration(&self, registration: RegistryRequest) -> Result<String, Duration> {
+        let response = self.execute(registration).await;
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let service_id = body["serviceId"].as_str().map(str::to_owned);
         service_id.ok_or_else(|| {
-            tracing::info!(status = %answer.status, %body, "this node is not in the registry yet");
-            pause_after(answer.status)
+            tracing::info!(status = %response.status, %body, "this node is not in the registry yet");
+            retry_delay(response.status)
         })
     }
 }
 
 /// The pause after a failed attempt. The registry refuses some names of apps, and will refuse them
 /// again.
-fn pause_after(status: StatusCode) -> Duration {
+fn retry_delay(status: StatusCode) -> Duration {
     if status.is_client_error() {
-        BEAT_EVERY
+        HEARTBEAT_INTERVAL
     } else {
-        RETRY_PAUSE
+        RETRY_DELAY
     }
 }
 
@@ -220,7 +233,7 @@ mod tests {
     #[test]
     fn a_refused_registration_is_repeated_less_often_than_one_without_a_leader() {
         assert!(
-            pause_after(StatusCode::BAD_REQUEST) > pause_after(StatusCode::INTERNAL_SERVER_ERROR)
+            retry_delay(StatusCode::BAD_REQUEST) > retry_delay(StatusCode::INTERNAL_SERVER_ERROR)
         );
     }
 }

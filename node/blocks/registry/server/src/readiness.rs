@@ -40,7 +40,7 @@ impl Readiness {
     /// Waits until this node can answer. Requests of clients also wait until accounts are on, if
     /// the node's settings want them. If this takes too long, the error says what is missing.
     pub(crate) async fn wait(&self, is_internal: bool) -> Result<(), &'static str> {
-        let is_ready = |reached: &u64| *reached > 0 && (is_internal || !self.awaits_accounts());
+        let is_ready = |index: &u64| *index > 0 && (is_internal || !self.awaits_accounts());
         match tokio::time::timeout(REQUEST_TIMEOUT, self.rows.watch().wait_for(is_ready)).await {
             Ok(_) => Ok(()),
             Err(_) if self.rows.index() > 0 => Err("accounts are not switched on yet"),

@@ -1,16 +1,16 @@
-//! The answers of a node that cannot run a request.
+//! The responses of a node that cannot run a request.
 
-use callboard_registry_core::{ErrorCode, Failure, RegistryAnswer, RegistryRequest, refusal};
+use callboard_registry_core::{ErrorCode, Failure, HandlerResponse, RegistryRequest, refusal};
 
-/// The answer when the registry cannot run the request now.
-pub fn unavailable(request: &RegistryRequest, detail: &str) -> RegistryAnswer {
+/// The response when the registry cannot run the request now.
+pub fn unavailable(request: &RegistryRequest, detail: &str) -> HandlerResponse {
     refusal(request, ErrorCode::Unavailable, detail)
 }
 
-/// The answer for a handler that has failed.
-pub fn answer_of(request: &RegistryRequest, failure: Failure) -> RegistryAnswer {
+/// The response for a handler that has failed.
+pub fn failure_response(request: &RegistryRequest, failure: Failure) -> HandlerResponse {
     match failure {
-        Failure::Answer(answer) => *answer,
+        Failure::Response(response) => *response,
         Failure::NeedsRows(_) => unavailable(request, "no replica of the registry can be reached"),
         Failure::Corrupt(error) => {
             tracing::error!(error, "a row of the registry cannot be read");

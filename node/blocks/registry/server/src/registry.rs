@@ -18,7 +18,7 @@ use callboard_registry_core::v4::callable::{
 };
 use callboard_registry_core::v4::sidecar::RegisteredStatus;
 use callboard_registry_core::{
-    Draft, RegistryAnswer, RegistryRequest, RegistrySettings, RowStore, Tenant,
+    Draft, HandlerResponse, RegistryRequest, RegistrySettings, RowStore, Tenant,
 };
 use http::{HeaderMap, Request, Response};
 use parking_lot::RwLockReadGuard;
@@ -28,7 +28,7 @@ use crate::committer::RequestCommitter;
 use crate::context::{REQUEST_TIMEOUT, RegistryAudience, RegistryContext};
 use crate::flushes::flush_first_rows;
 use crate::follow::RowFollower;
-use crate::found::{FoundQueue, FoundWriter};
+use crate::found::{DependencyQueue, DependencyWriter};
 use crate::large::LargeRowReader;
 use crate::leader::RegistryLeader;
 use crate::leader_client::LeaderClient;
@@ -66,12 +66,12 @@ impl ServiceRegistry {
         let rows = Arc::new(LocalRows::default());
         let settings = Arc::new(SharedSettings::new(settings));
         let watchers = Arc::new(WatcherTable::default());
-        let (found, found_writer) = FoundQueue::new();
-        let found = Arc::new(found);
+        let (dependencies, dependency_writer) = DependencyQueue::new();
+        let dependencies = Arc::new(dependencies);
         let polls = Arc::new(LongPolls::new(
             rows.clone(),
             settings.clone(),
-            context.stops.clone(),
+            context.shutdown.clone(),
         ));
         let runner = Arc::new(HandlerRunner::new(
             rows.clone(),
@@ -89,20 +89,20 @@ impl ServiceRegistry {
             settings.clone(),
             leader.clone(),
             runner.clone(),
-            found.clone(),
+            dependencies.clone(),
             polls.clone(),
         ));
         let learner = Arc::new(ContractLearner::new(context.clone()));
         let router = Arc::new(RequestRouter {
             learner: learner.clone(),
             is_configuration_open: context.is_configuration_open,
-            warned: Default::default(),
+            last_warning: Default::default(),
             settings: settings.clone(),
             readiness: Readiness::new(rows.clone(), settings.clone(), &context.accounts),
             polls: polls.clone(),
             runner,
             large: LargeRowReader::new(context.clone(), rows.clone()),
-            found,
+            dependencies,
             leader: LeaderClient::new(context.clone(), rows.clone(), committer.clone()),
         });
         let sockets = Arc::new(SocketServer::new(
@@ -145,19 +145,19 @@ impl ServiceRegistry {
             names,
             peers,
         };
-        registry.spawn_tasks(follower, found_writer);
+        registry.spawn_tasks(follower, dependency_writer);
         Arc::new(registry)
     }
 
-    fn spawn_tasks(&self, follower: RowFollower, found_writer: FoundWriter) {
+    fn spawn_tasks(&self, follower: RowFollower, dependency_writer: DependencyWriter) {
         let tasks = &self.context.tasks;
         let leader = follower.leader.clone();
         let watchers = follower.watchers.clone();
         let names = self.names.clone();
-        let was_on = names.is_on();
+        let was_enabled = names.is_enabled();
         spawn_until_stop(tasks, TaskKind::Service, "registry-names", async move {
             futures_util::future::join(
-                names.follow_setting(was_on, &watchers),
+                names.follow_setting(was_enabled, &watchers),
                 names.follow_refused_services(),
             )
             .await;
@@ -168,11 +168,13 @@ impl ServiceRegistry {
         });
         let nacos = self.nacos.clone();
         spawn_until_stop(tasks, TaskKind::Service, "registry-nacos", async move {
-            nacos.keep_leases().await
+            nacos.run_renewals().await
         });
         let router = self.router.clone();
         spawn_until_stop(tasks, TaskKind::Service, "registry-found", async move {
-            found_writer.run(|request| router.answer(request)).await;
+            dependency_writer
+                .run(|request| router.dispatch(request))
+                .await;
         });
         let (context, rows) = (self.context.clone(), self.rows.clone());
         spawn_until_stop(tasks, TaskKind::Work, "registry-flushes", async move {
@@ -190,10 +192,10 @@ impl ServiceRegistry {
 
     /// Answers a request of a client. Apart from a long poll, this takes a few seconds at most,
     /// even if the registry has no leader.
-    pub async fn answer(&self, request: RegistryRequest) -> RegistryAnswer {
-        let answer = self.router.answer(request).await;
-        self.names.on_answer(&answer);
-        answer
+    pub async fn handle_request(&self, request: RegistryRequest) -> HandlerResponse {
+        let response = self.router.dispatch(request).await;
+        self.names.on_response(&response);
+        response
     }
 
     /// The names that the app of this node may use.
@@ -211,7 +213,7 @@ impl ServiceRegistry {
     /// change.
     pub async fn reset_root_password(&self, password: &str) -> Result<(), RootPasswordError> {
         let request = reset_request(password, callboard_base::clock::wall().as_secs())?;
-        reset_result(&self.router.answer(request).await)
+        reset_result(&self.router.dispatch(request).await)
     }
 
     /// Answers a request for a websocket, and serves it from then on. `None`: the endpoint has
@@ -219,9 +221,9 @@ impl ServiceRegistry {
     pub async fn accept_socket(
         &self,
         request: &mut Request<()>,
-        asked: &RegistryRequest,
+        registry_request: &RegistryRequest,
     ) -> Option<Response<Body>> {
-        self.sockets.accept(request, asked).await
+        self.sockets.accept(request, registry_request).await
     }
 
     /// Serves one new connection to the port for gRPC of Nacos.
@@ -231,27 +233,27 @@ impl ServiceRegistry {
 
     /// The name by which the wrong passwords of a client are counted. `peer`: where its connection
     /// comes from.
-    pub fn client_of(&self, peer: IpAddr, headers: &HeaderMap) -> String {
+    pub fn client_key(&self, peer: IpAddr, headers: &HeaderMap) -> String {
         client_address(peer, headers, self.context.proxies)
     }
 
-    /// Keeps an instance registered until the node stops. `status_of` tells the instance's status
+    /// Keeps an instance registered until the node stops. `to_status` tells the instance's status
     /// from `state`.
     pub async fn keep_registered<F, T>(
         self: Arc<Self>,
-        own: OwnInstance<F>,
+        instance: OwnInstance<F>,
         state: watch::Receiver<T>,
-        status_of: impl Fn(&T) -> RegisteredStatus,
+        to_status: impl Fn(&T) -> RegisteredStatus,
     ) where
         F: Fn(RegisteredStatus, i64) -> RegistryRequest,
     {
         InstanceKeeper {
             router: &self.router,
             names: &self.names,
-            kind: own.kind,
-            stops: &self.context.stops,
+            kind: instance.kind,
+            shutdown: &self.context.shutdown,
         }
-        .run(own, state, status_of)
+        .run(instance, state, to_status)
         .await;
         self.context.tasks.stopping().await;
     }
@@ -281,7 +283,7 @@ impl ServiceRegistry {
 
     /// What `read` finds in the rows of this node. `None`: the node has not received them yet.
     pub async fn read_rows<T>(&self, read: impl FnOnce(&RowStore) -> T) -> Option<T> {
-        tokio::time::timeout(REQUEST_TIMEOUT, self.rows.reach(1))
+        tokio::time::timeout(REQUEST_TIMEOUT, self.rows.wait_for_index(1))
             .await
             .ok()?;
         Some(read(&self.rows.read()))
@@ -292,19 +294,19 @@ impl ServiceRegistry {
         self.router.large.read(key).await
     }
 
-    /// The instances of a service that the app `caller` can call, and the revision of this answer.
-    /// `None`: the answer is still that of revision `known`. If names have owners, the domain is
+    /// The instances of a service that the app `caller` can call, and the revision of this response.
+    /// `None`: the response is still that of revision `cached_revision`. If names have owners, the domain is
     /// the namespace of this node.
     pub fn find_callable(
         &self,
         tenant: &Tenant,
         service: ServiceName<'_>,
         caller: (&str, &str),
-        known: Option<u64>,
+        cached_revision: Option<u64>,
     ) -> Option<(u64, CallableService)> {
         let [.., name] = service;
-        if self.names.is_on() && is_app_with_namespace(&self.rows.read(), name) {
-            return Some((0, CallableService::OfNodes));
+        if self.names.is_enabled() && is_app_with_namespace(&self.rows.read(), name) {
+            return Some((0, CallableService::ProvidedByNodes));
         }
         let domain = self.context.own_domain().unwrap_or(&tenant.domain);
         let tenant = &Tenant {
@@ -314,7 +316,7 @@ impl ServiceRegistry {
         let rows = self.rows.read();
         let draft = Draft::new(&rows, &|_| None, 0);
         let found = callable_revision(tenant, service, caller, &draft).and_then(|revision| {
-            let is_known = known == Some(revision);
+            let is_known = cached_revision == Some(revision);
             let found = (!is_known)
                 .then(|| find_callable(tenant, service, caller, &draft))
                 .transpose()?;
@@ -348,7 +350,7 @@ impl ServiceRegistry {
     }
 
     /// Adds what other nodes ask of the registry: requests for its leader, and its rows.
-    pub fn answer_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub fn add_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers
             .serve(&self.peers, RegistryPeerService::handle_call)
             .serve(&self.peers, RegistryPeerService::handle_follow)
@@ -363,11 +365,11 @@ fn spawn_until_stop(
     name: &'static str,
     work: impl Future<Output = ()> + Send + 'static,
 ) {
-    let all = tasks.clone();
+    let node_tasks = tasks.clone();
     tasks.spawn(kind, name, async move {
         tokio::select! {
             biased;
-            () = all.stopping() => {}
+            () = node_tasks.stopping() => {}
             () = work => {}
         }
     });

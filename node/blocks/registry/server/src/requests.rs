@@ -5,34 +5,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::held::HeldAnswer;
-use callboard_registry_core::contract::ContractQuestion;
+use callboard_base::held::HeldResponse;
+use callboard_registry_core::contract::ContractQuery;
 use callboard_registry_core::kie::track::is_tracked;
 use callboard_registry_core::kie::{is_for_values, reads_default_values};
 use callboard_registry_core::{
-    Failure, RegistryAnswer, RegistryRequest, RunsAt, is_for_catalogue, runs_at,
+    Failure, HandlerResponse, RegistryRequest, RunsAt, is_for_catalogue, runs_at,
 };
 use http::{HeaderName, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::found::FoundQueue;
+use crate::found::DependencyQueue;
 use crate::large::{FetchedRows, LargeRowReader};
 use crate::leader_client::LeaderClient;
 use crate::learner::ContractLearner;
 use crate::polls::LongPolls;
 use crate::readiness::Readiness;
-use crate::refusals::{answer_of, unavailable};
+use crate::refusals::{failure_response, unavailable};
 use crate::runner::HandlerRunner;
 use crate::settings::SharedSettings;
-use crate::wire::seed_of;
+use crate::wire::seed_for;
 
 /// Marks answers of a node that cannot know whether its rows are the latest ones.
 const STALE: HeaderName = HeaderName::from_static("x-callboard-stale");
 /// How often a read may ask for further large rows.
 const MAX_FETCHES: usize = 16;
 /// How often the log names a client that gets no configuration.
-const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Chooses where a request runs. Its fields are the parts that a request may pass.
 pub struct RequestRouter {
@@ -41,23 +41,23 @@ pub struct RequestRouter {
     pub polls: Arc<LongPolls>,
     pub runner: Arc<HandlerRunner>,
     pub large: LargeRowReader,
-    pub found: Arc<FoundQueue>,
+    pub dependencies: Arc<DependencyQueue>,
     pub leader: LeaderClient,
     pub learner: Arc<ContractLearner>,
     /// Clients read the configuration values of the domain `default` without an account.
     pub is_configuration_open: bool,
     /// When the log has last named a client that got no configuration.
-    pub warned: Mutex<Option<Instant>>,
+    pub last_warning: Mutex<Option<Instant>>,
 }
 
 impl RequestRouter {
     /// Answers a request of a client. This takes a few seconds at most, even if the registry has no
     /// leader.
-    pub async fn answer(&self, mut request: RegistryRequest) -> RegistryAnswer {
+    pub async fn dispatch(&self, mut request: RegistryRequest) -> HandlerResponse {
         let id = rand::random();
-        request.seed = seed_of(id);
-        if let Err(missing) = self.readiness.wait(request.is_internal).await {
-            return unavailable(&request, missing);
+        request.seed = seed_for(id);
+        if let Err(reason) = self.readiness.wait(request.is_internal).await {
+            return unavailable(&request, reason);
         }
         // This node then reads for the client. So the settings of the leader, which runs some
         // reads, do not matter.
@@ -69,38 +69,38 @@ impl RequestRouter {
             .query("noCache")
             .is_some_and(|value| value == "1" || value == "true");
         let may_write = runs_at(&request, &self.settings.get()) == RunsAt::Leader;
-        let answer = match may_write || wants_latest || is_tracked(&request) {
+        let response = match may_write || wants_latest || is_tracked(&request) {
             // The leader would not ask instances for their contracts.
             true if is_for_catalogue(&request) => match self.leader.catch_up().await {
-                true => self.answer_from_rows(&request).await,
+                true => self.read_locally(&request).await,
                 false => unavailable(&request, "the registry has no leader that can be reached"),
             },
-            true => self.leader.answer(id, &request).await,
+            true => self.leader.execute(id, &request).await,
             false => {
-                let answer = self.answer_from_rows(&request).await;
+                let response = self.read_locally(&request).await;
                 if self.readiness.is_stale() {
-                    answer.header(STALE, "true")
+                    response.header(STALE, "true")
                 } else {
-                    answer
+                    response
                 }
             }
         };
-        if answer.status == StatusCode::UNAUTHORIZED && !may_write && is_for_values(&request) {
+        if response.status == StatusCode::UNAUTHORIZED && !may_write && is_for_values(&request) {
             self.warn_of_refusal(&request);
         }
         // After a write, an error would say that nothing has changed.
         if may_write {
-            answer
+            response
         } else {
-            counted(&request, answer)
+            reserve_memory(&request, response)
         }
     }
 
     /// Some clients send no token to the configuration API, and run on without their configuration.
     fn warn_of_refusal(&self, request: &RegistryRequest) {
-        let (mut warned, now) = (self.warned.lock(), clock::runtime());
-        if warned.is_none_or(|warned| now >= warned + WARN_EVERY) {
-            *warned = Some(now);
+        let (mut last_warning, now) = (self.last_warning.lock(), clock::runtime());
+        if last_warning.is_none_or(|last_warning| now >= last_warning + WARN_INTERVAL) {
+            *last_warning = Some(now);
             tracing::warn!(
                 client = %request.client,
                 "a client without a valid token gets no configuration from the registry (kie). \
@@ -111,28 +111,27 @@ impl RequestRouter {
     }
 
     /// Answers a request that only reads, from the rows of this node.
-    async fn answer_from_rows(&self, request: &RegistryRequest) -> RegistryAnswer {
+    async fn read_locally(&self, request: &RegistryRequest) -> HandlerResponse {
         let (mut fetched, mut learned) = (FetchedRows::new(), None);
         for _ in 0..MAX_FETCHES {
-            let told = learned.clone();
-            let known = fetched.clone();
+            let contract_row = learned.clone();
+            let large_rows = fetched.clone();
             let drafted =
                 self.runner
-                    .draft(request, move |key| match ContractQuestion::of_key(key) {
+                    .draft(request, move |key| match ContractQuery::from_key(key) {
                         // Instances are asked once, also if others have registered meanwhile.
-                        Some(_) => told.clone(),
-                        None => known.get(key).cloned(),
+                        Some(_) => contract_row.clone(),
+                        None => large_rows.get(key).cloned(),
                     });
             let drafted = drafted.await;
-            self.found.note(drafted.transaction.found);
+            self.dependencies
+                .enqueue(drafted.transaction.new_dependencies);
             match drafted.handled {
-                Ok(answer) => return answer,
+                Ok(response) => return response,
                 Err(Failure::NeedsRows(keys)) => {
-                    if let Some(question) =
-                        keys.first().and_then(|key| ContractQuestion::of_key(key))
-                    {
+                    if let Some(query) = keys.first().and_then(|key| ContractQuery::from_key(key)) {
                         // Boxed, because it is large and rare.
-                        learned = Some(Box::pin(self.learner.row(&question)).await);
+                        learned = Some(Box::pin(self.learner.row(&query)).await);
                         continue;
                     }
                     // A fetched row that does not exist was just replaced, and this node still has
@@ -144,8 +143,8 @@ impl RequestRouter {
                         break;
                     }
                 }
-                Err(failure @ (Failure::Answer(_) | Failure::Corrupt(_))) => {
-                    return answer_of(request, failure);
+                Err(failure @ (Failure::Response(_) | Failure::Corrupt(_))) => {
+                    return failure_response(request, failure);
                 }
             }
         }
@@ -153,12 +152,12 @@ impl RequestRouter {
     }
 }
 
-/// The answer, whose body counts as memory until it is sent. The API has no pages, so lists can be
-/// very long. If the bodies of all calls would need too much memory, the answer is an error that
+/// The response, whose body counts as memory until it is sent. The API has no pages, so lists can be
+/// very long. If the bodies of all calls would need too much memory, the response is an error that
 /// names the limit.
-fn counted(request: &RegistryRequest, answer: RegistryAnswer) -> RegistryAnswer {
-    match HeldAnswer::within_limit(answer.body) {
-        Ok(body) => RegistryAnswer { body, ..answer },
+fn reserve_memory(request: &RegistryRequest, response: HandlerResponse) -> HandlerResponse {
+    match HeldResponse::try_hold(response.body) {
+        Ok(body) => HandlerResponse { body, ..response },
         Err(full) => unavailable(request, &full.to_string()),
     }
 }

@@ -19,9 +19,9 @@ use futures_util::future::BoxFuture;
 
 use crate::registry::ServiceRegistry;
 
-const CHECK_HOLDS_EVERY: Duration = Duration::from_secs(1);
+const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends a hold to all partitions, and waits for their answers.
+/// Sends a hold to all partitions, and waits for their responses.
 pub type HoldSetter = Box<dyn Fn(RestoreHold) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Follows the mark of restores and the holds until the tasks stop.
@@ -35,29 +35,31 @@ pub async fn follow(
     loop {
         let mark = restore::mark(&registry.rows());
         let holds = groups.led_holds();
-        let listed = mark
+        let current_problem = mark
             .open
             .as_ref()
-            .map(problem)
+            .map(unfinished_problem)
             .or_else(|| unmarked_problem(&holds));
-        tasks.problems().set(ProblemKind::RestoreUnfinished, listed);
+        tasks
+            .problems()
+            .set(ProblemKind::RestoreUnfinished, current_problem);
         if missing_hold(&mark, &holds).is_some() {
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
-                () = Box::pin(hold_again(&registry, &groups, &set_hold)) => {}
+                () = Box::pin(reapply_hold(&registry, &groups, &set_hold)) => {}
             }
         }
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
             Ok(()) = changes.changed() => {}
-            () = clock::next_beat(CHECK_HOLDS_EVERY) => {}
+            () = clock::next_beat(HOLD_CHECK_INTERVAL) => {}
         }
     }
 }
 
-async fn hold_again(registry: &ServiceRegistry, groups: &Groups, set_hold: &HoldSetter) {
+async fn reapply_hold(registry: &ServiceRegistry, groups: &Groups, set_hold: &HoldSetter) {
     // An old copy of the registry may name a restore that has ended.
     if !registry.catch_up().await {
         return;
@@ -89,27 +91,27 @@ fn missing_hold(mark: &RestoreMark, holds: &[Arc<RestoreHold>]) -> Option<Restor
 
 /// The problem of holds for which the registry has no open restore.
 fn unmarked_problem(holds: &[Arc<RestoreHold>]) -> Option<Problem> {
-    let what = "a restore that the registry does not know holds data: requests for that data get \
+    let summary = "a restore that the registry does not know holds data: requests for that data get \
                 status 503";
     let advice =
         "run its command again with --overwrite, or give it up with `callboard restore --abandon`";
     let is_held = holds.iter().any(|hold| hold.scope != HoldScope::Released);
-    is_held.then(|| Problem::new(ProblemKind::RestoreUnfinished, what, advice))
+    is_held.then(|| Problem::new(ProblemKind::RestoreUnfinished, summary, advice))
 }
 
-fn problem(open: &OpenRestore) -> Problem {
+fn unfinished_problem(open: &OpenRestore) -> Problem {
     let held = if open.plan.is_whole() {
         "all data"
     } else {
         "these actors"
     };
-    let what = format!(
+    let summary = format!(
         "the restore of {} has not ended: requests for {held} get status 503",
         open.plan
     );
     let advice = "if its command has stopped, run it again, or give it up with `callboard \
                   restore --abandon`";
-    Problem::new(ProblemKind::RestoreUnfinished, what, advice)
+    Problem::new(ProblemKind::RestoreUnfinished, summary, advice)
         .since(Timestamp::from_micros(open.since))
 }
 
@@ -131,9 +133,9 @@ mod tests {
 
     #[test]
     fn an_empty_partition_is_held_again_only_while_rows_are_loaded() {
-        let after = |mark: RestoreMark, step| mark.changed(MarkChange::Of(9, step), 9, 0).unwrap();
+        let after = |mark: RestoreMark, step| mark.apply(MarkChange::Of(9, step), 9, 0).unwrap();
         let begun = RestoreMark::default()
-            .changed(MarkChange::Begin(Box::default()), 9, 0)
+            .apply(MarkChange::Begin(Box::default()), 9, 0)
             .unwrap();
         let loading = after(
             begun,

@@ -9,10 +9,10 @@ use tokio::sync::watch;
 
 /// How long a change waits for readers before it lets others read. This is enough for short reads
 /// to end.
-const SHORT_READ: Duration = Duration::from_millis(1);
-const LET_OTHERS_READ: Duration = Duration::from_millis(4);
+const WRITE_LOCK_TIMEOUT: Duration = Duration::from_millis(1);
+const WRITE_LOCK_BACKOFF: Duration = Duration::from_millis(4);
 /// After so many attempts, a change waits until all readers have ended. This takes about a second.
-const ATTEMPTS: usize = 200;
+const MAX_LOCK_ATTEMPTS: usize = 200;
 
 #[derive(Default)]
 pub struct LocalRows {
@@ -30,12 +30,12 @@ impl LocalRows {
     }
 
     /// Reads the rows in the compute pool.
-    pub async fn read_slowly<T>(
+    pub async fn read_in_pool<T>(
         &self,
         budget: &WorkBudget,
         read: impl FnOnce(&RowStore) -> T,
     ) -> Result<T, OverBudget> {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_LOCK_ATTEMPTS {
             budget.offload().await?;
             // A reader that waits for a thread must not hold up changes. So it takes the lock only
             // on its thread.
@@ -64,17 +64,17 @@ impl LocalRows {
     /// for a short time, and then tries again: some requests read thousands of rows.
     async fn write(&self) -> RwLockWriteGuard<'_, RowStore> {
         let _no_slow_reader = self.slow_readers.write().await;
-        for _ in 0..ATTEMPTS {
-            if let Some(store) = self.store.try_write_for(SHORT_READ) {
+        for _ in 0..MAX_LOCK_ATTEMPTS {
+            if let Some(store) = self.store.try_write_for(WRITE_LOCK_TIMEOUT) {
                 return store;
             }
-            tokio::time::sleep(LET_OTHERS_READ).await;
+            tokio::time::sleep(WRITE_LOCK_BACKOFF).await;
         }
         self.store.write()
     }
 
     /// The rows are complete up to this log index.
-    pub async fn complete(&self, index: u64) {
+    pub async fn mark_complete(&self, index: u64) {
         self.write().await.set_index(index);
         self.reached.send_replace(index);
     }
@@ -88,7 +88,7 @@ impl LocalRows {
     }
 
     /// Waits until the rows are complete up to this log index.
-    pub async fn reach(&self, index: u64) {
+    pub async fn wait_for_index(&self, index: u64) {
         // The sender lives as long as `self`.
         let _ = self
             .reached
@@ -107,7 +107,7 @@ mod tests {
     #[tokio::test]
     async fn a_change_that_waits_for_a_long_read_stops_no_other_read() {
         let rows = LocalRows::default();
-        let mut change = std::pin::pin!(rows.complete(7));
+        let mut change = std::pin::pin!(rows.mark_complete(7));
         {
             let _long = rows.read();
             assert!(change.as_mut().now_or_never().is_none());

@@ -42,7 +42,7 @@ impl HandlerRunner {
         Self {
             rows,
             settings,
-            hashing: Arc::new(Semaphore::new(hashing_places())),
+            hashing: Arc::new(Semaphore::new(max_concurrent_hashes())),
             tasks,
         }
     }
@@ -55,26 +55,26 @@ impl HandlerRunner {
     ) -> DraftedRequest {
         let settings = self.settings.get();
         let inline = WorkBudget::try_inline(|budget| {
-            DraftedRequest::of(request, &settings, &self.rows.read(), &large, budget)
+            DraftedRequest::run_handler(request, &settings, &self.rows.read(), &large, budget)
         });
         if let Some(drafted) = inline {
             return drafted;
         }
         let rows = self.rows.clone();
-        let copy = request.clone();
+        let owned_request = request.clone();
         let user = compute_user(request);
         let drafted = self.tasks.compute().drive(&user, REQUEST_STEPS, |budget| {
             Box::pin(async move {
                 let budget = &budget;
-                rows.read_slowly(budget, move |rows| {
-                    DraftedRequest::of(&copy, &settings, rows, &large, budget)
+                rows.read_in_pool(budget, move |rows| {
+                    DraftedRequest::run_handler(&owned_request, &settings, rows, &large, budget)
                 })
                 .await
             })
         });
         Box::pin(drafted)
             .await
-            .unwrap_or_else(|over| DraftedRequest::failed(over_budget(request, over)))
+            .unwrap_or_else(|error| DraftedRequest::failed(over_budget(request, error)))
     }
 
     /// As [`Self::draft`], for a request that hashes passwords. Meanwhile it blocks neither the
@@ -83,29 +83,29 @@ impl HandlerRunner {
     /// A hash takes 20 ms and 19 MiB, and clients need no account to ask for one. So only some are
     /// computed at a time. A hash still counts if its client has disconnected. `add_locks` runs
     /// after the wait for a place, so that it sees the wrong passwords of the requests before.
-    pub async fn draft_slowly(
+    pub async fn draft_with_hashing(
         &self,
         request: &RegistryRequest,
         add_locks: impl FnOnce(&mut RegistryRequest),
     ) -> DraftedRequest {
-        let Ok(Ok(place)) =
+        let Ok(Ok(permit)) =
             tokio::time::timeout(HASHING_WAIT, self.hashing.clone().acquire_owned()).await
         else {
-            let answer = unavailable(request, "too many passwords are being checked: try again");
-            return DraftedRequest::failed(Failure::Answer(Box::new(answer)));
+            let response = unavailable(request, "too many passwords are being checked: try again");
+            return DraftedRequest::failed(Failure::Response(Box::new(response)));
         };
-        let rows = self.rows.read().only(&ACCESS_TABLES);
+        let rows = self.rows.read().clone_tables(&ACCESS_TABLES);
         let (mut request, settings) = (request.clone(), self.settings.get());
         add_locks(&mut request);
         let hashing = tokio::task::spawn_blocking(move || {
-            let drafted = DraftedRequest::of(
+            let drafted = DraftedRequest::run_handler(
                 &request,
                 &settings,
                 &rows,
                 &|_| None,
                 &WorkBudget::default(),
             );
-            drop(place);
+            drop(permit);
             drafted
         });
         hashing
@@ -134,7 +134,7 @@ impl HandlerRunner {
             completed = Box::pin(parsing) => completed.flatten(),
             Err(_elapsed) = tokio::time::timeout(PARSING_WAIT, has_begun) => Err(OverBudget::Busy),
         };
-        completed.unwrap_or_else(|over| DraftedRequest::failed(over_budget(request, over)))
+        completed.unwrap_or_else(|error| DraftedRequest::failed(over_budget(request, error)))
     }
 }
 
@@ -146,14 +146,14 @@ pub struct DraftedRequest {
 }
 
 impl DraftedRequest {
-    fn of(
+    fn run_handler(
         request: &RegistryRequest,
         settings: &RegistrySettings,
         rows: &RowStore,
         large: LargeRows<'_>,
         budget: &WorkBudget,
     ) -> Self {
-        let mut draft = Draft::new(rows, large, request.seed).within(budget.clone());
+        let mut draft = Draft::new(rows, large, request.seed).with_budget(budget.clone());
         let handled = handle(request, settings, &mut draft);
         Self {
             handled,
@@ -185,7 +185,7 @@ fn compute_user(request: &RegistryRequest) -> String {
     )
 }
 
-/// Half of the processors hash passwords at most, so that the others serve everything else.
-fn hashing_places() -> usize {
-    std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
+/// Half of the CPUs hash passwords at most, so that the others serve everything else.
+fn max_concurrent_hashes() -> usize {
+    std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2))
 }

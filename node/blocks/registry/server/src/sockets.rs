@@ -16,7 +16,7 @@ use callboard_base::descriptors;
 use callboard_base::shares::FairShares;
 use callboard_base::tasks::TaskKind;
 use callboard_http::body::Body;
-use callboard_registry_core::v4::watch::{UNKNOWN_SERVICE, first_frames, is_seen};
+use callboard_registry_core::v4::watch::{UNKNOWN_SERVICE, initial_frames, is_frame_visible};
 use callboard_registry_core::{CallerAccess, Draft, Failure, RegistryRequest, Tenant, Verb, admit};
 use futures_util::{SinkExt, StreamExt};
 use http::{Request, Response, StatusCode};
@@ -30,7 +30,7 @@ use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use crate::context::RegistryContext;
-use crate::refusals::answer_of;
+use crate::refusals::failure_response;
 use crate::requests::RequestRouter;
 use crate::rows::LocalRows;
 use crate::watchers::{WatchedFrames, WatcherTable};
@@ -39,15 +39,15 @@ type ClientSocket = WebSocketStream<TokioIo<Upgraded>>;
 type SocketError = tokio_tungstenite::tungstenite::Error;
 
 /// How often the node pings a client.
-const PING_EVERY: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// A client that has sent nothing during this many pings is gone.
-const MAX_SILENT_PINGS: u32 = 4;
+const MAX_UNANSWERED_PINGS: u32 = 4;
 /// How long a client may take to receive a frame.
-const SEND_TIME: Duration = Duration::from_secs(5);
-/// How long the client may take to begin after the answer 101.
-const OPEN_TIME: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the client may take to begin after the response 101.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new watch waits until the dependencies of earlier finds are stored.
-const FOUND_TIME: Duration = Duration::from_secs(1);
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients send only control frames.
 const MAX_MESSAGE: usize = 4 << 10;
 /// The close code for an instance that is gone.
@@ -63,7 +63,7 @@ enum SocketPurpose {
 
 impl SocketPurpose {
     /// `None`: the endpoint has no websocket.
-    fn of(tenant: Tenant, path: &[&str], request: &RegistryRequest) -> Option<Self> {
+    fn from_path(tenant: Tenant, path: &[&str], request: &RegistryRequest) -> Option<Self> {
         match path {
             ["microservices", service_id, "watcher"] => Some(Self::Watch {
                 tenant,
@@ -89,7 +89,7 @@ impl SocketPurpose {
 struct AdmittedSocket {
     purpose: SocketPurpose,
     /// The request that has opened it, with the time of the opening.
-    asked: RegistryRequest,
+    request: RegistryRequest,
     /// What the caller could do then.
     access: CallerAccess,
     /// The changes of accounts and roles since then.
@@ -127,13 +127,15 @@ impl SocketServer {
     pub async fn accept(
         self: &Arc<Self>,
         request: &mut Request<()>,
-        asked: &RegistryRequest,
+        registry_request: &RegistryRequest,
     ) -> Option<Response<Body>> {
-        let place = self.open.take(&asked.client);
+        let permit = self.open.try_acquire(&registry_request.client);
         let admitted = match self.router.readiness.wait(false).await {
-            Ok(()) if place.is_some() => match self.admit(asked) {
+            Ok(()) if permit.is_some() => match self.admit(registry_request) {
                 Ok(admitted) => Some(admitted?),
-                Err(failure) => return Some(answer_of(asked, failure).into_response()),
+                Err(failure) => {
+                    return Some(failure_response(registry_request, failure).into_response());
+                }
             },
             Ok(()) | Err(_) => None,
         };
@@ -147,25 +149,25 @@ impl SocketServer {
             }
         };
         let upgrade = hyper::upgrade::on(request);
-        let served = self.clone().serve_socket(upgrade, admitted);
+        let serving = self.clone().serve_socket(upgrade, admitted);
         self.context
             .tasks
             .spawn(TaskKind::Work, "registry-socket", async move {
-                served.await;
-                drop(place);
+                serving.await;
+                drop(permit);
             });
         Some(response)
     }
 
     /// Checks that the caller may open the websocket. `None`: the endpoint has no websocket.
-    fn admit(&self, asked: &RegistryRequest) -> Result<Option<AdmittedSocket>, Failure> {
+    fn admit(&self, request: &RegistryRequest) -> Result<Option<AdmittedSocket>, Failure> {
         let access_changes = self.watchers.access_changes();
         let (settings, rows) = (self.router.settings.get(), self.rows.read());
-        let (call, _) = admit(asked, &settings, &Draft::new(&rows, &|_| None, 0))?;
-        let purpose = SocketPurpose::of(call.tenant, &call.path, asked);
+        let (call, _) = admit(request, &settings, &Draft::new(&rows, &|_| None, 0))?;
+        let purpose = SocketPurpose::from_path(call.tenant, &call.path, request);
         Ok(purpose.map(|purpose| AdmittedSocket {
             purpose,
-            asked: asked.clone(),
+            request: request.clone(),
             access: call.access,
             access_changes,
         }))
@@ -173,14 +175,14 @@ impl SocketServer {
 
     /// Waits until the request that has opened a websocket is refused, or gets other rights than
     /// `access`.
-    async fn access_ends(
+    async fn wait_for_access_change(
         &self,
-        asked: &RegistryRequest,
+        request: &RegistryRequest,
         access: &CallerAccess,
         mut changes: watch::Receiver<()>,
     ) {
         while changes.changed().await.is_ok() {
-            if !matches!(self.admit(asked), Ok(Some(again)) if again.access == *access) {
+            if !matches!(self.admit(request), Ok(Some(current)) if current.access == *access) {
                 return;
             }
         }
@@ -189,7 +191,7 @@ impl SocketServer {
     /// `admitted` is `None` if the client must try again: the node is starting, or has too many
     /// websockets.
     async fn serve_socket(self: Arc<Self>, upgrade: OnUpgrade, admitted: Option<AdmittedSocket>) {
-        let Ok(Ok(upgraded)) = tokio::time::timeout(OPEN_TIME, upgrade).await else {
+        let Ok(Ok(upgraded)) = tokio::time::timeout(UPGRADE_TIMEOUT, upgrade).await else {
             return;
         };
         let limits = WebSocketConfig::default()
@@ -199,11 +201,11 @@ impl SocketServer {
         let mut socket =
             WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(limits))
                 .await;
-        let served = match admitted {
+        let result = match admitted {
             Some(admitted) => self.serve_admitted(&mut socket, admitted).await,
-            None => break_off(&mut socket).await,
+            None => force_reconnect(&mut socket).await,
         };
-        if let Err(error) = served {
+        if let Err(error) = result {
             tracing::debug!(%error, "a websocket of the registry has ended");
         }
     }
@@ -215,7 +217,7 @@ impl SocketServer {
     ) -> Result<(), SocketError> {
         let AdmittedSocket {
             purpose,
-            asked,
+            request,
             access,
             access_changes,
         } = admitted;
@@ -228,17 +230,17 @@ impl SocketServer {
                 SocketPurpose::Heartbeat { beat } => self.serve_heartbeats(socket, beat).await,
             }
         };
-        let served = tokio::select! {
+        let result = tokio::select! {
             biased;
-            () = self.access_ends(&asked, &access, access_changes) => None,
-            served = serve => Some(served),
+            () = self.wait_for_access_change(&request, &access, access_changes) => None,
+            result = serve => Some(result),
         };
         if let SocketPurpose::Watch { tenant, service_id } = purpose {
-            self.watchers.forget_gone(tenant, service_id);
+            self.watchers.remove_closed(tenant, service_id);
         }
-        match served {
-            Some(served) => served,
-            None => break_off(socket).await,
+        match result {
+            Some(result) => result,
+            None => force_reconnect(socket).await,
         }
     }
 
@@ -250,20 +252,26 @@ impl SocketServer {
         access: &CallerAccess,
     ) -> Result<(), SocketError> {
         // A client that watches right after its first find expects the instances that it has found.
-        self.router.found.wait_until_stored(FOUND_TIME).await;
+        self.router
+            .dependencies
+            .wait_until_stored(DEPENDENCY_TIMEOUT)
+            .await;
         let begin = || {
             self.watchers
                 .begin(tenant.clone(), service_id, &self.rows.read())
         };
-        let mut begun = begin();
-        if let Ok(None) = begun {
+        let mut result = begin();
+        if let Ok(None) = result {
             // The service may be newer than the rows of this node.
             if !self.router.leader.catch_up().await {
-                return break_off(socket).await;
+                return force_reconnect(socket).await;
             }
-            begun = begin();
+            result = begin();
         }
-        let WatchedFrames { first, mut later } = match begun {
+        let WatchedFrames {
+            first_page,
+            mut updates,
+        } = match result {
             Ok(Some(frames)) => frames,
             Ok(None) => {
                 send(socket, Message::text(UNKNOWN_SERVICE)).await?;
@@ -271,29 +279,29 @@ impl SocketServer {
             }
             Err(failure) => {
                 tracing::error!(?failure, "a watch cannot begin");
-                return break_off(socket).await;
+                return force_reconnect(socket).await;
             }
         };
-        let mut present = first;
+        let mut page = first_page;
         loop {
-            for frame in present.frames {
-                if is_seen(&frame, access) {
-                    send(socket, text(&frame)).await?;
+            for frame in page.frames {
+                if is_frame_visible(&frame, access) {
+                    send(socket, text_message(&frame)).await?;
                 }
             }
-            let Some(from) = present.next else { break };
-            let next = first_frames(
+            let Some(from) = page.next else { break };
+            let next = initial_frames(
                 &tenant,
                 service_id,
                 &from,
                 &Draft::new(&self.rows.read(), &|_| None, 0),
             );
             // If the service is gone, there are no further instances.
-            present = match next {
+            page = match next {
                 Ok(next) => next.unwrap_or_default(),
                 Err(failure) => {
                     tracing::error!(?failure, "a watch cannot go on");
-                    return break_off(socket).await;
+                    return force_reconnect(socket).await;
                 }
             };
         }
@@ -301,18 +309,18 @@ impl SocketServer {
         loop {
             tokio::select! {
                 biased;
-                () = self.context.stops.cancelled() => return break_off(socket).await,
-                frame = later.recv() => match frame {
-                    Some(frame) if !is_seen(&frame, access) => {}
-                    Some(frame) => send(socket, text(&frame)).await?,
-                    None => return break_off(socket).await,
+                () = self.context.shutdown.cancelled() => return force_reconnect(socket).await,
+                frame = updates.recv() => match frame {
+                    Some(frame) if !is_frame_visible(&frame, access) => {}
+                    Some(frame) => send(socket, text_message(&frame)).await?,
+                    None => return force_reconnect(socket).await,
                 },
                 received = socket.next() => match received.transpose()? {
                     Some(_) => pings.unanswered = 0,
                     None => return Ok(()),
                 },
-                is_there = pings.next() => {
-                    if !is_there {
+                is_alive = pings.next() => {
+                    if !is_alive {
                         return Ok(());
                     }
                     send(socket, Message::Ping(Bytes::new())).await?;
@@ -332,13 +340,13 @@ impl SocketServer {
         loop {
             tokio::select! {
                 biased;
-                () = self.context.stops.cancelled() => return break_off(socket).await,
+                () = self.context.shutdown.cancelled() => return force_reconnect(socket).await,
                 received = socket.next() => match received.transpose()? {
                     Some(Message::Pong(_)) => {
                         pings.unanswered = 0;
                         let now = callboard_base::clock::wall().as_secs();
-                        let answer = self.router.answer(RegistryRequest { now, ..beat.clone() }).await;
-                        if answer.status.is_client_error() {
+                        let response = self.router.dispatch(RegistryRequest { now, ..beat.clone() }).await;
+                        if response.status.is_client_error() {
                             let frame = CloseFrame { code: INSTANCE_GONE.into(), reason: "the instance is gone".into() };
                             return socket.close(Some(frame)).await;
                         }
@@ -346,8 +354,8 @@ impl SocketServer {
                     Some(_) => pings.unanswered = 0,
                     None => return Ok(()),
                 },
-                is_there = pings.next() => {
-                    if !is_there {
+                is_alive = pings.next() => {
+                    if !is_alive {
                         return Ok(());
                     }
                     send(socket, Message::Ping(Bytes::new())).await?;
@@ -359,45 +367,45 @@ impl SocketServer {
 
 /// When to ping a client.
 struct ClientPings {
-    every: tokio::time::Interval,
+    interval: tokio::time::Interval,
     unanswered: u32,
 }
 
 impl ClientPings {
     fn new() -> Self {
-        let first = callboard_base::clock::runtime() + PING_EVERY;
+        let first = callboard_base::clock::runtime() + PING_INTERVAL;
         Self {
-            every: tokio::time::interval_at(first, PING_EVERY),
+            interval: tokio::time::interval_at(first, PING_INTERVAL),
             unanswered: 0,
         }
     }
 
     /// Waits until the next ping is due. False: the client has not answered the last ones.
     async fn next(&mut self) -> bool {
-        self.every.tick().await;
+        self.interval.tick().await;
         self.unanswered += 1;
-        self.unanswered <= MAX_SILENT_PINGS
+        self.unanswered <= MAX_UNANSWERED_PINGS
     }
 }
 
-fn text(frame: &Bytes) -> Message {
+fn text_message(frame: &Bytes) -> Message {
     // Frames are JSON texts.
     Message::text(String::from_utf8_lossy(frame).into_owned())
 }
 
 async fn send(socket: &mut ClientSocket, message: Message) -> Result<(), SocketError> {
-    let sent = tokio::time::timeout(SEND_TIME, socket.send(message)).await;
+    let sent = tokio::time::timeout(SEND_TIMEOUT, socket.send(message)).await;
     sent.unwrap_or_else(|_| Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into()))
 }
 
 /// Ends the connection so that the client connects again, perhaps to another node.
-async fn break_off(socket: &mut ClientSocket) -> Result<(), SocketError> {
+async fn force_reconnect(socket: &mut ClientSocket) -> Result<(), SocketError> {
     let stream = socket.get_mut();
     let ended = async {
         stream.write_all(INVALID_FRAME).await?;
         stream.shutdown().await
     };
-    tokio::time::timeout(SEND_TIME, ended)
+    tokio::time::timeout(SEND_TIMEOUT, ended)
         .await
         .map_or(Ok(()), |ended| Ok(ended?))
 }
@@ -427,7 +435,7 @@ mod tests {
             domain: "default".to_owned(),
             project: "default".to_owned(),
         };
-        let purpose = SocketPurpose::of(tenant, &path, &request);
+        let purpose = SocketPurpose::from_path(tenant, &path, &request);
         let Some(SocketPurpose::Heartbeat { beat }) = purpose else {
             panic!("it is a websocket for heartbeats")
         };

@@ -1,17 +1,17 @@
-//! What a node asks of the leader after its start. Each answer makes the node more ready.
+//! What a node asks of the leader after its start. Each response makes the node more ready.
 
 use callboard_base::clock;
 use callboard_config::AccountsConfig;
 use callboard_registry_core::RegistryRequest;
-use callboard_registry_core::accounts::switch::{off_request, on_request};
+use callboard_registry_core::accounts::switch::{disable_request, enable_request};
 
-use crate::context::{ATTEMPT_PAUSE, RETRY_PAUSE};
+use crate::context::{ATTEMPT_DELAY, RETRY_DELAY};
 use crate::requests::RequestRouter;
 
 /// Catches up with the leader once. Before, this node may have old rows.
 pub async fn become_current(router: &RequestRouter) {
     while !router.leader.catch_up().await {
-        tokio::time::sleep(ATTEMPT_PAUSE).await;
+        tokio::time::sleep(ATTEMPT_DELAY).await;
     }
     router.readiness.mark_current();
 }
@@ -19,14 +19,14 @@ pub async fn become_current(router: &RequestRouter) {
 /// Switches accounts on or off for the whole cluster, as the settings of this node say.
 pub async fn switch_accounts(router: &RequestRouter, accounts: &AccountsConfig) {
     while let Some(request) = switch_request(accounts) {
-        let answer = router.answer(request).await;
+        let response = router.dispatch(request).await;
         // If accounts were on already, the rows of this node may be too old to show it.
-        if answer.status.is_success() && router.leader.catch_up().await {
+        if response.status.is_success() && router.leader.catch_up().await {
             return router.readiness.mark_switched();
         }
-        let why = String::from_utf8_lossy(&answer.body);
+        let why = String::from_utf8_lossy(&response.body);
         tracing::warn!(%why, "accounts of the registry are not switched yet");
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -34,11 +34,11 @@ pub async fn switch_accounts(router: &RequestRouter, accounts: &AccountsConfig) 
 fn switch_request(accounts: &AccountsConfig) -> Option<RegistryRequest> {
     let now = clock::wall().as_secs();
     match accounts {
-        AccountsConfig::AsBefore => None,
-        AccountsConfig::Off => Some(off_request(now)),
+        AccountsConfig::Unchanged => None,
+        AccountsConfig::Off => Some(disable_request(now)),
         AccountsConfig::On { root_password } => {
             let secret: [u128; 2] = rand::random();
-            Some(on_request(
+            Some(enable_request(
                 root_password,
                 &format!("{:032x}{:032x}", secret[0], secret[1]),
                 now,

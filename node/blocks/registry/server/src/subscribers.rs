@@ -25,16 +25,16 @@ type SubjectSubscribers = HashMap<u64, (Arc<NacosInterest>, Arc<PendingPushes>)>
 
 pub struct NacosSubscribers {
     by_subject: Mutex<HashMap<NacosSubject, SubjectSubscribers>>,
-    places: Arc<FairShares>,
+    permits: Arc<FairShares>,
     next_id: AtomicU64,
 }
 
 impl NacosSubscribers {
     pub fn new() -> Arc<Self> {
-        let places = FairShares::new(MAX_SUBSCRIPTIONS);
+        let permits = FairShares::new(MAX_SUBSCRIPTIONS);
         Arc::new(Self {
             by_subject: Mutex::default(),
-            places,
+            permits,
             next_id: AtomicU64::default(),
         })
     }
@@ -48,7 +48,7 @@ impl NacosSubscribers {
         interest: Arc<NacosInterest>,
         pending: Arc<PendingPushes>,
     ) -> Option<NacosSubscription> {
-        let place = self.places.take(client)?;
+        let permit = self.permits.try_acquire(client)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.by_subject
             .lock()
@@ -56,10 +56,10 @@ impl NacosSubscribers {
             .or_default()
             .insert(id, (interest, pending));
         Some(NacosSubscription {
-            all: self.clone(),
+            table: self.clone(),
             subject,
             id,
-            _place: place,
+            _permit: permit,
         })
     }
 
@@ -71,7 +71,7 @@ impl NacosSubscribers {
         }
         let subjects = changes
             .iter()
-            .filter_map(|change| NacosSubject::of_change(change, rows));
+            .filter_map(|change| NacosSubject::from_change(change, rows));
         for subscribers in subjects.filter_map(|subject| by_subject.get(&subject)) {
             let mut shared: HashMap<&NacosInterest, SharedHosts> = HashMap::new();
             for (interest, pending) in subscribers.values() {
@@ -86,16 +86,16 @@ impl NacosSubscribers {
 
 /// It ends when this is dropped.
 pub struct NacosSubscription {
-    all: Arc<NacosSubscribers>,
+    table: Arc<NacosSubscribers>,
     subject: NacosSubject,
     id: u64,
-    _place: FairPermit,
+    _permit: FairPermit,
 }
 
 impl Drop for NacosSubscription {
     fn drop(&mut self) {
         if let Entry::Occupied(mut subscribers) =
-            self.all.by_subject.lock().entry(self.subject.clone())
+            self.table.by_subject.lock().entry(self.subject.clone())
         {
             if let Some((interest, pending)) = subscribers.get_mut().remove(&self.id) {
                 pending.marked.lock().remove(&interest);
@@ -111,18 +111,18 @@ impl Drop for NacosSubscription {
 #[derive(Default)]
 pub struct PendingPushes {
     marked: Mutex<HashMap<Arc<NacosInterest>, SharedHosts>>,
-    news: Notify,
+    notify: Notify,
 }
 
 impl PendingPushes {
     pub fn mark(&self, interest: Arc<NacosInterest>, hosts: SharedHosts) {
         self.marked.lock().insert(interest, hosts);
-        self.news.notify_one();
+        self.notify.notify_one();
     }
 
     /// Waits for marks, and takes them all.
     pub async fn take(&self) -> HashMap<Arc<NacosInterest>, SharedHosts> {
-        self.news.notified().await;
+        self.notify.notified().await;
         std::mem::take(&mut self.marked.lock())
     }
 }

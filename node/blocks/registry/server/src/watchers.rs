@@ -5,7 +5,9 @@ use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
 use callboard_registry_core::accounts::decides_access;
-use callboard_registry_core::v4::watch::{PresentFrames, WatchFrame, first_frames, frames_of};
+use callboard_registry_core::v4::watch::{
+    FramePage, WatchFrame, frames_for_changes, initial_frames,
+};
 use callboard_registry_core::{Draft, Failure, RowChange, RowStore, Tenant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -13,7 +15,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 /// If this many frames wait for a watcher when the next write has some for it, its watch ends, and
 /// the client connects again. The frames of one write always fit: a watcher cannot read any of them
 /// before all are there.
-const MAX_WAITING: usize = 1_000;
+const MAX_BACKLOG: usize = 1_000;
 
 /// A service whose providers are watched.
 type WatchedService = (Tenant, String);
@@ -27,9 +29,9 @@ pub struct WatcherTable {
 /// What a new watcher gets.
 pub struct WatchedFrames {
     /// The present instances, or the first ones of them.
-    pub first: PresentFrames,
+    pub first_page: FramePage,
     /// What changes from then on. It ends if the watcher is too slow.
-    pub later: mpsc::Receiver<Bytes>,
+    pub updates: mpsc::Receiver<Bytes>,
 }
 
 impl WatcherTable {
@@ -41,15 +43,20 @@ impl WatcherTable {
         service_id: &str,
         rows: &RowStore,
     ) -> Result<Option<WatchedFrames>, Failure> {
-        let first = first_frames(&tenant, service_id, b"", &Draft::new(rows, &|_| None, 0))?;
-        let Some(first) = first else { return Ok(None) };
-        let (sender, later) = mpsc::channel(Semaphore::MAX_PERMITS);
+        let first_page = initial_frames(&tenant, service_id, b"", &Draft::new(rows, &|_| None, 0))?;
+        let Some(first_page) = first_page else {
+            return Ok(None);
+        };
+        let (sender, updates) = mpsc::channel(Semaphore::MAX_PERMITS);
         self.watchers
             .lock()
             .entry((tenant, service_id.to_owned()))
             .or_default()
             .push(sender);
-        Ok(Some(WatchedFrames { first, later }))
+        Ok(Some(WatchedFrames {
+            first_page,
+            updates,
+        }))
     }
 
     /// Wakes when accounts or roles have changed, before the frames of the same or a later write
@@ -71,7 +78,7 @@ impl WatcherTable {
                 .lock()
                 .contains_key(&(tenant.clone(), service_id.to_owned()))
         };
-        match frames_of(changes, &Draft::new(rows, &|_| None, 0), &is_watched) {
+        match frames_for_changes(changes, &Draft::new(rows, &|_| None, 0), &is_watched) {
             Ok(frames) => self.send(&frames),
             Err(failure) => {
                 tracing::error!(
@@ -111,8 +118,8 @@ impl WatcherTable {
                 watchers.entry((tenant.clone(), service_id.clone()))
             {
                 senders.get_mut().retain(|sender| {
-                    let waiting = sender.max_capacity() - sender.capacity();
-                    waiting < MAX_WAITING
+                    let backlog = sender.max_capacity() - sender.capacity();
+                    backlog < MAX_BACKLOG
                         && texts
                             .iter()
                             .all(|text| sender.try_send(Bytes::clone(text)).is_ok())
@@ -125,7 +132,7 @@ impl WatcherTable {
     }
 
     /// Forgets the watchers of this service that have gone.
-    pub fn forget_gone(&self, tenant: Tenant, service_id: String) {
+    pub fn remove_closed(&self, tenant: Tenant, service_id: String) {
         if let Entry::Occupied(mut senders) = self.watchers.lock().entry((tenant, service_id)) {
             senders.get_mut().retain(|sender| !sender.is_closed());
             if senders.get().is_empty() {

@@ -1,7 +1,7 @@
 //! The messages about registry requests between nodes.
 
 use callboard_proto::calls as wire;
-use callboard_registry_core::{RegistryAnswer, RegistryRequest, SidecarCaller, Verb};
+use callboard_registry_core::{HandlerResponse, RegistryRequest, SidecarCaller, Verb};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 pub type RequestId = u128;
 
 /// A handler that runs again draws the same ids from the seed.
-pub const fn seed_of(id: RequestId) -> u64 {
+pub const fn seed_for(id: RequestId) -> u64 {
     id as u64
 }
 
@@ -20,7 +20,7 @@ pub fn encode_request(
     request: &RegistryRequest,
     sent_before: bool,
 ) -> wire::RegistryCall {
-    let kept = callboard_registry_core::request::HEADERS;
+    let forwarded_headers = callboard_registry_core::request::HEADERS;
     let pair = |(name, value): &(String, String)| wire::QueryPair {
         name: name.clone(),
         value: value.clone(),
@@ -34,7 +34,7 @@ pub fn encode_request(
             request
                 .headers
                 .iter()
-                .filter(|(name, _)| kept.contains(name)),
+                .filter(|(name, _)| forwarded_headers.contains(name)),
         ),
         body: request.body.clone(),
         client: request.client.clone(),
@@ -55,7 +55,7 @@ pub fn decode_request(call: wire::RegistryCall) -> Option<(RequestId, RegistryRe
         verb: Method::from_bytes(call.method.as_bytes())
             .ok()
             .as_ref()
-            .and_then(Verb::of),
+            .and_then(Verb::from_method),
         path: call.path,
         query: call
             .query
@@ -71,17 +71,17 @@ pub fn decode_request(call: wire::RegistryCall) -> Option<(RequestId, RegistryRe
             .app
             .map(|wire::CallingApp { namespace, app_id }| SidecarCaller { namespace, app_id }),
         now: call.now,
-        seed: seed_of(id),
+        seed: seed_for(id),
     };
     Some((id, request))
 }
 
-pub fn encode_answer(answer: &RegistryAnswer) -> wire::RegistryAnswer {
-    let RegistryAnswer {
+pub fn encode_response(response: &HandlerResponse) -> wire::RegistryAnswer {
+    let HandlerResponse {
         status,
         headers,
         body,
-    } = answer;
+    } = response;
     wire::RegistryAnswer {
         status: status.as_u16().into(),
         headers: encode_headers(headers.iter()),
@@ -90,14 +90,14 @@ pub fn encode_answer(answer: &RegistryAnswer) -> wire::RegistryAnswer {
 }
 
 /// An invalid status becomes 500, and invalid headers are left out.
-pub fn decode_answer(answer: wire::RegistryAnswer) -> RegistryAnswer {
-    let status = u16::try_from(answer.status)
+pub fn decode_response(response: wire::RegistryAnswer) -> HandlerResponse {
+    let status = u16::try_from(response.status)
         .ok()
         .and_then(|status| StatusCode::from_u16(status).ok());
-    RegistryAnswer {
+    HandlerResponse {
         status: status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-        headers: decode_headers(answer.headers),
-        body: answer.body,
+        headers: decode_headers(response.headers),
+        body: response.body,
     }
 }
 
@@ -159,8 +159,8 @@ mod tests {
 
     #[test]
     fn an_answer_comes_back_whole() {
-        let answer =
-            RegistryAnswer::text(StatusCode::NOT_FOUND, "?").header(http::header::ALLOW, "GET");
-        assert_eq!(decode_answer(encode_answer(&answer)), answer);
+        let response =
+            HandlerResponse::text(StatusCode::NOT_FOUND, "?").header(http::header::ALLOW, "GET");
+        assert_eq!(decode_response(encode_response(&response)), response);
     }
 }

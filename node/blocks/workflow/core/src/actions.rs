@@ -1,4 +1,4 @@
-//! The event and the message for each action of a worker. The answer of a worker is input from
+//! The event and the message for each action of a worker. The response of a worker is input from
 //! outside: it cannot choose its source app, leave its namespace, or exceed a limit.
 
 use std::collections::BTreeSet;
@@ -12,12 +12,12 @@ use callboard_types::Timestamp;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::events::{access_denied, event, failure, start_of, target_app, uuid};
+use crate::events::{access_denied, as_start, event, failure, target_app, uuid};
 use crate::history::ExecutionHistory;
 use crate::keys::InstanceKey;
 use crate::limits::{
     MAX_APPS, MAX_EVENTS, MAX_INSTANCE_BYTES, MAX_NAME_BYTES, MAX_OPEN_TASKS, OverWorkflowLimit,
-    within,
+    check_limit,
 };
 use crate::notes::{ExecutionNote, ExecutionSpan};
 use crate::outbox::InstanceOutbox;
@@ -57,7 +57,7 @@ impl InstanceScope {
     }
 
     /// Sends the result of the execution that began with `start`, if it is a child.
-    pub fn tell_parent(
+    pub fn notify_parent(
         &mut self,
         start: &wire::ExecutionStartedEvent,
         output: Option<&str>,
@@ -91,7 +91,7 @@ impl InstanceScope {
     }
 }
 
-/// Why the runtime fails an execution. A replay would give the same answer, so another turn would
+/// Why the runtime fails an execution. A replay would give the same response, so another turn would
 /// not help.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecutionFault {
@@ -134,8 +134,8 @@ impl<'a> ActionRecorder<'a> {
         let trace = history
             .events()
             .iter()
-            .find_map(start_of)
-            .and_then(ExecutionSpan::context_below);
+            .find_map(as_start)
+            .and_then(ExecutionSpan::child_context);
         let other_bytes = reserved + scope.outbox.bytes();
         Self {
             scope,
@@ -151,7 +151,7 @@ impl<'a> ActionRecorder<'a> {
     pub fn record_all(&mut self, mut actions: Vec<WorkflowAction>) -> Result<(), ExecutionFault> {
         // A suspended worker repeats actions that the history has already.
         actions.retain(|action| self.history.action(action.id).is_none());
-        within("open tasks", actions.len(), MAX_OPEN_TASKS)?;
+        check_limit("open tasks", actions.len(), MAX_OPEN_TASKS)?;
         actions.sort_by_key(|action| action.id);
         actions
             .into_iter()
@@ -162,12 +162,12 @@ impl<'a> ActionRecorder<'a> {
     /// is out of reach.
     pub fn finish(self) -> Result<Vec<(i32, TaskFailureDetails)>, ExecutionFault> {
         self.check_size()?;
-        within(
+        check_limit(
             "open tasks",
             self.history.open_tasks().count(),
             MAX_OPEN_TASKS,
         )?;
-        within(
+        check_limit(
             "undelivered messages",
             self.scope.outbox.count() + self.messages.len(),
             MAX_OPEN_TASKS,
@@ -185,7 +185,7 @@ impl<'a> ActionRecorder<'a> {
                 .flat_map(|row| &row.targets)
                 .map(|target| target.app.as_str()),
         );
-        within("apps with open tasks", apps.len(), MAX_APPS)?;
+        check_limit("apps with open tasks", apps.len(), MAX_APPS)?;
         self.messages
             .into_iter()
             .for_each(|row| self.scope.outbox.push(row));
@@ -200,22 +200,22 @@ impl<'a> ActionRecorder<'a> {
             workflow_action_type,
         }: WorkflowAction,
     ) -> Result<(), ExecutionFault> {
-        let invalid = |why: &str| ExecutionFault::Invalid(id, why.to_owned());
+        let invalid = |reason: &str| ExecutionFault::Invalid(id, reason.to_owned());
         if id < 0 || self.history.action(id).is_some() {
             return Err(invalid("its id is negative, or used twice"));
         }
         let action = workflow_action_type.ok_or_else(|| invalid("its kind is unknown"))?;
-        let asked = router.or_else(|| inner_router(&action)).unwrap_or_default();
+        let requested = router.or_else(|| inner_router(&action)).unwrap_or_default();
         let router = TaskRouter {
-            target_app_id: asked.target_app_id.filter(|app| !app.is_empty()),
-            target_app_namespace: asked
+            target_app_id: requested.target_app_id.filter(|app| !app.is_empty()),
+            target_app_namespace: requested
                 .target_app_namespace
                 .filter(|namespace| !namespace.is_empty()),
             ..self.scope.router()
         };
         let recorded = match action {
-            Action::ScheduleTask(task) => self.activity(task)?,
-            Action::CreateChildWorkflow(child) => self.child(id, child),
+            Action::ScheduleTask(task) => self.activity_scheduled(task)?,
+            Action::CreateChildWorkflow(child) => self.child_created(id, child),
             Action::CreateTimer(timer) => timer_created(timer),
             Action::CreateDetachedWorkflow(detached) => {
                 let instance_id = detached.instance_id.clone();
@@ -279,48 +279,48 @@ impl<'a> ActionRecorder<'a> {
             return Ok(());
         };
         if let EventType::ChildWorkflowInstanceCreated(child) = task {
-            match self.address(router, &child.instance_id) {
+            match self.resolve_address(router, &child.instance_id) {
                 Ok(target) => self.send(target, self.child_start(id, child)),
-                Err(why) => self.unreachable.push((id, why)),
+                Err(details) => self.unreachable.push((id, details)),
             }
         } else if let EventType::TaskScheduled(_) = task
-            && let Err(why) = self.address(router, &self.scope.key.id)
+            && let Err(details) = self.resolve_address(router, &self.scope.key.id)
         {
-            self.unreachable.push((id, why));
+            self.unreachable.push((id, details));
         }
         self.check_size()
     }
 
     fn check_size(&self) -> Result<(), ExecutionFault> {
-        within(
+        check_limit(
             "events in its history",
             self.history.events().len(),
             MAX_EVENTS,
         )?;
-        Ok(within(
+        Ok(check_limit(
             "bytes in its history",
             self.history.bytes() + self.other_bytes,
             MAX_INSTANCE_BYTES,
         )?)
     }
 
-    fn address(
+    fn resolve_address(
         &self,
         router: &TaskRouter,
         id: &str,
     ) -> Result<InstanceAddress, TaskFailureDetails> {
-        let own = &self.scope.key;
+        let source = &self.scope.key;
         if router
             .target_app_namespace
             .as_ref()
-            .is_some_and(|namespace| **namespace != *own.namespace)
+            .is_some_and(|namespace| **namespace != *source.namespace)
         {
             return Err(access_denied());
         }
-        let app = router.target_app_id.as_deref().unwrap_or(&own.app);
-        InstanceKey::new(own.namespace.clone(), app, id)
+        let app = router.target_app_id.as_deref().unwrap_or(&source.app);
+        InstanceKey::new(source.namespace.clone(), app, id)
             .check()
-            .map_err(|why| failure("InvalidWorkflowAction", why))?;
+            .map_err(|reason| failure("InvalidWorkflowAction", reason))?;
         Ok(InstanceAddress {
             app: app.to_owned(),
             id: id.to_owned(),
@@ -335,8 +335,8 @@ impl<'a> ActionRecorder<'a> {
         operation: InstanceOperation,
     ) -> Result<(), ExecutionFault> {
         let target = self
-            .address(router, id)
-            .map_err(|why| ExecutionFault::Invalid(action, why.error_message))?;
+            .resolve_address(router, id)
+            .map_err(|details| ExecutionFault::Invalid(action, details.error_message))?;
         self.send(target, operation);
         self.check_size()
     }
@@ -347,25 +347,28 @@ impl<'a> ActionRecorder<'a> {
         self.messages.push(row);
     }
 
-    fn activity(&mut self, task: wire::ScheduleTaskAction) -> Result<EventType, ExecutionFault> {
-        within(
+    fn activity_scheduled(
+        &mut self,
+        task: wire::ScheduleTaskAction,
+    ) -> Result<EventType, ExecutionFault> {
+        check_limit(
             "bytes in the name of an activity",
             task.name.len(),
             MAX_NAME_BYTES,
         )?;
-        let given = Some(task.task_execution_id).filter(|id| !id.is_empty());
+        let requested_id = Some(task.task_execution_id).filter(|id| !id.is_empty());
         Ok(EventType::TaskScheduled(wire::TaskScheduledEvent {
             name: task.name,
             version: task.version,
             input: task.input,
             parent_trace_context: self.trace.clone(),
-            task_execution_id: given.unwrap_or_else(|| uuid(self.scope.random())),
+            task_execution_id: requested_id.unwrap_or_else(|| uuid(self.scope.random())),
             rerun_parent_instance_info: None,
             history_propagation_scope: task.history_propagation_scope,
         }))
     }
 
-    fn child(&self, id: i32, child: wire::CreateChildWorkflowAction) -> EventType {
+    fn child_created(&self, id: i32, child: wire::CreateChildWorkflowAction) -> EventType {
         EventType::ChildWorkflowInstanceCreated(wire::ChildWorkflowInstanceCreatedEvent {
             instance_id: if child.instance_id.is_empty() {
                 child_id(&self.scope.key.id, id)
@@ -388,19 +391,19 @@ impl<'a> ActionRecorder<'a> {
         child: &wire::ChildWorkflowInstanceCreatedEvent,
     ) -> InstanceOperation {
         let key = &self.scope.key;
-        let parent_instance =
-            self.history
-                .events()
-                .iter()
-                .find_map(start_of)
-                .map(|own| wire::ParentInstanceInfo {
-                    task_scheduled_id: id,
-                    name: Some(own.name.clone()),
-                    version: own.version.clone(),
-                    workflow_instance: own.workflow_instance.clone(),
-                    app_id: Some(key.app.to_string()),
-                    app_namespace: Some(key.namespace.to_string()),
-                });
+        let parent_instance = self
+            .history
+            .events()
+            .iter()
+            .find_map(as_start)
+            .map(|parent_start| wire::ParentInstanceInfo {
+                task_scheduled_id: id,
+                name: Some(parent_start.name.clone()),
+                version: parent_start.version.clone(),
+                workflow_instance: parent_start.workflow_instance.clone(),
+                app_id: Some(key.app.to_string()),
+                app_namespace: Some(key.namespace.to_string()),
+            });
         let event = wire::ExecutionStartedEvent {
             name: child.name.clone(),
             version: child.version.clone(),
@@ -409,7 +412,7 @@ impl<'a> ActionRecorder<'a> {
             parent_trace_context: self.trace.clone(),
             ..Default::default()
         };
-        start(
+        start_operation(
             event,
             self.history
                 .propagate(&key.app, child.history_propagation_scope(), Some(id)),
@@ -426,7 +429,7 @@ impl<'a> ActionRecorder<'a> {
             parent_trace_context: detached.parent_trace_context.or_else(|| self.trace.clone()),
             ..Default::default()
         };
-        start(event, None)
+        start_operation(event, None)
     }
 }
 
@@ -484,7 +487,7 @@ pub(crate) fn version_conflict(
 }
 
 /// The event for the result of an activity or a child.
-pub(crate) fn result_of(
+pub(crate) fn result_event(
     task: &HistoryEvent,
     output: Option<String>,
     failure: Option<TaskFailureDetails>,
@@ -526,7 +529,7 @@ pub(crate) fn child_id(parent: &str, action: i32) -> String {
     format!("{parent}:{action:04x}")
 }
 
-fn start(
+fn start_operation(
     event: wire::ExecutionStartedEvent,
     propagated: Option<wire::PropagatedHistory>,
 ) -> InstanceOperation {

@@ -7,10 +7,10 @@ use callboard_types::Timestamp;
 
 use crate::events::{NEVER, awaited_event, from_wire, is_terminal, target_app};
 use crate::execution::Execution;
-use crate::history::child_of;
+use crate::history::child_address;
 use crate::keys::InstanceKey;
 use crate::outbox::InstanceOutbox;
-use crate::rows::{DamagedInstance, InstanceRows};
+use crate::rows::{CorruptInstance, InstanceRows};
 
 /// One instance, for operators.
 #[derive(Debug, Clone, PartialEq)]
@@ -98,7 +98,10 @@ impl InstanceDescription {
     /// # Errors
     ///
     /// The rows are not as an instance has written them.
-    pub fn of(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, DamagedInstance> {
+    pub fn from_rows(
+        key: &InstanceKey,
+        rows: &InstanceRows,
+    ) -> Result<Option<Self>, CorruptInstance> {
         let Some(execution) = Execution::load(key, rows)? else {
             return Ok(None);
         };
@@ -106,7 +109,7 @@ impl InstanceDescription {
         let mut waits = if has_ended {
             Vec::new()
         } else {
-            waits_of(&execution)
+            non_task_waits(&execution)
         };
         waits.extend(execution.history.open_tasks().filter_map(task_wait));
         for (target, row) in InstanceOutbox::load(rows)?.pending() {
@@ -155,7 +158,7 @@ impl InstanceDescription {
         &self,
         namespace: &str,
     ) -> impl Iterator<Item = (&InstanceWait, InstanceKey)> {
-        let runs = !is_terminal(self.state.workflow_status());
+        let is_running = !is_terminal(self.state.workflow_status());
         self.waits.iter().filter_map(move |wait| {
             let WaitReason::Child { app, id } = &wait.reason else {
                 return None;
@@ -168,13 +171,13 @@ impl InstanceDescription {
                 .waits
                 .binary_search_by(|other| other.reason.cmp(&delivery))
                 .is_err();
-            (runs && has_started).then(|| (wait, InstanceKey::new(namespace, &**app, &**id)))
+            (is_running && has_started).then(|| (wait, InstanceKey::new(namespace, &**app, &**id)))
         })
     }
 }
 
 /// The waits that are no tasks.
-fn waits_of(execution: &Execution) -> Vec<InstanceWait> {
+fn non_task_waits(execution: &Execution) -> Vec<InstanceWait> {
     let meta = &execution.meta;
     let mut waits = Vec::new();
     let mut add = |reason, event: Option<&HistoryEvent>| {
@@ -225,7 +228,7 @@ fn task_wait(task: &HistoryEvent) -> Option<InstanceWait> {
         };
         awaited_event(timer).map_or(WaitReason::Timer { at }, event)
     } else {
-        child_of(task).map(|child| WaitReason::Child {
+        child_address(task).map(|child| WaitReason::Child {
             app: child.app,
             id: child.id,
         })?

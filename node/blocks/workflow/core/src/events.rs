@@ -80,7 +80,7 @@ pub fn access_denied() -> TaskFailureDetails {
 }
 
 /// The failure of a worker, with no more causes than a row can have.
-pub fn with_few_causes(mut details: TaskFailureDetails) -> TaskFailureDetails {
+pub fn truncate_causes(mut details: TaskFailureDetails) -> TaskFailureDetails {
     let last =
         (0..MAX_CAUSES).try_fold(&mut details, |outer, _| outer.inner_failure.as_deref_mut());
     if let Some(last) = last {
@@ -98,7 +98,7 @@ pub(crate) fn event(time: Timestamp, event_type: EventType) -> HistoryEvent {
     }
 }
 
-pub(crate) fn start_of(event: &HistoryEvent) -> Option<&ExecutionStartedEvent> {
+pub(crate) fn as_start(event: &HistoryEvent) -> Option<&ExecutionStartedEvent> {
     if let Some(EventType::ExecutionStarted(start)) = &event.event_type {
         Some(start)
     } else {
@@ -175,7 +175,7 @@ pub(crate) fn role(event: &HistoryEvent) -> EventRole {
 }
 
 /// Whether a worker is suspended after it has replayed these events.
-pub(crate) fn leave_suspended(events: &[HistoryEvent]) -> bool {
+pub(crate) fn is_suspended_after(events: &[HistoryEvent]) -> bool {
     let latest_first = events
         .iter()
         .rev()

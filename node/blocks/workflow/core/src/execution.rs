@@ -12,18 +12,18 @@ use callboard_proto::taskhub::{
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::actions::{ExecutionFault, InstanceScope, result_of, version_conflict};
+use crate::actions::{ExecutionFault, InstanceScope, result_event, version_conflict};
 use crate::events::{
-    EventRole, NO_ID, event, failure, from_wire, is_terminal, role, start_of, status_name,
+    EventRole, NO_ID, as_start, event, failure, from_wire, is_terminal, role, status_name,
     target_app, uuid,
 };
-use crate::history::{ExecutionHistory, child_of};
+use crate::history::{ExecutionHistory, child_address};
 use crate::keys::InstanceKey;
-use crate::limits::{MAX_INBOX_BYTES, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, within};
+use crate::limits::{MAX_INBOX_BYTES, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, check_limit};
 use crate::notes::{ExecutionNote, ExecutionSpan, NoteSubject};
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::TaskResult;
-use crate::rows::{self, DamagedInstance, InstanceAddress, InstanceMeta, InstanceRows};
+use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceMeta, InstanceRows};
 
 /// The times of events rise, unless the clock was set back by more than this.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(60);
@@ -57,33 +57,34 @@ impl Execution {
     /// # Errors
     ///
     /// The rows are not as an instance has written them.
-    pub fn load(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, DamagedInstance> {
-        let past = rows::events_of(rows, rows::HISTORY)?;
-        let inbox = rows::events_of(rows, rows::INBOX)?;
+    pub fn load(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, CorruptInstance> {
+        let past = rows::decode_events(rows, rows::HISTORY)?;
+        let inbox = rows::decode_events(rows, rows::INBOX)?;
         let Some(meta) = rows.get(rows::META_KEY) else {
             // A purge deletes the events together with the meta row.
             return if past.is_empty() && inbox.is_empty() {
                 Ok(None)
             } else {
-                Err(DamagedInstance)
+                Err(CorruptInstance)
             };
         };
         let meta: InstanceMeta = rows::decode(meta)?;
 
         // A replay of a history without its last steps would run their activities again.
-        let is_complete = rows::numbered(rows, rows::HISTORY).count() as u64 == meta.history_rows;
+        let is_complete =
+            rows::numbered_rows(rows, rows::HISTORY).count() as u64 == meta.history_rows;
         let start = past
             .iter()
             .chain(&inbox)
-            .find_map(start_of)
-            .ok_or(DamagedInstance)?
+            .find_map(as_start)
+            .ok_or(CorruptInstance)?
             .clone();
-        let started = start
+        let started_id = start
             .workflow_instance
             .as_ref()
             .and_then(|instance| instance.execution_id.as_ref());
-        if !is_complete || started != Some(&meta.execution_id) {
-            return Err(DamagedInstance);
+        if !is_complete || started_id != Some(&meta.execution_id) {
+            return Err(CorruptInstance);
         }
 
         let propagated = rows
@@ -141,7 +142,7 @@ impl Execution {
     }
 
     /// Whether the history has events.
-    pub fn has_past(&self) -> bool {
+    pub fn has_history(&self) -> bool {
         !self.history.events().is_empty()
     }
 
@@ -152,12 +153,12 @@ impl Execution {
             && (self.meta.needs_turn || !self.inbox.is_empty())
     }
 
-    /// Whether the answer to the latest turn is still wanted.
-    pub fn awaits_answer(&self) -> bool {
+    /// Whether the response to the latest turn is still wanted.
+    pub fn awaits_response(&self) -> bool {
         self.turn.is_some()
     }
 
-    /// Tells whether the code that has given an answer fits the history. Any other answer stalls
+    /// Tells whether the code that has given a response fits the history. Any other answer stalls
     /// the execution.
     pub fn version_check(&self) -> impl Fn(&wire::WorkflowResponse) -> bool + use<> {
         let patches = self.history.patches().to_vec();
@@ -182,7 +183,7 @@ impl Execution {
         let Some(EventType::TaskScheduled(task)) = &event.event_type else {
             return None;
         };
-        let own_app = &event.router.as_ref()?.source_app_id;
+        let source_app = &event.router.as_ref()?.source_app_id;
         Some(wire::ActivityRequest {
             name: task.name.clone(),
             version: task.version.clone(),
@@ -192,7 +193,7 @@ impl Execution {
             parent_trace_context: task.parent_trace_context.clone(),
             task_execution_id: task.task_execution_id.clone(),
             propagated_history: self.history.propagate(
-                own_app,
+                source_app,
                 task.history_propagation_scope(),
                 Some(task_id),
             ),
@@ -328,7 +329,7 @@ impl Execution {
             return Ok(false);
         }
         let bytes = signal.encoded_len();
-        within("bytes in the event", bytes, MAX_INBOX_BYTES)
+        check_limit("bytes in the event", bytes, MAX_INBOX_BYTES)
             .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
         if self
             .inbox
@@ -341,7 +342,7 @@ impl Execution {
             return Err(InstanceRefusalKind::Busy
                 .because(format!("the inbox of workflow '{}' is full", scope.key.id)));
         }
-        within(
+        check_limit(
             "bytes in the history",
             self.bytes() + bytes,
             MAX_INSTANCE_BYTES,
@@ -350,13 +351,13 @@ impl Execution {
         self.accept(scope.now, signal, None);
         if !is_event {
             self.meta.is_suspended = suspends;
-            self.show_progress();
+            self.refresh_status();
         }
         Ok(true)
     }
 
     /// Sets the status of an execution that has neither ended nor stalled.
-    pub(crate) fn show_progress(&mut self) {
+    pub(crate) fn refresh_status(&mut self) {
         let unsuspended = if self.meta.first_turn.is_some() {
             Status::Running
         } else {
@@ -374,7 +375,7 @@ impl Execution {
     pub(crate) fn finish_task(&mut self, scope: &mut InstanceScope, result: TaskResult) -> bool {
         let is_from_target = self.history.action(result.task_id).is_some_and(|task| {
             let is_same_kind = match &result.child_id {
-                Some(id) => child_of(task).is_some_and(|child| child.id == *id),
+                Some(id) => child_address(task).is_some_and(|child| child.id == *id),
                 None => matches!(task.event_type, Some(EventType::TaskScheduled(_))),
             };
             is_same_kind && target_app(task) == result.app
@@ -396,11 +397,11 @@ impl Execution {
             return false;
         };
         if is_terminal(self.status()) {
-            self.accept(scope.now, result_of(task, None, None), None);
+            self.accept(scope.now, result_event(task, None, None), None);
             return true;
         }
-        let result = result_of(task, output, failure);
-        match within(
+        let result = result_event(task, output, failure);
+        match check_limit(
             "bytes in its history",
             self.bytes() + result.encoded_len(),
             MAX_INSTANCE_BYTES,
@@ -425,7 +426,7 @@ impl Execution {
                 && let Some(created) = self.history.action(timer_id)
                 && let Some(EventType::TimerCreated(timer)) = &created.event_type
             {
-                self.note(
+                self.record_note(
                     scope,
                     from_wire(created.timestamp),
                     NoteSubject::Timer(timer_id),
@@ -448,7 +449,7 @@ impl Execution {
     ) -> bool {
         let stall = wire::ExecutionStalledEvent {
             reason: reason.into(),
-            description: Some(shortened(description)),
+            description: Some(truncate_text(description)),
         };
         let stall = EventType::ExecutionStalled(stall);
         // A size is another one after each result, and would hide a conflict of versions.
@@ -482,7 +483,7 @@ impl Execution {
                 .open_activities()
                 .all(|(task, app)| fits(app, bytes(task)));
         if is_over {
-            self.show_progress();
+            self.refresh_status();
         }
         is_over
     }
@@ -534,7 +535,7 @@ impl Execution {
         end: wire::ExecutionCompletedEvent,
     ) {
         let status = end.workflow_status();
-        self.note_end(scope, status, end.failure_details.as_ref());
+        self.record_end_note(scope, status, end.failure_details.as_ref());
         let ended = event(self.tick(scope.now), EventType::ExecutionCompleted(end));
         self.history.push(HistoryEvent {
             event_id,
@@ -558,7 +559,7 @@ impl Execution {
             return false;
         };
         if self.status() == Status::Completed {
-            scope.tell_parent(&self.start, end.result.as_deref(), None);
+            scope.notify_parent(&self.start, end.result.as_deref(), None);
         } else {
             let message = format!(
                 "child workflow '{}' has ended as {}",
@@ -569,20 +570,20 @@ impl Execution {
                 .failure_details
                 .clone()
                 .unwrap_or_else(|| failure("ChildWorkflowEnded", message));
-            scope.tell_parent(&self.start, None, Some(details));
+            scope.notify_parent(&self.start, None, Some(details));
         }
         true
     }
 
-    pub(crate) fn note_end(
+    pub(crate) fn record_end_note(
         &self,
         scope: &mut InstanceScope,
         status: Status,
         failure: Option<&TaskFailureDetails>,
     ) {
-        let error = failure.map(|failure| shortened(&failure.error_message));
+        let error = failure.map(|failure| truncate_text(&failure.error_message));
         let begun = Timestamp(self.meta.first_turn.unwrap_or(self.meta.created));
-        self.note(
+        self.record_note(
             scope,
             begun,
             NoteSubject::Execution {
@@ -592,10 +593,15 @@ impl Execution {
         );
     }
 
-    pub(crate) fn note(&self, scope: &mut InstanceScope, begun: Timestamp, subject: NoteSubject) {
+    pub(crate) fn record_note(
+        &self,
+        scope: &mut InstanceScope,
+        begun: Timestamp,
+        subject: NoteSubject,
+    ) {
         let name = self.meta.name.clone();
         let id = scope.key.id.to_string();
-        let span = ExecutionSpan::of(&self.start);
+        let span = ExecutionSpan::from_start(&self.start);
         scope.notes.push(ExecutionNote {
             name,
             id,
@@ -607,6 +613,6 @@ impl Execution {
     }
 }
 
-fn shortened(text: &str) -> String {
+fn truncate_text(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()
 }

@@ -10,7 +10,7 @@ use crate::limits::{MAX_APPS, MAX_REASON_BYTES};
 use crate::outbox::InstanceOutbox;
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition};
-use crate::rows::{DamagedInstance, InstanceRows};
+use crate::rows::{CorruptInstance, InstanceRows};
 
 /// Whether the instance with these rows will still send a result to the execution `parent`.
 ///
@@ -21,23 +21,24 @@ pub fn will_report(
     child: &InstanceKey,
     rows: &InstanceRows,
     parent: &str,
-) -> Result<bool, DamagedInstance> {
-    let runs =
-        |one: Execution| one.parent_execution() == Some(parent) && !is_terminal(one.status());
+) -> Result<bool, CorruptInstance> {
+    let is_running_child = |execution: Execution| {
+        execution.parent_execution() == Some(parent) && !is_terminal(execution.status())
+    };
     let is_result = |change: &InstanceChange| {
         let Some(InstanceOperation::Finish(result)) = &change.operation else {
             return false;
         };
         result.execution_id == parent
     };
-    Ok(Execution::load(child, rows)?.is_some_and(runs)
+    Ok(Execution::load(child, rows)?.is_some_and(is_running_child)
         || InstanceOutbox::load(rows)?
             .pending()
             .any(|(_, row)| is_result(&row.change)))
 }
 
 /// The execution that a request is for.
-pub(crate) fn addressed<'a>(
+pub(crate) fn target_execution<'a>(
     execution: &'a mut Option<Execution>,
     change: &InstanceChange,
 ) -> Result<&'a mut Execution, InstanceRefusal> {
@@ -46,7 +47,7 @@ pub(crate) fn addressed<'a>(
         .as_mut()
         .filter(|execution| parent.is_none() || execution.parent_execution() == parent);
     let execution = found.ok_or_else(InstanceRefusal::not_found)?;
-    execution.meets(change.precondition.as_ref())?;
+    execution.check_precondition(change.precondition.as_ref())?;
     if execution.status() == Status::Stalled && change.insistence() == Insistence::Normal {
         return Err(InstanceRefusal::stalled());
     }
@@ -59,7 +60,7 @@ impl Execution {
     /// # Errors
     ///
     /// It is another one.
-    pub fn meets(
+    pub fn check_precondition(
         &self,
         precondition: Option<&InstancePrecondition>,
     ) -> Result<(), InstanceRefusal> {
@@ -81,20 +82,22 @@ pub(crate) fn terminate_children(
     cause: &InstanceChange,
     output: Option<String>,
 ) {
-    let mut all = parent.children();
+    let mut all_children = parent.children();
     // A child with an invalid name has never started, and no wake-up can name its app.
-    all.retain(|child| {
+    all_children.retain(|child| {
         InstanceKey::new(scope.key.namespace.clone(), &*child.app, &*child.id)
             .check()
             .is_ok()
     });
     // Each app has a row of its own, which ends together with its wake-up. If one commit cannot
     // hold these, all share a row.
-    let mut groups: Vec<_> = all.chunk_by(|one, next| one.app == next.app).collect();
+    let mut groups: Vec<_> = all_children
+        .chunk_by(|child, next| child.app == next.app)
+        .collect();
     if groups.len() > MAX_APPS
         || groups.len() * output.as_ref().map_or(0, String::len) > MAX_REASON_BYTES
     {
-        groups = vec![all.as_slice()];
+        groups = vec![all_children.as_slice()];
     }
     let terminated = ExecutionTerminatedEvent {
         input: output,

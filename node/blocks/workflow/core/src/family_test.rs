@@ -13,23 +13,23 @@ use proptest::prelude::*;
 use crate::events::{EventRole, role};
 use crate::family::will_report;
 use crate::limits::MAX_REASON_BYTES;
-use crate::outbox::{MessageOutcome, needed_permission};
+use crate::outbox::{MessageOutcome, required_permission};
 use crate::refusal::InstanceRefusalKind as Kind;
-use crate::requests::{ChangeAnswer, InstanceChange, InstanceOperation, TaskResult};
+use crate::requests::{ChangeResponse, InstanceChange, InstanceOperation, TaskResult};
 use crate::rows::META_KEY;
 use crate::stage_test::*;
 
 #[test]
 fn a_repeated_start_creates_no_second_child_after_a_continue_as_new_or_a_purge() {
-    let mut stage = WorkflowStage::after(vec![child(0, "c")]);
+    let mut stage = WorkflowStage::after_first_turn(vec![child(0, "c")]);
     let start = stage.instance("a").next_message().unwrap().change;
     for status in [Status::ContinuedAsNew, Status::Completed] {
         stage.send("c", start.clone()).unwrap();
         stage.turn("c", vec![end(status)]);
     }
-    stage.ask("c", purge()).unwrap();
+    stage.request("c", purge()).unwrap();
     stage.memory.clear();
-    stage.ring("c");
+    stage.fire_alarm("c");
     stage.deliver("c");
     assert_eq!(stage.outline("a"), "WS ES CWIC0 | CWIC0");
     assert!(
@@ -52,7 +52,7 @@ fn a_repeated_start_creates_no_second_child_after_a_continue_as_new_or_a_purge()
 
 #[test]
 fn an_ended_child_reports_again_to_a_restored_parent_that_repeats_its_start() {
-    let mut stage = WorkflowStage::after(vec![child(0, "c")]);
+    let mut stage = WorkflowStage::after_first_turn(vec![child(0, "c")]);
     let awaited = |stage: &WorkflowStage| stage.describe("a").awaited_children("default").count();
     let reports = |stage: &WorkflowStage| {
         will_report(&key("c"), &stage.rows("c"), stage.stored("a").id()).unwrap()
@@ -63,7 +63,7 @@ fn an_ended_child_reports_again_to_a_restored_parent_that_repeats_its_start() {
     stage.turn("c", vec![end(Status::Completed)]);
     assert!(reports(&stage));
     let lost = stage.instance("c").next_message().unwrap();
-    stage.with("c", |instance| {
+    stage.update("c", |instance| {
         instance.finish_message(lost, MessageOutcome::Delivered, NOW)
     });
     assert!(!reports(&stage));
@@ -72,14 +72,14 @@ fn an_ended_child_reports_again_to_a_restored_parent_that_repeats_its_start() {
     }
     assert_eq!(stage.deliver("c").len(), 1);
     assert_eq!(stage.outline("a"), "WS ES CWIC0 | CWIC0");
-    stage.ask("c", start()).unwrap();
+    stage.request("c", start()).unwrap();
     assert!(!reports(&stage), "a stranger has the id");
 }
 
 #[test]
 fn a_termination_follows_the_start_passes_ended_children_and_spares_strangers() {
-    let mut stage = WorkflowStage::after(vec![child(0, "ended"), child(1, "stranger")]);
-    stage.ask("stranger", start()).unwrap();
+    let mut stage = WorkflowStage::after_first_turn(vec![child(0, "ended"), child(1, "stranger")]);
+    stage.request("stranger", start()).unwrap();
     stage.deliver("a");
     assert_eq!(stage.outline("a"), "WS ES CWIC0 CWIC1 | CWIF1");
     stage.turn(
@@ -97,8 +97,8 @@ fn a_termination_follows_the_start_passes_ended_children_and_spares_strangers() 
             action(3, Action::CreateDetachedWorkflow(detached)),
         ],
     );
-    stage.ask("a", terminate()).unwrap();
-    stage.ask("a", purge()).unwrap();
+    stage.request("a", terminate()).unwrap();
+    stage.request("a", purge()).unwrap();
     stage.memory.clear();
     stage.deliver("a");
     stage.deliver("ended");
@@ -120,12 +120,12 @@ fn a_termination_follows_the_start_passes_ended_children_and_spares_strangers() 
 #[test]
 fn a_start_that_is_sent_after_a_termination_ends_the_child_in_the_same_step() {
     for has_arrived in [false, true] {
-        let mut stage = WorkflowStage::after(vec![child(0, "c")]);
+        let mut stage = WorkflowStage::after_first_turn(vec![child(0, "c")]);
         let first = stage.instance("a").next_message().unwrap().change;
         if has_arrived {
             stage.send("c", first.clone()).unwrap();
         }
-        stage.ask("a", terminate()).unwrap();
+        stage.request("a", terminate()).unwrap();
         stage.instance("a").restart_messages();
         let second = stage.instance("a").next_message().unwrap().change;
         for start in [second, first] {
@@ -141,10 +141,10 @@ fn a_start_that_is_sent_after_a_termination_ends_the_child_in_the_same_step() {
 #[test]
 fn a_parent_hears_of_a_child_that_is_purged_or_terminated_and_then_replaced() {
     for end in [purge(), terminate()] {
-        let mut stage = WorkflowStage::after(vec![child(0, "c")]);
+        let mut stage = WorkflowStage::after_first_turn(vec![child(0, "c")]);
         stage.deliver("a");
         stage.force("c", end);
-        stage.ask("c", start()).unwrap();
+        stage.request("c", start()).unwrap();
         stage.deliver("c");
         assert_eq!(stage.outline("a"), "WS ES CWIC0 | CWIF0");
     }
@@ -152,33 +152,36 @@ fn a_parent_hears_of_a_child_that_is_purged_or_terminated_and_then_replaced() {
 
 #[test]
 fn an_id_with_children_is_used_again_only_after_a_look_at_them() {
-    let mut stage = WorkflowStage::after(vec![child(0, "c"), end(Status::Completed)]);
+    let mut stage = WorkflowStage::after_first_turn(vec![child(0, "c"), end(Status::Completed)]);
     assert_eq!(
-        stage.ask("a", start()).unwrap_err().kind(),
+        stage.request("a", start()).unwrap_err().kind(),
         Kind::AlreadyExists
     );
     stage.deliver("a");
-    assert_eq!(stage.ask("a", start()), Ok(ChangeAnswer::CheckChildren));
+    assert_eq!(
+        stage.request("a", start()),
+        Ok(ChangeResponse::CheckChildren)
+    );
     let checked = start_with(|start| start.checked_execution = stage.stored("a").id().into());
-    assert_eq!(stage.ask("a", checked), Ok(ChangeAnswer::Done));
+    assert_eq!(stage.request("a", checked), Ok(ChangeResponse::Done));
 }
 
 #[test]
 fn a_child_at_an_absent_app_waits_without_an_alarm_until_its_parent_is_terminated() {
-    let mut stage = WorkflowStage::after(vec![at("bank", child(0, "c"))]);
+    let mut stage = WorkflowStage::after_first_turn(vec![routed_to("bank", child(0, "c"))]);
     let attempt = |stage: &mut WorkflowStage, outcome| {
         assert!(stage.instance("a").on_wake_up("bank"));
         let message = stage.instance("a").next_message().unwrap();
-        stage.with("a", |instance| {
+        stage.update("a", |instance| {
             instance.finish_message(message, outcome, NOW)
         });
     };
     attempt(&mut stage, MessageOutcome::Failed);
-    stage.ring("a");
+    stage.fire_alarm("a");
     attempt(&mut stage, MessageOutcome::AppAbsent);
     assert_eq!(stage.alarm("a"), None);
     assert_eq!(stage.wake_ups("a"), ["bank"]);
-    stage.ask("a", terminate()).unwrap();
+    stage.request("a", terminate()).unwrap();
     attempt(&mut stage, MessageOutcome::AppAbsent);
     stage.deliver("a");
     assert_eq!(stage.tables.reminder_rows().count(), 0);
@@ -186,16 +189,16 @@ fn a_child_at_an_absent_app_waits_without_an_alarm_until_its_parent_is_terminate
 
 #[test]
 fn the_termination_of_a_child_waits_for_a_node_of_its_app_but_for_no_worker() {
-    let mut stage = WorkflowStage::after(vec![at("bank", child(0, "c"))]);
+    let mut stage = WorkflowStage::after_first_turn(vec![routed_to("bank", child(0, "c"))]);
     stage.deliver("a");
-    stage.ask("a", terminate()).unwrap();
+    stage.request("a", terminate()).unwrap();
     let message = stage.instance("a").next_message().unwrap();
-    stage.with("a", |instance| {
+    stage.update("a", |instance| {
         instance.finish_message(message, MessageOutcome::AppAbsent, NOW)
     });
     assert_eq!(stage.wake_ups("a"), ["bank"]);
     stage.memory.clear();
-    stage.ring("a");
+    stage.fire_alarm("a");
     assert!(stage.alarm("a").is_some(), "the app may still be absent");
     stage.deliver("a");
     assert_eq!(stage.stored("c").status(), Status::Terminated);
@@ -205,9 +208,9 @@ fn the_termination_of_a_child_waits_for_a_node_of_its_app_but_for_no_worker() {
 #[test]
 fn the_termination_by_an_operator_needs_no_permission_at_any_depth() {
     for is_from_operator in [false, true] {
-        let mut stage = WorkflowStage::after(vec![at("bank", child(0, "c"))]);
+        let mut stage = WorkflowStage::after_first_turn(vec![routed_to("bank", child(0, "c"))]);
         stage.deliver("a");
-        stage.turn("c", vec![at("mint", child(0, "g"))]);
+        stage.turn("c", vec![routed_to("mint", child(0, "g"))]);
         stage.deliver("c");
         stage
             .send(
@@ -225,7 +228,10 @@ fn the_termination_by_an_operator_needs_no_permission_at_any_depth() {
                 .into_iter()
                 .find(|message| message.target.id == child)
                 .unwrap();
-            assert_eq!(needed_permission(&sent.change).is_none(), is_from_operator);
+            assert_eq!(
+                required_permission(&sent.change).is_none(),
+                is_from_operator
+            );
         }
     }
 }
@@ -236,20 +242,22 @@ fn a_termination_for_many_apps_is_one_row_that_the_alarm_sends_again() {
         let mut stage = WorkflowStage::new();
         for task in 0..apps {
             let app = format!("app{task}");
-            stage.turn("a", vec![at(&app, child(task, "c"))]);
+            stage.turn("a", vec![routed_to(&app, child(task, "c"))]);
             let result = TaskResult {
                 app,
                 child_id: Some("c".into()),
                 ..stage.result("a", task)
             };
-            stage.ask("a", InstanceOperation::Finish(result)).unwrap();
+            stage
+                .request("a", InstanceOperation::Finish(result))
+                .unwrap();
         }
         let terminated = wire::ExecutionTerminatedEvent {
             input: Some("x".repeat(output_bytes)),
             recurse: true,
         };
         stage
-            .ask("a", InstanceOperation::Terminate(terminated))
+            .request("a", InstanceOperation::Terminate(terminated))
             .unwrap();
         assert_eq!(
             stage
@@ -261,10 +269,10 @@ fn a_termination_for_many_apps_is_one_row_that_the_alarm_sends_again() {
         );
         assert!(stage.wake_ups("a").is_empty());
         let message = stage.instance("a").next_message().unwrap();
-        stage.with("a", |instance| {
+        stage.update("a", |instance| {
             instance.finish_message(message, MessageOutcome::AppAbsent, NOW)
         });
-        stage.ring("a");
+        stage.fire_alarm("a");
         assert_eq!(stage.deliver("a").len(), apps as usize);
         assert_eq!(stage.tables.reminder_rows().count(), 0);
     }
@@ -272,8 +280,9 @@ fn a_termination_for_many_apps_is_one_row_that_the_alarm_sends_again() {
 
 #[test]
 fn a_child_with_an_invalid_name_does_not_prevent_a_termination() {
-    let mut stage = WorkflowStage::after(vec![at(&"x".repeat(2_000), child(0, "c"))]);
-    stage.ask("a", terminate()).unwrap();
+    let mut stage =
+        WorkflowStage::after_first_turn(vec![routed_to(&"x".repeat(2_000), child(0, "c"))]);
+    stage.request("a", terminate()).unwrap();
     assert_eq!(stage.stored("a").status(), Status::Terminated);
     assert_eq!(stage.tables.reminder_rows().count(), 0);
 }
@@ -292,15 +301,15 @@ fn an_event_and_a_termination_reach_another_instance_once() {
         instance_id: "b".into(),
         ..Default::default()
     });
-    let mut stage = WorkflowStage::after(vec![
+    let mut stage = WorkflowStage::after_first_turn(vec![
         action(0, send),
         action(1, stop),
         end(Status::ContinuedAsNew),
     ]);
-    stage.ask("b", start()).unwrap();
+    stage.request("b", start()).unwrap();
     let messages = stage.deliver("a");
     assert_eq!(stage.outline("b"), "WS ES ER ET EC |");
-    stage.ask("b", start()).unwrap();
+    stage.request("b", start()).unwrap();
     for message in messages {
         stage.send("b", message.change).unwrap();
     }
@@ -313,7 +322,8 @@ fn with_heir() -> WorkflowStage {
         history_propagation_scope: Some(Scope::Lineage.into()),
         ..Default::default()
     };
-    let mut stage = WorkflowStage::after(vec![action(0, Action::CreateChildWorkflow(heir))]);
+    let mut stage =
+        WorkflowStage::after_first_turn(vec![action(0, Action::CreateChildWorkflow(heir))]);
     stage.deliver("a");
     stage
 }
@@ -359,7 +369,7 @@ fn the_rows_keep_their_bytes() {
         ..Default::default()
     };
     stage.instance("c").set_retention(retention.into());
-    stage.answer(
+    stage.respond(
         "c",
         wire::WorkflowResponse {
             actions: vec![child(0, "")],
@@ -367,10 +377,10 @@ fn the_rows_keep_their_bytes() {
             ..Default::default()
         },
     );
-    stage.with("c", |instance| instance.stall_for_size("large", NOW));
+    stage.update("c", |instance| instance.stall_for_size("large", NOW));
     stage.force("c", terminate());
     stage
-        .ask("a", InstanceOperation::Suspend(Default::default()))
+        .request("a", InstanceOperation::Suspend(Default::default()))
         .unwrap();
     let hex = |row: &[u8]| {
         row.iter()
@@ -391,7 +401,7 @@ fn the_rows_keep_their_bytes() {
 /// each request.
 fn wake(stage: &mut WorkflowStage, id: &str, sent: &mut Vec<(String, InstanceChange)>) {
     if stage.alarm(id).is_some() {
-        stage.ring(id);
+        stage.fire_alarm(id);
         sent.extend(
             stage
                 .deliver(id)
@@ -408,7 +418,7 @@ fn wake(stage: &mut WorkflowStage, id: &str, sent: &mut Vec<(String, InstanceCha
         let result = InstanceChange::new(0, InstanceOperation::Finish(stage.result(id, task)));
         sent.push((id.to_owned(), result.clone()));
         stage.send(id, result).unwrap();
-    } else if !stored.has_past() {
+    } else if !stored.has_history() {
         let last = if id == "a" {
             child(2, "c")
         } else {

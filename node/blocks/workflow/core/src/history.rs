@@ -15,7 +15,7 @@ use callboard_proto::taskhub::{
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::events::{EventRole, NEVER, awaited_event, from_wire, role, start_of, target_app};
+use crate::events::{EventRole, NEVER, as_start, awaited_event, from_wire, role, target_app};
 use crate::rows::InstanceAddress;
 
 #[derive(Debug, Default)]
@@ -108,10 +108,10 @@ impl ExecutionHistory {
         }
         if role == EventRole::Task {
             self.open.insert(event.event_id);
-            self.timeouts.extend(timeout_of(&event));
+            self.timeouts.extend(timeout_key(&event));
         } else if let EventRole::ResultOf(id) = role {
             self.close(id);
-            if let Some(timeout) = self.action(id).and_then(timeout_of) {
+            if let Some(timeout) = self.action(id).and_then(timeout_key) {
                 self.timeouts.remove(&timeout);
             }
         } else if let Some(EventType::EventRaised(raised)) = &event.event_type {
@@ -171,7 +171,7 @@ impl ExecutionHistory {
 
     /// All children, also those that have ended.
     pub fn children(&self) -> BTreeSet<InstanceAddress> {
-        self.events().iter().filter_map(child_of).collect()
+        self.events().iter().filter_map(child_address).collect()
     }
 
     /// The named version that the first turn has chosen.
@@ -209,7 +209,7 @@ impl ExecutionHistory {
                 .collect(),
             app_id: app.to_owned(),
             instance_id: self.request.instance_id.clone(),
-            workflow_name: self.events().iter().find_map(start_of)?.name.clone(),
+            workflow_name: self.events().iter().find_map(as_start)?.name.clone(),
         });
         Some(PropagatedHistory {
             scope: scope.into(),
@@ -218,7 +218,7 @@ impl ExecutionHistory {
     }
 }
 
-pub(crate) fn child_of(event: &HistoryEvent) -> Option<InstanceAddress> {
+pub(crate) fn child_address(event: &HistoryEvent) -> Option<InstanceAddress> {
     let Some(EventType::ChildWorkflowInstanceCreated(child)) = &event.event_type else {
         return None;
     };
@@ -228,7 +228,7 @@ pub(crate) fn child_of(event: &HistoryEvent) -> Option<InstanceAddress> {
     })
 }
 
-fn timeout_of(event: &HistoryEvent) -> Option<(String, i32)> {
+fn timeout_key(event: &HistoryEvent) -> Option<(String, i32)> {
     let Some(EventType::TimerCreated(timer)) = &event.event_type else {
         return None;
     };

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use callboard_machine::partition::ActorOp;
-use callboard_types::{ActorKey, Timestamp, companion_place};
+use callboard_types::{ActorKey, Timestamp, companion_storage_key};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::keys::{InstanceKey, WorkflowApp};
@@ -33,9 +33,9 @@ pub struct IndexEntry {
 impl IndexEntry {
     /// The companion that has the entry. Its id is the *position* of the instance, which orders all
     /// groups alike.
-    pub fn place(&self, key: &InstanceKey) -> ActorKey {
-        let group = groups_of_app(self.status, &key.workflow_app(), Some(&self.name));
-        companion_place(&key.actor(), group, &position_at(self.created))
+    pub fn companion_key(&self, key: &InstanceKey) -> ActorKey {
+        let group = app_prefix(self.status, &key.workflow_app(), Some(&self.name));
+        companion_storage_key(&key.actor(), group, &position_at(self.created))
     }
 }
 
@@ -64,23 +64,23 @@ pub fn changes(
     ];
     steps
         .into_iter()
-        .filter_map(|(entry, op)| Some((entry?.place(key), op)))
+        .filter_map(|(entry, op)| Some((entry?.companion_key(key), op)))
         .collect()
 }
 
 /// How the groups with this status begin.
-pub fn groups_of_status(status: i32) -> String {
+pub fn status_prefix(status: i32) -> String {
     format!("index\0{status}\0")
 }
 
 /// How the groups of an app with this status begin, or the one group with this name.
-pub fn groups_of_app(status: i32, app: &WorkflowApp, name: Option<&str>) -> String {
+pub fn app_prefix(status: i32, app: &WorkflowApp, name: Option<&str>) -> String {
     let name = name
         .map(|name| format!("{:016x}", xxh3_64(name.as_bytes())))
         .unwrap_or_default();
     format!(
         "{}{}\0{}\0{name}",
-        groups_of_status(status),
+        status_prefix(status),
         app.namespace,
         app.app
     )
@@ -112,15 +112,18 @@ mod tests {
         let key = InstanceKey::new("prod", "shop", "7");
         let group = ["index", "3", "prod", "shop", "2d06800538d394c2"].join("\0");
         assert_eq!(
-            entry(3).place(&key),
-            companion_place(&key.actor(), group, "7ffffffffffffffe")
+            entry(3).companion_key(&key),
+            companion_storage_key(&key.actor(), group, "7ffffffffffffffe")
         );
         assert_eq!(changes(&key, Some(&entry(0)), Some(&entry(0))), []);
         let moved = changes(&key, Some(&entry(0)), Some(&entry(3)));
         let [(old, ActorOp::Delete { .. }), (new, ActorOp::Upsert { .. })] = &moved[..] else {
             panic!("{moved:?}")
         };
-        assert_eq!([old, new], [&entry(0).place(&key), &entry(3).place(&key)]);
+        assert_eq!(
+            [old, new],
+            [&entry(0).companion_key(&key), &entry(3).companion_key(&key)]
+        );
     }
 
     #[test]
@@ -141,7 +144,7 @@ mod tests {
                     name: "w".repeat(5_000),
                     ..entry(0)
                 }
-                .place(&key)
+                .companion_key(&key)
             ),
             Ok(())
         );

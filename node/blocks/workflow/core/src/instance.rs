@@ -16,23 +16,23 @@ use prost::Message;
 use crate::actions::InstanceScope;
 use crate::events::{NEVER, failure, is_terminal};
 use crate::execution::Execution;
-use crate::family::{addressed, terminate_children};
+use crate::family::{target_execution, terminate_children};
 use crate::keys::InstanceKey;
-use crate::limits::{MAX_INBOX_BYTES, MAX_NAME_BYTES, MAX_REASON_BYTES, within};
+use crate::limits::{MAX_INBOX_BYTES, MAX_NAME_BYTES, MAX_REASON_BYTES, check_limit};
 use crate::outbox::{InstanceMessage, InstanceOutbox, MessageOutcome, awaited_app, needs_alarm};
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind as Kind};
 use crate::requests::{
-    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, RetentionTimes,
+    ChangeResponse, Insistence, InstanceChange, InstanceOperation, InstanceStart, RetentionTimes,
     TaskResult, TreeReach,
 };
-use crate::rows::{self, DamagedInstance, InstanceAddress, InstanceRows, RequestReceipts};
+use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceRows, RequestReceipts};
 use crate::stored::{InstanceCommit, StoredAlarm, StoredInstance, Uncommitted};
 use crate::{rerun, turn};
 
 /// The client that has started an instance needs a moment to ask for its output.
-const SHORTEST_RETENTION: Duration = Duration::from_secs(1);
+const MIN_RETENTION: Duration = Duration::from_secs(1);
 /// For so long after its purge, an instance recognises a start that an outbox repeats.
-const RECEIPTS_KEPT: Duration = Duration::from_secs(24 * 3_600);
+const RECEIPTS_TTL: Duration = Duration::from_secs(24 * 3_600);
 
 /// An instance in the memory of its owner.
 #[derive(Debug)]
@@ -57,14 +57,14 @@ impl WorkflowInstance {
         key: InstanceKey,
         rows: &InstanceRows,
         seed: u128,
-    ) -> Result<Self, DamagedInstance> {
+    ) -> Result<Self, CorruptInstance> {
         let execution = Execution::load(&key, rows)?;
         let receipts: RequestReceipts = rows
             .get(rows::RECEIPTS_KEY)
             .map(rows::decode)
             .transpose()?
             .unwrap_or_default();
-        let stored = StoredInstance::of(rows, execution.as_ref(), receipts.clone());
+        let stored = StoredInstance::from_rows(rows, execution.as_ref(), receipts.clone());
         let outbox = InstanceOutbox::load(rows)?;
         let scope = InstanceScope {
             key,
@@ -100,9 +100,9 @@ impl WorkflowInstance {
 
     /// About how many bytes of memory the instance needs.
     pub fn memory(&self) -> usize {
-        let events = self
-            .execution()
-            .map_or(0, |one| one.history.events().len() + one.inbox.len());
+        let events = self.execution().map_or(0, |execution| {
+            execution.history.events().len() + execution.inbox.len()
+        });
         let encoded = self.execution().map_or(0, Execution::bytes) + self.scope.outbox.bytes();
         2 * encoded + (events + 2 * self.scope.outbox.count()) * size_of::<wire::HistoryEvent>()
     }
@@ -116,25 +116,25 @@ impl WorkflowInstance {
         &mut self,
         mut change: InstanceChange,
         now: Timestamp,
-    ) -> Result<ChangeAnswer, InstanceRefusal> {
+    ) -> Result<ChangeResponse, InstanceRefusal> {
         self.scope.now = now;
         if let Some(termination) = change.termination.take() {
-            let answer = self.change(change, now)?;
-            if answer == ChangeAnswer::Done {
-                // It also comes by itself, and gets its answer then.
+            let response = self.change(change, now)?;
+            if response == ChangeResponse::Done {
+                // It also comes by itself, and gets its response then.
                 let _ = self.change(*termination, now);
             }
-            return Ok(answer);
+            return Ok(response);
         }
-        let is_own_start = self
+        let is_repeated_start = self
             .execution()
-            .is_some_and(|one| one.meta.start_request == change.id);
-        if is_own_start && change.child_task().is_some() && self.scope.outbox.count() == 0 {
+            .is_some_and(|execution| execution.meta.start_request == change.id);
+        if is_repeated_start && change.child_task().is_some() && self.scope.outbox.count() == 0 {
             // A restore may have taken the parent back to the time before it got the result.
             self.step(now, |execution, scope| execution.report_end(scope));
         }
-        if is_own_start || self.receipts.ids.contains(&change.id) {
-            return Ok(ChangeAnswer::Done);
+        if is_repeated_start || self.receipts.ids.contains(&change.id) {
+            return Ok(ChangeResponse::Done);
         }
         if let Some(retention) = change.retention {
             self.set_retention(retention);
@@ -170,7 +170,7 @@ impl WorkflowInstance {
             }
             InstanceOperation::Finish(result) => self.finish_task(result, now),
         }
-        Ok(ChangeAnswer::Done)
+        Ok(ChangeResponse::Done)
     }
 
     /// Takes the app's current setting, unless the execution has ended. It is stored with the next
@@ -185,7 +185,7 @@ impl WorkflowInstance {
         }
     }
 
-    /// The request for a worker, if a turn is due. It replaces an earlier one, whose answer the
+    /// The request for a worker, if a turn is due. It replaces an earlier one, whose response the
     /// caller must drop.
     pub fn begin_turn(&mut self, now: Timestamp) -> Option<Arc<wire::WorkflowRequest>> {
         self.execution
@@ -194,7 +194,7 @@ impl WorkflowInstance {
             .map(|execution| turn::begin(execution, now))
     }
 
-    /// Takes the answer to the latest turn.
+    /// Takes the response to the latest turn.
     pub fn finish_turn(&mut self, response: wire::WorkflowResponse, now: Timestamp) {
         self.step(now, |execution, scope| {
             turn::finish(execution, scope, response)
@@ -278,7 +278,7 @@ impl WorkflowInstance {
             return;
         }
         match outcome {
-            MessageOutcome::AppAbsent if !self.gives_up(&change) => {
+            MessageOutcome::AppAbsent if !self.drops_if_app_absent(&change) => {
                 return self.scope.outbox.pause(target);
             }
             MessageOutcome::AppAbsent | MessageOutcome::Delivered => {
@@ -291,9 +291,10 @@ impl WorkflowInstance {
             MessageOutcome::Refused(refusal) => {
                 self.scope.outbox.remove_first(&target);
                 if let Some((task, parent)) = change.child_task() {
-                    let why = refusal.into_child_failure();
-                    self.step(now, |one, scope| {
-                        one.id() == parent && one.resolve(scope, task, None, Some(why))
+                    let details = refusal.into_child_failure();
+                    self.step(now, |execution, scope| {
+                        execution.id() == parent
+                            && execution.resolve(scope, task, None, Some(details))
                     });
                 }
             }
@@ -305,9 +306,9 @@ impl WorkflowInstance {
     /// commit derives the wake-ups and the alarm from the whole state.
     pub fn commit(&mut self, now: Timestamp) -> InstanceCommit {
         let InstanceScope { key, outbox, .. } = &self.scope;
-        let needs_retry = outbox
-            .pending()
-            .any(|(to, row)| needs_alarm(&key.app, to, row) || self.gives_up(&row.change));
+        let needs_retry = outbox.pending().any(|(to, row)| {
+            needs_alarm(&key.app, to, row) || self.drops_if_app_absent(&row.change)
+        });
         self.retry_at = outbox
             .retry_time(now)
             .and_then(|next| self.retry_at.or(needs_retry.then_some(next)));
@@ -321,7 +322,7 @@ impl WorkflowInstance {
             .write_execution(&self.scope.key, self.execution.as_mut(), &mut commit);
         self.stored.write_receipts(
             &self.receipts,
-            is_gone.then(|| now.saturating_add(RECEIPTS_KEPT)),
+            is_gone.then(|| now.saturating_add(RECEIPTS_TTL)),
             &mut commit.ops,
         );
         self.scope.outbox.write(&mut commit.ops);
@@ -371,13 +372,16 @@ impl WorkflowInstance {
             .filter(|_| self.scope.outbox.count() == 0)?
             .meta;
         Some(
-            Timestamp(meta.updated)
-                .saturating_add(meta.retention?.of(meta.status())?.max(SHORTEST_RETENTION)),
+            Timestamp(meta.updated).saturating_add(
+                meta.retention?
+                    .for_status(meta.status())?
+                    .max(MIN_RETENTION),
+            ),
         )
     }
 
     /// After a termination or a purge, no start waits for an absent app.
-    fn gives_up(&self, message: &InstanceChange) -> bool {
+    fn drops_if_app_absent(&self, message: &InstanceChange) -> bool {
         matches!(message.operation, Some(InstanceOperation::Start(_)))
             && self
                 .execution()
@@ -404,31 +408,36 @@ impl WorkflowInstance {
         &mut self,
         change: &InstanceChange,
         start: InstanceStart,
-    ) -> Result<ChangeAnswer, InstanceRefusal> {
-        within(
+    ) -> Result<ChangeResponse, InstanceRefusal> {
+        check_limit(
             "bytes in the name of the workflow",
             start.event.name.len(),
             MAX_NAME_BYTES,
         )
-        .and(within(
+        .and(check_limit(
             "bytes in the input of the workflow",
             start.encoded_len(),
             MAX_INBOX_BYTES,
         ))
         .map_err(|over| Kind::Invalid.because(over))?;
-        if let Some(former) = &self.execution {
+        if let Some(previous) = &self.execution {
             let id = &self.scope.key.id;
-            if !is_terminal(former.status()) {
+            if !is_terminal(previous.status()) {
                 return Err(Kind::AlreadyExists
                     .because(format!("an active workflow with ID '{id}' already exists")));
             }
-            if former.meets(change.precondition.as_ref()).is_err() {
+            if previous
+                .check_precondition(change.precondition.as_ref())
+                .is_err()
+            {
                 return Err(Kind::AlreadyExists
                     .because(format!("another workflow with ID '{id}' already exists")));
             }
             if start.is_unique {
-                let why = "already exists and the create enforces instance ID uniqueness";
-                return Err(Kind::AlreadyExists.because(format!("a workflow with ID '{id}' {why}")));
+                let reason = "already exists and the create enforces instance ID uniqueness";
+                return Err(
+                    Kind::AlreadyExists.because(format!("a workflow with ID '{id}' {reason}"))
+                );
             }
             if let Some((child, _)) = self
                 .scope
@@ -436,23 +445,23 @@ impl WorkflowInstance {
                 .pending()
                 .find(|(_, row)| row.change.child_task().is_some())
             {
-                return Err(InstanceRefusal::child_runs(id, &child.id));
+                return Err(InstanceRefusal::child_running(id, &child.id));
             }
-            if start.checked_execution != former.id() && !former.children().is_empty() {
-                return Ok(ChangeAnswer::CheckChildren);
+            if start.checked_execution != previous.id() && !previous.children().is_empty() {
+                return Ok(ChangeResponse::CheckChildren);
             }
         }
         let mut execution = Execution::begin(&mut self.scope, start.event, start.propagated);
         execution.meta.is_from_workflow = start.is_from_workflow;
         self.replace(change, execution);
-        Ok(ChangeAnswer::Done)
+        Ok(ChangeResponse::Done)
     }
 
     fn replace(&mut self, change: &InstanceChange, mut execution: Execution) {
         execution.meta.start_request = change.id;
         execution.meta.retention = change.retention;
-        if let Some(former) = self.execution.replace(execution) {
-            self.receipts.add(former.meta.start_request);
+        if let Some(previous) = self.execution.replace(execution) {
+            self.receipts.add(previous.meta.start_request);
         }
         self.uncommitted = Uncommitted::Step;
     }
@@ -462,7 +471,7 @@ impl WorkflowInstance {
         change: &InstanceChange,
         signal: EventType,
     ) -> Result<(), InstanceRefusal> {
-        if addressed(&mut self.execution, change)?.signal(&self.scope, signal)? {
+        if target_execution(&mut self.execution, change)?.signal(&self.scope, signal)? {
             self.receipts.add(change.id);
             self.uncommitted = Uncommitted::Step;
         }
@@ -474,22 +483,22 @@ impl WorkflowInstance {
         change: &InstanceChange,
         event: wire::ExecutionTerminatedEvent,
     ) -> Result<(), InstanceRefusal> {
-        within(
+        check_limit(
             "bytes in the output",
             event.input.as_ref().map_or(0, String::len),
             MAX_REASON_BYTES,
         )
         .map_err(|over| Kind::Invalid.because(over))?;
-        let execution = addressed(&mut self.execution, change)?;
-        let runs = !is_terminal(execution.status());
+        let execution = target_execution(&mut self.execution, change)?;
+        let is_running = !is_terminal(execution.status());
         // A child that has ended passes the termination on, because its own children may run.
-        if !runs && (change.parent_execution.is_none() || execution.children().is_empty()) {
+        if !is_running && (change.parent_execution.is_none() || execution.children().is_empty()) {
             return Ok(());
         }
         if event.recurse {
             terminate_children(execution, &mut self.scope, change, event.input.clone());
         }
-        if runs {
+        if is_running {
             execution.terminate(&mut self.scope, event);
         }
         self.receipts.add(change.id);
@@ -498,9 +507,9 @@ impl WorkflowInstance {
     }
 
     fn purge(&mut self, change: &InstanceChange, reach: TreeReach) -> Result<(), InstanceRefusal> {
-        let execution = addressed(&mut self.execution, change)?;
+        let execution = target_execution(&mut self.execution, change)?;
         if change.insistence() == Insistence::Normal {
-            InstanceRefusal::unless_ended(execution.status())?;
+            InstanceRefusal::check_ended(execution.status())?;
         }
         let is_with_parent = change.parent_execution.is_some();
         if !is_terminal(execution.status()) {
@@ -508,11 +517,12 @@ impl WorkflowInstance {
                 terminate_children(execution, &mut self.scope, change, None);
             }
             if !is_with_parent {
-                let why = failure(
+                let details = failure(
                     "ChildWorkflowEnded",
                     format!("child workflow '{}' was purged", self.scope.key.id),
                 );
-                self.scope.tell_parent(&execution.start, None, Some(why));
+                self.scope
+                    .notify_parent(&execution.start, None, Some(details));
             }
         }
         self.remove();
@@ -526,9 +536,9 @@ impl WorkflowInstance {
         match self
             .execution
             .take()
-            .filter(|former| former.meta.is_from_workflow)
+            .filter(|previous| previous.meta.is_from_workflow)
         {
-            Some(former) => self.receipts.add(former.meta.start_request),
+            Some(previous) => self.receipts.add(previous.meta.start_request),
             None => self.receipts.ids.clear(),
         }
         self.uncommitted = Uncommitted::Step;

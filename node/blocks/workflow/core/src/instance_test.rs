@@ -33,7 +33,7 @@ fn a_chain_has_the_events_of_dapr_and_its_purge_leaves_nothing() {
         stage.finish("a", id);
     }
     assert_eq!(
-        stage.ask("a", purge()).unwrap_err().kind(),
+        stage.request("a", purge()).unwrap_err().kind(),
         Kind::NotCompleted
     );
     stage.turn("a", vec![end(Status::Completed)]);
@@ -52,17 +52,18 @@ fn a_chain_has_the_events_of_dapr_and_its_purge_leaves_nothing() {
         stored.meta.state_from(&rows).unwrap().output.as_deref(),
         Some("7")
     );
-    stage.ask("a", purge()).unwrap();
+    stage.request("a", purge()).unwrap();
     assert!(stage.is_empty());
     assert_eq!(
-        stage.ask("a", raise("go")).unwrap_err().kind(),
+        stage.request("a", raise("go")).unwrap_err().kind(),
         Kind::NotFound
     );
 }
 
 #[test]
 fn a_task_takes_one_result_and_only_from_its_target() {
-    let mut stage = WorkflowStage::after(vec![child(2, "c"), timer(1, SOON, None), activity(0)]);
+    let mut stage =
+        WorkflowStage::after_first_turn(vec![child(2, "c"), timer(1, SOON, None), activity(0)]);
     let right = stage.result("a", 0);
     let wrong = [
         TaskResult {
@@ -87,7 +88,9 @@ fn a_task_takes_one_result_and_only_from_its_target() {
         task_id,
         ..right.clone()
     })) {
-        stage.ask("a", InstanceOperation::Finish(result)).unwrap();
+        stage
+            .request("a", InstanceOperation::Finish(result))
+            .unwrap();
     }
     assert!(stage.describe("a").inbox.is_empty());
     stage.finish("a", 0);
@@ -109,18 +112,18 @@ fn a_timer_is_never_early_and_an_event_cancels_its_oldest_timeout() {
         })),
         Timestamp(1)
     );
-    let mut stage = WorkflowStage::after(vec![
+    let mut stage = WorkflowStage::after_first_turn(vec![
         timer(0, SOON, Some("Go")),
         timer(1, LATER, Some("go")),
         timer(2, NEVER, Some("end")),
     ]);
     assert!(stage.wake_ups("a").is_empty());
-    stage.with("a", |instance| instance.on_alarm(Timestamp(SOON.0 - 1)));
+    stage.update("a", |instance| instance.on_alarm(Timestamp(SOON.0 - 1)));
     assert_eq!(stage.alarm("a"), Some(SOON));
-    stage.ask("a", raise("GO")).unwrap();
+    stage.request("a", raise("GO")).unwrap();
     stage.turn("a", vec![]);
     assert_eq!(stage.alarm("a"), Some(LATER));
-    stage.ring("a");
+    stage.fire_alarm("a");
     assert_eq!(stage.outline("a"), "WS ES TC0 TC1 TC2 WS ER | TF1");
     assert_eq!(stage.alarm("a"), None);
     let reasons: Vec<_> = stage
@@ -145,30 +148,30 @@ fn a_timer_is_never_early_and_an_event_cancels_its_oldest_timeout() {
 fn an_event_does_not_begin_a_scheduled_instance() {
     let mut stage = WorkflowStage::new();
     stage
-        .ask(
+        .request(
             "b",
             start_with(|start| start.event.scheduled_start_timestamp = Some(to_wire(SOON))),
         )
         .unwrap();
-    stage.ask("b", raise("go")).unwrap();
+    stage.request("b", raise("go")).unwrap();
     assert!(stage.instance("b").begin_turn(NOW).is_none());
     assert_eq!(stage.alarm("b"), Some(SOON));
-    stage.ring("b");
+    stage.fire_alarm("b");
     assert_eq!(stage.wake_ups("b"), ["shop"]);
 }
 
 #[test]
 fn a_termination_needs_no_worker_and_outruns_its_answer() {
-    let mut stage = WorkflowStage::after(vec![activity(0), timer(1, SOON, None)]);
-    stage.ask("a", raise("go")).unwrap();
+    let mut stage = WorkflowStage::after_first_turn(vec![activity(0), timer(1, SOON, None)]);
+    stage.request("a", raise("go")).unwrap();
     stage.instance("a").begin_turn(NOW).unwrap();
-    stage.ask("a", terminate()).unwrap();
+    stage.request("a", terminate()).unwrap();
     let late = wire::WorkflowResponse {
         actions: vec![end(Status::ContinuedAsNew)],
         ..Default::default()
     };
-    stage.with("a", |instance| instance.finish_turn(late, NOW));
-    stage.ask("a", terminate()).unwrap();
+    stage.update("a", |instance| instance.finish_turn(late, NOW));
+    stage.request("a", terminate()).unwrap();
     assert_eq!(stage.outline("a"), "WS ES TS0 TC1 WS ER ET EC |");
     assert_eq!(stage.stored("a").state().output.as_deref(), Some("stop"));
     assert_eq!(stage.tables.reminder_rows().count(), 0);
@@ -176,7 +179,7 @@ fn a_termination_needs_no_worker_and_outruns_its_answer() {
 
 #[test]
 fn an_activity_that_completed_code_has_not_awaited_runs_until_its_result() {
-    let mut stage = WorkflowStage::after(vec![activity(0), end(Status::Completed)]);
+    let mut stage = WorkflowStage::after_first_turn(vec![activity(0), end(Status::Completed)]);
     assert_eq!(stage.wake_ups("a"), ["shop"]);
     stage.finish("a", 0);
     assert!(stage.wake_ups("a").is_empty() && !stage.stored("a").is_open(0));
@@ -185,17 +188,18 @@ fn an_activity_that_completed_code_has_not_awaited_runs_until_its_result() {
 
 #[test]
 fn a_continue_as_new_keeps_events_and_suspension_and_drops_tasks() {
-    let mut stage = WorkflowStage::after(vec![activity(0), activity(1), timer(2, SOON, None)]);
+    let mut stage =
+        WorkflowStage::after_first_turn(vec![activity(0), activity(1), timer(2, SOON, None)]);
     let former_result = stage.result("a", 0);
     stage
-        .ask("a", InstanceOperation::Resume(Default::default()))
+        .request("a", InstanceOperation::Resume(Default::default()))
         .unwrap();
     assert!(stage.describe("a").inbox.is_empty());
     stage
-        .ask("a", InstanceOperation::Suspend(Default::default()))
+        .request("a", InstanceOperation::Suspend(Default::default()))
         .unwrap();
     stage.instance("a").begin_turn(NOW).unwrap();
-    stage.ask("a", raise("unseen")).unwrap();
+    stage.request("a", raise("unseen")).unwrap();
     stage.finish("a", 1);
     let carried = EventType::EventRaised(wire::EventRaisedEvent {
         name: "carried".into(),
@@ -211,7 +215,7 @@ fn a_continue_as_new_keeps_events_and_suspension_and_drops_tasks() {
         ..Default::default()
     };
     let actions = vec![child(3, "c"), action(4, Action::CompleteWorkflow(next))];
-    stage.with("a", |instance| {
+    stage.update("a", |instance| {
         instance.finish_turn(
             wire::WorkflowResponse {
                 actions,
@@ -228,7 +232,7 @@ fn a_continue_as_new_keeps_events_and_suspension_and_drops_tasks() {
     assert_eq!(stage.alarm("a"), None);
     stage.turn("a", vec![activity(0)]);
     stage
-        .ask("a", InstanceOperation::Finish(former_result))
+        .request("a", InstanceOperation::Finish(former_result))
         .unwrap();
     assert_eq!(stage.outline("a"), "WS ES ES ER ER TS0 |");
 }
@@ -241,13 +245,13 @@ fn tasks_are_below_the_span_of_their_execution_and_the_next_one_has_its_own_trac
         trace_state: None,
     };
     stage
-        .ask(
+        .request(
             "b",
             start_with(|start| start.event.parent_trace_context = Some(context)),
         )
         .unwrap();
     stage.turn("b", vec![activity(0)]);
-    let first = ExecutionSpan::of(&stage.stored("b").start).unwrap();
+    let first = ExecutionSpan::from_start(&stage.stored("b").start).unwrap();
     assert_eq!(first.parent, Some(6));
     let below = stage
         .stored("b")
@@ -261,7 +265,7 @@ fn tasks_are_below_the_span_of_their_execution_and_the_next_one_has_its_own_trac
     );
     stage.finish("b", 0);
     stage.turn("b", vec![end(Status::ContinuedAsNew)]);
-    let second = ExecutionSpan::of(&stage.stored("b").start).unwrap();
+    let second = ExecutionSpan::from_start(&stage.stored("b").start).unwrap();
     assert!(second.trace != 5 && second.parent.is_none());
 }
 
@@ -313,7 +317,7 @@ fn another_app_replaces_only_an_ended_instance_of_the_workflow_that_it_may_start
         .send("a", InstanceChange::new(1 << 32, terminate()))
         .unwrap();
     let mut start_as = |name: &str| {
-        let precondition = Some(InstancePrecondition::named(name.into()));
+        let precondition = Some(InstancePrecondition::for_workflow(name.into()));
         let start = start_with(|start| start.event.name = name.into());
         stage.send(
             "a",
@@ -329,17 +333,17 @@ fn another_app_replaces_only_an_ended_instance_of_the_workflow_that_it_may_start
 
 #[test]
 fn the_stall_of_an_activity_ends_when_it_fits_and_that_of_a_turn_does_not() {
-    let mut stage = WorkflowStage::after(vec![activity(0)]);
+    let mut stage = WorkflowStage::after_first_turn(vec![activity(0)]);
     let status_with = |stage: &mut WorkflowStage, limit: usize| {
-        stage.with("a", |instance| instance.stall_for_size("large", NOW));
-        stage.with("a", |instance| {
+        stage.update("a", |instance| instance.stall_for_size("large", NOW));
+        stage.update("a", |instance| {
             instance.end_stall(|_, bytes| bytes <= limit)
         });
         stage.stored("a").status()
     };
     assert_eq!(status_with(&mut stage, 1), Status::Stalled);
     assert_eq!(status_with(&mut stage, 1_000), Status::Running);
-    stage.ask("a", raise("go")).unwrap();
+    stage.request("a", raise("go")).unwrap();
     assert_eq!(status_with(&mut stage, 1_000), Status::Stalled);
 }
 
@@ -354,13 +358,16 @@ fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
         (patched(&[], vec![missing]), "Version not available: v1"),
     ] {
         let mut stage = WorkflowStage::new();
-        stage.answer("a", patched(&["p"], vec![activity(0)]));
+        stage.respond("a", patched(&["p"], vec![activity(0)]));
         stage.finish("a", 0);
-        stage.answer("a", unfit.clone());
+        stage.respond("a", unfit.clone());
         let stalled = stage.tables.clone();
-        stage.answer("a", unfit.clone());
+        stage.respond("a", unfit.clone());
         for refused in [raise("go"), terminate(), purge()] {
-            assert_eq!(stage.ask("a", refused).unwrap_err().kind(), Kind::Stalled);
+            assert_eq!(
+                stage.request("a", refused).unwrap_err().kind(),
+                Kind::Stalled
+            );
         }
         assert_eq!(stage.tables, stalled);
         assert_eq!(stage.outline("a"), "WS ES TS0 ES | TC0");
@@ -381,11 +388,11 @@ fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
             3
         );
 
-        stage.answer("a", patched(&["p", "r"], vec![activity(1)]));
+        stage.respond("a", patched(&["p", "r"], vec![activity(1)]));
         assert_eq!(stage.stored("a").status(), Status::Running);
         assert_eq!(stage.stored("a").history.patches(), ["p", "r"]);
         stage.finish("a", 1);
-        stage.answer("a", unfit);
+        stage.respond("a", unfit);
         stage.force("a", terminate());
         assert_eq!(stage.stored("a").status(), Status::Terminated);
     }
@@ -428,13 +435,13 @@ fn an_answer_that_is_invalid_or_too_large_fails_the_instance_and_sends_nothing()
         ),
         (
             (1..=MAX_APPS as i32)
-                .map(|id| at(&format!("app{id}"), activity(id)))
+                .map(|id| routed_to(&format!("app{id}"), activity(id)))
                 .collect(),
             "WorkflowLimitExceeded",
         ),
     ] {
         actions.push(child(0, "c"));
-        let stage = WorkflowStage::after(actions);
+        let stage = WorkflowStage::after_first_turn(actions);
         assert_eq!(
             stage
                 .stored("a")
@@ -456,7 +463,7 @@ fn a_task_cannot_leave_its_namespace_or_forge_its_source() {
         target_app_namespace: Some("other".into()),
         target_app_id: None,
     };
-    let mut stage = WorkflowStage::after(
+    let mut stage = WorkflowStage::after_first_turn(
         [activity(0), child(1, "c")]
             .map(|task| WorkflowAction {
                 router: Some(router.clone()),
@@ -489,7 +496,7 @@ fn a_failure_with_very_many_causes_leaves_the_rows_readable() {
         ..Default::default()
     };
     assert_eq!(
-        WorkflowStage::after(vec![action(0, Action::CompleteWorkflow(failed))])
+        WorkflowStage::after_first_turn(vec![action(0, Action::CompleteWorkflow(failed))])
             .stored("a")
             .status(),
         Status::Failed
@@ -498,20 +505,23 @@ fn a_failure_with_very_many_causes_leaves_the_rows_readable() {
 
 #[test]
 fn the_largest_fan_out_with_a_full_inbox_takes_results_and_can_be_terminated() {
-    let mut stage = WorkflowStage::after(vec![activity(0)]);
-    stage.ask("a", raise("first")).unwrap();
+    let mut stage = WorkflowStage::after_first_turn(vec![activity(0)]);
+    stage.request("a", raise("first")).unwrap();
     stage.instance("a").begin_turn(NOW).unwrap();
     for _ in 1..MAX_INBOX_EVENTS {
-        stage.ask("a", raise("go")).unwrap();
+        stage.request("a", raise("go")).unwrap();
     }
-    assert_eq!(stage.ask("a", raise("go")).unwrap_err().kind(), Kind::Busy);
+    assert_eq!(
+        stage.request("a", raise("go")).unwrap_err().kind(),
+        Kind::Busy
+    );
     stage.finish("a", 0);
     assert_eq!(stage.describe("a").inbox.len(), MAX_INBOX_EVENTS + 1);
     assert!(stage.rows("a").len() < MAX_INBOX_EVENTS / 2);
     let actions = (1..=MAX_OPEN_TASKS as i32)
         .map(|id| child(id, ""))
         .collect();
-    stage.with("a", |instance| {
+    stage.update("a", |instance| {
         instance.finish_turn(
             wire::WorkflowResponse {
                 actions,
@@ -520,7 +530,7 @@ fn the_largest_fan_out_with_a_full_inbox_takes_results_and_can_be_terminated() {
             NOW,
         )
     });
-    stage.ask("a", terminate()).unwrap();
+    stage.request("a", terminate()).unwrap();
     assert_eq!(stage.describe("a").waits.len(), 2 * MAX_OPEN_TASKS);
 }
 
@@ -530,19 +540,19 @@ fn an_id_is_free_after_the_end_and_a_repeated_start_is_no_second_one() {
     let first = InstanceChange::new(u64::MAX, start());
     stage.send("b", first.clone()).unwrap();
     assert_eq!(
-        stage.ask("b", start()).unwrap_err().message,
+        stage.request("b", start()).unwrap_err().message,
         "an active workflow with ID 'b' already exists"
     );
     stage.turn("b", vec![end(Status::Completed)]);
     stage.send("b", first.clone()).unwrap();
     assert_eq!(
         stage
-            .ask("b", start_with(|start| start.is_unique = true))
+            .request("b", start_with(|start| start.is_unique = true))
             .unwrap_err()
             .kind(),
         Kind::AlreadyExists
     );
-    stage.ask("b", start()).unwrap();
+    stage.request("b", start()).unwrap();
     stage.send("b", first).unwrap();
     assert_eq!(stage.outline("b"), "| ES");
 }
@@ -558,18 +568,19 @@ fn retention_purges_by_the_status_and_spares_the_next_instance_of_the_id() {
         stage.instance("a").set_retention(retention.into());
         stage.turn("a", vec![end(status)]);
         assert_eq!(stage.alarm("a").map(Timestamp::as_secs), due);
-        stage.ask("a", start()).unwrap();
-        stage.with("a", |instance| instance.on_alarm(LATER));
+        stage.request("a", start()).unwrap();
+        stage.update("a", |instance| instance.on_alarm(LATER));
     }
     stage.instance("a").set_retention(retention.into());
     stage.turn("a", vec![end(Status::Completed)]);
-    stage.ring("a");
+    stage.fire_alarm("a");
     assert!(stage.is_empty());
 }
 
 #[test]
 fn a_rerun_repeats_its_task_and_those_that_were_open() {
-    let mut stage = WorkflowStage::after(vec![activity(0), child(1, "c"), timer(2, SOON, None)]);
+    let mut stage =
+        WorkflowStage::after_first_turn(vec![activity(0), child(1, "c"), timer(2, SOON, None)]);
     let copy = |stage: &WorkflowStage, event_id| {
         let request = wire::RerunWorkflowFromEventRequest {
             event_id,
@@ -583,12 +594,15 @@ fn a_rerun_repeats_its_task_and_those_that_were_open() {
     stage.finish("a", 0);
     stage.turn("a", vec![activity(3), activity(4)]);
     assert_eq!(copy(&stage, 3), Err(Kind::Invalid));
-    stage.ask("a", terminate()).unwrap();
+    stage.request("a", terminate()).unwrap();
     assert_eq!(copy(&stage, 2), Err(Kind::Invalid));
     assert_eq!(copy(&stage, u32::MAX), Err(Kind::NoSuchEvent));
-    stage.ask("b", copy(&stage, 3).unwrap()).unwrap();
+    stage.request("b", copy(&stage, 3).unwrap()).unwrap();
     assert_eq!(
-        stage.ask("b", copy(&stage, 3).unwrap()).unwrap_err().kind(),
+        stage
+            .request("b", copy(&stage, 3).unwrap())
+            .unwrap_err()
+            .kind(),
         Kind::AlreadyExists
     );
     assert_eq!(stage.outline("b"), "WS ES TS0 CWIC1 TC2 WS TC0 TS3 |");
@@ -613,8 +627,8 @@ fn an_instance_is_damaged_if_its_rows_have_a_gap_or_belong_to_two_executions() {
         stage.turn("a", vec![activity(id)]);
         stage.finish("a", id);
     }
-    stage.ask("a", raise("go")).unwrap();
-    stage.ask("b", start()).unwrap();
+    stage.request("a", raise("go")).unwrap();
+    stage.request("b", start()).unwrap();
     stage.turn("b", vec![activity(0)]);
 
     let sound = stage.rows("a");

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use callboard_machine::partition::{ActorOp, ReminderSpec};
 use callboard_types::{
-    ActorKey, FailurePolicy, JOB_TYPES, RESERVED_TYPES, Timestamp, companion_place,
+    ActorKey, FailurePolicy, JOB_TYPE_PREFIX, RESERVED_TYPE_PREFIX, Timestamp,
+    companion_storage_key,
 };
 
 /// The longest id of an instance. The key of a companion must have room for it.
@@ -18,10 +19,10 @@ pub const MAX_ID_BYTES: usize = 2_048;
 /// The longest namespace, and the longest id of an app.
 const MAX_APP_BYTES: usize = 256;
 /// How the types of wake-ups begin.
-pub const WAKE_TYPES: &str = "wake\0";
+pub const WAKE_TYPE_PREFIX: &str = "wake\0";
 /// The name of a wake-up's reminder.
 pub const WAKE_UP: &str = "work";
-const TYPE_END: &str = ".workflow";
+const TYPE_SUFFIX: &str = ".workflow";
 
 /// An app that has instances or workers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,8 +73,10 @@ impl WorkflowApp {
     }
 
     /// The app for whose workers the wake-ups of this type wait. `None`: it is another type.
-    pub fn of_wake_type(actor_type: &str) -> Option<Self> {
-        let (namespace, app) = actor_type.strip_prefix(WAKE_TYPES)?.split_once('\0')?;
+    pub fn from_wake_type(actor_type: &str) -> Option<Self> {
+        let (namespace, app) = actor_type
+            .strip_prefix(WAKE_TYPE_PREFIX)?
+            .split_once('\0')?;
         Some(Self::new(namespace, app))
     }
 }
@@ -114,15 +117,15 @@ impl InstanceKey {
     pub fn actor(&self) -> ActorKey {
         ActorKey::new(
             self.namespace.clone(),
-            type_start(&self.namespace) + &self.app + TYPE_END,
+            type_prefix(&self.namespace) + &self.app + TYPE_SUFFIX,
             self.id.clone(),
         )
     }
 
     /// The instance that has this key or companion. `None`: the key is of something else.
-    pub fn at(key: &ActorKey) -> Option<Self> {
+    pub fn from_actor(key: &ActorKey) -> Option<Self> {
         let [namespace, actor_type, id] = key.primary();
-        Some(Self::new(namespace, app_of(namespace, actor_type)?, id))
+        Some(Self::new(namespace, parse_app(namespace, actor_type)?, id))
     }
 
     /// The app that has the instance.
@@ -132,37 +135,37 @@ impl InstanceKey {
 
     /// Says that the instance has work for a worker of this app.
     pub fn put_wake_up(&self, worker_app: &str, due: Timestamp) -> (ActorKey, ActorOp) {
-        (self.wake_up(worker_app), put_reminder(WAKE_UP, due))
+        (self.wake_up_key(worker_app), put_reminder(WAKE_UP, due))
     }
 
     /// Says that it has no more work for this app.
     pub fn delete_wake_up(&self, worker_app: &str) -> (ActorKey, ActorOp) {
         (
-            self.wake_up(worker_app),
+            self.wake_up_key(worker_app),
             ActorOp::DeleteReminder {
                 name: WAKE_UP.to_owned(),
             },
         )
     }
 
-    fn wake_up(&self, worker_app: &str) -> ActorKey {
-        companion_place(
+    fn wake_up_key(&self, worker_app: &str) -> ActorKey {
+        companion_storage_key(
             &self.actor(),
-            format!("{WAKE_TYPES}{}\0{worker_app}", self.namespace),
+            format!("{WAKE_TYPE_PREFIX}{}\0{worker_app}", self.namespace),
             "",
         )
     }
 }
 
 /// The app whose instances have this actor type. `None`: it is another type.
-pub fn app_of<'a>(namespace: &str, actor_type: &'a str) -> Option<&'a str> {
+pub fn parse_app<'a>(namespace: &str, actor_type: &'a str) -> Option<&'a str> {
     actor_type
-        .strip_suffix(TYPE_END)?
-        .strip_prefix(&type_start(namespace))
+        .strip_suffix(TYPE_SUFFIX)?
+        .strip_prefix(&type_prefix(namespace))
 }
 
 /// Returns the first key that sorts after this one.
-pub fn behind_id(key: &ActorKey) -> ActorKey {
+pub fn successor_key(key: &ActorKey) -> ActorKey {
     ActorKey {
         actor_id: format!("{}\0", key.actor_id).into(),
         ..key.clone()
@@ -170,10 +173,10 @@ pub fn behind_id(key: &ActorKey) -> ActorKey {
 }
 
 /// As in Dapr, unless that would be a type of jobs, as in the namespace `job`.
-fn type_start(namespace: &str) -> String {
-    let start = format!("{RESERVED_TYPES}{namespace}.");
-    if start.starts_with(JOB_TYPES) {
-        format!("{RESERVED_TYPES}@{namespace}.")
+fn type_prefix(namespace: &str) -> String {
+    let start = format!("{RESERVED_TYPE_PREFIX}{namespace}.");
+    if start.starts_with(JOB_TYPE_PREFIX) {
+        format!("{RESERVED_TYPE_PREFIX}@{namespace}.")
     } else {
         start
     }
@@ -210,8 +213,8 @@ mod tests {
             ActorKey::new("prod", "dapr.internal.prod.shop.workflow", "7")
         );
         assert_eq!(
-            key.wake_up("bank"),
-            companion_place(&key.actor(), "wake\0prod\0bank", "")
+            key.wake_up_key("bank"),
+            companion_storage_key(&key.actor(), "wake\0prod\0bank", "")
         );
         assert_eq!(
             &*InstanceKey::new("job", "shop", "7").actor().actor_type,
@@ -228,17 +231,17 @@ mod tests {
             ("job.a", "b", "."),
         ] {
             let key = InstanceKey::new(namespace, app, id);
-            for place in [key.actor(), key.wake_up("w.x")] {
-                assert!(place.is_of_service());
-                assert_eq!(InstanceKey::at(&place).as_ref(), Some(&key));
+            for place in [key.actor(), key.wake_up_key("w.x")] {
+                assert!(place.is_service_key());
+                assert_eq!(InstanceKey::from_actor(&place).as_ref(), Some(&key));
             }
             assert_eq!(
-                WorkflowApp::of_wake_type(&key.wake_up("w.x").actor_type),
+                WorkflowApp::from_wake_type(&key.wake_up_key("w.x").actor_type),
                 Some(WorkflowApp::new(namespace, "w.x"))
             );
         }
         assert_eq!(
-            InstanceKey::at(&ActorKey::new(
+            InstanceKey::from_actor(&ActorKey::new(
                 "job",
                 "dapr.internal.job.shop.workflow",
                 "nightly"

@@ -9,7 +9,7 @@
 //!   requests      what clients, workers and other instances ask of an instance; `refusal` says why not
 //!   instance      one id: takes requests, and says what to commit and when to wake it
 //!   execution     one run, from its start to its end: inbox, results, stalls
-//!   turn          gives the inbox to a worker, and takes its answer
+//!   turn          gives the inbox to a worker, and takes its response
 //!   actions       the event and the message for each action of a worker
 //!   history       the events of past turns, and the tasks that have no result yet
 //!   outbox        messages to other instances, in order and at least once
@@ -30,13 +30,13 @@
 //!   no worker (`execution.rs`, `finish_task`, `pass_time`, `terminate`).
 //! - A termination catches up with children that start children (`outbox.rs`, `take_ready`;
 //!   `node/blocks/workflow/server/src/owner/flights.rs`, `deliver`).
-//! - An answer without a token fits its item; a limit of concurrency holds for all nodes of an app
+//! - A response without a token fits its item; a limit of concurrency holds for all nodes of an app
 //!   (`workers/{table,concurrency}.rs`).
 //! - An instance keeps its limits; no app takes all the memory for instances (`limits.rs`;
-//!   `node/blocks/workflow/server/src/owner/room.rs`).
+//!   `node/blocks/workflow/server/src/owner/memory.rs`).
 
 mod actions;
-pub mod damage;
+pub mod corruption;
 pub mod description;
 pub mod events;
 pub mod execution;

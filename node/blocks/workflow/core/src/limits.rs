@@ -21,20 +21,24 @@ pub const MAX_RECEIPTS: usize = 1_024;
 
 /// A size is above its limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("too many {what}: {size}, the limit is {limit}")]
+#[error("too many {quantity}: {size}, the limit is {limit}")]
 pub(crate) struct OverWorkflowLimit {
-    what: &'static str,
+    quantity: &'static str,
     size: usize,
     limit: usize,
 }
 
-pub(crate) fn within(
-    what: &'static str,
+pub(crate) fn check_limit(
+    quantity: &'static str,
     size: usize,
     limit: usize,
 ) -> Result<(), OverWorkflowLimit> {
     if size > limit {
-        Err(OverWorkflowLimit { what, size, limit })
+        Err(OverWorkflowLimit {
+            quantity,
+            size,
+            limit,
+        })
     } else {
         Ok(())
     }

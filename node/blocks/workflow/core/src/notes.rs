@@ -49,7 +49,7 @@ pub struct ExecutionSpan {
 }
 
 impl ExecutionSpan {
-    pub(crate) fn of(start: &ExecutionStartedEvent) -> Option<Self> {
+    pub(crate) fn from_start(start: &ExecutionStartedEvent) -> Option<Self> {
         let mut parts = start
             .parent_trace_context
             .as_ref()?
@@ -70,8 +70,8 @@ impl ExecutionSpan {
     }
 
     /// The context that the tasks of an execution get.
-    pub(crate) fn context_below(start: &ExecutionStartedEvent) -> Option<TraceContext> {
-        let Self { trace, span, .. } = Self::of(start)?;
+    pub(crate) fn child_context(start: &ExecutionStartedEvent) -> Option<TraceContext> {
+        let Self { trace, span, .. } = Self::from_start(start)?;
         let trace_state = start.parent_trace_context.as_ref()?.trace_state.clone();
         Some(TraceContext {
             trace_parent: traceparent(trace, span),

@@ -19,12 +19,13 @@ use prost::Message;
 use crate::refusal::InstanceRefusal;
 use crate::requests::{InstanceChange, InstanceOperation};
 use crate::rows::{
-    DamagedInstance, InstanceAddress, InstanceRows, OUTBOX, OutboxRow, decode, numbered, row_key,
+    CorruptInstance, InstanceAddress, InstanceRows, OUTBOX, OutboxRow, decode, numbered_rows,
+    row_key,
 };
 
 /// A message is sent again when it is twice as old, within these bounds.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// One attempt to bring a message to one target.
 #[derive(Debug, Clone)]
@@ -51,7 +52,7 @@ pub enum MessageOutcome {
 
 /// What the policy of another app must allow for this message. As in Dapr, a parent has no more
 /// rights than its app.
-pub fn needed_permission(change: &InstanceChange) -> Option<WorkflowOperation> {
+pub fn required_permission(change: &InstanceChange) -> Option<WorkflowOperation> {
     match change
         .operation
         .as_ref()
@@ -85,9 +86,9 @@ pub(crate) struct InstanceOutbox {
 }
 
 impl InstanceOutbox {
-    pub fn load(rows: &InstanceRows) -> Result<Self, DamagedInstance> {
+    pub fn load(rows: &InstanceRows) -> Result<Self, CorruptInstance> {
         let mut outbox = Self::default();
-        for (number, row) in numbered(rows, OUTBOX) {
+        for (number, row) in numbered_rows(rows, OUTBOX) {
             outbox.next_number = number;
             outbox.push(decode(row)?);
         }
@@ -105,8 +106,8 @@ impl InstanceOutbox {
 
     pub fn push(&mut self, row: OutboxRow) {
         let number = self.next_number;
-        let lacking = row.targets.len();
-        if lacking == 0 {
+        let remaining_targets = row.targets.len();
+        if remaining_targets == 0 {
             return;
         }
         for target in &row.targets {
@@ -121,7 +122,7 @@ impl InstanceOutbox {
         self.next_number = number.wrapping_add(1);
         self.bytes += row.encoded_len();
         self.changed.insert(number);
-        self.rows.insert(number, (row, lacking));
+        self.rows.insert(number, (row, remaining_targets));
     }
 
     /// All messages, once for each target that lacks them.
@@ -169,11 +170,11 @@ impl InstanceOutbox {
         } else {
             self.ready.insert(target.clone());
         }
-        let Some((row, lacking)) = self.rows.get_mut(&number) else {
+        let Some((row, remaining_targets)) = self.rows.get_mut(&number) else {
             return;
         };
-        *lacking -= 1;
-        if *lacking == 0 {
+        *remaining_targets -= 1;
+        if *remaining_targets == 0 {
             self.bytes -= row.encoded_len();
             self.rows.remove(&number);
             self.changed.insert(number);
@@ -199,7 +200,7 @@ impl InstanceOutbox {
         Some(
             now.saturating_add(
                 now.saturating_since(Timestamp(latest.created))
-                    .clamp(SHORTEST_PAUSE, LONGEST_PAUSE),
+                    .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
             ),
         )
     }
@@ -219,21 +220,21 @@ impl InstanceOutbox {
     }
 }
 
-/// The other app whose node must run before this message can leave an instance of `own_app`. A row
+/// The other app whose node must run before this message can leave an instance of `source_app`. A row
 /// for several apps awaits none of them: the alarm sends it again.
 pub(crate) fn awaited_app<'a>(
-    own_app: &str,
+    source_app: &str,
     target: &'a InstanceAddress,
     row: &OutboxRow,
 ) -> Option<&'a str> {
     let has_one_app = row.targets.first()?.app == row.targets.last()?.app;
-    (has_one_app && target.app != own_app && needed_permission(&row.change).is_some())
+    (has_one_app && target.app != source_app && required_permission(&row.change).is_some())
         .then_some(target.app.as_str())
 }
 
 /// Whether the alarm must send this message again. A wake-up fires only for a worker, and a
 /// termination needs none.
-pub(crate) fn needs_alarm(own_app: &str, target: &InstanceAddress, row: &OutboxRow) -> bool {
-    awaited_app(own_app, target, row).is_none()
+pub(crate) fn needs_alarm(source_app: &str, target: &InstanceAddress, row: &OutboxRow) -> bool {
+    awaited_app(source_app, target, row).is_none()
         || matches!(row.change.operation, Some(InstanceOperation::Terminate(_)))
 }

@@ -7,7 +7,7 @@ use callboard_types::ErrorClass;
 
 use crate::events::{access_denied, failure, is_terminal};
 use crate::keys::InstanceKey;
-use crate::rows::DamagedInstance;
+use crate::rows::CorruptInstance;
 
 /// The request has changed nothing.
 #[derive(Clone, PartialEq, Eq, prost::Message, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum InstanceRefusalKind {
     /// The id belongs to another execution than the sender has seen.
     Replaced = 8,
     /// The rows of the instance cannot be loaded. The only change that it takes is a forced purge.
-    Damaged = 9,
+    Corrupt = 9,
 }
 
 impl InstanceRefusalKind {
@@ -63,20 +63,20 @@ impl InstanceRefusal {
     }
 
     /// An id cannot be used again while a descendant of its instance runs.
-    pub fn child_runs(id: &str, child: &str) -> Self {
-        let why = format!("child workflow '{child}': orchestration has not yet completed");
+    pub fn child_running(id: &str, child: &str) -> Self {
+        let reason = format!("child workflow '{child}': orchestration has not yet completed");
         InstanceRefusalKind::AlreadyExists
-            .because(format!("cannot recreate workflow with ID '{id}': {why}"))
+            .because(format!("cannot recreate workflow with ID '{id}': {reason}"))
     }
 
     /// The rows of an instance cannot be loaded. The text names it, because a list or a tree has
     /// many.
-    pub fn damaged(InstanceKey { app, id, .. }: &InstanceKey) -> Self {
+    pub fn corrupt(InstanceKey { app, id, .. }: &InstanceKey) -> Self {
         const PURGE: &str = "`callboard workflows purge --force`";
-        let why = format!(
+        let reason = format!(
             "'{id}' of the app {app}: {DamagedInstance}; restore it, or purge it by force ({PURGE})"
         );
-        InstanceRefusalKind::Damaged.because(why)
+        InstanceRefusalKind::Corrupt.because(reason)
     }
 
     pub(crate) fn stalled() -> Self {
@@ -88,7 +88,7 @@ impl InstanceRefusal {
     /// # Errors
     ///
     /// The instance has not ended.
-    pub fn unless_ended(status: OrchestrationStatus) -> Result<(), Self> {
+    pub fn check_ended(status: OrchestrationStatus) -> Result<(), Self> {
         if is_terminal(status) {
             Ok(())
         } else if status == OrchestrationStatus::Stalled {

@@ -57,7 +57,7 @@ pub struct InstancePrecondition {
 
 impl InstancePrecondition {
     /// Any execution of this workflow meets it.
-    pub fn named(name: String) -> Self {
+    pub fn for_workflow(name: String) -> Self {
         Self {
             name,
             created: None,
@@ -95,9 +95,9 @@ impl InstanceChange {
     }
 }
 
-/// The answer to a request that is not refused. It counts only after the next commit.
+/// The response to a request that is not refused. It counts only after the next commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ChangeAnswer {
+pub enum ChangeResponse {
     /// The request has taken effect, or needs none.
     Done,
     /// The start would replace an execution that has children. The sender must look at them, and
@@ -200,7 +200,7 @@ pub struct RetentionTimes {
 }
 
 impl RetentionTimes {
-    pub(crate) fn of(self, status: OrchestrationStatus) -> Option<Duration> {
+    pub(crate) fn for_status(self, status: OrchestrationStatus) -> Option<Duration> {
         let times = [
             (OrchestrationStatus::Completed, self.completed),
             (OrchestrationStatus::Failed, self.failed),

@@ -9,7 +9,7 @@ use callboard_proto::taskhub::{
 };
 
 use crate::actions::{ActionRecorder, InstanceScope, child_id};
-use crate::events::{EventRole, is_terminal, leave_suspended, role, start_of};
+use crate::events::{EventRole, as_start, is_suspended_after, is_terminal, role};
 use crate::execution::Execution;
 use crate::refusal::InstanceRefusal;
 use crate::refusal::InstanceRefusalKind::{Invalid, NoSuchEvent};
@@ -35,14 +35,14 @@ pub fn copy(
     if source.start.parent_instance.is_some() {
         return Err(Invalid.because(format!("'{id}': cannot rerun from child-workflows")));
     }
-    let all = source.history.events();
-    let position = all
+    let history = source.history.events();
+    let position = history
         .iter()
         .position(|event| u32::try_from(event.event_id) == Ok(*event_id));
     let position = position.ok_or_else(|| {
         NoSuchEvent.because(format!("does not have history event with ID '{event_id}'"))
     })?;
-    let mut events = all[..=position].to_vec();
+    let mut events = history[..=position].to_vec();
     let mut finished = BTreeSet::new();
     for event in events.iter_mut().rev() {
         if let EventRole::ResultOf(task) = role(event) {
@@ -53,8 +53,8 @@ pub fn copy(
             child.instance_id = child_id(request.new_instance_id(), event.event_id);
         }
     }
-    edit(&mut events[position], request)?;
-    let next = all
+    apply_overrides(&mut events[position], request)?;
+    let next = history
         .get(position + 1)
         .and_then(|event| event.event_type.as_ref());
     Ok(InstanceOperation::Rerun(InstanceRerun {
@@ -63,7 +63,7 @@ pub fn copy(
     }))
 }
 
-fn edit(
+fn apply_overrides(
     target: &mut HistoryEvent,
     request: &RerunWorkflowFromEventRequest,
 ) -> Result<(), InstanceRefusal> {
@@ -116,7 +116,7 @@ pub(crate) fn begin(
     let start = rerun
         .events
         .iter()
-        .find_map(start_of)
+        .find_map(as_start)
         .ok_or_else(|| Invalid.because("the history has no start"))?;
     let start = ExecutionStartedEvent {
         workflow_span_id: None,
@@ -128,8 +128,8 @@ pub(crate) fn begin(
     execution.inbox_bytes = 0;
     execution.meta.first_turn = Some(scope.now.0);
     execution.meta.needs_turn = rerun.needs_turn;
-    execution.meta.is_suspended = leave_suspended(&rerun.events);
-    execution.show_progress();
+    execution.meta.is_suspended = is_suspended_after(&rerun.events);
+    execution.refresh_status();
     for mut event in rerun.events {
         if let Some(EventType::ExecutionStarted(start)) = &mut event.event_type {
             start.clone_from(&execution.start);
@@ -147,8 +147,8 @@ pub(crate) fn begin(
         .into_iter()
         .try_for_each(|id| recorder.launch(id))
         .and_then(|()| recorder.finish());
-    for (id, why) in launched.map_err(|fault| Invalid.because(fault))? {
-        execution.resolve(scope, id, None, Some(why));
+    for (id, details) in launched.map_err(|fault| Invalid.because(fault))? {
+        execution.resolve(scope, id, None, Some(details));
     }
     Ok(execution)
 }

@@ -19,7 +19,7 @@ use callboard_proto::taskhub::{
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::events::{is_terminal, start_of, to_wire};
+use crate::events::{as_start, is_terminal, to_wire};
 use crate::index::IndexEntry;
 use crate::limits::MAX_RECEIPTS;
 use crate::requests::{InstanceChange, RetentionTimes};
@@ -38,7 +38,7 @@ pub type InstanceRows = BTreeMap<String, Bytes>;
 /// The rows of an instance cannot be decoded, or do not fit together.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the rows of the workflow are damaged or incomplete")]
-pub struct DamagedInstance;
+pub struct CorruptInstance;
 
 /// What each step writes, and what a search reads. Times are microseconds since 1970.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -121,7 +121,7 @@ impl InstanceMeta {
             .iter()
             .map(|row| decode(row).ok())
             .collect::<Option<_>>()?;
-        let start = lists.last()?.events.iter().find_map(start_of)?;
+        let start = lists.last()?.events.iter().find_map(as_start)?;
         let state = self.state(start, lists.first()?.events.last());
         (state.execution_id.as_ref() == Some(&self.execution_id)).then_some(state)
     }
@@ -217,12 +217,12 @@ pub(crate) fn row_key(prefix: &str, number: u64) -> String {
     format!("{prefix}{number:012}")
 }
 
-pub(crate) fn decode<M: Message + Default>(row: &Bytes) -> Result<M, DamagedInstance> {
-    M::decode(row.clone()).map_err(|_| DamagedInstance)
+pub(crate) fn decode<M: Message + Default>(row: &Bytes) -> Result<M, CorruptInstance> {
+    M::decode(row.clone()).map_err(|_| CorruptInstance)
 }
 
 /// The rows that have a prefix, with their numbers.
-pub(crate) fn numbered<'a>(
+pub(crate) fn numbered_rows<'a>(
     rows: &'a InstanceRows,
     prefix: &'a str,
 ) -> impl Iterator<Item = (u64, &'a Bytes)> {
@@ -232,16 +232,16 @@ pub(crate) fn numbered<'a>(
 
 /// Decodes the events of the history or the inbox. Their rows are numbered from 0 without a gap,
 /// and none is empty.
-pub(crate) fn events_of(
+pub(crate) fn decode_events(
     rows: &InstanceRows,
     prefix: &str,
-) -> Result<Vec<HistoryEvent>, DamagedInstance> {
+) -> Result<Vec<HistoryEvent>, CorruptInstance> {
     let mut events = Vec::new();
-    for number in 0..numbered(rows, prefix).count() as u64 {
-        let row = rows.get(&row_key(prefix, number)).ok_or(DamagedInstance)?;
+    for number in 0..numbered_rows(rows, prefix).count() as u64 {
+        let row = rows.get(&row_key(prefix, number)).ok_or(CorruptInstance)?;
         let list: EventList = decode(row)?;
         if list.events.is_empty() {
-            return Err(DamagedInstance);
+            return Err(CorruptInstance);
         }
         events.extend(list.events);
     }

@@ -1,4 +1,4 @@
-//! Instances on the real state machine of a partition, and the answers of a worker.
+//! Instances on the real state machine of a partition, and the responses of a worker.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::keys::{InstanceKey, WorkflowApp};
 use crate::outbox::{InstanceMessage, MessageOutcome};
 use crate::refusal::InstanceRefusal;
 use crate::requests::{
-    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult,
+    ChangeResponse, Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult,
     TreeReach,
 };
 use crate::rows::InstanceRows;
@@ -46,12 +46,12 @@ impl WorkflowStage {
             max_clock_offset_micros: 0,
         };
         stage.apply(&PartitionCommand::Claim(claim));
-        stage.ask("a", start()).unwrap();
+        stage.request("a", start()).unwrap();
         stage
     }
 
     /// After the first turn of `a`.
-    pub fn after(actions: Vec<WorkflowAction>) -> Self {
+    pub fn after_first_turn(actions: Vec<WorkflowAction>) -> Self {
         let mut stage = Self::new();
         stage.turn("a", actions);
         stage
@@ -66,8 +66,12 @@ impl WorkflowStage {
 
     pub fn rows(&self, id: &str) -> InstanceRows {
         let actor = key(id).actor();
-        let own = self.tables.state_rows().filter(|(of, ..)| **of == actor);
-        own.map(|(_, key, row)| (key.to_owned(), row.value.clone()))
+        let instance_rows = self
+            .tables
+            .state_rows()
+            .filter(|(row_actor, ..)| **row_actor == actor);
+        instance_rows
+            .map(|(_, key, row)| (key.to_owned(), row.value.clone()))
             .collect()
     }
 
@@ -82,7 +86,7 @@ impl WorkflowStage {
     }
 
     /// Changes an instance, and commits.
-    pub fn with<T>(&mut self, id: &str, change: impl FnOnce(&mut WorkflowInstance) -> T) -> T {
+    pub fn update<T>(&mut self, id: &str, change: impl FnOnce(&mut WorkflowInstance) -> T) -> T {
         let instance = self.instance(id);
         let outcome = change(instance);
         if instance.uncommitted() != Uncommitted::Nothing {
@@ -113,15 +117,15 @@ impl WorkflowStage {
         &mut self,
         id: &str,
         change: InstanceChange,
-    ) -> Result<ChangeAnswer, InstanceRefusal> {
-        self.with(id, |instance| instance.change(change, NOW))
+    ) -> Result<ChangeResponse, InstanceRefusal> {
+        self.update(id, |instance| instance.change(change, NOW))
     }
 
-    pub fn ask(
+    pub fn request(
         &mut self,
         id: &str,
         operation: InstanceOperation,
-    ) -> Result<ChangeAnswer, InstanceRefusal> {
+    ) -> Result<ChangeResponse, InstanceRefusal> {
         self.send(id, InstanceChange::new(self.counter, operation))
     }
 
@@ -133,13 +137,13 @@ impl WorkflowStage {
         self.send(id, change).unwrap();
     }
 
-    pub fn answer(&mut self, id: &str, response: wire::WorkflowResponse) {
+    pub fn respond(&mut self, id: &str, response: wire::WorkflowResponse) {
         self.instance(id).begin_turn(NOW).expect("a turn is due");
-        self.with(id, |instance| instance.finish_turn(response, NOW));
+        self.update(id, |instance| instance.finish_turn(response, NOW));
     }
 
     pub fn turn(&mut self, id: &str, actions: Vec<WorkflowAction>) {
-        self.answer(
+        self.respond(
             id,
             wire::WorkflowResponse {
                 actions,
@@ -158,7 +162,7 @@ impl WorkflowStage {
     }
 
     pub fn finish(&mut self, id: &str, task_id: i32) {
-        self.ask(id, InstanceOperation::Finish(self.result(id, task_id)))
+        self.request(id, InstanceOperation::Finish(self.result(id, task_id)))
             .unwrap();
     }
 
@@ -166,10 +170,10 @@ impl WorkflowStage {
     pub fn deliver(&mut self, id: &str) -> Vec<InstanceMessage> {
         let mut sent = Vec::new();
         while let Some(message) = self.instance(id).next_message() {
-            let answer = self.send(&message.target.id, message.change.clone());
+            let response = self.send(&message.target.id, message.change.clone());
             let outcome =
-                answer.map_or_else(MessageOutcome::Refused, |_| MessageOutcome::Delivered);
-            self.with(id, |instance| {
+                response.map_or_else(MessageOutcome::Refused, |_| MessageOutcome::Delivered);
+            self.update(id, |instance| {
                 instance.finish_message(message.clone(), outcome, NOW)
             });
             sent.push(message);
@@ -184,7 +188,7 @@ impl WorkflowStage {
     }
 
     pub fn describe(&self, id: &str) -> InstanceDescription {
-        InstanceDescription::of(&key(id), &self.rows(id))
+        InstanceDescription::from_rows(&key(id), &self.rows(id))
             .unwrap()
             .expect("it exists")
     }
@@ -192,7 +196,7 @@ impl WorkflowStage {
     /// The capitals of each event's kind, and the id of its task: `WS ES TS0 | TC0`. The inbox
     /// follows the bar.
     pub fn outline(&self, id: &str) -> String {
-        let short = |event: &wire::HistoryEvent| {
+        let abbreviate = |event: &wire::HistoryEvent| {
             let text = format!("{:?}", event.event_type.as_ref().unwrap());
             let kind: String = text
                 .chars()
@@ -213,9 +217,9 @@ impl WorkflowStage {
         let InstanceDescription { history, inbox, .. } = self.describe(id);
         history
             .iter()
-            .map(short)
+            .map(abbreviate)
             .chain(["|".to_owned()])
-            .chain(inbox.iter().map(short))
+            .chain(inbox.iter().map(abbreviate))
             .collect::<Vec<_>>()
             .join(" ")
     }
@@ -227,24 +231,25 @@ impl WorkflowStage {
             .map(|(due, ..)| due)
     }
 
-    pub fn ring(&mut self, id: &str) {
+    pub fn fire_alarm(&mut self, id: &str) {
         let due = self.alarm(id).expect("an alarm is set");
-        self.with(id, |instance| instance.on_alarm(due));
+        self.update(id, |instance| instance.on_alarm(due));
     }
 
     pub fn wake_ups(&self, id: &str) -> Vec<String> {
-        let own = self
+        let reminders = self
             .tables
             .reminder_rows()
-            .filter(|(actor, ..)| InstanceKey::at(actor) == Some(key(id)));
-        own.filter_map(|(actor, ..)| {
-            Some(
-                WorkflowApp::of_wake_type(&actor.actor_type)?
-                    .app
-                    .to_string(),
-            )
-        })
-        .collect()
+            .filter(|(actor, ..)| InstanceKey::from_actor(actor) == Some(key(id)));
+        reminders
+            .filter_map(|(actor, ..)| {
+                Some(
+                    WorkflowApp::from_wake_type(&actor.actor_type)?
+                        .app
+                        .to_string(),
+                )
+            })
+            .collect()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -329,7 +334,7 @@ pub fn end(status: Status) -> WorkflowAction {
     action(-1, Action::CompleteWorkflow(end))
 }
 
-pub fn at(app: &str, action: WorkflowAction) -> WorkflowAction {
+pub fn routed_to(app: &str, action: WorkflowAction) -> WorkflowAction {
     WorkflowAction {
         router: Some(wire::TaskRouter {
             target_app_id: Some(app.into()),

@@ -17,7 +17,7 @@ use crate::keys::{InstanceKey, put_reminder};
 use crate::notes::ExecutionNote;
 use crate::rows::{
     EventList, HISTORY, INBOX, InstanceRows, META_KEY, PROPAGATED_KEY, RECEIPTS_KEY,
-    RequestReceipts, numbered, row_key,
+    RequestReceipts, numbered_rows, row_key,
 };
 
 /// The name of the one reminder of an instance.
@@ -65,7 +65,7 @@ pub(crate) struct StoredInstance {
     history_rows: u64,
     inbox_rows: u64,
     /// The execution whose propagated history is stored.
-    propagated_of: Option<String>,
+    propagated_execution: Option<String>,
     receipts: RequestReceipts,
     receipts_may_expire: bool,
     pub wake_ups: BTreeSet<String>,
@@ -73,18 +73,18 @@ pub(crate) struct StoredInstance {
 }
 
 impl StoredInstance {
-    pub fn of(
+    pub fn from_rows(
         rows: &InstanceRows,
         execution: Option<&Execution>,
         receipts: RequestReceipts,
     ) -> Self {
         Self {
             index: execution.map(|execution| execution.meta.index_entry()),
-            history_rows: numbered(rows, HISTORY).count() as u64,
-            inbox_rows: numbered(rows, INBOX).count() as u64,
-            propagated_of: execution
+            history_rows: numbered_rows(rows, HISTORY).count() as u64,
+            inbox_rows: numbered_rows(rows, INBOX).count() as u64,
+            propagated_execution: execution
                 .filter(|_| rows.contains_key(PROPAGATED_KEY))
-                .map(|one| one.id().to_owned()),
+                .map(|current| current.id().to_owned()),
             receipts,
             receipts_may_expire: execution.is_none(),
             ..Self::default()
@@ -100,13 +100,13 @@ impl StoredInstance {
         let ops = &mut commit.ops;
         let inherited = execution
             .as_ref()
-            .and_then(|one| Some((one.id(), one.history.inherited()?)));
-        if inherited.map(|(id, _)| id) != self.propagated_of.as_deref() {
+            .and_then(|current| Some((current.id(), current.history.inherited()?)));
+        if inherited.map(|(id, _)| id) != self.propagated_execution.as_deref() {
             ops.push(inherited.map_or_else(
                 || delete(PROPAGATED_KEY),
                 |(_, row)| upsert(PROPAGATED_KEY, row, None),
             ));
-            self.propagated_of = inherited.map(|(id, _)| id.to_owned());
+            self.propagated_execution = inherited.map(|(id, _)| id.to_owned());
         }
         let entry = execution
             .as_ref()
@@ -145,9 +145,9 @@ impl StoredInstance {
         expires_at: Option<Timestamp>,
         ops: &mut Vec<ActorOp>,
     ) {
-        let has_other_end =
+        let has_new_expiry =
             !receipts.ids.is_empty() && (expires_at.is_some() || self.receipts_may_expire);
-        if *receipts != self.receipts || has_other_end {
+        if *receipts != self.receipts || has_new_expiry {
             ops.push(if receipts.ids.is_empty() {
                 delete(RECEIPTS_KEY)
             } else {

@@ -14,10 +14,10 @@ use crate::actions::{
     ActionRecorder, ExecutionFault, InstanceScope, take_completion, version_conflict,
 };
 use crate::events::{
-    EventRole, event, from_wire, is_terminal, leave_suspended, role, with_few_causes,
+    EventRole, event, from_wire, is_suspended_after, is_terminal, role, truncate_causes,
 };
 use crate::execution::Execution;
-use crate::limits::{MAX_EVENTS, MAX_INSTANCE_BYTES, within};
+use crate::limits::{MAX_EVENTS, MAX_INSTANCE_BYTES, check_limit};
 use crate::notes::{ExecutionSpan, NoteSubject};
 use crate::rows::InstanceMeta;
 
@@ -36,7 +36,7 @@ pub(crate) fn begin(execution: &mut Execution, now: Timestamp) -> Arc<wire::Work
     )
 }
 
-/// Takes the answer to the latest turn. Returns whether it has an effect.
+/// Takes the response to the latest turn. Returns whether it has an effect.
 pub(crate) fn finish(
     execution: &mut Execution,
     scope: &mut InstanceScope,
@@ -54,7 +54,7 @@ pub(crate) fn finish(
     }
     let mut version = response.version.take().unwrap_or_default();
     version.patches.drain(..execution.history.patches().len());
-    if let Err(over) = within(
+    if let Err(over) = check_limit(
         "bytes in its history",
         execution.bytes() + version.encoded_len(),
         MAX_INSTANCE_BYTES,
@@ -67,18 +67,18 @@ pub(crate) fn finish(
         execution.meta.first_turn = Some(time.0);
         let due = from_wire(execution.start.scheduled_start_timestamp)
             .max(Timestamp(execution.meta.created));
-        execution.note(scope, due, NoteSubject::Scheduling);
+        execution.record_note(scope, due, NoteSubject::Scheduling);
     }
-    execution.show_progress();
+    execution.refresh_status();
     let length = execution.history.events().len();
-    if let Err(fault) = take_actions(execution, scope, response) {
+    if let Err(fault) = apply_actions(execution, scope, response) {
         execution.history.truncate(length);
         execution.fail(scope, &fault);
     }
     true
 }
 
-fn take_actions(
+fn apply_actions(
     execution: &mut Execution,
     scope: &mut InstanceScope,
     response: wire::WorkflowResponse,
@@ -98,7 +98,7 @@ fn take_actions(
                 "a workflow cannot end with this status".to_owned(),
             ));
         }
-        within(
+        check_limit(
             "events to carry over",
             completion.carryover_events.len(),
             MAX_EVENTS,
@@ -125,7 +125,7 @@ fn take_actions(
                 ..
             },
         )) => {
-            let failure_details = failure_details.map(with_few_causes);
+            let failure_details = failure_details.map(truncate_causes);
             execution.end(
                 scope,
                 id,
@@ -138,8 +138,8 @@ fn take_actions(
         }
         None => {}
     }
-    for (id, why) in unreachable {
-        execution.resolve(scope, id, None, Some(why));
+    for (id, details) in unreachable {
+        execution.resolve(scope, id, None, Some(details));
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ fn continue_as_new(
     scope: &mut InstanceScope,
     action: wire::CompleteWorkflowAction,
 ) {
-    execution.note_end(scope, Status::ContinuedAsNew, None);
+    execution.record_end_note(scope, Status::ContinuedAsNew, None);
     let mut start = wire::ExecutionStartedEvent {
         name: execution.start.name.clone(),
         version: action.new_version,
@@ -158,14 +158,14 @@ fn continue_as_new(
         tags: execution.start.tags.clone(),
         ..Default::default()
     };
-    if ExecutionSpan::of(&execution.start).is_some() {
+    if ExecutionSpan::from_start(&execution.start).is_some() {
         ExecutionSpan::begin_trace(&mut start, scope.random());
     }
     let history = &execution.history;
     let propagated = history
         .inherited()
         .and_then(|parents| history.propagate(&scope.key.app, parents.scope(), None));
-    let former = std::mem::replace(execution, Execution::begin(scope, start, propagated));
+    let previous = std::mem::replace(execution, Execution::begin(scope, start, propagated));
     let InstanceMeta {
         created, updated, ..
     } = execution.meta;
@@ -176,9 +176,9 @@ fn continue_as_new(
         execution_id,
         first_turn: Some(created),
         stalls: Vec::new(),
-        ..former.meta
+        ..previous.meta
     };
-    if leave_suspended(former.history.events()) {
+    if is_suspended_after(previous.history.events()) {
         execution.accept(
             scope.now,
             EventType::ExecutionSuspended(Default::default()),
@@ -187,7 +187,7 @@ fn continue_as_new(
     }
     // The worker has not seen the events that came during its turn, so it could not carry them
     // over.
-    let unseen = former
+    let unseen = previous
         .inbox
         .into_iter()
         .filter(|event| role(event) == EventRole::Signal);

@@ -5,7 +5,7 @@
 //! | [`WorkerDirectory`] | which streams of the cluster may get an item, and in which order |
 //! | [`WarmHistories`] | how much of a history a stream already has |
 //! | [`ConcurrencyLedger`] | whether a limit of the app lets an item begin |
-//! | [`WorkTable`] | which stream of a node has room, and to which item an answer belongs |
+//! | [`WorkTable`] | which stream of a node has room, and to which item a response belongs |
 
 mod concurrency;
 mod directory;
@@ -16,8 +16,8 @@ mod table;
 pub use concurrency::{ConcurrencyLedger, LimitClass, LimitScope, LimitTicket};
 pub use directory::{WorkerAddress, WorkerDirectory, WorkerOffer, WorkersVersion};
 pub use histories::WarmHistories;
-pub use identity::{AnswerKey, WorkId, WorkKind, WorkerTraits};
-pub use table::{AnswerMatch, TURN_TIMEOUT, WorkTable};
+pub use identity::{ResponseKey, WorkId, WorkKind, WorkerTraits};
+pub use table::{ResponseMatch, TURN_TIMEOUT, WorkTable};
 
 #[cfg(test)]
 mod routing_test;

@@ -1,26 +1,26 @@
 //! Decides whether an app may use the instances of another app of its namespace.
 //!
 //! Only the nodes of the target app have its policies, so one of them answers. If none does,
-//! nothing is allowed. No answer is kept: a changed policy counts from the next call. The node of a
+//! nothing is allowed. No response is kept: a changed policy counts from the next call. The node of a
 //! worker checks activities by itself.
 
 use std::sync::Arc;
 
 use callboard_config::Config;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_policy::workflow::{ACCESS_DENIED, WorkflowOperation};
 use callboard_resources::LiveResources;
-use callboard_util::human::shortened;
+use callboard_util::human::ellipsize;
 use callboard_workflow_core::keys::InstanceKey;
 use serde::{Deserialize, Serialize};
 
 /// How many characters of a name the log shows.
-const LOGGED_NAME: usize = 200;
+const MAX_LOGGED_NAME_CHARS: usize = 200;
 
 /// Asks the nodes of other apps. Clones share it.
 #[derive(Clone)]
 pub struct WorkflowAccess {
-    questions: NodeQuestions,
+    queries: NodeQueryClient,
 }
 
 /// Why an app may not use an instance.
@@ -42,7 +42,7 @@ pub enum AccessRefusal {
 
 /// The nodes of other apps answer `None`.
 #[derive(Serialize, Deserialize)]
-struct WorkflowAccessQuestion {
+struct WorkflowAccessQuery {
     namespace: String,
     app: String,
     caller: String,
@@ -50,15 +50,15 @@ struct WorkflowAccessQuestion {
     name: String,
 }
 
-impl NodeQuestion for WorkflowAccessQuestion {
+impl NodeQuery for WorkflowAccessQuery {
     const NAME: &'static str = "workflow-access";
-    type Answer = Option<bool>;
+    type Response = Option<bool>;
 }
 
 impl WorkflowAccess {
-    /// The asked nodes must have the handler of [`answer`].
-    pub fn new(questions: NodeQuestions) -> Self {
-        Self { questions }
+    /// The asked nodes must have the handler of [`register_handler`].
+    pub fn new(queries: NodeQueryClient) -> Self {
+        Self { queries }
     }
 
     /// Checks a call of `source_app`. That is the app of a node or of an instance, never what a
@@ -77,15 +77,15 @@ impl WorkflowAccess {
         if *source_app == *target.app {
             return Ok(());
         }
-        let question = WorkflowAccessQuestion {
+        let query = WorkflowAccessQuery {
             namespace: target.namespace.to_string(),
             app: target.app.to_string(),
             caller: source_app.to_owned(),
             operation,
             name: workflow_name.to_owned(),
         };
-        for node in self.questions.nodes_of(&target.namespace, &target.app) {
-            if let Some(is_allowed) = self.questions.ask(node, &question).await.flatten() {
+        for node in self.queries.nodes_for_app(&target.namespace, &target.app) {
+            if let Some(is_allowed) = self.queries.query(node, &query).await.flatten() {
                 return if is_allowed {
                     Ok(())
                 } else {
@@ -93,36 +93,36 @@ impl WorkflowAccess {
                 };
             }
         }
-        Err(AccessRefusal::NoNode { app: question.app })
+        Err(AccessRefusal::NoNode { app: query.app })
     }
 }
 
 /// Lets this node answer for its app.
-pub fn answer(
-    handlers: QuestionHandlers,
+pub fn register_handler(
+    handlers: NodeQueryHandlers,
     config: Arc<Config>,
     resources: Arc<LiveResources>,
-) -> QuestionHandlers {
-    handlers.on(move |question: WorkflowAccessQuestion| {
-        let WorkflowAccessQuestion {
+) -> NodeQueryHandlers {
+    handlers.on(move |query: WorkflowAccessQuery| {
+        let WorkflowAccessQuery {
             namespace,
             app,
             caller,
             operation,
             name,
-        } = question;
+        } = query;
         if namespace != config.namespace || app != config.app_id {
             return None;
         }
         let is_allowed = resources
-            .now()
+            .current()
             .workflow_access
             .allows(&caller, operation, &name);
         if !is_allowed {
             tracing::warn!(
                 caller,
                 ?operation,
-                workflow = shortened(&name, LOGGED_NAME),
+                workflow = ellipsize(&name, MAX_LOGGED_NAME_CHARS),
                 "{ACCESS_DENIED}"
             );
         }

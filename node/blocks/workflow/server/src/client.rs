@@ -24,17 +24,19 @@ use prost::Message;
 
 use crate::access::{AccessRefusal, WorkflowAccess};
 use crate::error::Error;
-use crate::protocol::{InstanceAsk, InstanceCall, InstanceReply, SERVICE, WorkflowStateRead};
+use crate::protocol::{
+    InstanceCall, InstanceReply, SERVICE, WorkflowOwnerRequest, WorkflowStateRead,
+};
 
 /// Instances of a tree that are read or purged at the same time.
-const VISITED_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_VISITS: usize = 16;
 /// Awaited children that a description looks at. Lost ones move up when the others end.
-const CHECKED_CHILDREN: usize = 16;
+const MAX_CHECKED_CHILDREN: usize = 16;
 /// How often a start looks at the children of the instance that it replaces. Another start can come
 /// first each time.
 const REPLACE_ATTEMPTS: usize = 4;
 /// Instances of one tree.
-const MAX_TREE: usize = 200_000;
+const MAX_TREE_SIZE: usize = 200_000;
 
 #[derive(Clone)]
 pub(crate) struct InstanceClient(pub Actors);
@@ -51,7 +53,7 @@ struct TreeMember {
 
 impl TreeMember {
     /// A damaged root shows neither its name nor its children, and may still run.
-    fn damaged_root(key: InstanceKey) -> Self {
+    fn corrupt_root(key: InstanceKey) -> Self {
         let status = OrchestrationStatus::Running;
         Self {
             key,
@@ -70,19 +72,19 @@ impl InstanceClient {
         read: WorkflowStateRead,
     ) -> Result<Option<WorkflowState>, Error> {
         Ok(self
-            .ask(key, InstanceAsk::State(read))
+            .call(key, WorkflowOwnerRequest::State(read))
             .await?
             .state
             .map(|state| *state))
     }
 
     pub async fn rows(&self, key: &InstanceKey) -> Result<InstanceRows, Error> {
-        Ok(self.ask(key, InstanceAsk::Rows(())).await?.rows)
+        Ok(self.call(key, WorkflowOwnerRequest::Rows(())).await?.rows)
     }
 
     /// What the rows of this one instance show.
     pub async fn describe_alone(&self, key: &InstanceKey) -> Result<InstanceDescription, Error> {
-        Ok(InstanceDescription::of(key, &self.rows(key).await?)?
+        Ok(InstanceDescription::from_rows(key, &self.rows(key).await?)?
             .ok_or_else(InstanceRefusal::not_found)?)
     }
 
@@ -92,12 +94,12 @@ impl InstanceClient {
         let before = self.describe_alone(key).await?;
         let awaited: Vec<_> = before
             .awaited_children(&key.namespace)
-            .take(CHECKED_CHILDREN)
+            .take(MAX_CHECKED_CHILDREN)
             .collect();
         for (wait, child) in awaited {
             let rows = match self.rows(&child).await {
                 Ok(rows) => rows,
-                Err(error) if error.is_damage() => continue,
+                Err(error) if error.is_corruption() => continue,
                 Err(_) => break,
             };
             if will_report(
@@ -108,8 +110,8 @@ impl InstanceClient {
             {
                 // The result may have arrived between the two reads.
                 let mut after = self.describe_alone(key).await?;
-                if let Some(still) = after.waits.iter_mut().find(|other| *other == wait) {
-                    still.reason = WaitReason::LostChild {
+                if let Some(same_wait) = after.waits.iter_mut().find(|other| *other == wait) {
+                    same_wait.reason = WaitReason::LostChild {
                         id: child.id.to_string(),
                     };
                 }
@@ -124,14 +126,14 @@ impl InstanceClient {
     pub async fn change(&self, key: &InstanceKey, mut change: InstanceChange) -> Result<(), Error> {
         for _ in 0..REPLACE_ATTEMPTS {
             if !self
-                .ask(key, InstanceAsk::Change(Box::new(change.clone())))
+                .call(key, WorkflowOwnerRequest::Change(Box::new(change.clone())))
                 .await?
                 .check_children
             {
                 return Ok(());
             }
             let mut members = self
-                .tree(key, None, Insistence::Normal)
+                .read_tree(key, None, Insistence::Normal)
                 .await?
                 .into_iter()
                 .flatten();
@@ -141,7 +143,7 @@ impl InstanceClient {
                 start.checked_execution = root.execution_id;
             }
             if let Some(child) = members.find(|child| !is_terminal(child.status)) {
-                return Err(InstanceRefusal::child_runs(&key.id, &child.key.id).into());
+                return Err(InstanceRefusal::child_running(&key.id, &child.key.id).into());
             }
         }
         Err(InstanceRefusalKind::Busy
@@ -157,10 +159,10 @@ impl InstanceClient {
         access: &WorkflowAccess,
     ) -> Result<u32, Error> {
         let mut levels = self
-            .tree(root, purge.precondition.as_ref(), purge.insistence())
+            .read_tree(root, purge.precondition.as_ref(), purge.insistence())
             .await?;
         if !purge.is_from_operator {
-            keep_purgeable(&mut levels, access).await?;
+            retain_purgeable(&mut levels, access).await?;
         }
         // Children are first, so that a repetition finds those that are left. But a parent that
         // runs would start more.
@@ -168,12 +170,12 @@ impl InstanceClient {
             levels
                 .iter()
                 .flatten()
-                .try_for_each(|member| InstanceRefusal::unless_ended(member.status))?;
+                .try_for_each(|member| InstanceRefusal::check_ended(member.status))?;
             levels.reverse();
         }
         let mut count = 0;
         for level in &levels {
-            for members in level.chunks(VISITED_AT_ONCE) {
+            for members in level.chunks(MAX_CONCURRENT_VISITS) {
                 let purges: Vec<_> = members
                     .iter()
                     .map(|member| self.purge_member(member, purge))
@@ -199,7 +201,7 @@ impl InstanceClient {
             .take_if(|_| member.parent_execution.is_some());
         change.parent_execution.clone_from(&member.parent_execution);
         match self
-            .ask(&member.key, InstanceAsk::Change(Box::new(change)))
+            .call(&member.key, WorkflowOwnerRequest::Change(Box::new(change)))
             .await
         {
             Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => {
@@ -214,10 +216,10 @@ impl InstanceClient {
     ///
     /// A damaged instance fails the walk, unless that is for a forced request. A damaged descendant
     /// is then left out, because it cannot show that it belongs to this tree.
-    async fn tree(
+    async fn read_tree(
         &self,
         root: &InstanceKey,
-        of_root: Option<&InstancePrecondition>,
+        root_precondition: Option<&InstancePrecondition>,
         insistence: Insistence,
     ) -> Result<Vec<Vec<TreeMember>>, Error> {
         let mut levels = Vec::new();
@@ -225,18 +227,18 @@ impl InstanceClient {
         let mut size = 0;
         while !next.is_empty() {
             let mut level = Vec::new();
-            for named in std::mem::take(&mut next).chunks(VISITED_AT_ONCE) {
-                let reads: Vec<_> = named.iter().map(|(key, _)| self.rows(key)).collect();
+            for chunk in std::mem::take(&mut next).chunks(MAX_CONCURRENT_VISITS) {
+                let reads: Vec<_> = chunk.iter().map(|(key, _)| self.rows(key)).collect();
                 for (rows, (key, parent_execution)) in
-                    join_all(reads).await.into_iter().zip(named.iter().cloned())
+                    join_all(reads).await.into_iter().zip(chunk.iter().cloned())
                 {
                     if insistence == Insistence::Forced
-                        && rows.as_ref().is_err_and(Error::is_damage)
+                        && rows.as_ref().is_err_and(Error::is_corruption)
                     {
                         level.extend(
                             parent_execution
                                 .is_none()
-                                .then(|| TreeMember::damaged_root(key)),
+                                .then(|| TreeMember::corrupt_root(key)),
                         );
                         continue;
                     }
@@ -249,7 +251,9 @@ impl InstanceClient {
                     {
                         continue;
                     }
-                    execution.meets(of_root.filter(|_| parent_execution.is_none()))?;
+                    execution.check_precondition(
+                        root_precondition.filter(|_| parent_execution.is_none()),
+                    )?;
                     let execution_id = execution.id().to_owned();
                     for child in execution.children() {
                         let child = InstanceKey::new(root.namespace.clone(), child.app, child.id);
@@ -261,12 +265,12 @@ impl InstanceClient {
                         );
                         size += 1;
                     }
-                    if size > MAX_TREE {
-                        let why = format!(
-                            "'{}' has more than {MAX_TREE} descendants: purge its children first",
+                    if size > MAX_TREE_SIZE {
+                        let reason = format!(
+                            "'{}' has more than {MAX_TREE_SIZE} descendants: purge its children first",
                             root.id
                         );
-                        return Err(InstanceRefusalKind::Invalid.because(why).into());
+                        return Err(InstanceRefusalKind::Invalid.because(reason).into());
                     }
                     let name = execution.name().to_owned();
                     level.push(TreeMember {
@@ -284,35 +288,35 @@ impl InstanceClient {
     }
 
     /// Boxed, because the future of the router is large.
-    fn ask<'a>(
+    fn call<'a>(
         &'a self,
         key: &'a InstanceKey,
-        ask: InstanceAsk,
+        request: WorkflowOwnerRequest,
     ) -> BoxFuture<'a, Result<InstanceReply, Error>> {
         Box::pin(async move {
             key.check()
-                .map_err(|why| InstanceRefusalKind::Invalid.because(why))?;
+                .map_err(|reason| InstanceRefusalKind::Invalid.because(reason))?;
             // A purge leaves no receipt, so its repetition could delete the next instance of this
             // id.
-            let is_purge = matches!(&ask, InstanceAsk::Change(change) if matches!(change.operation, Some(InstanceOperation::Purge(_))));
+            let is_purge = matches!(&request, WorkflowOwnerRequest::Change(change) if matches!(change.operation, Some(InstanceOperation::Purge(_))));
             let [namespace, app, id] = [&key.namespace, &key.app, &key.id].map(ToString::to_string);
             let body = InstanceCall {
                 namespace,
                 app,
                 id,
-                ask: Some(ask),
+                request: Some(request),
             }
             .encode_to_vec();
-            let answer = self
+            let response = self
                 .0
-                .ask_service_at(&key.actor(), SERVICE, body.into(), !is_purge)
+                .call_service_for_key(&key.actor(), SERVICE, body.into(), !is_purge)
                 .await?;
             let unreadable = |_| {
                 Error::Actors(
                     OwnerError::Unknown("the owner's answer cannot be read".into()).into(),
                 )
             };
-            let mut reply = InstanceReply::decode(answer).map_err(unreadable)?;
+            let mut reply = InstanceReply::decode(response).map_err(unreadable)?;
             reply
                 .refusal
                 .take()
@@ -322,7 +326,7 @@ impl InstanceClient {
 }
 
 /// Leaves out each child that the app of its parent may not purge, with its descendants.
-async fn keep_purgeable(
+async fn retain_purgeable(
     levels: &mut [Vec<TreeMember>],
     access: &WorkflowAccess,
 ) -> Result<(), Error> {

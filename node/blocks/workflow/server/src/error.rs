@@ -2,7 +2,7 @@
 
 use callboard_types::ErrorClass;
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
-use callboard_workflow_core::rows::DamagedInstance;
+use callboard_workflow_core::rows::CorruptInstance;
 
 /// The error of [`Workflows`](crate::Workflows).
 #[derive(Debug, thiserror::Error)]
@@ -25,13 +25,13 @@ impl Error {
     }
 
     /// Whether the instance has refused the request because it is damaged.
-    pub(crate) fn is_damage(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.kind() == InstanceRefusalKind::Damaged)
+    pub(crate) fn is_corruption(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.kind() == InstanceRefusalKind::Corrupt)
     }
 }
 
-impl From<DamagedInstance> for Error {
-    fn from(damage: DamagedInstance) -> Self {
-        Self::Refused(InstanceRefusalKind::Damaged.because(damage))
+impl From<CorruptInstance> for Error {
+    fn from(corruption: CorruptInstance) -> Self {
+        Self::Refused(InstanceRefusalKind::Corrupt.because(corruption))
     }
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use callboard_actors::Actors;
 use callboard_base::tasks::Tasks;
-use callboard_network::questions::NodeQuestions;
+use callboard_network::queries::NodeQueryClient;
 use callboard_proto::taskhub::{self as wire, HistoryEvent, WorkflowState};
 use callboard_resources::LiveResources;
 use callboard_telemetry::metrics::Metrics;
 use callboard_types::ErrorClass;
 use callboard_workflow_core::description::InstanceDescription;
-use callboard_workflow_core::events::{uuid, with_few_causes};
+use callboard_workflow_core::events::{truncate_causes, uuid};
 use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
@@ -29,11 +29,11 @@ use crate::error::Error;
 use crate::owner::WorkflowContext;
 use crate::protocol::{SERVICE, WorkflowStateRead};
 use crate::search::{InstanceSearch, WorkflowProblems};
-use crate::telemetry::{InstanceTelemetry, NoteForwarder};
+use crate::telemetry::{InstanceTelemetry, TelemetryForwarder};
 use crate::workers::{ActivityResult, Workers};
 
 /// The pause of a wait that finds no owner.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// What workflows need of their node.
 pub struct WorkflowParts {
@@ -42,7 +42,7 @@ pub struct WorkflowParts {
     /// The workers of the cluster.
     pub workers: Workers,
     /// Reaches the nodes of other apps.
-    pub questions: NodeQuestions,
+    pub queries: NodeQueryClient,
     /// Has the retention of this node's app.
     pub live: Arc<LiveResources>,
     /// Records the instances of this node's app.
@@ -71,27 +71,30 @@ impl Workflows {
         WorkflowParts {
             actors,
             workers,
-            questions,
+            queries,
             live,
             telemetry,
             tasks,
         }: WorkflowParts,
     ) -> Self {
-        let room = Arc::default();
+        let memory = Arc::default();
         let suspects = Arc::default();
-        let problems =
-            WorkflowProblems::new(workers.clone(), Arc::clone(&room), tasks.problems().clone());
+        let problems = WorkflowProblems::new(
+            workers.clone(),
+            Arc::clone(&memory),
+            tasks.problems().clone(),
+        );
         let search = InstanceSearch::new(actors.clone(), problems, Arc::clone(&suspects));
 
         let context = Arc::new(WorkflowContext {
             client: InstanceClient(actors.clone()),
             workers,
-            access: WorkflowAccess::new(questions.clone()),
-            notes: NoteForwarder::new(telemetry.clone(), questions, tasks.clone()),
+            access: WorkflowAccess::new(queries.clone()),
+            notes: TelemetryForwarder::new(telemetry.clone(), queries, tasks.clone()),
             telemetry,
             message_lanes: Default::default(),
             suspects,
-            room,
+            memory,
             commits: AtomicU64::new(0),
             tasks,
         });
@@ -107,7 +110,7 @@ impl Workflows {
 
     /// A handle that changes or copies an instance only if it meets the precondition.
     #[must_use]
-    pub fn expecting(&self, precondition: Option<InstancePrecondition>) -> Self {
+    pub fn with_precondition(&self, precondition: Option<InstancePrecondition>) -> Self {
         Self {
             precondition,
             ..self.clone()
@@ -358,8 +361,9 @@ impl Workflows {
             .filter(|id| !id.is_empty())
             .unwrap_or_else(|| uuid(rand::random()));
         if *id == *source.id {
-            let why = "rerun workflow instance ID must be different from the original instance ID";
-            return Err(InstanceRefusalKind::Invalid.because(why).into());
+            let reason =
+                "rerun workflow instance ID must be different from the original instance ID";
+            return Err(InstanceRefusalKind::Invalid.because(reason).into());
         }
         request.source_instance_id = source.id.to_string();
         request.new_instance_id = Some(id.clone());
@@ -371,7 +375,7 @@ impl Workflows {
         };
         let rows = self.context.client.rows(source).await?;
         let execution = Execution::load(source, &rows)?.ok_or_else(missing)?;
-        execution.meets(self.precondition.as_ref())?;
+        execution.check_precondition(self.precondition.as_ref())?;
         let copy = rerun::copy(&execution, &request)?;
         self.change(
             &source.workflow_app().instance(id.as_str()),
@@ -408,7 +412,7 @@ impl Workflows {
             sender_app: app,
             response,
         } = result;
-        let failure = response.failure_details.map(with_few_causes);
+        let failure = response.failure_details.map(truncate_causes);
         let result = TaskResult {
             execution_id,
             task_id: response.task_id,
@@ -428,8 +432,9 @@ impl Workflows {
         insistence: Insistence,
     ) -> Result<(), Error> {
         let mut change = self.request(operation, insistence);
-        let is_own = key.workflow_app() == *self.context.telemetry.app();
-        change.retention = is_own.then(|| self.live.now().configuration.workflow.retention.into());
+        let is_local_app = key.workflow_app() == *self.context.telemetry.app();
+        change.retention =
+            is_local_app.then(|| self.live.current().configuration.workflow.retention.into());
         self.context.client.change(key, change).await
     }
 
@@ -460,7 +465,7 @@ impl Workflows {
                     {
                         return Err(error);
                     }
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }

@@ -18,7 +18,7 @@ impl<K, const WIDTH: usize> Default for KeyedLanes<K, WIDTH> {
 }
 
 impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
-    pub fn of(&self, key: K) -> Arc<Semaphore> {
+    pub fn lane(&self, key: K) -> Arc<Semaphore> {
         let mut lanes = self.0.lock();
         lanes.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let lane = Arc::new(Semaphore::new(WIDTH));
@@ -28,28 +28,28 @@ impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
         })
     }
 
-    /// Waits behind the queue of a lane, and then for `pause` if the lane is still in use.
-    pub async fn give_way(&self, key: K, pause: Duration) {
+    /// Waits behind the queue of a lane, and then for `delay` if the lane is still in use.
+    pub async fn yield_to(&self, key: K, delay: Duration) {
         let Some(lane) = self.0.lock().get(&key).and_then(Weak::upgrade) else {
             return;
         };
         drop(lane.acquire().await);
         if lane.available_permits() < WIDTH {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
-    /// Runs `work` with one permit. After `longest`, it goes on without that, so work that hangs
+    /// Runs `work` with one permit. After `max_hold`, it goes on without that, so work that hangs
     /// cannot close the lane.
-    pub async fn pass<F: Future>(
+    pub async fn run<F: Future>(
         &self,
         key: K,
-        longest: Duration,
+        max_hold: Duration,
         work: impl FnOnce() -> F,
     ) -> F::Output {
-        let permit = self.of(key).acquire_owned().await;
+        let permit = self.lane(key).acquire_owned().await;
         let mut work = pin!(work());
-        let early = tokio::time::timeout(longest, &mut work).await;
+        let early = tokio::time::timeout(max_hold, &mut work).await;
         drop(permit);
         match early {
             Ok(output) => output,
@@ -70,7 +70,7 @@ mod tests {
         let lanes = KeyedLanes::<&str, 1>::default();
         let start = Instant::now();
         let ends = [("busy", 1), ("busy", 60), ("busy", 1), ("other", 1)].map(|(key, seconds)| {
-            lanes.pass(key, Duration::from_secs(5), move || async move {
+            lanes.run(key, Duration::from_secs(5), move || async move {
                 sleep(Duration::from_secs(seconds)).await;
                 start.elapsed().as_secs()
             })
@@ -81,10 +81,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_caller_gives_way_only_to_a_lane_in_use() {
         let lanes = KeyedLanes::<&str, 2>::default();
-        let _permit = lanes.of("busy").acquire_owned().await;
+        let _permit = lanes.lane("busy").acquire_owned().await;
         for (key, seconds) in [("idle", 0), ("busy", 1)] {
             let start = Instant::now();
-            lanes.give_way(key, Duration::from_secs(1)).await;
+            lanes.yield_to(key, Duration::from_secs(1)).await;
             assert_eq!(start.elapsed().as_secs(), seconds);
         }
     }

@@ -33,7 +33,7 @@
 //! From a worker's `CompleteActivityTask` to the next activity on its `GetWorkItems`:
 //!
 //! 1. `node/interfaces/api/src/grpc/taskhub.rs`: reads the result.
-//! 2. `answers.rs`: finds its task, and sends it through the router to the owner of the instance.
+//! 2. `results.rs`: finds its task, and sends it through the router to the owner of the instance.
 //! 3. `owner/runner.rs`: the instance's task puts it into the inbox, in memory, and begins a turn.
 //! 4. `workers/dispatch.rs`: chooses a stream, here or on another node. Its worker replays, and
 //!    answers with actions.
@@ -56,11 +56,10 @@
 //! - No activity, message or answer of a workflow leaves before its step is committed
 //!   (`owner/runner.rs`, `act`).
 //! - An instance is damaged only if its rows say so, never because a scan has given up; damage is a
-//!   listed problem (`load.rs`; `search/damage.rs`).
+//!   listed problem (`load.rs`; `search/corruption.rs`).
 //! - An activity on a living stream does not begin again (`workers/{claims,dispatch}.rs`).
 
 pub mod access;
-mod answers;
 mod client;
 mod error;
 mod handle;
@@ -68,6 +67,7 @@ mod lanes;
 mod load;
 mod owner;
 mod protocol;
+mod results;
 pub mod search;
 mod suspects;
 mod telemetry;

@@ -5,10 +5,10 @@ use callboard_raft::{PartitionReader, RowLimit, StateRow};
 use callboard_storage::Error;
 use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::InstanceKey;
-use callboard_workflow_core::rows::{DamagedInstance, InstanceRows, META_KEY};
+use callboard_workflow_core::rows::{CorruptInstance, InstanceRows, META_KEY};
 
 /// The limits of an instance keep it well below this size, so a larger one is damaged.
-const LARGEST: RowLimit = RowLimit {
+const MAX_INSTANCE_SIZE: RowLimit = RowLimit {
     rows: 10_000,
     bytes: 48 << 20,
 };
@@ -21,7 +21,7 @@ pub(crate) struct InstanceLoad {
     pub bytes: usize,
     /// The revision of the meta row.
     pub revision: Option<u64>,
-    pub instance: Result<WorkflowInstance, DamagedInstance>,
+    pub instance: Result<WorkflowInstance, CorruptInstance>,
 }
 
 impl InstanceLoad {
@@ -53,16 +53,16 @@ impl InstanceLoad {
     pub fn read(reader: &PartitionReader, key: &InstanceKey) -> Result<Self, Error> {
         let actor = key.actor();
         let now = clock::wall();
-        if let Some(rows) = reader.actor_state(&actor, LARGEST, now)? {
+        if let Some(rows) = reader.actor_state(&actor, MAX_INSTANCE_SIZE, now)? {
             return Ok(Self::from_rows(key, rows));
         }
 
         let revision = reader.state(&actor, META_KEY, now)?.map(|row| row.revision);
         Ok(Self {
             rows: InstanceRows::new(),
-            bytes: LARGEST.bytes,
+            bytes: MAX_INSTANCE_SIZE.bytes,
             revision,
-            instance: Err(DamagedInstance),
+            instance: Err(CorruptInstance),
         })
     }
 }

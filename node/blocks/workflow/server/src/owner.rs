@@ -15,12 +15,12 @@
 
 mod context;
 mod flights;
+mod memory;
 mod partition;
-mod room;
 mod runner;
 mod stalls;
 mod store;
 mod waiters;
 
 pub(crate) use context::WorkflowContext;
-pub(crate) use room::InstanceRoom;
+pub(crate) use memory::InstanceMemory;

@@ -1,4 +1,4 @@
-//! What a node asks the owner of an instance, and the answer.
+//! What a node asks the owner of an instance, and the response.
 
 use callboard_proto::taskhub::WorkflowState;
 use callboard_workflow_core::refusal::InstanceRefusal;
@@ -17,11 +17,11 @@ pub(crate) struct InstanceCall {
     #[prost(string, tag = "3")]
     pub id: String,
     #[prost(oneof = "InstanceAsk", tags = "4, 5, 6")]
-    pub ask: Option<InstanceAsk>,
+    pub request: Option<WorkflowOwnerRequest>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub(crate) enum InstanceAsk {
+pub(crate) enum WorkflowOwnerRequest {
     /// Answered after its commit.
     #[prost(message, tag = "4")]
     Change(Box<InstanceChange>),
@@ -50,7 +50,7 @@ pub(crate) struct InstanceReply {
     #[prost(message, optional, tag = "1")]
     pub refusal: Option<InstanceRefusal>,
     /// See
-    /// [`ChangeAnswer::CheckChildren`](callboard_workflow_core::requests::ChangeAnswer::CheckChildren).
+    /// [`ChangeResponse::CheckChildren`](callboard_workflow_core::requests::ChangeResponse::CheckChildren).
     #[prost(bool, tag = "2")]
     pub check_children: bool,
     #[prost(message, optional, boxed, tag = "3")]

@@ -4,7 +4,7 @@
 //! A cursor is a position in an order that all partitions share, so it stays valid when they move
 //! or split.
 
-mod damage;
+mod corruption;
 mod problems;
 mod scan;
 mod service;
@@ -199,7 +199,7 @@ impl InstanceSearch {
     /// An owner does not answer.
     pub async fn apps(&self) -> Result<Vec<WorkflowApp>, SearchError> {
         let found = self
-            .ask(&WorkflowSearch {
+            .query_owners(&WorkflowSearch {
                 listing: Listing::Apps.into(),
                 limit: MAX_PAGE as u32,
                 ..Default::default()
@@ -217,7 +217,7 @@ impl InstanceSearch {
         mut search: WorkflowSearch,
         cursor: Option<&str>,
         limit: usize,
-        item: impl Fn(WorkflowMatch) -> T,
+        to_item: impl Fn(WorkflowMatch) -> T,
     ) -> Result<SearchPage<T>, SearchError> {
         let from = URL_SAFE_NO_PAD
             .decode(cursor.unwrap_or_default())
@@ -227,18 +227,18 @@ impl InstanceSearch {
         let limit = limit.clamp(1, MAX_PAGE);
         // One more match says where the next page begins.
         search.limit = limit as u32 + 1;
-        let mut found = self.ask(&search).await?;
+        let mut found = self.query_owners(&search).await?;
         found.sort_by(|a, b| a.position.cmp(&b.position));
         let next = found
             .get(limit)
             .map(|first| URL_SAFE_NO_PAD.encode(&first.position));
         Ok(SearchPage {
-            items: found.into_iter().take(limit).map(item).collect(),
+            items: found.into_iter().take(limit).map(to_item).collect(),
             next,
         })
     }
 
-    async fn ask(
+    async fn query_owners(
         &self,
         search: &WorkflowSearch,
     ) -> Result<Vec<WorkflowMatch>, callboard_actors::Error> {
@@ -250,9 +250,9 @@ impl InstanceSearch {
             is_idempotent: true,
         };
         let mut found = Vec::new();
-        for answer in self.actors.ask_services(|_| true, request).await? {
+        for response in self.actors.call_services(|_| true, request).await? {
             found.extend(
-                WorkflowMatches::decode(answer)
+                WorkflowMatches::decode(response)
                     .map_err(|error| OwnerError::Storage(error.to_string()))?
                     .matches,
             );

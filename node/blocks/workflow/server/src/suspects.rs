@@ -11,44 +11,44 @@ use std::sync::{Arc, Weak};
 
 use callboard_actors::owner::OwnedEpoch;
 use callboard_types::{ActorKey, Epoch, PartitionId};
-use callboard_workflow_core::keys::behind_id;
+use callboard_workflow_core::keys::successor_key;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// More ranges become one that spans them all. Its check then also loads the instances in between.
 const MAX_RANGES: usize = 1_024;
 
-/// Gives the two services of an epoch the same [`DamageSuspects`]: one adds them, and the other
+/// Gives the two services of an epoch the same [`CorruptionSuspects`]: one adds them, and the other
 /// checks them.
 #[derive(Default)]
-pub struct SuspectsByEpoch(Mutex<BTreeMap<(PartitionId, Epoch), Weak<DamageSuspects>>>);
+pub struct SuspectsByEpoch(Mutex<BTreeMap<(PartitionId, Epoch), Weak<CorruptionSuspects>>>);
 
 /// The suspects of one partition in one epoch, as ranges of keys.
 #[derive(Default)]
-pub struct DamageSuspects {
+pub struct CorruptionSuspects {
     /// The end of each range, by its start.
     ranges: Mutex<BTreeMap<ActorKey, ActorKey>>,
     added: Notify,
 }
 
 impl SuspectsByEpoch {
-    pub fn get(&self, epoch: &OwnedEpoch) -> Arc<DamageSuspects> {
+    pub fn get(&self, epoch: &OwnedEpoch) -> Arc<CorruptionSuspects> {
         let mut epochs = self.0.lock();
         epochs.retain(|_, suspects| suspects.strong_count() > 0);
 
-        let known = epochs
+        let entry = epochs
             .entry((epoch.partition(), epoch.epoch()))
             .or_default();
-        let suspects = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&suspects);
+        let suspects = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&suspects);
         suspects
     }
 }
 
-impl DamageSuspects {
+impl CorruptionSuspects {
     /// Asks for a check of the instance that has this key.
     pub fn add(&self, instance: &ActorKey) {
-        self.add_range(instance.clone()..behind_id(instance));
+        self.add_range(instance.clone()..successor_key(instance));
     }
 
     pub fn add_range(&self, Range { start, end }: Range<ActorKey>) {
@@ -88,21 +88,21 @@ mod tests {
 
     #[test]
     fn a_few_suspects_stay_apart() {
-        let suspects = DamageSuspects::default();
+        let suspects = CorruptionSuspects::default();
         [9, 1, 9]
             .into_iter()
             .for_each(|number| suspects.add(&instance(number)));
 
         assert_eq!(
             suspects.take(),
-            [1, 9].map(|number| instance(number)..behind_id(&instance(number)))
+            [1, 9].map(|number| instance(number)..successor_key(&instance(number)))
         );
         assert_eq!(suspects.take(), []);
     }
 
     #[test]
     fn any_number_of_suspects_is_bounded_and_none_is_lost() {
-        let suspects = DamageSuspects::default();
+        let suspects = CorruptionSuspects::default();
         let all: Vec<_> = (0..3 * MAX_RANGES)
             .map(|number| instance(number * 7_919 % 10_007))
             .collect();

@@ -10,9 +10,9 @@ use std::time::Duration;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::metrics::MetricsSpec;
 use callboard_http::trace_context::SpanContext;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_proto::taskhub::OrchestrationStatus as Status;
-use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use callboard_telemetry::traces::span::{Span, SpanKind};
 use callboard_types::Timestamp;
@@ -24,7 +24,7 @@ use prometheus::HistogramVec;
 use serde::{Deserialize, Serialize};
 
 /// How long the notes for another node are gathered.
-const GATHERED_FOR: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Further notes of an app in that time are dropped.
 const MAX_BATCH: usize = 1_024;
 /// The label `status` of an execution. A continue-as-new does not count.
@@ -42,17 +42,17 @@ pub struct InstanceTelemetry {
     names: BoundedLabel,
 }
 
-/// The answer says whether the node belongs to the app.
+/// The response says whether the node belongs to the app.
 #[derive(Serialize, Deserialize)]
-struct NoteBatch {
+struct TelemetryBatch {
     namespace: String,
     app: String,
     notes: Vec<ExecutionNote>,
 }
 
-impl NodeQuestion for NoteBatch {
+impl NodeQuery for TelemetryBatch {
     const NAME: &'static str = "workflow-notes";
-    type Answer = bool;
+    type Response = bool;
 }
 
 impl InstanceTelemetry {
@@ -60,12 +60,12 @@ impl InstanceTelemetry {
     pub fn new(app: WorkflowApp, spec: &MetricsSpec) -> Arc<Self> {
         Arc::new(Self {
             app,
-            executions: latencies(
+            executions: latency_histogram(
                 spec,
                 "dapr_runtime_workflow_execution_latency",
                 &["namespace", "workflow_name", "status"],
             ),
-            scheduling: latencies(
+            scheduling: latency_histogram(
                 spec,
                 "dapr_runtime_workflow_scheduling_latency",
                 &["namespace", "workflow_name"],
@@ -89,10 +89,10 @@ impl InstanceTelemetry {
     }
 
     /// Lets this node take the notes of other owners.
-    pub fn answer(self: &Arc<Self>, handlers: QuestionHandlers) -> QuestionHandlers {
+    pub fn register_handler(self: &Arc<Self>, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let telemetry = self.clone();
-        handlers.on(move |batch: NoteBatch| {
-            telemetry.record_own(&WorkflowApp::new(batch.namespace, batch.app), &batch.notes)
+        handlers.on(move |batch: TelemetryBatch| {
+            telemetry.record_if_local(&WorkflowApp::new(batch.namespace, batch.app), &batch.notes)
         })
     }
 
@@ -100,24 +100,25 @@ impl InstanceTelemetry {
         &self.app
     }
 
-    fn record_own(&self, app: &WorkflowApp, notes: &[ExecutionNote]) -> bool {
-        let is_own = *app == self.app;
-        for note in notes.iter().filter(|_| is_own) {
-            self.count(note);
-            export_span(note);
+    fn record_if_local(&self, app: &WorkflowApp, records: &[ExecutionNote]) -> bool {
+        let is_local = *app == self.app;
+        for record in records.iter().filter(|_| is_local) {
+            self.observe_latency(record);
+            export_span(record);
         }
-        is_own
+        is_local
     }
 
-    fn count(&self, note: &ExecutionNote) {
-        let took = milliseconds(Timestamp(note.ended).saturating_since(Timestamp(note.begun)));
-        let name = |evidence| self.names.bound(note.name.as_str().into(), evidence);
+    fn observe_latency(&self, record: &ExecutionNote) {
+        let latency_ms =
+            milliseconds(Timestamp(record.ended).saturating_since(Timestamp(record.begun)));
+        let name = |evidence| self.names.bound(record.name.as_str().into(), evidence);
         let namespace = &*self.app.namespace;
-        match note.subject {
+        match record.subject {
             NoteSubject::Scheduling => self
                 .scheduling
                 .with_label_values(&[namespace, &name(LabelEvidence::Unconfirmed)])
-                .observe(took),
+                .observe(latency_ms),
             NoteSubject::Timer(_) => {}
             NoteSubject::Execution { status, .. } => {
                 let Some((end, label)) = OUTCOMES
@@ -126,31 +127,31 @@ impl InstanceTelemetry {
                 else {
                     return;
                 };
-                let name = name(LabelEvidence::of_success(end == Status::Completed));
+                let name = name(LabelEvidence::from_success(end == Status::Completed));
                 self.executions
                     .with_label_values(&[namespace, &name, label])
-                    .observe(took);
+                    .observe(latency_ms);
             }
         }
     }
 }
 
-fn export_span(note: &ExecutionNote) {
-    let Some(ids) = note.span else { return };
+fn export_span(record: &ExecutionNote) {
+    let Some(ids) = record.span else { return };
     let context = SpanContext {
         trace: ids.trace,
         span: ids.span,
         is_sampled: true,
     };
-    let begun = Timestamp(note.begun);
-    let mut span = match &note.subject {
+    let started_at = Timestamp(record.begun);
+    let mut span = match &record.subject {
         NoteSubject::Scheduling => return,
         NoteSubject::Timer(id) => {
-            let mut span = Span::past(
+            let mut span = Span::resume(
                 context.child(rand::random()),
                 Some(ids.span),
                 SpanKind::Internal,
-                begun,
+                started_at,
                 || "timer".into(),
             );
             span.set_attribute("durabletask.type", "timer");
@@ -158,11 +159,11 @@ fn export_span(note: &ExecutionNote) {
             span
         }
         NoteSubject::Execution { status, error } => {
-            let mut span = Span::past(context, ids.parent, SpanKind::Server, begun, || {
-                format!("orchestration||{}", note.name)
+            let mut span = Span::resume(context, ids.parent, SpanKind::Server, started_at, || {
+                format!("orchestration||{}", record.name)
             });
             span.set_attribute("durabletask.type", "orchestration");
-            span.set_attribute("durabletask.task.name", &note.name);
+            span.set_attribute("durabletask.task.name", &record.name);
             span.set_attribute(
                 "durabletask.runtime_status",
                 status_name(Status::try_from(*status).unwrap_or_default()),
@@ -173,33 +174,33 @@ fn export_span(note: &ExecutionNote) {
             span
         }
     };
-    span.set_attribute("durabletask.task.instance_id", &note.id);
+    span.set_attribute("durabletask.task.instance_id", &record.id);
 }
 
 /// Brings the notes of this node's owners to a node of their app.
-pub(crate) struct NoteForwarder {
+pub(crate) struct TelemetryForwarder {
     telemetry: Arc<InstanceTelemetry>,
-    questions: NodeQuestions,
+    queries: NodeQueryClient,
     tasks: Tasks,
     batches: Mutex<BTreeMap<WorkflowApp, Vec<ExecutionNote>>>,
 }
 
-impl NoteForwarder {
+impl TelemetryForwarder {
     pub fn new(
         telemetry: Arc<InstanceTelemetry>,
-        questions: NodeQuestions,
+        queries: NodeQueryClient,
         tasks: Tasks,
     ) -> Arc<Self> {
         Arc::new(Self {
             telemetry,
-            questions,
+            queries,
             tasks,
             batches: Mutex::default(),
         })
     }
 
-    pub fn report(self: &Arc<Self>, app: WorkflowApp, notes: Vec<ExecutionNote>) {
-        if notes.is_empty() || self.telemetry.record_own(&app, &notes) {
+    pub fn report(self: &Arc<Self>, app: WorkflowApp, records: Vec<ExecutionNote>) {
+        if records.is_empty() || self.telemetry.record_if_local(&app, &records) {
             return;
         }
         let mut batches = self.batches.lock();
@@ -208,23 +209,23 @@ impl NoteForwarder {
             self.tasks.spawn(
                 TaskKind::Work,
                 "workflow notes",
-                self.clone().send_soon(app),
+                self.clone().flush_after_delay(app),
             );
         }
-        batch.extend(notes);
+        batch.extend(records);
         batch.truncate(MAX_BATCH);
     }
 
-    async fn send_soon(self: Arc<Self>, app: WorkflowApp) {
-        tokio::time::sleep(GATHERED_FOR).await;
-        let notes = self.batches.lock().remove(&app).unwrap_or_default();
-        let batch = NoteBatch {
+    async fn flush_after_delay(self: Arc<Self>, app: WorkflowApp) {
+        tokio::time::sleep(BATCH_DELAY).await;
+        let records = self.batches.lock().remove(&app).unwrap_or_default();
+        let batch = TelemetryBatch {
             namespace: app.namespace.to_string(),
             app: app.app.to_string(),
-            notes,
+            notes: records,
         };
-        for node in self.questions.nodes_of(&app.namespace, &app.app) {
-            if self.questions.ask(node, &batch).await == Some(true) {
+        for node in self.queries.nodes_for_app(&app.namespace, &app.app) {
+            if self.queries.query(node, &batch).await == Some(true) {
                 return;
             }
         }

@@ -5,11 +5,11 @@
 //! worker's node
 //!          intake.rs       checks the access policy, and waits a moment for room
 //!          limits.rs       counts for the limits of the app, together with its other nodes
-//!          streams.rs      gives the item to a stream, and finds it again for its answer
+//!          streams.rs      gives the item to a stream, and finds it again for its response
 //!          offers.rs       tells all owners of the streams, and of lost activities
 //! ```
 //!
-//! The answer to a turn is the response of the owner's call. The call for an activity ends when a
+//! The response to a turn is the response of the owner's call. The call for an activity ends when a
 //! worker has it, so long activities occupy nothing on a link. The worker's node sends the result
 //! to whichever node then owns the instance.
 

@@ -7,13 +7,13 @@ use futures_util::FutureExt;
 use super::*;
 use crate::requests::{DrainNode, RotateKeys, SetSetting};
 
-struct OneAnswerNode {
+struct OneResponseNode {
     status: u16,
     body: &'static str,
     received: OnceLock<EncodedRequest>,
 }
 
-impl AdminClient for OneAnswerNode {
+impl AdminClient for OneResponseNode {
     type Error = AdminCallError;
 
     async fn exchange(&self, request: EncodedRequest) -> Result<Response<Bytes>, AdminCallError> {
@@ -25,8 +25,8 @@ impl AdminClient for OneAnswerNode {
     }
 }
 
-fn answering(status: u16, body: &'static str) -> OneAnswerNode {
-    OneAnswerNode {
+fn answering(status: u16, body: &'static str) -> OneResponseNode {
+    OneResponseNode {
         status,
         body,
         received: OnceLock::new(),
@@ -57,7 +57,7 @@ fn work_that_goes_on_is_a_success() {
         r#"{"done":false,"held":3,"led":0,"placed":0,"left":false}"#,
     );
     assert_eq!(
-        node.ask(DrainNode::default())
+        node.request(DrainNode::default())
             .now_or_never()
             .unwrap()
             .unwrap()
@@ -68,13 +68,13 @@ fn work_that_goes_on_is_a_success() {
 
 #[test]
 fn a_renamed_field_is_an_error() {
-    let answer = answering(200, r#"{"edition":2}"#)
-        .ask(RotateKeys {})
+    let response = answering(200, r#"{"edition":2}"#)
+        .request(RotateKeys {})
         .now_or_never()
         .unwrap();
     assert!(
-        matches!(answer, Err(AdminCallError::Unreadable(_))),
-        "{answer:?}"
+        matches!(response, Err(AdminCallError::Unreadable(_))),
+        "{response:?}"
     );
 }
 
@@ -93,7 +93,7 @@ fn a_refusal_has_the_message_of_any_body() {
         (r#"{"version":2}"#, r#"{"version":2}"#),
     ] {
         let error = answering(409, body)
-            .ask(RotateKeys {})
+            .request(RotateKeys {})
             .now_or_never()
             .unwrap()
             .unwrap_err();

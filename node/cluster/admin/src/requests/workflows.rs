@@ -24,7 +24,7 @@ requests! {
         pub since: Option<String>,
         /// Only those created before this time, date, or duration before now.
         pub before: Option<String>,
-        /// The most rows of the answer.
+        /// The most rows of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.
@@ -54,7 +54,7 @@ requests! {
         pub after: Option<String>,
     }
 
-    /// Starts an instance of a workflow. The body is its input. The answer does not wait for a
+    /// Starts an instance of a workflow. The body is its input. The response does not wait for a
     /// worker.
     #[derive(Default)]
     pub struct RunWorkflow {
@@ -91,7 +91,7 @@ macro_rules! instance_requests {
 instance_requests! {
     /// Reads an instance of a workflow, its history, and what it waits for.
     pub struct GetWorkflow {
-        /// The most events of the answer.
+        /// The most events of the response.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor that the last page has given.

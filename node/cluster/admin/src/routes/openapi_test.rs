@@ -93,7 +93,7 @@ impl<T: ToSchema> DescribedFormat for JsonOr202<T> {
     }
 }
 
-impl DescribedFormat for StateAnswer {
+impl DescribedFormat for StateResponse {
     fn media(description: &mut ApiDescription) -> MediaTypes {
         vec![
             (JSON, description.schema::<StateListing>()),

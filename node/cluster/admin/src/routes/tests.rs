@@ -171,11 +171,11 @@ fn a_node_reads_what_a_client_writes() {
 #[test]
 fn the_status_follows_from_the_response() {
     for (done, status) in [(true, 200), (false, 202)] {
-        let answer = DepartureAnswer {
+        let response = DepartureAnswer {
             done,
             ..DepartureAnswer::default()
         };
-        assert_eq!(DrainNode::encode_response(answer).unwrap().status, status);
+        assert_eq!(DrainNode::encode_response(response).unwrap().status, status);
     }
     assert_eq!(CheckReady::encode_response(()).unwrap().status, 204);
 }
@@ -189,17 +189,17 @@ fn a_renamed_field_is_an_error() {
 
 #[test]
 fn a_list_of_one_line_is_not_a_single_row() {
-    let sent = |answer| {
-        GetState::decode_response(GetState::encode_response(answer).unwrap().body).unwrap()
+    let sent = |response| {
+        GetState::decode_response(GetState::encode_response(response).unwrap().body).unwrap()
     };
     assert!(matches!(
-        sent(StateAnswer::One(Box::default())),
-        StateAnswer::One(_)
+        sent(StateResponse::One(Box::default())),
+        StateResponse::One(_)
     ));
     let mut lines = JsonLines::default();
     for count in 0..2 {
         assert!(
-            matches!(sent(StateAnswer::Lines(lines.clone())), StateAnswer::Lines(got) if got.lines().count() == count)
+            matches!(sent(StateResponse::Lines(lines.clone())), StateResponse::Lines(got) if got.lines().count() == count)
         );
         lines.push(&StateListing::default()).unwrap();
     }

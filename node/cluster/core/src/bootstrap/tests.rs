@@ -31,27 +31,27 @@ fn the_lowest_node_proposes_when_all_are_up() {
         node(1, BootstrapPromise::Free),
         node(3, BootstrapPromise::Free),
     );
-    assert_eq!(low.next(), BootstrapStep::Ask(MissingNodes::Nodes(2)));
-    low.on_answer(BootstrapPromise::Free, word(2, 3, BootstrapPromise::Free));
-    assert_eq!(low.next(), BootstrapStep::Ask(MissingNodes::Nodes(1)));
-    low.on_answer(BootstrapPromise::Free, word(3, 3, BootstrapPromise::Free));
+    assert_eq!(low.next(), BootstrapStep::Poll(MissingNodes::Nodes(2)));
+    low.on_response(BootstrapPromise::Free, word(2, 3, BootstrapPromise::Free));
+    assert_eq!(low.next(), BootstrapStep::Poll(MissingNodes::Nodes(1)));
+    low.on_response(BootstrapPromise::Free, word(3, 3, BootstrapPromise::Free));
     assert_eq!(low.next(), BootstrapStep::Propose);
     for other in [1, 2] {
-        high.on_answer(
+        high.on_response(
             BootstrapPromise::Free,
             word(other, 3, BootstrapPromise::Free),
         );
     }
-    assert_eq!(high.next(), BootstrapStep::Ask(MissingNodes::Proposal));
+    assert_eq!(high.next(), BootstrapStep::Poll(MissingNodes::Proposal));
 }
 
 #[test]
 fn a_node_that_expects_another_number_is_not_counted_and_grants_nothing() {
     let mut one = node(1, BootstrapPromise::Free);
-    one.on_answer(BootstrapPromise::Free, word(2, 3, BootstrapPromise::Free));
-    one.on_answer(BootstrapPromise::Free, word(3, 5, BootstrapPromise::Free));
-    assert_eq!(one.next(), BootstrapStep::Ask(MissingNodes::Nodes(1)));
-    one.on_question(word(3, 5, granted(9, 3)));
+    one.on_response(BootstrapPromise::Free, word(2, 3, BootstrapPromise::Free));
+    one.on_response(BootstrapPromise::Free, word(3, 5, BootstrapPromise::Free));
+    assert_eq!(one.next(), BootstrapStep::Poll(MissingNodes::Nodes(1)));
+    one.on_request(word(3, 5, granted(9, 3)));
     assert_eq!(one.promise(), BootstrapPromise::Free);
 }
 
@@ -60,59 +60,59 @@ fn the_cluster_is_formed_with_the_last_grant_and_not_before() {
     let mut one = node(1, BootstrapPromise::Free);
     one.propose(CLUSTER);
     let own = one.promise();
-    one.on_answer(own, word(2, 3, granted(7, 1)));
-    one.on_answer(own, word(2, 3, granted(7, 1)));
-    assert_eq!(one.next(), BootstrapStep::Ask(MissingNodes::Grants(1)));
-    one.on_answer(own, word(3, 3, granted(7, 1)));
-    assert_eq!(one.next(), BootstrapStep::Make(CLUSTER));
+    one.on_response(own, word(2, 3, granted(7, 1)));
+    one.on_response(own, word(2, 3, granted(7, 1)));
+    assert_eq!(one.next(), BootstrapStep::Poll(MissingNodes::Grants(1)));
+    one.on_response(own, word(3, 3, granted(7, 1)));
+    assert_eq!(one.next(), BootstrapStep::Form(CLUSTER));
 }
 
 #[test]
 fn a_grant_binds_until_its_proposer_reports_that_it_has_given_up() {
     let mut one = node(2, BootstrapPromise::Free);
-    one.on_question(word(1, 3, granted(7, 1)));
+    one.on_request(word(1, 3, granted(7, 1)));
     let bound = one.promise();
     assert_eq!(bound, granted(7, 1));
-    one.on_question(word(0, 3, granted(8, 0)));
-    one.on_answer(bound, word(3, 3, BootstrapPromise::Free));
-    one.on_answer(bound, word(1, 3, granted(7, 1)));
-    one.on_answer(bound, word(1, 3, BootstrapPromise::Making(CLUSTER)));
-    // An answer to a question from before the grant does not count.
-    one.on_answer(BootstrapPromise::Free, word(1, 3, BootstrapPromise::Free));
+    one.on_request(word(0, 3, granted(8, 0)));
+    one.on_response(bound, word(3, 3, BootstrapPromise::Free));
+    one.on_response(bound, word(1, 3, granted(7, 1)));
+    one.on_response(bound, word(1, 3, BootstrapPromise::Making(CLUSTER)));
+    // A response to a question from before the grant does not count.
+    one.on_response(BootstrapPromise::Free, word(1, 3, BootstrapPromise::Free));
     assert_eq!(one.promise(), bound);
-    one.on_answer(bound, word(1, 3, granted(8, 0)));
+    one.on_response(bound, word(1, 3, granted(8, 0)));
     assert_eq!(one.promise(), BootstrapPromise::Free);
 }
 
 #[test]
 fn a_node_that_has_granted_a_proposal_joins_no_other_cluster() {
     let mut one = node(2, granted(7, 1));
-    one.on_answer(
+    one.on_response(
         one.promise(),
         word(5, 3, BootstrapPromise::Member(ClusterId(8))),
     );
     assert_eq!(
         one.next(),
-        BootstrapStep::Ask(MissingNodes::Proposer(NodeId(1)))
+        BootstrapStep::Poll(MissingNodes::Proposer(NodeId(1)))
     );
-    one.on_answer(one.promise(), word(3, 3, BootstrapPromise::Member(CLUSTER)));
+    one.on_response(one.promise(), word(3, 3, BootstrapPromise::Member(CLUSTER)));
     assert_eq!(one.next(), BootstrapStep::Join(BTreeSet::from([NodeId(3)])));
 }
 
 #[test]
 fn of_two_proposers_the_higher_gives_up() {
     let (mut low, mut high) = (node(1, granted(7, 1)), node(2, granted(8, 2)));
-    low.on_question(high.message());
+    low.on_request(high.message());
     assert_eq!(low.promise(), granted(7, 1));
-    high.on_question(low.message());
+    high.on_request(low.message());
     assert_eq!(high.promise(), granted(7, 1));
 }
 
 #[derive(Debug, Clone)]
 enum FormingEvent {
-    /// A node asks another one; the answer has not arrived yet.
+    /// A node asks another one; the response has not arrived yet.
     Ask(usize, usize),
-    /// The answer arrives, or is lost.
+    /// The response arrives, or is lost.
     Arrive(usize),
     Lose(usize),
     /// A node does what it has to do next.
@@ -137,9 +137,9 @@ fn event(nodes: usize) -> impl Strategy<Value = FormingEvent> {
     ]
 }
 
-/// An answer that has not arrived: the node that asked, which of its starts that was, and its
+/// A response that has not arrived: the node that asked, which of its starts that was, and its
 /// promise at that time.
-struct DelayedAnswer {
+struct DelayedResponse {
     to: usize,
     life: u32,
     asked: BootstrapPromise,
@@ -151,7 +151,7 @@ struct FormingNodes {
     /// `None`: it has not started yet.
     nodes: Vec<Option<BootstrapDecision>>,
     lives: Vec<u32>,
-    answers: Vec<DelayedAnswer>,
+    responses: Vec<DelayedResponse>,
     made: BTreeSet<ClusterId>,
     proposed: u128,
 }
@@ -163,7 +163,7 @@ impl FormingNodes {
             expect,
             nodes,
             lives,
-            answers: Vec::new(),
+            responses: Vec::new(),
             made: BTreeSet::new(),
             proposed: 0,
         }
@@ -192,9 +192,9 @@ impl FormingNodes {
         let Some(asked) = &mut self.nodes[to] else {
             return;
         };
-        asked.on_question(asker);
+        asked.on_request(asker);
         let word = asked.message();
-        self.answers.push(DelayedAnswer {
+        self.responses.push(DelayedResponse {
             to: from,
             life: self.lives[from],
             asked: asker.promise,
@@ -203,17 +203,17 @@ impl FormingNodes {
     }
 
     fn arrive(&mut self, at: usize) {
-        if self.answers.is_empty() {
+        if self.responses.is_empty() {
             return;
         }
-        let DelayedAnswer {
+        let DelayedResponse {
             to,
             life,
             asked,
             word,
-        } = self.answers.remove(at % self.answers.len());
+        } = self.responses.remove(at % self.responses.len());
         if let Some(node) = self.nodes[to].as_mut().filter(|_| self.lives[to] == life) {
-            node.on_answer(asked, word);
+            node.on_response(asked, word);
         }
     }
 
@@ -222,11 +222,11 @@ impl FormingNodes {
             return;
         };
         match node.next() {
-            BootstrapStep::Ask(_) => {}
+            BootstrapStep::Poll(_) => {}
             BootstrapStep::Propose => self.propose(at),
-            BootstrapStep::Make(cluster) => {
+            BootstrapStep::Form(cluster) => {
                 self.made.insert(cluster);
-                node.joined(cluster);
+                node.on_joined(cluster);
             }
             BootstrapStep::Join(members) => {
                 let Some(Some(member)) =
@@ -237,7 +237,7 @@ impl FormingNodes {
                 let BootstrapPromise::Member(cluster) = member.promise() else {
                     return;
                 };
-                self.nodes[at].as_mut().expect("it runs").joined(cluster);
+                self.nodes[at].as_mut().expect("it runs").on_joined(cluster);
             }
         }
     }
@@ -256,8 +256,8 @@ impl FormingNodes {
         match *event {
             FormingEvent::Ask(from, to) => self.ask(from, to),
             FormingEvent::Arrive(at) => self.arrive(at),
-            FormingEvent::Lose(at) if !self.answers.is_empty() => {
-                drop(self.answers.remove(at % self.answers.len()))
+            FormingEvent::Lose(at) if !self.responses.is_empty() => {
+                self.responses.remove(at % self.responses.len());
             }
             FormingEvent::Lose(_) => {}
             FormingEvent::Act(at) => self.act(at),
@@ -265,7 +265,7 @@ impl FormingNodes {
             FormingEvent::Start(at) => self.start(at),
             FormingEvent::Silence(at, silent) => {
                 if let Some(node) = &mut self.nodes[at] {
-                    node.on_silence(NodeId(silent as u64));
+                    node.on_unresponsive(NodeId(silent as u64));
                 }
             }
         }
@@ -283,7 +283,7 @@ impl FormingNodes {
                 for to in 0..self.nodes.len() {
                     self.ask(from, to);
                 }
-                while !self.answers.is_empty() {
+                while !self.responses.is_empty() {
                     self.arrive(0);
                 }
                 self.act(from);

@@ -9,7 +9,7 @@
 //!
 //! The method is successive shortest paths with potentials: as long as units are left, find the
 //! price of the cheapest path, then send units along all paths of that price. Prices are not
-//! negative, so the potentials begin at zero. The answer depends only on the order in which the
+//! negative, so the potentials begin at zero. The response depends only on the order in which the
 //! arcs were added.
 //!
 //! Source: Ahuja, Magnanti and Orlin, "Network Flows", 1993, sections 9.7 (successive shortest
@@ -26,7 +26,7 @@ pub struct ArcId(u32);
 struct FlowArc {
     to: u32,
     /// How many more units may pass.
-    left: u32,
+    residual: u32,
     price: i64,
 }
 
@@ -36,54 +36,54 @@ pub struct FlowNetwork {
     /// Each arc is next to its reverse: that of `i` is `i ^ 1`.
     arcs: Vec<FlowArc>,
     /// The arcs that leave each point.
-    from: Vec<Vec<u32>>,
+    outgoing: Vec<Vec<u32>>,
     potential: Vec<i64>,
 }
 
 impl FlowNetwork {
     /// A network of this many points and no arcs.
-    pub fn new(points: usize) -> Self {
+    pub fn new(vertices: usize) -> Self {
         Self {
             arcs: Vec::new(),
-            from: vec![Vec::new(); points],
-            potential: vec![0; points],
+            outgoing: vec![Vec::new(); vertices],
+            potential: vec![0; vertices],
         }
     }
 
     /// One more point.
-    pub fn point(&mut self) -> usize {
-        self.from.push(Vec::new());
+    pub fn add_vertex(&mut self) -> usize {
+        self.outgoing.push(Vec::new());
         self.potential.push(0);
-        self.from.len() - 1
+        self.outgoing.len() - 1
     }
 
-    pub fn arc(&mut self, from: usize, to: usize, capacity: u32, price: i64) -> ArcId {
+    pub fn add_arc(&mut self, from: usize, to: usize, capacity: u32, price: i64) -> ArcId {
         assert!(price >= 0, "the potentials begin at zero");
         let id = self.arcs.len() as u32;
         self.arcs.push(FlowArc {
             to: to as u32,
-            left: capacity,
+            residual: capacity,
             price,
         });
         self.arcs.push(FlowArc {
             to: from as u32,
-            left: 0,
+            residual: 0,
             price: -price,
         });
-        self.from[from].push(id);
-        self.from[to].push(id + 1);
+        self.outgoing[from].push(id);
+        self.outgoing[to].push(id + 1);
         ArcId(id)
     }
 
     /// Units that pass an arc.
     pub fn used(&self, arc: ArcId) -> u32 {
-        self.arcs[(arc.0 ^ 1) as usize].left
+        self.arcs[(arc.0 ^ 1) as usize].residual
     }
 
     /// Sends up to `units` as cheaply as possible; returns how many could be sent.
     pub fn send(&mut self, source: usize, sink: usize, units: u32) -> u32 {
         let mut sent = 0;
-        while sent < units && self.price_paths(source, sink) {
+        while sent < units && self.update_potentials(source, sink) {
             let before = sent;
             sent += self.send_along_cheapest(source, sink, units - sent);
             assert!(sent > before, "the cheapest path has room");
@@ -93,27 +93,28 @@ impl FlowNetwork {
 
     /// Dijkstra over the reduced prices; afterwards arcs of a cheapest path have a reduced price of
     /// zero. False: the sink cannot be reached.
-    fn price_paths(&mut self, source: usize, sink: usize) -> bool {
-        let mut distance = vec![i64::MAX; self.from.len()];
+    fn update_potentials(&mut self, source: usize, sink: usize) -> bool {
+        let mut distance = vec![i64::MAX; self.outgoing.len()];
         let mut heap = BinaryHeap::from([Reverse((0, source))]);
         distance[source] = 0;
-        while let Some(Reverse((reached, point))) = heap.pop() {
-            if reached > distance[point] {
+        while let Some(Reverse((reached, vertex))) = heap.pop() {
+            if reached > distance[vertex] {
                 continue;
             }
-            if point == sink {
+            if vertex == sink {
                 break;
             }
-            for &id in &self.from[point] {
+            for &id in &self.outgoing[vertex] {
                 let arc = &self.arcs[id as usize];
                 let to = arc.to as usize;
-                if arc.left == 0 {
+                if arc.residual == 0 {
                     continue;
                 }
-                let through = reached + arc.price + self.potential[point] - self.potential[to];
-                if through < distance[to] {
-                    distance[to] = through;
-                    heap.push(Reverse((through, to)));
+                let new_distance =
+                    reached + arc.price + self.potential[vertex] - self.potential[to];
+                if new_distance < distance[to] {
+                    distance[to] = new_distance;
+                    heap.push(Reverse((new_distance, to)));
                 }
             }
         }
@@ -129,31 +130,31 @@ impl FlowNetwork {
 
     /// Fills the paths of reduced price zero, depth first, one after the other.
     fn send_along_cheapest(&mut self, source: usize, sink: usize, units: u32) -> u32 {
-        let mut next = vec![0; self.from.len()];
-        let mut on_path = vec![false; self.from.len()];
+        let mut next = vec![0; self.outgoing.len()];
+        let mut on_path = vec![false; self.outgoing.len()];
         let mut sent = 0;
         while sent < units {
-            let Some(path) = self.path(source, sink, &mut next, &mut on_path) else {
+            let Some(path) = self.find_path(source, sink, &mut next, &mut on_path) else {
                 break;
             };
-            let room = path
+            let amount = path
                 .iter()
-                .map(|&id| self.arcs[id as usize].left)
+                .map(|&id| self.arcs[id as usize].residual)
                 .min()
                 .unwrap_or(0)
                 .min(units - sent);
             for id in path {
-                self.arcs[id as usize].left -= room;
-                self.arcs[(id ^ 1) as usize].left += room;
+                self.arcs[id as usize].residual -= amount;
+                self.arcs[(id ^ 1) as usize].residual += amount;
             }
-            sent += room;
+            sent += amount;
         }
         sent
     }
 
     /// One path from source to sink. `next` remembers which arcs of a point do not lead to the
     /// sink.
-    fn path(
+    fn find_path(
         &self,
         source: usize,
         sink: usize,
@@ -162,25 +163,26 @@ impl FlowNetwork {
     ) -> Option<Vec<u32>> {
         on_path.fill(false);
         on_path[source] = true;
-        let (mut path, mut at): (Vec<u32>, usize) = (Vec::new(), source);
-        while at != sink {
-            let Some(&id) = self.from[at].get(next[at]) else {
+        let (mut path, mut current): (Vec<u32>, usize) = (Vec::new(), source);
+        while current != sink {
+            let Some(&id) = self.outgoing[current].get(next[current]) else {
                 // A dead end: go back, and skip the arc that led here.
                 let last = path.pop()?;
-                on_path[at] = false;
-                at = self.arcs[(last ^ 1) as usize].to as usize;
-                next[at] += 1;
+                on_path[current] = false;
+                current = self.arcs[(last ^ 1) as usize].to as usize;
+                next[current] += 1;
                 continue;
             };
             let arc = &self.arcs[id as usize];
             let to = arc.to as usize;
-            let free = arc.left > 0 && arc.price + self.potential[at] == self.potential[to];
-            if free && !on_path[to] {
+            let is_admissible =
+                arc.residual > 0 && arc.price + self.potential[current] == self.potential[to];
+            if is_admissible && !on_path[to] {
                 path.push(id);
                 on_path[to] = true;
-                at = to;
+                current = to;
             } else {
-                next[at] += 1;
+                next[current] += 1;
             }
         }
         Some(path)
@@ -196,10 +198,10 @@ mod tests {
     #[test]
     fn units_take_the_cheapest_paths_first() {
         let mut flow = FlowNetwork::new(4);
-        let cheap = flow.arc(0, 1, 2, 1);
-        let dear = flow.arc(0, 2, 5, 3);
-        flow.arc(1, 3, 9, 0);
-        flow.arc(2, 3, 9, 0);
+        let cheap = flow.add_arc(0, 1, 2, 1);
+        let dear = flow.add_arc(0, 2, 5, 3);
+        flow.add_arc(1, 3, 9, 0);
+        flow.add_arc(2, 3, 9, 0);
         assert_eq!(flow.send(0, 3, 4), 4);
         assert_eq!((flow.used(cheap), flow.used(dear)), (2, 2));
     }
@@ -210,11 +212,11 @@ mod tests {
         // middle becomes free again.
         let mut flow = FlowNetwork::new(4);
         let arcs = [
-            flow.arc(0, 1, 1, 0),
-            flow.arc(1, 2, 1, 0),
-            flow.arc(2, 3, 1, 0),
-            flow.arc(0, 2, 1, 5),
-            flow.arc(1, 3, 1, 5),
+            flow.add_arc(0, 1, 1, 0),
+            flow.add_arc(1, 2, 1, 0),
+            flow.add_arc(2, 3, 1, 0),
+            flow.add_arc(0, 2, 1, 5),
+            flow.add_arc(1, 3, 1, 5),
         ];
         assert_eq!(flow.send(0, 3, 2), 2);
         assert_eq!(arcs.map(|arc| flow.used(arc)), [1, 0, 1, 1, 1]);
@@ -223,8 +225,8 @@ mod tests {
     #[test]
     fn a_unit_without_a_path_is_not_sent() {
         let mut flow = FlowNetwork::new(3);
-        flow.arc(0, 1, 7, 0);
-        flow.arc(1, 2, 3, 0);
+        flow.add_arc(0, 1, 7, 0);
+        flow.add_arc(1, 2, 3, 0);
         assert_eq!(flow.send(0, 2, 9), 3);
         assert_eq!(FlowNetwork::new(2).send(0, 1, 1), 0);
     }
@@ -259,11 +261,11 @@ mod tests {
             let (source, sink) = (rows + 3, rows + 4);
             let mut arcs = Vec::new();
             for (row, choices) in prices.iter().enumerate() {
-                flow.arc(source, row, 1, 0);
-                arcs.extend(choices.iter().enumerate().map(|(column, &price)| (flow.arc(row, rows + column, 1, price), price)));
+                flow.add_arc(source, row, 1, 0);
+                arcs.extend(choices.iter().enumerate().map(|(column, &price)| (flow.add_arc(row, rows + column, 1, price), price)));
             }
             for (column, &room) in room.iter().enumerate() {
-                flow.arc(rows + column, sink, room, 0);
+                flow.add_arc(rows + column, sink, room, 0);
             }
             let sent = flow.send(source, sink, rows as u32);
             let paid: i64 = arcs.iter().map(|&(arc, price)| i64::from(flow.used(arc)) * price).sum();

@@ -12,7 +12,7 @@ use callboard_types::ReplicaId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlacementRow {
     /// The replica that the node is to hold.
-    pub named: Option<ReplicaId>,
+    pub assigned: Option<ReplicaId>,
     /// The group's members are those of the row.
     pub is_settled: bool,
     /// Higher than every id that the table has given out.
@@ -23,7 +23,7 @@ pub struct PlacementRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaAction {
     /// Nothing changes.
-    Stays,
+    Unchanged,
     /// Create an empty replica with this id.
     Take(ReplicaId),
     /// Delete this replica for good. The next call may then take another one.
@@ -32,14 +32,14 @@ pub enum ReplicaAction {
 
 /// What a node that holds `held` has to do.
 pub fn next(held: Option<ReplicaId>, row: PlacementRow) -> ReplicaAction {
-    match (held, row.named) {
-        (None, Some(named)) => ReplicaAction::Take(named),
+    match (held, row.assigned) {
+        (None, Some(assigned)) => ReplicaAction::Take(assigned),
         // An earlier replica, which the row has replaced by another one.
-        (Some(held), Some(named)) if held < named => ReplicaAction::Drop(held),
+        (Some(held), Some(assigned)) if held < assigned => ReplicaAction::Drop(held),
         (Some(held), None) if row.is_settled && held.0 < row.next_replica => {
             ReplicaAction::Drop(held)
         }
-        (Some(_), Some(_)) | (Some(_) | None, None) => ReplicaAction::Stays,
+        (Some(_), Some(_)) | (Some(_) | None, None) => ReplicaAction::Unchanged,
     }
 }
 
@@ -51,7 +51,7 @@ mod tests {
         next(
             held.map(ReplicaId),
             PlacementRow {
-                named: named.map(ReplicaId),
+                assigned: named.map(ReplicaId),
                 is_settled,
                 next_replica: 10,
             },
@@ -64,7 +64,7 @@ mod tests {
             decide(None, Some(4), false),
             ReplicaAction::Take(ReplicaId(4))
         );
-        assert_eq!(decide(Some(4), Some(4), true), ReplicaAction::Stays);
+        assert_eq!(decide(Some(4), Some(4), true), ReplicaAction::Unchanged);
         assert_eq!(
             decide(Some(3), Some(4), false),
             ReplicaAction::Drop(ReplicaId(3))
@@ -75,15 +75,15 @@ mod tests {
         );
         assert_eq!(
             decide(Some(3), None, false),
-            ReplicaAction::Stays,
+            ReplicaAction::Unchanged,
             "the group still needs it"
         );
-        assert_eq!(decide(None, None, true), ReplicaAction::Stays);
+        assert_eq!(decide(None, None, true), ReplicaAction::Unchanged);
     }
 
     #[test]
     fn a_table_older_than_the_replica_does_not_decide_about_it() {
-        assert_eq!(decide(Some(10), None, true), ReplicaAction::Stays);
-        assert_eq!(decide(Some(10), Some(4), true), ReplicaAction::Stays);
+        assert_eq!(decide(Some(10), None, true), ReplicaAction::Unchanged);
+        assert_eq!(decide(Some(10), Some(4), true), ReplicaAction::Unchanged);
     }
 }

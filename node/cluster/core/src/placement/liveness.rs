@@ -40,17 +40,17 @@ impl Default for LivenessConfig {
 #[derive(Debug, Clone)]
 pub struct LivenessTracker {
     config: LivenessConfig,
-    nodes: BTreeMap<NodeId, SeenNode>,
+    nodes: BTreeMap<NodeId, ObservedLiveness>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SeenNode {
+enum ObservedLiveness {
     /// It has answered since the first observation.
-    Always,
-    Back {
+    AlwaysUp,
+    Recovered {
         since: Instant,
     },
-    Silent {
+    Unresponsive {
         since: Instant,
     },
 }
@@ -73,45 +73,52 @@ impl LivenessTracker {
         is_live: impl Fn(NodeId) -> bool,
     ) {
         let before = std::mem::take(&mut self.nodes);
-        let seen = |node: NodeId| match (before.get(&node), is_live(node)) {
-            (None, true) => SeenNode::Always,
-            (None | Some(SeenNode::Always | SeenNode::Back { .. }), false) => {
-                SeenNode::Silent { since: now }
+        let next_state = |node: NodeId| match (before.get(&node), is_live(node)) {
+            (None, true) => ObservedLiveness::AlwaysUp,
+            (
+                None | Some(ObservedLiveness::AlwaysUp | ObservedLiveness::Recovered { .. }),
+                false,
+            ) => ObservedLiveness::Unresponsive { since: now },
+            (Some(ObservedLiveness::Unresponsive { .. }), true) => {
+                ObservedLiveness::Recovered { since: now }
             }
-            (Some(SeenNode::Silent { .. }), true) => SeenNode::Back { since: now },
             (Some(&unchanged), _) => unchanged,
         };
         self.nodes = registered
             .into_iter()
-            .map(|node| (node, seen(node)))
+            .map(|node| (node, next_state(node)))
             .collect();
     }
 
     /// Whether the node answers. One that is not registered does not.
     pub fn is_live(&self, node: NodeId) -> bool {
         match self.nodes.get(&node) {
-            Some(SeenNode::Always | SeenNode::Back { .. }) => true,
-            Some(SeenNode::Silent { .. }) | None => false,
+            Some(ObservedLiveness::AlwaysUp | ObservedLiveness::Recovered { .. }) => true,
+            Some(ObservedLiveness::Unresponsive { .. }) | None => false,
         }
     }
 
     /// Whether the node has answered for long enough to get replicas or to become a leader.
     pub fn is_settled(&self, node: NodeId, now: Instant) -> bool {
         match self.nodes.get(&node) {
-            Some(SeenNode::Always) => true,
-            Some(SeenNode::Back { since }) => now.saturating_since(*since) >= self.config.settle,
-            Some(SeenNode::Silent { .. }) | None => false,
+            Some(ObservedLiveness::AlwaysUp) => true,
+            Some(ObservedLiveness::Recovered { since }) => {
+                now.saturating_since(*since) >= self.config.settle
+            }
+            Some(ObservedLiveness::Unresponsive { .. }) | None => false,
         }
     }
 
     /// Whether the node has not answered for so long that its replicas are created again on other
     /// nodes.
     pub fn is_lost(&self, node: NodeId, now: Instant) -> bool {
-        let silent = |seen: &SeenNode| match seen {
-            SeenNode::Silent { since } => now.saturating_since(*since) >= self.config.lost_after,
-            SeenNode::Always | SeenNode::Back { .. } => false,
+        let has_timed_out = |seen: &ObservedLiveness| match seen {
+            ObservedLiveness::Unresponsive { since } => {
+                now.saturating_since(*since) >= self.config.lost_after
+            }
+            ObservedLiveness::AlwaysUp | ObservedLiveness::Recovered { .. } => false,
         };
-        self.nodes.get(&node).is_some_and(silent)
+        self.nodes.get(&node).is_some_and(has_timed_out)
     }
 
     /// The standing of a registered storage node that does not leave.
@@ -126,19 +133,22 @@ impl LivenessTracker {
     /// As [`standing`](Self::standing), with the nodes that report that they are about to stop.
     /// While another node stops, one that has just come back counts at once, because it may be the
     /// only one left.
-    pub fn standing_as_said(
+    pub fn standing_with_stops(
         &self,
         node: NodeId,
         now: Instant,
-        stops: impl Fn(NodeId) -> bool,
+        is_stopping: impl Fn(NodeId) -> bool,
     ) -> NodeStanding {
         let is_live = |node: &NodeId| self.is_live(*node);
         let standing = self.standing(node, now);
-        if is_live(&node) && stops(node) {
+        if is_live(&node) && is_stopping(node) {
             NodeStanding::Stopping
         } else if standing == NodeStanding::Down
             && is_live(&node)
-            && self.nodes.keys().any(|one| is_live(one) && stops(*one))
+            && self
+                .nodes
+                .keys()
+                .any(|other| is_live(other) && is_stopping(*other))
         {
             NodeStanding::Live
         } else {
@@ -149,9 +159,11 @@ impl LivenessTracker {
     /// When the standing of a node changes next by time alone.
     pub fn next_change(&self, now: Instant) -> Option<Instant> {
         let changes = self.nodes.values().filter_map(|seen| match seen {
-            SeenNode::Always => None,
-            SeenNode::Back { since } => Some(since.saturating_add(self.config.settle)),
-            SeenNode::Silent { since } => Some(since.saturating_add(self.config.lost_after)),
+            ObservedLiveness::AlwaysUp => None,
+            ObservedLiveness::Recovered { since } => Some(since.saturating_add(self.config.settle)),
+            ObservedLiveness::Unresponsive { since } => {
+                Some(since.saturating_add(self.config.lost_after))
+            }
         });
         changes.filter(|change| *change > now).min()
     }
@@ -173,7 +185,9 @@ mod tests {
             liveness.observe(at(second), [A, B], |node| node == B || a_is_live);
         }
         let standing = |stopping: &[NodeId]| {
-            [A, B].map(|node| liveness.standing_as_said(node, at(3), |one| stopping.contains(&one)))
+            [A, B].map(|node| {
+                liveness.standing_with_stops(node, at(3), |one| stopping.contains(&one))
+            })
         };
         assert_eq!(standing(&[]), [NodeStanding::Down, NodeStanding::Live]);
         assert_eq!(standing(&[B]), [NodeStanding::Live, NodeStanding::Stopping]);

@@ -61,18 +61,20 @@ pub fn propose(
     partitions: u32,
     replication_factor: u32,
 ) -> PlacementTable {
-    let Some(cluster) = ClusterShape::of(members, partitions, replication_factor) else {
+    let Some(cluster) = ClusterShape::new(members, partitions, replication_factor) else {
         return current.clone();
     };
     let rows: Vec<_> = (0..partitions)
-        .map(|number| RowPreferences::of(&cluster, current, PartitionId(number)))
+        .map(|number| RowPreferences::new(&cluster, current, PartitionId(number)))
         .collect();
-    let seats = cluster.seats(&rows);
-    let leaders = cluster.leaders(&rows, &seats);
+    let seats = cluster.assign_seats(&rows);
+    let leaders = cluster.assign_leaders(&rows, &seats);
     let placed = rows.iter().zip(&seats).zip(leaders);
     PlacementTable {
         rows: placed
-            .map(|((preferences, seats), leader)| Some(cluster.row(preferences, seats, leader)))
+            .map(|((preferences, seats), leader)| {
+                Some(cluster.build_row(preferences, seats, leader))
+            })
             .collect(),
     }
 }
@@ -101,7 +103,7 @@ struct RowPreferences {
     order: Vec<usize>,
     held: Vec<bool>,
     voted: Vec<bool>,
-    led: Option<usize>,
+    leader: Option<usize>,
     /// The only voter of the present row, if it has just one.
     sole_voter: Option<usize>,
 }
@@ -121,7 +123,7 @@ struct FlowPrices {
 }
 
 impl FlowPrices {
-    fn of(units: u32) -> Self {
+    fn for_units(units: u32) -> Self {
         let units = i64::from(units) + 1;
         let uneven = units * 2 * RANKS;
         let moved = units * 4 * uneven;
@@ -137,12 +139,12 @@ impl FlowPrices {
 }
 
 impl RowPreferences {
-    fn of(cluster: &ClusterShape, current: &PlacementTable, partition: PartitionId) -> Self {
+    fn new(cluster: &ClusterShape, current: &PlacementTable, partition: PartitionId) -> Self {
         let index: BTreeMap<_, _> = cluster
             .candidates
             .iter()
             .enumerate()
-            .map(|(at, one)| (one.node, at))
+            .map(|(position, candidate)| (candidate.node, position))
             .collect();
         let order = cluster
             .ring
@@ -151,20 +153,20 @@ impl RowPreferences {
             .map(|node| index[&node])
             .collect();
         let row = current.row(partition);
-        let role = |one: &ReplicaCandidate| row.and_then(|row| row.role_of(one.node));
+        let role = |candidate: &ReplicaCandidate| row.and_then(|row| row.role(candidate.node));
         Self {
             order,
             held: cluster
                 .candidates
                 .iter()
-                .map(|one| role(one).is_some())
+                .map(|candidate| role(candidate).is_some())
                 .collect(),
             voted: cluster
                 .candidates
                 .iter()
-                .map(|one| role(one) == Some(VotingRole::Voter))
+                .map(|candidate| role(candidate) == Some(VotingRole::Voter))
                 .collect(),
-            led: row.and_then(|row| index.get(&row.leader).copied()),
+            leader: row.and_then(|row| index.get(&row.leader).copied()),
             sole_voter: row
                 .filter(|row| row.voters().count() == 1)
                 .and_then(|row| index.get(&row.leader).copied()),
@@ -172,17 +174,17 @@ impl RowPreferences {
     }
 
     fn rank(&self, candidate: usize) -> i64 {
-        let at = self
+        let position = self
             .order
             .iter()
             .take(RANKS as usize - 1)
-            .position(|&one| one == candidate);
-        at.map_or(RANKS - 1, |at| at as i64)
+            .position(|&other| other == candidate);
+        position.map_or(RANKS - 1, |position| position as i64)
     }
 }
 
 impl ClusterShape {
-    fn of(members: &[PlacementNode], partitions: u32, replication_factor: u32) -> Option<Self> {
+    fn new(members: &[PlacementNode], partitions: u32, replication_factor: u32) -> Option<Self> {
         let mut registered: Vec<_> = members
             .iter()
             .filter(|member| member.standing != NodeStanding::Out)
@@ -191,65 +193,74 @@ impl ClusterShape {
         registered.dedup_by_key(|member| member.node);
         let replicas = registered.len().min(replication_factor.max(1) as usize);
         let voters = voter_count(registered.len(), replication_factor);
-        let found = registered
+        let not_lost = registered
             .iter()
             .filter(|member| member.standing != NodeStanding::Lost)
             .count();
         // Lost nodes keep seats only if there are not enough other nodes.
-        registered.retain(|member| found < replicas || member.standing != NodeStanding::Lost);
+        registered.retain(|member| not_lost < replicas || member.standing != NodeStanding::Lost);
         assert!(
             partitions.saturating_mul(replicas as u32) <= MAX_SEATS,
             "the settings of a cluster are bounded"
         );
         let zones: BTreeMap<_, _> = registered.iter().map(|member| (&member.zone, ())).collect();
         let zones: BTreeMap<_, _> = zones.into_keys().zip(0..).collect();
-        let candidate = |member: &&PlacementNode| ReplicaCandidate {
+        let to_candidate = |member: &&PlacementNode| ReplicaCandidate {
             node: member.node,
             zone: zones[&member.zone],
             weight: member.weight.clamp(1, MAX_WEIGHT),
             standing: member.standing,
         };
-        let candidates: Vec<_> = registered.iter().map(candidate).collect();
+        let candidates: Vec<_> = registered.iter().map(to_candidate).collect();
         (!candidates.is_empty()).then(|| Self {
-            ring: Ring::new(candidates.iter().map(|one| (one.node, one.weight))),
+            ring: Ring::new(
+                candidates
+                    .iter()
+                    .map(|candidate| (candidate.node, candidate.weight)),
+            ),
             candidates,
             partitions,
             replicas: replicas as u32,
             voters,
-            prices: FlowPrices::of(partitions * replicas as u32),
+            prices: FlowPrices::for_units(partitions * replicas as u32),
         })
     }
 
     fn weights(&self) -> Vec<(usize, u32)> {
         self.candidates
             .iter()
-            .map(|one| (one.zone, one.weight))
+            .map(|candidate| (candidate.zone, candidate.weight))
             .collect()
     }
 
     /// The nodes that hold each row.
-    fn seats(&self, rows: &[RowPreferences]) -> Vec<Vec<usize>> {
+    fn assign_seats(&self, rows: &[RowPreferences]) -> Vec<Vec<usize>> {
         let shares = shares::replicas(&self.weights(), self.partitions, self.replicas);
-        let (mut flow, source, sink, nodes) = self.network(&shares.bands);
-        let mut taken: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
+        let (mut flow, source, sink, nodes) = self.build_network(&shares.bands);
+        let mut row_arcs: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
         for preferences in rows {
-            let row = flow.point();
-            flow.arc(source, row, self.replicas, 0);
-            let mut gates = Vec::with_capacity(shares.seats.len());
+            let row = flow.add_vertex();
+            flow.add_arc(source, row, self.replicas, 0);
+            let mut zone_vertices = Vec::with_capacity(shares.seats.len());
             for &seats in shares.seats.values() {
-                let gate = flow.point();
-                flow.arc(row, gate, seats, 0);
-                gates.push(gate);
+                let zone_vertex = flow.add_vertex();
+                flow.add_arc(row, zone_vertex, seats, 0);
+                zone_vertices.push(zone_vertex);
             }
-            let arc = |&one: &usize| {
-                let price = self.seat_price(one, preferences.held[one])
-                    + preferences.rank(one) * i64::from(!preferences.held[one]);
+            let arc = |&candidate: &usize| {
+                let price = self.seat_price(candidate, preferences.held[candidate])
+                    + preferences.rank(candidate) * i64::from(!preferences.held[candidate]);
                 (
-                    one,
-                    flow.arc(gates[self.candidates[one].zone], nodes[one], 1, price),
+                    candidate,
+                    flow.add_arc(
+                        zone_vertices[self.candidates[candidate].zone],
+                        nodes[candidate],
+                        1,
+                        price,
+                    ),
                 )
             };
-            taken.push(preferences.order.iter().map(arc).collect());
+            row_arcs.push(preferences.order.iter().map(arc).collect());
         }
         let sent = flow.send(source, sink, self.partitions * self.replicas);
         assert_eq!(
@@ -260,36 +271,39 @@ impl ClusterShape {
         let used = |arcs: Vec<(usize, ArcId)>| {
             arcs.into_iter()
                 .filter(|(_, arc)| flow.used(*arc) > 0)
-                .map(|(one, _)| one)
+                .map(|(candidate, _)| candidate)
         };
-        taken.into_iter().map(|arcs| used(arcs).collect()).collect()
+        row_arcs
+            .into_iter()
+            .map(|arcs| used(arcs).collect())
+            .collect()
     }
 
     /// The preferred leader of each row, among its seats.
-    fn leaders(&self, rows: &[RowPreferences], seats: &[Vec<usize>]) -> Vec<usize> {
+    fn assign_leaders(&self, rows: &[RowPreferences], seats: &[Vec<usize>]) -> Vec<usize> {
         let bands = shares::leaders(&self.weights(), self.partitions);
-        let (mut flow, source, sink, nodes) = self.network(&bands);
-        let mut taken: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
+        let (mut flow, source, sink, nodes) = self.build_network(&bands);
+        let mut row_arcs: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
         for (preferences, seats) in rows.iter().zip(seats) {
-            let row = flow.point();
-            flow.arc(source, row, 1, 0);
-            let arc = |&one: &usize| {
-                let led = preferences.led == Some(one);
-                let empty = RANKS * i64::from(!preferences.held[one]);
+            let row = flow.add_vertex();
+            flow.add_arc(source, row, 1, 0);
+            let arc = |&candidate: &usize| {
+                let is_leader = preferences.leader == Some(candidate);
+                let no_data_price = RANKS * i64::from(!preferences.held[candidate]);
                 // If this node had the only vote, no node could serve the row until it is back.
-                let silenced = self.voters == 1
-                    && match self.candidates[one].standing {
+                let would_block_row = self.voters == 1
+                    && match self.candidates[candidate].standing {
                         NodeStanding::Stopping => true,
-                        NodeStanding::Down => preferences.sole_voter != Some(one),
+                        NodeStanding::Down => preferences.sole_voter != Some(candidate),
                         NodeStanding::Live | NodeStanding::Lost | NodeStanding::Out => false,
                     };
-                let unfit = self.prices.unfit * i64::from(silenced);
-                let price = self.seat_price(one, led)
+                let unfit = self.prices.unfit * i64::from(would_block_row);
+                let price = self.seat_price(candidate, is_leader)
                     + unfit
-                    + (preferences.rank(one) + empty) * i64::from(!led);
-                (one, flow.arc(row, nodes[one], 1, price))
+                    + (preferences.rank(candidate) + no_data_price) * i64::from(!is_leader);
+                (candidate, flow.add_arc(row, nodes[candidate], 1, price))
             };
-            taken.push(seats.iter().map(arc).collect());
+            row_arcs.push(seats.iter().map(arc).collect());
         }
         let sent = flow.send(source, sink, self.partitions);
         assert_eq!(
@@ -299,16 +313,16 @@ impl ClusterShape {
         let used = |arcs: &Vec<(usize, ArcId)>| {
             arcs.iter()
                 .find(|(_, arc)| flow.used(*arc) > 0)
-                .map(|&(one, _)| one)
+                .map(|&(candidate, _)| candidate)
         };
-        taken
+        row_arcs
             .iter()
             .map(|arcs| used(arcs).expect("each row sent its unit"))
             .collect()
     }
 
     /// A source, a sink, and a point for each node with its band before the sink.
-    fn network(&self, bands: &[SeatBand]) -> (FlowNetwork, usize, usize, Vec<usize>) {
+    fn build_network(&self, bands: &[SeatBand]) -> (FlowNetwork, usize, usize, Vec<usize>) {
         let (mut flow, source, sink) = (FlowNetwork::new(2), 0, 1);
         let FlowPrices {
             uneven,
@@ -317,27 +331,27 @@ impl ClusterShape {
             unfit: _,
         } = self.prices;
         let mut nodes = Vec::with_capacity(bands.len());
-        for (band, one) in bands.iter().zip(&self.candidates) {
-            let point = flow.point();
+        for (band, candidate) in bands.iter().zip(&self.candidates) {
+            let vertex = flow.add_vertex();
             // A lost node has no lower limit; one that does not answer keeps its limit.
-            let low = if one.standing == NodeStanding::Lost {
+            let low = if candidate.standing == NodeStanding::Lost {
                 0
             } else {
                 band.low
             };
             let steps = [
                 (low, 0),
-                (band.below, unfair + uneven),
-                (band.above, unfair + 2 * uneven),
+                (band.share_floor, unfair + uneven),
+                (band.share_ceil, unfair + 2 * uneven),
                 (band.high, unfair + 3 * uneven),
                 (self.partitions.max(band.high), 2 * unfair + 3 * uneven),
             ];
             let mut from = 0;
             for (to, price) in steps {
-                flow.arc(point, sink, to - from, price);
+                flow.add_arc(vertex, sink, to - from, price);
                 from = to;
             }
-            nodes.push(point);
+            nodes.push(vertex);
         }
         (flow, source, sink, nodes)
     }
@@ -355,39 +369,39 @@ impl ClusterShape {
 
     /// The leader votes. For the other votes, nodes that are not lost come first, then zones
     /// without a voter, then nodes that vote already.
-    fn row(&self, preferences: &RowPreferences, seats: &[usize], leader: usize) -> TargetRow {
+    fn build_row(&self, preferences: &RowPreferences, seats: &[usize], leader: usize) -> TargetRow {
         let mut voters = vec![leader];
         while voters.len() < self.voters.min(seats.len()) {
-            let urgency = |&one: &usize| {
-                let candidate = &self.candidates[one];
+            let priority = |&index: &usize| {
+                let candidate = &self.candidates[index];
                 let zone_votes = voters
                     .iter()
                     .filter(|&&voter| self.candidates[voter].zone == candidate.zone)
                     .count();
-                let silent = candidate.standing != NodeStanding::Live;
+                let is_not_live = candidate.standing != NodeStanding::Live;
                 (
                     candidate.standing == NodeStanding::Lost,
                     zone_votes,
-                    !preferences.voted[one],
-                    silent,
+                    !preferences.voted[index],
+                    is_not_live,
                 )
             };
-            let open = preferences
+            let remaining = preferences
                 .order
                 .iter()
                 .copied()
-                .filter(|one| seats.contains(one) && !voters.contains(one));
-            voters.extend(open.min_by_key(urgency));
+                .filter(|index| seats.contains(index) && !voters.contains(index));
+            voters.extend(remaining.min_by_key(priority));
         }
         let others = preferences
             .order
             .iter()
             .copied()
-            .filter(|&one| one != leader && seats.contains(&one));
-        let (voting, learning): (Vec<_>, Vec<_>) = others.partition(|one| voters.contains(one));
+            .filter(|&index| index != leader && seats.contains(&index));
+        let (voting, learning): (Vec<_>, Vec<_>) = others.partition(|index| voters.contains(index));
         let replica = |role| {
-            move |one: usize| Replica {
-                node: self.candidates[one].node,
+            move |index: usize| Replica {
+                node: self.candidates[index].node,
                 role,
             }
         };

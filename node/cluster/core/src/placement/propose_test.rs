@@ -120,9 +120,12 @@ fn the_second_node_holds_learners_and_half_of_the_votes() {
     for row in rows(&table) {
         assert_eq!((row.voters().count(), row.learners().count()), (1, 1));
     }
-    assert_eq!([1, 2].map(|node| table.holds(NodeId(node))), [16, 16]);
     assert_eq!(
-        [1, 2].map(|node| table.leads(NodeId(node)) <= 9),
+        [1, 2].map(|node| table.replica_count(NodeId(node))),
+        [16, 16]
+    );
+    assert_eq!(
+        [1, 2].map(|node| table.leader_count(NodeId(node)) <= 9),
         [true, true]
     );
 }
@@ -146,7 +149,13 @@ fn gateways_and_leaving_nodes_hold_nothing() {
     let before = fresh(&members, 16, 3);
     members[2].standing = NodeStanding::Out;
     let after = propose(&members, &before, 16, 3);
-    assert_eq!((after.holds(NodeId(3)), after.leads(NodeId(3))), (0, 0));
+    assert_eq!(
+        (
+            after.replica_count(NodeId(3)),
+            after.leader_count(NodeId(3))
+        ),
+        (0, 0)
+    );
     assert_sound(&after, &members, 16, 3);
 }
 
@@ -158,16 +167,16 @@ fn a_node_that_does_not_answer_keeps_its_replicas_and_gets_no_others() {
     assert_eq!(propose(&members, &before, 16, 3), before);
 
     // It gives replicas to a node that joins, as the others do.
-    let held = before.holds(NodeId(3));
+    let held = before.replica_count(NodeId(3));
     let with_newcomer: Vec<_> = members.iter().cloned().chain(nodes([6])).collect();
     let after = propose(&with_newcomer, &before, 16, 3);
     assert!(
-        after.holds(NodeId(3)) >= 8 && after.holds(NodeId(6)) >= 7,
+        after.replica_count(NodeId(3)) >= 8 && after.replica_count(NodeId(6)) >= 7,
         "of a share of 8"
     );
     members[0].standing = NodeStanding::Out;
     let after = propose(&members, &before, 16, 3);
-    assert!(after.holds(NodeId(3)) <= held);
+    assert!(after.replica_count(NodeId(3)) <= held);
     assert!(
         seats(&after)
             .iter()
@@ -219,7 +228,7 @@ fn a_node_that_stops_gives_away_only_its_sole_votes() {
         ),
         after
     );
-    assert!(propose(&nodes(1..=2), &after, 16, 3).leads(NodeId(2)) >= 7);
+    assert!(propose(&nodes(1..=2), &after, 16, 3).leader_count(NodeId(2)) >= 7);
     // No other node can take them.
     for other in [NodeStanding::Stopping, NodeStanding::Down] {
         assert_eq!(
@@ -236,11 +245,11 @@ fn a_lost_node_is_replaced_where_there_is_room_and_still_counts_as_registered() 
     let before = fresh(&members, 16, 3);
     members[2].standing = NodeStanding::Lost;
     let after = propose(&members, &before, 16, 3);
-    assert_eq!(after.holds(NodeId(3)), 0);
+    assert_eq!(after.replica_count(NodeId(3)), 0);
     assert_sound(&after, &members, 16, 3);
     assert_eq!(
         moved(&before, &after) as u32,
-        before.holds(NodeId(3)),
+        before.replica_count(NodeId(3)),
         "only its replicas move"
     );
 
@@ -253,7 +262,7 @@ fn a_lost_node_is_replaced_where_there_is_room_and_still_counts_as_registered() 
     assert_eq!(seats(&after), seats(&before));
     assert_sound(&after, &members, 16, 3);
     assert_eq!(
-        after.leads(NodeId(3)),
+        after.leader_count(NodeId(3)),
         0,
         "but it is not a preferred leader"
     );
@@ -267,7 +276,7 @@ fn a_zone_that_has_lost_all_its_nodes_does_not_count() {
         members[lost].standing = NodeStanding::Lost;
     }
     let after = propose(&members, &before, 16, 3);
-    assert_eq!([2, 5].map(|node| after.holds(NodeId(node))), [0, 0]);
+    assert_eq!([2, 5].map(|node| after.replica_count(NodeId(node))), [0, 0]);
     assert_sound(&after, &members, 16, 3);
 }
 
@@ -276,7 +285,8 @@ fn the_first_placement_is_even() {
     let table = fresh(&nodes(1..=10), 16, 3);
     for node in (1..=10).map(NodeId) {
         assert!(
-            (4..=5).contains(&table.holds(node)) && (1..=2).contains(&table.leads(node)),
+            (4..=5).contains(&table.replica_count(node))
+                && (1..=2).contains(&table.leader_count(node)),
             "{node}"
         );
     }
@@ -290,8 +300,16 @@ fn a_node_that_returns_gets_its_share_back() {
     let without = propose(&members, &before, 32, 3);
     members[4].standing = NodeStanding::Live;
     let after = propose(&members, &without, 32, 3);
-    assert!(after.holds(NodeId(5)) >= 17, "{}", after.holds(NodeId(5)));
-    assert!(after.leads(NodeId(5)) >= 5, "{}", after.leads(NodeId(5)));
+    assert!(
+        after.replica_count(NodeId(5)) >= 17,
+        "{}",
+        after.replica_count(NodeId(5))
+    );
+    assert!(
+        after.leader_count(NodeId(5)) >= 5,
+        "{}",
+        after.leader_count(NodeId(5))
+    );
 }
 
 #[test]
@@ -304,8 +322,11 @@ fn a_small_zone_holds_one_replica_of_every_row() {
         member(2, "b", NodeStanding::Live),
     ]);
     let table = fresh(&members, 16, 3);
-    assert_eq!([1, 2].map(|node| table.holds(NodeId(node))), [16, 16]);
-    assert!((3..=10).all(|node| (1..=3).contains(&table.holds(NodeId(node)))));
+    assert_eq!(
+        [1, 2].map(|node| table.replica_count(NodeId(node))),
+        [16, 16]
+    );
+    assert!((3..=10).all(|node| (1..=3).contains(&table.replica_count(NodeId(node)))));
 }
 
 #[test]
@@ -314,13 +335,13 @@ fn a_heavier_node_holds_and_leads_more() {
     members[0].weight = 3;
     let table = fresh(&members, 64, 3);
     assert!(
-        (57..=64).contains(&table.holds(NodeId(1))),
+        (57..=64).contains(&table.replica_count(NodeId(1))),
         "its share of 72 is more than one of each row"
     );
     assert!(
-        (21..=27).contains(&table.leads(NodeId(1))),
+        (21..=27).contains(&table.leader_count(NodeId(1))),
         "{}",
-        table.leads(NodeId(1))
+        table.leader_count(NodeId(1))
     );
 }
 
@@ -330,7 +351,12 @@ fn among_a_hundred_nodes_one_that_joins_or_leaves_moves_little_more_than_its_sha
     for zones in [1, 4] {
         let before = fresh(&zoned(100, zones), P, 3);
         let (most, led) = (0..100)
-            .map(|node| (before.holds(NodeId(node)), before.leads(NodeId(node))))
+            .map(|node| {
+                (
+                    before.replica_count(NodeId(node)),
+                    before.leader_count(NodeId(node)),
+                )
+            })
             .fold((0, 0), |(held, led), (holds, leads)| {
                 (held.max(holds), led.max(leads))
             });
@@ -346,7 +372,7 @@ fn among_a_hundred_nodes_one_that_joins_or_leaves_moves_little_more_than_its_sha
             f64::from(P) / 101.0
         );
         assert!(seats as f64 <= 1.5 * ideal && leaders as f64 <= 2.0);
-        assert!(joined.holds(NodeId(100)) >= 3 && joined.leads(NodeId(100)) >= 1);
+        assert!(joined.replica_count(NodeId(100)) >= 3 && joined.leader_count(NodeId(100)) >= 1);
 
         let (mut worst, mut worst_leaders) = (0, 0);
         for gone in (0..100).step_by(20) {
@@ -484,8 +510,8 @@ proptest! {
         for table in [&before, &propose(&all, &between, partitions, replication_factor)] {
             let replicas = (all.len() as u32).min(replication_factor);
             for node in all.iter().map(|member| member.node) {
-                prop_assert!(table.holds(node) <= bound(partitions * replicas, all.len()));
-                prop_assert!(table.leads(node) <= bound(partitions, all.len()), "{} leads", table.leads(node));
+                prop_assert!(table.replica_count(node) <= bound(partitions * replicas, all.len()));
+                prop_assert!(table.leader_count(node) <= bound(partitions, all.len()), "{} leads", table.leader_count(node));
             }
             for row in rows(table) {
                 let mut seats: BTreeMap<u64, u64> = BTreeMap::new();

@@ -115,11 +115,11 @@ impl<Id: RingId> Ring<Id> {
                 member,
             })
         });
-        Self::of_vnodes(vnodes.collect())
+        Self::from_vnodes(vnodes.collect())
     }
 
     /// Equal positions keep the order in which they are given, which is that of the members.
-    fn of_vnodes(vnodes: Vec<VirtualNode<Id>>) -> Self {
+    fn from_vnodes(vnodes: Vec<VirtualNode<Id>>) -> Self {
         let mut ring = HashRing::with_hasher(BuildHasherDefault::default());
         ring.batch_add(vnodes);
         Self { vnodes: ring }

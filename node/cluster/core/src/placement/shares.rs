@@ -25,8 +25,8 @@ pub struct SeatBand {
     /// With fewer, the node gets more.
     pub low: u32,
     /// The share, rounded down and up: the goal for a number that changes anyway.
-    pub below: u32,
-    pub above: u32,
+    pub share_floor: u32,
+    pub share_ceil: u32,
     /// With more, some are taken away.
     pub high: u32,
 }
@@ -42,17 +42,17 @@ pub struct SeatShares {
 
 /// The shares for `rows` rows with `per_row` seats each. A node is (zone, weight).
 pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
-    let zones = by_zone(nodes);
-    let seats = seats(&zones, per_row);
+    let zones = group_by_zone(nodes);
+    let seats = seats_per_zone(&zones, per_row);
     let limits: Vec<_> = zones
         .iter()
-        .map(|(zone, held)| (weight(nodes, held), seats[zone] * rows))
+        .map(|(zone, members)| (total_weight(nodes, members), seats[zone] * rows))
         .collect();
     let mut bands = vec![ExactFraction::whole(0).band(); nodes.len()];
     let divided = divide(ExactFraction::whole(rows * per_row), &limits);
-    for (held, zone_share) in zones.values().zip(divided) {
-        let limits: Vec<_> = held.iter().map(|&node| (nodes[node].1, rows)).collect();
-        for (&node, share) in held.iter().zip(divide(zone_share, &limits)) {
+    for (members, zone_share) in zones.values().zip(divided) {
+        let limits: Vec<_> = members.iter().map(|&node| (nodes[node].1, rows)).collect();
+        for (&node, share) in members.iter().zip(divide(zone_share, &limits)) {
             bands[node] = share.band();
         }
     }
@@ -68,7 +68,7 @@ pub fn leaders(nodes: &[(usize, u32)], rows: u32) -> Vec<SeatBand> {
         .collect()
 }
 
-fn by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
+fn group_by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
     let mut zones: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (node, &(zone, _)) in nodes.iter().enumerate() {
         zones.entry(zone).or_default().push(node);
@@ -78,88 +78,97 @@ fn by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
 
 /// For the most even spread, every zone has the same number of seats of a row, but not more than it
 /// has nodes.
-fn seats(zones: &BTreeMap<usize, Vec<usize>>, per_row: u32) -> BTreeMap<usize, u32> {
-    let within = |most: u32| {
+fn seats_per_zone(zones: &BTreeMap<usize, Vec<usize>>, per_row: u32) -> BTreeMap<usize, u32> {
+    let capped_at = |max_seats: u32| {
         zones
             .iter()
-            .map(move |(&zone, held)| (zone, most.min(held.len() as u32)))
+            .map(move |(&zone, members)| (zone, max_seats.min(members.len() as u32)))
     };
-    let most =
-        (1..per_row).find(|&most| within(most).map(|(_, seats)| seats).sum::<u32>() >= per_row);
-    within(most.unwrap_or(per_row)).collect()
+    let max_seats = (1..per_row)
+        .find(|&max_seats| capped_at(max_seats).map(|(_, seats)| seats).sum::<u32>() >= per_row);
+    capped_at(max_seats.unwrap_or(per_row)).collect()
 }
 
-fn weight(nodes: &[(usize, u32)], held: &[usize]) -> u32 {
-    held.iter().map(|&node| nodes[node].1).sum()
+fn total_weight(nodes: &[(usize, u32)], members: &[usize]) -> u32 {
+    members.iter().map(|&node| nodes[node].1).sum()
 }
 
 /// Divides `total` by weight, so that no share is above its limit. What exceeds all limits is left
 /// out.
 fn divide(total: ExactFraction, parts: &[(u32, u32)]) -> Vec<ExactFraction> {
     let mut shares = vec![None; parts.len()];
-    let mut rest = total;
+    let mut remaining = total;
     loop {
         let open = || (0..parts.len()).filter(|&part| shares[part].is_none());
         let weight: u32 = open().map(|part| parts[part].0).sum();
         let full: Vec<_> = open()
-            .filter(|&part| rest.times(parts[part].0, weight).exceeds(parts[part].1))
+            .filter(|&part| {
+                remaining
+                    .times(parts[part].0, weight)
+                    .exceeds(parts[part].1)
+            })
             .collect();
         if full.is_empty() {
             let share = |(part, share): (usize, Option<ExactFraction>)| {
-                share.unwrap_or(rest.times(parts[part].0, weight))
+                share.unwrap_or(remaining.times(parts[part].0, weight))
             };
             return shares.into_iter().enumerate().map(share).collect();
         }
         for part in full {
             shares[part] = Some(ExactFraction::whole(parts[part].1));
-            rest = rest.less(parts[part].1);
+            remaining = remaining.saturating_sub(parts[part].1);
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ExactFraction {
-    over: u128,
-    under: u128,
+    numerator: u128,
+    denominator: u128,
 }
 
 impl ExactFraction {
     fn whole(number: u32) -> Self {
         Self {
-            over: number.into(),
-            under: 1,
+            numerator: number.into(),
+            denominator: 1,
         }
     }
 
-    fn times(self, over: u32, under: u32) -> Self {
+    fn times(self, numerator: u32, denominator: u32) -> Self {
         Self {
-            over: self.over * u128::from(over),
-            under: self.under * u128::from(under.max(1)),
+            numerator: self.numerator * u128::from(numerator),
+            denominator: self.denominator * u128::from(denominator.max(1)),
         }
     }
 
-    fn less(self, number: u32) -> Self {
+    fn saturating_sub(self, number: u32) -> Self {
         Self {
-            over: self.over.saturating_sub(u128::from(number) * self.under),
-            under: self.under,
+            numerator: self
+                .numerator
+                .saturating_sub(u128::from(number) * self.denominator),
+            denominator: self.denominator,
         }
     }
 
     fn exceeds(self, number: u32) -> bool {
-        self.over > u128::from(number) * self.under
+        self.numerator > u128::from(number) * self.denominator
     }
 
     fn band(self) -> SeatBand {
-        let (low, below) = (self.over * 9 / (self.under * 10), self.over / self.under);
+        let (low, below) = (
+            self.numerator * 9 / (self.denominator * 10),
+            self.numerator / self.denominator,
+        );
         let (above, high) = (
-            self.over.div_ceil(self.under),
-            (self.over * 11).div_ceil(self.under * 10),
+            self.numerator.div_ceil(self.denominator),
+            (self.numerator * 11).div_ceil(self.denominator * 10),
         );
         // Shares are at most the number of partitions.
         SeatBand {
             low: low as u32,
-            below: below as u32,
-            above: above as u32,
+            share_floor: below as u32,
+            share_ceil: above as u32,
             high: high as u32,
         }
     }
@@ -178,8 +187,8 @@ mod tests {
         let even = |nodes, rows, per_row| replicas(&vec![(0, 1); nodes], rows, per_row).bands[0];
         let band = |low, below, above, high| SeatBand {
             low,
-            below,
-            above,
+            share_floor: below,
+            share_ceil: above,
             high,
         };
         assert_eq!(even(3, 16, 3), band(14, 16, 16, 18));

@@ -52,7 +52,7 @@ pub struct ObservedGroup {
     /// `None`: no leader is known, so no step is possible.
     pub leader: Option<NodeId>,
     /// How many entries of the leader's log each member lacks. Absent: not known.
-    pub behind: BTreeMap<NodeId, u64>,
+    pub lag: BTreeMap<NodeId, u64>,
     /// Nodes that got a replica and have not confirmed that it is deleted, whether or not the
     /// membership names them.
     pub holders: Vec<NodeId>,
@@ -60,13 +60,13 @@ pub struct ObservedGroup {
     /// before it.
     pub uncommitted: bool,
     /// A step that the caller has begun and that has not returned.
-    pub begun: Option<PlacementStep>,
+    pub in_flight: Option<PlacementStep>,
 }
 
 impl ObservedGroup {
     /// Whether a change is under way that must end first.
     const fn is_changing(&self) -> bool {
-        self.uncommitted || self.begun.is_some()
+        self.uncommitted || self.in_flight.is_some()
     }
 }
 
@@ -118,7 +118,7 @@ pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -
     let Some(leader) = group.leader.filter(|leader| limits.nodes.is_live(*leader)) else {
         return StepDecision::Blocked;
     };
-    let path = MovePath {
+    let planner = StepPlanner {
         row,
         group,
         limits,
@@ -127,39 +127,39 @@ pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -
     if group.is_changing() {
         StepDecision::Waiting
     } else if let Some(incoming) = &group.incoming {
-        path.finish(incoming)
+        planner.finish_joint(incoming)
     } else {
-        path.uniform()
+        planner.plan_uniform()
     }
 }
 
 /// The nodes of the row that are catching up, or are about to. Without a leader that is up, there
 /// are none.
-fn filling(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> Vec<NodeId> {
+fn catching_up(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> Vec<NodeId> {
     if !group
         .leader
         .is_some_and(|leader| limits.nodes.is_live(leader))
     {
         return Vec::new();
     }
-    let mut filled = group.learners.clone();
-    if let Some(PlacementStep::AddLearner(node)) = group.begun
-        && !filled.contains(&node)
+    let mut learners = group.learners.clone();
+    if let Some(PlacementStep::AddLearner(node)) = group.in_flight
+        && !learners.contains(&node)
     {
-        filled.push(node);
+        learners.push(node);
     }
-    filled.retain(|node| row.role_of(*node).is_some());
-    filled.retain(|node| limits.nodes.is_live(*node) && !limits.has_caught_up(group, *node));
-    filled
+    learners.retain(|node| row.role(*node).is_some());
+    learners.retain(|node| limits.nodes.is_live(*node) && !limits.has_caught_up(group, *node));
+    learners
 }
 
 impl CatchUpLimits<'_> {
     fn has_caught_up(&self, group: &ObservedGroup, node: NodeId) -> bool {
         group.leader == Some(node)
             || group
-                .behind
+                .lag
                 .get(&node)
-                .is_some_and(|behind| *behind <= self.caught_up)
+                .is_some_and(|lag| *lag <= self.caught_up)
     }
 
     /// Whether the node can vote at once.
@@ -176,16 +176,16 @@ impl CatchUpLimits<'_> {
     }
 }
 
-struct MovePath<'a> {
+struct StepPlanner<'a> {
     row: &'a TargetRow,
     group: &'a ObservedGroup,
     limits: CatchUpLimits<'a>,
     leader: NodeId,
 }
 
-impl MovePath<'_> {
+impl StepPlanner<'_> {
     /// A joint membership is finished as it was begun, even if the row has changed.
-    fn finish(&self, incoming: &[NodeId]) -> StepDecision {
+    fn finish_joint(&self, incoming: &[NodeId]) -> StepDecision {
         if !incoming.contains(&self.leader)
             && let Some(next_leader) = self.next_leader(incoming)
         {
@@ -194,44 +194,46 @@ impl MovePath<'_> {
         StepDecision::Step(PlacementStep::ChangeVoters(incoming.to_vec()))
     }
 
-    fn uniform(&self) -> StepDecision {
+    fn plan_uniform(&self) -> StepDecision {
         self.change_voters()
-            .or_else(|| self.remove())
-            .or_else(|| self.add())
+            .or_else(|| self.remove_surplus())
+            .or_else(|| self.add_learner())
             .map(StepDecision::Step)
-            .unwrap_or_else(|| self.nothing_to_do())
+            .unwrap_or_else(|| self.idle_decision())
     }
 
     fn change_voters(&self) -> Option<PlacementStep> {
-        let wanted = self.next_voters(&[])?;
-        if wanted.contains(&self.leader) {
-            return Some(PlacementStep::ChangeVoters(wanted));
+        let new_voters = self.next_voters(&[])?;
+        if new_voters.contains(&self.leader) {
+            return Some(PlacementStep::ChangeVoters(new_voters));
         }
-        if let Some(next_leader) = self.next_leader(&wanted) {
+        if let Some(next_leader) = self.next_leader(&new_voters) {
             return Some(PlacementStep::TransferLeader(next_leader));
         }
         if let Some(with_leader) = self.next_voters(&[self.leader]) {
             return Some(PlacementStep::ChangeVoters(with_leader));
         }
         let one_vote_moves = self.group.voters.len() == 1 && self.row.voters().count() == 1;
-        one_vote_moves.then_some(PlacementStep::ChangeVoters(wanted))
+        one_vote_moves.then_some(PlacementStep::ChangeVoters(new_voters))
     }
 
     /// The node that should lead before the leader loses its vote: a voter both before and after
     /// the change.
-    fn next_leader(&self, wanted: &[NodeId]) -> Option<NodeId> {
-        let fit = |node: &NodeId| {
-            *node != self.leader && wanted.contains(node) && self.limits.is_ready(self.group, *node)
+    fn next_leader(&self, new_voters: &[NodeId]) -> Option<NodeId> {
+        let is_eligible = |node: &NodeId| {
+            *node != self.leader
+                && new_voters.contains(node)
+                && self.limits.is_ready(self.group, *node)
         };
-        if self.group.voters.contains(&self.row.leader) && fit(&self.row.leader) {
+        if self.group.voters.contains(&self.row.leader) && is_eligible(&self.row.leader) {
             return Some(self.row.leader);
         }
-        self.group.voters.iter().copied().find(fit)
+        self.group.voters.iter().copied().find(is_eligible)
     }
 
-    /// The voters that are closest to the row's and possible in one change, with `kept` among them;
+    /// The voters that are closest to the row's and possible in one change, with `required` among them;
     /// `None`: no change.
-    fn next_voters(&self, kept: &[NodeId]) -> Option<Vec<NodeId>> {
+    fn next_voters(&self, required: &[NodeId]) -> Option<Vec<NodeId>> {
         let (mut voters, goal) = (self.group.voters.clone(), self.row.voters().count());
         let mut ready: Vec<_> = self
             .row
@@ -244,9 +246,9 @@ impl MovePath<'_> {
         let mut surplus: Vec<_> = voters
             .iter()
             .copied()
-            .filter(|node| !kept.contains(node))
+            .filter(|node| !required.contains(node))
             .collect();
-        surplus.retain(|node| self.row.role_of(*node) != Some(VotingRole::Voter));
+        surplus.retain(|node| self.row.role(*node) != Some(VotingRole::Voter));
         // They are removed from the front: those that do not answer first, the leader last.
         surplus.sort_by_key(|node| {
             (
@@ -277,45 +279,46 @@ impl MovePath<'_> {
     }
 
     /// Removes a learner that the row does not name, and then its replica.
-    fn remove(&self) -> Option<PlacementStep> {
-        let unwanted = |node: &NodeId| self.row.role_of(*node).is_none();
+    fn remove_surplus(&self) -> Option<PlacementStep> {
+        let is_surplus = |node: &NodeId| self.row.role(*node).is_none();
         let group = self.group;
-        if let Some(learner) = group.learners.iter().copied().find(unwanted) {
+        if let Some(learner) = group.learners.iter().copied().find(is_surplus) {
             return Some(PlacementStep::RemoveLearner(learner));
         }
-        let member = |node: &NodeId| group.voters.contains(node) || group.learners.contains(node);
+        let is_member =
+            |node: &NodeId| group.voters.contains(node) || group.learners.contains(node);
         group
             .holders
             .iter()
             .copied()
-            .find(|node| unwanted(node) && !member(node))
+            .find(|node| is_surplus(node) && !is_member(node))
             .map(PlacementStep::DropReplica)
     }
 
     /// One node after the other: a leader that sends the log to two nodes at once takes twice as
     /// long for the first.
-    fn add(&self) -> Option<PlacementStep> {
-        if !filling(self.row, self.group, self.limits).is_empty() {
+    fn add_learner(&self) -> Option<PlacementStep> {
+        if !catching_up(self.row, self.group, self.limits).is_empty() {
             return None;
         }
-        let member =
+        let is_member =
             |node: &NodeId| self.group.voters.contains(node) || self.group.learners.contains(node);
-        let wanted = self.row.replicas.iter().map(|replica| replica.node);
-        wanted
-            .filter(|node| !member(node))
+        let planned = self.row.replicas.iter().map(|replica| replica.node);
+        planned
+            .filter(|node| !is_member(node))
             .find(|node| self.limits.nodes.is_live(*node))
             .map(PlacementStep::AddLearner)
     }
 
-    fn nothing_to_do(&self) -> StepDecision {
-        if !filling(self.row, self.group, self.limits).is_empty() {
+    fn idle_decision(&self) -> StepDecision {
+        if !catching_up(self.row, self.group, self.limits).is_empty() {
             return StepDecision::Waiting;
         }
-        let role = |replica: &Replica| match replica.role {
+        let has_role = |replica: &Replica| match replica.role {
             VotingRole::Voter => self.group.voters.contains(&replica.node),
             VotingRole::Learner => self.group.learners.contains(&replica.node),
         };
-        if !self.row.replicas.iter().all(role)
+        if !self.row.replicas.iter().all(has_role)
             || self.group.voters.len() != self.row.voters().count()
         {
             return StepDecision::Blocked;

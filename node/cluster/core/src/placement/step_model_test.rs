@@ -120,7 +120,7 @@ impl Sim {
             .leader
             .expect("a majority that is up elects a leader");
         self.has.insert(leader, self.log);
-        self.group.behind = self
+        self.group.lag = self
             .members()
             .iter()
             .map(|node| (*node, self.log - self.has.get(node).unwrap_or(&0)))
@@ -174,7 +174,7 @@ impl Sim {
             PlacementStep::AddLearner(node) => {
                 assert!(
                     up.contains(node)
-                        && row.role_of(*node).is_some()
+                        && row.role(*node).is_some()
                         && !self.members().contains(node)
                 );
                 if !self.group.holders.contains(node) {
@@ -184,18 +184,18 @@ impl Sim {
             PlacementStep::ChangeVoters(voters) => self.begin_change(voters, leader, row, up),
             PlacementStep::TransferLeader(node) => {
                 assert!(self.group.voters.contains(node) && up.contains(node) && *node != leader);
-                assert!(self.group.behind[node] <= CAUGHT_UP);
+                assert!(self.group.lag[node] <= CAUGHT_UP);
             }
             PlacementStep::RemoveLearner(node) => {
                 assert!(
                     self.group.learners.contains(node)
                         && !self.is_voter(*node)
-                        && row.role_of(*node).is_none()
+                        && row.role(*node).is_none()
                 );
                 assert_eq!(self.group.incoming, None, "a change is finished first");
             }
             PlacementStep::DropReplica(node) => {
-                assert!(!self.members().contains(node) && row.role_of(*node).is_none());
+                assert!(!self.members().contains(node) && row.role(*node).is_none());
             }
         }
         self.begun = Some((step.clone(), 0));
@@ -224,7 +224,7 @@ impl Sim {
             .iter()
             .filter(|voter| !self.group.voters.contains(voter))
         {
-            assert!(self.group.learners.contains(voter) && self.group.behind[voter] <= CAUGHT_UP);
+            assert!(self.group.learners.contains(voter) && self.group.lag[voter] <= CAUGHT_UP);
             assert!(row.voters().any(|wanted| wanted == *voter));
         }
         let sole = self.group.voters.len() == 1 && voters.len() == 1;
@@ -331,7 +331,7 @@ impl PlacedCluster {
         for (partition, sim) in &mut self.groups {
             let row = self.table.row(*partition).expect("placed");
             let seen = ObservedGroup {
-                begun: sim.begun.as_ref().map(|(step, _)| step.clone()),
+                in_flight: sim.begun.as_ref().map(|(step, _)| step.clone()),
                 ..sim.group.clone()
             };
             let step = match step::next(row, &seen, limits) {
@@ -450,9 +450,9 @@ fn a_node_that_is_down_is_replaced_after_the_wait_and_not_before() {
                 .any(|(step, _)| matches!(step, PlacementStep::AddLearner(_)))
         })
     };
-    assert!(!copies(&world) && world.table.holds(NodeId(2)) > 0);
+    assert!(!copies(&world) && world.table.replica_count(NodeId(2)) > 0);
     (0..300).for_each(|_| world.pass_second());
-    assert_eq!(world.table.holds(NodeId(2)), 0);
+    assert_eq!(world.table.replica_count(NodeId(2)), 0);
     for (partition, sim) in &world.groups {
         assert!(
             !sim.members().contains(&NodeId(2)) && world.is_settled(*partition, sim),

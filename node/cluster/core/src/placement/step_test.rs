@@ -44,16 +44,16 @@ fn group(leader: char, voters: &str, learners: &str) -> ObservedGroup {
         incoming: None,
         learners: nodes(learners),
         leader: Some(node(leader)),
-        behind: nodes(&members).into_iter().map(|node| (node, 0)).collect(),
+        lag: nodes(&members).into_iter().map(|node| (node, 0)).collect(),
         holders: nodes(&members),
         uncommitted: false,
-        begun: None,
+        in_flight: None,
     }
 }
 
 fn lagging(mut group: ObservedGroup, letters: &str) -> ObservedGroup {
     group
-        .behind
+        .lag
         .extend(nodes(letters).into_iter().map(|node| (node, 257)));
     group
 }
@@ -269,7 +269,7 @@ fn voters_do_not_change_without_a_majority_that_is_up() {
 #[test]
 fn only_a_node_that_has_caught_up_gets_a_vote_or_the_leadership() {
     let mut unknown = group('a', "abc", "d");
-    unknown.behind.remove(&node('d'));
+    unknown.lag.remove(&node('d'));
     assert_eq!(next("ABD", &unknown), StepDecision::Waiting);
     assert_eq!(
         next("DBC", &lagging(group('a', "abc", "d"), "b")),
@@ -315,7 +315,13 @@ fn no_step_begins_while_a_change_is_under_way() {
         );
         let begun = Some(PlacementStep::ChangeVoters(nodes("abd")));
         assert_eq!(
-            next("ABD", &ObservedGroup { begun, ..base }),
+            next(
+                "ABD",
+                &ObservedGroup {
+                    in_flight: begun,
+                    ..base
+                }
+            ),
             StepDecision::Waiting
         );
     }

@@ -20,7 +20,7 @@ use parking_lot::RwLock;
 use super::{announce, scan};
 
 /// Most nodes that the log has not named yet.
-pub(super) const MAX_STRANGERS: usize = 64;
+pub(super) const MAX_UNREGISTERED: usize = 64;
 /// Most nodes, counting restarts. Fewer than a message may name (`scan`).
 const MAX_ADMITTED: usize = 900;
 /// A node that no message has named for this long is forgotten here. Messages name a live node all
@@ -60,7 +60,7 @@ pub struct AdmittedNodes {
 struct AdmittedNode {
     node: NodeId,
     /// When a message last named it.
-    heard: Instant,
+    last_seen: Instant,
     /// The log names it or has named it.
     was_registered: bool,
 }
@@ -76,33 +76,36 @@ impl AdmittedNodes {
     /// Removes from a message the nodes beyond the limits. Returns how many these were.
     pub fn filter(&mut self, message: &mut Vec<u8>, now: Instant) -> usize {
         let Self { registered, known } = self;
-        let mut strangers = None;
-        scan::retain_nodes(message, |named| {
-            if let Some(known) = known.get_mut(named.id) {
-                known.heard = now;
+        let mut unregistered = None;
+        scan::retain_nodes(message, |mention| {
+            if let Some(known) = known.get_mut(mention.id) {
+                known.last_seen = now;
                 known.was_registered = known.was_registered || registered.contains(known.node);
                 return true;
             }
-            let Some(node) = std::str::from_utf8(named.name)
+            let Some(node) = std::str::from_utf8(mention.name)
                 .ok()
-                .and_then(announce::node_of)
+                .and_then(announce::parse_node_id)
             else {
                 return false;
             };
-            let strangers = strangers.get_or_insert_with(|| {
-                known.retain(|_, one| now.saturating_since(one.heard) < FORGET_AFTER);
-                known.values().filter(|one| !one.was_registered).count()
+            let unregistered = unregistered.get_or_insert_with(|| {
+                known.retain(|_, admitted| now.saturating_since(admitted.last_seen) < FORGET_AFTER);
+                known
+                    .values()
+                    .filter(|admitted| !admitted.was_registered)
+                    .count()
             });
             let was_registered = registered.contains(node);
-            if known.len() >= MAX_ADMITTED || !was_registered && *strangers >= MAX_STRANGERS {
+            if known.len() >= MAX_ADMITTED || !was_registered && *unregistered >= MAX_UNREGISTERED {
                 return false;
             }
-            *strangers += usize::from(!was_registered);
+            *unregistered += usize::from(!was_registered);
             known.insert(
-                named.id.to_vec(),
+                mention.id.to_vec(),
                 AdmittedNode {
                     node,
-                    heard: now,
+                    last_seen: now,
                     was_registered,
                 },
             );
@@ -121,7 +124,10 @@ pub(super) mod tests {
     pub fn question(nodes: impl IntoIterator<Item = u64>) -> Vec<u8> {
         let text = |text: &str| [&(text.len() as u16).to_le_bytes(), text.as_bytes()].concat();
         let node = |node: u64| {
-            let (name, start) = (text(&announce::node_text(NodeId(node))), 1u64.to_le_bytes());
+            let (name, start) = (
+                text(&announce::format_node_id(NodeId(node))),
+                1u64.to_le_bytes(),
+            );
             [
                 &name[..],
                 &start,
@@ -155,7 +161,7 @@ pub(super) mod tests {
             let mut message = question(nodes);
             let refused = admitted.filter(&mut message, at(seconds));
             assert!(
-                scan::acceptable(&message)
+                scan::is_acceptable(&message)
                     && ChitchatMessage::deserialize(&mut message.as_slice()).is_ok()
             );
             (refused, message)
@@ -163,7 +169,7 @@ pub(super) mod tests {
         registered.replace([NodeId(1), NodeId(2)]);
         assert_eq!(filter(vec![1, 7], 0), (0, question([1, 7])));
         let (refused, _) = filter((1_000..1_900).collect(), 1);
-        assert_eq!(refused, 900 - (MAX_STRANGERS - 1));
+        assert_eq!(refused, 900 - (MAX_UNREGISTERED - 1));
         assert_eq!(
             filter(vec![1, 2, 3, 7], 2),
             (1, question([1, 2, 7])),

@@ -31,7 +31,7 @@ pub const MAX_TYPES: usize = 1_000;
 /// Most bytes of all their names together.
 pub const MAX_TYPES_BYTES: usize = 64 << 10;
 /// Longest name of a type. `callboard_machine::limits` accepts no longer one.
-const MAX_TYPE: usize = 1_024;
+const MAX_TYPE_NAME_BYTES: usize = 1_024;
 /// Longest name, address or zone, in bytes. A longer one is cut, so that `me` fits into a datagram
 /// even when each character needs escaping.
 const MAX_TEXT: usize = 512;
@@ -79,7 +79,7 @@ pub struct NodeAnnouncement {
     /// Its disk takes a second or longer to sync.
     pub disk_slow: bool,
     /// It has found damage in its data.
-    pub data_damaged: bool,
+    pub data_corrupt: bool,
     /// Its report has problems, so the periodic survey asks it even if it holds no replicas.
     pub has_problems: bool,
     /// `--missed-firings`. The owners of its app's reminders and jobs follow these rules.
@@ -111,7 +111,7 @@ impl Default for NodeAnnouncement {
             evicts_events: false,
             disk_short: false,
             disk_slow: false,
-            data_damaged: false,
+            data_corrupt: false,
             has_problems: false,
             missed_firings: "".into(),
             subscriptions: 0,
@@ -147,7 +147,7 @@ pub type GossipKeys = BTreeMap<String, String>;
 pub struct EncodedKeys {
     pub keys: GossipKeys,
     /// Number of types and partitions beyond the limits. Other nodes do not learn of them.
-    pub left_out: usize,
+    pub omitted: usize,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -213,21 +213,21 @@ impl NodeAnnouncement {
             ViewRole::Gateway => RoleText::Gateway,
         };
         let me = OwnAnnouncement {
-            name: short(&self.name),
-            zone: short(&self.zone),
+            name: truncate(&self.name),
+            zone: truncate(&self.zone),
             role,
             phase: self.phase,
-            namespace: short(&self.namespace),
+            namespace: truncate(&self.namespace),
             cluster: self.cluster.map(|id| id.to_string()),
             recovery: self.recovery,
             peer: self
                 .peer
                 .iter()
                 .take(MAX_ADDRESSES)
-                .map(|address| short(address))
+                .map(|address| truncate(address))
                 .collect(),
             app: self.app.as_ref().map(|app| AppText {
-                id: short(&app.id),
+                id: truncate(&app.id),
                 healthy: app.healthy,
                 unready: !app.ready,
             }),
@@ -236,11 +236,11 @@ impl NodeAnnouncement {
             evicts_events: self.evicts_events,
             disk_short: self.disk_short,
             disk_slow: self.disk_slow,
-            data_damaged: self.data_damaged,
+            data_damaged: self.data_corrupt,
             has_problems: self.has_problems,
-            missed_firings: short(&self.missed_firings),
+            missed_firings: truncate(&self.missed_firings),
             subscriptions: Some(self.subscriptions).filter(|digest| *digest != 0),
-            app_id: short(&self.app_id),
+            app_id: truncate(&self.app_id),
             workers: Some(self.workers).filter(|digest| *digest != 0),
         };
         let mut keys = GossipKeys::new();
@@ -254,21 +254,24 @@ impl NodeAnnouncement {
             .take(MAX_PARTITIONS)
             .map(|(partition, epoch)| format!("{}={}", partition.0, epoch.0))
             .collect();
-        let mut left_out = self.owned.len() - owned.len();
+        let mut omitted = self.owned.len() - owned.len();
         if !owned.is_empty() {
             keys.insert(OWNED.to_owned(), owned.join(" "));
         }
         let (mut types, mut bytes) = (0, 0);
         for (name, digest) in &self.types {
-            if name.len() > MAX_TYPE || types == MAX_TYPES || bytes + name.len() > MAX_TYPES_BYTES {
-                left_out += 1;
+            if name.len() > MAX_TYPE_NAME_BYTES
+                || types == MAX_TYPES
+                || bytes + name.len() > MAX_TYPES_BYTES
+            {
+                omitted += 1;
                 continue;
             }
             types += 1;
             bytes += name.len();
             keys.insert(format!("{TYPE}{name}"), format!("{digest:x}"));
         }
-        EncodedKeys { keys, left_out }
+        EncodedKeys { keys, omitted }
     }
 
     /// `None` if `me` has not arrived yet or cannot be read.
@@ -287,7 +290,7 @@ impl NodeAnnouncement {
                 owned = value
                     .split(' ')
                     .take(MAX_PARTITIONS)
-                    .filter_map(partition)
+                    .filter_map(parse_ownership)
                     .collect();
             }
         }
@@ -326,7 +329,7 @@ impl NodeAnnouncement {
             evicts_events: me.evicts_events,
             disk_short: me.disk_short,
             disk_slow: me.disk_slow,
-            data_damaged: me.data_damaged,
+            data_corrupt: me.data_damaged,
             has_problems: me.has_problems,
             missed_firings: me.missed_firings.into(),
             subscriptions: me.subscriptions.unwrap_or_default(),
@@ -337,17 +340,17 @@ impl NodeAnnouncement {
 }
 
 /// The name of a node in gossip.
-pub fn node_text(node: NodeId) -> String {
+pub fn format_node_id(node: NodeId) -> String {
     node.to_string()
 }
 
 /// The node with this name in gossip.
-pub fn node_of(text: &str) -> Option<NodeId> {
+pub fn parse_node_id(text: &str) -> Option<NodeId> {
     let id = NodeId(u64::from_str_radix(text, 16).ok()?);
-    (node_text(id) == text).then_some(id)
+    (format_node_id(id) == text).then_some(id)
 }
 
-fn partition(text: &str) -> Option<(PartitionId, Epoch)> {
+fn parse_ownership(text: &str) -> Option<(PartitionId, Epoch)> {
     let (partition, epoch) = text.split_once('=')?;
     Some((
         PartitionId(partition.parse().ok()?),
@@ -355,7 +358,7 @@ fn partition(text: &str) -> Option<(PartitionId, Epoch)> {
     ))
 }
 
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_TEXT)].to_owned()
 }
 

@@ -8,7 +8,7 @@ use callboard_types::NodeId;
 use parking_lot::Mutex;
 
 use super::admitted::RegisteredNodes;
-use super::hearing::UdpHearing;
+use super::hearing::UdpReachability;
 use super::wire::ClusterKeys;
 use crate::foreign::ForeignContacts;
 use crate::peer::PeerReach;
@@ -30,7 +30,7 @@ pub struct MembershipConfig {
     pub foreign: ForeignContacts,
     /// Carries gossip where UDP is blocked.
     pub links: Option<PeerReach>,
-    pub(super) hearing: Arc<Mutex<UdpHearing>>,
+    pub(super) hearing: Arc<Mutex<UdpReachability>>,
     pub(super) registered: RegisteredNodes,
     pub(crate) tuning: GossipTuning,
 }
@@ -76,7 +76,7 @@ pub(crate) struct GossipTuning {
     /// Changes of this node's announcement within this time are sent together.
     pub coalesce: Duration,
     /// How often host names among the seeds are resolved again.
-    pub resolve_every: Duration,
+    pub resolve_interval: Duration,
 }
 
 impl Default for GossipTuning {
@@ -89,7 +89,7 @@ impl Default for GossipTuning {
             max_interval: Duration::from_secs(2),
             forget_dead: Duration::from_secs(15 * 60),
             coalesce: Duration::from_millis(50),
-            resolve_every: Duration::from_secs(3),
+            resolve_interval: Duration::from_secs(3),
         }
     }
 }

@@ -43,14 +43,14 @@ impl Transport for Network {
 impl Socket for Checked {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let bytes = message.serialize_to_vec();
-        let parts = wire::MessageSplitter::new(ClusterKeys::of_cluster(ClusterId(1)), 0)
-            .cut(&bytes, callboard_base::clock::wall())
+        let parts = wire::MessageSplitter::new(ClusterKeys::from_cluster_id(ClusterId(1)), 0)
+            .split(&bytes, callboard_base::clock::wall())
             .map_or(0, |parts| parts.len());
         self.network.datagrams.fetch_add(parts, Ordering::Relaxed);
         self.network
             .longest
             .fetch_max(bytes.len(), Ordering::Relaxed);
-        if parts == 0 || !scan::acceptable(&bytes) {
+        if parts == 0 || !scan::is_acceptable(&bytes) {
             self.network.unacceptable.fetch_add(1, Ordering::Relaxed);
         }
         self.socket.send(to, message).await
@@ -87,7 +87,7 @@ impl Network {
         self.start_with(
             MembershipConfig::new(
                 "test",
-                ClusterKeys::of_cluster(ClusterId(1)),
+                ClusterKeys::from_cluster_id(ClusterId(1)),
                 NodeId(node),
                 generation,
                 address(node),
@@ -99,7 +99,7 @@ impl Network {
     fn start_with(&self, config: MembershipConfig, me: NodeAnnouncement) -> GossipNode {
         let tasks = Tasks::new();
         let seeds = vec![address(1).to_string()];
-        let membership = GossipHandle::over(
+        let membership = GossipHandle::start_with_transport(
             config,
             Arc::new(self.clone()),
             Arc::default(),
@@ -203,7 +203,7 @@ async fn nodes_with_two_hundred_types_each_know_all_of_them() {
     let took = until_all(&nodes, |members| {
         members
             .live()
-            .filter(|member| member.said.types.len() == 200)
+            .filter(|member| member.announcement.types.len() == 200)
             .count()
             == 30
     })
@@ -232,7 +232,7 @@ async fn the_largest_announcements_reach_all_nodes() {
     let all = |members: &Arc<GossipMembers>| {
         members
             .live()
-            .filter(|member| member.said.types.len() == announce::MAX_TYPES)
+            .filter(|member| member.announcement.types.len() == announce::MAX_TYPES)
             .count()
             == 8
     };
@@ -309,7 +309,7 @@ async fn in_a_small_cluster_a_change_reaches_all_nodes_within_a_round() {
         let heard = until_all(&nodes, |members| {
             members
                 .get(NodeId(2))
-                .is_some_and(|member| member.said.recovery == recovery)
+                .is_some_and(|member| member.announcement.recovery == recovery)
         });
         let took = heard.await;
         assert!(took <= Duration::from_millis(200), "{took:?}");
@@ -329,14 +329,14 @@ async fn a_change_reaches_thirty_nodes_within_two_seconds() {
     let hosted = |members: &Arc<GossipMembers>| {
         members
             .get(NodeId(5))
-            .is_some_and(|member| member.said.types.get("Cat") == Some(&7))
+            .is_some_and(|member| member.announcement.types.get("Cat") == Some(&7))
     };
     let took = until_all(&nodes, hosted).await;
     nodes[4].membership.publish(|me| me.types.clear());
     let withdrawn = until_all(&nodes, |members| {
         members
             .get(NodeId(5))
-            .is_some_and(|member| member.said.types.is_empty())
+            .is_some_and(|member| member.announcement.types.is_empty())
     })
     .await;
     println!(
@@ -374,7 +374,7 @@ async fn after_a_long_partition_the_nodes_find_each_other_through_a_seed() {
     let start = |node| {
         let mut config = MembershipConfig::new(
             "test",
-            ClusterKeys::of_cluster(ClusterId(1)),
+            ClusterKeys::from_cluster_id(ClusterId(1)),
             NodeId(node),
             1,
             address(node),

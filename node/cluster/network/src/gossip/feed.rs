@@ -17,9 +17,9 @@ use super::members::{GossipMember, GossipMembers, SeenMember};
 use super::{GossipHandle, ViewRole};
 use crate::peer::{PeerFailure, PeerId};
 
-/// How long an answer waits for a change.
-pub(super) const WAIT: Duration = Duration::from_millis(500);
-/// An answer ends with the member that makes it larger than this. The next call gets the rest.
+/// How long a response waits for a change.
+pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// A response ends with the member that makes it larger than this. The next call gets the rest.
 const PAGE_BYTES: usize = 128 << 10;
 
 impl GossipHandle {
@@ -30,15 +30,15 @@ impl GossipHandle {
     ///
     /// The call is malformed, or this node cannot speak for the gateway: it leaves, is full, or is
     /// a gateway itself.
-    pub async fn answer_gateway(
+    pub async fn handle_gateway_call(
         self,
         from: Arc<PeerId>,
         call: wire::MembersFollow,
     ) -> Result<wire::MembersUpdate, PeerFailure> {
-        self.answer(from.node, call).await
+        self.handle_follow(from.node, call).await
     }
 
-    pub(super) async fn answer(
+    pub(super) async fn handle_follow(
         self,
         from: NodeId,
         call: wire::MembersFollow,
@@ -53,29 +53,29 @@ impl GossipHandle {
             let storage = members
                 .all
                 .iter()
-                .filter(|member| member.said.role == ViewRole::Storage);
+                .filter(|member| member.announcement.role == ViewRole::Storage);
             return Ok(wire::MembersUpdate {
                 members: storage.map(encode).collect(),
                 ..Default::default()
             });
         };
-        let has_announcement = self.take_call(from, &caller, call.version)?;
+        let has_announcement = self.record_call(from, &caller, call.version)?;
         let after = if call.source_start == source_start {
             call.after
         } else {
             0
         };
         if has_announcement && caller.keys.is_empty() {
-            // Without a change, the answer is empty.
+            // Without a change, the response is empty.
             drop(
                 tokio::time::timeout(
-                    WAIT,
+                    LONG_POLL_TIMEOUT,
                     members.wait_for(|members| members.last_change > after),
                 )
                 .await,
             );
         }
-        let (members, upto) = changes(&members.borrow().clone(), after);
+        let (members, upto) = changes_after(&members.borrow().clone(), after);
         Ok(wire::MembersUpdate {
             source_start,
             upto,
@@ -85,43 +85,43 @@ impl GossipHandle {
     }
 
     /// Returns whether this node has the caller's latest announcement.
-    fn take_call(
+    fn record_call(
         &self,
         from: NodeId,
         caller: &wire::Member,
         version: u64,
     ) -> Result<bool, PeerFailure> {
-        if !self.gossips() {
+        if !self.is_gossiping() {
             return Err(PeerFailure::rejected("this node is a gateway"));
         }
         let gossip = caller.gossip.parse().map_err(PeerFailure::rejected)?;
-        let at = GatewayVersion {
+        let gateway_version = GatewayVersion {
             node_start: caller.node_start,
             version,
             gossip,
         };
-        let said = announcement(caller).map(|said| NodeAnnouncement {
+        let announcement = decode_announcement(caller).map(|announcement| NodeAnnouncement {
             role: ViewRole::Gateway,
-            ..said
+            ..announcement
         });
-        let mut taken = Ok(false);
+        let mut result = Ok(false);
         self.inner.gateways.send_if_modified(|gateways| {
             let changed = gateways.on_call(
                 self.inner.time.now(),
                 from,
-                at,
-                said,
+                gateway_version,
+                announcement,
                 &self.inner.registered,
             );
-            taken = changed.map(|_| gateways.has(from, at));
+            result = changed.map(|_| gateways.has_version(from, gateway_version));
             changed == Ok(true)
         });
-        taken.map_err(PeerFailure::busy)
+        result.map_err(PeerFailure::busy)
     }
 }
 
 /// One page of the members that have changed after the change `after`, and the last change in it.
-fn changes(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64) {
+fn changes_after(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64) {
     if members.last_change <= after {
         return (Vec::new(), after);
     }
@@ -154,12 +154,13 @@ fn encode(member: &GossipMember) -> wire::Member {
         node_start: member.node_start,
         gossip: member.gossip.to_string(),
         alive: member.is_live(),
-        keys: encode_keys(&member.said),
+        keys: encode_keys(&member.announcement),
     }
 }
 
-pub(super) fn encode_keys(said: &NodeAnnouncement) -> Vec<wire::AnnouncedKey> {
-    said.encode()
+pub(super) fn encode_keys(announcement: &NodeAnnouncement) -> Vec<wire::AnnouncedKey> {
+    announcement
+        .encode()
         .keys
         .into_iter()
         .map(|(key, value)| wire::AnnouncedKey { key, value })
@@ -173,11 +174,11 @@ pub(super) fn decode(member: &wire::Member) -> Option<SeenMember> {
         node_start: member.node_start,
         gossip: member.gossip.parse().ok()?,
         alive: member.alive,
-        said: Arc::new(announcement(member)?),
+        announcement: Arc::new(decode_announcement(member)?),
     })
 }
 
-fn announcement(member: &wire::Member) -> Option<NodeAnnouncement> {
+fn decode_announcement(member: &wire::Member) -> Option<NodeAnnouncement> {
     NodeAnnouncement::decode(
         member
             .keys

@@ -1,4 +1,4 @@
-//! What a gateway knows of the other nodes: the answers of its home nodes, put together.
+//! What a gateway knows of the other nodes: the responses of its home nodes, put together.
 //!
 //! - What the home node says of a member replaces what was known.
 //! - A new home node begins with all its members. If it has just started, it does not know all
@@ -14,7 +14,7 @@ use callboard_types::NodeId;
 use callboard_util::Instant;
 
 use super::ViewRole;
-use super::gateways::FINDS_HOME_WITHIN;
+use super::gateways::HOME_FAILOVER_GRACE;
 use super::members::SeenMember;
 
 /// The members, with those that have ended lately.
@@ -48,10 +48,10 @@ impl FollowedMembers {
     /// Another node has named this member. It may know less, so only a later start counts. Returns
     /// whether it is one.
     pub fn put_if_later(&mut self, now: Instant, seen: SeenMember) -> bool {
-        let is_later = self.all.get(&seen.node).is_none_or(|known| {
+        let is_later = self.all.get(&seen.node).is_none_or(|member| {
             let is_moved =
-                known.dead_from.is_some() && seen.alive && known.seen.gossip != seen.gossip;
-            is_moved || known.seen.node_start < seen.node_start
+                member.dead_from.is_some() && seen.alive && member.seen.gossip != seen.gossip;
+            is_moved || member.seen.node_start < seen.node_start
         });
         if is_later {
             self.put(now, seen);
@@ -60,51 +60,51 @@ impl FollowedMembers {
     }
 
     /// A new home node is about to name all its members.
-    pub fn begin_again(&mut self, now: Instant) {
-        for known in self.all.values_mut() {
-            known
+    pub fn begin_resync(&mut self, now: Instant) {
+        for member in self.all.values_mut() {
+            member
                 .dead_from
-                .get_or_insert(now.saturating_add(FINDS_HOME_WITHIN));
+                .get_or_insert(now.saturating_add(HOME_FAILOVER_GRACE));
         }
     }
 
     /// The home node has not named all its members yet. The time for those that it has left out so
     /// far begins again.
-    pub fn await_more(&mut self, now: Instant) {
+    pub fn extend_resync(&mut self, now: Instant) {
         for from in self
             .all
             .values_mut()
-            .filter_map(|known| known.dead_from.as_mut())
+            .filter_map(|member| member.dead_from.as_mut())
             .filter(|from| now < **from)
         {
-            *from = now.saturating_add(FINDS_HOME_WITHIN);
+            *from = now.saturating_add(HOME_FAILOVER_GRACE);
         }
     }
 
     /// No storage node answers.
-    pub fn lose_storage_nodes(&mut self, now: Instant) {
-        for known in self
+    pub fn mark_storage_nodes_dead(&mut self, now: Instant) {
+        for member in self
             .all
             .values_mut()
-            .filter(|known| known.seen.said.role == ViewRole::Storage)
+            .filter(|member| member.seen.announcement.role == ViewRole::Storage)
         {
-            known.dead_from = Some(known.dead_from.map_or(now, |from| from.min(now)));
+            member.dead_from = Some(member.dead_from.map_or(now, |from| from.min(now)));
         }
     }
 
     pub fn forget_dead(&mut self, now: Instant, after: Duration) {
-        self.all.retain(|_, known| {
-            known
+        self.all.retain(|_, member| {
+            member
                 .dead_from
                 .is_none_or(|from| now < from.saturating_add(after))
         });
     }
 
     pub fn seen(&self, now: Instant) -> impl Iterator<Item = SeenMember> {
-        let alive = move |known: &FollowedMember| known.dead_from.is_none_or(|from| now < from);
-        self.all.values().map(move |known| SeenMember {
-            alive: alive(known),
-            ..known.seen.clone()
+        let alive = move |member: &FollowedMember| member.dead_from.is_none_or(|from| now < from);
+        self.all.values().map(move |member| SeenMember {
+            alive: alive(member),
+            ..member.seen.clone()
         })
     }
 }
@@ -136,7 +136,7 @@ mod tests {
             node_start,
             gossip: ([127, 0, 0, 1], 1).into(),
             alive: true,
-            said,
+            announcement: said,
         }
     }
 
@@ -156,9 +156,9 @@ mod tests {
     #[test]
     fn a_member_that_a_new_home_node_leaves_out_is_dead_after_a_while_and_then_forgotten() {
         let mut members = three();
-        members.begin_again(at(10));
+        members.begin_resync(at(10));
         members.put(at(10), member(1, 6));
-        members.await_more(at(12));
+        members.extend_resync(at(12));
         members.put(at(14), member(2, 5));
         assert_eq!(
             [alive(&members, 14), alive(&members, 15)],
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn without_a_home_node_the_gateways_stay_and_only_a_later_start_brings_a_storage_node_back() {
         let mut members = three();
-        members.lose_storage_nodes(at(10));
+        members.mark_storage_nodes_dead(at(10));
         assert!(!members.put_if_later(at(11), member(1, 5)));
         assert_eq!(alive(&members, 1_000), [false, true, true]);
         assert!(members.put_if_later(at(12), member(1, 6)));

@@ -26,21 +26,21 @@ use tokio::sync::watch;
 use super::announce::{AnnouncedPhase, NodeAnnouncement};
 use super::followed::FollowedMembers;
 use super::members::SeenMember;
-use super::task::{GossipChannels, STALL_GRACE};
+use super::task::{GossipChannels, STALL_GRACE_ROUNDS};
 use super::transport::GossipSockets;
 use super::{MembershipConfig, ViewRole, feed};
 use crate::node_client::NodeClient;
 use crate::peer::NodeLinks;
 
-/// How long a node may take for an answer, beside its wait for a change.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// How long a node may take for a response, beside its wait for a change.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for the first call, which may need a connection and brings a full page.
-const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time without a home node, the storage nodes count as dead.
 const STORAGE_LOST_AFTER: Duration = Duration::from_secs(2);
 /// A gateway that leaves tries this long to tell its home node.
-const LEAVE_WITHIN: Duration = Duration::from_millis(500);
-/// Most questions of a search that wait for their answers.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Most questions of a search that wait for their responses.
 const MAX_PROBES: usize = 32;
 
 /// Whom a gateway asks.
@@ -51,17 +51,17 @@ pub(super) enum MemberSource {
     Address(SocketAddr),
 }
 
-/// `None`: there is no answer.
-type MembersAnswer = Option<wire::MembersUpdate>;
+/// `None`: there is no response.
+type MembersResponse = Option<wire::MembersUpdate>;
 
 /// How a gateway reaches other nodes. Tests implement it in memory.
 pub(super) trait MemberSources: Send + Sync + 'static {
-    fn ask(
+    fn request(
         &self,
         source: MemberSource,
         call: wire::MembersFollow,
-        limit: Duration,
-    ) -> BoxFuture<'static, MembersAnswer>;
+        timeout: Duration,
+    ) -> BoxFuture<'static, MembersResponse>;
 }
 
 /// The links of a real node.
@@ -73,12 +73,12 @@ pub(super) struct LinkedSources {
 }
 
 impl MemberSources for LinkedSources {
-    fn ask(
+    fn request(
         &self,
         source: MemberSource,
         call: wire::MembersFollow,
-        limit: Duration,
-    ) -> BoxFuture<'static, MembersAnswer> {
+        timeout: Duration,
+    ) -> BoxFuture<'static, MembersResponse> {
         let Self {
             nodes,
             peers,
@@ -86,11 +86,11 @@ impl MemberSources for LinkedSources {
         } = self.clone();
         Box::pin(async move {
             match source {
-                MemberSource::Node(node) => nodes.ask(node, &call, limit).await.ok(),
+                MemberSource::Node(node) => nodes.request(node, &call, timeout).await.ok(),
                 MemberSource::Address(address) => {
-                    sockets.show_cluster(address).await;
+                    sockets.advertise_cluster(address).await;
                     peers
-                        .ask_address(&address.to_string(), &call, limit)
+                        .request_at_address(&address.to_string(), &call, timeout)
                         .await
                         .ok()
                 }
@@ -104,8 +104,8 @@ pub(super) struct MemberFollower {
     config: MembershipConfig,
     channels: GossipChannels,
     sources: Box<dyn MemberSources>,
-    said: Arc<NodeAnnouncement>,
-    /// Of `said`, as `gateways` describes it.
+    announcement: Arc<NodeAnnouncement>,
+    /// Of `announcement`, as `gateways` describes it.
     version: u64,
     members: FollowedMembers,
     home: Option<HomeNode>,
@@ -113,21 +113,21 @@ pub(super) struct MemberFollower {
     /// `None`: `members` is not what any one node has said.
     cursor: Option<FeedCursor>,
     /// The running call of the home node.
-    call: Option<BoxFuture<'static, MembersAnswer>>,
-    probes: FuturesUnordered<BoxFuture<'static, (MemberSource, MembersAnswer)>>,
+    call: Option<BoxFuture<'static, MembersResponse>>,
+    probes: FuturesUnordered<BoxFuture<'static, (MemberSource, MembersResponse)>>,
     /// Chooses whom the next round asks. It begins anywhere, so that the gateways spread over the
     /// storage nodes.
-    turn: usize,
+    rotation: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct HomeNode {
     node: NodeId,
-    has_answered: bool,
+    has_responded: bool,
     /// The version of the last call.
-    sent: u64,
+    sent_version: u64,
     /// The version that it has confirmed.
-    has: u64,
+    confirmed_version: u64,
 }
 
 /// How far this gateway has followed a node. After a failed call, it can go on there.
@@ -145,20 +145,20 @@ impl MemberFollower {
         mut channels: GossipChannels,
         sources: Box<dyn MemberSources>,
     ) -> Self {
-        let said = Arc::new(channels.announced.borrow_and_update().clone());
+        let announcement = Arc::new(channels.announcement.borrow_and_update().clone());
         Self {
             homeless_since: channels.time.now(),
             config,
             channels,
             sources,
-            said,
+            announcement,
             version: 0,
             members: FollowedMembers::default(),
             home: None,
             cursor: None,
             call: None,
             probes: FuturesUnordered::new(),
-            turn: rand::random::<u16>().into(),
+            rotation: rand::random::<u16>().into(),
         }
     }
 
@@ -172,15 +172,15 @@ impl MemberFollower {
             self.channels.left.clone().drop_guard(),
             self.channels.leave.clone(),
         );
-        let mut gives_up = std::pin::pin!(
+        let mut leave_deadline = std::pin::pin!(
             leave
                 .cancelled()
-                .then(|()| tokio::time::sleep(LEAVE_WITHIN))
+                .then(|()| tokio::time::sleep(LEAVE_TIMEOUT))
         );
         let mut rounds = clock::beats(self.config.tuning.interval);
-        self.observe();
+        self.publish_members();
         while !self.has_left() {
-            if self.said.role == ViewRole::Storage {
+            if self.announcement.role == ViewRole::Storage {
                 left.disarm();
                 self.channels.needs_seeds.send_replace(true);
                 return Some((self.config, self.channels));
@@ -188,10 +188,10 @@ impl MemberFollower {
             tokio::select! {
                 biased;
                 () = self.channels.tasks.stopping() => return None,
-                () = &mut gives_up => break,
-                Ok(()) = self.channels.announced.changed() => self.on_announcement(),
-                Some(answer) = OptionFuture::from(self.call.as_mut()) => self.on_answer(answer),
-                Some((source, answer)) = self.probes.next() => self.on_probe(source, answer),
+                () = &mut leave_deadline => break,
+                Ok(()) = self.channels.announcement.changed() => self.on_announcement(),
+                Some(response) = OptionFuture::from(self.call.as_mut()) => self.on_response(response),
+                Some((source, response)) = self.probes.next() => self.on_probe(source, response),
                 Ok(()) = self.channels.storage_nodes.changed() => self.search(),
                 _ = rounds.tick() => self.on_round(),
                 Ok(()) = senders.changed(), if self.home.is_none() => {
@@ -208,31 +208,36 @@ impl MemberFollower {
     }
 
     fn has_left(&self) -> bool {
-        self.said.phase == AnnouncedPhase::Leaving
-            && self.home.is_some_and(|home| home.has == self.version)
+        self.announcement.phase == AnnouncedPhase::Leaving
+            && self
+                .home
+                .is_some_and(|home| home.confirmed_version == self.version)
     }
 
     fn on_announcement(&mut self) {
-        self.said = Arc::new(self.channels.announced.borrow_and_update().clone());
+        self.announcement = Arc::new(self.channels.announcement.borrow_and_update().clone());
         self.version += 1;
         // Only a call that waits for a change is given up. After any other one, the next call
         // follows soon.
-        if self.home.is_some_and(|home| home.has == home.sent) {
+        if self
+            .home
+            .is_some_and(|home| home.confirmed_version == home.sent_version)
+        {
             self.call_home();
         }
-        self.observe();
+        self.publish_members();
     }
 
     fn call_home(&mut self) {
         let Some(home) = &mut self.home else { return };
-        home.sent = self.version;
+        home.sent_version = self.version;
         let caller = wire::Member {
             node_start: self.config.node_start,
             gossip: self.config.advertise.to_string(),
-            keys: if home.has == self.version {
+            keys: if home.confirmed_version == self.version {
                 Vec::new()
             } else {
-                feed::encode_keys(&self.said)
+                feed::encode_keys(&self.announcement)
             },
             ..wire::Member::default()
         };
@@ -245,20 +250,23 @@ impl MemberFollower {
             source_start,
             after,
         };
-        let limit = if home.has_answered {
-            feed::WAIT + ANSWER_WITHIN
+        let timeout = if home.has_responded {
+            feed::LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT
         } else {
-            FIRST_ANSWER_WITHIN
+            FIRST_RESPONSE_TIMEOUT
         };
-        self.call = Some(self.sources.ask(MemberSource::Node(home.node), call, limit));
+        self.call = Some(
+            self.sources
+                .request(MemberSource::Node(home.node), call, timeout),
+        );
     }
 
-    fn on_answer(&mut self, answer: MembersAnswer) {
+    fn on_response(&mut self, response: MembersResponse) {
         let now = self.channels.time.now();
         self.call = None;
-        let Some((home, update)) = self.home.as_mut().zip(answer) else {
+        let Some((home, update)) = self.home.as_mut().zip(response) else {
             // A node that answers a search, and then refuses, is asked again only in a later round.
-            if self.home.take().is_some_and(|home| home.has_answered) {
+            if self.home.take().is_some_and(|home| home.has_responded) {
                 self.homeless_since = now;
                 self.search();
             }
@@ -267,23 +275,23 @@ impl MemberFollower {
         if self.cursor.is_none_or(|cursor| {
             (cursor.node, cursor.node_start) != (home.node, update.source_start)
         }) {
-            self.members.begin_again(now);
+            self.members.begin_resync(now);
             // A node that has just started takes all others for dead.
             self.channels
                 .observer
-                .stalled(now, self.config.tuning.interval * STALL_GRACE);
+                .on_stall(now, self.config.tuning.interval * STALL_GRACE_ROUNDS);
         }
         if feed::is_full(&update) {
-            self.members.await_more(now);
+            self.members.extend_resync(now);
         }
         self.cursor = Some(FeedCursor {
             node: home.node,
             node_start: update.source_start,
             upto: update.upto,
         });
-        home.has_answered = true;
-        home.has = if update.has_announcement {
-            home.sent
+        home.has_responded = true;
+        home.confirmed_version = if update.has_announcement {
+            home.sent_version
         } else {
             0
         };
@@ -294,7 +302,7 @@ impl MemberFollower {
                 .iter()
                 .filter_map(feed::decode)
                 .for_each(|member| self.members.put(now, member));
-            self.observe();
+            self.publish_members();
         }
     }
 
@@ -302,13 +310,13 @@ impl MemberFollower {
         let now = self.channels.time.now();
         self.search();
         if self.home.is_none() && now.saturating_since(self.homeless_since) >= STORAGE_LOST_AFTER {
-            self.members.lose_storage_nodes(now);
+            self.members.mark_storage_nodes_dead(now);
             self.cursor = None;
         }
         let is_needed = self.home.is_none();
         self.channels
             .needs_seeds
-            .send_if_modified(|known| std::mem::replace(known, is_needed) != is_needed);
+            .send_if_modified(|current| std::mem::replace(current, is_needed) != is_needed);
         if self.home.is_none() {
             let seeds = self.channels.seeds.borrow().clone();
             let others: Vec<_> = seeds
@@ -316,11 +324,11 @@ impl MemberFollower {
                 .copied()
                 .filter(|seed| *seed != self.config.advertise)
                 .collect();
-            self.probe(self.in_turn(&others).map(MemberSource::Address));
+            self.probe(self.pick_round_robin(&others).map(MemberSource::Address));
         }
         self.members
             .forget_dead(now, self.config.tuning.forget_dead);
-        self.observe();
+        self.publish_members();
     }
 
     /// Asks one more storage node, unless the home node sees most of them.
@@ -329,34 +337,36 @@ impl MemberFollower {
         let all = &*self.channels.storage_nodes.borrow_and_update() | &live;
         let candidates = match self.home {
             None => all,
-            Some(home) if home.has_answered && 2 * live.len() <= all.len() => &all - &live,
+            Some(home) if home.has_responded && 2 * live.len() <= all.len() => &all - &live,
             Some(_) => return,
         };
-        self.turn += 1;
+        self.rotation += 1;
         let candidates: Vec<_> = candidates
             .into_iter()
             .filter(|node| *node != self.config.node)
             .collect();
-        self.probe(self.in_turn(&candidates).map(MemberSource::Node));
+        self.probe(self.pick_round_robin(&candidates).map(MemberSource::Node));
     }
 
-    fn in_turn<T: Copy>(&self, all: &[T]) -> Option<T> {
-        all.get(self.turn.checked_rem(all.len())?).copied()
+    fn pick_round_robin<T: Copy>(&self, all: &[T]) -> Option<T> {
+        all.get(self.rotation.checked_rem(all.len())?).copied()
     }
 
     /// Asks which storage nodes the source knows.
     fn probe(&mut self, source: Option<MemberSource>) {
         if let Some(source) = source.filter(|_| self.probes.len() < MAX_PROBES) {
-            let answer =
-                self.sources
-                    .ask(source, wire::MembersFollow::default(), FIRST_ANSWER_WITHIN);
+            let response = self.sources.request(
+                source,
+                wire::MembersFollow::default(),
+                FIRST_RESPONSE_TIMEOUT,
+            );
             self.probes
-                .push(answer.map(move |answer| (source, answer)).boxed());
+                .push(response.map(move |response| (source, response)).boxed());
         }
     }
 
-    fn on_probe(&mut self, source: MemberSource, answer: MembersAnswer) {
-        let Some(update) = answer else { return };
+    fn on_probe(&mut self, source: MemberSource, response: MembersResponse) {
+        let Some(update) = response else { return };
         let storage: Vec<_> = update.members.iter().filter_map(feed::decode).collect();
         match source {
             MemberSource::Node(node) => {
@@ -366,9 +376,9 @@ impl MemberFollower {
                 };
                 if self
                     .home
-                    .is_none_or(|home| home.has_answered && sees_more())
+                    .is_none_or(|home| home.has_responded && sees_more())
                 {
-                    self.settle_at(node);
+                    self.set_home(node);
                 }
             }
             MemberSource::Address(_) if self.home.is_none() => {
@@ -380,13 +390,13 @@ impl MemberFollower {
                     }
                 }
                 // The links learn addresses from the view.
-                self.observe();
+                self.publish_members();
             }
             MemberSource::Address(_) => {}
         }
     }
 
-    fn settle_at(&mut self, node: NodeId) {
+    fn set_home(&mut self, node: NodeId) {
         tracing::debug!(%node, "this gateway takes a home node");
         if self.home.is_some() {
             self.homeless_since = self.channels.time.now();
@@ -394,9 +404,9 @@ impl MemberFollower {
         self.version += 1;
         self.home = Some(HomeNode {
             node,
-            has_answered: false,
-            sent: 0,
-            has: 0,
+            has_responded: false,
+            sent_version: 0,
+            confirmed_version: 0,
         });
         self.probes.clear();
         self.call_home();
@@ -406,12 +416,12 @@ impl MemberFollower {
         let members = self.channels.members.borrow();
         members
             .live()
-            .filter(|member| member.said.role == ViewRole::Storage)
+            .filter(|member| member.announcement.role == ViewRole::Storage)
             .map(|member| member.node)
             .collect()
     }
 
-    fn observe(&mut self) {
+    fn publish_members(&mut self) {
         let MembershipConfig {
             node,
             node_start,
@@ -423,7 +433,7 @@ impl MemberFollower {
             node_start,
             gossip: advertise,
             alive: true,
-            said: self.said.clone(),
+            announcement: self.announcement.clone(),
         };
         let now = self.channels.time.now();
         let seen = self
@@ -432,6 +442,6 @@ impl MemberFollower {
             .filter(|member| member.node != node)
             .chain([me])
             .collect();
-        self.channels.show(seen);
+        self.channels.publish_members(seen);
     }
 }

@@ -21,7 +21,7 @@ use callboard_util::Instant;
 use chitchat::NodeState;
 use serde::{Deserialize, Serialize};
 
-use super::admitted::{MAX_STRANGERS, RegisteredNodes};
+use super::admitted::{MAX_UNREGISTERED, RegisteredNodes};
 use super::announce::{self, GossipKeys, NodeAnnouncement};
 use super::members::SeenMember;
 
@@ -29,11 +29,11 @@ const PREFIX: &str = "g/";
 /// It sorts behind all keys of an announcement.
 const VIA: &str = "via";
 /// A gateway that has not called for this long is dead. It calls twice a second, and looks for
-/// another home node after 1.5 seconds without an answer.
-pub(super) const SILENCE: Duration = Duration::from_millis(2_500);
+/// another home node after 1.5 seconds without a response.
+pub(super) const GATEWAY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The gateways of a home node that has ended count as alive for this long, while they look for
 /// another one.
-pub(super) const FINDS_HOME_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const HOME_FAILOVER_GRACE: Duration = Duration::from_secs(3);
 /// Most bytes of the announcements of all gateways of one home node.
 const MAX_BYTES: usize = 16 << 20;
 
@@ -69,48 +69,50 @@ pub(super) struct HomeGateways {
 struct HomeGateway {
     via: GatewayVia,
     keys: GossipKeys,
-    heard: Instant,
+    last_call: Instant,
     /// A gateway that stops takes itself out of the cluster's log, and is no stranger for that.
     was_registered: bool,
 }
 
 impl HomeGateways {
-    /// A gateway has called. `said` is missing if the gateway thinks that this node has it. Returns
+    /// A gateway has called. `announcement` is missing if the gateway thinks that this node has it. Returns
     /// whether the keys of gossip have changed.
     pub fn on_call(
         &mut self,
         now: Instant,
         node: NodeId,
         at: GatewayVersion,
-        said: Option<NodeAnnouncement>,
+        announcement: Option<NodeAnnouncement>,
         registered: &RegisteredNodes,
     ) -> Result<bool, HomeIsFull> {
         let same_start = self
             .all
             .get_mut(&node)
-            .filter(|known| known.via.at.node_start == at.node_start);
+            .filter(|entry| entry.via.at.node_start == at.node_start);
         // A call may be overtaken by a later one.
-        if let Some(known) = same_start.filter(|known| known.via.at.version >= at.version) {
-            known.heard = now;
-            known.was_registered = known.was_registered || registered.contains(node);
-            return Ok(!std::mem::replace(&mut known.via.alive, true));
+        if let Some(entry) = same_start.filter(|entry| entry.via.at.version >= at.version) {
+            entry.last_call = now;
+            entry.was_registered = entry.was_registered || registered.contains(node);
+            return Ok(!std::mem::replace(&mut entry.via.alive, true));
         }
-        let Some(said) = said else { return Ok(false) };
+        let Some(announcement) = announcement else {
+            return Ok(false);
+        };
         let was_registered = registered.contains(node)
             || self
                 .all
                 .get(&node)
-                .is_some_and(|known| known.was_registered);
+                .is_some_and(|entry| entry.was_registered);
         let via = GatewayVia { at, alive: true };
         let gateway = HomeGateway {
             via,
-            keys: said.encode().keys,
-            heard: now,
+            keys: announcement.encode().keys,
+            last_call: now,
             was_registered,
         };
-        if !self.has_room(node, &gateway) {
-            self.all.retain(|_, known| known.via.alive);
-            self.has_room(node, &gateway)
+        if !self.has_capacity(node, &gateway) {
+            self.all.retain(|_, entry| entry.via.alive);
+            self.has_capacity(node, &gateway)
                 .then_some(())
                 .ok_or(HomeIsFull)?;
         }
@@ -118,34 +120,34 @@ impl HomeGateways {
         Ok(true)
     }
 
-    fn has_room(&self, node: NodeId, gateway: &HomeGateway) -> bool {
+    fn has_capacity(&self, node: NodeId, gateway: &HomeGateway) -> bool {
         let all = || {
             self.all
                 .iter()
                 .filter(|(other, _)| **other != node)
-                .map(|(_, known)| known)
+                .map(|(_, entry)| entry)
                 .chain([gateway])
         };
         let bytes = all()
-            .flat_map(|known| &known.keys)
+            .flat_map(|entry| &entry.keys)
             .map(|(key, value)| key.len() + value.len());
-        let strangers = all().filter(|known| !known.was_registered);
+        let unregistered = all().filter(|entry| !entry.was_registered);
         all().count() <= MAX_NODES
             && bytes.sum::<usize>() <= MAX_BYTES
-            && (gateway.was_registered || strangers.count() <= MAX_STRANGERS)
+            && (gateway.was_registered || unregistered.count() <= MAX_UNREGISTERED)
     }
 
     /// Whether this node has exactly that announcement.
-    pub fn has(&self, node: NodeId, at: GatewayVersion) -> bool {
-        self.all.get(&node).is_some_and(|known| known.via.at == at)
+    pub fn has_version(&self, node: NodeId, at: GatewayVersion) -> bool {
+        self.all.get(&node).is_some_and(|entry| entry.via.at == at)
     }
 
     /// This node was paused until `now`, so no gateway could call it.
-    pub fn stalled(&mut self, now: Instant) {
+    pub fn on_stall(&mut self, now: Instant) {
         self.all
             .values_mut()
-            .filter(|known| known.via.alive)
-            .for_each(|known| known.heard = now);
+            .filter(|entry| entry.via.alive)
+            .for_each(|entry| entry.last_call = now);
     }
 
     /// Marks silent gateways as dead. Forgets a dead one after `forget_dead`, or when it
@@ -157,11 +159,13 @@ impl HomeGateways {
         has_other_home: impl Fn(NodeId) -> bool,
     ) -> bool {
         let mut has_changed = false;
-        self.all.retain(|node, known| {
-            let silence = now.saturating_since(known.heard);
+        self.all.retain(|node, entry| {
+            let silence = now.saturating_since(entry.last_call);
             // The second `SILENCE` lets the node's own view take in the first.
-            let is_gone = silence >= forget_dead || silence >= 2 * SILENCE && has_other_home(*node);
-            has_changed |= is_gone || silence >= SILENCE && std::mem::take(&mut known.via.alive);
+            let is_gone =
+                silence >= forget_dead || silence >= 2 * GATEWAY_TIMEOUT && has_other_home(*node);
+            has_changed |=
+                is_gone || silence >= GATEWAY_TIMEOUT && std::mem::take(&mut entry.via.alive);
             !is_gone
         });
         has_changed
@@ -169,9 +173,9 @@ impl HomeGateways {
 
     /// What the home node adds to its own keys.
     pub fn keys(&self) -> impl Iterator<Item = (String, String)> {
-        self.all.iter().flat_map(|(node, known)| {
-            let via = (VIA, serde_json::to_string(&known.via).unwrap_or_default());
-            let keys = known
+        self.all.iter().flat_map(|(node, entry)| {
+            let via = (VIA, serde_json::to_string(&entry.via).unwrap_or_default());
+            let keys = entry
                 .keys
                 .iter()
                 .map(|(key, value)| (key.as_str(), value.clone()))
@@ -194,41 +198,41 @@ impl GossipedGateways {
     /// announcements that have changed.
     pub fn read(&mut self, state: &NodeState) {
         let before = std::mem::take(&mut self.all);
-        let gateway = |(key, via): (&str, &str)| {
+        let decode_gateway = |(key, via): (&str, &str)| {
             let (name, VIA) = key.strip_prefix(PREFIX)?.split_once('/')? else {
                 return None;
             };
             let (node, via) = (
-                announce::node_of(name)?,
+                announce::parse_node_id(name)?,
                 serde_json::from_str::<GatewayVia>(via).ok()?,
             );
-            let known = before
+            let cached = before
                 .get(&node)
-                .filter(|(known, _)| known.at == via.at)
-                .map(|(_, said)| said.clone());
-            let said = known.or_else(|| {
+                .filter(|(cached, _)| cached.at == via.at)
+                .map(|(_, announcement)| announcement.clone());
+            let announcement = cached.or_else(|| {
                 let prefix = key.strip_suffix(VIA)?;
                 let keys = state
                     .iter_prefix(prefix)
                     .map(|(key, value)| (&key[prefix.len()..], value.value.as_str()));
                 NodeAnnouncement::decode(keys).map(Arc::new)
             });
-            Some((node, (via, said?)))
+            Some((node, (via, announcement?)))
         };
         self.all = state
             .key_values()
-            .filter_map(gateway)
+            .filter_map(decode_gateway)
             .take(MAX_NODES)
             .collect();
     }
 
-    pub fn note_home_alive(&mut self, now: Instant) {
+    pub fn record_home_alive(&mut self, now: Instant) {
         self.home_alive_at = Some(now);
     }
 }
 
 /// Each start of each gateway once, as its latest home node sees it.
-pub(super) fn seen<'a>(
+pub(super) fn merge_members<'a>(
     now: Instant,
     homes: impl Iterator<Item = &'a GossipedGateways>,
 ) -> Vec<SeenMember> {
@@ -236,8 +240,8 @@ pub(super) fn seen<'a>(
     for home in homes {
         let is_trusted = home
             .home_alive_at
-            .is_some_and(|at| now.saturating_since(at) < FINDS_HOME_WITHIN);
-        for (node, (via, said)) in &home.all {
+            .is_some_and(|at| now.saturating_since(at) < HOME_FAILOVER_GRACE);
+        for (node, (via, announcement)) in &home.all {
             let GatewayVersion {
                 node_start,
                 version,
@@ -253,7 +257,7 @@ pub(super) fn seen<'a>(
                     node_start,
                     gossip,
                     alive,
-                    said: said.clone(),
+                    announcement: announcement.clone(),
                 };
                 latest.insert((*node, node_start), ((version, alive), member));
             }
@@ -309,7 +313,7 @@ mod tests {
                 Ok(changes),
                 "{called:?}"
             );
-            assert_eq!(home.has(NodeId(1), called), is_known, "{called:?}");
+            assert_eq!(home.has_version(NodeId(1), called), is_known, "{called:?}");
         }
         assert!(
             home.keys()
@@ -337,7 +341,7 @@ mod tests {
                 .map(|known| known.via.alive)
                 .collect::<Vec<_>>()
         };
-        home.stalled(at(1_000));
+        home.on_stall(at(1_000));
         assert!(!home.expire(at(3_499), FORGET, |_| true));
         assert!(
             home.expire(at(3_500), FORGET, |_| true) && !home.expire(at(3_600), FORGET, |_| true)
@@ -365,13 +369,13 @@ mod tests {
             (100..1_000)
                 .filter(|node| call(&mut home, *node).is_ok())
                 .count(),
-            MAX_STRANGERS
+            MAX_UNREGISTERED
         );
         assert_eq!(
             [call(&mut home, 1), call(&mut home, 2)],
             [Ok(true), Err(HomeIsFull)]
         );
-        home.expire(at(0).saturating_add(SILENCE), FORGET, |_| false);
+        home.expire(at(0).saturating_add(GATEWAY_TIMEOUT), FORGET, |_| false);
         assert_eq!(call(&mut home, 2), Ok(true), "the dead ones make room");
     }
 }

@@ -30,14 +30,14 @@ struct Cluster {
 struct GatewayCalls(Cluster, NodeId);
 
 impl MemberSources for GatewayCalls {
-    fn ask(
+    fn request(
         &self,
         source: MemberSource,
         call: wire::MembersFollow,
         limit: Duration,
     ) -> BoxFuture<'static, Option<wire::MembersUpdate>> {
         let (cluster, from) = (self.0.clone(), self.1);
-        let answer = async move {
+        let response = async move {
             let MemberSource::Node(node) = source else {
                 return None;
             };
@@ -47,13 +47,13 @@ impl MemberSources for GatewayCalls {
             cluster
                 .bytes
                 .fetch_add(call.encoded_len(), Ordering::Relaxed);
-            let update = home.answer(from, call).await.ok()?;
+            let update = home.handle_follow(from, call).await.ok()?;
             cluster
                 .bytes
                 .fetch_add(update.encoded_len(), Ordering::Relaxed);
             Some(update)
         };
-        Box::pin(async move { tokio::time::timeout(limit, answer).await.ok()? })
+        Box::pin(async move { tokio::time::timeout(limit, response).await.ok()? })
     }
 }
 
@@ -74,7 +74,7 @@ impl Cluster {
             role: ViewRole::Gateway,
             ..announcement(node)
         };
-        let (membership, channels) = GossipHandle::connect(
+        let (membership, channels) = GossipHandle::with_channels(
             &config,
             Arc::default(),
             me,
@@ -171,7 +171,7 @@ async fn a_change_a_crash_and_a_leave_of_a_gateway_reach_all_nodes() {
     until_all(&nodes, |members| {
         members
             .live()
-            .filter(|member| member.said.types == types)
+            .filter(|member| member.announcement.types == types)
             .count()
             == 4
     })
@@ -180,7 +180,7 @@ async fn a_change_a_crash_and_a_leave_of_a_gateway_reach_all_nodes() {
     let took = until_all(&nodes, |members| {
         members
             .get(NodeId(FIRST))
-            .is_some_and(|one| one.said.types.is_empty())
+            .is_some_and(|one| one.announcement.types.is_empty())
     })
     .await;
     assert!(took < Duration::from_secs(1), "{took:?}");
@@ -267,7 +267,7 @@ async fn a_gateway_that_becomes_a_storage_node_gossips_and_loses_nobody() {
     cluster.kill(nodes.remove(0)).await;
     nodes[3].membership.publish(|me| me.zone = "new".into());
     until_all(&nodes, |members| {
-        members.live().count() == 4 && members.live().any(|one| *one.said.zone == *"new")
+        members.live().count() == 4 && members.live().any(|one| *one.announcement.zone == *"new")
     })
     .await;
 }

@@ -48,7 +48,7 @@ pub(super) fn id_message(node: NodeId) -> Vec<u8> {
 }
 
 /// The node of a message that begins with an [`id_message`].
-pub(super) fn id_in(message: &[u8]) -> Option<NodeId> {
+pub(super) fn parse_id_message(message: &[u8]) -> Option<NodeId> {
     Some(NodeId(u64::from_le_bytes(
         *message.strip_prefix(ID_PREFIX)?.first_chunk()?,
     )))
@@ -65,29 +65,29 @@ pub(super) struct GossipPartner {
 
 /// When a datagram of each node has last arrived.
 #[derive(Debug, Default)]
-pub(super) struct UdpHearing {
-    nodes: BTreeMap<NodeId, PartnerHearing>,
+pub(super) struct UdpReachability {
+    nodes: BTreeMap<NodeId, PartnerReachability>,
 }
 
 #[derive(Debug)]
-struct PartnerHearing {
+struct PartnerReachability {
     partner: GossipPartner,
     /// The last datagram, or when the node became known.
-    by_udp: Instant,
+    last_datagram: Instant,
     /// The messages over a link since then: when the first one came, and how many.
-    by_link: Option<(Instant, u32)>,
+    link_messages: Option<(Instant, u32)>,
 }
 
-impl PartnerHearing {
+impl PartnerReachability {
     fn is_blocked(&self, now: Instant) -> bool {
-        let Some((first, count)) = self.by_link else {
+        let Some((first, count)) = self.link_messages else {
             return false;
         };
         count >= BLOCKED_MESSAGES && now.saturating_since(first) >= BLOCKED_AFTER
     }
 }
 
-impl UdpHearing {
+impl UdpReachability {
     /// Replaces the list of the other nodes.
     pub fn set_partners(
         &mut self,
@@ -96,33 +96,33 @@ impl UdpHearing {
     ) {
         let mut before = std::mem::take(&mut self.nodes);
         for partner in partners {
-            let known = before.remove(&partner.node).unwrap_or(PartnerHearing {
+            let state = before.remove(&partner.node).unwrap_or(PartnerReachability {
                 partner,
-                by_udp: now,
-                by_link: None,
+                last_datagram: now,
+                link_messages: None,
             });
             self.nodes
-                .insert(partner.node, PartnerHearing { partner, ..known });
+                .insert(partner.node, PartnerReachability { partner, ..state });
         }
     }
 
-    /// A valid message has arrived. `named` is the node whose id it contains.
-    pub fn on_message(&mut self, from: SocketAddr, named: Option<NodeId>, now: Instant) {
+    /// A valid message has arrived. `sender` is the node whose id it contains.
+    pub fn on_message(&mut self, from: SocketAddr, sender: Option<NodeId>, now: Instant) {
         if let Some(node) = linked_node(from) {
-            if let Some(known) = self.nodes.get_mut(&node) {
-                let (_, count) = known.by_link.get_or_insert((now, 0));
+            if let Some(state) = self.nodes.get_mut(&node) {
+                let (_, count) = state.link_messages.get_or_insert((now, 0));
                 *count = count.saturating_add(1);
             }
             return;
         }
         let is_sender =
-            |partner: &GossipPartner| partner.address == Some(from) || Some(partner.node) == named;
-        for known in self
+            |partner: &GossipPartner| partner.address == Some(from) || Some(partner.node) == sender;
+        for state in self
             .nodes
             .values_mut()
-            .filter(|known| is_sender(&known.partner))
+            .filter(|state| is_sender(&state.partner))
         {
-            (known.by_udp, known.by_link) = (now, None);
+            (state.last_datagram, state.link_messages) = (now, None);
         }
     }
 
@@ -131,15 +131,15 @@ impl UdpHearing {
     }
 
     /// The nodes to ask over a link. `round` is the time between two rounds of gossip.
-    pub fn silent(&self, round: Duration, now: Instant) -> Vec<NodeId> {
-        let silence = |known: &PartnerHearing| now.saturating_since(known.by_udp);
+    pub fn unresponsive(&self, round: Duration, now: Instant) -> Vec<NodeId> {
+        let silence = |state: &PartnerReachability| now.saturating_since(state.last_datagram);
         let short = round * SILENT_ROUNDS;
         // In a large cluster, two nodes seldom choose each other.
         let long =
             short * u32::try_from(self.nodes.len().saturating_sub(3).max(1)).unwrap_or(u32::MAX);
-        let hears_none = self.nodes.values().all(|known| silence(known) >= short);
-        let limit = |known: &PartnerHearing| {
-            if hears_none || !known.partner.is_live {
+        let hears_none = self.nodes.values().all(|state| silence(state) >= short);
+        let limit = |state: &PartnerReachability| {
+            if hears_none || !state.partner.is_live {
                 short
             } else {
                 long
@@ -147,8 +147,8 @@ impl UdpHearing {
         };
         self.nodes
             .values()
-            .filter(|known| silence(known) >= limit(known))
-            .map(|known| known.partner.node)
+            .filter(|state| silence(state) >= limit(state))
+            .map(|state| state.partner.node)
             .collect()
     }
 
@@ -156,18 +156,18 @@ impl UdpHearing {
     pub fn blocked(&self, now: Instant) -> BTreeSet<NodeId> {
         self.nodes
             .values()
-            .filter(|known| known.is_blocked(now))
-            .map(|known| known.partner.node)
+            .filter(|state| state.is_blocked(now))
+            .map(|state| state.partner.node)
             .collect()
     }
 
     /// Those of them that are alive.
-    pub fn unheard(&self, now: Instant) -> BTreeSet<NodeId> {
+    pub fn live_blocked(&self, now: Instant) -> BTreeSet<NodeId> {
         let alive = self
             .nodes
             .values()
-            .filter(|known| known.partner.is_live && known.is_blocked(now));
-        alive.map(|known| known.partner.node).collect()
+            .filter(|state| state.partner.is_live && state.is_blocked(now));
+        alive.map(|state| state.partner.node).collect()
     }
 }
 
@@ -185,13 +185,13 @@ mod tests {
         SocketAddr::from(([192, 0, 2, 1], node as u16))
     }
 
-    fn hearing(count: u64) -> UdpHearing {
+    fn hearing(count: u64) -> UdpReachability {
         let partner = |node| GossipPartner {
             node: NodeId(node),
             address: Some(address(node)),
             is_live: true,
         };
-        let mut hearing = UdpHearing::default();
+        let mut hearing = UdpReachability::default();
         hearing.set_partners((1..=count).map(partner), at(0));
         hearing
     }
@@ -200,7 +200,10 @@ mod tests {
     fn addresses_of_links_and_messages_with_an_id_are_recognised() {
         let node = NodeId(u64::MAX - 1);
         assert_eq!(
-            (linked_node(link_address(node)), id_in(&id_message(node))),
+            (
+                linked_node(link_address(node)),
+                parse_id_message(&id_message(node))
+            ),
             (Some(node), Some(node))
         );
         assert_eq!(
@@ -210,7 +213,7 @@ mod tests {
             ),
             (None, None)
         );
-        assert_eq!(id_in(b"node7"), None);
+        assert_eq!(parse_id_message(b"node7"), None);
     }
 
     #[test]
@@ -218,10 +221,10 @@ mod tests {
         let (mut small, mut large) = (hearing(2), hearing(50));
         small.on_message(address(1), None, at(500));
         large.on_message(address(1), None, at(500));
-        assert!(small.silent(ROUND, at(500)).is_empty());
-        assert_eq!(small.silent(ROUND, at(600)), [NodeId(2)]);
-        assert!(large.silent(ROUND, at(600)).is_empty());
-        assert_eq!(large.silent(ROUND, at(1_100)).len(), 50);
+        assert!(small.unresponsive(ROUND, at(500)).is_empty());
+        assert_eq!(small.unresponsive(ROUND, at(600)), [NodeId(2)]);
+        assert!(large.unresponsive(ROUND, at(600)).is_empty());
+        assert_eq!(large.unresponsive(ROUND, at(1_100)).len(), 50);
     }
 
     #[test]
@@ -230,9 +233,9 @@ mod tests {
         for round in 0..=10 {
             hearing.on_message(link_address(NodeId(1)), None, at(round * 200));
         }
-        assert!(hearing.unheard(at(1_999)).is_empty());
+        assert!(hearing.live_blocked(at(1_999)).is_empty());
         assert_eq!(
-            hearing.unheard(at(2_000)),
+            hearing.live_blocked(at(2_000)),
             BTreeSet::from([NodeId(1)]),
             "node 2 may be dead"
         );

@@ -28,7 +28,7 @@ use super::announce::{AnnouncedPhase, MAX_PARTITIONS, NodeAnnouncement};
 
 /// A member that gossip no longer names is listed as dead for at least this long, so that all
 /// gateways learn of its end.
-const LINGERS_FOR: Duration = Duration::from_secs(10);
+const LINGER_TIME: Duration = Duration::from_secs(10);
 
 /// One participant of gossip in its present state.
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ pub struct SeenMember {
     pub gossip: SocketAddr,
     /// Whether its heartbeat arrives.
     pub alive: bool,
-    pub said: Arc<NodeAnnouncement>,
+    pub announcement: Arc<NodeAnnouncement>,
 }
 
 /// All nodes that this node knows of. Immutable: each change makes a new value with a higher
@@ -65,7 +65,7 @@ pub struct GossipMember {
     /// This node's guess whether it runs.
     pub standing: MemberStanding,
     /// Its latest announcement that has arrived here.
-    pub said: Arc<NodeAnnouncement>,
+    pub announcement: Arc<NodeAnnouncement>,
     /// The same facts in the form that routing uses.
     pub report: Arc<NodeReport>,
     /// The number of its last change. This process counts the changes of all members together,
@@ -93,11 +93,11 @@ pub enum MemberStanding {
 impl GossipMembers {
     /// `None` if gossip has not heard of the node, or has forgotten it.
     pub fn get(&self, node: NodeId) -> Option<&GossipMember> {
-        let at = self
+        let index = self
             .all
             .binary_search_by_key(&node, |member| member.node)
             .ok()?;
-        self.all.get(at)
+        self.all.get(index)
     }
 
     /// The members that are neither dead nor have left, in the order of their ids.
@@ -117,7 +117,7 @@ impl GossipMembers {
 }
 
 impl GossipMember {
-    pub(super) fn seen(&self) -> SeenMember {
+    pub(super) fn to_seen(&self) -> SeenMember {
         let Self {
             node,
             node_start,
@@ -129,7 +129,7 @@ impl GossipMember {
             node_start,
             gossip,
             alive: self.is_live(),
-            said: self.said.clone(),
+            announcement: self.announcement.clone(),
         }
     }
 
@@ -145,81 +145,84 @@ impl GossipMember {
 /// Makes [`GossipMembers`] from the participants of gossip.
 #[derive(Debug, Default)]
 pub struct MemberObserver {
-    known: Arc<GossipMembers>,
+    current: Arc<GossipMembers>,
     /// Before this instant no node is declared dead.
     hold_until: Instant,
 }
 
 impl MemberObserver {
     /// This node was paused until `now`. Other nodes get `grace` to send a heartbeat.
-    pub fn stalled(&mut self, now: Instant, grace: Duration) {
+    pub fn on_stall(&mut self, now: Instant, grace: Duration) {
         self.hold_until = now.saturating_add(grace);
     }
 
-    /// Returns the members if they have changed since the last call. `own` is this node's cluster.
+    /// Returns the members if they have changed since the last call. `own_cluster` is this node's cluster.
     pub fn observe(
         &mut self,
         now: Instant,
-        own: Option<ClusterId>,
+        own_cluster: Option<ClusterId>,
         seen: Vec<SeenMember>,
     ) -> Option<Arc<GossipMembers>> {
         let mut best: BTreeMap<NodeId, SeenMember> = BTreeMap::new();
-        let named: BTreeSet<NodeId> = seen.iter().map(|one| one.node).collect();
+        let seen_nodes: BTreeSet<NodeId> =
+            seen.iter().map(|participant| participant.node).collect();
         let lingers = |member: &&GossipMember| match member.standing {
             MemberStanding::Live => true,
             MemberStanding::Dead { since } | MemberStanding::Left { since } => {
-                now.saturating_since(since) < LINGERS_FOR
+                now.saturating_since(since) < LINGER_TIME
             }
         };
         let missing = self
-            .known
+            .current
             .all
             .iter()
-            .filter(|member| !named.contains(&member.node))
+            .filter(|member| !seen_nodes.contains(&member.node))
             .filter(lingers);
         let seen = seen.into_iter().chain(missing.map(|member| SeenMember {
             alive: false,
-            ..member.seen()
+            ..member.to_seen()
         }));
-        for one in seen.filter(|one| !is_other_cluster(own, one.said.cluster)) {
-            let better = best
-                .get(&one.node)
-                .is_none_or(|other| rank(&one) > rank(other));
-            if better {
-                best.insert(one.node, one);
+        for participant in seen
+            .filter(|participant| !is_other_cluster(own_cluster, participant.announcement.cluster))
+        {
+            let is_better = best
+                .get(&participant.node)
+                .is_none_or(|other| rank(&participant) > rank(other));
+            if is_better {
+                best.insert(participant.node, participant);
             }
         }
         let mut all: Vec<GossipMember> = best
             .into_values()
-            .map(|one| self.member(now, one))
+            .map(|participant| self.build_member(now, participant))
             .collect();
-        if all == self.known.all {
+        if all == self.current.all {
             return None;
         }
-        let mut last_change = self.known.last_change;
+        let mut last_change = self.current.last_change;
         for member in all
             .iter_mut()
-            .filter(|member| self.known.get(member.node) != Some(&**member))
+            .filter(|member| self.current.get(member.node) != Some(&**member))
         {
             last_change += 1;
             member.last_change = last_change;
         }
-        self.known = Arc::new(GossipMembers {
-            version: self.known.version + 1,
+        self.current = Arc::new(GossipMembers {
+            version: self.current.version + 1,
             last_change,
             all,
         });
-        Some(self.known.clone())
+        Some(self.current.clone())
     }
 
-    fn member(&self, now: Instant, one: SeenMember) -> GossipMember {
+    fn build_member(&self, now: Instant, participant: SeenMember) -> GossipMember {
         let before = self
-            .known
-            .get(one.node)
-            .filter(|before| before.node_start == one.node_start);
+            .current
+            .get(participant.node)
+            .filter(|before| before.node_start == participant.node_start);
         let standing = match (
-            is_leaving(&one),
-            one.alive,
+            is_leaving(&participant),
+            participant.alive,
             before.map(|before| before.standing),
         ) {
             (true, _, Some(left @ MemberStanding::Left { .. })) => left,
@@ -235,19 +238,20 @@ impl MemberObserver {
                 MemberStanding::Dead { since: now }
             }
         };
-        let presence = presence(standing, one.said.phase);
-        let unchanged =
-            before.filter(|before| before.said == one.said && before.report.presence == presence);
+        let presence = presence(standing, participant.announcement.phase);
+        let unchanged = before.filter(|before| {
+            before.announcement == participant.announcement && before.report.presence == presence
+        });
         let report = unchanged.map_or_else(
-            || Arc::new(report(&one, presence)),
+            || Arc::new(build_report(&participant, presence)),
             |before| before.report.clone(),
         );
         GossipMember {
-            node: one.node,
-            node_start: one.node_start,
-            gossip: one.gossip,
+            node: participant.node,
+            node_start: participant.node_start,
+            gossip: participant.gossip,
             standing,
-            said: one.said,
+            announcement: participant.announcement,
             report,
             last_change: before.map_or(0, |before| before.last_change),
         }
@@ -267,56 +271,59 @@ fn presence(standing: MemberStanding, phase: AnnouncedPhase) -> NodePresence {
     }
 }
 
-fn report(one: &SeenMember, presence: NodePresence) -> NodeReport {
-    let said = &one.said;
+fn build_report(participant: &SeenMember, presence: NodePresence) -> NodeReport {
+    let announcement = &participant.announcement;
     // An app that hosts actors over a stream is not announced as `app`. Its types are announced
     // while the stream is open.
-    let hosts = said.app.as_ref().is_none_or(|app| app.healthy);
+    let hosts_types = announcement.app.as_ref().is_none_or(|app| app.healthy);
     NodeReport {
-        node: one.node,
-        node_start: one.node_start,
+        node: participant.node,
+        node_start: participant.node_start,
         presence,
-        name: said.name.clone(),
-        zone: said.zone.clone(),
-        role: said.role,
-        peer: said
+        name: announcement.name.clone(),
+        zone: announcement.zone.clone(),
+        role: announcement.role,
+        peer: announcement
             .peer
             .first()
             .cloned()
-            .unwrap_or_else(|| one.gossip.to_string().into()),
-        namespace: said.namespace.clone(),
-        app: said.app.clone(),
-        types: if hosts {
-            said.types.clone()
+            .unwrap_or_else(|| participant.gossip.to_string().into()),
+        namespace: announcement.namespace.clone(),
+        app: announcement.app.clone(),
+        types: if hosts_types {
+            announcement.types.clone()
         } else {
             BTreeMap::new()
         },
-        recovery: said.recovery,
-        owns: said.owned.clone(),
-        topics_over_budget: said.topics_over_budget,
-        topics_at_limit: said.topics_at_limit,
-        evicts_events: said.evicts_events,
-        disk_short: said.disk_short,
-        disk_slow: said.disk_slow,
-        data_damaged: said.data_damaged,
-        has_problems: said.has_problems,
-        missed_firings: said.missed_firings.clone(),
-        subscriptions: said.subscriptions,
-        app_id: said.app_id.clone(),
-        workers: said.workers,
+        recovery: announcement.recovery,
+        owns: announcement.owned.clone(),
+        topics_over_budget: announcement.topics_over_budget,
+        topics_at_limit: announcement.topics_at_limit,
+        evicts_events: announcement.evicts_events,
+        disk_short: announcement.disk_short,
+        disk_slow: announcement.disk_slow,
+        data_corrupt: announcement.data_corrupt,
+        has_problems: announcement.has_problems,
+        missed_firings: announcement.missed_firings.clone(),
+        subscriptions: announcement.subscriptions,
+        app_id: announcement.app_id.clone(),
+        workers: announcement.workers,
     }
 }
 
-fn rank(one: &SeenMember) -> (bool, u64) {
-    (one.alive && !is_leaving(one), one.node_start)
+fn rank(participant: &SeenMember) -> (bool, u64) {
+    (
+        participant.alive && !is_leaving(participant),
+        participant.node_start,
+    )
 }
 
-fn is_leaving(one: &SeenMember) -> bool {
-    one.said.phase == AnnouncedPhase::Leaving
+fn is_leaving(participant: &SeenMember) -> bool {
+    participant.announcement.phase == AnnouncedPhase::Leaving
 }
 
-fn is_other_cluster(own: Option<ClusterId>, other: Option<ClusterId>) -> bool {
-    own.is_some_and(|own| other.is_some_and(|other| other != own))
+fn is_other_cluster(own_cluster: Option<ClusterId>, other: Option<ClusterId>) -> bool {
+    own_cluster.is_some_and(|own_cluster| other.is_some_and(|other| other != own_cluster))
 }
 
 #[cfg(test)]

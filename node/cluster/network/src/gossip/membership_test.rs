@@ -76,7 +76,7 @@ impl MemberNode {
         let keys = ClusterKeys::new([kind.key]);
         let mut config =
             MembershipConfig::new(kind.cluster, keys, NodeId(node), kind.node_start, address);
-        config.tuning.resolve_every = Duration::from_millis(200);
+        config.tuning.resolve_interval = Duration::from_millis(200);
         let started = GossipHandle::start(
             config,
             vec![socket.into()],
@@ -166,7 +166,7 @@ async fn five_nodes_find_each_other_through_one_seed() {
         let nodes = cluster(5, &kind).await;
         let seen = nodes[0].membership.members().borrow().clone();
         let fourth = seen.get(NodeId(4)).unwrap();
-        assert_eq!((*fourth.said).clone(), announcement(4));
+        assert_eq!((*fourth.announcement).clone(), announcement(4));
         assert_eq!(fourth.gossip, nodes[3].address);
         end(nodes).await;
     }
@@ -240,7 +240,7 @@ async fn nodes_without_the_right_key_are_kept_out() {
     let outsiders =
         [kind([0; 32]), kind([2; 32])].map(|kind| MemberNode::start(9, &nodes[0].seed(), &kind));
     for outsider in &outsiders {
-        // They ask in every round and get no answers. Without answers they see no other node.
+        // They ask in every round and get no responses. Without answers they see no other node.
         outsider.counts(|counters| &counters.datagrams_sent).await;
     }
     nodes[0].counts(|counters| &counters.forged).await;
@@ -300,7 +300,7 @@ async fn published_changes_and_removals_reach_all_nodes() {
         node.sees(|members| {
             members
                 .get(NodeId(3))
-                .is_some_and(|member| member.said.types.len() == 200)
+                .is_some_and(|member| member.announcement.types.len() == 200)
         })
         .await;
     }
@@ -310,12 +310,12 @@ async fn published_changes_and_removals_reach_all_nodes() {
     });
     for node in &nodes {
         let changed = |members: &Arc<GossipMembers>| {
-            let said = &members.get(NodeId(3)).unwrap().said;
+            let said = &members.get(NodeId(3)).unwrap().announcement;
             said.types.len() == 199 && said.app == healthy(false)
         };
         node.sees(changed).await;
     }
-    assert_eq!(nodes[2].membership.announced().types.len(), 199);
+    assert_eq!(nodes[2].membership.announcement().types.len(), 199);
     end(nodes).await;
 }
 
@@ -336,7 +336,7 @@ async fn a_seed_may_be_a_host_name_and_may_be_given_later() {
     let third = MemberNode::start(3, &[], &Kind::default());
     third
         .membership
-        .seed(vec![third.address.to_string(), second.address.to_string()]);
+        .set_seeds(vec![third.address.to_string(), second.address.to_string()]);
     third.sees_live(&[1, 2, 3]).await;
     drop(silent);
     end(vec![first, second, third]).await;
@@ -372,12 +372,12 @@ async fn first_message(
     keys: ClusterKeys,
 ) -> Vec<u8> {
     node.membership
-        .seed(vec![seed.local_addr().unwrap().to_string()]);
+        .set_seeds(vec![seed.local_addr().unwrap().to_string()]);
     let mut assembler = MessageAssembler::new(keys);
     let mut buffer = [0; 2_000];
     loop {
         let (length, from) = seed.recv_from(&mut buffer).await.unwrap();
-        if let Ok(Some(message)) = assembler.take(from, &buffer[..length], clock::wall()) {
+        if let Ok(Some(message)) = assembler.receive(from, &buffer[..length], clock::wall()) {
             return message;
         }
     }
@@ -387,12 +387,12 @@ async fn first_message(
 async fn no_datagram_stops_a_node_from_gossiping() {
     let node = MemberNode::start(1, &[], &Kind::default());
     let attacker = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let question = first_message(&node, &attacker, keys()).await;
-    assert!(ChitchatMessage::deserialize(&mut question.as_slice()).is_ok());
+    let query = first_message(&node, &attacker, keys()).await;
+    assert!(ChitchatMessage::deserialize(&mut query.as_slice()).is_ok());
     let mut splitter = MessageSplitter::new(keys(), 0);
     let mut random = rand::rng();
     for _ in 0..2_000 {
-        let mut message = question.clone();
+        let mut message = query.clone();
         match random.random_range(0..4) {
             // A valid message with some bytes changed, cut off or added; or random bytes.
             0 => (0..random.random_range(1..4)).for_each(|_| {
@@ -407,7 +407,7 @@ async fn no_datagram_stops_a_node_from_gossiping() {
                     .collect()
             }
         }
-        let mut datagrams = splitter.cut(&message, clock::wall()).unwrap();
+        let mut datagrams = splitter.split(&message, clock::wall()).unwrap();
         if random.random_ratio(1, 4) {
             let at = random.random_range(0..datagrams[0].len());
             datagrams[0][at] = random.random();
@@ -441,7 +441,7 @@ async fn a_message_beyond_the_limits_is_dropped_before_the_library_decodes_it() 
     .concat();
     assert!(ChitchatMessage::deserialize(&mut message.as_slice()).is_ok());
     for datagram in MessageSplitter::new(keys(), 0)
-        .cut(&message, clock::wall())
+        .split(&message, clock::wall())
         .unwrap()
     {
         attacker.send_to(&datagram, node.address).await.unwrap();
@@ -474,7 +474,7 @@ async fn nodes_that_a_program_invents_do_not_keep_the_others_apart() {
             < 5_000
         {
             for datagram in splitter
-                .cut(&question(next..next + 900), clock::wall())
+                .split(&question(next..next + 900), clock::wall())
                 .unwrap()
             {
                 attacker.send_to(&datagram, nodes[0].address).await.unwrap();
@@ -494,7 +494,7 @@ async fn nodes_that_a_program_invents_do_not_keep_the_others_apart() {
         node.sees(|members| {
             members
                 .get(NodeId(3))
-                .is_some_and(|member| member.said.recovery == 9)
+                .is_some_and(|member| member.announcement.recovery == 9)
         })
         .await;
     }
@@ -509,7 +509,7 @@ fn poison(victim: &MemberNode) -> Vec<u8> {
         panic!("an IPv4 address")
     };
     let number = |number: u64| number.to_le_bytes();
-    let (name, key) = (text(&announce::node_text(NodeId(1))), text("me"));
+    let (name, key) = (text(&announce::format_node_id(NodeId(1))), text("me"));
     let id = [
         &name[..],
         &number(1),
@@ -537,9 +537,9 @@ async fn a_message_that_ends_the_library_only_restarts_it() {
     let nodes = cluster(2, &Kind::default()).await;
     let attacker = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let message = poison(&nodes[0]);
-    assert!(scan::acceptable(&message));
+    assert!(scan::is_acceptable(&message));
     for datagram in MessageSplitter::new(keys(), 0)
-        .cut(&message, clock::wall())
+        .split(&message, clock::wall())
         .unwrap()
     {
         attacker.send_to(&datagram, nodes[0].address).await.unwrap();

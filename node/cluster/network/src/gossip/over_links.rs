@@ -12,12 +12,12 @@ use super::members::{GossipMember, GossipMembers, MemberStanding};
 use super::{MembershipConfig, ViewRole};
 
 /// Silent nodes that are asked in one round. As many are dialled.
-const SILENT_PER_ROUND: usize = 3;
+const MAX_CONTACTS_PER_ROUND: usize = 3;
 
 /// Chooses the nodes to ask over links, and logs when UDP stops and begins to work.
 #[derive(Debug, Default)]
 pub(super) struct LinkGossip {
-    warned_of: BTreeSet<NodeId>,
+    reported_blocked: BTreeSet<NodeId>,
 }
 
 impl LinkGossip {
@@ -33,7 +33,7 @@ impl LinkGossip {
         // A gateway sends no datagrams. One that is not live gets a link, because it may be unable
         // to make one itself.
         let is_quiet = |member: &GossipMember| match member.standing {
-            MemberStanding::Live => member.said.role == ViewRole::Gateway,
+            MemberStanding::Live => member.announcement.role == ViewRole::Gateway,
             MemberStanding::Dead { .. } => false,
             MemberStanding::Left { .. } => true,
         };
@@ -49,54 +49,55 @@ impl LinkGossip {
                 is_live: member.is_some_and(GossipMember::is_live),
             }
         });
-        let (silent, blocked) = {
+        let (unresponsive, blocked) = {
             let (mut hearing, now) = (config.hearing.lock(), clock::monotonic());
             hearing.set_partners(partners, now);
             (
-                hearing.silent(config.tuning.interval, now),
+                hearing.unresponsive(config.tuning.interval, now),
                 hearing.blocked(now),
             )
         };
-        self.log(blocked, members, config.advertise.port());
-        if silent.is_empty() {
+        self.log_changes(blocked, members, config.advertise.port());
+        if unresponsive.is_empty() {
             return Vec::new();
         }
         let neighbours = links.neighbours();
-        for node in silent
+        for node in unresponsive
             .iter()
             .filter(|node| !neighbours.contains(node))
-            .sample(&mut rand::rng(), SILENT_PER_ROUND)
+            .sample(&mut rand::rng(), MAX_CONTACTS_PER_ROUND)
         {
             links.keep_link(*node);
         }
         // The only node between two storage nodes may be a gateway, which passes on tunnels but no
         // gossip.
-        let linked = silent
+        let linked = unresponsive
             .into_iter()
             .filter(|node| neighbours.contains(node) || links.is_tunnelled(*node));
         linked
             .map(hearing::link_address)
-            .sample(&mut rand::rng(), SILENT_PER_ROUND)
+            .sample(&mut rand::rng(), MAX_CONTACTS_PER_ROUND)
     }
 
-    fn log(&mut self, blocked: BTreeSet<NodeId>, members: &GossipMembers, port: u16) {
+    fn log_changes(&mut self, blocked: BTreeSet<NodeId>, members: &GossipMembers, port: u16) {
         let name = |node: NodeId| {
-            members
-                .get(node)
-                .map_or_else(|| node.to_string(), |one| one.said.name.to_string())
+            members.get(node).map_or_else(
+                || node.to_string(),
+                |member| member.announcement.name.to_string(),
+            )
         };
-        for node in blocked.difference(&self.warned_of) {
+        for node in blocked.difference(&self.reported_blocked) {
             tracing::warn!(
                 "UDP datagrams from {} do not arrive at port {port} of this node; gossip uses \
                  the links instead. Check the firewall",
                 name(*node)
             );
         }
-        for node in self.warned_of.difference(&blocked) {
+        for node in self.reported_blocked.difference(&blocked) {
             if members.get(*node).is_some_and(GossipMember::is_live) {
                 tracing::info!("UDP datagrams from {} arrive again", name(*node));
             }
         }
-        self.warned_of = blocked;
+        self.reported_blocked = blocked;
     }
 }

@@ -15,12 +15,12 @@ const MAX_BLOCKS: usize = 512;
 
 /// Lengths of the fields that follow a node's name in a digest: start number, port, and then
 /// heartbeat and two versions.
-const GENERATION: usize = 8;
-const PORT: usize = 2;
-const COUNTERS: usize = 24;
+const GENERATION_LEN: usize = 8;
+const PORT_LEN: usize = 2;
+const COUNTERS_LEN: usize = 24;
 
 /// Length of what is before a digest.
-const HEAD: usize = 4;
+const HEADER_LEN: usize = 4;
 
 /// A node in a digest.
 pub struct DigestNode<'a> {
@@ -32,27 +32,27 @@ pub struct DigestNode<'a> {
 /// Removes the nodes that `admits` refuses from the digest of an acceptable message. Returns how
 /// many these were.
 pub fn retain_nodes(message: &mut Vec<u8>, admits: impl FnMut(&DigestNode<'_>) -> bool) -> usize {
-    let Some((refused, rest)) = retained(message, admits) else {
+    let Some((refused, filtered)) = filter_digest(message, admits) else {
         return 0;
     };
     if refused > 0 {
-        *message = rest;
+        *message = filtered;
     }
     refused
 }
 
 /// `None`: the message has no digest.
-fn retained(
+fn filter_digest(
     message: &[u8],
     mut admits: impl FnMut(&DigestNode<'_>) -> bool,
 ) -> Option<(usize, Vec<u8>)> {
-    let (head, mut rest) = message.split_at_checked(HEAD)?;
+    let (head, mut rest) = message.split_at_checked(HEADER_LEN)?;
     matches!(head.last(), Some(0 | 1)).then_some(())?;
-    let nodes = number(&mut rest)?;
+    let nodes = read_u16(&mut rest)?;
     let (mut kept, mut count) = (Vec::with_capacity(message.len()), 0u16);
     for _ in 0..nodes {
         let all = rest;
-        let node = node(&mut rest)?;
+        let node = read_node(&mut rest)?;
         if admits(&node) {
             kept.extend_from_slice(all.get(..all.len() - rest.len())?);
             count += 1;
@@ -65,63 +65,63 @@ fn retained(
 }
 
 /// Whether `message` has the library's layout and is within the limits.
-pub fn acceptable(message: &[u8]) -> bool {
+pub fn is_acceptable(message: &[u8]) -> bool {
     let mut rest = message;
-    walk(&mut rest).is_some() && rest.is_empty()
+    skip_message(&mut rest).is_some() && rest.is_empty()
 }
 
-fn walk(rest: &mut &[u8]) -> Option<()> {
+fn skip_message(rest: &mut &[u8]) -> Option<()> {
     const MAGIC: u16 = 45_139;
     const VERSION: u8 = 0;
-    (number(rest)? == MAGIC && byte(rest)? == VERSION).then_some(())?;
-    match byte(rest)? {
+    (read_u16(rest)? == MAGIC && read_u8(rest)? == VERSION).then_some(())?;
+    match read_u8(rest)? {
         0 => {
-            digest(rest)?;
-            let name = number(rest)?;
-            skip(rest, usize::from(name))
+            skip_digest(rest)?;
+            let name_len = read_u16(rest)?;
+            skip(rest, usize::from(name_len))
         }
         1 => {
-            digest(rest)?;
-            delta(rest)
+            skip_digest(rest)?;
+            skip_delta(rest)
         }
-        2 => delta(rest),
+        2 => skip_delta(rest),
         3 => Some(()),
         _ => None,
     }
 }
 
-fn digest(rest: &mut &[u8]) -> Option<()> {
-    let nodes = number(rest)?;
+fn skip_digest(rest: &mut &[u8]) -> Option<()> {
+    let nodes = read_u16(rest)?;
     (nodes <= MAX_NODES).then_some(())?;
     for _ in 0..nodes {
-        node(rest)?;
+        read_node(rest)?;
     }
     Some(())
 }
 
-fn node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
+fn read_node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
     let all = *rest;
-    let length = number(rest)?;
+    let length = read_u16(rest)?;
     (length <= MAX_NODE_NAME).then_some(())?;
     let name = rest.get(..usize::from(length))?;
-    skip(rest, name.len() + GENERATION)?;
-    let address = match byte(rest)? {
+    skip(rest, name.len() + GENERATION_LEN)?;
+    let address_len = match read_u8(rest)? {
         4 => 4,
         6 => 16,
         _ => return None,
     };
-    skip(rest, address + PORT)?;
+    skip(rest, address_len + PORT_LEN)?;
     let id = all.get(..all.len() - rest.len())?;
-    skip(rest, COUNTERS)?;
+    skip(rest, COUNTERS_LEN)?;
     Some(DigestNode { name, id })
 }
 
-fn delta(rest: &mut &[u8]) -> Option<()> {
+fn skip_delta(rest: &mut &[u8]) -> Option<()> {
     for _ in 0..=MAX_BLOCKS {
-        match byte(rest)? {
+        match read_u8(rest)? {
             0 => return Some(()),
             1 | 2 => {
-                let length = number(rest)?;
+                let length = read_u16(rest)?;
                 skip(rest, usize::from(length))?;
             }
             _ => return None,
@@ -130,13 +130,13 @@ fn delta(rest: &mut &[u8]) -> Option<()> {
     None
 }
 
-fn byte(rest: &mut &[u8]) -> Option<u8> {
+fn read_u8(rest: &mut &[u8]) -> Option<u8> {
     let (first, tail) = rest.split_first()?;
     *rest = tail;
     Some(*first)
 }
 
-fn number(rest: &mut &[u8]) -> Option<u16> {
+fn read_u16(rest: &mut &[u8]) -> Option<u16> {
     let (first, tail) = rest.split_first_chunk()?;
     *rest = tail;
     Some(u16::from_le_bytes(*first))
@@ -164,14 +164,14 @@ mod tests {
     /// One node of a digest, with a name of `length` bytes at an address of version 4 or 6.
     fn node(length: u16, version: u8) -> Vec<u8> {
         let address = if version == 4 { 4 } else { 16 };
-        let rest = GENERATION + 1 + address + PORT + COUNTERS;
+        let rest = GENERATION_LEN + 1 + address + PORT_LEN + COUNTERS_LEN;
         let mut node = [
             &length.to_le_bytes()[..],
             &vec![b'a'; usize::from(length)],
             &vec![0; rest],
         ]
         .concat();
-        node[2 + usize::from(length) + GENERATION] = version;
+        node[2 + usize::from(length) + GENERATION_LEN] = version;
         node
     }
 
@@ -203,11 +203,15 @@ mod tests {
             blocks(0),
             blocks(3),
         ] {
-            assert!(acceptable(&good));
+            assert!(is_acceptable(&good));
             assert!(ChitchatMessage::deserialize(&mut good.as_slice()).is_ok());
-            assert!(!acceptable(&[&good[..], &[0]].concat()));
+            assert!(!is_acceptable(&[&good[..], &[0]].concat()));
             for length in 0..good.len() {
-                assert!(!acceptable(&good[..length]), "{length} of {}", good.len());
+                assert!(
+                    !is_acceptable(&good[..length]),
+                    "{length} of {}",
+                    good.len()
+                );
             }
         }
     }
@@ -222,9 +226,9 @@ mod tests {
             });
             question(&different.collect::<Vec<_>>())
         };
-        assert!(acceptable(&nodes(MAX_NODES)) && !acceptable(&nodes(MAX_NODES + 1)));
-        assert!(!acceptable(&question(&[node(MAX_NODE_NAME + 1, 4)])));
-        assert!(acceptable(&blocks(MAX_BLOCKS)) && !acceptable(&blocks(MAX_BLOCKS + 1)));
+        assert!(is_acceptable(&nodes(MAX_NODES)) && !is_acceptable(&nodes(MAX_NODES + 1)));
+        assert!(!is_acceptable(&question(&[node(MAX_NODE_NAME + 1, 4)])));
+        assert!(is_acceptable(&blocks(MAX_BLOCKS)) && !is_acceptable(&blocks(MAX_BLOCKS + 1)));
     }
 
     #[test]
@@ -235,9 +239,9 @@ mod tests {
             [0x53, 0xB0, 0, 4],
             [0x53, 0xB0, 0, 255],
         ] {
-            assert!(!acceptable(&bad));
+            assert!(!is_acceptable(&bad));
         }
-        assert!(!acceptable(&question(&[node(1, 5)])));
+        assert!(!is_acceptable(&question(&[node(1, 5)])));
     }
 
     proptest! {
@@ -246,12 +250,12 @@ mod tests {
             mut bytes in vec(any::<u8>(), 0..100),
             kind in 0u8..4,
         ) {
-            acceptable(&bytes);
+            is_acceptable(&bytes);
             if bytes.len() >= 4 {
                 bytes[..3].copy_from_slice(&HEAD);
                 bytes[3] = kind;
             }
-            let walked = acceptable(&bytes);
+            let walked = is_acceptable(&bytes);
             let mut rest = bytes.as_slice();
             if ChitchatMessage::deserialize(&mut rest).is_ok() && rest.is_empty() {
                 prop_assert!(walked);

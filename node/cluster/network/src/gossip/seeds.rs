@@ -2,8 +2,8 @@
 //! resolved again and again.
 //!
 //! A host name may stand for several nodes, and its addresses may change. If resolving fails, the
-//! last answer stays in use. Only a few names are resolved at a time, and none is resolved again
-//! before its answer has come, because each look-up occupies a thread until the system's resolver
+//! last response stays in use. Only a few names are resolved at a time, and none is resolved again
+//! before its response has come, because each look-up occupies a thread until the system's resolver
 //! gives up.
 //!
 //! A gateway uses its seeds only while it has no home node. At other times it resolves them only
@@ -34,7 +34,7 @@ pub async fn follow(
     mut seeds: watch::Receiver<Vec<String>>,
     addresses: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
     mut needed: watch::Receiver<bool>,
-    every: Duration,
+    interval: Duration,
     tasks: Tasks,
 ) {
     let mut book = SeedBook::default();
@@ -42,10 +42,10 @@ pub async fn follow(
     // resolved.
     let mut no_publisher = false;
     'seeds: loop {
-        book.keep(&seeds.borrow_and_update().clone());
+        book.set_seeds(&seeds.borrow_and_update().clone());
         publish(&book, &addresses);
         let names: Vec<_> = book.names.keys().cloned().collect();
-        let mut answers = stream::iter(names)
+        let mut lookups = stream::iter(names)
             .map(look_up)
             .buffer_unordered(MAX_LOOKUPS);
         loop {
@@ -56,9 +56,9 @@ pub async fn follow(
                     Ok(()) => continue 'seeds,
                     Err(_) => no_publisher = true,
                 },
-                answer = answers.next() => match answer {
-                    Some((name, answer)) => {
-                        book.learn(&name, answer);
+                result = lookups.next() => match result {
+                    Some((name, result)) => {
+                        book.record_lookup(&name, result);
                         publish(&book, &addresses);
                     }
                     None => break,
@@ -69,13 +69,13 @@ pub async fn follow(
             biased;
             () = tasks.stopping() => return,
             changed = seeds.changed(), if !no_publisher => no_publisher = changed.is_err(),
-            () = next_refresh(every, &mut needed) => {}
+            () = next_refresh(interval, &mut needed) => {}
         }
     }
 }
 
-async fn next_refresh(every: Duration, needed: &mut watch::Receiver<bool>) {
-    tokio::time::sleep(every).await;
+async fn next_refresh(interval: Duration, needed: &mut watch::Receiver<bool>) {
+    tokio::time::sleep(interval).await;
     // The sender is dropped only when the node stops.
     let _ = needed.wait_for(|is_needed| *is_needed).await;
 }
@@ -83,19 +83,19 @@ async fn next_refresh(every: Duration, needed: &mut watch::Receiver<bool>) {
 type SeedLookup = Result<Vec<SocketAddr>, String>;
 
 async fn look_up(name: String) -> (String, SeedLookup) {
-    let answer = match lookup_host(name.as_str()).await {
-        Ok(found) => Ok(found.take(MAX_ADDRESSES).collect()),
+    let result = match lookup_host(name.as_str()).await {
+        Ok(resolved) => Ok(resolved.take(MAX_ADDRESSES).collect()),
         Err(error) => Err(error.to_string()),
     };
-    (name, answer)
+    (name, result)
 }
 
 fn publish(book: &SeedBook, addresses: &watch::Sender<Arc<BTreeSet<SocketAddr>>>) {
-    let found = book.addresses();
-    addresses.send_if_modified(|known| {
-        let changed = **known != found;
+    let resolved = book.addresses();
+    addresses.send_if_modified(|current| {
+        let changed = **current != resolved;
         if changed {
-            *known = Arc::new(found);
+            *current = Arc::new(resolved);
         }
         changed
     });
@@ -116,15 +116,15 @@ struct SeedName {
 }
 
 impl SeedBook {
-    fn keep(&mut self, wanted: &[String]) {
-        if wanted.len() > MAX_SEEDS {
+    fn set_seeds(&mut self, seeds: &[String]) {
+        if seeds.len() > MAX_SEEDS {
             tracing::warn!(
-                given = wanted.len(),
+                given = seeds.len(),
                 "only the first {MAX_SEEDS} seeds are used"
             );
         }
         let (mut fixed, mut names) = (BTreeSet::new(), BTreeMap::new());
-        for seed in wanted.iter().take(MAX_SEEDS) {
+        for seed in seeds.iter().take(MAX_SEEDS) {
             match seed.parse() {
                 Ok(address) => {
                     fixed.insert(address);
@@ -137,27 +137,27 @@ impl SeedBook {
         (self.fixed, self.names) = (fixed, names);
     }
 
-    fn learn(&mut self, name: &str, answer: SeedLookup) {
-        let Some(known) = self.names.get_mut(name) else {
+    fn record_lookup(&mut self, name: &str, result: SeedLookup) {
+        let Some(entry) = self.names.get_mut(name) else {
             return;
         };
-        match answer {
+        match result {
             Ok(addresses) => {
-                if known.warned {
+                if entry.warned {
                     tracing::info!(name, "the host name of the seed can be resolved again");
                 }
-                *known = SeedName {
+                *entry = SeedName {
                     addresses,
                     warned: false,
                 };
             }
-            Err(error) if !known.warned => {
+            Err(error) if !entry.warned => {
                 tracing::warn!(
                     name,
                     error,
                     "the host name of the seed cannot be resolved; it is tried again"
                 );
-                known.warned = true;
+                entry.warned = true;
             }
             Err(_) => {}
         }
@@ -183,7 +183,7 @@ mod tests {
 
     fn book(seeds: &[&str]) -> SeedBook {
         let mut book = SeedBook::default();
-        book.keep(
+        book.set_seeds(
             &seeds
                 .iter()
                 .map(|seed| (*seed).to_owned())
@@ -199,8 +199,8 @@ mod tests {
             book.addresses(),
             BTreeSet::from([at("10.0.0.1:5"), at("[::1]:5")])
         );
-        book.learn("cats:5", Ok(vec![at("10.0.0.2:5"), at("10.0.0.1:5")]));
-        book.learn("no port", Err("invalid".into()));
+        book.record_lookup("cats:5", Ok(vec![at("10.0.0.2:5"), at("10.0.0.1:5")]));
+        book.record_lookup("no port", Err("invalid".into()));
         assert_eq!(
             book.addresses(),
             BTreeSet::from([at("10.0.0.1:5"), at("10.0.0.2:5"), at("[::1]:5")])
@@ -210,27 +210,27 @@ mod tests {
     #[test]
     fn a_failed_look_up_keeps_the_last_answer_and_a_new_answer_replaces_it() {
         let mut book = book(&["cats:5"]);
-        book.learn("cats:5", Ok(vec![at("10.0.0.2:5")]));
-        book.learn("cats:5", Err("no network".into()));
+        book.record_lookup("cats:5", Ok(vec![at("10.0.0.2:5")]));
+        book.record_lookup("cats:5", Err("no network".into()));
         assert_eq!(book.addresses(), BTreeSet::from([at("10.0.0.2:5")]));
-        book.learn("cats:5", Ok(vec![at("10.0.0.3:5")]));
+        book.record_lookup("cats:5", Ok(vec![at("10.0.0.3:5")]));
         assert_eq!(book.addresses(), BTreeSet::from([at("10.0.0.3:5")]));
     }
 
     #[test]
     fn a_removed_seed_is_forgotten_with_its_addresses() {
         let mut book = book(&["cats:5", "dogs:5", "10.0.0.1:5"]);
-        book.learn("cats:5", Ok(vec![at("10.0.0.2:5")]));
-        book.learn("dogs:5", Ok(vec![at("10.0.0.3:5")]));
-        book.keep(&["dogs:5".to_owned()]);
-        book.learn("cats:5", Ok(vec![at("10.0.0.4:5")]));
+        book.record_lookup("cats:5", Ok(vec![at("10.0.0.2:5")]));
+        book.record_lookup("dogs:5", Ok(vec![at("10.0.0.3:5")]));
+        book.set_seeds(&["dogs:5".to_owned()]);
+        book.record_lookup("cats:5", Ok(vec![at("10.0.0.4:5")]));
         assert_eq!(book.addresses(), BTreeSet::from([at("10.0.0.3:5")]));
     }
 
     #[test]
     fn the_number_of_seeds_is_limited() {
         let mut book = SeedBook::default();
-        book.keep(
+        book.set_seeds(
             &(0..MAX_SEEDS + 5)
                 .map(|n| format!("10.0.0.1:{}", n + 1))
                 .collect::<Vec<_>>(),

@@ -42,9 +42,9 @@ use super::over_links::LinkGossip;
 use super::transport::GossipCounters;
 
 /// Number of peers that get a change at once.
-const PUSH_TO: usize = 8;
+const PUSH_FANOUT: usize = 8;
 /// Most peers that a leaving node informs itself.
-const LEAVE_PUSH_TO: usize = 64;
+const LEAVE_FANOUT: usize = 64;
 /// Most seeds that are asked in one round.
 const SEEDS_PER_ROUND: usize = 3;
 /// Rounds between two questions to seeds while other nodes are known. A node that has lost its disk
@@ -55,21 +55,21 @@ const REGISTERED_PER_ROUND: usize = 3;
 /// How often per round the library's state is read.
 const READS_PER_ROUND: u32 = 2;
 /// If this task did not run for this many rounds, the whole node was paused.
-const STALL: u32 = 2;
+const STALL_ROUNDS: u32 = 2;
 /// For this many rounds after a pause no node is declared dead.
-pub(super) const STALL_GRACE: u32 = 3;
+pub(super) const STALL_GRACE_ROUNDS: u32 = 3;
 /// A node hears of all others within this time after it has begun to gossip.
-const HEARS_ALL_WITHIN: Duration = Duration::from_secs(3);
+const CONVERGENCE_TIME: Duration = Duration::from_secs(3);
 /// Pause before the library is started again.
-const RESTART_AFTER: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// How long a deleted key is remembered. A node that was away for longer gets the whole state
 /// again.
-const TOMBSTONES: Duration = Duration::from_secs(15 * 60);
+const TOMBSTONE_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// What connects the task of a node with its handle. A gateway that becomes a storage node passes
 /// it on to its next task.
 pub(super) struct GossipChannels {
-    pub announced: watch::Receiver<NodeAnnouncement>,
+    pub announcement: watch::Receiver<NodeAnnouncement>,
     pub seeds: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
     /// Whether `seeds` must be kept current. False only while a gateway has a home node.
     pub needs_seeds: watch::Sender<bool>,
@@ -91,9 +91,9 @@ pub(super) struct GossipChannels {
 
 impl GossipChannels {
     /// Gives the node the members that result from `seen`, if they have changed.
-    pub fn show(&mut self, seen: Vec<SeenMember>) {
-        let own = self.announced.borrow().cluster;
-        if let Some(members) = self.observer.observe(self.time.now(), own, seen) {
+    pub fn publish_members(&mut self, seen: Vec<SeenMember>) {
+        let own_cluster = self.announcement.borrow().cluster;
+        if let Some(members) = self.observer.observe(self.time.now(), own_cluster, seen) {
             self.view.send_replace(Arc::new(members.view()));
             self.members.send_replace(members);
         }
@@ -126,7 +126,7 @@ impl GossipTask {
             .members
             .borrow()
             .live()
-            .map(GossipMember::seen)
+            .map(GossipMember::to_seen)
             .collect();
         Self {
             config,
@@ -142,7 +142,7 @@ impl GossipTask {
         let left = self.channels.left.clone().drop_guard();
         let mut node_start = self.config.node_start;
         loop {
-            match self.session(node_start).await {
+            match self.run_session(node_start).await {
                 GossipEnd::Stopped => return,
                 GossipEnd::Left => break,
                 GossipEnd::Failed => {
@@ -155,7 +155,7 @@ impl GossipTask {
                     tokio::select! {
                         biased;
                         () = self.channels.tasks.stopping() => return,
-                        () = tokio::time::sleep(RESTART_AFTER) => {}
+                        () = tokio::time::sleep(RESTART_DELAY) => {}
                     }
                 }
             }
@@ -165,12 +165,12 @@ impl GossipTask {
     }
 
     /// Runs the library once, until it ends or is stopped.
-    async fn session(&mut self, node_start: u64) -> GossipEnd {
+    async fn run_session(&mut self, node_start: u64) -> GossipEnd {
         let time = self.channels.time;
-        let mut said = announce::EncodedKeys::default();
-        let me = self.config.id(node_start);
+        let mut published = announce::EncodedKeys::default();
+        let me = self.config.chitchat_id(node_start);
         let handle = match spawn_chitchat(
-            self.config.library(me.clone()),
+            self.config.chitchat_config(me.clone()),
             Vec::new(),
             &*self.transport,
         )
@@ -185,18 +185,18 @@ impl GossipTask {
         let mut library = GossipLibrary {
             handle,
             me,
-            read: BTreeMap::new(),
+            decoded: BTreeMap::new(),
         };
         let mut ended = pin!(library.handle.termination_watcher());
         let tuning = self.config.tuning.clone();
         let mut ticks = clock::beats(tuning.interval / READS_PER_ROUND);
-        let (mut tick, mut awake) = (0u32, time.now());
-        self.publish(&mut library, &mut said).await;
-        let mut may_publish = time.now();
+        let (mut tick, mut last_awake) = (0u32, time.now());
+        self.publish(&mut library, &mut published).await;
+        let mut next_publish = time.now();
         let mut gateways = self.channels.gateways.subscribe();
         let mut over_links = LinkGossip::default();
         loop {
-            let push = tokio::select! {
+            let should_push = tokio::select! {
                 biased;
                 () = self.channels.tasks.stopping() => {
                     library.stop().await;
@@ -207,41 +207,41 @@ impl GossipTask {
                     return GossipEnd::Failed;
                 }
                 () = self.channels.leave.cancelled() => {
-                    self.publish(&mut library, &mut said).await;
-                    library.push(LEAVE_PUSH_TO).await;
+                    self.publish(&mut library, &mut published).await;
+                    library.push(LEAVE_FANOUT).await;
                     self.observe(&mut library).await;
                     let members = self.channels.members.borrow().clone();
-                    library.ask(over_links.on_round(&self.config, &members));
+                    library.gossip_with(over_links.on_round(&self.config, &members));
                     tokio::time::sleep(tuning.interval * 2).await;
                     library.stop().await;
                     return GossipEnd::Left;
                 }
-                Ok(()) = self.channels.announced.changed(), if time.now() >= may_publish => true,
-                Ok(()) = gateways.changed(), if time.now() >= may_publish => true,
+                Ok(()) = self.channels.announcement.changed(), if time.now() >= next_publish => true,
+                Ok(()) = gateways.changed(), if time.now() >= next_publish => true,
                 _ = ticks.tick() => false,
             };
-            if time.now().saturating_since(awake) > tuning.interval * STALL {
+            if time.now().saturating_since(last_awake) > tuning.interval * STALL_ROUNDS {
                 self.channels
                     .observer
-                    .stalled(time.now(), tuning.interval * STALL_GRACE);
+                    .on_stall(time.now(), tuning.interval * STALL_GRACE_ROUNDS);
                 self.channels
                     .gateways
-                    .send_modify(|gateways| gateways.stalled(time.now()));
+                    .send_modify(|gateways| gateways.on_stall(time.now()));
             }
-            awake = time.now();
-            if push {
-                may_publish = time.now().saturating_add(tuning.coalesce);
+            last_awake = time.now();
+            if should_push {
+                next_publish = time.now().saturating_add(tuning.coalesce);
                 gateways.mark_unchanged();
-                self.publish(&mut library, &mut said).await;
-                library.push(PUSH_TO).await;
+                self.publish(&mut library, &mut published).await;
+                library.push(PUSH_FANOUT).await;
             } else {
                 if tick.is_multiple_of(READS_PER_ROUND) {
-                    self.ask_seeds(&library, tick / READS_PER_ROUND).await;
+                    self.contact_seeds(&library, tick / READS_PER_ROUND).await;
                     let members = self.channels.members.borrow().clone();
-                    library.ask(over_links.on_round(&self.config, &members));
+                    library.gossip_with(over_links.on_round(&self.config, &members));
                     let is_live = |node| members.get(node).is_some_and(GossipMember::is_live);
-                    self.channels.gateways.send_if_modified(|own| {
-                        own.expire(time.now(), tuning.forget_dead, is_live)
+                    self.channels.gateways.send_if_modified(|gateways_here| {
+                        gateways_here.expire(time.now(), tuning.forget_dead, is_live)
                     });
                 }
                 tick = tick.wrapping_add(1);
@@ -253,36 +253,44 @@ impl GossipTask {
     async fn observe(&mut self, library: &mut GossipLibrary) {
         let now = self.channels.time.now();
         let mut seen = library.read_members(now).await;
-        let is_new = now.saturating_since(self.began) < HEARS_ALL_WITHIN;
-        self.inherited
-            .retain(|old| is_new && !seen.iter().any(|one| one.node == old.node && one.alive));
+        let is_new = now.saturating_since(self.began) < CONVERGENCE_TIME;
+        self.inherited.retain(|old| {
+            is_new
+                && !seen
+                    .iter()
+                    .any(|member| member.node == old.node && member.alive)
+        });
         seen.extend(self.inherited.iter().cloned());
-        self.channels.show(seen);
+        self.channels.publish_members(seen);
     }
 
     /// Gives the library those keys of this node and of its gateways that have changed.
-    async fn publish(&mut self, library: &mut GossipLibrary, said: &mut announce::EncodedKeys) {
-        let mut next = self.channels.announced.borrow_and_update().encode();
+    async fn publish(
+        &mut self,
+        library: &mut GossipLibrary,
+        published: &mut announce::EncodedKeys,
+    ) {
+        let mut next = self.channels.announcement.borrow_and_update().encode();
         next.keys.extend(self.channels.gateways.borrow().keys());
-        if next.left_out > said.left_out {
+        if next.omitted > published.omitted {
             tracing::error!(
-                left_out = next.left_out,
+                left_out = next.omitted,
                 "this node has too many actor types; other nodes do not learn of some of them"
             );
         }
-        library.set(&said.keys, &next.keys).await;
-        *said = next;
+        library.update_keys(&published.keys, &next.keys).await;
+        *published = next;
     }
 
-    async fn ask_seeds(&self, library: &GossipLibrary, round: u32) {
+    async fn contact_seeds(&self, library: &GossipLibrary, round: u32) {
         let live = library.live().await;
-        let own = self.config.advertise;
+        let own_address = self.config.advertise;
         let seeds = self.channels.seeds.borrow().clone();
         let members = self.channels.members.borrow().clone();
         let gateways = || {
             members
                 .live()
-                .filter(|member| member.said.role == ViewRole::Gateway)
+                .filter(|member| member.announcement.role == ViewRole::Gateway)
         };
         let is_live = |seed: &SocketAddr| {
             live.contains(seed) || gateways().any(|member| member.gossip == *seed)
@@ -290,13 +298,13 @@ impl GossipTask {
         let candidates = seeds
             .iter()
             .copied()
-            .filter(|seed| *seed != own && !is_live(seed));
+            .filter(|seed| *seed != own_address && !is_live(seed));
         let count = if live.is_empty() || round.is_multiple_of(SEED_ROUNDS) {
             SEEDS_PER_ROUND
         } else {
             0
         };
-        library.ask(candidates.sample(&mut rand::rng(), count));
+        library.gossip_with(candidates.sample(&mut rand::rng(), count));
         // The library asks any live nodes. Those that a program has invented must not keep it from
         // the others.
         let registered = members
@@ -304,10 +312,10 @@ impl GossipTask {
             .filter(|member| self.config.registered.contains(member.node));
         let registered: BTreeSet<_> = registered
             .map(|member| member.gossip)
-            .filter(|at| live.contains(at))
+            .filter(|address| live.contains(address))
             .collect();
         if registered.len() < live.len() {
-            library.ask(
+            library.gossip_with(
                 registered
                     .into_iter()
                     .sample(&mut rand::rng(), REGISTERED_PER_ROUND),
@@ -320,41 +328,41 @@ impl GossipTask {
 struct GossipLibrary {
     handle: ChitchatHandle,
     me: ChitchatId,
-    read: BTreeMap<ChitchatId, ReadParticipant>,
+    decoded: BTreeMap<ChitchatId, DecodedParticipant>,
 }
 
 /// What was decoded of the keys of one participant.
 #[derive(Default)]
-struct ReadParticipant {
+struct DecodedParticipant {
     /// The version of these keys.
     version: u64,
-    said: Option<Arc<NodeAnnouncement>>,
+    announcement: Option<Arc<NodeAnnouncement>>,
     gateways: GossipedGateways,
 }
 
 impl GossipLibrary {
-    async fn set(&self, old: &GossipKeys, new: &GossipKeys) {
+    async fn update_keys(&self, old: &GossipKeys, new: &GossipKeys) {
         let apply = |library: &mut Chitchat| {
-            let own = library.self_node_state();
+            let own_state = library.self_node_state();
             // Other nodes get the changes in this order, and the last key of a gateway must come
             // last.
             for key in old.keys().filter(|key| !new.contains_key(*key)) {
-                own.delete(key);
+                own_state.delete(key);
             }
             for (key, value) in new
                 .iter()
                 .filter(|(key, value)| old.get(*key) != Some(value))
             {
-                own.set(key, value);
+                own_state.set(key, value);
             }
         };
         self.handle.with_chitchat(apply).await;
     }
 
     async fn read_members(&mut self, now: Instant) -> Vec<SeenMember> {
-        let (read, me) = (&mut self.read, &self.me);
+        let (decoded, me) = (&mut self.decoded, &self.me);
         self.handle
-            .with_chitchat(|library| read_members(library, me, read, now))
+            .with_chitchat(|library| read_members(library, me, decoded, now))
             .await
     }
 
@@ -370,10 +378,10 @@ impl GossipLibrary {
     /// Exchanges state with some live peers at once.
     async fn push(&self, count: usize) {
         let live = self.live().await;
-        self.ask(live.into_iter().sample(&mut rand::rng(), count));
+        self.gossip_with(live.into_iter().sample(&mut rand::rng(), count));
     }
 
-    fn ask(&self, addresses: Vec<SocketAddr>) {
+    fn gossip_with(&self, addresses: Vec<SocketAddr>) {
         for address in addresses {
             // This fails only when the library has ended. `session` notices that.
             let _ = self.handle.gossip(address);
@@ -390,57 +398,64 @@ impl GossipLibrary {
 fn read_members(
     library: &Chitchat,
     me: &ChitchatId,
-    read: &mut BTreeMap<ChitchatId, ReadParticipant>,
+    decoded: &mut BTreeMap<ChitchatId, DecodedParticipant>,
     now: Instant,
 ) -> Vec<SeenMember> {
     let live: BTreeSet<&ChitchatId> = library.live_nodes().collect();
     let states = library.node_states();
-    read.retain(|id, _| states.contains_key(id));
+    decoded.retain(|id, _| states.contains_key(id));
     let mut seen = Vec::with_capacity(states.len());
     for (id, state) in states {
-        let Some(node) = announce::node_of(&id.node_id) else {
+        let Some(node) = announce::parse_node_id(&id.node_id) else {
             continue;
         };
-        let known = read.entry(id.clone()).or_default();
-        if std::mem::replace(&mut known.version, state.max_version()) != state.max_version() {
-            known.said = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
-            known.gateways.read(state);
+        let participant = decoded.entry(id.clone()).or_default();
+        if std::mem::replace(&mut participant.version, state.max_version()) != state.max_version() {
+            participant.announcement = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
+            participant.gateways.read(state);
         }
         let alive = id == me || live.contains(id);
         if alive {
-            known.gateways.note_home_alive(now);
+            participant.gateways.record_home_alive(now);
         }
-        if let Some(said) = known.said.clone() {
+        if let Some(announcement) = participant.announcement.clone() {
             seen.push(SeenMember {
                 node,
                 node_start: id.generation_id,
                 gossip: id.gossip_advertise_addr,
                 alive,
-                said,
+                announcement,
             });
         }
     }
     // A gateway that has become a storage node speaks for itself.
-    let speaking: BTreeSet<_> = seen
+    let live_participants: BTreeSet<_> = seen
         .iter()
-        .filter(|one| one.alive)
-        .map(|one| (one.node, one.node_start))
+        .filter(|member| member.alive)
+        .map(|member| (member.node, member.node_start))
         .collect();
-    let gateways = gateways::seen(now, read.values().map(|known| &known.gateways));
+    let gateways = gateways::merge_members(
+        now,
+        decoded.values().map(|participant| &participant.gateways),
+    );
     seen.extend(
         gateways
             .into_iter()
-            .filter(|one| !speaking.contains(&(one.node, one.node_start))),
+            .filter(|member| !live_participants.contains(&(member.node, member.node_start))),
     );
     seen
 }
 
 impl MembershipConfig {
-    fn id(&self, node_start: u64) -> ChitchatId {
-        ChitchatId::new(announce::node_text(self.node), node_start, self.advertise)
+    fn chitchat_id(&self, node_start: u64) -> ChitchatId {
+        ChitchatId::new(
+            announce::format_node_id(self.node),
+            node_start,
+            self.advertise,
+        )
     }
 
-    fn library(&self, me: ChitchatId) -> ChitchatConfig {
+    fn chitchat_config(&self, me: ChitchatId) -> ChitchatConfig {
         let GossipTuning {
             interval,
             phi,
@@ -463,7 +478,7 @@ impl MembershipConfig {
                 initial_interval,
                 forget_dead,
             ),
-            marked_for_deletion_grace_period: TOMBSTONES,
+            marked_for_deletion_grace_period: TOMBSTONE_RETENTION,
             catchup_callback: None,
             extra_liveness_predicate: None,
         }

@@ -4,7 +4,7 @@
 //! To the library this transport never fails. A message that cannot be sent is counted and lost,
 //! like any datagram. A datagram that is not gossip of this cluster is counted and dropped.
 //!
-//! There is at most one socket per address family. An answer is sent through the socket of its
+//! There is at most one socket per address family. A response is sent through the socket of its
 //! family.
 
 use std::io;
@@ -27,18 +27,18 @@ use tokio::io::ReadBuf;
 use tokio::sync::{mpsc, watch};
 
 use super::admitted::AdmittedNodes;
-use super::hearing::{self, UdpHearing};
-use super::wire::{DatagramRefusal, MessageAssembler, MessageSplitter, STALE};
+use super::hearing::{self, UdpReachability};
+use super::wire::{DatagramRefusal, MAX_DATAGRAM_AGE, MessageAssembler, MessageSplitter};
 use super::{MembershipConfig, scan};
 use crate::foreign::{ForeignContact, ForeignContacts};
 use crate::peer::PeerReach;
 
 /// The most that UDP can carry.
-const LONGEST_DATAGRAM: usize = 65_535;
+const MAX_DATAGRAM: usize = 65_535;
 /// Pause after an error of the socket itself.
-const PAUSE: Duration = Duration::from_millis(20);
+const SOCKET_ERROR_DELAY: Duration = Duration::from_millis(20);
 /// Shortest time between two warnings.
-const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What was received, sent and dropped since the start. These numbers only rise.
 #[derive(Debug, Default)]
@@ -112,12 +112,12 @@ impl GossipSockets {
     /// For a gateway: sends a datagram that ends as a question of the library does. A member
     /// ignores it. A node that has lost its disk learns from it that its cluster still exists
     /// ([`super::names_cluster`]).
-    pub async fn show_cluster(&self, to: SocketAddr) {
+    pub async fn advertise_cluster(&self, to: SocketAddr) {
         let name = self.config.cluster.as_bytes();
         let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes();
         let message = [&hearing::id_message(self.config.node), &length[..], name].concat();
         let datagrams = MessageSplitter::new(self.config.keys.clone(), rand::random())
-            .cut(&message, clock::wall());
+            .split(&message, clock::wall());
         send(
             &self.sockets,
             to,
@@ -129,7 +129,7 @@ impl GossipSockets {
 
     /// For a gateway: notes who sends gossip of this cluster, and answers none of it. It never
     /// returns.
-    pub async fn note_senders(&self, senders: watch::Sender<Option<SocketAddr>>) {
+    pub async fn record_senders(&self, senders: watch::Sender<Option<SocketAddr>>) {
         let mut socket = self.socket();
         while let Ok((from, _)) = socket.recv().await {
             if hearing::linked_node(from).is_none() {
@@ -142,7 +142,7 @@ impl GossipSockets {
         OpenSocket {
             sockets: self.sockets.clone(),
             first: 0,
-            buffer: vec![0; LONGEST_DATAGRAM],
+            buffer: vec![0; MAX_DATAGRAM],
             encoded: Vec::new(),
             splitter: MessageSplitter::new(self.config.keys.clone(), rand::random()),
             assembler: MessageAssembler::new(self.config.keys.clone()),
@@ -179,7 +179,7 @@ struct OpenSocket {
     node: NodeId,
     links: Option<PeerReach>,
     from_links: Option<mpsc::Receiver<(NodeId, Bytes)>>,
-    hearing: Arc<Mutex<UdpHearing>>,
+    hearing: Arc<Mutex<UdpReachability>>,
     cluster_name: String,
     foreign: ForeignContacts,
     counters: Arc<GossipCounters>,
@@ -192,7 +192,7 @@ impl Socket for OpenSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         self.encoded.clear();
         message.serialize(&mut self.encoded);
-        let Some(datagrams) = self.splitter.cut(&self.encoded, clock::wall()) else {
+        let Some(datagrams) = self.splitter.split(&self.encoded, clock::wall()) else {
             GossipCounters::add(&self.counters.send_failed, 1);
             return Ok(());
         };
@@ -218,7 +218,7 @@ impl Socket for OpenSocket {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "the gossip socket reports an error");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(SOCKET_ERROR_DELAY).await;
                 }
             }
         }
@@ -240,7 +240,7 @@ impl OpenSocket {
         Some((
             address,
             self.splitter
-                .cut(&hearing::id_message(self.node), clock::wall())?,
+                .split(&hearing::id_message(self.node), clock::wall())?,
         ))
     }
 
@@ -254,13 +254,13 @@ impl OpenSocket {
         }
         let count = self.sockets.len();
         for step in 0..count {
-            let at = (self.first + step) % count;
-            let Some(socket) = self.sockets.get(at) else {
+            let index = (self.first + step) % count;
+            let Some(socket) = self.sockets.get(index) else {
                 continue;
             };
             let mut buffer = ReadBuf::new(&mut self.buffer);
             if let Poll::Ready(received) = socket.poll_recv_from(cx, &mut buffer) {
-                self.first = at + 1;
+                self.first = index + 1;
                 let length = buffer.filled().len();
                 return Poll::Ready(received.map(|from| (length, from)));
             }
@@ -271,42 +271,43 @@ impl OpenSocket {
     fn decode(&mut self, length: usize, from: SocketAddr) -> Option<ChitchatMessage> {
         GossipCounters::add(&self.counters.datagrams_received, 1);
         GossipCounters::add(&self.counters.bytes_received, length);
-        let mut message = match self
-            .assembler
-            .take(from, self.buffer.get(..length)?, clock::wall())
-        {
-            Ok(message) => message?,
-            Err(DatagramRefusal::Forged) => {
-                GossipCounters::add(&self.counters.forged, 1);
-                if super::names_cluster(self.buffer.get(..length)?, &self.cluster_name) {
-                    self.foreign.note(ForeignContact::Gossip(from));
+        let mut message =
+            match self
+                .assembler
+                .receive(from, self.buffer.get(..length)?, clock::wall())
+            {
+                Ok(message) => message?,
+                Err(DatagramRefusal::Forged) => {
+                    GossipCounters::add(&self.counters.forged, 1);
+                    if super::names_cluster(self.buffer.get(..length)?, &self.cluster_name) {
+                        self.foreign.record(ForeignContact::Gossip(from));
+                    }
+                    return None;
                 }
-                return None;
-            }
-            Err(DatagramRefusal::Stale) => {
-                GossipCounters::add(&self.counters.stale, 1);
-                if self.may_warn() {
-                    let minutes = STALE.as_secs() / 60;
-                    tracing::warn!(%from, "gossip of a node is ignored: its clock and this \
+                Err(DatagramRefusal::Stale) => {
+                    GossipCounters::add(&self.counters.stale, 1);
+                    if self.may_warn() {
+                        let minutes = MAX_DATAGRAM_AGE.as_secs() / 60;
+                        tracing::warn!(%from, "gossip of a node is ignored: its clock and this \
                          node's differ by more than {minutes} minutes");
+                    }
+                    return None;
                 }
-                return None;
-            }
-            Err(DatagramRefusal::Malformed) => {
-                GossipCounters::add(&self.counters.malformed, 1);
-                return None;
-            }
-        };
-        let named = hearing::id_in(&message);
+                Err(DatagramRefusal::Malformed) => {
+                    GossipCounters::add(&self.counters.malformed, 1);
+                    return None;
+                }
+            };
+        let sender = hearing::parse_id_message(&message);
         self.hearing
             .lock()
-            .on_message(from, named, clock::monotonic());
-        if named.is_some() {
+            .on_message(from, sender, clock::monotonic());
+        if sender.is_some() {
             return None;
         }
-        let decoded = if scan::acceptable(&message) {
+        let decoded = if scan::is_acceptable(&message) {
             let ignored = self.admitted.filter(&mut message, clock::monotonic());
-            self.note_ignored(ignored, from);
+            self.record_ignored(ignored, from);
             ChitchatMessage::deserialize(&mut message.as_slice()).ok()
         } else {
             None
@@ -320,7 +321,7 @@ impl OpenSocket {
         decoded
     }
 
-    fn note_ignored(&mut self, ignored: usize, from: SocketAddr) {
+    fn record_ignored(&mut self, ignored: usize, from: SocketAddr) {
         GossipCounters::add(&self.counters.ignored, ignored);
         if ignored > 0 && self.may_warn() {
             tracing::warn!(%from, ignored, "gossip names many nodes that the cluster does not know: they are ignored");
@@ -329,13 +330,13 @@ impl OpenSocket {
 
     fn may_warn(&mut self) -> bool {
         let now = clock::monotonic();
-        let may = self
+        let is_allowed = self
             .warned_at
-            .is_none_or(|last| now.saturating_since(last) >= WARN_EVERY);
-        if may {
+            .is_none_or(|last| now.saturating_since(last) >= WARN_INTERVAL);
+        if is_allowed {
             self.warned_at = Some(now);
         }
-        may
+        is_allowed
     }
 }
 
@@ -364,10 +365,10 @@ async fn send(
 
 /// The socket that reaches `to`.
 fn socket_for(sockets: &[UdpSocket], to: SocketAddr) -> Option<&UdpSocket> {
-    let same = |socket: &&UdpSocket| {
+    let has_same_family = |socket: &&UdpSocket| {
         socket
             .local_addr()
-            .is_ok_and(|own| own.is_ipv4() == to.is_ipv4())
+            .is_ok_and(|local| local.is_ipv4() == to.is_ipv4())
     };
-    sockets.iter().find(same).or(sockets.first())
+    sockets.iter().find(has_same_family).or(sockets.first())
 }

@@ -17,7 +17,7 @@
 //!
 //! An attacker can send an old datagram again. This is harmless while the nodes in it are
 //! remembered, because their heartbeats and versions only rise. After that it could make a dead
-//! node look alive. By then the datagram is older than [`STALE`], and a cluster with secret keys
+//! node look alive. By then the datagram is older than [`MAX_DATAGRAM_AGE`], and a cluster with secret keys
 //! drops it.
 //!
 //! Each part is smaller than the packet size of ordinary networks, so no network has to fragment
@@ -38,21 +38,21 @@ use ring::hmac;
 /// The first byte. It separates other traffic from gossip with a wrong tag.
 const MAGIC: u8 = 0xCB;
 const SEALED: u8 = 2;
-const HEAD: usize = 8;
-const TIME: usize = 8;
-const TAG: usize = 32;
-const SEAL: usize = TIME + TAG;
+const HEADER_LEN: usize = 8;
+const TIME_LEN: usize = 8;
+const TAG_LEN: usize = 32;
+const SEAL_LEN: usize = TIME_LEN + TAG_LEN;
 /// A sealed datagram is dropped if its time differs from this node's clock by more than this.
 /// Shorter than the time for which dead nodes are remembered, and longer than the error of most
 /// clocks.
-pub const STALE: Duration = Duration::from_secs(5 * 60);
+pub const MAX_DATAGRAM_AGE: Duration = Duration::from_secs(5 * 60);
 
 /// Longest datagram that is sent. It fits into an Ethernet frame with IPv6 inside a tunnel.
-pub const DATAGRAM: usize = 1_300;
+pub const MAX_DATAGRAM_LEN: usize = 1_300;
 /// Longest message: the size that the gossip library assumes for a datagram.
 pub const MAX_MESSAGE: usize = 65_507;
 /// Number of parts of the longest message.
-const MAX_PARTS: usize = MAX_MESSAGE.div_ceil(DATAGRAM - HEAD - SEAL);
+const MAX_PARTS: usize = MAX_MESSAGE.div_ceil(MAX_DATAGRAM_LEN - HEADER_LEN - SEAL_LEN);
 /// Most incomplete messages.
 const MAX_PENDING: usize = 64;
 /// Most payload bytes of all incomplete messages.
@@ -78,7 +78,7 @@ impl ClusterKeys {
     }
 
     /// The key of a cluster that has no secret ones.
-    pub fn of_cluster(cluster: ClusterId) -> Self {
+    pub fn from_cluster_id(cluster: ClusterId) -> Self {
         Self {
             is_secret: false,
             ..Self::new([Self::open_key(cluster)])
@@ -102,11 +102,11 @@ impl ClusterKeys {
     }
 
     /// `None` if there is no key yet.
-    fn tag(&self, content: &[u8]) -> Option<hmac::Tag> {
+    fn sign(&self, content: &[u8]) -> Option<hmac::Tag> {
         self.keys.read().first().map(|key| hmac::sign(key, content))
     }
 
-    fn opens(&self, content: &[u8], tag: &[u8]) -> bool {
+    fn verify(&self, content: &[u8], tag: &[u8]) -> bool {
         self.keys
             .read()
             .iter()
@@ -123,12 +123,13 @@ impl std::fmt::Debug for ClusterKeys {
 /// Whether a datagram ends a question of the gossip library to a node of the cluster `name`. The
 /// tag is not checked.
 pub fn names_cluster(datagram: &[u8], name: &str) -> bool {
-    let Some([MAGIC, SEALED, _, _, _, _, part, parts]) = datagram.first_chunk::<HEAD>().copied()
+    let Some([MAGIC, SEALED, _, _, _, _, part, parts]) =
+        datagram.first_chunk::<HEADER_LEN>().copied()
     else {
         return false;
     };
     let payload = datagram
-        .get(HEAD..datagram.len().saturating_sub(SEAL))
+        .get(HEADER_LEN..datagram.len().saturating_sub(SEAL_LEN))
         .unwrap_or_default();
     // The question ends with the name, after its length.
     let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes();
@@ -166,22 +167,22 @@ impl MessageSplitter {
 
     /// The datagrams of `message` with the time `now`. `None` if the message is empty or too long,
     /// or if there is no key yet.
-    pub fn cut(&mut self, message: &[u8], now: Timestamp) -> Option<Vec<Vec<u8>>> {
+    pub fn split(&mut self, message: &[u8], now: Timestamp) -> Option<Vec<Vec<u8>>> {
         if message.is_empty() || message.len() > MAX_MESSAGE {
             return None;
         }
         let number = self.next;
         self.next = number.wrapping_add(1);
-        let chunks = message.chunks(DATAGRAM - HEAD - SEAL);
+        let chunks = message.chunks(MAX_DATAGRAM_LEN - HEADER_LEN - SEAL_LEN);
         let parts = u8::try_from(chunks.len()).ok()?;
         let datagrams = chunks.zip(0u8..).map(|(payload, part)| {
-            let mut datagram = Vec::with_capacity(HEAD + payload.len() + SEAL);
+            let mut datagram = Vec::with_capacity(HEADER_LEN + payload.len() + SEAL_LEN);
             datagram.extend_from_slice(&[MAGIC, SEALED]);
             datagram.extend_from_slice(&number.to_le_bytes());
             datagram.extend_from_slice(&[part, parts]);
             datagram.extend_from_slice(payload);
             datagram.extend_from_slice(&now.as_micros().to_le_bytes());
-            let tag = self.keys.tag(&datagram)?;
+            let tag = self.keys.sign(&datagram)?;
             datagram.extend_from_slice(tag.as_ref());
             Some(datagram)
         });
@@ -222,25 +223,29 @@ impl MessageAssembler {
     /// # Errors
     ///
     /// If the datagram is dropped; see [`DatagramRefusal`].
-    pub fn take(
+    pub fn receive(
         &mut self,
         from: SocketAddr,
         datagram: &[u8],
         now: Timestamp,
     ) -> Result<Option<Vec<u8>>, DatagramRefusal> {
-        let content = self.verified(datagram, now)?;
-        let Some((head, payload)) = content.split_first_chunk::<HEAD>() else {
+        let content = self.verify_seal(datagram, now)?;
+        let Some((head, payload)) = content.split_first_chunk::<HEADER_LEN>() else {
             return Err(DatagramRefusal::Malformed);
         };
         let [_, _, n0, n1, n2, n3, part, parts] = *head;
         let (part, parts) = (usize::from(part), usize::from(parts));
-        if part >= parts || parts > MAX_PARTS || payload.is_empty() || payload.len() > DATAGRAM {
+        if part >= parts
+            || parts > MAX_PARTS
+            || payload.is_empty()
+            || payload.len() > MAX_DATAGRAM_LEN
+        {
             return Err(DatagramRefusal::Malformed);
         }
         if parts == 1 {
             return Ok(Some(payload.to_vec()));
         }
-        Ok(self.join(
+        Ok(self.add_part(
             (from, u32::from_le_bytes([n0, n1, n2, n3])),
             part,
             parts,
@@ -249,7 +254,7 @@ impl MessageAssembler {
     }
 
     /// Checks the seal and returns the datagram without it.
-    fn verified<'a>(
+    fn verify_seal<'a>(
         &self,
         datagram: &'a [u8],
         now: Timestamp,
@@ -258,26 +263,26 @@ impl MessageAssembler {
             return Err(DatagramRefusal::Malformed);
         }
         let (sealed, tag) = datagram
-            .split_last_chunk::<TAG>()
+            .split_last_chunk::<TAG_LEN>()
             .ok_or(DatagramRefusal::Malformed)?;
-        if !self.keys.opens(sealed, tag) {
+        if !self.keys.verify(sealed, tag) {
             return Err(DatagramRefusal::Forged);
         }
         let (content, written) = sealed
-            .split_last_chunk::<TIME>()
+            .split_last_chunk::<TIME_LEN>()
             .ok_or(DatagramRefusal::Malformed)?;
         let written = Timestamp::from_micros(i64::from_le_bytes(*written));
-        let off = now
+        let skew = now
             .saturating_since(written)
             .max(written.saturating_since(now));
-        if self.keys.is_secret && off > STALE {
+        if self.keys.is_secret && skew > MAX_DATAGRAM_AGE {
             Err(DatagramRefusal::Stale)
         } else {
             Ok(content)
         }
     }
 
-    fn join(
+    fn add_part(
         &mut self,
         id: (SocketAddr, u32),
         part: usize,
@@ -310,7 +315,7 @@ impl MessageAssembler {
         pending.bytes += payload.len();
         self.bytes += payload.len();
         if pending.missing > 0 {
-            self.shrink();
+            self.evict_over_limit();
             return None;
         }
         self.forget(id)
@@ -324,7 +329,7 @@ impl MessageAssembler {
         Some(pending)
     }
 
-    fn shrink(&mut self) {
+    fn evict_over_limit(&mut self) {
         while self.pending.len() > MAX_PENDING || self.bytes > MAX_PENDING_BYTES {
             let Some(oldest) = self.order.front().copied() else {
                 return;

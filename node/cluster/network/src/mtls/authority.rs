@@ -22,18 +22,18 @@ use super::SpiffeId;
 
 /// A certificate is valid from this many seconds before it is issued, because some clocks are
 /// behind.
-const BEFORE: i64 = DAY;
+const BACKDATE_SECS: i64 = DAY;
 /// A certificate expires this many seconds after it is issued.
-const AFTER: i64 = 3 * DAY;
+const LIFETIME_SECS: i64 = 3 * DAY;
 const DAY: i64 = 24 * 60 * 60;
 
 /// The bytes before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
-const PKCS8: [u8; 16] = [
+const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
 ];
 /// First and last year of an authority's validity. It does not expire in practice: keys are changed
 /// instead.
-const YEARS: (i32, i32) = (2000, 2099);
+const VALIDITY_YEARS: (i32, i32) = (2000, 2099);
 
 pub(crate) struct CertificateAuthority {
     params: CertificateParams,
@@ -42,7 +42,7 @@ pub(crate) struct CertificateAuthority {
 
 /// Derives a key for one purpose. It reveals nothing about the secret or about keys for other
 /// purposes.
-pub fn derived(secret: &ClusterSecret, purpose: &str) -> [u8; 32] {
+pub fn derive_key(secret: &ClusterSecret, purpose: &str) -> [u8; 32] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
     let mut bytes = [0; 32];
     bytes.copy_from_slice(hmac::sign(&key, purpose.as_bytes()).as_ref());
@@ -52,17 +52,23 @@ pub fn derived(secret: &ClusterSecret, purpose: &str) -> [u8; 32] {
 impl CertificateAuthority {
     /// The authority of this secret. Any 32 bytes are a valid Ed25519 key, so this fails for no
     /// secret.
-    pub fn of(secret: &ClusterSecret) -> Result<Self, Error> {
-        let pkcs8 = [&PKCS8[..], &derived(secret, "callboard authority")].concat();
+    pub fn from_secret(secret: &ClusterSecret) -> Result<Self, Error> {
+        let pkcs8 = [
+            &PKCS8_PREFIX[..],
+            &derive_key(secret, "callboard authority"),
+        ]
+        .concat();
         let key =
             KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)?;
-        let mark = hex::encode(&digest(&SHA256, key.der_bytes()).as_ref()[..8]);
+        let fingerprint = hex::encode(&digest(&SHA256, key.der_bytes()).as_ref()[..8]);
         let mut params = CertificateParams::default();
-        params.distinguished_name = named(&format!("callboard {mark}"));
+        params.distinguished_name = common_name(&format!("callboard {fingerprint}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        (params.not_before, params.not_after) =
-            (date_time_ymd(YEARS.0, 1, 1), date_time_ymd(YEARS.1, 1, 1));
+        (params.not_before, params.not_after) = (
+            date_time_ymd(VALIDITY_YEARS.0, 1, 1),
+            date_time_ymd(VALIDITY_YEARS.1, 1, 1),
+        );
         Ok(Self { params, key })
     }
 
@@ -72,7 +78,7 @@ impl CertificateAuthority {
     }
 
     /// A certificate of another authority, signed by this one.
-    pub fn vouch_for(
+    pub fn cross_sign(
         &self,
         other: &CertificateAuthority,
     ) -> Result<CertificateDer<'static>, Error> {
@@ -91,14 +97,17 @@ impl CertificateAuthority {
     ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), Error> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let mut params = CertificateParams::default();
-        params.distinguished_name = named("callboard node");
+        params.distinguished_name = common_name("callboard node");
         params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(name.to_string())?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        (params.not_before, params.not_after) = (date(now, -BEFORE), date(now, AFTER));
+        (params.not_before, params.not_after) = (
+            offset_date(now, -BACKDATE_SECS),
+            offset_date(now, LIFETIME_SECS),
+        );
         let certificate = params.signed_by(&key, &self.issuer())?;
         Ok((
             certificate.der().clone(),
@@ -111,13 +120,13 @@ impl CertificateAuthority {
     }
 }
 
-fn named(name: &str) -> DistinguishedName {
-    let mut named = DistinguishedName::new();
-    named.push(DnType::CommonName, name);
-    named
+fn common_name(name: &str) -> DistinguishedName {
+    let mut distinguished_name = DistinguishedName::new();
+    distinguished_name.push(DnType::CommonName, name);
+    distinguished_name
 }
 
-fn date(now: Timestamp, seconds: i64) -> OffsetDateTime {
+fn offset_date(now: Timestamp, seconds: i64) -> OffsetDateTime {
     // If the clock is so wrong that the date cannot be written, no certificate would be valid
     // anyway.
     OffsetDateTime::from_unix_timestamp(now.as_micros() / 1_000_000 + seconds)

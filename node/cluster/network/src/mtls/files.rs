@@ -41,9 +41,9 @@ impl CertificateContent {
     /// # Errors
     ///
     /// If a file does not have the right content, or the files do not fit together.
-    pub fn material(&self, files: &CertificateFiles) -> Result<TlsMaterial, Error> {
+    pub fn to_material(&self, files: &CertificateFiles) -> Result<TlsMaterial, Error> {
         let Self([certificate, key, authority]) = self;
-        let chain = certificates(certificate, &files.certificate)?;
+        let chain = parse_certificates(certificate, &files.certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| Error::Content {
             path: files.key.clone(),
             why: "holds no private key in PEM form".to_owned(),
@@ -51,15 +51,15 @@ impl CertificateContent {
         Ok(TlsMaterial::new(
             chain,
             key,
-            &certificates(authority, &files.authority)?,
+            &parse_certificates(authority, &files.authority)?,
         )?)
     }
 }
 
-fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
+fn parse_certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    match certificates {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) | Err(_) => Err(Error::Content {
             path: path.to_owned(),
             why: "holds no certificate in PEM form".to_owned(),

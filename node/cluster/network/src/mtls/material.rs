@@ -32,11 +32,11 @@ pub(crate) enum ConnectionEnd {
 
 /// What a node needs for a handshake on either side. It never changes: a renewal makes a new value.
 pub struct TlsMaterial {
-    pub(super) shown: Arc<CertifiedKey>,
+    pub(super) certified_key: Arc<CertifiedKey>,
     /// Authorities that this node accepts in certificates of nodes that it dials.
-    dialled: Vec<TrustAnchor<'static>>,
+    server_anchors: Vec<TrustAnchor<'static>>,
     /// Authorities that this node accepts in certificates of nodes that dial it.
-    dialling: Vec<TrustAnchor<'static>>,
+    client_anchors: Vec<TrustAnchor<'static>>,
 }
 
 impl TlsMaterial {
@@ -47,7 +47,7 @@ impl TlsMaterial {
     /// # Errors
     ///
     /// If the ring is empty.
-    pub fn of_ring(
+    pub fn from_ring(
         ring: &[ClusterSecret],
         admits: usize,
         name: &SpiffeId,
@@ -55,23 +55,23 @@ impl TlsMaterial {
     ) -> Result<Self, Error> {
         let authorities = ring
             .iter()
-            .map(CertificateAuthority::of)
+            .map(CertificateAuthority::from_secret)
             .collect::<Result<Vec<_>, _>>()?;
-        let (own, others) = authorities
+        let (issuer, others) = authorities
             .split_first()
             .ok_or(rcgen::Error::CouldNotParseKeyPair)?;
-        let (certificate, key) = own.issue(name, now)?;
+        let (certificate, key) = issuer.issue(name, now)?;
         let mut chain = vec![certificate];
         for other in others {
             // A node that trusts only this other authority can then verify the certificate.
-            chain.push(other.vouch_for(own)?);
+            chain.push(other.cross_sign(issuer)?);
         }
         let roots = authorities
             .iter()
             .map(CertificateAuthority::certificate)
             .collect::<Result<Vec<_>, _>>()?;
         let mut material = Self::new(chain, key, &roots)?;
-        material.dialling.truncate(admits);
+        material.client_anchors.truncate(admits);
         Ok(material)
     }
 
@@ -85,15 +85,16 @@ impl TlsMaterial {
         key: PrivateKeyDer<'static>,
         roots: &[CertificateDer<'static>],
     ) -> Result<Self, tokio_rustls::rustls::Error> {
-        let shown = Arc::new(CertifiedKey::from_der(chain, key, &provider())?);
+        let certified_key = Arc::new(CertifiedKey::from_der(chain, key, &provider())?);
         let anchor = |root| anchor_from_trusted_cert(root).map(|anchor| anchor.to_owned());
         let anchors = roots.iter().map(anchor).collect::<Result<Vec<_>, _>>();
-        let dialled = anchors
-            .map_err(|why| tokio_rustls::rustls::Error::General(format!("an authority: {why}")))?;
+        let server_anchors = anchors.map_err(|error| {
+            tokio_rustls::rustls::Error::General(format!("an authority: {error}"))
+        })?;
         Ok(Self {
-            shown,
-            dialling: dialled.clone(),
-            dialled,
+            certified_key,
+            client_anchors: server_anchors.clone(),
+            server_anchors,
         })
     }
 
@@ -102,7 +103,7 @@ impl TlsMaterial {
     /// # Errors
     ///
     /// If the certificate is not accepted. The text is for logs.
-    pub(crate) fn judge(
+    pub(crate) fn verify_peer(
         &self,
         chain: &[CertificateDer<'_>],
         end: ConnectionEnd,
@@ -111,8 +112,8 @@ impl TlsMaterial {
         if chain.is_empty() {
             return Err("it shows no certificate".to_owned());
         }
-        self.verify(chain, end, unix(now))
-            .map_err(|why| describe(&why))
+        self.verify(chain, end, to_unix_time(now))
+            .map_err(|error| describe(&error))
     }
 
     fn verify(
@@ -124,8 +125,8 @@ impl TlsMaterial {
         let (first, others) = chain.split_first().ok_or(webpki::Error::BadDer)?;
         let certificate = EndEntityCert::try_from(first)?;
         let (anchors, usage) = match end {
-            ConnectionEnd::Dialling => (&self.dialling, KeyUsage::client_auth()),
-            ConnectionEnd::Dialled => (&self.dialled, KeyUsage::server_auth()),
+            ConnectionEnd::Dialling => (&self.client_anchors, KeyUsage::client_auth()),
+            ConnectionEnd::Dialled => (&self.server_anchors, KeyUsage::server_auth()),
         };
         let algorithms = provider().signature_verification_algorithms.all;
         certificate.verify_for_usage(algorithms, anchors, others, at, usage, None, None)?;
@@ -133,12 +134,16 @@ impl TlsMaterial {
     }
 
     /// When this node's certificate expires. `None` if it is not valid now.
-    pub fn ends(&self, now: Timestamp) -> Option<Timestamp> {
-        self.verify(&self.shown.cert, ConnectionEnd::Dialled, unix(now))
-            .ok()?;
+    pub fn expires_at(&self, now: Timestamp) -> Option<Timestamp> {
+        self.verify(
+            &self.certified_key.cert,
+            ConnectionEnd::Dialled,
+            to_unix_time(now),
+        )
+        .ok()?;
         // The error for a time in the far future contains the expiry date.
         match self.verify(
-            &self.shown.cert,
+            &self.certified_key.cert,
             ConnectionEnd::Dialled,
             UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX)),
         ) {
@@ -150,19 +155,19 @@ impl TlsMaterial {
     }
 }
 
-fn unix(at: Timestamp) -> UnixTime {
+fn to_unix_time(at: Timestamp) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_micros(
         u64::try_from(at.as_micros()).unwrap_or(0),
     ))
 }
 
 /// Describes why a certificate is refused, and a possible cause.
-fn describe(why: &webpki::Error) -> String {
+fn describe(error: &webpki::Error) -> String {
     let between =
         |one: &UnixTime, other: &UnixTime| human::seconds(one.as_secs().abs_diff(other.as_secs()));
     // The second error means an authority with the same name but another key.
     if matches!(
-        why,
+        error,
         webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey
     ) {
         return "its certificate is of an authority that is not known here: if the keys of the \
@@ -170,19 +175,19 @@ fn describe(why: &webpki::Error) -> String {
                 CALLBOARD_JOIN_TOKEN, and `callboard token` prints it"
             .to_owned();
     }
-    if let webpki::Error::CertExpired { time, not_after } = why {
+    if let webpki::Error::CertExpired { time, not_after } = error {
         return format!(
             "its certificate expired {} ago, by this node's clock",
             between(time, not_after)
         );
     }
-    if let webpki::Error::CertNotValidYet { time, not_before } = why {
+    if let webpki::Error::CertNotValidYet { time, not_before } = error {
         return format!(
             "its certificate becomes valid in {}, by this node's clock",
             between(time, not_before)
         );
     }
-    format!("its certificate is not accepted here: {why}")
+    format!("its certificate is not accepted here: {error}")
 }
 
 #[cfg(test)]

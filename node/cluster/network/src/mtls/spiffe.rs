@@ -15,7 +15,7 @@ const SCHEME: &str = "spiffe://";
 const NAMESPACE: &str = "ns";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 /// Longest name. Longer ones are ignored.
-const LONGEST: usize = 2_048;
+const MAX_URI_LEN: usize = 2_048;
 
 /// The name of an app, its namespace and its trust domain.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -34,15 +34,16 @@ impl SpiffeId {
     pub fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri
             .strip_prefix(SCHEME)
-            .filter(|_| uri.len() <= LONGEST)?
+            .filter(|_| uri.len() <= MAX_URI_LEN)?
             .split('/');
-        let mut part = || {
+        let mut next_part = || {
             percent_decode_str(parts.next()?)
                 .decode_utf8()
                 .ok()
-                .filter(|part| !part.is_empty())
+                .filter(|next_part| !next_part.is_empty())
         };
-        let (trust_domain, marker, namespace, app_id) = (part()?, part()?, part()?, part()?);
+        let (trust_domain, marker, namespace, app_id) =
+            (next_part()?, next_part()?, next_part()?, next_part()?);
         let id = Self {
             trust_domain: trust_domain.into_owned(),
             namespace: namespace.into_owned(),
@@ -106,7 +107,7 @@ mod tests {
             assert_eq!(SpiffeId::parse(other), None, "{other}");
         }
         assert_eq!(
-            SpiffeId::parse(&format!("spiffe://a/ns/b/{}", "c".repeat(LONGEST))),
+            SpiffeId::parse(&format!("spiffe://a/ns/b/{}", "c".repeat(MAX_URI_LEN))),
             None
         );
     }

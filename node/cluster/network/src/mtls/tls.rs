@@ -7,7 +7,7 @@
 //!
 //! The dialling side checks the other certificate during the handshake, before it sends any data.
 //! The dialled side completes the handshake with any certificate and checks it afterwards
-//! ([`SecuredLinks::judge`]). So it can send the reason when it refuses.
+//! ([`SecuredLinks::verify_client`]). So it can send the reason when it refuses.
 //!
 //! While a running cluster switches mTLS on, its nodes are *permissive*: they also talk to nodes
 //! that do not encrypt.
@@ -45,7 +45,7 @@ use super::material::{ConnectionEnd, TlsMaterial, provider};
 /// Encrypted links with certificates on both sides. Clones share the material.
 #[derive(Debug, Clone)]
 pub struct SecuredLinks {
-    present: Arc<PresentMaterial>,
+    current: Arc<CurrentMaterial>,
     renewals: Arc<RenewalCounters>,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
@@ -70,30 +70,30 @@ pub struct RenewalCounters {
 }
 
 /// The current material, which each handshake looks up.
-struct PresentMaterial(watch::Sender<Arc<TlsMaterial>>);
+struct CurrentMaterial(watch::Sender<Arc<TlsMaterial>>);
 
 impl SecuredLinks {
     /// Configurations for both sides, which use `material` until it is replaced.
     pub fn new(material: TlsMaterial) -> Self {
-        let present = Arc::new(PresentMaterial(watch::Sender::new(Arc::new(material))));
+        let current = Arc::new(CurrentMaterial(watch::Sender::new(Arc::new(material))));
         // This is rustls' own provider, and it always supports TLS 1.3.
         let client =
             ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let client = client.expect("ring supports TLS 1.3").dangerous();
         let mut client = client
-            .with_custom_certificate_verifier(present.clone())
-            .with_client_cert_resolver(present.clone());
+            .with_custom_certificate_verifier(current.clone())
+            .with_client_cert_resolver(current.clone());
         (client.resumption, client.enable_sni) = (Resumption::disabled(), false);
         let server =
             ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let server = server
             .expect("ring supports TLS 1.3")
-            .with_client_cert_verifier(present.clone());
-        let mut server = server.with_cert_resolver(present.clone());
+            .with_client_cert_verifier(current.clone());
+        let mut server = server.with_cert_resolver(current.clone());
         (server.session_storage, server.send_tls13_tickets) =
             (Arc::new(NoServerSessionStorage {}), 0);
         Self {
-            present,
+            current,
             renewals: Arc::default(),
             client: Arc::new(client),
             server: Arc::new(server),
@@ -141,7 +141,7 @@ impl SecuredLinks {
     }
 
     /// Notes how the latest link to a node was made.
-    pub(crate) fn note_link(&self, node: NodeId, is_encrypted: bool) {
+    pub(crate) fn record_link(&self, node: NodeId, is_encrypted: bool) {
         let Some(switching) = self.while_permissive() else {
             return;
         };
@@ -174,7 +174,7 @@ impl SecuredLinks {
 
     /// Replaces the own certificate and the trusted authorities.
     pub fn replace(&self, material: TlsMaterial) {
-        self.present.0.send_replace(Arc::new(material));
+        self.current.0.send_replace(Arc::new(material));
         self.renewals.done.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -185,7 +185,7 @@ impl SecuredLinks {
 
     /// The current certificate and trusted authorities.
     pub fn material(&self) -> Arc<TlsMaterial> {
-        self.present.material()
+        self.current.material()
     }
 
     /// The configuration for dialling a node. It verifies the other certificate in the handshake.
@@ -194,14 +194,14 @@ impl SecuredLinks {
     }
 
     /// The configuration for accepting a node. It accepts any certificate: the caller must then
-    /// call [`judge`](Self::judge).
+    /// call [`judge`](Self::verify_client).
     pub fn server(&self) -> Arc<ServerConfig> {
         self.server.clone()
     }
 
     /// The server name for each connection. Certificates name apps and not hosts, so it is not
     /// checked.
-    pub fn name() -> ServerName<'static> {
+    pub fn server_name() -> ServerName<'static> {
         ServerName::try_from("callboard").expect("this is a valid DNS name")
     }
 
@@ -211,36 +211,36 @@ impl SecuredLinks {
     /// # Errors
     ///
     /// If the certificate is not accepted. The text is for logs.
-    pub fn judge(&self, chain: &[CertificateDer<'_>]) -> Result<Option<SpiffeId>, String> {
-        self.present
+    pub fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Option<SpiffeId>, String> {
+        self.current
             .material()
-            .judge(chain, ConnectionEnd::Dialling, clock::wall())
+            .verify_peer(chain, ConnectionEnd::Dialling, clock::wall())
     }
 
     /// Resolves when a certificate that was accepted is no longer trusted, because the trusted
     /// authorities have changed. Does not resolve when the certificate expires: by then its node
     /// has a new one for new connections.
     pub(crate) async fn no_longer_trusted(&self, chain: &[CertificateDer<'_>]) {
-        let (mut changes, shown) = (self.present.0.subscribe(), clock::wall());
-        let judged = changes
+        let (mut changes, accepted_at) = (self.current.0.subscribe(), clock::wall());
+        let result = changes
             .wait_for(|material| {
                 material
-                    .judge(chain, ConnectionEnd::Dialling, shown)
+                    .verify_peer(chain, ConnectionEnd::Dialling, accepted_at)
                     .is_err()
             })
             .await;
         // `wait_for` cannot fail: `self` holds the sender.
-        drop(judged);
+        drop(result);
     }
 }
 
-impl PresentMaterial {
+impl CurrentMaterial {
     fn material(&self) -> Arc<TlsMaterial> {
         self.0.borrow().clone()
     }
 }
 
-impl fmt::Debug for PresentMaterial {
+impl fmt::Debug for CurrentMaterial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Present(..)")
     }
@@ -251,7 +251,7 @@ impl fmt::Debug for PresentMaterial {
 #[error("{0}")]
 struct HandshakeRefusal(String);
 
-impl ServerCertVerifier for PresentMaterial {
+impl ServerCertVerifier for CurrentMaterial {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -266,11 +266,11 @@ impl ServerCertVerifier for PresentMaterial {
             .collect();
         match self
             .material()
-            .judge(&chain, ConnectionEnd::Dialled, clock::wall())
+            .verify_peer(&chain, ConnectionEnd::Dialled, clock::wall())
         {
             Ok(_) => Ok(ServerCertVerified::assertion()),
-            Err(why) => Err(Error::InvalidCertificate(CertificateError::Other(
-                OtherError(Arc::new(HandshakeRefusal(why))),
+            Err(reason) => Err(Error::InvalidCertificate(CertificateError::Other(
+                OtherError(Arc::new(HandshakeRefusal(reason))),
             ))),
         }
     }
@@ -310,7 +310,7 @@ impl ServerCertVerifier for PresentMaterial {
     }
 }
 
-impl ClientCertVerifier for PresentMaterial {
+impl ClientCertVerifier for CurrentMaterial {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -365,15 +365,15 @@ impl ClientCertVerifier for PresentMaterial {
     }
 }
 
-impl ResolvesServerCert for PresentMaterial {
+impl ResolvesServerCert for CurrentMaterial {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.material().shown.clone())
+        Some(self.material().certified_key.clone())
     }
 }
 
-impl ResolvesClientCert for PresentMaterial {
+impl ResolvesClientCert for CurrentMaterial {
     fn resolve(&self, _roots: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.material().shown.clone())
+        Some(self.material().certified_key.clone())
     }
 
     fn has_certs(&self) -> bool {

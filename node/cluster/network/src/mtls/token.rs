@@ -8,12 +8,12 @@ use callboard_machine::meta::ClusterSecret;
 use ring::digest::{SHA256, digest};
 
 /// Length of the checksum in bytes.
-const SUM: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 
 /// The text has the wrong prefix, length or checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a join token, or only a part of one: `callboard token` prints the whole token")]
-pub struct NoToken;
+pub struct MalformedJoinToken;
 
 /// A secret of 256 random bits.
 pub fn generate() -> ClusterSecret {
@@ -21,11 +21,11 @@ pub fn generate() -> ClusterSecret {
 }
 
 /// The token for a secret. It contains the secret itself, so it must not be logged.
-pub fn write(secret: &ClusterSecret) -> String {
-    let sum = digest(&SHA256, &secret.0);
+pub fn encode(secret: &ClusterSecret) -> String {
+    let checksum = digest(&SHA256, &secret.0);
     format!(
         "{JOIN_TOKEN_PREFIX}{}",
-        URL_SAFE_NO_PAD.encode([&secret.0, &sum.as_ref()[..SUM]].concat())
+        URL_SAFE_NO_PAD.encode([&secret.0, &checksum.as_ref()[..CHECKSUM_LEN]].concat())
     )
 }
 
@@ -34,15 +34,22 @@ pub fn write(secret: &ClusterSecret) -> String {
 /// # Errors
 ///
 /// If the text is not a complete token.
-pub fn read(text: &str) -> Result<ClusterSecret, NoToken> {
-    let body = text.trim().strip_prefix(JOIN_TOKEN_PREFIX).ok_or(NoToken)?;
-    let bytes = URL_SAFE_NO_PAD.decode(body).map_err(|_| NoToken)?;
-    let (secret, sum) = bytes.split_last_chunk::<SUM>().ok_or(NoToken)?;
-    let secret = ClusterSecret(secret.try_into().map_err(|_| NoToken)?);
-    if digest(&SHA256, &secret.0).as_ref().starts_with(sum) {
+pub fn decode(text: &str) -> Result<ClusterSecret, MalformedJoinToken> {
+    let body = text
+        .trim()
+        .strip_prefix(JOIN_TOKEN_PREFIX)
+        .ok_or(MalformedJoinToken)?;
+    let bytes = URL_SAFE_NO_PAD
+        .decode(body)
+        .map_err(|_| MalformedJoinToken)?;
+    let (secret, checksum) = bytes
+        .split_last_chunk::<CHECKSUM_LEN>()
+        .ok_or(MalformedJoinToken)?;
+    let secret = ClusterSecret(secret.try_into().map_err(|_| MalformedJoinToken)?);
+    if digest(&SHA256, &secret.0).as_ref().starts_with(checksum) {
         Ok(secret)
     } else {
-        Err(NoToken)
+        Err(MalformedJoinToken)
     }
 }
 
@@ -53,19 +60,19 @@ mod tests {
     #[test]
     fn only_a_complete_token_is_accepted() {
         let secret = generate();
-        let text = write(&secret);
-        assert_eq!(read(&format!(" {text}\n")), Ok(secret));
-        assert_ne!(write(&generate()), text);
+        let text = encode(&secret);
+        assert_eq!(decode(&format!(" {text}\n")), Ok(secret));
+        assert_ne!(encode(&generate()), text);
         for at in 0..text.len() {
-            assert_eq!(read(&text[..at]), Err(NoToken), "{at}");
+            assert_eq!(decode(&text[..at]), Err(MalformedJoinToken), "{at}");
             let mut other = text.clone().into_bytes();
             other[at] = if other[at] == b'A' { b'B' } else { b'A' };
             assert_eq!(
-                read(&String::from_utf8(other).unwrap()),
-                Err(NoToken),
+                decode(&String::from_utf8(other).unwrap()),
+                Err(MalformedJoinToken),
                 "{at}"
             );
         }
-        assert_eq!(read("swordfish"), Err(NoToken));
+        assert_eq!(decode("swordfish"), Err(MalformedJoinToken));
     }
 }

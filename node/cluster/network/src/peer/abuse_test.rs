@@ -27,20 +27,20 @@ fn impatient() -> PeerConfig {
 
 async fn still_serves(b: &PeerNode) {
     let a = PeerNode::new(99, PeerHandlers::new());
-    a.knows(b);
-    assert_eq!(a.ask(b, "x").await.unwrap(), "x");
+    a.add_peer(b);
+    assert_eq!(a.call(b, "x").await.unwrap(), "x");
     a.end().await;
 }
 
 /// Reads until the other side closes.
 async fn wait_until_closed(mut stream: TcpStream) {
-    let ended = tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new())).await;
+    let ended = tokio::time::timeout(LONG_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(ended.is_ok(), "the connection stays open");
 }
 
 #[tokio::test]
 async fn random_bytes_end_their_connection() {
-    let b = PeerNode::with(identity(2), impatient(), echo());
+    let b = PeerNode::with_config(identity(2), impatient(), echo());
     let mut random = StdRng::seed_from_u64(1);
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     for round in 0..40 {
@@ -59,7 +59,7 @@ async fn random_bytes_end_their_connection() {
 
 #[tokio::test]
 async fn a_connection_without_a_hello_is_closed() {
-    let b = PeerNode::with(identity(2), impatient(), echo());
+    let b = PeerNode::with_config(identity(2), impatient(), echo());
     let silent = TcpStream::connect(b.address).await.unwrap();
     let mut preface_only = TcpStream::connect(b.address).await.unwrap();
     preface_only
@@ -73,23 +73,23 @@ async fn a_connection_without_a_hello_is_closed() {
 async fn connections_are_bounded_and_silent_ones_make_room_for_members() {
     let limits = PeerConfig {
         accepted_connections: 2,
-        hello_timeout: LONG * 10,
+        hello_timeout: LONG_TIMEOUT * 10,
         ..config()
     };
-    let b = PeerNode::with(identity(2), limits, echo());
+    let b = PeerNode::with_config(identity(2), limits, echo());
     let oldest = TcpStream::connect(b.address).await.unwrap();
     let held = (
         TcpStream::connect(b.address).await.unwrap(),
         TcpStream::connect(b.address).await.unwrap(),
     );
     wait_until_closed(oldest).await;
-    drop(Raw::member(1, &b).await);
+    drop(RawLink::open_as_member(1, &b).await);
     drop(held);
 }
 
 #[tokio::test]
 async fn a_link_must_begin_with_exactly_one_hello() {
-    let b = PeerNode::with(identity(2), impatient(), echo());
+    let b = PeerNode::with_config(identity(2), impatient(), echo());
     let hello = || Frame {
         call: 0,
         content: Some(Content::Hello(raw_hello(1))),
@@ -104,7 +104,7 @@ async fn a_link_must_begin_with_exactly_one_hello() {
             frames: vec![Frame::default()],
         },
     ] {
-        let Err(status) = Raw::open(b.address, &b.tasks, first).await else {
+        let Err(status) = RawLink::open(b.address, &b.tasks, first).await else {
             panic!("a link was made")
         };
         assert_eq!(status.code(), tonic::Code::InvalidArgument, "{status}");
@@ -131,11 +131,11 @@ async fn a_frame_that_breaks_the_protocol_ends_its_link() {
         vec![request(4, 2), request(4, 2)],
         vec![request(4, 2), Content::Part(Part { body: bytes(3) })],
     ] {
-        let mut raw = Raw::member(1, &b).await;
+        let mut raw = RawLink::open_as_member(1, &b).await;
         for content in frames.clone() {
-            raw.say.send(one_frame(7, content)).await.unwrap();
+            raw.outgoing.send(one_frame(7, content)).await.unwrap();
         }
-        let (_, ended) = raw.rest().await;
+        let (_, ended) = raw.read_to_end().await;
         assert_eq!(
             ended.unwrap_err().code(),
             tonic::Code::InvalidArgument,
@@ -149,8 +149,8 @@ async fn a_frame_that_breaks_the_protocol_ends_its_link() {
 #[tokio::test]
 async fn a_message_beyond_its_limit_ends_its_link() {
     let b = PeerNode::new(2, echo());
-    let mut raw = Raw::member(1, &b).await;
-    raw.say
+    let mut raw = RawLink::open_as_member(1, &b).await;
+    raw.outgoing
         .send(one_frame(
             1,
             Content::Part(Part {
@@ -159,7 +159,7 @@ async fn a_message_beyond_its_limit_ends_its_link() {
         ))
         .await
         .unwrap();
-    let (_, ended) = raw.rest().await;
+    let (_, ended) = raw.read_to_end().await;
     // The node cannot decode the message. It ends the session without an error status.
     ended.unwrap();
     still_serves(&b).await;
@@ -215,22 +215,22 @@ fn any_frame(random: &mut StdRng) -> Frame {
 async fn frames_in_any_order_end_at_most_their_own_link() {
     let b = PeerNode::new(2, echo());
     let member = PeerNode::new(1, PeerHandlers::new());
-    member.knows(&b);
+    member.add_peer(&b);
     let mut random = StdRng::seed_from_u64(2);
     for _ in 0..100 {
-        let mut raw = Raw::member(7, &b).await;
+        let mut raw = RawLink::open_as_member(7, &b).await;
         for _ in 0..20 {
             let frames = (0..random.random_range(0..10))
                 .map(|_| any_frame(&mut random))
                 .collect();
-            if raw.say.send(Frames { frames }).await.is_err() {
+            if raw.outgoing.send(Frames { frames }).await.is_err() {
                 break;
             }
         }
-        raw.say = tokio::sync::mpsc::channel(1).0;
+        raw.outgoing = tokio::sync::mpsc::channel(1).0;
         // The link may end with or without an error, but it must end.
-        let _ = raw.rest().await;
-        assert_eq!(member.ask(&b, "x").await.unwrap(), "x");
+        let _ = raw.read_to_end().await;
+        assert_eq!(member.call(&b, "x").await.unwrap(), "x");
     }
     assert_eq!(
         (
@@ -255,7 +255,7 @@ async fn a_peer_that_answers_with_noise_is_not_called() {
             let _ = stream.write_all(&noise).await;
         }
     });
-    let a = PeerNode::with(
+    let a = PeerNode::with_config(
         identity(1),
         PeerConfig {
             hello_timeout: Duration::from_millis(100),
@@ -274,7 +274,7 @@ async fn a_peer_that_answers_with_noise_is_not_called() {
                 PeerLane::Calls,
                 Kind::ActorRequest,
                 Bytes::new(),
-                LONG,
+                LONG_TIMEOUT,
             )
             .await;
         assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");

@@ -12,15 +12,15 @@ use bytes::{Bytes, BytesMut};
 
 /// Bodies up to this size are copied out of the receive buffer. A slice would keep the whole buffer
 /// in memory.
-const COPIED: usize = 16 << 10;
+const COPY_THRESHOLD: usize = 16 << 10;
 /// The least that one open body counts towards the limit. Otherwise many short ones would have no
 /// limit.
-const LEAST: usize = 4 << 10;
+const MIN_CHARGE: usize = 4 << 10;
 /// Most memory that is allocated before the body has arrived.
-const FIRST: usize = 256 << 10;
+const MAX_INITIAL_CAPACITY: usize = 256 << 10;
 
 #[derive(Debug)]
-pub(super) struct FrameGathering<H> {
+pub(super) struct BodyAssembler<H> {
     open: HashMap<u64, OpenMessage<H>>,
     /// Sum of the announced lengths of all open bodies.
     held: usize,
@@ -44,7 +44,7 @@ pub(super) enum FirstFrame<H> {
     /// Longer than `max_body`.
     TooLarge(H),
     /// Together with the open bodies it would exceed `max_held`.
-    NoRoom(H),
+    NoCapacity(H),
 }
 
 /// The peer broke the protocol. The link must end.
@@ -52,7 +52,7 @@ pub(super) enum FirstFrame<H> {
 #[error("{0}")]
 pub(super) struct ProtocolViolation(pub &'static str);
 
-impl<H> FrameGathering<H> {
+impl<H> BodyAssembler<H> {
     pub fn new(max_body: usize, max_held: usize) -> Self {
         Self {
             open: HashMap::new(),
@@ -77,15 +77,15 @@ impl<H> FrameGathering<H> {
             return Ok(FirstFrame::TooLarge(head));
         }
         if first.len() == length {
-            return Ok(FirstFrame::Whole(head, own(first)));
+            return Ok(FirstFrame::Whole(head, detach_if_small(first)));
         }
         if self.held.saturating_add(charge(length)) > self.max_held {
-            return Ok(FirstFrame::NoRoom(head));
+            return Ok(FirstFrame::NoCapacity(head));
         }
         if self.open.contains_key(&call) {
             return Err(ProtocolViolation("two bodies have the same call number"));
         }
-        let mut body = BytesMut::with_capacity(length.min(FIRST));
+        let mut body = BytesMut::with_capacity(length.min(MAX_INITIAL_CAPACITY));
         body.extend_from_slice(&first);
         self.held += charge(length);
         self.open.insert(call, OpenMessage { head, length, body });
@@ -93,7 +93,7 @@ impl<H> FrameGathering<H> {
     }
 
     /// Adds the next part of a body. Returns the whole body with its last part.
-    pub fn part(
+    pub fn add_part(
         &mut self,
         call: u64,
         bytes: &Bytes,
@@ -126,11 +126,11 @@ impl<H> FrameGathering<H> {
 }
 
 fn charge(length: usize) -> usize {
-    length.max(LEAST)
+    length.max(MIN_CHARGE)
 }
 
-fn own(body: Bytes) -> Bytes {
-    if body.len() <= COPIED {
+fn detach_if_small(body: Bytes) -> Bytes {
+    if body.len() <= COPY_THRESHOLD {
         Bytes::copy_from_slice(&body)
     } else {
         body
@@ -145,8 +145,8 @@ mod tests {
         (0..length).map(|n| n as u8).collect()
     }
 
-    fn gathering() -> FrameGathering<char> {
-        FrameGathering::new(100_000, 150_000)
+    fn gathering() -> BodyAssembler<char> {
+        BodyAssembler::new(100_000, 150_000)
     }
 
     #[test]
@@ -169,11 +169,13 @@ mod tests {
             let mut result = match begun {
                 FirstFrame::Whole(head, body) => Some((head, body)),
                 FirstFrame::Open => None,
-                other @ (FirstFrame::TooLarge(_) | FirstFrame::NoRoom(_)) => panic!("{other:?}"),
+                other @ (FirstFrame::TooLarge(_) | FirstFrame::NoCapacity(_)) => {
+                    panic!("{other:?}")
+                }
             };
             for part in parts {
                 assert!(result.is_none());
-                result = gathering.part(1, &part).unwrap();
+                result = gathering.add_part(1, &part).unwrap();
             }
             assert_eq!(result, Some(('a', whole.clone())), "{cuts:?}");
             assert_eq!((gathering.held, gathering.open.len()), (0, 0));
@@ -197,7 +199,7 @@ mod tests {
         );
         assert_eq!(
             gathering.begin(3, 'c', 50_001, bytes(1)),
-            Ok(FirstFrame::NoRoom('c'))
+            Ok(FirstFrame::NoCapacity('c'))
         );
         assert_eq!(
             gathering.begin(3, 'c', 50_000, bytes(1)),
@@ -205,7 +207,7 @@ mod tests {
         );
         assert_eq!(
             gathering.begin(4, 'd', 2, bytes(1)),
-            Ok(FirstFrame::NoRoom('d'))
+            Ok(FirstFrame::NoCapacity('d'))
         );
         assert_eq!(
             gathering.begin(5, 'e', 3, bytes(3)),
@@ -220,7 +222,7 @@ mod tests {
 
     #[test]
     fn an_announced_length_allocates_no_memory() {
-        let mut gathering = FrameGathering::new(1 << 30, 1 << 40);
+        let mut gathering = BodyAssembler::new(1 << 30, 1 << 40);
         for call in 0..1_000 {
             assert_eq!(
                 gathering.begin(call, 'a', 1 << 30, Bytes::new()),
@@ -232,12 +234,12 @@ mod tests {
             .values()
             .map(|open| open.body.capacity())
             .sum();
-        assert!(set_aside <= 1_000 * FIRST);
+        assert!(set_aside <= 1_000 * MAX_INITIAL_CAPACITY);
     }
 
     #[test]
     fn the_number_of_open_short_bodies_is_limited() {
-        let mut gathering = FrameGathering::new(100, 10 * LEAST);
+        let mut gathering = BodyAssembler::new(100, 10 * MIN_CHARGE);
         let open = (0..100)
             .filter(|call| gathering.begin(*call, 'a', 1, Bytes::new()) == Ok(FirstFrame::Open))
             .count();
@@ -249,17 +251,17 @@ mod tests {
         let mut gathering = gathering();
         assert!(gathering.begin(1, 'a', 2, bytes(3)).is_err());
         gathering.begin(2, 'b', 4, bytes(3)).unwrap();
-        assert!(gathering.part(2, &bytes(2)).is_err());
+        assert!(gathering.add_part(2, &bytes(2)).is_err());
         assert!(gathering.begin(2, 'c', 9, bytes(3)).is_err());
     }
 
     #[test]
     fn parts_of_an_unknown_call_are_ignored() {
         let mut gathering = gathering();
-        assert_eq!(gathering.part(1, &bytes(10)), Ok(None));
+        assert_eq!(gathering.add_part(1, &bytes(10)), Ok(None));
         gathering.begin(2, 'b', 4, bytes(3)).unwrap();
         gathering.drop_call(2);
-        assert_eq!(gathering.part(2, &bytes(10)), Ok(None));
+        assert_eq!(gathering.add_part(2, &bytes(10)), Ok(None));
     }
 
     #[test]

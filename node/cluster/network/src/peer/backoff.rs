@@ -8,30 +8,30 @@ use std::time::Duration;
 
 #[derive(Debug, Clone)]
 pub(super) struct DialBackoff {
-    shortest: Duration,
-    longest: Duration,
+    min_delay: Duration,
+    max_delay: Duration,
     next: Duration,
 }
 
 impl DialBackoff {
-    pub fn new(shortest: Duration, longest: Duration) -> Self {
+    pub fn new(min_delay: Duration, max_delay: Duration) -> Self {
         Self {
-            shortest,
-            longest: longest.max(shortest),
-            next: shortest,
+            min_delay,
+            max_delay: max_delay.max(min_delay),
+            next: min_delay,
         }
     }
 
     /// Counts a failed attempt and returns the pause before the next one.
-    pub fn failed(&mut self) -> Duration {
-        let pause = self.next;
-        self.next = pause.saturating_mul(2).min(self.longest);
-        pause
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.next;
+        self.next = delay.saturating_mul(2).min(self.max_delay);
+        delay
     }
 
     /// A link has lasted: the next pause is the shortest.
-    pub fn held(&mut self) {
-        self.next = self.shortest;
+    pub fn reset(&mut self) {
+        self.next = self.min_delay;
     }
 }
 
@@ -46,16 +46,19 @@ mod tests {
     #[test]
     fn pauses_double_and_begin_again_after_a_link_that_lasted() {
         let mut backoff = DialBackoff::new(ms(50), ms(1_000));
-        let pauses: Vec<_> = (0..7).map(|_| backoff.failed()).collect();
+        let pauses: Vec<_> = (0..7).map(|_| backoff.next_delay()).collect();
         assert_eq!(pauses, [50, 100, 200, 400, 800, 1_000, 1_000].map(ms));
-        backoff.held();
-        assert_eq!(backoff.failed(), ms(50));
-        assert_eq!(backoff.failed(), ms(100));
+        backoff.reset();
+        assert_eq!(backoff.next_delay(), ms(50));
+        assert_eq!(backoff.next_delay(), ms(100));
     }
 
     #[test]
     fn a_longest_pause_below_the_shortest_is_the_shortest() {
         let mut backoff = DialBackoff::new(ms(50), ms(1));
-        assert_eq!((backoff.failed(), backoff.failed()), (ms(50), ms(50)));
+        assert_eq!(
+            (backoff.next_delay(), backoff.next_delay()),
+            (ms(50), ms(50))
+        );
     }
 }

@@ -21,7 +21,7 @@ async fn each_of_many_calls_at_once_gets_its_own_answer() {
         let (a, b) = (&a, &b);
         async move {
             let body = Bytes::copy_from_slice(&n.to_be_bytes());
-            assert_eq!(a.ask(b, body.clone()).await, Ok(body));
+            assert_eq!(a.call(b, body.clone()).await, Ok(body));
         }
     });
     join_all(calls).await;
@@ -34,9 +34,9 @@ async fn each_of_many_calls_at_once_gets_its_own_answer() {
 #[tokio::test]
 async fn both_nodes_call_each_other() {
     let (a, b) = (PeerNode::new(1, echo()), PeerNode::new(2, echo()));
-    a.knows(&b);
-    b.knows(&a);
-    let (there, back) = tokio::join!(a.ask(&b, "there"), b.ask(&a, "back"));
+    a.add_peer(&b);
+    b.add_peer(&a);
+    let (there, back) = tokio::join!(a.call(&b, "there"), b.call(&a, "back"));
     assert_eq!(
         (there.unwrap(), back.unwrap()),
         (Bytes::from("there"), Bytes::from("back"))
@@ -63,14 +63,14 @@ async fn calls_of_one_lane_begin_in_the_order_in_which_they_were_made() {
             }
         }),
     );
-    a.ask(&b, Bytes::copy_from_slice(&0_u32.to_be_bytes()))
+    a.call(&b, Bytes::copy_from_slice(&0_u32.to_be_bytes()))
         .await
         .unwrap();
     // `join_all` polls the calls in this order, and the first poll queues the call.
-    for answer in
-        join_all((1..5_000_u32).map(|n| a.ask(&b, Bytes::copy_from_slice(&n.to_be_bytes())))).await
+    for response in
+        join_all((1..5_000_u32).map(|n| a.call(&b, Bytes::copy_from_slice(&n.to_be_bytes())))).await
     {
-        answer.unwrap();
+        response.unwrap();
     }
     assert_eq!(*seen.lock().unwrap(), (0..5_000).collect::<Vec<_>>());
 }
@@ -78,11 +78,11 @@ async fn calls_of_one_lane_begin_in_the_order_in_which_they_were_made() {
 #[tokio::test]
 async fn waiting_calls_share_one_message() {
     let (a, b) = pair(echo());
-    a.ask(&b, "first").await.unwrap();
+    a.call(&b, "first").await.unwrap();
     let before = (a.peers.counters(), b.peers.counters());
     // This thread runs no other task until all calls have been queued.
-    for answer in join_all((0..200).map(|_| a.ask(&b, "body"))).await {
-        answer.unwrap();
+    for response in join_all((0..200).map(|_| a.call(&b, "body"))).await {
+        response.unwrap();
     }
     let after = (a.peers.counters(), b.peers.counters());
     assert_eq!(after.0.frames_sent - before.0.frames_sent, 200);
@@ -95,7 +95,7 @@ async fn waiting_calls_share_one_message() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_of_any_length_arrive_unchanged() {
     let (a, b) = pair(echo());
-    let part = super::outbox::PART;
+    let part = super::outbox::MAX_PART_BYTES;
     let lengths = [
         0,
         1,
@@ -110,7 +110,7 @@ async fn bodies_of_any_length_arrive_unchanged() {
         let (a, b) = (&a, &b);
         async move {
             assert_eq!(
-                a.ask(b, bytes(*length)).await,
+                a.call(b, bytes(*length)).await,
                 Ok(bytes(*length)),
                 "{length}"
             )
@@ -122,16 +122,16 @@ async fn bodies_of_any_length_arrive_unchanged() {
 #[tokio::test]
 async fn small_calls_pass_large_ones_in_both_directions() {
     let (a, b) = pair(echo());
-    a.ask(&b, "first").await.unwrap();
-    let mut large = Box::pin(a.ask(&b, bytes(48 << 20)));
+    a.call(&b, "first").await.unwrap();
+    let mut large = Box::pin(a.call(&b, bytes(48 << 20)));
     assert!(poll_immediate(&mut large).await.is_none());
     let received = || b.peers.counters().bytes_received;
     let mut small = 0;
-    // While the request is on its way there, and then while the answer is on its way back.
+    // While the request is on its way there, and then while the response is on its way back.
     while received() < 40 << 20 || b.peers.counters().bytes_sent < 20 << 20 {
         tokio::select! {
             biased;
-            answer = a.ask(&b, "small") => assert_eq!(answer.unwrap(), "small"),
+            response = a.call(&b, "small") => assert_eq!(response.unwrap(), "small"),
             _ = &mut large => panic!("the large call ended before the small ones"),
         }
         small += 1;
@@ -144,17 +144,17 @@ async fn small_calls_pass_large_ones_in_both_directions() {
 async fn a_body_beyond_the_limit_is_refused_before_it_is_sent() {
     let (a, b) = pair(echo());
     let limit = PeerConfig::default().bulk.max_body;
-    let answer = a
+    let response = a
         .peers
         .call(
             b.id(),
             PeerLane::Bulk,
             Kind::ActorRequest,
             bytes(limit + 1),
-            LONG,
+            LONG_TIMEOUT,
         )
         .await;
-    let Err(PeerError::Refused(failure)) = answer else {
+    let Err(PeerError::Refused(failure)) = response else {
         panic!("it was taken")
     };
     assert_eq!(
@@ -170,27 +170,27 @@ async fn a_body_beyond_the_other_sides_limit_is_refused_by_it() {
     small.calls.max_body = 1_000;
     let (a, b) = (
         PeerNode::new(1, echo()),
-        PeerNode::with(identity(2), small.clone(), echo()),
+        PeerNode::with_config(identity(2), small.clone(), echo()),
     );
-    a.knows(&b);
+    a.add_peer(&b);
     for length in [1_001, 1 << 20] {
-        let answer = a.ask(&b, bytes(length)).await;
-        let Err(PeerError::Refused(failure)) = answer else {
-            panic!("{answer:?}")
+        let response = a.call(&b, bytes(length)).await;
+        let Err(PeerError::Refused(failure)) = response else {
+            panic!("{response:?}")
         };
         assert_eq!(failure.class, ErrorClass::Rejected);
     }
-    assert_eq!(a.ask(&b, bytes(1_000)).await, Ok(bytes(1_000)));
-    // If the answer is too large, the handler has already done its work. So the outcome is unknown,
+    assert_eq!(a.call(&b, bytes(1_000)).await, Ok(bytes(1_000)));
+    // If the response is too large, the handler has already done its work. So the outcome is unknown,
     // not refused.
     let (c, d) = (
-        PeerNode::with(identity(3), small, echo()),
+        PeerNode::with_config(identity(3), small, echo()),
         PeerNode::new(4, large_answers()),
     );
-    c.knows(&d);
-    let answer = c.ask(&d, "x").await;
-    assert!(matches!(answer, Err(PeerError::Lost(_))), "{answer:?}");
-    assert_eq!(c.ask(&d, "small").await, Ok(Bytes::from("small")));
+    c.add_peer(&d);
+    let response = c.call(&d, "x").await;
+    assert!(matches!(response, Err(PeerError::Lost(_))), "{response:?}");
+    assert_eq!(c.call(&d, "small").await, Ok(Bytes::from("small")));
 }
 
 /// Answers "x" with 1 MiB, and every other body with the same body.
@@ -219,7 +219,7 @@ async fn a_failure_arrives_with_all_its_fields() {
             async move { Err(failure) }
         }),
     );
-    assert_eq!(a.ask(&b, "x").await, Err(PeerError::Refused(failure)));
+    assert_eq!(a.call(&b, "x").await, Err(PeerError::Refused(failure)));
 }
 
 #[tokio::test]
@@ -257,8 +257,8 @@ async fn the_handler_gets_the_callers_id_and_timeout() {
 #[tokio::test]
 async fn each_lane_opens_its_own_connection_on_first_use() {
     let (a, b) = pair(echo());
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
     for (lane, made) in [
         (PeerLane::Calls, 1),
         (PeerLane::Calls, 1),
@@ -267,10 +267,10 @@ async fn each_lane_opens_its_own_connection_on_first_use() {
         (PeerLane::Raft, 3),
     ] {
         a.peers
-            .call(b.id(), lane, Kind::ActorRequest, Bytes::new(), LONG)
+            .call(b.id(), lane, Kind::ActorRequest, Bytes::new(), LONG_TIMEOUT)
             .await
             .unwrap();
-        assert_eq!(wire.made(), made, "{lane:?}");
+        assert_eq!(wire.connection_count(), made, "{lane:?}");
         assert!(a.peers.is_connected(b.id(), lane));
     }
 }
@@ -278,12 +278,18 @@ async fn each_lane_opens_its_own_connection_on_first_use() {
 #[tokio::test]
 async fn a_kind_without_a_handler_is_rejected() {
     let (a, b) = pair(echo());
-    let answer = a
+    let response = a
         .peers
-        .call(b.id(), PeerLane::Calls, Kind::Admin, Bytes::new(), LONG)
+        .call(
+            b.id(),
+            PeerLane::Calls,
+            Kind::Admin,
+            Bytes::new(),
+            LONG_TIMEOUT,
+        )
         .await;
-    let Err(PeerError::Refused(failure)) = answer else {
-        panic!("{answer:?}")
+    let Err(PeerError::Refused(failure)) = response else {
+        panic!("{response:?}")
     };
     assert_eq!(failure.class, ErrorClass::Rejected);
 }
@@ -291,14 +297,20 @@ async fn a_kind_without_a_handler_is_rejected() {
 #[tokio::test]
 async fn a_node_calls_neither_itself_nor_an_unknown_node() {
     let a = PeerNode::new(1, echo());
-    a.knows(&a);
+    a.add_peer(&a);
     for (to, text) in [(a.id(), "itself"), (NodeId(9), "no address")] {
-        let answer = a
+        let response = a
             .peers
-            .call(to, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG)
+            .call(
+                to,
+                PeerLane::Calls,
+                Kind::ActorRequest,
+                Bytes::new(),
+                LONG_TIMEOUT,
+            )
             .await;
-        let Err(PeerError::NotSent(why)) = answer else {
-            panic!("{answer:?}")
+        let Err(PeerError::NotSent(why)) = response else {
+            panic!("{response:?}")
         };
         assert!(why.contains(text), "{why}");
     }
@@ -308,15 +320,15 @@ async fn a_node_calls_neither_itself_nor_an_unknown_node() {
 async fn a_node_can_be_called_by_address_only() {
     let (a, b) = pair(echo());
     let address = b.address.to_string();
-    let (peer, answer) = a
+    let (peer, response) = a
         .peers
-        .call_address(&address, Kind::ActorRequest, bytes(100_000), LONG)
+        .call_address(&address, Kind::ActorRequest, bytes(100_000), LONG_TIMEOUT)
         .await
         .unwrap();
-    assert_eq!((peer.node, answer), (b.id(), bytes(100_000)));
+    assert_eq!((peer.node, response), (b.id(), bytes(100_000)));
     // The link ends with the call.
-    a.peers.close(LONG).await;
-    tokio::time::timeout(LONG, b.peers.close(LONG))
+    a.peers.close(LONG_TIMEOUT).await;
+    tokio::time::timeout(LONG_TIMEOUT, b.peers.close(LONG_TIMEOUT))
         .await
         .unwrap();
     assert_eq!(a.peers.counters().links_lost, 0);
@@ -335,13 +347,13 @@ async fn the_own_address_and_an_unused_address_are_not_called() {
         "no address".to_owned(),
         String::new(),
     ] {
-        let answer = a
+        let response = a
             .peers
-            .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG)
+            .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG_TIMEOUT)
             .await;
         assert!(
-            matches!(answer, Err(PeerError::NotSent(_))),
-            "{address}: {answer:?}"
+            matches!(response, Err(PeerError::NotSent(_))),
+            "{address}: {response:?}"
         );
     }
 }
@@ -356,13 +368,13 @@ async fn two_nodes_on_one_machine_measure_no_clock_offset() {
             PeerLane::Raft,
             Kind::ActorRequest,
             Bytes::new(),
-            LONG,
+            LONG_TIMEOUT,
         )
         .await
         .unwrap();
     let first = a.peers.clock_offset(b.id()).unwrap();
     // A ping measures the offset at least as exactly as the exchange of hellos.
-    until("a ping's answer", || {
+    wait_until("a ping's answer", || {
         a.peers.counters().frames_received >= 2
     })
     .await;
@@ -386,7 +398,7 @@ async fn calls_of_many_tasks_get_their_own_answers() {
         tasks.push(tokio::spawn(async move {
             for n in 0..200_u64 {
                 let body = Bytes::from(vec![task as u8; (n * 37 % 3_000) as usize]);
-                assert_eq!(a.ask(&b, body.clone()).await.unwrap(), body);
+                assert_eq!(a.call(&b, body.clone()).await.unwrap(), body);
                 sum.fetch_add(1, Ordering::Relaxed);
             }
         }));

@@ -1,5 +1,5 @@
 //! The calls of one link, at the node that makes them: which calls wait to be sent, and which wait
-//! for an answer.
+//! for a response.
 //!
 //! Pure: no clock, no wakers, no channel. `W` is the value that receives the outcome of a call.
 //! When its link ends or its time is up, a call that is still *unsent* certainly had no effect. Any
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::{Cancel, Failure as WireFailure, Frame, Frames, TunnelPacket};
 
-use super::assembly::{FirstFrame, FrameGathering, ProtocolViolation};
+use super::assembly::{BodyAssembler, FirstFrame, ProtocolViolation};
 use super::config::LaneLimits;
 use super::error::{PeerError, PeerFailure};
 use super::outbox::{FrameHead, FrameOutbox};
@@ -23,11 +23,11 @@ pub(super) type CallResult = Result<Bytes, PeerError>;
 #[derive(Debug)]
 pub(super) struct CallTable<W> {
     outbox: FrameOutbox,
-    /// Calls without an answer, sent or unsent.
+    /// Calls without a response, sent or unsent.
     pending: HashMap<u64, W>,
-    answers: FrameGathering<Option<WireFailure>>,
+    responses: BodyAssembler<Option<WireFailure>>,
     /// The number of the latest call.
-    last: u64,
+    last_call: u64,
     limits: LaneLimits,
     phase: CallPhase,
 }
@@ -35,37 +35,37 @@ pub(super) struct CallTable<W> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CallPhase {
     Open,
-    /// Takes no new calls. Calls that have begun still get their answers.
+    /// Takes no new calls. Calls that have begun still get their responses.
     Retired,
     Ended,
 }
 
 /// Why a call was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NotTaken {
+pub(super) enum CallSubmitError {
     /// This limit is reached.
     Full(&'static str),
     /// This link takes no new calls. Another link may.
     Closed,
 }
 
-/// How far a call had come when it ended without an answer.
+/// How far a call had come when it ended without a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallProgress {
     /// No byte of it left the queue.
     Unsent,
     /// It was handed to the stream, at least in part.
-    Stream,
+    Sent,
 }
 
 impl<W> CallTable<W> {
     pub fn new(limits: LaneLimits) -> Self {
-        let answers = FrameGathering::new(limits.max_body, limits.gathered_bytes);
+        let responses = BodyAssembler::new(limits.max_body, limits.gathered_bytes);
         Self {
             outbox: FrameOutbox::default(),
             pending: HashMap::new(),
-            answers,
-            last: 0,
+            responses,
+            last_call: 0,
             limits,
             phase: CallPhase::Open,
         }
@@ -78,28 +78,28 @@ impl<W> CallTable<W> {
         timeout_ms: u32,
         body: &mut Bytes,
         waiter: W,
-    ) -> Result<u64, NotTaken> {
+    ) -> Result<u64, CallSubmitError> {
         if self.phase != CallPhase::Open {
-            return Err(NotTaken::Closed);
+            return Err(CallSubmitError::Closed);
         }
         if self.pending.len() >= self.limits.pending_calls {
-            return Err(NotTaken::Full("calls in flight"));
+            return Err(CallSubmitError::Full("calls in flight"));
         }
         if self.outbox.calls() >= self.limits.queued_calls {
-            return Err(NotTaken::Full("calls in the queue"));
+            return Err(CallSubmitError::Full("calls in the queue"));
         }
         let bytes = self.outbox.bytes();
         if bytes > 0 && bytes.saturating_add(body.len()) > self.limits.queued_bytes {
-            return Err(NotTaken::Full("bytes in the queue"));
+            return Err(CallSubmitError::Full("bytes in the queue"));
         }
-        self.last += 1;
+        self.last_call += 1;
         self.outbox.push(
-            self.last,
+            self.last_call,
             FrameHead::Request { kind, timeout_ms },
             std::mem::take(body),
         );
-        self.pending.insert(self.last, waiter);
-        Ok(self.last)
+        self.pending.insert(self.last_call, waiter);
+        Ok(self.last_call)
     }
 
     pub fn push_control(&mut self, content: Content) {
@@ -146,18 +146,18 @@ impl<W> CallTable<W> {
                 }
                 let length = response.length;
                 match self
-                    .answers
+                    .responses
                     .begin(call, response.failure, length, response.body)?
                 {
-                    FirstFrame::Whole(head, body) => Ok(self.answered(call, head, body)),
+                    FirstFrame::Whole(head, body) => Ok(self.complete(call, head, body)),
                     FirstFrame::Open => {
                         if !self.pending.contains_key(&call) {
                             // The caller has left.
-                            self.answers.drop_call(call);
+                            self.responses.drop_call(call);
                         }
                         Ok(None)
                     }
-                    FirstFrame::TooLarge(_) | FirstFrame::NoRoom(_) => {
+                    FirstFrame::TooLarge(_) | FirstFrame::NoCapacity(_) => {
                         let lost = PeerError::Lost(format!(
                             "the answer has {length} bytes, which is more than this node takes"
                         ));
@@ -165,8 +165,8 @@ impl<W> CallTable<W> {
                     }
                 }
             }
-            Content::Part(part) => match self.answers.part(call, &part.body)? {
-                Some((head, body)) => Ok(self.answered(call, head, body)),
+            Content::Part(part) => match self.responses.add_part(call, &part.body)? {
+                Some((head, body)) => Ok(self.complete(call, head, body)),
                 None => Ok(None),
             },
             Content::Hello(_) | Content::Request(_) | Content::Cancel(_) | Content::Ping(_) => Err(
@@ -177,7 +177,7 @@ impl<W> CallTable<W> {
         }
     }
 
-    fn answered(
+    fn complete(
         &mut self,
         call: u64,
         failure: Option<WireFailure>,
@@ -193,20 +193,20 @@ impl<W> CallTable<W> {
 
     /// Ends a call whose caller has left, and returns how far the call had come. `None` when the
     /// call has ended already: then its outcome was sent to the waiter.
-    pub fn leave(&mut self, call: u64) -> Option<CallProgress> {
+    pub fn cancel(&mut self, call: u64) -> Option<CallProgress> {
         self.pending.remove(&call)?;
-        if self.outbox.take_back(call) {
+        if self.outbox.withdraw(call) {
             return Some(CallProgress::Unsent);
         }
-        self.outbox.drop_rest(call);
-        self.answers.drop_call(call);
+        self.outbox.drop_remainder(call);
+        self.responses.drop_call(call);
         if self.phase == CallPhase::Open {
             self.outbox.push_control(Frame {
                 call,
                 content: Some(Content::Cancel(Cancel {})),
             });
         }
-        Some(CallProgress::Stream)
+        Some(CallProgress::Sent)
     }
 
     /// From now on no new calls are taken.
@@ -220,28 +220,28 @@ impl<W> CallTable<W> {
     pub fn end(&mut self) -> Vec<(W, CallProgress)> {
         self.phase = CallPhase::Ended;
         let outbox = std::mem::take(&mut self.outbox);
-        let reached = |call| {
+        let progress = |call| {
             if outbox.is_unsent(call) {
                 CallProgress::Unsent
             } else {
-                CallProgress::Stream
+                CallProgress::Sent
             }
         };
         self.pending
             .drain()
-            .map(|(call, waiter)| (waiter, reached(call)))
+            .map(|(call, waiter)| (waiter, progress(call)))
             .collect()
     }
 
-    /// Calls without an answer.
+    /// Calls without a response.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
 
     fn close(&mut self, call: u64) -> Option<W> {
         // The peer may answer before it has the whole request. The rest need not be sent.
-        self.outbox.drop_rest(call);
-        self.answers.drop_call(call);
+        self.outbox.drop_remainder(call);
+        self.responses.drop_call(call);
         self.pending.remove(&call)
     }
 }

@@ -12,7 +12,7 @@ use callboard_types::NodeId;
 use callboard_util::Instant;
 
 /// A link works if a packet has arrived on it within this time: three rounds.
-const WORKS_FOR: Duration = Duration::from_millis(1_200);
+const LIVENESS_TIMEOUT: Duration = Duration::from_millis(1_200);
 
 /// Queues a packet on a link. `false`: the link ends, or its queue is full.
 pub(super) type PacketSender = Box<dyn Fn(TunnelPacket) -> bool + Send + Sync>;
@@ -20,54 +20,59 @@ pub(super) type PacketSender = Box<dyn Fn(TunnelPacket) -> bool + Send + Sync>;
 pub(super) type CarrierKey = (NodeId, u64);
 
 pub(super) struct PacketCarriers {
-    pub own: NodeId,
+    pub local_node: NodeId,
     links: BTreeMap<CarrierKey, PacketCarrier>,
-    last: u64,
+    last_link: u64,
 }
 
 struct PacketCarrier {
     send: PacketSender,
-    heard: Option<Instant>,
+    last_received: Option<Instant>,
 }
 
 impl PacketCarrier {
-    fn works(&self, now: Instant) -> bool {
-        self.heard
-            .is_some_and(|heard| now.saturating_since(heard) < WORKS_FOR)
+    fn is_alive(&self, now: Instant) -> bool {
+        self.last_received
+            .is_some_and(|received| now.saturating_since(received) < LIVENESS_TIMEOUT)
     }
 }
 
 impl PacketCarriers {
-    pub fn new(own: NodeId) -> Self {
+    pub fn new(local_node: NodeId) -> Self {
         Self {
-            own,
+            local_node,
             links: BTreeMap::new(),
-            last: 0,
+            last_link: 0,
         }
     }
 
     pub fn add(&mut self, node: NodeId, send: PacketSender) -> CarrierKey {
-        self.last += 1;
-        self.links
-            .insert((node, self.last), PacketCarrier { send, heard: None });
-        (node, self.last)
+        self.last_link += 1;
+        self.links.insert(
+            (node, self.last_link),
+            PacketCarrier {
+                send,
+                last_received: None,
+            },
+        );
+        (node, self.last_link)
     }
 
     pub fn remove(&mut self, key: CarrierKey) {
         self.links.remove(&key);
     }
 
-    pub fn note_heard(&mut self, key: CarrierKey, now: Instant) {
+    pub fn record_received(&mut self, key: CarrierKey, now: Instant) {
         if let Some(link) = self.links.get_mut(&key) {
-            link.heard = Some(now);
+            link.last_received = Some(now);
         }
     }
 
-    /// Sends a beat on each of the links that `wanted` selects.
-    pub fn beat(&self, wanted: impl Fn(CarrierKey) -> bool) {
-        for (key, link) in self.links.iter().filter(|(key, _)| wanted(**key)) {
+    /// Sends a beat on each of the links that `is_selected` selects.
+    pub fn send_heartbeats(&self, is_selected: impl Fn(CarrierKey) -> bool) {
+        for (key, link) in self.links.iter().filter(|(key, _)| is_selected(**key)) {
             (link.send)(TunnelPacket {
-                path: vec![self.own.0, key.0.0],
+                path: vec![self.local_node.0, key.0.0],
                 ..TunnelPacket::default()
             });
         }
@@ -75,7 +80,7 @@ impl PacketCarriers {
 
     /// The nodes with which a link works, in the order of their ids.
     pub fn neighbours(&self, now: Instant) -> Vec<NodeId> {
-        let working = self.links.iter().filter(|(_, link)| link.works(now));
+        let working = self.links.iter().filter(|(_, link)| link.is_alive(now));
         working
             .map(|(key, _)| key.0)
             .collect::<BTreeSet<_>>()
@@ -90,7 +95,7 @@ impl PacketCarriers {
         let Some(next) = packet
             .path
             .iter()
-            .skip_while(|node| **node != self.own.0)
+            .skip_while(|node| **node != self.local_node.0)
             .nth(1)
         else {
             return false;
@@ -101,10 +106,11 @@ impl PacketCarriers {
                 .range((next, 0)..=(next, u64::MAX))
                 .map(|(_, link)| link)
         };
-        let silent = links().filter(|link| link.heard.is_some() && !link.works(now));
+        let unresponsive =
+            links().filter(|link| link.last_received.is_some() && !link.is_alive(now));
         links()
-            .filter(|link| link.works(now))
-            .chain(silent)
+            .filter(|link| link.is_alive(now))
+            .chain(unresponsive)
             .any(|link| (link.send)(packet.clone()))
     }
 }

@@ -6,7 +6,7 @@ use callboard_base::descriptors;
 use callboard_machine::limits::MAX_COMMAND_BYTES;
 use callboard_proto::peer as wire;
 
-/// The largest body of a request to another node, and of its answer, in bytes.
+/// The largest body of a request to another node, and of its response, in bytes.
 pub const MAX_BODY: usize = 64 << 20;
 
 /// Which stream a call takes. Each lane has its own connection, so a call on one lane never waits
@@ -59,16 +59,16 @@ pub struct LaneLimits {
     pub queued_calls: usize,
     /// Bytes of bodies that wait to be sent. An empty queue takes one body of any size.
     pub queued_bytes: usize,
-    /// Calls without an answer, including those that wait to be sent.
+    /// Calls without a response, including those that wait to be sent.
     pub pending_calls: usize,
-    /// Longest body of a request or an answer.
+    /// Longest body of a request or a response.
     pub max_body: usize,
     /// Sum of the announced lengths of bodies whose parts are still arriving. At least `max_body`.
     pub gathered_bytes: usize,
-    /// Calls of one link that handlers work on, or whose answers wait to be sent. Further calls are
+    /// Calls of one link that handlers work on, or whose responses wait to be sent. Further calls are
     /// refused at once.
     pub handlers: usize,
-    /// After `keep_alive` without traffic the peer gets a ping. The link ends if the answer takes
+    /// After `keep_alive` without traffic the peer gets a ping. The link ends if the response takes
     /// longer than this.
     pub keep_alive_timeout: Duration,
 }
@@ -94,19 +94,19 @@ pub struct PeerConfig {
     /// The same for a call that could also go to another node.
     pub try_wait: Duration,
     /// The first pause between two attempts to connect.
-    pub backoff_shortest: Duration,
+    pub min_backoff: Duration,
     /// The pause doubles with each failed attempt, up to this.
-    pub backoff_longest: Duration,
+    pub max_backoff: Duration,
     /// A link that lasted this long resets the pause between attempts.
-    pub held_after: Duration,
+    pub stable_after: Duration,
     /// How long a lost link is dialled again, counted from the loss or from the last call that
     /// needed the link.
     pub redial_for: Duration,
     /// A link closes when it was not used for between this time and twice this time. Raft lanes
     /// stay open.
-    pub idle_for: Duration,
+    pub idle_timeout: Duration,
     /// How often this node measures the offset of the peer's clock, on Raft lanes.
-    pub clock_every: Duration,
+    pub clock_probe_interval: Duration,
     /// Most accepted links at a time, of all peers together.
     pub accepted_links: usize,
     /// Most accepted connections at a time, of all peers together. Those without a request make
@@ -129,8 +129,8 @@ const MIB: usize = 1 << 20;
 
 /// Large enough for the largest command, and for a piece of a snapshot that ends with the row of
 /// such a command.
-const BULK_BODY: usize = 32 * MIB;
-const _: () = assert!(BULK_BODY > MAX_COMMAND_BYTES + 2 * MIB);
+const MAX_BULK_BODY: usize = 32 * MIB;
+const _: () = assert!(MAX_BULK_BODY > MAX_COMMAND_BYTES + 2 * MIB);
 
 impl Default for PeerConfig {
     fn default() -> Self {
@@ -156,7 +156,7 @@ impl Default for PeerConfig {
             queued_calls: 1_024,
             queued_bytes: 64 * MIB,
             pending_calls: 1_024,
-            max_body: BULK_BODY,
+            max_body: MAX_BULK_BODY,
             gathered_bytes: 64 * MIB,
             handlers: 1_024,
             // The ping waits behind the part of a large body that is already in the kernel's send
@@ -172,14 +172,14 @@ impl Default for PeerConfig {
             hello_timeout: Duration::from_secs(2),
             connect_wait: Duration::from_secs(1),
             try_wait: Duration::from_millis(50),
-            backoff_shortest: Duration::from_millis(50),
-            backoff_longest: Duration::from_secs(1),
-            held_after: Duration::from_secs(1),
+            min_backoff: Duration::from_millis(50),
+            max_backoff: Duration::from_secs(1),
+            stable_after: Duration::from_secs(1),
             redial_for: Duration::from_secs(60),
             // A node follows the five voters of the meta group in turn, and comes back to each
             // within 20 seconds.
-            idle_for: Duration::from_secs(25),
-            clock_every: Duration::from_secs(1),
+            idle_timeout: Duration::from_secs(25),
+            clock_probe_interval: Duration::from_secs(1),
             accepted_links: 4_096,
             accepted_connections: descriptors::budget().peers,
         }

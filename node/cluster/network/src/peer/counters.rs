@@ -59,36 +59,37 @@ counters! {
     calls_busy,
     /// Calls that failed before this node sent them.
     calls_not_sent,
-    /// Calls that were sent and whose link ended before the answer came.
+    /// Calls that were sent and whose link ended before the response came.
     calls_lost,
-    /// Calls that were sent and had no answer in time.
+    /// Calls that were sent and had no response in time.
     calls_timed_out,
     /// Frames that broke the protocol. Each of them ended its link.
     violations,
 }
 
-pub(super) fn one(counter: &AtomicU64) {
+pub(super) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
 impl LinkCounters {
-    pub fn sent(&self, batch: &Frames) {
-        one(&self.batches_sent);
+    pub fn record_sent(&self, batch: &Frames) {
+        increment(&self.batches_sent);
         self.frames_sent
             .fetch_add(batch.frames.len() as u64, Ordering::Relaxed);
-        self.bytes_sent.fetch_add(bodies(batch), Ordering::Relaxed);
+        self.bytes_sent
+            .fetch_add(body_bytes(batch), Ordering::Relaxed);
     }
 
-    pub fn received(&self, batch: &Frames) {
-        one(&self.batches_received);
+    pub fn record_received(&self, batch: &Frames) {
+        increment(&self.batches_received);
         self.frames_received
             .fetch_add(batch.frames.len() as u64, Ordering::Relaxed);
         self.bytes_received
-            .fetch_add(bodies(batch), Ordering::Relaxed);
+            .fetch_add(body_bytes(batch), Ordering::Relaxed);
     }
 }
 
-fn bodies(batch: &Frames) -> u64 {
+fn body_bytes(batch: &Frames) -> u64 {
     batch
         .frames
         .iter()

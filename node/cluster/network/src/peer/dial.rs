@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use tonic::Streaming;
 
 use super::config::{PeerConfig, PeerLane};
-use super::counters::{LinkCounters, one};
+use super::counters::{LinkCounters, increment};
 use super::handshake::{HandshakeError, NOT_ENCRYPTED};
 use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerId, PeerIntroduction};
 use super::http2::{self, KeepAlive};
@@ -36,7 +36,7 @@ use super::tunnels::{CarrierLink, PeerTunnels};
 use crate::mtls::SecuredLinks;
 
 /// How long a refused peer has to read the reason.
-const FAREWELL: Duration = Duration::from_millis(500);
+const REFUSAL_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Whether links are encrypted. `None` while that is not known yet: then this node neither dials
 /// nor accepts.
@@ -48,7 +48,7 @@ pub(super) struct PeerDialler {
     pub config: Arc<PeerConfig>,
     pub identity: Arc<watch::Sender<Arc<NodeIdentity>>>,
     pub generation: GenerationSeen,
-    pub counting: Arc<LinkCounters>,
+    pub counters: Arc<LinkCounters>,
     pub tasks: Tasks,
     pub secured: LinkSecurity,
     pub processes: LinkedProcesses,
@@ -58,7 +58,7 @@ pub(super) struct PeerDialler {
     /// Cuts every link.
     pub cut: CancellationToken,
     /// Links that were made and have not ended.
-    pub live: TaskTracker,
+    pub live_links: TaskTracker,
 }
 
 /// The local and the remote address of a TCP connection without encryption.
@@ -115,11 +115,11 @@ impl PeerDialler {
         offsets: &Arc<Mutex<OffsetEstimator>>,
     ) -> Result<(Arc<PeerLink>, PeerId), LinkDialError> {
         let may_carry = tunnel.is_none() && target.node.is_some() && target.lane != PeerLane::Bulk;
-        let own = self.identity.borrow().clone();
-        let (wall, asked) = (clock::wall(), clock::monotonic());
-        let hello = Content::Hello(hello::hello(
-            &own,
-            self.processes.own,
+        let identity = self.identity.borrow().clone();
+        let (wall, sent_at) = (clock::wall(), clock::monotonic());
+        let hello = Content::Hello(hello::build(
+            &identity,
+            self.processes.local_id,
             target.lane,
             target.node,
             wall,
@@ -132,39 +132,41 @@ impl PeerDialler {
         let link = PeerLink::new(
             limits,
             hello,
-            self.counting.clone(),
+            self.counters.clone(),
             offsets.clone(),
             self.cut.child_token(),
         );
         // If this fails or is dropped, the connection must close too.
-        let unmade = UnmadeLink(Some(&link));
+        let guard = DialGuard(Some(&link));
         let OpenedLink {
             mut inbound,
             ends,
             is_encrypted,
         } = self.connect(tunnel, target, &link).await?;
         let first =
-            tokio::time::timeout(self.config.hello_timeout, first_message(&mut inbound)).await;
+            tokio::time::timeout(self.config.hello_timeout, read_first_message(&mut inbound)).await;
         let first = first.map_err(|_| LinkDialError::Failed("no hello in time".to_owned()))??;
-        let (theirs, rest) = match first {
-            FirstAnswer::Refused(refusal) if refusal.reason == Reason::Busy => {
+        let (peer_hello, rest) = match first {
+            FirstResponse::Refused(refusal) if refusal.reason == Reason::Busy => {
                 return Err(LinkDialError::Failed(format!(
                     "{}: {refusal}",
                     target.address
                 )));
             }
-            FirstAnswer::Refused(refusal) => {
-                one(&self.counting.strangers);
-                self.generation.note_refusal(&refusal);
+            FirstResponse::Refused(refusal) => {
+                increment(&self.counters.strangers);
+                self.generation.record_refusal(&refusal);
                 return Err(LinkDialError::Refused(refusal));
             }
-            FirstAnswer::Hello(theirs, rest) => (theirs, rest),
+            FirstResponse::Hello(peer_hello, rest) => (peer_hello, rest),
         };
-        let checked = hello::check(&own, target.node, &theirs).and_then(|introduction| {
-            let counted =
-                self.processes
-                    .enter(&introduction.peer, theirs.process, target.address)?;
-            Ok((introduction, counted))
+        let checked = hello::check(&identity, target.node, &peer_hello).and_then(|introduction| {
+            let process_link = self.processes.register_link(
+                &introduction.peer,
+                peer_hello.process,
+                target.address,
+            )?;
+            Ok((introduction, process_link))
         });
         let (
             PeerIntroduction {
@@ -172,41 +174,41 @@ impl PeerDialler {
                 wall: their_wall,
                 ..
             },
-            counted,
+            process_link,
         ) = match checked {
             Ok(checked) => checked,
             Err(refusal) => {
-                one(&self.counting.strangers);
+                increment(&self.counters.strangers);
                 self.send_refusal(&link, &refusal, inbound);
-                unmade.keep();
+                guard.disarm();
                 return Err(LinkDialError::Refused(refusal));
             }
         };
-        self.generation.note_peer(&own, &peer);
-        self.measure(offsets, wall, asked, their_wall);
+        self.generation.record_peer(&identity, &peer);
+        self.record_clock_offset(offsets, wall, sent_at, their_wall);
         // The peer could open tunnels on a carrier. So it must pass the check for connections that
         // it opens.
-        let carrier = (may_carry && !self.is_of_other_user(ends).await).then(|| {
+        let carrier = (may_carry && !self.belongs_to_other_user(ends).await).then(|| {
             let link = link.clone();
             self.tunnels
-                .carry_on(peer.node, Box::new(move |packet| link.send_packet(packet)))
+                .add_carrier(peer.node, Box::new(move |packet| link.send_packet(packet)))
         });
-        one(&self.counting.links_dialled);
+        increment(&self.counters.links_dialled);
         if let Some(Some(secured)) = &*self.secured.read() {
-            secured.note_link(peer.node, is_encrypted);
+            secured.record_link(peer.node, is_encrypted);
         }
-        self.read(
-            (link.clone(), counted, carrier),
+        self.spawn_reader(
+            (link.clone(), process_link, carrier),
             peer.clone(),
             target.lane,
             inbound,
             rest,
         );
-        unmade.keep();
+        guard.disarm();
         Ok((link, peer))
     }
 
-    async fn is_of_other_user(&self, ends: Option<SocketEnds>) -> bool {
+    async fn belongs_to_other_user(&self, ends: Option<SocketEnds>) -> bool {
         let check = *self.other_users.lock();
         let (Some(check), Some((local, remote))) = (check, ends) else {
             return false;
@@ -224,7 +226,7 @@ impl PeerDialler {
     ) -> Result<OpenedLink, LinkDialError> {
         let failed = |text: String| LinkDialError::Failed(format!("{}: {text}", target.address));
         let refused = |text: String| {
-            one(&self.counting.strangers);
+            increment(&self.counters.strangers);
             let text = format!("{}: {text}", target.address);
             LinkDialError::Refused(HelloRefusal {
                 reason: Reason::Unverified,
@@ -238,7 +240,7 @@ impl PeerDialler {
             .clone()
             .ok_or_else(|| failed("this node is not in its cluster yet".to_owned()))?;
         let keep_alive = KeepAlive {
-            every: self.config.keep_alive,
+            interval: self.config.keep_alive,
             timeout: self.config.lane(target.lane).keep_alive_timeout,
         };
         let connecting = async {
@@ -254,7 +256,8 @@ impl PeerDialler {
                     .ok()
                     .zip(stream.peer_addr())
                     .filter(|_| secured.is_none());
-                match http2::connect(stream, secured, keep_alive, link.cutting(), &self.tasks).await
+                match http2::connect(stream, secured, keep_alive, link.cut_token(), &self.tasks)
+                    .await
                 {
                     Ok(connection) => {
                         return Ok::<_, HandshakeError>((connection, ends, secured.is_some()));
@@ -268,7 +271,7 @@ impl PeerDialler {
         };
         let connection = tokio::time::timeout(self.config.connect_timeout, connecting).await;
         let connection = connection.map_err(|_| failed("no connection in time".to_owned()))?;
-        let (connection, ends, is_encrypted) = connection.map_err(|unmet| match unmet {
+        let (connection, ends, is_encrypted) = connection.map_err(|error| match error {
             HandshakeError::Failed(text) => failed(text),
             HandshakeError::Refused(text) => refused(text),
             HandshakeError::NotEncrypted => refused(NOT_ENCRYPTED.to_owned()),
@@ -306,18 +309,18 @@ impl PeerDialler {
     }
 
     /// Measures the offset of the peer's clock by the exchange of hellos.
-    fn measure(
+    fn record_clock_offset(
         &self,
         offsets: &Mutex<OffsetEstimator>,
-        asked_wall: Timestamp,
-        asked: Instant,
-        theirs: Timestamp,
+        sent_wall: Timestamp,
+        sent_at: Instant,
+        peer_wall: Timestamp,
     ) {
         offsets.lock().add(RoundTrip {
-            asked_wall,
-            asked,
-            answered: clock::monotonic(),
-            theirs,
+            sent_wall,
+            sent_at,
+            received_at: clock::monotonic(),
+            peer_wall,
         });
     }
 
@@ -332,40 +335,40 @@ impl PeerDialler {
         let link = link.clone();
         self.tasks
             .spawn(tasks::TaskKind::Work, "peer-farewell", async move {
-                let heard = async { while let Ok(Some(_)) = inbound.message().await {} };
+                let drain = async { while let Ok(Some(_)) = inbound.message().await {} };
                 // The link ends even if the peer did not read the reason.
-                let _ = tokio::time::timeout(FAREWELL, heard).await;
+                let _ = tokio::time::timeout(REFUSAL_READ_TIMEOUT, drain).await;
                 link.end("this node refuses the peer");
             });
     }
 
     /// Reads the peer's messages until the link ends.
-    fn read(
+    fn spawn_reader(
         &self,
-        (link, counted, carrier): (Arc<PeerLink>, ProcessLink, Option<CarrierLink>),
+        (link, process_link, carrier): (Arc<PeerLink>, ProcessLink, Option<CarrierLink>),
         peer: PeerId,
         lane: PeerLane,
         mut inbound: Streaming<Frames>,
         rest: Frames,
     ) {
-        let (dialler, live) = (self.clone(), self.live.token());
+        let (dialler, live) = (self.clone(), self.live_links.token());
         self.tasks
             .spawn(tasks::TaskKind::Work, "peer-link", async move {
-                let _live = (live, counted);
-                // If this task panics or is aborted, waiting calls must end too: their answers
+                let _live = (live, process_link);
+                // If this task panics or is aborted, waiting calls must end too: their responses
                 // would never be read.
-                let _end = EndsLink(&link);
-                let mut look = clock::beats(dialler.config.clock_every);
-                let mut cut = std::pin::pin!(link.is_cut());
+                let _end = LinkReaderGuard(&link);
+                let mut ticker = clock::beats(dialler.config.clock_probe_interval);
+                let mut cut = std::pin::pin!(link.wait_for_cut());
                 let mut message = Ok(Some(rest));
-                let why = loop {
+                let reason = loop {
                     match message {
                         Ok(Some(frames)) => {
                             if let Some(carrier) = &carrier {
                                 carrier.on_frames(&frames);
                             }
-                            if let Err(why) = dialler.on_frames(&link, &peer, frames) {
-                                break why;
+                            if let Err(reason) = dialler.on_frames(&link, &peer, frames) {
+                                break reason;
                             }
                         }
                         Ok(None) => break "the peer closed the link".to_owned(),
@@ -374,7 +377,7 @@ impl PeerDialler {
                     message = tokio::select! {
                         biased;
                         () = &mut cut => break "the link was cut".to_owned(),
-                        _ = look.tick() => {
+                        _ = ticker.tick() => {
                             if link.is_leaving() && link.pending() == 0 {
                                 break "all calls are answered".to_owned();
                             }
@@ -389,10 +392,10 @@ impl PeerDialler {
                     tokio::task::coop::consume_budget().await;
                 };
                 if !link.is_leaving() {
-                    one(&dialler.counting.links_lost);
-                    tracing::debug!(%peer, lane = lane.name(), why, "a link was lost");
+                    increment(&dialler.counters.links_lost);
+                    tracing::debug!(%peer, lane = lane.name(), why = reason, "a link was lost");
                 }
-                link.end(&why);
+                link.end(&reason);
             });
     }
 
@@ -403,12 +406,12 @@ impl PeerDialler {
         match link.on_frames(frames) {
             Ok(None) => Ok(()),
             Ok(Some(refusal)) => {
-                self.generation.note_refusal(&refusal);
+                self.generation.record_refusal(&refusal);
                 tracing::debug!(%peer, why = %refusal, "a peer takes no new calls");
                 Ok(())
             }
             Err(violation) => {
-                one(&self.counting.violations);
+                increment(&self.counters.violations);
                 tracing::warn!(%peer, %violation, "a peer broke the protocol; its link ends");
                 Err(violation.to_string())
             }
@@ -417,12 +420,14 @@ impl PeerDialler {
 }
 
 /// The peer's first message: its hello, with the frames that came after it, or a refusal.
-enum FirstAnswer {
+enum FirstResponse {
     Hello(Hello, Frames),
     Refused(HelloRefusal),
 }
 
-async fn first_message(inbound: &mut Streaming<Frames>) -> Result<FirstAnswer, LinkDialError> {
+async fn read_first_message(
+    inbound: &mut Streaming<Frames>,
+) -> Result<FirstResponse, LinkDialError> {
     let message = match inbound.message().await {
         Ok(Some(message)) => message,
         Ok(None) => {
@@ -435,14 +440,14 @@ async fn first_message(inbound: &mut Streaming<Frames>) -> Result<FirstAnswer, L
     let mut frames = message.frames.into_iter();
     let first = frames.next().and_then(|frame| frame.content);
     match first {
-        Some(Content::Hello(theirs)) => Ok(FirstAnswer::Hello(
-            theirs,
+        Some(Content::Hello(peer_hello)) => Ok(FirstResponse::Hello(
+            peer_hello,
             Frames {
                 frames: frames.collect(),
             },
         )),
         Some(Content::Refusal(refusal)) => {
-            Ok(FirstAnswer::Refused(HelloRefusal::from_wire(&refusal)))
+            Ok(FirstResponse::Refused(HelloRefusal::from_wire(&refusal)))
         }
         Some(
             Content::Request(_)
@@ -460,15 +465,15 @@ async fn first_message(inbound: &mut Streaming<Frames>) -> Result<FirstAnswer, L
 }
 
 /// Ends the link when dropped, unless `keep` was called.
-struct UnmadeLink<'a>(Option<&'a Arc<PeerLink>>);
+struct DialGuard<'a>(Option<&'a Arc<PeerLink>>);
 
-impl UnmadeLink<'_> {
-    fn keep(mut self) {
+impl DialGuard<'_> {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for UnmadeLink<'_> {
+impl Drop for DialGuard<'_> {
     fn drop(&mut self) {
         if let Some(link) = self.0 {
             link.end("the link was not made");
@@ -476,9 +481,9 @@ impl Drop for UnmadeLink<'_> {
     }
 }
 
-struct EndsLink<'a>(&'a Arc<PeerLink>);
+struct LinkReaderGuard<'a>(&'a Arc<PeerLink>);
 
-impl Drop for EndsLink<'_> {
+impl Drop for LinkReaderGuard<'_> {
     fn drop(&mut self) {
         self.0.end("the task that reads the link has ended");
     }

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Most addresses that are kept of one node.
-const ADDRESSES: usize = 8;
+const MAX_ADDRESSES: usize = 8;
 /// Most nodes. Further ones are not added.
-const NODES: usize = 4_096;
+const MAX_NODES: usize = 4_096;
 
 /// Maps node ids to addresses. Clones share the map.
 #[derive(Debug, Clone, Default)]
@@ -35,7 +35,7 @@ struct AddressEntry {
     /// `host:port`, best first.
     addresses: Vec<String>,
     /// Cancelled when the node is removed.
-    gone: CancellationToken,
+    removed: CancellationToken,
 }
 
 impl AddressDirectory {
@@ -46,11 +46,11 @@ impl AddressDirectory {
 
     /// Replaces the addresses of a node, best address first. Keeps the first eight.
     pub fn set(&self, node: NodeId, mut addresses: Vec<String>) {
-        addresses.truncate(ADDRESSES);
-        self.change(node, |known| {
-            let differs = *known != addresses;
+        addresses.truncate(MAX_ADDRESSES);
+        self.change(node, |current| {
+            let differs = *current != addresses;
             if differs {
-                *known = addresses;
+                *current = addresses;
             }
             differs
         });
@@ -58,13 +58,13 @@ impl AddressDirectory {
 
     /// Puts an address first and keeps the others behind it.
     pub fn learn(&self, node: NodeId, address: String) {
-        self.change(node, |known| {
-            if known.first() == Some(&address) {
+        self.change(node, |current| {
+            if current.first() == Some(&address) {
                 return false;
             }
-            known.retain(|other| *other != address);
-            known.insert(0, address);
-            known.truncate(ADDRESSES);
+            current.retain(|other| *other != address);
+            current.insert(0, address);
+            current.truncate(MAX_ADDRESSES);
             true
         });
     }
@@ -77,10 +77,10 @@ impl AddressDirectory {
         }
     }
 
-    /// Removes a node. Calls that were sent to it still get their answers; new calls fail.
+    /// Removes a node. Calls that were sent to it still get their responses; new calls fail.
     pub fn remove(&self, node: NodeId) {
         if let Some(entry) = self.inner.nodes.write().remove(&node) {
-            entry.gone.cancel();
+            entry.removed.cancel();
         }
     }
 
@@ -102,17 +102,17 @@ impl AddressDirectory {
     }
 
     /// Cancelled when the node is removed. `None` for a node without an entry.
-    pub(super) fn presence(&self, node: NodeId) -> Option<CancellationToken> {
+    pub(super) fn removal_token(&self, node: NodeId) -> Option<CancellationToken> {
         self.inner
             .nodes
             .read()
             .get(&node)
-            .map(|entry| entry.gone.clone())
+            .map(|entry| entry.removed.clone())
     }
 
     /// A node has made a link to this one, so it can be reached again. Ends the pause before the
     /// next attempt to dial it.
-    pub(super) fn is_back(&self) {
+    pub(super) fn notify_reachable(&self) {
         self.inner.changes.send_modify(|changes| *changes += 1);
     }
 
@@ -124,7 +124,7 @@ impl AddressDirectory {
     fn change(&self, node: NodeId, change: impl FnOnce(&mut Vec<String>) -> bool) {
         let changed = {
             let mut nodes = self.inner.nodes.write();
-            if nodes.len() >= NODES && !nodes.contains_key(&node) {
+            if nodes.len() >= MAX_NODES && !nodes.contains_key(&node) {
                 tracing::warn!(%node, "the address directory is full; this node is not added");
                 return;
             }
@@ -174,23 +174,23 @@ mod tests {
     #[test]
     fn a_node_that_returns_gets_a_new_entry() {
         let directory = AddressDirectory::new();
-        assert!(directory.presence(NODE).is_none());
+        assert!(directory.removal_token(NODE).is_none());
         directory.set(NODE, strings(&["a:1"]));
-        let first = directory.presence(NODE).unwrap();
+        let first = directory.removal_token(NODE).unwrap();
         directory.remove(NODE);
         directory.set(NODE, strings(&["a:1"]));
         assert!(first.is_cancelled());
-        assert!(!directory.presence(NODE).unwrap().is_cancelled());
+        assert!(!directory.removal_token(NODE).unwrap().is_cancelled());
     }
 
     #[test]
     fn addresses_and_nodes_are_limited() {
         let directory = AddressDirectory::new();
         directory.set(NODE, (0..20).map(|n| format!("a:{n}")).collect());
-        assert_eq!(directory.addresses(NODE).len(), ADDRESSES);
-        for n in 0..2 * NODES as u64 {
+        assert_eq!(directory.addresses(NODE).len(), MAX_ADDRESSES);
+        for n in 0..2 * MAX_NODES as u64 {
             directory.learn(NodeId(n), "a:1".to_owned());
         }
-        assert_eq!(directory.nodes().len(), NODES);
+        assert_eq!(directory.nodes().len(), MAX_NODES);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! That depends on where the call was when it failed. As long as its frame waits in this node's own
 //! queue, nothing can have happened: the call is `NotSent`. Once the frame was handed to the
-//! stream, this node cannot know how far it came. Without an answer the call is then `Lost` or
-//! `TimedOut`. A refusal is an answer, and its class says what happened.
+//! stream, this node cannot know how far it came. Without a response the call is then `Lost` or
+//! `TimedOut`. A refusal is a response, and its class says what happened.
 
 use std::fmt::Display;
 
@@ -14,28 +14,28 @@ use callboard_types::ErrorClass;
 use prost::Message;
 
 /// Longest text of a failure on the wire, in bytes.
-const TEXT: usize = 1 << 10;
+const MAX_TEXT_BYTES: usize = 1 << 10;
 /// Code of failures that the transport itself reports.
 pub const TRANSPORT: u32 = 0;
 /// Code of a failure of a handler that only its text explains.
-const PLAIN: u32 = 1;
+const PLAIN_CODE: u32 = 1;
 /// Code of a failure whose detail is an [`ActorError`].
-const DETAILED: u32 = 3;
+const DETAILED_CODE: u32 = 3;
 
-/// Why a call has no answer, and whether it may have had an effect.
+/// Why a call has no response, and whether it may have had an effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// No byte of the call left this node's own queue: it is safe to make it again.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The link ended after the call was sent and before the answer came. The call may have had its
+    /// The link ended after the call was sent and before the response came. The call may have had its
     /// effect.
     #[error("lost: {0}")]
     Lost(String),
-    /// The call was sent and no answer came in time. It may have had its effect.
+    /// The call was sent and no response came in time. It may have had its effect.
     #[error("no answer in time")]
     TimedOut,
-    /// The answer is a failure, from the handler or from the transport.
+    /// The response is a failure, from the handler or from the transport.
     #[error("refused: {0}")]
     Refused(PeerFailure),
 }
@@ -67,13 +67,13 @@ impl PeerFailure {
     }
 
     /// The request is malformed or does not fit this node. It had no effect.
-    pub fn rejected(why: impl Display) -> Self {
-        Self::new(ErrorClass::Rejected, PLAIN, why.to_string())
+    pub fn rejected(reason: impl Display) -> Self {
+        Self::new(ErrorClass::Rejected, PLAIN_CODE, reason.to_string())
     }
 
     /// The handler cannot do the work now. The caller may ask again.
-    pub fn busy(why: impl Display) -> Self {
-        Self::new(ErrorClass::Busy, PLAIN, why.to_string())
+    pub fn busy(reason: impl Display) -> Self {
+        Self::new(ErrorClass::Busy, PLAIN_CODE, reason.to_string())
     }
 
     /// The error of an owner or a host, if the detail has one.
@@ -100,7 +100,7 @@ impl PeerFailure {
         wire::Failure {
             class: class.into(),
             code: self.code,
-            text: self.text[..cut(&self.text)].to_owned(),
+            text: self.text[..truncated_len(&self.text)].to_owned(),
         }
     }
 
@@ -129,14 +129,14 @@ impl From<ActorError> for PeerFailure {
     fn from(error: ActorError) -> Self {
         Self {
             detail: error.encode_to_vec().into(),
-            ..Self::new(ErrorClass::Rejected, DETAILED, "")
+            ..Self::new(ErrorClass::Rejected, DETAILED_CODE, "")
         }
     }
 }
 
 /// The length to which a text is cut.
-fn cut(text: &str) -> usize {
-    text.floor_char_boundary(TEXT)
+fn truncated_len(text: &str) -> usize {
+    text.floor_char_boundary(MAX_TEXT_BYTES)
 }
 
 #[cfg(test)]
@@ -201,7 +201,11 @@ mod tests {
 
     #[test]
     fn a_text_is_cut_between_characters() {
-        let failure = PeerFailure::new(ErrorClass::Busy, 1, format!("{}é", "x".repeat(TEXT - 1)));
-        assert_eq!(failure.to_wire().text.len(), TEXT - 1);
+        let failure = PeerFailure::new(
+            ErrorClass::Busy,
+            1,
+            format!("{}é", "x".repeat(MAX_TEXT_BYTES - 1)),
+        );
+        assert_eq!(failure.to_wire().text.len(), MAX_TEXT_BYTES - 1);
     }
 }

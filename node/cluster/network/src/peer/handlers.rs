@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 
 use super::error::PeerFailure;
 use super::hello::PeerId;
-use super::messages::{PeerBody, PeerRefusal, PeerRequest, WorkEnd};
+use super::messages::{CallCancellation, PeerBody, PeerRefusal, PeerRequest};
 
 /// A call from another node.
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub struct PeerCall {
     pub kind: Kind,
     /// The whole request.
     pub body: Bytes,
-    /// How long the caller waits for the answer, counted from sending the call.
+    /// How long the caller waits for the response, counted from sending the call.
     pub timeout: Duration,
 }
 
@@ -60,7 +60,7 @@ pub struct PeerHandlers {
 pub(super) struct HandlerEntry {
     pub kind: Kind,
     pub handler: Arc<dyn PeerHandler>,
-    pub end: WorkEnd,
+    pub cancellation: CallCancellation,
 }
 
 impl PeerHandlers {
@@ -69,13 +69,13 @@ impl PeerHandlers {
         Self::default()
     }
 
-    /// Requests of type `R` go to `answer`, with a clone of `state`. A request that cannot be
+    /// Requests of type `R` go to `handle`, with a clone of `state`. A request that cannot be
     /// decoded is refused.
     #[must_use]
     pub fn serve<S, R, W>(
         self,
         state: &S,
-        answer: impl Fn(S, R) -> W + Copy + Send + Sync + 'static,
+        handle: impl Fn(S, R) -> W + Copy + Send + Sync + 'static,
     ) -> Self
     where
         S: Clone + Send + Sync + 'static,
@@ -83,13 +83,13 @@ impl PeerHandlers {
         W: Future<Output = Result<R::Response, R::Refusal>> + Send + 'static,
     {
         self.serve_from(state, move |state: S, _from: Arc<PeerId>, request: R| {
-            answer(state, request)
+            handle(state, request)
         })
     }
 
     /// The same for a handler that needs to know the calling node.
     #[must_use]
-    pub fn serve_from<S, R, F, W>(self, state: &S, answer: F) -> Self
+    pub fn serve_from<S, R, F, W>(self, state: &S, response: F) -> Self
     where
         S: Clone + Send + Sync + 'static,
         R: PeerRequest,
@@ -100,43 +100,54 @@ impl PeerHandlers {
         let handler = move |PeerCall { from, body, .. }: PeerCall| {
             let state = state.clone();
             async move {
-                let answered = match R::from_body(body) {
-                    Ok(request) => answer(state, from, request).await,
-                    Err(why) => Err(<R::Refusal as PeerRefusal>::malformed(why)),
+                let result = match R::from_body(body) {
+                    Ok(request) => response(state, from, request).await,
+                    Err(reason) => Err(<R::Refusal as PeerRefusal>::malformed(reason)),
                 };
-                answered
+                result
                     .map(|response| response.to_body())
                     .map_err(Into::<PeerFailure>::into)
             }
         };
-        self.with(R::KIND, Arc::new(handler), R::END)
+        self.register(R::KIND, Arc::new(handler), R::END)
     }
 
     /// Calls of `kind` go to `handler` as bytes. Its work runs to the end even when the caller has
     /// left.
     #[must_use]
     pub fn on(self, kind: Kind, handler: impl PeerHandler) -> Self {
-        self.with(kind, Arc::new(handler), WorkEnd::OfItsOwn)
+        self.register(kind, Arc::new(handler), CallCancellation::RunToCompletion)
     }
 
     /// The same, but the work is dropped when its caller leaves, its time is up, or the link is
     /// lost.
     #[must_use]
     pub fn on_cancellable(self, kind: Kind, handler: impl PeerHandler) -> Self {
-        self.with(kind, Arc::new(handler), WorkEnd::WithCaller)
+        self.register(kind, Arc::new(handler), CallCancellation::CancelWithCaller)
     }
 
-    fn with(mut self, kind: Kind, handler: Arc<dyn PeerHandler>, end: WorkEnd) -> Self {
-        self.by_kind
-            .insert(kind.into(), HandlerEntry { kind, handler, end });
+    fn register(
+        mut self,
+        kind: Kind,
+        handler: Arc<dyn PeerHandler>,
+        cancellation: CallCancellation,
+    ) -> Self {
+        self.by_kind.insert(
+            kind.into(),
+            HandlerEntry {
+                kind,
+                handler,
+                cancellation,
+            },
+        );
         self
     }
 
-    /// From now on `others` answer instead of these handlers, also on links that are already open.
+    /// From now on `successor` answer instead of these handlers, also on links that are already open.
     /// Can be called once.
-    pub fn hand_over(&self, others: PeerHandlers) {
+    pub fn hand_over(&self, successor: PeerHandlers) {
         // A second call changes nothing.
-        let _ = self.successor.set(others);
+        let _ = self.successor.set(successor);
     }
 
     /// Answers a call of another node that runs in this process, as if it came over a link. If the
@@ -145,21 +156,21 @@ impl PeerHandlers {
     /// # Errors
     ///
     /// The failure of the handler, or a rejection if the kind has none.
-    pub async fn answer(&self, call: PeerCall, tasks: &Tasks) -> Result<Bytes, PeerFailure> {
+    pub async fn handle_local(&self, call: PeerCall, tasks: &Tasks) -> Result<Bytes, PeerFailure> {
         let Some(entry) = self.get(call.kind.into()) else {
             let text = format!("calls of kind {:?} are not served", call.kind);
             return Err(PeerFailure::transport(ErrorClass::Rejected, text));
         };
         let work = entry.handler.handle(call);
-        match entry.end {
-            WorkEnd::WithCaller => work.await,
-            WorkEnd::OfItsOwn => tasks.carry("call", work).await,
+        match entry.cancellation {
+            CallCancellation::CancelWithCaller => work.await,
+            CallCancellation::RunToCompletion => tasks.run_to_completion("call", work).await,
         }
     }
 
     pub(super) fn get(&self, kind: i32) -> Option<&HandlerEntry> {
         match self.successor.get() {
-            Some(others) => others.get(kind),
+            Some(successor) => successor.get(kind),
             None => self.by_kind.get(&kind),
         }
     }

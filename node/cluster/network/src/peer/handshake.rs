@@ -23,19 +23,19 @@ use super::RequestCaller;
 use crate::mtls::{SecuredLinks, SpiffeId};
 
 /// First byte of a TLS handshake record. HTTP never begins with it.
-const HANDSHAKE: u8 = 22;
+const TLS_HANDSHAKE_BYTE: u8 = 22;
 /// A TLS record with the fatal alert "no application protocol": links are not encrypted here.
 const NOT_ENCRYPTED_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
 /// More than the first message of a handshake. If the socket is closed with unread bytes, the peer
 /// does not get the alert.
-const HELLO: usize = 4 << 10;
+const CLIENT_HELLO_BUFFER_BYTES: usize = 4 << 10;
 
 pub(super) type AcceptedStream = Either<TcpStream, server::TlsStream<TcpStream>>;
 pub(super) type DialledStream = Either<TcpStream, client::TlsStream<TcpStream>>;
 
 /// What this node knows of the peer that has dialled it.
 #[derive(Debug, Clone)]
-pub(super) enum DiallerStanding {
+pub(super) enum DiallerAuth {
     /// Links are not encrypted: every peer may talk, and its identity is not proven.
     Open,
     /// The peer has shown a valid certificate, which may name an app.
@@ -47,11 +47,11 @@ pub(super) enum DiallerStanding {
     Refused(Arc<str>),
 }
 
-impl DiallerStanding {
+impl DiallerAuth {
     pub fn caller(&self) -> RequestCaller {
         match self {
-            DiallerStanding::Verified { app, .. } => RequestCaller::Proven(app.clone()),
-            DiallerStanding::Open | DiallerStanding::Refused(_) => RequestCaller::Unproven,
+            DiallerAuth::Verified { app, .. } => RequestCaller::Proven(app.clone()),
+            DiallerAuth::Open | DiallerAuth::Refused(_) => RequestCaller::Unproven,
         }
     }
 }
@@ -66,16 +66,16 @@ pub(super) enum RefusedDialler {
 }
 
 /// The dialled side of a connection.
-pub(super) async fn answer(
+pub(super) async fn accept(
     mut stream: TcpStream,
     secured: Option<&SecuredLinks>,
-) -> Result<(AcceptedStream, DiallerStanding), RefusedDialler> {
-    let first = stream.peek().await.ok_or(RefusedDialler::Gone)?;
-    match (secured, first == HANDSHAKE) {
-        (None, false) => Ok((Either::Left(stream), DiallerStanding::Open)),
+) -> Result<(AcceptedStream, DiallerAuth), RefusedDialler> {
+    let first_byte = stream.peek().await.ok_or(RefusedDialler::Gone)?;
+    match (secured, first_byte == TLS_HANDSHAKE_BYTE) {
+        (None, false) => Ok((Either::Left(stream), DiallerAuth::Open)),
         (None, true) => {
             let alert = async {
-                let _ = stream.read(&mut [0; HELLO]).await?;
+                let _ = stream.read(&mut [0; CLIENT_HELLO_BUFFER_BYTES]).await?;
                 stream.write_all(&NOT_ENCRYPTED_ALERT).await?;
                 stream.shutdown().await
             };
@@ -86,17 +86,17 @@ pub(super) async fn answer(
             ))
         }
         (Some(secured), false) if secured.is_permissive() => {
-            Ok((Either::Left(stream), DiallerStanding::Open))
+            Ok((Either::Left(stream), DiallerAuth::Open))
         }
         (Some(_), false) => {
-            let why = "this cluster encrypts its links (mTLS), and the node does not encrypt: \
+            let reason = "this cluster encrypts its links (mTLS), and the node does not encrypt: \
                        give it the cluster's join token (CALLBOARD_JOIN_TOKEN), which `callboard \
                        token` prints";
-            Ok((Either::Left(stream), DiallerStanding::Refused(why.into())))
+            Ok((Either::Left(stream), DiallerAuth::Refused(reason.into())))
         }
         (Some(secured), true) => {
             let accepted = TlsAcceptor::from(secured.server()).accept(stream).await;
-            let stream = accepted.map_err(|error| match tls(&error) {
+            let stream = accepted.map_err(|error| match as_tls_error(&error) {
                 Some(TlsError::AlertReceived(_)) => RefusedDialler::Refused(
                     "it does not accept the certificate of this node; its own log says why"
                         .to_owned(),
@@ -109,14 +109,14 @@ pub(super) async fn answer(
                 .peer_certificates()
                 .unwrap_or_default()
                 .into();
-            let standing = match secured.judge(&chain) {
-                Ok(app) => DiallerStanding::Verified {
+            let auth = match secured.verify_client(&chain) {
+                Ok(app) => DiallerAuth::Verified {
                     app: app.map(Arc::new),
                     chain,
                 },
-                Err(why) => DiallerStanding::Refused(why.into()),
+                Err(reason) => DiallerAuth::Refused(reason.into()),
             };
-            Ok((Either::Right(stream), standing))
+            Ok((Either::Right(stream), auth))
         }
     }
 }
@@ -136,7 +136,7 @@ pub(super) const NOT_ENCRYPTED: &str = "this node encrypts its links (mTLS), and
      there does not: leave out --enable-mtls and the join token, or add --mtls-permissive";
 
 /// The dialling side.
-pub(super) async fn call(
+pub(super) async fn connect(
     stream: TcpStream,
     secured: Option<&SecuredLinks>,
 ) -> Result<DialledStream, HandshakeError> {
@@ -144,13 +144,13 @@ pub(super) async fn call(
         return Ok(Either::Left(stream));
     };
     let connected = TlsConnector::from(secured.client())
-        .connect(SecuredLinks::name(), stream)
+        .connect(SecuredLinks::server_name(), stream)
         .await;
     connected
         .map(Either::Right)
-        .map_err(|error| match tls(&error) {
-            Some(TlsError::InvalidCertificate(CertificateError::Other(why))) => {
-                HandshakeError::Refused(why.0.to_string())
+        .map_err(|error| match as_tls_error(&error) {
+            Some(TlsError::InvalidCertificate(CertificateError::Other(reason))) => {
+                HandshakeError::Refused(reason.0.to_string())
             }
             Some(
                 TlsError::AlertReceived(AlertDescription::NoApplicationProtocol)
@@ -160,6 +160,6 @@ pub(super) async fn call(
         })
 }
 
-fn tls(error: &io::Error) -> Option<&TlsError> {
+fn as_tls_error(error: &io::Error) -> Option<&TlsError> {
     error.get_ref()?.downcast_ref()
 }

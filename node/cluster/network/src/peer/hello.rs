@@ -7,7 +7,7 @@
 //!
 //! Each side names a range of protocols: from the one that its cluster uses to the latest that its
 //! program speaks. The ranges must overlap. A link does not choose among them: the meta group says
-//! what nodes may send (`MetaState::uses`).
+//! what nodes may send (`MetaState::uses_protocol`).
 //!
 //! A node does not refuse a peer with a *higher* generation. That peer refuses this node, and
 //! [`GenerationSeen`] then reports the higher generation to the rest of this node.
@@ -24,7 +24,7 @@ use crate::mtls::SpiffeId;
 use crate::protocol::latest_protocol;
 
 /// Longest name of a cluster or a node, in bytes.
-const NAME: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 
 /// What this node says of itself in its hello.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl HelloRefusal {
     }
 
     pub fn from_wire(refusal: &wire::Refusal) -> Self {
-        let end = refusal.text.floor_char_boundary(NAME);
+        let end = refusal.text.floor_char_boundary(MAX_NAME_BYTES);
         Self {
             reason: refusal.reason(),
             text: refusal.text[..end].to_owned(),
@@ -109,24 +109,24 @@ pub(super) struct PeerIntroduction {
 }
 
 /// Builds this node's hello.
-pub(super) fn hello(
-    own: &NodeIdentity,
+pub(super) fn build(
+    local: &NodeIdentity,
     process: u64,
     lane: PeerLane,
     expects: Option<NodeId>,
     wall: Timestamp,
 ) -> wire::Hello {
-    let cluster = own.cluster.unwrap_or_default().0;
+    let cluster = local.cluster.unwrap_or_default().0;
     let (high, low) = ((cluster >> 64) as u64, cluster as u64);
     wire::Hello {
-        version: own.protocol,
+        version: local.protocol,
         latest_version: latest_protocol(),
         cluster_high: high,
         cluster_low: low,
-        cluster_name: own.cluster_name.clone(),
-        generation: own.recovery_generation,
-        node: own.node.0,
-        node_name: own.node_name.clone(),
+        cluster_name: local.cluster_name.clone(),
+        generation: local.recovery_generation,
+        node: local.node.0,
+        node_name: local.node_name.clone(),
         expects: expects.map(|node| node.0),
         lane: lane.to_wire().into(),
         wall: wall.as_micros(),
@@ -136,40 +136,39 @@ pub(super) fn hello(
 
 /// Checks the peer's hello. `expected` is the node that this one wanted to dial, if it has dialled.
 pub(super) fn check(
-    own: &NodeIdentity,
+    local: &NodeIdentity,
     expected: Option<NodeId>,
-    theirs: &wire::Hello,
+    hello: &wire::Hello,
 ) -> Result<PeerIntroduction, HelloRefusal> {
     let refuse = |reason, text| {
         Err(HelloRefusal {
             reason,
             text,
-            recovery_generation: own.recovery_generation,
+            recovery_generation: local.recovery_generation,
         })
     };
     // This check comes first: in another version the other fields may have another meaning.
-    common_protocol(own, theirs)?;
-    let lane = PeerLane::from_wire(theirs.lane());
-    let names = theirs.cluster_name.len().max(theirs.node_name.len());
-    let (Some(lane), true) = (lane, names <= NAME) else {
+    check_common_protocol(local, hello)?;
+    let lane = PeerLane::from_wire(hello.lane());
+    let longest_name = hello.cluster_name.len().max(hello.node_name.len());
+    let (Some(lane), true) = (lane, longest_name <= MAX_NAME_BYTES) else {
         return refuse(Reason::Malformed, "the hello is not valid".to_owned());
     };
-    let cluster =
-        ClusterId((u128::from(theirs.cluster_high) << 64) | u128::from(theirs.cluster_low));
+    let cluster = ClusterId((u128::from(hello.cluster_high) << 64) | u128::from(hello.cluster_low));
     let cluster = (cluster != ClusterId::default()).then_some(cluster);
-    let (node, name) = (NodeId(theirs.node), theirs.node_name.clone());
+    let (node, name) = (NodeId(hello.node), hello.node_name.clone());
     let peer = PeerId {
         node,
         name,
         cluster,
-        recovery_generation: theirs.generation,
+        recovery_generation: hello.generation,
         app: None,
     };
-    same_cluster(own, &theirs.cluster_name, &peer)?;
-    if peer.node == own.node {
+    check_same_cluster(local, &hello.cluster_name, &peer)?;
+    if peer.node == local.node {
         return refuse(
             Reason::SameNode,
-            format!("node {} has dialled itself", own.node),
+            format!("node {} has dialled itself", local.node),
         );
     }
     if let Some(expected) = expected.filter(|expected| *expected != peer.node) {
@@ -181,31 +180,31 @@ pub(super) fn check(
             ),
         );
     }
-    if let Some(expects) = theirs.expects.filter(|expects| *expects != own.node.0) {
+    if let Some(expects) = hello.expects.filter(|expects| *expects != local.node.0) {
         let text = format!(
             "node {} was expected at this address, and {} ({}) answered",
             NodeId(expects),
-            own.node_name,
-            own.node
+            local.node_name,
+            local.node
         );
         return refuse(Reason::WrongNode, text);
     }
     Ok(PeerIntroduction {
         peer,
         lane,
-        wall: Timestamp(theirs.wall),
+        wall: Timestamp(hello.wall),
     })
 }
 
 /// Checks that the two ranges of protocols overlap. Also called for open links when this node's
 /// identity changes.
-pub(super) fn common_protocol(
-    own: &NodeIdentity,
-    theirs: &wire::Hello,
+pub(super) fn check_common_protocol(
+    local: &NodeIdentity,
+    hello: &wire::Hello,
 ) -> Result<(), HelloRefusal> {
-    let needed = own.protocol.max(theirs.version);
-    let spoken = latest_protocol().min(theirs.latest_version);
-    if theirs.version > 0 && needed <= spoken {
+    let needed = local.protocol.max(hello.version);
+    let spoken = latest_protocol().min(hello.latest_version);
+    if hello.version > 0 && needed <= spoken {
         return Ok(());
     }
     let text = format!(
@@ -215,14 +214,14 @@ pub(super) fn common_protocol(
     Err(HelloRefusal {
         reason: Reason::Version,
         text,
-        recovery_generation: own.recovery_generation,
+        recovery_generation: local.recovery_generation,
     })
 }
 
 /// Checks that a peer is in this node's cluster. Also called for open links when this node's
 /// identity changes.
-pub(super) fn same_cluster(
-    own: &NodeIdentity,
+pub(super) fn check_same_cluster(
+    local: &NodeIdentity,
     cluster_name: &str,
     peer: &PeerId,
 ) -> Result<(), HelloRefusal> {
@@ -230,34 +229,34 @@ pub(super) fn same_cluster(
         Err(HelloRefusal {
             reason,
             text,
-            recovery_generation: own.recovery_generation,
+            recovery_generation: local.recovery_generation,
         })
     };
-    if cluster_name != own.cluster_name {
+    if cluster_name != local.cluster_name {
         let text = format!(
             "{peer} is in cluster {cluster_name:?}, not in {:?}",
-            own.cluster_name
+            local.cluster_name
         );
         return refuse(Reason::ClusterName, text);
     }
-    if let (Some(mine), Some(theirs)) = (own.cluster, peer.cluster)
-        && mine != theirs
+    if let (Some(local_cluster), Some(peer_cluster)) = (local.cluster, peer.cluster)
+        && local_cluster != peer_cluster
     {
         let text = format!(
-            "{peer} is in another cluster with the name {cluster_name:?}: {theirs}, not {mine}"
+            "{peer} is in another cluster with the name {cluster_name:?}: {peer_cluster}, not {local_cluster}"
         );
         return refuse(Reason::ClusterId, text);
     }
     // Generations can be compared within one cluster only. A node that has not joined a cluster has
     // none.
     if peer.cluster.is_some()
-        && own.cluster.is_some()
-        && peer.recovery_generation < own.recovery_generation
+        && local.cluster.is_some()
+        && peer.recovery_generation < local.recovery_generation
     {
         let text = format!(
             "{peer} has recovery generation {}, and the cluster has been recovered since: it has \
              {}",
-            peer.recovery_generation, own.recovery_generation
+            peer.recovery_generation, local.recovery_generation
         );
         return refuse(Reason::Generation, text);
     }
@@ -269,11 +268,11 @@ pub(super) fn same_cluster(
 pub(super) struct GenerationSeen(watch::Sender<u64>);
 
 impl GenerationSeen {
-    pub fn new(own: u64) -> Self {
-        Self(watch::Sender::new(own))
+    pub fn new(local: u64) -> Self {
+        Self(watch::Sender::new(local))
     }
 
-    pub fn note(&self, generation: u64) {
+    pub fn record(&self, generation: u64) {
         self.0.send_if_modified(|highest| {
             let higher = generation > *highest;
             *highest = generation.max(*highest);
@@ -282,17 +281,17 @@ impl GenerationSeen {
     }
 
     /// Takes the generation from a hello, if the peer is certainly in the same cluster.
-    pub fn note_peer(&self, own: &NodeIdentity, peer: &PeerId) {
-        if own.cluster.is_some() && own.cluster == peer.cluster {
-            self.note(peer.recovery_generation);
+    pub fn record_peer(&self, local: &NodeIdentity, peer: &PeerId) {
+        if local.cluster.is_some() && local.cluster == peer.cluster {
+            self.record(peer.recovery_generation);
         }
     }
 
     /// Takes the generation from a refusal. A peer gives this reason only to a member of its own
     /// cluster.
-    pub fn note_refusal(&self, refusal: &HelloRefusal) {
+    pub fn record_refusal(&self, refusal: &HelloRefusal) {
         if refusal.reason == Reason::Generation {
-            self.note(refusal.recovery_generation);
+            self.record(refusal.recovery_generation);
         }
     }
 
@@ -303,12 +302,12 @@ impl GenerationSeen {
 
 /// Whether the sender of this hello says that it is in another cluster of this name, and expects
 /// another node here.
-pub(super) fn is_foreign(own: &NodeIdentity, said: &wire::Hello) -> bool {
-    let cluster = (u128::from(said.cluster_high) << 64) | u128::from(said.cluster_low);
-    let is_other_cluster = cluster != 0 && own.cluster.is_none_or(|own| own.0 != cluster);
+pub(super) fn is_foreign(local: &NodeIdentity, hello: &wire::Hello) -> bool {
+    let cluster = (u128::from(hello.cluster_high) << 64) | u128::from(hello.cluster_low);
+    let is_other_cluster = cluster != 0 && local.cluster.is_none_or(|local| local.0 != cluster);
     is_other_cluster
-        && said.expects.is_some_and(|node| node != own.node.0)
-        && said.cluster_name == own.cluster_name
+        && hello.expects.is_some_and(|node| node != local.node.0)
+        && hello.cluster_name == local.cluster_name
 }
 
 #[cfg(test)]

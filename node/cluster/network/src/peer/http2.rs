@@ -3,7 +3,7 @@
 //! The HTTP/2 layer buffers little. So calls wait in the link's own queue, where they can be
 //! ordered, taken back and counted, and a small call waits for at most one window of a large body.
 //! A window of 4 MiB allows 200 MB/s at a round trip of 20 ms. When the other side is silent it
-//! gets a ping, and the connection ends if no answer comes.
+//! gets a ping, and the connection ends if no response comes.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -28,15 +28,15 @@ use crate::mtls::SecuredLinks;
 
 /// The window of a link for requests, which carry snapshots and entries, and that for answers.
 const REQUEST_WINDOW: u32 = 4 << 20;
-const ANSWER_WINDOW: u32 = 1 << 20;
+const RESPONSE_WINDOW: u32 = 1 << 20;
 /// Bytes that the HTTP/2 layer buffers before it sends them.
 const SEND_BUFFER: usize = 256 << 10;
 /// Most requests at a time on one connection. A link is one request; invocations of apps share
 /// other connections.
-const STREAMS: u32 = 2_048;
+const MAX_STREAMS: u32 = 2_048;
 /// Longest header list. Invocations carry gRPC metadata and headers that nodes add. A longer list
 /// would end the connection and with it all requests that share it.
-pub const HEADERS: u32 = 16 << 20;
+pub const MAX_HEADER_LIST_BYTES: u32 = 16 << 20;
 
 /// What an accepted connection may use. Sizes are bytes.
 #[derive(Debug, Clone, Copy)]
@@ -51,15 +51,15 @@ pub(super) struct DiallerLimits {
 
 impl DiallerLimits {
     pub const MEMBER: Self = Self {
-        streams: STREAMS,
-        headers: HEADERS,
+        streams: MAX_STREAMS,
+        headers: MAX_HEADER_LIST_BYTES,
         stream_window: REQUEST_WINDOW,
         connection_window: CONNECTION_WINDOW,
         message: MAX_MESSAGE,
     };
     /// Enough to send a hello or the head of an invocation, and to get the refusal. HTTP/2 begins
     /// with these windows.
-    pub const STRANGER: Self = Self {
+    pub const UNAUTHENTICATED: Self = Self {
         streams: 2,
         headers: 16 << 10,
         stream_window: 65_535,
@@ -68,10 +68,10 @@ impl DiallerLimits {
     };
 }
 
-/// When to ping a silent peer, and how long to wait for its answer.
+/// When to ping a silent peer, and how long to wait for its response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeepAlive {
-    pub every: Duration,
+    pub interval: Duration,
     pub timeout: Duration,
 }
 
@@ -100,15 +100,15 @@ pub(super) async fn connect(
     cut: CancellationToken,
     tasks: &Tasks,
 ) -> Result<RequestConnection, HandshakeError> {
-    let stream = handshake::call(stream, secured).await?;
+    let stream = handshake::connect(stream, secured).await?;
     let mut builder = hyper::client::conn::http2::Builder::new(TaskSpawner(tasks.clone()));
     builder
         .timer(TokioTimer::new())
-        .initial_stream_window_size(ANSWER_WINDOW)
+        .initial_stream_window_size(RESPONSE_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(SEND_BUFFER)
-        .max_header_list_size(HEADERS)
-        .keep_alive_interval(keep_alive.every)
+        .max_header_list_size(MAX_HEADER_LIST_BYTES)
+        .keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout);
     let (sender, driver) = builder
         .handshake(TokioIo::new(stream))
@@ -142,7 +142,7 @@ pub(super) fn server(
         .initial_stream_window_size(limits.stream_window)
         .initial_connection_window_size(limits.connection_window)
         .max_send_buf_size(SEND_BUFFER)
-        .keep_alive_interval(keep_alive.every)
+        .keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout);
     builder
 }

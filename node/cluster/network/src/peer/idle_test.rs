@@ -14,15 +14,15 @@ const PERIOD: Duration = Duration::from_millis(20);
 /// Two nodes. The first has the address of the second, and closes idle links soon.
 fn thrifty_pair(handlers: PeerHandlers) -> (PeerNode, PeerNode) {
     let soon = PeerConfig {
-        idle_for: PERIOD,
-        connect_wait: LONG,
+        idle_timeout: PERIOD,
+        connect_wait: LONG_TIMEOUT,
         ..config()
     };
     let (a, b) = (
-        PeerNode::with(identity(1), soon, PeerHandlers::new()),
+        PeerNode::with_config(identity(1), soon, PeerHandlers::new()),
         PeerNode::new(2, handlers),
     );
-    a.knows(&b);
+    a.add_peer(&b);
     (a, b)
 }
 
@@ -31,8 +31,8 @@ async fn an_idle_link_closes_without_a_fault_and_the_next_call_makes_another() {
     let (a, b) = thrifty_pair(echo());
     let tasks = a.tasks.count();
     for round in 1..=2 {
-        assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
-        until("the end of the link and its tasks", || {
+        assert_eq!(a.call(&b, "x").await.unwrap(), "x");
+        wait_until("the end of the link and its tasks", || {
             a.tasks.count() == tasks
         })
         .await;
@@ -54,13 +54,13 @@ async fn a_raft_lane_stays_open() {
             PeerLane::Raft,
             Kind::ActorRequest,
             Bytes::new(),
-            LONG,
+            LONG_TIMEOUT,
         )
         .await
         .unwrap();
     for _ in 0..2 {
-        a.ask(&b, "x").await.unwrap();
-        until("the end of the other link", || {
+        a.call(&b, "x").await.unwrap();
+        wait_until("the end of the other link", || {
             !a.peers.is_connected(b.id(), PeerLane::Calls)
         })
         .await;
@@ -92,7 +92,7 @@ async fn a_link_is_in_use_with_a_waiting_call_or_a_tunnel_but_not_with_beats() {
     };
     let (beating, sending, receiving, waiting) = (made(), made(), made(), made());
     let _call = waiting
-        .submit(Kind::ActorRequest, LONG, &mut Bytes::new())
+        .submit(Kind::ActorRequest, LONG_TIMEOUT, &mut Bytes::new())
         .unwrap();
     let mut used = [&sending, &receiving, &waiting].map(|link| Box::pin(link.idle(PERIOD)));
     for _ in 0..4 {

@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::assembly::ProtocolViolation;
-use super::calls::{CallProgress, CallResult, CallTable, NotTaken};
+use super::calls::{CallProgress, CallResult, CallSubmitError, CallTable};
 use super::config::LaneLimits;
 use super::counters::LinkCounters;
 use super::error::PeerError;
@@ -33,7 +33,7 @@ use super::offset::{OffsetEstimator, RoundTrip};
 
 pub(super) struct PeerLink {
     state: Mutex<LinkState>,
-    counting: Arc<LinkCounters>,
+    counters: Arc<LinkCounters>,
     offsets: Arc<Mutex<OffsetEstimator>>,
     /// Cancelled to end the connection at once.
     cut: CancellationToken,
@@ -58,7 +58,7 @@ impl PeerLink {
     pub fn new(
         limits: LaneLimits,
         hello: Frame,
-        counting: Arc<LinkCounters>,
+        counters: Arc<LinkCounters>,
         offsets: Arc<Mutex<OffsetEstimator>>,
         cut: CancellationToken,
     ) -> Arc<Self> {
@@ -72,7 +72,7 @@ impl PeerLink {
         let is_used = AtomicBool::new(false);
         Arc::new(Self {
             state: Mutex::new(state),
-            counting,
+            counters,
             offsets,
             cut,
             leaving,
@@ -92,11 +92,11 @@ impl PeerLink {
         kind: Kind,
         timeout: Duration,
         body: &mut Bytes,
-    ) -> Result<PendingReply, NotTaken> {
+    ) -> Result<PendingReply, CallSubmitError> {
         let timeout_ms = u32::try_from(timeout.as_millis())
             .unwrap_or(u32::MAX)
             .max(1);
-        self.note_use();
+        self.mark_used();
         let (sender, outcome) = oneshot::channel();
         let call =
             self.change(|state| state.calls.submit(kind.into(), timeout_ms, body, sender))?;
@@ -110,20 +110,20 @@ impl PeerLink {
 
     /// Queues a packet of a tunnel. `false` if the link ends, or has too many.
     pub fn send_packet(&self, packet: TunnelPacket) -> bool {
-        self.note_packet(&packet);
+        self.record_packet(&packet);
         self.change(|state| state.calls.push_packet(packet))
     }
 
     /// Keeps the link from becoming [`idle`](Self::idle).
-    pub fn note_use(&self) {
+    pub fn mark_used(&self) {
         self.is_used.store(true, Ordering::Relaxed);
     }
 
     /// Tunnels and gossip of other nodes may depend on this link. Beats are no use: every link has
     /// them.
-    fn note_packet(&self, packet: &TunnelPacket) {
+    fn record_packet(&self, packet: &TunnelPacket) {
         if packet.step() != TunnelStep::Beat {
-            self.note_use();
+            self.mark_used();
         }
     }
 
@@ -152,7 +152,7 @@ impl PeerLink {
     /// Handles a message of the peer. Fails when the peer broke the protocol. Returns a refusal
     /// when the peer takes no new calls; it still answers those it has.
     pub fn on_frames(&self, message: Frames) -> Result<Option<HelloRefusal>, ProtocolViolation> {
-        self.counting.received(&message);
+        self.counters.record_received(&message);
         let mut outcomes = Vec::with_capacity(message.frames.len());
         let mut result = Ok(None);
         {
@@ -164,7 +164,7 @@ impl PeerLink {
                     Some(Content::Pong(pong)) => {
                         self.on_pong(&state.ping, pong.number, Timestamp(pong.wall))
                     }
-                    Some(Content::Tunnel(packet)) => self.note_packet(&packet),
+                    Some(Content::Tunnel(packet)) => self.record_packet(&packet),
                     Some(Content::Refusal(refusal)) => {
                         result = Ok(Some(HelloRefusal::from_wire(&refusal)))
                     }
@@ -188,14 +188,14 @@ impl PeerLink {
         result
     }
 
-    fn on_pong(&self, ping: &(u64, Timestamp, Instant), number: u64, theirs: Timestamp) {
-        let (last, asked_wall, asked) = *ping;
+    fn on_pong(&self, ping: &(u64, Timestamp, Instant), number: u64, peer_wall: Timestamp) {
+        let (last, sent_wall, sent_at) = *ping;
         if number == last {
             self.offsets.lock().add(RoundTrip {
-                asked_wall,
-                asked,
-                answered: clock::monotonic(),
-                theirs,
+                sent_wall,
+                sent_at,
+                received_at: clock::monotonic(),
+                peer_wall,
             });
         }
     }
@@ -231,22 +231,22 @@ impl PeerLink {
     }
 
     /// Ends the connection at once when cancelled.
-    pub fn cutting(&self) -> CancellationToken {
+    pub fn cut_token(&self) -> CancellationToken {
         self.cut.clone()
     }
 
     /// Resolves when the link must end at once.
-    pub async fn is_cut(&self) {
+    pub async fn wait_for_cut(&self) {
         self.cut.cancelled().await;
     }
 
-    /// The stream has ended. Every call without an answer ends now.
-    pub fn end(&self, why: &str) {
+    /// The stream has ended. Every call without a response ends now.
+    pub fn end(&self, reason: &str) {
         let ended = self.change(|state| state.calls.end());
-        for (waiter, reached) in ended {
-            let error = match reached {
-                CallProgress::Unsent => PeerError::NotSent(format!("the link ended: {why}")),
-                CallProgress::Stream => PeerError::Lost(why.to_owned()),
+        for (waiter, progress) in ended {
+            let error = match progress {
+                CallProgress::Unsent => PeerError::NotSent(format!("the link ended: {reason}")),
+                CallProgress::Sent => PeerError::Lost(reason.to_owned()),
             };
             let _ = waiter.send(Err(error));
         }
@@ -259,7 +259,7 @@ impl PeerLink {
         self.ended.cancelled().await;
     }
 
-    /// Calls without an answer.
+    /// Calls without a response.
     pub fn pending(&self) -> usize {
         self.state.lock().calls.pending()
     }
@@ -296,7 +296,7 @@ impl Stream for LinkOutbound {
         };
         if let Some(batch) = batch {
             drop(state);
-            self.link.counting.sent(&batch);
+            self.link.counters.record_sent(&batch);
             return Poll::Ready(Some(batch));
         }
         if state.calls.has_sent_all() {
@@ -310,7 +310,7 @@ impl Stream for LinkOutbound {
     }
 }
 
-/// A call without an answer. Dropping it tells the peer that the caller has left.
+/// A call without a response. Dropping it tells the peer that the caller has left.
 pub(super) struct PendingReply {
     link: Arc<PeerLink>,
     call: u64,
@@ -319,18 +319,18 @@ pub(super) struct PendingReply {
 }
 
 impl PendingReply {
-    /// Waits for the answer. At `deadline` it returns whether the call was sent.
-    pub async fn until(mut self, deadline: tokio::time::Instant) -> CallResult {
-        let in_time = tokio::time::timeout_at(deadline, &mut self.outcome).await;
-        let outcome = match in_time {
+    /// Waits for the response. At `deadline` it returns whether the call was sent.
+    pub async fn wait_until(mut self, deadline: tokio::time::Instant) -> CallResult {
+        let result = tokio::time::timeout_at(deadline, &mut self.outcome).await;
+        let outcome = match result {
             Ok(outcome) => outcome,
-            Err(_) => match self.leave() {
+            Err(_) => match self.abandon() {
                 Some(CallProgress::Unsent) => {
                     return Err(PeerError::NotSent(
                         "its time was up while it waited in the queue".to_owned(),
                     ));
                 }
-                Some(CallProgress::Stream) => return Err(PeerError::TimedOut),
+                Some(CallProgress::Sent) => return Err(PeerError::TimedOut),
                 None => (&mut self.outcome).await,
             },
         };
@@ -340,16 +340,16 @@ impl PendingReply {
         outcome.unwrap_or_else(|_| Err(PeerError::Lost("the link has ended".to_owned())))
     }
 
-    fn leave(&mut self) -> Option<CallProgress> {
+    fn abandon(&mut self) -> Option<CallProgress> {
         self.done = true;
-        self.link.change(|state| state.calls.leave(self.call))
+        self.link.change(|state| state.calls.cancel(self.call))
     }
 }
 
 impl Drop for PendingReply {
     fn drop(&mut self) {
         if !self.done {
-            self.leave();
+            self.abandon();
         }
     }
 }

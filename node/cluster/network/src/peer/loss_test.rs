@@ -14,22 +14,22 @@ use super::*;
 async fn when_a_link_is_lost_sent_calls_are_lost_and_queued_calls_are_not_sent() {
     let gate = Gate::default();
     let (a, b) = pair(PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
-    let mut first = Box::pin(a.ask(&b, "first"));
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
+    let mut first = Box::pin(a.call(&b, "first"));
     tokio::select! {
-        () = gate.begun(1) => {}
-        answer = &mut first => panic!("{answer:?}"),
+        () = gate.wait_for_calls(1) => {}
+        response = &mut first => panic!("{response:?}"),
     }
     // The calls before the last one have more bytes than all windows take.
     wire.hold();
     let mut calls: Vec<_> = (0..200)
-        .map(|_| Box::pin(a.ask(&b, bytes(60 << 10))))
+        .map(|_| Box::pin(a.call(&b, bytes(60 << 10))))
         .collect();
     for call in &mut calls {
         assert!(poll_immediate(call).await.is_none());
     }
-    until("what the link takes", || {
+    wait_until("what the link takes", || {
         a.peers.counters().frames_sent > 10
     })
     .await;
@@ -65,8 +65,8 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
             }
         }),
     );
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
     let (mut answered, mut lost, mut unsent) = (0, 0, 0);
     for round in 0..25_u64 {
         let calls = (0..500_u64).map(|n| {
@@ -83,7 +83,7 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
                             PeerLane::Calls,
                             Kind::ActorRequest,
                             Bytes::from(body),
-                            LONG,
+                            LONG_TIMEOUT,
                         )
                         .await,
                 )
@@ -92,7 +92,7 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
         // Each round cuts the link after another number of sent bytes.
         let sent = a.peers.counters().bytes_sent + 150_000 * round;
         let cutting = async {
-            until("bytes", || a.peers.counters().bytes_sent > sent).await;
+            wait_until("bytes", || a.peers.counters().bytes_sent > sent).await;
             wire.cut();
         };
         let (outcomes, ()) = tokio::join!(join_all(calls), cutting);
@@ -122,12 +122,12 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
 async fn a_silent_link_ends_within_about_a_second() {
     let gate = Gate::default();
     let (a, b) = pair(PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
-    let mut call = Box::pin(a.ask(&b, "x"));
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
+    let mut call = Box::pin(a.call(&b, "x"));
     tokio::select! {
-        () = gate.begun(1) => {}
-        answer = &mut call => panic!("{answer:?}"),
+        () = gate.wait_for_calls(1) => {}
+        response = &mut call => panic!("{response:?}"),
     }
     let held = tokio::time::Instant::now();
     wire.hold();
@@ -136,28 +136,28 @@ async fn a_silent_link_ends_within_about_a_second() {
     let noticed = held.elapsed();
     assert!(noticed < Duration::from_secs(3), "{noticed:?}");
     // A call that is made while the peer is silent is not sent.
-    let outcome = a.ask(&b, "x").await;
+    let outcome = a.call(&b, "x").await;
     assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
     gate.open();
     wire.release();
     wire.cut();
-    until("the partition's end", || {
+    wait_until("the partition's end", || {
         a.peers.is_connected(b.id(), PeerLane::Calls)
     })
     .await;
-    assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
+    assert_eq!(a.call(&b, "x").await.unwrap(), "x");
 }
 
 #[tokio::test]
 async fn an_idle_link_stays_open_over_many_pings() {
     let mut config = config();
     config.keep_alive = Duration::from_millis(20);
-    let a = PeerNode::with(identity(1), config.clone(), PeerHandlers::new());
-    let b = PeerNode::with(identity(2), config, echo());
-    a.knows(&b);
-    a.ask(&b, "x").await.unwrap();
+    let a = PeerNode::with_config(identity(1), config.clone(), PeerHandlers::new());
+    let b = PeerNode::with_config(identity(2), config, echo());
+    a.add_peer(&b);
+    a.call(&b, "x").await.unwrap();
     tokio::time::sleep(Duration::from_millis(400)).await;
-    a.ask(&b, "x").await.unwrap();
+    a.call(&b, "x").await.unwrap();
     assert_eq!(
         (
             a.peers.counters().links_dialled,
@@ -171,9 +171,9 @@ async fn an_idle_link_stays_open_over_many_pings() {
 async fn a_node_that_restarts_on_its_port_is_dialled_again() {
     let (a, b) = pair(echo());
     let address = b.address.to_string();
-    a.ask(&b, "x").await.unwrap();
+    a.call(&b, "x").await.unwrap();
     b.end().await;
-    until("the loss", || {
+    wait_until("the loss", || {
         !a.peers.is_connected(identity(2).node, PeerLane::Calls)
     })
     .await;
@@ -184,17 +184,17 @@ async fn a_node_that_restarts_on_its_port_is_dialled_again() {
             PeerLane::Calls,
             Kind::ActorRequest,
             Bytes::new(),
-            LONG,
+            LONG_TIMEOUT,
         )
         .await;
     assert!(matches!(gone, Err(PeerError::NotSent(_))), "{gone:?}");
-    let b = PeerNode::at(&address, identity(2), config(), echo());
+    let b = PeerNode::bind(&address, identity(2), config(), echo());
     // The link is made again without a new call.
-    until("the return", || {
+    wait_until("the return", || {
         a.peers.is_connected(b.id(), PeerLane::Calls)
     })
     .await;
-    assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
+    assert_eq!(a.call(&b, "x").await.unwrap(), "x");
     let counters = a.peers.counters();
     assert_eq!(
         (
@@ -210,15 +210,18 @@ async fn a_node_that_restarts_on_its_port_is_dialled_again() {
 #[tokio::test]
 async fn a_link_that_was_cut_is_made_again_at_once() {
     let (a, b) = pair(echo());
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
     for round in 1..=3 {
-        assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
+        assert_eq!(a.call(&b, "x").await.unwrap(), "x");
         wire.cut();
-        until("the loss", || a.peers.counters().links_lost >= round).await;
+        wait_until("the loss", || a.peers.counters().links_lost >= round).await;
     }
-    assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
-    assert_eq!((a.peers.counters().reconnects, wire.made()), (3, 4));
+    assert_eq!(a.call(&b, "x").await.unwrap(), "x");
+    assert_eq!(
+        (a.peers.counters().reconnects, wire.connection_count()),
+        (3, 4)
+    );
 }
 
 #[tokio::test]
@@ -241,7 +244,7 @@ async fn a_call_waits_for_a_link_but_not_for_long() {
     };
     // The call waits for the shorter of its own timeout and `connect_wait`.
     for (timeout, most) in [
-        (LONG, config().connect_wait),
+        (LONG_TIMEOUT, config().connect_wait),
         (Duration::from_millis(50), Duration::from_millis(50)),
     ] {
         let begun = tokio::time::Instant::now();
@@ -256,10 +259,10 @@ async fn a_call_waits_for_a_link_but_not_for_long() {
             begun.elapsed()
         );
     }
-    let waiting = call(LONG);
+    let waiting = call(LONG_TIMEOUT);
     let late = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        PeerNode::at(&address, identity(2), config(), echo())
+        PeerNode::bind(&address, identity(2), config(), echo())
     };
     let (outcome, _b) = tokio::join!(waiting, late);
     assert_eq!(outcome.unwrap(), "x");
@@ -269,15 +272,15 @@ async fn a_call_waits_for_a_link_but_not_for_long() {
 async fn a_call_that_times_out_in_the_queue_was_not_sent() {
     let gate = Gate::default();
     let mut patient = config();
-    patient.keep_alive = LONG;
-    let a = PeerNode::with(identity(1), patient.clone(), PeerHandlers::new());
-    let b = PeerNode::with(
+    patient.keep_alive = LONG_TIMEOUT;
+    let a = PeerNode::with_config(identity(1), patient.clone(), PeerHandlers::new());
+    let b = PeerNode::with_config(
         identity(2),
         patient,
         PeerHandlers::new().on(Kind::ActorRequest, gate.handler()),
     );
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
     let call = |body| {
         a.peers.call(
             b.id(),
@@ -300,7 +303,7 @@ async fn a_call_that_times_out_in_the_queue_was_not_sent() {
         .iter()
         .filter(|outcome| **outcome == Err(PeerError::TimedOut))
         .count();
-    a.ask(&b, "last").await.unwrap();
+    a.call(&b, "last").await.unwrap();
     assert_eq!(
         gate.begun.load(std::sync::atomic::Ordering::SeqCst),
         1 + timed_out + 1
@@ -311,16 +314,16 @@ async fn a_call_that_times_out_in_the_queue_was_not_sent() {
 async fn a_call_fails_at_once_when_the_queue_is_full() {
     let mut config = config();
     config.calls.queued_bytes = 1 << 20;
-    config.keep_alive = LONG;
-    let a = PeerNode::with(identity(1), config, PeerHandlers::new());
+    config.keep_alive = LONG_TIMEOUT;
+    let a = PeerNode::with_config(identity(1), config, PeerHandlers::new());
     let b = PeerNode::new(2, echo());
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
-    a.ask(&b, "x").await.unwrap();
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
+    a.call(&b, "x").await.unwrap();
     wire.hold();
     let mut taken = Vec::new();
     let refused = loop {
-        let mut call = Box::pin(a.ask(&b, bytes(60 << 10)));
+        let mut call = Box::pin(a.call(&b, bytes(60 << 10)));
         match poll_immediate(&mut call).await {
             Some(outcome) if taken.len() > 20 => break outcome,
             Some(outcome) => panic!("{outcome:?} after {}", taken.len()),
@@ -344,24 +347,24 @@ async fn a_call_fails_at_once_when_the_queue_is_full() {
 async fn a_node_removed_from_the_directory_still_answers_earlier_calls() {
     let gate = Gate::default();
     let (a, b) = pair(PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
-    let mut asked = Box::pin(a.ask(&b, "x"));
+    let mut asked = Box::pin(a.call(&b, "x"));
     tokio::select! {
-        () = gate.begun(1) => {}
-        answer = &mut asked => panic!("{answer:?}"),
+        () = gate.wait_for_calls(1) => {}
+        response = &mut asked => panic!("{response:?}"),
     }
     a.peers.directory().remove(b.id());
-    let outcome = a.ask(&b, "y").await;
+    let outcome = a.call(&b, "y").await;
     assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
     gate.open();
     assert_eq!(asked.await.unwrap(), "x");
     // The node can be added again.
-    a.knows(&b);
-    assert_eq!(a.ask(&b, "z").await.unwrap(), "z");
+    a.add_peer(&b);
+    assert_eq!(a.call(&b, "z").await.unwrap(), "z");
 }
 
 #[tokio::test]
 async fn a_lost_node_is_no_longer_dialled_when_no_call_needs_it() {
-    let a = PeerNode::with(
+    let a = PeerNode::with_config(
         identity(1),
         PeerConfig {
             redial_for: Duration::from_millis(300),
@@ -372,33 +375,33 @@ async fn a_lost_node_is_no_longer_dialled_when_no_call_needs_it() {
     let idle = a.tasks.count();
     let b = PeerNode::new(2, echo());
     let (id, address) = (b.id(), b.address.to_string());
-    a.knows(&b);
-    a.ask(&b, "x").await.unwrap();
+    a.add_peer(&b);
+    a.call(&b, "x").await.unwrap();
     b.end().await;
-    until("the end of the task that dials", || a.tasks.count() == idle).await;
+    wait_until("the end of the task that dials", || a.tasks.count() == idle).await;
     let dialled = a.peers.counters().dials_failed;
     assert!(dialled > 0);
-    let b = PeerNode::at(&address, identity(2), config(), echo());
+    let b = PeerNode::bind(&address, identity(2), config(), echo());
     assert!(!a.peers.is_connected(id, PeerLane::Calls));
-    assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
+    assert_eq!(a.call(&b, "x").await.unwrap(), "x");
 }
 
 #[tokio::test]
 async fn a_closing_node_completes_running_calls_and_takes_no_new_ones() {
     let gate = Gate::default();
     let (a, b) = pair(PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
-    let mut asked = Box::pin(a.ask(&b, "x"));
+    let mut asked = Box::pin(a.call(&b, "x"));
     tokio::select! {
-        () = gate.begun(1) => {}
-        answer = &mut asked => panic!("{answer:?}"),
+        () = gate.wait_for_calls(1) => {}
+        response = &mut asked => panic!("{response:?}"),
     }
-    let mut closing = Box::pin(b.peers.close(LONG));
+    let mut closing = Box::pin(b.peers.close(LONG_TIMEOUT));
     assert!(poll_immediate(&mut closing).await.is_none());
-    until("the peer's refusal", || {
+    wait_until("the peer's refusal", || {
         !a.peers.is_connected(b.id(), PeerLane::Calls)
     })
     .await;
-    let outcome = a.ask(&b, "y").await;
+    let outcome = a.call(&b, "y").await;
     let Err(PeerError::NotSent(why)) = outcome else {
         panic!("{outcome:?}")
     };
@@ -408,11 +411,11 @@ async fn a_closing_node_completes_running_calls_and_takes_no_new_ones() {
     );
     gate.open();
     assert_eq!(asked.await.unwrap(), "x");
-    tokio::time::timeout(LONG, closing).await.unwrap();
+    tokio::time::timeout(LONG_TIMEOUT, closing).await.unwrap();
     assert_eq!(a.peers.counters().links_lost, 0);
     // The same on the side that dials.
     a.peers.close(Duration::ZERO).await;
-    let outcome = a.ask(&b, "y").await;
+    let outcome = a.call(&b, "y").await;
     assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
     b.end().await;
     a.end().await;
@@ -422,10 +425,10 @@ async fn a_closing_node_completes_running_calls_and_takes_no_new_ones() {
 async fn close_cuts_links_after_its_grace_period() {
     let gate = Gate::default();
     let (a, b) = pair(PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
-    let mut asked = Box::pin(a.ask(&b, "x"));
+    let mut asked = Box::pin(a.call(&b, "x"));
     tokio::select! {
-        () = gate.begun(1) => {}
-        answer = &mut asked => panic!("{answer:?}"),
+        () = gate.wait_for_calls(1) => {}
+        response = &mut asked => panic!("{response:?}"),
     }
     b.peers.close(Duration::from_millis(50)).await;
     let outcome = asked.await;

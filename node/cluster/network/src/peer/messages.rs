@@ -2,7 +2,7 @@
 //!
 //! [`PeerHandlers::serve`](super::PeerHandlers::serve) and the `ask` methods encode and decode
 //! them, so callers and handlers see no bytes. Two kinds are not listed, because their users have
-//! formats of their own: the messages of the Raft groups, and [`questions`](crate::questions).
+//! formats of their own: the messages of the Raft groups, and [`questions`](crate::queries).
 
 use std::fmt::Display;
 
@@ -19,7 +19,7 @@ pub trait PeerRequest: PeerBody + Sync {
     /// Selects the handler. No two requests have the same kind.
     const KIND: Kind;
     /// Whether the work ends when the caller has left.
-    const END: WorkEnd;
+    const END: CallCancellation;
     /// What the handler answers if it succeeds.
     type Response: PeerBody;
     /// What it answers otherwise.
@@ -30,7 +30,7 @@ macro_rules! requests {
     ($($kind:ident: $request:ident -> $response:ty, $refusal:ty, $end:ident;)*) => {$(
         impl PeerRequest for wire::$request {
             const KIND: Kind = Kind::$kind;
-            const END: WorkEnd = WorkEnd::$end;
+            const END: CallCancellation = CallCancellation::$end;
             type Response = $response;
             type Refusal = $refusal;
         }
@@ -40,54 +40,54 @@ macro_rules! requests {
 // Kind: request -> response, refusal, end of the work.
 requests! {
     // To the owner of a partition.
-    ActorRequest: ActorRequest -> wire::ActorResponse, wire::ActorError, WithCaller;
-    Scan: Scan -> wire::Scanned, wire::ActorError, WithCaller;
-    Prove: Prove -> wire::Nothing, wire::ActorError, WithCaller;
-    Load: Load -> wire::Loaded, wire::ActorError, WithCaller;
-    HostPing: Ping -> wire::Pong, PeerFailure, OfItsOwn;
+    ActorRequest: ActorRequest -> wire::ActorResponse, wire::ActorError, CancelWithCaller;
+    Scan: Scan -> wire::Scanned, wire::ActorError, CancelWithCaller;
+    Prove: Prove -> wire::Nothing, wire::ActorError, CancelWithCaller;
+    Load: Load -> wire::Loaded, wire::ActorError, CancelWithCaller;
+    HostPing: Ping -> wire::Pong, PeerFailure, RunToCompletion;
     // Between one owner of a partition and the next.
-    HandoverOffer: HandoverOffer -> wire::Nothing, PeerFailure, OfItsOwn;
-    Handover: HandoverNotice -> wire::Nothing, PeerFailure, OfItsOwn;
-    AwaitTurn: AwaitTurn -> wire::TurnOutcome, PeerFailure, WithCaller;
-    TurnVerdict: TurnVerdict -> wire::Nothing, PeerFailure, OfItsOwn;
+    HandoverOffer: HandoverOffer -> wire::Nothing, PeerFailure, RunToCompletion;
+    Handover: HandoverNotice -> wire::Nothing, PeerFailure, RunToCompletion;
+    AwaitTurn: AwaitTurn -> wire::TurnOutcome, PeerFailure, CancelWithCaller;
+    TurnVerdict: TurnVerdict -> wire::Nothing, PeerFailure, RunToCompletion;
     // To a host. If a turn or a job fails, the failure contains an `ActorError`.
-    Dispatch: Dispatch -> wire::AppResponse, PeerFailure, WithCaller;
-    RunJob: RunJob -> wire::AppResponse, PeerFailure, WithCaller;
-    Deactivate: Deactivate -> wire::Deactivated, PeerFailure, OfItsOwn;
-    Seal: Seal -> wire::SealReport, PeerFailure, OfItsOwn;
-    Retoken: Retoken -> wire::Retokened, PeerFailure, OfItsOwn;
-    Quiet: Quiet -> wire::Nothing, PeerFailure, WithCaller;
-    Hosted: HostedQuery -> wire::Hosted, PeerFailure, OfItsOwn;
+    Dispatch: Dispatch -> wire::AppResponse, PeerFailure, CancelWithCaller;
+    RunJob: RunJob -> wire::AppResponse, PeerFailure, CancelWithCaller;
+    Deactivate: Deactivate -> wire::Deactivated, PeerFailure, RunToCompletion;
+    Seal: Seal -> wire::SealReport, PeerFailure, RunToCompletion;
+    Retoken: Retoken -> wire::Retokened, PeerFailure, RunToCompletion;
+    Quiet: Quiet -> wire::Nothing, PeerFailure, CancelWithCaller;
+    Hosted: HostedQuery -> wire::Hosted, PeerFailure, RunToCompletion;
     // To the node of a subscriber.
-    Deliver: DeliverEvents -> wire::EventOutcomes, PeerFailure, WithCaller;
+    Deliver: DeliverEvents -> wire::EventOutcomes, PeerFailure, CancelWithCaller;
     // To the node of a worker of workflows.
-    Work: AssignWork -> wire::WorkOutcome, PeerFailure, WithCaller;
+    Work: AssignWork -> wire::WorkOutcome, PeerFailure, CancelWithCaller;
     // About the cluster.
-    Form: BootstrapMessage -> wire::BootstrapMessage, PeerFailure, OfItsOwn;
-    Join: Join -> wire::Joined, PeerFailure, OfItsOwn;
-    Propose: Propose -> wire::Proposed, PeerFailure, OfItsOwn;
-    Meta: MetaFollow -> StoredBody<MetaUpdate>, PeerFailure, WithCaller;
-    Members: MembersFollow -> wire::MembersUpdate, PeerFailure, WithCaller;
-    Admin: ReportQuery -> wire::Report, PeerFailure, OfItsOwn;
-    Recover: Recovery -> wire::Nothing, PeerFailure, OfItsOwn;
+    Form: BootstrapMessage -> wire::BootstrapMessage, PeerFailure, RunToCompletion;
+    Join: Join -> wire::Joined, PeerFailure, RunToCompletion;
+    Propose: Propose -> wire::Proposed, PeerFailure, RunToCompletion;
+    Meta: MetaFollow -> StoredBody<MetaUpdate>, PeerFailure, CancelWithCaller;
+    Members: MembersFollow -> wire::MembersUpdate, PeerFailure, CancelWithCaller;
+    Admin: ReportQuery -> wire::Report, PeerFailure, RunToCompletion;
+    Recover: Recovery -> wire::Nothing, PeerFailure, RunToCompletion;
     // Of the registry and the ingress.
-    Registry: RegistryCall -> wire::RegistryResult, PeerFailure, OfItsOwn;
-    RegistryFollow: RegistryFollow -> StoredBody<RegistryUpdate>, PeerFailure, WithCaller;
-    RegistryRead: RegistryRead -> wire::RegistryRows, PeerFailure, OfItsOwn;
-    IngressQuota: QuotaCall -> wire::QuotaResult, PeerFailure, OfItsOwn;
+    Registry: RegistryCall -> wire::RegistryResult, PeerFailure, RunToCompletion;
+    RegistryFollow: RegistryFollow -> StoredBody<RegistryUpdate>, PeerFailure, CancelWithCaller;
+    RegistryRead: RegistryRead -> wire::RegistryRows, PeerFailure, RunToCompletion;
+    IngressQuota: QuotaCall -> wire::QuotaResult, PeerFailure, RunToCompletion;
     // For backups.
-    BackupCut: CutStep -> wire::CutMarks, PeerFailure, OfItsOwn;
-    BackupScan: BackupScan -> wire::BackupRows, PeerFailure, WithCaller;
-    BackupChanges: BackupChanges -> wire::BackupCommands, PeerFailure, WithCaller;
+    BackupCut: CutStep -> wire::CutMarks, PeerFailure, RunToCompletion;
+    BackupScan: BackupScan -> wire::BackupRows, PeerFailure, CancelWithCaller;
+    BackupChanges: BackupChanges -> wire::BackupCommands, PeerFailure, CancelWithCaller;
 }
 
 /// What ends the work on a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WorkEnd {
+pub enum CallCancellation {
     /// The work always runs to its end, even when the caller has left.
-    OfItsOwn,
+    RunToCompletion,
     /// The work is also dropped when its caller leaves, its time is up, or the link is lost.
-    WithCaller,
+    CancelWithCaller,
 }
 
 /// A request or a response: a protobuf message, or a [`StoredBody`].
@@ -131,30 +131,30 @@ impl<T: Storable + Send + 'static> PeerBody for StoredBody<T> {
 /// The error of a handler.
 pub trait PeerRefusal: Into<PeerFailure> + Send + 'static {
     /// The refusal of a request that cannot be decoded.
-    fn malformed(why: impl Display) -> Self;
+    fn malformed(reason: impl Display) -> Self;
 }
 
 impl PeerRefusal for PeerFailure {
-    fn malformed(why: impl Display) -> Self {
-        Self::rejected(why)
+    fn malformed(reason: impl Display) -> Self {
+        Self::rejected(reason)
     }
 }
 
 impl PeerRefusal for wire::ActorError {
-    fn malformed(why: impl Display) -> Self {
+    fn malformed(reason: impl Display) -> Self {
         Self {
             code: wire::actor_error::Code::AppInvalid.into(),
-            text: why.to_string(),
+            text: reason.to_string(),
             ..Self::default()
         }
     }
 }
 
-/// Decodes the answer to an `R`. An answer that cannot be decoded counts as lost: the request may
+/// Decodes the response to an `R`. A response that cannot be decoded counts as lost: the request may
 /// have had its effect.
 pub(crate) fn decode_response<R: PeerRequest>(body: Bytes) -> Result<R::Response, PeerError> {
-    <R::Response as PeerBody>::from_body(body).map_err(|why| {
-        tracing::warn!(kind = ?R::KIND, %why, "the answer of another node cannot be decoded");
-        PeerError::Lost(why)
+    <R::Response as PeerBody>::from_body(body).map_err(|reason| {
+        tracing::warn!(kind = ?R::KIND, why = %reason, "the answer of another node cannot be decoded");
+        PeerError::Lost(reason)
     })
 }

@@ -1,7 +1,7 @@
 //! Measures the offset between a peer's wall clock and this node's.
 //!
 //! A round trip limits the offset: the peer has read its clock between the moment the ping left and
-//! the moment the answer came. So the estimate is the middle of the trip, with an error of half the
+//! the moment the response came. So the estimate is the middle of the trip, with an error of half the
 //! trip. Of the last few trips the one with the smallest error counts. Each error grows with time,
 //! because the clocks may drift apart. Trips that contradict the latest one were taken before one
 //! of the clocks was set, and are dropped.
@@ -16,7 +16,7 @@ use callboard_types::Timestamp;
 use callboard_util::Instant;
 
 /// Round trips that are kept.
-const SAMPLES: usize = 8;
+const MAX_SAMPLES: usize = 8;
 /// Microseconds per second by which two clocks may drift apart.
 const DRIFT_PER_SECOND: u64 = 200;
 
@@ -33,12 +33,12 @@ pub struct ClockOffset {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoundTrip {
     /// This node's wall clock when the ping left.
-    pub asked_wall: Timestamp,
-    /// This node's monotonic clock when the ping left, and when the answer came.
-    pub asked: Instant,
-    pub answered: Instant,
+    pub sent_wall: Timestamp,
+    /// This node's monotonic clock when the ping left, and when the response came.
+    pub sent_at: Instant,
+    pub received_at: Instant,
     /// The peer's wall clock.
-    pub theirs: Timestamp,
+    pub peer_wall: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -49,13 +49,20 @@ struct OffsetSample {
 }
 
 impl OffsetSample {
-    fn of(trip: RoundTrip) -> Self {
-        let half = trip.answered.0.saturating_sub(trip.asked.0).div_ceil(2);
-        let middle = trip.asked_wall.saturating_add(Duration::from_micros(half));
+    fn from_round_trip(trip: RoundTrip) -> Self {
+        let half = trip
+            .received_at
+            .0
+            .saturating_sub(trip.sent_at.0)
+            .div_ceil(2);
+        let middle = trip.sent_wall.saturating_add(Duration::from_micros(half));
         Self {
-            micros: trip.theirs.as_micros().saturating_sub(middle.as_micros()),
+            micros: trip
+                .peer_wall
+                .as_micros()
+                .saturating_sub(middle.as_micros()),
             error: half,
-            at: trip.answered,
+            at: trip.received_at,
         }
     }
 
@@ -78,10 +85,10 @@ pub(super) struct OffsetEstimator {
 
 impl OffsetEstimator {
     pub fn add(&mut self, trip: RoundTrip) {
-        let latest = OffsetSample::of(trip);
+        let latest = OffsetSample::from_round_trip(trip);
         self.samples
             .retain(|sample| !sample.contradicts(&latest, latest.at));
-        if self.samples.len() == SAMPLES {
+        if self.samples.len() == MAX_SAMPLES {
             self.samples.pop_front();
         }
         self.samples.push_back(latest);
@@ -106,10 +113,10 @@ mod tests {
         let wall = i64::try_from(at).unwrap();
         let theirs = wall + ahead + i64::try_from(rtt / 2).unwrap();
         RoundTrip {
-            asked_wall: Timestamp(wall),
-            asked: Instant(at),
-            answered: Instant(at + rtt),
-            theirs: Timestamp(theirs),
+            sent_wall: Timestamp(wall),
+            sent_at: Instant(at),
+            received_at: Instant(at + rtt),
+            peer_wall: Timestamp(theirs),
         }
     }
 
@@ -135,7 +142,7 @@ mod tests {
             offsets.best(Instant(10_000)).unwrap().error,
             Duration::from_micros(151)
         );
-        for _ in 0..SAMPLES {
+        for _ in 0..MAX_SAMPLES {
             offsets.add(trip(20_000, 5_000, 50));
         }
         assert_eq!(
@@ -175,10 +182,10 @@ mod tests {
     fn extreme_clock_values_do_not_overflow() {
         let mut offsets = OffsetEstimator::default();
         let at = |theirs| RoundTrip {
-            asked_wall: Timestamp(0),
-            asked: Instant(9),
-            answered: Instant(3),
-            theirs: Timestamp(theirs),
+            sent_wall: Timestamp(0),
+            sent_at: Instant(9),
+            received_at: Instant(3),
+            peer_wall: Timestamp(theirs),
         };
         for theirs in [i64::MAX, i64::MIN, i64::MIN, i64::MAX] {
             offsets.add(at(theirs));

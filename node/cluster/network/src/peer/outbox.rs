@@ -1,7 +1,7 @@
 //! The frames that wait to be sent on one stream, and the choice of the next message.
 //!
 //! All frames that wait are sent together: under load one message carries many frames and its cost
-//! is paid once. Small bodies are sent whole and in order. A body above [`PART`] is sent in parts,
+//! is paid once. Small bodies are sent whole and in order. A body above [`MAX_PART_BYTES`] is sent in parts,
 //! one part per message, and a few large bodies take turns. So a small call waits for one part of a
 //! large body, not for the whole.
 //!
@@ -18,7 +18,7 @@ use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::{Failure, Frame, Frames, Part, Request, Response, TunnelPacket};
 
 /// Longest piece of a body in one frame.
-pub(super) const PART: usize = 64 << 10;
+pub(super) const MAX_PART_BYTES: usize = 64 << 10;
 /// A message is complete when it has this many bytes or frames. It is then shorter than
 /// [`MAX_MESSAGE`].
 const BATCH_BYTES: usize = 64 << 10;
@@ -26,28 +26,28 @@ const BATCH_FRAMES: usize = 512;
 /// Longest message that either side takes.
 pub(super) const MAX_MESSAGE: usize = 256 << 10;
 /// Most bytes of a frame besides its body and text.
-const OVERHEAD: usize = 64;
+const FRAME_OVERHEAD: usize = 64;
 /// Most large bodies that are sent at the same time. The peer assembles as many.
-pub(super) const UNDER_WAY: usize = 4;
+pub(super) const MAX_BODIES_IN_FLIGHT: usize = 4;
 /// Most control frames that wait at a time. Further ones are dropped, which does no harm.
-const CONTROL: usize = 1_024;
+const MAX_CONTROL_FRAMES: usize = 1_024;
 /// Longest packet of a tunnel.
 pub(super) const MAX_PACKET: usize = 24 << 10;
 /// Most bytes of packets that wait. Further ones are refused, which ends their tunnels.
-const PACKET_BYTES: usize = 16 << 20;
+const MAX_QUEUED_PACKET_BYTES: usize = 16 << 20;
 /// Most empty entries that may stay in the queue before it is cleaned up.
-const SWEEP: usize = 64;
+const SWEEP_THRESHOLD: usize = 64;
 
 /// What the first frame contains besides the body.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum FrameHead {
     Request { kind: i32, timeout_ms: u32 },
-    Answer,
+    Response,
     Failure(Failure),
 }
 
 impl FrameHead {
-    fn frame(self, call: u64, length: usize, body: Bytes) -> Frame {
+    fn into_frame(self, call: u64, length: usize, body: Bytes) -> Frame {
         let length = length as u64;
         let content = match self {
             FrameHead::Request { kind, timeout_ms } => Content::Request(Request {
@@ -56,7 +56,7 @@ impl FrameHead {
                 length,
                 body,
             }),
-            FrameHead::Answer => Content::Response(Response {
+            FrameHead::Response => Content::Response(Response {
                 failure: None,
                 length,
                 body,
@@ -75,8 +75,8 @@ impl FrameHead {
 
     fn size(&self) -> usize {
         match self {
-            FrameHead::Request { .. } | FrameHead::Answer => OVERHEAD,
-            FrameHead::Failure(failure) => OVERHEAD + failure.text.len(),
+            FrameHead::Request { .. } | FrameHead::Response => FRAME_OVERHEAD,
+            FrameHead::Failure(failure) => FRAME_OVERHEAD + failure.text.len(),
         }
     }
 }
@@ -85,7 +85,7 @@ impl FrameHead {
 struct WaitingBody {
     call: u64,
     /// `None` after the call was taken back.
-    load: Option<(FrameHead, Bytes)>,
+    payload: Option<(FrameHead, Bytes)>,
 }
 
 #[derive(Debug)]
@@ -102,11 +102,11 @@ pub(super) struct FrameOutbox {
     packet_bytes: usize,
     /// Bodies that fit into one frame.
     small: VecDeque<WaitingBody>,
-    taken_back: usize,
+    withdrawn: usize,
     /// Unsent bodies that need several frames.
     large: VecDeque<(u64, FrameHead, Bytes)>,
     /// The remaining bytes of bodies whose first part was sent.
-    rests: VecDeque<BodyRemainder>,
+    remainders: VecDeque<BodyRemainder>,
     bytes: usize,
     /// The writer has let other tasks run, and has found frames ever since.
     has_gathered: bool,
@@ -116,10 +116,10 @@ impl FrameOutbox {
     /// Queues a call's body. If calls may be taken back, their numbers must rise.
     pub fn push(&mut self, call: u64, head: FrameHead, body: Bytes) {
         self.bytes += body.len();
-        if body.len() <= PART {
+        if body.len() <= MAX_PART_BYTES {
             self.small.push_back(WaitingBody {
                 call,
-                load: Some((head, body)),
+                payload: Some((head, body)),
             });
         } else {
             self.large.push_back((call, head, body));
@@ -128,24 +128,24 @@ impl FrameOutbox {
 
     /// Queues a frame that is sent before all calls. Drops it when too many wait.
     pub fn push_control(&mut self, frame: Frame) {
-        if self.control.len() < CONTROL {
+        if self.control.len() < MAX_CONTROL_FRAMES {
             self.control.push_back(frame);
         }
     }
 
     /// Queues a packet of a tunnel. `false` when too many wait.
     pub fn push_packet(&mut self, packet: TunnelPacket) -> bool {
-        let has_room = self.packet_bytes < PACKET_BYTES;
-        if has_room {
+        let has_capacity = self.packet_bytes < MAX_QUEUED_PACKET_BYTES;
+        if has_capacity {
             self.packet_bytes += packet_size(&packet);
             self.packets.push_back(packet);
         }
-        has_room
+        has_capacity
     }
 
     /// Number of bodies that wait, whole or in part.
     pub fn calls(&self) -> usize {
-        self.small.len() - self.taken_back + self.large.len() + self.rests.len()
+        self.small.len() - self.withdrawn + self.large.len() + self.remainders.len()
     }
 
     /// Bytes of bodies that wait.
@@ -163,18 +163,18 @@ impl FrameOutbox {
     }
 
     /// Removes a call that is still unsent. Returns `false` if it is not.
-    pub fn take_back(&mut self, call: u64) -> bool {
-        if let Some(place) = self.small_index(call) {
-            if let Some((_, body)) = self.small[place].load.take() {
+    pub fn withdraw(&mut self, call: u64) -> bool {
+        if let Some(index) = self.small_index(call) {
+            if let Some((_, body)) = self.small[index].payload.take() {
                 self.bytes -= body.len();
             }
-            self.taken_back += 1;
+            self.withdrawn += 1;
             self.sweep();
             return true;
         }
         let large = self
             .large_index(call)
-            .and_then(|place| self.large.remove(place));
+            .and_then(|index| self.large.remove(index));
         if let Some((_, _, body)) = &large {
             self.bytes -= body.len();
         }
@@ -182,11 +182,14 @@ impl FrameOutbox {
     }
 
     /// Removes the remaining parts of a body. The peer does not need them any more.
-    pub fn drop_rest(&mut self, call: u64) {
-        if let Some(place) = self.rests.iter().position(|rest| rest.call == call)
-            && let Some(rest) = self.rests.remove(place)
+    pub fn drop_remainder(&mut self, call: u64) {
+        if let Some(index) = self
+            .remainders
+            .iter()
+            .position(|remainder| remainder.call == call)
+            && let Some(remainder) = self.remainders.remove(index)
         {
-            self.bytes -= rest.body.len();
+            self.bytes -= remainder.body.len();
         }
     }
 
@@ -226,15 +229,18 @@ impl FrameOutbox {
         self.packet_bytes -= bytes;
         while bytes < BATCH_BYTES
             && frames.len() < BATCH_FRAMES
-            && let Some(WaitingBody { call, load }) = self.small.pop_front()
+            && let Some(WaitingBody {
+                call,
+                payload: load,
+            }) = self.small.pop_front()
         {
             let Some((head, body)) = load else {
-                self.taken_back -= 1;
+                self.withdrawn -= 1;
                 continue;
             };
             bytes += head.size() + body.len();
             self.bytes -= body.len();
-            frames.push(head.frame(call, body.len(), body));
+            frames.push(head.into_frame(call, body.len(), body));
         }
         (!frames.is_empty()).then_some(Frames { frames })
     }
@@ -242,37 +248,45 @@ impl FrameOutbox {
     /// The next part of a large body. Begins another body if few are being sent, else continues the
     /// one whose turn it is.
     fn next_part(&mut self) -> Option<Frame> {
-        let (frame, rest) = match self.large.pop_front_if(|_| self.rests.len() < UNDER_WAY) {
+        let (frame, remainder) = match self
+            .large
+            .pop_front_if(|_| self.remainders.len() < MAX_BODIES_IN_FLIGHT)
+        {
             Some((call, head, mut body)) => {
                 let length = body.len();
-                let part = body.split_to(PART);
-                (head.frame(call, length, part), BodyRemainder { call, body })
+                let part = body.split_to(MAX_PART_BYTES);
+                (
+                    head.into_frame(call, length, part),
+                    BodyRemainder { call, body },
+                )
             }
             None => {
-                let mut rest = self.rests.pop_front()?;
-                let part = rest.body.split_to(rest.body.len().min(PART));
+                let mut remainder = self.remainders.pop_front()?;
+                let part = remainder
+                    .body
+                    .split_to(remainder.body.len().min(MAX_PART_BYTES));
                 (
                     Frame {
-                        call: rest.call,
+                        call: remainder.call,
                         content: Some(Content::Part(Part { body: part })),
                     },
-                    rest,
+                    remainder,
                 )
             }
         };
         self.bytes -= body_length(&frame);
-        if !rest.body.is_empty() {
-            self.rests.push_back(rest);
+        if !remainder.body.is_empty() {
+            self.remainders.push_back(remainder);
         }
         Some(frame)
     }
 
     fn small_index(&self, call: u64) -> Option<usize> {
-        let place = self
+        let index = self
             .small
             .binary_search_by_key(&call, |waiting| waiting.call)
             .ok()?;
-        self.small[place].load.is_some().then_some(place)
+        self.small[index].payload.is_some().then_some(index)
     }
 
     fn large_index(&self, call: u64) -> Option<usize> {
@@ -284,15 +298,15 @@ impl FrameOutbox {
     /// Removes the empty entries of calls that were taken back when they are more than half of the
     /// queue.
     fn sweep(&mut self) {
-        if self.taken_back > SWEEP && self.taken_back > self.small.len() / 2 {
-            self.small.retain(|waiting| waiting.load.is_some());
-            self.taken_back = 0;
+        if self.withdrawn > SWEEP_THRESHOLD && self.withdrawn > self.small.len() / 2 {
+            self.small.retain(|waiting| waiting.payload.is_some());
+            self.withdrawn = 0;
         }
     }
 }
 
 fn packet_size(packet: &TunnelPacket) -> usize {
-    prost::Message::encoded_len(packet) + 2 * OVERHEAD
+    prost::Message::encoded_len(packet) + 2 * FRAME_OVERHEAD
 }
 
 pub(super) fn body_length(frame: &Frame) -> usize {

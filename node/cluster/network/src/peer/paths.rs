@@ -1,7 +1,7 @@
 //! Finds a path to a node over the links that exist, and checks the path of a packet that arrives.
 //!
 //! Two nodes are *neighbours* if a direct link between them works, whichever of them has dialled
-//! it. A node that needs a path asks other nodes for their neighbours, and searches the answers
+//! it. A node that needs a path asks other nodes for their neighbours, and searches the responses
 //! breadth first. Each packet names its whole path (source routing). So a relay keeps no state, and
 //! a packet cannot travel in a circle.
 //!
@@ -16,9 +16,9 @@ use callboard_types::NodeId;
 use callboard_util::Instant;
 
 /// Most nodes of a path, with both ends. It crosses any connected cluster of five nodes.
-const LONGEST_PATH: usize = 5;
+const MAX_PATH_NODES: usize = 5;
 /// How long a node's list of its neighbours is used.
-const LIST_LASTS: Duration = Duration::from_secs(5);
+const NEIGHBOUR_LIST_TTL: Duration = Duration::from_secs(5);
 
 /// How this node reaches another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum LinkRoute {
 }
 
 impl LinkRoute {
-    pub(super) fn of_tunnel(path: &[NodeId]) -> Self {
+    pub(super) fn from_tunnel_path(path: &[NodeId]) -> Self {
         match path {
             [_, relay, _, ..] => Self::Relayed(*relay),
             _ => Self::CallBack,
@@ -52,27 +52,28 @@ impl LinkRoute {
 pub(super) struct NeighbourLists(BTreeMap<NodeId, (Instant, Vec<NodeId>)>);
 
 impl NeighbourLists {
-    pub fn note(&mut self, node: NodeId, neighbours: Vec<NodeId>, now: Instant) {
+    pub fn record(&mut self, node: NodeId, neighbours: Vec<NodeId>, now: Instant) {
         self.0.insert(node, (now, neighbours));
     }
 
-    pub fn forget_old(&mut self, now: Instant) {
+    pub fn remove_expired(&mut self, now: Instant) {
         self.0
-            .retain(|_, (said, _)| now.saturating_since(*said) < LIST_LASTS);
+            .retain(|_, (reported_at, _)| now.saturating_since(*reported_at) < NEIGHBOUR_LIST_TTL);
     }
 
-    /// A shortest path from `own` to each node that has one. `neighbours` are those of `own`.
-    pub fn paths(&self, own: NodeId, neighbours: &[NodeId]) -> BTreeMap<NodeId, Vec<NodeId>> {
-        let (mut paths, mut open) = (BTreeMap::new(), VecDeque::from([(vec![own], neighbours)]));
-        while let Some((path, next)) = open.pop_front() {
-            for node in next.iter().filter(|node| **node != own) {
+    /// A shortest path from `local` to each node that has one. `neighbours` are those of `local`.
+    pub fn paths(&self, local: NodeId, neighbours: &[NodeId]) -> BTreeMap<NodeId, Vec<NodeId>> {
+        let (mut paths, mut queue) = (BTreeMap::new(), VecDeque::from([(vec![local], neighbours)]));
+        while let Some((path, next)) = queue.pop_front() {
+            for node in next.iter().filter(|node| **node != local) {
                 let Entry::Vacant(entry) = paths.entry(*node) else {
                     continue;
                 };
                 let longer = [path.as_slice(), &[*node]].concat();
-                if let Some((_, further)) = self.0.get(node).filter(|_| longer.len() < LONGEST_PATH)
+                if let Some((_, further)) =
+                    self.0.get(node).filter(|_| longer.len() < MAX_PATH_NODES)
                 {
-                    open.push_back((longer.clone(), further.as_slice()));
+                    queue.push_back((longer.clone(), further.as_slice()));
                 }
                 entry.insert(longer);
             }
@@ -83,31 +84,33 @@ impl NeighbourLists {
 
 /// What a node does with a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PacketFate {
+pub(super) enum PacketAction {
     /// The path ends here. It began at this node.
-    Take(NodeId),
-    PassOn,
+    Deliver(NodeId),
+    Forward,
     Drop,
 }
 
 /// Decides on a packet that the neighbour `from` has sent. Only members of the cluster send, relay
 /// and receive packets.
-pub(super) fn fate(
+pub(super) fn route_packet(
     path: &[u64],
     from: NodeId,
-    own: NodeId,
+    local: NodeId,
     members: &BTreeSet<NodeId>,
-) -> PacketFate {
-    let is_valid = path.len() <= LONGEST_PATH
+) -> PacketAction {
+    let is_valid = path.len() <= MAX_PATH_NODES
         && path
             .iter()
-            .all(|node| *node == own.0 || members.contains(&NodeId(*node)))
+            .all(|node| *node == local.0 || members.contains(&NodeId(*node)))
         && path.iter().collect::<BTreeSet<_>>().len() == path.len()
-        && path.windows(2).any(|hop| hop == [from.0, own.0]);
+        && path.windows(2).any(|hop| hop == [from.0, local.0]);
     match path {
-        [origin, .., last] if is_valid && *last == own.0 => PacketFate::Take(NodeId(*origin)),
-        _ if is_valid => PacketFate::PassOn,
-        _ => PacketFate::Drop,
+        [origin, .., last] if is_valid && *last == local.0 => {
+            PacketAction::Deliver(NodeId(*origin))
+        }
+        _ if is_valid => PacketAction::Forward,
+        _ => PacketAction::Drop,
     }
 }
 
@@ -129,7 +132,7 @@ mod tests {
             (5, [4, 6]),
             (7, [1, 2]),
         ] {
-            lists.note(NodeId(node), nodes(&neighbours), Instant::ZERO);
+            lists.record(NodeId(node), nodes(&neighbours), Instant::ZERO);
         }
         let paths = lists.paths(NodeId(1), &nodes(&[2, 7]));
         assert_eq!(
@@ -138,35 +141,35 @@ mod tests {
         );
         assert_eq!(paths[&NodeId(5)], nodes(&[1, 2, 3, 4, 5]));
         assert_eq!(
-            LinkRoute::of_tunnel(&paths[&NodeId(7)]),
+            LinkRoute::from_tunnel_path(&paths[&NodeId(7)]),
             LinkRoute::CallBack
         );
         assert_eq!(
-            LinkRoute::of_tunnel(&paths[&NodeId(4)]),
+            LinkRoute::from_tunnel_path(&paths[&NodeId(4)]),
             LinkRoute::Relayed(NodeId(2))
         );
-        lists.forget_old(Instant::ZERO.saturating_add(LIST_LASTS));
+        lists.remove_expired(Instant::ZERO.saturating_add(NEIGHBOUR_LIST_TTL));
         assert_eq!(lists.paths(NodeId(1), &nodes(&[2, 7])).len(), 2);
     }
 
     #[test]
     fn a_packet_travels_only_between_members_and_along_its_path() {
         let members: BTreeSet<NodeId> = (1..=6).map(NodeId).collect();
-        let cases: [(&[u64], PacketFate); 10] = [
-            (&[1, 2], PacketFate::Take(NodeId(1))),
-            (&[3, 1, 2], PacketFate::Take(NodeId(3))),
-            (&[1, 2, 3], PacketFate::PassOn),
-            (&[1, 2, 9], PacketFate::Drop),
-            (&[9, 1, 2], PacketFate::Drop),
-            (&[3, 2], PacketFate::Drop),
-            (&[1, 2, 1], PacketFate::Drop),
-            (&[1, 2, 3, 4, 5, 6], PacketFate::Drop),
-            (&[2], PacketFate::Drop),
-            (&[], PacketFate::Drop),
+        let cases: [(&[u64], PacketAction); 10] = [
+            (&[1, 2], PacketAction::Deliver(NodeId(1))),
+            (&[3, 1, 2], PacketAction::Deliver(NodeId(3))),
+            (&[1, 2, 3], PacketAction::Forward),
+            (&[1, 2, 9], PacketAction::Drop),
+            (&[9, 1, 2], PacketAction::Drop),
+            (&[3, 2], PacketAction::Drop),
+            (&[1, 2, 1], PacketAction::Drop),
+            (&[1, 2, 3, 4, 5, 6], PacketAction::Drop),
+            (&[2], PacketAction::Drop),
+            (&[], PacketAction::Drop),
         ];
         for (path, expected) in cases {
             assert_eq!(
-                fate(path, NodeId(1), NodeId(2), &members),
+                route_packet(path, NodeId(1), NodeId(2), &members),
                 expected,
                 "{path:?}"
             );

@@ -14,7 +14,7 @@ use super::hello::{HelloRefusal, PeerId};
 #[derive(Debug, Clone)]
 pub(super) struct LinkedProcesses {
     /// A random number, which this process gives in each hello.
-    pub own: u64,
+    pub local_id: u64,
     others: Arc<Mutex<HashMap<NodeId, LinkedProcess>>>,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct ProcessLink {
 impl LinkedProcesses {
     pub fn new() -> Self {
         Self {
-            own: rand::random(),
+            local_id: rand::random(),
             others: Arc::default(),
         }
     }
@@ -45,20 +45,20 @@ impl LinkedProcesses {
     /// # Errors
     ///
     /// Another process runs as this node, and has a link.
-    pub fn enter(
+    pub fn register_link(
         &self,
         peer: &PeerId,
         process: u64,
         address: impl ToString,
     ) -> Result<ProcessLink, HelloRefusal> {
         let mut others = self.others.lock();
-        let known = others.entry(peer.node).or_insert_with(|| LinkedProcess {
+        let linked = others.entry(peer.node).or_insert_with(|| LinkedProcess {
             process,
             address: address.to_string(),
             links: 0,
         });
-        if known.process != process {
-            let text = format!("another process runs as {peer}, at {}", known.address);
+        if linked.process != process {
+            let text = format!("another process runs as {peer}, at {}", linked.address);
             let recovery_generation = peer.recovery_generation;
             return Err(HelloRefusal {
                 reason: Reason::AlreadyRuns,
@@ -66,7 +66,7 @@ impl LinkedProcesses {
                 recovery_generation,
             });
         }
-        known.links += 1;
+        linked.links += 1;
         Ok(ProcessLink {
             processes: self.clone(),
             node: peer.node,
@@ -77,9 +77,9 @@ impl LinkedProcesses {
 impl Drop for ProcessLink {
     fn drop(&mut self) {
         let mut others = self.processes.others.lock();
-        if let Some(known) = others.get_mut(&self.node) {
-            known.links -= 1;
-            if known.links == 0 {
+        if let Some(linked) = others.get_mut(&self.node) {
+            linked.links -= 1;
+            if linked.links == 0 {
                 others.remove(&self.node);
             }
         }
@@ -100,18 +100,18 @@ mod tests {
             recovery_generation: 0,
             app: None,
         };
-        let first = processes.enter(&peer(1), 10, "here").unwrap();
-        let second = processes.enter(&peer(1), 10, "there").unwrap();
-        let refusal = processes.enter(&peer(1), 11, "there").unwrap_err();
+        let first = processes.register_link(&peer(1), 10, "here").unwrap();
+        let second = processes.register_link(&peer(1), 10, "there").unwrap();
+        let refusal = processes.register_link(&peer(1), 11, "there").unwrap_err();
         assert_eq!(
             (refusal.reason, refusal.text.ends_with("at here")),
             (Reason::AlreadyRuns, true)
         );
-        let other = processes.enter(&peer(2), 11, "there").unwrap();
+        let other = processes.register_link(&peer(2), 11, "there").unwrap();
         drop(first);
-        assert!(processes.enter(&peer(1), 11, "there").is_err());
+        assert!(processes.register_link(&peer(1), 11, "there").is_err());
         drop(second);
-        drop(processes.enter(&peer(1), 11, "there").unwrap());
+        drop(processes.register_link(&peer(1), 11, "there").unwrap());
         drop(other);
         assert!(processes.others.lock().is_empty());
     }

@@ -13,7 +13,7 @@ use super::*;
 fn node(number: u64, change: impl FnOnce(&mut NodeIdentity)) -> PeerNode {
     let mut identity = identity(number);
     change(&mut identity);
-    PeerNode::with(identity, config(), echo())
+    PeerNode::with_config(identity, config(), echo())
 }
 
 fn not_sent(outcome: CallResult) -> String {
@@ -30,11 +30,11 @@ async fn nodes_of_different_clusters_refuse_each_other() {
         node(2, |identity| identity.cluster = Some(ClusterId(0xD))),
         node(2, |identity| identity.cluster_name = "other".to_owned()),
     ] {
-        a.knows(&other);
-        other.knows(&a);
+        a.add_peer(&other);
+        other.add_peer(&a);
         for why in [
-            not_sent(a.ask(&other, "x").await),
-            not_sent(other.ask(&a, "x").await),
+            not_sent(a.call(&other, "x").await),
+            not_sent(other.call(&a, "x").await),
         ] {
             assert!(why.contains("cluster"), "{why}");
         }
@@ -50,27 +50,27 @@ async fn a_node_with_a_lower_generation_is_refused_and_learns_the_higher_one() {
         node(1, |_| {}),
         node(2, |identity| identity.recovery_generation = 7),
     );
-    old.knows(&recovered);
-    recovered.knows(&old);
+    old.add_peer(&recovered);
+    recovered.add_peer(&old);
     let mut seen = old.peers.generation_seen();
     assert_eq!(*seen.borrow_and_update(), 1);
-    let why = not_sent(old.ask(&recovered, "x").await);
+    let why = not_sent(old.call(&recovered, "x").await);
     assert!(why.contains("generation 1"), "{why}");
-    tokio::time::timeout(LONG, seen.changed())
+    tokio::time::timeout(LONG_TIMEOUT, seen.changed())
         .await
         .unwrap()
         .unwrap();
     assert_eq!(*seen.borrow_and_update(), 7);
     // The recovered node also refuses when it dials. The other node would accept it.
-    not_sent(recovered.ask(&old, "x").await);
+    not_sent(recovered.call(&old, "x").await);
     assert_eq!(*recovered.peers.generation_seen().borrow(), 7);
     // With the new generation the node is accepted again.
-    old.peers.identify(NodeIdentity {
+    old.peers.set_identity(NodeIdentity {
         recovery_generation: 7,
         ..identity(1)
     });
-    assert_eq!(old.ask(&recovered, "x").await.unwrap(), "x");
-    assert_eq!(recovered.ask(&old, "x").await.unwrap(), "x");
+    assert_eq!(old.call(&recovered, "x").await.unwrap(), "x");
+    assert_eq!(recovered.call(&old, "x").await.unwrap(), "x");
 }
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn an_address_at_which_another_node_answers_is_forgotten() {
     a.peers
         .directory()
         .set(b.id(), vec![c.address.to_string(), b.address.to_string()]);
-    assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
+    assert_eq!(a.call(&b, "x").await.unwrap(), "x");
     assert_eq!(c.peers.counters().links_accepted, 0);
     assert_eq!(
         a.peers.directory().addresses(b.id()),
@@ -87,7 +87,7 @@ async fn an_address_at_which_another_node_answers_is_forgotten() {
     );
     // The same holds for the node's own address.
     a.peers.directory().set(c.id(), vec![a.address.to_string()]);
-    not_sent(a.ask(&c, "x").await);
+    not_sent(a.call(&c, "x").await);
     assert_eq!(a.peers.directory().addresses(c.id()), [""; 0]);
 }
 
@@ -108,10 +108,10 @@ async fn the_dialled_node_sends_the_reason_of_each_refusal() {
     ] {
         let mut hello = raw_hello(1);
         change(&mut hello);
-        let mut raw = Raw::open(b.address, &b.tasks, one_frame(0, Content::Hello(hello)))
+        let mut raw = RawLink::open(b.address, &b.tasks, one_frame(0, Content::Hello(hello)))
             .await
             .unwrap();
-        let (heard, ended) = raw.rest().await;
+        let (heard, ended) = raw.read_to_end().await;
         let [
             Frame {
                 content: Some(Content::Refusal(refusal)),
@@ -132,14 +132,14 @@ async fn the_dialled_node_sends_the_reason_of_each_refusal() {
 async fn a_node_that_was_refused_because_of_a_limit_can_connect_later() {
     let mut few = config();
     few.accepted_links = 1;
-    let b = PeerNode::with(identity(2), few, echo());
-    let first = Raw::member(7, &b).await;
+    let b = PeerNode::with_config(identity(2), few, echo());
+    let first = RawLink::open_as_member(7, &b).await;
     let a = node(1, |_| {});
-    a.knows(&b);
-    let why = not_sent(a.ask(&b, "x").await);
+    a.add_peer(&b);
+    let why = not_sent(a.call(&b, "x").await);
     assert!(why.contains("too many links"), "{why}");
     drop(first);
-    until("a free place", || {
+    wait_until("a free place", || {
         !why.is_empty() && b.peers.counters().links_too_many > 0
     })
     .await;
@@ -150,8 +150,8 @@ async fn a_node_that_was_refused_because_of_a_limit_can_connect_later() {
 /// Calls until it succeeds. The limit counts a link for a moment after its end.
 async fn retry(a: &PeerNode, b: &PeerNode) -> Bytes {
     loop {
-        if let Ok(answer) = a.ask(b, "x").await {
-            return answer;
+        if let Ok(response) = a.call(b, "x").await {
+            return response;
         }
     }
 }
@@ -173,20 +173,22 @@ async fn a_node_that_joins_the_cluster_makes_new_links_and_loses_no_call() {
     let a = node(1, |identity| {
         (identity.cluster, identity.recovery_generation) = (None, 0)
     });
-    a.knows(&b);
-    a.ask(&b, "x").await.unwrap();
-    let mut under_way =
-        Box::pin(
-            a.peers
-                .call(b.id(), PeerLane::Calls, Kind::Seal, Bytes::from("y"), LONG),
-        );
+    a.add_peer(&b);
+    a.call(&b, "x").await.unwrap();
+    let mut under_way = Box::pin(a.peers.call(
+        b.id(),
+        PeerLane::Calls,
+        Kind::Seal,
+        Bytes::from("y"),
+        LONG_TIMEOUT,
+    ));
     tokio::select! {
-        () = gate.begun(1) => {}
-        answer = &mut under_way => panic!("{answer:?}"),
+        () = gate.wait_for_calls(1) => {}
+        response = &mut under_way => panic!("{response:?}"),
     }
-    a.peers.identify(identity(1));
-    until("the other link", || a.peers.counters().links_dialled == 2).await;
-    a.ask(&b, "x").await.unwrap();
+    a.peers.set_identity(identity(1));
+    wait_until("the other link", || a.peers.counters().links_dialled == 2).await;
+    a.call(&b, "x").await.unwrap();
     gate.open();
     assert_eq!(under_way.await.unwrap(), "y");
     assert_eq!(*seen.lock().unwrap(), [None, Some(CLUSTER)]);
@@ -196,17 +198,17 @@ async fn a_node_that_joins_the_cluster_makes_new_links_and_loses_no_call() {
 #[tokio::test]
 async fn a_node_that_joins_another_cluster_is_refused() {
     let (a, b) = (node(1, |_| {}), node(2, |identity| identity.cluster = None));
-    a.knows(&b);
-    a.ask(&b, "x").await.unwrap();
-    b.peers.identify(NodeIdentity {
+    a.add_peer(&b);
+    a.call(&b, "x").await.unwrap();
+    b.peers.set_identity(NodeIdentity {
         cluster: Some(ClusterId(0xD)),
         ..identity(2)
     });
-    until("the peer's refusal", || {
+    wait_until("the peer's refusal", || {
         !a.peers.is_connected(b.id(), PeerLane::Calls)
     })
     .await;
-    let why = not_sent(a.ask(&b, "x").await);
+    let why = not_sent(a.call(&b, "x").await);
     assert!(why.contains("cluster"), "{why}");
 }
 
@@ -219,7 +221,7 @@ async fn a_node_without_a_cluster_may_call_members() {
     let address = b.address.to_string();
     let (peer, _) = joining
         .peers
-        .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG)
+        .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG_TIMEOUT)
         .await
         .unwrap();
     assert_eq!((peer.cluster, peer.node), (Some(CLUSTER), NodeId(2)));
@@ -229,7 +231,7 @@ async fn a_node_without_a_cluster_may_call_members() {
     });
     let outcome = other
         .peers
-        .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG)
+        .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG_TIMEOUT)
         .await;
     assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
 }

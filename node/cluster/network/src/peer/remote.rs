@@ -30,9 +30,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::backoff::DialBackoff;
-use super::calls::{CallResult, NotTaken};
+use super::calls::{CallResult, CallSubmitError};
 use super::config::PeerLane;
-use super::counters::one;
+use super::counters::increment;
 use super::dial::{DialTarget, LinkDialError, PeerDialler};
 use super::directory::AddressDirectory;
 use super::error::{PeerError, PeerFailure};
@@ -44,7 +44,7 @@ use super::tunnels::{self, PeerTunnels};
 
 pub(super) struct RemoteNodes {
     /// This node.
-    own: NodeId,
+    local: NodeId,
     dialler: PeerDialler,
     directory: AddressDirectory,
     closing: CancellationToken,
@@ -64,13 +64,13 @@ struct RemoteNode {
     lanes: [LaneSlot; PeerLane::ALL.len()],
     offsets: Arc<Mutex<OffsetEstimator>>,
     /// Cancelled when the node is removed from the directory.
-    gone: CancellationToken,
+    removed: CancellationToken,
     /// The log has said that the node's port cannot be reached, and not yet that this is over.
     has_warned: AtomicBool,
 }
 
 /// A link that was just made.
-struct MadeLink {
+struct EstablishedLink {
     link: Arc<PeerLink>,
     peer: PeerId,
     route: LinkRoute,
@@ -81,7 +81,7 @@ struct MadeLink {
 enum LinkEnding {
     Lost,
     /// This node's identity has changed.
-    Renewed,
+    IdentityChanged,
     Idle,
 }
 
@@ -89,7 +89,7 @@ impl LinkEnding {
     const fn text(self) -> &'static str {
         match self {
             LinkEnding::Lost => "the link was lost",
-            LinkEnding::Renewed => "this node's identity has changed",
+            LinkEnding::IdentityChanged => "this node's identity has changed",
             LinkEnding::Idle => "the link was not used",
         }
     }
@@ -113,14 +113,14 @@ enum LaneState {
 #[derive(Debug, Default)]
 struct LaneDemand {
     /// The task that keeps this lane's link is running.
-    kept: bool,
+    has_keeper: bool,
     wanted_at: Instant,
     /// Calls that wait for a link.
     waiting: usize,
 }
 
 impl RemoteNode {
-    fn new(node: NodeId, gone: CancellationToken) -> Arc<Self> {
+    fn new(node: NodeId, removed: CancellationToken) -> Arc<Self> {
         let lanes = std::array::from_fn(|_| LaneSlot {
             current: watch::Sender::new(LaneState::Down(Arc::from("not dialled yet"))),
             demand: Mutex::default(),
@@ -130,7 +130,7 @@ impl RemoteNode {
             node,
             lanes,
             offsets: Arc::default(),
-            gone,
+            removed,
             has_warned: AtomicBool::new(false),
         })
     }
@@ -138,8 +138,11 @@ impl RemoteNode {
     /// A tunnel counts first: a direct link may be older than the fault. `None` if no lane is
     /// wanted and was dialled.
     fn route(&self) -> Option<LinkRoute> {
-        let wanted = self.lanes.iter().filter(|slot| slot.demand.lock().kept);
-        wanted
+        let wanted_lanes = self
+            .lanes
+            .iter()
+            .filter(|slot| slot.demand.lock().has_keeper);
+        wanted_lanes
             .filter_map(|slot| *slot.route.lock())
             .min_by_key(|route| match route {
                 LinkRoute::Relayed(_) | LinkRoute::CallBack => 0,
@@ -161,48 +164,49 @@ impl LaneSlot {
         }
     }
 
-    fn down(&self, why: &str) {
-        self.current.send_replace(LaneState::Down(Arc::from(why)));
+    fn mark_down(&self, reason: &str) {
+        self.current
+            .send_replace(LaneState::Down(Arc::from(reason)));
     }
 
     /// Notes that the link is wanted. Returns `true` when the caller must start the task that keeps
     /// it.
-    fn want(&self) -> bool {
+    fn mark_wanted(&self) -> bool {
         let mut demand = self.demand.lock();
         demand.wanted_at = clock::monotonic();
-        !std::mem::replace(&mut demand.kept, true)
+        !std::mem::replace(&mut demand.has_keeper, true)
     }
 
     /// Whether the task that keeps the link continues. If not, the next call starts a new one.
     fn is_still_wanted(&self, redial_for: Duration) -> bool {
         let mut demand = self.demand.lock();
-        demand.kept =
+        demand.has_keeper =
             demand.waiting > 0 || demand.wanted_at.saturating_add(redial_for) > clock::monotonic();
-        demand.kept
+        demand.has_keeper
     }
 }
 
 /// Cleans up when the task that keeps a lane's link ends for any reason, so that a later call can
 /// start a new one.
-struct LaneKeeper<'a>(Option<&'a LaneSlot>);
+struct LaneKeeperGuard<'a>(Option<&'a LaneSlot>);
 
-impl LaneKeeper<'_> {
+impl LaneKeeperGuard<'_> {
     /// The task has ended because the link is no longer wanted. A new task may already run, so
     /// there is nothing to clean up.
-    fn not_wanted(mut self) {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for LaneKeeper<'_> {
+impl Drop for LaneKeeperGuard<'_> {
     fn drop(&mut self) {
         if let Some(slot) = self.0 {
             if let Some(link) = slot.link() {
                 link.retire();
             }
-            slot.down("the link is no longer kept");
+            slot.mark_down("the link is no longer kept");
             *slot.route.lock() = None;
-            slot.demand.lock().kept = false;
+            slot.demand.lock().has_keeper = false;
         }
     }
 }
@@ -211,9 +215,9 @@ impl Drop for LaneKeeper<'_> {
 struct LinkWaiter<'a>(&'a LaneSlot);
 
 impl<'a> LinkWaiter<'a> {
-    fn take(slot: &'a LaneSlot, most: usize) -> Option<Self> {
+    fn try_new(slot: &'a LaneSlot, max_waiting: usize) -> Option<Self> {
         let mut demand = slot.demand.lock();
-        if demand.waiting >= most {
+        if demand.waiting >= max_waiting {
             return None;
         }
         demand.waiting += 1;
@@ -235,7 +239,7 @@ impl RemoteNodes {
     ) -> Arc<Self> {
         let own = dialler.identity.borrow().node;
         Arc::new(Self {
-            own,
+            local: own,
             dialler,
             directory,
             closing,
@@ -260,30 +264,34 @@ impl RemoteNodes {
             body,
             timeout,
         } = call;
-        if to == self.own {
+        if to == self.local {
             return Err(PeerError::NotSent("a node does not call itself".to_owned()));
         }
-        self.dialler.fits(lane, &body)?;
-        let begun = clock::runtime();
-        let deadline = begun + timeout;
-        let mut link = self.present(to).and_then(|remote| remote.slot(lane).link());
-        let (mut left, mut body) = (timeout, body);
+        self.dialler.check_body_size(lane, &body)?;
+        let started = clock::runtime();
+        let deadline = started + timeout;
+        let mut link = self
+            .find_remote(to)
+            .and_then(|remote| remote.slot(lane).link());
+        let (mut remaining, mut body) = (timeout, body);
         loop {
             if let Some(link) = &link {
-                match link.submit(kind, left, &mut body) {
-                    Ok(waiting) => return waiting.until(deadline).await,
-                    Err(NotTaken::Full(what)) => {
-                        return Err(PeerError::NotSent(format!("too many {what} to node {to}")));
+                match link.submit(kind, remaining, &mut body) {
+                    Ok(reply) => return reply.wait_until(deadline).await,
+                    Err(CallSubmitError::Full(resource)) => {
+                        return Err(PeerError::NotSent(format!(
+                            "too many {resource} to node {to}"
+                        )));
                     }
-                    Err(NotTaken::Closed) => {}
+                    Err(CallSubmitError::Closed) => {}
                 }
             }
-            let until = deadline.min(begun + wait);
+            let until = deadline.min(started + wait);
             link = Some(
-                self.wait_for_link(&self.remote(to)?, lane, link.as_ref(), until)
+                self.wait_for_link(&self.get_or_add_remote(to)?, lane, link.as_ref(), until)
                     .await?,
             );
-            left = deadline.saturating_duration_since(clock::runtime());
+            remaining = deadline.saturating_duration_since(clock::runtime());
         }
     }
 
@@ -308,7 +316,7 @@ impl RemoteNodes {
         // A link for bulk data says little: its loss is noticed seconds later.
         let slots = [PeerLane::Raft, PeerLane::Calls].map(|lane| remote.slot(lane));
         slots.iter().all(|slot| slot.link().is_none())
-            && slots.iter().any(|slot| slot.demand.lock().kept)
+            && slots.iter().any(|slot| slot.demand.lock().has_keeper)
     }
 
     pub fn routes(&self) -> BTreeMap<NodeId, LinkRoute> {
@@ -320,7 +328,7 @@ impl RemoteNodes {
     }
 
     pub fn is_tunnelled(&self, node: NodeId) -> bool {
-        self.present(node)
+        self.find_remote(node)
             .and_then(|remote| remote.route())
             .is_some_and(LinkRoute::is_tunnel)
     }
@@ -338,7 +346,7 @@ impl RemoteNodes {
     /// Runs the rounds of the tunnels, and makes the links that their paths may need. Never
     /// returns.
     pub async fn run_tunnels(self: &Arc<Self>) {
-        let mut rounds = clock::beats(tunnels::ROUND);
+        let mut rounds = clock::beats(tunnels::ROUND_INTERVAL);
         loop {
             rounds.tick().await;
             for node in self.tunnels().on_round() {
@@ -349,83 +357,83 @@ impl RemoteNodes {
 
     /// Makes a link to the node without a call, or keeps the present one from closing as idle.
     pub fn keep_link(self: &Arc<Self>, node: NodeId) {
-        if node != self.own
-            && let Ok(remote) = self.remote(node)
+        if node != self.local
+            && let Ok(remote) = self.get_or_add_remote(node)
         {
             match remote.slot(PeerLane::Calls).link() {
-                Some(link) => link.note_use(),
+                Some(link) => link.mark_used(),
                 None if self.closing.is_cancelled() => {}
-                None => self.want(&remote, PeerLane::Calls),
+                None => self.ensure_keeper(&remote, PeerLane::Calls),
             }
         }
     }
 
     /// Notes that a link is wanted, and starts the task that keeps it if none runs.
-    fn want(self: &Arc<Self>, remote: &Arc<RemoteNode>, lane: PeerLane) {
-        if remote.slot(lane).want() {
-            let keep = self.clone().keep(remote.clone(), lane);
+    fn ensure_keeper(self: &Arc<Self>, remote: &Arc<RemoteNode>, lane: PeerLane) {
+        if remote.slot(lane).mark_wanted() {
+            let keeper = self.clone().run_keeper(remote.clone(), lane);
             self.dialler
                 .tasks
-                .spawn(tasks::TaskKind::Work, "peer-keeper", keep);
+                .spawn(tasks::TaskKind::Work, "peer-keeper", keeper);
         }
     }
 
     /// The entry of a node that was called before, unless the directory has removed the node since.
-    fn present(&self, node: NodeId) -> Option<Arc<RemoteNode>> {
+    fn find_remote(&self, node: NodeId) -> Option<Arc<RemoteNode>> {
         let remotes = self.remotes.read();
         remotes
             .get(&node)
-            .filter(|remote| !remote.gone.is_cancelled())
+            .filter(|remote| !remote.removed.is_cancelled())
             .cloned()
     }
 
-    fn remote(&self, node: NodeId) -> Result<Arc<RemoteNode>, PeerError> {
-        if let Some(remote) = self.present(node) {
+    fn get_or_add_remote(&self, node: NodeId) -> Result<Arc<RemoteNode>, PeerError> {
+        if let Some(remote) = self.find_remote(node) {
             return Ok(remote);
         }
-        let Some(gone) = self.directory.presence(node) else {
+        let Some(removed) = self.directory.removal_token(node) else {
             return Err(PeerError::NotSent(format!(
                 "no address of node {node} is known"
             )));
         };
         let mut remotes = self.remotes.write();
-        remotes.retain(|_, remote| !remote.gone.is_cancelled());
+        remotes.retain(|_, remote| !remote.removed.is_cancelled());
         Ok(remotes
             .entry(node)
-            .or_insert_with(|| RemoteNode::new(node, gone))
+            .or_insert_with(|| RemoteNode::new(node, removed))
             .clone())
     }
 
-    /// Waits for a link other than `past`, which takes no new calls.
+    /// Waits for a link other than `retired`, which takes no new calls.
     async fn wait_for_link(
         self: &Arc<Self>,
         remote: &Arc<RemoteNode>,
         lane: PeerLane,
-        past: Option<&Arc<PeerLink>>,
+        retired: Option<&Arc<PeerLink>>,
         until: tokio::time::Instant,
     ) -> Result<Arc<PeerLink>, PeerError> {
         if self.closing.is_cancelled() {
             return Err(PeerError::NotSent("this node is stopping".to_owned()));
         }
         let slot = remote.slot(lane);
-        let Some(_place) = LinkWaiter::take(slot, self.dialler.config.lane(lane).queued_calls)
+        let Some(_waiter) = LinkWaiter::try_new(slot, self.dialler.config.lane(lane).queued_calls)
         else {
             return Err(PeerError::NotSent(format!(
                 "too many calls wait for a link to {}",
                 remote.node
             )));
         };
-        self.want(remote, lane);
+        self.ensure_keeper(remote, lane);
         let mut current = slot.current.subscribe();
-        let another = current.wait_for(|current| match current {
-            LaneState::Up(link) => past.is_none_or(|past| !Arc::ptr_eq(past, link)),
+        let next_link = current.wait_for(|current| match current {
+            LaneState::Up(link) => retired.is_none_or(|retired| !Arc::ptr_eq(retired, link)),
             LaneState::Down(_) => false,
         });
         let link = tokio::select! {
             biased;
             () = self.closing.cancelled() => None,
-            () = remote.gone.cancelled() => None,
-            another = tokio::time::timeout_at(until, another) => match another {
+            () = remote.removed.cancelled() => None,
+            next_link = tokio::time::timeout_at(until, next_link) => match next_link {
                 Ok(Ok(current)) => match &*current {
                     LaneState::Up(link) => Some(link.clone()),
                     LaneState::Down(_) => None,
@@ -434,73 +442,73 @@ impl RemoteNodes {
             },
         };
         link.ok_or_else(|| {
-            let why = match &*slot.current.borrow() {
-                LaneState::Down(why) => why.to_string(),
+            let reason = match &*slot.current.borrow() {
+                LaneState::Down(reason) => reason.to_string(),
                 LaneState::Up(_) => "the link takes no new calls".to_owned(),
             };
-            PeerError::NotSent(format!("no link to {}: {why}", remote.node))
+            PeerError::NotSent(format!("no link to {}: {reason}", remote.node))
         })
     }
 
     /// Keeps the link of one lane to one node while it is wanted.
-    async fn keep(self: Arc<Self>, remote: Arc<RemoteNode>, lane: PeerLane) {
-        let keeper = LaneKeeper(Some(remote.slot(lane)));
+    async fn run_keeper(self: Arc<Self>, remote: Arc<RemoteNode>, lane: PeerLane) {
+        let guard = LaneKeeperGuard(Some(remote.slot(lane)));
         tokio::select! {
             biased;
             () = self.closing.cancelled() => {}
-            () = remote.gone.cancelled() => {}
-            () = self.keep_dialling(&remote, lane) => keeper.not_wanted(),
+            () = remote.removed.cancelled() => {}
+            () = self.keep_dialling(&remote, lane) => guard.disarm(),
         }
     }
 
     async fn keep_dialling(&self, remote: &RemoteNode, lane: PeerLane) {
         let (config, slot) = (&self.dialler.config, remote.slot(lane));
-        let mut backoff = DialBackoff::new(config.backoff_shortest, config.backoff_longest);
+        let mut backoff = DialBackoff::new(config.min_backoff, config.max_backoff);
         let mut identity = self.dialler.identity.subscribe();
         let mut addresses = self.directory.changes();
         let mut last_refusal = None;
-        let mut lost_one = false;
+        let mut was_lost = false;
         *slot.route.lock() = None;
         while slot.is_still_wanted(config.redial_for) {
             identity.mark_unchanged();
             addresses.mark_unchanged();
             match self.connect(remote, lane).await {
-                Ok(first) => {
-                    if lost_one {
-                        one(&self.dialler.counting.reconnects);
+                Ok(established) => {
+                    if was_lost {
+                        increment(&self.dialler.counters.reconnects);
                     }
                     last_refusal = None;
-                    let made = clock::runtime();
-                    let ending = self.hold(remote, lane, first, &mut identity).await;
+                    let connected_at = clock::runtime();
+                    let ending = self.hold(remote, lane, established, &mut identity).await;
                     *slot.route.lock() = None;
-                    slot.down(ending.text());
+                    slot.mark_down(ending.text());
                     // A call that has found the link closed waits by now, or starts the next task.
                     if matches!(ending, LinkEnding::Idle) && !slot.is_still_wanted(Duration::ZERO) {
                         return;
                     }
-                    slot.want();
-                    if made.elapsed() >= config.held_after {
-                        backoff.held();
+                    slot.mark_wanted();
+                    if connected_at.elapsed() >= config.stable_after {
+                        backoff.reset();
                     }
-                    lost_one = matches!(ending, LinkEnding::Lost);
-                    if !lost_one {
+                    was_lost = matches!(ending, LinkEnding::Lost);
+                    if !was_lost {
                         continue;
                     }
-                    self.tunnels().note_fault();
+                    self.tunnels().record_fault();
                 }
                 Err(error) => {
-                    one(&self.dialler.counting.dials_failed);
-                    slot.down(error.text());
-                    let before = slot.route.lock().replace(LinkRoute::Unreachable);
-                    if before.is_none() {
-                        self.tunnels().note_fault();
+                    increment(&self.dialler.counters.dials_failed);
+                    slot.mark_down(error.text());
+                    let previous_route = slot.route.lock().replace(LinkRoute::Unreachable);
+                    if previous_route.is_none() {
+                        self.tunnels().record_fault();
                     }
-                    report(remote.node, lane, error, &mut last_refusal);
+                    log_dial_error(remote.node, lane, error, &mut last_refusal);
                 }
             }
             tokio::select! {
                 biased;
-                () = tokio::time::sleep(backoff.failed()) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
                 // With a new address or a new identity the next attempt may succeed.
                 _ = addresses.changed() => {}
                 _ = identity.changed() => {}
@@ -514,26 +522,27 @@ impl RemoteNodes {
         &self,
         remote: &RemoteNode,
         lane: PeerLane,
-        mut made: MadeLink,
+        mut active: EstablishedLink,
         identity: &mut watch::Receiver<Arc<NodeIdentity>>,
     ) -> LinkEnding {
         let slot = remote.slot(lane);
         let ending = loop {
-            *slot.route.lock() = Some(made.route);
-            slot.current.send_replace(LaneState::Up(made.link.clone()));
+            *slot.route.lock() = Some(active.route);
+            slot.current
+                .send_replace(LaneState::Up(active.link.clone()));
             let direct = tokio::select! {
                 biased;
-                () = made.link.ended() => break LinkEnding::Lost,
-                () = made.link.leaving() => break LinkEnding::Lost,
+                () = active.link.ended() => break LinkEnding::Lost,
+                () = active.link.leaving() => break LinkEnding::Lost,
                 // The new identity must be sent in a new hello, so the link is made again.
-                changed = identity.changed() => break changed.map_or(LinkEnding::Lost, |()| LinkEnding::Renewed),
-                () = made.link.idle(self.dialler.config.idle_for), if lane != PeerLane::Raft => break LinkEnding::Idle,
-                direct = self.dial_until_direct(remote, lane, &made), if made.route.is_tunnel() => direct,
+                changed = identity.changed() => break changed.map_or(LinkEnding::Lost, |()| LinkEnding::IdentityChanged),
+                () = active.link.idle(self.dialler.config.idle_timeout), if lane != PeerLane::Raft => break LinkEnding::Idle,
+                direct = self.dial_until_direct(remote, lane, &active), if active.route.is_tunnel() => direct,
             };
-            made.link.retire();
-            made = direct;
+            active.link.retire();
+            active = direct;
         };
-        made.link.retire();
+        active.link.retire();
         ending
     }
 
@@ -543,10 +552,10 @@ impl RemoteNodes {
         &self,
         remote: &RemoteNode,
         lane: PeerLane,
-        tunnelled: &MadeLink,
-    ) -> MadeLink {
+        tunnelled: &EstablishedLink,
+    ) -> EstablishedLink {
         loop {
-            tokio::time::sleep(self.dialler.config.backoff_longest).await;
+            tokio::time::sleep(self.dialler.config.max_backoff).await;
             let error = match self.dial(remote, lane).await {
                 Ok(direct) => return direct,
                 Err(error) => error,
@@ -570,22 +579,22 @@ impl RemoteNodes {
         &self,
         remote: &RemoteNode,
         lane: PeerLane,
-    ) -> Result<MadeLink, LinkDialError> {
+    ) -> Result<EstablishedLink, LinkDialError> {
         // Another lane has found the port closed, so this one does not wait for it.
         if self.is_tunnelled(remote.node)
-            && let Some(made) = self.dial_tunnel(remote, lane).await
+            && let Some(established) = self.dial_tunnel(remote, lane).await
         {
-            return Ok(made);
+            return Ok(established);
         }
         match self.dial(remote, lane).await {
             Err(error @ LinkDialError::Failed(_)) => {
                 self.dial_tunnel(remote, lane).await.ok_or(error)
             }
-            answered @ (Ok(_) | Err(LinkDialError::Refused(_))) => answered,
+            result @ (Ok(_) | Err(LinkDialError::Refused(_))) => result,
         }
     }
 
-    async fn dial_tunnel(&self, remote: &RemoteNode, lane: PeerLane) -> Option<MadeLink> {
+    async fn dial_tunnel(&self, remote: &RemoteNode, lane: PeerLane) -> Option<EstablishedLink> {
         let (stream, route) = self.tunnel(remote.node).await?;
         let address = self
             .directory
@@ -604,11 +613,15 @@ impl RemoteNodes {
             .await
             .ok()?;
         tracing::debug!(%peer, lane = lane.name(), ?route, "a link was made through a tunnel");
-        Some(MadeLink { link, peer, route })
+        Some(EstablishedLink { link, peer, route })
     }
 
-    async fn dial(&self, remote: &RemoteNode, lane: PeerLane) -> Result<MadeLink, LinkDialError> {
-        let mut last = LinkDialError::Failed("no address is known".to_owned());
+    async fn dial(
+        &self,
+        remote: &RemoteNode,
+        lane: PeerLane,
+    ) -> Result<EstablishedLink, LinkDialError> {
+        let mut last_error = LinkDialError::Failed("no address is known".to_owned());
         for address in self.directory.addresses(remote.node) {
             let target = DialTarget {
                 address: &address,
@@ -621,7 +634,7 @@ impl RemoteNodes {
                     if remote.has_warned.swap(false, Ordering::Relaxed) {
                         tracing::info!("this node can connect to {peer} at TCP {address} again");
                     }
-                    return Ok(MadeLink {
+                    return Ok(EstablishedLink {
                         link,
                         peer,
                         route: LinkRoute::Direct,
@@ -633,23 +646,23 @@ impl RemoteNodes {
                     {
                         self.directory.forget(remote.node, &address);
                     }
-                    last = error;
+                    last_error = error;
                 }
             }
         }
-        Err(last)
+        Err(last_error)
     }
 }
 
 impl PeerDialler {
     /// Checks that the lane takes a body of this length.
-    pub fn fits(&self, lane: PeerLane, body: &Bytes) -> Result<(), PeerError> {
-        let most = self.config.lane(lane).max_body;
-        if body.len() <= most {
+    pub fn check_body_size(&self, lane: PeerLane, body: &Bytes) -> Result<(), PeerError> {
+        let max_body = self.config.lane(lane).max_body;
+        if body.len() <= max_body {
             return Ok(());
         }
         let text = format!(
-            "the body has {} bytes, and at most {most} are allowed",
+            "the body has {} bytes, and at most {max_body} are allowed",
             body.len()
         );
         Err(PeerError::Refused(PeerFailure::transport(
@@ -661,10 +674,15 @@ impl PeerDialler {
 
 /// Logs once why a node refuses this one or is refused. The part of the node that watches its peers
 /// logs that one cannot be reached.
-fn report(node: NodeId, lane: PeerLane, error: LinkDialError, last: &mut Option<String>) {
+fn log_dial_error(
+    node: NodeId,
+    lane: PeerLane,
+    error: LinkDialError,
+    last_refusal: &mut Option<String>,
+) {
     match error {
-        LinkDialError::Failed(why) => {
-            tracing::debug!(%node, lane = lane.name(), why, "no link could be made")
+        LinkDialError::Failed(reason) => {
+            tracing::debug!(%node, lane = lane.name(), why = reason, "no link could be made")
         }
         LinkDialError::Refused(refusal)
             if matches!(refusal.reason, Reason::WrongNode | Reason::SameNode) =>
@@ -672,9 +690,9 @@ fn report(node: NodeId, lane: PeerLane, error: LinkDialError, last: &mut Option<
             tracing::debug!(%node, lane = lane.name(), why = %refusal, "another node answers at this address");
         }
         LinkDialError::Refused(refusal) => {
-            if last.as_deref() != Some(refusal.text.as_str()) {
+            if last_refusal.as_deref() != Some(refusal.text.as_str()) {
                 tracing::warn!(%node, lane = lane.name(), why = %refusal, "there is no link to a node: one side refuses the other");
-                *last = Some(refusal.text);
+                *last_refusal = Some(refusal.text);
             }
         }
     }

@@ -26,7 +26,7 @@ use super::*;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0xC);
 /// Longer than any step of these tests takes.
-pub(super) const LONG: Duration = Duration::from_secs(20);
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn identity(node: u64) -> NodeIdentity {
     NodeIdentity {
@@ -44,7 +44,7 @@ pub(super) fn config() -> PeerConfig {
     let (connect_wait, backoff_longest) = (Duration::from_millis(400), Duration::from_millis(100));
     PeerConfig {
         connect_wait,
-        backoff_longest,
+        max_backoff: backoff_longest,
         ..PeerConfig::default()
     }
 }
@@ -57,14 +57,14 @@ pub(super) struct PeerNode {
 
 impl PeerNode {
     pub fn new(node: u64, handlers: PeerHandlers) -> Self {
-        Self::with(identity(node), config(), handlers)
+        Self::with_config(identity(node), config(), handlers)
     }
 
-    pub fn with(identity: NodeIdentity, config: PeerConfig, handlers: PeerHandlers) -> Self {
-        Self::at("127.0.0.1:0", identity, config, handlers)
+    pub fn with_config(identity: NodeIdentity, config: PeerConfig, handlers: PeerHandlers) -> Self {
+        Self::bind("127.0.0.1:0", identity, config, handlers)
     }
 
-    pub fn at(
+    pub fn bind(
         address: &str,
         identity: NodeIdentity,
         config: PeerConfig,
@@ -98,24 +98,24 @@ impl PeerNode {
     }
 
     /// Adds the other node's address to this node's directory.
-    pub fn knows(&self, other: &PeerNode) {
-        self.knows_at(other, other.address);
+    pub fn add_peer(&self, other: &PeerNode) {
+        self.add_peer_at(other, other.address);
     }
 
-    pub fn knows_at(&self, other: &PeerNode, address: SocketAddr) {
+    pub fn add_peer_at(&self, other: &PeerNode, address: SocketAddr) {
         self.peers
             .directory()
             .set(other.id(), vec![address.to_string()]);
     }
 
-    pub async fn ask(&self, other: &PeerNode, body: impl Into<Bytes>) -> CallResult {
+    pub async fn call(&self, other: &PeerNode, body: impl Into<Bytes>) -> CallResult {
         self.peers
             .call(
                 other.id(),
                 PeerLane::Calls,
                 Kind::ActorRequest,
                 body.into(),
-                LONG,
+                LONG_TIMEOUT,
             )
             .await
     }
@@ -139,7 +139,7 @@ pub(super) fn pair(handlers: PeerHandlers) -> (PeerNode, PeerNode) {
         PeerNode::new(1, PeerHandlers::new()),
         PeerNode::new(2, handlers),
     );
-    a.knows(&b);
+    a.add_peer(&b);
     (a, b)
 }
 
@@ -151,13 +151,13 @@ pub(super) fn bytes(length: usize) -> Bytes {
 }
 
 /// Waits until the condition holds.
-pub(super) async fn until(what: &str, mut so: impl FnMut() -> bool) {
-    let waited = tokio::time::timeout(LONG, async {
-        while !so() {
+pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let waited = tokio::time::timeout(LONG_TIMEOUT, async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
-    assert!(waited.await.is_ok(), "timed out waiting for: {what}");
+    assert!(waited.await.is_ok(), "timed out waiting for: {description}");
 }
 
 /// Handlers that wait until the gate is opened, and count how they end.
@@ -195,8 +195,8 @@ impl Gate {
         }
     }
 
-    pub async fn begun(&self, count: usize) {
-        until("a call at the gate", || {
+    pub async fn wait_for_calls(&self, count: usize) {
+        wait_until("a call at the gate", || {
             self.begun.load(Ordering::SeqCst) >= count
         })
         .await;
@@ -205,54 +205,54 @@ impl Gate {
 
 /// A TCP proxy to an address. It can hold all bytes, as in a network partition, or cut its
 /// connections.
-pub(super) struct Wire {
+pub(super) struct LinkProxy {
     pub address: SocketAddr,
-    state: Arc<WireState>,
+    state: Arc<LinkProxyState>,
 }
 
 #[derive(Default)]
-struct WireState {
+struct LinkProxyState {
     held: AtomicBool,
     released: Notify,
     cut: Mutex<CancellationToken>,
-    made: AtomicUsize,
+    connection_count: AtomicUsize,
 }
 
-impl Wire {
-    pub async fn to(address: SocketAddr) -> Self {
+impl LinkProxy {
+    pub async fn start(address: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let wire = Self {
+        let proxy = Self {
             address: listener.local_addr().unwrap(),
             state: Arc::default(),
         };
-        let state = wire.state.clone();
+        let state = proxy.state.clone();
         tokio::spawn(async move {
             loop {
-                let Ok((near, _)) = listener.accept().await else {
+                let Ok((client, _)) = listener.accept().await else {
                     return;
                 };
-                let Ok(far) = TcpStream::connect(address).await else {
+                let Ok(server) = TcpStream::connect(address).await else {
                     continue;
                 };
-                state.made.fetch_add(1, Ordering::SeqCst);
+                state.connection_count.fetch_add(1, Ordering::SeqCst);
                 let cut = state.cut.lock().unwrap().clone();
                 let ((near_in, near_out), (far_in, far_out)) =
-                    (near.into_split(), far.into_split());
-                let (there, back) = (
-                    carry(near_in, far_out, state.clone()),
-                    carry(far_in, near_out, state.clone()),
+                    (client.into_split(), server.into_split());
+                let (to_server, to_client) = (
+                    forward(near_in, far_out, state.clone()),
+                    forward(far_in, near_out, state.clone()),
                 );
                 tokio::spawn(async move {
                     tokio::select! {
                         () = cut.cancelled() => {}
                         // When one side closes, the other is closed too.
-                        () = there => {}
-                        () = back => {}
+                        () = to_server => {}
+                        () = to_client => {}
                     }
                 });
             }
         });
-        wire
+        proxy
     }
 
     /// Holds all bytes. The connections stay open, so neither side notices.
@@ -272,12 +272,12 @@ impl Wire {
     }
 
     /// Number of connections so far.
-    pub fn made(&self) -> usize {
-        self.state.made.load(Ordering::SeqCst)
+    pub fn connection_count(&self) -> usize {
+        self.state.connection_count.load(Ordering::SeqCst)
     }
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: Arc<WireState>) {
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: Arc<LinkProxyState>) {
     let mut buffer = vec![0; 64 << 10];
     loop {
         let released = state.released.notified();
@@ -304,13 +304,13 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: Arc<WireS
 }
 
 /// The dialling side of a link that sends any frames a test wants.
-pub(super) struct Raw {
-    pub say: mpsc::Sender<Frames>,
-    pub hear: Streaming<Frames>,
+pub(super) struct RawLink {
+    pub outgoing: mpsc::Sender<Frames>,
+    pub incoming: Streaming<Frames>,
     cut: CancellationToken,
 }
 
-impl Raw {
+impl RawLink {
     /// Opens a link with any first message.
     pub async fn open(
         address: SocketAddr,
@@ -318,29 +318,31 @@ impl Raw {
         first: Frames,
     ) -> Result<Self, tonic::Status> {
         let keep_alive = super::http2::KeepAlive {
-            every: LONG,
-            timeout: LONG,
+            interval: LONG_TIMEOUT,
+            timeout: LONG_TIMEOUT,
         };
         let cut = CancellationToken::new();
         let stream = TcpStream::connect(address).await.unwrap().into();
         let connection = super::http2::connect(stream, None, keep_alive, cut.clone(), tasks)
             .await
             .unwrap();
-        let (say, said) = mpsc::channel(16);
-        say.send(first).await.unwrap();
+        let (outgoing, outgoing_receiver) = mpsc::channel(16);
+        outgoing.send(first).await.unwrap();
         let mut client = PeerClient::with_origin(connection, "http://peer".parse().unwrap());
         let opened = client
-            .link(tokio_stream::wrappers::ReceiverStream::new(said))
+            .link(tokio_stream::wrappers::ReceiverStream::new(
+                outgoing_receiver,
+            ))
             .await;
         Ok(Self {
-            say,
-            hear: opened?.into_inner(),
+            outgoing,
+            incoming: opened?.into_inner(),
             cut,
         })
     }
 
     /// Opens a link with a valid hello.
-    pub async fn member(node: u64, to: &PeerNode) -> Self {
+    pub async fn open_as_member(node: u64, to: &PeerNode) -> Self {
         let mut raw = Self::open(
             to.address,
             &to.tasks,
@@ -348,28 +350,28 @@ impl Raw {
         )
         .await
         .unwrap();
-        let heard = raw.heard().await;
+        let greeting = raw.receive().await;
         assert!(
-            matches!(heard.frames[0].content, Some(Content::Hello(_))),
-            "{heard:?}"
+            matches!(greeting.frames[0].content, Some(Content::Hello(_))),
+            "{greeting:?}"
         );
         raw
     }
 
     /// The next message.
-    pub async fn heard(&mut self) -> Frames {
-        let message = tokio::time::timeout(LONG, self.hear.message())
+    pub async fn receive(&mut self) -> Frames {
+        let message = tokio::time::timeout(LONG_TIMEOUT, self.incoming.message())
             .await
             .expect("no message came in time");
         message.unwrap().expect("the link has ended")
     }
 
     /// All frames until the link ends, and how it ends.
-    pub async fn rest(&mut self) -> (Vec<Frame>, Result<(), tonic::Status>) {
+    pub async fn read_to_end(&mut self) -> (Vec<Frame>, Result<(), tonic::Status>) {
         let mut frames = Vec::new();
-        let ended = tokio::time::timeout(LONG, async {
+        let ended = tokio::time::timeout(LONG_TIMEOUT, async {
             loop {
-                match self.hear.message().await {
+                match self.incoming.message().await {
                     Ok(Some(message)) => frames.extend(message.frames),
                     Ok(None) => return Ok(()),
                     Err(status) => return Err(status),
@@ -381,14 +383,14 @@ impl Raw {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawLink {
     fn drop(&mut self) {
         self.cut.cancel();
     }
 }
 
 pub(super) fn raw_hello(node: u64) -> Hello {
-    super::hello::hello(
+    super::hello::build(
         &identity(node),
         0,
         PeerLane::Calls,

@@ -28,7 +28,7 @@ fn name(app_id: &str) -> SpiffeId {
 
 fn material(ring: &[u8]) -> TlsMaterial {
     let secrets: Vec<_> = ring.iter().map(|byte| ClusterSecret([*byte; 32])).collect();
-    TlsMaterial::of_ring(
+    TlsMaterial::from_ring(
         &secrets,
         secrets.len(),
         &name("shop"),
@@ -62,9 +62,9 @@ async fn a_call_carries_the_app_of_the_callers_certificate() {
         node(1, &[1], PeerHandlers::new()),
         node(2, &[2, 1], handlers),
     );
-    a.knows(&b);
-    assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
-    assert_eq!(a.ask(&b, bytes(3 << 20)).await.unwrap().len(), 3 << 20);
+    a.add_peer(&b);
+    assert_eq!(a.call(&b, "x").await.unwrap(), "x");
+    assert_eq!(a.call(&b, bytes(3 << 20)).await.unwrap().len(), 3 << 20);
     assert!(
         seen.lock()
             .unwrap()
@@ -82,21 +82,21 @@ async fn both_sides_get_the_reason_when_a_node_is_refused() {
         (OPEN, "CALLBOARD_JOIN_TOKEN", 1),
     ] {
         let refused_node = node(1, ring, echo());
-        refused_node.knows(&member);
-        let why = refused(refused_node.ask(&member, "x").await);
+        refused_node.add_peer(&member);
+        let why = refused(refused_node.call(&member, "x").await);
         assert!(why.contains(there), "{why}");
         assert!(refused_node.peers.counters().strangers >= here);
         assert_eq!(member.peers.counters().links_accepted, 0);
     }
-    until("the member has counted both", || {
+    wait_until("the member has counted both", || {
         member.peers.counters().strangers >= 2
     })
     .await;
     let open = node(3, OPEN, echo());
-    member.knows(&open);
-    let why = refused(member.ask(&open, "x").await);
+    member.add_peer(&open);
+    let why = refused(member.call(&open, "x").await);
     assert!(why.contains("and the cluster there does not"), "{why}");
-    until("the node without encryption has counted it", || {
+    wait_until("the node without encryption has counted it", || {
         open.peers.counters().strangers > 0
     })
     .await;
@@ -111,36 +111,37 @@ async fn the_dialled_node_sends_the_reason_of_its_refusal() {
     let secured = away.peers.secured().unwrap();
     let shown = [1, 2].map(|byte| ClusterSecret([byte; 32]));
     secured.replace(
-        TlsMaterial::of_ring(&shown[..1], 1, &name("shop"), callboard_base::clock::wall()).unwrap(),
+        TlsMaterial::from_ring(&shown[..1], 1, &name("shop"), callboard_base::clock::wall())
+            .unwrap(),
     );
-    away.knows(&member);
-    let why = refused(away.ask(&member, "x").await);
+    away.add_peer(&member);
+    let why = refused(away.call(&member, "x").await);
     assert!(why.contains("not known here"), "{why}");
 }
 
 #[tokio::test]
 async fn links_survive_a_change_of_keys_and_end_after_a_second_missed_one() {
     let (a, b) = (node(1, &[1], echo()), node(2, &[1], echo()));
-    a.knows(&b);
-    a.ask(&b, "x").await.unwrap();
+    a.add_peer(&b);
+    a.call(&b, "x").await.unwrap();
     let (first, second) = (a.peers.secured().unwrap(), b.peers.secured().unwrap());
     second.replace(material(&[2, 1]));
     b.peers.renew();
-    a.ask(&b, "x").await.unwrap();
+    a.call(&b, "x").await.unwrap();
     first.replace(material(&[2, 1]));
     a.peers.renew();
-    until("a link under the new keys", || {
+    wait_until("a link under the new keys", || {
         a.peers.counters().links_dialled >= 2
     })
     .await;
-    a.ask(&b, "x").await.unwrap();
+    a.call(&b, "x").await.unwrap();
     assert_eq!(a.peers.counters().links_lost, 0);
     second.replace(material(&[4, 3]));
-    until("the link of the node without the new keys to end", || {
+    wait_until("the link of the node without the new keys to end", || {
         !a.peers.is_connected(b.id(), PeerLane::Calls)
     })
     .await;
-    assert!(refused(a.ask(&b, "x").await).contains("not known here"));
+    assert!(refused(a.call(&b, "x").await).contains("not known here"));
 }
 
 /// Records the caller of each request.
@@ -162,8 +163,8 @@ async fn a_request_carries_the_callers_app_and_is_refused_without_a_certificate(
     let noting = Arc::new(Noting(Mutex::default()));
     member.peers.serve_requests(noting.clone());
     let keep_alive = super::http2::KeepAlive {
-        every: LONG,
-        timeout: LONG,
+        interval: LONG_TIMEOUT,
+        timeout: LONG_TIMEOUT,
     };
     let mut answered = Vec::new();
     for secured in [Some(SecuredLinks::new(material(&[1]))), None] {
@@ -216,17 +217,17 @@ async fn a_permissive_node_encrypts_where_it_can_and_talks_to_open_nodes() {
         (node(4, &[1], echo()), true),
     ];
     for (other, encrypts) in others {
-        own.knows(&other);
-        other.knows(&own);
+        own.add_peer(&other);
+        other.add_peer(&own);
         assert!(!secured.encrypts_to(other.id()));
-        assert_eq!(own.ask(&other, "x").await.unwrap(), "x");
-        assert_eq!(other.ask(&own, "y").await.unwrap(), "y");
+        assert_eq!(own.call(&other, "x").await.unwrap(), "x");
+        assert_eq!(other.call(&own, "y").await.unwrap(), "y");
         assert_eq!(secured.encrypts_to(other.id()), encrypts);
     }
-    // Another token is a mistake. It does not lead to a link without encryption.
+    // Another token is an error. It does not lead to a link without encryption.
     let mistaken = permissive(5, &[7]);
-    own.knows(&mistaken);
-    let why = refused(own.ask(&mistaken, "x").await);
+    own.add_peer(&mistaken);
+    let why = refused(own.call(&mistaken, "x").await);
     assert!(why.contains("not known here"), "{why}");
 }
 
@@ -269,22 +270,22 @@ async fn an_answer_that_waits_on_an_open_link_is_not_sent_when_the_permissive_ti
 #[tokio::test]
 async fn an_open_node_loses_its_link_when_the_permissive_time_ends() {
     let (member, open) = (permissive(1, &[1]), node(2, OPEN, echo()));
-    open.knows(&member);
-    assert_eq!(open.ask(&member, "x").await.unwrap(), "x");
+    open.add_peer(&member);
+    assert_eq!(open.call(&member, "x").await.unwrap(), "x");
     assert!(!member.peers.is_encrypted());
     member.peers.secured().unwrap().end_permissive();
     assert!(member.peers.is_encrypted());
-    until("the link has ended", || {
+    wait_until("the link has ended", || {
         open.peers.counters().links_lost > 0
     })
     .await;
-    assert!(open.ask(&member, "x").await.is_err());
-    member.knows(&open);
-    let why = refused(member.ask(&open, "x").await);
+    assert!(open.call(&member, "x").await.is_err());
+    member.add_peer(&open);
+    let why = refused(member.call(&open, "x").await);
     assert!(why.contains("and the cluster there does not"), "{why}");
 }
 
-/// Holds the answer to `/slow` until it is released.
+/// Holds the response to `/slow` until it is released.
 #[derive(Default)]
 struct Holding {
     begun: CancellationToken,
@@ -313,8 +314,8 @@ async fn a_running_invocation_gets_its_answer_when_the_permissive_time_ends_and_
     let (member, holding) = (permissive(1, &[1]), Arc::<Holding>::default());
     member.peers.serve_requests(holding.clone());
     let keep_alive = super::http2::KeepAlive {
-        every: LONG,
-        timeout: LONG,
+        interval: LONG_TIMEOUT,
+        timeout: LONG_TIMEOUT,
     };
     let stream = callboard_base::sockets::TcpStream::connect(member.address)
         .await
@@ -360,7 +361,7 @@ async fn the_first_invocation_of_an_open_connection_may_be_repeated_if_the_permi
             "client",
             async move { drop(connection.await) },
         );
-        // The answer shows that the node serves the connection.
+        // The response shows that the node serves the connection.
         pings.ping(h2::Ping::opaque()).await.unwrap();
         client
     };
@@ -401,8 +402,8 @@ async fn plain_http2(node: &PeerNode) -> std::io::Result<(tokio::net::TcpStream,
 /// A node that closes no connection because of its age.
 fn patient(secured: Option<SecuredLinks>) -> PeerNode {
     let config = PeerConfig {
-        hello_timeout: LONG * 10,
-        keep_alive: LONG * 10,
+        hello_timeout: LONG_TIMEOUT * 10,
+        keep_alive: LONG_TIMEOUT * 10,
         ..config()
     };
     PeerNode::secured("127.0.0.1:0", identity(2), config, echo(), secured)
@@ -412,7 +413,7 @@ fn patient(secured: Option<SecuredLinks>) -> PeerNode {
 async fn strangers_get_few_connections_with_tiny_limits_and_keep_no_member_out() {
     let dialled = patient(Some(SecuredLinks::new(material(&[1]))));
     let mut strangers = Vec::new();
-    for _ in 0..server::REFUSED_CONNECTIONS {
+    for _ in 0..server::MAX_REFUSED_CONNECTIONS {
         strangers.push(plain_http2(&dialled).await.unwrap());
     }
     // Streams, window, frame and headers: RFC 9113, 6.5.2.
@@ -422,8 +423,8 @@ async fn strangers_get_few_connections_with_tiny_limits_and_keep_no_member_out()
     );
     assert!(plain_http2(&dialled).await.is_err());
     let member = node(1, &[1], echo());
-    member.knows(&dialled);
-    assert_eq!(member.ask(&dialled, "x").await.unwrap(), "x");
+    member.add_peer(&dialled);
+    assert_eq!(member.call(&dialled, "x").await.unwrap(), "x");
 }
 
 #[tokio::test]
@@ -434,7 +435,7 @@ async fn a_header_that_is_repeated_by_its_index_ends_its_connection_also_without
         let unfinished_block = [&[0, 0x40, 0, 1, 0, 0, 0, 0, 1][..], &[0x90; 0x4000]].concat();
         stream.write_all(&unfinished_block).await.unwrap();
         assert!(
-            tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new()))
+            tokio::time::timeout(LONG_TIMEOUT, stream.read_to_end(&mut Vec::new()))
                 .await
                 .is_ok()
         );
@@ -461,9 +462,9 @@ async fn a_foreign_hello_without_a_certificate_is_noted_as_refused() {
         );
         let former = node(3, ring, echo());
         let dialler = node(1, ring, echo());
-        dialler.knows_at(&former, empty.address);
-        assert!(dialler.ask(&former, "x").await.is_err());
-        until("the hello is noted", || {
+        dialler.add_peer_at(&former, empty.address);
+        assert!(dialler.call(&former, "x").await.is_err());
+        wait_until("the hello is noted", || {
             empty.peers.foreign_contacts().take() == Some(expected)
         })
         .await;

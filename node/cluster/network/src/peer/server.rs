@@ -11,7 +11,7 @@ use callboard_base::clock;
 use callboard_base::sockets::{BoundTcp, TcpListener, TcpStream};
 use callboard_base::tasks::{self, Tasks};
 use callboard_http::client::egress;
-use callboard_http::server::{ConnectionPlace, ConnectionTable, HeaderGuard};
+use callboard_http::server::{ConnectionSlot, ConnectionTable, HeaderGuard};
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::peer_server::{Peer, PeerServer};
 use callboard_proto::peer::{Frame, Frames, Hello, Reason};
@@ -27,11 +27,11 @@ use tonic::codegen::Service;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::config::{PeerConfig, PeerLane};
-use super::counters::{LinkCounters, one};
+use super::counters::{LinkCounters, increment};
 use super::dial::{LinkSecurity, PeerDialler};
 use super::directory::AddressDirectory;
 use super::handlers::PeerHandlers;
-use super::handshake::{self, AcceptedStream, DiallerStanding, RefusedDialler};
+use super::handshake::{self, AcceptedStream, DiallerAuth, RefusedDialler};
 use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerIntroduction};
 use super::http2::{self, DiallerLimits, KeepAlive};
 use super::processes::{LinkedProcesses, ProcessLink};
@@ -43,16 +43,16 @@ use crate::foreign::{ForeignContact, ForeignContacts};
 use crate::mtls::SecuredLinks;
 
 /// When the switch to mTLS is complete, running invocations without it get this long to end.
-const PLAIN_CALLS_END_WITHIN: Duration = Duration::from_secs(10);
+const PLAINTEXT_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept. The usual reason is a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Refused peers that are remembered, so that each refusal is logged once.
-const REFUSED_PEERS: usize = 256;
+const MAX_REFUSED_PEERS: usize = 256;
 /// Refused connections that are served at a time, to tell them the reason. Further ones are just
 /// closed.
-pub(super) const REFUSED_CONNECTIONS: usize = 128;
+pub(super) const MAX_REFUSED_CONNECTIONS: usize = 128;
 /// How long a dismissed peer has to close the link itself.
-const FAREWELL: Duration = Duration::from_secs(1);
+const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Takes the local and the remote address of a connection, and says whether another user of this
 /// machine has opened it. It may block.
@@ -65,7 +65,7 @@ pub(super) struct LinkAcceptor {
     pub identity: Arc<watch::Sender<Arc<NodeIdentity>>>,
     pub secured: LinkSecurity,
     pub generation: GenerationSeen,
-    pub counting: Arc<LinkCounters>,
+    pub counters: Arc<LinkCounters>,
     pub directory: AddressDirectory,
     pub processes: LinkedProcesses,
     pub tunnels: PeerTunnels,
@@ -97,7 +97,7 @@ impl LinkAcceptor {
             config,
             identity,
             generation,
-            counting,
+            counters,
             tasks,
             secured,
             processes,
@@ -111,7 +111,7 @@ impl LinkAcceptor {
             identity,
             secured,
             generation,
-            counting,
+            counters,
             directory,
             processes,
             tasks,
@@ -121,13 +121,13 @@ impl LinkAcceptor {
             other_users: dialler.other_users.clone(),
             foreign: ForeignContacts::default(),
             refused_peers: Arc::default(),
-            refused_connections: Arc::new(Semaphore::new(REFUSED_CONNECTIONS)),
+            refused_connections: Arc::new(Semaphore::new(MAX_REFUSED_CONNECTIONS)),
             requests: Arc::default(),
         }
     }
 
     /// Requests under [`INVOKE_PATH`] go to `requests`.
-    pub fn requests(&self, requests: Arc<dyn PeerRequests>) {
+    pub fn set_request_handler(&self, requests: Arc<dyn PeerRequests>) {
         // This is set once, when the node starts.
         let _ = self.requests.set(requests);
     }
@@ -138,7 +138,7 @@ impl LinkAcceptor {
         let service = PeerListener {
             acceptor: self.clone(),
             handlers: Arc::new(handlers),
-            standing: DiallerStanding::Open,
+            auth: DiallerAuth::Open,
             from: None,
             is_tunnel: false,
         };
@@ -164,19 +164,19 @@ impl LinkAcceptor {
             .links
             .acquire_many(u32::try_from(self.config.accepted_links).unwrap_or(u32::MAX))
             .await;
-        self.connections.ended().await;
+        self.connections.wait_until_empty().await;
     }
 
     /// Counts and logs a refusal. `node` is the peer's id or its IP address.
-    fn note_refusal(&self, node: impl ToString, refusal: &HelloRefusal) {
-        one(&self.counting.strangers);
+    fn record_refusal(&self, node: impl ToString, refusal: &HelloRefusal) {
+        increment(&self.counters.strangers);
         if matches!(refusal.reason, Reason::SameNode | Reason::WrongNode) {
             // The peer had an outdated address of another node, or its own address. That is no
             // reason for a warning.
             return;
         }
         let mut refused_peers = self.refused_peers.lock();
-        if refused_peers.len() >= REFUSED_PEERS {
+        if refused_peers.len() >= MAX_REFUSED_PEERS {
             refused_peers.clear();
         }
         let node = node.to_string();
@@ -192,7 +192,7 @@ struct PeerListener {
     acceptor: LinkAcceptor,
     handlers: Arc<PeerHandlers>,
     /// What is known of the peer of this connection.
-    standing: DiallerStanding,
+    auth: DiallerAuth,
     /// The peer's IP address.
     from: Option<IpAddr>,
     /// The connection has come through a tunnel, and not to the port.
@@ -206,7 +206,7 @@ impl PeerListener {
                 Ok((stream, from)) => self.on_connection(stream, from).await,
                 Err(error) => {
                     tracing::warn!(%error, "could not accept a connection from another node");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -241,14 +241,14 @@ impl PeerListener {
 
     async fn on_connection(&self, stream: TcpStream, from: SocketAddr) {
         // A connection for which no other one makes room is closed. The peer dials again later.
-        let Some(place) = self
+        let Some(slot) = self
             .acceptor
             .connections
             .admit(from.ip())
             .await
             .map(Arc::new)
         else {
-            one(&self.acceptor.counting.links_too_many);
+            increment(&self.acceptor.counters.links_too_many);
             return;
         };
         let service = self.clone();
@@ -259,8 +259,8 @@ impl PeerListener {
                 tokio::select! {
                     biased;
                     () = cut.cancelled() => {}
-                    () = service.identify_and_serve(stream, from, &place) => {}
-                    () = place.dismissed() => {}
+                    () = service.identify_and_serve(stream, from, &slot) => {}
+                    () = slot.evicted() => {}
                 }
             });
     }
@@ -271,21 +271,21 @@ impl PeerListener {
         mut self,
         stream: TcpStream,
         from: SocketAddr,
-        place: &Arc<ConnectionPlace>,
+        slot: &Arc<ConnectionSlot>,
     ) {
         let Some(secured) = self.acceptor.secured.read().clone() else {
             return;
         };
         let local = stream.local_addr();
-        let handshake = handshake::answer(stream, secured.as_ref());
+        let handshake = handshake::accept(stream, secured.as_ref());
         let stream = match tokio::time::timeout(self.acceptor.config.hello_timeout, handshake).await
         {
-            Ok(Ok((stream, standing))) => {
-                (self.standing, self.from) = (standing, Some(from.ip()));
+            Ok(Ok((stream, auth))) => {
+                (self.auth, self.from) = (auth, Some(from.ip()));
                 stream
             }
             Ok(Err(RefusedDialler::Refused(text))) => {
-                self.acceptor.note_refusal(
+                self.acceptor.record_refusal(
                     from.ip(),
                     &HelloRefusal {
                         reason: Reason::Unverified,
@@ -298,19 +298,19 @@ impl PeerListener {
             Ok(Err(RefusedDialler::Gone)) | Err(_) => return,
         };
         // A tunnel arrives on a link that has passed this check.
-        let is_open = matches!(self.standing, DiallerStanding::Open);
-        if is_open && !self.is_tunnel && self.is_of_other_user(local, from).await {
-            let why = "this cluster asks for tokens, and the node belongs to another user of \
+        let is_open = matches!(self.auth, DiallerAuth::Open);
+        if is_open && !self.is_tunnel && self.belongs_to_other_user(local, from).await {
+            let reason = "this cluster asks for tokens, and the node belongs to another user of \
                        this machine. Nodes of several users need --enable-mtls and the join \
                        token: see `callboard help mtls`";
-            self.standing = DiallerStanding::Refused(why.into());
+            self.auth = DiallerAuth::Refused(reason.into());
         }
-        let is_refused = matches!(self.standing, DiallerStanding::Refused(_));
-        let Ok(_counted) = is_refused
+        let is_refused = matches!(self.auth, DiallerAuth::Refused(_));
+        let Ok(_refused_permit) = is_refused
             .then(|| self.acceptor.refused_connections.try_acquire())
             .transpose()
         else {
-            one(&self.acceptor.counting.links_too_many);
+            increment(&self.acceptor.counters.links_too_many);
             return;
         };
         let (ending, has_link) = (
@@ -318,37 +318,34 @@ impl PeerListener {
             Arc::<AtomicBool>::default(),
         );
         let distrusted = async {
-            match (&secured, &self.standing) {
-                (Some(secured), DiallerStanding::Verified { chain, .. }) => {
+            match (&secured, &self.auth) {
+                (Some(secured), DiallerAuth::Verified { chain, .. }) => {
                     secured.no_longer_trusted(chain).await
                 }
-                (Some(secured), DiallerStanding::Open) => {
+                (Some(secured), DiallerAuth::Open) => {
                     secured.no_longer_permissive().await;
                     // A link ends at once, and its node repeats what it must. An invocation cannot
                     // be repeated.
                     if !has_link.load(Ordering::Relaxed) {
                         ending.cancel();
-                        tokio::time::sleep(PLAIN_CALLS_END_WITHIN).await;
+                        tokio::time::sleep(PLAINTEXT_DRAIN_TIMEOUT).await;
                     }
                     return;
                 }
-                (
-                    _,
-                    DiallerStanding::Open
-                    | DiallerStanding::Verified { .. }
-                    | DiallerStanding::Refused(_),
-                ) => std::future::pending().await,
+                (_, DiallerAuth::Open | DiallerAuth::Verified { .. } | DiallerAuth::Refused(_)) => {
+                    std::future::pending().await
+                }
             }
             tracing::warn!(%from, "a node has missed changes of the cluster's keys; its connection is closed");
         };
         tokio::select! {
             biased;
             () = distrusted => {}
-            () = self.serve(stream, place.clone(), &ending, has_link.clone()) => {}
+            () = self.serve(stream, slot.clone(), &ending, has_link.clone()) => {}
         }
     }
 
-    async fn is_of_other_user(&self, local: io::Result<SocketAddr>, from: SocketAddr) -> bool {
+    async fn belongs_to_other_user(&self, local: io::Result<SocketAddr>, from: SocketAddr) -> bool {
         let Some(check) = *self.acceptor.other_users.lock() else {
             return false;
         };
@@ -359,25 +356,25 @@ impl PeerListener {
     }
 
     /// Serves a connection until it ends or has had no request for a while. After `ending` it takes
-    /// no request, and ends with its last answer. Any request but an invocation sets `has_link`.
+    /// no request, and ends with its last response. Any request but an invocation sets `has_link`.
     async fn serve(
         &self,
         stream: AcceptedStream,
-        place: Arc<ConnectionPlace>,
+        slot: Arc<ConnectionSlot>,
         ending: &CancellationToken,
         has_link: Arc<AtomicBool>,
     ) {
         let config = &self.acceptor.config;
         let keep_alive = KeepAlive {
-            every: config.keep_alive,
+            interval: config.keep_alive,
             // The lane is not known yet. The longest timeout is safe, because the peer detects a
             // dead link by its own pings.
             timeout: config.bulk.keep_alive_timeout,
         };
         let traffic = Arc::<RequestTraffic>::default();
-        let is_refused = matches!(self.standing, DiallerStanding::Refused(_));
+        let is_refused = matches!(self.auth, DiallerAuth::Refused(_));
         let limits = if is_refused {
-            DiallerLimits::STRANGER
+            DiallerLimits::UNAUTHENTICATED
         } else {
             DiallerLimits::MEMBER
         };
@@ -394,25 +391,25 @@ impl PeerListener {
         let is_late = is_refused && has_switched && matches!(stream, Either::Left(_));
         let service = {
             let traffic = traffic.clone();
-            let others = self.acceptor.requests.clone();
-            let (caller, ending) = (self.standing.caller(), ending.clone());
+            let invocations = self.acceptor.requests.clone();
+            let (caller, ending) = (self.auth.caller(), ending.clone());
             service_fn(move |mut request: http::Request<Incoming>| {
                 if !is_refused {
-                    place.keep();
+                    slot.exempt_from_eviction();
                 }
                 let (mut peers, open) = (peers.clone(), OpenRequest::new(&traffic));
-                let others = others
+                let invocations = invocations
                     .get()
                     .filter(|_| request.uri().path().starts_with(INVOKE_PATH))
                     .cloned();
-                has_link.fetch_or(others.is_none(), Ordering::Relaxed);
+                has_link.fetch_or(invocations.is_none(), Ordering::Relaxed);
                 // A node that stops has its own refusal.
                 let is_ending = ending.is_cancelled() && !self.acceptor.closing.is_cancelled();
                 if caller != RequestCaller::Unproven {
                     request.extensions_mut().insert(caller.clone());
                 }
                 async move {
-                    let response = match others {
+                    let response = match invocations {
                         _ if egress::is_marked(request.headers()) => forbidden(),
                         Some(_) if is_refused && !is_late => forbidden(),
                         // A client may ignore the GOAWAY. This code says that the request had no
@@ -420,29 +417,27 @@ impl PeerListener {
                         Some(_) if is_ending || is_late => {
                             return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                         }
-                        Some(others) => others.serve(request).await,
+                        Some(invocations) => invocations.serve(request).await,
                         None if is_ending => unavailable(),
                         None => peers
                             .call(request)
                             .await
                             .unwrap_or_else(|never| match never {}),
                     };
-                    Ok(response.map(|body| open.with(body)))
+                    Ok(response.map(|body| open.wrap_body(body)))
                 }
             })
         };
-        let stream = match self.standing {
+        let stream = match self.auth {
             // Strangers can fill the memory for large heads. That must not end the connection of a
             // proven member.
-            DiallerStanding::Verified { .. } => Either::Left(stream),
-            DiallerStanding::Open | DiallerStanding::Refused(_) => {
-                Either::Right(HeaderGuard::new(stream))
-            }
+            DiallerAuth::Verified { .. } => Either::Left(stream),
+            DiallerAuth::Open | DiallerAuth::Refused(_) => Either::Right(HeaderGuard::new(stream)),
         };
         let connection = http2::server(&self.acceptor.tasks, keep_alive, limits)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
-        let (mut asked_to_end, mut seen) = (false, 0);
+        let (mut sent_idle_goaway, mut seen) = (false, 0);
         let (mut closing, mut is_closing) = (std::pin::pin!(ending.cancelled()), false);
         loop {
             let ended = tokio::select! {
@@ -453,7 +448,7 @@ impl PeerListener {
                     if self.acceptor.closing.is_cancelled() && !traffic.is_in_use(&mut 0) {
                         return;
                     }
-                    // It takes no more requests, and ends when the last answer is written.
+                    // It takes no more requests, and ends when the last response is written.
                     is_closing = true;
                     connection.as_mut().graceful_shutdown();
                     continue;
@@ -468,10 +463,10 @@ impl PeerListener {
                 }
                 // A refused peer has got its reason by now, so its connection can close.
                 Err(_) if !is_refused && traffic.is_in_use(&mut seen) => {}
-                Err(_) if asked_to_end => return,
+                Err(_) if sent_idle_goaway => return,
                 Err(_) => {
                     // A request that arrives at this moment is refused unprocessed and not cut off.
-                    asked_to_end = true;
+                    sent_idle_goaway = true;
                     connection.as_mut().graceful_shutdown();
                 }
             }
@@ -501,42 +496,46 @@ impl Peer for PeerListener {
         let acceptor = &self.acceptor;
         let mut inbound = request.into_inner();
         let mut identity = acceptor.identity.subscribe();
-        let own = identity.borrow_and_update().clone();
-        let said =
-            tokio::time::timeout(acceptor.config.hello_timeout, first_message(&mut inbound)).await;
-        let said = said.map_err(|_| Status::deadline_exceeded("no hello in time"))??;
-        if let Some(from) = self.from.filter(|_| hello::is_foreign(&own, &said)) {
-            acceptor.foreign.note(match self.standing {
-                DiallerStanding::Open | DiallerStanding::Verified { .. } => {
-                    ForeignContact::Hello(from)
-                }
-                DiallerStanding::Refused(_) => ForeignContact::RefusedHello(from),
+        let local_identity = identity.borrow_and_update().clone();
+        let peer_hello =
+            tokio::time::timeout(acceptor.config.hello_timeout, read_hello(&mut inbound)).await;
+        let peer_hello =
+            peer_hello.map_err(|_| Status::deadline_exceeded("no hello in time"))??;
+        if let Some(from) = self
+            .from
+            .filter(|_| hello::is_foreign(&local_identity, &peer_hello))
+        {
+            acceptor.foreign.record(match self.auth {
+                DiallerAuth::Open | DiallerAuth::Verified { .. } => ForeignContact::Hello(from),
+                DiallerAuth::Refused(_) => ForeignContact::RefusedHello(from),
             });
         }
-        if let DiallerStanding::Refused(why) = &self.standing {
+        if let DiallerAuth::Refused(reason) = &self.auth {
             let refusal = HelloRefusal {
                 reason: Reason::Unverified,
-                text: why.to_string(),
+                text: reason.to_string(),
                 recovery_generation: 0,
             };
             // The id in the hello is not proven, so the log names the IP address.
-            let node = self
-                .from
-                .map_or_else(|| NodeId(said.node).to_string(), |from| from.to_string());
-            acceptor.note_refusal(node, &refusal);
+            let node = self.from.map_or_else(
+                || NodeId(peer_hello.node).to_string(),
+                |from| from.to_string(),
+            );
+            acceptor.record_refusal(node, &refusal);
             return Ok(Response::new(SessionOutbound::refusal(&refusal)));
         }
-        let checked = hello::check(&own, None, &said).and_then(|introduction| {
+        let checked = hello::check(&local_identity, None, &peer_hello).and_then(|introduction| {
             let from = self.from.map_or_else(String::new, |from| from.to_string());
-            let counted = acceptor
-                .processes
-                .enter(&introduction.peer, said.process, from)?;
-            Ok((introduction, counted))
+            let process_link =
+                acceptor
+                    .processes
+                    .register_link(&introduction.peer, peer_hello.process, from)?;
+            Ok((introduction, process_link))
         });
-        let (PeerIntroduction { mut peer, lane, .. }, counted) = match checked {
+        let (PeerIntroduction { mut peer, lane, .. }, process_link) = match checked {
             Ok(checked) => checked,
             Err(refusal) => {
-                acceptor.note_refusal(NodeId(said.node), &refusal);
+                acceptor.record_refusal(NodeId(peer_hello.node), &refusal);
                 return Ok(Response::new(SessionOutbound::refusal(&refusal)));
             }
         };
@@ -544,27 +543,27 @@ impl Peer for PeerListener {
             let refusal = HelloRefusal {
                 reason: Reason::Busy,
                 text: text.to_owned(),
-                recovery_generation: own.recovery_generation,
+                recovery_generation: local_identity.recovery_generation,
             };
             Ok(Response::new(SessionOutbound::refusal(&refusal)))
         };
         if acceptor.closing.is_cancelled() {
             return busy("the node is stopping");
         }
-        let Ok(link) = acceptor.links.clone().try_acquire_owned() else {
-            one(&acceptor.counting.links_too_many);
+        let Ok(link_permit) = acceptor.links.clone().try_acquire_owned() else {
+            increment(&acceptor.counters.links_too_many);
             return busy("too many links");
         };
-        if let RequestCaller::Proven(app) = self.standing.caller() {
+        if let RequestCaller::Proven(app) = self.auth.caller() {
             peer.app = app;
         }
-        acceptor.generation.note_peer(&own, &peer);
-        one(&acceptor.counting.links_accepted);
-        acceptor.directory.is_back();
+        acceptor.generation.record_peer(&local_identity, &peer);
+        increment(&acceptor.counters.links_accepted);
+        acceptor.directory.notify_reachable();
         tracing::debug!(%peer, lane = lane.name(), "a link was accepted");
-        let hello = Content::Hello(hello::hello(
-            &own,
-            acceptor.processes.own,
+        let hello = Content::Hello(hello::build(
+            &local_identity,
+            acceptor.processes.local_id,
             lane,
             None,
             clock::wall(),
@@ -574,7 +573,7 @@ impl Peer for PeerListener {
             acceptor.config.lane(lane).clone(),
             self.handlers.clone(),
             acceptor.tasks.clone(),
-            acceptor.counting.clone(),
+            acceptor.counters.clone(),
             Frame {
                 call: 0,
                 content: Some(hello),
@@ -582,7 +581,7 @@ impl Peer for PeerListener {
         );
         let carrier = (!self.is_tunnel && lane != PeerLane::Bulk).then(|| {
             let sender = session.clone();
-            acceptor.tunnels.carry_on(
+            acceptor.tunnels.add_carrier(
                 session.peer().node,
                 Box::new(move |packet| sender.send_packet(packet)),
             )
@@ -590,16 +589,16 @@ impl Peer for PeerListener {
         let reader = FrameReader {
             acceptor: acceptor.clone(),
             session: session.clone(),
-            said,
+            peer_hello,
             lane,
             identity,
             carrier,
-            _counted: counted,
+            _process_link: process_link,
         };
         acceptor
             .tasks
             .spawn(tasks::TaskKind::Work, "peer-session", reader.read(inbound));
-        let is_open = matches!(self.standing, DiallerStanding::Open);
+        let is_open = matches!(self.auth, DiallerAuth::Open);
         let permitted_by = acceptor
             .secured
             .read()
@@ -608,13 +607,13 @@ impl Peer for PeerListener {
             .filter(|_| is_open);
         Ok(Response::new(SessionOutbound::session(
             session,
-            link,
+            link_permit,
             permitted_by,
         )))
     }
 }
 
-async fn first_message(inbound: &mut Streaming<Frames>) -> Result<Hello, Status> {
+async fn read_hello(inbound: &mut Streaming<Frames>) -> Result<Hello, Status> {
     let message = inbound.message().await?.unwrap_or_default();
     let mut frames = message.frames.into_iter();
     match (frames.next().and_then(|frame| frame.content), frames.next()) {
@@ -629,27 +628,27 @@ async fn first_message(inbound: &mut Streaming<Frames>) -> Result<Hello, Status>
 struct FrameReader {
     acceptor: LinkAcceptor,
     session: Arc<PeerSession>,
-    said: Hello,
+    peer_hello: Hello,
     lane: PeerLane,
     identity: watch::Receiver<Arc<NodeIdentity>>,
     carrier: Option<CarrierLink>,
-    _counted: ProcessLink,
+    _process_link: ProcessLink,
 }
 
 impl FrameReader {
     async fn read(self, mut inbound: Streaming<Frames>) {
-        let (session, counting) = (self.session.clone(), self.acceptor.counting.clone());
+        let (session, counters) = (self.session.clone(), self.acceptor.counters.clone());
         // If this task panics or is aborted, the session must end too. Otherwise handlers would
         // keep working for it.
-        let mut ends = EndsSession(Some(&session));
+        let mut guard = SessionReaderGuard(Some(&session));
         let mut gathering = session.gathering();
         let (peer, lane) = (session.peer().clone(), self.lane.name());
-        let mut dismissed = std::pin::pin!(self.is_dismissed());
+        let mut dismissed = std::pin::pin!(self.wait_until_dismissed());
         loop {
             let message = tokio::select! {
                 biased;
                 () = &mut dismissed => return,
-                message = next(&session, &mut inbound) => message,
+                message = next_message(&session, &mut inbound) => message,
             };
             // Lets other tasks of this thread run even if this peer sends without a pause.
             tokio::task::coop::consume_budget().await;
@@ -659,17 +658,17 @@ impl FrameReader {
                         carrier.on_frames(&frames);
                     }
                     if let Err(violation) = session.on_frames(&mut gathering, frames) {
-                        one(&counting.violations);
+                        increment(&counters.violations);
                         tracing::warn!(%peer, lane, %violation, "a peer broke the protocol; its link ends");
-                        session.violated(violation);
-                        ends.by_itself();
+                        session.on_violation(violation);
+                        guard.disarm();
                         return;
                     }
                 }
                 Ok(None) => {
                     // The writer ends the session when all calls are answered.
-                    session.peer_finished();
-                    ends.by_itself();
+                    session.on_peer_finished();
+                    guard.disarm();
                     return;
                 }
                 Err(status) => {
@@ -682,7 +681,7 @@ impl FrameReader {
 
     /// Resolves when this node stops reading from the peer: it stops, or its cluster is no longer
     /// that of the peer.
-    async fn is_dismissed(&self) {
+    async fn wait_until_dismissed(&self) {
         let (cut, closing) = (
             self.acceptor.cut.child_token(),
             self.acceptor.closing.child_token(),
@@ -693,10 +692,15 @@ impl FrameReader {
                 if identity.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
-                let own = identity.borrow_and_update().clone();
-                let in_cluster =
-                    hello::same_cluster(&own, &self.said.cluster_name, self.session.peer());
-                if let Err(refusal) = hello::common_protocol(&own, &self.said).and(in_cluster) {
+                let local_identity = identity.borrow_and_update().clone();
+                let in_cluster = hello::check_same_cluster(
+                    &local_identity,
+                    &self.peer_hello.cluster_name,
+                    self.session.peer(),
+                );
+                if let Err(refusal) =
+                    hello::check_common_protocol(&local_identity, &self.peer_hello).and(in_cluster)
+                {
                     return refusal;
                 }
             }
@@ -711,34 +715,34 @@ impl FrameReader {
                 cut.cancelled().await;
             }
             refusal = other_cluster => {
-                self.acceptor.note_refusal(self.session.peer().node, &refusal);
+                self.acceptor.record_refusal(self.session.peer().node, &refusal);
                 self.session.dismiss(&refusal);
                 // The timeout is the normal case. Then the connection is cut.
-                let _ = tokio::time::timeout(FAREWELL, cut.cancelled()).await;
+                let _ = tokio::time::timeout(DISMISSAL_TIMEOUT, cut.cancelled()).await;
             }
         }
     }
 }
 
 /// Waits for room for more answers, then for the next message.
-async fn next(
+async fn next_message(
     session: &PeerSession,
     inbound: &mut Streaming<Frames>,
 ) -> Result<Option<Frames>, Status> {
-    session.has_room().await;
+    session.wait_for_capacity().await;
     inbound.message().await
 }
 
-struct EndsSession<'a>(Option<&'a PeerSession>);
+struct SessionReaderGuard<'a>(Option<&'a PeerSession>);
 
-impl EndsSession<'_> {
+impl SessionReaderGuard<'_> {
     /// The writer ends the session when it has sent everything.
-    fn by_itself(&mut self) {
+    fn disarm(&mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for EndsSession<'_> {
+impl Drop for SessionReaderGuard<'_> {
     fn drop(&mut self) {
         if let Some(session) = self.0 {
             session.end();

@@ -34,22 +34,28 @@ async fn a_call_beyond_the_limit_is_refused_and_the_others_continue() {
         .on(Kind::Seal, |_: PeerCall| async { Ok(Bytes::new()) });
     let (a, b) = (
         PeerNode::new(1, PeerHandlers::new()),
-        PeerNode::with(identity(2), few_handlers(4), handlers),
+        PeerNode::with_config(identity(2), few_handlers(4), handlers),
     );
-    a.knows(&b);
+    a.add_peer(&b);
     a.peers
-        .call(b.id(), PeerLane::Calls, Kind::Seal, Bytes::new(), LONG)
+        .call(
+            b.id(),
+            PeerLane::Calls,
+            Kind::Seal,
+            Bytes::new(),
+            LONG_TIMEOUT,
+        )
         .await
         .unwrap();
-    let mut waiting: Vec<_> = (0..4).map(|_| Box::pin(a.ask(&b, "x"))).collect();
+    let mut waiting: Vec<_> = (0..4).map(|_| Box::pin(a.call(&b, "x"))).collect();
     for call in &mut waiting {
         assert!(poll_immediate(call).await.is_none());
     }
-    gate.begun(4).await;
+    gate.wait_for_calls(4).await;
     for kind in [Kind::ActorRequest, Kind::Seal] {
         let outcome = a
             .peers
-            .call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG)
+            .call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG_TIMEOUT)
             .await;
         let Err(PeerError::Refused(failure)) = outcome else {
             panic!("{outcome:?}")
@@ -58,7 +64,13 @@ async fn a_call_beyond_the_limit_is_refused_and_the_others_continue() {
     }
     // Each lane has its own limit.
     a.peers
-        .call(b.id(), PeerLane::Raft, Kind::Seal, Bytes::new(), LONG)
+        .call(
+            b.id(),
+            PeerLane::Raft,
+            Kind::Seal,
+            Bytes::new(),
+            LONG_TIMEOUT,
+        )
         .await
         .unwrap();
     gate.open();
@@ -72,7 +84,7 @@ async fn a_call_beyond_the_limit_is_refused_and_the_others_continue() {
                 PeerLane::Calls,
                 Kind::ActorRequest,
                 Bytes::new(),
-                LONG
+                LONG_TIMEOUT
             )
             .await,
         Ok(Bytes::new())
@@ -95,15 +107,15 @@ async fn cancellable_work_is_dropped_when_its_caller_leaves() {
     };
     let (mut to_kept, mut to_cancelled) = (call(Kind::ActorRequest), call(Kind::Meta));
     tokio::select! {
-        () = async { kept.begun(1).await; cancelled.begun(1).await } => {}
+        () = async { kept.wait_for_calls(1).await; cancelled.wait_for_calls(1).await } => {}
         _ = &mut to_kept => panic!("answered"),
         _ = &mut to_cancelled => panic!("answered"),
     }
     drop((to_kept, to_cancelled));
-    until("the cancelled one's end", || count(&cancelled.dropped) == 1).await;
+    wait_until("the cancelled one's end", || count(&cancelled.dropped) == 1).await;
     assert_eq!((count(&cancelled.finished), count(&kept.dropped)), (0, 0));
     kept.open();
-    until("the kept one's end", || count(&kept.finished) == 1).await;
+    wait_until("the kept one's end", || count(&kept.finished) == 1).await;
 }
 
 #[tokio::test]
@@ -127,10 +139,10 @@ async fn cancellable_work_is_dropped_when_its_time_is_up() {
         outcomes,
         (Err(PeerError::TimedOut), Err(PeerError::TimedOut))
     );
-    until("the cancelled one's end", || count(&cancelled.dropped) == 1).await;
+    wait_until("the cancelled one's end", || count(&cancelled.dropped) == 1).await;
     assert_eq!((count(&cancelled.finished), count(&kept.dropped)), (0, 0));
     kept.open();
-    until("the kept one's end", || count(&kept.finished) == 1).await;
+    wait_until("the kept one's end", || count(&kept.finished) == 1).await;
 }
 
 #[tokio::test]
@@ -140,18 +152,18 @@ async fn cancellable_work_times_out_without_a_cancel_from_the_caller() {
         2,
         PeerHandlers::new().on_cancellable(Kind::Meta, cancelled.handler()),
     );
-    let raw = Raw::member(1, &b).await;
+    let raw = RawLink::open_as_member(1, &b).await;
     let request = Request {
         kind: Kind::Meta.into(),
         timeout_ms: 50,
         length: 0,
         body: Bytes::new(),
     };
-    raw.say
+    raw.outgoing
         .send(one_frame(1, Content::Request(request)))
         .await
         .unwrap();
-    until("its end", || count(&cancelled.dropped) == 1).await;
+    wait_until("its end", || count(&cancelled.dropped) == 1).await;
     assert_eq!(count(&cancelled.finished), 0);
 }
 
@@ -162,25 +174,25 @@ async fn cancellable_work_is_dropped_when_the_link_is_lost() {
         .on(Kind::ActorRequest, kept.handler())
         .on_cancellable(Kind::Meta, cancelled.handler());
     let (a, b) = pair(handlers);
-    let wire = Wire::to(b.address).await;
-    a.knows_at(&b, wire.address);
+    let wire = LinkProxy::start(b.address).await;
+    a.add_peer_at(&b, wire.address);
     let call = |kind| {
         a.peers
             .call(b.id(), PeerLane::Calls, kind, Bytes::new(), FOREVER)
     };
     let cut = async {
-        kept.begun(1).await;
-        cancelled.begun(1).await;
+        kept.wait_for_calls(1).await;
+        cancelled.wait_for_calls(1).await;
         wire.cut();
     };
     let (one, other, ()) = tokio::join!(call(Kind::ActorRequest), call(Kind::Meta), cut);
     for outcome in [one, other] {
         assert!(matches!(outcome, Err(PeerError::Lost(_))), "{outcome:?}");
     }
-    until("the cancelled one's end", || count(&cancelled.dropped) == 1).await;
+    wait_until("the cancelled one's end", || count(&cancelled.dropped) == 1).await;
     assert_eq!((count(&cancelled.finished), count(&kept.dropped)), (0, 0));
     kept.open();
-    until("the kept one's end", || count(&kept.finished) == 1).await;
+    wait_until("the kept one's end", || count(&kept.finished) == 1).await;
 }
 
 #[tokio::test]
@@ -204,14 +216,14 @@ async fn a_panic_of_a_handler_makes_the_outcome_unknown_and_keeps_the_link() {
     for kind in [Kind::Seal, Kind::Meta, Kind::Join] {
         let outcome = a
             .peers
-            .call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG)
+            .call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG_TIMEOUT)
             .await;
         let Err(PeerError::Refused(failure)) = outcome else {
             panic!("{outcome:?}")
         };
         assert_eq!(failure.class, ErrorClass::Unknown);
     }
-    assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
+    assert_eq!(a.call(&b, "x").await.unwrap(), "x");
     assert_eq!(a.peers.counters().links_dialled, 1);
 }
 
@@ -233,7 +245,7 @@ fn requests(from: u64, count: u64) -> Frames {
 
 #[tokio::test]
 async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
-    const ANSWER: usize = 64 << 10;
+    const RESPONSE: usize = 64 << 10;
     const PLACES: usize = 16;
     let worked = Arc::new(AtomicUsize::new(0));
     let counted = worked.clone();
@@ -241,16 +253,16 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
         counted.fetch_add(1, Ordering::SeqCst);
         async {
             tokio::task::yield_now().await;
-            Ok(bytes(ANSWER))
+            Ok(bytes(RESPONSE))
         }
     });
-    let b = PeerNode::with(identity(2), few_handlers(PLACES), handlers);
-    let mut raw = Raw::member(1, &b).await;
+    let b = PeerNode::with_config(identity(2), few_handlers(PLACES), handlers);
+    let mut raw = RawLink::open_as_member(1, &b).await;
     let mut asked = 0;
     // The node stops reading when too many answers wait for this peer.
     while let Ok(sent) = tokio::time::timeout(
         Duration::from_millis(500),
-        raw.say.send(requests(asked + 1, 100)),
+        raw.outgoing.send(requests(asked + 1, 100)),
     )
     .await
     {
@@ -260,12 +272,16 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
     }
     let received = b.peers.counters().frames_received;
     assert!(received < asked, "{received} of {asked}");
-    // Handlers have run only for the answers that fit into the window, the one or two messages
+    // Handlers have run only for the responses that fit into the window, the one or two messages
     // behind it, and the limit.
-    let most = (1 << 20) / ANSWER + 4 + PLACES;
+    let most = (1 << 20) / RESPONSE + 4 + PLACES;
     assert!(count(&worked) <= most, "{} of {most}", count(&worked));
-    // When the peer reads again, it gets an answer to every call.
-    let Raw { say, hear, .. } = &mut raw;
+    // When the peer reads again, it gets a response to every call.
+    let RawLink {
+        outgoing: say,
+        incoming: hear,
+        ..
+    } = &mut raw;
     let mut answered = 0;
     let listening = async {
         while answered < asked {
@@ -277,7 +293,7 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
                 .count() as u64;
         }
     };
-    let all = tokio::time::timeout(LONG, listening).await.is_ok();
+    let all = tokio::time::timeout(LONG_TIMEOUT, listening).await.is_ok();
     assert!(all, "{answered} of {asked} {:?}", b.peers.counters());
     drop(say.clone());
 }
@@ -289,12 +305,12 @@ async fn a_peer_that_sends_no_more_still_gets_its_answers() {
         2,
         PeerHandlers::new().on(Kind::ActorRequest, gate.handler()),
     );
-    let mut raw = Raw::member(1, &b).await;
-    raw.say.send(requests(1, 3)).await.unwrap();
-    gate.begun(3).await;
-    raw.say = tokio::sync::mpsc::channel(1).0;
+    let mut raw = RawLink::open_as_member(1, &b).await;
+    raw.outgoing.send(requests(1, 3)).await.unwrap();
+    gate.wait_for_calls(3).await;
+    raw.outgoing = tokio::sync::mpsc::channel(1).0;
     gate.open();
-    let (heard, ended) = raw.rest().await;
+    let (heard, ended) = raw.read_to_end().await;
     assert_eq!(heard.len(), 3);
     ended.unwrap();
 }
@@ -306,18 +322,18 @@ async fn a_closing_node_begins_no_call_and_answers_running_ones() {
         2,
         PeerHandlers::new().on(Kind::ActorRequest, gate.handler()),
     );
-    let mut raw = Raw::member(1, &b).await;
-    raw.say.send(requests(1, 1)).await.unwrap();
-    gate.begun(1).await;
-    let mut closing = Box::pin(b.peers.close(LONG));
+    let mut raw = RawLink::open_as_member(1, &b).await;
+    raw.outgoing.send(requests(1, 1)).await.unwrap();
+    gate.wait_for_calls(1).await;
+    let mut closing = Box::pin(b.peers.close(LONG_TIMEOUT));
     assert!(poll_immediate(&mut closing).await.is_none());
-    let heard = raw.heard().await;
+    let heard = raw.receive().await;
     assert!(
         matches!(heard.frames[0].content, Some(Content::Refusal(_))),
         "{heard:?}"
     );
-    raw.say.send(requests(2, 1)).await.unwrap();
-    let heard = raw.heard().await;
+    raw.outgoing.send(requests(2, 1)).await.unwrap();
+    let heard = raw.receive().await;
     let [
         Frame {
             call: 2,
@@ -332,7 +348,7 @@ async fn a_closing_node_begins_no_call_and_answers_running_ones() {
         callboard_proto::peer::Class::Busy
     );
     gate.open();
-    let heard = raw.heard().await;
+    let heard = raw.receive().await;
     let [
         Frame {
             call: 1,
@@ -343,32 +359,32 @@ async fn a_closing_node_begins_no_call_and_answers_running_ones() {
         panic!("{heard:?}")
     };
     assert_eq!((&response.failure, count(&gate.begun)), (&None, 1));
-    raw.say = tokio::sync::mpsc::channel(1).0;
-    raw.rest().await.1.unwrap();
-    tokio::time::timeout(LONG, closing).await.unwrap();
+    raw.outgoing = tokio::sync::mpsc::channel(1).0;
+    raw.read_to_end().await.1.unwrap();
+    tokio::time::timeout(LONG_TIMEOUT, closing).await.unwrap();
 }
 
 #[tokio::test]
 async fn large_bodies_beyond_the_limit_are_refused() {
     let mut config = config();
     (config.calls.max_body, config.calls.gathered_bytes) = (1 << 20, 1 << 20);
-    let b = PeerNode::with(identity(2), config, echo());
-    let mut raw = Raw::member(1, &b).await;
+    let b = PeerNode::with_config(identity(2), config, echo());
+    let mut raw = RawLink::open_as_member(1, &b).await;
     let begun = |length| Request {
         kind: Kind::ActorRequest.into(),
         timeout_ms: 60_000,
         length,
         body: Bytes::new(),
     };
-    raw.say
+    raw.outgoing
         .send(one_frame(1, Content::Request(begun(1 << 20))))
         .await
         .unwrap();
-    raw.say
+    raw.outgoing
         .send(one_frame(2, Content::Request(begun(1))))
         .await
         .unwrap();
-    let heard = raw.heard().await;
+    let heard = raw.receive().await;
     let [
         Frame {
             call: 2,
@@ -383,14 +399,14 @@ async fn large_bodies_beyond_the_limit_are_refused() {
         callboard_proto::peer::Class::Busy
     );
     // After the first call is cancelled there is room again.
-    raw.say
+    raw.outgoing
         .send(one_frame(
             1,
             Content::Cancel(callboard_proto::peer::Cancel {}),
         ))
         .await
         .unwrap();
-    raw.say.send(requests(3, 1)).await.unwrap();
-    let heard = raw.heard().await;
+    raw.outgoing.send(requests(3, 1)).await.unwrap();
+    let heard = raw.receive().await;
     assert_eq!(heard.frames[0].call, 3);
 }

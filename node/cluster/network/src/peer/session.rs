@@ -1,7 +1,7 @@
 //! One link on the node that has accepted it: calls come in, answers go out.
 //!
-//! A call occupies one of the link's slots from its beginning until its answer was handed to the
-//! stream. So a peer that sends calls and reads no answers runs out of slots, and this node keeps a
+//! A call occupies one of the link's slots from its beginning until its response was handed to the
+//! stream. So a peer that sends calls and reads no responses runs out of slots, and this node keeps a
 //! limited amount of data for it. Further calls are refused at once. The refusals are limited too:
 //! this node stops reading while too many answers wait to be sent.
 //!
@@ -28,28 +28,28 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
-use super::assembly::{FirstFrame, FrameGathering, ProtocolViolation};
+use super::assembly::{BodyAssembler, FirstFrame, ProtocolViolation};
 use super::config::LaneLimits;
-use super::counters::{LinkCounters, one};
+use super::counters::{LinkCounters, increment};
 use super::error::PeerFailure;
 use super::handlers::{HandlerEntry, PeerCall, PeerHandlers};
 use super::hello::{HelloRefusal, PeerId};
-use super::messages::WorkEnd;
+use super::messages::CallCancellation;
 use super::outbox::{FrameHead, FrameOutbox};
 use crate::mtls::SecuredLinks;
 
-type WorkOutcome = Result<Bytes, PeerFailure>;
-type PendingWork = CatchUnwind<AssertUnwindSafe<BoxFuture<'static, WorkOutcome>>>;
+type PeerHandlerResult = Result<Bytes, PeerFailure>;
+type PendingWork = CatchUnwind<AssertUnwindSafe<BoxFuture<'static, PeerHandlerResult>>>;
 
 pub(super) struct PeerSession {
     peer: Arc<PeerId>,
     limits: LaneLimits,
     handlers: Arc<PeerHandlers>,
     tasks: Tasks,
-    counting: Arc<LinkCounters>,
+    counters: Arc<LinkCounters>,
     state: Mutex<SessionState>,
     /// Notified when there is room for more answers again.
-    room: Notify,
+    capacity_freed: Notify,
 }
 
 struct SessionState {
@@ -65,7 +65,7 @@ struct SessionState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum SessionPhase {
     Open,
-    /// No new call begins, for this reason. Running calls still get their answers.
+    /// No new call begins, for this reason. Running calls still get their responses.
     Dismissed(String),
     /// The peer sends no more. The stream ends when all running calls are answered.
     Ending,
@@ -86,7 +86,7 @@ impl PeerSession {
         limits: LaneLimits,
         handlers: Arc<PeerHandlers>,
         tasks: Tasks,
-        counting: Arc<LinkCounters>,
+        counters: Arc<LinkCounters>,
         hello: Frame,
     ) -> Arc<Self> {
         let mut outbox = FrameOutbox::default();
@@ -103,9 +103,9 @@ impl PeerSession {
             limits,
             handlers,
             tasks,
-            counting,
+            counters,
             state: Mutex::new(state),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
         })
     }
 
@@ -114,22 +114,22 @@ impl PeerSession {
     }
 
     /// Assembles request bodies that come in parts. The task that reads the link owns it.
-    pub fn gathering(&self) -> FrameGathering<RequestHead> {
-        FrameGathering::new(self.limits.max_body, self.limits.gathered_bytes)
+    pub fn gathering(&self) -> BodyAssembler<RequestHead> {
+        BodyAssembler::new(self.limits.max_body, self.limits.gathered_bytes)
     }
 
     /// Waits until few enough answers wait to be sent, so that another message can be read.
-    pub async fn has_room(&self) {
+    pub async fn wait_for_capacity(&self) {
         loop {
-            let rung = self.room.notified();
-            if !self.is_crowded(&self.state.lock()) {
+            let notified = self.capacity_freed.notified();
+            if !self.is_congested(&self.state.lock()) {
                 return;
             }
-            rung.await;
+            notified.await;
         }
     }
 
-    fn is_crowded(&self, state: &SessionState) -> bool {
+    fn is_congested(&self, state: &SessionState) -> bool {
         let waiting = state.outbox.calls();
         waiting > self.limits.handlers.saturating_mul(2)
             || state.outbox.bytes() > self.limits.gathered_bytes
@@ -138,25 +138,25 @@ impl PeerSession {
     /// Handles a message of the peer.
     pub fn on_frames(
         self: &Arc<Self>,
-        gathering: &mut FrameGathering<RequestHead>,
+        gathering: &mut BodyAssembler<RequestHead>,
         message: Frames,
     ) -> Result<(), ProtocolViolation> {
-        self.counting.received(&message);
-        let mut answers = Vec::with_capacity(message.frames.len());
+        self.counters.record_received(&message);
+        let mut responses = Vec::with_capacity(message.frames.len());
         let mut result = Ok(());
         for Frame { call, content } in message.frames {
             // A frame of a later minor version. Such frames may be ignored.
             let Some(content) = content else { continue };
-            if let Err(violation) = self.on_frame(gathering, call, content, &mut answers) {
+            if let Err(violation) = self.on_frame(gathering, call, content, &mut responses) {
                 result = Err(violation);
                 break;
             }
         }
-        if !answers.is_empty() {
+        if !responses.is_empty() {
             self.change(|state| {
-                answers
+                responses
                     .drain(..)
-                    .for_each(|(call, outcome)| state.answer(call, outcome))
+                    .for_each(|(call, outcome)| state.queue_response(call, outcome))
             });
         }
         result
@@ -164,45 +164,47 @@ impl PeerSession {
 
     fn on_frame(
         self: &Arc<Self>,
-        gathering: &mut FrameGathering<RequestHead>,
+        gathering: &mut BodyAssembler<RequestHead>,
         call: u64,
         content: Content,
-        answers: &mut Vec<(u64, WorkOutcome)>,
+        responses: &mut Vec<(u64, PeerHandlerResult)>,
     ) -> Result<(), ProtocolViolation> {
         match content {
             Content::Request(request) => {
                 let timeout = Duration::from_millis(request.timeout_ms.into());
-                let asked = RequestHead {
+                let head = RequestHead {
                     kind: request.kind,
                     timeout,
                 };
-                match gathering.begin(call, asked, request.length, request.body)? {
-                    FirstFrame::Whole(asked, body) => answers.extend(self.begin(call, asked, body)),
+                match gathering.begin(call, head, request.length, request.body)? {
+                    FirstFrame::Whole(head, body) => {
+                        responses.extend(self.begin_call(call, head, body))
+                    }
                     FirstFrame::Open => {}
                     FirstFrame::TooLarge(_) => {
                         let text = format!(
                             "the body has {} bytes, and at most {} are allowed",
                             request.length, self.limits.max_body
                         );
-                        answers.push((
+                        responses.push((
                             call,
                             Err(PeerFailure::transport(ErrorClass::Rejected, text)),
                         ));
                     }
-                    FirstFrame::NoRoom(_) => {
-                        answers.push((call, Err(self.busy("too many large bodies at once"))))
+                    FirstFrame::NoCapacity(_) => {
+                        responses.push((call, Err(self.busy("too many large bodies at once"))))
                     }
                 }
             }
             Content::Part(part) => {
-                if let Some((asked, body)) = gathering.part(call, &part.body)? {
-                    answers.extend(self.begin(call, asked, body));
+                if let Some((head, body)) = gathering.add_part(call, &part.body)? {
+                    responses.extend(self.begin_call(call, head, body));
                 }
             }
             Content::Cancel(_) => {
                 gathering.drop_call(call);
                 let mut state = self.state.lock();
-                state.outbox.drop_rest(call);
+                state.outbox.drop_remainder(call);
                 if let Some(abort) = state.cancellable.remove(&call) {
                     abort.abort();
                 }
@@ -231,51 +233,51 @@ impl PeerSession {
     }
 
     /// Begins a call. Returns its outcome if that is known at once.
-    fn begin(
+    fn begin_call(
         self: &Arc<Self>,
         call: u64,
-        asked: RequestHead,
+        head: RequestHead,
         body: Bytes,
-    ) -> Option<(u64, WorkOutcome)> {
-        let Some(entry) = self.handlers.get(asked.kind) else {
+    ) -> Option<(u64, PeerHandlerResult)> {
+        let Some(entry) = self.handlers.get(head.kind) else {
             let failure = PeerFailure::transport(
                 ErrorClass::Rejected,
-                format!("calls of kind {} are not served", asked.kind),
+                format!("calls of kind {} are not served", head.kind),
             );
             return Some((call, Err(failure)));
         };
         if let Err(failure) = self.take_slot() {
             return Some((call, Err(failure)));
         }
-        let mut work = self.work(entry, &asked, body);
+        let mut work = self.invoke_handler(entry, &head, body);
         // A no-op waker is enough: work that is not ready is polled again by its own task.
         match work.poll_unpin(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(outcome) => {
                 self.state.lock().running -= 1;
-                return Some((call, settled(outcome)));
+                return Some((call, flatten_panic(outcome)));
             }
             Poll::Pending => {}
         }
-        match entry.end {
-            WorkEnd::OfItsOwn => {
-                let place = WorkPlace {
+        match entry.cancellation {
+            CallCancellation::RunToCompletion => {
+                let slot = HandlerSlot {
                     session: self.clone(),
                     call,
                 };
                 self.tasks
                     .spawn(tasks::TaskKind::Work, "peer-call", async move {
-                        let outcome = settled(work.await);
-                        place.answer(outcome);
+                        let outcome = flatten_panic(work.await);
+                        slot.respond(outcome);
                     });
             }
-            WorkEnd::WithCaller => {
+            CallCancellation::CancelWithCaller => {
                 let (work, abort) = abortable(work);
                 if let Some(other) = self.state.lock().cancellable.insert(call, abort) {
                     // The peer has used a call number twice and could not tell the two answers
                     // apart.
                     other.abort();
                 }
-                let place = WorkPlace {
+                let slot = HandlerSlot {
                     session: self.clone(),
                     call,
                 };
@@ -283,8 +285,8 @@ impl PeerSession {
                     .spawn(tasks::TaskKind::Work, "peer-call", async move {
                         // Otherwise the caller has left, or its time is up. Then it needs no
                         // answer.
-                        if let Ok(Ok(outcome)) = tokio::time::timeout(asked.timeout, work).await {
-                            place.answer(settled(outcome));
+                        if let Ok(Ok(outcome)) = tokio::time::timeout(head.timeout, work).await {
+                            slot.respond(flatten_panic(outcome));
                         }
                     });
             }
@@ -292,22 +294,23 @@ impl PeerSession {
         None
     }
 
-    fn work(&self, entry: &HandlerEntry, asked: &RequestHead, body: Bytes) -> PendingWork {
+    fn invoke_handler(&self, entry: &HandlerEntry, head: &RequestHead, body: Bytes) -> PendingWork {
         let call = PeerCall {
             from: self.peer.clone(),
             kind: entry.kind,
             body,
-            timeout: asked.timeout,
+            timeout: head.timeout,
         };
-        let made = std::panic::catch_unwind(AssertUnwindSafe(|| entry.handler.handle(call)));
-        let work = made.unwrap_or_else(|panic| Box::pin(async move { Err(panicked(&*panic)) }));
+        let invoked = std::panic::catch_unwind(AssertUnwindSafe(|| entry.handler.handle(call)));
+        let work = invoked
+            .unwrap_or_else(|panic| Box::pin(async move { Err(failure_from_panic(&*panic)) }));
         AssertUnwindSafe(work).catch_unwind()
     }
 
     fn take_slot(&self) -> Result<(), PeerFailure> {
         let mut state = self.state.lock();
-        if let SessionPhase::Dismissed(why) = &state.phase {
-            return Err(self.busy(why));
+        if let SessionPhase::Dismissed(reason) = &state.phase {
+            return Err(self.busy(reason));
         }
         if state.running + state.outbox.calls() >= self.limits.handlers {
             return Err(self.busy("too many calls are running"));
@@ -316,9 +319,9 @@ impl PeerSession {
         Ok(())
     }
 
-    fn busy(&self, why: &str) -> PeerFailure {
-        one(&self.counting.calls_busy);
-        PeerFailure::transport(ErrorClass::Busy, why)
+    fn busy(&self, reason: &str) -> PeerFailure {
+        increment(&self.counters.calls_busy);
+        PeerFailure::transport(ErrorClass::Busy, reason)
     }
 
     /// Queues a packet of a tunnel. `false` if the link ends, or has too many.
@@ -341,7 +344,7 @@ impl PeerSession {
     }
 
     /// The peer has ended its side of the stream.
-    pub fn peer_finished(&self) {
+    pub fn on_peer_finished(&self) {
         self.change(|state| match state.phase {
             SessionPhase::Open | SessionPhase::Dismissed(_) => state.phase = SessionPhase::Ending,
             SessionPhase::Ending | SessionPhase::Violated(_) | SessionPhase::Ended => {}
@@ -349,7 +352,7 @@ impl PeerSession {
     }
 
     /// The peer broke the protocol.
-    pub fn violated(&self, violation: ProtocolViolation) {
+    pub fn on_violation(&self, violation: ProtocolViolation) {
         self.end_as(SessionPhase::Violated(violation));
     }
 
@@ -367,7 +370,7 @@ impl PeerSession {
             std::mem::take(&mut state.cancellable)
         });
         cancellable.into_values().for_each(|abort| abort.abort());
-        self.room.notify_one();
+        self.capacity_freed.notify_one();
     }
 
     /// Changes the state and wakes the writer if it waits for a change.
@@ -384,14 +387,14 @@ impl PeerSession {
 }
 
 impl SessionState {
-    fn answer(&mut self, call: u64, outcome: WorkOutcome) {
+    fn queue_response(&mut self, call: u64, outcome: PeerHandlerResult) {
         match self.phase {
             SessionPhase::Open | SessionPhase::Dismissed(_) | SessionPhase::Ending => {}
-            // The stream has ended, so the answer cannot be sent.
+            // The stream has ended, so the response cannot be sent.
             SessionPhase::Violated(_) | SessionPhase::Ended => return,
         }
         match outcome {
-            Ok(body) => self.outbox.push(call, FrameHead::Answer, body),
+            Ok(body) => self.outbox.push(call, FrameHead::Response, body),
             Err(failure) => {
                 self.outbox
                     .push(call, FrameHead::Failure(failure.to_wire()), failure.detail)
@@ -401,19 +404,19 @@ impl SessionState {
 }
 
 /// A call whose handler runs. Its slot is free again when this is dropped.
-struct WorkPlace {
+struct HandlerSlot {
     session: Arc<PeerSession>,
     call: u64,
 }
 
-impl WorkPlace {
-    fn answer(self, outcome: WorkOutcome) {
+impl HandlerSlot {
+    fn respond(self, outcome: PeerHandlerResult) {
         self.session
-            .change(|state| state.answer(self.call, outcome));
+            .change(|state| state.queue_response(self.call, outcome));
     }
 }
 
-impl Drop for WorkPlace {
+impl Drop for HandlerSlot {
     fn drop(&mut self) {
         self.session.change(|state| {
             state.running -= 1;
@@ -422,11 +425,13 @@ impl Drop for WorkPlace {
     }
 }
 
-fn settled(outcome: Result<WorkOutcome, Box<dyn std::any::Any + Send>>) -> WorkOutcome {
-    outcome.unwrap_or_else(|panic| Err(panicked(&*panic)))
+fn flatten_panic(
+    outcome: Result<PeerHandlerResult, Box<dyn std::any::Any + Send>>,
+) -> PeerHandlerResult {
+    outcome.unwrap_or_else(|panic| Err(failure_from_panic(&*panic)))
 }
 
-fn panicked(panic: &(dyn std::any::Any + Send)) -> PeerFailure {
+fn failure_from_panic(panic: &(dyn std::any::Any + Send)) -> PeerFailure {
     let text = panic
         .downcast_ref::<&str>()
         .copied()
@@ -485,7 +490,7 @@ impl Stream for SessionOutbound {
             })),
             Self::Session(guard) => {
                 let batch = ready!(guard.session.poll_batch(cx));
-                // The connection closes a moment later. An answer of that moment may contain the
+                // The connection closes a moment later. A response of that moment may contain the
                 // cluster's keys.
                 let is_permitted = guard
                     .permitted_by
@@ -507,14 +512,14 @@ impl PeerSession {
     fn poll_batch(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Frames, Status>>> {
         let mut state = self.state.lock();
         ready!(state.outbox.poll_gathered(cx));
-        let was_crowded = self.is_crowded(&state);
+        let was_congested = self.is_congested(&state);
         if let Some(batch) = state.outbox.next_batch() {
-            let has_room = was_crowded && !self.is_crowded(&state);
+            let has_drained = was_congested && !self.is_congested(&state);
             drop(state);
-            if has_room {
-                self.room.notify_one();
+            if has_drained {
+                self.capacity_freed.notify_one();
             }
-            self.counting.sent(&batch);
+            self.counters.record_sent(&batch);
             return Poll::Ready(Some(Ok(batch)));
         }
         match &state.phase {

@@ -30,7 +30,7 @@ impl OpenRequest {
     }
 
     /// Wraps the response body. The request counts as open until the body is dropped.
-    pub fn with(self, body: tonic::body::Body) -> tonic::body::Body {
+    pub fn wrap_body(self, body: tonic::body::Body) -> tonic::body::Body {
         tonic::body::Body::new(http_body_util::BodyExt::map_frame(body, move |frame| {
             let _held = &self;
             frame

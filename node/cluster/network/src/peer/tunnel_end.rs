@@ -19,9 +19,9 @@ use super::carriers::PacketCarriers;
 
 const WINDOW: u64 = 256 << 10;
 /// Most bytes in one packet.
-const PIECE: usize = 16 << 10;
+const MAX_PAYLOAD_BYTES: usize = 16 << 10;
 /// Each end sends a packet in each round. A tunnel ends when none has arrived for this long.
-const SILENT_FOR: Duration = Duration::from_secs(3);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct TunnelEnd {
     /// From this node to the other end.
@@ -35,8 +35,8 @@ pub(super) struct TunnelEnd {
     sent: u64,
     /// How many of the sent bytes the other end has read.
     acknowledged: u64,
-    heard: Instant,
-    is_answered: bool,
+    last_received: Instant,
+    is_accepted: bool,
     is_closed: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -52,8 +52,8 @@ impl TunnelEnd {
             reported: 0,
             sent: 0,
             acknowledged: 0,
-            heard: now,
-            is_answered: false,
+            last_received: now,
+            is_accepted: false,
             is_closed: false,
             reader: None,
             writer: None,
@@ -62,21 +62,21 @@ impl TunnelEnd {
 
     /// Takes a packet with data. `false`: bytes are missing, or the other end ignores the window.
     pub fn on_data(&mut self, packet: &TunnelPacket, now: Instant) -> bool {
-        let waiting = self.inbox.len() as u64;
-        let is_next = packet.offset == self.read + waiting;
-        if self.is_closed || !is_next || waiting + packet.body.len() as u64 > WINDOW {
+        let buffered = self.inbox.len() as u64;
+        let is_next = packet.offset == self.read + buffered;
+        if self.is_closed || !is_next || buffered + packet.body.len() as u64 > WINDOW {
             return false;
         }
         self.inbox.extend(packet.body.iter());
         self.acknowledged = packet.read.clamp(self.acknowledged, self.sent);
-        (self.heard, self.is_answered) = (now, true);
+        (self.last_received, self.is_accepted) = (now, true);
         self.wake();
         true
     }
 
     /// Shows the other end that this one is there, or ends a silent tunnel.
     pub fn on_round(&mut self, carriers: &PacketCarriers, now: Instant) {
-        if now.saturating_since(self.heard) < SILENT_FOR {
+        if now.saturating_since(self.last_received) < RECEIVE_TIMEOUT {
             self.send(carriers, TunnelStep::Data, Bytes::new());
         } else {
             self.close(carriers);
@@ -131,7 +131,7 @@ impl TunnelEnd {
 
     /// Whether the other end has accepted the tunnel.
     pub fn poll_accepted(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        if self.is_answered || self.is_closed {
+        if self.is_accepted || self.is_closed {
             return Poll::Ready(!self.is_closed);
         }
         self.reader = Some(cx.waker().clone());
@@ -177,12 +177,12 @@ impl TunnelEnd {
                 "the tunnel has ended",
             )));
         }
-        let room = (WINDOW - (self.sent - self.acknowledged)) as usize;
-        if room == 0 {
+        let free_bytes = (WINDOW - (self.sent - self.acknowledged)) as usize;
+        if free_bytes == 0 {
             self.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let length = buf.len().min(room).min(PIECE);
+        let length = buf.len().min(free_bytes).min(MAX_PAYLOAD_BYTES);
         self.send(
             carriers,
             TunnelStep::Data,

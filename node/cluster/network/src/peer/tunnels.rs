@@ -33,29 +33,29 @@ use tokio::sync::mpsc;
 
 use super::carriers::{CarrierKey, PacketCarriers, PacketSender};
 use super::outbox::MAX_PACKET;
-use super::paths::{self, LinkRoute, NeighbourLists, PacketFate};
+use super::paths::{self, LinkRoute, NeighbourLists, PacketAction};
 use super::tunnel_end::TunnelEnd;
 
 /// The time between two calls of [`PeerTunnels::on_round`].
-pub(super) const ROUND: Duration = Duration::from_millis(400);
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_millis(400);
 /// The address of both ends of a tunnel.
 pub(super) const NO_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 /// Most tunnels that end at this node.
-const TUNNELS: usize = 1_024;
+const MAX_TUNNELS: usize = 1_024;
 /// Most datagrams that wait for gossip.
-const DATAGRAMS: usize = 512;
+const MAX_QUEUED_DATAGRAMS: usize = 512;
 /// Most nodes that are asked for their neighbours in one round.
-const ASKED_PER_ROUND: usize = 16;
-/// Most neighbours in an answer.
-const LISTED: usize = 2_048;
+const MAX_QUERIES_PER_ROUND: usize = 16;
+/// Most neighbours in a response.
+const MAX_LISTED_NEIGHBOURS: usize = 2_048;
 /// During a search, a node makes links to this many members. Without them there may be no path.
 const WANTED_NEIGHBOURS: usize = 8;
 /// How long the search for paths continues after an attempt that found none.
-const SEARCH_FOR: Duration = Duration::from_secs(5);
+const SEARCH_DURATION: Duration = Duration::from_secs(5);
 /// For this long after a new fault, a node asks in each round. Later it asks in one of
 /// [`SLOW_ROUNDS`].
-const FAST_FOR: Duration = Duration::from_secs(10);
+const FAST_SEARCH_DURATION: Duration = Duration::from_secs(10);
 const SLOW_ROUNDS: usize = 5;
 
 /// The node at the other end, and the number that the opening node has chosen.
@@ -79,14 +79,14 @@ struct TunnelTable {
     search_until: Instant,
     fast_until: Instant,
     /// Until then another node searches, and may need this one as a relay.
-    asked_until: Instant,
+    peer_search_until: Instant,
 }
 
 impl PeerTunnels {
-    pub fn new(own: NodeId) -> Self {
+    pub fn new(local: NodeId) -> Self {
         Self(Arc::new(Mutex::new(TunnelTable {
             members: BTreeSet::new(),
-            carriers: PacketCarriers::new(own),
+            carriers: PacketCarriers::new(local),
             lists: NeighbourLists::default(),
             ends: BTreeMap::new(),
             last_number: rand::random(),
@@ -95,7 +95,7 @@ impl PeerTunnels {
             round: 0,
             search_until: Instant::ZERO,
             fast_until: Instant::ZERO,
-            asked_until: Instant::ZERO,
+            peer_search_until: Instant::ZERO,
         })))
     }
 
@@ -104,11 +104,11 @@ impl PeerTunnels {
     }
 
     /// Uses a direct link with `node` for packets, until the result is dropped.
-    pub fn carry_on(&self, node: NodeId, send: PacketSender) -> CarrierLink {
+    pub fn add_carrier(&self, node: NodeId, send: PacketSender) -> CarrierLink {
         let mut table = self.0.lock();
         let key = table.carriers.add(node, send);
         if table.members.contains(&node) {
-            table.carriers.beat(|link| link == key);
+            table.carriers.send_heartbeats(|link| link == key);
         }
         CarrierLink {
             tunnels: self.clone(),
@@ -122,14 +122,14 @@ impl PeerTunnels {
         if table.accepted.is_some() {
             return None;
         }
-        let (sender, receiver) = mpsc::channel(TUNNELS);
+        let (sender, receiver) = mpsc::channel(MAX_TUNNELS);
         table.accepted = Some(sender);
         Some(receiver)
     }
 
     /// The stream of a tunnel that [`listen`](Self::listen) has reported.
     pub fn accept(&self, key: TunnelKey) -> TcpStream {
-        TcpStream::over(TunnelStream {
+        TcpStream::from_stream(TunnelStream {
             tunnels: self.clone(),
             key,
         })
@@ -137,7 +137,7 @@ impl PeerTunnels {
 
     /// Opens a tunnel to the port of `node`. `None` at once if no path is known; then the search
     /// for one continues.
-    pub async fn open(&self, node: NodeId, limit: Duration) -> Option<(TcpStream, LinkRoute)> {
+    pub async fn open(&self, node: NodeId, timeout: Duration) -> Option<(TcpStream, LinkRoute)> {
         let (key, route) = self.0.lock().open(node, clock::monotonic())?;
         let stream = TunnelStream {
             tunnels: self.clone(),
@@ -148,15 +148,19 @@ impl PeerTunnels {
                 .with_end(|end, _| end.poll_accepted(cx))
                 .unwrap_or(Poll::Ready(false))
         });
-        let is_accepted = tokio::time::timeout(limit, accepted).await.unwrap_or(false);
-        is_accepted.then(|| (TcpStream::over(stream), route))
+        let is_accepted = tokio::time::timeout(timeout, accepted)
+            .await
+            .unwrap_or(false);
+        is_accepted.then(|| (TcpStream::from_stream(stream), route))
     }
 
     /// A link was lost, or could not be made for the first time. Paths may be needed soon.
-    pub fn note_fault(&self) {
+    pub fn record_fault(&self) {
         let (mut table, now) = (self.0.lock(), clock::monotonic());
-        (table.search_until, table.fast_until) =
-            (now.saturating_add(SEARCH_FOR), now.saturating_add(FAST_FOR));
+        (table.search_until, table.fast_until) = (
+            now.saturating_add(SEARCH_DURATION),
+            now.saturating_add(FAST_SEARCH_DURATION),
+        );
     }
 
     pub fn neighbours(&self) -> Vec<NodeId> {
@@ -176,7 +180,10 @@ impl PeerTunnels {
                 .neighbours(clock::monotonic())
                 .contains(&node)
         });
-        let path = relayed.map_or_else(|| vec![table.carriers.own.0, node.0], <[u64]>::to_vec);
+        let path = relayed.map_or_else(
+            || vec![table.carriers.local_node.0, node.0],
+            <[u64]>::to_vec,
+        );
         let step = TunnelStep::Datagram.into();
         table.carriers.send(&TunnelPacket {
             path,
@@ -188,7 +195,7 @@ impl PeerTunnels {
 
     /// The datagrams of neighbours. Only the last caller gets them.
     pub fn datagrams(&self) -> mpsc::Receiver<(NodeId, Bytes)> {
-        let (sender, receiver) = mpsc::channel(DATAGRAMS);
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         self.0.lock().datagrams = Some(sender);
         receiver
     }
@@ -202,65 +209,67 @@ impl PeerTunnels {
 impl TunnelTable {
     fn paths(&self, now: Instant) -> BTreeMap<NodeId, Vec<NodeId>> {
         self.lists
-            .paths(self.carriers.own, &self.carriers.neighbours(now))
+            .paths(self.carriers.local_node, &self.carriers.neighbours(now))
     }
 
     fn open(&mut self, node: NodeId, now: Instant) -> Option<(TunnelKey, LinkRoute)> {
-        self.search_until = now.saturating_add(SEARCH_FOR);
+        self.search_until = now.saturating_add(SEARCH_DURATION);
         let path = self
             .paths(now)
             .remove(&node)
-            .filter(|_| self.ends.len() < TUNNELS)?;
+            .filter(|_| self.ends.len() < MAX_TUNNELS)?;
         self.last_number = self.last_number.wrapping_add(1);
-        let mut end = TunnelEnd::new(ids(&path), self.last_number, now);
+        let mut end = TunnelEnd::new(to_wire_path(&path), self.last_number, now);
         end.send(&self.carriers, TunnelStep::Open, Bytes::new());
         self.ends.insert((node, self.last_number), end);
-        Some(((node, self.last_number), LinkRoute::of_tunnel(&path)))
+        Some(((node, self.last_number), LinkRoute::from_tunnel_path(&path)))
     }
 
     fn on_round(&mut self, now: Instant) -> Vec<NodeId> {
         self.round = self.round.wrapping_add(1);
-        self.lists.forget_old(now);
-        self.carriers.beat(|(node, _)| self.members.contains(&node));
+        self.lists.remove_expired(now);
+        self.carriers
+            .send_heartbeats(|(node, _)| self.members.contains(&node));
         for end in self.ends.values_mut() {
             end.on_round(&self.carriers, now);
         }
         if now < self.search_until
             && (now < self.fast_until || self.round.is_multiple_of(SLOW_ROUNDS))
         {
-            self.ask_for_neighbours(now);
+            self.query_neighbours(now);
         }
-        if now >= self.search_until.max(self.asked_until) {
+        if now >= self.search_until.max(self.peer_search_until) {
             return Vec::new();
         }
         // Each node takes the members after it, so that no member gets the links of all.
-        let (own, neighbours) = (self.carriers.own, self.carriers.neighbours(now));
-        let next = self
+        let (local, neighbours) = (self.carriers.local_node, self.carriers.neighbours(now));
+        let successors = self
             .members
-            .range(own..)
-            .chain(self.members.range(..own))
+            .range(local..)
+            .chain(self.members.range(..local))
             .copied()
-            .filter(|node| *node != own);
-        next.take(WANTED_NEIGHBOURS)
+            .filter(|node| *node != local);
+        successors
+            .take(WANTED_NEIGHBOURS)
             .filter(|node| !neighbours.contains(node))
             .collect()
     }
 
-    fn ask_for_neighbours(&self, now: Instant) {
+    fn query_neighbours(&self, now: Instant) {
         let paths = self.paths(now);
-        let first = self.round.wrapping_mul(ASKED_PER_ROUND) % paths.len().max(1);
+        let first = self.round.wrapping_mul(MAX_QUERIES_PER_ROUND) % paths.len().max(1);
         for path in paths
             .values()
             .cycle()
             .skip(first)
-            .take(ASKED_PER_ROUND.min(paths.len()))
+            .take(MAX_QUERIES_PER_ROUND.min(paths.len()))
         {
-            let question = TunnelPacket {
-                path: ids(path),
+            let query = TunnelPacket {
+                path: to_wire_path(path),
                 step: TunnelStep::Ask.into(),
                 ..TunnelPacket::default()
             };
-            self.carriers.send(&question);
+            self.carriers.send(&query);
         }
     }
 
@@ -268,17 +277,22 @@ impl TunnelTable {
         if packet.encoded_len() > MAX_PACKET {
             return;
         }
-        let origin = match paths::fate(&packet.path, link.0, self.carriers.own, &self.members) {
-            PacketFate::Take(origin) => origin,
-            PacketFate::PassOn => {
+        let origin = match paths::route_packet(
+            &packet.path,
+            link.0,
+            self.carriers.local_node,
+            &self.members,
+        ) {
+            PacketAction::Deliver(origin) => origin,
+            PacketAction::Forward => {
                 if !self.carriers.send(packet) {
                     self.refuse(packet);
                 }
                 return;
             }
-            PacketFate::Drop => return,
+            PacketAction::Drop => return,
         };
-        self.carriers.note_heard(link, now);
+        self.carriers.record_received(link, now);
         let key = (origin, packet.tunnel);
         match packet.step() {
             TunnelStep::Beat => {}
@@ -293,17 +307,17 @@ impl TunnelTable {
             },
             TunnelStep::Close => self.ends.get_mut(&key).into_iter().for_each(TunnelEnd::end),
             TunnelStep::Ask => {
-                self.asked_until = now.saturating_add(SEARCH_FOR);
+                self.peer_search_until = now.saturating_add(SEARCH_DURATION);
                 let neighbours = self
                     .carriers
                     .neighbours(now)
                     .iter()
-                    .take(LISTED)
+                    .take(MAX_LISTED_NEIGHBOURS)
                     .map(|node| node.0)
                     .collect();
                 self.carriers.send(&TunnelPacket {
                     neighbours,
-                    ..answer(packet, TunnelStep::Neighbours)
+                    ..reply_packet(packet, TunnelStep::Neighbours)
                 });
             }
             TunnelStep::Neighbours => {
@@ -313,7 +327,7 @@ impl TunnelTable {
                     .copied()
                     .map(NodeId)
                     .filter(|node| self.members.contains(node));
-                self.lists.note(origin, listed.collect(), now);
+                self.lists.record(origin, listed.collect(), now);
             }
             TunnelStep::Datagram => {
                 // If gossip does not run or has too many, the datagram is lost.
@@ -326,17 +340,17 @@ impl TunnelTable {
     }
 
     fn on_open(&mut self, key: TunnelKey, packet: &TunnelPacket, now: Instant) {
-        let has_room = self.ends.len() < TUNNELS;
+        let has_capacity = self.ends.len() < MAX_TUNNELS;
         let Entry::Vacant(entry) = self.ends.entry(key) else {
             return;
         };
-        if has_room
+        if has_capacity
             && self
                 .accepted
                 .as_ref()
                 .is_some_and(|accepted| accepted.try_send(key).is_ok())
         {
-            let end = entry.insert(TunnelEnd::new(way_back(packet), packet.tunnel, now));
+            let end = entry.insert(TunnelEnd::new(return_path(packet), packet.tunnel, now));
             end.send(&self.carriers, TunnelStep::Data, Bytes::new());
         } else {
             self.refuse(packet);
@@ -346,22 +360,22 @@ impl TunnelTable {
     /// Ends the tunnel of a packet that cannot be delivered.
     fn refuse(&self, packet: &TunnelPacket) {
         if matches!(packet.step(), TunnelStep::Open | TunnelStep::Data) {
-            self.carriers.send(&answer(packet, TunnelStep::Close));
+            self.carriers.send(&reply_packet(packet, TunnelStep::Close));
         }
     }
 }
 
-fn ids(path: &[NodeId]) -> Vec<u64> {
+fn to_wire_path(path: &[NodeId]) -> Vec<u64> {
     path.iter().map(|node| node.0).collect()
 }
 
-fn way_back(packet: &TunnelPacket) -> Vec<u64> {
+fn return_path(packet: &TunnelPacket) -> Vec<u64> {
     packet.path.iter().rev().copied().collect()
 }
 
-fn answer(packet: &TunnelPacket, step: TunnelStep) -> TunnelPacket {
+fn reply_packet(packet: &TunnelPacket, step: TunnelStep) -> TunnelPacket {
     TunnelPacket {
-        path: way_back(packet),
+        path: return_path(packet),
         step: step.into(),
         tunnel: packet.tunnel,
         ..TunnelPacket::default()

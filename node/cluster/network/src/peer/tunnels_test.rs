@@ -17,7 +17,7 @@ fn cluster(count: u64, open: &[(usize, usize)]) -> Vec<PeerNode> {
     for (from, node) in nodes.iter().enumerate() {
         node.peers.set_members(nodes.iter().map(PeerNode::id));
         for (to, other) in nodes.iter().enumerate().filter(|(to, _)| *to != from) {
-            node.knows_at(
+            node.add_peer_at(
                 other,
                 if open.contains(&(from, to)) {
                     other.address
@@ -32,7 +32,7 @@ fn cluster(count: u64, open: &[(usize, usize)]) -> Vec<PeerNode> {
 
 async fn reached(from: &PeerNode, to: &PeerNode) -> LinkRoute {
     from.peers.reach().keep_link(to.id());
-    until("a link", || {
+    wait_until("a link", || {
         from.peers.is_connected(to.id(), PeerLane::Calls)
     })
     .await;
@@ -45,13 +45,13 @@ async fn a_node_with_a_closed_port_is_called_over_its_own_link_until_the_port_op
     let (a, b) = (&nodes[0], &nodes[1]);
     assert_eq!(reached(b, a).await, LinkRoute::Direct);
     assert_eq!(reached(a, b).await, LinkRoute::CallBack);
-    assert!(a.ask(b, bytes(3 << 20)).await.unwrap() == bytes(3 << 20));
-    a.knows(b);
-    until("a direct link", || {
+    assert!(a.call(b, bytes(3 << 20)).await.unwrap() == bytes(3 << 20));
+    a.add_peer(b);
+    wait_until("a direct link", || {
         a.peers.routes().get(&b.id()) == Some(&LinkRoute::Direct)
     })
     .await;
-    assert_eq!(a.ask(b, "x").await.unwrap(), "x");
+    assert_eq!(a.call(b, "x").await.unwrap(), "x");
 }
 
 #[tokio::test]
@@ -64,15 +64,21 @@ async fn a_call_crosses_a_line_of_five_nodes_and_ends_with_the_last_one() {
         reached(first, &last).await,
         LinkRoute::Relayed(nodes[1].id())
     );
-    assert_eq!(first.ask(&last, "x").await.unwrap(), "x");
+    assert_eq!(first.call(&last, "x").await.unwrap(), "x");
     last.end().await;
-    until("the loss", || {
+    wait_until("the loss", || {
         first.peers.routes().get(&id) == Some(&LinkRoute::Unreachable)
     })
     .await;
     let outcome = first
         .peers
-        .call(id, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG)
+        .call(
+            id,
+            PeerLane::Calls,
+            Kind::ActorRequest,
+            Bytes::new(),
+            LONG_TIMEOUT,
+        )
         .await;
     assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
 }
@@ -82,7 +88,7 @@ async fn a_process_of_another_user_gets_no_tunnel_over_a_link_that_this_node_has
     let nodes = cluster(2, &[(0, 1)]);
     let (guarded, other) = (&nodes[0], &nodes[1]);
     guarded.peers.refuse_other_users(Some(|_, _| true));
-    assert_eq!(guarded.ask(other, "x").await.unwrap(), "x");
-    assert_eq!(guarded.ask(other, "y").await.unwrap(), "y");
+    assert_eq!(guarded.call(other, "x").await.unwrap(), "x");
+    assert_eq!(guarded.call(other, "y").await.unwrap(), "y");
     assert!(other.peers.reach().tunnel(guarded.id()).await.is_none());
 }

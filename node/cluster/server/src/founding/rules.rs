@@ -12,7 +12,7 @@ use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_network::foreign::ForeignContact;
 use callboard_types::{ClusterId, NodeId};
 
-use crate::address::{AdvertisedAddress, MemberScope, host, is_loopback, is_of_machine};
+use crate::address::{AdvertisedAddress, MemberScope, host, is_loopback, is_same_machine};
 
 /// The addresses under which a cluster may list this node.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub struct OwnAddresses {
 }
 
 impl OwnAddresses {
-    pub fn of(address: &AdvertisedAddress, scope: MemberScope) -> Self {
+    pub fn new(address: &AdvertisedAddress, scope: MemberScope) -> Self {
         Self {
             peer: address.peer.clone(),
             gossip: address.gossip,
@@ -64,12 +64,16 @@ pub enum ClaimEvidence {
 }
 
 impl ClaimEvidence {
-    /// `theirs`: the state that the sender has answered. `cluster`: that of this node.
-    pub fn of_members(theirs: &MetaState, cluster: Option<ClusterId>, own: &OwnAddresses) -> Self {
-        if theirs.cluster.is_none() || theirs.cluster == cluster {
+    /// `peer_state`: the state that the sender has answered. `cluster`: that of this node.
+    pub fn from_members(
+        peer_state: &MetaState,
+        cluster: Option<ClusterId>,
+        own: &OwnAddresses,
+    ) -> Self {
+        if peer_state.cluster.is_none() || peer_state.cluster == cluster {
             return Self::Nothing;
         }
-        if theirs
+        if peer_state
             .nodes
             .values()
             .any(|record| own.includes(&record.address))
@@ -94,25 +98,25 @@ impl ClaimEvidence {
 
 /// How much a node has to lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FounderStage {
+pub enum MembershipStage {
     /// It has no cluster yet.
     Empty,
     /// It is the only member of its cluster.
     Alone,
     /// Its cluster has other members, whether they run or not.
-    Accompanied,
+    WithPeers,
 }
 
-impl FounderStage {
+impl MembershipStage {
     /// The stage of `node`, whose cluster has this state.
-    pub fn of(state: &MetaState, node: NodeId, own: &OwnAddresses) -> Self {
+    pub fn for_node(state: &MetaState, node: NodeId, own: &OwnAddresses) -> Self {
         let is_alone = match own.scope {
             MemberScope::Node => state.nodes.keys().all(|other| *other == node),
             MemberScope::Machine => {
                 state
                     .nodes
                     .values()
-                    .all(|record| is_of_machine(&record.address, &own.peer))
+                    .all(|record| is_same_machine(&record.address, &own.peer))
                     && state
                         .nodes
                         .values()
@@ -124,16 +128,16 @@ impl FounderStage {
         if is_alone {
             Self::Alone
         } else {
-            Self::Accompanied
+            Self::WithPeers
         }
     }
 
     /// Whether the node makes no cluster, or stops serving.
-    pub fn gives_way(self, evidence: ClaimEvidence) -> bool {
+    pub fn must_yield(self, evidence: ClaimEvidence) -> bool {
         match self {
             Self::Empty => !matches!(evidence, ClaimEvidence::NotListed | ClaimEvidence::Nothing),
             Self::Alone => evidence == ClaimEvidence::Listed,
-            Self::Accompanied => false,
+            Self::WithPeers => false,
         }
     }
 }
@@ -183,13 +187,13 @@ pub mod tests {
     fn a_node_that_has_more_to_lose_asks_for_more() {
         use ClaimEvidence::{Dialled, Listed, NotListed, Nothing, OtherKeys};
         for (stage, expected) in [
-            (FounderStage::Empty, vec![Listed, Dialled, OtherKeys]),
-            (FounderStage::Alone, vec![Listed]),
-            (FounderStage::Accompanied, vec![]),
+            (MembershipStage::Empty, vec![Listed, Dialled, OtherKeys]),
+            (MembershipStage::Alone, vec![Listed]),
+            (MembershipStage::WithPeers, vec![]),
         ] {
             let all = [Listed, NotListed, Dialled, OtherKeys, Nothing].into_iter();
             assert_eq!(
-                all.filter(|evidence| stage.gives_way(*evidence))
+                all.filter(|evidence| stage.must_yield(*evidence))
                     .collect::<Vec<_>>(),
                 expected,
                 "{stage:?}"
@@ -207,15 +211,18 @@ pub mod tests {
             (OtherKeys, Dialled),
             (Nothing, Dialled),
         ];
-        for (answer, after_hello) in cases {
+        for (response, after_hello) in cases {
             assert_eq!(
-                answer.with_contact(ForeignContact::Hello(from.ip())),
+                response.with_contact(ForeignContact::Hello(from.ip())),
                 after_hello
             );
-            assert_eq!(answer.with_contact(ForeignContact::Gossip(from)), answer);
             assert_eq!(
-                answer.with_contact(ForeignContact::RefusedHello(from.ip())),
-                answer
+                response.with_contact(ForeignContact::Gossip(from)),
+                response
+            );
+            assert_eq!(
+                response.with_contact(ForeignContact::RefusedHello(from.ip())),
+                response
             );
         }
     }
@@ -239,12 +246,12 @@ pub mod tests {
                 ClaimEvidence::NotListed
             };
             assert_eq!(
-                ClaimEvidence::of_members(&theirs, Some(ClusterId(8)), &own(scope)),
+                ClaimEvidence::from_members(&theirs, Some(ClusterId(8)), &own(scope)),
                 expected,
                 "{address}"
             );
             assert_eq!(
-                ClaimEvidence::of_members(&theirs, theirs.cluster, &own(scope)),
+                ClaimEvidence::from_members(&theirs, theirs.cluster, &own(scope)),
                 ClaimEvidence::Nothing
             );
         }
@@ -272,8 +279,8 @@ pub mod tests {
                 false,
             ),
         ] {
-            let stage = FounderStage::of(&cluster(&nodes), NodeId(1), &own(scope));
-            assert_eq!(stage == FounderStage::Alone, alone, "{nodes:?}");
+            let stage = MembershipStage::for_node(&cluster(&nodes), NodeId(1), &own(scope));
+            assert_eq!(stage == MembershipStage::Alone, alone, "{nodes:?}");
         }
     }
 }

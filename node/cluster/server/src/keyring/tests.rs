@@ -25,7 +25,7 @@ fn keys(token: Option<u8>) -> ClusterSecrets {
 
 fn given(token: Option<u8>, wanted: bool) -> MtlsConfig {
     MtlsConfig {
-        wanted,
+        enabled: wanted,
         token: token.map(|byte| ClusterSecret([byte; 32])),
         files: None,
         permissive: false,
@@ -34,33 +34,43 @@ fn given(token: Option<u8>, wanted: bool) -> MtlsConfig {
 
 #[test]
 fn links_are_encrypted_if_a_flag_a_token_or_stored_keys_ask_for_it() {
-    let alone = KeySource::Returns { alone: true };
+    let alone = KeySource::Restarts { alone: true };
     let joins = |left: Option<u8>| KeySource::Joins {
-        left: left.map(|byte| ClusterSecret([byte; 32])),
+        local_token: left.map(|byte| ClusterSecret([byte; 32])),
     };
     // `expected`: whether links are encrypted. `None`: the start is refused.
     for (case, (mtls, keys, way, expected)) in [
-        (given(None, false), None, KeySource::Founds, Some(false)),
-        (given(None, true), None, KeySource::Founds, Some(true)),
-        (given(Some(3), false), None, KeySource::Founds, Some(true)),
+        (given(None, false), None, KeySource::Bootstraps, Some(false)),
+        (given(None, true), None, KeySource::Bootstraps, Some(true)),
+        (
+            given(Some(3), false),
+            None,
+            KeySource::Bootstraps,
+            Some(true),
+        ),
         (given(None, false), None, joins(None), Some(false)),
         (given(None, false), None, joins(Some(3)), Some(true)),
         (given(Some(3), false), None, joins(None), Some(true)),
         (given(None, true), None, joins(None), None),
-        (given(None, true), None, KeySource::Together, None),
-        (given(Some(3), true), None, KeySource::Together, Some(true)),
+        (given(None, true), None, KeySource::BootstrapsJointly, None),
+        (
+            given(Some(3), true),
+            None,
+            KeySource::BootstrapsJointly,
+            Some(true),
+        ),
         (given(None, false), Some(keys(Some(3))), alone, Some(true)),
         (given(None, true), None, alone, Some(true)),
         (
             given(None, true),
             None,
-            KeySource::Returns { alone: false },
+            KeySource::Restarts { alone: false },
             None,
         ),
         (
             given(Some(3), false),
             None,
-            KeySource::Returns { alone: false },
+            KeySource::Restarts { alone: false },
             Some(true),
         ),
         // The cluster has certificates from files, and this node was given none.
@@ -71,7 +81,7 @@ fn links_are_encrypted_if_a_flag_a_token_or_stored_keys_ask_for_it() {
     {
         let dir = tempfile::tempdir().unwrap();
         let ring = keyring(dir.path(), mtls);
-        let is_stale = !matches!(way, KeySource::Returns { .. });
+        let is_stale = !matches!(way, KeySource::Restarts { .. });
         if is_stale {
             std::fs::write(dir.path().join(TOKEN), "of a cluster that is gone").unwrap();
         }
@@ -95,7 +105,7 @@ fn a_token_that_was_given_is_forgotten_when_the_keys_of_the_cluster_are_there() 
     let dir = tempfile::tempdir().unwrap();
     let (ring, keys) = (keyring(dir.path(), given(Some(9), false)), keys(Some(3)));
     let secured = ring
-        .secure(Some(&keys), KeySource::Returns { alone: false })
+        .secure(Some(&keys), KeySource::Restarts { alone: false })
         .unwrap()
         .unwrap();
     let secrets = |ring: &Keyring| -> (Vec<u8>, usize) {
@@ -103,20 +113,34 @@ fn a_token_that_was_given_is_forgotten_when_the_keys_of_the_cluster_are_there() 
         (secrets.iter().map(|secret| secret.0[0]).collect(), admits)
     };
     assert_eq!(secrets(&ring), (vec![1, 2, 3, 9], 3));
-    assert!(!ring.keep(&secured, Some(&keys)).unwrap().renew_links);
+    assert!(
+        !ring
+            .refresh_certificate(&secured, Some(&keys))
+            .unwrap()
+            .renew_links
+    );
     assert_eq!(
         secrets(&ring),
         (vec![1, 2, 3, 9], 3),
         "it may still be needed"
     );
-    ring.mark_in_touch();
-    assert!(!ring.keep(&secured, Some(&keys)).unwrap().renew_links);
+    ring.mark_keys_current();
+    assert!(
+        !ring
+            .refresh_certificate(&secured, Some(&keys))
+            .unwrap()
+            .renew_links
+    );
     assert_eq!(secrets(&ring), (vec![1, 2, 3], 3));
     let later = ClusterSecrets {
         version: 3,
         ..keys.clone()
     };
-    assert!(ring.keep(&secured, Some(&later)).unwrap().renew_links);
+    assert!(
+        ring.refresh_certificate(&secured, Some(&later))
+            .unwrap()
+            .renew_links
+    );
     assert_eq!(*ring.inner.version.borrow(), 3);
 }
 
@@ -128,11 +152,11 @@ fn a_node_joins_with_the_token_on_its_machine_even_if_it_was_given_an_older_one(
         let file = dir.path().join(TOKEN);
         // The newer token is in the node's own file, or in that of another node.
         if left.is_none() {
-            std::fs::write(&file, token::write(&secret(9))).unwrap();
+            std::fs::write(&file, token::encode(&secret(9))).unwrap();
         }
         let ring = keyring(dir.path(), given(Some(3), false));
         assert!(
-            ring.secure(None, KeySource::Joins { left })
+            ring.secure(None, KeySource::Joins { local_token: left })
                 .unwrap()
                 .is_some()
         );
@@ -151,14 +175,14 @@ fn a_node_that_waits_for_its_cluster_replaces_its_certificate_before_it_expires(
     let dir = tempfile::tempdir().unwrap();
     let ring = keyring(dir.path(), given(Some(3), false));
     let secured = ring
-        .secure(None, KeySource::Joins { left: None })
+        .secure(None, KeySource::Joins { local_token: None })
         .unwrap()
         .unwrap();
     let first = secured.material();
-    ring.keep(&secured, None).unwrap();
+    ring.refresh_certificate(&secured, None).unwrap();
     assert!(Arc::ptr_eq(&first, &secured.material()));
-    ring.inner.held.lock().made = Timestamp::MIN;
-    ring.keep(&secured, None).unwrap();
+    ring.inner.held.lock().issued_at = Timestamp::MIN;
+    ring.refresh_certificate(&secured, None).unwrap();
     assert!(!Arc::ptr_eq(&first, &secured.material()));
 }
 
@@ -167,7 +191,7 @@ fn the_token_file_is_private_and_outlives_an_interrupted_start() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     let founder = keyring(dir.path(), given(None, true));
-    founder.secure(None, KeySource::Founds).unwrap();
+    founder.secure(None, KeySource::Bootstraps).unwrap();
     founder.store_token(None).unwrap();
     let file = dir.path().join(TOKEN);
     assert_eq!(
@@ -180,7 +204,7 @@ fn the_token_file_is_private_and_outlives_an_interrupted_start() {
     let again = keyring(dir.path(), given(None, false));
     assert!(
         again
-            .secure(None, KeySource::Returns { alone: true })
+            .secure(None, KeySource::Restarts { alone: true })
             .unwrap()
             .is_some()
     );
@@ -189,12 +213,12 @@ fn the_token_file_is_private_and_outlives_an_interrupted_start() {
 
 #[test]
 fn a_token_that_no_cluster_has_accepted_leaves_nothing_behind() {
-    let beside_others = KeySource::Returns { alone: false };
+    let beside_others = KeySource::Restarts { alone: false };
     for way in [
         beside_others,
-        KeySource::Joins { left: None },
-        KeySource::Together,
-        KeySource::Founds,
+        KeySource::Joins { local_token: None },
+        KeySource::BootstrapsJointly,
+        KeySource::Bootstraps,
     ] {
         let dir = tempfile::tempdir().unwrap();
         assert!(
@@ -209,7 +233,7 @@ fn a_token_that_no_cluster_has_accepted_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(
         dir.path().join(TOKEN),
-        token::write(&ClusterSecret([3; 32])),
+        token::encode(&ClusterSecret([3; 32])),
     )
     .unwrap();
     assert!(
@@ -255,15 +279,15 @@ fn one_node_does_not_give_keys_to_a_cluster_of_several() {
 #[test]
 fn a_node_is_permissive_only_in_a_cluster_that_has_no_keys() {
     let (returns, joins) = (
-        KeySource::Returns { alone: false },
-        KeySource::Joins { left: None },
+        KeySource::Restarts { alone: false },
+        KeySource::Joins { local_token: None },
     );
     for (permissive, keys, way, expected) in [
         (true, None, returns, true),
         (true, None, joins, true),
         (true, Some(keys(Some(3))), returns, false),
-        (true, None, KeySource::Founds, false),
-        (true, None, KeySource::Together, false),
+        (true, None, KeySource::Bootstraps, false),
+        (true, None, KeySource::BootstrapsJointly, false),
         (false, None, returns, false),
     ] {
         let dir = tempfile::tempdir().unwrap();
@@ -298,16 +322,19 @@ fn a_permissive_node_signs_gossip_like_an_open_one_until_the_cluster_has_keys() 
         },
     );
     let secured = ring
-        .secure(None, KeySource::Returns { alone: false })
+        .secure(None, KeySource::Restarts { alone: false })
         .unwrap()
         .unwrap();
     let open = ClusterKeys::open_key(ClusterId(7));
     ring.gossip(ClusterId(7), None);
-    ring.mark_in_touch();
-    ring.keep(&secured, None).unwrap();
+    ring.mark_keys_current();
+    ring.refresh_certificate(&secured, None).unwrap();
     assert_eq!(
         ring.gossip_secrets(None),
-        [open, derived(&ClusterSecret([3; 32]), "callboard gossip")]
+        [
+            open,
+            derive_key(&ClusterSecret([3; 32]), "callboard gossip")
+        ]
     );
     assert!(!ring.gossip_secrets(Some(&keys(Some(3)))).contains(&open));
 }

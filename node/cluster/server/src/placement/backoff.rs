@@ -10,10 +10,10 @@ use callboard_types::{GroupId, NodeId};
 use callboard_util::Instant;
 
 /// The wait after the first attempt. It doubles with each further one, up to the longest.
-const FIRST_WAIT: Duration = Duration::from_secs(1);
-const LONGEST_WAIT: Duration = Duration::from_secs(16);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(16);
 /// Attempts are forgotten when there has been none for this long.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+const ATTEMPT_TTL: Duration = Duration::from_secs(30);
 
 /// A group, and the start of a node that is to lead it. A node that has started again begins
 /// without attempts.
@@ -40,20 +40,23 @@ impl TransferBackoff {
     }
 
     /// An attempt has ended, with any result.
-    pub fn attempted(&mut self, target: TransferTarget, now: Instant) {
+    pub fn record_attempt(&mut self, target: TransferTarget, now: Instant) {
         self.attempts
-            .retain(|_, (ended, _)| now.saturating_since(*ended) < FORGOTTEN_AFTER);
+            .retain(|_, (ended, _)| now.saturating_since(*ended) < ATTEMPT_TTL);
         let wait = self
             .attempts
             .get(&target)
-            .map_or(FIRST_WAIT, |(_, wait)| LONGEST_WAIT.min(*wait * 2));
+            .map_or(INITIAL_DELAY, |(_, wait)| MAX_DELAY.min(*wait * 2));
         self.attempts.insert(target, (now, wait));
     }
 
     /// The node was too slow for an attempt. No call has waited for that, so the wait does not
     /// grow.
-    pub fn postponed(&mut self, target: TransferTarget, now: Instant) {
-        self.attempts.entry(target).or_insert((now, FIRST_WAIT)).0 = now;
+    pub fn postpone(&mut self, target: TransferTarget, now: Instant) {
+        self.attempts
+            .entry(target)
+            .or_insert((now, INITIAL_DELAY))
+            .0 = now;
     }
 }
 
@@ -77,7 +80,7 @@ mod tests {
         let mut attempts = Vec::new();
         for second in (0..70).chain(120..124) {
             if backoff.permits(TARGET, at(second)) {
-                backoff.attempted(TARGET, at(second));
+                backoff.record_attempt(TARGET, at(second));
                 attempts.push(second);
             }
         }
@@ -87,7 +90,7 @@ mod tests {
     #[test]
     fn another_node_or_another_start_does_not_wait() {
         let mut backoff = TransferBackoff::default();
-        backoff.attempted(TARGET, at(0));
+        backoff.record_attempt(TARGET, at(0));
         assert!(!backoff.permits(TARGET, at(0)));
         assert!(backoff.permits(
             TransferTarget {

@@ -8,9 +8,9 @@ use tokio::sync::watch;
 use crate::joined_node::JoinedNode;
 
 /// The loops look again at least this often.
-const LOOK_AGAIN: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Waits for a change of the groups or the table, [`LOOK_AGAIN`] at most. False: the node stops.
+/// Waits for a change of the groups or the table, [`POLL_INTERVAL`] at most. False: the node stops.
 pub async fn wait_for_change(joined: &JoinedNode, changes: &mut watch::Receiver<u64>) -> bool {
     let mut meta = joined.meta.watch();
     meta.mark_unchanged();
@@ -19,6 +19,6 @@ pub async fn wait_for_change(joined: &JoinedNode, changes: &mut watch::Receiver<
         () = joined.tasks().stopping() => false,
         _ = changes.changed() => true,
         _ = meta.changed() => true,
-        () = clock::next_beat(LOOK_AGAIN) => true,
+        () = clock::next_beat(POLL_INTERVAL) => true,
     }
 }

@@ -21,18 +21,18 @@ use parking_lot::Mutex;
 use super::backoff::{TransferBackoff, TransferTarget};
 use super::changes::wait_for_change;
 use super::gossiped::GossipedNodes;
-use super::leadership::{GroupLeadership, is_heard};
-use super::rows::{observed, wanted};
-use crate::clock_offsets::clocks_off;
-use crate::health::keeps_up;
+use super::leadership::{GroupLeadership, has_recent_contact};
+use super::rows::{observed, to_target_row};
+use crate::clock_offsets::skewed_clocks;
+use crate::health::is_keeping_up;
 use crate::joined_node::JoinedNode;
 
 /// How long a node leads a group before it gives way to the preferred leader. The move of a replica
 /// may need two hand-overs, and no call should wait for both.
-const LEADS_AT_LEAST: Duration = Duration::from_secs(1);
+const MIN_LEADERSHIP_DURATION: Duration = Duration::from_secs(1);
 /// How long a damaged leader leaves its partition without an owner while a sound copy catches up.
 /// That copy may never do so: its disk may be full, or it may need a snapshot of the damaged rows.
-const WAITS_FOR_SOUND_COPY: Duration = Duration::from_secs(30);
+const INTACT_REPLICA_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Takes the steps of the groups that this node leads.
 #[derive(Clone)]
@@ -57,8 +57,8 @@ impl GroupDriver {
         loop {
             let state = self.joined.meta.state();
             self.gossip.observe(&mut nodes, &state);
-            let mut transfers = self.limits.transfers;
-            let off = clocks_off(&self.joined, &state);
+            let mut transfers_left = self.limits.transfers;
+            let skewed = skewed_clocks(&self.joined, &state);
             for (group, row) in state.placement_rows() {
                 let Some(status) = self
                     .joined
@@ -70,26 +70,26 @@ impl GroupDriver {
                     continue;
                 };
                 let now = clock::monotonic();
-                let led = now.saturating_since(*leads_since.entry(group).or_insert(now));
-                let successor = self.sound_successor(&status, &off);
+                let led_for = now.saturating_since(*leads_since.entry(group).or_insert(now));
+                let successor = self.intact_successor(&status, &skewed);
                 if let GroupId::Partition(partition) = group {
-                    let is_sound = |node| self.gossip.is_live(node) && self.can_own(node, &off);
-                    let has_sound_copy =
-                        successor.is_some() || awaits_sound_copy(&status, led, is_sound);
+                    let is_intact = |node| self.gossip.is_live(node) && self.can_own(node, &skewed);
+                    let has_intact_replica =
+                        successor.is_some() || awaits_intact_replica(&status, led_for, is_intact);
                     self.joined
                         .owners()
-                        .set_sound_copy(partition, has_sound_copy);
+                        .set_intact_replica(partition, has_intact_replica);
                 }
                 if let Some((node, replica)) = successor {
                     let leadership = self.leadership.clone();
-                    self.begin(group, &busy, async move {
+                    self.spawn_step(group, &busy, async move {
                         if let Err(error) = leadership.hand_over(group, node, replica).await {
                             tracing::debug!(%group, %error, "this node still leads, although its data is damaged");
                         }
                     });
                     continue;
                 }
-                if !is_recent(&state, (self.joined.node(), self.node_start), &status) {
+                if !is_table_recent(&state, (self.joined.node(), self.node_start), &status) {
                     continue;
                 }
                 let limits = CatchUpLimits {
@@ -100,12 +100,11 @@ impl GroupDriver {
                 let mut seen = observed(&status, row);
                 if !self.gossip.is_disk_slow(self.joined.node()) {
                     // An idle copy on a disk that hangs looks current. It must not get a vote.
-                    seen.behind
-                        .retain(|node, _| !self.gossip.is_disk_slow(*node));
+                    seen.lag.retain(|node, _| !self.gossip.is_disk_slow(*node));
                 }
                 // A damaged voter must not get the leadership.
-                seen.behind.retain(|node, _| {
-                    !(seen.voters.contains(node) && self.gossip.is_damaged(*node))
+                seen.lag.retain(|node, _| {
+                    !(seen.voters.contains(node) && self.gossip.is_corrupt(*node))
                 });
                 let target = |node| {
                     let node_start = state.nodes.get(&node).map_or(0, |record| record.node_start);
@@ -115,7 +114,7 @@ impl GroupDriver {
                         node_start,
                     }
                 };
-                let decision = step::next(&wanted(row), &seen, limits);
+                let decision = step::next(&to_target_row(row), &seen, limits);
                 let is_preference = matches!(decision, StepDecision::Prefer(_));
                 let step = match decision {
                     // The replicas are where the row says: this is committed first, then the
@@ -124,16 +123,16 @@ impl GroupDriver {
                     StepDecision::Settled | StepDecision::Waiting | StepDecision::Blocked => {
                         continue;
                     }
-                    StepDecision::Prefer(_) if led < LEADS_AT_LEAST => continue,
+                    StepDecision::Prefer(_) if led_for < MIN_LEADERSHIP_DURATION => continue,
                     // A node that leaves has just handed its groups over: it must not get them
                     // back.
                     StepDecision::Prefer(node)
-                        if transfers == 0 || self.gossip.is_leaving(node, &state) =>
+                        if transfers_left == 0 || self.gossip.is_leaving(node, &state) =>
                     {
                         continue;
                     }
                     StepDecision::Prefer(node)
-                        if off.contains_key(&node) || self.gossip.is_disk_short(node) =>
+                        if skewed.contains_key(&node) || self.gossip.is_disk_short(node) =>
                     {
                         continue;
                     }
@@ -145,7 +144,7 @@ impl GroupDriver {
                         continue;
                     }
                     StepDecision::Prefer(node) => {
-                        transfers -= 1;
+                        transfers_left -= 1;
                         Some(PlacementStep::TransferLeader(node))
                     }
                     StepDecision::Step(step) => Some(step),
@@ -158,12 +157,12 @@ impl GroupDriver {
                 let driver = self.clone();
                 let row = row.clone();
                 let backoff = backoff.clone();
-                self.begin(group, &busy, async move {
+                self.spawn_step(group, &busy, async move {
                     // The group is well where it is, so it does not move to a slow node.
                     if let Some(target) = transfer.filter(|_| is_preference)
                         && !driver.leadership.is_prompt(group, target.node).await
                     {
-                        return backoff.lock().postponed(target, clock::monotonic());
+                        return backoff.lock().postpone(target, clock::monotonic());
                     }
                     match step {
                         Some(step) => driver.take_step(group, &row, &status, step).await,
@@ -179,7 +178,7 @@ impl GroupDriver {
                         ),
                     }
                     if let Some(target) = transfer {
-                        backoff.lock().attempted(target, clock::monotonic());
+                        backoff.lock().record_attempt(target, clock::monotonic());
                     }
                 });
             }
@@ -190,7 +189,7 @@ impl GroupDriver {
     }
 
     /// Runs `step` in a task, unless the last step of the group has not ended.
-    fn begin(
+    fn spawn_step(
         &self,
         group: GroupId,
         busy: &Arc<Mutex<BTreeSet<GroupId>>>,
@@ -207,33 +206,38 @@ impl GroupDriver {
         }
     }
 
-    /// If this node's data is damaged: the voter that is to lead in its place. `off` are the nodes
+    /// If this node's data is damaged: the voter that is to lead in its place. `skewed` are the nodes
     /// with wrong clocks.
-    fn sound_successor(
+    fn intact_successor(
         &self,
         status: &GroupStatus,
-        off: &BTreeMap<NodeId, i64>,
+        skewed: &BTreeMap<NodeId, i64>,
     ) -> Option<(NodeId, ReplicaId)> {
         // A change of the voters must end first.
         let [voters] = status.voters.as_slice() else {
             return None;
         };
-        if !self.joined.groups().is_damaged() {
+        if !self.joined.groups().is_corrupt() {
             return None;
         }
         let is_current = |replica| {
-            replica != status.replica && is_heard(status, replica) && keeps_up(status, replica)
+            replica != status.replica
+                && has_recent_contact(status, replica)
+                && is_keeping_up(status, replica)
         };
         let voters = voters
             .iter()
             .filter_map(|replica| Some((*status.members.get(replica)?, *replica)));
-        let able =
-            voters.filter(|(node, replica)| is_current(*replica) && self.can_own(*node, off));
-        able.min_by_key(|(node, replica)| (self.gossip.is_disk_slow(*node), status.lag(*replica)))
+        let candidates =
+            voters.filter(|(node, replica)| is_current(*replica) && self.can_own(*node, skewed));
+        candidates
+            .min_by_key(|(node, replica)| (self.gossip.is_disk_slow(*node), status.lag(*replica)))
     }
 
-    fn can_own(&self, node: NodeId, off: &BTreeMap<NodeId, i64>) -> bool {
-        !self.gossip.is_damaged(node) && !self.gossip.is_stopping(node) && !off.contains_key(&node)
+    fn can_own(&self, node: NodeId, skewed: &BTreeMap<NodeId, i64>) -> bool {
+        !self.gossip.is_corrupt(node)
+            && !self.gossip.is_stopping(node)
+            && !skewed.contains_key(&node)
     }
 
     /// Takes one step with a group that this node leads. After a failure the next look finds the
@@ -246,7 +250,7 @@ impl GroupDriver {
         step: PlacementStep,
     ) {
         tracing::debug!(%group, ?step, "a step towards the placement table");
-        let replica_of = |node: NodeId| -> Option<ReplicaId> {
+        let replica_on = |node: NodeId| -> Option<ReplicaId> {
             let member = status
                 .members
                 .iter()
@@ -259,7 +263,7 @@ impl GroupDriver {
                     .map(|placed| placed.replica)
             })
         };
-        let done = match &step {
+        let result = match &step {
             PlacementStep::AddLearner(node) => {
                 // The membership may still have an older replica of that node, which has to go
                 // first.
@@ -279,33 +283,33 @@ impl GroupDriver {
             }
             PlacementStep::ChangeVoters(nodes) => {
                 let voters: Option<BTreeSet<_>> =
-                    nodes.iter().map(|node| replica_of(*node)).collect();
+                    nodes.iter().map(|node| replica_on(*node)).collect();
                 let Some(voters) = voters else { return };
                 match nodes.as_slice() {
                     // The group has one vote, which moves to another node, and the leadership with
                     // it.
-                    [heir] if !voters.contains(&status.replica) => {
+                    [successor] if !voters.contains(&status.replica) => {
                         let Some(replica) = voters.first().copied() else {
                             return;
                         };
-                        if !self.leadership.answers(group, replica) {
+                        if !self.leadership.is_responsive(group, replica) {
                             return;
                         }
                         self.leadership
-                            .hand_over_only_vote(group, *heir, replica)
+                            .hand_over_only_vote(group, *successor, replica)
                             .await
                     }
                     _ => self.joined.groups().change_voters(group, voters).await,
                 }
             }
             PlacementStep::RemoveLearner(node) => {
-                let Some(replica) = replica_of(*node) else {
+                let Some(replica) = replica_on(*node) else {
                     return;
                 };
                 self.joined.groups().remove_learner(group, replica).await
             }
             PlacementStep::TransferLeader(node) => {
-                let Some(replica) = replica_of(*node) else {
+                let Some(replica) = replica_on(*node) else {
                     return;
                 };
                 self.leadership.hand_over(group, *node, replica).await
@@ -313,35 +317,36 @@ impl GroupDriver {
             // The node of that replica drops it by itself (`sync_replicas`).
             PlacementStep::DropReplica(_) => Ok(()),
         };
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::debug!(%group, ?step, %error, "a step towards the placement table has failed");
         }
     }
 }
 
-/// Whether a damaged copy that has `led` for this long waits for another one: for a voter that
+/// Whether a damaged copy that has `led_for` for this long waits for another one: for a voter that
 /// still has to catch up, or for a current copy that still has to get a vote.
-pub fn awaits_sound_copy(
+pub fn awaits_intact_replica(
     status: &GroupStatus,
-    led: Duration,
-    is_sound: impl Fn(NodeId) -> bool,
+    led_for: Duration,
+    is_intact: impl Fn(NodeId) -> bool,
 ) -> bool {
     let may_take_over = |replica| {
-        status.voters.iter().any(|voters| voters.contains(&replica)) || keeps_up(status, replica)
+        status.voters.iter().any(|voters| voters.contains(&replica))
+            || is_keeping_up(status, replica)
     };
     let mut others = status
         .members
         .iter()
         .filter(|(replica, _)| **replica != status.replica);
-    led < WAITS_FOR_SOUND_COPY
-        && others.any(|(replica, node)| may_take_over(*replica) && is_sound(*node))
+    led_for < INTACT_REPLICA_TIMEOUT
+        && others.any(|(replica, node)| may_take_over(*replica) && is_intact(*node))
 }
 
 /// Whether the table is recent enough for a group that this node leads. After a start, the node's
 /// table may be a minute old, and an old row would take away votes and copies that the group has
 /// got since. A table that has this start is new enough, unless a member of the group has a replica
 /// id that it has not given out yet.
-pub fn is_recent(
+pub fn is_table_recent(
     state: &MetaState,
     (node, node_start): (NodeId, u64),
     status: &GroupStatus,

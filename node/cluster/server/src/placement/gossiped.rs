@@ -1,4 +1,4 @@
-//! What gossip says about the nodes, as far as placement depends on it. Each answer may be out of
+//! What gossip says about the nodes, as far as placement depends on it. Each response may be out of
 //! date.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub struct GossipedNodes {
     /// This node. It counts as live, whatever the view says.
-    pub me: NodeId,
+    pub local_node: NodeId,
     pub view: watch::Receiver<Arc<ClusterView>>,
 }
 
@@ -25,8 +25,8 @@ impl GossipedNodes {
 
     /// Whether gossip says that the node is stopping, for good or for a restart.
     pub fn is_stopping(&self, node: NodeId) -> bool {
-        let said = |report: &Arc<NodeReport>| report.presence == NodePresence::Leaving;
-        self.view.borrow().node(node).is_some_and(said)
+        let is_leaving = |report: &Arc<NodeReport>| report.presence == NodePresence::Leaving;
+        self.view.borrow().node(node).is_some_and(is_leaving)
     }
 
     pub fn is_disk_short(&self, node: NodeId) -> bool {
@@ -43,11 +43,11 @@ impl GossipedNodes {
             .is_some_and(|report| report.disk_slow)
     }
 
-    pub fn is_damaged(&self, node: NodeId) -> bool {
+    pub fn is_corrupt(&self, node: NodeId) -> bool {
         self.view
             .borrow()
             .node(node)
-            .is_some_and(|report| report.data_damaged)
+            .is_some_and(|report| report.data_corrupt)
     }
 
     pub fn observe(&self, nodes: &mut LivenessTracker, state: &MetaState) {
@@ -57,6 +57,6 @@ impl GossipedNodes {
     }
 
     pub fn is_live(&self, node: NodeId) -> bool {
-        node == self.me || self.view.borrow().is_up(node)
+        node == self.local_node || self.view.borrow().is_up(node)
     }
 }

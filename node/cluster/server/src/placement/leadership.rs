@@ -18,17 +18,17 @@ use callboard_util::Instant;
 use tokio::sync::watch;
 
 use super::changes::wait_for_change;
-use crate::health::keeps_up;
+use crate::health::is_keeping_up;
 use crate::joined_node::JoinedNode;
 
 /// A replica that has answered within this time can lead at once.
-const HEARD_LATELY: Duration = Duration::from_millis(500);
-/// How long a hand-over waits for an answer of the next leader, and how often it looks.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-const ANSWER_POLL: Duration = Duration::from_millis(20);
-/// A node that needs longer for an answer is slow. Calls wait for several of its answers during a
+const MAX_CONTACT_AGE: Duration = Duration::from_millis(500);
+/// How long a hand-over waits for a response of the next leader, and how often it looks.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A node that needs longer for a response is slow. Calls wait for several of its responses during a
 /// hand-over, and as a leader it would hardly keep its lease.
-const PROMPT_ANSWER: Duration = Duration::from_millis(250);
+const PROMPT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Gives away groups that this node leads. Clones share it.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ pub struct GroupLeadership {
     limits: MoveLimits,
     /// Set when this node hands over what it leads, because it is about to stop: the running turns
     /// of its partitions must end by then.
-    turns_by: Arc<OnceLock<Instant>>,
+    turn_deadline: Arc<OnceLock<Instant>>,
 }
 
 impl GroupLeadership {
@@ -47,38 +47,38 @@ impl GroupLeadership {
             joined,
             view,
             limits: MoveLimits::default(),
-            turns_by: Arc::default(),
+            turn_deadline: Arc::default(),
         }
     }
 
     /// Whether [`Self::stop`] was called.
     pub(super) fn is_stopping(&self) -> bool {
-        self.turns_by.get().is_some()
+        self.turn_deadline.get().is_some()
     }
 
     /// Whether a replica of a group that this node leads has answered lately.
-    pub(super) fn answers(&self, group: GroupId, replica: ReplicaId) -> bool {
+    pub(super) fn is_responsive(&self, group: GroupId, replica: ReplicaId) -> bool {
         self.joined
             .groups()
             .status(group)
-            .is_some_and(|status| is_heard(&status, replica))
+            .is_some_and(|status| has_recent_contact(&status, replica))
     }
 
     /// The same, but it waits a moment, because a busy node may answer late.
-    async fn answers_soon(&self, group: GroupId, replica: ReplicaId) -> bool {
+    async fn wait_until_responsive(&self, group: GroupId, replica: ReplicaId) -> bool {
         let leads = || {
             self.joined
                 .groups()
                 .status(group)
                 .is_some_and(|status| status.is_leader())
         };
-        let answered = async {
-            while leads() && !self.answers(group, replica) {
-                tokio::time::sleep(ANSWER_POLL).await;
+        let response = async {
+            while leads() && !self.is_responsive(group, replica) {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let _in_time = tokio::time::timeout(ANSWER_LIMIT, answered).await;
-        self.answers(group, replica)
+        let _in_time = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
+        self.is_responsive(group, replica)
     }
 
     /// Whether the node answers within `limit` that it can take the group. No turn stops for this.
@@ -88,7 +88,7 @@ impl GroupLeadership {
         };
         self.joined
             .links
-            .ask(
+            .request(
                 to,
                 &wire::HandoverOffer {
                     partition: partition.0,
@@ -102,11 +102,11 @@ impl GroupLeadership {
     /// Whether the node can take the group, and is not slow. Only a hand-over that cannot wait goes
     /// to a slow node.
     pub(super) async fn is_prompt(&self, group: GroupId, to: NodeId) -> bool {
-        self.accepts(group, to, PROMPT_ANSWER).await
+        self.accepts(group, to, PROMPT_RESPONSE_TIMEOUT).await
     }
 
     async fn check_successor(&self, group: GroupId, replica: ReplicaId) -> Result<(), ChangeError> {
-        if self.answers_soon(group, replica).await {
+        if self.wait_until_responsive(group, replica).await {
             Ok(())
         } else {
             Err(ChangeError::Busy(group))
@@ -162,7 +162,7 @@ impl GroupLeadership {
             return transfer.await;
         };
         let cause = self
-            .turns_by
+            .turn_deadline
             .get()
             .map_or(DrainCause::OwnerMove, |by| DrainCause::Shutdown { by: *by });
         self.joined
@@ -185,10 +185,10 @@ impl GroupLeadership {
 
     /// Does the same for a node that is about to stop, and waits until no group needs it. Where it
     /// has the only vote, the planner gives that to another node with a copy: it knows that this
-    /// node stops. Each partition moves as soon as its jobs have ended, or at `turns_by`.
-    pub async fn stop(&self, turns_by: Instant) {
-        let _set_before = self.turns_by.set(turns_by);
-        let mut left = BTreeSet::new();
+    /// node stops. Each partition moves as soon as its jobs have ended, or at `turn_deadline`.
+    pub async fn stop(&self, turn_deadline: Instant) {
+        let _set_before = self.turn_deadline.set(turn_deadline);
+        let mut visited = BTreeSet::new();
         loop {
             let held = self
                 .joined
@@ -196,7 +196,7 @@ impl GroupLeadership {
                 .statuses()
                 .into_iter()
                 .map(|status| status.group);
-            let groups: Vec<_> = held.filter(|group| left.insert(*group)).collect();
+            let groups: Vec<_> = held.filter(|group| visited.insert(*group)).collect();
             if groups.is_empty() {
                 return;
             }
@@ -214,7 +214,7 @@ impl GroupLeadership {
             self.joined
                 .groups()
                 .status(GroupId::Partition(parent.partition))
-                .is_some_and(|own| own.modulus > Some(parent.modulus))
+                .is_some_and(|status| status.modulus > Some(parent.modulus))
         };
         let mut states = self.joined.meta.watch();
         let has_row = states.wait_for(|state| {
@@ -222,7 +222,9 @@ impl GroupLeadership {
                 .running_split()
                 .is_some_and(|(parent, _)| has_split(parent))
         });
-        let _in_time = tokio::time::timeout(ANSWER_LIMIT, has_row).await.is_ok();
+        let _in_time = tokio::time::timeout(RESPONSE_TIMEOUT, has_row)
+            .await
+            .is_ok();
     }
 
     /// On a busy machine, the other replicas may have been silent for too long to lead at once. So
@@ -246,7 +248,7 @@ impl GroupLeadership {
     /// that stays up has a copy.
     fn needs_this_node(&self, status: &GroupStatus) -> bool {
         // Until the change that takes this node's vote away is agreed, the group needs that vote.
-        let decides_alone = !status.agreed
+        let decides_alone = !status.is_membership_committed
             || status
                 .voters
                 .iter()
@@ -259,7 +261,7 @@ impl GroupLeadership {
         let stays = |replica, node| match view.node(node).map(|report| report.presence) {
             Some(NodePresence::Up) => true,
             Some(NodePresence::Leaving) => false,
-            Some(NodePresence::Down) | None => is_heard(status, replica),
+            Some(NodePresence::Down) | None => has_recent_contact(status, replica),
         };
         status
             .members
@@ -275,17 +277,18 @@ impl GroupLeadership {
                 .members
                 .get(replica)
                 .and_then(|node| view.node(*node))
-                .is_some_and(|said| said.disk_slow)
+                .is_some_and(|report| report.disk_slow)
         };
-        let is_damaged = |replica: &ReplicaId| {
+        let is_corrupt = |replica: &ReplicaId| {
             status
                 .members
                 .get(replica)
                 .and_then(|node| view.node(*node))
-                .is_some_and(|said| said.data_damaged)
+                .is_some_and(|report| report.data_corrupt)
         };
-        let able = |replica: &ReplicaId| {
-            let keeps_up = is_heard(&status, *replica) && keeps_up(&status, *replica);
+        let is_eligible = |replica: &ReplicaId| {
+            let keeps_up =
+                has_recent_contact(&status, *replica) && is_keeping_up(&status, *replica);
             *replica != status.replica
                 && keeps_up
                 && (!is_slow(replica) || is_slow(&status.replica))
@@ -302,15 +305,15 @@ impl GroupLeadership {
                 .placement_rows()
                 .find(|(group, _)| *group == status.group)
                 .map(|(_, row)| row);
-            let to_vote = row
+            let planned_voters = row
                 .into_iter()
                 .flat_map(|row| &row.replicas)
                 .filter(|placed| !placed.learner);
-            let close =
-                |replica: &ReplicaId| able(replica) && lag(replica) <= self.limits.caught_up;
-            to_vote
+            let is_caught_up =
+                |replica: &ReplicaId| is_eligible(replica) && lag(replica) <= self.limits.caught_up;
+            planned_voters
                 .map(|placed| placed.replica)
-                .filter(close)
+                .filter(is_caught_up)
                 .min_by_key(lag)
                 .into_iter()
                 .collect()
@@ -320,7 +323,7 @@ impl GroupLeadership {
                 .iter()
                 .flatten()
                 .copied()
-                .filter(able)
+                .filter(is_eligible)
                 .collect();
             // Among equally close voters, each group prefers another one. Otherwise one node would
             // get all groups.
@@ -328,20 +331,20 @@ impl GroupLeadership {
                 let first = partition.0 as usize % voters.len();
                 voters.rotate_left(first);
             }
-            voters.sort_by_key(|replica| (is_damaged(replica), lag(replica)));
-            let has_sound_voter = voters.first().is_some_and(|replica| !is_damaged(replica));
-            voters.retain(|replica| !has_sound_voter || !is_damaged(replica));
+            voters.sort_by_key(|replica| (is_corrupt(replica), lag(replica)));
+            let has_intact_voter = voters.first().is_some_and(|replica| !is_corrupt(replica));
+            voters.retain(|replica| !has_intact_voter || !is_corrupt(replica));
             voters
         };
         let Some((replica, node)) = self.choose_successor(&status, &candidates).await else {
             return;
         };
-        let handed = if decides_alone {
+        let result = if decides_alone {
             self.hand_over_only_vote(status.group, node, replica).await
         } else {
             self.hand_over(status.group, node, replica).await
         };
-        if let Err(error) = handed
+        if let Err(error) = result
             && self
                 .joined
                 .groups()
@@ -358,7 +361,7 @@ impl GroupLeadership {
         status: &GroupStatus,
         candidates: &[ReplicaId],
     ) -> Option<(ReplicaId, NodeId)> {
-        for limit in [PROMPT_ANSWER, ANSWER_LIMIT] {
+        for limit in [PROMPT_RESPONSE_TIMEOUT, RESPONSE_TIMEOUT] {
             for replica in candidates {
                 if let Some(node) = status.members.get(replica).copied()
                     && self.accepts(status.group, node, limit).await
@@ -372,9 +375,9 @@ impl GroupLeadership {
 }
 
 /// Whether a replica has answered its leader lately.
-pub fn is_heard(status: &GroupStatus, replica: ReplicaId) -> bool {
+pub fn has_recent_contact(status: &GroupStatus, replica: ReplicaId) -> bool {
     status
-        .heard
+        .since_last_ack
         .get(&replica)
-        .is_some_and(|heard| *heard < HEARD_LATELY)
+        .is_some_and(|since_contact| *since_contact < MAX_CONTACT_AGE)
 }

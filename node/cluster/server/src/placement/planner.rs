@@ -21,7 +21,7 @@ use super::changes::wait_for_change;
 use super::gossiped::GossipedNodes;
 use super::leadership::GroupLeadership;
 use super::registry::next_registry_row;
-use super::rows::{is_stuck, members, observed, replaced, table};
+use super::rows::{changed_replicas, is_stuck, members, observed, table};
 use super::splits::{next_split, target_for_nodes};
 use crate::joined_node::JoinedNode;
 use crate::meta_records::is_replaced;
@@ -42,16 +42,16 @@ pub struct PlacementPlanner {
 impl PlacementPlanner {
     /// Plans until the tasks stop.
     pub async fn run(self) {
-        let mut nodes = LivenessTracker::new(LivenessConfig {
+        let mut liveness = LivenessTracker::new(LivenessConfig {
             lost_after: LOST_AFTER,
             ..LivenessConfig::default()
         });
-        let mut voting = LivenessTracker::new(voters::LIVENESS);
+        let mut voter_liveness = LivenessTracker::new(voters::LIVENESS);
         let mut changes = self.joined.groups().changes();
         loop {
             let state = self.joined.meta.state();
-            self.gossip.observe(&mut nodes, &state);
-            self.gossip.observe(&mut voting, &state);
+            self.gossip.observe(&mut liveness, &state);
+            self.gossip.observe(&mut voter_liveness, &state);
             let status = self
                 .joined
                 .groups()
@@ -59,19 +59,20 @@ impl PlacementPlanner {
                 .filter(GroupStatus::is_leader);
             if let Some(status) = status {
                 let now = clock::monotonic();
-                let stops =
-                    |node| self.stops(node, &state) || self.has_damaged_only_votes(node, &state);
+                let stops = |node| {
+                    self.is_stopping(node, &state) || self.is_corrupt_with_sole_votes(node, &state)
+                };
                 let is_replaced =
                     |node| is_replaced(&state, node, |other| self.gossip.is_live(other));
-                let standing = |nodes: &LivenessTracker, node| match is_replaced(node) {
+                let standing = |liveness: &LivenessTracker, node| match is_replaced(node) {
                     // It must not count as a node that could come back: groups would wait for it.
                     true => NodeStanding::Out,
-                    false => nodes.standing_as_said(node, now, stops),
+                    false => liveness.standing_with_stops(node, now, stops),
                 };
-                let voting_members = members(&state, |node| standing(&voting, node));
+                let voting_members = members(&state, |node| standing(&voter_liveness, node));
                 let target = voters::target(&voting_members, &observed(&status, &state.meta));
-                let meta =
-                    target.and_then(|target| replaced(&state.meta, &target, state.next_replica));
+                let meta = target
+                    .and_then(|target| changed_replicas(&state.meta, &target, state.next_replica));
                 let next = match meta {
                     Some(replicas)
                         if state.meta.is_settled() || is_stuck(&state.meta, &voting_members) =>
@@ -82,19 +83,19 @@ impl PlacementPlanner {
                         })
                     }
                     Some(_) | None => {
-                        let members = members(&state, |node| standing(&nodes, node));
+                        let members = members(&state, |node| standing(&liveness, node));
                         self.next_change(&state, &members)
                             .or_else(|| next_registry_row(&state, &members))
                             .or_else(|| {
-                                remove_silent_nodes(&state, |node| {
-                                    nodes.is_lost(node, now) || is_replaced(node)
+                                next_node_removal(&state, |node| {
+                                    liveness.is_lost(node, now) || is_replaced(node)
                                 })
                             })
                     }
                 };
                 if let Some(command) = next {
-                    let answer = self.joined.meta.propose(command).await;
-                    tracing::debug!(?answer, "the placement table changes");
+                    let response = self.joined.meta.propose(command).await;
+                    tracing::debug!(answer = ?response, "the placement table changes");
                     tokio::task::yield_now().await;
                     continue;
                 }
@@ -111,20 +112,20 @@ impl PlacementPlanner {
     fn next_change(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
         // A new node counts at once. So it gets its share of the halves, and not first a copy of
         // the whole.
-        let answers = |member: &&PlacementNode| {
+        let is_responsive = |member: &&PlacementNode| {
             matches!(member.standing, NodeStanding::Live | NodeStanding::Down)
                 && self.gossip.is_live(member.node)
         };
         let is_fit = |node: NodeId| {
             members
                 .iter()
-                .filter(answers)
+                .filter(is_responsive)
                 .any(|member| member.node == node)
-                && !self.gossip.is_damaged(node)
+                && !self.gossip.is_corrupt(node)
                 && !self.gossip.is_disk_short(node)
                 && !self.gossip.is_disk_slow(node)
         };
-        let split = target_for_nodes(state, members.iter().filter(answers).count())
+        let split = target_for_nodes(state, members.iter().filter(is_responsive).count())
             .or_else(|| next_split(state, is_fit));
         let all_are_fit = || {
             state
@@ -169,7 +170,7 @@ impl PlacementPlanner {
             .iter()
             .filter(|(_, row)| may_change(row))
             .find_map(|(&partition, row)| {
-                let replicas = replaced(row, table.row(partition)?, state.next_replica)?;
+                let replicas = changed_replicas(row, table.row(partition)?, state.next_replica)?;
                 // A row that splits keeps its replicas. Its only vote may still move, if that copy
                 // is damaged and cannot split.
                 let is_kept = |placed: &ReplicaPlacement| {
@@ -187,17 +188,17 @@ impl PlacementPlanner {
 
     /// Where groups have one voter, a damaged node gives its votes to a node with a copy, as one
     /// that stops does.
-    fn has_damaged_only_votes(&self, node: NodeId, state: &MetaState) -> bool {
-        self.gossip.is_damaged(node) && state.meta.voters().count() == 1
+    fn is_corrupt_with_sole_votes(&self, node: NodeId, state: &MetaState) -> bool {
+        self.gossip.is_corrupt(node) && state.meta.voters().count() == 1
     }
 
     /// Whether a storage node is about to stop. This node knows that of itself before gossip does.
-    fn stops(&self, node: NodeId, state: &MetaState) -> bool {
-        let stores = state
+    fn is_stopping(&self, node: NodeId, state: &MetaState) -> bool {
+        let is_storage = state
             .nodes
             .get(&node)
             .is_some_and(|record| record.role == StoredRole::Storage);
-        stores
+        is_storage
             && if node == self.joined.node() {
                 self.leadership.is_stopping()
             } else {
@@ -209,7 +210,7 @@ impl PlacementPlanner {
 /// Removes a node from the registry that has been down for long and holds no replica. Otherwise
 /// apps that come and go, each with a node of its own, would make the registry grow for ever, and
 /// each new owner waits for the leases of all nodes in it. A node that comes back registers again.
-pub fn remove_silent_nodes(
+pub fn next_node_removal(
     state: &MetaState,
     is_lost: impl Fn(NodeId) -> bool,
 ) -> Option<MetaCommand> {

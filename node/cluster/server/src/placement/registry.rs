@@ -10,11 +10,11 @@ use callboard_cluster_core::placement::{NodeStanding, PlacementNode};
 use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord, ReplicaPlacement};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
-use super::rows::{is_stuck, replaced, wanted};
+use super::rows::{changed_replicas, is_stuck, to_target_row};
 use crate::joined_node::JoinedNode;
 
 /// The pause after a failed attempt to form the group.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The next change of the registry's row.
 pub(super) fn next_registry_row(
@@ -29,14 +29,15 @@ pub(super) fn next_registry_row(
         Some(row) if !row.initialized && !is_stuck(row, members) => return None,
         Some(row) if row.initialized => {
             let may_change = row.is_settled() || is_stuck(row, members);
-            replaced(row, &wanted(&state.meta), state.next_replica).filter(|_| may_change)?
+            changed_replicas(row, &to_target_row(&state.meta), state.next_replica)
+                .filter(|_| may_change)?
         }
         Some(_) | None => {
             // A node that stops cannot form the group.
             let is_live = |node| {
                 members
                     .iter()
-                    .any(|one| one.node == node && one.standing == NodeStanding::Live)
+                    .any(|member| member.node == node && member.standing == NodeStanding::Live)
             };
             let first = state
                 .meta
@@ -59,7 +60,7 @@ pub(super) fn next_registry_row(
 
 /// The replica of `node` that has to form the group.
 fn forming_replica(row: &PartitionRecord, node: NodeId) -> Option<ReplicaId> {
-    row.on(node)
+    row.replica_on(node)
         .filter(|_| !row.initialized)
         .map(|placed| placed.replica)
 }
@@ -96,7 +97,7 @@ async fn form_registry_as(joined: &JoinedNode, replica: ReplicaId) {
         .await
     {
         tracing::warn!(%error, "the registry's group does not begin yet");
-        return tokio::time::sleep(AGAIN).await;
+        return tokio::time::sleep(RETRY_DELAY).await;
     }
     if let Err(error) = joined
         .meta
@@ -105,9 +106,9 @@ async fn form_registry_as(joined: &JoinedNode, replica: ReplicaId) {
     {
         tracing::info!(%error, "the registry's group waits for the meta group");
     }
-    // This node learns of the answer a little later.
-    let formed = |row: &PartitionRecord| forming_replica(row, joined.node()).is_none();
+    // This node learns of the response a little later.
+    let is_formed = |row: &PartitionRecord| forming_replica(row, joined.node()).is_none();
     let mut meta = joined.meta.watch();
-    let known = meta.wait_for(|state| state.partitions.get(&partition).is_none_or(formed));
-    let _ = tokio::time::timeout(AGAIN, known).await;
+    let applied = meta.wait_for(|state| state.partitions.get(&partition).is_none_or(is_formed));
+    let _ = tokio::time::timeout(RETRY_DELAY, applied).await;
 }

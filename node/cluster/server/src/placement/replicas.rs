@@ -28,16 +28,16 @@ pub async fn sync_replicas(joined: Arc<JoinedNode>) {
                 .map(|placed| placed.replica);
             let held = joined.groups().status(group).map(|status| status.replica);
             let row = PlacementRow {
-                named,
+                assigned: named,
                 is_settled: row.is_settled() && !row.is_splitting,
                 next_replica: state.next_replica,
             };
-            let done = match holding::next(held, row) {
-                ReplicaAction::Stays => Ok(()),
+            let result = match holding::next(held, row) {
+                ReplicaAction::Unchanged => Ok(()),
                 ReplicaAction::Take(replica) => joined.groups().hold(group, replica).await,
                 ReplicaAction::Drop(replica) => joined.groups().drop_replica(group, replica).await,
             };
-            if let Err(error) = done
+            if let Err(error) = result
                 && !matches!(error, HoldError::AwaitsSplit(_))
             {
                 tracing::warn!(%group, %error, "this node does not hold what the placement table says yet");

@@ -1,4 +1,4 @@
-//! Converts the placement table and the groups to the types of the core, and its answers to rows of
+//! Converts the placement table and the groups to the types of the core, and its responses to rows of
 //! the table.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use callboard_machine::meta::{
 use callboard_raft::GroupStatus;
 use callboard_types::{NodeId, PartitionId, ReplicaId};
 
-use crate::health::keeps_up;
+use crate::health::is_keeping_up;
 
 /// The registered nodes. `standing` tells the state of those that may hold replicas.
 pub(super) fn members(
@@ -42,7 +42,7 @@ pub fn table(state: &MetaState) -> PlacementTable {
             .partitions
             .get(&PartitionId(number))
             .filter(|row| !row.replicas.is_empty())
-            .map(wanted)
+            .map(to_target_row)
     };
     PlacementTable {
         rows: (0..count).map(row).collect(),
@@ -50,7 +50,7 @@ pub fn table(state: &MetaState) -> PlacementTable {
 }
 
 /// A row in the types of the core.
-pub(super) fn wanted(row: &PartitionRecord) -> TargetRow {
+pub(super) fn to_target_row(row: &PartitionRecord) -> TargetRow {
     let replica = |placed: &ReplicaPlacement| Replica {
         node: placed.node,
         role: if placed.learner {
@@ -62,20 +62,20 @@ pub(super) fn wanted(row: &PartitionRecord) -> TargetRow {
     let replicas: Vec<_> = row.replicas.iter().map(replica).collect();
     let leader = replicas
         .iter()
-        .find(|one| one.role == VotingRole::Voter)
+        .find(|replica| replica.role == VotingRole::Voter)
         .or(replicas.first());
-    let leader = leader.map_or(NodeId(0), |one| one.node);
+    let leader = leader.map_or(NodeId(0), |replica| replica.node);
     TargetRow { replicas, leader }
 }
 
 /// The replicas that `row` should have. A replica that stays keeps its id. `None`: the row has them
 /// already.
-pub(super) fn replaced(
+pub(super) fn changed_replicas(
     row: &PartitionRecord,
     target: &TargetRow,
     next_replica: u64,
 ) -> Option<Vec<ReplicaPlacement>> {
-    let mut fresh = next_replica;
+    let mut next_id = next_replica;
     let mut ordered: Vec<&Replica> = target.replicas.iter().collect();
     // The preferred leader is the first voter.
     ordered.sort_by_key(|replica| {
@@ -89,8 +89,8 @@ pub(super) fn replaced(
             .possible_replica_on(replica.node)
             .map(|placed| placed.replica);
         let id = held.unwrap_or_else(|| {
-            fresh += 1;
-            ReplicaId(fresh - 1)
+            next_id += 1;
+            ReplicaId(next_id - 1)
         });
         ReplicaPlacement {
             node: replica.node,
@@ -99,15 +99,16 @@ pub(super) fn replaced(
         }
     };
     let replicas: Vec<_> = ordered.into_iter().map(&mut placement).collect();
-    let same = |a: &[ReplicaPlacement], b: &[ReplicaPlacement]| {
+    let is_same = |a: &[ReplicaPlacement], b: &[ReplicaPlacement]| {
         let set = |row: &[ReplicaPlacement]| {
             row.iter()
-                .map(|one| (one.node, one.learner))
+                .map(|placed| (placed.node, placed.learner))
                 .collect::<BTreeSet<_>>()
         };
-        set(a) == set(b) && a.first().map(|one| one.node) == b.first().map(|one| one.node)
+        set(a) == set(b)
+            && a.first().map(|placed| placed.node) == b.first().map(|placed| placed.node)
     };
-    (!same(&replicas, &row.replicas)).then_some(replicas)
+    (!is_same(&replicas, &row.replicas)).then_some(replicas)
 }
 
 /// A group as its leader sees it, with nodes instead of replica ids.
@@ -123,7 +124,7 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
     let behind: BTreeMap<_, _> = status
         .members
         .iter()
-        .filter(|(replica, _)| keeps_up(status, **replica))
+        .filter(|(replica, _)| is_keeping_up(status, **replica))
         .filter_map(|(replica, node)| Some((*node, status.lag(*replica)?)))
         .collect();
     let mut holders: Vec<_> = status.members.values().copied().collect();
@@ -133,10 +134,10 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
         incoming,
         learners,
         leader: status.leader.map(|(_, node)| node),
-        behind,
+        lag: behind,
         holders,
-        uncommitted: !status.agreed,
-        begun: None,
+        uncommitted: !status.is_membership_committed,
+        in_flight: None,
     }
 }
 

@@ -20,7 +20,7 @@ use crate::joined_node::JoinedNode;
 /// With fewer, some nodes would own twice as many partitions as others, or none.
 const PARTITIONS_PER_NODE: usize = 2;
 /// How often a node looks at the size of its partitions.
-const MEASURE_EVERY: Duration = Duration::from_secs(10);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node with a running split looks whether it owns the child.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A split usually takes less than a second. One that waits for a hanging subscriber takes about 45
@@ -71,21 +71,21 @@ impl SplitProgress {
             )
         };
         let partition = map.next_to_split().partition.0;
-        let what = format!(
+        let description = format!(
             "the cluster stays at {count} of {target} partitions: the split of partition \
              {partition} has not {overdue}"
         );
-        Some(Problem::new(ProblemKind::SplitStalled, what, advice))
+        Some(Problem::new(ProblemKind::SplitStalled, description, advice))
     }
 }
 
 /// For the planner: raises the target if so many storage nodes need more partitions. A single node
 /// needs only one.
 pub(super) fn target_for_nodes(state: &MetaState, nodes: usize) -> Option<MetaCommand> {
-    let wanted = u32::try_from(PARTITIONS_PER_NODE * nodes)
+    let min_partitions = u32::try_from(PARTITIONS_PER_NODE * nodes)
         .ok()
-        .filter(|_| nodes > 1 && splits_by_itself(state))?;
-    raise_target(state, wanted)
+        .filter(|_| nodes > 1 && is_auto_split_enabled(state))?;
+    raise_target(state, min_partitions)
 }
 
 /// For the planner: begins the next split, if one is wanted, and its partition is at rest on nodes
@@ -100,7 +100,7 @@ pub(super) fn next_split(
         .partitions
         .get(&partition)
         .filter(|_| map.count() < state.target_partitions())?;
-    (row.is_at_rest() && row.replicas.iter().all(|placed| is_fit(placed.node))).then_some(
+    (row.is_stable() && row.replicas.iter().all(|placed| is_fit(placed.node))).then_some(
         MetaCommand::BeginSplit {
             partition,
             version: row.version + 1,
@@ -112,14 +112,14 @@ pub(super) fn next_split(
 /// the tasks stop.
 pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
     let mut changes = joined.groups().changes();
-    let mut measure_at = clock::runtime() + MEASURE_EVERY;
+    let mut measure_at = clock::runtime() + MEASURE_INTERVAL;
     let mut progress = SplitProgress::default();
     loop {
         let state = joined.meta.state();
         // The few nodes of the meta group are enough to say it.
         let stalled = progress
             .observe(&state, clock::monotonic())
-            .filter(|_| state.meta.on(joined.node()).is_some());
+            .filter(|_| state.meta.replica_on(joined.node()).is_some());
         joined
             .tasks()
             .problems()
@@ -134,23 +134,23 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
             None => forgotten_split(&state, &joined.groups().statuses()),
         };
         if command.is_none() && clock::runtime() >= measure_at {
-            measure_at = clock::runtime() + MEASURE_EVERY;
+            measure_at = clock::runtime() + MEASURE_INTERVAL;
             command = target_for_size(&joined, &state).await;
         }
         if let Some(command) = command {
-            let answer = joined.meta.propose(command).await;
-            tracing::debug!(?answer, "the placement table changes");
-            if let (Some(child), Ok(MetaResponse::Done)) = (child, answer) {
+            let response = joined.meta.propose(command).await;
+            tracing::debug!(answer = ?response, "the placement table changes");
+            if let (Some(child), Ok(MetaResponse::Done)) = (child, response) {
                 tracing::info!(%child, target = state.target_partitions(), "a partition has split");
             }
         }
         // The beginning of an epoch is no change of a group.
-        let goes_on = tokio::select! {
+        let keep_running = tokio::select! {
             biased;
-            goes_on = wait_for_change(&joined, &mut changes) => goes_on,
+            keep_running = wait_for_change(&joined, &mut changes) => keep_running,
             () = tokio::time::sleep(POLL_INTERVAL), if child.is_some() => true,
         };
-        if !goes_on {
+        if !keep_running {
             return;
         }
     }
@@ -160,7 +160,7 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
 /// smaller.
 async fn target_for_size(joined: &JoinedNode, state: &MetaState) -> Option<MetaCommand> {
     let count = state.partition_map().count();
-    if !splits_by_itself(state)
+    if !is_auto_split_enabled(state)
         || count < state.target_partitions()
         || joined.groups().partitions().is_empty()
     {
@@ -184,14 +184,14 @@ fn forgotten_split(state: &MetaState, statuses: &[GroupStatus]) -> Option<MetaCo
     )
 }
 
-fn splits_by_itself(state: &MetaState) -> bool {
+fn is_auto_split_enabled(state: &MetaState) -> bool {
     state
         .settings
         .as_ref()
         .is_some_and(|settings| settings.auto_split)
 }
 
-fn raise_target(state: &MetaState, wanted: u32) -> Option<MetaCommand> {
-    let partitions = state.partition_map().doubled_to(wanted);
+fn raise_target(state: &MetaState, min_partitions: u32) -> Option<MetaCommand> {
+    let partitions = state.partition_map().doubled_to(min_partitions);
     (partitions > state.target_partitions()).then_some(MetaCommand::SetPartitions { partitions })
 }

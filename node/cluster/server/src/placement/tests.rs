@@ -13,8 +13,8 @@ use callboard_raft::{GroupStatus, ReplicaRole};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 use callboard_util::Instant;
 
-use super::driver::{awaits_sound_copy, is_recent};
-use super::planner::remove_silent_nodes;
+use super::driver::{awaits_intact_replica, is_table_recent};
+use super::planner::next_node_removal;
 use super::registry::next_registry_row;
 use super::rows::{members, observed};
 use super::splits::SplitProgress;
@@ -35,15 +35,15 @@ fn status(members: &[u64]) -> GroupStatus {
             .iter()
             .map(|member| (ReplicaId(*member), NodeId(*member)))
             .collect(),
-        agreed: true,
-        expected: 0,
+        is_membership_committed: true,
+        expected_index: 0,
         restricted: false,
         modulus: None,
         last_log: 1,
         last_term: 1,
         applied: 1,
         matched: BTreeMap::new(),
-        heard: BTreeMap::new(),
+        since_last_ack: BTreeMap::new(),
         quorum_ack: None,
         transferring: false,
         transfers: BTreeMap::new(),
@@ -142,7 +142,7 @@ fn a_node_that_is_down_for_long_and_holds_nothing_is_removed_from_the_registry()
         partitions: BTreeMap::from([(PartitionId(0), placed(NodeId(1)))]),
         ..MetaState::default()
     };
-    let command = |lost: &[u64]| remove_silent_nodes(&state, |node| lost.contains(&node.0));
+    let command = |lost: &[u64]| next_node_removal(&state, |node| lost.contains(&node.0));
     assert_eq!(command(&[1]), None, "it holds a partition");
     assert_eq!(command(&[]), None);
     assert_eq!(
@@ -222,14 +222,11 @@ fn a_silent_replica_is_not_caught_up() {
         .into();
     let status = GroupStatus {
         matched,
-        heard,
+        since_last_ack: heard,
         ..status(&[1, 2, 3, 4])
     };
     let group = observed(&status, &PartitionRecord::default());
-    assert_eq!(
-        group.behind,
-        BTreeMap::from([(NodeId(1), 0), (NodeId(2), 0)])
-    );
+    assert_eq!(group.lag, BTreeMap::from([(NodeId(1), 0), (NodeId(2), 0)]));
 }
 
 #[test]
@@ -242,16 +239,13 @@ fn a_replica_that_lacks_a_few_old_entries_is_not_caught_up() {
         .into();
     let status = GroupStatus {
         matched,
-        heard,
+        since_last_ack: heard,
         last_log: 10,
-        expected: 9,
+        expected_index: 9,
         ..status(&[1, 2, 3])
     };
     let group = observed(&status, &PartitionRecord::default());
-    assert_eq!(
-        group.behind,
-        BTreeMap::from([(NodeId(1), 0), (NodeId(2), 1)])
-    );
+    assert_eq!(group.lag, BTreeMap::from([(NodeId(1), 0), (NodeId(2), 1)]));
 }
 
 #[test]
@@ -262,13 +256,13 @@ fn a_table_that_is_older_than_this_start_or_than_a_member_is_not_followed() {
         next_replica: 8,
         ..MetaState::default()
     };
-    assert!(is_recent(&state, (NODE, 5), &status(&[1, 7])));
+    assert!(is_table_recent(&state, (NODE, 5), &status(&[1, 7])));
     assert!(
-        !is_recent(&state, (NODE, 6), &status(&[1, 7])),
+        !is_table_recent(&state, (NODE, 6), &status(&[1, 7])),
         "it does not know of this start"
     );
     assert!(
-        !is_recent(&state, (NODE, 5), &status(&[1, 8])),
+        !is_table_recent(&state, (NODE, 5), &status(&[1, 8])),
         "it has not handed out that member's id"
     );
 }
@@ -345,13 +339,13 @@ fn a_cluster_gets_the_registrys_group_once_all_its_nodes_know_it() {
 #[test]
 fn a_damaged_leader_waits_for_a_sound_copy_that_can_take_over_but_not_for_ever() {
     let awaits = |status: &GroupStatus, seconds, sound: &[u64]| {
-        awaits_sound_copy(status, Duration::from_secs(seconds), |node| {
+        awaits_intact_replica(status, Duration::from_secs(seconds), |node| {
             sound.contains(&node.0)
         })
     };
     let behind = GroupStatus {
         voters: vec![(1..=3).map(ReplicaId).collect()],
-        expected: 9,
+        expected_index: 9,
         ..status(&[1, 2, 3])
     };
     assert!(awaits(&behind, 10, &[3]));
@@ -362,10 +356,12 @@ fn a_damaged_leader_waits_for_a_sound_copy_that_can_take_over_but_not_for_ever()
     );
     let mut with_learner = GroupStatus {
         voters: vec![vec![ReplicaId(1)]],
-        expected: 9,
+        expected_index: 9,
         ..status(&[1, 2])
     };
-    with_learner.heard.insert(ReplicaId(2), Duration::ZERO);
+    with_learner
+        .since_last_ack
+        .insert(ReplicaId(2), Duration::ZERO);
     assert!(
         !awaits(&with_learner, 0, &[2]),
         "a new copy may need the damaged rows"

@@ -22,13 +22,13 @@ use super::error::Error;
 use super::losses::{RecoveryLosses, losses};
 use super::proposal::RecoveryParticipant;
 use crate::health::running_nodes;
-use crate::reports::{ReportClient, own_report};
+use crate::reports::{ReportClient, local_report};
 use crate::store::OpenedStore;
 
 /// A node writes the recovery to disk within this time. This is shorter than `GRACE` in
 /// `generation`: the first nodes have started again by then, and the node that still sends the
 /// recovery to others must not stop as one that was given up.
-const TELL_LIMIT: Duration = Duration::from_secs(4);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Finds out what is lost, and proposes the recovery to all nodes that are left.
 #[derive(Clone)]
@@ -47,9 +47,9 @@ pub struct RecoveryCoordinator {
 impl RecoveryCoordinator {
     /// Asks every registered node what it has. This changes nothing.
     pub async fn losses(&self) -> Result<RecoveryLosses, Error> {
-        let (me, state) = (self.store.node, self.meta.state());
+        let (local_node, state) = (self.store.node, self.meta.state());
         // Nodes may have joined since this node last received the registry.
-        let joined: BTreeSet<NodeId> = {
+        let up_nodes: BTreeSet<NodeId> = {
             let view = self.view.borrow();
             view.nodes()
                 .map(|report| report.node)
@@ -67,46 +67,54 @@ impl RecoveryCoordinator {
             .nodes
             .keys()
             .copied()
-            .chain(joined)
-            .filter(|node| *node != me)
+            .chain(up_nodes)
+            .filter(|node| *node != local_node)
             .collect::<BTreeSet<_>>();
-        let answers = join_all(
+        let responses = join_all(
             others
                 .into_iter()
-                .map(|node| async move { (node, self.reports.ask_with_retries(node).await) }),
+                .map(|node| async move { (node, self.reports.fetch_with_retries(node).await) }),
         )
         .await;
-        let mut reports =
-            BTreeMap::from([(me, own_report(&self.store.groups, &*self.store.owners))]);
+        let mut reports = BTreeMap::from([(
+            local_node,
+            local_report(&self.store.groups, &*self.store.owners),
+        )]);
         reports.extend(
-            answers
+            responses
                 .into_iter()
                 .filter_map(|(node, report)| Some((node, report?))),
         );
-        let seen = self
+        let highest_generation = self
             .peers
             .identity()
             .recovery_generation
             .max(*self.peers.generation_seen().borrow());
         // The first answers are seconds old by now: their leaders may have heard a node just before
         // it was lost.
-        let asked_again = reports.keys().filter(|node| **node != me);
+        let responders = reports.keys().filter(|node| **node != local_node);
         let fresh = join_all(
-            asked_again.map(|node| async move { Some((*node, self.reports.ask(*node).await?)) }),
+            responders.map(|node| async move { Some((*node, self.reports.fetch(*node).await?)) }),
         )
         .await;
         reports.extend(fresh.into_iter().flatten());
         let running = running_nodes(&reports, &self.view.borrow());
-        let silent = state
+        let unresponsive = state
             .nodes
             .iter()
             .filter(|(node, _)| !reports.contains_key(node) && running.contains(node));
-        let silent: Vec<_> = silent.map(|(_, record)| record.name.as_str()).collect();
-        if !silent.is_empty() {
-            return Err(Error::Silent(silent.join(", ")));
+        let unresponsive: Vec<_> = unresponsive
+            .map(|(_, record)| record.name.as_str())
+            .collect();
+        if !unresponsive.is_empty() {
+            return Err(Error::Unresponsive(unresponsive.join(", ")));
         }
         let now = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
-        losses(&state, &reports, now.max(seen.saturating_add(1)))
+        losses(
+            &state,
+            &reports,
+            now.max(highest_generation.saturating_add(1)),
+        )
     }
 
     /// Has all nodes that are left continue without the lost ones. All of them start again, this
@@ -115,7 +123,7 @@ impl RecoveryCoordinator {
         let losses = self.losses().await?;
         // Nodes that start again do not answer: a second recovery would count them as lost.
         if self.participant.has_begun() {
-            return Err(Error::Begun);
+            return Err(Error::InProgress);
         }
         let state = self.meta.state();
         let name = |node: NodeId| {
@@ -126,13 +134,13 @@ impl RecoveryCoordinator {
         };
         let proposed = wire::Recovery {
             proposed: true,
-            ..losses.message(&state)
+            ..losses.to_wire(&state)
         };
-        self.participant.take(&proposed).await?;
-        for (node, told) in self.announce(&losses, &proposed).await {
-            told.map_err(|why| Error::Refused {
+        self.participant.accept_proposal(&proposed).await?;
+        for (node, result) in self.announce(&losses, &proposed).await {
+            result.map_err(|error| Error::Refused {
                 node: name(node),
-                why: why.to_string(),
+                why: error.to_string(),
             })?;
         }
         tracing::warn!(
@@ -148,15 +156,15 @@ impl RecoveryCoordinator {
         // has told the others.
         match self.participant.begin(losses.recovery_generation).await {
             Ok(true) => {}
-            Ok(false) => return Err(Error::Begun),
+            Ok(false) => return Err(Error::InProgress),
             Err(error) => return Err(Error::Disk(error.to_string())),
         }
-        for (node, told) in self.announce(&losses, &begun).await {
-            if let Err(error) = told {
+        for (node, result) in self.announce(&losses, &begun).await {
+            if let Err(error) = result {
                 tracing::warn!(%node, %error, "the node takes part as soon as it meets one of the others");
             }
         }
-        self.participant.start_again();
+        self.participant.restart();
         Ok(losses)
     }
 
@@ -167,14 +175,14 @@ impl RecoveryCoordinator {
         recovery: &wire::Recovery,
     ) -> Vec<(NodeId, Result<wire::Nothing, LinkError>)> {
         let others = losses
-            .left
+            .survivors
             .iter()
             .copied()
             .filter(|node| *node != self.store.node);
-        let told = others.map(|node| {
-            let asked = self.links.ask(node, recovery, TELL_LIMIT);
-            async move { (node, asked.await) }
+        let requests = others.map(|node| {
+            let request = self.links.request(node, recovery, ANNOUNCE_TIMEOUT);
+            async move { (node, request.await) }
         });
-        join_all(told).await
+        join_all(requests).await
     }
 }

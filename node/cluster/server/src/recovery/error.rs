@@ -24,10 +24,10 @@ pub enum Error {
         "{0} is up and does not answer: a recovery would give up all its data. Wait for it, or \
          stop it first"
     )]
-    Silent(String),
+    Unresponsive(String),
     /// This node has accepted the proposal of another recovery, or is about to start again.
     #[error("a recovery is under way: look at `callboard status` in a moment")]
-    Begun,
+    InProgress,
     /// Another node has not accepted the proposal.
     #[error("{node} does not take part ({why}). Nothing has changed: ask again in 15 seconds")]
     Refused {

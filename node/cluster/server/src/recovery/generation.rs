@@ -15,8 +15,8 @@ use super::proposal::RecoveryParticipant;
 
 /// How long a node may have an older generation than others before it stops: the recovery may be on
 /// its way to it.
-const GRACE: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps the node's generation up to date. Returns, which stops the node, when the others have
 /// continued without it.
@@ -28,25 +28,25 @@ pub async fn follow_generation(
     tasks: Tasks,
 ) {
     let dir = &participant.dir;
-    let mut behind = None;
+    let mut behind_since = None;
     loop {
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
-            () = clock::next_beat(LOOK_AGAIN) => {}
+            () = clock::next_beat(POLL_INTERVAL) => {}
         }
-        let (known, now) = (peers.identity(), clock::monotonic());
+        let (identity, now) = (peers.identity(), clock::monotonic());
         let generation = meta.state().recovery_generation;
-        if generation > known.recovery_generation {
+        if generation > identity.recovery_generation {
             // First to disk: after a crash the node must not fall back to the old generation.
-            let kept = match groups.flush().await {
+            let persisted = match groups.flush().await {
                 Ok(()) => write_generation(dir, generation).await,
                 Err(error) => Err(io::Error::other(error)),
             };
-            match kept {
-                Ok(()) => peers.identify(NodeIdentity {
+            match persisted {
+                Ok(()) => peers.set_identity(NodeIdentity {
                     recovery_generation: generation,
-                    ..known.as_ref().clone()
+                    ..identity.as_ref().clone()
                 }),
                 Err(error) => {
                     tracing::error!(%error, "the generation of the cluster cannot be kept")
@@ -54,20 +54,20 @@ pub async fn follow_generation(
             }
             continue;
         }
-        let met = *peers.generation_seen().borrow();
-        if met <= known.recovery_generation {
-            behind = None;
+        let highest_seen = *peers.generation_seen().borrow();
+        if highest_seen <= identity.recovery_generation {
+            behind_since = None;
             continue;
         }
         // The node that runs the recovery may have failed before it told this one that the recovery
         // has begun.
-        match participant.begin(met).await {
+        match participant.begin(highest_seen).await {
             Ok(true) => {
                 tracing::warn!(
                     "the other nodes continue without nodes that are given up for good, and so \
                      does this one"
                 );
-                participant.start_again();
+                participant.restart();
                 return tasks.stopping().await;
             }
             Ok(false) => {}
@@ -75,13 +75,16 @@ pub async fn follow_generation(
                 tracing::error!(%error, "it cannot be read whether this node takes part in a recovery")
             }
         }
-        if now.saturating_since(*behind.get_or_insert(now)) < GRACE {
+        if now.saturating_since(*behind_since.get_or_insert(now)) < GRACE_PERIOD {
             continue;
         }
-        if let Err(error) = write_generation(dir, met).await {
+        if let Err(error) = write_generation(dir, highest_seen).await {
             tracing::error!(%error, "the generation of the recovered cluster cannot be written down");
         }
-        tracing::error!("{}", superseded_text(known.recovery_generation, met));
+        tracing::error!(
+            "{}",
+            superseded_text(identity.recovery_generation, highest_seen)
+        );
         return;
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_cluster_core::recovery::{GroupFate, ReplicaCopy, decide};
+use callboard_cluster_core::recovery::{GroupFate, RemainingReplica, decide};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_proto::calls as wire;
 use callboard_types::{GroupId, HashRange, NodeId, PartitionId, ReplicaId};
@@ -22,7 +22,7 @@ pub struct RecoveryLosses {
     /// Registered nodes that have not answered. The recovery gives them up for good.
     pub lost: BTreeSet<NodeId>,
     /// Nodes that have answered, this one included.
-    pub left: BTreeSet<NodeId>,
+    pub survivors: BTreeSet<NodeId>,
     /// Groups without a majority, each with the replica that continues alone.
     pub alone: BTreeMap<GroupId, (NodeId, ReplicaId)>,
     /// Groups that have their majority and were moving to nodes that are all lost, each with a
@@ -39,18 +39,18 @@ pub(crate) fn losses(
     reports: &BTreeMap<NodeId, StatusReport>,
     generation: u64,
 ) -> Result<RecoveryLosses, Error> {
-    let left: BTreeSet<NodeId> = reports.keys().copied().collect();
+    let survivors: BTreeSet<NodeId> = reports.keys().copied().collect();
     let lost: BTreeSet<NodeId> = state
         .nodes
         .keys()
         .copied()
-        .filter(|node| !left.contains(node))
+        .filter(|node| !survivors.contains(node))
         .collect();
     let (alone, stranded) = (BTreeMap::new(), BTreeMap::new());
     let mut losses = RecoveryLosses {
         recovery_generation: generation,
         lost,
-        left,
+        survivors,
         alone,
         stranded,
         gone: BTreeSet::new(),
@@ -58,7 +58,7 @@ pub(crate) fn losses(
     let map = state.partition_map();
     // The child of a split may have no row: it is too new, or the table is too old. Its copies
     // began as those of its parent.
-    let without_row = (map.count()..map.most())
+    let without_row = (map.count()..map.max_count())
         .map(PartitionId)
         .map(|child| (GroupId::Partition(child), None));
     // The keys that the latest copy of each partition has.
@@ -71,10 +71,10 @@ pub(crate) fn losses(
         let held = reports
             .iter()
             .filter_map(|(node, report)| Some((*node, report.group(group)?)));
-        let copies: Vec<_> = held
+        let replicas: Vec<_> = held
             .map(|(node, report)| {
                 (
-                    ReplicaCopy {
+                    RemainingReplica {
                         node,
                         last: (report.last_term, report.last_log),
                     },
@@ -82,9 +82,9 @@ pub(crate) fn losses(
                 )
             })
             .collect();
-        let latest = copies
+        let latest = replicas
             .iter()
-            .max_by_key(|(copy, report)| (copy.last, report.modulus));
+            .max_by_key(|(candidate, report)| (candidate.last, report.modulus));
         let placed = || row.into_iter().flat_map(|row| &row.replicas);
         let voters = || {
             vec![
@@ -94,13 +94,16 @@ pub(crate) fn losses(
                     .collect(),
             ]
         };
-        let electorates = latest.map_or_else(voters, |(_, report)| report.electorates());
+        let electorates = latest.map_or_else(voters, |(_, report)| report.voter_sets());
         let fate = decide(
             &electorates,
-            &copies.iter().map(|(copy, _)| *copy).collect::<Vec<_>>(),
+            &replicas
+                .iter()
+                .map(|(candidate, _)| *candidate)
+                .collect::<Vec<_>>(),
         );
         if let GroupId::Partition(partition) = group {
-            let parent = map.parent_of(partition).map(|parent| parent.partition);
+            let parent = map.parent_range(partition).map(|parent| parent.partition);
             let unsplit = parent
                 .and_then(|parent| ranges.get(&parent))
                 .filter(|range| range.covers(partition));
@@ -120,7 +123,7 @@ pub(crate) fn losses(
                     continue;
                 }
                 (_, Some((_, report))) if fate != GroupFate::Gone => {
-                    ranges.insert(partition, map.range_by(partition, report.modulus));
+                    ranges.insert(partition, map.range_with_modulus(partition, report.modulus));
                 }
                 _ if row.is_none() && !is_running_child(state, partition) => continue,
                 _ => {}
@@ -128,25 +131,26 @@ pub(crate) fn losses(
         }
         match (fate, group) {
             (GroupFate::Unharmed, _)
-                if row.is_none() || placed().any(|placed| losses.left.contains(&placed.node)) => {}
+                if row.is_none()
+                    || placed().any(|placed| losses.survivors.contains(&placed.node)) => {}
             (GroupFate::Unharmed, _) => {
-                losses
-                    .stranded
-                    .extend(latest.map(|(copy, report)| (group, (copy.node, report.replica))));
+                losses.stranded.extend(
+                    latest.map(|(candidate, report)| (group, (candidate.node, report.replica))),
+                );
             }
             (GroupFate::Alone(node), _) => {
                 // Of the copies with the latest entry, a sound one comes first.
-                let last = copies.iter().map(|(copy, _)| copy.last).max();
-                let mut equal = copies
+                let last = replicas.iter().map(|(candidate, _)| candidate.last).max();
+                let mut most_recent = replicas
                     .iter()
-                    .filter(|(copy, _)| Some(copy.last) == last)
-                    .map(|(copy, _)| copy.node);
-                let node = equal
-                    .find(|node| !reports[node].is_damaged())
+                    .filter(|(candidate, _)| Some(candidate.last) == last)
+                    .map(|(candidate, _)| candidate.node);
+                let node = most_recent
+                    .find(|node| !reports[node].is_corrupt())
                     .unwrap_or(node);
-                let replica = copies
+                let replica = replicas
                     .iter()
-                    .find(|(copy, _)| copy.node == node)
+                    .find(|(candidate, _)| candidate.node == node)
                     .map(|(_, report)| report.replica);
                 losses
                     .alone
@@ -174,16 +178,16 @@ fn is_running_child(state: &MetaState, partition: PartitionId) -> bool {
 
 impl RecoveryLosses {
     /// The recovery as the nodes send and store it.
-    pub(super) fn message(&self, state: &MetaState) -> wire::Recovery {
-        let of_meta = self.alone.get(&GroupId::Meta).map(|(node, _)| *node);
-        let stores = |node: &&NodeId| {
+    pub(super) fn to_wire(&self, state: &MetaState) -> wire::Recovery {
+        let meta_survivor = self.alone.get(&GroupId::Meta).map(|(node, _)| *node);
+        let is_storage = |node: &&NodeId| {
             state
                 .nodes
                 .get(node)
                 .is_some_and(|record| record.role == StoredRole::Storage)
         };
-        let by = of_meta
-            .or_else(|| self.left.iter().find(stores).copied())
+        let finisher = meta_survivor
+            .or_else(|| self.survivors.iter().find(is_storage).copied())
             .unwrap_or_default();
         let survivor = |begun| {
             move |(group, (node, replica)): (&GroupId, &(NodeId, ReplicaId))| wire::SoleVoter {
@@ -206,7 +210,7 @@ impl RecoveryLosses {
             lost: self.lost.iter().map(|node| node.0).collect(),
             alone: alone.chain(stranded).collect(),
             gone: self.gone.iter().map(|partition| partition.0).collect(),
-            by: by.0,
+            by: finisher.0,
             // New replicas get ids far above the known ones. No replica that this node has not seen
             // has such an id.
             fresh_from: state

@@ -5,18 +5,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use callboard_os::checked;
-use callboard_os::small_files::{read_line, write_line, write_whole};
+use callboard_os::checksum;
+use callboard_os::small_files::{read_line, write_atomic, write_line};
 use callboard_proto::calls as wire;
 use callboard_types::{GroupId, NodeId, PartitionId};
 use prost::Message;
 
 /// The file of the recovery in which the node takes part, until that is complete.
-pub const FILE: &str = "recovery";
+pub const RECOVERY_FILE: &str = "recovery";
 /// The first byte of the file. The message and its checksum follow.
-const SEALED: u8 = 0xff;
+const FORMAT_MARKER: u8 = 0xff;
 /// The file of the highest generation that this node has met.
-pub const GENERATION: &str = "generation";
+pub const GENERATION_FILE: &str = "generation";
 
 /// What the node's data directory says about recoveries.
 #[derive(Clone)]
@@ -24,30 +24,31 @@ pub struct RecoveryMarks {
     pub(super) dir: PathBuf,
     pub(super) recovery: Option<wire::Recovery>,
     /// The highest generation that the node has met.
-    met: u64,
+    highest_seen: u64,
 }
 
 impl RecoveryMarks {
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
-        let met = read_line(&dir.join(GENERATION));
-        let met = met.with_context(|| format!("read {}", dir.join(GENERATION).display()))?;
-        let met = met.map(|line| line.parse()).transpose();
+        let highest_seen = read_line(&dir.join(GENERATION_FILE));
+        let highest_seen = highest_seen
+            .with_context(|| format!("read {}", dir.join(GENERATION_FILE).display()))?;
+        let highest_seen = highest_seen.map(|line| line.parse()).transpose();
         Ok(Self {
             dir: dir.to_owned(),
             recovery: read_marks(dir)
-                .with_context(|| format!("read {}", dir.join(FILE).display()))?,
-            met: met
-                .with_context(|| format!("read {}", dir.join(GENERATION).display()))?
+                .with_context(|| format!("read {}", dir.join(RECOVERY_FILE).display()))?,
+            highest_seen: highest_seen
+                .with_context(|| format!("read {}", dir.join(GENERATION_FILE).display()))?
                 .unwrap_or(0),
         })
     }
 
     /// Groups that continue with nothing but their replica on `node`.
-    pub fn alone(&self, node: NodeId) -> BTreeSet<GroupId> {
+    pub fn sole_voter_groups(&self, node: NodeId) -> BTreeSet<GroupId> {
         let alone = self.recovery.iter().flat_map(|recovery| &recovery.alone);
         alone
             .filter(|survivor| survivor.node == node.0 && !survivor.begun)
-            .map(group_of)
+            .map(survivor_group)
             .collect()
     }
 
@@ -65,31 +66,36 @@ impl RecoveryMarks {
             // `finish` still has to bring this into the table.
             survivor.begun = true;
         }
-        write_recovery(&self.dir.join(FILE), recovery).context("write down how far the recovery is")
+        write_recovery(&self.dir.join(RECOVERY_FILE), recovery)
+            .context("write down how far the recovery is")
     }
 
     /// The generation of this node, by its store and by the recovery in which it takes part. Fails
     /// if it has met a higher one.
     pub fn recovery_generation(&self, stored: u64) -> anyhow::Result<u64> {
-        let own = stored.max(
+        let generation = stored.max(
             self.recovery
                 .as_ref()
                 .map_or(0, |recovery| recovery.generation),
         );
-        anyhow::ensure!(own >= self.met, "{}", superseded_text(own, self.met));
-        Ok(own)
+        anyhow::ensure!(
+            generation >= self.highest_seen,
+            "{}",
+            superseded_text(generation, self.highest_seen)
+        );
+        Ok(generation)
     }
 }
 
-pub fn group_of(survivor: &wire::SoleVoter) -> GroupId {
+pub fn survivor_group(survivor: &wire::SoleVoter) -> GroupId {
     survivor.partition.map_or(GroupId::Meta, |partition| {
         GroupId::Partition(PartitionId(partition))
     })
 }
 
-pub fn superseded_text(own: u64, met: u64) -> String {
+pub fn superseded_text(generation: u64, highest_seen: u64) -> String {
     format!(
-        "the cluster was recovered without this node (generation {met}, this node is of {own}): \
+        "the cluster was recovered without this node (generation {highest_seen}, this node is of {generation}): \
          its data belongs to a history that was given up, and it serves nothing any more. To \
          have it join again, start it with an empty data directory and --join with the address \
          of another node"
@@ -98,7 +104,7 @@ pub fn superseded_text(own: u64, met: u64) -> String {
 
 /// The recovery in which the node takes part, if that is not complete.
 pub fn read_marks(dir: &Path) -> io::Result<Option<wire::Recovery>> {
-    read_recovery(&dir.join(FILE))
+    read_recovery(&dir.join(RECOVERY_FILE))
 }
 
 pub fn read_recovery(file: &Path) -> io::Result<Option<wire::Recovery>> {
@@ -107,21 +113,22 @@ pub fn read_recovery(file: &Path) -> io::Result<Option<wire::Recovery>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let message = checked::open_bytes(&bytes).and_then(|bytes| bytes.strip_prefix(&[SEALED]));
-    wire::Recovery::decode(message.ok_or_else(checked::DamagedFile::by_checksum)?)
+    let message =
+        checksum::open_bytes(&bytes).and_then(|bytes| bytes.strip_prefix(&[FORMAT_MARKER]));
+    wire::Recovery::decode(message.ok_or_else(checksum::CorruptFile::checksum_mismatch)?)
         .map(Some)
         .map_err(io::Error::other)
 }
 
 pub fn write_recovery(file: &Path, recovery: &wire::Recovery) -> io::Result<()> {
-    let mut bytes = vec![SEALED];
+    let mut bytes = vec![FORMAT_MARKER];
     bytes.extend(recovery.encode_to_vec());
-    write_whole(file, &checked::seal_bytes(bytes))
+    write_atomic(file, &checksum::seal_bytes(bytes))
 }
 
 /// Writes down the highest generation that the node has met.
 pub async fn write_generation(dir: &Path, generation: u64) -> io::Result<()> {
-    let file = dir.join(GENERATION);
+    let file = dir.join(GENERATION_FILE);
     tokio::task::spawn_blocking(move || write_line(&file, &generation.to_string()))
         .await
         .map_err(io::Error::other)?

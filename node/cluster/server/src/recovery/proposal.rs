@@ -18,13 +18,13 @@ use callboard_util::Instant;
 use tokio::sync::Mutex;
 
 use super::error::Error;
-use super::marks::{FILE, read_recovery, write_recovery};
+use super::marks::{RECOVERY_FILE, read_recovery, write_recovery};
 
 /// The file of a proposal, which may have begun on other nodes.
-const PROPOSED: &str = "recovery-proposed";
+const PROPOSAL_FILE: &str = "recovery-proposed";
 /// A node accepts no other proposal for this long. That is longer than it takes to tell all nodes
 /// twice.
-const TAKEN_FOR: Duration = Duration::from_secs(15);
+const PROPOSAL_TTL: Duration = Duration::from_secs(15);
 
 /// A node's part in a recovery: it writes down the proposal, and starts again when the recovery
 /// begins. Clones share it.
@@ -33,7 +33,7 @@ pub struct RecoveryParticipant {
     pub(super) dir: PathBuf,
     shutdown: ShutdownSignal,
     /// The generation that was proposed last, and until when no other one is accepted.
-    taken: Arc<Mutex<Option<(u64, Instant)>>>,
+    accepted: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 impl RecoveryParticipant {
@@ -41,7 +41,7 @@ impl RecoveryParticipant {
         Self {
             dir: dir.to_owned(),
             shutdown,
-            taken: Arc::default(),
+            accepted: Arc::default(),
         }
     }
 
@@ -50,47 +50,45 @@ impl RecoveryParticipant {
         self.shutdown.is_restart()
     }
 
-    pub fn start_again(&self) {
+    pub fn restart(&self) {
         self.shutdown.restart();
     }
 
     /// Writes down a proposal.
-    pub(super) async fn take(&self, recovery: &wire::Recovery) -> Result<(), Error> {
-        let mut taken = self.taken.lock().await;
+    pub(super) async fn accept_proposal(&self, recovery: &wire::Recovery) -> Result<(), Error> {
+        let mut accepted = self.accepted.lock().await;
         let now = clock::monotonic();
         let is_other =
             |(generation, until): (u64, Instant)| generation != recovery.generation && now < until;
-        if self.has_begun() || taken.is_some_and(is_other) {
-            return Err(Error::Begun);
+        if self.has_begun() || accepted.is_some_and(is_other) {
+            return Err(Error::InProgress);
         }
-        let (file, proposal) = (self.dir.join(PROPOSED), recovery.clone());
-        on_disk(move || write_recovery(&file, &proposal))
+        let (file, proposal) = (self.dir.join(PROPOSAL_FILE), recovery.clone());
+        run_blocking(move || write_recovery(&file, &proposal))
             .await
             .map_err(|error| Error::Disk(error.to_string()))?;
-        *taken = Some((recovery.generation, now.saturating_add(TAKEN_FOR)));
+        *accepted = Some((recovery.generation, now.saturating_add(PROPOSAL_TTL)));
         Ok(())
     }
 
     /// Has the node take part in the recovery from its next start on. False: it has no such
     /// proposal.
     pub(super) async fn begin(&self, generation: u64) -> io::Result<bool> {
-        let _one_at_a_time = self.taken.lock().await;
+        let _one_at_a_time = self.accepted.lock().await;
         let dir = self.dir.clone();
-        on_disk(move || match read_recovery(&dir.join(PROPOSED))? {
+        run_blocking(move || match read_recovery(&dir.join(PROPOSAL_FILE))? {
             Some(recovery) if recovery.generation == generation => {
                 let recovery = wire::Recovery {
                     proposed: false,
                     ..recovery
                 };
-                write_recovery(&dir.join(FILE), &recovery)?;
-                std::fs::remove_file(dir.join(PROPOSED))?;
+                write_recovery(&dir.join(RECOVERY_FILE), &recovery)?;
+                std::fs::remove_file(dir.join(PROPOSAL_FILE))?;
                 Ok(true)
             }
             // The message may come twice, or late.
-            Some(_) | None => {
-                Ok(read_recovery(&dir.join(FILE))?
-                    .is_some_and(|begun| begun.generation == generation))
-            }
+            Some(_) | None => Ok(read_recovery(&dir.join(RECOVERY_FILE))?
+                .is_some_and(|begun| begun.generation == generation)),
         })
         .await
     }
@@ -106,14 +104,16 @@ impl RecoveryParticipant {
         recovery: wire::Recovery,
     ) -> Result<wire::Nothing, PeerFailure> {
         if recovery.proposed {
-            self.take(&recovery).await.map_err(PeerFailure::busy)?;
+            self.accept_proposal(&recovery)
+                .await
+                .map_err(PeerFailure::busy)?;
         } else if self
             .begin(recovery.generation)
             .await
             .map_err(PeerFailure::busy)?
         {
             tracing::warn!(by = %from, "nodes are given up for good: this one continues without them");
-            self.start_again();
+            self.restart();
         } else {
             return Err(PeerFailure::rejected("the recovery was not proposed here"));
         }
@@ -121,7 +121,7 @@ impl RecoveryParticipant {
     }
 }
 
-async fn on_disk<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work)

@@ -15,13 +15,15 @@ use callboard_network::meta::MetaClient;
 use callboard_proto::calls as wire;
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
-use super::marks::{FILE, RecoveryMarks, group_of, read_marks, write_generation, write_recovery};
+use super::marks::{
+    RECOVERY_FILE, RecoveryMarks, read_marks, survivor_group, write_generation, write_recovery,
+};
 use crate::store::OpenedStore;
 
 /// The pause before the next attempt to reset a partition.
-const RESET_AGAIN: Duration = Duration::from_millis(200);
+const RESET_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The pause between two commands for the meta group.
-const COMMAND_PAUSE: Duration = Duration::from_millis(10);
+const COMMAND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Completes the recovery, if this node is the one to do so, and removes its file when the store
 /// has the result.
@@ -36,11 +38,11 @@ pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, 
             while !recovery.gone.is_empty() {
                 recovery.gone =
                     reset_partitions(&recovery.gone, recovery.fresh_from, &store, &meta).await;
-                tokio::time::sleep(RESET_AGAIN).await;
+                tokio::time::sleep(RESET_RETRY_DELAY).await;
             }
             // This is written down, because the next start must not repeat it: these partitions get
             // other replicas now.
-            replace(&marks.dir, generation, Some(recovery.clone())).await?;
+            update_recovery_file(&marks.dir, generation, Some(recovery.clone())).await?;
         }
         let _ = meta
             .watch()
@@ -48,7 +50,7 @@ pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, 
             .await;
         store.groups.flush().await.map_err(io::Error::other)?;
         write_generation(&marks.dir, generation).await?;
-        replace(&marks.dir, generation, None).await
+        update_recovery_file(&marks.dir, generation, None).await
     };
     tokio::select! {
         biased;
@@ -62,14 +64,18 @@ pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, 
 
 /// Replaces the file of this generation's recovery by what is left to do. The file of a later
 /// recovery stays.
-async fn replace(dir: &Path, generation: u64, left: Option<wire::Recovery>) -> io::Result<()> {
+async fn update_recovery_file(
+    dir: &Path,
+    generation: u64,
+    remaining: Option<wire::Recovery>,
+) -> io::Result<()> {
     let dir = dir.to_owned();
-    let replaced = tokio::task::spawn_blocking(move || match (read_marks(&dir)?, left) {
-        (Some(known), Some(left)) if known.generation == generation => {
-            write_recovery(&dir.join(FILE), &left)
+    let replaced = tokio::task::spawn_blocking(move || match (read_marks(&dir)?, remaining) {
+        (Some(stored), Some(remaining)) if stored.generation == generation => {
+            write_recovery(&dir.join(RECOVERY_FILE), &remaining)
         }
-        (Some(known), None) if known.generation == generation => {
-            std::fs::remove_file(dir.join(FILE))
+        (Some(stored), None) if stored.generation == generation => {
+            std::fs::remove_file(dir.join(RECOVERY_FILE))
         }
         (Some(_) | None, _) => Ok(()),
     });
@@ -80,7 +86,7 @@ async fn settle(recovery: &wire::Recovery, store: &OpenedStore, meta: &MetaClien
     let mut refused = BTreeSet::new();
     loop {
         let state = meta.state();
-        let Some((group, command)) = next(recovery, &state, store.node, &refused) else {
+        let Some((target, command)) = next_command(recovery, &state, store.node, &refused) else {
             return;
         };
         match meta.propose(command).await {
@@ -93,11 +99,11 @@ async fn settle(recovery: &wire::Recovery, store: &OpenedStore, meta: &MetaClien
             )) => {}
             Ok(MetaResponse::Rejected(why)) => {
                 tracing::warn!(%why, "a part of the recovery is refused");
-                refused.insert(group);
+                refused.insert(target);
             }
             Err(error) => tracing::info!(%error, "the recovery waits"),
         }
-        tokio::time::sleep(COMMAND_PAUSE).await;
+        tokio::time::sleep(COMMAND_INTERVAL).await;
     }
 }
 
@@ -109,13 +115,13 @@ async fn reset_partitions(
     store: &OpenedStore,
     meta: &MetaClient,
 ) -> Vec<u32> {
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     for partition in gone.iter().copied().map(PartitionId) {
         let state = meta.state();
         let placed = state
             .partitions
             .get(&partition)
-            .and_then(|row| row.on(store.node));
+            .and_then(|row| row.replica_on(store.node));
         let Some(placed) = placed.filter(|placed| placed.replica.0 >= fresh_from) else {
             continue;
         };
@@ -130,23 +136,23 @@ async fn reset_partitions(
             Err(error) => {
                 // The groups may still be dropping an earlier, empty replica.
                 tracing::warn!(%partition, %error, "the partition does not begin anew yet");
-                left.push(partition.0);
+                remaining.push(partition.0);
             }
         }
     }
-    left
+    remaining
 }
 
 /// A row, or a node, whose command was refused and is not repeated.
-pub(super) type RefusedRepairs = Result<GroupId, NodeId>;
+pub(super) type RepairTarget = Result<GroupId, NodeId>;
 
 /// The next command towards a table that names no lost node.
-pub(super) fn next(
+pub(super) fn next_command(
     recovery: &wire::Recovery,
     state: &MetaState,
-    me: NodeId,
-    refused: &BTreeSet<RefusedRepairs>,
-) -> Option<(RefusedRepairs, MetaCommand)> {
+    local_node: NodeId,
+    refused: &BTreeSet<RepairTarget>,
+) -> Option<(RepairTarget, MetaCommand)> {
     if state.recovery_generation < recovery.generation {
         return Some((
             Ok(GroupId::Meta),
@@ -189,7 +195,7 @@ pub(super) fn next(
         .placement_rows()
         .filter(|(group, _)| !refused.contains(&Ok(*group)))
     {
-        let replicas = without_lost(recovery, state, me, group, row);
+        let replicas = remaining_replicas(recovery, state, local_node, group, row);
         if replicas != row.replicas {
             let version = row.version + 1;
             let command = match group {
@@ -206,7 +212,7 @@ pub(super) fn next(
     let is_free = |node: &NodeId| {
         state
             .placement_rows()
-            .all(|(_, row)| row.on(*node).is_none())
+            .all(|(_, row)| row.replica_on(*node).is_none())
     };
     let node = lost().find(|node| state.nodes.contains_key(node) && is_free(node))?;
     Some((Err(node), MetaCommand::RemoveNode { node }))
@@ -214,17 +220,17 @@ pub(super) fn next(
 
 /// The replicas that a row keeps. The planner may have added new ones since the recovery: they
 /// stay. A group that was moving to lost nodes only stays where it is.
-fn without_lost(
+fn remaining_replicas(
     recovery: &wire::Recovery,
     state: &MetaState,
-    me: NodeId,
+    local_node: NodeId,
     group: GroupId,
     row: &PartitionRecord,
 ) -> Vec<ReplicaPlacement> {
     let survivor = recovery
         .alone
         .iter()
-        .find(|survivor| group_of(survivor) == group);
+        .find(|survivor| survivor_group(survivor) == group);
     let is_survivor = |placed: &&ReplicaPlacement| {
         survivor.is_some_and(|survivor| survivor.replica == placed.replica.0)
     };
@@ -237,35 +243,35 @@ fn without_lost(
             && (is_fresh || (survivor.is_none() && !is_gone) || is_survivor(placed))
     };
     let former = row.former.iter().filter(is_survivor);
-    let mut kept: Vec<ReplicaPlacement> = row
+    let mut replicas: Vec<ReplicaPlacement> = row
         .replicas
         .iter()
         .filter(is_kept)
         .chain(former)
         .copied()
         .collect();
-    if kept.is_empty() {
+    if replicas.is_empty() {
         let may_take = |node: &NodeId| {
-            let stores = state
+            let is_storage = state
                 .nodes
                 .get(node)
                 .is_some_and(|record| record.role == StoredRole::Storage);
-            stores && !recovery.lost.contains(&node.0)
+            is_storage && !recovery.lost.contains(&node.0)
         };
-        let node = std::iter::once(me)
+        let node = std::iter::once(local_node)
             .chain(state.nodes.keys().copied())
             .find(may_take);
         let Some(node) = node else {
             return row.replicas.clone();
         };
-        kept.push(ReplicaPlacement {
+        replicas.push(ReplicaPlacement {
             node,
             replica: ReplicaId(state.next_replica),
             learner: false,
         });
     }
-    if kept.iter().all(|placed| placed.learner) {
-        kept[0].learner = false;
+    if replicas.iter().all(|placed| placed.learner) {
+        replicas[0].learner = false;
     }
-    kept
+    replicas
 }

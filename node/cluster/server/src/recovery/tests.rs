@@ -12,10 +12,10 @@ use callboard_proto::calls as wire;
 use callboard_raft::ReplicaRole;
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
-use super::marks::{FILE, read_marks, write_recovery};
-use super::settle::next;
+use super::marks::{RECOVERY_FILE, read_marks, write_recovery};
+use super::settle::next_command;
 use super::*;
-use crate::damaged_data::redundancy::{GroupsAre, can_spare};
+use crate::corrupt_data::redundancy::{DrainStage, can_spare};
 use crate::status_report::{GroupReport, ReplicaReport, StatusReport};
 
 const P0: PartitionId = PartitionId(0);
@@ -81,7 +81,7 @@ fn left(state: &MetaState, nodes: &[u64]) -> BTreeMap<NodeId, StatusReport> {
     let report = |node: u64| {
         let held = state
             .placement_rows()
-            .filter(|(_, row)| row.on(NodeId(node)).is_some());
+            .filter(|(_, row)| row.replica_on(NodeId(node)).is_some());
         let groups = held.map(|(group, row)| GroupReport {
             group,
             replica: ReplicaId(node * 10),
@@ -100,7 +100,7 @@ fn left(state: &MetaState, nodes: &[u64]) -> BTreeMap<NodeId, StatusReport> {
                     node: placed.node,
                     votes: true,
                     incoming: false,
-                    heard: None,
+                    last_contact: None,
                     matched: 0,
                     transfer: None,
                 })
@@ -131,7 +131,7 @@ fn found(nodes: &[u64]) -> Result<RecoveryLosses, Error> {
 fn carried_out(state: &mut MetaState, recovery: &wire::Recovery) {
     let me = NodeId(recovery.by);
     for _ in 0..100 {
-        let Some((_, command)) = next(recovery, state, me, &BTreeSet::new()) else {
+        let Some((_, command)) = next_command(recovery, state, me, &BTreeSet::new()) else {
             return;
         };
         assert_eq!(state.apply(&command).0, MetaResponse::Done, "{command:?}");
@@ -151,7 +151,7 @@ fn a_node_is_spared_only_if_every_group_has_its_majority_without_it() {
     let spares = |state: &MetaState, node, others: &[u64], groups| {
         can_spare(state, NodeId(node), &left(state, others), groups)
     };
-    for groups in [GroupsAre::AboutToMove, GroupsAre::Moved] {
+    for groups in [DrainStage::AboutToMove, DrainStage::Moved] {
         assert!(spares(&state, 1, &[2, 3, 4, 5], groups));
         assert!(spares(&state, 4, &[1, 2, 3, 5], groups));
         assert!(
@@ -164,10 +164,10 @@ fn a_node_is_spared_only_if_every_group_has_its_majority_without_it() {
     let row = state.partitions.get_mut(&P1).unwrap();
     row.replicas = placed(&[4, 5]);
     row.replicas[1].learner = true;
-    assert!(spares(&state, 4, &[1, 2, 3, 5], GroupsAre::AboutToMove));
-    assert!(!spares(&state, 4, &[1, 2, 3, 5], GroupsAre::Moved));
+    assert!(spares(&state, 4, &[1, 2, 3, 5], DrainStage::AboutToMove));
+    assert!(!spares(&state, 4, &[1, 2, 3, 5], DrainStage::Moved));
     assert!(
-        !spares(&state, 4, &[1, 2, 3], GroupsAre::AboutToMove),
+        !spares(&state, 4, &[1, 2, 3], DrainStage::AboutToMove),
         "no other node has a copy"
     );
 }
@@ -251,12 +251,12 @@ fn the_table_then_names_no_lost_node_and_the_lost_are_off_the_registry() {
     for nodes in [&[1][..], &[3, 4], &[1, 4], &[2]] {
         let mut state = five();
         let losses = found(nodes).unwrap();
-        let recovery = losses.message(&state);
+        let recovery = losses.to_wire(&state);
         carried_out(&mut state, &recovery);
         assert_eq!(state.recovery_generation, GENERATION);
         assert_eq!(
             state.nodes.keys().copied().collect::<BTreeSet<_>>(),
-            losses.left,
+            losses.survivors,
             "{nodes:?}"
         );
         for (group, row) in state.placement_rows() {
@@ -278,7 +278,7 @@ fn the_table_then_names_no_lost_node_and_the_lost_are_off_the_registry() {
 #[test]
 fn replicas_that_the_planner_has_added_since_stay() {
     let mut state = five();
-    let recovery = found(&[1, 4]).unwrap().message(&state);
+    let recovery = found(&[1, 4]).unwrap().to_wire(&state);
     carried_out(&mut state, &recovery);
     let row = state.partitions[&P0].clone();
     let fresh = ReplicaPlacement {
@@ -293,7 +293,10 @@ fn replicas_that_the_planner_has_added_since_stay() {
         replicas,
     };
     assert_eq!(state.apply(&place).0, MetaResponse::Done);
-    assert_eq!(next(&recovery, &state, NodeId(1), &BTreeSet::new()), None);
+    assert_eq!(
+        next_command(&recovery, &state, NodeId(1), &BTreeSet::new()),
+        None
+    );
 }
 
 /// What a node does with its replica of a group, according to the table.
@@ -302,11 +305,11 @@ fn holds(state: &MetaState, group: GroupId, node: u64, held: u64) -> ReplicaActi
         .placement_rows()
         .find(|(other, _)| *other == group)
         .expect("a row");
-    let named = row.on(NodeId(node)).map(|placed| placed.replica);
+    let named = row.replica_on(NodeId(node)).map(|placed| placed.replica);
     holding::next(
         Some(ReplicaId(held)),
         PlacementRow {
-            named,
+            assigned: named,
             is_settled: row.is_settled(),
             next_replica: state.next_replica,
         },
@@ -330,16 +333,16 @@ fn a_group_that_was_moving_to_lost_nodes_keeps_its_old_replica() {
         (&losses.alone, losses.stranded.get(&p0)),
         (&BTreeMap::new(), Some(&(NodeId(1), ReplicaId(10))))
     );
-    let recovery = losses.message(&state);
+    let recovery = losses.to_wire(&state);
     carried_out(&mut state, &recovery);
     assert_eq!(
         state.partitions[&P0].replicas,
         placed(&[1]),
         "it is all there is"
     );
-    assert_eq!(holds(&state, p0, 1, 10), ReplicaAction::Stays);
+    assert_eq!(holds(&state, p0, 1, 10), ReplicaAction::Unchanged);
     assert!(
-        state.partitions[&P1].on(NodeId(1)).is_some(),
+        state.partitions[&P1].replica_on(NodeId(1)).is_some(),
         "it begins empty"
     );
     assert_eq!(state.nodes.keys().copied().collect::<Vec<_>>(), [NodeId(1)]);
@@ -357,14 +360,14 @@ fn proposal(generation: u64) -> wire::Recovery {
 async fn of_two_recoveries_that_are_asked_for_at_once_a_node_takes_one() {
     let dir = tempfile::tempdir().unwrap();
     let participant = RecoveryParticipant::new(dir.path(), ShutdownSignal::default());
-    participant.take(&proposal(7)).await.unwrap();
+    participant.accept_proposal(&proposal(7)).await.unwrap();
     participant
-        .take(&proposal(7))
+        .accept_proposal(&proposal(7))
         .await
         .expect("the same proposal may come twice");
     assert!(matches!(
-        participant.take(&proposal(8)).await,
-        Err(Error::Begun)
+        participant.accept_proposal(&proposal(8)).await,
+        Err(Error::InProgress)
     ));
     assert_eq!(read_marks(dir.path()).unwrap(), None, "nothing has begun");
     assert!(!participant.begin(8).await.unwrap());
@@ -383,7 +386,7 @@ async fn of_two_recoveries_that_are_asked_for_at_once_a_node_takes_one() {
 async fn a_node_takes_part_in_a_recovery_that_it_knows_the_proposal_of() {
     let dir = tempfile::tempdir().unwrap();
     RecoveryParticipant::new(dir.path(), ShutdownSignal::default())
-        .take(&proposal(7))
+        .accept_proposal(&proposal(7))
         .await
         .unwrap();
     assert_eq!(
@@ -411,7 +414,10 @@ async fn a_node_takes_part_in_a_recovery_that_it_knows_the_proposal_of() {
 #[test]
 fn a_changed_bit_in_the_file_of_a_recovery_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, recovery) = (dir.path().join(FILE), found(&[1]).unwrap().message(&five()));
+    let (file, recovery) = (
+        dir.path().join(RECOVERY_FILE),
+        found(&[1]).unwrap().to_wire(&five()),
+    );
     write_recovery(&file, &recovery).unwrap();
     assert_eq!(read_marks(dir.path()).unwrap(), Some(recovery));
     let sealed = std::fs::read(&file).unwrap();
@@ -428,20 +434,20 @@ fn a_node_that_has_met_a_higher_generation_does_not_start_unless_it_takes_part()
     let dir = tempfile::tempdir().unwrap();
     let marks = || RecoveryMarks::read(dir.path()).unwrap();
     assert_eq!(marks().recovery_generation(0).unwrap(), 0);
-    callboard_os::small_files::write_line(&dir.path().join(marks::GENERATION), "77").unwrap();
+    callboard_os::small_files::write_line(&dir.path().join(marks::GENERATION_FILE), "77").unwrap();
     let refused = marks().recovery_generation(5).unwrap_err().to_string();
     assert!(
         refused.contains("generation 77") && refused.contains("empty data directory"),
         "{refused}"
     );
-    let recovery = found(&[1]).unwrap().message(&five());
-    write_recovery(&dir.path().join(FILE), &recovery).unwrap();
+    let recovery = found(&[1]).unwrap().to_wire(&five());
+    write_recovery(&dir.path().join(RECOVERY_FILE), &recovery).unwrap();
     assert_eq!(marks().recovery_generation(5).unwrap(), GENERATION);
-    let here = marks().alone(NodeId(1));
+    let here = marks().sole_voter_groups(NodeId(1));
     assert_eq!(here, [GroupId::Meta, GroupId::Partition(P0)].into());
     marks().confirm_begun(NodeId(1)).unwrap();
     assert_eq!(
-        marks().alone(NodeId(1)),
+        marks().sole_voter_groups(NodeId(1)),
         BTreeSet::new(),
         "the group may have other replicas since"
     );

@@ -11,11 +11,11 @@ use callboard_types::NodeId;
 use callboard_util::Instant;
 
 use crate::member::ClusterMember;
-use crate::shared_folder::is_loopback;
+use crate::shared_dir::is_loopback;
 
 /// When a process of this machine is killed, its node looks like one of another machine until
 /// gossip has noticed the end. That takes a shorter time.
-const SEEN_FOR: Duration = Duration::from_secs(5);
+const MIN_PRESENCE: Duration = Duration::from_secs(5);
 
 /// Since when nodes of other machines run.
 #[derive(Debug, Default)]
@@ -24,18 +24,18 @@ pub struct OtherMachines {
 }
 
 impl OtherMachines {
-    /// Looks again. Returns whether nodes of other machines have run for [`SEEN_FOR`].
-    pub fn look(&mut self, member: &ClusterMember) -> bool {
+    /// Looks again. Returns whether nodes of other machines have run for [`MIN_PRESENCE`].
+    pub fn check(&mut self, member: &ClusterMember) -> bool {
         let joined = &member.joined;
         let neighbours = joined
             .neighbours
             .iter()
             .flat_map(LocalNodes::peers)
             .map(|entry| entry.node);
-        let here: BTreeSet<NodeId> = neighbours.chain([joined.node()]).collect();
+        let local_nodes: BTreeSet<NodeId> = neighbours.chain([joined.node()]).collect();
         let view = member.gossip.view().borrow().clone();
         self.observe(clock::monotonic(), &joined.meta.state(), |node| {
-            !here.contains(&node) && view.is_up(node)
+            !local_nodes.contains(&node) && view.is_up(node)
         })
     }
 
@@ -53,7 +53,7 @@ impl OtherMachines {
             .any(|(node, record)| is_elsewhere(*node) && is_remote(&record.address));
         self.since = self.since.filter(|_| found).or(found.then_some(now));
         self.since
-            .is_some_and(|since| now.saturating_since(since) >= SEEN_FOR)
+            .is_some_and(|since| now.saturating_since(since) >= MIN_PRESENCE)
     }
 }
 

@@ -18,19 +18,19 @@ use callboard_util::Instant;
 use crate::join::JoinMode;
 use crate::local_node::{LocalSetup, ProcessContext};
 use crate::member::ClusterMember;
-use crate::shared_folder::{SharedStoreFolder, TakenStore};
+use crate::shared_dir::{SharedStoreDirectory, SharedStoreLock};
 use crate::transport::SameProcess;
 
 /// The file of the port on which the store's node was last reached.
-const PORT: &str = "port";
+const PORT_FILE: &str = "port";
 /// All partitions are handed over within this time. Their turns have ended before that, or are cut
 /// off.
-const QUIESCES_WITHIN: Duration = Duration::from_secs(5);
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The links send their last answers within this time.
-const LINKS_CLOSE_WITHIN: Duration = Duration::from_millis(200);
+const LINK_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The tasks of the node end within this time.
-const ENDS_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts the store's node in the same way as any other, each time this process takes the store.
 #[async_trait]
@@ -52,7 +52,7 @@ pub trait StoreWiring: Send + Sync {
 pub trait StoreParts: Send + Sync {
     /// Waits until no turn runs in any partition, and lets no other begin. False: turns still run
     /// at `turns_by`.
-    async fn at_rest(&self, turns_by: Instant) -> bool;
+    async fn wait_until_idle(&self, turns_by: Instant) -> bool;
 
     /// Quiesces all partitions within `limit`, and writes their state into `dir` for the next
     /// holder. Turns that run after `turns_by` are cut off. Then it gives the hosts time to learn
@@ -66,7 +66,7 @@ pub struct StoreNode {
     pub member: ClusterMember,
     parts: Box<dyn StoreParts>,
     /// Other processes see the node until this is dropped.
-    shown: Option<LocalRegistration>,
+    registration: Option<LocalRegistration>,
 }
 
 impl StoreNode {
@@ -79,8 +79,8 @@ impl StoreNode {
         config: &Config,
         process: &SameProcess,
         wiring: &dyn StoreWiring,
-        taken: &TakenStore,
-        folder: &SharedStoreFolder,
+        lock: &SharedStoreLock,
+        directory: &SharedStoreDirectory,
     ) -> anyhow::Result<Self> {
         let process = ProcessContext {
             app_dir: None,
@@ -89,34 +89,34 @@ impl StoreNode {
             tasks: Tasks::new(),
             resources: Default::default(),
         };
-        let listeners = bind(config, taken.path())?;
+        let listeners = bind(config, lock.path())?;
         let tasks = process.tasks.clone();
         let setup = LocalSetup {
             config: config.clone(),
-            dir: taken.path().to_owned(),
+            dir: lock.path().to_owned(),
             running: None,
             listeners,
             process,
         };
-        let (member, parts) = match wiring.start(setup, JoinMode::SharedStore(folder)).await {
+        let (member, parts) = match wiring.start(setup, JoinMode::SharedStore(directory)).await {
             Ok(started) => started,
             Err(error) => {
-                let _ = tokio::time::timeout(ENDS_WITHIN, tasks.join()).await;
+                let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.join()).await;
                 return Err(error);
             }
         };
         let mut node = Self {
             member,
             parts,
-            shown: None,
+            registration: None,
         };
-        match folder.show_holder(&node.member.joined.entry) {
-            Ok(shown) => {
-                node.shown = Some(shown);
+        match directory.register_holder(&node.member.joined.entry) {
+            Ok(registration) => {
+                node.registration = Some(registration);
                 Ok(node)
             }
             Err(error) => {
-                node.close(taken, Instant::ZERO).await;
+                node.close(lock, Instant::ZERO).await;
                 Err(error)
             }
         }
@@ -134,43 +134,45 @@ impl StoreNode {
         }
     }
 
-    /// Waits until no turn runs in any partition, `turns_by` at most. No other turn begins after
+    /// Waits until no turn runs in any partition, `turn_deadline` at most. No other turn begins after
     /// that. Does nothing if other nodes can own the partitions: they inherit the running turns.
-    pub(super) async fn at_rest(&self, turns_by: Instant) {
+    pub(super) async fn quiesce(&self, turn_deadline: Instant) {
         if self.member.has_other_storage_nodes() {
             return;
         }
-        if !self.parts.at_rest(turns_by).await {
+        if !self.parts.wait_until_idle(turn_deadline).await {
             tracing::info!("turns outlive the end of this holder of the store: they are cut off");
         }
     }
 
     /// Quiesces all partitions, writes down their state, and closes the store. The next holder
-    /// reads that state, so apps keep their active actors. Turns that run after `turns_by` are cut
+    /// reads that state, so apps keep their active actors. Turns that run after `turn_deadline` are cut
     /// off.
-    pub(super) async fn close(self, taken: &TakenStore, turns_by: Instant) {
+    pub(super) async fn close(self, lock: &SharedStoreLock, turn_deadline: Instant) {
         let Self {
             member,
             parts,
-            shown,
+            registration,
         } = self;
         let ProcessContext { nodes, tasks, .. } = member.joined.local.process.clone();
         if member.has_other_storage_nodes() {
-            member.hand_over(QUIESCES_WITHIN / 2, turns_by).await;
+            member.hand_over(QUIESCE_TIMEOUT / 2, turn_deadline).await;
             // Their responses pass through this process.
-            while member.joined.owners().handed_turns() > 0 && clock::monotonic() < turns_by {
-                tokio::time::sleep(LOOK_AGAIN).await;
+            while member.joined.owners().handed_turns() > 0 && clock::monotonic() < turn_deadline {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         // The long wait for turns is over. A turn that has begun since must be cut off before the
         // links close: a call with an idempotency key is repeated after a cut, but not after a
         // broken link.
-        let by = turns_by.min(clock::monotonic().saturating_add(QUIESCES_WITHIN / 2));
-        parts.hand_over(taken.path(), by, QUIESCES_WITHIN).await;
-        drop(shown);
+        let cut_off_at = turn_deadline.min(clock::monotonic().saturating_add(QUIESCE_TIMEOUT / 2));
+        parts
+            .hand_over(lock.path(), cut_off_at, QUIESCE_TIMEOUT)
+            .await;
+        drop(registration);
         nodes.remove(member.joined.node());
-        member.joined.local.peers.close(LINKS_CLOSE_WITHIN).await;
-        if tokio::time::timeout(ENDS_WITHIN, tasks.join())
+        member.joined.local.peers.close(LINK_CLOSE_TIMEOUT).await;
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.join())
             .await
             .is_err()
         {
@@ -180,10 +182,13 @@ impl StoreNode {
         let store = member.close().await;
         let closed = async {
             while store.strong_count() > 0 {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(ENDS_WITHIN, closed).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, closed)
+            .await
+            .is_err()
+        {
             tracing::error!(
                 "the shared store is still in use in this process: the next holder waits for the \
                  end of it"
@@ -194,20 +199,20 @@ impl StoreNode {
 
 /// Listens on the last holder's port if that is free, because the other nodes know it.
 fn bind(config: &Config, path: &Path) -> anyhow::Result<PeerListeners> {
-    let file = path.join(PORT);
-    let last = fs::read_to_string(&file)
+    let file = path.join(PORT_FILE);
+    let last_port = fs::read_to_string(&file)
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
     let config = Config {
         ports: PortConfig {
-            peer: PortChoice::preferred(last),
+            peer: PortChoice::preferred(last_port),
             ..config.ports.clone()
         },
         ..config.clone()
     };
     let bound = listeners::bind_peer(&config)?;
-    if bound.port != last {
+    if bound.port != last_port {
         fs::write(&file, bound.port.to_string())
             .context("write down the port of the shared store")?;
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_types::Timestamp;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -18,18 +18,18 @@ use super::lines::ClusterSurvey;
 use super::problems::ClusterProblem;
 
 /// How many nodes are asked.
-const ASKED: usize = 3;
+const QUERIED_NODES: usize = 3;
 /// Further problems, and those with longer keys, count as new each time.
 const MAX_REMEMBERED: usize = 1_024;
 const MAX_KEY_BYTES: usize = 2_048;
 
-/// The keys of problems. The answer has a time for each, in microseconds of Unix time.
+/// The keys of problems. The response has a time for each, in microseconds of Unix time.
 #[derive(Serialize, Deserialize)]
-struct FirstSeenQuestion(BTreeSet<String>);
+struct FirstSeenQuery(BTreeSet<String>);
 
-impl NodeQuestion for FirstSeenQuestion {
+impl NodeQuery for FirstSeenQuery {
     const NAME: &'static str = "problems-first-seen";
-    type Answer = BTreeMap<String, i64>;
+    type Response = BTreeMap<String, i64>;
 }
 
 /// When this node has first seen, or was first asked about, each problem. Clones share it.
@@ -37,10 +37,10 @@ impl NodeQuestion for FirstSeenQuestion {
 pub struct ProblemsFirstSeen(Arc<Mutex<BTreeMap<String, i64>>>);
 
 impl ProblemsFirstSeen {
-    /// Adds the answer of this node.
-    pub fn answer(&self, handlers: QuestionHandlers) -> QuestionHandlers {
+    /// Adds the response of this node.
+    pub fn serve(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let seen = self.clone();
-        handlers.on(move |FirstSeenQuestion(keys): FirstSeenQuestion| {
+        handlers.on(move |FirstSeenQuery(keys): FirstSeenQuery| {
             seen.add(keys);
             seen.0.lock().clone()
         })
@@ -48,7 +48,7 @@ impl ProblemsFirstSeen {
 
     /// Takes the result of a periodic survey, and forgets the problems that have ended.
     pub fn observe(&self, problems: &[ClusterProblem]) {
-        let keys = undated(problems);
+        let keys = undated_keys(problems);
         self.0.lock().retain(|key, _| keys.contains(key));
         self.add(keys);
     }
@@ -66,13 +66,13 @@ impl ProblemsFirstSeen {
 
 /// Gives each problem of `survey` a beginning: the earliest that a node with a good clock knows, or
 /// else this moment.
-pub async fn date(
+pub async fn assign_start_times(
     problems: &mut [ClusterProblem],
     survey: &ClusterSurvey,
-    questions: &NodeQuestions,
+    queries: &NodeQueryClient,
 ) {
-    let question = FirstSeenQuestion(undated(problems));
-    if question.0.is_empty() {
+    let query = FirstSeenQuery(undated_keys(problems));
+    if query.0.is_empty() {
         return;
     }
     let holders = survey
@@ -80,38 +80,38 @@ pub async fn date(
         .iter()
         .filter(|(_, report)| !report.groups.is_empty())
         .map(|(node, _)| *node);
-    let asked: Vec<_> = holders
-        .filter(|node| !survey.clocks.contains_key(node))
-        .take(ASKED)
+    let targets: Vec<_> = holders
+        .filter(|node| !survey.skewed_clocks.contains_key(node))
+        .take(QUERIED_NODES)
         .collect();
-    let answers = join_all(asked.into_iter().map(|node| questions.ask(node, &question))).await;
-    for one in problems
+    let responses = join_all(targets.into_iter().map(|node| queries.query(node, &query))).await;
+    for entry in problems
         .iter_mut()
-        .filter(|one| one.problem.since.is_none())
+        .filter(|entry| entry.problem.since.is_none())
     {
-        let key = key_of(one);
-        let earliest = answers
+        let key = problem_key(entry);
+        let earliest = responses
             .iter()
             .flatten()
             .filter_map(|seen| seen.get(&key).copied())
             .min();
-        one.problem.since = Some(earliest.map_or_else(clock::wall, Timestamp::from_micros));
+        entry.problem.since = Some(earliest.map_or_else(clock::wall, Timestamp::from_micros));
     }
 }
 
-fn undated(problems: &[ClusterProblem]) -> BTreeSet<String> {
+fn undated_keys(problems: &[ClusterProblem]) -> BTreeSet<String> {
     problems
         .iter()
-        .filter(|one| one.problem.since.is_none())
-        .map(key_of)
+        .filter(|entry| entry.problem.since.is_none())
+        .map(problem_key)
         .collect()
 }
 
-fn key_of(one: &ClusterProblem) -> String {
+fn problem_key(entry: &ClusterProblem) -> String {
     format!(
         "{} {} {}",
-        one.problem.kind.name(),
-        one.node.unwrap_or_default(),
-        one.problem.subject
+        entry.problem.kind.name(),
+        entry.node.unwrap_or_default(),
+        entry.problem.subject
     )
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport, ViewApp};
 use callboard_machine::meta::{MetaState, NodeRecord, PartitionRecord, StoredRole};
-use callboard_network::questions::distinct_name;
+use callboard_network::queries::distinct_name;
 use callboard_raft::{ReplicaRole, TransferProgress};
 use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
-use crate::health::{ClusterHealth, CopyFlaw, leader_of, running_nodes};
-use crate::shared_folder::SHARED_STORE;
+use crate::health::{ClusterHealth, ReplicaFlaw, find_leader, running_nodes};
+use crate::shared_dir::SHARED_STORE;
 use crate::status_report::{GroupReport, StatusReport};
 
 /// Whether the group is a partition with actors.
-const fn is_of_actors(group: GroupId) -> bool {
+const fn holds_actors(group: GroupId) -> bool {
     match group {
         GroupId::Meta => false,
         GroupId::Partition(partition) => partition.holds_actors(),
@@ -25,7 +25,7 @@ const fn is_of_actors(group: GroupId) -> bool {
 /// What is known of the cluster at one moment.
 pub struct ClusterSurvey {
     /// The node that has made the survey.
-    pub me: NodeId,
+    pub local_node: NodeId,
     /// That node's copy of the meta group's state.
     pub state: Arc<MetaState>,
     /// What gossip has told that node.
@@ -33,11 +33,11 @@ pub struct ClusterSurvey {
     /// The reports of the nodes, this one included.
     pub reports: BTreeMap<NodeId, StatusReport>,
     /// Nodes that are up and have not answered.
-    pub silent: BTreeSet<NodeId>,
+    pub unresponsive: BTreeSet<NodeId>,
     /// When this node first saw that a group moves.
-    pub since: BTreeMap<GroupId, Timestamp>,
+    pub moving_since: BTreeMap<GroupId, Timestamp>,
     /// Nodes whose clocks are too far off, each with its offset in microseconds.
-    pub clocks: BTreeMap<NodeId, i64>,
+    pub skewed_clocks: BTreeMap<NodeId, i64>,
 }
 
 /// A registered node.
@@ -56,7 +56,7 @@ pub struct NodeLine {
     /// By any sign of life, and by the mark of a drain in its record.
     pub state: NodeState,
     /// Whether it has made the survey.
-    pub is_this: bool,
+    pub is_local: bool,
     /// `None`: it has no app, or is down.
     pub app: Option<ViewApp>,
     /// The actor types that its app hosts. Empty if it is down.
@@ -116,7 +116,7 @@ pub struct ReplicaLine {
     /// Its id. A replica that is dropped and made again has another one.
     pub replica: ReplicaId,
     /// What the row wants it to be. `None`: the replica is to be dropped.
-    pub wanted: Option<ReplicaSeat>,
+    pub target_seat: Option<ReplicaSeat>,
     /// What it is in its group, by the leader's report. `None`: no member, or no leader has
     /// answered.
     pub seat: Option<ReplicaSeat>,
@@ -207,7 +207,7 @@ impl ClusterSurvey {
     /// The node that users see. For the node of a shared store, that is the node beside the app in
     /// the same process. A store that has not answered, or has a process for itself, is shown as it
     /// is.
-    pub fn process_of(&self, node: NodeId) -> NodeId {
+    pub fn process_node(&self, node: NodeId) -> NodeId {
         let is_store = self
             .state
             .nodes
@@ -222,10 +222,12 @@ impl ClusterSurvey {
     /// A node's [`distinct_name`] by its record, else by gossip, else its id. A shared store has
     /// the name of its process.
     pub fn name(&self, node: NodeId) -> String {
-        let node = self.process_of(node);
+        let node = self.process_node(node);
         let registered = distinct_name(&self.state, node);
-        let said = || self.view.node(node).map(|report| report.name.to_string());
-        registered.or_else(said).unwrap_or_else(|| node.to_string())
+        let from_gossip = || self.view.node(node).map(|report| report.name.to_string());
+        registered
+            .or_else(from_gossip)
+            .unwrap_or_else(|| node.to_string())
     }
 
     /// Registered nodes, by name. One process is one node.
@@ -235,15 +237,15 @@ impl ClusterSurvey {
             .state
             .nodes
             .iter()
-            .map(|(node, record)| self.node(*node, record, &running))
+            .map(|(node, record)| self.node_line(*node, record, &running))
             .collect();
         let stores: Vec<_> = lines
-            .extract_if(.., |line| self.process_of(line.node) != line.node)
+            .extract_if(.., |line| self.process_node(line.node) != line.node)
             .collect();
         for store in stores {
             if let Some(holder) = lines
                 .iter_mut()
-                .find(|line| line.node == self.process_of(store.node))
+                .find(|line| line.node == self.process_node(store.node))
             {
                 (holder.role, holder.leads, holder.holds) = (store.role, store.leads, store.holds);
                 holder.has_shared_store = true;
@@ -253,21 +255,21 @@ impl ClusterSurvey {
         lines
     }
 
-    fn node(&self, node: NodeId, record: &NodeRecord, running: &BTreeSet<NodeId>) -> NodeLine {
-        let heard = self
+    fn node_line(&self, node: NodeId, record: &NodeRecord, running: &BTreeSet<NodeId>) -> NodeLine {
+        let gossiped = self
             .view
             .node(node)
             .filter(|report| report.presence != NodePresence::Down);
         let report = self.reports.get(&node);
-        let of_partitions = |count: &dyn Fn(&GroupReport) -> bool| -> Option<usize> {
+        let count_partitions = |count: &dyn Fn(&GroupReport) -> bool| -> Option<usize> {
             let partitions = report?
                 .groups
                 .iter()
-                .filter(|group| is_of_actors(group.group));
+                .filter(|group| holds_actors(group.group));
             Some(partitions.filter(|group| count(group)).count())
         };
         let is_placed = |(partition, row): &(&PartitionId, &PartitionRecord)| {
-            partition.holds_actors() && row.on(node).is_some()
+            partition.holds_actors() && row.replica_on(node).is_some()
         };
         let placed = || self.state.partitions.iter().filter(is_placed).count();
         NodeLine {
@@ -276,22 +278,22 @@ impl ClusterSurvey {
             zone: record.zone.clone(),
             role: record.role,
             address: self.address(node),
-            state: self.state_of(node, record, running),
-            is_this: node == self.me,
-            app: heard.and_then(|heard| heard.app.clone()),
-            types: heard
-                .map(|heard| heard.types.keys().map(|name| name.to_string()).collect())
+            state: self.node_state(node, record, running),
+            is_local: node == self.local_node,
+            app: gossiped.and_then(|gossiped| gossiped.app.clone()),
+            types: gossiped
+                .map(|gossiped| gossiped.types.keys().map(|name| name.to_string()).collect())
                 .unwrap_or_default(),
-            leads: of_partitions(&GroupReport::leads)
-                .unwrap_or_else(|| heard.map_or(0, |heard| heard.owns.len())),
-            holds: of_partitions(&|_| true).unwrap_or_else(placed),
+            leads: count_partitions(&GroupReport::is_leader)
+                .unwrap_or_else(|| gossiped.map_or(0, |gossiped| gossiped.owns.len())),
+            holds: count_partitions(&|_| true).unwrap_or_else(placed),
             has_shared_store: false,
             version: report.map(|report| report.version.clone()),
         }
     }
 
     pub(super) fn address(&self, node: NodeId) -> String {
-        let heard = self
+        let gossiped = self
             .view
             .node(node)
             .filter(|report| report.presence != NodePresence::Down);
@@ -302,11 +304,16 @@ impl ClusterSurvey {
                 .map(|record| record.address.clone())
                 .unwrap_or_default()
         };
-        heard.map_or_else(registered, |heard| heard.peer.to_string())
+        gossiped.map_or_else(registered, |gossiped| gossiped.peer.to_string())
     }
 
-    fn state_of(&self, node: NodeId, record: &NodeRecord, running: &BTreeSet<NodeId>) -> NodeState {
-        let is_up = node == self.me || running.contains(&node);
+    fn node_state(
+        &self,
+        node: NodeId,
+        record: &NodeRecord,
+        running: &BTreeSet<NodeId>,
+    ) -> NodeState {
+        let is_up = node == self.local_node || running.contains(&node);
         match is_up {
             false => NodeState::Down,
             true if record.leaving || self.is_stopping(node) => NodeState::Leaving,
@@ -352,11 +359,11 @@ impl ClusterSurvey {
     /// The child of the running split, as soon as its parent has given up its keys.
     fn child_without_row(&self) -> Option<GroupLine> {
         let (parent, row) = self.state.running_split()?;
-        let mut copies = self
+        let mut replicas = self
             .reports
             .values()
             .filter_map(|report| report.group(GroupId::Partition(parent.partition)));
-        let has_split = copies.any(|copy| copy.modulus > Some(parent.modulus));
+        let has_split = replicas.any(|replica| replica.modulus > Some(parent.modulus));
         has_split.then(|| self.group(GroupId::Partition(parent.child()), row))
     }
 
@@ -372,18 +379,18 @@ impl ClusterSurvey {
     }
 
     fn group(&self, group: GroupId, row: &PartitionRecord) -> GroupLine {
-        let of_group =
+        let group_report =
             |(node, report): (&NodeId, &StatusReport)| Some((*node, report.group(group)?.clone()));
         let reports: BTreeMap<NodeId, GroupReport> =
-            self.reports.iter().filter_map(of_group).collect();
-        let leader = leader_of(&self.reports, group).map(|(node, _)| node);
+            self.reports.iter().filter_map(group_report).collect();
+        let leader = find_leader(&self.reports, group).map(|(node, _)| node);
         let owner = reports
             .iter()
             .filter_map(|(node, report)| Some((report.epoch?, *node)))
             .max();
-        let owner = owner.or_else(|| self.said_to_own(group));
+        let owner = owner.or_else(|| self.gossiped_owner(group));
         let leading = leader.and_then(|leader| reports.get(&leader));
-        let seat_of = |node: NodeId, replica: ReplicaId| {
+        let seat_for = |node: NodeId, replica: ReplicaId| {
             let member = leading?
                 .members
                 .iter()
@@ -394,24 +401,24 @@ impl ClusterSurvey {
                 ReplicaSeat::Learner
             })
         };
-        let line = |node, replica, wanted| {
-            let own = reports
+        let line = |node, replica, planned| {
+            let own_report = reports
                 .get(&node)
                 .filter(|report| report.replica == replica);
             let (role, applied) = (
-                own.map(|report| report.role),
-                own.map(|report| report.applied),
+                own_report.map(|report| report.role),
+                own_report.map(|report| report.applied),
             );
             ReplicaLine {
                 node,
                 replica,
-                wanted,
-                seat: seat_of(node, replica),
+                target_seat: planned,
+                seat: seat_for(node, replica),
                 role,
                 applied,
             }
         };
-        let wanted = row.replicas.iter().map(|placed| {
+        let planned = row.replicas.iter().map(|placed| {
             let seat = if placed.learner {
                 ReplicaSeat::Learner
             } else {
@@ -421,8 +428,8 @@ impl ClusterSurvey {
         });
         let is_placed =
             |replica: ReplicaId| row.replicas.iter().any(|placed| placed.replica == replica);
-        let beside = leading.into_iter().flat_map(|leading| &leading.members);
-        let beside = beside
+        let unplanned = leading.into_iter().flat_map(|leading| &leading.members);
+        let unplanned = unplanned
             .filter(|member| !is_placed(member.replica))
             .map(|member| line(member.node, member.replica, None));
         GroupLine {
@@ -430,7 +437,7 @@ impl ClusterSurvey {
             owner: owner.map(|(_, node)| node),
             epoch: owner.map(|(epoch, _)| epoch),
             leader,
-            replicas: wanted.chain(beside).collect(),
+            replicas: planned.chain(unplanned).collect(),
             version: row.version,
             settled: row.settled,
             last_log: leading.map(|report| report.last_log),
@@ -440,12 +447,15 @@ impl ClusterSurvey {
     }
 
     /// The owner by gossip, for nodes that have not answered.
-    fn said_to_own(&self, group: GroupId) -> Option<(Epoch, NodeId)> {
+    fn gossiped_owner(&self, group: GroupId) -> Option<(Epoch, NodeId)> {
         let GroupId::Partition(partition) = group else {
             return None;
         };
-        let silent = self.silent.iter().filter_map(|node| self.view.node(*node));
-        silent
+        let unresponsive = self
+            .unresponsive
+            .iter()
+            .filter_map(|node| self.view.node(*node));
+        unresponsive
             .filter_map(|report| Some((*report.owns.get(&partition)?, report.node)))
             .max()
     }
@@ -457,28 +467,28 @@ impl ClusterSurvey {
             .placement_rows()
             .filter(|(_, row)| !row.is_settled());
         moving
-            .map(|(group, row)| self.moved(self.group(group, row)))
+            .map(|(group, row)| self.move_line(self.group(group, row)))
             .collect()
     }
 
-    fn moved(&self, line: GroupLine) -> MoveLine {
+    fn move_line(&self, line: GroupLine) -> MoveLine {
         let differing = |side: fn(&ReplicaLine) -> Option<ReplicaSeat>| -> Vec<_> {
             let differ = line
                 .replicas
                 .iter()
-                .filter(|replica| replica.wanted != replica.seat);
+                .filter(|replica| replica.target_seat != replica.seat);
             differ
                 .filter_map(|replica| Some((replica.node, side(replica)?)))
                 .collect()
         };
-        let known = line.leader.is_some();
+        let has_leader = line.leader.is_some();
         MoveLine {
             group: line.group,
             version: line.version,
             settled: line.settled,
-            from: known.then(|| differing(|replica| replica.seat)),
-            to: known.then(|| differing(|replica| replica.wanted)),
-            since: self.since.get(&line.group).copied(),
+            from: has_leader.then(|| differing(|replica| replica.seat)),
+            to: has_leader.then(|| differing(|replica| replica.target_seat)),
+            since: self.moving_since.get(&line.group).copied(),
         }
     }
 
@@ -487,7 +497,7 @@ impl ClusterSurvey {
         let leaders = self
             .state
             .placement_rows()
-            .filter_map(|(group, _)| leader_of(&self.reports, group));
+            .filter_map(|(group, _)| find_leader(&self.reports, group));
         let mut lines = Vec::new();
         for (from, report) in leaders {
             lines.extend(report.members.iter().filter_map(|member| {
@@ -503,7 +513,7 @@ impl ClusterSurvey {
     }
 
     pub(crate) fn health(&self) -> ClusterHealth {
-        ClusterHealth::of(&self.state, &self.reports, &self.view)
+        ClusterHealth::assess(&self.state, &self.reports, &self.view)
     }
 
     /// Counts nodes and groups, and how many more nodes may fail.
@@ -519,8 +529,8 @@ impl ClusterSurvey {
         let voters = health
             .groups
             .iter()
-            .flat_map(|group| &group.copies)
-            .filter(|copy| copy.votes);
+            .flat_map(|group| &group.replicas)
+            .filter(|replica| replica.votes);
         let is_storage = |record: &&NodeRecord| record.role == StoredRole::Storage;
         let lines = self
             .partitions()
@@ -561,13 +571,18 @@ impl ClusterSurvey {
             may_stop: health.may_stop(),
             needed_zones: health.needed_zones(&self.state),
             behind: voters
-                .filter(|copy| matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind)))
+                .filter(|replica| {
+                    matches!(
+                        replica.flaw,
+                        Some(ReplicaFlaw::NoRecentContact | ReplicaFlaw::Behind)
+                    )
+                })
                 .count(),
             without_quorum: health
                 .groups
                 .iter()
-                .filter(|one| !one.has_majority)
-                .map(|one| one.group)
+                .filter(|group| !group.has_majority)
+                .map(|group| group.group)
                 .collect(),
             fewest_voters: sizes.min().unwrap_or(0),
         }

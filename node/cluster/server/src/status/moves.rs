@@ -50,7 +50,7 @@ impl GroupMoves {
         self.seen.lock().len()
     }
 
-    pub(super) fn since(&self) -> BTreeMap<GroupId, Timestamp> {
+    pub(super) fn start_times(&self) -> BTreeMap<GroupId, Timestamp> {
         self.seen
             .lock()
             .iter()
@@ -82,7 +82,7 @@ mod tests {
         let look = |version, settled, now| {
             moves.observe(&state(version, settled), at(now));
             moves
-                .since()
+                .start_times()
                 .get(&GroupId::Partition(PartitionId(0)))
                 .copied()
         };

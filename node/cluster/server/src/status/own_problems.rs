@@ -12,8 +12,8 @@ use callboard_network::peer::LinkRoute;
 use crate::joined_node::JoinedNode;
 
 /// Other nodes must learn of damage before they hand a group back to this one.
-const ANNOUNCE_EVERY: Duration = Duration::from_millis(400);
-const READ_FIGURES_EVERY: Duration = Duration::from_millis(1_200);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(400);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(1_200);
 
 /// Brings the list up to date for the parts of the node that this crate does not know.
 pub type ProblemLister = Box<dyn Fn(&NodeProblems) + Send + Sync>;
@@ -28,35 +28,37 @@ pub struct OwnProblemWatch {
 impl OwnProblemWatch {
     /// Runs until the node's tasks stop.
     pub async fn run(self) {
-        let mut figures = clock::beats(READ_FIGURES_EVERY);
+        let mut refresh_ticks = clock::beats(REFRESH_INTERVAL);
         loop {
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
-                _ = figures.tick() => self.read_figures(),
-                () = clock::next_beat(ANNOUNCE_EVERY) => {}
+                _ = refresh_ticks.tick() => self.refresh_problems(),
+                () = clock::next_beat(ANNOUNCE_INTERVAL) => {}
             }
-            self.gossip
-                .publish(|me| me.data_damaged = self.joined.groups().is_damaged());
+            self.gossip.publish(|announcement| {
+                announcement.data_corrupt = self.joined.groups().is_corrupt()
+            });
         }
     }
 
-    fn read_figures(&self) {
+    fn refresh_problems(&self) {
         let problems = self.joined.tasks().problems();
         (self.list_others)(problems);
         problems.set(ProblemKind::UnsafeSetting, self.unsynced_log());
         let has_problems = !problems.list().is_empty() || self.has_blocked_link();
-        self.gossip.publish(|me| me.has_problems = has_problems);
+        self.gossip
+            .publish(|announcement| announcement.has_problems = has_problems);
     }
 
     fn unsynced_log(&self) -> Option<Problem> {
         let is_unsafe =
             !self.joined.local.config.sync_log && !self.joined.groups().partitions().is_empty();
-        let what = "the log is not synced, so a power cut loses acknowledged writes";
+        let description = "the log is not synced, so a power cut loses acknowledged writes";
         is_unsafe.then(|| {
             Problem::new(
                 ProblemKind::UnsafeSetting,
-                what,
+                description,
                 "start the node without --unsafe-no-sync",
             )
         })

@@ -11,16 +11,16 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
-use callboard_os::checked;
+use callboard_os::checksum;
 use callboard_os::small_files::read_line;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The file in the data directory. It exists only while there are past events.
-const PAST_EVENTS: &str = "past-events";
+const PAST_EVENTS_FILE: &str = "past-events";
 /// A crash loses the events of this time. The node wakes at these moments anyway.
-const SAVE_EVERY: Duration = Duration::from_millis(1_200);
+const SAVE_INTERVAL: Duration = Duration::from_millis(1_200);
 
 static NOT_SAVED: RepeatedLine = RepeatedLine::new();
 
@@ -34,7 +34,7 @@ pub struct PastEventFile {
 impl PastEventFile {
     /// Adds the events of earlier processes with the data directory `dir` to `problems`.
     pub fn restore(dir: &Path, problems: &NodeProblems) -> Self {
-        let path = dir.join(PAST_EVENTS);
+        let path = dir.join(PAST_EVENTS_FILE);
         let events = match read(&path) {
             Ok(events) => events,
             Err(error) => {
@@ -45,13 +45,13 @@ impl PastEventFile {
         let now = clock::wall();
         for event in &events {
             problems.restore(
-                event.problem(),
+                event.to_problem(),
                 Timestamp::from_micros(event.until_us).saturating_since(now),
             );
         }
         Self {
             path,
-            saved: Some(events.iter().map(SavedEvent::problem).collect()),
+            saved: Some(events.iter().map(SavedEvent::to_problem).collect()),
         }
     }
 
@@ -61,7 +61,7 @@ impl PastEventFile {
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return self.save(tasks.problems()).await,
-                () = clock::next_beat(SAVE_EVERY) => self.save(tasks.problems()).await,
+                () = clock::next_beat(SAVE_INTERVAL) => self.save(tasks.problems()).await,
             }
         }
     }
@@ -75,14 +75,14 @@ impl PastEventFile {
         let now = clock::wall();
         let events: Vec<_> = events
             .into_iter()
-            .map(|(problem, left)| SavedEvent::of(problem, now.saturating_add(left)))
+            .map(|(problem, remaining)| SavedEvent::new(problem, now.saturating_add(remaining)))
             .collect();
         let path = self.path.clone();
         let written = tokio::task::spawn_blocking(move || write(&path, &events)).await;
-        match written.unwrap_or_else(|ended| Err(ended.into())) {
+        match written.unwrap_or_else(|join_error| Err(join_error.into())) {
             Ok(()) => self.saved = Some(listed),
             Err(error) => {
-                if NOT_SAVED.note().is_some() {
+                if NOT_SAVED.record().is_some() {
                     tracing::warn!(file = %self.path.display(), %error, "a restart would forget the latest problems");
                 }
             }
@@ -104,7 +104,7 @@ struct SavedEvent {
 }
 
 impl SavedEvent {
-    fn of(problem: Problem, until: Timestamp) -> Self {
+    fn new(problem: Problem, until: Timestamp) -> Self {
         let Problem {
             kind,
             subject,
@@ -125,9 +125,9 @@ impl SavedEvent {
         }
     }
 
-    fn problem(&self) -> Problem {
-        let problem = Problem::new(ProblemKind::named(&self.kind), &self.what, &self.advice)
-            .about(&self.subject);
+    fn to_problem(&self) -> Problem {
+        let problem = Problem::new(ProblemKind::from_name(&self.kind), &self.what, &self.advice)
+            .with_subject(&self.subject);
         Problem {
             count: self.count,
             since: self.since_us.map(Timestamp::from_micros),
@@ -152,7 +152,7 @@ fn write(path: &Path, events: &[SavedEvent]) -> io::Result<()> {
         };
     }
     let next = path.with_extension("next");
-    std::fs::write(&next, checked::seal(&serde_json::to_string(events)?))?;
+    std::fs::write(&next, checksum::seal(&serde_json::to_string(events)?))?;
     std::fs::rename(&next, path)
 }
 
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     fn event(subject: &str) -> Problem {
-        Problem::new(ProblemKind::TurnsCut, "what", "advice").about(subject)
+        Problem::new(ProblemKind::TurnsCut, "what", "advice").with_subject(subject)
     }
 
     /// Starts a node on `dir`, and stops it right after `work`. Returns its last list.
@@ -203,8 +203,8 @@ mod tests {
             ("soon", now.saturating_add(Duration::from_secs(600))),
         ];
         write(
-            &dir.path().join(PAST_EVENTS),
-            &ends.map(|(name, until)| SavedEvent::of(event(name), until)),
+            &dir.path().join(PAST_EVENTS_FILE),
+            &ends.map(|(name, until)| SavedEvent::new(event(name), until)),
         )
         .unwrap();
         let problems = NodeProblems::default();
@@ -220,7 +220,7 @@ mod tests {
     #[tokio::test]
     async fn a_damaged_file_is_removed_and_a_failed_write_stops_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(PAST_EVENTS);
+        let path = dir.path().join(PAST_EVENTS_FILE);
         std::fs::write(&path, b"[\xff").unwrap();
         assert!(run(dir.path(), |_| {}).await.is_empty());
         assert!(!path.exists());

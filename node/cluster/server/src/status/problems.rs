@@ -15,14 +15,14 @@ use callboard_util::human;
 
 use super::lines::{ClusterSummary, ClusterSurvey, NodeState, group_name};
 use crate::clock_offsets::describe_offset;
-use crate::health::{ClusterHealth, CopyFlaw, SLOW_SYNC};
-use crate::shared_folder::SHARED_STORE;
+use crate::health::{ClusterHealth, ReplicaFlaw, SLOW_SYNC};
+use crate::shared_dir::SHARED_STORE;
 
 /// The most problems of one kind that are named. A wrong firewall rule may affect each pair of
 /// nodes.
-const MAX_OF_KIND: usize = 20;
+const MAX_PER_KIND: usize = 20;
 /// For these kinds it does not matter which nodes report them. Each subject is listed once.
-const OF_WHOLE_CLUSTER: [ProblemKind; 10] = [
+const CLUSTER_WIDE_KINDS: [ProblemKind; 10] = [
     ProblemKind::NoHost,
     ProblemKind::SplitStalled,
     ProblemKind::RestoreUnfinished,
@@ -46,44 +46,51 @@ pub struct ClusterProblem {
 
 /// The problems that `survey` shows, the worst kind first. Only those that nodes have reported have
 /// a beginning.
-pub fn problems_of(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
+pub fn find_problems(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
     let summary = survey.summary();
     let health = survey.health();
     let mut search = ProblemSearch {
         survey,
         found: Vec::new(),
     };
-    search.reported();
-    search.lost_writes();
-    search.majorities(&health);
-    search.leaders(&health, &summary);
-    search.nodes();
-    search.disks();
-    search.copies(&health);
-    search.transfers();
-    search.links(&health);
-    search.of_cluster(few_copies(survey, &summary));
-    search.of_cluster(crate::upgrade::problem(&survey.state));
-    bounded(search.found)
+    search.add_reported();
+    search.check_lost_writes();
+    search.check_majorities(&health);
+    search.check_leaders(&health, &summary);
+    search.check_nodes();
+    search.check_disks();
+    search.check_replicas(&health);
+    search.check_transfers();
+    search.check_links(&health);
+    search.add_for_cluster(too_few_replicas(survey, &summary));
+    search.add_for_cluster(crate::upgrade::problem(&survey.state));
+    sort_and_truncate(search.found)
 }
 
 /// Sorts the problems, merges those that are the same, and puts one line in place of the surplus of
 /// a kind.
-fn bounded(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
-    let identity = |one: &ClusterProblem| (one.problem.kind, one.node, one.problem.subject.clone());
-    found.sort_by_cached_key(|one| (identity(one), one.problem.since));
-    found.dedup_by_key(|one| identity(one));
+fn sort_and_truncate(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
+    let identity = |entry: &ClusterProblem| {
+        (
+            entry.problem.kind,
+            entry.node,
+            entry.problem.subject.clone(),
+        )
+    };
+    found.sort_by_cached_key(|entry| (identity(entry), entry.problem.since));
+    found.dedup_by_key(|entry| identity(entry));
     let mut listed = Vec::new();
-    for of_kind in found.chunk_by(|one, next| one.problem.kind == next.problem.kind) {
-        listed.extend(of_kind.iter().take(MAX_OF_KIND).cloned());
-        if let Some(next) = of_kind.get(MAX_OF_KIND) {
+    for same_kind in found.chunk_by(|entry, next| entry.problem.kind == next.problem.kind) {
+        listed.extend(same_kind.iter().take(MAX_PER_KIND).cloned());
+        if let Some(next) = same_kind.get(MAX_PER_KIND) {
             let kind = next.problem.kind;
-            let what = format!(
+            let description = format!(
                 "further problems of the kind {}: {}",
                 kind.name(),
-                of_kind.len() - MAX_OF_KIND
+                same_kind.len() - MAX_PER_KIND
             );
-            let problem = Problem::new(kind, what, "solve the listed ones first").about("(more)");
+            let problem = Problem::new(kind, description, "solve the listed ones first")
+                .with_subject("(more)");
             listed.push(ClusterProblem {
                 node: None,
                 problem,
@@ -99,14 +106,14 @@ struct ProblemSearch<'a> {
 }
 
 impl ProblemSearch<'_> {
-    fn at(&mut self, node: NodeId, problem: Problem) {
+    fn add_for_node(&mut self, node: NodeId, problem: Problem) {
         self.found.push(ClusterProblem {
             node: Some(node),
             problem,
         });
     }
 
-    fn of_cluster(&mut self, problems: impl IntoIterator<Item = Problem>) {
+    fn add_for_cluster(&mut self, problems: impl IntoIterator<Item = Problem>) {
         self.found
             .extend(problems.into_iter().map(|problem| ClusterProblem {
                 node: None,
@@ -114,86 +121,92 @@ impl ProblemSearch<'_> {
             }));
     }
 
-    fn reported(&mut self) {
+    fn add_reported(&mut self) {
         let survey = self.survey;
         for (node, report) in &survey.reports {
             for problem in &report.problems {
-                if OF_WHOLE_CLUSTER.contains(&problem.kind) {
-                    self.of_cluster([problem.clone()]);
+                if CLUSTER_WIDE_KINDS.contains(&problem.kind) {
+                    self.add_for_cluster([problem.clone()]);
                 } else {
-                    let what = format!("on {}, {}", survey.name(*node), problem.what);
-                    self.at(
+                    let description = format!("on {}, {}", survey.name(*node), problem.what);
+                    self.add_for_node(
                         *node,
                         Problem {
-                            what,
+                            what: description,
                             ..problem.clone()
                         },
                     );
                 }
             }
             for (actor_type, count) in &report.waiting_reminders {
-                let what = format!(
+                let description = format!(
                     "{count} due reminders of the type {actor_type} wait on {}, because the \
                      turns of earlier ones have not ended",
                     survey.name(*node)
                 );
                 let advice = "find the slow turns with `callboard calls`";
-                self.at(
+                self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::RemindersWaiting, what, advice).about(actor_type),
+                    Problem::new(ProblemKind::RemindersWaiting, description, advice)
+                        .with_subject(actor_type),
                 );
             }
         }
     }
 
     /// Acknowledged writes that a node lacks, or that only one node still has.
-    fn lost_writes(&mut self) {
+    fn check_lost_writes(&mut self) {
         let survey = self.survey;
         for (node, report) in &survey.reports {
             let name = || survey.name(*node);
             if report.alarms.lacks_writes {
-                let what = format!(
+                let description = format!(
                     "{} has lost writes that it had confirmed, and votes only for nodes that \
                      have them",
                     name()
                 );
                 let advice =
                     "start the other nodes; if none has the writes, see `callboard help data`";
-                self.at(
+                self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::WritesLost, what, advice).about("log"),
+                    Problem::new(ProblemKind::WritesLost, description, advice).with_subject("log"),
                 );
             }
             if report.alarms.has_dropped_writes {
-                let what = format!(
+                let description = format!(
                     "the cluster has lost acknowledged writes that {} still has. That node keeps \
                      them, and does not follow the others until its store is set aside",
                     name()
                 );
-                self.at(
+                self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::WritesLost, what, "see `callboard help data`")
-                        .about("store"),
+                    Problem::new(
+                        ProblemKind::WritesLost,
+                        description,
+                        "see `callboard help data`",
+                    )
+                    .with_subject("store"),
                 );
             }
-            for folder in &report.alarms.kept_stores {
-                let what = format!(
-                    "the cluster has lost acknowledged writes. {} keeps them in {folder}",
+            for directory in &report.alarms.kept_stores {
+                let description = format!(
+                    "the cluster has lost acknowledged writes. {} keeps them in {directory}",
                     name()
                 );
                 let advice = "compare that data with the cluster's first: `callboard import` \
                               keeps rows that exist unless it overwrites, and brings back \
                               deleted keys. See `callboard help data`";
-                self.at(
+                self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::WritesLost, what, advice).about(folder),
+                    Problem::new(ProblemKind::WritesLost, description, advice)
+                        .with_subject(directory),
                 );
             }
         }
     }
 
     /// Groups without a majority, and the nodes that they wait for.
-    fn majorities(&mut self, health: &ClusterHealth) {
+    fn check_majorities(&mut self, health: &ClusterHealth) {
         let survey = self.survey;
         let waiting = || health.groups.iter().filter(|group| !group.has_majority);
         let Some(groups) = group_names(waiting().map(|group| group.group)) else {
@@ -207,7 +220,7 @@ impl ProblemSearch<'_> {
         let missing = voters
             .into_iter()
             .filter(|node| !health.running.contains(node));
-        let named = |node| match survey.state.nodes.get(&node) {
+        let describe_node = |node| match survey.state.nodes.get(&node) {
             Some(record) if record.name == SHARED_STORE => {
                 "the store that the nodes of a machine share (start one there without --data-dir \
                  and --node-name)"
@@ -218,26 +231,26 @@ impl ProblemSearch<'_> {
             }
             Some(_) | None => survey.name(node),
         };
-        let missing: Vec<_> = missing.map(named).collect();
-        let what = format!(
+        let missing: Vec<_> = missing.map(describe_node).collect();
+        let description = format!(
             "no majority is up of: {groups}. What they hold waits for: {}",
             missing.join(", ")
         );
         let advice = "start these nodes; if they are gone for good, `callboard recover` says how \
                       the cluster continues without them";
-        self.of_cluster([Problem::new(ProblemKind::NoMajority, what, advice)]);
+        self.add_for_cluster([Problem::new(ProblemKind::NoMajority, description, advice)]);
     }
 
-    fn leaders(&mut self, health: &ClusterHealth, summary: &ClusterSummary) {
+    fn check_leaders(&mut self, health: &ClusterHealth, summary: &ClusterSummary) {
         let advice = "if this lasts for more than some seconds, solve the other problems, and \
                       read the logs of the nodes";
-        let unled = health
+        let leaderless = health
             .groups
             .iter()
-            .filter(|group| group.has_majority && !group.is_led);
-        if let Some(groups) = group_names(unled.map(|group| group.group)) {
-            let what = format!("no leader has reported for: {groups}");
-            self.of_cluster([Problem::new(ProblemKind::NoLeader, what, advice)]);
+            .filter(|group| group.has_majority && !group.has_leader);
+        if let Some(groups) = group_names(leaderless.map(|group| group.group)) {
+            let description = format!("no leader has reported for: {groups}");
+            self.add_for_cluster([Problem::new(ProblemKind::NoLeader, description, advice)]);
         }
         // The halves of each split have no owner for a moment. That only lasts if a node fails, or
         // the split stalls.
@@ -246,23 +259,23 @@ impl ProblemSearch<'_> {
             .reports
             .values()
             .flat_map(|report| &report.problems);
-        let splits_in_order = summary.partitions < summary.target_partitions
+        let is_splitting_normally = summary.partitions < summary.target_partitions
             && summary.down == 0
-            && self.survey.silent.is_empty()
+            && self.survey.unresponsive.is_empty()
             && !reported.any(|problem| problem.kind == ProblemKind::SplitStalled);
         let map = self.survey.state.partition_map();
         let unowned = summary
             .unowned
             .iter()
             .copied()
-            .filter(|group| !(splits_in_order && may_split_now(map, *group)));
+            .filter(|group| !(is_splitting_normally && may_split_now(map, *group)));
         if let Some(groups) = group_names(unowned) {
-            let what = format!("partitions without a known owner: {groups}");
-            self.of_cluster([Problem::new(ProblemKind::NoOwner, what, advice)]);
+            let description = format!("partitions without a known owner: {groups}");
+            self.add_for_cluster([Problem::new(ProblemKind::NoOwner, description, advice)]);
         }
     }
 
-    fn nodes(&mut self) {
+    fn check_nodes(&mut self) {
         let survey = self.survey;
         for line in survey.nodes() {
             if line.state == NodeState::Down && !survey.is_drained(line.node) {
@@ -271,7 +284,7 @@ impl ProblemSearch<'_> {
                     "start it again; if it is gone for good, run `callboard remove {}`",
                     line.node
                 );
-                self.at(
+                self.add_for_node(
                     line.node,
                     Problem::new(
                         ProblemKind::NodeDown,
@@ -282,58 +295,58 @@ impl ProblemSearch<'_> {
             }
         }
         for node in survey
-            .silent
+            .unresponsive
             .iter()
             .filter(|node| !survey.may_be_absent(**node))
         {
-            let what = format!(
+            let description = format!(
                 "node {} is up, but has not sent its report",
                 survey.name(*node)
             );
-            self.at(
+            self.add_for_node(
                 *node,
                 Problem::new(
                     ProblemKind::NodeSilent,
-                    what,
+                    description,
                     "check its load, its network and its log",
                 ),
             );
         }
-        for (node, by) in &survey.clocks {
-            let off = describe_offset(*by);
-            let what = format!(
-                "the clock of {} is {off} the others', so it owns no partitions",
+        for (node, offset_micros) in &survey.skewed_clocks {
+            let offset = describe_offset(*offset_micros);
+            let description = format!(
+                "the clock of {} is {offset} the others', so it owns no partitions",
                 survey.name(*node)
             );
-            self.at(
+            self.add_for_node(
                 *node,
-                Problem::new(ProblemKind::ClockOff, what, "set that clock"),
+                Problem::new(ProblemKind::ClockOff, description, "set that clock"),
             );
         }
     }
 
-    fn disks(&mut self) {
+    fn check_disks(&mut self) {
         let survey = self.survey;
         for (node, _) in survey
             .reports
             .iter()
             .filter(|(_, report)| report.slowest_sync >= SLOW_SYNC)
         {
-            let what = format!(
+            let description = format!(
                 "the disk of {} hangs or is slow: a sync takes a second or longer, so its copies \
                  do not count",
                 survey.name(*node)
             );
-            self.at(
+            self.add_for_node(
                 *node,
                 Problem::new(
                     ProblemKind::DiskSlow,
-                    what,
+                    description,
                     "check that disk, and what else uses it",
                 ),
             );
         }
-        let stores = |node| {
+        let is_storage = |node| {
             survey
                 .state
                 .nodes
@@ -343,56 +356,64 @@ impl ProblemSearch<'_> {
         let short = survey
             .view
             .nodes()
-            .filter(|said| said.disk_short && said.presence != NodePresence::Down);
-        for node in short.map(|said| said.node).filter(|node| stores(*node)) {
-            let what = format!("the disk of {} is nearly full", survey.name(node));
+            .filter(|gossiped| gossiped.disk_short && gossiped.presence != NodePresence::Down);
+        for node in short
+            .map(|gossiped| gossiped.node)
+            .filter(|node| is_storage(*node))
+        {
+            let description = format!("the disk of {} is nearly full", survey.name(node));
             let advice = "make room there. Until then, other nodes own its actors if most have \
                           room, and its copies may fall behind";
-            self.at(node, Problem::new(ProblemKind::DiskShort, what, advice));
+            self.add_for_node(
+                node,
+                Problem::new(ProblemKind::DiskShort, description, advice),
+            );
         }
     }
 
-    fn copies(&mut self, health: &ClusterHealth) {
+    fn check_replicas(&mut self, health: &ClusterHealth) {
         let voters = health
             .groups
             .iter()
-            .flat_map(|group| &group.copies)
-            .filter(|copy| copy.votes);
+            .flat_map(|group| &group.replicas)
+            .filter(|replica| replica.votes);
         let flaws: BTreeSet<_> = voters
-            .filter_map(|copy| Some((copy.node, copy.flaw?)))
+            .filter_map(|replica| Some((replica.node, replica.flaw?)))
             .collect();
         for (node, flaw) in flaws {
             let (subject, state) = match flaw {
-                CopyFlaw::Unheard => ("unheard", "have not answered their leaders lately"),
-                CopyFlaw::Behind => ("behind", "have not caught up"),
-                CopyFlaw::Restricted => ("restricted", "may not vote freely yet"),
+                ReplicaFlaw::NoRecentContact => {
+                    ("unheard", "have not answered their leaders lately")
+                }
+                ReplicaFlaw::Behind => ("behind", "have not caught up"),
+                ReplicaFlaw::Restricted => ("restricted", "may not vote freely yet"),
                 // These are problems of other kinds, or show in the state of the node.
-                CopyFlaw::NoReport
-                | CopyFlaw::SlowDisk
-                | CopyFlaw::ShortDisk
-                | CopyFlaw::Stopping
-                | CopyFlaw::Damaged => continue,
+                ReplicaFlaw::NoReport
+                | ReplicaFlaw::SlowDisk
+                | ReplicaFlaw::ShortDisk
+                | ReplicaFlaw::Stopping
+                | ReplicaFlaw::Corrupt => continue,
             };
-            let what = format!(
+            let description = format!(
                 "copies on {} {state}, so they do not count",
                 self.survey.name(node)
             );
             let advice = "stop no other node meanwhile. If this lasts, read the log of that node";
-            self.at(
+            self.add_for_node(
                 node,
-                Problem::new(ProblemKind::CopiesBehind, what, advice).about(subject),
+                Problem::new(ProblemKind::CopiesBehind, description, advice).with_subject(subject),
             );
         }
     }
 
-    fn transfers(&mut self) {
+    fn check_transfers(&mut self) {
         let survey = self.survey;
         for line in survey.transfers() {
             let Some((restarts, cause)) = line.progress.restarts else {
                 continue;
             };
             let sender = survey.name(line.from);
-            let (why, advice) = match cause {
+            let (reason, advice) = match cause {
                 RestartCause::Interrupted => (
                     "its snapshot was interrupted",
                     format!(
@@ -410,18 +431,19 @@ impl ProblemSearch<'_> {
             };
             let group = group_name(line.group);
             let receiver = survey.name(line.to);
-            let times = human::counted(restarts, "time", "times");
-            let what = format!(
-                "the transfer of partition {group} to {receiver} has started again {times}: {why}"
+            let times = human::pluralize(restarts, "time", "times");
+            let description = format!(
+                "the transfer of partition {group} to {receiver} has started again {times}: {reason}"
             );
-            self.at(
+            self.add_for_node(
                 line.to,
-                Problem::new(ProblemKind::TransferRestarted, what, advice).about(group),
+                Problem::new(ProblemKind::TransferRestarted, description, advice)
+                    .with_subject(group),
             );
         }
     }
 
-    fn links(&mut self, health: &ClusterHealth) {
+    fn check_links(&mut self, health: &ClusterHealth) {
         let survey = self.survey;
         for (node, report) in &survey.reports {
             let name = || survey.name(*node);
@@ -436,16 +458,17 @@ impl ProblemSearch<'_> {
                     }
                     LinkRoute::Unreachable => "does not reach that node".to_owned(),
                 };
-                let what = format!(
+                let description = format!(
                     "node {} cannot connect to {} at {}",
                     name(),
                     survey.name(*other),
                     survey.address(*other)
                 );
                 let advice = format!("open that TCP port. Until then, it {meanwhile}");
-                self.at(
+                self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::LinkBlocked, what, advice).about(other.to_string()),
+                    Problem::new(ProblemKind::LinkBlocked, description, advice)
+                        .with_subject(other.to_string()),
                 );
             }
             let unheard = report
@@ -453,19 +476,19 @@ impl ProblemSearch<'_> {
                 .iter()
                 .filter(|other| survey.reports.contains_key(*other));
             let unheard: Vec<_> = unheard
-                .take(MAX_OF_KIND)
+                .take(MAX_PER_KIND)
                 .map(|other| survey.name(*other))
                 .collect();
             if !unheard.is_empty() {
-                let what = format!(
+                let description = format!(
                     "node {} gets no gossip from {} over UDP",
                     name(),
                     unheard.join(", ")
                 );
                 let advice = format!("open {} for UDP, too", survey.address(*node));
-                self.at(
+                self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::LinkBlocked, what, advice).about("udp"),
+                    Problem::new(ProblemKind::LinkBlocked, description, advice).with_subject("udp"),
                 );
             }
         }
@@ -474,16 +497,18 @@ impl ProblemSearch<'_> {
 
 /// One storage node is the usual case on a laptop, and no problem. Commands and console say it in
 /// their own words.
-fn few_copies(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Problem> {
+fn too_few_replicas(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Problem> {
     let replicas = survey
         .state
         .settings
         .as_ref()
         .map_or(0, |settings| settings.replicas);
-    let few = |what: &str, advice: &str| Some(Problem::new(ProblemKind::FewCopies, what, advice));
+    let problem = |description: &str, advice: &str| {
+        Some(Problem::new(ProblemKind::FewCopies, description, advice))
+    };
     match summary.storage {
         1 => None,
-        storage @ (0 | 2) => few(
+        storage @ (0 | 2) => problem(
             &format!(
                 "storage nodes: {storage}. Each write is on one disk, and if its node is lost, \
                  the actors there stop"
@@ -491,11 +516,11 @@ fn few_copies(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Proble
             "run three storage nodes. Then each write is on two disks, and other nodes take over \
              within 3 seconds",
         ),
-        _ if replicas < 3 => few(
+        _ if replicas < 3 => problem(
             "the cluster keeps one copy of its data: no partition survives the loss of its node",
             "run `callboard replicas 3`",
         ),
-        _ if summary.fewest_voters < 3 => few(
+        _ if summary.fewest_voters < 3 => problem(
             "not every group has three voters yet: losing one node may stop actors until it is \
              back",
             "stop no node until `callboard status --wait` returns",
@@ -507,8 +532,8 @@ fn few_copies(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Proble
 /// Whether the group is a half of the running split. The reports of a survey may be one split
 /// behind its table, or ahead.
 fn may_split_now(map: PartitionMap, group: GroupId) -> bool {
-    let parents =
-        (map.count() - 1..=map.count() + 1).filter_map(|child| map.parent_of(PartitionId(child)));
+    let parents = (map.count() - 1..=map.count() + 1)
+        .filter_map(|child| map.parent_range(PartitionId(child)));
     parents
         .flat_map(HashRange::halves)
         .any(|half| group == GroupId::Partition(half.partition))

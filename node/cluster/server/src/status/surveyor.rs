@@ -9,7 +9,7 @@ use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
 use callboard_cluster_core::view::ClusterView;
 use callboard_machine::meta::{MetaState, StoredRole};
-use callboard_network::questions::NodeQuestions;
+use callboard_network::queries::NodeQueryClient;
 use callboard_raft::Groups;
 use callboard_types::NodeId;
 use callboard_util::Instant;
@@ -20,29 +20,29 @@ use tokio::sync::watch;
 use super::first_seen::{self, ProblemsFirstSeen};
 use super::lines::{ClusterSummary, ClusterSurvey};
 use super::moves::GroupMoves;
-use super::problems::{ClusterProblem, problems_of};
-use crate::clock_offsets::clocks_off;
-use crate::health::{ClusterHealth, CopyFlaw, ProbeHistory};
+use super::problems::{ClusterProblem, find_problems};
+use crate::clock_offsets::skewed_clocks;
+use crate::health::{ClusterHealth, ProbeHistory, ReplicaFlaw};
 use crate::joined_node::JoinedNode;
-use crate::reports::{OwnReporter, ReportClient};
+use crate::reports::{LocalReporter, ReportClient};
 use crate::status_report::StatusReport;
 
 /// How often the node checks the health of the cluster, and how long after its start it begins.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
-const FIRST_CHECK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// How often the log repeats a warning.
-const SAY_AGAIN: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause before the nodes are asked again. Probes within this time share one survey.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const SURVEY_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A survey is repeated for this long while a leader changes.
-const LEADER_CHANGES_WITHIN: Duration = Duration::from_millis(300);
+const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How many nodes are asked at a time.
-const ASKED_AT_ONCE: usize = 256;
+const MAX_CONCURRENT_QUERIES: usize = 256;
 /// How many nodes without replicas a check asks for their problems.
-const TROUBLED_ASKED: usize = 64;
+const MAX_TROUBLED_NODES: usize = 64;
 /// The problems of running nodes that a check logs. Their texts have no measured values, so they
 /// stay the same.
-const LOGGED: [ProblemKind; 4] = [
+const LOGGED_PROBLEMS: [ProblemKind; 4] = [
     ProblemKind::DiskSlow,
     ProblemKind::CopiesBehind,
     ProblemKind::NoLeader,
@@ -56,13 +56,13 @@ pub struct ClusterSurveyor {
     joined: Arc<JoinedNode>,
     view: watch::Receiver<Arc<ClusterView>>,
     reports: ReportClient,
-    own: OwnReporter,
+    local_reporter: LocalReporter,
     moves: GroupMoves,
     first_seen: ProblemsFirstSeen,
-    recent: Arc<Mutex<Option<LastCheck>>>,
+    last_check: Arc<Mutex<Option<LastCheck>>>,
     /// Locked during the survey for a probe: the probe needs no token, and many of them must not
     /// flood the other nodes.
-    probe: Arc<tokio::sync::Mutex<LastProbe>>,
+    last_probe: Arc<tokio::sync::Mutex<LastProbe>>,
 }
 
 struct LastCheck {
@@ -73,8 +73,8 @@ struct LastCheck {
 #[derive(Default)]
 struct LastProbe {
     history: ProbeHistory,
-    ended: Option<Instant>,
-    flaw: Option<CopyFlaw>,
+    ended_at: Option<Instant>,
+    flaw: Option<ReplicaFlaw>,
 }
 
 impl ClusterSurveyor {
@@ -82,7 +82,7 @@ impl ClusterSurveyor {
         joined: Arc<JoinedNode>,
         view: watch::Receiver<Arc<ClusterView>>,
         reports: ReportClient,
-        own: OwnReporter,
+        local_reporter: LocalReporter,
         moves: GroupMoves,
         first_seen: ProblemsFirstSeen,
     ) -> Self {
@@ -90,78 +90,84 @@ impl ClusterSurveyor {
             joined,
             view,
             reports,
-            own,
+            local_reporter,
             moves,
             first_seen,
-            recent: Arc::default(),
-            probe: Arc::default(),
+            last_check: Arc::default(),
+            last_probe: Arc::default(),
         }
     }
 
     /// Asks all registered nodes for their reports, whatever gossip says of them.
     pub async fn survey(&self) -> ClusterSurvey {
-        self.steady_survey(|state| state.nodes.keys().copied().collect())
+        self.survey_until_stable(|state| state.nodes.keys().copied().collect())
             .await
     }
 
     /// Asks only the nodes that may have replicas. A cluster may have thousands of others.
-    pub async fn survey_of_storage(&self) -> ClusterSurvey {
-        self.steady_survey(storage_nodes).await
+    pub async fn survey_storage_nodes(&self) -> ClusterSurvey {
+        self.survey_until_stable(storage_nodes).await
     }
 
-    async fn steady_survey(&self, nodes: impl Fn(&MetaState) -> Vec<NodeId>) -> ClusterSurvey {
-        let mut until = None;
+    async fn survey_until_stable(
+        &self,
+        select_nodes: impl Fn(&MetaState) -> Vec<NodeId>,
+    ) -> ClusterSurvey {
+        let mut deadline = None;
         loop {
-            let asked = nodes(&self.joined.meta.state());
-            let survey = self.ask(asked, Groups::slowest_sync).await;
+            let targets = select_nodes(&self.joined.meta.state());
+            let survey = self.survey_once(targets, Groups::slowest_sync).await;
 
             // Counted from the end of the first survey, which may have waited for a node that has
             // just stopped.
             let now = clock::monotonic();
-            if now >= *until.get_or_insert(now.saturating_add(LEADER_CHANGES_WITHIN))
+            if now >= *deadline.get_or_insert(now.saturating_add(LEADER_CHANGE_TIMEOUT))
                 || !is_changing(&survey)
             {
                 return survey;
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(SURVEY_RETRY_DELAY).await;
         }
     }
 
-    /// `own_sync`: the sync by which the disk of this node is judged.
-    async fn ask(
+    /// `local_sync_time`: the sync by which the disk of this node is judged.
+    async fn survey_once(
         &self,
         mut nodes: Vec<NodeId>,
-        own_sync: fn(&Groups) -> Duration,
+        local_sync_time: fn(&Groups) -> Duration,
     ) -> ClusterSurvey {
         let (joined, me) = (&self.joined, self.joined.node());
         nodes.retain(|node| *node != me);
-        let asked =
-            stream::iter(nodes).map(|node| async move { (node, self.reports.ask(node).await) });
-        let answers = asked.buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>();
-        let (answers, waited) = futures_util::future::join(answers, self.own.try_disk()).await;
+        let requests =
+            stream::iter(nodes).map(|node| async move { (node, self.reports.fetch(node).await) });
+        let responses = requests
+            .buffer_unordered(MAX_CONCURRENT_QUERIES)
+            .collect::<Vec<_>>();
+        let (responses, disk_wait) =
+            futures_util::future::join(responses, self.local_reporter.probe_disk()).await;
         let (view, state) = (self.view.borrow().clone(), joined.meta.state());
-        let own = StatusReport {
-            slowest_sync: own_sync(&self.own.groups).max(waited),
-            ..self.own.report(waited)
+        let local_report = StatusReport {
+            slowest_sync: local_sync_time(&self.local_reporter.groups).max(disk_wait),
+            ..self.local_reporter.report(disk_wait)
         };
-        let mut reports = BTreeMap::from([(me, own)]);
-        let mut silent = BTreeSet::new();
-        for (node, report) in answers {
+        let mut reports = BTreeMap::from([(me, local_report)]);
+        let mut unresponsive = BTreeSet::new();
+        for (node, report) in responses {
             match report {
                 Some(report) => drop(reports.insert(node, report)),
-                None if view.is_up(node) => drop(silent.insert(node)),
+                None if view.is_up(node) => drop(unresponsive.insert(node)),
                 None => {}
             }
         }
-        let clocks = clocks_off(joined, &state);
+        let clocks = skewed_clocks(joined, &state);
         ClusterSurvey {
-            me,
+            local_node: me,
             state,
             view,
             reports,
-            silent,
-            since: self.moves.since(),
-            clocks,
+            unresponsive,
+            moving_since: self.moves.start_times(),
+            skewed_clocks: clocks,
         }
     }
 
@@ -171,34 +177,34 @@ impl ClusterSurveyor {
 
     /// Waits about `limit` until the copies on this node count. If they do not, this returns the
     /// reason.
-    pub async fn why_unready(&self, limit: Duration) -> Option<&'static str> {
-        let until = clock::monotonic().saturating_add(limit);
+    pub async fn unready_reason(&self, limit: Duration) -> Option<&'static str> {
+        let deadline = clock::monotonic().saturating_add(limit);
         loop {
             let began = clock::monotonic();
-            let why = match self.own_flaw().await? {
-                CopyFlaw::SlowDisk => {
+            let reason = match self.probe_local_replicas().await? {
+                ReplicaFlaw::SlowDisk => {
                     "the disk of this node hangs or is slow: a sync takes a second or longer"
                 }
-                CopyFlaw::NoReport | CopyFlaw::Unheard => {
+                ReplicaFlaw::NoReport | ReplicaFlaw::NoRecentContact => {
                     "the leaders of this node's copies have not heard from them"
                 }
-                CopyFlaw::Behind => "the copies on this node have not caught up",
-                CopyFlaw::Restricted => {
+                ReplicaFlaw::Behind => "the copies on this node have not caught up",
+                ReplicaFlaw::Restricted => {
                     "this node may not vote yet: it has just started, or has lost entries"
                 }
-                CopyFlaw::ShortDisk => "the disk of this node is nearly full",
-                CopyFlaw::Damaged => "the data of this node is damaged",
-                CopyFlaw::Stopping => "the node is stopping",
+                ReplicaFlaw::ShortDisk => "the disk of this node is nearly full",
+                ReplicaFlaw::Corrupt => "the data of this node is damaged",
+                ReplicaFlaw::Stopping => "the node is stopping",
             };
             let now = clock::monotonic();
-            if now.saturating_add(now.saturating_since(began) + ASK_AGAIN) >= until {
-                return Some(why);
+            if now.saturating_add(now.saturating_since(began) + SURVEY_RETRY_DELAY) >= deadline {
+                return Some(reason);
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(SURVEY_RETRY_DELAY).await;
         }
     }
 
-    async fn own_flaw(&self) -> Option<CopyFlaw> {
+    async fn probe_local_replicas(&self) -> Option<ReplicaFlaw> {
         // A storage node without replicas may be waiting for those of a lost disk.
         let role = self
             .joined
@@ -210,19 +216,20 @@ impl ClusterSurveyor {
         if !self.has_replicas() && role != Some(StoredRole::Storage) {
             return None;
         }
-        let mut last = self.probe.lock().await;
+        let mut last = self.last_probe.lock().await;
         if last
-            .ended
-            .is_none_or(|ended| clock::monotonic().saturating_since(ended) >= ASK_AGAIN)
+            .ended_at
+            .is_none_or(|ended| clock::monotonic().saturating_since(ended) >= SURVEY_RETRY_DELAY)
         {
-            let asked = storage_nodes(&self.joined.meta.state());
-            let survey = self.ask(asked, Groups::current_sync).await;
-            let (flaw, history) = survey
-                .health()
-                .probe(&survey.state, survey.me, last.history);
+            let targets = storage_nodes(&self.joined.meta.state());
+            let survey = self.survey_once(targets, Groups::current_sync).await;
+            let (flaw, history) =
+                survey
+                    .health()
+                    .probe(&survey.state, survey.local_node, last.history);
             *last = LastProbe {
                 history,
-                ended: Some(clock::monotonic()),
+                ended_at: Some(clock::monotonic()),
                 flaw,
             };
         }
@@ -231,7 +238,7 @@ impl ClusterSurveyor {
 
     /// The summary of the last check. `None`: the node holds no replicas, or has just started.
     pub fn recent_summary(&self) -> Option<ClusterSummary> {
-        self.recent
+        self.last_check
             .lock()
             .as_ref()
             .map(|check| check.summary.clone())
@@ -239,7 +246,7 @@ impl ClusterSurveyor {
 
     /// The problems of the last check. `None`: as for the summary.
     pub fn recent_problems(&self) -> Option<Vec<ClusterProblem>> {
-        self.recent
+        self.last_check
             .lock()
             .as_ref()
             .map(|check| check.problems.clone())
@@ -248,27 +255,27 @@ impl ClusterSurveyor {
     /// The problems that `survey` shows, each with its beginning.
     pub async fn problems(
         survey: &ClusterSurvey,
-        questions: &NodeQuestions,
+        queries: &NodeQueryClient,
     ) -> Vec<ClusterProblem> {
-        let mut problems = problems_of(survey);
-        first_seen::date(&mut problems, survey, questions).await;
+        let mut problems = find_problems(survey);
+        first_seen::assign_start_times(&mut problems, survey, queries).await;
         problems
     }
 
     /// Checks the health of the cluster until the tasks stop, for the log and the metrics.
-    pub async fn follow_health(self) {
+    pub async fn monitor_health(self) {
         let checks = async {
-            let (mut majorities, mut copies) =
+            let (mut majority_warning, mut replica_warning) =
                 (LastingWarning::default(), LastingWarning::default());
-            tokio::time::sleep(FIRST_CHECK).await;
+            tokio::time::sleep(FIRST_CHECK_DELAY).await;
             loop {
-                let (waits, troubles) = self.check().await;
-                majorities.note(waits, "every group has its majority again");
-                copies.note(
-                    troubles,
+                let (lost_majorities, replica_problems) = self.check().await;
+                majority_warning.record(lost_majorities, "every group has its majority again");
+                replica_warning.record(
+                    replica_problems,
                     "the copies and links of the nodes that run are in order again",
                 );
-                tokio::time::sleep(CHECK_EVERY).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -284,23 +291,23 @@ impl ClusterSurveyor {
         // There may be thousands of nodes without replicas. They ask the others only if gossip
         // shows a lost majority.
         if !has_replicas
-            && ClusterHealth::of(&self.joined.meta.state(), &BTreeMap::new(), &view)
+            && ClusterHealth::assess(&self.joined.meta.state(), &BTreeMap::new(), &view)
                 .has_all_majorities()
         {
-            *self.recent.lock() = None;
+            *self.last_check.lock() = None;
             self.first_seen.observe(&[]);
             return (None, None);
         }
         let survey = self
-            .steady_survey(|state| checked_nodes(state, &view))
+            .survey_until_stable(|state| nodes_to_check(state, &view))
             .await;
-        let problems = problems_of(&survey);
+        let problems = find_problems(&survey);
         self.first_seen.observe(&problems);
         let warnings = (
-            warning(&problems, &[ProblemKind::NoMajority]),
-            warning(&problems, &LOGGED),
+            format_warning(&problems, &[ProblemKind::NoMajority]),
+            format_warning(&problems, &LOGGED_PROBLEMS),
         );
-        *self.recent.lock() = has_replicas.then(|| LastCheck {
+        *self.last_check.lock() = has_replicas.then(|| LastCheck {
             summary: survey.summary(),
             problems,
         });
@@ -319,26 +326,26 @@ fn is_changing(survey: &ClusterSurvey) -> bool {
 }
 
 /// The problems of these kinds in one line. `None`: there are none.
-fn warning(problems: &[ClusterProblem], kinds: &[ProblemKind]) -> Option<String> {
-    let wanted = problems
+fn format_warning(problems: &[ClusterProblem], kinds: &[ProblemKind]) -> Option<String> {
+    let matching = problems
         .iter()
-        .filter(|one| kinds.contains(&one.problem.kind));
-    let texts: Vec<_> = wanted.map(|one| one.problem.to_string()).collect();
+        .filter(|entry| kinds.contains(&entry.problem.kind));
+    let texts: Vec<_> = matching.map(|entry| entry.problem.to_string()).collect();
     (!texts.is_empty()).then(|| texts.join(". "))
 }
 
 /// The storage nodes, and other nodes that say by gossip that they have problems.
-fn checked_nodes(state: &MetaState, view: &ClusterView) -> Vec<NodeId> {
+fn nodes_to_check(state: &MetaState, view: &ClusterView) -> Vec<NodeId> {
     let storage = storage_nodes(state);
     let troubled = view
         .nodes()
-        .filter(|said| said.has_problems)
-        .map(|said| said.node);
+        .filter(|member| member.has_problems)
+        .map(|member| member.node);
     let others = troubled.filter(|node| {
         view.is_up(*node) && state.nodes.contains_key(node) && !storage.contains(node)
     });
     others
-        .take(TROUBLED_ASKED)
+        .take(MAX_TROUBLED_NODES)
         .chain(storage.iter().copied())
         .collect()
 }
@@ -361,27 +368,25 @@ fn storage_nodes(state: &MetaState) -> Vec<NodeId> {
 /// behind, for a moment.
 #[derive(Default)]
 struct LastingWarning {
-    seen: Option<String>,
+    previous: Option<String>,
     logged: Option<(String, Instant)>,
 }
 
 impl LastingWarning {
-    fn note(&mut self, found: Option<String>, when_over: &str) {
-        if std::mem::replace(&mut self.seen, found.clone()) != found {
+    fn record(&mut self, warning: Option<String>, resolved_message: &str) {
+        if std::mem::replace(&mut self.previous, warning.clone()) != warning {
             return;
         }
         let now = clock::monotonic();
-        let Some(text) = found else {
+        let Some(text) = warning else {
             if self.logged.take().is_some() {
-                tracing::info!("{when_over}");
+                tracing::info!("{resolved_message}");
             }
             return;
         };
-        if self
-            .logged
-            .as_ref()
-            .is_none_or(|(logged, at)| *logged != text || now.saturating_since(*at) >= SAY_AGAIN)
-        {
+        if self.logged.as_ref().is_none_or(|(logged, at)| {
+            *logged != text || now.saturating_since(*at) >= WARNING_INTERVAL
+        }) {
             tracing::warn!("{text}");
             self.logged = Some((text, now));
         }

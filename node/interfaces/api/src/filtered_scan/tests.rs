@@ -1,4 +1,4 @@
-//! A filtered scan finds all matches, and reads a limited number of rows for each answer.
+//! A filtered scan finds all matches, and reads a limited number of rows for each response.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ impl ListedRow for BareRow {
         None
     }
 
-    fn list_behind(&self, list: &RowList) -> RowList {
+    fn list_after(&self, list: &RowList) -> RowList {
         list.clone()
     }
 
@@ -51,7 +51,7 @@ impl Rows {
         &self,
         filter: &impl RowFilter,
         after: Option<ScanPosition>,
-        bounds: AnswerBounds,
+        bounds: ResponseBounds,
     ) -> FilteredRows<ScanPosition> {
         let read = |after: ScanPosition, limit: usize| {
             let page: Vec<_> = self
@@ -79,7 +79,7 @@ impl Rows {
     async fn all(
         &self,
         filter: &impl RowFilter,
-        bounds: AnswerBounds,
+        bounds: ResponseBounds,
     ) -> (Vec<ScanPosition>, usize) {
         let (mut all, mut after) = (Vec::new(), None);
         for pages in 1.. {
@@ -115,15 +115,15 @@ fn named<'a>(
         namespace: NS,
         prefix,
         apps,
-        app_of: move |kind: &str| of.get(kind).copied().unwrap_or("own"),
+        app_for_type: move |kind: &str| of.get(kind).copied().unwrap_or("own"),
     }
 }
 
-const SMALL: AnswerBounds = AnswerBounds {
+const SMALL: ResponseBounds = ResponseBounds {
     limit: 3,
-    bytes: usize::MAX,
-    page: 5,
-    visited: 10,
+    max_bytes: usize::MAX,
+    page_size: 5,
+    max_visited: 10,
 };
 
 #[tokio::test]
@@ -136,13 +136,13 @@ async fn a_row_behind_more_rows_than_one_answer_reads_is_found_by_a_later_reques
     struct Only(&'static str);
     impl RowFilter for Only {
         fn start(&self) -> Option<ScanPosition> {
-            Some(before(NS, "", ""))
+            Some(before_actor(NS, "", ""))
         }
-        fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
+        fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
             if key == self.0 {
-                FilterVerdict::Wanted
+                FilterVerdict::Match
             } else {
-                FilterVerdict::Jump((actor.clone(), key.to_owned()))
+                FilterVerdict::SkipTo((actor.clone(), key.to_owned()))
             }
         }
     }
@@ -165,11 +165,11 @@ async fn an_answer_with_large_rows_ends_before_its_limit() {
         actor_type: None,
         id: None,
     };
-    let bounds = AnswerBounds {
+    let bounds = ResponseBounds {
         limit: 50,
-        bytes: 11 * ROW_BYTES,
-        page: 5,
-        visited: 100,
+        max_bytes: 11 * ROW_BYTES,
+        page_size: 5,
+        max_visited: 100,
     };
     let first = rows.page(&all, None, bounds).await;
     assert_eq!(
@@ -189,8 +189,8 @@ async fn rows_before_and_behind_a_prefix_are_not_read() {
             .chain(many("zz")),
     );
     let of = owners(&[("Ant", "one"), ("Zoo", "two"), ("zz", "one")]);
-    let bounds = AnswerBounds {
-        visited: 100,
+    let bounds = ResponseBounds {
+        max_visited: 100,
         ..SMALL
     };
     for prefix in ["two||", "two||Z", "two||Zoo||z||mine", "two||Zoo||z||"] {
@@ -261,7 +261,7 @@ async fn a_type_and_an_id_are_found_in_their_own_namespace_only() {
             let expected: Vec<_> = rows
                 .sorted
                 .iter()
-                .filter(|(actor, _)| filter.holds(actor))
+                .filter(|(actor, _)| filter.contains(actor))
                 .cloned()
                 .collect();
             let (found, _) = rows.all(&filter, SMALL).await;
@@ -289,7 +289,7 @@ async fn a_prefix_finds_the_state_of_actors_and_of_buckets() {
                 prefix,
                 partition_key,
             }
-            .place(),
+            .storage_key(),
             key.to_owned(),
         )
     };
@@ -310,8 +310,8 @@ async fn a_prefix_finds_the_state_of_actors_and_of_buckets() {
     others.push((ActorKey::new("ns1", "a", "a"), "a".to_owned()));
     let rows = Rows::of(all.iter().chain(&others).cloned());
     let of = owners(&[("a", "x")]);
-    let name = |(at, key): &ScanPosition| match StateBucket::at(at) {
-        Some(bucket) => bucket.outside(key),
+    let name = |(at, key): &ScanPosition| match StateBucket::from_storage_key(at) {
+        Some(bucket) => bucket.full_key(key),
         None => format!(
             "{}||{}||{}||{key}",
             of.get(&*at.actor_type).unwrap_or(&"own"),
@@ -341,7 +341,7 @@ async fn a_list_covers_all_namespaces_or_the_one_that_is_named() {
         (ActorKey::new(namespace, kind, id), "k".to_owned())
     };
     let of_namespace = |name: &str| {
-        let buckets = bucket::namespace_of(name);
+        let buckets = bucket::bucket_namespace(name);
         [
             at(name, "Bat", "a"),
             at(name, "Cat", "a"),
@@ -352,9 +352,12 @@ async fn a_list_covers_all_namespaces_or_the_one_that_is_named() {
     // No list has the rows of pub/sub.
     let shard = callboard_types::TopicKey::new("a", "pubsub", "orders")
         .shard(0)
-        .place();
-    let hidden = [shard, callboard_types::marks_place(&at("a", "Cat", "a").0)]
-        .map(|place| (place, "k".to_owned()));
+        .storage_key();
+    let hidden = [
+        shard,
+        callboard_types::marks_storage_key(&at("a", "Cat", "a").0),
+    ]
+    .map(|place| (place, "k".to_owned()));
     let rows = Rows::of(
         ["a", "ab", "b"]
             .into_iter()
@@ -375,22 +378,30 @@ async fn a_list_covers_all_namespaces_or_the_one_that_is_named() {
                 namespace,
                 prefix,
                 apps: BTreeSet::from(["app"]),
-                app_of: |_: &str| "app",
+                app_for_type: |_: &str| "app",
             };
-            judge_from_start(&StateRowsByPrefix(named), actor, key)
+            evaluate_from_start(&StateRowsByPrefix(named), actor, key)
         };
         let expected: Vec<_> = namespaces
             .iter()
             .flat_map(|name| of_namespace(name)[wanted.clone()].to_vec())
             .collect();
         for size in [1, 100] {
-            let bounds = AnswerBounds {
+            let bounds = ResponseBounds {
                 limit: size,
-                bytes: usize::MAX,
-                page: size,
-                visited: size,
+                max_bytes: usize::MAX,
+                page_size: size,
+                max_visited: size,
             };
-            let (found, _) = rows.all(&NamespaceRows { only, judge_in }, bounds).await;
+            let (found, _) = rows
+                .all(
+                    &NamespaceRows {
+                        only,
+                        evaluate_in: judge_in,
+                    },
+                    bounds,
+                )
+                .await;
             assert_eq!(found, expected, "{only:?} {prefix}");
         }
     }

@@ -1,5 +1,5 @@
 //! The actors API over gRPC: decodes messages for the [operations](crate::operations::actors), and
-//! encodes the answers.
+//! encodes the responses.
 //!
 //! Bytes are stored as in Dapr: state unchanged, and the data of reminders and timers as a JSON
 //! string in base64, as their callbacks contain it.
@@ -13,8 +13,8 @@ use callboard_base::clock;
 use callboard_dapr::reminder::ReminderRequest;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::headers::timeout;
-use callboard_http::grpc::{Code as GrpcCode, packed};
-use callboard_http::trace_context::{BAGGAGE, ROOM, TRACEPARENT, TRACESTATE};
+use callboard_http::grpc::{Code as GrpcCode, pack_json};
+use callboard_http::trace_context::{BAGGAGE, RESERVED_HEADERS, TRACEPARENT, TRACESTATE};
 use callboard_invoke::{CallShares, method};
 use callboard_machine::partition::{ActorOp, StoredReminder};
 use callboard_proto::dapr::common::JobFailurePolicy;
@@ -32,10 +32,10 @@ use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Version};
 
 use crate::context::NodeContext;
-use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_of};
+use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_from_ttl};
 use crate::operations::{actors as api, idempotency};
 
-fn actor_of(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
+fn actor_key(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
     api::actor(node, actor_type.into(), actor_id.into())
 }
 
@@ -43,13 +43,16 @@ pub async fn invoke(
     node: &NodeContext,
     calls: &CallShares,
     metadata: &HeaderMap,
-    asked: InvokeActorRequest,
+    request: InvokeActorRequest,
 ) -> Result<InvokeActorResponse, ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    let method = method::normalize(&asked.method).map_err(|why| {
-        ApiError::new(ApiCode::BadRequest, format!("invalid actor method: {why}"))
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let method = method::normalize(&request.method).map_err(|reason| {
+        ApiError::new(
+            ApiCode::BadRequest,
+            format!("invalid actor method: {reason}"),
+        )
     })?;
-    let mut headers = HeaderMap::try_with_capacity(asked.metadata.len() + ROOM)
+    let mut headers = HeaderMap::try_with_capacity(request.metadata.len() + RESERVED_HEADERS)
         .map_err(|_| ApiError::new(ApiCode::BadRequest, "the request has too much metadata"))?;
     // The metadata of the gRPC call is not passed on to the actor, except for the trace.
     for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
@@ -57,7 +60,7 @@ pub async fn invoke(
             headers.insert(name, value.clone());
         }
     }
-    let traced = headers.clone();
+    let trace_headers = headers.clone();
     let key_headers = idempotency::KEY_HEADERS;
     for name in &key_headers {
         for value in metadata.get_all(name) {
@@ -66,23 +69,23 @@ pub async fn invoke(
                 .map_err(|_| idempotency::invalid_key())?;
         }
     }
-    for (name, value) in asked.metadata {
+    for (name, value) in request.metadata {
         // Other metadata is left out if it is no valid header. Without its key, the call could run
         // twice.
-        let is_of_key = key_headers
+        let is_idempotency_key = key_headers
             .iter()
             .any(|header| name.eq_ignore_ascii_case(header.as_str()));
-        if is_of_key && HeaderValue::try_from(&value).is_err() {
+        if is_idempotency_key && HeaderValue::try_from(&value).is_err() {
             return Err(idempotency::invalid_key());
         }
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
-            && !traced.contains_key(&name)
+            && !trace_headers.contains_key(&name)
         {
             headers.append(name, value);
         }
     }
     // Most clients send JSON without a content type, but HTTP apps need one.
-    if !asked.data.is_empty() {
+    if !request.data.is_empty() {
         headers
             .entry(CONTENT_TYPE)
             .or_insert(HeaderValue::from_static("application/json"));
@@ -92,22 +95,22 @@ pub async fn invoke(
         method: &method,
         query: None,
         headers,
-        body: asked.data,
+        body: request.data,
         timeout: timeout(metadata),
     };
-    let _place = calls.of_actor_call(Version::HTTP_2, &call.headers, &actor.actor_type)?;
-    let answer = api::invoke(node, &actor, call).await?;
+    let _slot = calls.acquire_for_actor_call(Version::HTTP_2, &call.headers, &actor.actor_type)?;
+    let response = api::invoke(node, &actor, call).await?;
     Ok(InvokeActorResponse {
-        data: answer.into_body(),
+        data: response.into_body(),
     })
 }
 
 pub async fn get_state(
     node: &NodeContext,
-    asked: GetActorStateRequest,
+    request: GetActorStateRequest,
 ) -> Result<GetActorStateResponse, ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    let Some(value) = api::state::get(node, &actor, &asked.key).await? else {
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let Some(value) = api::state::get(node, &actor, &request.key).await? else {
         return Ok(GetActorStateResponse::default());
     };
     let expires = api::state::expiry(&value).map(|expires| ("ttlExpireTime".to_owned(), expires));
@@ -120,24 +123,24 @@ pub async fn get_state(
 pub async fn save_state(
     node: &NodeContext,
     source: WriteSource,
-    asked: ExecuteActorStateTransactionRequest,
+    request: ExecuteActorStateTransactionRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
     let now = clock::wall();
-    let ops: Result<Vec<_>, Unfit> = asked
+    let ops: Result<Vec<_>, Unfit> = request
         .operations
         .into_iter()
-        .map(|row| operation(row, now))
+        .map(|row| to_actor_op(row, now))
         .collect();
     if let Err(Unfit::Unsupported(operation)) = &ops {
-        let why = format!("operation type {operation} not supported");
-        return Err(ApiError::new(ApiCode::ActorStateTransactionSave, why)
+        let reason = format!("operation type {operation} not supported");
+        return Err(ApiError::new(ApiCode::ActorStateTransactionSave, reason)
             .with_grpc(GrpcCode::Unimplemented));
     }
     api::state::save(node, &actor, source, ops, now).await
 }
 
-fn operation(row: TransactionalActorStateOperation, now: Timestamp) -> Result<ActorOp, Unfit> {
+fn to_actor_op(row: TransactionalActorStateOperation, now: Timestamp) -> Result<ActorOp, Unfit> {
     let key = || {
         if row.key.is_empty() {
             Err(Unfit::NoKey)
@@ -155,7 +158,7 @@ fn operation(row: TransactionalActorStateOperation, now: Timestamp) -> Result<Ac
             let expires_at = row
                 .metadata
                 .get(TTL)
-                .map_or(Ok(None), |ttl| expiry_of(ttl, now))?;
+                .map_or(Ok(None), |ttl| expiry_from_ttl(ttl, now))?;
             Ok(ActorOp::Upsert {
                 key: key()?,
                 value,
@@ -170,27 +173,29 @@ fn operation(row: TransactionalActorStateOperation, now: Timestamp) -> Result<Ac
 pub async fn put_reminder(
     node: &NodeContext,
     source: WriteSource,
-    asked: RegisterActorReminderRequest,
+    request: RegisterActorReminderRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    let request = ReminderRequest {
-        data: json_of(&asked.data),
-        due_time: asked.due_time,
-        period: asked.period,
-        ttl: asked.ttl,
-        overwrite: asked.overwrite.unwrap_or(true),
-        policy: policy(asked.failure_policy)?,
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let reminder = ReminderRequest {
+        data: to_base64_json(&request.data),
+        due_time: request.due_time,
+        period: request.period,
+        ttl: request.ttl,
+        overwrite: request.overwrite.unwrap_or(true),
+        policy: decode_failure_policy(request.failure_policy)?,
     };
-    api::reminders::put(node, &actor, source, &asked.name, request).await
+    api::reminders::put(node, &actor, source, &request.name, reminder).await
 }
 
 /// The JSON string for these bytes. `None` if they are empty.
-fn json_of(data: &Bytes) -> Option<Bytes> {
+fn to_base64_json(data: &Bytes) -> Option<Bytes> {
     (!data.is_empty()).then(|| format!("\"{}\"", STANDARD.encode(data)).into())
 }
 
-pub(super) fn policy(given: Option<JobFailurePolicy>) -> Result<FailurePolicy, ApiError> {
-    match given.and_then(|policy| policy.policy) {
+pub(super) fn decode_failure_policy(
+    message: Option<JobFailurePolicy>,
+) -> Result<FailurePolicy, ApiError> {
+    match message.and_then(|policy| policy.policy) {
         None => Ok(FailurePolicy::default()),
         Some(Policy::Drop(_)) => Ok(FailurePolicy::Drop),
         Some(Policy::Constant(constant)) => {
@@ -210,34 +215,38 @@ pub(super) fn policy(given: Option<JobFailurePolicy>) -> Result<FailurePolicy, A
 pub async fn delete_reminder(
     node: &NodeContext,
     source: WriteSource,
-    asked: UnregisterActorReminderRequest,
+    request: UnregisterActorReminderRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    api::reminders::delete(node, &actor, source, &asked.name).await
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    api::reminders::delete(node, &actor, source, &request.name).await
 }
 
 /// Deletes the reminders of one actor, or of all actors of a type if the request names no actor.
 pub async fn delete_reminders(
     node: &NodeContext,
     source: WriteSource,
-    asked: UnregisterActorRemindersByTypeRequest,
+    request: UnregisterActorRemindersByTypeRequest,
 ) -> Result<UnregisterActorRemindersByTypeResponse, ApiError> {
-    match asked.actor_id {
+    match request.actor_id {
         Some(id) => {
-            api::reminders::delete_of_actor(node, &actor_of(node, &asked.actor_type, &id)?, source)
-                .await?
+            api::reminders::delete_for_actor(
+                node,
+                &actor_key(node, &request.actor_type, &id)?,
+                source,
+            )
+            .await?
         }
-        None => api::reminders::delete_of_type(node, &asked.actor_type, source).await?,
+        None => api::reminders::delete_for_type(node, &request.actor_type, source).await?,
     }
     Ok(UnregisterActorRemindersByTypeResponse {})
 }
 
 pub async fn get_reminder(
     node: &NodeContext,
-    asked: GetActorReminderRequest,
+    request: GetActorReminderRequest,
 ) -> Result<GetActorReminderResponse, ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    let reminder = api::reminders::get(node, &actor, &asked.name).await?;
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let reminder = api::reminders::get(node, &actor, &request.name).await?;
     let ActorReminder {
         actor_type,
         actor_id,
@@ -245,7 +254,7 @@ pub async fn get_reminder(
         period,
         data,
         ttl,
-    } = shown(&actor, &reminder);
+    } = reminder_message(&actor, &reminder);
     Ok(GetActorReminderResponse {
         actor_type,
         actor_id,
@@ -258,40 +267,41 @@ pub async fn get_reminder(
 
 pub async fn list_reminders(
     node: &NodeContext,
-    asked: ListActorRemindersRequest,
+    request: ListActorRemindersRequest,
 ) -> Result<ListActorRemindersResponse, ApiError> {
-    let named = |name: String, actor: &ActorKey, reminder: &StoredReminder| NamedActorReminder {
-        name,
-        reminder: Some(shown(actor, reminder)),
-    };
-    let reminders = match asked.actor_id {
+    let named_reminder =
+        |name: String, actor: &ActorKey, reminder: &StoredReminder| NamedActorReminder {
+            name,
+            reminder: Some(reminder_message(actor, reminder)),
+        };
+    let reminders = match request.actor_id {
         Some(id) => {
-            let actor = actor_of(node, &asked.actor_type, &id)?;
-            let reminders = api::reminders::of_actor(node, &actor).await?;
+            let actor = actor_key(node, &request.actor_type, &id)?;
+            let reminders = api::reminders::list_for_actor(node, &actor).await?;
             reminders
                 .into_iter()
-                .map(|(name, reminder)| named(name, &actor, &reminder))
+                .map(|(name, reminder)| named_reminder(name, &actor, &reminder))
                 .collect()
         }
         None => {
-            let reminders = api::reminders::of_type(node, &asked.actor_type).await?;
+            let reminders = api::reminders::list_for_type(node, &request.actor_type).await?;
             reminders
                 .into_iter()
-                .map(|(actor, name, reminder)| named(name, &actor, &reminder))
+                .map(|(actor, name, reminder)| named_reminder(name, &actor, &reminder))
                 .collect()
         }
     };
     Ok(ListActorRemindersResponse { reminders })
 }
 
-fn shown(actor: &ActorKey, reminder: &StoredReminder) -> ActorReminder {
+fn reminder_message(actor: &ActorKey, reminder: &StoredReminder) -> ActorReminder {
     let view = api::reminders::view(actor, reminder);
     ActorReminder {
         actor_type: view.actor_type.to_owned(),
         actor_id: view.actor_id.to_owned(),
         due_time: Some(view.due_time.to_owned()).filter(|due_time| !due_time.is_empty()),
         period: view.period(),
-        data: view.data.map(packed),
+        data: view.data.map(pack_json),
         ttl: Some(view.ttl.to_owned()).filter(|ttl| !ttl.is_empty()),
     }
 }
@@ -299,25 +309,25 @@ fn shown(actor: &ActorKey, reminder: &StoredReminder) -> ActorReminder {
 pub async fn put_timer(
     node: &NodeContext,
     source: WriteSource,
-    asked: RegisterActorTimerRequest,
+    request: RegisterActorTimerRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    let request = TimerRequest {
-        data: json_of(&asked.data),
-        callback: asked.callback,
-        due_time: asked.due_time,
-        period: asked.period,
-        ttl: asked.ttl,
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let timer = TimerRequest {
+        data: to_base64_json(&request.data),
+        callback: request.callback,
+        due_time: request.due_time,
+        period: request.period,
+        ttl: request.ttl,
     };
-    api::timers::put(node, &actor, source, &asked.name, request).await
+    api::timers::put(node, &actor, source, &request.name, timer).await
 }
 
 /// Succeeds even if there is no such timer.
 pub async fn delete_timer(
     node: &NodeContext,
     source: WriteSource,
-    asked: UnregisterActorTimerRequest,
+    request: UnregisterActorTimerRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    api::timers::delete(node, &actor, source, &asked.name)
+    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    api::timers::delete(node, &actor, source, &request.name)
 }

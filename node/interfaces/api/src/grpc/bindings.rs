@@ -18,16 +18,16 @@ pub async fn invoke(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response<Body> {
-    let (asked, _memory) = match frame::decode::<InvokeBindingRequest>(body) {
-        Ok(asked) => asked,
-        Err(error) => return unary::ended(error.into()),
+    let (message, _memory) = match frame::decode::<InvokeBindingRequest>(body) {
+        Ok(message) => message,
+        Err(error) => return unary::status_response(error.into()),
     };
     let InvokeBindingRequest {
         name,
         data,
         metadata,
         operation,
-    } = asked;
+    } = message;
     let request = BindingRequest {
         operation,
         data,
@@ -35,15 +35,15 @@ pub async fn invoke(
         headers,
     };
     match api::invoke(node, &name, &request).await {
-        (Ok(answer), headers) => {
+        (Ok(response), headers) => {
             let (data, metadata) = (
-                answer.data.unwrap_or_default(),
-                answer.metadata.into_iter().collect(),
+                response.data.unwrap_or_default(),
+                response.metadata.into_iter().collect(),
             );
-            unary::answered(&InvokeBindingResponse { data, metadata }, headers, limit)
+            unary::ok_response(&InvokeBindingResponse { data, metadata }, headers, limit)
         }
         (Err(error), headers) => {
-            let mut response = unary::refused(error);
+            let mut response = unary::error_response(error);
             response.headers_mut().extend(headers);
             response
         }

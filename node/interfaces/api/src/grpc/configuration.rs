@@ -22,15 +22,15 @@ use crate::context::NodeContext;
 use crate::operations::configuration::{self, ConfigurationWatch};
 
 /// How many changes a subscription holds that its app has not read.
-const AHEAD: usize = 8;
+const MAX_BUFFERED_CHANGES: usize = 8;
 
 pub async fn get(
     node: &NodeContext,
-    asked: GetConfigurationRequest,
+    request: GetConfigurationRequest,
 ) -> Result<GetConfigurationResponse, ApiError> {
     let GetConfigurationRequest {
         store_name, keys, ..
-    } = asked;
+    } = request;
     Ok(GetConfigurationResponse {
         items: configuration::get(node, &store_name, keys).await?,
     })
@@ -39,15 +39,15 @@ pub async fn get(
 /// Answers with a stream of changes, which lasts until the app ends the subscription or
 /// disconnects, or the node closes its servers.
 pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
-    let (asked, _memory) = match frame::decode::<SubscribeConfigurationRequest>(body) {
-        Ok(asked) => asked,
-        Err(error) => return unary::ended(error.into()),
+    let (request, _memory) = match frame::decode::<SubscribeConfigurationRequest>(body) {
+        Ok(request) => request,
+        Err(error) => return unary::status_response(error.into()),
     };
-    let mut watch = match ConfigurationWatch::open(node, asked.store_name, asked.keys).await {
+    let mut watch = match ConfigurationWatch::open(node, request.store_name, request.keys).await {
         Ok(watch) => watch,
-        Err(error) => return unary::refused(error),
+        Err(error) => return unary::error_response(error),
     };
-    let (changes, sent) = mpsc::channel(AHEAD);
+    let (changes, receiver) = mpsc::channel(MAX_BUFFERED_CHANGES);
     let first = SubscribeConfigurationResponse {
         id: watch.id.clone(),
         ..SubscribeConfigurationResponse::default()
@@ -75,14 +75,14 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
                 }
             }
         });
-    streams::answer(Some(first), ReceiverStream::new(sent))
+    streams::response(Some(first), ReceiverStream::new(receiver))
 }
 
 pub async fn unsubscribe(
     node: &NodeContext,
-    asked: UnsubscribeConfigurationRequest,
+    request: UnsubscribeConfigurationRequest,
 ) -> Result<UnsubscribeConfigurationResponse, ApiError> {
-    let UnsubscribeConfigurationRequest { store_name, id } = asked;
+    let UnsubscribeConfigurationRequest { store_name, id } = request;
     let ok = configuration::unsubscribe(node, &store_name, &id);
     let message = if ok {
         String::new()

@@ -31,52 +31,60 @@ use super::{streams, unary};
 use crate::context::NodeContext;
 use crate::large_requests::API_USER;
 
-/// The answers have their own share of the compute pool, so they never wait behind the app's
+/// The responses have their own share of the compute pool, so they never wait behind the app's
 /// requests.
-const ANSWERS_USER: &str = "actor-answers";
+const RESPONSES_USER: &str = "actor-answers";
 
 pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
-    // Messages have the same limit as the answers of HTTP apps.
-    let mut messages = GrpcMessages::new(body, ChannelLimits::of(&node.config).body);
+    // Messages have the same limit as the responses of HTTP apps.
+    let mut messages = GrpcMessages::new(body, ChannelLimits::from_config(&node.config).body);
     let pool = node.tasks().compute();
     let first = match streams::first_message(node, messages.next::<FromApp>(pool, API_USER)).await {
         Ok(first) => first.and_then(|first| first.request_type),
-        Err(status) => return unary::ended(status),
+        Err(status) => return unary::status_response(status),
     };
     let Some(RequestType::InitialRequest(initial)) = first else {
-        return unary::ended(GrpcStatus::new(
+        return unary::status_response(GrpcStatus::new(
             Code::InvalidArgument,
             "the first message must be the initial request",
         ));
     };
     let (types, entities) = match pool
-        .run(API_USER, 0, move |_| (hosted(&initial), initial.entities))
+        .run(API_USER, 0, move |_| {
+            (parse_hosted_types(&initial), initial.entities)
+        })
         .await
     {
         Ok((Ok(types), entities)) => (types, entities),
         Ok((Err(error), _)) => {
-            return unary::ended(GrpcStatus::new(Code::InvalidArgument, error.to_string()));
+            return unary::status_response(GrpcStatus::new(
+                Code::InvalidArgument,
+                error.to_string(),
+            ));
         }
-        Err(busy) => return unary::refused(busy.into()),
+        Err(busy) => return unary::error_response(busy.into()),
     };
     tracing::info!(types = ?entities, "the app hosts actors over a stream");
     for warning in &types.warnings {
         tracing::warn!("the app's initial request: {warning}");
     }
-    let (answers, asked) = match node.app().host_over_stream(types) {
+    let (responses, requests) = match node.app().host_over_stream(types) {
         Ok(open) => open,
         Err(error) => {
-            return unary::ended(GrpcStatus::new(Code::FailedPrecondition, error.to_string()));
+            return unary::status_response(GrpcStatus::new(
+                Code::FailedPrecondition,
+                error.to_string(),
+            ));
         }
     };
     let mut messages = messages.uncounted();
     let tasks = node.tasks().clone();
     node.tasks()
         .spawn(TaskKind::Work, "actor-events", async move {
-            let taking = async {
+            let receiving = async {
                 loop {
-                    match messages.next(tasks.compute(), ANSWERS_USER).await {
-                        Ok(Some(message)) => answers.take(message),
+                    match messages.next(tasks.compute(), RESPONSES_USER).await {
+                        Ok(Some(message)) => responses.deliver(message),
                         Ok(None) => break,
                         Err(error) => {
                             tracing::debug!(%error, "cannot read the app's event stream");
@@ -88,19 +96,19 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
             tokio::select! {
                 biased;
                 () = tasks.stopping() => {}
-                () = taking => tracing::info!("the app's event stream has ended"),
+                () = receiving => tracing::info!("the app's event stream has ended"),
             }
         });
     let welcome = ToApp {
         response_type: Some(ResponseType::InitialResponse(Welcome {})),
     };
-    streams::answer(Some(welcome), ReceiverStream::new(asked).map(Ok))
+    streams::response(Some(welcome), ReceiverStream::new(requests).map(Ok))
 }
 
 /// The types that the app hosts. Converts the message into the JSON of `/dapr/config`, and parses
 /// that.
-fn hosted(initial: &Initial) -> Result<HostedTypes, actor_config::Error> {
-    let mut document = settings(
+fn parse_hosted_types(initial: &Initial) -> Result<HostedTypes, actor_config::Error> {
+    let mut document = settings_json(
         &initial.entities,
         initial.actor_idle_timeout,
         initial.drain_ongoing_call_timeout,
@@ -109,15 +117,20 @@ fn hosted(initial: &Initial) -> Result<HostedTypes, actor_config::Error> {
     if let Some(drain) = initial.drain_rebalanced_actors {
         document.insert("drainRebalancedActors".to_owned(), drain.into());
     }
-    let blocks = initial.entities_config.iter().map(|of| {
-        let (idle, drain) = (of.actor_idle_timeout, of.drain_ongoing_call_timeout);
-        Value::Object(settings(&of.entities, idle, drain, of.reentrancy.as_ref()))
+    let blocks = initial.entities_config.iter().map(|config| {
+        let (idle, drain) = (config.actor_idle_timeout, config.drain_ongoing_call_timeout);
+        Value::Object(settings_json(
+            &config.entities,
+            idle,
+            drain,
+            config.reentrancy.as_ref(),
+        ))
     });
     document.insert("entitiesConfig".to_owned(), blocks.collect());
     actor_config::parse(Value::Object(document).to_string().as_bytes())
 }
 
-fn settings(
+fn settings_json(
     entities: &[String],
     idle: Option<callboard_proto::Duration>,
     drain: Option<callboard_proto::Duration>,
@@ -125,13 +138,14 @@ fn settings(
 ) -> Map<String, Value> {
     let mut settings = Map::new();
     settings.insert("entities".to_owned(), entities.into());
-    for (name, span) in [
+    for (name, duration) in [
         ("actorIdleTimeout", idle),
         ("drainOngoingCallTimeout", drain),
     ] {
-        if let Some(span) = span {
+        if let Some(duration) = duration {
             // The parser replaces a negative duration by the default.
-            let text = Duration::try_from(span).map_or_else(|_| span.to_string(), format_go);
+            let text =
+                Duration::try_from(duration).map_or_else(|_| duration.to_string(), format_go);
             settings.insert(name.to_owned(), text.into());
         }
     }
@@ -173,7 +187,7 @@ mod tests {
             }],
             ..Initial::default()
         };
-        let types = hosted(&initial).unwrap().types;
+        let types = parse_hosted_types(&initial).unwrap().types;
         let cat = types["cat"];
         assert_eq!(
             (cat.idle_timeout, cat.reentrancy.enabled),
@@ -199,9 +213,14 @@ mod tests {
             ..Initial::default()
         };
         assert_eq!(
-            hosted(&negative).unwrap().types["cat"],
+            parse_hosted_types(&negative).unwrap().types["cat"],
             ActorTypeConfig::default()
         );
-        assert!(hosted(&Initial::default()).unwrap().types.is_empty());
+        assert!(
+            parse_hosted_types(&Initial::default())
+                .unwrap()
+                .types
+                .is_empty()
+        );
     }
 }

@@ -8,7 +8,7 @@ use callboard_http::grpc::{GrpcStatus, frame, headers};
 use callboard_http::internal_headers;
 use callboard_http::internal_headers::TypeUrl;
 use callboard_invoke::ServiceInvoker;
-use callboard_invoke::method::WantedMethod;
+use callboard_invoke::method::RequestedMethod;
 use callboard_proto::Any;
 use callboard_proto::dapr::common::http_extension::Verb;
 use callboard_proto::dapr::common::{InvokeRequest, InvokeResponse};
@@ -20,7 +20,7 @@ use super::unary;
 
 const HTTP_STATUS: HeaderName = HeaderName::from_static("dapr-http-status");
 
-/// The app and the method of a call. They are in the extensions of the answer, because the call's
+/// The app and the method of a call. They are in the extensions of the response, because the call's
 /// span shows them.
 #[derive(Debug, Clone)]
 pub struct CalledService {
@@ -28,27 +28,27 @@ pub struct CalledService {
     pub method: String,
 }
 
-pub async fn answer(
+pub async fn handle(
     invoker: &ServiceInvoker,
     limit: u64,
     metadata: HeaderMap,
     body: Bytes,
 ) -> Response<Body> {
-    let (asked, _memory) = match frame::decode::<InvokeServiceRequest>(body) {
-        Ok(asked) => asked,
-        Err(error) => return unary::ended(error.into()),
+    let (request, _memory) = match frame::decode::<InvokeServiceRequest>(body) {
+        Ok(request) => request,
+        Err(error) => return unary::status_response(error.into()),
     };
-    let method = asked
+    let method = request
         .message
         .as_ref()
         .map(|message| message.method.clone())
         .unwrap_or_default();
-    let called = CalledService {
-        app_id: asked.id.clone(),
+    let service = CalledService {
+        app_id: request.id.clone(),
         method,
     };
-    let mut response = call(invoker, limit, metadata, asked).await;
-    response.extensions_mut().insert(called);
+    let mut response = call(invoker, limit, metadata, request).await;
+    response.extensions_mut().insert(service);
     response
 }
 
@@ -56,34 +56,37 @@ async fn call(
     invoker: &ServiceInvoker,
     limit: u64,
     metadata: HeaderMap,
-    asked: InvokeServiceRequest,
+    invocation: InvokeServiceRequest,
 ) -> Response<Body> {
-    let message = asked.message.unwrap_or_default();
+    let message = invocation.message.unwrap_or_default();
     let method = message.method.clone();
-    let request = match request(message, metadata) {
+    let request = match to_http_request(message, metadata) {
         Ok(request) => request,
-        Err(why) => return unary::refused(ApiError::invoke(&asked.id, why)),
+        Err(cause) => return unary::error_response(ApiError::invoke(&invocation.id, cause)),
     };
-    let _place = match invoker.calls().of_target(Version::HTTP_2, &asked.id) {
-        Ok(place) => place,
-        Err(overloaded) => return unary::refused(overloaded),
+    let _slot = match invoker
+        .calls()
+        .acquire_for_target(Version::HTTP_2, &invocation.id)
+    {
+        Ok(slot) => slot,
+        Err(overloaded) => return unary::error_response(overloaded),
     };
     let response = match invoker
-        .invoke(&asked.id, WantedMethod::Name(&method), request)
+        .invoke(&invocation.id, RequestedMethod::Name(&method), request)
         .await
     {
         Ok(response) => response,
-        Err(error) => return unary::refused(error),
+        Err(error) => return unary::error_response(error),
     };
-    // An app's answer streams without a limit, but here it must fit in one message.
-    match answered(response, limit).await {
+    // An app's response streams without a limit, but here it must fit in one message.
+    match to_grpc_response(response, limit).await {
         Ok(response) => response,
-        Err(why) => unary::refused(ApiError::invoke(&asked.id, why)),
+        Err(cause) => unary::error_response(ApiError::invoke(&invocation.id, cause)),
     }
 }
 
 /// The call as an HTTP request.
-fn request(
+fn to_http_request(
     message: InvokeRequest,
     mut metadata: HeaderMap,
 ) -> Result<Request<Body>, http::uri::InvalidUri> {
@@ -91,10 +94,10 @@ fn request(
     let data = message.data.unwrap_or_default();
     metadata.remove(CONTENT_TYPE);
     metadata.remove(CONTENT_LENGTH);
-    if let Ok(kind) = HeaderValue::try_from(message.content_type)
-        && !kind.is_empty()
+    if let Ok(content_type) = HeaderValue::try_from(message.content_type)
+        && !content_type.is_empty()
     {
-        metadata.insert(CONTENT_TYPE, kind);
+        metadata.insert(CONTENT_TYPE, content_type);
     }
     let mut request = Request::new(Body::full(data.value));
     if !data.type_url.is_empty() {
@@ -103,7 +106,7 @@ fn request(
             .or_insert(internal_headers::PROTOBUF);
         request.extensions_mut().insert(TypeUrl(data.type_url));
     }
-    *request.method_mut() = verb(extension.verb());
+    *request.method_mut() = to_http_method(extension.verb());
     *request.headers_mut() = metadata;
     if !extension.querystring.is_empty() {
         let target = format!("/?{}", extension.querystring);
@@ -113,7 +116,7 @@ fn request(
 }
 
 /// The HTTP method. POST if the call names none.
-fn verb(verb: Verb) -> Method {
+fn to_http_method(verb: Verb) -> Method {
     match verb {
         Verb::Get => Method::GET,
         Verb::Head => Method::HEAD,
@@ -127,8 +130,8 @@ fn verb(verb: Verb) -> Method {
     }
 }
 
-/// The app's answer as a message, or its error as a status.
-async fn answered(
+/// The app's response as a message, or its error as a status.
+async fn to_grpc_response(
     response: Response<Body>,
     limit: u64,
 ) -> Result<Response<Body>, callboard_http::body::Error> {
@@ -147,30 +150,30 @@ async fn answered(
     let content_type = text(head.headers.remove(CONTENT_TYPE));
     let mut metadata = headers::into_metadata(head.headers);
     metadata.insert(HTTP_STATUS, status);
-    let refused = |status: GrpcStatus, metadata: HeaderMap| {
-        let mut response = unary::ended(status);
+    let error_response = |status: GrpcStatus, metadata: HeaderMap| {
+        let mut response = unary::status_response(status);
         for (name, value) in metadata.iter() {
             response.headers_mut().append(name.clone(), value.clone());
         }
         response
     };
     if let Some(status) = app_status {
-        return Ok(refused(status, metadata));
+        return Ok(error_response(status, metadata));
     }
     // Read up to twice the limit, so that the error for a slightly larger answer can name its size.
     let value = body.collect(limit.saturating_mul(2)).await?;
     if !head.status.is_success() {
-        return Ok(refused(
-            GrpcStatus::of_http(head.status, &String::from_utf8_lossy(&value)),
+        return Ok(error_response(
+            GrpcStatus::from_http(head.status, &String::from_utf8_lossy(&value)),
             metadata,
         ));
     }
-    let answer = InvokeResponse {
+    let response = InvokeResponse {
         data: Some(Any {
             type_url,
             value: value.into(),
         }),
         content_type,
     };
-    Ok(unary::answered(&answer, metadata, limit))
+    Ok(unary::ok_response(&response, metadata, limit))
 }

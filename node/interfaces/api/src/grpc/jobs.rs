@@ -14,13 +14,13 @@ use callboard_proto::dapr::runtime::{
 };
 use callboard_types::FailurePolicy;
 
-use super::actors::policy;
+use super::actors::decode_failure_policy;
 use crate::context::NodeContext;
 use crate::operations::jobs as api;
 
 pub async fn schedule(
     node: &NodeContext,
-    asked: ScheduleJobRequest,
+    request: ScheduleJobRequest,
 ) -> Result<ScheduleJobResponse, ApiError> {
     let Some(Job {
         name,
@@ -30,15 +30,15 @@ pub async fn schedule(
         ttl,
         data,
         failure_policy,
-    }) = asked.job
+    }) = request.job
     else {
-        return Err(api::refused(
+        return Err(api::job_error(
             node,
             ApiCode::JobEmpty,
             "Job is empty".to_owned(),
         ));
     };
-    let (overwrite, policy) = (asked.overwrite, policy(failure_policy)?);
+    let (overwrite, policy) = (request.overwrite, decode_failure_policy(failure_policy)?);
     let job = JobRequest {
         schedule,
         repeats,
@@ -51,38 +51,42 @@ pub async fn schedule(
     Ok(ScheduleJobResponse {})
 }
 
-pub async fn get(node: &NodeContext, asked: GetJobRequest) -> Result<GetJobResponse, ApiError> {
+pub async fn get(node: &NodeContext, request: GetJobRequest) -> Result<GetJobResponse, ApiError> {
     Ok(GetJobResponse {
-        job: Some(shown(api::get(node, &asked.name).await?)),
+        job: Some(job_message(api::get(node, &request.name).await?)),
     })
 }
 
 pub async fn delete(
     node: &NodeContext,
-    asked: DeleteJobRequest,
+    request: DeleteJobRequest,
 ) -> Result<DeleteJobResponse, ApiError> {
-    api::delete(node, &asked.name).await?;
+    api::delete(node, &request.name).await?;
     Ok(DeleteJobResponse {})
 }
 
 pub async fn delete_by_prefix(
     node: &NodeContext,
-    asked: DeleteJobsByPrefixRequest,
+    request: DeleteJobsByPrefixRequest,
 ) -> Result<DeleteJobsByPrefixResponse, ApiError> {
-    api::delete_by_prefix(node, asked.name_prefix.as_deref().unwrap_or_default()).await?;
+    api::delete_by_prefix(node, request.name_prefix.as_deref().unwrap_or_default()).await?;
     Ok(DeleteJobsByPrefixResponse {})
 }
 
 pub async fn list(
     node: &NodeContext,
-    _asked: ListJobsRequest,
+    _request: ListJobsRequest,
 ) -> Result<ListJobsResponse, ApiError> {
     Ok(ListJobsResponse {
-        jobs: api::list(node).await?.into_iter().map(shown).collect(),
+        jobs: api::list(node)
+            .await?
+            .into_iter()
+            .map(job_message)
+            .collect(),
     })
 }
 
-fn shown((name, job): api::NamedJob) -> Job {
+fn job_message((name, job): api::NamedJob) -> Job {
     let (repeats, spec) = (api::repeats(&job), job.spec);
     let policy = match spec.policy {
         FailurePolicy::Drop => Policy::Drop(JobFailurePolicyDrop {}),
@@ -97,14 +101,17 @@ fn shown((name, job): api::NamedJob) -> Job {
             })
         }
     };
-    let given = |text: String| (!text.is_empty()).then_some(text);
+    let non_empty = |text: String| (!text.is_empty()).then_some(text);
     Job {
         name,
         repeats: repeats.and_then(|repeats| u32::try_from(repeats).ok()),
-        schedule: given(spec.period),
-        due_time: given(spec.due_time),
-        ttl: given(spec.ttl),
-        data: spec.data.as_deref().map(|data| jobs::stored(Some(data))),
+        schedule: non_empty(spec.period),
+        due_time: non_empty(spec.due_time),
+        ttl: non_empty(spec.ttl),
+        data: spec
+            .data
+            .as_deref()
+            .map(|data| jobs::decode_data(Some(data))),
         failure_policy: Some(JobFailurePolicy {
             policy: Some(policy),
         }),

@@ -13,31 +13,34 @@ use super::unary;
 use crate::context::NodeContext;
 use crate::operations::locks::{self, LockRequestKind};
 
-/// Takes or prolongs a lock. The metadata of the answer has the fencing token.
+/// Takes or prolongs a lock. The metadata of the response has the fencing token.
 pub async fn lock(
     node: &NodeContext,
     kind: LockRequestKind,
     limit: u64,
     body: Bytes,
 ) -> Response<Body> {
-    let (asked, _memory) = match frame::decode::<TryLockRequest>(body) {
-        Ok(asked) => asked,
-        Err(error) => return unary::ended(error.into()),
+    let (request, _memory) = match frame::decode::<TryLockRequest>(body) {
+        Ok(request) => request,
+        Err(error) => return unary::status_response(error.into()),
     };
-    match locks::lock(node, kind, &asked).await {
-        Ok(answer) => unary::answered(
+    match locks::lock(node, kind, &request).await {
+        Ok(response) => unary::ok_response(
             &TryLockResponse {
-                success: answer.is_granted(),
+                success: response.is_granted(),
             },
-            answer.headers(),
+            response.headers(),
             limit,
         ),
-        Err(error) => unary::refused(error),
+        Err(error) => unary::error_response(error),
     }
 }
 
-pub async fn unlock(node: &NodeContext, asked: UnlockRequest) -> Result<UnlockResponse, ApiError> {
+pub async fn unlock(
+    node: &NodeContext,
+    request: UnlockRequest,
+) -> Result<UnlockResponse, ApiError> {
     Ok(UnlockResponse {
-        status: locks::unlock(node, &asked).await?.into(),
+        status: locks::unlock(node, &request).await?.into(),
     })
 }

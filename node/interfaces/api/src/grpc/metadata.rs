@@ -15,16 +15,18 @@ use crate::operations::metadata::{self, ActiveTypeCount, NodeMetadata, Subscript
 
 pub async fn get(
     node: &NodeContext,
-    _asked: GetMetadataRequest,
+    _request: GetMetadataRequest,
 ) -> Result<GetMetadataResponse, ApiError> {
-    Ok(metadata::of(node, |metadata| message(&metadata)))
+    Ok(metadata::with_current(node, |metadata| {
+        metadata_message(&metadata)
+    }))
 }
 
-pub async fn set(node: &NodeContext, asked: SetMetadataRequest) -> Result<(), ApiError> {
-    metadata::set(&node.extended, asked.key, asked.value)
+pub async fn set(node: &NodeContext, request: SetMetadataRequest) -> Result<(), ApiError> {
+    metadata::set(&node.extended_metadata, request.key, request.value)
 }
 
-fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
+fn metadata_message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
     let (app, runtime) = (&metadata.app_connection_properties, &metadata.actor_runtime);
     let owned = |texts: &[&str]| {
         texts
@@ -49,18 +51,22 @@ fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
     let connected_workers = metadata
         .workflows
         .as_ref()
-        .map_or(0, |workers| count(workers.count));
+        .map_or(0, |workers| saturating_i32(workers.count));
     let policies = metadata.workflow_access_policies.iter();
     GetMetadataResponse {
         id: metadata.id.to_owned(),
-        active_actors_count: counts(&metadata.actors),
+        active_actors_count: active_actor_counts(&metadata.actors),
         registered_components: components.collect(),
         extended_metadata: metadata
             .extended
             .iter()
             .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
             .collect(),
-        subscriptions: metadata.subscriptions.iter().map(subscription).collect(),
+        subscriptions: metadata
+            .subscriptions
+            .iter()
+            .map(subscription_message)
+            .collect(),
         http_endpoints: metadata
             .http_endpoints
             .iter()
@@ -72,7 +78,7 @@ fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
             port: app.port.into(),
             protocol: app.protocol.to_owned(),
             channel_address: app.channel_address.to_owned(),
-            max_concurrency: count(app.max_concurrency),
+            max_concurrency: saturating_i32(app.max_concurrency),
             health: app
                 .health
                 .as_ref()
@@ -87,7 +93,7 @@ fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
         enabled_features: owned(&metadata.enabled_features),
         actor_runtime: Some(ActorRuntime {
             runtime_status: status.into(),
-            active_actors: counts(&runtime.active_actors),
+            active_actors: active_actor_counts(&runtime.active_actors),
             host_ready: runtime.host_ready,
             placement: runtime.placement.to_owned(),
         }),
@@ -100,24 +106,24 @@ fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
             .collect(),
         workflows: Some(MetadataWorkflows { connected_workers }),
         workflow_access_policies: policies
-            .map(|one| MetadataWorkflowAccessPolicy {
-                name: one.name.into(),
+            .map(|policy| MetadataWorkflowAccessPolicy {
+                name: policy.name.into(),
             })
             .collect(),
         ..GetMetadataResponse::default()
     }
 }
 
-fn subscription(one: &SubscriptionInfo<'_>) -> PubsubSubscription {
-    let rules = one.rules.iter();
+fn subscription_message(info: &SubscriptionInfo<'_>) -> PubsubSubscription {
+    let rules = info.rules.iter();
     let rules = rules.map(|rule| PubsubSubscriptionRule {
         r#match: rule.condition.into(),
         path: rule.path.into(),
     });
     PubsubSubscription {
-        pubsub_name: one.pubsubname.to_owned(),
-        topic: one.topic.to_owned(),
-        metadata: one
+        pubsub_name: info.pubsubname.to_owned(),
+        topic: info.topic.to_owned(),
+        metadata: info
             .metadata
             .cloned()
             .unwrap_or_default()
@@ -126,23 +132,23 @@ fn subscription(one: &SubscriptionInfo<'_>) -> PubsubSubscription {
         rules: Some(PubsubSubscriptionRules {
             rules: rules.collect(),
         }),
-        dead_letter_topic: one.dead_letter_topic.to_owned(),
-        r#type: PubsubSubscriptionType::from_str_name(one.kind)
+        dead_letter_topic: info.dead_letter_topic.to_owned(),
+        r#type: PubsubSubscriptionType::from_str_name(info.kind)
             .unwrap_or_default()
             .into(),
     }
 }
 
-fn counts(actors: &[ActiveTypeCount]) -> Vec<ActiveActorsCount> {
+fn active_actor_counts(actors: &[ActiveTypeCount]) -> Vec<ActiveActorsCount> {
     actors
         .iter()
-        .map(|one| ActiveActorsCount {
-            r#type: one.actor_type.clone(),
-            count: count(one.count),
+        .map(|active| ActiveActorsCount {
+            r#type: active.actor_type.clone(),
+            count: saturating_i32(active.count),
         })
         .collect()
 }
 
-fn count(count: usize) -> i32 {
+fn saturating_i32(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }

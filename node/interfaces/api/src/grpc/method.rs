@@ -22,7 +22,7 @@ pub enum CalledMethod {
     Unknown,
     Reflection(ReflectionVersion),
     /// A method of another service, which belongs to an app.
-    OfApp,
+    Proxied,
 }
 
 /// The methods of the Dapr service.
@@ -104,16 +104,16 @@ pub enum ReflectionVersion {
 }
 
 impl CalledMethod {
-    pub fn of(path: &str) -> Self {
+    pub fn from_path(path: &str) -> Self {
         if let Some(name) = path.strip_prefix(SERVICE) {
             let missing = || {
-                UnsupportedApi::of_method(name)
+                UnsupportedApi::from_grpc_method(name)
                     .map_or(CalledMethod::Unknown, CalledMethod::Unsupported)
             };
-            return DaprMethod::named(name).map_or_else(missing, CalledMethod::Dapr);
+            return DaprMethod::from_name(name).map_or_else(missing, CalledMethod::Dapr);
         }
         if let Some(name) = path.strip_prefix(TASK_HUB) {
-            return TaskHubMethod::named(name)
+            return TaskHubMethod::from_name(name)
                 .map(DaprMethod::TaskHub)
                 .map_or(CalledMethod::Unknown, CalledMethod::Dapr);
         }
@@ -125,7 +125,7 @@ impl CalledMethod {
             "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
                 CalledMethod::Reflection(ReflectionVersion::V1Alpha)
             }
-            _ => CalledMethod::OfApp,
+            _ => CalledMethod::Proxied,
         }
     }
 
@@ -136,13 +136,13 @@ impl CalledMethod {
                 Label::Refused
             }
             CalledMethod::Reflection(_) => Label::Metadata,
-            CalledMethod::OfApp => Label::Invoke,
+            CalledMethod::Proxied => Label::Invoke,
         }
     }
 }
 
 impl DaprMethod {
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "InvokeService" => DaprMethod::InvokeService,
             "InvokeActor" => DaprMethod::InvokeActor,
@@ -262,7 +262,7 @@ impl DaprMethod {
         }
     }
 
-    /// Whether the answer is a stream that lasts until the node closes its servers.
+    /// Whether the response is a stream that lasts until the node closes its servers.
     pub fn is_subscription(self) -> bool {
         [
             Self::SubscribeConfiguration,
@@ -274,7 +274,7 @@ impl DaprMethod {
 }
 
 impl TaskHubMethod {
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "Hello" => Self::Hello,
             "StartInstance" => Self::Start,
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn methods_of_the_dapr_service_are_found_or_refused_by_name() {
-        let of = |name: &str| CalledMethod::of(&format!("{SERVICE}{name}"));
+        let of = |name: &str| CalledMethod::from_path(&format!("{SERVICE}{name}"));
         assert_eq!(
             of("InvokeActor"),
             CalledMethod::Dapr(DaprMethod::InvokeActor)
@@ -328,17 +328,17 @@ mod tests {
     #[test]
     fn other_services_belong_to_apps() {
         assert_eq!(
-            CalledMethod::of("/helloworld.Greeter/SayHello"),
-            CalledMethod::OfApp
+            CalledMethod::from_path("/helloworld.Greeter/SayHello"),
+            CalledMethod::Proxied
         );
-        assert_eq!(CalledMethod::of("/"), CalledMethod::OfApp);
+        assert_eq!(CalledMethod::from_path("/"), CalledMethod::Proxied);
         assert_eq!(
-            CalledMethod::of("/TaskHubSidecarService/RewindInstance"),
+            CalledMethod::from_path("/TaskHubSidecarService/RewindInstance"),
             CalledMethod::Unknown
         );
         let reflection = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
         assert_eq!(
-            CalledMethod::of(reflection),
+            CalledMethod::from_path(reflection),
             CalledMethod::Reflection(ReflectionVersion::V1Alpha)
         );
     }

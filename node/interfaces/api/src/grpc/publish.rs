@@ -1,4 +1,4 @@
-//! Publishing over gRPC. A bulk publish has the status OK also if entries have failed: its answer
+//! Publishing over gRPC. A bulk publish has the status OK also if entries have failed: its response
 //! lists them.
 
 use callboard_dapr::pubsub::bulk::PublishEntry;
@@ -14,11 +14,11 @@ use crate::context::NodeContext;
 use crate::operations::publish::PublishCall;
 use crate::span_tags::tag_topic;
 
-pub async fn one(
+pub async fn single(
     node: &NodeContext,
     head: &Parts,
     span: &mut Span,
-    asked: PublishEventRequest,
+    request: PublishEventRequest,
 ) -> Result<(), ApiError> {
     let PublishEventRequest {
         pubsub_name,
@@ -26,7 +26,7 @@ pub async fn one(
         data,
         data_content_type,
         metadata,
-    } = asked;
+    } = request;
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
     let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
@@ -38,14 +38,14 @@ pub async fn bulk(
     node: &NodeContext,
     head: &Parts,
     span: &mut Span,
-    asked: BulkPublishRequest,
+    request: BulkPublishRequest,
 ) -> Result<BulkPublishResponse, ApiError> {
     let BulkPublishRequest {
         pubsub_name,
         topic,
         mut entries,
         metadata,
-    } = asked;
+    } = request;
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
     let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
@@ -62,9 +62,9 @@ pub async fn bulk(
     let failed = call.publish_bulk(entries, metadata).await?;
     let failed = failed
         .into_iter()
-        .map(|one| BulkPublishResponseFailedEntry {
-            entry_id: one.id,
-            error: one.error,
+        .map(|failure| BulkPublishResponseFailedEntry {
+            entry_id: failure.id,
+            error: failure.error,
         });
     Ok(BulkPublishResponse {
         failed_entries: failed.collect(),

@@ -13,9 +13,9 @@ use http::Uri;
 use crate::admission::ApiLog;
 use crate::metrics::{ApiMetrics, Label};
 
-/// A call of this API. It counts when this is dropped: when its answer has ended, or when the
+/// A call of this API. It counts when this is dropped: when its response has ended, or when the
 /// caller has left.
-pub struct CalledRpc {
+pub struct RpcRecord {
     pub metrics: Arc<ApiMetrics>,
     pub label: Label,
     pub uri: Uri,
@@ -25,33 +25,33 @@ pub struct CalledRpc {
     /// `None` until the call has ended.
     pub status: Option<Code>,
     pub code: Option<ApiCode>,
-    /// The lengths of the request and of the answer. `None` if the call streams.
+    /// The lengths of the request and of the response. `None` if the call streams.
     pub lengths: Option<[u64; 2]>,
 }
 
-impl CalledRpc {
-    /// Reads the status at the end of an answer that streams.
-    pub fn read(&mut self, frame: ReadFrame<'_>) {
+impl RpcRecord {
+    /// Reads the status at the end of a response that streams.
+    pub fn observe_frame(&mut self, frame: ReadFrame<'_>) {
         self.status = self.status.or_else(|| status::code_at_end(frame));
     }
 }
 
-impl Drop for CalledRpc {
+impl Drop for RpcRecord {
     fn drop(&mut self) {
-        let (status, took) = (
+        let (status, elapsed) = (
             self.status.unwrap_or(Code::Cancelled),
             clock::monotonic().saturating_since(self.started),
         );
-        self.metrics.answered_grpc(
+        self.metrics.record_grpc(
             self.label,
             self.uri.path(),
             status,
             self.code,
             self.lengths,
-            took,
+            elapsed,
         );
         if let Some(log) = self.log.take() {
-            log.write("gRPC", status as u16, None, took);
+            log.write("gRPC", status as u16, None, elapsed);
         }
         if status != Code::Ok {
             self.span.set_error(&format_args!("{status:?}"));

@@ -31,12 +31,12 @@ impl ReflectionService {
     pub fn new() -> Self {
         let builder = || Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
         Self {
-            v1: builder().build_v1().ok().map(serve),
-            v1alpha: builder().build_v1alpha().ok().map(serve),
+            v1: builder().build_v1().ok().map(box_service),
+            v1alpha: builder().build_v1alpha().ok().map(box_service),
         }
     }
 
-    pub async fn answer(
+    pub async fn handle(
         &self,
         version: ReflectionVersion,
         request: Request<Body>,
@@ -46,7 +46,7 @@ impl ReflectionService {
             ReflectionVersion::V1Alpha => &self.v1alpha,
         };
         let Some(serve) = serve else {
-            return unary::ended(GrpcStatus::new(
+            return unary::status_response(GrpcStatus::new(
                 Code::Unimplemented,
                 "reflection is not available",
             ));
@@ -58,7 +58,7 @@ impl ReflectionService {
     }
 }
 
-fn serve<S>(service: S) -> ServeReflection
+fn box_service<S>(service: S) -> ServeReflection
 where
     S: Service<Request<Body>, Response = Response<tonic::body::Body>, Error = Infallible>
         + Clone

@@ -12,10 +12,10 @@ use crate::operations::secrets;
 
 pub async fn get(
     node: &NodeContext,
-    asked: GetSecretRequest,
+    request: GetSecretRequest,
 ) -> Result<GetSecretResponse, ApiError> {
-    let namespace = asked.metadata.get("namespace").map(String::as_str);
-    let secret = secrets::get(node, &asked.store_name, &asked.key, namespace).await?;
+    let namespace = request.metadata.get("namespace").map(String::as_str);
+    let secret = secrets::get(node, &request.store_name, &request.key, namespace).await?;
     Ok(GetSecretResponse {
         data: secret.into_iter().collect(),
     })
@@ -23,11 +23,11 @@ pub async fn get(
 
 pub async fn get_bulk(
     node: &NodeContext,
-    asked: GetBulkSecretRequest,
+    request: GetBulkSecretRequest,
 ) -> Result<GetBulkSecretResponse, ApiError> {
-    let namespace = asked.metadata.get("namespace").map(String::as_str);
-    let all = secrets::get_all(node, &asked.store_name, namespace).await?;
-    let answer = |(name, secret): (String, SecretTexts)| {
+    let namespace = request.metadata.get("namespace").map(String::as_str);
+    let all = secrets::get_all(node, &request.store_name, namespace).await?;
+    let to_entry = |(name, secret): (String, SecretTexts)| {
         (
             name,
             SecretResponse {
@@ -36,6 +36,6 @@ pub async fn get_bulk(
         )
     };
     Ok(GetBulkSecretResponse {
-        data: all.into_iter().map(answer).collect(),
+        data: all.into_iter().map(to_entry).collect(),
     })
 }

@@ -13,10 +13,13 @@ use crate::context::NodeContext;
 use crate::operations::state as api;
 use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};
 
-pub async fn get(node: &NodeContext, asked: GetStateRequest) -> Result<GetStateResponse, ApiError> {
-    let found = api::get(node, &asked.store_name, &asked.key, &asked.metadata).await?;
+pub async fn get(
+    node: &NodeContext,
+    request: GetStateRequest,
+) -> Result<GetStateResponse, ApiError> {
+    let found = api::get(node, &request.store_name, &request.key, &request.metadata).await?;
     Ok(found.map_or_else(GetStateResponse::default, |found| {
-        let metadata = metadata(&found);
+        let metadata = expiry_metadata(&found);
         GetStateResponse {
             data: found.data,
             etag: found.etag,
@@ -27,17 +30,17 @@ pub async fn get(node: &NodeContext, asked: GetStateRequest) -> Result<GetStateR
 
 pub async fn get_bulk(
     node: &NodeContext,
-    asked: GetBulkStateRequest,
+    request: GetBulkStateRequest,
 ) -> Result<GetBulkStateResponse, ApiError> {
     let GetBulkStateRequest {
         store_name,
         keys,
         parallelism,
         metadata: requested,
-    } = asked;
-    let item = |BulkItem { key, found }| match found {
+    } = request;
+    let item = |BulkItem { key, result: found }| match found {
         Ok(Some(found)) => {
-            let metadata = metadata(&found);
+            let metadata = expiry_metadata(&found);
             BulkStateItem {
                 key,
                 data: found.data,
@@ -62,7 +65,7 @@ pub async fn get_bulk(
     })
 }
 
-fn metadata(found: &FoundValue) -> RequestMetadata {
+fn expiry_metadata(found: &FoundValue) -> RequestMetadata {
     found
         .expires
         .iter()
@@ -70,18 +73,18 @@ fn metadata(found: &FoundValue) -> RequestMetadata {
         .collect()
 }
 
-pub async fn save(node: &NodeContext, asked: SaveStateRequest) -> Result<(), ApiError> {
-    api::save(node, &asked.store_name, asked.states).await
+pub async fn save(node: &NodeContext, request: SaveStateRequest) -> Result<(), ApiError> {
+    api::save(node, &request.store_name, request.states).await
 }
 
-pub async fn delete(node: &NodeContext, asked: DeleteStateRequest) -> Result<(), ApiError> {
+pub async fn delete(node: &NodeContext, request: DeleteStateRequest) -> Result<(), ApiError> {
     let DeleteStateRequest {
         store_name,
         key,
         etag,
         options,
         metadata,
-    } = asked;
+    } = request;
     api::delete(
         node,
         &store_name,
@@ -98,21 +101,21 @@ pub async fn delete(node: &NodeContext, asked: DeleteStateRequest) -> Result<(),
 
 pub async fn delete_bulk(
     node: &NodeContext,
-    asked: DeleteBulkStateRequest,
+    request: DeleteBulkStateRequest,
 ) -> Result<(), ApiError> {
-    api::delete_bulk(node, &asked.store_name, asked.states).await
+    api::delete_bulk(node, &request.store_name, request.states).await
 }
 
 pub async fn transact(
     node: &NodeContext,
     head: &Parts,
-    asked: ExecuteStateTransactionRequest,
+    request: ExecuteStateTransactionRequest,
 ) -> Result<(), ApiError> {
     api::transact(
         node,
-        &asked.store_name,
-        asked.operations,
-        &asked.metadata,
+        &request.store_name,
+        request.operations,
+        &request.metadata,
         (head, api::StateValueForm::Bytes),
     )
     .await
@@ -120,7 +123,7 @@ pub async fn transact(
 
 pub async fn query(
     node: &NodeContext,
-    asked: QueryStateRequest,
+    request: QueryStateRequest,
 ) -> Result<QueryStateResponse, ApiError> {
-    Err(api::query(node, &asked.store_name))
+    Err(api::query(node, &request.store_name))
 }

@@ -42,8 +42,8 @@ requests!("state": GetStateRequest, GetBulkStateRequest, SaveStateRequest, Delet
 requests!("state": ExecuteStateTransactionRequest, QueryStateRequest);
 requests!("secrets": GetSecretRequest, GetBulkSecretRequest);
 
-/// As [`unary::answer`]. `span` is that of the call, and `method` its path.
-pub async fn answer<Q, A, F>(
+/// As [`unary::handle`]. `span` is that of the call, and `method` its path.
+pub async fn handle<Q, A, F>(
     (span, method): (&mut Span, &str),
     limit: u64,
     body: Bytes,
@@ -54,10 +54,10 @@ where
     A: Message,
     F: Future<Output = Result<A, ApiError>>,
 {
-    let tagged = |asked: Q| {
+    let tag_and_run = |request: Q| {
         span.set_attribute("rpc.service", "Dapr");
-        tag_store(span, Q::SYSTEM, asked.store(), method);
-        run(asked)
+        tag_store(span, Q::SYSTEM, request.store(), method);
+        run(request)
     };
-    unary::answer(limit, body, tagged).await
+    unary::handle(limit, body, tag_and_run).await
 }

@@ -20,9 +20,9 @@ use tokio::sync::watch;
 use crate::context::{NodeContext, NodePhase};
 
 /// How long to wait for the first message of an app.
-const FIRST_WITHIN: Duration = Duration::from_secs(30);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same while the node drains. The message of a new stream may be on its way.
-const FIRST_WHILE_DRAINING: Duration = Duration::from_secs(1);
+const DRAIN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Waits until `read` has the first message of a subscription. A silent stream does not hold up the
 /// stop of the node.
@@ -30,18 +30,18 @@ pub async fn first_message<M>(
     node: &NodeContext,
     read: impl Future<Output = Result<M, frame::Error>>,
 ) -> Result<M, GrpcStatus> {
-    let stops = async {
-        draining(node.phase.subscribe()).await;
+    let shutdown = async {
+        wait_for_drain(node.phase.subscribe()).await;
         let closed = node.subscriptions.closed.cancelled();
-        let _elapsed = tokio::time::timeout(FIRST_WHILE_DRAINING, closed).await;
+        let _elapsed = tokio::time::timeout(DRAIN_GRACE_PERIOD, closed).await;
     };
     tokio::select! {
         biased;
-        first = tokio::time::timeout(FIRST_WITHIN, read) => match first {
+        first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, read) => match first {
             Ok(first) => first.map_err(GrpcStatus::from),
             Err(_) => Err(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
         },
-        () = stops => Err(node_ends()),
+        () = shutdown => Err(ended_by_node()),
     }
 }
 
@@ -49,18 +49,18 @@ pub async fn first_message<M>(
 /// questions.
 pub fn until_draining(node: &NodeContext, messages: Body) -> Body {
     Body::stream(StreamBody::new(
-        BodyStream::new(messages).take_until(draining(node.phase.subscribe())),
+        BodyStream::new(messages).take_until(wait_for_drain(node.phase.subscribe())),
     ))
 }
 
-async fn draining(mut phase: watch::Receiver<NodePhase>) {
+async fn wait_for_drain(mut phase: watch::Receiver<NodePhase>) {
     // After an error, the node is gone.
     let _ = phase.wait_for(|phase| *phase == NodePhase::Draining).await;
 }
 
-/// An answer with the message `first`, then the messages of `next`. It ends with the first status
-/// in `next`, or with [`node_ends`] if there is none.
-pub fn answer<M, S>(first: Option<M>, next: S) -> Response<Body>
+/// A response with the message `first`, then the messages of `next`. It ends with the first status
+/// in `next`, or with [`ended_by_node`] if there is none.
+pub fn response<M, S>(first: Option<M>, next: S) -> Response<Body>
 where
     M: Message + Unpin + 'static,
     S: Stream<Item = Result<M, GrpcStatus>> + Send + Unpin + 'static,
@@ -75,7 +75,7 @@ where
 }
 
 /// The status that makes apps open a new stream.
-pub fn node_ends() -> GrpcStatus {
+pub fn ended_by_node() -> GrpcStatus {
     GrpcStatus::new(Code::Unavailable, "the node has ended the stream")
 }
 
@@ -100,12 +100,11 @@ impl<M: Message + Unpin, S: Stream<Item = Result<M, GrpcStatus>> + Unpin> http_b
         }
         let message = match self.first.take() {
             Some(first) => Ok(first),
-            None => {
-                std::task::ready!(self.next.poll_next_unpin(cx)).unwrap_or_else(|| Err(node_ends()))
-            }
+            None => std::task::ready!(self.next.poll_next_unpin(cx))
+                .unwrap_or_else(|| Err(ended_by_node())),
         };
         Poll::Ready(Some(Ok(match message {
-            Ok(message) => Frame::data(frame::put(&message)),
+            Ok(message) => Frame::data(frame::encode(&message)),
             Err(status) => {
                 self.ended = true;
                 let mut trailers = HeaderMap::new();

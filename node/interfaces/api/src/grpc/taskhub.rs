@@ -28,15 +28,15 @@ use super::method::TaskHubMethod;
 use super::{streams, unary};
 use crate::context::NodeContext;
 use crate::operations::workflows::errors::WorkflowCallError;
-use crate::operations::workflows::instance::{CalledWorkflow, given_or_random, other_app};
+use crate::operations::workflows::instance::{CalledWorkflow, id_or_random, other_app};
 
 /// The ids on a page, unless the client asks for fewer.
 const PAGE_SIZE: u32 = 1_024;
 /// How many instances a purge by filter deletes at a time.
-const PURGED_AT_ONCE: usize = 64;
+const PURGE_BATCH_SIZE: usize = 64;
 
 /// Answers a call. The extensions of `head` have the address of the client.
-pub fn answer<'a>(
+pub fn handle<'a>(
     node: &'a NodeContext,
     method: TaskHubMethod,
     head: &'a Parts,
@@ -44,65 +44,68 @@ pub fn answer<'a>(
 ) -> BoxFuture<'a, Response<Body>> {
     let client = head.extensions.get::<SocketAddr>().copied();
     match method {
-        TaskHubMethod::Hello => call(body, |()| async { Ok(()) }),
-        TaskHubMethod::Start => call(body, |asked| start(node, &head.headers, asked)),
-        TaskHubMethod::Get => call(body, |asked| get(node, asked)),
+        TaskHubMethod::Hello => handle_unary(body, |()| async { Ok(()) }),
+        TaskHubMethod::Start => handle_unary(body, |request| start(node, &head.headers, request)),
+        TaskHubMethod::Get => handle_unary(body, |request| get(node, request)),
         TaskHubMethod::WaitForStart => {
-            call(body, |asked| wait(node, AwaitedStatus::Started, asked))
+            handle_unary(body, |request| wait(node, AwaitedStatus::Started, request))
         }
         TaskHubMethod::WaitForCompletion => {
-            call(body, |asked| wait(node, AwaitedStatus::Ended, asked))
+            handle_unary(body, |request| wait(node, AwaitedStatus::Ended, request))
         }
-        TaskHubMethod::RaiseEvent => call(body, |asked| raise(node, asked)),
-        TaskHubMethod::Suspend => call(body, |asked| suspend(node, asked)),
-        TaskHubMethod::Resume => call(body, |asked| resume(node, asked)),
-        TaskHubMethod::Terminate => call(body, |asked| terminate(node, asked)),
-        TaskHubMethod::Purge => call(body, |asked| purge(node, asked)),
-        TaskHubMethod::Rerun => call(body, |asked| rerun(node, asked)),
-        TaskHubMethod::List => call(body, |asked| list(node, asked)),
-        TaskHubMethod::GetHistory => call(body, |asked| history(node, asked)),
+        TaskHubMethod::RaiseEvent => handle_unary(body, |request| raise(node, request)),
+        TaskHubMethod::Suspend => handle_unary(body, |request| suspend(node, request)),
+        TaskHubMethod::Resume => handle_unary(body, |request| resume(node, request)),
+        TaskHubMethod::Terminate => handle_unary(body, |request| terminate(node, request)),
+        TaskHubMethod::Purge => handle_unary(body, |request| purge(node, request)),
+        TaskHubMethod::Rerun => handle_unary(body, |request| rerun(node, request)),
+        TaskHubMethod::List => handle_unary(body, |request| list(node, request)),
+        TaskHubMethod::GetHistory => handle_unary(body, |request| history(node, request)),
         TaskHubMethod::GetWorkItems => Box::pin(async move {
-            work_items(node, &head.headers, client, body).unwrap_or_else(unary::ended)
+            stream_work_items(node, &head.headers, client, body)
+                .unwrap_or_else(unary::status_response)
         }),
         TaskHubMethod::CompleteTurn => Box::pin(async move {
             match node.workflows.workers().complete_turn(body, client) {
-                Ok(()) => unary::answered(
+                Ok(()) => unary::ok_response(
                     &wire::CompleteTaskResponse {},
                     HeaderMap::new(),
                     node.config.http.max_body,
                 ),
-                Err(error) => unary::ended(frame::Error::from(error).into()),
+                Err(error) => unary::status_response(frame::Error::from(error).into()),
             }
         }),
-        TaskHubMethod::CompleteActivity => call(body, move |answer| async move {
+        TaskHubMethod::CompleteActivity => handle_unary(body, move |response| async move {
             settle_upload(&head.extensions);
-            let stored = node.workflows.complete_activity(answer, client).await;
+            let stored = node.workflows.complete_activity(response, client).await;
             stored.map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
             Ok(wire::CompleteTaskResponse {})
         }),
     }
 }
 
-/// Ends the work item whose answer is too large. Most workers only log the error, and the item
+/// Ends the work item whose response is too large. Most workers only log the error, and the item
 /// would stay open.
-pub async fn refuse_answer(
+pub async fn refuse_response(
     node: &NodeContext,
     method: TaskHubMethod,
     head: &Parts,
     error: &frame::Error,
 ) {
-    let answers = [
+    let completion_methods = [
         (TaskHubMethod::CompleteTurn, WorkKind::Turn),
         (TaskHubMethod::CompleteActivity, WorkKind::Activity),
     ];
-    if let Some((_, kind)) = answers.into_iter().find(|(answer, _)| *answer == method)
+    if let Some((_, kind)) = completion_methods
+        .into_iter()
+        .find(|(candidate, _)| *candidate == method)
         && let frame::Error::TooLarge {
             length, beginning, ..
         } = error
     {
         settle_upload(&head.extensions);
         node.workflows
-            .refuse_answer(
+            .refuse_response(
                 kind,
                 beginning,
                 *length as usize,
@@ -145,9 +148,9 @@ pub fn settle_upload(extensions: &Extensions) {
     }
 }
 
-/// A unary call. The limits of an instance bound its answer, so a history that has outgrown
+/// A unary call. The limits of an instance bound its response, so a history that has outgrown
 /// `--max-body-size` can be read.
-fn call<'a, Q, A, F>(
+fn handle_unary<'a, Q, A, F>(
     body: Bytes,
     run: impl FnOnce(Q) -> F + Send + 'a,
 ) -> BoxFuture<'a, Response<Body>>
@@ -156,25 +159,25 @@ where
     A: Message + 'a,
     F: Future<Output = Result<A, ApiError>> + Send + 'a,
 {
-    Box::pin(unary::answer(u32::MAX.into(), body, run))
+    Box::pin(unary::handle(u32::MAX.into(), body, run))
 }
 
-fn work_items(
+fn stream_work_items(
     node: &NodeContext,
     headers: &HeaderMap,
     client: Option<SocketAddr>,
     body: Bytes,
 ) -> Result<Response<Body>, GrpcStatus> {
-    let (asked, _memory) = frame::decode::<wire::GetWorkItemsRequest>(body)?;
+    let (request, _memory) = frame::decode::<wire::GetWorkItemsRequest>(body)?;
     let user_agent = headers
         .get(USER_AGENT)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    let items = node.workflows.workers().open(&asked, user_agent, client);
+    let items = node.workflows.workers().open(&request, user_agent, client);
     let items = items.map_err(|error| GrpcStatus::new(Code::Unavailable, error.to_string()))?;
     let items = items.take_until(node.subscriptions.closed.clone().cancelled_owned());
     // The worker of the SDK for JavaScript connects again only after the status OK.
-    Ok(streams::answer(
+    Ok(streams::response(
         None,
         items
             .map(Ok)
@@ -186,14 +189,14 @@ fn work_items(
 async fn start(
     node: &NodeContext,
     headers: &HeaderMap,
-    asked: wire::CreateInstanceRequest,
+    request: wire::CreateInstanceRequest,
 ) -> Result<wire::CreateInstanceResponse, ApiError> {
-    let instance_id = given_or_random(&asked.instance_id);
-    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &instance_id)?;
-    let starts_now = asked.scheduled_start_timestamp.is_none();
-    instance.start(asked, headers).await?;
+    let instance_id = id_or_random(&request.instance_id);
+    let instance = CalledWorkflow::from_router(node, request.router.as_ref(), &instance_id)?;
+    let starts_now = request.scheduled_start_timestamp.is_none();
+    instance.start(request, headers).await?;
     if starts_now {
-        instance.first_turn().await;
+        instance.wait_for_first_turn().await;
     }
     Ok(wire::CreateInstanceResponse {
         instance_id,
@@ -203,10 +206,11 @@ async fn start(
 
 async fn get(
     node: &NodeContext,
-    asked: wire::GetInstanceRequest,
+    request: wire::GetInstanceRequest,
 ) -> Result<wire::GetInstanceResponse, ApiError> {
-    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
-    let workflow_state = instance.get(payloads(&asked)).await?;
+    let instance =
+        CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?;
+    let workflow_state = instance.get(payloads(&request)).await?;
     Ok(wire::GetInstanceResponse {
         exists: workflow_state.is_some(),
         workflow_state,
@@ -216,13 +220,14 @@ async fn get(
 async fn wait(
     node: &NodeContext,
     status: AwaitedStatus,
-    asked: wire::GetInstanceRequest,
+    request: wire::GetInstanceRequest,
 ) -> Result<wire::GetInstanceResponse, ApiError> {
-    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
+    let instance =
+        CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?;
     match node
         .subscriptions
         .closed
-        .run_until_cancelled(Box::pin(instance.wait(status, payloads(&asked))))
+        .run_until_cancelled(Box::pin(instance.wait(status, payloads(&request))))
         .await
     {
         Some(Err(purged)) if purged.is_not_found() => Ok(wire::GetInstanceResponse::default()),
@@ -236,10 +241,11 @@ async fn wait(
 
 async fn raise(
     node: &NodeContext,
-    asked: wire::RaiseEventRequest,
+    request: wire::RaiseEventRequest,
 ) -> Result<wire::RaiseEventResponse, ApiError> {
-    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
-    instance.raise(asked.name, asked.input).await?;
+    let instance =
+        CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?;
+    instance.raise(request.name, request.input).await?;
     Ok(wire::RaiseEventResponse {
         staged: instance.is_staged(),
     })
@@ -247,56 +253,56 @@ async fn raise(
 
 async fn suspend(
     node: &NodeContext,
-    asked: wire::SuspendRequest,
+    request: wire::SuspendRequest,
 ) -> Result<wire::SuspendResponse, ApiError> {
-    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?
-        .suspend(asked.reason)
+    CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?
+        .suspend(request.reason)
         .await?;
     Ok(wire::SuspendResponse::default())
 }
 
 async fn resume(
     node: &NodeContext,
-    asked: wire::ResumeRequest,
+    request: wire::ResumeRequest,
 ) -> Result<wire::ResumeResponse, ApiError> {
-    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?
-        .resume(asked.reason)
+    CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?
+        .resume(request.reason)
         .await?;
     Ok(wire::ResumeResponse::default())
 }
 
 async fn terminate(
     node: &NodeContext,
-    asked: wire::TerminateRequest,
+    request: wire::TerminateRequest,
 ) -> Result<wire::TerminateResponse, ApiError> {
-    let reach = if asked.recursive {
+    let reach = if request.recursive {
         TreeReach::Recursive
     } else {
         TreeReach::Alone
     };
-    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?
-        .terminate(asked.output, reach)
+    CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?
+        .terminate(request.output, reach)
         .await?;
     Ok(wire::TerminateResponse::default())
 }
 
 async fn purge(
     node: &NodeContext,
-    asked: wire::PurgeInstancesRequest,
+    request: wire::PurgeInstancesRequest,
 ) -> Result<wire::PurgeInstancesResponse, ApiError> {
-    let reach = if asked.recursive {
+    let reach = if request.recursive {
         TreeReach::Recursive
     } else {
         TreeReach::Alone
     };
-    let insistence = if asked.force() {
+    let insistence = if request.force() {
         Insistence::Forced
     } else {
         Insistence::Normal
     };
-    let deleted = match (asked.request, other_app(node, asked.router.as_ref())?) {
+    let deleted = match (request.request, other_app(node, request.router.as_ref())?) {
         (Some(PurgeTarget::InstanceId(id)), app) => {
-            CalledWorkflow::of(node, app, &id)?
+            CalledWorkflow::new(node, app, &id)?
                 .purge(reach, insistence)
                 .await?
         }
@@ -342,14 +348,14 @@ async fn purge_all(
         },
         created_from: filter.created_time_from.map(|time| from_wire(Some(time))),
         created_before: filter.created_time_to.map(|time| from_wire(Some(time))),
-        limit: PURGED_AT_ONCE,
+        limit: PURGE_BATCH_SIZE,
         ..InstanceQuery::default()
     };
     let mut deleted = 0;
     loop {
         let page = node.workflows.search().find(&query).await?;
         let purges = try_join_all(page.items.into_iter().map(|found| async move {
-            match CalledWorkflow::found(node, found)
+            match CalledWorkflow::from_search(node, found)
                 .purge(reach, insistence)
                 .await
             {
@@ -369,37 +375,38 @@ async fn purge_all(
 
 async fn rerun(
     node: &NodeContext,
-    mut asked: wire::RerunWorkflowFromEventRequest,
+    mut request: wire::RerunWorkflowFromEventRequest,
 ) -> Result<wire::RerunWorkflowFromEventResponse, ApiError> {
-    let router = asked.router.take();
-    let new_instance_id = CalledWorkflow::routed(node, router.as_ref(), &asked.source_instance_id)?
-        .rerun(asked)
-        .await?;
-    let copy = CalledWorkflow::routed(node, router.as_ref(), &new_instance_id)?;
-    copy.first_turn().await;
+    let router = request.router.take();
+    let new_instance_id =
+        CalledWorkflow::from_router(node, router.as_ref(), &request.source_instance_id)?
+            .rerun(request)
+            .await?;
+    let new_instance = CalledWorkflow::from_router(node, router.as_ref(), &new_instance_id)?;
+    new_instance.wait_for_first_turn().await;
     Ok(wire::RerunWorkflowFromEventResponse {
         new_instance_id,
-        staged: copy.is_staged(),
+        staged: new_instance.is_staged(),
     })
 }
 
 async fn list(
     node: &NodeContext,
-    asked: wire::ListInstanceIDsRequest,
+    request: wire::ListInstanceIDsRequest,
 ) -> Result<wire::ListInstanceIDsResponse, ApiError> {
     let app = WorkflowApp::new(node.config.namespace.as_str(), node.config.app_id.as_str());
-    let token = asked
+    let token = request
         .continuation_token
         .as_deref()
         .filter(|token| !token.is_empty());
-    let size = asked
+    let size = request
         .page_size
         .filter(|size| *size > 0)
         .unwrap_or(PAGE_SIZE) as usize;
     let page = node
         .workflows
         .search()
-        .ids(&app, asked.instance_id_prefix(), token, size)
+        .ids(&app, request.instance_id_prefix(), token, size)
         .await;
     let page = page.map_err(WorkflowCallError::from)?;
     Ok(wire::ListInstanceIDsResponse {
@@ -410,16 +417,16 @@ async fn list(
 
 async fn history(
     node: &NodeContext,
-    asked: wire::GetInstanceHistoryRequest,
+    request: wire::GetInstanceHistoryRequest,
 ) -> Result<wire::GetInstanceHistoryResponse, ApiError> {
-    let events = CalledWorkflow::of(node, None, &asked.instance_id)?
+    let events = CalledWorkflow::new(node, None, &request.instance_id)?
         .history()
         .await?;
     Ok(wire::GetInstanceHistoryResponse { events })
 }
 
-fn payloads(asked: &wire::GetInstanceRequest) -> Payloads {
-    if asked.get_inputs_and_outputs {
+fn payloads(request: &wire::GetInstanceRequest) -> Payloads {
+    if request.get_inputs_and_outputs {
         Payloads::With
     } else {
         Payloads::Without

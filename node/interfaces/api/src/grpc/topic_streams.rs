@@ -36,16 +36,18 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     let pool = node.tasks().compute();
     let first = match streams::first_message(node, messages.next::<FromApp>(pool, API_USER)).await {
         Ok(first) => first.and_then(|first| first.subscribe_topic_events_request_type),
-        Err(status) => return unary::ended(status),
+        Err(status) => return unary::status_response(status),
     };
     let subscription = match first {
         Some(Said::InitialRequest(initial)) => {
             match pool
-                .run(API_USER, REQUEST_STEPS, |budget| read(initial, budget))
+                .run(API_USER, REQUEST_STEPS, |budget| {
+                    compile_subscription(initial, budget)
+                })
                 .await
             {
                 Ok(subscription) => subscription,
-                Err(busy) => return unary::refused(busy.into()),
+                Err(busy) => return unary::error_response(busy.into()),
             }
         }
         Some(Said::EventProcessed(_)) | None => Err(GrpcStatus::new(
@@ -55,10 +57,10 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     };
     let subscription = match subscription {
         Ok(subscription) => subscription,
-        Err(status) => return unary::ended(status),
+        Err(status) => return unary::status_response(status),
     };
     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
-    let mut component = node.resources.now().pubsub(pubsub).cloned();
+    let mut component = node.resources.current().pubsub(pubsub).cloned();
     if let Some(file) = component.take() {
         // If the cluster does not answer, the stream opens and waits. The subscriber checks the
         // scopes again.
@@ -66,19 +68,22 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
         component = Some(resolved.unwrap_or(file));
     }
     match component {
-        None => return unary::refused(publish::not_found(pubsub)),
+        None => return unary::error_response(publish::not_found(pubsub)),
         Some(component) if !component.may_subscribe(topic) => {
             let why =
                 format!("subscription to topic '{topic}' on pubsub '{pubsub}' is not allowed");
-            return unary::ended(GrpcStatus::new(Code::PermissionDenied, why));
+            return unary::status_response(GrpcStatus::new(Code::PermissionDenied, why));
         }
         Some(component) => {
             if let Err(why) = subscription.terms(&component) {
-                return unary::ended(GrpcStatus::new(Code::InvalidArgument, why.to_string()));
+                return unary::status_response(GrpcStatus::new(
+                    Code::InvalidArgument,
+                    why.to_string(),
+                ));
             }
         }
     }
-    let (opened, events) = match node.subscriber.open_stream(subscription).await {
+    let (stream, events) = match node.subscriber.open_stream(subscription).await {
         Ok(open) => open,
         Err(error) => {
             let code = if error == subscriber::Error::Stopping {
@@ -86,41 +91,44 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
             } else {
                 Code::ResourceExhausted
             };
-            return unary::ended(GrpcStatus::new(code, error.to_string()));
+            return unary::status_response(GrpcStatus::new(code, error.to_string()));
         }
     };
-    let (end, ended) = oneshot::channel::<GrpcStatus>();
+    let (status_sender, status_receiver) = oneshot::channel::<GrpcStatus>();
     let tasks = node.tasks().clone();
     node.tasks()
         .spawn(TaskKind::Work, "topic-events", async move {
             let status = tokio::select! {
                 biased;
-                () = opened.ended() => streams::node_ends(),
-                status = take_answers(&opened, &mut messages, tasks.compute()) => status,
+                () = stream.ended() => streams::ended_by_node(),
+                status = receive_acks(&stream, &mut messages, tasks.compute()) => status,
             };
             // The app may have left.
-            let _ = end.send(status);
+            let _ = status_sender.send(status);
         });
-    let message = |sent| ToApp {
-        subscribe_topic_events_response_type: Some(sent),
+    let message = |response_type| ToApp {
+        subscribe_topic_events_response_type: Some(response_type),
     };
     let events =
         ReceiverStream::new(events).map(move |event| Ok(message(Sent::EventMessage(event))));
-    let last = ended
-        .map(|status| Err(status.unwrap_or_else(|_| streams::node_ends())))
+    let last = status_receiver
+        .map(|status| Err(status.unwrap_or_else(|_| streams::ended_by_node())))
         .into_stream();
-    streams::answer(
+    streams::response(
         Some(message(Sent::InitialResponse(Welcome {}))),
         events.chain(last),
     )
 }
 
-fn read(initial: Initial, budget: &WorkBudget) -> Result<TopicSubscription, GrpcStatus> {
-    for (given, name) in [
+fn compile_subscription(
+    initial: Initial,
+    budget: &WorkBudget,
+) -> Result<TopicSubscription, GrpcStatus> {
+    for (value, name) in [
         (&initial.pubsub_name, "pubsubName"),
         (&initial.topic, "topic"),
     ] {
-        if given.is_empty() {
+        if value.is_empty() {
             return Err(GrpcStatus::new(
                 Code::Unknown,
                 format!("{name} is required"),
@@ -136,19 +144,19 @@ fn read(initial: Initial, budget: &WorkBudget) -> Result<TopicSubscription, Grpc
         ..SubscriptionSpec::default()
     };
     spec.compile(SubscriptionKind::Streaming, budget)
-        .map_err(|why| GrpcStatus::new(Code::InvalidArgument, why.to_string()))
+        .map_err(|error| GrpcStatus::new(Code::InvalidArgument, error.to_string()))
 }
 
 /// Returns the status with which the stream ends.
-async fn take_answers(
-    opened: &StreamingSubscription,
+async fn receive_acks(
+    stream: &StreamingSubscription,
     messages: &mut GrpcMessages,
     pool: &ComputePool,
 ) -> GrpcStatus {
     loop {
         match messages.next::<FromApp>(pool, API_USER).await {
             Ok(Some(message)) => match message.subscribe_topic_events_request_type {
-                Some(Said::EventProcessed(answer)) => opened.processed(&answer),
+                Some(Said::EventProcessed(response)) => stream.handle_response(&response),
                 Some(Said::InitialRequest(_)) => {
                     return GrpcStatus::new(Code::Unknown, "duplicate initial request received");
                 }

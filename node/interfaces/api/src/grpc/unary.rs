@@ -5,7 +5,7 @@ use std::future::Future;
 use bytes::Bytes;
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
-use callboard_http::grpc::detail::{ErrorDetail, any};
+use callboard_http::grpc::detail::{ErrorDetail, pack_any};
 use callboard_http::grpc::status::GRPC;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::{Duration, rpc};
@@ -13,54 +13,54 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use prost::{Message, Name};
 
-/// Decodes the request, passes it to `run`, and writes the answer, which may have `limit` bytes at
+/// Decodes the request, passes it to `run`, and writes the response, which may have `limit` bytes at
 /// most.
-pub async fn answer<Q, A, F>(limit: u64, body: Bytes, run: impl FnOnce(Q) -> F) -> Response<Body>
+pub async fn handle<Q, A, F>(limit: u64, body: Bytes, run: impl FnOnce(Q) -> F) -> Response<Body>
 where
     Q: Name + Default,
     A: Message,
     F: Future<Output = Result<A, ApiError>>,
 {
-    let (asked, _memory) = match frame::decode::<Q>(body) {
-        Ok(asked) => asked,
-        Err(error) => return ended(error.into()),
+    let (request, _memory) = match frame::decode::<Q>(body) {
+        Ok(request) => request,
+        Err(error) => return status_response(error.into()),
     };
-    match run(asked).await {
-        Ok(answer) => answered(&answer, HeaderMap::new(), limit),
-        Err(error) => refused(error),
+    match run(request).await {
+        Ok(response) => ok_response(&response, HeaderMap::new(), limit),
+        Err(error) => error_response(error),
     }
 }
 
-/// An answer with its metadata and the status OK.
-pub fn answered(message: &impl Message, metadata: HeaderMap, limit: u64) -> Response<Body> {
+/// A response with its metadata and the status OK.
+pub fn ok_response(message: &impl Message, metadata: HeaderMap, limit: u64) -> Response<Body> {
     let length = message.encoded_len() as u64;
     if length > limit {
-        let why = format!(
+        let reason = format!(
             "grpc: trying to send message larger than max ({length} vs. {limit}); \
              --max-body-size sets the limit"
         );
-        return ended(GrpcStatus::new(Code::ResourceExhausted, why));
+        return status_response(GrpcStatus::new(Code::ResourceExhausted, reason));
     }
     let mut trailers = HeaderMap::with_capacity(1);
     GrpcStatus::new(Code::Ok, "").write(&mut trailers);
-    let mut response = Response::new(Body::ending(frame::put(message), trailers));
+    let mut response = Response::new(Body::with_trailers(frame::encode(message), trailers));
     *response.headers_mut() = metadata;
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
     response
 }
 
-/// An answer that is only a status.
-pub fn ended(status: GrpcStatus) -> Response<Body> {
+/// A response that is only a status.
+pub fn status_response(status: GrpcStatus) -> Response<Body> {
     status.into_response()
 }
 
 /// The most bytes of an error's text. The text is sent twice, and some clients accept only 8 KiB of
 /// metadata.
-const TEXT: usize = 1_024;
+const MAX_ERROR_TEXT_BYTES: usize = 1_024;
 
-/// The answer for an API error. If the error has no details, its code is sent as the details, like
+/// The response for an API error. If the error has no details, its code is sent as the details, like
 /// `errorCode` over HTTP.
-pub fn refused(error: ApiError) -> Response<Body> {
+pub fn error_response(error: ApiError) -> Response<Body> {
     let mut details: Vec<_> = error.details.iter().map(ErrorDetail::to_any).collect();
     if details.is_empty() {
         details.push(ErrorDetail::Reason(error.code.as_str(), Vec::new()).to_any());
@@ -70,15 +70,15 @@ pub fn refused(error: ApiError) -> Response<Body> {
             i64::try_from(after.as_secs()).unwrap_or(i64::MAX),
             after.subsec_nanos() as i32,
         );
-        details.push(any(
+        details.push(pack_any(
             "RetryInfo",
             &rpc::RetryInfo {
                 retry_delay: Some(Duration { seconds, nanos }),
             },
         ));
     }
-    let text = &error.message[..error.message.floor_char_boundary(TEXT)];
-    let mut response = ended(GrpcStatus::with_details(error.grpc, text, details));
+    let text = &error.message[..error.message.floor_char_boundary(MAX_ERROR_TEXT_BYTES)];
+    let mut response = status_response(GrpcStatus::with_details(error.grpc, text, details));
     response.extensions_mut().insert(error.code);
     response
 }

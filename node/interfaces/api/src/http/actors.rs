@@ -39,15 +39,18 @@ pub async fn handle(
     let actor = api::actor(node, path.actor_type.clone(), path.actor_id.clone())?;
     match route {
         ActorRoute::Method { method, .. } => {
-            let _place =
-                calls.of_actor_call(request.version(), request.headers(), &actor.actor_type)?;
+            let _slot = calls.acquire_for_actor_call(
+                request.version(),
+                request.headers(),
+                &actor.actor_type,
+            )?;
             invoke(node, &node.config.app_id, &actor, &method, request).await
         }
         ActorRoute::SaveState { .. } => state::save(node, &actor, request).await,
         ActorRoute::GetState { key, .. } => state::get(node, &actor, &key).await,
         ActorRoute::PutReminder { name, .. } => {
-            let source = source(&request);
-            let request = registration(node, request, ReminderRequest::from_json).await?;
+            let source = write_source(&request);
+            let request = read_registration(node, request, ReminderRequest::from_json).await?;
             Box::pin(api::reminders::put(node, &actor, source, &name, request))
                 .await
                 .map(|()| no_content())
@@ -58,20 +61,20 @@ pub async fn handle(
         }
         ActorRoute::ListReminders { .. } => Box::pin(reminders::list(node, &actor)).await,
         ActorRoute::PutTimer { name, .. } => {
-            let source = source(&request);
-            let request = registration(node, request, TimerRequest::from_json).await?;
+            let source = write_source(&request);
+            let request = read_registration(node, request, TimerRequest::from_json).await?;
             Box::pin(api::timers::put(node, &actor, source, &name, request))
                 .await
                 .map(|()| no_content())
         }
         // Succeeds even if there is no such timer.
         ActorRoute::DeleteTimer { name, .. } => {
-            api::timers::delete(node, &actor, source(&request), &name).map(|()| no_content())
+            api::timers::delete(node, &actor, write_source(&request), &name).map(|()| no_content())
         }
         ActorRoute::DeleteActor { .. } => {
-            let _place = calls.of_actor_type(request.version(), &actor.actor_type)?;
+            let _slot = calls.acquire_for_actor_type(request.version(), &actor.actor_type)?;
             let role = request.extensions().get().copied();
-            let source = source(&request);
+            let source = write_source(&request);
             Box::pin(api::delete(node, &actor, source, role))
                 .await
                 .map(|()| no_content())
@@ -92,14 +95,14 @@ pub fn actor_caller(node: &Arc<NodeContext>) -> ActorCaller {
             };
             let method = request.uri().path().trim_matches('/').to_owned();
             // A client may have chosen the id.
-            if let Err(refused) = path_readings::check_outside_id(&id) {
-                return ApiError::bad_request(refused).into_response();
+            if let Err(error) = path_readings::check_external_id(&id) {
+                return ApiError::bad_request(error).into_response();
             }
-            let answer = match api::actor(&node, kind.into(), id.into()) {
+            let response = match api::actor(&node, kind.into(), id.into()) {
                 Ok(actor) => invoke(&node, INGRESS_APP, &actor, &method, request).await,
-                Err(refused) => Err(refused),
+                Err(error) => Err(error),
             };
-            answer.unwrap_or_else(ApiError::into_response)
+            response.unwrap_or_else(ApiError::into_response)
         })
     })
 }
@@ -114,12 +117,12 @@ async fn invoke(
 ) -> Result<Response<Body>, ApiError> {
     let method = method::normalize(method).map_err(ApiError::bad_request)?;
     let (head, body) = request.into_parts();
-    let unread =
+    let read_error =
         |error: body::Error| ApiError::bad_request(format_args!("failed to read body: {error}"));
     let body = body
         .collect(node.config.http.max_body)
         .await
-        .map_err(|error| ApiError::unread(error, unread))?;
+        .map_err(|error| ApiError::from_body_error(error, read_error))?;
     let call = api::ActorCall {
         caller,
         method: &method,
@@ -131,22 +134,22 @@ async fn invoke(
     Ok(api::invoke(node, actor, call).await?.map(Body::full))
 }
 
-fn source(request: &Request<Body>) -> WriteSource {
-    api::source(request.headers(), request.extensions())
+fn write_source(request: &Request<Body>) -> WriteSource {
+    api::write_source(request.headers(), request.extensions())
 }
 
 /// Reads the whole body of a request.
-async fn read(node: &NodeContext, request: Request<Body>) -> Result<Bytes, ApiError> {
+async fn read_body(node: &NodeContext, request: Request<Body>) -> Result<Bytes, ApiError> {
     let body = request.into_body().collect(node.config.http.max_body).await;
-    body.map_err(|error| ApiError::unread(error, ApiError::malformed))
+    body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))
 }
 
 /// Reads a reminder or a timer from the body of a request. As in Dapr, errors in the body come
 /// before those in the name.
-async fn registration<T>(
+async fn read_registration<T>(
     node: &NodeContext,
     request: Request<Body>,
     parse: fn(&[u8]) -> Result<T, json::Error>,
 ) -> Result<T, ApiError> {
-    parse(&read(node, request).await?).map_err(ApiError::malformed)
+    parse(&read_body(node, request).await?).map_err(ApiError::malformed)
 }

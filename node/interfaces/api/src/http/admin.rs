@@ -50,8 +50,8 @@ mod topics;
 mod upgrade;
 mod workflows;
 
-/// How long the public port repeats an answer to `ready`.
-const PROOF_LASTS: Duration = Duration::from_millis(250);
+/// How long the public port repeats a response to `ready`.
+const READINESS_TTL: Duration = Duration::from_millis(250);
 
 /// Answers one request of the cluster API.
 pub async fn handle(node: &NodeContext, path: AdminPath, request: Request<Body>) -> Response<Body> {
@@ -78,16 +78,16 @@ async fn serve(
     let body = body
         .collect(limit)
         .await
-        .map_err(|error| ApiError::unread(error, ApiError::body_read))?;
+        .map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
     let segments = segments.iter().map(String::as_str).collect();
-    let answer = dispatch(RoutedAdminCall {
+    let response = dispatch(RoutedAdminCall {
         node,
         route,
         segments,
         head: &head,
         body,
     })?;
-    Ok(answer.await)
+    Ok(response.await)
 }
 
 /// The work of a handler, or why it cannot begin. Each future has its own box, because some are
@@ -112,8 +112,8 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::RecoverCluster => call.run(operate::recover),
         AdminRoute::GetUpgrade => call.run(upgrade::progress),
         AdminRoute::FinishUpgrade => call.run(upgrade::finish),
-        AdminRoute::RotateKeys => call.run(operate::keys),
-        AdminRoute::RotateTokens => call.run(operate::tokens),
+        AdminRoute::RotateKeys => call.run(operate::rotate_keys),
+        AdminRoute::RotateTokens => call.run(operate::rotate_tokens),
         AdminRoute::GetConsole => {
             call.run(move |node, request| console::entry(node, request, role))
         }
@@ -183,7 +183,7 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::ListInstances => call.run(registry::instances),
         AdminRoute::ListSchemas => call.run(registry::schemas),
         AdminRoute::ListMethods => call.run(registry::methods),
-        AdminRoute::SetRootPassword => call.run_with_body(registry::root_password),
+        AdminRoute::SetRootPassword => call.run_with_body(registry::set_root_password),
         AdminRoute::ListProxies => call.run(ingress::proxies),
         AdminRoute::TraceProxy => {
             call.run(move |node, request| ingress::trace(node, request, role))
@@ -195,7 +195,7 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::ImportActor => call.run_with_body(import::import),
         AdminRoute::ImportActors => call.run_with_body(import::batch),
         AdminRoute::ImportActorType => call.run_with_body(import::actor_type),
-        AdminRoute::RaiseRevisions => call.run_with_body(import::floor),
+        AdminRoute::RaiseRevisions => call.run_with_body(import::raise_revisions),
         AdminRoute::InspectRestoreTarget => call.run(restore::target),
         AdminRoute::BeginRestore => call.run_with_body(restore::begin),
         AdminRoute::RestoreRegistryRows => call.run_with_body(restore::registry_rows),
@@ -246,15 +246,15 @@ impl<'a> RoutedAdminCall<'a> {
         }
         let request = R::decode(&self.segments, query).map_err(ApiError::bad_request)?;
         let body = body.map_err(ApiError::bad_request)?;
-        let answer = handler(self.node, request, body).map(|outcome| match outcome {
-            Ok(response) => respond(R::encode_response(response)),
+        let handling = handler(self.node, request, body).map(|outcome| match outcome {
+            Ok(response) => to_http_response(R::encode_response(response)),
             Err(error) => error.into(),
         });
-        Ok(answer.boxed())
+        Ok(handling.boxed())
     }
 }
 
-fn respond(encoded: Result<EncodedResponse, InvalidBody>) -> Response<Body> {
+fn to_http_response(encoded: Result<EncodedResponse, InvalidBody>) -> Response<Body> {
     match encoded {
         Ok(EncodedResponse {
             status,
@@ -296,24 +296,23 @@ async fn openapi(_: &NodeContext, _: GetOpenapi) -> Result<RawJson, ApiError> {
 pub struct PublicReadiness(Mutex<Option<(Instant, Result<(), ApiError>)>>);
 
 impl PublicReadiness {
-    pub async fn answer(&self, node: &NodeContext, query: &str) -> Response<Body> {
+    pub async fn handle(&self, node: &NodeContext, query: &str) -> Response<Body> {
         let request = match CheckReady::decode(&[], query) {
             Ok(request) => request,
             Err(error) => return ApiError::bad_request(error).into_response(),
         };
         let mut last = self.0.lock().await;
-        let (at, proof) = match last
-            .take()
-            .filter(|(at, _)| clock::monotonic().saturating_since(*at) < PROOF_LASTS)
-        {
+        let (checked_at, result) = match last.take().filter(|(checked_at, _)| {
+            clock::monotonic().saturating_since(*checked_at) < READINESS_TTL
+        }) {
             Some(recent) => recent,
             None => {
-                let proof = operate::ready(node, request).await;
-                (clock::monotonic(), proof)
+                let result = operate::ready(node, request).await;
+                (clock::monotonic(), result)
             }
         };
-        *last = Some((at, proof.clone()));
-        proof.map_or_else(ApiError::into_response, |()| no_content())
+        *last = Some((checked_at, result.clone()));
+        result.map_or_else(ApiError::into_response, |()| no_content())
     }
 }
 

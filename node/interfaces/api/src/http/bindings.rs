@@ -26,25 +26,25 @@ struct BindingBody<'a> {
 
 /// `POST|PUT bindings/{name}`
 pub async fn handle(node: &NodeContext, name: String, request: Request<Body>) -> Response<Body> {
-    let request = match read(request, node.config.http.max_body).await {
+    let request = match read_request(request, node.config.http.max_body).await {
         Ok(request) => request,
         Err(error) => return error.into_response(),
     };
     let (result, metadata) = api::invoke(node, &name, &request).await;
     let mut response = match result {
-        Ok(answer) => answer.data.map_or_else(no_content, json),
+        Ok(output) => output.data.map_or_else(no_content, json),
         Err(error) => error.into_response(),
     };
     response.headers_mut().extend(metadata);
     response
 }
 
-async fn read(request: Request<Body>, limit: u64) -> Result<BindingRequest, ApiError> {
+async fn read_request(request: Request<Body>, limit: u64) -> Result<BindingRequest, ApiError> {
     let (head, body) = request.into_parts();
     let body = body
         .collect(limit)
         .await
-        .map_err(|error| ApiError::unread(error, ApiError::malformed))?;
+        .map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
     let BindingBody {
         operation,
         data,

@@ -17,17 +17,17 @@ pub async fn handle(
     route: ConfigurationRoute,
     query: Option<&str>,
 ) -> Response<Body> {
-    answered(node, route, query)
+    try_handle(node, route, query)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(
+async fn try_handle(
     node: &Arc<NodeContext>,
     ConfigurationRoute { store, call }: ConfigurationRoute,
     query: Option<&str>,
 ) -> Result<Response<Body>, ApiError> {
-    let keys = QueryParameters::every(query.unwrap_or_default(), "key")?;
+    let keys = QueryParameters::all_values(query.unwrap_or_default(), "key")?;
     Ok(match call {
         ConfigurationCall::Get => {
             let items = configuration::get(node, &store, keys).await?;
@@ -49,10 +49,10 @@ async fn answered(
             if configuration::unsubscribe(node, &store, &id) {
                 return Ok(json_answer(json!({"ok": true}).to_string()));
             }
-            let why = format!("subscription {id} does not exist");
-            let mut answer = json_answer(json!({"ok": false, "message": why}).to_string());
-            *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-            answer
+            let message = format!("subscription {id} does not exist");
+            let mut response = json_answer(json!({"ok": false, "message": message}).to_string());
+            *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+            response
         }
     })
 }

@@ -23,7 +23,7 @@ pub async fn entry(
     role: Option<OperatorRole>,
 ) -> Result<ConsoleEntry, ApiError> {
     let secret = *node.cluster.operator_tokens.watch().borrow();
-    let wanted = role
+    let login = role
         .zip(secret)
         .filter(|_| node.ports.console.is_some() && request.login);
     let entry = ConsoleEntry {
@@ -36,7 +36,7 @@ pub async fn entry(
             OperatorRole::Reader => ConsoleRole::Reader,
             OperatorRole::Operator => ConsoleRole::Operator,
         }),
-        ticket: wanted.map(|(role, secret)| {
+        ticket: login.map(|(role, secret)| {
             node.login_tickets
                 .issue(role, secret, clock::wall().as_secs())
         }),
@@ -54,12 +54,12 @@ pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
         .to_str()
         .ok()
         .filter(|accepted| accepted.contains("text/html"))?;
-    let asked: Authority = head.headers.get(HOST)?.to_str().ok()?.parse().ok()?;
+    let authority: Authority = head.headers.get(HOST)?.to_str().ok()?.parse().ok()?;
     let scheme = match head.extensions.get::<ConnectionTransport>() {
         Some(ConnectionTransport::Tls | ConnectionTransport::Exposed) => "https",
         Some(ConnectionTransport::Clear) | None => "http",
     };
-    let address = format!("{scheme}://{}:{}/", asked.host(), port?);
+    let address = format!("{scheme}://{}:{}/", authority.host(), port?);
     let mut response = text(StatusCode::FOUND, format!("The console is {address}\n"));
     response
         .headers_mut()

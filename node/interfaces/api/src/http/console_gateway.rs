@@ -5,33 +5,33 @@ use std::sync::Arc;
 
 use callboard_base::clock;
 use callboard_cluster::operators::OperatorRole;
-use callboard_console::{BackendAnswer, ConsoleBackend};
+use callboard_console::{BackendResponse, ConsoleBackend};
 use callboard_http::body::Body;
 use callboard_machine::meta::OperatorSecret;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request};
 
 use super::HttpApiInner;
-use crate::logins::{SESSION, SESSION_SECONDS, role_of_session, session};
-use crate::rights::{credentials, same};
+use crate::logins::{SESSION_PREFIX, SESSION_SECONDS, sign_session, verify_session};
+use crate::rights::{constant_time_eq, credentials};
 
 /// The console's way to the cluster API.
 pub(super) struct ConsoleGateway(pub Arc<HttpApiInner>);
 
 impl ConsoleGateway {
     fn secret(&self) -> Option<OperatorSecret> {
-        *self.0.middleware.admission.tokens.of_operators.borrow()
+        *self.0.middleware.admission.tokens.operator_secret.borrow()
     }
 
     /// Replaces a session by the token of its role, and removes one that is not valid.
     fn exchange_session(&self, request: &mut Request<Body>) {
-        let Some(session) =
-            credentials(request.headers(), "Bearer").filter(|given| given.starts_with(SESSION))
+        let Some(session) = credentials(request.headers(), "Bearer")
+            .filter(|credential| credential.starts_with(SESSION_PREFIX))
         else {
             return;
         };
         let token = self.secret().and_then(|secret| {
-            let role = role_of_session(&secret, session, clock::wall().as_secs())?;
+            let role = verify_session(&secret, session, clock::wall().as_secs())?;
             HeaderValue::try_from(format!("Bearer {}", role.token(&secret))).ok()
         });
         request.headers_mut().remove(AUTHORIZATION);
@@ -42,7 +42,7 @@ impl ConsoleGateway {
 }
 
 impl ConsoleBackend for ConsoleGateway {
-    fn send(&self, client: IpAddr, mut request: Request<Body>) -> BackendAnswer<'_> {
+    fn send(&self, client: IpAddr, mut request: Request<Body>) -> BackendResponse<'_> {
         self.exchange_session(&mut request);
         let inner = &self.0;
         Box::pin(
@@ -54,13 +54,18 @@ impl ConsoleBackend for ConsoleGateway {
         )
     }
 
-    fn log_in(&self, given: &str) -> Option<String> {
+    fn log_in(&self, credential: &str) -> Option<String> {
         let secret = self.secret()?;
         let now = clock::wall().as_secs();
-        let of_token = OperatorRole::ALL
+        let token_role = OperatorRole::ALL
             .into_iter()
-            .find(|role| same(given.as_bytes(), role.token(&secret).as_bytes()));
-        let role = of_token.or_else(|| self.0.node.login_tickets.redeem(given, &secret, now))?;
-        Some(session(&secret, role, now.saturating_add(SESSION_SECONDS)))
+            .find(|role| constant_time_eq(credential.as_bytes(), role.token(&secret).as_bytes()));
+        let role =
+            token_role.or_else(|| self.0.node.login_tickets.redeem(credential, &secret, now))?;
+        Some(sign_session(
+            &secret,
+            role,
+            now.saturating_add(SESSION_SECONDS),
+        ))
     }
 }

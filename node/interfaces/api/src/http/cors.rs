@@ -15,7 +15,7 @@ use http::{HeaderMap, Method, Request, Response};
 
 #[derive(Debug, Clone)]
 pub struct CorsPolicy {
-    any: bool,
+    allows_any: bool,
     origins: Vec<String>,
 }
 
@@ -23,8 +23,8 @@ pub struct CorsPolicy {
 pub struct CorsVerdict(Option<HeaderValue>);
 
 impl CorsVerdict {
-    /// Adds its headers to those of the answer.
-    pub fn answer(self, headers: &mut HeaderMap) {
+    /// Adds its headers to those of the response.
+    pub fn add_headers(self, headers: &mut HeaderMap) {
         headers.append(VARY, HeaderValue::from_static("Origin"));
         if let Some(origin) = self.0 {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
@@ -44,14 +44,14 @@ impl CorsPolicy {
             .filter(|origin| !origin.is_empty())
             .collect();
         (!origins.is_empty()).then(|| Self {
-            any: origins.iter().any(|origin| origin == "*"),
+            allows_any: origins.iter().any(|origin| origin == "*"),
             origins,
         })
     }
 
     /// Answers a preflight, and gives other requests to `next`. `policy`: `None` without configured
     /// origins.
-    pub async fn answer<F>(
+    pub async fn handle<F>(
         policy: Option<&Self>,
         request: Request<Body>,
         next: impl FnOnce(Request<Body>) -> F,
@@ -66,49 +66,52 @@ impl CorsPolicy {
             Err(preflight) => *preflight,
             Ok(verdict) => {
                 let mut response = next(request).await;
-                verdict.answer(response.headers_mut());
+                verdict.add_headers(response.headers_mut());
                 response
             }
         }
     }
 
-    /// What the answer to this request must say. The error is the whole answer to a preflight.
+    /// What the response to this request must say. The error is the whole response to a preflight.
     pub fn check(&self, request: &Request<Body>) -> Result<CorsVerdict, Box<Response<Body>>> {
         match self.preflight(request.method(), request.headers()) {
             Some(preflight) => Err(Box::new(preflight)),
-            None => Ok(CorsVerdict(self.allowed(request.headers()))),
+            None => Ok(CorsVerdict(self.allowed_origin(request.headers()))),
         }
     }
 
-    /// The answer to a preflight. `None` for all other requests.
+    /// The response to a preflight. `None` for all other requests.
     fn preflight(&self, method: &Method, headers: &HeaderMap) -> Option<Response<Body>> {
-        let asked = headers.get(ACCESS_CONTROL_REQUEST_METHOD)?;
+        let requested_method = headers.get(ACCESS_CONTROL_REQUEST_METHOD)?;
         if method != Method::OPTIONS {
             return None;
         }
         let mut response = Response::new(Body::empty());
-        let answer = response.headers_mut();
+        let response_headers = response.headers_mut();
         for name in [
             "Origin",
             "Access-Control-Request-Method",
             "Access-Control-Request-Headers",
         ] {
-            answer.append(VARY, HeaderValue::from_static(name));
+            response_headers.append(VARY, HeaderValue::from_static(name));
         }
-        if let (Some(origin), Some(method)) = (self.allowed(headers), allowed_method(asked)) {
-            answer.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            answer.insert(ACCESS_CONTROL_ALLOW_METHODS, method);
+        if let (Some(origin), Some(method)) = (
+            self.allowed_origin(headers),
+            allowed_method(requested_method),
+        ) {
+            response_headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+            response_headers.insert(ACCESS_CONTROL_ALLOW_METHODS, method);
             if let Some(names) = headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
-                answer.insert(ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+                response_headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
             }
         }
         Some(response)
     }
 
     /// The `Access-Control-Allow-Origin` for this caller. `None` if its origin is not allowed.
-    fn allowed(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+    fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let origin = headers.get(ORIGIN)?;
-        if self.any {
+        if self.allows_any {
             return Some(HeaderValue::from_static("*"));
         }
         let text = origin.to_str().ok()?.to_ascii_lowercase();
@@ -116,11 +119,11 @@ impl CorsPolicy {
     }
 }
 
-fn allowed_method(asked: &HeaderValue) -> Option<HeaderValue> {
-    let asked = asked.to_str().ok()?.to_ascii_uppercase();
-    let known = ["HEAD", "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
-    if known.contains(&asked.as_str()) {
-        HeaderValue::try_from(asked).ok()
+fn allowed_method(requested_method: &HeaderValue) -> Option<HeaderValue> {
+    let requested_method = requested_method.to_str().ok()?.to_ascii_uppercase();
+    let supported = ["HEAD", "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+    if supported.contains(&requested_method.as_str()) {
+        HeaderValue::try_from(requested_method).ok()
     } else {
         None
     }
@@ -197,16 +200,16 @@ mod tests {
     #[tokio::test]
     async fn answers_vary_by_origin_whether_or_not_it_is_allowed() {
         let cors = cors(&["http://a"]);
-        let answer = async |origin| {
+        let response = async |origin| {
             let mut request = Request::new(Body::empty());
             *request.headers_mut() = from(origin, None);
-            let answered = CorsPolicy::answer(cors.as_ref(), request, async |_| {
+            let answered = CorsPolicy::handle(cors.as_ref(), request, async |_| {
                 Response::new(Body::empty())
             })
             .await;
             answered.into_parts().0.headers
         };
-        let (good, bad) = (answer("http://a").await, answer("http://b").await);
+        let (good, bad) = (response("http://a").await, response("http://b").await);
         assert_eq!(good[ACCESS_CONTROL_ALLOW_ORIGIN], "http://a");
         assert!(
             good.contains_key(VARY)

@@ -17,7 +17,7 @@ pub fn healthz(
     own_id: &str,
     query: Option<&str>,
 ) -> Response<Body> {
-    if let Some(app_id) = query.and_then(app_id) {
+    if let Some(app_id) = query.and_then(requested_app_id) {
         return if app_id == own_id {
             no_content()
         } else {
@@ -28,7 +28,7 @@ pub fn healthz(
     let waits_for = match phase {
         NodePhase::Ready => return no_content(),
         NodePhase::Starting => "partitions",
-        NodePhase::Outbound => app_target(app),
+        NodePhase::Outbound => pending_app_step(app),
         NodePhase::Draining => "draining",
     };
     ApiError::new(
@@ -50,7 +50,7 @@ pub fn outbound(phase: NodePhase) -> Response<Body> {
 }
 
 /// What the node is still waiting for from the app.
-fn app_target(app: &AppView) -> &'static str {
+fn pending_app_step(app: &AppView) -> &'static str {
     match (app.port_open, app.healthy, app.config_read) {
         (false, _, _) => "app port",
         (true, false, _) => "app health",
@@ -60,7 +60,7 @@ fn app_target(app: &AppView) -> &'static str {
 }
 
 /// The value of `appid`, if it is given and not empty.
-fn app_id(query: &str) -> Option<String> {
+fn requested_app_id(query: &str) -> Option<String> {
     let pairs = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
@@ -104,7 +104,7 @@ mod tests {
             };
             assert_eq!(outbound(phase).status(), outbound_status, "{phase:?}");
         }
-        assert_eq!(app_target(&view(true, false, false)), "app health");
+        assert_eq!(pending_app_step(&view(true, false, false)), "app health");
     }
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
             ("appid", None),
             ("xappid=a", None),
         ] {
-            assert_eq!(app_id(query).as_deref(), expected, "{query}");
+            assert_eq!(requested_app_id(query).as_deref(), expected, "{query}");
         }
     }
 }

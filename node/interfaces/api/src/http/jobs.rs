@@ -15,12 +15,12 @@ use crate::large_requests::begin_in_pool;
 use crate::operations::jobs as api;
 
 pub async fn handle(node: &NodeContext, route: JobRoute, body: Body) -> Response<Body> {
-    answered(node, route, body)
+    try_handle(node, route, body)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(
+async fn try_handle(
     node: &NodeContext,
     route: JobRoute,
     body: Body,
@@ -29,15 +29,16 @@ async fn answered(
     match call {
         JobCall::Schedule => {
             let body = body.collect(node.config.http.max_body).await;
-            let body = body.map_err(|error| ApiError::unread(error, ApiError::malformed))?;
+            let body =
+                body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
             let JobBody {
                 request,
                 name: other_name,
                 data,
             } = JobBody::from_json(&body).map_err(ApiError::malformed)?;
             if other_name.is_some() {
-                let why = "Set the job name in the url only".to_owned();
-                return Err(api::refused(node, ApiCode::JobNameTwice, why));
+                let message = "Set the job name in the url only".to_owned();
+                return Err(api::job_error(node, ApiCode::JobNameTwice, message));
             }
             let read = |text: &bytes::Bytes| {
                 jobs::read_json(text)
@@ -55,11 +56,11 @@ async fn answered(
                 .data
                 .as_ref()
                 .is_some_and(|data| data.len() > INLINE_BYTES);
-            let answer = async { Ok(json_answer(shown(job)?.to_string())) };
+            let response = async { Ok(json_answer(job_json(job)?.to_string())) };
             if is_large {
-                begin_in_pool(node, |_| answer).await
+                begin_in_pool(node, |_| response).await
             } else {
-                answer.await
+                response.await
             }
         }
         JobCall::Delete => {
@@ -70,7 +71,7 @@ async fn answered(
 }
 
 /// A job in protobuf's JSON format, without the members that were not given.
-fn shown((name, job): api::NamedJob) -> Result<Value, OverBudget> {
+fn job_json((name, job): api::NamedJob) -> Result<Value, OverBudget> {
     let spec = &job.spec;
     let text = |text: &str| (!text.is_empty()).then(|| Value::from(text));
     let members = [
@@ -79,7 +80,10 @@ fn shown((name, job): api::NamedJob) -> Result<Value, OverBudget> {
         ("repeats", api::repeats(&job).map(Value::from)),
         ("dueTime", text(&spec.due_time)),
         ("ttl", text(&spec.ttl)),
-        ("data", jobs::shown(&jobs::stored(spec.data.as_deref()))?),
+        (
+            "data",
+            jobs::render_data(&jobs::decode_data(spec.data.as_deref()))?,
+        ),
         ("failurePolicy", Some(policy_json(spec.policy))),
     ];
     Ok(members

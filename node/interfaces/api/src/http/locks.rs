@@ -20,18 +20,18 @@ struct LockBody {
 }
 
 pub async fn handle(node: &NodeContext, route: LockRoute, body: Body) -> Response<Body> {
-    answered(node, route, body)
+    try_handle(node, route, body)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(
+async fn try_handle(
     node: &NodeContext,
     route: LockRoute,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
     let body = body.collect(node.config.http.max_body).await;
-    let body = body.map_err(|error| ApiError::unread(error, ApiError::malformed))?;
+    let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
     let LockBody {
         resource_id,
         lock_owner,
@@ -41,23 +41,23 @@ async fn answered(
         LockRoute::Lock { store } => (LockRequestKind::Take, store),
         LockRoute::Prolong { store } => (LockRequestKind::Prolong, store),
         LockRoute::Unlock { store: store_name } => {
-            let asked = UnlockRequest {
+            let request = UnlockRequest {
                 store_name,
                 resource_id,
                 lock_owner,
             };
-            let status = i32::from(locks::unlock(node, &asked).await?);
+            let status = i32::from(locks::unlock(node, &request).await?);
             return Ok(json_answer(json!({ "status": status }).to_string()));
         }
     };
-    let asked = TryLockRequest {
+    let request = TryLockRequest {
         store_name,
         resource_id,
         lock_owner,
         expiry_in_seconds,
     };
-    let answer = locks::lock(node, kind, &asked).await?;
-    let mut response = json_answer(json!({ "success": answer.is_granted() }).to_string());
-    response.headers_mut().extend(answer.headers());
+    let outcome = locks::lock(node, kind, &request).await?;
+    let mut response = json_answer(json!({ "success": outcome.is_granted() }).to_string());
+    response.headers_mut().extend(outcome.headers());
     Ok(response)
 }

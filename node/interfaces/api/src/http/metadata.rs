@@ -25,7 +25,7 @@ pub async fn put(
 ) -> Response<Body> {
     let body = match body.collect(max_body).await {
         Ok(body) => body,
-        Err(error) => return ApiError::unread(error, ApiError::body_read).into_response(),
+        Err(error) => return ApiError::from_body_error(error, ApiError::body_read).into_response(),
     };
     let value = String::from_utf8_lossy(&body).into_owned();
     metadata::set(extended, key, value).map_or_else(ApiError::into_response, |()| no_content())

@@ -5,7 +5,7 @@
 //! handler; write metrics and the log of API calls. Before all of them, web pages of other sites
 //! are refused ([`SiteRules`]), which Dapr does not do.
 //!
-//! If too many requests are in progress ([`RequestAdmission`]), the answer is 503 with
+//! If too many requests are in progress ([`RequestAdmission`]), the response is 503 with
 //! `Retry-After`.
 
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use callboard_config::Config;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::observed::ReadFrame;
-use callboard_http::server::{ConnectionTransport, OpenCount, ServedAnswer};
+use callboard_http::server::{ConnectionTransport, OpenCount, ServedResponse};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_http::trace_context;
 use callboard_http::trace_context::TraceContext;
@@ -70,11 +70,11 @@ impl ApiMiddleware {
         request: Request<Incoming>,
         client: IpAddr,
         dispatch: impl FnOnce(Result<ApiRoute, RouteError>, Request<Body>) -> F,
-    ) -> Response<ServedAnswer>
+    ) -> Response<ServedResponse>
     where
         F: Future<Output = Response<Body>>,
     {
-        let (exchange, checked) = self.before(request, client);
+        let (exchange, checked) = self.check_request(request, client);
         let response = match checked {
             Ok((routed, request, None)) => dispatch(routed, request).await,
             Ok((routed, request, run)) => {
@@ -82,12 +82,12 @@ impl ApiMiddleware {
             }
             Err(refusal) => *refusal,
         };
-        exchange.answer(response)
+        exchange.finish(response)
     }
 
-    /// The steps before the handler. None of them waits. The error is the answer of the step that
+    /// The steps before the handler. None of them waits. The error is the response of the step that
     /// has refused.
-    fn before(
+    fn check_request(
         &self,
         request: Request<Incoming>,
         client: IpAddr,
@@ -105,7 +105,7 @@ impl ApiMiddleware {
             }
             routed => routed,
         };
-        let routed = self.offered(routed);
+        let routed = self.filter_offered(routed);
         // An import may contain values that were stored under a larger limit. An upload may be a
         // whole bundle.
         let is_admin = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)));
@@ -124,7 +124,7 @@ impl ApiMiddleware {
         let slot = self.admission.admit(label);
         let log = self
             .admission
-            .log(label, &head.headers, |hides_paths| match hides_paths {
+            .begin_log(label, &head.headers, |hides_paths| match hides_paths {
                 true => spans::operation(&routed),
                 false => format!("{} {}", head.method, head.uri.path()),
             });
@@ -136,16 +136,16 @@ impl ApiMiddleware {
             Ok(ApiRoute::Invoke | ApiRoute::Actor(_)) => LinkUse::Refused,
             _ => LinkUse::Allowed,
         };
-        let counted = AnsweredRequest {
+        let record = HttpRequestRecord {
             metrics: self.admission.metrics.clone(),
             label,
             method,
             uri,
-            // For a client that leaves before it has an answer.
+            // For a client that leaves before it has a response.
             status: StatusCode::INTERNAL_SERVER_ERROR,
             code: None,
-            asked,
-            answered: 0,
+            request_bytes: asked,
+            response_bytes: 0,
             started,
             log,
         };
@@ -158,14 +158,14 @@ impl ApiMiddleware {
             span: None,
             trace: None,
             cors: None,
-            counted,
+            record,
             slot,
             _memory: memory,
         };
         let mut request = Request::from_parts(head, body);
         let checked = match refusal {
             Some(refusal) => Err(Box::new(refusal)),
-            None => self.admitted(&mut exchange, &mut request, client, &routed),
+            None => self.check_admitted(&mut exchange, &mut request, client, &routed),
         };
         (exchange, checked.map(|()| (routed, request, run)))
     }
@@ -215,9 +215,9 @@ impl ApiMiddleware {
             && request.extensions().get::<ConnectionTransport>()
                 == Some(&ConnectionTransport::Exposed)
         {
-            let why = "other machines must use the cluster API of this node over TLS: write \
+            let message = "other machines must use the cluster API of this node over TLS: write \
                        https:// in its address";
-            return Err(Box::new(text(StatusCode::FORBIDDEN, why)));
+            return Err(Box::new(text(StatusCode::FORBIDDEN, message)));
         }
         let role = self
             .admission
@@ -232,8 +232,8 @@ impl ApiMiddleware {
         };
         if is_audited {
             let token = role.map_or("none", OperatorRole::name);
-            let asked = format!("{} {}", request.method(), request.uri());
-            tracing::info!(target: "audit", token, user, %client, request = asked, "an operator asks for a change");
+            let request_line = format!("{} {}", request.method(), request.uri());
+            tracing::info!(target: "audit", token, user, %client, request = request_line, "an operator asks for a change");
         }
         if let Some(role) = role {
             request.extensions_mut().insert(role);
@@ -243,7 +243,7 @@ impl ApiMiddleware {
 
     /// Ignores a route that the configuration has switched off. As in Dapr, the request may then be
     /// an invocation.
-    fn offered(&self, routed: Result<ApiRoute, RouteError>) -> Result<ApiRoute, RouteError> {
+    fn filter_offered(&self, routed: Result<ApiRoute, RouteError>) -> Result<ApiRoute, RouteError> {
         let offers = |routed: &Result<ApiRoute, RouteError>| match routed {
             Ok(ApiRoute::Lock(LockRoute::Unlock { .. })) => {
                 self.admission.offers_unlock(ApiProtocol::Http)
@@ -262,7 +262,7 @@ impl ApiMiddleware {
     }
 
     /// The steps for an admitted request: trace, cross-origin rules, token.
-    fn admitted(
+    fn check_admitted(
         &self,
         exchange: &mut ApiExchange,
         request: &mut Request<Body>,
@@ -278,13 +278,13 @@ impl ApiMiddleware {
             .as_ref()
             .map(|trace| spans::begin(trace, routed, request));
         // An extension costs allocations, so only the routes that read it get one.
-        let is_read = |trace: &&TraceContext| match routed {
+        let is_needed = |trace: &&TraceContext| match routed {
             Ok(ApiRoute::Actor(route)) => {
                 trace.parent.is_some() && !matches!(route, ActorRoute::Method { .. })
             }
             other => matches!(other, Ok(ApiRoute::Publish(_))),
         };
-        if let Some(trace) = exchange.trace.as_ref().filter(is_read) {
+        if let Some(trace) = exchange.trace.as_ref().filter(is_needed) {
             request.extensions_mut().insert(trace.clone());
         }
         exchange.cors = self
@@ -303,97 +303,97 @@ type CheckedRequest = (
     Option<PipelineRun>,
 );
 
-/// What the steps before the handler keep for its answer.
+/// What the steps before the handler keep for its response.
 struct ApiExchange {
     span: Option<Span>,
     trace: Option<TraceContext>,
     cors: Option<CorsVerdict>,
-    counted: AnsweredRequest,
+    record: HttpRequestRecord,
     slot: Option<OpenCount>,
-    /// The body of the request counts until the head of the answer is there.
+    /// The body of the request counts until the head of the response is there.
     _memory: Arc<HeldMemory>,
 }
 
 impl ApiExchange {
-    fn answer(self, mut response: Response<Body>) -> Response<ServedAnswer> {
+    fn finish(self, mut response: Response<Body>) -> Response<ServedResponse> {
         let Self {
             span,
             trace,
             cors,
-            mut counted,
+            mut record,
             slot,
             ..
         } = self;
         if let Some(cors) = cors {
-            cors.answer(response.headers_mut());
+            cors.add_headers(response.headers_mut());
         }
         if let Some(mut span) = span {
             span.set_status(response.status());
             span.set_attribute("dapr.status_code", response.status().as_u16());
         }
         if let Some(trace) = trace {
-            trace.answer(response.headers_mut());
+            trace.add_to_response(response.headers_mut());
         }
-        counted.status = response.status();
-        counted.code = response.extensions().get::<ApiCode>().copied();
-        counted.answered = response.body().length_in_memory().unwrap_or(0);
-        response.map(|body| ServedAnswer {
-            body: body.observed(move |frame| counted.read(frame)),
+        record.status = response.status();
+        record.code = response.extensions().get::<ApiCode>().copied();
+        record.response_bytes = response.body().length_in_memory().unwrap_or(0);
+        response.map(|body| ServedResponse {
+            body: body.observed(move |frame| record.observe_frame(frame)),
             slot,
         })
     }
 }
 
-/// A request with the head of its answer. It counts when this is dropped: when the answer has
+/// A request with the head of its response. It counts when this is dropped: when the response has
 /// ended, or when the client has left.
-struct AnsweredRequest {
+struct HttpRequestRecord {
     metrics: Arc<ApiMetrics>,
     label: Label,
     method: Method,
     uri: Uri,
     status: StatusCode,
     code: Option<ApiCode>,
-    asked: u64,
-    /// How many bytes of the answer's body the client has got.
-    answered: u64,
+    request_bytes: u64,
+    /// How many bytes of the response's body the client has got.
+    response_bytes: u64,
     started: Instant,
     log: Option<ApiLog>,
 }
 
-impl AnsweredRequest {
-    fn read(&mut self, frame: ReadFrame<'_>) {
+impl HttpRequestRecord {
+    fn observe_frame(&mut self, frame: ReadFrame<'_>) {
         if let Some(Ok(frame)) = frame {
-            self.answered += frame.data_ref().map_or(0, Bytes::len) as u64;
+            self.response_bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
         }
     }
 }
 
-impl Drop for AnsweredRequest {
+impl Drop for HttpRequestRecord {
     fn drop(&mut self) {
         let Self {
             status,
-            asked,
-            answered,
+            request_bytes,
+            response_bytes,
             ..
         } = *self;
-        let took = clock::monotonic().saturating_since(self.started);
+        let elapsed = clock::monotonic().saturating_since(self.started);
         let call = HttpCall {
             method: &self.method,
             path: self.uri.path(),
             status,
-            asked,
-            answered,
-            took,
+            request_bytes,
+            response_bytes,
+            duration: elapsed,
         };
-        self.metrics.answered(self.label, &call, self.code);
+        self.metrics.record_http(self.label, &call, self.code);
         if let Some(log) = self.log.take() {
-            log.write("HTTP", status.as_u16(), Some(answered), took);
+            log.write("HTTP", status.as_u16(), Some(response_bytes), elapsed);
         }
     }
 }
 
 fn refusal(right: RouteRight, denied: AccessDenied) -> Response<Body> {
-    let why = match right {
+    let message = match right {
         // Dapr's text.
         RouteRight::Anyone | RouteRight::Member | RouteRight::App => "invalid api token",
         RouteRight::Read => {
@@ -403,9 +403,9 @@ fn refusal(right: RouteRight, denied: AccessDenied) -> Response<Body> {
     };
     match denied {
         AccessDenied::MissingToken | AccessDenied::WrongToken => {
-            text(StatusCode::UNAUTHORIZED, why)
+            text(StatusCode::UNAUTHORIZED, message)
         }
-        AccessDenied::OtherRights => text(StatusCode::FORBIDDEN, why),
+        AccessDenied::OtherRights => text(StatusCode::FORBIDDEN, message),
     }
 }
 
@@ -417,7 +417,7 @@ fn accept_trace(
     if is_health {
         Ok(None)
     } else {
-        trace_context::accept(headers, rand::random, export::samples).map(Some)
+        trace_context::accept(headers, rand::random, export::should_sample).map(Some)
     }
 }
 

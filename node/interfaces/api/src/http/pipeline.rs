@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use callboard_http::body::Body;
 use callboard_invoke::target;
 use callboard_resources::ResourcePart;
-use callboard_resources::middleware::{PipelineRun, through};
+use callboard_resources::middleware::{PipelineRun, run_pipeline};
 use http::request::Parts;
 use http::{Request, Response};
 
@@ -23,17 +23,20 @@ pub fn begin(
     head: &mut Parts,
     client: IpAddr,
 ) -> Option<PipelineRun> {
-    let resources = admission.resources.with(ResourcePart::ApiPipeline)?;
+    let resources = admission
+        .resources
+        .current_with(ResourcePart::ApiPipeline)?;
     let routed = route::route(&head.method, head.uri.path());
     // With the name of an app, such a path is an invocation.
-    let is_of_operators = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)))
+    let is_operator_route = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)))
         && !target::names_app(&head.headers);
     // Operators get tokens only when the node starts. A bearer check that comes later must guard
     // their routes, too.
-    let lacks_guard = || {
-        resources.api_pipeline.asks_for_token() && admission.tokens.of_operators.borrow().is_none()
+    let is_unguarded = || {
+        resources.api_pipeline.requires_token()
+            && admission.tokens.operator_secret.borrow().is_none()
     };
-    if is_of_operators && !lacks_guard() {
+    if is_operator_route && !is_unguarded() {
         return None;
     }
     Some(resources.api_pipeline.begin(&mut head.uri, Some(client)))
@@ -52,6 +55,6 @@ where
     let next = |request: Request<Body>| async move {
         Ok::<_, Infallible>(dispatch(routed, request).await)
     };
-    let Ok(response) = through(run, request, Body::full, next).await;
+    let Ok(response) = run_pipeline(run, request, Body::full, next).await;
     response
 }

@@ -18,12 +18,12 @@ pub async fn handle(
     route: PublishRoute,
     request: Request<Body>,
 ) -> Response<Body> {
-    answered(node, &route, request)
+    try_handle(node, &route, request)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(
+async fn try_handle(
     node: &NodeContext,
     route: &PublishRoute,
     request: Request<Body>,
@@ -34,7 +34,7 @@ async fn answered(
         .metadata()
         .collect();
     let body = body.collect(node.config.http.max_body).await;
-    let body = body.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
+    let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
     if !route.is_bulk {
         let content_type = head
             .headers
@@ -44,16 +44,16 @@ async fn answered(
             .await?;
         return Ok(no_content());
     }
-    let entries = bulk::read_entries(&body).map_err(|error| call.unfit(&error))?;
+    let entries = bulk::read_entries(&body).map_err(|error| call.bulk_error(&error))?;
     let failed = call.publish_bulk(entries, metadata).await?;
     Ok(if failed.is_empty() {
         no_content()
     } else {
-        partly_failed(&failed)
+        partial_failure_response(&failed)
     })
 }
 
-fn partly_failed(failed: &[FailedEntry]) -> Response<Body> {
+fn partial_failure_response(failed: &[FailedEntry]) -> Response<Body> {
     let code = ApiCode::PubsubPublish;
     let entries: Vec<_> = failed
         .iter()

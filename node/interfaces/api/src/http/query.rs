@@ -25,7 +25,7 @@ impl QueryParameters {
     }
 
     /// All values of a parameter that may occur more than once, in their order.
-    pub(crate) fn every(text: &str, name: &str) -> Result<Vec<String>, ApiError> {
+    pub(crate) fn all_values(text: &str, name: &str) -> Result<Vec<String>, ApiError> {
         query_unescape(text).map_err(ApiError::bad_request)?;
         let pairs = form_urlencoded::parse(text.as_bytes()).filter(|(other, _)| other == name);
         Ok(pairs.map(|(_, value)| value.into_owned()).collect())

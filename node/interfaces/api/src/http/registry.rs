@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::held::HeldAnswer;
+use callboard_base::held::HeldResponse;
 use callboard_base::shares::FairShares;
 use callboard_cluster::operators::OperatorRole;
 use callboard_config::Config;
@@ -18,7 +18,7 @@ use callboard_http::body::Body;
 use callboard_http::compression::{accepts_gzip, gzip};
 use callboard_http::error::text;
 use callboard_http::grpc::{Code, GrpcStatus};
-use callboard_http::server::{OpenCount, RequestHandler, ServedAnswer};
+use callboard_http::server::{OpenCount, RequestHandler, ServedResponse};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_registry_core::engine_ports::EnginePort;
 use callboard_registry_core::{ErrorCode, RegistryRequest, refusal};
@@ -34,7 +34,7 @@ use crate::metrics::Label;
 
 /// A larger answer is compressed on a blocking thread, because that takes more than a few
 /// milliseconds.
-const MAX_PACKED_IN_PLACE: usize = 256 << 10;
+const MAX_INLINE_GZIP_BYTES: usize = 256 << 10;
 
 /// The largest body of a request in bytes. Some endpoints allow less.
 const MAX_BODY: u64 = 4 << 20;
@@ -114,18 +114,18 @@ impl RegistryApi {
         Some(
             slot.holding(
                 self.clients
-                    .take(self.registry.client_of(self.client, headers))?,
+                    .try_acquire(self.registry.client_key(self.client, headers))?,
             ),
         )
     }
 }
 
 impl RequestHandler for RegistryApi {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let started = clock::monotonic();
         let slot = self.admit(request.headers());
         let (head, body) = request.into_parts();
-        let (body, _until_answer) = Body::received(body, head.version, MAX_BODY);
+        let (body, _until_response) = Body::received(body, head.version, MAX_BODY);
         let response = match (
             &slot,
             self.sites.refusal(self.client, &head, LinkUse::Allowed),
@@ -143,7 +143,7 @@ impl RequestHandler for RegistryApi {
                         request,
                     )
                 };
-                CorsPolicy::answer(
+                CorsPolicy::handle(
                     self.cors.as_deref(),
                     Request::from_parts(head, body),
                     handle,
@@ -151,12 +151,12 @@ impl RequestHandler for RegistryApi {
                 .await
             }
         };
-        let took = clock::monotonic().saturating_since(started);
+        let elapsed = clock::monotonic().saturating_since(started);
         self.admission
             .metrics
             .registry
-            .record(response.status(), took);
-        response.map(|body| ServedAnswer { body, slot })
+            .record(response.status(), elapsed);
+        response.map(|body| ServedResponse { body, slot })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -175,13 +175,13 @@ pub struct NacosApi {
 }
 
 impl RequestHandler for NacosApi {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let Self { api, connection } = self;
         let started = clock::monotonic();
         let slot = api.admit(request.headers());
-        let client = api.registry.client_of(api.client, request.headers());
+        let client = api.registry.client_key(api.client, request.headers());
         let (head, body) = request.into_parts();
-        let (body, _until_answer) = Body::received(body, head.version, u64::MAX);
+        let (body, _until_response) = Body::received(body, head.version, u64::MAX);
         let response = match slot {
             Some(_) => {
                 connection
@@ -195,7 +195,7 @@ impl RequestHandler for NacosApi {
             clock::monotonic().saturating_since(started),
         );
         // Streams have a limit of their own.
-        response.map(|body| ServedAnswer {
+        response.map(|body| ServedResponse {
             slot: slot.filter(|_| body.length_in_memory().is_some()),
             body,
         })
@@ -224,50 +224,53 @@ pub async fn handle(
     } else {
         std::mem::take(&mut head.headers)
     };
-    let (client, takes_gzip) = (registry.client_of(client, &headers), accepts_gzip(&headers));
+    let (client, takes_gzip) = (
+        registry.client_key(client, &headers),
+        accepts_gzip(&headers),
+    );
     let now = clock::wall().as_secs();
-    let mut asked = RegistryRequest {
+    let mut registry_request = RegistryRequest {
         client,
         ..RegistryRequest::new(&head.method, &head.uri, headers, Bytes::new(), now, 0)
     };
     if let Some(port) = engine {
-        port.mark(&mut asked);
+        port.mark(&mut registry_request);
     }
     if audience == RegistryAudience::OwnApp
         && head.extensions.get() != Some(&OperatorRole::Operator)
     {
-        asked = registry.names().of_app(asked);
+        registry_request = registry.names().attribute_to_app(registry_request);
     }
     if is_websocket
         && let Some(response) = registry
-            .accept_socket(&mut Request::from_parts(head, ()), &asked)
+            .accept_socket(&mut Request::from_parts(head, ()), &registry_request)
             .await
     {
         return response;
     }
-    let mut answer = match body.collect(MAX_BODY).await {
+    let mut response = match body.collect(MAX_BODY).await {
         Ok(body) => {
-            asked.body = body;
-            registry.answer(asked).await
+            registry_request.body = body;
+            registry.handle_request(registry_request).await
         }
         Err(body::Error::NoMemory(full)) => {
-            refusal(&asked, ErrorCode::Unavailable, &full.to_string())
+            refusal(&registry_request, ErrorCode::Unavailable, &full.to_string())
         }
         Err(error) => {
             let detail = format!("the body cannot be read: {error}; it may have {MAX_BODY} bytes");
-            refusal(&asked, ErrorCode::InvalidParameters, &detail)
+            refusal(&registry_request, ErrorCode::InvalidParameters, &detail)
         }
     };
-    if takes_gzip && answer.body.len() > MAX_PACKED_IN_PLACE {
-        let (mut headers, body) = (answer.headers.clone(), answer.body.clone());
-        // If the thread fails, the answer stays plain.
+    if takes_gzip && response.body.len() > MAX_INLINE_GZIP_BYTES {
+        let (mut headers, body) = (response.headers.clone(), response.body.clone());
+        // If the thread fails, the response stays plain.
         if let Ok((body, headers)) =
             tokio::task::spawn_blocking(move || (gzip(&mut headers, body), headers)).await
         {
-            (answer.body, answer.headers) = (HeldAnswer::hold(body, None), headers);
+            (response.body, response.headers) = (HeldResponse::hold(body, None), headers);
         }
     } else if takes_gzip {
-        answer.body = HeldAnswer::hold(gzip(&mut answer.headers, answer.body), None);
+        response.body = HeldResponse::hold(gzip(&mut response.headers, response.body), None);
     }
-    answer.into_response()
+    response.into_response()
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use callboard_admin::{AdminRight, AdminRoute, BASE_PATH, NoAdminRoute};
 use callboard_http::escaping::{UnescapeError, clean, path_unescape, query_unescape};
-use callboard_ingress_server::management::{ManagedSubject, subject_of};
+use callboard_ingress_server::management::{ManagedSubject, subject_for_path};
 use http::Method;
 
 use crate::operations::unsupported::UnsupportedApi;
@@ -278,45 +278,45 @@ pub struct RouteError {
 ///
 /// A parameter of the matching route has an invalid escape.
 pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
-    // Slashes and dots in a key are part of it, so the path is not cleaned. `before`: the names in
+    // Slashes and dots in a key are part of it, so the path is not cleaned. `name_count`: the names in
     // front of the key.
-    let with_key = |prefix: &str, before: usize| {
+    let strip_keyed_prefix = |prefix: &str, name_count: usize| {
         let has_dots = |rest: &str| {
             rest.split('/')
-                .take(before)
+                .take(name_count)
                 .any(|name| matches!(name, "." | ".."))
         };
         path.strip_prefix(prefix)
             .filter(|rest| !rest.contains('.') || !has_dots(rest))
     };
-    if let Some(rest) = with_key("/v1.0/state/", 1)
-        && let Some(found) = state(method, rest)?
+    if let Some(rest) = strip_keyed_prefix("/v1.0/state/", 1)
+        && let Some(found) = match_state(method, rest)?
     {
         return Ok(ApiRoute::State(found));
     }
-    if let Some(rest) = with_key("/v1.0/actors/", 3)
-        && let Some(found) = actors(method, rest)?
+    if let Some(rest) = strip_keyed_prefix("/v1.0/actors/", 3)
+        && let Some(found) = match_actor(method, rest)?
     {
         return Ok(ApiRoute::Actor(found));
     }
-    if let Some(rest) = with_key("/v1.0/secrets/", 1)
-        && let Some(found) = secret(method, rest)?
+    if let Some(rest) = strip_keyed_prefix("/v1.0/secrets/", 1)
+        && let Some(found) = match_secret(method, rest)?
     {
         return Ok(ApiRoute::Secret(found));
     }
     let path = clean(path);
-    match matched(method, &path)? {
+    match match_path(method, &path)? {
         Some(route) => Ok(route),
         None => match path.strip_suffix('/') {
             Some(stripped) if !stripped.is_empty() => {
-                Ok(matched(method, stripped)?.unwrap_or(ApiRoute::Invoke))
+                Ok(match_path(method, stripped)?.unwrap_or(ApiRoute::Invoke))
             }
             Some(_) | None => Ok(ApiRoute::Invoke),
         },
     }
 }
 
-fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> {
+fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> {
     if let Some(rest) = path.strip_prefix(BASE_PATH) {
         let segments = rest
             .split('/')
@@ -328,10 +328,10 @@ fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> 
         );
         return Ok(Some(ApiRoute::Admin(AdminPath { route, segments })));
     }
-    if is_of_registry(path) {
+    if is_registry_path(path) {
         return Ok(Some(ApiRoute::Registry));
     }
-    if let Some(subject) = subject_of(path) {
+    if let Some(subject) = subject_for_path(path) {
         return Ok(Some(ApiRoute::Ingress(subject)));
     }
     let Some((stage, rest)) = path
@@ -341,39 +341,39 @@ fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> 
         return Ok(None);
     };
     if matches!(stage, "" | "-alpha1")
-        && let Some(found) = job(method, rest)?
+        && let Some(found) = match_job(method, rest)?
     {
         return Ok(Some(ApiRoute::Job(found)));
     }
     if matches!(stage, "" | "-alpha1")
-        && let Some(found) = configuration(method, rest)?
+        && let Some(found) = match_configuration(method, rest)?
     {
         return Ok(Some(ApiRoute::Configuration(found)));
     }
     if matches!(stage, "" | "-alpha1" | "-beta1")
-        && let Some(found) = workflow(method, rest)?
+        && let Some(found) = match_workflow(method, rest)?
     {
         return Ok(Some(ApiRoute::Workflow(found)));
     }
-    if let Some(found) = publish(method, stage, rest)? {
+    if let Some(found) = match_publish(method, stage, rest)? {
         return Ok(Some(ApiRoute::Publish(found)));
     }
     let route = match stage {
-        "" => api(method, rest)?,
-        "-alpha1" => match lock(method, rest)? {
+        "" => match_stable(method, rest)?,
+        "-alpha1" => match match_lock(method, rest)? {
             Some(found) => Some(ApiRoute::Lock(found)),
-            None => query(method, rest)?,
+            None => match_state_query(method, rest)?,
         },
         "-alpha2" | "-beta1" => None,
         _ => return Ok(None),
     };
     let unsupported =
-        || UnsupportedApi::of_path(rest.split_once('/')?.0).map(ApiRoute::Unsupported);
+        || UnsupportedApi::from_path_segment(rest.split_once('/')?.0).map(ApiRoute::Unsupported);
     Ok(route.or_else(unsupported))
 }
 
 /// Whether the path belongs to one of the registry's APIs.
-fn is_of_registry(path: &str) -> bool {
+fn is_registry_path(path: &str) -> bool {
     let mut segments = path.split('/').skip(1);
     match (segments.next(), segments.next(), segments.next()) {
         (Some("v4"), Some(_), _) | (Some("registry"), Some("v3"), Some(_)) => true,
@@ -385,18 +385,21 @@ fn is_of_registry(path: &str) -> bool {
     }
 }
 
-fn api(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
+fn match_stable(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     if let Some(rest) = rest.strip_prefix("actors/") {
-        return Ok(actors(method, rest)?.map(ApiRoute::Actor));
+        return Ok(match_actor(method, rest)?.map(ApiRoute::Actor));
     }
     if let Some(rest) = rest.strip_prefix("state/") {
-        return Ok(state(method, rest)?.map(ApiRoute::State));
+        return Ok(match_state(method, rest)?.map(ApiRoute::State));
     }
     if let Some(rest) = rest.strip_prefix("secrets/") {
-        return Ok(secret(method, rest)?.map(ApiRoute::Secret));
+        return Ok(match_secret(method, rest)?.map(ApiRoute::Secret));
     }
     if let Some(name) = rest.strip_prefix("bindings/") {
-        if RouteVerb::of(method) == RouteVerb::Write && !name.is_empty() && !name.contains('/') {
+        if RouteVerb::from_method(method) == RouteVerb::Write
+            && !name.is_empty()
+            && !name.contains('/')
+        {
             return Ok(Some(ApiRoute::Binding {
                 name: unescape("name", name)?.into_owned(),
             }));
@@ -421,7 +424,7 @@ fn api(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     Ok(Some(route))
 }
 
-fn secret(method: &Method, rest: &str) -> Result<Option<SecretRoute>, RouteError> {
+fn match_secret(method: &Method, rest: &str) -> Result<Option<SecretRoute>, RouteError> {
     let Some((store, name)) = rest.split_once('/') else {
         return Ok(None);
     };
@@ -439,7 +442,7 @@ fn secret(method: &Method, rest: &str) -> Result<Option<SecretRoute>, RouteError
     }))
 }
 
-fn job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError> {
+fn match_job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError> {
     let Some(name) = rest
         .strip_prefix("jobs/")
         .filter(|name| !name.is_empty() && !name.contains('/'))
@@ -458,7 +461,7 @@ fn job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError> {
     }))
 }
 
-fn workflow(method: &Method, rest: &str) -> Result<Option<WorkflowRoute>, RouteError> {
+fn match_workflow(method: &Method, rest: &str) -> Result<Option<WorkflowRoute>, RouteError> {
     let Some(rest) = rest.strip_prefix("workflows/") else {
         return Ok(None);
     };
@@ -484,10 +487,14 @@ fn workflow(method: &Method, rest: &str) -> Result<Option<WorkflowRoute>, RouteE
     }))
 }
 
-fn publish(method: &Method, stage: &str, rest: &str) -> Result<Option<PublishRoute>, RouteError> {
+fn match_publish(
+    method: &Method,
+    stage: &str,
+    rest: &str,
+) -> Result<Option<PublishRoute>, RouteError> {
     let Some(rest) = rest
         .strip_prefix("publish/")
-        .filter(|_| RouteVerb::of(method) == RouteVerb::Write)
+        .filter(|_| RouteVerb::from_method(method) == RouteVerb::Write)
     else {
         return Ok(None);
     };
@@ -509,7 +516,10 @@ fn publish(method: &Method, stage: &str, rest: &str) -> Result<Option<PublishRou
     }))
 }
 
-fn configuration(method: &Method, rest: &str) -> Result<Option<ConfigurationRoute>, RouteError> {
+fn match_configuration(
+    method: &Method,
+    rest: &str,
+) -> Result<Option<ConfigurationRoute>, RouteError> {
     let Some(rest) = rest
         .strip_prefix("configuration/")
         .filter(|_| *method == Method::GET)
@@ -536,7 +546,7 @@ fn configuration(method: &Method, rest: &str) -> Result<Option<ConfigurationRout
     }))
 }
 
-fn lock(method: &Method, rest: &str) -> Result<Option<LockRoute>, RouteError> {
+fn match_lock(method: &Method, rest: &str) -> Result<Option<LockRoute>, RouteError> {
     let Some((verb, store)) = rest.split_once('/') else {
         return Ok(None);
     };
@@ -552,7 +562,7 @@ fn lock(method: &Method, rest: &str) -> Result<Option<LockRoute>, RouteError> {
     })
 }
 
-fn query(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
+fn match_state_query(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     let store = rest
         .strip_prefix("state/")
         .and_then(|rest| rest.strip_suffix("/query"));
@@ -561,14 +571,16 @@ fn query(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     };
     let store = unescape("storeName", store)?.into_owned();
     Ok(
-        (RouteVerb::of(method) == RouteVerb::Write).then_some(ApiRoute::State(StateRoute {
-            store,
-            call: StateCall::Query,
-        })),
+        (RouteVerb::from_method(method) == RouteVerb::Write).then_some(ApiRoute::State(
+            StateRoute {
+                store,
+                call: StateCall::Query,
+            },
+        )),
     )
 }
 
-fn state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteError> {
+fn match_state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteError> {
     let (store, key) = rest
         .split_once('/')
         .map_or((rest, None), |(store, key)| (store, Some(key)));
@@ -576,7 +588,7 @@ fn state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteError> 
         return Ok(None);
     }
     let decoded = |key| unescape("key", key).map(Cow::into_owned);
-    let call = match (RouteVerb::of(method), key) {
+    let call = match (RouteVerb::from_method(method), key) {
         (RouteVerb::Get, Some(key)) => StateCall::Get { key: decoded(key)? },
         (RouteVerb::Delete, Some(key)) => StateCall::Delete { key: decoded(key)? },
         (RouteVerb::Write, None) => StateCall::Save,
@@ -602,7 +614,7 @@ enum ActorPart<'a> {
     Timer(&'a str),
 }
 
-fn actors(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteError> {
+fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteError> {
     let mut segments = rest.splitn(4, '/');
     let (Some(actor_type), Some(actor_id)) = (segments.next(), segments.next()) else {
         return Ok(None);
@@ -623,8 +635,8 @@ fn actors(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteError>
     if actor_type.is_empty() || actor_id.is_empty() {
         return Ok(None);
     }
-    let verb = RouteVerb::of(method);
-    let known = match part {
+    let verb = RouteVerb::from_method(method);
+    let is_supported = match part {
         ActorPart::Actor => verb == RouteVerb::Delete,
         ActorPart::Method(_) => verb != RouteVerb::Other,
         ActorPart::State => verb == RouteVerb::Write,
@@ -632,7 +644,7 @@ fn actors(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteError>
         ActorPart::Reminder(_) => verb != RouteVerb::Other,
         ActorPart::Timer(_) => verb == RouteVerb::Write || verb == RouteVerb::Delete,
     };
-    if !known {
+    if !is_supported {
         return Ok(None);
     }
     let actor = ActorPath {
@@ -682,7 +694,7 @@ enum RouteVerb {
 }
 
 impl RouteVerb {
-    fn of(method: &Method) -> Self {
+    fn from_method(method: &Method) -> Self {
         match *method {
             Method::GET => RouteVerb::Get,
             Method::POST | Method::PUT => RouteVerb::Write,

@@ -22,14 +22,14 @@ pub async fn handle(
     match &route.name {
         Some(name) => secrets::get(node, &route.store, name, namespace)
             .await
-            .map(|secret| shown(&secret)),
+            .map(|secret| json_response(&secret)),
         None => secrets::get_all(node, &route.store, namespace)
             .await
-            .map(|all| shown(&BTreeMap::from_iter(all))),
+            .map(|all| json_response(&BTreeMap::from_iter(all))),
     }
 }
 
-fn shown(secrets: &impl Serialize) -> Response<Body> {
+fn json_response(secrets: &impl Serialize) -> Response<Body> {
     // Maps of texts can always be serialized.
     json(serde_json::to_vec(secrets).unwrap_or_default())
 }

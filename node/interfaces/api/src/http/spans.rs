@@ -17,7 +17,7 @@ pub fn begin(
     routed: &Result<ApiRoute, RouteError>,
     request: &Request<Body>,
 ) -> Span {
-    let mut span = Span::request(trace, || name(routed, request));
+    let mut span = Span::request(trace, || span_name(routed, request));
     if span.is_recorded() {
         let (method, path) = (request.method(), request.uri().path());
         span.set_attribute("dapr.protocol", "http");
@@ -93,7 +93,7 @@ fn called_app(request: &Request<Body>) -> Option<(String, String)> {
     }
 }
 
-fn name(routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> String {
+fn span_name(routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> String {
     if let Ok(ApiRoute::Actor(ActorRoute::Method { method, .. })) = routed {
         return format!("{}/{method}", operation(routed));
     }
@@ -105,20 +105,21 @@ fn name(routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> Strin
 
 /// The operation of a request, without ids and keys, which may be personal data.
 pub fn operation(routed: &Result<ApiRoute, RouteError>) -> String {
-    let of_actor = |what: &str, route: &ActorRoute| format!("{what}/{}", route.actor().actor_type);
+    let actor_operation =
+        |name: &str, route: &ActorRoute| format!("{name}/{}", route.actor().actor_type);
     match routed {
         Ok(ApiRoute::Invoke) => "InvokeService".to_owned(),
         Ok(ApiRoute::Actor(route)) => match route {
-            ActorRoute::Method { .. } => of_actor("CallActor", route),
-            ActorRoute::SaveState { .. } => of_actor("ActorStateTransaction", route),
-            ActorRoute::GetState { .. } => of_actor("GetActorState", route),
-            ActorRoute::PutReminder { .. } => of_actor("RegisterActorReminder", route),
-            ActorRoute::GetReminder { .. } => of_actor("GetActorReminder", route),
-            ActorRoute::DeleteReminder { .. } => of_actor("UnregisterActorReminder", route),
-            ActorRoute::ListReminders { .. } => of_actor("ListActorReminders", route),
-            ActorRoute::PutTimer { .. } => of_actor("RegisterActorTimer", route),
-            ActorRoute::DeleteTimer { .. } => of_actor("UnregisterActorTimer", route),
-            ActorRoute::DeleteActor { .. } => of_actor("DeleteActor", route),
+            ActorRoute::Method { .. } => actor_operation("CallActor", route),
+            ActorRoute::SaveState { .. } => actor_operation("ActorStateTransaction", route),
+            ActorRoute::GetState { .. } => actor_operation("GetActorState", route),
+            ActorRoute::PutReminder { .. } => actor_operation("RegisterActorReminder", route),
+            ActorRoute::GetReminder { .. } => actor_operation("GetActorReminder", route),
+            ActorRoute::DeleteReminder { .. } => actor_operation("UnregisterActorReminder", route),
+            ActorRoute::ListReminders { .. } => actor_operation("ListActorReminders", route),
+            ActorRoute::PutTimer { .. } => actor_operation("RegisterActorTimer", route),
+            ActorRoute::DeleteTimer { .. } => actor_operation("UnregisterActorTimer", route),
+            ActorRoute::DeleteActor { .. } => actor_operation("DeleteActor", route),
         },
         Ok(ApiRoute::State(route)) => {
             let store = &route.store;

@@ -1,5 +1,5 @@
 //! The state API over HTTP: decodes JSON for the [operations](crate::operations::state), and
-//! encodes the answers.
+//! encodes the responses.
 
 use std::sync::Arc;
 
@@ -31,12 +31,12 @@ pub async fn handle(
     route: StateRoute,
     request: Request<Body>,
 ) -> Response<Body> {
-    answered(node, route, request)
+    try_handle(node, route, request)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(
+async fn try_handle(
     node: &NodeContext,
     route: StateRoute,
     request: Request<Body>,
@@ -45,39 +45,44 @@ async fn answered(
     let query = QueryParameters::parse(request.uri().query().unwrap_or_default())?;
     let (head, body) = request.into_parts();
     let body = body.collect(node.config.http.max_body).await;
-    let body = body.map_err(|error| ApiError::unread(error, ApiError::malformed))?;
+    let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
     // Metadata in the query replaces that in the body.
-    let of_query: Vec<_> = query.metadata().collect();
-    let hold_for = |items| hold_copies(of_query.iter().map(|(name, value)| (name, value)), items);
+    let query_metadata: Vec<_> = query.metadata().collect();
+    let hold_for = |items| {
+        hold_copies(
+            query_metadata.iter().map(|(name, value)| (name, value)),
+            items,
+        )
+    };
     let with_query = |mut metadata: RequestMetadata| {
-        metadata.extend(of_query.iter().cloned());
+        metadata.extend(query_metadata.iter().cloned());
         metadata
     };
     match call {
         StateCall::Get { key } => {
             let found = api::get(node, &store, &key, &with_query(RequestMetadata::new())).await?;
-            return Ok(found.map_or_else(no_content, shown));
+            return Ok(found.map_or_else(no_content, value_response));
         }
         StateCall::GetBulk => {
-            api::known(node, &store)?;
+            api::check_store_exists(node, &store)?;
             let items::BulkGet {
                 keys,
                 parallelism,
                 metadata,
-            } = items::bulk(&body).map_err(ApiError::malformed)?;
+            } = items::parse_bulk_get(&body).map_err(ApiError::malformed)?;
             let items =
                 api::get_bulk(node, &store, keys, parallelism, &with_query(metadata)).await?;
             let values = items
                 .iter()
-                .filter_map(|item| item.found.as_ref().ok()?.as_ref());
+                .filter_map(|item| item.result.as_ref().ok()?.as_ref());
             if values.map(|value| value.data.len()).sum::<usize>() > LARGE_BODY {
-                return begin_in_pool(node, |_| async { listed(items) }).await;
+                return begin_in_pool(node, |_| async { encode_bulk_items(items) }).await;
             }
-            return listed(items);
+            return encode_bulk_items(items);
         }
         StateCall::Save => {
-            api::known(node, &store)?;
-            let mut items = items::items(&body).map_err(ApiError::malformed)?;
+            api::check_store_exists(node, &store)?;
+            let mut items = items::parse_items(&body).map_err(ApiError::malformed)?;
             let _copies = hold_for(items.len())?;
             items
                 .iter_mut()
@@ -85,7 +90,7 @@ async fn answered(
             api::save(node, &store, items).await?;
         }
         StateCall::Delete { key } => {
-            let options = items::options(query.get("concurrency"), query.get("consistency"));
+            let options = items::parse_options(query.get("concurrency"), query.get("consistency"));
             let options = Some(options.map_err(ApiError::malformed)?);
             let (etag, metadata) = (etag(&head.headers), with_query(RequestMetadata::new()));
             api::delete(
@@ -102,11 +107,11 @@ async fn answered(
             .await?;
         }
         StateCall::Transact => {
-            api::known(node, &store)?;
+            api::check_store_exists(node, &store)?;
             let items::StateTransaction {
                 mut operations,
                 metadata,
-            } = items::transaction(&body).map_err(ApiError::malformed)?;
+            } = items::parse_transaction(&body).map_err(ApiError::malformed)?;
             let _copies = hold_for(operations.len())?;
             for item in operations
                 .iter_mut()
@@ -135,7 +140,7 @@ fn etag(headers: &HeaderMap) -> Option<Etag> {
     })
 }
 
-fn shown(found: FoundValue) -> Response<Body> {
+fn value_response(found: FoundValue) -> Response<Body> {
     let mut response = json_answer(found.data);
     let headers = [(ETAG, Some(found.etag)), (TTL_EXPIRES, found.expires)];
     for (name, text) in headers {
@@ -147,7 +152,7 @@ fn shown(found: FoundValue) -> Response<Body> {
 }
 
 /// The items in Dapr's format, which leaves out missing fields.
-fn listed(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
+fn encode_bulk_items(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
     #[derive(Serialize, Default)]
     struct StateItem {
         key: String,
@@ -160,7 +165,7 @@ fn listed(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     }
-    let row = |BulkItem { key, found }| match found {
+    let row = |BulkItem { key, result: found }| match found {
         Ok(Some(FoundValue {
             data,
             etag,
@@ -172,7 +177,7 @@ fn listed(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
                 .collect();
             StateItem {
                 key,
-                data: Some(embedded(&data)),
+                data: Some(to_embedded_json(&data)),
                 etag: Some(etag),
                 metadata,
                 error: None,
@@ -182,9 +187,9 @@ fn listed(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
             key,
             ..StateItem::default()
         },
-        Err(why) => StateItem {
+        Err(message) => StateItem {
             key,
-            error: Some(why),
+            error: Some(message),
             ..StateItem::default()
         },
     };
@@ -196,7 +201,7 @@ fn listed(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
 
 /// A stored value as a part of a JSON document. A value that is not JSON becomes a string in
 /// base64.
-pub fn embedded(value: &[u8]) -> Box<RawValue> {
+pub fn to_embedded_json(value: &[u8]) -> Box<RawValue> {
     let json = std::str::from_utf8(value)
         .ok()
         .and_then(|text| RawValue::from_string(text.to_owned()).ok());

@@ -19,12 +19,12 @@ pub async fn handle(
     route: WorkflowRoute,
     request: Request<Body>,
 ) -> Response<Body> {
-    answered(node, route, request)
+    try_handle(node, route, request)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(
+async fn try_handle(
     node: &NodeContext,
     route: WorkflowRoute,
     request: Request<Body>,
@@ -32,7 +32,7 @@ async fn answered(
     let (head, body) = request.into_parts();
     let query = QueryParameters::parse(head.uri.query().unwrap_or_default())?;
     let body = body.collect(node.config.http.max_body).await;
-    let body = body.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
+    let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
     let app_id = query.get("appID").map(str::to_owned);
     let target = |instance_id| GetWorkflowRequest {
         instance_id,
@@ -44,26 +44,26 @@ async fn answered(
         WorkflowEndpoint::Start => {
             let instance_id = query.get("instanceID").unwrap_or_default().to_owned();
             let workflow_name = route.name;
-            let asked = StartWorkflowRequest {
+            let message = StartWorkflowRequest {
                 instance_id,
                 workflow_name,
                 input: body,
                 app_id,
                 ..Default::default()
             };
-            let started = runtime::start(node, &head.headers, asked).await?;
+            let started = runtime::start(node, &head.headers, message).await?;
             Ok(accepted(&json!({"instanceID": started.instance_id})))
         }
         WorkflowEndpoint::Raise { event_name } => {
             let instance_id = route.name;
-            let asked = RaiseEventWorkflowRequest {
+            let message = RaiseEventWorkflowRequest {
                 instance_id,
                 event_name,
                 event_data: body,
                 app_id,
                 ..Default::default()
             };
-            runtime::raise(node, asked)
+            runtime::raise(node, message)
                 .await
                 .map(|()| accepted(&json!({})))
         }
@@ -78,12 +78,12 @@ async fn answered(
     }
 }
 
-async fn get(node: &NodeContext, asked: GetWorkflowRequest) -> Result<Response<Body>, ApiError> {
-    let found = runtime::get(node, asked).await?;
+async fn get(node: &NodeContext, request: GetWorkflowRequest) -> Result<Response<Body>, ApiError> {
+    let found = runtime::get(node, request).await?;
     let created = found
         .created_at
         .ok_or_else(|| runtime::not_found(&found.instance_id))?;
-    let mut shown = json!({
+    let mut body = json!({
         "instanceID": found.instance_id,
         "workflowName": found.workflow_name,
         "createdAt": created.to_string(),
@@ -91,13 +91,13 @@ async fn get(node: &NodeContext, asked: GetWorkflowRequest) -> Result<Response<B
         "runtimeStatus": found.runtime_status,
     });
     if !found.properties.is_empty() {
-        shown["properties"] = Value::from_iter(found.properties);
+        body["properties"] = Value::from_iter(found.properties);
     }
-    Ok(json_answer(shown.to_string()))
+    Ok(json_answer(body.to_string()))
 }
 
-fn accepted(answer: &Value) -> Response<Body> {
-    let mut response = json_answer(answer.to_string());
+fn accepted(body: &Value) -> Response<Body> {
+    let mut response = json_answer(body.to_string());
     *response.status_mut() = StatusCode::ACCEPTED;
     response
 }

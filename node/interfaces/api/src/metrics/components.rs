@@ -4,7 +4,7 @@
 use callboard_base::clock;
 use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::metrics::Metrics;
-use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use callboard_util::Instant;
 use prometheus::HistogramVec;
 
@@ -31,8 +31,8 @@ impl ComponentCalls {
     /// Empty metrics for the components of `namespace`. The page shows them after
     /// [`ComponentCalls::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
-        let of = |name| {
-            latencies(
+        let histogram = |name| {
+            latency_histogram(
                 spec,
                 name,
                 &["component", "namespace", "operation", "success"],
@@ -40,9 +40,9 @@ impl ComponentCalls {
         };
         Self {
             namespace: namespace.to_owned(),
-            state: of("dapr_component_state_latencies"),
-            configuration: of("dapr_component_configuration_latencies"),
-            secret: of("dapr_component_secret_latencies"),
+            state: histogram("dapr_component_state_latencies"),
+            configuration: histogram("dapr_component_configuration_latencies"),
+            secret: histogram("dapr_component_secret_latencies"),
         }
     }
 
@@ -70,13 +70,13 @@ impl ComponentCalls {
         }
     }
 
-    /// Counts an operation that began at `begun` and has ended now. There must be a component with
+    /// Counts an operation that began at `started_at` and has ended now. There must be a component with
     /// this name.
     pub fn record<T, E>(
         &self,
         kind: ComponentKind,
         (component, operation): (&str, &str),
-        begun: Instant,
+        started_at: Instant,
         result: &Result<T, E>,
     ) {
         let latency = match kind {
@@ -85,9 +85,9 @@ impl ComponentCalls {
             ComponentKind::Secret => &self.secret,
         };
         let success = if result.is_ok() { "true" } else { "false" };
-        let took = clock::monotonic().saturating_since(begun);
+        let elapsed = clock::monotonic().saturating_since(started_at);
         latency
             .with_label_values(&[component, &*self.namespace, operation, success])
-            .observe(milliseconds(took));
+            .observe(milliseconds(elapsed));
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use callboard_config::metrics::MetricsSpec;
-use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use prometheus::{HistogramVec, IntCounterVec, Opts};
 
@@ -14,7 +14,7 @@ pub struct PublishCounts {
     topics: BoundedLabel,
     events: HistogramVec,
     batches: HistogramVec,
-    events_of_batches: IntCounterVec,
+    batch_events: IntCounterVec,
 }
 
 impl PublishCounts {
@@ -22,16 +22,20 @@ impl PublishCounts {
     /// [`PublishCounts::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
         let labels = ["component", "namespace", "topic", "success"];
-        let of_batches = Opts::new(
+        let batch_events_opts = Opts::new(
             "dapr_component_pubsub_egress_bulk_event_count",
             "Events of bulk publishes.",
         );
         Self {
             namespace: namespace.to_owned(),
             topics: BoundedLabel::new(spec, "dapr_component_pubsub_egress", "topic"),
-            events: latencies(spec, "dapr_component_pubsub_egress_latencies", &labels),
-            batches: latencies(spec, "dapr_component_pubsub_egress_bulk_latencies", &labels),
-            events_of_batches: IntCounterVec::new(of_batches, &labels)
+            events: latency_histogram(spec, "dapr_component_pubsub_egress_latencies", &labels),
+            batches: latency_histogram(
+                spec,
+                "dapr_component_pubsub_egress_bulk_latencies",
+                &labels,
+            ),
+            batch_events: IntCounterVec::new(batch_events_opts, &labels)
                 .expect("the names are valid"),
         }
     }
@@ -53,19 +57,19 @@ impl PublishCounts {
             metrics.register(Ok(latency.clone()));
             register_counts(metrics, latency, &[(count, help)]);
         }
-        metrics.register(Ok(self.events_of_batches.clone()));
+        metrics.register(Ok(self.batch_events.clone()));
     }
 
     /// Counts the publish of one event. There must be a component with this name.
-    pub fn event<T, E>(
+    pub fn record_event<T, E>(
         &self,
         (component, topic): (&str, &str),
         result: &Result<T, E>,
-        took: Duration,
+        elapsed: Duration,
     ) {
         let topic = self.topics.bound(
             Cow::Borrowed(topic),
-            LabelEvidence::of_success(result.is_ok()),
+            LabelEvidence::from_success(result.is_ok()),
         );
         let labels = [
             component,
@@ -75,31 +79,36 @@ impl PublishCounts {
         ];
         self.events
             .with_label_values(&labels)
-            .observe(milliseconds(took));
+            .observe(milliseconds(elapsed));
     }
 
     /// Counts a bulk publish. It is a success if none of its events has failed.
-    pub fn batch(
+    pub fn record_batch(
         &self,
         (component, topic): (&str, &str),
         stored: usize,
         failed: usize,
-        took: Duration,
+        elapsed: Duration,
     ) {
-        let topic = self
-            .topics
-            .bound(Cow::Borrowed(topic), LabelEvidence::of_success(stored > 0));
-        let [good, bad] =
+        let topic = self.topics.bound(
+            Cow::Borrowed(topic),
+            LabelEvidence::from_success(stored > 0),
+        );
+        let [success_labels, failure_labels] =
             ["true", "false"].map(|success| [component, &*self.namespace, &*topic, success]);
-        let of_batch = if failed == 0 { good } else { bad };
+        let batch_labels = if failed == 0 {
+            success_labels
+        } else {
+            failure_labels
+        };
         self.batches
-            .with_label_values(&of_batch)
-            .observe(milliseconds(took));
-        for (labels, count) in [(good, stored), (bad, failed)]
+            .with_label_values(&batch_labels)
+            .observe(milliseconds(elapsed));
+        for (labels, count) in [(success_labels, stored), (failure_labels, failed)]
             .into_iter()
             .filter(|(_, count)| *count > 0)
         {
-            self.events_of_batches
+            self.batch_events
                 .with_label_values(&labels)
                 .inc_by(count as u64);
         }

@@ -3,7 +3,7 @@
 use callboard_base::clock;
 use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::metrics::Metrics;
-use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use prometheus::HistogramVec;
 
 /// The number and the latency of operations, by their result.
@@ -15,7 +15,7 @@ pub struct WorkflowOperationCounts {
 impl WorkflowOperationCounts {
     /// Empty metrics. The page shows them after [`Self::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
-        let latency = latencies(
+        let latency = latency_histogram(
             spec,
             "dapr_runtime_workflow_operation_latency",
             &["namespace", "operation", "status"],

@@ -16,7 +16,7 @@ use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_cluster::operators::OperatorRole;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::trace_context::TraceContext;
-use callboard_types::{ActorKey, RESERVED_TYPES};
+use callboard_types::{ActorKey, RESERVED_TYPE_PREFIX};
 use callboard_util::parse::names;
 use http::{Extensions, HeaderMap};
 
@@ -39,15 +39,15 @@ pub fn actor(
 
 /// Who sends a request, by its context. Each request has a `traceparent` by now, so only its
 /// extension [`TraceContext`] tells whether it came with one.
-pub fn source(headers: &HeaderMap, extensions: &Extensions) -> WriteSource {
-    let given = extensions
+pub fn write_source(headers: &HeaderMap, extensions: &Extensions) -> WriteSource {
+    let caller_trace = extensions
         .get::<TraceContext>()
         .filter(|trace| trace.parent.is_some());
-    WriteSource::of_request(given.map(|trace| trace.context), headers)
+    WriteSource::from_request(caller_trace.map(|trace| trace.context), headers)
 }
 
 fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
-    if !actor_type.starts_with(RESERVED_TYPES) {
+    if !actor_type.starts_with(RESERVED_TYPE_PREFIX) {
         return Ok(());
     }
     let message = format!(
@@ -81,13 +81,13 @@ pub async fn delete(
         check_host(node, actor).await?;
         node.actors
             .check_source(actor, source)
-            .map_err(|error| errors::DELETE_ACTOR.answer(&error))?;
+            .map_err(|error| errors::DELETE_ACTOR.api_error(&error))?;
     }
     match node.actors.delete(actor).await {
         Ok(()) => Ok(()),
         Err(Error::Owner(OwnerError::Refused(refusal @ TurnRefusal::TurnRunning))) => {
             Err(ApiError::new(ApiCode::Conflict, refusal.to_string()))
         }
-        Err(error) => Err(errors::DELETE_ACTOR.answer(&error)),
+        Err(error) => Err(errors::DELETE_ACTOR.api_error(&error)),
     }
 }

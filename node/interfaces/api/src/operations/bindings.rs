@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard_bindings::{BindingAnswer, BindingRequest};
+use callboard_bindings::{BindingRequest, BindingResponse};
 use callboard_http::error::{ApiCode, ApiError};
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
@@ -15,7 +15,7 @@ pub async fn invoke(
     node: &NodeContext,
     name: &str,
     request: &BindingRequest,
-) -> (Result<BindingAnswer, ApiError>, HeaderMap) {
+) -> (Result<BindingResponse, ApiError>, HeaderMap) {
     let Some(bindings) = node.bindings.get() else {
         return (
             Err(ApiError::new(ApiCode::Unavailable, "the node is starting")),
@@ -23,22 +23,22 @@ pub async fn invoke(
         );
     };
     match bindings.invoke(name, request).await {
-        Ok(answer) => {
-            let headers = headers_of(&answer.metadata);
-            (Ok(answer), headers)
+        Ok(response) => {
+            let headers = metadata_headers(&response.metadata);
+            (Ok(response), headers)
         }
         Err(failure) => {
-            let why = format!("error invoking output binding {name}: {failure}");
+            let message = format!("error invoking output binding {name}: {failure}");
             (
-                Err(ApiError::new(ApiCode::InvokeOutputBinding, why)),
-                headers_of(&failure.metadata),
+                Err(ApiError::new(ApiCode::InvokeOutputBinding, message)),
+                metadata_headers(&failure.metadata),
             )
         }
     }
 }
 
 /// Leaves out what gRPC cannot carry as text.
-fn headers_of(metadata: &BTreeMap<String, String>) -> HeaderMap {
+fn metadata_headers(metadata: &BTreeMap<String, String>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (key, text) in metadata {
         let is_plain = key

@@ -42,8 +42,8 @@ const MAX_ITEMS: usize = limits::MAX_OPS;
 const MAX_BYTES: usize = 64 << 20;
 /// The pause before an app gets an item again grows by the first with each refusal, up to the
 /// second.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY_STEP: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// After this many refusals of an item in a row, the log has a warning.
 const WARN_AFTER: u32 = 5;
 
@@ -62,13 +62,13 @@ struct StoredItem {
 struct ItemPage {
     items: BTreeMap<String, StoredItem>,
     /// There may be more items behind these.
-    more: bool,
+    has_more: bool,
 }
 
 impl ItemPage {
     /// The key behind which the next page begins. `None`: this is the last page.
-    fn next(&self) -> Option<&String> {
-        self.items.keys().next_back().filter(|_| self.more)
+    fn next_cursor(&self) -> Option<&String> {
+        self.items.keys().next_back().filter(|_| self.has_more)
     }
 }
 
@@ -82,12 +82,16 @@ pub async fn get(
     store: &str,
     keys: Vec<String>,
 ) -> Result<ConfigurationItems, ApiError> {
-    let (found, begun) = (find(node, store)?, clock::monotonic());
-    let items = read_all(node, &found, &keys).await;
-    node.components
-        .record(ComponentKind::Configuration, (store, "get"), begun, &items);
+    let (component, started_at) = (find_store(node, store)?, clock::monotonic());
+    let items = read_all(node, &component, &keys).await;
+    node.components.record(
+        ComponentKind::Configuration,
+        (store, "get"),
+        started_at,
+        &items,
+    );
     if items.as_ref().is_ok_and(HashMap::is_empty) {
-        Box::pin(warn_if_empty(node, &found)).await;
+        Box::pin(warn_if_empty(node, &component)).await;
     }
     items
 }
@@ -101,7 +105,7 @@ async fn warn_if_empty(node: &NodeContext, store: &StateComponent) {
         .lock()
         .insert(store.name.clone());
     if is_first
-        && state::page(node, store, None)
+        && state::read_page(node, store, None)
             .await
             .is_ok_and(|(items, _)| items.is_empty())
     {
@@ -116,13 +120,13 @@ async fn warn_if_empty(node: &NodeContext, store: &StateComponent) {
 
 async fn read_all(
     node: &NodeContext,
-    found: &StateComponent,
+    component: &StateComponent,
     keys: &[String],
 ) -> Result<ConfigurationItems, ApiError> {
     let (mut items, mut bytes, mut after) = (ConfigurationItems::new(), 0, None::<String>);
     loop {
-        let page = read(node, found, keys, after.as_deref()).await?;
-        after = page.next().cloned();
+        let page = read_page(node, component, keys, after.as_deref()).await?;
+        after = page.next_cursor().cloned();
         bytes += page
             .items
             .iter()
@@ -134,7 +138,7 @@ async fn read_all(
                 .map(|(key, stored)| (key, stored.item)),
         );
         if items.len() > MAX_ITEMS || (after.is_some() && bytes > MAX_BYTES) {
-            return Err(too_many(found));
+            return Err(too_many_items_error(component));
         }
         if after.is_none() {
             return Ok(items);
@@ -142,7 +146,7 @@ async fn read_all(
     }
 }
 
-fn too_many(store: &StateComponent) -> ApiError {
+fn too_many_items_error(store: &StateComponent) -> ApiError {
     let (name, mebibytes) = (&store.name, MAX_BYTES >> 20);
     ApiError::bad_request(format_args!(
         "{name} has more than {MAX_ITEMS} items or {mebibytes} MiB: name the keys"
@@ -150,49 +154,49 @@ fn too_many(store: &StateComponent) -> ApiError {
 }
 
 /// The items with these keys; without keys, one page of those behind the key `after`.
-async fn read(
+async fn read_page(
     node: &NodeContext,
-    found: &StateComponent,
+    component: &StateComponent,
     keys: &[String],
     after: Option<&str>,
 ) -> Result<ItemPage, ApiError> {
-    let store = &found.name;
-    let failed = |why: &str| {
+    let store = &component.name;
+    let to_error = |reason: &str| {
         ApiError::new(
             ApiCode::ConfigurationGet,
-            format!("failed to get items of {store}: {why}"),
+            format!("failed to get items of {store}: {reason}"),
         )
     };
     let values = if keys.is_empty() {
-        state::page(node, found, after).await
+        state::read_page(node, component, after).await
     } else {
-        let named = state::get_bulk(node, store, keys.to_vec(), 0, &RequestMetadata::new()).await;
-        named.map(|values| (values, false))
+        let result = state::get_bulk(node, store, keys.to_vec(), 0, &RequestMetadata::new()).await;
+        result.map(|values| (values, false))
     };
-    let (values, more) = values.map_err(|error| {
+    let (values, has_more) = values.map_err(|error| {
         if error.code == ApiCode::StateBulkGet {
-            failed(&error.message)
+            to_error(&error.message)
         } else {
             error
         }
     })?;
     let items = values
         .into_iter()
-        .filter_map(|BulkItem { key, found: value }| match value {
-            Ok(value) => Some(Ok((key, shown(value?, found.is_redis())))),
-            Err(why) => Some(Err(failed(&why))),
+        .filter_map(|BulkItem { key, result: value }| match value {
+            Ok(value) => Some(Ok((key, parse_item(value?, component.is_redis())))),
+            Err(reason) => Some(Err(to_error(&reason))),
         });
     Ok(ItemPage {
         items: items.collect::<Result<_, _>>()?,
-        more,
+        has_more,
     })
 }
 
 /// If the stored JSON is a string, its text is the item's value. For Redis, a version may follow:
 /// `101||2`.
-fn shown(found: FoundValue, is_redis: bool) -> StoredItem {
-    let text = serde_json::from_slice::<String>(&found.data);
-    let text = text.unwrap_or_else(|_| String::from_utf8_lossy(&found.data).into_owned());
+fn parse_item(stored: FoundValue, is_redis: bool) -> StoredItem {
+    let text = serde_json::from_slice::<String>(&stored.data);
+    let text = text.unwrap_or_else(|_| String::from_utf8_lossy(&stored.data).into_owned());
     let (value, version) = match text.split_once("||").filter(|_| is_redis) {
         Some((value, version)) => (value.to_owned(), version.to_owned()),
         None => (text, String::new()),
@@ -203,16 +207,16 @@ fn shown(found: FoundValue, is_redis: bool) -> StoredItem {
             version,
             metadata: HashMap::new(),
         },
-        etag: found.etag,
+        etag: stored.etag,
     }
 }
 
-fn find(node: &NodeContext, store: &str) -> Result<Arc<StateComponent>, ApiError> {
-    let resources = node.resources.now();
+fn find_store(node: &NodeContext, store: &str) -> Result<Arc<StateComponent>, ApiError> {
+    let resources = node.resources.current();
     let found = resources
         .configurations
         .iter()
-        .find(|one| one.name == store)
+        .find(|component| component.name == store)
         .cloned();
     found.ok_or_else(|| {
         let (code, reason, message) = match resources.configurations.is_empty() {
@@ -238,12 +242,12 @@ pub struct ConfigurationWatch {
     store: String,
     keys: Vec<String>,
     /// The etags of the items that the app knows. Their values are not kept.
-    seen: BTreeMap<String, String>,
+    known_etags: BTreeMap<String, String>,
     /// The items up to this key have been compared. `None`: the next comparison begins with the
     /// first item.
-    compared: Option<String>,
+    cursor: Option<String>,
     /// Changes that were found together, at most those of one page. Apps count one event for each.
-    found: VecDeque<(String, ConfigurationItem)>,
+    pending_changes: VecDeque<(String, ConfigurationItem)>,
     refused: RefusedItems,
     ended: CancellationToken,
 }
@@ -259,8 +263,8 @@ impl ConfigurationWatch {
         store: String,
         keys: Vec<String>,
     ) -> Result<Self, ApiError> {
-        let component = find(node, &store)?;
-        let (id, begun) = (uuid::Uuid::new_v4().to_string(), clock::monotonic());
+        let component = find_store(node, &store)?;
+        let (id, started_at) = (uuid::Uuid::new_v4().to_string(), clock::monotonic());
         let (seen, found, ended) = (BTreeMap::new(), VecDeque::new(), CancellationToken::new());
         let refused = RefusedItems::default();
         let mut watch = Self {
@@ -268,21 +272,21 @@ impl ConfigurationWatch {
             id,
             store,
             keys,
-            seen,
-            compared: None,
-            found,
+            known_etags: seen,
+            cursor: None,
+            pending_changes: found,
             refused,
             ended,
         };
-        let read = watch.read_first().await;
+        let result = watch.load_etags().await;
         node.components.record(
             ComponentKind::Configuration,
             (&watch.store, "get"),
-            begun,
-            &read,
+            started_at,
+            &result,
         );
-        read?;
-        if watch.seen.is_empty() {
+        result?;
+        if watch.known_etags.is_empty() {
             Box::pin(warn_if_empty(node, &component)).await;
         }
         let subscription = OpenSubscription {
@@ -294,11 +298,11 @@ impl ConfigurationWatch {
     }
 
     /// Reads all items for the first time. The app is not told of them.
-    async fn read_first(&mut self) -> Result<(), ApiError> {
+    async fn load_etags(&mut self) -> Result<(), ApiError> {
         loop {
             self.compare_page().await?;
-            self.found.clear();
-            if self.compared.is_none() {
+            self.pending_changes.clear();
+            if self.cursor.is_none() {
                 return Ok(());
             }
         }
@@ -319,17 +323,17 @@ impl ConfigurationWatch {
 
     async fn next_change(&mut self) -> Option<(String, ConfigurationItem)> {
         loop {
-            if let Some(next) = self.found.pop_front() {
+            if let Some(next) = self.pending_changes.pop_front() {
                 return Some(next);
             }
-            if self.compared.is_none() {
+            if self.cursor.is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 self.refused
-                    .forget_etags(&mut self.seen, clock::monotonic());
+                    .forget_etags(&mut self.known_etags, clock::monotonic());
             }
             if let Err(error) = self.compare_page().await {
                 let store = &self.store;
-                if self.seen.len() > MAX_ITEMS {
+                if self.known_etags.len() > MAX_ITEMS {
                     tracing::warn!(
                         store,
                         "a subscription to configuration items ends: {}",
@@ -338,28 +342,31 @@ impl ConfigurationWatch {
                     return None;
                 }
                 tracing::debug!(store, error = %error.message, "cannot compare configuration items");
-                self.compared = None;
+                self.cursor = None;
             }
         }
     }
 
     /// Compares one page of items with those that the app knows.
     async fn compare_page(&mut self) -> Result<(), ApiError> {
-        let store = find(&self.node, &self.store)?;
+        let store = find_store(&self.node, &self.store)?;
         // Boxed, because the future is large.
-        let page = Box::pin(read(
+        let page = Box::pin(read_page(
             &self.node,
             &store,
             &self.keys,
-            self.compared.as_deref(),
+            self.cursor.as_deref(),
         ))
         .await?;
-        let next = page.next().cloned();
-        self.found
-            .extend(changes(&mut self.seen, self.compared.as_deref(), page));
-        self.compared = next;
-        if self.seen.len() > MAX_ITEMS {
-            Err(too_many(&store))
+        let next = page.next_cursor().cloned();
+        self.pending_changes.extend(diff_page(
+            &mut self.known_etags,
+            self.cursor.as_deref(),
+            page,
+        ));
+        self.cursor = next;
+        if self.known_etags.len() > MAX_ITEMS {
+            Err(too_many_items_error(&store))
         } else {
             Ok(())
         }
@@ -387,9 +394,9 @@ impl RefusedItems {
             None if self.0.len() < MAX_ITEMS => 1,
             None => return None,
         };
-        let pause = AGAIN_AFTER.saturating_mul(count).min(LONGEST_PAUSE);
+        let delay = RETRY_DELAY_STEP.saturating_mul(count).min(MAX_RETRY_DELAY);
         self.0
-            .insert(key.to_owned(), (count, now.saturating_add(pause)));
+            .insert(key.to_owned(), (count, now.saturating_add(delay)));
         Some(count)
     }
 
@@ -399,38 +406,38 @@ impl RefusedItems {
 
     /// Makes the next comparison find the items whose pause is over, also deleted ones. No stored
     /// etag is empty.
-    fn forget_etags(&self, seen: &mut BTreeMap<String, String>, now: Instant) {
-        let due = self.0.iter().filter(|(_, (_, again_at))| *again_at <= now);
-        seen.extend(due.map(|(key, _)| (key.clone(), String::new())));
+    fn forget_etags(&self, known_etags: &mut BTreeMap<String, String>, now: Instant) {
+        let due = self.0.iter().filter(|(_, (_, retry_at))| *retry_at <= now);
+        known_etags.extend(due.map(|(key, _)| (key.clone(), String::new())));
     }
 }
 
-/// Brings `seen` up to date with a page that begins behind the key `after`, and returns what has
+/// Brings `known_etags` up to date with a page that begins behind the key `after`, and returns what has
 /// changed.
-fn changes(
-    seen: &mut BTreeMap<String, String>,
+fn diff_page(
+    known_etags: &mut BTreeMap<String, String>,
     after: Option<&str>,
     page: ItemPage,
 ) -> Vec<(String, ConfigurationItem)> {
-    let behind = (
+    let range = (
         after.map_or(Bound::Unbounded, Bound::Excluded),
         Bound::Unbounded,
     );
-    let last = page.next();
-    let before = seen.range::<str, _>(behind).map(|(key, _)| key);
-    let before = before.take_while(|key| last.is_none_or(|last| *key <= last));
-    let deleted: Vec<String> = before
+    let last = page.next_cursor();
+    let known_keys = known_etags.range::<str, _>(range).map(|(key, _)| key);
+    let known_keys = known_keys.take_while(|key| last.is_none_or(|last| *key <= last));
+    let deleted: Vec<String> = known_keys
         .filter(|key| !page.items.contains_key(*key))
         .cloned()
         .collect();
     let mut changed = Vec::new();
     for key in deleted {
-        seen.remove(&key);
+        known_etags.remove(&key);
         changed.push((key, ConfigurationItem::default()));
     }
     for (key, StoredItem { item, etag }) in page.items {
-        if seen.get(&key) != Some(&etag) {
-            seen.insert(key.clone(), etag);
+        if known_etags.get(&key) != Some(&etag) {
+            known_etags.insert(key.clone(), etag);
             changed.push((key, item));
         }
     }
@@ -460,10 +467,10 @@ pub async fn subscribe_app(
     store: String,
     keys: Vec<String>,
 ) -> Result<String, ApiError> {
-    find(node, &store)?;
+    find_store(node, &store)?;
     if !node.app().is_initialized() {
-        let why = "app channel is not initialized. cannot subscribe to configuration updates";
-        return Err(ApiError::new(ApiCode::AppChannelNil, why));
+        let message = "app channel is not initialized. cannot subscribe to configuration updates";
+        return Err(ApiError::new(ApiCode::AppChannelNil, message));
     }
     let mut watch = ConfigurationWatch::open(node, store, keys).await?;
     let (id, node) = (watch.id.clone(), node.clone());
@@ -479,7 +486,7 @@ pub async fn subscribe_app(
                     next = watch.next() => next,
                 };
                 let Some((key, item)) = next else { return };
-                tell_app(&node, &mut watch, &key, &item).await;
+                notify_app(&node, &mut watch, &key, &item).await;
             }
         });
     Ok(id)
@@ -487,7 +494,7 @@ pub async fn subscribe_app(
 
 /// Sends one change to the app. If the app does not take it, the subscription finds the item again
 /// later.
-async fn tell_app(
+async fn notify_app(
     node: &NodeContext,
     watch: &mut ConfigurationWatch,
     key: &str,
@@ -501,8 +508,8 @@ async fn tell_app(
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     let why = match node.app().forward(request).await {
-        Ok(answer) if answer.status().is_success() => return watch.refused.remove(key),
-        Ok(answer) => answer.status().to_string(),
+        Ok(response) if response.status().is_success() => return watch.refused.remove(key),
+        Ok(response) => response.status().to_string(),
         Err(error) => error.to_string(),
     };
     let store = &watch.store;
@@ -530,11 +537,11 @@ async fn tell_app(
 
 /// An item as it is shown over HTTP.
 pub fn to_json(item: &ConfigurationItem) -> Value {
-    let mut shown = json!({"value": item.value});
+    let mut object = json!({"value": item.value});
     if !item.version.is_empty() {
-        shown["version"] = item.version.as_str().into();
+        object["version"] = item.version.as_str().into();
     }
-    shown
+    object
 }
 
 #[cfg(test)]
@@ -551,7 +558,7 @@ mod tests {
                 .iter()
                 .map(|(key, etag)| ((*key).to_owned(), item(etag)))
                 .collect(),
-            more,
+            has_more: more,
         }
     }
 
@@ -559,7 +566,7 @@ mod tests {
     fn changes_are_new_items_new_values_and_deletions() {
         let mut seen = BTreeMap::new();
         let mut changed = |after: Option<&str>, etags: &[(&str, &str)], more: bool| {
-            let changed = changes(&mut seen, after, page(etags, more));
+            let changed = diff_page(&mut seen, after, page(etags, more));
             changed.into_iter().map(|(key, _)| key).collect::<Vec<_>>()
         };
         let first = [("deleted", "1"), ("same", "1"), ("written", "1")];
@@ -580,7 +587,7 @@ mod tests {
         let (mut refused, mut seen) = (RefusedItems::default(), BTreeMap::new());
         let mut found = |refused: &RefusedItems, now: u64, etags: &[(&str, &str)]| {
             refused.forget_etags(&mut seen, second(now));
-            changes(&mut seen, None, page(etags, false))
+            diff_page(&mut seen, None, page(etags, false))
                 .into_iter()
                 .map(|(key, _)| key)
                 .collect::<Vec<_>>()
@@ -622,10 +629,10 @@ mod tests {
                 etag: "7".to_owned(),
                 expires: None,
             };
-            assert_eq!(shown(value, true).item.value, expected, "{stored}");
+            assert_eq!(parse_item(value, true).item.value, expected, "{stored}");
         }
         let found = |is_redis| {
-            let StoredItem { item, etag } = shown(
+            let StoredItem { item, etag } = parse_item(
                 FoundValue {
                     data: "\"101||2\"".into(),
                     etag: "7".to_owned(),

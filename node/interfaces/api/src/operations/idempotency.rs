@@ -27,68 +27,71 @@ pub const KEY_HEADERS: [HeaderName; 3] = [IDEMPOTENCY_KEY, CLIENT, USER];
 const MAX_KEY_BYTES: usize = 255;
 
 /// A valid key, as the caller has sent it.
-pub struct GivenKey<'a> {
+pub struct CallerKey<'a> {
     text: Vec<u8>,
     client: Vec<u8>,
     user: Vec<u8>,
     headers: &'a HeaderMap,
 }
 
-impl<'a> GivenKey<'a> {
+impl<'a> CallerKey<'a> {
     /// The key of an actor call, if it has one.
     ///
     /// # Errors
     ///
     /// The key is empty or too long, or the request has different keys, clients or users.
-    pub fn of_call(headers: &'a HeaderMap) -> Result<Option<Self>, ApiError> {
+    pub fn from_call(headers: &'a HeaderMap) -> Result<Option<Self>, ApiError> {
         if headers.has_rare(&IDEMPOTENCY_KEY) {
-            Self::of(headers, &[])
+            Self::parse(headers, &[])
         } else {
             Ok(None)
         }
     }
 
-    /// As [`Self::of_call`], for a publish. Most SDKs can only send metadata, so the key, the
+    /// As [`Self::from_call`], for a publish. Most SDKs can only send metadata, so the key, the
     /// client and the user may be there. They are removed, because subscribers get the metadata.
-    pub fn of_publish(
+    pub fn from_publish(
         headers: &'a HeaderMap,
         metadata: &mut EventMetadata,
     ) -> Result<Option<Self>, ApiError> {
         let names: Vec<String> = metadata
             .keys()
-            .filter(|name| names_key(name))
+            .filter(|name| is_idempotency_entry(name))
             .cloned()
             .collect();
-        let given: Vec<_> = names
+        let entries: Vec<_> = names
             .iter()
             .filter_map(|name| metadata.remove_entry(name))
             .collect();
-        Self::of(headers, &given)
+        Self::parse(headers, &entries)
     }
 
-    fn of(headers: &'a HeaderMap, metadata: &[(String, String)]) -> Result<Option<Self>, ApiError> {
-        let single = |name: HeaderName| -> Result<Option<Vec<u8>>, ApiError> {
+    fn parse(
+        headers: &'a HeaderMap,
+        metadata: &[(String, String)],
+    ) -> Result<Option<Self>, ApiError> {
+        let single_value = |name: HeaderName| -> Result<Option<Vec<u8>>, ApiError> {
             let entries = metadata
                 .iter()
                 .filter(|(entry, _)| entry.eq_ignore_ascii_case(name.as_str()));
-            let mut given =
-                values(headers, name.clone()).chain(entries.map(|(_, value)| value.as_bytes()));
-            let first = given.next();
-            if given.any(|other| Some(other) != first) {
+            let mut candidates = header_values(headers, name.clone())
+                .chain(entries.map(|(_, value)| value.as_bytes()));
+            let first = candidates.next();
+            if candidates.any(|other| Some(other) != first) {
                 return Err(ApiError::bad_request(format!(
                     "a request may have one idempotency key, but the values of {name} differ"
                 )));
             }
             Ok(first.map(<[u8]>::to_vec))
         };
-        let Some(text) = single(IDEMPOTENCY_KEY)? else {
+        let Some(text) = single_value(IDEMPOTENCY_KEY)? else {
             return Ok(None);
         };
         if text.is_empty() || text.len() > MAX_KEY_BYTES {
             return Err(invalid_key());
         }
-        let client = single(CLIENT)?.unwrap_or_default();
-        let user = single(USER)?.unwrap_or_default();
+        let client = single_value(CLIENT)?.unwrap_or_default();
+        let user = single_value(USER)?.unwrap_or_default();
         Ok(Some(Self {
             text,
             client,
@@ -99,7 +102,8 @@ impl<'a> GivenKey<'a> {
 
     /// The key of a call that the app `caller` makes. `request`: its method, query and body.
     pub fn for_call(&self, caller: &str, request: [&[u8]; 3], window: Duration) -> IdempotencyKey {
-        let credentials = values(self.headers, AUTHORIZATION).chain(values(self.headers, COOKIE));
+        let credentials =
+            header_values(self.headers, AUTHORIZATION).chain(header_values(self.headers, COOKIE));
         let has_user = !self.user.is_empty();
         self.for_request(
             caller,
@@ -127,7 +131,7 @@ impl<'a> GivenKey<'a> {
 }
 
 /// Whether an entry of metadata with this name is an idempotency key, its client or its user.
-pub fn names_key(name: &str) -> bool {
+pub fn is_idempotency_entry(name: &str) -> bool {
     KEY_HEADERS
         .into_iter()
         .any(|header| name.eq_ignore_ascii_case(header.as_str()))
@@ -139,16 +143,16 @@ pub fn invalid_key() -> ApiError {
     ))
 }
 
-pub fn code_of(refusal: KeyRefusal) -> ApiCode {
+pub fn refusal_code(refusal: KeyRefusal) -> ApiCode {
     match refusal {
-        KeyRefusal::Repeated => ApiCode::AnswerNotKept,
+        KeyRefusal::Repeated => ApiCode::ResponseNotKept,
         KeyRefusal::Reused => ApiCode::IdempotencyKeyReused,
         KeyRefusal::Full => ApiCode::TooManyRequests,
         KeyRefusal::Reentrant => ApiCode::BadRequest,
     }
 }
 
-fn values(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+fn header_values(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
     headers.get_all(name).into_iter().map(HeaderValue::as_bytes)
 }
 
@@ -161,7 +165,7 @@ mod tests {
         let headers: HeaderMap = all
             .map(|(name, value)| (name, HeaderValue::from_static(value)))
             .collect();
-        let given = GivenKey::of_call(&headers)
+        let given = CallerKey::from_call(&headers)
             .expect("it is valid")
             .expect("a key");
         given.for_call(
@@ -202,7 +206,7 @@ mod tests {
                 .collect();
             let mut metadata =
                 EventMetadata::from([(name.as_str().to_uppercase(), "a".to_owned())]);
-            let given = GivenKey::of_publish(&headers, &mut metadata)
+            let given = CallerKey::from_publish(&headers, &mut metadata)
                 .expect("it is valid")
                 .expect("a key");
             let found = given.for_request("shop", std::iter::empty(), Duration::ZERO);

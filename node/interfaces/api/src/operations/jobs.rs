@@ -18,8 +18,8 @@ use callboard_types::ActorKey;
 use callboard_util::parse::names;
 use http::StatusCode;
 
-use super::actors::errors::common;
-use super::actors::reminders::{LISTED, PAGE, delete_rows, page_of};
+use super::actors::errors::common_error;
+use super::actors::reminders::{MAX_LISTED, PAGE_SIZE, delete_rows, scan_type};
 use crate::context::NodeContext;
 use crate::filtered_scan::FilteredRows;
 
@@ -38,7 +38,7 @@ pub async fn schedule(
     job: JobRequest,
     data: Option<Any>,
 ) -> Result<(), ApiError> {
-    let name = checked(node, name)?;
+    let name = validate_name(node, name)?;
     let JobRequest {
         schedule,
         repeats,
@@ -48,17 +48,17 @@ pub async fn schedule(
         policy,
     } = job;
     if schedule.is_none() && due_time.is_none() {
-        return Err(refused(
+        return Err(job_error(
             node,
             ApiCode::JobScheduleEmpty,
             "Schedule is empty".to_owned(),
         ));
     }
-    let failed = |why: &dyn std::fmt::Display| {
-        refused(
+    let to_error = |reason: &dyn std::fmt::Display| {
+        job_error(
             node,
             ApiCode::JobSchedule,
-            format!("failed to schedule job due to: {why}"),
+            format!("failed to schedule job due to: {reason}"),
         )
     };
     let (due_time, period, ttl) = (
@@ -67,14 +67,14 @@ pub async fn schedule(
         ttl.unwrap_or_default(),
     );
     let now = clock::wall();
-    let planned =
-        JobSchedule::new(&due_time, &period, repeats.map(u64::from), &ttl, now).map_err(|why| {
-            failed(&why)
+    let job_schedule = JobSchedule::new(&due_time, &period, repeats.map(u64::from), &ttl, now)
+        .map_err(|reason| {
+            to_error(&reason)
                 .with_status(StatusCode::BAD_REQUEST)
                 .with_grpc(GrpcCode::InvalidArgument)
         })?;
     let request = ReminderRequest {
-        data: data.as_ref().map(jobs::store),
+        data: data.as_ref().map(jobs::encode_data),
         due_time,
         period,
         ttl,
@@ -84,23 +84,23 @@ pub async fn schedule(
     match node
         .actors
         .put_reminder(
-            &key(node, name),
+            &job_key(node, name),
             WriteSource::Node,
             name,
             request,
-            planned.plan(),
+            job_schedule.plan(),
             now,
         )
         .await
     {
         Ok(()) => Ok(()),
         Err(Error::Owner(OwnerError::Rejected(CommandRejection::ReminderExists { .. }))) => {
-            let exists = failed(&format_args!("job already exists: {name:?}"));
+            let exists = to_error(&format_args!("job already exists: {name:?}"));
             Err(exists
                 .with_status(StatusCode::CONFLICT)
                 .with_grpc(GrpcCode::AlreadyExists))
         }
-        Err(error) => Err(common(&error).unwrap_or_else(|| failed(&error))),
+        Err(error) => Err(common_error(&error).unwrap_or_else(|| to_error(&error))),
     }
 }
 
@@ -108,84 +108,91 @@ pub async fn schedule(
 ///
 /// There is no such job.
 pub async fn get(node: &NodeContext, name: &str) -> Result<NamedJob, ApiError> {
-    let name = checked(node, name)?;
-    let failed = |why: &dyn std::fmt::Display| {
-        refused(
+    let name = validate_name(node, name)?;
+    let to_error = |reason: &dyn std::fmt::Display| {
+        job_error(
             node,
             ApiCode::JobGet,
-            format!("failed to get job due to: {why}"),
+            format!("failed to get job due to: {reason}"),
         )
     };
-    let found = node.actors.reminder(&key(node, name), name).await;
-    if let Err(Error::ReminderNotFound(_)) = found {
-        return Err(failed(&format_args!("job not found: {name:?}")).with_grpc(GrpcCode::NotFound));
+    let result = node.actors.reminder(&job_key(node, name), name).await;
+    if let Err(Error::ReminderNotFound(_)) = result {
+        return Err(
+            to_error(&format_args!("job not found: {name:?}")).with_grpc(GrpcCode::NotFound)
+        );
     }
-    let job = found.map_err(|error| common(&error).unwrap_or_else(|| failed(&error)))?;
+    let job = result.map_err(|error| common_error(&error).unwrap_or_else(|| to_error(&error)))?;
     Ok((name.to_owned(), job))
 }
 
 /// Succeeds even if there is no such job.
 pub async fn delete(node: &NodeContext, name: &str) -> Result<(), ApiError> {
-    let name = checked(node, name)?;
+    let name = validate_name(node, name)?;
     node.actors
-        .delete_reminder(&key(node, name), WriteSource::Node, name)
+        .delete_reminder(&job_key(node, name), WriteSource::Node, name)
         .await
-        .map_err(|error| not_deleted(node, &error))
+        .map_err(|error| delete_error(node, &error))
 }
 
 /// Deletes the app's jobs whose names begin with `prefix`.
 pub async fn delete_by_prefix(node: &NodeContext, prefix: &str) -> Result<(), ApiError> {
     let mut after = None;
     loop {
-        let mut found = page(node, after, PAGE).await?;
-        found
+        let mut scanned = read_page(node, after, PAGE_SIZE).await?;
+        scanned
             .rows
-            .retain(|(_, name, _)| name.starts_with(prefix) && !job::is_of_ticks(name));
-        delete_rows(node, WriteSource::Node, &found.rows)
+            .retain(|(_, name, _)| name.starts_with(prefix) && !job::is_cron_binding_job(name));
+        delete_rows(node, WriteSource::Node, &scanned.rows)
             .await
-            .map_err(|error| not_deleted(node, &error))?;
-        match found.more {
+            .map_err(|error| delete_error(node, &error))?;
+        match scanned.more {
             Some(more) => after = Some(more),
             None => return Ok(()),
         }
     }
 }
 
-/// The app's jobs, ordered by name, or an error if there are too many for one answer.
+/// The app's jobs, ordered by name, or an error if there are too many for one response.
 pub async fn list(node: &NodeContext) -> Result<Vec<NamedJob>, ApiError> {
-    let found = page(node, None, LISTED + 1).await?;
-    if found.more.is_some() {
-        let why = format!(
+    let scanned = read_page(node, None, MAX_LISTED + 1).await?;
+    if scanned.more.is_some() {
+        let reason = format!(
             "failed to list jobs due to: the app has too many for one answer, which holds \
-             {LISTED} at most"
+             {MAX_LISTED} at most"
         );
-        return Err(refused(node, ApiCode::JobList, why));
+        return Err(job_error(node, ApiCode::JobList, reason));
     }
-    Ok(found
+    Ok(scanned
         .rows
         .into_iter()
         .map(|(_, name, job)| (name, job))
-        .filter(|(name, _)| !job::is_of_ticks(name))
+        .filter(|(name, _)| !job::is_cron_binding_job(name))
         .collect())
 }
 
-async fn page(
+async fn read_page(
     node: &NodeContext,
     after: Option<ScanPosition>,
     limit: usize,
 ) -> Result<FilteredRows<ReminderRow>, ApiError> {
-    page_of(node, &job::type_of(&node.config.app_id), after, limit)
-        .await
-        .map_err(|error| {
-            let failed = || {
-                refused(
-                    node,
-                    ApiCode::JobList,
-                    format!("failed to list jobs due to: {error}"),
-                )
-            };
-            common(&error).unwrap_or_else(failed)
-        })
+    scan_type(
+        node,
+        &job::actor_type_for(&node.config.app_id),
+        after,
+        limit,
+    )
+    .await
+    .map_err(|error| {
+        let to_error = || {
+            job_error(
+                node,
+                ApiCode::JobList,
+                format!("failed to list jobs due to: {error}"),
+            )
+        };
+        common_error(&error).unwrap_or_else(to_error)
+    })
 }
 
 /// How often the job runs in total, if its request limits that. Ignored without a schedule: such a
@@ -195,21 +202,21 @@ pub fn repeats(job: &StoredReminder) -> Option<u64> {
 }
 
 /// The key of a job of this node's app.
-fn key(node: &NodeContext, name: &str) -> ActorKey {
-    job::key_of(node.actors.namespace(), &node.config.app_id, name)
+fn job_key(node: &NodeContext, name: &str) -> ActorKey {
+    job::key_for(node.actors.namespace(), &node.config.app_id, name)
 }
 
-fn checked<'a>(node: &NodeContext, name: &'a str) -> Result<&'a str, ApiError> {
+fn validate_name<'a>(node: &NodeContext, name: &'a str) -> Result<&'a str, ApiError> {
     let name = name.trim();
     if name.is_empty() {
-        return Err(refused(
+        return Err(job_error(
             node,
             ApiCode::JobNameEmpty,
             "Name is empty".to_owned(),
         ));
     }
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
-    if job::is_of_ticks(name) {
+    if job::is_cron_binding_job(name) {
         return Err(ApiError::bad_request(
             "this name is reserved for the jobs of cron bindings",
         ));
@@ -217,22 +224,22 @@ fn checked<'a>(node: &NodeContext, name: &'a str) -> Result<&'a str, ApiError> {
     Ok(name)
 }
 
-fn not_deleted(node: &NodeContext, error: &Error) -> ApiError {
-    let failed = || {
-        refused(
+fn delete_error(node: &NodeContext, error: &Error) -> ApiError {
+    let to_error = || {
+        job_error(
             node,
             ApiCode::JobDelete,
             format!("failed to delete job due to: {error}"),
         )
     };
-    common(error).unwrap_or_else(failed)
+    common_error(error).unwrap_or_else(to_error)
 }
 
 /// The error with Dapr's details.
-pub fn refused(node: &NodeContext, code: ApiCode, message: String) -> ApiError {
-    let facts = vec![
+pub fn job_error(node: &NodeContext, code: ApiCode, message: String) -> ApiError {
+    let metadata = vec![
         ("appID", node.config.app_id.clone()),
         ("namespace", node.actors.namespace().to_owned()),
     ];
-    ApiError::new(code, message).with_details(vec![ErrorDetail::Reason(code.as_str(), facts)])
+    ApiError::new(code, message).with_details(vec![ErrorDetail::Reason(code.as_str(), metadata)])
 }

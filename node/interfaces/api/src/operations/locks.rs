@@ -22,12 +22,12 @@ use callboard_types::ActorKey;
 use callboard_types::bucket::LOCK_BUCKET;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::actors::errors::common;
-use super::state::bucket_place;
+use super::actors::errors::common_error;
+use super::state::bucket_key_unchecked;
 use crate::context::NodeContext;
 
 /// How often `unlock` reads a lock again if it has changed meanwhile.
-const MAX_TRIES: usize = 8;
+const MAX_UNLOCK_ATTEMPTS: usize = 8;
 /// How often one request writes its lock at most.
 const MAX_WRITES: usize = 4;
 /// The header with the fencing token of a lock.
@@ -43,19 +43,19 @@ pub enum LockRequestKind {
     Prolong,
 }
 
-/// The answer to a request for a lock.
+/// The response to a request for a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LockAnswer {
+pub enum LockResponse {
     Granted { token: u64 },
     Refused,
 }
 
-impl LockAnswer {
+impl LockResponse {
     pub fn is_granted(self) -> bool {
         self != Self::Refused
     }
 
-    /// The headers of the answer, over HTTP and gRPC.
+    /// The headers of the response, over HTTP and gRPC.
     pub fn headers(self) -> HeaderMap {
         match self {
             Self::Granted { token } => {
@@ -75,100 +75,100 @@ impl LockAnswer {
 pub async fn lock(
     node: &NodeContext,
     kind: LockRequestKind,
-    asked: &TryLockRequest,
-) -> Result<LockAnswer, ApiError> {
+    request: &TryLockRequest,
+) -> Result<LockResponse, ApiError> {
     let TryLockRequest {
         store_name,
         resource_id,
         lock_owner,
         expiry_in_seconds,
-    } = asked;
-    let bucket = bucket(node, store_name, resource_id, lock_owner)?;
-    let lasts = u64::try_from(*expiry_in_seconds)
+    } = request;
+    let bucket = resolve_bucket(node, store_name, resource_id, lock_owner)?;
+    let ttl = u64::try_from(*expiry_in_seconds)
         .ok()
         .filter(|seconds| *seconds > 0)
         .map(Duration::from_secs);
-    let lasts = lasts.ok_or_else(|| {
-        lacking(format!(
+    let ttl = ttl.ok_or_else(|| {
+        malformed_request(format!(
             "ExpiryInSeconds is not positive in lock store {store_name}"
         ))
     })?;
-    let lock = WantedLock {
+    let lock = RequestedLock {
         node,
         bucket,
         resource: resource_id,
         owner: lock_owner,
-        lasts,
+        ttl,
     };
     // The revision of the lock, if this request has written it and must write it again.
-    let (mut written, mut writes) = (None, 0);
+    let (mut written_revision, mut writes) = (None, 0);
     for _ in 0..MAX_WRITES {
         let revision = match kind {
-            LockRequestKind::Take => written.take(),
+            LockRequestKind::Take => written_revision.take(),
             LockRequestKind::Prolong => match lock
                 .revision()
                 .await
-                .map_err(|error| not_granted(writes, &error))?
+                .map_err(|error| acquire_error(writes, &error))?
             {
                 Some(revision) => Some(revision),
-                None => return Ok(LockAnswer::Refused),
+                None => return Ok(LockResponse::Refused),
             },
         };
-        let begun = clock::monotonic();
+        let started_at = clock::monotonic();
         match lock.write(revision).await {
             Ok(()) => writes += 1,
-            Err(error) if !is_changed(&error) => return Err(not_granted(writes, &error)),
-            Err(_) if revision.is_none() => return Ok(LockAnswer::Refused),
+            Err(error) if !is_conflict(&error) => return Err(acquire_error(writes, &error)),
+            Err(_) if revision.is_none() => return Ok(LockResponse::Refused),
             Err(_) => continue,
         }
-        let read = lock
+        let read_revision = lock
             .revision()
             .await
-            .map_err(|error| not_granted(writes, &error))?;
-        let took = clock::monotonic().saturating_since(begun);
-        written = own_revision(read, took, lasts);
-        if let Some(token) = written.filter(|_| may_grant(took, lasts, writes)) {
-            return Ok(LockAnswer::Granted { token });
+            .map_err(|error| acquire_error(writes, &error))?;
+        let elapsed = clock::monotonic().saturating_since(started_at);
+        written_revision = own_revision(read_revision, elapsed, ttl);
+        if let Some(token) = written_revision.filter(|_| may_grant(elapsed, ttl, writes)) {
+            return Ok(LockResponse::Granted { token });
         }
     }
-    let why = "failed to try acquiring lock: it has expired or changed each time before it could \
+    let message = "failed to try acquiring lock: it has expired or changed each time before it could \
                be granted";
-    Err(ApiError::new(ApiCode::OutcomeUnknown, why))
+    Err(ApiError::new(ApiCode::OutcomeUnknown, message))
 }
 
-/// The revision that a request has `read` back, if it is that of its own write, which began `took`
+/// The revision that a request has `read_revision` back, if it is that of its own write, which began `elapsed`
 /// ago. After the lock's time, another request with the same owner may have taken the lock.
-fn own_revision(read: Option<u64>, took: Duration, lasts: Duration) -> Option<u64> {
-    read.filter(|_| took < lasts)
+fn own_revision(read_revision: Option<u64>, elapsed: Duration, ttl: Duration) -> Option<u64> {
+    read_revision.filter(|_| elapsed < ttl)
 }
 
-/// Whether a lock may be granted whose write number `writes` began `took` ago. If the first write
+/// Whether a lock may be granted whose write number `writes` began `elapsed` ago. If the first write
 /// has used up much of the lock's time, the node writes it again, so that the app gets the time
 /// that it has asked for.
-fn may_grant(took: Duration, lasts: Duration, writes: usize) -> bool {
-    took < if writes == 1 { lasts / 4 } else { lasts }
+fn may_grant(elapsed: Duration, ttl: Duration, writes: usize) -> bool {
+    elapsed < if writes == 1 { ttl / 4 } else { ttl }
 }
 
 /// The error of a request that has written its lock `writes` times. After a write the app may have
 /// the lock.
-fn not_granted(writes: usize, error: &Error) -> ApiError {
-    const WHAT: &str = "failed to try acquiring lock";
+fn acquire_error(writes: usize, error: &Error) -> ApiError {
+    const CONTEXT: &str = "failed to try acquiring lock";
     match writes {
-        0 => failed(ApiCode::TryLock, WHAT, error),
-        _ => ApiError::new(ApiCode::OutcomeUnknown, format!("{WHAT}: {error}")),
+        0 => to_api_error(ApiCode::TryLock, CONTEXT, error),
+        _ => ApiError::new(ApiCode::OutcomeUnknown, format!("{CONTEXT}: {error}")),
     }
 }
 
 /// A lock that an app asks for.
-struct WantedLock<'a> {
+struct RequestedLock<'a> {
     node: &'a NodeContext,
     bucket: ActorKey,
     resource: &'a str,
     owner: &'a str,
-    lasts: Duration,
+    ttl: Duration,
 }
 
-impl WantedLock<'_> {
+impl RequestedLock<'_> {
     /// The revision of the stored lock. `None`: the lock is free, or has another owner.
     async fn revision(&self) -> Result<Option<u64>, Error> {
         let stored = self.node.actors.state(&self.bucket, self.resource).await?;
@@ -183,7 +183,7 @@ impl WantedLock<'_> {
         let lock = ActorOp::Upsert {
             key: key.clone(),
             value: Bytes::copy_from_slice(self.owner.as_bytes()),
-            expires_at: Some(now.saturating_add(self.lasts)),
+            expires_at: Some(now.saturating_add(self.ttl)),
         };
         self.node
             .actors
@@ -201,20 +201,20 @@ impl WantedLock<'_> {
 /// # Errors
 ///
 /// There is no such lock store, or the request is incomplete.
-pub async fn unlock(node: &NodeContext, asked: &UnlockRequest) -> Result<Status, ApiError> {
+pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Status, ApiError> {
     let UnlockRequest {
         store_name,
         resource_id,
         lock_owner,
-    } = asked;
-    let bucket = bucket(node, store_name, resource_id, lock_owner)?;
-    let failed = |error: &Error| failed(ApiCode::Unlock, "failed to release lock", error);
-    for _ in 0..MAX_TRIES {
+    } = request;
+    let bucket = resolve_bucket(node, store_name, resource_id, lock_owner)?;
+    let to_error = |error: &Error| to_api_error(ApiCode::Unlock, "failed to release lock", error);
+    for _ in 0..MAX_UNLOCK_ATTEMPTS {
         let Some(lock) = node
             .actors
             .state(&bucket, resource_id)
             .await
-            .map_err(|error| failed(&error))?
+            .map_err(|error| to_error(&error))?
         else {
             return Ok(Status::LockDoesNotExist);
         };
@@ -222,7 +222,7 @@ pub async fn unlock(node: &NodeContext, asked: &UnlockRequest) -> Result<Status,
             return Ok(Status::LockBelongsToOthers);
         }
         let key = resource_id.clone();
-        let as_seen = ActorOp::Expect {
+        let expect_unchanged = ActorOp::Expect {
             key: key.clone(),
             revision: Some(lock.revision),
         };
@@ -230,28 +230,28 @@ pub async fn unlock(node: &NodeContext, asked: &UnlockRequest) -> Result<Status,
             .actors
             .write(
                 &bucket,
-                vec![as_seen, ActorOp::Delete { key }],
+                vec![expect_unchanged, ActorOp::Delete { key }],
                 clock::wall(),
             )
             .await
         {
             Ok(()) => return Ok(Status::Success),
-            Err(error) if is_changed(&error) => {}
-            Err(error) => return Err(failed(&error)),
+            Err(error) if is_conflict(&error) => {}
+            Err(error) => return Err(to_error(&error)),
         }
     }
     Ok(Status::InternalError)
 }
 
 /// Where the locks of a store are.
-fn bucket(
+fn resolve_bucket(
     node: &NodeContext,
     store: &str,
     resource: &str,
     owner: &str,
 ) -> Result<ActorKey, ApiError> {
-    let resources = node.resources.now();
-    let Some(found) = resources.locks.iter().find(|lock| lock.name == store) else {
+    let resources = node.resources.current();
+    let Some(component) = resources.locks.iter().find(|lock| lock.name == store) else {
         return Err(match resources.locks.is_empty() {
             true => ApiError::new(
                 ApiCode::LockStoreNotConfigured,
@@ -265,26 +265,28 @@ fn bucket(
     };
     for (field, text) in [("ResourceId", resource), ("LockOwner", owner)] {
         if text.is_empty() {
-            return Err(lacking(format!("{field} is empty in lock store {store}")));
+            return Err(malformed_request(format!(
+                "{field} is empty in lock store {store}"
+            )));
         }
     }
-    Ok(bucket_place(node, found, LOCK_BUCKET))
+    Ok(bucket_key_unchecked(node, component, LOCK_BUCKET))
 }
 
-fn lacking(why: String) -> ApiError {
-    ApiError::new(ApiCode::MalformedRequest, why)
+fn malformed_request(message: String) -> ApiError {
+    ApiError::new(ApiCode::MalformedRequest, message)
 }
 
 /// Whether the lock is not as the write expects it.
-fn is_changed(error: &Error) -> bool {
+fn is_conflict(error: &Error) -> bool {
     matches!(
         error,
         Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))
     )
 }
 
-fn failed(code: ApiCode, what: &str, error: &Error) -> ApiError {
-    common(error).unwrap_or_else(|| ApiError::new(code, format!("{what}: {error}")))
+fn to_api_error(code: ApiCode, context: &str, error: &Error) -> ApiError {
+    common_error(error).unwrap_or_else(|| ApiError::new(code, format!("{context}: {error}")))
 }
 
 #[cfg(test)]

@@ -23,9 +23,9 @@ use crate::context::{NodeContext, NodePhase};
 pub const RUNTIME_VERSION: &str = DAPR_VERSION;
 
 /// How many keys `PUT metadata/{key}` may create, and how many bytes they may have together.
-pub(crate) const EXTENDED_KEYS: usize = 1_024;
-const EXTENDED_BYTES: usize = 4 << 20;
-const EXTENDED_RETRY: Duration = Duration::from_secs(1);
+pub(crate) const MAX_EXTENDED_KEYS: usize = 1_024;
+const MAX_EXTENDED_BYTES: usize = 4 << 20;
+const EXTENDED_RETRY_AFTER: Duration = Duration::from_secs(1);
 const VERSION_KEY: &str = "daprRuntimeVersion";
 /// The capabilities of the built-in state store.
 const STORE_CAPABILITIES: [&str; 4] = ["ETAG", "TRANSACTIONAL", "TTL", "ACTOR"];
@@ -177,32 +177,32 @@ pub struct MetadataSources<'a> {
 }
 
 /// Builds the metadata.
-pub fn get<'a>(facts: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
-    let actors = active_actors(facts);
-    let resources = facts.resources;
-    let pairs = facts
+pub fn build<'a>(sources: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
+    let actors = active_actors(sources);
+    let resources = sources.resources;
+    let pairs = sources
         .extended
         .iter()
         .map(|(key, value)| (key.as_str(), value.as_str()));
     let mut extended: BTreeMap<&str, &str> = pairs.collect();
     extended.insert(VERSION_KEY, RUNTIME_VERSION);
     NodeMetadata {
-        id: &facts.config.app_id,
+        id: &sources.config.app_id,
         runtime_version: RUNTIME_VERSION,
-        enabled_features: features(resources),
-        actor_runtime: actor_runtime(facts, actors.clone()),
+        enabled_features: enabled_features(resources),
+        actor_runtime: actor_runtime(sources, actors.clone()),
         actors,
         components: resources
             .stores
             .iter()
-            .map(|store| component(store))
-            .chain(others(resources))
+            .map(|store| state_store_info(store))
+            .chain(non_state_components(resources))
             .collect(),
         extended,
-        subscriptions: facts
+        subscriptions: sources
             .subscriptions
             .iter()
-            .map(|one| subscription(one))
+            .map(|item| subscription_info(item))
             .collect(),
         http_endpoints: resources
             .endpoints
@@ -211,18 +211,18 @@ pub fn get<'a>(facts: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
                 name: &endpoint.name,
             })
             .collect(),
-        app_connection_properties: facts
+        app_connection_properties: sources
             .config
             .app
             .as_ref()
-            .map_or_else(AppConnection::default, connection),
+            .map_or_else(AppConnection::default, app_connection),
         resiliencies: resources
             .resiliencies
             .iter()
-            .map(|one| NamedItem { name: &one.name })
+            .map(|item| NamedItem { name: &item.name })
             .collect(),
-        workflows: (facts.workers > 0).then_some(ConnectedWorkers {
-            count: facts.workers,
+        workflows: (sources.workers > 0).then_some(ConnectedWorkers {
+            count: sources.workers,
         }),
         workflow_access_policies: resources
             .workflow_access
@@ -233,9 +233,9 @@ pub fn get<'a>(facts: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
     }
 }
 
-fn features(resources: &Resources) -> Vec<&str> {
+fn enabled_features(resources: &Resources) -> Vec<&str> {
     let configuration = &resources.configuration;
-    let usual = FEATURES
+    let defaults = FEATURES
         .into_iter()
         .take(if configuration.hot_reload { 2 } else { 1 });
     let configured = configuration
@@ -243,11 +243,11 @@ fn features(resources: &Resources) -> Vec<&str> {
         .iter()
         .map(String::as_str)
         .filter(|name| !FEATURES.contains(name));
-    usual.chain(configured).collect()
+    defaults.chain(configured).collect()
 }
 
-fn subscription(one: &TopicSubscription) -> SubscriptionInfo<'_> {
-    let rules = one.rules.iter().map(|rule| RoutingRuleInfo {
+fn subscription_info(subscription: &TopicSubscription) -> SubscriptionInfo<'_> {
+    let rules = subscription.rules.iter().map(|rule| RoutingRuleInfo {
         condition: rule
             .condition
             .as_ref()
@@ -255,16 +255,19 @@ fn subscription(one: &TopicSubscription) -> SubscriptionInfo<'_> {
         path: &rule.path,
     });
     SubscriptionInfo {
-        pubsubname: &one.pubsub,
-        topic: &one.topic,
+        pubsubname: &subscription.pubsub,
+        topic: &subscription.topic,
         rules: rules.collect(),
-        metadata: Some(&one.metadata).filter(|metadata| !metadata.is_empty()),
-        dead_letter_topic: one.dead_letter_topic.as_deref().unwrap_or_default(),
-        kind: one.kind.as_str(),
+        metadata: Some(&subscription.metadata).filter(|metadata| !metadata.is_empty()),
+        dead_letter_topic: subscription
+            .dead_letter_topic
+            .as_deref()
+            .unwrap_or_default(),
+        kind: subscription.kind.as_str(),
     }
 }
 
-fn component(store: &StateComponent) -> ComponentInfo<'_> {
+fn state_store_info(store: &StateComponent) -> ComponentInfo<'_> {
     let capabilities = &STORE_CAPABILITIES;
     ComponentInfo {
         name: &store.name,
@@ -275,7 +278,7 @@ fn component(store: &StateComponent) -> ComponentInfo<'_> {
 }
 
 /// Secret stores, middleware, pub/sub, bindings, lock stores and configuration stores.
-pub fn others(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> {
+pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> {
     let secrets = resources
         .secrets
         .names()
@@ -304,12 +307,12 @@ pub fn others(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> 
             name,
             kind,
             version: "v1",
-            capabilities: capabilities_of(kind),
+            capabilities: capabilities_for(kind),
         })
 }
 
 /// Dapr's words for what a component of this type can do.
-fn capabilities_of(kind: &str) -> &'static [&'static str] {
+fn capabilities_for(kind: &str) -> &'static [&'static str] {
     match kind.split_once('.') {
         Some(("pubsub", _)) => &["SUBSCRIBE_WILDCARDS"],
         Some(("bindings", "cron")) => &["INPUT_BINDING"],
@@ -320,8 +323,8 @@ fn capabilities_of(kind: &str) -> &'static [&'static str] {
 
 /// The number of activations of each hosted type. Types that are not hosted any more but still
 /// active are included.
-fn active_actors(facts: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
-    let hosted = facts
+fn active_actors(sources: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
+    let hosted = sources
         .app
         .hosted
         .iter()
@@ -329,15 +332,15 @@ fn active_actors(facts: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
     let mut counts: BTreeMap<String, usize> = hosted
         .map(|actor_type| (actor_type.to_string(), 0))
         .collect();
-    if facts.workers > 0 {
+    if sources.workers > 0 {
         let Config {
             namespace, app_id, ..
-        } = facts.config;
+        } = sources.config;
         counts.extend(
             WORKFLOW_ACTORS.map(|kind| (format!("dapr.internal.{namespace}.{app_id}.{kind}"), 0)),
         );
     }
-    for (actor_type, count) in &facts.active {
+    for (actor_type, count) in &sources.active {
         *counts.entry(actor_type.clone()).or_default() += count;
     }
     counts
@@ -346,7 +349,7 @@ fn active_actors(facts: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
         .collect()
 }
 
-fn connection(app: &AppConfig) -> AppConnection<'_> {
+fn app_connection(app: &AppConfig) -> AppConnection<'_> {
     AppConnection {
         port: app.port,
         protocol: app.protocol.as_str(),
@@ -361,9 +364,9 @@ fn connection(app: &AppConfig) -> AppConnection<'_> {
     }
 }
 
-fn actor_runtime(facts: &MetadataSources<'_>, actors: Vec<ActiveTypeCount>) -> ActorRuntime {
-    let waits_for_app = facts.config.app.is_some() && !facts.app.config_read;
-    let initializing = facts.phase == NodePhase::Starting || waits_for_app;
+fn actor_runtime(sources: &MetadataSources<'_>, actors: Vec<ActiveTypeCount>) -> ActorRuntime {
+    let waits_for_app = sources.config.app.is_some() && !sources.app.config_read;
+    let initializing = sources.phase == NodePhase::Starting || waits_for_app;
     ActorRuntime {
         runtime_status: if initializing {
             "INITIALIZING"
@@ -392,31 +395,34 @@ pub fn set(
         (1, key.len() + value.len()),
         |(keys, bytes), (key, value)| (keys + 1, bytes + key.len() + value.len()),
     );
-    if keys > EXTENDED_KEYS || bytes > EXTENDED_BYTES {
-        let full =
-            format!("metadata holds at most {EXTENDED_KEYS} keys and {EXTENDED_BYTES} bytes");
-        return Err(ApiError::new(ApiCode::TooManyRequests, full).retry_after(EXTENDED_RETRY));
+    if keys > MAX_EXTENDED_KEYS || bytes > MAX_EXTENDED_BYTES {
+        let message = format!(
+            "metadata holds at most {MAX_EXTENDED_KEYS} keys and {MAX_EXTENDED_BYTES} bytes"
+        );
+        return Err(
+            ApiError::new(ApiCode::TooManyRequests, message).retry_after(EXTENDED_RETRY_AFTER)
+        );
     }
     extended.insert(key, value);
     Ok(())
 }
 
-/// Builds the current metadata, and passes it to `show`.
-pub fn of<T>(node: &NodeContext, show: impl FnOnce(NodeMetadata<'_>) -> T) -> T {
+/// Builds the current metadata, and passes it to `render`.
+pub fn with_current<T>(node: &NodeContext, render: impl FnOnce(NodeMetadata<'_>) -> T) -> T {
     let (app, resources, extended) = (
         node.app().watch().borrow().clone(),
-        node.resources.now(),
-        node.extended.read(),
+        node.resources.current(),
+        node.extended_metadata.read(),
     );
-    let facts = MetadataSources {
+    let sources = MetadataSources {
         config: &node.config,
         phase: *node.phase.borrow(),
         app: &app,
         active: node.actors.active_counts(),
-        workers: node.workflows.workers().streams(),
+        workers: node.workflows.workers().stream_count(),
         resources: &resources,
         subscriptions: node.subscriber.subscriptions(),
         extended: &extended,
     };
-    show(get(&facts))
+    render(build(&sources))
 }

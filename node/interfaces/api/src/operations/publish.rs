@@ -1,7 +1,7 @@
 //! Publishes events: checks component, topic and scopes, makes the envelopes, and gives them to the
 //! broker.
 //!
-//! The events of a request are all made before the first one is stored. So a mistake in one entry
+//! The events of a request are all made before the first one is stored. So an error in one entry
 //! of a bulk publish publishes nothing, and only a failure of the broker can leave a part.
 //!
 //! Source: Dapr's reference "Pub/sub API", which also has the texts and the details of the errors.
@@ -34,18 +34,18 @@ use http::StatusCode;
 use http::request::Parts;
 use uuid::Uuid;
 
-use super::actors::errors::common;
-use super::idempotency::{GivenKey, names_key};
+use super::actors::errors::common_error;
+use super::idempotency::{CallerKey, is_idempotency_entry};
 use crate::context::NodeContext;
 use crate::large_requests::hold_copies;
 
 /// The events of a bulk publish may be this many times as large as the largest body, or have
 /// [`MIN_EVENT_BYTES`]. Each one has a copy of the request's metadata, so the limit of the body
 /// does not limit them.
-const GROWTH: u64 = 8;
+const MAX_GROWTH_FACTOR: u64 = 8;
 const MIN_EVENT_BYTES: u64 = 32 << 20;
 /// The memory of an entry of metadata, beside its texts.
-const ENTRY_BYTES: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// One request to a topic that the app may publish to.
 pub struct PublishCall<'a> {
@@ -82,44 +82,44 @@ impl<'a> PublishCall<'a> {
         topic: &'a str,
     ) -> Result<Self, ApiError> {
         if pubsub.is_empty() {
-            return Err(refused(
+            return Err(pubsub_error(
                 ApiCode::PubsubEmpty,
                 "DAPR_PUBSUB_NAME_EMPTY",
                 pubsub,
                 "pubsub name is empty",
             ));
         }
-        let resources = node.resources.now();
-        let file = resources.pubsub(pubsub).ok_or_else(|| not_found(pubsub))?;
+        let resources = node.resources.current();
+        let definition = resources.pubsub(pubsub).ok_or_else(|| not_found(pubsub))?;
         if topic.is_empty() {
-            let why = format!("topic is empty in pubsub {pubsub}");
-            return Err(refused(
+            let message = format!("topic is empty in pubsub {pubsub}");
+            return Err(pubsub_error(
                 ApiCode::TopicNameEmpty,
                 "DAPR_PUBSUB_TOPIC_NAME_EMPTY",
                 pubsub,
-                why,
+                message,
             ));
         }
         if !is_valid_name(topic) {
-            let why = format!(
+            let message = format!(
                 "the name of a topic has at most {MAX_NAME} bytes, and no control character"
             );
-            return Err(ApiError::bad_request(why));
+            return Err(ApiError::bad_request(message));
         }
-        let component = node.subscriber.aliases().resolve(file).await;
+        let component = node.subscriber.aliases().resolve(definition).await;
         let component = component.map_err(|error| {
-            common(&error).unwrap_or_else(|| not_published(pubsub, topic, &error))
+            common_error(&error).unwrap_or_else(|| publish_error(pubsub, topic, &error))
         })?;
         if !component.may_publish(topic) {
-            let why = format!(
+            let message = format!(
                 "topic {topic} is not allowed for app id {}",
                 node.config.app_id
             );
-            return Err(refused(
+            return Err(pubsub_error(
                 ApiCode::PubsubForbidden,
                 "DAPR_PUBSUB_FORBIDDEN",
                 pubsub,
-                why,
+                message,
             ));
         }
         Ok(Self {
@@ -142,25 +142,26 @@ impl<'a> PublishCall<'a> {
         content_type: &str,
         mut metadata: EventMetadata,
     ) -> Result<(), ApiError> {
-        let begun = clock::monotonic();
+        let started_at = clock::monotonic();
         let trace = self.trace();
-        let given = self.given_key(&mut metadata)?;
-        let event = self
-            .origin(&trace)
-            .events()
-            .event(new_id(), data, content_type, metadata);
-        let event = event.map_err(|error| self.no_event(&error))?;
+        let caller_key = self.take_caller_key(&mut metadata)?;
+        let event =
+            self.origin(&trace)
+                .event_builder()
+                .build(new_id(), data, content_type, metadata);
+        let event = event.map_err(|error| self.envelope_error(&error))?;
         let events = vec![event];
-        let key = given.map(|given| self.key_of(&given, &fingerprint([data]), &events));
+        let key = caller_key
+            .map(|caller_key| self.idempotency_key(&caller_key, &fingerprint([data]), &events));
         let result = self
             .store(events, key.as_ref())
             .await
             .pop()
             .map_or(Ok(()), |failed| Err(failed.error));
-        self.node.publishes.event(
+        self.node.publishes.record_event(
             self.labels(),
             &result,
-            clock::monotonic().saturating_since(begun),
+            clock::monotonic().saturating_since(started_at),
         );
         result
     }
@@ -177,87 +178,96 @@ impl<'a> PublishCall<'a> {
         entries: Vec<PublishEntry<'_>>,
         mut shared: EventMetadata,
     ) -> Result<Vec<FailedEntry>, ApiError> {
-        let begun = clock::monotonic();
-        if entries
-            .iter()
-            .any(|entry| entry.metadata.keys().any(|name| names_key(name)))
-        {
+        let started_at = clock::monotonic();
+        if entries.iter().any(|to_failed_entry| {
+            to_failed_entry
+                .metadata
+                .keys()
+                .any(|name| is_idempotency_entry(name))
+        }) {
             return Err(ApiError::bad_request(
                 "an idempotency key is for the whole request, and not for one entry",
             ));
         }
-        let given = self.given_key(&mut shared)?;
-        let given =
-            given.map(|given| (given, fingerprint(entries.iter().map(|entry| &*entry.data))));
+        let caller_key = self.take_caller_key(&mut shared)?;
+        let caller_key = caller_key.map(|caller_key| {
+            (
+                caller_key,
+                fingerprint(entries.iter().map(|to_failed_entry| &*to_failed_entry.data)),
+            )
+        });
         let _copies = hold_copies(shared.iter(), entries.len())?;
-        let (ids, events) = self.events_of(entries, &shared)?;
-        let key = given.map(|(given, data)| self.key_of(&given, &data, &events));
+        let (ids, events) = self.build_events(entries, &shared)?;
+        let key =
+            caller_key.map(|(caller_key, data)| self.idempotency_key(&caller_key, &data, &events));
         let mut unstored = if events.is_empty() {
             Vec::new()
         } else {
             self.store(events, key.as_ref()).await
         };
-        if let Some(all) = unstored.pop_if(|some| some.error.code == ApiCode::IdempotencyKeyReused)
+        if let Some(key_reused) =
+            unstored.pop_if(|failure| failure.error.code == ApiCode::IdempotencyKeyReused)
         {
-            return Err(all.error);
+            return Err(key_reused.error);
         }
         let mut failed: Vec<_> = unstored
             .iter()
-            .flat_map(|some| some.indexes.iter().map(|index| (*index, &some.error)))
+            .flat_map(|failure| failure.indexes.iter().map(|index| (*index, &failure.error)))
             .collect();
         failed.sort_unstable_by_key(|(index, _)| *index);
-        let took = clock::monotonic().saturating_since(begun);
-        self.node.publishes.batch(
+        let elapsed = clock::monotonic().saturating_since(started_at);
+        self.node.publishes.record_batch(
             self.labels(),
             ids.len().saturating_sub(failed.len()),
             failed.len(),
-            took,
+            elapsed,
         );
-        let entry = |(index, error): (usize, &ApiError)| {
+        let to_failed_entry = |(index, error): (usize, &ApiError)| {
             Some(FailedEntry {
                 id: ids.get(index)?.to_string(),
                 error: error.message.to_string(),
             })
         };
-        Ok(failed.into_iter().filter_map(entry).collect())
+        Ok(failed.into_iter().filter_map(to_failed_entry).collect())
     }
 
     /// The error for the entries of a bulk publish.
-    pub fn unfit(&self, error: &bulk::Error) -> ApiError {
+    pub fn bulk_error(&self, error: &bulk::Error) -> ApiError {
         let (pubsub, topic) = self.labels();
-        let place = format!("for topic {topic} pubsub {pubsub}");
-        let (reason, why) = match error {
+        let target = format!("for topic {topic} pubsub {pubsub}");
+        let (reason, message) = match error {
             bulk::Error::Json(_) => (
                 "DAPR_PUBSUB_UNMARSHAL_EVENTS",
-                format!("error when unmarshaling the request {place}: {error}"),
+                format!("error when unmarshaling the request {target}: {error}"),
             ),
             bulk::Error::EntryId | bulk::Error::TooMany => (
                 "DAPR_PUBSUB_MARSHAL_EVENTS",
-                format!("error marshaling events to bytes {place}. error: {error}"),
+                format!("error marshaling events to bytes {target}. error: {error}"),
             ),
             bulk::Error::Mismatch => {
-                let why = format!("error when marshalling cloud event envelope {place}: {error}");
-                ("DAPR_PUBSUB_MARSHAL_ENVELOPE", why)
+                let message =
+                    format!("error when marshalling cloud event envelope {target}: {error}");
+                ("DAPR_PUBSUB_MARSHAL_ENVELOPE", message)
             }
         };
-        refused(ApiCode::PubsubEvents, reason, pubsub, why)
+        pubsub_error(ApiCode::PubsubEvents, reason, pubsub, message)
     }
 
     /// The id and the event of each entry.
-    fn events_of<'e>(
+    fn build_events<'e>(
         &self,
         entries: Vec<PublishEntry<'e>>,
         shared: &EventMetadata,
     ) -> Result<(Vec<Cow<'e, str>>, Vec<OutgoingEvent>), ApiError> {
-        bulk::check_entries(&entries).map_err(|error| self.unfit(&error))?;
+        bulk::check_entries(&entries).map_err(|error| self.bulk_error(&error))?;
         let trace = self.trace();
-        let mut maker = self.origin(&trace).events();
+        let mut builder = self.origin(&trace).event_builder();
         let limit = self
             .node
             .config
             .http
             .max_body
-            .saturating_mul(GROWTH)
+            .saturating_mul(MAX_GROWTH_FACTOR)
             .max(MIN_EVENT_BYTES);
         let (mut ids, mut events, mut bytes) = (
             Vec::with_capacity(entries.len()),
@@ -268,23 +278,23 @@ impl<'a> PublishCall<'a> {
             id,
             data,
             content_type,
-            metadata: own,
+            metadata: entry_metadata,
         } in entries
         {
             let mut metadata = shared.clone();
-            metadata.extend(own);
-            let event = maker.event(new_id(), &data, &content_type, metadata);
-            let event = event.map_err(|error| self.no_event(&error))?;
-            let of_metadata = event
+            metadata.extend(entry_metadata);
+            let event = builder.build(new_id(), &data, &content_type, metadata);
+            let event = event.map_err(|error| self.envelope_error(&error))?;
+            let metadata_sizes = event
                 .metadata
                 .iter()
-                .map(|(name, value)| name.len() + value.len() + ENTRY_BYTES);
-            bytes += (event.payload.len() + of_metadata.sum::<usize>()) as u64;
+                .map(|(name, value)| name.len() + value.len() + ENTRY_OVERHEAD_BYTES);
+            bytes += (event.payload.len() + metadata_sizes.sum::<usize>()) as u64;
             if bytes > limit {
-                let why = format!(
+                let message = format!(
                     "the events and their metadata have more than {limit} bytes: send fewer at once"
                 );
-                return Err(ApiError::bad_request(why));
+                return Err(ApiError::bad_request(message));
             }
             ids.push(id);
             events.push(event);
@@ -293,25 +303,33 @@ impl<'a> PublishCall<'a> {
     }
 
     /// Takes the idempotency key out of the request, if it has one.
-    fn given_key(&self, metadata: &mut EventMetadata) -> Result<Option<GivenKey<'a>>, ApiError> {
-        let given = GivenKey::of_publish(&self.head.headers, metadata)?;
-        if given.is_some() && self.is_local() {
+    fn take_caller_key(
+        &self,
+        metadata: &mut EventMetadata,
+    ) -> Result<Option<CallerKey<'a>>, ApiError> {
+        let caller_key = CallerKey::from_publish(&self.head.headers, metadata)?;
+        if caller_key.is_some() && self.is_local() {
             return Err(ApiError::bad_request(
                 "pubsub.in-memory stores nothing, so it takes no idempotency key",
             ));
         }
-        Ok(given)
+        Ok(caller_key)
     }
 
     /// `data` is the digest of the data of all events. Of the rest, only the partition keys count,
     /// because they choose the shards. SDKs make other ids and traces for each attempt.
-    fn key_of(&self, given: &GivenKey<'_>, data: &str, events: &[OutgoingEvent]) -> IdempotencyKey {
+    fn idempotency_key(
+        &self,
+        caller_key: &CallerKey<'_>,
+        data: &str,
+        events: &[OutgoingEvent],
+    ) -> IdempotencyKey {
         let config = &self.node.config;
         let parts = events
             .iter()
             .map(|event| event.key.as_deref().unwrap_or_default())
             .chain([data]);
-        given.for_request(
+        caller_key.for_request(
             &config.app_id,
             parts.map(str::as_bytes),
             config.limits.idempotency_window,
@@ -325,7 +343,8 @@ impl<'a> PublishCall<'a> {
         key: Option<&IdempotencyKey>,
     ) -> Vec<UnstoredEvents> {
         let executors = self.resources.executors.as_ref();
-        let Some(executor) = executors.and_then(|all| all.outbound.of_pubsub(&self.component.name))
+        let Some(executor) =
+            executors.and_then(|all| all.outbound.for_pubsub(&self.component.name))
         else {
             return self.send(events, key).await;
         };
@@ -333,7 +352,7 @@ impl<'a> PublishCall<'a> {
             call: self,
             executor,
             key,
-            open: events.into_iter().enumerate().collect(),
+            pending: events.into_iter().enumerate().collect(),
         };
         Box::pin(executor.run(&self.component.name, &mut attempts)).await
     }
@@ -345,29 +364,30 @@ impl<'a> PublishCall<'a> {
         key: Option<&IdempotencyKey>,
     ) -> Vec<UnstoredEvents> {
         let (node, component, count) = (self.node, &*self.component, events.len());
-        let all = |error: ApiError| {
+        let fail_all = |error: ApiError| {
             vec![UnstoredEvents {
                 indexes: (0..count).collect(),
                 error,
             }]
         };
-        let gated_turn =
-            match SpanContext::of(&self.head.headers).map(|span| node.actors.gated_turn_of(span)) {
-                Some(Ok(actor)) => actor,
-                Some(Err(cut_off)) => return all(self.not_stored(&cut_off)),
-                None => None,
-            };
+        let gated_turn = match SpanContext::from_headers(&self.head.headers)
+            .map(|span| node.actors.find_gated_turn(span))
+        {
+            Some(Ok(actor)) => actor,
+            Some(Err(cut_off)) => return fail_all(self.store_error(&cut_off)),
+            None => None,
+        };
         if component.is_local {
             return self
                 .send_local(events)
                 .await
-                .map_or_else(all, |()| Vec::new());
+                .map_or_else(fail_all, |()| Vec::new());
         }
         // A key is in the partition of its topic, so it cannot join the commit of a turn.
         if let Some(actor) = gated_turn.filter(|_| key.is_none()) {
             return Box::pin(self.send_in_turn(&actor, events))
                 .await
-                .map_or_else(all, |()| Vec::new());
+                .map_or_else(fail_all, |()| Vec::new());
         }
         let topic = self.topic_key();
         let failures = match key {
@@ -385,7 +405,7 @@ impl<'a> PublishCall<'a> {
             }
         };
         let unstored = failures.into_iter().map(|failure| UnstoredEvents {
-            error: self.not_stored(&failure.error),
+            error: self.store_error(&failure.error),
             indexes: failure.indexes,
         });
         unstored.collect()
@@ -403,14 +423,16 @@ impl<'a> PublishCall<'a> {
                 .key
                 .get_or_insert_with(|| format!("{}/{}", actor.actor_type, actor.actor_id));
         }
-        let ops = vec![self.op_beside(actor, events)];
-        let source =
-            WriteSource::of_request(SpanContext::of(&self.head.headers), &self.head.headers);
+        let ops = vec![self.colocated_publish_op(actor, events)];
+        let source = WriteSource::from_request(
+            SpanContext::from_headers(&self.head.headers),
+            &self.head.headers,
+        );
         self.node
             .actors
             .transact(actor, source, ops, clock::wall())
             .await
-            .map_err(|error| self.not_stored(&error))
+            .map_err(|error| self.store_error(&error))
     }
 
     /// Whether the component is `pubsub.in-memory`.
@@ -424,7 +446,7 @@ impl<'a> PublishCall<'a> {
             .subscriber
             .publish(&self.component, self.topic, events)
             .await
-            .map_err(|error| self.failed(error))
+            .map_err(|error| self.error(error))
     }
 
     /// The events of a transaction, from the state key, the data and the metadata of each. Without
@@ -436,7 +458,7 @@ impl<'a> PublishCall<'a> {
         let trace = self.trace();
         let origin = self.origin(&trace);
         let event = |(key, data, metadata): (&str, Bytes, EventMetadata)| -> Result<OutgoingEvent, ApiError> {
-            let mut event = origin.outbox_event(new_id(), &data, &metadata).map_err(|error| self.no_event(&error))?;
+            let mut event = origin.outbox_event(new_id(), &data, &metadata).map_err(|error| self.envelope_error(&error))?;
             event.key.get_or_insert_with(|| key.to_owned());
             Ok(event)
         };
@@ -446,10 +468,14 @@ impl<'a> PublishCall<'a> {
     /// The operation that publishes the events in a command of this actor or bucket. Its shard is
     /// in their partition, also after a split. So later events of the same key cannot overtake
     /// them.
-    pub(super) fn op_beside(&self, key: &ActorKey, events: Vec<OutgoingEvent>) -> ActorOp {
+    pub(super) fn colocated_publish_op(
+        &self,
+        key: &ActorKey,
+        events: Vec<OutgoingEvent>,
+    ) -> ActorOp {
         let shard = self
             .topic_key()
-            .shard(self.node.actors.partitions().map().shard_beside(key));
+            .shard(self.node.actors.partitions().map().colocated_shard(key));
         publish_op(shard, &self.component.settings, events, clock::wall())
     }
 
@@ -461,8 +487,8 @@ impl<'a> PublishCall<'a> {
         )
     }
 
-    fn not_stored(&self, error: &callboard_actors::Error) -> ApiError {
-        common(error).unwrap_or_else(|| self.failed(error))
+    fn store_error(&self, error: &callboard_actors::Error) -> ApiError {
+        common_error(error).unwrap_or_else(|| self.error(error))
     }
 
     fn trace(&self) -> (String, String) {
@@ -486,22 +512,22 @@ impl<'a> PublishCall<'a> {
         (&self.component.name, self.topic)
     }
 
-    fn no_event(&self, error: &envelope::Error) -> ApiError {
-        let (code, reason, why) = match error {
+    fn envelope_error(&self, error: &envelope::Error) -> ApiError {
+        let (code, reason, message) = match error {
             envelope::Error::RawPayload(_) => {
-                let why = format!("failed deserializing metadata. Error: {error}");
+                let message = format!("failed deserializing metadata. Error: {error}");
                 (
                     ApiCode::PubsubRequestMetadata,
                     "DAPR_PUBSUB_METADATA_DESERIALIZATION",
-                    why,
+                    message,
                 )
             }
             envelope::Error::Rule(_) => {
-                let why = format!("the metadata {error}");
+                let message = format!("the metadata {error}");
                 (
                     ApiCode::PubsubRequestMetadata,
                     "DAPR_PUBSUB_METADATA_DESERIALIZATION",
-                    why,
+                    message,
                 )
             }
             envelope::Error::OverBudget(over) => return (*over).into(),
@@ -511,17 +537,18 @@ impl<'a> PublishCall<'a> {
                 "cannot create cloudevent".to_owned(),
             ),
         };
-        let facts = vec![
+        let metadata = vec![
             ("appID", self.node.config.app_id.clone()),
             ("error", error.to_string()),
         ];
         let resource = ErrorDetail::Resource("pubsub", self.component.name.clone());
-        ApiError::new(code, why).with_details(vec![ErrorDetail::Reason(reason, facts), resource])
+        ApiError::new(code, message)
+            .with_details(vec![ErrorDetail::Reason(reason, metadata), resource])
     }
 
-    fn failed(&self, why: impl Display) -> ApiError {
+    fn error(&self, message: impl Display) -> ApiError {
         let (pubsub, topic) = self.labels();
-        not_published(pubsub, topic, why)
+        publish_error(pubsub, topic, message)
     }
 }
 
@@ -531,69 +558,77 @@ struct PublishAttempts<'a> {
     executor: &'a PolicyExecutor,
     key: Option<&'a IdempotencyKey>,
     /// With their places in the request.
-    open: Vec<(usize, OutgoingEvent)>,
+    pending: Vec<(usize, OutgoingEvent)>,
 }
 
 impl PublishAttempts<'_> {
-    fn all_open(&self, why: impl Display) -> Vec<UnstoredEvents> {
-        let indexes = self.open.iter().map(|(index, _)| *index).collect();
+    fn fail_pending(&self, message: impl Display) -> Vec<UnstoredEvents> {
+        let indexes = self.pending.iter().map(|(index, _)| *index).collect();
         vec![UnstoredEvents {
             indexes,
-            error: self.call.failed(why),
+            error: self.call.error(message),
         }]
     }
 }
 
 impl RepeatableCall for PublishAttempts<'_> {
-    type Answer = Vec<UnstoredEvents>;
+    type Response = Vec<UnstoredEvents>;
 
     fn can_repeat(&self) -> bool {
         true
     }
 
-    async fn attempt(&mut self) -> Self::Answer {
-        let events: Vec<_> = self.open.iter().map(|(_, event)| event.clone()).collect();
-        let mut unstored = match self.executor.within(self.call.send(events, self.key)).await {
+    async fn attempt(&mut self) -> Self::Response {
+        let events: Vec<_> = self
+            .pending
+            .iter()
+            .map(|(_, event)| event.clone())
+            .collect();
+        let mut unstored = match self
+            .executor
+            .with_timeout(self.call.send(events, self.key))
+            .await
+        {
             Ok(unstored) => unstored,
-            Err(late) => return self.all_open(late),
+            Err(timeout) => return self.fail_pending(timeout),
         };
-        keep_failed(&mut self.open, &mut unstored);
+        retain_failed(&mut self.pending, &mut unstored);
         unstored
     }
 
-    fn outcome(answer: &Self::Answer) -> AttemptOutcome {
-        if answer.is_empty() {
+    fn outcome(response: &Self::Response) -> AttemptOutcome {
+        if response.is_empty() {
             AttemptOutcome::Succeeded
-        } else if answer.iter().any(|some| {
+        } else if response.iter().any(|failure| {
             matches!(
-                some.error.status,
+                failure.error.status,
                 StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY
             )
         }) {
             AttemptOutcome::Refused
         } else {
-            AttemptOutcome::Failed(FailureKind::NoAnswer)
+            AttemptOutcome::Failed(FailureKind::NoResponse)
         }
     }
 
-    fn refused(&self, why: BreakerRefusal) -> Self::Answer {
-        self.all_open(why)
+    fn refused(&self, refusal: BreakerRefusal) -> Self::Response {
+        self.fail_pending(refusal)
     }
 }
 
 /// Turns the places in an attempt into those in the request, and removes the stored events from
-/// `open`.
-fn keep_failed<T>(open: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvents]) {
+/// `pending`.
+fn retain_failed<T>(pending: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvents]) {
     let mut failed = BTreeSet::new();
-    for some in unstored {
-        some.indexes = some
+    for failure in unstored {
+        failure.indexes = failure
             .indexes
             .iter()
-            .filter_map(|place| Some(open.get(*place)?.0))
+            .filter_map(|position| Some(pending.get(*position)?.0))
             .collect();
-        failed.extend(some.indexes.iter().copied());
+        failed.extend(failure.indexes.iter().copied());
     }
-    open.retain(|(index, _)| failed.contains(index));
+    pending.retain(|(index, _)| failed.contains(index));
 }
 
 /// The error for a component that does not exist.
@@ -606,22 +641,27 @@ pub fn not_found(pubsub: &str) -> ApiError {
     .with_details(details)
 }
 
-fn not_published(pubsub: &str, topic: &str, why: impl Display) -> ApiError {
-    let why = format!("error when publishing to topic {topic} in pubsub {pubsub}: {why}");
-    refused(
+fn publish_error(pubsub: &str, topic: &str, message: impl Display) -> ApiError {
+    let message = format!("error when publishing to topic {topic} in pubsub {pubsub}: {message}");
+    pubsub_error(
         ApiCode::PubsubPublish,
         "DAPR_PUBSUB_PUBLISH_MESSAGE",
         pubsub,
-        why,
+        message,
     )
 }
 
-fn refused(code: ApiCode, reason: &'static str, pubsub: &str, why: impl Display) -> ApiError {
+fn pubsub_error(
+    code: ApiCode,
+    reason: &'static str,
+    pubsub: &str,
+    message: impl Display,
+) -> ApiError {
     let details = vec![
         ErrorDetail::Reason(reason, Vec::new()),
         ErrorDetail::Resource("pubsub", pubsub.to_owned()),
     ];
-    ApiError::new(code, why.to_string()).with_details(details)
+    ApiError::new(code, message.to_string()).with_details(details)
 }
 
 /// The `traceparent` and the `tracestate` of a request's events. If the node exports no spans, its
@@ -631,8 +671,8 @@ fn refused(code: ApiCode, reason: &'static str, pubsub: &str, why: impl Display)
 /// call to that actor would look like a deadlock. So the events get another mark if their trace
 /// runs on this node, unless it is sampled: then a span that does not exist would be a gap.
 fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, String) {
-    let (named, tracestate) = match head.extensions.get::<TraceContext>() {
-        Some(trace) if export::is_on() => (Some(trace.context), trace.tracestate.as_ref()),
+    let (context, tracestate) = match head.extensions.get::<TraceContext>() {
+        Some(trace) if export::is_enabled() => (Some(trace.context), trace.tracestate.as_ref()),
         Some(trace) => (
             trace.parent.map(|span| SpanContext {
                 span,
@@ -641,16 +681,19 @@ fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, Stri
             trace.tracestate.as_ref(),
         ),
         // A transaction has only its headers, which name the node's own span.
-        None => (SpanContext::of(&head.headers), head.headers.get(TRACESTATE)),
+        None => (
+            SpanContext::from_headers(&head.headers),
+            head.headers.get(TRACESTATE),
+        ),
     };
-    let traceparent = named.map(|named| {
+    let traceparent = context.map(|context| {
         let SpanContext {
             trace,
             span,
             is_sampled,
-        } = named;
+        } = context;
         let span = if !is_sampled && is_running(trace) {
-            named.turn(rand::random()).span
+            context.turn(rand::random()).span
         } else {
             span
         };
@@ -694,10 +737,10 @@ mod tests {
             error: not_found("p"),
         };
         let mut open: Vec<_> = "abcde".chars().enumerate().collect();
-        keep_failed(&mut open, &mut [failed(&[4]), failed(&[1, 3])]);
+        retain_failed(&mut open, &mut [failed(&[4]), failed(&[1, 3])]);
         assert_eq!(open, [(1, 'b'), (3, 'd'), (4, 'e')]);
         let mut second = [failed(&[1])];
-        keep_failed(&mut open, &mut second);
+        retain_failed(&mut open, &mut second);
         assert_eq!((open, &second[0].indexes[..]), (vec![(3, 'd')], &[3][..]));
     }
 }

@@ -18,12 +18,12 @@ pub async fn get(
     name: &str,
     namespace: Option<&str>,
 ) -> Result<SecretTexts, ApiError> {
-    let (resources, begun) = (node.resources.now(), clock::monotonic());
+    let (resources, started_at) = (node.resources.current(), clock::monotonic());
     check_store(&resources, store)?;
-    let found = read(&resources, store, name, namespace).await;
+    let result = read(&resources, store, name, namespace).await;
     node.components
-        .record(ComponentKind::Secret, (store, "get"), begun, &found);
-    found
+        .record(ComponentKind::Secret, (store, "get"), started_at, &result);
+    result
 }
 
 async fn read(
@@ -34,10 +34,10 @@ async fn read(
 ) -> Result<SecretTexts, ApiError> {
     if !resources
         .secrets
-        .allow(&resources.configuration.secrets, store, name)
+        .allows(&resources.configuration.secrets, store, name)
     {
-        let why = format!("access denied by policy to get {name:?} from {store:?}");
-        return Err(ApiError::new(ApiCode::PermissionDenied, why));
+        let message = format!("access denied by policy to get {name:?} from {store:?}");
+        return Err(ApiError::new(ApiCode::PermissionDenied, message));
     }
     resources
         .secrets
@@ -45,10 +45,11 @@ async fn read(
             std::env::var(variable).ok()
         })
         .await
-        .map_err(|why| {
-            let why =
-                format!("failed getting secret with key {name} from secret store {store}: {why}");
-            ApiError::new(ApiCode::SecretGet, why)
+        .map_err(|message| {
+            let message = format!(
+                "failed getting secret with key {name} from secret store {store}: {message}"
+            );
+            ApiError::new(ApiCode::SecretGet, message)
         })
 }
 
@@ -62,48 +63,52 @@ pub async fn get_all(
     store: &str,
     namespace: Option<&str>,
 ) -> Result<Vec<(String, SecretTexts)>, ApiError> {
-    let (resources, begun) = (node.resources.now(), clock::monotonic());
+    let (resources, started_at) = (node.resources.current(), clock::monotonic());
     check_store(&resources, store)?;
     let variables = std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
         .collect();
-    let all = resources
+    let secrets = resources
         .secrets
         .all(store, namespace, variables)
         .await
-        .map_err(|why| {
+        .map_err(|message| {
             ApiError::new(
                 ApiCode::SecretGet,
-                format!("failed getting secrets from secret store {store}: {why}"),
+                format!("failed getting secrets from secret store {store}: {message}"),
             )
         });
-    node.components
-        .record(ComponentKind::Secret, (store, "bulk_get"), begun, &all);
-    Ok(all?
+    node.components.record(
+        ComponentKind::Secret,
+        (store, "bulk_get"),
+        started_at,
+        &secrets,
+    );
+    Ok(secrets?
         .into_iter()
         .filter(|(name, _)| {
             resources
                 .secrets
-                .allow(&resources.configuration.secrets, store, name)
+                .allows(&resources.configuration.secrets, store, name)
         })
         .collect())
 }
 
 fn check_store(resources: &Resources, store: &str) -> Result<(), ApiError> {
     if resources.secrets.names().next().is_none() {
-        let why = resources
+        let message = resources
             .secrets
             .with_hint(store, "secret store is not configured");
-        return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, why));
+        return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, message));
     }
     match resources.secrets.names().any(|(name, _)| name == store) {
         true => Ok(()),
         false => {
-            let why = resources.secrets.with_hint(
+            let message = resources.secrets.with_hint(
                 store,
                 &format!("failed finding secret store with key {store}"),
             );
-            Err(ApiError::new(ApiCode::SecretStoreNotFound, why))
+            Err(ApiError::new(ApiCode::SecretStoreNotFound, message))
         }
     }
 }

@@ -44,11 +44,11 @@ pub type RequestMetadata = HashMap<String, String>;
 /// The metadata entry that puts keys into a bucket of their own.
 const PARTITION_KEY: &str = "partitionKey";
 /// How many keys are read at a time for one request. Each may have a large value.
-const PARALLEL: usize = 10;
+const MAX_CONCURRENT_READS: usize = 10;
 /// How many buckets of one request are written at a time.
-const PARALLEL_WRITES: usize = 64;
-/// The most bytes of values in one answer.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_CONCURRENT_WRITES: usize = 64;
+/// The most bytes of values in one response.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A stored value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,12 +62,12 @@ pub struct FoundValue {
 /// The value of one key in a bulk answer, or why it is missing.
 pub struct BulkItem {
     pub key: String,
-    pub found: Result<Option<FoundValue>, String>,
+    pub result: Result<Option<FoundValue>, String>,
 }
 
 /// Checks that there is a store of this name. The HTTP API does this before it parses a request.
-pub fn known(node: &NodeContext, store: &str) -> Result<(), ApiError> {
-    errors::store(node, store).map(|_| ())
+pub fn check_store_exists(node: &NodeContext, store: &str) -> Result<(), ApiError> {
+    errors::find_store(node, store).map(|_| ())
 }
 
 /// Returns `None` if there is no value under the key.
@@ -77,11 +77,15 @@ pub async fn get(
     key: &str,
     metadata: &RequestMetadata,
 ) -> Result<Option<FoundValue>, ApiError> {
-    let (store, begun) = (&errors::store(node, store)?, clock::monotonic());
-    let found = read(node, store, key, metadata).await;
-    node.components
-        .record(ComponentKind::State, (&store.name, "get"), begun, &found);
-    found
+    let (store, started_at) = (&errors::find_store(node, store)?, clock::monotonic());
+    let result = read(node, store, key, metadata).await;
+    node.components.record(
+        ComponentKind::State,
+        (&store.name, "get"),
+        started_at,
+        &result,
+    );
+    result
 }
 
 async fn read(
@@ -97,11 +101,11 @@ async fn read(
         .actors
         .state(&bucket, key)
         .await
-        .map_err(|error| operation.answer(store, &error))?;
-    if value.is_none() && named_partition_key(metadata).is_none() {
+        .map_err(|error| operation.to_api_error(store, &error))?;
+    if value.is_none() && explicit_partition_key(metadata).is_none() {
         Box::pin(layout::check_missing(node, store, operation)).await?;
     }
-    shown(store, value).map_err(|why| operation.failed(store, why))
+    decode_value(store, value).map_err(|reason| operation.error(store, reason))
 }
 
 /// Returns the values in the order of the keys. If one value cannot be decrypted or does not fit,
@@ -113,15 +117,15 @@ pub async fn get_bulk(
     parallelism: i64,
     metadata: &RequestMetadata,
 ) -> Result<Vec<BulkItem>, ApiError> {
-    let (store, begun) = (&errors::store(node, store)?, clock::monotonic());
-    let found = read_bulk(node, store, keys, parallelism, metadata).await;
+    let (store, started_at) = (&errors::find_store(node, store)?, clock::monotonic());
+    let result = read_bulk(node, store, keys, parallelism, metadata).await;
     node.components.record(
         ComponentKind::State,
         (&store.name, "bulk_get"),
-        begun,
-        &found,
+        started_at,
+        &result,
     );
-    found
+    result
 }
 
 async fn read_bulk(
@@ -145,68 +149,71 @@ async fn read_bulk(
         node.actors
             .state(&bucket, key)
             .await
-            .map_err(|error| StoreOperation::GetBulk.answer(store, &error))
+            .map_err(|error| StoreOperation::GetBulk.to_api_error(store, &error))
     };
-    let at_a_time = usize::try_from(parallelism)
+    let concurrency = usize::try_from(parallelism)
         .ok()
-        .filter(|wanted| *wanted > 0)
-        .unwrap_or(PARALLEL)
-        .min(PARALLEL);
+        .filter(|requested| *requested > 0)
+        .unwrap_or(MAX_CONCURRENT_READS)
+        .min(MAX_CONCURRENT_READS);
     let left_out = || {
         Err(format!(
-            "left out: the answer would have more than {MAX_ANSWER} bytes"
+            "left out: the answer would have more than {MAX_RESPONSE_BYTES} bytes"
         ))
     };
-    let (mut found, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-    for keys in keys.chunks(at_a_time) {
+    let (mut results, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+    for keys in keys.chunks(concurrency) {
         for value in join_all(keys.iter().map(&read)).await {
             let value = value?;
             bytes += value.as_ref().map_or(0, |value| value.value.len());
-            found.push(if bytes > MAX_ANSWER {
+            results.push(if bytes > MAX_RESPONSE_BYTES {
                 left_out()
             } else {
-                shown(store, value)
+                decode_value(store, value)
             });
         }
-        if bytes > MAX_ANSWER {
+        if bytes > MAX_RESPONSE_BYTES {
             break;
         }
     }
-    if found.iter().any(|found| matches!(found, Ok(None)))
-        && named_partition_key(metadata).is_none()
+    if results.iter().any(|results| matches!(results, Ok(None)))
+        && explicit_partition_key(metadata).is_none()
     {
         Box::pin(layout::check_missing(node, store, StoreOperation::GetBulk)).await?;
     }
-    found.resize_with(keys.len(), left_out);
+    results.resize_with(keys.len(), left_out);
     Ok(keys
         .into_iter()
-        .zip(found)
-        .map(|(key, found)| BulkItem { key, found })
+        .zip(results)
+        .map(|(key, results)| BulkItem {
+            key,
+            result: results,
+        })
         .collect())
 }
 
 /// One page of a store's values: those behind the key `after`, in the order of their keys. The
 /// second value says whether there may be more.
-pub async fn page(
+pub async fn read_page(
     node: &NodeContext,
     store: &StateComponent,
     after: Option<&str>,
 ) -> Result<(Vec<BulkItem>, bool), ApiError> {
     let bucket = bucket_key(node, store, "")?;
-    let (rows, more) = node
+    let (rows, has_more) = node
         .actors
         .state_page(&bucket, after)
         .await
-        .map_err(|error| StoreOperation::GetBulk.answer(store, &error))?;
-    let found = rows.into_iter().map(|row| BulkItem {
+        .map_err(|error| StoreOperation::GetBulk.to_api_error(store, &error))?;
+    let items = rows.into_iter().map(|row| BulkItem {
         key: row.key,
-        found: shown(store, Some(row.value)),
+        result: decode_value(store, Some(row.value)),
     });
-    Ok((found.collect(), more))
+    Ok((items.collect(), has_more))
 }
 
 pub async fn save(node: &NodeContext, store: &str, items: Vec<StateItem>) -> Result<(), ApiError> {
-    change(
+    commit_changes(
         node,
         store,
         StoreOperation::Save,
@@ -219,9 +226,13 @@ pub async fn save(node: &NodeContext, store: &str, items: Vec<StateItem>) -> Res
 pub async fn delete(node: &NodeContext, store: &str, item: StateItem) -> Result<(), ApiError> {
     let key = item.key.clone();
     if key == BY_KEY_MARK {
-        return Box::pin(layout::delete_mark(node, &*errors::store(node, store)?)).await;
+        return Box::pin(layout::delete_mark(
+            node,
+            &*errors::find_store(node, store)?,
+        ))
+        .await;
     }
-    change(
+    commit_changes(
         node,
         store,
         StoreOperation::Delete(&key),
@@ -236,7 +247,7 @@ pub async fn delete_bulk(
     store: &str,
     items: Vec<StateItem>,
 ) -> Result<(), ApiError> {
-    change(
+    commit_changes(
         node,
         store,
         StoreOperation::DeleteBulk,
@@ -255,9 +266,9 @@ pub async fn transact(
     metadata: &RequestMetadata,
     request: (&Parts, StateValueForm),
 ) -> Result<(), ApiError> {
-    let known = &errors::store(node, store)?;
+    let component = &errors::find_store(node, store)?;
     if operations.len() > limits::MAX_OPS {
-        return Err(errors::too_many(known, operations.len()));
+        return Err(errors::too_many_operations(component, operations.len()));
     }
     let _copies = hold_copies(metadata.iter(), operations.len())?;
     for item in operations
@@ -270,11 +281,11 @@ pub async fn transact(
                 .or_insert_with(|| value.clone());
         }
     }
-    let events = match &known.outbox {
+    let events = match &component.outbox {
         Some(settings) => Some(Box::new(
-            Box::pin(OutboxEvents::of(
+            Box::pin(OutboxEvents::new(
                 node,
-                (&**known, settings),
+                (&**component, settings),
                 request,
                 &operations,
             ))
@@ -289,19 +300,19 @@ pub async fn transact(
         if outbox::is_projection(&item) && operation.operation_type == "upsert" {
             continue;
         }
-        buckets.push(partition_key(known, &item.key, &item.metadata));
+        buckets.push(partition_key(component, &item.key, &item.metadata));
         changes.push(match operation.operation_type.as_str() {
             "upsert" => StateChange::Set(item),
             "delete" => StateChange::Delete(item),
             other => {
-                let why = format!("operation type {other} not supported");
-                return Err(ApiError::new(ApiCode::StateNotSupportedOperation, why));
+                let reason = format!("operation type {other} not supported");
+                return Err(ApiError::new(ApiCode::StateNotSupportedOperation, reason));
             }
         });
     }
     buckets.dedup();
     if buckets.len() > 1 {
-        let why = match known.partition_by {
+        let reason = match component.partition_by {
             PartitionBy::Prefix => String::new(),
             PartitionBy::Key => format!(
                 ": state store {store} has partitionBy: key, so give the transaction this \
@@ -309,10 +320,10 @@ pub async fn transact(
             ),
         };
         return Err(ApiError::bad_request(format_args!(
-            "the operations of a transaction have one {PARTITION_KEY}{why}"
+            "the operations of a transaction have one {PARTITION_KEY}{reason}"
         )));
     }
-    change(
+    commit_changes(
         node,
         store,
         StoreOperation::Transact,
@@ -321,35 +332,36 @@ pub async fn transact(
     )
     .await?;
     if let Some(events) = events {
-        Box::pin(events.committed()).await;
+        Box::pin(events.after_commit()).await;
     }
     Ok(())
 }
 
 /// The error for queries, which no store supports.
 pub fn query(node: &NodeContext, store: &str) -> ApiError {
-    errors::store(node, store).map_or_else(|unknown| unknown, |store| errors::no_query(&store))
+    errors::find_store(node, store)
+        .map_or_else(|unknown| unknown, |store| errors::query_unsupported(&store))
 }
 
 /// Commits the changes with one command per bucket. Most requests have only one bucket, as all with
 /// `events` have.
-async fn change(
+async fn commit_changes(
     node: &NodeContext,
     store: &str,
     operation: StoreOperation<'_>,
     changes: impl IntoIterator<Item = StateChange>,
     events: Option<&OutboxEvents<'_>>,
 ) -> Result<(), ApiError> {
-    let (store, begun) = (&errors::store(node, store)?, clock::monotonic());
+    let (store, started_at) = (&errors::find_store(node, store)?, clock::monotonic());
     // Boxed, because the future is large.
-    let changed = Box::pin(write(node, store, operation, changes, events)).await;
+    let result = Box::pin(write(node, store, operation, changes, events)).await;
     node.components.record(
         ComponentKind::State,
         (&store.name, operation.label()),
-        begun,
-        &changed,
+        started_at,
+        &result,
     );
-    changed
+    result
 }
 
 async fn write(
@@ -361,36 +373,36 @@ async fn write(
 ) -> Result<(), ApiError> {
     let now = clock::wall();
     let mut buckets: BTreeMap<String, StateChanges> = BTreeMap::new();
-    let mut uses_setting = false;
+    let mut uses_partition_by = false;
     for change in changes {
         let item = change.item();
         errors::check_key(store, &item.key)?;
-        uses_setting |= named_partition_key(&item.metadata).is_none();
+        uses_partition_by |= explicit_partition_key(&item.metadata).is_none();
         let bucket = buckets
             .entry(partition_key(store, &item.key, &item.metadata))
             .or_default();
         bucket
             .add(store, change, now)
-            .map_err(|unfit| operation.unfit(store, unfit))?;
+            .map_err(|unfit| operation.invalid_request(store, unfit))?;
     }
     let mut commands = Vec::with_capacity(buckets.len());
     for (partition_key, changes) in buckets {
         let (bucket, mut ops) = (bucket_key(node, store, &partition_key)?, changes.into_ops());
-        ops.extend(events.and_then(|events| events.op(&bucket)));
+        ops.extend(events.and_then(|events| events.publish_op(&bucket)));
         callboard_machine::partition::check_ops(&ops)
-            .map_err(|exceeded| operation.answer(store, &Error::Owner(exceeded.into())))?;
+            .map_err(|exceeded| operation.to_api_error(store, &Error::Owner(exceeded.into())))?;
         if partition_key.is_empty() {
-            layout::guard(node, store, operation, &mut ops).await?;
+            layout::guard_write(node, store, operation, &mut ops).await?;
         }
         commands.push((bucket, ops));
     }
-    if uses_setting && store.partition_by == PartitionBy::Key {
+    if uses_partition_by && store.partition_by == PartitionBy::Key {
         Box::pin(layout::mark_by_key(node, store, operation)).await?;
     }
     let commit = async |(bucket, ops): (ActorKey, _)| node.actors.write(&bucket, ops, now).await;
     let mut commands = commands.into_iter().peekable();
     while commands.peek().is_some() {
-        for written in join_all(commands.by_ref().take(PARALLEL_WRITES).map(&commit)).await {
+        for written in join_all(commands.by_ref().take(MAX_CONCURRENT_WRITES).map(&commit)).await {
             written.map_err(|error| layout::write_error(node, store, operation, &error))?;
         }
     }
@@ -398,27 +410,31 @@ async fn write(
 }
 
 /// An empty partition key counts as none.
-fn named_partition_key(metadata: &RequestMetadata) -> Option<&String> {
+fn explicit_partition_key(metadata: &RequestMetadata) -> Option<&String> {
     metadata.get(PARTITION_KEY).filter(|key| !key.is_empty())
 }
 
 /// The partition key that the request names for a key, or else that which the store gives it.
 fn partition_key(store: &StateComponent, key: &str, metadata: &RequestMetadata) -> String {
-    named_partition_key(metadata)
+    explicit_partition_key(metadata)
         .cloned()
         .unwrap_or_else(|| store.partition_by.partition_key(key))
 }
 
 /// The bucket with this app's keys in a store. `partition_key` is not checked, so it must not come
 /// from a request.
-pub fn bucket_place(node: &NodeContext, store: &StateComponent, partition_key: &str) -> ActorKey {
+pub fn bucket_key_unchecked(
+    node: &NodeContext,
+    store: &StateComponent,
+    partition_key: &str,
+) -> ActorKey {
     StateBucket {
         namespace: node.actors.namespace().to_owned(),
         store: store.name.clone(),
         prefix: store.prefix.clone(),
         partition_key: partition_key.to_owned(),
     }
-    .place()
+    .storage_key()
 }
 
 /// The bucket that a request names. All reads and writes of the state API find their bucket here.
@@ -432,7 +448,7 @@ fn bucket_key(
             "the {PARTITION_KEY} {partition_key} is reserved"
         )));
     }
-    let key = bucket_place(node, store, partition_key);
+    let key = bucket_key_unchecked(node, store, partition_key);
     // The names of store and prefix were checked when the resources were read, so only the
     // partition key can be too long.
     callboard_machine::partition::check_actor(&key)
@@ -440,7 +456,10 @@ fn bucket_key(
     Ok(key)
 }
 
-fn shown(store: &StateComponent, value: Option<StateValue>) -> Result<Option<FoundValue>, String> {
+fn decode_value(
+    store: &StateComponent,
+    value: Option<StateValue>,
+) -> Result<Option<FoundValue>, String> {
     let Some(value) = value else { return Ok(None) };
     let (expires, etag) = (expiry(&value), value.revision.to_string());
     let data = match &store.encryption {

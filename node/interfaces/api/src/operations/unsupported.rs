@@ -11,7 +11,7 @@ pub enum UnsupportedApi {
 
 impl UnsupportedApi {
     /// Finds the part by the path segment behind the version.
-    pub fn of_path(segment: &str) -> Option<Self> {
+    pub fn from_path_segment(segment: &str) -> Option<Self> {
         Some(match segment {
             "crypto" | "subtlecrypto" => UnsupportedApi::Cryptography,
             "conversation" => UnsupportedApi::Conversation,
@@ -20,27 +20,27 @@ impl UnsupportedApi {
     }
 
     /// Finds the part by a method of the gRPC API, with or without a suffix such as `Alpha1`.
-    pub fn of_method(name: &str) -> Option<Self> {
-        let plain = ["Alpha1", "Alpha2", "Beta1"]
+    pub fn from_grpc_method(name: &str) -> Option<Self> {
+        let base_name = ["Alpha1", "Alpha2", "Beta1"]
             .iter()
             .find_map(|stage| name.strip_suffix(stage))
             .unwrap_or(name);
-        Some(match plain {
+        Some(match base_name {
             "Encrypt" | "Decrypt" => UnsupportedApi::Cryptography,
             "Converse" => UnsupportedApi::Conversation,
-            plain if plain.starts_with("Subtle") => UnsupportedApi::Cryptography,
+            base_name if base_name.starts_with("Subtle") => UnsupportedApi::Cryptography,
             _ => return None,
         })
     }
 
-    pub fn refused(self) -> ApiError {
-        let what = match self {
+    pub fn to_error(self) -> ApiError {
+        let api = match self {
             UnsupportedApi::Cryptography => "cryptography API",
             UnsupportedApi::Conversation => "conversation API",
         };
         ApiError::new(
             ApiCode::ApiUnimplemented,
-            format!("this API is not implemented: this runtime has no {what}"),
+            format!("this API is not implemented: this runtime has no {api}"),
         )
     }
 }

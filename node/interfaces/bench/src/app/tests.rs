@@ -54,12 +54,12 @@ async fn sidecar() -> (u16, JoinSet<()>) {
                         } else {
                             StatusCode::OK
                         };
-                        return Ok::<_, Infallible>(text(status, &body));
+                        return Ok::<_, Infallible>(text_response(status, &body));
                     }
                     assert_eq!(parts.uri.path(), "/v1.0/actors/cat/tom/state");
                     let operations: serde_json::Value = serde_json::from_slice(&body).unwrap();
                     *value.lock() = operations[0]["request"]["value"].as_u64();
-                    Ok(text(StatusCode::NO_CONTENT, ""))
+                    Ok(text_response(StatusCode::NO_CONTENT, ""))
                 }
             });
             hyper::server::conn::http1::Builder::new()

@@ -10,9 +10,11 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::http;
 
-/// Starts a server on its own thread. `answer` gets the number of each request, and returns how
+/// Starts a server on its own thread. `response` gets the number of each request, and returns how
 /// long the whole server stalls, and the response. `None` closes the connection.
-fn serve(answer: impl Fn(u64) -> (Duration, Option<&'static str>) + Send + 'static) -> SocketAddr {
+fn serve(
+    response: impl Fn(u64) -> (Duration, Option<&'static str>) + Send + 'static,
+) -> SocketAddr {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap();
@@ -24,15 +26,15 @@ fn serve(answer: impl Fn(u64) -> (Duration, Option<&'static str>) + Send + 'stat
         let local = tokio::task::LocalSet::new();
         local.block_on(&runtime, async move {
             let listener = TcpListener::from_std(listener).unwrap();
-            let answer = Rc::new(answer);
+            let response = Rc::new(response);
             let requests = Rc::new(AtomicU64::new(0));
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let (answer, requests) = (Rc::clone(&answer), Rc::clone(&requests));
+                let (response, requests) = (Rc::clone(&response), Rc::clone(&requests));
                 tokio::task::spawn_local(async move {
                     let mut buffer = [0; 4096];
                     while stream.read(&mut buffer).await.is_ok_and(|read| read > 0) {
-                        let (stall, text) = answer(requests.fetch_add(1, Ordering::Relaxed));
+                        let (stall, text) = response(requests.fetch_add(1, Ordering::Relaxed));
                         std::thread::sleep(stall);
                         let Some(text) = text else { return };
                         stream.write_all(text.as_bytes()).await.unwrap();
@@ -49,7 +51,7 @@ const BUSY: &str = "HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n";
 
 fn plan(to: SocketAddr, connections: usize, arrival: ArrivalModel) -> LoadPlan {
     LoadPlan {
-        to: Arc::from([to]),
+        servers: Arc::from([to]),
         requests: Arc::from([http::request("GET", "/", "x", &[], b"").into()]),
         connections,
         arrival,
@@ -166,7 +168,7 @@ fn connections_start_with_different_requests() {
         ..plan("127.0.0.1:1".parse().unwrap(), 4, ArrivalModel::Closed)
     };
     let starts: Vec<_> = (0..4)
-        .map(|number| LoadClient::new(&plan, number).at)
+        .map(|number| LoadClient::new(&plan, number).next_request)
         .collect();
     assert_eq!(starts, [0, 2, 4, 6]);
 }
@@ -194,7 +196,7 @@ fn with_repeat_once_each_request_is_sent_once() {
 fn a_plan_is_divided_without_loss() {
     let requests: Vec<PreparedRequest> = (0..10).map(|n| Bytes::from(vec![n]).into()).collect();
     let plan = LoadPlan {
-        to: Arc::from(["127.0.0.1:1".parse().unwrap()]),
+        servers: Arc::from(["127.0.0.1:1".parse().unwrap()]),
         requests: requests.into(),
         connections: 7,
         arrival: ArrivalModel::Open(900.0),

@@ -20,7 +20,7 @@ use crate::usage;
 
 /// The shortest time between two readings. Without it, they would take a whole core while many
 /// nodes start.
-const READ_EVERY: Duration = Duration::from_millis(500);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The local and the remote address of a socket.
 type CallerSocket = (SocketAddr, SocketAddr);
@@ -29,12 +29,12 @@ type CallerSocket = (SocketAddr, SocketAddr);
 #[derive(Debug, Default)]
 pub struct StreamCallers {
     pub nodes: Mutex<Vec<Arc<NodeRelay>>>,
-    reading: tokio::sync::Mutex<ConnectionReading>,
+    last_scan: tokio::sync::Mutex<ConnectionScan>,
 }
 
 #[derive(Debug, Default)]
-struct ConnectionReading {
-    begun: Option<Instant>,
+struct ConnectionScan {
+    started_at: Option<Instant>,
     owners: HashMap<CallerSocket, Arc<NodeRelay>>,
 }
 
@@ -42,18 +42,25 @@ impl StreamCallers {
     /// The node that has an open connection between these addresses. `None`: no known process has
     /// it.
     pub async fn find(&self, from: SocketAddr, to: SocketAddr) -> Option<Arc<NodeRelay>> {
-        let asked = Instant::now();
-        let mut reading = self.reading.lock().await;
-        if reading.begun.is_none_or(|begun| begun <= asked) {
-            tokio::time::sleep_until(reading.begun.map_or(asked, |begun| begun + READ_EVERY)).await;
-            let begun = Some(Instant::now());
+        let requested_at = Instant::now();
+        let mut scan = self.last_scan.lock().await;
+        if scan
+            .started_at
+            .is_none_or(|started_at| started_at <= requested_at)
+        {
+            tokio::time::sleep_until(
+                scan.started_at
+                    .map_or(requested_at, |started_at| started_at + MIN_SCAN_INTERVAL),
+            )
+            .await;
+            let started_at = Some(Instant::now());
             let nodes = self.nodes.lock().clone();
             let owners = tokio::task::spawn_blocking(move || read_owners(&nodes))
                 .await
                 .ok()?;
-            *reading = ConnectionReading { begun, owners };
+            *scan = ConnectionScan { started_at, owners };
         }
-        reading.owners.get(&(from, to)).cloned()
+        scan.owners.get(&(from, to)).cloned()
     }
 }
 
@@ -122,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_belongs_to_the_node_whose_process_has_opened_it() {
-        let [other, own] = [LinkConditions::FINE; 2].map(relay).map(Arc::new);
+        let [other, own] = [LinkConditions::PERFECT; 2].map(relay).map(Arc::new);
         let callers = StreamCallers::default();
         callers.nodes.lock().extend([other, Arc::clone(&own)]);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,7 +1,7 @@
 //! Carries UDP datagrams between nodes.
 //!
 //! A datagram leaves through the socket of its sender's relay. So the receiver sees the address
-//! that the sender advertises, and its answer passes a relay, too. Datagrams of other programs are
+//! that the sender advertises, and its response passes a relay, too. Datagrams of other programs are
 //! dropped.
 
 use std::collections::HashMap;
@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep_until};
 use super::node::{NodeRelay, transmit};
 
 /// The most that UDP can carry.
-const MAX_DATAGRAM: usize = 65_535;
+const MAX_DATAGRAM_BYTES: usize = 65_535;
 /// Datagrams on their way to one node. Further ones are lost.
-const MAX_DATAGRAMS: usize = 1_024;
+const MAX_DATAGRAMS_IN_FLIGHT: usize = 1_024;
 
 /// A node's relay with its socket.
 #[derive(Debug, Clone)]
@@ -32,8 +32,8 @@ pub type DatagramPorts = Arc<Mutex<HashMap<SocketAddr, DatagramPort>>>;
 
 /// Carries each datagram that arrives at `port` to its node.
 pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
-    let mut on_their_way = JoinSet::new();
-    let mut buffer = vec![0; MAX_DATAGRAM];
+    let mut in_flight = JoinSet::new();
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         // An error reports an earlier datagram that did not arrive.
         let Ok((length, from)) = port.socket.recv_from(&mut buffer).await else {
@@ -42,16 +42,19 @@ pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
         let Some(sender) = senders.lock().get(&from).cloned() else {
             continue;
         };
-        while on_their_way.try_join_next().is_some() {}
+        while in_flight.try_join_next().is_some() {}
         let conditions = port.node.conditions();
-        if conditions.blocked || conditions.loses() || on_their_way.len() >= MAX_DATAGRAMS {
+        if conditions.blocked
+            || conditions.should_drop()
+            || in_flight.len() >= MAX_DATAGRAMS_IN_FLIGHT
+        {
             continue;
         }
         let due = transmit(Some(&sender.node), Some(&port.node), length, Instant::now())
             + conditions.delay;
         let datagram = buffer[..length].to_vec();
         let target = port.node.target;
-        on_their_way.spawn(async move {
+        in_flight.spawn(async move {
             sleep_until(due).await;
             // A datagram that cannot be sent is lost.
             let _ = sender.socket.send_to(&datagram, target).await;

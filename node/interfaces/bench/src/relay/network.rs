@@ -45,7 +45,7 @@ impl RelayNetwork {
             .spawn(move || runtime.block_on(dropped))?;
         Ok(Self {
             runtime: handle,
-            conditions: Mutex::new(LinkConditions::FINE),
+            conditions: Mutex::new(LinkConditions::PERFECT),
             callers: Arc::default(),
             ports: DatagramPorts::default(),
             _running: running,

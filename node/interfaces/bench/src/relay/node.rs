@@ -25,7 +25,7 @@ pub struct LinkConditions {
 
 impl LinkConditions {
     /// Everything passes at once.
-    pub const FINE: Self = Self {
+    pub const PERFECT: Self = Self {
         delay: Duration::ZERO,
         bandwidth: None,
         loss: 0.0,
@@ -36,11 +36,11 @@ impl LinkConditions {
     pub fn with_round_trip(round_trip: Duration) -> Self {
         Self {
             delay: round_trip / 2,
-            ..Self::FINE
+            ..Self::PERFECT
         }
     }
 
-    pub(super) fn loses(self) -> bool {
+    pub(super) fn should_drop(self) -> bool {
         self.loss > 0.0 && rand::random_bool(self.loss)
     }
 }
@@ -106,7 +106,7 @@ impl NodeRelay {
         *self.conditions.borrow()
     }
 
-    pub(super) async fn until_unblocked(&self) {
+    pub(super) async fn wait_until_unblocked(&self) {
         // The wait cannot fail, because `self` has the sender.
         let _ = self
             .conditions
@@ -171,7 +171,7 @@ pub(super) mod tests {
     pub fn limited(bandwidth: u64) -> LinkConditions {
         LinkConditions {
             bandwidth: NonZeroU64::new(bandwidth),
-            ..LinkConditions::FINE
+            ..LinkConditions::PERFECT
         }
     }
 
@@ -237,7 +237,7 @@ pub(super) mod tests {
         let node = relay(limited(1));
         let now = Instant::now();
         transmit(Some(&node), None, 1_000, now);
-        node.set(LinkConditions::FINE);
+        node.set(LinkConditions::PERFECT);
         assert_eq!(transmit(Some(&node), None, 1_000, now), now);
     }
 }

@@ -19,81 +19,90 @@ use super::callers::StreamCallers;
 use super::node::{NodeRelay, transmit};
 
 /// The streams of a node take turns with pieces of this size.
-const MAX_PIECE: usize = 16 << 10;
+const MAX_CHUNK_BYTES: usize = 16 << 10;
 /// Pieces in one direction of one stream: at most 32 MiB, which allows 300 MB/s at a round trip of
 /// 200 ms.
-const MAX_PIECES: usize = 2_048;
+const MAX_CHUNKS_IN_FLIGHT: usize = 2_048;
 /// Streams to one node at a time.
 const MAX_STREAMS: usize = 4_096;
 /// The next piece is read this long before the link is free, so that a late timer wastes no
 /// bandwidth.
 const READ_AHEAD: Duration = Duration::from_millis(5);
 /// The shortest time after which TCP sends a lost piece again.
-const RESENT_AFTER: Duration = Duration::from_millis(200);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 /// The pause after the listener has failed, for example for lack of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The nodes at the two ends of a stream.
 struct RelayedStreamEnds {
     /// Empty until it is found. The stream does not wait for that, because the wait would add to
     /// the delay.
     caller: OnceLock<Arc<NodeRelay>>,
-    called: Arc<NodeRelay>,
+    callee: Arc<NodeRelay>,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum StreamDirection {
-    ToCalled,
+    ToCallee,
     ToCaller,
 }
 
 /// Carries each stream that `listener` accepts to the node.
-pub async fn serve(listener: TcpListener, called: Arc<NodeRelay>, callers: Arc<StreamCallers>) {
+pub async fn serve(listener: TcpListener, callee: Arc<NodeRelay>, callers: Arc<StreamCallers>) {
     let mut streams = JoinSet::new();
     loop {
         while streams.len() >= MAX_STREAMS {
             streams.join_next().await;
         }
-        let Ok((near, from)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
+        let Ok((inbound, from)) = listener.accept().await else {
+            sleep(ACCEPT_BACKOFF).await;
             continue;
         };
         while streams.try_join_next().is_some() {}
-        streams.spawn(carry(near, from, Arc::clone(&called), Arc::clone(&callers)));
+        streams.spawn(relay_stream(
+            inbound,
+            from,
+            Arc::clone(&callee),
+            Arc::clone(&callers),
+        ));
     }
 }
 
-async fn carry(
-    mut near: TcpStream,
+async fn relay_stream(
+    mut inbound: TcpStream,
     from: SocketAddr,
-    called: Arc<NodeRelay>,
+    callee: Arc<NodeRelay>,
     callers: Arc<StreamCallers>,
 ) {
-    called.until_unblocked().await;
+    callee.wait_until_unblocked().await;
     // If the node does not listen, the stream ends, as it would without a relay.
-    let Ok(mut far) = TcpStream::connect(called.target).await else {
+    let Ok(mut outbound) = TcpStream::connect(callee.target).await else {
         return;
     };
-    if near.set_nodelay(true).and(far.set_nodelay(true)).is_err() {
+    if inbound
+        .set_nodelay(true)
+        .and(outbound.set_nodelay(true))
+        .is_err()
+    {
         return;
     }
     let ends = RelayedStreamEnds {
         caller: OnceLock::new(),
-        called,
+        callee,
     };
     let find_caller = async {
-        if let Some(caller) = callers.find(from, ends.called.address()).await {
+        if let Some(caller) = callers.find(from, ends.callee.address()).await {
             ends.caller.get_or_init(|| caller);
         }
         std::future::pending().await
     };
-    let (near_in, near_out) = near.split();
-    let (far_in, far_out) = far.split();
+    let (from_caller, to_caller) = inbound.split();
+    let (from_callee, to_callee) = outbound.split();
     // When one direction ends, both end: nodes do not use half-open streams.
     tokio::select! {
         () = find_caller => {}
-        () = delay_line(near_in, far_out, &ends, StreamDirection::ToCalled) => {}
-        () = delay_line(far_in, near_out, &ends, StreamDirection::ToCaller) => {}
+        () = delay_line(from_caller, to_callee, &ends, StreamDirection::ToCallee) => {}
+        () = delay_line(from_callee, to_caller, &ends, StreamDirection::ToCaller) => {}
     }
 }
 
@@ -104,33 +113,33 @@ async fn delay_line(
     ends: &RelayedStreamEnds,
     direction: StreamDirection,
 ) {
-    let (line, mut pieces) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_PIECES);
+    let (line, mut chunks) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
     let read = async move {
-        let mut buffer = vec![0; MAX_PIECE];
-        while let Ok(room) = line.reserve().await
+        let mut buffer = vec![0; MAX_CHUNK_BYTES];
+        while let Ok(permit) = line.reserve().await
             && let Ok(length @ 1..) = from.read(&mut buffer).await
         {
-            let passed = ends.transmit(direction, length);
-            let conditions = ends.called.conditions();
-            let resent = if conditions.loses() {
-                RESENT_AFTER
+            let transmitted_at = ends.transmit(direction, length);
+            let conditions = ends.callee.conditions();
+            let retransmit_delay = if conditions.should_drop() {
+                RETRANSMIT_DELAY
             } else {
                 Duration::ZERO
             };
-            room.send((
-                passed + conditions.delay + resent,
+            permit.send((
+                transmitted_at + conditions.delay + retransmit_delay,
                 buffer[..length].to_vec(),
             ));
-            until(passed - READ_AHEAD).await;
+            sleep_unless_due(transmitted_at - READ_AHEAD).await;
         }
         drop(line);
         std::future::pending().await
     };
     let write = async move {
-        while let Some((due, piece)) = pieces.recv().await {
-            until(due).await;
-            ends.called.until_unblocked().await;
-            if to.write_all(&piece).await.is_err() {
+        while let Some((due, chunk)) = chunks.recv().await {
+            sleep_unless_due(due).await;
+            ends.callee.wait_until_unblocked().await;
+            if to.write_all(&chunk).await.is_err() {
                 return;
             }
         }
@@ -142,7 +151,7 @@ async fn delay_line(
 }
 
 /// Unlike `sleep_until`, this does not wait for the next tick of the timer if the time has come.
-async fn until(time: Instant) {
+async fn sleep_unless_due(time: Instant) {
     if time > Instant::now() {
         sleep_until(time).await;
     }
@@ -151,10 +160,10 @@ async fn until(time: Instant) {
 impl RelayedStreamEnds {
     fn transmit(&self, direction: StreamDirection, length: usize) -> Instant {
         let caller = self.caller.get().map(Arc::as_ref);
-        let called = Some(self.called.as_ref());
+        let callee = Some(self.callee.as_ref());
         match direction {
-            StreamDirection::ToCalled => transmit(caller, called, length, Instant::now()),
-            StreamDirection::ToCaller => transmit(called, caller, length, Instant::now()),
+            StreamDirection::ToCallee => transmit(caller, callee, length, Instant::now()),
+            StreamDirection::ToCaller => transmit(callee, caller, length, Instant::now()),
         }
     }
 }
@@ -174,7 +183,7 @@ mod tests {
     fn ends(conditions: LinkConditions) -> RelayedStreamEnds {
         RelayedStreamEnds {
             caller: OnceLock::new(),
-            called: Arc::new(relay(conditions)),
+            callee: Arc::new(relay(conditions)),
         }
     }
 
@@ -187,7 +196,7 @@ mod tests {
             sent.as_slice(),
             &mut arrived,
             ends,
-            StreamDirection::ToCalled,
+            StreamDirection::ToCallee,
         )
         .await;
         assert!(arrived == sent, "the bytes have changed");
@@ -198,65 +207,65 @@ mod tests {
     async fn many_pieces_take_the_delay_once() {
         let ends = ends(LinkConditions::with_round_trip(2 * DELAY));
         assert_eq!(time_to_carry(&ends, 1).await, DELAY);
-        assert_eq!(time_to_carry(&ends, 100 * MAX_PIECE).await, DELAY);
+        assert_eq!(time_to_carry(&ends, 100 * MAX_CHUNK_BYTES).await, DELAY);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_time_for_the_bandwidth_adds_to_the_delay() {
         let ends = ends(LinkConditions {
             delay: DELAY,
-            ..limited(4 * MAX_PIECE as u64)
+            ..limited(4 * MAX_CHUNK_BYTES as u64)
         });
         assert_eq!(
-            time_to_carry(&ends, 40 * MAX_PIECE).await,
+            time_to_carry(&ends, 40 * MAX_CHUNK_BYTES).await,
             Duration::from_secs(10) + DELAY
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_uses_the_bandwidth_of_its_caller() {
-        let ends = ends(LinkConditions::FINE);
+        let ends = ends(LinkConditions::PERFECT);
         let caller = ends
             .caller
-            .get_or_init(|| Arc::new(relay(limited(MAX_PIECE as u64))));
+            .get_or_init(|| Arc::new(relay(limited(MAX_CHUNK_BYTES as u64))));
         assert_eq!(
-            time_to_carry(&ends, 3 * MAX_PIECE).await,
+            time_to_carry(&ends, 3 * MAX_CHUNK_BYTES).await,
             Duration::from_secs(3)
         );
-        assert_eq!(caller.bytes().sent, ends.called.bytes().received);
+        assert_eq!(caller.bytes().sent, ends.callee.bytes().received);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lost_piece_arrives_late() {
         let ends = ends(LinkConditions {
             loss: 1.0,
-            ..LinkConditions::FINE
+            ..LinkConditions::PERFECT
         });
-        assert_eq!(time_to_carry(&ends, 1).await, RESENT_AFTER);
+        assert_eq!(time_to_carry(&ends, 1).await, RETRANSMIT_DELAY);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_blocked_stream_goes_on_after_the_block() {
         let ends = ends(LinkConditions {
             blocked: true,
-            ..LinkConditions::FINE
+            ..LinkConditions::PERFECT
         });
         let unblock = async {
             sleep(HOUR).await;
-            ends.called.set(LinkConditions::FINE);
+            ends.callee.set(LinkConditions::PERFECT);
         };
         assert_eq!(tokio::join!(time_to_carry(&ends, 1), unblock).0, HOUR);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_receiver_that_does_not_read_stops_the_sender() {
-        let ends = ends(LinkConditions::FINE);
+        let ends = ends(LinkConditions::PERFECT);
         let (to, _unread) = duplex(1);
-        let endless = delay_line(tokio::io::repeat(0), to, &ends, StreamDirection::ToCalled);
+        let endless = delay_line(tokio::io::repeat(0), to, &ends, StreamDirection::ToCallee);
         assert!(timeout(HOUR, endless).await.is_err());
         assert_eq!(
-            ends.called.bytes().received,
-            ((MAX_PIECES + 1) * MAX_PIECE) as u64
+            ends.callee.bytes().received,
+            ((MAX_CHUNKS_IN_FLIGHT + 1) * MAX_CHUNK_BYTES) as u64
         );
     }
 }

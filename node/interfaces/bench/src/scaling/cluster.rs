@@ -15,9 +15,9 @@ use serde_json::Value;
 use super::args::ScalingBenchArgs;
 use crate::app::EchoProtocol;
 use crate::args::BenchArgs;
+use crate::deployment::{self, BenchDeployment, BenchNodeLaunch};
 use crate::http;
 use crate::load::{self, ArrivalModel, LoadOutcome, LoadPlan, RepeatMode};
-use crate::place::{self, BenchNodeLaunch, BenchPlace};
 use crate::relay::{LinkConditions, NodeRelay, RelayNetwork};
 use crate::scenario::SidecarTarget;
 use crate::wire::PreparedRequest;
@@ -26,16 +26,16 @@ use crate::wire::PreparedRequest;
 /// connection takes a port there.
 const BASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 78, 0, 0);
 /// How long all moves after a change may take.
-const SETTLE_TIME: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The cluster must be at rest for this long, because a further plan may follow the last move.
-const QUIET_TIME: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a list of requests may take, if each is sent once.
-const SEND_TIME: Duration = Duration::from_secs(3_600);
+const SEND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// What a node does in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NodeDuty {
+pub enum BenchNodeRole {
     /// It holds copies, and has no app.
     Storage,
     /// It holds copies, and its app hosts actors.
@@ -48,7 +48,7 @@ pub enum NodeDuty {
 #[derive(Debug, Clone)]
 pub struct RelayedNode {
     pub name: String,
-    pub duty: NodeDuty,
+    pub role: BenchNodeRole,
     pub target: SidecarTarget,
     pub metrics: SocketAddr,
     pub relay: Arc<NodeRelay>,
@@ -66,17 +66,17 @@ pub struct RelayedCluster<'a> {
     args: BenchArgs,
     env: &'a ProcessEnv,
     network: &'a RelayNetwork,
-    place: &'a mut BenchPlace,
+    deployment: &'a mut BenchDeployment,
 }
 
 impl<'a> RelayedCluster<'a> {
-    /// A cluster without nodes. Its place is added to `places`, and the caller stops it.
+    /// A cluster without nodes. Its place is added to `deployments`, and the caller stops it.
     pub fn new(
         scaling: &ScalingBenchArgs,
         env: &'a ProcessEnv,
         binary: &Path,
         network: &'a RelayNetwork,
-        places: &'a mut Vec<BenchPlace>,
+        deployments: &'a mut Vec<BenchDeployment>,
     ) -> anyhow::Result<Self> {
         let args = BenchArgs {
             binary: Some(binary.to_owned()),
@@ -84,23 +84,23 @@ impl<'a> RelayedCluster<'a> {
             node_flags: scaling.node_flags.clone(),
             ..BenchArgs::parse_from(["callboard bench"])
         };
-        let place = BenchPlace::add_empty(&args, env, places)?;
+        let deployment = BenchDeployment::add_empty(&args, env, deployments)?;
         let mut cluster = Self {
             nodes: Vec::new(),
             variables: Vec::new(),
-            id: place::next_id(),
+            id: deployment::next_id(),
             args,
             env,
             network,
-            place,
+            deployment,
         };
         // The data is removed after the stop, so a node needs no time to hand it over.
-        cluster.default_flag("--dapr-graceful-shutdown-seconds", "1");
+        cluster.set_default_flag("--dapr-graceful-shutdown-seconds", "1");
         Ok(cluster)
     }
 
     /// Gives a flag to the nodes that start from here on, unless the user has given it.
-    pub fn default_flag(&mut self, flag: &str, value: &str) {
+    pub fn set_default_flag(&mut self, flag: &str, value: &str) {
         if !self
             .args
             .node_flags
@@ -117,18 +117,18 @@ impl<'a> RelayedCluster<'a> {
     }
 
     /// Adds nodes with this duty until there are `count` of them, and waits until nothing moves.
-    pub async fn grow(&mut self, duty: NodeDuty, count: usize) -> anyhow::Result<()> {
-        for _ in self.with_duty(duty).count()..count {
-            self.add(duty).await?;
+    pub async fn grow(&mut self, role: BenchNodeRole, count: usize) -> anyhow::Result<()> {
+        for _ in self.with_role(role).count()..count {
+            self.add(role).await?;
         }
-        self.settle().await?;
+        self.wait_until_settled().await?;
         // Until then, new actors go only to the apps that were there before.
-        tokio::time::sleep(hosts::STABLE).await;
+        tokio::time::sleep(hosts::HOST_WARMUP).await;
         Ok(())
     }
 
     /// Starts a node behind a relay, and waits until it is healthy.
-    pub async fn add(&mut self, duty: NodeDuty) -> anyhow::Result<RelayedNode> {
+    pub async fn add(&mut self, role: BenchNodeRole) -> anyhow::Result<RelayedNode> {
         let number = u32::try_from(self.nodes.len())? + 1;
         let host = Ipv4Addr::from(BASE_ADDRESS.to_bits() + number);
         let port = TcpListener::bind((host, 0))?.local_addr()?.port();
@@ -136,14 +136,14 @@ impl<'a> RelayedCluster<'a> {
             .network
             .add((host, port).into())
             .context("open a relay")?;
-        let (role, app) = match duty {
-            NodeDuty::Storage => ("storage", None),
-            NodeDuty::StorageWithApp => ("storage", Some(EchoProtocol::Http)),
-            NodeDuty::Gateway => ("gateway", Some(EchoProtocol::Http)),
+        let (role_flag, app) = match role {
+            BenchNodeRole::Storage => ("storage", None),
+            BenchNodeRole::StorageWithApp => ("storage", Some(EchoProtocol::Http)),
+            BenchNodeRole::Gateway => ("gateway", Some(EchoProtocol::Http)),
         };
         let mut flags = vec![
             format!("--cluster={}", self.id),
-            format!("--role={role}"),
+            format!("--role={role_flag}"),
             format!("--dapr-internal-grpc-listen-address={host}"),
             format!("--dapr-internal-grpc-port={port}"),
             format!("--advertise={}", relay.address().ip()),
@@ -160,14 +160,14 @@ impl<'a> RelayedCluster<'a> {
             flags,
             app,
         };
-        let started = |supervisor| relay.set_supervisor(supervisor);
+        let on_spawn = |supervisor| relay.set_supervisor(supervisor);
         let (target, metrics) = self
-            .place
-            .start_apart(&self.args, self.env, &launch, &self.variables, started)
+            .deployment
+            .start_isolated(&self.args, self.env, &launch, &self.variables, on_spawn)
             .await?;
         let node = RelayedNode {
             name,
-            duty,
+            role,
             target,
             metrics,
             relay,
@@ -176,8 +176,8 @@ impl<'a> RelayedCluster<'a> {
         Ok(node)
     }
 
-    pub fn with_duty(&self, duty: NodeDuty) -> impl Iterator<Item = &RelayedNode> {
-        self.nodes.iter().filter(move |node| node.duty == duty)
+    pub fn with_role(&self, role: BenchNodeRole) -> impl Iterator<Item = &RelayedNode> {
+        self.nodes.iter().filter(move |node| node.role == role)
     }
 
     /// The HTTP APIs of all nodes.
@@ -200,7 +200,7 @@ impl<'a> RelayedCluster<'a> {
             &[],
             b"",
         );
-        let (status, body) = http::ask(address, &request)
+        let (status, body) = http::fetch_once(address, &request)
             .await
             .with_context(|| format!("ask for {route}"))?;
         ensure!(status == 200, "ask for {route}: status {status}");
@@ -223,16 +223,16 @@ impl<'a> RelayedCluster<'a> {
             &[],
             b"",
         );
-        let (status, _) = http::ask(address, &request)
+        let (status, _) = http::fetch_once(address, &request)
             .await
             .with_context(|| format!("put {route}"))?;
         ensure!(status == 204, "put {route}: status {status}");
         Ok(())
     }
 
-    async fn settle(&self) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        let mut last_change = begun;
+    async fn wait_until_settled(&self) -> anyhow::Result<()> {
+        let started = Instant::now();
+        let mut last_change = started;
         // A new node gets its share of the leaders only after this time, and the status does not
         // count that as a move.
         let balanced_after = if self.nodes.len() > 1 {
@@ -240,13 +240,15 @@ impl<'a> RelayedCluster<'a> {
         } else {
             Duration::ZERO
         };
-        while last_change.elapsed() < QUIET_TIME || begun.elapsed() < balanced_after + QUIET_TIME {
+        while last_change.elapsed() < QUIET_PERIOD
+            || started.elapsed() < balanced_after + QUIET_PERIOD
+        {
             ensure!(
-                begun.elapsed() < SETTLE_TIME,
-                "the cluster did not come to rest within {SETTLE_TIME:?}"
+                started.elapsed() < SETTLE_TIMEOUT,
+                "the cluster did not come to rest within {SETTLE_TIMEOUT:?}"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.is_at_rest().await.unwrap_or(false) {
+            if !self.is_settled().await.unwrap_or(false) {
                 last_change = Instant::now();
             }
         }
@@ -254,16 +256,19 @@ impl<'a> RelayedCluster<'a> {
     }
 
     /// Whether all nodes are up, each storage node has copies, and nothing moves.
-    async fn is_at_rest(&self) -> anyhow::Result<bool> {
+    async fn is_settled(&self) -> anyhow::Result<bool> {
         let status = self.get("status").await?;
         let is_owned = status["partitions"]["unowned"]
             .as_array()
             .is_some_and(Vec::is_empty);
-        if status["nodes"]["up"] != self.nodes.len() || place::is_changing(&status) || !is_owned {
+        if status["nodes"]["up"] != self.nodes.len()
+            || deployment::is_changing(&status)
+            || !is_owned
+        {
             return Ok(false);
         }
-        let listed = self.get("nodes").await?;
-        let nodes = listed["nodes"]
+        let response = self.get("nodes").await?;
+        let nodes = response["nodes"]
             .as_array()
             .context("the answer has no nodes")?;
         Ok(nodes
@@ -278,7 +283,7 @@ pub async fn send_once(
     requests: Arc<[PreparedRequest]>,
     connections: usize,
 ) -> anyhow::Result<LoadOutcome> {
-    let plan = closed_loop(to, requests, connections, SEND_TIME);
+    let plan = closed_loop(to, requests, connections, SEND_TIMEOUT);
     run_without_errors(LoadPlan {
         warm_up: Duration::ZERO,
         repeat: RepeatMode::Once,
@@ -296,7 +301,7 @@ pub fn closed_loop(
 ) -> LoadPlan {
     let arrival = ArrivalModel::Closed;
     LoadPlan {
-        to,
+        servers: to,
         requests,
         connections,
         arrival,

@@ -11,7 +11,7 @@ use callboard_util::human;
 
 use super::args::ScalingBenchArgs;
 use super::cluster::{
-    NodeDuty, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
+    BenchNodeRole, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
 };
 use super::row::ScalingCell;
 use crate::counters;
@@ -28,7 +28,7 @@ pub const FEW_GATEWAYS: usize = 10;
 const SPREAD_WRITES: usize = 3_000;
 /// The value that a turn writes. With the default bandwidth, nine nodes commit so few that two
 /// cores suffice.
-const LARGE_VALUE: usize = 16_000;
+const LARGE_VALUE_BYTES: usize = 16_000;
 /// More connections would only lengthen the queues of the links, in which the heartbeats wait, too.
 const CONNECTIONS_PER_NODE: usize = 4;
 
@@ -45,16 +45,18 @@ pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<Sc
     let resources = tempfile::TempDir::new().context("make a folder for the resources")?;
     std::fs::write(resources.path().join("store.yaml"), SPREAD_STORE)
         .context("write a Component")?;
-    cluster.default_flag("--resources-path", &resources.path().to_string_lossy());
-    cluster.grow(NodeDuty::StorageWithApp, 1).await?;
-    cluster.grow(NodeDuty::StorageWithApp, MANY_NODES).await?;
+    cluster.set_default_flag("--resources-path", &resources.path().to_string_lossy());
+    cluster.grow(BenchNodeRole::StorageWithApp, 1).await?;
+    cluster
+        .grow(BenchNodeRole::StorageWithApp, MANY_NODES)
+        .await?;
     let status = cluster.get("status").await?;
-    let copies = status["replicas"]
+    let replicas = status["replicas"]
         .as_f64()
         .context("the status has no number of copies")?;
-    let actors = copies * largest_part_of_entries(&cluster, Scenario::ReadWrite).await?;
-    let store = copies * largest_part_of_entries(&cluster, Scenario::State).await?;
-    let even = copies / MANY_NODES as f64;
+    let actors = replicas * max_log_entry_share(&cluster, Scenario::ReadWrite).await?;
+    let store = replicas * max_log_entry_share(&cluster, Scenario::State).await?;
+    let even = replicas / MANY_NODES as f64;
     Ok(ScalingCell {
         figure: format!("{actors:.2}; {store:.2}"),
         details: format!(
@@ -66,7 +68,7 @@ pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<Sc
 
 /// Sends the writes, and returns the busiest node's part of the entries that all nodes have added
 /// to their logs.
-async fn largest_part_of_entries(
+async fn max_log_entry_share(
     cluster: &RelayedCluster<'_>,
     scenario: Scenario,
 ) -> anyhow::Result<f64> {
@@ -74,7 +76,7 @@ async fn largest_part_of_entries(
         actors: SPREAD_WRITES,
         ..cluster.nodes[0].target.clone()
     };
-    let writes = scenario::requests(scenario, &target).context(scenario.needs())?;
+    let writes = scenario::requests(scenario, &target).context(scenario.requirement())?;
     let before = log_entries(cluster).await?;
     send_once(cluster.addresses(), writes, cluster.nodes.len()).await?;
     let after = log_entries(cluster).await?;
@@ -101,7 +103,9 @@ pub async fn split_wait(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
-    cluster.grow(NodeDuty::StorageWithApp, FEW_NODES).await?;
+    cluster
+        .grow(BenchNodeRole::StorageWithApp, FEW_NODES)
+        .await?;
     let turns = scenario::requests(Scenario::ReadWrite, &cluster.nodes[0].target)
         .context("the node has no app")?;
     let load = || {
@@ -112,12 +116,12 @@ pub async fn split_wait(
             args.duration,
         ))
     };
-    let count = async || {
+    let partition_count = async || {
         cluster.get("status").await?["partitions"]["total"]
             .as_u64()
             .context("no number of partitions")
     };
-    let (before, at_rest) = (count().await?, load().await?);
+    let (before, baseline) = (partition_count().await?, load().await?);
     let split = async {
         // After the warm-up.
         tokio::time::sleep(args.duration / 4).await;
@@ -126,22 +130,22 @@ pub async fn split_wait(
             .await
     };
     let (splitting, ()) = tokio::try_join!(load(), split)?;
-    let after = count().await?;
+    let after = partition_count().await?;
     ensure!(
         after == 2 * before,
         "the splits have outlasted the load; give a longer --duration"
     );
-    let [splitting, at_rest] =
-        [splitting, at_rest].map(|outcome| outcome.latencies.summary().max / 1e3);
+    let [splitting, baseline] =
+        [splitting, baseline].map(|outcome| outcome.latencies.summary().max / 1e3);
     Ok(ScalingCell {
         figure: format!("{splitting:.0}"),
-        details: format!("from {before} to {after} partitions; {at_rest:.0} without a split"),
+        details: format!("from {before} to {after} partitions; {baseline:.0} without a split"),
     })
 }
 
 /// The rate of turns of many nodes to that of few, when the bandwidth of each node is the limit.
 /// The details have the rate at each size on the way.
-pub async fn limited_turns(
+pub async fn bandwidth_limited_turns(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
@@ -165,7 +169,7 @@ struct LimitedRun {
     rate: f64,
     /// The part of its bandwidth that the busiest link has used. If it is far below 1, something
     /// else was the limit.
-    fullness: f64,
+    utilization: f64,
     /// The bytes that all nodes have sent for each byte of a value. Three copies need 2; more is
     /// sent repeatedly.
     amplification: f64,
@@ -176,13 +180,13 @@ impl fmt::Display for LimitedRun {
         let Self {
             nodes,
             rate,
-            fullness,
+            utilization,
             amplification,
         } = self;
         write!(
             out,
             "{nodes} nodes {rate:.0}/s, {:.0} % full, sent {amplification:.1} times",
-            100.0 * fullness
+            100.0 * utilization
         )
     }
 }
@@ -193,12 +197,12 @@ async fn limited_rate(
     cluster: &mut RelayedCluster<'_>,
     nodes: usize,
 ) -> anyhow::Result<LimitedRun> {
-    cluster.grow(NodeDuty::StorageWithApp, nodes).await?;
+    cluster.grow(BenchNodeRole::StorageWithApp, nodes).await?;
     // The last node has actor ids of its own. So no actor is active in an app that was chosen
     // before the growth.
     let target = &cluster.nodes[nodes - 1].target;
     let turns: Arc<[_]> = (0..target.actors)
-        .map(|actor| target.fill(actor, LARGE_VALUE).into())
+        .map(|actor| target.fill(actor, LARGE_VALUE_BYTES).into())
         .collect();
     let plan = closed_loop(
         cluster.addresses(),
@@ -209,7 +213,7 @@ async fn limited_rate(
 
     cluster.set_network(LinkConditions {
         bandwidth: Some(args.bandwidth),
-        ..LinkConditions::FINE
+        ..LinkConditions::PERFECT
     });
     let before: Vec<_> = cluster
         .nodes
@@ -220,29 +224,29 @@ async fn limited_rate(
     let outcome = run_without_errors(plan)
         .await
         .with_context(|| format!("{nodes} nodes"))?;
-    let since = |(node, before): (&RelayedNode, RelayedBytes)| {
+    let bytes_since = |(node, before): (&RelayedNode, RelayedBytes)| {
         let after = node.relay.bytes();
         RelayedBytes {
             sent: after.sent - before.sent,
             received: after.received - before.received,
         }
     };
-    let carried: Vec<_> = cluster.nodes.iter().zip(before).map(since).collect();
-    cluster.set_network(LinkConditions::FINE);
+    let traffic: Vec<_> = cluster.nodes.iter().zip(before).map(bytes_since).collect();
+    cluster.set_network(LinkConditions::PERFECT);
 
     let seconds = (warm_up + outcome.elapsed).as_secs_f64();
-    let most = carried
+    let busiest_link_bytes = traffic
         .iter()
         .map(|bytes| bytes.sent.max(bytes.received))
         .max()
         .unwrap_or(0);
-    let sent: u64 = carried.iter().map(|bytes| bytes.sent).sum();
+    let sent: u64 = traffic.iter().map(|bytes| bytes.sent).sum();
     let rate = outcome.throughput();
     Ok(LimitedRun {
         nodes,
         rate,
-        fullness: most as f64 / seconds / args.bandwidth.get() as f64,
-        amplification: sent as f64 / seconds / (rate * LARGE_VALUE as f64),
+        utilization: busiest_link_bytes as f64 / seconds / args.bandwidth.get() as f64,
+        amplification: sent as f64 / seconds / (rate * LARGE_VALUE_BYTES as f64),
     })
 }
 
@@ -251,7 +255,7 @@ pub async fn idle_traffic(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
-    cluster.grow(NodeDuty::Storage, FEW_NODES).await?;
+    cluster.grow(BenchNodeRole::Storage, FEW_NODES).await?;
     let few = idle_rate(args, &mut cluster, FEW_GATEWAYS).await?;
     let many = idle_rate(args, &mut cluster, usize::from(args.gateways)).await?;
     Ok(ScalingCell {
@@ -270,21 +274,21 @@ async fn idle_rate(
     cluster: &mut RelayedCluster<'_>,
     gateways: usize,
 ) -> anyhow::Result<f64> {
-    cluster.grow(NodeDuty::Gateway, gateways).await?;
+    cluster.grow(BenchNodeRole::Gateway, gateways).await?;
     tokio::time::sleep(args.idle_after).await;
     let total = || {
         let bytes = cluster
-            .with_duty(NodeDuty::Gateway)
+            .with_role(BenchNodeRole::Gateway)
             .map(|node| node.relay.bytes());
         bytes.map(|bytes| bytes.sent + bytes.received).sum::<u64>()
     };
     let before = total();
     tokio::time::sleep(args.duration).await;
-    let carried = total() - before;
+    let traffic = total() - before;
     let nodes = &cluster.get("status").await?["nodes"];
     ensure!(
         nodes["up"] == cluster.nodes.len(),
         "not all nodes are up after the count: {nodes}"
     );
-    Ok(carried as f64 / gateways as f64 / args.duration.as_secs_f64())
+    Ok(traffic as f64 / gateways as f64 / args.duration.as_secs_f64())
 }

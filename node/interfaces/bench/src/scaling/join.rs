@@ -17,7 +17,7 @@ use callboard_util::human;
 use serde_json::{Value, json};
 
 use super::args::ScalingBenchArgs;
-use super::cluster::{NodeDuty, RelayedCluster, RelayedNode, send_once};
+use super::cluster::{BenchNodeRole, RelayedCluster, RelayedNode, send_once};
 use super::row::ScalingCell;
 use crate::relay::LinkConditions;
 use crate::wire::PreparedRequest;
@@ -40,44 +40,44 @@ const LARGE_BYTES: usize = 1 << 20;
 /// The time that the node gets for that flush and purge.
 const PURGE_TIME: Duration = Duration::from_secs(2);
 
-const JOIN_TIME: Duration = Duration::from_secs(30 * 60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn measure(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
-    cluster.default_flag("--partitions", "1");
+    cluster.set_default_flag("--partitions", "1");
     cluster
         .variables
         .push(("CALLBOARD_AUTO_SPLIT".to_owned(), "false".to_owned()));
     cluster
         .variables
         .push(("CALLBOARD_STORE_MEMORY".to_owned(), STORE_MEMORY.to_owned()));
-    cluster.grow(NodeDuty::Storage, 1).await?;
+    cluster.grow(BenchNodeRole::Storage, 1).await?;
     let first = cluster.nodes[0].clone();
     purge_log(&first).await.context("fill the log")?;
     write_rows(&first, args.join_rows)
         .await
         .context("write the rows")?;
-    let wanted = counters::applied_by_partition(first.metrics).await?;
+    let target_indexes = counters::applied_by_partition(first.metrics).await?;
     ensure!(
-        !wanted.is_empty(),
+        !target_indexes.is_empty(),
         "the first node shows no partition in its metrics"
     );
 
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
-    let begun = Instant::now();
-    let joiner = cluster.add(NodeDuty::Storage).await?;
-    until_applied(&joiner, |applied| !applied.is_empty()).await?;
-    let before_copy = begun.elapsed();
-    until_applied(&joiner, |applied| {
-        wanted
+    let started = Instant::now();
+    let joiner = cluster.add(BenchNodeRole::Storage).await?;
+    wait_until_applied(&joiner, |applied| !applied.is_empty()).await?;
+    let before_copy = started.elapsed();
+    wait_until_applied(&joiner, |applied| {
+        target_indexes
             .iter()
             .all(|(group, index)| applied.get(group) >= Some(index))
     })
     .await?;
-    let whole = begun.elapsed();
+    let total = started.elapsed();
 
     let entries = counters::log_entries(joiner.metrics).await?;
     ensure!(
@@ -87,11 +87,11 @@ pub async fn measure(
     let details = format!(
         "{:.0} before the copy, {:.0} for it; {} MB received",
         args.in_round_trips(before_copy),
-        args.in_round_trips(whole - before_copy),
+        args.in_round_trips(total - before_copy),
         human::rounded(joiner.relay.bytes().received as f64 / 1e6)
     );
     Ok(ScalingCell {
-        figure: format!("{:.0}", args.in_round_trips(whole)),
+        figure: format!("{:.0}", args.in_round_trips(total)),
         details,
     })
 }
@@ -99,7 +99,7 @@ pub async fn measure(
 /// Overwrites one key until the node purges the beginning of its log.
 async fn purge_log(node: &RelayedNode) -> anyhow::Result<()> {
     let filler = |bytes: usize| {
-        save(
+        save_request(
             node,
             &json!([{ "key": "filler", "value": "x".repeat(bytes) }]),
         )
@@ -123,7 +123,7 @@ async fn write_rows(node: &RelayedNode, rows: u32) -> anyhow::Result<()> {
         json!({ "key": format!("{number:0KEY_BYTES$}"), "value": app::random_text(VALUE_BYTES - 2) })
     };
     let request = |first: u32| {
-        save(
+        save_request(
             node,
             &(first..rows).take(ROWS_PER_REQUEST).map(row).collect(),
         )
@@ -139,20 +139,20 @@ async fn write_rows(node: &RelayedNode, rows: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn save(node: &RelayedNode, items: &Value) -> PreparedRequest {
+fn save_request(node: &RelayedNode, items: &Value) -> PreparedRequest {
     node.target.save_items(items.to_string().as_bytes()).into()
 }
 
 /// Reads the node's metrics, because they need no message to another node.
-async fn until_applied(
+async fn wait_until_applied(
     node: &RelayedNode,
-    is_enough: impl Fn(&BTreeMap<u32, u64>) -> bool,
+    condition: impl Fn(&BTreeMap<u32, u64>) -> bool,
 ) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    while !is_enough(&counters::applied_by_partition(node.metrics).await?) {
+    let started = Instant::now();
+    while !condition(&counters::applied_by_partition(node.metrics).await?) {
         ensure!(
-            begun.elapsed() < JOIN_TIME,
-            "the join did not end within {JOIN_TIME:?}"
+            started.elapsed() < JOIN_TIMEOUT,
+            "the join did not end within {JOIN_TIMEOUT:?}"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -10,7 +10,7 @@ use anyhow::Context;
 
 use super::args::ScalingBenchArgs;
 use super::cluster::{
-    NodeDuty, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
+    BenchNodeRole, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
 };
 use super::row::ScalingCell;
 use crate::app::ACTOR_TYPE;
@@ -22,7 +22,7 @@ use crate::wire::PreparedRequest;
 /// The connections that write to one partition at the same time.
 pub const CONNECTIONS: usize = 32;
 /// After this time without a write, a partition has no heartbeats of its own.
-pub const REST: Duration = Duration::from_secs(3);
+pub const IDLE_TIME: Duration = Duration::from_secs(3);
 const STORAGE_NODES: usize = 3;
 const GATEWAYS: usize = 2;
 /// The writes that show in which partition a key is.
@@ -33,9 +33,9 @@ pub async fn commit(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
-    cluster.grow(NodeDuty::Storage, STORAGE_NODES).await?;
+    cluster.grow(BenchNodeRole::Storage, STORAGE_NODES).await?;
     let writes = requests(Scenario::State, &cluster.nodes[0])?;
-    let owner = owner_of(&cluster, &writes[0]).await?;
+    let owner = find_owner(&cluster, &writes[0]).await?;
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let outcome = run_without_errors(closed_loop(
         [owner.target.dapr].into(),
@@ -44,31 +44,31 @@ pub async fn commit(
         args.duration,
     ))
     .await?;
-    Ok(cell(args, &outcome.latencies))
+    Ok(latency_cell(args, &outcome.latencies))
 }
 
 /// Single turns of an active actor, sent to its owner. The owner's app runs them, so only the write
 /// needs the network.
-pub async fn rested_turn(
+pub async fn turn_after_idle(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
     cluster
-        .grow(NodeDuty::StorageWithApp, STORAGE_NODES)
+        .grow(BenchNodeRole::StorageWithApp, STORAGE_NODES)
         .await?;
     let turn = requests(Scenario::HotReadWrite, &cluster.nodes[0])?;
-    let owner = owner_of(&cluster, &turn[0]).await?;
+    let owner = find_owner(&cluster, &turn[0]).await?;
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let mut latencies = LatencyRecorder::default();
-    for _ in 0..=args.duration.as_secs() / REST.as_secs() {
-        tokio::time::sleep(REST).await;
+    for _ in 0..=args.duration.as_secs() / IDLE_TIME.as_secs() {
+        tokio::time::sleep(IDLE_TIME).await;
         latencies.merge(
             &send_once([owner.target.dapr].into(), Arc::clone(&turn), 1)
                 .await?
                 .latencies,
         );
     }
-    Ok(cell(args, &latencies))
+    Ok(latency_cell(args, &latencies))
 }
 
 /// One turn after the other of an active actor, sent to a gateway. Only gateways have apps.
@@ -76,10 +76,10 @@ pub async fn gateway_turn(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
-    cluster.grow(NodeDuty::Storage, STORAGE_NODES).await?;
-    cluster.grow(NodeDuty::Gateway, GATEWAYS).await?;
+    cluster.grow(BenchNodeRole::Storage, STORAGE_NODES).await?;
+    cluster.grow(BenchNodeRole::Gateway, GATEWAYS).await?;
     let gateway = cluster
-        .with_duty(NodeDuty::Gateway)
+        .with_role(BenchNodeRole::Gateway)
         .next()
         .context("there is no gateway")?;
     let turn = requests(Scenario::HotReadWrite, gateway)?;
@@ -94,7 +94,7 @@ pub async fn gateway_turn(
         args.duration,
     ))
     .await?;
-    Ok(cell(args, &outcome.latencies))
+    Ok(latency_cell(args, &outcome.latencies))
 }
 
 /// As [`gateway_turn`], with one commit at the end of each turn.
@@ -102,16 +102,16 @@ pub async fn gateway_turn_end(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
-    cluster.default_flag("--commit-at-turn-end", ACTOR_TYPE);
+    cluster.set_default_flag("--commit-at-turn-end", ACTOR_TYPE);
     gateway_turn(args, cluster).await
 }
 
 fn requests(scenario: Scenario, node: &RelayedNode) -> anyhow::Result<Arc<[PreparedRequest]>> {
-    scenario::requests(scenario, &node.target).context(scenario.needs())
+    scenario::requests(scenario, &node.target).context(scenario.requirement())
 }
 
 /// Repeats a write, and returns the owner of the partition whose log has grown most.
-async fn owner_of(
+async fn find_owner(
     cluster: &RelayedCluster<'_>,
     write: &PreparedRequest,
 ) -> anyhow::Result<RelayedNode> {
@@ -121,14 +121,14 @@ async fn owner_of(
         .context("find the owner")?;
     let after = cluster.get("partitions").await?;
     let [before, after] =
-        [&before, &after].map(|answer| answer["partitions"].as_array().into_iter().flatten());
-    let grown = before.zip(after).max_by_key(|(before, after)| {
+        [&before, &after].map(|response| response["partitions"].as_array().into_iter().flatten());
+    let busiest = before.zip(after).max_by_key(|(before, after)| {
         after["lastLog"]
             .as_u64()
             .zip(before["lastLog"].as_u64())
             .map(|(after, before)| after.saturating_sub(before))
     });
-    let (_, partition) = grown.context("the cluster has no partition")?;
+    let (_, partition) = busiest.context("the cluster has no partition")?;
     let owner = cluster
         .nodes
         .iter()
@@ -136,7 +136,7 @@ async fn owner_of(
     owner.cloned().context("the partition has no owner")
 }
 
-fn cell(args: &ScalingBenchArgs, latencies: &LatencyRecorder) -> ScalingCell {
+fn latency_cell(args: &ScalingBenchArgs, latencies: &LatencyRecorder) -> ScalingCell {
     let summary = latencies.summary();
     let round_trips = |micros: f64| args.in_round_trips(Duration::from_secs_f64(micros / 1e6));
     ScalingCell {

@@ -13,7 +13,7 @@ use super::args::ScalingBenchArgs;
 use super::cluster::RelayedCluster;
 use super::row::{ScalingCell, ScalingRow};
 use super::{growth, join, round_trips};
-use crate::place::{self, BenchPlace};
+use crate::deployment::{self, BenchDeployment};
 use crate::relay::RelayNetwork;
 use crate::table::{self, TableBenchArgs};
 use crate::{measurement, report};
@@ -29,33 +29,36 @@ const FAILED: &str = "failed";
 /// The measurement cannot begin, or the table cannot be printed.
 pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     // The relays have two descriptors for each link of the cluster.
-    let most = getrlimit(Resource::Nofile).maximum;
+    let hard_limit = getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,
         Rlimit {
-            current: most,
-            maximum: most,
+            current: hard_limit,
+            maximum: hard_limit,
         },
     )
     .context("raise the limit of open files")?;
-    let first = args.binary.clone().map_or_else(place::own_binary, Ok)?;
+    let first = args
+        .binary
+        .clone()
+        .map_or_else(deployment::default_binary, Ok)?;
     let binaries: Vec<_> = std::iter::once(first)
         .chain(args.compare.iter().cloned())
         .collect();
-    let measured = measurement::with_places(async |places| {
-        Ok(measure_rows(args, env, &binaries, places).await)
+    let result = measurement::with_places(async |deployments| {
+        Ok(measure_rows(args, env, &binaries, deployments).await)
     })?;
-    let Some(rows) = measured else {
-        return Ok(measurement::INTERRUPTED);
+    let Some(rows) = result else {
+        return Ok(measurement::EXIT_INTERRUPTED);
     };
 
     let has_failed = rows.iter().flatten().any(|cell| cell == FAILED);
     let compared = args.compare.iter().map(|path| path.display().to_string());
-    let head = [String::new(), "Callboard".to_owned()]
+    let header = [String::new(), "Callboard".to_owned()]
         .into_iter()
         .chain(compared)
         .collect();
-    let table = table::aligned(std::iter::once(head).chain(rows).collect());
+    let table = table::format_aligned(std::iter::once(header).chain(rows).collect());
     writeln!(
         std::io::stdout().lock(),
         "{table}\n{}. A round trip takes {:?}.",
@@ -70,7 +73,7 @@ async fn measure_rows(
     args: &ScalingBenchArgs,
     env: &ProcessEnv,
     binaries: &[PathBuf],
-    places: &mut Vec<BenchPlace>,
+    deployments: &mut Vec<BenchDeployment>,
 ) -> Vec<Vec<String>> {
     let mut lines = Vec::new();
     for row in ScalingRow::value_variants()
@@ -80,13 +83,13 @@ async fn measure_rows(
         let title = title(*row, args);
         let mut line = vec![title.clone()];
         for binary in binaries {
-            let measured = measure_cell(*row, args, env, binary, places).await;
-            let text = measured.as_ref().map_or_else(
+            let result = measure_cell(*row, args, env, binary, deployments).await;
+            let text = result.as_ref().map_or_else(
                 |error| format!("{FAILED}: {error:#}"),
                 ScalingCell::to_string,
             );
             eprintln!("{title}, {}: {text}", binary.display());
-            line.push(if measured.is_ok() {
+            line.push(if result.is_ok() {
                 text
             } else {
                 FAILED.to_owned()
@@ -103,45 +106,49 @@ async fn measure_cell(
     args: &ScalingBenchArgs,
     env: &ProcessEnv,
     binary: &Path,
-    places: &mut Vec<BenchPlace>,
+    deployments: &mut Vec<BenchDeployment>,
 ) -> anyhow::Result<ScalingCell> {
     // The network outlives the nodes. Otherwise they would warn about each other while they stop.
     let network = RelayNetwork::start().context("start the relays")?;
-    let cluster = |places| RelayedCluster::new(args, env, binary, &network, places);
-    let measured = match row {
-        ScalingRow::Join => join::measure(args, cluster(&mut *places)?).await,
-        ScalingRow::Commit => round_trips::commit(args, cluster(&mut *places)?).await,
-        ScalingRow::Rested => round_trips::rested_turn(args, cluster(&mut *places)?).await,
-        ScalingRow::GatewayTurn => round_trips::gateway_turn(args, cluster(&mut *places)?).await,
-        ScalingRow::GatewayTurnEnd => {
-            round_trips::gateway_turn_end(args, cluster(&mut *places)?).await
+    let cluster = |deployments| RelayedCluster::new(args, env, binary, &network, deployments);
+    let result = match row {
+        ScalingRow::Join => join::measure(args, cluster(&mut *deployments)?).await,
+        ScalingRow::Commit => round_trips::commit(args, cluster(&mut *deployments)?).await,
+        ScalingRow::Rested => round_trips::turn_after_idle(args, cluster(&mut *deployments)?).await,
+        ScalingRow::GatewayTurn => {
+            round_trips::gateway_turn(args, cluster(&mut *deployments)?).await
         }
-        ScalingRow::Share => growth::busiest_share(cluster(&mut *places)?).await,
-        ScalingRow::Split => growth::split_wait(args, cluster(&mut *places)?).await,
-        ScalingRow::Bandwidth => growth::limited_turns(args, cluster(&mut *places)?).await,
-        ScalingRow::IdleGateway => growth::idle_traffic(args, cluster(&mut *places)?).await,
-        ScalingRow::Loopback => loopback_turns(args, env, binary, places).await,
+        ScalingRow::GatewayTurnEnd => {
+            round_trips::gateway_turn_end(args, cluster(&mut *deployments)?).await
+        }
+        ScalingRow::Share => growth::busiest_share(cluster(&mut *deployments)?).await,
+        ScalingRow::Split => growth::split_wait(args, cluster(&mut *deployments)?).await,
+        ScalingRow::Bandwidth => {
+            growth::bandwidth_limited_turns(args, cluster(&mut *deployments)?).await
+        }
+        ScalingRow::IdleGateway => growth::idle_traffic(args, cluster(&mut *deployments)?).await,
+        ScalingRow::Loopback => loopback_turns(args, env, binary, deployments).await,
     };
-    while let Some(place) = places.pop() {
-        place.stop().await;
+    while let Some(deployment) = deployments.pop() {
+        deployment.stop().await;
     }
-    measured
+    result
 }
 
 async fn loopback_turns(
     args: &ScalingBenchArgs,
     env: &ProcessEnv,
     binary: &Path,
-    places: &mut Vec<BenchPlace>,
+    deployments: &mut Vec<BenchDeployment>,
 ) -> anyhow::Result<ScalingCell> {
-    let usual = TableBenchArgs::parse_from([table::SUBCOMMAND]);
+    let defaults = TableBenchArgs::parse_from([table::SUBCOMMAND]);
     let table_args = TableBenchArgs {
-        duration: args.duration / u32::from(usual.rounds),
+        duration: args.duration / u32::from(defaults.rounds),
         data_dir: args.data_dir.clone(),
         node_flags: args.node_flags.clone(),
-        ..usual
+        ..defaults
     };
-    let rate = table::turn_rate_of_three(&table_args, env, binary, places).await?;
+    let rate = table::three_node_turn_rate(&table_args, env, binary, deployments).await?;
     Ok(ScalingCell {
         figure: human::rounded(rate),
         details: format!("median of {} rounds", table_args.rounds),
@@ -164,7 +171,7 @@ fn title(row: ScalingRow, args: &ScalingBenchArgs) -> String {
         ),
         ScalingRow::Rested => format!(
             "round trips of a turn's write after {} s of rest",
-            round_trips::REST.as_secs()
+            round_trips::IDLE_TIME.as_secs()
         ),
         ScalingRow::GatewayTurn => {
             "round trips of a turn with a read and a write, beside gateways".to_owned()

@@ -12,7 +12,7 @@ use super::row::BenchRow;
 /// The name of this measurement on the command line.
 pub const SUBCOMMAND: &str = "table";
 /// The flags that no other measurement has.
-const OWN_FLAGS: [&str; 5] = ["--binary", "--compare", "--rows", "--rounds", "--chart"];
+const TABLE_ONLY_FLAGS: [&str; 5] = ["--binary", "--compare", "--rows", "--rounds", "--chart"];
 
 /// Measure the main jobs of a node beside a plain proxy, and print a table in Markdown.
 #[derive(Debug, Clone, Parser)]
@@ -57,12 +57,12 @@ pub struct TableBenchArgs {
 
 /// Whether arguments without a subcommand ask for the table: there are none, or one is a flag that
 /// only the table has.
-pub fn is_meant(words: &[OsString]) -> bool {
-    let mut flags = words
+pub fn is_implied_by(args: &[OsString]) -> bool {
+    let mut flags = args
         .iter()
-        .filter_map(|word| word.to_str()?.split('=').next())
-        .take_while(|word| *word != "--");
-    words.is_empty() || flags.any(|flag| OWN_FLAGS.contains(&flag))
+        .filter_map(|arg| arg.to_str()?.split('=').next())
+        .take_while(|arg| *arg != "--");
+    args.is_empty() || flags.any(|flag| TABLE_ONLY_FLAGS.contains(&flag))
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn the_table_needs_no_subcommand() {
         let meant = |line: &str| {
-            is_meant(
+            is_implied_by(
                 &line
                     .split_whitespace()
                     .map(OsString::from)

@@ -1,4 +1,4 @@
-//! Draws the processor time per request as a bar chart in SVG, for the rows that run at their
+//! Draws the CPU time per request as a bar chart in SVG, for the rows that run at their
 //! highest rate.
 //!
 //! The chart has no background, and its colours are of middle brightness. So it is readable on
@@ -11,11 +11,11 @@ use super::row::BenchRow;
 
 const WIDTH: usize = 720;
 /// Where the bars begin, and the length of the longest one.
-const LEFT: usize = 270;
-const LONGEST: f64 = 320.0;
+const BARS_LEFT: usize = 270;
+const MAX_BAR_LENGTH: f64 = 320.0;
 /// The height of a bar with the space below it, and the space between two rows.
-const LINE: usize = 17;
-const GAP: usize = 8;
+const LINE_HEIGHT: usize = 17;
+const ROW_GAP: usize = 8;
 const GREY: &str = "#7a828c";
 /// The colours of the binaries.
 const COLOURS: [&str; 4] = ["#3b82f6", "#d97706", "#16a34a", "#a855f7"];
@@ -46,45 +46,45 @@ pub fn svg(results: &TableResults) -> String {
         .filter(is_drawn)
         .map(|row| (row, bars(row)))
         .collect();
-    let highest = rows
+    let max_h = rows
         .iter()
         .flat_map(|(_, bars)| bars)
         .map(|(_, h, _)| *h)
         .fold(1.0, f64::max);
     let mut parts = vec![text(
-        LEFT,
-        GAP,
+        BARS_LEFT,
+        ROW_GAP,
         "start",
         "Processor time per request (less is better)",
     )];
-    let mut y = LINE + 2 * GAP;
+    let mut y = LINE_HEIGHT + 2 * ROW_GAP;
     if results.binaries.len() > 1 {
         for (binary, name) in results.binaries.iter().enumerate() {
             parts.extend([
                 bar(y, 13.0, COLOURS[binary % COLOURS.len()]),
-                text(LEFT + 19, y, "start", name),
+                text(BARS_LEFT + 19, y, "start", name),
             ]);
-            y += LINE;
+            y += LINE_HEIGHT;
         }
-        y += 2 * GAP;
+        y += 2 * ROW_GAP;
     }
     for (row, bars) in rows.iter().filter(|(_, bars)| !bars.is_empty()) {
-        parts.push(text(LEFT - 10, y, "end", row.title()));
+        parts.push(text(BARS_LEFT - 10, y, "end", row.title()));
         for (binary, h, rate) in bars {
             let colour = if row.is_reference() {
                 GREY
             } else {
                 COLOURS[binary % COLOURS.len()]
             };
-            let length = LONGEST * h / highest;
+            let length = MAX_BAR_LENGTH * h / max_h;
             let label = format!("{h:.1} H, {}/s", human::count(rate.round()));
             parts.extend([
                 bar(y, length, colour),
-                text(LEFT + length as usize + 6, y, "start", &label),
+                text(BARS_LEFT + length as usize + 6, y, "start", &label),
             ]);
-            y += LINE;
+            y += LINE_HEIGHT;
         }
-        y += GAP;
+        y += ROW_GAP;
     }
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{y}' viewBox='0 0 {WIDTH} {y}' \
@@ -94,7 +94,9 @@ pub fn svg(results: &TableResults) -> String {
 }
 
 fn bar(top: usize, length: f64, colour: &str) -> String {
-    format!("<rect x='{LEFT}' y='{top}' width='{length:.1}' height='13' rx='2' fill='{colour}'/>")
+    format!(
+        "<rect x='{BARS_LEFT}' y='{top}' width='{length:.1}' height='13' rx='2' fill='{colour}'/>"
+    )
 }
 
 fn text(x: usize, top: usize, anchor: &str, text: &str) -> String {

@@ -4,7 +4,7 @@
 use callboard_util::human;
 
 use super::results::BenchFigure::{
-    self, CoreShare, Errors, H, Megabytes, Micros, OfNginx, P50, P99, Rate, Switches,
+    self, CoreShare, Errors, H, Megabytes, Micros, NginxRatio, P50, P99, Rate, Switches,
 };
 use super::results::TableResults;
 use super::row::BenchRow;
@@ -12,27 +12,30 @@ use super::row::BenchRow;
 /// One column for each binary. After each binary but the first follows the ratio of the first one
 /// to it.
 pub fn table(results: &TableResults) -> String {
-    let mut head = vec![String::new()];
+    let mut header = vec![String::new()];
     for (binary, name) in results.binaries.iter().enumerate() {
-        head.push(name.clone());
-        head.extend((binary > 0).then(|| format!("{} / {name}", results.binaries[0])));
+        header.push(name.clone());
+        header.extend((binary > 0).then(|| format!("{} / {name}", results.binaries[0])));
     }
-    let mut lines = vec![head];
+    let mut lines = vec![header];
     for row in &results.rows {
-        let mut line = vec![row.title().to_owned(), cell(results, *row, 0)];
+        let mut line = vec![row.title().to_owned(), format_cell(results, *row, 0)];
         for binary in 1..results.binaries.len() {
             line.extend(match row.is_reference() {
                 true => [String::new(), String::new()],
-                false => [cell(results, *row, binary), ratios(results, *row, binary)],
+                false => [
+                    format_cell(results, *row, binary),
+                    format_ratios(results, *row, binary),
+                ],
             });
         }
         lines.push(line);
     }
-    aligned(lines)
+    format_aligned(lines)
 }
 
 /// The figures that a row shows, and how many of them, from the first, get a ratio.
-const fn shown(row: BenchRow) -> (&'static [BenchFigure], usize) {
+const fn displayed_figures(row: BenchRow) -> (&'static [BenchFigure], usize) {
     match row {
         BenchRow::Proxy => (&[Rate, Micros, Switches], 0),
         BenchRow::Nginx => (&[Rate, H, Switches], 0),
@@ -43,13 +46,13 @@ const fn shown(row: BenchRow) -> (&'static [BenchFigure], usize) {
         | BenchRow::HotTurnEnd => (&[Rate, H, Switches], 2),
         BenchRow::TurnThreeP50 => (&[P50, Rate, H, Switches], 1),
         BenchRow::Idle | BenchRow::IdleAfter => (&[CoreShare, Megabytes], 2),
-        BenchRow::Ingress => (&[Rate, H, Switches, OfNginx], 2),
+        BenchRow::Ingress => (&[Rate, H, Switches, NginxRatio], 2),
         BenchRow::CallP99 | BenchRow::TurnP99 => (&[P99, Rate, H, Switches], 1),
     }
 }
 
-fn cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
-    let values: Vec<_> = shown(row)
+fn format_cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
+    let values: Vec<_> = displayed_figures(row)
         .0
         .iter()
         .map(|figure| (*figure, results.median(row, binary, *figure)))
@@ -63,12 +66,12 @@ fn cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
     values
         .into_iter()
         .chain(errors)
-        .map(|(figure, value)| with_unit(figure, value))
+        .map(|(figure, value)| format_with_unit(figure, value))
         .collect::<Vec<_>>()
         .join(", ")
 }
 
-fn with_unit(figure: BenchFigure, value: Option<f64>) -> String {
+fn format_with_unit(figure: BenchFigure, value: Option<f64>) -> String {
     let number =
         |digits: usize| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"));
     match figure {
@@ -81,20 +84,20 @@ fn with_unit(figure: BenchFigure, value: Option<f64>) -> String {
         Switches => format!("{} cs", number(2)),
         P50 => format!("p50 {} ms", number(2)),
         P99 => format!("p99 {} ms", number(2)),
-        OfNginx => format!("{} of nginx", number(2)),
+        NginxRatio => format!("{} of nginx", number(2)),
         CoreShare => format!("{} % of a core", number(2)),
         Megabytes => format!("{} MB", number(0)),
         Errors => format!("**{} errors**", number(0)),
     }
 }
 
-fn ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
+fn format_ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
     let ratio = |figure: &BenchFigure| {
         let other = results
             .median(row, binary, *figure)
             .filter(|other| *other > 0.0)?;
         let name = match figure {
-            Rate | OfNginx => "rate",
+            Rate | NginxRatio => "rate",
             Micros | H | CoreShare => "time",
             Switches => "cs",
             P50 => "p50",
@@ -107,8 +110,8 @@ fn ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
             results.median(row, 0, *figure)? / other
         ))
     };
-    let (figures, compared) = shown(row);
-    let ratios: Vec<_> = figures.iter().take(compared).filter_map(ratio).collect();
+    let (figures, ratio_count) = displayed_figures(row);
+    let ratios: Vec<_> = figures.iter().take(ratio_count).filter_map(ratio).collect();
     if ratios.is_empty() {
         "-".to_owned()
     } else {
@@ -117,7 +120,7 @@ fn ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
 }
 
 /// The first line is the head. All lines have the same number of cells.
-pub fn aligned(mut lines: Vec<Vec<String>>) -> String {
+pub fn format_aligned(mut lines: Vec<Vec<String>>) -> String {
     let width = |column: usize| {
         lines
             .iter()
@@ -126,7 +129,7 @@ pub fn aligned(mut lines: Vec<Vec<String>>) -> String {
     };
     let widths: Vec<_> = (0..lines[0].len()).map(width).collect();
     lines.insert(1, widths.iter().map(|width| "-".repeat(*width)).collect());
-    let text = |line: &Vec<String>| {
+    let format_line = |line: &Vec<String>| {
         let cells: Vec<_> = line
             .iter()
             .zip(&widths)
@@ -134,7 +137,7 @@ pub fn aligned(mut lines: Vec<Vec<String>>) -> String {
             .collect();
         format!("| {} |\n", cells.join(" | "))
     };
-    lines.iter().map(text).collect()
+    lines.iter().map(format_line).collect()
 }
 
 #[cfg(test)]
@@ -172,13 +175,13 @@ mod tests {
             );
         }
         assert_eq!(
-            cell(&results, BenchRow::Ingress, 0),
+            format_cell(&results, BenchRow::Ingress, 0),
             "9/s, 2.0 H, 1.00 cs, - of nginx, **4 errors**"
         );
         assert_eq!(
             [
-                cell(&results, BenchRow::Ingress, 1),
-                ratios(&results, BenchRow::Ingress, 1)
+                format_cell(&results, BenchRow::Ingress, 1),
+                format_ratios(&results, BenchRow::Ingress, 1)
             ],
             ["-", "-"]
         );

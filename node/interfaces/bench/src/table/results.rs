@@ -19,7 +19,7 @@ pub enum BenchFigure {
     P50,
     P99,
     /// The rate, divided by that of nginx in the same round.
-    OfNginx,
+    NginxRatio,
     /// Percent of a core, for one node.
     CoreShare,
     /// Resident memory of one node.
@@ -29,7 +29,7 @@ pub enum BenchFigure {
 }
 
 /// The figures of one run.
-pub type RunFigures = BTreeMap<BenchFigure, f64>;
+pub type RunMeasurements = BTreeMap<BenchFigure, f64>;
 
 /// All runs of a table.
 #[derive(Debug, Clone, Default)]
@@ -39,7 +39,7 @@ pub struct TableResults {
     /// The rows to show, also those that no binary could run.
     pub rows: BTreeSet<BenchRow>,
     /// By row and index of the binary.
-    runs: BTreeMap<(BenchRow, usize), Vec<RunFigures>>,
+    runs: BTreeMap<(BenchRow, usize), Vec<RunMeasurements>>,
 }
 
 impl TableResults {
@@ -50,7 +50,7 @@ impl TableResults {
         }
     }
 
-    pub fn add(&mut self, row: BenchRow, binary: usize, figures: RunFigures) {
+    pub fn add(&mut self, row: BenchRow, binary: usize, figures: RunMeasurements) {
         self.rows.insert(row);
         self.runs.entry((row, binary)).or_default().push(figures);
     }

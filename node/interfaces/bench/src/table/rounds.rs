@@ -10,12 +10,12 @@ use callboard_os::env::ProcessEnv;
 use callboard_util::human;
 
 use super::args::TableBenchArgs;
-use super::results::{BenchFigure, RunFigures, TableResults};
+use super::results::{BenchFigure, RunMeasurements, TableResults};
 use super::row::{self, BenchRow};
-use super::servers::{BinaryNodes, LoadedServers, SetupServers};
+use super::servers::{BinaryNodes, ServerWorkload, SetupServers};
 use super::{chart, markdown};
+use crate::deployment::{self, BenchDeployment};
 use crate::load::{self, ArrivalModel, LoadOutcome, LoadPlan, RepeatMode};
-use crate::place::{self, BenchPlace};
 use crate::scenario::Scenario;
 use crate::{measurement, report, usage};
 
@@ -23,9 +23,9 @@ const CONNECTIONS: usize = 64;
 /// The warm-up before each run is the run's duration divided by this.
 const WARM_UP_DIVISOR: u32 = 5;
 /// How long the activation of all actors may take.
-const ACTIVATION_TIME: Duration = Duration::from_secs(30 * 60);
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long nodes may finish their work before they count as idle.
-const REST: Duration = Duration::from_secs(1);
+const QUIESCE_TIME: Duration = Duration::from_secs(1);
 
 /// Measures, prints the table, and returns the exit code.
 ///
@@ -33,7 +33,10 @@ const REST: Duration = Duration::from_secs(1);
 ///
 /// A server does not start or stopped during the measurement, or the chart cannot be written.
 pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let first = args.binary.clone().map_or_else(place::own_binary, Ok)?;
+    let first = args
+        .binary
+        .clone()
+        .map_or_else(deployment::default_binary, Ok)?;
     let binaries: Vec<_> = std::iter::once(first)
         .chain(args.compare.iter().cloned())
         .collect();
@@ -43,12 +46,19 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
             .chain(compared)
             .collect(),
     );
-    let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
-    let measured = measurement::with_places(async |places| {
-        measure(args, env, (&binaries, files.path()), places, &mut results).await
+    let config_dir = tempfile::TempDir::new().context("make a folder for the proxies")?;
+    let outcome = measurement::with_places(async |deployments| {
+        measure(
+            args,
+            env,
+            (&binaries, config_dir.path()),
+            deployments,
+            &mut results,
+        )
+        .await
     })?;
-    if measured.is_none() {
-        return Ok(measurement::INTERRUPTED);
+    if outcome.is_none() {
+        return Ok(measurement::EXIT_INTERRUPTED);
     }
     let machine = report::machine();
     let actors = human::count(args.actors);
@@ -72,23 +82,23 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
 /// # Errors
 ///
 /// A server does not start or stopped during the measurement, or a request failed.
-pub async fn turn_rate_of_three(
+pub async fn three_node_turn_rate(
     args: &TableBenchArgs,
     env: &ProcessEnv,
     binary: &Path,
-    places: &mut Vec<BenchPlace>,
+    deployments: &mut Vec<BenchDeployment>,
 ) -> anyhow::Result<f64> {
     let args = TableBenchArgs {
         rows: vec![BenchRow::TurnThree],
         ..args.clone()
     };
     let mut results = TableResults::new(vec![binary.display().to_string()]);
-    let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
+    let config_dir = tempfile::TempDir::new().context("make a folder for the proxies")?;
     measure(
         &args,
         env,
-        (&[binary.to_owned()], files.path()),
-        places,
+        (&[binary.to_owned()], config_dir.path()),
+        deployments,
         &mut results,
     )
     .await?;
@@ -102,44 +112,47 @@ pub async fn turn_rate_of_three(
 async fn measure(
     args: &TableBenchArgs,
     env: &ProcessEnv,
-    (binaries, files): (&[PathBuf], &Path),
-    places: &mut Vec<BenchPlace>,
+    (binaries, config_dir): (&[PathBuf], &Path),
+    deployments: &mut Vec<BenchDeployment>,
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
     for (setup, phases) in row::schedule(&args.rows) {
         results.rows.extend(phases.iter().flatten());
         let Some(mut servers) =
-            SetupServers::start(setup, (args, env), binaries, files, places).await?
+            SetupServers::start(setup, (args, env), binaries, config_dir, deployments).await?
         else {
             continue;
         };
         for rows in &phases {
             match rows.as_slice() {
-                [row] if row.is_idle() => idle_rounds(args, *row, &servers.nodes, results).await?,
-                rows => load_rounds(args, rows, &mut servers, results).await?,
+                [row] if row.is_idle() => {
+                    run_idle_rounds(args, *row, &servers.nodes, results).await?
+                }
+                rows => run_load_rounds(args, rows, &mut servers, results).await?,
             }
         }
-        while let Some(place) = places.pop() {
-            place.stop().await;
+        while let Some(deployment) = deployments.pop() {
+            deployment.stop().await;
         }
     }
     Ok(())
 }
 
-async fn idle_rounds(
+async fn run_idle_rounds(
     args: &TableBenchArgs,
     row: BenchRow,
-    all: &[BinaryNodes],
+    binaries: &[BinaryNodes],
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
-    tokio::time::sleep(REST).await;
-    for nodes in (0..args.rounds).flat_map(|_| all) {
-        let (begun, count) = (Instant::now(), nodes.processes.len() as f64);
-        let ((), used) = usage::during(&nodes.processes, tokio::time::sleep(args.duration)).await;
-        let (used, memory) = used
+    tokio::time::sleep(QUIESCE_TIME).await;
+    for nodes in (0..args.rounds).flat_map(|_| binaries) {
+        let (started, count) = (Instant::now(), nodes.processes.len() as f64);
+        let ((), cpu_usage) =
+            usage::during(&nodes.processes, tokio::time::sleep(args.duration)).await;
+        let (cpu_usage, memory) = cpu_usage
             .zip(usage::resident_memory(&nodes.processes))
             .context("a node has stopped")?;
-        let share = 100.0 * used.time.div_duration_f64(begun.elapsed()) / count;
+        let share = 100.0 * cpu_usage.time.div_duration_f64(started.elapsed()) / count;
         eprintln!(
             "{}, {}: {share:.2} %",
             row.title(),
@@ -154,39 +167,44 @@ async fn idle_rounds(
     Ok(())
 }
 
-async fn load_rounds(
+async fn run_load_rounds(
     args: &TableBenchArgs,
     rows: &[BenchRow],
     servers: &mut SetupServers,
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
     // A row that needs another one finds its actors active.
-    let calls_all =
+    let calls_all_actors =
         |row: BenchRow| matches!(scenario(row), Some(Scenario::Noop | Scenario::ReadWrite));
     if rows
         .iter()
-        .any(|row| row.needs().is_none() && calls_all(*row))
+        .any(|row| row.prerequisite().is_none() && calls_all_actors(*row))
     {
         for nodes in &servers.nodes {
-            activate(nodes).await?;
+            activate_actors(nodes).await?;
         }
     }
     let mut runs = Vec::new();
     for row in rows {
-        let arrival = match row.needs() {
-            Some(full) => {
-                ArrivalModel::Open(results.lowest_rate(full).context("no rate is known")? / 2.0)
-            }
+        let arrival = match row.prerequisite() {
+            Some(full_rate_row) => ArrivalModel::Open(
+                results
+                    .lowest_rate(full_rate_row)
+                    .context("no rate is known")?
+                    / 2.0,
+            ),
             None => ArrivalModel::Closed,
         };
         for nodes in &servers.nodes {
-            let loaded = scenario(*row)
-                .map_or_else(|| nodes.ingress.clone(), |scenario| nodes.loaded(scenario));
+            let workload = scenario(*row).map_or_else(
+                || nodes.ingress.clone(),
+                |scenario| nodes.workload(scenario),
+            );
             runs.push((
                 *row,
                 nodes.binary,
                 arrival,
-                loaded.context("the node cannot run this row")?,
+                workload.context("the node cannot run this row")?,
             ));
         }
     }
@@ -209,21 +227,21 @@ async fn load_rounds(
         let (h, mut nginx_rate) = (proxy[&BenchFigure::Micros], None);
         proxy.insert(BenchFigure::H, 1.0);
         results.add(BenchRow::Proxy, 0, proxy);
-        for (row, binary, arrival, loaded) in &mut runs {
+        for (row, binary, arrival, workload) in &mut runs {
             let name = if row.is_reference() {
                 String::new()
             } else {
                 format!(", {}", results.binaries[*binary])
             };
             let name = format!("{}{name}", row.title());
-            let mut figures = run_once(*row, loaded, *arrival, args.duration)
+            let mut figures = run_once(*row, workload, *arrival, args.duration)
                 .await
                 .with_context(|| name.clone())?;
             let (rate, micros) = (figures[&BenchFigure::Rate], figures[&BenchFigure::Micros]);
             eprintln!("{name}: {rate:.0}/s, {micros:.1} µs; H is {h:.1} µs");
             nginx_rate = nginx_rate.or((*row == BenchRow::Nginx).then_some(rate));
             figures.insert(BenchFigure::H, micros / h);
-            figures.extend(nginx_rate.map(|nginx| (BenchFigure::OfNginx, rate / nginx)));
+            figures.extend(nginx_rate.map(|nginx| (BenchFigure::NginxRatio, rate / nginx)));
             results.add(*row, *binary, figures);
         }
         // A run may leave work for the disk. So the binaries change their order in each round.
@@ -250,18 +268,18 @@ const fn scenario(row: BenchRow) -> Option<Scenario> {
 }
 
 /// Calls each actor once, without state.
-async fn activate(nodes: &BinaryNodes) -> anyhow::Result<()> {
-    let loaded = nodes
-        .loaded(Scenario::Noop)
+async fn activate_actors(nodes: &BinaryNodes) -> anyhow::Result<()> {
+    let workload = nodes
+        .workload(Scenario::Noop)
         .context("the node has no actors")?;
     let plan = LoadPlan {
         repeat: RepeatMode::Once,
-        ..plan(&loaded, CONNECTIONS, ACTIVATION_TIME)
+        ..closed_loop_plan(&workload, CONNECTIONS, ACTIVATION_TIMEOUT)
     };
     let LoadOutcome {
         latencies, refused, ..
     } = load::run_on_threads(plan, 1).await?;
-    let (active, all) = (latencies.len(), loaded.requests.len() as u64);
+    let (active, all) = (latencies.len(), workload.requests.len() as u64);
     ensure!(
         active == all,
         "only {active} of {all} actors were activated; refused, by status: {refused:?}"
@@ -272,23 +290,24 @@ async fn activate(nodes: &BinaryNodes) -> anyhow::Result<()> {
 /// One run with its warm-up. It has all figures that need no other run.
 async fn run_once(
     row: BenchRow,
-    loaded: &mut LoadedServers,
+    workload: &mut ServerWorkload,
     arrival: ArrivalModel,
     duration: Duration,
-) -> anyhow::Result<RunFigures> {
+) -> anyhow::Result<RunMeasurements> {
     let connections = if row == BenchRow::TurnThreeP50 {
         1
     } else {
         CONNECTIONS
     };
     let warm_up = duration / WARM_UP_DIVISOR;
-    // The processor time covers a whole plan, so its requests must be known. The closed loop warms
+    // The CPU time covers a whole plan, so its requests must be known. The closed loop warms
     // up in a plan of its own. The open loop has a fixed rate, and must keep its connections:
     // opening them would raise the p99.
-    let (warm_up, uncounted) = match arrival {
+    let (warm_up, warm_up_requests) = match arrival {
         ArrivalModel::Closed => {
-            let outcome = load::run_on_threads(plan(loaded, connections, warm_up), 1).await?;
-            advance(loaded, outcome.latencies.len() as usize / connections);
+            let outcome =
+                load::run_on_threads(closed_loop_plan(workload, connections, warm_up), 1).await?;
+            advance(workload, outcome.latencies.len() as usize / connections);
             (Duration::ZERO, 0.0)
         }
         ArrivalModel::Open(rate) => (warm_up, rate * warm_up.as_secs_f64()),
@@ -296,12 +315,13 @@ async fn run_once(
     let plan = LoadPlan {
         arrival,
         warm_up,
-        ..plan(loaded, connections, duration)
+        ..closed_loop_plan(workload, connections, duration)
     };
-    let (outcome, used) = usage::during(&loaded.processes, load::run_on_threads(plan, 1)).await;
-    let (outcome, used) = (
+    let (outcome, cpu_usage) =
+        usage::during(&workload.processes, load::run_on_threads(plan, 1)).await;
+    let (outcome, cpu_usage) = (
         outcome?,
-        used.context("read the processor time: a server has stopped")?,
+        cpu_usage.context("read the processor time: a server has stopped")?,
     );
     ensure!(
         outcome.throughput() > 0.0,
@@ -309,17 +329,17 @@ async fn run_once(
         outcome.refused
     );
     let (requests, latency) = (
-        outcome.latencies.len() as f64 + uncounted,
+        outcome.latencies.len() as f64 + warm_up_requests,
         outcome.latencies.summary(),
     );
-    advance(loaded, requests as usize / connections);
-    Ok(RunFigures::from([
+    advance(workload, requests as usize / connections);
+    Ok(RunMeasurements::from([
         (BenchFigure::Rate, outcome.throughput()),
         (
             BenchFigure::Micros,
-            used.time.as_secs_f64() * 1e6 / requests,
+            cpu_usage.time.as_secs_f64() * 1e6 / requests,
         ),
-        (BenchFigure::Switches, used.switches as f64 / requests),
+        (BenchFigure::Switches, cpu_usage.switches as f64 / requests),
         (BenchFigure::P50, latency.p50 / 1e3),
         (BenchFigure::P99, latency.p99 / 1e3),
         (BenchFigure::Errors, outcome.errors() as f64),
@@ -328,16 +348,16 @@ async fn run_once(
 
 /// Lets each connection go on where it has stopped. Otherwise short runs would call the same few
 /// actors in each round.
-fn advance(loaded: &mut LoadedServers, sent: usize) {
-    let requests = Arc::make_mut(&mut loaded.requests);
+fn advance(workload: &mut ServerWorkload, sent: usize) {
+    let requests = Arc::make_mut(&mut workload.requests);
     requests.rotate_left(sent % requests.len());
 }
 
 /// A closed loop without warm-up.
-fn plan(loaded: &LoadedServers, connections: usize, duration: Duration) -> LoadPlan {
+fn closed_loop_plan(workload: &ServerWorkload, connections: usize, duration: Duration) -> LoadPlan {
     LoadPlan {
-        to: Arc::clone(&loaded.to),
-        requests: Arc::clone(&loaded.requests),
+        servers: Arc::clone(&workload.addresses),
+        requests: Arc::clone(&workload.requests),
         connections,
         arrival: ArrivalModel::Closed,
         warm_up: Duration::ZERO,

@@ -41,8 +41,8 @@ pub enum BenchRow {
 /// The nodes that run for each binary while some rows are measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeSetup {
-    Alone,
-    Three,
+    Standalone,
+    ThreeNodes,
     CommitAtTurnEnd,
     WithIngress,
 }
@@ -51,10 +51,13 @@ pub enum NodeSetup {
 /// Each has phases: the rows of a phase take turns, and have all their rounds before the next phase
 /// begins.
 const ORDER: [(NodeSetup, &[&[BenchRow]]); 4] = [
-    (NodeSetup::Alone, &[&[Call, Turn, Hot], &[CallP99, TurnP99]]),
+    (
+        NodeSetup::Standalone,
+        &[&[Call, Turn, Hot], &[CallP99, TurnP99]],
+    ),
     (NodeSetup::CommitAtTurnEnd, &[&[HotTurnEnd]]),
     (
-        NodeSetup::Three,
+        NodeSetup::ThreeNodes,
         &[&[Idle], &[TurnThree, TurnThreeP50], &[IdleAfter]],
     ),
     (NodeSetup::WithIngress, &[&[Ingress]]),
@@ -62,22 +65,22 @@ const ORDER: [(NodeSetup, &[&[BenchRow]]); 4] = [
 
 /// The setups and phases for the chosen rows and the rows that they need. No chosen row means all
 /// rows.
-pub fn schedule(chosen: &[BenchRow]) -> Vec<(NodeSetup, Vec<Vec<BenchRow>>)> {
-    let wanted = |row: &BenchRow| {
-        chosen.is_empty()
-            || chosen
+pub fn schedule(selection: &[BenchRow]) -> Vec<(NodeSetup, Vec<Vec<BenchRow>>)> {
+    let is_selected = |row: &BenchRow| {
+        selection.is_empty()
+            || selection
                 .iter()
-                .any(|it| it == row || it.needs() == Some(*row))
+                .any(|selected| selected == row || selected.prerequisite() == Some(*row))
     };
-    let phases = |all: &[&[BenchRow]]| -> Vec<Vec<BenchRow>> {
-        let phases = all
+    let phases = |setup_phases: &[&[BenchRow]]| -> Vec<Vec<BenchRow>> {
+        let phases = setup_phases
             .iter()
-            .map(|rows| rows.iter().copied().filter(wanted).collect::<Vec<_>>());
+            .map(|rows| rows.iter().copied().filter(is_selected).collect::<Vec<_>>());
         phases.filter(|rows| !rows.is_empty()).collect()
     };
     ORDER
         .into_iter()
-        .map(|(setup, all)| (setup, phases(all)))
+        .map(|(setup, setup_phases)| (setup, phases(setup_phases)))
         .filter(|(_, phases)| !phases.is_empty())
         .collect()
 }
@@ -103,7 +106,7 @@ impl BenchRow {
     }
 
     /// The row that must be measured before this one.
-    pub const fn needs(self) -> Option<Self> {
+    pub const fn prerequisite(self) -> Option<Self> {
         match self {
             CallP99 => Some(Call),
             TurnP99 => Some(Turn),
@@ -145,11 +148,14 @@ mod tests {
     fn a_row_follows_the_row_that_it_needs() {
         assert_eq!(
             schedule(&[TurnP99]),
-            [(NodeSetup::Alone, vec![vec![Turn], vec![TurnP99]])]
+            [(NodeSetup::Standalone, vec![vec![Turn], vec![TurnP99]])]
         );
         assert_eq!(
             schedule(&[IdleAfter]),
-            [(NodeSetup::Three, vec![vec![TurnThree], vec![IdleAfter]])]
+            [(
+                NodeSetup::ThreeNodes,
+                vec![vec![TurnThree], vec![IdleAfter]]
+            )]
         );
     }
 }

@@ -14,16 +14,16 @@ use super::args::TableBenchArgs;
 use super::row::NodeSetup;
 use crate::app::ACTOR_TYPE;
 use crate::args::BenchArgs;
+use crate::deployment::BenchDeployment;
 use crate::ingress::{self, NginxProxy};
-use crate::place::BenchPlace;
 use crate::scenario::{self, Scenario, SidecarTarget};
 use crate::wire::PreparedRequest;
 use crate::{http, plain_proxy, usage};
 
 /// Servers, and the requests to send them.
 #[derive(Debug, Clone)]
-pub struct LoadedServers {
-    pub to: Arc<[SocketAddr]>,
+pub struct ServerWorkload {
+    pub addresses: Arc<[SocketAddr]>,
     /// The processes whose time is measured.
     pub processes: Vec<u32>,
     pub requests: Arc<[PreparedRequest]>,
@@ -37,19 +37,19 @@ pub struct BinaryNodes {
     pub processes: Vec<u32>,
     targets: Vec<SidecarTarget>,
     /// The proxy without policies, if the setup has one.
-    pub ingress: Option<LoadedServers>,
+    pub ingress: Option<ServerWorkload>,
 }
 
 /// All that runs for one setup.
 #[derive(Debug)]
 pub struct SetupServers {
     pub nodes: Vec<BinaryNodes>,
-    pub proxy: LoadedServers,
-    pub nginx: Option<LoadedServers>,
+    pub proxy: ServerWorkload,
+    pub nginx: Option<ServerWorkload>,
 }
 
 impl SetupServers {
-    /// Starts the servers, and adds them to `places`. Their files are in `files`. A binary that
+    /// Starts the servers, and adds them to `deployments`. Their files are in `config_dir`. A binary that
     /// refuses the flags of the setup is left out. Returns `None` if all refuse them.
     ///
     /// # Errors
@@ -59,31 +59,32 @@ impl SetupServers {
         setup: NodeSetup,
         (args, env): (&TableBenchArgs, &ProcessEnv),
         binaries: &[PathBuf],
-        files: &Path,
-        places: &mut Vec<BenchPlace>,
+        config_dir: &Path,
+        deployments: &mut Vec<BenchDeployment>,
     ) -> anyhow::Result<Option<Self>> {
         let mut nodes = Vec::new();
         for (binary, path) in binaries.iter().enumerate() {
-            let files = files.join(binary.to_string());
+            let config_dir = config_dir.join(binary.to_string());
             let started =
-                BinaryNodes::start(setup, (args, env), (binary, path), &files, places).await;
+                BinaryNodes::start(setup, (args, env), (binary, path), &config_dir, deployments)
+                    .await;
             nodes.extend(started.with_context(|| path.display().to_string())?);
         }
-        let (Some(first), Some(place)) = (nodes.first(), places.first_mut()) else {
+        let (Some(first), Some(deployment)) = (nodes.first(), deployments.first_mut()) else {
             return Ok(None);
         };
         let target = &first.targets[0];
         let backend = target.app.context("the node has no app")?;
-        let proxy = start_proxy(target, backend, place)
+        let proxy = start_proxy(target, backend, deployment)
             .await
             .context("the plain proxy")?;
         let nginx = match setup == NodeSetup::WithIngress {
-            true => NginxProxy::start(&args.nginx, files, backend, place).await?,
+            true => NginxProxy::start(&args.nginx, config_dir, backend, deployment).await?,
             false => None,
         };
         let nginx = match nginx {
             Some(nginx) => Some(
-                LoadedServers::of_path(nginx.address, ingress::BACKEND_PATH, nginx.processes)
+                ServerWorkload::for_path(nginx.address, ingress::BACKEND_PATH, nginx.processes)
                     .await?,
             ),
             None => None,
@@ -101,10 +102,10 @@ impl BinaryNodes {
         setup: NodeSetup,
         (args, env): (&TableBenchArgs, &ProcessEnv),
         (binary, path): (usize, &Path),
-        files: &Path,
-        places: &mut Vec<BenchPlace>,
+        config_dir: &Path,
+        deployments: &mut Vec<BenchDeployment>,
     ) -> anyhow::Result<Option<Self>> {
-        let mut place = BenchArgs {
+        let mut node_args = BenchArgs {
             own: true,
             binary: Some(path.to_owned()),
             actors: args.actors,
@@ -113,37 +114,37 @@ impl BinaryNodes {
             ..BenchArgs::parse_from(["callboard bench"])
         };
         // The data is removed after the stop, so a node needs no time to hand it over.
-        place
+        node_args
             .node_flags
             .push("--dapr-graceful-shutdown-seconds=1".to_owned());
         let mut ingress = None;
         match setup {
-            NodeSetup::Alone => {}
-            NodeSetup::Three => place.nodes = Some(3),
+            NodeSetup::Standalone => {}
+            NodeSetup::ThreeNodes => node_args.nodes = Some(3),
             NodeSetup::CommitAtTurnEnd => {
                 let flag = format!("--commit-at-turn-end={ACTOR_TYPE}");
-                if !accepts(path, &flag).await? {
+                if !supports_flag(path, &flag).await? {
                     return Ok(None);
                 }
-                place.node_flags.push(flag);
+                node_args.node_flags.push(flag);
             }
             NodeSetup::WithIngress => {
-                let (address, flags) = ingress::prepare(files)?;
+                let (address, flags) = ingress::prepare(config_dir)?;
                 ingress = Some(address);
-                place.node_flags.extend(flags);
+                node_args.node_flags.extend(flags);
             }
         }
-        match place.nodes {
-            Some(_) => BenchPlace::add_cluster(&place, env, places).await?,
-            None => BenchPlace::add(&place, env, places).await?,
+        match node_args.nodes {
+            Some(_) => BenchDeployment::add_cluster(&node_args, env, deployments).await?,
+            None => BenchDeployment::add(&node_args, env, deployments).await?,
         }
-        let BenchPlace {
+        let BenchDeployment {
             targets, processes, ..
-        } = places.last().context("no node has started")?;
+        } = deployments.last().context("no node has started")?;
         let ingress = match ingress.zip(targets[0].app) {
             Some((address, backend)) => {
-                let path = ingress::write_pass_through(files, backend)?;
-                Some(LoadedServers::of_path(address, &path, processes.clone()).await?)
+                let path = ingress::write_pass_through(config_dir, backend)?;
+                Some(ServerWorkload::for_path(address, &path, processes.clone()).await?)
             }
             None => None,
         };
@@ -156,9 +157,9 @@ impl BinaryNodes {
     }
 
     /// The requests of a scenario, spread over the nodes.
-    pub fn loaded(&self, scenario: Scenario) -> Option<LoadedServers> {
-        Some(LoadedServers {
-            to: self
+    pub fn workload(&self, scenario: Scenario) -> Option<ServerWorkload> {
+        Some(ServerWorkload {
+            addresses: self
                 .targets
                 .iter()
                 .filter_map(|target| scenario.address(target))
@@ -169,13 +170,17 @@ impl BinaryNodes {
     }
 }
 
-impl LoadedServers {
+impl ServerWorkload {
     /// Waits until the server answers a GET of `path`.
-    async fn of_path(address: SocketAddr, path: &str, processes: Vec<u32>) -> anyhow::Result<Self> {
+    async fn for_path(
+        address: SocketAddr,
+        path: &str,
+        processes: Vec<u32>,
+    ) -> anyhow::Result<Self> {
         let request = http::request("GET", path, &address.to_string(), &[], b"");
-        ingress::answers(address, &request).await?;
+        ingress::wait_until_serving(address, &request).await?;
         Ok(Self {
-            to: [address].into(),
+            addresses: [address].into(),
             processes,
             requests: [request.into()].into(),
         })
@@ -183,7 +188,7 @@ impl LoadedServers {
 }
 
 /// Whether `callboard run` knows the flag. It reports an unknown flag also beside `--help`.
-async fn accepts(binary: &Path, flag: &str) -> anyhow::Result<bool> {
+async fn supports_flag(binary: &Path, flag: &str) -> anyhow::Result<bool> {
     Ok(tokio::process::Command::new(binary)
         .args(["run", flag, "--help"])
         .output()
@@ -196,29 +201,29 @@ async fn accepts(binary: &Path, flag: &str) -> anyhow::Result<bool> {
 async fn start_proxy(
     target: &SidecarTarget,
     backend: SocketAddr,
-    place: &mut BenchPlace,
-) -> anyhow::Result<LoadedServers> {
+    deployment: &mut BenchDeployment,
+) -> anyhow::Result<ServerWorkload> {
     let address = SocketAddr::from(([127, 0, 0, 1], ingress::free_port()?));
     let args = [
         plain_proxy::SUBCOMMAND.to_owned(),
         address.to_string(),
         backend.to_string(),
     ];
-    let words =
+    let argv =
         std::iter::once(std::env::current_exe()?.into_os_string()).chain(args.map(OsString::from));
-    let group = AppCommand::of(words, AppOutput::Stderr)
+    let group = AppCommand::from_args(argv, AppOutput::Stderr)
         .context("no command")?
         .start(&[])?;
     let supervisor = group
         .group()
         .context("it has no process id")?
         .unsigned_abs();
-    place.stop_with_nodes(group);
-    let answering = LoadedServers::of_path(address, ingress::BACKEND_PATH, Vec::new()).await?;
+    deployment.stop_with_nodes(group);
+    let health_check = ServerWorkload::for_path(address, ingress::BACKEND_PATH, Vec::new()).await?;
     let requests = scenario::requests(Scenario::Direct, target).context("the node has no app")?;
-    Ok(LoadedServers {
+    Ok(ServerWorkload {
         processes: usage::children(supervisor),
         requests,
-        ..answering
+        ..health_check
     })
 }

@@ -53,15 +53,15 @@ fn found(
     port: Option<&str>,
     running: &[RunningNode],
 ) -> (String, Option<String>) {
-    let chosen = choose(selector, CommandScope::Node, port, running)
+    let chosen = choose_node(selector, CommandScope::Node, port, running)
         .unwrap_or_else(|error| panic!("{error:#}"));
-    (chosen.endpoint.authority, chosen.because)
+    (chosen.endpoint.authority, chosen.reason)
 }
 
 fn refused(selector: &NodeSelector, running: &[RunningNode]) -> String {
     format!(
         "{:#}",
-        choose(selector, CommandScope::Node, None, running).unwrap_err()
+        choose_node(selector, CommandScope::Node, None, running).unwrap_err()
     )
 }
 
@@ -127,7 +127,7 @@ fn several_nodes_are_listed_with_the_flags_that_select_them() {
 fn a_command_about_the_cluster_can_use_any_of_its_nodes() {
     let running = [node("shop", "shop", 3500), node("shop", "shop-2", 3502)];
     let of = |running: &[RunningNode]| {
-        choose(
+        choose_node(
             &NodeSelector::default(),
             CommandScope::Cluster,
             None,
@@ -138,7 +138,7 @@ fn a_command_about_the_cluster_can_use_any_of_its_nodes() {
     assert_eq!(chosen.endpoint.authority, "127.0.0.1:3500");
     assert!(
         chosen
-            .because
+            .reason
             .is_some_and(|because| because.contains("2 nodes of cluster default"))
     );
     let other = RunningNode {
@@ -169,7 +169,7 @@ fn two_services_count_as_one_cluster_only_if_its_id_is_the_same() {
             ..node("shop", "shop", 3500)
         });
 
-        let chosen = choose(
+        let chosen = choose_node(
             &NodeSelector::default(),
             CommandScope::Cluster,
             None,

@@ -7,12 +7,12 @@
 //!   reminders    the formats in which Dapr stores reminders
 //!   workflows    which of Dapr's workflows have not ended
 //!   history      which rows an earlier import has covered
-//!   survey       counts the rows, and keeps the first mistakes
+//!   survey       counts the rows, and keeps the first errors
 //! ```
 //!
 //! The source is read once, into a temporary file of lines that has no name. That file is read
 //! twice: to check all rows, and then to give them to the loader. So a source that breaks off or
-//! has a mistake changes nothing.
+//! has an error changes nothing.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
@@ -36,7 +36,7 @@ use crate::loader::{LoadMode, LoadTotals, RowLoader};
 use crate::local_tokens;
 use crate::progress_line::ProgressLine;
 use crate::store_layout::SourceLayout;
-use dapr_keys::{DaprKeyOptions, DaprKeys, short};
+use dapr_keys::{DaprKeyOptions, DaprKeys, short_digest};
 use line::ImportLine;
 use redis_scan::RedisSource;
 use survey::ImportSurvey;
@@ -50,7 +50,7 @@ mod survey;
 mod workflows;
 
 /// The longest line in bytes. It has room for the largest value as JSON and in base64.
-const MAX_LINE: u64 = 64 << 20;
+const MAX_LINE_BYTES: u64 = 64 << 20;
 /// Rows between two updates of the progress.
 const PROGRESS_ROWS: u64 = 64;
 
@@ -79,33 +79,33 @@ pub enum ForeignSource {
 
 impl ForeignSource {
     /// The source that the command line names. `None`: it names only data directories.
-    pub fn named(
-        words: &[PathBuf],
+    pub fn from_args(
+        sources: &[PathBuf],
         args: &ForeignArgs,
         password: Option<&str>,
     ) -> anyhow::Result<Option<Self>> {
-        let is_url = |word: &Path| word.to_string_lossy().contains("://");
-        let is_foreign = |word: &Path| {
-            is_url(word) || word == Path::new("-") || (word.exists() && !word.is_dir())
+        let is_url = |source: &Path| source.to_string_lossy().contains("://");
+        let is_foreign = |source: &Path| {
+            is_url(source) || source == Path::new("-") || (source.exists() && !source.is_dir())
         };
-        if !words.iter().any(|word| is_foreign(word)) {
-            let why = "these flags are for Redis and for files of JSON lines, and the command \
+        if !sources.iter().any(|source| is_foreign(source)) {
+            let message = "these flags are for Redis and for files of JSON lines, and the command \
                        names no such source";
-            ensure!(*args == ForeignArgs::default(), why);
+            ensure!(*args == ForeignArgs::default(), message);
             return Ok(None);
         }
-        let [word] = words else {
+        let [source] = sources else {
             bail!("give one URL or one file at a time")
         };
-        Ok(Some(if is_url(word) {
+        Ok(Some(if is_url(source) {
             Self::Redis(Box::new(RedisSource::new(
-                &word.to_string_lossy(),
+                &source.to_string_lossy(),
                 password,
             )?))
-        } else if word.as_path() == Path::new("-") {
+        } else if source.as_path() == Path::new("-") {
             Self::StandardInput
         } else {
-            Self::File(word.clone())
+            Self::File(source.clone())
         }))
     }
 }
@@ -121,7 +121,7 @@ pub async fn run(
     let store = scope.store.as_str();
     if !args.dry_run {
         // Reading may take long, so a missing node or token is reported first.
-        context.ask(GetStatus {}).await?;
+        context.request(GetStatus {}).await?;
     }
 
     let is_by_key = args.keys.partition_by_key;
@@ -138,7 +138,7 @@ pub async fn run(
     }
     survey.print(out)?;
     ensure!(
-        args.skip_unreadable || !survey.has_mistakes(),
+        args.skip_unreadable || !survey.has_errors(),
         "some rows cannot be read, so nothing is imported. Correct them, or give --skip-unreadable"
     );
     let has_store = input
@@ -179,7 +179,7 @@ pub async fn run(
     let recorded = history::record(context.client()?, &input.names, &scope).await;
     recorded.context("all rows are imported, but the mark of the import is not")?;
     if matches!(source, ForeignSource::Redis(_)) {
-        note_in_local_nodes(context, &scope.namespace, store)?;
+        record_in_local_nodes(context, &scope.namespace, store)?;
     }
 
     match totals {
@@ -217,9 +217,9 @@ impl ImportInput {
         let (mut count, mut progress) = (0, ProgressLine::new());
         let mut rows_digest = 0_u128;
         let mut add = |line: &[u8], total: u64| -> anyhow::Result<()> {
-            rows_digest = rows_digest.wrapping_add(note(&mut keys, line)?);
+            rows_digest = rows_digest.wrapping_add(index_line(&mut keys, line)?);
             count += 1;
-            show(&mut progress, "Reading", count, total);
+            show_progress(&mut progress, "Reading", count, total);
             copy.write_all(line)
                 .context("write a temporary file; TMPDIR names its folder")
         };
@@ -257,10 +257,10 @@ impl ImportInput {
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
             self.keys
-                .rows_of(&line, clock::wall())
+                .convert_line(&line, clock::wall())
                 .into_iter()
                 .for_each(|row| survey.add(number, row));
-            show(&mut progress, "Checking", number, self.count);
+            show_progress(&mut progress, "Checking", number, self.count);
         }
         Ok(survey)
     }
@@ -269,12 +269,12 @@ impl ImportInput {
         self.lines.rewind()?;
         let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
         let mut progress = ProgressLine::new();
-        let spread = self
+        let by_key_layouts = self
             .keys
             .layouts()
             .into_iter()
             .filter(|layout| layout.partition_by == PartitionBy::Key);
-        for SourceLayout { bucket, .. } in spread {
+        for SourceLayout { bucket, .. } in by_key_layouts {
             let value = StateValue {
                 value: Bytes::from_static(BY_KEY_VALUE),
                 expires_at: None,
@@ -282,7 +282,7 @@ impl ImportInput {
             };
             loader
                 .push(BackupRecord::State {
-                    actor: bucket.place(),
+                    actor: bucket.storage_key(),
                     key: BY_KEY_MARK.to_owned(),
                     value,
                 })
@@ -292,16 +292,16 @@ impl ImportInput {
             next_line(&mut lines, &mut line)?;
             for record in self
                 .keys
-                .rows_of(&line, clock::wall())
+                .convert_line(&line, clock::wall())
                 .into_iter()
                 .flatten()
             {
                 loader.push(record).await?;
             }
-            show(&mut progress, "Importing", number, self.count);
+            show_progress(&mut progress, "Importing", number, self.count);
         }
         loader
-            .finish_showing(|fraction| progress.show("Importing reminders", fraction, ""))
+            .finish_with_progress(|fraction| progress.show("Importing reminders", fraction, ""))
             .await
     }
 }
@@ -312,27 +312,30 @@ pub fn importable_rows(lines: &[&[u8]]) -> Vec<BackupRecord> {
     let Ok(mut keys) = DaprKeys::new(DaprKeyOptions::default()) else {
         return Vec::new();
     };
-    if lines.iter().any(|line| note(&mut keys, line).is_err()) {
+    if lines
+        .iter()
+        .any(|line| index_line(&mut keys, line).is_err())
+    {
         return Vec::new();
     }
     lines
         .iter()
-        .flat_map(|line| keys.rows_of(line, Timestamp::from_secs(1)))
+        .flat_map(|line| keys.convert_line(line, Timestamp::from_secs(1)))
         .flatten()
         .collect()
 }
 
 /// Shows a line to `keys`, and returns the digest of its row, or 0 if it has none.
-fn note(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<u128> {
+fn index_line(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<u128> {
     match ImportLine::parse(line) {
         Ok(Some(ImportLine::Dapr(row))) => {
-            keys.note(&row)?;
+            keys.index_row(&row)?;
             // The expiry is left out: before Redis 7 it differs from scan to scan.
-            Ok(short(
-                &[row.key.as_bytes(), &short(&row.value).to_be_bytes()].concat(),
+            Ok(short_digest(
+                &[row.key.as_bytes(), &short_digest(&row.value).to_be_bytes()].concat(),
             ))
         }
-        Ok(Some(ImportLine::Own(_))) => Ok(short(line.trim_ascii())),
+        Ok(Some(ImportLine::Exported(_))) => Ok(short_digest(line.trim_ascii())),
         // The survey reports a line that cannot be read.
         Ok(Some(ImportLine::OtherKey | ImportLine::Hidden) | None) | Err(_) => Ok(0),
     }
@@ -340,32 +343,32 @@ fn note(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<u128> {
 
 /// Gives each line to `add`, and returns the digest of all of them.
 fn read_lines(
-    mut from: impl BufRead,
+    mut reader: impl BufRead,
     mut add: impl FnMut(&[u8]) -> anyhow::Result<()>,
 ) -> anyhow::Result<String> {
-    let (mut all, mut line) = (digest::Context::new(&SHA256), Vec::new());
-    while next_line(&mut from, &mut line)? {
-        all.update(&line);
+    let (mut hasher, mut line) = (digest::Context::new(&SHA256), Vec::new());
+    while next_line(&mut reader, &mut line)? {
+        hasher.update(&line);
         add(&line)?;
     }
-    Ok(format!("sha256:{}", hex::encode(all.finish())))
+    Ok(format!("sha256:{}", hex::encode(hasher.finish())))
 }
 
 /// Replaces `line` with the next line, with its line break. Returns false at the end.
-fn next_line(from: &mut impl BufRead, line: &mut Vec<u8>) -> anyhow::Result<bool> {
+fn next_line(reader: &mut impl BufRead, line: &mut Vec<u8>) -> anyhow::Result<bool> {
     line.clear();
-    let length = Read::take(from, MAX_LINE)
+    let length = Read::take(reader, MAX_LINE_BYTES)
         .read_until(b'\n', line)
         .context("read a line")?;
     ensure!(
-        (length as u64) < MAX_LINE,
-        "a line has {MAX_LINE} bytes or more"
+        (length as u64) < MAX_LINE_BYTES,
+        "a line has {MAX_LINE_BYTES} bytes or more"
     );
     Ok(length > 0)
 }
 
 /// `total` is 0 if it is not known.
-fn show(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
+fn show_progress(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
     if done.is_multiple_of(PROGRESS_ROWS) {
         let fraction = if total == 0 {
             0.0
@@ -397,20 +400,20 @@ async fn check_layout(context: &ClientContext<'_>, layout: SourceLayout) -> anyh
 
 /// Tells `run --check` about the import, in the cluster's nodes on this machine. Other nodes note
 /// it when they start.
-fn note_in_local_nodes(
+fn record_in_local_nodes(
     context: &ClientContext<'_>,
     namespace: &str,
     store: &str,
 ) -> anyhow::Result<()> {
     let running = context.registry.running();
-    let Some(asked) = local_tokens::node_at(&context.endpoint()?, &running) else {
+    let Some(chosen) = local_tokens::node_at(&context.endpoint()?, &running) else {
         return Ok(());
     };
     for node in &running {
-        let is_of_cluster = node.pid == asked.pid || node.shares_cluster_with(asked);
+        let is_same_cluster = node.pid == chosen.pid || node.shares_cluster_with(chosen);
         // Root must not write to a path that a service has chosen.
-        if is_of_cluster && node.realm.service_user.is_none() && node.namespace == namespace {
-            import_mark::note_redis(&node.data_dir, store, true);
+        if is_same_cluster && node.realm.service_user.is_none() && node.namespace == namespace {
+            import_mark::record_redis_import(&node.data_dir, store, true);
         }
     }
     Ok(())

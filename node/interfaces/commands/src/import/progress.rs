@@ -3,7 +3,7 @@
 //!
 //! The cluster uses the rows as soon as it has them. If they were sent again, it would fire
 //! reminders again that have fired since, and bring back values that it has deleted. Only requests
-//! that had no answer yet are sent twice.
+//! that had no response yet are sent twice.
 //!
 //! The list is a file in the first of the directories, and is removed at the end of the import. It
 //! names a request by a digest of its whole content. So what has changed in the directories since
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use callboard_types::Timestamp;
 use ring::digest::{Context, SHA256};
 
-const FILE: &str = "importing";
+const PROGRESS_FILE: &str = "importing";
 
 /// The beginning of a digest.
 pub type RequestDigest = u128;
@@ -26,7 +26,7 @@ pub struct ImportProgress {
     /// When the first run began. Each run reads the rows that had not expired by then, so that it
     /// makes the same requests.
     pub began: Timestamp,
-    answered: HashSet<RequestDigest>,
+    acknowledged: HashSet<RequestDigest>,
     path: PathBuf,
     file: File,
 }
@@ -34,19 +34,19 @@ pub struct ImportProgress {
 impl ImportProgress {
     /// Continues the list in `directory`, or begins one.
     pub fn open(directory: &Path, now: Timestamp) -> io::Result<Self> {
-        let path = directory.join(FILE);
-        let known = match fs::read_to_string(&path) {
+        let path = directory.join(PROGRESS_FILE);
+        let contents = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        let mut lines = known.lines();
+        let mut lines = contents.lines();
         let began = lines
             .next()
             .and_then(|line| line.parse().ok())
             .map(Timestamp::from_micros);
         // A killed import may have cut off a line.
-        let answered = lines
+        let acknowledged = lines
             .filter_map(|line| RequestDigest::from_str_radix(line, 16).ok())
             .collect();
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
@@ -56,23 +56,23 @@ impl ImportProgress {
         }
         Ok(Self {
             began: began.unwrap_or(now),
-            answered,
+            acknowledged,
             path,
             file,
         })
     }
 
     /// Whether an earlier run has done a part.
-    pub fn continues(&self) -> bool {
-        !self.answered.is_empty()
+    pub fn is_resumed(&self) -> bool {
+        !self.acknowledged.is_empty()
     }
 
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn has(&self, request: RequestDigest) -> bool {
-        self.answered.contains(&request)
+    pub fn contains(&self, request: RequestDigest) -> bool {
+        self.acknowledged.contains(&request)
     }
 
     /// Notes that the cluster has answered the request.
@@ -92,11 +92,10 @@ pub fn digest(cluster: &str, overwrite: bool, body: &[u8]) -> RequestDigest {
     for part in [cluster.as_bytes(), &[u8::from(overwrite)], body] {
         context.update(part);
     }
-    let whole = context.finish();
-    whole
-        .as_ref()
+    let hash = context.finish();
+    hash.as_ref()
         .first_chunk()
-        .map_or(0, |beginning| RequestDigest::from_be_bytes(*beginning))
+        .map_or(0, |prefix| RequestDigest::from_be_bytes(*prefix))
 }
 
 #[cfg(test)]
@@ -105,13 +104,13 @@ mod tests {
 
     #[test]
     fn an_import_knows_what_earlier_runs_have_done() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let open =
-            |second| ImportProgress::open(folder.path(), Timestamp::from_secs(second)).unwrap();
+            |second| ImportProgress::open(directory.path(), Timestamp::from_secs(second)).unwrap();
         let [one, other, third] =
             [&b"one"[..], b"other", b"third"].map(|body| digest("c1", false, body));
         let mut first = open(1);
-        assert!(!first.continues());
+        assert!(!first.is_resumed());
         first.add(one).unwrap();
         // The process was killed while it wrote the next line.
         first.file.write_all(b"\n0123").unwrap();
@@ -119,15 +118,15 @@ mod tests {
         second.add(other).unwrap();
         let last = open(3);
         assert_eq!(
-            (last.began, last.continues()),
+            (last.began, last.is_resumed()),
             (Timestamp::from_secs(1), true)
         );
         assert_eq!(
-            [one, other, third].map(|request| last.has(request)),
+            [one, other, third].map(|request| last.contains(request)),
             [true, true, false]
         );
         last.remove().unwrap();
-        assert!(!open(4).continues());
+        assert!(!open(4).is_resumed());
     }
 
     #[test]

@@ -10,11 +10,11 @@ use callboard_raft::{PartitionReader, StateRow};
 use callboard_storage::Error;
 use callboard_types::{ActorKey, Timestamp};
 
-use crate::loader::{BatchRoom, REMINDER_TEXTS, remaining_reminder};
+use crate::loader::{BatchCapacity, REMINDER_OVERHEAD_BYTES, remaining_reminder};
 use crate::restore::belongs_to_topics;
 
 /// Rows read at a time.
-const PAGE: usize = 64;
+const PAGE_SIZE: usize = 64;
 
 /// The content of one request.
 #[derive(Debug, PartialEq)]
@@ -30,10 +30,10 @@ pub fn batches(
     reader: PartitionReader,
     now: Timestamp,
 ) -> impl Iterator<Item = Result<ImportBatch, Error>> {
-    let of_state = reader.clone();
+    let state_reader = reader.clone();
     let state = paged(move |last: Option<&StateRow>| {
         let last = last.map(|row| (row.actor.clone(), row.key.clone()));
-        of_state.scan_state(None, last.as_ref(), PAGE, now)
+        state_reader.scan_state(None, last.as_ref(), PAGE_SIZE, now)
     });
     // The positions of two clusters cannot be mixed in one shard.
     let state = state.filter(|row| {
@@ -42,12 +42,12 @@ pub fn batches(
     });
     let reminders = paged(move |last: Option<&ReminderRow>| {
         let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
-        reader.scan_reminders(None, last.as_ref(), PAGE)
+        reader.scan_reminders(None, last.as_ref(), PAGE_SIZE)
     });
     ImportBatches {
         state: state.peekable(),
         reminders: reminders.peekable(),
-        last: None,
+        last_actor: None,
     }
 }
 
@@ -56,17 +56,17 @@ fn paged<R, E>(
     mut read: impl FnMut(Option<&R>) -> Result<Vec<R>, E>,
 ) -> impl Iterator<Item = Result<R, E>> {
     let mut rows = VecDeque::new();
-    let mut is_over = false;
+    let mut is_exhausted = false;
     std::iter::from_fn(move || {
         // The last row is kept until the next page is read, because `read` needs it.
-        while rows.len() <= 1 && !is_over {
+        while rows.len() <= 1 && !is_exhausted {
             match read(rows.back()) {
-                Ok(more) => {
-                    is_over = more.is_empty();
-                    rows.extend(more);
+                Ok(page) => {
+                    is_exhausted = page.is_empty();
+                    rows.extend(page);
                 }
                 Err(error) => {
-                    is_over = true;
+                    is_exhausted = true;
                     rows.clear();
                     return Some(Err(error));
                 }
@@ -80,7 +80,7 @@ fn paged<R, E>(
 struct ImportBatches<S: Iterator, R: Iterator> {
     state: Peekable<S>,
     reminders: Peekable<R>,
-    last: Option<ActorKey>,
+    last_actor: Option<ActorKey>,
 }
 
 impl<S, R, E> Iterator for ImportBatches<S, R>
@@ -97,29 +97,29 @@ where
         if let Some(Err(error)) = self.reminders.next_if(Result::is_err) {
             return Some(Err(error));
         }
-        let with_state = self
+        let state_actor = self
             .state
             .peek()
             .and_then(|row| Some(&row.as_ref().ok()?.actor));
-        let with_reminder = self
+        let reminder_actor = self
             .reminders
             .peek()
             .and_then(|row| Some(&row.as_ref().ok()?.0));
-        let actor = with_state.into_iter().chain(with_reminder).min()?.clone();
-        let mut room = BatchRoom::of(&actor);
+        let actor = state_actor.into_iter().chain(reminder_actor).min()?.clone();
+        let mut capacity = BatchCapacity::for_actor(&actor);
         let mut ops = Vec::new();
-        let is_first = self.last.as_ref() != Some(&actor);
+        let is_first = self.last_actor.as_ref() != Some(&actor);
         // A workflow instance is replaced or kept as a whole.
-        if is_first && actor.is_instance() && room.take(0) {
+        if is_first && actor.is_workflow_instance() && capacity.try_reserve(0) {
             ops.push(ActorOp::DeleteActor);
         }
         // The key counts twice, because the condition of the write contains it, too.
-        let fits = |room: &mut BatchRoom, row: &StateRow| {
-            row.actor == actor && room.take(2 * row.key.len() + row.value.value.len())
+        let fits = |capacity: &mut BatchCapacity, row: &StateRow| {
+            row.actor == actor && capacity.try_reserve(2 * row.key.len() + row.value.value.len())
         };
         while let Some(Ok(row)) = self
             .state
-            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut room, row)))
+            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut capacity, row)))
         {
             ops.push(ActorOp::Upsert {
                 key: row.key,
@@ -127,17 +127,22 @@ where
                 expires_at: row.value.expires_at,
             });
         }
-        let fits = |room: &mut BatchRoom, (of, name, reminder): &ReminderRow| {
-            let data = reminder.spec.data.as_ref().map_or(0, |data| data.len());
-            *of == actor && room.take(name.len() + data + REMINDER_TEXTS)
+        let fits = |capacity: &mut BatchCapacity, (row_actor, name, reminder): &ReminderRow| {
+            let data_len = reminder
+                .spec
+                .data
+                .as_ref()
+                .map_or(0, |data_len| data_len.len());
+            *row_actor == actor
+                && capacity.try_reserve(name.len() + data_len + REMINDER_OVERHEAD_BYTES)
         };
         while let Some(Ok((_, name, reminder))) = self
             .reminders
-            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut room, row)))
+            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut capacity, row)))
         {
             ops.push(remaining_reminder(&actor, name, reminder));
         }
-        self.last = Some(actor.clone());
+        self.last_actor = Some(actor.clone());
         Some(Ok(ImportBatch {
             actor,
             is_first,

@@ -23,11 +23,11 @@ use tempfile::{Builder, TempDir};
 
 /// Cache for each directory. There may be several.
 const MEMORY_BYTES: usize = 16 << 20;
-/// Name of the copied store. It is not `store`, because nodes search the folders beside theirs for
+/// Name of the copied store. It is not `store`, because nodes search the directories beside theirs for
 /// that name.
-const COPY: &str = "copy";
+const COPY_DIR: &str = "copy";
 /// How long to wait until RocksDB has closed its files.
-const CLOSES_WITHIN: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A locked data directory. No node can use it while this exists.
@@ -37,26 +37,26 @@ pub struct ImportSource {
 }
 
 impl ImportSource {
-    pub fn take(path: &Path) -> anyhow::Result<Self> {
+    pub fn lock(path: &Path) -> anyhow::Result<Self> {
         let mut path = path
             .canonicalize()
             .with_context(|| format!("{}", path.display()))?;
         if data_dir::has_shared_store(&path) {
             path.push(data_dir::DATA);
         }
-        let shown = path.display();
+        let display_path = path.display();
         ensure!(
             path.join("store").is_dir(),
-            "{shown}: this is no data directory of a node: it has no store"
+            "{display_path}: this is no data directory of a node: it has no store"
         );
         data_dir::check_format(&path)?;
-        match data_dir::lock_if_free(&path).with_context(|| format!("lock {shown}"))? {
+        match data_dir::lock_if_free(&path).with_context(|| format!("lock {display_path}"))? {
             Some(lock) => Ok(Self { path, _lock: lock }),
             None => {
-                let by = data_dir::holder_of(&path)
-                    .map_or_else(|| "another process".to_owned(), |by| by.text);
+                let holder = data_dir::find_holder(&path)
+                    .map_or_else(|| "another process".to_owned(), |holder| holder.text);
                 bail!(
-                    "{shown} is in use by {by}. Only the data of a stopped node can be imported: \
+                    "{display_path} is in use by {holder}. Only the data of a stopped node can be imported: \
                      stop it first"
                 )
             }
@@ -70,31 +70,31 @@ impl ImportSource {
             .any(|into| into == cluster)
     }
 
-    pub fn mark(&self, cluster: &str) -> io::Result<()> {
+    pub fn mark_imported(&self, cluster: &str) -> io::Result<()> {
         import_mark::mark_imported(&self.path, cluster)
     }
 
     /// Opens a copy of the store.
     pub async fn open(&self) -> anyhow::Result<StoreCopy> {
         let path = self.path.clone();
-        let copied = tokio::task::spawn_blocking(move || copy(&path)).await?;
-        let folder = copied.with_context(|| format!("copy {}", self.path.display()))?;
-        let opened = StoreCopy::open(folder.path()).await;
+        let copied = tokio::task::spawn_blocking(move || copy_store(&path)).await?;
+        let directory = copied.with_context(|| format!("copy {}", self.path.display()))?;
+        let opened = StoreCopy::open(directory.path()).await;
         // The user knows the path of the directory and not that of the copy.
-        let [of_copy, own] = [folder.path().join(COPY), self.path.join("store")]
+        let [copy_path, original_path] = [directory.path().join(COPY_DIR), self.path.join("store")]
             .map(|path| path.display().to_string());
-        let with_own_path = |error| {
+        let with_original_path = |error| {
             anyhow!(
                 "{}: {}",
                 self.path.display(),
-                format!("{error:#}").replace(&of_copy, &own)
+                format!("{error:#}").replace(&copy_path, &original_path)
             )
         };
-        let (groups, store) = opened.map_err(with_own_path)?;
+        let (groups, store) = opened.map_err(with_original_path)?;
         Ok(StoreCopy {
             groups,
             store,
-            _folder: folder,
+            _directory: directory,
         })
     }
 }
@@ -104,19 +104,19 @@ pub struct StoreCopy {
     groups: Groups,
     /// Cannot be upgraded any more when the store is closed.
     store: Weak<dyn StateDb>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 /// Ignores the effects of applied commands.
 struct NoEffects;
 
 impl ApplyObserver for NoEffects {
-    fn applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
+    fn on_applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
 }
 
 impl StoreCopy {
-    async fn open(folder: &Path) -> anyhow::Result<(Groups, Weak<dyn StateDb>)> {
-        let path = folder.join(COPY);
+    async fn open(directory: &Path) -> anyhow::Result<(Groups, Weak<dyn StateDb>)> {
+        let path = directory.join(COPY_DIR);
         let options = OpenOptions {
             memory_bytes: MEMORY_BYTES,
             ..OpenOptions::default()
@@ -153,7 +153,7 @@ impl StoreCopy {
         let Self {
             groups,
             store,
-            _folder,
+            _directory,
         } = self;
         groups.shutdown().await;
         let closed = async {
@@ -161,46 +161,46 @@ impl StoreCopy {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(CLOSES_WITHIN, closed).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
     }
 }
 
-/// Copies the store to a folder beside its directory. There large files can be linked and need no
-/// extra space. If that folder cannot be written, the copy is in the system's temporary folder.
-fn copy(path: &Path) -> io::Result<TempDir> {
-    let (beside, name) = (
+/// Copies the store to a directory beside its directory. There large files can be linked and need no
+/// extra space. If that directory cannot be written, the copy is in the system's temporary directory.
+fn copy_store(path: &Path) -> io::Result<TempDir> {
+    let (parent, name) = (
         path.parent().unwrap_or(path),
         path.file_name().unwrap_or_default().to_string_lossy(),
     );
     let name = format!("@import-{name}");
-    // A killed import may have left this folder.
-    let _ = fs::remove_dir_all(beside.join(&name));
+    // A killed import may have left this directory.
+    let _ = fs::remove_dir_all(parent.join(&name));
     let private = Permissions::from_mode(0o700);
-    let folder = Builder::new()
+    let directory = Builder::new()
         .prefix(&name)
         .rand_bytes(0)
         .permissions(private.clone())
-        .tempdir_in(beside);
-    let folder = folder.or_else(|_| {
+        .tempdir_in(parent);
+    let directory = directory.or_else(|_| {
         Builder::new()
             .prefix("callboard-import-")
             .permissions(private)
             .tempdir()
     })?;
-    copy_folder(&path.join("store"), &folder.path().join(COPY))?;
-    Ok(folder)
+    copy_directory(&path.join("store"), &directory.path().join(COPY_DIR))?;
+    Ok(directory)
 }
 
-fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if entry.file_type()?.is_dir() {
-            copy_folder(&from, &to)?;
+            copy_directory(&from, &to)?;
             continue;
         }
-        // RocksDB never changes a table file, so both folders can share it.
+        // RocksDB never changes a table file, so both directories can share it.
         let is_table = from.extension().is_some_and(|extension| extension == "sst");
         if !is_table || fs::hard_link(&from, &to).is_err() {
             fs::copy(&from, &to)?;

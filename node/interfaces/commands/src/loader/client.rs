@@ -21,20 +21,20 @@ use crate::client::ApiConnection;
 use crate::operator_client::{ClusterApiError, OperatorClient};
 
 /// Requests for single actors at a time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 /// How long a request is repeated. Its actor may be in a turn, or its partition may have no owner
 /// at the moment.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long one answer may take. A node gives up before that.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long one response may take. A node gives up before that.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The cluster API of one node, over connections that stay open.
 pub struct ImportClient {
     node: OperatorClient,
     /// The run of the restore that sends the rows. `None`: an import does.
     pub run: Option<u64>,
-    /// At most [`AT_ONCE`].
+    /// At most [`MAX_CONCURRENT_REQUESTS`].
     idle: Mutex<Vec<ApiConnection>>,
 }
 
@@ -47,14 +47,14 @@ impl ImportClient {
         }
     }
 
-    /// Sends all actors in one request, and then each alone that the node has left out. `committed`
+    /// Sends all actors in one request, and then each alone that the node has left out. `on_commit`
     /// gets the position of an actor as soon as the cluster has its rows.
     pub async fn load(
         &self,
         actors: &[LoadedActor],
         overwrite: bool,
         totals: &mut LoadTotals,
-        mut committed: impl FnMut(usize),
+        mut on_commit: impl FnMut(usize),
     ) -> anyhow::Result<()> {
         if actors.is_empty() {
             return Ok(());
@@ -63,41 +63,42 @@ impl ImportClient {
             overwrite,
             run: self.run,
         };
-        let mut outcome: BatchOutcome = parsed(self.send(request, encode_actors(actors)).await)?;
-        totals.of_actors += outcome.of_actors;
-        totals.of_stores += outcome.of_stores;
+        let mut outcome: BatchOutcome =
+            parse_response(self.send(request, encode_actors(actors)).await)?;
+        totals.actor_rows += outcome.of_actors;
+        totals.store_rows += outcome.of_stores;
         outcome.left.sort_unstable();
-        let (left, done): (Vec<_>, Vec<_>) =
-            (0..actors.len()).partition(|at| outcome.left.binary_search(at).is_ok());
-        done.into_iter().for_each(&mut committed);
-        let alone = left
+        let (skipped, done): (Vec<_>, Vec<_>) =
+            (0..actors.len()).partition(|index| outcome.left.binary_search(index).is_ok());
+        done.into_iter().for_each(&mut on_commit);
+        let single_requests = skipped
             .into_iter()
-            .map(|at| async move { (at, self.load_one(&actors[at], overwrite).await) });
-        let mut answers = stream::iter(alone).buffer_unordered(AT_ONCE);
-        while let Some((at, rows)) = answers.next().await {
-            let actor = &actors[at].actor;
+            .map(|index| async move { (index, self.load_one(&actors[index], overwrite).await) });
+        let mut responses = stream::iter(single_requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
+        while let Some((index, rows)) = responses.next().await {
+            let actor = &actors[index].actor;
             totals.count(actor, rows.with_context(|| format!("import {actor}"))?);
-            committed(at);
+            on_commit(index);
         }
         Ok(())
     }
 
     /// Makes all later ETags and tokens higher than those of a source whose highest known revision
-    /// is `known`.
-    pub async fn raise_revisions(&self, known: u64) -> anyhow::Result<()> {
-        self.send(RaiseRevisions {}, known)
+    /// is `highest_revision`.
+    pub async fn raise_revisions(&self, highest_revision: u64) -> anyhow::Result<()> {
+        self.send(RaiseRevisions {}, highest_revision)
             .await
             .context("raise the revisions")
     }
 
-    async fn load_one(&self, one: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
-        parsed(
+    async fn load_one(&self, actor: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
+        parse_response(
             self.send(
                 ImportActor {
                     overwrite,
                     run: self.run,
                 },
-                one.encode(),
+                actor.encode(),
             )
             .await,
         )
@@ -112,8 +113,8 @@ impl AdminClient for ImportClient {
         &self,
         request: EncodedRequest,
     ) -> Result<http::Response<Bytes>, ClusterApiError> {
-        let give_up = clock::monotonic().saturating_add(RETRY_TIMEOUT);
-        let request = self.node.authorized(request);
+        let deadline = clock::monotonic().saturating_add(RETRY_TIMEOUT);
+        let request = self.node.authorize(request);
         loop {
             let idle = self.idle.lock().pop();
             let mut connection = match idle {
@@ -125,19 +126,21 @@ impl AdminClient for ImportClient {
                     .await
                     .map_err(ClusterApiError::Unanswered)?,
             };
-            let answer =
-                tokio::time::timeout(ANSWER_TIMEOUT, connection.ask(request.clone())).await;
-            let answer = answer
+            let response =
+                tokio::time::timeout(RESPONSE_TIMEOUT, connection.fetch(request.clone())).await;
+            let response = response
                 .unwrap_or_else(|_| Err(anyhow!("{} does not answer", self.node.endpoint.url())));
             // An error may succeed, too: the node may have closed an idle connection.
-            let is_final = answer
+            let is_final = response
                 .as_ref()
-                .is_ok_and(|answer| !may_succeed_later(answer.status));
+                .is_ok_and(|response| !is_retryable(response.status));
             if is_final {
                 self.idle.lock().push(connection);
             }
-            if is_final || clock::monotonic() >= give_up {
-                return answer.map(Into::into).map_err(ClusterApiError::Unanswered);
+            if is_final || clock::monotonic() >= deadline {
+                return response
+                    .map(Into::into)
+                    .map_err(ClusterApiError::Unanswered);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -145,14 +148,16 @@ impl AdminClient for ImportClient {
 }
 
 /// The JSON of a successful answer.
-pub fn parsed<T: DeserializeOwned>(answer: Result<RawJson, ClusterApiError>) -> anyhow::Result<T> {
-    answer?
+pub fn parse_response<T: DeserializeOwned>(
+    response: Result<RawJson, ClusterApiError>,
+) -> anyhow::Result<T> {
+    response?
         .parse()
         .context("the node's answer is not understood")
 }
 
 /// Whether the same request may succeed in a moment.
-fn may_succeed_later(status: StatusCode) -> bool {
+fn is_retryable(status: StatusCode) -> bool {
     status == StatusCode::CONFLICT
         || status == StatusCode::TOO_MANY_REQUESTS
         || status.is_server_error()

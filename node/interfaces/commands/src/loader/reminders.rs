@@ -19,7 +19,7 @@ pub fn remaining_reminder(actor: &ActorKey, name: String, reminder: StoredRemind
         .map(|total| total.saturating_sub(occurrence.saturating_sub(1)).max(1));
     let period = match (repeats, spec.period.split_once('/')) {
         // The schedule of a job has no count in it.
-        _ if job::app_of(&actor.actor_type).is_some() => spec.period.clone(),
+        _ if job::parse_app_id(&actor.actor_type).is_some() => spec.period.clone(),
         (Some(left), Some((_, interval))) => format!("R{left}/{interval}"),
         (Some(left), None) if spec.period.starts_with(['R', 'r']) => format!("R{left}"),
         (_, _) => spec.period.clone(),

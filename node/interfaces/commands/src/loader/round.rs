@@ -9,23 +9,23 @@ use callboard_types::{ActorKey, bucket};
 
 /// Keys of a state store need not be in one commit, and smaller requests put less load on the
 /// cluster.
-const BUCKET_BYTES: usize = 1 << 20;
+const MAX_BUCKET_BATCH_BYTES: usize = 1 << 20;
 /// Bytes of the texts of a reminder, and some overhead.
-pub const REMINDER_TEXTS: usize = 1_024;
+pub const REMINDER_OVERHEAD_BYTES: usize = 1_024;
 /// A request ends with the actor at which it has this many rows, or [`ROUND_BYTES`].
 const ROUND_ROWS: usize = 8_192;
 const ROUND_BYTES: usize = 4 << 20;
 
 /// The remaining room in a batch.
-pub struct BatchRoom {
+pub struct BatchCapacity {
     ops: usize,
     bytes: usize,
 }
 
-impl BatchRoom {
-    pub fn of(actor: &ActorKey) -> Self {
-        let bytes = if bucket::is_of_buckets(&actor.namespace) {
-            BUCKET_BYTES
+impl BatchCapacity {
+    pub fn for_actor(actor: &ActorKey) -> Self {
+        let bytes = if bucket::is_bucket_namespace(&actor.namespace) {
+            MAX_BUCKET_BATCH_BYTES
         } else {
             MAX_COMMAND_BYTES
         };
@@ -36,7 +36,7 @@ impl BatchRoom {
     }
 
     /// Takes the room for a row if there is enough. The first row always fits.
-    pub fn take(&mut self, bytes: usize) -> bool {
+    pub fn try_reserve(&mut self, bytes: usize) -> bool {
         let fits = self.ops == MAX_OPS || (self.ops > 0 && bytes <= self.bytes);
         if fits {
             self.ops -= 1;
@@ -57,7 +57,7 @@ impl RoundSize {
     pub fn add(&mut self, actor: &ActorKey, op: &ActorOp) {
         self.rows += 1;
         self.bytes +=
-            actor.namespace.len() + actor.actor_type.len() + actor.actor_id.len() + bytes_of(op);
+            actor.namespace.len() + actor.actor_type.len() + actor.actor_id.len() + op_size(op);
     }
 
     pub fn is_full(&self) -> bool {
@@ -68,15 +68,15 @@ impl RoundSize {
 /// The rows for the next request, by actor. They may come in any order.
 #[derive(Default)]
 pub struct LoadRound {
-    actors: BTreeMap<ActorKey, (BatchRoom, BTreeMap<RowPlace, ActorOp>)>,
+    actors: BTreeMap<ActorKey, (BatchCapacity, BTreeMap<RowSlot, ActorOp>)>,
     size: RoundSize,
     /// The actor of the last row.
-    last: Option<ActorKey>,
+    last_actor: Option<ActorKey>,
 }
 
 /// The order of an actor's operations. Of two rows with the same place, the later one counts.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum RowPlace {
+enum RowSlot {
     WholeActor,
     Value(String),
     Reminder(String),
@@ -87,26 +87,26 @@ impl LoadRound {
     /// sent first; an empty round takes everything. Adjacent rows of one actor stay together, as
     /// long as they fit into one commit.
     pub fn add(&mut self, actor: &ActorKey, op: ActorOp) -> Option<ActorOp> {
-        if self.size.is_full() && self.last.as_ref() != Some(actor) {
+        if self.size.is_full() && self.last_actor.as_ref() != Some(actor) {
             return Some(op);
         }
-        let (room, ops) = self
+        let (capacity, ops) = self
             .actors
             .entry(actor.clone())
-            .or_insert_with(|| (BatchRoom::of(actor), BTreeMap::new()));
-        if !room.take(bytes_of(&op)) {
+            .or_insert_with(|| (BatchCapacity::for_actor(actor), BTreeMap::new()));
+        if !capacity.try_reserve(op_size(&op)) {
             return Some(op);
         }
         self.size.add(actor, &op);
-        self.last = Some(actor.clone());
-        let place = if let ActorOp::Upsert { key, .. } = &op {
-            RowPlace::Value(key.clone())
+        self.last_actor = Some(actor.clone());
+        let slot = if let ActorOp::Upsert { key, .. } = &op {
+            RowSlot::Value(key.clone())
         } else if let ActorOp::PutReminder { name, .. } = &op {
-            RowPlace::Reminder(name.clone())
+            RowSlot::Reminder(name.clone())
         } else {
-            RowPlace::WholeActor
+            RowSlot::WholeActor
         };
-        ops.insert(place, op);
+        ops.insert(slot, op);
         None
     }
 
@@ -123,7 +123,7 @@ impl LoadRound {
 }
 
 /// A key counts twice, because the condition of its write contains it, too.
-fn bytes_of(op: &ActorOp) -> usize {
+fn op_size(op: &ActorOp) -> usize {
     let condition = if let ActorOp::Upsert { key, .. } = op {
         key.len()
     } else {

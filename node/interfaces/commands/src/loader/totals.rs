@@ -12,8 +12,8 @@ use crate::table;
 pub struct LoadTotals {
     /// An actor counts several times if its rows were not adjacent.
     pub actors: u64,
-    pub of_actors: ImportedRows,
-    pub of_stores: ImportedRows,
+    pub actor_rows: ImportedRows,
+    pub store_rows: ImportedRows,
     /// Rows of the registry group.
     pub registry: u64,
 }
@@ -24,20 +24,21 @@ impl LoadTotals {
         if actor.is_companion() {
             return;
         }
-        if bucket::is_of_buckets(&actor.namespace) {
-            self.of_stores += rows;
+        if bucket::is_bucket_namespace(&actor.namespace) {
+            self.store_rows += rows;
         } else {
-            self.of_actors += rows;
+            self.actor_rows += rows;
         }
     }
 
     /// Prints a table of what has become of the rows.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
-        let row = |name: &str, fates: ImportCounts| {
-            let numbers = [fates.written, fates.same, fates.kept].map(|number| number.to_string());
+        let row = |name: &str, counts: ImportCounts| {
+            let numbers =
+                [counts.written, counts.same, counts.kept].map(|number| number.to_string());
             std::iter::once(name.to_owned()).chain(numbers).collect()
         };
-        let (actors, stores) = (self.of_actors, self.of_stores);
+        let (actors, stores) = (self.actor_rows, self.store_rows);
         let rows = [
             row("keys of actors", actors.state),
             row("reminders", actors.reminders),
@@ -60,7 +61,7 @@ impl Display for LoadTotals {
             written,
             kept,
             same,
-        } = self.of_stores.state;
+        } = self.store_rows.state;
         write!(
             f,
             "{} actors and {} keys of state stores",

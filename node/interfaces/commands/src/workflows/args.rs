@@ -72,7 +72,7 @@ pub enum WorkflowChangeArgs {
         #[arg(long, short, value_name = "ID")]
         instance_id: Option<String>,
         /// The input of the workflow
-        #[arg(long, short = 'x', value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        #[arg(long, short = 'x', value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
         input: Option<String>,
         /// A time such as 2025-01-31T08:00:00Z, or a duration after now such as 90m
         #[arg(long, short, value_name = "TIME")]
@@ -85,7 +85,7 @@ pub enum WorkflowChangeArgs {
         #[arg(value_name = "ID/EVENT")]
         target: String,
         /// The payload of the event
-        #[arg(long, short = 'x', value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        #[arg(long, short = 'x', value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
         input: Option<String>,
     },
     /// Let an instance take no step until it is resumed
@@ -97,7 +97,7 @@ pub enum WorkflowChangeArgs {
         /// The id of the instance
         id: String,
         /// The output that it gets
-        #[arg(long, short, value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        #[arg(long, short, value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
         output: Option<String>,
     },
     /// Run an ended instance again from one step, as another instance
@@ -111,7 +111,7 @@ pub enum WorkflowChangeArgs {
         #[arg(long, value_name = "ID")]
         new_instance_id: Option<String>,
         /// Another input for that step
-        #[arg(long, short = 'x', value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        #[arg(long, short = 'x', value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
         input: Option<String>,
     },
 }
@@ -194,13 +194,14 @@ pub enum WorkflowForm {
 }
 
 fn status(name: &str) -> anyhow::Result<WorkflowPhase> {
-    let known = || WorkflowPhase::ALL.map(WorkflowPhase::name).join(", ");
-    WorkflowPhase::named(name).ok_or_else(|| anyhow::anyhow!("expected one of {}", known()))
+    let valid_names = || WorkflowPhase::ALL.map(WorkflowPhase::name).join(", ");
+    WorkflowPhase::from_name(name)
+        .ok_or_else(|| anyhow::anyhow!("expected one of {}", valid_names()))
 }
 
-/// SDKs read a payload as JSON, so a plain word becomes a string. Broken JSON is a mistake of the
+/// SDKs read a payload as JSON, so a plain word becomes a string. Broken JSON is an error of the
 /// user.
-fn payload(text: &str) -> serde_json::Result<String> {
+fn parse_payload(text: &str) -> serde_json::Result<String> {
     match serde_json::from_str::<IgnoredAny>(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) if text.trim_start().starts_with(['{', '[', '"']) => Err(error),
@@ -256,8 +257,8 @@ mod tests {
 
     #[test]
     fn a_payload_is_json() {
-        assert_eq!(payload(r#"{"a": 1.10}"#).unwrap(), r#"{"a": 1.10}"#);
-        assert_eq!(payload("tea").unwrap(), r#""tea""#);
-        assert!(payload("{a: 1}").is_err());
+        assert_eq!(parse_payload(r#"{"a": 1.10}"#).unwrap(), r#"{"a": 1.10}"#);
+        assert_eq!(parse_payload("tea").unwrap(), r#""tea""#);
+        assert!(parse_payload("{a: 1}").is_err());
     }
 }

@@ -13,7 +13,7 @@ use super::args::WorkflowForm;
 use crate::table::{self, printable};
 
 /// The longest cell. A user copies ids from the table, and those of children are long.
-const MAX_CELL: usize = 160;
+const MAX_CELL_WIDTH: usize = 160;
 
 /// The title of each column, and its field.
 type FieldColumns = [(&'static str, &'static str)];
@@ -73,7 +73,7 @@ pub fn instances(
             "instanceID": line.id,
             "created": line.created_at,
             "lastUpdate": line.updated_at,
-            "age": elapsed(&line.created_at, &now),
+            "age": format_elapsed(&line.created_at, &now),
             "runtimeStatus": line.status,
             "customStatus": table::optional(line.custom_status.as_ref()),
             "failureMessage": table::optional(line.failure.as_ref()),
@@ -84,7 +84,7 @@ pub fn instances(
     } else {
         SHORT_INSTANCES
     };
-    rows(
+    print_rows(
         out,
         &lines.iter().map(row).collect::<Vec<_>>(),
         form,
@@ -102,15 +102,18 @@ pub fn history(
         instance, events, ..
     } = details;
     let row = |(event, previous): (&WorkflowEventLine, &WorkflowEventLine)| {
-        let usual = if event.error.is_some() {
+        let default_status = if event.error.is_some() {
             WorkflowPhase::Failed
         } else {
             WorkflowPhase::Running
         };
         let is_result = event.ends.is_some() || event.status.is_some_and(WorkflowPhase::has_ended);
-        let data = if is_result { "output" } else { "input" };
-        let ends = event.ends.map(|step| step.to_string());
-        let other = event.instance.as_ref().map(|other| other.id.clone());
+        let data_label = if is_result { "output" } else { "input" };
+        let ended_step = event.ends.map(|step| step.to_string());
+        let related_instance = event
+            .instance
+            .as_ref()
+            .map(|related_instance| related_instance.id.clone());
         json!({
             "namespace": instance.namespace,
             "appID": instance.app,
@@ -119,12 +122,12 @@ pub fn history(
             "name": event.name,
             "eventId": event.step,
             "timestamp": event.at,
-            "elapsed": elapsed(&previous.at, &event.at),
-            "status": event.status.unwrap_or(usual),
-            "details": pairs(&[("eventId", &ends), ("fireAt", &event.fire_at), ("instanceId", &other)], ","),
+            "elapsed": format_elapsed(&previous.at, &event.at),
+            "status": event.status.unwrap_or(default_status),
+            "details": join_pairs(&[("eventId", &ended_step), ("fireAt", &event.fire_at), ("instanceId", &related_instance)], ","),
             "router": event.app.as_ref().map_or(instance.app.clone(), |app| format!("{}->{app}", instance.app)),
             "executionId": event.execution_id,
-            "attrs": pairs(&[(data, &event.data), ("errorMsg", &event.error)], ";"),
+            "attrs": join_pairs(&[(data_label, &event.data), ("errorMsg", &event.error)], ";"),
         })
     };
     let previous = events.first().into_iter().chain(events);
@@ -134,7 +137,7 @@ pub fn history(
     } else {
         SHORT_EVENTS
     };
-    rows(
+    print_rows(
         out,
         &stored.zip(previous).map(row).collect::<Vec<_>>(),
         form,
@@ -183,11 +186,11 @@ pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<(
         return Ok(());
     }
     writeln!(out)?;
-    table::print_within(
+    table::print_with_max_width(
         out,
         &["TIME", "STEP", "WHAT", "NAME", "DATA"],
         &steps,
-        MAX_CELL,
+        MAX_CELL_WIDTH,
     )
 }
 
@@ -213,7 +216,7 @@ pub fn purged(out: &mut impl Write, id: &str) -> io::Result<()> {
 }
 
 /// `id` is the field for the form that has only ids.
-fn rows(
+fn print_rows(
     out: &mut impl Write,
     rows: &[Value],
     form: WorkflowForm,
@@ -233,7 +236,7 @@ fn rows(
         WorkflowForm::Short | WorkflowForm::Wide if rows.is_empty() => writeln!(out, "None.")?,
         WorkflowForm::Short | WorkflowForm::Wide => {
             // Scripts split a line at its spaces.
-            let filled = |cell: String| {
+            let dash_if_empty = |cell: String| {
                 if cell.is_empty() {
                     "-".to_owned()
                 } else {
@@ -243,15 +246,15 @@ fn rows(
             let cells = |row: &Value| {
                 columns
                     .iter()
-                    .map(|(_, field)| filled(table::cell(row.get(field))))
+                    .map(|(_, field)| dash_if_empty(table::cell(row.get(field))))
                     .collect()
             };
             let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
-            table::print_within(
+            table::print_with_max_width(
                 out,
                 &titles,
                 &rows.iter().map(cells).collect::<Vec<_>>(),
-                MAX_CELL,
+                MAX_CELL_WIDTH,
             )?;
         }
     }
@@ -259,15 +262,15 @@ fn rows(
 }
 
 /// `name=value` for each value that exists.
-fn pairs(values: &[(&str, &Option<String>)], separator: &str) -> String {
-    let given = values
+fn join_pairs(values: &[(&str, &Option<String>)], separator: &str) -> String {
+    let pairs = values
         .iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
-    given.collect::<Vec<_>>().join(separator)
+    pairs.collect::<Vec<_>>().join(separator)
 }
 
 /// The time between two times of the cluster API, as one word.
-fn elapsed(from: &str, to: &str) -> Option<String> {
+fn format_elapsed(from: &str, to: &str) -> Option<String> {
     let span = DateTime::parse_from_rfc3339(to).ok()? - DateTime::parse_from_rfc3339(from).ok()?;
     Some(human::millis(span.num_milliseconds().max(0) as f64).replace(' ', ""))
 }

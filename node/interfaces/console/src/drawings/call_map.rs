@@ -6,23 +6,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_util::human::shortened;
+use callboard_util::human::ellipsize;
 
 use super::SvgDrawing;
 use crate::view::{Markup, Tone, markup};
 
 /// The columns use this width, if they fit.
-const WIDTH: f64 = 1_040.0;
+const PREFERRED_WIDTH: f64 = 1_040.0;
 /// A wider map would be too small to read if it shrank, so the user scrolls it.
-const SHRINKS_UP_TO: f64 = 1_400.0;
-const NARROWEST_CARD: f64 = 200.0;
+const MAX_SHRINKABLE_WIDTH: f64 = 1_400.0;
+const MIN_CARD_WIDTH: f64 = 200.0;
 /// Between the side of a card and its texts.
 const PADDING: f64 = 14.0;
 /// Names have a monospaced font with letters of this width, and are cut after this many.
-const LETTER: f64 = 7.3;
-const LETTERS: usize = 32;
-const HEAD: f64 = 40.0;
-const ROW: f64 = 44.0;
+const CHAR_WIDTH: f64 = 7.3;
+const MAX_NAME_CHARS: usize = 32;
+const HEADER_HEIGHT: f64 = 40.0;
+const ROW_HEIGHT: f64 = 44.0;
 /// Between the places of a column.
 const GAP: f64 = 22.0;
 /// Around the drawing. The arrows from an app to itself are in it.
@@ -46,7 +46,7 @@ pub struct MapArrow {
 
 /// What has a place in a column.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum MapPlace<'a> {
+enum MapSlot<'a> {
     Card(&'a str),
     /// The arrow with this index passes the column with this index.
     Passage(usize, usize),
@@ -63,10 +63,10 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
             &arrow.target,
         )
     });
-    let layout = MapLayout::of(&arrows);
+    let layout = MapLayout::new(&arrows);
     let label = "Who calls whom. The table below has the same numbers.";
-    let card = layout.card;
-    let class = if layout.width <= SHRINKS_UP_TO {
+    let card_width = layout.card_width;
+    let class = if layout.width <= MAX_SHRINKABLE_WIDTH {
         "map shrinks"
     } else {
         "map"
@@ -75,34 +75,40 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
     for app in layout.columns.keys() {
         let (x, y) = (
             layout.left(layout.columns[app]),
-            layout.tops[&MapPlace::Card(app)],
+            layout.tops[&MapSlot::Card(app)],
         );
         drawing.shape(
             "box",
-            rounded_box(x, y, card, card_height(&arrows, app)),
+            rounded_box(x, y, card_width, card_height(&arrows, app)),
             app,
         );
         drawing.text(
             "name",
-            (x + PADDING, y + HEAD / 2.0),
-            shortened(app, LETTERS),
+            (x + PADDING, y + HEADER_HEIGHT / 2.0),
+            ellipsize(app, MAX_NAME_CHARS),
             "",
         );
     }
-    let fastest = arrows
+    let max_rate = arrows
         .iter()
         .map(|arrow| arrow.rate)
         .fold(f64::MIN_POSITIVE, f64::max);
-    for (at, arrow) in arrows.iter().enumerate() {
-        let row = arrows[..at]
+    for (arrow_index, arrow) in arrows.iter().enumerate() {
+        let row = arrows[..arrow_index]
             .iter()
             .filter(|other| other.to == arrow.to)
             .count();
         let x = layout.left(layout.columns[arrow.to.as_str()]);
-        let y = layout.tops[&MapPlace::Card(&arrow.to)] + HEAD + (row as f64 + 0.5) * ROW;
-        let (line, tip) = layout.line(at, arrow, y);
-        let weight = (arrow.rate / fastest * 3.0).ceil().max(1.0);
-        drawing.shape("rule", format!("M{x:.1} {:.1}h{card}", y - ROW / 2.0), "");
+        let y = layout.tops[&MapSlot::Card(&arrow.to)]
+            + HEADER_HEIGHT
+            + (row as f64 + 0.5) * ROW_HEIGHT;
+        let (line, tip) = layout.line(arrow_index, arrow, y);
+        let weight = (arrow.rate / max_rate * 3.0).ceil().max(1.0);
+        drawing.shape(
+            "rule",
+            format!("M{x:.1} {:.1}h{card_width}", y - ROW_HEIGHT / 2.0),
+            "",
+        );
         drawing.shape(
             format!("arrow weight-{weight} {}", arrow.tone),
             line,
@@ -112,7 +118,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
         drawing.text(
             "target",
             (x + PADDING, y - 9.0),
-            shortened(&arrow.target, LETTERS),
+            ellipsize(&arrow.target, MAX_NAME_CHARS),
             &arrow.href,
         );
         let class = if arrow.tone == Tone::Bad {
@@ -128,115 +134,116 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
 struct MapLayout<'a> {
     /// Of each app.
     columns: BTreeMap<&'a str, usize>,
-    tops: BTreeMap<MapPlace<'a>, f64>,
+    tops: BTreeMap<MapSlot<'a>, f64>,
     /// The width of each card: the longest name fits.
-    card: f64,
+    card_width: f64,
     /// From one column to the next.
-    step: f64,
+    column_step: f64,
     width: f64,
     height: f64,
 }
 
 impl<'a> MapLayout<'a> {
-    fn of(arrows: &[&'a MapArrow]) -> Self {
+    fn new(arrows: &[&'a MapArrow]) -> Self {
         let columns = columns(arrows);
-        let count = columns.values().max().map_or(1, |last| last + 1);
-        let ways: Vec<Vec<MapPlace<'a>>> = (0..arrows.len())
-            .map(|at| way(at, arrows[at], &columns))
+        let column_count = columns.values().max().map_or(1, |last| last + 1);
+        let routes: Vec<Vec<MapSlot<'a>>> = (0..arrows.len())
+            .map(|arrow_index| arrow_route(arrow_index, arrows[arrow_index], &columns))
             .collect();
-        let height_of = |place: &MapPlace<'a>| match place {
-            MapPlace::Card(app) => card_height(arrows, app),
-            MapPlace::Passage(..) => 0.0,
+        let slot_height = |slot: &MapSlot<'a>| match slot {
+            MapSlot::Card(app) => card_height(arrows, app),
+            MapSlot::Passage(..) => 0.0,
         };
-        let column_of = |place: &MapPlace<'a>| match place {
-            MapPlace::Card(app) => columns[app],
-            MapPlace::Passage(_, column) => *column,
+        let slot_column = |slot: &MapSlot<'a>| match slot {
+            MapSlot::Card(app) => columns[app],
+            MapSlot::Passage(_, column) => *column,
         };
-        let all: BTreeSet<MapPlace<'a>> = ways.iter().flatten().copied().collect();
+        let slots: BTreeSet<MapSlot<'a>> = routes.iter().flatten().copied().collect();
         let in_column = |column: usize| {
-            all.iter()
+            slots
+                .iter()
                 .copied()
-                .filter(|place| column_of(place) == column)
+                .filter(|slot| slot_column(slot) == column)
                 .collect()
         };
-        let stacks: Vec<Vec<MapPlace<'a>>> = (0..count).map(in_column).collect();
-        let stack_height = |stack: &Vec<MapPlace<'a>>| {
+        let stacks: Vec<Vec<MapSlot<'a>>> = (0..column_count).map(in_column).collect();
+        let stack_height = |stack: &Vec<MapSlot<'a>>| {
             stack
                 .iter()
-                .map(|place| height_of(place) + GAP)
+                .map(|slot| slot_height(slot) + GAP)
                 .sum::<f64>()
         };
         let height = stacks.iter().map(stack_height).fold(GAP, f64::max);
-        let mut tops: BTreeMap<MapPlace<'a>, f64> = BTreeMap::new();
+        let mut tops: BTreeMap<MapSlot<'a>, f64> = BTreeMap::new();
         for mut stack in stacks {
             // Few arrows cross if each place is near its neighbours in the column before.
-            let near = |place: &MapPlace<'a>| {
-                let steps = ways
+            let mean_neighbour_top = |slot: &MapSlot<'a>| {
+                let steps = routes
                     .iter()
-                    .flat_map(|way| way.windows(2))
-                    .filter(|pair| pair.contains(place));
-                let known: Vec<f64> = steps
+                    .flat_map(|route| route.windows(2))
+                    .filter(|pair| pair.contains(slot));
+                let neighbour_tops: Vec<f64> = steps
                     .flatten()
                     .filter_map(|other| tops.get(other).copied())
                     .collect();
-                known.iter().sum::<f64>() / known.len().max(1) as f64
+                neighbour_tops.iter().sum::<f64>() / neighbour_tops.len().max(1) as f64
             };
-            stack.sort_by(|a, b| near(a).total_cmp(&near(b)));
+            stack.sort_by(|a, b| mean_neighbour_top(a).total_cmp(&mean_neighbour_top(b)));
             let mut top = (height - stack_height(&stack) + GAP) / 2.0;
-            for place in stack {
-                tops.insert(place, top);
-                top += height_of(&place) + GAP;
+            for slot in stack {
+                tops.insert(slot, top);
+                top += slot_height(&slot) + GAP;
             }
         }
         let names = arrows
             .iter()
             .flat_map(|arrow| [&arrow.from, &arrow.to, &arrow.target]);
-        let letters = names
-            .map(|name| shortened(name, LETTERS).chars().count())
+        let max_chars = names
+            .map(|name| ellipsize(name, MAX_NAME_CHARS).chars().count())
             .max()
             .unwrap_or(0);
-        let card = (letters as f64 * LETTER + 2.0 * PADDING)
+        let card_width = (max_chars as f64 * CHAR_WIDTH + 2.0 * PADDING)
             .ceil()
-            .max(NARROWEST_CARD);
-        let gaps = (count - 1) as f64;
-        let step = ((WIDTH - 2.0 * MARGIN - card) / gaps.max(1.0))
-            .clamp(card + 60.0, card + 200.0)
+            .max(MIN_CARD_WIDTH);
+        let gaps = (column_count - 1) as f64;
+        let column_step = ((PREFERRED_WIDTH - 2.0 * MARGIN - card_width) / gaps.max(1.0))
+            .clamp(card_width + 60.0, card_width + 200.0)
             .floor();
         Self {
             columns,
             tops,
-            card,
-            step,
-            width: gaps * step + card + 2.0 * MARGIN,
+            card_width,
+            column_step,
+            width: gaps * column_step + card_width + 2.0 * MARGIN,
             height,
         }
     }
 
     fn left(&self, column: usize) -> f64 {
-        MARGIN + column as f64 * self.step
+        MARGIN + column as f64 * self.column_step
     }
 
     /// The paths of an arrow and of its tip. It begins at the name of the caller, and ends at the
     /// height `end`.
-    fn line(&self, at: usize, arrow: &'a MapArrow, end: f64) -> (String, String) {
+    fn line(&self, arrow_index: usize, arrow: &'a MapArrow, end: f64) -> (String, String) {
         let (from, to) = (
             self.columns[arrow.from.as_str()],
             self.columns[arrow.to.as_str()],
         );
-        let start = self.tops[&MapPlace::Card(&arrow.from)] + HEAD / 2.0;
+        let start = self.tops[&MapSlot::Card(&arrow.from)] + HEADER_HEIGHT / 2.0;
         // The side of a card at which the arrow arrives, the side at which it leaves, and its
         // direction.
-        let (near, far, way_on) = if to < from {
-            (self.card, 0.0, -1.0)
+        let (entry_offset, exit_offset, direction) = if to < from {
+            (self.card_width, 0.0, -1.0)
         } else {
-            (0.0, self.card, 1.0)
+            (0.0, self.card_width, 1.0)
         };
-        let base = self.left(to) + near - 8.0 * way_on;
+        let base = self.left(to) + entry_offset - 8.0 * direction;
         let tip = format!(
             "M{base} {:.1}l{} 4.5l{} 4.5z",
             end - 4.5,
-            8.0 * way_on,
-            -8.0 * way_on
+            8.0 * direction,
+            -8.0 * direction
         );
         if from == to {
             let (side, bend) = (self.left(to), self.left(to) - MARGIN);
@@ -251,13 +258,17 @@ impl<'a> MapLayout<'a> {
                 bend = x0.midpoint(x)
             )
         };
-        let mut last = (self.left(from) + far, start);
+        let mut last = (self.left(from) + exit_offset, start);
         let mut line = format!("M{} {start:.1}", last.0);
-        for place in way(at, arrow, &self.columns) {
-            if let MapPlace::Passage(_, column) = place {
-                let (x, y) = (self.left(column), self.tops[&place]);
-                line.push_str(&format!("{}H{}", curve(last, (x + near, y)), x + far));
-                last = (x + far, y);
+        for slot in arrow_route(arrow_index, arrow, &self.columns) {
+            if let MapSlot::Passage(_, column) = slot {
+                let (x, y) = (self.left(column), self.tops[&slot]);
+                line.push_str(&format!(
+                    "{}H{}",
+                    curve(last, (x + entry_offset, y)),
+                    x + exit_offset
+                ));
+                last = (x + exit_offset, y);
             }
         }
         (line + &curve(last, (base, end)), tip)
@@ -271,7 +282,7 @@ fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
         .iter()
         .map(|arrow| (arrow.from.as_str(), arrow.to.as_str()))
         .collect();
-    let mut open: BTreeSet<&str> = calls.iter().flat_map(|(from, to)| [*from, *to]).collect();
+    let mut unplaced: BTreeSet<&str> = calls.iter().flat_map(|(from, to)| [*from, *to]).collect();
     let mut columns: BTreeMap<&str, usize> = BTreeMap::new();
     loop {
         let callers = |app: &'a str| {
@@ -280,15 +291,17 @@ fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
                 .filter(move |(from, to)| *to == app && *from != app)
         };
         let rank = |app: &&'a str| {
-            let waits_for = callers(app).filter(|(from, _)| open.contains(from)).count();
+            let waits_for = callers(app)
+                .filter(|(from, _)| unplaced.contains(from))
+                .count();
             // A circle begins where calls come into it.
             (
                 waits_for > 0,
-                callers(app).all(|(from, _)| open.contains(from)),
+                callers(app).all(|(from, _)| unplaced.contains(from)),
                 waits_for,
             )
         };
-        let Some(app) = open.iter().copied().min_by_key(rank) else {
+        let Some(app) = unplaced.iter().copied().min_by_key(rank) else {
             return columns;
         };
         let neighbours = calls.iter().filter(|(from, to)| *from == app || *to == app);
@@ -296,27 +309,31 @@ fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
             neighbours.filter_map(|(from, to)| columns.get(from).or_else(|| columns.get(to)));
         let column = placed.max().map_or(0, |last| last + 1);
         columns.insert(app, column);
-        open.remove(app);
+        unplaced.remove(app);
     }
 }
 
 /// The places of an arrow, from its caller to its callee.
-fn way<'a>(at: usize, arrow: &'a MapArrow, columns: &BTreeMap<&str, usize>) -> Vec<MapPlace<'a>> {
+fn arrow_route<'a>(
+    arrow_index: usize,
+    arrow: &'a MapArrow,
+    columns: &BTreeMap<&str, usize>,
+) -> Vec<MapSlot<'a>> {
     let (from, to) = (columns[arrow.from.as_str()], columns[arrow.to.as_str()]);
     let mut passed: Vec<usize> = (from.min(to) + 1..from.max(to)).collect();
     passed.sort_by_key(|column| column.abs_diff(from));
     let passages = passed
         .into_iter()
-        .map(|column| MapPlace::Passage(at, column));
-    [MapPlace::Card(&arrow.from)]
+        .map(|column| MapSlot::Passage(arrow_index, column));
+    [MapSlot::Card(&arrow.from)]
         .into_iter()
         .chain(passages)
-        .chain([MapPlace::Card(&arrow.to)])
+        .chain([MapSlot::Card(&arrow.to)])
         .collect()
 }
 
 fn card_height(arrows: &[&MapArrow], app: &str) -> f64 {
-    HEAD + arrows.iter().filter(|arrow| arrow.to == app).count() as f64 * ROW
+    HEADER_HEIGHT + arrows.iter().filter(|arrow| arrow.to == app).count() as f64 * ROW_HEIGHT
 }
 
 fn rounded_box(x: f64, y: f64, width: f64, height: f64) -> String {

@@ -13,23 +13,25 @@ use callboard_util::human;
 use futures_util::future::join3;
 
 use super::calls::cycle_badge;
-use super::parts::{CELL_TEXT, PAGE_ROWS, shown, silence, type_url, unusual};
+use super::parts::{
+    MAX_CELL_CHARS, PAGE_ROWS, namespace_label, render_result, type_url, unresponsive_notice,
+};
 use super::reminders;
 use crate::forms::non_empty;
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain,
 };
-use crate::visit::{PageVisit, moment, url};
+use crate::visit::{PageVisit, relative_time, url};
 use crate::words;
 
 /// The names of the actor that a page is about.
-struct ShownActor {
+struct ViewedActor {
     namespace: Option<String>,
     actor_type: String,
     id: String,
 }
 
-/// A request about a [`ShownActor`], with its other fields.
+/// A request about a [`ViewedActor`], with its other fields.
 macro_rules! about {
     ($actor:ident, $request:ident { $($rest:tt)* }) => {
         $request {
@@ -44,14 +46,14 @@ macro_rules! about {
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let actor_type = visit.query.get("type");
     let id = visit.query.get("id");
-    let mut actor = ShownActor {
-        namespace: visit.query.given("namespace"),
+    let mut actor = ViewedActor {
+        namespace: visit.query.non_empty("namespace"),
         actor_type: actor_type.to_owned(),
         id: id.to_owned(),
     };
     if actor.namespace.is_none() {
         let stored = visit
-            .ask(about!(
+            .request(about!(
                 actor,
                 GetActor {
                     limit: PageLimit(1),
@@ -62,15 +64,15 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         actor.namespace = stored.ok().and_then(|stored| non_empty(&stored.namespace));
     }
     let (stored, live, turns) = join3(
-        visit.ask(about!(
+        visit.request(about!(
             actor,
             GetActor {
                 limit: PAGE_ROWS,
-                after: visit.query.given("after")
+                after: visit.query.non_empty("after")
             }
         )),
-        visit.ask(about!(actor, GetActivation {})),
-        visit.ask(about!(actor, ListTurns {})),
+        visit.request(about!(actor, GetActivation {})),
+        visit.request(about!(actor, ListTurns {})),
     )
     .await;
 
@@ -104,34 +106,42 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         type_url(namespace, actor_type),
     );
     let page = ConsolePage {
-        lead: siblings.note(unusual(namespace)),
+        lead: siblings.note(namespace_label(namespace)),
         ..ConsolePage::new("actor", "/actors", name)
     };
-    let of_live = |show: fn(&LiveActor) -> Markup| live.as_ref().map(show).unwrap_or_default();
+    let render_live =
+        |render: fn(&LiveActor) -> Markup| live.as_ref().map(render).unwrap_or_default();
     let turns_panel = panel("turns", "Last turns").class(if call.is_empty() {
         "panel"
     } else {
         "panel two-thirds"
     });
     page.tools(delete)
-        .with(of_live(|live| silence(&live.silent)))
-        .with(panel("place", "").body(shown(&live, place)))
-        .with(panel("running", "Running and waiting calls").body(of_live(mailbox)))
-        .with(panel("state", "State").body(shown(&stored, |stored| state(visit, &actor, stored))))
-        .with(turns_panel.body(shown(&turns, last_turns)))
+        .with(render_live(|live| unresponsive_notice(&live.silent)))
+        .with(panel("place", "").body(render_result(&live, location_facts)))
+        .with(panel("running", "Running and waiting calls").body(render_live(mailbox_table)))
+        .with(
+            panel("state", "State").body(render_result(&stored, |stored| {
+                state_table(visit, &actor, stored)
+            })),
+        )
+        .with(turns_panel.body(render_result(&turns, turn_table)))
         .with(
             panel("call", "Call a method")
                 .class("panel third")
                 .body(call),
         )
         .with(
-            panel("reminders", "Reminders")
-                .body(shown(&stored, |stored| reminders::of_actor(visit, stored))),
+            panel("reminders", "Reminders").body(render_result(&stored, |stored| {
+                reminders::actor_reminders(visit, stored)
+            })),
         )
-        .with(panel("timers", "Timers").body(shown(&live, |live| timers(&live.timers))))
+        .with(
+            panel("timers", "Timers").body(render_result(&live, |live| timer_table(&live.timers))),
+        )
 }
 
-fn place(live: &LiveActor) -> Markup {
+fn location_facts(live: &LiveActor) -> Markup {
     let status = match &live.activation {
         None if live.owner.is_none() => badge(Tone::Warn, "not known"),
         None => badge(Tone::Plain, "not active"),
@@ -154,9 +164,9 @@ fn place(live: &LiveActor) -> Markup {
     ])
 }
 
-fn mailbox(live: &LiveActor) -> Markup {
+fn mailbox_table(live: &LiveActor) -> Markup {
     let mut table = DataTable::new(&["Method", "State", "Caller", ">For"]);
-    for (at, call) in live.running.iter().chain(&live.waiting).enumerate() {
+    for (index, call) in live.running.iter().chain(&live.waiting).enumerate() {
         let state = if call.waits {
             badge(Tone::Plain, "waits")
         } else {
@@ -166,7 +176,7 @@ fn mailbox(live: &LiveActor) -> Markup {
         let caller = call.caller.as_ref().map_or_else(dash, plain);
         let age = plain(human::millis(call.age_ms as f64));
         table.row(
-            at,
+            index,
             tone,
             [inline("mono", &call.method), state.and(cycle), caller, age],
         );
@@ -174,7 +184,7 @@ fn mailbox(live: &LiveActor) -> Markup {
     table.unless_empty()
 }
 
-fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup {
+fn state_table(visit: &PageVisit, actor: &ViewedActor, stored: &StoredActor) -> Markup {
     let mut table = DataTable::new(&["Key", "*Value", ">Size", ">Expires", ">"]);
     for line in &stored.state {
         let set = about!(
@@ -191,7 +201,7 @@ fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup 
                 etag: Some(line.etag.clone())
             }
         );
-        let text = words::pretty(&line.value);
+        let text = words::pretty_json(&line.value);
         let edit = visit
             .form(&set, "Save")
             .text_area("New value, as JSON", &text, "");
@@ -199,10 +209,10 @@ fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup 
             .primary()
             .only_if(!line.is_partial)
             .done()
-            .behind("Edit");
+            .collapsed("Edit");
         let question = format!(
             "Delete the value {}?",
-            human::shortened(&line.key, CELL_TEXT)
+            human::ellipsize(&line.key, MAX_CELL_CHARS)
         );
         let cells = [
             inline("mono", &line.key),
@@ -216,7 +226,7 @@ fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup 
             plain(human::size(line.size)),
             line.expires_at
                 .as_deref()
-                .map_or_else(|| inline("dim", "never"), moment),
+                .map_or_else(|| inline("dim", "never"), relative_time),
             visit
                 .form(&delete, "Delete")
                 .danger()
@@ -232,7 +242,7 @@ fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup 
     table.and(visit.pager("after", stored.next.as_deref()))
 }
 
-fn last_turns(last: &LastTurns) -> Markup {
+fn turn_table(last: &LastTurns) -> Markup {
     let mut table = DataTable::new(&["Method", "Result", ">Waited", ">Ran", ">When"]);
     for turn in &last.turns {
         let result = turn
@@ -247,7 +257,7 @@ fn last_turns(last: &LastTurns) -> Markup {
             badge(if turn.failed { Tone::Bad } else { Tone::Good }, result),
             plain(human::millis(turn.waited_ms)),
             plain(human::millis(turn.ran_ms)),
-            moment(&turn.at),
+            relative_time(&turn.at),
         ];
         table.row(&turn.at, Tone::Plain, cells);
     }
@@ -257,7 +267,7 @@ fn last_turns(last: &LastTurns) -> Markup {
     )
 }
 
-fn timers(timers: &[LiveTimer]) -> Markup {
+fn timer_table(timers: &[LiveTimer]) -> Markup {
     let mut table = DataTable::new(&["Name", "Period", "Node", ">Next tick"]);
     for timer in timers {
         let next = timer.due_in_ms.map_or_else(
@@ -266,7 +276,7 @@ fn timers(timers: &[LiveTimer]) -> Markup {
         );
         let cells = [
             inline("mono", &timer.name),
-            reminders::period(&timer.period),
+            reminders::period_cell(&timer.period),
             plain(&timer.node),
             plain(next),
         ];

@@ -12,7 +12,9 @@ use callboard_dapr::reminder::job;
 use callboard_util::human;
 use futures_util::future::join4;
 
-use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence, unusual};
+use super::parts::{
+    MAX_CELL_CHARS, actor_link, namespace_label, render_result, row_key, unresponsive_notice,
+};
 use super::traffic;
 use crate::forms::non_empty;
 use crate::view::{
@@ -21,7 +23,7 @@ use crate::view::{
 use crate::visit::{PageVisit, url};
 
 /// How many types and methods the page lists.
-const RANKED: usize = 50;
+const MAX_RANKED_ROWS: usize = 50;
 /// The rows of one page of stored or active actors.
 const ACTOR_ROWS: PageLimit = PageLimit(20);
 
@@ -35,14 +37,14 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         actor_type: non_empty(actor_type),
         prefix: non_empty(prefix),
         limit: ACTOR_ROWS,
-        after: query.given("after"),
+        after: query.non_empty("after"),
     };
     let active = ListActivations {
         namespace: non_empty(namespace),
         actor_type: non_empty(actor_type),
         prefix: non_empty(prefix),
         limit: ACTOR_ROWS,
-        after: query.given("active-after"),
+        after: query.non_empty("active-after"),
     };
     let stats = GetStats {
         namespace: non_empty(namespace),
@@ -50,13 +52,13 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         ..GetStats::default()
     };
     let (stored, active, stats, nodes) = join4(
-        visit.ask(stored),
-        visit.ask(active),
-        visit.ask(stats),
-        visit.ask(ListNodes::default()),
+        visit.request(stored),
+        visit.request(active),
+        visit.request(stats),
+        visit.request(ListNodes::default()),
     )
     .await;
-    let all_nodes = nodes.iter().flat_map(|answer| &answer.nodes);
+    let all_nodes = nodes.iter().flat_map(|response| &response.nodes);
     let hosted: BTreeSet<&str> = all_nodes
         .flat_map(|node| &node.types)
         .map(String::as_str)
@@ -86,18 +88,20 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(
             active
                 .as_ref()
-                .map(|active| silence(&active.silent))
+                .map(|active| unresponsive_notice(&active.silent))
                 .unwrap_or_default(),
         )
         .with(panel("filter", "").body(filter.done()));
     if prefix.is_empty() {
         let methods = panel("methods", "Methods").hint("last minute");
-        let method_table = shown(&stats, |stats| traffic::methods(&stats.methods, RANKED));
+        let method_table = render_result(&stats, |stats| {
+            traffic::method_table(&stats.methods, MAX_RANKED_ROWS)
+        });
         page = if actor_type.is_empty() {
             let types = panel("types", "Types")
                 .hint("last minute")
                 .class("panel half");
-            let types = types.body(shown(&stats, |stats| type_table(stats, &hosted)));
+            let types = types.body(render_result(&stats, |stats| type_table(stats, &hosted)));
             page.with(types)
                 .with(methods.class("panel half").body(method_table))
         } else {
@@ -111,19 +115,19 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let active_panel = panel("active", "Active")
         .class("panel half")
         .hint(count.unwrap_or_default());
-    let stored =
-        shown(&stored, |stored| stored_table(visit, stored)).and(direct_links(visit, &hosted));
+    let stored = render_result(&stored, |stored| stored_table(visit, stored))
+        .and(direct_links(visit, &hosted));
     page.with(panel("stored", "Stored").class("panel half").body(stored))
-        .with(active_panel.body(shown(&active, |active| active_table(visit, active))))
+        .with(active_panel.body(render_result(&active, |active| active_table(visit, active))))
 }
 
 /// The types that were called, and then the others that an app hosts.
 fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
     let mut table = traffic::table(&["Type", "App"]);
-    for row in stats.types.iter().take(RANKED) {
+    for row in stats.types.iter().take(MAX_RANKED_ROWS) {
         let name = traffic::type_link(&row.namespace, &row.actor_type);
         let cells = traffic::cells(
-            vec![name.note(unusual(&row.namespace)), plain(&row.app)],
+            vec![name.note(namespace_label(&row.namespace)), plain(&row.app)],
             Some(&row.figures),
         );
         table.row(
@@ -136,7 +140,7 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
         .iter()
         .copied()
         .filter(|name| stats.types.iter().all(|row| row.actor_type != *name));
-    for name in idle.take(RANKED.saturating_sub(stats.types.len())) {
+    for name in idle.take(MAX_RANKED_ROWS.saturating_sub(stats.types.len())) {
         table.row(
             name,
             Tone::Plain,
@@ -154,7 +158,7 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
     for actor in stored
         .actors
         .iter()
-        .filter(|actor| job::app_of(&actor.actor_type).is_none())
+        .filter(|actor| job::parse_app_id(&actor.actor_type).is_none())
     {
         let keys = format!(
             "{}{}",
@@ -166,7 +170,7 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
             if keys.is_empty() {
                 dash()
             } else {
-                inline("dim", human::shortened(&keys, CELL_TEXT / 2))
+                inline("dim", human::ellipsize(&keys, MAX_CELL_CHARS / 2))
             },
             if actor.reminders == 0 {
                 dash()
@@ -199,15 +203,15 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
 /// Every actor exists, also one that has never been called. So a search also leads to the id as it
 /// is.
 fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
-    let (namespace, wanted, id) = (
+    let (namespace, actor_type, id) = (
         visit.query.get("namespace"),
         visit.query.get("type"),
         visit.query.get("q"),
     );
-    let types: Vec<&str> = if wanted.is_empty() {
+    let types: Vec<&str> = if actor_type.is_empty() {
         hosted.iter().copied().take(6).collect()
     } else {
-        vec![wanted]
+        vec![actor_type]
     };
     if id.is_empty() || types.is_empty() {
         return Markup::default();
@@ -219,7 +223,7 @@ fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
         );
         link(
             "chip mono",
-            human::shortened(&format!("{name}/{id}"), CELL_TEXT / 3),
+            human::ellipsize(&format!("{name}/{id}"), MAX_CELL_CHARS / 3),
             href,
         )
     });
@@ -238,7 +242,7 @@ fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
         let turn = match &actor.method {
             Some(method) => badge(
                 Tone::Good,
-                format!("runs {}", human::shortened(method, CELL_TEXT / 4)),
+                format!("runs {}", human::ellipsize(method, MAX_CELL_CHARS / 4)),
             ),
             None => inline(
                 "dim",

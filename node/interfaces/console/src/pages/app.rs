@@ -8,21 +8,24 @@ use callboard_util::human;
 use futures_util::future::join;
 use http::StatusCode;
 
-use super::parts::{CELL_TEXT, PAGE_ROWS, app_url, row_key, shown, silence, unusual};
+use super::parts::{
+    MAX_CELL_CHARS, PAGE_ROWS, app_url, namespace_label, render_result, row_key,
+    unresponsive_notice,
+};
 use super::traffic;
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link, panel, plain,
 };
-use crate::visit::{PageVisit, moment, url};
+use crate::visit::{PageVisit, relative_time, url};
 use crate::words;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let id = visit.query.get("id");
     let request = GetApp {
-        namespace: visit.query.given("namespace"),
+        namespace: visit.query.non_empty("namespace"),
         id: id.to_owned(),
     };
-    let (app, stats) = join(visit.ask(request), visit.ask(GetStats::default())).await;
+    let (app, stats) = join(visit.request(request), visit.request(GetStats::default())).await;
     let page = ConsolePage::new("app", "/apps", id);
     let app = match app {
         Ok(app) => app,
@@ -32,12 +35,12 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         }
         Err(refusal) => return page.with(refusal.notice()),
     };
-    let values = values(visit, &app).await;
-    let others = app
+    let values = values_panel(visit, &app).await;
+    let other_namespaces = app
         .namespaces
         .iter()
         .filter(|other| **other != app.namespace);
-    let others: Markup = others
+    let other_namespaces: Markup = other_namespaces
         .map(|other| {
             link(
                 "button",
@@ -46,13 +49,14 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             )
         })
         .collect();
-    let lead = plain(format!("Runs at {}.", names(&app.nodes))).note(unusual(&app.namespace));
-    let deliveries = shown(&stats, |stats| deliveries(stats, &app.namespace, id));
+    let lead =
+        plain(format!("Runs at {}.", join_names(&app.nodes))).note(namespace_label(&app.namespace));
+    let deliveries = render_result(&stats, |stats| delivery_table(stats, &app.namespace, id));
     ConsolePage { lead, ..page }
-        .tools(others)
-        .with(silence(&app.silent))
-        .with(panel("components", "Components").body(components(&app)))
-        .with(panel("subscriptions", "Subscriptions").body(subscriptions(&app)))
+        .tools(other_namespaces)
+        .with(unresponsive_notice(&app.silent))
+        .with(panel("components", "Components").body(component_table(&app)))
+        .with(panel("subscriptions", "Subscriptions").body(subscription_table(&app)))
         .with(
             panel("deliveries", "Deliveries")
                 .hint("in the last minute")
@@ -61,16 +65,16 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(values)
 }
 
-fn names(nodes: &[String]) -> String {
-    human::shortened(&nodes.join(", "), CELL_TEXT)
+fn join_names(nodes: &[String]) -> String {
+    human::ellipsize(&nodes.join(", "), MAX_CELL_CHARS)
 }
 
 /// Empty if these are all nodes of the app.
-fn only_at(nodes: &[String], app: &AppDetails) -> String {
+fn node_subset_note(nodes: &[String], app: &AppDetails) -> String {
     if nodes.len() == app.nodes.len() {
         String::new()
     } else {
-        format!("only at {}", names(nodes))
+        format!("only at {}", join_names(nodes))
     }
 }
 
@@ -82,18 +86,18 @@ fn mono_or_dash(text: &str) -> Markup {
     }
 }
 
-fn components(app: &AppDetails) -> Markup {
+fn component_table(app: &AppDetails) -> Markup {
     let mut table = DataTable::new(&["Name", "Type", "*State"]);
-    for (at, line) in app.components.iter().enumerate() {
+    for (index, line) in app.components.iter().enumerate() {
         let (tone, state) = match &line.ignored {
             Some(reason) => (Tone::Warn, badge(Tone::Warn, "ignored").note(reason)),
             None => (Tone::Plain, badge(Tone::Good, "in use")),
         };
         table.row(
-            at,
+            index,
             tone,
             [
-                mono_or_dash(&line.name).note(only_at(&line.nodes, app)),
+                mono_or_dash(&line.name).note(node_subset_note(&line.nodes, app)),
                 mono_or_dash(&line.kind),
                 state,
             ],
@@ -105,9 +109,9 @@ fn components(app: &AppDetails) -> Markup {
     )
 }
 
-fn subscriptions(app: &AppDetails) -> Markup {
+fn subscription_table(app: &AppDetails) -> Markup {
     let mut table = DataTable::new(&["Topic", "Group", "Goes to", "Dead letter topic", "Kind"]);
-    for (at, line) in app.subscriptions.iter().enumerate() {
+    for (index, line) in app.subscriptions.iter().enumerate() {
         let href = url(
             "/topic",
             &[
@@ -128,9 +132,9 @@ fn subscriptions(app: &AppDetails) -> Markup {
             group,
             mono_or_dash(&line.targets.join(", ")),
             mono_or_dash(line.dead_letter_topic.as_deref().unwrap_or_default()),
-            plain(line.kind.to_lowercase()).note(only_at(&line.nodes, app)),
+            plain(line.kind.to_lowercase()).note(node_subset_note(&line.nodes, app)),
         ];
-        table.row(at, tone, cells);
+        table.row(index, tone, cells);
     }
     table.or_empty(
         "It has no subscriptions",
@@ -138,7 +142,7 @@ fn subscriptions(app: &AppDetails) -> Markup {
     )
 }
 
-fn deliveries(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
+fn delivery_table(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
     let mut table = traffic::table(&["Kind", "Topic or binding"]);
     for row in stats
         .handlers
@@ -155,13 +159,13 @@ fn deliveries(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
 }
 
 /// One page of the store that the user has chosen, or of the first one.
-async fn values(visit: &PageVisit, app: &AppDetails) -> Markup {
+async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
     let mut stores: Vec<&AppComponentLine> = app
         .components
         .iter()
         .filter(|line| line.key_prefix.is_some())
         .collect();
-    stores.dedup_by(|one, other| one.name == other.name);
+    stores.dedup_by(|a, b| a.name == b.name);
     let Some(store) = stores
         .iter()
         .find(|line| line.name == visit.query.get("store"))
@@ -174,9 +178,9 @@ async fn values(visit: &PageVisit, app: &AppDetails) -> Markup {
         store: store.name.clone(),
         prefix: store.key_prefix.clone(),
         limit: PAGE_ROWS,
-        after: visit.query.given("after"),
+        after: visit.query.non_empty("after"),
     };
-    let page = visit.ask(request).await;
+    let page = visit.request(request).await;
     let tabs = stores.iter().map(|line| {
         let href = url(
             "/app",
@@ -196,7 +200,7 @@ async fn values(visit: &PageVisit, app: &AppDetails) -> Markup {
             href,
         )
     });
-    let table = shown(&page, |page| {
+    let table = render_result(&page, |page| {
         value_table(page, store).and(visit.pager("after", page.next.as_deref()))
     });
     panel("values", "Stored values")
@@ -214,14 +218,14 @@ fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
         let value = if store.is_encrypted {
             badge(Tone::Plain, "encrypted")
         } else {
-            code(&words::pretty(&line.value)).note(if line.is_partial {
+            code(&words::pretty_json(&line.value)).note(if line.is_partial {
                 "This value is cut, or is no text."
             } else {
                 ""
             })
         };
-        let is_usual = partition_key.is_empty() || *partition_key == line.key;
-        let partition = if is_usual {
+        let has_default_partition = partition_key.is_empty() || *partition_key == line.key;
+        let partition = if has_default_partition {
             String::new()
         } else {
             format!("partition key {partition_key}")
@@ -232,7 +236,7 @@ fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
             plain(human::size(line.size)),
             line.expires_at
                 .as_deref()
-                .map_or_else(|| inline("dim", "never"), moment),
+                .map_or_else(|| inline("dim", "never"), relative_time),
         ];
         table.row(row_key(&[partition_key, &line.key]), Tone::Plain, cells);
     }

@@ -10,30 +10,32 @@ use callboard_admin::stats::{CallEdge, ClusterStats};
 use callboard_util::human;
 use futures_util::future::join3;
 
-use super::parts::{app_url, row_key, shown, silence, type_url, unusual};
+use super::parts::{
+    app_url, namespace_label, render_result, row_key, type_url, unresponsive_notice,
+};
 use super::traffic;
 use crate::drawings::{MapArrow, call_map};
 use crate::view::{ConsolePage, Markup, Tone, badge, dash, empty, inline, link, panel, plain};
 use crate::visit::PageVisit;
 
 /// How many arrows the map has. The table has all.
-const ARROWS: usize = 20;
+const MAX_ARROWS: usize = 20;
 /// An arrow is red if more than one of this many calls fails.
-const RED_FROM_ONE_IN: u64 = 100;
+const CALLS_PER_TOLERATED_ERROR: u64 = 100;
 /// How many nodes and types the row of an app names.
-const NAMES: usize = 12;
+const MAX_CHIPS: usize = 12;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let (nodes, stats, roster) = join3(
-        visit.ask(ListNodes::default()),
-        visit.ask(GetStats::default()),
-        visit.ask(ListApps {}),
+        visit.request(ListNodes::default()),
+        visit.request(GetStats::default()),
+        visit.request(ListApps {}),
     )
     .await;
     let roster = roster.unwrap_or_default();
     let hint = match &stats {
-        Ok(stats) if stats.edges.len() > ARROWS => {
-            format!("the {ARROWS} busiest connections of the last minute")
+        Ok(stats) if stats.edges.len() > MAX_ARROWS => {
+            format!("the {MAX_ARROWS} busiest connections of the last minute")
         }
         Ok(_) | Err(_) => "in the last minute".to_owned(),
     };
@@ -46,25 +48,25 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(
             stats
                 .as_ref()
-                .map(|stats| silence(&stats.silent))
+                .map(|stats| unresponsive_notice(&stats.silent))
                 .unwrap_or_default(),
         )
         .with(
-            panel("apps", "Who runs where").body(shown(&nodes, |answer| {
-                app_table(answer, &roster, stats.as_ref().ok())
+            panel("apps", "Who runs where").body(render_result(&nodes, |response| {
+                app_table(response, &roster, stats.as_ref().ok())
             })),
         )
         .with(
             panel("map", "Who calls whom")
                 .hint(hint)
-                .body(shown(&stats, |stats| map(&stats.edges))),
+                .body(render_result(&stats, |stats| render_map(&stats.edges))),
         )
         .with(panel("edges", "Connections").body(edges))
 }
 
-fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterStats>) -> Markup {
+fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterStats>) -> Markup {
     let mut apps: BTreeMap<&str, Vec<&ListedNode>> = BTreeMap::new();
-    for node in &answer.nodes {
+    for node in &response.nodes {
         if let Some(app) = &node.app {
             apps.entry(app.id.as_str()).or_default().push(node);
         }
@@ -78,7 +80,7 @@ fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterSta
         } else {
             Tone::Warn
         };
-        let places = nodes.iter().map(|node| {
+        let node_chips = nodes.iter().map(|node| {
             inline(
                 if is_healthy(node) {
                     "chip"
@@ -89,11 +91,11 @@ fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterSta
             )
         });
         let types: BTreeSet<&String> = nodes.iter().flat_map(|node| &node.types).collect();
-        let first = vec![
+        let leading_cells = vec![
             link("strong", app, app_url("", app)),
             badge(tone, format!("{healthy} of {} healthy", nodes.len())),
-            some_of(places),
-            some_of(
+            chip_list(node_chips),
+            chip_list(
                 types
                     .iter()
                     .map(|name| link("chip mono", name, type_url("", name))),
@@ -102,23 +104,24 @@ fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterSta
         let figures = stats
             .and_then(|stats| stats.apps.iter().find(|row| row.app == app))
             .map(|row| &row.figures);
-        table.row(app, Tone::Plain, traffic::cells(first, figures));
+        table.row(app, Tone::Plain, traffic::cells(leading_cells, figures));
     }
     for app in roster
         .apps
         .iter()
         .filter(|app| !apps.contains_key(app.id.as_str()))
     {
-        let first = vec![
-            link("strong", &app.id, app_url(&app.namespace, &app.id)).note(unusual(&app.namespace)),
+        let leading_cells = vec![
+            link("strong", &app.id, app_url(&app.namespace, &app.id))
+                .note(namespace_label(&app.namespace)),
             badge(Tone::Plain, format!("{} without a port", app.nodes.len())),
-            some_of(app.nodes.iter().map(|name| inline("chip", name))),
+            chip_list(app.nodes.iter().map(|name| inline("chip", name))),
             dash(),
         ];
         table.row(
             row_key(&[&app.namespace, &app.id]),
             Tone::Plain,
-            traffic::cells(first, None),
+            traffic::cells(leading_cells, None),
         );
     }
     table.or_empty(
@@ -127,10 +130,10 @@ fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterSta
     )
 }
 
-fn some_of(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
-    let more = names.len().saturating_sub(NAMES);
+fn chip_list(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
+    let more = names.len().saturating_sub(MAX_CHIPS);
     let more = (more > 0).then(|| inline("dim", format!("and {more} more")));
-    let names: Markup = names.take(NAMES).chain(more).collect();
+    let names: Markup = names.take(MAX_CHIPS).chain(more).collect();
     if names.is_empty() {
         dash()
     } else {
@@ -138,7 +141,7 @@ fn some_of(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
     }
 }
 
-pub fn map(edges: &[CallEdge]) -> Markup {
+pub fn render_map(edges: &[CallEdge]) -> Markup {
     if edges.is_empty() {
         return empty(
             "No calls in the last minute",
@@ -165,13 +168,13 @@ pub fn map(edges: &[CallEdge]) -> Markup {
         } else {
             format!("{rate}/s \u{b7} {failed} fail")
         };
-        let tone = if figures.errors > figures.calls / RED_FROM_ONE_IN {
+        let tone = if figures.errors > figures.calls / CALLS_PER_TOLERATED_ERROR {
             Tone::Bad
         } else {
             Tone::Plain
         };
         let median = human::millis(figures.p50_ms);
-        let namespace = unusual(&edge.namespace);
+        let namespace = namespace_label(&edge.namespace);
         let tooltip = format!(
             "{} calls {to}, {target}: {label}, p50 {median} {namespace}",
             edge.from
@@ -187,7 +190,7 @@ pub fn map(edges: &[CallEdge]) -> Markup {
             tone,
         }
     };
-    call_map(&edges.iter().take(ARROWS).map(arrow).collect::<Vec<_>>()).within("scroll padded")
+    call_map(&edges.iter().take(MAX_ARROWS).map(arrow).collect::<Vec<_>>()).within("scroll padded")
 }
 
 fn edge_table(edges: &[CallEdge]) -> Markup {
@@ -195,15 +198,15 @@ fn edge_table(edges: &[CallEdge]) -> Markup {
     for edge in edges {
         let actor_type = edge.actor_type.as_deref();
         let topic = edge.topic.as_deref();
-        let of_topic = || {
+        let topic_cell = || {
             topic.map_or_else(dash, |name| {
                 inline("dim", "topic").and(inline("mono", name))
             })
         };
-        let first = vec![
+        let leading_cells = vec![
             link("nowrap", &edge.from, app_url("", &edge.from)),
-            plain(&edge.to).note(unusual(&edge.namespace)),
-            actor_type.map_or_else(of_topic, |name| traffic::type_link(&edge.namespace, name)),
+            plain(&edge.to).note(namespace_label(&edge.namespace)),
+            actor_type.map_or_else(topic_cell, |name| traffic::type_link(&edge.namespace, name)),
         ];
         let key = row_key(&[
             &edge.namespace,
@@ -212,7 +215,11 @@ fn edge_table(edges: &[CallEdge]) -> Markup {
             actor_type.unwrap_or_default(),
             topic.unwrap_or_default(),
         ]);
-        table.row(key, Tone::Plain, traffic::cells(first, Some(&edge.figures)));
+        table.row(
+            key,
+            Tone::Plain,
+            traffic::cells(leading_cells, Some(&edge.figures)),
+        );
     }
     table.unless_empty()
 }

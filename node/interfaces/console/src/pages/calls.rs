@@ -7,18 +7,22 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::requests::ListCalls;
 use callboard_util::human;
 
-use super::parts::{CELL_TEXT, actor_link, app_url, row_key, shown, silence, unusual};
+use super::parts::{
+    MAX_CELL_CHARS, actor_link, app_url, namespace_label, render_result, row_key,
+    unresponsive_notice,
+};
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain,
 };
 use crate::visit::{PageVisit, url};
 
 /// How many of the calls that wait for a turn its row names.
-const WAITERS: usize = 3;
+const MAX_LISTED_WAITERS: usize = 3;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let calls = visit.ask(ListCalls::default()).await;
-    let of_calls = |show: fn(&RunningCalls) -> Markup| calls.as_ref().map(show).unwrap_or_default();
+    let calls = visit.request(ListCalls::default()).await;
+    let render_calls =
+        |render: fn(&RunningCalls) -> Markup| calls.as_ref().map(render).unwrap_or_default();
     let hint = calls.as_ref().map(|calls| {
         format!(
             "{} running, {} waiting",
@@ -36,14 +40,16 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             "An actor runs one turn at a time, and its other calls wait. The longest turn is \
              first.",
         )
-        .with(of_calls(|calls| silence(&calls.silent)))
+        .with(render_calls(|calls| unresponsive_notice(&calls.silent)))
         .with(
             panel("cycles", "")
                 .class("bare")
-                .body(of_calls(|calls| calls.cycles.iter().map(cycle).collect())),
+                .body(render_calls(|calls| {
+                    calls.cycles.iter().map(cycle_notice).collect()
+                })),
         )
-        .with(turns.body(shown(&calls, |calls| turn_table(&calls.turns))))
-        .with(deliveries.body(of_calls(|calls| delivery_table(&calls.deliveries))))
+        .with(turns.body(render_result(&calls, |calls| turn_table(&calls.turns))))
+        .with(deliveries.body(render_calls(|calls| delivery_table(&calls.deliveries))))
 }
 
 /// How a call in a cycle is marked: the tone of its row, and a badge.
@@ -55,7 +61,7 @@ pub fn cycle_badge(cycle: Option<CycleCertainty>) -> (Tone, Markup) {
     }
 }
 
-fn cycle(cycle: &CallCycle) -> Markup {
+fn cycle_notice(cycle: &CallCycle) -> Markup {
     let (tone, title, advice) = match cycle.certainty {
         CycleCertainty::Certain => (
             Tone::Bad,
@@ -81,9 +87,9 @@ fn cycle(cycle: &CallCycle) -> Markup {
                 ("id", &call.actor_id),
             ],
         );
-        let name = human::shortened(
+        let name = human::ellipsize(
             &format!("{}/{}.{}", call.actor_type, call.actor_id, call.method),
-            CELL_TEXT,
+            MAX_CELL_CHARS,
         );
         let state = format!(
             "{} for {}",
@@ -121,9 +127,9 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
         let mut waiting = if turn.waiting == 0 {
             dash()
         } else {
-            plain(human::counted(turn.waiting, "call", "calls"))
+            plain(human::pluralize(turn.waiting, "call", "calls"))
         };
-        for waiter in turn.waiters.iter().take(WAITERS) {
+        for waiter in turn.waiters.iter().take(MAX_LISTED_WAITERS) {
             let caller = waiter
                 .caller
                 .as_ref()
@@ -162,15 +168,16 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
 
 fn delivery_table(deliveries: &[DeliveryLine]) -> Markup {
     let mut table = DataTable::new(&["App", "Handles", ">Running for", "Host", "Publisher"]);
-    for (at, line) in deliveries.iter().enumerate() {
+    for (index, line) in deliveries.iter().enumerate() {
         let cells = [
-            link("", &line.app, app_url(&line.namespace, &line.app)).note(unusual(&line.namespace)),
+            link("", &line.app, app_url(&line.namespace, &line.app))
+                .note(namespace_label(&line.namespace)),
             inline("dim", &line.kind).and(inline("mono", &line.name)),
             inline("strong", human::millis(line.age_ms as f64)),
             plain(&line.host),
             line.caller.as_ref().map_or_else(dash, plain),
         ];
-        table.row(at, Tone::Plain, cells);
+        table.row(index, Tone::Plain, cells);
     }
     table.or_empty(
         "No app handles an event or a job at this moment",

@@ -9,37 +9,37 @@ use callboard_admin::cluster::{
 };
 use callboard_admin::parameters::{NodeParameter, WaitSeconds};
 use callboard_admin::requests::{DrainNode, ListMoves, ListNodes, ListPartitions};
-use callboard_util::human::{self, counted};
+use callboard_util::human::{self, pluralize};
 use futures_util::future::join3;
 
-use super::parts::{CELL_TEXT, shown};
+use super::parts::{MAX_CELL_CHARS, render_result};
 use crate::drawings::{RingSector, ring};
 use crate::view::{
-    ConsolePage, DataTable, Markup, Tone, badge, dash, explained, inline, link, notice, panel,
-    plain,
+    ConsolePage, DataTable, Markup, Tone, badge, dash, inline, inline_with_tooltip, link, notice,
+    panel, plain,
 };
-use crate::visit::{PageVisit, moment, url};
+use crate::visit::{PageVisit, relative_time, url};
 
 /// How many colours the style sheet has for nodes.
 pub const COLOURS: usize = 8;
 /// The reports of the nodes are not of the same moment. So under load, a current copy may seem this
 /// far behind.
-const USUAL_LAG: u64 = 1_000;
+const TOLERATED_LAG: u64 = 1_000;
 /// A cluster may have thousands of gateways.
-const NODES_SHOWN: usize = 200;
+const MAX_NODE_ROWS: usize = 200;
 
 /// The class with the colour of each storage node, by its id.
 pub struct NodeColours(BTreeMap<String, String>);
 
 impl NodeColours {
-    pub fn of(nodes: &[ListedNode]) -> Self {
+    pub fn new(nodes: &[ListedNode]) -> Self {
         let storage = nodes
             .iter()
             .filter(|node| node.role == ListedNodeRole::Storage)
             .enumerate();
         Self(
             storage
-                .map(|(at, node)| (node.id.clone(), format!("n{}", at % COLOURS)))
+                .map(|(index, node)| (node.id.clone(), format!("n{}", index % COLOURS)))
                 .collect(),
         )
     }
@@ -48,7 +48,7 @@ impl NodeColours {
         self.0.get(id).map_or("", String::as_str)
     }
 
-    pub fn named(&self, id: &str, name: &str) -> Markup {
+    pub fn swatch(&self, id: &str, name: &str) -> Markup {
         inline(&format!("swatch {}", self.class(id)), name)
     }
 }
@@ -71,15 +71,15 @@ pub fn app_cell(node: &ListedNode) -> Markup {
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let (nodes, groups, moves) = join3(
-        visit.ask(ListNodes { sizes: true }),
-        visit.ask(ListPartitions {}),
-        visit.ask(ListMoves {}),
+        visit.request(ListNodes { sizes: true }),
+        visit.request(ListPartitions {}),
+        visit.request(ListMoves {}),
     )
     .await;
-    let colours = NodeColours::of(
+    let colours = NodeColours::new(
         nodes
             .as_ref()
-            .map(|answer| answer.nodes.as_slice())
+            .map(|response| response.nodes.as_slice())
             .unwrap_or_default(),
     );
     let ring_panel = panel("ring", "Ring")
@@ -92,56 +92,60 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             "Each actor belongs to one partition. One node owns the partition, and others keep \
              copies of it.",
         )
-        .with(ring_panel.body(shown(&groups, |groups| ring_of(groups, &colours))))
-        .with(nodes_panel.body(shown(&nodes, |answer| {
-            node_table(visit, &answer.nodes, &colours)
+        .with(ring_panel.body(render_result(&groups, |groups| {
+            render_ring(groups, &colours)
+        })))
+        .with(nodes_panel.body(render_result(&nodes, |response| {
+            node_table(visit, &response.nodes, &colours)
         })))
         .with(
             panel("moves", "Moves")
                 .class("panel two-thirds")
-                .body(shown(&moves, |moves| move_table(moves, &colours))),
+                .body(render_result(&moves, |moves| move_table(moves, &colours))),
         )
-        .with(partitions.body(shown(&groups, |groups| group_table(groups, &colours))))
+        .with(partitions.body(render_result(&groups, |groups| {
+            group_table(groups, &colours)
+        })))
 }
 
 /// What is to say about one copy of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CopyCondition {
+enum ReplicaCondition {
     Current,
     Behind,
     Arriving,
     Leaving,
-    Silent,
+    Unresponsive,
 }
 
-impl CopyCondition {
-    fn of(group: &ListedGroup, copy: &ListedCopy) -> Self {
-        match (&copy.wanted, copy.applied) {
+impl ReplicaCondition {
+    fn for_replica(group: &ListedGroup, replica: &ListedCopy) -> Self {
+        match (&replica.wanted, replica.applied) {
             (None, _) => Self::Leaving,
-            _ if group.leader.is_some() && copy.wanted != copy.seat => Self::Arriving,
-            (Some(_), None) => Self::Silent,
-            _ if lag(group, copy).is_some_and(|lag| lag > USUAL_LAG) => Self::Behind,
+            _ if group.leader.is_some() && replica.wanted != replica.seat => Self::Arriving,
+            (Some(_), None) => Self::Unresponsive,
+            _ if lag(group, replica).is_some_and(|lag| lag > TOLERATED_LAG) => Self::Behind,
             (Some(_), Some(_)) => Self::Current,
         }
     }
 
     /// Its class on the ring, and its word in the table.
-    const fn shown_as(self) -> (&'static str, &'static str) {
+    const fn class_and_label(self) -> (&'static str, &'static str) {
         match self {
             Self::Current => ("copy", ""),
             Self::Behind => ("behind", "behind"),
             Self::Arriving => ("moving", "arriving"),
             Self::Leaving => ("moving", "leaving"),
-            Self::Silent => ("missing", "no answer"),
+            Self::Unresponsive => ("missing", "no answer"),
         }
     }
 }
 
-fn lag(group: &ListedGroup, copy: &ListedCopy) -> Option<u64> {
-    Some(group.applied?.saturating_sub(copy.applied?))
+fn lag(group: &ListedGroup, replica: &ListedCopy) -> Option<u64> {
+    Some(group.applied?.saturating_sub(replica.applied?))
 }
 
-fn ring_of(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
+fn render_ring(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
     let sector = |group: &ListedGroup| {
         let owner = group.owner.as_ref();
         let mut bands = vec![
@@ -149,19 +153,19 @@ fn ring_of(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
                 .map_or("missing", |owner| colours.class(&owner.id))
                 .to_owned(),
         ];
-        let owned = owner.map_or_else(
+        let owner_label = owner.map_or_else(
             || "no owner".to_owned(),
             |owner| format!("owner {}", owner.name),
         );
-        let mut tooltip = format!("Partition {}: {owned}", group.partition);
-        for copy in group
+        let mut tooltip = format!("Partition {}: {owner_label}", group.partition);
+        for replica in group
             .replicas
             .iter()
-            .filter(|copy| owner.is_none_or(|owner| owner.id != copy.id))
+            .filter(|replica| owner.is_none_or(|owner| owner.id != replica.id))
         {
-            let (class, word) = CopyCondition::of(group, copy).shown_as();
-            bands.push(format!("{} {class}", colours.class(&copy.id)));
-            tooltip.push_str(&format!("\nCopy on {} {word}", copy.name));
+            let (class, label) = ReplicaCondition::for_replica(group, replica).class_and_label();
+            bands.push(format!("{} {class}", colours.class(&replica.id)));
+            tooltip.push_str(&format!("\nCopy on {} {label}", replica.name));
         }
         RingSector {
             name: group.partition.to_string(),
@@ -182,7 +186,7 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
     let mut table = DataTable::new(&[
         "Node", "State", "App", ">Owns", ">Copies", ">Disk", "Version", ">",
     ]);
-    for node in sorted.into_iter().take(NODES_SHOWN) {
+    for node in sorted.into_iter().take(MAX_NODE_ROWS) {
         let is_storage = node.role == ListedNodeRole::Storage;
         let remarks = [
             node.address.as_str(),
@@ -193,7 +197,7 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
             .into_iter()
             .filter(|remark| !remark.is_empty())
             .collect();
-        let this = if node.this {
+        let this_node_label = if node.this {
             inline("dim nowrap", "this node")
         } else {
             Markup::default()
@@ -208,8 +212,8 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
         });
         let cells = [
             colours
-                .named(&node.id, &node.name)
-                .and(this)
+                .swatch(&node.id, &node.name)
+                .and(this_node_label)
                 .note(remarks.join(" \u{b7} ")),
             state_badge(node),
             app_cell(node),
@@ -231,7 +235,7 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
             cells,
         );
     }
-    let more = nodes.len().saturating_sub(NODES_SHOWN);
+    let more = nodes.len().saturating_sub(MAX_NODE_ROWS);
     let more = (more > 0).then(|| {
         inline(
             "dim",
@@ -245,18 +249,18 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
 }
 
 fn disk_cell(disk: ListedNodeDisk) -> Markup {
-    let trouble = [(disk.nearly_full, "nearly full"), (disk.slow, "slow")]
+    let warnings = [(disk.nearly_full, "nearly full"), (disk.slow, "slow")]
         .into_iter()
-        .filter(|(has, _)| *has);
-    let trouble: Markup = trouble.map(|(_, what)| badge(Tone::Bad, what)).collect();
+        .filter(|(applies, _)| *applies);
+    let warnings: Markup = warnings.map(|(_, label)| badge(Tone::Bad, label)).collect();
     let tooltip = format!(
         "The size of its data. Its slowest recent sync took {}.",
         human::millis(disk.sync_ms)
     );
-    let data = disk
-        .data_bytes
-        .map_or_else(dash, |bytes| explained("", human::size(bytes), &tooltip));
-    trouble.and(data).note(
+    let data = disk.data_bytes.map_or_else(dash, |bytes| {
+        inline_with_tooltip("", human::size(bytes), &tooltip)
+    });
+    warnings.and(data).note(
         disk.free_bytes
             .map(|bytes| format!("{} free", human::size(bytes)))
             .unwrap_or_default(),
@@ -264,30 +268,33 @@ fn disk_cell(disk: ListedNodeDisk) -> Markup {
 }
 
 fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
-    let side = |nodes: Option<&[MovedSeat]>| match nodes {
+    let node_chips = |nodes: Option<&[MovedSeat]>| match nodes {
         None | Some([]) => dash(),
         Some(nodes) => nodes
             .iter()
-            .map(|node| colours.named(&node.id, &node.name))
+            .map(|node| colours.swatch(&node.id, &node.name))
             .collect::<Markup>()
             .within("chips"),
     };
     let mut table = DataTable::new(&["Partition", "From", "To", ">Began"]);
-    for one in &moves.moves {
-        let began = one.since.as_deref().map_or_else(dash, moment);
+    for partition_move in &moves.moves {
+        let began = partition_move
+            .since
+            .as_deref()
+            .map_or_else(dash, relative_time);
         let cells = [
-            plain(&one.partition),
-            side(one.from.as_deref()),
-            side(one.to.as_deref()),
+            plain(&partition_move.partition),
+            node_chips(partition_move.from.as_deref()),
+            node_chips(partition_move.to.as_deref()),
             began,
         ];
-        table.row(&one.partition, Tone::Plain, cells);
+        table.row(&partition_move.partition, Tone::Plain, cells);
     }
-    let moved = table.or_empty(
+    let move_list = table.or_empty(
         "No partition is moving",
         "Partitions move when a storage node joins, drains or is lost.",
     );
-    transfer_table(&moves.transfers, colours).and(moved)
+    transfer_table(&moves.transfers, colours).and(move_list)
 }
 
 fn transfer_table(transfers: &[ListedTransfer], colours: &NodeColours) -> Markup {
@@ -299,22 +306,27 @@ fn transfer_table(transfers: &[ListedTransfer], colours: &NodeColours) -> Markup
         ">Time left",
         ">Restarts",
     ]);
-    for one in transfers {
+    for transfer in transfers {
         let cells = [
-            plain(&one.partition),
-            colours.named(&one.from.id, &one.from.name),
-            colours.named(&one.to.id, &one.to.name),
-            plain(one.progress()),
-            one.seconds_left
+            plain(&transfer.partition),
+            colours.swatch(&transfer.from.id, &transfer.from.name),
+            colours.swatch(&transfer.to.id, &transfer.to.name),
+            plain(transfer.progress()),
+            transfer
+                .seconds_left
                 .map_or_else(dash, |seconds| plain(human::seconds(seconds))),
-            plain(one.restarts),
+            plain(transfer.restarts),
         ];
-        let tone = if one.restarts > 0 {
+        let tone = if transfer.restarts > 0 {
             Tone::Warn
         } else {
             Tone::Plain
         };
-        table.row(format!("{} to {}", one.partition, one.to.id), tone, cells);
+        table.row(
+            format!("{} to {}", transfer.partition, transfer.to.id),
+            tone,
+            cells,
+        );
     }
     table.unless_empty()
 }
@@ -334,30 +346,34 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
         .chain(&groups.registry)
         .map(|group| (group, &group.leader));
     for (group, owner) in with_owner.chain(with_leader) {
-        let conditions: Vec<CopyCondition> = group
+        let conditions: Vec<ReplicaCondition> = group
             .replicas
             .iter()
-            .map(|copy| CopyCondition::of(group, copy))
+            .map(|replica| ReplicaCondition::for_replica(group, replica))
             .collect();
-        let mut copies: Vec<_> = group.replicas.iter().zip(&conditions).collect();
-        copies.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
-        let copies = copies.into_iter().map(|(copy, condition)| {
-            let name = format!("{}: {}", copy.name, condition.shown_as().1);
-            let warning = if *condition == CopyCondition::Current {
+        let mut replicas: Vec<_> = group.replicas.iter().zip(&conditions).collect();
+        replicas.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        let replicas = replicas.into_iter().map(|(replica, condition)| {
+            let name = format!("{}: {}", replica.name, condition.class_and_label().1);
+            let warning = if *condition == ReplicaCondition::Current {
                 ""
             } else {
                 "warn"
             };
             inline(
-                &format!("chip swatch {} {warning}", colours.class(&copy.id)),
+                &format!("chip swatch {} {warning}", colours.class(&replica.id)),
                 name.strip_suffix(": ").unwrap_or(&name),
             )
         });
         let (tone, state) = match owner {
             None => (Tone::Bad, "no owner"),
             Some(_) if group.settled < group.version => (Tone::Plain, "moving"),
-            Some(_) if conditions.contains(&CopyCondition::Silent) => (Tone::Warn, "lacks a copy"),
-            Some(_) if conditions.contains(&CopyCondition::Behind) => (Tone::Warn, "catching up"),
+            Some(_) if conditions.contains(&ReplicaCondition::Unresponsive) => {
+                (Tone::Warn, "lacks a copy")
+            }
+            Some(_) if conditions.contains(&ReplicaCondition::Behind) => {
+                (Tone::Warn, "catching up")
+            }
             Some(_) => (Tone::Good, "in order"),
         };
         let number =
@@ -366,13 +382,13 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
             plain(&group.partition),
             owner
                 .as_ref()
-                .map_or_else(dash, |owner| colours.named(&owner.id, &owner.name)),
-            copies.collect::<Markup>().within("chips"),
+                .map_or_else(dash, |owner| colours.swatch(&owner.id, &owner.name)),
+            replicas.collect::<Markup>().within("chips"),
             number(
                 group
                     .replicas
                     .iter()
-                    .filter_map(|copy| lag(group, copy))
+                    .filter_map(|replica| lag(group, replica))
                     .max(),
             ),
             number(group.applied),
@@ -386,10 +402,10 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
 
 /// The confirmation of a drain.
 pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
-    let nodes = visit.ask(ListNodes::default()).await;
+    let nodes = visit.request(ListNodes::default()).await;
     let id = visit.query.get("node");
     let nodes: &[ListedNode] = match &nodes {
-        Ok(answer) => &answer.nodes,
+        Ok(response) => &response.nodes,
         Err(refusal) => {
             return ConsolePage::new("drain", "/cluster", "Drain").with(refusal.notice());
         }
@@ -416,7 +432,7 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
                 steps.and(form.primary().done().and(back).within("chips")),
             )
         }
-        Err(why) => notice(Tone::Plain, &why, back.within("chips")),
+        Err(reason) => notice(Tone::Plain, &reason, back.within("chips")),
     };
     let page =
         ConsolePage::new("drain", "/cluster", format!("Drain {}", node.name)).lead(&node.address);
@@ -425,18 +441,18 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
 
 /// What a drain of `node` will do, or why it cannot be begun here.
 fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, String> {
-    let takes = |other: &&ListedNode| {
+    let can_take_data = |other: &&ListedNode| {
         other.id != node.id
             && other.role == ListedNodeRole::Storage
             && other.state == ListedNodeState::Up
     };
-    let heirs: Vec<&str> = nodes
+    let successors: Vec<&str> = nodes
         .iter()
-        .filter(takes)
+        .filter(can_take_data)
         .map(|other| other.name.as_str())
         .collect();
-    let (name, copies) = (&node.name, counted(node.holds, "copy", "copies"));
-    let stays = format!(
+    let (name, replicas) = (&node.name, pluralize(node.holds, "copy", "copies"));
+    let closing_note = format!(
         "{name} still accepts requests and hosts actors. It takes data again after a restart."
     );
     match node.state {
@@ -447,7 +463,7 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
             return Err(format!("{name} is drained. You can stop it."));
         }
         ListedNodeState::Leaving => {
-            return Err(format!("{name} is draining, and still has {copies}."));
+            return Err(format!("{name} is draining, and still has {replicas}."));
         }
         ListedNodeState::Up => {}
     }
@@ -464,24 +480,24 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
         return Ok(vec![
             store.to_owned(),
             "If no other node runs here, nothing changes.".to_owned(),
-            stays,
+            closing_note,
         ]);
     }
-    let safety = match heirs.len() {
+    let safety = match successors.len() {
         0 => {
             return Err(format!(
                 "{name} cannot be drained: no other storage node is up that could take its data."
             ));
         }
-        left @ 1..=2 => format!(
+        remaining @ 1..=2 => format!(
             "With {} left, each write is on one disk, and no node may fail.",
-            counted(left, "storage node", "storage nodes")
+            pluralize(remaining, "storage node", "storage nodes")
         ),
-        left => format!("{left} storage nodes are left."),
+        remaining => format!("{remaining} storage nodes are left."),
     };
-    let (owned, heirs) = (
-        counted(node.leads, "partition", "partitions"),
-        heirs.join(", "),
+    let (owned, successors) = (
+        pluralize(node.leads, "partition", "partitions"),
+        successors.join(", "),
     );
     Ok(vec![
         format!(
@@ -489,11 +505,11 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
              calls wait briefly."
         ),
         format!(
-            "It gives up its {copies}. The data stays with {}.",
-            human::shortened(&heirs, CELL_TEXT)
+            "It gives up its {replicas}. The data stays with {}.",
+            human::ellipsize(&successors, MAX_CELL_CHARS)
         ),
         safety,
-        stays,
+        closing_note,
     ])
 }
 
@@ -520,7 +536,7 @@ mod tests {
         });
         let html = transfer_table(
             &[serde_json::from_value(transfer).unwrap()],
-            &NodeColours::of(&[]),
+            &NodeColours::new(&[]),
         )
         .to_string();
         assert!(

@@ -10,18 +10,18 @@ use callboard_util::human;
 use futures_util::future::{join, join3};
 use http::StatusCode;
 
-use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
+use super::parts::{MAX_CELL_CHARS, PAGE_ROWS, namespace_label, render_result, row_key};
 use crate::forms::non_empty;
 use crate::view::{
     ActionForm, ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link,
     panel, plain,
 };
-use crate::visit::{ApiResult, PageVisit, moment, url};
+use crate::visit::{ApiResult, PageVisit, relative_time, url};
 
 /// The parameters that name an item. Those of the other API are empty.
-const NAMES: [&str; 6] = ["namespace", "store", "domain", "project", "labels", "key"];
+const ID_PARAMETERS: [&str; 6] = ["namespace", "store", "domain", "project", "labels", "key"];
 
-fn names(item: &SettingLine) -> [&str; 6] {
+fn id_values(item: &SettingLine) -> [&str; 6] {
     [
         &item.namespace,
         &item.store,
@@ -35,15 +35,15 @@ fn names(item: &SettingLine) -> [&str; 6] {
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let (stores, items, kie) = join3(
-        visit.ask(ListSettingStores::default()),
-        visit.ask(ListSettings {
+        visit.request(ListSettingStores::default()),
+        visit.request(ListSettings {
             limit: PAGE_ROWS,
-            after: visit.query.given("after"),
+            after: visit.query.non_empty("after"),
             ..Default::default()
         }),
-        visit.ask(ListKieValues {
+        visit.request(ListKieValues {
             limit: PAGE_ROWS,
-            after: visit.query.given("kie-after"),
+            after: visit.query.non_empty("kie-after"),
             ..Default::default()
         }),
     )
@@ -62,7 +62,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             "Declare a Component of the type configuration.redis.",
         ),
     };
-    let items = shown(&items, |page| {
+    let items = render_result(&items, |page| {
         item_table(page)
             .or_empty(title, hint)
             .and(visit.pager("after", page.next.as_deref()))
@@ -81,7 +81,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         form.text_area("Value", "", "")
             .primary()
             .done()
-            .behind("Add an item")
+            .collapsed("Add an item")
             .within("padded")
     });
     let kie = match &kie {
@@ -89,7 +89,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             "Only operators see these items",
             "The token of a reader does not open the registry.",
         ),
-        Ok(_) | Err(_) => shown(&kie, |page| {
+        Ok(_) | Err(_) => render_result(&kie, |page| {
             let table = item_table(page).or_empty(
                 "No items",
                 "Services read them with the API of ServiceComb kie.",
@@ -109,7 +109,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         .text_area("Value", "", "")
         .primary()
         .done()
-        .behind("Add an item")
+        .collapsed("Add an item")
         .within("padded");
     ConsolePage::new("configuration", "/configuration", "Configuration")
         .lead("Values that apps read and subscribe to. A change reaches them without a restart.")
@@ -126,38 +126,38 @@ fn scope(item: &SettingLine) -> Markup {
     if item.store.is_empty() {
         plain(format!("{}/{}", item.domain, item.project)).note(&item.labels)
     } else {
-        plain(&item.store).note(unusual(&item.namespace))
+        plain(&item.store).note(namespace_label(&item.namespace))
     }
 }
 
 fn item_table(page: &SettingPage) -> DataTable {
     let mut table = DataTable::new(&["Key", "*Value", "In", ">Size", ">Revision"]);
     for item in &page.items {
-        let target: Vec<(&str, &str)> = NAMES.into_iter().zip(names(item)).collect();
+        let target: Vec<(&str, &str)> = ID_PARAMETERS.into_iter().zip(id_values(item)).collect();
         let disabled = (item.status == "disabled").then(|| badge(Tone::Warn, "disabled"));
         let cells = [
             link("mono", &item.key, url("/item", &target)).and(disabled.unwrap_or_default()),
-            inline("mono", human::shortened(&item.value, CELL_TEXT)),
+            inline("mono", human::ellipsize(&item.value, MAX_CELL_CHARS)),
             scope(item),
             plain(human::size(item.size)),
             plain(item.revision),
         ];
-        table.row(row_key(&names(item)), Tone::Plain, cells);
+        table.row(row_key(&id_values(item)), Tone::Plain, cells);
     }
     table
 }
 
-/// The answers and the forms for one item, of either API.
-struct ShownItem {
+/// The responses and the forms for one item, of either API.
+struct ViewedItem {
     items: ApiResult<SettingPage>,
     history: ApiResult<SettingHistory>,
     save: ActionForm,
     delete: ActionForm,
 }
 
-async fn store_item(visit: &PageVisit, key: &str) -> ShownItem {
-    let namespace = || visit.query.given("namespace");
-    let store = || visit.query.given("store");
+async fn fetch_store_item(visit: &PageVisit, key: &str) -> ViewedItem {
+    let namespace = || visit.query.non_empty("namespace");
+    let store = || visit.query.non_empty("store");
     let items = ListSettings {
         namespace: namespace(),
         store: store(),
@@ -179,8 +179,8 @@ async fn store_item(visit: &PageVisit, key: &str) -> ShownItem {
         store: store(),
         key: key.to_owned(),
     };
-    let (items, history) = join(visit.ask(items), visit.ask(history)).await;
-    ShownItem {
+    let (items, history) = join(visit.request(items), visit.request(history)).await;
+    ViewedItem {
         items,
         history,
         save: visit.form(&save, "Save"),
@@ -188,10 +188,10 @@ async fn store_item(visit: &PageVisit, key: &str) -> ShownItem {
     }
 }
 
-async fn kie_item(visit: &PageVisit, key: &str) -> ShownItem {
-    let domain = || visit.query.given("domain");
-    let project = || visit.query.given("project");
-    let labels = || visit.query.given("labels");
+async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
+    let domain = || visit.query.non_empty("domain");
+    let project = || visit.query.non_empty("project");
+    let labels = || visit.query.non_empty("labels");
     let items = ListKieValues {
         domain: domain(),
         project: project(),
@@ -216,8 +216,8 @@ async fn kie_item(visit: &PageVisit, key: &str) -> ShownItem {
         labels: labels(),
         key: key.to_owned(),
     };
-    let (items, history) = join(visit.ask(items), visit.ask(history)).await;
-    ShownItem {
+    let (items, history) = join(visit.request(items), visit.request(history)).await;
+    ViewedItem {
         items,
         history,
         save: visit.form(&save, "Save"),
@@ -228,22 +228,22 @@ async fn kie_item(visit: &PageVisit, key: &str) -> ShownItem {
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let key = visit.query.get("key");
     let labels = visit.query.get("labels");
-    let ShownItem {
+    let ViewedItem {
         items,
         history,
         save,
         delete,
     } = if visit.query.get("store").is_empty() {
-        kie_item(visit, key).await
+        fetch_kie_item(visit, key).await
     } else {
-        store_item(visit, key).await
+        fetch_store_item(visit, key).await
     };
     let item = items
         .iter()
         .flat_map(|page| &page.items)
         .find(|item| item.key == key && item.labels == labels);
     let editor = |text: &str| save.text_area("New value", text, "").primary();
-    let value = shown(&items, |_| match item {
+    let value = render_result(&items, |_| match item {
         Some(item) => {
             let value = code(&item.value).note(if item.is_partial {
                 "This value is cut, or is hidden."
@@ -255,12 +255,12 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
                     editor(&item.value)
                         .only_if(!item.is_partial)
                         .done()
-                        .behind("Edit"),
+                        .collapsed("Edit"),
                 )
                 .within("padded")
         }
         None => empty("This item has no value", "")
-            .and(editor("").done().behind("Set a value").within("padded")),
+            .and(editor("").done().collapsed("Set a value").within("padded")),
     });
     let delete = delete.danger().confirm(format!("Delete the item {key}?"));
     let page = ConsolePage::new("item", "/configuration", key);
@@ -275,21 +275,24 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     .with(
         panel("history", "History")
             .hint("the latest first")
-            .body(shown(&history, history_table)),
+            .body(render_result(&history, history_table)),
     )
 }
 
 fn history_table(history: &SettingHistory) -> Markup {
     let mut table = DataTable::new(&["*Value", ">Set"]);
-    for (at, version) in history.versions.iter().enumerate() {
+    for (index, version) in history.versions.iter().enumerate() {
         let value = version
             .value
             .as_deref()
             .map_or_else(|| badge(Tone::Plain, "deleted"), code);
         table.row(
-            history.versions.len() - at,
+            history.versions.len() - index,
             Tone::Plain,
-            [value, version.at.as_deref().map_or_else(dash, moment)],
+            [
+                value,
+                version.at.as_deref().map_or_else(dash, relative_time),
+            ],
         );
     }
     table.or_empty("No earlier values are known", "")

@@ -8,11 +8,11 @@ use callboard_admin::requests::{GetStats, GetStatus, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
-use callboard_util::human::{self, counted};
+use callboard_util::human::{self, pluralize};
 use futures_util::future::join4;
 
 use super::cluster::{NodeColours, app_cell, state_badge};
-use super::parts::{CELL_TEXT, shown};
+use super::parts::{MAX_CELL_CHARS, render_result};
 use super::{apps, traffic};
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, dash, facts, inline, link, notice, panel, plain,
@@ -21,9 +21,9 @@ use crate::visit::PageVisit;
 use crate::words;
 
 /// How many nodes and methods the page lists.
-const ROWS: usize = 6;
+const MAX_ROWS: usize = 6;
 /// Errors count as trouble from this many, if they are also one of twenty calls.
-const MANY_ERRORS: u64 = 5;
+const MIN_ERRORS_FOR_WARNING: u64 = 5;
 /// The kinds of problems that another page says more about: the sentence, and that page.
 const HEADLINES: [(ProblemKind, &str, &str); 10] = [
     (
@@ -72,27 +72,27 @@ const HEADLINES: [(ProblemKind, &str, &str); 10] = [
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let (status, nodes, stats, calls) = join4(
-        visit.ask(GetStatus {}),
-        visit.ask(ListNodes::default()),
-        visit.ask(GetStats::default()),
-        visit.ask(ListCalls {
+        visit.request(GetStatus {}),
+        visit.request(ListNodes::default()),
+        visit.request(GetStats::default()),
+        visit.request(ListCalls {
             limit: PageLimit(1),
             ..ListCalls::default()
         }),
     )
     .await;
-    let listed: &[ListedNode] = nodes
+    let listed_nodes: &[ListedNode] = nodes
         .as_ref()
-        .map(|answer| answer.nodes.as_slice())
+        .map(|response| response.nodes.as_slice())
         .unwrap_or_default();
     let failing = stats
         .as_ref()
         .ok()
-        .and_then(|stats| failing_calls(&stats.total));
-    let judged = shown(&status, verdict).and(failing.unwrap_or_default());
+        .and_then(|stats| failing_calls_notice(&stats.total));
+    let notices = render_result(&status, verdict).and(failing.unwrap_or_default());
     let summary = status
         .as_ref()
-        .map(|status| summary(status, listed, calls.as_ref().ok()))
+        .map(|status| summary(status, listed_nodes, calls.as_ref().ok()))
         .unwrap_or_default();
     let nodes_panel = panel("nodes", "Nodes").class("panel half").tools(link(
         "",
@@ -105,30 +105,30 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let edges = stats.as_ref().ok().filter(|stats| !stats.edges.is_empty());
     ConsolePage::new("overview", "/", "Overview")
         .lead("Numbers are of the last minute. Charts cover up to five minutes.")
-        .with(panel("verdict", "").class("bare").body(judged))
+        .with(panel("verdict", "").class("bare").body(notices))
         .with(panel("summary", "").body(summary))
-        .with(shown(&stats, traffic::tiles))
+        .with(render_result(&stats, traffic::tiles))
         .with(
             map_panel.body(
                 edges
-                    .map(|stats| apps::map(&stats.edges))
+                    .map(|stats| apps::render_map(&stats.edges))
                     .unwrap_or_default(),
             ),
         )
-        .with(nodes_panel.body(shown(&nodes, |answer| {
-            node_table(&answer.nodes, stats.as_ref().ok())
+        .with(nodes_panel.body(render_result(&nodes, |response| {
+            node_table(&response.nodes, stats.as_ref().ok())
         })))
-        .with(busiest.body(shown(&stats, |stats| {
-            traffic::methods(&stats.methods, ROWS)
+        .with(busiest.body(render_result(&stats, |stats| {
+            traffic::method_table(&stats.methods, MAX_ROWS)
         })))
 }
 
 /// The list of problems, under a sentence about the worst one.
 fn verdict(status: &StatusAnswer) -> Markup {
     let Some(worst) = status.problems.first() else {
-        return all_is_well(status);
+        return healthy_notice(status);
     };
-    let kind = ProblemKind::named(&worst.kind);
+    let kind = ProblemKind::from_name(&worst.kind);
     let headline = HEADLINES.iter().find(|(other, ..)| *other == kind);
     let details = headline.map(|(_, _, path)| link("", "Show the details", (*path).to_owned()));
     let sentence = headline.map_or("The cluster needs attention.", |(_, sentence, _)| sentence);
@@ -150,9 +150,9 @@ fn verdict(status: &StatusAnswer) -> Markup {
 }
 
 fn problem_item(problem: &ListedProblem) -> Markup {
-    let what = words::sentence(&problem.what);
+    let description = words::sentence(&problem.what);
     let advice = words::sentence(&problem.advice);
-    let since = words::distance(&problem.since, clock::wall().as_micros() / 1_000);
+    let since = words::format_relative(&problem.since, clock::wall().as_micros() / 1_000);
     let count = if problem.count > 0 {
         format!(", {} in all", human::count(problem.count))
     } else {
@@ -160,12 +160,12 @@ fn problem_item(problem: &ListedProblem) -> Markup {
     };
     inline(
         "item",
-        format!("{what} {advice} First seen {since}{count}."),
+        format!("{description} {advice} First seen {since}{count}."),
     )
 }
 
-fn all_is_well(status: &StatusAnswer) -> Markup {
-    let up = counted(
+fn healthy_notice(status: &StatusAnswer) -> Markup {
+    let up = pluralize(
         status.nodes.up + status.nodes.leaving,
         "node is",
         "nodes are",
@@ -189,10 +189,10 @@ fn all_is_well(status: &StatusAnswer) -> Markup {
     )
 }
 
-/// Errors may be the answers that an app wants to give. So they are no problem of the cluster, and
+/// Errors may be the responses that an app wants to give. So they are no problem of the cluster, and
 /// have their own notice.
-fn failing_calls(total: &CallFigures) -> Option<Markup> {
-    (total.errors >= MANY_ERRORS && total.errors >= total.calls / 20).then(|| {
+fn failing_calls_notice(total: &CallFigures) -> Option<Markup> {
+    (total.errors >= MIN_ERRORS_FOR_WARNING && total.errors >= total.calls / 20).then(|| {
         let sentence = format!(
             "{} of the calls of the last minute have failed.",
             traffic::failed_share(total)
@@ -222,13 +222,13 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
     let running = calls.map_or_else(dash, |calls| {
         figure(calls.running).note(format!("{} waiting", calls.waiting))
     });
-    let storage = counted(status.nodes.storage, "storage node", "storage nodes");
+    let storage = pluralize(status.nodes.storage, "storage node", "storage nodes");
     let zone = match status.zone_may_fail {
         Some(true) => "; any one zone may fail",
         Some(false) => "; not every zone may fail",
         None => "",
     };
-    let mut all = vec![
+    let mut entries = vec![
         (
             "Nodes up",
             figure(up).note(format!("of {}", up + status.nodes.down)),
@@ -239,7 +239,7 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
         ),
         (
             "Apps",
-            figure(apps.len()).note(counted(instances, "instance", "instances")),
+            figure(apps.len()).note(pluralize(instances, "instance", "instances")),
         ),
         (
             "Partitions",
@@ -253,26 +253,26 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
     for backup in &status.backups {
         let age = backup.age_seconds.map(human::seconds);
         let age = age.map_or_else(dash, |age| inline("figure", age));
-        all.push((
+        entries.push((
             "Age of the backup",
-            age.note(human::shortened(&backup.to, CELL_TEXT)),
+            age.note(human::ellipsize(&backup.to, MAX_CELL_CHARS)),
         ));
     }
-    facts(all)
+    facts(entries)
 }
 
 /// The nodes that are down come first.
 fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
-    let colours = NodeColours::of(nodes);
+    let colours = NodeColours::new(nodes);
     let mut sorted: Vec<&ListedNode> = nodes.iter().collect();
     sorted.sort_by_key(|node| node.state != ListedNodeState::Down);
     let mut table = DataTable::new(&["Node", "State", "App", ">Partitions", ">Calls/s from it"]);
-    for node in sorted.into_iter().take(ROWS) {
+    for node in sorted.into_iter().take(MAX_ROWS) {
         let figures = stats.and_then(|stats| stats.nodes.iter().find(|row| row.id == node.id));
         let rate = figures.map_or_else(dash, |row| {
             plain(human::rounded(row.figures.calls_per_second))
         });
-        let name = colours.named(&node.id, &node.name);
+        let name = colours.swatch(&node.id, &node.name);
         table.row(
             &node.id,
             Tone::Plain,
@@ -285,7 +285,7 @@ fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
             ],
         );
     }
-    let more = nodes.len().saturating_sub(ROWS);
+    let more = nodes.len().saturating_sub(MAX_ROWS);
     let more =
         (more > 0).then(|| link("", format!("{more} more"), "/cluster".to_owned()).within("pager"));
     table
@@ -342,7 +342,7 @@ mod tests {
     #[test]
     fn only_many_failed_calls_get_a_notice() {
         let is_shown = |errors| {
-            failing_calls(&CallFigures {
+            failing_calls_notice(&CallFigures {
                 calls: 100,
                 errors,
                 ..CallFigures::default()

@@ -9,21 +9,21 @@ use crate::visit::{ApiRefusal, ApiResult, url};
 /// The rows of one page of a list.
 pub const PAGE_ROWS: PageLimit = PageLimit(50);
 /// How many characters of a name or a value a table shows.
-pub const CELL_TEXT: usize = 120;
+pub const MAX_CELL_CHARS: usize = 120;
 
-/// What `show` makes of an answer, or why there is none.
-pub fn shown<T>(answer: &ApiResult<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
-    answer.as_ref().map_or_else(ApiRefusal::notice, show)
+/// What `render` makes of a response, or why there is none.
+pub fn render_result<T>(response: &ApiResult<T>, render: impl FnOnce(&T) -> Markup) -> Markup {
+    response.as_ref().map_or_else(ApiRefusal::notice, render)
 }
 
-/// Says that an answer lacks the part of some nodes.
-pub fn silence(nodes: &[String]) -> Markup {
+/// Says that a response lacks the part of some nodes.
+pub fn unresponsive_notice(nodes: &[String]) -> Markup {
     if nodes.is_empty() {
         return Markup::default();
     }
     let title = format!(
         "No answer from {}.",
-        human::shortened(&nodes.join(", "), CELL_TEXT)
+        human::ellipsize(&nodes.join(", "), MAX_CELL_CHARS)
     );
     notice(
         Tone::Warn,
@@ -33,7 +33,7 @@ pub fn silence(nodes: &[String]) -> Markup {
 }
 
 /// The namespace, unless it is the usual one.
-pub fn unusual(namespace: &str) -> String {
+pub fn namespace_label(namespace: &str) -> String {
     if namespace.is_empty() || namespace == "default" {
         String::new()
     } else {
@@ -48,10 +48,10 @@ pub fn actor_link(namespace: &str, actor_type: &str, id: &str) -> Markup {
     );
     link(
         "mono",
-        human::shortened(&format!("{actor_type}/{id}"), CELL_TEXT),
+        human::ellipsize(&format!("{actor_type}/{id}"), MAX_CELL_CHARS),
         href,
     )
-    .note(unusual(namespace))
+    .note(namespace_label(namespace))
 }
 
 pub fn app_url(namespace: &str, id: &str) -> String {

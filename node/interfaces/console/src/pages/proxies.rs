@@ -5,7 +5,7 @@ use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariab
 use callboard_admin::requests::{ListProxies, TraceProxy};
 use callboard_util::human;
 
-use super::parts::{row_key, shown};
+use super::parts::{render_result, row_key};
 use crate::drawings::bar;
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, badge, code, dash, inline, link, notice, panel, plain,
@@ -13,8 +13,8 @@ use crate::view::{
 use crate::visit::{PageVisit, url};
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let served = visit.ask(ListProxies {}).await;
-    let lead = match &served {
+    let response = visit.request(ListProxies {}).await;
+    let lead = match &response {
         Ok(ProxiesAnswer {
             port: Some(port),
             environment,
@@ -26,12 +26,12 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         Err(_) => String::new(),
     };
     let page = ConsolePage::new("proxies", "/proxies", "Proxies").lead(lead);
-    page.with(panel("proxies", "").body(shown(&served, proxy_table)))
+    page.with(panel("proxies", "").body(render_result(&response, proxy_table)))
 }
 
-fn proxy_table(served: &ProxiesAnswer) -> Markup {
+fn proxy_table(response: &ProxiesAnswer) -> Markup {
     let mut table = DataTable::new(&["Name", "Base paths", ">Revision", "*State", ">"]);
-    for proxy in &served.proxies {
+    for proxy in &response.proxies {
         let is_proxy = proxy.kind == "proxy";
         let state = match &proxy.error {
             Some(error) => badge(Tone::Bad, "has a mistake").note(error),
@@ -81,20 +81,21 @@ pub fn page(visit: &PageVisit) -> ConsolePage {
 }
 
 /// The result of the action `trace`.
-pub fn trace(trace: &ProxyTraceAnswer) -> Markup {
+pub fn render_trace(trace: &ProxyTraceAnswer) -> Markup {
     let total = trace
         .steps
         .iter()
         .map(|step| step.begun as f64 + step.took as f64)
         .fold(trace.took as f64, f64::max);
     let mut table = DataTable::new(&["Step", "Result", "*Variables", "Time", ">Took"]);
-    for (at, step) in trace.steps.iter().enumerate() {
+    for (index, step) in trace.steps.iter().enumerate() {
         let (class, result) = match &step.fault {
             Some(fault) => ("bad", badge(Tone::Bad, "fault").note(fault)),
             None if step.skipped => ("waits", badge(Tone::Plain, "skipped")),
             None => ("", badge(Tone::Good, "ran")),
         };
-        let variables = variables("Reads", &step.read).and(variables("Writes", &step.written));
+        let variables =
+            variable_list("Reads", &step.read).and(variable_list("Writes", &step.written));
         let cells = [
             inline("strong nowrap", &step.step).note(&step.flow),
             result,
@@ -106,7 +107,7 @@ pub fn trace(trace: &ProxyTraceAnswer) -> Markup {
             bar(class, step.begun as f64, step.took as f64, total),
             plain(human::millis(step.took as f64)),
         ];
-        table.row(at, Tone::Plain, cells);
+        table.row(index, Tone::Plain, cells);
     }
     let title = format!(
         "{}: status {} in {}",
@@ -123,12 +124,12 @@ pub fn trace(trace: &ProxyTraceAnswer) -> Markup {
         .and(table.or_empty("The request has passed no step", ""))
 }
 
-fn variables(label: &str, variables: &[ProxyTraceVariable]) -> Markup {
-    let line = |one: &ProxyTraceVariable| {
+fn variable_list(label: &str, variables: &[ProxyTraceVariable]) -> Markup {
+    let line = |variable: &ProxyTraceVariable| {
         format!(
             "{} = {}",
-            one.name,
-            one.value.as_deref().unwrap_or("(no value)")
+            variable.name,
+            variable.value.as_deref().unwrap_or("(no value)")
         )
     };
     let lines: Vec<String> = variables.iter().map(line).collect();

@@ -7,20 +7,22 @@ use callboard_admin::requests::{
 };
 use callboard_util::human;
 
-use super::parts::{CELL_TEXT, PAGE_ROWS, actor_link, row_key, shown, unusual};
+use super::parts::{
+    MAX_CELL_CHARS, PAGE_ROWS, actor_link, namespace_label, render_result, row_key,
+};
 use crate::forms::non_empty;
 use crate::view::{
     ActionForm, ConsolePage, DataTable, Markup, Tone, dash, inline, link, panel, plain, tabs,
 };
-use crate::visit::{PageVisit, moment, url};
+use crate::visit::{PageVisit, relative_time, url};
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
     let view = query.get("view");
     let actor_type = query.get("type");
     let app = query.get("app");
-    let namespace = query.given("namespace");
-    let after = query.given("after");
+    let namespace = query.non_empty("namespace");
+    let after = query.non_empty("after");
     let list = if view == "dropped" {
         let request = ListDroppedFirings {
             namespace,
@@ -30,14 +32,15 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             after,
             ..Default::default()
         };
-        let dropped = visit.ask(request).await;
-        panel("dropped", "Dropped firings")
-            .body(shown(&dropped, |dropped| dropped_table(visit, dropped)))
+        let dropped = visit.request(request).await;
+        panel("dropped", "Dropped firings").body(render_result(&dropped, |dropped| {
+            dropped_table(visit, dropped)
+        }))
     } else {
-        let (next, title, none) = if view == "jobs" {
+        let (schedule, title, empty_title) = if view == "jobs" {
             (
                 visit
-                    .ask(ListJobs {
+                    .request(ListJobs {
                         namespace,
                         app: non_empty(app),
                         limit: PAGE_ROWS,
@@ -57,38 +60,38 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
                 ..Default::default()
             };
             (
-                visit.ask(request).await,
+                visit.request(request).await,
                 "Next firings",
                 "Nothing is scheduled",
             )
         };
         let hint = "Actors register reminders, and apps schedule jobs. Both outlive restarts.";
-        panel("schedule", title).body(shown(&next, |next| {
-            let (none, hint) = if next.next.is_some() {
+        panel("schedule", title).body(render_result(&schedule, |schedule| {
+            let (empty_title, hint) = if schedule.next.is_some() {
                 ("None on this page", "The next page may have some.")
             } else {
-                (none, hint)
+                (empty_title, hint)
             };
-            schedule_table(visit, &next.rows)
-                .or_empty(none, hint)
-                .and(visit.pager("after", next.next.as_deref()))
+            schedule_table(visit, &schedule.rows)
+                .or_empty(empty_title, hint)
+                .and(visit.pager("after", schedule.next.as_deref()))
         }))
     };
-    let tab = |(label, other): (&'static str, &str)| {
-        let actor_type = if other == "jobs" { "" } else { actor_type };
-        let chosen = [
-            ("view", other),
+    let tab = |(label, tab_view): (&'static str, &str)| {
+        let actor_type = if tab_view == "jobs" { "" } else { actor_type };
+        let parameters = [
+            ("view", tab_view),
             ("namespace", query.get("namespace")),
             ("type", actor_type),
             ("app", app),
         ];
-        (label, url("/reminders", &chosen), other == view)
+        (label, url("/reminders", &parameters), tab_view == view)
     };
-    let kept = vec![
+    let hidden = vec![
         ("view", view.to_owned()),
         ("namespace", query.get("namespace").to_owned()),
     ];
-    let mut filter = ActionForm::filter("/reminders", kept, "Filter");
+    let mut filter = ActionForm::filter("/reminders", hidden, "Filter");
     if view != "jobs" {
         filter = filter.field("type", "Reminders of the type", actor_type, "all types");
     }
@@ -103,45 +106,47 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .tools(tabs(
             [("Next", ""), ("Jobs", "jobs"), ("Dropped", "dropped")].map(tab),
         ))
-        .with(panel("filter", "").body(filter.and(actions_on_all(visit))))
+        .with(panel("filter", "").body(filter.and(bulk_actions(visit))))
         .with(list)
 }
 
 /// The buttons for all reminders of the chosen type, or all jobs of the chosen app.
-fn actions_on_all(visit: &PageVisit) -> Markup {
-    let what = match (visit.query.get("type"), visit.query.get("app")) {
+fn bulk_actions(visit: &PageVisit) -> Markup {
+    let selection = match (visit.query.get("type"), visit.query.get("app")) {
         ("", "") => return Markup::default(),
         (actor_type, "") => format!("reminders of the type {actor_type}"),
         ("", app) => format!("jobs of the app {app}"),
         _ => return Markup::default(),
     };
-    let chosen = FireReminders {
-        namespace: visit.query.given("namespace"),
-        actor_type: visit.query.given("type"),
-        app: visit.query.given("app"),
+    let request = FireReminders {
+        namespace: visit.query.non_empty("namespace"),
+        actor_type: visit.query.non_empty("type"),
+        app: visit.query.non_empty("app"),
         dropped: visit.query.get("view") == "dropped",
         ..Default::default()
     };
-    let buttons = if chosen.dropped {
-        let fire = visit.form(&chosen, "Fire all again");
-        fire.confirm(format!("Fire all dropped firings of the {what} again?"))
-            .done()
+    let buttons = if request.dropped {
+        let fire = visit.form(&request, "Fire all again");
+        fire.confirm(format!(
+            "Fire all dropped firings of the {selection} again?"
+        ))
+        .done()
     } else {
         let fire = visit
-            .form(&chosen, "Fire all")
-            .confirm(format!("Fire all {what} now?"));
-        let delete = visit.form(&deletion(chosen), "Delete all").danger();
+            .form(&request, "Fire all")
+            .confirm(format!("Fire all {selection} now?"));
+        let delete = visit.form(&delete_request(request), "Delete all").danger();
         fire.done().and(
             delete
-                .confirm(format!("Delete all {what}? This cannot be undone."))
+                .confirm(format!("Delete all {selection}? This cannot be undone."))
                 .done(),
         )
     };
     buttons.within("pager")
 }
 
-pub fn of_actor(visit: &PageVisit, actor: &StoredActor) -> Markup {
-    let all = url(
+pub fn actor_reminders(visit: &PageVisit, actor: &StoredActor) -> Markup {
+    let list_url = url(
         "/reminders",
         &[
             ("namespace", actor.namespace.as_str()),
@@ -150,13 +155,13 @@ pub fn of_actor(visit: &PageVisit, actor: &StoredActor) -> Markup {
     );
     let more = actor
         .more_reminders
-        .then(|| link("", "It has more. Show all of its type", all).within("pager"));
+        .then(|| link("", "It has more. Show all of its type", list_url).within("pager"));
     schedule_table(visit, &actor.reminders)
         .or_empty("It has no reminders", "")
         .and(more.unwrap_or_default())
 }
 
-pub fn period(period: &str) -> Markup {
+pub fn period_cell(period: &str) -> Markup {
     if period.is_empty() {
         inline("dim", "once")
     } else {
@@ -165,7 +170,7 @@ pub fn period(period: &str) -> Markup {
 }
 
 /// The request that fires one reminder or job.
-fn firing(namespace: &str, actor_type: &str, id: &str, name: &str) -> FireReminders {
+fn fire_request(namespace: &str, actor_type: &str, id: &str, name: &str) -> FireReminders {
     FireReminders {
         namespace: non_empty(namespace),
         actor_type: Some(actor_type.to_owned()),
@@ -176,7 +181,7 @@ fn firing(namespace: &str, actor_type: &str, id: &str, name: &str) -> FireRemind
 }
 
 /// The request that deletes the same reminders or jobs.
-fn deletion(
+fn delete_request(
     FireReminders {
         namespace,
         actor_type,
@@ -197,15 +202,15 @@ fn deletion(
 }
 
 /// An action refuses an empty parameter. So a row with an empty name has no buttons.
-fn names_one(target: &FireReminders) -> bool {
+fn is_addressable(target: &FireReminders) -> bool {
     [&target.actor_type, &target.id, &target.name]
         .iter()
         .all(|name| name.as_deref() != Some(""))
 }
 
-fn owner(namespace: &str, actor_type: &str, id: &str, app: Option<&str>) -> Markup {
+fn owner_cell(namespace: &str, actor_type: &str, id: &str, app: Option<&str>) -> Markup {
     match app {
-        Some(app) => inline("nowrap", format!("app {app}")).note(unusual(namespace)),
+        Some(app) => inline("nowrap", format!("app {app}")).note(namespace_label(namespace)),
         None => actor_link(namespace, actor_type, id),
     }
 }
@@ -221,13 +226,15 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
         ">",
     ]);
     for row in rows {
-        let target = firing(&row.namespace, &row.actor_type, &row.id, &row.name);
-        let name = human::shortened(&row.name, CELL_TEXT);
-        let fire = visit.form(&target, "Fire now").only_if(names_one(&target));
+        let target = fire_request(&row.namespace, &row.actor_type, &row.id, &row.name);
+        let name = human::ellipsize(&row.name, MAX_CELL_CHARS);
+        let fire = visit
+            .form(&target, "Fire now")
+            .only_if(is_addressable(&target));
         let delete = visit
-            .form(&deletion(target.clone()), "Delete")
+            .form(&delete_request(target.clone()), "Delete")
             .danger()
-            .only_if(names_one(&target));
+            .only_if(is_addressable(&target));
         let delete = delete.confirm(format!("Delete {name}? It will not fire again."));
         let missed = match row.missed_firings.as_str() {
             "all" => String::new(),
@@ -236,17 +243,17 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
         let ends = row
             .expires_at
             .as_deref()
-            .map(|at| inline("dim", "ends").and(moment(at)).within("note"));
-        let of_all = row
+            .map(|at| inline("dim", "ends").and(relative_time(at)).within("note"));
+        let total_suffix = row
             .repeats
             .map(|repeats| format!(" of {}", human::count(repeats)))
             .unwrap_or_default();
         let cells = [
             inline("mono", &name),
-            owner(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
-            moment(&row.due).and(ends.unwrap_or_default()),
-            period(&row.period).note(missed),
-            plain(format!("{}{of_all}", human::count(row.occurrence))),
+            owner_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
+            relative_time(&row.due).and(ends.unwrap_or_default()),
+            period_cell(&row.period).note(missed),
+            plain(format!("{}{total_suffix}", human::count(row.occurrence))),
             if row.dropped == 0 {
                 dash()
             } else {
@@ -266,21 +273,21 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
 fn dropped_table(visit: &PageVisit, dropped: &DroppedPage) -> Markup {
     let mut table = DataTable::new(&["Name", "Belongs to", "*Why", ">Firing no.", ">Dropped", ">"]);
     for row in &dropped.rows {
-        let target = firing(&row.namespace, &row.actor_type, &row.id, &row.name);
+        let target = fire_request(&row.namespace, &row.actor_type, &row.id, &row.name);
         let target = FireReminders {
             dropped: true,
             occurrence: Some(row.occurrence),
             ..target
         };
         let cells = [
-            inline("mono", human::shortened(&row.name, CELL_TEXT)),
-            owner(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
+            inline("mono", human::ellipsize(&row.name, MAX_CELL_CHARS)),
+            owner_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
             plain(&row.reason),
             plain(human::count(row.occurrence)),
-            moment(&row.dropped_at),
+            relative_time(&row.dropped_at),
             visit
                 .form(&target, "Fire again")
-                .only_if(names_one(&target))
+                .only_if(is_addressable(&target))
                 .done(),
         ];
         let key = row_key(&[

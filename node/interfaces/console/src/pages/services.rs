@@ -10,7 +10,7 @@ use callboard_admin::requests::{ListInstances, ListMethods, ListServices};
 use callboard_util::human;
 use futures_util::future::join3;
 
-use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown};
+use super::parts::{MAX_CELL_CHARS, PAGE_ROWS, render_result, row_key};
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, badge, dash, facts, inline, link, panel, plain,
 };
@@ -19,16 +19,20 @@ use crate::visit::{PageVisit, url};
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let request = ListServices {
         limit: PAGE_ROWS,
-        after: visit.query.given("after"),
+        after: visit.query.non_empty("after"),
         ..ListServices::default()
     };
-    let services = visit.ask(request).await;
+    let services = visit.request(request).await;
     ConsolePage::new("services", "/services", "Services")
         .lead("What has registered with the service registry, in all tenants.")
-        .with(panel("services", "").body(shown(&services, |answer| service_table(visit, answer))))
+        .with(
+            panel("services", "").body(render_result(&services, |response| {
+                service_table(visit, response)
+            })),
+        )
 }
 
-fn service_table(visit: &PageVisit, answer: &ServicesAnswer) -> Markup {
+fn service_table(visit: &PageVisit, response: &ServicesAnswer) -> Markup {
     let mut table = DataTable::new(&[
         "Service",
         "Version",
@@ -37,7 +41,7 @@ fn service_table(visit: &PageVisit, answer: &ServicesAnswer) -> Markup {
         "Environment",
         "Tenant",
     ]);
-    for row in &answer.services {
+    for row in &response.services {
         let service = &row.service;
         let names = [
             ("domain", service.domain.as_str()),
@@ -58,15 +62,15 @@ fn service_table(visit: &PageVisit, answer: &ServicesAnswer) -> Markup {
         "No service is registered",
         "To learn how one registers, run: callboard help registry",
     );
-    table.and(visit.pager("after", answer.next.as_deref()))
+    table.and(visit.pager("after", response.next.as_deref()))
 }
 
 fn instances_up(service: &RegisteredService) -> Markup {
     match (service.up, service.instances) {
         (_, 0) => badge(Tone::Plain, "none"),
-        (up, all) => badge(
-            if up == all { Tone::Good } else { Tone::Warn },
-            format!("{up} of {all} up"),
+        (up, total) => badge(
+            if up == total { Tone::Good } else { Tone::Warn },
+            format!("{up} of {total} up"),
         ),
     }
 }
@@ -82,33 +86,33 @@ fn or_dash(text: &str) -> Markup {
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
     let services = ListServices {
-        domain: query.given("domain"),
-        project: query.given("project"),
-        service: query.given("id"),
+        domain: query.non_empty("domain"),
+        project: query.non_empty("project"),
+        service: query.non_empty("id"),
         limit: PageLimit(1),
         after: None,
     };
     let instances = ListInstances {
-        domain: query.given("domain"),
-        project: query.given("project"),
-        service: query.given("id"),
+        domain: query.non_empty("domain"),
+        project: query.non_empty("project"),
+        service: query.non_empty("id"),
         limit: PAGE_ROWS,
-        after: query.given("after"),
+        after: query.non_empty("after"),
     };
     let methods = ListMethods {
-        domain: query.given("domain"),
-        project: query.given("project"),
-        service: query.given("id"),
+        domain: query.non_empty("domain"),
+        project: query.non_empty("project"),
+        service: query.non_empty("id"),
         limit: PageLimit(20),
-        after: query.given("methods-after"),
+        after: query.non_empty("methods-after"),
     };
     let (services, instances, methods) = join3(
-        visit.ask(services),
-        visit.ask(instances),
-        visit.ask(methods),
+        visit.request(services),
+        visit.request(instances),
+        visit.request(methods),
     )
     .await;
-    let row = match services.as_ref().map(|answer| answer.services.first()) {
+    let row = match services.as_ref().map(|response| response.services.first()) {
         Ok(Some(row)) => row,
         Ok(None) => {
             return ConsolePage::new("service", "/services", "Service")
@@ -131,17 +135,20 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .lead(format!("Service {}", service.service_id))
         .with(panel("summary", "").body(summary))
         .with(
-            panel("instances", "Instances")
-                .body(shown(&instances, |answer| instance_table(visit, answer))),
+            panel("instances", "Instances").body(render_result(&instances, |response| {
+                instance_table(visit, response)
+            })),
         )
         .with(
-            panel("methods", "Methods").body(shown(&methods, |answer| method_table(visit, answer))),
+            panel("methods", "Methods").body(render_result(&methods, |response| {
+                method_table(visit, response)
+            })),
         )
 }
 
-fn instance_table(visit: &PageVisit, answer: &InstancesAnswer) -> Markup {
+fn instance_table(visit: &PageVisit, response: &InstancesAnswer) -> Markup {
     let mut table = DataTable::new(&["Host", "Status", "Endpoints", "Id"]);
-    for instance in &answer.instances {
+    for instance in &response.instances {
         let cells = [
             plain(&instance.host),
             badge(
@@ -165,19 +172,20 @@ fn instance_table(visit: &PageVisit, answer: &InstancesAnswer) -> Markup {
         "It has no instances",
         "An instance is removed when its heartbeats stop.",
     );
-    table.and(visit.pager("after", answer.next.as_deref()))
+    table.and(visit.pager("after", response.next.as_deref()))
 }
 
-fn method_table(visit: &PageVisit, answer: &MethodsAnswer) -> Markup {
+fn method_table(visit: &PageVisit, response: &MethodsAnswer) -> Markup {
     let mut table = DataTable::new(&["Method", "Request", "Parameters", "Returns", "Contract"]);
-    for method in &answer.methods {
+    for method in &response.methods {
         let verbs: Markup = method
             .verbs
             .iter()
             .map(|verb| badge(Tone::Plain, verb))
             .collect();
         let cells = [
-            inline("mono strong", &method.name).note(human::shortened(&method.detail, CELL_TEXT)),
+            inline("mono strong", &method.name)
+                .note(human::ellipsize(&method.detail, MAX_CELL_CHARS)),
             verbs.and(inline("mono", method.paths.join(", "))),
             method
                 .parameters
@@ -193,5 +201,5 @@ fn method_table(visit: &PageVisit, answer: &MethodsAnswer) -> Markup {
         "No methods are known",
         "They come from its contracts: Swagger, OpenAPI or Dubbo.",
     );
-    table.and(visit.pager("methods-after", answer.next.as_deref()))
+    table.and(visit.pager("methods-after", response.next.as_deref()))
 }

@@ -8,23 +8,23 @@ use callboard_admin::requests::{
 use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicLine};
 use callboard_util::human;
 
-use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
+use super::parts::{MAX_CELL_CHARS, PAGE_ROWS, namespace_label, render_result, row_key};
 use crate::forms::non_empty;
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain,
 };
-use crate::visit::{PageVisit, moment, url};
+use crate::visit::{PageVisit, relative_time, url};
 use crate::words;
 
 /// The names of the topic that a page or a row is about.
-struct ShownTopic<'a> {
+struct ViewedTopic<'a> {
     namespace: &'a str,
     pubsub: &'a str,
     name: &'a str,
 }
 
-impl<'a> ShownTopic<'a> {
-    fn asked(visit: &'a PageVisit) -> Self {
+impl<'a> ViewedTopic<'a> {
+    fn from_query(visit: &'a PageVisit) -> Self {
         let query = &visit.query;
         Self {
             namespace: query.get("namespace"),
@@ -33,7 +33,7 @@ impl<'a> ShownTopic<'a> {
         }
     }
 
-    fn of(line: &'a TopicLine) -> Self {
+    fn from_line(line: &'a TopicLine) -> Self {
         Self {
             namespace: &line.namespace,
             pubsub: &line.pubsub,
@@ -61,7 +61,7 @@ impl<'a> ShownTopic<'a> {
     }
 }
 
-/// A request about a [`ShownTopic`], with its other fields.
+/// A request about a [`ViewedTopic`], with its other fields.
 macro_rules! about {
     ($topic:ident, $request:ident { $($rest:tt)* }) => {
         $request {
@@ -74,14 +74,14 @@ macro_rules! about {
 }
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let list = visit.ask(ListTopics::default()).await;
+    let list = visit.request(ListTopics::default()).await;
     let lead = if list.as_ref().is_ok_and(|list| list.is_partial) {
         "There are too many topics to list all. Some are missing here, and sums may be too low."
     } else {
         "How far each consumer group has come. A parked event has failed too often, and waits \
          for you."
     };
-    let table = shown(&list, |list| topic_table(&list.topics));
+    let table = render_result(&list, |list| topic_table(&list.topics));
     ConsolePage::new("topics", "/topics", "Topics")
         .lead(lead)
         .with(panel("topics", "").body(table))
@@ -100,14 +100,20 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
         ">Parked",
     ]);
     for line in topics {
-        let topic = ShownTopic::of(line);
+        let topic = ViewedTopic::from_line(line);
         let name = link(
             "mono",
-            human::shortened(&line.topic, CELL_TEXT),
+            human::ellipsize(&line.topic, MAX_CELL_CHARS),
             topic.url("/topic", "", ""),
         );
-        let name =
-            name.note(format!("{} {}", line.pubsub_names(), unusual(&line.namespace)).trim_end());
+        let name = name.note(
+            format!(
+                "{} {}",
+                line.pubsub_names(),
+                namespace_label(&line.namespace)
+            )
+            .trim_end(),
+        );
         let amount = |events: u64, bytes: u64| plain(human::count(events)).note(human::size(bytes));
         let waiting = amount(
             line.events.saturating_sub(line.retained),
@@ -118,14 +124,14 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
         } else {
             String::new()
         };
-        let own = [
+        let topic_cells = [
             name,
             waiting.note(delayed),
             amount(line.retained, line.retained_bytes),
         ];
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
         if line.groups.is_empty() {
-            let rest = [
+            let placeholders = [
                 inline("dim", "none yet"),
                 dash(),
                 dash(),
@@ -133,13 +139,20 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
                 dash(),
                 dash(),
             ];
-            table.row(key(""), Tone::Plain, own.clone().into_iter().chain(rest));
+            table.row(
+                key(""),
+                Tone::Plain,
+                topic_cells.clone().into_iter().chain(placeholders),
+            );
         }
         for group in &line.groups {
             table.row(
                 key(&group.group),
                 Tone::Plain,
-                own.clone().into_iter().chain(group_cells(&topic, group)),
+                topic_cells
+                    .clone()
+                    .into_iter()
+                    .chain(group_cells(&topic, group)),
             );
         }
     }
@@ -149,17 +162,17 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
     )
 }
 
-fn group_cells(topic: &ShownTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6] {
-    let parked = topic.url("/topic", &group.group, "");
+fn group_cells(topic: &ViewedTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6] {
+    let parked_url = topic.url("/topic", &group.group, "");
     [
-        inline("mono", human::shortened(&group.group, CELL_TEXT)),
+        inline("mono", human::ellipsize(&group.group, MAX_CELL_CHARS)),
         if group.subscribers == 0 {
             badge(Tone::Warn, "none")
         } else {
             plain(human::count(group.subscribers))
         },
         plain(human::count(group.lag)),
-        group.oldest_at.as_deref().map_or_else(dash, moment),
+        group.oldest_at.as_deref().map_or_else(dash, relative_time),
         if group.retrying == 0 {
             dash()
         } else {
@@ -168,7 +181,7 @@ fn group_cells(topic: &ShownTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6]
         if group.parked == 0 {
             dash()
         } else {
-            link("bad", human::count(group.parked), parked)
+            link("bad", human::count(group.parked), parked_url)
         },
     ]
 }
@@ -176,19 +189,19 @@ fn group_cells(topic: &ShownTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6]
 /// With `group`, it lists the parked events of that group. Otherwise it lists the events that are
 /// kept.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let topic = ShownTopic::asked(visit);
+    let topic = ViewedTopic::from_query(visit);
     let name = topic.name;
     let group = visit.query.get("group");
-    let after = visit.query.given("after");
+    let after = visit.query.non_empty("after");
     let list = ListTopics {
         namespace: non_empty(topic.namespace),
         pubsub: non_empty(topic.pubsub),
         topic: non_empty(name),
     };
-    let list = visit.ask(list).await;
+    let list = visit.request(list).await;
     let events = if group.is_empty() {
         visit
-            .ask(about!(
+            .request(about!(
                 topic,
                 ListEvents {
                     delayed: false,
@@ -199,7 +212,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             .await
     } else {
         visit
-            .ask(about!(
+            .request(about!(
                 topic,
                 ListParked {
                     group: group.to_owned(),
@@ -215,10 +228,10 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .map(|line| line.delayed)
         .sum();
     let delayed_events = if delayed > 0 && group.is_empty() {
-        let after = visit.query.given("delayed-after");
+        let after = visit.query.non_empty("delayed-after");
         Some(
             visit
-                .ask(about!(
+                .request(about!(
                     topic,
                     ListEvents {
                         delayed: true,
@@ -246,32 +259,32 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             ),
             "Send all back",
         );
-        let send_back = send_back.only_if(events.as_ref().is_ok_and(has_letters));
+        let send_back = send_back.only_if(events.as_ref().is_ok_and(has_dead_letters));
         panel("events", "Kept events").tools(send_back.done().and(purge.done()))
     } else {
         panel("parked", "Parked events")
             .hint(format!("of the group {group}"))
-            .tools(actions(visit, &topic, group, None))
+            .tools(parked_actions(visit, &topic, group, None))
     };
-    let groups: Markup = shown(&list, |list| {
+    let groups: Markup = render_result(&list, |list| {
         list.topics
             .iter()
             .map(|line| group_table(visit, line))
             .collect()
     });
-    let page = ConsolePage::new("topic", "/topics", human::shortened(name, CELL_TEXT))
+    let page = ConsolePage::new("topic", "/topics", human::ellipsize(name, MAX_CELL_CHARS))
         .lead(format!(
             "A topic of the component {}.",
             visit.query.get("pubsub")
         ))
         .with(panel("groups", "Consumer groups").body(groups))
-        .with(events_panel.body(shown(&events, |events| {
+        .with(events_panel.body(render_result(&events, |events| {
             event_table(visit, &topic, group, events)
         })));
     let Some(events) = delayed_events else {
         return page;
     };
-    let table = shown(&events, |events| delayed_table(visit, &topic, events));
+    let table = render_result(&events, |events| delayed_table(visit, &topic, events));
     page.with(
         panel("delayed", "Delayed events")
             .hint(format!("{} in all", human::count(delayed)))
@@ -279,16 +292,16 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     )
 }
 
-fn delayed_table(visit: &PageVisit, topic: &ShownTopic<'_>, page: &EventPage) -> Markup {
+fn delayed_table(visit: &PageVisit, topic: &ViewedTopic<'_>, page: &EventPage) -> Markup {
     let mut table = DataTable::new(&["Event", "Due", "Published", "Key", ">Size"]);
     for line in &page.events {
         let cells = [
             link("mono", &line.event, topic.url("/event", "", &line.event)),
-            line.due_at.as_deref().map_or_else(dash, moment),
-            moment(&line.published_at),
-            line.key
-                .as_deref()
-                .map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
+            line.due_at.as_deref().map_or_else(dash, relative_time),
+            relative_time(&line.published_at),
+            line.key.as_deref().map_or_else(dash, |key| {
+                inline("mono", human::ellipsize(key, MAX_CELL_CHARS))
+            }),
             plain(human::size(line.size)),
         ];
         table.row(&line.event, Tone::Plain, cells);
@@ -308,7 +321,7 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
         ">Parked",
         ">",
     ]);
-    let topic = ShownTopic::of(line);
+    let topic = ViewedTopic::from_line(line);
     for group in &line.groups {
         let remove = visit
             .form(
@@ -351,8 +364,13 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
 }
 
 /// The buttons for one parked event, or for all of the group if there is no `event`.
-fn actions(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, event: Option<&str>) -> Markup {
-    let (again, delete, what) = match event {
+fn parked_actions(
+    visit: &PageVisit,
+    topic: &ViewedTopic<'_>,
+    group: &str,
+    event: Option<&str>,
+) -> Markup {
+    let (redeliver_label, delete, selection) = match event {
         None => (
             "Deliver all again",
             "Delete all",
@@ -375,16 +393,19 @@ fn actions(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, event: Option
         }
     );
     let delete = visit.form(&discard, delete).danger();
-    let delete = delete.confirm(format!("Delete {what}? This cannot be undone."));
-    visit.form(&redeliver, again).done().and(delete.done())
+    let delete = delete.confirm(format!("Delete {selection}? This cannot be undone."));
+    visit
+        .form(&redeliver, redeliver_label)
+        .done()
+        .and(delete.done())
 }
 
-fn has_letters(page: &EventPage) -> bool {
+fn has_dead_letters(page: &EventPage) -> bool {
     page.events.iter().any(|line| line.dead_letter.is_some())
 }
 
 /// Why the event has failed, and for a dead letter also where.
-fn failure(line: &EventLine) -> Markup {
+fn failure_cell(line: &EventLine) -> Markup {
     let origin = line
         .dead_letter
         .as_ref()
@@ -393,7 +414,7 @@ fn failure(line: &EventLine) -> Markup {
 }
 
 /// The button of a dead letter that can go back.
-fn letter_action(visit: &PageVisit, topic: &ShownTopic<'_>, line: &EventLine) -> Markup {
+fn dead_letter_action(visit: &PageVisit, topic: &ViewedTopic<'_>, line: &EventLine) -> Markup {
     if line
         .dead_letter
         .as_ref()
@@ -414,7 +435,12 @@ fn letter_action(visit: &PageVisit, topic: &ShownTopic<'_>, line: &EventLine) ->
         .done()
 }
 
-fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &EventPage) -> Markup {
+fn event_table(
+    visit: &PageVisit,
+    topic: &ViewedTopic<'_>,
+    group: &str,
+    page: &EventPage,
+) -> Markup {
     let columns = [
         "Event",
         "Published",
@@ -425,7 +451,7 @@ fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &Ev
         ">",
     ];
     // A table leaves out the cells that have no column.
-    let mut table = DataTable::new(if group.is_empty() && !has_letters(page) {
+    let mut table = DataTable::new(if group.is_empty() && !has_dead_letters(page) {
         &columns[..4]
     } else {
         &columns[..]
@@ -433,17 +459,17 @@ fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &Ev
     for line in &page.events {
         let cells = [
             link("mono", &line.event, topic.url("/event", group, &line.event)),
-            moment(&line.published_at),
-            line.key
-                .as_deref()
-                .map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
+            relative_time(&line.published_at),
+            line.key.as_deref().map_or_else(dash, |key| {
+                inline("mono", human::ellipsize(key, MAX_CELL_CHARS))
+            }),
             plain(human::size(line.size)),
             plain(human::count(line.attempts)),
-            failure(line),
+            failure_cell(line),
             if group.is_empty() {
-                letter_action(visit, topic, line)
+                dead_letter_action(visit, topic, line)
             } else {
-                actions(visit, topic, group, Some(&line.event))
+                parked_actions(visit, topic, group, Some(&line.event))
             },
         ];
         table.row(&line.event, Tone::Plain, cells);
@@ -454,11 +480,11 @@ fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &Ev
 }
 
 pub async fn event_page(visit: &PageVisit) -> ConsolePage {
-    let topic = ShownTopic::asked(visit);
+    let topic = ViewedTopic::from_query(visit);
     let group = visit.query.get("group");
     let name = visit.query.get("event");
     let event = visit
-        .ask(about!(
+        .request(about!(
             topic,
             GetEvent {
                 group: non_empty(group),
@@ -469,51 +495,55 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
     let back = link("button", "To the topic", topic.url("/topic", group, ""));
     let is_parked = !group.is_empty() && !name.is_empty() && event.is_ok();
     let tools = if is_parked {
-        back.and(actions(visit, &topic, group, Some(name)))
+        back.and(parked_actions(visit, &topic, group, Some(name)))
     } else {
         back
     };
     ConsolePage::new(
         "event",
         "/topics",
-        format!("Event {}", human::shortened(name, CELL_TEXT)),
+        format!("Event {}", human::ellipsize(name, MAX_CELL_CHARS)),
     )
     .lead(format!("Of the topic {}.", visit.query.get("topic")))
     .tools(tools)
-    .still()
-    .with(panel("event", "").body(shown(&event, content)))
+    .without_refresh()
+    .with(panel("event", "").body(render_result(&event, event_details)))
 }
 
-fn content(event: &EventContent) -> Markup {
+fn event_details(event: &EventContent) -> Markup {
     let line = &event.line;
-    let mut known = vec![
-        ("Published", moment(&line.published_at)),
+    let mut entries = vec![
+        ("Published", relative_time(&line.published_at)),
         ("Size", plain(human::size(line.size))),
     ];
-    known.extend(line.key.as_deref().map(|key| ("Key", inline("mono", key))));
-    known.extend(line.due_at.as_deref().map(|at| ("Due", moment(at))));
-    known.extend(line.expires_at.as_deref().map(|at| ("Expires", moment(at))));
-    known.extend(
+    entries.extend(line.key.as_deref().map(|key| ("Key", inline("mono", key))));
+    entries.extend(line.due_at.as_deref().map(|at| ("Due", relative_time(at))));
+    entries.extend(
+        line.expires_at
+            .as_deref()
+            .map(|at| ("Expires", relative_time(at))),
+    );
+    entries.extend(
         line.parked_at
             .as_deref()
-            .map(|at| ("Parked", moment(at).note(&line.reason))),
+            .map(|at| ("Parked", relative_time(at).note(&line.reason))),
     );
-    known.extend(
+    entries.extend(
         line.dead_letter
             .as_ref()
-            .map(|_| ("Dead letter", failure(line))),
+            .map(|_| ("Dead letter", failure_cell(line))),
     );
     let metadata: Markup = event
         .metadata
         .iter()
         .map(|(name, text)| plain(name).note(text))
         .collect();
-    let cut = if event.is_partial {
+    let partial_note = if event.is_partial {
         "The event is cut, or is no text."
     } else {
         ""
     };
-    facts(known)
-        .and(code(&words::pretty(&event.content)).note(cut))
-        .and(metadata.behind("Metadata"))
+    facts(entries)
+        .and(code(&words::pretty_json(&event.content)).note(partial_note))
+        .and(metadata.collapsed("Metadata"))
 }

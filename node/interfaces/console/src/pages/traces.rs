@@ -12,12 +12,12 @@ use futures_util::future::join;
 use http::StatusCode;
 
 use super::cluster::COLOURS;
-use super::parts::{CELL_TEXT, shown, silence, unusual};
+use super::parts::{MAX_CELL_CHARS, namespace_label, render_result, unresponsive_notice};
 use crate::drawings::bar;
 use crate::view::{
     ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel, plain, tabs,
 };
-use crate::visit::{PageVisit, moment, url};
+use crate::visit::{PageVisit, relative_time, url};
 
 /// Deeper steps are not indented further.
 const MAX_DEPTH: usize = 12;
@@ -34,7 +34,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         _ => None,
     };
     let calls = visit
-        .ask(ListTraces {
+        .request(ListTraces {
             only: kind,
             ..ListTraces::default()
         })
@@ -57,18 +57,20 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         .with(
             calls
                 .as_ref()
-                .map(|calls| silence(&calls.silent))
+                .map(|calls| unresponsive_notice(&calls.silent))
                 .unwrap_or_default(),
         )
-        .with(panel("traces", "").body(shown(&calls, call_table)))
+        .with(panel("traces", "").body(render_result(&calls, call_table)))
 }
 
 fn call_table(calls: &NotableCalls) -> Markup {
     let mut table = DataTable::new(&["Call", "*Result", "Came in at", ">Took", ">When"]);
     for call in &calls.calls {
         let result = match &call.error {
-            Some(error) => badge(Tone::Bad, "failed")
-                .and(inline("dim", human::shortened(brief(error), 2 * CELL_TEXT))),
+            Some(error) => badge(Tone::Bad, "failed").and(inline(
+                "dim",
+                human::ellipsize(strip_error_preamble(error), 2 * MAX_CELL_CHARS),
+            )),
             None => badge(Tone::Warn, "slow"),
         };
         let name = link(
@@ -78,11 +80,11 @@ fn call_table(calls: &NotableCalls) -> Markup {
         );
         let took = plain(human::millis(call.took_ms));
         let cells = [
-            name.note(unusual(&call.namespace)),
+            name.note(namespace_label(&call.namespace)),
             result,
             plain(&call.node),
             took,
-            moment(&call.at),
+            relative_time(&call.at),
         ];
         table.row(&call.trace, Tone::Plain, cells);
     }
@@ -95,21 +97,19 @@ fn call_table(calls: &NotableCalls) -> Markup {
 /// It is not fetched again, so it stays when the nodes forget the trace.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let id = visit.query.get("id");
-    let trace = visit.ask(GetTrace {
+    let trace = visit.request(GetTrace {
         trace: id.to_owned(),
     });
-    let (trace, nodes) = join(trace, visit.ask(ListNodes::default())).await;
+    let (trace, nodes) = join(trace, visit.request(ListNodes::default())).await;
     let first = trace.as_ref().ok().and_then(|trace| trace.steps.first());
     let title = first.map_or("Trace", |step| step.name.as_str());
     let page = ConsolePage::new("trace", "/traces", title)
         .lead(format!("Trace {id}"))
-        .still();
+        .without_refresh();
     match &trace {
-        Ok(trace) => page.with(silence(&trace.silent)).with(waterfall(
-            visit,
-            trace,
-            &nodes.unwrap_or_default(),
-        )),
+        Ok(trace) => page
+            .with(unresponsive_notice(&trace.silent))
+            .with(waterfall(visit, trace, &nodes.unwrap_or_default())),
         Err(refusal) if refusal.status == StatusCode::NOT_FOUND => {
             let hint = "The nodes keep slow and failed calls for 15 minutes, and other calls \
                         only for a moment.";
@@ -126,31 +126,31 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
     } else {
         main_steps(&trace.steps)
     };
-    let took = steps
+    let total_ms = steps
         .iter()
         .map(|step| step.start_ms + step.took_ms)
         .fold(0.0, f64::max);
-    let used: BTreeSet<&str> = steps.iter().map(|step| step.node.as_str()).collect();
+    let involved_nodes: BTreeSet<&str> = steps.iter().map(|step| step.node.as_str()).collect();
     // Storage nodes come first, so they have the colours that they have on the ring.
     let storage = nodes
         .nodes
         .iter()
         .filter(|node| node.role == ListedNodeRole::Storage);
-    let coloured: Vec<&str> = storage
+    let colour_order: Vec<&str> = storage
         .map(|node| node.name.as_str())
-        .chain(used.iter().copied())
+        .chain(involved_nodes.iter().copied())
         .collect();
     let mut table = DataTable::new(&["Step", "Node", "*Time", ">Took"]);
-    for (at, step) in steps.iter().enumerate() {
+    for (index, step) in steps.iter().enumerate() {
         let colour = format!(
             "n{}",
-            coloured
+            colour_order
                 .iter()
                 .position(|name| *name == step.node)
                 .unwrap_or(0)
                 % COLOURS
         );
-        let mut name = inline("dim nowrap", kind(step)).and(inline("mono", &step.name));
+        let mut name = inline("dim nowrap", kind_label(step)).and(inline("mono", &step.name));
         name = name.note(if step.guessed {
             "a guess: it came in while the turn above ran"
         } else {
@@ -159,7 +159,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         name = name.and(
             step.error
                 .as_ref()
-                .map(|error| inline("note bad", brief(error)))
+                .map(|error| inline("note bad", strip_error_preamble(error)))
                 .unwrap_or_default(),
         );
         let name = (0..step.depth.min(MAX_DEPTH)).fold(name, |name, _| name.within("indent"));
@@ -168,10 +168,10 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
             None if step.kind == "mailbox" => format!("{colour} waits"),
             None => colour.clone(),
         };
-        let time = bar(&class, step.start_ms, step.took_ms, took);
+        let time = bar(&class, step.start_ms, step.took_ms, total_ms);
         let node = inline(&format!("swatch {colour}"), &step.node);
         table.row(
-            at,
+            index,
             Tone::Plain,
             [name, node, time, plain(human::millis(step.took_ms))],
         );
@@ -190,13 +190,18 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
                 badge(Tone::Good, "no error")
             },
         ),
-        ("Took", plain(human::millis(took))),
+        ("Took", plain(human::millis(total_ms))),
         ("Began", plain(time)),
-        ("Nodes", plain(used.len())),
+        ("Nodes", plain(involved_nodes.len())),
     ]);
-    let all = url("/trace", &[("id", id), ("steps", "all")]);
-    let all = (steps.len() < trace.steps.len())
-        .then(|| link("", format!("Show all {} steps", trace.steps.len()), all));
+    let show_all = url("/trace", &[("id", id), ("steps", "all")]);
+    let show_all = (steps.len() < trace.steps.len()).then(|| {
+        link(
+            "",
+            format!("Show all {} steps", trace.steps.len()),
+            show_all,
+        )
+    });
     let hint = if trace.truncated {
         "the trace had more steps than the nodes keep"
     } else {
@@ -204,7 +209,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
     };
     let steps = panel("waterfall", "Steps")
         .hint(hint)
-        .tools(all.unwrap_or_default());
+        .tools(show_all.unwrap_or_default());
     panel("summary", "")
         .body(summary)
         .and(steps.body(table.or_empty("No steps", "")))
@@ -214,39 +219,43 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
 /// its context to another call. Such an app passes it to all its calls, so another client has made
 /// these.
 fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
-    let has_certain_sibling = |at: usize| {
-        let depth = steps[at].depth;
-        let before = steps[..at]
+    let has_certain_sibling = |index: usize| {
+        let depth = steps[index].depth;
+        let before = steps[..index]
             .iter()
             .rev()
             .take_while(|other| other.depth >= depth);
-        let mut family = before.chain(steps[at..].iter().take_while(|other| other.depth >= depth));
+        let mut family = before.chain(
+            steps[index..]
+                .iter()
+                .take_while(|other| other.depth >= depth),
+        );
         family.any(|other| {
             other.depth == depth
                 && !other.guessed
                 && matches!(other.kind.as_str(), "call" | "invoke")
         })
     };
-    let (mut kept, mut left_out_from) = (Vec::new(), None);
-    for (at, step) in steps.iter().enumerate() {
-        if left_out_from.is_some_and(|depth| step.depth > depth) {
+    let (mut visible, mut hidden_depth) = (Vec::new(), None);
+    for (index, step) in steps.iter().enumerate() {
+        if hidden_depth.is_some_and(|depth| step.depth > depth) {
             continue;
         }
         let is_short_wait =
             step.kind == "mailbox" && step.took_ms < SHORT_WAIT_MS && step.error.is_none();
-        let is_left_out =
-            step.depth > 0 && (is_short_wait || (step.guessed && has_certain_sibling(at)));
-        left_out_from = is_left_out.then_some(step.depth);
-        kept.extend((!is_left_out).then_some(step));
+        let is_hidden =
+            step.depth > 0 && (is_short_wait || (step.guessed && has_certain_sibling(index)));
+        hidden_depth = is_hidden.then_some(step.depth);
+        visible.extend((!is_hidden).then_some(step));
     }
-    kept
+    visible
 }
 
-fn brief(error: &str) -> &str {
+fn strip_error_preamble(error: &str) -> &str {
     error.strip_prefix(ERROR_PREAMBLE).unwrap_or(error)
 }
 
-fn kind(step: &WaterfallStep) -> &str {
+fn kind_label(step: &WaterfallStep) -> &str {
     match step.kind.as_str() {
         "mailbox" => "waits for",
         "write" => "saves",

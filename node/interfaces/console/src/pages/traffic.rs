@@ -4,7 +4,7 @@ use callboard_admin::stats::{CallFigures, ClusterStats, MethodStats, OTHER_NAMES
 use callboard_base::clock;
 use callboard_util::human;
 
-use super::parts::{row_key, type_url, unusual};
+use super::parts::{namespace_label, row_key, type_url};
 use crate::drawings::chart;
 use crate::view::{DataTable, Markup, Tone, dash, inline, link, panel, plain};
 use crate::words;
@@ -12,21 +12,21 @@ use crate::words;
 /// The columns that [`cells`] fills.
 const COLUMNS: [&str; 4] = [">Calls/s", ">Errors", ">p50", ">p99"];
 /// How many points a chart has at least, and the time of one.
-const FEWEST_POINTS: usize = 3;
+const MIN_POINTS: usize = 3;
 const POINT_MS: f64 = 10_000.0;
 /// A point that has just begun has too few calls. It would look like a sudden change.
-const YOUNG_POINT_MS: i64 = 2_000;
+const MIN_POINT_AGE_MS: i64 = 2_000;
 
 /// A table with these columns, and then those of the figures.
-pub fn table(first: &[&'static str]) -> DataTable {
-    DataTable::new(&[first, &COLUMNS[..]].concat())
+pub fn table(leading: &[&'static str]) -> DataTable {
+    DataTable::new(&[leading, &COLUMNS[..]].concat())
 }
 
 /// These cells, and then those of the figures.
-pub fn cells(mut first: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Markup> {
+pub fn cells(mut leading: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Markup> {
     match figures.filter(|figures| figures.calls > 0) {
-        None => first.extend([dash(), dash(), dash(), dash()]),
-        Some(figures) => first.extend([
+        None => leading.extend([dash(), dash(), dash(), dash()]),
+        Some(figures) => leading.extend([
             plain(human::rounded(figures.calls_per_second)),
             inline(
                 if figures.errors > 0 { "bad" } else { "dim" },
@@ -36,7 +36,7 @@ pub fn cells(mut first: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Marku
             plain(human::millis(figures.p99_ms)),
         ]),
     }
-    first
+    leading
 }
 
 pub fn failed_share(figures: &CallFigures) -> String {
@@ -52,8 +52,8 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
     let total = &stats.total;
     let mut history = stats.history.as_slice();
     if let [complete @ .., last] = history
-        && words::until(&last.at, clock::wall().as_micros() / 1_000)
-            .is_some_and(|ms| ms > -YOUNG_POINT_MS)
+        && words::millis_until(&last.at, clock::wall().as_micros() / 1_000)
+            .is_some_and(|ms| ms > -MIN_POINT_AGE_MS)
     {
         history = complete;
     }
@@ -61,18 +61,18 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
         .iter()
         .position(|point| point.figures.calls > 0)
         .unwrap_or(0);
-    let history = &history[idle.min(history.len().saturating_sub(FEWEST_POINTS))..];
+    let history = &history[idle.min(history.len().saturating_sub(MIN_POINTS))..];
     let period = human::millis(history.len() as f64 * POINT_MS);
     let tile = |class: &str,
                 label: &str,
                 note: &str,
-                of: fn(&CallFigures) -> f64,
-                show: fn(f64) -> String| {
+                metric: fn(&CallFigures) -> f64,
+                format_value: fn(f64) -> String| {
         let point = |point: &StatsPoint| {
             let time = point.at.get(11..19).unwrap_or_default();
             (
-                of(&point.figures),
-                format!("{} at {time} UTC", show(of(&point.figures))),
+                metric(&point.figures),
+                format!("{} at {time} UTC", format_value(metric(&point.figures))),
             )
         };
         let points: Vec<(f64, String)> = history.iter().map(point).collect();
@@ -80,10 +80,10 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
         let figure = if total.calls == 0 {
             inline("figure dim", "\u{2013}")
         } else {
-            inline("figure", show(of(total)))
+            inline("figure", format_value(metric(total)))
         };
         let note = if peak > 0.0 {
-            format!("{note}last {period}: peak {}", show(peak))
+            format!("{note}last {period}: peak {}", format_value(peak))
         } else {
             format!("last {period}: none")
         };
@@ -93,7 +93,7 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
             .and(chart(label, &points))
             .within(class)
     };
-    let (failed, errors) = match total.errors {
+    let (error_note, error_class) = match total.errors {
         0 => (String::new(), "tile"),
         _ => (
             format!("{} of calls \u{b7} ", failed_share(total)),
@@ -109,9 +109,9 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
             human::rounded,
         ),
         tile(
-            errors,
+            error_class,
             "Errors a second",
-            &failed,
+            &error_note,
             |figures| figures.errors_per_second,
             human::rounded,
         ),
@@ -143,7 +143,7 @@ pub fn type_link(namespace: &str, actor_type: &str) -> Markup {
 }
 
 /// The first `limit` methods.
-pub fn methods(methods: &[MethodStats], limit: usize) -> Markup {
+pub fn method_table(methods: &[MethodStats], limit: usize) -> Markup {
     let mut rows = table(&["Method"]);
     for row in methods.iter().take(limit) {
         let name = match row.actor_type.as_str() {
@@ -158,7 +158,10 @@ pub fn methods(methods: &[MethodStats], limit: usize) -> Markup {
         rows.row(
             key,
             Tone::Plain,
-            cells(vec![name.note(unusual(&row.namespace))], Some(&row.figures)),
+            cells(
+                vec![name.note(namespace_label(&row.namespace))],
+                Some(&row.figures),
+            ),
         );
     }
     rows.or_empty(

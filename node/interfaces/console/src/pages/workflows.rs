@@ -10,12 +10,12 @@ use callboard_admin::workflows::{WorkflowDetails, WorkflowLine, WorkflowPage, Wo
 use callboard_util::human;
 use http::StatusCode;
 
-use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
+use super::parts::{MAX_CELL_CHARS, PAGE_ROWS, namespace_label, render_result, row_key};
 use crate::view::{
     ActionForm, ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, facts, inline,
     link, notice, panel, plain, tabs,
 };
-use crate::visit::{PageVisit, moment, url};
+use crate::visit::{PageVisit, relative_time, url};
 use crate::words;
 
 /// The events of one page of a timeline.
@@ -31,31 +31,31 @@ macro_rules! about {
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
     let search = ListWorkflows {
-        namespace: query.given("namespace"),
-        app: query.given("app"),
+        namespace: query.non_empty("namespace"),
+        app: query.non_empty("app"),
         id_prefix: None,
-        name: query.given("name"),
-        status: WorkflowPhase::named(query.get("status")),
-        since: query.given("since"),
-        before: query.given("before"),
+        name: query.non_empty("name"),
+        status: WorkflowPhase::from_name(query.get("status")),
+        since: query.non_empty("since"),
+        before: query.non_empty("before"),
         limit: PAGE_ROWS,
-        after: query.given("after"),
+        after: query.non_empty("after"),
     };
-    let found = visit.ask(search.clone()).await;
+    let results = visit.request(search.clone()).await;
     let tab = |status: Option<WorkflowPhase>| {
-        let mut chosen = query.pairs();
-        chosen.retain(|(name, _)| !["status", "after"].contains(name));
-        chosen.extend(status.map(|status| ("status", status.name())));
+        let mut parameters = query.pairs();
+        parameters.retain(|(name, _)| !["status", "after"].contains(name));
+        parameters.extend(status.map(|status| ("status", status.name())));
         (
-            status.map_or("All", |status| look(status).0),
-            url("/workflows", &chosen),
+            status.map_or("All", |status| label_and_tone(status).0),
+            url("/workflows", &parameters),
             status == search.status,
         )
     };
-    let kept = |name| (name, query.get(name).to_owned());
+    let hidden = |name| (name, query.get(name).to_owned());
     let filter = ActionForm::filter(
         "/workflows",
-        vec![kept("namespace"), kept("status")],
+        vec![hidden("namespace"), hidden("status")],
         "Search",
     )
     .field("app", "App", query.get("app"), "all apps")
@@ -67,16 +67,16 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         "90m, or 2025-01-31",
     )
     .field("before", "Created before", query.get("before"), "now");
-    let by_id = ActionForm::filter("/workflow", vec![kept("namespace")], "Open");
+    let by_id = ActionForm::filter("/workflow", vec![hidden("namespace")], "Open");
     let by_id = by_id
         .field("app", "App", query.get("app"), "")
         .required()
         .field("id", "Id", "", "")
         .required();
-    let purge = found
+    let purge = results
         .as_ref()
         .ok()
-        .and_then(|found| purge_form(visit, search.clone(), found));
+        .and_then(|results| purge_form(visit, search.clone(), results));
     let list = panel("instances", "Instances")
         .hint("the newest first")
         .tools(purge.unwrap_or_default());
@@ -89,11 +89,13 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
                 .map(tab),
         ))
         .with(panel("filter", "").body(filter.done()))
-        .with(list.body(shown(&found, |found| instances(visit, found))))
+        .with(list.body(render_result(&results, |results| {
+            instance_table(visit, results)
+        })))
         .with(panel("by-id", "Open an instance by its id").body(by_id.done()))
 }
 
-fn instances(visit: &PageVisit, found: &WorkflowPage) -> Markup {
+fn instance_table(visit: &PageVisit, results: &WorkflowPage) -> Markup {
     let mut table = DataTable::new(&[
         "Instance",
         "Workflow",
@@ -102,7 +104,7 @@ fn instances(visit: &PageVisit, found: &WorkflowPage) -> Markup {
         ">Created",
         ">Last step",
     ]);
-    for line in &found.instances {
+    for line in &results.instances {
         let remark = line
             .failure
             .as_deref()
@@ -110,11 +112,11 @@ fn instances(visit: &PageVisit, found: &WorkflowPage) -> Markup {
             .unwrap_or_default();
         let cells = [
             instance_link(&line.namespace, &line.app, &line.id),
-            plain(human::shortened(&line.name, CELL_TEXT)),
+            plain(human::ellipsize(&line.name, MAX_CELL_CHARS)),
             app_link(line),
-            status_badge(line.status).note(human::shortened(remark, CELL_TEXT)),
-            moment(&line.created_at),
-            moment(&line.updated_at),
+            status_badge(line.status).note(human::ellipsize(remark, MAX_CELL_CHARS)),
+            relative_time(&line.created_at),
+            relative_time(&line.updated_at),
         ];
         table.row(
             row_key(&[&line.namespace, &line.app, &line.id]),
@@ -122,18 +124,18 @@ fn instances(visit: &PageVisit, found: &WorkflowPage) -> Markup {
             cells,
         );
     }
-    let hint = if found.next.is_some() {
+    let hint = if results.next.is_some() {
         "The next page may have some."
     } else {
         "Apps start them with Dapr's SDKs."
     };
     table
         .or_empty("No instances", hint)
-        .and(visit.pager("after", found.next.as_deref()))
+        .and(visit.pager("after", results.next.as_deref()))
 }
 
 /// `None`: the search names no app, or can find no ended instance.
-fn purge_form(visit: &PageVisit, search: ListWorkflows, found: &WorkflowPage) -> Option<Markup> {
+fn purge_form(visit: &PageVisit, search: ListWorkflows, results: &WorkflowPage) -> Option<Markup> {
     let ListWorkflows {
         app,
         name,
@@ -143,7 +145,7 @@ fn purge_form(visit: &PageVisit, search: ListWorkflows, found: &WorkflowPage) ->
         ..
     } = search;
     let app = app.filter(|_| status.is_none_or(WorkflowPhase::has_ended))?;
-    let namespace = Some(found.instances.first()?.namespace.clone());
+    let namespace = Some(results.instances.first()?.namespace.clone());
     let question = format!(
         "Delete all ended instances of {app} that match, with their children? This cannot be \
          undone."
@@ -172,16 +174,16 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let page = ConsolePage::new(
         "workflow",
         "/workflows",
-        human::shortened(query.get("id"), CELL_TEXT),
+        human::ellipsize(query.get("id"), MAX_CELL_CHARS),
     );
     let request = GetWorkflow {
-        namespace: query.given("namespace"),
+        namespace: query.non_empty("namespace"),
         app: query.get("app").to_owned(),
         id: query.get("id").to_owned(),
         limit: PAGE_EVENTS,
-        after: query.given("after"),
+        after: query.non_empty("after"),
     };
-    let details = match visit.ask(request).await {
+    let details = match visit.request(request).await {
         Ok(details) => details,
         Err(refusal) if refusal.status == StatusCode::NOT_FOUND => {
             return page.with(panel("summary", "").body(empty(
@@ -203,15 +205,15 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let text = |id, title, text: &Option<String>| {
         panel(id, title).body(
             text.iter()
-                .map(|text| code(&words::pretty(text)).within("padded"))
+                .map(|text| code(&words::pretty_json(text)).within("padded"))
                 .collect(),
         )
     };
     page.lead(format!(
         "An instance of the workflow {}",
-        human::shortened(&details.instance.name, CELL_TEXT)
+        human::ellipsize(&details.instance.name, MAX_CELL_CHARS)
     ))
-    .tools(buttons(visit, &details.instance))
+    .tools(lifecycle_buttons(visit, &details.instance))
     .with(
         panel("waiting", "")
             .class("bare")
@@ -231,18 +233,20 @@ fn summary(details: &WorkflowDetails) -> Markup {
         .parent
         .as_ref()
         .map(|parent| instance_link(&line.namespace, &parent.app, &parent.id));
-    let custom_status =
-        human::shortened(line.custom_status.as_deref().unwrap_or_default(), CELL_TEXT);
+    let custom_status = human::ellipsize(
+        line.custom_status.as_deref().unwrap_or_default(),
+        MAX_CELL_CHARS,
+    );
     facts(vec![
         ("Status", status_badge(line.status).note(custom_status)),
         ("App", app_link(line)),
         ("Parent", parent.unwrap_or_else(dash)),
-        ("Created", moment(&line.created_at)),
-        ("Last step", moment(&line.updated_at)),
+        ("Created", relative_time(&line.created_at)),
+        ("Last step", relative_time(&line.updated_at)),
     ])
 }
 
-fn buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
+fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
     let question = |verb| format!("{verb} this instance and its children? This cannot be undone.");
     if line.status.has_ended() {
         let purge = about!(line, PurgeWorkflow { force: false });
@@ -313,15 +317,15 @@ fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
     let mut table = DataTable::new(&["Step", "What", "Name", "*Input, result or error", ">When"]);
     for (at, event) in details.events.iter().enumerate() {
         let Some(title) = &event.title else { continue };
-        let open = event.remark().map(|remark| badge(Tone::Warn, remark));
+        let remark_badge = event.remark().map(|remark| badge(Tone::Warn, remark));
         let name = event
             .name
             .iter()
-            .map(|name| plain(human::shortened(name, CELL_TEXT)));
-        let other = event
+            .map(|name| plain(human::ellipsize(name, MAX_CELL_CHARS)));
+        let related = event
             .instance
             .iter()
-            .map(|other| instance_link(&details.instance.namespace, &other.app, &other.id));
+            .map(|related| instance_link(&details.instance.namespace, &related.app, &related.id));
         let app = event
             .app
             .iter()
@@ -329,11 +333,11 @@ fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
         let due = event
             .fire_at
             .iter()
-            .map(|at| inline("dim", "due").and(moment(at)));
+            .map(|at| inline("dim", "due").and(relative_time(at)));
         let cells = [
             event.step.or(event.ends).map(plain).unwrap_or_default(),
-            plain(title).and(open.unwrap_or_default()),
-            name.chain(other).chain(app).collect(),
+            plain(title).and(remark_badge.unwrap_or_default()),
+            name.chain(related).chain(app).collect(),
             event
                 .data
                 .iter()
@@ -341,7 +345,7 @@ fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
                 .map(|text| code(text))
                 .chain(due)
                 .collect(),
-            moment(&event.at),
+            relative_time(&event.at),
         ];
         table.row(
             at,
@@ -365,7 +369,7 @@ pub fn instance_link(namespace: &str, app: &str, id: &str) -> Markup {
         "/workflow",
         &[("namespace", namespace), ("app", app), ("id", id)],
     );
-    link("mono", human::shortened(id, CELL_TEXT), href)
+    link("mono", human::ellipsize(id, MAX_CELL_CHARS), href)
 }
 
 fn app_link(line: &WorkflowLine) -> Markup {
@@ -373,15 +377,15 @@ fn app_link(line: &WorkflowLine) -> Markup {
         "/workflows",
         &[("namespace", &line.namespace), ("app", &line.app)],
     );
-    link("", &line.app, href).note(unusual(&line.namespace))
+    link("", &line.app, href).note(namespace_label(&line.namespace))
 }
 
 fn status_badge(status: WorkflowPhase) -> Markup {
-    let (label, tone) = look(status);
+    let (label, tone) = label_and_tone(status);
     badge(tone, label.to_lowercase())
 }
 
-const fn look(status: WorkflowPhase) -> (&'static str, Tone) {
+const fn label_and_tone(status: WorkflowPhase) -> (&'static str, Tone) {
     match status {
         WorkflowPhase::Pending => ("Pending", Tone::Plain),
         WorkflowPhase::Running => ("Running", Tone::Plain),

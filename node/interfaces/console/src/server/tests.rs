@@ -7,7 +7,7 @@ use callboard_admin::{AdminRoute, BASE_PATH, OPENAPI};
 use serde_json::{Value, json as value};
 
 use super::*;
-use crate::visit::{BackendAnswer, escaped};
+use crate::visit::{BackendResponse, percent_encode};
 
 const HOSTILE: &str = "\"'></textarea><script>alert(1)</script>";
 
@@ -18,7 +18,7 @@ static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(OPEN
 struct HostileBackend;
 
 impl ConsoleBackend for HostileBackend {
-    fn send(&self, _: IpAddr, request: Request<Body>) -> BackendAnswer<'_> {
+    fn send(&self, _: IpAddr, request: Request<Body>) -> BackendResponse<'_> {
         let role = request
             .headers()
             .get(AUTHORIZATION)
@@ -49,20 +49,20 @@ fn answer(request: &Request<Body>, role: &str) -> Value {
     let route = AdminRoute::find(request.method(), &segments).unwrap();
     let operation = &DESCRIPTION["paths"][format!("{BASE_PATH}{}", route.path())]
         [route.method().as_str().to_lowercase()];
-    let mut answer =
+    let mut response =
         example(&operation["responses"]["200"]["content"]["application/json"]["schema"]);
     if route == AdminRoute::GetConsole {
-        answer["role"] = role.into();
+        response["role"] = role.into();
     } else if route == AdminRoute::ListTopics {
         // Only such a group has the button that removes it.
-        answer["topics"][0]["groups"][0]["subscribers"] = value!(0);
+        response["topics"][0]["groups"][0]["subscribers"] = value!(0);
     } else if route == AdminRoute::ListNodes {
         // A drain needs a second node.
-        let mut other = answer["nodes"][0].clone();
+        let mut other = response["nodes"][0].clone();
         other["id"] = value!("other");
-        answer["nodes"].as_array_mut().unwrap().push(other);
+        response["nodes"].as_array_mut().unwrap().push(other);
     }
-    answer
+    response
 }
 
 /// A value with all fields of a schema, and one row in each list.
@@ -117,7 +117,7 @@ async fn ask(
         request = request.header(AUTHORIZATION, role);
     }
     let (head, ()) = request.body(()).unwrap().into_parts();
-    let (head, body) = console.answer(head, Body::full(form)).await.into_parts();
+    let (head, body) = console.respond(head, Body::full(form)).await.into_parts();
     let body = body.collect(u64::MAX).await.unwrap();
     (
         Response::from_parts(head, ()),
@@ -147,7 +147,7 @@ async fn every_page_shows_a_script_tag_as_text() {
         "id", "type", "q", "node", "name", "key", "pubsub", "topic", "group", "event",
     ];
     let query = names
-        .map(|name| format!("{name}={}", escaped(HOSTILE)))
+        .map(|name| format!("{name}={}", percent_encode(HOSTILE)))
         .join("&");
     for path in SECTIONS.map(|link| link.path).into_iter().chain(details) {
         for target in [path.to_owned(), format!("{path}?view=dropped&{query}")] {
@@ -247,7 +247,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
         let (_, page) = ask(
             &console,
             "GET",
-            &path.replace('*', &escaped(HOSTILE)),
+            &path.replace('*', &percent_encode(HOSTILE)),
             "operator",
             String::new(),
         )

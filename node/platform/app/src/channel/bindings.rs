@@ -25,12 +25,12 @@ use prost::Message;
 use super::AppChannel;
 use crate::Error;
 
-const LIST: &str = "/dapr.proto.runtime.v1.AppCallback/ListInputBindings";
-const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnBindingEvent";
+const LIST_BINDINGS_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/ListInputBindings";
+const ON_EVENT_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/OnBindingEvent";
 /// Whose share of the app's concurrency these gRPC calls use.
 const USER: &str = "binding";
 /// How many characters of a failed answer are kept.
-const SHOWN: usize = 256;
+const MAX_ERROR_CHARS: usize = 256;
 
 /// Takes the runs of the jobs of cron bindings.
 pub trait TickReceiver: Send + Sync {
@@ -57,7 +57,7 @@ pub struct InputEvent<'a> {
 
 /// What the app has answered to an event.
 #[derive(Debug)]
-pub enum InputAnswer {
+pub enum InputResponse {
     /// The app has handled it. Only an app that speaks gRPC can name output bindings here.
     Handled(BindingEventResponse),
     /// The status of the failure, and a text for the operator.
@@ -66,8 +66,8 @@ pub enum InputAnswer {
 
 impl AppChannel {
     /// Names the receiver of ticks. Only the first call counts.
-    pub fn send_ticks_to(&self, receiver: Weak<dyn TickReceiver>) {
-        self.inner.ticks.get_or_init(|| receiver);
+    pub fn set_tick_receiver(&self, receiver: Weak<dyn TickReceiver>) {
+        self.inner.tick_receiver.get_or_init(|| receiver);
     }
 
     pub(super) async fn run_tick(
@@ -78,7 +78,7 @@ impl AppChannel {
         self.inner.transport_if_healthy()?;
         let receiver = self
             .inner
-            .ticks
+            .tick_receiver
             .get()
             .and_then(Weak::upgrade)
             .ok_or(Error::NotInitialized)?;
@@ -91,13 +91,16 @@ impl AppChannel {
     /// # Errors
     ///
     /// As [`AppChannel::call_if`]. [`Error::Lost`] also if the app reports an error of its own,
-    /// which is no answer.
+    /// which is no response.
     pub async fn wants_binding(&self, binding: &str, route: &Uri) -> Result<bool, Error> {
         if self.speaks_grpc() {
-            return match self.callback(USER, LIST, &(), HeaderMap::new()).await? {
+            return match self
+                .callback(USER, LIST_BINDINGS_PATH, &(), HeaderMap::new())
+                .await?
+            {
                 Ok(list) => {
                     let list = ListInputBindingsResponse::decode(list)
-                        .map_err(|why| Error::Lost(why.to_string()))?;
+                        .map_err(|error| Error::Lost(error.to_string()))?;
                     Ok(list.bindings.iter().any(|name| name == binding))
                 }
                 Err(status) if status.code == Code::Unimplemented => Ok(false),
@@ -121,22 +124,22 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`]. A failure that the app reports is an answer.
-    pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputAnswer, Error> {
-        let watch = self
-            .stats()
-            .delivery(DeliveryKind::Binding, event.binding, "", &event.headers);
-        let answer = self.call_binding_handler(event).await;
-        match &answer {
-            Ok(InputAnswer::Handled(_)) => watch.end(None::<&str>),
-            Ok(InputAnswer::Failed(_, why)) => watch.end(Some(why)),
-            Err(error) if error.class() == ErrorClass::Busy => watch.discard(),
-            Err(error) => watch.end(Some(error)),
+    /// As [`AppChannel::call_if`]. A failure that the app reports is a response.
+    pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputResponse, Error> {
+        let delivery =
+            self.stats()
+                .delivery(DeliveryKind::Binding, event.binding, "", &event.headers);
+        let response = self.call_binding_handler(event).await;
+        match &response {
+            Ok(InputResponse::Handled(_)) => delivery.end(None::<&str>),
+            Ok(InputResponse::Failed(_, reason)) => delivery.end(Some(reason)),
+            Err(error) if error.class() == ErrorClass::Busy => delivery.discard(),
+            Err(error) => delivery.end(Some(error)),
         }
-        answer
+        response
     }
 
-    async fn call_binding_handler(&self, event: InputEvent<'_>) -> Result<InputAnswer, Error> {
+    async fn call_binding_handler(&self, event: InputEvent<'_>) -> Result<InputResponse, Error> {
         let InputEvent {
             binding,
             route,
@@ -154,13 +157,16 @@ impl AppChannel {
                 metadata,
             };
             return Ok(
-                match self.callback(USER, ON_EVENT, &message, headers).await? {
-                    Ok(answer) => InputAnswer::Handled(
-                        BindingEventResponse::decode(answer).unwrap_or_default(),
+                match self
+                    .callback(USER, ON_EVENT_PATH, &message, headers)
+                    .await?
+                {
+                    Ok(response) => InputResponse::Handled(
+                        BindingEventResponse::decode(response).unwrap_or_default(),
                     ),
                     Err(status) => {
-                        let text: String = status.message.chars().take(SHOWN).collect();
-                        InputAnswer::Failed(
+                        let text: String = status.message.chars().take(MAX_ERROR_CHARS).collect();
+                        InputResponse::Failed(
                             FailureKind::Grpc(status.code as i32),
                             format!("{:?}: {text}", status.code),
                         )
@@ -175,17 +181,17 @@ impl AppChannel {
             }
         }
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let answer = self.call_route(Method::POST, route, headers).await?;
-        if answer.status().is_success() {
-            return Ok(InputAnswer::Handled(BindingEventResponse::default()));
+        let response = self.call_route(Method::POST, route, headers).await?;
+        if response.status().is_success() {
+            return Ok(InputResponse::Handled(BindingEventResponse::default()));
         }
-        let text: String = String::from_utf8_lossy(answer.body())
+        let text: String = String::from_utf8_lossy(response.body())
             .chars()
-            .take(SHOWN)
+            .take(MAX_ERROR_CHARS)
             .collect();
-        Ok(InputAnswer::Failed(
-            FailureKind::Http(answer.status().as_u16()),
-            format!("{}: {text}", answer.status()),
+        Ok(InputResponse::Failed(
+            FailureKind::Http(response.status().as_u16()),
+            format!("{}: {text}", response.status()),
         ))
     }
 

@@ -30,10 +30,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::{AppChannel, AppChannelInner};
 use crate::Error;
 use messages::StreamRequest;
-use streams::{ActorName, InstancePlace, ServedTypes, StreamId, StreamTable};
+use streams::{ActorName, InstancePresence, ServedTypes, StreamId, StreamTable};
 
 /// How many requests a stream holds that its app has not read.
-const AHEAD: usize = 64;
+const STREAM_CAPACITY: usize = 64;
 
 /// The streams of one app.
 #[derive(Default)]
@@ -45,42 +45,42 @@ pub(crate) struct ActorEventStreams {
 struct StreamsState {
     table: StreamTable,
     open: BTreeMap<StreamId, EventStream>,
-    last_request: u64,
+    last_request_id: u64,
 }
 
 /// One open stream.
 struct EventStream {
     requests: mpsc::Sender<ToApp>,
-    /// The callers that wait for an answer, by the id of their request.
+    /// The callers that wait for a response, by the id of their request.
     waiting: HashMap<String, oneshot::Sender<Response<Bytes>>>,
 }
 
-/// Receives the app's answers of one stream. The stream ends when this is dropped.
-pub struct StreamAnswers {
+/// Receives the app's responses of one stream. The stream ends when this is dropped.
+pub struct StreamResponses {
     app: AppChannel,
     stream: StreamId,
 }
 
-impl StreamAnswers {
-    /// Passes an answer to the caller that waits for it.
-    pub fn take(&self, message: FromApp) {
-        let Some((id, response)) = messages::answer(message) else {
+impl StreamResponses {
+    /// Passes a response to the caller that waits for it.
+    pub fn deliver(&self, message: FromApp) {
+        let Some((id, response)) = messages::parse_response(message) else {
             return;
         };
         let mut state = self.app.inner.events.state.lock();
-        let waits = state
+        let waiter = state
             .open
             .get_mut(&self.stream)
             .and_then(|stream| stream.waiting.remove(&id));
         drop(state);
         // The caller may have left.
-        if let Some(waits) = waits {
-            let _ = waits.send(response);
+        if let Some(waiter) = waiter {
+            let _ = waiter.send(response);
         }
     }
 }
 
-impl Drop for StreamAnswers {
+impl Drop for StreamResponses {
     fn drop(&mut self) {
         self.app.inner.end_stream(self.stream);
     }
@@ -96,11 +96,11 @@ impl AppChannel {
     pub fn host_over_stream(
         &self,
         types: HostedTypes,
-    ) -> Result<(StreamAnswers, mpsc::Receiver<ToApp>), SpeaksHttp> {
+    ) -> Result<(StreamResponses, mpsc::Receiver<ToApp>), SpeaksHttp> {
         if self.inner.speaks_http() {
             return Err(SpeaksHttp);
         }
-        let (requests, asked) = mpsc::channel(AHEAD);
+        let (requests, receiver) = mpsc::channel(STREAM_CAPACITY);
         let stream = {
             let mut state = self.inner.events.state.lock();
             let stream = state.table.open(types);
@@ -115,11 +115,11 @@ impl AppChannel {
         };
         self.inner.publish();
         Ok((
-            StreamAnswers {
+            StreamResponses {
                 app: self.clone(),
                 stream,
             },
-            asked,
+            receiver,
         ))
     }
 
@@ -156,7 +156,7 @@ impl AppChannelInner {
             state.open.remove(&stream)
         };
         // Withdraw the types first. Dropping the stream then tells the waiting callers that they
-        // get no answer.
+        // get no response.
         if ended.is_some() {
             self.publish();
         }
@@ -171,7 +171,7 @@ impl ActorEventStreams {
         (state.table.hosted(), state.table.serving().clone())
     }
 
-    /// Sends a request over the actor's stream, and waits for the answer. `limit` is the largest
+    /// Sends a request over the actor's stream, and waits for the response. `limit` is the largest
     /// message in bytes that the app accepts.
     pub async fn call(
         &self,
@@ -179,40 +179,45 @@ impl ActorEventStreams {
         gate: WriteGate<'_>,
         limit: usize,
     ) -> Result<Response<Bytes>, Error> {
-        let asked = StreamRequest::read(request)
+        let stream_request = StreamRequest::parse(request)
             .ok_or_else(|| Error::Invalid("not a request about an actor".to_owned()))?;
         let (is_end, actor) = (
-            asked.is_end(),
-            (asked.actor_type.clone(), asked.actor_id.clone()),
+            stream_request.is_deactivation(),
+            (
+                stream_request.actor_type.clone(),
+                stream_request.actor_id.clone(),
+            ),
         );
         let not_hosted = || Error::NotSent(format!("no stream of the app hosts {}", actor.0));
-        let (stream, lives, requests, id) = self.stream_of(&actor).ok_or_else(not_hosted)?;
-        let message = asked.message(id.clone());
+        let (stream, presence, requests, id) = self.route_request(&actor).ok_or_else(not_hosted)?;
+        let message = stream_request.into_message(id.clone());
         let size = message.encoded_len();
         if size > limit {
-            let why = format!(
+            let reason = format!(
                 "the request is too large for the app's stream: {size} bytes, the limit is {limit}"
             );
-            return Err(Error::Invalid(why));
+            return Err(Error::Invalid(reason));
         }
         // This waits if the app reads slowly.
         let permit = requests.reserve().await.map_err(|_closed| not_hosted())?;
         if !gate() {
             return Err(Error::Forbidden);
         }
-        let opens = (!is_end).then(|| actor.clone());
-        let (_waiting, answer) = self.expect(stream, id, opens).ok_or_else(not_hosted)?;
+        let activated_actor = (!is_end).then(|| actor.clone());
+        let (_waiting, response) = self
+            .register_request(stream, id, activated_actor)
+            .ok_or_else(not_hosted)?;
         permit.send(message);
-        let answer = answer
+        let response = response
             .await
             .map_err(|_dropped| Error::Lost("the app's event stream has ended".to_owned()));
-        if is_end && answer.is_ok() {
-            self.state.lock().table.ended(&actor, stream);
+        if is_end && response.is_ok() {
+            self.state.lock().table.remove_instance(&actor, stream);
         }
-        answer.map(|mut response| {
+        response.map(|mut response| {
             // If the app never had this instance, it answers with an error. The instance is gone
             // either way.
-            if is_end && lives == InstancePlace::Perhaps {
+            if is_end && presence == InstancePresence::Possible {
                 *response.status_mut() = StatusCode::OK;
             }
             response
@@ -220,59 +225,59 @@ impl ActorEventStreams {
     }
 
     /// The stream of the actor, and the id for a new request on it.
-    fn stream_of(
+    fn route_request(
         &self,
         actor: &ActorName,
-    ) -> Option<(StreamId, InstancePlace, mpsc::Sender<ToApp>, String)> {
+    ) -> Option<(StreamId, InstancePresence, mpsc::Sender<ToApp>, String)> {
         let mut state = self.state.lock();
-        let (stream, lives) = state.table.place(actor)?;
-        state.last_request += 1;
+        let (stream, presence) = state.table.locate(actor)?;
+        state.last_request_id += 1;
         Some((
             stream,
-            lives,
+            presence,
             state.open.get(&stream)?.requests.clone(),
-            state.last_request.to_string(),
+            state.last_request_id.to_string(),
         ))
     }
 
-    /// Registers a request that waits for its answer. `opens` is the actor that lives at this
+    /// Registers a request that waits for its response. `activated_actor` is the actor that lives at this
     /// stream from now on.
-    fn expect(
+    fn register_request(
         &self,
         stream: StreamId,
         id: String,
-        opens: Option<ActorName>,
-    ) -> Option<(AnswerSlot<'_>, oneshot::Receiver<Response<Bytes>>)> {
-        let (waits, answer) = oneshot::channel();
+        activated_actor: Option<ActorName>,
+    ) -> Option<(ResponseSlot<'_>, oneshot::Receiver<Response<Bytes>>)> {
+        let (waiter, response) = oneshot::channel();
         let mut state = self.state.lock();
         state
             .open
             .get_mut(&stream)?
             .waiting
-            .insert(id.clone(), waits);
-        if let Some(actor) = opens {
-            state.table.lives(actor, stream);
+            .insert(id.clone(), waiter);
+        if let Some(actor) = activated_actor {
+            state.table.insert_instance(actor, stream);
         }
         Some((
-            AnswerSlot {
+            ResponseSlot {
                 events: self,
                 stream,
                 id,
             },
-            answer,
+            response,
         ))
     }
 }
 
-/// A request that waits for its answer. Dropping it removes the entry, so that a caller that leaves
+/// A request that waits for its response. Dropping it removes the entry, so that a caller that leaves
 /// frees it.
-struct AnswerSlot<'a> {
+struct ResponseSlot<'a> {
     events: &'a ActorEventStreams,
     stream: StreamId,
     id: String,
 }
 
-impl Drop for AnswerSlot<'_> {
+impl Drop for ResponseSlot<'_> {
     fn drop(&mut self) {
         if let Some(stream) = self.events.state.lock().open.get_mut(&self.stream) {
             stream.waiting.remove(&self.id);

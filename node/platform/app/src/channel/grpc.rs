@@ -1,4 +1,4 @@
-//! Apps that speak gRPC. An invocation becomes a call of `AppCallback/OnInvoke`, and the answer
+//! Apps that speak gRPC. An invocation becomes a call of `AppCallback/OnInvoke`, and the response
 //! becomes an HTTP response.
 //!
 //! What HTTP cannot express is sent in headers that only nodes use ([`internal_headers`]). So a
@@ -10,7 +10,7 @@ use std::pin::Pin;
 use bytes::{Bytes, BytesMut};
 use callboard_http::body::Body;
 use callboard_http::client::http1::OPEN;
-use callboard_http::grpc::status::{GRPC, code_in, http_of};
+use callboard_http::grpc::status::{GRPC, code_from_headers, to_http_status};
 use callboard_http::grpc::{Code, GrpcStatus, frame, headers};
 use callboard_http::internal_headers;
 use callboard_proto::Any;
@@ -23,11 +23,11 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body::Body as _;
 use prost::Message;
 
-use super::counted::SentRpc;
+use super::request_metrics::SentRpc;
 use super::transport::AppTransport;
 use super::{AppChannel, AppChannelInner};
 use crate::Error;
-use crate::shares::user_of_invocation;
+use crate::shares::invocation_user;
 
 pub(super) const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
 const ON_JOB: &str = "/dapr.proto.runtime.v1.AppCallback/OnJobEvent";
@@ -38,7 +38,7 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 impl AppChannel {
     /// Passes a gRPC call on unchanged. Both directions may stream. `span` lasts until the end of
-    /// the answer.
+    /// the response.
     ///
     /// # Errors
     ///
@@ -46,11 +46,13 @@ impl AppChannel {
     /// gRPC status of the app is no error here.
     pub async fn proxy(&self, request: Request<Body>, span: Span) -> Result<Response<Body>, Error> {
         let mut rpc = SentRpc::new(&self.inner, request.uri().path().to_owned(), span);
-        let answer = self.pass(request).await;
-        rpc.status = answer
+        let response = self.send_proxied(request).await;
+        rpc.status = response
             .as_ref()
-            .map_or(Some(Code::Unavailable), |answer| code_in(answer.headers()));
-        Ok(answer?.map(|body| body.observed(move |frame| rpc.read(frame))))
+            .map_or(Some(Code::Unavailable), |response| {
+                code_from_headers(response.headers())
+            });
+        Ok(response?.map(|body| body.observed(move |frame| rpc.observe_frame(frame))))
     }
 
     /// Whether the app speaks gRPC.
@@ -58,8 +60,8 @@ impl AppChannel {
         matches!(self.inner.transport, Some(AppTransport::Grpc(_)))
     }
 
-    /// Calls the method `to` of an app that speaks gRPC, and returns the encoded message or the
-    /// status of its answer. `user`: whose share of the app's concurrency the call uses.
+    /// Calls the method `path` of an app that speaks gRPC, and returns the encoded message or the
+    /// status of its response. `user`: whose share of the app's concurrency the call uses.
     ///
     /// # Errors
     ///
@@ -67,16 +69,18 @@ impl AppChannel {
     pub async fn callback(
         &self,
         user: &str,
-        to: &'static str,
+        path: &'static str,
         message: &impl Message,
         metadata: HeaderMap,
     ) -> Result<Result<Bytes, GrpcStatus>, Error> {
         let transport = self.inner.transport_if_healthy()?;
-        let _slot = self.inner.slot(user).await?;
-        Ok(call(&self.inner, transport, to, message, metadata).await?.1)
+        let _slot = self.inner.acquire_slot(user).await?;
+        Ok(call(&self.inner, transport, path, message, metadata)
+            .await?
+            .1)
     }
 
-    async fn pass(&self, request: Request<Body>) -> Result<Response<Body>, Error> {
+    async fn send_proxied(&self, request: Request<Body>) -> Result<Response<Body>, Error> {
         let inner = &self.inner;
         let transport = inner.transport_if_healthy()?;
         if let AppTransport::Http1(_) = transport {
@@ -84,12 +88,12 @@ impl AppChannel {
                 "the app does not speak gRPC: start it with --app-protocol grpc".to_owned(),
             ));
         }
-        let user = user_of_invocation(request.headers());
-        let slot = inner.slot(user).await?;
-        let (head, answer) = inner.exchange(transport, request, OPEN).await?.into_parts();
-        let body = answer
+        let user = invocation_user(request.headers());
+        let slot = inner.acquire_slot(user).await?;
+        let (head, response) = inner.exchange(transport, request, OPEN).await?.into_parts();
+        let body = response
             .into_body(Some(slot))
-            .map_err(|why| Error::Invalid(why.to_owned()))?;
+            .map_err(|reason| Error::Invalid(reason.to_owned()))?;
         Ok(Response::from_parts(head, body))
     }
 }
@@ -128,7 +132,7 @@ pub(super) async fn invoke(
         }),
     };
     head.headers.remove(CONTENT_LENGTH);
-    let (headers, answer) = call(
+    let (headers, result) = call(
         inner,
         transport,
         ON_INVOKE,
@@ -136,21 +140,21 @@ pub(super) async fn invoke(
         headers::into_metadata(head.headers),
     )
     .await?;
-    let mut response = match answer {
-        Ok(answer) => answered(answer)?,
-        Err(status) => refused(&status),
+    let mut response = match result {
+        Ok(result) => success_response(result)?,
+        Err(status) => error_response(&status),
     };
-    let own = [CONTENT_TYPE, CONTENT_LENGTH];
+    let body_headers = [CONTENT_TYPE, CONTENT_LENGTH];
     for (name, value) in headers
         .iter()
-        .filter(|(name, _)| !own.contains(name) && !name.as_str().starts_with("grpc-"))
+        .filter(|(name, _)| !body_headers.contains(name) && !name.as_str().starts_with("grpc-"))
     {
         response.headers_mut().append(name.clone(), value.clone());
     }
     Ok(response)
 }
 
-/// Runs a job of the app. The answer has the HTTP status of the app's gRPC status.
+/// Runs a job of the app. The response has the HTTP status of the app's gRPC status.
 pub(super) async fn run_job(
     inner: &AppChannelInner,
     transport: &AppTransport,
@@ -168,20 +172,20 @@ pub(super) async fn run_job(
             querystring: String::new(),
         }),
     };
-    let mut answer = call(inner, transport, ON_JOB, &message, metadata.clone())
+    let mut result = call(inner, transport, ON_JOB, &message, metadata.clone())
         .await?
         .1;
-    if answer
+    if result
         .as_ref()
         .is_err_and(|status| status.code == Code::Unimplemented)
     {
-        answer = call(inner, transport, ON_JOB_ALPHA, &message, metadata)
+        result = call(inner, transport, ON_JOB_ALPHA, &message, metadata)
             .await?
             .1;
     }
     let mut response = Response::default();
-    if let Err(status) = answer {
-        *response.status_mut() = http_of(status.code);
+    if let Err(status) = result {
+        *response.status_mut() = to_http_status(status.code);
         *response.body_mut() = status.message.to_string().into();
     }
     Ok(response)
@@ -193,8 +197,8 @@ pub(super) async fn is_healthy(
     inner: &AppChannelInner,
     transport: &AppTransport,
 ) -> Result<bool, Error> {
-    let (_, answer) = call(inner, transport, HEALTH_CHECK, &(), HeaderMap::new()).await?;
-    Ok(match answer {
+    let (_, response) = call(inner, transport, HEALTH_CHECK, &(), HeaderMap::new()).await?;
+    Ok(match response {
         Ok(_healthy) => true,
         Err(status) => status.code == Code::Unimplemented,
     })
@@ -204,9 +208,10 @@ fn verb(method: &Method) -> Verb {
     Verb::from_str_name(method.as_str()).unwrap_or(Verb::Post)
 }
 
-fn answered(answer: Bytes) -> Result<Response<Body>, Error> {
-    let answer = InvokeResponse::decode(answer).map_err(|error| Error::Lost(error.to_string()))?;
-    let data = answer.data.unwrap_or_default();
+fn success_response(message: Bytes) -> Result<Response<Body>, Error> {
+    let message =
+        InvokeResponse::decode(message).map_err(|error| Error::Lost(error.to_string()))?;
+    let data = message.data.unwrap_or_default();
     let mut response = Response::new(Body::full(data.value));
     let headers = response.headers_mut();
     let mut insert = |name: HeaderName, text: String| {
@@ -216,20 +221,20 @@ fn answered(answer: Bytes) -> Result<Response<Body>, Error> {
             headers.insert(name, value);
         }
     };
-    insert(CONTENT_TYPE, answer.content_type);
+    insert(CONTENT_TYPE, message.content_type);
     insert(internal_headers::TYPE_URL, data.type_url);
     Ok(response)
 }
 
 /// The response for callers over HTTP. A header holds the status itself for callers over gRPC.
-fn refused(status: &GrpcStatus) -> Response<Body> {
+fn error_response(status: &GrpcStatus) -> Response<Body> {
     let mut response = Response::new(Body::full(status.to_json().to_string()));
-    *response.status_mut() = http_of(status.code);
+    *response.status_mut() = to_http_status(status.code);
     response.headers_mut().insert(CONTENT_TYPE, JSON);
-    if let Ok(whole) = HeaderValue::try_from(status.encode()) {
+    if let Ok(encoded) = HeaderValue::try_from(status.encode()) {
         response
             .headers_mut()
-            .insert(internal_headers::STATUS, whole);
+            .insert(internal_headers::STATUS, encoded);
     }
     response
 }
@@ -238,47 +243,47 @@ fn refused(status: &GrpcStatus) -> Response<Body> {
 pub(super) async fn call(
     inner: &AppChannelInner,
     transport: &AppTransport,
-    to: &'static str,
+    path: &'static str,
     message: &impl Message,
     metadata: HeaderMap,
 ) -> Result<(HeaderMap, Result<Bytes, GrpcStatus>), Error> {
-    let mut rpc = SentRpc::new(inner, to, Span::none());
-    let answer = exchange(inner, transport, to, message, metadata).await;
-    let (status, answered) = match &answer {
-        Ok((_, Ok(whole))) => (Code::Ok, whole.len()),
+    let mut rpc = SentRpc::new(inner, path, Span::none());
+    let response = exchange(inner, transport, path, message, metadata).await;
+    let (status, response_len) = match &response {
+        Ok((_, Ok(encoded))) => (Code::Ok, encoded.len()),
         Ok((_, Err(status))) => (status.code, 0),
         Err(_) => (Code::Unavailable, 0),
     };
     (rpc.status, rpc.lengths) = (
         Some(status),
-        Some([message.encoded_len() as u64, answered as u64]),
+        Some([message.encoded_len() as u64, response_len as u64]),
     );
-    answer
+    response
 }
 
 async fn exchange(
     inner: &AppChannelInner,
     transport: &AppTransport,
-    to: &'static str,
+    path: &'static str,
     message: &impl Message,
     metadata: HeaderMap,
 ) -> Result<(HeaderMap, Result<Bytes, GrpcStatus>), Error> {
-    let mut request = Request::new(Body::full(frame::put(message)));
+    let mut request = Request::new(Body::full(frame::encode(message)));
     (
         *request.method_mut(),
         *request.uri_mut(),
         *request.headers_mut(),
-    ) = (Method::POST, Uri::from_static(to), metadata);
+    ) = (Method::POST, Uri::from_static(path), metadata);
     request.headers_mut().insert(CONTENT_TYPE, GRPC);
     request
         .headers_mut()
         .insert(TE, HeaderValue::from_static("trailers"));
-    let (mut head, answer) = inner.exchange(transport, request, OPEN).await?.into_parts();
+    let (mut head, response) = inner.exchange(transport, request, OPEN).await?.into_parts();
     if let Some(status) = GrpcStatus::take(&mut head.headers) {
         return Ok((head.headers, Err(status)));
     }
     if head.status != StatusCode::OK {
-        let why = format!("the app answered {} where gRPC was expected", head.status);
+        let reason = format!("the app answered {} where gRPC was expected", head.status);
         // Servers on Connect, as in the SDK for JavaScript, answer a method that they do not know
         // with a plain 404. See "HTTP to gRPC Status Code Mapping" in the documents of gRPC.
         let code = if head.status == StatusCode::NOT_FOUND {
@@ -286,24 +291,24 @@ async fn exchange(
         } else {
             Code::Internal
         };
-        return Ok((head.headers, Err(GrpcStatus::new(code, why))));
+        return Ok((head.headers, Err(GrpcStatus::new(code, reason))));
     }
-    let lost = |why: String| {
-        inner.connection_failed();
-        Error::Lost(why)
+    let lost = |reason: String| {
+        inner.on_connection_failed();
+        Error::Lost(reason)
     };
-    let mut body = answer
+    let mut body = response
         .into_body(None)
-        .map_err(|why| Error::Invalid(why.to_owned()))?;
-    let (mut read, mut status) = (BytesMut::new(), None);
+        .map_err(|reason| Error::Invalid(reason.to_owned()))?;
+    let (mut buffer, mut status) = (BytesMut::new(), None);
     while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         match frame.map_err(|error| lost(error.to_string()))?.into_data() {
-            Ok(data) if (read.len() + data.len()) as u64 > inner.limits.body => {
+            Ok(data) if (buffer.len() + data.len()) as u64 > inner.limits.body => {
                 return Err(Error::TooLarge {
                     limit: inner.limits.body,
                 });
             }
-            Ok(data) => read.extend_from_slice(&data),
+            Ok(data) => buffer.extend_from_slice(&data),
             Err(frame) => {
                 status = frame
                     .into_trailers()
@@ -312,13 +317,13 @@ async fn exchange(
             }
         }
     }
-    let answer = match status {
+    let response = match status {
         Some(status) if status.code == Code::Ok => {
-            let whole = frame::whole(read.freeze(), inner.limits.body);
-            Ok(whole.map_err(|error| Error::Lost(error.to_string()))?)
+            let encoded = frame::extract_message(buffer.freeze(), inner.limits.body);
+            Ok(encoded.map_err(|error| Error::Lost(error.to_string()))?)
         }
         Some(status) => Err(status),
         None => return Err(lost("the app ended its answer without a status".to_owned())),
     };
-    Ok((head.headers, answer))
+    Ok((head.headers, response))
 }

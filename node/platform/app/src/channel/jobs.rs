@@ -30,12 +30,12 @@ use crate::call::PERMANENT;
 use crate::{Error, path};
 
 /// The type of data that came as JSON.
-const JSON: &str = "type.googleapis.com/google.protobuf.Value";
+const JSON_TYPE_URL: &str = "type.googleapis.com/google.protobuf.Value";
 
 impl AppChannel {
     /// Whether this is the channel to that app.
-    pub fn is_to(&self, app_id: &str) -> bool {
-        self.inner.own_id.as_bytes() == app_id.as_bytes()
+    pub fn is_for_app(&self, app_id: &str) -> bool {
+        self.inner.app_id.as_bytes() == app_id.as_bytes()
     }
 
     /// Runs a job. Every 2xx status is a success, and 404 means that the app will never run this
@@ -44,32 +44,31 @@ impl AppChannel {
     /// # Errors
     ///
     /// As [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port. A failure
-    /// that the app reports is an answer.
+    /// that the app reports is a response.
     pub async fn run_job(
         &self,
         name: &str,
         data: Any,
         headers: HeaderMap,
     ) -> Result<Response<Bytes>, Error> {
-        if job::is_of_ticks(name) {
+        if job::is_cron_binding_job(name) {
             return self.run_tick(name, headers).await;
         }
-        let begun = clock::monotonic();
-        let watch = self.stats().delivery(DeliveryKind::Job, name, "", &headers);
-        let answer = self.send_job(name, data, headers).await;
-        match answer.as_ref().map(Response::status) {
-            Ok(status) => {
-                watch.end((!status.is_success()).then(|| format!("the app has answered {status}")))
-            }
-            Err(error) if error.class() == ErrorClass::Busy => watch.discard(),
-            Err(error) => watch.end(Some(error)),
+        let started_at = clock::monotonic();
+        let delivery = self.stats().delivery(DeliveryKind::Job, name, "", &headers);
+        let response = self.send_job(name, data, headers).await;
+        match response.as_ref().map(Response::status) {
+            Ok(status) => delivery
+                .end((!status.is_success()).then(|| format!("the app has answered {status}"))),
+            Err(error) if error.class() == ErrorClass::Busy => delivery.discard(),
+            Err(error) => delivery.end(Some(error)),
         }
-        let is_success = answer
+        let is_success = response
             .as_ref()
-            .is_ok_and(|answer| answer.status().is_success());
-        self.counted()
-            .ran_job(is_success, clock::monotonic().saturating_since(begun));
-        answer
+            .is_ok_and(|response| response.status().is_success());
+        self.metrics()
+            .record_job(is_success, clock::monotonic().saturating_since(started_at));
+        response
     }
 
     async fn send_job(
@@ -80,9 +79,9 @@ impl AppChannel {
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
         let transport = inner.transport_if_healthy()?;
-        let mut answer = match transport {
+        let mut response = match transport {
             AppTransport::Grpc(_) => {
-                let _slot = inner.slot("job").await?;
+                let _slot = inner.acquire_slot("job").await?;
                 grpc::run_job(inner, transport, name, data, headers).await?
             }
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
@@ -90,18 +89,18 @@ impl AppChannel {
                     inner
                         .tasks
                         .compute()
-                        .run("jobs", 0, |_| body_of(data))
+                        .run("jobs", 0, |_| to_http_body(data))
                         .await
                         .flatten()
                 } else {
-                    body_of(data)
+                    to_http_body(data)
                 };
-                let body = body.map_err(|over| {
-                    let why = format!("cannot read the data of the job: {over}");
-                    if over.is_transient() {
-                        Error::NotSent(why)
+                let body = body.map_err(|error| {
+                    let reason = format!("cannot read the data of the job: {error}");
+                    if error.is_transient() {
+                        Error::NotSent(reason)
                     } else {
-                        Error::Invalid(why)
+                        Error::Invalid(reason)
                     }
                 });
                 let mut request = Request::new(body?);
@@ -113,18 +112,18 @@ impl AppChannel {
                 self.call_on(transport, request, OPEN).await?
             }
         };
-        if answer.status() == StatusCode::NOT_FOUND {
-            answer
+        if response.status() == StatusCode::NOT_FOUND {
+            response
                 .headers_mut()
                 .insert(PERMANENT, HeaderValue::from_static("true"));
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
 /// The body for an app that speaks HTTP: JSON, text and bytes without their wrapper, other types as
 /// encoded messages.
-fn body_of(data: Any) -> Result<Bytes, OverBudget> {
+fn to_http_body(data: Any) -> Result<Bytes, OverBudget> {
     let Any { type_url, value } = data;
     let bytes = Bytes::from(value);
     let plain = match type_url.rsplit('/').next().unwrap_or_default() {
@@ -139,15 +138,15 @@ fn body_of(data: Any) -> Result<Bytes, OverBudget> {
 /// `None`: the bytes are no `google.protobuf.Value`.
 fn decode_json(encoded: &[u8]) -> Result<Option<Json>, OverBudget> {
     let _memory = frame::hold_fields("google.protobuf.Value", encoded)?;
-    Ok(Value::decode(encoded).ok().map(json_of))
+    Ok(Value::decode(encoded).ok().map(value_to_json))
 }
 
 /// Reads JSON text. `None`: it is not JSON, or nested too deeply for a protobuf message.
 pub fn read_json(text: &[u8]) -> Option<Any> {
-    let value = value_of(parse_json(text).ok()?).encode_to_vec();
+    let value = json_to_value(parse_json(text).ok()?).encode_to_vec();
     Value::decode(&*value).ok()?;
     Some(Any {
-        type_url: JSON.to_owned(),
+        type_url: JSON_TYPE_URL.to_owned(),
         value,
     })
 }
@@ -157,11 +156,11 @@ pub fn read_json(text: &[u8]) -> Option<Any> {
 /// # Errors
 ///
 /// The node has no memory for the values of the data.
-pub fn shown(data: &Any) -> Result<Option<Json>, OverBudget> {
+pub fn render_data(data: &Any) -> Result<Option<Json>, OverBudget> {
     if data.type_url.is_empty() && data.value.is_empty() {
         return Ok(None);
     }
-    let value = match data.type_url == JSON {
+    let value = match data.type_url == JSON_TYPE_URL {
         true => decode_json(&data.value)?.unwrap_or_default(),
         false => Json::String(STANDARD.encode(&data.value)),
     };
@@ -180,7 +179,7 @@ struct StoredData {
 }
 
 /// The JSON text to be stored.
-pub fn store(data: &Any) -> Bytes {
+pub fn encode_data(data: &Any) -> Bytes {
     let stored = StoredData {
         type_url: data.type_url.clone(),
         value: STANDARD.encode(&data.value),
@@ -189,8 +188,8 @@ pub fn store(data: &Any) -> Bytes {
     serde_json::to_vec(&stored).unwrap_or_default().into()
 }
 
-/// Reads what [`store`] wrote. A job without data has an empty message.
-pub fn stored(text: Option<&[u8]>) -> Any {
+/// Reads what [`encode_data`] wrote. A job without data has an empty message.
+pub fn decode_data(text: Option<&[u8]>) -> Any {
     let stored = text.and_then(|text| serde_json::from_slice::<StoredData>(text).ok());
     stored.map_or_else(Any::default, |stored| Any {
         value: STANDARD.decode(stored.value).unwrap_or_default(),
@@ -198,41 +197,43 @@ pub fn stored(text: Option<&[u8]>) -> Any {
     })
 }
 
-pub(super) fn value_of(json: Json) -> Value {
+pub(super) fn json_to_value(json: Json) -> Value {
     let kind = match json {
         Json::Null => Kind::NullValue(0),
         Json::Bool(value) => Kind::BoolValue(value),
         Json::Number(value) => Kind::NumberValue(value.as_f64().unwrap_or_default()),
         Json::String(value) => Kind::StringValue(value),
         Json::Array(values) => Kind::ListValue(ListValue {
-            values: values.into_iter().map(value_of).collect(),
+            values: values.into_iter().map(json_to_value).collect(),
         }),
         Json::Object(fields) => Kind::StructValue(Struct {
             fields: fields
                 .into_iter()
-                .map(|(name, value)| (name, value_of(value)))
+                .map(|(name, value)| (name, json_to_value(value)))
                 .collect(),
         }),
     };
     Value { kind: Some(kind) }
 }
 
-fn json_of(value: Value) -> Json {
+fn value_to_json(value: Value) -> Json {
     /// Up to this number, a float can represent every whole number.
-    const WHOLE: f64 = (1_i64 << 53) as f64;
+    const MAX_EXACT_INTEGER: f64 = (1_i64 << 53) as f64;
     match value.kind {
         None | Some(Kind::NullValue(_)) => Json::Null,
         Some(Kind::BoolValue(value)) => value.into(),
-        Some(Kind::NumberValue(value)) if value.fract() == 0.0 && value.abs() <= WHOLE => {
+        Some(Kind::NumberValue(value))
+            if value.fract() == 0.0 && value.abs() <= MAX_EXACT_INTEGER =>
+        {
             (value as i64).into()
         }
         Some(Kind::NumberValue(value)) => value.into(),
         Some(Kind::StringValue(value)) => value.into(),
-        Some(Kind::ListValue(list)) => list.values.into_iter().map(json_of).collect(),
+        Some(Kind::ListValue(list)) => list.values.into_iter().map(value_to_json).collect(),
         Some(Kind::StructValue(fields)) => fields
             .fields
             .into_iter()
-            .map(|(name, value)| (name, json_of(value)))
+            .map(|(name, value)| (name, value_to_json(value)))
             .collect(),
     }
 }
@@ -252,8 +253,8 @@ mod tests {
             r#"{"a":[1,{"b":null}],"c":"d"}"#,
         ] {
             let data = read_json(text.as_bytes()).expect("JSON");
-            assert_eq!(stored(Some(&store(&data))), data);
-            assert_eq!(body_of(data).unwrap(), text);
+            assert_eq!(decode_data(Some(&encode_data(&data))), data);
+            assert_eq!(to_http_body(data).unwrap(), text);
         }
         assert_eq!(read_json(b"{"), None);
         let deep = |levels| ["[".repeat(levels), "]".repeat(levels)].concat();
@@ -270,17 +271,17 @@ mod tests {
         };
         let text = "hello".to_owned();
         assert_eq!(
-            body_of(data("google.protobuf.StringValue", text.encode_to_vec())).unwrap(),
+            to_http_body(data("google.protobuf.StringValue", text.encode_to_vec())).unwrap(),
             "hello"
         );
         assert_eq!(
-            body_of(data("google.protobuf.BytesValue", text.encode_to_vec())).unwrap(),
+            to_http_body(data("google.protobuf.BytesValue", text.encode_to_vec())).unwrap(),
             "hello"
         );
         assert_eq!(
-            body_of(data("google.type.Expr", b"{\"a\": 1}".to_vec())).unwrap(),
+            to_http_body(data("google.type.Expr", b"{\"a\": 1}".to_vec())).unwrap(),
             "{\"a\": 1}"
         );
-        assert_eq!(body_of(stored(None)).unwrap(), "");
+        assert_eq!(to_http_body(decode_data(None)).unwrap(), "");
     }
 }

@@ -13,7 +13,7 @@ use callboard_http::client::http1::{OPEN, SendError};
 use callboard_util::Instant;
 use http::Method;
 
-use super::supervise::{WATCH_EVERY, request};
+use super::supervise::{WATCH_INTERVAL, empty_request};
 use super::transport::AppTransport;
 use super::{AppChannelInner, grpc};
 use crate::outage::{AppOutage, START_GRACE};
@@ -26,8 +26,8 @@ const PROBE_PATH: &str = "/healthz";
 
 /// Keeps [`ProblemKind::AppDown`] current until it is dropped. `probes` must not share its
 /// connections with calls.
-pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport) {
-    let app_id = inner.own_id.to_str().unwrap_or_default();
+pub(super) async fn report_problems(inner: &AppChannelInner, probes: &AppTransport) {
+    let app_id = inner.app_id.to_str().unwrap_or_default();
     let mut views = inner.view.subscribe();
     let mut outage = AppOutage::new(clock::monotonic());
 
@@ -35,7 +35,7 @@ pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport
         let view = views.borrow_and_update().clone();
         let mut problem = outage.observe(clock::monotonic(), &view, app_id);
         if !view.port_open {
-            inner.note_response();
+            inner.record_response();
         }
 
         // A prefork server, such as gunicorn, opens its port before it has loaded the app.
@@ -46,10 +46,10 @@ pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport
         };
         // Health checks find a frozen app by the user's own limits.
         if inner.health.is_none() && is_frozen(inner, probes, probe_after).await {
-            let what = format!("app {app_id} has its port open, but responds to no request");
+            let summary = format!("app {app_id} has its port open, but responds to no request");
             let advice = "if no long handler blocks its server, restart it. With \
                           --enable-app-health-check, other instances take its calls";
-            problem = Some(Problem::new(ProblemKind::AppDown, what, advice));
+            problem = Some(Problem::new(ProblemKind::AppDown, summary, advice));
         }
 
         let is_draining = inner.draining.load(Ordering::Acquire);
@@ -60,27 +60,27 @@ pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport
         tokio::select! {
             biased;
             Ok(()) = views.changed() => {}
-            () = clock::next_beat(WATCH_EVERY) => {}
+            () = clock::next_beat(WATCH_INTERVAL) => {}
         }
     }
 }
 
 async fn is_frozen(inner: &AppChannelInner, probes: &AppTransport, probe_after: Duration) -> bool {
-    if inner.silence() < probe_after {
+    if inner.unresponsive_for() < probe_after {
         return false;
     }
-    if tokio::time::timeout(PROBE_TIMEOUT, responds(inner, probes)).await == Ok(true) {
-        inner.note_response();
+    if tokio::time::timeout(PROBE_TIMEOUT, responds_to_probe(inner, probes)).await == Ok(true) {
+        inner.record_response();
     }
-    inner.silence() >= probe_after + PROBE_TIMEOUT
+    inner.unresponsive_for() >= probe_after + PROBE_TIMEOUT
 }
 
-async fn responds(inner: &AppChannelInner, probes: &AppTransport) -> bool {
+async fn responds_to_probe(inner: &AppChannelInner, probes: &AppTransport) -> bool {
     if !inner.speaks_http() {
         return grpc::is_healthy(inner, probes).await.is_ok();
     }
-    let mut probe = request(Method::GET, PROBE_PATH);
-    inner.address_to_app(probe.headers_mut());
+    let mut probe = empty_request(Method::GET, PROBE_PATH);
+    inner.set_host_and_token(probe.headers_mut());
     matches!(
         probes.send(probe, OPEN).await,
         Ok(_) | Err(SendError::Malformed(_))
@@ -89,20 +89,21 @@ async fn responds(inner: &AppChannelInner, probes: &AppTransport) -> bool {
 
 impl AppChannelInner {
     /// Records that a request waits for the app.
-    pub(super) fn note_request(&self) {
-        if self.silent_since.load(Ordering::Relaxed) == Instant::MAX.0 {
-            self.silent_since
+    pub(super) fn record_request(&self) {
+        if self.unanswered_since.load(Ordering::Relaxed) == Instant::MAX.0 {
+            self.unanswered_since
                 .store(clock::monotonic().0, Ordering::Relaxed);
         }
     }
 
     /// Records that the app has responded to any request.
-    pub(super) fn note_response(&self) {
-        self.silent_since.store(Instant::MAX.0, Ordering::Relaxed);
+    pub(super) fn record_response(&self) {
+        self.unanswered_since
+            .store(Instant::MAX.0, Ordering::Relaxed);
     }
 
     /// The time since the first request after the app's last response.
-    fn silence(&self) -> Duration {
-        clock::monotonic().saturating_since(Instant(self.silent_since.load(Ordering::Relaxed)))
+    fn unresponsive_for(&self) -> Duration {
+        clock::monotonic().saturating_since(Instant(self.unanswered_since.load(Ordering::Relaxed)))
     }
 }

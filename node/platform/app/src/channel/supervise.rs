@@ -27,29 +27,29 @@ use super::{AppChannelInner, grpc, liveness};
 use crate::Error;
 use crate::app_state::{AppEvent, ObservationPlan, ObservationStep};
 
-const DIAL_EVERY: Duration = Duration::from_millis(100);
+const DIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many tries the log says that the node waits for the app. Most apps have started by
 /// then.
-const LATE: u32 = 10;
+const DIALS_BEFORE_LOG: u32 = 10;
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the port of a running app is checked.
-pub(super) const WATCH_EVERY: Duration = Duration::from_secs(1);
+pub(super) const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a check that a failed call asked for.
-const CHECK_PAUSE: Duration = Duration::from_millis(20);
+const CHECK_DEBOUNCE: Duration = Duration::from_millis(20);
 /// The pause between two requests for `/dapr/config`.
-const CONFIG_RETRY: Duration = Duration::from_secs(1);
+const CONFIG_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many requests for the configuration may fail before the node counts as ready without it.
-const CONFIG_TRIES: u32 = 3;
+const MAX_CONFIG_ATTEMPTS: u32 = 3;
 /// The pause between two later requests to an app that has never answered one.
-const CONFIG_AGAIN: Duration = Duration::from_secs(5);
+const CONFIG_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time-out of later requests for `/dapr/config`. It is short, because the port is not checked
+/// The timeout of later requests for `/dapr/config`. It is short, because the port is not checked
 /// meanwhile.
-const CONFIG_AGAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const CONFIG_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to ask the app again after a call of a type that it has not named.
-const MISSED_FOR: Duration = Duration::from_secs(5);
-const CONFIG_BYTES: u64 = 4 << 20;
-const OWN_ID: HeaderName = HeaderName::from_static("dapr-app-id");
+const MISSED_TYPE_WINDOW: Duration = Duration::from_secs(5);
+const MAX_CONFIG_BYTES: u64 = 4 << 20;
+const APP_ID_HEADER: HeaderName = HeaderName::from_static("dapr-app-id");
 
 pub(super) async fn run(
     inner: Arc<AppChannelInner>,
@@ -60,7 +60,7 @@ pub(super) async fn run(
     let Some(transport) = &inner.transport else {
         return;
     };
-    let Some(probes) = AppTransport::to(&app, &tasks, inner.limits) else {
+    let Some(probes) = AppTransport::for_app(&app, &tasks, inner.limits) else {
         return;
     };
     if !plan.read_config && inner.speaks_http() {
@@ -75,16 +75,16 @@ pub(super) async fn run(
         probes: &probes,
         reads_config,
         refusals,
-        probed: never,
-        asked: never,
+        probed_at: never,
+        config_requested_at: never,
         config_failures: 0,
-        answered: never,
+        config_refreshed_at: never,
     };
     tokio::select! {
         biased;
         () = tasks.stopping() => {}
-        () = supervisor.follow() => {}
-        () = liveness::list_problems(&inner, &probes) => {}
+        () = supervisor.run() => {}
+        () = liveness::report_problems(&inner, &probes) => {}
     }
 }
 
@@ -99,19 +99,19 @@ struct AppSupervisor<'a> {
     /// How many times in a row the port has not accepted a connection.
     refusals: u32,
     /// When the last health probe was sent.
-    probed: Instant,
+    probed_at: Instant,
     /// When the app was last asked for its configuration.
-    asked: Instant,
+    config_requested_at: Instant,
     /// How many requests for the configuration have failed since the port opened.
     config_failures: u32,
     /// When the last repeated request for the configuration was sent that got a valid answer.
-    answered: Instant,
+    config_refreshed_at: Instant,
 }
 
 impl AppSupervisor<'_> {
-    async fn follow(&mut self) {
+    async fn run(&mut self) {
         loop {
-            let next = self.inner.state.lock().next();
+            let next = self.inner.state.lock().next_step();
             match next {
                 ObservationStep::Dial => self.dial().await,
                 ObservationStep::Probe => self.probe_until_healthy().await,
@@ -123,26 +123,26 @@ impl AppSupervisor<'_> {
 
     async fn dial(&mut self) {
         let port = self.transport.address().port;
-        match self.accepts().await {
+        match self.is_port_open().await {
             Some(true) => {
                 (self.refusals, self.config_failures) = (0, 0);
                 tracing::info!(port, "application discovered on port {port}");
                 self.inner.observe(AppEvent::Accepted);
                 return;
             }
-            Some(false) => self.inner.port_refused(),
+            Some(false) => self.inner.on_port_refused(),
             None => {}
         }
         self.refusals = self.refusals.saturating_add(1);
-        if self.refusals == LATE && !self.inner.draining.load(Ordering::Acquire) {
+        if self.refusals == DIALS_BEFORE_LOG && !self.inner.draining.load(Ordering::Acquire) {
             tracing::info!(port, "waiting for the application to listen on port {port}");
         }
-        tokio::time::sleep(DIAL_EVERY).await;
+        tokio::time::sleep(DIAL_INTERVAL).await;
     }
 
-    /// Whether the port accepts a connection. `None` if the answer is not clear, for example after
-    /// a time-out.
-    async fn accepts(&self) -> Option<bool> {
+    /// Whether the port accepts a connection. `None` if the response is not clear, for example after
+    /// a timeout.
+    async fn is_port_open(&self) -> Option<bool> {
         match tokio::time::timeout(DIAL_TIMEOUT, self.transport.address().connect()).await {
             Ok(Ok(_stream)) => Some(true),
             Ok(Err(DialError::Refused(_))) => Some(false),
@@ -153,13 +153,13 @@ impl AppSupervisor<'_> {
     async fn probe_until_healthy(&mut self) {
         self.probe().await;
         loop {
-            let is_waiting = self.inner.state.lock().next() == ObservationStep::Probe;
-            let left = self.until_probe().unwrap_or_default();
-            if !is_waiting || left.is_zero() {
+            let is_waiting = self.inner.state.lock().next_step() == ObservationStep::Probe;
+            let remaining = self.until_probe().unwrap_or_default();
+            if !is_waiting || remaining.is_zero() {
                 return;
             }
             // A failed probe wakes the supervisor, too. The next one still waits for its time.
-            self.pause(left).await;
+            self.sleep_unless_woken(remaining).await;
         }
     }
 
@@ -167,17 +167,17 @@ impl AppSupervisor<'_> {
         let Some(health) = &self.inner.health else {
             return;
         };
-        self.probed = clock::monotonic();
-        // As in Dapr, a check without an answer counts as 500.
+        self.probed_at = clock::monotonic();
+        // As in Dapr, a check without a response counts as 500.
         let mut status = StatusCode::INTERNAL_SERVER_ERROR;
-        let checked =
+        let result =
             tokio::time::timeout(health.timeout, self.is_healthy(&health.path, &mut status)).await;
         if self.inner.speaks_http() {
             self.inner
-                .counted
-                .probed(status, clock::monotonic().saturating_since(self.probed));
+                .metrics
+                .record_probe(status, clock::monotonic().saturating_since(self.probed_at));
         }
-        let healthy = match checked {
+        let healthy = match result {
             Ok(Ok(healthy)) => healthy,
             Ok(Err(error)) => {
                 tracing::debug!(%error, "the app's health check failed");
@@ -191,21 +191,21 @@ impl AppSupervisor<'_> {
         self.inner.observe(AppEvent::Probed { healthy });
     }
 
-    /// Asks the app for its health. `status` is set to that of an answer over HTTP.
+    /// Asks the app for its health. `status` is set to that of a response over HTTP.
     async fn is_healthy(&self, path: &str, status: &mut StatusCode) -> Result<bool, Error> {
         match self.probes {
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
-                let mut request = request(Method::GET, path);
-                self.inner.address_to_app(request.headers_mut());
-                let answer = match self.probes.send(request, OPEN).await {
-                    // The answer is not HTTP: the app runs, but has no such check.
+                let mut request = empty_request(Method::GET, path);
+                self.inner.set_host_and_token(request.headers_mut());
+                let response = match self.probes.send(request, OPEN).await {
+                    // The response is not HTTP: the app runs, but has no such check.
                     Err(SendError::Malformed(_)) => {
                         *status = StatusCode::OK;
                         return Ok(true);
                     }
-                    answer => answer.map_err(|error| self.inner.failed(error))?,
+                    response => response.map_err(|error| self.inner.handle_send_error(error))?,
                 };
-                *status = answer.status();
+                *status = response.status();
                 Ok(status.is_success())
             }
             AppTransport::Grpc(_) => grpc::is_healthy(self.inner, self.probes).await,
@@ -214,26 +214,26 @@ impl AppSupervisor<'_> {
 
     /// Whether to ask the app again: it has not answered yet, or a type was called that it had not
     /// named. Some time must have passed since the last request.
-    fn misses_type(&self) -> bool {
+    fn needs_config_refresh(&self) -> bool {
         let (missed, now) = (
-            Instant(self.inner.missed_type.load(Ordering::Acquire)),
+            Instant(self.inner.missed_type_at.load(Ordering::Acquire)),
             clock::monotonic(),
         );
         if self.config_failures > 0 {
-            return now.saturating_since(self.asked) >= CONFIG_AGAIN;
+            return now.saturating_since(self.config_requested_at) >= CONFIG_REFRESH_INTERVAL;
         }
         self.reads_config
-            && missed > self.answered
-            && now.saturating_since(missed) < MISSED_FOR
-            && now.saturating_since(self.asked) >= CONFIG_RETRY
+            && missed > self.config_refreshed_at
+            && now.saturating_since(missed) < MISSED_TYPE_WINDOW
+            && now.saturating_since(self.config_requested_at) >= CONFIG_RETRY_DELAY
     }
 
     /// Asks the app again for its types. Another process may have taken the port between two
-    /// checks, for example when a server reloads its code. An answer that is not a valid
+    /// checks, for example when a server reloads its code. A response that is not a valid
     /// configuration changes no type: it may come from a proxy that answers while the app starts.
-    async fn read_config_again(&mut self) {
+    async fn refresh_config(&mut self) {
         let Ok(Ok((status, body))) =
-            tokio::time::timeout(CONFIG_AGAIN_TIMEOUT, self.ask_config()).await
+            tokio::time::timeout(CONFIG_REFRESH_TIMEOUT, self.fetch_config()).await
         else {
             return;
         };
@@ -244,57 +244,57 @@ impl AppSupervisor<'_> {
         match actor_config::parse(&body) {
             Ok(types) if types.types.is_empty() && !types.warnings.is_empty() => {}
             Ok(types) => {
-                self.answered = self.asked;
+                self.config_refreshed_at = self.config_requested_at;
                 self.problems.clear(ProblemKind::ActorConfigRefused, "");
-                self.inner.observe(AppEvent::ConfigAgain(types));
+                self.inner.observe(AppEvent::ConfigRefreshed(types));
             }
-            Err(error) => self.list_refusal(&error),
+            Err(error) => self.report_invalid_config(&error),
         }
     }
 
-    async fn ask_config(&mut self) -> Result<(StatusCode, Bytes), Error> {
-        self.asked = clock::monotonic();
-        let mut request = request(Method::GET, "/dapr/config");
+    async fn fetch_config(&mut self) -> Result<(StatusCode, Bytes), Error> {
+        self.config_requested_at = clock::monotonic();
+        let mut request = empty_request(Method::GET, "/dapr/config");
         request
             .headers_mut()
-            .insert(OWN_ID, self.inner.own_id.clone());
+            .insert(APP_ID_HEADER, self.inner.app_id.clone());
         request
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let answer = self.inner.send(self.transport, request, OPEN).await?;
-        let (head, body) = answer.into_parts();
+        let response = self.inner.send(self.transport, request, OPEN).await?;
+        let (head, body) = response.into_parts();
         if head.status != StatusCode::OK {
             return Ok((head.status, Bytes::new()));
         }
         self.inner
-            .read_whole(body, CONFIG_BYTES)
+            .read_whole(body, MAX_CONFIG_BYTES)
             .await
             .map(|body| (head.status, body))
     }
 
     async fn read_config(&mut self) {
         self.problems.clear(ProblemKind::ActorConfigRefused, "");
-        match tokio::time::timeout(CONFIG_TIMEOUT, self.ask_config()).await {
+        match tokio::time::timeout(CONFIG_TIMEOUT, self.fetch_config()).await {
             Ok(Ok((status, body))) => {
                 self.config_failures = 0;
                 if status == StatusCode::OK {
                     return self
                         .inner
-                        .observe(AppEvent::Config(Some(self.hosted_types(&body))));
+                        .observe(AppEvent::Config(Some(self.parse_hosted_types(&body))));
                 }
                 tracing::debug!(%status, "the app hosts no actors");
                 self.inner
                     .observe(AppEvent::Config(Some(HostedTypes::default())));
             }
-            Ok(Err(error)) => self.config_failed(&error.to_string()).await,
-            Err(_) => self.config_failed("no answer in time").await,
+            Ok(Err(error)) => self.on_config_failure(&error.to_string()).await,
+            Err(_) => self.on_config_failure("no answer in time").await,
         }
     }
 
-    fn hosted_types(&self, body: &[u8]) -> HostedTypes {
+    fn parse_hosted_types(&self, body: &[u8]) -> HostedTypes {
         let types = actor_config::parse(body).unwrap_or_else(|error| {
             tracing::error!(%error, "the app's /dapr/config is invalid: none of its actor types is hosted");
-            self.list_refusal(&error);
+            self.report_invalid_config(&error);
             HostedTypes::none()
         });
         for warning in &types.warnings {
@@ -303,7 +303,7 @@ impl AppSupervisor<'_> {
         types
     }
 
-    fn list_refusal(&self, error: &actor_config::Error) {
+    fn report_invalid_config(&self, error: &actor_config::Error) {
         self.problems.raise(Problem::new(
             ProblemKind::ActorConfigRefused,
             format!("the actor types in the app's /dapr/config are refused ({error})"),
@@ -314,11 +314,11 @@ impl AppSupervisor<'_> {
     /// A proxy may listen on the port before the app starts, so this asks again. But the app may
     /// also speak another protocol. So after some tries the node goes on, and the app hosts no
     /// actors until it answers.
-    async fn config_failed(&mut self, why: &str) {
+    async fn on_config_failure(&mut self, why: &str) {
         self.config_failures += 1;
-        if self.config_failures < CONFIG_TRIES {
+        if self.config_failures < MAX_CONFIG_ATTEMPTS {
             tracing::debug!(why, "reading the app's /dapr/config failed; asking again");
-            return tokio::time::sleep(CONFIG_RETRY).await;
+            return tokio::time::sleep(CONFIG_RETRY_DELAY).await;
         }
         tracing::warn!(
             why,
@@ -330,41 +330,43 @@ impl AppSupervisor<'_> {
     }
 
     async fn watch(&mut self) {
-        let until_probe = self.until_probe().unwrap_or(WATCH_EVERY);
-        let noticed = self.pause(until_probe.min(WATCH_EVERY)).await;
+        let until_probe = self.until_probe().unwrap_or(WATCH_INTERVAL);
+        let was_woken = self
+            .sleep_unless_woken(until_probe.min(WATCH_INTERVAL))
+            .await;
         self.transport.sweep();
         self.probes.sweep();
-        if self.accepts().await == Some(false) {
-            self.inner.port_refused();
+        if self.is_port_open().await == Some(false) {
+            self.inner.on_port_refused();
             return;
         }
         if self.until_probe() == Some(Duration::ZERO) {
             self.probe().await;
         }
-        if self.misses_type() {
-            self.read_config_again().await;
+        if self.needs_config_refresh() {
+            self.refresh_config().await;
         }
-        if noticed {
+        if was_woken {
             // Many calls may fail at once. One check is enough for them all.
-            tokio::time::sleep(CHECK_PAUSE).await;
+            tokio::time::sleep(CHECK_DEBOUNCE).await;
         }
     }
 
     /// The time until the next health probe. `None` without health checks.
     fn until_probe(&self) -> Option<Duration> {
-        let every = self.inner.health.as_ref()?.interval;
-        Some(every.saturating_sub(clock::monotonic().saturating_since(self.probed)))
+        let interval = self.inner.health.as_ref()?.interval;
+        Some(interval.saturating_sub(clock::monotonic().saturating_since(self.probed_at)))
     }
 
     /// Waits for `span`. Returns true at once if a call has woken the supervisor.
-    async fn pause(&self, span: Duration) -> bool {
-        tokio::time::timeout(span, self.inner.noticed.notified())
+    async fn sleep_unless_woken(&self, span: Duration) -> bool {
+        tokio::time::timeout(span, self.inner.wake_supervisor.notified())
             .await
             .is_ok()
     }
 }
 
-pub(super) fn request(method: Method, path: &str) -> Request<Body> {
+pub(super) fn empty_request(method: Method, path: &str) -> Request<Body> {
     let mut request = Request::new(Body::empty());
     *request.method_mut() = method;
     match path.parse() {

@@ -25,7 +25,7 @@ const LIMITS: ChannelLimits = ChannelLimits {
     metadata: 1 << 20,
     body: 1 << 20,
     message: 1 << 20,
-    answer: Duration::from_secs(60),
+    response: Duration::from_secs(60),
 };
 
 struct AppChannelRig {
@@ -49,7 +49,7 @@ impl AppChannelRig {
     /// The metrics page of the channel.
     fn metrics(&self) -> Arc<Metrics> {
         let metrics = Metrics::new("own", &MetricsSpec::default());
-        self.channel.counted().register(&metrics);
+        self.channel.metrics().register(&metrics);
         metrics
     }
 
@@ -73,7 +73,7 @@ fn put(path: &str, body: &'static str) -> Request<Bytes> {
 /// An app that hosts cats and answers "ok".
 async fn hosting() -> App {
     let app = App::hosting(&["cat"]).await;
-    app.answers("/x", 200, "ok");
+    app.respond_with("/x", 200, "ok");
     app
 }
 
@@ -85,7 +85,7 @@ fn config(app: &App) -> AppConfig {
 async fn a_call_carries_host_and_app_token_and_returns_the_whole_answer() {
     let tasks = Tasks::new();
     let app = App::plain().await;
-    app.answers("/actors/", 207, "done");
+    app.respond_with("/actors/", 207, "done");
     let rig = AppChannelRig::new(tasks, config(&app));
     let mut request = put("/actors/t/i/method/m?q=1", "body");
     request
@@ -140,7 +140,7 @@ async fn a_connection_that_the_app_closed_while_idle_is_replaced_before_anything
             if request.starts_with("PUT") {
                 requests.fetch_add(1, Ordering::SeqCst);
             }
-            // The answer does not say that the connection closes.
+            // The response does not say that the connection closes.
             send(
                 &mut stream,
                 "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok",
@@ -228,9 +228,9 @@ async fn a_request_counts_as_not_sent_if_an_app_that_shuts_down_has_not_read_it(
             drop(stream);
             listener
         };
-        let (answer, _listener) = tokio::join!(rig.channel.call_if(put("/x", body), OPEN), app);
+        let (response, _listener) = tokio::join!(rig.channel.call_if(put("/x", body), OPEN), app);
 
-        let error = answer.unwrap_err();
+        let error = response.unwrap_err();
         assert_eq!(
             matches!(error, Error::NotSent(_)),
             is_unsent,
@@ -286,7 +286,7 @@ async fn an_app_that_restarts_gets_a_new_process_number_and_is_asked_for_its_typ
 async fn an_app_without_a_config_hosts_nothing_and_is_not_asked_again() {
     let tasks = Tasks::new();
     let app = hosting().await;
-    app.answers("/dapr/config", 404, r#"{"entities":["cat"]}"#);
+    app.respond_with("/dapr/config", 404, r#"{"entities":["cat"]}"#);
     let rig = AppChannelRig::new(tasks, config(&app));
     let view = rig.until(|view| view.config_read).await;
     assert!(view.hosted.is_none_or(|hosted| hosted.types.is_empty()));
@@ -433,7 +433,7 @@ async fn calls_wait_for_max_concurrency_and_a_cancelled_call_frees_its_slot() {
     let mut hanging = Box::pin(rig.channel.call_if(put("/hang", ""), OPEN));
     tokio::select! {
         biased;
-        answer = &mut hanging => panic!("{answer:?}"),
+        response = &mut hanging => panic!("{response:?}"),
         arrival = arrivals.recv() => arrival.unwrap(),
     }
     let mut waiting = Box::pin(rig.channel.call_if(put("/x", ""), OPEN));
@@ -545,7 +545,7 @@ async fn dropping_an_answer_closes_its_connection() {
 async fn calls_are_refused_while_health_checks_fail() {
     let tasks = Tasks::new();
     let app = hosting().await;
-    app.answers("/custom", 503, "");
+    app.respond_with("/custom", 503, "");
     let health = HealthCheck {
         path: "/custom".into(),
         interval: Duration::from_millis(20),
@@ -564,17 +564,17 @@ async fn calls_are_refused_while_health_checks_fail() {
         rig.channel.call_if(put("/x", ""), OPEN).await,
         Err(Error::Unhealthy)
     ));
-    app.answers("/custom", 204, "");
+    app.respond_with("/custom", 204, "");
     rig.until(|view| view.hosted.is_some()).await;
     rig.channel.call_if(put("/x", ""), OPEN).await.unwrap();
-    app.answers("/custom", 503, "");
+    app.respond_with("/custom", 503, "");
     let view = rig.until(|view| !view.healthy).await;
     assert!(view.hosted.is_none() && view.app_process == 0);
     assert!(matches!(
         rig.channel.call_if(put("/x", ""), OPEN).await,
         Err(Error::Unhealthy)
     ));
-    app.answers("/custom", 204, "");
+    app.respond_with("/custom", 204, "");
     rig.until(|view| view.hosted.is_some()).await;
     rig.end().await;
 }
@@ -640,7 +640,7 @@ async fn requests_without_an_answer_count_as_500_unless_the_node_has_refused_the
     })
     .await;
     let limits = ChannelLimits {
-        answer: Duration::from_millis(200),
+        response: Duration::from_millis(200),
         ..LIMITS
     };
     let config = AppConfig {
@@ -660,7 +660,7 @@ async fn requests_without_an_answer_count_as_500_unless_the_node_has_refused_the
         let mut request = put(path, "").map(Body::full);
         request
             .headers_mut()
-            .insert(internal_headers::AT_ONCE, HeaderValue::from_static("1"));
+            .insert(internal_headers::FAIL_FAST, HeaderValue::from_static("1"));
         request
     };
     assert!(matches!(
@@ -769,7 +769,7 @@ async fn an_h2c_app_is_called_over_one_connection() {
 async fn an_idle_http2_connection_is_closed_after_its_time() {
     let tasks = Tasks::new();
     let app = App::plain().await;
-    app.answers("/", 200, "");
+    app.respond_with("/", 200, "");
     let address = ServerAddress {
         host: app.address.ip().to_string(),
         port: app.address.port(),
@@ -799,8 +799,8 @@ async fn an_idle_http2_connection_is_closed_after_its_time() {
 #[tokio::test]
 async fn an_https_app_is_called_whatever_its_certificate() {
     let tasks = Tasks::new();
-    let app = App::secured(json!({}), self_signed()).await;
-    app.answers("/x", 200, "tls");
+    let app = App::with_tls(json!({}), self_signed()).await;
+    app.respond_with("/x", 200, "tls");
     let rig = AppChannelRig::new(
         tasks,
         AppConfig {
@@ -827,7 +827,7 @@ async fn a_reported_exit_of_the_process_counts_at_once() {
     let app = hosting().await;
     let rig = AppChannelRig::new(tasks, config(&app));
     rig.until(|view| view.hosted.is_some()).await;
-    rig.channel.process_gone();
+    rig.channel.report_process_exit();
     let view = rig.channel.watch().borrow().clone();
     assert_eq!((view.app_process, view.hosted.is_none()), (1, true));
     rig.until(|view| view.hosted.is_some()).await;
@@ -837,8 +837,8 @@ async fn a_reported_exit_of_the_process_counts_at_once() {
 #[tokio::test]
 async fn an_app_that_listens_only_on_the_ipv6_loopback_address_is_found() {
     let tasks = Tasks::new();
-    let app = App::at(json!({"entities": ["cat"]}), "[::1]:0".parse().unwrap()).await;
-    app.answers("/x", 200, "ok");
+    let app = App::bind(json!({"entities": ["cat"]}), "[::1]:0".parse().unwrap()).await;
+    app.respond_with("/x", 200, "ok");
     let rig = AppChannelRig::new(tasks, config(&app));
     rig.until(|view| view.hosted.is_some()).await;
     assert_eq!(

@@ -19,18 +19,18 @@ use crate::{Error, path};
 /// Whose share of the app's concurrency the deliveries of events use.
 pub const TOPICS_USER: &str = "topics";
 
-const LIST: &str = "/dapr.proto.runtime.v1.AppCallback/ListTopicSubscriptions";
+const LIST_SUBSCRIPTIONS_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/ListTopicSubscriptions";
 /// The largest list of subscriptions, in bytes.
-const LIST_BYTES: u64 = 4 << 20;
+const MAX_LIST_BYTES: u64 = 4 << 20;
 
 /// What an app answers when the node asks for its subscriptions.
 #[derive(Debug)]
 pub enum ListedSubscriptions {
     /// The app does not have the endpoint.
     Absent,
-    /// The body of the answer to `GET /dapr/subscribe`.
+    /// The body of the response to `GET /dapr/subscribe`.
     Json(Bytes),
-    /// The answer of `ListTopicSubscriptions`.
+    /// The response of `ListTopicSubscriptions`.
     Grpc(ListTopicSubscriptionsResponse),
     /// The app has answered with a redirect, or with a gRPC error that will not pass.
     Refused(String),
@@ -50,9 +50,15 @@ impl AppChannel {
         let transport = inner.transport_if_healthy()?;
         if let AppTransport::Grpc(_) = transport {
             return Ok(
-                match grpc::call(inner, transport, LIST, &(), HeaderMap::new())
-                    .await?
-                    .1
+                match grpc::call(
+                    inner,
+                    transport,
+                    LIST_SUBSCRIPTIONS_PATH,
+                    &(),
+                    HeaderMap::new(),
+                )
+                .await?
+                .1
                 {
                     Ok(list) => match frame::decode(list) {
                         Ok((list, _memory)) => ListedSubscriptions::Grpc(list),
@@ -78,7 +84,7 @@ impl AppChannel {
         *request.uri_mut() = Uri::from_static("/dapr/subscribe");
         request
             .headers_mut()
-            .insert("dapr-app-id", inner.own_id.clone());
+            .insert("dapr-app-id", inner.app_id.clone());
         request
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -88,7 +94,7 @@ impl AppChannel {
             | StatusCode::METHOD_NOT_ALLOWED
             | StatusCode::NOT_IMPLEMENTED => ListedSubscriptions::Absent,
             status if status.is_success() => {
-                ListedSubscriptions::Json(inner.read_whole(body, LIST_BYTES).await?)
+                ListedSubscriptions::Json(inner.read_whole(body, MAX_LIST_BYTES).await?)
             }
             status if status.is_redirection() => {
                 ListedSubscriptions::Refused(format!("status {status}"))
@@ -115,22 +121,22 @@ impl AppChannel {
             *request.method_mut(),
             *request.uri_mut(),
             *request.headers_mut(),
-        ) = (Method::POST, uri_of(route)?, headers);
+        ) = (Method::POST, route_uri(route)?, headers);
         self.call_on(transport, request, OPEN).await
     }
 }
 
 /// A JSON object as an app that speaks gRPC gets it.
-pub fn struct_of(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
+pub fn json_to_struct(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
     Struct {
         fields: fields
             .into_iter()
-            .map(|(name, value)| (name, jobs::value_of(value)))
+            .map(|(name, value)| (name, jobs::json_to_value(value)))
             .collect(),
     }
 }
 
-fn uri_of(route: &str) -> Result<Uri, Error> {
+fn route_uri(route: &str) -> Result<Uri, Error> {
     let (method, query) = route.split_at(route.find('?').unwrap_or(route.len()));
     let mut uri = "/".to_owned();
     path::push_verbatim(&mut uri, method.trim_start_matches('/').as_bytes());
@@ -153,8 +159,8 @@ mod tests {
             ("a b", "/a%20b"),
             ("", "/"),
         ] {
-            assert_eq!(uri_of(route).expect("a URI"), uri);
+            assert_eq!(route_uri(route).expect("a URI"), uri);
         }
-        assert!(uri_of("a?b c").is_err());
+        assert!(route_uri("a?b c").is_err());
     }
 }

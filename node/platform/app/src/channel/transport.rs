@@ -14,7 +14,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::answer::AppAnswer;
+use super::response::AppResponse;
 use crate::ChannelLimits;
 
 /// How long to wait for a new connection to the app.
@@ -22,7 +22,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection to the app may be idle. All may be idle, because keeping them for a few
 /// seconds costs less than opening them again for the next burst. The servers of the SDKs close
 /// idle connections after 5 s, so the node does it earlier.
-const IDLE_FOR: Duration = Duration::from_secs(4);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The connection pool to the app, by protocol.
 pub enum AppTransport {
@@ -34,7 +34,7 @@ pub enum AppTransport {
 impl AppTransport {
     /// The transport for an app with this configuration. `None` if the app cannot be called; the
     /// log then says why.
-    pub fn to(app: &AppConfig, tasks: &Tasks, limits: ChannelLimits) -> Option<Self> {
+    pub fn for_app(app: &AppConfig, tasks: &Tasks, limits: ChannelLimits) -> Option<Self> {
         let address = |tls| ServerAddress {
             host: app.address.clone(),
             port: app.port,
@@ -46,7 +46,7 @@ impl AppTransport {
         let pool = http1::PoolLimits {
             connections,
             idle: connections,
-            idle_for: IDLE_FOR,
+            idle_timeout: IDLE_TIMEOUT,
             head: limits.head,
         };
         match app.protocol {
@@ -65,18 +65,19 @@ impl AppTransport {
                 )))
             }
             AppProtocol::H2c => {
-                multiplexed(app, address(None), IDLE_FOR, tasks, limits).map(AppTransport::Http2)
+                http2_pool(app, address(None), IDLE_TIMEOUT, tasks, limits).map(AppTransport::Http2)
             }
             // gRPC servers announce it before they close an idle connection, so the node need not
             // close it earlier.
-            AppProtocol::Grpc => multiplexed(app, address(None), Duration::MAX, tasks, limits)
-                .map(AppTransport::Grpc),
+            AppProtocol::Grpc => {
+                http2_pool(app, address(None), Duration::MAX, tasks, limits).map(AppTransport::Grpc)
+            }
             AppProtocol::Grpcs => {
                 let tls = TlsTarget {
                     config: tls::unverified_http2(),
                     name: server_name(app)?,
                 };
-                multiplexed(app, address(Some(tls)), Duration::MAX, tasks, limits)
+                http2_pool(app, address(Some(tls)), Duration::MAX, tasks, limits)
                     .map(AppTransport::Grpc)
             }
         }
@@ -90,10 +91,10 @@ impl AppTransport {
     }
 
     /// Opens a connection unless there is one. Sends no request.
-    pub async fn reach(&self) -> Result<(), SendError> {
+    pub async fn ensure_connected(&self) -> Result<(), SendError> {
         match self {
-            AppTransport::Http1(pool) => pool.reach().await,
-            AppTransport::Http2(pool) | AppTransport::Grpc(pool) => pool.reach().await,
+            AppTransport::Http1(pool) => pool.ensure_connected().await,
+            AppTransport::Http2(pool) | AppTransport::Grpc(pool) => pool.ensure_connected().await,
         }
     }
 
@@ -101,16 +102,16 @@ impl AppTransport {
         &'a self,
         request: Request<Body>,
         gate: WriteGate<'a>,
-    ) -> impl Future<Output = Result<Response<AppAnswer>, SendError>> {
+    ) -> impl Future<Output = Result<Response<AppResponse>, SendError>> {
         match self {
             AppTransport::Http1(pool) => pool
                 .send(request, gate)
-                .map_ok(|it| it.map(AppAnswer::Http1))
+                .map_ok(|response| response.map(AppResponse::Http1))
                 .left_future(),
             // Boxed, so that the future of a call over HTTP/1 stays small.
             AppTransport::Http2(pool) | AppTransport::Grpc(pool) => {
                 Box::pin(pool.send(request, gate))
-                    .map_ok(|it| it.map(AppAnswer::Http2))
+                    .map_ok(|response| response.map(AppResponse::Http2))
                     .right_future()
             }
         }
@@ -136,7 +137,7 @@ fn server_name(app: &AppConfig) -> Option<ServerName<'static>> {
     .ok()
 }
 
-fn multiplexed(
+fn http2_pool(
     app: &AppConfig,
     address: ServerAddress,
     idle_for: Duration,

@@ -13,9 +13,9 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How often the node looks at a child that computes.
-pub const CHECK_EVERY: Duration = Duration::from_millis(10);
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// A child gets only these variables. Others may hold tokens.
-const INHERITED: [&str; 3] = ["TZ", "TZDIR", "LD_LIBRARY_PATH"];
+const INHERITED_ENV: [&str; 3] = ["TZ", "TZDIR", "LD_LIBRARY_PATH"];
 
 /// The running program, even after an upgrade has replaced its file.
 pub fn this_binary() -> PathBuf {
@@ -50,14 +50,14 @@ impl ComputeChild {
     /// The system has no room for another socket or process.
     pub fn start(subcommand: &str) -> io::Result<Self> {
         let (socket, other_end) = UnixStream::pair()?;
-        socket.set_read_timeout(Some(CHECK_EVERY))?;
-        socket.set_write_timeout(Some(CHECK_EVERY))?;
+        socket.set_read_timeout(Some(CHECK_INTERVAL))?;
+        socket.set_write_timeout(Some(CHECK_INTERVAL))?;
         let child = Command::new(this_binary())
             .arg0("callboard")
             .arg(subcommand)
             .env_clear()
             .envs(
-                INHERITED
+                INHERITED_ENV
                     .into_iter()
                     .filter_map(|name| Some((name, std::env::var_os(name)?))),
             )
@@ -72,12 +72,12 @@ impl ComputeChild {
         })
     }
 
-    /// The socket to the child. It asks `must_end` before each transfer and after [`CHECK_EVERY`],
+    /// The socket to the child. It asks `should_abort` before each transfer and after [`CHECK_INTERVAL`],
     /// and then fails.
-    pub fn socket<'a>(&'a self, must_end: impl FnMut() -> bool + 'a) -> impl Read + Write + 'a {
+    pub fn socket<'a>(&'a self, should_abort: impl FnMut() -> bool + 'a) -> impl Read + Write + 'a {
         SupervisedSocket {
             socket: &self.socket,
-            must_end,
+            should_abort,
         }
     }
 
@@ -87,8 +87,8 @@ impl ComputeChild {
     /// # Errors
     ///
     /// The child has ended.
-    pub fn resident(&self) -> io::Result<u64> {
-        let status = self.read("status")?;
+    pub fn resident_bytes(&self) -> io::Result<u64> {
+        let status = self.read_proc_file("status")?;
         let field = |name: &str| {
             status
                 .split_once(name)?
@@ -104,9 +104,9 @@ impl ComputeChild {
         Ok(kibibytes << 10)
     }
 
-    /// Its processor time in ticks of 10 ms: `utime` and `stime` of `proc_pid_stat(5)`.
-    pub(super) fn ticks(&self) -> io::Result<u64> {
-        let stat = self.read("stat")?;
+    /// Its CPU time in ticks of 10 ms: `utime` and `stime` of `proc_pid_stat(5)`.
+    pub(super) fn cpu_ticks(&self) -> io::Result<u64> {
+        let stat = self.read_proc_file("stat")?;
         // The name in parentheses may have spaces.
         let times = stat
             .rsplit(')')
@@ -121,7 +121,7 @@ impl ComputeChild {
             .map_err(io::Error::other)
     }
 
-    fn read(&self, file: &str) -> io::Result<String> {
+    fn read_proc_file(&self, file: &str) -> io::Result<String> {
         let mut text = String::with_capacity(4 << 10);
         std::fs::File::open(format!("/proc/{}/{file}", self.child.borrow().id()))?
             .read_to_string(&mut text)?;
@@ -133,8 +133,8 @@ impl ComputeChild {
         matches!(self.child.borrow_mut().try_wait(), Ok(None))
     }
 
-    /// Keeps the child off the processors while `wait` runs.
-    pub fn paused<T>(&self, wait: impl FnOnce() -> T) -> T {
+    /// Keeps the child off the CPUs while `wait` runs.
+    pub fn pause_during<T>(&self, wait: impl FnOnce() -> T) -> T {
         let pid = Pid::from_child(&self.child.borrow());
         // If the child has ended, the next read fails.
         let _ = kill_process(pid, Signal::STOP);
@@ -159,7 +159,7 @@ impl Drop for ComputeChild {
 
 struct SupervisedSocket<'a, F> {
     socket: &'a UnixStream,
-    must_end: F,
+    should_abort: F,
 }
 
 impl<F: FnMut() -> bool> SupervisedSocket<'_, F> {
@@ -167,7 +167,7 @@ impl<F: FnMut() -> bool> SupervisedSocket<'_, F> {
         &mut self,
         mut attempt: impl FnMut(&UnixStream) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        while !(self.must_end)() {
+        while !(self.should_abort)() {
             match attempt(self.socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return result,

@@ -2,7 +2,7 @@
 //! XSL transformation.
 //!
 //! A thread cannot be stopped from outside, but a process can. A thread of the pool sends the
-//! request and waits. Meanwhile it charges the processor time and the memory of the child to the
+//! request and waits. Meanwhile it charges the CPU time and the memory of the child to the
 //! budget, and kills the child when the budget ends. A child that has stayed small serves the next
 //! request. A node without such work has no child.
 //!
@@ -16,18 +16,18 @@ use std::process::ExitCode;
 use callboard_util::work::{OverBudget, WorkBudget, WorkMemory};
 use parking_lot::Mutex;
 
-use super::child::{self, CHECK_EVERY, ComputeChild};
+use super::child::{self, CHECK_INTERVAL, ComputeChild};
 use crate::clock;
 
 /// The first argument with which this program is an evaluator.
 pub const SUBCOMMAND: &str = "__evaluate";
-/// The steps for one clock tick of processor time, which is 10 ms.
+/// The steps for one clock tick of CPU time, which is 10 ms.
 const STEPS_PER_TICK: u64 = 2_500_000;
-/// Bytes of a child that do not count as body memory. A child that has more after its answer is
+/// Bytes of a child that do not count as body memory. A child that has more after its response is
 /// ended.
 const FREE_BYTES: u64 = 16 << 20;
 
-/// Makes the answer to a request.
+/// Makes the response to a request.
 pub type Evaluate = fn(&[&str]) -> Vec<String>;
 
 /// There are never more than the pool has threads.
@@ -39,16 +39,16 @@ pub fn main(evaluate: Evaluate) -> ExitCode {
 }
 
 fn serve(mut socket: UnixStream, evaluate: Evaluate) -> io::Result<()> {
-    let answers = socket.try_clone()?;
+    let responses = socket.try_clone()?;
     let (sender, requests) = std::sync::mpsc::sync_channel::<Vec<u8>>(1);
     std::thread::Builder::new()
-        .stack_size(super::STACK)
+        .stack_size(super::STACK_BYTES)
         .spawn(move || {
             for request in requests {
-                let answer = std::panic::catch_unwind(|| {
-                    texts_of(&request).map(|request| evaluate(&request))
+                let response = std::panic::catch_unwind(|| {
+                    parse_list(&request).map(|request| evaluate(&request))
                 });
-                if !matches!(answer, Ok(Ok(answer)) if write_list(&answers, &answer).is_ok()) {
+                if !matches!(response, Ok(Ok(response)) if write_list(&responses, &response).is_ok()) {
                     std::process::exit(1);
                 }
             }
@@ -58,7 +58,10 @@ fn serve(mut socket: UnixStream, evaluate: Evaluate) -> io::Result<()> {
 }
 
 /// Blocks until a child has answered, or the budget has ended.
-pub(super) fn ask(request: &[&str], budget: &WorkBudget) -> Result<Vec<String>, OverBudget> {
+pub(super) fn evaluate_in_child(
+    request: &[&str],
+    budget: &WorkBudget,
+) -> Result<Vec<String>, OverBudget> {
     exchange(request, budget).map_err(|error| {
         budget.check().err().unwrap_or_else(|| {
             tracing::warn!(%error, "an evaluator process has failed");
@@ -73,25 +76,28 @@ fn exchange(request: &[&str], budget: &WorkBudget) -> io::Result<Vec<String>> {
     let mut meter = ChildMeter {
         child: &child,
         budget,
-        paid_ticks: child.ticks()?,
+        paid_ticks: child.cpu_ticks()?,
         memory: None,
     };
-    let mut charged = clock::runtime();
+    let mut charged_at = clock::runtime();
     let mut socket = child.socket(|| {
         let now = clock::runtime();
-        if now < charged + CHECK_EVERY {
+        if now < charged_at + CHECK_INTERVAL {
             return false;
         }
-        charged = now;
+        charged_at = now;
         meter.charge().is_err()
     });
     write_list(&mut socket, request)?;
-    let answer = read_list(&mut socket)?;
+    let response = read_list(&mut socket)?;
     drop(socket);
     if meter.charge()? == 0 {
         IDLE.lock().push(child);
     }
-    Ok(texts_of(&answer)?.into_iter().map(str::to_owned).collect())
+    Ok(parse_list(&response)?
+        .into_iter()
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Charges a budget for what a child uses.
@@ -105,13 +111,13 @@ struct ChildMeter<'a> {
 impl ChildMeter<'_> {
     /// Returns the bytes of the child that count as body memory.
     fn charge(&mut self) -> io::Result<u64> {
-        let unpaid = self.child.ticks()?.saturating_sub(self.paid_ticks);
+        let unpaid = self.child.cpu_ticks()?.saturating_sub(self.paid_ticks);
         self.paid_ticks += unpaid;
         // Each look costs a little, so that the budget also ends for a child that does not run.
         self.budget
             .spend(unpaid * STEPS_PER_TICK + STEPS_PER_TICK / 64)
             .map_err(io::Error::other)?;
-        let bytes = self.child.resident()?.saturating_sub(FREE_BYTES);
+        let bytes = self.child.resident_bytes()?.saturating_sub(FREE_BYTES);
         self.memory = None;
         self.memory = Some(self.budget.hold(bytes).map_err(io::Error::other)?);
         Ok(bytes)
@@ -143,7 +149,7 @@ fn read_list(socket: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(list)
 }
 
-fn texts_of(mut list: &[u8]) -> io::Result<Vec<&str>> {
+fn parse_list(mut list: &[u8]) -> io::Result<Vec<&str>> {
     let mut texts = Vec::new();
     while let Some((size, rest)) = list.split_first_chunk() {
         let (text, rest) = rest
@@ -164,7 +170,7 @@ mod tests {
         for texts in [&[][..], &[""], &["a", "", "ü\0\n"]] {
             let mut sent = Vec::new();
             write_list(&mut sent, texts).unwrap();
-            assert_eq!(texts_of(&read_list(&mut &*sent).unwrap()).unwrap(), texts);
+            assert_eq!(parse_list(&read_list(&mut &*sent).unwrap()).unwrap(), texts);
         }
     }
 }

@@ -98,7 +98,7 @@ kinds! {
     /// A Component names a broker on another host, and the user has not said that the built-in one
     /// is meant.
     BrokerNotReached = "broker-not-reached", critical: false;
-    /// The `/dapr/config` of an app has a mistake, so the app hosts no actors.
+    /// The `/dapr/config` of an app has an error, so the app hosts no actors.
     ActorConfigRefused = "actor-config-refused", critical: false;
     /// A node cannot open the port of an engine of the registry.
     EnginePortClosed = "engine-port-closed", critical: false;
@@ -166,7 +166,7 @@ impl ProblemKind {
     }
 
     /// The kind with this [name](Self::name), or [`Self::Other`].
-    pub fn named(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         Self::ALL
             .iter()
             .copied()

@@ -13,9 +13,9 @@ use super::{Problem, ProblemKind};
 use crate::clock;
 
 /// How long a past event stays in the list after it has last happened.
-const EVENT_LISTED_FOR: Duration = Duration::from_secs(3_600);
+const EVENT_RETENTION: Duration = Duration::from_secs(3_600);
 /// A past event that does not enter the list is logged only if none was logged within this time.
-const LOG_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const MIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The most subjects of one kind. Further ones are left out while the kind has that many.
 const MAX_SUBJECTS: usize = 32;
 /// Longer subjects and texts are cut.
@@ -38,8 +38,8 @@ impl NodeProblems {
 
     /// Removes a problem, if it is listed.
     pub fn clear(&self, kind: ProblemKind, subject: &str) {
-        if let Some(listed) = self.0.lock().kinds.get_mut(&kind) {
-            listed.remove(cut(subject));
+        if let Some(subjects) = self.0.lock().kinds.get_mut(&kind) {
+            subjects.remove(truncate(subject));
         }
     }
 
@@ -57,11 +57,11 @@ impl NodeProblems {
         let now = clock::monotonic();
         let mut table = self.0.lock();
         table.expire(now);
-        let line = table.takes_line(&problem, now).then(|| problem.to_string());
+        let line = table.should_log(&problem, now).then(|| problem.to_string());
         let kind = problem.kind.name();
         table.insert(
             Problem { count, ..problem },
-            now.saturating_add(EVENT_LISTED_FOR),
+            now.saturating_add(EVENT_RETENTION),
             clock::wall(),
         );
         drop(table);
@@ -85,11 +85,11 @@ impl NodeProblems {
             .collect()
     }
 
-    /// Lists a past event of an earlier process for the time that is `left`, and for an hour at
+    /// Lists a past event of an earlier process for the time that is `remaining`, and for an hour at
     /// most.
-    pub fn restore(&self, problem: Problem, left: Duration) {
-        if !left.is_zero() {
-            let expires = clock::monotonic().saturating_add(left.min(EVENT_LISTED_FOR));
+    pub fn restore(&self, problem: Problem, remaining: Duration) {
+        if !remaining.is_zero() {
+            let expires = clock::monotonic().saturating_add(remaining.min(EVENT_RETENTION));
             self.0.lock().insert(problem, expires, clock::wall());
         }
     }
@@ -107,29 +107,30 @@ struct ProblemTable {
     /// By kind and subject: the problem, and when it expires.
     kinds: BTreeMap<ProblemKind, BTreeMap<String, (Problem, Instant)>>,
     /// When a past event was last logged.
-    last_line: Option<Instant>,
+    last_logged_at: Option<Instant>,
 }
 
 impl ProblemTable {
     /// Whether the log gets this past event, which is about to be inserted.
-    fn takes_line(&mut self, problem: &Problem, now: Instant) -> bool {
-        let listed = self.kinds.entry(problem.kind).or_default();
-        let is_new = listed.len() < MAX_SUBJECTS && !listed.contains_key(cut(&problem.subject));
+    fn should_log(&mut self, problem: &Problem, now: Instant) -> bool {
+        let subjects = self.kinds.entry(problem.kind).or_default();
+        let is_new =
+            subjects.len() < MAX_SUBJECTS && !subjects.contains_key(truncate(&problem.subject));
         let is_logged = is_new
             || self
-                .last_line
-                .is_none_or(|last| now.saturating_since(last) >= LOG_AGAIN_AFTER);
+                .last_logged_at
+                .is_none_or(|last| now.saturating_since(last) >= MIN_LOG_INTERVAL);
         if is_logged {
-            self.last_line = Some(now);
+            self.last_logged_at = Some(now);
         }
         is_logged
     }
 
     fn insert(&mut self, problem: Problem, expires: Instant, wall: Timestamp) {
-        let listed = self.kinds.entry(problem.kind).or_default();
-        let subject = cut(&problem.subject);
-        let earlier = listed.remove(subject).map(|(earlier, _)| earlier);
-        if listed.len() >= MAX_SUBJECTS {
+        let subjects = self.kinds.entry(problem.kind).or_default();
+        let subject = truncate(&problem.subject);
+        let earlier = subjects.remove(subject).map(|(earlier, _)| earlier);
+        if subjects.len() >= MAX_SUBJECTS {
             return;
         }
         let began = earlier
@@ -139,22 +140,22 @@ impl ProblemTable {
         let merged = Problem {
             kind: problem.kind,
             subject: subject.to_owned(),
-            what: cut(&problem.what).to_owned(),
-            advice: cut(&problem.advice).to_owned(),
+            what: truncate(&problem.what).to_owned(),
+            advice: truncate(&problem.advice).to_owned(),
             since: Some(problem.since.unwrap_or(began)),
             count: earlier
                 .map_or(0, |earlier| earlier.count)
                 .saturating_add(problem.count),
         };
-        listed.insert(subject.to_owned(), (merged, expires));
+        subjects.insert(subject.to_owned(), (merged, expires));
     }
 
     fn replace(&mut self, kind: ProblemKind, problems: Vec<Problem>, wall: Timestamp) {
-        if let Some(listed) = self.kinds.get_mut(&kind) {
-            listed.retain(|subject, _| {
+        if let Some(subjects) = self.kinds.get_mut(&kind) {
+            subjects.retain(|subject, _| {
                 problems
                     .iter()
-                    .any(|problem| cut(&problem.subject) == subject.as_str())
+                    .any(|problem| truncate(&problem.subject) == subject.as_str())
             });
         }
         for problem in problems {
@@ -167,8 +168,8 @@ impl ProblemTable {
     }
 
     fn expire(&mut self, now: Instant) {
-        for listed in self.kinds.values_mut() {
-            listed.retain(|_, (_, expires)| now < *expires);
+        for subjects in self.kinds.values_mut() {
+            subjects.retain(|_, (_, expires)| now < *expires);
         }
     }
 
@@ -181,7 +182,7 @@ impl ProblemTable {
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }
 
@@ -192,7 +193,7 @@ mod tests {
     const KIND: ProblemKind = ProblemKind::EventsDropped;
 
     fn about(subject: &str) -> Problem {
-        Problem::new(KIND, "what", "advice").about(subject)
+        Problem::new(KIND, "what", "advice").with_subject(subject)
     }
 
     #[test]
@@ -244,7 +245,7 @@ mod tests {
     #[test]
     fn a_new_event_is_logged_and_a_repetition_only_after_a_pause() {
         let mut table = ProblemTable::default();
-        let later = Instant(0).saturating_add(LOG_AGAIN_AFTER);
+        let later = Instant(0).saturating_add(MIN_LOG_INTERVAL);
         let logged = [
             ("a", Instant(0)),
             ("a", Instant(0)),
@@ -253,7 +254,7 @@ mod tests {
             ("b", later),
         ]
         .map(|(subject, now)| {
-            let is_logged = table.takes_line(&about(subject), now);
+            let is_logged = table.should_log(&about(subject), now);
             table.insert(about(subject), Instant::MAX, Timestamp(1));
             is_logged
         });
@@ -267,7 +268,9 @@ mod tests {
             problems.record(about(&number.to_string()), 1);
         }
         let long = "€".repeat(MAX_TEXT_BYTES);
-        problems.raise(Problem::new(ProblemKind::DiskFull, long.as_str(), "").about(long.as_str()));
+        problems.raise(
+            Problem::new(ProblemKind::DiskFull, long.as_str(), "").with_subject(long.as_str()),
+        );
         assert_eq!(problems.list().len(), MAX_SUBJECTS + 1);
         assert!(
             problems

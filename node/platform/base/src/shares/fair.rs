@@ -17,12 +17,12 @@ pub const SHARE: usize = 3;
 /// The same for all users of a group together: they leave an eighth.
 const GROUP_SHARE: usize = 7;
 /// How many counters each of the two rows has.
-const ROW: usize = 1_024;
+const ROW_LEN: usize = 1_024;
 
 /// A number of permits, of which no user gets all.
 #[derive(Debug)]
 pub struct FairShares {
-    most: usize,
+    capacity: usize,
     taken: AtomicUsize,
     counters: Box<[AtomicU32]>,
     hasher: RandomState,
@@ -38,11 +38,11 @@ pub struct FairPermit {
 }
 
 impl FairShares {
-    /// `most`: the number of permits.
-    pub fn new(most: usize) -> Arc<Self> {
-        let counters = (0..2 * ROW).map(|_| AtomicU32::new(0)).collect();
+    /// `capacity`: the number of permits.
+    pub fn new(capacity: usize) -> Arc<Self> {
+        let counters = (0..2 * ROW_LEN).map(|_| AtomicU32::new(0)).collect();
         Arc::new(Self {
-            most,
+            capacity,
             taken: AtomicUsize::new(0),
             counters,
             hasher: RandomState::new(),
@@ -50,28 +50,37 @@ impl FairShares {
     }
 
     /// A permit for `user`. `None`: it has its share, or all permits are taken.
-    pub fn take(self: &Arc<Self>, user: impl Hash) -> Option<FairPermit> {
-        self.permit(self.hasher.hash_one(user), None)
+    pub fn try_acquire(self: &Arc<Self>, user: impl Hash) -> Option<FairPermit> {
+        self.try_acquire_hashed(self.hasher.hash_one(user), None)
     }
 
-    /// Like [`take`](Self::take), for one of the users of a group. The group as a whole leaves
+    /// Like [`take`](Self::try_acquire), for one of the users of a group. The group as a whole leaves
     /// permits, too.
-    pub fn take_within(self: &Arc<Self>, group: impl Hash, user: impl Hash) -> Option<FairPermit> {
+    pub fn try_acquire_in_group(
+        self: &Arc<Self>,
+        group: impl Hash,
+        user: impl Hash,
+    ) -> Option<FairPermit> {
         let group = self.hasher.hash_one(group);
-        self.permit(self.hasher.hash_one((group, user)), Some(group))
+        self.try_acquire_hashed(self.hasher.hash_one((group, user)), Some(group))
     }
 
     /// Whether less than an eighth of the permits is free. A single user does not cause that.
     pub fn is_crowded(&self) -> bool {
-        self.most.saturating_sub(self.taken.load(Ordering::Relaxed)) < self.most / 8
+        self.capacity
+            .saturating_sub(self.taken.load(Ordering::Relaxed))
+            < self.capacity / 8
     }
 
-    fn permit(self: &Arc<Self>, user: u64, group: Option<u64>) -> Option<FairPermit> {
+    fn try_acquire_hashed(self: &Arc<Self>, user: u64, group: Option<u64>) -> Option<FairPermit> {
         // The wanted permit is one of the free ones.
         let free = self
-            .most
+            .capacity
             .saturating_sub(self.taken.fetch_add(1, Ordering::Relaxed));
-        let (of_user, of_group) = (self.count(user), group.map_or(0, |group| self.count(group)));
+        let (of_user, of_group) = (
+            self.increment(user),
+            group.map_or(0, |group| self.increment(group)),
+        );
         // If it is refused, dropping it lowers the counts again.
         let permit = FairPermit {
             shares: self.clone(),
@@ -83,17 +92,17 @@ impl FairShares {
     }
 
     /// Counts one more permit under `hash`, and returns how many it has then.
-    fn count(&self, hash: u64) -> usize {
+    fn increment(&self, hash: u64) -> usize {
         let [first, second] = self
-            .counters_of(hash)
+            .counters_for(hash)
             .map(|counter| counter.fetch_add(1, Ordering::Relaxed));
         first.min(second) as usize + 1
     }
 
-    fn counters_of(&self, hash: u64) -> [&AtomicU32; 2] {
+    fn counters_for(&self, hash: u64) -> [&AtomicU32; 2] {
         [
-            &self.counters[hash as usize % ROW],
-            &self.counters[ROW + (hash >> 32) as usize % ROW],
+            &self.counters[hash as usize % ROW_LEN],
+            &self.counters[ROW_LEN + (hash >> 32) as usize % ROW_LEN],
         ]
     }
 }
@@ -101,7 +110,7 @@ impl FairShares {
 impl Drop for FairPermit {
     fn drop(&mut self) {
         for hash in std::iter::once(self.user).chain(self.group) {
-            for counter in self.shares.counters_of(hash) {
+            for counter in self.shares.counters_for(hash) {
                 counter.fetch_sub(1, Ordering::Relaxed);
             }
         }
@@ -134,20 +143,20 @@ impl RequestShares {
         }
     }
 
-    /// See [`FairShares::take`]. `version` is that of the request.
-    pub fn take(&self, version: Version, user: impl Hash) -> Option<RequestPermit> {
-        self.both(version, self.requests.hasher.hash_one(user), None)
+    /// See [`FairShares::try_acquire`]. `version` is that of the request.
+    pub fn try_acquire(&self, version: Version, user: impl Hash) -> Option<RequestPermit> {
+        self.try_acquire_both(version, self.requests.hasher.hash_one(user), None)
     }
 
-    /// See [`FairShares::take_within`].
-    pub fn take_within(
+    /// See [`FairShares::try_acquire_in_group`].
+    pub fn try_acquire_in_group(
         &self,
         version: Version,
         group: impl Hash,
         user: impl Hash,
     ) -> Option<RequestPermit> {
         let group = self.requests.hasher.hash_one(group);
-        self.both(
+        self.try_acquire_both(
             version,
             self.requests.hasher.hash_one((group, user)),
             Some(group),
@@ -155,14 +164,19 @@ impl RequestShares {
     }
 
     /// Both limits count under the same hashes.
-    fn both(&self, version: Version, user: u64, group: Option<u64>) -> Option<RequestPermit> {
+    fn try_acquire_both(
+        &self,
+        version: Version,
+        user: u64,
+        group: Option<u64>,
+    ) -> Option<RequestPermit> {
         let connection = if version == Version::HTTP_2 {
             None
         } else {
-            Some(self.connections.permit(user, group)?)
+            Some(self.connections.try_acquire_hashed(user, group)?)
         };
         Some(RequestPermit {
-            _request: self.requests.permit(user, group)?,
+            _request: self.requests.try_acquire_hashed(user, group)?,
             _connection: connection,
         })
     }
@@ -179,40 +193,42 @@ mod tests {
     #[test]
     fn users_that_hang_leave_permits_for_others() {
         let shares = FairShares::new(100);
-        let first = as_many_as_possible(|| shares.take("hangs"));
+        let first = as_many_as_possible(|| shares.try_acquire("hangs"));
         assert!(!shares.is_crowded());
-        let second = as_many_as_possible(|| shares.take("hangs, too"));
+        let second = as_many_as_possible(|| shares.try_acquire("hangs, too"));
         assert_eq!((first.len(), second.len()), (75, 19));
         assert!(shares.is_crowded());
-        assert!(shares.take("lives").is_some() && shares.take("hangs").is_none());
+        assert!(shares.try_acquire("lives").is_some() && shares.try_acquire("hangs").is_none());
         drop(first);
-        assert!(shares.take("hangs").is_some());
+        assert!(shares.try_acquire("hangs").is_some());
     }
 
     #[test]
     fn many_users_get_no_more_than_all_permits() {
         let shares = FairShares::new(10);
-        let taken: Vec<_> = (0..20).filter_map(|user| shares.take(user)).collect();
+        let taken: Vec<_> = (0..20)
+            .filter_map(|user| shares.try_acquire(user))
+            .collect();
         assert_eq!(taken.len(), 10);
     }
 
     #[test]
     fn a_user_leaves_permits_to_its_group_and_a_group_to_other_groups() {
         let shares = FairShares::new(100);
-        let first = as_many_as_possible(|| shares.take_within("hangs", 0));
+        let first = as_many_as_possible(|| shares.try_acquire_in_group("hangs", 0));
         let others: Vec<_> = (1..100)
-            .filter_map(|client| shares.take_within("hangs", client))
+            .filter_map(|client| shares.try_acquire_in_group("hangs", client))
             .collect();
         assert_eq!((first.len(), others.len()), (75, 13));
-        assert!(shares.take_within("lives", 0).is_some());
+        assert!(shares.try_acquire_in_group("lives", 0).is_some());
     }
 
     #[test]
     fn only_requests_over_http1_are_limited_by_connections() {
         let shares = RequestShares::new(100, 32);
-        let over_http1 = as_many_as_possible(|| shares.take(Version::HTTP_11, "hangs"));
-        let over_http2 = as_many_as_possible(|| shares.take(Version::HTTP_2, "hangs"));
+        let over_http1 = as_many_as_possible(|| shares.try_acquire(Version::HTTP_11, "hangs"));
+        let over_http2 = as_many_as_possible(|| shares.try_acquire(Version::HTTP_2, "hangs"));
         assert_eq!((over_http1.len(), over_http2.len()), (21, 75 - 21));
-        assert!(shares.take(Version::HTTP_11, "lives").is_some());
+        assert!(shares.try_acquire(Version::HTTP_11, "lives").is_some());
     }
 }

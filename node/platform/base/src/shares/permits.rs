@@ -18,21 +18,21 @@ const RESERVED: usize = 16;
 #[derive(Debug)]
 pub struct PermitShares {
     common: Arc<Semaphore>,
-    for_each: usize,
+    reserved_per_user: usize,
     reserved: Mutex<HashMap<String, Arc<Semaphore>>>,
 }
 
 impl PermitShares {
     /// `common` permits for all users, and 16 more for each one.
     pub fn new(common: usize) -> Self {
-        Self::reserving(common, RESERVED)
+        Self::with_reserved(common, RESERVED)
     }
 
-    /// `common` permits for all users, and `for_each` more for each one.
-    pub fn reserving(common: usize, for_each: usize) -> Self {
+    /// `common` permits for all users, and `reserved_per_user` more for each one.
+    pub fn with_reserved(common: usize, reserved_per_user: usize) -> Self {
         Self {
             common: Arc::new(Semaphore::new(common)),
-            for_each,
+            reserved_per_user,
             reserved: Mutex::default(),
         }
     }
@@ -66,13 +66,13 @@ impl PermitShares {
 
     fn reserved_for(&self, user: &str) -> Arc<Semaphore> {
         let mut users = self.reserved.lock();
-        if let Some(known) = users.get(user) {
-            return known.clone();
+        if let Some(existing) = users.get(user) {
+            return existing.clone();
         }
         if users.len() >= MAX_USERS {
             users.retain(|_, permits| Arc::strong_count(permits) > 1);
         }
-        let permits = Arc::new(Semaphore::new(self.for_each));
+        let permits = Arc::new(Semaphore::new(self.reserved_per_user));
         users.insert(user.to_owned(), permits.clone());
         permits
     }
@@ -84,7 +84,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_user_whose_work_hangs_leaves_permits_to_the_others() {
-        let permits = PermitShares::reserving(2, 1);
+        let permits = PermitShares::with_reserved(2, 1);
         let mut held: Vec<_> = (0..10).map_while(|_| permits.try_permit("hangs")).collect();
         assert_eq!(held.len(), 3);
         let mut next = Box::pin(permits.permit("hangs"));

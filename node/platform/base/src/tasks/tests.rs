@@ -1,4 +1,4 @@
-//! `Tasks::carry`: work that runs to its end even if its caller leaves.
+//! `Tasks::run_to_completion`: work that runs to its end even if its caller leaves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 async fn carried_work_runs_in_its_callers_task_while_the_caller_waits() {
     let tasks = Tasks::new();
     let name = tokio::task::try_id();
-    let (answer, ran_in) = tasks
-        .carry("test", async { (7, tokio::task::try_id()) })
+    let (response, ran_in) = tasks
+        .run_to_completion("test", async { (7, tokio::task::try_id()) })
         .await;
-    assert_eq!((answer, ran_in), (7, name));
+    assert_eq!((response, ran_in), (7, name));
     tasks.join().await;
 }
 
@@ -26,7 +26,7 @@ async fn carried_work_continues_when_its_caller_leaves() {
     let tasks = Tasks::new();
     let (start, (done, end)) = (Arc::new(Notify::new()), oneshot::channel());
     let gate = start.clone();
-    let mut work = Box::pin(tasks.carry("test", async move {
+    let mut work = Box::pin(tasks.run_to_completion("test", async move {
         gate.notified().await;
         done.send("done").expect("the test waits");
     }));
@@ -44,7 +44,7 @@ async fn carried_work_continues_when_its_caller_leaves() {
 async fn carried_work_runs_even_if_its_caller_leaves_before_the_first_poll() {
     let tasks = Tasks::new();
     let (done, end) = oneshot::channel();
-    drop(tasks.carry(
+    drop(tasks.run_to_completion(
         "test",
         async move { done.send("done").expect("the test waits") },
     ));
@@ -60,7 +60,7 @@ async fn join_does_not_wait_for_work_that_ends_with_the_services() {
     let tasks = Tasks::new();
     drop(
         tasks
-            .carry("test", std::future::pending::<()>())
+            .run_to_completion("test", std::future::pending::<()>())
             .until_stop(),
     );
     tokio::time::timeout(TIMEOUT, tasks.join())
@@ -73,7 +73,7 @@ async fn join_waits_for_work_whose_caller_has_left() {
     let tasks = Tasks::new();
     let start = Arc::new(Notify::new());
     let gate = start.clone();
-    drop(tasks.carry("test", async move { gate.notified().await }));
+    drop(tasks.run_to_completion("test", async move { gate.notified().await }));
     let mut joined = Box::pin(tasks.join());
     assert!(futures_util::poll!(&mut joined).is_pending());
     start.notify_one();

@@ -1,4 +1,4 @@
-//! The configuration document, as each SDK writes it, and with mistakes.
+//! The configuration document, as each SDK writes it, and with errors.
 
 use proptest::prelude::*;
 
@@ -299,7 +299,7 @@ fn the_digest_depends_on_the_meaning_and_not_on_the_spelling() {
 fn a_reentrant_type_that_should_commit_at_the_end_of_a_turn_is_not_hosted() {
     let body = r#"{"entities":["A","B","C"],"entitiesConfig":[{"entities":["C"],"reentrancy":{"enabled":true}}]}"#;
     let all = hosted(body);
-    let (left, refused) = all.committing_at_turn_end(&["A".to_owned(), "C".to_owned()]);
+    let (left, refused) = all.with_commit_at_turn_end(&["A".to_owned(), "C".to_owned()]);
     let flags: Vec<_> = left
         .types
         .iter()

@@ -39,7 +39,7 @@ struct BrokerDeclaration {
 }
 
 impl AliasEntry {
-    fn has_server_of(&self, component: &PubsubComponent) -> bool {
+    fn has_same_server(&self, component: &PubsubComponent) -> bool {
         component.server.is_some()
             && self
                 .apps
@@ -73,32 +73,31 @@ impl AliasTable {
     }
 
     /// The stored names that have the broker of this component, but not its topics.
-    pub fn apart_from(&self, component: &PubsubComponent) -> BTreeSet<String> {
+    pub fn unshared_names(&self, component: &PubsubComponent) -> BTreeSet<String> {
         let stored = self.stored_name(&component.name);
-        let apart = self
+        let unshared = self
             .names
             .values()
-            .filter(|entry| entry.has_server_of(component) && entry.stored != stored);
-        apart.map(|entry| entry.stored.clone()).collect()
+            .filter(|entry| entry.has_same_server(component) && entry.stored != stored);
+        unshared.map(|entry| entry.stored.clone()).collect()
     }
 
     /// The names whose use [`declare`](Self::declare) must know. There are none unless a component
     /// is new.
     pub fn names_to_inspect(&self, components: &[Arc<PubsubComponent>]) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
-        for new in components
-            .iter()
-            .filter(|one| one.server.is_some() && !self.names.contains_key(&one.name))
-        {
+        for new in components.iter().filter(|component| {
+            component.server.is_some() && !self.names.contains_key(&component.name)
+        }) {
             names.insert(new.name.clone());
-            names.extend(self.apart_from(new));
+            names.extend(self.unshared_names(new));
         }
         if !names.is_empty() {
             // A known name may get the address of a new one at the same time.
             names.extend(
                 components
                     .iter()
-                    .map(|one| self.stored_name(&one.name).to_owned()),
+                    .map(|component| self.stored_name(&component.name).to_owned()),
             );
         }
         names
@@ -108,8 +107,8 @@ impl AliasTable {
     pub fn declare(&mut self, app_id: &str, components: &[Arc<PubsubComponent>], used: &UsedNames) {
         let mut components = components.to_vec();
         // New names come last, so that they find the others.
-        components.sort_by_key(|one| {
-            !self.names.contains_key(&one.name) && !used.contains_key(&one.name)
+        components.sort_by_key(|component| {
+            !self.names.contains_key(&component.name) && !used.contains_key(&component.name)
         });
         for component in &components {
             if component.server.is_some() && !self.names.contains_key(&component.name) {
@@ -128,7 +127,7 @@ impl AliasTable {
                 continue;
             };
             // The table does not grow with apps that add nothing.
-            let adds_server = component.server.is_some() && !entry.has_server_of(component);
+            let adds_server = component.server.is_some() && !entry.has_same_server(component);
             if adds_server || !component.protected.is_empty() || entry.apps.contains_key(app_id) {
                 let declared = BrokerDeclaration {
                     server: component.server.clone(),
@@ -149,14 +148,14 @@ impl AliasTable {
         if used.contains_key(&new.name) {
             return None;
         }
-        self.apart_from(new).into_iter().find(|stored| {
+        self.unshared_names(new).into_iter().find(|stored| {
             // Any app may have published the events of an open topic. They must not reach a
             // protected one.
             let is_open = |topic: &str| {
                 !self
                     .names
                     .values()
-                    .any(|one| one.stored == *stored && one.protects(topic))
+                    .any(|entry| entry.stored == *stored && entry.protects(topic))
             };
             !used
                 .get(stored)
@@ -226,7 +225,7 @@ mod tests {
         };
         let mut component =
             PubsubComponent::read(name, "pubsub.redis", "v1", &settings, user).unwrap();
-        component.server = ServerIdentity::of("pubsub.redis", |name| {
+        component.server = ServerIdentity::from_settings("pubsub.redis", |name| {
             (name == "redisHost").then(|| host.to_owned())
         });
         Arc::new(component)

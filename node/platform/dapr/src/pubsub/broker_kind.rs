@@ -34,7 +34,7 @@ pub enum BrokerKind {
 
 impl BrokerKind {
     /// The broker that a `spec.type` names, such as `pubsub.redis`. Capital letters do not matter.
-    pub fn of(component_type: &str) -> Self {
+    pub fn from_component_type(component_type: &str) -> Self {
         match component_type
             .to_ascii_lowercase()
             .trim_start_matches("pubsub.")

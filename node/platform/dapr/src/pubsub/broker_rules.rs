@@ -9,16 +9,16 @@
 //!   of_subscription   what the topic and the metadata of a subscription ask for
 //! ```
 
-mod of_component;
-mod of_publish;
-mod of_subscription;
+mod component_rules;
+mod publish_terms;
+mod subscription_terms;
 mod table;
 mod values;
 
-pub use of_component::PubsubRules;
-pub(crate) use of_component::{is_setting, is_setting_of};
-pub(crate) use of_publish::PublishTerms;
-pub use of_subscription::{BindingKey, SubscriptionTerms};
+pub use component_rules::PubsubRules;
+pub(crate) use component_rules::{is_setting, is_setting_for};
+pub(crate) use publish_terms::PublishTerms;
+pub use subscription_terms::{BindingKey, SubscriptionTerms};
 pub use table::ROUTING_KEY;
 pub use values::RuleError;
 

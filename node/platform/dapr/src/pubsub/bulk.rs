@@ -21,7 +21,7 @@ pub const MAX_ENTRIES: usize = 10_000;
 /// One event of a bulk publish. It borrows from its request what it can.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishEntry<'a> {
-    /// Names the entry in the answer. It is not the id of the event.
+    /// Names the entry in the response. It is not the id of the event.
     pub id: Cow<'a, str>,
     /// What a single publish has as its body.
     pub data: Cow<'a, [u8]>,
@@ -114,11 +114,11 @@ pub fn check_entries(entries: &[PublishEntry<'_>]) -> Result<(), Error> {
 fn read_entry<'a>(fields: &JsonFields<'a>) -> Result<PublishEntry<'a>, Error> {
     let content_type = fields.text("contentType")?.unwrap_or_default();
     let text = || fields.text("event").ok().flatten();
-    let data = match ContentKind::of(&content_type) {
+    let data = match ContentKind::from_content_type(&content_type) {
         ContentKind::Json | ContentKind::CloudEvent => {
-            Some(bytes_of(compact(fields.raw("event").unwrap_or("null"))))
+            Some(into_bytes(compact(fields.raw("event").unwrap_or("null"))))
         }
-        ContentKind::Text => text().map(bytes_of),
+        ContentKind::Text => text().map(into_bytes),
         ContentKind::Binary => text()
             .and_then(|text| STANDARD.decode(&*text).ok())
             .map(Cow::Owned),
@@ -134,7 +134,7 @@ fn read_entry<'a>(fields: &JsonFields<'a>) -> Result<PublishEntry<'a>, Error> {
     })
 }
 
-fn bytes_of(text: Cow<'_, str>) -> Cow<'_, [u8]> {
+fn into_bytes(text: Cow<'_, str>) -> Cow<'_, [u8]> {
     match text {
         Cow::Borrowed(text) => text.as_bytes().into(),
         Cow::Owned(text) => text.into_bytes().into(),

@@ -50,14 +50,14 @@ const POSITION: &[&str] = &[
 const START_TIME: &[&str] = &["startTime"];
 const START_SEQUENCE: &[&str] = &["startSequence"];
 const RETENTION: &[&str] = &["retention"];
-const MAX_EVENTS: &[&str] = &["maxEvents", LENGTH_OF_REDIS];
+const MAX_EVENTS: &[&str] = &["maxEvents", REDIS_MAX_LENGTH];
 const MAX_BYTES: &[&str] = &["maxBytes"];
 const MAX_AGE: &[&str] = &["maxAge", "streamTTL"];
 const WHEN_FULL: &[&str] = &["whenFull"];
 const ORDER: &[&str] = &["order"];
 /// Redis removes the oldest events at this length.
-const LENGTH_OF_REDIS: &str = "maxLenApprox";
-const KNOWN: [&[&str]; 15] = [
+const REDIS_MAX_LENGTH: &str = "maxLenApprox";
+const KNOWN_SETTINGS: [&[&str]; 15] = [
     &SCOPE_SETTINGS,
     GROUP,
     CONCURRENCY,
@@ -180,7 +180,7 @@ pub fn is_valid_name(name: &str) -> bool {
 
 /// Whether a setting with this name has an effect for some type. Capital letters do not matter.
 pub fn is_known_setting(name: &str) -> bool {
-    KNOWN
+    KNOWN_SETTINGS
         .into_iter()
         .flatten()
         .any(|known| known.eq_ignore_ascii_case(name.trim()))
@@ -191,12 +191,12 @@ pub fn is_known_setting(name: &str) -> bool {
 fn is_ignored(kind: &str, name: &str) -> bool {
     !is_known_setting(name)
         || broker_rules::is_setting(name)
-            && !broker_rules::is_setting_of(BrokerKind::of(kind), name)
+            && !broker_rules::is_setting_for(BrokerKind::from_component_type(kind), name)
 }
 
 impl PubsubComponent {
     /// The component of an app if no file defines one.
-    pub fn of_app(app_id: &str) -> Self {
+    pub fn default_for_app(app_id: &str) -> Self {
         Self {
             name: DEFAULT_PUBSUB.to_owned(),
             kind: "pubsub.callboard".to_owned(),
@@ -228,11 +228,12 @@ impl PubsubComponent {
         settings: &[(String, String)],
         user: ComponentUser<'_>,
     ) -> Result<Self, Error> {
-        let given = GivenSettings::new(settings, user)?;
-        let group = given.find(GROUP).map_or(user.app_id, |(_, group)| group);
-        let rules = PubsubRules::read(BrokerKind::of(kind), user.app_id, |name| {
-            Some(given.find(&[name])?.1)
-        })?;
+        let values = ExpandedSettings::new(settings, user)?;
+        let group = values.find(GROUP).map_or(user.app_id, |(_, group)| group);
+        let rules =
+            PubsubRules::read(BrokerKind::from_component_type(kind), user.app_id, |name| {
+                Some(values.find(&[name])?.1)
+            })?;
         let group = rules.group.as_deref().unwrap_or(group);
         if rules
             .dead_letter_topic
@@ -241,9 +242,9 @@ impl PubsubComponent {
         {
             return Err(Error::Name("dead letter topic"));
         }
-        for (what, text) in [("component", name), ("consumer group", group)] {
+        for (subject, text) in [("component", name), ("consumer group", group)] {
             if !is_valid_name(text) {
-                return Err(Error::Name(what));
+                return Err(Error::Name(subject));
             }
         }
         let has_namespace = settings
@@ -256,7 +257,7 @@ impl PubsubComponent {
             is_local: kind == IN_MEMORY,
             group: group.to_owned(),
             is_group_ephemeral: !user.uuid.is_empty() && group.contains(user.uuid),
-            settings: given.with_rules(given.of_broker()?, &rules),
+            settings: values.with_rules(values.broker_settings()?, &rules),
             rules,
             ignored: settings
                 .iter()
@@ -269,12 +270,12 @@ impl PubsubComponent {
                 String::new()
             },
             scopes: TopicScopes {
-                allowed: given.topics(ALLOWED),
-                protected: given.topics(PROTECTED),
-                publishing: given.topics_by_app(PUBLISHING)?.remove(user.app_id),
-                subscribing: given.topics_by_app(SUBSCRIBING)?.remove(user.app_id),
+                allowed: values.topics(ALLOWED),
+                protected: values.topics(PROTECTED),
+                publishing: values.topics_by_app(PUBLISHING)?.remove(user.app_id),
+                subscribing: values.topics_by_app(SUBSCRIBING)?.remove(user.app_id),
             },
-            protected: given.protected_topics(if has_namespace { user.namespace } else { "" })?,
+            protected: values.protected_topics(if has_namespace { user.namespace } else { "" })?,
             server: None,
             is_remote: false,
             sharing: TopicSharing::default(),
@@ -283,24 +284,24 @@ impl PubsubComponent {
 
     /// The pause after a failed attempt, counted from 1, if the settings of the named broker give
     /// one.
-    pub fn listed_pause(&self, attempt: u32) -> Option<Duration> {
-        let pauses = &self.rules.pauses;
-        let listed = pauses
+    pub fn configured_retry_delay(&self, attempt: u32) -> Option<Duration> {
+        let delays = &self.rules.retry_delays;
+        let delay = delays
             .get(attempt.saturating_sub(1) as usize)
-            .or(pauses.last());
-        listed
+            .or(delays.last());
+        delay
             .copied()
             .filter(|_| self.settings.first_retry.is_none())
     }
 
     /// Whether the scopes let the app publish to this topic.
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.scopes.allow(self.scopes.publishing.as_ref(), topic)
+        self.scopes.allows(self.scopes.publishing.as_ref(), topic)
             && !self
                 .sharing
                 .no_publishing
                 .iter()
-                .any(|closed| self.own_topic(closed) == Some(topic))
+                .any(|closed| self.app_topic(closed) == Some(topic))
     }
 
     /// Whether the scopes let the app subscribe to this topic. A name with a wildcard must be
@@ -315,7 +316,7 @@ impl PubsubComponent {
             .sharing
             .no_subscribing
             .iter()
-            .filter_map(|one| self.own_topic(one))
+            .filter_map(|name| self.app_topic(name))
             .collect();
         let protected = self
             .scopes
@@ -324,9 +325,9 @@ impl PubsubComponent {
             .map(String::as_str)
             .chain(closed.iter().copied());
         let allows = |topic: &str| {
-            self.scopes.allow(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic)
+            self.scopes.allows(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic)
         };
-        allows(topic) && protected.filter(|one| covers(&pattern, one)).all(allows)
+        allows(topic) && protected.filter(|name| covers(&pattern, name)).all(allows)
     }
 
     /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name
@@ -336,7 +337,7 @@ impl PubsubComponent {
     }
 
     /// The inverse of [`Self::stored_topic`]. `None`: the app cannot name this topic.
-    fn own_topic<'a>(&self, stored: &'a str) -> Option<&'a str> {
+    fn app_topic<'a>(&self, stored: &'a str) -> Option<&'a str> {
         stored.strip_prefix(self.topic_prefix.as_str())
     }
 
@@ -359,18 +360,21 @@ struct TopicScopes {
 }
 
 impl TopicScopes {
-    fn allow(&self, own: Option<&BTreeSet<String>>, topic: &str) -> bool {
+    fn allows(&self, app_topics: Option<&BTreeSet<String>>, topic: &str) -> bool {
         let is_allowed = self.allowed.is_empty() || self.allowed.contains(topic);
-        is_allowed && own.map_or(!self.protected.contains(topic), |own| own.contains(topic))
+        is_allowed
+            && app_topics.map_or(!self.protected.contains(topic), |app_topics| {
+                app_topics.contains(topic)
+            })
     }
 }
 
 /// The known settings that have a value, without placeholders.
-struct GivenSettings(Vec<(String, String)>);
+struct ExpandedSettings(Vec<(String, String)>);
 
-impl GivenSettings {
+impl ExpandedSettings {
     fn new(settings: &[(String, String)], user: ComponentUser<'_>) -> Result<Self, Error> {
-        let mut given = Vec::new();
+        let mut values = Vec::new();
         let known = settings.iter().filter(|(name, _)| is_known_setting(name));
         for (name, value) in known.filter(|(_, value)| !value.trim().is_empty()) {
             if value.contains("{podName}") && user.pod_name.is_empty() {
@@ -387,29 +391,28 @@ impl GivenSettings {
                 )
                 .replace("{podName}", user.pod_name)
                 .replace(UUID_PLACEHOLDER, user.uuid);
-            given.push((name.trim().to_owned(), value));
+            values.push((name.trim().to_owned(), value));
         }
-        Ok(Self(given))
+        Ok(Self(values))
     }
 
-    fn of_broker(&self) -> Result<BrokerSettings, Error> {
+    fn broker_settings(&self) -> Result<BrokerSettings, Error> {
         const NUMBER: &str = "a whole number";
         // For the other brokers, zero means "no limit" or "the default".
         let count = |names| {
-            self.parsed(names, NUMBER, |text| text.parse::<u32>().ok())
+            self.parse(names, NUMBER, |text| text.parse::<u32>().ok())
                 .map(positive)
         };
         let span = |names| {
-            self.parsed(names, "a duration such as 30s", duration)
+            self.parse(names, "a duration such as 30s", parse_duration)
                 .map(positive)
         };
-        let is_length_of_redis = self
+        let is_redis_max_length = self
             .find(MAX_EVENTS)
-            .is_some_and(|(name, _)| name == LENGTH_OF_REDIS);
-        let max_events =
-            positive(self.parsed(MAX_EVENTS, NUMBER, |text| text.parse::<u64>().ok())?);
+            .is_some_and(|(name, _)| name == REDIS_MAX_LENGTH);
+        let max_events = positive(self.parse(MAX_EVENTS, NUMBER, |text| text.parse::<u64>().ok())?);
         let when_full = self.choice(WHEN_FULL, "refuse or dropOldest", ["refuse", "dropOldest"])?;
-        let concurrency = self.parsed(CONCURRENCY, NUMBER, |text| match text {
+        let concurrency = self.parse(CONCURRENCY, NUMBER, |text| match text {
             // The words of RabbitMQ's component.
             "single" => Some(1),
             "parallel" => Some(0),
@@ -421,15 +424,15 @@ impl GivenSettings {
             first_retry: span(FIRST_RETRY)?,
             processing_timeout: span(PROCESSING_TIMEOUT)?,
             start: self.start()?,
-            retention: self.parsed(RETENTION, "a duration such as 24h", |text| {
+            retention: self.parse(RETENTION, "a duration such as 24h", |text| {
                 parse_go_duration(text).ok()
             })?,
             max_events,
-            max_bytes: positive(self.parsed(MAX_BYTES, "a size such as 512Mi", |text| {
+            max_bytes: positive(self.parse(MAX_BYTES, "a size such as 512Mi", |text| {
                 quantity::parse(text).ok()
             })?),
             max_age: span(MAX_AGE)?,
-            drops_oldest: when_full.unwrap_or(is_length_of_redis && max_events.is_some()),
+            drops_oldest: when_full.unwrap_or(is_redis_max_length && max_events.is_some()),
             is_spread: self
                 .choice(ORDER, "topic or none", ["topic", "none"])?
                 .unwrap_or(false),
@@ -437,38 +440,38 @@ impl GivenSettings {
     }
 
     /// Fills what the file says only in the names of its broker.
-    fn with_rules(&self, own: BrokerSettings, rules: &PubsubRules) -> BrokerSettings {
+    fn with_rules(&self, settings: BrokerSettings, rules: &PubsubRules) -> BrokerSettings {
         let has_max_length = rules.max_events.or(rules.max_bytes).is_some();
         BrokerSettings {
-            concurrency: own.concurrency.or(rules.concurrency),
-            max_attempts: own.max_attempts.or(rules.max_attempts),
-            processing_timeout: own.processing_timeout.or(rules.timeout),
-            max_events: own.max_events.or(rules.max_events),
-            max_bytes: own.max_bytes.or(rules.max_bytes),
-            max_age: own.max_age.or(rules.max_age),
-            drops_oldest: own.drops_oldest || has_max_length && self.find(WHEN_FULL).is_none(),
-            ..own
+            concurrency: settings.concurrency.or(rules.concurrency),
+            max_attempts: settings.max_attempts.or(rules.max_attempts),
+            processing_timeout: settings.processing_timeout.or(rules.timeout),
+            max_events: settings.max_events.or(rules.max_events),
+            max_bytes: settings.max_bytes.or(rules.max_bytes),
+            max_age: settings.max_age.or(rules.max_age),
+            drops_oldest: settings.drops_oldest || has_max_length && self.find(WHEN_FULL).is_none(),
+            ..settings
         }
     }
 
     /// A topic has many shards, so it has neither one last event nor one sequence of numbers.
     fn start(&self) -> Result<Option<GroupStart>, Error> {
-        const WORDS: &str =
+        const EXPECTED: &str =
             "oldest or now, a broker's word for one of them, or time with a startTime";
-        let time = self.parsed(START_TIME, "a Unix time in seconds", |text| {
+        let time = self.parse(START_TIME, "a Unix time in seconds", |text| {
             text.parse().ok().map(GroupStart::At)
         })?;
-        let sequence = self.parsed(
+        let sequence = self.parse(
             START_SEQUENCE,
             "1: events have other numbers here, so use startTime",
             |text| matches!(text, "0" | "1").then_some(GroupStart::Oldest),
         )?;
-        let named = self.parsed(POSITION, WORDS, |word| match word {
+        let position = self.parse(POSITION, EXPECTED, |word| match word {
             "time" => time,
             "sequence" => sequence,
-            _ => GroupStart::named(word),
+            _ => GroupStart::from_name(word),
         })?;
-        Ok(named.or(time).or(sequence))
+        Ok(position.or(time).or(sequence))
     }
 
     /// The first of these names that is given, with its value. Of equal names the last one counts,
@@ -478,12 +481,12 @@ impl GivenSettings {
             let (_, value) = self
                 .0
                 .iter()
-                .rfind(|(given, _)| given.eq_ignore_ascii_case(name))?;
+                .rfind(|(key, _)| key.eq_ignore_ascii_case(name))?;
             Some((*name, value.as_str()))
         })
     }
 
-    fn parsed<T>(
+    fn parse<T>(
         &self,
         names: &[&'static str],
         expected: &'static str,
@@ -501,7 +504,7 @@ impl GivenSettings {
         expected: &'static str,
         words: [&str; 2],
     ) -> Result<Option<bool>, Error> {
-        self.parsed(names, expected, |text| {
+        self.parse(names, expected, |text| {
             Some(
                 words
                     .iter()
@@ -513,7 +516,7 @@ impl GivenSettings {
 
     fn topics(&self, name: &'static str) -> BTreeSet<String> {
         self.find(&[name])
-            .map(|(_, list)| topics(list))
+            .map(|(_, list)| parse_topics(list))
             .unwrap_or_default()
     }
 
@@ -557,13 +560,13 @@ impl GivenSettings {
             lists
                 .entry(app.trim().to_owned())
                 .or_default()
-                .extend(topics(list));
+                .extend(parse_topics(list));
         }
         Ok(lists)
     }
 }
 
-fn topics(list: &str) -> BTreeSet<String> {
+fn parse_topics(list: &str) -> BTreeSet<String> {
     list.split(',')
         .map(str::trim)
         .filter(|topic| !topic.is_empty())
@@ -576,7 +579,7 @@ fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
 }
 
 /// A duration of Go, or a number of milliseconds, as the component for Redis reads it.
-fn duration(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     text.parse()
         .map(Duration::from_millis)
         .ok()

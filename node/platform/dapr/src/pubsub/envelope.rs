@@ -37,7 +37,7 @@ pub(crate) const DEFAULT_TYPE: &str = "com.dapr.event.sent";
 /// A longer time to live counts as this one, so that the year of `expiration` has four digits.
 const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(290 * 365 * 86_400);
 /// How many fields of a new envelope differ from event to event.
-const USUAL_FIELDS: usize = 4;
+const PER_EVENT_FIELDS: usize = 4;
 /// The most fields of an app's own envelope.
 pub(crate) const MAX_FIELDS: u64 = 1_000;
 /// The small events of one request share allocations of up to this size.
@@ -116,7 +116,7 @@ pub enum ContentKind {
 
 impl ContentKind {
     /// Parameters and capital letters do not matter.
-    pub fn of(content_type: &str) -> Self {
+    pub fn from_content_type(content_type: &str) -> Self {
         if content_type == "application/json" {
             return Self::Json;
         }
@@ -137,7 +137,7 @@ impl ContentKind {
 /// Makes the events of one request. Most fields of their envelopes are the same, and it writes
 /// those only once.
 #[derive(Debug)]
-pub struct EventMaker<'a> {
+pub struct OutgoingEventBuilder<'a> {
     origin: EventOrigin<'a>,
     /// The JSON object of the fields that the origin gives.
     shared: Bytes,
@@ -150,7 +150,7 @@ pub struct EventMaker<'a> {
 /// The memory for the next payloads. An allocation for each one would cost more than its JSON.
 #[derive(Debug, Default)]
 struct PayloadChunk {
-    room: BytesMut,
+    spare: BytesMut,
     /// The bytes of all payloads so far.
     used: usize,
 }
@@ -159,7 +159,7 @@ impl PayloadChunk {
     /// Queues count only payloads. So the chunks grow with them, and a request holds at most three
     /// times as much.
     fn copy(&mut self, payload: &[u8]) -> Bytes {
-        let chunk = &mut self.room;
+        let chunk = &mut self.spare;
         if chunk.capacity() < payload.len() {
             // The rest of a chunk is lost, and it is less than the payload that does not fit.
             *chunk = BytesMut::with_capacity(payload.len().max(self.used.min(CHUNK_BYTES)));
@@ -170,13 +170,13 @@ impl PayloadChunk {
     }
 }
 
-impl EventMaker<'_> {
+impl OutgoingEventBuilder<'_> {
     /// The event for published data. `id` is a new random UUID. An empty `content_type` means text.
     ///
     /// # Errors
     ///
     /// The metadata cannot be obeyed, or the app's own envelope is no JSON object.
-    pub fn event(
+    pub fn build(
         &mut self,
         id: impl Display,
         data: &[u8],
@@ -186,7 +186,7 @@ impl EventMaker<'_> {
         let origin = &self.origin;
         let terms = origin
             .rules
-            .of_publish(origin.now, |name| metadata_value(&metadata, name))?;
+            .publish_terms(origin.now, |name| metadata_value(&metadata, name))?;
         let expiry = origin.expiry(&metadata, terms.due_at);
         if is_raw(&metadata)? {
             // Without an envelope, only the metadata can carry the trace.
@@ -200,24 +200,30 @@ impl EventMaker<'_> {
                         .or_insert_with(|| value.to_owned());
                 }
             }
-            return Ok(outgoing(self.chunk.copy(data), expiry, metadata, terms));
+            return Ok(outgoing_event(
+                self.chunk.copy(data),
+                expiry,
+                metadata,
+                terms,
+            ));
         }
         self.id.clear();
         write!(self.id, "{id}").expect("a string takes every write");
-        let is_of_app = ContentKind::of(content_type) == ContentKind::CloudEvent;
-        let mut fields = if is_of_app {
-            EnvelopeFields::of_app(data)?
+        let is_app_envelope =
+            ContentKind::from_content_type(content_type) == ContentKind::CloudEvent;
+        let mut fields = if is_app_envelope {
+            EnvelopeFields::parse(data)?
         } else {
-            EnvelopeFields::around(&self.id, data, content_type)
+            EnvelopeFields::wrap(&self.id, data, content_type)
         };
         let expires_at = fields.set_expiration(expiry);
-        if is_of_app || fields.set_overrides(&metadata) {
-            origin.fill(&mut fields);
+        if is_app_envelope || fields.set_overrides(&metadata) {
+            origin.fill_defaults(&mut fields);
             fields.write_json(b"{}", &mut self.json);
         } else {
             fields.write_json(&self.shared, &mut self.json);
         }
-        Ok(outgoing(
+        Ok(outgoing_event(
             self.chunk.copy(&self.json),
             expires_at,
             metadata,
@@ -228,10 +234,10 @@ impl EventMaker<'_> {
 
 impl<'a> EventOrigin<'a> {
     /// Prepares the events of one request.
-    pub fn events(self) -> EventMaker<'a> {
+    pub fn event_builder(self) -> OutgoingEventBuilder<'a> {
         let mut shared = EnvelopeFields::default();
-        self.fill(&mut shared);
-        EventMaker {
+        self.fill_defaults(&mut shared);
+        OutgoingEventBuilder {
             origin: self,
             shared: shared.to_json(),
             id: String::new(),
@@ -254,21 +260,21 @@ impl<'a> EventOrigin<'a> {
         metadata: &EventMetadata,
     ) -> Result<OutgoingEvent, Error> {
         // This key places the state, so any other name of the order key comes first.
-        const OF_STATE: &str = "partitionKey";
-        let mut terms = self.rules.of_publish(self.now, |name| {
-            metadata_value(metadata, name).filter(|_| name != OF_STATE)
+        const STATE_PARTITION_KEY: &str = "partitionKey";
+        let mut terms = self.rules.publish_terms(self.now, |name| {
+            metadata_value(metadata, name).filter(|_| name != STATE_PARTITION_KEY)
         })?;
         terms.key = terms
             .key
-            .or_else(|| metadata_value(metadata, OF_STATE).map(str::to_owned));
+            .or_else(|| metadata_value(metadata, STATE_PARTITION_KEY).map(str::to_owned));
         let content_type = metadata_value(metadata, "contentType").unwrap_or_default();
         let id = format!("outbox-{id}");
-        let mut fields = EnvelopeFields::around(&id, value, content_type);
-        self.fill(&mut fields);
+        let mut fields = EnvelopeFields::wrap(&id, value, content_type);
+        self.fill_defaults(&mut fields);
         let is_field = |name: &str| !matches!(name, "id" | "data" | "data_base64");
-        let given = metadata.iter().filter(|(name, _)| is_field(name));
+        let extra_fields = metadata.iter().filter(|(name, _)| is_field(name));
         fields.set_all(
-            given
+            extra_fields
                 .map(|(name, value)| (name.into(), value.as_str()))
                 .collect(),
         );
@@ -276,7 +282,7 @@ impl<'a> EventOrigin<'a> {
         let expires_at = self.expiry(&EventMetadata::new(), terms.due_at);
         let routing = metadata_value(metadata, ROUTING_KEY)
             .map(|key| (ROUTING_KEY.to_owned(), key.to_owned()));
-        Ok(outgoing(
+        Ok(outgoing_event(
             fields.to_json(),
             expires_at,
             routing.into_iter().collect(),
@@ -285,18 +291,18 @@ impl<'a> EventOrigin<'a> {
     }
 
     /// Adds the fields that the publisher has not given.
-    fn fill(&self, fields: &mut EnvelopeFields<'a>) {
+    fn fill_defaults(&self, fields: &mut EnvelopeFields<'a>) {
         fields.set("topic", self.topic);
         fields.set("pubsubname", self.pubsub);
         if !fields.has("traceid") {
             // CloudEvents knows only `traceparent`. An app that sets it continues its own trace.
-            let own = fields.text("traceparent");
-            let of_request = if self.traceparent.is_empty() {
+            let app_trace = fields.text("traceparent");
+            let request_trace = if self.traceparent.is_empty() {
                 NO_TRACE
             } else {
                 self.traceparent
             };
-            fields.set_trace(own.map_or(Cow::from(of_request), Cow::from));
+            fields.set_trace(app_trace.map_or(Cow::from(request_trace), Cow::from));
         }
         let source = if self.app_id.is_empty() {
             "Dapr"
@@ -307,7 +313,7 @@ impl<'a> EventOrigin<'a> {
             ("source", Cow::from(source)),
             ("type", DEFAULT_TYPE.into()),
             ("specversion", "1.0".into()),
-            ("time", time_text(self.now).into()),
+            ("time", format_time(self.now).into()),
             ("tracestate", self.tracestate.into()),
         ] {
             if !fields.has(name) {
@@ -318,12 +324,12 @@ impl<'a> EventOrigin<'a> {
 
     /// The end of the time to live, which begins when the event is due.
     fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
-        let span = time_to_live(metadata).or(self.rules.default_ttl)?;
+        let ttl = time_to_live(metadata).or(self.rules.default_ttl)?;
         Some(
             due_at
                 .unwrap_or(self.now)
                 .max(self.now)
-                .saturating_add(span.min(MAX_TIME_TO_LIVE)),
+                .saturating_add(ttl.min(MAX_TIME_TO_LIVE)),
         )
     }
 }
@@ -350,11 +356,12 @@ pub fn metadata_value<'a>(metadata: &'a EventMetadata, name: &str) -> Option<&'a
 }
 
 /// The value of the metadata `cloudevent.<field>`.
-fn overridden<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str> {
+fn find_override<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str> {
     metadata.iter().find_map(|(key, value)| {
         let (prefix, name) = key.split_once('.')?;
-        let is_it = prefix.eq_ignore_ascii_case("cloudevent") && name.eq_ignore_ascii_case(field);
-        (is_it && !value.is_empty()).then_some(value.as_str())
+        let is_match =
+            prefix.eq_ignore_ascii_case("cloudevent") && name.eq_ignore_ascii_case(field);
+        (is_match && !value.is_empty()).then_some(value.as_str())
     })
 }
 
@@ -362,15 +369,15 @@ fn overridden<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str> {
 fn time_to_live(metadata: &EventMetadata) -> Option<Duration> {
     let text =
         metadata_value(metadata, "ttl").or_else(|| metadata_value(metadata, "ttlInSeconds"))?;
-    let span = text
+    let ttl = text
         .parse()
         .map(Duration::from_secs)
         .ok()
         .or_else(|| parse_go_duration(text).ok())?;
-    (!span.is_zero()).then_some(span)
+    (!ttl.is_zero()).then_some(ttl)
 }
 
-fn outgoing(
+fn outgoing_event(
     payload: Bytes,
     expires_at: Option<Timestamp>,
     metadata: EventMetadata,
@@ -386,29 +393,29 @@ fn outgoing(
 }
 
 /// RFC 3339 in UTC, in whole seconds.
-fn time_text(at: Timestamp) -> String {
+fn format_time(at: Timestamp) -> String {
     DateTime::from_timestamp_micros(at.as_micros())
         .unwrap_or_default()
         .to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
-fn read_time(text: &str) -> Option<Timestamp> {
+fn parse_time(text: &str) -> Option<Timestamp> {
     DateTime::parse_from_rfc3339(text)
         .ok()
         .map(|time| Timestamp::from_micros(time.timestamp_micros()))
 }
 
-/// The JSON text of each field of an envelope that may have `most` of them.
+/// The JSON text of each field of an envelope that may have `max_fields` of them.
 pub(crate) fn read_fields(
     envelope: &[u8],
-    most: u64,
+    max_fields: u64,
 ) -> Result<BTreeMap<String, &RawValue>, Error> {
     let mut json = serde_json::Deserializer::from_slice(envelope);
     let fields = json
-        .deserialize_map(LimitedFields(most))
+        .deserialize_map(LimitedFields(max_fields))
         .and_then(|fields| json.end().map(|()| fields));
     let fields = fields.map_err(|error| Error::NoCloudEvent(error.to_string()))?;
-    OverBudget::at_most(fields.len() as u64, most, "fields in its CloudEvent")?;
+    OverBudget::check_limit(fields.len() as u64, max_fields, "fields in its CloudEvent")?;
     Ok(fields)
 }
 
@@ -422,9 +429,9 @@ impl<'de> Visitor<'de> for LimitedFields {
         f.write_str("a map")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut given: A) -> Result<Self::Value, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
         let mut fields = BTreeMap::new();
-        while let Some((name, json)) = given.next_entry()? {
+        while let Some((name, json)) = entries.next_entry()? {
             if fields.len() as u64 <= self.0 {
                 fields.insert(name, json);
             }
@@ -440,7 +447,7 @@ pub(crate) struct EnvelopeFields<'a>(Vec<(Cow<'a, str>, FieldValue<'a>)>);
 
 impl Default for EnvelopeFields<'_> {
     fn default() -> Self {
-        Self(Vec::with_capacity(USUAL_FIELDS))
+        Self(Vec::with_capacity(PER_EVENT_FIELDS))
     }
 }
 
@@ -454,7 +461,7 @@ enum FieldValue<'a> {
 
 impl<'a> EnvelopeFields<'a> {
     /// The fields of a new envelope that differ from event to event.
-    fn around(id: &'a str, data: &'a [u8], content_type: &'a str) -> Self {
+    fn wrap(id: &'a str, data: &'a [u8], content_type: &'a str) -> Self {
         let mut fields = Self::default();
         fields.set("id", id);
         fields.set(
@@ -465,7 +472,7 @@ impl<'a> EnvelopeFields<'a> {
                 content_type
             },
         );
-        let kind = ContentKind::of(content_type);
+        let kind = ContentKind::from_content_type(content_type);
         match std::str::from_utf8(data) {
             Ok(text)
                 if kind == ContentKind::Json && serde_json::from_str::<&RawValue>(text).is_ok() =>
@@ -480,10 +487,10 @@ impl<'a> EnvelopeFields<'a> {
     }
 
     /// The fields of the app's own envelope.
-    fn of_app(data: &'a [u8]) -> Result<Self, Error> {
-        let given = read_fields(data, MAX_FIELDS)?;
+    fn parse(data: &'a [u8]) -> Result<Self, Error> {
+        let fields = read_fields(data, MAX_FIELDS)?;
         Ok(Self(
-            given
+            fields
                 .into_iter()
                 .map(|(name, json)| (name.into(), FieldValue::Json(compact(json.get()))))
                 .collect(),
@@ -494,9 +501,9 @@ impl<'a> EnvelopeFields<'a> {
     /// own envelope.
     fn set_expiration(&mut self, expiry: Option<Timestamp>) -> Option<Timestamp> {
         let Some(at) = expiry else {
-            return read_time(&self.text("expiration")?);
+            return parse_time(&self.text("expiration")?);
         };
-        self.set("expiration", time_text(at));
+        self.set("expiration", format_time(at));
         Some(at)
     }
 
@@ -514,7 +521,7 @@ impl<'a> EnvelopeFields<'a> {
             "traceparent",
             "tracestate",
         ] {
-            let Some(value) = overridden(metadata, name) else {
+            let Some(value) = find_override(metadata, name) else {
                 continue;
             };
             has_any = true;
@@ -595,7 +602,7 @@ impl<'a> EnvelopeFields<'a> {
     fn get(&self, name: &str) -> Option<&FieldValue<'a>> {
         self.0
             .iter()
-            .find_map(|(known, value)| (known == name).then_some(value))
+            .find_map(|(key, value)| (key == name).then_some(value))
     }
 
     fn has(&self, name: &str) -> bool {

@@ -33,7 +33,7 @@ pub const EVENT_STEPS: u64 = 1 << 27;
 
 const VARIABLE: &str = "event";
 /// The longest expression in bytes.
-const MAX_TEXT: usize = 4_096;
+const MAX_EXPRESSION_BYTES: usize = 4_096;
 /// The most levels of brackets or operators. Parsing and running need stack for each.
 const MAX_DEPTH: u16 = 32;
 /// The steps to parse one byte of an expression.
@@ -41,12 +41,12 @@ const PARSING_STEPS: u64 = 2 << 10;
 /// The work of one step of the interpreter, and the size of a number.
 const STEP: u64 = 32;
 /// A value of the interpreter needs at most so many times its size in memory.
-const OVERHEAD: u64 = 3;
+const MEMORY_OVERHEAD: u64 = 3;
 /// Replaces `matches`, for which the library compiles the pattern at each use. No expression can
 /// name it.
 const MATCHES: &str = "@matches";
 /// A `double` holds whole numbers exactly up to here.
-const MAX_EXACT: u64 = 1 << 53;
+const MAX_EXACT_INTEGER: u64 = 1 << 53;
 
 const TYPES: [&str; 10] = [
     "bool",
@@ -126,7 +126,7 @@ pub enum Error {
     Failed,
     /// The result is not of this type.
     #[error("does not give {0}")]
-    OtherType(&'static str),
+    WrongType(&'static str),
 }
 
 impl PartialEq for EventExpression {
@@ -144,8 +144,10 @@ impl EventExpression {
     ///
     /// [`Error::Invalid`] or [`Error::OverBudget`].
     pub fn compile(text: &str, budget: &WorkBudget) -> Result<Self, Error> {
-        if text.len() > MAX_TEXT {
-            return Err(Error::Invalid(format!("it has more than {MAX_TEXT} bytes")));
+        if text.len() > MAX_EXPRESSION_BYTES {
+            return Err(Error::Invalid(format!(
+                "it has more than {MAX_EXPRESSION_BYTES} bytes"
+            )));
         }
         budget.spend(text.len() as u64 * PARSING_STEPS)?;
         let mut tree = Parser::new()
@@ -164,7 +166,7 @@ impl EventExpression {
         let mut patterns = Vec::new();
         compile_patterns(&mut tree, &mut patterns, budget)?;
         let mut fields = Some(BTreeSet::new());
-        check(&tree, &[], &mut fields).map_err(Error::Invalid)?;
+        check_names(&tree, &[], &mut fields).map_err(Error::Invalid)?;
         Ok(Self {
             text: text.to_owned(),
             tree: Arc::new(tree),
@@ -184,8 +186,8 @@ impl EventExpression {
     ///
     /// The expression fails for this event, or its result is no boolean.
     pub fn is_true(&self, event: &mut EventScope<'_>) -> Result<bool, Error> {
-        let cel::Value::Bool(result) = self.run(event)? else {
-            return Err(Error::OtherType("a boolean"));
+        let cel::Value::Bool(result) = self.evaluate(event)? else {
+            return Err(Error::WrongType("a boolean"));
         };
         Ok(result)
     }
@@ -195,14 +197,14 @@ impl EventExpression {
     /// # Errors
     ///
     /// The expression fails for this event, or its result is neither a string nor a number.
-    pub fn text(&self, event: &mut EventScope<'_>) -> Result<String, Error> {
-        match &self.run(event)? {
+    pub fn evaluate_to_string(&self, event: &mut EventScope<'_>) -> Result<String, Error> {
+        match &self.evaluate(event)? {
             cel::Value::String(text) => Some(text.as_str().to_owned()),
             cel::Value::Int(number) => Some(number.to_string()),
             cel::Value::UInt(number) => Some(number.to_string()),
             // A larger one has lost digits, so two numbers could give the same text.
             cel::Value::Float(number) => {
-                (number.abs() <= MAX_EXACT as f64).then(|| number.to_string())
+                (number.abs() <= MAX_EXACT_INTEGER as f64).then(|| number.to_string())
             }
             cel::Value::List(_)
             | cel::Value::Map(_)
@@ -213,25 +215,25 @@ impl EventExpression {
             | cel::Value::Struct(_)
             | cel::Value::Null => None,
         }
-        .ok_or(Error::OtherType("a string or a number"))
+        .ok_or(Error::WrongType("a string or a number"))
     }
 
-    fn run(&self, event: &mut EventScope<'_>) -> Result<cel::Value, Error> {
+    fn evaluate(&self, event: &mut EventScope<'_>) -> Result<cel::Value, Error> {
         let budget = event.budget;
-        let (parsed, context) = event.with_fields(self.fields.as_ref())?;
+        let (parsed, context) = event.load_fields(self.fields.as_ref())?;
         let mut estimate = CostEstimate {
             event: parsed,
             budget,
             variables: Vec::new(),
             work: 0,
-            made: 0,
+            allocated: 0,
         };
         let result = estimate.visit(&self.tree);
         budget.spend(estimate.work)?;
         let _memory = budget.hold(
             estimate
-                .made
-                .saturating_mul(OVERHEAD)
+                .allocated
+                .saturating_mul(MEMORY_OVERHEAD)
                 .saturating_add(result.size),
         )?;
         if !self.patterns.is_empty() {
@@ -276,7 +278,7 @@ impl<'a> EventScope<'a> {
     }
 
     /// Parses these fields, or all.
-    fn with_fields(
+    fn load_fields(
         &mut self,
         names: Option<&BTreeSet<String>>,
     ) -> Result<(&Value, &mut Context<'static, 'static>), Error> {
@@ -285,42 +287,47 @@ impl<'a> EventScope<'a> {
             if names.is_none_or(|names| names.contains(name)) && self.parsed.get(name).is_none() {
                 self.memory.push(self.budget.hold_json(json)?);
                 let value = serde_json::from_slice(json).map_err(|_| Error::Failed)?;
-                self.memory
-                    .push(self.budget.hold(ValueExtent::of(&value).size * OVERHEAD)?);
+                self.memory.push(
+                    self.budget
+                        .hold(ValueExtent::from_json(&value).size * MEMORY_OVERHEAD)?,
+                );
                 self.parsed[name] = value;
                 self.context = None;
             }
         }
         if self.context.is_none() {
-            self.budget.spend(ValueExtent::of(&self.parsed).size)?;
+            self.budget
+                .spend(ValueExtent::from_json(&self.parsed).size)?;
         }
         let context = self.context.get_or_insert_with(|| {
             let mut context = Context::with_env(FUNCTIONS.clone());
-            context.add_variable_as_val(VARIABLE, converted(&self.parsed));
+            context.add_variable_as_val(VARIABLE, json_to_cel(&self.parsed));
             context
         });
         Ok((&self.parsed, context))
     }
 }
 
-fn converted(value: &Value) -> Box<dyn Val> {
+fn json_to_cel(value: &Value) -> Box<dyn Val> {
     match value {
         Value::Null => Box::new(CelNull),
         Value::Bool(truth) => Box::new(CelBool::from(*truth)),
         // A large whole number is often an id, and a `double` would change it.
         Value::Number(number) => match (number.as_i64(), number.as_u64()) {
-            (Some(whole), _) if whole.unsigned_abs() > MAX_EXACT => Box::new(CelInt::from(whole)),
+            (Some(whole), _) if whole.unsigned_abs() > MAX_EXACT_INTEGER => {
+                Box::new(CelInt::from(whole))
+            }
             (None, Some(whole)) => Box::new(CelUInt::from(whole)),
             (_, _) => Box::new(CelDouble::from(number.as_f64().unwrap_or_default())),
         },
         Value::String(text) => Box::new(CelString::from(text.clone())),
         Value::Array(items) => Box::new(CelList::from(
-            items.iter().map(converted).collect::<Vec<_>>(),
+            items.iter().map(json_to_cel).collect::<Vec<_>>(),
         )),
         Value::Object(members) => {
             let members = members
                 .iter()
-                .map(|(name, value)| (CelMapKey::from(name.clone()), converted(value)));
+                .map(|(name, value)| (CelMapKey::from(name.clone()), json_to_cel(value)));
             Box::new(CelMap::from(members.collect::<HashMap<_, _>>()))
         }
     }
@@ -331,31 +338,30 @@ fn compile_patterns(
     patterns: &mut Vec<CelPattern>,
     budget: &WorkBudget,
 ) -> Result<(), Error> {
-    let mut below = |node: &mut IdedExpr| compile_patterns(node, patterns, budget);
+    let mut recurse = |node: &mut IdedExpr| compile_patterns(node, patterns, budget);
     match &mut node.expr {
         Expr::Call(call) => {
             call.target
                 .as_deref_mut()
                 .into_iter()
                 .chain(&mut call.args)
-                .try_for_each(below)?;
+                .try_for_each(recurse)?;
             if call.func_name == "matches" {
                 compile_pattern(call, patterns, budget)
             } else {
                 Ok(())
             }
         }
-        Expr::Comprehension(each) => {
-            below(&mut each.iter_range).and_then(|()| below(&mut each.loop_step))
-        }
-        Expr::Select(select) => below(&mut select.operand),
-        Expr::List(list) => list.elements.iter_mut().try_for_each(below),
+        Expr::Comprehension(comprehension) => recurse(&mut comprehension.iter_range)
+            .and_then(|()| recurse(&mut comprehension.loop_step)),
+        Expr::Select(select) => recurse(&mut select.operand),
+        Expr::List(list) => list.elements.iter_mut().try_for_each(recurse),
         Expr::Map(map) => map
             .entries
             .iter_mut()
             .try_for_each(|entry| match &mut entry.expr {
                 EntryExpr::MapEntry(pair) => {
-                    below(&mut pair.key).and_then(|()| below(&mut pair.value))
+                    recurse(&mut pair.key).and_then(|()| recurse(&mut pair.value))
                 }
                 EntryExpr::StructField(_) => Ok(()),
             }),
@@ -385,9 +391,9 @@ fn compile_pattern(
             "the pattern of matches must be a string in quotes".to_owned(),
         ));
     };
-    let room = MAX_PATTERN_BYTES - patterns.iter().map(|pattern| pattern.size).sum::<usize>();
-    let pattern = CelPattern::compile(pattern.inner(), room, budget)
-        .map_err(|why| Error::Invalid(why.to_string()))?;
+    let max_size = MAX_PATTERN_BYTES - patterns.iter().map(|pattern| pattern.size).sum::<usize>();
+    let pattern = CelPattern::compile(pattern.inner(), max_size, budget)
+        .map_err(|error| Error::Invalid(error.to_string()))?;
     call.func_name = MATCHES.to_owned();
     call.args[1].expr = Expr::Literal(LiteralValue::UInt(CelUInt::from(patterns.len() as u64)));
     patterns.push(pattern);
@@ -396,7 +402,7 @@ fn compile_pattern(
 
 /// Refuses unknown names, and collects the `fields` of the envelope that are used. `variables` are
 /// those of the loops around the node.
-fn check(
+fn check_names(
     node: &IdedExpr,
     variables: &[&str],
     fields: &mut Option<BTreeSet<String>>,
@@ -415,26 +421,29 @@ fn check(
             return Err(format!("{name} is not known; the variable is {VARIABLE}"));
         }
         Expr::Call(call) => check_call(call)?,
-        Expr::Comprehension(each) => {
-            if each.iter_var == VARIABLE {
+        Expr::Comprehension(comprehension) => {
+            if comprehension.iter_var == VARIABLE {
                 return Err(format!(
                     "the variable of a loop cannot have the name {VARIABLE}"
                 ));
             }
-            check(&each.iter_range, variables, fields)?;
+            check_names(&comprehension.iter_range, variables, fields)?;
             let inner = [
                 variables,
-                &[each.iter_var.as_str(), each.accu_var.as_str()][..],
+                &[
+                    comprehension.iter_var.as_str(),
+                    comprehension.accu_var.as_str(),
+                ][..],
             ]
             .concat();
-            return check(&each.loop_step, &inner, fields);
+            return check_names(&comprehension.loop_step, &inner, fields);
         }
         Expr::Struct(_) | Expr::Unspecified => return Err("messages are not supported".to_owned()),
         Expr::Select(_) | Expr::List(_) | Expr::Map(_) | Expr::Literal(_) => {}
     }
     operands(node)
         .into_iter()
-        .try_for_each(|operand| check(operand, variables, fields))
+        .try_for_each(|operand| check_names(operand, variables, fields))
 }
 
 fn check_call(call: &CallExpr) -> Result<(), String> {
@@ -494,15 +503,15 @@ impl ValueExtent {
         items: 0,
     };
 
-    fn of(value: &Value) -> Self {
+    fn from_json(value: &Value) -> Self {
         match value {
             Value::Null | Value::Bool(_) | Value::Number(_) => Self::SMALL,
             Value::String(text) => Self::text(text.len()),
-            Value::Array(items) => Self::collection(items.iter().map(Self::of)),
+            Value::Array(items) => Self::collection(items.iter().map(Self::from_json)),
             Value::Object(members) => Self::collection(
                 members
                     .iter()
-                    .map(|(name, value)| Self::of(value).and(Self::text(name.len()))),
+                    .map(|(name, value)| Self::from_json(value).combine(Self::text(name.len()))),
             ),
         }
     }
@@ -521,12 +530,12 @@ impl ValueExtent {
         };
         parts.fold(empty, |all, part| Self {
             items: all.items.max(part.items),
-            ..all.and(part)
+            ..all.combine(part)
         })
     }
 
     /// Two values, or their concatenation.
-    fn and(self, other: Self) -> Self {
+    fn combine(self, other: Self) -> Self {
         Self {
             size: self.size.saturating_add(other.size),
             items: self.items.saturating_add(other.items),
@@ -544,18 +553,18 @@ struct CostEstimate<'a> {
     variables: Vec<(&'a str, ValueExtent)>,
     work: u64,
     /// The size of all values that the interpreter makes.
-    made: u64,
+    allocated: u64,
 }
 
 impl<'a> CostEstimate<'a> {
     /// Returns the limits of the node's result.
     fn visit(&mut self, node: &'a IdedExpr) -> ValueExtent {
         self.spend(STEP);
-        if let Some(value) = self.at_path(node) {
+        if let Some(value) = self.resolve_path(node) {
             return self.measure(value);
         }
         match &node.expr {
-            Expr::Select(select) if select.test && self.at_path(&select.operand).is_some() => {
+            Expr::Select(select) if select.test && self.resolve_path(&select.operand).is_some() => {
                 ValueExtent::SMALL
             }
             Expr::Select(select) => self.visit(&select.operand),
@@ -564,7 +573,7 @@ impl<'a> CostEstimate<'a> {
                 let found = self
                     .variables
                     .iter()
-                    .rfind(|(known, _)| *known == name.as_str());
+                    .rfind(|(variable, _)| *variable == name.as_str());
                 found.map(|(_, extent)| *extent).unwrap_or_default()
             }
             Expr::Literal(LiteralValue::String(text)) => ValueExtent::text(text.inner().len()),
@@ -572,27 +581,27 @@ impl<'a> CostEstimate<'a> {
             Expr::Literal(_) | Expr::Struct(_) | Expr::Unspecified => ValueExtent::SMALL,
             Expr::List(_) | Expr::Map(_) => {
                 let parts = self.read_operands(node);
-                self.make(ValueExtent::collection(parts.into_iter()))
+                self.allocate(ValueExtent::collection(parts.into_iter()))
             }
             Expr::Call(call) => {
-                let all = self
+                let combined = self
                     .read_operands(node)
                     .into_iter()
-                    .fold(ValueExtent::SMALL, ValueExtent::and);
+                    .fold(ValueExtent::SMALL, ValueExtent::combine);
                 if LARGE_FUNCTIONS.contains(&call.func_name.as_str()) {
-                    self.make(all)
+                    self.allocate(combined)
                 } else {
                     ValueExtent::SMALL
                 }
             }
-            Expr::Comprehension(each) => self.visit_loop(each),
+            Expr::Comprehension(comprehension) => self.visit_loop(comprehension),
         }
     }
 
     /// The part of the event that a node such as `event.data.items[0]` names, or `null` if the
     /// event lacks it. It also adds the work for the names on the way, which the interpreter
     /// copies.
-    fn at_path(&mut self, node: &IdedExpr) -> Option<&'a Value> {
+    fn resolve_path(&mut self, node: &IdedExpr) -> Option<&'a Value> {
         match &node.expr {
             Expr::Ident(name) => {
                 self.spend(name.len() as u64);
@@ -600,7 +609,7 @@ impl<'a> CostEstimate<'a> {
             }
             Expr::Select(select) => {
                 self.spend(STEP * (1 + self.variables.len() as u64) + select.field.len() as u64);
-                self.at_path(&select.operand)
+                self.resolve_path(&select.operand)
                     .filter(|_| !select.test)
                     .map(|object| &object[&select.field])
             }
@@ -615,16 +624,16 @@ impl<'a> CostEstimate<'a> {
                 else {
                     return None;
                 };
-                let parent = self.at_path(parent)?;
+                let parent = self.resolve_path(parent)?;
                 self.spend(STEP);
                 if let LiteralValue::String(name) = index {
                     self.spend(name.inner().len() as u64);
                     return Some(&parent[name.inner()]);
                 }
-                let LiteralValue::Int(at) = index else {
+                let LiteralValue::Int(position) = index else {
                     return None;
                 };
-                Some(&parent[usize::try_from(*at.inner()).ok()?])
+                Some(&parent[usize::try_from(*position.inner()).ok()?])
             }
             Expr::Call(_)
             | Expr::Comprehension(_)
@@ -639,7 +648,7 @@ impl<'a> CostEstimate<'a> {
     /// The result has no meaning once the budget has ended. The budget keeps that error.
     fn measure(&self, value: &Value) -> ValueExtent {
         let extent = if self.budget.check().is_ok() {
-            ValueExtent::of(value)
+            ValueExtent::from_json(value)
         } else {
             ValueExtent::SMALL
         };
@@ -649,29 +658,29 @@ impl<'a> CostEstimate<'a> {
 
     /// The work of a round grows in proportion to the size of its item. So all rounds together cost
     /// no more than as many rounds with an item of the mean size.
-    fn visit_loop(&mut self, each: &'a ComprehensionExpr) -> ValueExtent {
-        let range = self.visit(&each.iter_range);
+    fn visit_loop(&mut self, comprehension: &'a ComprehensionExpr) -> ValueExtent {
+        let range = self.visit(&comprehension.iter_range);
         let rounds = range.items.max(1);
-        let before = std::mem::take(&mut self.work);
-        let made_before = std::mem::take(&mut self.made);
+        let work_before = std::mem::take(&mut self.work);
+        let allocated_before = std::mem::take(&mut self.allocated);
         self.variables.push((
-            each.iter_var.as_str(),
+            comprehension.iter_var.as_str(),
             ValueExtent {
                 size: range.size.div_ceil(rounds),
                 ..range
             },
         ));
-        let step = self.visit(&each.loop_step);
+        let step = self.visit(&comprehension.loop_step);
         self.variables.pop();
         self.work = self
             .work
             .saturating_mul(rounds)
-            .saturating_add(before)
+            .saturating_add(work_before)
             .saturating_add(range.size);
-        self.made = self
-            .made
+        self.allocated = self
+            .allocated
             .saturating_mul(rounds)
-            .saturating_add(made_before)
+            .saturating_add(allocated_before)
             .saturating_add(range.size);
         ValueExtent {
             size: step.size.saturating_mul(rounds),
@@ -690,8 +699,8 @@ impl<'a> CostEstimate<'a> {
         extents
     }
 
-    fn make(&mut self, value: ValueExtent) -> ValueExtent {
-        self.made = self.made.saturating_add(value.size);
+    fn allocate(&mut self, value: ValueExtent) -> ValueExtent {
+        self.allocated = self.allocated.saturating_add(value.size);
         value
     }
 

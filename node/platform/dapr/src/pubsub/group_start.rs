@@ -32,7 +32,7 @@ pub enum GroupStart {
 
 impl GroupStart {
     /// The start of a group for which the user has set no offset.
-    pub fn usual(broker: BrokerKind, is_ephemeral: bool) -> Self {
+    pub fn default_for(broker: BrokerKind, is_ephemeral: bool) -> Self {
         if is_ephemeral {
             Self::Now
         } else if matches!(
@@ -46,7 +46,7 @@ impl GroupStart {
     }
 
     /// Reads an offset in the words of Callboard, Kafka, `JetStream`, Pulsar or `RocketMQ`.
-    pub(crate) fn named(word: &str) -> Option<Self> {
+    pub(crate) fn from_name(word: &str) -> Option<Self> {
         match word.to_ascii_lowercase().replace('_', "").as_str() {
             "oldest" | "all" | "earliest" | "consumefromfirstoffset" => Some(Self::Oldest),
             "now" | "newest" | "new" | "latest" | "consumefromlastoffset" => Some(Self::Now),

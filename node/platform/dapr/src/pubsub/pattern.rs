@@ -8,7 +8,7 @@ use regex::{Regex, RegexBuilder};
 
 /// The library does not tell the size of an automaton. So its limit begins here, in bytes, and
 /// doubles until it fits.
-const SMALLEST: usize = 512;
+const INITIAL_SIZE_LIMIT: usize = 512;
 /// The most bytes for the automata of one expression.
 pub const MAX_PATTERN_BYTES: usize = 512 << 10;
 const STATE_BYTES: usize = 32;
@@ -44,14 +44,14 @@ pub enum Error {
 }
 
 impl CelPattern {
-    /// The automaton may have `room` bytes.
-    pub fn compile(pattern: &str, room: usize, budget: &WorkBudget) -> Result<Self, Error> {
+    /// The automaton may have `max_size` bytes.
+    pub fn compile(pattern: &str, max_size: usize, budget: &WorkBudget) -> Result<Self, Error> {
         budget.spend(PATTERN_STEPS)?;
-        let parsing = pattern.len() * TEXT_STEPS + folded_classes(pattern) * FOLDING_STEPS;
+        let parsing_steps = pattern.len() * TEXT_STEPS + folded_classes(pattern) * FOLDING_STEPS;
         let mut builder = RegexBuilder::new(&with_ascii_classes(pattern));
-        let mut size = SMALLEST;
-        while size <= room {
-            budget.spend((parsing + size * SIZE_STEPS) as u64)?;
+        let mut size = INITIAL_SIZE_LIMIT;
+        while size <= max_size {
+            budget.spend((parsing_steps + size * SIZE_STEPS) as u64)?;
             match builder
                 .size_limit(size)
                 .dfa_size_limit(size + CACHE_BYTES)

@@ -15,7 +15,7 @@ use crate::pubsub::envelope::{
 };
 
 /// The fields that a gRPC app gets by themselves, and not as extensions.
-const OWN_FIELDS: [&str; 7] = [
+const CORE_FIELDS: [&str; 7] = [
     "id",
     "source",
     "type",
@@ -68,10 +68,10 @@ impl ReceivedEvent {
     ///
     /// It is no JSON object, or has too many fields.
     pub fn read(payload: Bytes) -> Result<Self, Error> {
-        Self::with_at_most(payload, MAX_STORED_FIELDS)
+        Self::read_with_limit(payload, MAX_STORED_FIELDS)
     }
 
-    fn with_at_most(payload: Bytes, fields: u64) -> Result<Self, Error> {
+    fn read_with_limit(payload: Bytes, fields: u64) -> Result<Self, Error> {
         let fields = read_fields(&payload, fields).map_err(|error| match error {
             envelope::Error::OverBudget(over) => Error::OverBudget(over),
             envelope::Error::NoCloudEvent(_)
@@ -119,15 +119,17 @@ impl ReceivedEvent {
                 metadata_value(metadata, "tracestate").unwrap_or_default(),
             );
         }
-        Self::of_fields(&envelope)
+        Self::from_fields(&envelope)
     }
 
     /// Reads an event in the binary mode of CloudEvents' "Kafka Protocol Binding": the metadata
     /// `ce_<name>` has the fields, and the payload is the data. `None` unless it was published with
     /// `rawPayload` and the metadata `content-type: application/octet-stream`.
-    pub fn of_binary_mode(payload: &[u8], metadata: &EventMetadata) -> Option<Self> {
+    pub fn from_binary_mode(payload: &[u8], metadata: &EventMetadata) -> Option<Self> {
         let content_type = metadata_value(metadata, "content-type")?;
-        if ContentKind::of(content_type) != ContentKind::Binary || is_raw(metadata) != Ok(true) {
+        if ContentKind::from_content_type(content_type) != ContentKind::Binary
+            || is_raw(metadata) != Ok(true)
+        {
             return None;
         }
         let mut envelope = EnvelopeFields::default();
@@ -138,11 +140,11 @@ impl ReceivedEvent {
         envelope.set_all(fields.collect());
         envelope.set("datacontenttype", content_type);
         envelope.set_bytes(payload);
-        Some(Self::of_fields(&envelope))
+        Some(Self::from_fields(&envelope))
     }
 
-    fn of_fields(envelope: &EnvelopeFields<'_>) -> Self {
-        Self::with_at_most(envelope.to_json(), u64::MAX)
+    fn from_fields(envelope: &EnvelopeFields<'_>) -> Self {
+        Self::read_with_limit(envelope.to_json(), u64::MAX)
             .expect("an envelope of texts is a JSON object")
     }
 
@@ -168,8 +170,8 @@ impl ReceivedEvent {
     ///
     /// `data_base64` cannot be decoded.
     pub fn data(&self) -> Result<Option<Bytes>, Error> {
-        let given = |name: &str| self.fields.get(name).filter(|json| &json[..] != b"null");
-        if given("data_base64").is_some() {
+        let non_null_field = |name: &str| self.fields.get(name).filter(|json| &json[..] != b"null");
+        if non_null_field("data_base64").is_some() {
             let bytes = self
                 .text("data_base64")
                 .and_then(|text| STANDARD.decode(text).ok());
@@ -177,15 +179,16 @@ impl ReceivedEvent {
                 .map(|bytes| Some(Bytes::from(bytes)))
                 .ok_or(Error::NoBase64);
         }
-        let Some(json) = given("data") else {
+        let Some(json) = non_null_field("data") else {
             return Ok(Some(Bytes::new()));
         };
         // CloudEvents says that data without a content type is JSON.
         Ok(
             match self
                 .text("datacontenttype")
-                .map_or(ContentKind::Json, |kind| ContentKind::of(&kind))
-            {
+                .map_or(ContentKind::Json, |kind| {
+                    ContentKind::from_content_type(&kind)
+                }) {
                 ContentKind::Json | ContentKind::CloudEvent => Some(json.clone()),
                 ContentKind::Text => {
                     Some(self.text("data").map_or_else(|| json.clone(), Bytes::from))
@@ -203,9 +206,12 @@ impl ReceivedEvent {
     pub fn extensions(&self) -> Result<Map<String, Value>, Error> {
         let mut extensions = Map::new();
         let mut values = 0;
-        for (name, json) in self.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
-            values += JsonShape::of(json)?.values;
-            OverBudget::at_most(
+        for (name, json) in self
+            .fields()
+            .filter(|(name, _)| !CORE_FIELDS.contains(name))
+        {
+            values += JsonShape::measure(json)?.values;
+            OverBudget::check_limit(
                 values,
                 MAX_STORED_FIELDS,
                 "JSON values in the extensions of its CloudEvent",

@@ -63,7 +63,7 @@ const ACCOUNTS: &[&str] = &[
     "clientEmail",
 ];
 /// For other servers than those of AWS, `accessKey` may be a password.
-const ACCOUNTS_OF_AWS: &[&str] = &["accessKey", "assumeRoleArn"];
+const AWS_ACCOUNTS: &[&str] = &["accessKey", "assumeRoleArn"];
 
 /// The digest of what a Component says about its server. Two Components with the same one name the
 /// same data.
@@ -73,11 +73,11 @@ pub struct ServerIdentity(String);
 impl ServerIdentity {
     /// `kind` is `spec.type`, and `setting` gives a value of `spec.metadata`. `None`: the Component
     /// names no server.
-    pub fn of(kind: &str, setting: impl Fn(&str) -> Option<String>) -> Option<Self> {
+    pub fn from_settings(kind: &str, setting: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let kind = kind.to_ascii_lowercase();
         let (block, product) = kind.split_once('.')?;
-        let broker = BrokerKind::of(product);
-        let (product, usual_port) = match broker {
+        let broker = BrokerKind::from_component_type(product);
+        let (product, default_port) = match broker {
             BrokerKind::BuiltIn | BrokerKind::InMemory => return None,
             BrokerKind::Redis => (product, "6379"),
             BrokerKind::Kafka => (product, "9092"),
@@ -90,35 +90,36 @@ impl ServerIdentity {
                 (product, "")
             }
         };
-        let given = |name: &str| {
+        let non_empty_setting = |name: &str| {
             setting(name)
                 .map(|text| text.trim().to_owned())
                 .filter(|text| !text.is_empty())
         };
         let mut parts = ServerParts {
-            usual_port,
+            default_port,
             ..ServerParts::default()
         };
-        for text in ADDRESSES.iter().filter_map(|name| given(name)) {
+        for text in ADDRESSES.iter().filter_map(|name| non_empty_setting(name)) {
             parts.add_connection(&text);
         }
         if parts.addresses.is_empty() {
             return None;
         }
         for name in DATABASES.iter().chain(&["port"]) {
-            let value = given(name).filter(|value| value != "0" && value != usual_port);
+            let value =
+                non_empty_setting(name).filter(|value| value != "0" && value != default_port);
             parts
                 .databases
                 .extend(value.map(|value| format!("{name}={value}")));
         }
         let accounts = if broker == BrokerKind::SnsSqs {
-            ACCOUNTS_OF_AWS
+            AWS_ACCOUNTS
         } else {
             ACCOUNTS
         };
         parts
             .accounts
-            .extend(accounts.iter().filter_map(|name| given(name)));
+            .extend(accounts.iter().filter_map(|name| non_empty_setting(name)));
         if broker == BrokerKind::RabbitMq {
             // The account of a URL that names none.
             parts.accounts.remove("guest");
@@ -134,9 +135,9 @@ impl ServerIdentity {
 
 /// Whether a pub/sub Component names a broker on another host, which may have readers that we never
 /// reach. Redis does not count: it is Dapr's default, and seldom has other readers. The parameters
-/// are those of [`ServerIdentity::of`].
+/// are those of [`ServerIdentity::from_settings`].
 pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
-    let broker = BrokerKind::of(kind);
+    let broker = BrokerKind::from_component_type(kind);
     if matches!(
         broker,
         BrokerKind::BuiltIn | BrokerKind::InMemory | BrokerKind::Redis
@@ -144,30 +145,26 @@ pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
         return false;
     }
     // These are in their cloud, unless `endpoint` names an emulator.
-    let is_of_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
-    let names: &[&str] = if is_of_cloud {
-        &["endpoint"]
-    } else {
-        ADDRESSES
-    };
+    let is_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
+    let names: &[&str] = if is_cloud { &["endpoint"] } else { ADDRESSES };
     let mut parts = ServerParts::default();
     for text in names.iter().filter_map(|name| setting(name)) {
         parts.add_connection(text.trim());
     }
-    let is_own = |host: &str| {
+    let is_local = |host: &str| {
         host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
     };
     let mut addresses = parts
         .addresses
         .iter()
         .filter_map(|address| address.rsplit_once(':'));
-    addresses.any(|(host, _port)| !is_own(host)) || is_of_cloud && parts.addresses.is_empty()
+    addresses.any(|(host, _port)| !is_local(host)) || is_cloud && parts.addresses.is_empty()
 }
 
 /// The parts of an identity, each in one spelling.
 #[derive(Default)]
 struct ServerParts {
-    usual_port: &'static str,
+    default_port: &'static str,
     addresses: BTreeSet<String>,
     databases: BTreeSet<String>,
     accounts: BTreeSet<String>,
@@ -247,7 +244,7 @@ impl ServerParts {
         let with_port = address
             .rsplit_once(':')
             .filter(|(_, port)| !port.ends_with(']'));
-        let (host, port) = with_port.unwrap_or((address, self.usual_port));
+        let (host, port) = with_port.unwrap_or((address, self.default_port));
         let host = if matches!(host, "" | "127.0.0.1" | "[::1]" | "0.0.0.0") {
             "localhost"
         } else {
@@ -267,7 +264,7 @@ mod tests {
         let mut parts = text.split(" | ");
         let kind = format!("pubsub.{}", parts.next().unwrap());
         let settings: Vec<_> = parts.map(|part| part.split_once(' ').unwrap()).collect();
-        ServerIdentity::of(&kind, |name| {
+        ServerIdentity::from_settings(&kind, |name| {
             settings
                 .iter()
                 .find(|one| one.0 == name)

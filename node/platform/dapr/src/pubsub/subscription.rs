@@ -1,6 +1,6 @@
 //! Subscriptions of all three kinds, which of them count, and where an event goes.
 //!
-//! A subscription with a mistake is refused by itself. Dapr refuses the whole list of the app.
+//! A subscription with an error is refused by itself. Dapr refuses the whole list of the app.
 //!
 //! Sources: Dapr's pages "Subscription spec", "Declarative, streaming, and programmatic
 //! subscription types" and "How-To: Route messages to different event handlers".
@@ -31,7 +31,7 @@ const MAX_RULES: usize = 256;
 pub enum SubscriptionKind {
     /// A resource file.
     Declarative,
-    /// The app's answer to `GET /dapr/subscribe` or `ListTopicSubscriptions`.
+    /// The app's response to `GET /dapr/subscribe` or `ListTopicSubscriptions`.
     Programmatic,
     /// A gRPC stream of the app.
     Streaming,
@@ -193,7 +193,7 @@ pub struct RefusedSubscription {
     pub why: Error,
 }
 
-/// Reads the answer to `GET /dapr/subscribe`. An empty body and `null` have no entries. The caller
+/// Reads the response to `GET /dapr/subscribe`. An empty body and `null` have no entries. The caller
 /// pays for the tree of the body, and `budget` for the expressions.
 ///
 /// # Errors
@@ -216,7 +216,7 @@ pub fn read_list(
                 RefusedSubscription {
                     pubsub: text("pubsubname"),
                     topic: text("topic"),
-                    paths: paths_of(&entry),
+                    paths: entry_paths(&entry),
                     why,
                 }
             })
@@ -224,8 +224,8 @@ pub fn read_list(
     Ok(entries.into_iter().flatten().map(read).collect())
 }
 
-/// The routes in an entry of an app's list, whatever mistakes the entry has.
-fn paths_of(entry: &Value) -> Vec<String> {
+/// The routes in an entry of an app's list, whatever errors the entry has.
+fn entry_paths(entry: &Value) -> Vec<String> {
     let rules = entry["routes"]["rules"]
         .as_array()
         .into_iter()
@@ -235,35 +235,39 @@ fn paths_of(entry: &Value) -> Vec<String> {
     let method = entry["metadata"]["actorType"]
         .as_str()
         .zip(entry["metadata"]["actorMethod"].as_str());
-    let of_actors = method.map(|(actor_type, method)| route_of_method(actor_type, method));
+    let actor_route = method.map(|(actor_type, method)| actor_method_route(actor_type, method));
     paths
         .filter_map(Value::as_str)
         .filter(|path| !path.is_empty())
         .map(str::to_owned)
-        .chain(of_actors)
+        .chain(actor_route)
         .collect()
 }
 
 /// The route of a method for all actors of a type: the path of a call without the id.
-pub fn route_of_method(actor_type: &str, method: &str) -> String {
+pub fn actor_method_route(actor_type: &str, method: &str) -> String {
     format!("/actors/{actor_type}/method/{method}")
 }
 
 /// One subscription for each component, topic and group: the last one of the app, or else the first
 /// one of the files. Those of the files come first in the result. Streams do not compete.
-pub fn winners(
+pub fn effective_subscriptions(
     programmatic: &[Arc<TopicSubscription>],
     declarative: &[Arc<TopicSubscription>],
 ) -> Vec<Arc<TopicSubscription>> {
-    let mut taken = BTreeSet::new();
-    let mut is_first = |one: &&Arc<TopicSubscription>| {
-        taken.insert((one.pubsub.clone(), one.topic.clone(), one.group.clone()))
+    let mut seen = BTreeSet::new();
+    let mut is_first = |subscription: &&Arc<TopicSubscription>| {
+        seen.insert((
+            subscription.pubsub.clone(),
+            subscription.topic.clone(),
+            subscription.group.clone(),
+        ))
     };
-    let of_app: Vec<_> = programmatic.iter().rev().filter(&mut is_first).collect();
+    let from_app: Vec<_> = programmatic.iter().rev().filter(&mut is_first).collect();
     declarative
         .iter()
         .filter(is_first)
-        .chain(of_app.into_iter().rev())
+        .chain(from_app.into_iter().rev())
         .cloned()
         .collect()
 }
@@ -342,7 +346,7 @@ impl SubscriptionSpec {
         let rules = all
             .map(|(text, path)| RoutingRule::new(&text, path, budget))
             .collect::<Result<Vec<_>, _>>()?;
-        let actor = ActorTarget::of(&metadata, budget)?;
+        let actor = ActorTarget::from_metadata(&metadata, budget)?;
         if actor.is_none() && rules.is_empty() {
             return Err(Error::NoRoute);
         }
@@ -377,7 +381,7 @@ impl TopicSubscription {
     pub fn terms(&self, component: &PubsubComponent) -> Result<SubscriptionTerms, RuleError> {
         let terms = component
             .rules
-            .of_subscription(&self.topic, |name| metadata_value(&self.metadata, name))?;
+            .subscription_terms(&self.topic, |name| metadata_value(&self.metadata, name))?;
         if terms
             .group
             .as_deref()
@@ -392,7 +396,7 @@ impl TopicSubscription {
     }
 
     /// The subscription with the dead letter topic of its Component, unless it has its own.
-    pub fn with_defaults_of(self: Arc<Self>, component: &PubsubComponent) -> Arc<Self> {
+    pub fn with_component_defaults(self: Arc<Self>, component: &PubsubComponent) -> Arc<Self> {
         match &component.rules.dead_letter_topic {
             Some(topic) if self.dead_letter_topic.is_none() && *topic != self.topic => {
                 Arc::new(Self {
@@ -416,7 +420,7 @@ impl TopicSubscription {
             let matches = match &rule.condition {
                 Some(condition) => condition
                     .is_true(&mut scope)
-                    .map_err(|why| failed(condition.as_str(), why))?,
+                    .map_err(|error| expression_error(condition.as_str(), error))?,
                 None => true,
             };
             if matches {
@@ -431,7 +435,7 @@ impl RoutingRule {
     fn new(condition: &str, path: String, budget: &WorkBudget) -> Result<Self, Error> {
         let condition = Some(condition.trim())
             .filter(|text| !text.is_empty())
-            .map(|text| compiled(text, budget))
+            .map(|text| compile_expression(text, budget))
             .transpose()?;
         Ok(Self { condition, path })
     }
@@ -446,9 +450,9 @@ impl ActorTarget {
     pub fn id(&self, event: &ReceivedEvent, budget: &WorkBudget) -> Result<String, Error> {
         let id = self
             .id
-            .text(&mut EventScope::new(event, budget))
-            .map_err(|why| failed(self.id.as_str(), why))?;
-        path_readings::check_outside_id(&id)?;
+            .evaluate_to_string(&mut EventScope::new(event, budget))
+            .map_err(|error| expression_error(self.id.as_str(), error))?;
+        path_readings::check_external_id(&id)?;
         Ok(id)
     }
 
@@ -461,14 +465,14 @@ impl ActorTarget {
     ///
     /// Each expression has its own marks. A new one may lead a waiting event to an actor that has
     /// had later events under the old one, and that actor must not take it for seen.
-    pub fn name_of_marks(&self, group: &str) -> String {
+    pub fn marks_name(&self, group: &str) -> String {
         format!("{group}\0{:016x}", xxh3_64(self.id.as_str().as_bytes()))
     }
 
-    fn of(metadata: &EventMetadata, budget: &WorkBudget) -> Result<Option<Self>, Error> {
-        let given =
+    fn from_metadata(metadata: &EventMetadata, budget: &WorkBudget) -> Result<Option<Self>, Error> {
+        let values =
             ["actorType", "actorMethod", "actorId"].map(|name| metadata_value(metadata, name));
-        let (actor_type, method, id) = match given {
+        let (actor_type, method, id) = match values {
             [None, None, None] => return Ok(None),
             [Some(actor_type), Some(method), Some(id)] => (actor_type, method, id),
             [_, _, _] => {
@@ -502,7 +506,7 @@ impl ActorTarget {
             actor_type,
             method,
             is_transactional,
-            id: compiled(id, budget)?,
+            id: compile_expression(id, budget)?,
         }))
     }
 }
@@ -510,7 +514,7 @@ impl ActorTarget {
 /// The member `metadata`. Users write `rawPayload: true` without quotes, so every value becomes
 /// text.
 pub(crate) fn read_metadata(fields: &JsonFields<'_>) -> Result<EventMetadata, json::Error> {
-    let Some(text) = fields.given("metadata") else {
+    let Some(text) = fields.non_null("metadata") else {
         return Ok(EventMetadata::new());
     };
     let entries: BTreeMap<String, &RawValue> =
@@ -529,11 +533,11 @@ pub(crate) fn read_metadata(fields: &JsonFields<'_>) -> Result<EventMetadata, js
         .collect())
 }
 
-fn compiled(text: &str, budget: &WorkBudget) -> Result<EventExpression, Error> {
-    EventExpression::compile(text, budget).map_err(|why| failed(text, why))
+fn compile_expression(text: &str, budget: &WorkBudget) -> Result<EventExpression, Error> {
+    EventExpression::compile(text, budget).map_err(|error| expression_error(text, error))
 }
 
-fn failed(text: &str, why: expression::Error) -> Error {
+fn expression_error(text: &str, why: expression::Error) -> Error {
     Error::Expression {
         text: text.chars().take(100).collect(),
         why,

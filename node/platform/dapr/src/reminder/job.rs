@@ -12,9 +12,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_types::{ActorKey, FailurePolicy, JOB_TYPES, Timestamp};
+use callboard_types::{ActorKey, FailurePolicy, JOB_TYPE_PREFIX, Timestamp};
 use callboard_util::parse::duration::{
-    CalendarInterval, MAX_TIME_TEXT, parse_interval, parse_when, shown,
+    CalendarInterval, MAX_TIME_TEXT, excerpt, parse_due_time, parse_interval,
 };
 use callboard_util::parse::json::{self, JsonFields};
 use chrono::DateTime;
@@ -26,34 +26,34 @@ use super::schedule::{last_on_grid, steps_up_to};
 use super::{ReminderPlan, data_member, policy_member};
 
 /// How the names of the jobs of cron bindings begin. Apps cannot use such names.
-const TICKS: &str = "dapr.internal.cron.";
+const CRON_JOB_PREFIX: &str = "dapr.internal.cron.";
 /// How many missed runs of a cron expression are counted. That takes one search for each.
-const COUNTED_RUNS: u64 = 10_000;
+const MAX_COUNTED_RUNS: u64 = 10_000;
 
 /// The actor type of the keys of an app's jobs.
-pub fn type_of(app_id: &str) -> String {
-    format!("{JOB_TYPES}{app_id}")
+pub fn actor_type_for(app_id: &str) -> String {
+    format!("{JOB_TYPE_PREFIX}{app_id}")
 }
 
 /// The key of a job. Its reminder has the name of the job, too.
-pub fn key_of(namespace: &str, app_id: &str, name: &str) -> ActorKey {
-    ActorKey::new(namespace, type_of(app_id), name)
+pub fn key_for(namespace: &str, app_id: &str, name: &str) -> ActorKey {
+    ActorKey::new(namespace, actor_type_for(app_id), name)
 }
 
 /// The app whose jobs have keys of this type. `None`: it is a type of actors.
-pub fn app_of(actor_type: &str) -> Option<&str> {
-    actor_type.strip_prefix(JOB_TYPES)
+pub fn parse_app_id(actor_type: &str) -> Option<&str> {
+    actor_type.strip_prefix(JOB_TYPE_PREFIX)
 }
 
 /// The name of the job that makes the ticks of a cron binding. `schedule` is a checksum of the
 /// schedule's text. The end of the name says that missed ticks are left out.
-pub fn name_of_ticks(binding: &str, schedule: u32) -> String {
-    format!("{TICKS}{binding}.{schedule:08x}.missed-none")
+pub fn cron_binding_job_name(binding: &str, schedule: u32) -> String {
+    format!("{CRON_JOB_PREFIX}{binding}.{schedule:08x}.missed-none")
 }
 
 /// Whether the job with this name belongs to a cron binding.
-pub fn is_of_ticks(name: &str) -> bool {
-    name.starts_with(TICKS)
+pub fn is_cron_binding_job(name: &str) -> bool {
+    name.starts_with(CRON_JOB_PREFIX)
 }
 
 /// The JSON body of a request for a job.
@@ -61,7 +61,7 @@ pub fn is_of_ticks(name: &str) -> bool {
 pub struct JobBody {
     /// Everything but the name and the data.
     pub request: JobRequest,
-    /// A name in the body is a mistake: it belongs in the URL.
+    /// A name in the body is an error: it belongs in the URL.
     pub name: Option<String>,
     /// Compact JSON text.
     pub data: Option<Bytes>,
@@ -171,13 +171,13 @@ impl JobSchedule {
         if repeats == Some(0) {
             return Err(JobScheduleError::NoRuns);
         }
-        let repetition = JobRepetition::read(schedule)?;
-        let instant = |text: &str, base: Timestamp, error: JobScheduleError| match parse_when(text)
-        {
-            Ok(None) => Ok(None),
-            Ok(Some(when)) => when.from(base).map(Some).ok_or(error),
-            Err(_) => Err(error),
-        };
+        let repetition = JobRepetition::parse(schedule)?;
+        let instant =
+            |text: &str, base: Timestamp, error: JobScheduleError| match parse_due_time(text) {
+                Ok(None) => Ok(None),
+                Ok(Some(when)) => when.resolve(base).map(Some).ok_or(error),
+                Err(_) => Err(error),
+            };
         let due = instant(due_time, registered, JobScheduleError::DueTime)?;
         let expires_at = instant(ttl, due.unwrap_or(registered), JobScheduleError::Ttl)?;
         let first = due
@@ -218,7 +218,7 @@ impl JobSchedule {
         // registration.
         let next = match self.repetition {
             JobRepetition::Every(interval) if due < self.registered => interval
-                .times(steps_up_to(interval, due, self.registered) + 1)?
+                .checked_mul(steps_up_to(interval, due, self.registered) + 1)?
                 .after(due),
             JobRepetition::Once | JobRepetition::Every(_) | JobRepetition::Cron(..) => {
                 self.repetition.after(due.max(self.registered))
@@ -227,23 +227,23 @@ impl JobSchedule {
         next.filter(|next| self.expires_at.is_none_or(|end| *next <= end))
     }
 
-    /// The last run up to `end` that is at most `most` runs after the one at `from`, and how many
-    /// runs. For a cron expression, more than [`COUNTED_RUNS`] count as one more.
+    /// The last run up to `end` that is at most `max_runs` runs after the one at `from`, and how many
+    /// runs. For a cron expression, more than [`MAX_COUNTED_RUNS`] count as one more.
     pub(super) fn last_up_to(
         &self,
         from: Timestamp,
         end: Timestamp,
-        most: u64,
+        max_runs: u64,
     ) -> (Timestamp, u64) {
         if let JobRepetition::Every(interval) = self.repetition {
-            return last_on_grid(interval, from, from, end, most);
+            return last_on_grid(interval, from, from, end, max_runs);
         }
         let (mut last, mut runs) = (from, 0);
-        while runs < most {
+        while runs < max_runs {
             let Some(next) = self.repetition.after(last).filter(|next| *next <= end) else {
                 break;
             };
-            if runs == COUNTED_RUNS {
+            if runs == MAX_COUNTED_RUNS {
                 return (
                     self.repetition.last_between(last, end).unwrap_or(next),
                     runs + 1,
@@ -263,31 +263,31 @@ impl JobRepetition {
             self.after(from.saturating_add(Duration::from_secs(seconds)))
                 .filter(|run| *run <= end)
         };
-        let (mut within, mut over) = (0, end.saturating_since(from).as_secs() + 1);
-        while over - within > 1 {
-            let middle = within + (over - within) / 2;
+        let (mut low, mut high) = (0, end.saturating_since(from).as_secs() + 1);
+        while high - low > 1 {
+            let middle = low + (high - low) / 2;
             if run_after(middle).is_some() {
-                within = middle;
+                low = middle;
             } else {
-                over = middle;
+                high = middle;
             }
         }
-        run_after(within)
+        run_after(low)
     }
 
-    fn read(text: &str) -> Result<Self, JobScheduleError> {
-        let unfit = |why: String| JobScheduleError::Schedule(shown(text), why);
+    fn parse(text: &str) -> Result<Self, JobScheduleError> {
+        let invalid = |reason: String| JobScheduleError::Schedule(excerpt(text), reason);
         if text.is_empty() {
             return Ok(JobRepetition::Once);
         }
         if text.len() > MAX_TIME_TEXT {
-            return Err(unfit("it is too long".to_owned()));
+            return Err(invalid("it is too long".to_owned()));
         }
         if let Some(length) = text.strip_prefix("@every ") {
             let interval =
-                parse_interval(length.trim()).map_err(|error| unfit(error.to_string()))?;
+                parse_interval(length.trim()).map_err(|error| invalid(error.to_string()))?;
             return match interval.is_zero() || interval.is_negative() {
-                true => Err(unfit("the duration must be longer than zero".to_owned())),
+                true => Err(invalid("the duration must be longer than zero".to_owned())),
                 false => Ok(JobRepetition::Every(interval.round_up())),
             };
         }
@@ -297,7 +297,7 @@ impl JobRepetition {
         let (zone, pattern) = match zoned.and_then(|rest| rest.split_once(' ')) {
             Some((zone, pattern)) => (
                 zone.parse()
-                    .map_err(|_| unfit(format!("no time zone {zone}")))?,
+                    .map_err(|_| invalid(format!("no time zone {zone}")))?,
                 pattern,
             ),
             None => (Tz::UTC, text),
@@ -308,7 +308,7 @@ impl JobRepetition {
             .build();
         let cron = parser
             .parse(pattern)
-            .map_err(|error| unfit(error.to_string()))?;
+            .map_err(|error| invalid(error.to_string()))?;
         Ok(JobRepetition::Cron(Box::new(cron), zone))
     }
 

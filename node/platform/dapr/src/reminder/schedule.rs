@@ -2,7 +2,7 @@
 //!
 //! A [`Schedule`] is a pure function of the three texts of the request (due time, period, ttl) and
 //! of the instant at which it was registered, so the owner of a reminder rebuilds it after any
-//! restart from what is stored and gets the same answers. Reminders and timers differ in four
+//! restart from what is stored and gets the same responses. Reminders and timers differ in four
 //! points, all decided here:
 //!
 //! | | reminder | timer |
@@ -32,7 +32,7 @@
 
 use callboard_types::{ErrorClass, Timestamp};
 use callboard_util::parse::duration::{
-    self, CalendarInterval, DueTime, RepeatPeriod, parse_period, parse_when, shown,
+    self, CalendarInterval, DueTime, RepeatPeriod, excerpt, parse_due_time, parse_period,
 };
 
 use super::ReminderPlan;
@@ -139,24 +139,24 @@ impl Schedule {
         ttl: &str,
         registered: Timestamp,
     ) -> Result<Self, Error> {
-        let due = parse_when(due_time).map_err(|error| match error {
+        let due = parse_due_time(due_time).map_err(|error| match error {
             duration::Error::Repetitions | duration::Error::ZeroRepetitions => {
                 Error::ReminderDueTimeRepeats
             }
             duration::Error::Duration(_) | duration::Error::Time(_) => Error::ReminderDueTime,
         })?;
-        let unsupported = || Error::ReminderPeriod(shown(period));
+        let unsupported = || Error::ReminderPeriod(excerpt(period));
         let repeated = parse_period(period).map_err(|_| unsupported())?;
-        let lifetime = parse_when(ttl).map_err(|_| Error::ReminderTtl)?;
+        let lifetime = parse_due_time(ttl).map_err(|_| Error::ReminderTtl)?;
         if repeated.is_none() && due.is_none() {
             return Err(Error::NothingScheduled);
         }
         if repeated.is_none() && lifetime.is_some() {
             return Err(Error::TtlWithoutPeriod);
         }
-        let due = instant(due, registered, Error::ReminderDueTime)?;
-        let expires_at = instant(lifetime, due.unwrap_or(registered), Error::ReminderTtl)?;
-        let repetition = ScheduleRepetition::of(repeated, due, registered, |total| {
+        let due = resolve_time(due, registered, Error::ReminderDueTime)?;
+        let expires_at = resolve_time(lifetime, due.unwrap_or(registered), Error::ReminderTtl)?;
+        let repetition = ScheduleRepetition::from_period(repeated, due, registered, |total| {
             ScheduleRepetition::BackToBack { total }
         });
         let first = match (due, repetition) {
@@ -189,34 +189,35 @@ impl Schedule {
         ttl: &str,
         now: Timestamp,
     ) -> Result<Self, Error> {
-        let due = parse_when(due_time).map_err(Error::TimerDueTime)?;
+        let due = parse_due_time(due_time).map_err(Error::TimerDueTime)?;
         let repeated = parse_period(period).map_err(|error| match error {
             duration::Error::ZeroRepetitions => Error::TimerZeroRepetitions,
             duration::Error::Duration(_)
             | duration::Error::Time(_)
             | duration::Error::Repetitions => Error::TimerPeriod(error),
         })?;
-        let lifetime = parse_when(ttl).map_err(Error::TimerTtl)?;
-        let due = instant(
+        let lifetime = parse_due_time(ttl).map_err(Error::TimerTtl)?;
+        let due = resolve_time(
             due,
             now,
-            Error::TimerDueTime(duration::Error::Time(shown(due_time))),
+            Error::TimerDueTime(duration::Error::Time(excerpt(due_time))),
         )?;
         let first = due.unwrap_or(now);
-        let expires_at = instant(
+        let expires_at = resolve_time(
             lifetime,
             first,
-            Error::TimerTtl(duration::Error::Time(shown(ttl))),
+            Error::TimerTtl(duration::Error::Time(excerpt(ttl))),
         )?;
         if expires_at.is_some_and(|end| first >= end || now >= end) {
             return Err(Error::TimerExpired {
                 key: key.to_owned(),
-                due_time: shown(due_time),
-                ttl: shown(ttl),
+                due_time: excerpt(due_time),
+                ttl: excerpt(ttl),
             });
         }
-        let repetition =
-            ScheduleRepetition::of(repeated, Some(first), now, |_| ScheduleRepetition::Once);
+        let repetition = ScheduleRepetition::from_period(repeated, Some(first), now, |_| {
+            ScheduleRepetition::Once
+        });
         Ok(Self {
             first,
             repetition,
@@ -227,13 +228,14 @@ impl Schedule {
 
     /// The same schedule by another clock, which shows `to` when the clock of the schedule shows
     /// `from`.
-    pub fn moved(mut self, from: Timestamp, to: Timestamp) -> Self {
-        let by = to.as_micros().saturating_sub(from.as_micros());
-        let moved = |at: Timestamp| Timestamp::from_micros(at.as_micros().saturating_add(by));
-        self.first = moved(self.first);
-        self.expires_at = self.expires_at.map(moved);
+    pub fn shifted(mut self, from: Timestamp, to: Timestamp) -> Self {
+        let offset_micros = to.as_micros().saturating_sub(from.as_micros());
+        let shift =
+            |at: Timestamp| Timestamp::from_micros(at.as_micros().saturating_add(offset_micros));
+        self.first = shift(self.first);
+        self.expires_at = self.expires_at.map(shift);
         if let ScheduleRepetition::Every { anchor, .. } = &mut self.repetition {
-            *anchor = moved(*anchor);
+            *anchor = shift(*anchor);
         }
         self
     }
@@ -271,18 +273,18 @@ impl Schedule {
         matches!(self.repetition, ScheduleRepetition::BackToBack { .. })
     }
 
-    /// The last firing up to `end` that is at most `most` periods after the one at `from`, and how
+    /// The last firing up to `end` that is at most `max_steps` periods after the one at `from`, and how
     /// many periods.
     pub(super) fn last_up_to(
         &self,
         from: Timestamp,
         end: Timestamp,
-        most: u64,
+        max_steps: u64,
     ) -> (Timestamp, u64) {
         match self.repetition {
             ScheduleRepetition::Every {
                 interval, anchor, ..
-            } => last_on_grid(interval, anchor, from, end, most),
+            } => last_on_grid(interval, anchor, from, end, max_steps),
             ScheduleRepetition::Once | ScheduleRepetition::BackToBack { .. } => (from, 0),
         }
     }
@@ -304,7 +306,7 @@ impl Schedule {
             } => {
                 let on_grid = occurrence
                     .checked_add(offset)
-                    .and_then(|steps| interval.times(steps)?.after(anchor));
+                    .and_then(|steps| interval.checked_mul(steps)?.after(anchor));
                 match on_grid {
                     Some(next) if next > due => next,
                     // The caller's `due` is beyond the grid, which happens only if a clock was set
@@ -323,19 +325,19 @@ impl Schedule {
 }
 
 impl ScheduleRepetition {
-    /// `due`: the first firing, if the request names it. `bare`: the meaning of `Rn` without an
+    /// `due`: the first firing, if the request names it. `without_interval`: the meaning of `Rn` without an
     /// interval.
-    fn of(
+    fn from_period(
         period: Option<RepeatPeriod>,
         due: Option<Timestamp>,
         registered: Timestamp,
-        bare: impl FnOnce(u64) -> ScheduleRepetition,
+        without_interval: impl FnOnce(u64) -> ScheduleRepetition,
     ) -> ScheduleRepetition {
         let Some(RepeatPeriod { interval, repeats }) = period else {
             return ScheduleRepetition::Once;
         };
         if interval.is_zero() || interval.is_negative() {
-            return repeats.map_or(ScheduleRepetition::Once, bare);
+            return repeats.map_or(ScheduleRepetition::Once, without_interval);
         }
         let interval = interval.round_up();
         let (anchor, offset) = match due {
@@ -354,56 +356,56 @@ impl ScheduleRepetition {
 /// How many whole `interval`s fit after `start` up to and including `end`; 0 when `end` is not
 /// later.
 pub(super) fn steps_up_to(interval: CalendarInterval, start: Timestamp, end: Timestamp) -> u64 {
-    let beyond = |steps: u64| {
+    let is_past_end = |steps: u64| {
         interval
-            .times(steps)
+            .checked_mul(steps)
             .and_then(|span| span.after(start))
             .is_none_or(|at| at > end)
     };
     // No interval is shorter than a microsecond, and two instants are less than 2^64 of them apart.
-    let (mut within, mut over) = (0, u64::MAX);
+    let (mut low, mut high) = (0, u64::MAX);
     if end <= start {
         return 0;
     }
-    while over - within > 1 {
-        let middle = within + (over - within) / 2;
-        if beyond(middle) {
-            over = middle;
+    while high - low > 1 {
+        let middle = low + (high - low) / 2;
+        if is_past_end(middle) {
+            high = middle;
         } else {
-            within = middle;
+            low = middle;
         }
     }
-    within
+    low
 }
 
-/// Goes from `from` along the grid that begins at `anchor`: up to `end`, and by at most `most`
+/// Goes from `from` along the grid that begins at `anchor`: up to `end`, and by at most `max_steps`
 /// steps. Returns where it arrives, and the number of steps.
 pub(super) fn last_on_grid(
     interval: CalendarInterval,
     anchor: Timestamp,
     from: Timestamp,
     end: Timestamp,
-    most: u64,
+    max_steps: u64,
 ) -> (Timestamp, u64) {
-    let before = steps_up_to(interval, anchor, from);
+    let start_step = steps_up_to(interval, anchor, from);
     let steps = steps_up_to(interval, anchor, end)
-        .saturating_sub(before)
-        .min(most);
+        .saturating_sub(start_step)
+        .min(max_steps);
     let last = interval
-        .times(before + steps)
+        .checked_mul(start_step + steps)
         .and_then(|span| span.after(anchor));
     last.filter(|last| *last > from)
         .map_or((from, 0), |last| (last, steps))
 }
 
-fn instant(
+fn resolve_time(
     when: Option<DueTime>,
     base: Timestamp,
     error: Error,
 ) -> Result<Option<Timestamp>, Error> {
     match when {
         None => Ok(None),
-        Some(when) => when.from(base).map(Some).ok_or(error),
+        Some(when) => when.resolve(base).map(Some).ok_or(error),
     }
 }
 

@@ -16,7 +16,7 @@ async fn trailers_come_after_the_last_chunk() {
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", "0".parse().unwrap());
     for bytes in ["abc", ""] {
-        let mut body = Body::ending(Bytes::from_static(bytes.as_bytes()), trailers.clone());
+        let mut body = Body::with_trailers(Bytes::from_static(bytes.as_bytes()), trailers.clone());
         let mut frames = Vec::new();
         while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
         {
@@ -87,7 +87,7 @@ async fn a_sender_that_fails_is_an_error_and_not_the_end() {
 async fn a_body_that_stops_arriving_is_an_error() {
     let (sender, body) = Body::channel(1);
     sender.send(Ok(Bytes::from_static(b"a"))).await.unwrap();
-    assert!(matches!(body.collect(10).await, Err(Error::Silent)));
+    assert!(matches!(body.collect(10).await, Err(Error::Stalled)));
     drop(sender);
 }
 
@@ -118,7 +118,7 @@ async fn a_body_that_arrives_too_slowly_is_an_error() {
     assert!(matches!(collected, Err(Error::Slow)), "{collected:?}");
     // The sender notices the end only when it sends its next chunk.
     assert!(
-        after >= COLLECT_TIME && after < COLLECT_TIME + SILENCE,
+        after >= COLLECT_TIMEOUT && after < COLLECT_TIMEOUT + CHUNK_TIMEOUT,
         "{after:?}"
     );
 }
@@ -129,7 +129,7 @@ async fn a_large_body_may_take_longer_than_a_small_one() {
     assert!(matches!(collected, Err(Error::TooLarge)), "{collected:?}");
     let (collected, after_whole) = dripped(60, 1 << 20, Duration::from_secs(20)).await;
     assert_eq!(collected.ok(), Some(60 << 20));
-    assert!(after > COLLECT_TIME && after_whole > COLLECT_TIME * 10);
+    assert!(after > COLLECT_TIMEOUT && after_whole > COLLECT_TIMEOUT * 10);
 }
 
 #[tokio::test]

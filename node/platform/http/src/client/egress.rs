@@ -14,14 +14,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::OnceLock;
 
-use callboard_base::sockets::is_of_this_machine;
+use callboard_base::sockets::is_local_address;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 
 const MARK: HeaderName = HeaderName::from_static("callboard-egress");
 
 /// Where clouds give machines and containers their credentials.
-const METADATA: [IpAddr; 14] = [
+const METADATA_ADDRESSES: [IpAddr; 14] = [
     IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)),
     // AWS: tasks of ECS, and pods of EKS.
     IpAddr::V4(Ipv4Addr::new(169, 254, 170, 2)),
@@ -66,11 +66,11 @@ pub fn is_marked(headers: &HeaderMap) -> bool {
 ///
 /// [`io::ErrorKind::PermissionDenied`] if one of them may not be called.
 pub fn check(addresses: &[SocketAddr]) -> io::Result<()> {
-    let own = OWN_APIS.get().map_or(&[][..], Vec::as_slice);
-    let is_closed = |to: &SocketAddr| {
-        is_metadata(to.ip()) || own.iter().any(|listener| leads_to(*to, *listener))
+    let own_apis = OWN_APIS.get().map_or(&[][..], Vec::as_slice);
+    let is_forbidden = |to: &SocketAddr| {
+        is_metadata(to.ip()) || own_apis.iter().any(|listener| leads_to(*to, *listener))
     };
-    match addresses.iter().any(is_closed) {
+    match addresses.iter().any(is_forbidden) {
         true => Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             "this address may not be called",
@@ -84,16 +84,16 @@ fn leads_to(address: SocketAddr, listener: SocketAddr) -> bool {
     let (to, on) = (address.ip().to_canonical(), listener.ip());
     // Linux takes 0.0.0.0 for this machine.
     address.port() == listener.port()
-        && (to == on || to.is_unspecified() || (on.is_unspecified() && is_of_this_machine(to)))
+        && (to == on || to.is_unspecified() || (on.is_unspecified() && is_local_address(to)))
 }
 
 /// Whether a cloud gives out credentials at this address.
 pub fn is_metadata(address: IpAddr) -> bool {
-    METADATA.contains(&plain(address))
+    METADATA_ADDRESSES.contains(&canonical_ip(address))
 }
 
 /// The IPv4 address that an IPv6 address leads to, or else the address itself.
-pub fn plain(address: IpAddr) -> IpAddr {
+pub fn canonical_ip(address: IpAddr) -> IpAddr {
     let IpAddr::V6(v6) = address else {
         return address;
     };

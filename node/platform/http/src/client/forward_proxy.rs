@@ -4,7 +4,7 @@
 //!
 //! No request to this machine goes through a proxy. A request without TLS names its whole URL, so
 //! that the proxy can pass it on. For TLS, the proxy opens a tunnel (`CONNECT`), and sees neither
-//! the request nor the answer.
+//! the request nor the response.
 //!
 //! Sources: RFC 9112, section 3.2.2 (the whole URL), and RFC 9110, section 9.3.6 (`CONNECT`).
 
@@ -25,10 +25,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::egress;
 use super::net::{ByteMeter, ClientStream, DialError, ServerAddress};
 
-/// The largest head of a proxy's answer in bytes.
+/// The largest head of a proxy's response in bytes.
 const MAX_HEAD: usize = 16 << 10;
 /// How long the node itself tries to resolve the name of a server behind a proxy.
-const RESOLVES_WITHIN: Duration = Duration::from_secs(1);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One proxy. The connection to it is plain HTTP.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,13 +44,13 @@ pub struct ForwardProxy {
 pub struct ForwardProxies {
     http: Option<Arc<ForwardProxy>>,
     https: Option<Arc<ForwardProxy>>,
-    direct: Vec<DirectServers>,
+    direct: Vec<NoProxyEntry>,
 }
 
 /// Servers that are called without a proxy: an entry of `NO_PROXY`. With a port, only that port is
 /// meant.
 #[derive(Debug, PartialEq, Eq)]
-enum DirectServers {
+enum NoProxyEntry {
     All,
     Network(IpNet, Option<u16>),
     /// This name and all names below it. With a dot in front: only those below it.
@@ -76,7 +76,7 @@ impl From<ServerAddress> for ServerRoute {
 
 impl ServerRoute {
     /// The proxy that must be told the whole URL of each request.
-    pub fn told_proxy(&self) -> Option<&ForwardProxy> {
+    pub fn absolute_form_proxy(&self) -> Option<&ForwardProxy> {
         self.proxy.as_deref().filter(|_| self.address.tls.is_none())
     }
 
@@ -87,7 +87,7 @@ impl ServerRoute {
     /// The server or the proxy cannot be reached, the proxy refuses the tunnel, or the TLS
     /// handshake fails.
     pub async fn dial(&self) -> Result<(ClientStream, Arc<ByteMeter>), DialError> {
-        match self.told_proxy() {
+        match self.absolute_form_proxy() {
             Some(proxy) => Ok(ClientStream::plain(proxy.connect(&self.address).await?)),
             None => self.dial_server().await,
         }
@@ -144,7 +144,7 @@ impl ForwardProxy {
     /// Connects with the proxy, for calls of `server`.
     async fn connect(&self, server: &ServerAddress) -> Result<TcpStream, DialError> {
         // Only the proxy may be able to resolve the name. Then its own rules decide.
-        if let Ok(Ok(addresses)) = tokio::time::timeout(RESOLVES_WITHIN, server.resolve()).await {
+        if let Ok(Ok(addresses)) = tokio::time::timeout(RESOLVE_TIMEOUT, server.resolve()).await {
             egress::check(&addresses).map_err(|error| DialError::Io(server.authority(), error))?;
         }
         let timeout = server.timeout;
@@ -162,14 +162,14 @@ impl ForwardProxy {
     async fn tunnel(&self, server: &ServerAddress) -> Result<TcpStream, DialError> {
         let mut tcp = self.connect(server).await?;
         let to = server.authority();
-        match tokio::time::timeout(server.timeout, self.ask(&mut tcp, &to)).await {
+        match tokio::time::timeout(server.timeout, self.request_tunnel(&mut tcp, &to)).await {
             Ok(Ok(())) => Ok(tcp),
             Ok(Err(error)) => Err(DialError::Io(to, error)),
             Err(_) => Err(DialError::Timeout(to)),
         }
     }
 
-    async fn ask(&self, tcp: &mut TcpStream, server: &str) -> io::Result<()> {
+    async fn request_tunnel(&self, tcp: &mut TcpStream, server: &str) -> io::Result<()> {
         let credentials = self
             .credentials
             .as_ref()
@@ -177,18 +177,18 @@ impl ForwardProxy {
         let credentials = credentials.map_or_else(String::new, |value| {
             format!("Proxy-Authorization: {value}\r\n")
         });
-        let asked = format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{credentials}\r\n");
-        tcp.write_all(asked.as_bytes()).await?;
+        let request = format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{credentials}\r\n");
+        tcp.write_all(request.as_bytes()).await?;
         // Behind the head of a good answer comes nothing: the server waits for the client's first
         // bytes.
-        let mut answer = Vec::new();
-        while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
-            if answer.len() > MAX_HEAD || tcp.read_buf(&mut answer).await? == 0 {
+        let mut response = Vec::new();
+        while !response.windows(4).any(|end| end == b"\r\n\r\n") {
+            if response.len() > MAX_HEAD || tcp.read_buf(&mut response).await? == 0 {
                 return Err(io::Error::other("the proxy's answer is not complete"));
             }
         }
-        let answer = String::from_utf8_lossy(&answer);
-        let status = answer.lines().next().unwrap_or_default();
+        let response = String::from_utf8_lossy(&response);
+        let status = response.lines().next().unwrap_or_default();
         if status.split(' ').nth(1) == Some("200") {
             return Ok(());
         }
@@ -200,12 +200,12 @@ impl ForwardProxies {
     /// Reads the variables. The log names those that have no effect.
     pub fn read(env: impl Fn(&str) -> Option<String>) -> Self {
         let text = |name: &str| {
-            let given = |name: &str| {
+            let non_empty_var = |name: &str| {
                 env(name)
                     .map(|text| text.trim().to_owned())
                     .filter(|text| !text.is_empty())
             };
-            given(name).or_else(|| given(&name.to_ascii_lowercase()))
+            non_empty_var(name).or_else(|| non_empty_var(&name.to_ascii_lowercase()))
         };
         let proxy = |name: &str| {
             let proxy = ForwardProxy::parse(&text(name)?);
@@ -217,7 +217,7 @@ impl ForwardProxies {
         let direct = text("NO_PROXY").unwrap_or_default();
         let direct = direct
             .split(',')
-            .filter_map(|entry| DirectServers::parse(entry.trim()))
+            .filter_map(|entry| NoProxyEntry::parse(entry.trim()))
             .collect();
         Self {
             http: proxy("HTTP_PROXY"),
@@ -233,13 +233,13 @@ impl ForwardProxies {
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_ascii_lowercase();
-        let is_here =
+        let is_local =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        let is_direct = is_here
+        let is_direct = is_local
             || self
                 .direct
                 .iter()
-                .any(|servers| servers.contain(&host, address.port));
+                .any(|servers| servers.matches(&host, address.port));
         let proxy = if address.tls.is_some() {
             &self.https
         } else {
@@ -252,7 +252,7 @@ impl ForwardProxies {
     }
 }
 
-impl DirectServers {
+impl NoProxyEntry {
     fn parse(entry: &str) -> Option<Self> {
         if entry == "*" {
             return Some(Self::All);
@@ -276,22 +276,24 @@ impl DirectServers {
         (!name.is_empty()).then_some(Self::Domain(name, port))
     }
 
-    fn contain(&self, host: &str, port: u16) -> bool {
+    fn matches(&self, host: &str, port: u16) -> bool {
         let ip = host.parse::<IpAddr>().ok();
-        let (is_host, only) = match self {
+        let (is_host, entry_port) = match self {
             Self::All => return true,
-            Self::Network(network, only) => (ip.is_some_and(|ip| network.contains(&ip)), only),
-            Self::Domain(name, only) => {
-                let below = host.strip_suffix(name.as_str()).filter(|_| ip.is_none());
+            Self::Network(network, entry_port) => {
+                (ip.is_some_and(|ip| network.contains(&ip)), entry_port)
+            }
+            Self::Domain(name, entry_port) => {
+                let subdomain = host.strip_suffix(name.as_str()).filter(|_| ip.is_none());
                 (
-                    below.is_some_and(|below| {
-                        below.is_empty() || below.ends_with('.') || name.starts_with('.')
+                    subdomain.is_some_and(|subdomain| {
+                        subdomain.is_empty() || subdomain.ends_with('.') || name.starts_with('.')
                     }),
-                    only,
+                    entry_port,
                 )
             }
         };
-        is_host && only.is_none_or(|only| only == port)
+        is_host && entry_port.is_none_or(|entry_port| entry_port == port)
     }
 }
 
@@ -386,7 +388,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy =
             ForwardProxy::parse(&format!("me:pw@{}", listener.local_addr().unwrap())).unwrap();
-        for (answer, why) in [
+        for (response, why) in [
             (
                 "HTTP/1.1 200 Connection established\r\nVia: x\r\n\r\n",
                 None,
@@ -397,17 +399,17 @@ mod tests {
             ),
             ("HTTP/1.1 200", Some("not complete")),
         ] {
-            let answers = async {
+            let responses = async {
                 let (mut tcp, _) = listener.accept().await.unwrap();
                 let mut asked = Vec::new();
                 while !asked.ends_with(b"\r\n\r\n") {
                     assert!(tcp.read_buf(&mut asked).await.unwrap() > 0);
                 }
-                tcp.write_all(answer.as_bytes()).await.unwrap();
+                tcp.write_all(response.as_bytes()).await.unwrap();
                 String::from_utf8(asked).unwrap()
             };
             let far = server("far.example", 443);
-            let (opened, asked) = tokio::join!(proxy.tunnel(&far), answers);
+            let (opened, asked) = tokio::join!(proxy.tunnel(&far), responses);
             let head = "CONNECT far.example:443 HTTP/1.1\r\nHost: far.example:443\r\n";
             assert_eq!(
                 asked,

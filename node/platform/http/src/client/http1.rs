@@ -46,7 +46,7 @@ use crate::open_count::OpenCounter;
 
 /// How long a request waits for a free connection. The limit is needed because the requests that
 /// use the connections may themselves wait for this one.
-pub const CONNECTION_WAIT: Duration = Duration::from_secs(30);
+pub const CONNECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The limits of a pool.
 #[derive(Debug, Clone, Copy)]
@@ -56,8 +56,8 @@ pub struct PoolLimits {
     /// How many idle connections are kept.
     pub idle: usize,
     /// How long an idle connection is kept.
-    pub idle_for: Duration,
-    /// The largest head of an answer in bytes.
+    pub idle_timeout: Duration,
+    /// The largest head of a response in bytes.
     pub head: usize,
 }
 
@@ -109,12 +109,12 @@ pub struct Http1Pool {
     route: ServerRoute,
     limits: PoolLimits,
     idle: Mutex<Vec<IdleConnection>>,
-    uses: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Requests that wait for a free connection, and how long they do.
     waiting: Arc<OpenCounter>,
-    longest_wait: Duration,
-    /// See [`Http1Pool::within`].
-    common: OnceLock<Arc<FairShares>>,
+    max_wait: Duration,
+    /// See [`Http1Pool::with_shared_limit`].
+    shared_limit: OnceLock<Arc<FairShares>>,
 }
 
 struct IdleConnection {
@@ -127,12 +127,12 @@ struct Http1Connection {
     sender: http1::SendRequest<Body>,
     driver: ConnectionDriver,
     meter: Arc<ByteMeter>,
-    /// How many answers it has carried, up to [`KEPT_ALIVE`].
-    answers: u8,
-    /// It is kept alive, and its last answer came a moment ago: the kernel is not asked whether it
+    /// How many answers it has carried, up to [`KEEP_ALIVE_THRESHOLD`].
+    responses: u8,
+    /// It is kept alive, and its last response came a moment ago: the kernel is not asked whether it
     /// is still open.
     is_warm: bool,
-    _place: Option<FairPermit>,
+    _shared_permit: Option<FairPermit>,
 }
 
 /// The connection's future. It must not be polled after its end.
@@ -160,37 +160,37 @@ impl Http1Pool {
     /// A pool in which any number of requests may wait for a free connection, each for 30 s. Opens
     /// no connection yet.
     pub fn new(route: impl Into<ServerRoute>, limits: PoolLimits) -> Arc<Self> {
-        Self::with_queue(route, limits, usize::MAX, CONNECTION_WAIT)
+        Self::with_queue(route, limits, usize::MAX, CONNECTION_WAIT_TIMEOUT)
     }
 
-    /// `waiting`: how many requests may wait for a free connection. Further ones fail at once.
+    /// `max_waiting`: how many requests may wait for a free connection. Further ones fail at once.
     pub fn with_queue(
         route: impl Into<ServerRoute>,
         limits: PoolLimits,
-        waiting: usize,
-        longest_wait: Duration,
+        max_waiting: usize,
+        max_wait: Duration,
     ) -> Arc<Self> {
-        let (uses, waiting) = (
+        let (uses, max_waiting) = (
             Arc::new(Semaphore::new(limits.connections)),
-            OpenCounter::new(waiting),
+            OpenCounter::new(max_waiting),
         );
-        let (idle, common) = (Mutex::new(Vec::new()), OnceLock::new());
+        let (idle, shared_limit) = (Mutex::new(Vec::new()), OnceLock::new());
         Arc::new(Self {
             route: route.into(),
             limits,
             idle,
-            uses,
-            waiting,
-            longest_wait,
-            common,
+            permits: uses,
+            waiting: max_waiting,
+            max_wait,
+            shared_limit,
         })
     }
 
     /// Counts the connections of a new pool against a limit that it shares with other pools. Above
     /// the server's share of it, requests fail with [`SendError::Busy`].
     #[must_use]
-    pub fn within(self: Arc<Self>, common: &Arc<FairShares>) -> Arc<Self> {
-        self.common.get_or_init(|| common.clone());
+    pub fn with_shared_limit(self: Arc<Self>, shared_limit: &Arc<FairShares>) -> Arc<Self> {
+        self.shared_limit.get_or_init(|| shared_limit.clone());
         self
     }
 
@@ -206,7 +206,7 @@ impl Http1Pool {
 
     /// Whether no request uses the pool.
     pub fn is_unused(&self) -> bool {
-        self.uses.available_permits() == self.limits.connections
+        self.permits.available_permits() == self.limits.connections
     }
 
     /// Whether it has no connections at all.
@@ -214,8 +214,8 @@ impl Http1Pool {
         self.is_unused() && self.idle.lock().is_empty()
     }
 
-    /// Sends a request, and returns the head of the answer. The request must have a `Host`. Its URI
-    /// must be in origin form, unless a proxy must be told all of it ([`ServerRoute::told_proxy`]).
+    /// Sends a request, and returns the head of the response. The request must have a `Host`. Its URI
+    /// must be in origin form, unless a proxy must be told all of it ([`ServerRoute::absolute_form_proxy`]).
     ///
     /// # Errors
     ///
@@ -236,7 +236,7 @@ impl Http1Pool {
                 .headers_mut()
                 .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        let permit = self.permit().await?;
+        let permit = self.acquire_permit().await?;
         loop {
             let idle = self.take_idle();
             let is_new = idle.is_none();
@@ -245,9 +245,9 @@ impl Http1Pool {
                 // Boxed, because dialling is rare and would make the future of each call larger.
                 None => Box::pin(self.connect()).await?,
             };
-            let start = ExchangeStart::of(&request, &connection.meter);
+            let start = ExchangeStart::new(&request, &connection.meter);
             match exchange(&mut connection, request, gate).await {
-                Ok(response) => return Ok(self.answered(response, connection, permit)),
+                Ok(response) => return Ok(self.attach_connection(response, connection, permit)),
                 Err(ExchangeFailure {
                     error: SendError::NotSent(_),
                     unsent: Some(unsent),
@@ -277,19 +277,22 @@ impl Http1Pool {
     }
 
     /// Waits until one more connection may be in use.
-    async fn permit(&self) -> Result<OwnedSemaphorePermit, SendError> {
-        if let Ok(permit) = self.uses.clone().try_acquire_owned() {
+    async fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, SendError> {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return Ok(permit);
         }
-        let _place = self.waiting.take().ok_or_else(|| self.in_use())?;
-        match tokio::time::timeout(self.longest_wait, self.uses.clone().acquire_owned()).await {
+        let _queue_slot = self
+            .waiting
+            .try_acquire()
+            .ok_or_else(|| self.busy_error())?;
+        match tokio::time::timeout(self.max_wait, self.permits.clone().acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_closed)) => Err(SendError::NotSent("the pool is closed".to_owned())),
-            Err(_elapsed) => Err(self.in_use()),
+            Err(_elapsed) => Err(self.busy_error()),
         }
     }
 
-    fn in_use(&self) -> SendError {
+    fn busy_error(&self) -> SendError {
         SendError::Busy(format!(
             "all connections to {} are in use",
             self.address().authority()
@@ -303,8 +306,8 @@ impl Http1Pool {
     ///
     /// [`SendError::Busy`] if no connection becomes free in time. [`SendError::Dial`] or
     /// [`SendError::NotSent`] if none can be opened.
-    pub async fn reach(&self) -> Result<(), SendError> {
-        let _permit = self.permit().await?;
+    pub async fn ensure_connected(&self) -> Result<(), SendError> {
+        let _permit = self.acquire_permit().await?;
         let open = std::future::poll_fn(|cx| {
             Poll::Ready(loop {
                 let Some(mut connection) = self.take_idle() else {
@@ -332,9 +335,10 @@ impl Http1Pool {
         // The oldest ones are first.
         let stale: Vec<IdleConnection> = {
             let mut idle = self.idle.lock();
-            let fresh =
-                idle.partition_point(|one| now.saturating_since(one.since) > self.limits.idle_for);
-            idle.drain(..fresh).collect()
+            let stale_count = idle.partition_point(|entry| {
+                now.saturating_since(entry.since) > self.limits.idle_timeout
+            });
+            idle.drain(..stale_count).collect()
         };
         drop(stale);
     }
@@ -344,8 +348,9 @@ impl Http1Pool {
         let mut idle = self.idle.lock();
         let mut last = idle.pop()?;
         let idle_for = now.saturating_since(last.since);
-        if idle_for <= self.limits.idle_for {
-            last.connection.is_warm = last.connection.answers >= KEPT_ALIVE && idle_for < WARM_FOR;
+        if idle_for <= self.limits.idle_timeout {
+            last.connection.is_warm =
+                last.connection.responses >= KEEP_ALIVE_THRESHOLD && idle_for < WARM_WINDOW;
             return Some(last.connection);
         }
         // The newest connection is too old, so all are.
@@ -357,7 +362,11 @@ impl Http1Pool {
 
     fn return_idle(&self, connection: Box<Http1Connection>) {
         // Idle connections must not take the last places from other servers.
-        if self.common.get().is_some_and(|common| common.is_crowded()) {
+        if self
+            .shared_limit
+            .get()
+            .is_some_and(|shared_limit| shared_limit.is_crowded())
+        {
             return;
         }
         let since = clock::monotonic();
@@ -369,10 +378,14 @@ impl Http1Pool {
 
     async fn connect(&self) -> Result<Box<Http1Connection>, SendError> {
         let server = (&self.address().host, self.address().port);
-        let place = self
-            .common
+        let shared_permit = self
+            .shared_limit
             .get()
-            .map(|common| common.take(server).ok_or_else(|| self.in_use()))
+            .map(|shared_limit| {
+                shared_limit
+                    .try_acquire(server)
+                    .ok_or_else(|| self.busy_error())
+            })
             .transpose()?;
         let (stream, meter) = self.route.dial().await?;
         let (sender, future) = http1::Builder::new()
@@ -389,13 +402,13 @@ impl Http1Pool {
             sender,
             driver,
             meter,
-            answers: 0,
+            responses: 0,
             is_warm: false,
-            _place: place,
+            _shared_permit: shared_permit,
         }))
     }
 
-    fn answered(
+    fn attach_connection(
         self: &Arc<Self>,
         response: Response<Incoming>,
         connection: Box<Http1Connection>,
@@ -411,20 +424,20 @@ impl Http1Pool {
 }
 
 /// After this many answers on one connection, the server is known to keep connections alive.
-const KEPT_ALIVE: u8 = 8;
-/// Such a server closes a connection within this time after an answer only if it ends. That may
+const KEEP_ALIVE_THRESHOLD: u8 = 8;
+/// Such a server closes a connection within this time after a response only if it ends. That may
 /// also happen a moment after any check.
-const WARM_FOR: Duration = Duration::from_millis(1);
+const WARM_WINDOW: Duration = Duration::from_millis(1);
 
 /// How many bytes a connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
 
 /// A server takes a request of this many bytes in one read. It is the smallest read buffer of the
 /// SDKs' servers (Go, Kestrel).
-const ONE_READ: u64 = 4_096;
+const SINGLE_READ_BYTES: u64 = 4_096;
 /// A server that shuts down resets an unread request within this time. It aborts running ones only
 /// later.
-const RESET_WITHIN: Duration = Duration::from_secs(2);
+const RESET_WINDOW: Duration = Duration::from_secs(2);
 
 /// The state of a connection before a request.
 struct ExchangeStart {
@@ -436,7 +449,7 @@ struct ExchangeStart {
 }
 
 impl ExchangeStart {
-    fn of(request: &Request<Body>, meter: &ByteMeter) -> Self {
+    fn new(request: &Request<Body>, meter: &ByteMeter) -> Self {
         let is_one_write = request.body().is_full();
         Self {
             at: clock::monotonic(),
@@ -453,8 +466,8 @@ impl ExchangeStart {
     /// not begun with this one. The exception is a server that aborts a request on purpose. So the
     /// caller also checks that the server has closed its port.
     fn looks_unread(&self, meter: &ByteMeter) -> bool {
-        let is_one_read = self.is_one_write && meter.written() - self.written <= ONE_READ;
-        let is_prompt = clock::monotonic().saturating_since(self.at) <= RESET_WITHIN;
+        let is_one_read = self.is_one_write && meter.written() - self.written <= SINGLE_READ_BYTES;
+        let is_prompt = clock::monotonic().saturating_since(self.at) <= RESET_WINDOW;
         meter.is_reset() && meter.read() == self.read && is_one_read && is_prompt
     }
 }
@@ -465,7 +478,7 @@ struct ExchangeFailure {
     unsent: Option<Box<Request<Body>>>,
 }
 
-/// Sends one request on a connection, and waits for the head of the answer.
+/// Sends one request on a connection, and waits for the head of the response.
 fn exchange(
     connection: &mut Http1Connection,
     request: Request<Body>,
@@ -475,17 +488,17 @@ fn exchange(
         sender,
         driver,
         meter,
-        answers,
+        responses,
         is_warm,
         ..
     } = connection;
     // If the server has closed the idle connection, this poll notices it before anything is
     // written. With the waker of the task, the request would wake that task, which runs already.
-    meter.ask_kernel(!*is_warm);
+    meter.set_eof_check(!*is_warm);
     let closed = driver.drive(&mut Context::from_waker(Waker::noop()));
-    meter.ask_kernel(false);
-    let before = meter.written();
-    let answer = if closed || !sender.is_ready() {
+    meter.set_eof_check(false);
+    let written_before = meter.written();
+    let response = if closed || !sender.is_ready() {
         let error = SendError::NotSent("the connection was closed".to_owned());
         Err(ExchangeFailure {
             error,
@@ -501,11 +514,11 @@ fn exchange(
     };
     async move {
         // Without a waker, it must not wait because the task has used up its budget.
-        let mut answer = std::pin::pin!(tokio::task::unconstrained(answer?));
+        let mut response = std::pin::pin!(tokio::task::unconstrained(response?));
         let sent = std::future::poll_fn(|cx| {
             let ended = driver.drive(cx);
-            // The answer can only arrive through `drive`, so it needs no waker of its own.
-            match answer
+            // The response can only arrive through `drive`, so it needs no waker of its own.
+            match response
                 .as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))
             {
@@ -514,10 +527,10 @@ fn exchange(
                 Poll::Ready(result) => Poll::Ready(Some(result)),
             }
         });
-        let (sent, written) = (sent.await, meter.written() > before);
+        let (sent, written) = (sent.await, meter.written() > written_before);
         match sent {
             Some(Ok(response)) => {
-                *answers = KEPT_ALIVE.min(*answers + 1);
+                *responses = KEEP_ALIVE_THRESHOLD.min(*responses + 1);
                 Ok(response)
             }
             Some(Err(mut failed)) => {
@@ -562,7 +575,7 @@ fn classify(error: &hyper::Error, written: bool) -> SendError {
     }
 }
 
-/// The body of an answer, and the connection it arrives on.
+/// The body of a response, and the connection it arrives on.
 pub struct HttpExchange {
     incoming: Incoming,
     /// `None` after the connection has been returned to the pool.
@@ -571,7 +584,7 @@ pub struct HttpExchange {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Why the body of an answer could not be read to its end.
+/// Why the body of a response could not be read to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The server closed the connection properly, but before the declared length was reached.
@@ -652,17 +665,17 @@ impl HttpExchange {
         if self.is_end() {
             return Ok(Some(first));
         }
-        let mut read = BytesMut::from(&*first);
+        let mut buffer = BytesMut::from(&*first);
         while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx))
             .await
             .transpose()?
         {
-            if (read.len() + chunk.len()) as u64 > limit {
+            if (buffer.len() + chunk.len()) as u64 > limit {
                 return Ok(None);
             }
-            read.extend_from_slice(&chunk);
+            buffer.extend_from_slice(&chunk);
         }
-        Ok(Some(read.freeze()))
+        Ok(Some(buffer.freeze()))
     }
 
     /// Returns the connection to the pool, if it can be used again.
@@ -678,7 +691,7 @@ impl HttpExchange {
 
 impl Drop for HttpExchange {
     fn drop(&mut self) {
-        // The caller does not read the body of an answer that has none, so return the connection
+        // The caller does not read the body of a response that has none, so return the connection
         // here.
         if self.connection.is_some() && self.incoming.is_end_stream() {
             self.finish(&mut Context::from_waker(Waker::noop()));

@@ -40,21 +40,21 @@ use crate::{CONNECTION_WINDOW, body, tunnel_mark};
 /// How many calls share a connection before another one is opened.
 const CALLS_PER_CONNECTION: usize = 2_048;
 /// The most connections of a pool.
-const CONNECTIONS: usize = 8;
+const MAX_CONNECTIONS: usize = 8;
 /// The same for another node. A node accepts 4,096 connections of all others together, also those
 /// of its groups. More would not help: 1,024 unread uploads use up these windows, and an app takes
 /// no more calls at a time.
-const CONNECTIONS_TO_NODE: usize = 16;
+const MAX_CONNECTIONS_TO_NODE: usize = 16;
 /// As how many calls one counts that goes to another node: 128 of them, or 32 with a large body,
 /// share a connection. Even if none of their data is read, half of the window is left.
-const CALL_TO_NODE: usize = CALLS_PER_CONNECTION / 128;
-const UPLOAD_TO_NODE: usize = CALLS_PER_CONNECTION / 32;
+const NODE_CALL_WEIGHT: usize = CALLS_PER_CONNECTION / 128;
+const NODE_UPLOAD_WEIGHT: usize = CALLS_PER_CONNECTION / 32;
 /// A body is large if it is longer than this, in bytes, or if its length is unknown.
 const SMALL_BODY: u64 = 64 * 1024;
 /// The flow-control window of a call, in bytes.
 const STREAM_WINDOW: u32 = 256 * 1024;
 /// How often a silent node is pinged, and how long it may take to answer.
-const PING_EVERY: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Opens a connection to a server, without TLS.
@@ -65,10 +65,10 @@ pub type ConnectionOpener =
 pub struct Http2Pool {
     address: ServerAddress,
     authority: uri::Authority,
-    /// The largest header list of an answer in bytes.
+    /// The largest header list of a response in bytes.
     head: usize,
     /// How long a connection without calls is kept.
-    idle_for: Duration,
+    idle_timeout: Duration,
     /// Whether the server is another node. Only nodes are pinged, because the servers of apps may
     /// close the connection.
     to_node: bool,
@@ -87,9 +87,9 @@ struct Http2Connection {
 }
 
 impl Http2Connection {
-    fn is_stale(&self, idle_for: Duration) -> bool {
+    fn is_stale(&self, idle_timeout: Duration) -> bool {
         self.calls.load(Ordering::Acquire) == 0
-            && clock::monotonic().saturating_since(*self.idle_since.lock()) > idle_for
+            && clock::monotonic().saturating_since(*self.idle_since.lock()) > idle_timeout
     }
 }
 
@@ -97,9 +97,9 @@ impl Http2Connection {
 struct ConnectionUse(Arc<Http2Connection>, usize);
 
 impl ConnectionUse {
-    fn on(shared: &Arc<Http2Connection>, calls: usize) -> Self {
-        shared.calls.fetch_add(calls, Ordering::Relaxed);
-        Self(shared.clone(), calls)
+    fn new(connection: &Arc<Http2Connection>, weight: usize) -> Self {
+        connection.calls.fetch_add(weight, Ordering::Relaxed);
+        Self(connection.clone(), weight)
     }
 }
 
@@ -111,8 +111,8 @@ impl Drop for ConnectionUse {
 }
 
 impl Http2Pool {
-    /// Opens no connection yet. `head` is the largest header list of an answer in bytes. A
-    /// connection without calls is closed after `idle_for`.
+    /// Opens no connection yet. `head` is the largest header list of a response in bytes. A
+    /// connection without calls is closed after `idle_timeout`.
     ///
     /// # Errors
     ///
@@ -120,10 +120,10 @@ impl Http2Pool {
     pub fn new(
         address: ServerAddress,
         head: usize,
-        idle_for: Duration,
+        idle_timeout: Duration,
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
-        Self::open(address, head, (idle_for, false), tasks)
+        Self::open(address, head, (idle_timeout, false), tasks)
     }
 
     /// For another node of the cluster. Its connections stay open until pings show that the node is
@@ -143,7 +143,7 @@ impl Http2Pool {
     fn open(
         address: ServerAddress,
         head: usize,
-        (idle_for, to_node): (Duration, bool),
+        (idle_timeout, to_node): (Duration, bool),
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
         let authority = address.authority().parse()?;
@@ -153,7 +153,7 @@ impl Http2Pool {
             address,
             authority,
             head,
-            idle_for,
+            idle_timeout,
             to_node,
             opener,
             tasks,
@@ -163,7 +163,7 @@ impl Http2Pool {
     }
 
     /// Uses `opener` instead of [`ServerAddress::connect`]. Only the first call has an effect.
-    pub fn open_with(&self, opener: ConnectionOpener) {
+    pub fn set_opener(&self, opener: ConnectionOpener) {
         self.opener.get_or_init(|| opener);
     }
 
@@ -177,11 +177,11 @@ impl Http2Pool {
     /// # Errors
     ///
     /// [`SendError::Dial`] or [`SendError::NotSent`] if no connection can be opened.
-    pub async fn reach(&self) -> Result<(), SendError> {
+    pub async fn ensure_connected(&self) -> Result<(), SendError> {
         // With room for any call: one whose body can be sent only once must not fail because it
         // needs a new connection.
-        let calls = if self.to_node { UPLOAD_TO_NODE } else { 1 };
-        self.connection(calls).await.map(drop)
+        let weight = if self.to_node { NODE_UPLOAD_WEIGHT } else { 1 };
+        self.acquire_connection(weight).await.map(drop)
     }
 
     /// Sends a request whose URI is in origin form.
@@ -194,9 +194,9 @@ impl Http2Pool {
         &self,
         request: Request<Body>,
         gate: WriteGate<'_>,
-    ) -> Result<Response<Http2Answer>, SendError> {
-        let calls = self.calls_of(&request);
-        let (mut request, failure) = notice_failure(self.absolute(request));
+    ) -> Result<Response<Http2Response>, SendError> {
+        let weight = self.call_weight(&request);
+        let (mut request, failure) = capture_body_error(self.with_absolute_uri(request));
         if !self.to_node
             && request
                 .headers()
@@ -210,13 +210,13 @@ impl Http2Pool {
         for _ in 0..2 {
             // A websocket has its own connection: its unread data could use up the window that all
             // calls share.
-            let used = match tunnel_mark::is_tunnel(&request) {
-                true => ConnectionUse::on(&self.connect().await?, calls),
-                false => self.connection(calls).await?,
+            let connection_use = match tunnel_mark::is_tunnel(&request) {
+                true => ConnectionUse::new(&self.connect().await?, weight),
+                false => self.acquire_connection(weight).await?,
             };
-            let mut sender = used.0.sender.clone();
+            let mut sender = connection_use.0.sender.clone();
             if let Err(error) = sender.ready().await {
-                self.forget(&used.0);
+                self.forget(&connection_use.0);
                 tracing::trace!(%error, "an HTTP/2 connection to the app has ended");
                 continue;
             }
@@ -225,21 +225,23 @@ impl Http2Pool {
             }
             match sender.try_send_request(request).await {
                 Ok(response) => {
-                    return Ok(response.map(|incoming| Http2Answer {
+                    return Ok(response.map(|incoming| Http2Response {
                         incoming,
-                        _used: used,
+                        _used: connection_use,
                     }));
                 }
                 Err(mut failed) => match failed.take_message() {
                     Some(unsent) => {
-                        self.forget(&used.0);
+                        self.forget(&connection_use.0);
                         request = unsent;
                     }
                     None => {
                         let error = failed.into_error();
-                        let why = failure.as_ref().and_then(|failure| failure.get());
-                        return Err(why
-                            .map_or_else(|| classify(&error), |why| SendError::Body(why.clone())));
+                        let reason = failure.as_ref().and_then(|failure| failure.get());
+                        return Err(reason.map_or_else(
+                            || classify(&error),
+                            |reason| SendError::Body(reason.clone()),
+                        ));
                     }
                 },
             }
@@ -247,7 +249,7 @@ impl Http2Pool {
         Err(SendError::NotSent("the connection was closed".to_owned()))
     }
 
-    fn absolute(&self, mut request: Request<Body>) -> Request<Body> {
+    fn with_absolute_uri(&self, mut request: Request<Body>) -> Request<Body> {
         request.headers_mut().remove(http::header::HOST);
         let mut parts = std::mem::take(request.uri_mut()).into_parts();
         parts.scheme = Some(if self.address.tls.is_some() {
@@ -266,72 +268,78 @@ impl Http2Pool {
     }
 
     /// As how many calls this one counts.
-    fn calls_of(&self, request: &Request<Body>) -> usize {
+    fn call_weight(&self, request: &Request<Body>) -> usize {
         let is_small = request
             .body()
             .known_length()
             .is_some_and(|length| length <= SMALL_BODY);
         match (self.to_node, is_small) {
             (false, _) => 1,
-            (true, true) => CALL_TO_NODE,
-            (true, false) => UPLOAD_TO_NODE,
+            (true, true) => NODE_CALL_WEIGHT,
+            (true, false) => NODE_UPLOAD_WEIGHT,
         }
     }
 
-    /// A connection for one more call, which counts as `calls`. Opens one if necessary.
-    async fn connection(&self, calls: usize) -> Result<ConnectionUse, SendError> {
-        if let Some(used) = self.free_connection(calls) {
-            return Ok(used);
+    /// A connection for one more call, which counts as `weight`. Opens one if necessary.
+    async fn acquire_connection(&self, weight: usize) -> Result<ConnectionUse, SendError> {
+        if let Some(connection_use) = self.try_acquire_connection(weight) {
+            return Ok(connection_use);
         }
-        let asked = clock::monotonic();
-        let mut last = self.dialling.lock().await;
-        if let Some(used) = self.free_connection(calls) {
-            return Ok(used);
+        let requested_at = clock::monotonic();
+        let mut last_failure = self.dialling.lock().await;
+        if let Some(connection_use) = self.try_acquire_connection(weight) {
+            return Ok(connection_use);
         }
         // This call has waited while another one tried to connect, so it gets the same error.
-        if let Some((_, why)) = last.as_ref().filter(|(failed, _)| *failed >= asked) {
-            return Err(SendError::NotSent(why.clone()));
+        if let Some((_, reason)) = last_failure
+            .as_ref()
+            .filter(|(failed_at, _)| *failed_at >= requested_at)
+        {
+            return Err(SendError::NotSent(reason.clone()));
         }
-        let shared = self
+        let connection = self
             .connect()
             .await
-            .inspect_err(|error| *last = Some((clock::monotonic(), error.to_string())))?;
-        let used = ConnectionUse::on(&shared, calls);
-        self.connections.lock().push(shared);
-        Ok(used)
+            .inspect_err(|error| *last_failure = Some((clock::monotonic(), error.to_string())))?;
+        let connection_use = ConnectionUse::new(&connection, weight);
+        self.connections.lock().push(connection);
+        Ok(connection_use)
     }
 
     /// The least used connection. `None` if all are full and another one may be opened.
-    fn free_connection(&self, calls: usize) -> Option<ConnectionUse> {
-        let connections = self.fresh();
-        let least = connections
+    fn try_acquire_connection(&self, weight: usize) -> Option<ConnectionUse> {
+        let connections = self.prune_connections();
+        let least_used = connections
             .iter()
-            .min_by_key(|one| one.calls.load(Ordering::Relaxed))?;
-        let full = least.calls.load(Ordering::Relaxed) + calls > CALLS_PER_CONNECTION;
-        let most = if self.to_node {
-            CONNECTIONS_TO_NODE
+            .min_by_key(|connection| connection.calls.load(Ordering::Relaxed))?;
+        let full = least_used.calls.load(Ordering::Relaxed) + weight > CALLS_PER_CONNECTION;
+        let max_connections = if self.to_node {
+            MAX_CONNECTIONS_TO_NODE
         } else {
-            CONNECTIONS
+            MAX_CONNECTIONS
         };
-        (!full || connections.len() >= most).then(|| ConnectionUse::on(least, calls))
+        (!full || connections.len() >= max_connections)
+            .then(|| ConnectionUse::new(least_used, weight))
     }
 
     /// Closes the connections that have been idle for too long.
     pub fn sweep(&self) {
-        drop(self.fresh());
+        drop(self.prune_connections());
     }
 
     /// Drops connections that have ended or were idle for too long, and returns the others.
-    fn fresh(&self) -> MutexGuard<'_, Vec<Arc<Http2Connection>>> {
+    fn prune_connections(&self) -> MutexGuard<'_, Vec<Arc<Http2Connection>>> {
         let mut connections = self.connections.lock();
-        connections.retain(|one| !one.sender.is_closed() && !one.is_stale(self.idle_for));
+        connections.retain(|connection| {
+            !connection.sender.is_closed() && !connection.is_stale(self.idle_timeout)
+        });
         connections
     }
 
-    fn forget(&self, shared: &Arc<Http2Connection>) {
+    fn forget(&self, ended: &Arc<Http2Connection>) {
         self.connections
             .lock()
-            .retain(|one| !Arc::ptr_eq(one, shared));
+            .retain(|connection| !Arc::ptr_eq(connection, ended));
     }
 
     async fn connect(&self) -> Result<Arc<Http2Connection>, SendError> {
@@ -351,7 +359,7 @@ impl Http2Pool {
             .max_header_list_size(u32::try_from(self.head).unwrap_or(u32::MAX));
         if self.to_node {
             builder
-                .keep_alive_interval(PING_EVERY)
+                .keep_alive_interval(PING_INTERVAL)
                 .keep_alive_timeout(PING_TIMEOUT);
         }
         let handshake = tokio::time::timeout(
@@ -360,7 +368,7 @@ impl Http2Pool {
         )
         .await;
         let (sender, driver) = match handshake {
-            Ok(Ok(made)) => made,
+            Ok(Ok(parts)) => parts,
             Ok(Err(error)) => return Err(SendError::NotSent(describe(&error))),
             Err(_) => return Err(SendError::NotSent("HTTP/2 handshake timeout".to_owned())),
         };
@@ -385,7 +393,7 @@ impl Http2Pool {
 
 /// Returns the request, and a cell that gets the reason if its body fails. hyper then resets the
 /// stream and reports only the reset. A body in memory cannot fail.
-fn notice_failure(request: Request<Body>) -> (Request<Body>, Option<Arc<OnceLock<String>>>) {
+fn capture_body_error(request: Request<Body>) -> (Request<Body>, Option<Arc<OnceLock<String>>>) {
     if request.body().as_full().is_some() {
         return (request, None);
     }
@@ -393,7 +401,7 @@ fn notice_failure(request: Request<Body>) -> (Request<Body>, Option<Arc<OnceLock
     let noticed = failure.clone();
     (
         request.map(|body| {
-            Body::stream(NoticedBody {
+            Body::stream(ErrorCapturingBody {
                 body,
                 failure: noticed,
             })
@@ -402,12 +410,12 @@ fn notice_failure(request: Request<Body>) -> (Request<Body>, Option<Arc<OnceLock
     )
 }
 
-struct NoticedBody {
+struct ErrorCapturingBody {
     body: Body,
     failure: Arc<OnceLock<String>>,
 }
 
-impl http_body::Body for NoticedBody {
+impl http_body::Body for ErrorCapturingBody {
     type Data = Bytes;
     type Error = body::Error;
 
@@ -490,15 +498,15 @@ where
     }
 }
 
-/// The body of an answer.
-pub struct Http2Answer {
+/// The body of a response.
+pub struct Http2Response {
     incoming: Incoming,
     _used: ConnectionUse,
 }
 
 /// A body with its trailers that also holds another value until it ends.
 struct HeldBody<H> {
-    answer: Http2Answer,
+    response: Http2Response,
     _held: H,
 }
 
@@ -510,19 +518,19 @@ impl<H: Unpin> http_body::Body for HeldBody<H> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
-        body::poll_incoming(&mut self.answer.incoming, http::Version::HTTP_2, cx)
+        body::poll_incoming(&mut self.response.incoming, http::Version::HTTP_2, cx)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.answer.incoming.is_end_stream()
+        self.response.incoming.is_end_stream()
     }
 }
 
-impl Http2Answer {
+impl Http2Response {
     /// The body with its trailers. `held` is dropped when the body ends.
     pub fn into_body(self, held: impl Send + Unpin + 'static) -> Body {
         Body::stream(HeldBody {
-            answer: self,
+            response: self,
             _held: held,
         })
     }
@@ -552,12 +560,12 @@ impl Http2Answer {
                     }
                 }
                 Some(Err(error)) => {
-                    let why = if let body::Error::Read(error) = &error {
+                    let reason = if let body::Error::Read(error) = &error {
                         describe(error)
                     } else {
                         error.to_string()
                     };
-                    return Poll::Ready(Some(Err(ReadError::Broken(why))));
+                    return Poll::Ready(Some(Err(ReadError::Broken(reason))));
                 }
             }
         }
@@ -621,13 +629,13 @@ mod tests {
         };
         let client = async {
             for is_whole in [true, false] {
-                let mut answer = pool
+                let mut response = pool
                     .send(Request::new(Body::empty()), OPEN)
                     .await
                     .unwrap()
                     .into_body();
                 assert_eq!(
-                    std::future::poll_fn(|cx| answer.poll_chunk(cx))
+                    std::future::poll_fn(|cx| response.poll_chunk(cx))
                         .await
                         .unwrap()
                         .unwrap(),
@@ -639,7 +647,7 @@ mod tests {
                 } else {
                     stream.send_reset(h2::Reason::NO_ERROR);
                 }
-                assert_eq!(answer.collect(100).await.is_ok(), is_whole);
+                assert_eq!(response.collect(100).await.is_ok(), is_whole);
             }
         };
         tokio::select! {
@@ -673,7 +681,11 @@ mod tests {
         {
             let mut used = Vec::new();
             for _ in 0..100 {
-                used.push(pool.connection(pool.calls_of(request)).await.unwrap());
+                used.push(
+                    pool.acquire_connection(pool.call_weight(request))
+                        .await
+                        .unwrap(),
+                );
             }
             assert_eq!(pool.connections.lock().len(), connections);
         }

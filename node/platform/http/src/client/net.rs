@@ -131,19 +131,19 @@ impl ServerAddress {
     ///
     /// [`DialError::Refused`], [`DialError::Timeout`], or [`DialError::Io`] for any other failure.
     pub async fn connect(&self) -> Result<TcpStream, DialError> {
-        let checked = async |addresses: &[SocketAddr]| {
+        let connect_checked = async |addresses: &[SocketAddr]| {
             if self.is_external {
                 egress::check(addresses)?;
             }
             TcpStream::connect(addresses).await
         };
         let connect = async {
-            match checked(&self.resolve().await?).await {
+            match connect_checked(&self.resolve().await?).await {
                 Err(refused)
                     if refused.kind() == io::ErrorKind::ConnectionRefused
                         && self.host == LOOPBACK =>
                 {
-                    checked(&[(Ipv6Addr::LOCALHOST, self.port).into()])
+                    connect_checked(&[(Ipv6Addr::LOCALHOST, self.port).into()])
                         .await
                         .map_err(|_| refused)
                 }
@@ -173,10 +173,10 @@ pub fn describe(error: &hyper::Error) -> String {
     let mut source = std::error::Error::source(error);
     while let Some(inner) = source {
         // This is how another node says that a body which it passes on has ended early.
-        let is_cut = |error: &h2::Error| {
+        let is_truncation = |error: &h2::Error| {
             error.is_reset() && error.reason() == Some(h2::Reason::INTERNAL_ERROR)
         };
-        if inner.downcast_ref().is_some_and(is_cut) {
+        if inner.downcast_ref().is_some_and(is_truncation) {
             return "unexpected EOF".to_owned();
         }
         let inner_text = match inner.downcast_ref::<std::io::Error>() {
@@ -215,7 +215,7 @@ pub struct ByteMeter {
     is_reset: AtomicBool,
     /// While it is true, reads without data ask the kernel whether the other side has closed the
     /// connection. The runtime notices that a little later, especially on a busy machine.
-    asks_kernel: AtomicBool,
+    checks_eof: AtomicBool,
 }
 
 impl ByteMeter {
@@ -231,8 +231,8 @@ impl ByteMeter {
         self.is_reset.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn ask_kernel(&self, asks: bool) {
-        self.asks_kernel.store(asks, Ordering::Relaxed);
+    pub(crate) fn set_eof_check(&self, enabled: bool) {
+        self.checks_eof.store(enabled, Ordering::Relaxed);
     }
 }
 
@@ -259,11 +259,11 @@ impl AsyncRead for ClientStream {
             ClientIo::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
         };
         if let Poll::Ready(result) = &read {
-            self.note_read(result, buf.filled().len() - before);
+            self.record_read(result, buf.filled().len() - before);
         }
 
         let has_ended = read.is_pending()
-            && self.meter.asks_kernel.load(Ordering::Relaxed)
+            && self.meter.checks_eof.load(Ordering::Relaxed)
             && self.tcp().has_ended();
         if has_ended { Poll::Ready(Ok(())) } else { read }
     }
@@ -275,11 +275,11 @@ impl AsyncWrite for ClientStream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let wrote = match &mut self.io {
+        let result = match &mut self.io {
             ClientIo::Tcp(tcp) => Pin::new(tcp).poll_write(cx, buf),
             ClientIo::Tls(tls) => Pin::new(tls).poll_write(cx, buf),
         };
-        self.count(wrote)
+        self.record_write(result)
     }
 
     fn poll_write_vectored(
@@ -287,11 +287,11 @@ impl AsyncWrite for ClientStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let wrote = match &mut self.io {
+        let result = match &mut self.io {
             ClientIo::Tcp(tcp) => Pin::new(tcp).poll_write_vectored(cx, bufs),
             ClientIo::Tls(tls) => Pin::new(tls).poll_write_vectored(cx, bufs),
         };
-        self.count(wrote)
+        self.record_write(result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -339,7 +339,7 @@ impl ClientStream {
         }
     }
 
-    fn note_read(&self, result: &io::Result<()>, bytes: usize) {
+    fn record_read(&self, result: &io::Result<()>, bytes: usize) {
         let is_reset = result
             .as_ref()
             .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset);
@@ -350,12 +350,12 @@ impl ClientStream {
         }
     }
 
-    fn count(&self, wrote: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(Ok(bytes)) = &wrote {
+    fn record_write(&self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = &result {
             self.meter
                 .written
                 .fetch_add(*bytes as u64, Ordering::Relaxed);
         }
-        wrote
+        result
     }
 }

@@ -87,7 +87,7 @@ pub fn public_http2() -> Arc<ClientConfig> {
 ///
 /// A text is not PEM, the certificate or its key is missing, or the two do not fit together.
 pub fn endpoint(tls: &ClientTls) -> Result<Arc<ClientConfig>, Error> {
-    endpoint_without(tls, &[])
+    endpoint_without_suites(tls, &[])
 }
 
 /// Like [`endpoint`], but it does not offer the cipher suites with these numbers, nor a version
@@ -96,13 +96,16 @@ pub fn endpoint(tls: &ClientTls) -> Result<Arc<ClientConfig>, Error> {
 /// # Errors
 ///
 /// As [`endpoint`], or no suite is left.
-pub fn endpoint_without(tls: &ClientTls, excluded: &[u16]) -> Result<Arc<ClientConfig>, Error> {
+pub fn endpoint_without_suites(
+    tls: &ClientTls,
+    excluded: &[u16],
+) -> Result<Arc<ClientConfig>, Error> {
     if *tls == ClientTls::default() && excluded.is_empty() {
         return Ok(public());
     }
     let verifier = match &tls.root_ca {
         Some(pem) => Arc::new(ServerVerifier::Trusting(TrustedCertificates::new(
-            certificates(pem, "rootCA")?,
+            parse_certificates(pem, "rootCA")?,
         )?)),
         None => machine_verifier(),
     };
@@ -111,7 +114,7 @@ pub fn endpoint_without(tls: &ClientTls, excluded: &[u16]) -> Result<Arc<ClientC
         (Some(certificate), Some(key)) => {
             let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
                 .map_err(|_| Error::Pem("privateKey"))?;
-            builder.with_client_auth_cert(certificates(certificate, "certificate")?, key)?
+            builder.with_client_auth_cert(parse_certificates(certificate, "certificate")?, key)?
         }
         (None, None) => builder.with_no_client_auth(),
         (Some(_), None) | (None, Some(_)) => return Err(Error::Incomplete),
@@ -153,7 +156,10 @@ pub fn failure_reason(error: &io::Error) -> &'static str {
     }
 }
 
-fn certificates(pem: &str, field: &'static str) -> Result<Vec<CertificateDer<'static>>, Error> {
+fn parse_certificates(
+    pem: &str,
+    field: &'static str,
+) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
@@ -164,7 +170,7 @@ fn certificates(pem: &str, field: &'static str) -> Result<Vec<CertificateDer<'st
 fn machine_verifier() -> Arc<ServerVerifier> {
     static VERIFIER: OnceLock<Arc<ServerVerifier>> = OnceLock::new();
     VERIFIER
-        .get_or_init(|| Arc::new(ServerVerifier::Trusting(TrustedCertificates::of_machine())))
+        .get_or_init(|| Arc::new(ServerVerifier::Trusting(TrustedCertificates::from_system())))
         .clone()
 }
 

@@ -51,7 +51,7 @@ impl TrustedCertificates {
     }
 
     /// The machine's trust store, or built-in root certificates if it has none.
-    pub fn of_machine() -> Self {
+    pub fn from_system() -> Self {
         let listed = rustls_native_certs::load_native_certs().certs;
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(listed.iter().filter(may_sign).cloned());
@@ -82,12 +82,12 @@ impl TrustedCertificates {
             now,
             algorithms().all,
         ) {
-            Err(Error::InvalidCertificate(error)) if lacks_issuer(&error) => {
+            Err(Error::InvalidCertificate(error)) if is_issuer_missing(&error) => {
                 if !is_listed {
                     return Err(CertificateError::UnknownIssuer.into());
                 }
             }
-            signed => signed?,
+            result => result?,
         }
         match verify_server_name(&parsed, name) {
             Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
@@ -99,7 +99,7 @@ impl TrustedCertificates {
             {
                 Ok(())
             }
-            named => named,
+            result => result,
         }
     }
 }
@@ -107,8 +107,8 @@ impl TrustedCertificates {
 /// False if the certificate says `CA:FALSE`. The library does not check that for a certificate in
 /// the trust store.
 fn may_sign(certificate: &&CertificateDer<'_>) -> bool {
-    let mut extensions =
-        (0..certificate.len()).filter_map(|at| certificate[at..].strip_prefix(&BASIC_CONSTRAINTS));
+    let mut extensions = (0..certificate.len())
+        .filter_map(|offset| certificate[offset..].strip_prefix(&BASIC_CONSTRAINTS));
     !extensions.any(|extension| {
         // The flag `critical` may come first. The value is a sequence that is empty, or begins with
         // FALSE.
@@ -121,7 +121,7 @@ fn may_sign(certificate: &&CertificateDer<'_>) -> bool {
 }
 
 /// Whether the issuer is unknown, or the certificate is that of an authority itself.
-fn lacks_issuer(error: &CertificateError) -> bool {
+fn is_issuer_missing(error: &CertificateError) -> bool {
     let CertificateError::Other(other) = error else {
         return matches!(
             error,

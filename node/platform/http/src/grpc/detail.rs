@@ -26,8 +26,8 @@ impl ErrorDetail {
     /// The message for the details of a gRPC status.
     pub fn to_any(&self) -> Any {
         match self {
-            ErrorDetail::Reason(reason, facts) => {
-                let metadata = facts
+            ErrorDetail::Reason(reason, entries) => {
+                let metadata = entries
                     .iter()
                     .map(|(name, value)| ((*name).to_owned(), value.clone()))
                     .collect();
@@ -36,11 +36,11 @@ impl ErrorDetail {
                     domain: DOMAIN.to_owned(),
                     metadata,
                 };
-                any("ErrorInfo", &info)
+                pack_any("ErrorInfo", &info)
             }
             ErrorDetail::Resource(kind, name) => {
                 let (resource_type, resource_name) = ((*kind).to_owned(), name.clone());
-                any(
+                pack_any(
                     "ResourceInfo",
                     &rpc::ResourceInfo {
                         resource_type,
@@ -49,12 +49,12 @@ impl ErrorDetail {
                     },
                 )
             }
-            ErrorDetail::Field(field, why) => {
+            ErrorDetail::Field(field, description) => {
                 let violation = FieldViolation {
                     field: field.clone(),
-                    description: why.clone(),
+                    description: description.clone(),
                 };
-                any(
+                pack_any(
                     "BadRequest",
                     &rpc::BadRequest {
                         field_violations: vec![violation],
@@ -67,11 +67,11 @@ impl ErrorDetail {
     /// The JSON object in `details`, as in Dapr.
     pub fn to_json(&self) -> Value {
         match self {
-            ErrorDetail::Reason(reason, facts) => {
-                let metadata = facts
+            ErrorDetail::Reason(reason, entries) => {
+                let metadata = entries
                     .iter()
                     .map(|(name, value)| ((*name).to_owned(), Value::from(value.as_str())));
-                let metadata = if facts.is_empty() {
+                let metadata = if entries.is_empty() {
                     Value::Null
                 } else {
                     Value::Object(metadata.collect())
@@ -82,16 +82,16 @@ impl ErrorDetail {
                 "@type": type_url("ResourceInfo"),
                 "resource_type": kind, "resource_name": name, "owner": "", "description": "",
             }),
-            ErrorDetail::Field(field, why) => json!({
+            ErrorDetail::Field(field, description) => json!({
                 "@type": type_url("BadRequest"),
-                "field_violations": [{ "field": field, "description": why }],
+                "field_violations": [{ "field": field, "description": description }],
             }),
         }
     }
 }
 
 /// Packs a message of the package `google.rpc`. `kind` is its name there, such as `ErrorInfo`.
-pub fn any(kind: &str, message: &impl Message) -> Any {
+pub fn pack_any(kind: &str, message: &impl Message) -> Any {
     Any {
         type_url: type_url(kind),
         value: message.encode_to_vec(),

@@ -17,10 +17,10 @@ use crate::body;
 use crate::body::{Body, CollectPace};
 
 /// The number of bytes before a message.
-const HEAD: usize = 5;
+const PREFIX_LEN: usize = 5;
 /// How many bytes of a message that is too large are kept, and how long they may take.
-const BEGINNING: usize = 4_096;
-const BEGINNING_WITHIN: Duration = Duration::from_millis(500);
+const MAX_BEGINNING_BYTES: usize = 4_096;
+const BEGINNING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most fields of a message, at all levels.
 const MAX_FIELDS: u64 = 400_000;
 /// The memory of a decoded field, in bytes.
@@ -47,10 +47,10 @@ pub enum Error {
     Compressed,
     /// The body ended before a message was complete.
     #[error("the stream ended inside a message")]
-    Cut,
+    Truncated,
     /// A unary call has data after its message.
     #[error("the call takes one message, and there are more")]
-    More,
+    TrailingData,
     /// The bytes are not a protobuf message of the expected type.
     #[error("grpc: error unmarshalling request: {0}")]
     Malformed(#[from] prost::DecodeError),
@@ -70,8 +70,8 @@ impl Error {
             Error::OverBudget(over) if over.is_transient() => Code::Unavailable,
             Error::OverBudget(_) => Code::ResourceExhausted,
             Error::Compressed => Code::Unimplemented,
-            Error::Cut | Error::More | Error::Malformed(_) => Code::Internal,
-            Error::Body(body::Error::Silent | body::Error::Slow) => Code::DeadlineExceeded,
+            Error::Truncated | Error::TrailingData | Error::Malformed(_) => Code::Internal,
+            Error::Body(body::Error::Stalled | body::Error::Slow) => Code::DeadlineExceeded,
             Error::Body(
                 body::Error::Read(_) | body::Error::Aborted(_) | body::Error::NoMemory(_),
             ) => Code::Unavailable,
@@ -86,9 +86,9 @@ impl From<Error> for GrpcStatus {
 }
 
 /// Encodes a message with its prefix.
-pub fn put(message: &impl Message) -> Bytes {
+pub fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(HEAD + length);
+    let mut frame = BytesMut::with_capacity(PREFIX_LEN + length);
     frame.put_u8(0);
     // Larger messages are refused earlier.
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -134,15 +134,15 @@ pub async fn decode_in<M: Name + Default + 'static>(
 /// The message has too many fields, or the node has no memory for them.
 pub fn hold_fields(name: &str, message: &[u8]) -> Result<HeldMemory, OverBudget> {
     let fields = count_fields(name, message, MAX_FIELDS + 1);
-    OverBudget::at_most(fields, MAX_FIELDS, "protobuf fields")?;
-    HeldMemory::of_tree(fields * FIELD_BYTES)
+    OverBudget::check_limit(fields, MAX_FIELDS, "protobuf fields")?;
+    HeldMemory::for_tree(fields * FIELD_BYTES)
 }
 
 /// The messages of a body, one after the other.
 pub struct GrpcMessages {
     body: Body,
     /// Data that has been read but not returned.
-    read: BytesMut,
+    buffer: BytesMut,
     /// The largest message in bytes.
     limit: u64,
     /// Counts a large message while it arrives. `None`: see [`uncounted`](Self::uncounted).
@@ -154,13 +154,13 @@ impl GrpcMessages {
     pub fn new(body: Body, limit: u64) -> Self {
         Self {
             body,
-            read: BytesMut::new(),
+            buffer: BytesMut::new(),
             limit,
             memory: Some(HeldMemory::default()),
         }
     }
 
-    /// For the stream with the answers of an app. It must not end because the requests have filled
+    /// For the stream with the responses of an app. It must not end because the requests have filled
     /// the body memory.
     #[must_use]
     pub fn uncounted(self) -> Self {
@@ -185,20 +185,20 @@ impl GrpcMessages {
         loop {
             if let Some(memory) = &self.memory {
                 memory
-                    .resize(self.read.len().saturating_sub(LARGE_BODY) as u64)
+                    .resize(self.buffer.len().saturating_sub(LARGE_BODY) as u64)
                     .map_err(body::Error::from)?;
             }
-            if let Some(message) = take(&mut self.read, self.limit)? {
+            if let Some(message) = take_message(&mut self.buffer, self.limit)? {
                 if message.len() > LARGE_BODY {
                     // The rest would keep the large buffer for as long as the stream lasts.
-                    self.read = BytesMut::from(&self.read[..]);
+                    self.buffer = BytesMut::from(&self.buffer[..]);
                 }
                 return Ok(Some(decode_in(pool, user, message).await?.0));
             }
             match self.body.next_chunk().await? {
-                Some(chunk) => self.read.extend_from_slice(&chunk),
-                None if self.read.is_empty() => return Ok(None),
-                None => return Err(Error::Cut),
+                Some(chunk) => self.buffer.extend_from_slice(&chunk),
+                None if self.buffer.is_empty() => return Ok(None),
+                None => return Err(Error::Truncated),
             }
         }
     }
@@ -208,72 +208,80 @@ impl GrpcMessages {
 ///
 /// # Errors
 ///
-/// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::More`] if there
+/// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::TrailingData`] if there
 /// are several.
-pub async fn one(mut body: Body, limit: u64) -> Result<Bytes, Error> {
-    let mut whole = read_one(&mut body, limit).await;
-    if let Err(Error::TooLarge { beginning, .. }) = &mut whole {
+pub async fn read_unary(mut body: Body, limit: u64) -> Result<Bytes, Error> {
+    let mut result = read_single_message(&mut body, limit).await;
+    if let Err(Error::TooLarge { beginning, .. }) = &mut result {
         let _elapsed =
-            tokio::time::timeout(BEGINNING_WITHIN, read_beginning(&mut body, beginning)).await;
+            tokio::time::timeout(BEGINNING_TIMEOUT, read_beginning(&mut body, beginning)).await;
     }
     if let Err(
         Error::TooLarge { .. }
         | Error::Compressed
-        | Error::More
+        | Error::TrailingData
         | Error::Body(body::Error::NoMemory(_)),
-    ) = whole
+    ) = result
     {
         // The client may still be sending, and reads the error only after that.
         body.discard().await;
     }
-    whole
+    result
 }
 
 async fn read_beginning(body: &mut Body, beginning: &mut Vec<u8>) {
-    while beginning.len() < BEGINNING
+    while beginning.len() < MAX_BEGINNING_BYTES
         && let Ok(Some(chunk)) = body.next_chunk().await
     {
-        beginning.extend(chunk.iter().take(BEGINNING - beginning.len()));
+        beginning.extend(chunk.iter().take(MAX_BEGINNING_BYTES - beginning.len()));
     }
 }
 
-async fn read_one(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
+async fn read_single_message(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
     let mut pace = CollectPace::default();
-    let first = body.chunk_in_time(&mut pace).await?.ok_or(Error::Cut)?;
+    let first = body
+        .next_chunk_paced(&mut pace)
+        .await?
+        .ok_or(Error::Truncated)?;
     // Usually the message is in one chunk and need not be copied.
-    let whole = match length(&first, limit)? {
-        Some(length) if first.len() == HEAD + length => first.slice(HEAD..),
+    let message = match parse_prefix(&first, limit)? {
+        Some(length) if first.len() == PREFIX_LEN + length => first.slice(PREFIX_LEN..),
         Some(_) | None => {
-            let mut read = BytesMut::from(&first[..]);
+            let mut buffer = BytesMut::from(&first[..]);
             loop {
-                match take(&mut read, limit)? {
-                    Some(whole) if read.is_empty() => break whole,
-                    Some(_) => return Err(Error::More),
+                match take_message(&mut buffer, limit)? {
+                    Some(message) if buffer.is_empty() => break message,
+                    Some(_) => return Err(Error::TrailingData),
                     None => {}
                 }
-                read.extend_from_slice(&body.chunk_in_time(&mut pace).await?.ok_or(Error::Cut)?);
+                buffer.extend_from_slice(
+                    &body
+                        .next_chunk_paced(&mut pace)
+                        .await?
+                        .ok_or(Error::Truncated)?,
+                );
             }
         }
     };
     // Wait for the end of the body.
-    while let Some(more) = body.chunk_in_time(&mut pace).await? {
-        if !more.is_empty() {
-            return Err(Error::More);
+    while let Some(chunk) = body.next_chunk_paced(&mut pace).await? {
+        if !chunk.is_empty() {
+            return Err(Error::TrailingData);
         }
     }
-    Ok(whole)
+    Ok(message)
 }
 
 /// Takes the first message out of the data, if it is complete.
-fn take(read: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Error> {
-    let Some(length) = length(read, limit)? else {
+fn take_message(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Error> {
+    let Some(length) = parse_prefix(buffer, limit)? else {
         return Ok(None);
     };
-    if read.len() < HEAD + length {
+    if buffer.len() < PREFIX_LEN + length {
         return Ok(None);
     }
-    read.advance(HEAD);
-    Ok(Some(read.split_to(length).freeze()))
+    buffer.advance(PREFIX_LEN);
+    Ok(Some(buffer.split_to(length).freeze()))
 }
 
 /// The message in a body that has been read completely.
@@ -281,24 +289,25 @@ fn take(read: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Error> {
 /// # Errors
 ///
 /// [`Error::TooLarge`], [`Error::Compressed`], or [`Error::Cut`] if the message is incomplete.
-pub fn whole(mut frame: Bytes, limit: u64) -> Result<Bytes, Error> {
-    match length(&frame, limit)? {
-        Some(length) if frame.len() >= HEAD + length => {
-            frame.advance(HEAD);
+pub fn extract_message(mut frame: Bytes, limit: u64) -> Result<Bytes, Error> {
+    match parse_prefix(&frame, limit)? {
+        Some(length) if frame.len() >= PREFIX_LEN + length => {
+            frame.advance(PREFIX_LEN);
             Ok(frame.slice(..length))
         }
-        Some(_) | None => Err(Error::Cut),
+        Some(_) | None => Err(Error::Truncated),
     }
 }
 
 /// The length of the message that begins here. `None` if its prefix is not complete.
-fn length(read: &[u8], limit: u64) -> Result<Option<usize>, Error> {
-    let Some([compressed, length @ ..]) = read.first_chunk::<HEAD>() else {
+fn parse_prefix(buffer: &[u8], limit: u64) -> Result<Option<usize>, Error> {
+    let Some([compressed, length @ ..]) = buffer.first_chunk::<PREFIX_LEN>() else {
         return Ok(None);
     };
     let length = u32::from_be_bytes(*length);
     if u64::from(length) > limit {
-        let beginning = read[HEAD..read.len().min(HEAD + BEGINNING)].to_vec();
+        let beginning =
+            buffer[PREFIX_LEN..buffer.len().min(PREFIX_LEN + MAX_BEGINNING_BYTES)].to_vec();
         return Err(Error::TooLarge {
             length: length.into(),
             limit,
@@ -318,7 +327,7 @@ mod tests {
     use super::*;
 
     async fn one_pair(body: Body, limit: u64) -> Result<Pair, Error> {
-        Ok(decode(one(body, limit).await?)?.0)
+        Ok(decode(read_unary(body, limit).await?)?.0)
     }
 
     fn pair(value: &str) -> Pair {
@@ -341,7 +350,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_may_arrive_in_pieces_of_any_size() {
-        let bytes = put(&pair("value"));
+        let bytes = encode(&pair("value"));
         for size in [1, 4, 5, 6, 100] {
             let read = one_pair(in_pieces(bytes.clone(), size).await, 100)
                 .await
@@ -352,10 +361,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_unary_call_has_one_message() {
-        let two: Vec<u8> = [pair("a"), pair("b")].iter().flat_map(put).collect();
+        let two: Vec<u8> = [pair("a"), pair("b")].iter().flat_map(encode).collect();
         for size in [1, 100] {
             let read = one_pair(in_pieces(two.clone().into(), size).await, 100).await;
-            assert!(matches!(read, Err(Error::More)), "{size}: {read:?}");
+            assert!(matches!(read, Err(Error::TrailingData)), "{size}: {read:?}");
         }
     }
 
@@ -363,7 +372,7 @@ mod tests {
     async fn messages_come_one_after_the_other_and_then_the_end() {
         let bytes: Vec<u8> = ["a", "", "ccc"]
             .iter()
-            .flat_map(|value| put(&pair(value)))
+            .flat_map(|value| encode(&pair(value)))
             .collect();
         let pool = ComputePool::default();
         for size in [1, 7, 100] {
@@ -380,7 +389,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_over_the_limit_is_refused_by_its_declared_length() {
-        let error = one_pair(Body::full(put(&pair(&"x".repeat(100)))), 50)
+        let error = one_pair(Body::full(encode(&pair(&"x".repeat(100)))), 50)
             .await
             .unwrap_err();
         let text =
@@ -391,20 +400,20 @@ mod tests {
 
     #[tokio::test]
     async fn the_beginning_of_a_message_over_the_limit_is_kept() {
-        let sent = put(&pair(&"x".repeat(2 * BEGINNING)));
-        for size in [HEAD, sent.len()] {
-            let error = one(in_pieces(sent.clone(), size).await, 50)
+        let sent = encode(&pair(&"x".repeat(2 * MAX_BEGINNING_BYTES)));
+        for size in [PREFIX_LEN, sent.len()] {
+            let error = read_unary(in_pieces(sent.clone(), size).await, 50)
                 .await
                 .unwrap_err();
             assert!(
-                matches!(error, Error::TooLarge { beginning, .. } if beginning == sent[HEAD..][..BEGINNING])
+                matches!(error, Error::TooLarge { beginning, .. } if beginning == sent[PREFIX_LEN..][..MAX_BEGINNING_BYTES])
             );
         }
     }
 
     #[tokio::test]
     async fn an_incomplete_or_malformed_message_is_an_error() {
-        let whole = put(&pair("value"));
+        let whole = encode(&pair("value"));
         for (bytes, code) in [
             (Bytes::new(), Code::Internal),
             (whole.slice(..3), Code::Internal),
@@ -427,7 +436,7 @@ mod tests {
     async fn a_large_message_of_a_stream_counts_until_the_next_one_is_read() {
         let pool = ComputePool::default();
         let sent = [pair(&"x".repeat(2 * LARGE_BODY)), pair("small")];
-        let bytes: Vec<u8> = sent.iter().flat_map(put).collect();
+        let bytes: Vec<u8> = sent.iter().flat_map(encode).collect();
         let mut messages = GrpcMessages::new(in_pieces(bytes.into(), 1_000).await, u64::MAX);
         for (message, counts) in sent.into_iter().zip([true, false]) {
             assert_eq!(
@@ -447,7 +456,7 @@ mod tests {
         }
         for (length, refusal) in [(100, None), (LARGE_BODY, Some(Code::Unavailable))] {
             let mut messages =
-                GrpcMessages::new(Body::full(put(&pair(&"x".repeat(length)))), u64::MAX);
+                GrpcMessages::new(Body::full(encode(&pair(&"x".repeat(length)))), u64::MAX);
             assert_eq!(
                 messages
                     .next::<Pair>(&pool, "app")

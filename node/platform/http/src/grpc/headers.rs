@@ -17,8 +17,8 @@ pub(crate) const TRACE_BIN: HeaderName = HeaderName::from_static("grpc-trace-bin
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Whether the content type is `application/grpc`, with or without a format behind it.
-pub fn is_grpc(kind: &HeaderValue) -> bool {
-    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
+pub fn is_grpc(content_type: &HeaderValue) -> bool {
+    let rest = content_type.as_bytes().strip_prefix(b"application/grpc");
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
@@ -43,22 +43,22 @@ pub fn timeout(metadata: &HeaderMap) -> Option<Duration> {
 /// Converts the headers of an HTTP request or answer into metadata.
 pub fn into_metadata(headers: HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::with_capacity(headers.len() + 1);
-    let mut last = None;
+    let mut previous_name = None;
     for (name, value) in headers {
         // The iterator returns a name only with the first of its values.
-        let name = name.map(renamed).or(last);
+        let name = name.map(to_metadata_name).or(previous_name);
         if let Some(name) = &name {
             metadata.append(name.clone(), value);
         }
-        last = name;
+        previous_name = name;
     }
     write_trace(&mut metadata);
     metadata
 }
 
-fn renamed(name: HeaderName) -> HeaderName {
-    let own = is_permanent_header(name.as_str()) || name.as_str().starts_with("grpc-");
-    if !own {
+fn to_metadata_name(name: HeaderName) -> HeaderName {
+    let is_reserved = is_permanent_header(name.as_str()) || name.as_str().starts_with("grpc-");
+    if !is_reserved {
         return name;
     }
     HeaderName::try_from(format!("dapr-{name}")).unwrap_or(name)
@@ -108,10 +108,10 @@ pub fn read_trace(headers: &mut HeaderMap) -> Result<(), MaxSizeReached> {
     if headers.contains_key(TRACEPARENT) {
         return Ok(());
     }
-    let given = headers
+    let binary_trace = headers
         .get(TRACE_BIN)
         .and_then(|binary| BINARY.decode(binary.as_bytes()).ok());
-    if let Some(parent) = given.and_then(|binary| trace_context::of_binary(&binary)) {
+    if let Some(parent) = binary_trace.and_then(|binary| trace_context::from_binary(&binary)) {
         headers.try_insert(TRACEPARENT, parent)?;
     }
     Ok(())

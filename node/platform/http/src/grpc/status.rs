@@ -33,8 +33,8 @@ pub const BINARY: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// How many bytes of an app's answer go into the details. Trailers must be small.
-const SHOWN: usize = 1_024;
+/// How many bytes of an app's response go into the details. Trailers must be small.
+const MAX_DETAIL_BODY_BYTES: usize = 1_024;
 
 /// The status of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl GrpcStatus {
     /// A status whose `details` are sent in `grpc-status-details-bin`.
     pub fn with_details(code: Code, message: impl Into<String>, details: Vec<Any>) -> Self {
         let message = message.into();
-        let whole = rpc::Status {
+        let status = rpc::Status {
             code: code as i32,
             message: message.clone(),
             details,
@@ -68,27 +68,27 @@ impl GrpcStatus {
         Self {
             code,
             message,
-            details: whole.encode_to_vec().into(),
+            details: status.encode_to_vec().into(),
         }
     }
 
     /// The gRPC error for an HTTP answer, as in Dapr: the message is the text of the status, and
     /// the details contain the body.
-    pub fn of_http(status: StatusCode, body: &str) -> Self {
+    pub fn from_http(status: StatusCode, body: &str) -> Self {
         let text = status.canonical_reason().unwrap_or_default();
-        let shown = &body[..body.floor_char_boundary(SHOWN)];
-        let facts = vec![
+        let excerpt = &body[..body.floor_char_boundary(MAX_DETAIL_BODY_BYTES)];
+        let metadata = vec![
             ("http.code", status.as_str().to_owned()),
-            ("http.error_message", shown.to_owned()),
+            ("http.error_message", excerpt.to_owned()),
         ];
         Self::with_details(
-            code_of(status),
+            to_grpc_code(status),
             text,
-            vec![ErrorDetail::Reason(text, facts).to_any()],
+            vec![ErrorDetail::Reason(text, metadata).to_any()],
         )
     }
 
-    /// Writes the status into trailers, or into the headers of an answer without a message.
+    /// Writes the status into trailers, or into the headers of a response without a message.
     pub fn write(&self, headers: &mut HeaderMap) {
         headers.insert(STATUS, HeaderValue::from(self.code as i32));
         if !self.message.is_empty() {
@@ -124,7 +124,7 @@ impl GrpcStatus {
         })
     }
 
-    /// An answer that consists only of this status.
+    /// A response that consists only of this status.
     pub fn into_response(self) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         response.headers_mut().insert(CONTENT_TYPE, GRPC);
@@ -136,10 +136,10 @@ impl GrpcStatus {
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = serde_json::json!({ "code": self.code as i32, "message": self.message });
         let details = rpc::Status::decode(self.details.clone())
-            .map(|whole| whole.details)
+            .map(|status| status.details)
             .unwrap_or_default();
         if !details.is_empty() {
-            json["details"] = details.iter().map(detail).collect();
+            json["details"] = details.iter().map(detail_to_json).collect();
         }
         json
     }
@@ -147,34 +147,34 @@ impl GrpcStatus {
     /// Encodes the whole status as one header value, for another node.
     pub fn encode(&self) -> String {
         let details = rpc::Status::decode(self.details.clone())
-            .map(|whole| whole.details)
+            .map(|status| status.details)
             .unwrap_or_default();
-        let whole = rpc::Status {
+        let status = rpc::Status {
             code: self.code as i32,
             message: self.message.clone(),
             details,
         };
-        BINARY.encode(whole.encode_to_vec())
+        BINARY.encode(status.encode_to_vec())
     }
 
     /// Reads what [`GrpcStatus::encode`] wrote. `None` for any other text.
     pub fn decode(text: &[u8]) -> Option<Self> {
-        let whole = rpc::Status::decode(Bytes::from(BINARY.decode(text).ok()?)).ok()?;
-        let code = Code::from_i32(whole.code);
-        let details = if whole.details.is_empty() {
+        let status = rpc::Status::decode(Bytes::from(BINARY.decode(text).ok()?)).ok()?;
+        let code = Code::from_i32(status.code);
+        let details = if status.details.is_empty() {
             Bytes::new()
         } else {
-            whole.encode_to_vec().into()
+            status.encode_to_vec().into()
         };
         Some(Self {
             code,
-            message: whole.message,
+            message: status.message,
             details,
         })
     }
 }
 
-fn detail(any: &Any) -> serde_json::Value {
+fn detail_to_json(any: &Any) -> serde_json::Value {
     let info = any
         .type_url
         .ends_with("/google.rpc.ErrorInfo")
@@ -197,22 +197,22 @@ fn detail(any: &Any) -> serde_json::Value {
 }
 
 /// The code in trailers or headers. `None` if there is none.
-pub fn code_in(headers: &HeaderMap) -> Option<Code> {
+pub fn code_from_headers(headers: &HeaderMap) -> Option<Code> {
     headers
         .get(STATUS)
         .map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-/// The code with which an answer ends here. `None` if the answer goes on.
+/// The code with which a response ends here. `None` if the response goes on.
 pub fn code_at_end(frame: ReadFrame<'_>) -> Option<Code> {
     match frame {
-        Some(Ok(frame)) => frame.trailers_ref().and_then(code_in),
+        Some(Ok(frame)) => frame.trailers_ref().and_then(code_from_headers),
         Some(Err(_)) | None => Some(Code::Unavailable),
     }
 }
 
 /// The HTTP status for a gRPC code, as in Dapr.
-pub fn http_of(code: Code) -> StatusCode {
+pub fn to_http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
@@ -231,8 +231,8 @@ pub fn http_of(code: Code) -> StatusCode {
     }
 }
 
-/// The gRPC code for the HTTP status of an app, as in Dapr. This is not the reverse of [`http_of`].
-pub fn code_of(status: StatusCode) -> Code {
+/// The gRPC code for the HTTP status of an app, as in Dapr. This is not the reverse of [`to_http_status`].
+pub fn to_grpc_code(status: StatusCode) -> Code {
     match status {
         status if status.is_success() => Code::Ok,
         StatusCode::REQUEST_TIMEOUT => Code::Cancelled,
@@ -287,7 +287,10 @@ mod tests {
         let mut trailers = HeaderMap::new();
         GrpcStatus::new(Code::Aborted, "").write(&mut trailers);
         assert_eq!(
-            (code_in(&trailers), code_in(&HeaderMap::new())),
+            (
+                code_from_headers(&trailers),
+                code_from_headers(&HeaderMap::new())
+            ),
             (Some(Code::Aborted), None)
         );
         assert_eq!(code_at_end(Some(&Ok(Frame::data(Bytes::new())))), None);
@@ -326,8 +329,8 @@ mod tests {
         for (status, code) in both {
             assert_eq!(
                 (
-                    http_of(code).as_u16(),
-                    code_of(StatusCode::from_u16(status).unwrap())
+                    to_http_status(code).as_u16(),
+                    to_grpc_code(StatusCode::from_u16(status).unwrap())
                 ),
                 (status, code)
             );
@@ -338,20 +341,20 @@ mod tests {
             (418, Code::Unknown),
             (302, Code::Unknown),
         ] {
-            assert_eq!(code_of(StatusCode::from_u16(status).unwrap()), code);
+            assert_eq!(to_grpc_code(StatusCode::from_u16(status).unwrap()), code);
         }
         for (code, status) in [
             (Code::FailedPrecondition, 400),
             (Code::Aborted, 409),
             (Code::DataLoss, 500),
         ] {
-            assert_eq!(http_of(code).as_u16(), status);
+            assert_eq!(to_http_status(code).as_u16(), status);
         }
     }
 
     #[test]
     fn the_details_contain_the_beginning_of_the_apps_answer() {
-        let status = GrpcStatus::of_http(StatusCode::NOT_FOUND, &"ü".repeat(1_000));
+        let status = GrpcStatus::from_http(StatusCode::NOT_FOUND, &"ü".repeat(1_000));
         assert_eq!(
             (status.code, status.message.as_str()),
             (Code::NotFound, "Not Found")

@@ -20,20 +20,20 @@ pub struct ConnectionActivity {
     idle_since: AtomicU64,
     /// Since when the client takes no more bytes. 0 if it does.
     unread_since: AtomicU64,
-    /// The client would take the end of the connection for the end of an answer that is not
+    /// The client would take the end of the connection for the end of a response that is not
     /// complete.
-    is_inside_answer: AtomicBool,
+    is_inside_response: AtomicBool,
     /// When the connection was accepted.
     pub opened: Instant,
-    dismissal: ConnectionDismissal,
+    eviction: ConnectionEviction,
 }
 
 /// Whether a connection must make room for another one.
 #[derive(Debug, Default)]
-struct ConnectionDismissal {
-    never: AtomicBool,
+struct ConnectionEviction {
+    exempt: AtomicBool,
     if_idle: AtomicBool,
-    at_once: AtomicBool,
+    forced: AtomicBool,
     /// The task that serves the connection.
     task: AtomicWaker,
 }
@@ -43,11 +43,11 @@ struct ConnectionDismissal {
 pub enum ConnectionState {
     /// It has had no complete head of a request since then.
     Idle(Instant),
-    /// An answer waits for the client since then.
+    /// A response waits for the client since then.
     Unread(Instant),
     Busy,
     /// It cannot be closed to make room.
-    Kept,
+    Exempt,
 }
 
 /// A request in flight on a connection.
@@ -60,7 +60,7 @@ pub enum ConnectionVerdict {
     Keep,
     /// The connection has had no request for too long. Close it properly.
     Idle,
-    /// The head of a request takes too long, or the client does not read its answer. Cut the
+    /// The head of a request takes too long, or the client does not read its response. Cut the
     /// connection.
     Stuck,
 }
@@ -70,23 +70,23 @@ impl ConnectionActivity {
     /// nothing is cut, too.
     pub fn new(now: Instant) -> Arc<Self> {
         let (head_since, idle_since) = (AtomicU64::new(now.0.max(1)), AtomicU64::new(now.0));
-        let (in_flight, unread_since, is_inside_answer) = Default::default();
-        let dismissal = ConnectionDismissal::default();
+        let (in_flight, unread_since, is_inside_response) = Default::default();
+        let dismissal = ConnectionEviction::default();
         Arc::new(Self {
             in_flight,
             head_since,
             idle_since,
             unread_since,
-            is_inside_answer,
+            is_inside_response,
             opened: now,
-            dismissal,
+            eviction: dismissal,
         })
     }
 
     pub fn state(&self) -> ConnectionState {
         let unread_since = self.unread_since.load(Ordering::Relaxed);
-        if self.dismissal.never.load(Ordering::Relaxed) {
-            ConnectionState::Kept
+        if self.eviction.exempt.load(Ordering::Relaxed) {
+            ConnectionState::Exempt
         } else if unread_since != 0 {
             ConnectionState::Unread(Instant(unread_since))
         } else if self.in_flight.load(Ordering::Relaxed) > 0 {
@@ -97,36 +97,37 @@ impl ConnectionActivity {
     }
 
     /// From now on, the connection never has to make room.
-    pub fn keep(&self) {
-        self.dismissal.never.store(true, Ordering::Relaxed);
+    pub fn exempt_from_eviction(&self) {
+        self.eviction.exempt.store(true, Ordering::Relaxed);
     }
 
     /// Tells the connection's task to close it, unless the task finds a request first.
     pub fn close_if_idle(&self) {
-        self.dismissal.if_idle.store(true, Ordering::Release);
-        self.dismissal.task.wake();
+        self.eviction.if_idle.store(true, Ordering::Release);
+        self.eviction.task.wake();
     }
 
     /// Tells the connection's task to close it in any case.
     pub fn cut(&self) {
-        self.dismissal.at_once.store(true, Ordering::Release);
-        self.dismissal.task.wake();
+        self.eviction.forced.store(true, Ordering::Release);
+        self.eviction.task.wake();
     }
 
     /// Resolves when the connection must make room. Poll it after the connection, so that a request
     /// that has just arrived is read first.
-    pub async fn dismissed(&self) {
-        let ConnectionDismissal {
+    pub async fn evicted(&self) {
+        let ConnectionEviction {
             if_idle,
-            at_once,
+            forced: at_once,
             task,
-            never: _,
-        } = &self.dismissal;
+            exempt: _,
+        } = &self.eviction;
         std::future::poll_fn(|cx| {
             task.register(cx.waker());
-            let is_asked = if_idle.load(Ordering::Acquire) && if_idle.swap(false, Ordering::AcqRel);
-            let closes = is_asked && matches!(self.state(), ConnectionState::Idle(_));
-            if closes || at_once.load(Ordering::Acquire) {
+            let close_requested =
+                if_idle.load(Ordering::Acquire) && if_idle.swap(false, Ordering::AcqRel);
+            let should_close = close_requested && matches!(self.state(), ConnectionState::Idle(_));
+            if should_close || at_once.load(Ordering::Acquire) {
                 Poll::Ready(())
             } else {
                 Poll::Pending
@@ -135,24 +136,26 @@ impl ConnectionActivity {
         .await;
     }
 
-    pub fn is_inside_answer(&self) -> bool {
-        self.is_inside_answer.load(Ordering::Relaxed)
+    pub fn is_inside_response(&self) -> bool {
+        self.is_inside_response.load(Ordering::Relaxed)
     }
 
     /// Records that bytes have arrived.
     pub fn on_read(&self, now: impl FnOnce() -> Instant) {
-        let waiting = self.in_flight.load(Ordering::Relaxed) == 0
+        let starts_head = self.in_flight.load(Ordering::Relaxed) == 0
             && self.head_since.load(Ordering::Relaxed) == 0;
-        if waiting {
+        if starts_head {
             self.head_since.store(now().0.max(1), Ordering::Relaxed);
         }
     }
 
     /// Records whether a write has to wait for the client.
-    pub fn on_write(&self, waits: bool, now: impl FnOnce() -> Instant) {
-        if waits != (self.unread_since.load(Ordering::Relaxed) != 0) {
-            self.unread_since
-                .store(if waits { now().0.max(1) } else { 0 }, Ordering::Relaxed);
+    pub fn on_write(&self, is_blocked: bool, now: impl FnOnce() -> Instant) {
+        if is_blocked != (self.unread_since.load(Ordering::Relaxed) != 0) {
+            self.unread_since.store(
+                if is_blocked { now().0.max(1) } else { 0 },
+                Ordering::Relaxed,
+            );
         }
     }
 
@@ -176,9 +179,9 @@ impl ConnectionActivity {
         limits: &ServerLimits,
         heads: HeadProgress,
     ) -> ConnectionVerdict {
-        let over = |since: u64, span: Duration| now.saturating_since(Instant(since)) >= span;
+        let has_elapsed = |since: u64, span: Duration| now.saturating_since(Instant(since)) >= span;
         let unread_since = self.unread_since.load(Ordering::Relaxed);
-        if unread_since != 0 && over(unread_since, limits.unread) {
+        if unread_since != 0 && has_elapsed(unread_since, limits.unread_timeout) {
             return ConnectionVerdict::Stuck;
         }
         if self.in_flight.load(Ordering::Relaxed) > 0 {
@@ -186,13 +189,13 @@ impl ConnectionActivity {
         }
         let head_since = self.head_since.load(Ordering::Relaxed);
         if heads == HeadProgress::Visible && head_since != 0 {
-            return if over(head_since, limits.head_time) {
+            return if has_elapsed(head_since, limits.head_timeout) {
                 ConnectionVerdict::Stuck
             } else {
                 ConnectionVerdict::Keep
             };
         }
-        if over(self.idle_since.load(Ordering::Relaxed), limits.idle) {
+        if has_elapsed(self.idle_since.load(Ordering::Relaxed), limits.idle_timeout) {
             ConnectionVerdict::Idle
         } else {
             ConnectionVerdict::Keep
@@ -214,9 +217,11 @@ impl RequestInFlight {
         &self.0
     }
 
-    /// Records whether more is to come of an answer that ends with its connection.
-    pub fn set_inside_answer(&self, is_inside: bool) {
-        self.0.is_inside_answer.store(is_inside, Ordering::Relaxed);
+    /// Records whether more is to come of a response that ends with its connection.
+    pub fn set_inside_response(&self, is_inside: bool) {
+        self.0
+            .is_inside_response
+            .store(is_inside, Ordering::Relaxed);
     }
 }
 
@@ -234,9 +239,9 @@ mod tests {
     const LIMITS: ServerLimits = ServerLimits {
         connections: 1,
         head: 1,
-        head_time: Duration::from_secs(10),
-        idle: Duration::from_secs(60),
-        unread: Duration::MAX,
+        head_timeout: Duration::from_secs(10),
+        idle_timeout: Duration::from_secs(60),
+        unread_timeout: Duration::MAX,
     };
 
     fn at(seconds: u64) -> Instant {
@@ -246,11 +251,14 @@ mod tests {
     #[test]
     fn a_counter_refuses_above_its_limit_and_does_not_count_refusals() {
         let counter = OpenCounter::new(2);
-        let (first, second) = (counter.take().unwrap(), counter.take().unwrap());
-        assert!(counter.take().is_none());
+        let (first, second) = (
+            counter.try_acquire().unwrap(),
+            counter.try_acquire().unwrap(),
+        );
+        assert!(counter.try_acquire().is_none());
         assert_eq!(counter.count(), 2);
         drop(first);
-        assert!(counter.take().is_some());
+        assert!(counter.try_acquire().is_some());
         drop(second);
         assert_eq!(counter.count(), 0);
     }

@@ -26,11 +26,11 @@ use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress, Reque
 use super::header_guard::PREFACE;
 use super::shared::ServerShared;
 use super::stream::ServerStream;
-use super::table::ConnectionPlace;
+use super::table::ConnectionSlot;
 use super::target_escaper::TargetEscaper;
-use super::unread::{RequestTasks, WaitingAnswer};
+use super::unread::{RequestTasks, WaitingResponse};
 use super::{
-    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, upgrade,
+    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedResponse, ServerProtocols, upgrade,
 };
 use crate::client::egress;
 use crate::error::text;
@@ -41,20 +41,20 @@ use crate::{CONNECTION_WINDOW, body};
 /// connection, and one call may wait until another is answered. So this is more than the requests
 /// that the node handles at a time. All connections of a server share this number: a request costs
 /// its client only a few bytes.
-pub(super) const STREAMS: u32 = 20_000;
+pub(super) const MAX_STREAMS: u32 = 20_000;
 /// Each connection can have so many requests besides the shared ones.
 const RESERVED_STREAMS: usize = 8;
 /// The most concurrent requests of a connection to a port for strangers.
-const PUBLISHED_STREAMS: u32 = 256;
+const MAX_PUBLISHED_STREAMS: u32 = 256;
 const STREAM_WINDOW: u32 = 256 * 1024;
-/// How many bytes of an answer an HTTP/2 connection buffers for a slow client.
+/// How many bytes of a response an HTTP/2 connection buffers for a slow client.
 const SEND_BUFFER: usize = 256 * 1024;
 /// How many bytes an HTTP/1.1 connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
-/// A head that is too large by less than this is still read, so that the answer can say so.
+/// A head that is too large by less than this is still read, so that the response can say so.
 const HEAD_SLACK: usize = 64 * 1024;
 /// How often an HTTP/2 client that sends nothing is pinged.
-const PING_EVERY: Duration = Duration::from_secs(60);
+const PING_INTERVAL: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest pause between two checks whether a connection is stuck or idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -63,40 +63,40 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
     shared: Arc<ServerShared>,
     stream: S,
     handler: H,
-    place: ConnectionPlace,
-    _counted: OpenCount,
+    slot: ConnectionSlot,
+    _count_guard: OpenCount,
 ) {
-    let activity = place.activity.clone();
-    let mut stream = WatchedStream::new(stream, activity.clone(), Some(place));
+    let activity = slot.activity.clone();
+    let mut stream = WatchedStream::new(stream, activity.clone(), Some(slot));
     let served = async {
         let opened = async {
             let transport = poll_fn(|cx| stream.inner.poll_transport(cx)).await;
-            opening(&shared, stream)
+            detect_protocol(&shared, stream)
                 .await
-                .map(|(http2, stream)| (transport, http2, stream))
+                .map(|(is_http2, stream)| (transport, is_http2, stream))
         };
-        let (transport, http2, stream) = tokio::select! {
+        let (transport, is_http2, stream) = tokio::select! {
             biased;
             () = shared.closing.cancelled() => return Ok(()),
-            opened = tokio::time::timeout(shared.limits.head_time, opened) => match opened {
+            opened = tokio::time::timeout(shared.limits.head_timeout, opened) => match opened {
                 Ok(opened) => opened?,
                 Err(_) => return Ok(()),
             },
         };
         let handler = handler.with_transport(transport);
-        if http2 {
+        if is_http2 {
             serve_http2(&shared, stream, handler).await
         } else {
             serve_http1(&shared, stream, handler).await
         }
     };
-    let ended: Result<(), BoxError> = tokio::select! {
+    let result: Result<(), BoxError> = tokio::select! {
         biased;
-        () = seldom(shared.cut.cancelled()) => Ok(()),
-        ended = served => ended,
-        () = seldom(activity.dismissed()) => Ok(()),
+        () = poll_when_woken(shared.cut.cancelled()) => Ok(()),
+        result = served => result,
+        () = poll_when_woken(activity.evicted()) => Ok(()),
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         // Clients may leave at any time, so this does not concern operators.
         tracing::trace!(error, "a connection ended");
     }
@@ -104,7 +104,7 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
 
 /// Polls `event` only when it has woken the task. Each request wakes the task several times, and a
 /// poll of a token or a timer takes a lock.
-async fn seldom<T>(event: impl Future<Output = T>) -> T {
+async fn poll_when_woken<T>(event: impl Future<Output = T>) -> T {
     let mut events = FuturesUnordered::from_iter([event]);
     events.select_next_some().await
 }
@@ -116,7 +116,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// The preface of HTTP/2 is always read here, within the caller's time limit: hyper would wait for
 /// it for ever, and a connection without it could not be closed in order.
-pub(super) async fn opening<S: ServerStream>(
+pub(super) async fn detect_protocol<S: ServerStream>(
     shared: &ServerShared,
     mut stream: WatchedStream<S>,
 ) -> io::Result<(bool, WatchedStream<S>)> {
@@ -124,19 +124,19 @@ pub(super) async fn opening<S: ServerStream>(
         ServerProtocols::Http1 => return Ok((false, stream)),
         ServerProtocols::Http1AndH2c | ServerProtocols::H2c => {}
     }
-    let mut first = BytesMut::with_capacity(2 << 10);
+    let mut prefix = BytesMut::with_capacity(2 << 10);
     loop {
-        if stream.inner.read_buf(&mut first).await? == 0 {
+        if stream.inner.read_buf(&mut prefix).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let compared = first.len().min(PREFACE.len());
-        if first[..compared] != PREFACE[..compared] {
+        let compared = prefix.len().min(PREFACE.len());
+        if prefix[..compared] != PREFACE[..compared] {
             // If the server speaks only HTTP/2, hyper refuses the connection.
-            stream.first = first.freeze();
+            stream.buffered = prefix.freeze();
             return Ok((shared.protocols == ServerProtocols::H2c, stream));
         }
         if compared == PREFACE.len() {
-            stream.first = first.freeze();
+            stream.buffered = prefix.freeze();
             return Ok((true, stream));
         }
     }
@@ -162,9 +162,10 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
                     refusal
                         .headers_mut()
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
-                    return Ok(serving(refusal, in_flight));
+                    return Ok(track_response(refusal, in_flight));
                 }
-                if shared.protocols == ServerProtocols::Http1AndH2c && upgrade::is_wanted(&request)
+                if shared.protocols == ServerProtocols::Http1AndH2c
+                    && upgrade::is_requested(&request)
                 {
                     let connection = in_flight.connection().clone();
                     match Box::pin(upgrade::begin(
@@ -175,19 +176,21 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
                     ))
                     .await
                     {
-                        Ok(switching) => return Ok::<_, Infallible>(serving(switching, in_flight)),
+                        Ok(switching) => {
+                            return Ok::<_, Infallible>(track_response(switching, in_flight));
+                        }
                         Err(unchanged) => request = *unchanged,
                     }
                 }
                 let ends_with_connection = request.version() == Version::HTTP_10;
-                let answer = handler.handle(request).await;
-                if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+                let response = handler.handle(request).await;
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     // Another task takes the socket. Websockets have limits of their own, below
                     // that of the port.
-                    in_flight.connection().keep();
+                    in_flight.connection().exempt_from_eviction();
                 }
-                let answer = serving(answer, in_flight);
-                Ok(answer.map(|body| ServedBody {
+                let response = track_response(response, in_flight);
+                Ok(response.map(|body| ServedBody {
                     ends_with_connection,
                     ..body
                 }))
@@ -221,8 +224,10 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
             let in_flight = activity.on_request();
             let handler = handler.clone();
             // A refused request is dropped here, and does not wait for its task.
-            let place = reserved.take().or_else(|| shared.streams.take());
-            let admitted = place.zip(HeldMemory::of_head(
+            let slot = reserved
+                .try_acquire()
+                .or_else(|| shared.streams.try_acquire());
+            let admitted = slot.zip(HeldMemory::for_head(
                 request.headers().len(),
                 head_size(&request),
             ));
@@ -234,15 +239,15 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
             });
             async move {
                 // This code says that the request had no effect (RFC 9113, 8.7).
-                let ((place, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
-                let answer = match head {
-                    // The future of a handler has tens of kilobytes. An answer that waits for its
+                let ((slot, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
+                let response = match head {
+                    // The future of a handler has tens of kilobytes. A response that waits for its
                     // client needs none.
                     Ok(request) => Box::pin(handler.handle(request)).await,
                     Err(refusal) => refusal,
                 };
-                Ok::<_, h2::Error>(serving(answer, in_flight).map(|body| ServedBody {
-                    _stream: Some(place),
+                Ok::<_, h2::Error>(track_response(response, in_flight).map(|body| ServedBody {
+                    _stream: Some(slot),
                     ..body
                 }))
             }
@@ -250,19 +255,19 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
     };
     let connection = http2::Builder::new(RequestTasks {
         tasks: shared.tasks.clone(),
-        unread: shared.limits.unread,
+        unread_timeout: shared.limits.unread_timeout,
     })
     .timer(TokioTimer::new())
     .max_concurrent_streams(if H::IS_PUBLISHED {
-        PUBLISHED_STREAMS
+        MAX_PUBLISHED_STREAMS
     } else {
-        STREAMS
+        MAX_STREAMS
     })
     .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
     .initial_stream_window_size(STREAM_WINDOW)
     .initial_connection_window_size(CONNECTION_WINDOW)
     .max_send_buf_size(SEND_BUFFER)
-    .keep_alive_interval(PING_EVERY)
+    .keep_alive_interval(PING_INTERVAL)
     .keep_alive_timeout(PING_TIMEOUT)
     .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
     drive(shared, connection, &activity, HeadProgress::Hidden).await
@@ -270,7 +275,7 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
 
 /// A connection that can end after its requests in flight.
 trait GracefulConnection: Future<Output = hyper::Result<()>> {
-    fn end(self: Pin<&mut Self>);
+    fn begin_shutdown(self: Pin<&mut Self>);
 }
 
 impl<I, S> GracefulConnection for http1::UpgradeableConnection<I, S>
@@ -282,7 +287,7 @@ where
     <S::ResBody as http_body::Body>::Error: Into<BoxError>,
     Self: Future<Output = hyper::Result<()>>,
 {
-    fn end(self: Pin<&mut Self>) {
+    fn begin_shutdown(self: Pin<&mut Self>) {
         self.graceful_shutdown();
     }
 }
@@ -297,7 +302,7 @@ where
     E: hyper::rt::bounds::Http2ServerConnExec<S::Future, S::ResBody>,
     Self: Future<Output = hyper::Result<()>>,
 {
-    fn end(self: Pin<&mut Self>) {
+    fn begin_shutdown(self: Pin<&mut Self>) {
         self.graceful_shutdown();
     }
 }
@@ -310,11 +315,11 @@ async fn drive(
     heads: HeadProgress,
 ) -> Result<(), BoxError> {
     let mut connection = std::pin::pin!(connection);
-    let mut closing = std::pin::pin!(seldom(shared.closing.cancelled()));
+    let mut closing = std::pin::pin!(poll_when_woken(shared.closing.cancelled()));
     let mut is_ending = false;
     let interval = CHECK_INTERVAL
-        .min(shared.limits.head_time / 2)
-        .min(shared.limits.idle / 2);
+        .min(shared.limits.head_timeout / 2)
+        .min(shared.limits.idle_timeout / 2);
     let mut checks = tokio::time::interval(interval.max(Duration::from_millis(1)));
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -322,41 +327,41 @@ async fn drive(
             biased;
             () = &mut closing, if !is_ending => {
                 is_ending = true;
-                connection.as_mut().end();
+                connection.as_mut().begin_shutdown();
             }
-            ended = &mut connection => return Ok(ended?),
-            _ = seldom(checks.tick()) => match activity.verdict(clock::monotonic(), &shared.limits, heads) {
+            result = &mut connection => return Ok(result?),
+            _ = poll_when_woken(checks.tick()) => match activity.verdict(clock::monotonic(), &shared.limits, heads) {
                 ConnectionVerdict::Keep => {}
-                ConnectionVerdict::Idle => connection.as_mut().end(),
+                ConnectionVerdict::Idle => connection.as_mut().begin_shutdown(),
                 ConnectionVerdict::Stuck => return Err("the client was too slow".into()),
             },
         }
     }
 }
 
-/// The answer to a request that may not reach this handler, or whose head is larger than `limit`
+/// The response to a request that may not reach this handler, or whose head is larger than `limit`
 /// bytes.
 fn refuse_head<H: RequestHandler>(
     request: &Request<Incoming>,
     limit: usize,
-) -> Option<Response<ServedAnswer>> {
+) -> Option<Response<ServedResponse>> {
     if !H::IS_PUBLISHED && egress::is_marked(request.headers()) {
-        let why = "a node does not call the APIs of a node for its callers";
-        return Some(text(StatusCode::FORBIDDEN, why).map(ServedAnswer::from));
+        let message = "a node does not call the APIs of a node for its callers";
+        return Some(text(StatusCode::FORBIDDEN, message).map(ServedResponse::from));
     }
     if request.headers().len() > MAX_HEADERS {
-        let why = format!("the request has more than {MAX_HEADERS} headers");
+        let message = format!("the request has more than {MAX_HEADERS} headers");
         return Some(
-            text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from),
+            text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message).map(ServedResponse::from),
         );
     }
     let size = head_size(request);
     (size > limit).then(|| {
-        let why = format!(
+        let message = format!(
             "the head of the request has {size} bytes, and {limit} are allowed: \
              see --read-buffer-size"
         );
-        text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from)
+        text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message).map(ServedResponse::from)
     })
 }
 
@@ -373,24 +378,27 @@ fn head_size(request: &Request<Incoming>) -> usize {
         + lines.sum::<usize>()
 }
 
-fn serving(response: Response<ServedAnswer>, in_flight: RequestInFlight) -> Response<ServedBody> {
-    response.map(|answer| ServedBody {
-        answer,
-        waiting: WaitingAnswer::of_task(),
+fn track_response(
+    response: Response<ServedResponse>,
+    in_flight: RequestInFlight,
+) -> Response<ServedBody> {
+    response.map(|response| ServedBody {
+        response,
+        waiting: WaitingResponse::current(),
         in_flight,
         _stream: None,
         ends_with_connection: false,
     })
 }
 
-/// The body of an answer. It counts as a request in flight until it is dropped.
+/// The body of a response. It counts as a request in flight until it is dropped.
 pub(super) struct ServedBody {
-    answer: ServedAnswer,
-    waiting: Option<Arc<WaitingAnswer>>,
+    response: ServedResponse,
+    waiting: Option<Arc<WaitingResponse>>,
     in_flight: RequestInFlight,
     /// The place among the requests over HTTP/2.
     _stream: Option<OpenCount>,
-    /// HTTP/1.0 has no chunks. If such an answer breaks off, only a reset of the connection tells
+    /// HTTP/1.0 has no chunks. If such a response breaks off, only a reset of the connection tells
     /// the client.
     ends_with_connection: bool,
 }
@@ -403,27 +411,27 @@ impl http_body::Body for ServedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
-        let frame = Pin::new(&mut self.answer.body).poll_frame(cx);
+        let frame = Pin::new(&mut self.response.body).poll_frame(cx);
         if let Some(waiting) = &self.waiting {
             waiting.on_part(frame.is_ready());
         }
         if self.ends_with_connection {
             let is_complete = match &frame {
                 Poll::Ready(None) => true,
-                Poll::Ready(Some(Ok(_))) => self.answer.body.is_end_stream(),
+                Poll::Ready(Some(Ok(_))) => self.response.body.is_end_stream(),
                 Poll::Ready(Some(Err(_))) | Poll::Pending => false,
             };
-            self.in_flight.set_inside_answer(!is_complete);
+            self.in_flight.set_inside_response(!is_complete);
         }
         frame
     }
 
     fn is_end_stream(&self) -> bool {
-        self.answer.body.is_end_stream()
+        self.response.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.answer.body.size_hint()
+        self.response.body.size_hint()
     }
 }
 
@@ -431,17 +439,17 @@ impl http_body::Body for ServedBody {
 /// when bytes pass.
 pub(super) struct WatchedStream<S: ServerStream> {
     /// The reader gets these bytes before any more of `inner`.
-    first: Bytes,
+    buffered: Bytes,
     inner: S,
     escaper: Option<TargetEscaper>,
     activity: Arc<ConnectionActivity>,
     /// The stream holds it, so that the connection also counts after an upgrade.
-    _place: Option<ConnectionPlace>,
+    _slot: Option<ConnectionSlot>,
 }
 
 impl<S: ServerStream> Drop for WatchedStream<S> {
     fn drop(&mut self) {
-        if self.activity.is_inside_answer() {
+        if self.activity.is_inside_response() {
             self.inner.reset_on_drop();
         }
     }
@@ -451,14 +459,14 @@ impl<S: ServerStream> WatchedStream<S> {
     pub(super) fn new(
         inner: S,
         activity: Arc<ConnectionActivity>,
-        place: Option<ConnectionPlace>,
+        slot: Option<ConnectionSlot>,
     ) -> Self {
         Self {
-            first: Bytes::new(),
+            buffered: Bytes::new(),
             inner,
             escaper: None,
             activity,
-            _place: place,
+            _slot: slot,
         }
     }
 
@@ -467,13 +475,13 @@ impl<S: ServerStream> WatchedStream<S> {
         if let Some(rewritten) = self
             .escaper
             .insert(TargetEscaper::default())
-            .rewrite(&self.first)
+            .rewrite(&self.buffered)
         {
-            self.first = rewritten.into();
+            self.buffered = rewritten.into();
         }
     }
 
-    fn written<T>(&self, polled: Poll<T>) -> Poll<T> {
+    fn record_write<T>(&self, polled: Poll<T>) -> Poll<T> {
         self.activity
             .on_write(polled.is_pending(), clock::monotonic);
         polled
@@ -486,10 +494,10 @@ impl<S: ServerStream> AsyncRead for WatchedStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while self.first.is_empty() {
-            let before = buf.filled().len();
+        while self.buffered.is_empty() {
+            let filled_before = buf.filled().len();
             std::task::ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
-            let read = &buf.filled()[before..];
+            let read = &buf.filled()[filled_before..];
             if !read.is_empty() {
                 self.activity.on_read(clock::monotonic);
             }
@@ -500,12 +508,12 @@ impl<S: ServerStream> AsyncRead for WatchedStream<S> {
             else {
                 return Poll::Ready(Ok(()));
             };
-            buf.set_filled(before);
-            self.first = rewritten.into();
+            buf.set_filled(filled_before);
+            self.buffered = rewritten.into();
         }
-        let length = self.first.len().min(buf.remaining());
-        buf.put_slice(&self.first[..length]);
-        self.first.advance(length);
+        let length = self.buffered.len().min(buf.remaining());
+        buf.put_slice(&self.buffered[..length]);
+        self.buffered.advance(length);
         Poll::Ready(Ok(()))
     }
 }
@@ -517,7 +525,7 @@ impl<S: ServerStream> AsyncWrite for WatchedStream<S> {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write(cx, buf);
-        self.written(polled)
+        self.record_write(polled)
     }
 
     fn poll_write_vectored(
@@ -526,7 +534,7 @@ impl<S: ServerStream> AsyncWrite for WatchedStream<S> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write_vectored(cx, bufs);
-        self.written(polled)
+        self.record_write(polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -535,7 +543,7 @@ impl<S: ServerStream> AsyncWrite for WatchedStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.inner).poll_flush(cx);
-        self.written(polled)
+        self.record_write(polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -19,7 +19,7 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
     fn handle(
         &self,
         request: Request<Incoming>,
-    ) -> impl Future<Output = Response<ServedAnswer>> + Send;
+    ) -> impl Future<Output = Response<ServedResponse>> + Send;
 
     /// The handler for a connection of this client.
     fn connected(&self, _client: SocketAddr) -> Self {
@@ -32,9 +32,9 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
     }
 }
 
-/// The body of an answer, and the count that it holds until its end.
+/// The body of a response, and the count that it holds until its end.
 #[derive(Debug)]
-pub struct ServedAnswer {
+pub struct ServedResponse {
     /// What the client gets.
     pub body: Body,
     /// The request's place in a limit of the handler. It is free again when the body has been sent
@@ -42,7 +42,7 @@ pub struct ServedAnswer {
     pub slot: Option<OpenCount>,
 }
 
-impl From<Body> for ServedAnswer {
+impl From<Body> for ServedResponse {
     fn from(body: Body) -> Self {
         Self { body, slot: None }
     }

@@ -22,7 +22,7 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const MAX_FIELDS: usize = 1_200;
 /// After so many fields, the connection lets other tasks run. The library decodes all that it can
 /// read before it hands out the first request.
-const FIELDS_IN_A_ROW: usize = 4_096;
+const FIELDS_PER_YIELD: usize = 4_096;
 
 const FRAME_HEAD: usize = 9;
 const HEADERS: u8 = 1;
@@ -34,7 +34,7 @@ const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
 /// The server's side of an HTTP/2 connection, from its preface on. A read fails if a header block
-/// has more than 1,200 fields, or if [`HeldMemory::of_head`] has no room for an unfinished one.
+/// has more than 1,200 fields, or if [`HeldMemory::for_head`] has no room for an unfinished one.
 pub struct HeaderGuard<S> {
     inner: S,
     frames: FrameScanner,
@@ -47,7 +47,7 @@ impl<S> HeaderGuard<S> {
         Self {
             inner,
             frames: FrameScanner {
-                before: PREFACE.len(),
+                skip_before: PREFACE.len(),
                 ..FrameScanner::default()
             },
             unfinished: None,
@@ -61,21 +61,24 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeaderGuard<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.frames.fields_in_a_row >= FIELDS_IN_A_ROW {
-            self.frames.fields_in_a_row = 0;
+        if self.frames.fields_since_yield >= FIELDS_PER_YIELD {
+            self.frames.fields_since_yield = 0;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let known = buf.filled().len();
+        let filled_before = buf.filled().len();
         ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
-        let checked = self.frames.scan(&buf.filled()[known..]).and_then(|()| {
-            let BlockScanner { fields, bytes, .. } = self.frames.block;
-            drop(self.unfinished.take());
-            self.unfinished =
-                Some(HeldMemory::of_head(fields, bytes).ok_or(io::ErrorKind::OutOfMemory)?);
-            Ok(())
-        });
-        Poll::Ready(checked.inspect_err(|_| buf.set_filled(known)))
+        let result = self
+            .frames
+            .scan(&buf.filled()[filled_before..])
+            .and_then(|()| {
+                let BlockScanner { fields, bytes, .. } = self.frames.block;
+                drop(self.unfinished.take());
+                self.unfinished =
+                    Some(HeldMemory::for_head(fields, bytes).ok_or(io::ErrorKind::OutOfMemory)?);
+                Ok(())
+            });
+        Poll::Ready(result.inspect_err(|_| buf.set_filled(filled_before)))
     }
 }
 
@@ -117,23 +120,25 @@ struct FrameScanner {
     head_length: usize,
     /// The bytes that are left of the current frame: before its fragment, of the fragment, and
     /// after it.
-    before: usize,
-    fragment: usize,
-    after: usize,
+    skip_before: usize,
+    fragment_remaining: usize,
+    skip_after: usize,
     ends_block: bool,
     block: BlockScanner,
-    fields_in_a_row: usize,
+    fields_since_yield: usize,
 }
 
 impl FrameScanner {
     fn scan(&mut self, mut input: &[u8]) -> io::Result<()> {
         loop {
-            take(&mut input, &mut self.before);
-            self.block.scan(take(&mut input, &mut self.fragment))?;
-            take(&mut input, &mut self.after);
-            if self.before + self.fragment + self.after == 0 && std::mem::take(&mut self.ends_block)
+            take(&mut input, &mut self.skip_before);
+            self.block
+                .scan(take(&mut input, &mut self.fragment_remaining))?;
+            take(&mut input, &mut self.skip_after);
+            if self.skip_before + self.fragment_remaining + self.skip_after == 0
+                && std::mem::take(&mut self.ends_block)
             {
-                self.fields_in_a_row += std::mem::take(&mut self.block).fields;
+                self.fields_since_yield += std::mem::take(&mut self.block).fields;
             }
             let mut missing = FRAME_HEAD.saturating_sub(self.head_length).max(1);
             let part = take(&mut input, &mut missing);
@@ -149,8 +154,8 @@ impl FrameScanner {
     /// Begins the next frame, if its head is complete.
     fn on_head(&mut self) -> io::Result<()> {
         let [high, middle, low, kind, flags, .., padding] = self.head;
-        let has = |flag: u8| kind == HEADERS && flags & flag != 0;
-        if self.head_length < FRAME_HEAD + usize::from(has(PADDED)) {
+        let has_flag = |flag: u8| kind == HEADERS && flags & flag != 0;
+        if self.head_length < FRAME_HEAD + usize::from(has_flag(PADDED)) {
             return Ok(());
         }
         self.head_length = 0;
@@ -159,19 +164,27 @@ impl FrameScanner {
             HEADERS | CONTINUATION => {
                 if kind == HEADERS {
                     // The library drops a malformed block before its end.
-                    self.fields_in_a_row += std::mem::take(&mut self.block).fields;
+                    self.fields_since_yield += std::mem::take(&mut self.block).fields;
                 }
-                self.before = if has(PRIORITY) { PRIORITY_BYTES } else { 0 };
-                self.after = if has(PADDED) { usize::from(padding) } else { 0 };
-                let around = usize::from(has(PADDED)) + self.before + self.after;
-                self.fragment = length
-                    .checked_sub(around)
+                self.skip_before = if has_flag(PRIORITY) {
+                    PRIORITY_BYTES
+                } else {
+                    0
+                };
+                self.skip_after = if has_flag(PADDED) {
+                    usize::from(padding)
+                } else {
+                    0
+                };
+                let overhead = usize::from(has_flag(PADDED)) + self.skip_before + self.skip_after;
+                self.fragment_remaining = length
+                    .checked_sub(overhead)
                     .ok_or(io::ErrorKind::InvalidData)?;
                 self.ends_block = flags & END_HEADERS != 0;
             }
             // The library would refuse it only after it has decoded the block.
             PUSH_PROMISE => return Err(io::Error::other("a client has sent PUSH_PROMISE")),
-            _ => self.before = length,
+            _ => self.skip_before = length,
         }
         Ok(())
     }
@@ -184,9 +197,9 @@ struct BlockScanner {
     fields: usize,
     bytes: usize,
     /// The strings of the current field that have not begun.
-    strings: u8,
+    pending_strings: u8,
     /// The bytes that are left of the current string.
-    text: usize,
+    string_remaining: usize,
     next: HpackByte,
 }
 
@@ -206,7 +219,7 @@ impl BlockScanner {
     fn scan(&mut self, mut input: &[u8]) -> io::Result<()> {
         self.bytes += input.len();
         while self.fields <= MAX_FIELDS {
-            take(&mut input, &mut self.text);
+            take(&mut input, &mut self.string_remaining);
             let Some(byte) = input.split_off_first() else {
                 return Ok(());
             };
@@ -219,16 +232,16 @@ impl BlockScanner {
         let value = usize::from(byte & 0x7f);
         let has_more = byte & 0x80 != 0;
         match self.next {
-            HpackByte::First if self.strings == 0 => return self.begin_field(byte),
+            HpackByte::First if self.pending_strings == 0 => return self.begin_field(byte),
             HpackByte::First => {
-                self.strings -= 1;
+                self.pending_strings -= 1;
                 if value == 0x7f {
                     return HpackByte::RestOfLength {
                         sum: value,
                         weight: 1,
                     };
                 }
-                self.text = value;
+                self.string_remaining = value;
             }
             HpackByte::RestOfIndex if has_more => return HpackByte::RestOfIndex,
             HpackByte::RestOfIndex => {}
@@ -240,7 +253,7 @@ impl BlockScanner {
                         weight: weight.saturating_mul(0x80),
                     };
                 }
-                self.text = sum;
+                self.string_remaining = sum;
             }
         }
         HpackByte::First
@@ -257,7 +270,7 @@ impl BlockScanner {
         let index = byte & index_bits;
         self.fields += 1;
         // With the index 0, the name is a string, too.
-        self.strings = if is_literal {
+        self.pending_strings = if is_literal {
             1 + u8::from(index == 0)
         } else {
             0
@@ -270,10 +283,10 @@ impl BlockScanner {
     }
 }
 
-/// Removes up to `wanted` bytes from the input, and lowers `wanted` by their number.
-fn take<'a>(input: &mut &'a [u8], wanted: &mut usize) -> &'a [u8] {
-    let (taken, rest) = input.split_at(input.len().min(*wanted));
-    *wanted -= taken.len();
+/// Removes up to `remaining` bytes from the input, and lowers `remaining` by their number.
+fn take<'a>(input: &mut &'a [u8], remaining: &mut usize) -> &'a [u8] {
+    let (taken, rest) = input.split_at(input.len().min(*remaining));
+    *remaining -= taken.len();
     *input = rest;
     taken
 }

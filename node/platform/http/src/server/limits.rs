@@ -23,11 +23,11 @@ pub struct ServerLimits {
     pub head: usize,
     /// How long a head may take. Counts from its first byte or, for the first request, from the
     /// start of the connection.
-    pub head_time: Duration,
+    pub head_timeout: Duration,
     /// How long a connection may be idle between two requests.
-    pub idle: Duration,
-    /// How long a client may read nothing while an answer waits for it.
-    pub unread: Duration,
+    pub idle_timeout: Duration,
+    /// How long a client may read nothing while a response waits for it.
+    pub unread_timeout: Duration,
 }
 
 impl Default for ServerLimits {
@@ -37,9 +37,9 @@ impl Default for ServerLimits {
         Self {
             connections: 10_000,
             head: 4 << 10,
-            head_time,
-            idle,
-            unread: Duration::MAX,
+            head_timeout: head_time,
+            idle_timeout: idle,
+            unread_timeout: Duration::MAX,
         }
     }
 }

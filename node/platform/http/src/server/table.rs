@@ -4,7 +4,7 @@
 //!
 //! 1. Connections without a request close, also those that have sent nothing, half a head or half a
 //!    TLS handshake.
-//! 2. If there is none, one is cut whose client has not read its answer for some seconds.
+//! 2. If there is none, one is cut whose client has not read its response for some seconds.
 //! 3. If there is none, one is cut of a client that has many more connections than the new client.
 //! 4. Otherwise the new client is refused.
 //!
@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::descriptors::MOST_CONNECTIONS;
+use callboard_base::descriptors::MAX_CONNECTIONS;
 use callboard_base::shares::{SHARE, client_network};
 use callboard_util::Instant;
 use parking_lot::Mutex;
@@ -33,19 +33,19 @@ use super::activity::{ConnectionActivity, ConnectionState};
 
 /// A connection has this long for its first request before it must make room. In a burst of honest
 /// clients, the requests are there, but the node has not read them yet.
-const FIRST_REQUEST: Duration = Duration::from_millis(50);
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(50);
 /// Connections that are idle for so long close first, of whichever client.
 const LONG_IDLE: Duration = Duration::from_secs(1);
 const LONG_UNREAD: Duration = Duration::from_secs(5);
 /// This part of all places is made free at a time, so that a flood does not cost a search for each
 /// connection.
-const BATCH_PART: usize = 32;
+const EVICTION_BATCH_DIVISOR: usize = 32;
 /// How often, and how long each time, a new connection waits for room.
-const TRIES: usize = 100;
-const TRY_TIME: Duration = Duration::from_millis(10);
+const MAX_ADMIT_ATTEMPTS: usize = 100;
+const ADMIT_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(10);
 /// The last free places of a group are not lent. Otherwise a flood would take each place again that
 /// it has given back.
-const NEVER_LENT: usize = 8;
+const RESERVED_SLOTS: usize = 8;
 
 /// Ports that lend each other the connections that they do not use. Clones are the same group.
 #[derive(Clone, Default)]
@@ -55,11 +55,11 @@ pub struct PortGroup {
 }
 
 /// Why a new connection has no place yet.
-enum PlaceShortage {
+enum SlotShortage {
     /// The port uses its share, and cannot borrow more.
     Full,
     /// Another port has borrowed the place, and must make room.
-    Lent(Arc<ConnectionTable>, RoomPlan),
+    Lent(Arc<ConnectionTable>, EvictionPlan),
 }
 
 /// The connections that one or several listeners have accepted.
@@ -75,16 +75,16 @@ pub struct ConnectionTable {
 }
 
 /// The place of one connection. It must live as long as the socket.
-pub struct ConnectionPlace {
+pub struct ConnectionSlot {
     table: Arc<ConnectionTable>,
     id: u64,
     pub(super) activity: Arc<ConnectionActivity>,
 }
 
 impl ConnectionTable {
-    /// An empty table for `most` connections.
-    pub fn new(most: usize) -> Arc<Self> {
-        Self::in_group(most, &PortGroup::default())
+    /// An empty table for `capacity` connections.
+    pub fn new(capacity: usize) -> Arc<Self> {
+        Self::in_group(capacity, &PortGroup::default())
     }
 
     /// An empty table that adds `share` places to `group`.
@@ -104,27 +104,27 @@ impl ConnectionTable {
     /// A place for a connection of `client`. If the table is full, this waits until other
     /// connections have made room, for a second at most. The listener must accept nothing in that
     /// time. `None`: there is no room.
-    pub async fn admit(self: &Arc<Self>, client: IpAddr) -> Option<ConnectionPlace> {
+    pub async fn admit(self: &Arc<Self>, client: IpAddr) -> Option<ConnectionSlot> {
         let client = client_network(client);
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ADMIT_ATTEMPTS {
             // Created before the table is read, so that no end is missed.
             let freed = self.freed.notified();
             match self.try_admit(client) {
-                Ok(place) => return Some(place),
-                Err(PlaceShortage::Lent(borrower, plan)) => {
-                    borrower.make_room(plan, borrower.freed.notified()).await
+                Ok(slot) => return Some(slot),
+                Err(SlotShortage::Lent(borrower, plan)) => {
+                    borrower.evict(plan, borrower.freed.notified()).await
                 }
-                Err(PlaceShortage::Full) => {
+                Err(SlotShortage::Full) => {
                     if !self.has_warned.swap(true, Ordering::Relaxed) {
                         let most = self.count();
                         tracing::warn!(%client, most, "a port is full: idle connections are closed to make room");
                     }
                     let plan = self.plan(Some(client));
-                    if plan == RoomPlan::Refuse {
+                    if plan == EvictionPlan::Refuse {
                         // A connection may have ended since the last try.
                         return self.try_admit(client).ok();
                     }
-                    self.make_room(plan, freed).await;
+                    self.evict(plan, freed).await;
                 }
             }
         }
@@ -132,7 +132,7 @@ impl ConnectionTable {
     }
 
     /// Resolves when no connection is open.
-    pub async fn ended(&self) {
+    pub async fn wait_until_empty(&self) {
         loop {
             let freed = self.freed.notified();
             if self.open.lock().is_empty() {
@@ -142,8 +142,8 @@ impl ConnectionTable {
         }
     }
 
-    /// How many connections have a request in flight, or an answer that is not sent yet.
-    pub(super) fn busy(&self) -> usize {
+    /// How many connections have a request in flight, or a response that is not sent yet.
+    pub(super) fn busy_count(&self) -> usize {
         let open = self.open.lock();
         let states = open.values().map(|(_, connection)| connection.state());
         states
@@ -155,21 +155,21 @@ impl ConnectionTable {
         self.open.lock().len()
     }
 
-    fn try_admit(self: &Arc<Self>, client: IpAddr) -> Result<ConnectionPlace, PlaceShortage> {
+    fn try_admit(self: &Arc<Self>, client: IpAddr) -> Result<ConnectionSlot, SlotShortage> {
         let group = self.group.tables.lock();
         let tables = || group.iter().filter_map(Weak::upgrade);
-        let places: usize = tables().map(|table| table.share).sum();
-        let free = places.saturating_sub(tables().map(|table| table.count()).sum());
+        let capacity: usize = tables().map(|table| table.share).sum();
+        let free = capacity.saturating_sub(tables().map(|table| table.count()).sum());
         let count = self.count();
-        if count >= self.share && (free <= NEVER_LENT || count >= MOST_CONNECTIONS) {
-            return Err(PlaceShortage::Full);
+        if count >= self.share && (free <= RESERVED_SLOTS || count >= MAX_CONNECTIONS) {
+            return Err(SlotShortage::Full);
         }
         // Websockets cannot be taken back. They have their own limit, and the port gets its share
         // beside them.
         if free == 0
-            && let Some((borrower, plan)) = cheapest_loan(tables())
+            && let Some((borrower, plan)) = choose_borrower(tables())
         {
-            return Err(PlaceShortage::Lent(borrower, plan));
+            return Err(SlotShortage::Lent(borrower, plan));
         }
         if count < self.share / 2 {
             self.has_warned.store(false, Ordering::Relaxed);
@@ -177,30 +177,30 @@ impl ConnectionTable {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
         let activity = ConnectionActivity::new(clock::monotonic());
         self.open.lock().insert(id, (client, activity.clone()));
-        Ok(ConnectionPlace {
+        Ok(ConnectionSlot {
             table: self.clone(),
             id,
             activity,
         })
     }
 
-    /// See [`plan_room`].
-    fn plan(&self, newcomer: Option<IpAddr>) -> RoomPlan {
+    /// See [`plan_eviction`].
+    fn plan(&self, newcomer: Option<IpAddr>) -> EvictionPlan {
         let open = self.open.lock();
-        let seen: Vec<_> = open
+        let snapshots: Vec<_> = open
             .iter()
-            .map(|(id, (client, activity))| SeenConnection {
+            .map(|(id, (client, activity))| ConnectionSnapshot {
                 id: *id,
                 client: *client,
                 opened: activity.opened,
                 state: activity.state(),
             })
             .collect();
-        plan_room(&seen, newcomer, clock::monotonic())
+        plan_eviction(&snapshots, newcomer, clock::monotonic())
     }
 
     /// Tells the connections of `plan` to close, and waits a moment for a free place.
-    async fn make_room(&self, plan: RoomPlan, freed: Notified<'_>) {
+    async fn evict(&self, plan: EvictionPlan, freed: Notified<'_>) {
         let connection = |id: u64| {
             self.open
                 .lock()
@@ -208,45 +208,50 @@ impl ConnectionTable {
                 .map(|(_, activity)| activity.clone())
         };
         match plan {
-            RoomPlan::Close(ids) => ids
+            EvictionPlan::Close(ids) => ids
                 .into_iter()
                 .filter_map(connection)
                 .for_each(|idle| idle.close_if_idle()),
-            RoomPlan::Cut(id) => connection(id).into_iter().for_each(|busy| busy.cut()),
-            RoomPlan::Wait | RoomPlan::Refuse => {}
+            EvictionPlan::Cut(id) => connection(id).into_iter().for_each(|busy| busy.cut()),
+            EvictionPlan::Wait | EvictionPlan::Refuse => {}
         }
-        let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
+        let _elapsed = tokio::time::timeout(ADMIT_ATTEMPT_TIMEOUT, freed).await;
     }
 }
 
 /// The table that gives a place back, and how: one with an idle connection, or else the one that
 /// has borrowed most.
-fn cheapest_loan(
+fn choose_borrower(
     tables: impl Iterator<Item = Arc<ConnectionTable>>,
-) -> Option<(Arc<ConnectionTable>, RoomPlan)> {
+) -> Option<(Arc<ConnectionTable>, EvictionPlan)> {
     let borrowed = |table: &ConnectionTable| table.count().saturating_sub(table.share);
     let plans = tables
         .filter(|table| borrowed(table) > 0)
         .filter_map(|table| {
             let plan = table.plan(None);
-            (plan != RoomPlan::Refuse).then_some((table, plan))
+            (plan != EvictionPlan::Refuse).then_some((table, plan))
         });
-    plans.min_by_key(|(table, plan)| (matches!(plan, RoomPlan::Cut(_)), Reverse(borrowed(table))))
+    plans.min_by_key(|(table, plan)| {
+        (
+            matches!(plan, EvictionPlan::Cut(_)),
+            Reverse(borrowed(table)),
+        )
+    })
 }
 
-impl ConnectionPlace {
+impl ConnectionSlot {
     /// Resolves when the connection must make room. Its task must drop it then.
-    pub async fn dismissed(&self) {
-        self.activity.dismissed().await;
+    pub async fn evicted(&self) {
+        self.activity.evicted().await;
     }
 
     /// From now on, the connection never has to make room.
-    pub fn keep(&self) {
-        self.activity.keep();
+    pub fn exempt_from_eviction(&self) {
+        self.activity.exempt_from_eviction();
     }
 }
 
-impl Drop for ConnectionPlace {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.table.open.lock().remove(&self.id);
         self.table.freed.notify_waiters();
@@ -254,7 +259,7 @@ impl Drop for ConnectionPlace {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct SeenConnection {
+struct ConnectionSnapshot {
     id: u64,
     client: IpAddr,
     opened: Instant,
@@ -262,7 +267,7 @@ struct SeenConnection {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum RoomPlan {
+enum EvictionPlan {
     /// These close, unless a request has arrived by then.
     Close(Vec<u64>),
     Cut(u64),
@@ -273,14 +278,18 @@ enum RoomPlan {
 
 /// Decides how a full table makes room for a connection of `newcomer`. `None`: another port needs
 /// its place back.
-fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) -> RoomPlan {
+fn plan_eviction(
+    open: &[ConnectionSnapshot],
+    newcomer: Option<IpAddr>,
+    now: Instant,
+) -> EvictionPlan {
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();
     for connection in open {
         *counts.entry(connection.client).or_default() += 1;
     }
     let count = |client: IpAddr| counts.get(&client).copied().unwrap_or(0);
     let (mut idle, mut unread, mut busy) = (Vec::new(), Vec::new(), Vec::new());
-    for &SeenConnection {
+    for &ConnectionSnapshot {
         id,
         client,
         opened,
@@ -290,7 +299,7 @@ fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) ->
         match state {
             // Its client may be sending the next request, and could not know what has become of it.
             ConnectionState::Idle(since)
-                if since > opened && now.saturating_since(since) < FIRST_REQUEST =>
+                if since > opened && now.saturating_since(since) < FIRST_REQUEST_GRACE =>
             {
                 busy.push((count(client), opened, id));
             }
@@ -304,18 +313,21 @@ fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) ->
             ConnectionState::Unread(_) | ConnectionState::Busy => {
                 busy.push((count(client), opened, id))
             }
-            ConnectionState::Kept => {}
+            ConnectionState::Exempt => {}
         }
     }
     idle.sort_unstable();
     if let Some(&(.., opened, first)) = idle.first() {
-        if now.saturating_since(opened) < FIRST_REQUEST {
-            return RoomPlan::Wait;
+        if now.saturating_since(opened) < FIRST_REQUEST_GRACE {
+            return EvictionPlan::Wait;
         }
-        let more = idle.iter().skip(1).take(open.len() / BATCH_PART);
-        let more =
-            more.take_while(|(_, _, since, ..)| now.saturating_since(*since) >= FIRST_REQUEST);
-        return RoomPlan::Close(
+        let more = idle
+            .iter()
+            .skip(1)
+            .take(open.len() / EVICTION_BATCH_DIVISOR);
+        let more = more
+            .take_while(|(_, _, since, ..)| now.saturating_since(*since) >= FIRST_REQUEST_GRACE);
+        return EvictionPlan::Close(
             std::iter::once(first)
                 .chain(more.map(|&(.., id)| id))
                 .collect(),
@@ -323,18 +335,21 @@ fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) ->
     }
     let may_keep = newcomer.map_or(0, |newcomer| SHARE * (count(newcomer) + 1));
     // The newest connection of the largest client: it has done the least work.
-    let largest = busy.into_iter().max().filter(|(has, ..)| *has > may_keep);
+    let largest = busy
+        .into_iter()
+        .max()
+        .filter(|(connections, ..)| *connections > may_keep);
     let cut = unread
         .into_iter()
         .min()
         .map(|(_, id)| id)
         .or(largest.map(|(.., id)| id));
-    cut.map_or(RoomPlan::Refuse, RoomPlan::Cut)
+    cut.map_or(EvictionPlan::Refuse, EvictionPlan::Cut)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::ConnectionState::{Busy, Idle, Kept, Unread};
+    use super::ConnectionState::{Busy, Exempt, Idle, Unread};
     use super::*;
 
     const NOW: Instant = Instant(100_000_000);
@@ -345,18 +360,18 @@ mod tests {
 
     /// The plan for a connection of client 9. Each open one: its client, its age in milliseconds,
     /// and its state.
-    fn plan(open: &[(u8, u64, ConnectionState)]) -> RoomPlan {
+    fn plan(open: &[(u8, u64, ConnectionState)]) -> EvictionPlan {
         let client = |number: u8| IpAddr::from([192, 0, 2, number]);
         let mut seen = Vec::new();
         for (id, &(number, age, state)) in (0..).zip(open) {
-            seen.push(SeenConnection {
+            seen.push(ConnectionSnapshot {
                 id,
                 client: client(number),
                 opened: before(age),
                 state,
             });
         }
-        plan_room(&seen, Some(client(9)), NOW)
+        plan_eviction(&seen, Some(client(9)), NOW)
     }
 
     #[test]
@@ -364,31 +379,37 @@ mod tests {
         let stalled = (1, 9_000, Unread(before(8_000)));
         assert_eq!(
             plan(&[stalled, (1, 900, Busy), (2, 90, Idle(before(90)))]),
-            RoomPlan::Close(vec![2])
+            EvictionPlan::Close(vec![2])
         );
-        assert_eq!(plan(&[stalled, (1, 900, Busy)]), RoomPlan::Cut(0));
+        assert_eq!(plan(&[stalled, (1, 900, Busy)]), EvictionPlan::Cut(0));
         assert_eq!(
-            plan(&[(1, 900, Unread(before(800))), (1, 900, Kept)]),
-            RoomPlan::Refuse
+            plan(&[(1, 900, Unread(before(800))), (1, 900, Exempt)]),
+            EvictionPlan::Refuse
         );
     }
 
     #[test]
     fn a_flood_of_one_client_does_not_close_the_handshake_of_another() {
         let (handshake, flood) = ((2, 300, Idle(before(300))), (1, 60, Idle(before(60))));
-        assert_eq!(plan(&[handshake, flood, flood]), RoomPlan::Close(vec![1]));
+        assert_eq!(
+            plan(&[handshake, flood, flood]),
+            EvictionPlan::Close(vec![1])
+        );
         let forgotten = (2, 2_000, Idle(before(2_000)));
-        assert_eq!(plan(&[forgotten, flood, flood]), RoomPlan::Close(vec![0]));
+        assert_eq!(
+            plan(&[forgotten, flood, flood]),
+            EvictionPlan::Close(vec![0])
+        );
     }
 
     #[test]
     fn a_new_connection_has_time_for_its_first_request() {
-        assert_eq!(plan(&[(1, 10, Idle(before(10)))]), RoomPlan::Wait);
+        assert_eq!(plan(&[(1, 10, Idle(before(10)))]), EvictionPlan::Wait);
     }
 
     #[test]
     fn a_connection_between_two_requests_does_not_count_as_idle() {
-        assert_eq!(plan(&[(9, 900, Idle(before(10)))]), RoomPlan::Refuse);
+        assert_eq!(plan(&[(9, 900, Idle(before(10)))]), EvictionPlan::Refuse);
     }
 
     #[test]
@@ -401,9 +422,9 @@ mod tests {
                 (client, 200, Busy),
             ]
         };
-        assert_eq!(plan(&of(1)), RoomPlan::Cut(1));
-        assert_eq!(plan(&of(9)), RoomPlan::Refuse);
-        assert_eq!(plan(&of(1)[..3]), RoomPlan::Refuse);
+        assert_eq!(plan(&of(1)), EvictionPlan::Cut(1));
+        assert_eq!(plan(&of(9)), EvictionPlan::Refuse);
+        assert_eq!(plan(&of(1)[..3]), EvictionPlan::Refuse);
     }
 
     #[test]
@@ -425,13 +446,13 @@ mod tests {
                 open.push((place.activity.on_request(), place));
             }
         }
-        let Err(PlaceShortage::Lent(borrower, plan)) =
+        let Err(SlotShortage::Lent(borrower, plan)) =
             lender.try_admit(IpAddr::from([192, 0, 2, 4]))
         else {
             panic!("the group is full")
         };
         assert!(Arc::ptr_eq(&borrower, &flooded));
-        assert_eq!((plan, open.len()), (RoomPlan::Cut(5), 22));
+        assert_eq!((plan, open.len()), (EvictionPlan::Cut(5), 22));
     }
 
     #[tokio::test]
@@ -444,11 +465,11 @@ mod tests {
         while let Some(place) = flooded.admit(client).await {
             let request = place.activity.on_request();
             flood.spawn(async move {
-                place.dismissed().await;
+                place.evicted().await;
                 drop(request);
             });
         }
-        assert_eq!(flooded.count(), 40 - NEVER_LENT);
+        assert_eq!(flooded.count(), 40 - RESERVED_SLOTS);
         let mut own = Vec::new();
         for _ in 0..30 {
             own.push(
@@ -461,6 +482,6 @@ mod tests {
             assert!(flooded.admit(client).await.is_none());
         }
         assert_eq!(flooded.count(), 10);
-        assert!(matches!(lender.try_admit(client), Err(PlaceShortage::Full)));
+        assert!(matches!(lender.try_admit(client), Err(SlotShortage::Full)));
     }
 }

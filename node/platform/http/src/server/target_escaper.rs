@@ -53,18 +53,18 @@ impl TargetEscaper {
     /// be nothing yet. `None`: they stay as they are.
     pub(super) fn rewrite(&mut self, input: &[u8]) -> Option<Vec<u8>> {
         let mut output: Option<Vec<u8>> = None;
-        let mut at = 0;
-        while at < input.len() {
-            let (length, replacement) = self.take_part(&input[at..]);
+        let mut offset = 0;
+        while offset < input.len() {
+            let (length, replacement) = self.take_part(&input[offset..]);
             debug_assert!(length > 0, "each part has a byte");
             if let Some(replacement) = replacement {
                 output
-                    .get_or_insert_with(|| input[..at].to_vec())
+                    .get_or_insert_with(|| input[..offset].to_vec())
                     .extend(replacement);
             } else if let Some(output) = &mut output {
-                output.extend_from_slice(&input[at..at + length]);
+                output.extend_from_slice(&input[offset..offset + length]);
             }
-            at += length;
+            offset += length;
         }
         output
     }
@@ -77,10 +77,14 @@ impl TargetEscaper {
         };
         let (length, next) = match self.next {
             Unknown => (input.len(), Unknown),
-            Body(left) if left > input.len() => (input.len(), Body(left - input.len())),
-            Body(left) => (left, RequestLine),
-            Chunk(left) if left > input.len() => (input.len(), Chunk(left - input.len())),
-            Chunk(left) => (left, ChunkEnd),
+            Body(remaining) if remaining > input.len() => {
+                (input.len(), Body(remaining - input.len()))
+            }
+            Body(remaining) => (remaining, RequestLine),
+            Chunk(remaining) if remaining > input.len() => {
+                (input.len(), Chunk(remaining - input.len()))
+            }
+            Chunk(remaining) => (remaining, ChunkEnd),
             RequestLine | Header(_) | ChunkSize | ChunkEnd | BodyEnd => {
                 let length = input
                     .iter()
@@ -134,7 +138,7 @@ impl ExpectedInput {
             Self::Header(None | Some(DeclaredBody::Length(0))) => Some(Self::RequestLine),
             Self::Header(Some(DeclaredBody::Length(length))) => Some(Self::Body(length)),
             Self::Header(Some(DeclaredBody::Chunked)) => Some(Self::ChunkSize),
-            Self::ChunkSize => number(line, 16).map(|size| {
+            Self::ChunkSize => parse_digits(line, 16).map(|size| {
                 if size == 0 {
                     Self::BodyEnd
                 } else {
@@ -152,7 +156,7 @@ impl ExpectedInput {
         let name = &line[..colon];
         let value = line[colon + 1..].trim_ascii();
         let declared = if name.eq_ignore_ascii_case(b"content-length") {
-            DeclaredBody::Length(number(value, 10)?)
+            DeclaredBody::Length(parse_digits(value, 10)?)
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
             value
                 .eq_ignore_ascii_case(b"chunked")
@@ -167,7 +171,7 @@ impl ExpectedInput {
 }
 
 /// Reads a number that has only digits.
-fn number(digits: &[u8], radix: u32) -> Option<usize> {
+fn parse_digits(digits: &[u8], radix: u32) -> Option<usize> {
     let text = std::str::from_utf8(digits)
         .ok()
         .filter(|text| !text.starts_with('+'))?;

@@ -23,7 +23,7 @@ struct Echo {
 }
 
 impl RequestHandler for Echo {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         self.count.fetch_add(1, Ordering::SeqCst);
         let (head, body) = request.into_parts();
         let body = Body::incoming(body, head.version, u64::MAX)
@@ -44,7 +44,7 @@ impl RequestHandler for Echo {
             head.version,
             String::from_utf8_lossy(&body)
         );
-        Response::new(ServedAnswer::from(Body::full(text)))
+        Response::new(ServedResponse::from(Body::full(text)))
     }
 }
 
@@ -100,8 +100,8 @@ async fn read_to_close(stream: &mut TcpStream) -> String {
 
 fn short(head_time: u64, idle: u64) -> ServerLimits {
     ServerLimits {
-        head_time: Duration::from_millis(head_time),
-        idle: Duration::from_millis(idle),
+        head_timeout: Duration::from_millis(head_time),
+        idle_timeout: Duration::from_millis(idle),
         ..ServerLimits::default()
     }
 }
@@ -363,12 +363,12 @@ async fn a_connection_is_not_cut_while_its_handler_is_slow() {
 #[tokio::test]
 async fn a_client_that_does_not_read_its_answer_is_cut() {
     let limits = ServerLimits {
-        unread: Duration::from_millis(100),
+        unread_timeout: Duration::from_millis(100),
         ..short(200, 60_000)
     };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
     let mut stream = rig.connect().await;
-    // The answer has the same body, which is larger than all buffers.
+    // The response has the same body, which is larger than all buffers.
     let size = 32 << 20;
     stream
         .write_all(
@@ -379,7 +379,7 @@ async fn a_client_that_does_not_read_its_answer_is_cut() {
     stream.write_all("a".repeat(size).as_bytes()).await.unwrap();
     let ended = tokio::time::timeout(
         Duration::from_secs(30),
-        rig.server.shared.connections.ended(),
+        rig.server.shared.connections.wait_for_zero(),
     )
     .await;
     ended.expect("the connection is cut");
@@ -390,7 +390,7 @@ async fn a_client_that_does_not_read_its_answer_is_cut() {
 #[tokio::test]
 async fn an_http2_client_that_does_not_take_one_answer_loses_only_this_one() {
     let limits = ServerLimits {
-        unread: Duration::from_millis(100),
+        unread_timeout: Duration::from_millis(100),
         ..short(200, 60_000)
     };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
@@ -518,7 +518,7 @@ async fn a_connection_above_the_limit_gets_503() {
         "{body}"
     );
     drop(first);
-    rig.server.shared.connections.ended().await;
+    rig.server.shared.connections.wait_for_zero().await;
     let mut third = rig.connect().await;
     third
         .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n")
@@ -533,8 +533,8 @@ async fn a_connection_without_a_request_makes_room_for_a_new_client() {
     let long = Duration::from_secs(600);
     let limits = ServerLimits {
         connections: 1,
-        head_time: long,
-        idle: long,
+        head_timeout: long,
+        idle_timeout: long,
         ..ServerLimits::default()
     };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
@@ -560,19 +560,19 @@ async fn a_connection_without_a_request_makes_room_for_a_new_client() {
                     .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n")
                     .await
                     .unwrap();
-                let mut answer = String::new();
-                let _reset = honest.read_to_string(&mut answer).await;
-                if !may_be_busy || answer.starts_with("HTTP/1.1 200 ") {
-                    return answer;
+                let mut response = String::new();
+                let _reset = honest.read_to_string(&mut response).await;
+                if !may_be_busy || response.starts_with("HTTP/1.1 200 ") {
+                    return response;
                 }
             }
         };
-        let answer = tokio::time::timeout(Duration::from_secs(30), admitted)
+        let response = tokio::time::timeout(Duration::from_secs(30), admitted)
             .await
             .expect("a client is admitted");
         assert!(
-            answer.starts_with("HTTP/1.1 200 "),
-            "{answer} beside {sent:?}"
+            response.starts_with("HTTP/1.1 200 "),
+            "{response} beside {sent:?}"
         );
         read_to_close(&mut idle).await;
     }
@@ -626,8 +626,8 @@ async fn requests_that_outlast_the_grace_period_are_cut_and_counted() {
 #[tokio::test]
 async fn a_unix_socket_is_served_like_a_port() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("http.socket");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("http.socket");
     let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
     rig.server
         .serve_unix("unix", listener, rig.echo.clone())
@@ -643,7 +643,7 @@ async fn a_unix_socket_is_served_like_a_port() {
     rig.end().await;
 }
 
-/// A connection on which the windows of all streams are closed, so that no answer can end.
+/// A connection on which the windows of all streams are closed, so that no response can end.
 async fn stalled_http2(rig: &ServerRig) -> TcpStream {
     let mut stream = rig.connect().await;
     let settings = [0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0];
@@ -654,7 +654,7 @@ async fn stalled_http2(rig: &ServerRig) -> TcpStream {
     stream
 }
 
-/// Sends a request, and returns the head of its answer, or its reset.
+/// Sends a request, and returns the head of its response, or its reset.
 async fn reaction(stream: &mut TcpStream, request: &[u8]) -> Frame {
     stream.write_all(request).await.unwrap();
     loop {
@@ -701,7 +701,8 @@ async fn a_header_that_is_repeated_by_its_index_is_refused_also_below_the_limit_
 #[tokio::test]
 async fn http2_connections_share_one_limit_of_requests_and_each_keeps_a_few() {
     let rig = ServerRig::new(ServerProtocols::H2c, ServerLimits::default());
-    let of_others: Vec<_> = std::iter::from_fn(|| rig.server.shared.streams.take()).collect();
+    let of_others: Vec<_> =
+        std::iter::from_fn(|| rig.server.shared.streams.try_acquire()).collect();
     let mut stream = stalled_http2(&rig).await;
     for number in (1..17).step_by(2) {
         assert_eq!(reaction(&mut stream, &get(number)).await.kind, HEADERS);

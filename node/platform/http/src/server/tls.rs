@@ -33,7 +33,7 @@ use tokio_rustls::server::TlsStream;
 use super::stream::{AcceptConnections, ConnectionTransport, ServerStream};
 
 /// How often the files are read again.
-const READ_EVERY: Duration = Duration::from_secs(30);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// The first byte of a TLS connection. No HTTP request begins with it.
 const HANDSHAKE_RECORD: u8 = 22;
 
@@ -55,15 +55,15 @@ pub enum CertificateError {
 ///
 /// A file cannot be read, or the key does not belong to the certificate.
 pub fn acceptor(files: ServerCertificate, tasks: &Tasks) -> Result<TlsAcceptor, CertificateError> {
-    let shown = Arc::new(ShownCertificate(RwLock::new(read(&files)?)));
+    let current = Arc::new(CurrentCertificate(RwLock::new(load_certificate(&files)?)));
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_cert_resolver(shown.clone());
+        .with_cert_resolver(current.clone());
     tasks.spawn(
         TaskKind::Service,
         "certificate",
-        follow(files, shown, tasks.clone()),
+        reload_periodically(files, current, tasks.clone()),
     );
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
@@ -74,42 +74,46 @@ pub fn acceptor(files: ServerCertificate, tasks: &Tasks) -> Result<TlsAcceptor, 
 ///
 /// As for [`acceptor`].
 pub fn check(files: &ServerCertificate) -> Result<(), CertificateError> {
-    read(files).map(drop)
+    load_certificate(files).map(drop)
 }
 
-async fn follow(files: ServerCertificate, shown: Arc<ShownCertificate>, tasks: Tasks) {
+async fn reload_periodically(
+    files: ServerCertificate,
+    current: Arc<CurrentCertificate>,
+    tasks: Tasks,
+) {
     loop {
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
-            () = tokio::time::sleep(READ_EVERY) => {}
+            () = tokio::time::sleep(RELOAD_INTERVAL) => {}
         }
-        match read(&files) {
-            Ok(read) => *shown.0.write() = read,
+        match load_certificate(&files) {
+            Ok(certified_key) => *current.0.write() = certified_key,
             Err(error) => tracing::warn!(%error, "the last certificate stays in use"),
         }
     }
 }
 
-fn read(files: &ServerCertificate) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let file = |path: &PathBuf| {
+fn load_certificate(files: &ServerCertificate) -> Result<Arc<CertifiedKey>, CertificateError> {
+    let file_error = |path: &PathBuf| {
         let path = path.clone();
-        move |why| CertificateError::File(path, why)
+        move |error| CertificateError::File(path, error)
     };
     let chain = CertificateDer::pem_file_iter(&files.chain).and_then(Iterator::collect);
-    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(file(&files.key))?;
-    let read = CertifiedKey::new(
-        chain.map_err(file(&files.chain))?,
+    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(file_error(&files.key))?;
+    let certified_key = CertifiedKey::new(
+        chain.map_err(file_error(&files.chain))?,
         sign::any_supported_type(&key)?,
     );
-    read.keys_match()?;
-    Ok(Arc::new(read))
+    certified_key.keys_match()?;
+    Ok(Arc::new(certified_key))
 }
 
 #[derive(Debug)]
-struct ShownCertificate(RwLock<Arc<CertifiedKey>>);
+struct CurrentCertificate(RwLock<Arc<CertifiedKey>>);
 
-impl ResolvesServerCert for ShownCertificate {
+impl ResolvesServerCert for CurrentCertificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.read().clone())
     }
@@ -146,7 +150,7 @@ impl AcceptConnections for OptionalTlsListener {
 }
 
 /// Whether both ends of a TCP connection are on this machine.
-pub fn stays_on_machine(local: IpAddr, peer: IpAddr) -> bool {
+pub fn is_local_connection(local: IpAddr, peer: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || peer == local
 }
 
@@ -163,9 +167,9 @@ impl TlsConnection {
     async fn detect(stream: TcpStream, client: IpAddr, acceptor: TlsAcceptor) -> Self {
         let is_local = stream
             .local_addr()
-            .is_ok_and(|local| stays_on_machine(local.ip(), client));
-        let first = stream.peek().await;
-        match first {
+            .is_ok_and(|local| is_local_connection(local.ip(), client));
+        let first_byte = stream.peek().await;
+        match first_byte {
             Some(HANDSHAKE_RECORD) => Self::Handshake(Box::new(acceptor.accept(stream))),
             Some(_) if is_local => Self::Clear(stream, ConnectionTransport::Clear),
             Some(_) => Self::Clear(stream, ConnectionTransport::Exposed),

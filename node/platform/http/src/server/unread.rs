@@ -1,8 +1,8 @@
 //! Ends answers over HTTP/2 that their clients do not take.
 //!
-//! Each stream of a connection has a window of its own. If a client never opens that of one answer,
+//! Each stream of a connection has a window of its own. If a client never opens that of one response,
 //! the connection looks healthy, and the request would be in progress for ever. So the task of each
-//! request measures how long its answer waits. Only this answer ends; the other requests of the
+//! request measures how long its response waits. Only this response ends; the other requests of the
 //! connection go on.
 
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 tokio::task_local! {
-    /// The answer that this task sends.
-    static OWN: Arc<WaitingAnswer>;
+    /// The response that this task sends.
+    static CURRENT_RESPONSE: Arc<WaitingResponse>;
 }
 
-/// Since when a part of an answer waits for its client. `None`: the client waits for the next part.
+/// Since when a part of a response waits for its client. `None`: the client waits for the next part.
 #[derive(Debug, Default)]
-pub struct WaitingAnswer(Mutex<Option<Instant>>);
+pub struct WaitingResponse(Mutex<Option<Instant>>);
 
-impl WaitingAnswer {
-    /// The answer that this task sends. `None`: it has no time limit.
-    pub fn of_task() -> Option<Arc<Self>> {
-        OWN.try_with(Arc::clone).ok()
+impl WaitingResponse {
+    /// The response that this task sends. `None`: it has no time limit.
+    pub fn current() -> Option<Arc<Self>> {
+        CURRENT_RESPONSE.try_with(Arc::clone).ok()
     }
 
     /// Records whether the connection has got the next part. It asks for one only when the part
@@ -35,14 +35,14 @@ impl WaitingAnswer {
     }
 
     /// Resolves when a part has waited for `limit`.
-    async fn unread(&self, limit: Duration) {
+    async fn timed_out(&self, limit: Duration) {
         loop {
             let (now, since) = (clock::runtime(), *self.0.lock());
-            let until = since.unwrap_or(now) + limit;
-            if until <= now {
+            let deadline = since.unwrap_or(now) + limit;
+            if deadline <= now {
                 return;
             }
-            tokio::time::sleep_until(until).await;
+            tokio::time::sleep_until(deadline).await;
         }
     }
 }
@@ -51,8 +51,8 @@ impl WaitingAnswer {
 #[derive(Clone)]
 pub struct RequestTasks {
     pub tasks: Tasks,
-    /// See [`ServerLimits::unread`](super::ServerLimits::unread).
-    pub unread: Duration,
+    /// See [`ServerLimits::unread_timeout`](super::ServerLimits::unread_timeout).
+    pub unread_timeout: Duration,
 }
 
 impl<F> hyper::rt::Executor<F> for RequestTasks
@@ -60,18 +60,18 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, request: F) {
-        let limit = self.unread;
+        let limit = self.unread_timeout;
         if limit == Duration::MAX {
             self.tasks.spawn(TaskKind::Work, "http2", request);
             return;
         }
-        let answer = Arc::new(WaitingAnswer::default());
-        let limited = OWN.scope(answer.clone(), async move {
+        let response = Arc::new(WaitingResponse::default());
+        let limited = CURRENT_RESPONSE.scope(response.clone(), async move {
             tokio::select! {
                 biased;
                 () = request => {}
                 // The request is dropped, which resets its stream.
-                () = answer.unread(limit) => tracing::trace!("a client has not taken its answer"),
+                () = response.timed_out(limit) => tracing::trace!("a client has not taken its answer"),
             }
         });
         self.tasks.spawn(TaskKind::Work, "http2", limited);

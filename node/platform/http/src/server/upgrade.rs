@@ -4,7 +4,7 @@
 //! supports only connections that begin with HTTP/2. So this module builds such a beginning: the
 //! client's preface and SETTINGS, then the request as a HEADERS frame (with its body as DATA), then
 //! the rest of the client's data. The client's SETTINGS frame comes first and only once, so that it
-//! applies to the answer and is acknowledged once.
+//! applies to the response and is acknowledged once.
 //!
 //! If the offer is malformed, or the body is larger than the first window, the request is answered
 //! in HTTP/1.1. RFC 7540, 3.2 allows a server to ignore the offer.
@@ -28,19 +28,19 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::activity::ConnectionActivity;
-use super::connection::{WatchedStream, opening, serve_http2};
+use super::connection::{WatchedStream, detect_protocol, serve_http2};
 use super::header_guard::PREFACE;
 use super::shared::ServerShared;
 use super::stream::ServerStream;
-use super::{RequestHandler, ServedAnswer};
+use super::{RequestHandler, ServedResponse};
 use crate::body::Body;
 
 const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
 /// The window of a stream before the client's SETTINGS apply. A body of this size can be sent at
 /// once.
-const FIRST_WINDOW: u64 = 65_535;
+const INITIAL_WINDOW: u64 = 65_535;
 /// The largest frame before the client's SETTINGS apply.
-pub const FRAME: usize = 16_384;
+pub const MAX_FRAME_SIZE: usize = 16_384;
 /// The length of a frame's header in bytes.
 pub const FRAME_HEAD: usize = 9;
 
@@ -52,7 +52,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// Whether the request offers an upgrade that the server accepts.
-pub(super) fn is_wanted(request: &Request<Incoming>) -> bool {
+pub(super) fn is_requested(request: &Request<Incoming>) -> bool {
     let headers = request.headers();
     if !headers.contains_key(UPGRADE) {
         return false;
@@ -61,30 +61,30 @@ pub(super) fn is_wanted(request: &Request<Incoming>) -> bool {
         .body()
         .size_hint()
         .exact()
-        .is_some_and(|length| length <= FIRST_WINDOW);
+        .is_some_and(|length| length <= INITIAL_WINDOW);
     body_fits && offers_h2c(headers)
 }
 
 /// Whether the headers are a well-formed offer: `Upgrade: h2c`, exactly one `HTTP2-Settings`, and
 /// both in `Connection`.
 pub fn offers_h2c(headers: &HeaderMap) -> bool {
-    let names = |name: &HeaderName, wanted: &str| {
-        let listed = headers
+    let has_token = |name: &HeaderName, token: &str| {
+        let values = headers
             .get_all(name)
             .iter()
             .filter_map(|value| value.to_str().ok());
-        listed
+        values
             .flat_map(|value| value.split(','))
-            .any(|one| one.trim().eq_ignore_ascii_case(wanted))
+            .any(|item| item.trim().eq_ignore_ascii_case(token))
     };
     let mut settings = headers.get_all(HTTP2_SETTINGS).iter();
     let (Some(only), None) = (settings.next(), settings.next()) else {
         return false;
     };
     let decoded = URL_SAFE_NO_PAD.decode(only.as_bytes().trim_ascii_end());
-    names(&UPGRADE, "h2c")
-        && names(&CONNECTION, "upgrade")
-        && names(&CONNECTION, "http2-settings")
+    has_token(&UPGRADE, "h2c")
+        && has_token(&CONNECTION, "upgrade")
+        && has_token(&CONNECTION, "http2-settings")
         && decoded.is_ok_and(|settings| settings.len() % 6 == 0)
 }
 
@@ -95,52 +95,54 @@ pub(super) async fn begin<H: RequestHandler>(
     mut request: Request<Incoming>,
     handler: H,
     activity: Arc<ConnectionActivity>,
-) -> Result<Response<ServedAnswer>, Box<Request<Incoming>>> {
-    let Some(counted) = shared.connections.take() else {
+) -> Result<Response<ServedResponse>, Box<Request<Incoming>>> {
+    let Some(count_guard) = shared.connections.try_acquire() else {
         return Err(Box::new(request));
     };
     let upgraded = hyper::upgrade::on(&mut request);
     let (head, body) = request.into_parts();
-    let Ok(body) = Body::incoming(body, head.version, FIRST_WINDOW)
-        .collect(FIRST_WINDOW)
+    let Ok(body) = Body::incoming(body, head.version, INITIAL_WINDOW)
+        .collect(INITIAL_WINDOW)
         .await
     else {
         // The connection is broken, or the declared length is wrong.
-        let mut refused = Response::new(ServedAnswer::from(Body::empty()));
-        *refused.status_mut() = StatusCode::BAD_REQUEST;
-        return Ok(refused);
+        let mut refusal = Response::new(ServedResponse::from(Body::empty()));
+        *refusal.status_mut() = StatusCode::BAD_REQUEST;
+        return Ok(refusal);
     };
-    let frames = frames(&head, &body);
+    let frames = encode_frames(&head, &body);
     let upgraded_shared = shared.clone();
     shared
         .tasks
         .spawn(TaskKind::Work, "h2c-upgrade", async move {
-            let _counted = counted;
+            let _count_guard = count_guard;
             let shared = upgraded_shared;
             let served = async {
-                let upgraded = tokio::time::timeout(shared.limits.head_time, upgraded).await??;
+                let upgraded = tokio::time::timeout(shared.limits.head_timeout, upgraded).await??;
                 let replay = WatchedStream::new(
                     UpgradeReplay::new(TokioIo::new(upgraded), frames),
                     activity.clone(),
                     None,
                 );
-                let (_is_http2, stream) =
-                    tokio::time::timeout(shared.limits.head_time, opening(&shared, replay))
-                        .await??;
+                let (_is_http2, stream) = tokio::time::timeout(
+                    shared.limits.head_timeout,
+                    detect_protocol(&shared, replay),
+                )
+                .await??;
                 serve_http2(&shared, stream, handler).await
             };
-            let ended: Result<(), Box<dyn std::error::Error + Send + Sync>> = tokio::select! {
+            let result: Result<(), Box<dyn std::error::Error + Send + Sync>> = tokio::select! {
                 biased;
                 () = shared.cut.cancelled() => Ok(()),
                 () = shared.tasks.stopping() => Ok(()),
-                ended = served => ended,
-                () = activity.dismissed() => Ok(()),
+                result = served => result,
+                () = activity.evicted() => Ok(()),
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 tracing::trace!(error, "an upgraded connection ended");
             }
         });
-    let mut switching = Response::new(ServedAnswer::from(Body::empty()));
+    let mut switching = Response::new(ServedResponse::from(Body::empty()));
     *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     switching
         .headers_mut()
@@ -152,13 +154,13 @@ pub(super) async fn begin<H: RequestHandler>(
 }
 
 /// The request as frames of stream 1.
-pub fn frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
+pub fn encode_frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
     let block = header_block(head);
     let mut frames = BytesMut::with_capacity(block.len() + body.len() + 4 * FRAME_HEAD);
     let mut rest = &block[..];
     let mut kind = HEADERS;
     loop {
-        let (part, after) = rest.split_at(rest.len().min(FRAME));
+        let (part, after) = rest.split_at(rest.len().min(MAX_FRAME_SIZE));
         let end_headers = if after.is_empty() { END_HEADERS } else { 0 };
         let end_stream = if kind == HEADERS && body.is_empty() {
             END_STREAM
@@ -171,7 +173,7 @@ pub fn frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
         }
         (rest, kind) = (after, CONTINUATION);
     }
-    let mut chunks = body.chunks(FRAME).peekable();
+    let mut chunks = body.chunks(MAX_FRAME_SIZE).peekable();
     while let Some(chunk) = chunks.next() {
         put_frame(
             &mut frames,
@@ -210,10 +212,10 @@ fn header_block(head: &http::request::Parts) -> BytesMut {
         put_literal(&mut block, b":authority", authority);
     }
     for (name, value) in &head.headers {
-        let of_http1 = [CONNECTION, UPGRADE, HTTP2_SETTINGS, HOST, TRANSFER_ENCODING]
+        let is_http1_only = [CONNECTION, UPGRADE, HTTP2_SETTINGS, HOST, TRANSFER_ENCODING]
             .contains(name)
             || ["keep-alive", "proxy-connection", "te"].contains(&name.as_str());
-        if !of_http1 {
+        if !is_http1_only {
             put_literal(&mut block, name.as_str().as_bytes(), value.as_bytes());
         }
     }
@@ -291,7 +293,7 @@ pub fn opening_length(gathered: &[u8]) -> io::Result<Option<usize>> {
         return Ok(None);
     };
     let length = usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2]);
-    if frame[3] != SETTINGS || frame[4] != 0 || length > FRAME {
+    if frame[3] != SETTINGS || frame[4] != 0 || length > MAX_FRAME_SIZE {
         return Err(malformed());
     }
     let end = PREFACE.len() + FRAME_HEAD + length;
@@ -327,13 +329,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for UpgradeReplay<S> {
                         this.state = ReplayState::Returning(std::mem::take(gathered).freeze());
                         continue;
                     }
-                    let mut space = [0; 1024];
-                    let mut space = ReadBuf::new(&mut space);
-                    std::task::ready!(Pin::new(&mut this.inner).poll_read(cx, &mut space))?;
-                    if space.filled().is_empty() {
+                    let mut scratch = [0; 1024];
+                    let mut scratch = ReadBuf::new(&mut scratch);
+                    std::task::ready!(Pin::new(&mut this.inner).poll_read(cx, &mut scratch))?;
+                    if scratch.filled().is_empty() {
                         return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
                     }
-                    gathered.extend_from_slice(space.filled());
+                    gathered.extend_from_slice(scratch.filled());
                 }
             }
         }
@@ -384,9 +386,9 @@ mod tests {
             .body(())
             .unwrap();
         let (head, ()) = request.into_parts();
-        let frames = frames(&head, b"");
+        let frames = encode_frames(&head, b"");
         assert_eq!((frames[3], frames[4]), (HEADERS, END_STREAM));
-        let second = FRAME_HEAD + FRAME;
+        let second = FRAME_HEAD + MAX_FRAME_SIZE;
         assert_eq!(
             (frames[second + 3], frames[second + 4]),
             (CONTINUATION, END_HEADERS)

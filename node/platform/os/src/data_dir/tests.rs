@@ -9,9 +9,9 @@ fn hold(choice: &DataDirChoice, cluster: &str) -> Result<HeldDataDir, Error> {
     super::hold(choice, cluster, held_groups)
 }
 
-fn default(folder: &Path) -> DataDirChoice {
+fn default(directory: &Path) -> DataDirChoice {
     DataDirChoice::Default {
-        folder: folder.to_owned(),
+        directory: directory.to_owned(),
         name: "shop".into(),
     }
 }
@@ -45,14 +45,14 @@ fn a_node_waits_for_a_folder_whose_process_drains() {
         (default(&alone), "shop"),
         (
             DataDirChoice::Advertised {
-                folder: advertised,
+                directory: advertised,
                 name: "shop".into(),
             },
             "@shared/data",
         ),
         (
             DataDirChoice::Standalone {
-                folder: beside,
+                directory: beside,
                 name: "shop".into(),
             },
             "shop",
@@ -60,7 +60,7 @@ fn a_node_waits_for_a_folder_whose_process_drains() {
     ] {
         let held = hold(&choice, "default").unwrap();
         assert!(held.path().ends_with(expected), "{}", held.path().display());
-        held.drains();
+        held.mark_draining();
         let next = std::thread::spawn(move || hold(&choice, "default").unwrap());
         std::thread::sleep(LOCK_TIMEOUT * 2);
         assert!(
@@ -123,12 +123,12 @@ fn an_ephemeral_folder_is_removed_when_dropped() {
 #[test]
 fn an_empty_or_damaged_cluster_file_is_written_again() {
     let dir = tempfile::tempdir().unwrap();
-    let damaged = checked::seal("blue").replace("blue", "blte");
+    let damaged = checksum::seal("blue").replace("blue", "blte");
     for text in ["", &damaged] {
         fs::write(dir.path().join("cluster"), text).unwrap();
         drop(hold(&DataDirChoice::Explicit(dir.path().to_owned()), "blue").unwrap());
         let written = fs::read_to_string(dir.path().join("cluster")).unwrap();
-        assert_eq!(written, format!("{}\n", checked::seal("blue")));
+        assert_eq!(written, format!("{}\n", checksum::seal("blue")));
     }
 }
 
@@ -168,7 +168,7 @@ fn the_error_for_an_unusable_folder_is_one_line_with_path_attempt_and_reason() {
             held.matches("os error").count() == 1 && !held.contains('\n'),
             "{held}"
         );
-        // Only an attempt shows that no folder can be created in `/proc`.
+        // Only an attempt shows that no directory can be created in `/proc`.
         if !path.starts_with("/proc") {
             let checked = check(&choice, "default").unwrap_err().to_string();
             assert!(
@@ -210,45 +210,45 @@ fn a_check_creates_nothing_and_accepts_a_folder_in_use() {
 #[test]
 fn an_advertised_node_uses_the_shared_store_alone_if_it_is_free() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().canonicalize().unwrap();
+    let directory = dir.path().canonicalize().unwrap();
     let advertised = || DataDirChoice::Advertised {
-        folder: folder.clone(),
+        directory: directory.clone(),
         name: "shop".into(),
     };
-    let path = |held: &HeldDataDir| held.path().strip_prefix(&folder).unwrap().to_owned();
+    let path = |held: &HeldDataDir| held.path().strip_prefix(&directory).unwrap().to_owned();
     let held = hold(&advertised(), "default").unwrap();
     assert_eq!(path(&held), Path::new("@shared/data"));
     assert!(is_shared_store(held.path()) && held.shared().is_none());
     assert!(
         matches!(
-            hold_now(&folder.join(SHARED), "default"),
-            Err(Error::Taken { .. })
+            try_hold(&directory.join(SHARED), "default"),
+            Err(Error::InUse { .. })
         ),
         "no other node can lock it"
     );
     let second = hold(&advertised(), "default").unwrap();
     assert_eq!(
         (path(&second), second.shared()),
-        (PathBuf::from("@apps/shop"), Some(&*folder.join(SHARED)))
+        (PathBuf::from("@apps/shop"), Some(&*directory.join(SHARED)))
     );
 }
 
 #[test]
 fn a_standalone_node_uses_the_shared_store_only_if_it_exists() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().canonicalize().unwrap();
+    let directory = dir.path().canonicalize().unwrap();
     let standalone = || DataDirChoice::Standalone {
-        folder: folder.clone(),
+        directory: directory.clone(),
         name: "shop".into(),
     };
-    let path = |held: &HeldDataDir| held.path().strip_prefix(&folder).unwrap().to_owned();
+    let path = |held: &HeldDataDir| held.path().strip_prefix(&directory).unwrap().to_owned();
     assert_eq!(
         path(&hold(&standalone(), "default").unwrap()),
         Path::new("shop")
     );
-    let data = folder.join(SHARED).join(DATA);
+    let data = directory.join(SHARED).join(DATA);
     fs::create_dir_all(&data).unwrap();
-    fs::write(data.join(FOUNDED), "1").unwrap();
+    fs::write(data.join(BOOTSTRAPPED), "1").unwrap();
     let held = hold(&standalone(), "default").unwrap();
     assert_eq!(path(&held), Path::new("@shared/data"));
     assert_eq!(
@@ -263,7 +263,7 @@ fn a_copy_of_the_shared_store_that_the_user_names_is_used_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let copy = dir.path().canonicalize().unwrap().join("copy");
     fs::create_dir_all(copy.join(DATA)).unwrap();
-    fs::write(copy.join(DATA).join(FOUNDED), "1").unwrap();
+    fs::write(copy.join(DATA).join(BOOTSTRAPPED), "1").unwrap();
     let held = hold(&DataDirChoice::Explicit(copy.clone()), "default").unwrap();
     assert_eq!(held.path(), copy.join(DATA));
     assert!(hold(&DataDirChoice::Explicit(copy), "default").is_err());
@@ -273,7 +273,7 @@ fn a_copy_of_the_shared_store_that_the_user_names_is_used_as_it_is() {
 fn nodes_with_a_shared_store_have_separate_folders_for_their_apps() {
     let dir = tempfile::tempdir().unwrap();
     let shared = DataDirChoice::Shared {
-        folder: dir.path().to_owned(),
+        directory: dir.path().to_owned(),
         name: "shop".into(),
     };
     let both = [
@@ -293,72 +293,72 @@ fn nodes_with_a_shared_store_have_separate_folders_for_their_apps() {
 #[test]
 fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = || dir.path().join("default");
+    let directory = || dir.path().join("default");
     let name = || "shop".to_owned();
     for (data, choice) in [
-        ("shop", DataDirChoice::Explicit(folder().join("shop"))),
+        ("shop", DataDirChoice::Explicit(directory().join("shop"))),
         (
             "shop",
             DataDirChoice::Default {
-                folder: folder(),
+                directory: directory(),
                 name: name(),
             },
         ),
         (
             "shop",
             DataDirChoice::Standalone {
-                folder: folder(),
+                directory: directory(),
                 name: name(),
             },
         ),
         (
             "shop",
             DataDirChoice::Advertised {
-                folder: folder(),
+                directory: directory(),
                 name: name(),
             },
         ),
         (
             "@apps/shop",
             DataDirChoice::Shared {
-                folder: folder(),
+                directory: directory(),
                 name: name(),
             },
         ),
         (
             "@shared/data",
-            DataDirChoice::Explicit(folder().join(SHARED)),
+            DataDirChoice::Explicit(directory().join(SHARED)),
         ),
         (
             "@shared/data",
             DataDirChoice::Shared {
-                folder: folder(),
+                directory: directory(),
                 name: name(),
             },
         ),
         (
             "@shared/data",
             DataDirChoice::Standalone {
-                folder: folder(),
+                directory: directory(),
                 name: name(),
             },
         ),
         (
             "@shared/data",
             DataDirChoice::Advertised {
-                folder: folder(),
+                directory: directory(),
                 name: name(),
             },
         ),
     ] {
-        let data = folder().join(data);
+        let data = directory().join(data);
         let store = data.join("store");
         fs::create_dir_all(&store).unwrap();
         fs::write(store.join("FORMAT"), "1\n").unwrap();
-        fs::write(data.join(FOUNDED), "").unwrap();
+        fs::write(data.join(BOOTSTRAPPED), "").unwrap();
         let entries = || -> usize {
-            let folders = store.ancestors().take_while(|path| *path != dir.path());
-            folders
+            let directories = store.ancestors().take_while(|path| *path != dir.path());
+            directories
                 .map(|path| fs::read_dir(path).unwrap().count())
                 .sum()
         };
@@ -373,6 +373,6 @@ fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
         );
         assert!(holds_data(&data, held_groups).is_err());
         assert_eq!(entries(), before, "{choice:?}");
-        fs::remove_dir_all(folder()).unwrap();
+        fs::remove_dir_all(directory()).unwrap();
     }
 }

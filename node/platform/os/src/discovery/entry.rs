@@ -28,20 +28,20 @@ pub struct LocalEntry {
     /// links.
     pub token: Option<PathBuf>,
     /// The data of its cluster is in the store that this user's nodes on this machine share.
-    pub shares: bool,
+    pub uses_shared_store: bool,
     /// Whether its cluster keeps no data. Before the node has a cluster: whether the node itself
     /// keeps none.
     pub ephemeral: bool,
     /// Its data directory.
     pub data: PathBuf,
     /// The machine or container of the node. Its loopback addresses can only be reached from there.
-    pub place: String,
+    pub location: String,
     /// What the commands need to know. `None`: the node has no APIs for callers.
     pub running: Option<RunningNode>,
 }
 
 /// Identifies the machine or container of this process by host name and network namespace.
-pub fn this_place() -> String {
+pub fn current_location() -> String {
     let network = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
     format!(
         "{} {}",
@@ -85,10 +85,10 @@ impl LocalEntry {
             peer: self.peer.clone(),
             cluster: self.cluster.map(|id| id.to_string()),
             token: self.token.clone(),
-            shares: self.shares,
+            shares: self.uses_shared_store,
             ephemeral: self.ephemeral,
             data: self.data.clone(),
-            place: self.place.clone(),
+            place: self.location.clone(),
             running: self.running.clone(),
         };
         let mut text = serde_json::to_vec_pretty(&file).unwrap_or_default();
@@ -114,10 +114,10 @@ impl LocalEntry {
             peer: file.peer,
             cluster,
             token: file.token,
-            shares: file.shares,
+            uses_shared_store: file.shares,
             ephemeral: file.ephemeral,
             data: file.data,
-            place: file.place,
+            location: file.place,
             running: file.running,
         })
     }
@@ -226,10 +226,10 @@ mod tests {
             peer: vec!["127.0.0.1:50002".into(), "[::1]:50002".into()],
             cluster: Some(ClusterId(u128::MAX)),
             token: Some("/data/join-token".into()),
-            shares: true,
+            uses_shared_store: true,
             ephemeral: true,
             data: "/data".into(),
-            place: this_place(),
+            location: current_location(),
             running: None,
         }
     }

@@ -3,33 +3,33 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Why this node cannot use the folder of its user's nodes.
+/// Why this node cannot use the directory of its user's nodes.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// This cluster name is not allowed as the name of a folder.
+    /// This cluster name is not allowed as the name of a directory.
     #[error(
         "cluster name {0:?} cannot be a folder name: use at most 64 letters, digits, '-', '_' \
          and '.', and do not begin with '.'"
     )]
     Name(String),
-    /// Another user owns the folder, and could forge the entries in it.
+    /// Another user owns the directory, and could forge the entries in it.
     #[error("{path} belongs to user {owner}; remove it or set XDG_RUNTIME_DIR", path = .path.display())]
     Foreign {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The user id of its owner.
         owner: u32,
     },
-    /// A file or a symbolic link is in the place of the folder.
+    /// A file or a symbolic link is in the place of the directory.
     #[error("{path} is not a folder; remove it or set XDG_RUNTIME_DIR", path = .path.display())]
-    NoFolder {
-        /// Where the folder should be.
+    NotADirectory {
+        /// Where the directory should be.
         path: PathBuf,
     },
     /// The operating system has refused an operation.
     #[error("{path}: {source}", path = .path.display())]
     Io {
-        /// The folder or the file.
+        /// The directory or the file.
         path: PathBuf,
         /// The error of the system.
         source: std::io::Error,

@@ -14,7 +14,7 @@ use callboard_base::clock;
 use super::Error;
 
 const FILE: &str = "forming";
-const POLL_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest text of a process id that is read.
 const MAX_TEXT: u64 = 32;
 
@@ -27,8 +27,8 @@ pub struct FormingGuard {
     _held: File,
 }
 
-pub(super) async fn take(folder: &Path, timeout: Duration) -> Result<FormingGuard, Error> {
-    let path = folder.join(FILE);
+pub(super) async fn acquire(directory: &Path, timeout: Duration) -> Result<FormingGuard, Error> {
+    let path = directory.join(FILE);
     let failed = |source| Error::Io {
         path: path.clone(),
         source,
@@ -41,12 +41,12 @@ pub(super) async fn take(folder: &Path, timeout: Duration) -> Result<FormingGuar
         .mode(0o600)
         .open(&path)
         .map_err(failed)?;
-    let end = clock::runtime() + timeout;
+    let deadline = clock::runtime() + timeout;
     loop {
         match file.try_lock() {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) if clock::runtime() < end => {
-                tokio::time::sleep(POLL_EVERY).await
+            Err(TryLockError::WouldBlock) if clock::runtime() < deadline => {
+                tokio::time::sleep(POLL_INTERVAL).await
             }
             Err(TryLockError::WouldBlock) => {
                 let mut by = String::new();

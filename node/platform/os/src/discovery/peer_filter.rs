@@ -29,9 +29,9 @@ impl PeerFilter {
         }
     }
 
-    /// Returns the filter of a node that has joined its cluster, and shows the entry `own`.
-    pub fn for_member(own: &LocalEntry) -> Self {
-        if own.ephemeral {
+    /// Returns the filter of a node that has joined its cluster, and shows the entry `entry`.
+    pub fn for_member(entry: &LocalEntry) -> Self {
+        if entry.ephemeral {
             Self::Ephemeral
         } else {
             Self::Durable

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::LocalEntry;
+use super::directory::{self, UserDirectory};
 use super::entry::{NodeRealm, RunningNode};
-use super::folder::{self, UserFolder};
 use super::services::{self, SERVICES_DIR};
 
 /// Reads the files of all nodes of a user.
@@ -24,12 +24,12 @@ pub struct NodeRegistry {
 
 impl NodeRegistry {
     /// The registry of this process's user.
-    pub fn of_user() -> Self {
-        Self::at(folder::of_user())
+    pub fn for_current_user() -> Self {
+        Self::new(directory::user_directory())
     }
 
-    /// The registry below `base`, which has a folder for each cluster.
-    pub fn at(base: impl Into<PathBuf>) -> Self {
+    /// The registry below `base`, which has a directory for each cluster.
+    pub fn new(base: impl Into<PathBuf>) -> Self {
         Self {
             base: base.into(),
             services: None,
@@ -88,12 +88,12 @@ impl NodeRegistry {
 
     /// The other nodes in the cluster of the node with this data directory. The id decides, not the
     /// cluster's name.
-    pub fn members_beside(&self, data_dir: &Path) -> Vec<LocalEntry> {
-        let (own, others): (Vec<_>, Vec<_>) = self
+    pub fn other_members(&self, data_dir: &Path) -> Vec<LocalEntry> {
+        let (this_node, others): (Vec<_>, Vec<_>) = self
             .entries()
             .into_iter()
             .partition(|entry| entry.data == data_dir);
-        let Some(cluster) = own.iter().find_map(|entry| entry.cluster) else {
+        let Some(cluster) = this_node.iter().find_map(|entry| entry.cluster) else {
             return Vec::new();
         };
         others
@@ -104,13 +104,13 @@ impl NodeRegistry {
 
     /// The entries of this user and of the services, each with the user id of its service.
     fn all_entries(&self) -> impl Iterator<Item = (Option<u32>, LocalEntry)> {
-        let own = self.entries().into_iter().map(|entry| (None, entry));
+        let user_entries = self.entries().into_iter().map(|entry| (None, entry));
         let services = self
             .services
             .as_deref()
             .map(services::entries)
             .unwrap_or_default();
-        own.chain(
+        user_entries.chain(
             services
                 .into_iter()
                 .map(|(user, entry)| (Some(user), entry)),
@@ -121,14 +121,15 @@ impl NodeRegistry {
         if self.check_owner().is_err() {
             return Vec::new();
         }
-        let folders = fs::read_dir(&self.base).into_iter().flatten().flatten();
-        let folders = folders.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        folders
-            .flat_map(|folder| UserFolder::existing(folder.path()).all_entries())
+        let directories = fs::read_dir(&self.base).into_iter().flatten().flatten();
+        let directories =
+            directories.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        directories
+            .flat_map(|directory| UserDirectory::existing(directory.path()).all_entries())
             .collect()
     }
 
-    /// In a shared folder such as `/tmp` another user may have made the folder of this one.
+    /// In a shared directory such as `/tmp` another user may have made the directory of this one.
     fn check_owner(&self) -> io::Result<()> {
         let owner = fs::symlink_metadata(&self.base)?.uid();
         if owner == rustix::process::getuid().as_raw() {
@@ -200,10 +201,10 @@ mod tests {
             peer: Vec::new(),
             cluster: None,
             token: None,
-            shares: false,
+            uses_shared_store: false,
             ephemeral: false,
             data: PathBuf::new(),
-            place: String::new(),
+            location: String::new(),
             running: Some(running),
         }
     }
@@ -211,11 +212,11 @@ mod tests {
     #[test]
     fn nodes_of_all_clusters_and_single_nodes_are_listed_while_they_are_registered() {
         let base = tempfile::tempdir().unwrap();
-        let registry = NodeRegistry::at(base.path());
+        let registry = NodeRegistry::new(base.path());
         assert_eq!(registry.running(), []);
         let [one, two] =
-            ["one", "two"].map(|cluster| LocalNodes::below(base.path(), cluster).unwrap());
-        let single = LocalNodes::standalone_below(base.path()).unwrap();
+            ["one", "two"].map(|cluster| LocalNodes::open_in(base.path(), cluster).unwrap());
+        let single = LocalNodes::standalone_in(base.path()).unwrap();
         let _registered = [
             one.register(&entry(3, "cart")).unwrap(),
             two.register(&entry(1, "shop")).unwrap(),
@@ -248,7 +249,7 @@ mod tests {
     fn a_service_is_listed_only_if_no_other_user_can_have_registered_it() {
         let parent = tempfile::tempdir().unwrap();
         let service = parent.path().join("shop");
-        let local = LocalNodes::below(&service.join("callboard"), "default").unwrap();
+        let local = LocalNodes::open_in(&service.join("callboard"), "default").unwrap();
         let _registered =
             [entry(1, "shop"), entry(2, "\u{1b}[2J")].map(|entry| local.register(&entry).unwrap());
         let ended = service.join("callboard/default/3.node");
@@ -287,7 +288,7 @@ mod tests {
                 data,
                 ..entry(node, "shop")
             };
-            LocalNodes::below(&base, "default")
+            LocalNodes::open_in(&base, "default")
                 .unwrap()
                 .register(&member)
                 .unwrap()
@@ -306,11 +307,11 @@ mod tests {
     #[test]
     fn files_of_other_versions_are_skipped() {
         let base = tempfile::tempdir().unwrap();
-        let local = LocalNodes::below(base.path(), "default").unwrap();
+        let local = LocalNodes::open_in(base.path(), "default").unwrap();
         let _registered = local.register(&entry(1, "shop")).unwrap();
         for name in ["7.json", "default/7.json", "default/7.node"] {
             fs::write(base.path().join(name), "{}").unwrap();
         }
-        assert_eq!(NodeRegistry::at(base.path()).running().len(), 1);
+        assert_eq!(NodeRegistry::new(base.path()).running().len(), 1);
     }
 }

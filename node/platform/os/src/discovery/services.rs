@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 
-use super::folder::{COMPLETE, IN_RUNTIME_DIR, MAX_FILE, MAX_FILES};
+use super::directory::{ENTRY_EXTENSION, IN_RUNTIME_DIR, MAX_FILE_BYTES, MAX_FILES};
 use super::{LocalEntry, RunningNode};
 
 /// The parent of the `RuntimeDirectory=` in `deploy/systemd/callboard@.service`.
@@ -50,7 +50,7 @@ pub(super) fn entries(parent: &Path) -> Vec<(u32, LocalEntry)> {
 
 /// Reads a small text file of `user`.
 pub(super) fn read_owned(path: &Path, user: u32) -> io::Result<String> {
-    io::read_to_string(open_owned(path, user)?.take(MAX_FILE))
+    io::read_to_string(open_owned(path, user)?.take(MAX_FILE_BYTES))
 }
 
 /// Returns the owner of a directory, unless it is a link or other users can write to it.
@@ -69,7 +69,7 @@ fn children(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
 }
 
 fn read_entry(path: &Path, user: u32) -> Option<LocalEntry> {
-    if path.extension()? != COMPLETE {
+    if path.extension()? != ENTRY_EXTENSION {
         return None;
     }
 
@@ -80,7 +80,7 @@ fn read_entry(path: &Path, user: u32) -> Option<LocalEntry> {
         return None;
     }
 
-    let text = io::read_to_string(file.take(MAX_FILE)).ok()?;
+    let text = io::read_to_string(file.take(MAX_FILE_BYTES)).ok()?;
     LocalEntry::decode(text.as_bytes())
         .filter(|entry| entry.running.as_ref().is_none_or(has_printable_names))
 }

@@ -1,5 +1,5 @@
 //! Nodes see each other while they run, one of them makes the cluster at a time, and only the
-//! user's own folder is used.
+//! user's own directory is used.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -12,8 +12,8 @@ use callboard_types::{ClusterId, NodeId, Timestamp};
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The variable that gives the folder to a test that runs as another process.
-const FOLDER: &str = "CALLBOARD_TEST_DISCOVERY";
+/// The variable that gives the directory to a test that runs as another process.
+const DIRECTORY: &str = "CALLBOARD_TEST_DISCOVERY";
 
 fn entry(node: u64) -> LocalEntry {
     LocalEntry {
@@ -24,22 +24,22 @@ fn entry(node: u64) -> LocalEntry {
         peer: vec![format!("127.0.0.1:{node}")],
         cluster: None,
         token: None,
-        shares: false,
+        uses_shared_store: false,
         ephemeral: false,
         data: PathBuf::new(),
-        place: String::new(),
+        location: String::new(),
         running: None,
     }
 }
 
 fn files(local: &LocalNodes) -> usize {
-    std::fs::read_dir(local.folder.path()).unwrap().count()
+    std::fs::read_dir(local.directory.path()).unwrap().count()
 }
 
 #[test]
 fn registered_nodes_are_listed_in_the_order_of_their_ids() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     assert_eq!(local.peers(), []);
     let second = local.register(&entry(2)).unwrap();
     let _first = local.register(&entry(1)).unwrap();
@@ -52,15 +52,15 @@ fn registered_nodes_are_listed_in_the_order_of_their_ids() {
 #[test]
 fn nodes_of_other_clusters_are_not_listed() {
     let base = tempfile::tempdir().unwrap();
-    let one = LocalNodes::below(base.path(), "one").unwrap();
+    let one = LocalNodes::open_in(base.path(), "one").unwrap();
     let _registered = one.register(&entry(1)).unwrap();
-    assert_eq!(LocalNodes::below(base.path(), "two").unwrap().peers(), []);
+    assert_eq!(LocalNodes::open_in(base.path(), "two").unwrap().peers(), []);
 }
 
 #[test]
 fn an_updated_entry_replaces_the_earlier_one() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let mut registered = local.register(&entry(1)).unwrap();
     let joined = LocalEntry {
         cluster: Some(ClusterId(9)),
@@ -74,9 +74,9 @@ fn an_updated_entry_replaces_the_earlier_one() {
 #[test]
 fn an_entry_that_another_program_has_deleted_is_made_again() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let mut registered = local.register(&entry(1)).unwrap();
-    std::fs::remove_dir_all(local.folder.path()).unwrap();
+    std::fs::remove_dir_all(local.directory.path()).unwrap();
     registered.restore().unwrap();
     registered.restore().unwrap();
     assert_eq!(local.peers(), [entry(1)]);
@@ -86,7 +86,7 @@ fn an_entry_that_another_program_has_deleted_is_made_again() {
 #[test]
 fn a_node_that_updates_its_entry_all_the_time_is_always_listed() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let mut registered = local.register(&entry(1)).unwrap();
     let over = AtomicBool::new(false);
     let seen: Vec<_> = std::thread::scope(|scope| {
@@ -109,7 +109,7 @@ fn a_node_that_updates_its_entry_all_the_time_is_always_listed() {
 #[test]
 fn of_two_processes_of_one_node_the_later_one_is_listed() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let younger = LocalEntry {
         started: Timestamp(9),
         ..entry(1)
@@ -121,7 +121,7 @@ fn of_two_processes_of_one_node_the_later_one_is_listed() {
 #[test]
 fn nodes_that_register_at_the_same_time_do_not_remove_each_other() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     std::thread::scope(|scope| {
         for node in 1..=6 {
             let local = local.clone();
@@ -140,9 +140,9 @@ fn nodes_that_register_at_the_same_time_do_not_remove_each_other() {
 #[test]
 fn other_files_are_not_removed() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     for name in ["README", "x.json", "young.part"] {
-        std::fs::write(local.folder.path().join(name), "{").unwrap();
+        std::fs::write(local.directory.path().join(name), "{").unwrap();
     }
     assert_eq!(local.peers(), []);
     assert_eq!(files(&local), 3);
@@ -151,14 +151,14 @@ fn other_files_are_not_removed() {
 #[test]
 fn an_old_unfinished_file_is_removed() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
-    let part = std::fs::File::create(local.folder.path().join("old.part")).unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
+    let part = std::fs::File::create(local.directory.path().join("old.part")).unwrap();
     part.set_modified(std::time::UNIX_EPOCH).unwrap();
     assert_eq!(local.peers(), []);
     assert_eq!(files(&local), 0);
 }
 
-/// Starts a child process that runs `test` of this module with the given folder, until it is
+/// Starts a child process that runs `test` of this module with the given directory, until it is
 /// killed.
 fn child(test: &str, base: &Path) -> (Child, String) {
     let (_crate, module) = module_path!().split_once("::").unwrap();
@@ -169,7 +169,7 @@ fn child(test: &str, base: &Path) -> (Child, String) {
             "--nocapture",
             &format!("{module}::{test}"),
         ])
-        .env(FOLDER, base)
+        .env(DIRECTORY, base)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -191,10 +191,10 @@ fn ready(text: &str) {
 #[test]
 #[ignore = "runs in a child process of the next test"]
 fn holds_an_entry() {
-    let Some(base) = std::env::var_os(FOLDER) else {
+    let Some(base) = std::env::var_os(DIRECTORY) else {
         return;
     };
-    let local = LocalNodes::below(Path::new(&base), "default").unwrap();
+    let local = LocalNodes::open_in(Path::new(&base), "default").unwrap();
     let _registered = local.register(&entry(2)).unwrap();
     ready("entry");
 }
@@ -202,7 +202,7 @@ fn holds_an_entry() {
 #[test]
 fn the_entry_of_a_killed_process_is_ignored_and_removed() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let _own = local.register(&entry(1)).unwrap();
     let (mut child, _) = child("holds_an_entry", base.path());
     let seen = local.peers();
@@ -219,29 +219,32 @@ fn the_entry_of_a_killed_process_is_ignored_and_removed() {
 #[test]
 #[ignore = "runs in a child process of the next test"]
 fn forms_the_cluster() {
-    let Some(base) = std::env::var_os(FOLDER) else {
+    let Some(base) = std::env::var_os(DIRECTORY) else {
         return;
     };
-    let local = LocalNodes::below(Path::new(&base), "default").unwrap();
+    let local = LocalNodes::open_in(Path::new(&base), "default").unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    let _guard = runtime.block_on(local.forming(TIMEOUT)).unwrap();
+    let _guard = runtime.block_on(local.lock_forming(TIMEOUT)).unwrap();
     ready("forming");
 }
 
 #[tokio::test]
 async fn another_process_forms_the_cluster_after_the_first_was_killed() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let (mut child, _) = child("forms_the_cluster", base.path());
-    let refused = local.forming(Duration::from_millis(60)).await.unwrap_err();
+    let refused = local
+        .lock_forming(Duration::from_millis(60))
+        .await
+        .unwrap_err();
     assert!(
         matches!(&refused, Error::StillForming { by, .. } if *by == child.id().to_string()),
         "{refused}"
     );
-    let next = local.forming(TIMEOUT);
+    let next = local.lock_forming(TIMEOUT);
     let end = async {
         child.kill().unwrap();
         child.wait().unwrap();
@@ -253,13 +256,13 @@ async fn another_process_forms_the_cluster_after_the_first_was_killed() {
 #[tokio::test]
 async fn one_of_many_nodes_forms_the_cluster_and_the_others_find_it() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let made = AtomicUsize::new(0);
     let nodes = (1..=5).map(|node| {
         let (local, made) = (local.clone(), &made);
         async move {
             let mut registered = local.register(&entry(node)).unwrap();
-            let guard = local.forming(TIMEOUT).await.unwrap();
+            let guard = local.lock_forming(TIMEOUT).await.unwrap();
             let known = local.peers().into_iter().find_map(|peer| peer.cluster);
             // Making a cluster takes a while. The others run meanwhile, and must not make one, too.
             tokio::task::yield_now().await;
@@ -283,7 +286,7 @@ async fn one_of_many_nodes_forms_the_cluster_and_the_others_find_it() {
 #[tokio::test]
 async fn a_watcher_sees_nodes_that_come_and_go() {
     let base = tempfile::tempdir().unwrap();
-    let local = LocalNodes::below(base.path(), "default").unwrap();
+    let local = LocalNodes::open_in(base.path(), "default").unwrap();
     let tasks = Tasks::new();
     let mut seen = local.watch(&tasks);
     assert!(seen.borrow_and_update().is_empty());
@@ -304,9 +307,9 @@ fn only_the_user_can_enter_the_folder_even_if_it_was_open_before() {
     let open = base.path().join("run");
     std::fs::create_dir(&open).unwrap();
     std::fs::set_permissions(&open, std::fs::Permissions::from_mode(0o777)).unwrap();
-    let local = LocalNodes::below(&open, "default").unwrap();
-    for folder in [open.as_path(), local.folder.path()] {
-        assert_eq!(std::fs::metadata(folder).unwrap().mode() & 0o777, 0o700);
+    let local = LocalNodes::open_in(&open, "default").unwrap();
+    for directory in [open.as_path(), local.directory.path()] {
+        assert_eq!(std::fs::metadata(directory).unwrap().mode() & 0o777, 0o700);
     }
 }
 
@@ -315,10 +318,10 @@ fn a_link_or_a_file_in_place_of_the_folder_is_refused() {
     let base = tempfile::tempdir().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
     symlink(elsewhere.path(), base.path().join("link")).unwrap();
-    let refused = LocalNodes::below(&base.path().join("link"), "default").unwrap_err();
-    assert!(matches!(refused, Error::NoFolder { .. }), "{refused}");
+    let refused = LocalNodes::open_in(&base.path().join("link"), "default").unwrap_err();
+    assert!(matches!(refused, Error::NotADirectory { .. }), "{refused}");
     std::fs::write(base.path().join("file"), "").unwrap();
-    assert!(LocalNodes::below(&base.path().join("file"), "default").is_err());
+    assert!(LocalNodes::open_in(&base.path().join("file"), "default").is_err());
 }
 
 #[test]
@@ -326,12 +329,12 @@ fn a_folder_of_another_user_is_refused() {
     let base = tempfile::tempdir().unwrap();
     let theirs = base.path().join("run");
     std::fs::create_dir(&theirs).unwrap();
-    // Only the superuser can give a folder away; any other user does not own `/proc/1`.
+    // Only the superuser can give a directory away; any other user does not own `/proc/1`.
     let foreign = match std::os::unix::fs::chown(&theirs, Some(12_345), None) {
         Ok(()) => theirs,
         Err(_) => PathBuf::from("/proc/1"),
     };
-    let refused = LocalNodes::below(&foreign, "default").unwrap_err();
+    let refused = LocalNodes::open_in(&foreign, "default").unwrap_err();
     assert!(matches!(refused, Error::Foreign { .. }), "{refused}");
 }
 
@@ -349,11 +352,11 @@ fn a_cluster_name_that_leaves_the_folder_is_refused() {
         &"x".repeat(65),
     ] {
         assert!(
-            matches!(LocalNodes::below(base.path(), name), Err(Error::Name(_))),
+            matches!(LocalNodes::open_in(base.path(), name), Err(Error::Name(_))),
             "{name:?}"
         );
     }
     for name in ["default", "Prod-2_b.c", &"x".repeat(64)] {
-        assert!(LocalNodes::below(base.path(), name).is_ok(), "{name:?}");
+        assert!(LocalNodes::open_in(base.path(), name).is_ok(), "{name:?}");
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn read(spec: Value) -> Result<Option<AccessList>, IncompleteIdentity> {
-    AccessList::read(&serde_json::from_value(spec).unwrap())
+    AccessList::from_spec(&serde_json::from_value(spec).unwrap())
 }
 
 fn identity(app_id: &str) -> CallerIdentity {
@@ -155,7 +155,7 @@ fn an_operation_that_denies_always_has_an_effect() {
         ),
     ] {
         let spec: AccessSpec = serde_json::from_value(json!({"policies": policies})).unwrap();
-        assert_eq!(spec.fault().is_some(), is_wrong, "{spec:?}");
+        assert_eq!(spec.find_ineffective_rule().is_some(), is_wrong, "{spec:?}");
     }
 }
 
@@ -250,7 +250,7 @@ fn is_like_slowly(name: &[u8], pattern: &[u8]) -> bool {
 proptest! {
     #[test]
     fn patterns_match_as_in_the_simple_algorithm(name in "[ab]{0,7}", pattern in "[ab*]{0,6}") {
-        prop_assert_eq!(is_like(&name, &pattern), is_like_slowly(name.as_bytes(), pattern.as_bytes()));
+        prop_assert_eq!(matches_pattern(&name, &pattern), is_like_slowly(name.as_bytes(), pattern.as_bytes()));
     }
 
     /// A list that only denies allows no call.

@@ -24,11 +24,11 @@ use callboard_util::Instant;
 pub struct BreakerSettings {
     /// How many calls may try at a time after a pause, and must succeed before the breaker closes;
     /// at least one.
-    pub tries: u32,
+    pub trial_calls: u32,
     /// The counts are set to zero after this time; zero: never.
     pub interval: Duration,
     /// How long the breaker stays open.
-    pub pause: Duration,
+    pub open_duration: Duration,
     /// Checked after each failure of a closed breaker. If it holds, the breaker opens.
     pub trip: TripCondition,
 }
@@ -36,9 +36,9 @@ pub struct BreakerSettings {
 impl Default for BreakerSettings {
     fn default() -> Self {
         Self {
-            tries: 1,
+            trial_calls: 1,
             interval: Duration::ZERO,
-            pause: Duration::from_secs(60),
+            open_duration: Duration::from_secs(60),
             trip: TripCondition::default(),
         }
     }
@@ -116,7 +116,7 @@ pub struct BreakerCounts {
 pub enum BreakerState {
     /// All calls pass.
     Closed,
-    /// [`BreakerSettings::tries`] calls pass, as a trial.
+    /// [`BreakerSettings::trial_calls`] calls pass, as a trial.
     HalfOpen,
     /// No call passes until the pause has ended.
     Open,
@@ -154,12 +154,12 @@ pub enum BreakerRefusal {
 /// How a call has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallEnd {
-    /// The answer was good.
+    /// The response was good.
     Succeeded,
-    /// There was no answer, or one that counts as a failure.
+    /// There was no response, or one that counts as a failure.
     Failed,
     /// It says nothing about the callee, for example because its caller left before the end.
-    Left,
+    Abandoned,
 }
 
 /// Permission for one call, to be given back when the call has ended.
@@ -171,10 +171,10 @@ pub struct BreakerPass(u64);
 pub struct CircuitBreaker {
     state: BreakerState,
     /// The number of the state: rises with each change, and when the counts are set to zero.
-    number: u64,
+    generation: u64,
     counts: BreakerCounts,
     /// When the state ends without a call.
-    until: Option<Instant>,
+    expires_at: Option<Instant>,
 }
 
 impl CircuitBreaker {
@@ -182,22 +182,22 @@ impl CircuitBreaker {
     pub fn new(settings: &BreakerSettings, now: Instant) -> Self {
         let mut breaker = Self {
             state: BreakerState::Closed,
-            number: 0,
+            generation: 0,
             counts: BreakerCounts::default(),
-            until: None,
+            expires_at: None,
         };
         breaker.enter(BreakerState::Closed, settings, now);
         breaker
     }
 
     /// The state at the last call of another function.
-    pub fn last(&self) -> BreakerState {
+    pub fn last_state(&self) -> BreakerState {
         self.state
     }
 
     /// The state at `now`. Ends a pause or an interval whose time is over.
     pub fn state(&mut self, settings: &BreakerSettings, now: Instant) -> BreakerState {
-        if self.until.is_some_and(|until| now >= until) {
+        if self.expires_at.is_some_and(|until| now >= until) {
             let next = if self.state == BreakerState::Open {
                 BreakerState::HalfOpen
             } else {
@@ -220,17 +220,17 @@ impl CircuitBreaker {
     ) -> Result<BreakerPass, BreakerRefusal> {
         match self.state(settings, now) {
             BreakerState::Open => return Err(BreakerRefusal::Open),
-            BreakerState::HalfOpen if self.counts.requests >= settings.tries.max(1) => {
+            BreakerState::HalfOpen if self.counts.requests >= settings.trial_calls.max(1) => {
                 return Err(BreakerRefusal::HalfOpen);
             }
             BreakerState::HalfOpen | BreakerState::Closed => {}
         }
         self.counts.requests = self.counts.requests.saturating_add(1);
-        Ok(BreakerPass(self.number))
+        Ok(BreakerPass(self.generation))
     }
 
     /// Counts the end of a call.
-    pub fn ended(
+    pub fn record_result(
         &mut self,
         settings: &BreakerSettings,
         pass: BreakerPass,
@@ -238,18 +238,18 @@ impl CircuitBreaker {
         now: Instant,
     ) {
         let state = self.state(settings, now);
-        if pass.0 != self.number {
+        if pass.0 != self.generation {
             return;
         }
         let counts = &mut self.counts;
         match end {
-            CallEnd::Left => counts.requests = counts.requests.saturating_sub(1),
+            CallEnd::Abandoned => counts.requests = counts.requests.saturating_sub(1),
             CallEnd::Succeeded => {
                 counts.total_successes = counts.total_successes.saturating_add(1);
                 counts.consecutive_successes = counts.consecutive_successes.saturating_add(1);
                 counts.consecutive_failures = 0;
                 if state == BreakerState::HalfOpen
-                    && counts.consecutive_successes >= settings.tries.max(1)
+                    && counts.consecutive_successes >= settings.trial_calls.max(1)
                 {
                     self.enter(BreakerState::Closed, settings, now);
                 }
@@ -267,11 +267,11 @@ impl CircuitBreaker {
 
     fn enter(&mut self, state: BreakerState, settings: &BreakerSettings, now: Instant) {
         self.state = state;
-        self.number += 1;
+        self.generation += 1;
         self.counts = BreakerCounts::default();
-        self.until = match state {
+        self.expires_at = match state {
             BreakerState::Closed => Some(settings.interval).filter(|interval| !interval.is_zero()),
-            BreakerState::Open => Some(settings.pause),
+            BreakerState::Open => Some(settings.open_duration),
             BreakerState::HalfOpen => None,
         }
         .map(|span| now.saturating_add(span));

@@ -41,14 +41,14 @@ pub struct OutlierDetector {
     /// Failures in a row.
     failures: AtomicU32,
     /// The [`Instant`] at which the ejection ends. 0: there was none.
-    until: AtomicU64,
+    ejected_until: AtomicU64,
 }
 
 impl OutlierDetector {
     /// Whether calls should avoid the server. `now` is not called for a server that was never
     /// ejected, which saves most calls a reading of the clock.
     pub fn is_ejected(&self, now: impl FnOnce() -> Instant) -> bool {
-        let until = self.until.load(Ordering::Relaxed);
+        let until = self.ejected_until.load(Ordering::Relaxed);
         until != 0 && now() < Instant(until)
     }
 
@@ -58,12 +58,12 @@ impl OutlierDetector {
     }
 
     /// Ends a row of failures. An ejection goes on: the call may have begun before it.
-    pub fn succeeded(&self) {
+    pub fn record_success(&self) {
         self.failures.store(0, Ordering::Relaxed);
     }
 
     /// Counts a failure, and ejects the server if the policy allows no more.
-    pub fn failed(&self, policy: &EjectionPolicy, now: Instant) {
+    pub fn record_failure(&self, policy: &EjectionPolicy, now: Instant) {
         let failures = self
             .failures
             .fetch_add(1, Ordering::Relaxed)
@@ -75,7 +75,7 @@ impl OutlierDetector {
 
     /// Ejects the server at once, for example because it accepts no connection.
     pub fn eject(&self, policy: &EjectionPolicy, now: Instant) {
-        self.until
+        self.ejected_until
             .store(now.saturating_add(policy.duration).0, Ordering::Relaxed);
         if !policy.keeps_failures {
             self.failures.store(0, Ordering::Relaxed);
@@ -86,7 +86,7 @@ impl OutlierDetector {
     /// succeeded.
     pub fn readmit(&self) {
         self.failures.store(0, Ordering::Relaxed);
-        self.until.store(0, Ordering::Relaxed);
+        self.ejected_until.store(0, Ordering::Relaxed);
     }
 }
 
@@ -103,12 +103,12 @@ mod tests {
     #[test]
     fn only_failures_in_a_row_eject_a_server_and_only_for_a_time() {
         let server = OutlierDetector::default();
-        server.failed(&POLICY, Instant(0));
-        server.succeeded();
-        server.failed(&POLICY, Instant(0));
+        server.record_failure(&POLICY, Instant(0));
+        server.record_success();
+        server.record_failure(&POLICY, Instant(0));
         assert!(!server.is_ejected(|| Instant(0)));
-        server.failed(&POLICY, Instant(0));
-        server.succeeded();
+        server.record_failure(&POLICY, Instant(0));
+        server.record_success();
         assert_eq!(
             [9, 10].map(|now| server.is_ejected(|| Instant(now))),
             [true, false]
@@ -126,7 +126,7 @@ mod tests {
                 },
             );
             for now in [0, 0, 20] {
-                server.failed(&policy, Instant(now));
+                server.record_failure(&policy, Instant(now));
             }
             assert_eq!(server.is_ejected(|| Instant(20)), keeps_failures);
         }

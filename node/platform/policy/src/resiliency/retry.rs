@@ -2,7 +2,7 @@
 //!
 //! A policy lists status codes of HTTP and of gRPC. Without a list for a protocol, all of its
 //! failures are tried again. A call without any answer is always tried again. Even without another
-//! limit, a call is given up after [`LONGEST`], because its caller uses a connection and memory of
+//! limit, a call is given up after [`MAX_ELAPSED_TIME`], because its caller uses a connection and memory of
 //! the node all the time.
 //!
 //! Each loop that pauses between attempts asks [`RetryAttempts`]; the loop itself only sends and
@@ -16,51 +16,51 @@ use std::time::Duration;
 use callboard_util::Instant;
 
 /// A call whose first attempt began longer ago is not tried again.
-pub const LONGEST: Duration = Duration::from_secs(15 * 60);
+pub const MAX_ELAPSED_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// An exponential pause begins with `FIRST`, grows by `GROWTH`, and is randomly changed by up to
 /// `SPREAD` of itself.
-const FIRST: Duration = Duration::from_millis(500);
-const GROWTH: f64 = 1.5;
-const SPREAD: f64 = 0.5;
+const INITIAL_DELAY: Duration = Duration::from_millis(500);
+const MULTIPLIER: f64 = 1.5;
+const JITTER: f64 = 0.5;
 
 /// A policy for failed calls.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RetryPolicy {
     /// The time between two attempts.
-    pub pause: RetryPause,
-    /// Attempts after the first one; `None`: no limit but [`LONGEST`].
-    pub most: Option<u32>,
+    pub backoff: RetryBackoff,
+    /// Attempts after the first one; `None`: no limit but [`MAX_ELAPSED_TIME`].
+    pub max_retries: Option<u32>,
     /// Which failures are tried again.
     pub matching: RetryMatcher,
 }
 
 /// The backoff: how long a call waits before its next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RetryPause {
+pub enum RetryBackoff {
     /// Always this long.
     Constant(Duration),
     /// Dapr's `exponential`: half a second at first, then 1.5 times the one before. Each varies by
     /// up to a half.
     Exponential {
         /// The pause grows no further. The random part comes on top.
-        longest: Duration,
+        max_delay: Duration,
     },
     /// A random time between zero and a limit that doubles with each retry.
     FullJitter {
         /// The limit before the first retry.
-        first: Duration,
+        initial_delay: Duration,
         /// The limit grows no further.
-        longest: Duration,
+        max_delay: Duration,
     },
 }
 
 impl RetryPolicy {
-    /// `most` more attempts, `pause` apart, after any failure.
-    pub const fn constant(most: u32, pause: Duration) -> Self {
+    /// `max_retries` more attempts, `delay` apart, after any failure.
+    pub const fn constant(max_retries: u32, delay: Duration) -> Self {
         Self {
-            pause: RetryPause::Constant(pause),
-            most: Some(most),
+            backoff: RetryBackoff::Constant(delay),
+            max_retries: Some(max_retries),
             matching: RetryMatcher {
                 http: None,
                 grpc: None,
@@ -68,49 +68,57 @@ impl RetryPolicy {
         }
     }
 
-    /// The pause after a failure that follows `made` retries, at most `left`; `None`: no attempt
-    /// follows. `random`: from 0 to 1. [`LONGEST`] does not count here.
-    pub fn pause_after(
+    /// The pause after a failure that follows `retries` retries, at most `remaining`; `None`: no attempt
+    /// follows. `random`: from 0 to 1. [`MAX_ELAPSED_TIME`] does not count here.
+    pub fn delay_after(
         &self,
-        made: u32,
+        retries: u32,
         failure: FailureKind,
-        left: Duration,
+        remaining: Duration,
         random: f64,
     ) -> Option<Duration> {
-        if self.most.is_some_and(|most| made >= most) || !self.matching.wants(failure) {
+        if self
+            .max_retries
+            .is_some_and(|max_retries| retries >= max_retries)
+            || !self.matching.should_retry(failure)
+        {
             return None;
         }
-        let pause = match self.pause {
-            RetryPause::Constant(pause) => pause,
-            RetryPause::Exponential { longest } => {
+        let delay = match self.backoff {
+            RetryBackoff::Constant(delay) => delay,
+            RetryBackoff::Exponential { max_delay } => {
                 // With more attempts than this it is the longest pause in any case.
-                let grown = FIRST.as_secs_f64() * GROWTH.powi(made.min(1_000) as i32);
-                let pause = grown.min(longest.as_secs_f64());
+                let grown =
+                    INITIAL_DELAY.as_secs_f64() * MULTIPLIER.powi(retries.min(1_000) as i32);
+                let delay = grown.min(max_delay.as_secs_f64());
                 Duration::from_secs_f64(
-                    pause * (1.0 - SPREAD + 2.0 * SPREAD * random.clamp(0.0, 1.0)),
+                    delay * (1.0 - JITTER + 2.0 * JITTER * random.clamp(0.0, 1.0)),
                 )
             }
-            RetryPause::FullJitter { first, longest } => {
-                let limit = first
-                    .saturating_mul(2_u32.saturating_pow(made))
-                    .min(longest)
-                    .min(left);
+            RetryBackoff::FullJitter {
+                initial_delay,
+                max_delay,
+            } => {
+                let limit = initial_delay
+                    .saturating_mul(2_u32.saturating_pow(retries))
+                    .min(max_delay)
+                    .min(remaining);
                 limit.mul_f64(random.clamp(0.0, 1.0))
             }
         };
-        Some(pause.min(left))
+        Some(delay.min(remaining))
     }
 }
 
 /// How a call has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
-    /// The status of the answer.
+    /// The status of the response.
     Http(u16),
     /// The code as received, known or not.
     Grpc(i32),
-    /// There was no answer.
-    NoAnswer,
+    /// There was no response.
+    NoResponse,
 }
 
 type StatusCodes = Vec<RangeInclusive<i32>>;
@@ -139,17 +147,17 @@ impl RetryMatcher {
     /// A part is no code or range, or is outside 100 to 599 for HTTP, or 0 to 16 for gRPC.
     pub fn parse(http: &str, grpc: &str) -> Result<Self, InvalidCode> {
         Ok(Self {
-            http: codes(http, 100..=599)?,
-            grpc: codes(grpc, 0..=16)?,
+            http: parse_codes(http, 100..=599)?,
+            grpc: parse_codes(grpc, 0..=16)?,
         })
     }
 
     /// Whether another attempt should follow this failure.
-    pub fn wants(&self, failure: FailureKind) -> bool {
+    pub fn should_retry(&self, failure: FailureKind) -> bool {
         let (codes, code) = match failure {
             FailureKind::Http(code) => (&self.http, i32::from(code)),
             FailureKind::Grpc(code) => (&self.grpc, code),
-            FailureKind::NoAnswer => return true,
+            FailureKind::NoResponse => return true,
         };
         codes
             .as_ref()
@@ -157,7 +165,7 @@ impl RetryMatcher {
     }
 }
 
-fn codes(list: &str, valid: RangeInclusive<i32>) -> Result<Option<StatusCodes>, InvalidCode> {
+fn parse_codes(list: &str, valid: RangeInclusive<i32>) -> Result<Option<StatusCodes>, InvalidCode> {
     let ranges = list
         .split(',')
         .filter(|part| !part.trim().is_empty())
@@ -188,7 +196,7 @@ pub struct RetryAttempts<'a> {
     retry: &'a RetryPolicy,
     began: Instant,
     /// Attempts after the first one.
-    made: u32,
+    retries: u32,
 }
 
 impl<'a> RetryAttempts<'a> {
@@ -197,13 +205,13 @@ impl<'a> RetryAttempts<'a> {
         Self {
             retry,
             began: now,
-            made: 0,
+            retries: 0,
         }
     }
 
     /// How many attempts there were after the first.
-    pub fn made(&self) -> u32 {
-        self.made
+    pub fn retries(&self) -> u32 {
+        self.retries
     }
 
     /// The pause before the next attempt, after one that failed; `None`: there is none. `random`:
@@ -212,18 +220,21 @@ impl<'a> RetryAttempts<'a> {
         self.next_within(Duration::MAX, failure, now, random)
     }
 
-    /// Like [`next`](Self::next), for a call that times out after `left`. The pause is not longer
+    /// Like [`next`](Self::next), for a call that times out after `remaining`. The pause is not longer
     /// than that.
     pub fn next_within(
         &mut self,
-        left: Duration,
+        remaining: Duration,
         failure: FailureKind,
         now: Instant,
         random: f64,
     ) -> Option<Duration> {
-        let pause = self.retry.pause_after(self.made, failure, left, random)?;
-        self.made += 1;
-        (now.saturating_since(self.began).saturating_add(pause) <= LONGEST).then_some(pause)
+        let delay = self
+            .retry
+            .delay_after(self.retries, failure, remaining, random)?;
+        self.retries += 1;
+        (now.saturating_since(self.began).saturating_add(delay) <= MAX_ELAPSED_TIME)
+            .then_some(delay)
     }
 }
 
@@ -262,10 +273,10 @@ impl RetryBudget {
     pub fn withdraw(&mut self, now: Instant) -> bool {
         self.add(now.saturating_since(self.counted_at));
         self.counted_at = now;
-        let Some(rest) = self.balance.checked_sub(Self::RETRY_COST) else {
+        let Some(balance) = self.balance.checked_sub(Self::RETRY_COST) else {
             return false;
         };
-        self.balance = rest;
+        self.balance = balance;
         true
     }
 
@@ -296,17 +307,17 @@ mod tests {
             ("200,400-500,501", FailureKind::Http(502), false),
             (",,", FailureKind::Http(502), true),
             ("500", FailureKind::Grpc(14), true),
-            ("500", FailureKind::NoAnswer, true),
+            ("500", FailureKind::NoResponse, true),
         ] {
             assert_eq!(
-                RetryMatcher::parse(http, "").unwrap().wants(failure),
+                RetryMatcher::parse(http, "").unwrap().should_retry(failure),
                 wanted,
                 "{http:?} {failure:?}"
             );
         }
         let grpc = RetryMatcher::parse("500-599", "1,2,5-7").unwrap();
         for (code, wanted) in [(1, true), (6, true), (14, false), (20, false), (-1, false)] {
-            assert_eq!(grpc.wants(FailureKind::Grpc(code)), wanted, "{code}");
+            assert_eq!(grpc.should_retry(FailureKind::Grpc(code)), wanted, "{code}");
         }
     }
 
@@ -334,19 +345,22 @@ mod tests {
     fn constant_pauses_end_with_the_last_attempt() {
         let retry = RetryPolicy::constant(2, secs(1.0));
         let mut attempts = RetryAttempts::new(&retry, T);
-        let next = |attempts: &mut RetryAttempts<'_>| attempts.next(FailureKind::NoAnswer, T, 0.5);
+        let next =
+            |attempts: &mut RetryAttempts<'_>| attempts.next(FailureKind::NoResponse, T, 0.5);
         assert_eq!(
             [(); 3].map(|()| next(&mut attempts)),
             [Some(secs(1.0)), Some(secs(1.0)), None]
         );
-        assert_eq!(attempts.made(), 2);
+        assert_eq!(attempts.retries(), 2);
     }
 
     #[test]
     fn exponential_pauses_grow_to_their_longest() {
         let retry = RetryPolicy {
-            pause: RetryPause::Exponential { longest: secs(1.0) },
-            most: None,
+            backoff: RetryBackoff::Exponential {
+                max_delay: secs(1.0),
+            },
+            max_retries: None,
             matching: RetryMatcher::default(),
         };
         let mut attempts = RetryAttempts::new(&retry, T);
@@ -368,24 +382,24 @@ mod tests {
 
     #[test]
     fn the_limit_of_full_jitter_doubles_up_to_its_longest_and_to_the_time_that_is_left() {
-        let pause = RetryPause::FullJitter {
-            first: secs(1.0),
-            longest: secs(6.0),
+        let pause = RetryBackoff::FullJitter {
+            initial_delay: secs(1.0),
+            max_delay: secs(6.0),
         };
         let retry = RetryPolicy {
-            pause,
-            most: None,
+            backoff: pause,
+            max_retries: None,
             matching: RetryMatcher::default(),
         };
         let mut attempts = RetryAttempts::new(&retry, T);
         for expected in [0.5, 1.0, 2.0, 3.0, 3.0] {
             assert_eq!(
-                attempts.next(FailureKind::NoAnswer, T, 0.5),
+                attempts.next(FailureKind::NoResponse, T, 0.5),
                 Some(secs(expected))
             );
         }
         assert_eq!(
-            attempts.next_within(secs(2.0), FailureKind::NoAnswer, T, 0.5),
+            attempts.next_within(secs(2.0), FailureKind::NoResponse, T, 0.5),
             Some(secs(1.0))
         );
     }
@@ -409,12 +423,12 @@ mod tests {
             pause in 0..20_000_u64, exponential: bool, random in 0.0..1.0, took in 1_000_000..60_000_000_u64,
         ) {
             let pause = Duration::from_millis(pause);
-            let pause = if exponential { RetryPause::Exponential { longest: pause } } else { RetryPause::Constant(pause) };
-            let retry = RetryPolicy { pause, most: None, matching: RetryMatcher::default() };
+            let pause = if exponential { RetryBackoff::Exponential { max_delay: pause } } else { RetryBackoff::Constant(pause) };
+            let retry = RetryPolicy { backoff: pause, max_retries: None, matching: RetryMatcher::default() };
             let (mut attempts, mut now) = (RetryAttempts::new(&retry, T), Instant(took));
-            while let Some(pause) = attempts.next(FailureKind::NoAnswer, now, random) {
+            while let Some(pause) = attempts.next(FailureKind::NoResponse, now, random) {
                 now = now.saturating_add(pause);
-                prop_assert!(now.saturating_since(T) <= LONGEST);
+                prop_assert!(now.saturating_since(T) <= MAX_ELAPSED_TIME);
                 now = now.saturating_add(Duration::from_micros(took));
             }
         }

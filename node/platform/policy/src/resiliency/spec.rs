@@ -41,7 +41,7 @@ pub struct TargetPolicies {
     /// From `circuitBreakerScope`.
     pub scope: BreakerScope,
     /// How many breakers are kept for it; `None`: the default.
-    pub breakers: Option<usize>,
+    pub max_breakers: Option<usize>,
 }
 
 /// Which actors share a breaker.

@@ -22,26 +22,26 @@ impl Script {
 }
 
 impl RepeatableCall for Script {
-    type Answer = Result<u16, BreakerRefusal>;
+    type Response = Result<u16, BreakerRefusal>;
 
     fn can_repeat(&self) -> bool {
         self.is_whole
     }
 
-    async fn attempt(&mut self) -> Self::Answer {
+    async fn attempt(&mut self) -> Self::Response {
         self.made += 1;
         Ok(self.codes[(self.made - 1).min(self.codes.len() - 1)])
     }
 
-    fn outcome(answer: &Self::Answer) -> AttemptOutcome {
-        match answer {
+    fn outcome(response: &Self::Response) -> AttemptOutcome {
+        match response {
             Ok(200) => AttemptOutcome::Succeeded,
             Ok(403) | Err(_) => AttemptOutcome::Refused,
             Ok(code) => AttemptOutcome::Failed(FailureKind::Http(*code)),
         }
     }
 
-    fn refused(&self, why: BreakerRefusal) -> Self::Answer {
+    fn refused(&self, why: BreakerRefusal) -> Self::Response {
         Err(why)
     }
 }
@@ -55,18 +55,16 @@ fn executors(target: serde_json::Value) -> PolicyExecutors {
         },
         "targets": {"apps": {"shop": target}}
     });
-    PolicyExecutors::new(ResiliencyPolicies::of([&crate::resiliency::read(
-        "r",
-        serde_json::from_value(spec).unwrap(),
-    )
-    .unwrap()]))
+    PolicyExecutors::new(ResiliencyPolicies::from_resources([
+        &crate::resiliency::read("r", serde_json::from_value(spec).unwrap()).unwrap(),
+    ]))
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_is_retried_until_it_succeeds_or_the_policy_allows_no_more() {
     let executors = executors(json!({"retry": "two"}));
-    let executor = executors.apps.of("shop").unwrap();
-    for (codes, answer, made) in [
+    let executor = executors.apps.get("shop").unwrap();
+    for (codes, response, made) in [
         (&[200][..], 200, 1),
         (&[500, 503, 200], 200, 3),
         (&[500, 501, 502, 200], 502, 3),
@@ -76,7 +74,7 @@ async fn a_call_is_retried_until_it_succeeds_or_the_policy_allows_no_more() {
         let mut call = Script::new(codes);
         assert_eq!(
             (executor.run("", &mut call).await, call.made),
-            (Ok(answer), made),
+            (Ok(response), made),
             "{codes:?}"
         );
     }
@@ -93,7 +91,7 @@ async fn a_call_is_retried_until_it_succeeds_or_the_policy_allows_no_more() {
 #[tokio::test(start_paused = true)]
 async fn an_open_breaker_ends_the_attempts_of_its_part_only() {
     let executors = executors(json!({"retry": "two", "circuitBreaker": "three"}));
-    let executor = executors.apps.of("shop").unwrap();
+    let executor = executors.apps.get("shop").unwrap();
     let mut failing = Script::new(&[500]);
     assert_eq!(executor.run("a", &mut failing).await, Ok(500));
     assert_eq!(
@@ -125,10 +123,10 @@ async fn an_open_breaker_ends_the_attempts_of_its_part_only() {
 #[tokio::test(start_paused = true)]
 async fn an_attempt_has_a_time_limit() {
     let executors = executors(json!({"timeout": "short"}));
-    let executor = executors.apps.of("shop").unwrap();
-    assert_eq!(executor.within(async { 7 }).await, Ok(7));
+    let executor = executors.apps.get("shop").unwrap();
+    assert_eq!(executor.with_timeout(async { 7 }).await, Ok(7));
     let late = executor
-        .within(std::future::pending::<()>())
+        .with_timeout(std::future::pending::<()>())
         .await
         .unwrap_err();
     assert_eq!(

@@ -7,7 +7,7 @@
 //! Sources: RFC 6750, section 2.1; RFC 7519, section 7.2; and Dapr's reference page "Bearer".
 
 use callboard_base::clock;
-use callboard_jwt::keys::{WebKey, named};
+use callboard_jwt::keys::{WebKey, find_by_id};
 use callboard_jwt::{SignedToken, TokenHeader};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
@@ -17,7 +17,7 @@ use super::component::MiddlewareSettings;
 use super::issuer_keys::IssuerKeys;
 
 /// By how many seconds the issuer's clock may differ.
-const SKEW: i64 = 5 * 60;
+const MAX_CLOCK_SKEW: i64 = 5 * 60;
 /// The latest `exp`, in the year 262142. A larger number is no time in seconds.
 const LAST_SECOND: f64 = 8_210_266_876_799.0;
 
@@ -57,22 +57,22 @@ enum BearerAudience {
 
 impl BearerCheck {
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
-        let given = |name: &str| settings.get(name).filter(|value| !value.is_empty());
-        let issuer = given("issuer")
-            .or(given("issuerURL"))
+        let setting = |name: &str| settings.get(name).filter(|value| !value.is_empty());
+        let issuer = setting("issuer")
+            .or(setting("issuerURL"))
             .ok_or("metadata property 'issuer' is required")?;
-        let audience = given("audience")
-            .or(given("clientID"))
+        let audience = setting("audience")
+            .or(setting("clientID"))
             .ok_or("metadata property 'audience' is required")?;
         Ok(Self {
             audience: audience.to_owned(),
-            keys: IssuerKeys::new(issuer, given("jwksURL"))?,
+            keys: IssuerKeys::new(issuer, setting("jwksURL"))?,
         })
     }
 
-    /// The error is the status of the answer.
+    /// The error is the status of the response.
     pub async fn check(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
-        let token = token_in(headers).ok_or(StatusCode::UNAUTHORIZED)?;
+        let token = parse_bearer_token(headers).ok_or(StatusCode::UNAUTHORIZED)?;
         let keys = self
             .keys
             .current(token.header.kid.as_deref(), clock::monotonic)
@@ -88,26 +88,26 @@ impl BearerCheck {
     /// `now`: in seconds since the Unix epoch.
     fn accepts(&self, token: &BearerToken<'_>, keys: &[WebKey], now: i64) -> bool {
         let TokenHeader { alg, kid, crit, .. } = &token.header;
-        let is_signed = named(keys, kid.as_deref()).any(|key| token.is_signed_by(alg, key));
+        let is_signed = find_by_id(keys, kid.as_deref()).any(|key| token.is_signed_by(alg, key));
         // This reader knows no critical extension.
-        is_signed && crit.is_none() && self.fits(&token.claims, now)
+        is_signed && crit.is_none() && self.accepts_claims(&token.claims, now)
     }
 
-    fn fits(&self, claims: &BearerClaims, now: i64) -> bool {
+    fn accepts_claims(&self, claims: &BearerClaims, now: i64) -> bool {
         let audiences = match &claims.aud {
-            BearerAudience::One(one) => std::slice::from_ref(one),
+            BearerAudience::One(audience) => std::slice::from_ref(audience),
             BearerAudience::Several(all) => all.as_slice(),
         };
         claims.iss == self.keys.issuer
             && audiences.contains(&self.audience)
             && claims.exp <= LAST_SECOND
-            && now - SKEW < claims.exp as i64
-            && claims.nbf.max(claims.iat) as i64 <= now + SKEW
+            && now - MAX_CLOCK_SKEW < claims.exp as i64
+            && claims.nbf.max(claims.iat) as i64 <= now + MAX_CLOCK_SKEW
     }
 }
 
 /// A request with two such headers has no token: the app might read the one that was not checked.
-fn token_in(headers: &HeaderMap) -> Option<BearerToken<'_>> {
+fn parse_bearer_token(headers: &HeaderMap) -> Option<BearerToken<'_>> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (scheme, token) = values.next()?.to_str().ok()?.split_once(' ')?;
     if values.next().is_some() || !scheme.eq_ignore_ascii_case("bearer") {

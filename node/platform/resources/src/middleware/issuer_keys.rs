@@ -1,7 +1,7 @@
 //! The public keys with which an issuer signs its tokens.
 //!
 //! The [`KeyCache`] says when they are fetched. Clients cannot cause more than one fetch in each
-//! [`KeyCache::PAUSE`], even if they leave early.
+//! [`KeyCache::MIN_FETCH_INTERVAL`], even if they leave early.
 //!
 //! Source: OpenID Connect Discovery 1.0, section 4.
 
@@ -16,7 +16,7 @@ use callboard_http::client::http1::{Http1Pool, HttpExchange, OPEN, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_jwt::KeyCache;
-use callboard_jwt::keys::{WebKey, key_set};
+use callboard_jwt::keys::{WebKey, parse_key_set};
 use callboard_util::Instant;
 use callboard_util::work::parse_json;
 use http::header::{HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// After this time the keys are fetched again, as in Dapr.
-const FRESH: Duration = Duration::from_secs(10 * 60);
+const REFRESH_AFTER: Duration = Duration::from_secs(10 * 60);
 /// The time for one fetch, with discovery and redirects.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DOCUMENT: u64 = 1 << 20;
@@ -34,14 +34,14 @@ const MAX_REDIRECTS: usize = 3;
 const CONNECTION: PoolLimits = PoolLimits {
     connections: 1,
     idle: 1,
-    idle_for: KeyCache::PAUSE,
+    idle_timeout: KeyCache::MIN_FETCH_INTERVAL,
     head: 64 << 10,
 };
 
 type FetchedKeys = Pin<Box<dyn Future<Output = Result<Vec<WebKey>, String>> + Send>>;
 
 struct KeyFetch {
-    begun: Instant,
+    started_at: Instant,
     keys: FetchedKeys,
 }
 
@@ -63,14 +63,14 @@ impl fmt::Debug for IssuerKeys {
 
 impl IssuerKeys {
     pub(crate) fn new(issuer: &str, url: Option<&str>) -> Result<Self, String> {
-        let url = url.map(url_of).transpose()?;
+        let url = url.map(parse_url).transpose()?;
         if url.is_none() {
-            discovery_of(issuer)?;
+            discovery_url(issuer)?;
         }
         Ok(Self {
             issuer: issuer.to_owned(),
             url,
-            cache: KeyCache::new(FRESH),
+            cache: KeyCache::new(REFRESH_AFTER),
             running: Mutex::new(None),
         })
     }
@@ -86,25 +86,25 @@ impl IssuerKeys {
 
     async fn fetch(&self, now: Instant) -> Option<Vec<WebKey>> {
         let mut running = self.running.lock().await;
-        // The answer to a fetch that was left long ago may be out of date.
-        running.take_if(|fetch| now.saturating_since(fetch.begun) >= TIMEOUT);
+        // The response to a fetch that was left long ago may be out of date.
+        running.take_if(|fetch| now.saturating_since(fetch.started_at) >= TIMEOUT);
         let start = || KeyFetch {
-            begun: now,
-            keys: Box::pin(fetch_in_time(self.issuer.clone(), self.url.clone())),
+            started_at: now,
+            keys: Box::pin(fetch_with_timeout(self.issuer.clone(), self.url.clone())),
         };
         let fetched = running.get_or_insert_with(start).keys.as_mut().await;
         *running = None;
-        if let Err(why) = &fetched {
+        if let Err(error) = &fetched {
             tracing::warn!(
                 issuer = self.issuer,
-                "the keys for bearer tokens cannot be fetched: {why}"
+                "the keys for bearer tokens cannot be fetched: {error}"
             );
         }
         fetched.ok()
     }
 }
 
-async fn fetch_in_time(issuer: String, url: Option<Uri>) -> Result<Vec<WebKey>, String> {
+async fn fetch_with_timeout(issuer: String, url: Option<Uri>) -> Result<Vec<WebKey>, String> {
     tokio::time::timeout(TIMEOUT, fetch_keys(&issuer, url))
         .await
         .map_err(|_| "no answer in time".to_owned())?
@@ -114,53 +114,53 @@ async fn fetch_keys(issuer: &str, url: Option<Uri>) -> Result<Vec<WebKey>, Strin
     let url = match url {
         Some(url) => url,
         None => {
-            let found = document(discovery_of(issuer)?).await?;
-            if found["issuer"].as_str() != Some(issuer) {
+            let discovery = fetch_json(discovery_url(issuer)?).await?;
+            if discovery["issuer"].as_str() != Some(issuer) {
                 return Err(format!(
                     "the discovery document is of the issuer {}",
-                    found["issuer"]
+                    discovery["issuer"]
                 ));
             }
-            url_of(
-                found["jwks_uri"]
+            parse_url(
+                discovery["jwks_uri"]
                     .as_str()
                     .ok_or("the discovery document has no jwks_uri")?,
             )?
         }
     };
-    key_set(&document(url).await?).ok_or_else(|| "the answer is not a key set".to_owned())
+    parse_key_set(&fetch_json(url).await?).ok_or_else(|| "the answer is not a key set".to_owned())
 }
 
-fn discovery_of(issuer: &str) -> Result<Uri, String> {
-    url_of(&format!(
+fn discovery_url(issuer: &str) -> Result<Uri, String> {
+    parse_url(&format!(
         "{}/.well-known/openid-configuration",
         issuer.trim_end_matches('/')
     ))
 }
 
-fn url_of(text: &str) -> Result<Uri, String> {
-    let is_whole =
+fn parse_url(text: &str) -> Result<Uri, String> {
+    let is_absolute =
         |url: &Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some();
     text.parse::<Uri>()
         .ok()
-        .filter(is_whole)
+        .filter(is_absolute)
         .ok_or_else(|| format!("{text:?} is not a URL with http or https"))
 }
 
 /// Reads a JSON document. A redirect never leads from `https` to `http`.
-async fn document(mut url: Uri) -> Result<Value, String> {
+async fn fetch_json(mut url: Uri) -> Result<Value, String> {
     for _ in 0..=MAX_REDIRECTS {
         let (head, body) = get(&url)
             .await
-            .map_err(|why| format!("{url}: {why}"))?
+            .map_err(|error| format!("{url}: {error}"))?
             .into_parts();
         if head.status == StatusCode::OK {
             let bytes = body
                 .collect(MAX_DOCUMENT)
                 .await
-                .map_err(|why| format!("{url}: {why}"))?;
+                .map_err(|error| format!("{url}: {error}"))?;
             let bytes = bytes.ok_or_else(|| format!("{url}: the answer is too large"))?;
-            return parse_json(&bytes).map_err(|why| format!("{url}: {why}"));
+            return parse_json(&bytes).map_err(|error| format!("{url}: {error}"));
         }
         let location = head
             .headers
@@ -171,9 +171,9 @@ async fn document(mut url: Uri) -> Result<Value, String> {
         };
         let next = match (url.scheme(), url.authority()) {
             (Some(scheme), Some(host)) if location.starts_with('/') => {
-                url_of(&format!("{scheme}://{host}{location}"))?
+                parse_url(&format!("{scheme}://{host}{location}"))?
             }
-            (_, _) => url_of(location)?,
+            (_, _) => parse_url(location)?,
         };
         if is_secure(&url) && !is_secure(&next) {
             return Err(format!("{url}: a redirect leads to a URL without TLS"));
@@ -189,7 +189,7 @@ fn is_secure(url: &Uri) -> bool {
 
 async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
     let host = url.host().unwrap_or_default();
-    let (tls, usual_port) = if is_secure(url) {
+    let (tls, default_port) = if is_secure(url) {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
         (
             Some(TlsTarget {
@@ -204,7 +204,7 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
     let authority = url
         .port_u16()
         .map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
-    let port = url.port_u16().unwrap_or(usual_port);
+    let port = url.port_u16().unwrap_or(default_port);
     let address = ServerAddress {
         host: host.to_owned(),
         port,
@@ -217,7 +217,7 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
         .query()
         .map(|query| format!("?{query}"))
         .unwrap_or_default();
-    let origin = if route.told_proxy().is_some() {
+    let origin = if route.absolute_form_proxy().is_some() {
         format!("http://{authority}")
     } else {
         String::new()
@@ -227,7 +227,7 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
         .header(USER_AGENT, "callboard")
         .body(Body::empty())?;
     if let Some(credentials) = route
-        .told_proxy()
+        .absolute_form_proxy()
         .and_then(|proxy| proxy.credentials.clone())
     {
         request
@@ -248,7 +248,7 @@ mod tests {
     async fn a_slow_fetch_goes_on_after_its_client_has_left() {
         let keys = IssuerKeys::new("http://127.0.0.1:1", None).unwrap();
         *keys.running.lock().await = Some(KeyFetch {
-            begun: Instant::ZERO,
+            started_at: Instant::ZERO,
             keys: Box::pin(async { Ok(Vec::new()) }),
         });
         assert!(
@@ -263,20 +263,20 @@ mod tests {
         let server = App::plain().await;
         let issuer = format!("http://{}", server.address);
         let discovery = serde_json::json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")});
-        server.answers(
+        server.respond_with(
             "/.well-known/openid-configuration",
             200,
             &discovery.to_string(),
         );
-        server.answers("/keys", 200, r#"{"keys": [7, {"kid": "a"}]}"#);
+        server.respond_with("/keys", 200, r#"{"keys": [7, {"kid": "a"}]}"#);
         let keys = IssuerKeys::new(&issuer, None).unwrap();
         let at = |time: Duration| move || Instant::ZERO.saturating_add(time);
         for (id, time, fetches) in [
             ("a", Duration::ZERO, 1),
-            ("unknown", KeyCache::PAUSE / 2, 1),
-            ("a", KeyCache::PAUSE, 1),
-            ("unknown", KeyCache::PAUSE, 2),
-            ("a", FRESH * 2, 3),
+            ("unknown", KeyCache::MIN_FETCH_INTERVAL / 2, 1),
+            ("a", KeyCache::MIN_FETCH_INTERVAL, 1),
+            ("unknown", KeyCache::MIN_FETCH_INTERVAL, 2),
+            ("a", REFRESH_AFTER * 2, 3),
         ] {
             let found = keys
                 .current(Some(id), at(time))
@@ -295,12 +295,12 @@ mod tests {
         );
         server.stop().await;
         assert!(
-            keys.current(Some("a"), at(KeyCache::USABLE))
+            keys.current(Some("a"), at(KeyCache::MAX_AGE))
                 .await
                 .is_some()
         );
         assert!(
-            keys.current(Some("a"), at(KeyCache::USABLE * 2))
+            keys.current(Some("a"), at(KeyCache::MAX_AGE * 2))
                 .await
                 .is_none()
         );

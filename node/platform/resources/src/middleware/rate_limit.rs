@@ -62,29 +62,30 @@ impl ClientRates {
         let key = self
             .hasher
             .hash_one((client, clean(&decode_fully(path)).trim_end_matches('/')));
-        let full = self.per_second.max(1.0).floor();
+        let capacity = self.per_second.max(1.0).floor();
         let mut buckets = self.buckets.lock();
         if buckets.len() >= MAX_BUCKETS && !buckets.contains(&key) {
             buckets.pop_lru();
         }
-        let (left, counted) = buckets.get_or_insert_mut(key, || (full, now));
-        *left = full.min(*left + now.saturating_since(*counted).as_secs_f64() * self.per_second);
-        *counted = now.max(*counted);
-        if *left < 1.0 {
+        let (tokens, refilled_at) = buckets.get_or_insert_mut(key, || (capacity, now));
+        *tokens = capacity
+            .min(*tokens + now.saturating_since(*refilled_at).as_secs_f64() * self.per_second);
+        *refilled_at = now.max(*refilled_at);
+        if *tokens < 1.0 {
             return None;
         }
-        *left -= 1.0;
-        Some(*left as u64)
+        *tokens -= 1.0;
+        Some(*tokens as u64)
     }
 
     /// Adds the headers that tell a client its limit.
-    pub fn describe(&self, left: Option<u64>, headers: &mut HeaderMap) {
+    pub fn add_headers(&self, remaining: Option<u64>, headers: &mut HeaderMap) {
         for (name, text) in [
             ("x-rate-limit-limit", format!("{:.2}", self.per_second)),
             ("x-rate-limit-duration", "1".to_owned()),
             ("ratelimit-limit", self.per_second.round().to_string()),
             ("ratelimit-reset", "1".to_owned()),
-            ("ratelimit-remaining", left.unwrap_or(0).to_string()),
+            ("ratelimit-remaining", remaining.unwrap_or(0).to_string()),
         ] {
             if let Ok(value) = HeaderValue::try_from(text) {
                 headers.insert(HeaderName::from_static(name), value);
@@ -94,7 +95,7 @@ impl ClientRates {
 }
 
 /// The client of a request. All IPv6 addresses of one /64 network are one client.
-pub(super) fn client_of(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
+pub(super) fn client_key(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
     let header = |name: &str| {
         headers
             .get_all(name)
@@ -106,11 +107,11 @@ pub(super) fn client_of(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
             .next()
             .map(str::trim)
     };
-    let named = ["x-forwarded-for", "x-real-ip"]
+    let forwarded = ["x-forwarded-for", "x-real-ip"]
         .into_iter()
         .filter_map(header)
         .find(|text| !text.is_empty());
-    match named
+    match forwarded
         .map_or(peer, |text| text.parse().ok())
         .map(|address| address.to_canonical())
     {
@@ -118,7 +119,7 @@ pub(super) fn client_of(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
         Some(IpAddr::V6(address)) => {
             Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).to_string()
         }
-        None => named.unwrap_or_default().to_owned(),
+        None => forwarded.unwrap_or_default().to_owned(),
     }
 }
 
@@ -181,7 +182,7 @@ mod tests {
                 HeaderName::from_static(name),
                 HeaderValue::from_static(value),
             )]);
-            assert_eq!(client_of(&headers, Some([127, 0, 0, 1].into())), client);
+            assert_eq!(client_key(&headers, Some([127, 0, 0, 1].into())), client);
         }
     }
 }

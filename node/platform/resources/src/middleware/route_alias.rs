@@ -12,12 +12,12 @@ use regex::Regex;
 
 use super::component::MiddlewareSettings;
 
-const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
+const QUERY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-const IN_PATH: &AsciiSet = &IN_QUERY
+const PATH_ESCAPES: &AsciiSet = &QUERY_ESCAPES
     .remove(b'/')
     .remove(b':')
     .remove(b'@')
@@ -63,7 +63,7 @@ impl RouteAliases {
         let Some(target) = self
             .0
             .iter()
-            .find_map(|alias| alias.target_of(&path, uri.query()))
+            .find_map(|alias| alias.rewrite(&path, uri.query()))
         else {
             return;
         };
@@ -79,51 +79,54 @@ impl RouteAliases {
 
 impl RouteAlias {
     fn new(route: &str, target: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("the route {route:?} {why}");
+        let invalid = |reason: &str| format!("the route {route:?} {reason}");
         if !route.starts_with('/') || !target.starts_with('/') {
-            return Err(wrong("and its target must begin with a slash"));
+            return Err(invalid("and its target must begin with a slash"));
         }
         let (mut pattern, mut variables, mut rest) = (String::new(), Vec::new(), route);
         while let Some((literal, after)) = rest.split_once('{') {
             let mut depth = 1;
-            let closes = |letter: char| {
-                depth += i32::from(letter == '{') - i32::from(letter == '}');
+            let closes = |character: char| {
+                depth += i32::from(character == '{') - i32::from(character == '}');
                 depth == 0
             };
             let end = after
                 .find(closes)
-                .ok_or_else(|| wrong("has a brace that is not closed"))?;
-            let (name, form) = after[..end]
+                .ok_or_else(|| invalid("has a brace that is not closed"))?;
+            let (name, expression) = after[..end]
                 .split_once(':')
                 .unwrap_or((&after[..end], "[^/]+"));
             pattern.push_str(&format!(
-                "{}(?P<v{}>{form})",
+                "{}(?P<v{}>{expression})",
                 regex::escape(literal),
                 variables.len()
             ));
-            variables.push(utf8_percent_encode(name, IN_QUERY).to_string());
+            variables.push(utf8_percent_encode(name, QUERY_ESCAPES).to_string());
             rest = &after[end + 1..];
         }
         let pattern = Regex::new(&format!("^{pattern}{}$", regex::escape(rest)))
-            .map_err(|_| wrong("has a regular expression that is not valid"))?;
+            .map_err(|_| invalid("has a regular expression that is not valid"))?;
         Ok(Self {
             pattern,
             variables,
-            target: utf8_percent_encode(target, IN_PATH).to_string(),
+            target: utf8_percent_encode(target, PATH_ESCAPES).to_string(),
         })
     }
 
     /// The path and query that a request gets. `None`: the route does not fit.
-    fn target_of(&self, path: &str, query: Option<&str>) -> Option<String> {
-        let found = self.pattern.captures(path)?;
+    fn rewrite(&self, path: &str, query: Option<&str>) -> Option<String> {
+        let captures = self.pattern.captures(path)?;
         let mut pairs: Vec<String> = query
             .filter(|query| !query.is_empty())
             .map(str::to_owned)
             .into_iter()
             .collect();
-        for (at, name) in self.variables.iter().enumerate() {
-            let value = found.name(&format!("v{at}"))?.as_str();
-            pairs.push(format!("{name}={}", utf8_percent_encode(value, IN_QUERY)));
+        for (index, name) in self.variables.iter().enumerate() {
+            let value = captures.name(&format!("v{index}"))?.as_str();
+            pairs.push(format!(
+                "{name}={}",
+                utf8_percent_encode(value, QUERY_ESCAPES)
+            ));
         }
         Some(if pairs.is_empty() {
             self.target.clone()

@@ -40,10 +40,10 @@ fn a_resource_is_read_with_defaults_for_what_it_leaves_out() {
     );
     assert_eq!(
         (
-            resource.retries["plain"].pause,
-            resource.retries["plain"].most
+            resource.retries["plain"].backoff,
+            resource.retries["plain"].max_retries
         ),
-        (RetryPause::Constant(secs(5)), None)
+        (RetryBackoff::Constant(secs(5)), None)
     );
     assert_eq!(
         resource.retries["three"],
@@ -51,8 +51,13 @@ fn a_resource_is_read_with_defaults_for_what_it_leaves_out() {
     );
     let growing = &resource.retries["growing"];
     assert_eq!(
-        (growing.pause, growing.most),
-        (RetryPause::Exponential { longest: secs(15) }, None)
+        (growing.backoff, growing.max_retries),
+        (
+            RetryBackoff::Exponential {
+                max_delay: secs(15)
+            },
+            None
+        )
     );
     let wanted = [
         FailureKind::Http(429),
@@ -61,7 +66,7 @@ fn a_resource_is_read_with_defaults_for_what_it_leaves_out() {
         FailureKind::Grpc(14),
     ];
     assert_eq!(
-        wanted.map(|failure| growing.matching.wants(failure)),
+        wanted.map(|failure| growing.matching.should_retry(failure)),
         [true, false, true, false]
     );
     assert_eq!(resource.breakers["plain"], BreakerSettings::default());
@@ -69,9 +74,9 @@ fn a_resource_is_read_with_defaults_for_what_it_leaves_out() {
     assert_eq!(
         resource.breakers["own"],
         BreakerSettings {
-            tries: 2,
+            trial_calls: 2,
             interval: secs(8),
-            pause: secs(45),
+            open_duration: secs(45),
             trip
         }
     );
@@ -145,9 +150,9 @@ fn a_named_target_has_its_own_policies_and_others_the_default_ones() {
     let second = read(
         json!({"policies": {"timeouts": {"short": "2s"}, "retries": {"of-another-file": {"maxRetries": 7}}}}),
     );
-    let policies = ResiliencyPolicies::of([&first.unwrap(), &second.unwrap()]);
-    let most = |rule: &ResiliencyRule| rule.retry.as_ref().and_then(|retry| retry.most);
-    let shop = policies.apps.of("shop").unwrap();
+    let policies = ResiliencyPolicies::from_resources([&first.unwrap(), &second.unwrap()]);
+    let most = |rule: &ResiliencyRule| rule.retry.as_ref().and_then(|retry| retry.max_retries);
+    let shop = policies.apps.get("shop").unwrap();
     assert_eq!(
         (
             shop.target.as_str(),
@@ -157,11 +162,11 @@ fn a_named_target_has_its_own_policies_and_others_the_default_ones() {
         ),
         ("app_shop", true, Some(secs(2)), Some(7))
     );
-    let bare = policies.apps.of("bare").unwrap();
+    let bare = policies.apps.get("bare").unwrap();
     assert!(
         bare.is_named && bare.timeout.is_none() && bare.retry.is_none() && bare.breaker.is_none()
     );
-    let other = policies.apps.of("other").unwrap();
+    let other = policies.apps.get("other").unwrap();
     assert_eq!(
         (
             other.target.as_str(),
@@ -172,13 +177,13 @@ fn a_named_target_has_its_own_policies_and_others_the_default_ones() {
         ("app", false, Some(secs(30)), Some(2))
     );
     assert_eq!(other.breaker, Some(BreakerSettings::default()));
-    let cat = policies.actors.of("cat").unwrap();
+    let cat = policies.actors.get("cat").unwrap();
     assert_eq!(
         (cat.timeout, most(cat), cat.scope),
         (None, None, BreakerScope::Id)
     );
     assert!(cat.breaker.is_some());
-    let dog = policies.actors.of("dog").unwrap();
+    let dog = policies.actors.get("dog").unwrap();
     assert_eq!(
         (dog.timeout, most(dog), dog.scope),
         (Some(secs(3)), Some(1), BreakerScope::Type)
@@ -191,8 +196,8 @@ fn without_default_policies_other_targets_have_none() {
     let resource = read(
         json!({"policies": {"timeouts": {"DefaultComponentTimeoutPolicy": "1s"}}, "targets": {"apps": {"a": {}}}}),
     );
-    let policies = ResiliencyPolicies::of([&resource.unwrap()]);
-    assert!(policies.apps.of("b").is_none() && policies.actors.of("b").is_none());
+    let policies = ResiliencyPolicies::from_resources([&resource.unwrap()]);
+    assert!(policies.apps.get("b").is_none() && policies.actors.get("b").is_none());
     assert_eq!(policies.lookup_retry, DEFAULT_LOOKUP_RETRY);
 }
 
@@ -200,10 +205,13 @@ fn without_default_policies_other_targets_have_none() {
 fn the_built_in_search_for_an_app_can_be_changed_but_not_below_three_tries() {
     for (most, expected) in [(json!(1), Some(3)), (json!(9), Some(9)), (json!(-1), None)] {
         let spec = json!({"policies": {"retries": {"DaprBuiltInServiceRetries": {"duration": "10ms", "maxRetries": most}}}});
-        let policies = ResiliencyPolicies::of([&read(spec).unwrap()]);
+        let policies = ResiliencyPolicies::from_resources([&read(spec).unwrap()]);
         assert_eq!(
-            (policies.lookup_retry.pause, policies.lookup_retry.most),
-            (RetryPause::Constant(Duration::from_millis(10)), expected)
+            (
+                policies.lookup_retry.backoff,
+                policies.lookup_retry.max_retries
+            ),
+            (RetryBackoff::Constant(Duration::from_millis(10)), expected)
         );
     }
 }
@@ -220,16 +228,16 @@ fn a_component_has_its_own_policies_or_the_closest_defaults_in_each_direction() 
     }));
     let ResiliencyPolicies {
         inbound, outbound, ..
-    } = ResiliencyPolicies::of([&resource.unwrap()]);
-    let named = [outbound.of_pubsub("bus"), inbound.of_pubsub("bus")];
+    } = ResiliencyPolicies::from_resources([&resource.unwrap()]);
+    let named = [outbound.for_pubsub("bus"), inbound.for_pubsub("bus")];
     assert_eq!(
         named.map(|rule| rule.unwrap().timeout),
         [Some(secs(1)), None]
     );
     let others = [
-        inbound.of_pubsub("other"),
-        inbound.of_binding("other"),
-        outbound.of_pubsub("other"),
+        inbound.for_pubsub("other"),
+        inbound.for_binding("other"),
+        outbound.for_pubsub("other"),
     ];
     assert_eq!(
         others.map(|rule| rule.unwrap().timeout),

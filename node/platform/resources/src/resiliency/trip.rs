@@ -56,9 +56,9 @@ pub struct Error {
 /// The kind of an expression's value, which does not depend on the counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ValueKind {
-    Truth,
-    Whole,
-    Real,
+    Bool,
+    Int,
+    Double,
 }
 
 /// Reads an expression such as `consecutiveFailures > 5`.
@@ -76,39 +76,41 @@ pub fn compile(text: &str) -> Result<TripCondition, Error> {
         return Err(failed(format!("it is longer than {MAX_LENGTH} bytes")));
     }
     let mut tree =
-        parse(text).or_else(|why| parse(&in_strict_syntax(text)).map_err(|_| failed(why)))?;
-    if check(&mut tree).map_err(failed)? != ValueKind::Truth {
+        parse(text).or_else(|why| parse(&to_strict_syntax(text)).map_err(|_| failed(why)))?;
+    if type_check(&mut tree).map_err(failed)? != ValueKind::Bool {
         return Err(failed(
             "its value is a number, not true or false".to_owned(),
         ));
     }
-    Ok(TripCondition::new(text, move |counts| holds(&tree, counts)))
+    Ok(TripCondition::new(text, move |counts| {
+        evaluate(&tree, counts)
+    }))
 }
 
 fn parse(text: &str) -> Result<IdedExpr, String> {
     Parser::new()
         .max_recursion_depth(MAX_DEPTH)
         .parse(text)
-        .map_err(|found| {
-            let why = found
+        .map_err(|failure| {
+            let message = failure
                 .errors
                 .into_iter()
                 .next()
                 .map(|first| first.msg)
                 .unwrap_or_default();
-            format!("it is not CEL with at most {MAX_DEPTH} levels: {why}")
+            format!("it is not CEL with at most {MAX_DEPTH} levels: {message}")
         })
 }
 
 /// Rewrites two forms that the grammar of CEL lacks: `5.`, and `a ? b ? c : d : e`.
-fn in_strict_syntax(text: &str) -> String {
+fn to_strict_syntax(text: &str) -> String {
     BARE_POINT
         .replace_all(text, "${1}0${2}")
         .replace('?', "?(")
         .replace(':', "):")
 }
 
-fn holds(tree: &IdedExpr, counts: &BreakerCounts) -> bool {
+fn evaluate(tree: &IdedExpr, counts: &BreakerCounts) -> bool {
     let mut context = Context::with_env(FUNCTIONS.clone());
     for (name, count) in COUNTS {
         context.add_variable_from_value(name, Value::Int(count(counts).into()));
@@ -122,11 +124,11 @@ fn holds(tree: &IdedExpr, counts: &BreakerCounts) -> bool {
 }
 
 /// Checks names and types. It adds `double()` where arithmetic mixes whole and real numbers.
-fn check(node: &mut IdedExpr) -> Result<ValueKind, String> {
+fn type_check(node: &mut IdedExpr) -> Result<ValueKind, String> {
     match &mut node.expr {
-        Expr::Literal(LiteralValue::Boolean(_)) => Ok(ValueKind::Truth),
-        Expr::Literal(LiteralValue::Int(_)) => Ok(ValueKind::Whole),
-        Expr::Literal(LiteralValue::Double(_)) => Ok(ValueKind::Real),
+        Expr::Literal(LiteralValue::Boolean(_)) => Ok(ValueKind::Bool),
+        Expr::Literal(LiteralValue::Int(_)) => Ok(ValueKind::Int),
+        Expr::Literal(LiteralValue::Double(_)) => Ok(ValueKind::Double),
         Expr::Ident(name) => {
             let known = COUNTS.map(|(name, _)| name);
             if !known.contains(&name.as_str()) {
@@ -135,9 +137,9 @@ fn check(node: &mut IdedExpr) -> Result<ValueKind, String> {
                     known.join(", ")
                 ));
             }
-            Ok(ValueKind::Whole)
+            Ok(ValueKind::Int)
         }
-        Expr::Call(call) if call.target.is_none() => check_call(call),
+        Expr::Call(call) if call.target.is_none() => type_check_call(call),
         Expr::Call(_)
         | Expr::Comprehension(_)
         | Expr::List(_)
@@ -149,46 +151,47 @@ fn check(node: &mut IdedExpr) -> Result<ValueKind, String> {
     }
 }
 
-fn check_call(call: &mut CallExpr) -> Result<ValueKind, String> {
-    use ValueKind::{Real, Truth, Whole};
+fn type_check_call(call: &mut CallExpr) -> Result<ValueKind, String> {
+    use ValueKind::{Bool, Double, Int};
 
     let kinds = call
         .args
         .iter_mut()
-        .map(check)
+        .map(type_check)
         .collect::<Result<Vec<_>, _>>()?;
     let operator = call.func_name.trim_matches('_');
     match (call.func_name.as_str(), kinds.as_slice()) {
-        (LOGICAL_NOT, [Truth])
-        | (LOGICAL_OR | LOGICAL_AND | EQUALS | NOT_EQUALS, [Truth, Truth]) => Ok(Truth),
+        (LOGICAL_NOT, [Bool]) | (LOGICAL_OR | LOGICAL_AND | EQUALS | NOT_EQUALS, [Bool, Bool]) => {
+            Ok(Bool)
+        }
         (LOGICAL_NOT, _) => Err("! needs true or false, not a number".to_owned()),
         (LOGICAL_OR | LOGICAL_AND, _) => {
             Err(format!("{operator} needs true or false on both sides"))
         }
-        (CONDITIONAL, [Truth, one, other]) if one == other => Ok(*one),
-        (CONDITIONAL, [Truth, ..]) => {
+        (CONDITIONAL, [Bool, then_kind, else_kind]) if then_kind == else_kind => Ok(*then_kind),
+        (CONDITIONAL, [Bool, ..]) => {
             Err("the values before and after : are of two kinds".to_owned())
         }
         (CONDITIONAL, _) => Err("there is no condition before ?".to_owned()),
-        (NEGATE | "int" | "double", [Truth]) => {
+        (NEGATE | "int" | "double", [Bool]) => {
             Err("a number is needed, not true or false".to_owned())
         }
         (NEGATE, [kind]) => Ok(*kind),
-        ("int", [_]) | (ADD | SUBSTRACT | MULTIPLY | DIVIDE | MODULO, [Whole, Whole]) => Ok(Whole),
-        ("double", [_]) => Ok(Real),
-        (_, [Truth, _] | [_, Truth]) => Err(format!("{operator} needs numbers on both sides")),
-        (EQUALS | NOT_EQUALS | LESS | LESS_EQUALS | GREATER | GREATER_EQUALS, _) => Ok(Truth),
+        ("int", [_]) | (ADD | SUBSTRACT | MULTIPLY | DIVIDE | MODULO, [Int, Int]) => Ok(Int),
+        ("double", [_]) => Ok(Double),
+        (_, [Bool, _] | [_, Bool]) => Err(format!("{operator} needs numbers on both sides")),
+        (EQUALS | NOT_EQUALS | LESS | LESS_EQUALS | GREATER | GREATER_EQUALS, _) => Ok(Bool),
         (MODULO, _) => Err("% needs whole numbers".to_owned()),
         (ADD | SUBSTRACT | MULTIPLY | DIVIDE, _) => {
-            if let Some(whole) = kinds.iter().position(|kind| *kind == Whole) {
-                let args = vec![std::mem::take(&mut call.args[whole])];
-                call.args[whole].expr = Expr::Call(CallExpr {
+            if let Some(int_index) = kinds.iter().position(|kind| *kind == Int) {
+                let args = vec![std::mem::take(&mut call.args[int_index])];
+                call.args[int_index].expr = Expr::Call(CallExpr {
                     func_name: "double".to_owned(),
                     target: None,
                     args,
                 });
             }
-            Ok(Real)
+            Ok(Double)
         }
         (_, _) => Err(format!(
             "{operator:?} is not known; the functions are int(x) and double(x)"

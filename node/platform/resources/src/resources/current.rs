@@ -33,37 +33,37 @@ pub enum ResourcePart {
 /// only one relaxed load.
 #[derive(Debug, Default)]
 pub struct LiveResources {
-    now: RwLock<Arc<Resources>>,
+    current: RwLock<Arc<Resources>>,
     /// The parts that the resources have, as bits.
     parts: AtomicU8,
     replaced: watch::Sender<()>,
 }
 
 impl LiveResources {
-    /// Begins with `resources`, until [`put`](Self::put) replaces them.
+    /// Begins with `resources`, until [`put`](Self::replace) replaces them.
     pub fn new(resources: Resources) -> Arc<Self> {
         let live = Self::default();
-        live.put(Arc::new(resources));
+        live.replace(Arc::new(resources));
         Arc::new(live)
     }
 
     /// The current resources. The returned value does not change, so one request sees one version.
-    pub fn now(&self) -> Arc<Resources> {
-        self.now.read().clone()
+    pub fn current(&self) -> Arc<Resources> {
+        self.current.read().clone()
     }
 
     /// The resources, if they have this part.
-    pub fn with(&self, part: ResourcePart) -> Option<Arc<Resources>> {
-        (self.parts.load(Ordering::Relaxed) & part as u8 != 0).then(|| self.now())
+    pub fn current_with(&self, part: ResourcePart) -> Option<Arc<Resources>> {
+        (self.parts.load(Ordering::Relaxed) & part as u8 != 0).then(|| self.current())
     }
 
-    /// The receiver sees a change after each later [`put`](Self::put).
+    /// The receiver sees a change after each later [`put`](Self::replace).
     pub fn changes(&self) -> watch::Receiver<()> {
         self.replaced.subscribe()
     }
 
     /// Replaces the resources. Requests that have begun continue with the old ones.
-    pub fn put(&self, resources: Arc<Resources>) {
+    pub fn replace(&self, resources: Arc<Resources>) {
         let configuration = &resources.configuration;
         let parts = [
             (ResourcePart::Endpoints, !resources.endpoints.is_empty()),
@@ -88,10 +88,10 @@ impl LiveResources {
         ];
         let parts = parts
             .into_iter()
-            .filter(|(_, there)| *there)
+            .filter(|(_, is_present)| *is_present)
             .fold(0, |parts, (part, _)| parts | part as u8);
-        let mut now = self.now.write();
-        *now = resources;
+        let mut current = self.current.write();
+        *current = resources;
         self.parts.store(parts, Ordering::Relaxed);
         self.replaced.send_replace(());
     }

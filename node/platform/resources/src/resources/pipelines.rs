@@ -19,15 +19,15 @@ pub(super) fn is_middleware(document: &ResourceDocument) -> bool {
         .is_some_and(|kind| TYPES.contains(&kind))
 }
 
-/// Reads such a Component. If its settings are the same as `before`, it keeps its counts and its
+/// Reads such a Component. If its settings are the same as `previous`, it keeps its counts and its
 /// keys.
-pub(super) fn middleware(
+pub(super) fn parse_middleware(
     document: ResourceDocument,
     env: EnvVars,
     secrets: &SecretStores,
-    before: Option<&Resources>,
+    previous: Option<&Resources>,
 ) -> Result<Arc<HttpMiddleware>, String> {
-    let known = before.and_then(|before| before.middleware.get(&document.metadata.name));
+    let existing = previous.and_then(|previous| previous.middleware.get(&document.metadata.name));
     let secret_store = document.secret_store().map(str::to_owned);
     let spec: ComponentSpec = document.spec()?;
     let mut settings = MiddlewareSettings(Vec::new());
@@ -38,15 +38,15 @@ pub(super) fn middleware(
         };
         settings.0.push((item.name.clone(), text));
     }
-    match known.filter(|known| known.kind == spec.kind && known.settings == settings) {
-        Some(known) => Ok(known.clone()),
+    match existing.filter(|existing| existing.kind == spec.kind && existing.settings == settings) {
+        Some(existing) => Ok(existing.clone()),
         None => HttpMiddleware::new(spec.kind, settings).map(Arc::new),
     }
 }
 
 impl Resources {
     /// Makes both pipelines.
-    pub(super) fn make_pipelines(
+    pub(super) fn build_pipelines(
         &mut self,
         reader: ResourceReader<'_>,
         complaints: &[IgnoredResource],
@@ -56,47 +56,47 @@ impl Resources {
             ("httpPipeline", &self.configuration.api_pipeline),
             ("appHttpPipeline", &self.configuration.app_pipeline),
         ];
-        let mut made = [HttpPipeline::default(), HttpPipeline::default()];
-        for ((part, spec), pipeline) in parts.into_iter().zip(&mut made) {
+        let mut pipelines = [HttpPipeline::default(), HttpPipeline::default()];
+        for ((part, spec), pipeline) in parts.into_iter().zip(&mut pipelines) {
             for handler in &spec.handlers {
                 let name = &handler.name;
                 if ignored.contains(name) || ignored.contains(&handler.kind) {
-                    self.notes.push(format!(
+                    self.warnings.push(format!(
                         "--ignore-middleware: {name} in spec.{part} checks and changes nothing"
                     ));
                     continue;
                 }
-                let found = match part {
+                let middleware = match part {
                     "appHttpPipeline" if reader.app_speaks_grpc => {
                         Err("the app speaks gRPC".to_owned())
                     }
-                    _ => self.middleware_of(handler, complaints),
+                    _ => self.find_middleware(handler, complaints),
                 };
-                let found = found.map_err(|why| {
+                let middleware = middleware.map_err(|reason| {
                     let remedy = format!("`--ignore-middleware {name}` starts the node without it");
                     Error::WithoutEffect(format!(
-                        "the middleware {name:?} in spec.{part} cannot run: {why}; {remedy}"
+                        "the middleware {name:?} in spec.{part} cannot run: {reason}; {remedy}"
                     ))
                 })?;
-                pipeline.0.push(found);
+                pipeline.0.push(middleware);
             }
         }
         let is_named = |name: &str| {
             parts
                 .iter()
                 .flat_map(|(_, spec)| &spec.handlers)
-                .any(|one| one.name == name)
+                .any(|handler| handler.name == name)
         };
         let unused = self
             .middleware
             .keys()
             .filter(|name| !is_named(name.as_str()));
-        self.notes.extend(
+        self.warnings.extend(
             unused.map(|name| format!("no pipeline of --config names the middleware {name}")),
         );
-        let [api, app] = made;
-        if api.asks_for_token() {
-            self.notes.push(
+        let [api, app] = pipelines;
+        if api.requires_token() {
+            self.warnings.push(
                 "spec.httpPipeline does not guard the gRPC API, which asks for no bearer token: \
                  set DAPR_API_TOKEN, or limit it by spec.api"
                     .to_owned(),
@@ -106,7 +106,7 @@ impl Resources {
         Ok(())
     }
 
-    fn middleware_of(
+    fn find_middleware(
         &self,
         handler: &PipelineHandler,
         complaints: &[IgnoredResource],
@@ -118,18 +118,22 @@ impl Resources {
                 TYPES.join(", ")
             ));
         }
-        if let Some(found) = self.middleware.get(name) {
-            let fits = found.kind.eq_ignore_ascii_case(kind);
-            return if fits {
-                Ok(found.clone())
+        if let Some(middleware) = self.middleware.get(name) {
+            let has_same_type = middleware.kind.eq_ignore_ascii_case(kind);
+            return if has_same_type {
+                Ok(middleware.clone())
             } else {
-                Err(format!("its Component has the type {}", found.kind))
+                Err(format!("its Component has the type {}", middleware.kind))
             };
         }
         // A document that cannot be read has no name, so it may be the Component.
-        let complaint = |wanted: &str| complaints.iter().find(|complaint| complaint.name == wanted);
+        let complaint = |resource_name: &str| {
+            complaints
+                .iter()
+                .find(|complaint| complaint.name == resource_name)
+        };
         Err(match (complaint(name), complaint("")) {
-            (Some(own), _) => format!("its Component is not used: {}", own.summary()),
+            (Some(exact), _) => format!("its Component is not used: {}", exact.summary()),
             (None, Some(other)) => format!(
                 "it has no Component, and {} is broken",
                 other.path.display()

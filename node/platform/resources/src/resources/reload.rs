@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 
 use super::{ResourceCheck, ResourceKey, Resources};
 use crate::document::ResourceDocument;
-use crate::files::{FolderState, is_deleted, read_named};
+use crate::files::{DirectoryState, is_deleted, read_referenced};
 use crate::{
     EnvVars, Error, IgnoredResource, LiveResources, ResourceFiles, ResourceReader, StateComponent,
     broker_checks, document, encryption, store, workflow,
@@ -35,11 +35,11 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SEE_LOG: &str = "read the reason in the log of that node, and correct the files";
 
-/// The folders and files with the resources, and the node that reads them.
+/// The directories and files with the resources, and the node that reads them.
 #[derive(Debug, Clone)]
 pub struct ResourceSource {
-    /// `--resources-path`: folders, or single files.
-    pub folders: Vec<PathBuf>,
+    /// `--resources-path`: directories, or single files.
+    pub directories: Vec<PathBuf>,
     /// The files of `--config`.
     pub configurations: Vec<PathBuf>,
     /// The user has given `--config`.
@@ -64,7 +64,7 @@ pub struct ResourceSource {
     pub own_files: OwnFiles,
 }
 
-/// What can be used of folders that the user has not named.
+/// What can be used of directories that the user has not named.
 #[derive(Debug, Default)]
 pub struct UsableFiles {
     /// The files without errors that have a supported resource.
@@ -98,16 +98,16 @@ impl ResourceSource {
     ///
     /// As [`Resources::load`].
     pub fn load(&self) -> Result<Resources, Error> {
-        self.find_unused_rules()?;
-        let resources = self.complete(Resources::load(
-            &self.folders,
+        self.check_unused_rules()?;
+        let resources = self.with_default_store(Resources::load(
+            &self.directories,
             &self.configurations,
             self.reader(),
         )?);
         if let Some(store) = resources
             .stores
             .iter()
-            .find(|one| !resources.texts.contains_key(&key_of(&one.name)))
+            .find(|one| !resources.texts.contains_key(&component_key(&one.name)))
         {
             tracing::info!(
                 "no file defines the state store {} for this app: it is the built-in one",
@@ -123,32 +123,36 @@ impl ResourceSource {
         Ok(resources)
     }
 
-    /// Looks for Configurations with rules in the resource folders, where they do not count. If the
+    /// Looks for Configurations with rules in the resource directories, where they do not count. If the
     /// user has named a Configuration, the others may be for other apps, and the log only names
     /// them.
-    fn find_unused_rules(&self) -> Result<(), Error> {
-        let named: Vec<_> = self
+    fn check_unused_rules(&self) -> Result<(), Error> {
+        let config_paths: Vec<_> = self
             .configurations
             .iter()
             .filter_map(|path| path.canonicalize().ok())
             .collect();
-        for (path, text) in ResourceFiles::read(&self.folders, &[], |_| None)?.resources {
+        for (path, text) in ResourceFiles::read(&self.directories, &[], |_| None)?.resources {
             let has_rules = document::split(&text)
                 .into_iter()
                 .filter_map(|part| ResourceDocument::parse_configuration(part).ok().flatten())
                 .any(|found| found.has_rules() && found.is_for(self.reader()));
-            if !has_rules || path.canonicalize().is_ok_and(|path| named.contains(&path)) {
+            if !has_rules
+                || path
+                    .canonicalize()
+                    .is_ok_and(|path| config_paths.contains(&path))
+            {
                 continue;
             }
-            let why = format!(
+            let message = format!(
                 "{}: the rules of this Configuration count only if --config names it",
                 path.display()
             );
             if !self.names_configuration {
                 let remedy = "if they are for another app, give --config=/dev/null";
-                return Err(Error::WithoutEffect(format!("{why}; {remedy}")));
+                return Err(Error::WithoutEffect(format!("{message}; {remedy}")));
             }
-            tracing::warn!("{why}");
+            tracing::warn!("{message}");
         }
         Ok(())
     }
@@ -156,41 +160,43 @@ impl ResourceSource {
     /// Whether a file may encrypt the state store with the default name. No store without
     /// encryption may replace it.
     pub fn may_encrypt_default_store(&self) -> bool {
-        let Ok(files) = ResourceFiles::read(&self.folders, &[], |_| None) else {
+        let Ok(files) = ResourceFiles::read(&self.directories, &[], |_| None) else {
             return false;
         };
-        let names_it = |text: &str| {
+        let mentions_default = |text: &str| {
             text.split(|c: char| !c.is_alphanumeric())
                 .any(|word| word == store::DEFAULT_NAME)
         };
         files
             .resources
             .iter()
-            .any(|(_, text)| encryption::may_be_in(text) && names_it(text))
+            .any(|(_, text)| encryption::is_mentioned_in(text) && mentions_default(text))
             || files
                 .unreadable
                 .iter()
-                .any(|(path, _)| names_it(&path.to_string_lossy()))
+                .any(|(path, _)| mentions_default(&path.to_string_lossy()))
     }
 
     /// Whether a file may have a WorkflowAccessPolicy. No error may make the node start without it.
     pub fn may_guard_workflows(&self) -> bool {
-        let Ok(files) = ResourceFiles::read(&self.folders, &[], |_| None) else {
+        let Ok(files) = ResourceFiles::read(&self.directories, &[], |_| None) else {
             return false;
         };
         files
             .resources
             .iter()
-            .any(|(_, text)| workflow::access::may_be_in(text))
+            .any(|(_, text)| workflow::access::is_mentioned_in(text))
     }
 
     /// Adds the store with the default name if it must exist and the files do not define it.
-    fn complete(&self, mut resources: Resources) -> Resources {
-        let is_defined = resources.texts.contains_key(&key_of(store::DEFAULT_NAME));
+    fn with_default_store(&self, mut resources: Resources) -> Resources {
+        let is_defined = resources
+            .texts
+            .contains_key(&component_key(store::DEFAULT_NAME));
         if self.default_store && !is_defined && resources.store(store::DEFAULT_NAME).is_none() {
             resources
                 .stores
-                .push(Arc::new(StateComponent::of_app(&self.app_id)));
+                .push(Arc::new(StateComponent::default_for_app(&self.app_id)));
         }
         resources
     }
@@ -201,8 +207,8 @@ impl ResourceSource {
     ///
     /// As [`Resources::load`].
     pub fn check(&self) -> Result<ResourceCheck, Error> {
-        self.find_unused_rules()?;
-        let mut found = Resources::check(&self.folders, &self.configurations, self.reader())?;
+        self.check_unused_rules()?;
+        let mut found = Resources::check(&self.directories, &self.configurations, self.reader())?;
         if !self.means_built_in_broker {
             found.faults.extend(
                 found
@@ -217,7 +223,7 @@ impl ResourceSource {
     /// Lists the Components that name a broker on another host.
     fn report_brokers(&self, problems: &NodeProblems, resources: &Resources) {
         if !self.means_built_in_broker {
-            let names = broker_checks::remote(&resources.pubsubs);
+            let names = broker_checks::unconfirmed_remote(&resources.pubsubs);
             problems.set(
                 ProblemKind::BrokerNotReached,
                 names.into_iter().map(broker_checks::remote_problem),
@@ -229,9 +235,9 @@ impl ResourceSource {
     ///
     /// # Errors
     ///
-    /// A folder cannot be read, or two files define the same resource.
-    pub fn usable(&self) -> Result<UsableFiles, Error> {
-        let (all, complaints) = Resources::read(&self.folders, &[], self.reader())?;
+    /// A directory cannot be read, or two files define the same resource.
+    pub fn usable_files(&self) -> Result<UsableFiles, Error> {
+        let (all, complaints) = Resources::read(&self.directories, &[], self.reader())?;
         let fault = |complaint: &IgnoredResource| {
             Some(format!(
                 "{} is not used: {}",
@@ -245,7 +251,7 @@ impl ResourceSource {
             ..UsableFiles::default()
         };
         for (path, text) in all.files.resources {
-            let of_file: Vec<_> = complaints
+            let file_complaints: Vec<_> = complaints
                 .iter()
                 .filter(|complaint| complaint.path == path)
                 .collect();
@@ -255,15 +261,18 @@ impl ResourceSource {
             let documents = documents
                 .filter(|document| !matches!(document, Ok(None)))
                 .count();
-            if of_file.iter().any(|complaint| complaint.fault().is_some()) {
+            if file_complaints
+                .iter()
+                .any(|complaint| complaint.fault().is_some())
+            {
                 continue;
             }
-            if of_file.len() < documents {
+            if file_complaints.len() < documents {
                 usable.files.push(path);
             } else {
                 usable
                     .unsupported
-                    .extend(of_file.into_iter().map(IgnoredResource::summary));
+                    .extend(file_complaints.into_iter().map(IgnoredResource::summary));
             }
         }
         Ok(usable)
@@ -271,157 +280,159 @@ impl ResourceSource {
 
     /// Checks the files until the node stops. `reload` (for SIGHUP) makes it read them at once,
     /// also with hot reload switched off.
-    pub async fn follow(self, live: Arc<LiveResources>, reload: Arc<Notify>, tasks: Tasks) {
+    pub async fn watch(self, live: Arc<LiveResources>, reload: Arc<Notify>, tasks: Tasks) {
         let source = Arc::new(self);
-        let (mut known, mut last) = (None, None);
+        let (mut loaded_state, mut last_state) = (None, None);
         let mut refreshed = clock::monotonic();
-        report(tasks.problems(), &live.now(), Vec::new());
-        source.report_brokers(tasks.problems(), &live.now());
-        let read_again = || {
+        report(tasks.problems(), &live.current(), Vec::new());
+        source.report_brokers(tasks.problems(), &live.current());
+        let reload_files = || {
             let source = source.clone();
             let live = live.clone();
             let problems = tasks.problems().clone();
-            blocking(move || source.read_again(&live, &problems))
+            blocking(move || source.reload(&live, &problems))
         };
         loop {
-            let is_hot = live.now().configuration.hot_reload;
+            let is_hot = live.current().configuration.hot_reload;
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
                 () = reload.notified() => {
                     tracing::info!("SIGHUP: the files with resources are read again");
-                    let _ = read_again().await;
+                    let _ = reload_files().await;
                     continue;
                 }
                 () = clock::next_beat(CHECK_INTERVAL), if is_hot => {}
             }
-            let (looking, now) = (source.clone(), live.now());
-            let look = blocking(move || looking.state(&now)).await;
-            let is_at_rest = look == last;
-            last.clone_from(&look);
+            let (looking, current) = (source.clone(), live.current());
+            let state = blocking(move || looking.file_state(&current)).await;
+            let is_stable = state == last_state;
+            last_state.clone_from(&state);
             let age = clock::monotonic().saturating_since(refreshed);
             let has_stale_secrets = live
-                .now()
+                .current()
                 .secrets
                 .refresh_interval()
                 .is_some_and(|interval| age >= interval);
-            if look.is_some() && (look != known || has_stale_secrets) && is_at_rest {
-                known = look;
-                let _ = read_again().await;
+            if state.is_some() && (state != loaded_state || has_stale_secrets) && is_stable {
+                loaded_state = state;
+                let _ = reload_files().await;
                 refreshed = clock::monotonic();
             }
         }
     }
 
     /// Shows whether the files have changed, also those with the secrets of local stores.
-    fn state(&self, now: &Resources) -> FolderState {
-        FolderState::at(
-            &self.folders,
-            self.configurations.iter().chain(now.secrets.files()),
+    fn file_state(&self, current: &Resources) -> DirectoryState {
+        DirectoryState::capture(
+            &self.directories,
+            self.configurations.iter().chain(current.secrets.files()),
         )
     }
 
     /// Reads the files, and replaces the resources if they have changed.
-    fn read_again(&self, live: &LiveResources, problems: &NodeProblems) {
-        let now = live.now();
+    fn reload(&self, live: &LiveResources, problems: &NodeProblems) {
+        let current = live.current();
         let mut unused = Vec::new();
-        let instead = |path: &Path| now.files.text(path).map(str::to_owned);
+        let fallback = |path: &Path| current.files.text(path).map(str::to_owned);
         // The files in the home directory are listed one by one. If one is deleted, the others can
         // still change.
-        let folders: Vec<_> = self
-            .folders
+        let directories: Vec<_> = self
+            .directories
             .iter()
             .filter(|path| !is_deleted(path))
             .cloned()
             .collect();
-        let read =
-            ResourceFiles::read(&folders, &self.configurations, instead).and_then(|mut files| {
-                unused = self.restore_broken(&mut files, &now);
-                self.parse(files, &now)
-            });
+        let read = ResourceFiles::read(&directories, &self.configurations, fallback).and_then(
+            |mut files| {
+                unused = self.restore_broken(&mut files, &current);
+                self.parse(files, &current)
+            },
+        );
         let (mut resources, complaints) = match read {
             Ok(read) => read,
             Err(error) => {
                 tracing::error!(
                     "cannot read the changed resources; the old ones stay in use: {error}"
                 );
-                let what = "the changed resource files cannot be used, so the former resources \
+                let message = "the changed resource files cannot be used, so the former resources \
                             stay in use";
-                unused.push(Problem::new(ProblemKind::ResourceInvalid, what, SEE_LOG));
-                return report(problems, &now, unused);
+                unused.push(Problem::new(ProblemKind::ResourceInvalid, message, SEE_LOG));
+                return report(problems, &current, unused);
             }
         };
         report(problems, &resources, unused);
         self.report_brokers(problems, &resources);
-        let is_news = |complaint: &&IgnoredResource| {
+        let is_new = |complaint: &&IgnoredResource| {
             let fault = complaint
                 .fault()
                 .map(|fault| (complaint.path.clone(), fault.clone()));
-            now.files.text(&complaint.path) != resources.files.text(&complaint.path)
-                || fault.is_some_and(|fault| !now.faults.contains(&fault))
+            current.files.text(&complaint.path) != resources.files.text(&complaint.path)
+                || fault.is_some_and(|fault| !current.faults.contains(&fault))
         };
         complaints
             .iter()
-            .filter(is_news)
-            .for_each(IgnoredResource::tell);
+            .filter(is_new)
+            .for_each(IgnoredResource::log);
         // What cannot be read at the moment does not replace what could.
         let breaks_nothing = resources
             .faulty
             .keys()
-            .all(|resource| now.faulty.contains_key(resource));
-        let has_other_secrets = resources.secrets != now.secrets && breaks_nothing;
+            .all(|resource| current.faulty.contains_key(resource));
+        let has_other_secrets = resources.secrets != current.secrets && breaks_nothing;
         if has_other_secrets {
             tracing::info!("the secrets of a store have changed");
         }
         // Also if a file only has another name: when it breaks, its old content is looked up by
         // that name.
-        let has_other_files = resources.files != now.files;
-        if resources.tell_changes(&now) || has_other_secrets || has_other_files {
-            resources.keep_guards(&now);
-            resources.tell_missing();
-            resources.tell_stores(Some(&now));
+        let has_other_files = resources.files != current.files;
+        if resources.log_changes(&current) || has_other_secrets || has_other_files {
+            resources.reuse_executors(&current);
+            resources.log_policy_warnings();
+            resources.log_components(Some(&current));
             for part in resources
                 .configuration
                 .telemetry
-                .follow(&now.configuration.telemetry, self.env)
+                .apply_changes(&current.configuration.telemetry, self.env)
             {
                 tracing::warn!(
                     "{part} has changed: the node uses the old one until it starts again"
                 );
             }
-            if resources.configuration.wants_mtls && !now.configuration.wants_mtls {
+            if resources.configuration.wants_mtls && !current.configuration.wants_mtls {
                 tracing::warn!(
                     "spec.mtls has changed: the node uses the old one until it starts again"
                 );
             }
-            live.put(Arc::new(resources));
+            live.replace(Arc::new(resources));
         }
     }
 
     fn parse(
         &self,
         files: ResourceFiles,
-        now: &Resources,
+        current: &Resources,
     ) -> Result<(Resources, Vec<IgnoredResource>), Error> {
-        let read = |path: &Path| read_named(path, &self.own_files);
-        let (resources, complaints) = Resources::of(files, self.reader(), &read, Some(now))?;
-        Ok((self.complete(resources), complaints))
+        let read = |path: &Path| read_referenced(path, &self.own_files);
+        let (resources, complaints) =
+            Resources::from_files(files, self.reader(), &read, Some(current))?;
+        Ok((self.with_default_store(resources), complaints))
     }
 
     /// Replaces the text of files that are now broken by their old text. A new file that is broken
     /// is ignored. Returns a problem for each of these files.
-    fn restore_broken(&self, files: &mut ResourceFiles, now: &Resources) -> Vec<Problem> {
+    fn restore_broken(&self, files: &mut ResourceFiles, current: &Resources) -> Vec<Problem> {
         let mut restored = Vec::new();
-        let before = |path: &Path| now.files.text(path).unwrap_or_default();
+        let previous_text = |path: &Path| current.files.text(path).unwrap_or_default();
         // An error in one file may be caused by another one. So all files are parsed together, and
         // again after each replacement.
         for _ in 0..files.all().count() {
-            let changed = |path: &Path| files.text(path) != Some(before(path));
-            let Some((path, why)) = self.broken(files, now, changed) else {
+            let changed = |path: &Path| files.text(path) != Some(previous_text(path));
+            let Some((path, reason)) = self.find_newly_broken(files, current, changed) else {
                 break;
             };
-            tracing::error!(path = %path.display(), "the file is broken; its old content stays in use: {why}");
-            files.replace(&path, before(&path));
+            tracing::error!(path = %path.display(), "the file is broken; its old content stays in use: {reason}");
+            files.replace(&path, previous_text(&path));
             restored.push(file_problem(
                 &path,
                 "is broken, so its latest change has no effect",
@@ -431,10 +442,10 @@ impl ResourceSource {
     }
 
     /// Finds a changed file with an error that it did not have before.
-    fn broken(
+    fn find_newly_broken(
         &self,
         files: &ResourceFiles,
-        now: &Resources,
+        current: &Resources,
         changed: impl Fn(&Path) -> bool,
     ) -> Option<(PathBuf, String)> {
         // A program that writes a file again may empty it first. To remove its resources, the user
@@ -445,12 +456,12 @@ impl ResourceSource {
         if let Some((path, _)) = emptied {
             return Some((path.clone(), "it is empty".to_owned()));
         }
-        let fault = match self.parse(files.clone(), now) {
+        let fault = match self.parse(files.clone(), current) {
             Ok((resources, _)) => resources
                 .faults
                 .into_iter()
-                .find(|fault| changed(&fault.0) && !now.faults.contains(fault)),
-            Err(Error::Configuration { path, why }) => Some((path, why)),
+                .find(|fault| changed(&fault.0) && !current.faults.contains(fault)),
+            Err(Error::Configuration { path, why: reason }) => Some((path, reason)),
             // It is not clear which of the two files is wrong, so nothing changes.
             Err(Error::Read { .. } | Error::Duplicate { .. } | Error::WithoutEffect(_)) => None,
         };
@@ -474,38 +485,38 @@ fn file_problem(path: &Path, state: &str) -> Problem {
         format!("the resource file {path} {state}"),
         SEE_LOG,
     )
-    .about(path)
+    .with_subject(path)
 }
 
 /// The key of a component with this name.
-fn key_of(name: &str) -> ResourceKey {
+fn component_key(name: &str) -> ResourceKey {
     ("Component".to_owned(), name.to_owned())
 }
 
 impl Resources {
     /// Logs which resources were added, changed and removed. Returns false if there are none.
-    fn tell_changes(&self, before: &Self) -> bool {
-        let all: BTreeSet<_> = before.texts.keys().chain(self.texts.keys()).collect();
-        let mut any = false;
+    fn log_changes(&self, previous: &Self) -> bool {
+        let all: BTreeSet<_> = previous.texts.keys().chain(self.texts.keys()).collect();
+        let mut has_changes = false;
         for key @ (kind, name) in all {
-            let what = match (before.texts.get(key), self.texts.get(key)) {
+            let change = match (previous.texts.get(key), self.texts.get(key)) {
                 (None, _) => "was added",
                 (_, None) => "was removed",
-                (Some(one), Some(other)) if one != other => "has changed",
+                (Some(old), Some(new)) if old != new => "has changed",
                 (Some(_), Some(_)) => continue,
             };
-            any = true;
-            tracing::info!(kind, name, "a resource {what}");
+            has_changes = true;
+            tracing::info!(kind, name, "a resource {change}");
         }
-        any
+        has_changes
     }
 
     /// Keeps the circuit breakers with their state if no policy has changed.
-    fn keep_guards(&mut self, before: &Self) {
-        if let (Some(executors), Some(known)) = (&self.executors, &before.executors)
-            && executors.policies == known.policies
+    fn reuse_executors(&mut self, previous: &Self) {
+        if let (Some(executors), Some(old_executors)) = (&self.executors, &previous.executors)
+            && executors.policies == old_executors.policies
         {
-            self.executors = Some(known.clone());
+            self.executors = Some(old_executors.clone());
         }
     }
 }

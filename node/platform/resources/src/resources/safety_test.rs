@@ -37,7 +37,7 @@ pub(super) fn read_files(ignored: &[&str], files: ResourceFiles) -> Result<Resou
         own_files: &Default::default(),
         ignored_middleware: &ignored,
     };
-    Resources::of(files, reader, &read_text, None).map(|(resources, _)| resources)
+    Resources::from_files(files, reader, &read_text, None).map(|(resources, _)| resources)
 }
 
 pub(super) fn read(resources: &str, configuration: &str) -> Result<Resources, Error> {
@@ -179,7 +179,7 @@ fn a_scope_with_a_misspelled_store_is_an_error() {
         assert_eq!(
             read(store, &rules)
                 .ok()
-                .map(|resources| resources.notes.len()),
+                .map(|resources| resources.warnings.len()),
             notes,
             "{name}"
         );
@@ -203,7 +203,7 @@ fn an_endpoint_without_its_authority_is_not_called() {
                 .unwrap()
                 .endpoints
                 .iter()
-                .all(|endpoint| endpoint.lacks.is_some()),
+                .all(|endpoint| endpoint.missing_secret.is_some()),
             "{tls}"
         );
     }

@@ -23,7 +23,7 @@ const READER: ResourceReader<'static> = ResourceReader {
     own_files: &OwnFiles {
         secrets: Vec::new(),
         settings: Vec::new(),
-        resource_folders: Vec::new(),
+        resource_directories: Vec::new(),
     },
 };
 
@@ -42,12 +42,12 @@ fn load_as(
     namespace: Option<&str>,
     files: &[(&str, &str)],
 ) -> Result<Resources, Error> {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, text) in files {
-        std::fs::write(folder.path().join(name), text).unwrap();
+        std::fs::write(directory.path().join(name), text).unwrap();
     }
     Resources::load(
-        &[folder.path().to_owned()],
+        &[directory.path().to_owned()],
         &[],
         ResourceReader {
             app_id,
@@ -169,7 +169,7 @@ fn a_secret_of_the_environment_store_is_a_variable() {
     for reference in ["{name: TOKEN}", "{name: TOKEN, key: TOKEN}"] {
         let endpoint = header_of(reference, &store);
         assert_eq!(
-            (accept(&endpoint), endpoint.lacks.as_deref()),
+            (accept(&endpoint), endpoint.missing_secret.as_deref()),
             (Some("t0k3n"), None),
             "{reference}"
         );
@@ -189,7 +189,7 @@ fn a_secret_of_the_environment_store_is_a_variable() {
     ] {
         let endpoint = header_of(reference, store);
         assert_eq!(accept(&endpoint), None, "{reference}");
-        let lacks = endpoint.lacks.as_deref().expect(reference);
+        let lacks = endpoint.missing_secret.as_deref().expect(reference);
         assert!(
             lacks.starts_with("header \"Accept\": secret ") && !lacks.contains("of the node"),
             "{lacks}"
@@ -199,8 +199,8 @@ fn a_secret_of_the_environment_store_is_a_variable() {
 
 #[test]
 fn a_secret_of_a_file_is_found_by_its_path_in_the_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("secrets.json");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("secrets.json");
     std::fs::write(
         &path,
         r#"{"plain": "p", "n": 7, "redis": {"user": "u", "deep": [{"key": "d"}]}, "none": null}"#,
@@ -233,7 +233,7 @@ fn a_secret_of_a_file_is_found_by_its_path_in_the_file() {
         let endpoint = header_of(reference, store);
         assert_eq!(accept(&endpoint), expected, "{reference} of {store}");
         assert_eq!(
-            endpoint.lacks.is_none(),
+            endpoint.missing_secret.is_none(),
             expected.is_some(),
             "{reference} of {store}"
         );
@@ -265,7 +265,7 @@ fn the_builtin_secret_store_can_be_closed_to_the_app_and_still_serves_resources(
             secrets: &config,
             ..READER
         };
-        let (read, _) = Resources::of(
+        let (read, _) = Resources::from_files(
             files,
             reader,
             &|_| Ok(r#"{"db": {"key": "tea"}}"#.to_owned()),
@@ -300,7 +300,7 @@ fn with_stand_in(
         resources: vec![("a.yaml".into(), resource.to_owned())],
         ..ResourceFiles::default()
     };
-    Resources::of(
+    Resources::from_files(
         files,
         ResourceReader {
             secrets: &config,
@@ -332,10 +332,10 @@ fn a_stand_in_gives_no_secret_that_a_local_store_denies() {
     ] {
         let (read, _) = with_stand_in(stand_in, &store, r#"{"db": {"key": "tea"}, "mail": "tea"}"#);
         assert!(
-            !read.secrets.allow(&rules, "kubernetes", denied),
+            !read.secrets.allows(&rules, "kubernetes", denied),
             "{denied}"
         );
-        assert!(read.secrets.allow(&rules, "kubernetes", open), "{open}");
+        assert!(read.secrets.allows(&rules, "kubernetes", open), "{open}");
     }
 }
 
@@ -410,11 +410,14 @@ fn an_endpoint_whose_secret_store_cannot_be_used_says_why() {
             "is not supported here",
         ),
     ] {
-        let lacks = header_of("{name: TOKEN}", &store).lacks.clone().expect(why);
+        let lacks = header_of("{name: TOKEN}", &store)
+            .missing_secret
+            .clone()
+            .expect(why);
         assert!(lacks.contains(why), "{lacks}");
     }
     let text = ENDPOINT.replace("value: text/plain", "secretKeyRef: {name: TOKEN}");
-    let lacks = load(&text).unwrap().endpoints[0].lacks.clone();
+    let lacks = load(&text).unwrap().endpoints[0].missing_secret.clone();
     assert!(
         lacks
             .expect("no store")
@@ -438,7 +441,7 @@ fn tls_settings_may_refer_to_secrets_and_are_not_used_if_one_is_missing() {
     let endpoint = load(&text).unwrap().endpoints[0].clone();
     assert!(
         endpoint
-            .lacks
+            .missing_secret
             .as_deref()
             .is_some_and(|lacks| lacks.starts_with("clientTLS.rootCA: secret ")),
         "{endpoint:?}"
@@ -480,7 +483,7 @@ fn each_state_store_is_the_built_in_one_except_a_second_one_for_actors() {
     let stores = load(&text).unwrap().stores;
     let known: Vec<_> = stores
         .iter()
-        .map(|store| (store.name.as_str(), store.is_of_actors))
+        .map(|store| (store.name.as_str(), store.is_actor_store))
         .collect();
     assert_eq!(known, [("plain", false), ("first", true)]);
     assert_eq!(
@@ -532,8 +535,8 @@ fn the_prefix_of_keys_follows_the_strategy_of_the_store() {
 
 #[test]
 fn a_store_whose_encryption_key_is_missing_is_not_used() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("secrets.json");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("secrets.json");
     std::fs::write(
         &path,
         format!(r#"{{"good": "{}", "bad": "secret"}}"#, "0f".repeat(16)),
@@ -579,9 +582,9 @@ fn a_missing_folder_is_an_error() {
 
 #[test]
 fn the_last_configuration_with_features_decides_and_variables_are_expanded() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
     };
@@ -686,16 +689,16 @@ spec:
 
 /// What a node reads from these files.
 fn meaning(configuration: &str, resources: &str) -> String {
-    let folder = tempfile::tempdir().unwrap();
-    // The ending keeps the Configuration out of the resources in the same folder.
-    let files = [folder.path().join("configuration")];
+    let directory = tempfile::tempdir().unwrap();
+    // The ending keeps the Configuration out of the resources in the same directory.
+    let files = [directory.path().join("configuration")];
     std::fs::write(&files[0], configuration).unwrap();
-    std::fs::write(folder.path().join("a.yaml"), resources).unwrap();
+    std::fs::write(directory.path().join("a.yaml"), resources).unwrap();
     let reader = ResourceReader {
         namespace: Some("n"),
         ..READER
     };
-    let read = Resources::load(&[folder.path().to_owned()], &files, reader).unwrap();
+    let read = Resources::load(&[directory.path().to_owned()], &files, reader).unwrap();
     assert_eq!(
         (
             read.stores.len(),
@@ -941,7 +944,7 @@ fn rules_that_cannot_be_read_deny_everything_that_they_guard() {
                 "api",
                 offers(api::ApiProtocol::Http) || offers(api::ApiProtocol::Grpc),
             ),
-            ("secrets", read.secrets.allow("vault", "key")),
+            ("secrets", read.secrets.allows("vault", "key")),
         ];
         for (guarded, is_allowed) in allowed {
             assert_eq!(
@@ -960,12 +963,15 @@ fn names_that_users_choose_keep_their_capital_letters() {
                 targets: {apps: {Policy: {retry: Timeout}}}";
     let executors = load(text).unwrap().executors.unwrap();
     let rule = &executors.policies.apps.named["Policy"];
-    assert_eq!(rule.retry.as_ref().and_then(|retry| retry.most), Some(3));
+    assert_eq!(
+        rule.retry.as_ref().and_then(|retry| retry.max_retries),
+        Some(3)
+    );
 }
 
 #[test]
 fn any_file_may_begin_with_a_byte_order_mark() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let wide = |text: &str, word: fn(u16) -> [u8; 2]| {
         text.encode_utf16().flat_map(word).collect::<Vec<_>>()
     };
@@ -978,9 +984,9 @@ fn any_file_may_begin_with_a_byte_order_mark() {
         ]
     };
     let (secrets, file, configuration) = (
-        folder.path().join("s.json"),
-        folder.path().join("a.yaml"),
-        folder.path().join("c"),
+        directory.path().join("s.json"),
+        directory.path().join("a.yaml"),
+        directory.path().join("c"),
     );
     let text = format!(
         "---\n{}---\nkind: HTTPEndpoint\nmetadata: {{name: e}}\nauth: {{secretStore: s}}\nspec:\n  baseUrl: http://e\n  \
@@ -1006,7 +1012,7 @@ fn any_file_may_begin_with_a_byte_order_mark() {
         }
         let reader = READER;
         let read = Resources::load(
-            &[folder.path().to_owned()],
+            &[directory.path().to_owned()],
             std::slice::from_ref(&configuration),
             reader,
         )

@@ -47,13 +47,13 @@ mod tests {
                 component("b", kind, host),
                 component("c", kind, "value: z"),
             ];
-            let notes = read(&files.concat(), None).notes;
+            let notes = read(&files.concat(), None).warnings;
             assert!(
                 notes.len() == 1 && notes[0].starts_with(&format!("a and b ({kind}.redis) name")),
                 "{notes:?}"
             );
         }
         let files = ["state", "lock"].map(|kind| component(kind, kind, "value: x"));
-        assert!(read(&files.concat(), None).notes.is_empty());
+        assert!(read(&files.concat(), None).warnings.is_empty());
     }
 }

@@ -20,9 +20,9 @@ use crate::kubernetes_api::{self, KubernetesError};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time, the Secrets that resources refer to are fetched again.
-const REFRESH: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The same if one of them could not be read.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The type of Helm's records. They are large, and have a copy of each Secret of their chart.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
 
@@ -48,10 +48,14 @@ impl PartialEq for KubernetesSecrets {
 }
 
 impl KubernetesSecrets {
-    pub fn new(access: KubernetesAccess, namespace: Option<String>, before: Option<&Self>) -> Self {
-        let before = before.filter(|before| before.namespace == namespace);
-        let former = before
-            .map(|before| before.referenced.lock().clone())
+    pub fn new(
+        access: KubernetesAccess,
+        namespace: Option<String>,
+        previous: Option<&Self>,
+    ) -> Self {
+        let previous = previous.filter(|previous| previous.namespace == namespace);
+        let former = previous
+            .map(|previous| previous.referenced.lock().clone())
             .unwrap_or_default();
         Self {
             access,
@@ -67,7 +71,11 @@ impl KubernetesSecrets {
         name: &str,
         namespace: Option<&str>,
     ) -> Result<SecretTexts, SecretLookupError> {
-        let path = format!("{}/{}", self.collection(namespace)?, segment(name)?);
+        let path = format!(
+            "{}/{}",
+            self.collection_path(namespace)?,
+            validate_segment(name)?
+        );
         let secret: SecretObject = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
         secret.texts()
     }
@@ -78,16 +86,17 @@ impl KubernetesSecrets {
     ) -> Result<BTreeMap<String, SecretTexts>, SecretLookupError> {
         let path = format!(
             "{}?fieldSelector=type%21%3D{HELM_RELEASE}",
-            self.collection(namespace)?
+            self.collection_path(namespace)?
         );
         let list: SecretObjectList = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
-        let open = list.items.iter().filter(|secret| !secret.is_reserved());
-        open.map(|secret| {
-            secret
-                .texts()
-                .map(|texts| (secret.metadata.name.clone(), texts))
-        })
-        .collect()
+        let readable = list.items.iter().filter(|secret| !secret.is_reserved());
+        readable
+            .map(|secret| {
+                secret
+                    .texts()
+                    .map(|texts| (secret.metadata.name.clone(), texts))
+            })
+            .collect()
     }
 
     /// A Secret for a resource. Blocks the thread, as reading the resource's file does.
@@ -104,24 +113,30 @@ impl KubernetesSecrets {
         self.referenced
             .lock()
             .values()
-            .map(|fetched| if fetched.is_ok() { REFRESH } else { RETRY })
+            .map(|fetched| {
+                if fetched.is_ok() {
+                    REFRESH_INTERVAL
+                } else {
+                    RETRY_INTERVAL
+                }
+            })
             .min()
     }
 
     fn fetch_or_keep(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
         let mut outage = self.outage.lock();
         match outage.clone().map_or_else(|| self.get_blocking(name), Err) {
-            Err(why @ SecretLookupError::Kubernetes(KubernetesError::Unavailable(_))) => {
-                *outage = Some(why.clone());
-                self.former.get(name).cloned().unwrap_or(Err(why))
+            Err(error @ SecretLookupError::Kubernetes(KubernetesError::Unavailable(_))) => {
+                *outage = Some(error.clone());
+                self.former.get(name).cloned().unwrap_or(Err(error))
             }
-            answer => answer,
+            result => result,
         }
     }
 
     /// Uses a thread of its own, because the caller may be inside a runtime or outside of all.
     fn get_blocking(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
-        let unavailable = |why: std::io::Error| KubernetesError::Unavailable(why.to_string());
+        let unavailable = |error: std::io::Error| KubernetesError::Unavailable(error.to_string());
         let fetch = || -> Result<SecretTexts, SecretLookupError> {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -143,19 +158,19 @@ impl KubernetesSecrets {
     }
 
     /// The path of the Secrets of a namespace.
-    fn collection(&self, asked: Option<&str>) -> Result<String, SecretLookupError> {
-        let namespace = asked
+    fn collection_path(&self, requested: Option<&str>) -> Result<String, SecretLookupError> {
+        let namespace = requested
             .filter(|name| !name.is_empty())
             .or(self.namespace.as_deref());
-        let namespace = segment(namespace.ok_or(SecretLookupError::NoNamespace)?)?;
+        let namespace = validate_segment(namespace.ok_or(SecretLookupError::NoNamespace)?)?;
         Ok(format!("/api/v1/namespaces/{namespace}/secrets"))
     }
 }
 
 /// Accepts a name only if it is one segment of a path. Any other could reach another object, or
 /// evade a scope.
-fn segment(name: &str) -> Result<&str, SecretLookupError> {
-    if kubernetes_api::is_name(name) {
+fn validate_segment(name: &str) -> Result<&str, SecretLookupError> {
+    if kubernetes_api::is_valid_name(name) {
         Ok(name)
     } else {
         Err(SecretLookupError::InvalidName)
@@ -187,12 +202,12 @@ struct SecretObjectMetadata {
 impl SecretObject {
     /// Whether it may have the tokens or keys of a Callboard cluster.
     fn is_reserved(&self) -> bool {
-        let is_of_chart = self
+        let is_from_chart = self
             .metadata
             .labels
             .get("app.kubernetes.io/name")
             .is_some_and(|name| name == "callboard");
-        is_of_chart || self.data.contains_key("join-token") || self.kind == HELM_RELEASE
+        is_from_chart || self.data.contains_key("join-token") || self.kind == HELM_RELEASE
     }
 
     /// The secrets API has only texts, so bytes that are not UTF-8 become U+FFFD.
@@ -235,15 +250,15 @@ mod tests {
     fn the_namespace_of_a_request_counts_before_that_of_the_store() {
         let shop = store(Some("shop"), None);
         assert_eq!(
-            shop.collection(Some("till")).unwrap(),
+            shop.collection_path(Some("till")).unwrap(),
             "/api/v1/namespaces/till/secrets"
         );
         assert_eq!(
-            shop.collection(Some("")).unwrap(),
+            shop.collection_path(Some("")).unwrap(),
             "/api/v1/namespaces/shop/secrets"
         );
         assert_eq!(
-            store(None, None).collection(None),
+            store(None, None).collection_path(None),
             Err(SecretLookupError::NoNamespace)
         );
     }
@@ -277,7 +292,7 @@ mod tests {
             shop.get("", None).await,
             Err(SecretLookupError::InvalidName)
         );
-        assert_eq!(segment("db-1.shop"), Ok("db-1.shop"));
+        assert_eq!(validate_segment("db-1.shop"), Ok("db-1.shop"));
     }
 
     #[test]
@@ -307,9 +322,9 @@ mod tests {
         let now = store(Some("shop"), Some(&before));
         assert_eq!(now.refresh_interval(), None);
         assert_eq!(now.resolve("db"), Ok(password()));
-        assert_eq!(now.refresh_interval(), Some(REFRESH));
+        assert_eq!(now.refresh_interval(), Some(REFRESH_INTERVAL));
         assert!(now.resolve("new").is_err());
-        assert_eq!(now.refresh_interval(), Some(RETRY));
+        assert_eq!(now.refresh_interval(), Some(RETRY_INTERVAL));
         assert!(store(Some("till"), Some(&before)).resolve("db").is_err());
     }
 }

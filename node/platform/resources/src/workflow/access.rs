@@ -72,7 +72,7 @@ impl WorkflowAccessList {
                 .is_none_or(|grants| grants.iter().any(covers))
     }
 
-    pub(crate) fn of_app(app_id: &str) -> Self {
+    pub(crate) fn for_app(app_id: &str) -> Self {
         Self {
             own_app: app_id.to_owned(),
             ..Self::default()
@@ -80,12 +80,12 @@ impl WorkflowAccessList {
     }
 
     /// Adds a policy without rules.
-    pub(crate) fn close(&mut self) {
+    pub(crate) fn deny_by_default(&mut self) {
         self.grants.get_or_insert_default();
     }
 
     /// Adds a policy.
-    pub(crate) fn take(&mut self, document: ResourceDocument) -> Result<(), String> {
+    pub(crate) fn add_policy(&mut self, document: ResourceDocument) -> Result<(), String> {
         self.names.push(document.metadata.name.clone());
         let has_spec = document.whole.get("spec").is_some();
         if !has_spec && mentions(&document.whole, "callers") {
@@ -110,7 +110,7 @@ impl WorkflowAccessList {
                         workflow.name
                     ));
                 }
-                grants.push(workflow.grant(&callers)?);
+                grants.push(workflow.into_grant(&callers)?);
             }
             for mut activity in rule.activities {
                 if activity
@@ -124,7 +124,7 @@ impl WorkflowAccessList {
                     ));
                 }
                 activity.operations = vec![WorkflowOperation::Activity];
-                grants.push(activity.grant(&callers)?);
+                grants.push(activity.into_grant(&callers)?);
             }
         }
         Ok(())
@@ -132,13 +132,13 @@ impl WorkflowAccessList {
 }
 
 impl WorkflowGrantSpec {
-    fn grant(self, callers: &[String]) -> Result<WorkflowGrant, String> {
+    fn into_grant(self, callers: &[String]) -> Result<WorkflowGrant, String> {
         if !self.requires.is_empty() {
             return Err(
                 "`requires` needs WorkflowHistorySigning, which is not supported".to_owned(),
             );
         }
-        let names = glob(&self.name)
+        let names = compile_glob(&self.name)
             .ok_or_else(|| format!("{:?} is neither a name nor a pattern", self.name))?;
         Ok(WorkflowGrant {
             callers: callers.to_vec(),
@@ -149,7 +149,7 @@ impl WorkflowGrantSpec {
 }
 
 /// Whether a text, which may not be valid YAML, looks like a policy.
-pub(crate) fn may_be_in(text: &str) -> bool {
+pub(crate) fn is_mentioned_in(text: &str) -> bool {
     let lines = text.lines().filter_map(|line| line.split('#').next());
     let words = lines.flat_map(|line| line.split(|letter: char| !letter.is_ascii_alphanumeric()));
     let words = words.filter(|word| !word.is_empty());
@@ -161,31 +161,31 @@ pub(crate) fn may_be_in(text: &str) -> bool {
 
 /// Reads a pattern of Go's `path.Match`: `*` and `?` match no slash, `[a-c]` and `[^a]` are
 /// classes, `\` escapes.
-fn glob(pattern: &str) -> Option<Regex> {
-    let literal = |letter: char| regex::escape(&letter.to_string());
+fn compile_glob(pattern: &str) -> Option<Regex> {
+    let literal = |character: char| regex::escape(&character.to_string());
     let mut regex = String::new();
     let mut is_in_class = false;
-    let mut letters = pattern.chars().peekable();
-    while let Some(letter) = letters.next() {
-        match (letter, is_in_class) {
-            ('\\', _) => regex += &literal(letters.next()?),
+    let mut chars = pattern.chars().peekable();
+    while let Some(character) = chars.next() {
+        match (character, is_in_class) {
+            ('\\', _) => regex += &literal(chars.next()?),
             ('*', false) => regex += "[^/]*",
             ('?', false) => regex += "[^/]",
             ('[', false) => {
                 is_in_class = true;
                 regex.push('[');
-                regex.extend(letters.next_if_eq(&'^'));
-                letters.peek().filter(|next| !matches!(next, ']' | '-'))?;
+                regex.extend(chars.next_if_eq(&'^'));
+                chars.peek().filter(|next| !matches!(next, ']' | '-'))?;
             }
             ('-', true) => {
                 regex.push('-');
-                letters.peek().filter(|next| !matches!(next, ']' | '-'))?;
+                chars.peek().filter(|next| !matches!(next, ']' | '-'))?;
             }
             (']', true) => {
                 is_in_class = false;
                 regex.push(']');
             }
-            (_, _) => regex += &literal(letter),
+            (_, _) => regex += &literal(character),
         }
     }
     Regex::new(&format!("^{regex}$"))
@@ -206,7 +206,7 @@ mod tests {
             ("[a-c&&*][^0-9]", "ax &x *x", "dx a1"),
             (r"\*\[", "*[", "a["),
         ] {
-            let regex = glob(pattern).unwrap();
+            let regex = compile_glob(pattern).unwrap();
             assert!(
                 matching.split(' ').all(|name| regex.is_match(name)),
                 "{pattern}"
@@ -217,7 +217,7 @@ mod tests {
             );
         }
         for broken in ["", "[", "[a", "[]*", "[^]*", "[a-]", "a\\"] {
-            assert!(glob(broken).is_none(), "{broken}");
+            assert!(compile_glob(broken).is_none(), "{broken}");
         }
     }
 }

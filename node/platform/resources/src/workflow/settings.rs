@@ -37,40 +37,40 @@ struct StateRetentionSpec {
 }
 
 impl WorkflowSpec {
-    pub(crate) fn settings(self) -> Result<WorkflowSettings, String> {
+    pub(crate) fn into_settings(self) -> Result<WorkflowSettings, String> {
         let retention = self.state_retention_policy;
-        let any_terminal = duration(retention.any_terminal)?;
+        let any_terminal = parse_duration(retention.any_terminal)?;
         Ok(WorkflowSettings {
             workflows: InvocationLimits {
                 per_node: limit(self.max_concurrent_workflow_invocations),
                 global: limit(self.global_max_concurrent_workflow_invocations),
-                by_name: by_name(self.workflow_concurrency_limits)?,
+                by_name: limits_by_name(self.workflow_concurrency_limits)?,
             },
             activities: InvocationLimits {
                 per_node: limit(self.max_concurrent_activity_invocations),
                 global: limit(self.global_max_concurrent_activity_invocations),
-                by_name: by_name(self.activity_concurrency_limits)?,
+                by_name: limits_by_name(self.activity_concurrency_limits)?,
             },
             retention: WorkflowRetention {
-                completed: duration(retention.completed)?.or(any_terminal),
-                failed: duration(retention.failed)?.or(any_terminal),
-                terminated: duration(retention.terminated)?.or(any_terminal),
+                completed: parse_duration(retention.completed)?.or(any_terminal),
+                failed: parse_duration(retention.failed)?.or(any_terminal),
+                terminated: parse_duration(retention.terminated)?.or(any_terminal),
             },
         })
     }
 }
 
 /// As in Dapr, 0 and less mean no limit.
-fn limit(given: i32) -> Option<u32> {
-    (given > 0).then_some(given.unsigned_abs())
+fn limit(value: i32) -> Option<u32> {
+    (value > 0).then_some(value.unsigned_abs())
 }
 
-fn by_name(given: Vec<NamedLimitSpec>) -> Result<BTreeMap<String, u32>, String> {
+fn limits_by_name(specs: Vec<NamedLimitSpec>) -> Result<BTreeMap<String, u32>, String> {
     let mut limits = BTreeMap::new();
     for NamedLimitSpec {
         name,
         max_concurrent,
-    } in given
+    } in specs
     {
         if limits.insert(name.clone(), max_concurrent.get()).is_some() {
             return Err(format!("{name:?} has two limits"));
@@ -79,8 +79,8 @@ fn by_name(given: Vec<NamedLimitSpec>) -> Result<BTreeMap<String, u32>, String> 
     Ok(limits)
 }
 
-fn duration(given: Option<String>) -> Result<Option<Duration>, String> {
-    let Some(text) = given else { return Ok(None) };
+fn parse_duration(value: Option<String>) -> Result<Option<Duration>, String> {
+    let Some(text) = value else { return Ok(None) };
     parse_go_duration(&text)
         .map(Some)
         .map_err(|_| format!("{text:?} is not a duration such as 0s, 30m or 168h"))

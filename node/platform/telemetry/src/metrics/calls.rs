@@ -18,13 +18,13 @@ use super::path_labels::{BoundedLabel, LabelEvidence, OTHER, PathLabels};
 use super::{Metrics, computed_by};
 
 /// Upper bounds of latencies, in milliseconds, as in Dapr.
-const LATENCIES: [f64; 34] = [
+const LATENCY_BUCKETS: [f64; 34] = [
     1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 13.0, 16.0, 20.0, 25.0, 30.0, 40.0, 50.0, 65.0, 80.0,
     100.0, 130.0, 160.0, 200.0, 250.0, 300.0, 400.0, 500.0, 650.0, 800.0, 1e3, 2e3, 5e3, 1e4, 2e4,
     5e4, 1e5,
 ];
 /// Upper bounds of sizes, from 1 KiB to 4 GiB.
-const SIZES: [f64; 13] = [
+const SIZE_BUCKETS: [f64; 13] = [
     1_024.0,
     2_048.0,
     4_096.0,
@@ -47,36 +47,36 @@ pub struct HttpCall<'a> {
     pub method: &'a Method,
     /// The path without the query. Ids in it are removed before it becomes a label.
     pub path: &'a str,
-    /// The status of the answer.
+    /// The status of the response.
     pub status: StatusCode,
     /// The length of the request's body, 0 if it is not known in advance.
-    pub asked: u64,
-    /// The length of the answer's body. For an answer of the app, also 0 if it is not known in
+    pub request_bytes: u64,
+    /// The length of the response's body. For a response of the app, also 0 if it is not known in
     /// advance.
-    pub answered: u64,
-    /// The time to the end of the answer. For an answer of the app, the time to its headers, as in
+    pub response_bytes: u64,
+    /// The time to the end of the response. For a response of the app, the time to its headers, as in
     /// Dapr.
-    pub took: Duration,
+    pub duration: Duration,
 }
 
 /// The names of the metrics of one side.
 struct HttpNames {
     prefix: &'static str,
     latency: &'static str,
-    asked: &'static str,
-    /// The labels of `asked`, as in Dapr. They are also the first ones of the latency.
-    asked_labels: &'static [&'static str],
-    answered: &'static str,
+    request_bytes: &'static str,
+    /// The labels of `request_bytes`, as in Dapr. They are also the first ones of the latency.
+    request_labels: &'static [&'static str],
+    response_bytes: &'static str,
     /// Counters of calls, with what they count.
     counts: &'static [(&'static str, &'static str)],
 }
 
-const ANSWERED: HttpNames = HttpNames {
+const SERVER_NAMES: HttpNames = HttpNames {
     prefix: "dapr_http_server",
     latency: "latency",
-    asked: "request_bytes",
-    asked_labels: &[],
-    answered: "response_bytes",
+    request_bytes: "request_bytes",
+    request_labels: &[],
+    response_bytes: "response_bytes",
     counts: &[
         (
             "dapr_http_server_request_count",
@@ -88,12 +88,12 @@ const ANSWERED: HttpNames = HttpNames {
         ),
     ],
 };
-const SENT: HttpNames = HttpNames {
+const CLIENT_NAMES: HttpNames = HttpNames {
     prefix: "dapr_http_client",
     latency: "roundtrip_latency",
-    asked: "sent_bytes",
-    asked_labels: &["method", "path"],
-    answered: "received_bytes",
+    request_bytes: "sent_bytes",
+    request_labels: &["method", "path"],
+    response_bytes: "received_bytes",
     counts: &[(
         "dapr_http_client_completed_count",
         "Requests to the app; without an answer, with the status 500.",
@@ -104,32 +104,36 @@ const SENT: HttpNames = HttpNames {
 pub struct HttpCalls {
     names: &'static HttpNames,
     latency: HistogramVec,
-    asked: HistogramVec,
-    answered: Histogram,
+    request_bytes: HistogramVec,
+    response_bytes: Histogram,
     paths: PathLabels,
-    shows_verbs: bool,
+    includes_verbs: bool,
 }
 
 impl HttpCalls {
     /// Requests to this node.
-    pub fn answered(spec: &MetricsSpec) -> Self {
-        Self::new(spec, &ANSWERED)
+    pub fn for_server(spec: &MetricsSpec) -> Self {
+        Self::new(spec, &SERVER_NAMES)
     }
 
     /// Requests of this node to its app.
-    pub fn sent(spec: &MetricsSpec) -> Self {
-        Self::new(spec, &SENT)
+    pub fn for_client(spec: &MetricsSpec) -> Self {
+        Self::new(spec, &CLIENT_NAMES)
     }
 
     fn new(spec: &MetricsSpec, names: &'static HttpNames) -> Self {
-        let size = |name: &str, help: &str| {
-            HistogramOpts::new(format!("{}_{name}", names.prefix), help).buckets(SIZES.into())
+        let size_opts = |name: &str, help: &str| {
+            HistogramOpts::new(format!("{}_{name}", names.prefix), help)
+                .buckets(SIZE_BUCKETS.into())
         };
-        let asked = HistogramVec::new(
-            size(names.asked, "Length of a request's body."),
-            names.asked_labels,
+        let request_bytes = HistogramVec::new(
+            size_opts(names.request_bytes, "Length of a request's body."),
+            names.request_labels,
         );
-        let answered = Histogram::with_opts(size(names.answered, "Length of an answer's body."));
+        let response_bytes = Histogram::with_opts(size_opts(
+            names.response_bytes,
+            "Length of an answer's body.",
+        ));
         let latency = format!("{}_{}", names.prefix, names.latency);
         let excludes_verbs = spec
             .http
@@ -138,41 +142,41 @@ impl HttpCalls {
             .unwrap_or_default();
         Self {
             names,
-            latency: latencies(spec, &latency, &["method", "path", "status"]),
-            asked: asked.expect("the names are valid, and the bounds rise"),
-            answered: answered.expect("the name is valid, and the bounds rise"),
+            latency: latency_histogram(spec, &latency, &["method", "path", "status"]),
+            request_bytes: request_bytes.expect("the names are valid, and the bounds rise"),
+            response_bytes: response_bytes.expect("the name is valid, and the bounds rise"),
             paths: PathLabels::new(spec, names.prefix),
-            shows_verbs: !excludes_verbs,
+            includes_verbs: !excludes_verbs,
         }
     }
 
     /// Adds them to the page.
     pub fn register(&self, metrics: &Metrics) {
         metrics.register(Ok(self.latency.clone()));
-        metrics.register(Ok(self.asked.clone()));
-        metrics.register(Ok(self.answered.clone()));
+        metrics.register(Ok(self.request_bytes.clone()));
+        metrics.register(Ok(self.response_bytes.clone()));
         register_counts(metrics, &self.latency, self.names.counts);
     }
 
     /// Counts one call.
     pub fn record(&self, call: &HttpCall<'_>) {
-        let verb = if self.shows_verbs {
-            verb(call.method)
+        let verb = if self.includes_verbs {
+            method_label(call.method)
         } else {
             ""
         };
         // Many servers answer a CORS preflight for every path.
         let evidence =
-            LabelEvidence::of_success(call.status.is_success() && call.method != Method::OPTIONS);
-        let path = self.paths.of(call.path, evidence);
+            LabelEvidence::from_success(call.status.is_success() && call.method != Method::OPTIONS);
+        let path = self.paths.label_for(call.path, evidence);
         let labels = [verb, &*path, call.status.as_str()];
         self.latency
             .with_label_values(&labels)
-            .observe(milliseconds(call.took));
-        self.asked
-            .with_label_values(&labels[..self.names.asked_labels.len()])
-            .observe(call.asked as f64);
-        self.answered.observe(call.answered as f64);
+            .observe(milliseconds(call.duration));
+        self.request_bytes
+            .with_label_values(&labels[..self.names.request_labels.len()])
+            .observe(call.request_bytes as f64);
+        self.response_bytes.observe(call.response_bytes as f64);
     }
 }
 
@@ -188,12 +192,12 @@ pub struct GrpcCalls {
 
 impl GrpcCalls {
     /// Calls to this node.
-    pub fn answered(spec: &MetricsSpec) -> Self {
+    pub fn for_server(spec: &MetricsSpec) -> Self {
         let labels = ["grpc_server_method", "grpc_server_status"];
         Self {
-            latency: latencies(spec, "dapr_grpc_io_server_server_latency", &labels),
+            latency: latency_histogram(spec, "dapr_grpc_io_server_server_latency", &labels),
             lengths: ["server_received", "server_sent"]
-                .map(|name| message_lengths(name, labels[0])),
+                .map(|name| length_histogram(name, labels[0])),
             methods: BoundedLabel::new(spec, "dapr_grpc_io_server", labels[0]),
             count: (
                 "dapr_grpc_io_server_completed_rpcs",
@@ -203,12 +207,12 @@ impl GrpcCalls {
     }
 
     /// Calls of this node to its app.
-    pub fn sent(spec: &MetricsSpec) -> Self {
+    pub fn for_client(spec: &MetricsSpec) -> Self {
         let labels = ["grpc_client_method", "grpc_client_status"];
         Self {
-            latency: latencies(spec, "dapr_grpc_io_client_roundtrip_latency", &labels),
+            latency: latency_histogram(spec, "dapr_grpc_io_client_roundtrip_latency", &labels),
             lengths: ["client_sent", "client_received"]
-                .map(|name| message_lengths(name, labels[0])),
+                .map(|name| length_histogram(name, labels[0])),
             methods: BoundedLabel::new(spec, "dapr_grpc_io_client", labels[0]),
             count: (
                 "dapr_grpc_io_client_completed_rpcs",
@@ -226,39 +230,39 @@ impl GrpcCalls {
         register_counts(metrics, &self.latency, &[self.count]);
     }
 
-    /// `method` is the path of the call. `lengths` are those of the request and of the answer, and
+    /// `method` is the path of the call. `lengths` are those of the request and of the response, and
     /// `None` if the call streams.
     pub fn record(
         &self,
         method: &str,
         status: grpc::Code,
         lengths: Option<[u64; 2]>,
-        took: Duration,
+        duration: Duration,
     ) {
         let method = self.methods.bound(
             Cow::Borrowed(method),
-            LabelEvidence::of_success(status == grpc::Code::Ok),
+            LabelEvidence::from_success(status == grpc::Code::Ok),
         );
         self.latency
             .with_label_values(&[&*method, status_name(status)])
-            .observe(milliseconds(took));
-        for (recorded, length) in self.lengths.iter().zip(lengths.into_iter().flatten()) {
-            recorded
+            .observe(milliseconds(duration));
+        for (histogram, length) in self.lengths.iter().zip(lengths.into_iter().flatten()) {
+            histogram
                 .with_label_values(&[&*method])
                 .observe(length as f64);
         }
     }
 }
 
-fn message_lengths(name: &str, label: &str) -> HistogramVec {
+fn length_histogram(name: &str, label: &str) -> HistogramVec {
     let name = format!("dapr_grpc_io_{name}_bytes_per_rpc");
-    let lengths =
-        HistogramOpts::new(name, "Length of the message in a unary call.").buckets(SIZES.into());
+    let lengths = HistogramOpts::new(name, "Length of the message in a unary call.")
+        .buckets(SIZE_BUCKETS.into());
     HistogramVec::new(lengths, &[label]).expect("the names are valid, and the bounds rise")
 }
 
 /// A histogram of milliseconds, with the buckets of `spec` or those of Dapr.
-pub fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVec {
+pub fn latency_histogram(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVec {
     let mut bounds = spec
         .latency_distribution_buckets
         .clone()
@@ -267,7 +271,7 @@ pub fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVe
     bounds.sort_by(f64::total_cmp);
     bounds.dedup();
     if bounds.is_empty() {
-        bounds = LATENCIES.into();
+        bounds = LATENCY_BUCKETS.into();
     }
     let latency = HistogramOpts::new(name, "Milliseconds that the calls took.").buckets(bounds);
     HistogramVec::new(latency, labels).expect("the names are valid, and the bounds rise")
@@ -284,12 +288,12 @@ pub fn register_counts(
         let recorded = latency.collect();
         counts
             .iter()
-            .map(|(name, help)| counted(&recorded, name, help))
+            .map(|(name, help)| counter_family(&recorded, name, help))
             .collect()
     });
 }
 
-fn counted(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
+fn counter_family(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
     let mut family = computed_by(COUNTER, name, help, Vec::<([_; 0], f64)>::new());
     let of = |metric: &Metric| {
         let (mut counted, mut counter) = (
@@ -310,13 +314,13 @@ fn counted(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
     family
 }
 
-/// A time in the unit of [`latencies`].
-pub fn milliseconds(took: Duration) -> f64 {
-    took.as_secs_f64() * 1e3
+/// A time in the unit of [`latency_histogram`].
+pub fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
 }
 
 /// The label of a method. Callers may invent methods, so all unknown ones share a label.
-fn verb(method: &Method) -> &str {
+fn method_label(method: &Method) -> &str {
     match *method {
         Method::GET
         | Method::HEAD
@@ -362,8 +366,8 @@ mod tests {
 
     fn server(spec: &MetricsSpec) -> (Arc<Metrics>, HttpCalls, GrpcCalls) {
         let metrics = Metrics::new("shop", spec);
-        let over_http = HttpCalls::answered(spec);
-        let over_grpc = GrpcCalls::answered(spec);
+        let over_http = HttpCalls::for_server(spec);
+        let over_grpc = GrpcCalls::for_server(spec);
         over_http.register(&metrics);
         over_grpc.register(&metrics);
         (metrics, over_http, over_grpc)
@@ -386,9 +390,9 @@ mod tests {
             method,
             path,
             status,
-            asked: 10,
-            answered: 2_000,
-            took,
+            request_bytes: 10,
+            response_bytes: 2_000,
+            duration: took,
         };
         over_http.record(&call);
         over_http.record(&HttpCall {
@@ -447,9 +451,9 @@ mod tests {
                 method: &Method::GET,
                 path,
                 status,
-                asked: 0,
-                answered: 0,
-                took,
+                request_bytes: 0,
+                response_bytes: 0,
+                duration: took,
             });
             over_grpc.record(path, code, None, took);
         };

@@ -17,7 +17,7 @@ pub(super) struct LabelRules(BTreeMap<String, Vec<LabelRewrite>>);
 pub(super) struct LabelRewrite {
     label: String,
     regex: Regex,
-    instead: String,
+    replacement: String,
 }
 
 impl LabelRules {
@@ -26,9 +26,9 @@ impl LabelRules {
         let mut rules = BTreeMap::<_, Vec<_>>::new();
         for rule in spec.rules.iter().flatten() {
             rules
-                .entry(measure(&rule.name))
+                .entry(measure_name(&rule.name))
                 .or_default()
-                .extend(rewrites(rule));
+                .extend(compile_rule(rule));
             for regex in rule.labels.iter().flat_map(|label| label.regex.values()) {
                 if let Err(error) = Regex::new(regex) {
                     tracing::warn!(%error, "spec.metrics.rules: the regular expression {regex:?} is ignored");
@@ -44,14 +44,14 @@ impl LabelRules {
             return;
         }
         for family in page {
-            let Some(rules) = self.0.get(&measure(family.name())) else {
+            let Some(rules) = self.0.get(&measure_name(family.name())) else {
                 continue;
             };
             let mut samples = BTreeMap::<Vec<String>, Metric>::new();
             for mut sample in family.take_metric() {
                 let mut values = Vec::new();
                 for label in sample.mut_label() {
-                    let value = rewritten(
+                    let value = apply_rewrites(
                         rules.iter().filter(|rule| rule.label == label.name()),
                         label.value(),
                     );
@@ -59,10 +59,10 @@ impl LabelRules {
                     values.push(value);
                 }
                 match samples.entry(values) {
-                    Entry::Vacant(place) => {
-                        place.insert(sample);
+                    Entry::Vacant(slot) => {
+                        slot.insert(sample);
                     }
-                    Entry::Occupied(mut same) => add(same.get_mut(), &sample),
+                    Entry::Occupied(mut existing) => merge_sample(existing.get_mut(), &sample),
                 }
             }
             family.set_metric(samples.into_values().collect());
@@ -72,47 +72,50 @@ impl LabelRules {
 
 /// The rules for `label` of all metrics whose names begin with `prefix`.
 pub(super) fn rules_for(spec: &MetricsSpec, prefix: &str, label: &str) -> Vec<LabelRewrite> {
-    let prefix = measure(prefix);
+    let prefix = measure_name(prefix);
     let rules = spec
         .rules
         .iter()
         .flatten()
-        .filter(|rule| measure(&rule.name).starts_with(&prefix));
+        .filter(|rule| measure_name(&rule.name).starts_with(&prefix));
     rules
-        .flat_map(rewrites)
+        .flat_map(compile_rule)
         .filter(|rewrite| rewrite.label == label)
         .collect()
 }
 
 /// Applies the rules one after the other. As in Dapr, a label without a value stays as it is.
-pub(super) fn rewritten<'a>(rules: impl Iterator<Item = &'a LabelRewrite>, value: &str) -> String {
+pub(super) fn apply_rewrites<'a>(
+    rules: impl Iterator<Item = &'a LabelRewrite>,
+    value: &str,
+) -> String {
     let replace = |value: String, rule: &LabelRewrite| match value.is_empty() {
         true => value,
         false => rule
             .regex
-            .replace_all(&value, rule.instead.as_str())
+            .replace_all(&value, rule.replacement.as_str())
             .into_owned(),
     };
     rules.fold(value.to_owned(), replace)
 }
 
-fn rewrites(rule: &MetricRule) -> Vec<LabelRewrite> {
-    let of_label = |LabelRule { name, regex }: &LabelRule| {
-        let read = |(instead, regex): (&String, &String)| {
+fn compile_rule(rule: &MetricRule) -> Vec<LabelRewrite> {
+    let compile_label = |LabelRule { name, regex }: &LabelRule| {
+        let compile = |(replacement, regex): (&String, &String)| {
             Some(LabelRewrite {
                 label: name.clone(),
                 regex: Regex::new(regex).ok()?,
-                instead: instead.clone(),
+                replacement: replacement.clone(),
             })
         };
-        regex.iter().filter_map(read).collect::<Vec<_>>()
+        regex.iter().filter_map(compile).collect::<Vec<_>>()
     };
-    rule.labels.iter().flat_map(of_label).collect()
+    rule.labels.iter().flat_map(compile_label).collect()
 }
 
 /// The name of a metric inside Dapr. A rule may use that name, such as `http/server/latency`, or
 /// the one on the page.
-fn measure(name: &str) -> String {
+fn measure_name(name: &str) -> String {
     name.strip_prefix("dapr_")
         .unwrap_or(name)
         .replace(['_', '.'], "/")
@@ -120,22 +123,22 @@ fn measure(name: &str) -> String {
 
 /// Adds the values of another sample. A metric has only one of these kinds, and the others are zero
 /// or ignored.
-fn add(sum: &mut Metric, more: &Metric) {
+fn merge_sample(sum: &mut Metric, sample: &Metric) {
     let (mut counter, mut gauge) = (Counter::default(), Gauge::default());
-    counter.set_value(sum.get_counter().get_value() + more.get_counter().get_value());
-    gauge.set_value(sum.get_gauge().get_value() + more.get_gauge().get_value());
-    let (mut histogram, other) = (sum.get_histogram().clone(), more.get_histogram());
+    counter.set_value(sum.get_counter().get_value() + sample.get_counter().get_value());
+    gauge.set_value(sum.get_gauge().get_value() + sample.get_gauge().get_value());
+    let (mut histogram, other) = (sum.get_histogram().clone(), sample.get_histogram());
     // All samples of a histogram have the same bounds.
-    let both = |(one, other): (&Bucket, &Bucket)| {
-        let mut bucket = one.clone();
-        bucket.set_cumulative_count(one.cumulative_count() + other.cumulative_count());
+    let merge_buckets = |(left, other): (&Bucket, &Bucket)| {
+        let mut bucket = left.clone();
+        bucket.set_cumulative_count(left.cumulative_count() + other.cumulative_count());
         bucket
     };
     let buckets: Vec<_> = histogram
         .get_bucket()
         .iter()
         .zip(other.get_bucket())
-        .map(both)
+        .map(merge_buckets)
         .collect();
     histogram.set_bucket(buckets);
     histogram.set_sample_count(histogram.get_sample_count() + other.get_sample_count());
@@ -165,7 +168,7 @@ rules:
 ";
         let spec = serde_yaml_ng::from_str(spec).unwrap();
         let metrics = Metrics::new("shop", &spec);
-        let calls = GrpcCalls::answered(&spec);
+        let calls = GrpcCalls::for_server(&spec);
         calls.register(&metrics);
         for (method, status, milliseconds) in [
             ("/orders/1", Code::Ok, 2),

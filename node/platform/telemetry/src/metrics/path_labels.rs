@@ -12,7 +12,7 @@ use callboard_config::metrics::MetricsSpec;
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
-use super::label_rules::{LabelRewrite, rewritten, rules_for};
+use super::label_rules::{LabelRewrite, apply_rewrites, rules_for};
 use super::path_patterns::PathPatterns;
 
 /// The most values of one label.
@@ -24,12 +24,12 @@ const MAX_LENGTH: usize = 512;
 /// The label for all values that have no label of their own.
 pub(super) const OTHER: &str = "_";
 /// The only path with a label if paths that callers choose have none.
-const OF_THE_NODE: &str = "/dapr/config";
+const APP_CONFIG_PATH: &str = "/dapr/config";
 
 pub(super) struct PathLabels {
     patterns: Option<PathPatterns>,
     /// Whether a path that matches no pattern has a label of its own.
-    shows_others: bool,
+    labels_unmatched: bool,
     values: BoundedLabel,
     /// Paths of actors, state and jobs. An app that answers every path does not take their room.
     without_ids: BoundedLabel,
@@ -41,24 +41,28 @@ impl PathLabels {
         let http = spec.http.clone().unwrap_or_default();
         Self {
             patterns: http.path_matching.as_deref().map(PathPatterns::new),
-            shows_others: http.increased_cardinality.unwrap_or(true),
+            labels_unmatched: http.increased_cardinality.unwrap_or(true),
             values: BoundedLabel::new(spec, metric, "path"),
             without_ids: BoundedLabel::new(spec, metric, "path"),
         }
     }
 
-    pub fn of<'a>(&'a self, path: &'a str, evidence: LabelEvidence) -> Cow<'a, str> {
-        if let Some(found) = self
+    pub fn label_for<'a>(&'a self, path: &'a str, evidence: LabelEvidence) -> Cow<'a, str> {
+        if let Some(pattern) = self
             .patterns
             .as_ref()
             .and_then(|patterns| patterns.find(path))
         {
-            return Cow::Borrowed(found);
+            return Cow::Borrowed(pattern);
         }
-        if !self.shows_others {
-            return Cow::Borrowed(if path == OF_THE_NODE { OF_THE_NODE } else { "" });
+        if !self.labels_unmatched {
+            return Cow::Borrowed(if path == APP_CONFIG_PATH {
+                APP_CONFIG_PATH
+            } else {
+                ""
+            });
         }
-        match without_ids(path) {
+        match strip_ids(path) {
             whole @ Cow::Borrowed(_) => self.values.bound(whole, evidence),
             shortened @ Cow::Owned(_) => self.without_ids.bound(shortened, evidence),
         }
@@ -76,7 +80,7 @@ pub enum LabelEvidence {
 
 impl LabelEvidence {
     /// The evidence of a call that has succeeded or failed.
-    pub const fn of_success(is_success: bool) -> Self {
+    pub const fn from_success(is_success: bool) -> Self {
         if is_success {
             Self::Confirmed
         } else {
@@ -105,20 +109,20 @@ impl BoundedLabel {
     /// The value itself. If there are too many, it is what the user's rules make of the value, or
     /// else `_`.
     pub fn bound<'a>(&self, value: Cow<'a, str>, evidence: LabelEvidence) -> Cow<'a, str> {
-        let (own, other, limit) = match evidence {
+        let (values, other_values, limit) = match evidence {
             LabelEvidence::Confirmed => (&self.confirmed, &self.unconfirmed, MAX_VALUES),
             LabelEvidence::Unconfirmed => (&self.unconfirmed, &self.confirmed, MAX_UNCONFIRMED),
         };
         let admits = |value: &str, limit: usize| {
-            other.known.read().contains(value) || own.admits(value, limit)
+            other_values.known.read().contains(value) || values.try_admit(value, limit)
         };
         if admits(&value, limit) {
             return value;
         }
-        let short = rewritten(self.rules.iter(), &value);
+        let rewritten = apply_rewrites(self.rules.iter(), &value);
         // The rules may keep a part that callers choose.
-        if short != *value && admits(&short, 2 * limit) {
-            Cow::Owned(short)
+        if rewritten != *value && admits(&rewritten, 2 * limit) {
+            Cow::Owned(rewritten)
         } else {
             Cow::Borrowed(OTHER)
         }
@@ -132,7 +136,7 @@ struct LabelValues {
 
 impl LabelValues {
     /// Whether the value is among the first ones, up to `limit`.
-    fn admits(&self, value: &str, limit: usize) -> bool {
+    fn try_admit(&self, value: &str, limit: usize) -> bool {
         let (is_known, is_full) = {
             let known = self.known.read();
             (known.contains(value), known.len() >= limit)
@@ -148,7 +152,7 @@ impl LabelValues {
     }
 }
 
-fn without_ids(path: &str) -> Cow<'_, str> {
+fn strip_ids(path: &str) -> Cow<'_, str> {
     let names = path.strip_prefix('/').unwrap_or(path);
     let parts: SmallVec<[&str; 6]> = names.splitn(6, ['/']).collect();
     match parts[..] {
@@ -190,7 +194,11 @@ mod tests {
 
     fn labels(spec: &MetricsSpec) -> impl Fn(&str) -> String + use<> {
         let labels = PathLabels::new(spec, "dapr_http_server");
-        move |path| labels.of(path, LabelEvidence::Confirmed).into_owned()
+        move |path| {
+            labels
+                .label_for(path, LabelEvidence::Confirmed)
+                .into_owned()
+        }
     }
 
     fn http(http: HttpMetricsSpec) -> MetricsSpec {

@@ -10,7 +10,7 @@ use callboard_http::escaping::clean;
 use matchit::{InsertError, Router};
 
 /// The pattern for what an invocation has before the path of the app.
-const INVOCATION: &str = "/v1.0/invoke/{app_id}/method";
+const INVOCATION_PREFIX: &str = "/v1.0/invoke/{app_id}/method";
 
 /// Has two routers, because one would refuse `/orders/` beside `/orders/{id}`.
 pub(super) struct PathPatterns {
@@ -35,7 +35,7 @@ impl PathPatterns {
             .filter(|text| !text.starts_with("/v1.0/invoke/"))
         {
             // If the user has written such a pattern, too, that one counts.
-            let _conflict = patterns.add(&format!("{INVOCATION}{text}"));
+            let _conflict = patterns.add(&format!("{INVOCATION_PREFIX}{text}"));
         }
         patterns
     }
@@ -93,7 +93,7 @@ mod tests {
             let invoked = patterns.find(&format!("/v1.0/invoke/shop/method{path}"));
             assert_eq!(
                 invoked,
-                Some(format!("{INVOCATION}{expected}").as_str()),
+                Some(format!("{INVOCATION_PREFIX}{expected}").as_str()),
                 "{path}"
             );
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use callboard_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::text::cut;
+use super::text::truncate;
 
 /// The length of a slot in seconds.
 pub const SLOT_SECONDS: u64 = 10;
@@ -27,12 +27,12 @@ pub const SLOTS: usize = 30;
 pub const OTHER: &str = "(other)";
 
 /// How many series of a table have a method of their own, and how many have the method [`OTHER`].
-const ROOM_FOR_METHODS: usize = 96;
-const ROOM_FOR_OVERFLOWS: usize = 32;
+const MAX_METHOD_SERIES: usize = 96;
+const MAX_OVERFLOW_SERIES: usize = 32;
 /// How many series one actor type may have.
-const METHODS_OF_TYPE: usize = 48;
+const MAX_SERIES_PER_CALLEE: usize = 48;
 /// Names are cut to this many bytes.
-const NAME_BYTES: usize = 128;
+const MAX_NAME_BYTES: usize = 128;
 
 /// The upper bounds of the buckets in microseconds. One more bucket has the longer calls. Every
 /// second bound is one of the histogram for Prometheus.
@@ -56,7 +56,7 @@ pub struct CallCounts {
 
 impl CallCounts {
     fn count(&mut self, call: EndedCall) {
-        let micros = u64::try_from(call.took.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(call.duration.as_micros()).unwrap_or(u64::MAX);
         self.buckets[BOUNDS.partition_point(|bound| *bound < micros)] += 1;
         self.errors += u64::from(call.is_failed);
         self.sum = self.sum.saturating_add(micros);
@@ -65,8 +65,8 @@ impl CallCounts {
 
     /// Adds other calls.
     pub fn add(&mut self, other: &Self) {
-        for (own, other) in self.buckets.iter_mut().zip(other.buckets) {
-            *own = own.saturating_add(other);
+        for (bucket, other) in self.buckets.iter_mut().zip(other.buckets) {
+            *bucket = bucket.saturating_add(other);
         }
         self.errors = self.errors.saturating_add(other.errors);
         self.sum = self.sum.saturating_add(other.sum);
@@ -81,18 +81,18 @@ impl CallCounts {
     /// The milliseconds within which this share of the calls has ended, estimated within its
     /// bucket. 0 without calls.
     pub fn percentile_ms(&self, share: f64) -> f64 {
-        let (wanted, mut before, mut lower) = (share * self.calls() as f64, 0.0, 0);
+        let (rank, mut calls_below, mut lower) = (share * self.calls() as f64, 0.0, 0);
         for (count, bound) in self
             .buckets
             .into_iter()
             .zip(BOUNDS.into_iter().chain([u64::MAX]))
         {
             let count = count as f64;
-            if count > 0.0 && before + count >= wanted {
+            if count > 0.0 && calls_below + count >= rank {
                 let width = bound.min(self.longest).saturating_sub(lower) as f64;
-                return (lower as f64 + width * (wanted - before) / count) / 1e3;
+                return (lower as f64 + width * (rank - calls_below) / count) / 1e3;
             }
-            (before, lower) = (before + count, bound);
+            (calls_below, lower) = (calls_below + count, bound);
         }
         0.0
     }
@@ -104,10 +104,10 @@ impl CallCounts {
 
     /// For Prometheus: bounds in seconds, each with the number of calls that took at most so long.
     pub(super) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
-        (0..BOUNDS.len()).step_by(2).map(|at| {
+        (0..BOUNDS.len()).step_by(2).map(|index| {
             (
-                BOUNDS[at] as f64 / 1e6,
-                self.buckets[..=at].iter().sum::<u64>(),
+                BOUNDS[index] as f64 / 1e6,
+                self.buckets[..=index].iter().sum::<u64>(),
             )
         })
     }
@@ -165,18 +165,18 @@ pub struct SeriesName<T> {
 impl SeriesName<&str> {
     /// The same for all methods of a callee.
     pub(super) fn callee_key(&self) -> u64 {
-        key_of((self.namespace, self.callee))
+        hash_key((self.namespace, self.callee))
     }
 
     /// `callee` is the [`callee_key`](Self::callee_key).
     fn key(&self, callee: u64) -> SeriesKey {
-        (callee, key_of((self.kind, self.caller, self.method)))
+        (callee, hash_key((self.kind, self.caller, self.method)))
     }
 
-    fn owned(&self) -> SeriesName<String> {
+    fn truncated(&self) -> SeriesName<String> {
         let [caller, namespace, callee, method] =
             [self.caller, self.namespace, self.callee, self.method]
-                .map(|name| cut(name, NAME_BYTES).to_owned());
+                .map(|name| truncate(name, MAX_NAME_BYTES).to_owned());
         SeriesName {
             kind: self.kind,
             caller,
@@ -188,7 +188,7 @@ impl SeriesName<&str> {
 }
 
 impl SeriesName<String> {
-    fn borrowed(&self) -> SeriesName<&str> {
+    fn as_borrowed(&self) -> SeriesName<&str> {
         let Self {
             kind,
             caller,
@@ -210,12 +210,12 @@ impl SeriesName<String> {
 type SeriesKey = (u64, u64);
 
 /// A number that stands for a value in the tables of one node.
-pub(super) fn key_of(value: impl Hash) -> u64 {
+pub(super) fn hash_key(value: impl Hash) -> u64 {
     foldhash::quality::FixedState::default().hash_one(value)
 }
 
 /// The number of the slot that has this time.
-pub(super) fn slot_of(at: Timestamp) -> u64 {
+pub(super) fn slot_at(at: Timestamp) -> u64 {
     u64::try_from(at.as_secs()).unwrap_or(0) / SLOT_SECONDS
 }
 
@@ -223,7 +223,7 @@ pub(super) fn slot_of(at: Timestamp) -> u64 {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EndedCall {
     pub slot: u64,
-    pub took: Duration,
+    pub duration: Duration,
     pub is_failed: bool,
 }
 
@@ -257,9 +257,9 @@ impl CallSeries {
     fn absorb(&mut self, other: &Self) {
         self.total.add(&other.total);
         for (slot, counts) in &other.slots {
-            match self.slots.binary_search_by_key(slot, |(own, _)| *own) {
-                Ok(at) => self.slots[at].1.add(counts),
-                Err(at) => self.slots.insert(at, (*slot, counts.clone())),
+            match self.slots.binary_search_by_key(slot, |(number, _)| *number) {
+                Ok(index) => self.slots[index].1.add(counts),
+                Err(index) => self.slots.insert(index, (*slot, counts.clone())),
             }
         }
         self.slots.drain(..self.slots.len().saturating_sub(SLOTS));
@@ -281,7 +281,7 @@ pub(super) struct SeriesTable {
     series: BTreeMap<SeriesKey, CallSeries>,
     calls: u64,
     /// The slot in which idle series were last removed.
-    swept: u64,
+    last_sweep_slot: u64,
 }
 
 impl SeriesTable {
@@ -293,34 +293,34 @@ impl SeriesTable {
             series.count(call, number);
             return;
         }
-        if !self.has_room(callee) && self.swept != call.slot {
-            self.swept = call.slot;
+        if !self.has_capacity(callee) && self.last_sweep_slot != call.slot {
+            self.last_sweep_slot = call.slot;
             self.series
                 .retain(|_, series| series.recent(call.slot).next().is_some());
         }
         if name.method == OTHER {
-            self.overflow(callee, name).count(call, number);
-        } else if self.has_room(callee) {
-            self.named(callee, name).count(call, number);
-        } else if let Some(key) = self.replaceable(callee, call)
+            self.overflow_series(callee, name).count(call, number);
+        } else if self.has_capacity(callee) {
+            self.get_or_insert(callee, name).count(call, number);
+        } else if let Some(key) = self.eviction_candidate(callee, call)
             && let Some(replaced) = self.series.remove(&key)
         {
-            self.named(callee, name).count(call, number);
-            self.overflow(key.0, replaced.name.borrowed())
+            self.get_or_insert(callee, name).count(call, number);
+            self.overflow_series(key.0, replaced.name.as_borrowed())
                 .absorb(&replaced);
         } else {
-            self.overflow(callee, name).count(call, number);
+            self.overflow_series(callee, name).count(call, number);
         }
     }
 
     /// The series that makes room for a call of `callee` with another name.
-    fn replaceable(&self, callee: u64, call: EndedCall) -> Option<SeriesKey> {
-        let rivals = if self.has_all_methods(callee) {
-            self.of_callee(callee)
+    fn eviction_candidate(&self, callee: u64, call: EndedCall) -> Option<SeriesKey> {
+        let candidates = if self.is_callee_full(callee) {
+            self.callee_series(callee)
         } else {
             self.series.range(..)
         };
-        let mut ranked: Vec<_> = rivals
+        let mut ranked: Vec<_> = candidates
             .filter(|(_, series)| series.name.method != OTHER)
             .map(|(key, series)| {
                 (
@@ -344,16 +344,16 @@ impl SeriesTable {
     }
 
     /// The series for the calls of a name that has none of its own.
-    fn overflow(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
+    fn overflow_series(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
         let without_method = SeriesName {
             method: OTHER,
             ..name
         };
-        let has_room = self.overflows() < ROOM_FOR_OVERFLOWS;
-        if has_room || self.series.contains_key(&without_method.key(callee)) {
-            self.named(callee, without_method)
+        let has_capacity = self.overflow_count() < MAX_OVERFLOW_SERIES;
+        if has_capacity || self.series.contains_key(&without_method.key(callee)) {
+            self.get_or_insert(callee, without_method)
         } else {
-            self.named(
+            self.get_or_insert(
                 0,
                 SeriesName {
                     caller: "",
@@ -365,9 +365,9 @@ impl SeriesTable {
         }
     }
 
-    fn named(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
+    fn get_or_insert(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
         let empty = || CallSeries {
-            name: name.owned(),
+            name: name.truncated(),
             total: CallCounts::default(),
             slots: VecDeque::new(),
             last_call: 0,
@@ -375,21 +375,22 @@ impl SeriesTable {
         self.series.entry(name.key(callee)).or_insert_with(empty)
     }
 
-    fn has_room(&self, callee: u64) -> bool {
-        self.series.len() - self.overflows() < ROOM_FOR_METHODS && !self.has_all_methods(callee)
+    fn has_capacity(&self, callee: u64) -> bool {
+        self.series.len() - self.overflow_count() < MAX_METHOD_SERIES
+            && !self.is_callee_full(callee)
     }
 
-    fn overflows(&self) -> usize {
+    fn overflow_count(&self) -> usize {
         self.series()
             .filter(|series| series.name.method == OTHER)
             .count()
     }
 
-    fn has_all_methods(&self, callee: u64) -> bool {
-        self.of_callee(callee).count() >= METHODS_OF_TYPE
+    fn is_callee_full(&self, callee: u64) -> bool {
+        self.callee_series(callee).count() >= MAX_SERIES_PER_CALLEE
     }
 
-    fn of_callee(&self, callee: u64) -> Range<'_, SeriesKey, CallSeries> {
+    fn callee_series(&self, callee: u64) -> Range<'_, SeriesKey, CallSeries> {
         self.series.range((callee, 0)..=(callee, u64::MAX))
     }
 
@@ -405,7 +406,7 @@ mod tests {
     fn call(slot: u64, millis: u64) -> EndedCall {
         EndedCall {
             slot,
-            took: Duration::from_millis(millis),
+            duration: Duration::from_millis(millis),
             is_failed: false,
         }
     }
@@ -451,7 +452,7 @@ mod tests {
         (0..1_000).for_each(|n| count(&mut table, "Cat", &format!("method-{n}"), 1));
         assert_eq!(
             calls_of(&table, "Cat", OTHER),
-            1_000 - METHODS_OF_TYPE as u64
+            1_000 - MAX_SERIES_PER_CALLEE as u64
         );
         count(&mut table, "Dog", "bark", 1);
         assert_eq!(
@@ -462,12 +463,12 @@ mod tests {
         (0..1_000).for_each(|n| count(&mut table, &format!("{n}{}", "x".repeat(1_000)), "run", 1));
         assert_eq!(
             table.series().count(),
-            ROOM_FOR_METHODS + ROOM_FOR_OVERFLOWS + 1
+            MAX_METHOD_SERIES + MAX_OVERFLOW_SERIES + 1
         );
         assert!(
             table
                 .series()
-                .all(|series| series.name.callee.len() <= NAME_BYTES)
+                .all(|series| series.name.callee.len() <= MAX_NAME_BYTES)
         );
         assert_eq!(
             table

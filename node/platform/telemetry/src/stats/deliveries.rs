@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use callboard_util::Instant;
 
-use super::counts::{DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, key_of};
+use super::counts::{DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, hash_key};
 use super::text::ShortText;
 
 /// Topics share this many lists of publishers, and each list has this many names.
-const LISTS: u64 = 64;
-const PUBLISHERS: usize = 16;
+const PUBLISHER_LISTS: u64 = 64;
+const MAX_PUBLISHERS_PER_LIST: usize = 16;
 /// A publisher gives up its place when the statistics have forgotten its last event.
-const IDLE_AFTER: Duration = Duration::from_secs(SLOT_SECONDS * SLOTS as u64);
+const PUBLISHER_IDLE_TIMEOUT: Duration = Duration::from_secs(SLOT_SECONDS * SLOTS as u64);
 const PUBLISHER_BYTES: usize = 64;
 
-/// A delivery without an answer.
+/// A delivery without a response.
 #[derive(Clone, Copy)]
 pub(super) struct UnansweredDelivery {
     pub kind: DeliveryKind,
@@ -28,7 +28,7 @@ pub(super) struct UnansweredDelivery {
 pub(super) struct DeliveryMemory {
     /// The oldest first. The concurrency of subscriptions and jobs limits their number.
     pub running: BTreeMap<u64, UnansweredDelivery>,
-    begun: u64,
+    last_key: u64,
     /// For each list: the keys of the names, and the times of their last events.
     publishers: BTreeMap<u64, BTreeMap<u64, Instant>>,
 }
@@ -36,9 +36,9 @@ pub(super) struct DeliveryMemory {
 impl DeliveryMemory {
     /// Returns the key of the delivery in `running`.
     pub fn begin(&mut self, delivery: UnansweredDelivery) -> u64 {
-        self.begun += 1;
-        self.running.insert(self.begun, delivery);
-        self.begun
+        self.last_key += 1;
+        self.running.insert(self.last_key, delivery);
+        self.last_key
     }
 
     /// The caller of an event. Its `source` is an app id by default, but a publisher may give each
@@ -48,15 +48,18 @@ impl DeliveryMemory {
         if !(1..=PUBLISHER_BYTES).contains(&source.len()) || !source.bytes().all(is_plain) {
             return OTHER;
         }
-        let known = self.publishers.entry(key_of(topic) % LISTS).or_default();
-        let key = key_of(source);
-        if !known.contains_key(&key) {
-            known.retain(|_, last| now.saturating_since(*last) < IDLE_AFTER);
-            if known.len() >= PUBLISHERS {
+        let publishers = self
+            .publishers
+            .entry(hash_key(topic) % PUBLISHER_LISTS)
+            .or_default();
+        let key = hash_key(source);
+        if !publishers.contains_key(&key) {
+            publishers.retain(|_, last| now.saturating_since(*last) < PUBLISHER_IDLE_TIMEOUT);
+            if publishers.len() >= MAX_PUBLISHERS_PER_LIST {
                 return OTHER;
             }
         }
-        known.insert(key, now);
+        publishers.insert(key, now);
         source
     }
 }
@@ -76,10 +79,10 @@ mod tests {
         let named = (0..1_000)
             .filter(|n| memory.publisher("t", &format!("device-{n}"), now) != OTHER)
             .count();
-        assert_eq!(named, PUBLISHERS - 1);
+        assert_eq!(named, MAX_PUBLISHERS_PER_LIST - 1);
         assert_eq!(memory.publisher("t", "shop", now), "shop");
         assert_eq!(
-            memory.publisher("t", "bank", now.saturating_add(IDLE_AFTER)),
+            memory.publisher("t", "bank", now.saturating_add(PUBLISHER_IDLE_TIMEOUT)),
             "bank"
         );
     }

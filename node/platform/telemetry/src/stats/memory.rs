@@ -14,8 +14,8 @@ use prometheus::proto::{Bucket, Histogram, MetricFamily, MetricType};
 use tokio::sync::Notify;
 
 use super::counts::{
-    CallCounts, CalleeKind, EndedCall, SLOT_SECONDS, SLOTS, SeriesName, SeriesTable, key_of,
-    slot_of,
+    CallCounts, CalleeKind, EndedCall, SLOT_SECONDS, SLOTS, SeriesName, SeriesTable, hash_key,
+    slot_at,
 };
 use super::deliveries::DeliveryMemory;
 use super::reports::{
@@ -23,26 +23,26 @@ use super::reports::{
     ReportedSteps, ReportedTurn,
 };
 use super::steps::{CallStep, NotableStep, StepContext, StepLog, TraceNotice};
-use super::text::cut;
+use super::text::truncate;
 use super::turns::TurnMemory;
 use crate::metrics::{Metrics, computed_by};
 
 /// A call that takes this long is slow: the nodes keep its steps.
-pub const SLOW: Duration = Duration::from_millis(250);
+pub const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
 /// Calls that take this long form a group of their own, so that many slightly slow ones do not push
 /// them out.
-const VERY_SLOW: Duration = Duration::from_secs(2);
+const VERY_SLOW_THRESHOLD: Duration = Duration::from_secs(2);
 
 const SHARDS: usize = 8;
 /// How many counters of running steps there are. Traces that share one only keep their steps a
 /// little longer.
 const RUNNING_COUNTERS: usize = 4_096;
 /// How many notices may wait to be sent.
-const NOTICES: usize = 512;
+const MAX_PENDING_NOTICES: usize = 512;
 /// How many calls are guessed to be made by one turn.
-const GUESSES: u32 = 16;
+const MAX_GUESSES: u32 = 16;
 /// How many running deliveries a node reports.
-const REPORTED_DELIVERIES: usize = 1_000;
+const MAX_REPORTED_DELIVERIES: usize = 1_000;
 
 /// The statistics of a node. Clones share them.
 #[derive(Clone)]
@@ -63,29 +63,29 @@ struct StatsShards {
     app: OnceLock<[String; 2]>,
     /// How many requests the app handles, and the XOR of their keys. If there is one, that is its
     /// key.
-    in_app: AtomicU32,
+    requests_in_app: AtomicU32,
     keys_in_app: AtomicU64,
     /// The guesses since the app was last idle.
     guesses: AtomicU32,
     notices: Mutex<Vec<TraceNotice>>,
-    noticed: Notify,
+    notices_ready: Notify,
 }
 
 impl Default for CallStats {
     fn default() -> Self {
         Self(Arc::new(StatsShards {
-            started: clock::both(),
+            started: clock::monotonic_and_wall(),
             series: Default::default(),
             steps: Default::default(),
             running_steps: (0..RUNNING_COUNTERS).map(|_| AtomicU32::new(0)).collect(),
             turns: Default::default(),
             deliveries: Mutex::default(),
             app: OnceLock::new(),
-            in_app: AtomicU32::new(0),
+            requests_in_app: AtomicU32::new(0),
             keys_in_app: AtomicU64::new(0),
             guesses: AtomicU32::new(0),
             notices: Mutex::default(),
-            noticed: Notify::new(),
+            notices_ready: Notify::new(),
         }))
     }
 }
@@ -122,23 +122,23 @@ impl CallStats {
         self.0.turns[key as usize % SHARDS].lock()
     }
 
-    fn log(&self, trace: u128) -> MutexGuard<'_, StepLog> {
-        self.0.steps[spread(trace) % SHARDS].lock()
+    fn step_log(&self, trace: u128) -> MutexGuard<'_, StepLog> {
+        self.0.steps[hash_trace_id(trace) % SHARDS].lock()
     }
 
     /// Counts the steps of this trace that have not ended.
-    pub(super) fn running(&self, trace: u128) -> &AtomicU32 {
-        &self.0.running_steps[spread(trace) % RUNNING_COUNTERS]
+    pub(super) fn running_steps(&self, trace: u128) -> &AtomicU32 {
+        &self.0.running_steps[hash_trace_id(trace) % RUNNING_COUNTERS]
     }
 
     /// Whether a step of this trace runs on this node. Traces share counters, so a yes may be
     /// wrong.
     pub fn is_running(&self, trace: u128) -> bool {
-        self.running(trace).load(Ordering::Relaxed) > 0
+        self.running_steps(trace).load(Ordering::Relaxed) > 0
     }
 
     pub(super) fn add(&self, step: CallStep) {
-        self.log(step.context.trace)
+        self.step_log(step.context.trace)
             .add(step, |trace| self.is_running(trace));
     }
 
@@ -146,57 +146,57 @@ impl CallStats {
     pub(super) fn count(&self, name: SeriesName<&str>, step: &CallStep) {
         let (callee, now, is_failed) = (
             name.callee_key(),
-            step.began.saturating_add(step.took),
+            step.began.saturating_add(step.duration),
             step.error.is_some(),
         );
         let call = EndedCall {
-            slot: slot_of(self.steady(now)),
-            took: step.took,
+            slot: slot_at(self.steady_time(now)),
+            duration: step.duration,
             is_failed,
         };
         self.0.series[callee as usize % SHARDS]
             .lock()
             .count(callee, name, call);
-        if !is_failed && step.took < SLOW {
+        if !is_failed && step.duration < SLOW_THRESHOLD {
             return;
         }
-        let group = key_of((callee, is_failed, step.took >= VERY_SLOW));
+        let group = hash_key((callee, is_failed, step.duration >= VERY_SLOW_THRESHOLD));
         let notice = TraceNotice {
             trace: step.context.trace,
             group,
         };
-        if let Some(kept) = self.log(notice.trace).keep(notice, now) {
+        if let Some(kept_trace) = self.step_log(notice.trace).keep(notice, now) {
             let [namespace, callee] =
-                [name.namespace, name.callee].map(|name| cut(name, 256).to_owned());
-            kept.show(NotableStep {
+                [name.namespace, name.callee].map(|name| truncate(name, 256).to_owned());
+            kept_trace.update_notable(NotableStep {
                 step: step.clone(),
                 namespace,
                 callee,
             });
-            self.announce(kept.notices());
+            self.announce(kept_trace.notices());
         }
     }
 
     fn announce(&self, notices: impl Iterator<Item = TraceNotice>) {
         let mut waiting = self.0.notices.lock();
-        let room = NOTICES.saturating_sub(waiting.len());
-        waiting.extend(notices.take(room));
+        let capacity = MAX_PENDING_NOTICES.saturating_sub(waiting.len());
+        waiting.extend(notices.take(capacity));
         if !waiting.is_empty() {
-            self.0.noticed.notify_one();
+            self.0.notices_ready.notify_one();
         }
     }
 
     /// The app begins to handle a request. Returns the one that ran under this key before.
     pub(super) fn enter_app(&self, key: u64, context: StepContext) -> Option<StepContext> {
         self.0.keys_in_app.fetch_xor(key, Ordering::Relaxed);
-        if self.0.in_app.fetch_add(1, Ordering::Relaxed) == 0 {
+        if self.0.requests_in_app.fetch_add(1, Ordering::Relaxed) == 0 {
             self.0.guesses.store(0, Ordering::Relaxed);
         }
         self.turns(key).begin(key, context)
     }
 
     pub(super) fn leave_app(&self, key: u64, outer: Option<StepContext>) {
-        self.0.in_app.fetch_sub(1, Ordering::Relaxed);
+        self.0.requests_in_app.fetch_sub(1, Ordering::Relaxed);
         self.0.keys_in_app.fetch_xor(key, Ordering::Relaxed);
         self.turns(key).end(key, outer);
     }
@@ -204,8 +204,8 @@ impl CallStats {
     /// The only request that the app handles, with its key. It has probably made a call that comes
     /// in now.
     pub(super) fn guess_cause(&self) -> Option<(u64, StepContext)> {
-        if self.0.in_app.load(Ordering::Relaxed) != 1
-            || self.0.guesses.fetch_add(1, Ordering::Relaxed) >= GUESSES
+        if self.0.requests_in_app.load(Ordering::Relaxed) != 1
+            || self.0.guesses.fetch_add(1, Ordering::Relaxed) >= MAX_GUESSES
         {
             return None;
         }
@@ -213,7 +213,7 @@ impl CallStats {
         self.turns(key).running(key).map(|context| (key, context))
     }
 
-    fn steady(&self, at: Instant) -> Timestamp {
+    fn steady_time(&self, at: Instant) -> Timestamp {
         let (started, wall) = self.0.started;
         wall.saturating_add(at.saturating_since(started))
     }
@@ -229,52 +229,65 @@ impl CallStats {
             if !notices.is_empty() {
                 return notices;
             }
-            self.0.noticed.notified().await;
+            self.0.notices_ready.notified().await;
         }
     }
 
     /// Keeps those of the traces in which this node has taken part.
     pub fn keep(&self, notices: &[TraceNotice]) {
         let now = clock::monotonic();
-        for notice in notices.iter().take(NOTICES) {
-            let mut log = self.log(notice.trace);
-            let has_part = self.is_running(notice.trace) || !log.steps(notice.trace).0.is_empty();
+        for notice in notices.iter().take(MAX_PENDING_NOTICES) {
+            let mut log = self.step_log(notice.trace);
+            let has_steps = self.is_running(notice.trace) || !log.steps(notice.trace).0.is_empty();
             // Only the first notice is followed by others. Otherwise two traces could announce each
             // other without end.
-            if has_part
+            if has_steps
                 && !log.is_kept(notice.trace)
-                && let Some(kept) = log.keep(*notice, now)
+                && let Some(kept_trace) = log.keep(*notice, now)
             {
-                self.announce(kept.notices().filter(|linked| linked.trace != notice.trace));
+                self.announce(
+                    kept_trace
+                        .notices()
+                        .filter(|linked| linked.trace != notice.trace),
+                );
             }
         }
     }
 
-    /// The calls of at least the last `seconds`, and the history. Only series that are `wanted`
+    /// The calls of at least the last `seconds`, and the history. Only series that are `is_selected`
     /// count.
     pub fn counts(
         &self,
         seconds: u64,
-        wanted: impl Fn(&SeriesName<String>) -> bool,
+        is_selected: impl Fn(&SeriesName<String>) -> bool,
     ) -> ReportedCounts {
-        let now = self.steady(clock::monotonic());
-        let (slot, up) = (
-            slot_of(now),
+        let now = self.steady_time(clock::monotonic());
+        let (slot, uptime) = (
+            slot_at(now),
             now.saturating_since(self.0.started.1).as_secs_f64(),
         );
         let slots = seconds.div_ceil(SLOT_SECONDS).min(SLOTS as u64 - 1) as usize + 1;
-        let in_slot = now.as_micros() as f64 / 1e6 - (slot * SLOT_SECONDS) as f64;
+        let seconds_in_slot = now.as_micros() as f64 / 1e6 - (slot * SLOT_SECONDS) as f64;
         // For how long the node has counted in the latest `slots` slots.
-        let length = |slots: usize| {
-            (in_slot + (slots as f64 - 1.0) * SLOT_SECONDS as f64)
-                .min(up)
+        let covered_seconds = |slots: usize| {
+            (seconds_in_slot + (slots as f64 - 1.0) * SLOT_SECONDS as f64)
+                .min(uptime)
                 .max(0.0)
         };
-        let empty = |age: usize| (CallCounts::default(), length(age + 1) - length(age));
+        let empty = |age: usize| {
+            (
+                CallCounts::default(),
+                covered_seconds(age + 1) - covered_seconds(age),
+            )
+        };
         let mut history: Vec<_> = (0..SLOTS).map(empty).collect();
-        let mut listed = Vec::new();
+        let mut active_series = Vec::new();
         for shard in &self.0.series {
-            for series in shard.lock().series().filter(|series| wanted(&series.name)) {
+            for series in shard
+                .lock()
+                .series()
+                .filter(|series| is_selected(&series.name))
+            {
                 let mut sum = CallCounts::default();
                 for (age, counts) in series.recent(slot) {
                     history[age].0.add(counts);
@@ -283,20 +296,20 @@ impl CallStats {
                     }
                 }
                 if sum.calls() > 0 {
-                    listed.push((series.name.clone(), sum));
+                    active_series.push((series.name.clone(), sum));
                 }
             }
         }
         ReportedCounts {
-            series: listed,
-            seconds: length(slots),
+            series: active_series,
+            seconds: covered_seconds(slots),
             history,
         }
     }
 
     /// The last turns of an actor at the owners of this node, in no order.
     pub fn last_turns(&self, actor: &ActorKey) -> Vec<ReportedTurn> {
-        let (key, now) = (key_of(actor), clock::both());
+        let (key, now) = (hash_key(actor), clock::monotonic_and_wall());
         let memory = self.turns(key);
         let turns = memory.last(key).map(|turn| ReportedTurn {
             trace: turn.trace,
@@ -317,7 +330,7 @@ impl CallStats {
         let oldest = memory
             .running
             .values()
-            .take(limit.min(REPORTED_DELIVERIES))
+            .take(limit.min(MAX_REPORTED_DELIVERIES))
             .map(|delivery| ReportedDelivery {
                 kind: delivery.kind,
                 name: delivery.name.as_str().to_owned(),
@@ -334,10 +347,10 @@ impl CallStats {
 
     /// The slow and failed calls that came in at this node, in no order.
     pub fn notable_calls(&self) -> Vec<ReportedCall> {
-        let (now, mut calls) = (clock::both(), Vec::new());
+        let (now, mut calls) = (clock::monotonic_and_wall(), Vec::new());
         for shard in &self.0.steps {
             calls.extend(shard.lock().notable(now.0).map(|call| ReportedCall {
-                step: reported(&call.step, now),
+                step: to_reported_step(&call.step, now),
                 namespace: call.namespace.clone(),
                 callee: call.callee.clone(),
             }));
@@ -347,16 +360,16 @@ impl CallStats {
 
     /// The steps that this node has of these traces.
     pub fn steps(&self, traces: &[u128]) -> ReportedSteps {
-        let (now, mut found) = (clock::both(), ReportedSteps::default());
+        let (now, mut report) = (clock::monotonic_and_wall(), ReportedSteps::default());
         for trace in traces {
-            let log = self.log(*trace);
+            let log = self.step_log(*trace);
             let (steps, is_truncated) = log.steps(*trace);
-            found
+            report
                 .steps
-                .extend(steps.into_iter().map(|step| reported(step, now)));
-            found.is_truncated |= is_truncated;
+                .extend(steps.into_iter().map(|step| to_reported_step(step, now)));
+            report.is_truncated |= is_truncated;
         }
-        found
+        report
     }
 
     /// Adds `callboard_turn_seconds` to the page.
@@ -391,13 +404,13 @@ impl CallStats {
             labels,
         );
         for (metric, counts) in family.mut_metric().iter_mut().zip(methods.values()) {
-            metric.set_histogram(histogram(counts));
+            metric.set_histogram(to_histogram(counts));
         }
         family
     }
 }
 
-fn histogram(counts: &CallCounts) -> Histogram {
+fn to_histogram(counts: &CallCounts) -> Histogram {
     let bucket = |(bound, calls): (f64, u64)| {
         let mut bucket = Bucket::default();
         bucket.set_upper_bound(bound);
@@ -411,14 +424,14 @@ fn histogram(counts: &CallCounts) -> Histogram {
     histogram
 }
 
-fn reported(step: &CallStep, now: (Instant, Timestamp)) -> ReportedStep {
+fn to_reported_step(step: &CallStep, now: (Instant, Timestamp)) -> ReportedStep {
     ReportedStep {
         trace: step.context.trace,
         span: step.context.span,
         kind: step.kind,
         name: step.name.as_str().to_owned(),
         began: wall_micros(step.began, now),
-        took: micros(step.took),
+        took: micros(step.duration),
         error: step.error.as_deref().map(str::to_owned),
         link: step.link,
     }
@@ -435,6 +448,6 @@ fn micros(span: Duration) -> u64 {
 }
 
 /// Mixes the bits of a trace's id, which a client may have chosen (Knuth's multiplicative hashing).
-fn spread(trace: u128) -> usize {
+fn hash_trace_id(trace: u128) -> usize {
     (((trace >> 64) as u64 ^ trace as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as usize
 }

@@ -73,7 +73,7 @@ pub struct ReportedTurn {
     pub waited: u64,
     /// How long it ran.
     pub ran: u64,
-    /// The status of the app's answer, if there was one.
+    /// The status of the app's response, if there was one.
     pub status: Option<u16>,
 }
 

@@ -18,15 +18,15 @@ use super::counts::DeliveryKind;
 use super::text::ShortText;
 
 /// How long a trace is kept.
-const KEPT_FOR: Duration = Duration::from_secs(15 * 60);
+const TRACE_RETENTION: Duration = Duration::from_secs(15 * 60);
 /// The sizes of the two rings.
 const RECENT_STEPS: usize = 1_024;
 const LASTING_STEPS: usize = 256;
 /// How many traces a log keeps, and how many steps of each.
-const KEPT_TRACES: usize = 32;
-const STEPS_OF_TRACE: usize = 128;
+const MAX_KEPT_TRACES: usize = 32;
+const MAX_STEPS_PER_TRACE: usize = 128;
 /// How many traces of one group a log begins to keep within a second.
-const KEPT_A_SECOND: usize = 8;
+const MAX_KEPT_PER_SECOND: usize = 8;
 
 /// What a node does for a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +86,7 @@ pub(super) struct CallStep {
     pub kind: CallStepKind,
     pub name: ShortText<104>,
     pub began: Instant,
-    pub took: Duration,
+    pub duration: Duration,
     pub error: Option<Box<str>>,
     /// Set on the copy of a call that is in the trace of a turn.
     pub link: Option<StepLink>,
@@ -121,7 +121,7 @@ pub(super) struct KeptTrace {
 impl KeptTrace {
     /// If there are too many steps, the longest ones stay.
     fn add(&mut self, step: CallStep) {
-        if self.steps.len() < STEPS_OF_TRACE {
+        if self.steps.len() < MAX_STEPS_PER_TRACE {
             self.steps.push(step);
             return;
         }
@@ -129,8 +129,8 @@ impl KeptTrace {
         if let Some(shortest) = self
             .steps
             .iter_mut()
-            .min_by_key(|step| step.took)
-            .filter(|old| old.took < step.took)
+            .min_by_key(|step| step.duration)
+            .filter(|old| old.duration < step.duration)
         {
             *shortest = step;
         }
@@ -138,12 +138,12 @@ impl KeptTrace {
 
     /// Of the notable calls of one trace, a failed one is shown before a slow one, and a longer one
     /// before a shorter.
-    pub fn show(&mut self, call: NotableStep) {
-        let rank = |call: &NotableStep| (call.step.error.is_some(), call.step.took);
+    pub fn update_notable(&mut self, call: NotableStep) {
+        let rank = |call: &NotableStep| (call.step.error.is_some(), call.step.duration);
         if self
             .notable
             .as_deref()
-            .is_none_or(|shown| rank(shown) < rank(&call))
+            .is_none_or(|current| rank(current) < rank(&call))
         {
             self.notable = Some(Box::new(call));
         }
@@ -197,23 +197,24 @@ impl StepLog {
     /// Begins to keep a trace, or finds it. `None`: too many of its group have just come.
     pub fn keep(&mut self, notice: TraceNotice, now: Instant) -> Option<&mut KeptTrace> {
         self.kept
-            .retain(|kept| now.saturating_since(kept.since) < KEPT_FOR);
-        if let Some(at) = self
+            .retain(|kept| now.saturating_since(kept.since) < TRACE_RETENTION);
+        if let Some(index) = self
             .kept
             .iter()
             .position(|kept| kept.notice.trace == notice.trace)
         {
-            return self.kept.get_mut(at);
+            return self.kept.get_mut(index);
         }
         let is_fresh =
             |kept: &&KeptTrace| now.saturating_since(kept.since) < Duration::from_secs(1);
-        if self.of_group(notice.group).filter(is_fresh).count() >= KEPT_A_SECOND {
+        if self.traces_in_group(notice.group).filter(is_fresh).count() >= MAX_KEPT_PER_SECOND {
             return None;
         }
-        if self.kept.len() >= KEPT_TRACES {
-            let size = |at: &usize| self.of_group(self.kept[*at].notice.group).count();
+        if self.kept.len() >= MAX_KEPT_TRACES {
+            let group_size =
+                |index: &usize| self.traces_in_group(self.kept[*index].notice.group).count();
             // Of equal ones, `max_by_key` returns the last.
-            let oldest_of_largest = (0..self.kept.len()).rev().max_by_key(size)?;
+            let oldest_of_largest = (0..self.kept.len()).rev().max_by_key(group_size)?;
             self.kept.remove(oldest_of_largest);
         }
         let mut kept = KeptTrace {
@@ -225,11 +226,11 @@ impl StepLog {
         };
         for ring in [&mut self.lasting, &mut self.recent] {
             ring.retain(|step| {
-                let is_own = step.context.trace == notice.trace;
-                if is_own {
+                let is_in_trace = step.context.trace == notice.trace;
+                if is_in_trace {
                     kept.add(step.clone());
                 }
-                !is_own
+                !is_in_trace
             });
         }
         self.kept.push(kept);
@@ -240,7 +241,7 @@ impl StepLog {
         self.kept.iter().any(|kept| kept.notice.trace == trace)
     }
 
-    fn of_group(&self, group: u64) -> impl Iterator<Item = &KeptTrace> {
+    fn traces_in_group(&self, group: u64) -> impl Iterator<Item = &KeptTrace> {
         self.kept
             .iter()
             .filter(move |kept| kept.notice.group == group)
@@ -251,14 +252,14 @@ impl StepLog {
         if let Some(kept) = self.kept.iter().find(|kept| kept.notice.trace == trace) {
             return (kept.steps.iter().collect(), kept.is_truncated);
         }
-        let mut own = self
+        let mut steps = self
             .lasting
             .iter()
             .chain(&self.recent)
             .filter(|step| step.context.trace == trace);
         (
-            own.by_ref().take(STEPS_OF_TRACE).collect(),
-            own.next().is_some(),
+            steps.by_ref().take(MAX_STEPS_PER_TRACE).collect(),
+            steps.next().is_some(),
         )
     }
 
@@ -267,7 +268,7 @@ impl StepLog {
         let current = self
             .kept
             .iter()
-            .filter(move |kept| now.saturating_since(kept.since) < KEPT_FOR);
+            .filter(move |kept| now.saturating_since(kept.since) < TRACE_RETENTION);
         current.filter_map(|kept| kept.notable.as_deref())
     }
 }
@@ -280,9 +281,9 @@ mod tests {
         CallStep {
             context: StepContext { trace, span: 1 },
             kind: CallStepKind::Write,
-            name: ShortText::of(&["Cat/felix"]),
+            name: ShortText::from_parts(&["Cat/felix"]),
             began: Instant::ZERO,
-            took: Duration::from_millis(millis),
+            duration: Duration::from_millis(millis),
             error: None,
             link: None,
         }
@@ -314,11 +315,11 @@ mod tests {
         keep(&mut log, 1, 7, 0);
         (0..1_000).for_each(|millis| log.add(step(1, millis), |_| false));
         let (steps, is_truncated) = log.steps(1);
-        assert_eq!((steps.len(), is_truncated), (STEPS_OF_TRACE, true));
+        assert_eq!((steps.len(), is_truncated), (MAX_STEPS_PER_TRACE, true));
         assert!(
             steps
                 .iter()
-                .all(|step| step.took > Duration::from_millis(800))
+                .all(|step| step.duration > Duration::from_millis(800))
         );
     }
 
@@ -330,11 +331,11 @@ mod tests {
             (2..100)
                 .filter(|trace| keep(&mut log, *trace, 2, 0))
                 .count(),
-            KEPT_A_SECOND
+            MAX_KEPT_PER_SECOND
         );
         (100_u64..500).for_each(|second| assert!(keep(&mut log, second.into(), 2, second)));
         let kept: Vec<_> = log.kept.iter().map(|kept| kept.notice.trace).collect();
-        assert_eq!((kept.len(), kept[0], kept[1]), (KEPT_TRACES, 1, 469));
+        assert_eq!((kept.len(), kept[0], kept[1]), (MAX_KEPT_TRACES, 1, 469));
         keep(&mut log, 500, 2, 10_000);
         assert_eq!(log.kept.len(), 1, "old traces are forgotten");
     }

@@ -9,13 +9,13 @@ pub(super) struct ShortText<const N: usize> {
 
 impl<const N: usize> ShortText<N> {
     /// Joins the parts.
-    pub fn of(parts: &[&str]) -> Self {
+    pub fn from_parts(parts: &[&str]) -> Self {
         let mut text = Self {
             bytes: [0; N],
             length: 0,
         };
         for part in parts {
-            let fitting = cut(part, N - text.length);
+            let fitting = truncate(part, N - text.length);
             text.bytes[text.length..][..fitting.len()].copy_from_slice(fitting.as_bytes());
             text.length += fitting.len();
             if fitting.len() < part.len() {
@@ -30,12 +30,12 @@ impl<const N: usize> ShortText<N> {
     }
 }
 
-/// The longest beginning of the text that has at most `bytes` bytes.
-pub(super) fn cut(text: &str, bytes: usize) -> &str {
-    if text.len() <= bytes {
+/// The longest beginning of the text that has at most `max_bytes` bytes.
+pub(super) fn truncate(text: &str, max_bytes: usize) -> &str {
+    if text.len() <= max_bytes {
         return text;
     }
-    (0..=bytes)
+    (0..=max_bytes)
         .rev()
         .find_map(|end| text.get(..end))
         .unwrap_or_default()
@@ -52,7 +52,7 @@ mod tests {
             (["ab", "cde"], "abcd"),
             (["abcä", "d"], "abc"),
         ] {
-            assert_eq!(ShortText::<4>::of(&parts).as_str(), expected);
+            assert_eq!(ShortText::<4>::from_parts(&parts).as_str(), expected);
         }
     }
 }

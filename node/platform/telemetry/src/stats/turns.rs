@@ -15,9 +15,9 @@ use super::steps::StepContext;
 use super::text::ShortText;
 
 /// How many turns of an actor are remembered.
-pub const TURNS_OF_ACTOR: usize = 10;
+pub const MAX_TURNS_PER_ACTOR: usize = 10;
 /// How many actors a generation has.
-const ACTORS: usize = 112;
+const ACTORS_PER_GENERATION: usize = 112;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RememberedTurn {
@@ -26,7 +26,7 @@ pub(super) struct RememberedTurn {
     pub arrived: Instant,
     pub waited: Duration,
     pub ran: Duration,
-    /// `None`: there was no answer.
+    /// `None`: there was no response.
     pub status: Option<StatusCode>,
 }
 
@@ -69,7 +69,7 @@ impl TurnMemory {
     }
 
     pub fn remember(&mut self, actor: u64, turn: RememberedTurn) {
-        if self.current.len() >= ACTORS && !self.current.contains_key(&actor) {
+        if self.current.len() >= ACTORS_PER_GENERATION && !self.current.contains_key(&actor) {
             std::mem::swap(&mut self.current, &mut self.previous);
             self.current.clear();
         }
@@ -81,7 +81,7 @@ impl TurnMemory {
             Some(oldest) => *oldest = turn,
             None => ring.turns.push(turn),
         }
-        ring.next = (ring.next + 1) % TURNS_OF_ACTOR;
+        ring.next = (ring.next + 1) % MAX_TURNS_PER_ACTOR;
     }
 
     /// In no order.
@@ -102,7 +102,7 @@ mod tests {
         let (waited, ran) = (Duration::ZERO, Duration::ZERO);
         RememberedTurn {
             trace,
-            method: ShortText::of(&["purr"]),
+            method: ShortText::from_parts(&["purr"]),
             arrived: Instant::ZERO,
             waited,
             ran,
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(memory.last(0).map(|turn| turn.trace).min(), Some(15));
         (1..10_000).for_each(|actor| memory.remember(actor, turn(0)));
         assert_eq!(memory.last(0).count(), 0);
-        assert!(memory.current.len() + memory.previous.len() <= 2 * ACTORS);
+        assert!(memory.current.len() + memory.previous.len() <= 2 * ACTORS_PER_GENERATION);
     }
 
     #[test]

@@ -12,27 +12,27 @@ use callboard_types::ActorKey;
 use callboard_util::Instant;
 use http::{HeaderMap, Response, StatusCode};
 
-use super::counts::{CalleeKind, DeliveryKind, OTHER, SeriesName, key_of};
+use super::counts::{CalleeKind, DeliveryKind, OTHER, SeriesName, hash_key};
 use super::deliveries::UnansweredDelivery;
 use super::memory::CallStats;
 use super::steps::{CallStep, CallStepKind, StepContext, StepLink};
-use super::text::{ShortText, cut};
+use super::text::{ShortText, truncate};
 use super::turns::RememberedTurn;
 
 /// The text of an error is cut to this many bytes.
-const ERROR_BYTES: usize = 400;
+const MAX_ERROR_BYTES: usize = 400;
 /// An actor's type and id are cut, so that the method has room in the name of a step.
-const PART_BYTES: usize = 38;
+const MAX_PART_BYTES: usize = 38;
 
 /// What follows `/actors/{type}/{id}/method/` in the path of a turn.
-fn after_method(path: &str) -> &str {
+fn raw_method(path: &str) -> &str {
     let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/');
-    slashes.nth(4).map_or("", |(at, _)| &path[at + 1..])
+    slashes.nth(4).map_or("", |(index, _)| &path[index + 1..])
 }
 
 /// The same, as the caller has written it.
-fn called(path: &str) -> Cow<'_, str> {
-    let method = after_method(path);
+fn decoded_method(path: &str) -> Cow<'_, str> {
+    let method = raw_method(path);
     if method.contains('%') {
         percent_encoding::percent_decode_str(method).decode_utf8_lossy()
     } else {
@@ -41,19 +41,19 @@ fn called(path: &str) -> Cow<'_, str> {
 }
 
 /// The method in the path of a turn, without the name of a reminder or timer.
-pub fn method_of(path: &str) -> &str {
-    without_name(after_method(path))
+pub fn method_from_path(path: &str) -> &str {
+    strip_callback_name(raw_method(path))
 }
 
-fn without_name(method: &str) -> &str {
-    let is_called = |callback: &&str| {
+fn strip_callback_name(method: &str) -> &str {
+    let is_prefix = |callback: &&str| {
         method
             .strip_prefix(*callback)
             .is_some_and(|name| name.starts_with('/'))
     };
     ["remind", "timer"]
         .into_iter()
-        .find(is_called)
+        .find(is_prefix)
         .unwrap_or(method)
 }
 
@@ -62,8 +62,8 @@ fn without_name(method: &str) -> &str {
 /// # Errors
 ///
 /// The error of the request.
-pub fn status_of<B, E>(answer: &Result<Response<B>, E>) -> Result<StatusCode, &E> {
-    answer.as_ref().map(Response::status)
+pub fn response_status<B, E>(response: &Result<Response<B>, E>) -> Result<StatusCode, &E> {
+    response.as_ref().map(Response::status)
 }
 
 /// The beginnings of steps.
@@ -79,7 +79,7 @@ impl CallStats {
         chain: Option<&str>,
         headers: &mut HeaderMap,
     ) -> CallWatch<'a> {
-        let context = context_of(headers).unwrap_or_else(|| {
+        let context = context_from_headers(headers).unwrap_or_else(|| {
             let context = fresh_context();
             let header = SpanContext {
                 trace: context.trace,
@@ -91,22 +91,25 @@ impl CallStats {
             let _ = headers.try_insert(TRACEPARENT, header);
             context
         });
-        let certain = chain
-            .map(key_of)
+        let reentrant_turn = chain
+            .map(hash_key)
             .and_then(|key| self.turns(key).running(key));
         // Other callers of a busy actor are more likely than the actor itself.
         let guess = || {
             self.guess_cause()
-                .filter(|(key, _)| *key != key_of(actor))
+                .filter(|(key, _)| *key != hash_key(actor))
                 .map(|(_, turn)| (turn, true))
         };
         let cause = if caller.is_empty() {
             None
         } else {
-            certain.map(|turn| (turn, false)).or_else(guess)
+            reentrant_turn.map(|turn| (turn, false)).or_else(guess)
         };
-        let (namespace, callee, method) =
-            (&*actor.namespace, &*actor.actor_type, without_name(method));
+        let (namespace, callee, method) = (
+            &*actor.namespace,
+            &*actor.actor_type,
+            strip_callback_name(method),
+        );
         CallWatch {
             name: Some(SeriesName {
                 kind: CalleeKind::Actor,
@@ -115,7 +118,7 @@ impl CallStats {
                 callee,
                 method,
             }),
-            step: self.begin(CallStepKind::Call, context, name_of(actor, method)),
+            step: self.begin(CallStepKind::Call, context, actor_step_name(actor, method)),
             cause,
             is_known: None,
         }
@@ -147,12 +150,12 @@ impl CallStats {
         caller: &str,
         headers: &HeaderMap,
     ) -> DeliveryWatch {
-        let context = context_of(headers).unwrap_or_else(fresh_context);
+        let context = context_from_headers(headers).unwrap_or_else(fresh_context);
         let [_, app_id] = self.app();
-        let title = ShortText::of(&[cut(app_id, PART_BYTES), ": ", name]);
+        let title = ShortText::from_parts(&[truncate(app_id, MAX_PART_BYTES), ": ", name]);
         let step = self.begin(CallStepKind::Delivery(kind), context, title);
-        let name = ShortText::of(&[name]);
-        let caller = ShortText::of(&[caller]);
+        let name = ShortText::from_parts(&[name]);
+        let caller = ShortText::from_parts(&[caller]);
         let number = self.deliveries().begin(UnansweredDelivery {
             kind,
             name,
@@ -160,7 +163,7 @@ impl CallStats {
             began: step.step.began,
         });
         // The span is no key here: the events of one publish share it.
-        let key = key_of((kind, number));
+        let key = hash_key((kind, number));
         let outer = self.enter_app(key, context);
         DeliveryWatch {
             in_app: AppWatch {
@@ -181,7 +184,7 @@ impl CallStats {
         path: &str,
         headers: &HeaderMap,
     ) -> CallWatch<'a> {
-        let context = context_of(headers).unwrap_or_else(fresh_context);
+        let context = context_from_headers(headers).unwrap_or_else(fresh_context);
         CallWatch {
             name: Some(SeriesName {
                 kind: CalleeKind::App,
@@ -190,7 +193,7 @@ impl CallStats {
                 callee,
                 method: "",
             }),
-            step: self.begin(CallStepKind::Invoke, context, name_in_app(callee, path)),
+            step: self.begin(CallStepKind::Invoke, context, app_step_name(callee, path)),
             cause: self.guess_cause().map(|(_, turn)| (turn, true)),
             is_known: None,
         }
@@ -205,15 +208,15 @@ impl CallStats {
         span: Option<SpanContext>,
         arrived: Instant,
     ) -> MailboxWatch {
-        let context = span.map_or_else(fresh_context, context_in);
-        let method = called(path);
+        let context = span.map_or_else(fresh_context, context_from_span);
+        let method = decoded_method(path);
         let wait = self.begin_at(
             arrived,
             CallStepKind::Mailbox,
             context,
-            name_of(actor, &method),
+            actor_step_name(actor, &method),
         );
-        let method = ShortText::of(&[&*method]);
+        let method = ShortText::from_parts(&[&*method]);
         let (waited, ran) = (Duration::ZERO, Duration::ZERO);
         let turn = RememberedTurn {
             trace: context.trace,
@@ -225,7 +228,7 @@ impl CallStats {
         };
         MailboxWatch {
             wait,
-            actor: key_of(actor),
+            actor: hash_key(actor),
             turn,
         }
     }
@@ -238,14 +241,18 @@ impl CallStats {
         chain: Option<&str>,
         span: Option<SpanContext>,
     ) -> AppWatch {
-        let context = span.map_or_else(fresh_context, context_in);
-        let key = key_of(actor);
+        let context = span.map_or_else(fresh_context, context_from_span);
+        let key = hash_key(actor);
         let outer = self.enter_app(key, context);
         let chain = chain
-            .map(key_of)
+            .map(hash_key)
             .map(|chain| (chain, self.turns(chain).begin(chain, context)));
         AppWatch {
-            step: self.begin(CallStepKind::Turn, context, name_of(actor, &called(path))),
+            step: self.begin(
+                CallStepKind::Turn,
+                context,
+                actor_step_name(actor, &decoded_method(path)),
+            ),
             key,
             outer,
             chain,
@@ -253,10 +260,10 @@ impl CallStats {
     }
 
     /// An invocation goes to this node's app.
-    pub fn invoked(&self, app_id: &str, path: &str, headers: &HeaderMap) -> AppWatch {
-        let context = context_of(headers).unwrap_or_else(fresh_context);
+    pub fn app_invocation(&self, app_id: &str, path: &str, headers: &HeaderMap) -> AppWatch {
+        let context = context_from_headers(headers).unwrap_or_else(fresh_context);
         let outer = self.enter_app(context.span, context);
-        let step = self.begin(CallStepKind::App, context, name_in_app(app_id, path));
+        let step = self.begin(CallStepKind::App, context, app_step_name(app_id, path));
         AppWatch {
             step,
             key: context.span,
@@ -268,9 +275,9 @@ impl CallStats {
     /// The app writes an actor's state. `None`: no turn of the actor runs. The write needs no trace
     /// context.
     pub fn write(&self, actor: &ActorKey) -> Option<StepWatch> {
-        let key = key_of(actor);
+        let key = hash_key(actor);
         let context = self.turns(key).running(key)?;
-        Some(self.begin(CallStepKind::Write, context, name_of(actor, "")))
+        Some(self.begin(CallStepKind::Write, context, actor_step_name(actor, "")))
     }
 
     fn begin(&self, kind: CallStepKind, context: StepContext, name: ShortText<104>) -> StepWatch {
@@ -284,13 +291,14 @@ impl CallStats {
         context: StepContext,
         name: ShortText<104>,
     ) -> StepWatch {
-        self.running(context.trace).fetch_add(1, Ordering::Relaxed);
+        self.running_steps(context.trace)
+            .fetch_add(1, Ordering::Relaxed);
         let step = CallStep {
             context,
             kind,
             name,
             began,
-            took: Duration::ZERO,
+            duration: Duration::ZERO,
             error: None,
             link: None,
         };
@@ -317,15 +325,15 @@ impl StepWatch {
     }
 
     fn finish(&mut self, error: Option<impl Display>) {
-        self.step.took = clock::monotonic().saturating_since(self.step.began);
-        self.step.error = error.map(|error| cut(&error.to_string(), ERROR_BYTES).into());
+        self.step.duration = clock::monotonic().saturating_since(self.step.began);
+        self.step.error = error.map(|error| truncate(&error.to_string(), MAX_ERROR_BYTES).into());
         self.has_ended = true;
         self.stats.add(self.step.clone());
     }
 
     /// An actor fails with any status but 2xx. An app that is invoked fails only with 5xx: other
     /// statuses are answers.
-    fn answered(&mut self, outcome: Result<StatusCode, impl Display>) {
+    fn finish_with_outcome(&mut self, outcome: Result<StatusCode, impl Display>) {
         let is_invoked = matches!(self.step.kind, CallStepKind::Invoke | CallStepKind::App);
         match outcome {
             Ok(status) if status.is_success() || (is_invoked && !status.is_server_error()) => {
@@ -347,7 +355,7 @@ impl Drop for StepWatch {
     fn drop(&mut self) {
         self.finish_if_abandoned();
         self.stats
-            .running(self.step.context.trace)
+            .running_steps(self.step.context.trace)
             .fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -367,14 +375,14 @@ pub struct CallWatch<'a> {
 impl<'a> CallWatch<'a> {
     /// Calls to callees that do not exist count under [`OTHER`], so that their names leave the room
     /// to real ones. `is_known` is asked only if the call fails, or if its caller leaves.
-    pub fn named_if(mut self, is_known: &'a (dyn Fn() -> bool + Sync)) -> Self {
+    pub fn with_callee_check(mut self, is_known: &'a (dyn Fn() -> bool + Sync)) -> Self {
         self.is_known = Some(is_known);
         self
     }
 
-    /// Ends the call with the status of its answer, or with the reason why it has none.
+    /// Ends the call with the status of its response, or with the reason why it has none.
     pub fn end(mut self, outcome: Result<StatusCode, impl Display>) {
-        self.step.answered(outcome);
+        self.step.finish_with_outcome(outcome);
     }
 
     /// The call does not count: a reminder or a timer has not fired after all.
@@ -436,17 +444,17 @@ pub struct MailboxWatch {
 
 impl MailboxWatch {
     /// The wait is over. `refusal`: why the call gets no turn.
-    pub fn waited(&mut self, refusal: Option<impl Display>) {
+    pub fn end_wait(&mut self, refusal: Option<impl Display>) {
         self.wait.finish(refusal);
     }
 
     /// When the wait has ended.
     pub fn waited_until(&self) -> Instant {
         debug_assert!(self.wait.has_ended, "the wait is over");
-        self.turn.arrived.saturating_add(self.wait.step.took)
+        self.turn.arrived.saturating_add(self.wait.step.duration)
     }
 
-    /// Ends the turn. `status` is that of the app's answer, if there is one.
+    /// Ends the turn. `status` is that of the app's response, if there is one.
     pub fn end(mut self, status: Option<StatusCode>) {
         self.turn.status = status;
         drop(self);
@@ -456,7 +464,7 @@ impl MailboxWatch {
 impl Drop for MailboxWatch {
     fn drop(&mut self) {
         self.wait.finish_if_abandoned();
-        self.turn.waited = self.wait.step.took;
+        self.turn.waited = self.wait.step.duration;
         if self.wait.step.error.is_none() {
             self.turn.ran = clock::monotonic()
                 .saturating_since(self.turn.arrived)
@@ -482,9 +490,9 @@ pub struct AppWatch {
 }
 
 impl AppWatch {
-    /// Ends the step with the status of the app's answer, or with the reason why there is none.
+    /// Ends the step with the status of the app's response, or with the reason why there is none.
     pub fn end(mut self, outcome: Result<StatusCode, impl Display>) {
-        self.step.answered(outcome);
+        self.step.finish_with_outcome(outcome);
     }
 }
 
@@ -551,11 +559,11 @@ impl Drop for DeliveryWatch {
     }
 }
 
-fn context_of(headers: &HeaderMap) -> Option<StepContext> {
-    SpanContext::of(headers).map(context_in)
+fn context_from_headers(headers: &HeaderMap) -> Option<StepContext> {
+    SpanContext::from_headers(headers).map(context_from_span)
 }
 
-const fn context_in(span: SpanContext) -> StepContext {
+const fn context_from_span(span: SpanContext) -> StepContext {
     StepContext {
         trace: span.trace,
         span: span.span,
@@ -569,22 +577,22 @@ fn fresh_context() -> StepContext {
     }
 }
 
-fn name_of(actor: &ActorKey, method: &str) -> ShortText<104> {
+fn actor_step_name(actor: &ActorKey, method: &str) -> ShortText<104> {
     let (dot, method) = (
         if method.is_empty() { "" } else { "." },
-        without_name(method),
+        strip_callback_name(method),
     );
-    ShortText::of(&[
-        cut(&actor.actor_type, PART_BYTES),
+    ShortText::from_parts(&[
+        truncate(&actor.actor_type, MAX_PART_BYTES),
         "/",
-        cut(&actor.actor_id, PART_BYTES),
+        truncate(&actor.actor_id, MAX_PART_BYTES),
         dot,
         method,
     ])
 }
 
-fn name_in_app(app: &str, path: &str) -> ShortText<104> {
-    ShortText::of(&[app, "/", path.trim_start_matches('/')])
+fn app_step_name(app: &str, path: &str) -> ShortText<104> {
+    ShortText::from_parts(&[app, "/", path.trim_start_matches('/')])
 }
 
 #[cfg(test)]
@@ -617,7 +625,7 @@ mod tests {
             ("a/method/remind/x", "remind"),
         ];
         for (rest, method) in methods {
-            assert_eq!(method_of(&format!("/actors/Cat/{rest}")), method);
+            assert_eq!(method_from_path(&format!("/actors/Cat/{rest}")), method);
         }
     }
 
@@ -627,9 +635,14 @@ mod tests {
             ([(); 3].map(|()| CallStats::default()), cat("felix"));
         let mut headers = HeaderMap::new();
         let call = entrance.actor_call("shop", &felix, "purr", None, &mut headers);
-        let mut wait = owner.mailbox(&felix, PATH, SpanContext::of(&headers), clock::monotonic());
-        wait.waited(None::<&str>);
-        let turn = host.turn(&felix, PATH, None, SpanContext::of(&headers));
+        let mut wait = owner.mailbox(
+            &felix,
+            PATH,
+            SpanContext::from_headers(&headers),
+            clock::monotonic(),
+        );
+        wait.end_wait(None::<&str>);
+        let turn = host.turn(&felix, PATH, None, SpanContext::from_headers(&headers));
         host.write(&felix).unwrap().end(None::<&str>);
         turn.end(OK);
         assert!(host.write(&felix).is_none());
@@ -728,7 +741,7 @@ mod tests {
             let junk = ActorKey::new("default", format!("Junk{number}"), "a");
             let call = stats
                 .actor_call("shop", &junk, "go", None, &mut HeaderMap::new())
-                .named_if(&|| false);
+                .with_callee_check(&|| false);
             // The other callers leave.
             if number < 1_000 {
                 call.end(Err::<StatusCode, _>("no app hosts the type"));
@@ -736,8 +749,8 @@ mod tests {
         }
         let felix = cat("felix");
         let call = || stats.actor_call("shop", &felix, "purr", None, &mut HeaderMap::new());
-        drop(call().named_if(&|| true));
-        call().named_if(&|| false).end(OK);
+        drop(call().with_callee_check(&|| true));
+        call().with_callee_check(&|| false).end(OK);
         let series = stats.counts(60, |_| true).series;
         let mut counted: Vec<_> = series
             .iter()

@@ -18,29 +18,29 @@ pub type NodeStep = (NodeId, ReportedStep);
 pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
     let mut by_time: Vec<usize> = (0..steps.len()).collect();
     // The wait comes before the turn, whatever the clocks of their nodes say.
-    by_time.sort_by_key(|at| {
+    by_time.sort_by_key(|index| {
         (
-            steps[*at].1.kind != CallStepKind::Mailbox,
-            steps[*at].1.began,
+            steps[*index].1.kind != CallStepKind::Mailbox,
+            steps[*index].1.began,
         )
     });
-    let parents: Vec<Option<usize>> = steps.iter().map(|step| parent(steps, step)).collect();
+    let parents: Vec<Option<usize>> = steps.iter().map(|step| find_parent(steps, step)).collect();
     let (mut order, mut is_drawn) = (Vec::new(), vec![false; steps.len()]);
     // Wrong clocks may make a cycle. Its steps come last.
     let roots = by_time
         .iter()
-        .filter(|at| parents[**at].is_none())
+        .filter(|index| parents[**index].is_none())
         .chain(&by_time);
     for root in roots {
-        let mut next = vec![(*root, 0)];
-        while let Some((at, depth)) = next.pop() {
-            if !std::mem::replace(&mut is_drawn[at], true) {
-                order.push((at, depth));
-                let below = by_time
+        let mut stack = vec![(*root, 0)];
+        while let Some((index, depth)) = stack.pop() {
+            if !std::mem::replace(&mut is_drawn[index], true) {
+                order.push((index, depth));
+                let children = by_time
                     .iter()
                     .rev()
-                    .filter(|child| parents[**child] == Some(at));
-                next.extend(below.map(|child| (*child, depth + 1)));
+                    .filter(|child| parents[**child] == Some(index));
+                stack.extend(children.map(|child| (*child, depth + 1)));
             }
         }
     }
@@ -48,17 +48,17 @@ pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
 }
 
 /// The step that has caused `child`.
-fn parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
+fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
     let step = &child.1;
     let span = step.link.map_or(step.span, |link| link.turn);
-    let ends = |step: &ReportedStep| step.began.saturating_add_unsigned(step.took);
+    let end_time = |step: &ReportedStep| step.began.saturating_add_unsigned(step.took);
     let candidates = steps
         .iter()
         .enumerate()
         .filter(|(_, other)| may_cause(other, child));
     let distance = |other: &ReportedStep| match step.kind {
         // It may have waited long, but its call ends with it.
-        CallStepKind::Turn | CallStepKind::App => ends(other).abs_diff(ends(step)),
+        CallStepKind::Turn | CallStepKind::App => end_time(other).abs_diff(end_time(step)),
         CallStepKind::Call
         | CallStepKind::Mailbox
         | CallStepKind::Write
@@ -67,7 +67,7 @@ fn parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
     };
     candidates
         .min_by_key(|(_, (_, other))| (other.span != span, distance(other)))
-        .map(|(at, _)| at)
+        .map(|(index, _)| index)
 }
 
 fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool {
@@ -80,12 +80,12 @@ fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool 
         CallStepKind::Delivery(_) => false,
         CallStepKind::Write => parent.kind == CallStepKind::Turn && parent.span == step.span,
         CallStepKind::Call | CallStepKind::Invoke => {
-            let runs = (parent.began..=parent.began.saturating_add_unsigned(parent.took))
+            let was_running = (parent.began..=parent.began.saturating_add_unsigned(parent.took))
                 .contains(&step.began);
             let has_mark = parent.span >> 32 == step.span >> 32 && parent.span != step.span;
             let is_cause = step
                 .link
-                .map_or(runs && has_mark, |link| link.turn == parent.span);
+                .map_or(was_running && has_mark, |link| link.turn == parent.span);
             matches!(
                 parent.kind,
                 CallStepKind::Turn | CallStepKind::App | CallStepKind::Delivery(_)

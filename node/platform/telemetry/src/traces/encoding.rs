@@ -26,22 +26,30 @@ pub struct TelemetryResource {
     pub attributes: Vec<(String, String)>,
 }
 
-pub(crate) fn otlp(of: &TelemetryResource, records: &[SpanRecord]) -> ExportTraceServiceRequest {
+pub(crate) fn to_otlp(
+    source: &TelemetryResource,
+    records: &[SpanRecord],
+) -> ExportTraceServiceRequest {
     let text = |key: &str, text: &str| KeyValue {
         key: key.to_owned(),
         value: Some(AnyValue {
             value: Some(Any::StringValue(text.to_owned())),
         }),
     };
-    let attributes = std::iter::once(text("service.name", &of.service));
-    let attributes = attributes.chain(of.attributes.iter().map(|(key, value)| text(key, value)));
+    let attributes = std::iter::once(text("service.name", &source.service));
+    let attributes = attributes.chain(
+        source
+            .attributes
+            .iter()
+            .map(|(key, value)| text(key, value)),
+    );
     let scope = InstrumentationScope {
         name: "callboard".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let spans = ScopeSpans {
         scope: Some(scope),
-        spans: records.iter().map(span).collect(),
+        spans: records.iter().map(to_otlp_span).collect(),
     };
     let resource = Some(Resource {
         attributes: attributes.collect(),
@@ -54,11 +62,11 @@ pub(crate) fn otlp(of: &TelemetryResource, records: &[SpanRecord]) -> ExportTrac
     }
 }
 
-fn span(record: &SpanRecord) -> Span {
+fn to_otlp_span(record: &SpanRecord) -> Span {
     let id = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
     let (start, end) = (
-        nanos(record.begun),
-        nanos(record.begun).saturating_add(span_nanos(record.took)),
+        unix_nanos(record.start_time),
+        unix_nanos(record.start_time).saturating_add(duration_nanos(record.duration)),
     );
     let attribute = |(key, value): &(Cow<'static, str>, AttributeValue)| KeyValue {
         key: key.to_string(),
@@ -91,17 +99,17 @@ fn span(record: &SpanRecord) -> Span {
     }
 }
 
-fn nanos(at: Timestamp) -> u64 {
+fn unix_nanos(at: Timestamp) -> u64 {
     u64::try_from(at.as_micros())
         .unwrap_or(0)
         .saturating_mul(1_000)
 }
 
-fn span_nanos(took: Duration) -> u64 {
-    u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)
+fn duration_nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn zipkin(of: &TelemetryResource, records: &[SpanRecord]) -> Value {
+pub(crate) fn to_zipkin(resource: &TelemetryResource, records: &[SpanRecord]) -> Value {
     let one = |record: &SpanRecord| {
         let mut tags = Map::new();
         for (key, value) in &record.attributes {
@@ -116,9 +124,9 @@ pub(crate) fn zipkin(of: &TelemetryResource, records: &[SpanRecord]) -> Value {
         }
         let mut span = json!({
             "traceId": format!("{:032x}", record.context.trace), "id": format!("{:016x}", record.context.span),
-            "name": record.name, "timestamp": record.begun.as_micros(),
-            "duration": u64::try_from(record.took.as_micros()).unwrap_or(u64::MAX).max(1),
-            "localEndpoint": { "serviceName": of.service }, "tags": tags,
+            "name": record.name, "timestamp": record.start_time.as_micros(),
+            "duration": u64::try_from(record.duration.as_micros()).unwrap_or(u64::MAX).max(1),
+            "localEndpoint": { "serviceName": resource.service }, "tags": tags,
         });
         if let Some(parent) = record.parent {
             span["parentId"] = format!("{parent:016x}").into();
@@ -149,8 +157,8 @@ mod tests {
             parent,
             name: "CallActor/cat/stroke".to_owned(),
             kind: SpanKind::Server,
-            begun: Timestamp::from_micros(1_000_000),
-            took: Duration::from_nanos(2_500),
+            start_time: Timestamp::from_micros(1_000_000),
+            duration: Duration::from_nanos(2_500),
             attributes: vec![
                 ("url.path".into(), AttributeValue::Text("/x".to_owned())),
                 (
@@ -171,7 +179,7 @@ mod tests {
 
     #[test]
     fn otlp_has_the_trace_the_parent_and_the_times_of_a_span() {
-        let request = otlp(&node(), &[record(Some(7), None), record(None, Some("no"))]);
+        let request = to_otlp(&node(), &[record(Some(7), None), record(None, Some("no"))]);
         let [of_node] = &request.resource_spans[..] else {
             panic!("one resource")
         };
@@ -208,7 +216,7 @@ mod tests {
 
     #[test]
     fn zipkin_has_the_same_data() {
-        let spans = zipkin(&node(), &[record(Some(7), Some("no"))]);
+        let spans = to_zipkin(&node(), &[record(Some(7), Some("no"))]);
         let span = &spans[0];
         assert_eq!(span["traceId"], "000000000000000000000000000000ab");
         assert_eq!(

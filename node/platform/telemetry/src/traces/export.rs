@@ -34,22 +34,22 @@ use super::settings::{CollectorFormat, ExportSettings};
 use crate::metrics::Metrics;
 
 /// How many spans may wait in the queue.
-const QUEUE: usize = 8_192;
+const QUEUE_CAPACITY: usize = 8_192;
 /// How many spans one message contains at most.
-const BATCH: usize = 1_024;
+const MAX_BATCH_SIZE: usize = 1_024;
 /// How long the first span of a batch waits for others.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How often a batch is sent, and the pause between two tries.
-const ATTEMPTS: usize = 3;
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The largest answer of a collector in bytes.
-const ANSWER: u64 = 1 << 20;
-const HEAD: usize = 64 << 10;
-const CONNECTIONS: http1::PoolLimits = http1::PoolLimits {
+const MAX_ATTEMPTS: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The largest response of a collector in bytes.
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+const MAX_HEAD_BYTES: usize = 64 << 10;
+const POOL_LIMITS: http1::PoolLimits = http1::PoolLimits {
     connections: 2,
     idle: 1,
-    idle_for: Duration::from_secs(30),
-    head: HEAD,
+    idle_timeout: Duration::from_secs(30),
+    head: MAX_HEAD_BYTES,
 };
 
 static EXPORTER: OnceLock<SpanExporter> = OnceLock::new();
@@ -72,13 +72,13 @@ struct SpanQueue {
 }
 
 /// Whether spans are exported.
-pub fn is_on() -> bool {
+pub fn is_enabled() -> bool {
     EXPORTER.get().is_some()
 }
 
 /// Whether a new trace is recorded. The result depends only on the trace's id, so it is always the
 /// same for one trace.
-pub fn samples(trace: u128) -> bool {
+pub fn should_sample(trace: u128) -> bool {
     let Some(exporter) = EXPORTER.get() else {
         return false;
     };
@@ -143,12 +143,12 @@ pub fn start(
     };
     let (mut queues, mut exports) = (Vec::new(), Vec::new());
     for settings in collectors {
-        let (spans, queue) = mpsc::channel(QUEUE);
-        let (flushes, asked) = mpsc::channel(1);
+        let (spans, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let (flushes, flush_requests) = mpsc::channel(1);
         queues.push(SpanQueue { spans, flushes });
         exports.push(export_spans(
             queue,
-            asked,
+            flush_requests,
             SpanCollector::new(settings, tasks)?,
             tasks.clone(),
         ));
@@ -179,18 +179,18 @@ pub fn start(
     Ok(())
 }
 
-/// Sends the waiting spans before the node stops. Gives up after `within`.
-pub async fn flush(within: Duration) {
+/// Sends the waiting spans before the node stops. Gives up after `timeout`.
+pub async fn flush(timeout: Duration) {
     let Some(exporter) = EXPORTER.get() else {
         return;
     };
-    let flushed = exporter.queues.iter().map(|queue| async move {
+    let flushes = exporter.queues.iter().map(|queue| async move {
         let (done, sent) = oneshot::channel();
         if queue.flushes.send(done).await.is_ok() {
             let _ = sent.await;
         }
     });
-    if tokio::time::timeout(within, join_all(flushed))
+    if tokio::time::timeout(timeout, join_all(flushes))
         .await
         .is_err()
     {
@@ -201,7 +201,7 @@ pub async fn flush(within: Duration) {
 /// Sends the queue's spans until the tasks stop.
 async fn export_spans(
     mut queue: mpsc::Receiver<SpanRecord>,
-    mut asked: mpsc::Receiver<oneshot::Sender<()>>,
+    mut flush_requests: mpsc::Receiver<oneshot::Sender<()>>,
     mut collector: SpanCollector,
     tasks: Tasks,
 ) {
@@ -210,12 +210,12 @@ async fn export_spans(
         let first = tokio::select! {
             biased;
             () = tasks.stopping() => return,
-            Some(done) = asked.recv() => Err(done),
-            read = queue.recv_many(&mut batch, BATCH) => Ok(read),
+            Some(done) = flush_requests.recv() => Err(done),
+            read = queue.recv_many(&mut batch, MAX_BATCH_SIZE) => Ok(read),
         };
         let done = match first {
             Err(done) => Some(done),
-            Ok(_) => fill_batch(&mut queue, &mut asked, &mut batch).await,
+            Ok(_) => fill_batch(&mut queue, &mut flush_requests, &mut batch).await,
         };
         loop {
             tokio::select! {
@@ -228,7 +228,7 @@ async fn export_spans(
             if done.is_none() || queue.is_empty() {
                 break;
             }
-            while batch.len() < BATCH
+            while batch.len() < MAX_BATCH_SIZE
                 && let Ok(record) = queue.try_recv()
             {
                 batch.push(record);
@@ -242,17 +242,17 @@ async fn export_spans(
 /// Waits until the batch is full or its time is over. Returns early if `flush` was called.
 async fn fill_batch(
     queue: &mut mpsc::Receiver<SpanRecord>,
-    asked: &mut mpsc::Receiver<oneshot::Sender<()>>,
+    flush_requests: &mut mpsc::Receiver<oneshot::Sender<()>>,
     batch: &mut Vec<SpanRecord>,
 ) -> Option<oneshot::Sender<()>> {
-    let over = clock::runtime() + GATHER;
-    while batch.len() < BATCH {
-        let room = BATCH - batch.len();
+    let deadline = clock::runtime() + BATCH_DELAY;
+    while batch.len() < MAX_BATCH_SIZE {
+        let capacity = MAX_BATCH_SIZE - batch.len();
         tokio::select! {
             biased;
-            Some(done) = asked.recv() => return Some(done),
-            () = tokio::time::sleep_until(over) => return None,
-            read = queue.recv_many(batch, room) => if read == 0 { return None },
+            Some(done) = flush_requests.recv() => return Some(done),
+            () = tokio::time::sleep_until(deadline) => return None,
+            read = queue.recv_many(batch, capacity) => if read == 0 { return None },
         }
     }
     None
@@ -267,7 +267,7 @@ struct SpanCollector {
     timeout: Duration,
     resource: TelemetryResource,
     /// Whether the last batch failed. The log has already reported it.
-    is_away: bool,
+    is_failing: bool,
 }
 
 enum CollectorConnection {
@@ -318,22 +318,22 @@ impl SpanCollector {
         let host = HeaderValue::try_from(address.authority())
             .map_err(|error| ExportStartError::Authority(error.into()))?;
         headers.insert(HOST, host);
-        let kind = match format {
+        let content_type = match format {
             CollectorFormat::Grpc => GRPC,
             CollectorFormat::Http => HeaderValue::from_static("application/x-protobuf"),
             CollectorFormat::Zipkin => HeaderValue::from_static("application/json"),
         };
-        headers.insert(CONTENT_TYPE, kind);
+        headers.insert(CONTENT_TYPE, content_type);
         let connection = match format {
             CollectorFormat::Grpc => {
                 headers.insert(TE, HeaderValue::from_static("trailers"));
                 CollectorConnection::Http2(
-                    Http2Pool::new(address, HEAD, Duration::MAX, tasks.clone())
+                    Http2Pool::new(address, MAX_HEAD_BYTES, Duration::MAX, tasks.clone())
                         .map_err(|error| ExportStartError::Authority(error.into()))?,
                 )
             }
             CollectorFormat::Http | CollectorFormat::Zipkin => {
-                CollectorConnection::Http1(Http1Pool::new(address, CONNECTIONS))
+                CollectorConnection::Http1(Http1Pool::new(address, POOL_LIMITS))
             }
         };
         Ok(Self {
@@ -343,7 +343,7 @@ impl SpanCollector {
             headers,
             timeout,
             resource,
-            is_away: false,
+            is_failing: false,
         })
     }
 
@@ -352,17 +352,17 @@ impl SpanCollector {
         let Some(exporter) = EXPORTER.get() else {
             return;
         };
-        let (count, body) = (batch.len() as u64, self.encoded(batch));
+        let (count, body) = (batch.len() as u64, self.encode(batch));
         batch.clear();
         if count == 0 {
             return;
         }
-        for tried in 1..=ATTEMPTS {
-            let sent = tokio::time::timeout(self.timeout, self.send_batch(body.clone())).await;
-            let error = match sent {
+        for attempt in 1..=MAX_ATTEMPTS {
+            let result = tokio::time::timeout(self.timeout, self.send_batch(body.clone())).await;
+            let error = match result {
                 Ok(Ok(())) => {
                     exporter.sent.inc_by(count);
-                    if std::mem::take(&mut self.is_away) {
+                    if std::mem::take(&mut self.is_failing) {
                         tracing::info!(
                             collector = self.name(),
                             "the collector accepts spans again"
@@ -373,7 +373,7 @@ impl SpanCollector {
                 Ok(Err(error)) => error,
                 Err(_) => "no answer in time".to_owned(),
             };
-            if !std::mem::replace(&mut self.is_away, true) {
+            if !std::mem::replace(&mut self.is_failing, true) {
                 tracing::warn!(
                     collector = self.name(),
                     why = error,
@@ -381,8 +381,8 @@ impl SpanCollector {
                      does"
                 );
             }
-            if tried < ATTEMPTS {
-                tokio::time::sleep(RETRY_PAUSE).await;
+            if attempt < MAX_ATTEMPTS {
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
         exporter.refused.inc_by(count);
@@ -396,13 +396,15 @@ impl SpanCollector {
             .unwrap_or_default()
     }
 
-    fn encoded(&self, batch: &[SpanRecord]) -> Bytes {
+    fn encode(&self, batch: &[SpanRecord]) -> Bytes {
         match self.format {
-            CollectorFormat::Grpc => frame::put(&encoding::otlp(&self.resource, batch)),
+            CollectorFormat::Grpc => frame::encode(&encoding::to_otlp(&self.resource, batch)),
             CollectorFormat::Http => {
-                prost::Message::encode_to_vec(&encoding::otlp(&self.resource, batch)).into()
+                prost::Message::encode_to_vec(&encoding::to_otlp(&self.resource, batch)).into()
             }
-            CollectorFormat::Zipkin => encoding::zipkin(&self.resource, batch).to_string().into(),
+            CollectorFormat::Zipkin => encoding::to_zipkin(&self.resource, batch)
+                .to_string()
+                .into(),
         }
     }
 
@@ -412,13 +414,13 @@ impl SpanCollector {
         *request.headers_mut() = self.headers.clone();
         match &self.connection {
             CollectorConnection::Http1(pool) => {
-                let (head, answer) = pool
+                let (head, response) = pool
                     .send(request, OPEN)
                     .await
                     .map_err(|error| error.to_string())?
                     .into_parts();
-                // The connection can be used again only if the answer is read to its end.
-                let _ = answer.collect(ANSWER).await;
+                // The connection can be used again only if the response is read to its end.
+                let _ = response.collect(MAX_RESPONSE_BYTES).await;
                 if head.status.is_success() {
                     Ok(())
                 } else {
@@ -430,12 +432,12 @@ impl SpanCollector {
                     .send(request, OPEN)
                     .await
                     .map_err(|error| error.to_string())?;
-                let (mut head, answer) = sent.into_parts();
+                let (mut head, response) = sent.into_parts();
                 if head.status != StatusCode::OK {
                     return Err(head.status.to_string());
                 }
                 let mut status = GrpcStatus::take(&mut head.headers);
-                let mut body = answer.into_body(());
+                let mut body = response.into_body(());
                 while let Some(frame) = http_body_util::BodyExt::frame(&mut body).await {
                     let frame = frame.map_err(|error| error.to_string())?;
                     status = frame

@@ -13,8 +13,8 @@ pub(crate) struct SpanRecord {
     pub parent: Option<u64>,
     pub name: String,
     pub kind: SpanKind,
-    pub begun: Timestamp,
-    pub took: Duration,
+    pub start_time: Timestamp,
+    pub duration: Duration,
     pub attributes: Vec<(Cow<'static, str>, AttributeValue)>,
     pub error: Option<String>,
 }

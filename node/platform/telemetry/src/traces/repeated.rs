@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use callboard_base::clock;
 
-const EVERY: Duration = Duration::from_secs(10);
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of one such line. It takes no lock, and can be a `static`.
 #[derive(Debug, Default)]
 pub struct RepeatedLine {
     /// When the line may come again, in microseconds of the monotonic clock.
     next: AtomicU64,
-    left_out: AtomicU64,
+    suppressed: AtomicU64,
 }
 
 impl RepeatedLine {
@@ -21,27 +21,27 @@ impl RepeatedLine {
     pub const fn new() -> Self {
         Self {
             next: AtomicU64::new(0),
-            left_out: AtomicU64::new(0),
+            suppressed: AtomicU64::new(0),
         }
     }
 
     /// How many lines were left out since the last one. `None`: leave out this one, too.
-    pub fn note(&self) -> Option<u64> {
+    pub fn record(&self) -> Option<u64> {
         let (now, next) = (clock::monotonic(), self.next.load(Ordering::Relaxed));
-        let comes = now.0 >= next
+        let should_log = now.0 >= next
             && self
                 .next
                 .compare_exchange(
                     next,
-                    now.saturating_add(EVERY).0,
+                    now.saturating_add(MIN_INTERVAL).0,
                     Ordering::Relaxed,
                     Ordering::Relaxed,
                 )
                 .is_ok();
-        if !comes {
-            self.left_out.fetch_add(1, Ordering::Relaxed);
+        if !should_log {
+            self.suppressed.fetch_add(1, Ordering::Relaxed);
         }
-        comes.then(|| self.left_out.swap(0, Ordering::Relaxed))
+        should_log.then(|| self.suppressed.swap(0, Ordering::Relaxed))
     }
 }
 
@@ -53,10 +53,10 @@ mod tests {
     fn the_first_line_comes_and_the_next_ones_are_counted() {
         let line = RepeatedLine::new();
         assert_eq!(
-            [line.note(), line.note(), line.note()],
+            [line.record(), line.record(), line.record()],
             [Some(0), None, None]
         );
         line.next.store(0, Ordering::Relaxed);
-        assert_eq!([line.note(), line.note()], [Some(2), None]);
+        assert_eq!([line.record(), line.record()], [Some(2), None]);
     }
 }

@@ -90,7 +90,7 @@ pub enum InvalidTraceSetting {
 /// # Errors
 ///
 /// A setting is invalid.
-pub fn of(
+pub fn resolve(
     spec: &TracingSpec,
     env: impl Fn(&str) -> Option<String>,
     app_id: &str,
@@ -102,25 +102,28 @@ pub fn of(
         env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
             .or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
     };
-    let is_off = env("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    let is_disabled = env("OTEL_SDK_DISABLED")
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"))
         || env("OTEL_TRACES_EXPORTER").is_some_and(|value| value == "none");
-    let given = |endpoint: &Option<String>| {
+    let non_blank = |endpoint: &Option<String>| {
         endpoint
             .clone()
             .filter(|endpoint| !endpoint.trim().is_empty())
     };
     let rate = spec
         .sampling_rate()
-        .map(|text| rate(&text, "samplingRate"))
+        .map(|text| parse_rate(&text, "samplingRate"))
         .transpose()?;
     let mut attributes = vec![("service.instance.id".to_owned(), node.to_owned())];
-    attributes.extend(pairs(&env("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default()));
-    let named = attributes
+    attributes.extend(parse_pairs(
+        &env("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default(),
+    ));
+    let service_attribute = attributes
         .iter()
         .position(|(key, _)| key == "service.name")
-        .map(|at| attributes.remove(at).1);
+        .map(|index| attributes.remove(index).1);
     let service = env("OTEL_SERVICE_NAME")
-        .or(named)
+        .or(service_attribute)
         .unwrap_or_else(|| app_id.to_owned());
     let resource = TelemetryResource {
         service,
@@ -130,40 +133,46 @@ pub fn of(
     let zipkin = spec
         .zipkin
         .as_ref()
-        .and_then(|zipkin| given(&zipkin.endpoint_address));
+        .and_then(|zipkin| non_blank(&zipkin.endpoint_address));
     let mut collectors = Vec::new();
-    if let Some(endpoint) = given(&otel.endpoint_address) {
-        let format = format(otel.protocol.as_deref(), &endpoint)?;
+    if let Some(endpoint) = non_blank(&otel.endpoint_address) {
+        let format = detect_format(otel.protocol.as_deref(), &endpoint)?;
         let mut headers = HeaderMap::new();
         for (name, value) in otel.headers() {
-            add(&mut headers, &name, &value)?;
+            insert_header(&mut headers, &name, &value)?;
         }
         let timeout = otel.timeout().as_deref().map(parse_go_duration).transpose();
         let timeout = timeout.map_err(|_| InvalidTraceSetting::Timeout)?;
-        let address = CollectorAddress::of(&endpoint, format, otel.is_secure.unwrap_or(true))?;
+        let address = CollectorAddress::parse(&endpoint, format, otel.is_secure.unwrap_or(true))?;
         let (timeout, rate) = (
             timeout.unwrap_or(DEFAULT_TIMEOUT),
             rate.unwrap_or(DEFAULT_RATE),
         );
-        collectors.push(address.settings(format, headers, timeout, rate, resource.clone()));
+        collectors.push(address.into_settings(format, headers, timeout, rate, resource.clone()));
     }
     if let Some(endpoint) = zipkin {
         let (format, headers) = (CollectorFormat::Zipkin, HeaderMap::new());
         let (address, rate) = (
-            CollectorAddress::of(&endpoint, format, false)?,
+            CollectorAddress::parse(&endpoint, format, false)?,
             rate.unwrap_or(DEFAULT_RATE),
         );
-        collectors.push(address.settings(format, headers, DEFAULT_TIMEOUT, rate, resource.clone()));
+        collectors.push(address.into_settings(
+            format,
+            headers,
+            DEFAULT_TIMEOUT,
+            rate,
+            resource.clone(),
+        ));
     }
     if !collectors.is_empty() {
         return Ok(collectors);
     }
-    let Some(endpoint) = otlp("ENDPOINT").filter(|_| !is_off) else {
+    let Some(endpoint) = otlp("ENDPOINT").filter(|_| !is_disabled) else {
         return Ok(Vec::new());
     };
-    let format = format(otlp("PROTOCOL").as_deref(), &endpoint)?;
-    let is_open = otlp("INSECURE").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    let mut address = CollectorAddress::of(&endpoint, format, !is_open)?;
+    let format = detect_format(otlp("PROTOCOL").as_deref(), &endpoint)?;
+    let is_insecure = otlp("INSECURE").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let mut address = CollectorAddress::parse(&endpoint, format, !is_insecure)?;
     if format == CollectorFormat::Http && env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").is_none() {
         // The general endpoint is a base URL. Traces have their own path below it.
         address.path = format!(
@@ -175,8 +184,8 @@ pub fn of(
         );
     }
     let mut headers = HeaderMap::new();
-    for (name, value) in pairs(&otlp("HEADERS").unwrap_or_default()) {
-        add(&mut headers, &name, &value)?;
+    for (name, value) in parse_pairs(&otlp("HEADERS").unwrap_or_default()) {
+        insert_header(&mut headers, &name, &value)?;
     }
     let timeout = match otlp("TIMEOUT").map(|text| text.trim().parse()) {
         None => DEFAULT_TIMEOUT,
@@ -185,38 +194,41 @@ pub fn of(
     };
     let rate = match rate {
         Some(rate) => rate,
-        None => sampler(
+        None => sampler_rate(
             env("OTEL_TRACES_SAMPLER").as_deref(),
             env("OTEL_TRACES_SAMPLER_ARG").as_deref(),
         )?,
     };
     Ok(vec![
-        address.settings(format, headers, timeout, rate, resource),
+        address.into_settings(format, headers, timeout, rate, resource),
     ])
 }
 
-fn rate(text: &str, what: &'static str) -> Result<f64, InvalidTraceSetting> {
+fn parse_rate(text: &str, setting: &'static str) -> Result<f64, InvalidTraceSetting> {
     let rate = text
         .trim()
         .parse::<f64>()
         .ok()
         .filter(|rate| (0.0..=1.0).contains(rate));
-    rate.ok_or_else(|| InvalidTraceSetting::Rate(what, text.to_owned()))
+    rate.ok_or_else(|| InvalidTraceSetting::Rate(setting, text.to_owned()))
 }
 
-fn sampler(name: Option<&str>, argument: Option<&str>) -> Result<f64, InvalidTraceSetting> {
+fn sampler_rate(name: Option<&str>, argument: Option<&str>) -> Result<f64, InvalidTraceSetting> {
     match name.map(|name| name.trim().trim_start_matches("parentbased_")) {
         None | Some("always_on") => Ok(1.0),
         Some("always_off") => Ok(0.0),
         Some("traceidratio") => argument.map_or(Ok(1.0), |argument| {
-            rate(argument, "OTEL_TRACES_SAMPLER_ARG")
+            parse_rate(argument, "OTEL_TRACES_SAMPLER_ARG")
         }),
         Some(other) => Err(InvalidTraceSetting::Sampler(other.to_owned())),
     }
 }
 
 /// The format by the protocol's name, else by the usual port and path of each protocol.
-fn format(protocol: Option<&str>, endpoint: &str) -> Result<CollectorFormat, InvalidTraceSetting> {
+fn detect_format(
+    protocol: Option<&str>,
+    endpoint: &str,
+) -> Result<CollectorFormat, InvalidTraceSetting> {
     match protocol
         .map(str::trim)
         .filter(|protocol| !protocol.is_empty())
@@ -224,8 +236,10 @@ fn format(protocol: Option<&str>, endpoint: &str) -> Result<CollectorFormat, Inv
         Some("grpc") => Ok(CollectorFormat::Grpc),
         Some("http" | "http/protobuf" | "http/json") => Ok(CollectorFormat::Http),
         None => {
-            let at = endpoint.split_once("://").map_or(endpoint, |(_, at)| at);
-            let host = at.split('/').next().unwrap_or_default();
+            let address = endpoint
+                .split_once("://")
+                .map_or(endpoint, |(_, address)| address);
+            let host = address.split('/').next().unwrap_or_default();
             let is_http = host.ends_with(":4318") || endpoint.contains("/v1/traces");
             Ok(if is_http {
                 CollectorFormat::Http
@@ -247,17 +261,17 @@ struct CollectorAddress {
 
 impl CollectorAddress {
     /// Parses `host`, `host:port` or a URL. The scheme of a URL counts more than `is_secure`.
-    fn of(
+    fn parse(
         endpoint: &str,
         format: CollectorFormat,
         is_secure: bool,
     ) -> Result<Self, InvalidTraceSetting> {
-        let wrong = || InvalidTraceSetting::Address(endpoint.to_owned());
+        let invalid = || InvalidTraceSetting::Address(endpoint.to_owned());
         let endpoint = endpoint.trim();
         let (is_url, is_secure) = match endpoint.split_once("://") {
             Some(("https", _)) => (true, true),
             Some(("http", _)) => (true, false),
-            Some(_) => return Err(wrong()),
+            Some(_) => return Err(invalid()),
             None => (false, is_secure),
         };
         let url = if is_url {
@@ -265,11 +279,11 @@ impl CollectorAddress {
         } else {
             format!("http://{endpoint}")
         };
-        let url: Uri = url.parse().map_err(|_| wrong())?;
+        let url: Uri = url.parse().map_err(|_| invalid())?;
         let host = url
             .host()
             .filter(|host| !host.is_empty())
-            .ok_or_else(wrong)?
+            .ok_or_else(invalid)?
             .to_owned();
         let port = url.port_u16().unwrap_or(match (format, is_url, is_secure) {
             (CollectorFormat::Grpc, _, _) => 4_317,
@@ -294,7 +308,7 @@ impl CollectorAddress {
         })
     }
 
-    fn settings(
+    fn into_settings(
         self,
         format: CollectorFormat,
         headers: HeaderMap,
@@ -322,7 +336,11 @@ impl CollectorAddress {
     }
 }
 
-fn add(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), InvalidTraceSetting> {
+fn insert_header(
+    headers: &mut HeaderMap,
+    name: &str,
+    value: &str,
+) -> Result<(), InvalidTraceSetting> {
     let name =
         HeaderName::try_from(name).map_err(|_| InvalidTraceSetting::HeaderName(name.to_owned()))?;
     let value =
@@ -332,7 +350,7 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), InvalidTr
 }
 
 /// Parses `key=value,key=value`. Values are percent-encoded.
-fn pairs(text: &str) -> Vec<(String, String)> {
+fn parse_pairs(text: &str) -> Vec<(String, String)> {
     let pair = |pair: &str| {
         let (key, value) = pair.split_once('=')?;
         Some((

@@ -49,21 +49,21 @@ impl Span {
 
     /// A span below the one that the headers name. The headers then name the new span.
     pub fn child(headers: &mut HeaderMap, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
-        Self::below(headers, kind, name, SpanContext::child)
+        Self::begin_child(headers, kind, name, SpanContext::child)
     }
 
     /// Like [`child`](Self::child), for the turn of an actor. Its id has a new mark.
     pub fn turn(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
-        Self::below(headers, SpanKind::Internal, name, SpanContext::turn)
+        Self::begin_child(headers, SpanKind::Internal, name, SpanContext::turn)
     }
 
     /// Like [`child`](Self::child), for the delivery of an event. Its id has a new mark, because
     /// the turn that has published the event does not wait for it.
     pub fn delivery(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
-        Self::below(headers, SpanKind::Server, name, SpanContext::turn)
+        Self::begin_child(headers, SpanKind::Server, name, SpanContext::turn)
     }
 
-    fn below(
+    fn begin_child(
         headers: &mut HeaderMap,
         kind: SpanKind,
         name: impl FnOnce() -> String,
@@ -72,7 +72,7 @@ impl Span {
         if !is_recorded(headers) {
             return Self(None);
         }
-        let Some(parent) = SpanContext::of(headers) else {
+        let Some(parent) = SpanContext::from_headers(headers) else {
             return Self(None);
         };
         let context = derive(parent, rand::random());
@@ -83,44 +83,44 @@ impl Span {
     /// The span of a request from outside: below the span that its headers name, or the first one
     /// of a new trace. The headers then name it.
     pub fn received(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
-        match SpanContext::of(headers) {
+        match SpanContext::from_headers(headers) {
             Some(_) => Self::child(headers, SpanKind::Server, name),
-            None => Self::first(headers, SpanKind::Server, name),
+            None => Self::begin_trace(headers, SpanKind::Server, name),
         }
     }
 
     /// The first span of a new trace, for work that no request has started. The headers then name
     /// it.
     pub fn root(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
-        Self::first(headers, SpanKind::Internal, name)
+        Self::begin_trace(headers, SpanKind::Internal, name)
     }
 
-    /// A span whose id was chosen at `begun`, maybe on another node. It ends when it is dropped,
+    /// A span whose id was chosen at `start_time`, maybe on another node. It ends when it is dropped,
     /// like all spans.
-    pub fn past(
+    pub fn resume(
         context: SpanContext,
         parent: Option<u64>,
         kind: SpanKind,
-        begun: Timestamp,
+        start_time: Timestamp,
         name: impl FnOnce() -> String,
     ) -> Self {
         let mut span = Self::begin(Some(context), parent, kind, name);
         if let Some(open) = &mut span.0 {
-            open.record.took = open.record.begun.saturating_since(begun);
-            open.record.begun = begun;
+            open.record.duration = open.record.start_time.saturating_since(start_time);
+            open.record.start_time = start_time;
         }
         span
     }
 
-    fn first(headers: &mut HeaderMap, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
-        if !export::is_on() {
+    fn begin_trace(headers: &mut HeaderMap, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
+        if !export::is_enabled() {
             return Self(None);
         }
         let trace = rand::random::<u128>().max(1);
         let context = SpanContext {
             trace,
             span: rand::random::<u64>().max(1),
-            is_sampled: export::samples(trace),
+            is_sampled: export::should_sample(trace),
         };
         headers.insert(TRACEPARENT, context.to_header());
         // It belongs to another trace.
@@ -134,7 +134,8 @@ impl Span {
         kind: SpanKind,
         name: impl FnOnce() -> String,
     ) -> Self {
-        let Some(context) = context.filter(|context| context.is_sampled && export::is_on()) else {
+        let Some(context) = context.filter(|context| context.is_sampled && export::is_enabled())
+        else {
             return Self(None);
         };
         let (begun, took, attributes) = (clock::wall(), Duration::ZERO, Vec::new());
@@ -143,8 +144,8 @@ impl Span {
             parent,
             name: name(),
             kind,
-            begun,
-            took,
+            start_time: begun,
+            duration: took,
             attributes,
             error: None,
         };
@@ -188,9 +189,9 @@ impl Span {
     }
 
     /// Marks the span as failed.
-    pub fn set_error(&mut self, why: &impl Display) {
+    pub fn set_error(&mut self, error: &impl Display) {
         if let Some(open) = &mut self.0 {
-            open.record.error = Some(why.to_string());
+            open.record.error = Some(error.to_string());
         }
     }
 
@@ -205,14 +206,15 @@ impl Span {
 
 /// Whether spans in the trace of these headers are recorded.
 pub fn is_recorded(headers: &HeaderMap) -> bool {
-    export::is_on() && SpanContext::of(headers).is_some_and(|context| context.is_sampled)
+    export::is_enabled()
+        && SpanContext::from_headers(headers).is_some_and(|context| context.is_sampled)
 }
 
 impl Drop for Span {
     fn drop(&mut self) {
         if let Some(open) = self.0.take() {
             let OpenSpan { mut record, began } = *open;
-            record.took += clock::monotonic().saturating_since(began);
+            record.duration += clock::monotonic().saturating_since(began);
             export::record(record);
         }
     }

@@ -16,7 +16,7 @@ pub struct ApiLoggingSpec {
     pub omit_health_checks: bool,
 }
 
-/// `spec.tracing` as the file has it. [`settings::of`](super::settings::of) checks it.
+/// `spec.tracing` as the file has it. [`settings::resolve`](super::settings::resolve) checks it.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TracingSpec {

@@ -34,7 +34,7 @@ use chrono::{DateTime, Months};
 pub const MAX_TIME_TEXT: usize = 256;
 
 /// How much of a refused text an error repeats, in characters.
-const SHOWN: usize = 64;
+const MAX_EXCERPT_CHARS: usize = 64;
 
 const NANOS_PER_MICRO: i128 = 1_000;
 const NANOS_PER_MILLI: i128 = 1_000_000;
@@ -63,11 +63,11 @@ pub enum Error {
 
 impl Error {
     fn duration(text: &str) -> Self {
-        Error::Duration(shown(text))
+        Error::Duration(excerpt(text))
     }
 
     fn time(text: &str) -> Self {
-        Error::Time(shown(text))
+        Error::Time(excerpt(text))
     }
 }
 
@@ -122,7 +122,7 @@ impl CalendarInterval {
     }
 
     /// `count` times this length; `None` on overflow.
-    pub fn times(self, count: u64) -> Option<Self> {
+    pub fn checked_mul(self, count: u64) -> Option<Self> {
         let months = u64::from(self.months)
             .checked_mul(count)
             .and_then(|m| u32::try_from(m).ok())?;
@@ -147,7 +147,7 @@ impl CalendarInterval {
     }
 
     /// As Go prints it; `None` when it has months or is negative.
-    pub fn go_text(self) -> Option<String> {
+    pub fn to_go_string(self) -> Option<String> {
         if self.is_calendar() {
             return None;
         }
@@ -166,7 +166,7 @@ pub enum DueTime {
 
 impl DueTime {
     /// The instant, counted from `base`; `None` when it is not representable.
-    pub fn from(self, base: Timestamp) -> Option<Timestamp> {
+    pub fn resolve(self, base: Timestamp) -> Option<Timestamp> {
         match self {
             DueTime::At(instant) => Some(instant),
             DueTime::In(interval) => interval.after(base),
@@ -188,7 +188,7 @@ pub struct RepeatPeriod {
 /// # Errors
 ///
 /// `Repetitions` for a text with `Rn`; `Time` for any other text outside the grammar.
-pub fn parse_when(text: &str) -> Result<Option<DueTime>, Error> {
+pub fn parse_due_time(text: &str) -> Result<Option<DueTime>, Error> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -275,7 +275,7 @@ pub fn parse_interval(text: &str) -> Result<CalendarInterval, Error> {
 ///
 /// `Duration`: the text is none, is longer than 256 bytes, or means more than about 292 years.
 pub fn parse_go(text: &str) -> Result<SignedNanos, Error> {
-    go_nanos(text, NANOS_PER_HOUR)
+    parse_go_nanos(text, NANOS_PER_HOUR)
         .map(SignedNanos)
         .ok_or_else(|| Error::duration(text))
 }
@@ -286,7 +286,7 @@ pub fn parse_go(text: &str) -> Result<SignedNanos, Error> {
 ///
 /// The text is not such a duration.
 pub fn parse_go_with_days(text: &str) -> Result<SignedNanos, Error> {
-    go_nanos(text, NANOS_PER_DAY)
+    parse_go_nanos(text, NANOS_PER_DAY)
         .map(SignedNanos)
         .ok_or_else(|| Error::duration(text))
 }
@@ -312,11 +312,11 @@ fn format_nanos(nanos: u128) -> String {
     match nanos {
         0 => "0s".to_owned(),
         1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => format!("{}µs", decimal(nanos, 1_000)),
-        1_000_000..SEC => format!("{}ms", decimal(nanos, 1_000_000)),
+        1_000..1_000_000 => format!("{}µs", format_decimal(nanos, 1_000)),
+        1_000_000..SEC => format!("{}ms", format_decimal(nanos, 1_000_000)),
         _ => {
             let minutes = nanos / SEC / 60;
-            let seconds = decimal(nanos % (60 * SEC), SEC);
+            let seconds = format_decimal(nanos % (60 * SEC), SEC);
             match (minutes / 60, minutes % 60) {
                 (0, 0) => format!("{seconds}s"),
                 (0, m) => format!("{m}m{seconds}s"),
@@ -327,7 +327,7 @@ fn format_nanos(nanos: u128) -> String {
 }
 
 /// `value / unit` without trailing zeros; `unit` is a power of ten.
-fn decimal(value: u128, unit: u128) -> String {
+fn format_decimal(value: u128, unit: u128) -> String {
     let (whole, fraction) = (value / unit, value % unit);
     if fraction == 0 {
         return whole.to_string();
@@ -347,7 +347,7 @@ fn parse_instant(text: &str) -> Option<Timestamp> {
         .map(Timestamp)
 }
 
-fn go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
+fn parse_go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
     if text.len() > MAX_TIME_TEXT {
         return None;
     }
@@ -454,17 +454,17 @@ impl DecimalNumber {
         } else {
             i128::from(whole_text.parse::<u64>().ok()?)
         };
-        let kept = &fraction_text[..fraction_text.len().min(Self::FRACTION_DIGITS)];
-        let fraction = if kept.is_empty() {
+        let significant = &fraction_text[..fraction_text.len().min(Self::FRACTION_DIGITS)];
+        let fraction = if significant.is_empty() {
             0
         } else {
-            kept.parse().ok()?
+            significant.parse().ok()?
         };
         Some((
             DecimalNumber {
                 whole,
                 fraction,
-                digits: u32::try_from(kept.len()).ok()?,
+                digits: u32::try_from(significant.len()).ok()?,
             },
             rest,
         ))
@@ -497,8 +497,8 @@ fn ceil_micros(nanos: i128) -> i128 {
 }
 
 /// A refused text, cut to a length that fits into a log line.
-pub fn shown(text: &str) -> String {
-    match text.char_indices().nth(SHOWN) {
+pub fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(MAX_EXCERPT_CHARS) {
         None => text.to_owned(),
         Some((end, _)) => format!("{}...", &text[..end]),
     }

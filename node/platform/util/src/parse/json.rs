@@ -78,7 +78,7 @@ impl<'a> JsonFields<'a> {
     }
 
     /// The JSON text of a member that is there and not null.
-    pub fn given(&self, name: &str) -> Option<&'a str> {
+    pub fn non_null(&self, name: &str) -> Option<&'a str> {
         self.raw(name).filter(|text| *text != "null")
     }
 
@@ -88,7 +88,7 @@ impl<'a> JsonFields<'a> {
     ///
     /// The member is something else.
     pub fn string(&self, field: &'static str) -> Result<Option<String>, Error> {
-        self.typed(field, "a string")
+        self.parse_member(field, "a string")
     }
 
     /// As [`JsonFields::string`], but only a string with an escape is a copy.
@@ -98,7 +98,7 @@ impl<'a> JsonFields<'a> {
     /// The member is something else.
     pub fn text(&self, field: &'static str) -> Result<Option<Cow<'a, str>>, Error> {
         Ok(self
-            .typed::<JsonText<'a>>(field, "a string")?
+            .parse_member::<JsonText<'a>>(field, "a string")?
             .map(|text| text.0))
     }
 
@@ -108,7 +108,7 @@ impl<'a> JsonFields<'a> {
     ///
     /// The member is something else.
     pub fn bool(&self, field: &'static str) -> Result<Option<bool>, Error> {
-        self.typed(field, "a boolean")
+        self.parse_member(field, "a boolean")
     }
 
     /// A whole number; absent and null are `None`.
@@ -117,7 +117,7 @@ impl<'a> JsonFields<'a> {
     ///
     /// The member is something else.
     pub fn integer(&self, field: &'static str) -> Result<Option<i64>, Error> {
-        self.typed(field, "a whole number")
+        self.parse_member(field, "a whole number")
     }
 
     /// An array of strings; absent and null are empty.
@@ -127,7 +127,7 @@ impl<'a> JsonFields<'a> {
     /// The member is something else.
     pub fn strings(&self, field: &'static str) -> Result<Vec<String>, Error> {
         Ok(self
-            .typed(field, "an array of strings")?
+            .parse_member(field, "an array of strings")?
             .unwrap_or_default())
     }
 
@@ -138,7 +138,7 @@ impl<'a> JsonFields<'a> {
     /// The member is something else.
     pub fn objects(&self, field: &'static str) -> Result<Vec<JsonFields<'a>>, Error> {
         Ok(self
-            .typed(field, "an array of objects")?
+            .parse_member(field, "an array of objects")?
             .unwrap_or_default())
     }
 
@@ -148,15 +148,15 @@ impl<'a> JsonFields<'a> {
     ///
     /// The member is something else.
     pub fn object(&self, field: &'static str) -> Result<Option<JsonFields<'a>>, Error> {
-        self.typed(field, "an object")
+        self.parse_member(field, "an object")
     }
 
-    fn typed<T: Deserialize<'a>>(
+    fn parse_member<T: Deserialize<'a>>(
         &self,
         field: &'static str,
         expected: &'static str,
     ) -> Result<Option<T>, Error> {
-        let Some(text) = self.given(field) else {
+        let Some(text) = self.non_null(field) else {
             return Ok(None);
         };
         serde_json::from_str(text)
@@ -208,13 +208,13 @@ pub fn compact(text: &str) -> Cow<'_, str> {
     }
     let mut out = String::with_capacity(text.len());
     let (mut in_string, mut escaped, mut copied) = (false, false, 0);
-    for (at, byte) in text.bytes().enumerate() {
+    for (index, byte) in text.bytes().enumerate() {
         if in_string {
             in_string = escaped || byte != b'"';
             escaped = !escaped && byte == b'\\';
         } else if matches!(byte, b' ' | b'\t' | b'\n' | b'\r') {
-            out.push_str(&text[copied..at]);
-            copied = at + 1;
+            out.push_str(&text[copied..index]);
+            copied = index + 1;
         } else {
             in_string = byte == b'"';
         }

@@ -3,19 +3,19 @@
 //! Sources: RFC 9110, section 10.2.2; the URL Standard of the WHATWG, for how browsers read it.
 
 /// The location without scheme and host, if it is at this `server`: a host with its port.
-pub fn path_at(location: &str, server: &str) -> Option<String> {
+pub fn strip_origin(location: &str, server: &str) -> Option<String> {
     let (scheme, rest) = location.split_once("://")?;
-    let usual_port = match &*scheme.to_ascii_lowercase() {
+    let default_port = match &*scheme.to_ascii_lowercase() {
         "http" | "ws" => ":80",
         "https" | "wss" => ":443",
         _ => return None,
     };
-    let (named, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let mut spellings = [Some(server), server.strip_suffix(usual_port)]
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let mut spellings = [Some(server), server.strip_suffix(default_port)]
         .into_iter()
         .flatten();
     spellings
-        .any(|spelling| spelling.eq_ignore_ascii_case(named))
+        .any(|spelling| spelling.eq_ignore_ascii_case(authority))
         .then(|| on_same_host(path))
 }
 
@@ -38,7 +38,7 @@ pub fn on_same_host(path: &str) -> String {
 }
 
 /// The rest of a location that begins with these whole segments.
-pub fn behind<'a>(location: &'a str, segments: &str) -> Option<&'a str> {
+pub fn strip_segments<'a>(location: &'a str, segments: &str) -> Option<&'a str> {
     location
         .strip_prefix(segments)
         .filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#']))

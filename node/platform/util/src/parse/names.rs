@@ -8,13 +8,13 @@
 //! *Deliberately absent:* normalisation of methods (a path, not a name) and any notion of which
 //! types are hosted.
 
-use callboard_types::{ErrorClass, RESERVED_TYPES};
+use callboard_types::{ErrorClass, RESERVED_TYPE_PREFIX};
 
 /// Longest name or id, in characters.
 pub const MAX_NAME: usize = 500;
 
 /// How much of a refused name an error repeats, in characters.
-const SHOWN: usize = 64;
+const MAX_EXCERPT_CHARS: usize = 64;
 
 /// What a text is to name. It decides how the error begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,8 +116,10 @@ pub fn check_type(name: &str) -> Result<(), Error> {
 ///
 /// As [`check`], or [`Error::Reserved`].
 pub fn check_hosted_type(name: &str) -> Result<(), Error> {
-    if name.starts_with(RESERVED_TYPES) {
-        return Err(Error::Reserved(name.chars().take(SHOWN).collect()));
+    if name.starts_with(RESERVED_TYPE_PREFIX) {
+        return Err(Error::Reserved(
+            name.chars().take(MAX_EXCERPT_CHARS).collect(),
+        ));
     }
     check_type(name)
 }
@@ -153,27 +155,27 @@ pub fn check_timer_name(name: &str) -> Result<(), Error> {
 ///
 /// The first rule that `name` breaks.
 pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
-    let shown = || name.chars().take(SHOWN).collect::<String>();
+    let excerpt = || name.chars().take(MAX_EXCERPT_CHARS).collect::<String>();
     if name.is_empty() {
         return Err(Error::Empty(kind));
     }
     if name == "." || name == ".." {
         return Err(Error::Relative {
             kind,
-            name: shown(),
+            name: excerpt(),
         });
     }
     if name.contains(['#', '?', '\0', '/', '\\']) {
         return Err(Error::Forbidden {
             kind,
-            name: shown(),
+            name: excerpt(),
         });
     }
     if let Some(position) = name.bytes().position(|b| b < 0x20 || b == 0x7f) {
         return Err(Error::Control {
             kind,
             position,
-            name: shown(),
+            name: excerpt(),
         });
     }
     // A character has at most four bytes, so the characters of a longer text need not be counted.

@@ -37,9 +37,9 @@ pub enum Error {
 ///
 /// Not a quantity, negative, or not below 2^64.
 pub fn parse(text: &str) -> Result<u64, Error> {
-    let shown = || text.chars().take(MAX_TEXT).collect::<String>();
+    let excerpt = || text.chars().take(MAX_TEXT).collect::<String>();
     if text.len() > MAX_TEXT {
-        return Err(Error::Format(shown()));
+        return Err(Error::Format(excerpt()));
     }
     let (negative, unsigned) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -49,17 +49,17 @@ pub fn parse(text: &str) -> Result<u64, Error> {
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(unsigned.len());
     let (number, suffix) = unsigned.split_at(end);
-    let scale = QuantityScale::parse(suffix).ok_or_else(|| Error::Format(shown()))?;
+    let scale = QuantityScale::parse(suffix).ok_or_else(|| Error::Format(excerpt()))?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-        return Err(Error::Format(shown()));
+        return Err(Error::Format(excerpt()));
     }
     if negative && number.bytes().any(|b| b.is_ascii_digit() && b != b'0') {
-        return Err(Error::Negative(shown()));
+        return Err(Error::Negative(excerpt()));
     }
     scale
         .apply(whole, fraction)
-        .ok_or_else(|| Error::TooLarge(shown()))
+        .ok_or_else(|| Error::TooLarge(excerpt()))
 }
 
 #[derive(Clone, Copy)]
@@ -102,9 +102,9 @@ impl QuantityScale {
 
     /// `whole.fraction` times the scale, rounded up; `None` when it does not fit.
     fn apply(self, whole: &str, fraction: &str) -> Option<u64> {
-        let beyond = fraction.get(FRACTION_DIGITS..).unwrap_or("");
-        let kept = &fraction[..fraction.len() - beyond.len()];
-        let digits = format!("{whole}{kept}");
+        let excess = fraction.get(FRACTION_DIGITS..).unwrap_or("");
+        let significant = &fraction[..fraction.len() - excess.len()];
+        let digits = format!("{whole}{significant}");
         let digits = digits.trim_start_matches('0');
         let mantissa: u128 = if digits.is_empty() {
             0
@@ -113,11 +113,11 @@ impl QuantityScale {
         };
         // Digits that are left out count as one unit of the last kept digit, which is enough to
         // round up.
-        let mantissa = mantissa.checked_add(u128::from(beyond.bytes().any(|b| b != b'0')))?;
+        let mantissa = mantissa.checked_add(u128::from(excess.bytes().any(|b| b != b'0')))?;
         if mantissa == 0 {
             return Some(0);
         }
-        let places = i32::try_from(kept.len()).ok()?;
+        let places = i32::try_from(significant.len()).ok()?;
         let (mantissa, exponent) = match self {
             QuantityScale::Binary(bits) => (mantissa.checked_mul(1 << bits)?, -places),
             QuantityScale::Decimal(power) => (mantissa, power.checked_sub(places)?),

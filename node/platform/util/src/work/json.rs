@@ -31,13 +31,13 @@ pub struct JsonShape {
 
 impl JsonShape {
     /// Reads the first value of `text`. It does not check the syntax: the result covers what a
-    /// parser builds before it finds a mistake.
+    /// parser builds before it finds an error.
     ///
     /// # Errors
     ///
     /// [`OverBudget::Shape`] above a million values or 127 levels of nesting, and for a
     /// [`RESERVED_MEMBER`].
-    pub fn of(text: &[u8]) -> Result<Self, OverBudget> {
+    pub fn measure(text: &[u8]) -> Result<Self, OverBudget> {
         let mut shape = Self {
             values: 1,
             tree_bytes: text.len() as u64,
@@ -49,7 +49,7 @@ impl JsonShape {
             match byte {
                 b'[' | b'{' => {
                     depth += 1;
-                    OverBudget::at_most(depth, MAX_DEPTH, "levels of nesting")?;
+                    OverBudget::check_limit(depth, MAX_DEPTH, "levels of nesting")?;
                     shape.values += 1;
                     shape.tree_bytes += CONTAINER_BYTES;
                 }
@@ -74,7 +74,7 @@ impl JsonShape {
                 _ => {}
             }
         }
-        OverBudget::at_most(shape.values, MAX_VALUES, "JSON values")?;
+        OverBudget::check_limit(shape.values, MAX_VALUES, "JSON values")?;
         shape.tree_bytes += shape.values * VALUE_BYTES;
         Ok(shape)
     }
@@ -85,9 +85,9 @@ impl JsonShape {
 ///
 /// # Errors
 ///
-/// As [`JsonShape::of`] and `serde_json::from_slice`.
+/// As [`JsonShape::measure`] and `serde_json::from_slice`.
 pub fn parse_json<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<T> {
-    JsonShape::of(text).map_err(serde_json::Error::custom)?;
+    JsonShape::measure(text).map_err(serde_json::Error::custom)?;
     serde_json::from_slice(text)
 }
 
@@ -148,7 +148,7 @@ mod tests {
             (&format!("[{}0]", "0,".repeat(1_000_000)), None),
         ] {
             assert_eq!(
-                JsonShape::of(text.as_bytes())
+                JsonShape::measure(text.as_bytes())
                     .ok()
                     .map(|shape| shape.values),
                 values,

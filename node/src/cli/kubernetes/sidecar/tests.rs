@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use serde_json::{Value, json};
 
-use super::{AS_FLAGS, ProcessEnv, ProgramName, SidecarSettings, inject, resolve};
+use super::{FLAG_ANNOTATIONS, ProcessEnv, ProgramName, SidecarSettings, inject, resolve};
 use crate::cli::command::{self, CliAction};
 use crate::cli::flags::FLAGS;
 
@@ -90,13 +90,13 @@ fn the_command_line_of_the_sidecar_starts_a_gateway_for_the_app() {
     let Ok(CliAction::Run(run)) = command::parse(&argv, ProgramName::Callboard) else {
         panic!("{argv:?}")
     };
-    assert!(run.mistakes.is_empty(), "{}", run.mistakes);
+    assert!(run.errors.is_empty(), "{}", run.errors);
     assert_eq!(
-        (run.given.text("role"), run.given.text("reads")),
+        (run.flags.text("role"), run.flags.text("reads")),
         (Some("gateway"), Some("index"))
     );
     let config = resolve::resolve(
-        run.given,
+        run.flags,
         &ProcessEnv::default(),
         ProgramName::Callboard,
         None,
@@ -109,7 +109,7 @@ fn the_command_line_of_the_sidecar_starts_a_gateway_for_the_app() {
     );
     assert_eq!(config.app.map(|app| app.port), Some(8080));
     assert_eq!(config.join, ["nodes.system.svc:50002"]);
-    assert!(config.mtls.wanted && config.names_configuration);
+    assert!(config.mtls.enabled && config.has_explicit_configuration);
     assert!(
         config
             .http
@@ -128,7 +128,7 @@ fn the_command_line_of_the_sidecar_starts_a_gateway_for_the_app() {
 
 #[test]
 fn each_annotation_stands_for_a_flag_that_exists() {
-    for (_, flag) in AS_FLAGS {
+    for (_, flag) in FLAG_ANNOTATIONS {
         assert!(FLAGS.iter().any(|known| known.name == flag), "{flag}");
     }
 }

@@ -184,15 +184,15 @@ impl TopicRow for EventStamp {
     }
 
     fn read_fields(rest: &mut Bytes) -> Option<Self> {
-        let first = u64::read_fields(rest)?;
-        let revision = if first & HAS_REVISION == 0 {
+        let flagged_position = u64::read_fields(rest)?;
+        let revision = if flagged_position & HAS_REVISION == 0 {
             0
         } else {
             u64::read_fields(rest)?
         };
         Some(Self {
             revision,
-            position: first & !HAS_REVISION,
+            position: flagged_position & !HAS_REVISION,
         })
     }
 }

@@ -3,7 +3,7 @@
 use callboard_types::Timestamp;
 use proptest::prelude::*;
 
-use super::super::samples::{SamplePartition, at, owners};
+use super::super::samples::{SamplePartition, owner_command, with_time};
 use super::super::{HoldScope, PartitionResponse, RestoreHold};
 use super::model_test::{ROOMY, event, head, on, restore, row, shard};
 use super::*;
@@ -37,7 +37,7 @@ fn publish(events: Vec<EventRecord>, limit: BacklogLimit) -> TopicOp {
 /// Whether the command is accepted.
 fn run(partition: &mut SamplePartition, now: i64, ops: Vec<TopicOp>) -> bool {
     partition
-        .apply(&at(now, owners(1, on(&shard(), ops))))
+        .apply(&with_time(now, owner_command(1, on(&shard(), ops))))
         .response
         == PartitionResponse::Done
 }
@@ -45,8 +45,8 @@ fn run(partition: &mut SamplePartition, now: i64, ops: Vec<TopicOp>) -> bool {
 /// The events that have a position, each with the time at which it got it.
 fn appended(partition: &SamplePartition) -> Vec<(Timestamp, EventRecord)> {
     let stored = |position| {
-        let batch = keys_of_event(position)
-            .find_map(|key| row::<EventBatch>(partition, &shard().place(), &key));
+        let batch = candidate_event_keys(position)
+            .find_map(|key| row::<EventBatch>(partition, &shard().storage_key(), &key));
         let stored = batch
             .and_then(|mut batch| batch.take(position))
             .expect("the event is kept");
@@ -113,7 +113,7 @@ impl NaiveDelays {
             .filter_map(|(_, key, _)| DelayedId::from_key(key))
             .collect();
         let stored = |id: &DelayedId| {
-            row::<DelayedRecord>(partition, &shard().place(), &id.key()).expect("a row")
+            row::<DelayedRecord>(partition, &shard().storage_key(), &id.key()).expect("a row")
         };
         assert_eq!(
             ids.iter()
@@ -240,5 +240,5 @@ fn restored_events_are_released_only_with_their_head_and_after_the_hold() {
         run: 1,
         scope: HoldScope::Whole,
     };
-    assert!(hold.refuses(&shard().place(), &on(&shard(), vec![RELEASE])));
+    assert!(hold.refuses(&shard().storage_key(), &on(&shard(), vec![RELEASE])));
 }

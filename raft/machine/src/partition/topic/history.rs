@@ -110,11 +110,11 @@ impl GroupHistory {
     /// from before the seek.
     pub fn marks_at(&self, position: u64) -> Option<String> {
         let marks = &self.actors.as_ref()?.marks;
-        let of_replay = self
+        let replay_revision = self
             .replay
             .filter(|replay| position < replay.end)
             .and_then(|replay| replay.marks);
-        Some(of_replay.map_or_else(
+        Some(replay_revision.map_or_else(
             || marks.clone(),
             |revision| ActorBinding::new_marks(marks, revision),
         ))
@@ -124,11 +124,11 @@ impl GroupHistory {
     /// event again.
     pub fn replays_after(&self, revision: u64, position: u64) -> bool {
         // A group of actors keeps its replay when a later seek moves it forward.
-        let last = self
+        let last_replay = self
             .replay
             .filter(|replay| self.actors.is_none() || replay.marks == Some(self.generation));
         revision < self.generation
-            && last.is_some_and(|replay| (replay.from..replay.end).contains(&position))
+            && last_replay.is_some_and(|replay| (replay.from..replay.end).contains(&position))
     }
 
     /// Whether the event at this position is a copy, and the replay has both it and its original.

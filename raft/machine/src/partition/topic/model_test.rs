@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_types::{ActorKey, Epoch, ShardKey, Timestamp, TopicKey, marks_place};
+use callboard_types::{ActorKey, Epoch, ShardKey, Timestamp, TopicKey, marks_storage_key};
 use proptest::prelude::*;
 
-use super::super::samples::{SamplePartition, at, cat, owners, upsert};
+use super::super::samples::{SamplePartition, cat, owner_command, upsert, with_time};
 use super::super::{
     ActorCommand, ActorOp, CommandRejection, PartitionCommand, PartitionEffect, PartitionResponse,
     PartitionRows, check_op,
@@ -70,7 +70,7 @@ pub(super) fn row<R: TopicRow>(
 }
 
 pub(super) fn head(partition: &SamplePartition) -> ShardHead {
-    row::<ShardHead>(partition, &shard().place(), HEAD_KEY).unwrap_or_default()
+    row::<ShardHead>(partition, &shard().storage_key(), HEAD_KEY).unwrap_or_default()
 }
 
 fn rejected(rejection: TopicRejection) -> PartitionResponse {
@@ -333,10 +333,10 @@ impl NaiveShard {
 
     /// The partition has the rows of the model, and no others.
     fn compare(&self, partition: &SamplePartition) {
-        let (place, mut keys) = (shard().place(), BTreeSet::new());
+        let (place, mut keys) = (shard().storage_key(), BTreeSet::new());
         assert_eq!(head(partition), self.head());
         for position in self.first..self.next() {
-            let found = keys_of_event(position)
+            let found = candidate_event_keys(position)
                 .find_map(|key| Some((row::<EventBatch>(partition, &place, &key)?, key)));
             let (mut batch, key) = found.expect("the event is kept");
             assert!(
@@ -618,7 +618,7 @@ fn a_full_backlog_rejects_the_state_of_its_command_too_or_drops_the_oldest() {
     });
     assert_eq!(
         partition
-            .apply_in_vain(&owners(1, outbox("2", limit)))
+            .apply_expecting_no_change(&owner_command(1, outbox("2", limit)))
             .response,
         full
     );
@@ -656,7 +656,7 @@ fn an_actor_takes_the_events_of_a_shard_whose_log_has_lost_its_end() {
                 limit,
             }],
         ));
-        let revision = row::<EventBatch>(log, &shard().place(), &event_key(position))
+        let revision = row::<EventBatch>(log, &shard().storage_key(), &event_key(position))
             .unwrap()
             .0[0]
             .revision;
@@ -698,7 +698,7 @@ fn an_actor_commits_one_turn_for_an_event_even_if_it_is_deleted() {
                 revision: 0,
             }],
         );
-        owners(1, [vec![upsert("count", value)], seen].concat())
+        owner_command(1, [vec![upsert("count", value)], seen].concat())
     };
     let (mut partition, seen) = (
         SamplePartition::claimed(1),
@@ -708,15 +708,29 @@ fn an_actor_commits_one_turn_for_an_event_even_if_it_is_deleted() {
         partition.apply(&turn("g", 0, "1")).response,
         PartitionResponse::Done
     );
-    assert_eq!(partition.apply_in_vain(&turn("g", 0, "2")).response, seen);
+    assert_eq!(
+        partition
+            .apply_expecting_no_change(&turn("g", 0, "2"))
+            .response,
+        seen
+    );
     assert_eq!(
         partition.apply(&turn("g", 5, "2")).response,
         PartitionResponse::Done
     );
     partition.run(vec![ActorOp::DeleteActor]);
-    assert_eq!(partition.apply_in_vain(&turn("g", 4, "3")).response, seen);
     assert_eq!(
-        row::<u64>(&partition, &marks_place(&cat()), &mark_key(&shard(), "g")),
+        partition
+            .apply_expecting_no_change(&turn("g", 4, "3"))
+            .response,
+        seen
+    );
+    assert_eq!(
+        row::<u64>(
+            &partition,
+            &marks_storage_key(&cat()),
+            &mark_key(&shard(), "g")
+        ),
         Some(5)
     );
     assert_eq!(
@@ -726,12 +740,14 @@ fn an_actor_commits_one_turn_for_an_event_even_if_it_is_deleted() {
     let month = Timestamp::from_secs(30 * 24 * 3_600).as_micros();
     assert_eq!(
         partition
-            .apply_in_vain(&at(month - 1, turn("g", 5, "4")))
+            .apply_expecting_no_change(&with_time(month - 1, turn("g", 5, "4")))
             .response,
         seen
     );
     assert_eq!(
-        partition.apply(&at(month, turn("g", 5, "4"))).response,
+        partition
+            .apply(&with_time(month, turn("g", 5, "4")))
+            .response,
         PartitionResponse::Done
     );
 }
@@ -740,7 +756,7 @@ fn an_actor_commits_one_turn_for_an_event_even_if_it_is_deleted() {
 fn a_group_keeps_the_start_of_its_first_registration_and_groups_are_limited() {
     let (mut partition, registry) = (
         SamplePartition::claimed(1),
-        ShardKey::of_groups("default", "pubsub"),
+        ShardKey::for_groups("default", "pubsub"),
     );
     let record = |group: usize, seen_at| {
         let (topic, group) = ("a*".to_owned(), format!("{group:04}"));
@@ -760,9 +776,9 @@ fn a_group_keeps_the_start_of_its_first_registration_and_groups_are_limited() {
             terms,
             ..
         } = record(group, 0);
-        at(
+        with_time(
             now,
-            owners(
+            owner_command(
                 1,
                 on(
                     &registry,
@@ -781,7 +797,7 @@ fn a_group_keeps_the_start_of_its_first_registration_and_groups_are_limited() {
         [1, 0]
     );
     assert_eq!(
-        row::<Vec<GroupRecord>>(&partition, &registry.place(), GROUPS_KEY),
+        row::<Vec<GroupRecord>>(&partition, &registry.storage_key(), GROUPS_KEY),
         Some(vec![record(0, 2)])
     );
     assert_eq!(
@@ -798,9 +814,16 @@ fn a_group_keeps_the_start_of_its_first_registration_and_groups_are_limited() {
     assert_eq!(partition.tables.state_rows().count(), 0);
 
     let all: Vec<GroupRecord> = (0..MAX_GROUPS).map(|group| record(group, 2)).collect();
-    restore(&mut partition, registry.place(), GROUPS_KEY, all.to_row());
+    restore(
+        &mut partition,
+        registry.storage_key(),
+        GROUPS_KEY,
+        all.to_row(),
+    );
     assert_eq!(
-        partition.apply_in_vain(&register(MAX_GROUPS, 2)).response,
+        partition
+            .apply_expecting_no_change(&register(MAX_GROUPS, 2))
+            .response,
         rejected(TopicRejection::TooManyGroups)
     );
     assert_eq!(
@@ -848,7 +871,7 @@ fn the_events_of_an_interrupted_restore_do_not_hide_those_of_a_batch() {
     }]);
     restore(
         &mut partition,
-        shard().place(),
+        shard().storage_key(),
         &event_key(3),
         left.to_row(),
     );

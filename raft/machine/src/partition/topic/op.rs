@@ -182,7 +182,7 @@ pub enum TopicOp {
         target: Option<u64>,
     },
     /// Lets a registered group begin where the first one with its target has. The shard is
-    /// `ShardKey::of_groups`.
+    /// `ShardKey::for_groups`.
     ShareStart {
         /// As it was registered.
         topic: String,
@@ -227,7 +227,7 @@ pub enum TopicOp {
         /// With the position, its [`EventStamp`](super::EventStamp).
         revision: u64,
     },
-    /// Records a consumer group, or that it still runs. The shard is `ShardKey::of_groups`.
+    /// Records a consumer group, or that it still runs. The shard is `ShardKey::for_groups`.
     Register {
         /// See [`GroupRecord::topic`](super::GroupRecord::topic).
         topic: String,
@@ -239,7 +239,7 @@ pub enum TopicOp {
         /// They replace those of an earlier registration.
         terms: GroupTerms,
     },
-    /// Forgets a consumer group. The shard is `ShardKey::of_groups`.
+    /// Forgets a consumer group. The shard is `ShardKey::for_groups`.
     Unregister {
         /// As it was registered.
         topic: String,

@@ -3,14 +3,14 @@
 //! | key | row |
 //! |---|---|
 //! | `a` | the last [`GroupProgress`] of each subscription for actors that has no group any more |
-//! | `a` target, topic | the [`GroupRecord`] of its first group, in `ShardKey::of_groups` |
+//! | `a` target, topic | the [`GroupRecord`] of its first group, in `ShardKey::for_groups` |
 //! | `c` group | [`GroupProgress`] |
 //! | `d` due time, sequence number | [`DelayedRecord`](super::DelayedRecord) |
 //! | `e` position of its last event | [`EventBatch`] |
 //! | `g` | the names of the groups that have a cursor |
-//! | `n` | the aliases of a namespace, in `ShardKey::of_groups` of an empty name. The machine does not read it |
+//! | `n` | the aliases of a namespace, in `ShardKey::for_groups` of an empty name. The machine does not read it |
 //! | `p` length of the group (4 digits), group, position | [`ParkedRecord`] |
-//! | `r` | all [`GroupRecord`]s of a component, in `ShardKey::of_groups` |
+//! | `r` | all [`GroupRecord`]s of a component, in `ShardKey::for_groups` |
 //! | `~` | [`ShardHead`]. It sorts last, so a restore writes it after the other rows |
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
 /// A mark is kept this long after its last change. An event comes again only until its
 /// acknowledgement is committed.
-pub const MARK_LIFE: Duration = Duration::from_secs(30 * 24 * 3_600);
+pub const MARK_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// The key of the [`ShardHead`].
 pub const HEAD_KEY: &str = "~";
@@ -55,7 +55,7 @@ pub const fn batch_end(position: u64) -> u64 {
 }
 
 /// The keys of the one or two rows that may have this event.
-pub fn keys_of_event(position: u64) -> impl Iterator<Item = String> {
+pub fn candidate_event_keys(position: u64) -> impl Iterator<Item = String> {
     let shared = Some(batch_end(position)).filter(|end| *end != position);
     std::iter::once(position).chain(shared).map(event_key)
 }
@@ -71,7 +71,7 @@ pub fn parked_keys(group: &str) -> Range<String> {
     format!("p{:04x}{group}", group.len())..format!("p{:04x}{group}g", group.len())
 }
 
-/// The key of an actor's mark within its `marks_place`. The row is the highest [`EventStamp`] that
+/// The key of an actor's mark within its `marks_storage_key`. The row is the highest [`EventStamp`] that
 /// it has seen.
 pub fn mark_key(shard: &ShardKey, group: &str) -> String {
     format!(
@@ -204,7 +204,7 @@ impl StoredEvent {
 ///
 /// A row costs the store more than a small event does, so those of one publish share rows. A batch
 /// of several events ends at [`batch_end`]. So a reader finds each event with two lookups at most
-/// ([`keys_of_event`]).
+/// ([`candidate_event_keys`]).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EventBatch(pub Vec<StoredEvent>);
 
@@ -284,11 +284,11 @@ impl GroupProgress {
 
     /// How many events before `next` are not acknowledged.
     pub fn lag(&self, next: u64) -> u64 {
-        let above = self
+        let range_lengths = self
             .acknowledged
             .iter()
             .map(|(start, end)| end.saturating_sub(*start));
-        above.fold(next.saturating_sub(self.cursor), u64::saturating_sub)
+        range_lengths.fold(next.saturating_sub(self.cursor), u64::saturating_sub)
     }
 
     /// How many of them are lost if the group leaves. An ephemeral group loses none, nor does one
@@ -318,12 +318,12 @@ impl GroupProgress {
             self.cursor = end;
             return;
         }
-        let before = self
+        let preceding_range = self
             .acknowledged
             .range(..position)
             .next_back()
             .filter(|(_, end)| **end == position);
-        let start = before.map_or(position, |(start, _)| *start);
+        let start = preceding_range.map_or(position, |(start, _)| *start);
         self.acknowledged.insert(start, end);
     }
 

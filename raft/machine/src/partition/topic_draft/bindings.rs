@@ -20,9 +20,9 @@ const MAX_FORMER_GROUPS: usize = 16;
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
     /// The group, and all others that are bound to its target.
-    pub(super) fn names_of(&mut self, group: &str) -> Result<Vec<String>, T::Error> {
+    pub(super) fn subscription_names(&mut self, group: &str) -> Result<Vec<String>, T::Error> {
         let actors = self
-            .progress(group)?
+            .progress_mut(group)?
             .and_then(|progress| progress.history.actors.as_ref());
         Ok(actors.map_or_else(|| vec![group.to_owned()], bound_groups))
     }
@@ -30,7 +30,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     /// The rule "a renamed group continues where its former name is".
     pub(super) fn bind(&mut self, group: &str, target: Option<u64>) -> Result<(), T::Error> {
         if self
-            .progress(group)?
+            .progress_mut(group)?
             .is_none_or(|progress| progress.history.target() == target)
         {
             return Ok(());
@@ -42,9 +42,9 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .filter(|actors| !actors.is_shared());
         self.unbind(group)?;
         let Some(target) = target else { return Ok(()) };
-        let own = self.read_progress(group)?;
+        let current = self.read_progress(group)?;
         let joined: Vec<GroupProgress> = self
-            .joined()?
+            .joined_groups()?
             .iter()
             .map(|name| self.read_progress(name))
             .collect::<Result<_, _>>()?;
@@ -52,28 +52,30 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .get::<Vec<GroupProgress>>(UNBOUND_KEY)?
             .unwrap_or_default();
         let has_target = |other: &GroupProgress| other.history.target() == Some(target);
-        let left = unbound
+        let vacated = unbound
             .iter()
             .position(has_target)
-            .map(|at| unbound.remove(at));
+            .map(|index| unbound.remove(index));
         // After a rollback, the group knows more than the place that it has left.
-        let is_outdated = |left: &GroupProgress| {
-            former.is_some() && left.cursor <= own.cursor && left.history.had_name(group, 0)
+        let is_outdated = |vacated: &GroupProgress| {
+            former.is_some()
+                && vacated.cursor <= current.cursor
+                && vacated.history.had_name(group, 0)
         };
-        let mut progress = own.clone();
-        if let Some(at) = joined.iter().position(has_target) {
-            progress.clone_from(&joined[at]);
-        } else if let Some(left) = left.filter(|left| !is_outdated(left)) {
-            progress = left;
+        let mut progress = current.clone();
+        if let Some(index) = joined.iter().position(has_target) {
+            progress.clone_from(&joined[index]);
+        } else if let Some(vacated) = vacated.filter(|vacated| !is_outdated(vacated)) {
+            progress = vacated;
             // The group may have handled later events under another target.
-            progress.skip_to(own.cursor);
+            progress.skip_to(current.cursor);
             self.put(UNBOUND_KEY.to_owned(), &unbound);
         } else if let Some(former) = former {
             // The group keeps its marks, because a crash may have lost acknowledgements. Its old
             // target gets new ones.
             if let Some(old) = unbound
                 .last_mut()
-                .and_then(|left| left.history.actors.as_mut())
+                .and_then(|vacated| vacated.history.actors.as_mut())
             {
                 debug_assert_eq!(
                     old.target, former.target,
@@ -107,9 +109,9 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .groups
             .push((group.to_owned(), ActorBinding::STILL_BOUND));
         let progress = GroupProgress {
-            terms: own.terms,
-            parked: own.parked,
-            parked_bytes: own.parked_bytes,
+            terms: current.terms,
+            parked: current.parked,
+            parked_bytes: current.parked_bytes,
             ..progress
         };
         self.writes.groups.insert(group.to_owned(), progress);
@@ -118,33 +120,33 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
 
     pub(super) fn unbind(&mut self, group: &str) -> Result<(), T::Error> {
         let actors = self
-            .progress(group)?
+            .progress_mut(group)?
             .and_then(|progress| progress.history.actors.take());
         let Some(mut actors) = actors else {
             return Ok(());
         };
         actors.groups.retain(|(name, _)| name != group);
-        let bound = bound_groups(&actors).len();
+        let bound_count = bound_groups(&actors).len();
         actors
             .groups
             .push((group.to_owned(), self.writes.head.next));
         actors
             .groups
             .sort_by_key(|(_, end)| std::cmp::Reverse(*end));
-        actors.groups.truncate(bound + MAX_FORMER_GROUPS);
-        if bound > 0 {
+        actors.groups.truncate(bound_count + MAX_FORMER_GROUPS);
+        if bound_count > 0 {
             return self.put_binding(&actors);
         }
-        let mut left = self.read_progress(group)?;
-        left.attempts.clear();
-        left.history.actors = Some(actors);
+        let mut vacated = self.read_progress(group)?;
+        vacated.attempts.clear();
+        vacated.history.actors = Some(actors);
         let mut unbound = self
             .get::<Vec<GroupProgress>>(UNBOUND_KEY)?
             .unwrap_or_default();
         if unbound.len() >= MAX_UNBOUND {
             unbound.remove(0);
         }
-        unbound.push(left);
+        unbound.push(vacated);
         self.put(UNBOUND_KEY.to_owned(), &unbound);
         Ok(())
     }
@@ -162,7 +164,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .unwrap_or_default();
         let record = records
             .iter_mut()
-            .find(|one| one.topic == topic && one.group == group);
+            .find(|entry| entry.topic == topic && entry.group == group);
         let Some(record) = record else { return Ok(()) };
         let key = format!("a{target:016x}{topic}");
         match self.get::<GroupRecord>(&key)? {
@@ -178,9 +180,9 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     fn put_binding(&mut self, actors: &ActorBinding) -> Result<(), T::Error> {
-        self.writes.has_other_groups = true;
+        self.writes.groups_changed = true;
         for name in bound_groups(actors) {
-            if let Some(progress) = self.progress(&name)? {
+            if let Some(progress) = self.progress_mut(&name)? {
                 progress.history.actors = Some(actors.clone());
             }
         }

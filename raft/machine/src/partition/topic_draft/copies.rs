@@ -30,7 +30,7 @@ impl TopicDraft {
         }
         .shard(shard.number);
         let mut source = ShardEdit::open(tables, &mut self.shards, &source, now, self.revision)?;
-        let Some(group) = source.receiver_of(&letter)? else {
+        let Some(group) = source.find_receiver(&letter)? else {
             return Ok(());
         };
         // A replay has handled the event, or has made a later dead letter of it.
@@ -53,7 +53,7 @@ impl TopicDraft {
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
     pub(super) fn label(&mut self, letter: &DeadLetterRecord) -> Result<(), T::Error> {
-        let reason = limits::cut(&letter.reason, limits::MAX_DROP_REASON_BYTES).to_owned();
+        let reason = limits::truncate(&letter.reason, limits::MAX_DROP_REASON_BYTES).to_owned();
         let letter = Some(DeadLetterRecord {
             reason,
             ..letter.clone()
@@ -82,7 +82,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let copy_of = self
             .event(position)?
             .map(|original| (position, original.event.expires_at));
-        let copy = self.writes.head.next;
+        let copy_position = self.writes.head.next;
         self.append(
             &[EventRecord {
                 expires_at: None,
@@ -91,7 +91,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             Some(group),
         );
         self.set_origin(
-            copy,
+            copy_position,
             StoredOrigin {
                 copy_of,
                 letter,
@@ -108,8 +108,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     /// The group of the dead letter, or its new name. `None`: it is removed.
-    fn receiver_of(&self, letter: &DeadLetterRecord) -> Result<Option<String>, T::Error> {
-        let joined = self.joined()?;
+    fn find_receiver(&self, letter: &DeadLetterRecord) -> Result<Option<String>, T::Error> {
+        let joined = self.joined_groups()?;
         if joined.contains(&letter.group) {
             return Ok(Some(letter.group.clone()));
         }
@@ -126,7 +126,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     fn set_origin(&mut self, position: u64, origin: StoredOrigin) -> Result<(), T::Error> {
-        let Some(EventBatch(mut events)) = self.batch_of(position)? else {
+        let Some(EventBatch(mut events)) = self.read_batch(position)? else {
             return Ok(());
         };
         if let Some(stored) = events.iter_mut().find(|stored| stored.position == position) {

@@ -3,7 +3,7 @@
 
 use callboard_types::Timestamp;
 
-use super::{ShardEdit, size_of_event};
+use super::{ShardEdit, event_size};
 use crate::partition::table::PartitionRows;
 use crate::partition::topic::{
     DELAYED_SENTINEL_KEY, DelayedId, DelayedRecord, EventRecord, RELEASE_BYTES, RELEASE_EVENTS,
@@ -48,7 +48,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         }
         let delayed = &mut self.writes.head.delayed;
         delayed.events = delayed.events.saturating_add(1);
-        delayed.bytes = delayed.bytes.saturating_add(size_of_event(&event));
+        delayed.bytes = delayed.bytes.saturating_add(event_size(&event));
         delayed.first = Some(delayed.first.map_or(id, |first| first.min(id)));
         delayed.next_sequence = id.successor().sequence;
         self.put(
@@ -76,7 +76,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             };
             let key = id.key();
             if let Some(DelayedRecord { event, .. }) = self.get::<DelayedRecord>(&key)? {
-                bytes += size_of_event(&event);
+                bytes += event_size(&event);
                 released.push(event);
             }
             self.writes.rows.insert(key, None);
@@ -113,7 +113,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     /// The event that follows `first`. All that this command has released are before it.
     fn delayed_after(&self, first: DelayedId) -> Result<Option<DelayedId>, T::Error> {
         let keys = first.successor().keys_from();
-        let written = self
+        let staged = self
             .writes
             .rows
             .range(keys.clone())
@@ -127,9 +127,10 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let stored = if is_cleared {
             None
         } else {
-            self.tables.first_state_key(&self.writes.place, keys)?
+            self.tables
+                .first_state_key(&self.writes.storage_key, keys)?
         };
-        Ok(written
+        Ok(staged
             .into_iter()
             .chain(stored)
             .min()

@@ -23,8 +23,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             marks: applies_again.then_some(revision),
         };
         let mut skipped = 0;
-        for name in self.names_of(group)? {
-            let Some(progress) = self.progress(&name)? else {
+        for name in self.subscription_names(group)? {
+            let Some(progress) = self.progress_mut(&name)? else {
                 continue;
             };
             let waiting = progress.lag(head.next);
@@ -43,7 +43,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
                 continue;
             }
             progress.history.generation = revision;
-            self.writes.has_other_groups = true;
+            self.writes.groups_changed = true;
         }
         self.count_dropped(skipped);
         Ok(())
@@ -56,7 +56,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         generation: u64,
         position: Option<u64>,
     ) -> Result<bool, T::Error> {
-        let Some(progress) = self.progress(group)? else {
+        let Some(progress) = self.progress_mut(group)? else {
             return Ok(false);
         };
         let is_done = position.is_some_and(|position| progress.is_acknowledged(position));
@@ -67,7 +67,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     pub(super) fn is_waiting(&mut self, group: &str, position: u64) -> Result<bool, T::Error> {
         let next = self.writes.head.next;
         Ok(self
-            .progress(group)?
+            .progress_mut(group)?
             .is_some_and(|progress| position < next && !progress.is_acknowledged(position)))
     }
 
@@ -78,8 +78,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         group: &str,
         positions: &[u64],
     ) -> Result<(), T::Error> {
-        for name in self.names_of(group)? {
-            let may_be_parked = self.progress(&name)?.is_some_and(|progress| {
+        for name in self.subscription_names(group)? {
+            let may_be_parked = self.progress_mut(&name)?.is_some_and(|progress| {
                 progress.parked > 0
                     && progress
                         .history
@@ -96,7 +96,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
                 if may_be_parked {
                     self.unpark_replayed(&name, position)?;
                 }
-                if let Some(progress) = self.progress(&name)?.filter(|_| name != group) {
+                if let Some(progress) = self.progress_mut(&name)?.filter(|_| name != group) {
                     progress.acknowledge(position);
                 }
             }

@@ -76,7 +76,7 @@ impl SeekRig {
     }
 
     fn row<R: TopicRow>(&self, key: &str) -> R {
-        let Ok(row) = self.0.tables.state(&shard("orders").place(), key);
+        let Ok(row) = self.0.tables.state(&shard("orders").storage_key(), key);
         R::from_row(&row.expect("the row exists").value).expect("the row can be read")
     }
 

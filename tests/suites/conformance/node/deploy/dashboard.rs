@@ -28,7 +28,7 @@ spec: {pubsubname: pubsub, topic: bulk, routes: {default: /events}, bulkSubscrib
 async fn the_dashboard_shows_the_actors_topics_and_workflows_of_an_app_beside_a_gateway() {
     let storage = Setup::new("storage").arg("--role=storage").ready().await;
     let app = App::hosting(&["Cart"]).await;
-    app.answers("/events", 200, "");
+    app.respond_with("/events", 200, "");
     let setup = Setup::new("shop")
         .app(&app)
         .resource("subscriptions.yaml", SUBSCRIPTIONS);
@@ -102,7 +102,7 @@ async fn use_building_blocks(shop: &Node) {
         .await
         .expect(204);
 
-    let hub = TaskHub::of(shop);
+    let hub = TaskHub::for_node(shop);
     let _worker = hub.worker(&Program::samples()).await;
     hub.run("call", "order", json!({ "name": "echo", "input": 1 }))
         .await;

@@ -15,7 +15,7 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 
 use super::{compose, output_of, said, text};
 
-/// This folder is not on the PATH of every user.
+/// This directory is not on the PATH of every user.
 const NGINX: &str = "/usr/sbin/nginx";
 
 /// The configuration for this machine: the nodes in `alive` have these `ports` in place of those of
@@ -43,12 +43,12 @@ fn configuration(home: &Path, listen: u16, alive: Range<usize>, ports: [(&str, u
         "nginx leads to another port of a node"
     );
     assert_eq!(text.matches("listen 8080;").count(), 1);
-    // By default nginx writes to folders that only root may write.
-    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+    // By default nginx writes to directories that only root may write.
+    let directories = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {}/{kind};", home.display()))
         .join(" ");
     let text = text.replace("listen 8080;", &format!("listen 127.0.0.1:{listen};"));
-    text.replace("http {", &format!("http {{ access_log off; {folders}"))
+    text.replace("http {", &format!("http {{ access_log off; {directories}"))
 }
 
 fn nginx(home: &Path, file: &Path) -> Command {
@@ -102,8 +102,8 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
     let _nginx = Process::start(&mut nginx(home.path(), &file), &home.path().join("log"));
     let door = SocketAddr::from(([127, 0, 0, 1], listen));
     eventually(TIMEOUT, "a node is found behind nginx", async || {
-        let answer = request(door, "GET", "/healthz").try_send().await.ok()?;
-        (answer.status == 204).then_some(())
+        let response = request(door, "GET", "/healthz").try_send().await.ok()?;
+        (response.status == 204).then_some(())
     })
     .await;
     for n in 0..6 {
@@ -144,11 +144,11 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
         ("/cats", 400),
     ] {
         // A header may name another target at the Dapr API, and not here.
-        let answer = request(door, "POST", path)
+        let response = request(door, "POST", path)
             .header("dapr-app-id", &format!("http://{api}"))
             .send()
             .await;
-        assert_eq!(answer.status, status, "{path}: {}", answer.text());
+        assert_eq!(response.status, status, "{path}: {}", response.text());
     }
     assert!(app.invocations().is_empty(), "{:?}", app.invocations());
     assert_eq!(node.get("/v1.0/healthz").send().await.status, 204);
@@ -158,8 +158,8 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
 async fn nginx_tries_another_node_only_if_it_has_sent_nothing() {
     // An app stands in for the nodes, because it can hang up after it has read a request.
     let node = App::plain().await;
-    node.answers("/served", 200, "");
-    node.answers("/refused", 502, "");
+    node.respond_with("/served", 200, "");
+    node.respond_with("/refused", 502, "");
     node.on("/cut", |_| async { Reply::hang_up() });
     let own = ["ingress-port", "dapr-public-port"].map(|flag| (flag, node.port()));
 
@@ -189,7 +189,7 @@ async fn nginx_tries_another_node_only_if_it_has_sent_nothing() {
             node.forget_calls();
             let response = request(door, method, path).body("fish").send().await;
             assert_eq!(
-                (response.status, node.count_of(method, path)),
+                (response.status, node.count_with_method(method, path)),
                 (status, deliveries),
                 "{method} {path}"
             );

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use callboard_tests::binary::callboard;
 use callboard_tests::lan;
-use callboard_tests::node::{Setup, live_in};
+use callboard_tests::node::{Setup, set_home};
 
 use super::{DATA, Start, output_of, said, text};
 
@@ -76,7 +76,7 @@ fn the_units_command_line_is_one_that_the_binary_takes() {
     assert!(
         start
             .value("data-dir")
-            .is_some_and(|folder| folder.starts_with(DATA))
+            .is_some_and(|directory| directory.starts_with(DATA))
     );
     assert!(
         start.value("join").is_some(),
@@ -178,14 +178,16 @@ fn run_as_root(run: &Path, args: &[&str]) -> Output {
         ])
         .arg(run)
         .arg(callboard());
-    live_in(&mut command, &run.join("root"));
+    set_home(&mut command, &run.join("root"));
     command.args(args).output().expect("run the command")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn root_finds_the_node_of_the_unit_and_reads_only_its_files() {
     const USER: u32 = 65_534;
-    if let Some(why) = lan::without_root().or_else(|| lan::missing(&["setpriv", "unshare"])) {
+    if let Some(why) =
+        lan::missing_root().or_else(|| lan::missing_programs(&["setpriv", "unshare"]))
+    {
         return lan::skip(&why);
     }
 
@@ -213,7 +215,7 @@ async fn root_finds_the_node_of_the_unit_and_reads_only_its_files() {
         "--ambient-caps=+dac_override",
     ];
     let setup = Setup::new(INSTANCE)
-        .through(&user)
+        .wrapped_by(&user)
         .env("XDG_RUNTIME_DIR", runtime.display().to_string());
     let mut node = setup.env("DAPR_API_TOKEN", "change-me").ready().await;
 

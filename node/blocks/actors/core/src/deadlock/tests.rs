@@ -73,10 +73,10 @@ fn found(calls: &[LiveCall]) -> Vec<String> {
             format!(
                 "{}{}",
                 if cycle.is_certain { "" } else { "?" },
-                cycle.text(calls)
+                cycle.describe(calls)
             )
         };
-        cycles(calls)
+        find_cycles(calls)
             .iter()
             .map(|cycle| text(cycle).replace("Account/", ""))
             .collect()
@@ -87,7 +87,7 @@ fn found(calls: &[LiveCall]) -> Vec<String> {
 }
 
 fn is_none_certain(calls: &[LiveCall]) -> bool {
-    cycles(calls).iter().all(|cycle| !cycle.is_certain)
+    find_cycles(calls).iter().all(|cycle| !cycle.is_certain)
 }
 
 fn there_and_back() -> [LiveCall; 3] {
@@ -100,9 +100,9 @@ fn there_and_back() -> [LiveCall; 3] {
 #[test]
 fn a_call_that_comes_back_to_its_actor_closes_a_cycle() {
     let calls = there_and_back();
-    let cycle = cycles(&calls).pop().expect("a cycle");
+    let cycle = find_cycles(&calls).pop().expect("a cycle");
     assert_eq!(
-        cycle.text(&calls),
+        cycle.describe(&calls),
         "Account/a.transfer -> Account/b.deposit -> Account/a.balance"
     );
     assert_eq!((cycle.is_certain, cycle.victim), (true, 2));
@@ -140,7 +140,7 @@ fn cycles_that_share_their_victim_lose_no_other_call() {
         .map(|(by, at, to)| sent_by(by, waiter(at, to, "w")));
     let calls = [&waiters[..], &[a, b][..]].concat();
     assert_eq!(
-        cycles(&calls)
+        find_cycles(&calls)
             .iter()
             .map(|cycle| cycle.victim)
             .collect::<Vec<_>>(),
@@ -247,7 +247,7 @@ fn a_victim_fails_only_when_all_calls_of_its_cycle_are_old_enough() {
     for young in 0..3 {
         let mut calls = there_and_back();
         let breaks_in =
-            |calls: &[LiveCall], after, survey| cycles(calls)[0].breaks_in(after, survey);
+            |calls: &[LiveCall], after, survey| find_cycles(calls)[0].breaks_in(after, survey);
         assert_eq!(breaks_in(&calls, 5 * SECOND, SECOND), Some(Duration::ZERO));
         assert_eq!(
             breaks_in(&calls, 5 * SECOND, 3 * SECOND),
@@ -277,7 +277,10 @@ fn calls_without_a_context_are_suspected_and_never_fail() {
         waiter(5, "a", "z"),
     ];
     assert_eq!(found(&ring), ["?a.x -> b.x -> c.x -> a.y"]);
-    assert_eq!(cycles(&ring)[0].breaks_in(SECOND, Duration::ZERO), None);
+    assert_eq!(
+        find_cycles(&ring)[0].breaks_in(SECOND, Duration::ZERO),
+        None
+    );
     let crossing = [
         turn(1, "a", "x"),
         turn(2, "b", "x"),

@@ -162,7 +162,7 @@ impl DueTableModel {
                 world.table.retry_at(&firing, Timestamp(world.now + after));
             }),
             DueOp::Lose(which, after) => self.with_one_out(which, |world, firing| {
-                world.table.again_at(&firing, Timestamp(world.now + after));
+                world.table.postpone(&firing, Timestamp(world.now + after));
             }),
             DueOp::Host {
                 actor_type: n,
@@ -171,7 +171,7 @@ impl DueTableModel {
             DueOp::NoticeHosts => self.notice_hosts(),
             DueOp::FindNoHost(which) => self.find_no_host(which),
             DueOp::AskScan => {
-                if let Some(scan) = self.table.wants_refill() {
+                if let Some(scan) = self.table.begin_refill() {
                     assert!(self.scan.is_none(), "one scan at a time");
                     self.scan = Some(scan);
                 }
@@ -246,7 +246,7 @@ impl DueTableModel {
         if self.out[at].no_host {
             let Out { firing, .. } = self.out.swap_remove(at);
             if !self.table.park(&firing) {
-                self.table.again_at(&firing, Timestamp(self.now));
+                self.table.postpone(&firing, Timestamp(self.now));
             }
         }
     }
@@ -309,7 +309,7 @@ impl DueTableModel {
                 self.effects.push_back(Effect::Set(row.entry.clone()));
             }
         }
-        self.table.resolved(&firing);
+        self.table.resolve(&firing);
     }
 
     fn with_one_out(&mut self, which: Index, act: impl FnOnce(&mut DueTableModel, ReminderFiring)) {
@@ -414,7 +414,7 @@ impl DueTable {
             assert!(
                 line.aside
                     .last_key_value()
-                    .is_none_or(|(last, _)| line.left_from.iter().all(|from| last < from))
+                    .is_none_or(|(last, _)| line.left_out_from.iter().all(|from| last < from))
             );
             if let Some((first, _)) = line.aside.first_key_value() {
                 let of_actor = queue.ready.keys().filter(|key| key.id.actor == *actor);
@@ -422,7 +422,7 @@ impl DueTable {
                     .filter(|key| (&key.due, &key.id.name) < (&first.0, &first.1))
                     .count();
                 assert!(
-                    earlier >= line.free(&self.limits),
+                    earlier >= line.free_slots(&self.limits),
                     "no actor is passed over"
                 );
             }
@@ -442,7 +442,7 @@ impl DueTable {
                 .all(|id| queue.lines.contains_key(&id.actor))
         );
         assert!(
-            queue.len() - queue.ready() <= self.limits.window / 2,
+            queue.len() - queue.ready_len() <= self.limits.window / 2,
             "reminders set aside leave room for others"
         );
         assert_eq!(queued.len(), queue.len());
@@ -451,16 +451,16 @@ impl DueTable {
                 due: *due,
                 id: id.clone(),
             };
-            assert_eq!(queue.due_of.get(id), Some(due));
+            assert_eq!(queue.due_times.get(id), Some(due));
             assert!(self.cursor.covers(&key) && !self.pending.contains_key(id));
-            assert!(!self.is_parked(&id.actor) && !self.slow.has(&id.actor));
+            assert!(!self.is_parked(&id.actor) && !self.slow.contains(&id.actor));
         }
         if let Some((first, _)) = queue.ready.first_key_value() {
             assert!(
                 queue
                     .lines
                     .get(&first.id.actor)
-                    .is_none_or(|line| line.free(&self.limits) > 0),
+                    .is_none_or(|line| line.free_slots(&self.limits) > 0),
                 "the first reminder can be taken"
             );
             assert!(!queue.leaves_out(first));

@@ -28,7 +28,7 @@ use callboard_types::{ActorKey, Timestamp};
 use super::types::{DueKey, DueLimits, ReminderId, ReminderVersion};
 
 /// The order of a reminder among those of its actor.
-type ReminderPlace = (Timestamp, Arc<str>);
+type ReminderPosition = (Timestamp, Arc<str>);
 
 /// An actor with firings pending or reminders set aside.
 #[derive(Debug, Default)]
@@ -37,22 +37,22 @@ pub(super) struct ActorLine {
     pub(super) running: usize,
     /// Firings that wait for their next attempt.
     pub(super) waiting: usize,
-    pub(super) aside: BTreeMap<ReminderPlace, ReminderVersion>,
+    pub(super) aside: BTreeMap<ReminderPosition, ReminderVersion>,
     /// From this reminder on the actor's reminders are not in memory. It is later than all that are
     /// set aside.
-    pub(super) left_from: Option<ReminderPlace>,
+    pub(super) left_out_from: Option<ReminderPosition>,
 }
 
 /// The loaded reminders, and how many firings of each actor are pending.
 #[derive(Debug)]
 pub(super) struct FiringQueue {
     limits: DueLimits,
-    aside_per_actor: usize,
-    aside_total: usize,
+    max_aside_per_actor: usize,
+    max_aside_total: usize,
     /// The reminders that are not set aside.
     pub(super) ready: BTreeMap<DueKey, ReminderVersion>,
     /// The due instant of each reminder in `ready` or set aside.
-    pub(super) due_of: HashMap<ReminderId, Timestamp>,
+    pub(super) due_times: HashMap<ReminderId, Timestamp>,
     pub(super) lines: BTreeMap<ActorKey, ActorLine>,
     starved: bool,
 }
@@ -61,10 +61,10 @@ impl FiringQueue {
     pub(super) fn new(limits: DueLimits) -> Self {
         Self {
             limits,
-            aside_per_actor: limits.window.div_ceil(8),
-            aside_total: limits.window / 2,
+            max_aside_per_actor: limits.window.div_ceil(8),
+            max_aside_total: limits.window / 2,
             ready: BTreeMap::new(),
-            due_of: HashMap::new(),
+            due_times: HashMap::new(),
             lines: BTreeMap::new(),
             starved: false,
         }
@@ -72,16 +72,16 @@ impl FiringQueue {
 
     /// All reminders in memory.
     pub(super) fn len(&self) -> usize {
-        self.due_of.len()
+        self.due_times.len()
     }
 
     /// The reminders that are not set aside.
-    pub(super) fn ready(&self) -> usize {
+    pub(super) fn ready_len(&self) -> usize {
         self.ready.len()
     }
 
     /// When the first one may be taken.
-    pub(super) fn next(&self) -> Option<Timestamp> {
+    pub(super) fn next_due(&self) -> Option<Timestamp> {
         self.ready.first_key_value().map(|(key, _)| key.due)
     }
 
@@ -95,13 +95,13 @@ impl FiringQueue {
         let from = self
             .lines
             .get(&key.id.actor)
-            .and_then(|line| line.left_from.as_ref());
+            .and_then(|line| line.left_out_from.as_ref());
         from.is_some_and(|(due, name)| (due, name) <= (&key.due, &key.id.name))
     }
 
     /// The form in which a reminder is in memory.
     pub(super) fn version(&self, id: &ReminderId) -> Option<ReminderVersion> {
-        let due = *self.due_of.get(id)?;
+        let due = *self.due_times.get(id)?;
         let key = DueKey {
             due,
             id: id.clone(),
@@ -119,14 +119,14 @@ impl FiringQueue {
 
     /// Adds a reminder that is not in memory.
     pub(super) fn insert(&mut self, key: DueKey, version: ReminderVersion) {
-        let before = self.due_of.insert(key.id.clone(), key.due);
+        let before = self.due_times.insert(key.id.clone(), key.due);
         assert!(before.is_none(), "a reminder is queued once");
         self.ready.insert(key, version);
         self.settle();
     }
 
     pub(super) fn remove(&mut self, id: &ReminderId) {
-        let Some(due) = self.due_of.remove(id) else {
+        let Some(due) = self.due_times.remove(id) else {
             return;
         };
         if self
@@ -151,10 +151,10 @@ impl FiringQueue {
             .first_entry()
             .filter(|first| first.key().due <= now)?;
         let (key, version) = first.remove_entry();
-        self.due_of.remove(&key.id);
+        self.due_times.remove(&key.id);
         let line = self.lines.entry(key.id.actor.clone()).or_default();
         assert!(
-            line.free(&self.limits) > 0,
+            line.free_slots(&self.limits) > 0,
             "an actor at its limit is not first"
         );
         line.running += 1;
@@ -165,7 +165,7 @@ impl FiringQueue {
     /// A firing that was under way waits for its next attempt.
     pub(super) fn pause(&mut self, actor: &ActorKey) {
         self.change(actor, |line| {
-            line.running = less(line.running);
+            line.running = decrement(line.running);
             line.waiting += 1;
         });
     }
@@ -174,19 +174,19 @@ impl FiringQueue {
     /// more may be under way than `running_per_actor`.
     pub(super) fn resume(&mut self, actor: &ActorKey) {
         self.change(actor, |line| {
-            line.waiting = less(line.waiting);
+            line.waiting = decrement(line.waiting);
             line.running += 1;
         });
     }
 
     /// A firing that was under way is not pending any more.
     pub(super) fn end(&mut self, actor: &ActorKey) {
-        self.change(actor, |line| line.running = less(line.running));
+        self.change(actor, |line| line.running = decrement(line.running));
     }
 
     /// A firing that waited is not pending any more.
     pub(super) fn drop_waiting(&mut self, actor: &ActorKey) {
-        self.change(actor, |line| line.waiting = less(line.waiting));
+        self.change(actor, |line| line.waiting = decrement(line.waiting));
     }
 
     fn change(&mut self, actor: &ActorKey, change: impl FnOnce(&mut ActorLine)) {
@@ -202,10 +202,10 @@ impl FiringQueue {
     /// Removes the reminders of all actors that `keeps` refuses.
     pub(super) fn retain(&mut self, keeps: impl Fn(&ActorKey) -> bool) {
         self.ready.retain(|key, _| keeps(&key.id.actor));
-        self.due_of.retain(|id, _| keeps(&id.actor));
+        self.due_times.retain(|id, _| keeps(&id.actor));
         self.lines.retain(|actor, line| {
             if !keeps(actor) {
-                line.forget();
+                line.clear_reminders();
             }
             line.is_needed()
         });
@@ -219,11 +219,11 @@ impl FiringQueue {
             let Some((key, _)) = self.ready.pop_last() else {
                 break;
             };
-            self.due_of.remove(&key.id);
+            self.due_times.remove(&key.id);
         }
         let last = self.ready.last_key_value().map(|(last, _)| last.clone())?;
         self.lines.retain(|actor, line| {
-            let is_above = |(due, name): &ReminderPlace| {
+            let is_above = |(due, name): &ReminderPosition| {
                 (due, actor, name) > (&last.due, &last.id.actor, &last.id.name)
             };
             while let Some(latest) = line
@@ -232,12 +232,12 @@ impl FiringQueue {
                 .filter(|latest| is_above(latest.key()))
             {
                 let ((_, name), _) = latest.remove_entry();
-                self.due_of.remove(&ReminderId {
+                self.due_times.remove(&ReminderId {
                     actor: actor.clone(),
                     name,
                 });
             }
-            line.left_from = line.left_from.take().filter(|from| !is_above(from));
+            line.left_out_from = line.left_out_from.take().filter(|from| !is_above(from));
             line.is_needed()
         });
         Some(last)
@@ -246,9 +246,9 @@ impl FiringQueue {
     /// Removes all reminders, so that none is left out; the counts of pending firings stay.
     pub(super) fn clear(&mut self) {
         self.ready.clear();
-        self.due_of.clear();
+        self.due_times.clear();
         self.lines.retain(|_, line| {
-            line.forget();
+            line.clear_reminders();
             line.is_needed()
         });
         self.starved = false;
@@ -263,8 +263,8 @@ impl FiringQueue {
             return;
         };
         let line = entry.get_mut();
-        let has_room = line.free(&self.limits) > 0;
-        if has_room && let Some(((due, name), version)) = line.aside.pop_first() {
+        let has_capacity = line.free_slots(&self.limits) > 0;
+        if has_capacity && let Some(((due, name), version)) = line.aside.pop_first() {
             self.ready.insert(
                 DueKey {
                     due,
@@ -276,7 +276,7 @@ impl FiringQueue {
                 version,
             );
         }
-        if has_room && line.aside.is_empty() && line.left_from.is_some() {
+        if has_capacity && line.aside.is_empty() && line.left_out_from.is_some() {
             self.starved = true;
         }
         if !line.is_needed() {
@@ -290,25 +290,28 @@ impl FiringQueue {
             let Some(line) = self.lines.get_mut(&first.key().id.actor) else {
                 return;
             };
-            let place = (first.key().due, first.key().id.name.clone());
-            let left_out = line.left_from.as_ref().is_some_and(|from| *from <= place);
-            if !left_out && line.free(&self.limits) > 0 {
+            let position = (first.key().due, first.key().id.name.clone());
+            let left_out = line
+                .left_out_from
+                .as_ref()
+                .is_some_and(|from| *from <= position);
+            if !left_out && line.free_slots(&self.limits) > 0 {
                 return;
             }
             let (DueKey { id, .. }, version) = first.remove_entry();
             if left_out {
-                self.due_of.remove(&id);
+                self.due_times.remove(&id);
                 continue;
             }
-            line.aside.insert(place, version);
-            let all = self.due_of.len() - self.ready.len();
-            if line.aside.len() > self.aside_per_actor || all > self.aside_total {
+            line.aside.insert(position, version);
+            let total_aside = self.due_times.len() - self.ready.len();
+            if line.aside.len() > self.max_aside_per_actor || total_aside > self.max_aside_total {
                 let (last, _) = line.aside.pop_last().expect("one was just set aside");
-                self.due_of.remove(&ReminderId {
+                self.due_times.remove(&ReminderId {
                     actor: id.actor,
                     name: last.1.clone(),
                 });
-                line.left_from = Some(last);
+                line.left_out_from = Some(last);
             }
         }
     }
@@ -316,15 +319,15 @@ impl FiringQueue {
 
 impl ActorLine {
     /// How many more firings the actor may begin.
-    pub(super) fn free(&self, limits: &DueLimits) -> usize {
+    pub(super) fn free_slots(&self, limits: &DueLimits) -> usize {
         let pending = self.running + self.waiting;
-        let beside_those_running = limits.running_per_actor.saturating_sub(self.running);
-        beside_those_running.min(limits.pending_per_actor.saturating_sub(pending))
+        let running_slots = limits.running_per_actor.saturating_sub(self.running);
+        running_slots.min(limits.pending_per_actor.saturating_sub(pending))
     }
 
-    fn forget(&mut self) {
+    fn clear_reminders(&mut self) {
         self.aside.clear();
-        self.left_from = None;
+        self.left_out_from = None;
     }
 
     /// An actor without pending firings and without reminders set aside needs no line: if some of
@@ -334,7 +337,7 @@ impl ActorLine {
     }
 }
 
-fn less(count: usize) -> usize {
+fn decrement(count: usize) -> usize {
     count
         .checked_sub(1)
         .expect("a firing ends or waits once at a time")

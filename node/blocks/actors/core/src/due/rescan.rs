@@ -2,7 +2,7 @@
 //!
 //! A *pass* ends when all firings are taken that were due at its beginning. The table then rests,
 //! for longer the more rows it has read, and only then begins the next pass. So a backlog at the
-//! start of the index neither starves the reminders behind it nor keeps a processor busy.
+//! start of the index neither starves the reminders behind it nor keeps a CPU busy.
 
 use std::time::Duration;
 
@@ -11,28 +11,28 @@ use callboard_types::Timestamp;
 use super::{DueTable, ScanCursor};
 
 /// Many times as long as it takes to read a row.
-const REST_PER_ROW: Duration = Duration::from_micros(100);
-const LONGEST_REST: Duration = Duration::from_secs(30);
+const COOLDOWN_PER_ROW: Duration = Duration::from_micros(100);
+const MAX_COOLDOWN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct RescanPace {
-    pub is_wanted: bool,
+    pub is_requested: bool,
     /// When the running pass began.
-    began: Option<Timestamp>,
+    pass_start: Option<Timestamp>,
     /// The rest that the rows of this pass have earned.
-    rest: Duration,
-    rests_until: Timestamp,
+    cooldown: Duration,
+    cooldown_end: Timestamp,
 }
 
 impl RescanPace {
     pub fn count_rows(&mut self, rows: usize) {
-        self.rest =
-            LONGEST_REST.min(self.rest + REST_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
+        self.cooldown = MAX_COOLDOWN
+            .min(self.cooldown + COOLDOWN_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
     }
 
     /// When the next pass begins. `None`: none is wanted, or one still runs.
     pub fn next_pass(&self) -> Option<Timestamp> {
-        (self.is_wanted && self.began.is_none()).then_some(self.rests_until)
+        (self.is_requested && self.pass_start.is_none()).then_some(self.cooldown_end)
     }
 }
 
@@ -40,19 +40,19 @@ impl DueTable {
     /// Ends the running pass and begins the next one, each if its time has come. The clock may have
     /// been set back.
     pub(super) fn pace_rescans(&mut self, now: Timestamp) {
-        let rested = now.saturating_add(self.rescan.rest);
+        let cooldown_end = now.saturating_add(self.rescan.cooldown);
         if self
             .rescan
-            .began
+            .pass_start
             .is_some_and(|began| self.has_taken_all(began.min(now)))
         {
-            self.rescan.began = None;
-            self.rescan.rests_until = rested;
+            self.rescan.pass_start = None;
+            self.rescan.cooldown_end = cooldown_end;
         }
-        self.rescan.rests_until = self.rescan.rests_until.min(rested);
+        self.rescan.cooldown_end = self.rescan.cooldown_end.min(cooldown_end);
         if self.rescan.next_pass().is_some_and(|at| at <= now) {
             self.rescan = RescanPace {
-                began: Some(now),
+                pass_start: Some(now),
                 ..RescanPace::default()
             };
             self.start_over();
@@ -65,6 +65,6 @@ impl DueTable {
             ScanCursor::At(last) => last.due > due_by,
             ScanCursor::End => true,
         };
-        has_read_all && self.queue.next().is_none_or(|due| due > due_by)
+        has_read_all && self.queue.next_due().is_none_or(|due| due > due_by)
     }
 }

@@ -34,7 +34,7 @@ fn limits(window: usize, running_per_actor: usize) -> DueLimits {
 /// A table that has the whole of an index with these rows.
 fn complete(limits: DueLimits, rows: Vec<DueEntry>) -> DueTable {
     let mut table = DueTable::new(limits);
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     table.refill(rows, true);
     table
 }
@@ -50,7 +50,7 @@ fn take(table: &mut DueTable, now: i64) -> Vec<ReminderFiring> {
 /// Answers scans from `index` until the table wants no more. Returns how many it wanted.
 fn refill(table: &mut DueTable, index: &BTreeMap<DueKey, DueEntry>) -> usize {
     let mut scans = 0;
-    while let Some(scan) = table.wants_refill() {
+    while let Some(scan) = table.begin_refill() {
         let from = scan.after.map_or(Unbounded, Excluded);
         let rows: Vec<_> = index
             .range((from, Unbounded))
@@ -84,7 +84,7 @@ fn an_actor_at_its_limit_gets_its_next_firing_when_one_is_resolved() {
         (table.next_due(), table.pending(), table.loaded()),
         (None, 2, 3)
     );
-    table.resolved(&first[1]);
+    table.resolve(&first[1]);
     assert_eq!(table.next_due(), Some(Timestamp(2)));
     assert_eq!(ids(&take(&mut table, 99)), [id("T", "a", 2)]);
     assert_eq!(table.next_due(), None);
@@ -107,7 +107,7 @@ fn reminders_that_wait_for_their_next_attempt_delay_no_other_of_their_actor() {
         [id("T", "a", 0), id("T", "a", 1)],
         "and those do not delay them"
     );
-    table.resolved(&others[0]);
+    table.resolve(&others[0]);
     assert_eq!(table.next_due(), None, "three are under way");
 }
 
@@ -164,10 +164,10 @@ fn a_reminder_that_is_set_aside_can_be_changed() {
         ..entry(id("T", "a", 2), 50)
     });
     table.put(entry(id("T", "a", 9), 1));
-    table.resolved(&first);
+    table.resolve(&first);
     let mut order = Vec::new();
     while let Some(firing) = take(&mut table, 99).pop() {
-        table.resolved(&firing);
+        table.resolve(&firing);
         order.push((firing.id, firing.due.0));
     }
     assert_eq!(
@@ -191,7 +191,7 @@ fn the_next_firing_of_a_reminder_keeps_its_order_when_its_actor_is_at_its_limit(
         occurrence: 2,
         ..entry(id("T", "a", 0), 3)
     });
-    table.resolved(&first);
+    table.resolve(&first);
     let second = take(&mut table, 99);
     assert_eq!(
         (ids(&second), second[0].occurrence),
@@ -215,7 +215,7 @@ fn an_eviction_also_removes_later_reminders_that_are_set_aside() {
         due: first.due,
         id: first.id.clone(),
     });
-    table.resolved(&first);
+    table.resolve(&first);
     let mut due = Vec::new();
     loop {
         refill(&mut table, &index);
@@ -226,7 +226,7 @@ fn an_eviction_also_removes_later_reminders_that_are_set_aside() {
             due: firing.due,
             id: firing.id.clone(),
         });
-        table.resolved(&firing);
+        table.resolve(&firing);
         due.push(firing.due.0);
     }
     assert_eq!(due, [50, 51, 52, 53, 54, 55, 56, 57, 110]);
@@ -266,7 +266,7 @@ fn many_due_reminders_of_one_actor_stay_bounded_and_in_order() {
                 due: firing.due,
                 id: firing.id.clone(),
             });
-            table.resolved(&firing);
+            table.resolve(&firing);
             fired.push(firing.id);
         }
     }
@@ -296,7 +296,7 @@ fn no_reminder_of_a_parked_type_is_in_memory() {
     ];
     let mut table = complete(DueLimits::default(), rows);
     let first = table.take_due(Timestamp(99), 2);
-    table.again_at(&first[1], Timestamp(50));
+    table.postpone(&first[1], Timestamp(50));
     assert!(table.park(&first[0]));
     assert_eq!(
         (table.pending(), table.loaded(), table.next_due()),
@@ -305,7 +305,7 @@ fn no_reminder_of_a_parked_type_is_in_memory() {
     table.put(entry(id("Gone", "d", 0), 1));
     assert_eq!(table.loaded(), 1);
     assert_eq!(ids(&take(&mut table, 99)), [id("Here", "a", 0)]);
-    assert_eq!((table.next_due(), table.wants_refill()), (None, None));
+    assert_eq!((table.next_due(), table.begin_refill()), (None, None));
 }
 
 #[test]
@@ -334,7 +334,7 @@ fn a_type_that_is_hosted_again_fires_from_the_start_of_the_index() {
     let first = table.take_due(Timestamp(99), 2);
     assert!(table.park(&first[0]));
     table.unpark(|namespace, actor_type| (namespace, actor_type) == ("ns", "Here"));
-    assert_eq!((table.loaded(), table.wants_refill()), (1, None));
+    assert_eq!((table.loaded(), table.begin_refill()), (1, None));
     table.unpark(|namespace, actor_type| (namespace, actor_type) == ("ns", "Gone"));
     assert_eq!((table.loaded(), table.pending()), (0, 1));
     refill(&mut table, &index);
@@ -348,17 +348,17 @@ fn a_type_that_is_hosted_again_fires_from_the_start_of_the_index() {
 fn a_type_that_has_a_host_again_voids_the_running_scan() {
     let mut table = DueTable::new(limits(2, 8));
     let rows = vec![entry(id("Gone", "a", 0), 1), entry(id("Gone", "b", 0), 2)];
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     table.refill(rows, false);
     let firing = table.take_due(Timestamp(99), 1).remove(0);
     assert!(table.park(&firing));
-    assert!(table.wants_refill().unwrap().after.is_some());
+    assert!(table.begin_refill().unwrap().after.is_some());
     table.unpark(|_, _| true);
-    assert_eq!(table.wants_refill(), None);
+    assert_eq!(table.begin_refill(), None);
     table.refill(vec![entry(id("Gone", "c", 0), 3)], true);
     assert_eq!(table.loaded(), 0);
     assert_eq!(
-        table.wants_refill(),
+        table.begin_refill(),
         Some(IndexScan {
             after: None,
             limit: 2
@@ -386,7 +386,7 @@ fn a_firing_taken_before_the_hosts_changed_cannot_park_its_type() {
     let firing = take(&mut table, 1).remove(0);
     table.unpark(|_, _| true);
     assert!(!table.park(&firing));
-    table.again_at(&firing, Timestamp(5));
+    table.postpone(&firing, Timestamp(5));
     let again = take(&mut table, 5).remove(0);
     assert!(table.park(&again));
 }
@@ -404,7 +404,7 @@ fn beyond_the_limit_of_parked_types_a_firing_stays_pending() {
     let firings = take(&mut table, 1);
     assert!(table.park(&firings[0]));
     assert!(!table.park(&firings[1]));
-    table.again_at(&firings[1], Timestamp(5));
+    table.postpone(&firings[1], Timestamp(5));
     assert_eq!((table.pending(), table.next_due()), (1, Some(Timestamp(5))));
 }
 
@@ -430,9 +430,7 @@ fn a_type_whose_firings_fill_the_table_for_long_holds_up_no_other() {
         [0, 1, 2].map(|n| id("Works", "a", n))
     );
     // When a quarter has ended, the type goes on.
-    hanging[..3]
-        .iter()
-        .for_each(|firing| table.resolved(firing));
+    hanging[..3].iter().for_each(|firing| table.resolve(firing));
     refill(&mut table, &index);
     assert!(
         take(&mut table, later.0)
@@ -455,18 +453,21 @@ fn a_type_whose_firings_end_is_not_passed_over() {
     let mut table = DueTable::new(limits);
     refill(&mut table, &index);
     let first = take(&mut table, seconds(1));
-    first[..3].iter().for_each(|firing| table.resolved(firing));
+    first[..3].iter().for_each(|firing| table.resolve(firing));
     take(&mut table, seconds(5));
     take(&mut table, seconds(12));
     assert!(
-        !table.slow.has(&first[0].id.actor),
+        !table.slow.contains(&first[0].id.actor),
         "three of eight have ended"
     );
     take(&mut table, seconds(23));
-    assert!(table.slow.has(&first[0].id.actor), "none has ended since");
+    assert!(
+        table.slow.contains(&first[0].id.actor),
+        "none has ended since"
+    );
     take(&mut table, seconds(1_000));
     assert!(
-        table.slow.has(&first[0].id.actor),
+        table.slow.contains(&first[0].id.actor),
         "it would fill the table again"
     );
 }
@@ -485,11 +486,11 @@ fn a_type_that_was_passed_over_comes_back_when_there_is_room() {
     refill(&mut table, &index);
     let first = take(&mut table, seconds(1));
     take(&mut table, seconds(12));
-    let is_passed_over = |table: &DueTable| table.slow.has(&first[0].id.actor);
+    let is_passed_over = |table: &DueTable| table.slow.contains(&first[0].id.actor);
     assert!(is_passed_over(&table));
     take(&mut table, seconds(80));
     assert!(is_passed_over(&table), "eight would be pending again");
-    first[6..].iter().for_each(|firing| table.resolved(firing));
+    first[6..].iter().for_each(|firing| table.resolve(firing));
     take(&mut table, seconds(81));
     assert!(!is_passed_over(&table));
 }
@@ -514,10 +515,10 @@ fn a_backlog_that_is_refired_all_the_time_starves_no_later_reminder_and_is_read_
     );
     assert_eq!(table.next_due(), Some(Timestamp(100_105)));
     take(&mut table, 100_104);
-    assert_eq!(table.wants_refill(), None);
+    assert_eq!(table.begin_refill(), None);
     take(&mut table, 100_105);
     assert_eq!(
-        table.wants_refill(),
+        table.begin_refill(),
         Some(IndexScan {
             after: None,
             limit: 10

@@ -15,10 +15,10 @@ use super::{DueTable, ScanCursor};
 
 /// The most types that are passed over at a time. Firings of further slow types count against the
 /// limit.
-const MAX_SLOW: usize = 8;
+const MAX_SLOW_TYPES: usize = 8;
 /// A type that leaves room takes part again after this many times
 /// [`slow_after`](super::DueLimits::slow_after).
-const PASSED_OVER_FOR: u32 = 6;
+const PASS_OVER_FACTOR: u32 = 6;
 
 /// Namespace and type.
 type TypeName = (Arc<str>, Arc<str>);
@@ -34,7 +34,7 @@ pub(super) struct SlowTypes {
 struct SlowType {
     pending: usize,
     /// With this many pending firings, it takes part again.
-    returns_at: usize,
+    readmit_threshold: usize,
     until: Timestamp,
 }
 
@@ -51,8 +51,8 @@ impl SlowTypes {
         self.passed_over.values().map(|slow| slow.pending).sum()
     }
 
-    pub fn has(&self, actor: &ActorKey) -> bool {
-        !self.passed_over.is_empty() && self.passed_over.contains_key(&type_of(actor))
+    pub fn contains(&self, actor: &ActorKey) -> bool {
+        !self.passed_over.is_empty() && self.passed_over.contains_key(&type_name(actor))
     }
 }
 
@@ -64,7 +64,7 @@ impl DueTable {
     /// Passes over a slow type that has filled the table. True: it did, so more firings may be
     /// taken.
     pub(super) fn pass_over_slow(&mut self, now: Timestamp) -> bool {
-        if !self.is_full() || self.slow.passed_over.len() >= MAX_SLOW {
+        if !self.is_full() || self.slow.passed_over.len() >= MAX_SLOW_TYPES {
             self.slow.full = None;
             return false;
         }
@@ -78,13 +78,17 @@ impl DueTable {
         let ended = std::mem::take(&mut full.ended);
         full.since = now;
         let mut types: BTreeMap<TypeName, usize> = BTreeMap::new();
-        for id in self.pending.keys().filter(|id| !self.slow.has(&id.actor)) {
-            *types.entry(type_of(&id.actor)).or_default() += 1;
+        for id in self
+            .pending
+            .keys()
+            .filter(|id| !self.slow.contains(&id.actor))
+        {
+            *types.entry(type_name(&id.actor)).or_default() += 1;
         }
         let Some((slowest, pending)) = types.into_iter().max_by_key(|(_, pending)| *pending) else {
             return false;
         };
-        let is_other = |actor: &ActorKey| type_of(actor) != slowest;
+        let is_other = |actor: &ActorKey| type_name(actor) != slowest;
         let has_others = self.cursor != ScanCursor::End
             || self.queue.ready.keys().any(|key| is_other(&key.id.actor));
         if !has_others
@@ -95,10 +99,10 @@ impl DueTable {
             return false;
         }
         self.queue.retain(is_other);
-        let until = now.saturating_add(self.limits.slow_after * PASSED_OVER_FOR);
+        let until = now.saturating_add(self.limits.slow_after * PASS_OVER_FACTOR);
         let slow = SlowType {
             pending,
-            returns_at: pending - pending.div_ceil(4),
+            readmit_threshold: pending - pending.div_ceil(4),
             until,
         };
         self.slow.passed_over.insert(slowest, slow);
@@ -107,14 +111,14 @@ impl DueTable {
 
     /// Types that were passed over for long take part again, if a quarter of the limit stays free
     /// for other types.
-    pub(super) fn return_slow(&mut self, now: Timestamp) {
+    pub(super) fn readmit_slow(&mut self, now: Timestamp) {
         let before = self.slow.passed_over.len();
         let mut counted = self.pending.len() - self.slow.pending();
-        let room = self.limits.pending - self.limits.pending / 4;
+        let max_counted = self.limits.pending - self.limits.pending / 4;
         self.slow.passed_over.retain(|_, slow| {
-            let returns = slow.until <= now && counted + slow.pending <= room;
-            counted += if returns { slow.pending } else { 0 };
-            !returns
+            let is_readmitted = slow.until <= now && counted + slow.pending <= max_counted;
+            counted += if is_readmitted { slow.pending } else { 0 };
+            !is_readmitted
         });
         if self.slow.passed_over.len() < before {
             self.start_over();
@@ -124,24 +128,24 @@ impl DueTable {
     /// A pending firing of the actor has ended.
     pub(super) fn count_end(&mut self, actor: &ActorKey) {
         if let Some(full) = &mut self.slow.full {
-            *full.ended.entry(type_of(actor)).or_default() += 1;
+            *full.ended.entry(type_name(actor)).or_default() += 1;
         }
         if self.slow.passed_over.is_empty() {
             return;
         }
-        let name = type_of(actor);
+        let name = type_name(actor);
         let Some(slow) = self.slow.passed_over.get_mut(&name) else {
             return;
         };
         slow.pending -= 1;
-        if slow.pending <= slow.returns_at {
+        if slow.pending <= slow.readmit_threshold {
             self.slow.passed_over.remove(&name);
             self.start_over();
         }
     }
 }
 
-fn type_of(actor: &ActorKey) -> TypeName {
+fn type_name(actor: &ActorKey) -> TypeName {
     (actor.namespace.clone(), actor.actor_type.clone())
 }
 
@@ -153,12 +157,12 @@ impl DueTable {
             assert_eq!(
                 self.pending
                     .keys()
-                    .filter(|id| type_of(&id.actor) == *name)
+                    .filter(|id| type_name(&id.actor) == *name)
                     .count(),
                 slow.pending
             );
             assert!(
-                slow.pending > slow.returns_at,
+                slow.pending > slow.readmit_threshold,
                 "a type takes part again when a quarter of its firings has ended"
             );
         }

@@ -31,7 +31,7 @@ fn limits(window: usize, pending: usize) -> DueLimits {
 /// A table that has the whole of an index with these rows.
 fn complete(rows: Vec<DueEntry>) -> DueTable {
     let mut table = DueTable::new(DueLimits::default());
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     table.refill(rows, true);
     table
 }
@@ -84,7 +84,7 @@ fn a_successor_waits_for_the_outcome_of_its_predecessor() {
     table.put(entry(1, 11, 1, 2));
     assert!(!table.is_current(&firing));
     assert_eq!(take(&mut table, 99), []);
-    table.resolved(&firing);
+    table.resolve(&firing);
     assert_eq!(take(&mut table, 99), [(id(1), 2, 1)]);
 }
 
@@ -92,7 +92,7 @@ fn a_successor_waits_for_the_outcome_of_its_predecessor() {
 fn the_successor_may_be_put_after_the_outcome_too() {
     let mut table = complete(vec![entry(1, 10, 1, 1)]);
     let firing = one(&mut table, 10);
-    table.resolved(&firing);
+    table.resolve(&firing);
     table.put(entry(1, 11, 1, 2));
     assert_eq!(take(&mut table, 99), [(id(1), 2, 1)]);
 }
@@ -111,7 +111,7 @@ fn a_failed_attempt_is_repeated_at_its_instant_with_the_next_number() {
         (again.attempt, again.due, again.occurrence),
         (2, Timestamp(10), 1)
     );
-    table.again_at(&again, Timestamp(16));
+    table.postpone(&again, Timestamp(16));
     assert_eq!(take(&mut table, 16), [(id(1), 1, 2)]);
 }
 
@@ -123,7 +123,7 @@ fn an_outcome_reported_twice_or_for_another_version_changes_nothing() {
         occurrence: 2,
         ..firing.clone()
     };
-    table.resolved(&other);
+    table.resolve(&other);
     table.retry_at(&other, Timestamp(11));
     assert_eq!(table.pending(), 1);
     table.retry_at(&firing, Timestamp(15));
@@ -196,19 +196,19 @@ fn late_effects_do_not_bring_back_an_older_form() {
 fn reminders_above_the_cursor_are_left_to_the_index() {
     let mut table = DueTable::new(limits(2, 9));
     assert_eq!(
-        table.wants_refill(),
+        table.begin_refill(),
         Some(IndexScan {
             after: None,
             limit: 2
         })
     );
-    assert_eq!(table.wants_refill(), None);
+    assert_eq!(table.begin_refill(), None);
     table.refill(vec![entry(1, 10, 1, 1), entry(2, 20, 1, 1)], false);
     table.put(entry(3, 30, 1, 1));
     table.put(entry(4, 15, 1, 1));
     assert_eq!(table.loaded(), 3);
     assert_eq!(take(&mut table, 99).len(), 3);
-    let scan = table.wants_refill().unwrap();
+    let scan = table.begin_refill().unwrap();
     assert_eq!(
         scan,
         IndexScan {
@@ -218,13 +218,13 @@ fn reminders_above_the_cursor_are_left_to_the_index() {
     );
     table.refill(vec![entry(3, 30, 1, 1)], true);
     assert_eq!(take(&mut table, 99), [(id(3), 1, 1)]);
-    assert_eq!(table.wants_refill(), None);
+    assert_eq!(table.begin_refill(), None);
 }
 
 #[test]
 fn changes_during_a_scan_replace_its_rows() {
     let mut table = DueTable::new(limits(10, 10));
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     table.put(entry(1, 40, 1, 2));
     table.remove(&id(2), 2);
     table.put(entry(3, 5, 9, 1));
@@ -244,11 +244,11 @@ fn changes_during_a_scan_replace_its_rows() {
 #[test]
 fn a_firing_resolved_while_a_scan_runs_is_not_brought_back_by_its_rows() {
     let mut table = DueTable::new(limits(2, 9));
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     table.refill(vec![entry(1, 10, 1, 1)], false);
     let firing = one(&mut table, 10);
-    table.wants_refill().unwrap();
-    table.resolved(&firing);
+    table.begin_refill().unwrap();
+    table.resolve(&firing);
     let stale = vec![entry(1, 11, 1, 1)];
     table.refill(stale, true);
     assert_eq!(take(&mut table, 99), []);
@@ -257,9 +257,9 @@ fn a_firing_resolved_while_a_scan_runs_is_not_brought_back_by_its_rows() {
 #[test]
 fn an_eviction_lowers_the_cursor_and_voids_a_running_scan() {
     let mut table = DueTable::new(limits(2, 9));
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     table.refill(vec![entry(1, 100, 1, 1)], false);
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     for n in 2..=5 {
         table.put(entry(n, i64::from(n), u64::from(n), 1));
     }
@@ -267,7 +267,7 @@ fn an_eviction_lowers_the_cursor_and_voids_a_running_scan() {
     table.refill(vec![], true);
     assert_eq!(take(&mut table, 999).len(), 2);
     assert_eq!(
-        table.wants_refill().unwrap().after,
+        table.begin_refill().unwrap().after,
         Some(entry(3, 3, 3, 1).key)
     );
 }
@@ -275,34 +275,34 @@ fn an_eviction_lowers_the_cursor_and_voids_a_running_scan() {
 #[test]
 fn too_many_changes_void_a_scan_and_use_no_more_memory() {
     let mut table = DueTable::new(limits(1, 9));
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     for n in 0..3 {
         table.put(entry(n, 10, 1, 1));
     }
     table.refill(vec![entry(0, 10, 1, 1)], true);
     assert_eq!(table.loaded(), 0);
     assert_eq!(
-        table.wants_refill(),
+        table.begin_refill(),
         Some(IndexScan {
             after: None,
             limit: 1
         })
     );
     table.refill_failed();
-    assert!(table.wants_refill().is_some());
+    assert!(table.begin_refill().is_some());
 }
 
 #[test]
 fn at_the_pending_limit_only_further_attempts_are_taken() {
     let mut table = DueTable::new(limits(9, 1));
-    table.wants_refill().unwrap();
+    table.begin_refill().unwrap();
     table.refill(vec![entry(1, 10, 1, 1), entry(2, 10, 2, 1)], true);
     let firing = one(&mut table, 10);
     assert_eq!(table.next_due(), None);
     table.retry_at(&firing, Timestamp(12));
     assert_eq!(table.next_due(), Some(Timestamp(12)));
     assert_eq!(take(&mut table, 12), [(id(1), 1, 2)]);
-    table.resolved(&firing);
+    table.resolve(&firing);
     assert_eq!(take(&mut table, 12), [(id(2), 1, 1)]);
 }
 
@@ -324,7 +324,7 @@ fn a_hundred_thousand_reminders_pass_through_the_window() {
     let mut table = DueTable::new(DueLimits::default());
     let mut fired = 0;
     loop {
-        if let Some(scan) = table.wants_refill() {
+        if let Some(scan) = table.begin_refill() {
             use std::ops::Bound::{Excluded, Unbounded};
             let from = scan.after.map_or(Unbounded, Excluded);
             let rows: Vec<_> = index
@@ -341,7 +341,7 @@ fn a_hundred_thousand_reminders_pass_through_the_window() {
             break;
         }
         fired += firings.len();
-        firings.iter().for_each(|firing| table.resolved(firing));
+        firings.iter().for_each(|firing| table.resolve(firing));
     }
     assert_eq!((fired, table.pending()), (COUNT as usize, 0));
 }
@@ -352,12 +352,12 @@ fn a_held_firing_takes_no_memory_and_comes_again_when_the_shell_drops_its_work()
     let firing = one(&mut table, 10);
     assert!(table.hold(&firing));
     assert_eq!(
-        (table.pending(), table.loaded(), table.wants_refill()),
+        (table.pending(), table.loaded(), table.begin_refill()),
         (0, 0, None)
     );
     table.refire(|_, _| false);
     assert_eq!(take(&mut table, 10), []);
-    assert_eq!(table.wants_refill().unwrap().after, None);
+    assert_eq!(table.begin_refill().unwrap().after, None);
     table.refill(vec![entry(1, 10, 1, 1)], true);
     assert_eq!(one(&mut table, 10), firing);
     table.refire(|_, _| false);

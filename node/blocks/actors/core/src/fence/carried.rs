@@ -8,7 +8,7 @@
 //! |---|---|
 //! | none, or answered during an earlier turn | are used |
 //! | under way | are dropped |
-//! | answered since the previous turn | are dropped: the answer may have overtaken the dispatch |
+//! | answered since the previous turn | are dropped: the response may have overtaken the dispatch |
 //! | any write has an unknown outcome | are dropped as long as the token lasts: the write may still be applied |
 //!
 //! Rows that are used end with the turn, with the first write in it, with their lease, and when the
@@ -23,14 +23,14 @@ use crate::carried_state::{CarriedState, CarriedValue};
 
 /// How a write of an instance has ended at its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteAnswer {
+pub enum WriteResponse {
     /// The owner has taken the write, or the log has refused it.
     Final,
     /// The write may still take effect.
     Uncertain,
 }
 
-/// The host's answer to a read.
+/// The host's response to a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CarriedRead {
     /// What the owner would answer. `None`: the key has no value.
@@ -44,8 +44,8 @@ pub enum CarriedRead {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InstanceWrites {
     Included,
-    UnderWay,
-    AnsweredBetweenTurns,
+    InFlight,
+    CompletedBetweenTurns,
     Uncertain,
 }
 
@@ -54,8 +54,8 @@ impl InstanceWrites {
     pub(super) fn begin_turn(&mut self) -> TurnRows {
         match self {
             Self::Included => TurnRows::Absent,
-            Self::UnderWay | Self::Uncertain => TurnRows::Outdated,
-            Self::AnsweredBetweenTurns => {
+            Self::InFlight | Self::Uncertain => TurnRows::Outdated,
+            Self::CompletedBetweenTurns => {
                 *self = Self::Included;
                 TurnRows::Outdated
             }
@@ -76,14 +76,14 @@ pub(super) enum TurnRows {
 impl ActivationFence {
     /// Gives a turn the rows that came with its dispatch.
     pub fn carry(&mut self, actor: &ActorKey, pass: TurnPass, state: Box<CarriedState>) {
-        let Some(at) = self.instances.find(actor) else {
+        let Some(slot) = self.instances.find(actor) else {
             return;
         };
-        let instance = &mut self.instances[at];
+        let instance = &mut self.instances[slot];
         let Some(token) = instance.token else { return };
         // The end of an activation may have overtaken its first dispatch. The actor then lives on
         // another host.
-        if !instance.given
+        if !instance.has_reached_app
             && self
                 .closed
                 .get(&token.partition)
@@ -91,27 +91,27 @@ impl ActivationFence {
         {
             return;
         }
-        let flight = instance
+        let turn = instance
             .in_flight
             .iter_mut()
-            .find(|flight| flight.serial == pass.serial);
-        if let Some(flight) = flight.filter(|flight| matches!(flight.rows, TurnRows::Absent)) {
-            flight.rows = TurnRows::Current(state);
+            .find(|turn| turn.serial == pass.serial);
+        if let Some(turn) = turn.filter(|turn| matches!(turn.rows, TurnRows::Absent)) {
+            turn.rows = TurnRows::Current(state);
         }
     }
 
     /// Answers a read of the app, if a turn has current rows. The caller reads `now` after the
     /// request has arrived.
     pub fn read_carried(&mut self, now: Instant, actor: &ActorKey, key: &str) -> CarriedRead {
-        let Some(at) = self.instances.find(actor) else {
+        let Some(slot) = self.instances.find(actor) else {
             return CarriedRead::AskOwner;
         };
-        if self.instances[at].state != InstanceState::Live || self.counting_token(at).is_none() {
+        if self.instances[slot].state != InstanceState::Live || self.valid_token(slot).is_none() {
             return CarriedRead::AskOwner;
         }
-        for flight in &mut self.instances[at].in_flight {
-            flight.has_read |= !matches!(flight.rows, TurnRows::Outdated);
-            if let TurnRows::Current(state) = &flight.rows
+        for turn in &mut self.instances[slot].in_flight {
+            turn.has_read |= !matches!(turn.rows, TurnRows::Outdated);
+            if let TurnRows::Current(state) = &turn.rows
                 && now < state.until
             {
                 return CarriedRead::Known(state.rows.get(key).cloned());
@@ -122,47 +122,47 @@ impl ActivationFence {
 
     /// Whether the app has made a read in this turn that rows could answer.
     pub fn has_read(&self, actor: &ActorKey, pass: TurnPass) -> bool {
-        let Some(at) = self.instances.find(actor) else {
+        let Some(slot) = self.instances.find(actor) else {
             return false;
         };
-        self.instances[at]
+        self.instances[slot]
             .in_flight
             .iter()
-            .any(|flight| flight.serial == pass.serial && flight.has_read)
+            .any(|turn| turn.serial == pass.serial && turn.has_read)
     }
 
     /// The write that got `token` from [`Self::token_for_write`] has ended. Without this call it
     /// stays under way.
-    pub fn write_answered(&mut self, actor: &ActorKey, token: FencingToken, answer: WriteAnswer) {
-        let Some(at) = self.instances.find(actor) else {
+    pub fn finish_write(&mut self, actor: &ActorKey, token: FencingToken, response: WriteResponse) {
+        let Some(slot) = self.instances.find(actor) else {
             return;
         };
-        let instance = &mut self.instances[at];
-        if instance.token != Some(token) || instance.writes != InstanceWrites::UnderWay {
+        let instance = &mut self.instances[slot];
+        if instance.token != Some(token) || instance.writes != InstanceWrites::InFlight {
             return;
         }
-        instance.writes = match answer {
-            WriteAnswer::Uncertain => InstanceWrites::Uncertain,
-            WriteAnswer::Final if instance.in_flight.is_empty() => {
-                InstanceWrites::AnsweredBetweenTurns
+        instance.writes = match response {
+            WriteResponse::Uncertain => InstanceWrites::Uncertain,
+            WriteResponse::Final if instance.in_flight.is_empty() => {
+                InstanceWrites::CompletedBetweenTurns
             }
-            WriteAnswer::Final => InstanceWrites::Included,
+            WriteResponse::Final => InstanceWrites::Included,
         };
     }
 
     /// The instance in this slot begins a write.
-    pub(super) fn begin_write(&mut self, at: usize) {
-        let instance = &mut self.instances[at];
+    pub(super) fn begin_write(&mut self, slot: usize) {
+        let instance = &mut self.instances[slot];
         if instance.writes != InstanceWrites::Uncertain {
-            instance.writes = InstanceWrites::UnderWay;
+            instance.writes = InstanceWrites::InFlight;
         }
-        for flight in &mut instance.in_flight {
-            flight.rows = TurnRows::Outdated;
+        for turn in &mut instance.in_flight {
+            turn.rows = TurnRows::Outdated;
         }
     }
 
     /// The owner ends the activation with this token, whether the fence knows it or not.
-    pub(super) fn note_closed(&mut self, token: FencingToken) {
+    pub(super) fn record_closed(&mut self, token: FencingToken) {
         let highest = self.closed.entry(token.partition).or_insert(token);
         if token.rank() > highest.rank() {
             *highest = token;

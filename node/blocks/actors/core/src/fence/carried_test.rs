@@ -95,7 +95,7 @@ impl CarryingHost {
     fn next_turn_has_rows(&mut self) -> bool {
         let pass = self.begin_turn(1);
         let read = self.read();
-        self.fence.ended(&cat(), pass);
+        self.fence.end_turn(&cat(), pass);
         read != CarriedRead::AskOwner
     }
 
@@ -106,8 +106,8 @@ impl CarryingHost {
         ));
     }
 
-    fn end_write(&mut self, answer: WriteAnswer) {
-        self.fence.write_answered(&cat(), self.token, answer);
+    fn end_write(&mut self, response: WriteResponse) {
+        self.fence.finish_write(&cat(), self.token, response);
     }
 }
 
@@ -120,7 +120,7 @@ fn the_rows_answer_reads_only_during_their_turn() {
         host.fence.read_carried(Instant::ZERO, &cat(), "other"),
         CarriedRead::Known(None)
     );
-    host.fence.ended(&cat(), pass);
+    host.fence.end_turn(&cat(), pass);
     assert_eq!(host.read(), CarriedRead::AskOwner);
     host.open();
     assert_eq!(host.read(), CarriedRead::AskOwner);
@@ -153,7 +153,7 @@ fn the_rows_end_when_the_activation_may_have_ended() {
         |fence| assert_eq!(fence.seal(P, 0, Epoch(2)).running.len(), 1),
         |fence| assert_eq!(fence.mark_lapsed(SESSION, None), 1),
         |fence| assert_eq!(fence.withdraw("cat"), 1),
-        |fence| assert_eq!(fence.app_gone(), 1),
+        |fence| assert_eq!(fence.on_app_gone(), 1),
     ];
     for (number, end) in ends.into_iter().enumerate() {
         let mut host = CarryingHost::active();
@@ -189,9 +189,9 @@ fn a_write_ends_the_rows_of_its_turn_but_not_those_of_the_next() {
     let pass = host.begin_turn(7);
     host.begin_write();
     assert_eq!(host.read(), CarriedRead::AskOwner);
-    host.end_write(WriteAnswer::Final);
+    host.end_write(WriteResponse::Final);
     assert_eq!(host.read(), CarriedRead::AskOwner);
-    host.fence.ended(&cat(), pass);
+    host.fence.end_turn(&cat(), pass);
     assert!(host.next_turn_has_rows());
 }
 
@@ -200,7 +200,7 @@ fn rows_that_are_given_after_a_write_are_dropped() {
     let mut host = CarryingHost::new();
     let pass = host.open();
     host.begin_write();
-    host.end_write(WriteAnswer::Final);
+    host.end_write(WriteResponse::Final);
     host.fence.carry(&cat(), pass, rows(7));
     assert_eq!(host.read(), CarriedRead::AskOwner);
 }
@@ -211,7 +211,7 @@ fn a_write_between_turns_drops_the_rows_until_one_turn_after_its_answer() {
     host.begin_write();
     assert!(!host.next_turn_has_rows());
     assert!(!host.next_turn_has_rows());
-    host.end_write(WriteAnswer::Final);
+    host.end_write(WriteResponse::Final);
     assert!(!host.next_turn_has_rows());
     assert!(host.next_turn_has_rows());
 }
@@ -219,9 +219,9 @@ fn a_write_between_turns_drops_the_rows_until_one_turn_after_its_answer() {
 #[test]
 fn an_uncertain_write_drops_all_rows_of_its_token() {
     let mut host = CarryingHost::active();
-    for answer in [WriteAnswer::Uncertain, WriteAnswer::Final] {
+    for response in [WriteResponse::Uncertain, WriteResponse::Final] {
         host.begin_write();
-        host.end_write(answer);
+        host.end_write(response);
         assert!(!host.next_turn_has_rows());
         assert!(!host.next_turn_has_rows());
     }
@@ -230,7 +230,7 @@ fn an_uncertain_write_drops_all_rows_of_its_token() {
         to: token(2, 1),
         is_in_turn: false,
     };
-    assert!(host.fence.retoken(&cat(), renewal, Some(SESSION)));
+    assert!(host.fence.renew_token(&cat(), renewal, Some(SESSION)));
     host.token = token(2, 1);
     assert!(host.next_turn_has_rows());
 }
@@ -242,7 +242,7 @@ fn a_turn_reports_only_reads_that_rows_could_answer() {
     assert!(!host.fence.has_read(&cat(), pass));
     host.read();
     assert!(host.fence.has_read(&cat(), pass));
-    host.fence.ended(&cat(), pass);
+    host.fence.end_turn(&cat(), pass);
 
     let pass = host.open();
     host.begin_write();
@@ -262,9 +262,9 @@ enum TurnPlace {
 #[derive(Debug, Clone, Copy)]
 enum CarryStep {
     MoveTurn,
-    /// The app begins a write, the owner applies it, or its answer arrives.
+    /// The app begins a write, the owner applies it, or its response arrives.
     MoveWrite,
-    /// The host stops waiting for the answer.
+    /// The host stops waiting for the response.
     GiveUpWrite,
     ApplyLostWrite,
 }
@@ -295,7 +295,7 @@ proptest! {
                         TurnPlace::Nowhere => TurnPlace::Link(stored),
                         TurnPlace::Link(revision) => TurnPlace::App(host.begin_turn(revision)),
                         TurnPlace::App(pass) => {
-                            host.fence.ended(&cat(), pass);
+                            host.fence.end_turn(&cat(), pass);
                             TurnPlace::Nowhere
                         }
                     };
@@ -309,11 +309,11 @@ proptest! {
                     write = Some(true);
                 }
                 (CarryStep::MoveWrite, Some(true)) => {
-                    host.end_write(WriteAnswer::Final);
+                    host.end_write(WriteResponse::Final);
                     write = None;
                 }
                 (CarryStep::GiveUpWrite, Some(is_applied)) => {
-                    host.end_write(WriteAnswer::Uncertain);
+                    host.end_write(WriteResponse::Uncertain);
                     lost += u64::from(!is_applied);
                     write = None;
                 }

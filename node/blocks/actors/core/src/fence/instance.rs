@@ -7,7 +7,7 @@ use callboard_util::Instant;
 use super::carried::{InstanceWrites, TurnRows};
 use super::session::SessionId;
 use super::verdict::RemovalId;
-use crate::table::OfActor;
+use crate::table::HasActorKey;
 
 /// Where an instance is between its first dispatch and its `DELETE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(super) struct TurnInFlight {
     /// It was sent, and the app may have it.
     pub(super) sent: bool,
     /// Its drain time is over: the host does not wait for it, and refuses its writes.
-    pub(super) cut: bool,
+    pub(super) is_cut_off: bool,
     pub(super) rows: TurnRows,
     /// The app has read the state before `rows` were outdated.
     pub(super) has_read: bool,
@@ -59,7 +59,7 @@ pub(super) struct HostedInstance {
     pub(super) actor: ActorKey,
     pub(super) state: InstanceState,
     /// Changes each time the fence gives the app a new instance of the actor.
-    pub(super) life: u64,
+    pub(super) number: u64,
     /// The token under which it was opened. `None`: vacant, or opened by an earlier process of this
     /// node.
     pub(super) token: Option<FencingToken>,
@@ -71,12 +71,12 @@ pub(super) struct HostedInstance {
     pub(super) in_flight: Vec<TurnInFlight>,
     pub(super) idle_deadline: Instant,
     /// A turn of it has reached the app.
-    pub(super) given: bool,
+    pub(super) has_reached_app: bool,
     /// Only writes under `token` count.
     pub(super) writes: InstanceWrites,
 }
 
-impl OfActor for HostedInstance {
+impl HasActorKey for HostedInstance {
     fn actor(&self) -> &ActorKey {
         &self.actor
     }
@@ -87,57 +87,57 @@ impl HostedInstance {
         Self {
             state: InstanceState::Live,
             token: Some(token),
-            given: false,
-            ..Self::listed(actor)
+            has_reached_app: false,
+            ..Self::leftover(actor)
         }
     }
 
     /// An instance that an earlier process of this node opened.
-    pub(super) fn listed(actor: ActorKey) -> Self {
+    pub(super) fn leftover(actor: ActorKey) -> Self {
         Self {
             actor,
             state: InstanceState::Sealed,
-            life: 0,
+            number: 0,
             token: None,
             higher: None,
             session: None,
             in_flight: Vec::new(),
             idle_deadline: Instant::ZERO,
-            given: true,
+            has_reached_app: true,
             writes: InstanceWrites::Included,
         }
     }
 
     /// The highest token seen for the actor; never below `token`.
-    pub(super) fn highest(&self) -> Option<FencingToken> {
+    pub(super) fn highest_token(&self) -> Option<FencingToken> {
         self.higher.as_deref().copied().or(self.token)
     }
 
     /// A dispatch has come with this token, which is not below the highest.
-    pub(super) fn saw(&mut self, token: FencingToken) {
+    pub(super) fn observe_token(&mut self, token: FencingToken) {
         self.higher = (self.token != Some(token)).then(|| Box::new(token));
     }
 
     /// The turns that were not cut off.
     pub(super) fn running(&self) -> impl Iterator<Item = &TurnInFlight> {
-        self.in_flight.iter().filter(|flight| !flight.cut)
+        self.in_flight.iter().filter(|turn| !turn.is_cut_off)
     }
 
     /// Whether the chain has a turn in the app that was not cut off.
-    pub(super) fn is_in(&self, chain: Option<&ReentrancyId>) -> bool {
+    pub(super) fn runs_chain(&self, chain: Option<&ReentrancyId>) -> bool {
         chain.is_some()
             && self
                 .running()
-                .any(|flight| flight.sent && flight.chain.as_ref() == chain)
+                .any(|turn| turn.sent && turn.chain.as_ref() == chain)
     }
 
     /// In doubt, but no higher token has come for the actor: its running turns may still write and
     /// make calls.
-    pub(super) fn keeps_running(&self) -> bool {
+    pub(super) fn may_finish_turns(&self) -> bool {
         matches!(
             self.state,
             InstanceState::Sealed | InstanceState::Removing(_)
-        ) && !self.is_waited_for()
+        ) && !self.has_higher_token()
     }
 
     /// The instance gets another token, or another instance takes its entry.
@@ -149,15 +149,15 @@ impl HostedInstance {
     }
 
     /// The instance is gone from the app; a dispatch with the higher token is expected.
-    pub(super) fn leave_flight(&mut self) {
+    pub(super) fn vacate(&mut self) {
         self.state = InstanceState::Vacant;
         self.token = None;
-        self.given = false;
+        self.has_reached_app = false;
         self.in_flight = Vec::new();
     }
 
     /// A dispatch with a token other than that of the instance waits for the actor.
-    pub(super) fn is_waited_for(&self) -> bool {
+    pub(super) fn has_higher_token(&self) -> bool {
         self.higher.is_some()
     }
 }

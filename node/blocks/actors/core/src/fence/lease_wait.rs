@@ -30,18 +30,18 @@ pub enum OwnershipChange {
 impl OwnershipChange {
     /// How the owner of epoch `claimed` got the partition. `handed_over`: the epoch whose owner
     /// reported a hand-over.
-    pub fn to(claimed: Epoch, handed_over: Option<Epoch>) -> Self {
+    pub fn for_claim(claimed: Epoch, handed_over: Option<Epoch>) -> Self {
         match handed_over {
             Some(former) if former.next() == claimed => OwnershipChange::Planned,
             Some(_) | None => OwnershipChange::Unplanned,
         }
     }
 
-    /// When all leases that former owners gave have ended. `answers`: the host leases of the next
-    /// owner, which has given none yet; `others`: how many other nodes there are.
-    pub fn leases_end(self, now: Instant, answers: &HostLeases, others: usize) -> Instant {
+    /// When all leases that former owners gave have ended. `leases`: the host leases of the next
+    /// owner, which has given none yet; `other_nodes`: how many other nodes there are.
+    pub fn leases_end(self, now: Instant, leases: &HostLeases, other_nodes: usize) -> Instant {
         match self {
-            OwnershipChange::Unplanned if others > 0 => answers.expired_since_claim(),
+            OwnershipChange::Unplanned if other_nodes > 0 => leases.previous_leases_end(),
             OwnershipChange::Unplanned | OwnershipChange::Planned => now,
         }
     }
@@ -50,7 +50,7 @@ impl OwnershipChange {
 /// The activations that live on after a hand-over, by host: the latest of each actor, but none that
 /// may have ended while its host could not be reached. After a split, their tokens are those of the
 /// parent.
-pub fn heirs<'a>(
+pub fn surviving_activations<'a>(
     sealed: &'a [(NodeId, SealReport)],
     former: Epoch,
     expired: &ExpiredHosts,
@@ -58,22 +58,22 @@ pub fn heirs<'a>(
     let mut latest: BTreeMap<&ActorKey, (Activation, NodeId, &SealedActivation)> = BTreeMap::new();
     for (host, report) in sealed {
         let ended = expired.left_behind.get(host).copied();
-        for one in &report.activations {
-            if one.token.epoch != former {
+        for activation in &report.activations {
+            if activation.token.epoch != former {
                 continue;
             }
-            let number = one.token.activation;
-            let known = latest.get(&one.actor).map(|(known, ..)| *known);
+            let number = activation.token.activation;
+            let known = latest.get(&activation.actor).map(|(known, ..)| *known);
             if Some(number) > known.max(ended) {
-                latest.insert(&one.actor, (number, *host, one));
+                latest.insert(&activation.actor, (number, *host, activation));
             }
         }
     }
-    let mut heirs: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
-    for (_, host, one) in latest.into_values() {
-        heirs.entry(host).or_default().push(one);
+    let mut by_host: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+    for (_, host, activation) in latest.into_values() {
+        by_host.entry(host).or_default().push(activation);
     }
-    heirs
+    by_host
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
                         .concat(),
                 )
             };
-            heirs(&reports, former, expired)
+            surviving_activations(&reports, former, expired)
                 .into_iter()
                 .map(ids)
                 .collect::<Vec<_>>()
@@ -154,12 +154,12 @@ mod tests {
     #[test]
     fn a_hand_over_is_good_for_the_next_epoch_only() {
         assert_eq!(
-            OwnershipChange::to(Epoch(5), Some(Epoch(4))),
+            OwnershipChange::for_claim(Epoch(5), Some(Epoch(4))),
             OwnershipChange::Planned
         );
         for handed in [None, Some(Epoch(3)), Some(Epoch(5)), Some(Epoch(6))] {
             assert_eq!(
-                OwnershipChange::to(Epoch(5), handed),
+                OwnershipChange::for_claim(Epoch(5), handed),
                 OwnershipChange::Unplanned
             );
         }
@@ -171,17 +171,17 @@ mod tests {
             host_lease: Duration::from_micros(600),
             drift_ppm: 10_000,
         };
-        let answers = HostLeases::new(config, Instant(100));
+        let responses = HostLeases::new(config, Instant(100));
         assert_eq!(
-            OwnershipChange::Unplanned.leases_end(Instant(150), &answers, 1),
+            OwnershipChange::Unplanned.leases_end(Instant(150), &responses, 1),
             Instant(706)
         );
         assert_eq!(
-            OwnershipChange::Unplanned.leases_end(Instant(150), &answers, 0),
+            OwnershipChange::Unplanned.leases_end(Instant(150), &responses, 0),
             Instant(150)
         );
         assert_eq!(
-            OwnershipChange::Planned.leases_end(Instant(150), &answers, 9),
+            OwnershipChange::Planned.leases_end(Instant(150), &responses, 9),
             Instant(150)
         );
     }

@@ -1,5 +1,5 @@
 //! Checks the activation fence against a model of the app, with random events: dispatches of
-//! several owners (some of them superseded), lapses, `DELETE`s with and without an answer, and
+//! several owners (some of them superseded), lapses, `DELETE`s with and without a response, and
 //! restarts.
 
 use callboard_types::{Activation, ClusterId, NodeId, ReentrancyId};
@@ -37,7 +37,7 @@ enum FenceEvent {
     },
     Carry {
         which: Index,
-        answer: DeleteAnswer,
+        response: DeleteResponse,
     },
     Background,
     Write {
@@ -54,7 +54,8 @@ enum FenceEvent {
 }
 
 fn event() -> impl Strategy<Value = FenceEvent> {
-    let answer = prop_oneof![3 => Just(DeleteAnswer::Answered), 1 => Just(DeleteAnswer::NoAnswer)];
+    let response =
+        prop_oneof![3 => Just(DeleteResponse::Received), 1 => Just(DeleteResponse::Missing)];
     let actor = 0..ACTORS;
     prop_oneof![
         20 => (actor.clone(), 1..4_u64, 1..5_u64, prop::bool::weighted(0.6), 0..3_usize, prop::option::of(0..2_usize)).prop_map(
@@ -64,7 +65,7 @@ fn event() -> impl Strategy<Value = FenceEvent> {
         14 => any::<Index>().prop_map(|which| FenceEvent::End { which }),
         5 => (actor.clone(), 1..4_u64, 1..5_u64).prop_map(|(actor, epoch, activation)| FenceEvent::Close { actor, epoch, activation }),
         3 => actor.clone().prop_map(|actor| FenceEvent::Cut { actor }),
-        12 => (any::<Index>(), answer).prop_map(|(which, answer)| FenceEvent::Carry { which, answer }),
+        12 => (any::<Index>(), response).prop_map(|(which, response)| FenceEvent::Carry { which, response }),
         2 => Just(FenceEvent::Background),
         8 => actor.prop_map(|actor| FenceEvent::Write { actor }),
         1 => (0..3_usize).prop_map(|session| FenceEvent::Lapse { session }),
@@ -135,7 +136,7 @@ impl FencedApp {
         let mut known = vec![Known::default(); ACTORS];
         let mut fence = ActivationFence::new(FenceLimits::default());
         for &actor in listed {
-            fence.list(keys[actor].clone());
+            fence.add_leftover(keys[actor].clone());
             known[actor] = Known {
                 cached: Some(token(0, 0)),
                 highest: None,
@@ -183,12 +184,12 @@ impl FencedApp {
                 epoch,
                 activation,
             } => self.close(actor, token(epoch, activation)),
-            FenceEvent::Carry { which, answer } if !self.carriers.is_empty() => {
-                self.carry(which.index(self.carriers.len()), answer);
+            FenceEvent::Carry { which, response } if !self.carriers.is_empty() => {
+                self.carry(which.index(self.carriers.len()), response);
             }
             FenceEvent::End { .. } | FenceEvent::Carry { .. } => {}
             FenceEvent::Background => {
-                for key in self.fence.must_delete(1, |_| true) {
+                for key in self.fence.pending_removals(1, |_| true) {
                     let actor = self
                         .keys
                         .iter()
@@ -225,7 +226,7 @@ impl FencedApp {
                 }
             }
             FenceEvent::AppGone => {
-                self.fence.app_gone();
+                self.fence.on_app_gone();
                 self.process += 1;
                 self.known.fill(Known::default());
                 assert!(self.fence.is_empty());
@@ -410,9 +411,9 @@ impl FencedApp {
         }
         let key = &self.keys[sent.actor];
         let left = if sent.delivered {
-            self.fence.ended(key, sent.pass)
+            self.fence.end_turn(key, sent.pass)
         } else {
-            self.fence.not_dispatched(key, sent.pass)
+            self.fence.cancel_turn(key, sent.pass)
         };
         let running = self.in_flight(sent.actor);
         match left {
@@ -454,9 +455,9 @@ impl FencedApp {
         }
     }
 
-    fn carry(&mut self, at: usize, answer: DeleteAnswer) {
+    fn carry(&mut self, at: usize, response: DeleteResponse) {
         let (actor, removal) = self.carriers[at];
-        let wanted = self.fence.still_removing(&self.keys[actor], removal.id);
+        let wanted = self.fence.is_removing(&self.keys[actor], removal.id);
         if wanted && self.in_flight(actor) > 0 {
             return;
         }
@@ -473,21 +474,22 @@ impl FencedApp {
                 !self.flights.iter().any(is_there),
                 "a DELETE of an instance that a handler may be making"
             );
-            match answer {
-                DeleteAnswer::Answered => {
+            match response {
+                DeleteResponse::Received => {
                     known.cached = None;
                     known.doubt = false;
                 }
-                DeleteAnswer::NoAnswer => known.doubt = true,
+                DeleteResponse::Missing => known.doubt = true,
             }
         }
-        self.fence.removed(&self.keys[actor], removal.id, answer);
+        self.fence
+            .finish_removal(&self.keys[actor], removal.id, response);
     }
 
     fn write(&mut self, actor: usize) {
         let known = &self.known[actor];
-        let answer = self.fence.token_for_write(&self.keys[actor]);
-        match answer {
+        let response = self.fence.token_for_write(&self.keys[actor]);
+        match response {
             WriteToken::Token(token, number) => {
                 assert!(
                     !known.doubt || self.is_in_turn(actor, token, None),
@@ -502,7 +504,7 @@ impl FencedApp {
             WriteToken::Missing => assert_eq!(known.cached, None, "the app has it"),
         }
         let counts = self.fence.current_token(&self.keys[actor]).is_some();
-        assert!(!counts || matches!(answer, WriteToken::Token(..)));
+        assert!(!counts || matches!(response, WriteToken::Token(..)));
     }
 
     /// Turns end, deletes are answered: then every actor can be activated by the highest epoch.
@@ -515,7 +517,7 @@ impl FencedApp {
             let top = token(self.floor.max(3), 100);
             for _ in 0..3 {
                 while !self.carriers.is_empty() {
-                    self.carry(0, DeleteAnswer::Answered);
+                    self.carry(0, DeleteResponse::Received);
                     self.check();
                 }
                 if self.in_flight(actor) == 0 {

@@ -3,7 +3,7 @@
 //!
 //! The host pings the owner; the owner answers with the partitions whose lease it holds. After an
 //! answer the host may dispatch for `host_lease`, counted from when it *sent* the ping. The owner
-//! counts the same time, plus the drift of the clocks, from when it *gave* the answer, which is
+//! counts the same time, plus the drift of the clocks, from when it *gave* the response, which is
 //! later. So the host's lease ends first. After its own count, the owner may run the actor
 //! elsewhere, even if it cannot reach the host.
 //!
@@ -13,10 +13,10 @@
 //! have given their actors to another host. So the host deletes them before it uses the actors
 //! again ([`ActivationFence::mark_lapsed`](super::ActivationFence::mark_lapsed)).
 //!
-//! An owner that hands a partition over says so in its answer, and does not confirm the partition.
-//! The lease ends as usual, and the host dispatches nothing more under it. But the instances are
-//! not in doubt yet, because this owner gives their actors to no other host: the next owner says
-//! which activations live on.
+//! An owner that hands a partition over says so in its response, and does not confirm the
+//! partition. The lease ends as usual, and the host dispatches nothing more under it. But the
+//! instances are not in doubt yet, because this owner gives their actors to no other host: the next
+//! owner says which activations live on.
 //!
 //! The shell sends the pings and chooses their interval. With 200 ms and a lease of 600 ms, two in
 //! a row may get lost. It may also send none: without pings the leases end, and that is always
@@ -31,11 +31,11 @@ use std::time::Duration;
 use callboard_types::{Activation, NodeId, PartitionId};
 use callboard_util::Instant;
 
-use crate::drift::longer_by_drift;
+use crate::drift::add_drift_margin;
 
 /// After a planned change of owner, the next owner must take an instance over within this time.
 /// Else it is in doubt.
-pub const ADOPTED_WITHIN: Duration = Duration::from_secs(5);
+pub const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One session of a host with an owner node. Numbers only rise, also over restarts, so no two
 /// sessions have the same.
@@ -100,7 +100,7 @@ struct LeaseConfirmation {
     until: Instant,
     /// From this instant on, the instances are in doubt. It is later than `until` while the
     /// partition is handed over.
-    doubted: Instant,
+    in_doubt_at: Instant,
 }
 
 impl OwnerLeases {
@@ -135,11 +135,11 @@ impl OwnerLeases {
         )
     }
 
-    /// The owner has confirmed these partitions in its answer to a ping that was sent at `sent`.
+    /// The owner has confirmed these partitions in its response to a ping that was sent at `sent`.
     /// Returns those whose lease ended during a hand-over that was aborted. [`OwnerLeases::lapse`]
     /// has not reported them: the caller must mark their instances as lapsed before it dispatches
     /// again.
-    pub fn answered(
+    pub fn confirm(
         &mut self,
         now: Instant,
         session: SessionId,
@@ -158,7 +158,7 @@ impl OwnerLeases {
         for partition in partitions {
             let mut until = until;
             match current.confirmed.get(&partition) {
-                Some(known) if now < known.until || known.doubted == known.until => {
+                Some(known) if now < known.until || known.in_doubt_at == known.until => {
                     until = until.max(known.until)
                 }
                 Some(_ended) => lapsed.push(partition),
@@ -168,7 +168,7 @@ impl OwnerLeases {
                 partition,
                 LeaseConfirmation {
                     until,
-                    doubted: until,
+                    in_doubt_at: until,
                 },
             );
         }
@@ -189,7 +189,9 @@ impl OwnerLeases {
         {
             for partition in partitions {
                 if let Some(confirmed) = current.confirmed.get_mut(&partition) {
-                    confirmed.doubted = sent.saturating_add(ADOPTED_WITHIN).max(confirmed.doubted);
+                    confirmed.in_doubt_at = sent
+                        .saturating_add(ADOPTION_TIMEOUT)
+                        .max(confirmed.in_doubt_at);
                 }
             }
         }
@@ -198,7 +200,7 @@ impl OwnerLeases {
     /// The owner reports that it has taken activations over. The report may be old, so it gives no
     /// lease. Earlier leases of the partition belong to an earlier epoch: they permit nothing any
     /// more, and do not lapse.
-    pub fn adopted(&mut self, session: SessionId, partition: PartitionId) {
+    pub fn record_adoption(&mut self, session: SessionId, partition: PartitionId) {
         if let Some(current) = self
             .current
             .get_mut(&session.owner)
@@ -228,7 +230,7 @@ impl OwnerLeases {
         }
     }
 
-    /// The end of the lease that an answer gives to a ping that was sent at `sent`.
+    /// The end of the lease that a response gives to a ping that was sent at `sent`.
     pub fn lease_end(&self, sent: Instant) -> Instant {
         sent.saturating_add(self.config.host_lease)
     }
@@ -251,9 +253,12 @@ impl OwnerLeases {
     /// Whether instances that the owner has opened are still valid. If so, the host must not end
     /// the session, whatever gossip says about the owner.
     pub fn is_confirmed(&self, now: Instant, owner: NodeId) -> bool {
-        self.current
-            .get(&owner)
-            .is_some_and(|session| session.confirmed.values().any(|one| now < one.doubted))
+        self.current.get(&owner).is_some_and(|session| {
+            session
+                .confirmed
+                .values()
+                .any(|lease| now < lease.in_doubt_at)
+        })
     }
 
     /// Removes and returns the leases that have ended: the caller must mark their instances as
@@ -263,7 +268,7 @@ impl OwnerLeases {
         for (&owner, session) in &mut self.current {
             let number = session.number;
             session.confirmed.retain(|&partition, confirmed| {
-                let holds = now < confirmed.doubted;
+                let holds = now < confirmed.in_doubt_at;
                 if !holds {
                     lapsed.push((SessionId { owner, number }, partition));
                 }
@@ -278,7 +283,7 @@ impl OwnerLeases {
         self.current
             .values()
             .flat_map(|session| session.confirmed.values())
-            .map(|one| one.doubted)
+            .map(|lease| lease.in_doubt_at)
             .min()
     }
 
@@ -296,7 +301,7 @@ impl OwnerLeases {
 #[derive(Debug)]
 pub struct HostLeases {
     config: SessionConfig,
-    last: BTreeMap<NodeId, Instant>,
+    last_granted: BTreeMap<NodeId, Instant>,
     /// When this node became the owner. An earlier owner may have answered hosts until then.
     since: Instant,
     left_behind: BTreeMap<NodeId, Activation>,
@@ -314,20 +319,20 @@ pub struct ExpiredHosts {
 }
 
 impl HostLeases {
-    /// `since`: when this node became the owner. A host without an answer may hold a lease of the
+    /// `since`: when this node became the owner. A host without a response may hold a lease of the
     /// previous owner.
     pub const fn new(config: SessionConfig, since: Instant) -> Self {
         Self {
             config,
-            last: BTreeMap::new(),
+            last_granted: BTreeMap::new(),
             since,
             left_behind: BTreeMap::new(),
         }
     }
 
-    /// An answer to the host's ping is about to be sent.
-    pub fn answering(&mut self, now: Instant, host: NodeId) {
-        let last = self.last.entry(host).or_insert(now);
+    /// A response to the host's ping is about to be sent.
+    pub fn record_grant(&mut self, now: Instant, host: NodeId) {
+        let last = self.last_granted.entry(host).or_insert(now);
         *last = now.max(*last);
     }
 
@@ -335,10 +340,10 @@ impl HostLeases {
     /// or an earlier one.
     pub fn lease_expires_at(&self, host: NodeId) -> Instant {
         let last = self
-            .last
+            .last_granted
             .get(&host)
             .map_or(self.since, |&last| last.max(self.since));
-        last.saturating_add(longer_by_drift(
+        last.saturating_add(add_drift_margin(
             self.config.host_lease,
             self.config.drift_ppm,
         ))
@@ -346,21 +351,21 @@ impl HostLeases {
 
     /// From this instant on, a host that this owner has never answered dispatches nothing for an
     /// earlier owner.
-    pub(crate) fn expired_since_claim(&self) -> Instant {
-        self.since.saturating_add(longer_by_drift(
+    pub(crate) fn previous_leases_end(&self) -> Instant {
+        self.since.saturating_add(add_drift_margin(
             self.config.host_lease,
             self.config.drift_ppm,
         ))
     }
 
-    /// The activation has ended without an answer from its host, whose lease is over.
+    /// The activation has ended without a response from its host, whose lease is over.
     pub fn leave_behind(&mut self, host: NodeId, activation: Activation) {
         let last = self.left_behind.entry(host).or_insert(activation);
         *last = activation.max(*last);
     }
 
     /// Which of the `hosts` hold no lease, and what they may still have. Valid until one of them
-    /// gets an answer.
+    /// gets a response.
     pub fn expired_hosts(
         &self,
         now: Instant,
@@ -392,14 +397,14 @@ mod tests {
     fn a_lease_from_before_an_adoption_neither_permits_a_dispatch_nor_lapses() {
         let mut sessions = OwnerLeases::new(CONFIG, 0);
         let (session, _) = sessions.begin(OWNER);
-        sessions.answered(Instant(100), session, Instant(100), [P]);
-        sessions.adopted(session, P);
+        sessions.confirm(Instant(100), session, Instant(100), [P]);
+        sessions.record_adoption(session, P);
         assert_eq!(
             sessions.permit(Instant(101), session, P),
             DispatchPermit::Lapsed
         );
         assert_eq!(sessions.lapse(Instant(1_000)), []);
-        sessions.answered(Instant(200), session, Instant(200), [P]);
+        sessions.confirm(Instant(200), session, Instant(200), [P]);
         assert_eq!(
             sessions.permit(Instant(201), session, P),
             DispatchPermit::Granted {
@@ -416,7 +421,7 @@ mod tests {
             sessions.permit(Instant(0), session, P),
             DispatchPermit::Lapsed
         );
-        sessions.answered(Instant(100), session, Instant(100), [P]);
+        sessions.confirm(Instant(100), session, Instant(100), [P]);
         assert!(
             sessions.is_confirmed(Instant(699), OWNER)
                 && !sessions.is_confirmed(Instant(700), OWNER)
@@ -443,7 +448,7 @@ mod tests {
         let (session, _) = sessions.begin(OWNER);
         sessions.pause_for_handover(session, Instant(0), [P]);
         assert_eq!(sessions.next_lapse(), None, "nothing was opened under it");
-        sessions.answered(Instant(100), session, Instant(100), [P]);
+        sessions.confirm(Instant(100), session, Instant(100), [P]);
         sessions.pause_for_handover(session, Instant(300), [P]);
         assert_eq!(
             sessions.permit(Instant(699), session, P),
@@ -456,20 +461,20 @@ mod tests {
             DispatchPermit::Lapsed
         );
         assert_eq!(sessions.lapse(Instant(700)), []);
-        let adopted = Instant(300).saturating_add(ADOPTED_WITHIN);
+        let adopted = Instant(300).saturating_add(ADOPTION_TIMEOUT);
         assert!(sessions.is_confirmed(Instant(adopted.0 - 1), OWNER));
         assert_eq!(sessions.lapse(adopted), [(session, P)]);
         // The hand-over was aborted, and the owner continues: from here on a missing answer ends
         // the lease as usual.
-        sessions.answered(Instant(800), session, Instant(800), [P]);
+        sessions.confirm(Instant(800), session, Instant(800), [P]);
         sessions.pause_for_handover(session, Instant(900), [P]);
-        sessions.answered(Instant(1_000), session, Instant(1_000), [P]);
+        sessions.confirm(Instant(1_000), session, Instant(1_000), [P]);
         assert_eq!(sessions.next_lapse(), Some(Instant(1_600)));
-        // The hand-over was aborted while the host got no answer: the owner may have given its
+        // The hand-over was aborted while the host got no response: the owner may have given its
         // actors to another host.
         sessions.pause_for_handover(session, Instant(1_100), [P]);
         assert_eq!(
-            sessions.answered(Instant(2_000), session, Instant(1_900), [P]),
+            sessions.confirm(Instant(2_000), session, Instant(1_900), [P]),
             [P]
         );
         assert_eq!(
@@ -484,8 +489,8 @@ mod tests {
     fn an_answer_to_an_older_ping_never_shortens_the_lease() {
         let mut sessions = OwnerLeases::new(CONFIG, 0);
         let (session, _) = sessions.begin(OWNER);
-        sessions.answered(Instant(200), session, Instant(200), [P]);
-        sessions.answered(Instant(100), session, Instant(100), [P]);
+        sessions.confirm(Instant(200), session, Instant(200), [P]);
+        sessions.confirm(Instant(100), session, Instant(100), [P]);
         assert_eq!(sessions.next_lapse(), Some(Instant(800)));
     }
 
@@ -494,7 +499,7 @@ mod tests {
         let mut sessions = OwnerLeases::new(CONFIG, 0);
         let (old, none) = sessions.begin(OWNER);
         assert_eq!(none, None);
-        sessions.answered(Instant(0), old, Instant(0), [P]);
+        sessions.confirm(Instant(0), old, Instant(0), [P]);
         let (current, before) = sessions.begin(OWNER);
         assert_eq!(before, Some(old));
         assert!(current.number > old.number);
@@ -502,7 +507,7 @@ mod tests {
             sessions.permit(Instant(1), old, P),
             DispatchPermit::OldSession
         );
-        sessions.answered(Instant(1), old, Instant(1), [P]);
+        sessions.confirm(Instant(1), old, Instant(1), [P]);
         assert_eq!(
             sessions.permit(Instant(2), current, P),
             DispatchPermit::Lapsed
@@ -513,11 +518,11 @@ mod tests {
     fn a_lapse_is_reported_once_and_a_later_answer_confirms_the_partition_again() {
         let mut sessions = OwnerLeases::new(CONFIG, 0);
         let (session, _) = sessions.begin(OWNER);
-        sessions.answered(Instant(0), session, Instant(0), [P]);
+        sessions.confirm(Instant(0), session, Instant(0), [P]);
         assert_eq!(sessions.lapse(Instant(599)), []);
         assert_eq!(sessions.lapse(Instant(600)), [(session, P)]);
         assert_eq!(sessions.lapse(Instant(601)), []);
-        sessions.answered(Instant(500), session, Instant(500), [P]);
+        sessions.confirm(Instant(500), session, Instant(500), [P]);
         assert_eq!(
             sessions.permit(Instant(601), session, P),
             DispatchPermit::Granted {
@@ -533,10 +538,10 @@ mod tests {
             for answered in (sent..sent + 2_000).step_by(130) {
                 let mut sessions = OwnerLeases::new(CONFIG, 0);
                 let (session, _) = sessions.begin(OWNER);
-                sessions.answered(Instant(sent), session, Instant(sent), [P]);
-                let mut answers = HostLeases::new(CONFIG, Instant(0));
-                answers.answering(Instant(answered), NodeId(1));
-                let free = answers.lease_expires_at(NodeId(1));
+                sessions.confirm(Instant(sent), session, Instant(sent), [P]);
+                let mut responses = HostLeases::new(CONFIG, Instant(0));
+                responses.record_grant(Instant(answered), NodeId(1));
+                let free = responses.lease_expires_at(NodeId(1));
                 let on_a_slow_clock = Instant(sent + (free.0 - sent) * 990_100 / 1_000_000);
                 assert_eq!(
                     sessions.permit(on_a_slow_clock, session, P),
@@ -549,28 +554,30 @@ mod tests {
 
     #[test]
     fn the_lease_of_a_host_without_an_answer_counts_from_the_claim() {
-        let mut answers = HostLeases::new(CONFIG, Instant(1_000));
-        assert_eq!(answers.lease_expires_at(NodeId(1)), Instant(1_606));
-        answers.answering(Instant(2_000), NodeId(1));
-        assert_eq!(answers.lease_expires_at(NodeId(1)), Instant(2_606));
+        let mut responses = HostLeases::new(CONFIG, Instant(1_000));
+        assert_eq!(responses.lease_expires_at(NodeId(1)), Instant(1_606));
+        responses.record_grant(Instant(2_000), NodeId(1));
+        assert_eq!(responses.lease_expires_at(NodeId(1)), Instant(2_606));
     }
 
     #[test]
     fn the_next_owner_learns_which_hosts_hold_no_lease_and_what_they_may_still_have() {
         let (heard, never, gone) = (NodeId(1), NodeId(2), NodeId(3));
-        let mut answers = HostLeases::new(CONFIG, Instant(1_000));
-        answers.answering(Instant(1_500), heard);
+        let mut responses = HostLeases::new(CONFIG, Instant(1_000));
+        responses.record_grant(Instant(1_500), heard);
         assert_eq!(
-            answers.expired_hosts(Instant(1_605), [heard, never]),
+            responses.expired_hosts(Instant(1_605), [heard, never]),
             ExpiredHosts::default()
         );
         assert_eq!(
-            answers.expired_hosts(Instant(1_606), [heard, never]).hosts,
+            responses
+                .expired_hosts(Instant(1_606), [heard, never])
+                .hosts,
             [never].into()
         );
-        answers.leave_behind(gone, Activation(7));
-        answers.leave_behind(gone, Activation(4));
-        let expired = answers.expired_hosts(Instant(2_106), [heard, never]);
+        responses.leave_behind(gone, Activation(7));
+        responses.leave_behind(gone, Activation(4));
+        let expired = responses.expired_hosts(Instant(2_106), [heard, never]);
         assert_eq!(expired.hosts, [heard, never].into());
         assert_eq!(
             expired.left_behind,

@@ -83,7 +83,7 @@ fn seal(verdict: DispatchVerdict) -> InstanceRemoval {
 fn with_instance() -> ActivationFence {
     let mut fence = fence();
     let pass = go(fence.open(&cat(), opening(1, 1)));
-    assert_eq!(fence.ended(&cat(), pass), RemovalProgress::Quiet);
+    assert_eq!(fence.end_turn(&cat(), pass), RemovalProgress::Quiet);
     fence
 }
 
@@ -132,7 +132,7 @@ fn instances_of_a_withdrawn_type_end_before_they_are_opened_again() {
     assert_eq!((fence.withdraw("dog"), fence.withdraw("cat")), (0, 1));
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
     let removal = seal(fence.open(&cat(), staying(1, 1)));
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     assert_eq!(
         fence.open(&cat(), staying(1, 1)),
         DispatchVerdict::NotActive,
@@ -168,9 +168,9 @@ fn a_higher_token_waits_for_the_turns_and_the_delete_of_the_lower_one() {
         assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
         assert_eq!(fence.current_token(&cat()), None);
         assert!(!fence.may_send(&cat(), old));
-        assert_eq!(fence.ended(&cat(), old), RemovalProgress::Quiet);
-        assert!(fence.still_removing(&cat(), removal.id));
-        fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+        assert_eq!(fence.end_turn(&cat(), old), RemovalProgress::Quiet);
+        assert!(fence.is_removing(&cat(), removal.id));
+        fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
         go(fence.open(&cat(), higher));
         assert_eq!(fence.current_token(&cat()), Some(higher.token));
     }
@@ -182,7 +182,7 @@ fn a_lower_token_is_fenced_while_a_higher_one_is_live_waits_or_is_expected() {
     let removal = seal(fence.open(&cat(), opening(1, 3)));
     assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Fenced);
     assert_eq!(fence.open(&cat(), opening(1, 2)), DispatchVerdict::Fenced);
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     assert_eq!(
         fence.open(&cat(), opening(1, 2)),
         DispatchVerdict::Fenced,
@@ -197,17 +197,17 @@ fn a_lower_token_is_fenced_while_a_higher_one_is_live_waits_or_is_expected() {
 fn an_unanswered_delete_leaves_the_instance_sealed_and_the_next_dispatch_tries_again() {
     let mut fence = with_instance();
     let first = seal(fence.open(&cat(), opening(1, 2)));
-    fence.removed(&cat(), first.id, DeleteAnswer::NoAnswer);
+    fence.finish_removal(&cat(), first.id, DeleteResponse::Missing);
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
-    assert_eq!(fence.must_delete(10, |_| true), [cat()]);
+    assert_eq!(fence.pending_removals(10, |_| true), [cat()]);
     let second = seal(fence.open(&cat(), opening(1, 2)));
-    assert_eq!(fence.must_delete(10, |_| true), []);
-    fence.removed(&cat(), first.id, DeleteAnswer::Answered);
+    assert_eq!(fence.pending_removals(10, |_| true), []);
+    fence.finish_removal(&cat(), first.id, DeleteResponse::Received);
     assert!(
-        fence.still_removing(&cat(), second.id),
+        fence.is_removing(&cat(), second.id),
         "a removal that reports late changes nothing"
     );
-    fence.removed(&cat(), second.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), second.id, DeleteResponse::Received);
     go(fence.open(&cat(), opening(1, 2)));
 }
 
@@ -215,7 +215,7 @@ fn an_unanswered_delete_leaves_the_instance_sealed_and_the_next_dispatch_tries_a
 fn a_dispatch_that_does_not_open_is_not_active_after_the_removal_that_it_asked_for() {
     let mut fence = with_instance();
     let removal = seal(fence.open(&cat(), staying(1, 2)));
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     assert_eq!(
         fence.open(&cat(), staying(1, 2)),
         DispatchVerdict::NotActive
@@ -235,7 +235,7 @@ fn the_owner_closes_its_activation_and_the_delete_handler_may_still_write() {
     );
     assert_eq!(fence.close(&cat(), token(1, 1)), CloseVerdict::Sealed);
     assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Sealed);
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Missing);
     assert_eq!(fence.close(&cat(), token(1, 1)), CloseVerdict::NotActive);
     assert!(fence.is_empty());
@@ -250,7 +250,7 @@ fn a_higher_token_during_a_close_stops_its_writes_and_uses_its_delete() {
         };
         assert_eq!(fence.open(&cat(), higher), DispatchVerdict::Sealed);
         assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
-        fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+        fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
         go(fence.open(&cat(), higher));
     }
 }
@@ -265,22 +265,22 @@ fn closing_an_activation_that_was_never_opened_here_leaves_an_older_instance_alo
 #[test]
 fn listed_actors_are_deleted_before_their_next_activation() {
     let mut fence = fence();
-    fence.list(cat());
+    fence.add_leftover(cat());
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
     let removal = seal(fence.open(&cat(), opening(1, 1)));
     assert_eq!((removal.previous, removal.in_flight), (None, 0));
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     go(fence.open(&cat(), opening(1, 1)));
 }
 
 #[test]
 fn proof_that_the_app_is_gone_forgets_all_without_delete() {
     let mut fence = with_instance();
-    fence.list(ActorKey::new("default", "cat", "b"));
+    fence.add_leftover(ActorKey::new("default", "cat", "b"));
     let flight = go(fence.open(&cat(), staying(1, 1)));
-    assert_eq!(fence.app_gone(), 2);
+    assert_eq!(fence.on_app_gone(), 2);
     assert!(!fence.may_send(&cat(), flight));
-    assert_eq!(fence.ended(&cat(), flight), RemovalProgress::Gone);
+    assert_eq!(fence.end_turn(&cat(), flight), RemovalProgress::Gone);
     assert_eq!(
         fence.open(&cat(), staying(1, 1)),
         DispatchVerdict::NotActive
@@ -290,7 +290,7 @@ fn proof_that_the_app_is_gone_forgets_all_without_delete() {
         DispatchVerdict::Go { record: true, .. }
     ));
     assert_eq!(
-        fence.ended(&cat(), flight),
+        fence.end_turn(&cat(), flight),
         RemovalProgress::Gone,
         "a turn of the old process is not one of the new"
     );
@@ -301,10 +301,10 @@ fn an_app_that_closes_finishes_its_turns_and_keeps_nothing_else() {
     let (mut fence, idle) = (with_instance(), ActorKey::new("default", "cat", "b"));
     let flight = go(fence.open(&idle, opening(1, 2)));
     assert!(fence.may_send(&idle, flight));
-    fence.ended(&idle, flight);
+    fence.end_turn(&idle, flight);
     let flight = go(fence.open(&cat(), staying(1, 1)));
     assert!(fence.may_send(&cat(), flight));
-    assert_eq!(fence.app_closes(), 1);
+    assert_eq!(fence.on_app_closing(), 1);
     assert!(!fence.has_instance(&idle), "it gets no DELETE");
     assert!(
         matches!(fence.token_for_write(&cat()), WriteToken::Token(..)),
@@ -314,7 +314,7 @@ fn an_app_that_closes_finishes_its_turns_and_keeps_nothing_else() {
         matches!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Seal(_)),
         "and is the last one"
     );
-    fence.ended(&cat(), flight);
+    fence.end_turn(&cat(), flight);
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
 }
 
@@ -322,12 +322,12 @@ fn an_app_that_closes_finishes_its_turns_and_keeps_nothing_else() {
 fn an_instance_that_no_turn_has_reached_gets_no_delete() {
     let mut fence = fence();
     let pass = go(fence.open(&cat(), opening(1, 1)));
-    assert_eq!(fence.not_dispatched(&cat(), pass), RemovalProgress::Gone);
+    assert_eq!(fence.cancel_turn(&cat(), pass), RemovalProgress::Gone);
     assert!(fence.is_empty());
     let pass = go(fence.open(&cat(), opening(1, 1)));
     let removal = seal(fence.open(&cat(), opening(1, 2)));
-    assert_eq!(fence.not_dispatched(&cat(), pass), RemovalProgress::Gone);
-    assert!(!fence.still_removing(&cat(), removal.id));
+    assert_eq!(fence.cancel_turn(&cat(), pass), RemovalProgress::Gone);
+    assert!(!fence.is_removing(&cat(), removal.id));
     go(fence.open(&cat(), opening(1, 2)));
 }
 
@@ -413,20 +413,20 @@ fn a_new_owner_learns_the_activations_and_running_turns_of_its_predecessors() {
 fn after_a_planned_move_an_instance_at_rest_lives_on_under_the_new_token() {
     let mut fence = with_instance();
     fence.seal(P, 0, Epoch(2));
-    assert!(fence.retoken(&cat(), at_rest(token(1, 1), token(2, 5)), None));
+    assert!(fence.renew_token(&cat(), at_rest(token(1, 1), token(2, 5)), None));
     assert_eq!(fence.current_token(&cat()), Some(token(2, 5)));
     let pass = go(fence.open(&cat(), staying(2, 5)));
     assert!(
-        !fence.retoken(&cat(), at_rest(token(2, 5), token(3, 1)), None),
+        !fence.renew_token(&cat(), at_rest(token(2, 5), token(3, 1)), None),
         "not with a turn in flight"
     );
-    fence.ended(&cat(), pass);
+    fence.end_turn(&cat(), pass);
     assert!(
-        !fence.retoken(&cat(), at_rest(token(1, 1), token(3, 1)), None),
+        !fence.renew_token(&cat(), at_rest(token(1, 1), token(3, 1)), None),
         "not from another token"
     );
     assert!(
-        !fence.retoken(&cat(), at_rest(token(2, 5), token(2, 4)), None),
+        !fence.renew_token(&cat(), at_rest(token(2, 5), token(2, 4)), None),
         "not to a lower one"
     );
 }
@@ -462,20 +462,20 @@ fn a_turn_goes_on_under_the_token_of_the_owner_that_has_inherited_it() {
     assert!(!fence.is_cut_off(&cat()));
     assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Fenced);
 
-    assert!(fence.retoken(&cat(), in_turn(), None));
+    assert!(fence.renew_token(&cat(), in_turn(), None));
     assert_eq!(writes_under(&mut fence), Some(token(2, 5)));
-    fence.ended(&cat(), pass);
+    fence.end_turn(&cat(), pass);
     go(fence.open(&cat(), staying(2, 5)));
 }
 
 #[test]
 fn an_instance_in_doubt_gets_a_new_token_only_for_its_turn() {
     let (mut fence, pass) = in_turn_during(OwnershipChange::Planned);
-    fence.app_closes();
-    assert!(fence.retoken(&cat(), in_turn(), None));
+    fence.on_app_closing();
+    assert!(fence.renew_token(&cat(), in_turn(), None));
     assert_eq!(writes_under(&mut fence), Some(token(2, 5)));
 
-    fence.ended(&cat(), pass);
+    fence.end_turn(&cat(), pass);
     assert_eq!(writes_under(&mut fence), None);
     seal(fence.open(&cat(), staying(2, 5)));
 }
@@ -488,7 +488,7 @@ fn a_turn_is_over_after_an_unplanned_change_or_a_cut() {
 
     let (mut fence, _pass) = in_turn_during(OwnershipChange::Planned);
     fence.cut_off(&cat());
-    assert!(!fence.retoken(&cat(), in_turn(), None));
+    assert!(!fence.renew_token(&cat(), in_turn(), None));
     assert_eq!(writes_under(&mut fence), None);
 
     let (mut fence, _pass) = in_turn_during(OwnershipChange::Planned);
@@ -507,10 +507,10 @@ fn after_an_unplanned_move_older_instances_are_in_doubt() {
     assert_eq!(fence.supersede(P), 0);
     fence.seal(P, 0, Epoch(2));
     assert_eq!(fence.supersede(P), 1);
-    assert_eq!(fence.must_delete(10, |_| true), [cat()]);
+    assert_eq!(fence.pending_removals(10, |_| true), [cat()]);
     let removal = fence.begin_removal(&cat()).expect("it is in doubt");
     assert_eq!(fence.begin_removal(&cat()), None);
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     assert!(fence.is_empty());
 }
 
@@ -533,10 +533,10 @@ fn a_host_needs_the_leases_of_its_instances_and_all_leases_while_an_outdated_tur
     assert_eq!(needs(&fence), [true, false]);
     fence.succeed(P, 0, Epoch(2), OwnershipChange::Unplanned);
     assert_eq!(needs(&fence), [true, true]);
-    fence.ended(&cat(), pass);
+    fence.end_turn(&cat(), pass);
     assert_eq!(needs(&fence), [true, false]);
     let removal = fence.begin_removal(&cat()).expect("it is in doubt");
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     assert_eq!(needs(&fence), [false, false]);
 }
 
@@ -562,8 +562,8 @@ fn a_lapsed_session_seals_its_instances_even_for_the_same_token() {
     assert!(!fence.may_send(&cat(), pass));
     assert!(fence.current_token(&local).is_some());
     let removal = seal(fence.open(&cat(), staying(1, 1)));
-    fence.ended(&cat(), pass);
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    fence.end_turn(&cat(), pass);
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     assert_eq!(
         fence.open(&cat(), staying(1, 1)),
         DispatchVerdict::NotActive
@@ -614,7 +614,7 @@ fn a_turn_in_the_app_continues_while_its_instance_is_in_doubt_and_no_other_begin
             fence.token_for_write(&cat()),
             WriteToken::Token(..)
         ));
-        fence.ended(&cat(), pass);
+        fence.end_turn(&cat(), pass);
     }
     assert_eq!(
         fence.token_for_write(&cat()),
@@ -622,7 +622,7 @@ fn a_turn_in_the_app_continues_while_its_instance_is_in_doubt_and_no_other_begin
         "without a turn an instance in doubt may not write"
     );
     assert_eq!(fence.open(&cat(), of(&chain)), DispatchVerdict::Sealed);
-    assert!(fence.still_removing(&cat(), removal.id));
+    assert!(fence.is_removing(&cat(), removal.id));
 
     for higher in [opening(1, 2), opening(2, 1)] {
         let (mut fence, _outer) = in_doubt();
@@ -659,7 +659,7 @@ fn write_numbers_rise_even_for_a_token_that_is_opened_twice() {
     };
     let (first, second) = (number(&mut fence), number(&mut fence));
     assert!(first < second);
-    fence.app_gone();
+    fence.on_app_gone();
     go(fence.open(&cat(), opening(1, 1)));
     assert!(number(&mut fence) > second);
 }
@@ -667,18 +667,18 @@ fn write_numbers_rise_even_for_a_token_that_is_opened_twice() {
 #[test]
 fn an_instance_has_another_number_than_earlier_and_later_ones() {
     let mut fence = with_instance();
-    let life = fence.life(&cat()).expect("it lives");
+    let life = fence.instance_number(&cat()).expect("it lives");
     go(fence.open(&cat(), staying(1, 1)));
-    assert_eq!(fence.life(&cat()), Some(life));
-    fence.app_gone();
-    assert_eq!(fence.life(&cat()), None);
+    assert_eq!(fence.instance_number(&cat()), Some(life));
+    fence.on_app_gone();
+    assert_eq!(fence.instance_number(&cat()), None);
     let pass = go(fence.open(&cat(), opening(1, 1)));
-    let again = fence.life(&cat()).expect("it lives again");
+    let again = fence.instance_number(&cat()).expect("it lives again");
     assert_ne!(again, life);
-    fence.ended(&cat(), pass);
-    assert!(fence.retoken(&cat(), at_rest(token(1, 1), token(2, 1)), None));
+    fence.end_turn(&cat(), pass);
+    assert!(fence.renew_token(&cat(), at_rest(token(1, 1), token(2, 1)), None));
     assert_eq!(
-        fence.life(&cat()),
+        fence.instance_number(&cat()),
         Some(again),
         "it lives on under another token"
     );
@@ -691,7 +691,7 @@ fn live_instances_are_counted_by_type_and_those_in_doubt_are_not() {
     go(fence.open(&ActorKey::new("default", "cat", "b"), opening(1, 3)));
     fence.withdraw("dog");
     assert_eq!(
-        fence.live().into_iter().collect::<Vec<_>>(),
+        fence.live_counts().into_iter().collect::<Vec<_>>(),
         [("cat".into(), 2)]
     );
 }
@@ -727,7 +727,7 @@ fn a_removal_does_not_wait_for_a_turn_that_was_cut_off_but_the_next_instance_doe
         "the DELETE must not save the state of half a turn"
     );
     assert!(
-        !fence.still_removing(&cat(), removal.id),
+        !fence.is_removing(&cat(), removal.id),
         "a handler may be about to make the instance"
     );
     assert_eq!(
@@ -741,12 +741,12 @@ fn a_removal_does_not_wait_for_a_turn_that_was_cut_off_but_the_next_instance_doe
         (fence.has_instance(&cat()), fence.close(&cat(), token(1, 2))),
         (false, CloseVerdict::NotActive)
     );
-    assert_eq!(fence.ended(&cat(), first), RemovalProgress::Quiet);
+    assert_eq!(fence.end_turn(&cat(), first), RemovalProgress::Quiet);
     assert_eq!(fence.open(&cat(), opening(1, 2)), DispatchVerdict::Sealed);
-    assert_eq!(fence.ended(&cat(), second), RemovalProgress::Gone);
+    assert_eq!(fence.end_turn(&cat(), second), RemovalProgress::Gone);
     let removal = seal(fence.open(&cat(), opening(1, 2)));
-    assert!(fence.still_removing(&cat(), removal.id));
-    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    assert!(fence.is_removing(&cat(), removal.id));
+    fence.finish_removal(&cat(), removal.id, DeleteResponse::Received);
     go(fence.open(&cat(), opening(1, 2)));
 }
 
@@ -758,9 +758,9 @@ fn a_turn_that_is_cut_off_before_it_was_sent_is_never_sent_and_needs_no_delete()
         panic!("it lives")
     };
     fence.cut_off(&cat());
-    assert!(!fence.still_removing(&cat(), removal.id) && !fence.may_send(&cat(), pass));
+    assert!(!fence.is_removing(&cat(), removal.id) && !fence.may_send(&cat(), pass));
     go(fence.open(&cat(), opening(1, 2)));
-    assert_eq!(fence.not_dispatched(&cat(), pass), RemovalProgress::Gone);
+    assert_eq!(fence.cancel_turn(&cat(), pass), RemovalProgress::Gone);
     assert_eq!(fence.in_flight(&cat()), 1);
 }
 

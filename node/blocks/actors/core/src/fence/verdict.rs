@@ -37,7 +37,7 @@ pub struct DispatchHeader<'a> {
     pub idle_deadline: Instant,
 }
 
-/// The answer to a dispatch.
+/// The response to a dispatch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DispatchVerdict {
     /// Dispatch it, then call `ended` with the pass.
@@ -69,13 +69,13 @@ pub struct TurnPass {
 }
 
 /// An instance that must be removed from the app. The task that removes it waits until no turn of
-/// it is in flight, asks [`still_removing`](super::ActivationFence::still_removing), sends `DELETE`
-/// if so, and reports the result to [`removed`](super::ActivationFence::removed), even a failure.
-/// No other task touches the instance meanwhile. A task that stopped early would block the actor,
-/// so it runs to its end even if its caller has left.
+/// it is in flight, asks [`is_removing`](super::ActivationFence::is_removing), sends `DELETE` if
+/// so, and reports the result to [`removed`](super::ActivationFence::finish_removal), even a
+/// failure. No other task touches the instance meanwhile. A task that stopped early would block the
+/// actor, so it runs to its end even if its caller has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InstanceRemoval {
-    /// Names this removal in `still_removing` and `removed`.
+    /// Names this removal in `is_removing` and `removed`.
     pub id: RemovalId,
     /// `None`: an earlier process of this node opened it.
     pub previous: Option<FencingToken>,
@@ -104,14 +104,14 @@ pub enum RemovalProgress {
 
 /// Whether the app answered a `DELETE`; what it answered does not matter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeleteAnswer {
+pub enum DeleteResponse {
     /// The instance is gone.
-    Answered,
+    Received,
     /// The app may still have the instance, so it stays sealed.
-    NoAnswer,
+    Missing,
 }
 
-/// The answer to an owner that ends an activation.
+/// The response to an owner that ends an activation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseVerdict {
     /// The caller carries out the removal. The app's handler of `DELETE` may write under the token

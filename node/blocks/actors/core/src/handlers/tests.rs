@@ -38,7 +38,7 @@ fn handler(actor: ActorDigest, context: TurnContext, state: HandlerState) -> App
 fn begin(table: &mut HandlerTable, id: &str, context: TurnContext) -> usize {
     table.begin(
         &cat(id),
-        handler(ActorDigest::of(&cat(id)), context, HandlerState::Running),
+        handler(ActorDigest::new(&cat(id)), context, HandlerState::Running),
     )
 }
 
@@ -54,7 +54,7 @@ fn after_turn(state: HandlerState) -> HandlerTable {
     table
 }
 
-/// The answers to a write of state and to one of a reminder.
+/// The responses to a write of state and to one of a reminder.
 fn origins(
     table: &HandlerTable,
     id: &str,
@@ -196,7 +196,7 @@ fn a_turn_without_a_gate_may_publish_until_it_is_cut_off() {
     let mut table = HandlerTable::default();
     let mut begin = |id, mark| {
         let running = handler(
-            ActorDigest::of(&cat(id)),
+            ActorDigest::new(&cat(id)),
             traced(7, mark),
             HandlerState::Running,
         );

@@ -18,12 +18,12 @@ use callboard_util::Instant;
 
 use super::slot::{MailboxSlot, SupersededTurn};
 use super::{
-    CallId, DeactivationTurn, EpochPhase, MailboxCounts, MailboxEffect, MailboxEffects,
-    MailboxTypeConfig, Mailboxes, QueuePlace, RunningEntry, TurnRefusal, WaitingCall,
+    CallGroup, CallId, DeactivationTurn, EpochPhase, MailboxCounts, MailboxEffect, MailboxEffects,
+    MailboxTypeConfig, Mailboxes, RunningEntry, TurnRefusal, WaitingCall,
 };
 use crate::activation::{ActivationLife, EndReason};
 
-/// How many slots [`Mailboxes::make_room`] checks at a time.
+/// How many slots [`Mailboxes::evict_one`] checks at a time.
 const EVICTION_SAMPLE: usize = 64;
 /// How many activations one call of [`Mailboxes::expire_permitted`] passes over.
 const MAX_PASSED_OVER: usize = 4_096;
@@ -84,8 +84,9 @@ impl Mailboxes {
         if self.phase != EpochPhase::Open {
             return Vec::new();
         }
-        let (mut begun, mut passed) = (self.expire_passed_over(now, max, &mut permit_for), 0);
-        while begun.len() < max
+        let (mut deactivations, mut passed) =
+            (self.expire_passed_over(now, max, &mut permit_for), 0);
+        while deactivations.len() < max
             && passed < MAX_PASSED_OVER
             && let Some(slot) = self.idle.pop(now)
         {
@@ -96,9 +97,9 @@ impl Mailboxes {
             }
             let deadline = state.idle_deadline();
             if deadline > now {
-                self.idle.rest(slot, deadline);
+                self.idle.schedule(slot, deadline);
             } else if let Some(permit) = permit_for(&state.actor.actor_type) {
-                begun.push((self.begin_deactivation(now, slot, EndReason::Idle), permit));
+                deactivations.push((self.begin_deactivation(now, slot, EndReason::Idle), permit));
             } else {
                 self.passed_over
                     .entry(state.actor.actor_type.clone())
@@ -107,7 +108,7 @@ impl Mailboxes {
                 passed += 1;
             }
         }
-        begun
+        deactivations
     }
 
     /// Whether idle activations wait for a permit. [`next_idle_deadline`](Self::next_idle_deadline)
@@ -122,9 +123,10 @@ impl Mailboxes {
         max: usize,
         permit_for: &mut impl FnMut(&str) -> Option<P>,
     ) -> Vec<(DeactivationTurn, P)> {
-        let (mut begun, mut passed_over) = (Vec::new(), std::mem::take(&mut self.passed_over));
+        let (mut deactivations, mut passed_over) =
+            (Vec::new(), std::mem::take(&mut self.passed_over));
         for (actor_type, slots) in &mut passed_over {
-            while begun.len() < max
+            while deactivations.len() < max
                 && let Some(&slot) = slots.first()
             {
                 // If the slot has changed, `settle` enters it into the idle queue again.
@@ -137,28 +139,29 @@ impl Mailboxes {
                     let Some(permit) = permit_for(actor_type) else {
                         break;
                     };
-                    begun.push((self.begin_deactivation(now, slot, EndReason::Idle), permit));
+                    deactivations
+                        .push((self.begin_deactivation(now, slot, EndReason::Idle), permit));
                 }
                 slots.remove(&slot);
             }
         }
         passed_over.retain(|_, slots| !slots.is_empty());
         self.passed_over = passed_over;
-        begun
+        deactivations
     }
 
     /// Actor type and slot of the activations that `selects` accepts by actor and host. Checks
     /// `max` slots, starting at `from`. The second value says where to continue, `None` at the end
     /// of the table.
-    pub fn selected(
+    pub fn find_matching(
         &self,
         (from, max): (usize, usize),
         selects: impl Fn(&ActorKey, Option<NodeId>) -> bool,
     ) -> (Vec<(Arc<str>, usize)>, Option<usize>) {
         let until = from.saturating_add(max).min(self.slots.end());
-        let found = (from..until).filter_map(|place| {
-            let slot = self.slots.get(place)?;
-            selects(&slot.actor, slot.life?.host).then(|| (slot.actor.actor_type.clone(), place))
+        let found = (from..until).filter_map(|index| {
+            let slot = self.slots.get(index)?;
+            selects(&slot.actor, slot.life?.host).then(|| (slot.actor.actor_type.clone(), index))
         });
         (found.collect(), (until < self.slots.end()).then_some(until))
     }
@@ -191,8 +194,8 @@ impl Mailboxes {
         selects: impl Fn(&ActorKey, Option<NodeId>) -> bool,
     ) -> (Option<DeactivationTurn>, Option<usize>) {
         let end = self.slots.end();
-        for place in from..from.saturating_add(max).min(end) {
-            let state = self.slots.get(place);
+        for index in from..from.saturating_add(max).min(end) {
+            let state = self.slots.get(index);
             if !state.is_some_and(|slot| {
                 slot.life
                     .is_some_and(|life| selects(&slot.actor, life.host))
@@ -200,10 +203,10 @@ impl Mailboxes {
                 continue;
             }
             let mut effects = MailboxEffects::new();
-            self.end_activation(now, place, reason, &mut effects);
+            self.end_activation(now, index, reason, &mut effects);
             for effect in effects {
                 if let MailboxEffect::Deactivate(deactivation) = effect {
-                    return (Some(deactivation), (place + 1 < end).then_some(place + 1));
+                    return (Some(deactivation), (index + 1 < end).then_some(index + 1));
                 }
             }
         }
@@ -220,30 +223,34 @@ impl Mailboxes {
     /// the next 64 slots it takes the one whose last turn is the oldest: an exact order of a
     /// million would cost too much. This is LRU by sampling, with a hand that goes round the table
     /// as in the CLOCK algorithm.
-    pub fn make_room(&mut self, now: Instant, host: NodeId) -> Option<DeactivationTurn> {
+    pub fn evict_one(&mut self, now: Instant, host: NodeId) -> Option<DeactivationTurn> {
         let end = self.slots.end();
-        let sample = (0..end.min(EVICTION_SAMPLE)).map(|step| (self.hand + step) % end);
-        let at_rest = sample.filter_map(|place| {
-            let slot = self.slots.get(place).filter(|slot| slot.is_at_rest())?;
+        let sample = (0..end.min(EVICTION_SAMPLE)).map(|step| (self.clock_hand + step) % end);
+        let at_rest = sample.filter_map(|index| {
+            let slot = self.slots.get(index).filter(|slot| slot.is_at_rest())?;
             let life = slot.life.filter(|life| life.host == Some(host))?;
-            Some((life.last_start, place))
+            Some((life.last_start, index))
         });
-        let longest = at_rest.min();
-        self.hand = (self.hand + EVICTION_SAMPLE) % end.max(1);
-        let (_, slot) = longest.filter(|_| self.phase == EpochPhase::Open)?;
+        let least_recent = at_rest.min();
+        self.clock_hand = (self.clock_hand + EVICTION_SAMPLE) % end.max(1);
+        let (_, slot) = least_recent.filter(|_| self.phase == EpochPhase::Open)?;
         Some(self.begin_deactivation(now, slot, EndReason::Crowded))
     }
 
     /// Activations at rest and their hosts. Checks `max` slots of the table, starting at `from`.
     /// The second value says where to continue, `None` at the end of the table.
-    pub fn at_rest(&self, from: usize, max: usize) -> (Vec<(ActorKey, NodeId)>, Option<usize>) {
+    pub fn find_at_rest(
+        &self,
+        from: usize,
+        max: usize,
+    ) -> (Vec<(ActorKey, NodeId)>, Option<usize>) {
         let until = from.saturating_add(max).min(self.slots.end());
-        let lives = |slot: &MailboxSlot| {
+        let actor_and_host = |slot: &MailboxSlot| {
             let life = slot.life.filter(|_| slot.is_at_rest())?;
             Some((slot.actor.clone(), life.host?))
         };
         let found = (from..until)
-            .filter_map(|place| self.slots.get(place).and_then(lives))
+            .filter_map(|index| self.slots.get(index).and_then(actor_and_host))
             .collect();
         (found, (until < self.slots.end()).then_some(until))
     }
@@ -269,7 +276,7 @@ impl Mailboxes {
         effects: &mut MailboxEffects,
     ) {
         if let Some(life) = &mut self.slots[slot].life {
-            life.end_for(reason);
+            life.mark_ending(reason);
             self.settle(now, slot, effects);
         }
     }
@@ -309,13 +316,13 @@ impl Mailboxes {
                 .slots
                 .find(actor)
                 .filter(|slot| self.slots[*slot].is_open())
-            && let Some(place) = self.slots[slot]
+            && let Some(group) = self.slots[slot]
                 .work
                 .allocated()
-                .and_then(|work| work.queue.take_place_of(call))
+                .and_then(|work| work.queue.take_group(call))
         {
             self.phase = EpochPhase::Quiesced { reported: false };
-            self.start_place(now, slot, place, &mut effects);
+            self.start_group(now, slot, group, &mut effects);
         }
         effects
     }
@@ -354,12 +361,12 @@ impl Mailboxes {
     fn take_waiting(&mut self) -> Vec<WaitingCall> {
         let mut taken = Vec::with_capacity(self.counts.waiting);
         for (_, slot) in self.slots.iter_mut() {
-            let places = slot
+            let groups = slot
                 .work
                 .allocated()
                 .into_iter()
                 .flat_map(|work| work.queue.drain());
-            for QueuePlace { kind, members, .. } in places {
+            for CallGroup { kind, members, .. } in groups {
                 let actor = &slot.actor;
                 taken.extend(members.into_iter().map(|member| {
                     (
@@ -436,8 +443,8 @@ impl Mailboxes {
         if !state.is_at_rest() || state.life.is_some() {
             return Err(TurnRefusal::TurnRunning);
         }
-        self.minted += 1;
-        let number = Activation(self.minted);
+        self.last_activation += 1;
+        let number = Activation(self.last_activation);
         let last_start = idle_deadline.saturating_sub(config.idle_timeout);
         state.config = config;
         state.life = Some(ActivationLife {
@@ -445,7 +452,7 @@ impl Mailboxes {
             opened: true,
             ..ActivationLife::begin(number, last_start)
         });
-        self.idle.rest(slot, state.idle_deadline());
+        self.idle.schedule(slot, state.idle_deadline());
         self.counts.activations += 1;
         Ok(number)
     }

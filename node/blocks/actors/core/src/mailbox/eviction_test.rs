@@ -52,7 +52,7 @@ fn the_longest_idle_activation_of_a_host_is_evicted_for_another() {
     }
     let mut next = || {
         table
-            .make_room(Instant(200), HERE)
+            .evict_one(Instant(200), HERE)
             .map(|begun| (begun.actor, begun.reason))
     };
     assert_eq!(next(), Some((cat(3), EndReason::Crowded)));

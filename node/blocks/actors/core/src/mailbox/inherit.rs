@@ -51,7 +51,7 @@ impl Mailboxes {
             .holder
             .as_ref()
             .zip(entry.chain)
-            .is_some_and(|(turn, chain)| turn.is_of(chain));
+            .is_some_and(|(turn, chain)| turn.has_chain(chain));
         if !joins_turn {
             if !state.is_at_rest() || state.life.is_some() {
                 return Err(TurnRefusal::TurnRunning);
@@ -68,7 +68,7 @@ impl Mailboxes {
         life.opened = entry.status.is_opened;
         life.closed = entry.status.is_closed;
         if entry.status.is_ending {
-            life.end_for(entry.status.end_reason());
+            life.mark_ending(entry.status.end_reason());
         }
 
         let start = self.enter(now, slot, entry.call);

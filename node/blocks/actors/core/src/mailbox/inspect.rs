@@ -126,15 +126,15 @@ impl Mailboxes {
     /// actor.
     pub fn waiting_by_type(&self) -> BTreeMap<Arc<str>, usize> {
         let mut counts = BTreeMap::new();
-        let mut left = self.counts.waiting;
+        let mut remaining = self.counts.waiting;
         let mut slots = self.slots.iter();
-        while left > 0
+        while remaining > 0
             && let Some((_, slot)) = slots.next()
         {
             let waiting = slot.work.queue.waiting();
             if waiting > 0 {
                 *counts.entry(slot.actor.actor_type.clone()).or_default() += waiting;
-                left = left.saturating_sub(waiting);
+                remaining = remaining.saturating_sub(waiting);
             }
         }
         counts
@@ -151,23 +151,23 @@ impl Mailboxes {
     /// Ends all activations, a few slots at a time.
     #[cfg(test)]
     pub(crate) fn end_each(&mut self, now: Instant, reason: EndReason) -> Vec<DeactivationTurn> {
-        let (mut begun, mut from) = (Vec::new(), Some(0));
-        while let Some(place) = from {
-            let (one, next) = self.end_next(now, reason, (place, 3), |_, _| true);
-            begun.extend(one);
+        let (mut deactivations, mut from) = (Vec::new(), Some(0));
+        while let Some(index) = from {
+            let (deactivation, next) = self.end_next(now, reason, (index, 3), |_, _| true);
+            deactivations.extend(deactivation);
             from = next;
         }
-        begun
+        deactivations
     }
 
     /// The actor's current activation.
-    pub fn activation_of(&self, actor: &ActorKey) -> Option<Activation> {
+    pub fn activation_number(&self, actor: &ActorKey) -> Option<Activation> {
         let slot = self.slots.find(actor)?;
         self.slots[slot].life.map(|life| life.number)
     }
 
     /// The host of the actor's current activation, if one has been chosen.
-    pub fn host_of(&self, actor: &ActorKey) -> Option<NodeId> {
+    pub fn host(&self, actor: &ActorKey) -> Option<NodeId> {
         self.slots[self.slots.find(actor)?].life?.host
     }
 
@@ -208,17 +208,17 @@ impl Mailboxes {
         summary(&self.slots[self.slots.find(actor)?])
     }
 
-    /// The activations that are `wanted`, with their slots. Checks `max` slots, starting at `from`.
+    /// The activations that are `filter`, with their slots. Checks `max` slots, starting at `from`.
     /// The second value says where to continue, `None` at the end of the table.
     pub fn activations_from(
         &self,
         (from, max): (usize, usize),
-        wanted: impl Fn(&ActorKey) -> bool,
+        filter: impl Fn(&ActorKey) -> bool,
     ) -> (Vec<(usize, ActivationSummary)>, Option<usize>) {
         let until = from.saturating_add(max).min(self.slots.end());
-        let found = (from..until).filter_map(|place| {
-            let slot = self.slots.get(place).filter(|slot| wanted(&slot.actor))?;
-            Some((place, summary(slot)?))
+        let found = (from..until).filter_map(|index| {
+            let slot = self.slots.get(index).filter(|slot| filter(&slot.actor))?;
+            Some((index, summary(slot)?))
         });
         (found.collect(), (until < self.slots.end()).then_some(until))
     }

@@ -1,5 +1,5 @@
 //! Checks the mailboxes against a simple model, with all events in random order. The model knows
-//! only the requests and the answers. It panics if the rules do not allow an answer, or if an
+//! only the requests and the responses. It panics if the rules do not allow a response, or if an
 //! answer that they demand is missing.
 
 use std::collections::BTreeMap;
@@ -291,9 +291,9 @@ impl MailboxModel {
             }
             MailboxEvent::WriteStarted { actor } => {
                 let known = self.actors[actor].exists() || self.existing() < LIMITS.activations;
-                let answer = self.table.write_started(&self.keys[actor]);
+                let response = self.table.begin_write(&self.keys[actor]);
                 assert_eq!(
-                    answer,
+                    response,
                     if known {
                         Ok(())
                     } else {
@@ -314,7 +314,7 @@ impl MailboxModel {
                 }
                 let effects =
                     self.table
-                        .write_resolved(Instant(self.now), &self.keys[actor], outcome);
+                        .resolve_write(Instant(self.now), &self.keys[actor], outcome);
                 self.watch(effects);
             }
             MailboxEvent::Hold { actor, chain } => {
@@ -451,7 +451,7 @@ impl MailboxModel {
         }
     }
 
-    /// The answer that the rules demand for a request.
+    /// The response that the rules demand for a request.
     fn expect(
         &self,
         actor: usize,
@@ -793,7 +793,7 @@ impl MailboxModel {
             }
             assert_eq!(self.table.queue_depth(&self.keys[at]), watched.waiting());
             assert_eq!(
-                self.table.activation_of(&self.keys[at]).map(|n| n.0),
+                self.table.activation_number(&self.keys[at]).map(|n| n.0),
                 watched.number
             );
             if let (false, Some(idle_at)) = (self.quiesced, self.idle_at(at)) {

@@ -22,14 +22,14 @@ pub(super) struct QueuedCall {
 
 /// One place in the queue.
 #[derive(Debug)]
-pub(super) struct QueuePlace {
+pub(super) struct CallGroup {
     pub(super) kind: TurnKind,
     pub(super) chain: Option<ReentrancyId>,
     /// Never empty.
     pub(super) members: SmallVec<[QueuedCall; 1]>,
 }
 
-impl QueuePlace {
+impl CallGroup {
     pub(super) fn new(kind: TurnKind, chain: Option<ReentrancyId>, member: QueuedCall) -> Self {
         Self {
             kind,
@@ -42,7 +42,7 @@ impl QueuePlace {
 /// The waiting places of one actor.
 #[derive(Debug, Default)]
 pub(super) struct CallQueue {
-    places: VecDeque<QueuePlace>,
+    groups: VecDeque<CallGroup>,
     /// Members of all places.
     waiting: usize,
 }
@@ -50,7 +50,7 @@ pub(super) struct CallQueue {
 impl CallQueue {
     pub(super) const fn new() -> Self {
         Self {
-            places: VecDeque::new(),
+            groups: VecDeque::new(),
             waiting: 0,
         }
     }
@@ -61,93 +61,93 @@ impl CallQueue {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.groups.is_empty()
     }
 
     /// The place where a call of `chain` joins, and how many calls it has.
     pub(super) fn find_chain(&self, chain: &ReentrancyId) -> Option<(usize, usize)> {
-        let at = self
-            .places
+        let index = self
+            .groups
             .iter()
-            .position(|place| place.chain.as_ref() == Some(chain))?;
-        Some((at, self.places[at].members.len()))
+            .position(|group| group.chain.as_ref() == Some(chain))?;
+        Some((index, self.groups[index].members.len()))
     }
 
-    /// Joins the place at `at`; returns how many calls are before it.
-    pub(super) fn join(&mut self, at: usize, member: QueuedCall) -> usize {
-        let before = self
-            .places
+    /// Joins the place at `index`; returns how many calls are before it.
+    pub(super) fn join(&mut self, index: usize, member: QueuedCall) -> usize {
+        let calls_ahead = self
+            .groups
             .iter()
-            .take(at + 1)
-            .map(|place| place.members.len())
+            .take(index + 1)
+            .map(|group| group.members.len())
             .sum();
-        self.places[at].members.push(member);
+        self.groups[index].members.push(member);
         self.waiting += 1;
-        before
+        calls_ahead
     }
 
     /// Adds a place at the end; returns how many calls are before it.
-    pub(super) fn push_back(&mut self, place: QueuePlace) -> usize {
-        let before = self.waiting;
-        self.waiting += place.members.len();
-        self.places.push_back(place);
-        before
+    pub(super) fn push_back(&mut self, group: CallGroup) -> usize {
+        let calls_ahead = self.waiting;
+        self.waiting += group.members.len();
+        self.groups.push_back(group);
+        calls_ahead
     }
 
     /// Puts a call that must run again before all others. If calls of its chain are at the front,
     /// it joins them.
-    pub(super) fn push_front(&mut self, place: QueuePlace) {
-        self.waiting += place.members.len();
-        if let Some(front) = self.places.front_mut()
-            && place.chain.is_some()
-            && front.chain == place.chain
+    pub(super) fn push_front(&mut self, group: CallGroup) {
+        self.waiting += group.members.len();
+        if let Some(front) = self.groups.front_mut()
+            && group.chain.is_some()
+            && front.chain == group.chain
         {
-            front.members.extend(place.members);
+            front.members.extend(group.members);
             return;
         }
-        self.places.push_front(place);
+        self.groups.push_front(group);
     }
 
-    pub(super) fn pop_front(&mut self) -> Option<QueuePlace> {
-        let place = self.places.pop_front()?;
-        self.waiting -= place.members.len();
-        Some(place)
+    pub(super) fn pop_front(&mut self) -> Option<CallGroup> {
+        let group = self.groups.pop_front()?;
+        self.waiting -= group.members.len();
+        Some(group)
     }
 
     /// Removes the place that has this call; the others keep their order.
-    pub(super) fn take_place_of(&mut self, call: CallId) -> Option<QueuePlace> {
-        let at = self
-            .places
+    pub(super) fn take_group(&mut self, call: CallId) -> Option<CallGroup> {
+        let index = self
+            .groups
             .iter()
-            .position(|place| place.members.iter().any(|member| member.call == call))?;
-        let place = self.places.remove(at)?;
-        self.waiting -= place.members.len();
-        Some(place)
+            .position(|group| group.members.iter().any(|member| member.call == call))?;
+        let group = self.groups.remove(index)?;
+        self.waiting -= group.members.len();
+        Some(group)
     }
 
     /// Removes one call; the others keep their order. False: it does not wait here.
     pub(super) fn remove(&mut self, call: CallId) -> bool {
-        let found = self.places.iter().enumerate().find_map(|(at, place)| {
-            place
+        let found = self.groups.iter().enumerate().find_map(|(index, group)| {
+            group
                 .members
                 .iter()
                 .position(|member| member.call == call)
-                .map(|member| (at, member))
+                .map(|member| (index, member))
         });
-        let Some((at, member)) = found else {
+        let Some((index, member)) = found else {
             return false;
         };
-        self.places[at].members.remove(member);
+        self.groups[index].members.remove(member);
         self.waiting -= 1;
-        if self.places[at].members.is_empty() {
-            self.places.remove(at);
+        if self.groups[index].members.is_empty() {
+            self.groups.remove(index);
         }
         true
     }
 
     /// Removes all places.
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = QueuePlace> + '_ {
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = CallGroup> + '_ {
         self.waiting = 0;
-        self.places.drain(..)
+        self.groups.drain(..)
     }
 }

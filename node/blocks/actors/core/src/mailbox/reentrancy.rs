@@ -42,12 +42,12 @@ impl ReentrancyPolicy {
     }
 
     /// The chain that a call belongs to under this setting. An empty id counts as none.
-    pub(super) fn chain_of<'a>(
+    pub(super) fn effective_chain<'a>(
         &self,
         kind: TurnKind,
-        given: Option<&'a ReentrancyId>,
+        chain: Option<&'a ReentrancyId>,
     ) -> Option<&'a ReentrancyId> {
-        given.filter(|id| self.applies_to(kind) && !id.as_str().is_empty())
+        chain.filter(|id| self.applies_to(kind) && !id.as_str().is_empty())
     }
 
     /// Whether turns of this kind belong to a call chain at all.
@@ -89,7 +89,7 @@ impl LockHolder {
     }
 
     /// Whether a call of `chain` belongs to this turn.
-    pub(super) fn is_of(&self, chain: &ReentrancyId) -> bool {
+    pub(super) fn has_chain(&self, chain: &ReentrancyId) -> bool {
         self.chain.as_ref() == Some(chain)
     }
 }

@@ -13,7 +13,7 @@ use super::queue::CallQueue;
 use super::reentrancy::LockHolder;
 use super::turn::{MailboxTypeConfig, TurnKind};
 use crate::activation::ActivationLife;
-use crate::table::OfActor;
+use crate::table::HasActorKey;
 
 #[derive(Debug)]
 pub(super) struct MailboxSlot {
@@ -74,7 +74,7 @@ pub(super) struct SupersededTurn {
     pub(super) chain: Option<ReentrancyId>,
 }
 
-impl OfActor for MailboxSlot {
+impl HasActorKey for MailboxSlot {
     fn actor(&self) -> &ActorKey {
         &self.actor
     }

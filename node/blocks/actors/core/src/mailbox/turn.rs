@@ -154,7 +154,7 @@ pub struct TurnRequest<'a> {
     pub config: MailboxTypeConfig,
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TurnAdmission {
     /// Run it at once, then call `finish`.
@@ -208,10 +208,10 @@ pub enum TurnEnd {
     Cut,
 }
 
-/// How a write that was reported with `write_started` ended.
+/// How a write that was reported with `begin_write` ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// The write was applied, or refused for its content; the app got the answer.
+    /// The write was applied, or refused for its content; the app got the response.
     Definite,
     /// The write may have been applied or not. It cannot be applied later.
     Unknown,
@@ -239,7 +239,7 @@ pub enum MailboxEffect {
 /// allocated.
 pub type MailboxEffects = SmallVec<[MailboxEffect; 1]>;
 
-/// A turn that ends an activation: send `DELETE` to its host, wait for the answer, `finish` the
+/// A turn that ends an activation: send `DELETE` to its host, wait for the response, `finish` the
 /// turn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeactivationTurn {

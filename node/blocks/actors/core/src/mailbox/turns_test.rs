@@ -597,7 +597,7 @@ fn an_activation_that_never_reached_an_app_ends_without_a_deactivation() {
     let a = cat("a");
     let turn = started(call(&mut table, &a, 1)).turn;
     assert!(table.finish(T, turn, TurnEnd::NotDispatched).is_empty());
-    assert_eq!(table.activation_of(&a), None);
+    assert_eq!(table.activation_number(&a), None);
     assert_eq!(table.counts(), MailboxCounts::default());
     assert_eq!(started(call(&mut table, &a, 2)).activation, Activation(2));
 }
@@ -620,13 +620,13 @@ fn an_unresolved_write_keeps_the_next_turn_waiting_but_not_a_nested_entry() {
     let mut table = table();
     let a = cat("a");
     let outer = started(call_in(&mut table, &a, 1, "x"));
-    table.write_started(&a).unwrap();
+    table.begin_write(&a).unwrap();
     let inner = started(call_in(&mut table, &a, 2, "x"));
     queued(call_in(&mut table, &a, 3, "y"));
     assert!(table.finish(T, inner.turn, TurnEnd::Done).is_empty());
     assert!(table.finish(T, outer.turn, TurnEnd::Done).is_empty());
     assert_eq!(
-        one_start(table.write_resolved(T, &a, WriteOutcome::Definite)).0,
+        one_start(table.resolve_write(T, &a, WriteOutcome::Definite)).0,
         3
     );
 }
@@ -640,8 +640,8 @@ fn a_write_without_a_known_outcome_ends_the_activation_after_its_turn() {
         let mut table = table();
         let a = cat("a");
         let turn = started(call(&mut table, &a, 1)).turn;
-        table.write_started(&a).unwrap();
-        assert!(table.write_resolved(T, &a, outcome).is_empty());
+        table.begin_write(&a).unwrap();
+        assert!(table.resolve_write(T, &a, outcome).is_empty());
         assert_eq!(
             one_deactivation(table.finish(T, turn, TurnEnd::Done)).reason,
             reason
@@ -654,20 +654,16 @@ fn a_doubtful_write_ends_the_activation_but_only_when_the_log_has_answered() {
     let mut table = table();
     let a = cat("a");
     let turn = started(call(&mut table, &a, 1)).turn;
-    table.write_started(&a).unwrap();
-    table.write_started(&a).unwrap();
-    assert!(
-        table
-            .write_resolved(T, &a, WriteOutcome::Unknown)
-            .is_empty()
-    );
+    table.begin_write(&a).unwrap();
+    table.begin_write(&a).unwrap();
+    assert!(table.resolve_write(T, &a, WriteOutcome::Unknown).is_empty());
     assert!(table.finish(T, turn, TurnEnd::Done).is_empty());
     assert_eq!(
         table.expire(Instant(1_000_000), 1),
         [],
         "a deactivation is a turn and waits too"
     );
-    let deactivation = one_deactivation(table.write_resolved(T, &a, WriteOutcome::Definite));
+    let deactivation = one_deactivation(table.resolve_write(T, &a, WriteOutcome::Definite));
     assert_eq!(deactivation.reason, EndReason::WriteUnknown);
 }
 
@@ -676,8 +672,8 @@ fn a_nested_call_of_a_fenced_activation_is_refused() {
     let mut table = table();
     let a = cat("a");
     started(call_in(&mut table, &a, 1, "x"));
-    table.write_started(&a).unwrap();
-    table.write_resolved(T, &a, WriteOutcome::Fenced);
+    table.begin_write(&a).unwrap();
+    table.resolve_write(T, &a, WriteOutcome::Fenced);
     assert_eq!(
         refused(call_in(&mut table, &a, 2, "x")),
         TurnRefusal::Superseded
@@ -689,18 +685,18 @@ fn a_nested_call_of_a_fenced_activation_is_refused() {
 fn a_write_of_an_actor_that_is_not_active_keeps_its_first_turn_waiting() {
     let mut table = table();
     let a = cat("a");
-    table.write_started(&a).unwrap();
+    table.begin_write(&a).unwrap();
     queued(call(&mut table, &a, 1));
-    let (_, start) = one_start(table.write_resolved(T, &a, WriteOutcome::Unknown));
+    let (_, start) = one_start(table.resolve_write(T, &a, WriteOutcome::Unknown));
     assert!(start.opens);
     assert!(
         table
-            .write_resolved(T, &a, WriteOutcome::Definite)
+            .resolve_write(T, &a, WriteOutcome::Definite)
             .is_empty(),
         "one report too many is ignored"
     );
-    table.write_started(&cat("b")).unwrap();
-    table.write_resolved(T, &cat("b"), WriteOutcome::Definite);
+    table.begin_write(&cat("b")).unwrap();
+    table.resolve_write(T, &cat("b"), WriteOutcome::Definite);
     assert_eq!(table.slots.len(), 1, "nothing is left of it");
 }
 
@@ -711,12 +707,12 @@ fn an_instance_that_is_gone_begins_no_write_and_its_last_write_is_still_waited_f
     let turn = started(call(&mut table, &a, 1)).turn;
     table.finish(T, turn, TurnEnd::Done);
     let exclusive = started(ask(&mut table, &a, 2, RequestKind::Exclusive, PLAIN));
-    table.write_started(&a).unwrap();
-    assert!(table.may_write(&a, Activation(1)) && table.awaits_write(&a));
+    table.begin_write(&a).unwrap();
+    assert!(table.may_write(&a, Activation(1)) && table.has_unresolved_write(&a));
     table.close_writes(&a, Activation(1));
     assert!(!table.may_write(&a, Activation(1)) && table.is_current(&a, Activation(1)));
-    table.write_resolved(T, &a, WriteOutcome::Definite);
-    assert!(!table.awaits_write(&a));
+    table.resolve_write(T, &a, WriteOutcome::Definite);
+    assert!(!table.has_unresolved_write(&a));
     table.finish(T, exclusive.turn, TurnEnd::Done);
     started(call(&mut table, &a, 3));
     assert!(
@@ -778,7 +774,7 @@ fn an_exclusive_turn_that_could_not_reach_the_app_leaves_the_activation() {
             .finish(T, exclusive, TurnEnd::NotDispatched)
             .is_empty()
     );
-    assert_eq!(table.activation_of(&a), Some(Activation(1)));
+    assert_eq!(table.activation_number(&a), Some(Activation(1)));
     let exclusive = started(ask(&mut table, &a, 3, RequestKind::Exclusive, PLAIN)).turn;
     assert_eq!(
         one_deactivation(table.finish(T, exclusive, TurnEnd::Lost)).reason,
@@ -983,7 +979,7 @@ fn a_resumed_table_starts_the_waiting_calls() {
 fn a_drain_waits_for_writes_under_way() {
     let mut table = table();
     let a = cat("a");
-    table.write_started(&a).unwrap();
+    table.begin_write(&a).unwrap();
     assert_eq!(
         table.quiesce(),
         DrainProgress::Running {
@@ -993,7 +989,7 @@ fn a_drain_waits_for_writes_under_way() {
     );
     assert_eq!(
         table
-            .write_resolved(T, &a, WriteOutcome::Definite)
+            .resolve_write(T, &a, WriteOutcome::Definite)
             .as_slice(),
         [MailboxEffect::Drained]
     );
@@ -1027,7 +1023,7 @@ fn when_the_epoch_is_over_waiting_calls_are_returned_and_running_turns_no_longer
         TurnRefusal::EpochOver
     );
     assert_eq!(refused(call(&mut table, &a, 4)), TurnRefusal::EpochOver);
-    assert_eq!(table.write_started(&a), Err(TurnRefusal::EpochOver));
+    assert_eq!(table.begin_write(&a), Err(TurnRefusal::EpochOver));
     assert_eq!(table.resume(T), []);
     assert_eq!(refused(call(&mut table, &a, 5)), TurnRefusal::EpochOver);
 }
@@ -1088,7 +1084,7 @@ fn only_activations_at_rest_can_be_moved_at_once_and_the_table_is_searched_part_
     }
     let (mut found, mut next) = (Vec::new(), Some(0));
     while let Some(from) = next {
-        let (part, rest) = table.at_rest(from, 3);
+        let (part, rest) = table.find_at_rest(from, 3);
         assert!(part.len() <= 3);
         found.extend(part);
         next = rest;

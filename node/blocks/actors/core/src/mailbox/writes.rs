@@ -7,7 +7,7 @@
 //!
 //! If the outcome of a write stays unknown, the activation ends, because the app's cached state may
 //! differ from what is stored. No turn starts until each write has its
-//! [`Mailboxes::write_resolved`]. If the log never answers, this node does not lead any more, and
+//! [`Mailboxes::resolve_write`]. If the log never answers, this node does not lead any more, and
 //! `end_all` follows.
 
 use callboard_types::{Activation, ActorKey};
@@ -17,13 +17,13 @@ use super::{EpochPhase, MailboxEffects, MailboxTypeConfig, Mailboxes, TurnRefusa
 use crate::activation::{ActivationLife, EndReason};
 
 impl Mailboxes {
-    /// A command of the actor is about to be proposed. Each is followed by one `write_resolved`.
+    /// A command of the actor is about to be proposed. Each is followed by one `resolve_write`.
     ///
     /// # Errors
     ///
     /// The epoch is over, or the actor is not in the table and the table is full: the command must
     /// not be proposed.
-    pub fn write_started(&mut self, actor: &ActorKey) -> Result<(), TurnRefusal> {
+    pub fn begin_write(&mut self, actor: &ActorKey) -> Result<(), TurnRefusal> {
         let slot = self.slot_for(actor)?;
         self.slots[slot].work.unresolved += 1;
         self.counts.unresolved += 1;
@@ -33,13 +33,13 @@ impl Mailboxes {
     /// Whether the actor's activation of this number has not ended. A write of an earlier
     /// activation does not count: the actor may have another one by now.
     pub fn is_current(&self, actor: &ActorKey, activation: Activation) -> bool {
-        self.life_of(actor, activation).is_some()
+        self.find_activation(actor, activation).is_some()
     }
 
     /// Whether a write under this activation may begin: it is current, and its instance still
     /// exists.
     pub fn may_write(&self, actor: &ActorKey, activation: Activation) -> bool {
-        self.life_of(actor, activation)
+        self.find_activation(actor, activation)
             .is_some_and(|life| !life.closed)
     }
 
@@ -56,7 +56,7 @@ impl Mailboxes {
         }
     }
 
-    fn life_of(&self, actor: &ActorKey, activation: Activation) -> Option<ActivationLife> {
+    fn find_activation(&self, actor: &ActorKey, activation: Activation) -> Option<ActivationLife> {
         let slot = self.slots.find(actor)?;
         self.slots[slot]
             .life
@@ -64,14 +64,14 @@ impl Mailboxes {
     }
 
     /// Whether a command of the actor may still take effect.
-    pub fn awaits_write(&self, actor: &ActorKey) -> bool {
+    pub fn has_unresolved_write(&self, actor: &ActorKey) -> bool {
         self.slots
             .find(actor)
             .is_some_and(|slot| self.slots[slot].work.unresolved > 0)
     }
 
     /// A command cannot take effect any more: it was applied, refused, or dropped from the log.
-    pub fn write_resolved(
+    pub fn resolve_write(
         &mut self,
         now: Instant,
         actor: &ActorKey,
@@ -114,7 +114,7 @@ impl Mailboxes {
         if let Some(slot) = self.slots.find(actor)
             && let Some(life) = &mut self.slots[slot].life
         {
-            life.end_for(reason);
+            life.mark_ending(reason);
         }
     }
 }

@@ -204,14 +204,14 @@ fn the_name_counts_first_and_then_the_most_exact_rule() {
         ("none,latest", "Cat", "nap", "latest"),
     ] {
         assert_eq!(
-            MissedFirings::chosen(rules, actor_type, name).name(),
+            MissedFirings::resolve(rules, actor_type, name).name(),
             expected,
             "{rules} {actor_type} {name}"
         );
     }
-    assert!(are_rules(rules) && are_rules(""));
-    let long = format!("{}all", "Cat=all,".repeat(MAX_RULES));
+    assert!(is_valid_rule_list(rules) && is_valid_rule_list(""));
+    let long = format!("{}all", "Cat=all,".repeat(MAX_RULES_BYTES));
     for wrong in ["often", "Cat", "Cat=", "all,,none", long.as_str()] {
-        assert!(!are_rules(wrong), "{wrong}");
+        assert!(!is_valid_rule_list(wrong), "{wrong}");
     }
 }

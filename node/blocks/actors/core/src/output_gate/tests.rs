@@ -46,12 +46,12 @@ fn turns_that_end_during_a_commit_share_the_next_one() {
     let second = turn(&mut gate, &[(1, 2), (2, 2)]);
     assert_eq!(turn(&mut gate, &[(1, 3)]), second);
     assert_eq!(
-        (begin_commit(&mut gate), gate.get(&1), gate.fate(first)),
+        (begin_commit(&mut gate), gate.get(&1), gate.outcome(first)),
         (None, Some(&3), None)
     );
-    gate.committed();
+    gate.finish_commit();
     assert_eq!(
-        (gate.fate(first), gate.fate(second)),
+        (gate.outcome(first), gate.outcome(second)),
         (Some(CommitFate::Durable), None)
     );
     assert_eq!(begin_commit(&mut gate), Some(vec![(1, 3), (2, 2)]));
@@ -67,15 +67,15 @@ fn a_turn_may_write_what_fits_into_one_commit() {
         (vec![(1, 0), (2, 0), (3, 0)], fits),
         (vec![(2, 0), (3, 0), (4, 0)], too_large),
     ];
-    for (second, answer) in table {
+    for (second, response) in table {
         let mut gate = NumberGate::new(LIMITS);
         assert_eq!(
             (gate.begin_turn(), gate.hold(None, batch(&[(1, 10)]))),
             (Ok(()), fits)
         );
-        assert_eq!(gate.hold(None, batch(&second)), answer, "{second:?}");
+        assert_eq!(gate.hold(None, batch(&second)), response, "{second:?}");
         assert!(
-            answer.is_ok() || gate.values().count() == 1,
+            response.is_ok() || gate.values().count() == 1,
             "a refused write leaves nothing"
         );
     }
@@ -90,7 +90,7 @@ fn a_full_gate_takes_nothing_until_a_commit_has_ended() {
     assert_eq!(gate.begin_turn(), Err(GateRefusal::Full));
     assert_eq!(gate.hold(None, batch(&[(9, 1)])), Err(GateRefusal::Full));
     assert_eq!(begin_commit(&mut gate), Some(vec![(0, 20)]));
-    gate.committed();
+    gate.finish_commit();
     assert_eq!(
         (gate.begin_turn(), gate.begin_turn()),
         (Ok(()), Err(GateRefusal::Closed))
@@ -107,7 +107,7 @@ fn a_write_that_is_sent_twice_is_held_once() {
     );
     gate.keep_turn();
     assert!(begin_commit(&mut gate).is_some());
-    gate.committed();
+    gate.finish_commit();
     assert_eq!(
         gate.hold(number(5), batch(&[(1, 1)])),
         Ok(HeldWrite::InTurn)
@@ -135,7 +135,7 @@ fn a_failed_commit_fails_the_running_turn() {
     assert_eq!(gate.hold(None, batch(&[(1, 2)])), Err(GateRefusal::Closed));
     let running = gate.keep_turn();
     assert_eq!(
-        [gate.fate(first), gate.fate(running)],
+        [gate.outcome(first), gate.outcome(running)],
         [Some(CommitFate::Failed); 2]
     );
     assert!(gate.retire());
@@ -147,21 +147,21 @@ fn a_gate_retires_only_after_its_commits() {
     let mut gate = NumberGate::new(LIMITS);
     turn(&mut gate, &[(1, 1)]);
     assert!(!gate.retire() && begin_commit(&mut gate).is_some() && !gate.retire());
-    gate.committed();
+    gate.finish_commit();
     assert!(gate.retire());
     assert_eq!(gate.hold(None, batch(&[(1, 2)])), Err(GateRefusal::Retired));
 }
 
 proptest! {
-    /// `states` has the state after each ended turn. The disk always has one of them, and an answer
-    /// is released only when the disk has the state of its turn or a later one.
+    /// `states` has the state after each ended turn. The disk always has one of them, and a
+    /// response is released only when the disk has the state of its turn or a later one.
     #[test]
     fn the_disk_has_whole_turns_and_all_that_was_answered(
         steps in prop::collection::vec((0..40_u8, 0..5_u8, 0..12_usize), 0..120),
     ) {
         let mut gate = NumberGate::new(LIMITS);
         let (mut disk, mut seen) = (BTreeMap::<u8, usize>::new(), BTreeMap::<u8, usize>::new());
-        let (mut states, mut answers) = (vec![disk.clone()], Vec::new());
+        let (mut states, mut responses) = (vec![disk.clone()], Vec::new());
         let (mut in_flight, mut is_closed) = (None, false);
         for (step, key, value) in steps {
             let mut ended = None;
@@ -184,7 +184,7 @@ proptest! {
                 }
                 33..38 => {
                     disk.extend(in_flight.take().unwrap_or_default());
-                    gate.committed();
+                    gate.finish_commit();
                 }
                 38 => {
                     gate.discard_turn();
@@ -196,13 +196,13 @@ proptest! {
                 }
             }
             if let Some(commit) = ended {
-                answers.push((commit, states.len()));
+                responses.push((commit, states.len()));
                 states.push(seen.clone());
             }
             prop_assert!(states.contains(&disk) && gate.ended.len() <= MAX_BATCHES);
             prop_assert!(is_closed || gate.get(&key).or(disk.get(&key)) == seen.get(&key));
-            for (commit, state) in &answers {
-                prop_assert!(gate.fate(*commit) != Some(CommitFate::Durable) || states[*state..].contains(&disk));
+            for (commit, state) in &responses {
+                prop_assert!(gate.outcome(*commit) != Some(CommitFate::Durable) || states[*state..].contains(&disk));
             }
         }
     }

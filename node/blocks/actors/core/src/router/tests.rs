@@ -7,7 +7,7 @@ use super::*;
 const LIMITS: RouteLimits = RouteLimits {
     retry_for: Duration::from_secs(15),
     host_wait: Duration::from_secs(5),
-    longest: Duration::from_secs(55),
+    max_age: Duration::from_secs(55),
 };
 
 fn at(millis: u64) -> Instant {
@@ -23,7 +23,7 @@ fn gives_up(deadline: Option<u64>, failure: RouteFailure) -> u64 {
     let mut route = route(deadline);
     let mut attempts = (0..).step_by(10);
     attempts
-        .find(|now| route.failed(failure, at(*now), at(*now)) == RetryDecision::TimeUp)
+        .find(|now| route.on_failure(failure, at(*now), at(*now)) == RetryDecision::TimeUp)
         .expect("it gives up")
 }
 
@@ -53,7 +53,7 @@ fn a_call_without_an_effect_is_tried_until_its_time_is_over() {
 #[test]
 fn a_call_that_was_refused_or_may_have_had_an_effect_is_never_tried_again() {
     assert_eq!(
-        route(Some(30_000)).failed(RouteFailure::Final, at(0), at(1)),
+        route(Some(30_000)).on_failure(RouteFailure::Final, at(0), at(1)),
         RetryDecision::Final
     );
 }
@@ -62,19 +62,19 @@ fn a_call_that_was_refused_or_may_have_had_an_effect_is_never_tried_again() {
 fn a_turn_that_a_move_cut_off_runs_again_even_after_a_long_time() {
     let mut route = route(None);
     assert_eq!(
-        route.failed(RouteFailure::Unreachable, at(0), at(1)),
+        route.on_failure(RouteFailure::Unreachable, at(0), at(1)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::Cut, at(39_900), at(40_000)),
+        route.on_failure(RouteFailure::Cut, at(39_900), at(40_000)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::Unreachable, at(40_010), at(54_999)),
+        route.on_failure(RouteFailure::Unreachable, at(40_010), at(54_999)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::Unreachable, at(55_000), at(55_000)),
+        route.on_failure(RouteFailure::Unreachable, at(55_000), at(55_000)),
         RetryDecision::TimeUp,
         "the longest time for a call"
     );
@@ -84,21 +84,21 @@ fn a_turn_that_a_move_cut_off_runs_again_even_after_a_long_time() {
 fn a_wait_in_a_mailbox_is_not_a_failure() {
     let mut route = route(None);
     assert_eq!(
-        route.failed(RouteFailure::NotOwner, at(0), at(1)),
+        route.on_failure(RouteFailure::NotOwner, at(0), at(1)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::NotOwner, at(11), at(20_000)),
+        route.on_failure(RouteFailure::NotOwner, at(11), at(20_000)),
         RetryDecision::Retry,
         "it waited its turn for 20 s"
     );
     // But a node that does not answer is a failure: it does not reset the time.
     assert_eq!(
-        route.failed(RouteFailure::Unreachable, at(20_010), at(28_000)),
+        route.on_failure(RouteFailure::Unreachable, at(20_010), at(28_000)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::Unreachable, at(28_020), at(36_000)),
+        route.on_failure(RouteFailure::Unreachable, at(28_020), at(36_000)),
         RetryDecision::TimeUp
     );
 }
@@ -107,19 +107,19 @@ fn a_wait_in_a_mailbox_is_not_a_failure() {
 fn after_a_host_was_found_the_wait_for_a_host_begins_again() {
     let mut route = route(None);
     assert_eq!(
-        route.failed(RouteFailure::NoHost, at(0), at(0)),
+        route.on_failure(RouteFailure::NoHost, at(0), at(0)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::NotOwner, at(4_000), at(4_001)),
+        route.on_failure(RouteFailure::NotOwner, at(4_000), at(4_001)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::NoHost, at(6_000), at(6_001)),
+        route.on_failure(RouteFailure::NoHost, at(6_000), at(6_001)),
         RetryDecision::Retry
     );
     assert_eq!(
-        route.failed(RouteFailure::NoHost, at(11_001), at(11_001)),
+        route.on_failure(RouteFailure::NoHost, at(11_001), at(11_001)),
         RetryDecision::TimeUp
     );
 }
@@ -138,7 +138,7 @@ fn a_host_that_restarts_is_waited_for_longer() {
         let ended = (0..).step_by(10).find(|now| {
             let restarts = (known..forgotten).contains(now);
             route.set_host_wait(LIMITS.host_wait * if restarts { 2 } else { 1 });
-            route.failed(RouteFailure::NoHost, at(*now), at(*now)) == RetryDecision::TimeUp
+            route.on_failure(RouteFailure::NoHost, at(*now), at(*now)) == RetryDecision::TimeUp
         });
         assert_eq!(ended, Some(given_up), "{known} {forgotten}");
     }
@@ -153,7 +153,8 @@ fn a_call_to_an_app_that_takes_seconds_to_fail_each_attempt_is_given_up() {
     ] {
         let mut route = route(deadline);
         let ended = (1..).map(|attempt: u64| attempt * took).find(|now| {
-            route.failed(RouteFailure::AppAway, at(now - took), at(*now)) == RetryDecision::TimeUp
+            route.on_failure(RouteFailure::AppAway, at(now - took), at(*now))
+                == RetryDecision::TimeUp
         });
         assert_eq!(ended, Some(given_up), "{took} {deadline:?}");
     }
@@ -171,7 +172,7 @@ proptest! {
                 [RouteFailure::NotOwner, RouteFailure::Unreachable, RouteFailure::Cut, RouteFailure::NoHost, RouteFailure::AppAway][kind];
             let began = now;
             now += millis;
-            match route.failed(failure, at(began), at(now)) {
+            match route.on_failure(failure, at(began), at(now)) {
                 RetryDecision::Retry => prop_assert!(now < deadline.unwrap_or(55_000)),
                 RetryDecision::TimeUp => return Ok(()),
                 RetryDecision::Final => panic!("{failure:?} had no effect"),

@@ -57,11 +57,11 @@ fn the_next_tick_is_queued_only_after_the_callback_and_late_ones_follow_back_to_
         (table.take_due(at(9), 10).len(), table.next_due()),
         (0, None)
     );
-    table.finished(&first);
+    table.finish_tick(&first);
     for (occurrence, due) in [(2, 1), (3, 2), (4, 3)] {
         let late = tick(&mut table, at(9));
         assert_eq!((late.occurrence, late.due), (occurrence, at(due)));
-        table.finished(&late);
+        table.finish_tick(&late);
     }
     assert!(table.is_empty());
     assert_eq!(table.next_due(), None);
@@ -75,7 +75,7 @@ fn a_timer_without_a_period_ends_after_its_tick() {
         .unwrap();
     let only = tick(&mut table, at(0));
     assert_eq!(table.len(), 1);
-    table.finished(&only);
+    table.finish_tick(&only);
     assert_eq!(table.len(), 0);
     assert!(!table.is_current(&only.actor, &only.name, only.instance, only.occurrence));
 }
@@ -89,7 +89,7 @@ fn the_ttl_ends_a_timer_before_a_tick_that_is_due_exactly_then() {
     let mut dues = Vec::new();
     while let Some(tick) = table.take_due(at(60), 1).pop() {
         dues.push(tick.due);
-        table.finished(&tick);
+        table.finish_tick(&tick);
     }
     assert_eq!(dues, [at(2), at(4)]);
 }
@@ -104,7 +104,7 @@ fn a_deletion_takes_effect_at_once() {
     assert!(table.is_current(&out.actor, &out.name, out.instance, out.occurrence));
     assert!(table.remove(&actor("a"), "n"));
     assert!(!table.is_current(&out.actor, &out.name, out.instance, out.occurrence));
-    table.finished(&out);
+    table.finish_tick(&out);
     assert_eq!(table.take_due(at(60), 10), []);
     assert!(!table.remove(&actor("a"), "n"));
 }
@@ -120,7 +120,7 @@ fn a_replaced_timer_starts_again_and_its_old_tick_no_longer_counts() {
         .put(&actor("a"), "n", request("10s", "1s", ""), at(1), at(1))
         .unwrap();
     assert!(!table.is_current(&old.actor, &old.name, old.instance, old.occurrence));
-    table.finished(&old);
+    table.finish_tick(&old);
     assert_eq!((table.len(), table.next_due()), (1, Some(at(11))));
     let new = tick(&mut table, at(11));
     assert_eq!(new.occurrence, 1);
@@ -186,7 +186,7 @@ fn an_ended_activation_loses_its_timers_and_no_others() {
     assert_eq!(table.remove_actor(&actor("a")), 2);
     assert_eq!((table.len(), table.remove_actor(&actor("a"))), (1, 0));
     for tick in &out {
-        table.finished(tick);
+        table.finish_tick(tick);
     }
     assert_eq!(tick(&mut table, at(0)).actor, actor("b"));
 }
@@ -311,7 +311,7 @@ proptest! {
                 TimerOp::Finish(which) => {
                     let tick = out.swap_remove(which.index(out.len()));
                     let current = table.is_current(&tick.actor, &tick.name, tick.instance, tick.occurrence);
-                    table.finished(&tick);
+                    table.finish_tick(&tick);
                     if current {
                         let key = (tick.actor.actor_id.parse().unwrap(), tick.name.parse().unwrap());
                         let timer = model.get_mut(&key).unwrap();
@@ -383,10 +383,10 @@ fn of_two_timers_on_two_nodes_the_one_that_was_created_last_counts() {
     new.put(&actor("a"), "t", request("1s", "1s", ""), at(0), at(5))
         .unwrap();
     let (of_old, of_new) = (tick(&mut old, at(9)), tick(&mut new, at(9)));
-    assert!(!new.gives_way(&of_old.actor, "t", of_old.instance) && new.len() == 1);
-    assert!(old.gives_way(&of_new.actor, "t", of_new.instance) && old.is_empty());
+    assert!(!new.yield_to_newer(&of_old.actor, "t", of_old.instance) && new.len() == 1);
+    assert!(old.yield_to_newer(&of_new.actor, "t", of_new.instance) && old.is_empty());
     assert!(
-        old.gives_way(&of_new.actor, "t", of_new.instance),
+        old.yield_to_newer(&of_new.actor, "t", of_new.instance),
         "without a timer of its own"
     );
 }

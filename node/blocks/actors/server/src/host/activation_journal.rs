@@ -25,14 +25,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use callboard_actors_core::fence::{ActivationFence, FenceLimits};
-use callboard_os::checked;
+use callboard_os::checksum;
 use callboard_types::ActorKey;
 use parking_lot::Mutex;
 
 /// The file is rewritten when it has more than twice as many lines as actors, plus this number.
-const SLACK: usize = 4_096;
+const REWRITE_SLACK_LINES: usize = 4_096;
 /// How many slots of the fence one step of a rewrite copies.
-const SLOTS_AT_A_TIME: usize = 64;
+const SLOTS_PER_STEP: usize = 64;
 /// Most lines have fewer bytes.
 const LINE_BYTES: usize = 128;
 
@@ -101,16 +101,20 @@ impl ActivationJournal {
         let is_private =
             std::fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0);
         let mut fence = ActivationFence::new(limits);
-        let Replayed {
+        let JournalReplay {
             mut lines,
-            is_whole,
+            is_intact,
         } = replay(&path, &text, &mut fence);
         let mut files = JournalFiles {
             path,
             current: None,
             next: None,
         };
-        if is_private && is_whole && !text.is_empty() && lines <= 2 * fence.len() + SLACK {
+        if is_private
+            && is_intact
+            && !text.is_empty()
+            && lines <= 2 * fence.len() + REWRITE_SLACK_LINES
+        {
             files.current = Some(OpenOptions::new().append(true).open(&files.path)?);
         } else {
             let mut rewrite = JournalRewrite::default();
@@ -174,7 +178,7 @@ impl ActivationJournal {
         let mut steps = self.queue.steps.lock();
         // A rewrite itself adds a line for each of its steps, even if all slots are free.
         if self.rewrite.is_none()
-            && self.lines > 2 * (fence.len() + fence.slots() / SLOTS_AT_A_TIME) + SLACK
+            && self.lines > 2 * (fence.len() + fence.slots() / SLOTS_PER_STEP) + REWRITE_SLACK_LINES
         {
             self.rewrite = Some(JournalRewrite::default());
             steps.push(JournalStep::Begin);
@@ -197,11 +201,11 @@ impl ActivationJournal {
 impl JournalRewrite {
     fn copy(&mut self, fence: &ActivationFence) -> JournalStep {
         let mut text = Vec::new();
-        for actor in fence.opened_in(self.slot..self.slot + SLOTS_AT_A_TIME) {
+        for actor in fence.opened_in(self.slot..self.slot + SLOTS_PER_STEP) {
             push_line(&mut text, b'+', actor);
             self.lines += 1;
         }
-        self.slot += SLOTS_AT_A_TIME;
+        self.slot += SLOTS_PER_STEP;
         JournalStep::Copy(text)
     }
 }
@@ -264,53 +268,53 @@ fn push_line(text: &mut Vec<u8>, sign: u8, actor: &ActorKey) {
     let names: [&str; 3] = [&actor.namespace, &actor.actor_type, &actor.actor_id];
     // Writing strings into memory cannot fail.
     let _ = serde_json::to_writer(&mut *text, &names);
-    checked::seal_from(text, start);
+    checksum::seal_from(text, start);
     text.push(b'\n');
 }
 
-struct Replayed {
+struct JournalReplay {
     lines: usize,
     /// Every line can be read, and the last one has its end.
-    is_whole: bool,
+    is_intact: bool,
 }
 
-fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> Replayed {
+fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> JournalReplay {
     // A crash can cut off the last line.
-    let (mut lines, mut damaged, mut is_cut) = (0, 0, false);
+    let (mut lines, mut corrupt_lines, mut is_truncated) = (0, 0, false);
     let mut last = ActorKey::new("", "", "");
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         lines += 1;
         let Some(line) = line.strip_suffix(b"\n") else {
-            is_cut = true;
+            is_truncated = true;
             continue;
         };
-        let Some((sign, actor)) = entry(line, &last) else {
-            damaged += 1;
+        let Some((sign, actor)) = parse_line(line, &last) else {
+            corrupt_lines += 1;
             continue;
         };
         last = actor.clone();
         match sign {
-            '+' => fence.list(actor),
-            _ => fence.unlist(&actor),
+            '+' => fence.add_leftover(actor),
+            _ => fence.remove_leftover(&actor),
         };
     }
-    if damaged > 0 {
+    if corrupt_lines > 0 {
         tracing::error!(
-            path = %path.display(), lines = damaged,
+            path = %path.display(), lines = corrupt_lines,
             "the activation journal is damaged: restart the app, since it may have old instances \
              of actors"
         );
     }
-    Replayed {
+    JournalReplay {
         lines,
-        is_whole: damaged == 0 && !is_cut,
+        is_intact: corrupt_lines == 0 && !is_truncated,
     }
 }
 
 /// Reads a line. Namespaces and types are few, so the actor shares them with the `last` one if they
 /// are equal.
-fn entry(text: &[u8], last: &ActorKey) -> Option<(char, ActorKey)> {
-    let text = checked::open(std::str::from_utf8(text).ok()?).ok()?;
+fn parse_line(text: &[u8], last: &ActorKey) -> Option<(char, ActorKey)> {
+    let text = checksum::open(std::str::from_utf8(text).ok()?).ok()?;
     let (sign, parts) = text.split_at_checked(1)?;
     let sign = sign
         .chars()
@@ -384,7 +388,7 @@ mod tests {
         let path = dir.path().join("opened");
         std::fs::write(
             &path,
-            checked::seal(r#"+["n","t","a"]"#) + "\n+[\"n\",\"t\",\"b",
+            checksum::seal(r#"+["n","t","a"]"#) + "\n+[\"n\",\"t\",\"b",
         )
         .expect("writes");
         let (mut journal, left) = open(&path);
@@ -432,18 +436,18 @@ mod tests {
         let (mut journal, mut fence) =
             ActivationJournal::open(path.clone(), FenceLimits::default()).expect("opens");
         let numbered = |number: usize| actor(&number.to_string());
-        for number in 0..4 * SLOTS_AT_A_TIME {
-            fence.list(numbered(number));
+        for number in 0..4 * SLOTS_PER_STEP {
+            fence.add_leftover(numbered(number));
             journal.add(&numbered(number), &fence);
         }
         // The next change begins a rewrite.
-        journal.lines = 2 * SLACK;
+        journal.lines = 2 * REWRITE_SLACK_LINES;
         for step in 0..8 {
             // As in the host, the fence frees the actor afterwards. The first one is in the slots
             // that its step copies.
             journal.remove(&numbered(step * 30), &fence);
-            fence.unlist(&numbered(step * 30));
-            fence.list(numbered(1_000 + step));
+            fence.remove_leftover(&numbered(step * 30));
+            fence.add_leftover(numbered(1_000 + step));
             journal.add(&numbered(1_000 + step), &fence);
             drop(journal.take_write());
             assert!(
@@ -451,7 +455,7 @@ mod tests {
                 "a rewrite has several steps"
             );
             let mut left = ActivationFence::new(FenceLimits::default());
-            assert!(replay(&path, &std::fs::read(&path).expect("reads"), &mut left).is_whole);
+            assert!(replay(&path, &std::fs::read(&path).expect("reads"), &mut left).is_intact);
             assert_eq!(
                 left.opened().collect::<HashSet<_>>(),
                 fence.opened().collect::<HashSet<_>>(),
@@ -459,7 +463,7 @@ mod tests {
             );
         }
         assert!(
-            journal.lines < SLACK && !path.with_extension("next").exists(),
+            journal.lines < REWRITE_SLACK_LINES && !path.with_extension("next").exists(),
             "the rewrite has ended"
         );
     }
@@ -472,7 +476,7 @@ mod tests {
         );
         let path = dir.path().join("opened");
         let (mut journal, _) = open(&path);
-        for round in 0..3 * SLACK {
+        for round in 0..3 * REWRITE_SLACK_LINES {
             journal.add(&actor(&round.to_string()), &fence);
             journal.remove(&actor(&round.to_string()), &fence);
         }
@@ -482,7 +486,7 @@ mod tests {
             .expect("reads")
             .lines()
             .count();
-        assert!(lines <= SLACK + 2, "{lines}");
+        assert!(lines <= REWRITE_SLACK_LINES + 2, "{lines}");
         journal.clear();
         drop(journal.take_write());
         assert_eq!(std::fs::read_to_string(&path).expect("reads"), "");

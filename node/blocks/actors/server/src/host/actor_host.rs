@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors_core::fence::{
-    ADOPTED_WITHIN, CarriedRead, SealReport, SessionId, TokenRenewal, WriteAnswer, WriteToken,
+    ADOPTION_TIMEOUT, CarriedRead, SealReport, SessionId, TokenRenewal, WriteResponse, WriteToken,
 };
 use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_app::{AppChannel, AppView, Error as AppError};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_dapr::actor_config::{ActorTypeConfig, HostedTypes};
-use callboard_os::memory_room::MemoryRoom;
+use callboard_os::memory_pressure::MemoryMonitor;
 use callboard_proto::Any;
 use callboard_telemetry::stats::CallStats;
 use callboard_telemetry::traces::repeated::RepeatedLine;
@@ -23,21 +23,21 @@ use http::{HeaderMap, Response};
 use tokio::sync::watch;
 
 use super::handlers::AppHandlers;
-use super::instances::{GONE_WITHIN, HostedInstances, LockedHostTable};
-use super::left_actors::LeftActors;
+use super::instances::{EXIT_DETECTION_TIMEOUT, HostedInstances, LockedHostTable};
+use super::left_actors::LeftoverActors;
 use super::removal::InstanceRemover;
 use super::timers::HostTimers;
 use crate::counters::HostCounters;
 use crate::protocol::handover::EpochSeal;
 
-static FAILED: RepeatedLine = RepeatedLine::new();
+static CALLBACK_FAILURE_LOG: RepeatedLine = RepeatedLine::new();
 
 /// Bounds of a host.
 #[derive(Debug, Clone)]
 pub struct HostLimits {
     /// How many timers the node keeps, of all actors together.
     pub timers: usize,
-    /// How long the host waits for the app's answer to a request of a turn.
+    /// How long the host waits for the app's response to a request of a turn.
     pub turn: Duration,
     /// How long a handler may still run after the host has lost its request.
     pub orphan_timeout: Duration,
@@ -52,7 +52,7 @@ pub struct ActorHost {
 pub(super) struct ActorHostInner {
     pub instances: Arc<HostedInstances>,
     pub remover: Arc<InstanceRemover>,
-    pub memory: MemoryRoom,
+    pub memory: MemoryMonitor,
     pub counters: HostCounters,
     pub node: NodeId,
     pub timers: HostTimers,
@@ -60,18 +60,18 @@ pub(super) struct ActorHostInner {
 }
 
 impl ActorHost {
-    /// Starts the host. `left` lists actors whose instances the app may still hold from before a
-    /// restart. These instances are removed before they are used.
+    /// Starts the host. `leftovers` lists actors whose instances the app may still hold from before
+    /// a restart. These instances are removed before they are used.
     pub fn start(
         app: AppChannel,
-        left: LeftActors,
+        leftovers: LeftoverActors,
         node: NodeId,
         limits: HostLimits,
         tasks: Tasks,
     ) -> Self {
         let instances = Arc::new(HostedInstances::new(
             app,
-            left,
+            leftovers,
             limits.turn,
             limits.orphan_timeout,
         ));
@@ -81,7 +81,7 @@ impl ActorHost {
             counters.clone(),
             tasks.clone(),
         ));
-        let (memory, timers) = (MemoryRoom::watch(&tasks), HostTimers::new(limits.timers));
+        let (memory, timers) = (MemoryMonitor::watch(&tasks), HostTimers::new(limits.timers));
         tasks.spawn(
             TaskKind::Service,
             "host-removals",
@@ -104,7 +104,7 @@ impl ActorHost {
         &self.inner.remover
     }
 
-    /// How long the host waits for the app's answer to a request of a turn.
+    /// How long the host waits for the app's response to a request of a turn.
     pub(crate) fn turn_limit(&self) -> Duration {
         self.inner.instances.turn_limit
     }
@@ -139,8 +139,8 @@ impl ActorHost {
     }
 
     /// Why the app cannot be asked for its types, if this node has an app.
-    pub(crate) fn absence(&self) -> Option<String> {
-        self.inner.instances.app.absence()
+    pub(crate) fn unavailable_reason(&self) -> Option<String> {
+        self.inner.instances.app.unavailable_reason()
     }
 
     /// The types that the app hosts. `None` while it hosts nothing: it has not been reached, or is
@@ -151,9 +151,9 @@ impl ActorHost {
 
     /// Asks the app for its types again, because a type was called that no app hosts. The app may
     /// have begun to host it a moment ago.
-    pub(crate) fn missing_type(&self) {
+    pub(crate) fn report_missing_type(&self) {
         if self.inner.instances.view.borrow().hosted.is_some() {
-            self.inner.instances.app.miss_type();
+            self.inner.instances.app.report_missing_type();
         }
     }
 
@@ -182,7 +182,7 @@ impl ActorHost {
         headers: HeaderMap,
     ) -> Result<Response<Bytes>, AppError> {
         let app = &self.inner.instances.app;
-        if !app.is_to(app_id) {
+        if !app.is_for_app(app_id) {
             return Err(AppError::NotInitialized);
         }
         let (limit, before) = (self.inner.instances.turn_limit, self.app().borrow().clone());
@@ -190,11 +190,19 @@ impl ActorHost {
         let work =
             async move { tokio::time::timeout(limit, app.run_job(&job, data, headers)).await };
         // Like a turn, the job goes on if its caller leaves.
-        match self.inner.tasks.carry("job", work).until_stop().await {
-            Ok(Err(AppError::Lost(why))) => Err(silent_or_gone(why, &before, self.app()).await),
-            Ok(answer) => {
-                report_failure("job", &name, &answer);
-                answer
+        match self
+            .inner
+            .tasks
+            .run_to_completion("job", work)
+            .until_stop()
+            .await
+        {
+            Ok(Err(AppError::Lost(reason))) => {
+                Err(classify_lost_connection(reason, &before, self.app()).await)
+            }
+            Ok(response) => {
+                report_failure("job", &name, &response);
+                response
             }
             Err(_elapsed) => Err(AppError::TimedOut(format!(
                 "no answer within {} s",
@@ -204,8 +212,8 @@ impl ActorHost {
     }
 
     /// How many actors of each type are active in the app.
-    pub(crate) fn active(&self) -> BTreeMap<Arc<str>, usize> {
-        self.table().fence.live()
+    pub(crate) fn active_counts(&self) -> BTreeMap<Arc<str>, usize> {
+        self.table().fence.live_counts()
     }
 
     /// Whether the actor has a valid activation in the app.
@@ -232,7 +240,7 @@ impl ActorHost {
     /// The number of the actor's instance in the app. Each new instance of the actor gets another
     /// one.
     pub(crate) fn instance(&self, actor: &ActorKey) -> Option<u64> {
-        self.table().fence.life(actor)
+        self.table().fence.instance_number(actor)
     }
 
     /// Whether the actor's instance is from before the start of this process. Such an instance has
@@ -245,7 +253,10 @@ impl ActorHost {
     /// The caller must hold the actor's [`WriteLock`](super::write_lock::WriteLock).
     pub(crate) fn write_token(&self, actor: &ActorKey) -> (WriteToken, Option<u64>) {
         let mut table = self.table();
-        (table.fence.token_for_write(actor), table.fence.life(actor))
+        (
+            table.fence.token_for_write(actor),
+            table.fence.instance_number(actor),
+        )
     }
 
     /// Like [`Self::write_token`], if the actor still has this instance and that has got a token
@@ -257,7 +268,7 @@ impl ActorHost {
         former: FencingToken,
     ) -> Option<(FencingToken, WriteNumber)> {
         let mut table = self.table();
-        if table.fence.life(actor) != instance {
+        if table.fence.instance_number(actor) != instance {
             return None;
         }
         match table.fence.token_for_write(actor) {
@@ -267,13 +278,13 @@ impl ActorHost {
     }
 
     /// The write that got this token has ended. The caller still holds the lock.
-    pub(crate) fn write_answered(
+    pub(crate) fn finish_write(
         &self,
         actor: &ActorKey,
         token: FencingToken,
-        answer: WriteAnswer,
+        response: WriteResponse,
     ) {
-        self.table().fence.write_answered(actor, token, answer);
+        self.table().fence.finish_write(actor, token, response);
     }
 
     /// Answers a read of the app from the state that has come with the running turn, if that is
@@ -284,7 +295,7 @@ impl ActorHost {
             .fence
             .read_carried(clock::monotonic(), actor, key);
         if read != CarriedRead::AskOwner {
-            self.inner.counters.carried_read();
+            self.inner.counters.record_carried_read();
         }
         read
     }
@@ -295,9 +306,9 @@ impl ActorHost {
     pub(crate) fn seal(&self, seal: &EpochSeal) -> SealReport {
         let mut table = self.table();
         if seal.change == OwnershipChange::Planned {
-            table.adopted_by.insert(
+            table.adoption_deadlines.insert(
                 seal.partition,
-                clock::monotonic().saturating_add(ADOPTED_WITHIN),
+                clock::monotonic().saturating_add(ADOPTION_TIMEOUT),
             );
         }
         let mut report = table.fence.succeed(
@@ -322,19 +333,19 @@ impl ActorHost {
 
     /// Gives an instance a token of the next owner. Returns false if the instance does not exist
     /// any more or cannot continue; the owner then opens another one.
-    pub(crate) fn retoken(
+    pub(crate) fn renew_token(
         &self,
         actor: &ActorKey,
         renewal: TokenRenewal,
         session: Option<SessionId>,
     ) -> bool {
-        self.table().fence.retoken(actor, renewal, session)
+        self.table().fence.renew_token(actor, renewal, session)
     }
 
     /// Marks the instances of an expired session or lease as doubtful, because the owner may have
     /// run their actors on another host since. They are removed before they are used again. Returns
     /// how many there are.
-    pub(crate) fn lapsed(&self, session: SessionId, partition: Option<PartitionId>) -> usize {
+    pub(crate) fn mark_lapsed(&self, session: SessionId, partition: Option<PartitionId>) -> usize {
         self.table().fence.mark_lapsed(session, partition)
     }
 
@@ -356,17 +367,19 @@ impl ActorHost {
 
 /// The error for a broken connection: `Lost` if the app has ended, `Silent` if it still runs.
 /// `before`: the app's state when it was called.
-pub(super) async fn silent_or_gone(
-    why: String,
+pub(super) async fn classify_lost_connection(
+    reason: String,
     before: &AppView,
     mut app: watch::Receiver<AppView>,
 ) -> AppError {
     let ended = app.wait_for(|now| !now.is_same_process(before));
-    let lives = tokio::time::timeout(GONE_WITHIN, ended).await.is_err();
-    if lives {
-        AppError::Silent(why)
+    let is_alive = tokio::time::timeout(EXIT_DETECTION_TIMEOUT, ended)
+        .await
+        .is_err();
+    if is_alive {
+        AppError::Unresponsive(reason)
     } else {
-        AppError::Lost(why)
+        AppError::Lost(reason)
     }
 }
 
@@ -375,16 +388,16 @@ pub(super) async fn silent_or_gone(
 pub(super) fn report_failure<E>(
     callback: &str,
     of: &dyn Display,
-    answer: &Result<Response<Bytes>, E>,
+    response: &Result<Response<Bytes>, E>,
 ) {
-    let Ok(answer) = answer else { return };
-    if !answer.status().is_success()
-        && let Some(left_out) = FAILED.note()
+    let Ok(response) = response else { return };
+    if !response.status().is_success()
+        && let Some(left_out) = CALLBACK_FAILURE_LOG.record()
     {
-        let text: String = String::from_utf8_lossy(answer.body())
+        let text: String = String::from_utf8_lossy(response.body())
             .chars()
             .take(256)
             .collect();
-        tracing::warn!(%of, status = answer.status().as_u16(), text, left_out, "the app has failed to handle a {callback}");
+        tracing::warn!(%of, status = response.status().as_u16(), text, left_out, "the app has failed to handle a {callback}");
     }
 }

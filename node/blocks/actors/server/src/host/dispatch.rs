@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use callboard_actors_core::carried_state::CarriedState;
 use callboard_actors_core::fence::{
-    DeleteAnswer, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
+    DeleteResponse, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
 };
 use callboard_actors_core::handlers::TurnContext;
 use callboard_app::Error as AppError;
@@ -19,22 +19,22 @@ use callboard_base::clock;
 use callboard_http::internal_headers;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
-use callboard_telemetry::stats::{AppWatch, CallStats, method_of, status_of};
+use callboard_telemetry::stats::{AppWatch, CallStats, method_from_path, response_status};
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, FencingToken, ReentrancyId};
 use callboard_util::Instant;
 use http::Response;
 
-use super::actor_host::{ActorHost, report_failure, silent_or_gone};
-use super::handlers::{HandlerCommits, context_of};
+use super::actor_host::{ActorHost, classify_lost_connection, report_failure};
+use super::handlers::{HandlerCommits, turn_context};
 use super::instances::HostedInstances;
 use crate::counters::Callback;
 use crate::protocol::host_error::Error;
 use crate::protocol::{CrowdedHost, StateWasRead, TURN_WAIT, TickRef};
 
 /// Up to this many actors stay active even if memory is short.
-const FEW: usize = 1_000;
+const MIN_RESIDENT_ACTORS: usize = 1_000;
 
 /// One request of a turn, on its way to the app.
 pub(crate) struct TurnDispatch {
@@ -87,7 +87,7 @@ impl ActorHost {
                 self.inner
                     .instances
                     .app
-                    .refusal_of_method(turn.call.uri.path()),
+                    .method_refusal(turn.call.uri.path()),
             )
             .await?
         {
@@ -118,7 +118,7 @@ impl ActorHost {
                         &mut waits_until,
                         self.inner.remover.remove(actor, removal),
                     ));
-                    if removal.await? == DeleteAnswer::NoAnswer {
+                    if removal.await? == DeleteResponse::Missing {
                         return Err(AppError::NotSent(
                             "the actor's previous instance cannot be removed".into(),
                         )
@@ -147,8 +147,8 @@ impl ActorHost {
             .as_ref()
             .is_some_and(|tick| !self.timer_exists(actor, tick))
         {
-            in_flight.finished(RequestDelivery::No);
-            self.inner.counters.dropped(&actor.actor_type);
+            in_flight.finish(RequestDelivery::NotSent);
+            self.inner.counters.record_dropped_tick(&actor.actor_type);
             return Err(Error::Unwanted);
         }
         let callback = match turn.tick {
@@ -160,33 +160,34 @@ impl ActorHost {
                 .then_some(Callback::Reminder),
         };
         let began = clock::monotonic();
-        let answer = self
+        let response = self
             .inner
             .tasks
-            .carry("turn-in-app", in_flight.run(turn.call, permitted))
+            .run_to_completion("turn-in-app", in_flight.run(turn.call, permitted))
             .until_stop()
             .await;
-        self.inner.counters.turn_ended(
+        self.inner.counters.record_turn(
             &actor.actor_type,
             clock::monotonic().saturating_since(began),
         );
         if let Some(callback) = callback {
             self.inner
                 .counters
-                .fired(callback, &actor.actor_type, &answer);
-            report_failure(callback.name(), actor, &answer);
+                .record_firing(callback, &actor.actor_type, &response);
+            report_failure(callback.name(), actor, &response);
         }
-        let mut answer = answer?;
+        let mut response = response?;
         if is_crowded {
-            answer.extensions_mut().insert(CrowdedHost);
+            response.extensions_mut().insert(CrowdedHost);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Whether the app has nearly as many actors as it may have, or the machine is short of memory.
     fn is_crowded(&self) -> bool {
         let table = self.table();
-        table.fence.is_crowded() || (self.inner.memory.is_short() && table.fence.len() > FEW)
+        table.fence.is_crowded()
+            || (self.inner.memory.is_short() && table.fence.len() > MIN_RESIDENT_ACTORS)
     }
 
     /// Whether the timer of a tick still exists. The timer may be on the node that hosted the actor
@@ -195,7 +196,7 @@ impl ActorHost {
         let timers = &self.inner.timers;
         match tick.node == self.inner.node {
             true => timers.is_current(actor, &tick.name, tick.instance, tick.occurrence),
-            false => timers.gives_way(actor, &tick.name, tick.instance),
+            false => timers.yield_to_newer(actor, &tick.name, tick.instance),
         }
     }
 }
@@ -208,26 +209,28 @@ async fn wait_for_previous<T>(
     ended: impl Future<Output = T>,
 ) -> Result<T, AppError> {
     let now = clock::monotonic();
-    let left = until
+    let remaining = until
         .get_or_insert(now.saturating_add(TURN_WAIT))
         .saturating_since(now);
-    tokio::time::timeout(left, ended).await.map_err(|_elapsed| {
-        let why = format!(
-            "a handler of the actor's previous instance has not ended within {TURN_WAIT:?}"
-        );
-        AppError::NotSent(why + ". It may wait for this call: that is a deadlock")
-    })
+    tokio::time::timeout(remaining, ended)
+        .await
+        .map_err(|_elapsed| {
+            let reason = format!(
+                "a handler of the actor's previous instance has not ended within {TURN_WAIT:?}"
+            );
+            AppError::NotSent(reason + ". It may wait for this call: that is a deadlock")
+        })
 }
 
 /// Whether a turn's request reached the app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RequestDelivery {
     /// It certainly did not.
-    No,
-    Perhaps,
+    NotSent,
+    MaybeSent,
 }
 
-/// A turn's request that the fence has admitted. It ends with [`finished`](Self::finished), or when
+/// A turn's request that the fence has admitted. It ends with [`finished`](Self::finish), or when
 /// a panic or the node's shutdown drops it.
 struct InFlightTurn {
     instances: Arc<HostedInstances>,
@@ -238,7 +241,7 @@ struct InFlightTurn {
 }
 
 impl InFlightTurn {
-    /// Sends the request, and waits for the app's answer.
+    /// Sends the request, and waits for the app's response.
     async fn run(
         self,
         mut call: AppCall,
@@ -273,56 +276,56 @@ impl InFlightTurn {
         let handler = instances
             .handlers
             .begin(&self.actor, record.context, commits);
-        let asked = tokio::time::timeout(
+        let timed_result = tokio::time::timeout(
             instances.turn_limit,
             instances.app.call_if(call.into_request(), &gate),
         )
         .await;
-        let answer = asked.unwrap_or_else(|_elapsed| {
+        let result = timed_result.unwrap_or_else(|_elapsed| {
             Err(AppError::TimedOut(format!(
                 "no answer within {} s",
                 instances.turn_limit.as_secs()
             )))
         });
-        if answer.is_ok() && instances.table().fence.is_cut_off(&self.actor) {
+        if result.is_ok() && instances.table().fence.is_cut_off(&self.actor) {
             handler.end_too_late();
         } else {
-            handler.end(&answer);
+            handler.end(&result);
         }
-        record.end(&answer);
-        let has_shut_down = answer.is_err() && instances.table().has_shut_down();
-        let answer = answer.map(|response| self.mark_read(response));
-        self.finished(match &answer {
+        record.end(&result);
+        let has_shut_down = result.is_err() && instances.table().has_shut_down();
+        let result = result.map(|response| self.mark_read(response));
+        self.finish(match &result {
             Err(
                 AppError::NotInitialized
                 | AppError::Unhealthy
                 | AppError::NotSent(_)
                 | AppError::Forbidden
                 | AppError::Invalid(_),
-            ) => RequestDelivery::No,
+            ) => RequestDelivery::NotSent,
             Ok(_)
             | Err(
                 AppError::Lost(_)
-                | AppError::Silent(_)
+                | AppError::Unresponsive(_)
                 | AppError::TimedOut(_)
                 | AppError::TooLarge { .. },
-            ) => RequestDelivery::Perhaps,
+            ) => RequestDelivery::MaybeSent,
         });
-        let answer = match (answer, app) {
+        let result = match (result, app) {
             (Err(AppError::Lost(_)), _) if has_shut_down => return Err(Error::Cut),
-            (Err(AppError::Lost(why)), Some((before, app))) => {
-                Err(Box::pin(silent_or_gone(why, &before, app)).await)
+            (Err(AppError::Lost(reason)), Some((before, app))) => {
+                Err(Box::pin(classify_lost_connection(reason, &before, app)).await)
             }
-            (answer, _) => answer,
+            (result, _) => result,
         };
-        answer.map_err(|error| match error {
+        result.map_err(|error| match error {
             AppError::Forbidden if lapsed.load(Ordering::Relaxed) => Error::Lapsed,
             AppError::Forbidden => Error::NotActive,
             error @ (AppError::NotInitialized
             | AppError::Unhealthy
             | AppError::NotSent(_)
             | AppError::Lost(_)
-            | AppError::Silent(_)
+            | AppError::Unresponsive(_)
             | AppError::TimedOut(_)
             | AppError::Invalid(_)
             | AppError::TooLarge { .. }) => Error::App(error),
@@ -338,27 +341,27 @@ impl InFlightTurn {
         response
     }
 
-    fn finished(mut self, reached: RequestDelivery) {
-        self.release_pass(reached);
+    fn finish(mut self, delivery: RequestDelivery) {
+        self.release_pass(delivery);
     }
 
-    fn release_pass(&mut self, reached: RequestDelivery) {
+    fn release_pass(&mut self, delivery: RequestDelivery) {
         let Some(pass) = self.pass.take() else { return };
         let instances = &self.instances;
         let mut table = instances.table();
-        let left = match reached {
-            RequestDelivery::No => table.fence.not_dispatched(&self.actor, pass),
-            RequestDelivery::Perhaps => table.fence.ended(&self.actor, pass),
+        let progress = match delivery {
+            RequestDelivery::NotSent => table.fence.cancel_turn(&self.actor, pass),
+            RequestDelivery::MaybeSent => table.fence.end_turn(&self.actor, pass),
         };
-        if reached == RequestDelivery::No
-            && left == RemovalProgress::Gone
-            && table.fence.life(&self.actor).is_none()
+        if delivery == RequestDelivery::NotSent
+            && progress == RemovalProgress::Gone
+            && table.fence.instance_number(&self.actor).is_none()
         {
-            table.note_removed(&self.actor);
+            table.record_removed(&self.actor);
         }
-        let watched = table.is_watched_end(&self.actor, left);
+        let watched = table.is_watched_end(&self.actor, progress);
         drop(table);
-        if left == RemovalProgress::Gone {
+        if progress == RemovalProgress::Gone {
             instances.removed.notify_waiters();
         }
         if watched {
@@ -369,7 +372,7 @@ impl InFlightTurn {
 
 impl Drop for InFlightTurn {
     fn drop(&mut self) {
-        self.release_pass(RequestDelivery::Perhaps);
+        self.release_pass(RequestDelivery::MaybeSent);
     }
 }
 
@@ -385,23 +388,23 @@ impl DispatchRecord {
     /// If the trace is recorded, the headers of `call` then name the new span.
     fn begin(stats: &CallStats, actor: &ActorKey, call: &mut AppCall) -> Self {
         let path = call.uri.path();
-        let name = || format!("CallActor/{}/{}", actor.actor_type, method_of(path));
+        let name = || format!("CallActor/{}/{}", actor.actor_type, method_from_path(path));
         let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
         span.set_attribute("url.path", path);
-        let sent = SpanContext::of(&call.headers);
+        let sent = SpanContext::from_headers(&call.headers);
         let chain = call
             .headers
             .get_rare(&REENTRANCY_ID)
             .and_then(|chain| chain.to_str().ok());
         Self {
-            context: context_of(sent, &call.headers),
+            context: turn_context(sent, &call.headers),
             watch: stats.turn(actor, path, chain, sent),
             span,
         }
     }
 
-    fn end(mut self, answer: &Result<Response<Bytes>, AppError>) {
-        self.span.set_outcome(answer);
-        self.watch.end(status_of(answer));
+    fn end(mut self, response: &Result<Response<Bytes>, AppError>) {
+        self.span.set_outcome(response);
+        self.watch.end(response_status(response));
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record
 //! for each slot of the [`HandlerTable`](callboard_actors_core::handlers::HandlerTable). A turn
-//! overwrites one record before its request and after its answer. So the file needs no more room on
-//! a full disk, and threads need no common lock.
+//! overwrites one record before its request and after its response. So the file needs no more room
+//! on a full disk, and threads need no common lock.
 //!
 //! The file is not synced: the kernel keeps it when the process ends. After a restart of the
 //! machine it may be old, so the header has the kernel's boot id.
@@ -25,13 +25,13 @@ use bytes::{Buf, BufMut};
 use callboard_actors_core::deadlock::TurnMark;
 use callboard_actors_core::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_base::clock;
-use callboard_os::checked;
+use callboard_os::checksum;
 
 const VERSION: u8 = 1;
 /// It divides the size of a page, so `kill -9` cannot tear a record.
 const RECORD_BYTES: usize = 64;
 /// The file grows by so many slots.
-const GROWTH: usize = 256;
+const GROWTH_SLOTS: usize = 256;
 const BOOT_ID_BYTES: usize = 36;
 
 /// The flags of a record. A free slot has none.
@@ -51,9 +51,9 @@ pub(super) enum RecordedHandlers {
         written: Duration,
     },
     /// The machine has restarted since.
-    OfEarlierBoot,
+    FromEarlierBoot,
     Missing,
-    Damaged,
+    Corrupt,
 }
 
 /// The open file.
@@ -67,9 +67,9 @@ pub(super) struct HandlerFile {
 impl HandlerFile {
     pub fn read(path: &Path) -> RecordedHandlers {
         match std::fs::read(path) {
-            Ok(bytes) => decode(&bytes).unwrap_or(RecordedHandlers::Damaged),
+            Ok(bytes) => decode(&bytes).unwrap_or(RecordedHandlers::Corrupt),
             Err(error) if error.kind() == io::ErrorKind::NotFound => RecordedHandlers::Missing,
-            Err(_) => RecordedHandlers::Damaged,
+            Err(_) => RecordedHandlers::Corrupt,
         }
     }
 
@@ -79,11 +79,11 @@ impl HandlerFile {
     /// If the handlers are in the order of the old file, none moves towards the end. So a crash in
     /// between loses none.
     pub fn create(path: PathBuf, handlers: &[AppHandler]) -> io::Result<(Self, usize)> {
-        let slots = handlers.len() + GROWTH;
+        let slots = handlers.len() + GROWTH_SLOTS;
         let records: Vec<u8> = (0..slots)
             .flat_map(|slot| encode(handlers.get(slot)))
             .collect();
-        let header = header(slots);
+        let header = encode_header(slots);
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -103,9 +103,9 @@ impl HandlerFile {
     /// Adds free slots to the `slots` that the file has, and returns their new number. Only one
     /// thread may do this.
     pub fn grow(&self, slots: usize) -> usize {
-        self.write_at(1 + slots, &encode(None).repeat(GROWTH));
-        self.write_at(0, &header(slots + GROWTH));
-        slots + GROWTH
+        self.write_at(1 + slots, &encode(None).repeat(GROWTH_SLOTS));
+        self.write_at(0, &encode_header(slots + GROWTH_SLOTS));
+        slots + GROWTH_SLOTS
     }
 
     /// Overwrites a slot. Only one thread at a time may write the same slot.
@@ -141,11 +141,11 @@ fn boot_id() -> [u8; BOOT_ID_BYTES] {
     text.first_chunk().copied().unwrap_or([0; BOOT_ID_BYTES])
 }
 
-fn header(slots: usize) -> Vec<u8> {
+fn encode_header(slots: usize) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     bytes.put_u64(slots as u64);
     bytes.put_slice(&boot_id());
-    sealed(bytes)
+    finish_record(bytes)
 }
 
 fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
@@ -173,21 +173,21 @@ fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
         bytes.put_u32(context.turn.map_or(0, |turn| turn.mark));
         bytes.put_u64(context.chain.unwrap_or(0));
     }
-    sealed(bytes)
+    finish_record(bytes)
 }
 
-fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
+fn finish_record(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.resize(RECORD_BYTES - size_of::<u32>(), 0);
-    checked::seal_bytes(bytes)
+    checksum::seal_bytes(bytes)
 }
 
 /// `None` if the file is damaged or too short.
 fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
-    let mut records = bytes.chunks_exact(RECORD_BYTES).map(checked::open_bytes);
+    let mut records = bytes.chunks_exact(RECORD_BYTES).map(checksum::open_bytes);
     let mut header = records.next()??.strip_prefix(&[VERSION])?;
     let slots = header.get_u64();
     if !header.starts_with(&boot_id()) {
-        return Some(RecordedHandlers::OfEarlierBoot);
+        return Some(RecordedHandlers::FromEarlierBoot);
     }
     let mut handlers = Vec::new();
     let mut written = Duration::ZERO;
@@ -239,8 +239,8 @@ mod tests {
 
     #[test]
     fn the_next_process_reads_the_slots_that_are_in_use() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("handlers");
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("handlers");
         assert_eq!(HandlerFile::read(&path), RecordedHandlers::Missing);
         let cut_off = AppHandler {
             is_gated: false,
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn each_changed_byte_each_lost_end_and_zeros_are_noticed() {
-        let whole = [header(2), encode(Some(&RUNNING)), encode(None)].concat();
+        let whole = [encode_header(2), encode(Some(&RUNNING)), encode(None)].concat();
         assert!(decode(&whole).is_some());
         for at in 0..whole.len() {
             let mut changed = whole.clone();
@@ -273,10 +273,13 @@ mod tests {
             assert_eq!(decode(&changed), None, "byte {at}");
             assert_eq!(decode(&whole[..at]), None, "{at} bytes");
         }
-        assert_eq!(decode(&[header(1), vec![0; RECORD_BYTES]].concat()), None);
         assert_eq!(
-            decode(&sealed(vec![VERSION; 20])),
-            Some(RecordedHandlers::OfEarlierBoot)
+            decode(&[encode_header(1), vec![0; RECORD_BYTES]].concat()),
+            None
+        );
+        assert_eq!(
+            decode(&finish_record(vec![VERSION; 20])),
+            Some(RecordedHandlers::FromEarlierBoot)
         );
     }
 }

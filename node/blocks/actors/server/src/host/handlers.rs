@@ -1,6 +1,6 @@
 //! The handlers in this node's app: the [`HandlerTable`] behind a lock, and its copy in a file.
 //!
-//! A handler is in the file before its request goes to the app, and leaves it before its answer
+//! A handler is in the file before its request goes to the app, and leaves it before its response
 //! goes to the caller. So after a restart, exactly the actors that were not idle are quarantined.
 
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::handler_file::HandlerFile;
-use super::left_actors::LeftHandlers;
+use super::left_actors::LeftoverHandlers;
 
 /// The handlers that run in the app, or may still run there.
 pub(crate) struct AppHandlers {
@@ -49,7 +49,11 @@ pub(super) enum HandlerCommits {
 }
 
 impl AppHandlers {
-    pub(super) fn new(left: LeftHandlers, app: AppChannel, orphan_timeout: Duration) -> Self {
+    pub(super) fn new(
+        leftovers: LeftoverHandlers,
+        app: AppChannel,
+        orphan_timeout: Duration,
+    ) -> Self {
         // The app channel counts processes from 0, and may have seen the end of the first one
         // already.
         let until = AppMoment {
@@ -57,7 +61,7 @@ impl AppHandlers {
             process: 0,
         };
         let mut table = HandlerTable::default();
-        for mut handler in left.listed {
+        for mut handler in leftovers.listed {
             if handler.state == HandlerState::Running {
                 handler.state = HandlerState::Orphan(until);
             }
@@ -65,11 +69,11 @@ impl AppHandlers {
         }
         let list = Mutex::new(HandlerList {
             table,
-            slots: left.slots,
+            slots: leftovers.slots,
         });
         Self {
             list,
-            file: left.file,
+            file: leftovers.file,
             view: app.watch(),
             app,
             orphan_timeout,
@@ -84,7 +88,7 @@ impl AppHandlers {
         commits: HandlerCommits,
     ) -> RunningHandler<'_> {
         let handler = AppHandler {
-            actor: ActorDigest::of(actor),
+            actor: ActorDigest::new(actor),
             context,
             is_gated: commits == HandlerCommits::AtTurnEnd,
             is_repeated: false,
@@ -102,7 +106,7 @@ impl AppHandlers {
             handlers: self,
             slot,
             process: self.view.borrow().app_process,
-            end: HandlerEnd::Unseen,
+            end: HandlerEnd::Abandoned,
         }
     }
 
@@ -115,13 +119,13 @@ impl AppHandlers {
     pub fn origin(
         &self,
         actor: &ActorKey,
-        of: TurnContext,
+        context: TurnContext,
         target: WriteTarget,
     ) -> Result<WriteOrigin, OrphanWrite> {
         self.list
             .lock()
             .table
-            .origin(actor, of, target, || self.now())
+            .origin(actor, context, target, || self.now())
     }
 
     /// See [`HandlerTable::is_in_doubt`].
@@ -134,7 +138,7 @@ impl AppHandlers {
 
     /// See [`HandlerTable::gated_turn`].
     pub fn gated_turn(&self, span: SpanContext) -> Result<Option<ActorKey>, OrphanWrite> {
-        self.list.lock().table.gated_turn(mark_of(span))
+        self.list.lock().table.gated_turn(turn_mark(span))
     }
 
     /// See [`HandlerTable::cut_off`].
@@ -167,14 +171,14 @@ impl AppHandlers {
 }
 
 /// The context of a request with this span and these headers.
-pub(crate) fn context_of(span: Option<SpanContext>, headers: &HeaderMap) -> TurnContext {
+pub(crate) fn turn_context(span: Option<SpanContext>, headers: &HeaderMap) -> TurnContext {
     TurnContext::new(
-        span.map(mark_of),
+        span.map(turn_mark),
         headers.get_rare(&REENTRANCY_ID).map(HeaderValue::as_bytes),
     )
 }
 
-fn mark_of(span: SpanContext) -> TurnMark {
+fn turn_mark(span: SpanContext) -> TurnMark {
     TurnMark {
         trace: span.trace,
         mark: span.mark(),
@@ -190,12 +194,12 @@ enum HandlerEnd {
     /// The app's server has stopped waiting for the handler.
     Disconnected,
     /// The node has given the request up.
-    Unseen,
+    Abandoned,
 }
 
 impl HandlerEnd {
     /// A timeout middleware or a proxy answers in place of a slow handler, which then runs on.
-    fn of_status(status: StatusCode) -> Self {
+    fn from_status(status: StatusCode) -> Self {
         match status.as_u16() {
             408 | 502..=504 => Self::Disconnected,
             // Some middleware answers with 500, but so does every handler that has thrown an
@@ -206,8 +210,8 @@ impl HandlerEnd {
     }
 }
 
-/// A handler whose answer the host waits for. If this is dropped before its end, the handler is an
-/// orphan.
+/// A handler whose response the host waits for. If this is dropped before its end, the handler is
+/// an orphan.
 pub(super) struct RunningHandler<'a> {
     handlers: &'a AppHandlers,
     slot: usize,
@@ -217,14 +221,14 @@ pub(super) struct RunningHandler<'a> {
 }
 
 impl RunningHandler<'_> {
-    /// The request has ended with this answer or error.
-    pub fn end(mut self, answer: &Result<Response<Bytes>, AppError>) {
-        self.end = match answer {
-            Ok(response) => HandlerEnd::of_status(response.status()),
-            Err(AppError::TimedOut(_)) => HandlerEnd::Unseen,
+    /// The request has ended with this response or error.
+    pub fn end(mut self, response: &Result<Response<Bytes>, AppError>) {
+        self.end = match response {
+            Ok(response) => HandlerEnd::from_status(response.status()),
+            Err(AppError::TimedOut(_)) => HandlerEnd::Abandoned,
             // A node that stops closes streams and connections itself.
-            Err(AppError::Lost(_)) if self.handlers.app.is_draining() => HandlerEnd::Unseen,
-            Err(AppError::Lost(_) | AppError::Silent(_)) => HandlerEnd::Disconnected,
+            Err(AppError::Lost(_)) if self.handlers.app.is_draining() => HandlerEnd::Abandoned,
+            Err(AppError::Lost(_) | AppError::Unresponsive(_)) => HandlerEnd::Disconnected,
             Err(
                 AppError::TooLarge { .. }
                 | AppError::NotInitialized
@@ -264,7 +268,7 @@ impl Drop for RunningHandler<'_> {
                 process: self.process,
                 ..timeout()
             }),
-            HandlerEnd::Unseen => HandlerState::Orphan(timeout()),
+            HandlerEnd::Abandoned => HandlerState::Orphan(timeout()),
         };
         handlers.change(|list| list.table.set_state(self.slot, state));
     }

@@ -22,10 +22,10 @@ use tokio::sync::{Notify, watch};
 
 use super::activation_journal::{ActivationJournal, JournalWrite};
 use super::handlers::AppHandlers;
-use super::left_actors::LeftActors;
+use super::left_actors::LeftoverActors;
 
 /// After a connection to the app broke, the node knows within this time whether the app has ended.
-pub(super) const GONE_WITHIN: Duration = Duration::from_millis(250);
+pub(super) const EXIT_DETECTION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The instances in this node's app, and the channel to them.
 pub(super) struct HostedInstances {
@@ -36,7 +36,7 @@ pub(super) struct HostedInstances {
     pub removed: Notify,
     /// Notified when the last turn of an instance in `watched_for_quiet` has ended.
     pub quiet: Notify,
-    /// How long the host waits for the app's answer to a request of a turn.
+    /// How long the host waits for the app's response to a request of a turn.
     pub turn_limit: Duration,
     pub handlers: AppHandlers,
 }
@@ -47,7 +47,7 @@ pub(super) struct HostTable {
     /// The number of the app's process that the fence knows of.
     app_process: u64,
     /// The fence knows that this process has closed its port.
-    app_closes: bool,
+    is_app_closing: bool,
     /// When a process of the app has closed its port while it ran requests. `None` once the next
     /// one has got an actor.
     closed_at: Option<Instant>,
@@ -56,7 +56,7 @@ pub(super) struct HostTable {
     /// Actors for which a task waits until no turn of them runs.
     pub watched_for_quiet: HashSet<ActorKey>,
     /// Partitions that were handed over, and until when their next owner may take over activations.
-    pub adopted_by: BTreeMap<PartitionId, Instant>,
+    pub adoption_deadlines: BTreeMap<PartitionId, Instant>,
 }
 
 /// The table under its lock. When this is dropped, it releases the lock, and then writes the
@@ -90,24 +90,24 @@ impl DerefMut for LockedHostTable<'_> {
 impl HostedInstances {
     pub fn new(
         app: AppChannel,
-        left: LeftActors,
+        leftovers: LeftoverActors,
         turn_limit: Duration,
         orphan_timeout: Duration,
     ) -> Self {
-        let LeftActors {
+        let LeftoverActors {
             journal,
             fence,
             handlers,
-        } = left;
+        } = leftovers;
         let table = Mutex::new(HostTable {
             fence,
             journal,
             app_process: 0,
-            app_closes: false,
+            is_app_closing: false,
             closed_at: None,
             streams: Arc::default(),
             watched_for_quiet: HashSet::new(),
-            adopted_by: BTreeMap::new(),
+            adoption_deadlines: BTreeMap::new(),
         });
         let handlers = AppHandlers::new(handlers, app.clone(), orphan_timeout);
         Self {
@@ -148,7 +148,7 @@ impl HostedInstances {
     /// taken for one of the previous process.
     pub fn table(&self) -> LockedHostTable<'_> {
         let mut table = self.table.lock();
-        let (app_process, closes, streams) = {
+        let (app_process, is_closing, streams) = {
             let view = self.view.borrow();
             let changed = !Arc::ptr_eq(&view.streams, &table.streams);
             (
@@ -158,11 +158,11 @@ impl HostedInstances {
             )
         };
         if let Some(streams) = streams {
-            table.follow(streams);
+            table.update_streams(streams);
         }
         if table.app_process != app_process {
-            (table.app_process, table.app_closes) = (app_process, false);
-            let gone = table.fence.app_gone();
+            (table.app_process, table.is_app_closing) = (app_process, false);
+            let gone = table.fence.on_app_gone();
             table.watched_for_quiet.clear();
             table.journal.clear();
             self.quiet.notify_waiters();
@@ -174,10 +174,10 @@ impl HostedInstances {
                 );
             }
         }
-        if closes && !table.app_closes {
-            table.app_closes = true;
+        if is_closing && !table.is_app_closing {
+            table.is_app_closing = true;
             table.closed_at = Some(clock::monotonic());
-            let gone = table.fence.app_closes();
+            let gone = table.fence.on_app_closing();
             self.removed.notify_waiters();
             tracing::info!(
                 actors = gone,
@@ -193,7 +193,7 @@ impl HostedInstances {
 
 impl HostTable {
     /// The app no longer has an instance of the actor.
-    pub fn note_removed(&mut self, actor: &ActorKey) {
+    pub fn record_removed(&mut self, actor: &ActorKey) {
         self.journal.remove(actor, &self.fence);
     }
 
@@ -201,16 +201,18 @@ impl HostTable {
     /// too, but at the same moment.
     pub fn has_shut_down(&self) -> bool {
         self.closed_at
-            .is_some_and(|at| clock::monotonic().saturating_since(at) > GONE_WITHIN)
+            .is_some_and(|at| clock::monotonic().saturating_since(at) > EXIT_DETECTION_TIMEOUT)
     }
 
     /// Marks instances as doubtful if their partition was handed over and the next owner has not
     /// taken them over in time.
-    pub fn remove_left_behind(&mut self, now: Instant) {
+    pub fn expire_adoptions(&mut self, now: Instant) {
         let Self {
-            adopted_by, fence, ..
+            adoption_deadlines,
+            fence,
+            ..
         } = self;
-        adopted_by.retain(|partition, until| {
+        adoption_deadlines.retain(|partition, until| {
             let waits = now < *until;
             if !waits {
                 fence.supersede(*partition);
@@ -221,9 +223,9 @@ impl HostTable {
 
     /// Marks the instances of a type as doubtful if another event stream, or none, serves the type
     /// now.
-    fn follow(&mut self, streams: Arc<ServedTypes>) {
-        let known = std::mem::replace(&mut self.streams, streams);
-        for (actor_type, _) in known
+    fn update_streams(&mut self, streams: Arc<ServedTypes>) {
+        let previous = std::mem::replace(&mut self.streams, streams);
+        for (actor_type, _) in previous
             .iter()
             .filter(|(name, stream)| self.streams.get(*name) != Some(*stream))
         {

@@ -7,53 +7,54 @@ use std::path::Path;
 use callboard_actors_core::fence::{ActivationFence, FenceLimits};
 use callboard_actors_core::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_config::AppConfig;
-use callboard_os::app_dir::FolderAge;
+use callboard_os::app_dir::DirectoryAge;
 use callboard_os::port_holder;
 
 use super::activation_journal::ActivationJournal;
 use super::handler_file::{HandlerFile, RecordedHandlers};
 
-const JOURNAL: &str = "opened";
-const HANDLERS: &str = "handlers";
+const JOURNAL_FILE: &str = "opened";
+const HANDLERS_FILE: &str = "handlers";
 
 /// The content of the host's two files, and the open files.
-pub struct LeftActors {
+pub struct LeftoverActors {
     pub(super) journal: ActivationJournal,
     pub(super) fence: ActivationFence,
-    pub(super) handlers: LeftHandlers,
+    pub(super) handlers: LeftoverHandlers,
 }
 
-pub(super) struct LeftHandlers {
+pub(super) struct LeftoverHandlers {
     pub file: HandlerFile,
     pub slots: usize,
     /// In the order of their slots. Those in the state `Running` are orphans.
     pub listed: Vec<AppHandler>,
 }
 
-impl LeftActors {
-    /// Reads the files in `folder`, and opens them for this process. It blocks.
+impl LeftoverActors {
+    /// Reads the files in `directory`, and opens them for this process. It blocks.
     ///
     /// # Errors
     ///
     /// The journal cannot be read, or one of the files cannot be opened for writing. Damage is only
     /// logged.
     pub fn read(
-        folder: &Path,
-        age: FolderAge,
+        directory: &Path,
+        age: DirectoryAge,
         app: Option<&AppConfig>,
         limits: FenceLimits,
     ) -> io::Result<Self> {
-        let (mut journal, mut fence) = ActivationJournal::open(folder.join(JOURNAL), limits)?;
-        let path = folder.join(HANDLERS);
+        let (mut journal, mut fence) =
+            ActivationJournal::open(directory.join(JOURNAL_FILE), limits)?;
+        let path = directory.join(HANDLERS_FILE);
         let recorded = HandlerFile::read(&path);
         let has_ended = !fence.is_empty() && has_app_ended(&recorded, app);
         let mut listed = match recorded {
             RecordedHandlers::Listed { handlers, .. } => handlers,
-            RecordedHandlers::Missing if age == FolderAge::New && fence.is_empty() => Vec::new(),
-            RecordedHandlers::OfEarlierBoot if is_on_this_machine(app) => Vec::new(),
+            RecordedHandlers::Missing if age == DirectoryAge::New && fence.is_empty() => Vec::new(),
+            RecordedHandlers::FromEarlierBoot if is_on_this_machine(app) => Vec::new(),
             RecordedHandlers::Missing
-            | RecordedHandlers::OfEarlierBoot
-            | RecordedHandlers::Damaged => {
+            | RecordedHandlers::FromEarlierBoot
+            | RecordedHandlers::Corrupt => {
                 tracing::info!(path = %path.display(), "the list of the app's running handlers is lost");
                 let context = TurnContext::default();
                 let state = HandlerState::Running;
@@ -68,7 +69,7 @@ impl LeftActors {
         };
         if has_ended {
             // Some SDKs crash on a `DELETE` of an actor that their process has never had.
-            fence.app_gone();
+            fence.on_app_gone();
             journal.clear();
             drop(journal.take_write());
             listed
@@ -79,7 +80,7 @@ impl LeftActors {
         Ok(Self {
             journal,
             fence,
-            handlers: LeftHandlers {
+            handlers: LeftoverHandlers {
                 file,
                 slots,
                 listed,
@@ -97,8 +98,8 @@ fn has_app_ended(recorded: &RecordedHandlers, app: Option<&AppConfig>) -> bool {
         RecordedHandlers::Listed { written, .. } => {
             port_holder::listener_started(address).is_some_and(|started| *written < started)
         }
-        RecordedHandlers::OfEarlierBoot => true,
-        RecordedHandlers::Missing | RecordedHandlers::Damaged => false,
+        RecordedHandlers::FromEarlierBoot => true,
+        RecordedHandlers::Missing | RecordedHandlers::Corrupt => false,
     }
 }
 

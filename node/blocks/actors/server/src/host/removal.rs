@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_actors_core::fence::{CloseVerdict, DeleteAnswer, InstanceRemoval};
+use callboard_actors_core::fence::{CloseVerdict, DeleteResponse, InstanceRemoval};
 use callboard_app::{Error as AppError, path};
 use callboard_base::clock;
 use callboard_base::shares::PermitShares;
@@ -29,25 +29,25 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response};
 use tokio::sync::oneshot;
 
-use super::handlers::{HandlerCommits, context_of};
+use super::handlers::{HandlerCommits, turn_context};
 use super::instances::{HostTable, HostedInstances};
 use crate::counters::HostCounters;
 
 /// How many doubtful instances are removed at a time, and a few more of each type. The app must
 /// still have time for calls.
-const REMOVALS_AT_A_TIME: usize = 256;
+const MAX_CONCURRENT_REMOVALS: usize = 256;
 /// The pause before the host tries again to remove the remaining instances.
-const REMOVE_EVERY: Duration = Duration::from_secs(1);
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an actor that moves waits for its old app to answer the `DELETE`. The `DELETE` itself
 /// goes on. The actor need not wait for it, because what the old app still does for the actor has
 /// no effect.
-const MOVE_LIMIT: Duration = Duration::from_secs(10);
-/// How long the host waits for the answer to a `DELETE`. Without an answer, the instance stays
+const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the host waits for the response to a `DELETE`. Without a response, the instance stays
 /// sealed.
-const DELETE_LIMIT: Duration = Duration::from_secs(30);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 
-static UNANSWERED: RepeatedLine = RepeatedLine::new();
-static REFUSED: RepeatedLine = RepeatedLine::new();
+static NO_RESPONSE_LOG: RepeatedLine = RepeatedLine::new();
+static ERROR_RESPONSE_LOG: RepeatedLine = RepeatedLine::new();
 
 /// What happens to running turns when their activation has to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl InstanceRemover {
         Self {
             instances,
             counters,
-            permits: PermitShares::new(REMOVALS_AT_A_TIME),
+            permits: PermitShares::new(MAX_CONCURRENT_REMOVALS),
             tasks,
         }
     }
@@ -88,13 +88,13 @@ impl InstanceRemover {
         actor: &ActorKey,
         token: FencingToken,
         ongoing: OngoingTurns,
-    ) -> DeleteAnswer {
+    ) -> DeleteResponse {
         let limit = match ongoing {
-            OngoingTurns::Finish => self.instances.turn_limit.saturating_add(DELETE_LIMIT),
-            OngoingTurns::Cut => MOVE_LIMIT,
+            OngoingTurns::Finish => self.instances.turn_limit.saturating_add(DELETE_TIMEOUT),
+            OngoingTurns::Cut => MOVE_TIMEOUT,
         };
         let closed = tokio::time::timeout(limit, self.close(actor, token, ongoing)).await;
-        closed.unwrap_or(DeleteAnswer::NoAnswer)
+        closed.unwrap_or(DeleteResponse::Missing)
     }
 
     async fn close(
@@ -102,27 +102,27 @@ impl InstanceRemover {
         actor: &ActorKey,
         token: FencingToken,
         ongoing: OngoingTurns,
-    ) -> DeleteAnswer {
+    ) -> DeleteResponse {
         loop {
             let removed = self.instances.removed.notified();
-            let close = {
+            let verdict = {
                 let mut table = self.instances.table();
-                let close = table.fence.close(actor, token);
+                let verdict = table.fence.close(actor, token);
                 if ongoing == OngoingTurns::Cut
-                    && matches!(close, CloseVerdict::Delete(_) | CloseVerdict::Sealed)
+                    && matches!(verdict, CloseVerdict::Delete(_) | CloseVerdict::Sealed)
                 {
                     self.cut_off(&mut table, actor);
                 }
-                close
+                verdict
             };
-            match close {
+            match verdict {
                 CloseVerdict::Delete(removal) => {
                     if ongoing == OngoingTurns::Cut {
-                        self.counters.moved(&actor.actor_type);
+                        self.counters.record_move(&actor.actor_type);
                     }
                     return self.remove(actor, removal).await;
                 }
-                CloseVerdict::NotActive | CloseVerdict::Fenced => return DeleteAnswer::Answered,
+                CloseVerdict::NotActive | CloseVerdict::Fenced => return DeleteResponse::Received,
                 CloseVerdict::Sealed => removed.await,
             }
         }
@@ -144,28 +144,28 @@ impl InstanceRemover {
         self: &Arc<Self>,
         actor: &ActorKey,
         removal: InstanceRemoval,
-    ) -> DeleteAnswer {
-        let (done, answer) = oneshot::channel();
+    ) -> DeleteResponse {
+        let (done, response) = oneshot::channel();
         let (remover, actor) = (self.clone(), actor.clone());
         self.tasks.spawn(TaskKind::Work, "remove", async move {
-            let answer = tokio::select! {
-                answer = remover.carry_out(&actor, removal) => answer,
+            let response = tokio::select! {
+                response = remover.run_removal(&actor, removal) => response,
                 // The node's grace time is over, so it waits no longer for the app.
-                () = remover.tasks.stopping() => DeleteAnswer::NoAnswer,
+                () = remover.tasks.stopping() => DeleteResponse::Missing,
             };
             // The caller may have left.
-            let _ = done.send(answer);
+            let _ = done.send(response);
         });
-        answer.await.unwrap_or(DeleteAnswer::NoAnswer)
+        response.await.unwrap_or(DeleteResponse::Missing)
     }
 
-    async fn carry_out(&self, actor: &ActorKey, removal: InstanceRemoval) -> DeleteAnswer {
+    async fn run_removal(&self, actor: &ActorKey, removal: InstanceRemoval) -> DeleteResponse {
         if removal.in_flight > 0 {
             // Each request ends within its own limit, but a reentrant one may have begun after the
             // removal. Cut that off.
-            self.quiet_within(actor, self.instances.turn_limit).await;
+            self.wait_for_turns(actor, self.instances.turn_limit).await;
             let mut table = self.instances.table();
-            if table.fence.still_removing(actor, removal.id) {
+            if table.fence.is_removing(actor, removal.id) {
                 self.cut_off(&mut table, actor);
             }
         }
@@ -173,83 +173,85 @@ impl InstanceRemover {
             instances: &self.instances,
             actor,
             removal,
-            answer: DeleteAnswer::NoAnswer,
+            response: DeleteResponse::Missing,
         };
-        let answer = if self.instances.handlers.is_quarantined(actor) {
+        let outcome = if self.instances.handlers.is_quarantined(actor) {
             // The orphan could create the instance again after the `DELETE`.
-            DeleteAnswer::NoAnswer
-        } else if self
-            .instances
-            .table()
-            .fence
-            .still_removing(actor, removal.id)
-        {
-            let answer = self.delete(actor).await;
-            let is_done = answer
+            DeleteResponse::Missing
+        } else if self.instances.table().fence.is_removing(actor, removal.id) {
+            let outcome = self.delete(actor).await;
+            let is_done = outcome
                 .as_ref()
-                .is_ok_and(|answer| answer.status().is_success());
-            self.counters.deactivated(&actor.actor_type, is_done);
-            match answer {
+                .is_ok_and(|outcome| outcome.status().is_success());
+            self.counters
+                .record_deactivation(&actor.actor_type, is_done);
+            match outcome {
                 Ok(response) => {
-                    if !is_done && let Some(left_out) = REFUSED.note() {
+                    if !is_done && let Some(left_out) = ERROR_RESPONSE_LOG.record() {
                         tracing::error!(
                             %actor, status = response.status().as_u16(), left_out,
                             "the app answered an actor's deactivation with an error"
                         );
                     }
-                    DeleteAnswer::Answered
+                    DeleteResponse::Received
                 }
                 Err(error) => {
-                    if let Some(left_out) = UNANSWERED.note() {
+                    if let Some(left_out) = NO_RESPONSE_LOG.record() {
                         tracing::warn!(
                             %actor, %error, left_out,
                             "the app did not answer an actor's deactivation; it is tried again \
                              later"
                         );
                     }
-                    DeleteAnswer::NoAnswer
+                    DeleteResponse::Missing
                 }
             }
         } else {
-            DeleteAnswer::Answered
+            DeleteResponse::Received
         };
-        unfinished.end(answer);
-        answer
+        unfinished.end(outcome);
+        outcome
     }
 
     /// Sends the `DELETE`, even to an app whose health checks fail: the instance must not outlive
     /// its activation.
     async fn delete(&self, actor: &ActorKey) -> Result<Response<Bytes>, AppError> {
         let request = delete_request(actor);
-        let context = context_of(SpanContext::of(request.headers()), request.headers());
+        let context = turn_context(
+            SpanContext::from_headers(request.headers()),
+            request.headers(),
+        );
         let handler = self
             .instances
             .handlers
             .begin(actor, context, HandlerCommits::EachWrite);
-        let asked =
-            tokio::time::timeout(DELETE_LIMIT, self.instances.app.call_regardless(request)).await;
-        let late = |_elapsed| {
+        let result = tokio::time::timeout(
+            DELETE_TIMEOUT,
+            self.instances.app.call_ignoring_health(request),
+        )
+        .await;
+        let timed_out = |_elapsed| {
             Err(AppError::TimedOut(format!(
                 "no answer within {} s",
-                DELETE_LIMIT.as_secs()
+                DELETE_TIMEOUT.as_secs()
             )))
         };
-        let answer = asked.unwrap_or_else(late);
-        handler.end(&answer);
-        answer
+        let response = result.unwrap_or_else(timed_out);
+        handler.end(&response);
+        response
     }
 
     /// Waits until no turn of the actor's instance runs, for `limit` at most. With
     /// [`OngoingTurns::Cut`], then cuts off what still runs of an old instance, and removes it.
-    pub async fn settle_within(
+    pub async fn settle(
         self: &Arc<Self>,
         actor: &ActorKey,
         limit: Duration,
         ongoing: OngoingTurns,
     ) {
-        self.quiet_within(actor, limit).await;
+        self.wait_for_turns(actor, limit).await;
         if ongoing == OngoingTurns::Cut {
-            let _elapsed = tokio::time::timeout(MOVE_LIMIT, self.remove_superseded(actor)).await;
+            let _elapsed = tokio::time::timeout(MOVE_TIMEOUT, self.remove_superseded(actor)).await;
         }
     }
 
@@ -279,7 +281,7 @@ impl InstanceRemover {
     }
 
     /// Waits until no turn of the actor's instance runs, for `limit` at most.
-    async fn quiet_within(&self, actor: &ActorKey, limit: Duration) {
+    async fn wait_for_turns(&self, actor: &ActorKey, limit: Duration) {
         let quiet = async {
             loop {
                 let ended = self.instances.quiet.notified();
@@ -310,23 +312,21 @@ impl InstanceRemover {
         let removing = async {
             let (mut rounds, mut in_round) = (FuturesUnordered::new(), BTreeSet::<Arc<str>>::new());
             loop {
-                let mut pause = std::pin::pin!(clock::next_beat(REMOVE_EVERY));
+                let mut tick = std::pin::pin!(clock::next_beat(REMOVAL_INTERVAL));
                 loop {
                     tokio::select! {
                         biased;
-                        () = &mut pause => break,
+                        () = &mut tick => break,
                         Some(actor_type) = rounds.next() => {
                             in_round.remove::<Arc<str>>(&actor_type);
                         }
                     }
                 }
-                self.instances
-                    .table()
-                    .remove_left_behind(clock::monotonic());
+                self.instances.table().expire_adoptions(clock::monotonic());
                 if self.instances.view.borrow().healthy {
                     for (actor_type, sealed) in self.sealed_by_type(&in_round) {
                         in_round.insert(actor_type.clone());
-                        rounds.push(self.round(actor_type, sealed));
+                        rounds.push(self.run_round(actor_type, sealed));
                     }
                 }
             }
@@ -339,10 +339,10 @@ impl InstanceRemover {
     }
 
     /// Removes doubtful instances of one type for a while, and returns the type.
-    async fn round(self: &Arc<Self>, actor_type: Arc<str>, sealed: Vec<ActorKey>) -> Arc<str> {
+    async fn run_round(self: &Arc<Self>, actor_type: Arc<str>, sealed: Vec<ActorKey>) -> Arc<str> {
         // A removal that waits for a long turn goes on in its own task, and does not hold up the
         // next ones.
-        let _elapsed = tokio::time::timeout(DELETE_LIMIT, self.remove_each(sealed)).await;
+        let _elapsed = tokio::time::timeout(DELETE_TIMEOUT, self.remove_each(sealed)).await;
         actor_type
     }
 
@@ -359,14 +359,14 @@ impl InstanceRemover {
     /// `except`.
     fn sealed_by_type(&self, except: &BTreeSet<Arc<str>>) -> BTreeMap<Arc<str>, Vec<ActorKey>> {
         let app = &self.instances.app;
-        let is_wanted = |actor: &ActorKey| {
+        let is_removable = |actor: &ActorKey| {
             !except.contains(&actor.actor_type) && app.can_end(&actor.actor_type)
         };
         let sealed = self
             .instances
             .table()
             .fence
-            .must_delete(usize::MAX, is_wanted);
+            .pending_removals(usize::MAX, is_removable);
         let mut by_type: BTreeMap<Arc<str>, Vec<ActorKey>> = BTreeMap::new();
         for actor in sealed
             .into_iter()
@@ -383,7 +383,7 @@ impl InstanceRemover {
     /// Tries once to remove each of these instances, some at a time.
     async fn remove_each(self: &Arc<Self>, sealed: Vec<ActorKey>) {
         let removed =
-            stream::iter(sealed).for_each_concurrent(REMOVALS_AT_A_TIME, |actor| async move {
+            stream::iter(sealed).for_each_concurrent(MAX_CONCURRENT_REMOVALS, |actor| async move {
                 let _permit = self.permits.permit(&actor.actor_type).await;
                 let removal = self.instances.table().fence.begin_removal(&actor);
                 if let Some(removal) = removal {
@@ -400,12 +400,12 @@ struct UnfinishedRemoval<'a> {
     instances: &'a HostedInstances,
     actor: &'a ActorKey,
     removal: InstanceRemoval,
-    answer: DeleteAnswer,
+    response: DeleteResponse,
 }
 
 impl UnfinishedRemoval<'_> {
-    fn end(mut self, answer: DeleteAnswer) {
-        self.answer = answer;
+    fn end(mut self, response: DeleteResponse) {
+        self.response = response;
     }
 }
 
@@ -414,14 +414,14 @@ impl Drop for UnfinishedRemoval<'_> {
         let mut table = self.instances.table();
         // Remove the actor from the journal before the fence frees it. After that, a dispatch may
         // add it again.
-        if self.answer == DeleteAnswer::Answered
-            && table.fence.still_removing(self.actor, self.removal.id)
+        if self.response == DeleteResponse::Received
+            && table.fence.is_removing(self.actor, self.removal.id)
         {
-            table.note_removed(self.actor);
+            table.record_removed(self.actor);
         }
         table
             .fence
-            .removed(self.actor, self.removal.id, self.answer);
+            .finish_removal(self.actor, self.removal.id, self.response);
         drop(table);
         self.instances.removed.notify_waiters();
     }

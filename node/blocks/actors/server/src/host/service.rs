@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use callboard_actors_core::fence::{DeleteAnswer, SessionId, TokenRenewal};
+use callboard_actors_core::fence::{DeleteResponse, SessionId, TokenRenewal};
 use callboard_base::clock;
 use callboard_network::peer::{PeerFailure, PeerId};
 use callboard_proto::{Any, calls as wire};
@@ -64,14 +64,14 @@ impl HostService {
             state: message.state.map(convert::decode_carried).map(Box::new),
             call,
         };
-        let answer = if self.sessions.confirmed(session, token.partition).await {
+        let response = if self.sessions.ensure_lease(session, token.partition).await {
             let sessions = self.sessions.clone();
             let permitted = move || sessions.permits(session, token.partition);
             self.host.dispatch(&actor, turn, permitted).await
         } else {
             Err(Error::Lapsed)
         };
-        answer
+        response
             .map(convert::encode_response)
             .map_err(|error| failure::encode_host_error(&error).into())
     }
@@ -90,9 +90,9 @@ impl HostService {
         let answered = self
             .host
             .remover()
-            .deactivate(&actor, token, ongoing(message.cut))
+            .deactivate(&actor, token, ongoing_turns(message.cut))
             .await
-            == DeleteAnswer::Answered;
+            == DeleteResponse::Received;
         Ok(wire::Deactivated { answered })
     }
 
@@ -128,8 +128,8 @@ impl HostService {
                 to: convert::decode_token(self.cluster, token.to)?,
                 is_in_turn: token.in_turn,
             };
-            self.sessions.adopted(session, renewal.to.partition);
-            lives.push(self.host.retoken(&actor, renewal, Some(session)));
+            self.sessions.record_adoption(session, renewal.to.partition);
+            lives.push(self.host.renew_token(&actor, renewal, Some(session)));
         }
         Ok(wire::Retokened { lives })
     }
@@ -139,15 +139,15 @@ impl HostService {
     /// # Errors
     ///
     /// The message is invalid.
-    pub async fn quiet(
+    pub async fn wait_quiet(
         self: Arc<Self>,
         message: wire::Quiet,
     ) -> Result<wire::Nothing, PeerFailure> {
         let actor = convert::decode_actor(message.actor)?;
-        let limit = convert::span(message.limit_ms).min(self.host.turn_limit());
+        let limit = convert::decode_duration(message.limit_ms).min(self.host.turn_limit());
         self.host
             .remover()
-            .settle_within(&actor, limit, ongoing(message.cut))
+            .settle(&actor, limit, ongoing_turns(message.cut))
             .await;
         Ok(wire::Nothing {})
     }
@@ -172,11 +172,11 @@ impl HostService {
             type_url,
             value: data.into(),
         };
-        let answer = self
+        let response = self
             .host
             .run_job(&app_id, &name, data, convert::decode_headers(headers)?)
             .await;
-        answer
+        response
             .map(convert::encode_response)
             .map_err(|error| failure::encode_host_error(&Error::App(error)).into())
     }
@@ -192,7 +192,7 @@ impl HostService {
     }
 }
 
-fn ongoing(cut: bool) -> OngoingTurns {
+fn ongoing_turns(cut: bool) -> OngoingTurns {
     if cut {
         OngoingTurns::Cut
     } else {

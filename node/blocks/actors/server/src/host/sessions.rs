@@ -1,5 +1,5 @@
-//! This host's sessions with owners on other nodes. The host pings an owner, and each answer renews
-//! the leases of the partitions that the owner confirms.
+//! This host's sessions with owners on other nodes. The host pings an owner, and each response
+//! renews the leases of the partitions that the owner confirms.
 //!
 //! It pings only while the app has actors of that owner, or has lately had a request from it.
 //! Otherwise the session *rests*: its leases end, and the owner's next request waits for one ping.
@@ -33,14 +33,15 @@ use super::actor_host::ActorHost;
 
 /// The pause between two pings of one owner. Three pings in a row may get lost before the lease
 /// expires.
-pub(crate) const PING_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// A session rests after between one and two times this without a request, unless the app has
 /// actors of it.
-const REST_AFTER: Duration = Duration::from_secs(10);
+const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check an owner that gossip no longer lists but that still confirms partitions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait for the answer to a ping. A dispatch whose lease has expired waits for it, too.
-const PING_LIMIT: Duration = Duration::from_millis(500);
+/// How long to wait for the response to a ping. A dispatch whose lease has expired waits for it,
+/// too.
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Handle of the sessions; clones share them.
 #[derive(Clone)]
@@ -86,7 +87,7 @@ impl HostSessions {
         tasks.spawn(
             TaskKind::Service,
             "host-sessions",
-            sessions.clone().follow(owners),
+            sessions.clone().follow_owners(owners),
         );
         tasks.spawn(
             TaskKind::Service,
@@ -108,7 +109,7 @@ impl HostSessions {
     }
 
     /// Like [`permits`](Self::permits), but if there is no valid lease, pings the owner first.
-    pub(super) async fn confirmed(&self, session: SessionId, partition: PartitionId) -> bool {
+    pub(super) async fn ensure_lease(&self, session: SessionId, partition: PartitionId) -> bool {
         // Also for an old session: the next ping tells the owner the current one.
         self.wake(session.owner);
         let permit = self
@@ -143,34 +144,34 @@ impl HostSessions {
     }
 
     /// Records that the owner has taken over activations of the partition.
-    pub(super) fn adopted(&self, session: SessionId, partition: PartitionId) {
-        self.inner.table.lock().adopted(session, partition);
+    pub(super) fn record_adoption(&self, session: SessionId, partition: PartitionId) {
+        self.inner.table.lock().record_adoption(session, partition);
         self.wake(session.owner);
     }
 
     /// Begins a session with each new owner, and ends those with former owners.
-    async fn follow(self, mut owners: watch::Receiver<Arc<BTreeSet<NodeId>>>) {
-        let mut known = BTreeSet::new();
+    async fn follow_owners(self, mut owners: watch::Receiver<Arc<BTreeSet<NodeId>>>) {
+        let mut current = BTreeSet::new();
         loop {
-            let mut wanted = BTreeSet::clone(&owners.borrow_and_update());
+            let mut desired = BTreeSet::clone(&owners.borrow_and_update());
             // A node that still confirms partitions is an owner, even if it is not in the list:
             // gossip about its claim may be on its way.
-            let confirmed = |owner: &&NodeId| {
+            let is_confirmed = |owner: &&NodeId| {
                 self.inner
                     .table
                     .lock()
                     .is_confirmed(clock::monotonic(), **owner)
             };
-            let lingering: Vec<_> = known
-                .difference(&wanted)
-                .filter(confirmed)
+            let lingering: Vec<_> = current
+                .difference(&desired)
+                .filter(is_confirmed)
                 .copied()
                 .collect();
             let lingers = !lingering.is_empty();
-            wanted.extend(lingering);
-            for &owner in wanted.difference(&known) {
+            desired.extend(lingering);
+            for &owner in desired.difference(&current) {
                 let (session, former) = self.inner.table.lock().begin(owner);
-                self.remove_in_doubt(former);
+                self.mark_session_lapsed(former);
                 let requests = self.inner.requests.lock().entry(owner).or_default().clone();
                 self.inner.tasks.spawn(
                     TaskKind::Work,
@@ -178,7 +179,7 @@ impl HostSessions {
                     self.clone().ping_until_ended(session, requests),
                 );
             }
-            for &owner in known.difference(&wanted) {
+            for &owner in current.difference(&desired) {
                 let former = self.inner.table.lock().end(owner);
                 // The task that pings this owner may wait for a request. Wake it, so that it ends.
                 self.inner
@@ -186,9 +187,9 @@ impl HostSessions {
                     .lock()
                     .remove(&owner)
                     .inspect(|requests| requests.notify_one());
-                self.remove_in_doubt(former);
+                self.mark_session_lapsed(former);
             }
-            known = wanted;
+            current = desired;
             tokio::select! {
                 biased;
                 () = self.inner.tasks.stopping() => return,
@@ -200,24 +201,24 @@ impl HostSessions {
         }
     }
 
-    fn remove_in_doubt(&self, former: Option<SessionId>) {
+    fn mark_session_lapsed(&self, former: Option<SessionId>) {
         if let Some(former) = former {
-            self.inner.host.lapsed(former, None);
+            self.inner.host.mark_lapsed(former, None);
         }
     }
 
-    fn goes_on(&self, session: SessionId) -> bool {
+    fn is_alive(&self, session: SessionId) -> bool {
         !self.inner.tasks.is_stopping() && self.inner.table.lock().is_current(session)
     }
 
     /// Tells the owner the number of a new session: pings until it has answered once.
     async fn introduce(&self, session: SessionId, requests: &Notify) {
-        let end = clock::monotonic().saturating_add(REST_AFTER);
-        while self.goes_on(session) && !self.ping(session).await && clock::monotonic() < end {
+        let end = clock::monotonic().saturating_add(SESSION_IDLE_TIMEOUT);
+        while self.is_alive(session) && !self.ping(session).await && clock::monotonic() < end {
             tokio::select! {
                 biased;
                 () = requests.notified() => return self.ping_for_period(session).await,
-                () = clock::next_beat(PING_EVERY) => {}
+                () = clock::next_beat(PING_INTERVAL) => {}
             }
         }
     }
@@ -225,7 +226,7 @@ impl HostSessions {
     /// Pings one owner as long as the session lasts, except while it rests.
     async fn ping_until_ended(self, session: SessionId, requests: Arc<Notify>) {
         self.introduce(session, &requests).await;
-        while self.goes_on(session) {
+        while self.is_alive(session) {
             // A request of the last period has left its notification. Only without one, look at the
             // instances.
             if requests.notified().now_or_never().is_none()
@@ -241,10 +242,10 @@ impl HostSessions {
         }
     }
 
-    /// Pings for [`REST_AFTER`]. On a node that stops, the period has only one ping.
+    /// Pings for [`SESSION_IDLE_TIMEOUT`]. On a node that stops, the period has only one ping.
     async fn ping_for_period(&self, session: SessionId) {
-        let end = clock::monotonic().saturating_add(REST_AFTER);
-        while self.goes_on(session) {
+        let end = clock::monotonic().saturating_add(SESSION_IDLE_TIMEOUT);
+        while self.is_alive(session) {
             // In a task of its own, so that a slow ping does not delay the next one.
             let sessions = self.clone();
             self.inner.tasks.spawn(TaskKind::Work, "ping", async move {
@@ -253,7 +254,7 @@ impl HostSessions {
             tokio::select! {
                 biased;
                 () = self.inner.tasks.stopping() => return,
-                () = clock::next_beat(PING_EVERY) => {}
+                () = clock::next_beat(PING_INTERVAL) => {}
             }
             if clock::monotonic() >= end || self.inner.host.is_draining() {
                 return;
@@ -264,7 +265,7 @@ impl HostSessions {
     /// Sends one ping. The lease counts from when the ping is sent. Returns whether the owner has
     /// answered.
     async fn ping(&self, session: SessionId) -> bool {
-        self.inner.host.counters().pinged();
+        self.inner.host.counters().record_ping();
         let sent = clock::monotonic();
         let ping = wire::Ping {
             session: session.number,
@@ -273,7 +274,7 @@ impl HostSessions {
         let Ok(pong) = self
             .inner
             .node_client
-            .ask(session.owner, &ping, PING_LIMIT)
+            .request(session.owner, &ping, PING_TIMEOUT)
             .await
         else {
             return false;
@@ -286,10 +287,10 @@ impl HostSessions {
         // This answer must not renew a lease that has ended. After a suspension of the machine,
         // `watch_lapses` is late: its timer does not count that time.
         for (session, partition) in table.lapse(now) {
-            self.lapsed(session, partition);
+            self.mark_lapsed(session, partition);
         }
-        for partition in table.answered(now, session, sent, confirmed) {
-            self.lapsed(session, partition);
+        for partition in table.confirm(now, session, sent, confirmed) {
+            self.mark_lapsed(session, partition);
         }
         table.pause_for_handover(session, sent, pong.handing.into_iter().map(PartitionId));
         drop(table);
@@ -299,8 +300,8 @@ impl HostSessions {
 
     /// Marks the activations under an expired lease as doubtful. The caller holds the lock of the
     /// sessions, so that no new lease can begin before that.
-    fn lapsed(&self, session: SessionId, partition: PartitionId) {
-        let doubtful = self.inner.host.lapsed(session, Some(partition));
+    fn mark_lapsed(&self, session: SessionId, partition: PartitionId) {
+        let doubtful = self.inner.host.mark_lapsed(session, Some(partition));
         if doubtful > 0 {
             tracing::info!(
                 %partition, owner = %session.owner, doubtful,
@@ -317,7 +318,7 @@ impl HostSessions {
             let next = {
                 let mut table = self.inner.table.lock();
                 for (session, partition) in table.lapse(now) {
-                    self.lapsed(session, partition);
+                    self.mark_lapsed(session, partition);
                 }
                 table.next_lapse()
             };

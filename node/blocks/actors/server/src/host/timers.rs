@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// How many deletions are remembered at least, if there are so many.
-const DELETIONS: usize = 10_000;
+const REMEMBERED_DELETIONS: usize = 10_000;
 
 /// The node's timers; clones share them.
 #[derive(Clone)]
@@ -43,8 +43,8 @@ struct DeletedTimers {
 }
 
 impl DeletedTimers {
-    fn note(&mut self, actor: &ActorKey, name: &str, at: Timestamp) {
-        if self.latest.len() >= DELETIONS {
+    fn record(&mut self, actor: &ActorKey, name: &str, at: Timestamp) {
+        if self.latest.len() >= REMEMBERED_DELETIONS {
             self.earlier = std::mem::take(&mut self.latest);
         }
         self.latest.insert(
@@ -54,7 +54,7 @@ impl DeletedTimers {
     }
 
     /// Whether the timer was deleted after this instance of it was created.
-    fn has(&self, actor: &ActorKey, name: &str, instance: u64) -> bool {
+    fn was_deleted(&self, actor: &ActorKey, name: &str, instance: u64) -> bool {
         let timer = (actor.clone(), name.to_owned());
         [&self.latest, &self.earlier]
             .into_iter()
@@ -91,7 +91,7 @@ impl HostTimers {
 
     /// Deletes a timer, even if another node has it. A tick that already runs goes on.
     pub fn delete(&self, actor: &ActorKey, name: &str) {
-        self.inner.deleted.lock().note(actor, name, clock::wall());
+        self.inner.deleted.lock().record(actor, name, clock::wall());
         self.remove(actor, name);
     }
 
@@ -110,9 +110,17 @@ impl HostTimers {
 
     /// Whether another node's timer of the same actor and name counts, because it was created later
     /// than the one here, and was not deleted here since.
-    pub fn gives_way(&self, actor: &ActorKey, name: &str, other: u64) -> bool {
-        !self.inner.deleted.lock().has(actor, name, other)
-            && self.inner.table.lock().gives_way(actor, name, other)
+    pub fn yield_to_newer(&self, actor: &ActorKey, name: &str, other_instance: u64) -> bool {
+        !self
+            .inner
+            .deleted
+            .lock()
+            .was_deleted(actor, name, other_instance)
+            && self
+                .inner
+                .table
+                .lock()
+                .yield_to_newer(actor, name, other_instance)
     }
 
     /// Whether the timer of a tick still exists. Checked right before the callback.
@@ -124,8 +132,8 @@ impl HostTimers {
     }
 
     /// Reports that the tick's callback has ended, with or without success.
-    pub fn finished(&self, tick: &TimerTick) {
-        self.inner.table.lock().finished(tick);
+    pub fn finish_tick(&self, tick: &TimerTick) {
+        self.inner.table.lock().finish_tick(tick);
         self.inner.changed.notify_one();
     }
 
@@ -140,21 +148,28 @@ impl HostTimers {
 
     /// The first timers of an actor: name, period, and the time until the next tick unless one is
     /// under way.
-    pub fn of(&self, actor: &ActorKey, most: usize) -> Vec<(String, String, Option<Duration>)> {
+    pub fn for_actor(
+        &self,
+        actor: &ActorKey,
+        max: usize,
+    ) -> Vec<(String, String, Option<Duration>)> {
         let (now, table) = (clock::steady(), self.inner.table.lock());
-        let timers = table.of(actor).take(most).map(|(name, request, due)| {
-            (
-                name.to_owned(),
-                request.period.clone(),
-                due.map(|due| due.saturating_since(now)),
-            )
-        });
+        let timers = table
+            .for_actor(actor)
+            .take(max)
+            .map(|(name, request, due)| {
+                (
+                    name.to_owned(),
+                    request.period.clone(),
+                    due.map(|due| due.saturating_since(now)),
+                )
+            });
         timers.collect()
     }
 
     /// How many timers the actors of each type have.
-    pub fn by_type(&self) -> BTreeMap<Arc<str>, usize> {
-        self.inner.table.lock().by_type()
+    pub fn count_by_type(&self) -> BTreeMap<Arc<str>, usize> {
+        self.inner.table.lock().count_by_type()
     }
 }
 
@@ -170,15 +185,15 @@ mod tests {
         );
         let now = || u64::try_from(clock::wall().as_micros()).expect("a time after 1970");
         let created = now() - 1_000_000;
-        assert!(timers.gives_way(&cat, "nap", created));
+        assert!(timers.yield_to_newer(&cat, "nap", created));
         timers.delete(&cat, "nap");
-        assert!(!timers.gives_way(&cat, "nap", created));
+        assert!(!timers.yield_to_newer(&cat, "nap", created));
         assert!(
-            timers.gives_way(&cat, "meal", created),
+            timers.yield_to_newer(&cat, "meal", created),
             "only this timer was deleted"
         );
         assert!(
-            timers.gives_way(&cat, "nap", now() + 1_000_000),
+            timers.yield_to_newer(&cat, "nap", now() + 1_000_000),
             "it was created again"
         );
     }
@@ -189,10 +204,10 @@ mod tests {
             DeletedTimers::default(),
             ActorKey::new("default", "Cat", "felix"),
         );
-        for number in 0..3 * DELETIONS {
-            deleted.note(&cat, &number.to_string(), Timestamp::from_secs(1));
+        for number in 0..3 * REMEMBERED_DELETIONS {
+            deleted.record(&cat, &number.to_string(), Timestamp::from_secs(1));
         }
-        let has = |number: usize| deleted.has(&cat, &number.to_string(), 0);
-        assert!(!has(0) && has(2 * DELETIONS) && has(3 * DELETIONS - 1));
+        let has = |number: usize| deleted.was_deleted(&cat, &number.to_string(), 0);
+        assert!(!has(0) && has(2 * REMEMBERED_DELETIONS) && has(3 * REMEMBERED_DELETIONS - 1));
     }
 }

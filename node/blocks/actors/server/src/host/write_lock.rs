@@ -2,7 +2,7 @@
 //!
 //! The writes of an activation are numbered, and the partition refuses a number that comes after a
 //! higher one. A write therefore holds the actor's lock from when it gets its number until it has
-//! an answer. Different actors do not wait for each other.
+//! a response. Different actors do not wait for each other.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -25,7 +25,7 @@ use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorTurn, turn_mark};
 
 /// Longer reentrancy ids are not reported. Those that a node makes are shorter.
-const CHAIN_BYTES: usize = 64;
+const MAX_CHAIN_BYTES: usize = 64;
 
 /// The calls of one epoch. There are as many as the limits of the mailboxes allow.
 pub(crate) struct CallTracker {
@@ -64,7 +64,7 @@ struct CallRecord {
 
 enum CallStage {
     /// It neither runs nor waits in a queue. That lasts only for a moment.
-    Passing,
+    Transient,
     /// It waits for its first turn. The sender ends the wait, with the text of a cycle.
     Queued(oneshot::Sender<String>),
     /// It may have reached an app, and waits to run again.
@@ -84,7 +84,7 @@ pub(crate) struct SlowCalls {
     /// One text for each call that has become slow.
     pub lines: Vec<String>,
     /// How many more have become slow.
-    pub unnamed: usize,
+    pub omitted: usize,
     /// When the next call becomes slow, from now.
     pub next_in: Option<Duration>,
 }
@@ -128,7 +128,7 @@ impl CallTracker {
             span: None,
             chain: None,
         };
-        let record = CallRecord::new(actor, start.kind, clock::both());
+        let record = CallRecord::new(actor, start.kind, clock::monotonic_and_wall());
         self.insert(CallRecord {
             inherited: description,
             stage,
@@ -138,7 +138,7 @@ impl CallTracker {
     }
 
     fn insert(self: &Arc<Self>, record: CallRecord) -> TrackedCall {
-        let hash = hash_of(&record.actor);
+        let hash = actor_hash(&record.actor);
         let mut table = self.table.lock();
         table.serial += 1;
         let key = (hash, table.serial);
@@ -154,7 +154,7 @@ impl CallTracker {
         let table = self.table.lock();
         let is_wanted = |record: &CallRecord| matches!(record.stage, CallStage::Running { id, .. } if id == Some(turn));
         let (serial, record) = table
-            .of_actor(actor)
+            .for_actor(actor)
             .find(|(_, record)| is_wanted(record))?;
         Some(self.describe(serial, record))
     }
@@ -162,13 +162,13 @@ impl CallTracker {
     /// Whether a turn has run for `age`, and a call has waited for as long behind it.
     pub fn has_stuck_call(&self, age: Duration) -> bool {
         let (before, table) = (clock::monotonic().saturating_sub(age), self.table.lock());
-        let mut old = table
+        let mut old_turns = table
             .by_key
             .values()
             .filter(|record| record.since <= before && record.waits() == Some(false));
-        old.any(|turn| {
+        old_turns.any(|turn| {
             table
-                .of_actor(&turn.actor)
+                .for_actor(&turn.actor)
                 .any(|(_, call)| call.since <= before && call.waits() == Some(true))
         })
     }
@@ -212,13 +212,13 @@ impl CallTracker {
             .collect()
     }
 
-    /// Adds the calls that `wanted` accepts, by whether they wait and since when.
-    pub fn report(&self, wanted: impl Fn(bool, Instant) -> bool, calls: &mut Vec<LiveCall>) {
+    /// Adds the calls that `filter` accepts, by whether they wait and since when.
+    pub fn report(&self, filter: impl Fn(bool, Instant) -> bool, calls: &mut Vec<LiveCall>) {
         let table = self.table.lock();
         for (key, record) in &table.by_key {
             if record
                 .waits()
-                .is_some_and(|waits| wanted(waits, record.since))
+                .is_some_and(|waits| filter(waits, record.since))
             {
                 calls.push(self.describe(key.1, record));
             }
@@ -226,79 +226,79 @@ impl CallTracker {
     }
 
     /// The turns of one actor and the calls behind them, in the order of their arrival.
-    pub fn calls_of(&self, actor: &ActorKey) -> Vec<LiveCall> {
+    pub fn calls_for(&self, actor: &ActorKey) -> Vec<LiveCall> {
         let table = self.table.lock();
-        let known = table
-            .of_actor(actor)
+        let records = table
+            .for_actor(actor)
             .filter(|(_, record)| record.waits().is_some());
-        known
+        records
             .map(|(serial, record)| self.describe(serial, record))
             .collect()
     }
 
     /// The method of the turn that the actor runs.
-    pub fn method_of(&self, actor: &ActorKey) -> Option<String> {
+    pub fn running_method(&self, actor: &ActorKey) -> Option<String> {
         let table = self.table.lock();
         let turn = table
-            .of_actor(actor)
+            .for_actor(actor)
             .find(|(_, record)| record.waits() == Some(false));
         turn.map(|(_, record)| record.method())
     }
 
-    /// Adds the turns and waits that have lasted for `after`, each of them once. `slow` gets `most`
-    /// lines at most.
-    pub fn find_slow(&self, after: Duration, most: usize, slow: &mut SlowCalls) {
+    /// Adds the turns and waits that have lasted for `after`, each of them once. `slow` gets
+    /// `max_lines` lines at most.
+    pub fn find_slow(&self, after: Duration, max_lines: usize, slow: &mut SlowCalls) {
         let (now, mut table) = (clock::monotonic(), self.table.lock());
-        let mut named = Vec::new();
+        let mut to_log = Vec::new();
         for (key, record) in table
             .by_key
             .iter_mut()
             .filter(|(_, record)| !record.is_logged)
         {
-            let left = after.saturating_sub(now.saturating_since(record.since));
-            if !left.is_zero() {
-                slow.next_in = Some(slow.next_in.map_or(left, |next| next.min(left)));
+            let remaining = after.saturating_sub(now.saturating_since(record.since));
+            if !remaining.is_zero() {
+                slow.next_in = Some(slow.next_in.map_or(remaining, |next| next.min(remaining)));
             } else if record.waits().is_some() {
                 record.is_logged = true;
-                if slow.lines.len() + named.len() < most {
-                    named.push(*key);
+                if slow.lines.len() + to_log.len() < max_lines {
+                    to_log.push(*key);
                 } else {
-                    slow.unnamed += 1;
+                    slow.omitted += 1;
                 }
             }
         }
-        for key in named {
+        for key in to_log {
             let record = &table.by_key[&key];
-            let (call, facts) = (
+            let (call, status) = (
                 self.describe(key.1, record),
-                self.facts(&table, &record.actor).unwrap_or_default(),
+                self.format_status(&table, &record.actor)
+                    .unwrap_or_default(),
             );
             slow.lines.push(match call.waits {
                 true => format!(
-                    "a call waits long: {call} has waited {:.1?} for its turn. {facts}",
+                    "a call waits long: {call} has waited {:.1?} for its turn. {status}",
                     call.age()
                 ),
-                false => format!("a turn takes long: {facts}"),
+                false => format!("a turn takes long: {status}"),
             });
         }
     }
 
     /// Remembers what the log says of the cycle that this call has closed. False: the call is gone,
     /// or the log has said it already.
-    pub fn note_cycle(&self, call: &LiveCall, text: &str) -> bool {
-        let noted = self.change(call, |record| record.cycle.replace(text.to_owned()));
-        noted.is_some_and(|before| before.as_deref() != Some(text))
+    pub fn record_cycle(&self, call: &LiveCall, text: &str) -> bool {
+        let previous = self.change(call, |record| record.cycle.replace(text.to_owned()));
+        previous.is_some_and(|before| before.as_deref() != Some(text))
     }
 
     /// Fails a call with [`Error::Deadlock`], if it still waits for its first turn.
     pub fn refuse(&self, call: &LiveCall, cycle: &str) {
         self.change(call, |record| {
-            match std::mem::replace(&mut record.stage, CallStage::Passing) {
+            match std::mem::replace(&mut record.stage, CallStage::Transient) {
                 CallStage::Queued(refusal) => drop(refusal.send(cycle.to_owned())),
-                other
-                @ (CallStage::Passing | CallStage::Restarting | CallStage::Running { .. }) => {
-                    record.stage = other
-                }
+                other @ (CallStage::Transient
+                | CallStage::Restarting
+                | CallStage::Running { .. }) => record.stage = other,
             }
         });
     }
@@ -307,11 +307,13 @@ impl CallTracker {
     fn change<R>(&self, call: &LiveCall, change: impl FnOnce(&mut CallRecord) -> R) -> Option<R> {
         let actor = ActorKey::new(&*call.namespace, &*call.actor_type, &*call.actor_id);
         let mut table = self.table.lock();
-        let record = table.by_key.get_mut(&(hash_of(&actor), call.id.serial))?;
-        (self.id_of(call.id.serial, record) == call.id).then(|| change(record))
+        let record = table
+            .by_key
+            .get_mut(&(actor_hash(&actor), call.id.serial))?;
+        (self.call_id(call.id.serial, record) == call.id).then(|| change(record))
     }
 
-    fn id_of(&self, serial: u64, record: &CallRecord) -> LiveCallId {
+    fn call_id(&self, serial: u64, record: &CallRecord) -> LiveCallId {
         LiveCallId {
             arrived: record.arrived.1.as_micros(),
             serial,
@@ -321,13 +323,14 @@ impl CallTracker {
 
     fn describe(&self, serial: u64, record: &CallRecord) -> LiveCall {
         let (actor, turn) = (&record.actor, record.turn.as_deref());
-        let text =
-            |chain: &ReentrancyId| (chain.as_str().len() <= CHAIN_BYTES).then(|| chain.to_string());
+        let chain_text = |chain: &ReentrancyId| {
+            (chain.as_str().len() <= MAX_CHAIN_BYTES).then(|| chain.to_string())
+        };
         let caller =
             turn.and_then(|turn| turn.call.headers.get("dapr-caller-app-id")?.to_str().ok());
-        let given = turn.and_then(|turn| turn.chain.as_ref());
+        let request_chain = turn.and_then(|turn| turn.chain.as_ref());
         let call = LiveCall {
-            id: self.id_of(serial, record),
+            id: self.call_id(serial, record),
             namespace: actor.namespace.to_string(),
             actor_type: actor.actor_type.to_string(),
             actor_id: actor.actor_id.to_string(),
@@ -346,8 +349,8 @@ impl CallTracker {
                 .as_micros(),
             caller: caller.map(str::to_owned),
             cause: turn.and_then(|turn| turn.cause).map(turn_mark),
-            chain: given.and_then(text),
-            is_abandoned: turn.is_some_and(|turn| turn.left_behind.0.get().is_some()),
+            chain: request_chain.and_then(chain_text),
+            is_abandoned: turn.is_some_and(|turn| turn.abandoned_body.0.get().is_some()),
             ..LiveCall::default()
         };
         if let Some(inherited) = &record.inherited {
@@ -359,7 +362,7 @@ impl CallTracker {
         }
 
         match &record.stage {
-            CallStage::Passing | CallStage::Queued(_) => call,
+            CallStage::Transient | CallStage::Queued(_) => call,
             // It cannot be refused, so it must not be the victim of a cycle.
             CallStage::Restarting => LiveCall {
                 cause: None,
@@ -370,10 +373,10 @@ impl CallTracker {
                 host, span, chain, ..
             } => LiveCall {
                 host: host.map(|host| host.0),
-                host_app: host.and_then(|host| self.catalog.app_of(host)),
+                host_app: host.and_then(|host| self.catalog.app_id(host)),
                 mark: span.map(turn_mark),
-                chain: chain.as_ref().or(given).and_then(text),
-                begins_chain: chain.is_some() && given.is_none(),
+                chain: chain.as_ref().or(request_chain).and_then(chain_text),
+                begins_chain: chain.is_some() && request_chain.is_none(),
                 ..call
             },
         }
@@ -381,18 +384,18 @@ impl CallTracker {
 
     /// Says which turn the actor runs, where, for how long, and who waits behind it. `None`: it
     /// runs none.
-    fn facts(&self, table: &CallRecords, actor: &ActorKey) -> Option<String> {
+    fn format_status(&self, table: &CallRecords, actor: &ActorKey) -> Option<String> {
         let (serial, record) = table
-            .of_actor(actor)
+            .for_actor(actor)
             .find(|(_, record)| record.waits() == Some(false))?;
         let turn = self.describe(serial, record);
         let host = turn
             .host
-            .map(|host| format!(" on node {}", self.catalog.name_of(NodeId(host))));
+            .map(|host| format!(" on node {}", self.catalog.node_name(NodeId(host))));
         let mut waiters = table
-            .of_actor(actor)
+            .for_actor(actor)
             .filter(|(_, record)| record.waits() == Some(true));
-        let behind = match (waiters.next(), waiters.count()) {
+        let queue_status = match (waiters.next(), waiters.count()) {
             (None, _) => "no call waits behind it".to_owned(),
             (Some((_, first)), 0) => format!("{} waits behind it", first.method()),
             (Some((_, first)), more) => {
@@ -400,7 +403,7 @@ impl CallTracker {
             }
         };
         Some(format!(
-            "{turn} has run for {:.1?}{}, and {behind}",
+            "{turn} has run for {:.1?}{}, and {queue_status}",
             turn.age(),
             host.unwrap_or_default()
         ))
@@ -409,10 +412,11 @@ impl CallTracker {
 
 impl CallRecords {
     /// The records of one actor with their serial numbers.
-    fn of_actor<'a>(&'a self, actor: &'a ActorKey) -> impl Iterator<Item = (u64, &'a CallRecord)> {
-        let hash = hash_of(actor);
-        let near = self.by_key.range((hash, 0)..=(hash, u64::MAX));
-        near.filter(move |(_, record)| record.actor == *actor)
+    fn for_actor<'a>(&'a self, actor: &'a ActorKey) -> impl Iterator<Item = (u64, &'a CallRecord)> {
+        let hash = actor_hash(actor);
+        let same_hash = self.by_key.range((hash, 0)..=(hash, u64::MAX));
+        same_hash
+            .filter(move |(_, record)| record.actor == *actor)
             .map(|(key, record)| (key.1, record))
     }
 }
@@ -425,7 +429,7 @@ impl CallRecord {
             turn: None,
             inherited: None,
             arrived,
-            stage: CallStage::Passing,
+            stage: CallStage::Transient,
             since: arrived.0,
             is_logged: false,
             has_blocked_call: false,
@@ -436,7 +440,7 @@ impl CallRecord {
     /// Whether it waits or runs. `None`: neither.
     const fn waits(&self) -> Option<bool> {
         match self.stage {
-            CallStage::Passing => None,
+            CallStage::Transient => None,
             CallStage::Queued(_) | CallStage::Restarting => Some(true),
             CallStage::Running { .. } => Some(false),
         }
@@ -459,7 +463,7 @@ impl CallRecord {
 }
 
 /// The same in each process, so that the simulation repeats itself.
-fn hash_of(actor: &ActorKey) -> u64 {
+fn actor_hash(actor: &ActorKey) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(&actor.actor_id)
 }
 
@@ -471,18 +475,18 @@ pub(super) struct TrackedCall {
 
 impl TrackedCall {
     /// Waits for the call's first turn, or until the call is refused as the victim of a cycle.
-    pub async fn admitted<T>(
+    pub async fn wait_for_admission<T>(
         &self,
-        admitted: impl Future<Output = Result<T, Error>>,
+        admission: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         tokio::select! {
             biased;
-            admitted = admitted => match admitted {
-                Err(Error::NoTurn(waited, _)) => Err(Error::NoTurn(waited, self.obstacle())),
+            admission = admission => match admission {
+                Err(Error::NoTurn(waited, _)) => Err(Error::NoTurn(waited, self.describe_blocker())),
                 other => other,
             },
             // It is polled only if the call has to wait.
-            Ok(cycle) = self.queued() => {
+            Ok(cycle) = self.wait_for_refusal() => {
                 tracing::error!("deadlock: {cycle}. The last of these calls fails, so that the \
                      others can go on");
                 Err(Error::Deadlock(cycle))
@@ -490,7 +494,7 @@ impl TrackedCall {
         }
     }
 
-    async fn queued(&self) -> Result<String, oneshot::error::RecvError> {
+    async fn wait_for_refusal(&self) -> Result<String, oneshot::error::RecvError> {
         let (refusal, refused) = oneshot::channel();
         self.enter(CallStage::Queued(refusal));
         refused.await
@@ -498,7 +502,7 @@ impl TrackedCall {
 
     /// The turn goes to its host. This gives it a span of its own in `headers`, by which its calls
     /// are recognised.
-    pub fn dispatches(
+    pub fn mark_dispatched(
         &self,
         turn: &ActorTurn,
         start: &TurnStart,
@@ -512,12 +516,12 @@ impl TrackedCall {
         };
         // The handler of an earlier dispatch may still run, and its calls are not those of this
         // turn.
-        let taken = if matches!(record.stage, CallStage::Restarting) {
-            SpanContext::of(headers)
+        let inherited_span = if matches!(record.stage, CallStage::Restarting) {
+            SpanContext::from_headers(headers)
         } else {
             turn.cause
         };
-        let span = trace_context::mark_turn(headers, taken, rand::random);
+        let span = trace_context::mark_turn(headers, inherited_span, rand::random);
         let stage = CallStage::Running {
             id: Some(start.turn),
             host: Some(host),
@@ -528,7 +532,7 @@ impl TrackedCall {
     }
 
     /// A deactivation or an exclusive write has its turn.
-    pub fn runs(&self, host: Option<NodeId>) {
+    pub fn mark_running(&self, host: Option<NodeId>) {
         self.enter(CallStage::Running {
             id: None,
             host,
@@ -538,7 +542,7 @@ impl TrackedCall {
     }
 
     /// The call has lost its turn, and waits for another one.
-    pub fn restarts(&self) {
+    pub fn mark_restarting(&self) {
         self.enter(CallStage::Restarting);
     }
 
@@ -550,13 +554,13 @@ impl TrackedCall {
     }
 
     /// The end of the error of a call that has waited too long.
-    fn obstacle(&self) -> String {
+    fn describe_blocker(&self) -> String {
         let table = self.tracker.table.lock();
         let Some(record) = table.by_key.get(&self.key) else {
             return String::new();
         };
         let texts = [
-            self.tracker.facts(&table, &record.actor),
+            self.tracker.format_status(&table, &record.actor),
             record.cycle.clone(),
         ];
         texts

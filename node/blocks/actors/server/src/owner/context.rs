@@ -9,7 +9,7 @@ use callboard_base::clock::OwnClock;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::Tasks;
 use callboard_config::{NodeLimits, ReadMode};
-use callboard_os::disk_room::DiskRoom;
+use callboard_os::disk_space::DiskMonitor;
 use callboard_raft::MetaHandle;
 use callboard_types::{ClusterId, NodeId, PartitionId};
 use parking_lot::Mutex;
@@ -56,7 +56,7 @@ pub struct OwnerContext {
     /// `--missed-firings`: the rules for the reminders and jobs of this node's app.
     pub missed_firings: Arc<str>,
     /// Says whether the disks of a partition's replicas are nearly full.
-    pub disk: DiskRoom,
+    pub disk: DiskMonitor,
     /// Limits the deactivations that this node begins by itself, by actor type.
     pub deactivations: Arc<PermitShares>,
     /// Limits the reminder turns of this node that have started a short time ago, by actor type.

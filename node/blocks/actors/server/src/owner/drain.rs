@@ -3,7 +3,7 @@
 //! That is the *jobs*: those of apps, and the work of services. They end first, while turns go on,
 //! because they may take long and may call the actors of the partition. Running turns are handed
 //! over ([`EpochHandover`](super::handover)), unless there is no next owner yet
-//! ([`OwnerDrain::at_rest`]).
+//! ([`OwnerDrain::quiesce_all`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::protocol::owner_error::Error;
 /// How often a drain checks what still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest wait for jobs while turns go on.
-const JOB_DRAIN: Duration = Duration::from_secs(20);
+const JOB_DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a node without a successor looks for held calls that its turns need.
 const NESTED_CALL_DELAY: Duration = Duration::from_millis(5);
 
@@ -72,12 +72,12 @@ impl OwnerDrain {
         // waited for like a job.
         let is_busy = |table: &OwnerTable| table.running_jobs > 0 || !table.unrenewed.is_empty();
         let DrainCause::Shutdown { by } = cause else {
-            self.wait_while(now.saturating_add(JOB_DRAIN), is_busy)
+            self.wait_while(now.saturating_add(JOB_DRAIN_TIMEOUT), is_busy)
                 .await;
             return pause;
         };
 
-        let half = JOB_DRAIN.min(by.saturating_since(now) / 2);
+        let half = JOB_DRAIN_TIMEOUT.min(by.saturating_since(now) / 2);
         self.wait_while(now.saturating_add(half), is_busy).await;
         self.scheduler.table().mailboxes.quiesce();
         self.wait_while(by, |table| {
@@ -87,30 +87,34 @@ impl OwnerDrain {
         pause
     }
 
-    /// Waits while the epoch lasts and `holds` is true, until `limit` at most.
-    async fn wait_while(&self, limit: Instant, holds: impl Fn(&OwnerTable) -> bool) {
+    /// Waits while the epoch lasts and `condition` is true, until `deadline` at most.
+    async fn wait_while(&self, deadline: Instant, condition: impl Fn(&OwnerTable) -> bool) {
         let waits = || {
             let table = self.scheduler.table();
-            !table.mailboxes.is_ended() && holds(&table)
+            !table.mailboxes.is_ended() && condition(&table)
         };
-        while waits() && clock::monotonic() < limit {
+        while waits() && clock::monotonic() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits for a moment in which none of these partitions has a running turn, because their node
     /// stops before the next owner starts. From that moment on, none begins. Returns false if there
-    /// is no such moment until `by`.
+    /// is no such moment until `deadline`.
     ///
     /// Calls that come meanwhile wait, unless a running turn may need them ([`FinalDrain`]).
-    pub async fn at_rest(partitions: &[&Self], next_owner: NextOwner, by: Instant) -> bool {
+    pub async fn quiesce_all(
+        partitions: &[&Self],
+        next_owner: NextOwner,
+        deadline: Instant,
+    ) -> bool {
         let began = clock::monotonic();
         let backlog_until = match next_owner {
             NextOwner::StartsAtOnce => began,
-            NextOwner::AfterRestart => began.saturating_add(by.saturating_since(began) / 2),
+            NextOwner::AfterRestart => began.saturating_add(deadline.saturating_since(began) / 2),
         };
         let first_new_calls: Vec<_> = partitions.iter().map(|drain| drain.hold_calls()).collect();
-        let mut final_drain = FinalDrain::new(began, by);
+        let mut final_drain = FinalDrain::new(began, deadline);
 
         loop {
             let now = clock::monotonic();
@@ -123,24 +127,24 @@ impl OwnerDrain {
             }
             let needed = final_drain.observe(now, &running);
 
-            let mut is_at_rest = true;
+            let mut is_quiescent = true;
             for (drain, first_new) in partitions.iter().zip(&first_new_calls) {
                 // Checked before and after: a turn that ends in between may free an actor with a
                 // backlog.
-                is_at_rest &= drain.is_at_rest(next_owner);
-                drain
-                    .scheduler
-                    .begin_selected(|call, _turn| call.0 < first_new.0 && now < backlog_until);
-                is_at_rest &= drain.is_at_rest(next_owner);
+                is_quiescent &= drain.is_quiescent(next_owner);
+                drain.scheduler.start_selected_calls(|call, _turn| {
+                    call.0 < first_new.0 && now < backlog_until
+                });
+                is_quiescent &= drain.is_quiescent(next_owner);
             }
-            if is_at_rest || now >= by {
-                return is_at_rest;
+            if is_quiescent || now >= deadline {
+                return is_quiescent;
             }
 
             for drain in partitions {
                 drain
                     .scheduler
-                    .begin_selected(|_call, turn| turn.is_among(&needed));
+                    .start_selected_calls(|_call, turn| turn.is_needed(&needed));
             }
             let drained = partitions
                 .iter()
@@ -156,7 +160,7 @@ impl OwnerDrain {
         table.next_call()
     }
 
-    fn is_at_rest(&self, next_owner: NextOwner) -> bool {
+    fn is_quiescent(&self, next_owner: NextOwner) -> bool {
         let has_no_turn = self.scheduler.table().mailboxes.quiesce() == DrainProgress::Drained;
         match next_owner {
             NextOwner::StartsAtOnce => has_no_turn && !self.is_busy(),
@@ -172,7 +176,7 @@ impl OwnerDrain {
     }
 
     /// Waits until no job or commit runs, or the epoch has ended.
-    pub async fn work_ended(&self) {
+    pub async fn wait_for_work(&self) {
         self.wait_while(Instant::MAX, |table| {
             table.running_jobs + table.pending_commits > 0
         })

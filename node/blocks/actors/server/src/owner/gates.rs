@@ -28,9 +28,9 @@ use crate::protocol::handover::{HandedGate, HandedWrite};
 
 /// So many types with gates are known by name. If there are more, actors of all types look for a
 /// gate.
-const NAMED_TYPES: usize = 16;
+const MAX_TRACKED_TYPES: usize = 16;
 
-static DISCARDED: RepeatedLine = RepeatedLine::new();
+static DISCARDED_WRITE_LOG: RepeatedLine = RepeatedLine::new();
 
 /// What a held operation changes.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +96,7 @@ impl ActivationGate {
     }
 
     /// The row that an operation changes. `None`: no gate holds such an operation.
-    pub fn row_of(&self, op: &ActorOp) -> Option<HeldRow> {
+    pub fn row_for(&self, op: &ActorOp) -> Option<HeldRow> {
         match op {
             ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => {
                 Some(HeldRow::State(key.clone()))
@@ -126,22 +126,22 @@ impl ActivationGate {
 
     /// A copy of the gate for the next owner. `None`: it holds no writes for a running turn any
     /// more.
-    pub fn handed(&self) -> Option<HandedGate> {
+    pub fn to_handed(&self) -> Option<HandedGate> {
         let held = self.held();
-        let writes = held.turn_values().map(|one| HandedWrite {
-            op: one.op.clone(),
-            now: one.now,
-            origin: one.origin,
+        let writes = held.turn_values().map(|write| HandedWrite {
+            op: write.op.clone(),
+            now: write.now,
+            origin: write.origin,
         });
         let is_of_all_turns = self.scope == GateScope::AllTurns;
         held.is_in_turn().then(|| HandedGate {
-            is_of_all_turns,
+            covers_all_turns: is_of_all_turns,
             writes: writes.collect(),
         })
     }
 
     /// Calls `ready` at once and after each commit, until it returns a value.
-    pub async fn until<R>(&self, ready: impl Fn(&mut HeldOps) -> Option<R>) -> R {
+    pub async fn wait_until<R>(&self, ready: impl Fn(&mut HeldOps) -> Option<R>) -> R {
         loop {
             let resolved = self.resolved.notified();
             let found = ready(&mut self.held());
@@ -152,8 +152,8 @@ impl ActivationGate {
         }
     }
 
-    pub fn committed(&self) {
-        self.held().committed();
+    pub fn finish_commit(&self) {
+        self.held().finish_commit();
         self.resolved.notify_waiters();
     }
 
@@ -176,12 +176,12 @@ impl ActivationGate {
     /// be delayed: tracing libraries in the turn make such traces, too.
     fn report_discarded<'a>(&self, ops: impl Iterator<Item = &'a HeldOp>) {
         let count = ops
-            .filter(|one| one.origin == WriteOrigin::OtherTrace)
+            .filter(|write| write.origin == WriteOrigin::OtherTrace)
             .count();
         if count == 0 {
             return;
         }
-        if let Some(left_out) = DISCARDED.note() {
+        if let Some(left_out) = DISCARDED_WRITE_LOG.record() {
             tracing::warn!(actor = %self.actor, left_out, "a write of another trace is discarded with a turn that has failed");
         }
         self.problems
@@ -193,7 +193,7 @@ impl ActivationGate {
 pub(super) struct ActivationGates {
     /// The types that have had a gate. Actors of other types need no lock to know that they have
     /// none.
-    types: [OnceLock<Arc<str>>; NAMED_TYPES],
+    types: [OnceLock<Arc<str>>; MAX_TRACKED_TYPES],
     gates: Mutex<HashMap<ActorKey, Arc<ActivationGate>>>,
     problems: NodeProblems,
 }
@@ -208,14 +208,14 @@ impl ActivationGates {
     }
 
     /// The gate of the actor's activation, if it has one.
-    pub fn of(&self, actor: &ActorKey) -> Option<Arc<ActivationGate>> {
+    pub fn get(&self, actor: &ActorKey) -> Option<Arc<ActivationGate>> {
         self.types[0].get()?;
-        let is_named = self
+        let is_tracked = self
             .types
             .iter()
             .map_while(OnceLock::get)
             .any(|name| *name == actor.actor_type);
-        if !is_named && self.types[NAMED_TYPES - 1].get().is_none() {
+        if !is_tracked && self.types[MAX_TRACKED_TYPES - 1].get().is_none() {
             return None;
         }
         self.gates.lock().get(actor).cloned()
@@ -256,8 +256,8 @@ impl ActivationGates {
     /// actor's turn, and ends the activation next. So neither an exclusive write nor the next
     /// activation overtakes a held write.
     pub async fn retire(&self, actor: &ActorKey) {
-        if let Some(gate) = self.of(actor) {
-            gate.until(|held| held.retire().then_some(())).await;
+        if let Some(gate) = self.get(actor) {
+            gate.wait_until(|held| held.retire().then_some(())).await;
             self.gates.lock().remove(actor);
         }
     }
@@ -282,11 +282,11 @@ impl ActivationGates {
 
 /// The problem of a type whose failed turns have taken other writes with them.
 pub(super) fn writes_discarded(actor: &ActorKey) -> Problem {
-    let what = format!(
+    let summary = format!(
         "failed turns of {} have discarded writes that may come from other clients",
         actor.actor_type
     );
     let advice =
         "let other clients call a method of the actor, and let its turns pass their traceparent on";
-    Problem::new(ProblemKind::WritesDiscarded, what, advice).about(&*actor.actor_type)
+    Problem::new(ProblemKind::WritesDiscarded, summary, advice).with_subject(&*actor.actor_type)
 }

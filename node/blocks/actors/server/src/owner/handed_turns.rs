@@ -30,7 +30,7 @@ use crate::protocol::owner_error::Error;
 
 /// How long a response waits for its verdict. None comes if the next owner has failed, or has not
 /// got the notice.
-const VERDICT_WITHIN: Duration = Duration::from_secs(15);
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Whether the response of a turn may be released.
 pub(crate) type TurnVerdict = Result<(), Error>;
@@ -108,7 +108,7 @@ impl HandedTurns {
         };
         if turn.outcome.borrow().is_none() {
             turn.outcome
-                .send_replace(Some(TurnOutcome::unanswered(TurnEnd::Cut)));
+                .send_replace(Some(TurnOutcome::without_response(TurnEnd::Cut)));
             turn.cuts.cancel([turn.activation]);
         }
         // The task of the turn may have ended with the node.
@@ -129,7 +129,7 @@ impl HandedTurns {
     }
 
     /// How many turns a drain of this node waits for. One that hangs counts only for [`MAX_DRAIN`].
-    pub fn awaited(&self) -> usize {
+    pub fn awaited_count(&self) -> usize {
         let oldest = clock::monotonic().saturating_sub(MAX_DRAIN);
         self.0
             .lock()
@@ -158,7 +158,7 @@ impl HandedRequest {
         self.outcome.send_modify(|known| {
             known.get_or_insert(outcome);
         });
-        match tokio::time::timeout(VERDICT_WITHIN, &mut self.verdict).await {
+        match tokio::time::timeout(VERDICT_TIMEOUT, &mut self.verdict).await {
             Ok(Ok(verdict)) => verdict,
             Ok(Err(_)) | Err(_) => Err(Error::Unknown(
                 "the partition's next owner has not ended the turn".into(),
@@ -189,7 +189,7 @@ mod tests {
         let number = request.number();
         let responded = TurnOutcome {
             has_response: true,
-            ..TurnOutcome::unanswered(TurnEnd::Done)
+            ..TurnOutcome::without_response(TurnEnd::Done)
         };
 
         let owner = async {

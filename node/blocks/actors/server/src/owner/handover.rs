@@ -30,11 +30,11 @@ use crate::protocol::handover::{HandedTurn, HandoverNotice, TurnOrigin};
 /// How often a hand-over checks whether the commits under way have ended. Calls wait meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long the commits under way have, even if the time for the hand-over is over.
-const SHORTEST_SETTLING: Duration = Duration::from_millis(100);
+const MIN_SETTLE_TIME: Duration = Duration::from_millis(100);
 /// If a turn cannot be handed over, calls pause for its end, and are then served for as long. The
 /// time doubles from the first pause to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_millis(1_600);
+const MAX_PAUSE: Duration = Duration::from_millis(1_600);
 /// The most that the turns of a notice may need, in bytes.
 const MAX_NOTICE_BYTES: usize = MAX_BODY / 2;
 /// What a turn or a held write needs in a notice beside its names and values, in bytes.
@@ -65,17 +65,17 @@ impl EpochHandover {
     /// Ends the epoch, and returns the notice for the next owner.
     ///
     /// A write from outside the app is waited for, and so are turns whose held writes do not fit
-    /// into the notice. At `by`, these are given up.
+    /// into the notice. At `deadline`, these are given up.
     ///
-    /// `None`: the epoch has ended by itself, or a commit was in the way until `by`. The next owner
-    /// then begins as after a failure.
-    pub async fn end_epoch(&self, by: Instant) -> Option<HandoverNotice> {
+    /// `None`: the epoch has ended by itself, or a commit was in the way until `deadline`. The next
+    /// owner then begins as after a failure.
+    pub async fn end_epoch(&self, deadline: Instant) -> Option<HandoverNotice> {
         let mut pause = Duration::ZERO;
         while !self.scheduler.is_over() {
-            let attempt = CallsPaused::begin(&self.scheduler);
-            sleep_within(pause, by).await;
-            let is_last = clock::monotonic() >= by;
-            if let Some(notice) = self.attempt(by, is_last).await {
+            let paused = CallsPaused::begin(&self.scheduler);
+            sleep_capped(pause, deadline).await;
+            let is_last = clock::monotonic() >= deadline;
+            if let Some(notice) = self.try_end_epoch(deadline, is_last).await {
                 return Some(notice);
             }
             if is_last {
@@ -83,9 +83,9 @@ impl EpochHandover {
                 break;
             }
 
-            drop(attempt);
-            sleep_within(pause, by).await;
-            pause = (pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
+            drop(paused);
+            sleep_capped(pause, deadline).await;
+            pause = (pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
         }
         self.lease.resign();
         None
@@ -93,8 +93,8 @@ impl EpochHandover {
 
     /// Waits for a moment without a commit, and ends the epoch then. Only the last attempt gives
     /// turns up.
-    async fn attempt(&self, by: Instant, is_last: bool) -> Option<HandoverNotice> {
-        let by = by.max(clock::monotonic().saturating_add(SHORTEST_SETTLING));
+    async fn try_end_epoch(&self, deadline: Instant, is_last: bool) -> Option<HandoverNotice> {
+        let deadline = deadline.max(clock::monotonic().saturating_add(MIN_SETTLE_TIME));
         loop {
             {
                 let mut table = self.scheduler.table();
@@ -106,7 +106,7 @@ impl EpochHandover {
                     return self.take_turns(&mut table, is_last);
                 }
             }
-            if clock::monotonic() >= by {
+            if clock::monotonic() >= deadline {
                 return None;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -129,13 +129,13 @@ impl EpochHandover {
             .collect();
         let mut bytes = 0;
         for (_, turn) in &mut described {
-            if bytes + size_of_turn(turn) > MAX_NOTICE_BYTES {
+            if bytes + max_encoded_size(turn) > MAX_NOTICE_BYTES {
                 if !is_last {
                     return None;
                 }
-                give_up_writes(turn);
+                abandon_writes(turn);
             }
-            bytes += size_of_turn(turn);
+            bytes += max_encoded_size(turn);
         }
 
         self.lease.resign();
@@ -146,7 +146,7 @@ impl EpochHandover {
         let mut turns = Vec::with_capacity(described.len());
         for (entry, mut turn) in described {
             if turn.kind != TurnKind::Deactivate {
-                turn.origin = Some(self.origin_of(table, entry));
+                turn.origin = Some(self.register_origin(table, entry));
             }
             turns.push(turn);
         }
@@ -155,7 +155,7 @@ impl EpochHandover {
         let without_turn = |host: &NodeId| turns.iter().all(|turn| turn.host != *host);
         let expired = table.host_leases.expired_hosts(
             clock::monotonic(),
-            self.hosts.others().into_iter().filter(without_turn),
+            self.hosts.other_nodes().into_iter().filter(without_turn),
         );
         Some(HandoverNotice {
             epoch: self.lease.epoch(),
@@ -183,9 +183,9 @@ impl EpochHandover {
             let gate = self
                 .scheduler
                 .gates
-                .of(&entry.actor)
+                .get(&entry.actor)
                 .filter(|gate| gate.token == turn.token);
-            turn.gate = gate.and_then(|gate| gate.handed());
+            turn.gate = gate.and_then(|gate| gate.to_handed());
             turn.description = self
                 .scheduler
                 .calls
@@ -205,7 +205,7 @@ impl EpochHandover {
     }
 
     /// Who waits for the response of the entry: this node, unless it has inherited the turn itself.
-    fn origin_of(&self, table: &mut OwnerTable, entry: &RunningEntry) -> TurnOrigin {
+    fn register_origin(&self, table: &mut OwnerTable, entry: &RunningEntry) -> TurnOrigin {
         if let Some(origin) = table.inherited.remove(&entry.turn) {
             return origin;
         }
@@ -240,12 +240,12 @@ impl Drop for CallsPaused<'_> {
             table.phase = HandoverPhase::Serving;
         }
         drop(table);
-        self.0.begin_waiting();
+        self.0.start_waiting_calls();
     }
 }
 
-async fn sleep_within(time: Duration, by: Instant) {
-    let time = time.min(by.saturating_since(clock::monotonic()));
+async fn sleep_capped(time: Duration, deadline: Instant) {
+    let time = time.min(deadline.saturating_since(clock::monotonic()));
     if !time.is_zero() {
         tokio::time::sleep(time).await;
     }
@@ -253,7 +253,7 @@ async fn sleep_within(time: Duration, by: Instant) {
 
 /// Makes the turn one whose commit has failed: it keeps its lock, but leaves nothing, and its
 /// caller gets an error.
-fn give_up_writes(turn: &mut HandedTurn) {
+fn abandon_writes(turn: &mut HandedTurn) {
     turn.description = None;
     if turn.gate.take().is_some() {
         turn.status = ActivationStatus {
@@ -265,7 +265,7 @@ fn give_up_writes(turn: &mut HandedTurn) {
 }
 
 /// An upper bound for the bytes of the turn in a notice.
-fn size_of_turn(turn: &HandedTurn) -> usize {
+fn max_encoded_size(turn: &HandedTurn) -> usize {
     let names = [
         &turn.actor.namespace,
         &turn.actor.actor_type,

@@ -7,7 +7,7 @@ use callboard_cluster_core::placement::DrainCause;
 use callboard_machine::partition::ActorOp;
 use callboard_types::FencingToken;
 
-use super::stage_test::{Asked, Call, Stage, TIMEOUT, answered, cat, upsert};
+use super::stage_test::{Call, PendingAppRequest, Stage, TIMEOUT, cat, upsert, with_timeout};
 use super::{Error, OwnerState};
 use crate::protocol::{ActorRequest, WriteAuthor};
 
@@ -30,15 +30,15 @@ async fn write(owner: &OwnerState, token: FencingToken, op: ActorOp) -> Result<(
         ops: vec![op],
         now: clock::wall(),
     };
-    answered(owner.requests.answer(&cat("felix"), &request))
+    with_timeout(owner.requests.handle(&cat("felix"), &request))
         .await
         .map(drop)
 }
 
 /// A turn of felix that has written fish.
-async fn in_turn(mut stage: Stage) -> (Stage, Call, Asked) {
+async fn in_turn(mut stage: Stage) -> (Stage, Call, PendingAppRequest) {
     let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     write(&stage.owner, token(&stage), upsert("food", "fish"))
         .await
         .expect("the turn may write");
@@ -60,17 +60,17 @@ async fn a_turn_keeps_its_lock_and_its_instance_and_writes_only_under_the_new_to
         .expect("the turn may write");
 
     let mut next = stage.call("felix");
-    stage.not_asked_by(&mut next).await;
+    stage.assert_blocked(&mut next).await;
     let mut other = stage.call("tom");
-    stage.asked_by(&mut other).await.answer();
-    answered(other).await.expect("other actors go on");
+    stage.next_app_request(&mut other).await.respond();
+    with_timeout(other).await.expect("other actors go on");
 
-    asked.answer();
-    assert_eq!(answered(call).await.expect("an answer").body(), "purr");
-    let asked = stage.asked_by(&mut next).await;
+    asked.respond();
+    assert_eq!(with_timeout(call).await.expect("an answer").body(), "purr");
+    let asked = stage.next_app_request(&mut next).await;
     assert_eq!(asked.line, "PUT /actors/Cat/felix/method/stroke");
-    asked.answer();
-    answered(next).await.expect("an answer");
+    asked.respond();
+    with_timeout(next).await.expect("an answer");
     assert!(stage.context.handed_turns.is_empty());
     drop(former);
     stage.end().await;
@@ -90,10 +90,13 @@ async fn held_writes_of_three_epochs_commit_together_or_not_at_all() {
             |stage: &Stage| ["food", "toy", "bed"].map(|key| stage.stored("felix", key).is_some());
         assert_eq!(stored(&stage), [false; 3]);
 
-        asked.answer_with(status);
-        assert_eq!(answered(call).await.expect("an answer").status(), status);
+        asked.respond_with(status);
+        assert_eq!(
+            with_timeout(call).await.expect("an answer").status(),
+            status
+        );
         assert_eq!(stored(&stage), [is_stored; 3]);
-        stage.answer_until_quiet().await;
+        stage.respond_until_idle().await;
         stage.end().await;
     }
 }
@@ -101,18 +104,18 @@ async fn held_writes_of_three_epochs_commit_together_or_not_at_all() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hand_over_between_two_epochs_passes_the_turns_on() {
     let (mut stage, call, asked) = in_turn(Stage::open().await).await;
-    let first = answered(stage.partition.hand_over(DrainCause::OwnerMove))
+    let first = with_timeout(stage.partition.hand_over(DrainCause::OwnerMove))
         .await
         .notice;
-    let second = answered(stage.partition.hand_over(DrainCause::OwnerMove))
+    let second = with_timeout(stage.partition.hand_over(DrainCause::OwnerMove))
         .await
         .notice;
     assert_eq!(first.as_ref().map(|notice| notice.turns.len()), Some(1));
     assert_eq!(first, second);
 
     stage.claim_again().await;
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     stage.end().await;
 }
 
@@ -120,27 +123,27 @@ async fn a_hand_over_between_two_epochs_passes_the_turns_on() {
 async fn a_write_from_outside_that_outlasts_the_time_costs_no_other_turn() {
     let (mut stage, call, asked) = in_turn(Stage::open().await).await;
     let mut other = stage.call("tom");
-    stage.asked_by(&mut other).await.answer();
-    answered(other).await.expect("an answer");
+    stage.next_app_request(&mut other).await.respond();
+    with_timeout(other).await.expect("an answer");
     let owner = stage.owner.clone();
     let request = ActorRequest::Delete {
         begins_by: clock::monotonic().saturating_add(TIMEOUT),
     };
-    let mut deletion = Box::pin(async move { owner.requests.answer(&cat("tom"), &request).await });
-    let delete = stage.asked_by(&mut deletion).await;
+    let mut deletion = Box::pin(async move { owner.requests.handle(&cat("tom"), &request).await });
+    let delete = stage.next_app_request(&mut deletion).await;
 
-    answered(stage.partition.hand_over(DrainCause::Shutdown {
+    with_timeout(stage.partition.hand_over(DrainCause::Shutdown {
         by: clock::monotonic(),
     }))
     .await;
     stage.claim_again().await;
 
-    asked.answer();
-    answered(call).await.expect("an answer");
-    delete.answer();
-    let deleted = answered(deletion).await;
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
+    delete.respond();
+    let deleted = with_timeout(deletion).await;
     assert!(matches!(deleted, Err(Error::NotServing(_))), "{deleted:?}");
-    stage.answer_until_quiet().await;
+    stage.respond_until_idle().await;
     assert!(!stage.owner.scheduler.has_activation(&cat("tom")));
     stage.end().await;
 }
@@ -151,12 +154,12 @@ async fn no_response_is_released_if_the_next_owner_has_lost_the_partition() {
     stage.hand_over().await;
 
     stage.owner.lease.resign();
-    asked.answer();
+    asked.respond();
 
-    let answer = answered(call).await;
+    let response = with_timeout(call).await;
     assert!(
-        matches!(answer, Err(Error::Unknown(_) | Error::Cut)),
-        "{answer:?}"
+        matches!(response, Err(Error::Unknown(_) | Error::Cut)),
+        "{response:?}"
     );
     assert_eq!(stage.stored("felix", "food"), None);
     stage.end().await;
@@ -168,10 +171,10 @@ async fn a_turn_that_its_origin_cuts_off_leaves_nothing() {
     stage.hand_over().await;
 
     stage.context.handed_turns.cut_all();
-    assert!(matches!(answered(call).await, Err(Error::Cut)));
+    assert!(matches!(with_timeout(call).await, Err(Error::Cut)));
 
-    asked.answer();
-    stage.answer_until_quiet().await;
+    asked.respond();
+    stage.respond_until_idle().await;
     assert_eq!(stage.stored("felix", "food"), None);
     assert!(!stage.owner.scheduler.has_activation(&cat("felix")));
     stage.end().await;
@@ -181,16 +184,18 @@ async fn a_turn_that_its_origin_cuts_off_leaves_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_activation_that_is_being_deleted_does_not_live_on() {
     let (mut stage, call, asked) = in_turn(Stage::open_committing().await).await;
-    asked.answer_with(500);
-    answered(call).await.expect("an answer");
-    let delete = stage.asked_by(&mut std::future::pending::<()>()).await;
+    asked.respond_with(500);
+    with_timeout(call).await.expect("an answer");
+    let delete = stage
+        .next_app_request(&mut std::future::pending::<()>())
+        .await;
 
     stage.hand_over().await;
     let saved = write(&stage.owner, token(&stage), upsert("food", "fish")).await;
     assert!(matches!(saved, Err(Error::Fenced)), "{saved:?}");
 
-    delete.answer();
-    stage.answer_until_quiet().await;
+    delete.respond();
+    stage.respond_until_idle().await;
     assert!(!stage.owner.scheduler.has_activation(&cat("felix")));
     stage.end().await;
 }
@@ -198,28 +203,28 @@ async fn an_activation_that_is_being_deleted_does_not_live_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_from_outside_holds_a_hand_over_up_but_not_the_calls_that_it_needs() {
     let (mut stage, call, asked) = in_turn(Stage::open().await).await;
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     let owner = stage.owner.clone();
     let request = ActorRequest::Delete {
         begins_by: clock::monotonic().saturating_add(TIMEOUT),
     };
     let mut deletion =
-        Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
-    let delete = stage.asked_by(&mut deletion).await;
+        Box::pin(async move { owner.requests.handle(&cat("felix"), &request).await });
+    let delete = stage.next_app_request(&mut deletion).await;
 
     let partition = stage.partition.clone();
     let hand_over = async { partition.hand_over(DrainCause::OwnerMove).await.notice };
     let meanwhile = async {
-        stage.not_asked_by(&mut deletion).await;
+        stage.assert_blocked(&mut deletion).await;
         let mut other = stage.call("tom");
-        stage.asked_by(&mut other).await.answer();
-        answered(other).await.expect("the epoch goes on");
+        stage.next_app_request(&mut other).await.respond();
+        with_timeout(other).await.expect("the epoch goes on");
 
-        delete.answer();
-        answered(deletion).await.expect("it is deleted");
+        delete.respond();
+        with_timeout(deletion).await.expect("it is deleted");
     };
-    let (notice, ()) = tokio::join!(answered(hand_over), meanwhile);
+    let (notice, ()) = tokio::join!(with_timeout(hand_over), meanwhile);
 
     assert_eq!(notice.expect("a notice").turns, []);
     stage.end().await;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_machine::partition::{ActorOp, StateValue, StoredReminder, visible};
+use callboard_machine::partition::{ActorOp, StateValue, StoredReminder, is_visible};
 use callboard_raft::OwnerLease;
 
 use super::gates::{ActivationGate, HeldOp, HeldOps, HeldRow};
@@ -28,7 +28,7 @@ impl HeldReads<'_> {
     pub async fn state(self, key: &str) -> Result<ActorResponse, Error> {
         let row = HeldRow::State(key.to_owned());
         let value = match self
-            .in_turn(|held| held.get(&row).map(value_after))
+            .read_gate(|held| held.get(&row).map(value_after))
             .await?
             .flatten()
         {
@@ -41,7 +41,7 @@ impl HeldReads<'_> {
     pub async fn reminder(self, name: &str) -> Result<ActorResponse, Error> {
         let row = HeldRow::Reminder(name.to_owned());
         let reminder = match self
-            .in_turn(|held| held.get(&row).map(reminder_after))
+            .read_gate(|held| held.get(&row).map(reminder_after))
             .await?
             .flatten()
         {
@@ -53,11 +53,11 @@ impl HeldReads<'_> {
 
     /// The first `limit` reminders, ordered by name.
     pub async fn reminders(self, limit: usize) -> Result<ActorResponse, Error> {
-        let held = self.in_turn(held_reminders).await?.unwrap_or_default();
+        let held = self.read_gate(held_reminders).await?.unwrap_or_default();
         let deleted = held.values().filter(|reminder| reminder.is_none()).count();
         let stored = self
             .reads
-            .reminders_of(&self.gate.actor, limit.saturating_add(deleted))
+            .reminders(&self.gate.actor, limit.saturating_add(deleted))
             .await?;
         let mut all: BTreeMap<_, _> = stored
             .into_iter()
@@ -71,13 +71,13 @@ impl HeldReads<'_> {
     }
 
     /// What `read` finds in the gate. `None` if no turn runs; the pending commits have then ended.
-    async fn in_turn<R>(&self, read: impl Fn(&HeldOps) -> R) -> Result<Option<R>, Error> {
+    async fn read_gate<R>(&self, read: impl Fn(&HeldOps) -> R) -> Result<Option<R>, Error> {
         let (found, latest) = {
             let held = self.gate.held();
             (held.is_in_turn().then(|| read(&held)), held.latest())
         };
         if found.is_none() {
-            self.gate.until(move |held| held.fate(latest)).await;
+            self.gate.wait_until(move |held| held.outcome(latest)).await;
         }
         self.lease.check()?;
         Ok(found)
@@ -87,9 +87,9 @@ impl HeldReads<'_> {
 /// The reminders that held operations change, by name. `None`: it is deleted.
 pub(super) fn held_reminders(held: &HeldOps) -> BTreeMap<String, Option<StoredReminder>> {
     let mut reminders = BTreeMap::new();
-    for one in held.values() {
-        if let ActorOp::PutReminder { name, .. } | ActorOp::DeleteReminder { name } = &one.op {
-            reminders.insert(name.clone(), reminder_after(one));
+    for write in held.values() {
+        if let ActorOp::PutReminder { name, .. } | ActorOp::DeleteReminder { name } = &write.op {
+            reminders.insert(name.clone(), reminder_after(write));
         }
     }
     reminders
@@ -109,7 +109,7 @@ pub(super) fn value_after(held: &HeldOp) -> Option<StateValue> {
         expires_at: *expires_at,
         revision: 0,
     })
-    .filter(|value| visible(value, clock::wall()))
+    .filter(|value| is_visible(value, clock::wall()))
 }
 
 /// A held reminder has no version yet, because it has no place in the log.

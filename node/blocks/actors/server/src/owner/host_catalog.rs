@@ -31,23 +31,23 @@ pub struct HostDirectory {
     /// The types that at least one app of another node hosts.
     pub types: HashMap<TypeKey, TypeHosts>,
     /// Whose reports `types` contains. A host that is not among them keeps its activations.
-    pub heard: HeardNodes,
+    pub reported: ReportingNodes,
     /// Types with a host that stops in order, or has done so a moment ago. It may restart.
     pub restarting: HashSet<TypeKey>,
 }
 
 /// The nodes that have reported which actor types their apps host.
 #[derive(Debug, PartialEq)]
-pub enum HeardNodes {
+pub enum ReportingNodes {
     /// Only these nodes. This node has just started, and reports of the others may still arrive.
-    From(BTreeSet<NodeId>),
+    Only(BTreeSet<NodeId>),
     /// All nodes that are up.
     All,
 }
 
-impl Default for HeardNodes {
+impl Default for ReportingNodes {
     fn default() -> Self {
-        Self::From(BTreeSet::new())
+        Self::Only(BTreeSet::new())
     }
 }
 
@@ -63,7 +63,7 @@ pub struct TypeHosts {
     /// Chooses a host for each actor. Includes this node's own app.
     pub selector: HostSelector,
     /// From this time on, idle activations may move to the host that `selector` names.
-    pub steady_from: Instant,
+    pub rebalance_from: Instant,
 }
 
 impl HostDirectory {
@@ -126,8 +126,8 @@ impl HostCatalog {
 
     /// Replaces the directory if it has changed.
     pub fn set_directory(&self, directory: HostDirectory) {
-        self.directory.send_if_modified(|known| {
-            let changed = **known != directory;
+        self.directory.send_if_modified(|current| {
+            let changed = **current != directory;
             if changed {
                 let configured = directory
                     .types
@@ -137,7 +137,7 @@ impl HostCatalog {
                 self.ever_listed
                     .lock()
                     .extend(directory.types.keys().cloned());
-                *known = Arc::new(directory);
+                *current = Arc::new(directory);
             }
             changed
         });
@@ -151,14 +151,14 @@ impl HostCatalog {
             return;
         }
         let mut stopping = self.stopping.lock();
-        let stops = |report: &&Arc<NodeReport>| match report.presence {
+        let is_stopping = |report: &&Arc<NodeReport>| match report.presence {
             NodePresence::Up => false,
             NodePresence::Leaving => true,
             NodePresence::Down => stopping.contains(&report.node),
         };
         *stopping = view
             .nodes()
-            .filter(stops)
+            .filter(is_stopping)
             .map(|report| report.node)
             .collect();
         drop(stopping);
@@ -200,7 +200,7 @@ impl HostCatalog {
     }
 
     /// Whether an app of another node hosts the actor's type.
-    pub fn hosted_elsewhere(&self, actor: &ActorKey) -> bool {
+    pub fn is_hosted_elsewhere(&self, actor: &ActorKey) -> bool {
         self.directory.borrow().type_hosts(actor).is_some()
     }
 
@@ -230,7 +230,7 @@ impl HostCatalog {
     }
 
     /// The name of a node, or its id if the name is not known.
-    pub fn name_of(&self, host: NodeId) -> String {
+    pub fn node_name(&self, host: NodeId) -> String {
         self.view
             .read()
             .node(host)
@@ -238,13 +238,13 @@ impl HostCatalog {
     }
 
     /// The id of a node's app.
-    pub fn app_of(&self, host: NodeId) -> Option<String> {
+    pub fn app_id(&self, host: NodeId) -> Option<String> {
         Some(self.view.read().node(host)?.app.as_ref()?.id.to_string())
     }
 
     /// Whether any app hosts the type, or can run the jobs of this type.
     pub fn hosts_type(&self, namespace: &str, actor_type: &str) -> bool {
-        if let Some(app_id) = job::app_of(actor_type) {
+        if let Some(app_id) = job::parse_app_id(actor_type) {
             return self.view.read().has_healthy(namespace, app_id);
         }
         (*self.namespace == *namespace && self.local.type_config(actor_type).is_some())
@@ -256,7 +256,7 @@ impl HostCatalog {
     }
 
     /// Whether there is any app that may have actors or jobs.
-    pub fn any(&self) -> bool {
+    pub fn has_any_host(&self) -> bool {
         self.local
             .hosted()
             .is_some_and(|hosted| !hosted.types.is_empty())
@@ -277,7 +277,7 @@ impl HostCatalog {
 
     /// Whether the host names the actor's type in `--commit-at-turn-end`. Only then does its app
     /// expect held writes. If this is out of date, the host refuses the turn.
-    pub fn has_flag(&self, host: NodeId, actor: &ActorKey) -> bool {
+    pub fn commits_at_turn_end(&self, host: NodeId, actor: &ActorKey) -> bool {
         if self.is_local(host) {
             return self
                 .local_config(actor)
@@ -290,7 +290,7 @@ impl HostCatalog {
     }
 
     /// Whether a host on another node names the actor's type in `--commit-at-turn-end`.
-    pub fn has_flag_elsewhere(&self, actor: &ActorKey) -> bool {
+    pub fn commits_at_turn_end_elsewhere(&self, actor: &ActorKey) -> bool {
         self.directory
             .borrow()
             .type_hosts(actor)
@@ -306,7 +306,7 @@ impl HostCatalog {
     }
 
     /// The last known configuration of all types on other nodes.
-    pub fn configured(&self) -> HashMap<TypeKey, ActorTypeConfig> {
+    pub fn known_configs(&self) -> HashMap<TypeKey, ActorTypeConfig> {
         self.configured.lock().clone()
     }
 
@@ -318,11 +318,11 @@ impl HostCatalog {
     /// activations: an owner that has just started takes activations over before it has the reports
     /// of their hosts.
     pub fn has_withdrawn(&self, host: NodeId, actor: &ActorKey) -> bool {
-        let is_unheard = match &self.directory.borrow().heard {
-            HeardNodes::From(nodes) => !self.is_local(host) && !nodes.contains(&host),
-            HeardNodes::All => false,
+        let is_unreported = match &self.directory.borrow().reported {
+            ReportingNodes::Only(nodes) => !self.is_local(host) && !nodes.contains(&host),
+            ReportingNodes::All => false,
         };
-        if is_unheard || self.hosts(host, actor) {
+        if is_unreported || self.hosts(host, actor) {
             return false;
         }
         let may_come_back =
@@ -337,30 +337,33 @@ impl HostCatalog {
             .directory
             .borrow()
             .type_hosts(actor)
-            .is_some_and(|hosted| hosted.steady_from <= now);
+            .is_some_and(|hosted| hosted.rebalance_from <= now);
         steady && self.choose(actor).is_some_and(|chosen| chosen != host)
     }
 
     /// Chooses the host for a new activation of the actor.
     pub fn choose(&self, actor: &ActorKey) -> Option<NodeId> {
-        let me = self.node;
-        let here = self.local_config(actor).is_some();
+        let local_node = self.node;
+        let is_hosted_here = self.local_config(actor).is_some();
         let directory = self.directory.borrow();
         let Some(hosted) = directory.type_hosts(actor) else {
-            return here.then_some(me);
+            return is_hosted_here.then_some(local_node);
         };
-        let is_there = |host: &NodeId| {
-            if *host == me {
-                here
+        let is_available = |host: &NodeId| {
+            if *host == local_node {
+                is_hosted_here
             } else {
                 hosted.hosts.contains(host)
             }
         };
         // The directory may be a moment old: the chosen host may be gone, and this node's own app
         // may have appeared.
-        let chosen = hosted.selector.choose(me, actor).filter(is_there);
+        let chosen = hosted
+            .selector
+            .choose(local_node, actor)
+            .filter(is_available);
         chosen
-            .or(here.then_some(me))
+            .or(is_hosted_here.then_some(local_node))
             .or_else(|| hosted.hosts.first().copied())
     }
 
@@ -369,21 +372,21 @@ impl HostCatalog {
     pub fn choose_except(&self, actor: &ActorKey, except: &[NodeId]) -> Option<NodeId> {
         let is_allowed = |host: &NodeId| !except.contains(host);
         self.choose(actor).filter(is_allowed).or_else(|| {
-            let here = self.local_config(actor).map(|_| self.node);
+            let local_host = self.local_config(actor).map(|_| self.node);
             let directory = self.directory.borrow();
             let others = directory
                 .type_hosts(actor)
                 .into_iter()
                 .flat_map(|hosted| hosted.hosts.iter().copied());
             others
-                .chain(here)
+                .chain(local_host)
                 .filter(is_allowed)
                 .choose(&mut rand::rng())
         })
     }
 
     /// Chooses one of the healthy instances of an app at random.
-    pub fn instance_of(&self, namespace: &str, app_id: &str) -> Option<NodeId> {
+    pub fn choose_instance(&self, namespace: &str, app_id: &str) -> Option<NodeId> {
         let view = self.view.read();
         view.instances(namespace, app_id)?
             .healthy()
@@ -400,21 +403,21 @@ impl HostCatalog {
     }
 
     /// What a reminder or job does with missed firings: as its name says, or the rules of a node
-    /// whose app can run it. `own_rules` are those of this node, which the view may not have yet.
-    pub fn missed_firings(&self, own_rules: &str, actor: &ActorKey, name: &str) -> MissedFirings {
+    /// whose app can run it. `local_rules` are those of this node, which the view may not have yet.
+    pub fn missed_firings(&self, local_rules: &str, actor: &ActorKey, name: &str) -> MissedFirings {
         let view = self.view.read().clone();
-        let host = match job::app_of(&actor.actor_type) {
+        let host = match job::parse_app_id(&actor.actor_type) {
             Some(app_id) => view
                 .instances(&actor.namespace, app_id)
                 .and_then(|app| app.healthy().next()),
             None => self.choose(actor),
         };
         let rules = match host {
-            Some(host) if self.is_local(host) => own_rules,
+            Some(host) if self.is_local(host) => local_rules,
             Some(host) => view.node(host).map_or("", |report| &*report.missed_firings),
             None => "",
         };
-        MissedFirings::chosen(rules, &actor.actor_type, name)
+        MissedFirings::resolve(rules, &actor.actor_type, name)
     }
 
     fn local_config(&self, actor: &ActorKey) -> Option<ActorTypeConfig> {

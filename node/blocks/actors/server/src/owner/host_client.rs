@@ -1,7 +1,7 @@
 //! The owner's client for hosts: it sends dispatches and other requests to them.
 //!
 //! A host is this node's own app or the app of another node; both have the same functions here.
-//! Requests to another node can get lost. If the answer to a dispatch is lost, the turn may have
+//! Requests to another node can get lost. If the response to a dispatch is lost, the turn may have
 //! run. If a host does not answer a deactivation, the activation has ended only when the host's
 //! lease has expired.
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors_core::carried_state::CarriedState;
-use callboard_actors_core::fence::{DeleteAnswer, SealReport, TokenRenewal};
+use callboard_actors_core::fence::{DeleteResponse, SealReport, TokenRenewal};
 use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_cluster_core::view::ClusterView;
@@ -27,22 +27,22 @@ use prost::Message;
 use tokio::sync::Notify;
 
 use super::host_catalog::HostCatalog;
-pub use super::host_catalog::{HeardNodes, HostDirectory, TypeHosts};
+pub use super::host_catalog::{HostDirectory, ReportingNodes, TypeHosts};
 use crate::host::{ActorHost, OngoingTurns, TurnDispatch};
 use crate::protocol::handover::EpochSeal;
 pub use crate::protocol::handover::TypeKey;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::{convert, failure};
 
-/// How long to wait for a host that ends an activation: longer than it waits for the app's answer
+/// How long to wait for a host that ends an activation: longer than it waits for the app's response
 /// to the `DELETE`.
-const DEACTIVATE_LIMIT: Duration = Duration::from_secs(35);
+const DEACTIVATE_TIMEOUT: Duration = Duration::from_secs(35);
 /// The pause before a silent host is asked again whether the turns of an actor have ended.
-const ASK_HOST_AGAIN: Duration = Duration::from_millis(250);
+const HOST_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long to wait for the first ping of a host. A host that is reachable pings sooner.
-const FIRST_PING: Duration = Duration::from_millis(500);
-/// How long to wait for the answer to a seal or to new tokens. Hosts answer these at once.
-const SEAL_LIMIT: Duration = Duration::from_secs(2);
+const FIRST_PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the response to a seal or to new tokens. Hosts answer these at once.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle of the client; clones share it.
 #[derive(Clone)]
@@ -69,7 +69,7 @@ pub(crate) enum CloseOutcome {
     /// The host has ended the activation, or will do so before it opens another one of the actor.
     Closed,
     /// The host does not answer.
-    Silent,
+    Unresponsive,
 }
 
 /// The state that travels with one dispatch.
@@ -140,7 +140,7 @@ impl HostClient {
 
     /// Records the session that a host has named in a ping or a seal. The latest one counts, not
     /// the highest number: the host may have restarted with its clock set back.
-    pub fn host_answered(&self, host: NodeId, session: u64) {
+    pub fn record_session(&self, host: NodeId, session: u64) {
         if self.inner.sessions.lock().insert(host, session).is_none() {
             self.inner.pinged.notify_waiters();
         }
@@ -157,7 +157,7 @@ impl HostClient {
                 next.await;
             }
         };
-        tokio::time::timeout(FIRST_PING, pinged).await.ok()
+        tokio::time::timeout(FIRST_PING_TIMEOUT, pinged).await.ok()
     }
 
     /// Runs one request of a turn at a host on another node. That host checks its own lease.
@@ -188,10 +188,10 @@ impl HostClient {
         if message.state.is_some() && message.encoded_len() > MAX_BODY {
             message.state = None;
         }
-        answer_of(
+        decode_host_result(
             self.inner
                 .node_client
-                .ask(host, &message, self.local().turn_limit())
+                .request(host, &message, self.local().turn_limit())
                 .await,
         )
     }
@@ -225,10 +225,10 @@ impl HostClient {
             data: value.into(),
             headers,
         };
-        answer_of(
+        decode_host_result(
             self.inner
                 .node_client
-                .ask(host, &message, self.local().turn_limit())
+                .request(host, &message, self.local().turn_limit())
                 .await,
         )
     }
@@ -244,7 +244,7 @@ impl HostClient {
         if self.catalog().is_local(host) {
             // If the app does not answer, the instance stays sealed, and the host removes it before
             // the next dispatch.
-            let (DeleteAnswer::Answered | DeleteAnswer::NoAnswer) = self
+            let (DeleteResponse::Received | DeleteResponse::Missing) = self
                 .local()
                 .remover()
                 .deactivate(actor, token, ongoing)
@@ -259,19 +259,19 @@ impl HostClient {
         match self
             .inner
             .node_client
-            .ask(host, &message, DEACTIVATE_LIMIT)
+            .request(host, &message, DEACTIVATE_TIMEOUT)
             .await
         {
-            Ok(_answered_or_sealed) => CloseOutcome::Closed,
+            Ok(_deleted_or_sealed) => CloseOutcome::Closed,
             Err(LinkError::NotSent(_) | LinkError::Lost(_) | LinkError::Refused { .. }) => {
-                CloseOutcome::Silent
+                CloseOutcome::Unresponsive
             }
         }
     }
 
     /// All registered nodes except this one. Nodes that cannot be reached may still have an app
     /// that runs turns.
-    pub(crate) fn others(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn other_nodes(&self) -> BTreeSet<NodeId> {
         self.inner
             .meta
             .state()
@@ -291,7 +291,7 @@ impl HostClient {
     /// Whether this is certainly the cluster's only node. The stored list alone does not prove it:
     /// it may be older than the other nodes.
     pub(crate) fn is_only_node(&self) -> bool {
-        self.others().is_empty() && self.inner.meta.is_latest()
+        self.other_nodes().is_empty() && self.inner.meta.is_latest()
     }
 
     /// Tells a host that this node has claimed the partition. `None` if the host does not answer.
@@ -302,25 +302,25 @@ impl HostClient {
         let report = self
             .inner
             .node_client
-            .ask(host, &convert::encode_seal(seal), SEAL_LIMIT)
+            .request(host, &convert::encode_seal(seal), SEAL_TIMEOUT)
             .await
             .ok()?;
         if report.session != 0 {
-            self.host_answered(host, report.session);
+            self.record_session(host, report.session);
         }
         convert::decode_seal_report(self.inner.cluster, report, clock::monotonic()).ok()
     }
 
     /// Gives activations new tokens of this owner's epoch. Returns false if the host does not
     /// answer. If it no longer has one of them, the actor's next turn opens a new activation.
-    pub(crate) async fn retoken(
+    pub(crate) async fn renew_tokens(
         &self,
         host: NodeId,
         renewals: &[(ActorKey, TokenRenewal)],
     ) -> bool {
         if self.catalog().is_local(host) {
             for (actor, renewal) in renewals {
-                self.local().retoken(actor, *renewal, None);
+                self.local().renew_token(actor, *renewal, None);
             }
             return true;
         }
@@ -340,13 +340,13 @@ impl HostClient {
         };
         self.inner
             .node_client
-            .ask(host, &message, SEAL_LIMIT)
+            .request(host, &message, SEAL_TIMEOUT)
             .await
             .is_ok()
     }
 
     /// Waits until no turn of the actor's old instance runs at the host, for `limit` at most.
-    pub(crate) async fn settle_within(
+    pub(crate) async fn settle(
         &self,
         host: NodeId,
         actor: &ActorKey,
@@ -354,22 +354,18 @@ impl HostClient {
         ongoing: OngoingTurns,
     ) {
         if self.catalog().is_local(host) {
-            return self
-                .local()
-                .remover()
-                .settle_within(actor, limit, ongoing)
-                .await;
+            return self.local().remover().settle(actor, limit, ongoing).await;
         }
-        ask_until_answered(limit, |left| async move {
+        retry_within(limit, |remaining| async move {
             let message = wire::Quiet {
                 actor: Some(convert::encode_actor(actor)),
-                limit_ms: convert::millis(left),
+                limit_ms: convert::encode_duration(remaining),
                 cut: ongoing == OngoingTurns::Cut,
             };
             // The host itself enforces the limit, and may then cut the turns off.
             self.inner
                 .node_client
-                .ask(host, &message, left.saturating_add(DEACTIVATE_LIMIT))
+                .request(host, &message, remaining.saturating_add(DEACTIVATE_TIMEOUT))
                 .await
                 .is_ok()
         })
@@ -377,26 +373,28 @@ impl HostClient {
     }
 }
 
-/// Repeats `ask` with the time that is left of `limit`, until it returns true or no time is left.
+/// Repeats `send` with the time that is left of `limit`, until it returns true or no time is left.
 /// So a host that is back after a restart or a broken link ends the wait.
-async fn ask_until_answered<F: Future<Output = bool>>(
+async fn retry_within<F: Future<Output = bool>>(
     limit: Duration,
-    mut ask: impl FnMut(Duration) -> F,
+    mut send: impl FnMut(Duration) -> F,
 ) {
     let began = clock::monotonic();
-    let left = || limit.saturating_sub(clock::monotonic().saturating_since(began));
-    while !ask(left()).await {
-        tokio::time::sleep(ASK_HOST_AGAIN.min(left())).await;
-        if left().is_zero() {
+    let remaining = || limit.saturating_sub(clock::monotonic().saturating_since(began));
+    while !send(remaining()).await {
+        tokio::time::sleep(HOST_RETRY_DELAY.min(remaining())).await;
+        if remaining().is_zero() {
             return;
         }
     }
 }
 
 /// What a host on another node has answered.
-fn answer_of(sent: Result<wire::AppResponse, LinkError>) -> Result<Response<Bytes>, HostError> {
+fn decode_host_result(
+    result: Result<wire::AppResponse, LinkError>,
+) -> Result<Response<Bytes>, HostError> {
     let lost = |text: String| HostError::App(AppError::Lost(text));
-    match sent {
+    match result {
         Ok(response) => convert::decode_response(response).map_err(|error| lost(error.to_string())),
         Err(LinkError::Lost(text)) => Err(lost(text)),
         Err(LinkError::Refused {
@@ -415,7 +413,7 @@ mod tests {
     #[tokio::test]
     async fn the_wait_for_a_silent_host_ends_when_it_is_back_or_at_the_limit() {
         let mut limits = Vec::new();
-        ask_until_answered(Duration::from_secs(30), |left| {
+        retry_within(Duration::from_secs(30), |left| {
             limits.push(left);
             std::future::ready(limits.len() > 1)
         })
@@ -427,7 +425,7 @@ mod tests {
 
         let limit = Duration::from_millis(20);
         let began = clock::monotonic();
-        ask_until_answered(limit, |_| std::future::ready(false)).await;
+        retry_within(limit, |_| std::future::ready(false)).await;
         assert!(clock::monotonic().saturating_since(began) >= limit);
     }
 }

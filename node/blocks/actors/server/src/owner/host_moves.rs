@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use callboard_actors_core::activation::EndReason;
 use callboard_actors_core::drain::host_drain_time;
-use callboard_actors_core::hosts::REBALANCE;
+use callboard_actors_core::hosts::REBALANCE_DELAY;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_cluster_core::view::NodePresence;
@@ -25,14 +25,14 @@ use super::host_catalog::HostCatalog;
 use super::scheduler::{SLOTS_PER_LOCK, TurnScheduler};
 
 /// How often this checks whether a node that stops still lets its turns end.
-const LEAVING_POLL: Duration = Duration::from_millis(100);
+const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often this checks whether a turn in its drain time has ended.
-const DRAIN_POLL: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two passes over all activations.
-const REBALANCE_EVERY: Duration = Duration::from_secs(5);
+const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many activations of a partition move at a time, and the pause between two such batches.
-const MOVES_AT_A_TIME: usize = 16;
-const MOVE_EVERY: Duration = Duration::from_millis(50);
+const MOVE_BATCH_SIZE: usize = 16;
+const MOVE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Moves the activations of one epoch between hosts.
 #[derive(Clone)]
@@ -106,13 +106,13 @@ impl HostMoves {
     /// then start in an app that hangs, or whose node has no time left for it.
     pub fn leave_if_withdrawn(&self, actor: &ActorKey) {
         let mut table = self.scheduler.table();
-        if self.must_leave(actor, table.mailboxes.host_of(actor)) {
+        if self.must_leave(actor, table.mailboxes.host(actor)) {
             let effects =
                 table
                     .mailboxes
                     .deactivate(clock::monotonic(), actor, EndReason::Withdrawn);
             drop(table);
-            self.scheduler.carry_out(effects);
+            self.scheduler.run_effects(effects);
         }
     }
 
@@ -146,47 +146,47 @@ impl HostMoves {
             .mailboxes
             .is_current(&actor, activation)
         {
-            let left = cuts_at.saturating_since(clock::monotonic());
-            if left.is_zero()
+            let remaining = cuts_at.saturating_since(clock::monotonic());
+            if remaining.is_zero()
                 && (!self.catalog.has_withdrawn(host, &actor) || self.has_crashed(host))
             {
                 return;
             }
-            if left.is_zero() && !self.is_leaving(host) {
+            if remaining.is_zero() && !self.is_leaving(host) {
                 return self.scheduler.cut_activations.cancel([activation]);
             }
 
-            let pause = if left.is_zero() {
-                LEAVING_POLL
+            let interval = if remaining.is_zero() {
+                LEAVING_POLL_INTERVAL
             } else {
-                left.min(DRAIN_POLL)
+                remaining.min(DRAIN_POLL_INTERVAL)
             };
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(interval) => {}
             }
         }
     }
 
     /// Moves idle activations to the host that a new activation would get, as long as the epoch
     /// lasts.
-    pub async fn follow_hosts(&self) {
+    pub async fn rebalance(&self) {
         // A new owner moves nothing at first, even if the hosts have been the same for long.
-        tokio::time::sleep(REBALANCE).await;
+        tokio::time::sleep(REBALANCE_DELAY).await;
         loop {
-            let mut rest = self.catalog.has_other_hosts().then_some(0);
-            while let Some(from) = rest {
+            let mut next_slot = self.catalog.has_other_hosts().then_some(0);
+            while let Some(from) = next_slot {
                 let (at_rest, next) = self
                     .scheduler
                     .table()
                     .mailboxes
-                    .at_rest(from, SLOTS_PER_LOCK);
-                rest = next;
+                    .find_at_rest(from, SLOTS_PER_LOCK);
+                next_slot = next;
                 self.move_to_better_hosts(at_rest).await;
                 tokio::task::yield_now().await;
             }
-            tokio::time::sleep(REBALANCE_EVERY).await;
+            tokio::time::sleep(REBALANCE_INTERVAL).await;
         }
     }
 
@@ -197,8 +197,8 @@ impl HostMoves {
             .filter(|(actor, host)| self.catalog.belongs_elsewhere(now, actor, *host))
             .map(|(actor, _host)| actor)
             .collect();
-        for batch in moving.chunks(MOVES_AT_A_TIME) {
-            let begun: Vec<_> = {
+        for batch in moving.chunks(MOVE_BATCH_SIZE) {
+            let deactivations: Vec<_> = {
                 let (mut table, now) = (self.scheduler.table(), clock::monotonic());
                 let end = |actor| {
                     table
@@ -207,10 +207,10 @@ impl HostMoves {
                 };
                 batch.iter().filter_map(end).collect()
             };
-            for deactivation in begun {
+            for deactivation in deactivations {
                 self.scheduler.spawn_deactivation(deactivation, None);
             }
-            tokio::time::sleep(MOVE_EVERY).await;
+            tokio::time::sleep(MOVE_INTERVAL).await;
         }
     }
 }

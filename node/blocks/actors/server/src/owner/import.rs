@@ -17,7 +17,7 @@ use callboard_base::clock;
 use callboard_machine::partition::idempotency::{KeyOp, USAGE_KEY};
 use callboard_machine::partition::{self, ActorOp, CommandRejection};
 use callboard_raft::PartitionReader;
-use callboard_types::{ActorKey, Timestamp, bucket, keys_place};
+use callboard_types::{ActorKey, Timestamp, bucket, idempotency_storage_key};
 use callboard_util::Instant;
 
 use super::reads::OwnerReads;
@@ -30,7 +30,7 @@ use crate::protocol::{ImportCounts, ImportedRows, LoadTerms};
 
 /// How many times one request compares the rows. If the actor changes each time, the caller gets
 /// the error and may try again.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// What an import will write.
 #[derive(Debug, Default, PartialEq)]
@@ -39,7 +39,7 @@ struct ImportPlan {
     ops: Vec<ActorOp>,
     /// How many reminders the import adds to those that the actor has. A service has limits of its
     /// own.
-    more_reminders: usize,
+    added_reminders: usize,
 }
 
 /// Imports rows with the reads, writes and turns of one epoch.
@@ -61,9 +61,9 @@ impl OwnerImport<'_> {
         terms: LoadTerms,
         begins_by: Instant,
     ) -> Result<ImportedRows, Error> {
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
-            tries += 1;
+            attempts += 1;
             let plan = self.plan(actor, ops, terms.overwrite).await?;
             if plan.ops.is_empty() {
                 return Ok(plan.imported);
@@ -87,19 +87,19 @@ impl OwnerImport<'_> {
             };
             let writes = self.writes.clone();
             let commit = async move { writes.commit_batch(load, Vec::new()).await };
-            let written = if needs_turn {
+            let result = if needs_turn {
                 self.turns
-                    .exclusive_as(kind, actor, begins_by, commit)
+                    .run_exclusive_turn(kind, actor, begins_by, commit)
                     .await
             } else {
                 commit.await
             };
-            self.services.imported(actor);
-            match written {
+            self.services.notify_imported(actor);
+            match result {
                 Ok(()) => return Ok(plan.imported),
                 Err(Error::Rejected(
                     CommandRejection::Unexpected { .. } | CommandRejection::ReminderExists { .. },
-                )) if tries < TRIES => {}
+                )) if attempts < MAX_ATTEMPTS => {}
                 Err(error) => return Err(error),
             }
         }
@@ -109,34 +109,39 @@ impl OwnerImport<'_> {
     /// whose rows break a limit: they need [`Self::run`], which ends the activation or gives the
     /// reason.
     pub async fn load(&self, load: &PartitionLoad) -> Result<BatchOutcome, Error> {
-        let (mut outcome, mut turns, mut taken) = (BatchOutcome::default(), Vec::new(), Vec::new());
-        for (at, one) in load.actors.iter().enumerate() {
-            self.writes.check_disk(&one.ops)?;
-            if !self.writes.hold().admits(load.terms.run, &one.actor) {
+        let (mut outcome, mut turns, mut accepted) =
+            (BatchOutcome::default(), Vec::new(), Vec::new());
+        for (index, loaded) in load.actors.iter().enumerate() {
+            self.writes.check_disk(&loaded.ops)?;
+            if !self.writes.hold().admits(load.terms.run, &loaded.actor) {
                 return Err(CommandRejection::Restoring.into());
             }
-            if needs_turn(&one.actor, &one.ops) {
-                let Some(turn) = self.turns.turn_of_inactive(&one.actor).await else {
-                    outcome.left.push(at);
+            if needs_turn(&loaded.actor, &loaded.ops) {
+                let Some(turn) = self.turns.try_turn_if_inactive(&loaded.actor).await else {
+                    outcome.left.push(index);
                     continue;
                 };
                 turns.push(turn);
             }
-            taken.push((at, one.clone()));
+            accepted.push((index, loaded.clone()));
         }
         let (overwrite, limit, now) = (load.terms.overwrite, self.max_reminders, clock::wall());
         let plan_all = move |reader: &PartitionReader| {
-            let plan = |(at, one): (usize, LoadedActor)| {
-                let actor = one.actor.clone();
-                plan_for_batch(reader, one, overwrite, limit, now).map(|plan| (at, actor, plan))
+            let plan = |(index, loaded): (usize, LoadedActor)| {
+                let actor = loaded.actor.clone();
+                plan_for_batch(reader, loaded, overwrite, limit, now)
+                    .map(|plan| (index, actor, plan))
             };
-            taken.into_iter().map(plan).collect::<Result<Vec<_>, _>>()
+            accepted
+                .into_iter()
+                .map(plan)
+                .collect::<Result<Vec<_>, _>>()
         };
         let plans = self.reads.scan(plan_all).await?;
         let mut writes = Vec::new();
-        for (at, actor, plan) in plans {
+        for (index, actor, plan) in plans {
             let Some(ImportPlan { imported, ops, .. }) = plan else {
-                outcome.left.push(at);
+                outcome.left.push(index);
                 continue;
             };
             outcome.count(&actor, imported);
@@ -147,7 +152,7 @@ impl OwnerImport<'_> {
         if writes.is_empty() && load.revision_floor == 0 && load.hold.is_none() {
             return Ok(outcome);
         }
-        let written: Vec<_> = writes.iter().map(|one| one.actor.clone()).collect();
+        let written: Vec<_> = writes.iter().map(|loaded| loaded.actor.clone()).collect();
         let planned = PartitionLoad {
             actors: writes,
             hold: load.hold.clone(),
@@ -156,11 +161,11 @@ impl OwnerImport<'_> {
         let committed = self.writes.commit_batch(planned, turns).await;
         written
             .iter()
-            .for_each(|actor| self.services.imported(actor));
+            .for_each(|actor| self.services.notify_imported(actor));
         match committed {
             // A row has changed since the comparison.
-            Err(Error::Rejected(why)) if why != CommandRejection::Restoring => {
-                Ok(BatchOutcome::leaving(load.actors.len()))
+            Err(Error::Rejected(rejection)) if rejection != CommandRejection::Restoring => {
+                Ok(BatchOutcome::all_deferred(load.actors.len()))
             }
             committed => committed.map(|()| outcome),
         }
@@ -173,13 +178,13 @@ impl OwnerImport<'_> {
         overwrite: bool,
     ) -> Result<ImportPlan, Error> {
         let limit = self.max_reminders;
-        let (of, ops, now) = (actor.clone(), ops.to_vec(), clock::wall());
+        let (key, ops, now) = (actor.clone(), ops.to_vec(), clock::wall());
         let plan = self
             .reads
-            .scan(move |reader| compare(reader, &of, ops, overwrite, now))
+            .scan(move |reader| compare(reader, &key, ops, overwrite, now))
             .await?;
-        if plan.more_reminders > 0
-            && self.reads.count_reminders(actor, limit).await? + plan.more_reminders > limit
+        if plan.added_reminders > 0
+            && self.reads.count_reminders(actor, limit).await? + plan.added_reminders > limit
         {
             return Err(Error::TooManyReminders(limit));
         }
@@ -190,8 +195,8 @@ impl OwnerImport<'_> {
 /// SDKs keep the state of an active actor in memory, but not its reminders. State buckets and
 /// services have no turns.
 fn needs_turn(actor: &ActorKey, ops: &[ActorOp]) -> bool {
-    !bucket::is_of_buckets(&actor.namespace)
-        && !actor.is_of_service()
+    !bucket::is_bucket_namespace(&actor.namespace)
+        && !actor.is_service_key()
         && !ops
             .iter()
             .all(|op| matches!(op, ActorOp::PutReminder { .. }))
@@ -212,7 +217,7 @@ fn plan_for_batch(
 ) -> Result<Option<ImportPlan>, callboard_storage::Error> {
     let mut plan = compare(reader, &actor, ops, overwrite, now)?;
     let replaces = replaces_actor(&plan.ops);
-    let needs_count = replaces || plan.more_reminders > 0;
+    let needs_count = replaces || plan.added_reminders > 0;
     let reminders = if needs_count {
         reader.count_reminders(&actor, max_reminders)?
     } else {
@@ -225,7 +230,7 @@ fn plan_for_batch(
     let fits = partition::check_actor(&actor)
         .and_then(|()| partition::check_ops(&plan.ops))
         .is_ok();
-    Ok((fits && reminders + plan.more_reminders <= max_reminders).then_some(plan))
+    Ok((fits && reminders + plan.added_reminders <= max_reminders).then_some(plan))
 }
 
 fn compare(
@@ -240,7 +245,7 @@ fn compare(
     // The rows of a workflow instance fit only each other, so an import keeps all of them or none.
     if replaces
         && !overwrite
-        && actor.is_of_service()
+        && actor.is_service_key()
         && !reader.scan_state(Some(actor), None, 1, now)?.is_empty()
     {
         let compared = compare(
@@ -261,7 +266,10 @@ fn compare(
     if replaces {
         plan.ops.push(ActorOp::DeleteActor);
         // A stored answer must not report an effect that the restore takes back.
-        if reader.state(&keys_place(actor), USAGE_KEY, now)?.is_some() {
+        if reader
+            .state(&idempotency_storage_key(actor), USAGE_KEY, now)?
+            .is_some()
+        {
             plan.ops.push(ActorOp::Key(KeyOp::ForgetAll));
         }
     }
@@ -281,14 +289,14 @@ fn compare(
                 value,
                 expires_at,
             } => {
-                let there = reader.state(actor, key, now)?;
-                let is_same = there
+                let existing = reader.state(actor, key, now)?;
+                let is_same = existing
                     .as_ref()
-                    .map(|there| there.value == *value && there.expires_at == *expires_at);
+                    .map(|existing| existing.value == *value && existing.expires_at == *expires_at);
                 if plan.imported.state.count(is_same, overwrite) {
                     plan.ops.push(ActorOp::Expect {
                         key: key.clone(),
-                        revision: there.map(|there| there.revision),
+                        revision: existing.map(|existing| existing.revision),
                     });
                     plan.ops.push(op);
                 }
@@ -296,12 +304,13 @@ fn compare(
             ActorOp::PutReminder {
                 name, spec, due, ..
             } => {
-                let there = reader.reminder(actor, name)?.filter(|_| !replaces);
-                let is_same = there
+                let existing = reader.reminder(actor, name)?.filter(|_| !replaces);
+                let is_same = existing
                     .as_ref()
-                    .map(|there| there.spec == *spec && there.due == *due);
+                    .map(|existing| existing.spec == *spec && existing.due == *due);
                 if plan.imported.reminders.count(is_same, overwrite) {
-                    plan.more_reminders += usize::from(there.is_none() && !actor.is_of_service());
+                    plan.added_reminders +=
+                        usize::from(existing.is_none() && !actor.is_service_key());
                     let (name, spec, due) = (name.clone(), spec.clone(), *due);
                     plan.ops.push(ActorOp::PutReminder {
                         name,
@@ -345,7 +354,7 @@ impl ImportCounts {
 mod tests {
     use bytes::Bytes;
 
-    use super::super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
+    use super::super::stage_test::{Stage, TIMEOUT, cat, upsert, with_timeout};
     use super::super::writes::StateWrite;
     use super::*;
 
@@ -362,7 +371,7 @@ mod tests {
             ops: vec![upsert("food", "fish")],
             now: clock::wall(),
         };
-        answered(stage.owner.writes.commit(&cat("felix"), write))
+        with_timeout(stage.owner.writes.commit(&cat("felix"), write))
             .await
             .expect("a write");
         let expires_at = Some(Timestamp::from_secs(1));
@@ -372,7 +381,7 @@ mod tests {
             expires_at,
         }];
         let begins_by = clock::monotonic().saturating_add(TIMEOUT);
-        let imported = answered(stage.owner.requests.import().run(
+        let imported = with_timeout(stage.owner.requests.import().run(
             &cat("felix"),
             &rows,
             OVERWRITE,
@@ -400,12 +409,12 @@ mod tests {
             ops: vec![upsert("mood", "bad")],
             now: clock::wall(),
         };
-        answered(stage.owner.writes.commit(&cat("tom"), write))
+        with_timeout(stage.owner.writes.commit(&cat("tom"), write))
             .await
             .expect("a write");
         let mut call = stage.call("felix");
-        stage.asked_by(&mut call).await.answer();
-        answered(call).await.expect("a call");
+        stage.next_app_request(&mut call).await.respond();
+        with_timeout(call).await.expect("a call");
 
         let actors = ["tom", "felix", "anna"].map(replacing).to_vec();
         let load = PartitionLoad {
@@ -414,7 +423,7 @@ mod tests {
             terms: OVERWRITE,
             actors,
         };
-        let outcome = answered(stage.owner.requests.load(&load))
+        let outcome = with_timeout(stage.owner.requests.load(&load))
             .await
             .expect("a batch");
         assert_eq!(
@@ -436,7 +445,7 @@ mod tests {
     async fn a_restore_waits_for_the_running_turn_and_ends_the_activation_before_it_writes() {
         let mut stage = Stage::open().await;
         let mut call = stage.call("felix");
-        let running = stage.asked_by(&mut call).await;
+        let running = stage.next_app_request(&mut call).await;
         let (owner, begins_by) = (
             stage.owner.clone(),
             clock::monotonic().saturating_add(TIMEOUT),
@@ -446,16 +455,16 @@ mod tests {
             let import = owner.requests.import();
             import.run(&actor, &ops, OVERWRITE, begins_by).await
         });
-        stage.not_asked_by(&mut restore).await;
-        running.answer();
-        answered(call).await.expect("a call");
-        let removal = stage.asked_by(&mut restore).await;
+        stage.assert_blocked(&mut restore).await;
+        running.respond();
+        with_timeout(call).await.expect("a call");
+        let removal = stage.next_app_request(&mut restore).await;
         assert_eq!(
             (removal.line.as_str(), stage.stored("felix", "food")),
             ("DELETE /actors/Cat/felix", None)
         );
-        removal.answer();
-        answered(restore).await.expect("a restore");
+        removal.respond();
+        with_timeout(restore).await.expect("a restore");
         assert!(stage.stored("felix", "food").is_some());
         stage.end().await;
     }

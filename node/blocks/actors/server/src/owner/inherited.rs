@@ -39,10 +39,10 @@ use crate::protocol::owner_error::Error;
 use crate::protocol::{convert_handover, failure};
 
 /// How long the origin has to take a verdict.
-const VERDICT_LIMIT: Duration = Duration::from_secs(3);
+const SEND_VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 /// If the origin has crashed, the actor waits for all these attempts.
-const ATTEMPTS: usize = 5;
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(250);
+const MAX_ATTEMPTS: usize = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Continues the turns of the epoch before.
 pub(super) struct InheritedTurns {
@@ -186,17 +186,17 @@ impl InheritedTurns {
         tracked: TrackedCall,
         gated: Option<Box<GatedTurn>>,
     ) {
-        let started = self.scheduler.started(start.turn);
+        let started = self.scheduler.guard_turn(start.turn);
         let outcome = tokio::select! {
             biased;
             () = self.tasks.stopping() => return,
             () = self.lease.ended() => None,
-            () = self.scheduler.cut_activations.cancelled(start.activation) => Some(TurnOutcome::unanswered(TurnEnd::Cut)),
+            () = self.scheduler.cut_activations.cancelled(start.activation) => Some(TurnOutcome::without_response(TurnEnd::Cut)),
             outcome = self.outcome(&actor, origin) => Some(outcome),
         };
 
         let ending = started.begin_end();
-        if !self.is_still_here(start.turn) {
+        if !self.claim_verdict(start.turn) {
             return;
         }
         let verdict = match (outcome, ending) {
@@ -212,7 +212,7 @@ impl InheritedTurns {
     }
 
     /// Whether this owner gives the verdict. False: it has handed the turn on.
-    fn is_still_here(&self, turn: TurnId) -> bool {
+    fn claim_verdict(&self, turn: TurnId) -> bool {
         self.scheduler.table().inherited.remove(&turn).is_some()
     }
 
@@ -246,20 +246,22 @@ impl InheritedTurns {
     async fn outcome(&self, actor: &ActorKey, origin: TurnOrigin) -> TurnOutcome {
         if origin.node == self.node {
             let ended = self.handed.outcome(origin.number).await;
-            return ended.map_or(TurnOutcome::unanswered(TurnEnd::Cut), |(_, outcome)| {
-                outcome
-            });
+            return ended.map_or(
+                TurnOutcome::without_response(TurnEnd::Cut),
+                |(_, outcome)| outcome,
+            );
         }
 
         let message = wire::AwaitTurn {
             number: origin.number,
         };
         let limit = self.hosts.local().turn_limit();
-        let answer = repeated(|| self.hosts.links().ask(origin.node, &message, limit)).await;
-        let outcome = answer
+        let response =
+            send_with_retries(|| self.hosts.links().request(origin.node, &message, limit)).await;
+        let outcome = response
             .ok()
             .and_then(|outcome| convert_handover::decode_outcome(actor, &outcome).ok());
-        outcome.unwrap_or(TurnOutcome::unanswered(TurnEnd::Lost))
+        outcome.unwrap_or(TurnOutcome::without_response(TurnEnd::Lost))
     }
 
     async fn send_verdict(&self, origin: TurnOrigin, verdict: TurnVerdict) {
@@ -271,24 +273,28 @@ impl InheritedTurns {
             number: origin.number,
             error,
         };
-        if let Err(error) =
-            repeated(|| self.hosts.links().ask(origin.node, &message, VERDICT_LIMIT)).await
+        if let Err(error) = send_with_retries(|| {
+            self.hosts
+                .links()
+                .request(origin.node, &message, SEND_VERDICT_TIMEOUT)
+        })
+        .await
         {
             tracing::debug!(origin = %origin.node, %error, "the origin of a turn has not got its verdict");
         }
     }
 }
 
-/// Sends a request to the origin until it is answered, [`ATTEMPTS`] times at most. Both requests
-/// are idempotent, and a link may break although its node lives.
-async fn repeated<R, F: Future<Output = Result<R, LinkError>>>(
+/// Sends a request to the origin until it is answered, [`MAX_ATTEMPTS`] times at most. Both
+/// requests are idempotent, and a link may break although its node lives.
+async fn send_with_retries<R, F: Future<Output = Result<R, LinkError>>>(
     send: impl Fn() -> F,
 ) -> Result<R, LinkError> {
-    for _ in 1..ATTEMPTS {
+    for _ in 1..MAX_ATTEMPTS {
         if let Ok(response) = send().await {
             return Ok(response);
         }
-        tokio::time::sleep(ATTEMPT_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     send().await
 }

@@ -32,7 +32,7 @@ use crate::protocol::owner_error::Error;
 /// So many intents wait for their check. Further ones are left to the next epoch.
 const MAX_ENDED: usize = 65_536;
 /// The pause after the store or the log has failed.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The intents of one epoch.
 pub(super) struct ReminderIntents {
@@ -41,7 +41,7 @@ pub(super) struct ReminderIntents {
     /// Those of the epoch before whose turns go on in this one.
     inherited: parking_lot::Mutex<BTreeSet<IntentId>>,
     /// How many the epoch has begun.
-    begun: AtomicU64,
+    next_number: AtomicU64,
     /// The intents whose changes are not held any more.
     ended: mpsc::Sender<IntentId>,
     unchecked: Mutex<mpsc::Receiver<IntentId>>,
@@ -63,7 +63,7 @@ impl ReminderIntents {
             epoch,
             range,
             inherited: Default::default(),
-            begun: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
             ended,
             unchecked: Mutex::new(unchecked),
             reads,
@@ -79,10 +79,10 @@ impl ReminderIntents {
         ops: &[ActorOp],
     ) -> Result<Vec<Arc<HeldIntent>>, Error> {
         let mut intents = Vec::new();
-        for change in ops.iter().filter_map(|op| IntentRecord::of(actor, op)) {
+        for change in ops.iter().filter_map(|op| IntentRecord::from_op(actor, op)) {
             let id = IntentId {
                 epoch: self.epoch,
-                number: self.begun.fetch_add(1, Ordering::Relaxed),
+                number: self.next_number.fetch_add(1, Ordering::Relaxed),
             };
             self.commit(
                 actor,
@@ -149,17 +149,20 @@ impl ReminderIntents {
     }
 
     async fn report_all(&self, ids: Range<IntentId>) {
-        while let Err(error) = self.try_to_report(&ids).await {
+        while let Err(error) = self.try_report_all(&ids).await {
             tracing::debug!(%error, "cannot check for reminders that were lost with their turns");
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn try_to_report(&self, ids: &Range<IntentId>) -> Result<(), Error> {
+    async fn try_report_all(&self, ids: &Range<IntentId>) -> Result<(), Error> {
         let mut from = ids.start;
         loop {
-            let rest = from..ids.end;
-            let found = self.reads.scan(move |reader| reader.intents(rest)).await?;
+            let remaining = from..ids.end;
+            let found = self
+                .reads
+                .scan(move |reader| reader.intents(remaining))
+                .await?;
             if found.is_empty() {
                 return Ok(());
             }
@@ -240,7 +243,7 @@ struct IntentRecord {
 }
 
 impl IntentRecord {
-    fn of(actor: &ActorKey, op: &ActorOp) -> Option<Self> {
+    fn from_op(actor: &ActorKey, op: &ActorOp) -> Option<Self> {
         let name = op.changed_reminder()?.to_owned();
         let ActorOp::PutReminder { spec, due, .. } = op else {
             return Some(Self {
@@ -287,7 +290,7 @@ impl IntentRecord {
 
 /// The problem of a type that has a new entry in the list of dropped reminders.
 pub(super) fn reminders_dropped(actor: &ActorKey) -> Problem {
-    let (what, advice) = match job::app_of(&actor.actor_type) {
+    let (summary, advice) = match job::parse_app_id(&actor.actor_type) {
         Some(app_id) => (
             format!("runs of jobs of {app_id} were dropped"),
             "see why with `callboard jobs`",
@@ -297,7 +300,7 @@ pub(super) fn reminders_dropped(actor: &ActorKey) -> Problem {
             "see why with `callboard reminders`",
         ),
     };
-    Problem::new(ProblemKind::RemindersDropped, what, advice).about(&*actor.actor_type)
+    Problem::new(ProblemKind::RemindersDropped, summary, advice).with_subject(&*actor.actor_type)
 }
 
 #[cfg(test)]

@@ -27,9 +27,9 @@ use super::scheduler::TurnScheduler;
 use super::table::MaintenanceWakes;
 
 /// How many deactivations and how many firings are started at a time.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 /// How long idle actors wait while their type has no permit for a deactivation.
-const PERMIT_PAUSE: Duration = Duration::from_millis(20);
+const PERMIT_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The task wakes at least this often, because the wall clock may be set forward.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -79,7 +79,7 @@ impl OwnerMaintenance {
         let mut app = self.catalog.local().app();
         let mut directory = self.catalog.directory();
         loop {
-            let pass = self.inspect_table();
+            let pass = self.take_due_work();
             for (deactivation, permit) in pass.idle {
                 self.scheduler
                     .spawn_deactivation(deactivation, Some(permit));
@@ -127,27 +127,32 @@ impl OwnerMaintenance {
             .unpark(|namespace, name| hosts.hosts_type(namespace, name));
     }
 
-    fn inspect_table(&self) -> MaintenancePass {
-        let (now, wall) = clock::both();
-        let fires = self.lease.check().is_ok() && self.clock.tells_due(now, wall);
+    fn take_due_work(&self) -> MaintenancePass {
+        let (now, wall) = clock::monotonic_and_wall();
+        let may_fire = self.lease.check().is_ok() && self.clock.is_trusted(now, wall);
         let mut table = self.scheduler.table();
-        let fires = fires && !table.closing;
-        let idle = table.mailboxes.expire_permitted(now, BATCH, |actor_type| {
-            self.deactivations.try_permit(actor_type)
-        });
-        let (due, refill) = match fires {
-            true => (table.due.take_due(wall, BATCH), table.due.wants_refill()),
+        let may_fire = may_fire && !table.closing;
+        let idle = table
+            .mailboxes
+            .expire_permitted(now, BATCH_SIZE, |actor_type| {
+                self.deactivations.try_permit(actor_type)
+            });
+        let (due, refill) = match may_fire {
+            true => (
+                table.due.take_due(wall, BATCH_SIZE),
+                table.due.begin_refill(),
+            ),
             false => (Vec::new(), None),
         };
         let next_idle = table.mailboxes.next_idle_deadline().unwrap_or(Instant::MAX);
         // While too many deactivations run, others wait for them.
-        let again = now.saturating_add(PERMIT_PAUSE);
+        let retry_at = now.saturating_add(PERMIT_RETRY_DELAY);
         let next_idle = if table.mailboxes.has_passed_over() {
-            next_idle.min(again)
+            next_idle.min(retry_at)
         } else {
             next_idle
         };
-        let next_due = if fires {
+        let next_due = if may_fire {
             table.due.next_due().unwrap_or(Timestamp::MAX)
         } else {
             Timestamp::MAX
@@ -156,8 +161,8 @@ impl OwnerMaintenance {
             idle: next_idle,
             due: next_due,
         };
-        let more = idle.len() == BATCH || due.len() == BATCH;
-        let until = next_idle
+        let has_more = idle.len() == BATCH_SIZE || due.len() == BATCH_SIZE;
+        let until_next = next_idle
             .saturating_since(now)
             .min(next_due.saturating_since(wall))
             .min(POLL_INTERVAL);
@@ -165,7 +170,7 @@ impl OwnerMaintenance {
             idle,
             due,
             refill,
-            sleep: if more { Duration::ZERO } else { until },
+            sleep: if has_more { Duration::ZERO } else { until_next },
         }
     }
 
@@ -183,16 +188,16 @@ impl OwnerMaintenance {
         let error = match rows {
             Ok(Ok(rows)) => {
                 let exhausted = rows.len() < limit;
-                let entries = rows.into_iter().map(|due| DueEntry {
+                let entries = rows.into_iter().map(|row| DueEntry {
                     key: DueKey {
-                        due: due.cursor.due,
+                        due: row.cursor.due,
                         id: ReminderId {
-                            actor: due.cursor.actor,
-                            name: due.cursor.name.into(),
+                            actor: row.cursor.actor,
+                            name: row.cursor.name.into(),
                         },
                     },
-                    reminder_version: due.reminder_version,
-                    occurrence: due.occurrence,
+                    reminder_version: row.reminder_version,
+                    occurrence: row.occurrence,
                 });
                 self.scheduler
                     .table()
@@ -210,7 +215,7 @@ impl OwnerMaintenance {
 
     /// Updates the due table from the log. The log calls this while it applies entries, so it must
     /// never wait.
-    pub fn applied(&self, effects: &[PartitionEffect]) {
+    pub fn on_applied(&self, effects: &[PartitionEffect]) {
         let mut table = self.scheduler.table();
         for effect in effects {
             match effect {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use callboard_actors_core::fence::ADOPTED_WITHIN;
+use callboard_actors_core::fence::ADOPTION_TIMEOUT;
 use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_actors_core::mailbox::MailboxCounts;
 use callboard_base::clock;
@@ -45,14 +45,14 @@ use crate::protocol::owner_error::Error;
 /// How long a request waits for the epoch to begin after this node has become the leader. It is
 /// less than one second, because the router assumes that an owner has accepted any attempt that
 /// takes longer.
-const BEGIN_LIMIT: Duration = Duration::from_millis(750);
+const EPOCH_START_TIMEOUT: Duration = Duration::from_millis(750);
 /// The pause after a failed claim doubles from the first to the longest. A new leader refuses
 /// proposals for some milliseconds, and the calls of the partition wait meanwhile.
-const FIRST_CLAIM_PAUSE: Duration = Duration::from_millis(3);
-const LONGEST_CLAIM_PAUSE: Duration = Duration::from_millis(50);
+const INITIAL_CLAIM_BACKOFF: Duration = Duration::from_millis(3);
+const MAX_CLAIM_BACKOFF: Duration = Duration::from_millis(50);
 /// A damaged copy that is elected claims this late. By then, the node knows whether a sound copy
 /// lives.
-const DAMAGED_CLAIM_DELAY: Duration = Duration::from_secs(2);
+const CORRUPT_CLAIM_DELAY: Duration = Duration::from_secs(2);
 
 /// The owner of one partition. It exists as long as the node holds a replica, and owns the
 /// partition only while it has a state.
@@ -63,17 +63,17 @@ pub struct PartitionOwner {
     /// `None` while this node does not own the partition.
     state: RwLock<Option<Arc<OwnerState>>>,
     /// Notified when an epoch of this node begins.
-    began: Notify,
+    epoch_started: Notify,
     /// Held during a claim and during a hand-over, so that the two exclude each other.
     claim_lock: Arc<AsyncMutex<()>>,
     /// The notice of the partition's last hand-over that this node has given or received.
     handover: Mutex<Option<HandoverNotice>>,
     /// Until this time, this node tells hosts that it is handing the partition over.
     hands_over_until: Mutex<Instant>,
-    /// See [`PartitionOwner::set_sound_copy`].
-    has_sound_copy: AtomicBool,
+    /// See [`PartitionOwner::set_has_intact_replica`].
+    has_intact_replica: AtomicBool,
     /// Cancelled when the node drops its replica.
-    gone: CancellationToken,
+    retired: CancellationToken,
 }
 
 /// The end of an epoch by [`PartitionOwner::hand_over`].
@@ -96,12 +96,12 @@ impl PartitionOwner {
             context,
             services,
             state: RwLock::new(None),
-            began: Notify::new(),
+            epoch_started: Notify::new(),
             claim_lock: Arc::default(),
             handover: Mutex::new(notice),
             hands_over_until: Mutex::new(Instant::ZERO),
-            has_sound_copy: AtomicBool::new(false),
-            gone: CancellationToken::new(),
+            has_intact_replica: AtomicBool::new(false),
+            retired: CancellationToken::new(),
         })
     }
 
@@ -109,11 +109,11 @@ impl PartitionOwner {
     /// stops.
     pub(crate) async fn run_until_retired(self: Arc<Self>) {
         let tasks = self.context.tasks.clone();
-        let gone = self.gone.clone();
+        let retired = self.retired.clone();
         tokio::select! {
             biased;
             () = tasks.stopping() => {}
-            () = gone.cancelled() => {}
+            () = retired.cancelled() => {}
             () = self.own_while_leading() => {}
             () = self.drain_for_splits() => {}
         }
@@ -123,15 +123,15 @@ impl PartitionOwner {
     }
 
     async fn own_while_leading(&self) {
-        let (mut leading, mut pause) = (self.partition.leading(), FIRST_CLAIM_PAUSE);
+        let (mut leading, mut backoff) = (self.partition.leading(), INITIAL_CLAIM_BACKOFF);
         loop {
             if leading.wait_for(|leads| *leads).await.is_err() {
                 return;
             }
-            self.context.clock.is_good().await;
-            if self.partition.is_damaged() {
-                tokio::time::sleep(DAMAGED_CLAIM_DELAY).await;
-                if self.has_sound_copy.load(Ordering::Acquire) {
+            self.context.clock.wait_until_good().await;
+            if self.partition.is_corrupt() {
+                tokio::time::sleep(CORRUPT_CLAIM_DELAY).await;
+                if self.has_intact_replica.load(Ordering::Acquire) {
                     continue;
                 }
             }
@@ -144,13 +144,13 @@ impl PartitionOwner {
             match self.claim().await {
                 Ok(lease) => {
                     self.run_epoch(lease, claiming).await;
-                    pause = FIRST_CLAIM_PAUSE;
+                    backoff = INITIAL_CLAIM_BACKOFF;
                 }
                 Err(error) => {
                     drop(claiming);
                     tracing::debug!(partition = %self.id(), %error, "cannot claim the partition; trying again");
-                    tokio::time::sleep(pause).await;
-                    pause = LONGEST_CLAIM_PAUSE.min(pause * 2);
+                    tokio::time::sleep(backoff).await;
+                    backoff = MAX_CLAIM_BACKOFF.min(backoff * 2);
                 }
             }
         }
@@ -182,14 +182,14 @@ impl PartitionOwner {
             recovery_generation: self.context.recovery_generation,
             ..split
         };
-        (!split.forks || !self.partition.is_damaged()).then_some(split)
+        (!split.forks || !self.partition.is_corrupt()).then_some(split)
     }
 
     /// Ends the epoch in order whenever a split is due.
     async fn drain_for_splits(&self) {
         let mut table = self.context.meta.watch();
         loop {
-            let began = self.began.notified();
+            let epoch_started = self.epoch_started.notified();
             if let Ok(state) = self.serving_state()
                 && !state.lease.has_ended()
                 && self.due_split().is_some()
@@ -198,7 +198,7 @@ impl PartitionOwner {
             }
             tokio::select! {
                 biased;
-                () = began => {}
+                () = epoch_started => {}
                 changed = table.changed() => if changed.is_err() { return },
             }
         }
@@ -230,16 +230,16 @@ impl PartitionOwner {
         *self.hands_over_until.lock() = Instant::ZERO;
         *self.state.write() = Some(state.clone());
         drop(claiming);
-        self.began.notify_waiters();
+        self.epoch_started.notify_waiters();
         tokio::select! {
             biased;
             () = &mut ended => tracing::info!(partition = %self.id(), %epoch, "no longer owns the partition"),
-            () = self.context.clock.is_off() => {
+            () = self.context.clock.wait_until_off() => {
                 tracing::info!(partition = %self.id(), %epoch, "gives up the partition: this node's clock is off");
             }
             () = state.maintenance.run() => {}
             () = state.intents.run() => {}
-            () = state.moves.follow_hosts() => {}
+            () = state.moves.rebalance() => {}
             () = state.moves.leave_withdrawn_hosts() => {}
             () = state.services.run(&self.services) => {}
         }
@@ -271,8 +271,9 @@ impl PartitionOwner {
 
     /// Says whether a sound copy on another node can take the partition. While one can, a damaged
     /// copy claims nothing.
-    pub fn set_sound_copy(&self, has_sound_copy: bool) {
-        self.has_sound_copy.store(has_sound_copy, Ordering::Release);
+    pub fn set_has_intact_replica(&self, has_intact_replica: bool) {
+        self.has_intact_replica
+            .store(has_intact_replica, Ordering::Release);
     }
 
     /// Keeps the notice of the former owner for the next claim of this node.
@@ -310,7 +311,7 @@ impl PartitionOwner {
             && let Some(notice) = state.handover.end_epoch(by).await
         {
             tracing::debug!(partition = %self.id(), turns = notice.turns.len(), "has ended its epoch in order");
-            *self.hands_over_until.lock() = clock::monotonic().saturating_add(ADOPTED_WITHIN);
+            *self.hands_over_until.lock() = clock::monotonic().saturating_add(ADOPTION_TIMEOUT);
             self.expect_handover(notice);
         }
 
@@ -326,7 +327,7 @@ impl PartitionOwner {
     /// live wait.
     pub async fn lower_log_clock(&self) {
         let logged = self.partition.reader().clock().unwrap_or_default();
-        let lead = LogClockLead::of(logged, clock::wall(), self.context.max_clock_offset);
+        let lead = LogClockLead::classify(logged, clock::wall(), self.context.max_clock_offset);
         if self.is_serving() && lead == LogClockLead::Large {
             self.hand_over(DrainCause::OwnerMove).await;
         }
@@ -334,7 +335,7 @@ impl PartitionOwner {
 
     /// Stops owning the partition permanently, because the node drops its replica.
     pub fn retire(&self) {
-        self.gone.cancel();
+        self.retired.cancel();
     }
 
     /// Answers a host's ping: whether this node owns the partition at the moment. A yes extends the
@@ -344,10 +345,10 @@ impl PartitionOwner {
             return false;
         };
         let mut table = state.scheduler.table();
-        // Recorded before the answer is sent, so that the host's lease never outlasts what this
+        // Recorded before the response is sent, so that the host's lease never outlasts what this
         // owner remembers. A hand-over lists the hosts without a lease under the same lock, and the
         // check below fails from then on.
-        table.host_leases.answering(clock::monotonic(), host);
+        table.host_leases.record_grant(clock::monotonic(), host);
         table.lease_ends.insert(host, lease_end);
         drop(table);
         state.lease.check().is_ok()
@@ -355,7 +356,7 @@ impl PartitionOwner {
 
     /// Whether this node is handing the partition over in order. The next owner then says which
     /// activations continue.
-    pub fn hands_over(&self) -> bool {
+    pub fn is_handing_over(&self) -> bool {
         clock::monotonic() < *self.hands_over_until.lock()
     }
 
@@ -381,15 +382,18 @@ impl PartitionOwner {
     }
 
     /// Like [`serving_state`](Self::serving_state), for a request about all keys of `range`. After
-    /// a split, the answer would lack half of them.
-    pub(crate) fn serving_all_of(&self, range: HashRange) -> Result<Arc<OwnerState>, Error> {
+    /// a split, the response would lack half of them.
+    pub(crate) fn serving_state_for_range(
+        &self,
+        range: HashRange,
+    ) -> Result<Arc<OwnerState>, Error> {
         self.serving_state()
             .and_then(|state| state.requests.expect_range(range).map(|()| state))
     }
 
     /// Like [`serving_state`](Self::serving_state), but if this node leads the partition and has
-    /// not begun its epoch yet, it waits for that, for [`BEGIN_LIMIT`] at most. Without the wait,
-    /// many calls would retry in a loop and slow the claim down.
+    /// not begun its epoch yet, it waits for that, for [`EPOCH_START_TIMEOUT`] at most. Without the
+    /// wait, many calls would retry in a loop and slow the claim down.
     pub(crate) async fn wait_until_serving(&self) -> Result<Arc<OwnerState>, Error> {
         if let Ok(state) = self.serving_state() {
             return Ok(state);
@@ -399,12 +403,12 @@ impl PartitionOwner {
             let settled = async {
                 tokio::select! {
                     biased;
-                    () = self.gone.cancelled() => {}
-                    () = self.served() => {}
+                    () = self.retired.cancelled() => {}
+                    () = self.wait_for_epoch() => {}
                     _ = leading.wait_for(|leads| !*leads) => {}
                 }
             };
-            let _ = tokio::time::timeout(BEGIN_LIMIT, settled).await;
+            let _ = tokio::time::timeout(EPOCH_START_TIMEOUT, settled).await;
         }
         self.serving_state()
     }
@@ -415,29 +419,29 @@ impl PartitionOwner {
     }
 
     /// Waits until this node owns the partition.
-    pub(crate) async fn served(&self) {
+    pub(crate) async fn wait_for_epoch(&self) {
         loop {
-            let began = self.began.notified();
-            tokio::pin!(began);
-            began.as_mut().enable();
+            let epoch_started = self.epoch_started.notified();
+            tokio::pin!(epoch_started);
+            epoch_started.as_mut().enable();
             if self.is_serving() {
                 return;
             }
-            began.await;
+            epoch_started.await;
         }
     }
 
     /// Receives the effects of a log entry that this replica has applied.
-    pub(crate) fn applied(&self, effects: &[PartitionEffect]) {
+    pub(crate) fn on_applied(&self, effects: &[PartitionEffect]) {
         if let Some(state) = self.state.read().as_ref() {
-            state.maintenance.applied(effects);
-            state.services.applied(effects);
+            state.maintenance.on_applied(effects);
+            state.services.notify_applied(effects);
         }
     }
 
     /// The epoch of the last hand-over that this node knows of. `None` while the node owns the
     /// partition itself.
-    pub(crate) fn handed_over(&self) -> Option<Epoch> {
+    pub(crate) fn handed_over_epoch(&self) -> Option<Epoch> {
         if self.serving_state().is_ok() {
             return None;
         }

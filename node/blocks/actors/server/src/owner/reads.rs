@@ -31,12 +31,12 @@ use crate::protocol::scan::{
     self, ListedRow, PAGE_BYTES, PartitionScan, ReminderRow, RowList, ScanPage, ScanRows,
 };
 
-/// How long to wait for the quorum. Without its answer, this node does not count as the owner.
-const CONFIRM: Duration = Duration::from_secs(1);
+/// How long to wait for the quorum. Without its response, this node does not count as the owner.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many state keys a list of actors names for each actor.
-const KEYS_LISTED: usize = 1_000;
+const MAX_LISTED_KEYS: usize = 1_000;
 /// How many rows are read at a time for a page, at most.
-const STEP: usize = 64;
+const ROWS_PER_READ: usize = 64;
 
 /// The reads of one epoch. They need no lock: only the store and the lease.
 #[derive(Clone)]
@@ -110,26 +110,26 @@ impl OwnerReads {
     }
 
     /// The first `limit` reminders of one actor, ordered by name, or an error if they are too large
-    /// for one answer.
-    pub async fn reminders_of(
+    /// for one response.
+    pub async fn reminders(
         &self,
         actor: &ActorKey,
         limit: usize,
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
-        let of = actor.clone();
+        let actor_key = actor.clone();
         let read = move |reader: &PartitionReader| {
             let read = |last: Option<&ReminderRow>, step| {
                 let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
-                reader.scan_reminders(Some(&of), last.as_ref(), step)
+                reader.scan_reminders(Some(&actor_key), last.as_ref(), step)
             };
-            filled(limit, read, ReminderRow::size)
+            fill_page(limit, read, ReminderRow::size)
         };
         let (rows, more) = self.scan(read).await?;
         if more {
-            let why = format!(
+            let reason = format!(
                 "the actor's reminders are too much for one answer, which holds {PAGE_BYTES} bytes"
             );
-            return Err(Error::TooLarge(why));
+            return Err(Error::TooLarge(reason));
         }
         Ok(rows
             .into_iter()
@@ -137,27 +137,27 @@ impl OwnerReads {
             .collect())
     }
 
-    /// How many reminders an actor has. Stops counting at `most`.
-    pub async fn count_reminders(&self, actor: &ActorKey, most: usize) -> Result<usize, Error> {
-        let of = actor.clone();
-        self.scan(move |reader| reader.count_reminders(&of, most))
+    /// How many reminders an actor has. Stops counting at `max`.
+    pub async fn count_reminders(&self, actor: &ActorKey, max: usize) -> Result<usize, Error> {
+        let actor_key = actor.clone();
+        self.scan(move |reader| reader.count_reminders(&actor_key, max))
             .await
     }
 
     /// One page of a list that covers all actors of the partition. No actor is activated.
     pub async fn list(&self, scan: &PartitionScan) -> Result<ScanPage, Error> {
-        if matches!(&scan.list, RowList::State { of: Some(actor), .. } if self.partition.hold().covers(actor))
+        if matches!(&scan.list, RowList::State { only_actor: Some(actor), .. } if self.partition.hold().covers(actor))
         {
             return Err(CommandRejection::Restoring.into());
         }
         let scan = scan.clone();
-        self.scan(move |reader| page(reader, &scan, clock::wall()))
+        self.scan(move |reader| read_page(reader, &scan, clock::wall()))
             .await
     }
 
     /// Proves that this node owns the partition and that the log commits: the lease is valid, and a
     /// command that changes nothing has been applied.
-    pub async fn prove(&self) -> Result<(), Error> {
+    pub async fn prove_ownership(&self) -> Result<(), Error> {
         self.lease.check()?;
         match self
             .partition
@@ -179,7 +179,7 @@ impl OwnerReads {
             Err(ProposeError::Stopped(_)) => {
                 Err(Error::Unknown("the partition's log has stopped".into()))
             }
-            Err(ProposeError::Damaged(why)) => Err(Error::Storage(why)),
+            Err(ProposeError::Corrupt(reason)) => Err(Error::Storage(reason)),
         }
     }
 
@@ -194,8 +194,8 @@ impl OwnerReads {
         R: Send + 'static,
         F: FnOnce(&PartitionReader) -> Result<R, callboard_storage::Error> + Send + 'static,
     {
-        self.may_read().await?;
-        let CacheLookup::Hit(row) = cached(&self.reader).map_err(storage)? else {
+        self.check_ownership().await?;
+        let CacheLookup::Hit(row) = cached(&self.reader).map_err(storage_error)? else {
             return Box::pin(self.read_from_disk(from_disk())).await;
         };
         self.lease.check()?;
@@ -207,7 +207,7 @@ impl OwnerReads {
         &self,
         read: impl FnOnce(&PartitionReader) -> Result<R, callboard_storage::Error> + Send + 'static,
     ) -> Result<R, Error> {
-        self.may_read().await?;
+        self.check_ownership().await?;
         self.read_from_disk(read).await
     }
 
@@ -217,7 +217,7 @@ impl OwnerReads {
     }
 
     /// Reads on a blocking thread, and then checks the lease. The caller has asked
-    /// [`may_read`](Self::may_read).
+    /// [`check_ownership`](Self::check_ownership).
     async fn read_from_disk<R: Send + 'static>(
         &self,
         read: impl FnOnce(&PartitionReader) -> Result<R, callboard_storage::Error> + Send + 'static,
@@ -226,18 +226,18 @@ impl OwnerReads {
         let rows = tokio::task::spawn_blocking(move || read(&reader)).await;
         let rows = rows
             .map_err(|error| Error::Storage(error.to_string()))?
-            .map_err(storage)?;
+            .map_err(storage_error)?;
         self.lease.check()?;
         Ok(rows)
     }
 
     /// Checks that this node owns the partition, with a quorum if `--reads index` is set.
-    async fn may_read(&self) -> Result<(), Error> {
+    async fn check_ownership(&self) -> Result<(), Error> {
         self.lease.check()?;
         match self.mode {
             ReadMode::Lease => Ok(()),
             ReadMode::Index => {
-                match tokio::time::timeout(CONFIRM, self.partition.confirm()).await {
+                match tokio::time::timeout(QUORUM_TIMEOUT, self.partition.confirm()).await {
                     Ok(Ok(())) => Ok(()),
                     Ok(Err(_unconfirmed)) => Err(Error::NotServing(self.partition.id())),
                     Err(_elapsed) => Err(Error::NotServing(self.partition.id())),
@@ -247,26 +247,37 @@ impl OwnerReads {
     }
 }
 
-fn storage(error: callboard_storage::Error) -> Error {
+fn storage_error(error: callboard_storage::Error) -> Error {
     Error::Storage(error.to_string())
 }
 
-fn page(
+fn read_page(
     reader: &PartitionReader,
     scan: &PartitionScan,
     now: Timestamp,
 ) -> Result<ScanPage, callboard_storage::Error> {
     let limit = scan.limit;
     let (rows, more) = match &scan.list {
-        RowList::State { of, after } => {
+        RowList::State {
+            only_actor: actor_key,
+            after,
+        } => {
             let read = |last: Option<&StateRow>, step| {
                 let last = last.map(|row| (row.actor.clone(), row.key.clone()));
-                reader.scan_state(of.as_ref(), last.as_ref().or(after.as_ref()), step, now)
+                reader.scan_state(
+                    actor_key.as_ref(),
+                    last.as_ref().or(after.as_ref()),
+                    step,
+                    now,
+                )
             };
-            let (rows, more) = filled(limit, read, StateRow::size)?;
+            let (rows, more) = fill_page(limit, read, StateRow::size)?;
             (ScanRows::State(rows), more)
         }
-        RowList::Actors { wanted, after } => {
+        RowList::Actors {
+            filter: wanted,
+            after,
+        } => {
             let read = |last: Option<&ActorRow>, step| {
                 let query = ActorQuery {
                     namespace: &wanted.namespace,
@@ -274,11 +285,11 @@ fn page(
                     id_prefix: &wanted.id_prefix,
                     after: last.map(|row| &row.actor).or(after.as_ref()),
                     limit: step,
-                    keys_per_actor: KEYS_LISTED,
+                    keys_per_actor: MAX_LISTED_KEYS,
                 };
                 reader.scan_actors(&query, now)
             };
-            let (rows, more) = filled(limit, read, ActorRow::size)?;
+            let (rows, more) = fill_page(limit, read, ActorRow::size)?;
             (ScanRows::Actors(rows), more)
         }
         RowList::Reminders { after } => {
@@ -286,7 +297,7 @@ fn page(
                 let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
                 reader.scan_reminders(None, last.as_ref().or(after.as_ref()), step)
             };
-            let (rows, more) = filled(limit, read, ReminderRow::size)?;
+            let (rows, more) = fill_page(limit, read, ReminderRow::size)?;
             (ScanRows::Reminders(rows), more)
         }
         RowList::Due { after } => {
@@ -294,7 +305,7 @@ fn page(
                 let last = last.map(scan::due_cursor);
                 reader.list_due(last.as_ref().or(after.as_ref()), step)
             };
-            let (rows, more) = filled(limit, read, ReminderRow::size)?;
+            let (rows, more) = fill_page(limit, read, ReminderRow::size)?;
             (ScanRows::Reminders(rows), more)
         }
         RowList::Dropped => (ScanRows::Dropped(reader.dropped(limit)?), false),
@@ -305,7 +316,7 @@ fn page(
 /// Fills a page: calls `read` with the last row until there are `limit` rows, no more rows, or
 /// [`PAGE_BYTES`]. Returns the rows, and whether there are more that the page has no room for.
 /// `read` may return fewer rows than asked for; none: there are no more.
-fn filled<R, E>(
+fn fill_page<R, E>(
     limit: usize,
     read: impl Fn(Option<&R>, usize) -> Result<Vec<R>, E>,
     size: impl Fn(&R) -> usize,
@@ -313,7 +324,7 @@ fn filled<R, E>(
     let mut rows: Vec<R> = Vec::new();
     let mut bytes = 0;
     while rows.len() < limit {
-        let found = read(rows.last(), STEP.min(limit - rows.len()))?;
+        let found = read(rows.last(), ROWS_PER_READ.min(limit - rows.len()))?;
         if found.is_empty() {
             break;
         }
@@ -353,14 +364,17 @@ mod tests {
                     .collect(),
             )
         };
-        let (rows, more) = filled(limit, read, |(_, size)| *size).unwrap();
+        let (rows, more) = fill_page(limit, read, |(_, size)| *size).unwrap();
         (rows.into_iter().map(|(at, _)| at).collect(), more)
     }
 
     #[test]
     fn a_page_ends_at_its_limit_or_with_the_last_row() {
-        let sizes = [1; STEP * 2 + 5];
-        assert_eq!(page_of(&sizes, 0, STEP + 1), ((0..=STEP).collect(), false));
+        let sizes = [1; ROWS_PER_READ * 2 + 5];
+        assert_eq!(
+            page_of(&sizes, 0, ROWS_PER_READ + 1),
+            ((0..=ROWS_PER_READ).collect(), false)
+        );
         assert_eq!(
             page_of(&sizes, 0, 1_000),
             ((0..sizes.len()).collect(), false)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Error;
-use super::stage_test::{Stage, answered, cat};
+use super::stage_test::{Stage, cat, with_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_read_after_the_owner_lease_has_ended() {
@@ -33,7 +33,7 @@ async fn nothing_is_read_after_the_owner_lease_has_ended() {
             Ok(())
         })
     };
-    let rows = answered(scan).await;
+    let rows = with_timeout(scan).await;
     assert!(matches!(rows, Err(Error::NotServing(_))), "{rows:?}");
     assert!(!read.load(Ordering::SeqCst), "the store was read");
     stage.end().await;
@@ -43,7 +43,7 @@ async fn nothing_is_read_after_the_owner_lease_has_ended() {
 async fn rows_are_not_returned_if_the_owner_lease_ended_during_the_read() {
     let stage = Stage::open().await;
     let lease = stage.owner.lease.clone();
-    let rows = answered(stage.owner.reads.scan(move |_| {
+    let rows = with_timeout(stage.owner.reads.scan(move |_| {
         lease.resign();
         Ok(())
     }))

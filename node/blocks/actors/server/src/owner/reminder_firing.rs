@@ -28,7 +28,7 @@ use callboard_base::clock;
 use callboard_dapr::reminder::{AfterFailure, StoredSchedule, after_failure, callback_body, job};
 use callboard_machine::partition::{ActorOp, HoldScope, StoredReminder};
 use callboard_raft::{OwnerLease, PartitionReplica};
-use callboard_telemetry::stats::status_of;
+use callboard_telemetry::stats::response_status;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, ErrorClass};
 use callboard_util::Instant;
@@ -57,23 +57,23 @@ const JOB_DUE: HeaderName = HeaderName::from_static("callboard-job-due");
 const JOB_MISSED: HeaderName = HeaderName::from_static("callboard-job-missed");
 
 /// The pause before a try that uses up no attempt.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+const POSTPONE_DELAY: Duration = Duration::from_millis(500);
 /// How long a firing counts against `reminder_turns`. If its actor is busy or its handler slow, it
 /// then counts against `late_reminder_turns`, as soon as that has room. So slow firings do not
 /// delay the others.
-pub(super) const BEGINS_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const LATE_FIRING_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// The result of one try to fire an occurrence.
 enum FiringResult {
     /// A hand-over waits until this response is dropped.
-    Answered(Response<Bytes>),
+    Handled(Response<Bytes>),
     /// The app answered with an error, or did not answer. This uses up an attempt of the failure
     /// policy.
     Failed(String),
     /// The app says that it will never handle this reminder.
     Permanent(String),
     /// The app was not asked, or has ended.
-    Again,
+    Postponed,
     /// No app hosts the type.
     NoHost,
     /// The app was not asked, because the reminder was deleted or replaced.
@@ -97,50 +97,56 @@ impl ReminderRunner {
     /// Tries once to fire the occurrence. Afterwards the log has its outcome, or the due table has
     /// it again.
     pub async fn fire(self: Arc<Self>, firing: ReminderFiring) {
-        if firing.id.actor.is_of_service() {
+        if firing.id.actor.is_service_key() {
             return self.fire_at_service(&firing).await;
         }
-        if !self.context.hosts.catalog().any() {
+        if !self.context.hosts.catalog().has_any_host() {
             return self.park(&firing);
         }
         // Take the permit before the turn. A firing that held the actor's turn while it waits for a
         // permit could wait for another firing that waits for that turn.
-        let share = self.context.reminder_shares.of(&firing.id.actor.actor_type);
-        let common = &self.context.reminder_turns;
-        let Some(permit) = share.permit(common, &firing.id.actor.actor_type).await else {
+        let share = self
+            .context
+            .reminder_shares
+            .for_type(&firing.id.actor.actor_type);
+        let shared_permits = &self.context.reminder_turns;
+        let Some(permit) = share
+            .permit(shared_permits, &firing.id.actor.actor_type)
+            .await
+        else {
             return;
         };
-        let Some(reminder) = self.row_of(&firing).await else {
+        let Some(reminder) = self.load_reminder(&firing).await else {
             return;
         };
-        let step = self.step_of(&firing, &reminder);
+        let step = self.plan_step(&firing, &reminder);
         if !step.is_delivered {
-            let why = format!(
+            let reason = format!(
                 "missed firings: {}. The choice for them is `none`",
                 step.missed
             );
-            return self.conclude(&firing, &reminder, step, Some(why)).await;
+            return self.conclude(&firing, &reminder, step, Some(reason)).await;
         }
-        match self.ask_app(&firing, &reminder, step, permit).await {
-            FiringResult::Answered(_response) => {
-                self.conclude(&firing, &reminder, step, None).await
-            }
-            FiringResult::Again => self.again(&firing),
-            FiringResult::Unwanted => self.resolved(&firing),
+        match self.call_app(&firing, &reminder, step, permit).await {
+            FiringResult::Handled(_response) => self.conclude(&firing, &reminder, step, None).await,
+            FiringResult::Postponed => self.postpone(&firing),
+            FiringResult::Unwanted => self.resolve(&firing),
             FiringResult::NoHost => self.park(&firing),
-            FiringResult::Failed(why) => self.failed(&firing, &reminder, step, why).await,
-            FiringResult::Permanent(why) => {
+            FiringResult::Failed(reason) => {
+                self.handle_failure(&firing, &reminder, step, reason).await
+            }
+            FiringResult::Permanent(reason) => {
                 tracing::warn!(
-                    actor = %firing.id.actor, why,
+                    actor = %firing.id.actor, why = reason,
                     "a reminder's firing is dropped: the app says that it will never handle it"
                 );
-                self.conclude(&firing, &reminder, step, Some(why)).await;
+                self.conclude(&firing, &reminder, step, Some(reason)).await;
             }
         }
     }
 
     async fn fire_at_service(&self, firing: &ReminderFiring) {
-        if self.row_of(firing).await.is_none() {
+        if self.load_reminder(firing).await.is_none() {
             return;
         }
         match self
@@ -151,7 +157,7 @@ impl ReminderRunner {
             })
             .await
         {
-            FiringOutcome::Done if self.row_of(firing).await.is_some() => {
+            FiringOutcome::Done if self.load_reminder(firing).await.is_some() => {
                 let ReminderFiring {
                     reminder_version,
                     occurrence,
@@ -174,21 +180,21 @@ impl ReminderRunner {
             FiringOutcome::Held if self.scheduler.table().due.hold(firing) => {
                 self.scheduler.maintenance_wake.notify_one()
             }
-            FiringOutcome::Held | FiringOutcome::Again => self.again(firing),
+            FiringOutcome::Held | FiringOutcome::Again => self.postpone(firing),
             FiringOutcome::NoHost => self.park(firing),
         }
     }
 
     /// The stored reminder, if it may fire. Otherwise the due table has got the firing back.
-    async fn row_of(&self, firing: &ReminderFiring) -> Option<StoredReminder> {
+    async fn load_reminder(&self, firing: &ReminderFiring) -> Option<StoredReminder> {
         let hold = self.partition.hold();
         if hold.covers(&firing.id.actor) {
             if hold.scope == HoldScope::Whole {
                 // The permit makes the other firings wait, so that they do not slow the restore
                 // down.
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(POSTPONE_DELAY).await;
             }
-            self.again(firing);
+            self.postpone(firing);
             return None;
         }
         match self
@@ -202,10 +208,10 @@ impl ReminderRunner {
             {
                 return Some(reminder);
             }
-            Ok(_replaced_or_gone) => self.resolved(firing),
+            Ok(_replaced_or_gone) => self.resolve(firing),
             Err(error) => {
                 tracing::error!(actor = %firing.id.actor, %error, "cannot read a due reminder; trying again");
-                self.again(firing);
+                self.postpone(firing);
             }
         }
         None
@@ -213,7 +219,7 @@ impl ReminderRunner {
 
     /// Which firing of the schedule this try is for. Each try decides again, because more firings
     /// may be due by then.
-    fn step_of(&self, firing: &ReminderFiring, reminder: &StoredReminder) -> FiringStep {
+    fn plan_step(&self, firing: &ReminderFiring, reminder: &StoredReminder) -> FiringStep {
         let (ReminderId { actor, name }, due, number) = (&firing.id, firing.due, reminder.number());
         let choice =
             self.context
@@ -221,7 +227,7 @@ impl ReminderRunner {
                 .catalog()
                 .missed_firings(&self.context.missed_firings, actor, name);
         let schedule = (choice != MissedFirings::All)
-            .then(|| schedule_of(actor, reminder))
+            .then(|| parse_schedule(actor, reminder))
             .flatten();
         let overdue = OverdueFiring {
             due,
@@ -240,17 +246,17 @@ impl ReminderRunner {
         }
     }
 
-    async fn failed(
+    async fn handle_failure(
         &self,
         firing: &ReminderFiring,
         reminder: &StoredReminder,
         step: FiringStep,
-        why: String,
+        reason: String,
     ) {
         match after_failure(reminder.spec.policy, firing.attempt) {
             AfterFailure::Retry { after } => {
                 tracing::debug!(
-                    actor = %firing.id.actor, attempt = firing.attempt, why,
+                    actor = %firing.id.actor, attempt = firing.attempt, why = reason,
                     "the app failed a reminder; trying again"
                 );
                 self.scheduler
@@ -261,15 +267,15 @@ impl ReminderRunner {
             }
             AfterFailure::GiveUp => {
                 tracing::warn!(
-                    actor = %firing.id.actor, attempts = firing.attempt, why,
+                    actor = %firing.id.actor, attempts = firing.attempt, why = reason,
                     "a reminder's firing is dropped after its last attempt"
                 );
-                self.conclude(firing, reminder, step, Some(why)).await;
+                self.conclude(firing, reminder, step, Some(reason)).await;
             }
         }
     }
 
-    async fn ask_app(
+    async fn call_app(
         &self,
         firing: &ReminderFiring,
         reminder: &StoredReminder,
@@ -281,57 +287,59 @@ impl ReminderRunner {
             format!("Reminder/{}", firing.id.actor.actor_type)
         });
         let (stats, actor) = (self.context.hosts.local().stats(), &firing.id.actor);
-        let is_job = job::app_of(&actor.actor_type).is_some();
+        let is_job = job::parse_app_id(&actor.actor_type).is_some();
         let watch = (!is_job).then(|| stats.actor_call("", actor, "remind", None, &mut trace));
         let mut turn = pin!(async {
-            match job::app_of(&firing.id.actor.actor_type) {
+            match job::parse_app_id(&firing.id.actor.actor_type) {
                 Some(app_id) => self.run_job(firing, reminder, step, app_id).await,
                 None => {
                     self.turns
-                        .run(Arc::new(self.turn_of(firing, reminder, step, trace)))
+                        .run(Arc::new(self.build_turn(firing, reminder, step, trace)))
                         .await
                 }
             }
         });
         let late = async {
-            tokio::time::sleep(BEGINS_WITHIN).await;
+            tokio::time::sleep(LATE_FIRING_THRESHOLD).await;
             self.context.late_reminder_turns.acquire().await
         };
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = &mut turn => answer,
+            response = &mut turn => response,
             _late = late => {
                 drop(permit);
                 turn.await
             }
         };
-        span.set_outcome(&answer);
-        match (watch, &answer) {
-            (Some(watch), Ok(_) | Err(Error::App(_))) => watch.end(status_of(&answer)),
+        span.set_outcome(&response);
+        match (watch, &response) {
+            (Some(watch), Ok(_) | Err(Error::App(_))) => watch.end(response_status(&response)),
             // The app was not asked, and the firing is tried again.
             (Some(watch), Err(_)) => watch.discard(),
             (None, _) => {}
         }
-        match answer {
-            Ok(response) if response.status().is_success() => FiringResult::Answered(response),
+        match response {
+            Ok(response) if response.status().is_success() => FiringResult::Handled(response),
             Ok(response) => {
                 let text: String = String::from_utf8_lossy(response.body())
                     .chars()
                     .take(256)
                     .collect();
-                let why = format!("({}) {text}", response.status().as_u16());
+                let reason = format!("({}) {text}", response.status().as_u16());
                 if response.headers().contains_key(&PERMANENT) {
-                    FiringResult::Permanent(why)
+                    FiringResult::Permanent(reason)
                 } else {
-                    FiringResult::Failed(why)
+                    FiringResult::Failed(reason)
                 }
             }
             Err(Error::NoHost) => FiringResult::NoHost,
             Err(Error::Unwanted) => FiringResult::Unwanted,
             // The app or its node has ended.
-            Err(Error::App(AppError::Lost(_))) => FiringResult::Again,
+            Err(Error::App(AppError::Lost(_))) => FiringResult::Postponed,
             Err(Error::App(
-                error @ (AppError::Silent(_) | AppError::TimedOut(_) | AppError::TooLarge { .. }),
+                error @ (AppError::Unresponsive(_)
+                | AppError::TimedOut(_)
+                | AppError::TooLarge { .. }),
             )) => FiringResult::Failed(error.to_string()),
             Err(error) => match error.class() {
                 ErrorClass::Rejected => FiringResult::Failed(error.to_string()),
@@ -339,20 +347,20 @@ impl ReminderRunner {
                 | ErrorClass::Busy
                 | ErrorClass::Unknown
                 | ErrorClass::Fenced
-                | ErrorClass::Fatal => FiringResult::Again,
+                | ErrorClass::Fatal => FiringResult::Postponed,
             },
         }
     }
 
     /// The turn in which the actor handles the reminder.
-    fn turn_of(
+    fn build_turn(
         &self,
         firing: &ReminderFiring,
         row: &StoredReminder,
         step: FiringStep,
         trace: HeaderMap,
     ) -> ActorTurn {
-        let mut call = callback(
+        let mut call = reminder_callback(
             &firing.id.actor,
             &firing.id.name,
             row.spec.data.as_deref(),
@@ -362,11 +370,11 @@ impl ReminderRunner {
         let (scheduler, current) = (self.scheduler.clone(), firing.clone());
         ActorTurn {
             cause: None,
-            wanted: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
-            fired: Some(Box::new(conclusion(firing, row, step, None))),
+            is_still_needed: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
+            fired_op: Some(Box::new(outcome_op(firing, row, step, None))),
             // The firing keeps its position in the mailbox. Otherwise a busy actor might never
             // handle it.
-            ..ActorTurn::of(
+            ..ActorTurn::new(
                 RequestKind::Reminder,
                 firing.id.actor.clone(),
                 call,
@@ -386,22 +394,22 @@ impl ReminderRunner {
         let hosts = &self.context.hosts;
         let host = hosts
             .catalog()
-            .instance_of(&firing.id.actor.namespace, app_id)
+            .choose_instance(&firing.id.actor.namespace, app_id)
             .ok_or(Error::NoHost)?;
         self.lease.check()?;
         if !self.scheduler.table().due.is_current(firing) {
             return Err(Error::Unwanted);
         }
         let running = RunningJob::begin(&self.scheduler)?;
-        let data = jobs::stored(job.spec.data.as_deref());
-        let answer = tokio::select! {
+        let data = jobs::decode_data(job.spec.data.as_deref());
+        let result = tokio::select! {
             biased;
-            answer = hosts.run_job(host, app_id, &firing.id.name, data, job_headers(step)) => answer,
+            result = hosts.run_job(host, app_id, &firing.id.name, data, job_headers(step)) => result,
             // The next owner runs the job again.
             () = self.drain.stopped() => return Err(Error::Cut),
         };
 
-        let mut response = answer.map_err(job_error)?;
+        let mut response = result.map_err(job_error)?;
         response.extensions_mut().insert(Arc::new(running));
         Ok(response)
     }
@@ -421,7 +429,7 @@ impl ReminderRunner {
                 .problems()
                 .record(reminders_dropped(&firing.id.actor), 1);
         }
-        self.commit(firing, conclusion(firing, row, step, dropped))
+        self.commit(firing, outcome_op(firing, row, step, dropped))
             .await;
     }
 
@@ -436,7 +444,7 @@ impl ReminderRunner {
             };
             match self.writes.commit(&firing.id.actor, write).await {
                 Ok(()) | Err(Error::Rejected(_) | Error::TooLarge(_)) => {
-                    return self.resolved(firing);
+                    return self.resolve(firing);
                 }
                 Err(_) if self.scheduler.is_over() || self.context.tasks.is_stopping() => return,
                 // The command affects only this occurrence, so it may be proposed again.
@@ -445,14 +453,14 @@ impl ReminderRunner {
                         actor = %firing.id.actor, %error,
                         "cannot commit the outcome of a reminder's firing yet; trying again"
                     );
-                    tokio::time::sleep(AGAIN_AFTER).await;
+                    tokio::time::sleep(POSTPONE_DELAY).await;
                 }
             }
         }
     }
 
-    fn resolved(&self, firing: &ReminderFiring) {
-        self.scheduler.table().due.resolved(firing);
+    fn resolve(&self, firing: &ReminderFiring) {
+        self.scheduler.table().due.resolve(firing);
         self.scheduler.maintenance_wake.notify_one();
     }
 
@@ -461,27 +469,27 @@ impl ReminderRunner {
         if parked {
             self.scheduler.maintenance_wake.notify_one();
         } else {
-            self.again(firing);
+            self.postpone(firing);
         }
     }
 
-    fn again(&self, firing: &ReminderFiring) {
+    fn postpone(&self, firing: &ReminderFiring) {
         self.scheduler
             .table()
             .due
-            .again_at(firing, clock::wall().saturating_add(AGAIN_AFTER));
+            .postpone(firing, clock::wall().saturating_add(POSTPONE_DELAY));
         self.scheduler.maintenance_wake.notify_one();
     }
 }
 
 /// The operation that ends the occurrence. `dropped` says why it was dropped, if it was.
-fn conclusion(
+fn outcome_op(
     firing: &ReminderFiring,
     row: &StoredReminder,
     step: FiringStep,
     dropped: Option<String>,
 ) -> ActorOp {
-    let next = schedule_of(&firing.id.actor, row)
+    let next = parse_schedule(&firing.id.actor, row)
         .and_then(|schedule| schedule.next(step.due, step.number));
     let skipped = step.number.saturating_sub(firing.occurrence);
     let name = firing.id.name.to_string();
@@ -510,7 +518,7 @@ fn conclusion(
 }
 
 /// The schedule as the app registered it.
-fn schedule_of(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredSchedule> {
+fn parse_schedule(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredSchedule> {
     let spec = &reminder.spec;
     let texts = (&*spec.due_time, &*spec.period, &*spec.ttl);
     match StoredSchedule::read(&actor.actor_type, texts, spec.repeats, reminder.registered) {
@@ -524,7 +532,7 @@ fn schedule_of(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredSche
 
 /// The request for a reminder. Without a step, the firing is not one of the schedule, and has no
 /// number.
-pub(crate) fn callback(
+pub(crate) fn reminder_callback(
     actor: &ActorKey,
     name: &str,
     data: Option<&[u8]>,

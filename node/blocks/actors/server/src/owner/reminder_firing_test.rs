@@ -13,8 +13,8 @@ use futures_util::future::{Either, select};
 
 use super::Error;
 use super::drain::RunningJob;
-use super::reminder_firing::BEGINS_WITHIN;
-use super::stage_test::{Stage, TIMEOUT, answered, cat};
+use super::reminder_firing::LATE_FIRING_THRESHOLD;
+use super::stage_test::{Stage, TIMEOUT, cat, with_timeout};
 use super::writes::StateWrite;
 use crate::protocol::load::PartitionLoad;
 
@@ -26,7 +26,7 @@ async fn commit(stage: &Stage, op: ActorOp) {
         ops: vec![op],
         now: clock::wall(),
     };
-    answered(stage.owner.writes.commit(&cat("felix"), write))
+    with_timeout(stage.owner.writes.commit(&cat("felix"), write))
         .await
         .expect("it commits");
 }
@@ -88,7 +88,7 @@ pub(super) fn take_of(stage: &Stage, id: ReminderId, reminder: &StoredReminder) 
     };
     let mut table = stage.owner.scheduler.table();
     // The owner may have begun a scan of the index when its epoch began.
-    let _ = table.due.wants_refill();
+    let _ = table.due.begin_refill();
     table.due.refill(Vec::new(), true);
     table.due.put(DueEntry {
         key,
@@ -106,11 +106,11 @@ pub(super) fn take_of(stage: &Stage, id: ReminderId, reminder: &StoredReminder) 
 async fn the_log_has_the_outcome_before_the_occurrence_is_forgotten() {
     let (mut stage, reminder) = with_reminder().await;
     let mut fired = Box::pin(stage.fire(take_firing(&stage, &reminder)));
-    let asked = stage.asked_by(&mut fired).await;
+    let asked = stage.next_app_request(&mut fired).await;
     assert_eq!(asked.line, FIRES);
     assert_eq!(stored(&stage).expect("it repeats").occurrence, 1);
-    asked.answer();
-    answered(fired).await;
+    asked.respond();
+    with_timeout(fired).await;
     assert_eq!(stored(&stage).expect("it repeats").occurrence, 2);
     stage.end().await;
 }
@@ -143,11 +143,11 @@ async fn a_reminder_neither_fires_nor_uses_its_attempt_while_a_restore_holds_its
         hold: Some(RestoreHold { run: 1, scope }),
         ..PartitionLoad::default()
     };
-    answered(stage.owner.requests.load(&load))
+    with_timeout(stage.owner.requests.load(&load))
         .await
         .expect("a hold");
     let fired = stage.fire(take_firing(&stage, &reminder));
-    stage.answered_unasked(fired).await;
+    stage.complete_without_app(fired).await;
     assert_eq!(stored(&stage), Some(reminder));
     stage.end().await;
 }
@@ -156,11 +156,11 @@ async fn a_reminder_neither_fires_nor_uses_its_attempt_while_a_restore_holds_its
 async fn an_occurrence_that_was_answered_is_not_fired_again() {
     let (mut stage, reminder) = with_reminder().await;
     let mut fired = Box::pin(stage.fire(take_firing(&stage, &reminder)));
-    stage.asked_by(&mut fired).await.answer();
-    answered(fired).await;
+    stage.next_app_request(&mut fired).await.respond();
+    with_timeout(fired).await;
     // The firing of the first occurrence comes once more, late.
     let late = stage.fire(take_firing(&stage, &reminder));
-    stage.answered_unasked(late).await;
+    stage.complete_without_app(late).await;
     stage.end().await;
 }
 
@@ -168,18 +168,18 @@ async fn an_occurrence_that_was_answered_is_not_fired_again() {
 async fn a_reminder_that_is_deleted_while_it_waits_for_its_turn_is_not_fired() {
     let (mut stage, reminder) = with_reminder().await;
     let mut call = stage.call("felix");
-    let running = stage.asked_by(&mut call).await;
+    let running = stage.next_app_request(&mut call).await;
     let mut fired = Box::pin(stage.fire(take_firing(&stage, &reminder)));
-    stage.not_asked_by(&mut fired).await;
+    stage.assert_blocked(&mut fired).await;
     let gone = PartitionEffect::ReminderGone {
         actor: cat("felix"),
         name: "nap".to_owned(),
         reminder_version: reminder.reminder_version,
     };
-    stage.owner.maintenance.applied(&[gone]);
-    running.answer();
-    answered(call).await.expect("an answer");
-    stage.answered_unasked(fired).await;
+    stage.owner.maintenance.on_applied(&[gone]);
+    running.respond();
+    with_timeout(call).await.expect("an answer");
+    stage.complete_without_app(fired).await;
     stage.end().await;
 }
 
@@ -209,14 +209,14 @@ async fn one_commit_ends_all_missed_firings_and_counts_them() {
             ops: vec![put],
             now: then,
         };
-        answered(stage.owner.writes.commit(&cat("felix"), write))
+        with_timeout(stage.owner.writes.commit(&cat("felix"), write))
             .await
             .expect("it commits");
         let mut fired = Box::pin(stage.fire(take_named(&stage, name, &read(&stage, name))));
         if dropped == 0 {
-            stage.asked_by(&mut fired).await.answer();
+            stage.next_app_request(&mut fired).await.respond();
         }
-        stage.answered_unasked(fired).await;
+        stage.complete_without_app(fired).await;
         let moved = read(&stage, name);
         let next = then.saturating_add(Duration::from_secs(11 * 3_600));
         assert_eq!(
@@ -242,10 +242,14 @@ async fn a_slow_firing_frees_its_permit_if_the_limit_for_late_turns_has_room() {
         .await
         .unwrap();
     let mut fired = Box::pin(stage.fire(take_firing(&stage, &reminder)));
-    let running = stage.asked_by(&mut fired).await;
+    let running = stage.next_app_request(&mut fired).await;
     let others = Box::pin(context.reminder_turns.common().acquire_many(permits));
     let mut freed = select(&mut fired, others);
-    let early = tokio::time::timeout(BEGINS_WITHIN + Duration::from_millis(500), &mut freed).await;
+    let early = tokio::time::timeout(
+        LATE_FIRING_THRESHOLD + Duration::from_millis(500),
+        &mut freed,
+    )
+    .await;
     assert!(early.is_err(), "the limit for late turns has no room");
     drop(no_room);
     match tokio::time::timeout(TIMEOUT, freed)
@@ -255,7 +259,7 @@ async fn a_slow_firing_frees_its_permit_if_the_limit_for_late_turns_has_room() {
         Either::Left(_) => panic!("its turn has not ended"),
         Either::Right((permits, _)) => drop(permits.unwrap()),
     }
-    running.answer();
+    running.respond();
     fired.await;
     assert_eq!(
         context.late_reminder_turns.available_permits(),
@@ -275,7 +279,7 @@ async fn a_hand_over_waits_for_a_running_job_and_starts_no_other() {
         Err(Error::NotServing(_))
     ));
     drop(running);
-    drop(answered(&mut drained).await);
+    drop(with_timeout(&mut drained).await);
     drop(drained);
     stage.end().await;
 }

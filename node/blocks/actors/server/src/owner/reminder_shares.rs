@@ -19,7 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 /// With more types, those without a running or waiting turn are removed.
 const MAX_TYPES: usize = 1_024;
 /// The shortest time between two warnings about the same type.
-const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The waiting reminders of all types. The owners of a node share one of these.
 #[derive(Default)]
@@ -32,18 +32,23 @@ pub(super) struct TypeShare {
     /// Due reminders that wait for a permit.
     waiting: Arc<OpenCounter>,
     /// The time of the last warning, in microseconds of the monotonic clock.
-    warned: AtomicU64,
+    warned_at: AtomicU64,
 }
 
 impl ReminderShares {
-    pub(super) fn of(&self, actor_type: &Arc<str>) -> Arc<TypeShare> {
+    pub(super) fn for_type(&self, actor_type: &Arc<str>) -> Arc<TypeShare> {
         let mut types = self.types.lock();
         if types.len() >= MAX_TYPES && !types.contains_key(actor_type) {
             types.retain(|_, share| Arc::strong_count(share) > 1);
         }
         let share = types.entry(actor_type.clone());
         let (waiting, warned) = (OpenCounter::new(usize::MAX), AtomicU64::new(0));
-        let new = || Arc::new(TypeShare { waiting, warned });
+        let new = || {
+            Arc::new(TypeShare {
+                waiting,
+                warned_at: warned,
+            })
+        };
         share.or_insert_with(new).clone()
     }
 
@@ -68,17 +73,17 @@ impl TypeShare {
             return Some(permit);
         }
         self.warn(actor_type);
-        let _waits = self.waiting.take();
+        let _waits = self.waiting.try_acquire();
         permits.permit(actor_type).await
     }
 
     fn warn(&self, actor_type: &str) {
-        let (now, warned) = (
+        let (now, warned_at) = (
             clock::monotonic(),
-            Instant(self.warned.load(Ordering::Relaxed)),
+            Instant(self.warned_at.load(Ordering::Relaxed)),
         );
-        if warned == Instant::ZERO || now.saturating_since(warned) >= WARN_EVERY {
-            self.warned.store(now.0, Ordering::Relaxed);
+        if warned_at == Instant::ZERO || now.saturating_since(warned_at) >= WARN_INTERVAL {
+            self.warned_at.store(now.0, Ordering::Relaxed);
             tracing::warn!(
                 actor_type,
                 "reminders of this type wait: as many reminder turns run on this node as it \
@@ -100,9 +105,12 @@ mod tests {
     async fn a_type_whose_turns_hang_leaves_permits_to_the_others() {
         let (shares, common) = (
             ReminderShares::default(),
-            PermitShares::reserving(2, OWN_PERMITS),
+            PermitShares::with_reserved(2, OWN_PERMITS),
         );
-        let (hangs, works) = (shares.of(&"Hangs".into()), shares.of(&"Works".into()));
+        let (hangs, works) = (
+            shares.for_type(&"Hangs".into()),
+            shares.for_type(&"Works".into()),
+        );
         let mut held = Vec::new();
         for _ in 0..2 + OWN_PERMITS {
             held.push(hangs.permit(&common, "Hangs").await.expect("a permit"));

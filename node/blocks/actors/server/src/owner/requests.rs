@@ -16,14 +16,14 @@ use super::reads::OwnerReads;
 use super::scheduler::TurnScheduler;
 use super::services::EpochServices;
 use super::turn::TurnRunner;
-use super::writes::{COMMITTED_WITHIN, OwnerWrites, StateWrite};
+use super::writes::{COMMIT_TIMEOUT, OwnerWrites, StateWrite};
 use crate::protocol::load::{BatchOutcome, PartitionLoad};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorRequest, ActorResponse};
 
 /// How long a last save waits for the end of the actor's activation. The app has already answered
 /// its `DELETE`.
-const ENDS_WITHIN: Duration = Duration::from_secs(1);
+const ACTIVATION_END_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Checks each request of one epoch, and passes it to the type whose job it is.
@@ -66,7 +66,7 @@ impl OwnerRequests {
     }
 
     /// Rare requests are boxed: otherwise each call would copy a future that has room for them.
-    pub async fn answer(
+    pub async fn handle(
         &self,
         actor: &ActorKey,
         request: &ActorRequest,
@@ -98,7 +98,7 @@ impl OwnerRequests {
                 .await
             }
             ActorRequest::LastSave { ops, now } => {
-                Box::pin(self.has_ended_everywhere(actor)).await?;
+                Box::pin(self.ensure_inactive(actor)).await?;
                 Box::pin(self.commit_last_save(
                     actor,
                     StateWrite {
@@ -109,12 +109,14 @@ impl OwnerRequests {
                 ))
                 .await
             }
-            ActorRequest::State { key, app } => match self.turns.commits.reads_of(actor, *app) {
-                Some(held) => Box::pin(held.state(key)).await,
-                None => Ok(ActorResponse::State(self.reads.state(actor, key).await?)),
-            },
+            ActorRequest::State { key, app } => {
+                match self.turns.commits.held_reads_for(actor, *app) {
+                    Some(held) => Box::pin(held.state(key)).await,
+                    None => Ok(ActorResponse::State(self.reads.state(actor, key).await?)),
+                }
+            }
             ActorRequest::Reminder { name, app } => {
-                match self.turns.commits.reads_of(actor, *app) {
+                match self.turns.commits.held_reads_for(actor, *app) {
                     Some(held) => Box::pin(held.reminder(name)).await,
                     None => Ok(ActorResponse::Reminder(
                         self.reads.reminder(actor, name).await?,
@@ -122,10 +124,10 @@ impl OwnerRequests {
                 }
             }
             ActorRequest::Reminders { limit, app } => {
-                match self.turns.commits.reads_of(actor, *app) {
+                match self.turns.commits.held_reads_for(actor, *app) {
                     Some(held) => Box::pin(held.reminders(*limit)).await,
                     None => Ok(ActorResponse::Reminders(
-                        Box::pin(self.reads.reminders_of(actor, *limit)).await?,
+                        Box::pin(self.reads.reminders(actor, *limit)).await?,
                     )),
                 }
             }
@@ -135,7 +137,7 @@ impl OwnerRequests {
                     ops: vec![ActorOp::DeleteActor],
                     now: clock::wall(),
                 };
-                Box::pin(self.turns.exclusive(actor, *begins_by, write)).await?;
+                Box::pin(self.turns.write_exclusively(actor, *begins_by, write)).await?;
                 Ok(ActorResponse::Done)
             }
             ActorRequest::Edit { ops, begins_by } => {
@@ -146,7 +148,7 @@ impl OwnerRequests {
                     ops,
                     now: clock::wall(),
                 };
-                Box::pin(self.turns.exclusive(actor, *begins_by, write)).await?;
+                Box::pin(self.turns.write_exclusively(actor, *begins_by, write)).await?;
                 Ok(ActorResponse::Done)
             }
             ActorRequest::Import {
@@ -156,7 +158,7 @@ impl OwnerRequests {
             } => Ok(ActorResponse::Imported(
                 Box::pin(self.import().run(actor, ops, *terms, *begins_by)).await?,
             )),
-            ActorRequest::Service(request) => Box::pin(self.services.answer(request))
+            ActorRequest::Service(request) => Box::pin(self.services.handle_request(request))
                 .await
                 .map(ActorResponse::Service),
         }
@@ -211,13 +213,13 @@ impl OwnerRequests {
         actor: &ActorKey,
         write: StateWrite,
     ) -> Result<ActorResponse, Error> {
-        let write = self.prepared(actor, write).await?;
-        if let Some(gate) = self.scheduler.gates.of(actor) {
+        let write = self.prepare_write(actor, write).await?;
+        if let Some(gate) = self.scheduler.gates.get(actor) {
             return Box::pin(self.turns.commits.write(gate, write))
                 .await
                 .map(|()| ActorResponse::Done);
         }
-        answer_in_time(self.writes.commit(actor, write)).await
+        await_commit(self.writes.commit(actor, write)).await
     }
 
     /// An app may begin to host the actor during the commit. Its first turn must not begin with the
@@ -227,12 +229,16 @@ impl OwnerRequests {
         actor: &ActorKey,
         write: StateWrite,
     ) -> Result<ActorResponse, Error> {
-        let write = self.prepared(actor, write).await?;
-        answer_in_time(self.writes.commit_inactive(actor, write)).await
+        let write = self.prepare_write(actor, write).await?;
+        await_commit(self.writes.commit_inactive(actor, write)).await
     }
 
     /// Checks the limits of a write, and corrects its times.
-    async fn prepared(&self, actor: &ActorKey, write: StateWrite) -> Result<StateWrite, Error> {
+    async fn prepare_write(
+        &self,
+        actor: &ActorKey,
+        write: StateWrite,
+    ) -> Result<StateWrite, Error> {
         self.writes.check_disk(&write.ops)?;
         self.check_reminder_limit(actor, &write.ops).await?;
         let expires = write.ops.iter().any(|op| {
@@ -256,27 +262,29 @@ impl OwnerRequests {
             .ops
             .iter()
             .any(|op| matches!(op, ActorOp::Expect { .. }));
-        let most = if is_conditional {
+        let max_offset = if is_conditional {
             Duration::ZERO
         } else {
             self.max_clock_offset
         };
-        Ok(expiring_later(
-            stamped(actor, write, clock::wall(), most),
+        Ok(extend_expiries(
+            correct_times(actor, write, clock::wall(), max_offset),
             lead,
         ))
     }
 
-    /// Waits until the actor's activation has ended, for [`ENDS_WITHIN`] at most. Refuses if
-    /// another app hosts the type: the actor may have been active there since, and this save must
-    /// not replace newer state.
-    async fn has_ended_everywhere(&self, actor: &ActorKey) -> Result<(), Error> {
+    /// Waits until the actor's activation has ended, for [`ACTIVATION_END_TIMEOUT`] at most.
+    /// Refuses if another app hosts the type: the actor may have been active there since, and this
+    /// save must not replace newer state.
+    async fn ensure_inactive(&self, actor: &ActorKey) -> Result<(), Error> {
         let ended = async {
             while self.scheduler.has_activation(actor) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let has_ended = tokio::time::timeout(ENDS_WITHIN, ended).await.is_ok();
+        let has_ended = tokio::time::timeout(ACTIVATION_END_TIMEOUT, ended)
+            .await
+            .is_ok();
         if !has_ended || self.may_be_hosted(actor) {
             Err(Error::Fenced)
         } else {
@@ -288,7 +296,7 @@ impl OwnerRequests {
     /// unless the node stops.
     fn may_be_hosted(&self, actor: &ActorKey) -> bool {
         let hosts = &self.catalog;
-        hosts.hosted_elsewhere(actor)
+        hosts.is_hosted_elsewhere(actor)
             || (hosts.hosts(self.node, actor) && !self.scheduler.table().closing)
     }
 
@@ -307,22 +315,31 @@ impl OwnerRequests {
     }
 }
 
-/// Waits for a commit, for [`COMMITTED_WITHIN`] at most. After that, the write goes on without its
+/// Waits for a commit, for [`COMMIT_TIMEOUT`] at most. After that, the write goes on without its
 /// caller.
-async fn answer_in_time(
+async fn await_commit(
     committed: impl Future<Output = Result<(), Error>>,
 ) -> Result<ActorResponse, Error> {
-    let answer = tokio::time::timeout(COMMITTED_WITHIN, committed).await;
-    answer.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))?;
+    let result = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
+    result.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))?;
     Ok(ActorResponse::Done)
 }
 
 /// Replaces the times of a write if the clock of the node where it came in is off by more than
-/// `most`. They are then relative to the owner's clock, which is checked: a node whose clock is off
-/// owns nothing. A wrong time in the log would make keys expire too early or too late.
-fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration) -> StateWrite {
-    let then = write.now;
-    if wall.saturating_since(then).max(then.saturating_since(wall)) <= most {
+/// `max_offset`. They are then relative to the owner's clock, which is checked: a node whose clock
+/// is off owns nothing. A wrong time in the log would make keys expire too early or too late.
+fn correct_times(
+    actor: &ActorKey,
+    write: StateWrite,
+    wall: Timestamp,
+    max_offset: Duration,
+) -> StateWrite {
+    let sender_time = write.now;
+    if wall
+        .saturating_since(sender_time)
+        .max(sender_time.saturating_since(wall))
+        <= max_offset
+    {
         return write;
     }
     let ops = write.ops.into_iter().map(|op| match op {
@@ -331,7 +348,8 @@ fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration)
             value,
             expires_at,
         } => {
-            let expires_at = expires_at.map(|at| wall.saturating_add(at.saturating_since(then)));
+            let expires_at =
+                expires_at.map(|at| wall.saturating_add(at.saturating_since(sender_time)));
             ActorOp::Upsert {
                 key,
                 value,
@@ -388,7 +406,7 @@ fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration)
 
 /// Adds the lead of the log's clock to each expiry. Values expire by that clock, so they would lose
 /// this much time.
-fn expiring_later(mut write: StateWrite, lead: Duration) -> StateWrite {
+fn extend_expiries(mut write: StateWrite, lead: Duration) -> StateWrite {
     for op in &mut write.ops {
         if let ActorOp::Upsert {
             expires_at: Some(end),
@@ -443,7 +461,7 @@ mod tests {
                 overwrite: true,
             },
         ];
-        let write = stamped(
+        let write = correct_times(
             &ActorKey::new("default", "Cat", "a"),
             StateWrite {
                 author: None,

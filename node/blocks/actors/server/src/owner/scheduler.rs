@@ -45,7 +45,7 @@ use crate::protocol::{ActorTurn, CrowdedHost};
 /// How many slots of the mailbox table are checked under one lock.
 pub(super) const SLOTS_PER_LOCK: usize = 512;
 /// The pause before a host that did not answer a deactivation is asked again.
-const CLOSE_AGAIN: Duration = Duration::from_millis(100);
+const DEACTIVATE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The turns of one epoch, and the table that has them.
 pub(crate) struct TurnScheduler {
@@ -97,13 +97,13 @@ impl TurnScheduler {
     }
 
     /// Locks the table. The guard must be dropped before an `await`, and before
-    /// [`Self::carry_out`].
+    /// [`Self::run_effects`].
     pub(super) fn table(&self) -> MutexGuard<'_, OwnerTable> {
         self.table.lock()
     }
 
     /// Asks the mailbox for the turn, and waits until it begins.
-    pub(super) async fn admitted(
+    pub(super) async fn wait_for_turn(
         self: &Arc<Self>,
         turn: &Arc<ActorTurn>,
         config: ActorTypeConfig,
@@ -121,17 +121,17 @@ impl TurnScheduler {
                     scheduler: self,
                     actor: &turn.actor,
                     call,
-                    left: false,
+                    has_left_queue: false,
                 };
                 let timeout = turn.begins_by.saturating_since(clock::monotonic());
                 match tokio::time::timeout(timeout, granted).await {
                     Ok(Ok(start)) => {
-                        queued.left = true;
+                        queued.has_left_queue = true;
                         Ok((call, start))
                     }
                     // The epoch has ended, and its queue with it.
                     Ok(Err(_dropped)) => {
-                        queued.left = true;
+                        queued.has_left_queue = true;
                         Err(Error::NotServing(self.partition))
                     }
                     Err(_elapsed) => Err(Error::NoTurn(timeout, String::new())),
@@ -141,7 +141,7 @@ impl TurnScheduler {
     }
 
     /// Takes charge of a turn that has begun, so that it ends in any case.
-    pub(super) fn started(self: &Arc<Self>, turn: TurnId) -> StartedTurn {
+    pub(super) fn guard_turn(self: &Arc<Self>, turn: TurnId) -> StartedTurn {
         StartedTurn {
             scheduler: self.clone(),
             turn: Some(turn),
@@ -156,14 +156,14 @@ impl TurnScheduler {
         call: CallId,
         mut started: StartedTurn,
     ) -> Result<TurnStart, Error> {
-        let Some(before) = started.turn.take() else {
+        let Some(previous_turn) = started.turn.take() else {
             return Err(Error::NotServing(self.partition));
         };
         let (sender, granted) = oneshot::channel();
         let (admission, effects) = {
             let mut table = self.table.lock();
-            table.handed.remove(&before);
-            let (admission, effects) = table.mailboxes.reopen(clock::monotonic(), before);
+            table.handed.remove(&previous_turn);
+            let (admission, effects) = table.mailboxes.reopen(clock::monotonic(), previous_turn);
             if matches!(admission, TurnAdmission::Queued { .. }) {
                 table.grants.insert(
                     call,
@@ -175,7 +175,7 @@ impl TurnScheduler {
             }
             (admission, effects)
         };
-        self.carry_out(effects);
+        self.run_effects(effects);
         match admission {
             TurnAdmission::Start(start) => Ok(start),
             TurnAdmission::Queued { .. } => granted
@@ -198,22 +198,25 @@ impl TurnScheduler {
         if table.phase != HandoverPhase::Serving {
             return Err(Error::NotServing(self.partition));
         }
-        Ok(PendingCommit::count(self, &mut table))
+        Ok(PendingCommit::register(self, &mut table))
     }
 
     /// Begins a commit that belongs to another [`PendingCommit`], and may outlast it.
     pub(super) fn continue_commit(self: &Arc<Self>) -> PendingCommit {
-        PendingCommit::count(self, &mut self.table.lock())
+        PendingCommit::register(self, &mut self.table.lock())
     }
 
     /// Starts the calls that were held back.
-    pub(super) fn begin_waiting(self: &Arc<Self>) {
+    pub(super) fn start_waiting_calls(self: &Arc<Self>) {
         let effects = self.table.lock().mailboxes.resume(clock::monotonic());
-        self.carry_out(effects);
+        self.run_effects(effects);
     }
 
     /// Starts the held calls that `selects` accepts, in their order, if their actors are free.
-    pub(super) fn begin_selected(self: &Arc<Self>, selects: impl Fn(CallId, &ActorTurn) -> bool) {
+    pub(super) fn start_selected_calls(
+        self: &Arc<Self>,
+        selects: impl Fn(CallId, &ActorTurn) -> bool,
+    ) {
         let now = clock::monotonic();
         let mut table = self.table.lock();
         let OwnerTable {
@@ -231,12 +234,12 @@ impl TurnScheduler {
             .collect();
         drop(table);
 
-        self.carry_out(effects);
+        self.run_effects(effects);
     }
 
     /// Carries out the effects that the mailboxes returned. The caller must not hold the table's
     /// lock.
-    pub(super) fn carry_out(self: &Arc<Self>, effects: impl IntoIterator<Item = MailboxEffect>) {
+    pub(super) fn run_effects(self: &Arc<Self>, effects: impl IntoIterator<Item = MailboxEffect>) {
         for effect in effects {
             match effect {
                 MailboxEffect::Start { call, start } => self.grant(call, start),
@@ -253,8 +256,8 @@ impl TurnScheduler {
     fn grant(self: &Arc<Self>, call: CallId, start: TurnStart) {
         let turn = start.turn;
         let grant = self.table.lock().grants.remove(&call);
-        let taken = grant.is_some_and(|grant| grant.sender.send(start).is_ok());
-        if !taken {
+        let is_delivered = grant.is_some_and(|grant| grant.sender.send(start).is_ok());
+        if !is_delivered {
             self.finish(turn, TurnEnd::NotDispatched);
         }
     }
@@ -278,7 +281,7 @@ impl TurnScheduler {
             effects
         };
         if !effects.is_empty() {
-            self.carry_out(effects);
+            self.run_effects(effects);
         }
     }
 
@@ -298,11 +301,14 @@ impl TurnScheduler {
                 host,
                 reason,
             } = deactivation;
-            let started = scheduler.started(turn);
-            let tracked = scheduler
-                .calls
-                .track(&actor, TurnKind::Deactivate, None, clock::both());
-            tracked.runs(host);
+            let started = scheduler.guard_turn(turn);
+            let tracked = scheduler.calls.track(
+                &actor,
+                TurnKind::Deactivate,
+                None,
+                clock::monotonic_and_wall(),
+            );
+            tracked.mark_running(host);
             let token = scheduler.table.lock().mailboxes.token(activation);
             tracing::debug!(%actor, ?reason, "deactivate");
             if let Some(host) = host {
@@ -311,7 +317,9 @@ impl TurnScheduler {
                 } else {
                     OngoingTurns::Finish
                 };
-                scheduler.close_at(host, &actor, token, ongoing).await;
+                scheduler
+                    .deactivate_at_host(host, &actor, token, ongoing)
+                    .await;
             }
             started.finish(TurnEnd::Done);
             scheduler.cut_activations.forget(activation);
@@ -323,7 +331,7 @@ impl TurnScheduler {
     /// lease has expired. The host then runs no more turns of this owner, and removes the instance
     /// before it uses the actor again. The activation is remembered as left behind, so that the
     /// next owner does not take it over.
-    pub(super) async fn close_at(
+    pub(super) async fn deactivate_at_host(
         &self,
         host: NodeId,
         actor: &ActorKey,
@@ -331,7 +339,8 @@ impl TurnScheduler {
         ongoing: OngoingTurns,
     ) {
         self.gates.retire(actor).await;
-        while self.hosts.deactivate(host, actor, token, ongoing).await == CloseOutcome::Silent {
+        while self.hosts.deactivate(host, actor, token, ongoing).await == CloseOutcome::Unresponsive
+        {
             let expires_at = self.table.lock().host_leases.lease_expires_at(host);
             let wait = expires_at.saturating_since(clock::monotonic());
             if wait.is_zero() || self.is_over() {
@@ -341,7 +350,7 @@ impl TurnScheduler {
                     .leave_behind(host, token.activation);
                 return;
             }
-            tokio::time::sleep(wait.min(CLOSE_AGAIN)).await;
+            tokio::time::sleep(wait.min(DEACTIVATE_RETRY_DELAY)).await;
         }
     }
 
@@ -354,30 +363,30 @@ impl TurnScheduler {
         selects: impl Fn(&ActorKey, Option<NodeId>) -> bool,
     ) {
         let mut by_type: BTreeMap<Arc<str>, Vec<usize>> = BTreeMap::new();
-        let mut rest = Some(0);
-        while let Some(from) = rest {
+        let mut next_slot = Some(0);
+        while let Some(from) = next_slot {
             let selected;
-            (selected, rest) = self
+            (selected, next_slot) = self
                 .table
                 .lock()
                 .mailboxes
-                .selected((from, SLOTS_PER_LOCK), &selects);
+                .find_matching((from, SLOTS_PER_LOCK), &selects);
             for (actor_type, slot) in selected {
                 by_type.entry(actor_type).or_default().push(slot);
             }
-            if rest.is_some() {
+            if next_slot.is_some() {
                 tokio::task::yield_now().await;
             }
         }
-        let mut types = Vec::new();
+        let mut per_type_work = Vec::new();
         for (actor_type, slots) in by_type {
-            types.push(self.end_of_type(reason, actor_type, slots, &selects));
+            per_type_work.push(self.end_activations_in_slots(reason, actor_type, slots, &selects));
         }
-        join_all(types).await;
+        join_all(per_type_work).await;
     }
 
     /// Ends the activations in these slots, if `selects` still accepts them.
-    async fn end_of_type(
+    async fn end_activations_in_slots(
         self: &Arc<Self>,
         reason: EndReason,
         actor_type: Arc<str>,
@@ -392,13 +401,13 @@ impl TurnScheduler {
                 () = self.tasks.stopping() => return,
                 permit = self.deactivations.permit(&actor_type) => permit,
             };
-            let (begun, _rest) = self.table.lock().mailboxes.end_next(
+            let (deactivation, _next_slot) = self.table.lock().mailboxes.end_next(
                 clock::monotonic(),
                 reason,
                 (slot, 1),
                 selects,
             );
-            match begun {
+            match deactivation {
                 Some(deactivation) => self.spawn_deactivation(deactivation, permit),
                 None => tokio::task::coop::consume_budget().await,
             }
@@ -406,9 +415,9 @@ impl TurnScheduler {
     }
 
     /// Whether an activation that has just begun needs the place of another one.
-    pub(super) fn lacks_room(&self, answer: &Result<Response<Bytes>, HostError>) -> bool {
-        match answer {
-            Ok(answer) if answer.extensions().get::<CrowdedHost>().is_some() => true,
+    pub(super) fn needs_eviction(&self, response: &Result<Response<Bytes>, HostError>) -> bool {
+        match response {
+            Ok(response) if response.extensions().get::<CrowdedHost>().is_some() => true,
             Ok(_) => self.table.lock().mailboxes.is_crowded(),
             Err(error) => matches!(error, HostError::Full),
         }
@@ -416,21 +425,21 @@ impl TurnScheduler {
 
     /// Ends idle activations on a crowded host: two for each new one, until the host is no longer
     /// crowded.
-    pub(super) fn make_room(self: &Arc<Self>, host: NodeId) {
+    pub(super) fn evict_idle_activations(self: &Arc<Self>, host: NodeId) {
         for _ in 0..2 {
-            let begun = self
+            let evicted = self
                 .table
                 .lock()
                 .mailboxes
-                .make_room(clock::monotonic(), host);
-            if let Some(deactivation) = begun {
+                .evict_one(clock::monotonic(), host);
+            if let Some(deactivation) = evicted {
                 self.spawn_deactivation(deactivation, None);
             }
         }
     }
 
     /// Whether calls, reminders or timers have a turn. Deactivations do not count.
-    pub fn runs_calls(&self) -> bool {
+    pub fn has_running_calls(&self) -> bool {
         self.table
             .lock()
             .mailboxes
@@ -440,7 +449,11 @@ impl TurnScheduler {
 
     /// Whether the actor has an activation on any host. One that is being deleted counts, too.
     pub(super) fn has_activation(&self, actor: &ActorKey) -> bool {
-        self.table.lock().mailboxes.activation_of(actor).is_some()
+        self.table
+            .lock()
+            .mailboxes
+            .activation_number(actor)
+            .is_some()
     }
 
     /// Whether this epoch has ended.
@@ -467,12 +480,12 @@ struct QueuedTurn<'a> {
     scheduler: &'a Arc<TurnScheduler>,
     actor: &'a ActorKey,
     call: CallId,
-    left: bool,
+    has_left_queue: bool,
 }
 
 impl Drop for QueuedTurn<'_> {
     fn drop(&mut self) {
-        if !self.left {
+        if !self.has_left_queue {
             let effects = {
                 let mut table = self.scheduler.table.lock();
                 table.grants.remove(&self.call);
@@ -480,7 +493,7 @@ impl Drop for QueuedTurn<'_> {
                     .mailboxes
                     .cancel(clock::monotonic(), self.actor, self.call)
             };
-            self.scheduler.carry_out(effects);
+            self.scheduler.run_effects(effects);
         }
     }
 }
@@ -507,7 +520,7 @@ pub(super) enum TurnEnding {
 pub(super) struct PendingCommit(Arc<TurnScheduler>);
 
 impl PendingCommit {
-    fn count(scheduler: &Arc<TurnScheduler>, table: &mut OwnerTable) -> Self {
+    fn register(scheduler: &Arc<TurnScheduler>, table: &mut OwnerTable) -> Self {
         table.pending_commits += 1;
         Self(scheduler.clone())
     }
@@ -528,7 +541,7 @@ impl StartedTurn {
     pub fn begin_end(&self) -> TurnEnding {
         let mut table = self.scheduler.table.lock();
         if !table.mailboxes.is_ended() {
-            return TurnEnding::Here(PendingCommit::count(&self.scheduler, &mut table));
+            return TurnEnding::Here(PendingCommit::register(&self.scheduler, &mut table));
         }
         let handed = self.turn.and_then(|turn| table.handed.remove(&turn));
         handed.map_or(TurnEnding::EpochOver, TurnEnding::HandedOver)

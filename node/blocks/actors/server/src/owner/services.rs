@@ -43,19 +43,19 @@ pub trait OwnerService: Send + Sync {
 /// One service in one epoch of one partition.
 pub trait EpochService: Send + Sync {
     /// The work without a caller. It is dropped at the end of the epoch. No entry is missed between
-    /// the rows that it reads and [`Self::applied`], but an entry may show in both.
+    /// the rows that it reads and [`Self::notify_applied`], but an entry may show in both.
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
     /// Receives the effects of each entry that has some. The log calls this while it applies, so it
     /// must never wait.
-    fn applied(&self, effects: &[PartitionEffect]);
+    fn on_applied(&self, effects: &[PartitionEffect]);
 
     /// Answers a [`ServiceRequest`]. The future is dropped if the caller leaves. After
     /// [`Error::NotServing`] the router tries again, so that error must mean that nothing has
     /// happened.
-    fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>>;
+    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>>;
 
-    /// Handles a due reminder of a [key of a service](ActorKey::is_of_service). `None`: it is not
+    /// Handles a due reminder of a [key of a service](ActorKey::is_service_key). `None`: it is not
     /// of this service. Such a reminder fires once, takes no permit, and is never given up.
     fn fire(self: Arc<Self>, _firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
         None
@@ -63,7 +63,7 @@ pub trait EpochService: Send + Sync {
 
     /// A restore or an import may have written the rows of this key, so a copy in memory is out of
     /// date. It must not wait.
-    fn imported(&self, _actor: &ActorKey) {}
+    fn on_imported(&self, _actor: &ActorKey) {}
 }
 
 /// A due reminder of a service.
@@ -131,8 +131,8 @@ impl OwnedEpoch {
     /// The wall clock, to decide what is due. `None`: it was set forward a moment ago, and may be
     /// wrong.
     pub fn trusted_time(&self) -> Option<Timestamp> {
-        let (now, wall) = clock::both();
-        self.clock.tells_due(now, wall).then_some(wall)
+        let (now, wall) = clock::monotonic_and_wall();
+        self.clock.is_trusted(now, wall).then_some(wall)
     }
 
     /// Reads rows on a blocking thread, between two checks of the lease.
@@ -165,9 +165,9 @@ impl OwnedEpoch {
         self.commit_with(key, ops, Vec::new()).await
     }
 
-    /// As [`Self::commit`]. The same entry changes [companions](callboard_types::companion_place)
-    /// of `key`, unless `ops` are rejected. The operations of the companions must have no
-    /// conditions.
+    /// As [`Self::commit`]. The same entry changes
+    /// [companions](callboard_types::companion_storage_key) of `key`, unless `ops` are rejected.
+    /// The operations of the companions must have no conditions.
     ///
     /// # Errors
     ///
@@ -178,7 +178,7 @@ impl OwnedEpoch {
         ops: Vec<ActorOp>,
         companions: Vec<(ActorKey, ActorOp)>,
     ) -> Result<(), Error> {
-        self.writes.check_copies(&ops)?;
+        self.writes.check_space_for_copies(&ops)?;
         self.writes
             .propose_with(
                 key,
@@ -197,8 +197,8 @@ impl OwnedEpoch {
     /// # Errors
     ///
     /// [`Error::DiskFull`] if writes of state are refused, because a disk is nearly full.
-    pub fn check_room(&self) -> Result<(), Error> {
-        self.writes.check_room()
+    pub fn check_disk_space(&self) -> Result<(), Error> {
+        self.writes.check_disk_space()
     }
 
     /// Call it before a read of rows that belong together.
@@ -215,7 +215,7 @@ impl OwnedEpoch {
     }
 
     /// Ends [`FiringOutcome::Held`] for all reminders, and [`FiringOutcome::NoHost`] for the actor
-    /// types that `has_host` accepts. Call it after each change of its answers. `has_host` runs
+    /// types that `has_host` accepts. Call it after each change of its responses. `has_host` runs
     /// under the lock of the owner's table.
     ///
     /// It takes a scan of the due reminders, and no commit. After a long scan, the next one waits.
@@ -232,7 +232,7 @@ impl OwnedEpoch {
     /// # Errors
     ///
     /// [`Error::NotServing`] if the node stops or hands the partition over, or if a restore holds
-    /// all data. [`Self::takes_work`] waits for the end of that.
+    /// all data. [`Self::wait_until_accepting_work`] waits for the end of that.
     pub fn begin_work(&self) -> Result<RunningJob, Error> {
         if self.writes.hold().scope == HoldScope::Whole {
             return Err(Error::NotServing(self.partition()));
@@ -247,7 +247,7 @@ impl OwnedEpoch {
     }
 
     /// Waits until [`Self::begin_work`] may succeed. If the partition moves, this never returns.
-    pub async fn takes_work(&self) {
+    pub async fn wait_until_accepting_work(&self) {
         while self.begin_work().is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -271,35 +271,35 @@ impl OwnerServices {
 /// The services of one epoch.
 pub(super) struct EpochServices {
     epoch: OwnedEpoch,
-    begun: RwLock<Vec<(&'static str, Arc<dyn EpochService>)>>,
+    instances: RwLock<Vec<(&'static str, Arc<dyn EpochService>)>>,
 }
 
 impl EpochServices {
     pub fn new(epoch: OwnedEpoch) -> Self {
         Self {
             epoch,
-            begun: RwLock::default(),
+            instances: RwLock::default(),
         }
     }
 
     /// Runs the services of the node, also those that are added later, until this is dropped at the
     /// end of the epoch.
     pub async fn run(&self, services: &OwnerServices) {
-        let (mut added, mut running, mut known) =
+        let (mut added, mut running, mut seen_count) =
             (services.0.subscribe(), FuturesUnordered::new(), 0);
         loop {
-            let later: NamedServices = added
+            let new_services: NamedServices = added
                 .borrow_and_update()
                 .iter()
-                .skip(known)
+                .skip(seen_count)
                 .cloned()
                 .collect();
-            known += later.len();
-            for (name, service) in later {
+            seen_count += new_services.len();
+            for (name, service) in new_services {
                 if let Some(service) = service.upgrade() {
-                    let begun = service.begin(self.epoch.clone());
-                    self.begun.write().push((name, begun.clone()));
-                    running.push(begun.run());
+                    let instance = service.begin(self.epoch.clone());
+                    self.instances.write().push((name, instance.clone()));
+                    running.push(instance.run());
                 }
             }
             tokio::select! {
@@ -311,28 +311,28 @@ impl EpochServices {
         }
     }
 
-    pub fn applied(&self, effects: &[PartitionEffect]) {
-        for (_, service) in self.begun.read().iter() {
-            service.applied(effects);
+    pub fn notify_applied(&self, effects: &[PartitionEffect]) {
+        for (_, service) in self.instances.read().iter() {
+            service.on_applied(effects);
         }
     }
 
-    pub fn imported(&self, actor: &ActorKey) {
-        if actor.is_instance() {
-            self.begun
+    pub fn notify_imported(&self, actor: &ActorKey) {
+        if actor.is_workflow_instance() {
+            self.instances
                 .read()
                 .iter()
-                .for_each(|(_, service)| service.imported(actor));
+                .for_each(|(_, service)| service.on_imported(actor));
         }
     }
 
     pub async fn fire(&self, firing: &ServiceFiring) -> FiringOutcome {
-        let taken = self
-            .begun
+        let handler = self
+            .instances
             .read()
             .iter()
             .find_map(|(_, service)| service.clone().fire(firing));
-        match taken {
+        match handler {
             Some(outcome) => outcome.await,
             // The node may still start.
             None => FiringOutcome::Again,
@@ -340,22 +340,22 @@ impl EpochServices {
     }
 
     /// The router tries again if the service has not begun: the node may still start.
-    pub async fn answer(&self, request: &ServiceRequest) -> Result<Bytes, Error> {
-        let found = self
-            .begun
+    pub async fn handle_request(&self, request: &ServiceRequest) -> Result<Bytes, Error> {
+        let service = self
+            .instances
             .read()
             .iter()
             .find(|(name, _)| *name == request.service)
-            .map(|(_, one)| one.clone());
-        found
+            .map(|(_, instance)| instance.clone());
+        service
             .ok_or(Error::NotServing(self.epoch.partition()))?
-            .answer(request.body.clone())
+            .handle_request(request.body.clone())
             .await
     }
 
     /// Drops the services, because the epoch has ended.
     pub fn end(&self) {
-        let begun = std::mem::take(&mut *self.begun.write());
-        drop(begun);
+        let instances = std::mem::take(&mut *self.instances.write());
+        drop(instances);
     }
 }

@@ -9,13 +9,13 @@ use callboard_actors_core::due::ReminderId;
 use callboard_base::clock;
 use callboard_cluster_core::placement::DrainCause;
 use callboard_machine::partition::{ActorOp, PartitionEffect};
-use callboard_types::{ActorKey, HashRange, PartitionId, companion_place};
+use callboard_types::{ActorKey, HashRange, PartitionId, companion_storage_key};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::reminder_firing_test::{take_of, with_reminder};
-use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
+use super::stage_test::{Stage, TIMEOUT, cat, upsert, with_timeout};
 use super::{
     EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring,
 };
@@ -41,7 +41,7 @@ impl EpochService for MirrorService {
         Box::pin(std::future::pending())
     }
 
-    fn applied(&self, effects: &[PartitionEffect]) {
+    fn on_applied(&self, effects: &[PartitionEffect]) {
         self.effects.fetch_add(effects.len(), Ordering::Relaxed);
     }
 
@@ -49,11 +49,11 @@ impl EpochService for MirrorService {
         Some(Box::pin(std::future::ready(*self.outcome.lock())))
     }
 
-    fn imported(&self, actor: &ActorKey) {
+    fn on_imported(&self, actor: &ActorKey) {
         self.imported.lock().push(actor.clone());
     }
 
-    fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move { Ok(body) })
     }
 }
@@ -73,7 +73,7 @@ async fn ask(stage: &Stage) -> Result<Bytes, Error> {
         is_idempotent: true,
     };
     let request = ActorRequest::Service(Box::new(request));
-    Bytes::try_from(answered(stage.owner.requests.answer(&cat("any"), &request)).await?)
+    Bytes::try_from(with_timeout(stage.owner.requests.handle(&cat("any"), &request)).await?)
 }
 
 /// Adds the service while the epoch runs.
@@ -89,7 +89,9 @@ async fn added(stage: &Stage) -> (Arc<MirrorService>, OwnedEpoch) {
     let adding = async {
         let weak = Arc::<MirrorService>::downgrade(&service);
         services.add("mirror", weak);
-        answered(begun.recv()).await.expect("the service begins")
+        with_timeout(begun.recv())
+            .await
+            .expect("the service begins")
     };
     let epoch = tokio::select! {
         biased;
@@ -107,16 +109,16 @@ async fn a_service_answers_hears_and_commits_only_during_its_epoch() {
     assert_eq!(ask(&stage).await.expect("an answer"), "ping");
     stage
         .partition
-        .applied(&[PartitionEffect::ClockLowered { by_micros: 1 }]);
+        .on_applied(&[PartitionEffect::ClockLowered { by_micros: 1 }]);
     assert_eq!(service.effects.load(Ordering::Relaxed), 1);
-    answered(epoch.commit(cat("felix"), vec![upsert("food", "fish")]))
+    with_timeout(epoch.commit(cat("felix"), vec![upsert("food", "fish")]))
         .await
         .expect("a commit");
     assert!(stage.stored("felix", "food").is_some());
 
     stage.owner.lease.resign();
     stage.owner.end();
-    let late = answered(epoch.commit(cat("tom"), vec![upsert("food", "fish")])).await;
+    let late = with_timeout(epoch.commit(cat("tom"), vec![upsert("food", "fish")])).await;
     assert!(
         matches!(late, Err(Error::NotServing(_))) && epoch.begin_work().is_err(),
         "{late:?}"
@@ -138,15 +140,15 @@ async fn a_hand_over_waits_for_the_work_of_a_service_and_lets_none_begin() {
     );
     let mut quiesced =
         Box::pin(async move { drop(drain.finish_jobs(DrainCause::Shutdown { by }).await) });
-    stage.not_asked_by(&mut quiesced).await;
+    stage.assert_blocked(&mut quiesced).await;
     assert!(epoch.begin_work().is_err());
-    answered(epoch.commit(cat("felix"), vec![upsert("food", "fish")]))
+    with_timeout(epoch.commit(cat("felix"), vec![upsert("food", "fish")]))
         .await
         .expect("the work may still commit");
     drop(work);
-    answered(quiesced).await;
-    stage.owner.scheduler.begin_waiting();
-    answered(epoch.takes_work()).await;
+    with_timeout(quiesced).await;
+    stage.owner.scheduler.start_waiting_calls();
+    with_timeout(epoch.wait_until_accepting_work()).await;
     drop(epoch);
     stage.end().await;
 }
@@ -159,10 +161,10 @@ async fn turns_go_on_while_a_move_waits_for_the_work_of_a_service() {
     let drain = stage.owner.drain.clone();
     let mut quiesced =
         Box::pin(async move { drop(drain.finish_jobs(DrainCause::OwnerMove).await) });
-    stage.not_asked_by(&mut quiesced).await;
+    stage.assert_blocked(&mut quiesced).await;
     let mut call = stage.call("felix");
-    stage.asked_by(&mut call).await.answer();
-    answered(call).await.expect("an answer");
+    stage.next_app_request(&mut call).await.respond();
+    with_timeout(call).await.expect("an answer");
     assert!(epoch.begin_work().is_err());
     drop(quiesced);
     assert!(epoch.begin_work().is_ok(), "the move was given up");
@@ -179,7 +181,7 @@ async fn the_reminder_of_a_service_stays_until_it_is_done() {
     let (stage, nap) = with_reminder().await;
     let (service, epoch) = added(&stage).await;
     let id = ReminderId {
-        actor: companion_place(&instance(), "wake", ""),
+        actor: companion_storage_key(&instance(), "wake", ""),
         name: "work".into(),
     };
     let put = ActorOp::PutReminder {
@@ -188,7 +190,7 @@ async fn the_reminder_of_a_service_stays_until_it_is_done() {
         due: nap.due,
         overwrite: true,
     };
-    answered(epoch.commit_with(instance(), Vec::new(), vec![(id.actor.clone(), put)]))
+    with_timeout(epoch.commit_with(instance(), Vec::new(), vec![(id.actor.clone(), put)]))
         .await
         .expect("a commit");
     assert_eq!(
@@ -209,7 +211,7 @@ async fn the_reminder_of_a_service_stays_until_it_is_done() {
         FiringOutcome::Done,
     ] {
         *service.outcome.lock() = outcome;
-        answered(stage.fire(take_of(&stage, id.clone(), &stored().expect("it stays")))).await;
+        with_timeout(stage.fire(take_of(&stage, id.clone(), &stored().expect("it stays")))).await;
         assert_eq!(
             stage.owner.scheduler.table().due.pending(),
             usize::from(outcome == FiringOutcome::Again)
@@ -235,7 +237,7 @@ async fn an_import_keeps_or_replaces_all_rows_of_an_instance_and_tells_the_servi
             overwrite,
             run: None,
         };
-        let imported = answered(stage.owner.requests.import().run(
+        let imported = with_timeout(stage.owner.requests.import().run(
             &instance(),
             &rows,
             terms,

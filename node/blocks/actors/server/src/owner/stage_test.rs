@@ -26,8 +26,8 @@ use callboard_machine::meta::{ClusterSettings, NodeRecord, StoredRole};
 use callboard_machine::partition::{ActorOp, PartitionEffect, StateValue};
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::Kind;
-use callboard_os::app_dir::FolderAge;
-use callboard_os::disk_room::DiskRoom;
+use callboard_os::app_dir::DirectoryAge;
+use callboard_os::disk_space::DiskMonitor;
 use callboard_raft::{ApplyObserver, Groups, GroupsConfig, NoPeers, PartitionReplica};
 use callboard_storage::MemoryDisk;
 use callboard_tests::app::{App, Reply};
@@ -37,40 +37,40 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, Response};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts};
+use super::host_client::{HostClient, HostDirectory, ReportingNodes, TypeHosts};
 use super::{Error, HandedTurns, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
-use crate::host::{ActorHost, HostLimits, LeftActors};
+use crate::host::{ActorHost, HostLimits, LeftoverActors};
 use crate::protocol::{ActorTurn, EventMark};
 
 pub const NODE: NodeId = NodeId(7);
 /// A node that the owner may know of, but cannot reach.
 const OTHER: NodeId = NodeId(8);
 const CLUSTER: ClusterId = ClusterId(9);
-const P: PartitionId = PartitionId(0);
+const PARTITION: PartitionId = PartitionId(0);
 /// How long a test waits for something that must happen.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a test checks that something does not happen. If it did happen, it would take one or
 /// two milliseconds.
-const A_WHILE: Duration = Duration::from_millis(150);
+const QUIET_PERIOD: Duration = Duration::from_millis(150);
 
 pub type Call = Pin<Box<dyn Future<Output = Result<Response<Bytes>, Error>> + Send>>;
 
 /// A request that the app has read but not answered.
 #[derive(Debug)]
-pub struct Asked {
+pub struct PendingAppRequest {
     /// Method and path.
     pub line: String,
-    answer: oneshot::Sender<u16>,
+    response: oneshot::Sender<u16>,
 }
 
-impl Asked {
-    pub fn answer(self) {
-        self.answer_with(200);
+impl PendingAppRequest {
+    pub fn respond(self) {
+        self.respond_with(200);
     }
 
-    pub fn answer_with(self, status: u16) {
+    pub fn respond_with(self, status: u16) {
         // The connection may be gone.
-        let _ = self.answer.send(status);
+        let _ = self.response.send(status);
     }
 }
 
@@ -84,15 +84,15 @@ pub struct Stage {
     pub replica: PartitionReplica,
     groups: Groups,
     tasks: Tasks,
-    asked: mpsc::UnboundedReceiver<Asked>,
+    app_requests: mpsc::UnboundedReceiver<PendingAppRequest>,
     app: App,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 struct IgnoreEffects;
 
 impl ApplyObserver for IgnoreEffects {
-    fn applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
+    fn on_applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
 }
 
 /// The client for other nodes. There are none, so every request fails.
@@ -128,12 +128,12 @@ impl Stage {
     }
 
     /// Opens a stage on a node whose previous process left this activation journal.
-    pub async fn open_after(journal: &str) -> Self {
+    pub async fn open_with_journal(journal: &str) -> Self {
         Self::open_with(journal, |config| config).await
     }
 
     /// Opens a stage whose app handles one request at a time.
-    pub async fn open_narrow() -> Self {
+    pub async fn open_with_serial_app() -> Self {
         Self::open_with("", |config| AppConfig {
             max_concurrency: Some(1),
             ..config
@@ -142,7 +142,7 @@ impl Stage {
     }
 
     /// Opens a stage whose app has health checks.
-    pub async fn open_checked() -> Self {
+    pub async fn open_with_health_checks() -> Self {
         let health = HealthCheck {
             interval: Duration::from_millis(20),
             timeout: TIMEOUT,
@@ -171,43 +171,43 @@ impl Stage {
         change: impl FnOnce(AppConfig) -> AppConfig,
     ) -> Self {
         let (tasks, memory) = (Tasks::new(), MemoryDisk::new());
-        let folder = tempfile::tempdir().expect("a folder");
-        drop(left_in(folder.path()));
-        std::fs::write(folder.path().join("opened"), journal).expect("writes the journal");
-        let (record, asked) = mpsc::unbounded_channel();
+        let directory = tempfile::tempdir().expect("a folder");
+        drop(read_left_actors(directory.path()));
+        std::fs::write(directory.path().join("opened"), journal).expect("writes the journal");
+        let (request_sender, app_requests) = mpsc::unbounded_channel();
         let app = App::hosting(&["Cat"]).await;
         app.on("/actors/", move |call| {
-            let (answer, answered) = oneshot::channel();
-            let recorded = record.send(Asked {
+            let (response, status_receiver) = oneshot::channel();
+            let recorded = request_sender.send(PendingAppRequest {
                 line: format!("{} {}", call.method, call.path),
-                answer,
+                response,
             });
             async move {
                 if recorded.is_err() {
                     return Reply::hang_up();
                 }
-                answered.await.map_or_else(
+                status_receiver.await.map_or_else(
                     |_| Reply::hang_up(),
                     |status| Reply::status(status).body("purr"),
                 )
             }
         });
-        let groups = groups(&memory).await;
-        let context = context(
+        let groups = bootstrap_groups(&memory).await;
+        let context = build_context(
             change(AppConfig::new(app.port())),
             committing,
-            folder.path(),
+            directory.path(),
             &groups,
             &tasks,
         )
         .await;
-        let replica = groups.partition(P).expect("the partition is here");
+        let replica = groups.partition(PARTITION).expect("the partition is here");
         let partition =
             PartitionOwner::new(replica.clone(), context.clone(), OwnerServices::default());
         // The loop of the owner is dropped when it serves, so only the test can end the epoch.
         tokio::select! {
             () = partition.clone().run_until_retired() => panic!("the owner stops"),
-            () = partition.served() => {}
+            () = partition.wait_for_epoch() => {}
         }
         let owner = partition.serving_state().expect("it owns the partition");
         Self {
@@ -218,16 +218,16 @@ impl Stage {
             replica,
             groups,
             tasks,
-            asked,
+            app_requests,
             app,
-            folder,
+            directory,
         }
     }
 
     /// Ends the epoch in order. `Self::owner` then is the next one, which has inherited the running
     /// turns.
     pub async fn hand_over(&mut self) -> Arc<OwnerState> {
-        let notice = answered(self.partition.hand_over(DrainCause::OwnerMove))
+        let notice = with_timeout(self.partition.hand_over(DrainCause::OwnerMove))
             .await
             .notice;
         assert!(notice.is_some(), "the epoch ends in order");
@@ -237,7 +237,7 @@ impl Stage {
     /// Begins the next epoch, after the present one has ended. Returns the former one.
     pub async fn claim_again(&mut self) -> Arc<OwnerState> {
         let epoch = self.owner.epoch();
-        let began = async {
+        let next_epoch = async {
             loop {
                 match self.partition.serving_state() {
                     Ok(state) if state.epoch() > epoch => return state,
@@ -247,7 +247,7 @@ impl Stage {
         };
         let next = tokio::select! {
             () = self.partition.clone().run_until_retired() => panic!("the owner stops"),
-            next = answered(began) => next,
+            next = with_timeout(next_epoch) => next,
         };
         let former = std::mem::replace(&mut self.owner, next);
         former.end();
@@ -269,7 +269,7 @@ impl Stage {
             headers: HeaderMap::new(),
             body: Bytes::new(),
         };
-        let mut turn = ActorTurn::of(
+        let mut turn = ActorTurn::new(
             RequestKind::Call,
             cat(id),
             call,
@@ -286,52 +286,52 @@ impl Stage {
     }
 
     /// Polls the call until the app receives its next request, and returns that request.
-    pub async fn asked_by<T: Debug>(
+    pub async fn next_app_request<T: Debug>(
         &mut self,
         call: &mut (impl Future<Output = T> + Unpin),
-    ) -> Asked {
+    ) -> PendingAppRequest {
         tokio::select! {
             biased;
-            asked = self.asked.recv() => asked.expect("the app runs"),
-            answer = call => panic!("{answer:?} without asking the app"),
+            request = self.app_requests.recv() => request.expect("the app runs"),
+            response = call => panic!("{response:?} without asking the app"),
             () = tokio::time::sleep(TIMEOUT) => panic!("the app is not asked"),
         }
     }
 
     /// Answers all requests of the app until no turn runs, and returns them. Deactivations are
     /// turns, too.
-    pub async fn answer_until_quiet(&mut self) -> Vec<String> {
+    pub async fn respond_until_idle(&mut self) -> Vec<String> {
         let (mut lines, scheduler) = (Vec::new(), self.owner.scheduler.clone());
-        let answering = async {
+        let responding = async {
             while scheduler.table().mailboxes.running().next().is_some() {
-                if let Ok(asked) = self.asked.try_recv() {
-                    lines.push(asked.line.clone());
-                    asked.answer();
+                if let Ok(request) = self.app_requests.try_recv() {
+                    lines.push(request.line.clone());
+                    request.respond();
                 }
                 tokio::task::yield_now().await;
             }
         };
-        answered(answering).await;
+        with_timeout(responding).await;
         lines
     }
 
-    /// The answer of a call that must not reach the app.
-    pub async fn answered_unasked<T>(&mut self, call: impl Future<Output = T>) -> T {
+    /// The response of a call that must not reach the app.
+    pub async fn complete_without_app<T>(&mut self, call: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
-            asked = self.asked.recv() => panic!("the app is asked {asked:?}"),
-            answer = call => answer,
+            request = self.app_requests.recv() => panic!("the app is asked {request:?}"),
+            response = call => response,
             () = tokio::time::sleep(TIMEOUT) => panic!("no answer"),
         }
     }
 
-    /// Polls the call for a while. In that time it must neither reach the app nor get an answer.
-    pub async fn not_asked_by<T: Debug>(&mut self, call: &mut (impl Future<Output = T> + Unpin)) {
+    /// Polls the call for a while. In that time it must neither reach the app nor get a response.
+    pub async fn assert_blocked<T: Debug>(&mut self, call: &mut (impl Future<Output = T> + Unpin)) {
         tokio::select! {
             biased;
-            asked = self.asked.recv() => panic!("the app is asked {asked:?}"),
-            answer = call => panic!("{answer:?} too early"),
-            () = tokio::time::sleep(A_WHILE) => {}
+            request = self.app_requests.recv() => panic!("the app is asked {request:?}"),
+            response = call => panic!("{response:?} too early"),
+            () = tokio::time::sleep(QUIET_PERIOD) => {}
         }
     }
 
@@ -349,15 +349,15 @@ impl Stage {
             hosts: vec![OTHER],
             committing: vec![],
             selector,
-            steady_from: Instant::MAX,
+            rebalance_from: Instant::MAX,
         };
         let types = HashMap::from([(("default".into(), "Cat".into()), cats)]);
         hosts.set_directory(HostDirectory {
             types,
-            heard: HeardNodes::All,
+            reported: ReportingNodes::All,
             ..HostDirectory::default()
         });
-        self.app.answers("/healthz", 503, "");
+        self.app.respond_with("/healthz", 503, "");
         hosts
             .local()
             .app()
@@ -376,7 +376,7 @@ impl Stage {
 
     /// The content of the activation journal.
     pub fn journal(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("opened")).expect("reads the journal")
+        std::fs::read_to_string(self.directory.path().join("opened")).expect("reads the journal")
     }
 
     pub async fn end(self) {
@@ -392,15 +392,15 @@ impl Stage {
     }
 }
 
-/// Waits for an answer, for [`TIMEOUT`] at most.
-pub async fn answered<T>(answer: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, answer)
+/// Waits for a response, for [`TIMEOUT`] at most.
+pub async fn with_timeout<T>(response: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, response)
         .await
         .expect("an answer in time")
 }
 
 /// A cluster of one with one partition.
-async fn groups(memory: &MemoryDisk) -> Groups {
+async fn bootstrap_groups(memory: &MemoryDisk) -> Groups {
     let config = GroupsConfig {
         node: NODE,
         heartbeat: Duration::from_millis(150),
@@ -409,7 +409,7 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         kept_log_bytes: u64::MAX,
         transfer_rate: u64::MAX,
         flush_bytes: u64::MAX,
-        flush_every: Duration::from_secs(3_600),
+        flush_interval: Duration::from_secs(3_600),
         max_proposals: 64,
     };
     let settings = ClusterSettings {
@@ -451,10 +451,10 @@ async fn groups(memory: &MemoryDisk) -> Groups {
     groups
 }
 
-fn left_in(folder: &Path) -> LeftActors {
-    LeftActors::read(
-        folder,
-        FolderAge::New,
+fn read_left_actors(directory: &Path) -> LeftoverActors {
+    LeftoverActors::read(
+        directory,
+        DirectoryAge::New,
         None,
         FenceLimits { activations: 100 },
     )
@@ -462,10 +462,10 @@ fn left_in(folder: &Path) -> LeftActors {
 }
 
 /// The owner's context. Waits until the app is reached.
-async fn context(
+async fn build_context(
     app: AppConfig,
-    held: Vec<String>,
-    folder: &Path,
+    committing: Vec<String>,
+    directory: &Path,
     groups: &Groups,
     tasks: &Tasks,
 ) -> OwnerContext {
@@ -474,10 +474,10 @@ async fn context(
         metadata: 1 << 20,
         body: 1 << 20,
         message: 1 << 20,
-        answer: TIMEOUT,
+        response: TIMEOUT,
     };
     let channel = AppChannel::start(Some(app), "own", None, tasks, limits, AppCalls::default());
-    let channel = channel.with_commit_at_turn_end(held);
+    let channel = channel.with_commit_at_turn_end(committing);
     let limits = HostLimits {
         timers: 100,
         turn: 6 * TIMEOUT,
@@ -485,7 +485,7 @@ async fn context(
     };
     let host = ActorHost::start(
         channel.clone(),
-        left_in(folder),
+        read_left_actors(directory),
         NODE,
         limits,
         tasks.clone(),
@@ -520,7 +520,7 @@ async fn context(
         limits: Arc::new(NodeLimits::default()),
         reads: ReadMode::Lease,
         missed_firings: "Cat/lap=latest,Cat/purr=none".into(),
-        disk: DiskRoom::default(),
+        disk: DiskMonitor::default(),
         deactivations: Arc::new(PermitShares::new(16)),
         reminder_turns: Arc::new(PermitShares::new(16)),
         reminder_shares: Arc::default(),

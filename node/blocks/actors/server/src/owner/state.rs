@@ -173,12 +173,12 @@ impl OwnerState {
     pub(crate) fn activations_from(
         &self,
         slots: (usize, usize),
-        wanted: impl Fn(&ActorKey) -> bool,
+        filter: impl Fn(&ActorKey) -> bool,
     ) -> (Vec<(usize, ActivationSummary)>, Option<usize>) {
         self.scheduler
             .table()
             .mailboxes
-            .activations_from(slots, wanted)
+            .activations_from(slots, filter)
     }
 
     /// Whether a turn, a commit or a job runs.
@@ -192,16 +192,20 @@ impl OwnerState {
     }
 
     /// Waits for a moment in which none of these partitions has a running turn. From that moment
-    /// on, none begins. Returns false if there is no such moment until `by`.
-    pub async fn at_rest(partitions: &[Arc<Self>], next_owner: NextOwner, by: Instant) -> bool {
+    /// on, none begins. Returns false if there is no such moment until `deadline`.
+    pub async fn quiesce(
+        partitions: &[Arc<Self>],
+        next_owner: NextOwner,
+        deadline: Instant,
+    ) -> bool {
         let drains: Vec<_> = partitions.iter().map(|state| &*state.drain).collect();
-        OwnerDrain::at_rest(&drains, next_owner, by).await
+        OwnerDrain::quiesce_all(&drains, next_owner, deadline).await
     }
 
     /// Ends the epoch, and wakes every task that waits for one of its turns or writes.
     pub(super) fn end(&self) {
         self.scheduler.end();
-        self.writes.epoch_ended();
+        self.writes.notify_epoch_ended();
         self.services.end();
     }
 }

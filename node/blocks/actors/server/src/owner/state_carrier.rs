@@ -32,17 +32,17 @@ pub(super) struct StateCarrier {
     mode: ReadMode,
     /// How far the clock of the log may advance before rows end. Another node's write may set it
     /// ahead.
-    lasts_for: Duration,
+    max_clock_advance: Duration,
 }
 
 impl StateCarrier {
     pub fn new(context: &OwnerContext, scheduler: Arc<TurnScheduler>, reads: OwnerReads) -> Self {
-        let lasts_for = context.max_clock_offset + 2 * context.session.host_lease;
+        let max_clock_advance = context.max_clock_offset + 2 * context.session.host_lease;
         Self {
             scheduler,
             reads,
             mode: context.reads,
-            lasts_for,
+            max_clock_advance,
         }
     }
 
@@ -74,9 +74,10 @@ impl StateCarrier {
                 until: lease.at,
             });
         let now = clock::wall().max(self.reads.reader().clock().ok()?);
-        let Some(state) = state.filter(|state| state.is_fit(now.saturating_add(self.lasts_for)))
+        let Some(state) =
+            state.filter(|state| state.can_carry(now.saturating_add(self.max_clock_advance)))
         else {
-            self.change_plan(start, CarryPlan::note_unfit);
+            self.change_plan(start, CarryPlan::record_unfit);
             return None;
         };
         Some(DispatchRows {
@@ -85,13 +86,17 @@ impl StateCarrier {
         })
     }
 
-    /// Learns from the host's answer whether the next turns need rows. Returns the answer without
-    /// that mark.
-    pub fn note_answer(&self, start: &TurnStart, mut answer: Response<Bytes>) -> Response<Bytes> {
-        if answer.extensions_mut().remove::<StateWasRead>().is_some() {
-            self.change_plan(start, CarryPlan::note_read);
+    /// Learns from the host's response whether the next turns need rows. Returns the response
+    /// without that mark.
+    pub fn record_response(
+        &self,
+        start: &TurnStart,
+        mut response: Response<Bytes>,
+    ) -> Response<Bytes> {
+        if response.extensions_mut().remove::<StateWasRead>().is_some() {
+            self.change_plan(start, CarryPlan::record_read);
         }
-        answer
+        response
     }
 
     fn change_plan(&self, start: &TurnStart, change: fn(&mut CarryPlan)) {
@@ -107,11 +112,11 @@ impl StateCarrier {
         let stored = self.reads.small_state(actor).await.ok()??;
         let mut rows: BTreeMap<_, _> = stored
             .into_iter()
-            .map(|row| (row.key, carried(row.value)))
+            .map(|row| (row.key, to_carried_value(row.value)))
             .collect();
         for (key, value) in held {
             match value {
-                Some(value) => rows.insert(key, carried(value)),
+                Some(value) => rows.insert(key, to_carried_value(value)),
                 None => rows.remove(&key),
             };
         }
@@ -122,13 +127,13 @@ impl StateCarrier {
     /// or if a commit has failed: its outcome may be unknown.
     fn held_values(&self, actor: &ActorKey) -> Option<BTreeMap<String, Option<StateValue>>> {
         let mut values = BTreeMap::new();
-        let Some(gate) = self.scheduler.gates.of(actor) else {
+        let Some(gate) = self.scheduler.gates.get(actor) else {
             return Some(values);
         };
         let held = gate.held();
-        for one in held.values() {
-            if let ActorOp::Upsert { key, .. } | ActorOp::Delete { key } = &one.op {
-                values.insert(key.clone(), value_after(one));
+        for write in held.values() {
+            if let ActorOp::Upsert { key, .. } | ActorOp::Delete { key } = &write.op {
+                values.insert(key.clone(), value_after(write));
             }
             if values.len() > MAX_CARRIED_KEYS {
                 return None;
@@ -138,7 +143,7 @@ impl StateCarrier {
     }
 }
 
-fn carried(
+fn to_carried_value(
     StateValue {
         value,
         expires_at,

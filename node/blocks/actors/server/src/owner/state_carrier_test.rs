@@ -15,7 +15,7 @@ use callboard_util::Instant;
 use super::OwnerContext;
 use super::gates::GateScope;
 use super::host_client::DispatchRows;
-use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
+use super::stage_test::{Stage, TIMEOUT, cat, upsert, with_timeout};
 use super::state_carrier::StateCarrier;
 use crate::protocol::{ActorRequest, ActorTurn, HostLeaseEnd, WriteAuthor};
 
@@ -38,7 +38,7 @@ async fn write(stage: &Stage, id: &str, author: Option<WriteAuthor>, ops: Vec<Ac
         ops,
         now: clock::wall(),
     };
-    answered(stage.owner.requests.answer(&cat(id), &request))
+    with_timeout(stage.owner.requests.handle(&cat(id), &request))
         .await
         .expect("it is written");
 }
@@ -60,11 +60,11 @@ fn call(id: &str) -> ActorTurn {
 }
 
 async fn begin(stage: &Stage, turn: &ActorTurn, config: ActorTypeConfig) -> TurnStart {
-    answered(
+    with_timeout(
         stage
             .owner
             .scheduler
-            .admitted(&std::sync::Arc::new(turn.clone()), config),
+            .wait_for_turn(&std::sync::Arc::new(turn.clone()), config),
     )
     .await
     .expect("a turn")
@@ -87,7 +87,7 @@ async fn first_rows(stage: &Stage, carrier: &StateCarrier, id: &str) -> Option<D
     stage
         .owner
         .scheduler
-        .started(start.turn)
+        .guard_turn(start.turn)
         .finish(TurnEnd::NotDispatched);
     rows
 }

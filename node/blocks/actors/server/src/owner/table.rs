@@ -127,7 +127,7 @@ impl OwnerTable {
     /// if the reminder has changed.
     pub fn park(&mut self, firing: &ReminderFiring) -> bool {
         let actor = &firing.id.actor;
-        if actor.is_of_service() {
+        if actor.is_service_key() {
             return self.due.park(firing);
         }
 
@@ -167,16 +167,16 @@ impl OwnerTable {
 
     /// Asks the mailbox for a turn. If the call has to wait, the receiver gets its turn later.
     ///
-    /// If `turns` turns are running, only calls from inside a turn are admitted: running turns may
-    /// need them to end.
+    /// If `max_turns` turns are running, only calls from inside a turn are admitted: running turns
+    /// may need them to end.
     pub fn admit(
         &mut self,
         turn: &Arc<ActorTurn>,
         config: ActorTypeConfig,
-        turns: usize,
+        max_turns: usize,
     ) -> (TurnAdmission, CallId, Option<oneshot::Receiver<TurnStart>>) {
         let call = self.next_call();
-        if turn.chain.is_none() && self.mailboxes.counts().running >= turns {
+        if turn.chain.is_none() && self.mailboxes.counts().running >= max_turns {
             return (
                 TurnAdmission::Refused(TurnRefusal::TooManyWaiting),
                 call,
@@ -193,7 +193,7 @@ impl OwnerTable {
         };
         let admission = self
             .mailboxes
-            .admit(clock::monotonic(), request, fresh_chain);
+            .admit(clock::monotonic(), request, new_chain_id);
         let granted = matches!(admission, TurnAdmission::Queued { .. }).then(|| {
             let (sender, granted) = oneshot::channel();
             self.grants.insert(
@@ -222,6 +222,6 @@ pub(super) fn mailbox_config(config: ActorTypeConfig) -> MailboxConfig {
 }
 
 /// The id of a call chain that begins with this turn.
-fn fresh_chain() -> ReentrancyId {
+fn new_chain_id() -> ReentrancyId {
     ReentrancyId::from(uuid::Uuid::new_v4().to_string())
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use callboard_actors_core::drain::failover_drain_time;
 use callboard_actors_core::fence::{
-    ADOPTED_WITHIN, ExpiredHosts, HostLeases, SealReport, SealedActivation, TokenRenewal,
+    ADOPTION_TIMEOUT, ExpiredHosts, HostLeases, SealReport, SealedActivation, TokenRenewal,
 };
 use callboard_actors_core::lease_wait::{self, OwnershipChange};
 use callboard_base::clock;
@@ -34,7 +34,7 @@ use crate::host::OngoingTurns;
 use crate::protocol::handover::{EpochSeal, HandoverNotice};
 
 /// The pause before a host that did not answer the seal is asked again.
-const SEAL_AGAIN: Duration = Duration::from_millis(50);
+const SEAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// What each host reported when it sealed the partition.
 type SealReports = Vec<(NodeId, SealReport)>;
@@ -63,7 +63,7 @@ impl EpochTakeover<'_> {
             .lock()
             .take()
             .filter(|notice| notice.epoch.next() == epoch);
-        let change = OwnershipChange::to(epoch, notice.as_ref().map(|notice| notice.epoch));
+        let change = OwnershipChange::for_claim(epoch, notice.as_ref().map(|notice| notice.epoch));
         let expired = notice
             .as_ref()
             .map(|notice| notice.expired.clone())
@@ -118,7 +118,7 @@ impl EpochTakeover<'_> {
     ) -> SealReports {
         let hosts = &self.context.hosts;
         let (without_lease, others): (Vec<_>, Vec<_>) = hosts
-            .others()
+            .other_nodes()
             .into_iter()
             .partition(|host| expired.hosts.contains(host));
         // The former owner says that these hosts hold no lease, so there is no need to wait for
@@ -132,25 +132,27 @@ impl EpochTakeover<'_> {
                 });
         }
         // The former owner may have given leases to hosts that this node does not know.
-        let at_least = usize::from(!hosts.is_only_node());
-        let leases_end =
-            seal.change
-                .leases_end(clock::monotonic(), host_leases, others.len().max(at_least));
+        let min_other_hosts = usize::from(!hosts.is_only_node());
+        let leases_end = seal.change.leases_end(
+            clock::monotonic(),
+            host_leases,
+            others.len().max(min_other_hosts),
+        );
         let seals = std::iter::once(self.context.node)
             .chain(others)
             .map(|host| async move {
                 let timeout = host_leases
                     .lease_expires_at(host)
                     .saturating_since(clock::monotonic());
-                let answered = async {
+                let seal_with_retries = async {
                     loop {
                         match hosts.seal(host, seal).await {
                             Some(report) => return report,
-                            None => tokio::time::sleep(SEAL_AGAIN).await,
+                            None => tokio::time::sleep(SEAL_RETRY_DELAY).await,
                         }
                     }
                 };
-                tokio::time::timeout(timeout, answered)
+                tokio::time::timeout(timeout, seal_with_retries)
                     .await
                     .ok()
                     .map(|report| (host, report))
@@ -183,10 +185,10 @@ impl EpochTakeover<'_> {
                 .or_default()
                 .push((turn.actor.clone(), turn.renewal));
         }
-        for (host, activations) in lease_wait::heirs(sealed, epoch, &expired) {
+        for (host, activations) in lease_wait::surviving_activations(sealed, epoch, &expired) {
             let adopted = activations
                 .into_iter()
-                .filter_map(|one| self.adopt(&state.scheduler, host, one));
+                .filter_map(|activation| self.adopt(&state.scheduler, host, activation));
             by_host.entry(host).or_default().extend(adopted);
         }
 
@@ -194,8 +196,8 @@ impl EpochTakeover<'_> {
             .into_iter()
             .filter(|(_, renewals)| !renewals.is_empty())
             .map(|(host, renewals)| async move {
-                let has_answered = sealed.iter().any(|(answered, _)| *answered == host);
-                if !(has_answered && self.context.hosts.retoken(host, &renewals).await) {
+                let has_responded = sealed.iter().any(|(sealed_host, _)| *sealed_host == host);
+                if !(has_responded && self.context.hosts.renew_tokens(host, &renewals).await) {
                     self.renew_later(&state.scheduler, host, renewals);
                 }
             });
@@ -211,18 +213,27 @@ impl EpochTakeover<'_> {
         &self,
         scheduler: &TurnScheduler,
         host: NodeId,
-        one: &SealedActivation,
+        activation: &SealedActivation,
     ) -> Option<(ActorKey, TokenRenewal)> {
-        let config = self.context.hosts.catalog().last_config(&one.actor)?;
+        let config = self
+            .context
+            .hosts
+            .catalog()
+            .last_config(&activation.actor)?;
         let mut table = scheduler.table();
         let number = table
             .mailboxes
-            .adopt(&one.actor, host, mailbox_config(config), one.idle_deadline)
+            .adopt(
+                &activation.actor,
+                host,
+                mailbox_config(config),
+                activation.idle_deadline,
+            )
             .ok()?;
         Some((
-            one.actor.clone(),
+            activation.actor.clone(),
             TokenRenewal {
-                from: one.token,
+                from: activation.token,
                 to: table.mailboxes.token(number),
                 is_in_turn: false,
             },
@@ -256,12 +267,12 @@ impl EpochTakeover<'_> {
         self.context
             .tasks
             .spawn(TaskKind::Work, "retoken", async move {
-                let gives_up_at = clock::monotonic().saturating_add(ADOPTED_WITHIN);
-                while !hosts.retoken(host, &renewals).await
+                let deadline = clock::monotonic().saturating_add(ADOPTION_TIMEOUT);
+                while !hosts.renew_tokens(host, &renewals).await
                     && !scheduler.is_over()
-                    && clock::monotonic() < gives_up_at
+                    && clock::monotonic() < deadline
                 {
-                    tokio::time::sleep(SEAL_AGAIN).await;
+                    tokio::time::sleep(SEAL_RETRY_DELAY).await;
                 }
                 let mut table = scheduler.table();
                 for (actor, _) in &renewals {
@@ -290,7 +301,7 @@ impl EpochTakeover<'_> {
             }
         }
         for (actor, hosts) in busy {
-            let release = release_when_quiet(
+            let release = release_after_old_turn(
                 scheduler.clone(),
                 self.context.hosts.clone(),
                 hosts,
@@ -306,26 +317,26 @@ impl EpochTakeover<'_> {
 /// A turn that takes longer is cut off if the actor continues in another app. If it continues in
 /// the same app, the next turn waits for the end of the old one, because the node could not tell
 /// the writes of the two turns apart.
-async fn release_when_quiet(
+async fn release_after_old_turn(
     scheduler: Arc<TurnScheduler>,
     hosts: HostClient,
-    busy: Vec<NodeId>,
+    busy_hosts: Vec<NodeId>,
     actor: ActorKey,
 ) {
     let timeout = failover_drain_time(&hosts.catalog().last_config(&actor).unwrap_or_default());
-    let next = hosts.catalog().choose(&actor);
-    let settled = busy.into_iter().map(|host| {
-        let ongoing = if next == Some(host) {
+    let next_host = hosts.catalog().choose(&actor);
+    let settled = busy_hosts.into_iter().map(|host| {
+        let ongoing = if next_host == Some(host) {
             OngoingTurns::Finish
         } else {
             OngoingTurns::Cut
         };
-        hosts.settle_within(host, &actor, timeout, ongoing)
+        hosts.settle(host, &actor, timeout, ongoing)
     });
     join_all(settled).await;
     let effects = scheduler
         .table()
         .mailboxes
         .release(clock::monotonic(), &actor);
-    scheduler.carry_out(effects);
+    scheduler.run_effects(effects);
 }

@@ -4,7 +4,7 @@
 //! gone; only then can the actor's next turn begin.
 //!
 //! The lease is checked three times: before the dispatch, before the first byte goes to this node's
-//! app, and before the answer is released. If the partition is handed over meanwhile, the next
+//! app, and before the response is released. If the partition is handed over meanwhile, the next
 //! owner ends the turn and makes the last check ([`TurnRunner::end_turn`]).
 
 use std::pin::pin;
@@ -42,7 +42,7 @@ use super::turn_commits::{GatedTurn, TurnCommits, is_success};
 use super::turn_gate::TurnGate;
 use super::turn_keys;
 use super::turn_record::TurnRecord;
-use super::writes::{CONFIRMED_WITHIN, OwnerWrites, StateWrite};
+use super::writes::{LEASE_CONFIRM_TIMEOUT, OwnerWrites, StateWrite};
 use crate::host::{OngoingTurns, TurnDispatch};
 use crate::protocol::ActorTurn;
 use crate::protocol::handover::TurnOutcome;
@@ -98,7 +98,7 @@ impl TurnRunner {
         let mut record =
             TurnRecord::begin(&mut turn, &self.scheduler.calls, self.hosts.local().stats());
         let (call, start) = record
-            .wait(pin!(self.scheduler.admitted(&turn, config)))
+            .wait(pin!(self.scheduler.wait_for_turn(&turn, config)))
             .await?;
         let gate = self.gate_for(&turn, config);
         // The turn goes on if the caller leaves.
@@ -109,19 +109,19 @@ impl TurnRunner {
             let gate = gate.clone();
             async move {
                 let _permit = permit;
-                let answer = runner.run_turn(&turn, &record, call, start, &gate).await;
-                record.end(&answer);
-                answer
+                let response = runner.run_turn(&turn, &record, call, start, &gate).await;
+                record.end(&response);
+                response
             }
         };
         tokio::select! {
             biased;
-            answer = self.tasks.carry("turn", work).until_stop() => {
+            response = self.tasks.run_to_completion("turn", work).until_stop() => {
                 caller.0 = None;
-                answer
+                response
             }
             () = self.drain.stopped() => Err(Error::Cut),
-            Some(limit) = elapsed(turn.answer_within) => {
+            Some(limit) = sleep_if_some(turn.response_timeout) => {
                 // This must not count as a failed attempt. The event could be parked, and have its
                 // effect again later.
                 if turn.event.is_some() && gate.is_committing() {
@@ -142,7 +142,7 @@ impl TurnRunner {
             .or_else(last_config)
             .ok_or(Error::NoHost)?;
         if turn.key.is_some() && config.reentrancy.enabled {
-            return Err(turn_keys::refused(KeyRefusal::Reentrant));
+            return Err(turn_keys::refusal_error(KeyRefusal::Reentrant));
         }
         if turn.event.is_some() && config.reentrancy.enabled {
             return Err(Error::App(AppError::Invalid(REENTRANT_EVENT.to_owned())));
@@ -151,7 +151,7 @@ impl TurnRunner {
         // A call from inside a turn needs no permit: the running turn may need it to end.
         let take = || {
             self.permits
-                .take(&turn.actor.actor_type)
+                .try_acquire(&turn.actor.actor_type)
                 .ok_or(Error::Refused(TurnRefusal::TooManyWaiting))
         };
         let permit = turn.chain.is_none().then(take).transpose()?;
@@ -161,21 +161,24 @@ impl TurnRunner {
     /// Decides whether the turn's writes are held until its end.
     fn gate_for(&self, turn: &ActorTurn, config: ActorTypeConfig) -> TurnGate {
         if turn.event.is_some() {
-            return TurnGate::of_event();
+            return TurnGate::for_event();
         }
         let has_gate = config.commit_at_turn_end
-            || self.hosts.catalog().has_flag_elsewhere(&turn.actor)
+            || self
+                .hosts
+                .catalog()
+                .commits_at_turn_end_elsewhere(&turn.actor)
             || turn.needs_gate()
-            || self.scheduler.gates.of(&turn.actor).is_some();
+            || self.scheduler.gates.get(&turn.actor).is_some();
         if has_gate {
-            TurnGate::of_call()
+            TurnGate::for_call()
         } else {
             TurnGate::Absent
         }
     }
 
     /// Dispatches the turn until the app has answered or the turn has failed. Ends the turn before
-    /// it returns the answer, so that the caller's next call does not find the actor busy.
+    /// it returns the response, so that the caller's next call does not find the actor busy.
     async fn run_turn(
         &self,
         turn: &Arc<ActorTurn>,
@@ -187,7 +190,7 @@ impl TurnRunner {
         // The hosts that have quarantined the actor.
         let mut avoided = Vec::new();
         loop {
-            let started = self.scheduler.started(start.turn);
+            let started = self.scheduler.guard_turn(start.turn);
             start.host = self.choose_host(turn, &start, &avoided);
             if start.host.is_none() && !avoided.is_empty() {
                 started.finish(TurnEnd::NotDispatched);
@@ -195,7 +198,7 @@ impl TurnRunner {
             }
             let mut gated = None;
             if gate.is_present() {
-                // The caller's time-out goes on if the turn begins again.
+                // The caller's timeout goes on if the turn begins again.
                 gated = Box::pin(self.commits.enter(turn, &start, record.admitted_at())).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
                     let done = Ok(Response::default());
@@ -211,45 +214,45 @@ impl TurnRunner {
                 gate.set_committing(false);
             }
 
-            let (answer, end) = tokio::select! {
+            let (response, end) = tokio::select! {
                 biased;
                 dispatched = self.dispatch(turn, record, &start, gated.as_deref()) => dispatched,
                 () = self.scheduler.cut_activations.cancelled(start.activation) => {
                     (Err(Error::Cut), DispatchEnd::Ended(TurnEnd::Cut))
                 }
             };
-            if matches!(answer, Err(Error::Cut)) {
+            if matches!(response, Err(Error::Cut)) {
                 self.report_cut(turn);
             }
             if let DispatchEnd::Ended(end) = end {
                 if gated.is_some() {
-                    gate.set_committing(answer.is_ok());
+                    gate.set_committing(response.is_ok());
                 }
-                return self.end_turn(turn, started, gated, end, answer).await;
+                return self.end_turn(turn, started, gated, end, response).await;
             }
 
             // The host has refused the activation. It does so with all that come after the next
             // owner's seal.
             if self.scheduler.is_over() {
-                let answer = Err(Error::NotServing(self.scheduler.partition()));
+                let response = Err(Error::NotServing(self.scheduler.partition()));
                 return Box::pin(self.end_turn(
                     turn,
                     started,
                     gated,
                     TurnEnd::NotDispatched,
-                    answer,
+                    response,
                 ))
                 .await;
             }
             avoided.extend(
                 start
                     .host
-                    .filter(|_| matches!(answer, Err(Error::Quarantined))),
+                    .filter(|_| matches!(response, Err(Error::Quarantined))),
             );
             if let Some(gated) = gated {
                 Box::pin(gated.abandon()).await;
             }
-            record.restarts();
+            record.record_restart();
             start = self.scheduler.reopen(turn, call, started).await?;
         }
     }
@@ -262,15 +265,15 @@ impl TurnRunner {
         started: StartedTurn,
         mut gated: Option<Box<GatedTurn>>,
         end: TurnEnd,
-        answer: Result<Response<Bytes>, Error>,
+        result: Result<Response<Bytes>, Error>,
     ) -> Result<Response<Bytes>, Error> {
         let ungated = TurnOutcome {
-            has_response: answer.is_ok(),
-            ..TurnOutcome::unanswered(end)
+            has_response: result.is_ok(),
+            ..TurnOutcome::without_response(end)
         };
-        let (mut answer, mut outcome) = match &mut gated {
-            Some(gated) => gated.conclude(end, answer),
-            None => (answer, ungated),
+        let (mut result, mut outcome) = match &mut gated {
+            Some(gated) => gated.conclude(end, result),
+            None => (result, ungated),
         };
         let has_response = outcome.has_response;
 
@@ -279,16 +282,16 @@ impl TurnRunner {
                 let finished = self.finish(started, gated, outcome).await;
                 // A hand-over must wait until the firing is committed, or the next owner would
                 // repeat it.
-                if let (Ok(response), Some(_)) = (&mut answer, &turn.fired) {
+                if let (Ok(response), Some(_)) = (&mut result, &turn.fired_op) {
                     response.extensions_mut().insert(Arc::new(pending));
                 }
                 finished
             }
             TurnEnding::HandedOver(request) => {
                 outcome.after_turn = turn
-                    .fired
+                    .fired_op
                     .clone()
-                    .filter(|_| answer.as_ref().is_ok_and(is_success));
+                    .filter(|_| result.as_ref().is_ok_and(is_success));
                 Box::pin(request.end(outcome)).await
             }
             TurnEnding::EpochOver if end == TurnEnd::NotDispatched => {
@@ -301,7 +304,7 @@ impl TurnRunner {
         if has_response {
             verdict?;
         }
-        answer
+        result
     }
 
     /// Ends a turn at this owner. `Ok` means that its response may be released: only an owner may
@@ -318,8 +321,12 @@ impl TurnRunner {
             return Box::pin(gated.finish(started, outcome)).await;
         }
 
-        let is_withheld =
-            outcome.has_response && self.lease.confirmed(CONFIRMED_WITHIN).await.is_err();
+        let is_withheld = outcome.has_response
+            && self
+                .lease
+                .wait_until_valid(LEASE_CONFIRM_TIMEOUT)
+                .await
+                .is_err();
         started.finish(outcome.end);
         if is_withheld {
             return Err(Error::Unknown(
@@ -341,14 +348,14 @@ impl TurnRunner {
              or the stop of its app or a node");
         if turn.kind == RequestKind::Call && turn.event.is_none() {
             let actor_type = &*turn.actor.actor_type;
-            let what = format!(
+            let summary = format!(
                 "turns of {actor_type} were cut off, so their calls may have taken effect only \
                  in part"
             );
             let advice = "let apps and nodes that stop wait longer, and check \
                           drainOngoingCallTimeout and drainRebalancedActors";
             self.tasks.problems().record(
-                Problem::new(ProblemKind::TurnsCut, what, advice).about(actor_type),
+                Problem::new(ProblemKind::TurnsCut, summary, advice).with_subject(actor_type),
                 1,
             );
         }
@@ -375,11 +382,15 @@ impl TurnRunner {
         if self.writes.hold().covers(&turn.actor) {
             return (Err(CommandRejection::Restoring.into()), not_dispatched);
         }
-        if turn.wanted.as_ref().is_some_and(|wanted| !wanted()) {
+        if turn
+            .is_still_needed
+            .as_ref()
+            .is_some_and(|wanted| !wanted())
+        {
             return (Err(Error::Unwanted), not_dispatched);
         }
-        if let Err(over) = self.lease.check() {
-            return (Err(over.into()), not_dispatched);
+        if let Err(lease_error) = self.lease.check() {
+            return (Err(lease_error.into()), not_dispatched);
         }
         let Some(host) = start.host else {
             return (Err(Error::NoHost), not_dispatched);
@@ -403,37 +414,37 @@ impl TurnRunner {
             // earlier actor again.
             call: turn
                 .call
-                .within(start.chain.as_ref().or(turn.chain.as_ref())),
+                .with_chain(start.chain.as_ref().or(turn.chain.as_ref())),
         };
-        record.dispatches(turn, start, host, &mut dispatch.call.headers);
-        let answer = if self.hosts.catalog().is_local(host) {
+        record.record_dispatch(turn, start, host, &mut dispatch.call.headers);
+        let result = if self.hosts.catalog().is_local(host) {
             let lease = self.lease.clone();
             self.hosts
                 .local()
                 .dispatch(&turn.actor, dispatch, move || lease.check().is_ok())
                 .await
         } else {
-            let answer = Box::pin(self.hosts.dispatch(host, &turn.actor, dispatch, rows)).await;
-            answer.map(|response| self.carrier.note_answer(start, response))
+            let result = Box::pin(self.hosts.dispatch(host, &turn.actor, dispatch, rows)).await;
+            result.map(|response| self.carrier.record_response(start, response))
         };
-        if start.opens && self.scheduler.lacks_room(&answer) {
-            self.scheduler.make_room(host);
+        if start.opens && self.scheduler.needs_eviction(&result) {
+            self.scheduler.evict_idle_activations(host);
         }
         if turn.last_host == Some(host) {
             self.moves.leave_if_withdrawn(&turn.actor);
         }
-        self.outcome(turn, host, answer)
+        self.classify_response(turn, host, result)
     }
 
-    /// What the host's answer means for the caller, and for the turn.
-    fn outcome(
+    /// What the host's response means for the caller, and for the turn.
+    fn classify_response(
         &self,
         turn: &ActorTurn,
         host: NodeId,
-        answer: Result<Response<Bytes>, HostError>,
+        response: Result<Response<Bytes>, HostError>,
     ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
-        match answer {
+        match response {
             Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Done)),
             Err(HostError::NotActive | HostError::Fenced) => {
                 (Err(Error::Fenced), DispatchEnd::HostRefused)
@@ -460,7 +471,7 @@ impl TurnRunner {
                     | AppError::NotSent(_)
                     | AppError::Forbidden
                     | AppError::Invalid(_) => TurnEnd::NotDispatched,
-                    AppError::Lost(_) | AppError::Silent(_) | AppError::TimedOut(_) => {
+                    AppError::Lost(_) | AppError::Unresponsive(_) | AppError::TimedOut(_) => {
                         TurnEnd::Lost
                     }
                     AppError::TooLarge { .. } => TurnEnd::Done,
@@ -496,29 +507,29 @@ impl TurnRunner {
     /// Commits a write that comes from outside the app in a turn of its own, after the actor's
     /// instance has been removed from the app. `write` is called in that turn. The write goes on if
     /// the caller leaves.
-    pub async fn exclusive(
+    pub async fn write_exclusively(
         &self,
         actor: &ActorKey,
         deadline: Instant,
         write: impl FnOnce() -> StateWrite + Send + 'static,
     ) -> Result<(), Error> {
         let writes = self.writes.clone();
-        let written = actor.clone();
-        let commit = async move { writes.commit(&written, write()).await };
-        self.exclusive_as(RequestKind::Exclusive, actor, deadline, commit)
+        let target = actor.clone();
+        let commit = async move { writes.commit(&target, write()).await };
+        self.run_exclusive_turn(RequestKind::Exclusive, actor, deadline, commit)
             .await
     }
 
     /// A turn for a write from outside the app, if the actor has no activation and gets the turn at
     /// once. No activation begins until the turn is finished or dropped.
-    pub async fn turn_of_inactive(&self, actor: &ActorKey) -> Option<StartedTurn> {
+    pub async fn try_turn_if_inactive(&self, actor: &ActorKey) -> Option<StartedTurn> {
         if self.scheduler.has_activation(actor) {
             return None;
         }
         let turn = turn_without_call(RequestKind::Exclusive, actor, clock::monotonic());
         let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
-        let (_call, start) = self.scheduler.admitted(&turn, config).await.ok()?;
-        let started = self.scheduler.started(start.turn);
+        let (_call, start) = self.scheduler.wait_for_turn(&turn, config).await.ok()?;
+        let started = self.scheduler.guard_turn(start.turn);
         if !start.opens {
             // A call has activated the actor since the first check.
             started.finish(TurnEnd::NotDispatched);
@@ -527,8 +538,8 @@ impl TurnRunner {
         Some(started)
     }
 
-    /// As [`Self::exclusive`]. `kind` says whether the write waits for a running turn.
-    pub async fn exclusive_as(
+    /// As [`Self::write_exclusively`]. `kind` says whether the write waits for a running turn.
+    pub async fn run_exclusive_turn(
         &self,
         kind: RequestKind,
         actor: &ActorKey,
@@ -537,21 +548,24 @@ impl TurnRunner {
     ) -> Result<(), Error> {
         let turn = turn_without_call(kind, actor, deadline);
         let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
-        let (_call, start) = self.scheduler.admitted(&turn, config).await?;
-        let (reply, answer) = oneshot::channel();
+        let (_call, start) = self.scheduler.wait_for_turn(&turn, config).await?;
+        let (reply, response) = oneshot::channel();
         let scheduler = self.scheduler.clone();
         let writes = self.writes.clone();
         let actor = actor.clone();
         self.tasks.spawn(TaskKind::Work, "exclusive", async move {
-            let started = scheduler.started(start.turn);
-            let tracked = scheduler
-                .calls
-                .track(&actor, TurnKind::Exclusive, None, clock::both());
-            tracked.runs(start.host);
+            let started = scheduler.guard_turn(start.turn);
+            let tracked = scheduler.calls.track(
+                &actor,
+                TurnKind::Exclusive,
+                None,
+                clock::monotonic_and_wall(),
+            );
+            tracked.mark_running(start.host);
             if let (false, Some(host)) = (start.opens, start.host) {
                 let token = scheduler.table().mailboxes.token(start.activation);
                 scheduler
-                    .close_at(host, &actor, token, OngoingTurns::Finish)
+                    .deactivate_at_host(host, &actor, token, OngoingTurns::Finish)
                     .await;
                 writes.end_writes(&actor, start.activation).await;
             }
@@ -559,7 +573,7 @@ impl TurnRunner {
             started.finish(TurnEnd::Done);
             let _ = reply.send(result);
         });
-        answer
+        response
             .await
             .unwrap_or(Err(Error::Unknown("the turn's task has ended".into())))
     }
@@ -572,7 +586,7 @@ fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> 
         headers: HeaderMap::new(),
         body: Bytes::new(),
     };
-    Arc::new(ActorTurn::of(kind, actor.clone(), call, deadline))
+    Arc::new(ActorTurn::new(kind, actor.clone(), call, deadline))
 }
 
 /// Exists while a caller waits. After the caller has left, the body still counts as held memory
@@ -583,7 +597,7 @@ impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
         if let Some(turn) = self.0 {
             let _ = turn
-                .left_behind
+                .abandoned_body
                 .0
                 .set(HeldMemory::without_limit(turn.call.body.len() as u64));
         }
@@ -591,9 +605,9 @@ impl Drop for WaitingCaller<'_> {
 }
 
 /// Returns the time after it has passed. Without a time, this makes no timer.
-async fn elapsed(time: Option<Duration>) -> Option<Duration> {
-    tokio::time::sleep(time?).await;
-    time
+async fn sleep_if_some(timeout: Option<Duration>) -> Option<Duration> {
+    tokio::time::sleep(timeout?).await;
+    timeout
 }
 
 /// How one dispatch ended.

@@ -2,7 +2,7 @@
 //! that handle an event.
 //!
 //! The writes of a turn wait in the gate of its activation. When the app has answered with success,
-//! the turn ends and the next one starts. The answer waits until all that the turn has written or
+//! the turn ends and the next one starts. The response waits until all that the turn has written or
 //! could read is durable.
 //!
 //! SDKs keep state in memory. So if held writes are lost, because their turn or their commit has
@@ -11,7 +11,7 @@
 //!
 //! The mark of an event joins the writes of its turn, if the turn succeeds. So the event has its
 //! effect exactly once, however often it is delivered. The idempotency key of a call joins them in
-//! the same way, with the answer.
+//! the same way, with the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ use super::reads::OwnerReads;
 use super::scheduler::{StartedTurn, TurnScheduler};
 use super::turn_events;
 use super::turn_keys::{self, KeyedCall};
-use super::writes::{COMMITTED_WITHIN, CONFIRMED_WITHIN, OwnerWrites, StateWrite};
+use super::writes::{COMMIT_TIMEOUT, LEASE_CONFIRM_TIMEOUT, OwnerWrites, StateWrite};
 use crate::protocol::handover::{HandedGate, HandedWrite, HeldWrites, TurnOutcome};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorTurn, EventMark, WriteAuthor};
@@ -111,14 +111,14 @@ impl TurnCommits {
         self: &Arc<Self>,
         turn: &ActorTurn,
         start: &TurnStart,
-        began: Instant,
+        admitted_at: Instant,
     ) -> Result<Option<Box<GatedTurn>>, Error> {
         let (actor, gates) = (&turn.actor, &self.scheduler.gates);
-        let answers_by = turn
-            .answer_within
-            .map(|limit| (began.saturating_add(limit), limit));
+        let response_deadline = turn
+            .response_timeout
+            .map(|limit| (admitted_at.saturating_add(limit), limit));
         let gate = match gates
-            .of(actor)
+            .get(actor)
             .filter(|gate| gate.token.activation == start.activation)
         {
             Some(gate) if gate.scope == GateScope::AllTurns || turn.needs_gate() => gate,
@@ -126,7 +126,7 @@ impl TurnCommits {
                 gates.retire(actor).await;
                 // The instance may have writes in its memory whose commit has failed.
                 if former.is_some_and(|gate| {
-                    gate.held().known_answer(None) == Some(Err(GateRefusal::Closed))
+                    gate.held().known_result(None) == Some(Err(GateRefusal::Closed))
                 }) {
                     return Err(Error::NotServing(self.scheduler.partition()));
                 }
@@ -143,7 +143,7 @@ impl TurnCommits {
         if turn.event.is_some() || turn.key.is_some() {
             // Reading the mark or the key needs the lease, and a failure would cost the actor its
             // activation.
-            self.lease.confirmed(CONFIRMED_WITHIN).await?;
+            self.lease.wait_until_valid(LEASE_CONFIRM_TIMEOUT).await?;
         }
         let event = match &turn.event {
             None => HandledEvent::None,
@@ -166,7 +166,7 @@ impl TurnCommits {
             let begun = (!is_reminder || held.is_settled()).then(|| held.begin_turn());
             begun.filter(|begun| *begun != Err(GateRefusal::Full))
         };
-        gate.until(begin)
+        gate.wait_until(begin)
             .await
             .map_err(|_closed| Error::NotServing(self.scheduler.partition()))?;
         let (commits, opens) = (self.clone(), start.opens);
@@ -174,7 +174,7 @@ impl TurnCommits {
             commits,
             gate,
             opens,
-            answers_by,
+            response_deadline,
             event,
             keyed,
             is_running: true,
@@ -191,7 +191,7 @@ impl TurnCommits {
         start: &TurnStart,
         handed: HandedGate,
     ) -> Box<GatedTurn> {
-        let scope = if handed.is_of_all_turns {
+        let scope = if handed.covers_all_turns {
             GateScope::AllTurns
         } else {
             GateScope::EventTurns
@@ -200,7 +200,7 @@ impl TurnCommits {
 
         let mut batch = GateBatch::default();
         for HandedWrite { op, now, origin } in handed.writes {
-            let Some(row) = gate.row_of(&op) else {
+            let Some(row) = gate.row_for(&op) else {
                 continue;
             };
             let intent = if let HeldRow::Intent(id) = row {
@@ -214,7 +214,7 @@ impl TurnCommits {
                 HeldOp {
                     now,
                     origin,
-                    ..of_owner(op, bytes, intent)
+                    ..owner_op(op, bytes, intent)
                 },
                 bytes,
             );
@@ -236,7 +236,7 @@ impl TurnCommits {
             commits: self.clone(),
             gate,
             opens: start.opens,
-            answers_by: None,
+            response_deadline: None,
             event: HandledEvent::None,
             keyed: None,
             is_running: true,
@@ -252,7 +252,8 @@ impl TurnCommits {
                 .last_config(&turn.actor)
                 .is_some_and(|config| config.commit_at_turn_end)
         };
-        if self.catalog.has_flag(host, &turn.actor) || (turn.last_host == Some(host) && had_flag())
+        if self.catalog.commits_at_turn_end(host, &turn.actor)
+            || (turn.last_host == Some(host) && had_flag())
         {
             return Some(GateScope::AllTurns);
         }
@@ -261,11 +262,11 @@ impl TurnCommits {
 
     /// The way of a read through the actor's gate, if it has one and the read comes from the app
     /// that hosts it.
-    pub fn reads_of(&self, actor: &ActorKey, app: Option<NodeId>) -> Option<HeldReads<'_>> {
+    pub fn held_reads_for(&self, actor: &ActorKey, app: Option<NodeId>) -> Option<HeldReads<'_>> {
         let gate = self
             .scheduler
             .gates
-            .of(actor)
+            .get(actor)
             .filter(|gate| app == Some(gate.host))?;
         Some(HeldReads {
             gate,
@@ -285,43 +286,45 @@ impl TurnCommits {
             if write.author.is_none() {
                 supersede_held(&gate, &mut write.ops).await?;
             }
-            return in_time(self.writes.commit(&gate.actor, write)).await;
+            return with_commit_timeout(self.writes.commit(&gate.actor, write)).await;
         };
         self.lease.check()?;
         let _pending = self.scheduler.begin_write()?;
-        let mut batch = self.batch_of(&gate, &write).await;
+        let mut batch = self.build_batch(&gate, &write).await;
         let mut intents = Vec::new();
         if let Ok(batch) = &mut batch
             && author.origin != WriteOrigin::Turn
-            && gate.held().known_answer(author.number).is_none()
+            && gate.held().known_result(author.number).is_none()
         {
-            intents = in_time(self.intents.begin(&gate.actor, &write.ops)).await?;
+            intents = with_commit_timeout(self.intents.begin(&gate.actor, &write.ops)).await?;
             for intent in &intents {
                 batch.put(
                     HeldRow::Intent(intent.id),
-                    of_owner(intent.resolution(), 0, Some(intent.clone())),
+                    owner_op(intent.resolution(), 0, Some(intent.clone())),
                     0,
                 );
             }
         }
-        let (taken, is_repeat) = {
+        let (hold_result, is_repeat) = {
             let mut held = gate.held();
-            // A repeated write gets its first answer, although its own reminder exists by now.
-            match held.known_answer(author.number) {
-                Some(answer) => (answer, true),
+            // A repeated write gets its first response, although its own reminder exists by now.
+            match held.known_result(author.number) {
+                Some(response) => (response, true),
                 None => (held.hold(author.number, batch?), false),
             }
         };
-        if is_repeat || taken.is_err() {
-            in_time(self.intents.cancel(&gate.actor, &intents)).await?;
+        if is_repeat || hold_result.is_err() {
+            with_commit_timeout(self.intents.cancel(&gate.actor, &intents)).await?;
         }
-        match taken {
+        match hold_result {
             Ok(HeldWrite::InTurn) => Ok(()),
             Ok(HeldWrite::Until(commit)) => {
                 self.commit_waiting(&gate);
-                durable(&gate, commit).await
+                wait_until_durable(&gate, commit).await
             }
-            Err(GateRefusal::Retired) => in_time(self.writes.commit(&gate.actor, write)).await,
+            Err(GateRefusal::Retired) => {
+                with_commit_timeout(self.writes.commit(&gate.actor, write)).await
+            }
             Err(GateRefusal::Closed) => Err(Error::Fenced),
             Err(GateRefusal::Full) => Err(TurnRefusal::MailboxFull.into()),
             Err(GateRefusal::TooLarge) => Err(too_large()),
@@ -338,7 +341,7 @@ impl TurnCommits {
 
     /// Checks the write as the log would, because a later refusal would fail all turns of its
     /// commit.
-    async fn batch_of(
+    async fn build_batch(
         &self,
         gate: &ActivationGate,
         write: &StateWrite,
@@ -384,7 +387,7 @@ impl TurnCommits {
                     ));
                 }
             };
-            let memory = HeldMemory::of_body((bytes + OP_OVERHEAD) as u64).map_err(|full| {
+            let memory = HeldMemory::for_body((bytes + OP_OVERHEAD) as u64).map_err(|full| {
                 Error::TooLarge(format!("cannot hold the write until its commit: {full}"))
             })?;
             batch.put(
@@ -473,7 +476,7 @@ impl TurnCommits {
             let (_pending, mut next) = (pending, Some(first));
             while let Some(write) = next {
                 match commits.commit(&gate, write).await {
-                    Ok(()) => gate.committed(),
+                    Ok(()) => gate.finish_commit(),
                     Err(error) => {
                         tracing::debug!(actor = %gate.actor, %error, "cannot commit turns; their activation ends");
                         commits.end_activation(&gate);
@@ -488,7 +491,7 @@ impl TurnCommits {
     /// Commits one batch of the gate. If the owner lease has only lapsed, this waits for it, as a
     /// write without a gate does in the router. Giving up would fail all turns of the batch.
     async fn commit(&self, gate: &ActivationGate, write: StateWrite) -> Result<(), Error> {
-        self.lease.confirmed(CONFIRMED_WITHIN).await?;
+        self.lease.wait_until_valid(LEASE_CONFIRM_TIMEOUT).await?;
         self.writes.propose(gate.actor.clone(), write).await
     }
 
@@ -503,7 +506,7 @@ impl TurnCommits {
                     .mailboxes
                     .deactivate(clock::monotonic(), actor, EndReason::WriteUnknown);
             drop(table);
-            self.scheduler.carry_out(effects);
+            self.scheduler.run_effects(effects);
         }
     }
 }
@@ -523,19 +526,19 @@ pub(super) struct GatedTurn {
     gate: Arc<ActivationGate>,
     /// See [`TurnStart::opens`].
     opens: bool,
-    /// When the caller's time-out ends, and how long it is.
-    answers_by: Option<(Instant, Duration)>,
+    /// When the caller's timeout ends, and how long it is.
+    response_deadline: Option<(Instant, Duration)>,
     event: HandledEvent,
     keyed: Option<KeyedCall>,
     is_running: bool,
 }
 
 impl GatedTurn {
-    /// Whether an earlier turn has handled the event of this one, or its key decides its answer.
+    /// Whether an earlier turn has handled the event of this one, or its key decides its response.
     /// The app is not called then, and [`Self::finish`] waits for the commit of the earlier turn.
     pub fn is_repeat(&self) -> bool {
         matches!(self.event, HandledEvent::Repeat)
-            || matches!(self.keyed, Some(KeyedCall::Answered(_)))
+            || matches!(self.keyed, Some(KeyedCall::Resolved(_)))
     }
 
     /// Decides what the caller gets, and what becomes of the turn's writes. It changes nothing: the
@@ -543,23 +546,23 @@ impl GatedTurn {
     pub fn conclude(
         &mut self,
         end: TurnEnd,
-        answer: Result<Response<Bytes>, Error>,
+        result: Result<Response<Bytes>, Error>,
     ) -> (Result<Response<Bytes>, Error>, TurnOutcome) {
-        let answer = answer.and_then(|response| self.if_awaited(response));
-        let mut first_time = Vec::new();
+        let result = result.and_then(|response| self.check_response_deadline(response));
+        let mut dedup_ops = Vec::new();
         if let HandledEvent::First(mark) = &self.event {
-            first_time.push(turn_events::seen_op(mark));
+            dedup_ops.push(turn_events::seen_op(mark));
         }
 
         // After a failed event or call with a key, an SDK may keep changes in memory that it has
         // not saved. The next attempt would save them together with its own.
-        let is_first = !first_time.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
-        let held_writes = match (&answer, end) {
+        let is_first = !dedup_ops.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
+        let held_writes = match (&result, end) {
             (Ok(response), _) if is_success(response) => {
                 if let Some(KeyedCall::First(key)) = &self.keyed {
-                    first_time.push(turn_keys::answer_op(key, response));
+                    dedup_ops.push(turn_keys::store_response_op(key, response));
                 }
-                HeldWrites::Commit(first_time)
+                HeldWrites::Commit(dedup_ops)
             }
             // The handler may still run, and write.
             (_, TurnEnd::Lost | TurnEnd::Cut) => HeldWrites::Discard,
@@ -568,15 +571,15 @@ impl GatedTurn {
         };
         let outcome = TurnOutcome {
             end,
-            has_response: answer.is_ok(),
+            has_response: result.is_ok(),
             held_writes: Some(held_writes),
             after_turn: None,
         };
 
         // A refusal waits like a response: it may say that the first attempt has taken effect.
         match self.keyed.take() {
-            Some(KeyedCall::Answered(stored)) if answer.is_ok() => (*stored, outcome),
-            Some(KeyedCall::Answered(_) | KeyedCall::First(_)) | None => (answer, outcome),
+            Some(KeyedCall::Resolved(stored)) if result.is_ok() => (*stored, outcome),
+            Some(KeyedCall::Resolved(_) | KeyedCall::First(_)) | None => (result, outcome),
         }
     }
 
@@ -589,7 +592,7 @@ impl GatedTurn {
         outcome: TurnOutcome,
     ) -> Result<(), Error> {
         let (commits, gate) = (self.commits.clone(), self.gate.clone());
-        let kept = match outcome.held_writes {
+        let kept_commit = match outcome.held_writes {
             Some(HeldWrites::Commit(ops)) => self.hold(ops).map(|()| Some(gate.held().keep_turn())),
             Some(HeldWrites::DiscardIfAny) => {
                 let mut held = gate.held();
@@ -597,7 +600,7 @@ impl GatedTurn {
             }
             Some(HeldWrites::Discard) | None => Ok(None),
         };
-        let commit = kept
+        let commit = kept_commit
             .as_ref()
             .ok()
             .copied()
@@ -611,14 +614,15 @@ impl GatedTurn {
             commits.scheduler.gates.retire(&gate.actor).await;
         }
         started.finish(outcome.end);
-        kept?;
+        kept_commit?;
         if !outcome.has_response {
             return Ok(());
         }
 
-        durable(&gate, commit).await?;
-        let owns = commits.lease.confirmed(CONFIRMED_WITHIN).await;
-        owns.map_err(|_over| Error::Unknown("another node may own the partition by now".into()))
+        wait_until_durable(&gate, commit).await?;
+        let lease_check = commits.lease.wait_until_valid(LEASE_CONFIRM_TIMEOUT).await;
+        lease_check
+            .map_err(|_over| Error::Unknown("another node may own the partition by now".into()))
     }
 
     /// Ends a turn whose call runs again under another activation. Returns when the earlier commits
@@ -629,8 +633,11 @@ impl GatedTurn {
     }
 
     /// The response, unless the caller has been told that the turn has timed out.
-    fn if_awaited(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-        match self.answers_by.filter(|(by, _)| *by <= clock::monotonic()) {
+    fn check_response_deadline(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+        match self
+            .response_deadline
+            .filter(|(deadline, _)| *deadline <= clock::monotonic())
+        {
             Some((_, limit)) => Err(Error::App(AppError::TimedOut(
                 CallTimeout(limit).to_string(),
             ))),
@@ -648,13 +655,13 @@ impl GatedTurn {
         for op in ops {
             let row = self
                 .gate
-                .row_of(&op)
+                .row_for(&op)
                 .ok_or_else(|| Error::Storage("no gate holds such an operation".into()))?;
             let bytes = partition::check_op(&op)?;
-            batch.put(row, of_owner(op, bytes, None), bytes);
+            batch.put(row, owner_op(op, bytes, None), bytes);
         }
-        let taken = self.gate.held().hold(None, batch);
-        match taken {
+        let hold_result = self.gate.held().hold(None, batch);
+        match hold_result {
             Ok(_in_turn) => Ok(()),
             Err(GateRefusal::TooLarge) => Err(too_large()),
             Err(
@@ -684,7 +691,7 @@ impl Drop for GatedTurn {
 }
 
 /// An operation that the owner adds to a turn.
-fn of_owner(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldOp {
+fn owner_op(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldOp {
     let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
     HeldOp {
         op,
@@ -710,7 +717,7 @@ async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<()
     if gate.held().get(&row).is_none() {
         return Ok(());
     }
-    ended_turns_committed(gate).await?;
+    wait_for_ended_turns(gate).await?;
     {
         let mut held = gate.held();
         if held.is_settled() {
@@ -733,14 +740,14 @@ async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<()
     }
     // The running turn has ended meanwhile. Later turns overlap this request, so their order does
     // not matter.
-    ended_turns_committed(gate).await
+    wait_for_ended_turns(gate).await
 }
 
 /// Waits until the commits of all turns that have ended by now are durable or have failed.
-async fn ended_turns_committed(gate: &ActivationGate) -> Result<(), Error> {
+async fn wait_for_ended_turns(gate: &ActivationGate) -> Result<(), Error> {
     let latest = gate.held().latest();
-    in_time(
-        gate.until(move |held| held.fate(latest))
+    with_commit_timeout(
+        gate.wait_until(move |held| held.outcome(latest))
             .map(|_fate| Ok(())),
     )
     .await
@@ -753,7 +760,7 @@ fn too_large() -> Error {
     ))
 }
 
-/// Whether the app's answer says that its turn has succeeded.
+/// Whether the app's response says that its turn has succeeded.
 pub fn is_success(response: &Response<Bytes>) -> bool {
     response.status().is_success() && !response.headers().contains_key(ACTOR_ERROR)
 }
@@ -763,16 +770,16 @@ pub fn is_success(response: &Response<Bytes>) -> bool {
 fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
     let mut held = gate.held();
     let batch = held.begin_commit()?;
-    let number: Option<WriteNumber> = batch.values().filter_map(|one| one.number).max();
+    let number: Option<WriteNumber> = batch.values().filter_map(|held_op| held_op.number).max();
     // The schedule of a reminder counts from the time of its command.
     let reminders = batch
         .values()
-        .filter(|one| matches!(one.op, ActorOp::PutReminder { .. }));
+        .filter(|held_op| matches!(held_op.op, ActorOp::PutReminder { .. }));
     let now = reminders
-        .map(|one| one.now)
+        .map(|held_op| held_op.now)
         .max()
         .unwrap_or_else(clock::wall);
-    let ops = batch.values().map(|one| one.op.clone()).collect();
+    let ops = batch.values().map(|held_op| held_op.op.clone()).collect();
     Some(StateWrite {
         author: Some(WriteAuthor {
             token: gate.token,
@@ -784,19 +791,21 @@ fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
     })
 }
 
-async fn durable(gate: &ActivationGate, commit: CommitNumber) -> Result<(), Error> {
+async fn wait_until_durable(gate: &ActivationGate, commit: CommitNumber) -> Result<(), Error> {
     let outcome = async {
-        match gate.until(move |held| held.fate(commit)).await {
+        match gate.wait_until(move |held| held.outcome(commit)).await {
             CommitFate::Durable => Ok(()),
             CommitFate::Failed => Err(Error::Unknown(
                 "the commit of the actor's last turns has failed".into(),
             )),
         }
     };
-    in_time(outcome).await
+    with_commit_timeout(outcome).await
 }
 
-async fn in_time<T>(committed: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let answer = tokio::time::timeout(COMMITTED_WITHIN, committed).await;
-    answer.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))
+async fn with_commit_timeout<T>(
+    committed: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let result = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
+    result.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))
 }

@@ -1,4 +1,4 @@
-//! Commits at the end of a turn: what a turn sees, when its answer leaves, and what a failure
+//! Commits at the end of a turn: what a turn sees, when its response leaves, and what a failure
 //! leaves behind.
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use callboard_machine::partition::{ActorOp, CommandRejection, IntentId, Reminder
 use callboard_types::{Activation, Epoch, FailurePolicy, NodeId, Timestamp};
 
 use super::Error;
-use super::stage_test::{Asked, Call, Stage, TIMEOUT, answered, cat, upsert};
+use super::stage_test::{Call, PendingAppRequest, Stage, TIMEOUT, cat, upsert, with_timeout};
 use super::writes::StateWrite;
 use crate::host::TurnDispatch;
 use crate::protocol::host_error::Error as HostError;
@@ -33,7 +33,7 @@ fn write(stage: &Stage, op: ActorOp) -> impl Future<Output = Result<(), Error>> 
         now: clock::wall(),
     };
     async move {
-        answered(owner.requests.answer(&cat("felix"), &request))
+        with_timeout(owner.requests.handle(&cat("felix"), &request))
             .await
             .map(drop)
     }
@@ -44,10 +44,10 @@ async fn food(stage: &Stage, app: Option<NodeId>) -> Option<Bytes> {
         key: "food".into(),
         app,
     };
-    let answer = answered(stage.owner.requests.answer(&cat("felix"), &request))
+    let response = with_timeout(stage.owner.requests.handle(&cat("felix"), &request))
         .await
         .expect("it is read");
-    <Option<StateValue>>::try_from(answer)
+    <Option<StateValue>>::try_from(response)
         .expect("a value")
         .map(|value| value.value)
 }
@@ -77,10 +77,10 @@ fn reminder(overwrite: bool) -> ActorOp {
 }
 
 /// A running turn of felix that has written fish.
-async fn in_turn() -> (Stage, Call, Asked) {
+async fn in_turn() -> (Stage, Call, PendingAppRequest) {
     let mut stage = Stage::open_committing().await;
     let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     write(&stage, upsert("food", "fish"))
         .await
         .expect("it is held");
@@ -91,10 +91,10 @@ async fn in_turn() -> (Stage, Call, Asked) {
 async fn committing() -> (Stage, Call) {
     let (mut stage, mut call, asked) = in_turn().await;
     stage.memory.hold_commits();
-    asked.answer();
-    stage.not_asked_by(&mut call).await;
-    while stage.owner.scheduler.runs_calls() {
-        stage.not_asked_by(&mut call).await;
+    asked.respond();
+    stage.assert_blocked(&mut call).await;
+    while stage.owner.scheduler.has_running_calls() {
+        stage.assert_blocked(&mut call).await;
     }
     (stage, call)
 }
@@ -138,8 +138,8 @@ async fn only_the_turn_sees_its_writes_until_it_has_ended() {
     write(&stage, upsert("food", "milk"))
         .await
         .expect("it is held");
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     assert_eq!(food(&stage, None).await, Some("milk".into()));
     stage.end().await;
 }
@@ -148,16 +148,16 @@ async fn only_the_turn_sees_its_writes_until_it_has_ended() {
 async fn the_next_turn_starts_at_once_and_even_its_failure_waits_for_the_commit() {
     let (mut stage, first) = committing().await;
     let mut second = stage.call("felix");
-    let asked = stage.asked_by(&mut second).await;
+    let asked = stage.next_app_request(&mut second).await;
     assert_eq!(
         food(&stage, Some(stage.context.node)).await,
         Some("fish".into())
     );
-    asked.answer_with(500);
-    stage.not_asked_by(&mut second).await;
+    asked.respond_with(500);
+    stage.assert_blocked(&mut second).await;
     stage.memory.release_commits();
-    assert_eq!(answered(first).await.expect("an answer").status(), 200);
-    assert_eq!(answered(second).await.expect("an answer").status(), 500);
+    assert_eq!(with_timeout(first).await.expect("an answer").status(), 200);
+    assert_eq!(with_timeout(second).await.expect("an answer").status(), 500);
     assert!(
         stage.stored("felix", "food").is_some()
             && stage.owner.scheduler.has_activation(&cat("felix"))
@@ -168,13 +168,15 @@ async fn the_next_turn_starts_at_once_and_even_its_failure_waits_for_the_commit(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_turn_leaves_nothing_and_its_instance_saves_nothing() {
     let (mut stage, call, asked) = in_turn().await;
-    asked.answer_with(500);
-    assert_eq!(answered(call).await.expect("an answer").status(), 500);
-    let delete = stage.asked_by(&mut std::future::pending::<()>()).await;
+    asked.respond_with(500);
+    assert_eq!(with_timeout(call).await.expect("an answer").status(), 500);
+    let delete = stage
+        .next_app_request(&mut std::future::pending::<()>())
+        .await;
     assert_eq!(delete.line, "DELETE /actors/Cat/felix");
     let saved = write(&stage, upsert("food", "fish")).await;
     assert!(matches!(saved, Err(Error::Fenced)), "{saved:?}");
-    delete.answer();
+    delete.respond();
     assert_eq!(stage.stored("felix", "food"), None);
     stage.end().await;
 }
@@ -187,11 +189,11 @@ async fn a_turn_that_was_cut_off_leaves_nothing() {
         .scheduler
         .cut_activations
         .cancel([Activation(1)]);
-    assert!(matches!(answered(call).await, Err(Error::Cut)));
+    assert!(matches!(with_timeout(call).await, Err(Error::Cut)));
     let saved = write(&stage, upsert("food", "fish")).await;
     assert!(matches!(saved, Err(Error::Fenced)), "{saved:?}");
-    asked.answer();
-    stage.answer_until_quiet().await;
+    asked.respond();
+    stage.respond_until_idle().await;
     assert_eq!(stage.stored("felix", "food"), None);
     stage.end().await;
 }
@@ -205,16 +207,16 @@ async fn a_failed_commit_fails_its_turn_and_ends_the_activation() {
         ops: vec![reminder(true)],
         now: clock::wall(),
     };
-    answered(stage.owner.writes.propose(cat("felix"), past_the_gate))
+    with_timeout(stage.owner.writes.propose(cat("felix"), past_the_gate))
         .await
         .expect("it commits");
-    asked.answer();
-    let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Unknown(_))), "{answer:?}");
+    asked.respond();
+    let response = with_timeout(call).await;
+    assert!(matches!(response, Err(Error::Unknown(_))), "{response:?}");
     stage
-        .asked_by(&mut std::future::pending::<()>())
+        .next_app_request(&mut std::future::pending::<()>())
         .await
-        .answer();
+        .respond();
     assert_eq!(stage.stored("felix", "food"), None);
     stage.end().await;
 }
@@ -246,8 +248,8 @@ async fn reminders_are_held_with_their_turn() {
         .await
         .expect("the name is free");
     assert!(!is_stored());
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     assert!(is_stored());
     stage.end().await;
 }
@@ -256,11 +258,11 @@ async fn reminders_are_held_with_their_turn() {
 async fn a_write_outside_a_turn_is_durable_at_its_answer_and_follows_the_held_ones() {
     let (mut stage, call) = committing().await;
     let mut later = Box::pin(write(&stage, upsert("food", "milk")));
-    stage.not_asked_by(&mut later).await;
+    stage.assert_blocked(&mut later).await;
     stage.memory.release_commits();
     later.await.expect("it commits");
     assert_eq!(food(&stage, None).await, Some("milk".into()));
-    answered(call).await.expect("an answer");
+    with_timeout(call).await.expect("an answer");
     stage.end().await;
 }
 
@@ -275,12 +277,12 @@ async fn an_edit_waits_for_the_commit() {
         ops: vec![upsert("food", "milk")],
         begins_by,
     };
-    let mut edit = Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
-    stage.not_asked_by(&mut edit).await;
+    let mut edit = Box::pin(async move { owner.requests.handle(&cat("felix"), &request).await });
+    stage.assert_blocked(&mut edit).await;
     stage.memory.release_commits();
-    stage.asked_by(&mut edit).await.answer();
-    answered(edit).await.expect("it is written");
-    answered(call).await.expect("an answer");
+    stage.next_app_request(&mut edit).await.respond();
+    with_timeout(edit).await.expect("it is written");
+    with_timeout(call).await.expect("an answer");
     assert_eq!(food(&stage, None).await, Some("milk".into()));
     stage.end().await;
 }
@@ -293,10 +295,10 @@ async fn a_hand_over_waits_for_the_commit_and_its_answer() {
         clock::monotonic().saturating_add(TIMEOUT),
     );
     let mut drained = Box::pin(async move { owner.handover.end_epoch(by).await });
-    stage.not_asked_by(&mut drained).await;
+    stage.assert_blocked(&mut drained).await;
     stage.memory.release_commits();
-    answered(call).await.expect("an answer");
-    assert_eq!(answered(drained).await.expect("a notice").turns, []);
+    with_timeout(call).await.expect("an answer");
+    assert_eq!(with_timeout(drained).await.expect("a notice").turns, []);
     stage.end().await;
 }
 
@@ -305,8 +307,8 @@ async fn an_answer_is_not_released_if_the_lease_has_ended_during_its_commit() {
     let (stage, call) = committing().await;
     stage.owner.lease.resign();
     stage.memory.release_commits();
-    let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Unknown(_))), "{answer:?}");
+    let response = with_timeout(call).await;
+    assert!(matches!(response, Err(Error::Unknown(_))), "{response:?}");
     stage.end().await;
 }
 
@@ -325,12 +327,12 @@ async fn a_host_with_the_flag_refuses_a_turn_without_a_gate() {
         call: AppCall::callback(path::timer(&cat("felix"), "nap"), Vec::new()),
     };
     let host = stage.context.hosts.local().clone();
-    let answer = stage
-        .answered_unasked(host.dispatch(&cat("felix"), turn, || true))
+    let response = stage
+        .complete_without_app(host.dispatch(&cat("felix"), turn, || true))
         .await;
     assert!(
-        matches!(answer, Err(HostError::App(AppError::NotSent(_)))),
-        "{answer:?}"
+        matches!(response, Err(HostError::App(AppError::NotSent(_)))),
+        "{response:?}"
     );
     stage.end().await;
 }
@@ -358,8 +360,8 @@ async fn a_held_reminder_without_a_context_has_an_intent_until_its_turn_commits(
         .await
         .expect("it is held");
     assert_eq!(intents(), 2);
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     assert_eq!(intents(), 0);
     stage.end().await;
 }
@@ -380,13 +382,13 @@ async fn a_held_change_of_a_reminder_never_replaces_a_later_one_that_has_committ
             now: clock::wall(),
         };
         assert_eq!(
-            answered(stage.owner.requests.answer(&cat("felix"), &outside))
+            with_timeout(stage.owner.requests.handle(&cat("felix"), &outside))
                 .await
                 .is_err(),
             is_refused
         );
-        asked.answer();
-        answered(call).await.expect("an answer");
+        asked.respond();
+        with_timeout(call).await.expect("an answer");
         assert_eq!(
             stage
                 .replica

@@ -38,14 +38,14 @@ pub(super) async fn has_seen(
     {
         return Ok(stamp <= highest);
     }
-    let mut others = held_marks(gate, &mark.shard);
+    let mut other_marks = held_marks(gate, &mark.shard);
     let actor = gate.actor.clone();
     let EventMark { shard, group, .. } = mark.clone();
     let read = reads.scan(move |reader| {
-        let own = reader.seen(&actor, &shard, &group)?;
+        let own_mark = reader.last_seen_stamp(&actor, &shard, &group)?;
         Ok((
-            own,
-            if own.is_none() {
+            own_mark,
+            if own_mark.is_none() {
                 reader.marks(&actor, &shard)?
             } else {
                 Vec::new()
@@ -53,19 +53,19 @@ pub(super) async fn has_seen(
         ))
     });
     let (highest, stored) = read.await?;
-    others.extend(stored);
-    if others
+    other_marks.extend(stored);
+    if other_marks
         .iter()
         .any(|(name, highest)| stamp <= *highest && is_similar(name, &mark.group))
     {
-        problems.record(repeated_events(&gate.actor, &mark.shard), 1);
+        problems.record(repeated_events_problem(&gate.actor, &mark.shard), 1);
     }
     Ok(highest.is_some_and(|highest| stamp <= highest))
 }
 
 /// The marks of a shard that wait in the gate, by name.
-fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, EventStamp)> {
-    let named = |op: &ActorOp| {
+fn held_marks(gate: &ActivationGate, target_shard: &ShardKey) -> Vec<(String, EventStamp)> {
+    let to_mark = |op: &ActorOp| {
         let ActorOp::Topic {
             shard,
             op: TopicOp::Seen { group, .. },
@@ -74,36 +74,36 @@ fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, EventStamp)>
             return None;
         };
         seen_stamp(op)
-            .filter(|_| shard == of)
+            .filter(|_| shard == target_shard)
             .map(|stamp| (group.clone(), stamp))
     };
     gate.held()
         .values()
-        .filter_map(|held| named(&held.op))
+        .filter_map(|held| to_mark(&held.op))
         .collect()
 }
 
 /// Whether two marks have the same group or the same expression. The name of a mark is its group, a
 /// NUL, and the hash of the subscription's `actorId`. A further NUL in `other` says that the broker
 /// has begun new marks on purpose.
-fn is_similar(one: &str, other: &str) -> bool {
-    let parts = one.rsplit_once('\0').zip(
+fn is_similar(name: &str, other: &str) -> bool {
+    let parts = name.rsplit_once('\0').zip(
         other
             .rsplit_once('\0')
             .filter(|(group, _)| !group.contains('\0')),
     );
-    parts.is_some_and(|(one, other)| one.0 == other.0 || one.1 == other.1)
+    parts.is_some_and(|(name, other)| name.0 == other.0 || name.1 == other.1)
 }
 
-fn repeated_events(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Problem {
+fn repeated_events_problem(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Problem {
     let kind = &actor.actor_type;
-    let what = format!(
+    let summary = format!(
         "actors of the type {kind} have got events of the topic {topic} under two subscriptions"
     );
     let advice = "if both call the same method, check the state of the actors, and keep one \
                   consumerID and one actorId";
-    Problem::new(ProblemKind::EventsRepeated, what, advice)
-        .about(format!("{}/{topic}/{kind}", topic.namespace))
+    Problem::new(ProblemKind::EventsRepeated, summary, advice)
+        .with_subject(format!("{}/{topic}/{kind}", topic.namespace))
 }
 
 /// A later mark of the same shard and group replaces an earlier one.
@@ -149,17 +149,17 @@ pub(super) async fn admit_events(
     events: &[EventRecord],
     limit: &mut BacklogLimit,
 ) -> Result<(), Error> {
-    let of = shard.clone();
-    let given = *limit;
+    let shard_key = shard.clone();
+    let backlog_limit = *limit;
     let count = events.len() as u64;
     let bytes: u64 = events.iter().map(|event| event.size() as u64).sum();
-    let has_room = reads.scan(move |reader| {
-        let ShardProgress { head, groups } = reader.shard(&of)?;
-        let fits_beside = |kept: u64, kept_bytes: u64| {
-            kept + head.pinned() + count <= given.events
-                && kept_bytes + head.pinned_bytes() + bytes <= given.bytes
+    let has_capacity = reads.scan(move |reader| {
+        let ShardProgress { head, groups } = reader.shard(&shard_key)?;
+        let fits_beside = |kept_events: u64, kept_bytes: u64| {
+            kept_events + head.pinned() + count <= backlog_limit.events
+                && kept_bytes + head.pinned_bytes() + bytes <= backlog_limit.bytes
         };
-        if given.overflow == BacklogOverflow::DropOldest {
+        if backlog_limit.overflow == BacklogOverflow::DropOldest {
             return Ok(fits_beside(0, 0));
         }
         if fits_beside(head.waiting(), head.waiting_bytes()) {
@@ -170,7 +170,7 @@ pub(super) async fn admit_events(
             return Ok(false);
         };
         let offset = reader
-            .events(&of, slowest, 1)?
+            .events(&shard_key, slowest, 1)?
             .first()
             .map_or(head.next_offset, |stored| stored.offset);
         Ok(fits_beside(
@@ -178,7 +178,7 @@ pub(super) async fn admit_events(
             head.next_offset.saturating_sub(offset),
         ))
     });
-    if !has_room.await? {
+    if !has_capacity.await? {
         let topic = shard.topic.name.to_string();
         return Err(CommandRejection::Topic(TopicRejection::BacklogFull { topic }).into());
     }

@@ -10,7 +10,7 @@ use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_types::{ShardKey, TopicKey};
 
 use super::Error;
-use super::stage_test::{Asked, Call, Stage, answered, cat, upsert};
+use super::stage_test::{Call, PendingAppRequest, Stage, cat, upsert, with_timeout};
 use crate::protocol::{ActorRequest, EventMark, WriteAuthor};
 
 fn shard(topic: &str) -> ShardKey {
@@ -34,7 +34,7 @@ fn seen(stage: &Stage) -> Option<u64> {
     stage
         .replica
         .reader()
-        .seen(&cat("felix"), &shard("meals"), "cats")
+        .last_seen_stamp(&cat("felix"), &shard("meals"), "cats")
         .expect("the store is read")
         .map(|stamp| stamp.position)
 }
@@ -61,7 +61,7 @@ pub(super) async fn write(stage: &Stage, op: ActorOp) -> Result<(), Error> {
         ops: vec![op],
         now: clock::wall(),
     };
-    answered(stage.owner.requests.answer(&cat("felix"), &request))
+    with_timeout(stage.owner.requests.handle(&cat("felix"), &request))
         .await
         .map(drop)
 }
@@ -93,10 +93,10 @@ fn published(stage: &Stage) -> Vec<bytes::Bytes> {
 }
 
 /// The running turn of event 3, which has written fish and published a purr.
-async fn in_event() -> (Stage, Call, Asked) {
+async fn in_event() -> (Stage, Call, PendingAppRequest) {
     let mut stage = Stage::open().await;
     let mut call = event(&stage, 3);
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     for op in [upsert("food", "fish"), publish("purr")] {
         write(&stage, op).await.expect("it is held");
     }
@@ -112,17 +112,17 @@ async fn in_event() -> (Stage, Call, Asked) {
 async fn an_event_commits_with_its_turn_and_gets_no_second_turn() {
     let (mut stage, mut call, asked) = in_event().await;
     stage.memory.hold_commits();
-    asked.answer();
-    stage.not_asked_by(&mut call).await;
+    asked.respond();
+    stage.assert_blocked(&mut call).await;
     // The mark is only in the gate. The repeat must not be acknowledged before the first turn is on
     // disk.
     let mut repeat = event(&stage, 3);
-    stage.not_asked_by(&mut repeat).await;
+    stage.assert_blocked(&mut repeat).await;
     stage.memory.release_commits();
     for call in [call, repeat] {
         assert_eq!(
             stage
-                .answered_unasked(call)
+                .complete_without_app(call)
                 .await
                 .expect("an answer")
                 .status(),
@@ -136,7 +136,7 @@ async fn an_event_commits_with_its_turn_and_gets_no_second_turn() {
         let repeat = event(&stage, position);
         assert_eq!(
             stage
-                .answered_unasked(repeat)
+                .complete_without_app(repeat)
                 .await
                 .expect("an answer")
                 .status(),
@@ -144,8 +144,8 @@ async fn an_event_commits_with_its_turn_and_gets_no_second_turn() {
         );
     }
     let mut next = event(&stage, 4);
-    stage.asked_by(&mut next).await.answer();
-    answered(next).await.expect("an answer");
+    stage.next_app_request(&mut next).await.respond();
+    with_timeout(next).await.expect("an answer");
     assert_eq!(seen(&stage), Some(4));
     stage.end().await;
 }
@@ -153,18 +153,18 @@ async fn an_event_commits_with_its_turn_and_gets_no_second_turn() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_event_leaves_nothing_and_runs_again_in_another_instance() {
     let (mut stage, call, asked) = in_event().await;
-    asked.answer_with(500);
-    assert_eq!(answered(call).await.expect("an answer").status(), 500);
+    asked.respond_with(500);
+    assert_eq!(with_timeout(call).await.expect("an answer").status(), 500);
     assert_eq!(
-        stage.answer_until_quiet().await,
+        stage.respond_until_idle().await,
         ["DELETE /actors/Cat/felix"]
     );
     // This attempt saves nothing, but its instance may have changes in memory.
     let mut again = event(&stage, 3);
-    stage.asked_by(&mut again).await.answer_with(500);
-    assert_eq!(answered(again).await.expect("an answer").status(), 500);
+    stage.next_app_request(&mut again).await.respond_with(500);
+    assert_eq!(with_timeout(again).await.expect("an answer").status(), 500);
     assert_eq!(
-        stage.answer_until_quiet().await,
+        stage.respond_until_idle().await,
         ["DELETE /actors/Cat/felix"]
     );
     assert!(
@@ -179,19 +179,19 @@ async fn a_failed_event_leaves_nothing_and_runs_again_in_another_instance() {
 async fn an_ordinary_turn_waits_for_the_commit_of_an_event_and_then_writes_at_once() {
     let (mut stage, mut call, asked) = in_event().await;
     stage.memory.hold_commits();
-    asked.answer();
-    stage.not_asked_by(&mut call).await;
+    asked.respond();
+    stage.assert_blocked(&mut call).await;
     let mut ordinary = stage.call("felix");
-    stage.not_asked_by(&mut ordinary).await;
+    stage.assert_blocked(&mut ordinary).await;
     stage.memory.release_commits();
-    answered(call).await.expect("an answer");
-    let asked = stage.asked_by(&mut ordinary).await;
+    with_timeout(call).await.expect("an answer");
+    let asked = stage.next_app_request(&mut ordinary).await;
     write(&stage, upsert("mood", "good"))
         .await
         .expect("it is written");
     assert!(stage.stored("felix", "mood").is_some());
-    asked.answer();
-    answered(ordinary).await.expect("an answer");
+    asked.respond();
+    with_timeout(ordinary).await.expect("an answer");
     stage.end().await;
 }
 
@@ -203,12 +203,12 @@ async fn a_full_backlog_refuses_a_publish_of_a_turn_but_never_fails_its_commit()
             .await
             .expect("the shard has room now");
     }
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     assert_eq!(published(&stage), ["purr", "hiss", "mew"]);
 
     let mut next = event(&stage, 4);
-    let asked = stage.asked_by(&mut next).await;
+    let asked = stage.next_app_request(&mut next).await;
     let refused = write(&stage, publish("yowl")).await;
     let is_full = matches!(
         refused,
@@ -217,8 +217,8 @@ async fn a_full_backlog_refuses_a_publish_of_a_turn_but_never_fails_its_commit()
         )))
     );
     assert!(is_full, "{refused:?}");
-    asked.answer();
-    answered(next).await.expect("an answer");
+    asked.respond();
+    with_timeout(next).await.expect("an answer");
     assert_eq!((published(&stage).len(), seen(&stage)), (3, Some(4)));
     stage.end().await;
 }
@@ -235,8 +235,8 @@ async fn an_event_that_comes_again_under_another_group_or_expression_is_a_proble
                 revision: 1,
             };
             let mut call = stage.turn("felix", Some(mark));
-            stage.asked_by(&mut call).await.answer();
-            answered(call).await.expect("an answer");
+            stage.next_app_request(&mut call).await.respond();
+            with_timeout(call).await.expect("an answer");
         }
         let problems = stage.context.tasks.problems().list();
         assert_eq!(

@@ -18,7 +18,7 @@ pub(super) enum TurnGate {
 
 impl TurnGate {
     /// The gate of a call, a reminder or a timer.
-    pub fn of_call() -> Self {
+    pub fn for_call() -> Self {
         Self::Present {
             is_committing: Arc::new(AtomicBool::new(false)),
         }
@@ -26,7 +26,7 @@ impl TurnGate {
 
     /// An earlier turn of the same event may still commit. So this gate counts as committing until
     /// the turn has found that the actor has no mark of the event.
-    pub fn of_event() -> Self {
+    pub fn for_event() -> Self {
         Self::Present {
             is_committing: Arc::new(AtomicBool::new(true)),
         }

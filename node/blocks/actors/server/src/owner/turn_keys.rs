@@ -1,7 +1,7 @@
-//! Calls with an idempotency key: whether such a call runs, and what is stored of its answer.
+//! Calls with an idempotency key: whether such a call runs, and what is stored of its response.
 //!
 //! The call has the actor's turn when its key is looked up, so a repetition waits until the first
-//! attempt has ended. The key and the answer join the writes of a turn that succeeds. A turn that
+//! attempt has ended. The key and the response join the writes of a turn that succeeds. A turn that
 //! fails leaves nothing, so its key stays free.
 //!
 //! The log checks the key, too. That covers an earlier commit whose outcome the owner has not
@@ -9,13 +9,15 @@
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_machine::limits::{MAX_ANSWER_BYTES, MAX_KEPT_ANSWER_BYTES, MAX_KEYS};
+use callboard_machine::limits::{
+    MAX_IDEMPOTENCY_KEYS, MAX_KEPT_RESPONSE_BYTES, MAX_RESPONSE_BYTES,
+};
 use callboard_machine::partition::idempotency::{
     IdempotencyKey, KeyOp, KeyRefusal, KeyUsage, USAGE_KEY, UsedKey,
 };
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_proto::calls as wire;
-use callboard_types::keys_place;
+use callboard_types::idempotency_storage_key;
 use http::{HeaderName, HeaderValue, Response};
 use prost::Message;
 
@@ -25,7 +27,7 @@ use super::writes::OwnerWrites;
 use crate::protocol::convert;
 use crate::protocol::owner_error::Error;
 
-/// Marks an answer that comes from the store.
+/// Marks a response that comes from the store.
 const REPLAYED: HeaderName = HeaderName::from_static("callboard-idempotency-replayed");
 
 /// What its key means for a call.
@@ -33,7 +35,7 @@ pub(super) enum KeyedCall {
     /// The key is free, so the app is called.
     First(Box<IdempotencyKey>),
     /// The app is not called, and the caller gets this.
-    Answered(Box<Result<Response<Bytes>, Error>>),
+    Resolved(Box<Result<Response<Bytes>, Error>>),
 }
 
 /// Looks the key up. The commit of the first attempt may still be on its way, so the gate is asked
@@ -44,31 +46,31 @@ pub(super) async fn look_up(
     writes: &OwnerWrites,
     key: &IdempotencyKey,
 ) -> Result<KeyedCall, Error> {
-    let place = keys_place(&gate.actor);
+    let keys_location = idempotency_storage_key(&gate.actor);
     let held = gate
         .held()
         .get(&key_row(key))
-        .and_then(|held| used_by(&held.op));
+        .and_then(|held| to_used_key(&held.op));
     let used = match held {
         Some(used) => Some(used),
         None => reads
-            .state(&place, &key.id)
+            .state(&keys_location, &key.id)
             .await?
             .as_ref()
-            .map(UsedKey::of),
+            .map(UsedKey::decode),
     };
     if let Some(used) = used {
-        return Ok(KeyedCall::Answered(Box::new(replay(used, key))));
+        return Ok(KeyedCall::Resolved(Box::new(replay(used, key))));
     }
-    let usage = KeyUsage::of(
-        reads.state(&place, USAGE_KEY).await?.as_ref(),
+    let usage = KeyUsage::decode(
+        reads.state(&keys_location, USAGE_KEY).await?.as_ref(),
         clock::wall(),
     );
-    let room = check_usage(usage.keys(), usage.bytes())
+    let capacity_check = check_usage(usage.keys(), usage.bytes())
         .and_then(|()| writes.check_disk(&[use_op(key, None)]));
-    Ok(match room {
+    Ok(match capacity_check {
         Ok(()) => KeyedCall::First(Box::new(key.clone())),
-        Err(error) => KeyedCall::Answered(Box::new(Err(error))),
+        Err(error) => KeyedCall::Resolved(Box::new(Err(error))),
     })
 }
 
@@ -76,59 +78,62 @@ fn key_row(key: &IdempotencyKey) -> HeldRow {
     HeldRow::Key(key.id.clone())
 }
 
-/// The operation that commits the key with this answer. Of an answer that is too large, only the
+/// The operation that commits the key with this response. Of a response that is too large, only the
 /// key is kept.
-pub(super) fn answer_op(key: &IdempotencyKey, response: &Response<Bytes>) -> ActorOp {
-    let answer = wire::AppResponse {
+pub(super) fn store_response_op(key: &IdempotencyKey, response: &Response<Bytes>) -> ActorOp {
+    let wire_response = wire::AppResponse {
         crowded: false,
         ..convert::encode_response(response.clone())
     };
     use_op(
         key,
-        (answer.encoded_len() <= MAX_ANSWER_BYTES).then(|| answer.encode_to_vec().into()),
+        (wire_response.encoded_len() <= MAX_RESPONSE_BYTES)
+            .then(|| wire_response.encode_to_vec().into()),
     )
 }
 
-pub(super) fn refused(refusal: KeyRefusal) -> Error {
+pub(super) fn refusal_error(refusal: KeyRefusal) -> Error {
     CommandRejection::Key(refusal).into()
 }
 
 /// The limits are checked before the turn, because a refusal by the log would fail all turns of the
 /// commit. So an actor may exceed them by what its gate holds.
 fn check_usage(keys: u64, bytes: u64) -> Result<(), Error> {
-    if keys < MAX_KEYS && bytes < MAX_KEPT_ANSWER_BYTES {
+    if keys < MAX_IDEMPOTENCY_KEYS && bytes < MAX_KEPT_RESPONSE_BYTES {
         Ok(())
     } else {
-        Err(refused(KeyRefusal::Full))
+        Err(refusal_error(KeyRefusal::Full))
     }
 }
 
-fn use_op(key: &IdempotencyKey, answer: Option<Bytes>) -> ActorOp {
+fn use_op(key: &IdempotencyKey, response: Option<Bytes>) -> ActorOp {
     ActorOp::Key(KeyOp::Use {
         key: Box::new(key.clone()),
-        answer,
+        response,
         max_keys: u64::MAX,
     })
 }
 
-fn used_by(op: &ActorOp) -> Option<UsedKey> {
-    let ActorOp::Key(KeyOp::Use { key, answer, .. }) = op else {
+fn to_used_key(op: &ActorOp) -> Option<UsedKey> {
+    let ActorOp::Key(KeyOp::Use { key, response, .. }) = op else {
         return None;
     };
     Some(UsedKey {
         fingerprint: key.fingerprint.clone(),
-        answer: answer.clone(),
+        response: response.clone(),
     })
 }
 
 fn replay(used: UsedKey, key: &IdempotencyKey) -> Result<Response<Bytes>, Error> {
     if !used.is_repeated_by(key) {
-        return Err(refused(KeyRefusal::Reused));
+        return Err(refusal_error(KeyRefusal::Reused));
     }
-    let answer = used.answer.ok_or_else(|| refused(KeyRefusal::Repeated))?;
-    let response = wire::AppResponse::decode(answer)
+    let stored = used
+        .response
+        .ok_or_else(|| refusal_error(KeyRefusal::Repeated))?;
+    let response = wire::AppResponse::decode(stored)
         .ok()
-        .and_then(|answer| convert::decode_response(answer).ok());
+        .and_then(|stored| convert::decode_response(stored).ok());
     let mut response = response
         .ok_or_else(|| Error::Storage("the answer of an idempotency key is damaged".into()))?;
     response

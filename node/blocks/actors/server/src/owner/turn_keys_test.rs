@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
-use callboard_machine::limits::{MAX_KEPT_ANSWER_BYTES, MAX_KEYS};
+use callboard_machine::limits::{MAX_IDEMPOTENCY_KEYS, MAX_KEPT_RESPONSE_BYTES};
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyRefusal, USAGE_KEY};
 use callboard_machine::partition::topic::TopicRow;
 use callboard_machine::partition::{ActorOp, CommandRejection};
-use callboard_types::{Timestamp, keys_place};
+use callboard_types::{Timestamp, idempotency_storage_key};
 use http::HeaderMap;
 
 use super::Error;
-use super::stage_test::{Call, Stage, answered, cat, upsert};
+use super::stage_test::{Call, Stage, cat, upsert, with_timeout};
 use super::turn_events_test::write;
 use crate::protocol::{ActorRequest, ActorTurn};
 
@@ -41,8 +41,8 @@ fn keyed(stage: &Stage, id: &str, fingerprint: &str) -> Call {
 /// The status or the refusal of a call that must not reach the app.
 async fn unasked(stage: &mut Stage, id: &str, fingerprint: &str) -> Result<u16, KeyRefusal> {
     let call = keyed(stage, id, fingerprint);
-    match stage.answered_unasked(call).await {
-        Ok(answer) => Ok(answer.status().as_u16()),
+    match stage.complete_without_app(call).await {
+        Ok(response) => Ok(response.status().as_u16()),
         Err(Error::Rejected(CommandRejection::Key(refusal))) => Err(refusal),
         Err(error) => panic!("{error}"),
     }
@@ -52,27 +52,27 @@ async fn unasked(stage: &mut Stage, id: &str, fingerprint: &str) -> Result<u16, 
 async fn a_repetition_gets_the_first_answer_only_when_that_is_durable_with_its_writes() {
     let mut stage = Stage::open().await;
     let mut call = keyed(&stage, "a", "x");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     write(&stage, upsert("food", "fish"))
         .await
         .expect("it is held");
     assert!(stage.stored("felix", "food").is_none());
     stage.memory.hold_commits();
-    asked.answer_with(201);
-    stage.not_asked_by(&mut call).await;
+    asked.respond_with(201);
+    stage.assert_blocked(&mut call).await;
     let mut repeat = keyed(&stage, "a", "x");
-    stage.not_asked_by(&mut repeat).await;
+    stage.assert_blocked(&mut repeat).await;
     let mut other = keyed(&stage, "a", "y");
-    stage.not_asked_by(&mut other).await;
+    stage.assert_blocked(&mut other).await;
     stage.memory.release_commits();
     stage
-        .answered_unasked(other)
+        .complete_without_app(other)
         .await
         .expect_err("the key is in use");
     for call in [call, repeat] {
         assert_eq!(
             stage
-                .answered_unasked(call)
+                .complete_without_app(call)
                 .await
                 .expect("an answer")
                 .status(),
@@ -90,10 +90,10 @@ async fn a_failed_call_leaves_its_key_free_and_runs_again_in_another_instance() 
     let mut stage = Stage::open().await;
     for _attempt in 0..2 {
         let mut call = keyed(&stage, "a", "x");
-        stage.asked_by(&mut call).await.answer_with(500);
-        assert_eq!(answered(call).await.expect("an answer").status(), 500);
+        stage.next_app_request(&mut call).await.respond_with(500);
+        assert_eq!(with_timeout(call).await.expect("an answer").status(), 500);
         assert_eq!(
-            stage.answer_until_quiet().await,
+            stage.respond_until_idle().await,
             ["DELETE /actors/Cat/felix"]
         );
     }
@@ -104,9 +104,9 @@ async fn a_failed_call_leaves_its_key_free_and_runs_again_in_another_instance() 
 async fn an_actor_at_its_limit_refuses_further_keys_and_answers_the_kept_ones() {
     let mut stage = Stage::open().await;
     let mut call = keyed(&stage, "a", "x");
-    stage.asked_by(&mut call).await.answer();
-    answered(call).await.expect("an answer");
-    for usage in [(MAX_KEYS, 0), (1, MAX_KEPT_ANSWER_BYTES)] {
+    stage.next_app_request(&mut call).await.respond();
+    with_timeout(call).await.expect("an answer");
+    for usage in [(MAX_IDEMPOTENCY_KEYS, 0), (1, MAX_KEPT_RESPONSE_BYTES)] {
         let value = vec![(Timestamp::from_micros(i64::MAX), usage)].to_row();
         let ops = vec![ActorOp::Upsert {
             key: USAGE_KEY.to_owned(),
@@ -118,11 +118,11 @@ async fn an_actor_at_its_limit_refuses_further_keys_and_answers_the_kept_ones() 
             ops,
             now: clock::wall(),
         };
-        answered(
+        with_timeout(
             stage
                 .owner
                 .requests
-                .answer(&keys_place(&cat("felix")), &fill),
+                .handle(&idempotency_storage_key(&cat("felix")), &fill),
         )
         .await
         .expect("it is written");

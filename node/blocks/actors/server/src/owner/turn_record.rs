@@ -32,11 +32,11 @@ impl TurnRecord {
     pub fn begin(turn: &mut Arc<ActorTurn>, tracker: &Arc<CallTracker>, stats: &CallStats) -> Self {
         let span = begin_span(turn);
         let context = if span.is_recorded() {
-            SpanContext::of(&turn.call.headers)
+            SpanContext::from_headers(&turn.call.headers)
         } else {
             turn.cause
         };
-        let arrived = clock::both();
+        let arrived = clock::monotonic_and_wall();
         let tracked = tracker.track(&turn.actor, turn.kind.into(), Some(turn.clone()), arrived);
         let watch = stats.mailbox(&turn.actor, turn.call.uri.path(), context, arrived.0);
         Self {
@@ -51,8 +51,8 @@ impl TurnRecord {
         &mut self,
         admission: Pin<&mut impl Future<Output = Result<(CallId, TurnStart), Error>>>,
     ) -> Result<(CallId, TurnStart), Error> {
-        let admitted = self.tracked.admitted(admission).await;
-        self.watch.waited(admitted.as_ref().err());
+        let admitted = self.tracked.wait_for_admission(admission).await;
+        self.watch.end_wait(admitted.as_ref().err());
         admitted.inspect_err(|refusal| self.span.set_error(refusal))
     }
 
@@ -63,25 +63,25 @@ impl TurnRecord {
 
     /// The turn goes to its host. `headers` get the mark by which the turn's own calls and writes
     /// are recognised.
-    pub fn dispatches(
+    pub fn record_dispatch(
         &self,
         turn: &ActorTurn,
         start: &TurnStart,
         host: NodeId,
         headers: &mut HeaderMap,
     ) {
-        self.tracked.dispatches(turn, start, host, headers);
+        self.tracked.mark_dispatched(turn, start, host, headers);
     }
 
     /// The call has lost its turn, and waits for another one.
-    pub fn restarts(&self) {
-        self.tracked.restarts();
+    pub fn record_restart(&self) {
+        self.tracked.mark_restarting();
     }
 
     /// The turn has ended.
-    pub fn end(mut self, answer: &Result<Response<Bytes>, Error>) {
-        self.span.set_outcome(answer);
-        self.watch.end(answer.as_ref().ok().map(Response::status));
+    pub fn end(mut self, response: &Result<Response<Bytes>, Error>) {
+        self.span.set_outcome(response);
+        self.watch.end(response.as_ref().ok().map(Response::status));
     }
 }
 

@@ -10,13 +10,13 @@ use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport, ViewRole};
-use callboard_os::checked;
+use callboard_os::checksum;
 use callboard_types::{Activation, NodeId};
 use callboard_util::Instant;
 use http::HeaderMap;
 
-use super::host_client::{HeardNodes, HostDirectory};
-use super::stage_test::{NODE, Stage, TIMEOUT, answered, cat, upsert};
+use super::host_client::{HostDirectory, ReportingNodes};
+use super::stage_test::{NODE, Stage, TIMEOUT, cat, upsert, with_timeout};
 use super::{Error, OwnerState};
 use crate::host::TurnDispatch;
 use crate::protocol::host_error::Error as HostError;
@@ -26,8 +26,8 @@ use crate::protocol::{ActorRequest, TURN_WAIT};
 async fn an_edit_is_written_only_after_the_app_has_dropped_its_instance() {
     let mut stage = Stage::open().await;
     let mut call = stage.call("felix");
-    stage.asked_by(&mut call).await.answer();
-    answered(call).await.expect("an answer");
+    stage.next_app_request(&mut call).await.respond();
+    with_timeout(call).await.expect("an answer");
     let (owner, begins_by) = (
         stage.owner.clone(),
         clock::monotonic().saturating_add(TIMEOUT),
@@ -36,12 +36,12 @@ async fn an_edit_is_written_only_after_the_app_has_dropped_its_instance() {
         ops: vec![upsert("food", "1")],
         begins_by,
     };
-    let mut edit = Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
-    let asked = stage.asked_by(&mut edit).await;
+    let mut edit = Box::pin(async move { owner.requests.handle(&cat("felix"), &request).await });
+    let asked = stage.next_app_request(&mut edit).await;
     assert_eq!(asked.line, "DELETE /actors/Cat/felix");
     assert!(stage.stored("felix", "food").is_none());
-    asked.answer();
-    answered(edit).await.expect("it is written");
+    asked.respond();
+    with_timeout(edit).await.expect("it is written");
     assert!(stage.stored("felix", "food").is_some());
     stage.end().await;
 }
@@ -51,23 +51,29 @@ async fn nothing_is_dispatched_after_the_owner_lease_has_ended() {
     let mut stage = Stage::open().await;
     stage.owner.lease.resign();
     let call = stage.call("felix");
-    let answer = stage.answered_unasked(call).await;
-    assert!(matches!(answer, Err(Error::NotServing(_))), "{answer:?}");
+    let response = stage.complete_without_app(call).await;
+    assert!(
+        matches!(response, Err(Error::NotServing(_))),
+        "{response:?}"
+    );
     stage.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_turn_that_waits_for_the_app_is_not_sent_after_the_owner_lease_has_ended() {
-    let mut stage = Stage::open_narrow().await;
+    let mut stage = Stage::open_with_serial_app().await;
     let mut first = stage.call("felix");
-    let asked = stage.asked_by(&mut first).await;
+    let asked = stage.next_app_request(&mut first).await;
     let mut second = stage.call("tom");
-    stage.not_asked_by(&mut second).await;
+    stage.assert_blocked(&mut second).await;
     stage.owner.lease.resign();
-    asked.answer();
-    answered(first).await.expect_err("the lease has ended");
-    let answer = stage.answered_unasked(second).await;
-    assert!(matches!(answer, Err(Error::NotServing(_))), "{answer:?}");
+    asked.respond();
+    with_timeout(first).await.expect_err("the lease has ended");
+    let response = stage.complete_without_app(second).await;
+    assert!(
+        matches!(response, Err(Error::NotServing(_))),
+        "{response:?}"
+    );
     stage.end().await;
 }
 
@@ -75,11 +81,11 @@ async fn a_turn_that_waits_for_the_app_is_not_sent_after_the_owner_lease_has_end
 async fn an_answer_is_not_released_after_the_owner_lease_has_ended() {
     let mut stage = Stage::open().await;
     let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     stage.owner.lease.resign();
-    asked.answer();
-    let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Unknown(_))), "{answer:?}");
+    asked.respond();
+    let response = with_timeout(call).await;
+    assert!(matches!(response, Err(Error::Unknown(_))), "{response:?}");
     stage.end().await;
 }
 
@@ -89,11 +95,11 @@ async fn an_answer_is_not_released_after_the_owner_lease_has_ended() {
 async fn a_caller_does_not_wait_for_a_turn_when_the_node_closes_its_store() {
     let mut stage = Stage::open().await;
     let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     stage.context.tasks.stop();
-    let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Cut)), "{answer:?}");
-    asked.answer();
+    let response = with_timeout(call).await;
+    assert!(matches!(response, Err(Error::Cut)), "{response:?}");
+    asked.respond();
     stage.end().await;
 }
 
@@ -101,15 +107,15 @@ async fn a_caller_does_not_wait_for_a_turn_when_the_node_closes_its_store() {
 async fn a_turn_lasts_until_the_app_has_answered_even_if_its_caller_has_left() {
     let mut stage = Stage::open().await;
     let mut left = stage.call("felix");
-    let running = stage.asked_by(&mut left).await;
+    let running = stage.next_app_request(&mut left).await;
     drop(left);
     let mut next = stage.call("felix");
-    stage.not_asked_by(&mut next).await;
-    running.answer();
-    let asked = stage.asked_by(&mut next).await;
+    stage.assert_blocked(&mut next).await;
+    running.respond();
+    let asked = stage.next_app_request(&mut next).await;
     assert_eq!(asked.line, "PUT /actors/Cat/felix/method/stroke");
-    asked.answer();
-    assert_eq!(answered(next).await.expect("an answer").body(), "purr");
+    asked.respond();
+    assert_eq!(with_timeout(next).await.expect("an answer").body(), "purr");
     stage.end().await;
 }
 
@@ -144,18 +150,18 @@ async fn a_request_waits_only_for_a_limited_time_for_the_handler_of_a_previous_i
     let mut stage = Stage::open().await;
     let (host, felix) = (stage.context.hosts.local().clone(), cat("felix"));
     let mut old = Box::pin(host.dispatch(&felix, opening(&stage, 1), || true));
-    let running = stage.asked_by(&mut old).await;
+    let running = stage.next_app_request(&mut old).await;
     let mut new = Box::pin(host.dispatch(&felix, opening(&stage, 2), || true));
-    stage.not_asked_by(&mut new).await;
+    stage.assert_blocked(&mut new).await;
     tokio::time::pause();
     tokio::time::advance(TURN_WAIT).await;
     tokio::time::resume();
-    let answer = stage.answered_unasked(new).await;
+    let response = stage.complete_without_app(new).await;
     assert!(
-        matches!(answer, Err(HostError::App(AppError::NotSent(_)))),
-        "{answer:?}"
+        matches!(response, Err(HostError::App(AppError::NotSent(_)))),
+        "{response:?}"
     );
-    running.answer();
+    running.respond();
     drop(old);
     stage.end().await;
 }
@@ -166,10 +172,10 @@ async fn a_host_follows_a_request_to_its_end_even_if_the_owner_has_left() {
     let mut stage = Stage::open().await;
     let (host, felix) = (stage.context.hosts.local().clone(), cat("felix"));
     let mut left = Box::pin(host.dispatch(&felix, opening(&stage, 1), || true));
-    let running = stage.asked_by(&mut left).await;
+    let running = stage.next_app_request(&mut left).await;
     drop(left);
     assert!(host.has_turn(&felix), "the app still runs the handler");
-    running.answer();
+    running.respond();
     stage.end().await;
 }
 
@@ -177,34 +183,34 @@ async fn a_host_follows_a_request_to_its_end_even_if_the_owner_has_left() {
 async fn turns_of_one_actor_wait_for_each_other_and_turns_of_two_actors_do_not() {
     let mut stage = Stage::open().await;
     let mut first = stage.call("felix");
-    let running = stage.asked_by(&mut first).await;
+    let running = stage.next_app_request(&mut first).await;
     let mut second = stage.call("felix");
-    stage.not_asked_by(&mut second).await;
+    stage.assert_blocked(&mut second).await;
     let mut other = stage.call("tom");
-    let asked = stage.asked_by(&mut other).await;
+    let asked = stage.next_app_request(&mut other).await;
     assert_eq!(asked.line, "PUT /actors/Cat/tom/method/stroke");
-    asked.answer();
-    answered(other).await.expect("an answer");
-    running.answer();
-    answered(first).await.expect("an answer");
-    stage.asked_by(&mut second).await.answer();
-    answered(second).await.expect("an answer");
+    asked.respond();
+    with_timeout(other).await.expect("an answer");
+    running.respond();
+    with_timeout(first).await.expect("an answer");
+    stage.next_app_request(&mut second).await.respond();
+    with_timeout(second).await.expect("an answer");
     stage.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instance_from_before_a_restart_is_deleted_before_the_actors_first_turn() {
-    let journal = checked::seal("+[\"default\",\"Cat\",\"felix\"]") + "\n";
-    let mut stage = Stage::open_after(&journal).await;
+    let journal = checksum::seal("+[\"default\",\"Cat\",\"felix\"]") + "\n";
+    let mut stage = Stage::open_with_journal(&journal).await;
     let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     assert_eq!(asked.line, "DELETE /actors/Cat/felix");
-    stage.not_asked_by(&mut call).await;
-    asked.answer();
-    let asked = stage.asked_by(&mut call).await;
+    stage.assert_blocked(&mut call).await;
+    asked.respond();
+    let asked = stage.next_app_request(&mut call).await;
     assert_eq!(asked.line, "PUT /actors/Cat/felix/method/stroke");
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     stage.end().await;
 }
 
@@ -212,7 +218,7 @@ async fn an_instance_from_before_a_restart_is_deleted_before_the_actors_first_tu
 async fn an_actor_is_in_the_journal_before_the_app_gets_its_first_request() {
     let mut stage = Stage::open().await;
     let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     assert!(
         stage
             .journal()
@@ -220,19 +226,19 @@ async fn an_actor_is_in_the_journal_before_the_app_gets_its_first_request() {
         "{}",
         stage.journal()
     );
-    asked.answer();
-    answered(call).await.expect("an answer");
+    asked.respond();
+    with_timeout(call).await.expect("an answer");
     stage.end().await;
 }
 
-/// The long turn might need the answer to the other call.
+/// The long turn might need the response to the other call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_successor_waits_for_a_long_turn_and_other_calls_begin_meanwhile() {
     let mut stage = Stage::open().await;
     let mut long = stage.call("felix");
-    let running = stage.asked_by(&mut long).await;
+    let running = stage.next_app_request(&mut long).await;
     let partitions = [stage.owner.clone()];
-    let mut drained = Box::pin(OwnerState::at_rest(
+    let mut drained = Box::pin(OwnerState::quiesce(
         &partitions,
         super::NextOwner::StartsAtOnce,
         clock::monotonic().saturating_add(TIMEOUT),
@@ -242,18 +248,18 @@ async fn a_node_without_a_successor_waits_for_a_long_turn_and_other_calls_begin_
         "a turn runs"
     );
     let mut other = stage.call("tom");
-    stage.not_asked_by(&mut other).await;
+    stage.assert_blocked(&mut other).await;
     let asked = tokio::select! {
         biased;
-        asked = stage.asked_by(&mut other) => asked,
+        asked = stage.next_app_request(&mut other) => asked,
         outcome = &mut drained => panic!("{outcome:?} while a turn runs"),
     };
     assert_eq!(asked.line, "PUT /actors/Cat/tom/method/stroke");
-    asked.answer();
-    answered(other).await.expect("an answer");
-    running.answer();
-    assert_eq!(answered(long).await.expect("an answer").body(), "purr");
-    assert!(answered(&mut drained).await);
+    asked.respond();
+    with_timeout(other).await.expect("an answer");
+    running.respond();
+    assert_eq!(with_timeout(long).await.expect("an answer").body(), "purr");
+    assert!(with_timeout(&mut drained).await);
     drop(drained);
     stage.end().await;
 }
@@ -261,19 +267,19 @@ async fn a_node_without_a_successor_waits_for_a_long_turn_and_other_calls_begin_
 /// No task that looks for such activations runs in this test. In a node it may come late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_turn_starts_on_a_host_that_has_given_the_type_up() {
-    let mut stage = Stage::open_checked().await;
+    let mut stage = Stage::open_with_health_checks().await;
     let mut call = stage.call("felix");
-    stage.asked_by(&mut call).await.answer();
-    answered(call).await.expect("an answer");
+    stage.next_app_request(&mut call).await.respond();
+    with_timeout(call).await.expect("an answer");
     stage.host_elsewhere().await;
     let mut again = stage.call("felix");
-    let asked = stage.asked_by(&mut again).await;
+    let asked = stage.next_app_request(&mut again).await;
     assert_eq!(asked.line, "DELETE /actors/Cat/felix");
-    asked.answer();
-    let answer = stage.answered_unasked(again).await;
+    asked.respond();
+    let response = stage.complete_without_app(again).await;
     assert!(
-        matches!(answer, Err(Error::App(AppError::NotSent(_)))),
-        "the other host is not there: {answer:?}"
+        matches!(response, Err(Error::App(AppError::NotSent(_)))),
+        "the other host is not there: {response:?}"
     );
     stage.end().await;
 }
@@ -286,7 +292,7 @@ async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order
     let (hosts, restarts, crashes) = (&stage.context.hosts, NodeId(20), NodeId(21));
     let restarting = [("default".into(), "Cat".into())].into();
     hosts.set_directory(HostDirectory {
-        heard: HeardNodes::All,
+        reported: ReportingNodes::All,
         restarting,
         ..HostDirectory::default()
     });
@@ -320,9 +326,9 @@ async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order
 /// Gossip may report a crash before the link does. That is no planned change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
-    let mut stage = Stage::open_checked().await;
+    let mut stage = Stage::open_with_health_checks().await;
     let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
+    let asked = stage.next_app_request(&mut call).await;
     stage.context.hosts.set_view(Arc::new(ClusterView::new(
         0,
         1,
@@ -332,13 +338,13 @@ async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
     let moves = stage.owner.moves.clone();
     tokio::select! {
         () = moves.leave_withdrawn_hosts() => panic!("the hosts are not watched any more"),
-        () = stage.not_asked_by(&mut call) => {}
+        () = stage.assert_blocked(&mut call) => {}
     }
-    asked.answer();
-    answered(call)
+    asked.respond();
+    with_timeout(call)
         .await
         .expect("the answer of the first attempt");
-    stage.answer_until_quiet().await;
+    stage.respond_until_idle().await;
     stage.end().await;
 }
 
@@ -361,7 +367,7 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
         evicts_events: false,
         disk_short: false,
         disk_slow: false,
-        data_damaged: false,
+        data_corrupt: false,
         has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
@@ -377,9 +383,9 @@ async fn actors_at_rest_make_room_for_others() {
     for number in 0..130 {
         let mut call = stage.call(&number.to_string());
         loop {
-            let asked = stage.asked_by(&mut call).await;
+            let asked = stage.next_app_request(&mut call).await;
             lines.push(asked.line.clone());
-            asked.answer();
+            asked.respond();
             if lines
                 .last()
                 .is_some_and(|line| line.ends_with("/method/stroke"))
@@ -387,8 +393,8 @@ async fn actors_at_rest_make_room_for_others() {
                 break;
             }
         }
-        answered(call).await.expect("an answer");
-        lines.extend(stage.answer_until_quiet().await);
+        with_timeout(call).await.expect("an answer");
+        lines.extend(stage.respond_until_idle().await);
     }
     let ended = lines
         .iter()
@@ -406,11 +412,11 @@ async fn only_a_call_that_waits_fails_as_the_victim_of_a_cycle_and_the_app_never
         stage.call("felix"),
         stage.call("felix"),
     );
-    let asked = stage.asked_by(&mut running).await;
-    stage.not_asked_by(&mut victim).await;
-    stage.not_asked_by(&mut next).await;
+    let asked = stage.next_app_request(&mut running).await;
+    stage.assert_blocked(&mut victim).await;
+    stage.assert_blocked(&mut next).await;
     let tracker = stage.owner.scheduler.calls.clone();
-    let calls = tracker.calls_of(&cat("felix"));
+    let calls = tracker.calls_for(&cat("felix"));
     let seen: Vec<_> = calls
         .iter()
         .map(|call| (call.method.as_str(), call.waits, call.mark.is_some()))
@@ -429,16 +435,18 @@ async fn only_a_call_that_waits_fails_as_the_victim_of_a_cycle_and_the_app_never
     for call in [&calls[0], &calls[1], &of_another_epoch] {
         tracker.refuse(call, "the cycle");
     }
-    let answer = stage.answered_unasked(victim).await;
+    let response = stage.complete_without_app(victim).await;
     assert!(
-        matches!(&answer, Err(Error::Deadlock(cycle)) if cycle == "the cycle"),
-        "{answer:?}"
+        matches!(&response, Err(Error::Deadlock(cycle)) if cycle == "the cycle"),
+        "{response:?}"
     );
-    stage.not_asked_by(&mut next).await;
-    asked.answer();
-    answered(running).await.expect("the turn goes on");
-    stage.asked_by(&mut next).await.answer();
-    answered(next).await.expect("the next call has its turn");
+    stage.assert_blocked(&mut next).await;
+    asked.respond();
+    with_timeout(running).await.expect("the turn goes on");
+    stage.next_app_request(&mut next).await.respond();
+    with_timeout(next)
+        .await
+        .expect("the next call has its turn");
     assert!(
         tracker.ages().is_empty(),
         "calls that have ended are forgotten"
@@ -451,17 +459,17 @@ async fn a_long_turn_is_stuck_from_the_first_call_that_it_blocks_until_its_end()
     let mut stage = Stage::open().await;
     let calls = stage.owner.scheduler.calls.clone();
     let mut long = stage.call("felix");
-    let running = stage.asked_by(&mut long).await;
+    let running = stage.next_app_request(&mut long).await;
     assert_eq!(calls.stuck_turns(Duration::ZERO), []);
 
     let mut blocked = stage.call("felix");
-    stage.not_asked_by(&mut blocked).await;
+    stage.assert_blocked(&mut blocked).await;
     assert_eq!(calls.stuck_turns(TIMEOUT), []);
     drop(blocked);
     assert_eq!(calls.stuck_turns(Duration::ZERO).len(), 1);
 
-    running.answer();
-    answered(long).await.expect("an answer");
+    running.respond();
+    with_timeout(long).await.expect("an answer");
     assert_eq!(calls.stuck_turns(Duration::ZERO), []);
     stage.end().await;
 }

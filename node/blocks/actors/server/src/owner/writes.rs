@@ -12,10 +12,10 @@ use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{
     self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse, RestoreHold,
 };
-use callboard_os::disk_room::{DiskRoom, TopicPressure};
+use callboard_os::disk_space::{DiskMonitor, TopicPressure};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
 use callboard_types::{Activation, ActorKey, FencingToken, GroupId, ShardKey, Timestamp};
-use callboard_util::wall_clock::DOUBT;
+use callboard_util::wall_clock::JUMP_QUARANTINE;
 use tokio::sync::Notify;
 
 use super::context::OwnerContext;
@@ -26,15 +26,15 @@ use crate::protocol::load::{LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error;
 
 /// The pause before a command that did not enter the log is proposed again.
-const PROPOSE_AGAIN: Duration = Duration::from_millis(20);
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A claim lowers the clock of the log within this time after the wall clock was set back.
-const LOWERED_WITHIN: Duration = DOUBT.saturating_mul(2);
+const CLOCK_CORRECTION_TIMEOUT: Duration = JUMP_QUARANTINE.saturating_mul(2);
 /// How long a write waits for the log. A leader that has just lost its majority still takes
 /// commands, and answers them only when the majority is back.
-pub(super) const COMMITTED_WITHIN: Duration = Duration::from_secs(40);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a response or a commit waits if the owner lease has lapsed and may still be renewed. In
 /// an overloaded cluster the renewal can take seconds.
-pub(super) const CONFIRMED_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const LEASE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most companions in one entry. Their keys add less than 1 MiB to it.
 const MAX_COMPANIONS: usize = 160;
 
@@ -55,8 +55,8 @@ pub(super) struct OwnerWrites {
     /// Notified when the outcome of a write is known, and when the epoch ends.
     settled: Notify,
     /// How long a command is proposed again while the log is not ready.
-    retry_for: Duration,
-    disk: DiskRoom,
+    retry_timeout: Duration,
+    disk: DiskMonitor,
     tasks: Tasks,
 }
 
@@ -77,7 +77,7 @@ impl OwnerWrites {
             lease,
             scheduler,
             settled: Notify::new(),
-            retry_for,
+            retry_timeout: retry_for,
             disk,
             tasks,
         }
@@ -92,14 +92,14 @@ impl OwnerWrites {
     /// their budget.
     pub fn check_disk(&self, ops: &[ActorOp]) -> Result<(), Error> {
         if added_bytes(ops) > 0 {
-            self.check_room()?;
+            self.check_disk_space()?;
         }
         for op in ops {
             if let ActorOp::Topic {
                 shard,
                 op: TopicOp::Publish { .. },
             } = op
-                && !self.takes_events(shard)?
+                && !self.accepts_events(shard)?
             {
                 return Err(Error::TopicBudgetFull(shard.topic.name.to_string()));
             }
@@ -107,7 +107,7 @@ impl OwnerWrites {
         Ok(())
     }
 
-    pub fn check_room(&self) -> Result<(), Error> {
+    pub fn check_disk_space(&self) -> Result<(), Error> {
         if self
             .disk
             .is_short_for(GroupId::Partition(self.partition.id()))
@@ -118,7 +118,7 @@ impl OwnerWrites {
         }
     }
 
-    fn takes_events(&self, shard: &ShardKey) -> Result<bool, Error> {
+    fn accepts_events(&self, shard: &ShardKey) -> Result<bool, Error> {
         match self
             .disk
             .topic_pressure_for(GroupId::Partition(self.partition.id()))
@@ -143,7 +143,7 @@ impl OwnerWrites {
             clock::next_beat(self.disk.check_interval()).await;
             if self
                 .disk
-                .evicts_events_of(GroupId::Partition(self.partition.id()))
+                .evicts_events_for(GroupId::Partition(self.partition.id()))
             {
                 return;
             }
@@ -152,8 +152,8 @@ impl OwnerWrites {
 
     /// Refuses to copy stored events while the disk is full. Until then they may use the reserve,
     /// because a trim follows.
-    pub fn check_copies(&self, ops: &[ActorOp]) -> Result<(), Error> {
-        let copies = |op: &ActorOp| {
+    pub fn check_space_for_copies(&self, ops: &[ActorOp]) -> Result<(), Error> {
+        let needs_space = |op: &ActorOp| {
             op.added_bytes() > 0
                 || matches!(
                     op,
@@ -165,7 +165,7 @@ impl OwnerWrites {
                     }
                 )
         };
-        if self.disk.is_full() && ops.iter().any(copies) {
+        if self.disk.is_full() && ops.iter().any(needs_space) {
             Err(Error::DiskFull)
         } else {
             Ok(())
@@ -181,18 +181,19 @@ impl OwnerWrites {
     /// then ahead of the wall clock. After the wall clock was set back, they would have expired as
     /// soon as they are written.
     ///
-    /// `most` is the difference between two clocks that the cluster allows. The error lets the
-    /// router try again, which is mostly in the epoch whose claim has lowered the clock of the log.
-    pub async fn log_clock_lead(&self, most: Duration) -> Result<Duration, Error> {
-        let deadline = clock::monotonic().saturating_add(LOWERED_WITHIN);
+    /// `max_offset` is the difference between two clocks that the cluster allows. The error lets
+    /// the router try again, which is mostly in the epoch whose claim has lowered the clock of the
+    /// log.
+    pub async fn log_clock_lead(&self, max_offset: Duration) -> Result<Duration, Error> {
+        let deadline = clock::monotonic().saturating_add(CLOCK_CORRECTION_TIMEOUT);
         loop {
             let logged = self.partition.reader().clock().unwrap_or_default();
-            match LogClockLead::of(logged, clock::wall(), most) {
+            match LogClockLead::classify(logged, clock::wall(), max_offset) {
                 LogClockLead::Small(lead) => return Ok(lead),
                 LogClockLead::Large if clock::monotonic() < deadline => self.lease.check()?,
                 LogClockLead::Large => return Err(Error::NotServing(self.partition.id())),
             }
-            tokio::time::sleep(PROPOSE_AGAIN).await;
+            tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
         }
     }
 
@@ -232,7 +233,7 @@ impl OwnerWrites {
         if !table.mailboxes.may_write(actor, token.activation) {
             return Err(Error::Fenced);
         }
-        table.mailboxes.write_started(actor)?;
+        table.mailboxes.begin_write(actor)?;
         Ok(AnnouncedWrite {
             writes: self.clone(),
             actor: actor.clone(),
@@ -247,7 +248,7 @@ impl OwnerWrites {
         turn: impl Future<Output = Result<(), Error>>,
         op: ActorOp,
     ) -> Result<(), Error> {
-        self.scheduler.table().mailboxes.write_started(actor)?;
+        self.scheduler.table().mailboxes.begin_write(actor)?;
         let announced = AnnouncedWrite {
             writes: self.clone(),
             actor: actor.clone(),
@@ -283,10 +284,10 @@ impl OwnerWrites {
             if table.phase != HandoverPhase::Serving {
                 return Err(Error::NotServing(self.partition.id()));
             }
-            if table.mailboxes.activation_of(actor).is_some() {
+            if table.mailboxes.activation_number(actor).is_some() {
                 return Err(Error::Fenced);
             }
-            table.mailboxes.write_started(actor)?;
+            table.mailboxes.begin_write(actor)?;
         }
         let announced = AnnouncedWrite {
             writes: self.clone(),
@@ -306,11 +307,11 @@ impl OwnerWrites {
         let command = async move {
             let result = writes.propose(actor, write).await;
             if let Some(announced) = announced {
-                announced.resolve(outcome(&result));
+                announced.resolve(to_write_outcome(&result));
             }
             result
         };
-        self.tasks.carry("commit", command).await
+        self.tasks.run_to_completion("commit", command).await
     }
 
     /// Commits a write without a look at the mailbox. The caller keeps it in order with the turns
@@ -331,7 +332,7 @@ impl OwnerWrites {
         companions: Vec<(ActorKey, ActorOp)>,
     ) -> Result<(), Error> {
         let write = author.and_then(|author| Some((author.token.activation, author.number?)));
-        let _pending = self.disk.expect(added_bytes(&ops));
+        let _pending = self.disk.track_write(added_bytes(&ops));
         let command = ActorCommand {
             epoch: self.lease.epoch(),
             actor,
@@ -341,7 +342,7 @@ impl OwnerWrites {
         };
         partition::check(&command)?;
         let command = Arc::new(with_companions(command, companions)?);
-        let deadline = clock::monotonic().saturating_add(self.retry_for);
+        let deadline = clock::monotonic().saturating_add(self.retry_timeout);
         loop {
             self.lease.check()?;
             match self.partition.propose(command.clone()).await {
@@ -357,7 +358,7 @@ impl OwnerWrites {
                     return Err(Error::Unknown("the log answered another command".into()));
                 }
                 Err(ProposeError::NotReady { .. }) if clock::monotonic() < deadline => {
-                    tokio::time::sleep(PROPOSE_AGAIN).await;
+                    tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
                 }
                 Err(ProposeError::NotReady { .. }) => {
                     return Err(Error::NotServing(self.partition.id()));
@@ -368,7 +369,7 @@ impl OwnerWrites {
                 Err(ProposeError::Stopped(_)) => {
                     return Err(Error::Unknown("the partition's log has stopped".into()));
                 }
-                Err(ProposeError::Damaged(why)) => return Err(Error::Storage(why)),
+                Err(ProposeError::Corrupt(reason)) => return Err(Error::Storage(reason)),
             }
         }
     }
@@ -389,7 +390,7 @@ impl OwnerWrites {
         self.lease.check()?;
         let _pending = self
             .disk
-            .expect(actors.iter().map(|one| added_bytes(&one.ops)).sum());
+            .track_write(actors.iter().map(|loaded| added_bytes(&loaded.ops)).sum());
         let (epoch, now, partition) = (self.lease.epoch(), clock::wall(), self.partition.clone());
         let command = |LoadedActor { actor, ops }| ActorCommand {
             epoch,
@@ -413,13 +414,13 @@ impl OwnerWrites {
                 .for_each(|turn| turn.finish(TurnEnd::Done));
             response
         };
-        match self.tasks.carry("batch", commit).await {
+        match self.tasks.run_to_completion("batch", commit).await {
             Ok(PartitionResponse::Done) => Ok(()),
             Ok(PartitionResponse::Rejected(rejection)) => Err(rejection.into()),
             Ok(PartitionResponse::Fenced { .. }) | Err(ProposeError::NotReady { .. }) => {
                 Err(Error::NotServing(self.partition.id()))
             }
-            Err(ProposeError::Damaged(why)) => Err(Error::Storage(why)),
+            Err(ProposeError::Corrupt(reason)) => Err(Error::Storage(reason)),
             Ok(PartitionResponse::Claimed { .. })
             | Err(ProposeError::Unknown | ProposeError::Stopped(_)) => {
                 Err(Error::Unknown("no answer from the partition's log".into()))
@@ -427,13 +428,13 @@ impl OwnerWrites {
         }
     }
 
-    fn write_resolved(&self, actor: &ActorKey, outcome: WriteOutcome) {
+    fn report_write_outcome(&self, actor: &ActorKey, outcome: WriteOutcome) {
         let effects =
             self.scheduler
                 .table()
                 .mailboxes
-                .write_resolved(clock::monotonic(), actor, outcome);
-        self.scheduler.carry_out(effects);
+                .resolve_write(clock::monotonic(), actor, outcome);
+        self.scheduler.run_effects(effects);
         self.settled.notify_waiters();
     }
 
@@ -448,7 +449,7 @@ impl OwnerWrites {
             let settled = self.settled.notified();
             tokio::pin!(settled);
             settled.as_mut().enable();
-            if !self.scheduler.table().mailboxes.awaits_write(actor) {
+            if !self.scheduler.table().mailboxes.has_unresolved_write(actor) {
                 return;
             }
             settled.await;
@@ -456,7 +457,7 @@ impl OwnerWrites {
     }
 
     /// Wakes the tasks that wait in [`Self::end_writes`], because the epoch has ended.
-    pub fn epoch_ended(&self) {
+    pub fn notify_epoch_ended(&self) {
         self.settled.notify_waiters();
     }
 }
@@ -471,7 +472,7 @@ struct AnnouncedWrite {
 impl AnnouncedWrite {
     fn resolve(mut self, outcome: WriteOutcome) {
         self.resolved = true;
-        self.writes.write_resolved(&self.actor, outcome);
+        self.writes.report_write_outcome(&self.actor, outcome);
     }
 }
 
@@ -479,7 +480,7 @@ impl Drop for AnnouncedWrite {
     fn drop(&mut self) {
         if !self.resolved {
             self.writes
-                .write_resolved(&self.actor, WriteOutcome::Unknown);
+                .report_write_outcome(&self.actor, WriteOutcome::Unknown);
         }
     }
 }
@@ -522,7 +523,7 @@ fn added_bytes(ops: &[ActorOp]) -> u64 {
     ops.iter().map(ActorOp::added_bytes).sum()
 }
 
-fn outcome(result: &Result<(), Error>) -> WriteOutcome {
+fn to_write_outcome(result: &Result<(), Error>) -> WriteOutcome {
     match result {
         Ok(()) | Err(Error::Rejected(_) | Error::NotServing(_) | Error::TooLarge(_)) => {
             WriteOutcome::Definite

@@ -8,7 +8,7 @@ use callboard_machine::partition::ActorOp;
 use callboard_types::{Activation, Epoch, FencingToken, WriteNumber};
 
 use super::Error;
-use super::stage_test::{Stage, answered, cat, upsert};
+use super::stage_test::{Stage, cat, upsert, with_timeout};
 use super::writes::StateWrite;
 use crate::protocol::{ActorRequest, WriteAuthor};
 
@@ -30,14 +30,14 @@ fn write(author: Option<FencingToken>) -> StateWrite {
 async fn with_felix() -> (Stage, FencingToken) {
     let mut stage = Stage::open().await;
     let mut call = stage.call("felix");
-    stage.asked_by(&mut call).await.answer();
-    answered(call).await.expect("an answer");
+    stage.next_app_request(&mut call).await.respond();
+    with_timeout(call).await.expect("an answer");
     let token = stage.owner.scheduler.table().mailboxes.token(Activation(1));
     (stage, token)
 }
 
 async fn commit(stage: &Stage, author: Option<FencingToken>) -> Result<(), Error> {
-    answered(stage.owner.writes.commit(&cat("felix"), write(author))).await
+    with_timeout(stage.owner.writes.commit(&cat("felix"), write(author))).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,12 +92,12 @@ async fn the_save_of_an_inactive_actor_never_overlaps_an_activation() {
     });
     assert!(futures_util::poll!(&mut save).is_pending());
     let mut call = stage.call("felix");
-    stage.not_asked_by(&mut call).await;
+    stage.assert_blocked(&mut call).await;
     stage.memory.release_commits();
-    answered(save).await.expect("it is saved");
-    stage.asked_by(&mut call).await.answer();
-    answered(call).await.expect("an answer");
-    let late = answered(
+    with_timeout(save).await.expect("it is saved");
+    stage.next_app_request(&mut call).await.respond();
+    with_timeout(call).await.expect("an answer");
+    let late = with_timeout(
         stage
             .owner
             .writes
@@ -119,11 +119,11 @@ async fn the_next_turn_waits_for_a_write_even_if_its_caller_has_left() {
         assert!(futures_util::poll!(&mut commit).is_pending());
     }
     let mut call = stage.call("felix");
-    stage.not_asked_by(&mut call).await;
+    stage.assert_blocked(&mut call).await;
     stage.memory.release_commits();
-    stage.asked_by(&mut call).await.answer();
+    stage.next_app_request(&mut call).await.respond();
     assert!(stage.stored("felix", "food").is_some());
-    answered(call).await.expect("an answer");
+    with_timeout(call).await.expect("an answer");
     stage.end().await;
 }
 
@@ -135,10 +135,10 @@ async fn after_the_clock_was_set_back_a_new_claim_lowers_the_clock_of_the_log() 
         now: clock::wall().saturating_add(Duration::from_secs(3_600)),
         ..write(None)
     };
-    answered(stage.owner.writes.commit(&cat("felix"), before))
+    with_timeout(stage.owner.writes.commit(&cat("felix"), before))
         .await
         .expect("it commits");
-    answered(stage.partition.lower_log_clock()).await;
+    with_timeout(stage.partition.lower_log_clock()).await;
     let claimed = async {
         while stage
             .partition
@@ -150,7 +150,7 @@ async fn after_the_clock_was_set_back_a_new_claim_lowers_the_clock_of_the_log() 
     };
     tokio::select! {
         () = stage.partition.clone().run_until_retired() => panic!("the owner stops"),
-        () = answered(claimed) => {}
+        () = with_timeout(claimed) => {}
     }
     let logged = stage.replica.reader().clock().expect("the clock is known");
     assert!(logged <= clock::wall(), "{logged:?}");
@@ -165,7 +165,7 @@ async fn set_back(seconds: u64, ttl: Duration) -> (Stage, ActorRequest) {
         now: clock::wall().saturating_add(Duration::from_secs(seconds)),
         ..write(None)
     };
-    answered(stage.owner.writes.commit(&cat("felix"), before))
+    with_timeout(stage.owner.writes.commit(&cat("felix"), before))
         .await
         .expect("it commits");
     let now = clock::wall();
@@ -188,18 +188,18 @@ async fn set_back(seconds: u64, ttl: Duration) -> (Stage, ActorRequest) {
 async fn a_value_that_expires_waits_while_the_clock_of_the_log_is_far_ahead() {
     let (mut stage, request) = set_back(7_200, Duration::from_secs(60)).await;
     let (owner, felix) = (stage.owner.clone(), cat("felix"));
-    let mut waiting = Box::pin(owner.requests.answer(&felix, &request));
-    stage.not_asked_by(&mut waiting).await;
+    let mut waiting = Box::pin(owner.requests.handle(&felix, &request));
+    stage.assert_blocked(&mut waiting).await;
     let lasting = ActorRequest::Commit {
         author: None,
         ops: vec![upsert("toy", "ball")],
         now: clock::wall(),
     };
-    answered(owner.requests.answer(&felix, &lasting))
+    with_timeout(owner.requests.handle(&felix, &lasting))
         .await
         .expect("other values are written");
-    answered(stage.partition.lower_log_clock()).await;
-    let outcome = answered(waiting).await;
+    with_timeout(stage.partition.lower_log_clock()).await;
+    let outcome = with_timeout(waiting).await;
     assert!(matches!(outcome, Err(Error::NotServing(_))), "{outcome:?}");
     drop(owner);
     stage.end().await;
@@ -208,7 +208,7 @@ async fn a_value_that_expires_waits_while_the_clock_of_the_log_is_far_ahead() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_keeps_its_time_to_live_while_the_clock_of_the_log_is_a_little_ahead() {
     let (stage, request) = set_back(5, Duration::from_secs(3)).await;
-    answered(stage.owner.requests.answer(&cat("felix"), &request))
+    with_timeout(stage.owner.requests.handle(&cat("felix"), &request))
         .await
         .expect("it commits");
     assert!(stage.stored("felix", "lock").is_some());

@@ -17,13 +17,13 @@ use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_types::{ActorKey, NodeId, ReentrancyId, ShardKey};
 use callboard_util::Instant;
 
-/// How long a call waits for its turn. Shorter than the time-outs of the SDKs, so that their
+/// How long a call waits for its turn. Shorter than the timeouts of the SDKs, so that their
 /// clients get the reason.
 pub(crate) const TURN_WAIT: Duration = Duration::from_secs(55);
 /// No call waits for longer, whatever its caller allows.
-pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(5 * 60);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(5 * 60);
 /// How many bytes of a method are reported.
-const METHOD_BYTES: usize = 200;
+const MAX_REPORTED_METHOD_BYTES: usize = 200;
 
 /// A request for a turn: of a call, a timer, a reminder or an exclusive write.
 #[derive(Clone)]
@@ -32,9 +32,9 @@ pub struct ActorTurn {
     pub actor: ActorKey,
     /// The reentrancy id that came with the call. `None`: the call comes from outside any turn.
     pub chain: Option<ReentrancyId>,
-    /// How long the caller waits for the answer after the turn has begun. `None`: without a limit.
-    /// The turn itself lasts until the app has answered.
-    pub answer_within: Option<Duration>,
+    /// How long the caller waits for the response after the turn has begun. `None`: without a
+    /// limit. The turn itself lasts until the app has answered.
+    pub response_timeout: Option<Duration>,
     /// The event that the call brings. The turn's writes then commit together with its mark, and
     /// the app is not called if the actor has that mark already.
     pub event: Option<Box<EventMark>>,
@@ -55,13 +55,13 @@ pub struct ActorTurn {
     /// type. A turn that runs there may need this call to end.
     pub(crate) last_host: Option<NodeId>,
     /// Called right before the dispatch, because a reminder may be deleted while its turn waits.
-    pub(crate) wanted: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
+    pub(crate) is_still_needed: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
     /// The operation that ends the firing of a reminder. If the turn is handed over and succeeds,
     /// the next owner commits it, so that it does not fire the reminder again.
-    pub(crate) fired: Option<Box<ActorOp>>,
+    pub(crate) fired_op: Option<Box<ActorOp>>,
     /// The tick of a timer that asks for this turn.
     pub(crate) tick: Option<TickRef>,
-    pub(crate) left_behind: LeftBehind,
+    pub(crate) abandoned_body: AbandonedBodyMemory,
 }
 
 impl ActorTurn {
@@ -69,11 +69,11 @@ impl ActorTurn {
     pub fn call(actor: ActorKey, call: AppCall, deadline: Option<Instant>) -> Self {
         Self {
             caller_deadline: deadline,
-            ..Self::of(RequestKind::Call, actor, call, begins_by(deadline))
+            ..Self::new(RequestKind::Call, actor, call, admission_deadline(deadline))
         }
     }
 
-    pub(crate) fn of(
+    pub(crate) fn new(
         kind: RequestKind,
         actor: ActorKey,
         call: AppCall,
@@ -82,19 +82,19 @@ impl ActorTurn {
         Self {
             actor,
             chain: None,
-            answer_within: None,
+            response_timeout: None,
             event: None,
             key: None,
             kind,
-            cause: SpanContext::of(&call.headers),
+            cause: SpanContext::from_headers(&call.headers),
             call,
             caller_deadline: None,
             begins_by,
             last_host: None,
-            wanted: None,
-            fired: None,
+            is_still_needed: None,
+            fired_op: None,
             tick: None,
-            left_behind: LeftBehind::default(),
+            abandoned_body: AbandonedBodyMemory::default(),
         }
     }
 
@@ -113,12 +113,12 @@ impl ActorTurn {
             .splitn(6, '/')
             .nth(5)
             .unwrap_or_default();
-        &method[..method.floor_char_boundary(METHOD_BYTES)]
+        &method[..method.floor_char_boundary(MAX_REPORTED_METHOD_BYTES)]
     }
 
     /// Whether a node that stops still serves this request. No turn waits for a reminder or a
     /// timer.
-    pub(crate) fn is_among(&self, needed: &NeededCalls) -> bool {
+    pub(crate) fn is_needed(&self, needed: &NeededCalls) -> bool {
         let call = PendingCall {
             actor_type: &self.actor.actor_type,
             method: self.method(),
@@ -130,9 +130,9 @@ impl ActorTurn {
 
     /// The same request for another turn. Its wait for the turn begins now.
     #[must_use]
-    pub fn again(&self) -> Self {
+    pub fn for_retry(&self) -> Self {
         Self {
-            begins_by: begins_by(self.caller_deadline),
+            begins_by: admission_deadline(self.caller_deadline),
             ..self.clone()
         }
     }
@@ -157,18 +157,18 @@ pub(crate) fn turn_mark(span: SpanContext) -> TurnMark {
 }
 
 /// When a call that arrives now stops waiting for its turn.
-fn begins_by(deadline: Option<Instant>) -> Instant {
+fn admission_deadline(deadline: Option<Instant>) -> Instant {
     let now = clock::monotonic();
     deadline
         .unwrap_or(now.saturating_add(TURN_WAIT))
-        .min(now.saturating_add(LONGEST_WAIT))
+        .min(now.saturating_add(MAX_WAIT))
 }
 
 /// The memory of a turn's body, once its caller has left. A copy of a turn has a caller again.
 #[derive(Default)]
-pub(crate) struct LeftBehind(pub OnceLock<HeldMemory>);
+pub(crate) struct AbandonedBodyMemory(pub OnceLock<HeldMemory>);
 
-impl Clone for LeftBehind {
+impl Clone for AbandonedBodyMemory {
     fn clone(&self) -> Self {
         Self::default()
     }

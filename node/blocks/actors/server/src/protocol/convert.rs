@@ -51,8 +51,8 @@ pub enum InvalidMessage {
     },
 }
 
-pub(super) fn need<T>(what: &'static str, field: Option<T>) -> Result<T, InvalidMessage> {
-    field.ok_or(InvalidMessage::Missing(what))
+pub(super) fn require<T>(name: &'static str, field: Option<T>) -> Result<T, InvalidMessage> {
+    field.ok_or(InvalidMessage::Missing(name))
 }
 
 pub(super) fn malformed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> InvalidMessage {
@@ -64,11 +64,11 @@ pub(super) fn malformed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) 
 
 /// Milliseconds, rounded up so that a short wait does not become zero. `u64::MAX` stands for "no
 /// limit".
-pub(crate) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
+pub(crate) fn encode_duration(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn span(millis: u64) -> Duration {
+pub(crate) fn decode_duration(millis: u64) -> Duration {
     if millis == u64::MAX {
         Duration::MAX
     } else {
@@ -85,7 +85,7 @@ pub(crate) fn encode_actor(actor: &ActorKey) -> wire::ActorKey {
 }
 
 pub(crate) fn decode_actor(actor: Option<wire::ActorKey>) -> Result<ActorKey, InvalidMessage> {
-    let actor = need("actor", actor)?;
+    let actor = require("actor", actor)?;
     if actor.actor_type.is_empty() || actor.actor_id.is_empty() {
         return Err(InvalidMessage::Missing("actor type or id"));
     }
@@ -110,7 +110,7 @@ pub(crate) fn decode_token(
     cluster: ClusterId,
     token: Option<wire::Token>,
 ) -> Result<FencingToken, InvalidMessage> {
-    let token = need("token", token)?;
+    let token = require("token", token)?;
     Ok(FencingToken {
         cluster,
         recovery_generation: token.generation,
@@ -161,7 +161,7 @@ pub(crate) fn encode_request(call: &AppCall) -> wire::AppRequest {
 }
 
 pub(crate) fn decode_request(request: Option<wire::AppRequest>) -> Result<AppCall, InvalidMessage> {
-    let request = need("request", request)?;
+    let request = require("request", request)?;
     let uri = Uri::try_from(request.path_and_query).map_err(malformed("path"))?;
     Ok(AppCall {
         uri,
@@ -188,16 +188,16 @@ pub(crate) fn decode_response(
     response: wire::AppResponse,
 ) -> Result<Response<Bytes>, InvalidMessage> {
     let status = u16::try_from(response.status).map_err(|_| InvalidMessage::Range("status"))?;
-    let mut answer = Response::new(response.body);
-    *answer.status_mut() = StatusCode::from_u16(status).map_err(malformed("status"))?;
-    *answer.headers_mut() = decode_headers(response.headers)?;
+    let mut decoded = Response::new(response.body);
+    *decoded.status_mut() = StatusCode::from_u16(status).map_err(malformed("status"))?;
+    *decoded.headers_mut() = decode_headers(response.headers)?;
     if response.crowded {
-        answer.extensions_mut().insert(CrowdedHost);
+        decoded.extensions_mut().insert(CrowdedHost);
     }
     if response.state_was_read {
-        answer.extensions_mut().insert(StateWasRead);
+        decoded.extensions_mut().insert(StateWasRead);
     }
-    Ok(answer)
+    Ok(decoded)
 }
 
 pub(crate) fn encode_carried(state: CarriedState) -> wire::CarriedState {
@@ -305,20 +305,20 @@ fn decode_key(
     }
 }
 
-/// The time left until `begins_by`. An instant of this machine's clock means nothing on another
+/// The time left until `deadline`. An instant of this machine's clock means nothing on another
 /// machine.
-fn timeout(begins_by: Instant) -> u64 {
-    millis(begins_by.saturating_since(clock::monotonic()))
+fn encode_deadline(deadline: Instant) -> u64 {
+    encode_duration(deadline.saturating_since(clock::monotonic()))
 }
 
-fn begins_by(timeout_ms: u64) -> Instant {
-    clock::monotonic().saturating_add(span(timeout_ms))
+fn decode_deadline(timeout_ms: u64) -> Instant {
+    clock::monotonic().saturating_add(decode_duration(timeout_ms))
 }
 
 /// The message for the actor's owner. Its deadline is sent as the time that is left.
 pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::ActorRequest {
     use wire::actor_request::Request as WireRequest;
-    let asked = match request {
+    let encoded = match request {
         ActorRequest::Turn(turn) => WireRequest::Turn(wire::Turn {
             kind: if turn.tick.is_some() {
                 wire::turn::Kind::Timer
@@ -328,9 +328,9 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
             .into(),
             chain: encode_chain(turn.chain.as_ref()),
             request: Some(encode_request(&turn.call)),
-            timeout_ms: timeout(turn.begins_by),
+            timeout_ms: encode_deadline(turn.begins_by),
             tick: turn.tick.as_ref().map(encode_tick),
-            limit_ms: turn.answer_within.map(millis),
+            limit_ms: turn.response_timeout.map(encode_duration),
             last_host: turn.last_host.map(|host| host.0),
             event: turn.event.as_deref().map(encode_mark).map(Box::new),
             key: turn.key.as_deref().map(encode_key).map(Box::new),
@@ -351,10 +351,10 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
         ActorRequest::Reminder { name, .. } => WireRequest::Reminder(name.clone()),
         ActorRequest::Reminders { limit, .. } => WireRequest::Reminders(*limit as u64),
         ActorRequest::Delete { begins_by } => WireRequest::Delete(wire::Delete {
-            timeout_ms: timeout(*begins_by),
+            timeout_ms: encode_deadline(*begins_by),
         }),
         ActorRequest::Edit { ops, begins_by } => WireRequest::Edit(wire::Edit {
-            timeout_ms: timeout(*begins_by),
+            timeout_ms: encode_deadline(*begins_by),
             command: encode_ops(actor, Timestamp::from_secs(0), ops),
         }),
         ActorRequest::Import {
@@ -362,7 +362,7 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
             terms,
             begins_by,
         } => WireRequest::Import(wire::Import {
-            timeout_ms: timeout(*begins_by),
+            timeout_ms: encode_deadline(*begins_by),
             command: encode_ops(actor, Timestamp::from_secs(0), ops),
             overwrite: terms.overwrite,
             run: terms.run,
@@ -384,7 +384,7 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
     };
     wire::ActorRequest {
         actor: Some(encode_actor(actor)),
-        request: Some(asked),
+        request: Some(encoded),
         app_node,
     }
 }
@@ -423,7 +423,7 @@ pub fn decode_actor_request(
 ) -> Result<(ActorKey, ActorRequest), InvalidMessage> {
     use wire::actor_request::Request as WireRequest;
     let (actor, app) = (decode_actor(message.actor)?, message.app_node.map(NodeId));
-    let request = match need("request", message.request)? {
+    let request = match require("request", message.request)? {
         WireRequest::Turn(turn) => {
             let kind = match (turn.kind(), &turn.tick) {
                 (wire::turn::Kind::Call, None) => RequestKind::Call,
@@ -434,16 +434,16 @@ pub fn decode_actor_request(
             };
             ActorRequest::Turn(Arc::new(ActorTurn {
                 chain: decode_chain(turn.chain),
-                answer_within: turn.limit_ms.map(span),
+                response_timeout: turn.limit_ms.map(decode_duration),
                 last_host: turn.last_host.map(NodeId),
                 tick: turn.tick.map(decode_tick),
                 event: turn.event.map(|event| Box::new(decode_mark(*event))),
                 key: turn.key.map(|key| Box::new(decode_key(*key))),
-                ..ActorTurn::of(
+                ..ActorTurn::new(
                     kind,
                     actor.clone(),
                     decode_request(turn.request)?,
-                    begins_by(turn.timeout_ms),
+                    decode_deadline(turn.timeout_ms),
                 )
             }))
         }
@@ -480,11 +480,11 @@ pub fn decode_actor_request(
             app,
         },
         WireRequest::Delete(delete) => ActorRequest::Delete {
-            begins_by: begins_by(delete.timeout_ms),
+            begins_by: decode_deadline(delete.timeout_ms),
         },
         WireRequest::Edit(edit) => ActorRequest::Edit {
             ops: decode_ops(&actor, &edit.command)?.ops,
-            begins_by: begins_by(edit.timeout_ms),
+            begins_by: decode_deadline(edit.timeout_ms),
         },
         WireRequest::Import(import) => ActorRequest::Import {
             ops: decode_ops(&actor, &import.command)?.ops,
@@ -492,7 +492,7 @@ pub fn decode_actor_request(
                 overwrite: import.overwrite,
                 run: import.run,
             },
-            begins_by: begins_by(import.timeout_ms),
+            begins_by: decode_deadline(import.timeout_ms),
         },
         WireRequest::Service(call) => ActorRequest::Service(Box::new(ServiceRequest {
             service: call.service.into(),
@@ -508,10 +508,10 @@ pub fn decode_actor_request(
     Ok((actor, request))
 }
 
-/// The owner's answer, for the node that has forwarded the request.
-pub fn encode_actor_response(answer: ActorResponse) -> wire::ActorResponse {
+/// The owner's response, for the node that has forwarded the request.
+pub fn encode_actor_response(response: ActorResponse) -> wire::ActorResponse {
     use wire::actor_response::Outcome as WireOutcome;
-    let answered = match answer {
+    let encoded = match response {
         ActorResponse::Response(response) => WireOutcome::Response(encode_response(response)),
         ActorResponse::Done => WireOutcome::Done(wire::Nothing {}),
         ActorResponse::State(value) => WireOutcome::State(match value {
@@ -542,11 +542,11 @@ pub fn encode_actor_response(answer: ActorResponse) -> wire::ActorResponse {
         ActorResponse::Service(body) => WireOutcome::Service(body),
     };
     wire::ActorResponse {
-        outcome: Some(answered),
+        outcome: Some(encoded),
     }
 }
 
-/// The answer of an owner on another node.
+/// The response of an owner on another node.
 ///
 /// # Errors
 ///
@@ -557,7 +557,7 @@ pub fn decode_actor_response(
 ) -> Result<ActorResponse, InvalidMessage> {
     use wire::actor_response::Outcome as WireOutcome;
     let reminder = |record: &Bytes| StoredReminder::decode(record).map_err(malformed("reminder"));
-    Ok(match need("outcome", message.outcome)? {
+    Ok(match require("outcome", message.outcome)? {
         WireOutcome::Response(response) => ActorResponse::Response(decode_response(response)?),
         WireOutcome::Done(wire::Nothing {}) => ActorResponse::Done,
         WireOutcome::State(wire::State {
@@ -609,7 +609,7 @@ pub(super) fn encode_imported(ImportedRows { state, reminders }: ImportedRows) -
 
 pub(super) fn decode_imported(imported: wire::Imported) -> Result<ImportedRows, InvalidMessage> {
     let fates = |fates| {
-        need("fates", fates).map(
+        require("fates", fates).map(
             |wire::Fates {
                  written,
                  kept,
@@ -628,11 +628,11 @@ pub(super) fn decode_imported(imported: wire::Imported) -> Result<ImportedRows, 
 }
 
 /// An instant is sent as the time that is left until it.
-pub(crate) fn encode_instant(at: Instant, now: Instant) -> u64 {
-    if at == Instant::MAX {
+pub(crate) fn encode_instant(instant: Instant, now: Instant) -> u64 {
+    if instant == Instant::MAX {
         u64::MAX
     } else {
-        millis(at.saturating_since(now))
+        encode_duration(instant.saturating_since(now))
     }
 }
 
@@ -640,7 +640,7 @@ pub(crate) fn decode_instant(millis: u64, now: Instant) -> Instant {
     if millis == u64::MAX {
         Instant::MAX
     } else {
-        now.saturating_add(span(millis))
+        now.saturating_add(decode_duration(millis))
     }
 }
 
@@ -680,14 +680,17 @@ pub fn decode_seal(seal: wire::Seal) -> EpochSeal {
     }
 }
 
-/// A host's answer to a seal. Idle deadlines are sent as the time that is left at `now`.
+/// A host's response to a seal. Idle deadlines are sent as the time that is left at `now`.
 /// `session` is the number of its session with that owner, or 0.
 pub fn encode_seal_report(report: &SealReport, session: u64, now: Instant) -> wire::SealReport {
-    let activations = report.activations.iter().map(|one| wire::Activation {
-        actor: Some(encode_actor(&one.actor)),
-        token: Some(encode_token(&one.token)),
-        idle_ms: encode_instant(one.idle_deadline, now),
-    });
+    let activations = report
+        .activations
+        .iter()
+        .map(|activation| wire::Activation {
+            actor: Some(encode_actor(&activation.actor)),
+            token: Some(encode_token(&activation.token)),
+            idle_ms: encode_instant(activation.idle_deadline, now),
+        });
     let running = report.running.iter().map(|turn| wire::RunningTurn {
         actor: Some(encode_actor(&turn.actor)),
         chain: encode_chain(turn.chain.as_ref()),
@@ -710,11 +713,11 @@ pub fn decode_seal_report(
     report: wire::SealReport,
     now: Instant,
 ) -> Result<SealReport, InvalidMessage> {
-    let activation = |one: wire::Activation| {
-        let token = decode_token(cluster, one.token)?;
-        let idle_deadline = decode_instant(one.idle_ms, now);
+    let decode_activation = |entry: wire::Activation| {
+        let token = decode_token(cluster, entry.token)?;
+        let idle_deadline = decode_instant(entry.idle_ms, now);
         Ok(SealedActivation {
-            actor: decode_actor(one.actor)?,
+            actor: decode_actor(entry.actor)?,
             token,
             idle_deadline,
         })
@@ -729,7 +732,7 @@ pub fn decode_seal_report(
         activations: report
             .activations
             .into_iter()
-            .map(activation)
+            .map(decode_activation)
             .collect::<Result<_, InvalidMessage>>()?,
         running: report
             .running
@@ -774,18 +777,18 @@ pub(super) fn encode_type(name: &str, config: &ActorTypeConfig) -> wire::HostedT
     }
 }
 
-pub(super) fn decode_type(one: wire::HostedType) -> (Arc<str>, ActorTypeConfig) {
+pub(super) fn decode_type(hosted: wire::HostedType) -> (Arc<str>, ActorTypeConfig) {
     let config = ActorTypeConfig {
-        idle_timeout: one.idle_ns.map_or(Duration::MAX, Duration::from_nanos),
-        drain_timeout: one.drain_ns.map(Duration::from_nanos),
-        drain_rebalanced: one.drain_rebalanced,
+        idle_timeout: hosted.idle_ns.map_or(Duration::MAX, Duration::from_nanos),
+        drain_timeout: hosted.drain_ns.map(Duration::from_nanos),
+        drain_rebalanced: hosted.drain_rebalanced,
         reentrancy: ReentrancyConfig {
-            enabled: one.reentrant,
-            max_stack_depth: one.max_stack_depth.max(1),
+            enabled: hosted.reentrant,
+            max_stack_depth: hosted.max_stack_depth.max(1),
         },
-        commit_at_turn_end: one.commit_at_turn_end,
+        commit_at_turn_end: hosted.commit_at_turn_end,
     };
-    (one.name.into(), config)
+    (hosted.name.into(), config)
 }
 
 pub(super) fn encode_origin(origin: WriteOrigin) -> wire::commit::Origin {

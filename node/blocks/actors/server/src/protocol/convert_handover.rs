@@ -9,7 +9,7 @@ use callboard_proto::calls as wire;
 use callboard_proto::calls::{handed_turn, turn_outcome};
 use callboard_types::{Activation, ActorKey, ClusterId, Epoch, NodeId, PartitionId, Timestamp};
 
-use super::convert::{self, InvalidMessage, need};
+use super::convert::{self, InvalidMessage, require};
 use super::handover::{
     HandedGate, HandedTurn, HandedWrite, HandoverNotice, HeldWrites, StoreHandover, TurnOrigin,
     TurnOutcome,
@@ -45,17 +45,17 @@ pub fn decode_notice(
         .into_iter()
         .map(|turn| decode_turn(cluster, turn));
     let turns = turns.collect::<Result<_, _>>()?;
-    let (partition, notice) = decode_notice_at_rest(message);
+    let (partition, notice) = decode_notice_without_turns(message);
     Ok((partition, HandoverNotice { turns, ..notice }))
 }
 
-fn decode_notice_at_rest(message: wire::HandoverNotice) -> (PartitionId, HandoverNotice) {
+fn decode_notice_without_turns(message: wire::HandoverNotice) -> (PartitionId, HandoverNotice) {
     let expired = ExpiredHosts {
         hosts: message.silent.into_iter().map(NodeId).collect(),
         left_behind: message
             .left_behind
             .iter()
-            .map(|one| (NodeId(one.node), Activation(one.activation)))
+            .map(|entry| (NodeId(entry.node), Activation(entry.activation)))
             .collect(),
     };
     (
@@ -68,7 +68,8 @@ fn decode_notice_at_rest(message: wire::HandoverNotice) -> (PartitionId, Handove
     )
 }
 
-/// The record that a process leaves in the folder of the shared store. Its notices have no turns.
+/// The record that a process leaves in the directory of the shared store. Its notices have no
+/// turns.
 pub fn encode_store_handover(handover: &StoreHandover) -> wire::StoreHandover {
     let partitions = handover
         .partitions
@@ -89,11 +90,14 @@ pub fn encode_store_handover(handover: &StoreHandover) -> wire::StoreHandover {
 
 /// Reads that record. An entry without a type is left out.
 pub fn decode_store_handover(message: wire::StoreHandover) -> StoreHandover {
-    let types = message.types.into_iter().filter_map(|one| {
-        let (name, config) = convert::decode_type(one.r#type?);
-        Some(((one.namespace.into(), name), config))
+    let types = message.types.into_iter().filter_map(|entry| {
+        let (name, config) = convert::decode_type(entry.r#type?);
+        Some(((entry.namespace.into(), name), config))
     });
-    let partitions = message.partitions.into_iter().map(decode_notice_at_rest);
+    let partitions = message
+        .partitions
+        .into_iter()
+        .map(decode_notice_without_turns);
     StoreHandover {
         partitions: partitions.collect(),
         types: types.collect(),
@@ -143,7 +147,7 @@ fn decode_turn(cluster: ClusterId, turn: wire::HandedTurn) -> Result<HandedTurn,
     let origin = if kind == TurnKind::Deactivate {
         None
     } else {
-        Some(need("origin", turn.origin)?)
+        Some(require("origin", turn.origin)?)
     };
     let actor = convert::decode_actor(turn.actor)?;
 
@@ -177,7 +181,7 @@ fn encode_gate(actor: &ActorKey, gate: &HandedGate) -> wire::HandedGate {
         ..wire::Commit::default()
     });
     wire::HandedGate {
-        of_all_turns: gate.is_of_all_turns,
+        of_all_turns: gate.covers_all_turns,
         writes: writes.collect(),
     }
 }
@@ -190,7 +194,7 @@ fn decode_gate(actor: &ActorKey, gate: wire::HandedGate) -> Result<HandedGate, I
         writes.extend(ops.into_iter().map(|op| HandedWrite { op, now, origin }));
     }
     Ok(HandedGate {
-        is_of_all_turns: gate.of_all_turns,
+        covers_all_turns: gate.of_all_turns,
         writes,
     })
 }
@@ -202,7 +206,7 @@ pub(crate) fn encode_outcome(actor: &ActorKey, outcome: &TurnOutcome) -> wire::T
         TurnEnd::Lost => turn_outcome::End::Lost,
         TurnEnd::Cut => turn_outcome::End::Cut,
     };
-    let (held_writes, joining) = match &outcome.held_writes {
+    let (held_writes, extra_ops) = match &outcome.held_writes {
         None => (None, [].as_slice()),
         Some(HeldWrites::Commit(ops)) => (Some(turn_outcome::HeldWrites::Commit), ops.as_slice()),
         Some(HeldWrites::DiscardIfAny) => {
@@ -222,7 +226,7 @@ pub(crate) fn encode_outcome(actor: &ActorKey, outcome: &TurnOutcome) -> wire::T
         end: end.into(),
         has_response: outcome.has_response,
         held_writes: held_writes.map(Into::into),
-        with_held_writes: encode(joining),
+        with_held_writes: encode(extra_ops),
         after_turn: encode(after_turn),
     }
 }
@@ -298,7 +302,7 @@ mod tests {
                 number: 9,
             }),
             gate: Some(HandedGate {
-                is_of_all_turns: true,
+                covers_all_turns: true,
                 writes: vec![write],
             }),
             description: Some(Box::default()),

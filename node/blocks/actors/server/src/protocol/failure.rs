@@ -12,7 +12,7 @@ use callboard_proto::calls::ActorError;
 use callboard_proto::calls::actor_error::Code;
 use callboard_types::{NodeId, PartitionId};
 
-use super::convert::millis;
+use super::convert::encode_duration;
 use super::host_error::Error as HostError;
 use super::owner_error::Error;
 
@@ -36,7 +36,9 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
             TurnRefusal::Superseded => Code::Superseded,
             TurnRefusal::EpochOver => Code::NotServing,
         }),
-        Error::NoTurn(waited, obstacle) => (Code::NoTurn, obstacle.clone(), millis(*waited), 0),
+        Error::NoTurn(waited, obstacle) => {
+            (Code::NoTurn, obstacle.clone(), encode_duration(*waited), 0)
+        }
         Error::Deadlock(cycle) => (Code::Deadlock, cycle.clone(), 0, 0),
         Error::App(error) => {
             return ActorError {
@@ -44,7 +46,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
                 ..encode_app_error(error)
             };
         }
-        Error::Unknown(why) => (Code::OutcomeUnknown, why.to_string(), 0, 0),
+        Error::Unknown(reason) => (Code::OutcomeUnknown, reason.to_string(), 0, 0),
         Error::Fenced => plain(Code::Fenced),
         Error::Rejected(CommandRejection::Restoring) => plain(Code::Restoring),
         Error::Rejected(CommandRejection::ReminderExists { name }) => {
@@ -67,7 +69,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
             TopicRejection::AlreadySeen => plain(Code::AlreadySeen),
             TopicRejection::TooManyGroups => plain(Code::TooManyGroups),
         },
-        Error::TooLarge(why) => (Code::TooLarge, why.clone(), 0, 0),
+        Error::TooLarge(reason) => (Code::TooLarge, reason.clone(), 0, 0),
         Error::Unwanted => plain(Code::Unwanted),
         Error::Callback(CallbackRefusal::Closed) => plain(Code::CallbackClosed),
         Error::Callback(CallbackRefusal::Unlisted) => plain(Code::CallbackUnlisted),
@@ -108,7 +110,7 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         Code::AppUnhealthy => Error::App(AppError::Unhealthy),
         Code::AppNotSent => Error::App(AppError::NotSent(text)),
         Code::AppLost => Error::App(AppError::Lost(text)),
-        Code::AppSilent => Error::App(AppError::Silent(text)),
+        Code::AppSilent => Error::App(AppError::Unresponsive(text)),
         Code::AppTimedOut => Error::App(AppError::TimedOut(text)),
         Code::AppInvalid => Error::App(AppError::Invalid(text)),
         Code::AppTooLarge => Error::App(AppError::TooLarge { limit: number }),
@@ -188,7 +190,7 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         Code::AppNotInitialized => HostError::App(AppError::NotInitialized),
         Code::AppUnhealthy => HostError::App(AppError::Unhealthy),
         Code::AppNotSent => HostError::App(AppError::NotSent(error.text)),
-        Code::AppSilent => HostError::App(AppError::Silent(error.text)),
+        Code::AppSilent => HostError::App(AppError::Unresponsive(error.text)),
         Code::AppTimedOut => HostError::App(AppError::TimedOut(error.text)),
         Code::AppInvalid => HostError::App(AppError::Invalid(error.text)),
         Code::AppTooLarge => HostError::App(AppError::TooLarge {
@@ -230,7 +232,7 @@ fn encode_app_error(error: &AppError) -> ActorError {
         AppError::NotSent(text) => (Code::AppNotSent, text.clone(), 0),
         AppError::Forbidden => (Code::AppNotSent, error.to_string(), 0),
         AppError::Lost(text) => (Code::AppLost, text.clone(), 0),
-        AppError::Silent(text) => (Code::AppSilent, text.clone(), 0),
+        AppError::Unresponsive(text) => (Code::AppSilent, text.clone(), 0),
         AppError::TimedOut(text) => (Code::AppTimedOut, text.clone(), 0),
         AppError::Invalid(text) => (Code::AppInvalid, text.clone(), 0),
         AppError::TooLarge { limit } => (Code::AppTooLarge, String::new(), *limit),

@@ -68,7 +68,7 @@ pub struct TurnOrigin {
 #[derive(Debug, Clone, PartialEq)]
 pub struct HandedGate {
     /// Whether the later turns of the activation use the gate, too.
-    pub is_of_all_turns: bool,
+    pub covers_all_turns: bool,
     /// What the turn has written so far, in the order of the gate.
     pub writes: Vec<HandedWrite>,
 }
@@ -98,7 +98,7 @@ pub(crate) struct TurnOutcome {
 
 impl TurnOutcome {
     /// A request that has ended without a response. Held writes are discarded.
-    pub const fn unanswered(end: TurnEnd) -> Self {
+    pub const fn without_response(end: TurnEnd) -> Self {
         Self {
             end,
             has_response: false,

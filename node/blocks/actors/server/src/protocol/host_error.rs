@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use callboard_app::{CallbackRefusal, Error as AppError};
 
-/// Why a request of a turn has no answer from the app.
+/// Why a request of a turn has no response from the app.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The host does not have this activation. Nothing reached the app; the owner opens another

@@ -10,7 +10,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::convert::{
-    InvalidMessage, decode_imported, encode_imported, encode_ops, malformed, need,
+    InvalidMessage, decode_imported, encode_imported, encode_ops, malformed, require,
 };
 use super::{ImportedRows, LoadTerms};
 
@@ -93,10 +93,10 @@ pub struct BatchOutcome {
 }
 
 impl BatchOutcome {
-    /// All of `actors` actors are left.
-    pub fn leaving(actors: usize) -> Self {
+    /// All of `count` actors are left.
+    pub fn all_deferred(count: usize) -> Self {
         Self {
-            left: (0..actors).collect(),
+            left: (0..count).collect(),
             ..Self::default()
         }
     }
@@ -106,7 +106,7 @@ impl BatchOutcome {
         if actor.is_companion() {
             return;
         }
-        if bucket::is_of_buckets(&actor.namespace) {
+        if bucket::is_bucket_namespace(&actor.namespace) {
             self.of_stores += rows;
         } else {
             self.of_actors += rows;
@@ -183,16 +183,20 @@ pub(crate) fn encode_outcome(outcome: BatchOutcome) -> wire::Loaded {
         left: outcome
             .left
             .into_iter()
-            .map(|at| u32::try_from(at).unwrap_or(u32::MAX))
+            .map(|index| u32::try_from(index).unwrap_or(u32::MAX))
             .collect(),
     }
 }
 
 pub(crate) fn decode_outcome(message: wire::Loaded) -> Result<BatchOutcome, InvalidMessage> {
     Ok(BatchOutcome {
-        of_actors: decode_imported(need("rows of actors", message.of_actors)?)?,
-        of_stores: decode_imported(need("rows of stores", message.of_stores)?)?,
-        left: message.left.into_iter().map(|at| at as usize).collect(),
+        of_actors: decode_imported(require("rows of actors", message.of_actors)?)?,
+        of_stores: decode_imported(require("rows of stores", message.of_stores)?)?,
+        left: message
+            .left
+            .into_iter()
+            .map(|index| index as usize)
+            .collect(),
     })
 }
 

@@ -51,7 +51,7 @@ pub enum Error {
     /// The app has not answered. The error's class says whether it may have got the request.
     #[error(transparent)]
     App(AppError),
-    /// The request may have had an effect: its answer was lost, or this node lost the partition
+    /// The request may have had an effect: its response was lost, or this node lost the partition
     /// before it could release it.
     #[error("the outcome is not known: {0}")]
     Unknown(Cow<'static, str>),
@@ -62,7 +62,7 @@ pub enum Error {
     /// The state machine refused the command. Nothing was written.
     #[error(transparent)]
     Rejected(#[from] CommandRejection),
-    /// The command or the answer would be larger than allowed. Nothing was written.
+    /// The command or the response would be larger than allowed. Nothing was written.
     #[error("{0}")]
     TooLarge(String),
     /// The reminder or timer that asked for the turn no longer exists. Nothing happened.
@@ -120,7 +120,7 @@ impl From<LimitExceeded> for Error {
 }
 
 impl From<NotOwner> for Error {
-    fn from(over: NotOwner) -> Self {
-        Error::NotServing(over.partition)
+    fn from(error: NotOwner) -> Self {
+        Error::NotServing(error.partition)
     }
 }

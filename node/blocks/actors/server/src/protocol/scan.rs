@@ -1,6 +1,6 @@
 //! Scans: lists of rows of one partition, read by its owner.
 //!
-//! An answer is one page, limited in rows and in bytes, so that it fits in a message. If a page
+//! A response is one page, limited in rows and in bytes, so that it fits in a message. If a page
 //! says [`ScanPage::more`], the caller asks again from its last row. Owners on this node answer
 //! with the same pages, so a list does not depend on where the owners are.
 
@@ -10,7 +10,7 @@ use callboard_proto::calls as wire;
 use callboard_raft::{ActorRow, DueCursor, MAX_SCAN, StateRow, Storable};
 use callboard_types::{ActorKey, HashRange, PartitionId, Timestamp};
 
-use super::convert::{InvalidMessage, decode_actor, encode_actor, malformed, need};
+use super::convert::{InvalidMessage, decode_actor, encode_actor, malformed, require};
 
 /// The row with which a list reaches this size is the last one of its page.
 pub const PAGE_BYTES: usize = 4 << 20;
@@ -30,17 +30,17 @@ pub struct PartitionScan {
 /// Which rows, in which order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RowList {
-    /// State, ordered by actor and key; only that of one actor if `of` is given.
+    /// State, ordered by actor and key; only that of one actor if `only_actor` is given.
     State {
         /// An actor or a bucket. `None`: all of them.
-        of: Option<ActorKey>,
+        only_actor: Option<ActorKey>,
         /// The list begins behind this key. `None`: at the first one.
         after: Option<ScanPosition>,
     },
     /// Actors, ordered by key.
     Actors {
         /// Only actors that match, and that have state or reminders.
-        wanted: ActorFilter,
+        filter: ActorFilter,
         /// The list begins behind this actor. `None`: at the first one.
         after: Option<ActorKey>,
     },
@@ -110,7 +110,7 @@ pub trait ListedRow: Sized {
     fn take(rows: ScanRows) -> Option<Vec<Self>>;
 
     /// The same list, continued after this row.
-    fn list_behind(&self, list: &RowList) -> RowList;
+    fn list_after(&self, list: &RowList) -> RowList;
 
     /// What the row takes of [`PAGE_BYTES`].
     fn size(&self) -> usize;
@@ -130,10 +130,10 @@ impl ListedRow for StateRow {
         }
     }
 
-    fn list_behind(&self, list: &RowList) -> RowList {
+    fn list_after(&self, list: &RowList) -> RowList {
         match list {
-            RowList::State { of, .. } => RowList::State {
-                of: of.clone(),
+            RowList::State { only_actor, .. } => RowList::State {
+                only_actor: only_actor.clone(),
                 after: Some((self.actor.clone(), self.key.clone())),
             },
             RowList::Actors { .. }
@@ -157,10 +157,10 @@ impl ListedRow for ActorRow {
         }
     }
 
-    fn list_behind(&self, list: &RowList) -> RowList {
+    fn list_after(&self, list: &RowList) -> RowList {
         match list {
-            RowList::Actors { wanted, .. } => RowList::Actors {
-                wanted: wanted.clone(),
+            RowList::Actors { filter, .. } => RowList::Actors {
+                filter: filter.clone(),
                 after: Some(self.actor.clone()),
             },
             RowList::State { .. }
@@ -184,7 +184,7 @@ impl ListedRow for ReminderRow {
         }
     }
 
-    fn list_behind(&self, list: &RowList) -> RowList {
+    fn list_after(&self, list: &RowList) -> RowList {
         if matches!(list, RowList::Due { .. }) {
             return RowList::Due {
                 after: Some(due_cursor(self)),
@@ -210,7 +210,7 @@ impl ListedRow for DroppedFiring {
         }
     }
 
-    fn list_behind(&self, _list: &RowList) -> RowList {
+    fn list_after(&self, _list: &RowList) -> RowList {
         RowList::Dropped
     }
 
@@ -225,18 +225,18 @@ impl ListedRow for DroppedFiring {
 pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
     use wire::scan::List as Asked;
     let nothing = wire::Nothing {};
-    let mut only = None;
+    let mut wire_actor = None;
     let (list, after) = match &scan.list {
-        RowList::State { of, after } => {
-            only = of.as_ref().map(encode_actor);
+        RowList::State { only_actor, after } => {
+            wire_actor = only_actor.as_ref().map(encode_actor);
             (Asked::State(nothing), after.as_ref().map(encode_position))
         }
-        RowList::Actors { wanted, after } => {
+        RowList::Actors { filter, after } => {
             let ActorFilter {
                 namespace,
                 actor_type,
                 id_prefix,
-            } = wanted.clone();
+            } = filter.clone();
             let after = after.as_ref().map(|actor| wire::ScanPosition {
                 actor: Some(encode_actor(actor)),
                 key: String::new(),
@@ -269,7 +269,7 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
         limit: scan.limit as u64,
         after,
         list: Some(list),
-        of: only,
+        of: wire_actor,
     }
 }
 
@@ -281,9 +281,9 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
 pub fn decode_scan(message: wire::Scan) -> Result<(HashRange, PartitionScan), InvalidMessage> {
     use wire::scan::List as Asked;
     let after = message.after.map(decode_position).transpose()?;
-    let list = match need("list", message.list)? {
+    let list = match require("list", message.list)? {
         Asked::State(wire::Nothing {}) => RowList::State {
-            of: message.of.map(|of| decode_actor(Some(of))).transpose()?,
+            only_actor: message.of.map(|key| decode_actor(Some(key))).transpose()?,
             after,
         },
         Asked::Actors(wire::ListActors {
@@ -291,7 +291,7 @@ pub fn decode_scan(message: wire::Scan) -> Result<(HashRange, PartitionScan), In
             actor_type,
             id_prefix,
         }) => RowList::Actors {
-            wanted: ActorFilter {
+            filter: ActorFilter {
                 namespace,
                 actor_type,
                 id_prefix,
@@ -328,15 +328,15 @@ fn encode_position((actor, key): &ScanPosition) -> wire::ScanPosition {
 }
 
 /// The actor key may be incomplete: a scan may start before the first actor of a type.
-fn decode_position(place: wire::ScanPosition) -> Result<ScanPosition, InvalidMessage> {
-    let actor = need("actor", place.actor)?;
+fn decode_position(position: wire::ScanPosition) -> Result<ScanPosition, InvalidMessage> {
+    let actor = require("actor", position.actor)?;
     Ok((
         ActorKey::new(actor.namespace, actor.actor_type, actor.actor_id),
-        place.key,
+        position.key,
     ))
 }
 
-/// The owner's answer to a scan.
+/// The owner's response to a scan.
 pub fn encode_page(page: ScanPage) -> wire::Scanned {
     let mut message = wire::Scanned {
         more: page.more,
@@ -425,7 +425,7 @@ pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, I
                 Ok((
                     decode_actor(row.actor)?,
                     row.name,
-                    stored("reminder", &row.reminder)?,
+                    decode_record("reminder", &row.reminder)?,
                 ))
             };
             ScanRows::Reminders(
@@ -440,7 +440,7 @@ pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, I
             let rows = message
                 .dropped
                 .iter()
-                .map(|record| stored("dropped firing", record));
+                .map(|record| decode_record("dropped firing", record));
             ScanRows::Dropped(rows.collect::<Result<_, InvalidMessage>>()?)
         }
     };
@@ -450,8 +450,8 @@ pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, I
     })
 }
 
-fn stored<T: Storable>(what: &'static str, record: &Bytes) -> Result<T, InvalidMessage> {
-    T::decode(record).map_err(malformed(what))
+fn decode_record<T: Storable>(field: &'static str, record: &Bytes) -> Result<T, InvalidMessage> {
+    T::decode(record).map_err(malformed(field))
 }
 
 #[cfg(test)]
@@ -486,27 +486,27 @@ mod tests {
         let start = (ActorKey::new("ns", "", ""), String::new());
         for list in [
             RowList::State {
-                of: None,
+                only_actor: None,
                 after: None,
             },
             RowList::State {
-                of: None,
+                only_actor: None,
                 after: Some((actor(), "k".into())),
             },
             RowList::State {
-                of: Some(actor()),
+                only_actor: Some(actor()),
                 after: Some((actor(), "k".into())),
             },
             RowList::State {
-                of: None,
+                only_actor: None,
                 after: Some(start),
             },
             RowList::Actors {
-                wanted: wanted.clone(),
+                filter: wanted.clone(),
                 after: None,
             },
             RowList::Actors {
-                wanted: ActorFilter {
+                filter: ActorFilter {
                     actor_type: None,
                     ..wanted
                 },
@@ -591,14 +591,14 @@ mod tests {
         for (list, rows) in [
             (
                 RowList::State {
-                    of: None,
+                    only_actor: None,
                     after: None,
                 },
                 ScanRows::State(vec![state(None), state(Some(Timestamp::from_secs(8)))]),
             ),
             (
                 RowList::Actors {
-                    wanted,
+                    filter: wanted,
                     after: None,
                 },
                 ScanRows::Actors(vec![listed]),
@@ -634,7 +634,7 @@ mod tests {
         assert!(
             decode_page(
                 &RowList::State {
-                    of: None,
+                    only_actor: None,
                     after: None
                 },
                 message

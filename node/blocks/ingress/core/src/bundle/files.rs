@@ -8,11 +8,11 @@ use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipArchive, ZipWriter};
 
 /// Bytes of all files of a bundle together.
-const MAX_UNPACKED: u64 = 64 << 20;
+const MAX_UNPACKED_BYTES: u64 = 64 << 20;
 const MAX_FILES: usize = 5_000;
-const MAX_PATH: usize = 512;
+const MAX_PATH_BYTES: usize = 512;
 
-/// What a bundle defines. Its top folder tells.
+/// What a bundle defines. Its top directory tells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BundleKind {
     /// An API proxy: it has base paths, and takes requests.
@@ -22,8 +22,8 @@ pub enum BundleKind {
 }
 
 impl BundleKind {
-    /// The top folder of its files.
-    pub const fn folder(self) -> &'static str {
+    /// The top directory of its files.
+    pub const fn directory(self) -> &'static str {
         match self {
             Self::Proxy => "apiproxy",
             Self::SharedFlow => "sharedflowbundle",
@@ -41,9 +41,9 @@ pub enum BundleError {
     #[error("{0}: {1}")]
     Read(String, std::io::Error),
     /// Too many files, or too many bytes when unpacked.
-    #[error("a bundle has at most {MAX_FILES} files and {} MiB", MAX_UNPACKED >> 20)]
+    #[error("a bundle has at most {MAX_FILES} files and {} MiB", MAX_UNPACKED_BYTES >> 20)]
     TooLarge,
-    /// A file would be outside the top folder.
+    /// A file would be outside the top directory.
     #[error("the path {0:?} leaves the bundle")]
     Path(String),
     /// The entry with this path is a symbolic link.
@@ -55,15 +55,15 @@ pub enum BundleError {
     /// Two different files would get this path in the bundle.
     #[error("two different files have the path {0:?}")]
     SamePath(String),
-    /// The zip has neither of the two top folders.
+    /// The zip has neither of the two top directories.
     #[error("the top folder must be apiproxy or sharedflowbundle")]
     NoBundle,
 }
 
-/// The files by their path below the top folder.
+/// The files by their path below the top directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleFiles {
-    /// Decides the top folder.
+    /// Decides the top directory.
     pub kind: BundleKind,
     /// By paths such as `policies/Quota.xml`.
     pub files: BTreeMap<String, Bytes>,
@@ -90,9 +90,9 @@ impl BundleFiles {
         if archive.has_duplicate_names() {
             return Err(BundleError::SameName);
         }
-        let (mut unpacked, mut left) = (Vec::new(), MAX_UNPACKED);
-        for at in 0..archive.len() {
-            let entry = archive.by_index(at)?;
+        let (mut unpacked, mut remaining_bytes) = (Vec::new(), MAX_UNPACKED_BYTES);
+        for index in 0..archive.len() {
+            let entry = archive.by_index(index)?;
             if entry.is_symlink() {
                 return Err(BundleError::Link(entry.name()?.to_string()));
             }
@@ -102,9 +102,9 @@ impl BundleFiles {
             let path = entry.name()?.replace('\\', "/");
             let mut content = Vec::new();
             // The declared size may be false, so what is read counts.
-            let read = entry.take(left + 1).read_to_end(&mut content);
+            let read = entry.take(remaining_bytes + 1).read_to_end(&mut content);
             read.map_err(|error| BundleError::Read(path.clone(), error))?;
-            left = left
+            remaining_bytes = remaining_bytes
                 .checked_sub(content.len() as u64)
                 .ok_or(BundleError::TooLarge)?;
             unpacked.push((path, Bytes::from(content)));
@@ -112,19 +112,19 @@ impl BundleFiles {
         Self::from_paths(unpacked)
     }
 
-    /// The files of a folder. Those outside of the bundle's top folder are left out.
+    /// The files of a directory. Those outside of the bundle's top directory are left out.
     ///
     /// # Errors
     ///
-    /// None is in a bundle's top folder, a path leaves it, or two different files have the same
+    /// None is in a bundle's top directory, a path leaves it, or two different files have the same
     /// path.
     pub fn from_paths(
-        given: impl IntoIterator<Item = (String, Bytes)>,
+        files: impl IntoIterator<Item = (String, Bytes)>,
     ) -> Result<Self, BundleError> {
         let mut bundle: Option<Self> = None;
-        for (path, content) in given {
+        for (path, content) in files {
             let path = path.trim_start_matches("./");
-            if path.len() > MAX_PATH
+            if path.len() > MAX_PATH_BYTES
                 || path.starts_with('/')
                 || path.split('/').any(|part| part == "..")
             {
@@ -140,27 +140,30 @@ impl BundleFiles {
                 continue;
             }
             let kinds = [BundleKind::Proxy, BundleKind::SharedFlow];
-            // Some tools put the top folder into another folder, which has the name of the bundle.
+            // Some tools put the top directory into another directory, which has the name of the
+            // bundle.
             let found = kinds.into_iter().find_map(|kind| {
-                let top = format!("{}/", kind.folder());
-                let below = path
+                let top = format!("{}/", kind.directory());
+                let relative_path = path
                     .strip_prefix(&top)
                     .or_else(|| path.split_once('/')?.1.strip_prefix(&top));
-                Some((kind, below?.to_owned()))
+                Some((kind, relative_path?.to_owned()))
             });
-            let Some((kind, below)) = found else { continue };
+            let Some((kind, relative_path)) = found else {
+                continue;
+            };
             let bundle = bundle.get_or_insert_with(|| Self::new(kind));
             if bundle.kind != kind {
                 continue;
             }
             if bundle
                 .files
-                .get(&below)
-                .is_some_and(|known| *known != content)
+                .get(&relative_path)
+                .is_some_and(|existing| *existing != content)
             {
-                return Err(BundleError::SamePath(below));
+                return Err(BundleError::SamePath(relative_path));
             }
-            bundle.files.insert(below, content);
+            bundle.files.insert(relative_path, content);
         }
         bundle.ok_or(BundleError::NoBundle)
     }
@@ -174,7 +177,7 @@ impl BundleFiles {
         let mut writer = ZipWriter::new(Cursor::new(Vec::new()));
         let options = SimpleFileOptions::default().compression_method(CompressionMethod::Deflated);
         for (path, content) in &self.files {
-            writer.start_file(format!("{}/{path}", self.kind.folder()), options)?;
+            writer.start_file(format!("{}/{path}", self.kind.directory()), options)?;
             writer
                 .write_all(content)
                 .map_err(|error| BundleError::Read(path.clone(), error))?;
@@ -182,12 +185,15 @@ impl BundleFiles {
         Ok(writer.finish()?.into_inner())
     }
 
-    /// The XML files directly in `folder`, by path. An empty `folder` means the top folder of the
-    /// bundle.
-    pub fn documents<'a>(&'a self, folder: &'a str) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
+    /// The XML files directly in `directory`, by path. An empty `directory` means the top directory
+    /// of the bundle.
+    pub fn documents<'a>(
+        &'a self,
+        directory: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
         self.files.iter().filter_map(move |(path, content)| {
             let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-            (parent == folder && name.ends_with(".xml")).then_some((&**path, content))
+            (parent == directory && name.ends_with(".xml")).then_some((&**path, content))
         })
     }
 }
@@ -295,7 +301,7 @@ mod tests {
             BundleFiles::from_zip(&outside),
             Err(BundleError::Path(_))
         ));
-        let bomb = zip(&[("apiproxy/a.xml", &vec![0; MAX_UNPACKED as usize + 1])]);
+        let bomb = zip(&[("apiproxy/a.xml", &vec![0; MAX_UNPACKED_BYTES as usize + 1])]);
         assert!(bomb.len() < 1 << 20);
         assert!(matches!(
             BundleFiles::from_zip(&bomb),

@@ -5,7 +5,7 @@
 //! misplaced.
 
 use super::problems::ProblemList;
-use super::unread::{ReadChildren, first_step, is_step};
+use super::unread::{ChildSchema, first_step, is_step};
 use super::xml::XmlElement;
 
 /// The children of an endpoint that have steps. It has each of them once.
@@ -27,7 +27,7 @@ pub(crate) fn correct_flows(root: &mut XmlElement, problems: &mut ProblemList) {
     for (list, item) in LISTS {
         wrap_items(root, list, item, problems);
     }
-    drop_empty_copies(root, problems);
+    drop_empty_duplicates(root, problems);
 }
 
 /// Corrects a policy: a header or parameter that stands directly in `Set` or `Remove` gets its
@@ -53,7 +53,7 @@ pub(crate) fn correct_policy(element: &mut XmlElement, problems: &mut ProblemLis
 
 /// `<Postflow>` is `<PostFlow>` if it has steps.
 fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
-    let Some(read) = ReadChildren::of(element) else {
+    let Some(schema) = ChildSchema::for_element(element) else {
         return;
     };
     for child in element
@@ -63,8 +63,8 @@ fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
     {
         // Only the first matching flow or fault rule runs, so a further one could hide another.
         let is_safe = |name: &&str| LISTS.iter().all(|(_, item)| item != name);
-        if let Some(name) = read
-            .spelling(&child.name)
+        if let Some(name) = schema
+            .canonical_name(&child.name)
             .filter(|name| *name != child.name)
             .filter(is_safe)
         {
@@ -98,7 +98,7 @@ fn lift_sections(root: &mut XmlElement, problems: &mut ProblemList) {
 
 /// Items outside their list form the list, unless that has items of its own.
 fn wrap_items(root: &mut XmlElement, list: &str, item: &str, problems: &mut ProblemList) {
-    if root.all(list).any(has_content) || !root.all(item).any(has_content) {
+    if root.children_named(list).any(has_content) || !root.children_named(item).any(has_content) {
         return;
     }
     let children: Vec<_> = root
@@ -117,12 +117,12 @@ fn wrap_items(root: &mut XmlElement, list: &str, item: &str, problems: &mut Prob
 }
 
 /// Editors write an empty `<Request/>`, and authors add their own behind it.
-fn drop_empty_copies(element: &mut XmlElement, problems: &mut ProblemList) {
+fn drop_empty_duplicates(element: &mut XmlElement, problems: &mut ProblemList) {
     for name in SECTIONS
         .into_iter()
         .chain(["Request", "Response", "Properties"])
     {
-        if element.all(name).any(has_content) {
+        if element.children_named(name).any(has_content) {
             for empty in element
                 .children
                 .extract_if(.., |child| child.name == name && !has_content(child))
@@ -135,7 +135,7 @@ fn drop_empty_copies(element: &mut XmlElement, problems: &mut ProblemList) {
         }
     }
     for child in &mut element.children {
-        drop_empty_copies(child, problems);
+        drop_empty_duplicates(child, problems);
     }
 }
 
@@ -145,7 +145,7 @@ fn has_content(element: &XmlElement) -> bool {
         matches!(&*element.name, "Request" | "Response") && !element.children.is_empty();
     has_steps
         || is_step(element)
-        || !element.trimmed().is_empty()
+        || !element.trimmed_text().is_empty()
         || element.children.iter().any(has_content)
 }
 

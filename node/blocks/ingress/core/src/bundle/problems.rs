@@ -41,7 +41,7 @@ pub struct ProblemList {
 
 impl ProblemList {
     /// The next problems belong to this file.
-    pub(crate) fn enter(&mut self, file: &str) {
+    pub(crate) fn enter_file(&mut self, file: &str) {
         file.clone_into(&mut self.file);
     }
 
@@ -55,7 +55,7 @@ impl ProblemList {
     }
 
     /// An error that the vendor has a name for.
-    pub(crate) fn named(&mut self, code: &'static str, message: impl Into<String>) {
+    pub(crate) fn error_with_code(&mut self, code: &'static str, message: impl Into<String>) {
         self.add_error(Some(code), message.into());
     }
 

@@ -16,7 +16,7 @@ static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
 });
 /// A text with fewer letters and digits is a typing mistake, such as a second `>`. But `%s`, `$1`
 /// and `{0}` are not.
-const SHORTEST_WORD: usize = 3;
+const MIN_WORD_CHARS: usize = 3;
 /// The elements of policies that check or remove nothing if they have a text in place of their
 /// children.
 const POLICY_LISTS: &str = "IPRules MatchRule NameLimits StructureLimits ValueLimits \
@@ -26,7 +26,7 @@ const POLICY_LISTS: &str = "IPRules MatchRule NameLimits StructureLimits ValueLi
 /// Checks the text of an element of an endpoint, of a shared flow or of a connection.
 pub(super) fn check_text(element: &XmlElement, problems: &mut ProblemList) {
     let XmlElement { line, name, .. } = element;
-    let text = element.trimmed();
+    let text = element.trimmed_text();
     let placeholder = match &**name {
         "BasePath" | "URL" | "Path" => PLACEHOLDER.find(text),
         // A condition may compare with any text in quotes.
@@ -47,12 +47,12 @@ pub(super) fn check_text(element: &XmlElement, problems: &mut ProblemList) {
 /// Checks an element that may have only other elements.
 pub(super) fn check_container(element: &XmlElement, problems: &mut ProblemList) {
     let XmlElement { line, name, .. } = element;
-    let text = element.trimmed();
+    let text = element.trimmed_text();
     let has_word = text
         .chars()
         .filter(|letter| letter.is_alphanumeric())
         .count()
-        >= SHORTEST_WORD;
+        >= MIN_WORD_CHARS;
     // Real bundles have comments of other languages, and stray words in connections. Neither stands
     // for a step.
     let is_comment = ["# ", "## ", "//", "/*"]
@@ -71,12 +71,12 @@ pub(super) fn check_container(element: &XmlElement, problems: &mut ProblemList) 
 
 /// Checks a policy and its lists. Its values may have any text.
 pub(crate) fn check_placeholders(policy: &XmlElement, problems: &mut ProblemList) {
-    if PLACEHOLDER.is_match(policy.trimmed()) {
+    if PLACEHOLDER.is_match(policy.trimmed_text()) {
         refuse_text(policy, problems);
     }
     for list in POLICY_LISTS
         .split_whitespace()
-        .flat_map(|name| policy.all(name))
+        .flat_map(|name| policy.children_named(name))
     {
         check_placeholders(list, problems);
     }
@@ -84,7 +84,7 @@ pub(crate) fn check_placeholders(policy: &XmlElement, problems: &mut ProblemList
 
 fn refuse_text(element: &XmlElement, problems: &mut ProblemList) {
     let XmlElement { line, name, .. } = element;
-    let text = element.trimmed();
+    let text = element.trimmed_text();
     problems.error(format!(
         "line {line}: <{name}> needs elements, not `{text:.40}`; is it an unfilled template?"
     ));

@@ -7,10 +7,10 @@
 
 use super::problems::ProblemList;
 use super::unfilled;
-use super::xml::{XmlElement, boolean};
+use super::xml::{XmlElement, parse_bool};
 
 /// Elements that editors write at many places, without content.
-const OF_EDITORS: &str = "FaultRules Properties Request";
+const EDITOR_BOILERPLATE: &str = "FaultRules Properties Request";
 /// Attributes that are `true` or `false`.
 const FLAG_ATTRIBUTES: &str = "enabled continueOnError createNew clearPayload ignoreCase \
      override includeComment includeElement includeProcessingInstruction includeText";
@@ -26,7 +26,7 @@ const FLAG_ELEMENTS: &str = "AllowCredentials ExcludeErrorResponse GeneratePrefl
 
 /// The children that the compiler reads of an element. The names in a list have spaces between
 /// them.
-pub(super) struct ReadChildren {
+pub(super) struct ChildSchema {
     /// Only the first child with such a name is read.
     once: &'static str,
     many: &'static str,
@@ -35,9 +35,9 @@ pub(super) struct ReadChildren {
     is_closed: bool,
 }
 
-impl ReadChildren {
+impl ChildSchema {
     /// `None`: the element has no steps, and this module does not know its children.
-    pub fn of(element: &XmlElement) -> Option<Self> {
+    pub fn for_element(element: &XmlElement) -> Option<Self> {
         const STEPS: &str = "Step Policy";
         let (once, many, is_closed) = match &*element.name {
             "ProxyEndpoint" => (
@@ -66,7 +66,7 @@ impl ReadChildren {
             "Condition" => ("", "", true),
             "RouteRule"
                 if element.child("URL").is_some()
-                    && element.text_of("TargetEndpoint").is_none() =>
+                    && element.child_text("TargetEndpoint").is_none() =>
             {
                 (
                     "Condition URL LoadBalancer Path SSLInfo Properties HealthMonitor \
@@ -99,7 +99,7 @@ impl ReadChildren {
 
     /// How the compiler spells a child whose name may have another case. `None`: it reads no such
     /// child.
-    pub fn spelling(&self, name: &str) -> Option<&'static str> {
+    pub fn canonical_name(&self, name: &str) -> Option<&'static str> {
         self.once
             .split_whitespace()
             .chain(self.many.split_whitespace())
@@ -110,10 +110,11 @@ impl ReadChildren {
 /// Reports what is not read of an endpoint, a shared flow or a connection.
 pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
     unfilled::check_text(element, problems);
-    let Some(read) = ReadChildren::of(element) else {
+    let Some(schema) = ChildSchema::for_element(element) else {
         return refuse_steps(element, problems);
     };
-    let is_name = matches!(&*element.name, "Step" | "Policy") && element.text_of("Name").is_none();
+    let is_name =
+        matches!(&*element.name, "Step" | "Policy") && element.child_text("Name").is_none();
     if !is_name && element.name != "Condition" {
         unfilled::check_container(element, problems);
     }
@@ -134,26 +135,26 @@ pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
                 .child(name)
                 .is_some_and(|first| std::ptr::eq(first, child))
         };
-        if has(read.many, name) || (has(read.once, name) && is_first()) {
+        if list_contains(schema.many, name) || (list_contains(schema.once, name) && is_first()) {
             check_elements(child, problems);
             continue;
         }
-        let which = if has(read.once, name) {
+        let qualifier = if list_contains(schema.once, name) {
             "a second "
         } else {
             ""
         };
         let text = format!(
-            "line {line}: {which}<{name}> has no effect in <{}>",
+            "line {line}: {qualifier}<{name}> has no effect in <{}>",
             element.name
         );
-        let may_matter = read.is_closed || read.spelling(name).is_some();
+        let may_matter = schema.is_closed || schema.canonical_name(name).is_some();
         match first_step(child) {
             Some(step) => problems.error(format!(
                 "{text}, so the step in line {} would never run",
                 step.line
             )),
-            None if has(OF_EDITORS, name) && !child.has_text() => {}
+            None if list_contains(EDITOR_BOILERPLATE, name) && !child.has_text() => {}
             None if name == "Description" || name == "DisplayName" => {}
             // Real bundles have a second `Properties`.
             None if may_matter && name != "Properties" && child.has_text() => problems.error(text),
@@ -165,9 +166,9 @@ pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
 /// Reports the properties of an element that reads none.
 pub(crate) fn warn_of_properties(element: &XmlElement, problems: &mut ProblemList) {
     for property in element
-        .all("Properties")
-        .flat_map(|all| &all.children)
-        .filter(|one| one.has_text())
+        .children_named("Properties")
+        .flat_map(|properties| &properties.children)
+        .filter(|child| child.has_text())
     {
         let name = property.attribute("name").unwrap_or_default();
         problems.warn(format!(
@@ -193,13 +194,14 @@ pub(crate) fn check_flags(element: &XmlElement, problems: &mut ProblemList) {
     let attributes = element
         .attributes
         .iter()
-        .filter(|(name, _)| has(FLAG_ATTRIBUTES, name));
-    let own = has(FLAG_ELEMENTS, &element.name).then_some((&element.name, element.trimmed()));
+        .filter(|(name, _)| list_contains(FLAG_ATTRIBUTES, name));
+    let element_flag = list_contains(FLAG_ELEMENTS, &element.name)
+        .then_some((&element.name, element.trimmed_text()));
     for (name, value) in attributes
         .map(|(name, value)| (name, value.trim()))
-        .chain(own)
+        .chain(element_flag)
     {
-        if !value.is_empty() && boolean(value).is_none() {
+        if !value.is_empty() && parse_bool(value).is_none() {
             problems.error(format!(
                 "line {}: {name} must be true or false, not {value:?}",
                 element.line
@@ -211,7 +213,7 @@ pub(crate) fn check_flags(element: &XmlElement, problems: &mut ProblemList) {
     }
 }
 
-fn has(list: &str, name: &str) -> bool {
+fn list_contains(list: &str, name: &str) -> bool {
     list.split_whitespace().any(|known| known == name)
 }
 

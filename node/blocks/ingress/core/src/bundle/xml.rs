@@ -11,7 +11,7 @@ use crate::xml_shape::{MAX_DEPTH, XmlShape};
 /// The bytes of an element in this tree, and in a JSON tree that is made from it.
 const ELEMENT_BYTES: u64 = 512;
 /// The content of this element may be XML. Then it is kept as text.
-const LITERAL: &str = "Payload";
+const LITERAL_ELEMENT: &str = "Payload";
 
 /// An element with all that is inside it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,17 +34,17 @@ impl XmlElement {
     /// # Errors
     ///
     /// The text is no XML document, or has a DTD.
-    pub fn of_bundle(text: &str) -> Result<Self, String> {
-        Ok(Self::parse_with(text, Some(LITERAL), &WorkBudget::default())?.0)
+    pub fn parse_bundle_file(text: &str) -> Result<Self, String> {
+        Ok(Self::parse_with(text, Some(LITERAL_ELEMENT), &WorkBudget::default())?.0)
     }
 
-    /// As [`XmlElement::of_bundle`], for a document that is not part of a bundle.
+    /// As [`XmlElement::parse_bundle_file`], for a document that is not part of a bundle.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self::of_message(text, &WorkBudget::default())?.0)
+        Ok(Self::parse_with_budget(text, &WorkBudget::default())?.0)
     }
 
     /// As [`XmlElement::parse`], within a budget. Keep the memory as long as the tree.
-    pub(crate) fn of_message(
+    pub(crate) fn parse_with_budget(
         text: &str,
         budget: &WorkBudget,
     ) -> Result<(Self, [WorkMemory; 2]), String> {
@@ -57,12 +57,15 @@ impl XmlElement {
         budget: &WorkBudget,
     ) -> Result<(Self, [WorkMemory; 2]), String> {
         let text = without_late_prolog(text);
-        let (shape, of_parser) =
-            XmlShape::paid(&text, budget).map_err(|error| error.to_string())?;
-        let paid = budget.spend(4 * NODE_STEPS * shape.nodes);
-        let of_tree =
-            paid.and_then(|()| budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes));
-        let memory = [of_parser, of_tree.map_err(|error| error.to_string())?];
+        let (shape, parser_memory) =
+            XmlShape::measure_and_charge(&text, budget).map_err(|error| error.to_string())?;
+        let charged = budget.spend(4 * NODE_STEPS * shape.nodes);
+        let tree_memory =
+            charged.and_then(|()| budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes));
+        let memory = [
+            parser_memory,
+            tree_memory.map_err(|error| error.to_string())?,
+        ];
         let parser = Parser::with_namespace_aware(false)
             .with_max_depth(MAX_DEPTH)
             .with_forbid_dtd(true);
@@ -73,7 +76,7 @@ impl XmlElement {
             .document_element()
             .ok_or("the document has no element")?;
         Ok((
-            read(&document, root, literal, &mut LineCounter::default()),
+            convert_element(&document, root, literal, &mut LineCounter::default()),
             memory,
         ))
     }
@@ -83,7 +86,7 @@ impl XmlElement {
         self.children.iter().find(|child| child.name == name)
     }
 
-    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {
+    pub(crate) fn children_named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {
         self.children.iter().filter(move |child| child.name == name)
     }
 
@@ -91,45 +94,47 @@ impl XmlElement {
     pub fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes
             .iter()
-            .find(|(known, _)| known == name)
+            .find(|(key, _)| key == name)
             .map(|(_, value)| value.trim())
     }
 
     /// The text without white space around it.
-    pub(crate) fn trimmed(&self) -> &str {
+    pub(crate) fn trimmed_text(&self) -> &str {
         self.text.trim()
     }
 
     /// The text of a child. `None`: there is no such child, or it is empty.
-    pub fn text_of(&self, name: &str) -> Option<&str> {
+    pub fn child_text(&self, name: &str) -> Option<&str> {
         self.child(name)
-            .map(Self::trimmed)
+            .map(Self::trimmed_text)
             .filter(|text| !text.is_empty())
     }
 
     /// The value of a child that is `true` or `false`.
-    pub(crate) fn flag_of(&self, name: &str, default: bool) -> bool {
-        self.text_of(name).and_then(boolean).unwrap_or(default)
+    pub(crate) fn child_flag(&self, name: &str, default: bool) -> bool {
+        self.child_text(name)
+            .and_then(parse_bool)
+            .unwrap_or(default)
     }
 
     /// The value of an attribute that is `true` or `false`.
-    pub(crate) fn flag(&self, name: &str, default: bool) -> bool {
-        self.attribute(name).and_then(boolean).unwrap_or(default)
+    pub(crate) fn attribute_flag(&self, name: &str, default: bool) -> bool {
+        self.attribute(name).and_then(parse_bool).unwrap_or(default)
     }
 
     /// Whether it has neither text nor children.
     pub(crate) fn is_blank(&self) -> bool {
-        self.children.is_empty() && self.trimmed().is_empty()
+        self.children.is_empty() && self.trimmed_text().is_empty()
     }
 
     /// Whether it or an element below it has text.
     pub(crate) fn has_text(&self) -> bool {
-        !self.trimmed().is_empty() || self.children.iter().any(Self::has_text)
+        !self.trimmed_text().is_empty() || self.children.iter().any(Self::has_text)
     }
 }
 
 /// Reads `true`, `false`, `1` or `0`, in any case of letters. `None`: the text is something else.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
+pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match &*text.to_ascii_lowercase() {
         "true" | "1" => Some(true),
         "false" | "0" => Some(false),
@@ -144,7 +149,7 @@ fn without_late_prolog(text: &str) -> String {
     while let Some(comment) = rest.strip_prefix("<!--") {
         rest = comment
             .split_once("-->")
-            .map_or("", |(_, behind)| behind.trim_start());
+            .map_or("", |(_, after)| after.trim_start());
     }
     let begin = text.len() - rest.len();
     if begin == 0 || !rest.starts_with("<?xml ") {
@@ -167,7 +172,7 @@ struct LineCounter {
 }
 
 impl LineCounter {
-    fn line_of(&mut self, document: &Document<'_>, id: NodeId) -> usize {
+    fn line_number(&mut self, document: &Document<'_>, id: NodeId) -> usize {
         let start = document
             .node_range(id)
             .map_or(self.position, |range| range.start);
@@ -182,7 +187,7 @@ impl LineCounter {
     }
 }
 
-fn read(
+fn convert_element(
     document: &Document<'_>,
     id: NodeId,
     literal: Option<&str>,
@@ -191,7 +196,7 @@ fn read(
     let Some(element) = document.element(id) else {
         return XmlElement::default();
     };
-    let mut read_element = XmlElement {
+    let mut parsed = XmlElement {
         name: element.name.prefixed_name().into_owned(),
         attributes: element
             .attributes
@@ -208,27 +213,27 @@ fn read(
             .iter()
             .map(|(prefix, uri)| (prefix.clone().into_owned(), uri.clone().into_owned()))
             .collect(),
-        line: lines.line_of(document, id),
+        line: lines.line_number(document, id),
         ..XmlElement::default()
     };
     let children = document.children(id);
     let is_element = |child: &NodeId| document.element(*child).is_some();
-    if Some(&*read_element.name) == literal && children.iter().any(is_element) {
-        read_element.text = children
+    if Some(&*parsed.name) == literal && children.iter().any(is_element) {
+        parsed.text = children
             .iter()
             .map(|child| document.node_to_xml(*child))
             .collect();
-        return read_element;
+        return parsed;
     }
-    read_element
+    parsed
         .children
         .reserve_exact(children.iter().copied().filter(is_element).count());
     for child in children {
         match document.node_kind(child) {
-            Some(NodeKind::Element(_)) => read_element
+            Some(NodeKind::Element(_)) => parsed
                 .children
-                .push(read(document, child, literal, lines)),
-            Some(NodeKind::Text(text) | NodeKind::CData(text)) => read_element.text.push_str(text),
+                .push(convert_element(document, child, literal, lines)),
+            Some(NodeKind::Text(text) | NodeKind::CData(text)) => parsed.text.push_str(text),
             Some(
                 NodeKind::Document
                 | NodeKind::Comment(_)
@@ -238,7 +243,7 @@ fn read(
             | None => {}
         }
     }
-    read_element
+    parsed
 }
 
 #[cfg(test)]
@@ -250,10 +255,13 @@ mod tests {
         let text = "<!-- licence -->\n<?xml version=\"1.0\"?>\n<A x=\"1\"> a <B>b &amp;&amp; c</B> z<C><![CDATA[<d>]]></C></A>";
         let root = XmlElement::parse(text).unwrap();
         assert_eq!(
-            (&*root.name, root.attribute("x"), root.text_of("B")),
+            (&*root.name, root.attribute("x"), root.child_text("B")),
             ("A", Some("1"), Some("b && c"))
         );
-        assert_eq!((root.text_of("C"), root.trimmed()), (Some("<d>"), "a  z"));
+        assert_eq!(
+            (root.child_text("C"), root.trimmed_text()),
+            (Some("<d>"), "a  z")
+        );
     }
 
     #[test]
@@ -278,7 +286,7 @@ mod tests {
             position: 2,
             breaks: 0,
         };
-        let root = read(
+        let root = convert_element(
             &document,
             document.document_element().unwrap(),
             None,
@@ -290,11 +298,11 @@ mod tests {
 
     #[test]
     fn a_payload_may_be_xml() {
-        let root = XmlElement::of_bundle(
+        let root = XmlElement::parse_bundle_file(
             "<Set><Payload contentType='text/xml'>\n<a b=\"1\">{x}</a></Payload></Set>",
         )
         .unwrap();
-        assert_eq!(root.text_of("Payload"), Some("<a b=\"1\">{x}</a>"));
+        assert_eq!(root.child_text("Payload"), Some("<a b=\"1\">{x}</a>"));
         let soap = "<?xml version=\"1.0\"?><a/>";
         for before in [
             "",
@@ -302,11 +310,11 @@ mod tests {
             "<?xml version='1.0'?>",
             "<!-- a --><?xml version='1.0'?>",
         ] {
-            let root = XmlElement::of_bundle(&format!(
+            let root = XmlElement::parse_bundle_file(&format!(
                 "{before}<Set><Payload><![CDATA[{soap}]]></Payload></Set>"
             ))
             .unwrap();
-            assert_eq!(root.text_of("Payload"), Some(soap), "{before}");
+            assert_eq!(root.child_text("Payload"), Some(soap), "{before}");
         }
     }
 

@@ -11,7 +11,7 @@ use crate::message::{HttpMessage, MessageContent, MessageKind, PathSuffix};
 use crate::variable::FlowValue;
 
 /// The largest value after its encoding, in bytes.
-const LARGEST_VALUE: usize = 1 << 20;
+const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// A [`FlowValue`] as it is sent and stored.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl EncodedCacheValue {
     ///
     /// [`CacheError::TooLarge`] if the result would have more than 1 MiB.
     pub fn encode(value: FlowValue) -> Result<Self, CacheError> {
-        if value.size() > LARGEST_VALUE {
+        if value.size() > MAX_VALUE_BYTES {
             return Err(CacheError::TooLarge);
         }
         let record = match value {
@@ -59,12 +59,12 @@ impl EncodedCacheValue {
             FlowValue::Float(number) => CacheValueRecord::FloatBits(number.to_bits()),
             FlowValue::Boolean(truth) => CacheValueRecord::Boolean(truth),
             FlowValue::Message(message) => {
-                CacheValueRecord::Message(Box::new(CacheMessageRecord::of(*message)))
+                CacheValueRecord::Message(Box::new(CacheMessageRecord::from_message(*message)))
             }
         };
         let encoded = to_raw_value(&record).ok().map(Self);
         encoded
-            .filter(|encoded| encoded.size() <= LARGEST_VALUE)
+            .filter(|encoded| encoded.size() <= MAX_VALUE_BYTES)
             .ok_or(CacheError::TooLarge)
     }
 
@@ -88,7 +88,7 @@ impl EncodedCacheValue {
 }
 
 impl CacheMessageRecord {
-    fn of(message: HttpMessage) -> Self {
+    fn from_message(message: HttpMessage) -> Self {
         let body = message.bytes().map(|bytes| STANDARD.encode(bytes));
         let HttpMessage {
             kind,
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_value_that_its_escapes_make_too_large_is_refused() {
-        let value = FlowValue::Text("\0".repeat(LARGEST_VALUE / 4));
+        let value = FlowValue::Text("\0".repeat(MAX_VALUE_BYTES / 4));
         assert_eq!(
             EncodedCacheValue::encode(value).err(),
             Some(CacheError::TooLarge)

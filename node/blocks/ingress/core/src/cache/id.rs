@@ -44,7 +44,7 @@ impl CacheEntryId {
         // those of its children do.
         let key = key.as_bytes();
         let separators =
-            (0..key.len()).filter(|at| matches!(key[*at..], [b'_', b'_', ..] | [b'_']));
+            (0..key.len()).filter(|index| matches!(key[*index..], [b'_', b'_', ..] | [b'_']));
         let mut start = 0;
         for end in separators.take(MAX_PARENTS).chain([key.len()]) {
             append(&key[start..end]);

@@ -42,7 +42,11 @@ impl CacheLedger {
         budget: u64,
         now: i64,
     ) -> Result<(), CacheError> {
-        while let Some((_, expired)) = self.by_expiry.first().filter(|(at, _)| *at <= now).cloned()
+        while let Some((_, expired)) = self
+            .by_expiry
+            .first()
+            .filter(|(expires_at, _)| *expires_at <= now)
+            .cloned()
         {
             self.release(&expired);
         }

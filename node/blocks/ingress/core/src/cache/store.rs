@@ -16,7 +16,7 @@ pub trait CacheStore: Send + Sync {
     fn look_up(
         &self,
         id: &CacheEntryId,
-        within: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Option<EncodedCacheValue>, CacheError>> + Send;
 
     /// Returns when the entry is on disk.

@@ -1,9 +1,9 @@
 //! One comparison of a condition, in all readings of the request.
 
-use callboard_policy::path_readings::folded;
+use callboard_policy::path_readings::fold_case;
 use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget};
 
-use super::readings::{RequestName, RequestReadings};
+use super::readings::{AmbiguousPart, RequestReadings};
 use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher};
 use crate::extract::java_regex::pay_for_pattern;
 use crate::message::host::host_name;
@@ -80,9 +80,10 @@ impl ValueComparison {
         } else {
             self.operator
         };
-        // After a fault or after the answer, no step guards a server.
-        let guards = !state.facts.is_error && state.facts.sent_at == 0 && !is_order(operator);
-        let mut of_name = None;
+        // After a fault or after the response, no step guards a server.
+        let guards_server =
+            !state.facts.is_error && state.facts.sent_at == 0 && !is_ordering(operator);
+        let mut combined = None;
         for (is_left, operand, value, other) in [
             (true, &self.left, &left, &right),
             (false, &self.right, &right, &left),
@@ -102,21 +103,21 @@ impl ValueComparison {
             if let Some(path) = &state.facts.unclear_path {
                 path.check(text, |text| rule.holds(text) == Ok(true))?;
             }
-            for name in RequestName::ALL
+            for name in AmbiguousPart::ALL
                 .into_iter()
-                .filter(|name| guards && name.is(variable, text, state))
+                .filter(|name| guards_server && name.matches(variable, text, state))
             {
                 let found = rule.readings(name, text, state)?;
-                let known = of_name.unwrap_or(found);
+                let previous = combined.unwrap_or(found);
                 // Each reading counts that changes the result.
-                of_name = Some(if found.has_sent() {
-                    known & found
+                combined = Some(if found.has_sent() {
+                    previous & found
                 } else {
-                    known | found
+                    previous | found
                 });
             }
         }
-        Ok(match of_name {
+        Ok(match combined {
             Some(readings) if is_negated => !readings,
             Some(readings) => readings,
             None => RequestReadings::ALL.when(compare(
@@ -133,23 +134,23 @@ impl ValueComparison {
 impl TextRule<'_> {
     fn readings(
         &self,
-        name: RequestName,
+        name: AmbiguousPart,
         text: &str,
         state: &FlowState,
     ) -> Result<RequestReadings, UndecidedCondition> {
         match name {
-            RequestName::Verb => self.of_verb(text, state),
-            RequestName::Host => Ok(self.of_host(text)?),
-            RequestName::HostCopy => {
-                let as_host = self.of_host(text)?;
+            AmbiguousPart::Verb => self.verb_readings(text, state),
+            AmbiguousPart::Host => Ok(self.host_readings(text)?),
+            AmbiguousPart::HostCopy => {
+                let as_host = self.host_readings(text)?;
                 Ok(RequestReadings::ALL.when(as_host.has_sent())
                     | (as_host & RequestReadings::ANY_PORT))
             }
-            RequestName::Path => {
-                let readings = self.of_path(text, state)?;
+            AmbiguousPart::Path => {
+                let readings = self.path_readings(text, state)?;
                 if let Some(path) = &state.facts.unclear_path {
                     path.check(text, |text| {
-                        self.of_path(text, state) != Ok(RequestReadings::NONE)
+                        self.path_readings(text, state) != Ok(RequestReadings::NONE)
                     })?;
                 }
                 Ok(readings)
@@ -157,13 +158,13 @@ impl TextRule<'_> {
         }
     }
 
-    fn of_verb(
+    fn verb_readings(
         &self,
         verb: &str,
         state: &FlowState,
     ) -> Result<RequestReadings, UndecidedCondition> {
         let as_sent = self.holds(verb)?;
-        // Steps for the answer to GET expect a body. They could put an empty one into a cache.
+        // Steps for the response to GET expect a body. They could put an empty one into a cache.
         let is_like_get =
             verb == "HEAD" && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
         let as_get = as_sent || (is_like_get && self.holds("GET")?);
@@ -185,7 +186,7 @@ impl TextRule<'_> {
         }
     }
 
-    fn of_host(&self, host: &str) -> Result<RequestReadings, OverBudget> {
+    fn host_readings(&self, host: &str) -> Result<RequestReadings, OverBudget> {
         let name = host_name(host);
         // The client chooses the port in its header, so it may have left out the one that the rule
         // names.
@@ -197,7 +198,7 @@ impl TextRule<'_> {
             | RequestReadings::ANY_PORT.when(self.holds_in_any_case(&with_port_of_rule)?))
     }
 
-    fn of_path(&self, text: &str, state: &FlowState) -> Result<RequestReadings, OverBudget> {
+    fn path_readings(&self, text: &str, state: &FlowState) -> Result<RequestReadings, OverBudget> {
         let by_case = |text: &str| -> Result<_, OverBudget> {
             let exact = (!RequestReadings::ANY_CASE).when(self.holds(text)?);
             Ok(exact | RequestReadings::ANY_CASE.when(self.holds_in_any_case(text)?))
@@ -268,12 +269,12 @@ impl TextRule<'_> {
         } else {
             self.other.clone()
         };
-        let small = folded(text);
+        let folded_text = fold_case(text);
         // The classes of a regular expression may ask for capital letters.
-        let keeps_case = self.operator == CompareOperator::JavaRegex && small != text;
+        let keeps_case = self.operator == CompareOperator::JavaRegex && folded_text != text;
         Ok(
             (keeps_case && self.compare_with(text, other.clone(), matcher)?)
-                || self.compare_with(&small, other, matcher)?,
+                || self.compare_with(&folded_text, other, matcher)?,
         )
     }
 
@@ -310,7 +311,7 @@ fn has_pattern(operator: CompareOperator) -> bool {
     )
 }
 
-fn is_order(operator: CompareOperator) -> bool {
+fn is_ordering(operator: CompareOperator) -> bool {
     use CompareOperator as Is;
     matches!(
         operator,
@@ -322,32 +323,32 @@ fn is_order(operator: CompareOperator) -> bool {
 /// expression stay as they are: `[A-Z]` is about the case itself.
 fn folded_pattern(operator: CompareOperator, pattern: &str) -> String {
     if operator != CompareOperator::JavaRegex {
-        return folded(pattern).into_owned();
+        return fold_case(pattern).into_owned();
     }
-    let mut written = "(?i)".to_owned();
+    let mut regex = "(?i)".to_owned();
     let mut depth = 0_usize;
     let mut letters = pattern.chars().peekable();
     while let Some(letter) = letters.next() {
         if letter == '[' && depth == 0 {
-            written.push_str("(?-i:");
+            regex.push_str("(?-i:");
         }
-        written.push(letter);
+        regex.push(letter);
         match letter {
-            '\\' => written.extend(letters.next()),
+            '\\' => regex.extend(letters.next()),
             '[' => {
                 depth += 1;
                 // A bracket at the beginning of a class does not end it.
-                written.extend(letters.next_if_eq(&'^'));
-                written.extend(letters.next_if_eq(&']'));
+                regex.extend(letters.next_if_eq(&'^'));
+                regex.extend(letters.next_if_eq(&']'));
             }
             ']' if depth > 0 => {
                 depth -= 1;
-                written.extend((depth == 0).then_some(')'));
+                regex.extend((depth == 0).then_some(')'));
             }
             _ => {}
         }
     }
-    written
+    regex
 }
 
 fn compare(

@@ -17,7 +17,7 @@ pub enum ConditionToken {
 }
 
 /// The longest ones first.
-const SIGNS: [(&str, ConditionToken); 18] = [
+const SYMBOLS: [(&str, ConditionToken); 18] = [
     ("&&", ConditionToken::And),
     ("||", ConditionToken::Or),
     ("==", ConditionToken::Operator(CompareOperator::Equal)),
@@ -44,7 +44,7 @@ const SIGNS: [(&str, ConditionToken); 18] = [
     (")", ConditionToken::Close),
 ];
 
-fn word(text: &str) -> ConditionToken {
+fn keyword_or_word(text: &str) -> ConditionToken {
     use CompareOperator as Is;
     ConditionToken::Operator(match text.to_ascii_lowercase().as_str() {
         "and" => return ConditionToken::And,
@@ -68,14 +68,14 @@ fn word(text: &str) -> ConditionToken {
 /// # Errors
 ///
 /// A quote does not end, or a character has no meaning.
-pub fn tokens(text: &str) -> Result<Vec<ConditionToken>, String> {
-    let mut found = Vec::new();
+pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, String> {
+    let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
-        if matches!(found.last(), Some(ConditionToken::Operator(_)))
+        if matches!(tokens.last(), Some(ConditionToken::Operator(_)))
             && let Some(text) = unquoted_text(rest)
         {
-            found.push(ConditionToken::Text(text.to_owned()));
+            tokens.push(ConditionToken::Text(text.to_owned()));
             rest = rest[text.len()..].trim_start();
             continue;
         }
@@ -83,17 +83,19 @@ pub fn tokens(text: &str) -> Result<Vec<ConditionToken>, String> {
             '"' | '\'' => {
                 let end = end_of_quote(rest, first).ok_or("a quote does not end")?;
                 let inner = rest[1..end].to_owned();
-                found.push(match first {
+                tokens.push(match first {
                     '"' => ConditionToken::Text(inner),
                     _ => ConditionToken::Word(inner),
                 });
                 end + 1
             }
             first if first.is_ascii_alphabetic() || first == '_' => {
-                let is_inner =
+                let is_word_char =
                     |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-                let end = rest.find(|letter| !is_inner(letter)).unwrap_or(rest.len());
-                found.push(word(&rest[..end]));
+                let end = rest
+                    .find(|letter| !is_word_char(letter))
+                    .unwrap_or(rest.len());
+                tokens.push(keyword_or_word(&rest[..end]));
                 end
             }
             first if first.is_ascii_digit() || first == '-' => {
@@ -102,26 +104,30 @@ pub fn tokens(text: &str) -> Result<Vec<ConditionToken>, String> {
                 let number = rest[..end]
                     .parse()
                     .map_err(|_| format!("{} is no number", &rest[..end]))?;
-                found.push(ConditionToken::Number(number));
+                tokens.push(ConditionToken::Number(number));
                 // Java's suffixes for number types, as in `5L`.
                 end + usize::from(rest[end..].starts_with(['f', 'F', 'd', 'D', 'l', 'L']))
             }
             _ => {
-                let sign = SIGNS.iter().find(|(sign, _)| rest.starts_with(sign));
-                let (sign, token) = sign.ok_or_else(|| format!("'{first}' has no meaning here"))?;
-                found.push(token.clone());
-                sign.len()
+                let symbol = SYMBOLS.iter().find(|(symbol, _)| rest.starts_with(symbol));
+                let (symbol, token) =
+                    symbol.ok_or_else(|| format!("'{first}' has no meaning here"))?;
+                tokens.push(token.clone());
+                symbol.len()
             }
         };
         rest = rest[length..].trim_start();
     }
-    Ok(found)
+    Ok(tokens)
 }
 
 /// A path, a pattern or a content type without quotes, as in `request.path MatchesPath /a/*`.
 fn unquoted_text(text: &str) -> Option<&str> {
-    let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "-_./*+%{}".contains(letter);
-    let end = text.find(|letter| !is_inner(letter)).unwrap_or(text.len());
+    let is_word_char =
+        |letter: char| letter.is_ascii_alphanumeric() || "-_./*+%{}".contains(letter);
+    let end = text
+        .find(|letter| !is_word_char(letter))
+        .unwrap_or(text.len());
     Some(&text[..end]).filter(|text| text.contains(['/', '*']))
 }
 
@@ -130,5 +136,5 @@ fn end_of_quote(text: &str, quote: char) -> Option<usize> {
     text.char_indices()
         .skip(1)
         .find(|(_, letter)| *letter == quote)
-        .map(|(at, _)| at)
+        .map(|(index, _)| index)
 }

@@ -41,7 +41,7 @@ impl ValueMatcher {
             | CompareOperator::GreaterOrEqual
             | CompareOperator::Less
             | CompareOperator::LessOrEqual
-            | CompareOperator::StartsWith => Ok(Self::Glob(plain_parts(pattern))),
+            | CompareOperator::StartsWith => Ok(Self::Glob(split_glob(pattern))),
         }
     }
 
@@ -62,7 +62,7 @@ impl ValueMatcher {
 }
 
 /// The plain texts between the stars. `%*` is a star itself, and `%%` a percent sign.
-fn plain_parts(pattern: &str) -> Vec<String> {
+fn split_glob(pattern: &str) -> Vec<String> {
     let (mut parts, mut part, mut letters) =
         (Vec::new(), String::new(), pattern.chars().peekable());
     while let Some(letter) = letters.next() {
@@ -89,7 +89,7 @@ fn matches_glob(parts: &[String], text: &str) -> bool {
     };
     for part in middle {
         match rest.find(&**part) {
-            Some(at) => rest = &rest[at + part.len()..],
+            Some(index) => rest = &rest[index + part.len()..],
             None => return false,
         }
     }

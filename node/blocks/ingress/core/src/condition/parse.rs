@@ -1,6 +1,6 @@
 //! Reads a condition when a proxy is deployed.
 
-use super::lexer::{ConditionToken, tokens};
+use super::lexer::{ConditionToken, tokenize};
 use super::{ConditionOperand, FlowCondition, ValueComparison};
 use crate::variable::{FlowValue, VariableNames};
 
@@ -44,7 +44,7 @@ pub fn parse(
     precedence: ConditionPrecedence,
     names: &mut VariableNames,
 ) -> Result<ParsedCondition, String> {
-    let tokens = tokens(text)?.into_iter().peekable();
+    let tokens = tokenize(text)?.into_iter().peekable();
     let mut parser = ConditionParser {
         tokens,
         names,

@@ -47,9 +47,9 @@ impl RequestReadings {
         self.0 & 1 != 0
     }
 
-    pub fn has_usual(self) -> bool {
-        let unusual = Self::ANY_PORT | Self::ANY_CASE | Self::ANY_FINAL_SLASH;
-        self & (Self::SENT_VERB | Self::HEAD_AS_GET) & !unusual != Self::NONE
+    pub fn has_standard(self) -> bool {
+        let nonstandard = Self::ANY_PORT | Self::ANY_CASE | Self::ANY_FINAL_SLASH;
+        self & (Self::SENT_VERB | Self::HEAD_AS_GET) & !nonstandard != Self::NONE
     }
 }
 
@@ -79,7 +79,7 @@ impl Not for RequestReadings {
 
 /// A part of the client's request that has several readings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RequestName {
+pub(crate) enum AmbiguousPart {
     Verb,
     Host,
     /// A text that equals the host. A client can make its host equal a claim, so no other reading
@@ -89,22 +89,23 @@ pub(crate) enum RequestName {
     Path,
 }
 
-impl RequestName {
+impl AmbiguousPart {
     pub const ALL: [Self; 4] = [Self::Verb, Self::Host, Self::HostCopy, Self::Path];
 
     /// Whether a variable with this value is this part. Policies copy and cut the parts, so the
     /// variables of policies are known by their text. Such a variable may look like several parts.
-    pub fn is(self, variable: VariableId, value: &str, state: &FlowState) -> bool {
+    pub fn matches(self, variable: VariableId, value: &str, state: &FlowState) -> bool {
         let entry = state.names().entry(variable);
         let part = entry
             .part
             .as_ref()
             .filter(|(message, _)| state.message(*message).is_some())
             .map(|(_, part)| part);
-        let is_of_policy = part.is_none() && entry.context.is_none() && entry.constant.is_none();
+        let is_policy_variable =
+            part.is_none() && entry.context.is_none() && entry.constant.is_none();
         match self {
             Self::Verb => {
-                (is_of_policy || part == Some(&MessagePart::Verb))
+                (is_policy_variable || part == Some(&MessagePart::Verb))
                     && state
                         .message(VariableId::REQUEST)
                         .is_some_and(|request| request.verb == value)
@@ -113,7 +114,9 @@ impl RequestName {
                 matches!(part, Some(MessagePart::Header(name, _)) if name == "host" || name == "x-forwarded-host")
                     || &*entry.name == "client.host"
             }
-            Self::HostCopy => is_of_policy && !value.is_empty() && value == state.facts.client.host,
+            Self::HostCopy => {
+                is_policy_variable && !value.is_empty() && value == state.facts.client.host
+            }
             Self::Path => {
                 matches!(part, Some(MessagePart::Path | MessagePart::Uri))
                     || [
@@ -123,16 +126,16 @@ impl RequestName {
                         "ingress.actor.method",
                     ]
                     .contains(&&*entry.name)
-                    || (is_of_policy && is_of_path(value, &state.facts.path_suffix))
+                    || (is_policy_variable && overlaps_path(value, &state.facts.path_suffix))
             }
         }
     }
 }
 
-fn is_of_path(value: &str, path_suffix: &str) -> bool {
+fn overlaps_path(value: &str, path_suffix: &str) -> bool {
     // A policy may have changed the case.
-    let names = |text: &str| format!("/{}/", text.trim_matches('/').to_ascii_lowercase());
-    let value = names(value.split('?').next().unwrap_or_default());
-    let path = names(path_suffix);
+    let normalize = |text: &str| format!("/{}/", text.trim_matches('/').to_ascii_lowercase());
+    let value = normalize(value.split('?').next().unwrap_or_default());
+    let path = normalize(path_suffix);
     path != "//" && (path.contains(&value) || value.contains(&path))
 }

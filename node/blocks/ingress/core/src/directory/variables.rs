@@ -21,35 +21,38 @@ struct ClientVariables<'a> {
     state: &'a mut FlowState,
     /// Begins with the prefix of the step. The rest is the name of the last variable.
     name: String,
-    prefix: usize,
+    prefix_len: usize,
 }
 
 impl ClientVariables<'_> {
     /// Writes only the long name.
-    fn set_own(&mut self, start: &str, name: &str, value: &str) {
-        self.name.truncate(self.prefix);
-        self.name.push_str(start);
+    fn set_prefixed(&mut self, namespace: &str, name: &str, value: &str) {
+        self.name.truncate(self.prefix_len);
+        self.name.push_str(namespace);
         self.name.push_str(name);
         self.state.set_named(&self.name, value);
     }
 
-    fn set(&mut self, start: &str, pairs: &[(&str, &str)]) {
+    fn set(&mut self, namespace: &str, pairs: &[(&str, &str)]) {
         for (name, value) in pairs {
-            self.set_own(start, name, value);
-            self.state.set_named(&self.name[self.prefix..], *value);
+            self.set_prefixed(namespace, name, value);
+            self.state.set_named(&self.name[self.prefix_len..], *value);
         }
     }
 
-    fn set_attributes(&mut self, start: &str, attributes: &EntityAttributes) {
-        for one in &attributes.0 {
-            self.set(start, &[(one.name.as_str(), one.value.as_str())]);
+    fn set_attributes(&mut self, namespace: &str, attributes: &EntityAttributes) {
+        for attribute in &attributes.0 {
+            self.set(
+                namespace,
+                &[(attribute.name.as_str(), attribute.value.as_str())],
+            );
         }
     }
 
-    fn set_times(&mut self, start: &str, created: i64, modified: i64) {
+    fn set_times(&mut self, namespace: &str, created: i64, modified: i64) {
         let (created, modified) = (created.to_string(), modified.to_string());
         self.set(
-            start,
+            namespace,
             &[
                 ("created_at", created.as_str()),
                 ("last_modified_at", modified.as_str()),
@@ -59,7 +62,7 @@ impl ClientVariables<'_> {
 }
 
 /// A list as the vendor prints it.
-fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
+fn format_list<'a>(names: impl Iterator<Item = &'a str>) -> String {
     format!("[{}]", names.collect::<Vec<_>>().join(", "))
 }
 
@@ -108,28 +111,28 @@ impl KnownClient<'_> {
         let name = format!("verifyapikey.{step}.");
         let mut out = ClientVariables {
             state,
-            prefix: name.len(),
+            prefix_len: name.len(),
             name,
         };
-        out.set_own("", "DisplayName", step);
+        out.set_prefixed("", "DisplayName", step);
         // Developers may choose attributes. So these come first, and cannot pose as a fact of the
         // product.
-        for one in app
+        for attribute in app
             .attributes
             .0
             .iter()
-            .filter(|one| !one.name.starts_with("apiproduct."))
+            .filter(|attribute| !attribute.name.starts_with("apiproduct."))
         {
-            out.set_own("", &one.name, &one.value);
+            out.set_prefixed("", &attribute.name, &attribute.value);
         }
         out.set_attributes("app.", &app.attributes);
         out.set_attributes("developer.", &developer.attributes);
         out.set("", &[("client_id", self.id)]);
-        out.set_own("", "client_secret", self.secret().unwrap_or_default());
-        out.set_own("", "redirection_uris", &app.callback_url);
-        let products = list(self.products().map(|product| product.name.as_str()));
-        let scopes = list(app.scopes.iter().map(String::as_str));
-        let of_app = [
+        out.set_prefixed("", "client_secret", self.secret().unwrap_or_default());
+        out.set_prefixed("", "redirection_uris", &app.callback_url);
+        let products = format_list(self.products().map(|product| product.name.as_str()));
+        let scopes = format_list(app.scopes.iter().map(String::as_str));
+        let app_fields = [
             ("name", app.name.as_str()),
             ("id", app.app_id.as_str()),
             (
@@ -146,11 +149,11 @@ impl KnownClient<'_> {
             ("appType", "Developer"),
             ("appParentId", developer.developer_id.as_str()),
         ];
-        out.set("app.", &of_app);
+        out.set("app.", &app_fields);
         out.set_times("app.", app.created_at, app.last_modified_at);
-        let apps = list(
+        let apps = format_list(
             self.directory
-                .apps_of(developer)
+                .apps_for(developer)
                 .into_iter()
                 .map(|app| app.name.as_str()),
         );
@@ -160,7 +163,7 @@ impl KnownClient<'_> {
             "inactive"
         };
         out.set("app.", &[("appParentStatus", status)]);
-        let of_developer = [
+        let developer_fields = [
             ("id", developer_id.as_str()),
             ("email", developer.email.as_str()),
             ("userName", developer.user_name.as_str()),
@@ -171,19 +174,19 @@ impl KnownClient<'_> {
             ("app.name", app.name.as_str()),
             ("app.id", app.app_id.as_str()),
         ];
-        out.set("developer.", &of_developer);
+        out.set("developer.", &developer_fields);
         out.set_times(
             "developer.",
             developer.created_at,
             developer.last_modified_at,
         );
         if let Some(grant) = grant {
-            set_product(grant, &app.app_id, &mut out);
+            set_product_variables(grant, &app.app_id, &mut out);
         }
     }
 }
 
-fn set_product(grant: &ProductGrant<'_>, app_id: &str, out: &mut ClientVariables<'_>) {
+fn set_product_variables(grant: &ProductGrant<'_>, app_id: &str, out: &mut ClientVariables<'_>) {
     let product = grant.product;
     out.state.set_named(PRODUCT, product.name.as_str());
     out.set_attributes("apiproduct.", &product.attributes);
@@ -194,7 +197,7 @@ fn set_product(grant: &ProductGrant<'_>, app_id: &str, out: &mut ClientVariables
         &product.quota_time_unit,
     ];
     let mut counter = format!("{app_id} {}", product.name);
-    if let Some((at, group)) = grant.group {
+    if let Some((index, group)) = grant.group {
         out.set_attributes("apiproduct.operation.attributes.", &group.attributes);
         let methods = grant
             .operation
@@ -213,7 +216,7 @@ fn set_product(grant: &ProductGrant<'_>, app_id: &str, out: &mut ClientVariables
                 &group.quota.interval,
                 &group.quota.time_unit,
             ];
-            counter = format!("{counter} {at}");
+            counter = format!("{counter} {index}");
         }
     }
     for (name, value) in ["limit", "interval", "timeunit"].into_iter().zip(quota) {
@@ -222,5 +225,5 @@ fn set_product(grant: &ProductGrant<'_>, app_id: &str, out: &mut ClientVariables
             out.set("apiproduct.developer.quota.", &[(name, value.as_str())]);
         }
     }
-    out.set_own("apiproduct.developer.quota.", "counter", &counter);
+    out.set_prefixed("apiproduct.developer.quota.", "counter", &counter);
 }

@@ -14,13 +14,13 @@ pub enum DocumentError {
 }
 
 impl DocumentError {
-    pub(crate) fn invalid(why: impl ToString) -> Self {
-        Self::Invalid(why.to_string())
+    pub(crate) fn invalid(reason: impl ToString) -> Self {
+        Self::Invalid(reason.to_string())
     }
 }
 
 impl From<String> for DocumentError {
-    fn from(why: String) -> Self {
-        Self::Invalid(why)
+    fn from(reason: String) -> Self {
+        Self::Invalid(reason)
     }
 }

@@ -16,32 +16,35 @@ pub fn evaluate(request: &[&str]) -> Vec<String> {
     };
     let evaluation =
         serde_json::from_str::<IsolatedEvaluation>(evaluation).map_err(DocumentError::invalid);
-    match evaluation.and_then(|evaluation| results_of(evaluation, input)) {
+    match evaluation.and_then(|evaluation| run_evaluation(evaluation, input)) {
         Ok(results) => std::iter::once(FOUND.to_owned()).chain(results).collect(),
-        Err(DocumentError::Invalid(why)) => vec![INVALID.to_owned(), why],
+        Err(DocumentError::Invalid(reason)) => vec![INVALID.to_owned(), reason],
         Err(DocumentError::OverBudget(_)) => vec![OVER_BUDGET.to_owned()],
     }
 }
 
-fn results_of(evaluation: IsolatedEvaluation, input: &str) -> Result<Vec<String>, DocumentError> {
+fn run_evaluation(
+    evaluation: IsolatedEvaluation,
+    input: &str,
+) -> Result<Vec<String>, DocumentError> {
     let budget = WorkBudget::default();
     let results = match evaluation {
         IsolatedEvaluation::Xslt { sheet, parameters } => {
-            vec![xslt::transform_here(&sheet, input, parameters)?]
+            vec![xslt::transform_in_process(&sheet, input, parameters)?]
         }
         IsolatedEvaluation::XPath {
             expression,
             namespaces,
             wanted,
         } => XmlQuery::parse(&expression, &namespaces)?
-            .find_here(&xml::parse(input, &budget)?, wanted)?,
+            .find_in_process(&xml::parse(input, &budget)?, wanted)?,
         IsolatedEvaluation::JsonPath { path, wanted } => {
             let document = serde_json::from_str(input).map_err(DocumentError::invalid)?;
-            JsonQuery::parse(&path)?.find_here(&document, wanted, &budget)?
+            JsonQuery::parse(&path)?.find_in_process(&document, wanted, &budget)?
         }
         IsolatedEvaluation::Search { pattern } => Vec::from_iter(
             JavaRegex::cached(&pattern)?
-                .is_match_here(input)?
+                .is_match_in_process(input)?
                 .then(String::new),
         ),
         IsolatedEvaluation::Replace {
@@ -49,7 +52,7 @@ fn results_of(evaluation: IsolatedEvaluation, input: &str) -> Result<Vec<String>
             count,
             with,
         } => {
-            vec![JavaRegex::cached(&pattern)?.replace_here(input, count, &with)?]
+            vec![JavaRegex::cached(&pattern)?.replace_in_process(input, count, &with)?]
         }
     };
     Ok(limited::collect(results, &budget)?)

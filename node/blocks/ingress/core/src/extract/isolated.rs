@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::DocumentError;
 
-/// The first text of an answer says what follows: the results, the text of an error, or nothing.
+/// The first text of a response says what follows: the results, the text of an error, or nothing.
 pub(super) const FOUND: &str = "found";
 pub(super) const INVALID: &str = "invalid";
 pub(super) const OVER_BUDGET: &str = "over budget";
@@ -67,10 +67,10 @@ impl IsolatedEvaluation {
     /// `FlowState::checkpoint`.
     pub fn run(&self, input: &str, budget: &WorkBudget) -> Result<Vec<String>, DocumentError> {
         let evaluation = serde_json::to_string(self).map_err(DocumentError::invalid)?;
-        let mut answer = budget.isolate(&[&evaluation, input])?.into_iter();
-        match answer.next().as_deref() {
-            Some(FOUND) => Ok(answer.collect()),
-            Some(INVALID) => Err(DocumentError::Invalid(answer.collect())),
+        let mut response = budget.isolate(&[&evaluation, input])?.into_iter();
+        match response.next().as_deref() {
+            Some(FOUND) => Ok(response.collect()),
+            Some(INVALID) => Err(DocumentError::Invalid(response.collect())),
             Some(_) | None => Err(budget.fail(OverBudget::Steps).into()),
         }
     }

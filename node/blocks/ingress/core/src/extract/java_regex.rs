@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 use super::isolated::IsolatedEvaluation;
 
 /// The largest compiled expression, in bytes. A request may wait while it is compiled.
-const REGEX_BYTES: usize = 1 << 20;
+const MAX_REGEX_BYTES: usize = 1 << 20;
 /// How often one search may backtrack.
-const MAX_STEPS: usize = 10_000;
+const MAX_BACKTRACKS: usize = 10_000;
 /// The longest text for backtracking, in bytes. One step may read the whole text.
-const LONGEST_TEXT: usize = 4 << 10;
+const MAX_TEXT_BYTES: usize = 4 << 10;
 /// The most instructions of an expression that backtracks.
 const MAX_INSTRUCTIONS: usize = 10_000;
 /// How many expressions that requests have chosen are kept. Each can hold some MiB.
@@ -26,12 +26,12 @@ const MAX_CACHED: usize = 16;
 const BYTE_STEPS: usize = 16;
 /// A longer text is searched in a child process. A message that stays on a worker is shorter, also
 /// after decoding.
-const SMALL_SEARCH: usize = 4 * INLINE_BYTES;
+const MAX_IN_PROCESS_SEARCH: usize = 4 * INLINE_BYTES;
 /// An expression with a higher [`expanded_length`] is costly: a search may try each part of it for
 /// each byte.
-const SMALL_EXPRESSION: usize = 128;
+const MAX_CHEAP_EXPRESSION: usize = 128;
 /// A replacement whose worst case reads and writes more bytes runs in a child process.
-const SMALL_REPLACEMENT: usize = 1 << 20;
+const MAX_IN_PROCESS_REPLACEMENT: usize = 1 << 20;
 /// The steps of a budget to compile an expression that a request has chosen.
 const COMPILE_STEPS: u64 = 1 << 22;
 
@@ -48,15 +48,15 @@ impl JavaRegex {
     /// The text is no regular expression, or a very large one.
     pub fn new(pattern: &str) -> Result<Self, String> {
         if let Ok(linear) = regex::RegexBuilder::new(pattern)
-            .size_limit(REGEX_BYTES)
+            .size_limit(MAX_REGEX_BYTES)
             .build()
         {
             return Ok(Self::Linear(linear));
         }
         let mut builder = fancy_regex::RegexBuilder::new(pattern);
         builder
-            .backtrack_limit(MAX_STEPS)
-            .delegate_size_limit(REGEX_BYTES)
+            .backtrack_limit(MAX_BACKTRACKS)
+            .delegate_size_limit(MAX_REGEX_BYTES)
             .max_prog_size(MAX_INSTRUCTIONS);
         builder
             .build()
@@ -66,22 +66,22 @@ impl JavaRegex {
 
     /// As [`JavaRegex::new`]. Requests reuse a few patterns, so the compiled ones are kept.
     pub fn cached(pattern: &str) -> Result<Self, String> {
-        static KNOWN: Mutex<BTreeMap<String, JavaRegex>> = Mutex::new(BTreeMap::new());
-        if let Some(known) = KNOWN.lock().get(pattern) {
-            return Ok(known.clone());
+        static CACHE: Mutex<BTreeMap<String, JavaRegex>> = Mutex::new(BTreeMap::new());
+        if let Some(cached) = CACHE.lock().get(pattern) {
+            return Ok(cached.clone());
         }
-        let made = Self::new(pattern)?;
-        let mut known = KNOWN.lock();
-        if known.len() >= MAX_CACHED {
-            known.clear();
+        let regex = Self::new(pattern)?;
+        let mut cached = CACHE.lock();
+        if cached.len() >= MAX_CACHED {
+            cached.clear();
         }
-        known.insert(pattern.to_owned(), made.clone());
-        Ok(made)
+        cached.insert(pattern.to_owned(), regex.clone());
+        Ok(regex)
     }
 
     /// Whether a search can take long even in a short text.
     pub fn is_costly(&self) -> bool {
-        self.backtracks() || expanded_length(&self.pattern()) > SMALL_EXPRESSION
+        self.backtracks() || expanded_length(&self.pattern()) > MAX_CHEAP_EXPRESSION
     }
 
     fn backtracks(&self) -> bool {
@@ -90,7 +90,7 @@ impl JavaRegex {
 
     /// Whether a part of the text matches. The caller must not take an error for "no match".
     pub fn is_match(&self, text: &str, budget: &WorkBudget) -> Result<bool, OverBudget> {
-        if text.len() > SMALL_SEARCH && !self.backtracks() {
+        if text.len() > MAX_IN_PROCESS_SEARCH && !self.backtracks() {
             let found = IsolatedEvaluation::Search {
                 pattern: self.pattern(),
             }
@@ -100,53 +100,54 @@ impl JavaRegex {
                 .map_err(|_| budget.fail(OverBudget::Steps));
         }
         budget.spend((BYTE_STEPS * (1 + text.len() + self.extra_work(text))) as u64)?;
-        self.is_match_here(text).map_err(|error| budget.fail(error))
+        self.is_match_in_process(text)
+            .map_err(|error| budget.fail(error))
     }
 
-    pub(super) fn is_match_here(&self, text: &str) -> Result<bool, OverBudget> {
+    pub(super) fn is_match_in_process(&self, text: &str) -> Result<bool, OverBudget> {
         match self {
             Self::Linear(regex) => Ok(regex.is_match(text)),
-            Self::Backtracking(regex) => {
-                regex.is_match(short(text)?).map_err(|_| OverBudget::Steps)
-            }
+            Self::Backtracking(regex) => regex
+                .is_match(check_backtracking_length(text)?)
+                .map_err(|_| OverBudget::Steps),
         }
     }
 
-    /// Replaces the first `count` matches, or all if it is 0. `with` names groups as `${1}`.
+    /// Replaces the first `count` matches, or all if it is 0. `replacement` names groups as `${1}`.
     pub fn replace(
         &self,
         text: &str,
         count: usize,
-        with: &str,
+        replacement: &str,
         budget: &WorkBudget,
     ) -> Result<String, OverBudget> {
         // Each position can have a match, whose search reads the rest of the text.
-        let worst = (text.len() + 1).saturating_mul(text.len() + with.len());
-        if worst > SMALL_REPLACEMENT || self.backtracks() {
+        let worst_case_bytes = (text.len() + 1).saturating_mul(text.len() + replacement.len());
+        if worst_case_bytes > MAX_IN_PROCESS_REPLACEMENT || self.backtracks() {
             let evaluation = IsolatedEvaluation::Replace {
                 pattern: self.pattern(),
                 count,
-                with: with.to_owned(),
+                with: replacement.to_owned(),
             };
             return evaluation
                 .run(text, budget)
                 .map(String::from_iter)
                 .map_err(|_| budget.fail(OverBudget::Steps));
         }
-        budget.spend(worst as u64)?;
-        self.replace_here(text, count, with)
+        budget.spend(worst_case_bytes as u64)?;
+        self.replace_in_process(text, count, replacement)
     }
 
-    pub(super) fn replace_here(
+    pub(super) fn replace_in_process(
         &self,
         text: &str,
         count: usize,
-        with: &str,
+        replacement: &str,
     ) -> Result<String, OverBudget> {
         let replaced = match self {
-            Self::Linear(regex) => regex.replacen(text, count, with),
+            Self::Linear(regex) => regex.replacen(text, count, replacement),
             Self::Backtracking(regex) => regex
-                .try_replacen(short(text)?, count, with)
+                .try_replacen(check_backtracking_length(text)?, count, replacement)
                 .map_err(|_| OverBudget::Steps)?,
         };
         Ok(replaced.into_owned())
@@ -163,12 +164,12 @@ impl JavaRegex {
     fn extra_work(&self, text: &str) -> usize {
         match self {
             Self::Linear(_) => 0,
-            Self::Backtracking(_) => 2 * MAX_STEPS + text.len().min(LONGEST_TEXT).pow(2) / 2,
+            Self::Backtracking(_) => 2 * MAX_BACKTRACKS + text.len().min(MAX_TEXT_BYTES).pow(2) / 2,
         }
     }
 
     /// The number of its capturing groups.
-    pub fn groups(&self) -> usize {
+    pub fn group_count(&self) -> usize {
         match self {
             Self::Linear(regex) => regex.captures_len() - 1,
             Self::Backtracking(regex) => regex.captures_len() - 1,
@@ -178,9 +179,9 @@ impl JavaRegex {
 
 /// Pays for an expression that a request has chosen, before it is compiled.
 pub fn pay_for_pattern(pattern: &str, budget: &WorkBudget) -> Result<(), OverBudget> {
-    budget.at_most(
+    budget.check_limit(
         pattern.len() as u64,
-        LONGEST_TEXT as u64,
+        MAX_TEXT_BYTES as u64,
         "bytes in an expression",
     )?;
     budget.spend(COMPILE_STEPS)
@@ -203,10 +204,10 @@ fn expanded_length(pattern: &str) -> usize {
     })
 }
 
-fn short(text: &str) -> Result<&str, OverBudget> {
-    OverBudget::at_most(
+fn check_backtracking_length(text: &str) -> Result<&str, OverBudget> {
+    OverBudget::check_limit(
         text.len() as u64,
-        LONGEST_TEXT as u64,
+        MAX_TEXT_BYTES as u64,
         "bytes for a pattern that backtracks",
     )
     .map(|()| text)
@@ -222,7 +223,7 @@ mod tests {
         let regex = |pattern: &str| JavaRegex::new(pattern).unwrap();
         let is_public = |path: &str| regex("^/(?!admin).*$").is_match(path, &budget()).ok();
         assert_eq!(
-            ["/shop", "/admin", &"/".repeat(LONGEST_TEXT + 1)].map(is_public),
+            ["/shop", "/admin", &"/".repeat(MAX_TEXT_BYTES + 1)].map(is_public),
             [Some(true), Some(false), None]
         );
         assert_eq!(
@@ -237,7 +238,7 @@ mod tests {
     #[test]
     fn a_long_text_gives_the_same_results_as_a_short_one() {
         let regex = JavaRegex::new("(?i)B$").unwrap();
-        for length in [1, SMALL_SEARCH] {
+        for length in [1, MAX_IN_PROCESS_SEARCH] {
             let text = |end: &str| "a".repeat(length) + end;
             assert_eq!(
                 ["b", "c"].map(|end| regex.is_match(&text(end), &budget())),

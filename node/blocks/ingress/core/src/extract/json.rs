@@ -9,7 +9,7 @@ use super::isolated::{IsolatedEvaluation, JsonResult};
 use super::limited::{self, LimitedText};
 
 /// In bytes. A request may choose a part of the path.
-const LONGEST_PATH: usize = 4 << 10;
+const MAX_PATH_BYTES: usize = 4 << 10;
 /// Of brackets and parentheses. The time of the path's parser is exponential in it.
 const MAX_NESTING: usize = 7;
 
@@ -47,7 +47,7 @@ pub struct JsonQuery {
     /// It can find one value at most.
     is_definite: bool,
     /// The path ends with `length()`: the result is the number of items, members or characters.
-    counts: bool,
+    returns_length: bool,
     object_filter: Option<Box<ObjectFilter>>,
 }
 
@@ -65,7 +65,7 @@ struct ObjectFilter {
 
 impl ObjectFilter {
     /// `path`: in the spelling of the standard. `None`: it has no filter for a single value.
-    fn of(path: &str) -> Option<Self> {
+    fn from_path(path: &str) -> Option<Self> {
         let (before, rest) = path.split_at(path.find("[?")?);
         // In the list, `$` would mean something else.
         if !is_single(before) || rest.contains("$.") || rest.contains("$[") {
@@ -84,7 +84,7 @@ impl ObjectFilter {
     }
 
     /// The list with the object. `None`: the value is no object, or the path finds nothing in it.
-    fn list_in(&self, document: &Value) -> Option<Value> {
+    fn wrap_object(&self, document: &Value) -> Option<Value> {
         let object = self
             .object
             .query(document)
@@ -102,17 +102,17 @@ impl JsonQuery {
     /// The text is no JSONPath.
     pub fn parse(text: &str) -> Result<Self, String> {
         let written = text.to_owned();
-        let (text, counts) = match text.trim().strip_suffix(".length()") {
+        let (text, returns_length) = match text.trim().strip_suffix(".length()") {
             Some(counted) => (counted, true),
             None => (text.trim(), false),
         };
         if text.ends_with("()") {
             return Err(format!("{text}: the only function is length()"));
         }
-        let path = standard(text);
-        if path.len() > LONGEST_PATH || nesting(&path) > MAX_NESTING {
+        let path = to_standard_syntax(text);
+        if path.len() > MAX_PATH_BYTES || nesting(&path) > MAX_NESTING {
             return Err(format!(
-                "{text:.40}: a path has at most {LONGEST_PATH} bytes and {MAX_NESTING} levels of \
+                "{text:.40}: a path has at most {MAX_PATH_BYTES} bytes and {MAX_NESTING} levels of \
                  brackets"
             ));
         }
@@ -126,20 +126,20 @@ impl JsonQuery {
             is_costly: is_isolated || path.contains(".."),
             is_isolated,
             is_definite,
-            counts,
-            object_filter: ObjectFilter::of(&path).map(Box::new),
+            returns_length,
+            object_filter: ObjectFilter::from_path(&path).map(Box::new),
         })
     }
 
     /// The one result. `None`: the path finds nothing or null, or is over the budget.
-    pub fn text_in(&self, document: &JsonDocument<'_>, wanted: JsonResult) -> Option<String> {
-        self.find(document, wanted).ok()?.pop()
+    pub fn find_text(&self, document: &JsonDocument<'_>, form: JsonResult) -> Option<String> {
+        self.find(document, form).ok()?.pop()
     }
 
     pub fn find(
         &self,
         document: &JsonDocument<'_>,
-        wanted: JsonResult,
+        form: JsonResult,
     ) -> Result<Vec<String>, DocumentError> {
         let JsonDocument {
             root, text, budget, ..
@@ -147,7 +147,7 @@ impl JsonQuery {
         if self.is_isolated {
             return IsolatedEvaluation::JsonPath {
                 path: self.text.clone(),
-                wanted,
+                wanted: form,
             }
             .run(text, budget);
         }
@@ -156,44 +156,52 @@ impl JsonQuery {
         } else {
             4 * text.len() as u64
         })?;
-        Ok(self.find_here(root, wanted, budget)?)
+        Ok(self.find_in_process(root, form, budget)?)
     }
 
-    pub(super) fn find_here(
+    pub(super) fn find_in_process(
         &self,
         root: &Value,
-        wanted: JsonResult,
+        form: JsonResult,
         budget: &WorkBudget,
     ) -> Result<Vec<String>, OverBudget> {
         // `..` returns a nested value once for each level above it, so the result can be very
         // large.
-        self.with_found(root, |all, is_definite| match wanted {
-            JsonResult::Each => limited::collect(all.iter().copied().filter_map(text_of), budget),
-            JsonResult::All if !is_definite && !self.counts && !all.is_empty() => {
-                Ok(vec![LimitedText::of_json(&all, budget)?])
+        self.with_matches(root, |values, is_definite| match form {
+            JsonResult::Each => {
+                limited::collect(values.iter().copied().filter_map(value_text), budget)
             }
-            JsonResult::All | JsonResult::First => limited::collect(self.first_of(all), budget),
+            JsonResult::All if !is_definite && !self.returns_length && !values.is_empty() => {
+                Ok(vec![LimitedText::serialize_json(&values, budget)?])
+            }
+            JsonResult::All | JsonResult::First => {
+                limited::collect(self.first_result(values), budget)
+            }
         })
     }
 
-    fn first_of(&self, all: &[&Value]) -> Option<String> {
-        let read = if self.counts { length_of } else { text_of };
-        all.first().copied().and_then(read)
+    fn first_result(&self, values: &[&Value]) -> Option<String> {
+        let read = if self.returns_length {
+            value_length
+        } else {
+            value_text
+        };
+        values.first().copied().and_then(read)
     }
 
     /// `read` gets the values that the path finds, and whether it can find one at most.
-    fn with_found<T>(&self, document: &Value, read: impl FnOnce(&[&Value], bool) -> T) -> T {
+    fn with_matches<T>(&self, document: &Value, read: impl FnOnce(&[&Value], bool) -> T) -> T {
         if let Some(filter) = &self.object_filter
-            && let Some(list) = filter.list_in(document)
+            && let Some(list) = filter.wrap_object(document)
         {
-            let all = filter.rest.query(&list).all();
-            return read(&all, filter.is_definite);
+            let values = filter.rest.query(&list).all();
+            return read(&values, filter.is_definite);
         }
         read(&self.path.query(document).all(), self.is_definite)
     }
 }
 
-fn length_of(value: &Value) -> Option<String> {
+fn value_length(value: &Value) -> Option<String> {
     let length = match value {
         Value::String(text) => text.chars().count(),
         Value::Array(items) => items.len(),
@@ -204,7 +212,7 @@ fn length_of(value: &Value) -> Option<String> {
 }
 
 /// A scalar as it is; an object or a list as JSON. `None`: null.
-fn text_of(value: &Value) -> Option<String> {
+fn value_text(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
@@ -250,29 +258,29 @@ fn nesting(path: &str) -> usize {
 }
 
 /// The path as the standard (RFC 9535) spells it.
-fn standard(text: &str) -> String {
+fn to_standard_syntax(text: &str) -> String {
     let rest = text.strip_prefix('$').unwrap_or(text);
     let mut path = "$".to_owned();
-    let mut left = rest;
-    while let Some(letter) = left.chars().next() {
+    let mut remaining = rest;
+    while let Some(letter) = remaining.chars().next() {
         if letter == '[' {
-            let end = end_of_bracket(left);
-            path.push_str(&left[..end]);
-            left = &left[end..];
+            let end = end_of_bracket(remaining);
+            path.push_str(&remaining[..end]);
+            remaining = &remaining[end..];
             continue;
         }
-        let dots = left.len() - left.trim_start_matches('.').len();
-        left = &left[dots..];
+        let dots = remaining.len() - remaining.trim_start_matches('.').len();
+        remaining = &remaining[dots..];
         if dots > 1 {
             path.push_str("..");
         }
-        let end = left.find(['.', '[']).unwrap_or(left.len());
-        let (name, behind) = left.split_at(end);
-        left = behind;
+        let end = remaining.find(['.', '[']).unwrap_or(remaining.len());
+        let (name, after) = remaining.split_at(end);
+        remaining = after;
         match name {
             "" => {}
             "*" => path.push_str(if dots > 1 { "*" } else { ".*" }),
-            name if is_plain(name) => {
+            name if is_identifier(name) => {
                 path.push_str(&format!("{}{name}", if dots > 1 { "" } else { "." }))
             }
             name => path.push_str(&format!(
@@ -287,21 +295,22 @@ fn standard(text: &str) -> String {
     path
 }
 
-fn is_plain(name: &str) -> bool {
-    let begins = |letter: char| letter.is_ascii_alphabetic() || letter == '_' || !letter.is_ascii();
-    name.starts_with(begins)
+fn is_identifier(name: &str) -> bool {
+    let is_start_char =
+        |letter: char| letter.is_ascii_alphabetic() || letter == '_' || !letter.is_ascii();
+    name.starts_with(is_start_char)
         && name
             .chars()
-            .all(|letter| begins(letter) || letter.is_ascii_digit())
+            .all(|letter| is_start_char(letter) || letter.is_ascii_digit())
 }
 
 /// The position after the closing bracket. The text begins with the opening one.
 fn end_of_bracket(text: &str) -> usize {
     let mut depth = 0_usize;
-    for (at, letter) in unquoted(text) {
+    for (index, letter) in unquoted(text) {
         match letter {
             '[' => depth += 1,
-            ']' if depth <= 1 => return at + 1,
+            ']' if depth <= 1 => return index + 1,
             ']' => depth -= 1,
             _ => {}
         }
@@ -320,7 +329,7 @@ mod tests {
         let document = JsonDocument::parse(&text, &crate::testing::work::budget()).unwrap();
         JsonQuery::parse(path)
             .unwrap()
-            .text_in(&document, JsonResult::All)
+            .find_text(&document, JsonResult::All)
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::io;
 use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget, WorkMemory};
 
 /// In bytes. It is a little more than the highest limit that a bundle can set for bodies.
-const LARGEST: u64 = 32 << 20;
+const MAX_RESULT_BYTES: u64 = 32 << 20;
 
 /// Pays for a result while it grows.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl<'a> ResultMeter<'a> {
     }
 
     pub fn check_size(bytes: u64, budget: &WorkBudget) -> Result<(), OverBudget> {
-        budget.at_most(bytes, LARGEST, "bytes in a result")
+        budget.check_limit(bytes, MAX_RESULT_BYTES, "bytes in a result")
     }
 
     pub fn add(&mut self, bytes: usize) -> Result<(), OverBudget> {
@@ -71,7 +71,7 @@ impl<'a> LimitedText<'a> {
         }
     }
 
-    pub fn of_json(
+    pub fn serialize_json(
         value: &impl serde::Serialize,
         budget: &'a WorkBudget,
     ) -> Result<String, OverBudget> {
@@ -81,9 +81,9 @@ impl<'a> LimitedText<'a> {
         budget.check().map(|()| text.into_text())
     }
 
-    pub fn push(&mut self, more: impl AsRef<[u8]>) -> Result<(), OverBudget> {
-        self.meter.add(more.as_ref().len())?;
-        self.text.extend_from_slice(more.as_ref());
+    pub fn push(&mut self, chunk: impl AsRef<[u8]>) -> Result<(), OverBudget> {
+        self.meter.add(chunk.as_ref().len())?;
+        self.text.extend_from_slice(chunk.as_ref());
         Ok(())
     }
 
@@ -94,9 +94,9 @@ impl<'a> LimitedText<'a> {
 }
 
 impl io::Write for LimitedText<'_> {
-    fn write(&mut self, more: &[u8]) -> io::Result<usize> {
-        self.push(more)
-            .map(|()| more.len())
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        self.push(chunk)
+            .map(|()| chunk.len())
             .map_err(io::Error::other)
     }
 

@@ -49,11 +49,11 @@ impl TextPattern {
         let shape = if is_path {
             let segments = text.split('/').map(|segment| match segment {
                 "**" => Ok(PathSegment::Many),
-                segment => parts_of(segment, &mut variable).map(PathSegment::One),
+                segment => parse_parts(segment, &mut variable).map(PathSegment::One),
             });
             PatternShape::Path(segments.collect::<Result<_, _>>()?)
         } else {
-            PatternShape::Text(parts_of(text, &mut variable)?)
+            PatternShape::Text(parse_parts(text, &mut variable)?)
         };
         Ok(Self {
             shape,
@@ -87,15 +87,15 @@ impl TextPattern {
     /// The variables, if the whole text matches.
     pub fn captures(&self, text: &str) -> Option<Captures> {
         match &self.shape {
-            PatternShape::Text(parts) => self.captures_of(parts, text, 0),
+            PatternShape::Text(parts) => self.match_parts(parts, text, 0),
             PatternShape::Path(segments) => {
                 // An empty path is treated as `/`.
-                let given: Vec<&str> = if text.is_empty() {
+                let path_segments: Vec<&str> = if text.is_empty() {
                     vec!["", ""]
                 } else {
                     text.split('/').collect()
                 };
-                self.captures_of_path(segments, &given)
+                self.match_path(segments, &path_segments)
             }
         }
     }
@@ -118,107 +118,108 @@ impl TextPattern {
 
     /// Compares the segments from left to right. After a mismatch, the last `**` takes one more
     /// segment.
-    fn captures_of_path(&self, segments: &[PathSegment], given: &[&str]) -> Option<Captures> {
-        let (mut at, mut next, mut found) = (0, 0, Captures::new());
+    fn match_path(&self, segments: &[PathSegment], path_segments: &[&str]) -> Option<Captures> {
+        let (mut pattern_index, mut path_index, mut found) = (0, 0, Captures::new());
         // Where to go on after a mismatch: positions in pattern and path, and how many variables to
         // keep.
         let mut retry: Option<(usize, usize, usize)> = None;
-        while next < given.len() || at < segments.len() {
-            let taken = match segments.get(at) {
-                Some(PathSegment::Many) if next < given.len() => {
-                    retry = Some((at + 1, next + 1, found.len()));
+        while path_index < path_segments.len() || pattern_index < segments.len() {
+            let matched = match segments.get(pattern_index) {
+                Some(PathSegment::Many) if path_index < path_segments.len() => {
+                    retry = Some((pattern_index + 1, path_index + 1, found.len()));
                     Some(Captures::new())
                 }
-                Some(PathSegment::One(parts)) if next < given.len() => {
+                Some(PathSegment::One(parts)) if path_index < path_segments.len() => {
                     // A segment that is only `*` may be empty.
-                    let shortest = usize::from(!matches!(parts[..], [] | [PatternPart::Any]));
-                    self.captures_of(parts, given[next], shortest)
+                    let min_len = usize::from(!matches!(parts[..], [] | [PatternPart::Any]));
+                    self.match_parts(parts, path_segments[path_index], min_len)
                 }
                 Some(PathSegment::Many | PathSegment::One(_)) | None => None,
             };
-            match taken {
-                Some(taken) => {
-                    found.extend(taken);
-                    (at, next) = (at + 1, next + 1);
+            match matched {
+                Some(matched) => {
+                    found.extend(matched);
+                    (pattern_index, path_index) = (pattern_index + 1, path_index + 1);
                 }
                 None => {
-                    let (behind, from, kept) = retry.filter(|(_, from, _)| *from < given.len())?;
-                    found.truncate(kept);
-                    (at, next) = (behind, from + 1);
-                    retry = Some((behind, from + 1, kept));
+                    let (after_wildcard, from, capture_count) =
+                        retry.filter(|(_, from, _)| *from < path_segments.len())?;
+                    found.truncate(capture_count);
+                    (pattern_index, path_index) = (after_wildcard, from + 1);
+                    retry = Some((after_wildcard, from + 1, capture_count));
                 }
             }
         }
         Some(found)
     }
 
-    /// Each part takes as little text as possible, except the last one. `shortest`: the minimum for
+    /// Each part takes as little text as possible, except the last one. `min_len`: the minimum for
     /// `*`.
-    fn captures_of(&self, parts: &[PatternPart], text: &str, shortest: usize) -> Option<Captures> {
-        let (mut found, mut left) = (Captures::new(), text);
-        for (at, part) in parts.iter().enumerate() {
-            let (shortest, variable) = match part {
-                PatternPart::Text(plain) => {
-                    left = self.strip(left, plain)?;
+    fn match_parts(&self, parts: &[PatternPart], text: &str, min_len: usize) -> Option<Captures> {
+        let (mut found, mut remaining) = (Captures::new(), text);
+        for (index, part) in parts.iter().enumerate() {
+            let (min_len, variable) = match part {
+                PatternPart::Text(literal) => {
+                    remaining = self.strip_literal(remaining, literal)?;
                     continue;
                 }
                 PatternPart::Capture(variable) => (1, Some(*variable)),
-                PatternPart::Any => (shortest, None),
+                PatternPart::Any => (min_len, None),
             };
-            let end = self.end_of(&parts[at + 1..], left, shortest)?;
-            found.extend(variable.map(|variable| (variable, left[..end].to_owned())));
-            left = &left[end..];
+            let end = self.wildcard_end(&parts[index + 1..], remaining, min_len)?;
+            found.extend(variable.map(|variable| (variable, remaining[..end].to_owned())));
+            remaining = &remaining[end..];
         }
-        left.is_empty().then_some(found)
+        remaining.is_empty().then_some(found)
     }
 
     /// Where the text of a `*` or a variable ends: before the next plain text, or at the end.
-    fn end_of(&self, rest: &[PatternPart], text: &str, shortest: usize) -> Option<usize> {
+    fn wildcard_end(&self, rest: &[PatternPart], text: &str, min_len: usize) -> Option<usize> {
         let end = match rest {
             // The last plain text must be at the end.
-            [PatternPart::Text(plain)] => text.len().checked_sub(plain.len())?,
-            [PatternPart::Text(plain), ..] => {
-                let ends = (shortest..=text.len()).filter(|end| text.is_char_boundary(*end));
+            [PatternPart::Text(literal)] => text.len().checked_sub(literal.len())?,
+            [PatternPart::Text(literal), ..] => {
+                let ends = (min_len..=text.len()).filter(|end| text.is_char_boundary(*end));
                 ends.into_iter()
-                    .find(|end| self.strip(&text[*end..], plain).is_some())?
+                    .find(|end| self.strip_literal(&text[*end..], literal).is_some())?
             }
             [PatternPart::Capture(_) | PatternPart::Any, ..] | [] => text.len(),
         };
-        (end >= shortest && text.is_char_boundary(end)).then_some(end)
+        (end >= min_len && text.is_char_boundary(end)).then_some(end)
     }
 
-    fn strip<'a>(&self, text: &'a str, plain: &str) -> Option<&'a str> {
+    fn strip_literal<'a>(&self, text: &'a str, literal: &str) -> Option<&'a str> {
         if !self.ignores_case {
-            return text.strip_prefix(plain);
+            return text.strip_prefix(literal);
         }
-        let begin = text.get(..plain.len())?;
+        let begin = text.get(..literal.len())?;
         begin
-            .eq_ignore_ascii_case(plain)
-            .then(|| &text[plain.len()..])
+            .eq_ignore_ascii_case(literal)
+            .then(|| &text[literal.len()..])
     }
 }
 
-fn parts_of(
+fn parse_parts(
     text: &str,
     variable: &mut impl FnMut(&str) -> VariableId,
 ) -> Result<Vec<PatternPart>, String> {
-    let (mut parts, mut plain) = (Vec::new(), String::new());
+    let (mut parts, mut literal) = (Vec::new(), String::new());
     let mut letters = text.chars().peekable();
-    let end = |plain: &mut String, parts: &mut Vec<PatternPart>| {
-        if !plain.is_empty() {
-            parts.push(PatternPart::Text(std::mem::take(plain)));
+    let flush_literal = |literal: &mut String, parts: &mut Vec<PatternPart>| {
+        if !literal.is_empty() {
+            parts.push(PatternPart::Text(std::mem::take(literal)));
         }
     };
     while let Some(letter) = letters.next() {
         match letter {
-            '%' => plain.extend(letters.next()),
+            '%' => literal.extend(letters.next()),
             '*' => {
-                end(&mut plain, &mut parts);
+                flush_literal(&mut literal, &mut parts);
                 while letters.next_if_eq(&'*').is_some() {}
                 parts.push(PatternPart::Any);
             }
             '{' => {
-                end(&mut plain, &mut parts);
+                flush_literal(&mut literal, &mut parts);
                 let name: String = letters
                     .by_ref()
                     .take_while(|letter| *letter != '}')
@@ -228,10 +229,10 @@ fn parts_of(
                 }
                 parts.push(PatternPart::Capture(variable(name.trim())));
             }
-            letter => plain.push(letter),
+            letter => literal.push(letter),
         }
     }
-    end(&mut plain, &mut parts);
+    flush_literal(&mut literal, &mut parts);
     Ok(parts)
 }
 

@@ -13,7 +13,7 @@ use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
 /// In bytes. The evaluator recurses for each operator, and a request may choose a part of the
 /// expression.
-const LONGEST_EXPRESSION: usize = 4 << 10;
+const MAX_EXPRESSION: usize = 4 << 10;
 
 /// A path that only goes down. Its predicates are positions, or compare a child or a name with a
 /// literal.
@@ -55,9 +55,9 @@ impl XmlQuery {
     /// The text is no XPath.
     pub fn parse(expression: &str, namespaces: &[(String, String)]) -> Result<Self, String> {
         let expression = expression.trim();
-        if expression.len() > LONGEST_EXPRESSION {
+        if expression.len() > MAX_EXPRESSION {
             return Err(format!(
-                "{expression:.40}: an XPath has at most {LONGEST_EXPRESSION} bytes"
+                "{expression:.40}: an XPath has at most {MAX_EXPRESSION} bytes"
             ));
         }
         let mut evaluator = XPathEvaluator::new();
@@ -82,14 +82,14 @@ impl XmlQuery {
     }
 
     /// The one result. `None`: it finds nothing, or fails.
-    pub fn text_in(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Option<String> {
-        self.find(document, wanted).ok()?.pop()
+    pub fn find_text(&self, document: &XmlDocument<'_>, result_type: XpathType) -> Option<String> {
+        self.find(document, result_type).ok()?.pop()
     }
 
     pub fn find(
         &self,
         document: &XmlDocument<'_>,
-        wanted: XpathType,
+        result_type: XpathType,
     ) -> Result<Vec<String>, DocumentError> {
         if self.is_costly {
             let Self {
@@ -100,7 +100,7 @@ impl XmlQuery {
             let evaluation = IsolatedEvaluation::XPath {
                 expression,
                 namespaces,
-                wanted,
+                wanted: result_type,
             };
             return evaluation.run(document.shape.text, &document.budget);
         }
@@ -109,13 +109,13 @@ impl XmlQuery {
         document
             .budget
             .spend(passes as u64 * (document.shape.text_steps + 8 * document.shape.nodes))?;
-        self.find_here(document, wanted)
+        self.find_in_process(document, result_type)
     }
 
-    pub(super) fn find_here(
+    pub(super) fn find_in_process(
         &self,
         document: &XmlDocument<'_>,
-        wanted: XpathType,
+        result_type: XpathType,
     ) -> Result<Vec<String>, DocumentError> {
         let tree = &document.tree;
         let found = self
@@ -123,20 +123,20 @@ impl XmlQuery {
             .evaluate(tree, tree.root(), &self.expression)
             .map_err(DocumentError::invalid)?;
         if let XPathValue::NodeSet(nodes) = &found {
-            if wanted == XpathType::EachText || nodes.is_empty() {
+            if result_type == XpathType::EachText || nodes.is_empty() {
                 let texts = nodes
                     .iter()
                     .map(|node| XPathValue::NodeSet(vec![*node]).to_string_value(tree));
                 return Ok(limited::collect(texts, &document.budget)?);
             }
-            if wanted == XpathType::Nodes && tree.element(nodes[0]).is_some() {
+            if result_type == XpathType::Nodes && tree.element(nodes[0]).is_some() {
                 return Ok(limited::collect(
                     [tree.node_to_xml(nodes[0])],
                     &document.budget,
                 )?);
             }
         }
-        Ok(vec![match wanted {
+        Ok(vec![match result_type {
             XpathType::Text | XpathType::EachText | XpathType::Nodes => found.to_string_value(tree),
             XpathType::Boolean => found.to_boolean().to_string(),
             XpathType::Number => XPathValue::Number(found.to_number(tree)).to_string_value(tree),
@@ -150,7 +150,7 @@ impl XmlQuery {
 ///
 /// The text is no XML document, has a DTD, or is over the budget.
 pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<XmlDocument<'a>, DocumentError> {
-    let (shape, memory) = XmlShape::paid(text.trim_start(), budget)?;
+    let (shape, memory) = XmlShape::measure_and_charge(text.trim_start(), budget)?;
     let parser = Parser::new()
         .with_max_depth(MAX_DEPTH)
         .with_forbid_dtd(true);
@@ -210,7 +210,7 @@ mod tests {
         ] {
             let query = XmlQuery::parse(expression, &namespaces).unwrap();
             assert_eq!(
-                query.text_in(&document, wanted).as_deref(),
+                query.find_text(&document, wanted).as_deref(),
                 found,
                 "{expression}"
             );

@@ -48,9 +48,11 @@ impl XsltSheet {
         parameters: Vec<(String, String)>,
         budget: &WorkBudget,
     ) -> Result<String, DocumentError> {
-        budget.at_most(input.len() as u64, MAX_INPUT_BYTES, "bytes for XSL")?;
-        let nodes = XmlShape::paid(input.trim_start(), budget)?.0.nodes;
-        budget.at_most(nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
+        budget.check_limit(input.len() as u64, MAX_INPUT_BYTES, "bytes for XSL")?;
+        let nodes = XmlShape::measure_and_charge(input.trim_start(), budget)?
+            .0
+            .nodes;
+        budget.check_limit(nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
         let evaluation = IsolatedEvaluation::Xslt {
             sheet: self.0.to_string(),
             parameters,
@@ -59,7 +61,7 @@ impl XsltSheet {
     }
 }
 
-pub(super) fn transform_here(
+pub(super) fn transform_in_process(
     sheet: &str,
     input: &str,
     parameters: Vec<(String, String)>,
@@ -68,7 +70,7 @@ pub(super) fn transform_here(
     static LAST: Mutex<Option<(String, Stylesheet)>> = Mutex::new(None);
     let mut last = LAST.lock();
     let (_, compiled) = match last.take().filter(|(text, _)| text == sheet) {
-        Some(known) => last.insert(known),
+        Some(entry) => last.insert(entry),
         None => last.insert((sheet.to_owned(), compile(sheet)?)),
     };
     let values: Vec<_> = parameters
@@ -84,7 +86,7 @@ pub(super) fn transform_here(
 fn compile(text: &str) -> Result<Stylesheet, DocumentError> {
     let document = xml::parse(text.trim_start_matches('\u{feff}'), &WorkBudget::default())?.tree;
     for node in document.descendants(document.root()) {
-        if let Some(part) = unsupported(&document, node) {
+        if let Some(part) = find_unsupported(&document, node) {
             return Err(DocumentError::Invalid(format!("{part} does not run here")));
         }
     }
@@ -96,12 +98,12 @@ fn compile(text: &str) -> Result<Stylesheet, DocumentError> {
 }
 
 /// Names a part of this node that the engine would skip, or would refuse only during a request.
-fn unsupported(document: &Document<'_>, node: NodeId) -> Option<String> {
+fn find_unsupported(document: &Document<'_>, node: NodeId) -> Option<String> {
     let element = document
         .element(node)
         .filter(|it| it.name.namespace_uri.as_deref() == Some(XSLT_NAMESPACE))?;
     let name: &str = &element.name.local_name;
-    if !has(ELEMENTS, name) {
+    if !list_contains(ELEMENTS, name) {
         return Some(format!("xsl:{name}"));
     }
     element.attributes.iter().find_map(|attribute| {
@@ -134,20 +136,20 @@ fn unsupported(document: &Document<'_>, node: NodeId) -> Option<String> {
 /// The first function of an expression that the engine lacks.
 fn unknown_function(expression: &str) -> Option<&str> {
     let mut quote = None;
-    for (at, letter) in expression.char_indices() {
+    for (index, letter) in expression.char_indices() {
         if quote == Some(letter) {
             quote = None;
         } else if quote.is_none() && matches!(letter, '"' | '\'') {
             quote = Some(letter);
         } else if quote.is_none() && letter == '(' {
-            let before = expression[..at].trim_end();
+            let before = expression[..index].trim_end();
             let word = before
                 .rsplit(|it: char| !it.is_alphanumeric() && it != '-')
                 .next()
                 .unwrap_or_default();
             // The word may begin with a subtraction, as in `1-count(a)`.
             let name = word.trim_start_matches(|it: char| !it.is_alphabetic());
-            if !name.is_empty() && !name.ends_with('-') && !has(FUNCTIONS, name) {
+            if !name.is_empty() && !name.ends_with('-') && !list_contains(FUNCTIONS, name) {
                 return Some(name);
             }
         }
@@ -155,8 +157,8 @@ fn unknown_function(expression: &str) -> Option<&str> {
     None
 }
 
-fn has(list: &str, name: &str) -> bool {
-    list.split_whitespace().any(|known| known == name)
+fn list_contains(list: &str, name: &str) -> bool {
+    list.split_whitespace().any(|entry| entry == name)
 }
 
 #[cfg(test)]

@@ -4,12 +4,12 @@ use http::StatusCode;
 
 use crate::message::{HttpMessage, MessageContent};
 use crate::outside::{CallDestination, ProxyChoice};
-use crate::testing::{TestBundle, TestIngress, usual_answer};
+use crate::testing::{TestBundle, TestIngress, default_response};
 
 const TARGET: &str = "<HTTPTargetConnection><URL>http://stub:81/t</URL></HTTPTargetConnection>";
 
-fn header<'a>(answer: &'a HttpMessage, name: &str) -> &'a str {
-    answer
+fn header<'a>(response: &'a HttpMessage, name: &str) -> &'a str {
+    response
         .headers
         .get(name)
         .map_or("", |value| value.to_str().unwrap())
@@ -24,8 +24,8 @@ fn an_empty_payload_and_status_204_mean_no_body() {
         let raise = format!(
             "<RaiseFault name='R'><FaultResponse><Set>{set}</Set></FaultResponse></RaiseFault>"
         );
-        let answer = TestIngress::default().get(&TestBundle::of(&[&raise]).compile(), "/p", &[]);
-        assert_eq!(answer.content, MessageContent::Absent, "{set}");
+        let response = TestIngress::default().get(&TestBundle::new(&[&raise]).compile(), "/p", &[]);
+        assert_eq!(response.content, MessageContent::Absent, "{set}");
     }
     for kind in ["AssignMessage", "HTTPModifier"] {
         let (empties, ingress) = (
@@ -33,13 +33,13 @@ fn an_empty_payload_and_status_204_mean_no_body() {
             TestIngress::default(),
         );
         ingress.send(
-            &TestBundle::of(&[&empties]).with_target(TARGET).compile(),
+            &TestBundle::new(&[&empties]).with_target(TARGET).compile(),
             "POST",
             "/p",
             &[],
             Some("old"),
         );
-        assert_eq!(ingress.last().message.content, MessageContent::Absent);
+        assert_eq!(ingress.last_call().message.content, MessageContent::Absent);
     }
 }
 
@@ -49,7 +49,7 @@ fn the_fault_rules_of_a_target_read_its_response() {
                  {fault.cause}</Header></Headers></Set></AssignMessage>";
     let rules = "<FaultRules><FaultRule name='f'><Condition>response.status.code = 404</Condition>\
         <Step><Name>A</Name></Step></FaultRule></FaultRules>";
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_policies(&[shows])
         .with_target(TARGET)
         .with_target(rules)
@@ -57,7 +57,7 @@ fn the_fault_rules_of_a_target_read_its_response() {
     let ingress = TestIngress::new(|_| {
         Ok(HttpMessage {
             status: StatusCode::NOT_FOUND,
-            ..usual_answer()
+            ..default_response()
         })
     });
     assert_eq!(
@@ -73,8 +73,8 @@ fn a_route_without_a_target_echoes_all_headers_but_credentials() {
         ("authorization", "Bearer t"),
         ("cookie", "s=1"),
     ];
-    let answer = TestIngress::default().get(&TestBundle::of(&[]).compile(), "/p", &sent);
-    assert_eq!(sent.map(|(name, _)| header(&answer, name)), ["1", "", ""]);
+    let response = TestIngress::default().get(&TestBundle::new(&[]).compile(), "/p", &sent);
+    assert_eq!(sent.map(|(name, _)| header(&response, name)), ["1", "", ""]);
 }
 
 #[test]
@@ -84,8 +84,9 @@ fn a_route_without_a_target_echoes_only_a_body_that_is_meant_as_the_answer() {
             "<AssignMessage name='A'><Set><Payload>mock</Payload></Set>\
              <AssignTo createNew='false' type='{kind}'/></AssignMessage>"
         );
-        let answer = TestIngress::default().get(&TestBundle::of(&[&assign]).compile(), "/p", &[]);
-        assert_eq!(answer.text().as_deref(), wanted, "{kind}");
+        let response =
+            TestIngress::default().get(&TestBundle::new(&[&assign]).compile(), "/p", &[]);
+        assert_eq!(response.text().as_deref(), wanted, "{kind}");
     }
 }
 
@@ -94,8 +95,9 @@ fn a_route_without_a_target_echoes_what_a_script_writes_into_the_message() {
     for (name, wanted) in [("message", Some("mock")), ("request", None)] {
         let source = format!("context.setVariable('{name}.content', 'mock')");
         let script = format!("<Javascript name='J'><Source>{source}</Source></Javascript>");
-        let answer = TestIngress::default().get(&TestBundle::of(&[&script]).compile(), "/p", &[]);
-        assert_eq!(answer.text().as_deref(), wanted, "{name}");
+        let response =
+            TestIngress::default().get(&TestBundle::new(&[&script]).compile(), "/p", &[]);
+        assert_eq!(response.text().as_deref(), wanted, "{name}");
     }
 }
 
@@ -104,13 +106,13 @@ fn the_length_of_an_answer_the_url_and_the_virtual_host_are_variables() {
     let callout =
         format!("<ServiceCallout name='S'><Response>r</Response>{TARGET}</ServiceCallout>");
     let names = ["r.header.Content-Length", "request.url", "virtualhost.name"];
-    let proxy = TestBundle::of(&[&callout])
+    let proxy = TestBundle::new(&[&callout])
         .with_target(TARGET)
         .dump(&names)
         .compile();
-    let answer = TestIngress::default().get(&proxy, "/p/s?q=1", &[]);
+    let response = TestIngress::default().get(&proxy, "/p/s?q=1", &[]);
     assert_eq!(
-        ["d-0", "d-1", "d-2"].map(|name| header(&answer, name)),
+        ["d-0", "d-1", "d-2"].map(|name| header(&response, name)),
         ["19", "http://stub/t/s?q=1", "default"]
     );
 }
@@ -121,7 +123,7 @@ fn a_local_connection_may_have_a_proxy_and_a_path() {
         "<LocalTargetConnection><APIProxy>data</APIProxy><Path>/x</Path></LocalTargetConnection>";
     let ingress = TestIngress::default();
     ingress.get(
-        &TestBundle::of(&[]).with_target(target).compile(),
+        &TestBundle::new(&[]).with_target(target).compile(),
         "/p/s",
         &[],
     );
@@ -129,8 +131,11 @@ fn a_local_connection_may_have_a_proxy_and_a_path() {
         proxy: "data".to_owned(),
         endpoint: String::new(),
     };
-    assert_eq!(ingress.last().destination, CallDestination::Proxy(choice));
-    assert_eq!(ingress.lines(), ["GET /x/s"]);
+    assert_eq!(
+        ingress.last_call().destination,
+        CallDestination::Proxy(choice)
+    );
+    assert_eq!(ingress.request_lines(), ["GET /x/s"]);
 }
 
 #[test]
@@ -138,7 +143,7 @@ fn a_step_may_name_the_file_of_its_policy() {
     for name in ["000", "000.xml"] {
         let flow =
             format!("<PostFlow><Request><Step><Name>{name}</Name></Step></Request></PostFlow>");
-        let proxy = TestBundle::of(&[])
+        let proxy = TestBundle::new(&[])
             .with_policies(&["<RaiseFault name='R'/>"])
             .with_endpoint(&flow)
             .compile();
@@ -155,7 +160,7 @@ fn a_condition_that_needs_too_many_steps_fails_the_request() {
         </Request></PostFlow>";
     let raise = "<RaiseFault name='R'><FaultResponse><Set><StatusCode>403</StatusCode></Set>\
         </FaultResponse></RaiseFault>";
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_policies(&[raise])
         .with_endpoint(flow)
         .compile();

@@ -2,7 +2,7 @@
 
 use crate::message::HttpMessage;
 use crate::testing::work::TestPool;
-use crate::testing::{TestBundle, TestIngress, usual_answer};
+use crate::testing::{TestBundle, TestIngress, default_response};
 
 const TARGET: &str = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
 
@@ -35,12 +35,12 @@ fn only_small_messages_with_cheap_steps_stay_on_a_worker() {
         ("{xpath('//a[b=c]',request.content)}", 100, 503),
         ("{replaceAll(request.content,'a','b')}", 100, 503),
     ] {
-        let answer = post(
+        let response = post(
             &ingress,
-            &TestBundle::of(&[&assign(template)]),
+            &TestBundle::new(&[&assign(template)]),
             &" ".repeat(bytes),
         );
-        assert_eq!(answer.status, status, "{template} with {bytes} bytes");
+        assert_eq!(response.status, status, "{template} with {bytes} bytes");
     }
 }
 
@@ -48,7 +48,7 @@ fn only_small_messages_with_cheap_steps_stay_on_a_worker() {
 fn even_a_small_message_leaves_the_worker_to_become_xml() {
     let mut ingress = TestIngress::default();
     ingress.pool = TestPool::Busy;
-    let bundle = TestBundle::of(&["<JSONToXML name='X'><Source>request</Source></JSONToXML>"]);
+    let bundle = TestBundle::new(&["<JSONToXML name='X'><Source>request</Source></JSONToXML>"]);
     assert_eq!(post(&ingress, &bundle, "{}").status, 503);
 }
 
@@ -56,23 +56,23 @@ fn even_a_small_message_leaves_the_worker_to_become_xml() {
 fn no_policy_hides_the_end_of_the_budget() {
     let ingress = TestIngress::default();
     let bundle =
-        TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")]).with_target(TARGET);
-    let answer = post(&ingress, &bundle, &"[".repeat(200));
-    assert_eq!(answer.status, 413);
+        TestBundle::new(&[&assign("{jsonPath('$.a',request.content)}")]).with_target(TARGET);
+    let response = post(&ingress, &bundle, &"[".repeat(200));
+    assert_eq!(response.status, 413);
     assert!(
-        answer
+        response
             .text()
             .unwrap()
             .contains("more than 127 levels of nesting")
     );
-    assert!(ingress.lines().is_empty());
+    assert!(ingress.request_lines().is_empty());
 }
 
 #[test]
 fn fault_rules_run_after_the_end_of_the_budget() {
     let own =
         "<AssignMessage name='Own'><Set><Payload>{fault.name}</Payload></Set></AssignMessage>";
-    let bundle = TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")])
+    let bundle = TestBundle::new(&[&assign("{jsonPath('$.a',request.content)}")])
         .with_policies(&[own])
         .with_endpoint("<DefaultFaultRule><Step><Name>Own</Name></Step></DefaultFaultRule>");
     assert_eq!(
@@ -86,11 +86,11 @@ fn fault_rules_run_after_the_end_of_the_budget() {
 #[test]
 fn an_answer_over_the_budget_is_a_fault_of_the_target() {
     let ingress = TestIngress::new(|_| {
-        let mut answer = usual_answer();
-        answer.set_content("[".repeat(200));
-        Ok(answer)
+        let mut response = default_response();
+        response.set_content("[".repeat(200));
+        Ok(response)
     });
-    let bundle = TestBundle::of(&[])
+    let bundle = TestBundle::new(&[])
         .with_target(TARGET)
         .dump(&["jsonPath('$.a',response.content)"]);
     assert_eq!(post(&ingress, &bundle, "").status, 502);
@@ -105,12 +105,12 @@ fn continue_on_error_does_not_skip_the_limit_of_a_map() {
         let policy = format!(
             "<KeyValueMapOperations name='M' continueOnError='true'>{operation}</KeyValueMapOperations>"
         );
-        let answer = post(
+        let response = post(
             &TestIngress::default(),
-            &TestBundle::of(&[&policy]),
+            &TestBundle::new(&[&policy]),
             &"a".repeat(2 << 20),
         );
-        assert_eq!(answer.status, 413, "{operation}");
+        assert_eq!(response.status, 413, "{operation}");
     }
 }
 
@@ -120,7 +120,7 @@ fn a_flow_leaves_the_worker_when_its_cheap_work_has_added_up() {
     ingress.pool = TestPool::Busy;
     let body = format!("[{}0]", "0,".repeat(500));
     for (queries, status) in [(1, 200), (10, 503)] {
-        let bundle = TestBundle::of(&[&assign(
+        let bundle = TestBundle::new(&[&assign(
             &"{jsonPath('$.a',request.content)}".repeat(queries),
         )]);
         assert_eq!(post(&ingress, &bundle, &body).status, status, "{queries}");

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::CompiledProxy;
 use crate::message::HttpMessage;
 use crate::outside::{CallDestination, CallError, ProxyChoice};
-use crate::testing::{TestBundle, TestIngress, is_for, usual_answer};
+use crate::testing::{TestBundle, TestIngress, default_response, is_call_to};
 use crate::variable::context::FlowClock;
 
 /// A ServiceCallout with the name `SC`, as in the conformance cases.
@@ -32,21 +32,22 @@ fn assign(name: &str, variable: &str, value: &str) -> String {
 
 /// The request line that the stub sees when these policies run for a request.
 fn line(policies: &[&str], target: &str) -> String {
-    let (proxy, ingress) = (TestBundle::of(policies).compile(), TestIngress::default());
-    let answer = ingress.get(
+    let (proxy, ingress) = (TestBundle::new(policies).compile(), TestIngress::default());
+    let response = ingress.get(
         &proxy,
         target,
         &[("x-in", "one"), ("authorization", "secret")],
     );
-    assert_eq!(answer.status, StatusCode::OK, "{:?}", answer.text());
-    ingress.lines().join(", ")
+    assert_eq!(response.status, StatusCode::OK, "{:?}", response.text());
+    ingress.request_lines().join(", ")
 }
 
-fn fault(answer: &HttpMessage) -> (u16, String, String) {
-    let body: Value = serde_json::from_str(&answer.text().unwrap_or_default()).unwrap_or_default();
+fn fault(response: &HttpMessage) -> (u16, String, String) {
+    let body: Value =
+        serde_json::from_str(&response.text().unwrap_or_default()).unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     (
-        answer.status.as_u16(),
+        response.status.as_u16(),
         text(&body["fault"]["faultstring"]),
         text(&body["fault"]["detail"]["errorcode"]),
     )
@@ -56,8 +57,8 @@ fn run(bundle: &TestBundle, ingress: &TestIngress) -> HttpMessage {
     ingress.get(&bundle.compile(), "/p/s?q=1", &[])
 }
 
-fn header(answer: &HttpMessage, name: &str) -> String {
-    answer
+fn header(response: &HttpMessage, name: &str) -> String {
+    response
         .headers
         .get(name)
         .map(|value| value.to_str().unwrap().to_owned())
@@ -100,14 +101,14 @@ fn a_callout_builds_its_request_line_from_the_url_and_the_request_element() {
 fn a_callout_sends_the_payload_form_and_headers_that_it_sets() {
     let ingress = TestIngress::default();
     let body = |request: &str, target: &str, form: Option<&str>| {
-        let proxy = TestBundle::of(&[&callout(request)]).compile();
+        let proxy = TestBundle::new(&[&callout(request)]).compile();
         let headers = [
             ("content-type", "application/x-www-form-urlencoded"),
             ("x-in", "one"),
             ("authorization", "s"),
         ];
         ingress.send(&proxy, "POST", target, &headers, form);
-        ingress.last().message
+        ingress.last_call().message
     };
     let nested = r#"<Request><Set><Payload>{"user":"{request.queryparam.u}","o":{"p":"{request.queryparam.u}"},"list":[{"z":{request.queryparam.q}}]}</Payload></Set></Request>"#;
     let sent = body(nested, "/p?u=bob&q=1", None);
@@ -154,23 +155,23 @@ fn a_callout_takes_its_message_and_its_url_from_variables() {
     let first = "<Request><Set><Headers><Header name='h1'>1</Header></Headers><Path>/one</Path></Set></Request>";
     let second = callout("").replace("'SC'", "'SC2'");
     let (proxy, ingress) = (
-        TestBundle::of(&[&callout(first), &second]).compile(),
+        TestBundle::new(&[&callout(first), &second]).compile(),
         TestIngress::default(),
     );
     ingress.get(&proxy, "/p", &[]);
-    assert_eq!(ingress.lines(), ["GET /one", "GET /"]);
-    assert!(!ingress.last().message.headers.contains_key("h1"));
+    assert_eq!(ingress.request_lines(), ["GET /one", "GET /"]);
+    assert!(!ingress.last_call().message.headers.contains_key("h1"));
 
     let made = "<AssignMessage name='M'><AssignTo createNew='true'>m</AssignTo><Set><Payload>body</Payload></Set></AssignMessage>";
     for (clears, kept) in [("", ""), ("clearPayload='false'", "body")] {
         let bundle =
-            TestBundle::of(&[made, &callout(&format!("<Request {clears} variable='m'/>"))])
+            TestBundle::new(&[made, &callout(&format!("<Request {clears} variable='m'/>"))])
                 .dump(&["m.content"]);
-        let answer = run(&bundle, &ingress);
+        let response = run(&bundle, &ingress);
         assert_eq!(
             (
-                ingress.last().message.text().unwrap(),
-                header(&answer, "d-0")
+                ingress.last_call().message.text().unwrap(),
+                header(&response, "d-0")
             ),
             ("body".to_owned(), kept.to_owned())
         );
@@ -200,7 +201,7 @@ fn a_callout_takes_its_message_and_its_url_from_variables() {
     // The callout runs twice. The second run must not take its own URL for one that the flow has
     // set.
     let text = callout_to("http://stub/{request.queryparam.q}", "");
-    let bundle = TestBundle::of(&[&text])
+    let bundle = TestBundle::new(&[&text])
         .with_endpoint("<PostFlow><Request><Step><Name>SC</Name></Step></Request></PostFlow>");
     run(&bundle, &ingress);
     assert!(
@@ -223,21 +224,21 @@ fn an_unresolved_variable_fails_a_callout_unless_it_is_ignored() {
     };
     let ingress = TestIngress::default();
     run(
-        &TestBundle::of(&[&request(
+        &TestBundle::new(&[&request(
             "<IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables>",
         )]),
         &ingress,
     );
-    assert_eq!(header(&ingress.last().message, "h"), "[]");
+    assert_eq!(header(&ingress.last_call().message, "h"), "[]");
     let rule = "<FaultRules><FaultRule name='F'><Condition>servicecallout.SC.failed = \
                 true</Condition><Step><Name>N</Name></Step></FaultRule></FaultRules>";
     let named = "<AssignMessage name='N'><Set><Headers><Header name='n'>{fault.name}</Header></Headers></Set></AssignMessage>";
-    let bundle = TestBundle::of(&[&request("")])
+    let bundle = TestBundle::new(&[&request("")])
         .with_endpoint(rule)
         .with_policies(&[named]);
-    let answer = run(&bundle, &TestIngress::new(|_| panic!("no call")));
+    let response = run(&bundle, &TestIngress::new(|_| panic!("no call")));
     assert_eq!(
-        (fault(&answer).2, header(&answer, "n")),
+        (fault(&response).2, header(&response, "n")),
         (
             "steps.servicecallout.UnresolvedVariable".into(),
             "UnresolvedVariable".into()
@@ -245,21 +246,21 @@ fn an_unresolved_variable_fails_a_callout_unless_it_is_ignored() {
     );
     let split = "<Request><Set><Headers><Header name='h'>{request.queryparam.t}</Header></Headers></Set></Request>";
     ingress.get(
-        &TestBundle::of(&[&callout(split)]).compile(),
+        &TestBundle::new(&[&callout(split)]).compile(),
         "/p?t=%7Brequest.verb%7D",
         &[],
     );
     assert_eq!(
-        header(&ingress.last().message, "h"),
+        header(&ingress.last_call().message, "h"),
         "{request.verb}",
         "a value is no template"
     );
-    let answer = ingress.get(
-        &TestBundle::of(&[&callout(split)]).compile(),
+    let response = ingress.get(
+        &TestBundle::new(&[&callout(split)]).compile(),
         "/p?t=x%0d%0aEvil:1",
         &[],
     );
-    assert_eq!(fault(&answer).2, "steps.servicecallout.ExecutionFailed");
+    assert_eq!(fault(&response).2, "steps.servicecallout.ExecutionFailed");
 }
 
 #[test]
@@ -272,25 +273,25 @@ fn the_answer_of_a_callout_can_be_read_as_variables() {
         "servicecallout.SC.failed",
         "servicecallout.requesturi",
     ];
-    let answer = run(
-        &TestBundle::of(&[&callout("")]).dump(&names),
+    let response = run(
+        &TestBundle::new(&[&callout("")]).dump(&names),
         &TestIngress::default(),
     );
     let shown: Vec<_> = (0..names.len())
-        .map(|at| header(&answer, &format!("d-{at}")))
+        .map(|at| header(&response, &format!("d-{at}")))
         .collect();
     assert_eq!(
         shown,
         ["200", "OK", "one", r#"{"a":"x","n":[1,2]}"#, "false", "/"]
     );
     let lists = TestIngress::new(|_| {
-        let mut answer = usual_answer();
+        let mut response = default_response();
         for value in ["a, b", "c"] {
-            answer
+            response
                 .headers
                 .append("x-l", crate::message::header_value(value).unwrap());
         }
-        Ok(answer)
+        Ok(response)
     });
     let names = [
         "r.header.X-L",
@@ -298,9 +299,9 @@ fn the_answer_of_a_callout_can_be_read_as_variables() {
         "r.header.X-L.values.count",
         "r.header.X-L.values.string",
     ];
-    let answer = run(&TestBundle::of(&[&callout("")]).dump(&names), &lists);
+    let response = run(&TestBundle::new(&[&callout("")]).dump(&names), &lists);
     assert_eq!(
-        [0, 1, 2, 3].map(|at| header(&answer, &format!("d-{at}"))),
+        [0, 1, 2, 3].map(|at| header(&response, &format!("d-{at}"))),
         ["a", "b", "3", "a,b,c"]
     );
 }
@@ -311,19 +312,19 @@ fn a_callout_fails_without_an_answer_or_with_a_status_that_is_no_success() {
         TestIngress::new(move |_| {
             Ok(HttpMessage {
                 status: StatusCode::from_u16(status).unwrap(),
-                ..usual_answer()
+                ..default_response()
             })
         })
     };
     let text = |why: &str| format!("Execution of ServiceCallout SC failed. Reason: {why}");
     let code = "steps.servicecallout.ExecutionFailed".to_owned();
     let after = assign("A", "reached", "yes");
-    let answer = run(
-        &TestBundle::of(&[&callout(""), &after]).dump(&["reached"]),
+    let response = run(
+        &TestBundle::new(&[&callout(""), &after]).dump(&["reached"]),
         &with(404),
     );
     assert_eq!(
-        fault(&answer),
+        fault(&response),
         (
             500,
             text("ResponseCode 404 is treated as error"),
@@ -334,22 +335,22 @@ fn a_callout_fails_without_an_answer_or_with_a_status_that_is_no_success() {
         "</HTTPTarget",
         "<Properties><Property name='success.codes'>2xx, 4xx</Property></Properties></HTTPTarget",
     );
-    let answer = run(
-        &TestBundle::of(&[&codes]).dump(&["r.status.code"]),
+    let response = run(
+        &TestBundle::new(&[&codes]).dump(&["r.status.code"]),
         &with(404),
     );
     assert_eq!(
-        (answer.status.as_u16(), header(&answer, "d-0")),
+        (response.status.as_u16(), header(&response, "d-0")),
         (200, "404".to_owned())
     );
-    assert_eq!(fault(&run(&TestBundle::of(&[&codes]), &with(302))).0, 500);
+    assert_eq!(fault(&run(&TestBundle::new(&[&codes]), &with(302))).0, 500);
     let goes_on = callout("").replace("name='SC'", "name='SC' continueOnError='true'");
-    let answer = run(
-        &TestBundle::of(&[&goes_on]).dump(&["r.status.code", "servicecallout.SC.failed"]),
+    let response = run(
+        &TestBundle::new(&[&goes_on]).dump(&["r.status.code", "servicecallout.SC.failed"]),
         &with(404),
     );
     assert_eq!(
-        (header(&answer, "d-0"), header(&answer, "d-1")),
+        (header(&response, "d-0"), header(&response, "d-1")),
         ("404".to_owned(), "true".to_owned())
     );
     for (error, why) in [
@@ -363,11 +364,11 @@ fn a_callout_fails_without_an_answer_or_with_a_status_that_is_no_success() {
             "unexpected EOF",
         ),
     ] {
-        let answer = run(
-            &TestBundle::of(&[&callout("")]).dump(&["r.content"]),
+        let response = run(
+            &TestBundle::new(&[&callout("")]).dump(&["r.content"]),
             &TestIngress::new(move |_| Err(error.clone())),
         );
-        assert_eq!(fault(&answer), (500, text(why), code.clone()));
+        assert_eq!(fault(&response), (500, text(why), code.clone()));
     }
 }
 
@@ -375,23 +376,23 @@ fn a_callout_fails_without_an_answer_or_with_a_status_that_is_no_success() {
 fn a_request_variable_that_is_no_request_fails_the_callout() {
     let ingress = TestIngress::default();
     let scalar = [assign("M", "m", "text"), callout("<Request variable='m'/>")];
-    let answer = run(&TestBundle::of(&[&scalar[0], &scalar[1]]), &ingress);
+    let response = run(&TestBundle::new(&[&scalar[0], &scalar[1]]), &ingress);
     let text = "ServiceCallout[SC]: request variable m value is not of type Message".to_owned();
     assert_eq!(
-        fault(&answer),
+        fault(&response),
         (
             500,
             text,
             "steps.servicecallout.RequestVariableNotMessageType".to_owned()
         )
     );
-    assert!(ingress.lines().is_empty());
+    assert!(ingress.request_lines().is_empty());
     let second = callout("<Request variable='r'/>").replace("'SC'", "'SC2'");
-    let answer = run(&TestBundle::of(&[&callout(""), &second]), &ingress);
+    let response = run(&TestBundle::new(&[&callout(""), &second]), &ingress);
     let text =
         "ServiceCallout[SC2]: request variable r value is not of type Request Message".to_owned();
     assert_eq!(
-        fault(&answer),
+        fault(&response),
         (
             500,
             text,
@@ -399,17 +400,17 @@ fn a_request_variable_that_is_no_request_fails_the_callout() {
         )
     );
     let into_request = callout("").replace("<Response>r", "<Response>request");
-    let (_, problems) = TestBundle::of(&[&into_request]).try_compile();
+    let (_, problems) = TestBundle::new(&[&into_request]).try_compile();
     assert_eq!(
         (problems.errors.len(), problems.warnings.len()),
         (0, 1),
         "{problems:?}"
     );
-    let answer = run(
-        &TestBundle::of(&[&into_request]).dump(&["request.content"]),
+    let response = run(
+        &TestBundle::new(&[&into_request]).dump(&["request.content"]),
         &ingress,
     );
-    assert_eq!(header(&answer, "d-0"), r#"{"a":"x","n":[1,2]}"#);
+    assert_eq!(header(&response, "d-0"), r#"{"a":"x","n":[1,2]}"#);
 }
 
 #[test]
@@ -425,22 +426,25 @@ fn another_proxy_is_called_without_a_network() {
         "<APIProxy>dm</APIProxy><ProxyEndpoint>default</ProxyEndpoint>",
         "<Set><Path>/authenticate</Path><Verb>POST</Verb><Payload>B</Payload></Set>",
     );
-    run(&TestBundle::of(&[&named]), &ingress);
+    run(&TestBundle::new(&[&named]), &ingress);
     let choice = ProxyChoice::Named {
         proxy: "dm".to_owned(),
         endpoint: "default".to_owned(),
     };
-    assert_eq!(ingress.last().destination, CallDestination::Proxy(choice));
+    assert_eq!(
+        ingress.last_call().destination,
+        CallDestination::Proxy(choice)
+    );
     run(
-        &TestBundle::of(&[&local("<Path>/data-manager/x</Path>", "")]),
+        &TestBundle::new(&[&local("<Path>/data-manager/x</Path>", "")]),
         &ingress,
     );
     assert_eq!(
-        ingress.last().destination,
+        ingress.last_call().destination,
         CallDestination::Proxy(ProxyChoice::ByPath)
     );
     assert_eq!(
-        ingress.lines(),
+        ingress.request_lines(),
         ["POST /authenticate", "GET /data-manager/x"]
     );
 }
@@ -454,7 +458,7 @@ fn balanced(settings: &str) -> Arc<CompiledProxy> {
          name='A'/><Server \
          name='B'/></LoadBalancer><Path>/get</Path></HTTPTargetConnection></ServiceCallout>"
     );
-    TestBundle::of(&[&text])
+    TestBundle::new(&[&text])
         .dump(&["loadbalancing.targetserver"])
         .in_environment(SERVERS)
         .compile()
@@ -467,7 +471,7 @@ fn a_load_balancer_takes_turns_retries_and_ejects_a_failing_server() {
         .map(|_| header(&ingress.get(&proxy, "/p", &[]), "d-0"))
         .collect();
     assert_eq!(
-        (chosen, ingress.lines()),
+        (chosen, ingress.request_lines()),
         (
             ["A", "B", "A", "B"].map(str::to_owned).to_vec(),
             vec!["GET /get".to_owned(); 4]
@@ -475,10 +479,10 @@ fn a_load_balancer_takes_turns_retries_and_ejects_a_failing_server() {
     );
     let down = || {
         TestIngress::new(|call| {
-            if is_for(call, "a") {
+            if is_call_to(call, "a") {
                 Err(CallError::Unreachable(String::new()))
             } else {
-                Ok(usual_answer())
+                Ok(default_response())
             }
         })
     };
@@ -497,14 +501,14 @@ fn a_load_balancer_takes_turns_retries_and_ejects_a_failing_server() {
     let (proxy, ingress) = (
         balanced(settings),
         TestIngress::new(|call| {
-            let status = if is_for(call, "a") {
+            let status = if is_call_to(call, "a") {
                 StatusCode::SERVICE_UNAVAILABLE
             } else {
                 StatusCode::OK
             };
             Ok(HttpMessage {
                 status,
-                ..usual_answer()
+                ..default_response()
             })
         }),
     );
@@ -530,11 +534,11 @@ fn the_url_of_a_callout_is_that_of_the_chosen_server() {
     let twice = "<PostFlow><Request><Step><Name>SC</Name></Step></Request></PostFlow>";
     let show = ["servicecallout.SC.target.url"];
     let (once, ingress) = (
-        TestBundle::of(&[text]).dump(&show).in_environment(SERVERS),
+        TestBundle::new(&[text]).dump(&show).in_environment(SERVERS),
         TestIngress::default(),
     );
     assert_eq!(header(&run(&once, &ingress), "d-0"), "http://a:1/get");
-    let proxy = TestBundle::of(&[text])
+    let proxy = TestBundle::new(&[text])
         .with_endpoint(twice)
         .in_environment(SERVERS)
         .compile();
@@ -555,16 +559,16 @@ fn the_retry_budget_limits_the_retries_to_a_busy_server() {
     let busy = TestIngress::new(|_| {
         Ok(HttpMessage {
             status: StatusCode::SERVICE_UNAVAILABLE,
-            ..usual_answer()
+            ..default_response()
         })
     });
-    let proxy = TestBundle::of(&[&callout("")])
+    let proxy = TestBundle::new(&[&callout("")])
         .in_environment("callouts: {P/SC: {retries: 3}}")
         .compile();
     let sent = |calls: usize| {
-        let before = busy.lines().len();
+        let before = busy.request_lines().len();
         (0..calls).for_each(|_| drop(busy.get(&proxy, "/p", &[])));
-        busy.lines().len() - before
+        busy.request_lines().len() - before
     };
     assert_eq!(sent(1), 4);
     let many = sent(200);
@@ -586,20 +590,20 @@ fn options_of_the_environment_retry_cache_and_group_callouts() {
             };
             Ok(HttpMessage {
                 status,
-                ..usual_answer()
+                ..default_response()
             })
         })
     };
     let bundle = |verb: &str, options: &str| {
         let request = format!("<Request><Set><Verb>{verb}</Verb></Set></Request>");
-        TestBundle::of(&[&callout(&request)])
+        TestBundle::new(&[&callout(&request)])
             .in_environment(&format!("callouts: {{P/SC: {{{options}}}}}"))
     };
     let ingress = busy_once();
     assert_eq!(
         (
             run(&bundle("GET", "retries: 1"), &ingress).status.as_u16(),
-            ingress.lines().len()
+            ingress.request_lines().len()
         ),
         (200, 2)
     );
@@ -607,7 +611,7 @@ fn options_of_the_environment_retry_cache_and_group_callouts() {
     assert_eq!(
         (
             run(&bundle("POST", "retries: 1"), &ingress).status.as_u16(),
-            ingress.lines().len()
+            ingress.request_lines().len()
         ),
         (500, 1)
     );
@@ -624,17 +628,17 @@ fn options_of_the_environment_retry_cache_and_group_callouts() {
     for _ in 0..3 {
         assert_eq!(run(&cached, &ingress).status.as_u16(), 200);
     }
-    assert_eq!(ingress.lines().len(), 1);
+    assert_eq!(ingress.request_lines().len(), 1);
     let not_cacheable = TestIngress::new(|_| {
-        let mut answer = usual_answer();
-        answer.headers.insert(
+        let mut response = default_response();
+        response.headers.insert(
             "cache-control",
             crate::message::header_value("private, no-store").unwrap(),
         );
-        Ok(answer)
+        Ok(response)
     });
     (0..2).for_each(|_| drop(run(&cached, &not_cacheable)));
-    assert_eq!(not_cacheable.lines().len(), 2);
+    assert_eq!(not_cacheable.request_lines().len(), 2);
     for (after, calls) in [
         ("2", 2),
         ("60", 1),
@@ -642,19 +646,22 @@ fn options_of_the_environment_retry_cache_and_group_callouts() {
         ("Wed, 10 May 2017 05:00:00 GMT", 1),
     ] {
         let busy = TestIngress::new(move |_| {
-            let mut answer = HttpMessage {
+            let mut response = HttpMessage {
                 status: StatusCode::SERVICE_UNAVAILABLE,
-                ..usual_answer()
+                ..default_response()
             };
-            answer
+            response
                 .headers
                 .insert("retry-after", crate::message::header_value(after).unwrap());
-            Ok(answer)
+            Ok(response)
         });
         let begun = busy.clock.now();
         run(&bundle("GET", "retries: 1"), &busy);
         assert_eq!(
-            (busy.lines().len(), busy.clock.now() - begun >= 2_000),
+            (
+                busy.request_lines().len(),
+                busy.clock.now() - begun >= 2_000
+            ),
             (calls, calls == 2),
             "{after}"
         );
@@ -662,36 +669,36 @@ fn options_of_the_environment_retry_cache_and_group_callouts() {
     let broken = TestIngress::new(|_| Err(CallError::Unreachable(String::new())));
     let proxy = bundle("GET", "breakerFailures: 2, breakerSeconds: 5").compile();
     (0..4).for_each(|_| drop(broken.get(&proxy, "/p", &[])));
-    assert_eq!(broken.lines().len(), 2);
+    assert_eq!(broken.request_lines().len(), 2);
     broken.clock.advance(5_000);
     broken.get(&proxy, "/p", &[]);
-    assert_eq!(broken.lines().len(), 3);
+    assert_eq!(broken.request_lines().len(), 3);
     let other = callout("").replace("'SC'", "'SC2'").replace(">r<", ">r2<");
-    let group = TestBundle::of(&[&callout(""), &other, &assign("A", "x", "1")])
+    let group = TestBundle::new(&[&callout(""), &other, &assign("A", "x", "1")])
         .dump(&["r.status.code", "r2.status.code", "x"])
         .in_environment("callouts: {P/SC: {group: g}, P/SC2: {group: g}}");
-    let answer = run(&group, &TestIngress::default());
+    let response = run(&group, &TestIngress::default());
     assert_eq!(
-        [0, 1, 2].map(|at| header(&answer, &format!("d-{at}"))),
+        [0, 1, 2].map(|at| header(&response, &format!("d-{at}"))),
         ["200", "200", "1"]
     );
-    assert_eq!(json!(answer.status.as_u16()), 200);
+    assert_eq!(json!(response.status.as_u16()), 200);
 }
 
 #[test]
 fn only_what_a_callout_really_sends_decides_if_it_is_repeated_or_kept() {
     let sent = |callout: &str, options: &str, targets: [&str; 2]| {
-        let proxy = TestBundle::of(&[callout])
+        let proxy = TestBundle::new(&[callout])
             .in_environment(&format!("callouts: {{P/SC: {{{options}}}}}"))
             .compile();
         let ingress = TestIngress::new(|call| match &*call.message.path {
             "/lost" => Err(CallError::Broken(String::new())),
-            _ => Ok(usual_answer()),
+            _ => Ok(default_response()),
         });
         targets
             .iter()
             .for_each(|target| drop(ingress.get(&proxy, target, &[])));
-        ingress.lines().join(", ")
+        ingress.request_lines().join(", ")
     };
     let body = |verb: &str| {
         format!("<Request><Set>{verb}<Payload>{{request.queryparam.q}}</Payload></Set></Request>")
@@ -730,7 +737,7 @@ fn only_what_a_callout_really_sends_decides_if_it_is_repeated_or_kept() {
 fn the_errors_of_policies_that_do_not_run_are_warnings() {
     let disabled =
         "<ServiceCallout name='SC' enabled='false'><Timeout>0</Timeout></ServiceCallout>";
-    let (proxy, problems) = TestBundle::of(&[disabled])
+    let (proxy, problems) = TestBundle::new(&[disabled])
         .with_policies(&["<JavaCallout name='JS'/>"])
         .try_compile();
     assert!(proxy.is_some(), "{problems}");

@@ -13,7 +13,7 @@ use crate::bundle::{BundleFiles, BundleKind, ProblemList, XmlElement};
 use crate::compile::BundleCompiler;
 use crate::environment::IngressEnvironment;
 use crate::flow_hook::HookPoint;
-use crate::policy::{CompiledPolicy, GivenText, PolicyAction};
+use crate::policy::{CompiledPolicy, PolicyAction, TextOrRef};
 use crate::target::connection::MonitoredServers;
 use crate::variable::{MessageUse, VariableId, VariableNames};
 
@@ -31,7 +31,7 @@ pub struct ProxySource<'a> {
     /// Target servers, properties and options are read from it once, while the proxy is compiled.
     pub environment: &'a IngressEnvironment,
     /// The environment in which the proxy is deployed: the variable `environment.name`.
-    pub place: &'a str,
+    pub environment_name: &'a str,
 }
 
 /// A proxy that is ready to take requests. They share it, with its load balancers and circuit
@@ -65,9 +65,9 @@ pub(super) struct FlowCompiler<'a> {
     pub base: BundleCompiler<'a>,
     pub source: ProxySource<'a>,
     policies: HashMap<String, PolicyEntry>,
-    shared: HashMap<String, (Arc<[FlowStep]>, MessageUse)>,
+    compiled_shared_flows: HashMap<String, (Arc<[FlowStep]>, MessageUse)>,
     /// The shared flows that are being compiled, the outermost first.
-    calls: Vec<String>,
+    call_stack: Vec<String>,
     pub monitored: Vec<MonitoredServers>,
 }
 
@@ -86,14 +86,14 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
         base,
         source,
         policies,
-        shared,
-        calls,
+        compiled_shared_flows: shared,
+        call_stack: calls,
         monitored: Vec::new(),
     };
     compiler.base.names.sources.has_unknown_steps = source.files.kind == BundleKind::SharedFlow;
     compiler.read_policies("");
-    let endpoints = compiler.endpoints();
-    let hooks = compiler.hooks();
+    let endpoints = compiler.compile_endpoints();
+    let hooks = compiler.compile_hooks();
     compiler.warn_of_unused();
     compiler.base.warn_of_unset();
     compiler.base.set_properties();
@@ -117,19 +117,19 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
 }
 
 impl FlowCompiler<'_> {
-    /// The documents of a folder with the wanted root element. Other documents are reported.
+    /// The documents of a directory with the wanted root element. Other documents are reported.
     pub fn documents(
         &mut self,
         prefix: &str,
-        folder: &str,
+        directory: &str,
         root: Option<&str>,
     ) -> Vec<(String, XmlElement)> {
         let files = self.base.files.clone();
         let mut documents = Vec::new();
-        for (path, content) in files.documents(folder) {
+        for (path, content) in files.documents(directory) {
             let path = format!("{prefix}{path}");
-            self.base.problems.enter(&path);
-            match XmlElement::of_bundle(&String::from_utf8_lossy(content)) {
+            self.base.problems.enter_file(&path);
+            match XmlElement::parse_bundle_file(&String::from_utf8_lossy(content)) {
                 // A policy is checked when a step uses it.
                 Ok(element) if root.is_none() => documents.push((path, element)),
                 Ok(mut element) if root == Some(element.name.as_str()) => {
@@ -153,11 +153,11 @@ impl FlowCompiler<'_> {
     fn read_policies(&mut self, prefix: &str) {
         self.policies.clear();
         for (file, mut element) in self.documents(prefix, "policies", None) {
-            self.base.problems.enter(&file);
+            self.base.problems.enter_file(&file);
             correct_policy(&mut element, self.base.problems);
             let name = element.attribute("name").unwrap_or_default().to_owned();
-            let is_inner = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
-            if name.is_empty() || name.len() > 255 || !name.chars().all(is_inner) {
+            let is_name_char = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
+            if name.is_empty() || name.len() > 255 || !name.chars().all(is_name_char) {
                 self.base
                     .problems
                     .error(format!("the policy needs a name, and {name:?} is none"));
@@ -176,13 +176,19 @@ impl FlowCompiler<'_> {
     }
 
     /// The steps below an element, such as the `Request` of a flow.
-    pub(crate) fn steps(&mut self, file: &str, element: Option<&XmlElement>) -> Vec<FlowStep> {
+    pub(crate) fn compile_steps(
+        &mut self,
+        file: &str,
+        element: Option<&XmlElement>,
+    ) -> Vec<FlowStep> {
         let mut steps = Vec::new();
         for step in element.into_iter().flat_map(step_elements) {
-            self.base.problems.enter(file);
-            let had_errors = self.base.problems.errors.len();
+            self.base.problems.enter_file(file);
+            let errors_before = self.base.problems.errors.len();
             let condition = self.base.condition(step);
-            let name = step.text_of("Name").unwrap_or_else(|| step.trimmed());
+            let name = step
+                .child_text("Name")
+                .unwrap_or_else(|| step.trimmed_text());
             if name.is_empty() {
                 self.base.problems.error(format!(
                     "line {}: the <{}> names no policy",
@@ -190,11 +196,11 @@ impl FlowCompiler<'_> {
                 ));
                 continue;
             }
-            let Some(name) = self.policy_name(name, step.line) else {
+            let Some(name) = self.resolve_policy_name(name, step.line) else {
                 continue;
             };
-            let is_readable = self.base.problems.errors.len() == had_errors;
-            if let Some(action) = self.action(&name).filter(|_| is_readable) {
+            let is_readable = self.base.problems.errors.len() == errors_before;
+            if let Some(action) = self.compile_action(&name).filter(|_| is_readable) {
                 steps.push(FlowStep { condition, action });
             }
         }
@@ -202,13 +208,13 @@ impl FlowCompiler<'_> {
     }
 
     /// The policy that a step means. The vendor's own samples also name policies by their files.
-    fn policy_name(&mut self, given: &str, line: usize) -> Option<String> {
-        if self.policies.contains_key(given) {
-            return Some(given.to_owned());
+    fn resolve_policy_name(&mut self, reference: &str, line: usize) -> Option<String> {
+        if self.policies.contains_key(reference) {
+            return Some(reference.to_owned());
         }
         let file = format!(
             "policies/{}.xml",
-            given.strip_suffix(".xml").unwrap_or(given)
+            reference.strip_suffix(".xml").unwrap_or(reference)
         );
         let found = self
             .policies
@@ -218,36 +224,36 @@ impl FlowCompiler<'_> {
             .min();
         match found {
             Some(name) => self.base.problems.warn(format!(
-                "line {line}: {given:?} is the file of the policy {name:?}"
+                "line {line}: {reference:?} is the file of the policy {name:?}"
             )),
             None => self
                 .base
                 .problems
-                .error(format!("line {line}: there is no policy {given:?}")),
+                .error(format!("line {line}: there is no policy {reference:?}")),
         }
         found.cloned()
     }
 
-    fn action(&mut self, name: &str) -> Option<StepAction> {
+    fn compile_action(&mut self, name: &str) -> Option<StepAction> {
         let entry = self.policies.get(name)?;
         if let Some((action, used)) = &entry.action {
-            self.base.names.of_message.include(*used);
+            self.base.names.message_use.include(*used);
             return action.clone();
         }
         let (file, element) = (entry.file.clone(), entry.element.clone());
-        self.base.problems.enter(&file);
+        self.base.problems.enter_file(&file);
         name.clone_into(&mut self.base.step);
-        if element.flag("enabled", true) {
+        if element.attribute_flag("enabled", true) {
             check_flags(&element, self.base.problems);
             check_placeholders(&element, self.base.problems);
-            for rules in element.all("FaultRules") {
+            for rules in element.children_named("FaultRules") {
                 refuse_steps(rules, self.base.problems);
             }
         }
-        let used_before = std::mem::take(&mut self.base.names.of_message);
+        let used_before = std::mem::take(&mut self.base.names.message_use);
         let action = match &*element.name {
             "FlowCallout" => self
-                .shared_flow(&element)
+                .compile_flow_callout(&element)
                 .map(|call| StepAction::SharedFlow(Arc::new(call))),
             _ => CompiledPolicy::parse(&element, &mut self.base)
                 .map(|policy| StepAction::Policy(Arc::new(policy))),
@@ -257,16 +263,16 @@ impl FlowCompiler<'_> {
         {
             self.monitored.extend(callout.monitored());
         }
-        let used = self.base.names.of_message;
-        self.base.names.of_message.include(used_before);
+        let used = self.base.names.message_use;
+        self.base.names.message_use.include(used_before);
         if let Some(entry) = self.policies.get_mut(name) {
             entry.action = Some((action.clone(), used));
         }
         action
     }
 
-    fn shared_flow(&mut self, element: &XmlElement) -> Option<SharedFlowCall> {
-        let Some(bundle) = element.text_of("SharedFlowBundle").map(str::to_owned) else {
+    fn compile_flow_callout(&mut self, element: &XmlElement) -> Option<SharedFlowCall> {
+        let Some(bundle) = element.child_text("SharedFlowBundle").map(str::to_owned) else {
             self.base
                 .problems
                 .error("a FlowCallout needs a SharedFlowBundle");
@@ -277,48 +283,52 @@ impl FlowCompiler<'_> {
         for parameter in element
             .child("Parameters")
             .into_iter()
-            .flat_map(|all| all.all("Parameter"))
+            .flat_map(|list| list.children_named("Parameter"))
         {
             let variable = self
                 .base
                 .output(parameter.attribute("name").unwrap_or_default());
             let value = match (parameter.attribute("value"), parameter.attribute("ref")) {
                 (None, None) => {
-                    SharedFlowParameter::Template(self.base.template(parameter.trimmed()))
+                    SharedFlowParameter::Template(self.base.template(parameter.trimmed_text()))
                 }
                 (value, _) => {
                     let text = value.unwrap_or_default().to_owned();
-                    let given = XmlElement {
+                    let value_element = XmlElement {
                         text,
                         ..parameter.clone()
                     };
-                    SharedFlowParameter::Given(GivenText::parse(&given, &mut self.base))
+                    SharedFlowParameter::Given(TextOrRef::parse(&value_element, &mut self.base))
                 }
             };
             parameters.push((variable, value));
         }
-        let failed = self.base.own_variable("flowcallout", "failed");
-        let steps = self.shared_steps(&bundle);
+        let failed = self.base.policy_variable("flowcallout", "failed");
+        let steps = self.compile_shared_flow(&bundle);
         Some(SharedFlowCall {
             name,
-            is_enabled: element.flag("enabled", true),
-            continues_on_error: element.flag("continueOnError", false),
+            is_enabled: element.attribute_flag("enabled", true),
+            continues_on_error: element.attribute_flag("continueOnError", false),
             parameters,
             steps,
             failed,
         })
     }
 
-    fn hooks(&mut self) -> HookSteps {
+    fn compile_hooks(&mut self) -> HookSteps {
         let mut hooks = HookSteps::default();
-        for (point, hook) in self.source.environment.hooks_in(self.source.place) {
-            self.base.problems.enter(point.name());
+        for (point, hook) in self
+            .source
+            .environment
+            .hooks_in(self.source.environment_name)
+        {
+            self.base.problems.enter_file(point.name());
             let call = SharedFlowCall {
                 name: point.name().to_owned(),
                 is_enabled: true,
                 continues_on_error: hook.continue_on_error,
                 parameters: Vec::new(),
-                steps: self.shared_steps(&hook.shared_flow),
+                steps: self.compile_shared_flow(&hook.shared_flow),
                 failed: self
                     .base
                     .variable(&format!("flowcallout.{}.failed", point.name())),
@@ -345,12 +355,12 @@ impl FlowCompiler<'_> {
     }
 
     /// `None`: the shared flow is not deployed, or calls itself.
-    fn shared_steps(&mut self, bundle: &str) -> Option<Arc<[FlowStep]>> {
-        if let Some((steps, used)) = self.shared.get(bundle) {
-            self.base.names.of_message.include(*used);
+    fn compile_shared_flow(&mut self, bundle: &str) -> Option<Arc<[FlowStep]>> {
+        if let Some((steps, used)) = self.compiled_shared_flows.get(bundle) {
+            self.base.names.message_use.include(*used);
             return Some(steps.clone());
         }
-        if self.calls.iter().any(|call| call == bundle) {
+        if self.call_stack.iter().any(|call| call == bundle) {
             self.base
                 .problems
                 .error(format!("the shared flow {bundle} calls itself"));
@@ -363,8 +373,8 @@ impl FlowCompiler<'_> {
             self.base.names.sources.has_unknown_steps = true;
             return None;
         };
-        self.calls.push(bundle.to_owned());
-        let used_before = std::mem::take(&mut self.base.names.of_message);
+        self.call_stack.push(bundle.to_owned());
+        let used_before = std::mem::take(&mut self.base.names.message_use);
         // The shared flow has policies and resources of its own.
         let outer_files = std::mem::replace(&mut self.base.files, files.clone());
         let outer_policies = std::mem::take(&mut self.policies);
@@ -378,13 +388,15 @@ impl FlowCompiler<'_> {
         let steps: Arc<[FlowStep]> = match entry {
             Some((file, flow)) => {
                 for (other, unused) in flows.iter().filter(|(other, _)| other != file) {
-                    self.base.problems.enter(other);
+                    self.base.problems.enter_file(other);
                     refuse_steps(unused, self.base.problems);
                 }
-                self.steps(file, Some(flow)).into()
+                self.compile_steps(file, Some(flow)).into()
             }
             None => {
-                self.base.problems.enter(&format!("{prefix}sharedflows"));
+                self.base
+                    .problems
+                    .enter_file(&format!("{prefix}sharedflows"));
                 self.base
                     .problems
                     .error("this folder has no XML file with a <SharedFlow>");
@@ -394,10 +406,11 @@ impl FlowCompiler<'_> {
         self.base.set_properties();
         self.base.files = outer_files;
         self.policies = outer_policies;
-        self.calls.pop();
-        let used = self.base.names.of_message;
-        self.base.names.of_message.include(used_before);
-        self.shared.insert(bundle.to_owned(), (steps.clone(), used));
+        self.call_stack.pop();
+        let used = self.base.names.message_use;
+        self.base.names.message_use.include(used_before);
+        self.compiled_shared_flows
+            .insert(bundle.to_owned(), (steps.clone(), used));
         Some(steps)
     }
 
@@ -407,9 +420,9 @@ impl FlowCompiler<'_> {
             .values()
             .filter(|entry| entry.action.is_none())
             .collect();
-        unused.sort_by(|one, other| one.file.cmp(&other.file));
+        unused.sort_by(|left, right| left.file.cmp(&right.file));
         for PolicyEntry { file, element, .. } in unused {
-            self.base.problems.enter(file);
+            self.base.problems.enter_file(file);
             self.base.problems.warn("no step uses this policy");
             if element.name != "FlowCallout" {
                 CompiledPolicy::check(element, &mut self.base);

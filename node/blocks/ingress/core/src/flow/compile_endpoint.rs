@@ -19,19 +19,19 @@ use crate::variable::VariableId;
 use crate::variable::context::ProxyIdentity;
 
 /// The longest time for a whole request.
-const MAX_TIMEOUT: u64 = 300_000;
+const MAX_TIMEOUT_MILLIS: u64 = 300_000;
 
 /// Targets that routes can name. `None`: the target has errors.
 type KnownTargets = BTreeMap<String, Option<Arc<TargetEndpoint>>>;
 
 impl FlowCompiler<'_> {
-    pub fn endpoints(&mut self) -> Vec<ProxyEndpoint> {
+    pub fn compile_endpoints(&mut self) -> Vec<ProxyEndpoint> {
         let mut targets = KnownTargets::new();
         for (file, element) in self.documents("", "targets", Some("TargetEndpoint")) {
             let name = element.attribute("name").unwrap_or("default").to_owned();
-            let target = self.target(&file, &name, &element).map(Arc::new);
+            let target = self.compile_target(&file, &name, &element).map(Arc::new);
             if targets.insert(name.clone(), target).is_some() {
-                self.base.problems.enter(&file);
+                self.base.problems.enter_file(&file);
                 let text = format!(
                     "line {}: another <TargetEndpoint> has the name {name:?}, too",
                     element.line
@@ -41,35 +41,35 @@ impl FlowCompiler<'_> {
         }
         let documents = self.documents("", "proxies", Some("ProxyEndpoint"));
         if documents.is_empty() {
-            self.base.problems.enter("proxies");
+            self.base.problems.enter_file("proxies");
             self.base.problems.error("the bundle has no proxy endpoint");
         }
         documents
             .iter()
-            .filter_map(|(file, element)| self.endpoint(file, element, &targets))
+            .filter_map(|(file, element)| self.compile_proxy_endpoint(file, element, &targets))
             .collect()
     }
 
-    fn endpoint(
+    fn compile_proxy_endpoint(
         &mut self,
         file: &str,
         element: &XmlElement,
         targets: &KnownTargets,
     ) -> Option<ProxyEndpoint> {
-        let flows = self.flows(file, element, true);
-        let after = element
+        let flows = self.compile_flows(file, element, true);
+        let post_client_flow = element
             .child("PostClientFlow")
             .map(|flow| flow.child("Response").unwrap_or(flow));
-        let post_client = self.steps(file, after);
+        let post_client = self.compile_steps(file, post_client_flow);
         self.base.names.end_flow(VariableId::RESPONSE);
         let routes = element
-            .all("RouteRule")
-            .filter_map(|route| self.route(file, route, targets))
+            .children_named("RouteRule")
+            .filter_map(|route| self.compile_route(file, route, targets))
             .collect();
         self.base.names.end_flow(VariableId::REQUEST);
-        self.base.problems.enter(file);
+        self.base.problems.enter_file(file);
         let connection = element.child("HTTPProxyConnection");
-        let path = connection.and_then(|connection| connection.text_of("BasePath"));
+        let path = connection.and_then(|connection| connection.child_text("BasePath"));
         if path.is_none() {
             self.base.problems.warn(
                 "the endpoint has no BasePath, so it gets every path that no other proxy has",
@@ -78,19 +78,19 @@ impl FlowCompiler<'_> {
         let path = path.unwrap_or("/").to_owned();
         let base_path = match BasePath::parse(&path) {
             Ok(parsed) => parsed,
-            Err(why) => {
+            Err(reason) => {
                 self.base
                     .problems
-                    .error(format!("the base path {path:?} is not valid: {why}"));
+                    .error(format!("the base path {path:?} is not valid: {reason}"));
                 return None;
             }
         };
         let (mut timeout, mut request_bytes) = (None, None);
         let properties = connection.and_then(|connection| connection.child("Properties"));
-        for property in properties.into_iter().flat_map(|all| &all.children) {
+        for property in properties.into_iter().flat_map(|list| &list.children) {
             let (name, value) = (
                 property.attribute("name").unwrap_or_default(),
-                property.trimmed(),
+                property.trimmed_text(),
             );
             let is_read = match name {
                 "api.timeout" => {
@@ -119,7 +119,7 @@ impl FlowCompiler<'_> {
         }
         let identity = ProxyIdentity {
             organization: self.source.environment.organization.clone(),
-            environment: self.source.place.to_owned(),
+            environment: self.source.environment_name.to_owned(),
             proxy: self.source.name.to_owned(),
             revision: self.source.revision,
             endpoint: element.attribute("name").unwrap_or("default").to_owned(),
@@ -132,7 +132,7 @@ impl FlowCompiler<'_> {
             flows,
             post_client,
             routes,
-            timeout: timeout.map(|time: u64| Duration::from_millis(time.min(MAX_TIMEOUT))),
+            timeout: timeout.map(|time: u64| Duration::from_millis(time.min(MAX_TIMEOUT_MILLIS))),
             request_bytes,
             needs_tls: connection.is_some_and(needs_tls),
             compresses: false,
@@ -141,9 +141,14 @@ impl FlowCompiler<'_> {
         })
     }
 
-    fn target(&mut self, file: &str, name: &str, element: &XmlElement) -> Option<TargetEndpoint> {
-        let flows = self.flows(file, element, false);
-        self.base.problems.enter(file);
+    fn compile_target(
+        &mut self,
+        file: &str,
+        name: &str,
+        element: &XmlElement,
+    ) -> Option<TargetEndpoint> {
+        let flows = self.compile_flows(file, element, false);
+        self.base.problems.enter_file(file);
         format!("TargetEndpoint {name}").clone_into(&mut self.base.step);
         let connection = TargetConnection::parse(element, &mut self.base);
         self.base.names.end_flow(VariableId::REQUEST);
@@ -157,19 +162,19 @@ impl FlowCompiler<'_> {
         })
     }
 
-    fn route(
+    fn compile_route(
         &mut self,
         file: &str,
         element: &XmlElement,
         targets: &KnownTargets,
     ) -> Option<RouteRule> {
-        self.base.problems.enter(file);
-        let had_errors = self.base.problems.errors.len();
+        self.base.problems.enter_file(file);
+        let errors_before = self.base.problems.errors.len();
         let condition = self.base.condition(element);
         let name = element.attribute("name").unwrap_or_default().to_owned();
-        let target = if let Some(target) = element.text_of("TargetEndpoint") {
+        let target = if let Some(target) = element.child_text("TargetEndpoint") {
             match targets.get(target) {
-                Some(known) => RouteDestination::Endpoint(known.clone()?),
+                Some(endpoint) => RouteDestination::Endpoint(endpoint.clone()?),
                 None => {
                     self.base.problems.error(format!(
                         "line {}: there is no target {target:?}",
@@ -202,53 +207,56 @@ impl FlowCompiler<'_> {
             }
         };
         // A route whose condition cannot be read must not take all requests.
-        (self.base.problems.errors.len() == had_errors).then_some(RouteRule {
+        (self.base.problems.errors.len() == errors_before).then_some(RouteRule {
             name,
             condition,
             target,
         })
     }
 
-    fn flows(&mut self, file: &str, element: &XmlElement, is_proxy: bool) -> EndpointFlows {
+    fn compile_flows(&mut self, file: &str, element: &XmlElement, is_proxy: bool) -> EndpointFlows {
         EndpointFlows {
-            request: self.segment(file, element, ("Request", VariableId::REQUEST)),
-            response: self.segment(file, element, ("Response", VariableId::RESPONSE)),
-            faults: self.faults(file, element, is_proxy),
+            request: self.compile_segment(file, element, ("Request", VariableId::REQUEST)),
+            response: self.compile_segment(file, element, ("Response", VariableId::RESPONSE)),
+            faults: self.compile_fault_rules(file, element, is_proxy),
         }
     }
 
     /// `message`: what the variable of this name means in this direction.
-    fn segment(
+    fn compile_segment(
         &mut self,
         file: &str,
         element: &XmlElement,
         (direction, message): (&str, VariableId),
     ) -> FlowSegment {
-        let mut fixed = |name: &str| {
+        let mut compile_flow = |name: &str| {
             let steps = element.child(name).and_then(|flow| flow.child(direction));
-            self.steps(file, steps)
+            self.compile_steps(file, steps)
         };
-        let (pre, post) = (fixed("PreFlow"), fixed("PostFlow"));
+        let (pre, post) = (compile_flow("PreFlow"), compile_flow("PostFlow"));
         let mut flows = Vec::new();
         let elements: Vec<&XmlElement> = element
             .child("Flows")
             .into_iter()
-            .flat_map(|flows| flows.all("Flow"))
+            .flat_map(|flows| flows.children_named("Flow"))
             .collect();
-        for (at, flow) in elements.iter().enumerate() {
-            self.base.problems.enter(file);
+        for (index, flow) in elements.iter().enumerate() {
+            self.base.problems.enter_file(file);
             let condition = self.base.condition(flow);
-            if condition.is_none() && at + 1 < elements.len() {
+            if condition.is_none() && index + 1 < elements.len() {
                 let name = flow.attribute("name").unwrap_or_default();
                 self.base.problems.warn(format!(
                     "line {}: the flows behind {name:?} never run",
                     flow.line
                 ));
             }
-            let steps = self.steps(file, flow.child(direction));
+            let steps = self.compile_steps(file, flow.child(direction));
             flows.push(ConditionalFlow {
                 name: flow.attribute("name").unwrap_or_default().to_owned(),
-                description: flow.text_of("Description").unwrap_or_default().to_owned(),
+                description: flow
+                    .child_text("Description")
+                    .unwrap_or_default()
+                    .to_owned(),
                 condition,
                 steps,
                 written_steps: written_steps(flow),
@@ -258,12 +266,19 @@ impl FlowCompiler<'_> {
         FlowSegment { pre, flows, post }
     }
 
-    fn faults(&mut self, file: &str, element: &XmlElement, is_proxy: bool) -> FaultRules {
-        let given = element
+    fn compile_fault_rules(
+        &mut self,
+        file: &str,
+        element: &XmlElement,
+        is_proxy: bool,
+    ) -> FaultRules {
+        let elements = element
             .child("FaultRules")
             .into_iter()
-            .flat_map(|rules| rules.all("FaultRule"));
-        let mut rules: Vec<FaultRule> = given.map(|rule| self.fault_rule(file, rule)).collect();
+            .flat_map(|rules| rules.children_named("FaultRule"));
+        let mut rules: Vec<FaultRule> = elements
+            .map(|rule| self.compile_fault_rule(file, rule))
+            .collect();
         if is_proxy {
             // A proxy endpoint tries the last rule of the file first.
             rules.reverse();
@@ -271,16 +286,17 @@ impl FlowCompiler<'_> {
         let default = element.child("DefaultFaultRule");
         FaultRules {
             rules,
-            default: default.map(|rule| self.fault_rule(file, rule)),
-            always_runs_default: default.is_some_and(|rule| rule.flag_of("AlwaysEnforce", false)),
+            default: default.map(|rule| self.compile_fault_rule(file, rule)),
+            always_runs_default: default
+                .is_some_and(|rule| rule.child_flag("AlwaysEnforce", false)),
             is_plain: false,
         }
     }
 
-    fn fault_rule(&mut self, file: &str, element: &XmlElement) -> FaultRule {
-        self.base.problems.enter(file);
+    fn compile_fault_rule(&mut self, file: &str, element: &XmlElement) -> FaultRule {
+        self.base.problems.enter_file(file);
         let condition = self.base.condition(element);
-        let steps = self.steps(file, Some(element));
+        let steps = self.compile_steps(file, Some(element));
         self.base.names.end_flow(VariableId::ERROR);
         FaultRule { condition, steps }
     }
@@ -291,12 +307,12 @@ fn written_steps(flow: &XmlElement) -> BTreeSet<[String; 3]> {
     let mut written = BTreeSet::new();
     for direction in ["Request", "Response"] {
         for step in flow.child(direction).into_iter().flat_map(step_elements) {
-            let name = step.text_of("Name").unwrap_or(step.trimmed());
+            let name = step.child_text("Name").unwrap_or(step.trimmed_text());
             written.insert(
                 [
                     direction,
                     name,
-                    step.text_of("Condition").unwrap_or_default(),
+                    step.child_text("Condition").unwrap_or_default(),
                 ]
                 .map(str::to_owned),
             );
@@ -309,12 +325,12 @@ fn written_steps(flow: &XmlElement) -> BTreeSet<[String; 3]> {
 /// secure as well.
 fn needs_tls(connection: &XmlElement) -> bool {
     let listed = connection
-        .all("VirtualHosts")
-        .flat_map(|list| list.all("VirtualHost"));
+        .children_named("VirtualHosts")
+        .flat_map(|list| list.children_named("VirtualHost"));
     let hosts: Vec<&str> = connection
-        .all("VirtualHost")
+        .children_named("VirtualHost")
         .chain(listed)
-        .map(XmlElement::trimmed)
+        .map(XmlElement::trimmed_text)
         .filter(|name| !name.is_empty())
         .collect();
     !hosts.is_empty() && !hosts.contains(&"default")

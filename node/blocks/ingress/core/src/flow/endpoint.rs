@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_policy::path_readings::folded;
+use callboard_policy::path_readings::fold_case;
 
 use super::faults::FaultRules;
 use super::segment::FlowSegment;
@@ -44,17 +44,17 @@ impl BasePath {
 
     /// The rest of the path behind the base path. `None`: the path does not begin with the base
     /// path.
-    pub fn suffix_of<'a>(&self, path: &'a str) -> Option<&'a str> {
-        self.suffix_if(path, |segment, part| segment == part)
+    pub fn path_suffix<'a>(&self, path: &'a str) -> Option<&'a str> {
+        self.path_suffix_by(path, |segment, part| segment == part)
     }
 
     /// Whether the path begins with the base path for a server that ignores case.
     pub fn covers_in_any_case(&self, path: &str) -> bool {
-        self.suffix_if(path, |segment, part| folded(segment) == folded(part))
+        self.path_suffix_by(path, |segment, part| fold_case(segment) == fold_case(part))
             .is_some()
     }
 
-    fn suffix_if<'a>(
+    fn path_suffix_by<'a>(
         &self,
         path: &'a str,
         is_same: impl Fn(&str, &str) -> bool,
@@ -62,7 +62,7 @@ impl BasePath {
         let mut rest = path;
         for segment in &self.segments {
             let inner = rest.strip_prefix('/')?;
-            let (part, behind) = inner.split_at(inner.find('/').unwrap_or(inner.len()));
+            let (part, after) = inner.split_at(inner.find('/').unwrap_or(inner.len()));
             if part.is_empty()
                 || segment
                     .as_ref()
@@ -70,13 +70,13 @@ impl BasePath {
             {
                 return None;
             }
-            rest = behind;
+            rest = after;
         }
         Some(rest)
     }
 
     /// If several base paths match a request, the one with the highest value is used.
-    pub fn exactness(&self) -> (usize, usize) {
+    pub fn specificity(&self) -> (usize, usize) {
         (self.segments.len(), self.segments.iter().flatten().count())
     }
 }
@@ -97,7 +97,7 @@ pub struct ProxyEndpoint {
     pub(crate) host: Option<String>,
     pub(crate) base_path: BasePath,
     pub(crate) flows: EndpointFlows,
-    /// Runs after the client has its answer.
+    /// Runs after the client has its response.
     pub(crate) post_client: Vec<FlowStep>,
     pub(crate) routes: Vec<RouteRule>,
     /// The time for the whole request.
@@ -107,10 +107,10 @@ pub struct ProxyEndpoint {
     /// The bundle names virtual hosts, and not the one for plain HTTP. No request may cross a
     /// network unencrypted.
     pub needs_tls: bool,
-    /// The node compresses its answers for clients that accept this.
+    /// The node compresses its responses for clients that accept this.
     pub compresses: bool,
     pub(crate) token_sources: TokenSources,
-    /// `None`: the `Location` of an answer stays as it is.
+    /// `None`: the `Location` of a response stays as it is.
     pub(crate) redirects: Option<RouteRedirects>,
 }
 
@@ -118,7 +118,7 @@ impl ProxyEndpoint {
     /// A fault that comes before the flow, in the form that the clients of this endpoint expect.
     pub fn refusal(&self, fault: FlowFault) -> FlowFault {
         if self.flows.faults.is_plain {
-            fault.in_plain_words()
+            fault.with_plain_response()
         } else {
             fault
         }
@@ -129,7 +129,7 @@ impl ProxyEndpoint {
     pub fn may_repeat(&self) -> bool {
         self.routes.iter().any(|route| match &route.target {
             RouteDestination::None { .. } => false,
-            RouteDestination::Endpoint(target) => target.connection.may_repeat(),
+            RouteDestination::Endpoint(target) => target.connection.may_retry(),
         })
     }
 }
@@ -154,15 +154,15 @@ impl RouteRule {
         state: &FlowState,
     ) -> Result<Option<&'a Self>, UndecidedCondition> {
         let found = first_applying(rules, |rule| rule.condition.as_ref(), state)?;
-        let usual = || {
+        let standard_rules = || {
             found
                 .iter()
-                .filter(|(_, readings)| readings.has_usual())
+                .filter(|(_, readings)| readings.has_standard())
                 .map(|(rule, _)| *rule)
         };
         let covers_all = |rule: &&Self| found.iter().all(|(other, _)| rule.covers(other));
-        match usual().find(covers_all) {
-            None if usual().next().is_some() => Err(UndecidedCondition::Readings),
+        match standard_rules().find(covers_all) {
+            None if standard_rules().next().is_some() => Err(UndecidedCondition::Readings),
             chosen => Ok(chosen),
         }
     }
@@ -173,9 +173,9 @@ impl RouteRule {
         match (&self.target, &other.target) {
             (RouteDestination::None { .. }, _) => true,
             (RouteDestination::Endpoint(_), RouteDestination::None { .. }) => false,
-            (RouteDestination::Endpoint(own), RouteDestination::Endpoint(other)) => {
+            (RouteDestination::Endpoint(target), RouteDestination::Endpoint(other)) => {
                 let has_steps = other.flows.request.has_steps() || other.flows.response.has_steps();
-                Arc::ptr_eq(own, other)
+                Arc::ptr_eq(target, other)
                     || (!has_steps && matches!(other.connection, TargetConnection::Http(_)))
             }
         }
@@ -184,7 +184,7 @@ impl RouteRule {
 
 #[derive(Debug, Clone)]
 pub enum RouteDestination {
-    /// The proxy itself answers. `echoes`: the answer begins with the headers of the request.
+    /// The proxy itself answers. `echoes`: the response begins with the headers of the request.
     None {
         echoes: bool,
     },
@@ -215,7 +215,7 @@ mod tests {
             ("/p/", "/p//a", Some("//a")),
         ] {
             assert_eq!(
-                BasePath::parse(base).unwrap().suffix_of(path),
+                BasePath::parse(base).unwrap().path_suffix(path),
                 suffix,
                 "{base} {path}"
             );

@@ -1,4 +1,4 @@
-//! Fault rules: they may change the answer that the client gets after a fault.
+//! Fault rules: they may change the response that the client gets after a fault.
 
 use callboard_util::work::REQUEST_STEPS;
 use http::StatusCode;
@@ -13,7 +13,7 @@ use crate::outside::Outside;
 use crate::variable::{FlowState, MASK, VariableId};
 
 /// Bytes. The text of a fault may quote a whole body.
-const LONGEST_TEXT: usize = 4 << 10;
+const MAX_TEXT_BYTES: usize = 4 << 10;
 
 #[derive(Debug, Clone)]
 pub struct FaultRule {
@@ -41,15 +41,15 @@ enum RuleEnd {
 }
 
 impl FaultRules {
-    /// The answer to the client.
-    pub async fn answer(
+    /// The response to the client.
+    pub async fn handle(
         &self,
         fault: FlowFault,
         state: &mut FlowState,
         outside: &impl Outside,
         trace: &mut FlowTrace,
     ) -> HttpMessage {
-        let fault = of_budget(state).unwrap_or(fault);
+        let fault = budget_fault(state).unwrap_or(fault);
         // Fault rules have their own budget and no time limit, because those of the request may
         // have ended already.
         state.budget = state.budget.renewed(REQUEST_STEPS);
@@ -60,9 +60,9 @@ impl FaultRules {
         state.facts.is_error = true;
         state.set_ambient(VariableId::ERROR);
         state.facts.shortcut = None;
-        enter(
+        record_fault(
             if self.is_plain {
-                plain(fault, state)
+                to_plain_fault(fault, state)
             } else {
                 fault
             },
@@ -71,12 +71,12 @@ impl FaultRules {
         if !self.rules.is_empty() || self.default.is_some() {
             self.apply(state, outside, trace).await;
         }
-        // A rule that was cut short may have been the one that hides the answer of the target.
+        // A rule that was cut short may have been the one that hides the response of the target.
         if let Err(error) = state.budget.check() {
             return FlowFault::from(error).message();
         }
-        let answer = state.message(VariableId::ERROR).cloned();
-        answer.unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR))
+        let response = state.message(VariableId::ERROR).cloned();
+        response.unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR))
     }
 
     async fn apply(&self, state: &mut FlowState, outside: &impl Outside, trace: &mut FlowTrace) {
@@ -116,11 +116,11 @@ impl FaultRule {
     ) -> RuleEnd {
         match run_steps(&self.steps, state, outside, trace).await {
             Ok(()) => RuleEnd::Done,
-            Err(fault) if fault.answer.is_some() => {
-                enter(fault, state);
+            Err(fault) if fault.response.is_some() => {
+                record_fault(fault, state);
                 RuleEnd::Raised
             }
-            // A policy that fails here ends the rule. The answer stays as it is.
+            // A policy that fails here ends the rule. The response stays as it is.
             Err(_) => RuleEnd::Done,
         }
     }
@@ -128,14 +128,14 @@ impl FaultRule {
 
 /// If the budget has ended, this is the fault. In a response flow the client is not its cause, and
 /// must not be told to try again: the target has acted.
-fn of_budget(state: &FlowState) -> Option<FlowFault> {
+fn budget_fault(state: &FlowState) -> Option<FlowFault> {
     let fault = FlowFault::from(state.budget.check().err()?);
-    let has_answer =
+    let has_response =
         state.facts.target.is_some() && state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE;
-    Some(if has_answer {
+    Some(if has_response {
         FlowFault {
             status: StatusCode::BAD_GATEWAY,
-            answer: None,
+            response: None,
             ..fault
         }
     } else {
@@ -145,51 +145,51 @@ fn of_budget(state: &FlowState) -> Option<FlowFault> {
 
 /// The fault of a route. If a limit has caused it, it says after how many seconds the client may
 /// try again.
-fn plain(fault: FlowFault, state: &FlowState) -> FlowFault {
+fn to_plain_fault(fault: FlowFault, state: &FlowState) -> FlowFault {
     let seconds = match fault.name() {
         "QuotaViolation" => {
             let end = state
                 .text_named("ratelimit.rateLimit.expiry.time")
                 .and_then(|end| end.parse::<i64>().ok());
-            let left =
+            let remaining_millis =
                 u64::try_from(end.unwrap_or(0).saturating_sub(state.clock.now())).unwrap_or(0);
-            Some(left.div_ceil(1_000).max(1))
+            Some(remaining_millis.div_ceil(1_000).max(1))
         }
         "TooManyCalls" => Some(1),
         _ => None,
     };
-    let mut fault = fault.in_plain_words();
-    if let (Some(answer), Some(seconds)) = (&mut fault.answer, seconds) {
-        answer
+    let mut fault = fault.with_plain_response();
+    if let (Some(response), Some(seconds)) = (&mut fault.response, seconds) {
+        response
             .headers
             .insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
     fault
 }
 
-/// Sets the variables that describe the fault, and the answer.
-fn enter(mut fault: FlowFault, state: &mut FlowState) {
+/// Sets the variables that describe the fault, and the response.
+fn record_fault(mut fault: FlowFault, state: &mut FlowState) {
     // The client gets this text, which may quote a value.
     for secret in &state.names().secrets {
         fault.text = fault.text.replace(secret.as_str(), MASK);
     }
     fault
         .text
-        .truncate(fault.text.floor_char_boundary(LONGEST_TEXT));
+        .truncate(fault.text.floor_char_boundary(MAX_TEXT_BYTES));
     let category = fault.code.split('.').next().unwrap_or_default();
     let is_step = category == "steps";
-    let known = state.names().flow;
+    let variables = state.names().flow;
     for (variable, value) in [
-        (known.fault_name, fault.name()),
-        (known.fault_reason, &fault.text),
-        (known.fault_cause, &fault.text),
-        (known.fault_type, &fault.code),
+        (variables.fault_name, fault.name()),
+        (variables.fault_reason, &fault.text),
+        (variables.fault_cause, &fault.text),
+        (variables.fault_type, &fault.code),
         (
-            known.fault_category,
+            variables.fault_category,
             if is_step { "Step" } else { "Messaging" },
         ),
-        (known.fault_subcategory, category),
-        (known.error_message, &fault.text),
+        (variables.fault_subcategory, category),
+        (variables.error_message, &fault.text),
     ] {
         if let Some(variable) = variable {
             state.set(variable, value);

@@ -23,7 +23,7 @@ impl HookSteps {
 
     /// Whether a cache hit goes on behind a step of the last hook.
     pub fn ends_shortcut(&self, state: &FlowState) -> bool {
-        let Some(FlowShortcut::BehindStep(name)) = &state.facts.shortcut else {
+        let Some(FlowShortcut::AfterStep(name)) = &state.facts.shortcut else {
             return false;
         };
         self.0[HookPoint::PostProxy as usize]

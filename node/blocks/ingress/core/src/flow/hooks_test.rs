@@ -24,7 +24,7 @@ fn hooked(points: &[HookPoint], policy: &str) -> TestBundle {
         let step = format!("<Step><Name>{step}</Name></Step>");
         format!("<PostFlow><Request>{step}</Request><Response>{step}</Response></PostFlow>")
     };
-    let mut bundle = TestBundle::of(&[])
+    let mut bundle = TestBundle::new(&[])
         .with_policies(&[&log("P", "proxy"), &log("T", "target")])
         .with_endpoint(&flows("P"))
         .with_target(&flows("T"))

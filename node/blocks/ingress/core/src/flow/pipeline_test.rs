@@ -4,7 +4,7 @@ use http::StatusCode;
 
 use crate::bundle::{BundleFiles, BundleKind};
 use crate::message::{HttpMessage, MessageContent, header_value};
-use crate::testing::{TestBundle, TestIngress, usual_answer};
+use crate::testing::{TestBundle, TestIngress, default_response};
 
 fn append(name: &str) -> String {
     format!(
@@ -13,8 +13,8 @@ fn append(name: &str) -> String {
     )
 }
 
-fn header(answer: &HttpMessage, name: &str) -> String {
-    answer
+fn header(response: &HttpMessage, name: &str) -> String {
+    response
         .headers
         .get(name)
         .map(|value| value.to_str().unwrap().to_owned())
@@ -54,7 +54,7 @@ fn flows_run_in_the_documented_order() {
         step("f")
     );
     let shown = "<AssignMessage name='SHOW'><Set><Headers><Header name='t'>{t}</Header></Headers></Set></AssignMessage>";
-    let bundle = TestBundle::of(&[&append("b").replace("name='b'", "name='first'")])
+    let bundle = TestBundle::new(&[&append("b").replace("name='b'", "name='first'")])
         .with_policies(&texts)
         .with_policies(&[shown])
         .with_endpoint(&proxy.replace(
@@ -65,8 +65,8 @@ fn flows_run_in_the_documented_order() {
             ),
         ))
         .with_target(&target);
-    let answer = TestIngress::default().get(&bundle.compile(), "/p/s", &[]);
-    assert_eq!(header(&answer, "t"), "bcdefgh", "{:?}", answer.text());
+    let response = TestIngress::default().get(&bundle.compile(), "/p/s", &[]);
+    assert_eq!(header(&response, "t"), "bcdefgh", "{:?}", response.text());
 }
 
 #[test]
@@ -81,19 +81,19 @@ fn only_one_matching_fault_rule_acts() {
         <FaultRule name='2'><Step><Name>F2</Name></Step></FaultRule></FaultRules>";
     let policies = [mark("F1"), mark("F2"), mark("D")];
     let policies: Vec<&str> = policies.iter().map(String::as_str).collect();
-    let proxy = TestBundle::of(&[raise])
+    let proxy = TestBundle::new(&[raise])
         .with_policies(&policies)
         .with_endpoint(rules);
-    let answer = TestIngress::default().get(&proxy.compile(), "/p", &[]);
+    let response = TestIngress::default().get(&proxy.compile(), "/p", &[]);
     assert_eq!(
-        (answer.status.as_u16(), header(&answer, "by")),
+        (response.status.as_u16(), header(&response, "by")),
         (418, "F2".to_owned())
     );
     let in_target =
         format!("<PreFlow><Request><Step><Name>R</Name></Step></Request></PreFlow>{rules}{STUB}");
     let mut loose = policies.clone();
     loose.push(raise);
-    let target = TestBundle::of(&[])
+    let target = TestBundle::new(&[])
         .with_policies(&loose)
         .with_target(&in_target);
     assert_eq!(
@@ -104,7 +104,7 @@ fn only_one_matching_fault_rule_acts() {
         "F1"
     );
     let default = "<DefaultFaultRule name='d'><AlwaysEnforce>false</AlwaysEnforce><Step><Name>D</Name></Step></DefaultFaultRule>";
-    let only_default = TestBundle::of(&[raise])
+    let only_default = TestBundle::new(&[raise])
         .with_policies(&policies)
         .with_endpoint(default);
     assert_eq!(
@@ -127,11 +127,11 @@ fn a_fault_rule_of_a_target_may_take_another_answer() {
          GreaterThan \
          399</Condition><Step><Name>SC</Name></Step><Step><Name>C</Name></Step></FaultRule></FaultRules>{STUB}"
     );
-    let bundle = TestBundle::of(&[])
+    let bundle = TestBundle::new(&[])
         .with_policies(&[callout, copy])
         .with_target(&rules);
     let ingress = TestIngress::new(|call| {
-        let is_first = crate::testing::is_for(call, "stub");
+        let is_first = crate::testing::is_call_to(call, "stub");
         let status = if is_first {
             StatusCode::TOO_MANY_REQUESTS
         } else {
@@ -139,19 +139,19 @@ fn a_fault_rule_of_a_target_may_take_another_answer() {
         };
         Ok(HttpMessage {
             status,
-            ..usual_answer()
+            ..default_response()
         })
     });
-    let answer = ingress.get(&bundle.compile(), "/p", &[]);
+    let response = ingress.get(&bundle.compile(), "/p", &[]);
     assert_eq!(
-        (answer.status.as_u16(), header(&answer, "x-s")),
+        (response.status.as_u16(), header(&response, "x-s")),
         (201, "one".to_owned())
     );
     // Without a rule the client gets the target's own answer.
-    let plain = ingress.get(&TestBundle::of(&[]).with_target(STUB).compile(), "/p", &[]);
+    let plain = ingress.get(&TestBundle::new(&[]).with_target(STUB).compile(), "/p", &[]);
     assert_eq!(
         (plain.status.as_u16(), plain.text()),
-        (429, usual_answer().text())
+        (429, default_response().text())
     );
 }
 
@@ -159,33 +159,33 @@ fn a_fault_rule_of_a_target_may_take_another_answer() {
 fn a_proxy_without_a_target_answers_by_itself() {
     let early = r#"<RaiseFault name='R'><FaultResponse><Set><StatusCode>200</StatusCode><Payload contentType="application/json">{"ok":true}</Payload></Set></FaultResponse></RaiseFault>"#;
     let ingress = TestIngress::new(|_| panic!("no call"));
-    let answer = ingress.get(
-        &TestBundle::of(&[early]).with_target(STUB).compile(),
+    let response = ingress.get(
+        &TestBundle::new(&[early]).with_target(STUB).compile(),
         "/p",
         &[],
     );
     assert_eq!(
-        (answer.status.as_u16(), answer.text().unwrap()),
+        (response.status.as_u16(), response.text().unwrap()),
         (200, r#"{"ok":true}"#.to_owned())
     );
-    let nowhere = TestBundle::of(&[]).with_endpoint(
+    let nowhere = TestBundle::new(&[]).with_endpoint(
         "<RouteRule name='r'><Condition>request.verb = \"PUT\"</Condition></RouteRule>",
     );
-    let answer = ingress.get(&nowhere.compile(), "/p", &[]);
+    let response = ingress.get(&nowhere.compile(), "/p", &[]);
     assert!(
-        answer
+        response
             .text()
             .unwrap()
             .contains("messaging.runtime.RouteFailed")
     );
-    assert_eq!(answer.status.as_u16(), 500);
+    assert_eq!(response.status.as_u16(), 500);
 }
 
 #[test]
 fn a_target_gets_the_clients_path_query_and_body() {
     let ingress = TestIngress::default();
     let target = STUB.replace("stub/", "stub/base?x=0");
-    let proxy = TestBundle::of(&[]).with_target(&target).compile();
+    let proxy = TestBundle::new(&[]).with_target(&target).compile();
     ingress.send(
         &proxy,
         "PUT",
@@ -193,8 +193,8 @@ fn a_target_gets_the_clients_path_query_and_body() {
         &[("x-in", "1"), ("connection", "close")],
         Some("body"),
     );
-    let sent = ingress.last().message;
-    assert_eq!(ingress.lines(), ["PUT /base/a%20b/c?x=0&q=%7e"]);
+    let sent = ingress.last_call().message;
+    assert_eq!(ingress.request_lines(), ["PUT /base/a%20b/c?x=0&q=%7e"]);
     assert_eq!(
         (
             sent.text().as_deref(),
@@ -213,13 +213,13 @@ fn extract_variables_finds_values_in_the_parts_of_a_message() {
          name='q'><Pattern>v{z}</Pattern></QueryParam><Header \
          name='Authorization'><Pattern>Bearer {token}</Pattern></Header>",
     );
-    let proxy = TestBundle::of(&[&patterns])
+    let proxy = TestBundle::new(&[&patterns])
         .dump(&["x", "y", "z", "token"])
         .compile();
-    let answer =
+    let response =
         TestIngress::default().get(&proxy, "/p/a/1/2?q=v7", &[("authorization", "Bearer abc")]);
     assert_eq!(
-        [0, 1, 2, 3].map(|at| header(&answer, &format!("d-{at}"))),
+        [0, 1, 2, 3].map(|at| header(&response, &format!("d-{at}"))),
         ["1", "2", "7", "abc"]
     );
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection></ServiceCallout>";
@@ -227,38 +227,38 @@ fn extract_variables_finds_values_in_the_parts_of_a_message() {
         "<Source>r</Source><VariablePrefix>geo</VariablePrefix><JSONPayload><Variable name='a'><JSONPath>$.a</JSONPath></Variable>\
         <Variable name='n'><JSONPath>$.n[*]</JSONPath></Variable></JSONPayload>",
     );
-    let answer = TestIngress::default().get(
-        &TestBundle::of(&[callout, &json])
+    let response = TestIngress::default().get(
+        &TestBundle::new(&[callout, &json])
             .dump(&["geo.a", "geo.n"])
             .compile(),
         "/p",
         &[],
     );
     assert_eq!(
-        [0, 1].map(|at| header(&answer, &format!("d-{at}"))),
+        [0, 1].map(|at| header(&response, &format!("d-{at}"))),
         ["x", "[1,2]"]
     );
     let empty = TestIngress::new(|_| {
         Ok(HttpMessage {
             content: MessageContent::Absent,
-            ..usual_answer()
+            ..default_response()
         })
     });
     let ignoring = json.replace(
         "<Source>",
         "<IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables><Source>",
     );
-    let answer = empty.get(&TestBundle::of(&[callout, &ignoring]).compile(), "/p", &[]);
+    let response = empty.get(&TestBundle::new(&[callout, &ignoring]).compile(), "/p", &[]);
     assert!(
-        answer
+        response
             .text()
             .unwrap()
             .contains("steps.extractvariables.ExecutionFailed")
     );
     let missing = json.replace(">r<", ">nosuch<");
-    let answer = empty.get(&TestBundle::of(&[&missing]).compile(), "/p", &[]);
+    let response = empty.get(&TestBundle::new(&[&missing]).compile(), "/p", &[]);
     assert!(
-        answer
+        response
             .text()
             .unwrap()
             .contains("nosuch message is not available for ExtractVariable: EV")
@@ -288,7 +288,7 @@ fn every_problem_of_a_bundle_is_named() {
             "InvalidTimeoutValue",
         ),
     ] {
-        let (proxy, problems) = TestBundle::of(&[&text]).try_compile();
+        let (proxy, problems) = TestBundle::new(&[&text]).try_compile();
         assert!(proxy.is_none());
         let [problem] = &*problems.errors else {
             panic!("{problems:?}")
@@ -303,7 +303,7 @@ fn every_problem_of_a_bundle_is_named() {
     let endpoint = "<PostFlow><Request><Step><Name>nobody</Name></Step><Step><Name>EV</Name><Condition>a \
                     = (</Condition></Step></Request></PostFlow><RouteRule \
                     name='r'><TargetEndpoint>nowhere</TargetEndpoint></RouteRule>";
-    let (_, problems) = TestBundle::of(&[path, "<Magic name='M'/>"])
+    let (_, problems) = TestBundle::new(&[path, "<Magic name='M'/>"])
         .with_endpoint(endpoint)
         .try_compile();
     for part in [
@@ -333,7 +333,7 @@ fn the_policies_around_a_callout_work_together_in_one_proxy() {
     let look = "<LookupCache name='L'><CacheKey><KeyFragment ref='second'/></CacheKey><AssignTo>kept</AssignTo></LookupCache>";
     let fill = "<PopulateCache name='F'><CacheKey><KeyFragment ref='second'/></CacheKey><Source>second</Source></PopulateCache>";
     let fill = fill.replace("<CacheKey>", "<Scope>Exclusive</Scope><CacheKey>");
-    let proxy = TestBundle::of(&[verify, quota, put, basic, look, &fill])
+    let proxy = TestBundle::new(&[verify, quota, put, basic, look, &fill])
         .dump(&[
             "second",
             "auth",
@@ -344,7 +344,8 @@ fn the_policies_around_a_callout_work_together_in_one_proxy() {
         .in_environment("apiKeys: [{key: abc, app: shop}]")
         .compile();
     let ingress = TestIngress::default();
-    let shown = |answer: &HttpMessage| [0, 1, 2, 3, 4].map(|at| header(answer, &format!("d-{at}")));
+    let shown =
+        |response: &HttpMessage| [0, 1, 2, 3, 4].map(|at| header(response, &format!("d-{at}")));
     assert_eq!(
         shown(&ingress.get(&proxy, "/p?key=abc", &[])),
         ["v2", "Basic djI6djI=", "false", "", "1"]
@@ -373,7 +374,7 @@ fn a_shared_flow_runs_on_the_same_variables() {
             "<FlowCallout name='C'><Parameters><Parameter name='t'>begin-</Parameter></Parameters><SharedFlowBundle>{bundle}</SharedFlowBundle></FlowCallout>"
         )
     };
-    let mut bundle = TestBundle::of(&[&call("common")]).dump(&["t"]);
+    let mut bundle = TestBundle::new(&[&call("common")]).dump(&["t"]);
     bundle
         .shared_flows
         .insert("common".to_owned(), shared.into());
@@ -384,9 +385,9 @@ fn a_shared_flow_runs_on_the_same_variables() {
         ),
         "begin-A"
     );
-    let missing = TestBundle::of(&[&call("nobody")]);
-    let answer = TestIngress::default().get(&missing.compile(), "/p", &[]);
-    assert!(answer.text().unwrap().contains("flow.SharedFlowNotFound"));
+    let missing = TestBundle::new(&[&call("nobody")]);
+    let response = TestIngress::default().get(&missing.compile(), "/p", &[]);
+    assert!(response.text().unwrap().contains("flow.SharedFlowNotFound"));
 }
 
 #[test]
@@ -395,24 +396,24 @@ fn json_and_xml_become_each_other() {
         "<JSONToXML name='X'><Source>r</Source><OutputVariable>xml</OutputVariable></JSONToXML>";
     let to_json = "<XMLToJSON name='J'><Options><RecognizeNumber>true</RecognizeNumber></Options><Source>xml</Source><OutputVariable>json</OutputVariable></XMLToJSON>";
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection></ServiceCallout>";
-    let bundle = TestBundle::of(&[callout, to_xml, to_json]).dump(&["xml", "json"]);
+    let bundle = TestBundle::new(&[callout, to_xml, to_json]).dump(&["xml", "json"]);
     let ingress = TestIngress::new(|_| {
-        let mut answer = usual_answer();
-        answer.headers.insert("x", header_value("y").unwrap());
-        Ok(answer)
+        let mut response = default_response();
+        response.headers.insert("x", header_value("y").unwrap());
+        Ok(response)
     });
     let proxy = bundle.compile();
-    let answer = ingress.get(&proxy, "/p", &[]);
+    let response = ingress.get(&proxy, "/p", &[]);
     let declaration = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
     assert_eq!(
-        header(&answer, "d-0"),
+        header(&response, "d-0"),
         format!("{declaration}<Root><a>x</a><n>1</n><n>2</n></Root>")
     );
-    assert_eq!(header(&answer, "d-1"), r#"{"Root":{"a":"x","n":[1,2]}}"#);
+    assert_eq!(header(&response, "d-1"), r#"{"Root":{"a":"x","n":[1,2]}}"#);
     let untyped = TestIngress::new(|_| {
-        let mut answer = usual_answer();
-        answer.headers.remove("content-type");
-        Ok(answer)
+        let mut response = default_response();
+        response.headers.remove("content-type");
+        Ok(response)
     });
     assert_eq!(
         header(&untyped.get(&proxy, "/p", &[]), "d-1"),

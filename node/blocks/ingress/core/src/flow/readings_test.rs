@@ -25,7 +25,7 @@ fn status(bundle: &TestBundle, request: &str) -> u16 {
 }
 
 fn with_endpoint(elements: &str) -> TestBundle {
-    TestBundle::of(&[EXTRACT])
+    TestBundle::new(&[EXTRACT])
         .with_policies(&[VERIFY])
         .with_endpoint(elements)
         .in_environment("apiKeys: [{key: k}]")
@@ -148,7 +148,7 @@ fn a_spelling_may_miss_a_variable_on_which_no_check_depends() {
         let flows = format!(
             "<Flows><Flow><Condition>{variable} = \"boss\"</Condition>{KEY}</Flow></Flows>"
         );
-        let bundle = TestBundle::of(&[EXTRACT, copy])
+        let bundle = TestBundle::new(&[EXTRACT, copy])
             .with_policies(&[VERIFY])
             .with_endpoint(&flows)
             .in_environment("apiKeys: [{key: k}]");
@@ -181,14 +181,14 @@ fn a_key_on_a_verb_holds_for_the_verb_in_a_form() {
         (FORM, "_method=PUT", 200),
         ("text/plain", "_method=DELETE", 200),
     ] {
-        let answer = TestIngress::default().send(
+        let response = TestIngress::default().send(
             &proxy,
             "POST",
             "/p",
             &[("content-type", kind)],
             Some(body),
         );
-        assert_eq!(answer.status.as_u16(), expected, "{body}");
+        assert_eq!(response.status.as_u16(), expected, "{body}");
     }
 }
 
@@ -196,7 +196,7 @@ fn a_key_on_a_verb_holds_for_the_verb_in_a_form() {
 fn continue_on_error_lets_no_reading_around_a_key() {
     let extract = EXTRACT.replace("name='E'", "name='E' continueOnError='true'");
     let key = "<PostFlow><Request><Step><Name>V</Name><Condition>user != null</Condition></Step></Request></PostFlow>";
-    let bundle = TestBundle::of(&[extract.as_str()])
+    let bundle = TestBundle::new(&[extract.as_str()])
         .with_policies(&[VERIFY])
         .with_endpoint(key)
         .in_environment("apiKeys: [{key: k}]");
@@ -293,7 +293,7 @@ fn a_request_that_would_skip_a_step_of_the_response_reaches_no_target() {
         .compile();
     let ingress = TestIngress::default();
     assert_eq!(ingress.get(&proxy, "/p/a/", &[]).status, 400);
-    assert!(ingress.lines().is_empty());
+    assert!(ingress.request_lines().is_empty());
 }
 
 #[test]
@@ -304,9 +304,9 @@ fn a_claim_stays_one_name_in_the_path_of_a_target() {
         "<RouteRule><URL>callboard://app/shop/users/{jwt.J.claim.subject}</URL></RouteRule>";
     let ingress = TestIngress::default();
     ingress.get(
-        &TestBundle::of(&[claim]).with_endpoint(route).compile(),
+        &TestBundle::new(&[claim]).with_endpoint(route).compile(),
         "/p",
         &[],
     );
-    assert_eq!(ingress.lines(), ["GET /users/%2561nn%3B%2Fx"]);
+    assert_eq!(ingress.request_lines(), ["GET /users/%2561nn%3B%2Fx"]);
 }

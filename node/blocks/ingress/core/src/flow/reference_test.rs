@@ -95,13 +95,13 @@ fn a_variable_of_the_reference_has_its_value_and_no_warning() {
             "a=1&a=2&b=3&b=new",
         ),
     ] {
-        let bundle = TestBundle::of(&[policy])
+        let bundle = TestBundle::new(&[policy])
             .with_target(TARGET)
             .dump(&[variable]);
         let bundle = bundle.in_environment("apiKeys: [{key: '1', app: shop}]");
         let headers = [("x", "p, q, r"), ("authorization", "Bearer none")];
-        let answer = TestIngress::default().get(&bundle.compile(), "/p?a=1&a=2&b=3", &headers);
-        assert_eq!(answer.headers["d-0"], wanted, "{variable}");
+        let response = TestIngress::default().get(&bundle.compile(), "/p?a=1&a=2&b=3", &headers);
+        assert_eq!(response.headers["d-0"], wanted, "{variable}");
         assert_eq!(warnings(&bundle), [""; 0], "{variable}");
     }
 }
@@ -151,7 +151,7 @@ fn a_variable_of_the_vendor_without_a_source_is_a_warning() {
         let wanted =
             format!("policies/001.xml: it reads {warned}, which neither the node nor a step sets");
         assert_eq!(
-            warnings(&TestBundle::of(&[policy]).dump(&[silent, warned])),
+            warnings(&TestBundle::new(&[policy]).dump(&[silent, warned])),
             [wanted]
         );
     }
@@ -160,7 +160,7 @@ fn a_variable_of_the_vendor_without_a_source_is_a_warning() {
         QUOTA.replace("request.verb", "router.uuid"),
     ] {
         assert!(
-            warnings(&TestBundle::of(&[&policy]))[0]
+            warnings(&TestBundle::new(&[&policy]))[0]
                 .starts_with("policies/000.xml: it reads router.uuid")
         );
     }
@@ -170,7 +170,7 @@ fn a_variable_of_the_vendor_without_a_source_is_a_warning() {
 fn a_shared_flow_that_is_missing_may_set_the_variables_of_any_policy() {
     let call = "<FlowCallout name='F'><SharedFlowBundle>later</SharedFlowBundle></FlowCallout>";
     let warnings =
-        warnings(&TestBundle::of(&[call]).dump(&["lookupcache.L.cachehit", "router.uuid"]))
+        warnings(&TestBundle::new(&[call]).dump(&["lookupcache.L.cachehit", "router.uuid"]))
             .concat();
     assert!(
         warnings.contains("router.uuid") && !warnings.contains("cachehit"),
@@ -185,7 +185,7 @@ fn the_body_of_the_latest_callout_is_a_variable() {
     let reader = script(
         "context.setVariable('a', JSON.parse(context.getVariable('ServiceCallout.response')).a)",
     );
-    let bundle = TestBundle::of(&[&callout, &reader]).dump(&["a"]);
+    let bundle = TestBundle::new(&[&callout, &reader]).dump(&["a"]);
     assert_eq!(warnings(&bundle).concat(), "");
     assert_eq!(
         TestIngress::default()
@@ -208,21 +208,21 @@ fn a_flow_that_replaces_its_request_runs_its_response_steps() {
              name='kept'/></Headers></Copy><AssignVariable><Name>request.header.added</Name><Ref>request.verb</Ref></AssignVariable><Set>{verb}<Payload>{{request.queryparam.a}}</Payload></Set></AssignMessage>"
         );
         let bundle = || {
-            TestBundle::of(&[])
+            TestBundle::new(&[])
                 .with_policies(&[&new, mark])
                 .with_target(TARGET)
         };
         for bundle in [bundle().with_endpoint(flows), bundle().with_target(flows)] {
             let ingress = TestIngress::default();
-            let answer = ingress.send(
+            let response = ingress.send(
                 &bundle.compile(),
                 "POST",
                 "/p?a=7",
                 &[("kept", "1"), ("lost", "2")],
                 None,
             );
-            assert_eq!(answer.status, 201, "{:?}", answer.text());
-            let sent = ingress.last().message;
+            assert_eq!(response.status, 201, "{:?}", response.text());
+            let sent = ingress.last_call().message;
             let headers =
                 ["kept", "added", "lost"].map(|name| sent.headers.get(name)?.to_str().ok());
             assert_eq!(
@@ -246,13 +246,13 @@ fn a_new_answer_is_a_response_although_its_type_is_request() {
         (DECODE, "200 fine"),
         ("<RaiseFault name='R'/>", "500 PROXY_REQ_FLOW"),
     ] {
-        let proxy = TestBundle::of(&[first])
+        let proxy = TestBundle::new(&[first])
             .with_policies(&[new])
             .with_endpoint(&endpoint)
             .compile();
-        let answer = TestIngress::default().get(&proxy, "/p", &[]);
+        let response = TestIngress::default().get(&proxy, "/p", &[]);
         assert_eq!(
-            (answer.status.as_u16(), answer.text().as_deref()),
+            (response.status.as_u16(), response.text().as_deref()),
             (202, Some(body))
         );
     }

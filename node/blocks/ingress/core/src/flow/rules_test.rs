@@ -5,13 +5,13 @@ use http::StatusCode;
 use serde_json::Value;
 
 use crate::message::{HttpMessage, header_value};
-use crate::outside::{AnswerUse, CallDestination, CallError, ProxyChoice};
-use crate::testing::{SILENT_MAP, TestBundle, TestIngress, is_for, usual_answer};
+use crate::outside::{CallDestination, CallError, ProxyChoice, ResponseUse};
+use crate::testing::{TestBundle, TestIngress, UNRESPONSIVE_MAP, default_response, is_call_to};
 
 const STUB: &str = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
 
-fn header(answer: &HttpMessage, name: &str) -> String {
-    answer
+fn header(response: &HttpMessage, name: &str) -> String {
+    response
         .headers
         .get(name)
         .map(|value| value.to_str().unwrap().to_owned())
@@ -20,22 +20,23 @@ fn header(answer: &HttpMessage, name: &str) -> String {
 
 /// The values of variables after these policies.
 fn values(policies: &[&str], names: &[&str], ingress: &TestIngress) -> Vec<String> {
-    let proxy = TestBundle::of(policies).dump(names).compile();
-    let answer = ingress.get(
+    let proxy = TestBundle::new(policies).dump(names).compile();
+    let response = ingress.get(
         &proxy,
         "/p/s?q=1&list=a&list=b",
         &[("x-two", "a, b"), ("x-two", "c")],
     );
-    assert_eq!(answer.status, StatusCode::OK, "{:?}", answer.text());
+    assert_eq!(response.status, StatusCode::OK, "{:?}", response.text());
     (0..names.len())
-        .map(|at| header(&answer, &format!("d-{at}")))
+        .map(|at| header(&response, &format!("d-{at}")))
         .collect()
 }
 
-fn code(answer: &HttpMessage) -> (u16, String) {
-    let body: Value = serde_json::from_str(&answer.text().unwrap_or_default()).unwrap_or_default();
+fn code(response: &HttpMessage) -> (u16, String) {
+    let body: Value =
+        serde_json::from_str(&response.text().unwrap_or_default()).unwrap_or_default();
     (
-        answer.status.as_u16(),
+        response.status.as_u16(),
         body["fault"]["detail"]["errorcode"]
             .as_str()
             .unwrap_or_default()
@@ -161,9 +162,9 @@ fn assign_message_works_in_the_order_of_the_document() {
     let scalar = assign("<AssignVariable><Name>s</Name><Value>1</Value></AssignVariable>");
     let onto = assign("<AssignTo createNew='false'>s</AssignTo><Set><Verb>GET</Verb></Set>")
         .replace("'AM'", "'B'");
-    let answer = ingress.get(&TestBundle::of(&[&scalar, &onto]).compile(), "/p", &[]);
+    let response = ingress.get(&TestBundle::new(&[&scalar, &onto]).compile(), "/p", &[]);
     assert_eq!(
-        code(&answer),
+        code(&response),
         (500, "steps.assignmessage.VariableOfNonMsgType".to_owned())
     );
 }
@@ -184,8 +185,11 @@ fn a_callout_copies_from_the_client_only_what_its_bundle_says() {
             ("accept-encoding", "gzip"),
             ("cookie", "c"),
         ];
-        ingress.get(&TestBundle::of(policies).compile(), "/p/s?q=1", &headers);
-        (ingress.lines()[0].clone(), ingress.last().message)
+        ingress.get(&TestBundle::new(policies).compile(), "/p/s?q=1", &headers);
+        (
+            ingress.request_lines()[0].clone(),
+            ingress.last_call().message,
+        )
     };
     let whole = callout("<Request><Copy source='request'/></Request>");
     let (line, message) = sent(&[&whole]);
@@ -206,11 +210,11 @@ fn a_callout_copies_from_the_client_only_what_its_bundle_says() {
         sent(&[&callout("<Request variable='request'/>")]).0,
         "GET /all/s?q=1"
     );
-    // Without a `Response`, the flow does not wait for the answer.
+    // Without a `Response`, the flow does not wait for the response.
     let ingress = TestIngress::default();
     let detached = callout("").replace("<Response>r</Response>", "");
-    ingress.get(&TestBundle::of(&[&detached]).compile(), "/p", &[]);
-    assert_eq!(ingress.last().answer, AnswerUse::Detached);
+    ingress.get(&TestBundle::new(&[&detached]).compile(), "/p", &[]);
+    assert_eq!(ingress.last_call().response, ResponseUse::Detached);
 }
 
 #[test]
@@ -223,9 +227,9 @@ fn an_answer_of_an_earlier_callout_does_not_stay_after_a_failure() {
         assign(&variable).replace("'AM'", &format!("'{name}'"))
     };
     let again = callout.replace("'SC'", "'SC2'");
-    let ingress = TestIngress::new(|call| match is_for(call, "down") {
+    let ingress = TestIngress::new(|call| match is_call_to(call, "down") {
         true => Err(CallError::Unreachable(String::new())),
-        false => Ok(usual_answer()),
+        false => Ok(default_response()),
     });
     let policies = [&host("A", "stub"), callout, &host("B", "down"), &again];
     let shown = [
@@ -258,17 +262,17 @@ fn a_default_fault_rule_runs_if_no_other_does_or_if_it_is_always_enforced() {
             "<AssignMessage name='X'><Set><Verb>{nobody}</Verb></Set></AssignMessage>".to_owned();
         let policies = [mark("F"), mark("D"), again.clone(), fails];
         let policies: Vec<&str> = policies.iter().map(String::as_str).collect();
-        let bundle = TestBundle::of(&[raise])
+        let bundle = TestBundle::new(&[raise])
             .with_policies(&policies)
             .with_endpoint(rules);
-        let answer = TestIngress::default().get(&bundle.compile(), "/p", &[]);
-        let by: Vec<_> = answer
+        let response = TestIngress::default().get(&bundle.compile(), "/p", &[]);
+        let by: Vec<_> = response
             .headers
             .get_all("by")
             .iter()
             .map(|by| by.to_str().unwrap().to_owned())
             .collect();
-        (answer.status.as_u16(), by.concat())
+        (response.status.as_u16(), by.concat())
     };
     let (f, skipped) = (
         "<Name>F</Name>",
@@ -305,8 +309,8 @@ fn failures_of_a_target_have_their_own_answers() {
         ),
     ] {
         let ingress = TestIngress::new(move |_| Err(error.clone()));
-        let answer = ingress.get(&TestBundle::of(&[]).with_target(STUB).compile(), "/p", &[]);
-        assert_eq!(code(&answer), (expected.0, expected.1.to_owned()));
+        let response = ingress.get(&TestBundle::new(&[]).with_target(STUB).compile(), "/p", &[]);
+        assert_eq!(code(&response), (expected.0, expected.1.to_owned()));
     }
 }
 
@@ -318,7 +322,7 @@ fn target_servers_get_calls_by_weight_and_the_fallback_only_when_all_fail() {
         let target = format!(
             "<HTTPTargetConnection><LoadBalancer>{settings}</LoadBalancer><Path>/get</Path></HTTPTargetConnection>"
         );
-        TestBundle::of(&[])
+        TestBundle::new(&[])
             .with_target(&target)
             .in_environment(environment)
             .compile()
@@ -331,7 +335,7 @@ fn target_servers_get_calls_by_weight_and_the_fallback_only_when_all_fail() {
             .calls
             .lock()
             .iter()
-            .filter(|call| is_for(call, "a"))
+            .filter(|call| is_call_to(call, "a"))
             .count(),
         2
     );
@@ -340,19 +344,19 @@ fn target_servers_get_calls_by_weight_and_the_fallback_only_when_all_fail() {
                    name='C'><IsFallback>true</IsFallback></Server>";
     let (with_fallback, down) = (
         proxy(servers),
-        TestIngress::new(|call| match is_for(call, "c") {
-            true => Ok(usual_answer()),
+        TestIngress::new(|call| match is_call_to(call, "c") {
+            true => Ok(default_response()),
             false => Err(CallError::Unreachable(String::new())),
         }),
     );
     (0..3).for_each(|_| drop(down.get(&with_fallback, "/p", &[])));
     assert_eq!(down.get(&with_fallback, "/p", &[]).status, StatusCode::OK);
-    assert!(is_for(&down.last(), "c"));
+    assert!(is_call_to(&down.last_call(), "c"));
     let without =
         proxy("<MaxFailures>1</MaxFailures><RetryEnabled>false</RetryEnabled><Server name='A'/>");
-    let answers = [0, 1].map(|_| code(&down.get(&without, "/p", &[])));
+    let responses = [0, 1].map(|_| code(&down.get(&without, "/p", &[])));
     assert_eq!(
-        answers[1],
+        responses[1],
         (
             503,
             "messaging.adaptors.http.flow.NoActiveTargets".to_owned()
@@ -382,30 +386,30 @@ fn a_quota_that_counts_failures_is_a_circuit_breaker() {
         "{STUB}<FaultRules><FaultRule name='busy'><Condition>error.status.code = \
          429</Condition><Step><Name>Count</Name></Step><Step><Name>SC</Name></Step><Step><Name>C</Name></Step></FaultRule></FaultRules>"
     );
-    let proxy = TestBundle::of(&[&quota("Enforce", "EnforceOnly")])
+    let proxy = TestBundle::new(&[&quota("Enforce", "EnforceOnly")])
         .with_policies(&[&quota("Count", "CountOnly"), second, copy])
         .with_endpoint(routes)
         .with_target(&target)
         .in_environment("{propertySets: {models: {region: eu}}, tokens: {eu-second.example: abc}}")
         .compile();
     let ingress = TestIngress::new(|call| {
-        let status = if is_for(call, "stub") {
+        let status = if is_call_to(call, "stub") {
             StatusCode::TOO_MANY_REQUESTS
         } else {
             StatusCode::OK
         };
         Ok(HttpMessage {
             status,
-            ..usual_answer()
+            ..default_response()
         })
     });
     for asked in [2, 4, 5, 6] {
-        let answer = ingress.get(&proxy, "/p", &[]);
+        let response = ingress.get(&proxy, "/p", &[]);
         assert_eq!(
-            (answer.status, ingress.calls.lock().len()),
+            (response.status, ingress.calls.lock().len()),
             (StatusCode::OK, asked),
             "{:?}",
-            answer.text()
+            response.text()
         );
     }
     assert!(
@@ -413,7 +417,7 @@ fn a_quota_that_counts_failures_is_a_circuit_breaker() {
             .calls
             .lock()
             .iter()
-            .any(|call| is_for(call, "eu-second.example"))
+            .any(|call| is_call_to(call, "eu-second.example"))
     );
 }
 
@@ -428,26 +432,26 @@ fn texts_of_users_stay_valid_json() {
         { "user_prompt": { "text": "{escapeJSON(prompt)}" } }</Payload></Set></Request><Response>verdict</Response>
         <HTTPTargetConnection><Verb>POST</Verb><Properties/>.stray.text<URL>{guardUrl}/main:check</URL></HTTPTargetConnection></ServiceCallout>"#;
     let read = "<ExtractVariables name='V'><Source>verdict</Source><JSONPayload><Variable name='state'><JSONPath>$.a</JSONPath></Variable></JSONPayload></ExtractVariables>";
-    let bundle = TestBundle::of(&[extract, map, callout, read]).dump(&["state"]);
+    let bundle = TestBundle::new(&[extract, map, callout, read]).dump(&["state"]);
     let bundle = bundle.in_environment("keyValueMaps: {guard: {url: 'https://guard.example/v1'}}");
     let ingress = TestIngress::default();
     ingress.set_map("guard", "url", "https://guard.example/v1");
     let text = "say \"hi\"\nnow";
     let body = serde_json::json!({ "messages": [{ "text": text }] }).to_string();
     let json = [("content-type", "application/json")];
-    let answer = ingress.send(&bundle.compile(), "POST", "/p", &json, Some(&body));
+    let response = ingress.send(&bundle.compile(), "POST", "/p", &json, Some(&body));
     assert_eq!(
-        (answer.status, header(&answer, "d-0")),
+        (response.status, header(&response, "d-0")),
         (StatusCode::OK, "x".to_owned()),
         "{:?}",
-        answer.text()
+        response.text()
     );
-    assert_eq!(ingress.lines(), ["POST /v1/main:check"]);
-    let sent: Value = serde_json::from_str(&ingress.last().message.text().unwrap()).unwrap();
+    assert_eq!(ingress.request_lines(), ["POST /v1/main:check"]);
+    let sent: Value = serde_json::from_str(&ingress.last_call().message.text().unwrap()).unwrap();
     assert_eq!(sent["user_prompt"]["text"], text);
 }
 
-/// A semantic cache: it reuses an answer of a model if an earlier question was similar enough.
+/// A semantic cache: it reuses a response of a model if an earlier question was similar enough.
 #[test]
 fn lists_of_one_value_and_assertions_work_in_a_flow() {
     let callout = "<ServiceCallout name='SC'><Request><Set><Payload>{}</Payload></Set></Request><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection></ServiceCallout>";
@@ -460,13 +464,13 @@ fn lists_of_one_value_and_assertions_work_in_a_flow() {
     let check = "<AssertCondition name='A'><Condition>distance GreaterThan \
                  0.9</Condition></AssertCondition>";
     let ingress = TestIngress::new(|_| {
-        let mut answer = usual_answer();
-        answer.headers.insert(
+        let mut response = default_response();
+        response.headers.insert(
             "content-type",
             header_value("application/json; charset=UTF-8").unwrap(),
         );
-        answer.set_content(r#"{"near":[{"distance":0.93}]}"#);
-        Ok(answer)
+        response.set_content(r#"{"near":[{"distance":0.93}]}"#);
+        Ok(response)
     });
     let shown = values(
         &[callout, extract, &strip, check],
@@ -474,7 +478,7 @@ fn lists_of_one_value_and_assertions_work_in_a_flow() {
         &ingress,
     );
     assert_eq!(
-        (shown, ingress.lines()),
+        (shown, ingress.request_lines()),
         (
             vec!["0.93".to_owned(), "true".to_owned()],
             vec!["POST /".to_owned()]
@@ -490,7 +494,7 @@ fn the_remove_element_that_editors_generate_keeps_the_body() {
          name='f1'/></FormParams><Payload/></Remove>",
     );
     let ingress = TestIngress::default();
-    let proxy = TestBundle::of(&[&usual]).with_target(STUB).compile();
+    let proxy = TestBundle::new(&[&usual]).with_target(STUB).compile();
     ingress.send(
         &proxy,
         "POST",
@@ -498,30 +502,30 @@ fn the_remove_element_that_editors_generate_keeps_the_body() {
         &[("content-type", "application/json")],
         Some("{}"),
     );
-    let sent = ingress.last().message;
+    let sent = ingress.last_call().message;
     assert_eq!(
         (sent.text().as_deref(), sent.content_type()),
         (Some("{}"), "application/json")
     );
     ingress.get(&proxy, "/p", &[]);
-    assert_eq!(ingress.last().message.content_type(), "");
+    assert_eq!(ingress.last_call().message.content_type(), "");
 }
 
 #[test]
 fn a_new_body_is_not_compressed() {
     let replace = assign("<Set><Payload contentType='text/plain'>mine</Payload></Set>");
     let steps = "<PostFlow><Response><Step><Name>AM</Name></Step></Response></PostFlow>";
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_policies(&[&replace])
         .with_endpoint(steps)
         .with_target(STUB)
         .compile();
     let ingress = TestIngress::new(|_| {
-        let mut answer = usual_answer();
-        answer
+        let mut response = default_response();
+        response
             .headers
             .insert("content-encoding", header_value("gzip").unwrap());
-        Ok(answer)
+        Ok(response)
     });
     assert_eq!(
         header(&ingress.get(&proxy, "/p", &[]), "content-encoding"),
@@ -535,7 +539,7 @@ fn a_flow_for_the_base_path_gets_its_requests() {
                 (request.verb = \
                 \"GET\")</Condition><Request><Step><Name>AM</Name></Step></Request></Flow></Flows>";
     let found = assign("<AssignVariable><Name>found</Name><Value>yes</Value></AssignVariable>");
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_policies(&[&found])
         .dump(&["found"])
         .with_endpoint(flow)
@@ -555,13 +559,13 @@ fn a_retry_does_not_advance_the_round_robin_and_has_its_own_idle_timeout() {
     let target = "<HTTPTargetConnection><LoadBalancer><Server name='A'/><Server \
                   name='B'/></LoadBalancer><Properties><Property \
                   name='io.timeout.millis'>300</Property></Properties></HTTPTargetConnection>";
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_target(target)
         .in_environment(environment)
         .compile();
-    let ingress = TestIngress::new(|call| match is_for(call, "a") {
+    let ingress = TestIngress::new(|call| match is_call_to(call, "a") {
         true => Err(CallError::Timeout),
-        false => Ok(usual_answer()),
+        false => Ok(default_response()),
     });
     for _ in 0..4 {
         assert_eq!(
@@ -578,7 +582,7 @@ fn a_retry_does_not_advance_the_round_robin_and_has_its_own_idle_timeout() {
             .iter()
             .all(|call| call.idle_timeout.as_millis() == 300)
     );
-    assert_eq!(ingress.last().message.text().as_deref(), Some("x"));
+    assert_eq!(ingress.last_call().message.text().as_deref(), Some("x"));
 }
 
 #[test]
@@ -587,7 +591,7 @@ fn quotas_take_their_numbers_from_variables_and_classes() {
         let quota = format!(
             "<Quota name='Q'>{allow}<Interval>1</Interval><TimeUnit>hour</TimeUnit></Quota>"
         );
-        let (proxy, ingress) = (TestBundle::of(&[&quota]).compile(), TestIngress::default());
+        let (proxy, ingress) = (TestBundle::new(&[&quota]).compile(), TestIngress::default());
         (0..5)
             .filter(|_| ingress.get(&proxy, target, &[]).status == StatusCode::OK)
             .count()
@@ -622,7 +626,10 @@ fn a_spike_arrest_may_count_in_place_of_spreading() {
         let arrest = format!(
             "<SpikeArrest name='S'><Rate>3pm</Rate><UseEffectiveCount>{effective}</UseEffectiveCount></SpikeArrest>"
         );
-        let (proxy, ingress) = (TestBundle::of(&[&arrest]).compile(), TestIngress::default());
+        let (proxy, ingress) = (
+            TestBundle::new(&[&arrest]).compile(),
+            TestIngress::default(),
+        );
         (0..5)
             .filter(|_| ingress.get(&proxy, "/p", &[]).status == StatusCode::OK)
             .count()
@@ -639,11 +646,13 @@ fn the_extraction_from_xml_may_end_with_the_first_value() {
             "<ExtractVariables name='EV'><XMLPayload stopPayloadProcessing='{stops}'>{}</XMLPayload></ExtractVariables>",
             values.concat()
         );
-        let proxy = TestBundle::of(&[&extract]).dump(&["a", "b", "c"]).compile();
-        let answer =
+        let proxy = TestBundle::new(&[&extract])
+            .dump(&["a", "b", "c"])
+            .compile();
+        let response =
             TestIngress::default().send(&proxy, "POST", "/p", &[], Some("<x><b>2</b><c>3</c></x>"));
         assert_eq!(
-            [0, 1, 2].map(|at| header(&answer, &format!("d-{at}"))),
+            [0, 1, 2].map(|at| header(&response, &format!("d-{at}"))),
             found,
             "{stops}"
         );
@@ -653,7 +662,7 @@ fn the_extraction_from_xml_may_end_with_the_first_value() {
 #[test]
 fn the_time_of_the_whole_request_ends_a_callout() {
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection></ServiceCallout>";
-    let mut bundle = TestBundle::of(&[callout]).with_target(STUB);
+    let mut bundle = TestBundle::new(&[callout]).with_target(STUB);
     bundle.properties =
         "<Properties><Property name='api.timeout'>500</Property></Properties>".to_owned();
     let proxy = bundle.compile();
@@ -669,20 +678,20 @@ fn the_time_of_the_whole_request_ends_a_callout() {
         code(&ingress.get(&proxy, "/p", &[])),
         (504, "flow.APITimedOut".to_owned())
     );
-    assert_eq!(ingress.lines().len(), 1, "the target is not called");
+    assert_eq!(ingress.request_lines().len(), 1, "the target is not called");
 }
 
 #[test]
 fn the_time_of_the_whole_request_ends_the_wait_for_a_map() {
     let map = format!(
-        "<KeyValueMapOperations name='K' mapIdentifier='{SILENT_MAP}'><Get \
+        "<KeyValueMapOperations name='K' mapIdentifier='{UNRESPONSIVE_MAP}'><Get \
          assignTo='v'><Key><Parameter>a</Parameter></Key></Get></KeyValueMapOperations>"
     );
-    let mut bundle = TestBundle::of(&[&map]);
+    let mut bundle = TestBundle::new(&[&map]);
     bundle.properties =
         "<Properties><Property name='api.timeout'>500</Property></Properties>".to_owned();
-    let answer = TestIngress::default().get(&bundle.compile(), "/p", &[]);
-    assert_eq!(code(&answer), (504, "flow.APITimedOut".to_owned()));
+    let response = TestIngress::default().get(&bundle.compile(), "/p", &[]);
+    assert_eq!(code(&response), (504, "flow.APITimedOut".to_owned()));
 }
 
 #[test]
@@ -698,11 +707,11 @@ fn a_new_request_goes_to_the_clients_path() {
         ("type='response'>", "GET /s"),
     ] {
         ingress.get(
-            &TestBundle::of(&[&new(to)]).with_target(STUB).compile(),
+            &TestBundle::new(&[&new(to)]).with_target(STUB).compile(),
             "/p/s",
             &[],
         );
-        assert_eq!(ingress.lines().last().unwrap(), line);
+        assert_eq!(ingress.request_lines().last().unwrap(), line);
     }
 }
 
@@ -724,11 +733,11 @@ fn a_client_chooses_an_actor_and_nothing_else_of_the_cluster() {
             format!("<HTTPTargetConnection><URL>{url}</URL></HTTPTargetConnection>");
         let ingress = TestIngress::default();
         ingress.get(
-            &TestBundle::of(&[]).with_target(&target_endpoint).compile(),
+            &TestBundle::new(&[]).with_target(&target_endpoint).compile(),
             target,
             &[],
         );
-        let call = ingress.last();
+        let call = ingress.last_call();
         (call.destination, call.is_trusted, call.message.path)
     };
     let actor = "callboard://actor/Cart/{request.queryparam.id}/add";
@@ -769,11 +778,11 @@ fn the_value_of_a_parameter_adds_no_other_parameter() {
         );
         let ingress = TestIngress::default();
         ingress.get(
-            &TestBundle::of(&[&callout]).compile(),
+            &TestBundle::new(&[&callout]).compile(),
             "/p",
             &[("q", "1&role=admin")],
         );
-        assert_eq!(ingress.lines().concat(), sent);
+        assert_eq!(ingress.request_lines().concat(), sent);
     }
 }
 
@@ -797,7 +806,7 @@ fn choices_of_the_environment_change_how_a_callout_behaves() {
     let run = |policies: &[&str], choice: &str, status: u16| {
         let environment = format!("choices: {{{choice}}}");
         let continues = "<FaultRules><FaultRule name='f'><Step><Name>DUMP</Name></Step></FaultRule></FaultRules>";
-        let bundle = TestBundle::of(policies)
+        let bundle = TestBundle::new(policies)
             .dump(&["r.status.code"])
             .with_endpoint(continues)
             .in_environment(&environment);
@@ -805,12 +814,12 @@ fn choices_of_the_environment_change_how_a_callout_behaves() {
             0 => Err(CallError::Unreachable(String::new())),
             status => Ok(HttpMessage {
                 status: StatusCode::from_u16(status).unwrap(),
-                ..usual_answer()
+                ..default_response()
             }),
         });
-        let answer = ingress.send(&bundle.compile(), "DELETE", "/p", &[("x-in", "1")], None);
-        let shown = [header(&answer, "d-0"), header(&answer, "x-in")].concat();
-        (ingress.lines().concat(), code(&answer), shown)
+        let response = ingress.send(&bundle.compile(), "DELETE", "/p", &[("x-in", "1")], None);
+        let shown = [header(&response, "d-0"), header(&response, "x-in")].concat();
+        (ingress.request_lines().concat(), code(&response), shown)
     };
     let line = |policies: &[&str], choice: &str| run(policies, choice, 200).0;
     assert_eq!(
@@ -867,11 +876,13 @@ fn choices_of_the_environment_change_how_a_callout_behaves() {
     let limits = |choice: &str| {
         let ingress = TestIngress::default();
         ingress.get(
-            &TestBundle::of(&[&limited]).in_environment(choice).compile(),
+            &TestBundle::new(&[&limited])
+                .in_environment(choice)
+                .compile(),
             "/p",
             &[],
         );
-        let call = ingress.last();
+        let call = ingress.last_call();
         [call.timeout, call.idle_timeout].map(|limit| limit.as_millis() == 300)
     };
     assert_eq!(
@@ -886,11 +897,11 @@ fn a_target_can_be_another_proxy_that_a_variable_names() {
         let target = format!("<LocalTargetConnection>{connection}</LocalTargetConnection>");
         let ingress = TestIngress::default();
         ingress.get(
-            &TestBundle::of(&[]).with_target(&target).compile(),
+            &TestBundle::new(&[]).with_target(&target).compile(),
             "/p/s?to=data",
             &[],
         );
-        let call = ingress.last();
+        let call = ingress.last_call();
         (call.destination, call.message.path)
     };
     let named =
@@ -908,7 +919,7 @@ fn a_target_can_be_another_proxy_that_a_variable_names() {
             "/data/s".to_owned()
         )
     );
-    let neither = TestBundle::of(&[])
+    let neither = TestBundle::new(&[])
         .with_target("<LocalTargetConnection/>")
         .try_compile();
     assert!(
@@ -928,15 +939,17 @@ fn a_target_gets_only_the_headers_and_parameters_that_are_retained() {
             "<HTTPTargetConnection><URL>http://stub/</URL><Properties>{properties}</Properties></HTTPTargetConnection>"
         );
         let ingress = TestIngress::new(|_| {
-            let mut answer = usual_answer();
-            answer
+            let mut response = default_response();
+            response
                 .headers
                 .insert("x-secret", header_value("1").unwrap());
-            answer.headers.insert("x-open", header_value("2").unwrap());
-            Ok(answer)
+            response
+                .headers
+                .insert("x-open", header_value("2").unwrap());
+            Ok(response)
         });
-        let proxy = TestBundle::of(&[]).with_target(&target).compile();
-        let answer = ingress.get(
+        let proxy = TestBundle::new(&[]).with_target(&target).compile();
+        let response = ingress.get(
             &proxy,
             "/p?a=1&b=2",
             &[
@@ -945,7 +958,7 @@ fn a_target_gets_only_the_headers_and_parameters_that_are_retained() {
                 ("content-type", "text/plain"),
             ],
         );
-        let call = ingress.last().message;
+        let call = ingress.last_call().message;
         let sent = ["x-one", "x-two", "content-type"]
             .map(|name| header(&call, name))
             .join(" ");
@@ -953,7 +966,7 @@ fn a_target_gets_only_the_headers_and_parameters_that_are_retained() {
             sent,
             call.query,
             ["x-secret", "x-open"]
-                .map(|name| header(&answer, name))
+                .map(|name| header(&response, name))
                 .join(" "),
         )
     };
@@ -1045,14 +1058,14 @@ fn a_target_flow_reads_its_url_before_the_call_and_may_change_it() {
     let flow = "<PreFlow><Request><Step><Name>K</Name></Step></Request></PreFlow>";
     let run = |target: &str, flow: &str| {
         let ingress = TestIngress::default();
-        let bundle = TestBundle::of(&[])
+        let bundle = TestBundle::new(&[])
             .with_policies(&[keyed])
             .dump(&["target.url"])
             .with_target(target);
         let servers = "targetServers: [{name: A, host: a, port: 1, tls: {trustStore: own}}]";
         let bundle = bundle.with_target(flow).in_environment(servers);
-        let answer = ingress.get(&bundle.compile(), "/p", &[]);
-        (ingress.last(), header(&answer, "d-0"))
+        let response = ingress.get(&bundle.compile(), "/p", &[]);
+        (ingress.last_call(), header(&response, "d-0"))
     };
     let (call, _) = run(
         "<HTTPTargetConnection><URL>http://stub:8080/x</URL></HTTPTargetConnection>",
@@ -1081,29 +1094,32 @@ fn maps_keep_lists_and_extraction_may_take_the_body_away() {
     let taken = "<ExtractVariables name='E'><Source \
                  clearPayload='true'>request</Source><JSONPayload><Variable \
                  name='a'><JSONPath>$.a</JSONPath></Variable></JSONPayload></ExtractVariables>";
-    let bundle = TestBundle::of(&[taken])
+    let bundle = TestBundle::new(&[taken])
         .dump(&["a", "request.content"])
         .compile();
-    let answer = TestIngress::default().send(&bundle, "POST", "/p", &[], Some(r#"{"a":7}"#));
-    assert_eq!([header(&answer, "d-0"), header(&answer, "d-1")], ["7", ""]);
+    let response = TestIngress::default().send(&bundle, "POST", "/p", &[], Some(r#"{"a":7}"#));
+    assert_eq!(
+        [header(&response, "d-0"), header(&response, "d-1")],
+        ["7", ""]
+    );
 }
 
-/// Editors create every RaiseFault with this answer. It copies the status of a request, which has
+/// Editors create every RaiseFault with this response. It copies the status of a request, which has
 /// none.
 #[test]
 fn a_raised_fault_keeps_its_status_with_what_editors_write() {
     let raise = "<RaiseFault name='RF'><FaultResponse><AssignVariable><Name/><Value/></AssignVariable>\
         <Copy source='request'><Headers/><StatusCode/></Copy><Set><Headers/><Payload/></Set></FaultResponse></RaiseFault>";
-    let (proxy, problems) = TestBundle::of(&[raise]).try_compile();
+    let (proxy, problems) = TestBundle::new(&[raise]).try_compile();
     assert_eq!(problems.warnings.len(), 1, "{problems}");
-    let answer = TestIngress::default().get(&proxy.unwrap(), "/p", &[("x-in", "1")]);
+    let response = TestIngress::default().get(&proxy.unwrap(), "/p", &[("x-in", "1")]);
     assert_eq!(
-        (code(&answer).0, header(&answer, "x-in")),
+        (code(&response).0, header(&response, "x-in")),
         (500, "1".to_owned())
     );
     let unnamed = assign("<AssignVariable><Name/><Value/></AssignVariable>");
     assert!(
-        TestBundle::of(&[&unnamed])
+        TestBundle::new(&[&unnamed])
             .try_compile()
             .1
             .to_string()
@@ -1117,12 +1133,12 @@ fn a_new_message_of_a_fault_rule_is_an_answer() {
         "<AssignTo createNew='true'/><Set><StatusCode>404</StatusCode><Payload>none</Payload></Set>",
     );
     let rule = "<DefaultFaultRule name='d'><Step><Name>AM</Name></Step></DefaultFaultRule>";
-    let bundle = TestBundle::of(&["<RaiseFault name='RF'/>"])
+    let bundle = TestBundle::new(&["<RaiseFault name='RF'/>"])
         .with_policies(&[&new])
         .with_endpoint(rule);
-    let answer = TestIngress::default().get(&bundle.compile(), "/p", &[]);
+    let response = TestIngress::default().get(&bundle.compile(), "/p", &[]);
     assert_eq!(
-        (answer.status.as_u16(), answer.text().as_deref()),
+        (response.status.as_u16(), response.text().as_deref()),
         (404, Some("none"))
     );
     let note = assign(
@@ -1133,13 +1149,13 @@ fn a_new_message_of_a_fault_rule_is_an_answer() {
         "</DefaultFaultRule>",
         "<Step><Name>SC</Name></Step></DefaultFaultRule>",
     );
-    let bundle = TestBundle::of(&["<RaiseFault name='RF'/>"])
+    let bundle = TestBundle::new(&["<RaiseFault name='RF'/>"])
         .with_policies(&[&note, log])
         .with_endpoint(&rule);
     let ingress = TestIngress::default();
     ingress.get(&bundle.compile(), "/p", &[]);
     assert_eq!(
-        ingress.lines(),
+        ingress.request_lines(),
         ["PUT /log"],
         "one with a name is a request"
     );
@@ -1151,8 +1167,8 @@ fn a_raised_fault_can_have_a_short_reason() {
         let raise = format!(
             "<RaiseFault name='RF'><ShortFaultReason>{short}</ShortFaultReason></RaiseFault>"
         );
-        let answer = TestIngress::default().get(&TestBundle::of(&[&raise]).compile(), "/p", &[]);
-        let body: Value = serde_json::from_str(&answer.text().unwrap()).unwrap();
+        let response = TestIngress::default().get(&TestBundle::new(&[&raise]).compile(), "/p", &[]);
+        let body: Value = serde_json::from_str(&response.text().unwrap()).unwrap();
         assert_eq!(body["fault"]["faultstring"], reason);
     }
 }
@@ -1162,10 +1178,10 @@ fn a_conditional_flow_shows_its_name_and_its_description() {
     let note = "<AssignMessage name='N'><AssignVariable><Name>seen</Name>\
         <Template>{current.flow.name}: {current.flow.description}</Template></AssignVariable></AssignMessage>";
     let flow = "<Flows><Flow name='F'><Description>Orders</Description><Request><Step><Name>N</Name></Step></Request></Flow></Flows>";
-    let bundle = TestBundle::of(&[])
+    let bundle = TestBundle::new(&[])
         .with_endpoint(flow)
         .with_policies(&[note])
         .dump(&["seen"]);
-    let answer = TestIngress::default().get(&bundle.compile(), "/p", &[]);
-    assert_eq!(header(&answer, "d-0"), "F: Orders");
+    let response = TestIngress::default().get(&bundle.compile(), "/p", &[]);
+    assert_eq!(header(&response, "d-0"), "F: Orders");
 }

@@ -12,12 +12,12 @@ use super::endpoint::{ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint
 use super::hooks::HookSteps;
 use super::steps::run_steps;
 use super::trace::FlowTrace;
-use crate::concurrency::CallPlace;
+use crate::concurrency::ConcurrencyPermit;
 use crate::fault::FlowFault;
 use crate::flow_hook::HookPoint;
 use crate::message::unclear_path::UnclearPath;
 use crate::message::{HttpMessage, MessageContent};
-use crate::outside::{AnswerUse, CallDestination, CallError, Outside};
+use crate::outside::{CallDestination, CallError, Outside, ResponseUse};
 use crate::policy::cors;
 use crate::target::TargetUrl;
 use crate::target::connection::SuccessCodes;
@@ -27,8 +27,8 @@ use crate::variable::context::{
 };
 use crate::variable::{FlowState, VariableId};
 
-/// How long the target may take for a body that streams, and for the head of its answer.
-const LONGEST_UPLOAD: Duration = Duration::from_secs(24 * 3_600);
+/// How long the target may take for a body that streams, and for the head of its response.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// Of a form that the node has read.
 const MAX_FORM_PARAMETERS: u64 = 100_000;
 
@@ -44,18 +44,18 @@ pub struct ClientRequest {
     pub is_traced: bool,
 }
 
-/// A request for which the flow has made an answer.
+/// A request for which the flow has made a response.
 pub struct FinishedFlow {
     /// What the client gets, also after a fault.
     pub response: HttpMessage,
-    /// The steps up to the answer.
+    /// The steps up to the response.
     pub trace: FlowTrace,
     state: FlowState,
     endpoint: usize,
     proxy: Arc<CompiledProxy>,
 }
 
-/// Runs the flows of an endpoint. Always ends with an answer.
+/// Runs the flows of an endpoint. Always ends with a response.
 pub async fn run(
     proxy: &Arc<CompiledProxy>,
     endpoint: usize,
@@ -74,7 +74,7 @@ pub async fn run(
     let facts = FlowFacts {
         proxy: entry.identity.clone(),
         client: request.client,
-        unclear_path: UnclearPath::of(&request.message.path, &request.path_suffix),
+        unclear_path: UnclearPath::detect(&request.message.path, &request.path_suffix),
         path_suffix: request.path_suffix,
         client_uri: uri,
         message_id: uuid(&*clock),
@@ -87,17 +87,18 @@ pub async fn run(
     let mut state = FlowState::new(proxy.names.clone(), facts, clock, budget, request.is_traced);
     state.set_message(VariableId::REQUEST, request.message);
     let mut trace = FlowTrace::default();
-    let mut response = match to_answer(entry, &proxy.hooks, &mut state, outside, &mut trace).await {
-        Ok(response) => response,
-        Err(fault) => {
-            state.unset(VariableId::RESPONSE);
-            entry
-                .flows
-                .faults
-                .answer(fault, &mut state, outside, &mut trace)
-                .await
-        }
-    };
+    let mut response =
+        match run_endpoint(entry, &proxy.hooks, &mut state, outside, &mut trace).await {
+            Ok(response) => response,
+            Err(fault) => {
+                state.unset(VariableId::RESPONSE);
+                entry
+                    .flows
+                    .faults
+                    .handle(fault, &mut state, outside, &mut trace)
+                    .await
+            }
+        };
     if let Some(redirects) = &entry.redirects
         && let Some(request) = state.message(VariableId::REQUEST)
     {
@@ -124,7 +125,7 @@ pub async fn run(
                 entry
                     .flows
                     .faults
-                    .answer(fault, &mut state, outside, &mut trace)
+                    .handle(fault, &mut state, outside, &mut trace)
                     .await
             }
         };
@@ -148,7 +149,7 @@ pub async fn run(
 }
 
 /// Returns a fault of the proxy's own steps. The target's fault rules handle a fault of the target.
-async fn to_answer(
+async fn run_endpoint(
     entry: &ProxyEndpoint,
     hooks: &HookSteps,
     state: &mut FlowState,
@@ -156,7 +157,7 @@ async fn to_answer(
     trace: &mut FlowTrace,
 ) -> Result<HttpMessage, FlowFault> {
     // A condition that compares a missing header with the missing secret would be true.
-    if state.names().lacks_secret {
+    if state.names().has_missing_secret {
         let text = "The node lacks a secret that this proxy needs";
         return Err(FlowFault::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -201,11 +202,11 @@ async fn to_answer(
         Some((name, RouteDestination::Endpoint(target))) => {
             state.facts.route = Some((name.clone(), target.name.clone()));
             state.facts.is_at_target = true;
-            if let Err(fault) = at_target(target, hooks, state, outside, trace).await {
+            if let Err(fault) = run_target(target, hooks, state, outside, trace).await {
                 return Ok(target
                     .flows
                     .faults
-                    .answer(fault, state, outside, trace)
+                    .handle(fault, state, outside, trace)
                     .await);
             }
             state.facts.is_at_target = false;
@@ -217,7 +218,7 @@ async fn to_answer(
         .shortcut
         .take_if(|shortcut| *shortcut == FlowShortcut::ToResponse);
     // If the flow does not have the step at which a shortcut ends, it runs whole: a step may hide a
-    // part of the answer.
+    // part of the response.
     loop {
         entry.flows.response.run(state, outside, trace).await?;
         if hooks.ends_shortcut(state) || state.facts.shortcut.take().is_none() {
@@ -236,7 +237,7 @@ async fn check_form(state: &FlowState) -> Result<(), OverBudget> {
         .message(VariableId::REQUEST)
         .and_then(HttpMessage::form)
         .unwrap_or_default();
-    OverBudget::at_most(
+    OverBudget::check_limit(
         form.split('&').count() as u64,
         MAX_FORM_PARAMETERS,
         "form parameters",
@@ -249,7 +250,7 @@ fn end_request_flow(state: &mut FlowState) {
     }
 }
 
-async fn at_target(
+async fn run_target(
     target: &TargetEndpoint,
     hooks: &HookSteps,
     state: &mut FlowState,
@@ -266,7 +267,7 @@ async fn at_target(
     });
     if state.names().flow.has_target {
         let url = target.connection.known_url(state);
-        show_target(state, url.as_ref());
+        record_target_url(state, url.as_ref());
     }
     hooks
         .run(HookPoint::PreTarget, state, outside, trace)
@@ -275,12 +276,12 @@ async fn at_target(
     end_request_flow(state);
     if state.facts.shortcut.is_none() {
         match call_target(target, state, outside, trace).await {
-            Ok(answer) => state.set_message(VariableId::RESPONSE, answer),
+            Ok(response) => state.set_message(VariableId::RESPONSE, response),
             Err(fault) => {
-                // The fault rules of the target can read an answer with an error status as
+                // The fault rules of the target can read a response with an error status as
                 // `response`, too.
-                match fault.answer.as_deref() {
-                    Some(answer) => state.set_message(VariableId::RESPONSE, answer.clone()),
+                match fault.response.as_deref() {
+                    Some(response) => state.set_message(VariableId::RESPONSE, response.clone()),
                     None => state.unset(VariableId::RESPONSE),
                 }
                 return Err(fault);
@@ -310,33 +311,33 @@ async fn call_target(
                 text,
             )
         };
-        state.facts.place = Some(Arc::new(cap.take().ok_or_else(full)?));
+        state.facts.call_permit = Some(Arc::new(cap.try_acquire().ok_or_else(full)?));
     }
     let message = state
         .message(VariableId::REQUEST)
         .cloned()
         .unwrap_or_else(HttpMessage::request);
-    let known = state.names().flow;
+    let variables = state.names().flow;
     let text = |variable: Option<VariableId>| variable.and_then(|variable| state.text(variable));
     let is_copied = |variable| text(variable).is_none_or(|value| value != "false");
-    let own_url = known
+    let url_override = variables
         .target_url
-        .and_then(|url| state.written(url))
+        .and_then(|url| state.written_text(url))
         .filter(|url| !url.is_empty());
     let properties = target.connection.properties();
-    let copies_path = properties.copies_path && own_url.is_none();
+    let copies_path = properties.copies_path && url_override.is_none();
     let prepared = target
         .connection
-        .prepare(message, own_url.clone(), false, state);
+        .prepare(message, url_override.clone(), false, state);
     state.budget.check()?;
-    let mut call = prepared.map_err(|error| of_preparation(&error))?;
+    let mut call = prepared.map_err(|error| prepare_error_to_fault(&error))?;
     call.copies = ClientCopies {
-        path: copies_path && is_copied(known.copies_path),
-        query: own_url.is_none() && is_copied(known.copies_query),
+        path: copies_path && is_copied(variables.copies_path),
+        query: url_override.is_none() && is_copied(variables.copies_query),
     };
-    call.host = text(known.host_header);
+    call.host = text(variables.host_header);
     if !state.names().reads_response() {
-        call.answer = AnswerUse::Streamed;
+        call.response = ResponseUse::Streamed;
     }
     let reads_failures = state.names().reads_only_failures();
     if reads_failures {
@@ -344,52 +345,53 @@ async fn call_target(
         call.message.headers.remove(ACCEPT_ENCODING);
     }
     if call.message.content == MessageContent::Streamed {
-        // A large body may need long. Its pauses, and the wait for the answer after it, have a
+        // A large body may need long. Its pauses, and the wait for the response after it, have a
         // limit of their own.
-        call.timeout = LONGEST_UPLOAD;
+        call.timeout = UPLOAD_TIMEOUT;
     }
     let now = state.clock.now();
-    if !call.ends_by(state.facts.deadline, now) {
+    if !call.apply_deadline(state.facts.deadline, now) {
         return Err(FlowFault::timed_out());
     }
     let url = call.url().cloned();
-    let begun = trace.begin(state);
+    let started_at = trace.begin(state);
     let clock = state.clock.clone();
-    let until = call.ends_at(&*clock);
-    let outcome = call.send(outside, &*clock, until).await;
-    state.note("(call)", || match &url {
+    let deadline_millis = call.ends_at(&*clock);
+    let outcome = call.send(outside, &*clock, deadline_millis).await;
+    state.record_in_trace("(call)", || match &url {
         Some(url) => url.text.clone(),
         None => call.request_uri(),
     });
-    state.note("(answer)", || outcome.summary());
+    state.record_in_trace("(answer)", || outcome.summary());
     let CallOutcome {
-        answer,
+        response,
         balancing,
-        balanced,
+        balanced_url: balanced,
         ..
     } = outcome;
-    note_target(state, url.as_ref().or(balanced.as_deref()), now);
-    if let Some(facts) = state.facts.target.as_mut().filter(|_| known.has_target) {
+    record_target_call(state, url.as_ref().or(balanced.as_deref()), now);
+    if let Some(facts) = state.facts.target.as_mut().filter(|_| variables.has_target) {
         facts.request_uri = call.request_uri();
     }
     if balancing.is_some() {
         state.facts.balancing = balancing;
     }
-    let answer = match answer {
+    let response = match response {
         Ok(failure) if reads_failures && !properties.success.contains(failure.status.as_u16()) => {
-            let left = u64::try_from(until.saturating_sub(clock.now())).unwrap_or(0);
+            let remaining_millis =
+                u64::try_from(deadline_millis.saturating_sub(clock.now())).unwrap_or(0);
             outside
-                .read_answer(
+                .read_response(
                     failure,
-                    properties.answer_bytes,
-                    Duration::from_millis(left),
+                    properties.response_bytes,
+                    Duration::from_millis(remaining_millis),
                 )
                 .await
         }
-        answer => answer,
+        response => response,
     };
-    let judged = match answer {
-        Ok(answer) => judge(answer, &properties.success),
+    let result = match response {
+        Ok(response) => check_status(response, &properties.success),
         Err(_)
             if state
                 .facts
@@ -398,35 +400,36 @@ async fn call_target(
         {
             Err(FlowFault::timed_out())
         }
-        Err(error) => Err(of_call(&error)),
+        Err(error) => Err(call_error_to_fault(&error)),
     };
-    trace.ended("target", begun, judged.as_ref().err(), state);
-    judged
+    trace.record_end("target", started_at, result.as_ref().err(), state);
+    result
 }
 
-/// An answer with an error status becomes a fault. The fault contains this answer for the client.
-fn judge(answer: HttpMessage, success: &SuccessCodes) -> Result<HttpMessage, FlowFault> {
-    let status = answer.status;
+/// A response with an error status becomes a fault. The fault contains this response for the
+/// client.
+fn check_status(response: HttpMessage, success: &SuccessCodes) -> Result<HttpMessage, FlowFault> {
+    let status = response.status;
     if success.contains(status.as_u16()) {
-        return Ok(answer);
+        return Ok(response);
     }
     let text = format!("The target has answered {}", status.as_u16());
     let fault = FlowFault::unavailable("ErrorResponseCode", status, &text, None);
     Err(FlowFault {
-        answer: Some(Box::new(answer)),
+        response: Some(Box::new(response)),
         ..fault
     })
 }
 
-fn note_target(state: &mut FlowState, url: Option<&TargetUrl>, sent_at: i64) {
+fn record_target_call(state: &mut FlowState, url: Option<&TargetUrl>, sent_at: i64) {
     let received_at = state.clock.now();
     if let Some(target) = &mut state.facts.target {
         (target.sent_at, target.received_at) = (sent_at, received_at);
     }
-    show_target(state, url);
+    record_target_url(state, url);
 }
 
-fn show_target(state: &mut FlowState, url: Option<&TargetUrl>) {
+fn record_target_url(state: &mut FlowState, url: Option<&TargetUrl>) {
     let (Some(target), Some(url)) = (&mut state.facts.target, url) else {
         return;
     };
@@ -442,10 +445,10 @@ fn show_target(state: &mut FlowState, url: Option<&TargetUrl>) {
     }
 }
 
-fn of_preparation(error: &PrepareError) -> FlowFault {
+fn prepare_error_to_fault(error: &PrepareError) -> FlowFault {
     let text = match error {
         PrepareError::Unresolved(variable) => format!("unable to resolve variable {variable}"),
-        PrepareError::Invalid(why) => why.clone(),
+        PrepareError::Invalid(message) => message.clone(),
     };
     FlowFault::new(
         StatusCode::INTERNAL_SERVER_ERROR,
@@ -454,10 +457,11 @@ fn of_preparation(error: &PrepareError) -> FlowFault {
     )
 }
 
-fn of_call(error: &CallError) -> FlowFault {
-    const AWAY: &str = "The Service is temporarily unavailable";
-    let unavailable =
-        |code, reason| FlowFault::unavailable(code, StatusCode::SERVICE_UNAVAILABLE, AWAY, reason);
+fn call_error_to_fault(error: &CallError) -> FlowFault {
+    const UNAVAILABLE: &str = "The Service is temporarily unavailable";
+    let unavailable = |code, reason| {
+        FlowFault::unavailable(code, StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE, reason)
+    };
     match error {
         CallError::Unreachable(_) => {
             unavailable("ServiceUnavailable", Some("TARGET_CONNECT_TIMEOUT"))
@@ -489,10 +493,10 @@ fn of_call(error: &CallError) -> FlowFault {
         CallError::Path(ambiguous) => (*ambiguous).into(),
         CallError::NoServer => unavailable("NoActiveTargets", None),
         CallError::OpenBreaker => unavailable("ServiceUnavailable", None),
-        CallError::Refused(why) => FlowFault::unavailable(
+        CallError::Refused(message) => FlowFault::unavailable(
             "ServiceUnavailable",
             StatusCode::SERVICE_UNAVAILABLE,
-            why,
+            message,
             None,
         ),
     }
@@ -501,22 +505,26 @@ fn of_call(error: &CallError) -> FlowFault {
 impl FinishedFlow {
     /// The place of the call, if the target has a cap. The node keeps it until the body of the
     /// answer has ended.
-    pub fn place(&self) -> Option<Arc<CallPlace>> {
-        self.state.facts.place.clone()
+    pub fn permit(&self) -> Option<Arc<ConcurrencyPermit>> {
+        self.state.facts.call_permit.clone()
     }
 
-    /// The proxy that has made the answer.
+    /// The proxy that has made the response.
     pub fn proxy_name(&self) -> &str {
         &self.proxy.name
     }
 
-    /// Whether steps are to run when the client has its answer.
-    pub fn has_more(&self) -> bool {
+    /// Whether steps are to run when the client has its response.
+    pub fn has_post_client_flow(&self) -> bool {
         !self.proxy.endpoints[self.endpoint].post_client.is_empty()
     }
 
     /// Runs these steps. Their faults appear only in a trace.
-    pub async fn after_client(mut self, budget: WorkBudget, outside: &impl Outside) -> FlowTrace {
+    pub async fn run_post_client_flow(
+        mut self,
+        budget: WorkBudget,
+        outside: &impl Outside,
+    ) -> FlowTrace {
         self.state.budget = budget;
         let entry = &self.proxy.endpoints[self.endpoint];
         let mut response = self.response;

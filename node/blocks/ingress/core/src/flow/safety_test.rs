@@ -13,14 +13,14 @@ const SERVERS: &str = "{targetServers: [{name: A, host: a, port: 1}], allowsUnve
 const BALANCER: &str = "<LoadBalancer><Server name='A'/></LoadBalancer>";
 
 fn with_endpoint(elements: &str) -> TestBundle {
-    TestBundle::of(&[])
+    TestBundle::new(&[])
         .with_policies(&[VERIFY])
         .with_endpoint(elements)
 }
 
 fn with_connection(elements: &str) -> TestBundle {
     let target = format!("<HTTPTargetConnection>{elements}</HTTPTargetConnection>");
-    TestBundle::of(&[])
+    TestBundle::new(&[])
         .with_target(&target)
         .in_environment(SERVERS)
 }
@@ -158,7 +158,7 @@ fn a_misplaced_element_with_one_meaning_has_its_effect_and_a_warning() {
         "<FaultRule>#</FaultRule>",
     ] {
         let rule = rule.replace('#', "<Step><Name>T</Name></Step>");
-        let bundle = TestBundle::of(&[VERIFY])
+        let bundle = TestBundle::new(&[VERIFY])
             .with_policies(&[teapot])
             .with_endpoint(&rule);
         assert_warned(&bundle, "FaultRule> belongs");
@@ -167,11 +167,11 @@ fn a_misplaced_element_with_one_meaning_has_its_effect_and_a_warning() {
     let change = "<AssignMessage name='A'><Remove><QueryParam name='key'/></Remove>\
         <Set><QueryParam name='user'>guest</QueryParam></Set></AssignMessage>";
     let bundle =
-        TestBundle::of(&[change]).with_endpoint("<RouteRule><URL>http://a</URL></RouteRule>");
+        TestBundle::new(&[change]).with_endpoint("<RouteRule><URL>http://a</URL></RouteRule>");
     assert_warned(&bundle, "<QueryParam> belongs directly in <QueryParams>");
     let ingress = TestIngress::default();
     ingress.get(&bundle.compile(), "/p?a=1&key=2&user=root", &[]);
-    assert_eq!(ingress.lines(), ["GET /?a=1&user=guest"]);
+    assert_eq!(ingress.request_lines(), ["GET /?a=1&user=guest"]);
 }
 
 #[test]
@@ -193,10 +193,10 @@ fn an_unfilled_template_is_refused() {
         "<AccessControl name='A'><IPRules noRuleMatchAction='ALLOW'>#rules#</IPRules></AccessControl>",
         "<OAuthV2 name='A'><Operation>VerifyAccessToken</Operation>@scope@</OAuthV2>",
     ] {
-        assert_refused(&TestBundle::of(&[policy]), "unfilled");
+        assert_refused(&TestBundle::new(&[policy]), "unfilled");
     }
     let value = "<AssignMessage name='A'><Set><Payload>#a#</Payload></Set></AssignMessage>";
-    assert_eq!(status(&TestBundle::of(&[value]), "/p"), 200);
+    assert_eq!(status(&TestBundle::new(&[value]), "/p"), 200);
     let filled =
         "<PostFlow><Request><Step>V<Condition>a != \"#b#\"</Condition></Step></Request></PostFlow>";
     assert_eq!(status(&with_endpoint(filled), "/p"), 401);
@@ -223,7 +223,7 @@ fn a_shared_flow_has_exactly_one_file_with_steps() {
             shared.files.insert(file.to_owned(), flow.clone().into());
         }
         let call = "<FlowCallout name='C'><SharedFlowBundle>s</SharedFlowBundle></FlowCallout>";
-        let mut bundle = TestBundle::of(&[call]);
+        let mut bundle = TestBundle::new(&[call]);
         bundle.shared_flows.insert("s".to_owned(), Arc::new(shared));
         assert_refused(&bundle, part);
     }
@@ -281,18 +281,18 @@ fn what_does_no_harm_is_a_warning() {
         assert_warned(&with_endpoint(elements), part);
     }
     assert_warned(
-        &TestBundle::of(&["<MessageLogging name='L'/>"]),
+        &TestBundle::new(&["<MessageLogging name='L'/>"]),
         "<MessageLogging>",
     );
     let add =
         "<AssignMessage name='A'><Add><Headers/><Header name='a'>1</Header></Add></AssignMessage>";
-    assert_warned(&TestBundle::of(&[add]), "<Header>");
+    assert_warned(&TestBundle::new(&[add]), "<Header>");
 }
 
 #[test]
 fn only_false_disables_a_policy() {
     let verify = |value: &str| {
-        TestBundle::of(&[&VERIFY.replace("name=", &format!("enabled='{value}' name="))])
+        TestBundle::new(&[&VERIFY.replace("name=", &format!("enabled='{value}' name="))])
     };
     for (value, expected) in [
         ("1", 401),
@@ -325,7 +325,7 @@ fn a_removal_that_would_remove_nothing_is_refused() {
         ("<Set><QueryParam>guest</QueryParam></Set>", "<QueryParam>"),
     ] {
         assert_refused(
-            &TestBundle::of(&[&format!("<AssignMessage name='A'>{change}</AssignMessage>")]),
+            &TestBundle::new(&[&format!("<AssignMessage name='A'>{change}</AssignMessage>")]),
             part,
         );
     }
@@ -357,7 +357,7 @@ fn a_target_does_not_get_the_credentials_that_its_connection_withholds() {
             .compile();
         let ingress = TestIngress::default();
         ingress.get(&proxy, "/p", &[("authorization", "Bearer mine")]);
-        let headers = ingress.last().message.headers;
+        let headers = ingress.last_call().message.headers;
         let values: Vec<&str> = headers
             .get_all("authorization")
             .iter()
@@ -378,7 +378,7 @@ fn a_property_of_a_callout_has_its_effect_or_a_warning() {
         <Property name='target.copy.pathsuffix'>false</Property></Properties>";
     let callout = |elements: &str| {
         let elements = elements.replace('#', properties);
-        TestBundle::of(&[&format!(
+        TestBundle::new(&[&format!(
             "<ServiceCallout name='S'><Request variable='request'/>{elements}</ServiceCallout>"
         )])
     };
@@ -389,9 +389,14 @@ fn a_property_of_a_callout_has_its_effect_or_a_warning() {
         "/p/x?key=1&%24top=2",
         &[("x-kept", "1"), ("cookie", "a=1")],
     );
-    assert_eq!(ingress.lines(), ["GET /?%24top=2"]);
+    assert_eq!(ingress.request_lines(), ["GET /?%24top=2"]);
     assert_eq!(
-        ingress.last().message.headers.keys().collect::<Vec<_>>(),
+        ingress
+            .last_call()
+            .message
+            .headers
+            .keys()
+            .collect::<Vec<_>>(),
         ["x-kept"]
     );
     assert_warned(&filtering, "only the names of request.retain.headers");
@@ -413,7 +418,7 @@ fn a_handshake_uses_only_what_the_bundle_and_the_target_server_allow() {
     };
     let ingress = TestIngress::default();
     ingress.get(&bundle("TLSv1.2, TLSv1.3").compile(), "/p", &[]);
-    let CallDestination::Http { tls: Some(tls), .. } = ingress.last().destination else {
+    let CallDestination::Http { tls: Some(tls), .. } = ingress.last_call().destination else {
         panic!("no TLS")
     };
     assert_eq!(tls.excluded.numbers(), [0x1301, 0x1302, 0x1303]);
@@ -552,7 +557,7 @@ fn a_connection_that_asks_for_tls_makes_only_verified_calls() {
             "/p",
             &[],
         );
-        let called = ingress.last().destination;
+        let called = ingress.last_call().destination;
         let CallDestination::Http {
             is_tls: true,
             tls: Some(tls),
@@ -580,7 +585,7 @@ fn a_connection_that_asks_for_tls_makes_only_verified_calls() {
 fn a_key_with_a_list_of_proxies_opens_only_those() {
     let keys = "apiKeys: [{key: all}, {key: own, proxies: [O, P]}, {key: other, proxies: [O]}, \
                 {key: x, proxies: []}]";
-    let bundle = TestBundle::of(&[VERIFY]).in_environment(keys);
+    let bundle = TestBundle::new(&[VERIFY]).in_environment(keys);
     for (key, expected) in [("all", 200), ("own", 200), ("other", 401), ("x", 401)] {
         assert_eq!(status(&bundle, &format!("/p?key={key}")), expected, "{key}");
     }
@@ -596,7 +601,7 @@ fn a_limit_for_bodies_is_read_or_refused() {
     ] {
         assert_eq!(parse_limit(text), limit, "{text}");
     }
-    let mut bundle = TestBundle::of(&[]);
+    let mut bundle = TestBundle::new(&[]);
     bundle.properties =
         "<Properties><Property name='request.payload.parse.limit'>x</Property></Properties>"
             .to_owned();
@@ -617,7 +622,7 @@ fn two_targets_cannot_have_the_same_name() {
         files: &files,
         shared_flows,
         environment,
-        place: "test",
+        environment_name: "test",
     };
     assert!(super::compile(source, &mut problems).is_none());
     assert!(

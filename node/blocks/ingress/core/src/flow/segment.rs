@@ -40,7 +40,7 @@ impl FlowSegment {
         if !self.flows.is_empty() {
             state.checkpoint().await?;
         }
-        for flow in self.enter(state)? {
+        for flow in self.flows_to_run(state)? {
             flow.name.clone_into(&mut state.facts.flow_name);
             flow.description
                 .clone_into(&mut state.facts.flow_description);
@@ -60,26 +60,29 @@ impl FlowSegment {
     /// The conditional flows that run. Each direction chooses its own, unless a step has replaced
     /// the request: then the conditions cannot see the client's verb and parameters, so the
     /// response takes the flow of its request.
-    fn enter(&self, state: &mut FlowState) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
+    fn flows_to_run(
+        &self,
+        state: &mut FlowState,
+    ) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
         let endpoint = usize::from(state.facts.is_at_target);
         if state.resolve(VariableId::MESSAGE) == VariableId::REQUEST {
             let chosen = self.choose(state)?;
-            let place = |flow: &&ConditionalFlow| {
+            let find_index = |flow: &&ConditionalFlow| {
                 self.flows
                     .iter()
-                    .position(|known| std::ptr::eq(known, *flow))
+                    .position(|candidate| std::ptr::eq(candidate, *flow))
             };
-            state.facts.chosen_flows[endpoint] = chosen.iter().filter_map(place).collect();
+            state.facts.chosen_flows[endpoint] = chosen.iter().filter_map(find_index).collect();
             return Ok(chosen);
         }
         if state.facts.is_request_replaced {
-            let kept: Vec<_> = state.facts.chosen_flows[endpoint]
+            let request_flows: Vec<_> = state.facts.chosen_flows[endpoint]
                 .iter()
-                .filter_map(|at| self.flows.get(*at))
+                .filter_map(|index| self.flows.get(*index))
                 .collect();
             // Otherwise a condition about the response may still apply.
-            if kept.iter().any(|flow| flow.condition.is_some()) {
-                return Ok(kept);
+            if request_flows.iter().any(|flow| flow.condition.is_some()) {
+                return Ok(request_flows);
             }
         }
         self.choose(state)
@@ -89,18 +92,18 @@ impl FlowSegment {
     /// steps, that runs, too. If an unusual reading does, the request is refused.
     fn choose(&self, state: &FlowState) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
         let mut found = first_applying(&self.flows, |flow| flow.condition.as_ref(), state)?;
-        found.sort_by_key(|(_, readings)| !readings.has_usual());
+        found.sort_by_key(|(_, readings)| !readings.has_standard());
         let mut chosen: Vec<&ConditionalFlow> = Vec::new();
         for (flow, readings) in found {
-            let is_run = |step| {
+            let is_covered = |step| {
                 chosen
                     .iter()
                     .any(|chosen| chosen.written_steps.contains(step))
             };
-            if !readings.has_sent() && flow.written_steps.iter().all(is_run) {
+            if !readings.has_sent() && flow.written_steps.iter().all(is_covered) {
                 continue;
             }
-            if !readings.has_usual() {
+            if !readings.has_standard() {
                 return Err(UndecidedCondition::Readings);
             }
             chosen.retain(|earlier| !earlier.written_steps.is_subset(&flow.written_steps));

@@ -12,7 +12,7 @@ use crate::condition::{FlowCondition, applies};
 use crate::fault::FlowFault;
 use crate::outside::Outside;
 use crate::policy::service_callout::ServiceCallout;
-use crate::policy::{CompiledPolicy, GivenText, PolicyAction};
+use crate::policy::{CompiledPolicy, PolicyAction, TextOrRef};
 use crate::template::MessageTemplate;
 use crate::variable::context::FlowShortcut;
 use crate::variable::{FlowState, VariableId};
@@ -32,7 +32,7 @@ pub enum StepAction {
 #[derive(Debug, Clone)]
 pub enum SharedFlowParameter {
     /// The attributes `value` and `ref`.
-    Given(GivenText),
+    Given(TextOrRef),
     Template(MessageTemplate),
 }
 
@@ -70,15 +70,15 @@ impl StepAction {
         }
     }
 
-    /// Ends the step in the budget. `before`: the bytes of the variables before it.
+    /// Ends the step in the budget. `size_before`: the bytes of the variables before it.
     ///
     /// An error ends the flow even with `continueOnError`: a check that was cut short must not
     /// count as passed.
-    fn settle(&self, before: usize, state: &mut FlowState) -> Result<(), OverBudget> {
+    fn settle(&self, size_before: usize, state: &mut FlowState) -> Result<(), OverBudget> {
         // Callouts, scripts and the steps of a shared flow count what they write.
         if matches!(self, Self::Policy(policy) if !matches!(policy.action, PolicyAction::ServiceCallout(_) | PolicyAction::Javascript(_)))
         {
-            state.hold_growth(before)?;
+            state.hold_growth(size_before)?;
         }
         state.budget.check()
     }
@@ -92,7 +92,7 @@ impl StepAction {
 }
 
 impl FlowStep {
-    fn runs(&self, state: &FlowState) -> Result<bool, FlowFault> {
+    fn should_run(&self, state: &FlowState) -> Result<bool, FlowFault> {
         Ok(self.action.is_enabled() && applies(self.condition.as_ref(), state)?)
     }
 
@@ -101,7 +101,7 @@ impl FlowStep {
         let is_end = match &state.facts.shortcut {
             None | Some(FlowShortcut::AfterRequestFlow) => return false,
             Some(FlowShortcut::ToResponse) => false,
-            Some(FlowShortcut::BehindStep(name)) => {
+            Some(FlowShortcut::AfterStep(name)) => {
                 state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE
                     && self.action.contains(name)
             }
@@ -118,16 +118,16 @@ impl FlowStep {
     }
 
     /// The callout of this step, if it belongs to `group`. `None`: to any group.
-    fn grouped(&self, group: Option<&str>) -> Option<(&CompiledPolicy, &ServiceCallout)> {
+    fn grouped_callout(&self, group: Option<&str>) -> Option<(&CompiledPolicy, &ServiceCallout)> {
         let StepAction::Policy(policy) = &self.action else {
             return None;
         };
         let PolicyAction::ServiceCallout(callout) = &policy.action else {
             return None;
         };
-        let own = callout.group()?;
+        let callout_group = callout.group()?;
         group
-            .is_none_or(|group| group == own)
+            .is_none_or(|group| group == callout_group)
             .then_some((&**policy, &**callout))
     }
 }
@@ -139,9 +139,9 @@ pub async fn run_steps(
     outside: &impl Outside,
     trace: &mut FlowTrace,
 ) -> Result<(), FlowFault> {
-    let mut at = 0;
-    while let Some(step) = steps.get(at) {
-        at += 1;
+    let mut next = 0;
+    while let Some(step) = steps.get(next) {
+        next += 1;
         if state
             .facts
             .deadline
@@ -150,49 +150,55 @@ pub async fn run_steps(
             return Err(FlowFault::timed_out());
         }
         let size = state.checkpoint().await?;
-        if step.is_bypassed(state) || !step.runs(state)? {
-            trace.skipped(step.action.name(), state);
+        if step.is_bypassed(state) || !step.should_run(state)? {
+            trace.record_skipped(step.action.name(), state);
             continue;
         }
-        if let Some((_, callout)) = step.grouped(None) {
+        if let Some((_, callout)) = step.grouped_callout(None) {
             let group = callout.group();
-            let together = steps[at - 1..]
+            let group_len = steps[next - 1..]
                 .iter()
-                .take_while(|step| step.grouped(group).is_some())
+                .take_while(|step| step.grouped_callout(group).is_some())
                 .count();
-            in_time(
-                run_group(&steps[at - 1..at - 1 + together], state, outside, trace).await,
+            prefer_timeout_fault(
+                run_group(
+                    &steps[next - 1..next - 1 + group_len],
+                    state,
+                    outside,
+                    trace,
+                )
+                .await,
                 state,
             )?;
             state.budget.check()?;
-            at += together - 1;
+            next += group_len - 1;
             continue;
         }
-        let begun = trace.begin(state);
-        let ended = match &step.action {
+        let started_at = trace.begin(state);
+        let result = match &step.action {
             StepAction::Policy(policy) => policy.run(state, outside).await,
             // Boxed, because a shared flow may call another one.
             StepAction::SharedFlow(call) => Box::pin(call.run(state, outside, trace)).await,
         };
-        let ended = step
+        let result = step
             .action
             .settle(size, state)
             .map_err(FlowFault::from)
-            .and(ended);
-        trace.ended(step.action.name(), begun, ended.as_ref().err(), state);
-        in_time(ended, state)?;
+            .and(result);
+        trace.record_end(step.action.name(), started_at, result.as_ref().err(), state);
+        prefer_timeout_fault(result, state)?;
     }
     Ok(())
 }
 
 /// If the time limit of the request has passed, this is the fault, and not the failure of the
 /// policy.
-fn in_time(ended: Result<(), FlowFault>, state: &FlowState) -> Result<(), FlowFault> {
+fn prefer_timeout_fault(result: Result<(), FlowFault>, state: &FlowState) -> Result<(), FlowFault> {
     let is_over = state
         .facts
         .deadline
         .is_some_and(|deadline| state.clock.now() >= deadline);
-    ended.map_err(|fault| {
+    result.map_err(|fault| {
         if is_over {
             FlowFault::timed_out()
         } else {
@@ -201,19 +207,19 @@ fn in_time(ended: Result<(), FlowFault>, state: &FlowState) -> Result<(), FlowFa
     })
 }
 
-/// Sends several callouts together. Their answers are taken in the order of the steps.
+/// Sends several callouts together. Their responses are taken in the order of the steps.
 async fn run_group(
     steps: &[FlowStep],
     state: &mut FlowState,
     outside: &impl Outside,
     trace: &mut FlowTrace,
 ) -> Result<(), FlowFault> {
-    let begun = trace.begin(state);
+    let started_at = trace.begin(state);
     let mut prepared = Vec::new();
     let mut first_fault = None;
     for step in steps {
-        let runs = step.runs(state)?;
-        let Some((policy, callout)) = step.grouped(None).filter(|_| runs) else {
+        let should_run = step.should_run(state)?;
+        let Some((policy, callout)) = step.grouped_callout(None).filter(|_| should_run) else {
             continue;
         };
         match callout.prepare(&policy.name, state) {
@@ -222,15 +228,15 @@ async fn run_group(
         }
     }
     let clock = state.clock.clone();
-    let sent = prepared
+    let calls = prepared
         .iter()
         .map(|(_, callout, call)| callout.send(call, &*clock, outside));
-    let outcomes = join_all(sent).await;
+    let outcomes = join_all(calls).await;
     for ((policy, callout, _), outcome) in prepared.into_iter().zip(outcomes) {
         let finished = callout.finish(&policy.name, outcome, state);
-        let ended = policy.end(finished, state);
-        trace.ended(&policy.name, begun, ended.as_ref().err(), state);
-        first_fault = first_fault.or(ended.err());
+        let result = policy.end(finished, state);
+        trace.record_end(&policy.name, started_at, result.as_ref().err(), state);
+        first_fault = first_fault.or(result.err());
     }
     first_fault.map_or(Ok(()), Err)
 }
@@ -251,7 +257,7 @@ impl SharedFlowCall {
             };
             state.set(*variable, value);
         }
-        let ended = match &self.steps {
+        let result = match &self.steps {
             Some(steps) => run_steps(steps, state, outside, trace).await,
             None => {
                 let text = format!("Shared flow of {} is not found", self.name);
@@ -262,10 +268,10 @@ impl SharedFlowCall {
                 ))
             }
         };
-        state.set(self.failed, ended.is_err());
-        match ended {
+        state.set(self.failed, result.is_err());
+        match result {
             Err(fault) if self.continues_on_error && !fault.is_ambiguous => Ok(()),
-            ended => ended,
+            result => result,
         }
     }
 }

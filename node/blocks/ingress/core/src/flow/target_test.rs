@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use super::{ClientRequest, CompiledProxy, run};
 use crate::bundle::{BundleFiles, BundleKind};
 use crate::message::{FORM, HttpMessage, MessageContent};
-use crate::outside::{AnswerUse, CallDestination, CallError};
-use crate::testing::{STREAMED, TestBundle, TestIngress, is_for, usual_answer};
+use crate::outside::{CallDestination, CallError, ResponseUse};
+use crate::testing::{STREAMED, TestBundle, TestIngress, default_response, is_call_to};
 use crate::variable::context::ClientFacts;
 
 fn assign(name: &str, variable: &str, template: &str) -> String {
@@ -28,7 +28,7 @@ fn balanced(settings: &str) -> Arc<CompiledProxy> {
         "<HTTPTargetConnection><LoadBalancer>{settings}<Server name='A'/><Server name='B'/></LoadBalancer>\
          <Path>/get</Path></HTTPTargetConnection>"
     );
-    TestBundle::of(&[])
+    TestBundle::new(&[])
         .with_target(&target)
         .in_environment(SERVERS)
         .compile()
@@ -39,7 +39,7 @@ fn the_url_of_a_local_target_chooses_a_path_below_its_own() {
     let target = "<PreFlow><Request><Step><Name>U</Name></Step></Request></PreFlow>\
         <LocalTargetConnection><Path>/mock</Path></LocalTargetConnection>";
     let policy = assign("U", "target.url", "https://any{request.header.to}");
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_policies(&[&policy])
         .with_target(target)
         .compile();
@@ -51,7 +51,7 @@ fn the_url_of_a_local_target_chooses_a_path_below_its_own() {
     ] {
         let ingress = TestIngress::default();
         ingress.get(&proxy, "/p/a?q=1", &[("to", to)]);
-        assert_eq!(ingress.lines().concat(), line);
+        assert_eq!(ingress.request_lines().concat(), line);
         assert!(
             ingress
                 .calls
@@ -67,13 +67,16 @@ fn a_flow_that_reads_the_url_of_its_target_changes_nothing() {
     let flow = "<PreFlow><Request><Step><Name>U</Name></Step></Request></PreFlow>";
     let called = |connection: &str, policy: &str| {
         let target = format!("{flow}<HTTPTargetConnection>{connection}</HTTPTargetConnection>");
-        let bundle = TestBundle::of(&[])
+        let bundle = TestBundle::new(&[])
             .with_policies(&[policy])
             .with_target(&target)
             .in_environment(SERVERS);
         let ingress = TestIngress::default();
         ingress.get(&bundle.compile(), "/p/a?q=1", &[]);
-        (ingress.lines().concat(), ingress.last().is_trusted)
+        (
+            ingress.request_lines().concat(),
+            ingress.last_call().is_trusted,
+        )
     };
     let (url, balanced) = (
         "<URL>http://inner/base</URL>",
@@ -161,14 +164,14 @@ fn a_callout_may_call_every_host_that_its_bundle_names() {
         let ingress = TestIngress::default();
         let policies = [&*assign("U", "servicecallout.SC.target.url", url), callout];
         ingress.get(
-            &TestBundle::of(&policies).compile(),
+            &TestBundle::new(&policies).compile(),
             "/p?h=orders.internal",
             &[],
         );
         assert_eq!(
             (
-                ingress.last().is_trusted,
-                is_for(&ingress.last(), "orders.internal")
+                ingress.last_call().is_trusted,
+                is_call_to(&ingress.last_call(), "orders.internal")
             ),
             (is_trusted, true),
             "{url}"
@@ -180,8 +183,9 @@ fn a_callout_may_call_every_host_that_its_bundle_names() {
 fn a_client_does_not_see_the_url_that_it_has_made_invalid() {
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection>\
         <URL>http://{request.queryparam.h}/s3cret</URL></HTTPTargetConnection></ServiceCallout>";
-    let answer = TestIngress::default().get(&TestBundle::of(&[callout]).compile(), "/p?h=a,b", &[]);
-    let text = answer.text().unwrap();
+    let response =
+        TestIngress::default().get(&TestBundle::new(&[callout]).compile(), "/p?h=a,b", &[]);
+    let text = response.text().unwrap();
     assert!(
         text.contains("it has no host") && !text.contains("s3cret"),
         "{text}"
@@ -228,7 +232,7 @@ fn what_policies_set_reaches_the_target_also_without_the_query_of_the_client() {
         } else {
             ""
         };
-        let bundle = TestBundle::of(&set)
+        let bundle = TestBundle::new(&set)
             .with_policies(&[&changed])
             .with_endpoint(steps);
         let ingress = TestIngress::default();
@@ -237,7 +241,7 @@ fn what_policies_set_reaches_the_target_also_without_the_query_of_the_client() {
             "/p/s?a=1&q=1",
             &[],
         );
-        assert_eq!(ingress.lines(), [line], "{variable} {value}");
+        assert_eq!(ingress.request_lines(), [line], "{variable} {value}");
     }
 }
 
@@ -252,10 +256,10 @@ fn only_failures_of_a_server_count_against_it() {
         let proxy = balanced("<MaxFailures>2</MaxFailures><RetryEnabled>false</RetryEnabled>");
         let shown = error.to_string();
         let failing = TestIngress::new(move |call| {
-            if is_for(call, "a") {
+            if is_call_to(call, "a") {
                 Err(error.clone())
             } else {
-                Ok(usual_answer())
+                Ok(default_response())
             }
         });
         (0..4).for_each(|_| drop(failing.get(&proxy, "/p", &[])));
@@ -263,7 +267,7 @@ fn only_failures_of_a_server_count_against_it() {
         (0..4).for_each(|_| drop(well.get(&proxy, "/p", &[])));
         let asked = ["a", "b"]
             .iter()
-            .filter(|host| well.calls.lock().iter().any(|call| is_for(call, host)))
+            .filter(|host| well.calls.lock().iter().any(|call| is_call_to(call, host)))
             .count();
         assert_eq!(asked, servers, "{shown}");
     }
@@ -273,24 +277,24 @@ fn only_failures_of_a_server_count_against_it() {
 fn refused_calls_open_no_circuit_breaker() {
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL>\
         </HTTPTargetConnection></ServiceCallout>";
-    let proxy = TestBundle::of(&[callout])
+    let proxy = TestBundle::new(&[callout])
         .in_environment("callouts: {P/SC: {breakerFailures: 2}}")
         .compile();
     let ingress = TestIngress::new(|_| Err(CallError::Refused(String::new())));
     (0..5).for_each(|_| drop(ingress.get(&proxy, "/p", &[])));
-    assert_eq!(ingress.lines().len(), 5);
+    assert_eq!(ingress.request_lines().len(), 5);
 }
 
 #[test]
 fn a_server_that_a_late_call_does_not_reach_keeps_its_turn() {
     let clock = Arc::<crate::testing::TestClock>::default();
     let moved = clock.clone();
-    let mut ingress = TestIngress::new(move |call| match is_for(call, "a") {
+    let mut ingress = TestIngress::new(move |call| match is_call_to(call, "a") {
         true => {
             moved.advance(600_000);
             Err(CallError::Timeout)
         }
-        false => Ok(usual_answer()),
+        false => Ok(default_response()),
     });
     ingress.clock = clock;
     let servers = "targetServers: [{name: A, host: a, port: 1}, {name: B, host: b, port: 2}, \
@@ -298,7 +302,7 @@ fn a_server_that_a_late_call_does_not_reach_keeps_its_turn() {
     let target = "<HTTPTargetConnection><LoadBalancer><Algorithm>LeastConnections</Algorithm><Server \
                   name='A'/><Server name='B'/><Server \
                   name='C'/></LoadBalancer></HTTPTargetConnection>";
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_target(target)
         .in_environment(servers)
         .compile();
@@ -306,12 +310,12 @@ fn a_server_that_a_late_call_does_not_reach_keeps_its_turn() {
         ingress.get(&proxy, "/p", &[]).status,
         StatusCode::GATEWAY_TIMEOUT
     );
-    let down = TestIngress::new(|call| match is_for(call, "a") {
+    let down = TestIngress::new(|call| match is_call_to(call, "a") {
         true => Err(CallError::Unreachable(String::new())),
-        false => Ok(usual_answer()),
+        false => Ok(default_response()),
     });
     down.get(&proxy, "/p", &[]);
-    assert!(is_for(&down.last(), "b"), "no call runs there");
+    assert!(is_call_to(&down.last_call(), "b"), "no call runs there");
 }
 
 #[test]
@@ -321,7 +325,7 @@ fn a_proxy_says_which_bodies_the_node_keeps() {
         repeating.endpoints[0].may_repeat() && !repeating.names.reads_request(&HeaderMap::new())
     );
     assert!(!balanced("<RetryEnabled>false</RetryEnabled>").endpoints[0].may_repeat());
-    let mut bundle = TestBundle::of(&[]);
+    let mut bundle = TestBundle::new(&[]);
     bundle.properties =
         "<Properties><Property name='request.payload.parse.limit'>15M</Property><Property name='x'>1</Property>\
         </Properties>"
@@ -353,7 +357,7 @@ fn a_proxy_says_which_bodies_the_node_keeps() {
         ),
     ] {
         let policy = format!("<AssignMessage name='F'>{change}</AssignMessage>");
-        let names = TestBundle::of(&[&policy]).compile().names.clone();
+        let names = TestBundle::new(&[&policy]).compile().names.clone();
         let form = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(FORM))]);
         assert_eq!(
             (names.reads_request(&form), names.reads_response()),
@@ -407,7 +411,7 @@ fn a_step_reads_only_the_message_of_its_own_flow() {
         ),
     ] {
         let policies = [read, &call("C"), &call("D"), &assign("N", "n", "1")];
-        let mut bundle = TestBundle::of(&[])
+        let mut bundle = TestBundle::new(&[])
             .with_policies(&policies)
             .with_endpoint(&flows);
         bundle
@@ -429,7 +433,7 @@ fn fault_rules_do_not_hold_up_good_answers() {
         </AssignMessage>";
     let target = "<FaultRules><FaultRule name='f'><Step><Name>S</Name></Step></FaultRule></FaultRules>\
         <HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_policies(&[show])
         .with_target(target)
         .compile();
@@ -443,22 +447,22 @@ fn fault_rules_do_not_hold_up_good_answers() {
                 ..HttpMessage::response(status)
             })
         });
-        let answer = ingress.get(&proxy, "/p", &[("accept-encoding", "br")]);
-        let found = answer
+        let response = ingress.get(&proxy, "/p", &[("accept-encoding", "br")]);
+        let found = response
             .headers
             .get("seen")
             .map(|value| value.to_str().unwrap());
         assert_eq!(
-            (answer.status, found, answer.text().as_deref()),
+            (response.status, found, response.text().as_deref()),
             (status, seen, seen)
         );
-        let call = ingress.last();
+        let call = ingress.last_call();
         assert_eq!(
             (
-                call.answer,
+                call.response,
                 call.message.headers.contains_key("accept-encoding")
             ),
-            (AnswerUse::Streamed, false)
+            (ResponseUse::Streamed, false)
         );
     }
 }
@@ -485,7 +489,7 @@ fn connections_that_are_risky_are_named() {
         ("<LoadBalancer><Server name='A'/></LoadBalancer>", ""),
     ] {
         let target = format!("<HTTPTargetConnection>{connection}</HTTPTargetConnection>");
-        let (_, problems) = TestBundle::of(&[])
+        let (_, problems) = TestBundle::new(&[])
             .with_target(&target)
             .in_environment(SERVERS)
             .try_compile();
@@ -502,7 +506,7 @@ fn connections_that_are_risky_are_named() {
 fn only_the_time_of_the_whole_request_ends_a_body_that_goes_on() {
     let target = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
     let timeout = |content: MessageContent, properties: &str| {
-        let mut bundle = TestBundle::of(&[]).with_target(target);
+        let mut bundle = TestBundle::new(&[]).with_target(target);
         properties.clone_into(&mut bundle.properties);
         let (proxy, ingress) = (bundle.compile(), TestIngress::default());
         let message = HttpMessage {
@@ -527,7 +531,7 @@ fn only_the_time_of_the_whole_request_ends_a_body_that_goes_on() {
         )
         .now_or_never()
         .expect("nothing waits in tests");
-        ingress.last().timeout.as_secs()
+        ingress.last_call().timeout.as_secs()
     };
     let limited = "<Properties><Property name='api.timeout'>9000</Property></Properties>";
     assert_eq!(timeout(MessageContent::Absent, ""), 300);
@@ -557,8 +561,8 @@ fn a_destination_is_trusted_unless_a_variable_changes_it() {
             "<URL>{url}</URL><LoadBalancer/><SSLInfo/><Properties/>"
         ));
         let ingress = TestIngress::default();
-        ingress.get(&TestBundle::of(&[&callout]).compile(), "/p/x?q=2", &[]);
-        assert_eq!(ingress.last().is_trusted, is_trusted, "{url}");
+        ingress.get(&TestBundle::new(&[&callout]).compile(), "/p/x?q=2", &[]);
+        assert_eq!(ingress.last_call().is_trusted, is_trusted, "{url}");
     }
 }
 
@@ -585,7 +589,7 @@ fn the_tls_settings_of_a_bundle_and_of_its_target_server_complete_each_other() {
             "<SSLInfo>{info}</SSLInfo><LoadBalancer><Server name='A'/></LoadBalancer>\
              <HealthMonitor><IsEnabled>true</IsEnabled><TCPMonitor/></HealthMonitor>"
         ));
-        let proxy = TestBundle::of(&[&callout])
+        let proxy = TestBundle::new(&[&callout])
             .in_environment(&format!("targetServers: [{server}]"))
             .compile();
         let ingress = TestIngress::default();
@@ -594,7 +598,7 @@ fn the_tls_settings_of_a_bundle_and_of_its_target_server_complete_each_other() {
             is_tls: true,
             tls: Some(tls),
             ..
-        } = ingress.last().destination
+        } = ingress.last_call().destination
         else {
             panic!("{info}: the call has no TLS")
         };
@@ -614,7 +618,7 @@ fn the_tls_settings_of_a_bundle_and_of_its_target_server_complete_each_other() {
 #[test]
 fn a_flow_can_read_the_name_that_a_callout_expects_in_the_certificate() {
     let callout = callout_with("<URL>https://a</URL><SSLInfo><CommonName>b</CommonName></SSLInfo>");
-    let proxy = TestBundle::of(&[&callout])
+    let proxy = TestBundle::new(&[&callout])
         .dump(&["servicecallout.SC.expectedcn"])
         .compile();
     assert_eq!(

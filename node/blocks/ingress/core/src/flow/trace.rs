@@ -1,4 +1,4 @@
-//! Records what the steps of one request have done, so that users can find mistakes in a proxy.
+//! Records what the steps of one request have done, so that users can find errors in a proxy.
 
 use serde::Serialize;
 
@@ -73,21 +73,21 @@ impl FlowTrace {
         }
     }
 
-    pub(crate) fn skipped(&mut self, step: &str, state: &FlowState) {
+    pub(crate) fn record_skipped(&mut self, step: &str, state: &FlowState) {
         if state.is_traced() {
             self.add(step, state.clock.now(), None, true, state);
         }
     }
 
-    pub(crate) fn ended(
+    pub(crate) fn record_end(
         &mut self,
         step: &str,
-        begun: i64,
+        started_at: i64,
         fault: Option<&FlowFault>,
         state: &FlowState,
     ) {
         if state.is_traced() {
-            self.add(step, begun, fault, false, state);
+            self.add(step, started_at, fault, false, state);
         }
     }
 
@@ -111,7 +111,7 @@ impl FlowTrace {
     fn add(
         &mut self,
         step: &str,
-        begun: i64,
+        started_at: i64,
         fault: Option<&FlowFault>,
         skipped: bool,
         state: &FlowState,
@@ -120,7 +120,7 @@ impl FlowTrace {
         if self.steps.len() >= MAX_STEPS {
             return;
         }
-        let of_kind = |is_write: bool| {
+        let accessed_variables = |is_write: bool| {
             let chosen = accesses.iter().filter(|access| access.is_write == is_write);
             chosen
                 .map(|access| TracedVariable {
@@ -133,11 +133,11 @@ impl FlowTrace {
             flow: state.facts.flow_name.clone(),
             step: step.to_owned(),
             skipped,
-            begun: begun - state.facts.received_at,
-            took: state.clock.now() - begun,
+            begun: started_at - state.facts.received_at,
+            took: state.clock.now() - started_at,
             fault: fault.map(|fault| fault.text.clone()),
-            read: of_kind(false),
-            written: of_kind(true),
+            read: accessed_variables(false),
+            written: accessed_variables(true),
         });
     }
 }

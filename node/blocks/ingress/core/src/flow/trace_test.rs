@@ -30,12 +30,12 @@ fn assign(name: &str, variable: &str, template: &str) -> String {
 /// The trace of a request with these headers, as users get it.
 fn trace(policies: &[String], target: &str, headers: &[(&str, &str)]) -> String {
     let ingress = TestIngress::new(|_| {
-        let mut answer = HttpMessage::response(http::StatusCode::OK);
-        answer.set_content(serde_json::json!({ "scope": "all", "key": SECRET }).to_string());
-        Ok(answer)
+        let mut response = HttpMessage::response(http::StatusCode::OK);
+        response.set_content(serde_json::json!({ "scope": "all", "key": SECRET }).to_string());
+        Ok(response)
     });
     let policies: Vec<&str> = policies.iter().map(String::as_str).collect();
-    let traced = ingress.trace(&TestBundle::of(&policies).compile(), target, headers);
+    let traced = ingress.trace(&TestBundle::new(&policies).compile(), target, headers);
     assert!(
         traced.steps.iter().all(|step| step.fault.is_none()),
         "{traced:?}"
@@ -48,7 +48,7 @@ fn a_secret_is_hidden_also_where_it_was_read_before() {
     let query = "<Request><Set><QueryParams><QueryParam name='k'>{private.key}</QueryParam></QueryParams></Set></Request>";
     let policies = [
         callout("Login", ""),
-        // The first of these steps reads the whole answer, and only the second one shows that it
+        // The first of these steps reads the whole response, and only the second one shows that it
         // has a secret.
         extract("Scope", "scope", "$.scope"),
         extract("Key", "private.key", "$.key"),

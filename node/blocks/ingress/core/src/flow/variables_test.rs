@@ -8,7 +8,7 @@ use http::StatusCode;
 use crate::bundle::ProblemList;
 use crate::flow::{ProxySource, compile};
 use crate::message::{HttpMessage, MessageContent};
-use crate::testing::{TestBundle, TestIngress, usual_answer};
+use crate::testing::{TestBundle, TestIngress, default_response};
 
 const CALLOUT: &str = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL>\
     </HTTPTargetConnection></ServiceCallout>";
@@ -20,8 +20,8 @@ fn assign(name: &str, variable: &str, value: &str) -> String {
     )
 }
 
-fn header(answer: &HttpMessage, name: &str) -> String {
-    answer
+fn header(response: &HttpMessage, name: &str) -> String {
+    response
         .headers
         .get(name)
         .map(|value| value.to_str().unwrap().to_owned())
@@ -30,18 +30,18 @@ fn header(answer: &HttpMessage, name: &str) -> String {
 
 /// The value of a variable after these policies.
 fn value(policies: &[&str], variable: &str, ingress: &TestIngress) -> String {
-    let bundle = TestBundle::of(policies)
+    let bundle = TestBundle::new(policies)
         .dump(&[variable])
         .in_environment("propertySets: {s: {k: own}}");
-    let answer = ingress.send(
+    let response = ingress.send(
         &bundle.compile(),
         "POST",
         "/p/s?q=1",
         &[("x-in", "one")],
         Some("body"),
     );
-    assert_eq!(answer.status, StatusCode::OK, "{:?}", answer.text());
-    header(&answer, "d-0")
+    assert_eq!(response.status, StatusCode::OK, "{:?}", response.text());
+    header(&response, "d-0")
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_text_that_a_variable_holds_may_name_what_the_bundle_does_not() {
 
 #[test]
 fn a_resource_is_assigned_as_it_is() {
-    let bundle = TestBundle::of(&[&assign(
+    let bundle = TestBundle::new(&[&assign(
         "A",
         "seen",
         "<ResourceURL>oas://a.json</ResourceURL>",
@@ -85,7 +85,7 @@ fn a_resource_is_assigned_as_it_is() {
         files,
         shared_flows,
         environment,
-        place: "test",
+        environment_name: "test",
     };
     let proxy = Arc::new(compile(source, &mut ProblemList::default()).unwrap());
     assert_eq!(
@@ -130,14 +130,14 @@ fn an_answer_without_a_body_is_not_null() {
         let flow = format!(
             "<Flows><Flow name='f'><Request><Step><Name>A</Name><Condition>{condition}</Condition></Step></Request></Flow></Flows>"
         );
-        let bundle = TestBundle::of(&[CALLOUT])
+        let bundle = TestBundle::new(&[CALLOUT])
             .with_policies(&[&note])
             .with_endpoint(&flow)
             .dump(&["seen"]);
         let empty = TestIngress::new(|_| {
             Ok(HttpMessage {
                 content: MessageContent::Absent,
-                ..usual_answer()
+                ..default_response()
             })
         });
         assert_eq!(
@@ -158,20 +158,23 @@ fn a_url_that_a_flow_has_written_counts_for_every_run_of_a_callout() {
     let again = "<PostFlow><Request><Step><Name>SC</Name></Step><Step><Name>SC</Name></Step></Request></PostFlow>";
     let ingress = TestIngress::default();
     ingress.get(
-        &TestBundle::of(&[&url, CALLOUT])
+        &TestBundle::new(&[&url, CALLOUT])
             .with_endpoint(again)
             .compile(),
         "/p",
         &[],
     );
-    assert_eq!(ingress.lines(), ["GET /own"; 3]);
+    assert_eq!(ingress.request_lines(), ["GET /own"; 3]);
 }
 
 #[test]
 fn a_rate_may_be_higher_than_the_clock_can_show() {
     for (rate, expected) in [("5000ps", 500), ("500ps", 50), ("100ps", 10), ("20ps", 2)] {
         let arrest = format!("<SpikeArrest name='S'><Rate>{rate}</Rate></SpikeArrest>");
-        let (proxy, ingress) = (TestBundle::of(&[&arrest]).compile(), TestIngress::default());
+        let (proxy, ingress) = (
+            TestBundle::new(&[&arrest]).compile(),
+            TestIngress::default(),
+        );
         let mut passed = 0;
         for _ in 0..100 {
             passed += (0..8)
@@ -214,7 +217,7 @@ fn mistakes_in_the_extraction_from_xml_are_named() {
              name='E'><XMLPayload><Namespaces>{namespaces}</Namespaces><Variable name='v' \
              type='nodeset'><XPath>{path}</XPath></Variable></XMLPayload></ExtractVariables>"
         );
-        let (_, problems) = TestBundle::of(&[&policy]).try_compile();
+        let (_, problems) = TestBundle::new(&[&policy]).try_compile();
         assert_eq!(
             problems.errors.first().and_then(|problem| problem.code),
             code,
@@ -237,13 +240,16 @@ fn a_reference_without_a_value_unsets_the_variable_that_it_is_assigned_to() {
     );
     let target = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
     let ingress = TestIngress::default();
-    let answer = ingress.get(
-        &TestBundle::of(&[&assign]).with_target(target).compile(),
+    let response = ingress.get(
+        &TestBundle::new(&[&assign]).with_target(target).compile(),
         "/p",
         &[("x", "1")],
     );
     assert_eq!(
-        (answer.status, ingress.last().message.headers.get("x")),
+        (
+            response.status,
+            ingress.last_call().message.headers.get("x")
+        ),
         (StatusCode::OK, None)
     );
 }
@@ -253,14 +259,14 @@ fn a_payload_of_another_type_is_read_if_it_can_be() {
     let extract = "<ExtractVariables name='EV'><JSONPayload><Variable \
                    name='a'><JSONPath>$.a</JSONPath></Variable></JSONPayload><XMLPayload><Variable \
                    name='b'><XPath>/b</XPath></Variable></XMLPayload></ExtractVariables>";
-    let proxy = TestBundle::of(&[extract]).dump(&["a", "b"]).compile();
+    let proxy = TestBundle::new(&[extract]).dump(&["a", "b"]).compile();
     for (kind, body, found) in [
         ("application/json", r#"{"a": 1}"#, ["1", ""]),
         ("text/xml", "<b>2</b>", ["", "2"]),
         ("text/plain", r#"{"a": 1}"#, ["1", ""]),
         ("text/plain", "a", ["", ""]),
     ] {
-        let answer = TestIngress::default().send(
+        let response = TestIngress::default().send(
             &proxy,
             "POST",
             "/p",
@@ -268,7 +274,7 @@ fn a_payload_of_another_type_is_read_if_it_can_be() {
             Some(body),
         );
         assert_eq!(
-            [0, 1].map(|at| header(&answer, &format!("d-{at}"))),
+            [0, 1].map(|at| header(&response, &format!("d-{at}"))),
             found,
             "{kind}"
         );

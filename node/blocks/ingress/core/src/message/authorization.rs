@@ -2,7 +2,7 @@
 
 /// What follows the scheme, such as `Bearer`. The whole value may stand in quotes, as the vendor
 /// allows.
-pub(crate) fn after_scheme<'a>(value: &'a str, scheme: &str) -> Option<&'a str> {
+pub(crate) fn strip_scheme<'a>(value: &'a str, scheme: &str) -> Option<&'a str> {
     let value = value.trim();
     let value = value
         .strip_prefix('"')
@@ -25,7 +25,7 @@ mod tests {
             (r#""Bearer t"#, None),
             ("Basic t", None),
         ] {
-            assert_eq!(after_scheme(value, "Bearer"), wanted, "{value}");
+            assert_eq!(strip_scheme(value, "Bearer"), wanted, "{value}");
         }
     }
 }

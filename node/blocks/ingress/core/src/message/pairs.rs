@@ -5,7 +5,7 @@
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Everything else is escaped.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC
+const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -18,7 +18,7 @@ pub(crate) const PATH_VALUE: &AsciiSet = &QUERY_VALUE.add(b'?').add(b'`');
 
 /// Escapes a name or a value.
 pub(crate) fn encode(text: &str) -> String {
-    utf8_percent_encode(text, PLAIN).to_string()
+    utf8_percent_encode(text, COMPONENT).to_string()
 }
 
 /// The pairs of a text, decoded.
@@ -37,8 +37,8 @@ fn is_named(part: &str, name: &str) -> bool {
 
 /// The values of a name, in their order.
 pub(crate) fn values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = String> + 'a {
-    let named = parts(text).filter(move |part| is_named(part, name));
-    named.flat_map(pairs).map(|(_, value)| value)
+    let matching = parts(text).filter(move |part| is_named(part, name));
+    matching.flat_map(pairs).map(|(_, value)| value)
 }
 
 pub(crate) fn add(text: &mut String, name: &str, value: &str) {

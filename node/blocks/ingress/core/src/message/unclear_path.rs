@@ -16,7 +16,7 @@ pub(crate) struct UnclearPath {
 
 impl UnclearPath {
     /// `None`: all servers read the path as it is written.
-    pub fn of(path: &str, suffix: &str) -> Option<Self> {
+    pub fn detect(path: &str, suffix: &str) -> Option<Self> {
         (!path_readings::is_plain(path)).then(|| Self {
             whole: path.to_ascii_lowercase(),
             suffix: suffix.to_ascii_lowercase(),
@@ -29,19 +29,25 @@ impl UnclearPath {
     ///
     /// The rule has different results for the readings of the path.
     pub fn check(&self, value: &str, rule: impl Fn(&str) -> bool) -> Result<(), AmbiguousPath> {
-        let small = value.to_ascii_lowercase();
+        let lowercase = value.to_ascii_lowercase();
         let mut paths = [&self.whole, &self.suffix]
             .into_iter()
             .filter(|path| !path_readings::is_plain(path));
-        if let Some((at, length)) = paths.find_map(|path| Some((small.find(&**path)?, path.len())))
+        if let Some((start, length)) =
+            paths.find_map(|path| Some((lowercase.find(&**path)?, path.len())))
         {
-            let (before, path, after) =
-                (&value[..at], &value[at..at + length], &value[at + length..]);
-            path_readings::agreed(path, |reading| rule(&format!("{before}{reading}{after}")))?;
-        } else if self.whole.contains(&small) {
+            let (before, path, after) = (
+                &value[..start],
+                &value[start..start + length],
+                &value[start + length..],
+            );
+            path_readings::evaluate_unambiguous(path, |reading| {
+                rule(&format!("{before}{reading}{after}"))
+            })?;
+        } else if self.whole.contains(&lowercase) {
             // If the value is one name, a server may see several in its place.
             let is_name = !value.contains('/');
-            path_readings::agreed(value, |reading| {
+            path_readings::evaluate_unambiguous(value, |reading| {
                 rule(reading) || (is_name && reading.split('/').any(&rule))
             })?;
         }

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::Organization;
 use super::call::{
-    Answered, OrganizationCall, OrganizationError, created, field, invalid, missing, name_in, ok,
-    taken,
+    OrganizationCall, OrganizationError, OrganizationResult, already_exists, created, field,
+    invalid, name_field, not_found, ok,
 };
 use super::documents::{app_json, developer_json};
 use crate::directory::ClientDirectory;
@@ -17,40 +17,44 @@ use crate::secret::EnvironmentValue;
 use crate::variable::context::uuid;
 
 /// The longest key or secret that an operator can import, in bytes.
-const LONGEST_KEY: usize = 2_048;
+const MAX_KEY_BYTES: usize = 2_048;
 
-pub(super) fn of_all(
+pub(super) fn handle_all_apps(
     organization: &Organization,
     call: &OrganizationCall<'_>,
     path: &[&str],
-) -> Answered {
-    let (known, mut apps) = (organization.directory(call.file), organization.apps.iter());
+) -> OrganizationResult {
+    let (directory, mut apps) = (organization.directory(call.file), organization.apps.iter());
     match (call.verb, path) {
-        ("GET", []) => call.listed("app", "appId", apps.map(|app| app_json(app, &known))),
+        ("GET", []) => {
+            call.list_response("app", "appId", apps.map(|app| app_json(app, &directory)))
+        }
         ("GET", [id]) => ok(app_json(
             apps.find(|app| app.app_id == *id)
-                .ok_or_else(|| missing("app", id))?,
-            &known,
+                .ok_or_else(|| not_found("app", id))?,
+            &directory,
         )),
-        _ => Err(call.unknown()),
+        _ => Err(call.unknown_route()),
     }
 }
 
-pub(super) fn of_developers(
+pub(super) fn handle_developers(
     organization: &mut Organization,
     call: &OrganizationCall<'_>,
     path: &[&str],
-) -> Answered {
-    let known = organization.directory(call.file);
+) -> OrganizationResult {
+    let directory = organization.directory(call.file);
     let Organization {
         developers, apps, ..
     } = organization;
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
-            "GET" => call.listed(
+            "GET" => call.list_response(
                 "developer",
                 "email",
-                developers.iter().map(|one| developer_json(one, &known)),
+                developers
+                    .iter()
+                    .map(|entry| developer_json(entry, &directory)),
             ),
             "POST" => {
                 let (developer_id, created_at) = (uuid(call.clock), call.clock.now());
@@ -59,101 +63,105 @@ pub(super) fn of_developers(
                     created_at,
                     ..AppDeveloper::default()
                 };
-                let developer = changed_developer(&new, call, &known)?;
+                let developer = updated_developer(&new, call, &directory)?;
                 developers.push(developer.clone());
-                created(developer_json(&developer, &known))
+                created(developer_json(&developer, &directory))
             }
-            _ => Err(call.unknown()),
+            _ => Err(call.unknown_route()),
         };
     };
-    let developer = known
+    let developer = directory
         .developer(name)
-        .ok_or_else(|| missing("developer", name))?;
+        .ok_or_else(|| not_found("developer", name))?;
     let email = developer.email.to_ascii_lowercase();
     if let ["apps", rest @ ..] = rest {
-        return of_apps(apps, &email, call, &known, rest);
+        return handle_developer_apps(apps, &email, call, &directory, rest);
     }
-    let at = developers
+    let index = developers
         .iter()
-        .position(|one| one.developer_id == developer.developer_id);
-    let at = at.ok_or_else(|| {
+        .position(|entry| entry.developer_id == developer.developer_id);
+    let index = index.ok_or_else(|| {
         invalid(format!(
             "the developer {name} belongs to the environment file"
         ))
     })?;
     match (call.verb, rest, call.parameter("action")) {
         ("GET", [], _) => {}
-        ("POST", [], Some("active")) => developers[at].status = DeveloperStatus::Active,
-        ("POST", [], Some("inactive")) => developers[at].status = DeveloperStatus::Inactive,
+        ("POST", [], Some("active")) => developers[index].status = DeveloperStatus::Active,
+        ("POST", [], Some("inactive")) => developers[index].status = DeveloperStatus::Inactive,
         (_, [], Some(_)) => {
             return Err(invalid("the action must be active or inactive, in a POST"));
         }
         ("PUT" | "POST", [], None) => {
-            developers[at] = changed_developer(developer, call, &known)?;
+            developers[index] = updated_developer(developer, call, &directory)?;
             for app in apps.iter_mut().filter(|app| app.developer == email) {
-                app.developer = developers[at].email.to_ascii_lowercase();
+                app.developer = developers[index].email.to_ascii_lowercase();
             }
         }
         ("DELETE", [], None) => {
             apps.retain(|app| app.developer != email);
-            return ok(developer_json(&developers.remove(at), &known));
+            return ok(developer_json(&developers.remove(index), &directory));
         }
         (_, ["attributes", rest @ ..], _) => {
-            return call.of_attributes(&mut developers[at].attributes, rest);
+            return call.handle_attributes(&mut developers[index].attributes, rest);
         }
-        _ => return Err(call.unknown()),
+        _ => return Err(call.unknown_route()),
     }
-    ok(developer_json(&developers[at], &known))
+    ok(developer_json(&developers[index], &directory))
 }
 
-fn changed_developer(
+fn updated_developer(
     before: &AppDeveloper,
     call: &OrganizationCall<'_>,
-    known: &ClientDirectory,
+    directory: &ClientDirectory,
 ) -> Result<AppDeveloper, OrganizationError> {
-    let given = call.given()?;
-    let email = name_in(&given, "email")?;
-    if known
+    let body = call.parse_body()?;
+    let email = name_field(&body, "email")?;
+    if directory
         .developer(&email)
         .is_some_and(|other| other.developer_id != before.developer_id)
     {
-        return Err(taken("developer", &email));
+        return Err(already_exists("developer", &email));
     }
     Ok(AppDeveloper {
         email,
         developer_id: before.developer_id.clone(),
-        first_name: field(&given, "firstName")?,
-        last_name: field(&given, "lastName")?,
-        user_name: field(&given, "userName")?,
-        status: field::<Option<DeveloperStatus>>(&given, "status")?.unwrap_or(before.status),
-        attributes: field(&given, "attributes")?,
+        first_name: field(&body, "firstName")?,
+        last_name: field(&body, "lastName")?,
+        user_name: field(&body, "userName")?,
+        status: field::<Option<DeveloperStatus>>(&body, "status")?.unwrap_or(before.status),
+        attributes: field(&body, "attributes")?,
         created_at: before.created_at,
         last_modified_at: call.clock.now(),
     })
 }
 
 /// `email`: of the developer, in small letters.
-fn of_apps(
+fn handle_developer_apps(
     apps: &mut Vec<DeveloperApp>,
     email: &str,
     call: &OrganizationCall<'_>,
-    known: &ClientDirectory,
+    directory: &ClientDirectory,
     path: &[&str],
-) -> Answered {
+) -> OrganizationResult {
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
             "GET" => {
-                let own = apps.iter().filter(|app| app.developer == email);
-                call.listed("app", "name", own.map(|app| app_json(app, known)))
+                let developer_apps = apps.iter().filter(|app| app.developer == email);
+                call.list_response(
+                    "app",
+                    "name",
+                    developer_apps.map(|app| app_json(app, directory)),
+                )
             }
             "POST" => {
-                let name = name_in(&call.given()?, "name")?;
-                if known
+                let name = name_field(&call.parse_body()?, "name")?;
+                if directory
                     .apps()
                     .iter()
                     .any(|app| app.developer == email && app.name == name)
                 {
-                    return Err(taken("app", &name));
+                    return Err(already_exists("app", &name));
                 }
                 let (app_id, developer, created_at) =
                     (uuid(call.clock), email.to_owned(), call.clock.now());
@@ -164,37 +172,39 @@ fn of_apps(
                     created_at,
                     ..DeveloperApp::default()
                 };
-                change_app(&mut app, call, known)?;
+                update_app(&mut app, call, directory)?;
                 apps.push(app.clone());
-                created(app_json(&app, known))
+                created(app_json(&app, directory))
             }
-            _ => Err(call.unknown()),
+            _ => Err(call.unknown_route()),
         };
     };
-    let is_it =
+    let is_requested =
         |app: &DeveloperApp| app.developer == email && (app.name == *name || app.app_id == *name);
-    let at = apps
+    let index = apps
         .iter()
-        .position(is_it)
-        .ok_or_else(|| missing("app", name))?;
-    match (call.verb, rest, action(call)?) {
+        .position(is_requested)
+        .ok_or_else(|| not_found("app", name))?;
+    match (call.verb, rest, requested_status(call)?) {
         ("GET", [], _) => {}
-        ("POST", [], Some(status)) => apps[at].status = status,
-        ("PUT" | "POST", [], None) => change_app(&mut apps[at], call, known)?,
-        ("DELETE", [], _) => return ok(app_json(&apps.remove(at), known)),
+        ("POST", [], Some(status)) => apps[index].status = status,
+        ("PUT" | "POST", [], None) => update_app(&mut apps[index], call, directory)?,
+        ("DELETE", [], _) => return ok(app_json(&apps.remove(index), directory)),
         (_, ["attributes", rest @ ..], _) => {
-            return call.of_attributes(&mut apps[at].attributes, rest);
+            return call.handle_attributes(&mut apps[index].attributes, rest);
         }
         (_, ["keys", rest @ ..], _) => {
-            return of_keys(&mut apps[at].credentials, call, known, rest);
+            return handle_keys(&mut apps[index].credentials, call, directory, rest);
         }
-        _ => return Err(call.unknown()),
+        _ => return Err(call.unknown_route()),
     }
-    ok(app_json(&apps[at], known))
+    ok(app_json(&apps[index], directory))
 }
 
 /// The status that the parameter `action` asks for.
-fn action(call: &OrganizationCall<'_>) -> Result<Option<ApprovalStatus>, OrganizationError> {
+fn requested_status(
+    call: &OrganizationCall<'_>,
+) -> Result<Option<ApprovalStatus>, OrganizationError> {
     match call.parameter("action") {
         None => Ok(None),
         Some("approve") => Ok(Some(ApprovalStatus::Approved)),
@@ -204,34 +214,34 @@ fn action(call: &OrganizationCall<'_>) -> Result<Option<ApprovalStatus>, Organiz
 }
 
 /// A POST makes a new key. A PUT makes one only for products that no key of the app has.
-fn change_app(
+fn update_app(
     app: &mut DeveloperApp,
     call: &OrganizationCall<'_>,
-    known: &ClientDirectory,
+    directory: &ClientDirectory,
 ) -> Result<(), OrganizationError> {
-    let given = call.given()?;
-    app.callback_url = field(&given, "callbackUrl")?;
-    app.attributes = field(&given, "attributes")?;
-    app.scopes = field(&given, "scopes")?;
-    app.status = field::<Option<ApprovalStatus>>(&given, "status")?.unwrap_or(app.status);
+    let body = call.parse_body()?;
+    app.callback_url = field(&body, "callbackUrl")?;
+    app.attributes = field(&body, "attributes")?;
+    app.scopes = field(&body, "scopes")?;
+    app.status = field::<Option<ApprovalStatus>>(&body, "status")?.unwrap_or(app.status);
     app.last_modified_at = call.clock.now();
     let random = || format!("{:032x}", call.clock.random());
     let mut key = new_key(
         random(),
         random(),
-        lifetime(&given, "keyExpiresIn")?,
+        parse_lifetime(&body, "keyExpiresIn")?,
         call.clock.now(),
     );
-    change_key(&mut key, &given, known)?;
+    update_key(&mut key, &body, directory)?;
     key.attributes.0.clear();
     if call.verb == "PUT" {
-        let had: Vec<&KeyProduct> = app
+        let existing: Vec<&KeyProduct> = app
             .credentials
             .iter()
             .flat_map(|old| &old.api_products)
             .collect();
         key.api_products
-            .retain(|new| had.iter().all(|old| old.apiproduct != new.apiproduct));
+            .retain(|new| existing.iter().all(|old| old.apiproduct != new.apiproduct));
     }
     if call.verb == "POST" || !key.api_products.is_empty() {
         app.credentials.push(key);
@@ -239,59 +249,59 @@ fn change_app(
     Ok(())
 }
 
-fn of_keys(
+fn handle_keys(
     keys: &mut Vec<AppCredential>,
     call: &OrganizationCall<'_>,
-    known: &ClientDirectory,
+    directory: &ClientDirectory,
     path: &[&str],
-) -> Answered {
+) -> OrganizationResult {
     if call.verb == "POST" && matches!(path, [] | ["create"]) {
-        let given = call.given()?;
+        let body = call.parse_body()?;
         let (id, secret) = (
-            imported(&given, "consumerKey", call)?,
-            imported(&given, "consumerSecret", call)?,
+            import_or_generate(&body, "consumerKey", call)?,
+            import_or_generate(&body, "consumerSecret", call)?,
         );
-        if known.find(&id).is_some()
+        if directory.find(&id).is_some()
             || call
                 .file
                 .api_keys
                 .iter()
                 .any(|other| other.key.text() == Some(id.as_str()))
         {
-            return Err(taken("key", "with this text"));
+            return Err(already_exists("key", "with this text"));
         }
         let lifetime =
-            lifetime(&given, "expiresInSeconds")?.map(|seconds| seconds.saturating_mul(1_000));
+            parse_lifetime(&body, "expiresInSeconds")?.map(|seconds| seconds.saturating_mul(1_000));
         let mut key = new_key(id, secret, lifetime, call.clock.now());
-        key.status = field(&given, "status")?;
-        change_key(&mut key, &given, known)?;
+        key.status = field(&body, "status")?;
+        update_key(&mut key, &body, directory)?;
         keys.push(key.clone());
         return created(json!(key));
     }
-    let (id, rest) = path.split_first().ok_or_else(|| call.unknown())?;
-    let at = keys
+    let (id, rest) = path.split_first().ok_or_else(|| call.unknown_route())?;
+    let index = keys
         .iter()
         .position(|key| key.consumer_key.text() == Some(*id));
-    let at = at.ok_or_else(|| missing("key", "with this text"))?;
-    match (call.verb, rest, action(call)?) {
+    let index = index.ok_or_else(|| not_found("key", "with this text"))?;
+    match (call.verb, rest, requested_status(call)?) {
         ("GET", [], _) => {}
-        ("POST", [], Some(status)) => keys[at].status = status,
-        ("PUT" | "POST", [], None) => change_key(&mut keys[at], &call.given()?, known)?,
-        ("DELETE", [], _) => return ok(json!(keys.remove(at))),
+        ("POST", [], Some(status)) => keys[index].status = status,
+        ("PUT" | "POST", [], None) => update_key(&mut keys[index], &call.parse_body()?, directory)?,
+        ("DELETE", [], _) => return ok(json!(keys.remove(index))),
         (verb, ["apiproducts", name], status) => {
-            let products = &mut keys[at].api_products;
-            let place = products.iter().position(|one| one.apiproduct == *name);
-            let place =
-                place.ok_or_else(|| missing("API product of this key with the name", name))?;
+            let products = &mut keys[index].api_products;
+            let product_index = products.iter().position(|entry| entry.apiproduct == *name);
+            let product_index = product_index
+                .ok_or_else(|| not_found("API product of this key with the name", name))?;
             match (verb, status) {
-                ("POST", Some(status)) => products[place].status = status,
-                ("DELETE", _) => products.retain(|one| one.apiproduct != *name),
-                _ => return Err(call.unknown()),
+                ("POST", Some(status)) => products[product_index].status = status,
+                ("DELETE", _) => products.retain(|entry| entry.apiproduct != *name),
+                _ => return Err(call.unknown_route()),
             }
         }
-        _ => return Err(call.unknown()),
+        _ => return Err(call.unknown_route()),
     }
-    ok(json!(keys[at]))
+    ok(json!(keys[index]))
 }
 
 /// `lifetime`: in milliseconds.
@@ -309,13 +319,13 @@ fn new_key(id: String, secret: String, lifetime: Option<i64>, now: i64) -> AppCr
 }
 
 /// Adds the products of the body. Replaces scopes and attributes if the body has them.
-fn change_key(
+fn update_key(
     key: &mut AppCredential,
-    given: &Value,
-    known: &ClientDirectory,
+    body: &Value,
+    directory: &ClientDirectory,
 ) -> Result<(), OrganizationError> {
-    for KeyProduct { apiproduct, status } in field::<Vec<KeyProduct>>(given, "apiProducts")? {
-        let product = known.product(&apiproduct);
+    for KeyProduct { apiproduct, status } in field::<Vec<KeyProduct>>(body, "apiProducts")? {
+        let product = directory.product(&apiproduct);
         let product =
             product.ok_or_else(|| invalid(format!("there is no API product {apiproduct}")))?;
         let status = match product.approval_type {
@@ -325,23 +335,23 @@ fn change_key(
         if key
             .api_products
             .iter()
-            .all(|had| had.apiproduct != apiproduct)
+            .all(|existing| existing.apiproduct != apiproduct)
         {
             key.api_products.push(KeyProduct { apiproduct, status });
         }
     }
-    if let Some(scopes) = field(given, "scopes")? {
+    if let Some(scopes) = field(body, "scopes")? {
         key.scopes = scopes;
     }
-    if let Some(attributes) = field(given, "attributes")? {
+    if let Some(attributes) = field(body, "attributes")? {
         key.attributes = attributes;
     }
     Ok(())
 }
 
 /// The number in a field. `None`: it is missing or negative, so the key never expires.
-fn lifetime(given: &Value, name: &str) -> Result<Option<i64>, OrganizationError> {
-    let Some(text) = field::<Option<String>>(given, name)? else {
+fn parse_lifetime(body: &Value, name: &str) -> Result<Option<i64>, OrganizationError> {
+    let Some(text) = field::<Option<String>>(body, name)? else {
         return Ok(None);
     };
     let number: i64 = text
@@ -352,16 +362,16 @@ fn lifetime(given: &Value, name: &str) -> Result<Option<i64>, OrganizationError>
 
 /// The key or the secret of the body, or a random one. XML must not change it, so that traces can
 /// find and hide it.
-fn imported(
-    given: &Value,
+fn import_or_generate(
+    body: &Value,
     name: &str,
     call: &OrganizationCall<'_>,
 ) -> Result<String, OrganizationError> {
-    let text: String = field(given, name)?;
+    let text: String = field(body, name)?;
     let is_plain = |letter: char| letter.is_ascii_graphic() && !"<>&\"'".contains(letter);
-    if text.len() > LONGEST_KEY || !text.chars().all(is_plain) {
+    if text.len() > MAX_KEY_BYTES || !text.chars().all(is_plain) {
         return Err(invalid(format!(
-            "{name} has at most {LONGEST_KEY} characters, without blanks and <>&\"'"
+            "{name} has at most {MAX_KEY_BYTES} characters, without blanks and <>&\"'"
         )));
     }
     Ok(if text.is_empty() {

@@ -1,4 +1,4 @@
-//! A request of the management API and its answer, as all parts of the API use them.
+//! A request of the management API and its response, as all parts of the API use them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::documents;
-use crate::bundle::xml::boolean;
+use crate::bundle::xml::parse_bool;
 use crate::entity::{EntityAttribute, EntityAttributes};
 use crate::environment::IngressEnvironment;
 use crate::variable::context::FlowClock;
@@ -33,9 +33,9 @@ pub struct OrganizationCall<'a> {
     pub written: &'a WrittenEntries,
 }
 
-/// The answer to an [`OrganizationCall`] that has succeeded.
+/// The response to an [`OrganizationCall`] that has succeeded.
 #[derive(Debug)]
-pub struct OrganizationAnswer {
+pub struct OrganizationResponse {
     /// 200, or 201 for something new.
     pub status: StatusCode,
     /// In the shape of the vendor's API.
@@ -49,13 +49,13 @@ pub struct OrganizationAnswer {
 #[derive(Debug, PartialEq, Eq)]
 pub struct OrganizationError(pub StatusCode, pub String);
 
-pub(super) type Answered = Result<OrganizationAnswer, OrganizationError>;
+pub(super) type OrganizationResult = Result<OrganizationResponse, OrganizationError>;
 
 impl OrganizationCall<'_> {
     /// The environment under which servers and maps are stored. Empty: they are for all
     /// environments. A file without a name serves all environments as one, so two of them cannot
     /// have different servers with the same name.
-    pub(super) fn place<'p>(&self, environment: &'p str) -> &'p str {
+    pub(super) fn storage_environment<'p>(&self, environment: &'p str) -> &'p str {
         if self.file.name.is_empty() {
             ""
         } else {
@@ -70,12 +70,12 @@ impl OrganizationCall<'_> {
             .map(|(_, value)| value.as_str())
     }
 
-    pub(super) fn given(&self) -> Result<Value, OrganizationError> {
-        documents::read(self.body).map_err(invalid)
+    pub(super) fn parse_body(&self) -> Result<Value, OrganizationError> {
+        documents::parse_fields(self.body).map_err(invalid)
     }
 
     /// The text does not show the path, which may have a key.
-    pub(super) fn unknown(&self) -> OrganizationError {
+    pub(super) fn unknown_route(&self) -> OrganizationError {
         OrganizationError(
             StatusCode::NOT_FOUND,
             format!("the API has no {} for this path", self.verb),
@@ -83,60 +83,71 @@ impl OrganizationCall<'_> {
     }
 
     /// The names of entities, or with `expand=true` the entities themselves in the field `title`.
-    pub(super) fn listed(
+    pub(super) fn list_response(
         &self,
         title: &str,
         name: &str,
-        all: impl Iterator<Item = Value>,
-    ) -> Answered {
+        entities: impl Iterator<Item = Value>,
+    ) -> OrganizationResult {
         if self.parameter("expand") == Some("true") {
-            return ok(json!({ title: all.collect::<Vec<_>>() }));
+            return ok(json!({ title: entities.collect::<Vec<_>>() }));
         }
-        ok(Value::Array(all.map(|one| one[name].clone()).collect()))
+        ok(Value::Array(
+            entities.map(|entity| entity[name].clone()).collect(),
+        ))
     }
 
     /// Answers below the `attributes` of a product, a developer or an app.
-    pub(super) fn of_attributes(&self, all: &mut EntityAttributes, rest: &[&str]) -> Answered {
-        let place = rest
-            .first()
-            .and_then(|name| all.0.iter().position(|one| one.name == *name));
-        match (self.verb, rest, place) {
-            ("GET", [], _) => ok(json!({ "attribute": all })),
+    pub(super) fn handle_attributes(
+        &self,
+        attributes: &mut EntityAttributes,
+        rest: &[&str],
+    ) -> OrganizationResult {
+        let position = rest.first().and_then(|name| {
+            attributes
+                .0
+                .iter()
+                .position(|attribute| attribute.name == *name)
+        });
+        match (self.verb, rest, position) {
+            ("GET", [], _) => ok(json!({ "attribute": attributes })),
             ("POST" | "PUT", [], _) => {
-                *all = field(&self.given()?, "attribute")?;
-                ok(json!({ "attribute": all }))
+                *attributes = field(&self.parse_body()?, "attribute")?;
+                ok(json!({ "attribute": attributes }))
             }
             ("POST" | "PUT", [name], _) => {
-                let one = EntityAttribute {
+                let attribute = EntityAttribute {
                     name: (*name).to_owned(),
-                    value: field(&self.given()?, "value")?,
+                    value: field(&self.parse_body()?, "value")?,
                 };
-                all.0.retain(|known| known.name != one.name);
-                all.0.push(one.clone());
-                ok(json!(one))
+                attributes
+                    .0
+                    .retain(|existing| existing.name != attribute.name);
+                attributes.0.push(attribute.clone());
+                ok(json!(attribute))
             }
-            ("GET", [_], Some(at)) => ok(json!(all.0[at])),
-            ("DELETE", [_], Some(at)) => ok(json!(all.0.remove(at))),
-            (_, [name], None) => Err(missing("attribute", name)),
-            _ => Err(self.unknown()),
+            ("GET", [_], Some(index)) => ok(json!(attributes.0[index])),
+            ("DELETE", [_], Some(index)) => ok(json!(attributes.0.remove(index))),
+            (_, [name], None) => Err(not_found("attribute", name)),
+            _ => Err(self.unknown_route()),
         }
     }
 }
 
 /// A field of a body, or its default if the body lacks it.
 pub(super) fn field<T: DeserializeOwned + Default>(
-    given: &Value,
+    body: &Value,
     name: &str,
 ) -> Result<T, OrganizationError> {
-    let Some(value) = given.get(name) else {
+    let Some(value) = body.get(name) else {
         return Ok(T::default());
     };
     T::deserialize(value).map_err(|error| invalid(format!("{name}: {error}")))
 }
 
 /// A field that becomes a segment of paths.
-pub(super) fn name_in(given: &Value, name: &str) -> Result<String, OrganizationError> {
-    let text: String = field(given, name)?;
+pub(super) fn name_field(body: &Value, name: &str) -> Result<String, OrganizationError> {
+    let text: String = field(body, name)?;
     if text.is_empty() || text.len() > 255 || text.contains(char::is_control) {
         return Err(invalid(format!(
             "{name} needs 1 to 255 printable characters"
@@ -145,38 +156,42 @@ pub(super) fn name_in(given: &Value, name: &str) -> Result<String, OrganizationE
     Ok(text)
 }
 
-pub(super) fn switch(given: &Value, name: &str, default: bool) -> Result<bool, OrganizationError> {
-    let Some(text) = field::<Option<String>>(given, name)? else {
+pub(super) fn bool_field(
+    body: &Value,
+    name: &str,
+    default: bool,
+) -> Result<bool, OrganizationError> {
+    let Some(text) = field::<Option<String>>(body, name)? else {
         return Ok(default);
     };
-    boolean(&text).ok_or_else(|| invalid(format!("{name} must be true or false")))
+    parse_bool(&text).ok_or_else(|| invalid(format!("{name} must be true or false")))
 }
 
-pub(super) fn ok(body: Value) -> Answered {
-    Ok(OrganizationAnswer {
+pub(super) fn ok(body: Value) -> OrganizationResult {
+    Ok(OrganizationResponse {
         status: StatusCode::OK,
         body,
         replaced: Vec::new(),
     })
 }
 
-pub(super) fn created(body: Value) -> Answered {
-    Ok(OrganizationAnswer {
+pub(super) fn created(body: Value) -> OrganizationResult {
+    Ok(OrganizationResponse {
         status: StatusCode::CREATED,
         body,
         replaced: Vec::new(),
     })
 }
 
-pub(super) fn invalid(why: impl Into<String>) -> OrganizationError {
-    OrganizationError(StatusCode::BAD_REQUEST, why.into())
+pub(super) fn invalid(message: impl Into<String>) -> OrganizationError {
+    OrganizationError(StatusCode::BAD_REQUEST, message.into())
 }
 
-pub(super) fn missing(kind: &str, name: &str) -> OrganizationError {
+pub(super) fn not_found(kind: &str, name: &str) -> OrganizationError {
     OrganizationError(StatusCode::NOT_FOUND, format!("there is no {kind} {name}"))
 }
 
-pub(super) fn taken(kind: &str, name: &str) -> OrganizationError {
+pub(super) fn already_exists(kind: &str, name: &str) -> OrganizationError {
     OrganizationError(
         StatusCode::CONFLICT,
         format!("the {kind} {name} already exists"),

@@ -22,37 +22,37 @@ const LISTS: [(&str, &str); 10] = [
     ("scopes", "Scope"),
 ];
 
-pub(crate) fn developer_json(developer: &AppDeveloper, known: &ClientDirectory) -> Value {
-    let mut shown = json!(developer);
-    shown["apps"] = known
-        .apps_of(developer)
+pub(crate) fn developer_json(developer: &AppDeveloper, directory: &ClientDirectory) -> Value {
+    let mut document = json!(developer);
+    document["apps"] = directory
+        .apps_for(developer)
         .into_iter()
         .map(|app| json!(app.name))
         .collect();
-    shown
+    document
 }
 
-pub(crate) fn app_json(app: &DeveloperApp, known: &ClientDirectory) -> Value {
-    let mut shown = json!(app);
-    shown["developerId"] = json!(
-        known
+pub(crate) fn app_json(app: &DeveloperApp, directory: &ClientDirectory) -> Value {
+    let mut document = json!(app);
+    document["developerId"] = json!(
+        directory
             .developer(&app.developer)
             .map(|developer| &developer.developer_id)
     );
-    shown["appFamily"] = "default".into();
-    shown
+    document["appFamily"] = "default".into();
+    document
 }
 
 /// The fields of a body in JSON or XML. Clients write `5` or `"5"`, so all simple values become
 /// texts.
-pub(super) fn read(body: &[u8]) -> Result<Value, String> {
+pub(super) fn parse_fields(body: &[u8]) -> Result<Value, String> {
     let text = std::str::from_utf8(body)
         .map_err(|error| error.to_string())?
         .trim_start_matches('\u{feff}')
         .trim();
     let value = match text.starts_with('<') {
-        true => of_xml(&XmlElement::parse(text)?),
-        false => with_texts(
+        true => from_xml(&XmlElement::parse(text)?),
+        false => stringify_scalars(
             parse_json(text.as_bytes()).map_err(|error| format!("the body is no JSON: {error}"))?,
         ),
     };
@@ -63,15 +63,15 @@ pub(super) fn read(body: &[u8]) -> Result<Value, String> {
     }
 }
 
-fn with_texts(value: Value) -> Value {
+fn stringify_scalars(value: Value) -> Value {
     match value {
         Value::Bool(_) | Value::Number(_) => Value::String(value.to_string()),
-        Value::Array(items) => Value::Array(items.into_iter().map(with_texts).collect()),
+        Value::Array(items) => Value::Array(items.into_iter().map(stringify_scalars).collect()),
         Value::Object(fields) => {
-            let given = fields.into_iter().filter(|(_, value)| !value.is_null());
+            let non_null = fields.into_iter().filter(|(_, value)| !value.is_null());
             Value::Object(
-                given
-                    .map(|(name, value)| (name, with_texts(value)))
+                non_null
+                    .map(|(name, value)| (name, stringify_scalars(value)))
                     .collect(),
             )
         }
@@ -79,7 +79,7 @@ fn with_texts(value: Value) -> Value {
     }
 }
 
-fn of_xml(element: &XmlElement) -> Value {
+fn from_xml(element: &XmlElement) -> Value {
     let mut fields = Map::new();
     fields.extend(
         element
@@ -88,27 +88,28 @@ fn of_xml(element: &XmlElement) -> Value {
     );
     if element.children.is_empty() {
         if fields.is_empty() {
-            return element.trimmed().into();
+            return element.trimmed_text().into();
         }
-        fields
-            .extend((!element.is_blank()).then(|| ("value".to_owned(), json!(element.trimmed()))));
+        fields.extend(
+            (!element.is_blank()).then(|| ("value".to_owned(), json!(element.trimmed_text()))),
+        );
     }
     for child in &element.children {
-        let name = with_first(&child.name, char::to_ascii_lowercase);
-        if LISTS.iter().any(|(list, _)| *list == name) && child.trimmed().is_empty() {
-            fields.insert(name, child.children.iter().map(of_xml).collect());
+        let name = map_first_char(&child.name, char::to_ascii_lowercase);
+        if LISTS.iter().any(|(list, _)| *list == name) && child.trimmed_text().is_empty() {
+            fields.insert(name, child.children.iter().map(from_xml).collect());
         } else if name == "entry" || name == "attribute" {
             if let Value::Array(items) = fields.entry(name).or_insert_with(|| json!([])) {
-                items.push(of_xml(child));
+                items.push(from_xml(child));
             }
         } else if !child.is_blank() {
-            fields.insert(name, of_xml(child));
+            fields.insert(name, from_xml(child));
         }
     }
     Value::Object(fields)
 }
 
-fn with_first(name: &str, change: fn(&char) -> char) -> String {
+fn map_first_char(name: &str, change: fn(&char) -> char) -> String {
     let mut letters = name.chars();
     letters
         .next()
@@ -134,10 +135,10 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
     // item of a list.
     let is_plain = ["OperationGroup", "operationConfigs", "operations", "quota"].contains(&name);
     for (field, value) in fields {
-        let own = match field.as_str() {
+        let child_name = match field.as_str() {
             "apiproduct" => "Name".to_owned(),
             _ if is_plain => field.clone(),
-            _ => with_first(field, char::to_ascii_uppercase),
+            _ => map_first_char(field, char::to_ascii_uppercase),
         };
         match (
             value.as_array(),
@@ -147,17 +148,17 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
                 .filter(|_| !is_plain),
         ) {
             (Some(items), Some((_, item))) => {
-                let children = items.iter().map(|one| to_xml(item, one)).collect();
+                let children = items.iter().map(|entry| to_xml(item, entry)).collect();
                 element.children.push(XmlElement {
-                    name: own,
+                    name: child_name,
                     children,
                     ..XmlElement::default()
                 });
             }
             (Some(items), None) => element
                 .children
-                .extend(items.iter().map(|one| to_xml(&own, one))),
-            (None, _) => element.children.push(to_xml(&own, value)),
+                .extend(items.iter().map(|entry| to_xml(&child_name, entry))),
+            (None, _) => element.children.push(to_xml(&child_name, value)),
         }
     }
     element

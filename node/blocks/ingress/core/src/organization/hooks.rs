@@ -2,48 +2,51 @@
 
 use serde_json::json;
 
-use super::call::{Answered, OrganizationCall, field, missing, name_in, ok, switch};
+use super::call::{
+    OrganizationCall, OrganizationResult, bool_field, field, name_field, not_found, ok,
+};
 use crate::flow_hook::{AttachedHook, FlowHook, HookPoint};
 
-pub(super) fn answer(
-    all: &mut Vec<AttachedHook>,
+pub(super) fn handle(
+    hooks: &mut Vec<AttachedHook>,
     call: &OrganizationCall<'_>,
     environment: &str,
     path: &[&str],
-) -> Answered {
+) -> OrganizationResult {
     let name = match (call.verb, path) {
         ("GET", []) => return ok(json!(HookPoint::ALL)),
         (_, [name]) => *name,
-        _ => return Err(call.unknown()),
+        _ => return Err(call.unknown_route()),
     };
     let point = HookPoint::ALL
         .into_iter()
         .find(|point| point.name() == name);
-    let point = point.ok_or_else(|| missing("flow hook", name))?;
-    let is_asked = |one: &AttachedHook| one.environment == environment && one.point == point;
+    let point = point.ok_or_else(|| not_found("flow hook", name))?;
+    let is_requested =
+        |attached: &AttachedHook| attached.environment == environment && attached.point == point;
     match call.verb {
         "GET" => {}
-        "DELETE" => all.retain(|one| !is_asked(one)),
+        "DELETE" => hooks.retain(|attached| !is_requested(attached)),
         "PUT" | "POST" => {
-            let given = call.given()?;
+            let body = call.parse_body()?;
             let hook = FlowHook {
-                shared_flow: name_in(&given, "sharedFlow")?,
-                continue_on_error: switch(&given, "continueOnError", false)?,
-                description: field(&given, "description")?,
+                shared_flow: name_field(&body, "sharedFlow")?,
+                continue_on_error: bool_field(&body, "continueOnError", false)?,
+                description: field(&body, "description")?,
             };
-            all.retain(|one| !is_asked(one));
-            all.push(AttachedHook {
+            hooks.retain(|attached| !is_requested(attached));
+            hooks.push(AttachedHook {
                 environment: environment.to_owned(),
                 point,
                 hook,
             });
         }
-        _ => return Err(call.unknown()),
+        _ => return Err(call.unknown_route()),
     }
-    let mut shown = all
+    let mut document = hooks
         .iter()
-        .find(|one| is_asked(one))
-        .map_or_else(|| json!({}), |one| json!(one.hook));
-    shown["flowHookPoint"] = name.into();
-    ok(shown)
+        .find(|attached| is_requested(attached))
+        .map_or_else(|| json!({}), |attached| json!(attached.hook));
+    document["flowHookPoint"] = name.into();
+    ok(document)
 }

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::{
-    Answered, OrganizationAnswer, OrganizationCall, OrganizationError, created, field, missing,
-    name_in, ok, taken,
+    OrganizationCall, OrganizationError, OrganizationResponse, OrganizationResult, already_exists,
+    created, field, name_field, not_found, ok,
 };
-use super::{Organization, OrganizationPart, part_of};
+use super::{Organization, OrganizationPart, parse_path};
 use crate::entity::{EntityAttribute, EntityAttributes};
 use crate::outside::ScopedKey;
 
@@ -29,7 +29,7 @@ pub(super) struct ManagedMap {
     entries: BTreeMap<String, String>,
 }
 
-pub(super) fn scope_of(proxy: Option<&str>) -> String {
+pub(super) fn scope_for(proxy: Option<&str>) -> String {
     proxy.map(|proxy| format!("{proxy}/")).unwrap_or_default()
 }
 
@@ -37,18 +37,18 @@ impl Organization {
     /// The value that an operator has put into a map. That of the environment has priority over the
     /// organization's.
     pub fn map_value(&self, environment: &str, key: &ScopedKey) -> Option<&str> {
-        let in_place = |place: &str| {
-            let is_it = |map: &&ManagedMap| {
+        let find_in = |place: &str| {
+            let is_match = |map: &&ManagedMap| {
                 map.place == place && map.scope == key.scope && map.name == key.store
             };
             self.maps
                 .iter()
-                .find(is_it)?
+                .find(is_match)?
                 .entries
                 .get(&key.key)
                 .map(String::as_str)
         };
-        in_place(environment).or_else(|| in_place(""))
+        find_in(environment).or_else(|| find_in(""))
     }
 }
 
@@ -60,48 +60,51 @@ impl OrganizationCall<'_> {
             environment,
             proxy,
             rest,
-        } = part_of(self.path)?
+        } = parse_path(self.path)?
         else {
             return None;
         };
         let store = match rest.first() {
             Some(name) => (*name).to_owned(),
-            None => name_in(&self.given().ok()?, "name").ok()?,
+            None => name_field(&self.parse_body().ok()?, "name").ok()?,
         };
-        let place = Some(self.place(environment))
+        let place = Some(self.storage_environment(environment))
             .filter(|place| !place.is_empty())
             .unwrap_or(self.file.name.as_str());
         Some((
             place.to_owned(),
             ScopedKey {
                 store,
-                scope: scope_of(proxy),
+                scope: scope_for(proxy),
                 key: String::new(),
             },
         ))
     }
 }
 
-pub(super) fn answer(
-    all: &mut Vec<ManagedMap>,
+pub(super) fn handle(
+    maps: &mut Vec<ManagedMap>,
     call: &OrganizationCall<'_>,
     (place, scope): (&str, &str),
     path: &[&str],
-) -> Answered {
-    let is_here = |map: &ManagedMap| map.place == place && map.scope == scope;
-    let find = |name: &str| all.iter().position(|map| is_here(map) && map.name == name);
+) -> OrganizationResult {
+    let is_in_scope = |map: &ManagedMap| map.place == place && map.scope == scope;
+    let find = |name: &str| {
+        maps.iter()
+            .position(|map| is_in_scope(map) && map.name == name)
+    };
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
             "GET" => ok(Value::Array(
-                all.iter()
-                    .filter(|map| is_here(map))
+                maps.iter()
+                    .filter(|map| is_in_scope(map))
                     .map(|map| json!(map.name))
                     .collect(),
             )),
             "POST" => {
-                let name = name_in(&call.given()?, "name")?;
+                let name = name_field(&call.parse_body()?, "name")?;
                 if find(&name).is_some() {
-                    return Err(taken(KIND, &name));
+                    return Err(already_exists(KIND, &name));
                 }
                 let (place, scope) = (place.to_owned(), scope.to_owned());
                 let mut map = ManagedMap {
@@ -110,58 +113,60 @@ pub(super) fn answer(
                     name,
                     entries: BTreeMap::new(),
                 };
-                let answer = map.put_all(call)?;
-                all.push(map);
-                Ok(OrganizationAnswer {
+                let response = map.put_all(call)?;
+                maps.push(map);
+                Ok(OrganizationResponse {
                     status: http::StatusCode::CREATED,
-                    ..answer
+                    ..response
                 })
             }
-            _ => Err(call.unknown()),
+            _ => Err(call.unknown_route()),
         };
     };
-    let at = find(name).ok_or_else(|| missing(KIND, name))?;
-    let current = all[at].current(call);
-    let value_of = |key: &str| current.get(key).ok_or_else(|| missing("entry", key));
+    let index = find(name).ok_or_else(|| not_found(KIND, name))?;
+    let current = maps[index].effective_entries(call);
+    let get_value = |key: &str| current.get(key).ok_or_else(|| not_found("entry", key));
     match (call.verb, rest) {
-        ("GET", []) => ok(shown(name, &current)),
-        ("PUT" | "POST", []) => all[at].put_all(call),
+        ("GET", []) => ok(map_json(name, &current)),
+        ("PUT" | "POST", []) => maps[index].put_all(call),
         ("DELETE", []) => {
-            all.remove(at);
-            replacing(ok(shown(name, &current)), call, |_| true)
+            maps.remove(index);
+            with_replaced_keys(ok(map_json(name, &current)), call, |_| true)
         }
         ("GET", ["keys"]) => ok(json!(current.keys().collect::<Vec<_>>())),
         ("GET", ["entries"]) => {
-            ok(json!({ "keyValueEntries": listed(&current), "nextPageToken": "" }))
+            ok(json!({ "keyValueEntries": entries_json(&current), "nextPageToken": "" }))
         }
         ("POST", ["entries"]) => {
-            let given = call.given()?;
-            let (key, value) = (name_in(&given, "name")?, field::<String>(&given, "value")?);
+            let body = call.parse_body()?;
+            let (key, value) = (name_field(&body, "name")?, field::<String>(&body, "value")?);
             if current.contains_key(&key) {
-                return Err(taken("entry", &key));
+                return Err(already_exists("entry", &key));
             }
-            all[at].entries.insert(key.clone(), value.clone());
-            replacing(created(entry(&key, &value)), call, |written| written == key)
+            maps[index].entries.insert(key.clone(), value.clone());
+            with_replaced_keys(created(entry_json(&key, &value)), call, |written| {
+                written == key
+            })
         }
-        ("GET", ["entries", key]) => ok(entry(key, value_of(key)?)),
+        ("GET", ["entries", key]) => ok(entry_json(key, get_value(key)?)),
         ("PUT" | "POST", ["entries", key]) => {
-            let value: String = field(&call.given()?, "value")?;
-            all[at].entries.insert((*key).to_owned(), value.clone());
-            replacing(ok(entry(key, &value)), call, |written| written == *key)
+            let value: String = field(&call.parse_body()?, "value")?;
+            maps[index].entries.insert((*key).to_owned(), value.clone());
+            with_replaced_keys(ok(entry_json(key, &value)), call, |written| written == *key)
         }
         ("DELETE", ["entries", key]) => {
-            all[at].entries.remove(*key);
-            replacing(ok(entry(key, value_of(key)?)), call, |written| {
+            maps[index].entries.remove(*key);
+            with_replaced_keys(ok(entry_json(key, get_value(key)?)), call, |written| {
                 written == *key
             })
         }
-        _ => Err(call.unknown()),
+        _ => Err(call.unknown_route()),
     }
 }
 
 impl ManagedMap {
     /// Its entries with the changes of flows.
-    fn current(&self, call: &OrganizationCall<'_>) -> BTreeMap<String, String> {
+    fn effective_entries(&self, call: &OrganizationCall<'_>) -> BTreeMap<String, String> {
         let mut entries = self.entries.clone();
         for (key, value) in call.written {
             match value {
@@ -176,47 +181,47 @@ impl ManagedMap {
     fn put_all(
         &mut self,
         call: &OrganizationCall<'_>,
-    ) -> Result<OrganizationAnswer, OrganizationError> {
-        let EntityAttributes(given) = field(&call.given()?, "entry")?;
-        let given: BTreeMap<_, _> = given
+    ) -> Result<OrganizationResponse, OrganizationError> {
+        let EntityAttributes(entries) = field(&call.parse_body()?, "entry")?;
+        let entries: BTreeMap<_, _> = entries
             .into_iter()
             .map(|EntityAttribute { name, value }| (name, value))
             .collect();
-        self.entries.extend(given.clone());
-        replacing(ok(shown(&self.name, &self.entries)), call, |written| {
-            given.contains_key(written)
+        self.entries.extend(entries.clone());
+        with_replaced_keys(ok(map_json(&self.name, &self.entries)), call, |written| {
+            entries.contains_key(written)
         })
     }
 }
 
-fn replacing(
-    answer: Answered,
+fn with_replaced_keys(
+    response: OrganizationResult,
     call: &OrganizationCall<'_>,
     is_replaced: impl Fn(&str) -> bool,
-) -> Answered {
+) -> OrganizationResult {
     let replaced = call
         .written
         .keys()
         .filter(|key| is_replaced(key))
         .cloned()
         .collect();
-    Ok(OrganizationAnswer {
+    Ok(OrganizationResponse {
         replaced,
-        ..answer?
+        ..response?
     })
 }
 
-fn entry(key: &str, value: &str) -> Value {
+fn entry_json(key: &str, value: &str) -> Value {
     json!({ "name": key, "value": value })
 }
 
-fn listed(entries: &BTreeMap<String, String>) -> Vec<Value> {
+fn entries_json(entries: &BTreeMap<String, String>) -> Vec<Value> {
     entries
         .iter()
-        .map(|(key, value)| entry(key, value))
+        .map(|(key, value)| entry_json(key, value))
         .collect()
 }
 
-fn shown(name: &str, entries: &BTreeMap<String, String>) -> Value {
-    json!({ "name": name, "encrypted": false, "entry": listed(entries) })
+fn map_json(name: &str, entries: &BTreeMap<String, String>) -> Value {
+    json!({ "name": name, "encrypted": false, "entry": entries_json(entries) })
 }

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use super::Organization;
 use super::call::{
-    Answered, OrganizationCall, OrganizationError, created, invalid, missing, name_in, ok, taken,
+    OrganizationCall, OrganizationError, OrganizationResult, already_exists, created, invalid,
+    name_field, not_found, ok,
 };
 use crate::entity::ApiProduct;
 
@@ -23,73 +24,75 @@ const IGNORED: [&str; 9] = [
     "llmQuotaTimeUnit",
 ];
 
-pub(super) fn answer(
+pub(super) fn handle(
     organization: &mut Organization,
     call: &OrganizationCall<'_>,
     path: &[&str],
-) -> Answered {
+) -> OrganizationResult {
     let products = &mut organization.api_products;
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
-            "GET" => call.listed(
+            "GET" => call.list_response(
                 "apiProduct",
                 "name",
                 products.iter().map(|product| json!(product)),
             ),
             "POST" => {
-                let given = call.given()?;
-                let product = product_of(name_in(&given, "name")?, given, call.clock.now())?;
+                let body = call.parse_body()?;
+                let product = parse_product(name_field(&body, "name")?, body, call.clock.now())?;
                 if products
                     .iter()
                     .chain(&call.file.api_products)
-                    .any(|known| known.name == product.name)
+                    .any(|existing| existing.name == product.name)
                 {
-                    return Err(taken(KIND, &product.name));
+                    return Err(already_exists(KIND, &product.name));
                 }
                 products.push(product.clone());
                 created(json!(product))
             }
-            _ => Err(call.unknown()),
+            _ => Err(call.unknown_route()),
         };
     };
-    let at = products
+    let index = products
         .iter()
         .position(|product| product.name == *name)
-        .ok_or_else(|| missing(KIND, name))?;
+        .ok_or_else(|| not_found(KIND, name))?;
     match (call.verb, rest) {
-        ("GET", []) => ok(json!(products[at])),
+        ("GET", []) => ok(json!(products[index])),
         ("PUT" | "POST", []) => {
-            let next = product_of((*name).to_owned(), call.given()?, call.clock.now())?;
-            products[at] = ApiProduct {
-                created_at: products[at].created_at,
+            let next = parse_product((*name).to_owned(), call.parse_body()?, call.clock.now())?;
+            products[index] = ApiProduct {
+                created_at: products[index].created_at,
                 ..next
             };
-            ok(json!(products[at]))
+            ok(json!(products[index]))
         }
         ("DELETE", []) => {
             // Otherwise a later product with this name would be open to the old keys.
             let keys = organization.apps.iter().flat_map(|app| &app.credentials);
             if keys
                 .flat_map(|key| &key.api_products)
-                .any(|one| one.apiproduct == *name)
+                .any(|key_product| key_product.apiproduct == *name)
             {
                 return Err(invalid(format!(
                     "keys of apps still have the {KIND} {name}"
                 )));
             }
-            ok(json!(products.remove(at)))
+            ok(json!(products.remove(index)))
         }
-        (_, ["attributes", rest @ ..]) => call.of_attributes(&mut products[at].attributes, rest),
-        _ => Err(call.unknown()),
+        (_, ["attributes", rest @ ..]) => {
+            call.handle_attributes(&mut products[index].attributes, rest)
+        }
+        _ => Err(call.unknown_route()),
     }
 }
 
 /// An unknown field is an error: a product whose limits are misspelled would allow everything.
-fn product_of(name: String, mut given: Value, now: i64) -> Result<ApiProduct, OrganizationError> {
-    if let Some(fields) = given.as_object_mut() {
+fn parse_product(name: String, mut body: Value, now: i64) -> Result<ApiProduct, OrganizationError> {
+    if let Some(fields) = body.as_object_mut() {
         fields.retain(|field, _| !IGNORED.contains(&field.as_str()));
     }
-    let product = ApiProduct::deserialize(&given).map_err(|error| invalid(error.to_string()))?;
+    let product = ApiProduct::deserialize(&body).map_err(|error| invalid(error.to_string()))?;
     let product = ApiProduct {
         name,
         created_at: now,

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::Organization;
 use super::call::{
-    Answered, OrganizationCall, OrganizationError, created, field, invalid, missing, name_in, ok,
-    switch, taken,
+    OrganizationCall, OrganizationError, OrganizationResult, already_exists, bool_field, created,
+    field, invalid, name_field, not_found, ok,
 };
 use crate::environment::{ServerStores, ServerTls, TargetServer};
 
@@ -22,86 +22,90 @@ pub(super) struct ManagedServer {
 impl Organization {
     /// The target servers of a node whose environment file has this name.
     pub fn servers_in(&self, environment: &str) -> Vec<TargetServer> {
-        let own = self
+        let visible = self
             .target_servers
             .iter()
-            .filter(|one| one.place.is_empty() || one.place == environment);
-        own.map(|one| one.server.clone()).collect()
+            .filter(|managed| managed.place.is_empty() || managed.place == environment);
+        visible.map(|managed| managed.server.clone()).collect()
     }
 }
 
-pub(super) fn answer(
-    all: &mut Vec<ManagedServer>,
+pub(super) fn handle(
+    servers: &mut Vec<ManagedServer>,
     call: &OrganizationCall<'_>,
     place: &str,
     path: &[&str],
-) -> Answered {
-    let is_here = |one: &ManagedServer| one.place.is_empty() || one.place == place;
+) -> OrganizationResult {
+    let is_visible = |managed: &ManagedServer| managed.place.is_empty() || managed.place == place;
     let find = |name: &str| {
-        all.iter()
-            .position(|one| is_here(one) && one.server.name == name)
+        servers
+            .iter()
+            .position(|managed| is_visible(managed) && managed.server.name == name)
     };
     match (call.verb, path) {
-        ("GET", []) => call.listed(
+        ("GET", []) => call.list_response(
             "targetServer",
             "name",
-            all.iter()
-                .filter(|one| is_here(one))
-                .map(|one| shown(&one.server)),
+            servers
+                .iter()
+                .filter(|managed| is_visible(managed))
+                .map(|managed| server_json(&managed.server)),
         ),
         ("POST", []) => {
-            let given = call.given()?;
-            let server = server_of(name_in(&given, "name")?, &given)?;
+            let body = call.parse_body()?;
+            let server = parse_server(name_field(&body, "name")?, &body)?;
             let is_in_file =
                 place == call.file.name && call.file.target_server(&server.name).is_some();
             if is_in_file || find(&server.name).is_some() {
-                return Err(taken(KIND, &server.name));
+                return Err(already_exists(KIND, &server.name));
             }
-            let answer = shown(&server);
-            all.push(ManagedServer {
+            let response = server_json(&server);
+            servers.push(ManagedServer {
                 place: place.to_owned(),
                 server,
             });
-            created(answer)
+            created(response)
         }
         (verb, [name]) => {
-            let at = find(name).ok_or_else(|| missing(KIND, name))?;
+            let index = find(name).ok_or_else(|| not_found(KIND, name))?;
             match verb {
                 "GET" => {}
-                "PUT" | "POST" => all[at].server = server_of((*name).to_owned(), &call.given()?)?,
-                "DELETE" => return ok(shown(&all.remove(at).server)),
-                _ => return Err(call.unknown()),
+                "PUT" | "POST" => {
+                    servers[index].server = parse_server((*name).to_owned(), &call.parse_body()?)?
+                }
+                "DELETE" => return ok(server_json(&servers.remove(index).server)),
+                _ => return Err(call.unknown_route()),
             }
-            ok(shown(&all[at].server))
+            ok(server_json(&servers[index].server))
         }
-        _ => Err(call.unknown()),
+        _ => Err(call.unknown_route()),
     }
 }
 
-fn server_of(name: String, given: &Value) -> Result<TargetServer, OrganizationError> {
-    let host = name_in(given, "host")?.to_ascii_lowercase();
+fn parse_server(name: String, body: &Value) -> Result<TargetServer, OrganizationError> {
+    let host = name_field(body, "host")?.to_ascii_lowercase();
     if host.contains(['/', '@', '?', '#', ' ']) {
         return Err(invalid("host needs a name or an address, without a scheme"));
     }
-    let port = field::<String>(given, "port")?
+    let port = field::<String>(body, "port")?
         .parse()
         .map_err(|_| invalid("port needs a number up to 65535"))?;
-    let of_tls = ["sSLInfo", "sslInfo"]
+    let ssl_info = ["sSLInfo", "sslInfo"]
         .into_iter()
-        .find_map(|name| given.get(name))
+        .find_map(|name| body.get(name))
         .unwrap_or(&Value::Null);
-    if of_tls.get("commonName").is_some() {
+    if ssl_info.get("commonName").is_some() {
         return Err(invalid(
             "a target server cannot have a commonName here; put it into the SSLInfo of the bundle",
         ));
     }
     let store = |name: &str| {
-        field::<String>(of_tls, name).map(|text| Some(text).filter(|text| !text.is_empty()))
+        field::<String>(ssl_info, name).map(|text| Some(text).filter(|text| !text.is_empty()))
     };
     let (trust_store, key_store, key_alias) =
         (store("trustStore")?, store("keyStore")?, store("keyAlias")?);
-    let protocols = field(of_tls, "protocols")?;
-    let ciphers = field(of_tls, "ciphers")?;
+    let protocols = field(ssl_info, "protocols")?;
+    let ciphers = field(ssl_info, "ciphers")?;
     let stores = ServerStores {
         trust_store,
         key_store,
@@ -109,7 +113,7 @@ fn server_of(name: String, given: &Value) -> Result<TargetServer, OrganizationEr
         protocols,
         ciphers,
     };
-    let tls = match switch(of_tls, "enabled", false)? {
+    let tls = match bool_field(ssl_info, "enabled", false)? {
         true if stores != ServerStores::default() => ServerTls::Stores(stores),
         is_on => ServerTls::Switch(is_on),
     };
@@ -117,12 +121,12 @@ fn server_of(name: String, given: &Value) -> Result<TargetServer, OrganizationEr
         name,
         host,
         port,
-        is_enabled: switch(given, "isEnabled", true)?,
+        is_enabled: bool_field(body, "isEnabled", true)?,
         tls,
     })
 }
 
-fn shown(server: &TargetServer) -> Value {
+fn server_json(server: &TargetServer) -> Value {
     let TargetServer {
         name,
         host,
@@ -130,12 +134,12 @@ fn shown(server: &TargetServer) -> Value {
         is_enabled,
         tls,
     } = server;
-    let mut shown = json!({ "name": name, "host": host, "port": port, "isEnabled": is_enabled, "protocol": "HTTP" });
+    let mut document = json!({ "name": name, "host": host, "port": port, "isEnabled": is_enabled, "protocol": "HTTP" });
     if let ServerTls::Stores(stores) = tls {
-        shown["sSLInfo"] = json!(stores);
+        document["sSLInfo"] = json!(stores);
     }
-    if tls.is_on() {
-        shown["sSLInfo"]["enabled"] = true.into();
+    if tls.is_enabled() {
+        document["sSLInfo"]["enabled"] = true.into();
     }
-    shown
+    document
 }

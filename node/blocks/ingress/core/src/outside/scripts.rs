@@ -39,7 +39,7 @@ pub trait ScriptRunner {
 
     /// Blocks until a call of this request ends. `None`: the time has passed, or the script must
     /// end.
-    fn next_answer(&self, longest: Duration) -> Option<(u32, Result<HttpMessage, CallError>)>;
+    fn next_response(&self, timeout: Duration) -> Option<(u32, Result<HttpMessage, CallError>)>;
 }
 
 /// Runs the scripts of one request.

@@ -7,7 +7,7 @@ use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 
-use super::caches::GivenText;
+use super::caches::TextOrRef;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::directory::ClientDirectory;
@@ -41,7 +41,7 @@ enum EntityLookup {
 pub struct AccessEntity {
     kind: EntityKind,
     /// The entity must match all of them.
-    identifiers: Vec<(EntityLookup, GivenText)>,
+    identifiers: Vec<(EntityLookup, TextOrRef)>,
     is_json: bool,
     target: VariableId,
 }
@@ -49,10 +49,14 @@ pub struct AccessEntity {
 impl AccessEntity {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let given = element
+        let entity_type = element
             .child("EntityType")
-            .map(|kind| kind.attribute("value").unwrap_or(kind.trimmed()));
-        let (kind, usual) = match given.unwrap_or_default().to_ascii_lowercase().as_str() {
+            .map(|kind| kind.attribute("value").unwrap_or(kind.trimmed_text()));
+        let (kind, default_lookup) = match entity_type
+            .unwrap_or_default()
+            .to_ascii_lowercase()
+            .as_str()
+        {
             "apiproduct" => (EntityKind::Product, "apiproductname"),
             "app" => (EntityKind::App, "appid"),
             "consumerkey" => (EntityKind::Key, "consumerkey"),
@@ -62,22 +66,22 @@ impl AccessEntity {
                     "line {}: there are no entities of the type {other:?} here",
                     element.line
                 );
-                compiler.problems.named("InvalidEntityType", text);
+                compiler.problems.error_with_code("InvalidEntityType", text);
                 return None;
             }
         };
         let secondary = element
-            .all("SecondaryIdentifiers")
-            .flat_map(|list| list.all("SecondaryIdentifier"));
+            .children_named("SecondaryIdentifiers")
+            .flat_map(|list| list.children_named("SecondaryIdentifier"));
         let mut identifiers = Vec::new();
-        for one in element
-            .all("EntityIdentifier")
-            .chain(element.all("SecondaryIdentifier"))
+        for identifier in element
+            .children_named("EntityIdentifier")
+            .chain(element.children_named("SecondaryIdentifier"))
             .chain(secondary)
         {
-            let lookup = match one
+            let lookup = match identifier
                 .attribute("type")
-                .unwrap_or(usual)
+                .unwrap_or(default_lookup)
                 .to_ascii_lowercase()
                 .as_str()
             {
@@ -90,12 +94,12 @@ impl AccessEntity {
                 other => {
                     compiler.problems.error(format!(
                         "line {}: no entity is found by {other:?} here",
-                        one.line
+                        identifier.line
                     ));
                     return None;
                 }
             };
-            identifiers.push((lookup, GivenText::parse(one, compiler)));
+            identifiers.push((lookup, TextOrRef::parse(identifier, compiler)));
         }
         if element.child("EntityIdentifier").is_none() {
             compiler.problems.error(format!(
@@ -105,7 +109,7 @@ impl AccessEntity {
             return None;
         }
         let is_json = element
-            .text_of("OutputFormat")
+            .child_text("OutputFormat")
             .is_some_and(|format| format.eq_ignore_ascii_case("json"));
         let target = format!("AccessEntity.{}", compiler.step);
         Some(Self {
@@ -117,13 +121,13 @@ impl AccessEntity {
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState, directory: &ClientDirectory) {
-        let given = EntityQuery(
+        let query = EntityQuery(
             self.identifiers
                 .iter()
                 .map(|(lookup, text)| (*lookup, text.read(state)))
                 .collect(),
         );
-        let Some((root, entity)) = given.find(self.kind, directory) else {
+        let Some((root, entity)) = query.find(self.kind, directory) else {
             state.unset(self.target);
             return;
         };
@@ -153,7 +157,7 @@ impl AccessEntity {
         );
         let (content_type, text) = match self.is_json {
             true => ("application/json", entity.to_string()),
-            false => ("application/xml", written(&element)),
+            false => ("application/xml", render_xml(&element)),
         };
         let mut message = HttpMessage::response(StatusCode::OK);
         message.set_content(text);
@@ -177,25 +181,25 @@ impl EntityQuery {
 
     /// The entity, and the name of its element.
     fn find(&self, kind: EntityKind, directory: &ClientDirectory) -> Option<(&'static str, Value)> {
-        let is_by =
+        let is_primary =
             |wanted: EntityLookup| self.0.first().is_some_and(|(lookup, _)| *lookup == wanted);
         Some(match kind {
-            EntityKind::App => ("App", app_json(self.app(directory)?, directory)),
+            EntityKind::App => ("App", app_json(self.find_app(directory)?, directory)),
             EntityKind::Key => (
                 "Credential",
                 json!(directory.find(self.get(EntityLookup::Key)?)?.credential),
             ),
             EntityKind::Developer => {
-                let name = match is_by(EntityLookup::Developer) {
+                let name = match is_primary(EntityLookup::Developer) {
                     true => self.get(EntityLookup::Developer)?,
-                    false => self.app(directory)?.developer.as_str(),
+                    false => self.find_app(directory)?.developer.as_str(),
                 };
                 (
                     "Developer",
                     developer_json(directory.developer(name)?, directory),
                 )
             }
-            EntityKind::Product if is_by(EntityLookup::ProductName) => (
+            EntityKind::Product if is_primary(EntityLookup::ProductName) => (
                 "ApiProduct",
                 json!(directory.product(self.get(EntityLookup::ProductName)?)?),
             ),
@@ -204,22 +208,31 @@ impl EntityQuery {
                     self.get(EntityLookup::Key),
                     self.get(EntityLookup::Resource),
                 );
-                let is_meant =
-                    |one: &&AppCredential| key.is_none() || one.consumer_key.text() == key;
-                let keys = self.app(directory)?.credentials.iter().filter(is_meant);
+                let is_selected = |candidate: &&AppCredential| {
+                    key.is_none() || candidate.consumer_key.text() == key
+                };
+                let keys = self
+                    .find_app(directory)?
+                    .credentials
+                    .iter()
+                    .filter(is_selected);
                 let product = keys
-                    .flat_map(|one| &one.api_products)
-                    .filter_map(|one| directory.product(&one.apiproduct))
-                    .find(|one| {
-                        resource
-                            .is_none_or(|wanted| one.api_resources.iter().any(|own| own == wanted))
+                    .flat_map(|candidate| &candidate.api_products)
+                    .filter_map(|candidate| directory.product(&candidate.apiproduct))
+                    .find(|candidate| {
+                        resource.is_none_or(|wanted| {
+                            candidate
+                                .api_resources
+                                .iter()
+                                .any(|listed| listed == wanted)
+                        })
                     })?;
                 ("ApiProduct", json!(product))
             }
         })
     }
 
-    fn app<'a>(&self, directory: &'a ClientDirectory) -> Option<&'a DeveloperApp> {
+    fn find_app<'a>(&self, directory: &'a ClientDirectory) -> Option<&'a DeveloperApp> {
         let (id, name) = (
             self.get(EntityLookup::AppId),
             self.get(EntityLookup::AppName),
@@ -247,19 +260,19 @@ fn set_children(name: &str, element: &XmlElement, state: &mut FlowState) {
         state.set_named(name, element.text.as_str());
     }
     let mut siblings = 0;
-    for (at, child) in element.children.iter().enumerate() {
-        let is_like = |other: usize| {
+    for (index, child) in element.children.iter().enumerate() {
+        let has_same_name = |other: usize| {
             element
                 .children
                 .get(other)
                 .is_some_and(|other| other.name == child.name)
         };
-        siblings = if at > 0 && is_like(at - 1) {
+        siblings = if index > 0 && has_same_name(index - 1) {
             siblings + 1
         } else {
             0
         };
-        let number = if siblings > 0 || is_like(at + 1) {
+        let number = if siblings > 0 || has_same_name(index + 1) {
             format!(".{siblings}")
         } else {
             String::new()
@@ -268,10 +281,10 @@ fn set_children(name: &str, element: &XmlElement, state: &mut FlowState) {
     }
 }
 
-fn written(element: &XmlElement) -> String {
+fn render_xml(element: &XmlElement) -> String {
     let attribute = |(name, value): &(String, String)| format!(" {name}=\"{}\"", escape_xml(value));
     let attributes: String = element.attributes.iter().map(attribute).collect();
-    let children: String = element.children.iter().map(written).collect();
+    let children: String = element.children.iter().map(render_xml).collect();
     format!(
         "<{0}{attributes}>{1}{children}</{0}>",
         element.name,

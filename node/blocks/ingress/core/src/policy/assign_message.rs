@@ -2,7 +2,7 @@
 
 use super::changes::{MessageChangeError, MessageChanges};
 use crate::bundle::XmlElement;
-use crate::bundle::xml::boolean;
+use crate::bundle::xml::parse_bool;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
 use crate::message::{HttpMessage, MessageKind, PathSuffix};
@@ -33,7 +33,7 @@ pub struct AssignMessage {
 impl AssignedMessage {
     fn parse(element: Option<&XmlElement>, compiler: &mut BundleCompiler<'_>) -> Self {
         let name = element
-            .map(XmlElement::trimmed)
+            .map(XmlElement::trimmed_text)
             .filter(|name| !name.is_empty());
         let kind = match element.and_then(|element| element.attribute("type")) {
             Some(kind) if kind.eq_ignore_ascii_case("response") => Some(MessageKind::Response),
@@ -43,7 +43,7 @@ impl AssignedMessage {
         let is_new = element.and_then(|element| element.attribute("createNew"));
         Self {
             variable: name.map_or(VariableId::MESSAGE, |name| compiler.output(name)),
-            is_new: is_new.map(|text| boolean(text) == Some(true)),
+            is_new: is_new.map(|text| parse_bool(text) == Some(true)),
             kind,
         }
     }
@@ -66,15 +66,15 @@ impl AssignedMessage {
         variable: VariableId,
         state: &mut FlowState,
     ) -> Result<(), MessageChangeError> {
-        let held = state.held(variable);
-        let is_made = match self.is_new {
+        let held = state.held_kind(variable);
+        let should_create = match self.is_new {
             // Fault rules may change a response that does not exist yet.
             Some(is_new) => {
                 is_new || (held == HeldKind::Nothing && variable == VariableId::RESPONSE)
             }
             None => held == HeldKind::Nothing,
         };
-        if !is_made {
+        if !should_create {
             return match held {
                 HeldKind::Message => Ok(()),
                 HeldKind::Scalar | HeldKind::Nothing => Err(MessageChangeError::NoMessage(
@@ -113,11 +113,11 @@ impl AssignMessage {
         if changes.changes_forms() {
             compiler.names.read_form(target.variable);
         }
-        let replaces = target.is_new == Some(true) && target.variable.is_of_flow();
+        let replaces = target.is_new == Some(true) && target.variable.is_flow_message();
         Self {
             target,
             changes,
-            draft: replaces.then(|| compiler.own_variable(KIND.0, "message")),
+            draft: replaces.then(|| compiler.policy_variable(KIND.0, "message")),
         }
     }
 
@@ -125,7 +125,7 @@ impl AssignMessage {
         let target = self.target.variable(state);
         state.facts.echoes_body |=
             target == VariableId::REQUEST && self.target.kind == Some(MessageKind::Response);
-        let changed = match self.draft {
+        let result = match self.draft {
             Some(draft) => self.replace(target, draft, state),
             None if self.changes.only_assigns() && self.target.is_new != Some(true) => {
                 self.changes.apply(target, state)
@@ -135,7 +135,7 @@ impl AssignMessage {
                 .prepare(target, state)
                 .and_then(|()| self.changes.apply(target, state)),
         };
-        changed.map_err(|error| error.into_fault(KIND, step))
+        result.map_err(|error| error.into_fault(KIND, step))
     }
 
     /// The old message is dropped also if a change fails, because the policy may be there to hide
@@ -147,11 +147,11 @@ impl AssignMessage {
         state: &mut FlowState,
     ) -> Result<(), MessageChangeError> {
         state.set_message(draft, self.target.new_message(target, state));
-        let changed = self.changes.apply_as(draft, target, state);
+        let result = self.changes.apply_as(draft, target, state);
         if let Some(message) = state.take_message(draft) {
             state.set_message(target, message);
         }
         state.facts.is_request_replaced |= target == VariableId::REQUEST;
-        changed
+        result
     }
 }

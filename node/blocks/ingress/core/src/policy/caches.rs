@@ -16,34 +16,34 @@ use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
 /// How long entries live without `ExpirySettings`.
-const USUAL_TIME: Duration = Duration::from_secs(300);
+const DEFAULT_TTL: Duration = Duration::from_secs(300);
 /// A century. Every format of times can express the end of such an entry.
-const LONGEST_TIME: Duration = Duration::from_secs(100 * 365 * 86_400);
+const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The budget of a proxy that `cacheMegabytes` does not name.
-const USUAL_MEGABYTES: u32 = 64;
+const DEFAULT_MEGABYTES: u32 = 64;
 /// How long a look-up waits without `CacheLookupTimeoutInSeconds`. Meanwhile another node can take
 /// over the cache.
-const USUAL_LOOKUP_SECONDS: u16 = 10;
+const DEFAULT_LOOKUP_SECONDS: u16 = 10;
 /// Begins the scope of a `Prefix`, so that a variable in it cannot name another kind of scope.
 const PREFIX_MARK: char = '=';
 
 /// A text, or a variable that has it.
 #[derive(Debug, Clone)]
-pub struct GivenText {
+pub struct TextOrRef {
     text: String,
     reference: Option<VariableId>,
 }
 
-impl GivenText {
+impl TextOrRef {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let reference = element.attribute("ref").filter(|name| !name.is_empty());
         Self {
-            text: element.trimmed().to_owned(),
+            text: element.trimmed_text().to_owned(),
             reference: reference.map(|name| compiler.variable(name)),
         }
     }
 
-    pub fn of_child(
+    pub fn from_child(
         element: &XmlElement,
         name: &str,
         compiler: &mut BundleCompiler<'_>,
@@ -54,13 +54,13 @@ impl GivenText {
     }
 
     /// Editors write elements that have neither a text nor a variable.
-    fn of_filled_child(
+    fn from_nonempty_child(
         element: &XmlElement,
         name: &str,
         compiler: &mut BundleCompiler<'_>,
     ) -> Option<Self> {
-        Self::of_child(element, name, compiler)
-            .filter(|given| !given.text.is_empty() || given.reference.is_some())
+        Self::from_child(element, name, compiler)
+            .filter(|setting| !setting.text.is_empty() || setting.reference.is_some())
     }
 
     /// The value of the variable, or the text if the variable is unset.
@@ -69,7 +69,7 @@ impl GivenText {
         referred.unwrap_or_else(|| self.text.clone())
     }
 
-    /// As [`GivenText::read`].
+    /// As [`TextOrRef::read`].
     ///
     /// # Errors
     ///
@@ -91,14 +91,14 @@ pub struct CacheKey {
     scope: CacheScope,
     /// The names of `CacheContext`. With them, a policy uses the entries of another proxy or
     /// endpoint.
-    context: Box<[Option<GivenText>; 3]>,
-    fragments: Vec<GivenText>,
+    context: Box<[Option<TextOrRef>; 3]>,
+    fragments: Vec<TextOrRef>,
 }
 
 /// Which steps share an entry. All revisions of a proxy do, so a deployment ends no login.
 #[derive(Debug, Clone)]
 enum CacheScope {
-    Prefix(GivenText),
+    Prefix(TextOrRef),
     Global,
     Application,
     Proxy,
@@ -109,35 +109,35 @@ enum CacheScope {
 
 #[derive(Debug, Clone)]
 pub enum CacheExpiry {
-    After(GivenText),
-    TimeOfDay(GivenText),
-    Date(GivenText),
+    After(TextOrRef),
+    TimeOfDay(TextOrRef),
+    Date(TextOrRef),
 }
 
 #[derive(Debug, Clone)]
-enum CacheUse {
-    Look {
+enum CacheOperation {
+    Lookup {
         target: VariableId,
         has_hit: VariableId,
         found_key: VariableId,
         timeout: Duration,
     },
-    Fill {
+    Populate {
         source: VariableId,
         expiry: Option<CacheExpiry>,
-        usual_time: Duration,
+        default_ttl: Duration,
         proxy: String,
         budget: u64,
     },
-    Remove {
-        is_prefix: bool,
+    Invalidate {
+        purges_children: bool,
     },
 }
 
 #[derive(Debug, Clone)]
 pub struct CachePolicy {
     key: CacheKey,
-    action: CacheUse,
+    action: CacheOperation,
 }
 
 impl CachePolicy {
@@ -147,24 +147,24 @@ impl CachePolicy {
         let action = match &*element.name {
             "LookupCache" => {
                 let target = element
-                    .text_of("AssignTo")
+                    .child_text("AssignTo")
                     .unwrap_or("lookupcache.value")
                     .to_owned();
                 for (name, value) in [("assignto", &target), ("cachename", &key.store)] {
-                    compiler.own_variable("lookupcache", name);
+                    compiler.policy_variable("lookupcache", name);
                     compiler
                         .names
                         .set_constant(&format!("lookupcache.{}.{name}", compiler.step), value);
                 }
                 let seconds = element
-                    .text_of("CacheLookupTimeoutInSeconds")
+                    .child_text("CacheLookupTimeoutInSeconds")
                     .and_then(|text| text.parse().ok());
-                CacheUse::Look {
+                CacheOperation::Lookup {
                     target: compiler.output(&target),
-                    has_hit: compiler.own_variable("lookupcache", "cachehit"),
-                    found_key: compiler.own_variable("lookupcache", "cachekey"),
+                    has_hit: compiler.policy_variable("lookupcache", "cachehit"),
+                    found_key: compiler.policy_variable("lookupcache", "cachekey"),
                     timeout: Duration::from_secs(
-                        seconds.unwrap_or(USUAL_LOOKUP_SECONDS).max(1).into(),
+                        seconds.unwrap_or(DEFAULT_LOOKUP_SECONDS).max(1).into(),
                     ),
                 }
             }
@@ -175,19 +175,19 @@ impl CachePolicy {
                     .cache_megabytes
                     .get(&proxy)
                     .copied()
-                    .unwrap_or(USUAL_MEGABYTES);
-                CacheUse::Fill {
-                    source: compiler.message(element.text_of("Source").unwrap_or("message")),
+                    .unwrap_or(DEFAULT_MEGABYTES);
+                CacheOperation::Populate {
+                    source: compiler.message(element.child_text("Source").unwrap_or("message")),
                     expiry: element
                         .child("ExpirySettings")
                         .and_then(|settings| CacheExpiry::parse(settings, compiler)),
-                    usual_time: usual_time(element, compiler),
+                    default_ttl: default_ttl(element, compiler),
                     proxy,
                     budget: u64::from(megabytes) << 20,
                 }
             }
-            "InvalidateCache" => CacheUse::Remove {
-                is_prefix: element.flag_of("PurgeChildEntries", false),
+            "InvalidateCache" => CacheOperation::Invalidate {
+                purges_children: element.child_flag("PurgeChildEntries", false),
             },
             _ => return None,
         };
@@ -199,15 +199,19 @@ impl CachePolicy {
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        self.act(state, outside)
+        self.run_operation(state, outside)
             .await
             .map_err(|error| self.fault(error))
     }
 
-    async fn act(&self, state: &mut FlowState, outside: &impl Outside) -> Result<(), CacheError> {
+    async fn run_operation(
+        &self,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), CacheError> {
         let key = self.key.read(state);
         match &self.action {
-            CacheUse::Look {
+            CacheOperation::Lookup {
                 target,
                 has_hit,
                 found_key,
@@ -218,7 +222,7 @@ impl CachePolicy {
                     .map(|value| value.decode().ok_or(CacheError::Unavailable))
                     .transpose()?;
                 state.set(*has_hit, found.is_some());
-                state.set(*found_key, CacheKey::shown(&key));
+                state.set(*found_key, CacheKey::display_key(&key));
                 match found {
                     Some(FlowValue::Message(message)) => state.set_message(*target, *message),
                     Some(value) => state.set(*target, value),
@@ -226,14 +230,14 @@ impl CachePolicy {
                 }
                 Ok(())
             }
-            CacheUse::Fill {
+            CacheOperation::Populate {
                 source,
                 expiry,
-                usual_time,
+                default_ttl,
                 proxy,
                 budget,
             } => {
-                let value = match state.held(*source) {
+                let value = match state.held_kind(*source) {
                     HeldKind::Message => state
                         .message(*source)
                         .cloned()
@@ -243,13 +247,13 @@ impl CachePolicy {
                 let time = expiry
                     .as_ref()
                     .and_then(|expiry| expiry.read(state))
-                    .unwrap_or(*usual_time);
+                    .unwrap_or(*default_ttl);
                 let Some(value) = value else { return Ok(()) };
                 let row = CacheRow {
                     proxy: proxy.clone(),
                     value: EncodedCacheValue::encode(value)?,
                 };
-                let time_to_live = time.min(LONGEST_TIME);
+                let time_to_live = time.min(MAX_TTL);
                 outside
                     .populate(CacheWrite {
                         id: key.cache_id(),
@@ -259,19 +263,23 @@ impl CachePolicy {
                     })
                     .await
             }
-            CacheUse::Remove { is_prefix: true } => {
+            CacheOperation::Invalidate {
+                purges_children: true,
+            } => {
                 // Only the bundle can name a whole scope. A client that leaves a fragment empty
                 // cannot.
-                let is_whole = matches!(self.key.scope, CacheScope::Prefix(_))
+                let is_whole_scope = matches!(self.key.scope, CacheScope::Prefix(_))
                     || self.key.fragments.is_empty();
-                let parent = if is_whole {
+                let parent = if is_whole_scope {
                     key.cache_id().scope()
                 } else {
                     key.cache_id()
                 };
                 outside.invalidate(CacheRemoval::WithChildren(parent)).await
             }
-            CacheUse::Remove { is_prefix: false } => {
+            CacheOperation::Invalidate {
+                purges_children: false,
+            } => {
                 outside
                     .invalidate(CacheRemoval::Entry(key.cache_id()))
                     .await
@@ -287,28 +295,28 @@ impl CachePolicy {
         };
         let fault = |kind| FlowFault {
             status,
-            ..FlowFault::of_step(kind, code, error.to_string())
+            ..FlowFault::for_step(kind, code, error.to_string())
         };
         match self.action {
             // The next steps would take a failed look-up for a miss, and accept an id that is used.
-            CacheUse::Look { .. } => FlowFault {
+            CacheOperation::Lookup { .. } => FlowFault {
                 is_ambiguous: true,
                 ..fault("lookupcache")
             },
-            CacheUse::Fill { .. } => fault("populatecache"),
-            CacheUse::Remove { .. } => fault("invalidatecache"),
+            CacheOperation::Populate { .. } => fault("populatecache"),
+            CacheOperation::Invalidate { .. } => fault("invalidatecache"),
         }
     }
 }
 
 /// How long the cache of this policy keeps an entry without `ExpirySettings`.
-pub fn usual_time(element: &XmlElement, compiler: &BundleCompiler<'_>) -> Duration {
-    let cache = element.text_of("CacheResource").unwrap_or_default();
+pub fn default_ttl(element: &XmlElement, compiler: &BundleCompiler<'_>) -> Duration {
+    let cache = element.child_text("CacheResource").unwrap_or_default();
     compiler
         .environment
         .caches
         .get(cache)
-        .map_or(USUAL_TIME, |time| Duration::from_secs(*time))
+        .map_or(DEFAULT_TTL, |time| Duration::from_secs(*time))
 }
 
 impl CacheKey {
@@ -317,10 +325,10 @@ impl CacheKey {
         let key = element.child("CacheKey").unwrap_or(&empty);
         let context = element.child("CacheContext").unwrap_or(&empty);
         let context = ["APIProxyName", "ProxyName", "TargetName"]
-            .map(|name| GivenText::of_filled_child(context, name, compiler));
+            .map(|name| TextOrRef::from_nonempty_child(context, name, compiler));
         let scope = match (
-            GivenText::of_filled_child(key, "Prefix", compiler),
-            element.text_of("Scope"),
+            TextOrRef::from_nonempty_child(key, "Prefix", compiler),
+            element.child_text("Scope"),
         ) {
             (Some(prefix), _) => CacheScope::Prefix(prefix),
             (None, Some("Global")) => CacheScope::Global,
@@ -337,11 +345,11 @@ impl CacheKey {
             }
         };
         let fragments = key
-            .all("KeyFragment")
-            .map(|fragment| GivenText::parse(fragment, compiler))
+            .children_named("KeyFragment")
+            .map(|fragment| TextOrRef::parse(fragment, compiler))
             .collect();
         let store = element
-            .text_of("CacheResource")
+            .child_text("CacheResource")
             .unwrap_or_default()
             .to_owned();
         Self {
@@ -353,7 +361,7 @@ impl CacheKey {
     }
 
     /// Whether its entries belong to one endpoint.
-    pub fn is_of_endpoint(&self) -> bool {
+    pub fn is_endpoint_scoped(&self) -> bool {
         matches!(
             self.scope,
             CacheScope::Proxy | CacheScope::Target | CacheScope::Exclusive
@@ -361,7 +369,7 @@ impl CacheKey {
     }
 
     /// The key as variables show it.
-    pub fn shown(key: &ScopedKey) -> String {
+    pub fn display_key(key: &ScopedKey) -> String {
         key.scope.strip_prefix(PREFIX_MARK).map_or_else(
             || key.key.clone(),
             |prefix| format!("{prefix}__{}", key.key),
@@ -389,14 +397,16 @@ impl CacheKey {
             .each_ref()
             .map(|name| Some(name.as_ref()?.read(state)).filter(|name| !name.is_empty()));
         let proxy = proxy.as_ref().unwrap_or(&facts.proxy.proxy);
-        let own_target = || Some(facts.target.as_ref()?.name.clone());
+        let current_target = || Some(facts.target.as_ref()?.name.clone());
         let endpoint = match &self.scope {
             CacheScope::Prefix(prefix) => return format!("{PREFIX_MARK}{}", prefix.read(state)),
             CacheScope::Global => return String::new(),
             CacheScope::Application => return format!("/{proxy}"),
             CacheScope::Proxy => endpoint,
-            CacheScope::Target => target.or_else(own_target),
-            CacheScope::Exclusive if facts.is_at_target => target.or(endpoint).or_else(own_target),
+            CacheScope::Target => target.or_else(current_target),
+            CacheScope::Exclusive if facts.is_at_target => {
+                target.or(endpoint).or_else(current_target)
+            }
             CacheScope::Exclusive => endpoint.or(target),
         };
         format!(
@@ -408,13 +418,13 @@ impl CacheKey {
 
 impl CacheExpiry {
     pub fn parse(settings: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let mut given = |name: &str| GivenText::of_filled_child(settings, name, compiler);
-        let after = given("TimeoutInSeconds")
-            .or_else(|| given("TimeoutInSec"))
+        let mut setting = |name: &str| TextOrRef::from_nonempty_child(settings, name, compiler);
+        let after = setting("TimeoutInSeconds")
+            .or_else(|| setting("TimeoutInSec"))
             .map(Self::After);
         after
-            .or_else(|| given("ExpiryDate").map(Self::Date))
-            .or_else(|| given("TimeOfDay").map(Self::TimeOfDay))
+            .or_else(|| setting("ExpiryDate").map(Self::Date))
+            .or_else(|| setting("TimeOfDay").map(Self::TimeOfDay))
     }
 
     /// `None`: the text is no time, or one that has passed.
@@ -430,10 +440,7 @@ impl CacheExpiry {
                     .parse()
                     .ok()
                     .filter(|seconds: &f64| *seconds >= 0.0)?;
-                Some(
-                    Duration::try_from_secs_f64(seconds)
-                        .map_or(LONGEST_TIME, |time| time.min(LONGEST_TIME)),
-                )
+                Some(Duration::try_from_secs_f64(seconds).map_or(MAX_TTL, |time| time.min(MAX_TTL)))
             }
             Self::TimeOfDay(text) => {
                 let time = NaiveTime::parse_from_str(text.read(state).trim(), "%H:%M:%S").ok();

@@ -39,9 +39,12 @@ fn a_cache_that_fails_raises_a_fault_and_never_looks_like_a_miss() {
         let ingress = TestIngress::default();
         ingress.shared_cache.lock().failure = Some(failure);
         let policy = format!("<{kind} name='C' continueOnError='{continues}'/>");
-        let answer = ingress.get(&TestBundle::of(&[&policy]).compile(), "/p", &[]);
-        assert_eq!(answer.status, status, "{policy}");
-        assert!(answer.text().unwrap_or_default().contains(code), "{policy}");
+        let response = ingress.get(&TestBundle::new(&[&policy]).compile(), "/p", &[]);
+        assert_eq!(response.status, status, "{policy}");
+        assert!(
+            response.text().unwrap_or_default().contains(code),
+            "{policy}"
+        );
     }
 }
 
@@ -54,14 +57,14 @@ fn a_prefix_and_a_context_say_which_entries_are_purged() {
     };
     let run = |ingress: &TestIngress, kind: &str, elements: &str| {
         let policy = format!("<{kind} name='C'>{elements}</{kind}>");
-        let answer = ingress.get(
-            &TestBundle::of(&[&policy])
+        let response = ingress.get(
+            &TestBundle::new(&[&policy])
                 .dump(&["lookupcache.C.cachehit"])
                 .compile(),
             "/p",
             &[],
         );
-        answer.headers["d-0"] == "true"
+        response.headers["d-0"] == "true"
     };
     let user = "<Prefix>user</Prefix>";
     let children = "<PurgeChildEntries>true</PurgeChildEntries>";
@@ -132,16 +135,16 @@ fn two_targets_share_an_entry_only_if_its_scope_says_so() {
         let fill = format!("<PopulateCache name='P'><Scope>{scope}</Scope></PopulateCache>");
         for (target, is_hit) in [("east", "false"), ("east", "true"), ("west", is_shared)] {
             let bundle = to_target(
-                TestBundle::of(&[]).with_policies(&[&look, &fill]),
+                TestBundle::new(&[]).with_policies(&[&look, &fill]),
                 target,
                 steps,
             );
-            let answer = ingress.get(
+            let response = ingress.get(
                 &bundle.dump(&["lookupcache.L.cachehit"]).compile(),
                 "/p",
                 &[],
             );
-            assert_eq!(answer.headers["d-0"], is_hit, "{scope} {target}");
+            assert_eq!(response.headers["d-0"], is_hit, "{scope} {target}");
         }
     }
 }
@@ -150,7 +153,7 @@ fn two_targets_share_an_entry_only_if_its_scope_says_so() {
 fn a_target_stores_a_response_in_the_scope_of_the_look_up() {
     let stores = "<PostFlow><Response><Step><Name>R</Name></Step></Response></PostFlow>";
     let proxy = to_target(
-        TestBundle::of(&["<ResponseCache name='R'/>"]),
+        TestBundle::new(&["<ResponseCache name='R'/>"]),
         "east",
         stores,
     )
@@ -159,7 +162,7 @@ fn a_target_stores_a_response_in_the_scope_of_the_look_up() {
     for _ in 0..2 {
         ingress.get(&proxy, "/p", &[]);
     }
-    assert_eq!(ingress.lines().len(), 1);
+    assert_eq!(ingress.request_lines().len(), 1);
 }
 
 #[test]
@@ -183,7 +186,7 @@ fn an_entry_lives_as_long_as_its_settings_say() {
         let policy = format!(
             "<PopulateCache name='P'><ExpirySettings>{settings}</ExpirySettings></PopulateCache>"
         );
-        ingress.get(&TestBundle::of(&[&policy]).compile(), "/p", &[]);
+        ingress.get(&TestBundle::new(&[&policy]).compile(), "/p", &[]);
         assert_eq!(
             ingress.shared_cache.lock().last_time_to_live.as_millis(),
             millis,

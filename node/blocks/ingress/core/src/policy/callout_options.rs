@@ -13,7 +13,7 @@ use callboard_policy::resiliency::breaker::{
     TripCondition,
 };
 use callboard_policy::resiliency::retry::{
-    FailureKind, RetryAttempts, RetryBudget, RetryMatcher, RetryPause, RetryPolicy,
+    FailureKind, RetryAttempts, RetryBackoff, RetryBudget, RetryMatcher, RetryPolicy,
 };
 use callboard_util::Instant;
 use chrono::DateTime;
@@ -36,9 +36,9 @@ const MAX_FLIGHTS: usize = 1_000;
 /// How many servers have a circuit breaker at a time.
 const MAX_BREAKERS: usize = 1_000;
 /// The pauses between the attempts of a callout.
-const BACKOFF: RetryPause = RetryPause::FullJitter {
-    first: Duration::from_millis(50),
-    longest: Duration::from_secs(1),
+const BACKOFF: RetryBackoff = RetryBackoff::FullJitter {
+    initial_delay: Duration::from_millis(50),
+    max_delay: Duration::from_secs(1),
 };
 
 /// Sends the calls of one `ServiceCallout` policy under its options. All requests share it.
@@ -52,7 +52,7 @@ pub struct CalloutGuard {
     /// `None`: the options ask for no circuit breaker.
     breakers: Option<ServerBreakers>,
     cap: Option<ConcurrencyCap>,
-    /// Requests that are in progress. Their answers will be in the cache.
+    /// Requests that are in progress. Their responses will be in the cache.
     flights: Mutex<Vec<(ScopedKey, Arc<AsyncMutex<()>>)>>,
 }
 
@@ -61,11 +61,11 @@ impl CalloutGuard {
         // `is_repeatable` decides which failures are retried, because that depends on the request,
         // too.
         let retry = RetryPolicy {
-            pause: BACKOFF,
-            most: Some(options.retries),
+            backoff: BACKOFF,
+            max_retries: Some(options.retries),
             matching: RetryMatcher::default(),
         };
-        let breakers = ServerBreakers::of(&options);
+        let breakers = ServerBreakers::from_options(&options);
         let cap = options.max_concurrent.map(ConcurrencyCap::new);
         Self {
             name,
@@ -84,42 +84,42 @@ impl CalloutGuard {
         clock: &dyn FlowClock,
         outside: &impl Outside,
     ) -> CallOutcome {
-        let until = call.ends_at(clock);
+        let deadline = call.ends_at(clock);
         let Some(key) = self.cache_key(call) else {
-            return self.send_guarded(call, clock, outside, until).await;
+            return self.send_guarded(call, clock, outside, deadline).await;
         };
-        let flight = self.flight(&key);
-        // One request asks the server, and the others take its answer from the cache. If the answer
-        // is not kept, all of them ask at the same time. Otherwise each would wait for those before
-        // it.
-        let first = flight.try_lock();
-        if first.is_none() {
+        let flight = self.flight_lock(&key);
+        // One request asks the server, and the others take its response from the cache. If the
+        // response is not kept, all of them ask at the same time. Otherwise each would wait for
+        // those before it.
+        let leader_guard = flight.try_lock();
+        if leader_guard.is_none() {
             // The request before this one may have more time left.
-            let end = outside.pause(time_until(until, clock.now()));
+            let end = outside.sleep(time_until(deadline, clock.now()));
             drop(select(pin!(flight.lock()), pin!(end)).await);
         }
-        if let Some(FlowValue::Message(answer)) = outside.cached(&key) {
+        if let Some(FlowValue::Message(response)) = outside.cached(&key) {
             return CallOutcome {
                 is_cached: true,
-                ..CallOutcome::new(Ok(*answer))
+                ..CallOutcome::new(Ok(*response))
             };
         }
         // The time that this call has waited counts against its time limit.
-        let outcome = self.send_guarded(call, clock, outside, until).await;
-        if let Ok(answer) = outcome.answer.as_ref()
-            && answer.status == StatusCode::OK
-            && !answer.headers.contains_key(SET_COOKIE)
-            && !answer
+        let outcome = self.send_guarded(call, clock, outside, deadline).await;
+        if let Ok(response) = outcome.response.as_ref()
+            && response.status == StatusCode::OK
+            && !response.headers.contains_key(SET_COOKIE)
+            && !response
                 .header_values(&CACHE_CONTROL)
                 .any(|rule| rule.eq_ignore_ascii_case("no-store"))
         {
             let time = Duration::from_secs(self.options.cache_seconds);
-            outside.cache(key, FlowValue::Message(Box::new(answer.clone())), time);
+            outside.cache(key, FlowValue::Message(Box::new(response.clone())), time);
         }
         outcome
     }
 
-    /// `None`: the answer is not kept.
+    /// `None`: the response is not kept.
     fn cache_key(&self, call: &PreparedCall<'_>) -> Option<ScopedKey> {
         // The body is not part of the key.
         let is_plain_get =
@@ -133,7 +133,7 @@ impl CalloutGuard {
                 .iter()
                 .any(|chosen| chosen.eq_ignore_ascii_case(name))
         };
-        // One caller must never get the answer to the credentials of another.
+        // One caller must never get the response to the credentials of another.
         let headers = call
             .message
             .headers
@@ -143,7 +143,7 @@ impl CalloutGuard {
             .map(|(name, value)| (name.as_str(), value.as_bytes().escape_ascii().to_string()))
             .collect();
         headers.sort_by_key(|(name, _)| *name);
-        let key = format!("{} {} {headers:?}", server_of(call), call.request_uri());
+        let key = format!("{} {} {headers:?}", server_key(call), call.request_uri());
         Some(ScopedKey {
             store: "callouts".to_owned(),
             scope: self.name.clone(),
@@ -151,10 +151,10 @@ impl CalloutGuard {
         })
     }
 
-    fn flight(&self, key: &ScopedKey) -> Arc<AsyncMutex<()>> {
+    fn flight_lock(&self, key: &ScopedKey) -> Arc<AsyncMutex<()>> {
         let mut flights = self.flights.lock();
         flights.retain(|(_, flight)| Arc::strong_count(flight) > 1);
-        if let Some((_, flight)) = flights.iter().find(|(known, _)| known == key) {
+        if let Some((_, flight)) = flights.iter().find(|(other_key, _)| other_key == key) {
             return flight.clone();
         }
         let flight = Arc::<AsyncMutex<()>>::default();
@@ -170,10 +170,10 @@ impl CalloutGuard {
         call: &PreparedCall<'_>,
         clock: &dyn FlowClock,
         outside: &impl Outside,
-        until: i64,
+        deadline: i64,
     ) -> CallOutcome {
-        let place = self.cap.as_ref().map(ConcurrencyCap::take);
-        if matches!(place, Some(None)) {
+        let permit = self.cap.as_ref().map(ConcurrencyCap::try_acquire);
+        if matches!(permit, Some(None)) {
             return CallOutcome::new(Err(CallError::Refused(
                 "too many calls are in progress".to_owned(),
             )));
@@ -181,13 +181,13 @@ impl CalloutGuard {
         let admitted = self
             .breakers
             .as_ref()
-            .map(|breakers| breakers.admit(server_of(call), clock));
+            .map(|breakers| breakers.admit(server_key(call), clock));
         let Ok(admitted) = admitted.transpose() else {
             return CallOutcome::new(Err(CallError::OpenBreaker));
         };
-        let outcome = self.send_with_retries(call, clock, outside, until).await;
+        let outcome = self.send_with_retries(call, clock, outside, deadline).await;
         if let Some(mut admitted) = admitted {
-            admitted.end = end_of(&outcome.answer);
+            admitted.end = classify_result(&outcome.response);
         }
         outcome
     }
@@ -199,26 +199,26 @@ impl CalloutGuard {
         call: &PreparedCall<'_>,
         clock: &dyn FlowClock,
         outside: &impl Outside,
-        until: i64,
+        deadline: i64,
     ) -> CallOutcome {
         self.budget.lock().deposit();
         let mut attempts = RetryAttempts::new(&self.retry, clock.instant());
         loop {
-            let outcome = call.send(outside, clock, until).await;
-            if !is_repeatable(&call.message, &outcome.answer) {
+            let outcome = call.send(outside, clock, deadline).await;
+            if !is_repeatable(&call.message, &outcome.response) {
                 return outcome;
             }
-            let (left, wanted) = (
-                time_until(until, clock.now()),
-                retry_after(&outcome.answer, clock.now()),
+            let (remaining, server_delay) = (
+                time_until(deadline, clock.now()),
+                retry_after(&outcome.response, clock.now()),
             );
             let (now, random) = (
                 clock.instant(),
                 f64::from(clock.random() as u32) / f64::from(u32::MAX),
             );
-            match attempts.next_within(left, FailureKind::NoAnswer, now, random) {
-                Some(pause) if wanted < left && self.budget.lock().withdraw(now) => {
-                    outside.pause(pause.max(wanted)).await
+            match attempts.next_within(remaining, FailureKind::NoResponse, now, random) {
+                Some(backoff) if server_delay < remaining && self.budget.lock().withdraw(now) => {
+                    outside.sleep(backoff.max(server_delay)).await
                 }
                 Some(_) | None => return outcome,
             }
@@ -251,8 +251,8 @@ impl FailingServer {
         now: Instant,
     ) -> Result<BreakerPass, BreakerRefusal> {
         let pass = match (self.breaker.admit(settings, now), self.admitted) {
-            (Err(BreakerRefusal::HalfOpen), Some((trial, at)))
-                if now.saturating_since(at) >= settings.pause =>
+            (Err(BreakerRefusal::HalfOpen), Some((trial, admitted_at)))
+                if now.saturating_since(admitted_at) >= settings.open_duration =>
             {
                 trial
             }
@@ -264,9 +264,9 @@ impl FailingServer {
 }
 
 impl ServerBreakers {
-    fn of(options: &CalloutOptions) -> Option<Self> {
+    fn from_options(options: &CalloutOptions) -> Option<Self> {
         let settings = BreakerSettings {
-            pause: Duration::from_secs(options.breaker_seconds.max(1)),
+            open_duration: Duration::from_secs(options.breaker_seconds.max(1)),
             trip: TripCondition::consecutive_failures(options.breaker_failures),
             ..BreakerSettings::default()
         };
@@ -291,11 +291,11 @@ impl ServerBreakers {
             clock,
             server,
             pass,
-            end: CallEnd::Left,
+            end: CallEnd::Abandoned,
         })
     }
 
-    fn ended(&self, server: &str, pass: BreakerPass, end: CallEnd, now: Instant) {
+    fn record_end(&self, server: &str, pass: BreakerPass, end: CallEnd, now: Instant) {
         let mut failing = self.failing.lock();
         if end == CallEnd::Failed && !failing.contains_key(server) {
             if failing.len() >= MAX_BREAKERS {
@@ -313,8 +313,8 @@ impl ServerBreakers {
         let Some(FailingServer { breaker, .. }) = failing.get_mut(server) else {
             return;
         };
-        breaker.ended(&self.settings, pass, end, now);
-        if end == CallEnd::Succeeded && breaker.last() == BreakerState::Closed {
+        breaker.record_result(&self.settings, pass, end, now);
+        if end == CallEnd::Succeeded && breaker.last_state() == BreakerState::Closed {
             failing.remove(server);
         }
     }
@@ -332,27 +332,27 @@ struct AdmittedCallout<'a> {
 impl Drop for AdmittedCallout<'_> {
     fn drop(&mut self) {
         self.breakers
-            .ended(&self.server, self.pass, self.end, self.clock.instant());
+            .record_end(&self.server, self.pass, self.end, self.clock.instant());
     }
 }
 
-/// How a circuit breaker counts this answer.
-fn end_of(answer: &Result<HttpMessage, CallError>) -> CallEnd {
-    let has_failed = match answer {
-        Ok(answer) => Some(answer.status.is_server_error()),
-        Err(error) => error.is_of_server(),
+/// How a circuit breaker counts this response.
+fn classify_result(response: &Result<HttpMessage, CallError>) -> CallEnd {
+    let has_failed = match response {
+        Ok(response) => Some(response.status.is_server_error()),
+        Err(error) => error.is_server_failure(),
     };
     match has_failed {
         Some(true) => CallEnd::Failed,
         Some(false) => CallEnd::Succeeded,
-        None => CallEnd::Left,
+        None => CallEnd::Abandoned,
     }
 }
 
 /// Whether a server may learn from this header who asks. Any header may, except those that are
 /// known to have another job.
 fn may_identify(name: &HeaderName) -> bool {
-    const OTHERS: [&str; 17] = [
+    const ANONYMOUS_PREFIXES: [&str; 17] = [
         "accept",
         "baggage",
         "cache-control",
@@ -371,13 +371,13 @@ fn may_identify(name: &HeaderName) -> bool {
         "x-forwarded-proto",
         "x-request-id",
     ];
-    !OTHERS
+    !ANONYMOUS_PREFIXES
         .iter()
-        .any(|beginning| name.as_str().starts_with(beginning))
+        .any(|prefix| name.as_str().starts_with(prefix))
 }
 
 /// The server, app or proxy that is called. Empty: a load balancer chooses the server.
-fn server_of(call: &PreparedCall<'_>) -> String {
+fn server_key(call: &PreparedCall<'_>) -> String {
     call.url()
         .map(|url| format!("{:?}", url.destination))
         .unwrap_or_default()
@@ -389,11 +389,11 @@ fn time_until(end: i64, now: i64) -> Duration {
 }
 
 /// How long a busy server asks clients to wait, by `Retry-After` (RFC 9110, section 10.2.3).
-fn retry_after(answer: &Result<HttpMessage, CallError>, now: i64) -> Duration {
-    let header = answer
+fn retry_after(response: &Result<HttpMessage, CallError>, now: i64) -> Duration {
+    let header = response
         .as_ref()
         .ok()
-        .and_then(|answer| answer.headers.get(RETRY_AFTER)?.to_str().ok());
+        .and_then(|response| response.headers.get(RETRY_AFTER)?.to_str().ok());
     let text = header.unwrap_or_default().trim();
     match text.parse::<u32>() {
         Ok(seconds) => Duration::from_secs(seconds.into()),
@@ -405,10 +405,10 @@ fn retry_after(answer: &Result<HttpMessage, CallError>, now: i64) -> Duration {
 
 /// Whether a second attempt is safe, and may succeed. The methods are idempotent by RFC 9110,
 /// section 9.2.2.
-fn is_repeatable(request: &HttpMessage, answer: &Result<HttpMessage, CallError>) -> bool {
+fn is_repeatable(request: &HttpMessage, response: &Result<HttpMessage, CallError>) -> bool {
     let is_idempotent = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE"].contains(&&*request.verb);
-    match answer {
-        Ok(answer) => is_idempotent && answer.status == StatusCode::SERVICE_UNAVAILABLE,
+    match response {
+        Ok(response) => is_idempotent && response.status == StatusCode::SERVICE_UNAVAILABLE,
         Err(CallError::Unreachable(_)) => true,
         Err(CallError::Broken(_)) => is_idempotent,
         Err(
@@ -428,7 +428,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::outside::AnswerUse;
+    use crate::outside::ResponseUse;
     use crate::target::TargetUrl;
     use crate::testing::{TestClock, TestIngress};
 
@@ -447,15 +447,15 @@ mod tests {
             ..HttpMessage::request()
         };
         let url = TargetUrl::parse("http://stub/", true, None).unwrap();
-        let call = PreparedCall::of_url(url, message, AnswerUse::Whole(100));
-        let flight = guard.flight(&guard.cache_key(&call).unwrap());
+        let call = PreparedCall::for_url(url, message, ResponseUse::Whole(100));
+        let flight = guard.flight_lock(&guard.cache_key(&call).unwrap());
         let _other = flight.try_lock().unwrap();
         let outcome = guard
             .send(&call, &*ingress.clock, &ingress)
             .now_or_never()
             .expect("it ends");
-        assert_eq!(outcome.answer, Err(CallError::Timeout));
-        assert!(ingress.lines().is_empty());
+        assert_eq!(outcome.response, Err(CallError::Timeout));
+        assert!(ingress.request_lines().is_empty());
     }
 
     #[test]
@@ -469,16 +469,16 @@ mod tests {
             TestIngress::default(),
         );
         let url = TargetUrl::parse("http://stub/", true, None).unwrap();
-        let call = PreparedCall::of_url(url, HttpMessage::request(), AnswerUse::Whole(100));
+        let call = PreparedCall::for_url(url, HttpMessage::request(), ResponseUse::Whole(100));
         let is_sent = || {
             guard
                 .send(&call, &*ingress.clock, &ingress)
                 .now_or_never()
                 .expect("it ends")
-                .answer
+                .response
                 .is_ok()
         };
-        let other = guard.cap.as_ref().unwrap().take();
+        let other = guard.cap.as_ref().unwrap().try_acquire();
         assert!(!is_sent());
         drop(other);
         assert!(is_sent() && is_sent());
@@ -491,7 +491,10 @@ mod tests {
             breaker_seconds: 5,
             ..CalloutOptions::default()
         };
-        let (breakers, clock) = (ServerBreakers::of(&options).unwrap(), TestClock::default());
+        let (breakers, clock) = (
+            ServerBreakers::from_options(&options).unwrap(),
+            TestClock::default(),
+        );
         let admit = || breakers.admit("a".to_owned(), &clock);
         admit().unwrap().end = CallEnd::Failed;
         clock.advance(5_000);
@@ -513,7 +516,10 @@ mod tests {
             breaker_seconds: 5,
             ..CalloutOptions::default()
         };
-        let (breakers, clock) = (ServerBreakers::of(&options).unwrap(), TestClock::default());
+        let (breakers, clock) = (
+            ServerBreakers::from_options(&options).unwrap(),
+            TestClock::default(),
+        );
         let admit = |server: &str| breakers.admit(server.to_owned(), &clock);
         let mut concurrent = [admit("a").unwrap(), admit("a").unwrap()];
         concurrent

@@ -6,7 +6,7 @@
 mod parse;
 mod parts;
 
-use parse::{assignment, selected, written};
+use parse::{parse_assignment, parse_selected_parts, parse_written_parts};
 use parts::{ChangedPart, copy_part, copy_whole, remove, write};
 
 use crate::bundle::XmlElement;
@@ -77,15 +77,15 @@ impl MessageChangeError {
         match self {
             Self::Unresolved(variable) => {
                 let text = format!("{title}[{step}]: unable to resolve variable {variable}");
-                FlowFault::of_step(kind, "UnresolvedVariable", text)
+                FlowFault::for_step(kind, "UnresolvedVariable", text)
             }
             Self::NoMessage(variable) => {
                 let text =
                     format!("{title}[{step}]: value of variable {variable} is not of type Message");
-                FlowFault::of_step(kind, "VariableOfNonMsgType", text)
+                FlowFault::for_step(kind, "VariableOfNonMsgType", text)
             }
             Self::Invalid(error) => {
-                FlowFault::of_step(kind, "ExecutionFailed", format!("{title}[{step}]: {error}"))
+                FlowFault::for_step(kind, "ExecutionFailed", format!("{title}[{step}]: {error}"))
             }
         }
     }
@@ -103,14 +103,14 @@ impl MessageChanges {
         for child in &element.children {
             match &*child.name {
                 "Copy" => {
-                    let parts = selected(child, compiler);
+                    let parts = parse_selected_parts(child, compiler);
                     let source = child.attribute("source").unwrap_or("message");
-                    let is_of_body = |part: &ChangedPart| {
+                    let is_body_part = |part: &ChangedPart| {
                         matches!(part, ChangedPart::Payload | ChangedPart::Form(..))
                     };
                     let needs_body = parts
                         .as_ref()
-                        .is_none_or(|parts| parts.iter().any(is_of_body));
+                        .is_none_or(|parts| parts.iter().any(is_body_part));
                     let source = if needs_body {
                         compiler.message(source)
                     } else {
@@ -118,8 +118,10 @@ impl MessageChanges {
                     };
                     changes.push(MessageChange::Copy { source, parts });
                 }
-                "Remove" => changes.push(MessageChange::Remove(selected(child, compiler))),
-                "Add" => changes.push(MessageChange::Add(written(
+                "Remove" => {
+                    changes.push(MessageChange::Remove(parse_selected_parts(child, compiler)))
+                }
+                "Add" => changes.push(MessageChange::Add(parse_written_parts(
                     child,
                     compiler,
                     &mut Vec::new(),
@@ -129,12 +131,14 @@ impl MessageChanges {
                         changes.push(MessageChange::Remove(Some(vec![ChangedPart::Payload])));
                     }
                     let mut types = Vec::new();
-                    changes.push(MessageChange::Set(written(child, compiler, &mut types)));
+                    changes.push(MessageChange::Set(parse_written_parts(
+                        child, compiler, &mut types,
+                    )));
                     changes.extend(types.into_iter().map(MessageChange::ContentType));
                 }
                 // Some editors write an empty one into every RaiseFault.
                 "AssignVariable"
-                    if element.name == "FaultResponse" && child.text_of("Name").is_none() =>
+                    if element.name == "FaultResponse" && child.child_text("Name").is_none() =>
                 {
                     let text = format!(
                         "line {}: an AssignVariable without a Name has no effect",
@@ -142,7 +146,7 @@ impl MessageChanges {
                     );
                     compiler.problems.warn(text);
                 }
-                "AssignVariable" => changes.extend(assignment(child, compiler)),
+                "AssignVariable" => changes.extend(parse_assignment(child, compiler)),
                 other
                     if other.eq_ignore_ascii_case("remove")
                         || other.eq_ignore_ascii_case("set") =>
@@ -155,7 +159,8 @@ impl MessageChanges {
                 _ => {}
             }
         }
-        let ignores_unresolved = element.flag_of("IgnoreUnresolvedVariables", ignores_unresolved);
+        let ignores_unresolved =
+            element.child_flag("IgnoreUnresolvedVariables", ignores_unresolved);
         Self {
             changes,
             ignores_unresolved,
@@ -220,7 +225,7 @@ impl MessageChanges {
                     }
                 }
                 MessageChange::Assign { variable, value } => {
-                    let value = self.value(value, state)?;
+                    let value = self.evaluate(value, state)?;
                     state.swap(target, replaced);
                     let written = state.write(*variable, value);
                     state.swap(target, replaced);
@@ -251,7 +256,7 @@ impl MessageChanges {
         Ok(())
     }
 
-    fn value(
+    fn evaluate(
         &self,
         value: &AssignedValue,
         state: &FlowState,
@@ -262,7 +267,7 @@ impl MessageChanges {
             )),
             AssignedValue::TemplateIn(source) => match state.text(*source) {
                 Some(text) => {
-                    let template = MessageTemplate::parse_late(&text, state);
+                    let template = MessageTemplate::parse_at_runtime(&text, state);
                     Ok(Some(
                         template.render(state, self.ignores_unresolved)?.into(),
                     ))
@@ -289,7 +294,7 @@ fn copy(
     if state.resolve(source) == state.resolve(target) {
         return Ok(());
     }
-    let from = match state.held(source) {
+    let from = match state.held_kind(source) {
         HeldKind::Nothing => return Ok(()),
         HeldKind::Scalar => {
             return Err(MessageChangeError::NoMessage(

@@ -47,7 +47,7 @@ struct ConvertOptions {
 }
 
 /// The options of a named format.
-fn options_of(format: &str) -> &'static [(&'static str, &'static str)] {
+fn format_options(format: &str) -> &'static [(&'static str, &'static str)] {
     match format {
         "xml.com" => &[
             ("RecognizeNull", "true"),
@@ -83,10 +83,13 @@ struct ArrayPath {
 
 impl ArrayPath {
     fn parse(element: &XmlElement) -> Self {
-        let names = element.trimmed().split('/').filter(|name| !name.is_empty());
+        let names = element
+            .trimmed_text()
+            .split('/')
+            .filter(|name| !name.is_empty());
         Self {
-            names: names.map(|name| local(name).to_owned()).collect(),
-            unwraps: element.flag("unwrap", false),
+            names: names.map(|name| local_name(name).to_owned()).collect(),
+            unwraps: element.attribute_flag("unwrap", false),
         }
     }
 }
@@ -95,24 +98,24 @@ impl ConvertPolicy {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let empty = XmlElement::default();
         let options = element.child("Options").unwrap_or(&empty);
-        let format = options_of(element.text_of("Format").unwrap_or_default());
-        let given = |name: &str| {
-            let of_format = || {
+        let format = format_options(element.child_text("Format").unwrap_or_default());
+        let option = |name: &str| {
+            let from_format = || {
                 format
                     .iter()
-                    .find(|(known, _)| *known == name)
+                    .find(|(key, _)| *key == name)
                     .map(|(_, value)| *value)
             };
-            options.text_of(name).or_else(of_format)
+            options.child_text(name).or_else(from_format)
         };
-        let text = |name: &str, usual: &str| given(name).unwrap_or(usual).to_owned();
-        let flag = |name: &str| given(name).is_some_and(|text| text.eq_ignore_ascii_case("true"));
+        let text = |name: &str, default: &str| option(name).unwrap_or(default).to_owned();
+        let flag = |name: &str| option(name).is_some_and(|text| text.eq_ignore_ascii_case("true"));
         let to_xml = element.name == "JSONToXML";
         // XML repeats the name of a list for each item, so 8 KiB can become 16 MiB.
         compiler.names.is_costly |= to_xml;
-        let source = compiler.message(element.text_of("Source").unwrap_or("message"));
+        let source = compiler.message(element.child_text("Source").unwrap_or("message"));
         let output = element
-            .text_of("OutputVariable")
+            .child_text("OutputVariable")
             .map(|name| compiler.output_message(name));
         Self {
             to_xml,
@@ -125,39 +128,45 @@ impl ConvertPolicy {
                 omits_declaration: flag("OmitXmlDeclaration"),
                 attribute_prefix: text("AttributePrefix", if to_xml { "@" } else { "" }),
                 text_name: text("TextNodeName", "#text"),
-                namespace_separator: given("NamespaceSeparator").map(str::to_owned),
-                namespace_block: given("NamespaceBlockName").map(str::to_owned),
+                namespace_separator: option("NamespaceSeparator").map(str::to_owned),
+                namespace_block: option("NamespaceBlockName").map(str::to_owned),
                 default_namespace: text("DefaultNamespaceNodeName", "$default"),
                 has_text_members: flag("TextAlwaysAsProperty"),
                 recognizes_numbers: flag("RecognizeNumber"),
                 recognizes_booleans: flag("RecognizeBoolean"),
                 recognizes_null: flag("RecognizeNull"),
-                stripped_levels: given("StripLevels")
+                stripped_levels: option("StripLevels")
                     .and_then(|levels| levels.parse().ok())
                     .unwrap_or(0),
                 arrays: options
                     .child("TreatAsArray")
-                    .map(|arrays| arrays.all("Path").map(ArrayPath::parse).collect())
+                    .map(|arrays| {
+                        arrays
+                            .children_named("Path")
+                            .map(ArrayPath::parse)
+                            .collect()
+                    })
                     .unwrap_or_default(),
             },
         }
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
-        let (kind, wanted) = if self.to_xml {
+        let (kind, source_type) = if self.to_xml {
             ("jsontoxml", "json")
         } else {
             ("xmltojson", "xml")
         };
         if state
             .message(self.source)
-            .is_some_and(|message| message.has_other_type(wanted))
+            .is_some_and(|message| message.has_other_type(source_type))
         {
             // A message of another type stays as it is.
             return Ok(());
         }
-        let fault =
-            |code: &str, why: String| Err(FlowFault::of_step(kind, code, format!("{step}: {why}")));
+        let fault = |code: &str, reason: String| {
+            Err(FlowFault::for_step(kind, code, format!("{step}: {reason}")))
+        };
         let Some(text) = state.text(self.source) else {
             return fault(
                 "SourceUnavailable",
@@ -176,7 +185,7 @@ impl ConvertPolicy {
         } else {
             "application/json"
         };
-        match state.held(self.output) {
+        match state.held_kind(self.output) {
             HeldKind::Message => {
                 if let Some(message) = state.message_mut(self.output) {
                     message.set_content(converted);
@@ -195,8 +204,11 @@ impl ConvertPolicy {
                 .options
                 .to_xml(&JsonDocument::parse(text, budget)?.root, budget)?);
         }
-        let (root, _memory) = XmlElement::of_message(text, budget)?;
-        Ok(LimitedText::of_json(&self.options.to_json(&root), budget)?)
+        let (root, _memory) = XmlElement::parse_with_budget(text, budget)?;
+        Ok(LimitedText::serialize_json(
+            &self.options.to_json(&root),
+            budget,
+        )?)
     }
 }
 
@@ -212,11 +224,11 @@ impl ConvertOptions {
         } else {
             &self.object_root
         };
-        self.element(root, value, &mut xml)?;
+        self.write_element(root, value, &mut xml)?;
         Ok(xml.into_text())
     }
 
-    fn element<'a>(
+    fn write_element<'a>(
         &self,
         name: &str,
         value: &'a Value,
@@ -225,17 +237,17 @@ impl ConvertOptions {
         let name = element_name(name);
         xml.push("<")?;
         xml.push(&name)?;
-        let attribute_of = |member: &'a str| {
+        let attribute_name = |member: &'a str| {
             member
                 .strip_prefix(&*self.attribute_prefix)
                 .filter(|name| !name.is_empty())
         };
         for (member, value) in value.as_object().into_iter().flatten() {
-            if let Some(attribute) = attribute_of(member) {
+            if let Some(attribute) = attribute_name(member) {
                 xml.push(format!(
                     " {}=\"{}\"",
                     element_name(attribute),
-                    escaped(value)
+                    escape_value(value)
                 ))?;
             }
         }
@@ -245,25 +257,27 @@ impl ConvertOptions {
             Value::Object(members) => {
                 for (member, value) in members
                     .iter()
-                    .filter(|(member, _)| attribute_of(member).is_none())
+                    .filter(|(member, _)| attribute_name(member).is_none())
                 {
                     if *member == self.text_name {
-                        xml.push(escaped(value))?;
+                        xml.push(escape_value(value))?;
                     } else if let Value::Array(items) = value {
                         items
                             .iter()
-                            .try_for_each(|item| self.element(member, item, xml))?;
+                            .try_for_each(|item| self.write_element(member, item, xml))?;
                     } else {
-                        self.element(member, value, xml)?;
+                        self.write_element(member, value, xml)?;
                     }
                 }
             }
             Value::Array(items) => {
                 items
                     .iter()
-                    .try_for_each(|item| self.element(&self.array_item, item, xml))?;
+                    .try_for_each(|item| self.write_element(&self.array_item, item, xml))?;
             }
-            Value::String(_) | Value::Number(_) | Value::Bool(_) => xml.push(escaped(value))?,
+            Value::String(_) | Value::Number(_) | Value::Bool(_) => {
+                xml.push(escape_value(value))?
+            }
         }
         xml.push("</")?;
         xml.push(&name)?;
@@ -271,32 +285,32 @@ impl ConvertOptions {
     }
 
     fn to_json(&self, root: &XmlElement) -> Value {
-        let (mut element, mut path) = (root, vec![local(&root.name)]);
+        let (mut element, mut path) = (root, vec![local_name(&root.name)]);
         for _ in 1..self.stripped_levels {
             // With several children, this level is the content.
             let [inner] = &*element.children else { break };
             element = inner;
-            path.push(local(&inner.name));
+            path.push(local_name(&inner.name));
         }
-        let value = self.content(element, &mut path);
+        let value = self.element_to_json(element, &mut path);
         if self.stripped_levels > 0 {
             value
         } else {
-            Value::Object(Map::from_iter([(self.member(&root.name), value)]))
+            Value::Object(Map::from_iter([(self.member_name(&root.name), value)]))
         }
     }
 
     /// The name of an element or an attribute, as JSON has it.
-    fn member(&self, name: &str) -> String {
+    fn member_name(&self, name: &str) -> String {
         match (name.split_once(':'), &self.namespace_separator) {
             (Some((prefix, name)), Some(separator)) => format!("{prefix}{separator}{name}"),
-            (Some(_), None) | (None, _) => local(name).to_owned(),
+            (Some(_), None) | (None, _) => local_name(name).to_owned(),
         }
     }
 
     /// `path`: the names of the element and of those around it.
-    fn content<'a>(&self, element: &'a XmlElement, path: &mut Vec<&'a str>) -> Value {
-        let text = element.trimmed();
+    fn element_to_json<'a>(&self, element: &'a XmlElement, path: &mut Vec<&'a str>) -> Value {
+        let text = element.trimmed_text();
         // Members of the same name become an array.
         let mut groups: IndexMap<String, (Vec<Value>, Option<&ArrayPath>)> = IndexMap::new();
         if let Some(block) = self
@@ -323,7 +337,7 @@ impl ConvertOptions {
                 .push(Value::Object(namespaces.collect()));
         }
         for (name, value) in &element.attributes {
-            let name = format!("{}{}", self.attribute_prefix, self.member(name));
+            let name = format!("{}{}", self.attribute_prefix, self.member_name(name));
             groups.entry(name).or_default().0.push(self.scalar(value));
         }
         let is_plain = element.children.is_empty() && groups.is_empty();
@@ -334,22 +348,22 @@ impl ConvertOptions {
             _ => {}
         }
         for child in &element.children {
-            path.push(local(&child.name));
+            path.push(local_name(&child.name));
             let array = || self.arrays.iter().find(|array| array.names == *path);
             let group = groups
-                .entry(self.member(&child.name))
+                .entry(self.member_name(&child.name))
                 .or_insert_with(|| (Vec::new(), array()));
-            group.0.push(self.content(child, path));
+            group.0.push(self.element_to_json(child, path));
             path.pop();
         }
-        let is_only = groups.len() == 1 && text.is_empty();
+        let is_only_member = groups.len() == 1 && text.is_empty();
         let mut members = Map::new();
         for (name, (mut values, array)) in groups {
             let value = match values.pop() {
                 Some(only) if values.is_empty() && array.is_none() => only,
                 last => Value::Array(values.into_iter().chain(last).collect()),
             };
-            if is_only && array.is_some_and(|array| array.unwraps) {
+            if is_only_member && array.is_some_and(|array| array.unwraps) {
                 return value;
             }
             members.insert(name, value);
@@ -373,22 +387,26 @@ impl ConvertOptions {
 }
 
 /// A name without its prefix.
-fn local(name: &str) -> &str {
+fn local_name(name: &str) -> &str {
     name.split_once(':').map_or(name, |(_, name)| name)
 }
 
 /// Characters that a name of an element cannot have become `_`.
 fn element_name(name: &str) -> String {
-    let is_inner = |letter: char| letter.is_alphanumeric() || "-_.:".contains(letter);
+    let is_name_char = |letter: char| letter.is_alphanumeric() || "-_.:".contains(letter);
     let name: String = name
         .chars()
-        .map(|letter| if is_inner(letter) { letter } else { '_' })
+        .map(|letter| if is_name_char(letter) { letter } else { '_' })
         .collect();
-    let begins = name.starts_with(|letter: char| letter.is_alphabetic() || letter == '_');
-    if begins { name } else { format!("_{name}") }
+    let has_valid_start = name.starts_with(|letter: char| letter.is_alphabetic() || letter == '_');
+    if has_valid_start {
+        name
+    } else {
+        format!("_{name}")
+    }
 }
 
-fn escaped(value: &Value) -> String {
+fn escape_value(value: &Value) -> String {
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
@@ -410,7 +428,7 @@ mod tests {
     #[test]
     fn a_small_text_cannot_become_a_huge_document() {
         let policy = "<JSONToXML name='X'><Source>request</Source><OutputVariable>xml</OutputVariable></JSONToXML>";
-        let proxy = TestBundle::of(&[policy]).compile();
+        let proxy = TestBundle::new(&[policy]).compile();
         let status = |items: usize| {
             let body = json!({ "n".repeat(20_000): vec![1; items] }).to_string();
             TestIngress::default()
@@ -431,15 +449,15 @@ mod tests {
             let policy = format!(
                 "<XMLToJSON name='J'>{options}<Source>request</Source><OutputVariable>json</OutputVariable></XMLToJSON>"
             );
-            let proxy = TestBundle::of(&[&policy]).dump(&["json"]).compile();
-            let answer = TestIngress::default().send(
+            let proxy = TestBundle::new(&[&policy]).dump(&["json"]).compile();
+            let response = TestIngress::default().send(
                 &proxy,
                 "POST",
                 "/p",
                 &[("content-type", "text/xml")],
                 Some(xml),
             );
-            serde_json::from_str::<Value>(answer.headers["d-0"].to_str().unwrap()).unwrap()
+            serde_json::from_str::<Value>(response.headers["d-0"].to_str().unwrap()).unwrap()
         };
         let format = |name: &str| converted(&format!("<Format>{name}</Format>"), soap);
         assert_eq!(
@@ -485,19 +503,19 @@ mod tests {
         let sent = |policy: &str, kind: &str, body: Option<&str>| {
             let target = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
             let (proxy, ingress) = (
-                TestBundle::of(&[policy]).with_target(target).compile(),
+                TestBundle::new(&[policy]).with_target(target).compile(),
                 TestIngress::default(),
             );
             let headers = [("content-type", kind)];
-            let answer = ingress.send(
+            let response = ingress.send(
                 &proxy,
                 "POST",
                 "/p",
                 if kind.is_empty() { &[] } else { &headers },
                 body,
             );
-            assert_eq!(answer.status, StatusCode::OK, "{policy} {kind}");
-            let message = ingress.last().message;
+            assert_eq!(response.status, StatusCode::OK, "{policy} {kind}");
+            let message = ingress.last_call().message;
             (
                 message.content_type().to_owned(),
                 message.text().unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! `CORS`: lets pages of other origins read the answers of a proxy.
+//! `CORS`: lets pages of other origins read the responses of a proxy.
 //!
 //! The policy runs early, but its headers are added at the very end. So a page can read faults,
 //! too.
@@ -38,7 +38,7 @@ const VARIABLES: [&str; 12] = [
     "request.type",
 ];
 /// The longest list of headers, in bytes.
-const LONGEST_LIST: usize = 8 << 10;
+const MAX_LIST_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Clone)]
 pub struct CorsStep {
@@ -48,16 +48,17 @@ pub struct CorsStep {
     exposed: MessageTemplate,
     max_age: MessageTemplate,
     allows_credentials: bool,
-    answers_preflight: bool,
+    responds_to_preflight: bool,
     ignores_unresolved: bool,
     variables: [VariableId; VARIABLES.len()],
 }
 
 impl CorsStep {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        check(element, compiler);
-        let mut template =
-            |name: &str, usual: &str| compiler.template(element.text_of(name).unwrap_or(usual));
+        validate_settings(element, compiler);
+        let mut template = |name: &str, default: &str| {
+            compiler.template(element.child_text(name).unwrap_or(default))
+        };
         Self {
             origins: template("AllowOrigins", ""),
             methods: template("AllowMethods", "GET, POST, HEAD, OPTIONS"),
@@ -65,12 +66,12 @@ impl CorsStep {
             exposed: template("ExposeHeaders", ""),
             max_age: template("MaxAge", "1800"),
             // Of several elements, the careful one counts.
-            allows_credentials: element.flag_of("AllowCredentials", false)
+            allows_credentials: element.child_flag("AllowCredentials", false)
                 && element
-                    .all("AllowCredentials")
-                    .all(|given| !given.trimmed().eq_ignore_ascii_case("false")),
-            answers_preflight: element.flag_of("GeneratePreflightResponse", true),
-            ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", true),
+                    .children_named("AllowCredentials")
+                    .all(|child| !child.trimmed_text().eq_ignore_ascii_case("false")),
+            responds_to_preflight: element.child_flag("GeneratePreflightResponse", true),
+            ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", true),
             variables: VARIABLES
                 .map(|name| compiler.output(&format!("cross_origin_resource_sharing.{name}"))),
         }
@@ -88,8 +89,8 @@ impl CorsStep {
                 .unwrap_or_default()
                 .to_owned()
         };
-        let (origin, wanted_method) = (sent(ORIGIN), sent(ACCESS_CONTROL_REQUEST_METHOD));
-        let (wanted_headers, is_preflight) = (
+        let (origin, requested_method) = (sent(ORIGIN), sent(ACCESS_CONTROL_REQUEST_METHOD));
+        let (requested_headers, is_preflight) = (
             sent(ACCESS_CONTROL_REQUEST_HEADERS),
             request.verb == "OPTIONS",
         );
@@ -102,7 +103,7 @@ impl CorsStep {
         let list =
             |template: &MessageTemplate| match template.render(state, self.ignores_unresolved) {
                 Ok(text) => Ok(text.split_whitespace().collect::<Vec<_>>().join(" ")),
-                Err(error) => Err(FlowFault::of_step(
+                Err(error) => Err(FlowFault::for_step(
                     "cors",
                     "UnresolvedVariable",
                     format!("CORS[{step}]: {error}"),
@@ -115,7 +116,7 @@ impl CorsStep {
         );
         let (exposed, max_age) = (list(&self.exposed)?, list(&self.max_age)?);
         let allowed = allowed_origin(&origins, &origin);
-        let of_kind = match is_preflight {
+        let specific_headers = match is_preflight {
             true => vec![
                 (ACCESS_CONTROL_ALLOW_METHODS, methods.as_str()),
                 (ACCESS_CONTROL_ALLOW_HEADERS, headers.as_str()),
@@ -125,15 +126,17 @@ impl CorsStep {
         };
         if let Some(allowed) = allowed {
             let credentials = if self.allows_credentials { "true" } else { "" };
-            let of_all = [
+            let common_headers = [
                 (ACCESS_CONTROL_ALLOW_ORIGIN, allowed),
                 (ACCESS_CONTROL_ALLOW_CREDENTIALS, credentials),
             ];
-            let given = of_all
+            let non_empty = common_headers
                 .into_iter()
-                .chain(of_kind)
+                .chain(specific_headers)
                 .filter(|(_, text)| !text.is_empty());
-            added.extend(given.filter_map(|(name, text)| Some((name, header_value(text).ok()?))));
+            added.extend(
+                non_empty.filter_map(|(name, text)| Some((name, header_value(text).ok()?))),
+            );
         }
         let values = [
             self.allows_credentials.to_string(),
@@ -144,15 +147,15 @@ impl CorsStep {
             exposed,
             max_age,
             (is_preflight && allowed.is_some()).to_string(),
-            wanted_headers,
-            wanted_method,
+            requested_headers,
+            requested_method,
             origin,
             if is_preflight { "PRE_FLIGHT" } else { "ACTUAL" }.to_owned(),
         ];
         for (variable, value) in self.variables.into_iter().zip(values) {
             state.set(variable, value);
         }
-        if is_preflight && !self.answers_preflight {
+        if is_preflight && !self.responds_to_preflight {
             return Ok(());
         }
         state.facts.cors = Some(Box::new(added));
@@ -165,13 +168,13 @@ impl CorsStep {
     }
 }
 
-/// Gives the answer the headers of the policy. A target cannot allow an origin that the policy does
-/// not allow.
-pub fn add_headers(headers: HeaderMap, answer: &mut HttpMessage) {
-    answer.headers.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
-    answer.headers.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);
-    answer.headers.extend(headers);
-    answer
+/// Gives the response the headers of the policy. A target cannot allow an origin that the policy
+/// does not allow.
+pub fn add_headers(headers: HeaderMap, response: &mut HttpMessage) {
+    response.headers.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
+    response.headers.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);
+    response.headers.extend(headers);
+    response
         .headers
         .append(VARY, HeaderValue::from_static("Origin"));
 }
@@ -191,20 +194,20 @@ fn allowed_origin<'a>(list: &str, origin: &'a str) -> Option<&'a str> {
 }
 
 /// Reports the vendor's errors of deployment. A text with variables is known only in a request.
-fn check(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
-    let plain = |name: &str| element.text_of(name).filter(|text| !text.contains('{'));
+fn validate_settings(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
+    let plain = |name: &str| element.child_text(name).filter(|text| !text.contains('{'));
     let is_method = |name: &str| Method::from_bytes(name.trim().as_bytes()).is_ok();
     let has_methods = plain("AllowMethods")
         .is_none_or(|list| list.trim_end_matches(',').split(',').all(is_method));
     let has_age = plain("MaxAge").is_none_or(|age| age.parse::<i64>().is_ok_and(|age| age >= -1));
     let is_short = |name: &str| {
         element
-            .text_of(name)
-            .is_none_or(|list| list.len() <= LONGEST_LIST)
+            .child_text(name)
+            .is_none_or(|list| list.len() <= MAX_LIST_BYTES)
     };
     for (is_valid, code, text) in [
         (
-            element.text_of("AllowOrigins").is_some(),
+            element.child_text("AllowOrigins").is_some(),
             "MissingAllowOrigins",
             "it needs AllowOrigins",
         ),
@@ -232,7 +235,7 @@ fn check(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
         if !is_valid {
             compiler
                 .problems
-                .named(code, format!("line {}: {text}", element.line));
+                .error_with_code(code, format!("line {}: {text}", element.line));
         }
     }
 }
@@ -240,7 +243,7 @@ fn check(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{TestBundle, TestIngress, usual_answer};
+    use crate::testing::{TestBundle, TestIngress, default_response};
 
     const TARGET: &str = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
 
@@ -250,8 +253,8 @@ mod tests {
         )
     }
 
-    fn header(answer: &HttpMessage, name: HeaderName) -> Option<&str> {
-        answer
+    fn header(response: &HttpMessage, name: HeaderName) -> Option<&str> {
+        response
             .headers
             .get(name)
             .map(|value| value.to_str().unwrap())
@@ -260,11 +263,11 @@ mod tests {
     #[test]
     fn only_the_origins_of_the_policy_may_read_whatever_the_target_says() {
         let ingress = TestIngress::new(|_| {
-            let mut answer = usual_answer();
-            answer
+            let mut response = default_response();
+            response
                 .headers
                 .insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-            Ok(answer)
+            Ok(response)
         });
         for (origins, origin, allowed) in [
             (
@@ -281,22 +284,22 @@ mod tests {
                 Some("https://c.example"),
             ),
         ] {
-            let proxy = TestBundle::of(&[&policy(origins)])
+            let proxy = TestBundle::new(&[&policy(origins)])
                 .with_target(TARGET)
                 .compile();
-            let answer = ingress.get(&proxy, "/p", &[("origin", origin)]);
+            let response = ingress.get(&proxy, "/p", &[("origin", origin)]);
             assert_eq!(
-                header(&answer, ACCESS_CONTROL_ALLOW_ORIGIN),
+                header(&response, ACCESS_CONTROL_ALLOW_ORIGIN),
                 allowed,
                 "{origins} {origin}"
             );
-            assert_eq!(header(&answer, VARY), Some("Origin"));
+            assert_eq!(header(&response, VARY), Some("Origin"));
         }
     }
 
     #[test]
     fn a_preflight_request_passes_no_check_and_reaches_no_target_and_a_fault_has_the_headers() {
-        let proxy = TestBundle::of(&[&policy("*"), "<RaiseFault name='No'/>"])
+        let proxy = TestBundle::new(&[&policy("*"), "<RaiseFault name='No'/>"])
             .with_target(TARGET)
             .compile();
         let (ingress, origin) = (TestIngress::default(), [("origin", "https://a.example")]);
@@ -323,9 +326,9 @@ mod tests {
                 .as_u16(),
             500
         );
-        assert!(ingress.lines().is_empty());
+        assert!(ingress.request_lines().is_empty());
         assert!(
-            TestBundle::of(&[&policy("")])
+            TestBundle::new(&[&policy("")])
                 .try_compile()
                 .1
                 .to_string()

@@ -16,13 +16,13 @@ use crate::variable::{FlowState, VariableId};
 /// Checks a key against the `apiKeys` of the environment, and against the keys of apps.
 #[derive(Debug, Clone)]
 pub struct VerifyApiKey {
-    given: VariableId,
+    key_variable: VariableId,
     keys: BTreeMap<String, Vec<(VariableId, String)>>,
 }
 
 impl VerifyApiKey {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let given = element
+        let key_variable = element
             .child("APIKey")
             .and_then(|key| key.attribute("ref"))
             .unwrap_or("request.queryparam.apikey");
@@ -43,34 +43,34 @@ impl VerifyApiKey {
             if proxies.is_some_and(|names| !names.iter().any(|name| name == proxy)) {
                 continue;
             }
-            let own = [
+            let builtin = [
                 ("client_id", key.clone()),
                 ("app.name", app.clone()),
                 ("developer.app.name", app),
             ];
-            let own = own
+            let builtin = builtin
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value));
-            let of_owner =
+            let describes_owner =
                 |name: &str| name.starts_with("apiproduct.") || name.starts_with("developer.");
-            let variables: Vec<(String, String)> = own.chain(attributes).collect();
-            let short = variables
+            let variables: Vec<(String, String)> = builtin.chain(attributes).collect();
+            let short_names = variables
                 .iter()
-                .filter(|(name, _)| name == "client_id" || of_owner(name.as_str()));
+                .filter(|(name, _)| name == "client_id" || describes_owner(name.as_str()));
             // Quotas and logs of bundles use the short names.
-            let short = short.flat_map(|(name, value)| {
+            let short_names = short_names.flat_map(|(name, value)| {
                 [(name.clone(), value), (format!("apigee.{name}"), value)]
             });
-            let short: Vec<_> = short
+            let short_names: Vec<_> = short_names
                 .map(|(name, value)| (compiler.output(&name), value.clone()))
                 .collect();
             let variables = variables.into_iter();
             let variables = variables
-                .map(|(name, value)| (compiler.own_variable("verifyapikey", &name), value));
-            keys.insert(key, variables.chain(short).collect());
+                .map(|(name, value)| (compiler.policy_variable("verifyapikey", &name), value));
+            keys.insert(key, variables.chain(short_names).collect());
         }
         Self {
-            given: compiler.variable(given),
+            key_variable: compiler.variable(key_variable),
             keys,
         }
     }
@@ -81,13 +81,13 @@ impl VerifyApiKey {
         state: &mut FlowState,
         directory: &ClientDirectory,
     ) -> Result<(), FlowFault> {
-        let Some(key) = state.text(self.given).filter(|key| !key.is_empty()) else {
-            let name = state.names().name(self.given);
+        let Some(key) = state.text(self.key_variable).filter(|key| !key.is_empty()) else {
+            let name = state.names().name(self.key_variable);
             let text = format!("Failed to resolve API Key variable {name}");
             return Err(unauthorized("steps.oauth.v2.FailedToResolveAPIKey", &text));
         };
         let Some(variables) = self.keys.get(&key) else {
-            return verify_of_app(&key, step, state, directory);
+            return verify_app_key(&key, step, state, directory);
         };
         for (variable, value) in variables {
             state.set(*variable, value.as_str());
@@ -96,7 +96,7 @@ impl VerifyApiKey {
     }
 }
 
-fn verify_of_app(
+fn verify_app_key(
     key: &str,
     step: &str,
     state: &mut FlowState,
@@ -123,7 +123,7 @@ fn verify_of_app(
             "The key has no API product",
         ));
     }
-    let Some(grant) = client.grant(state, |_| true)? else {
+    let Some(grant) = client.find_grant(state, |_| true)? else {
         return Err(unauthorized(
             "oauth.v2.InvalidApiKeyForGivenResource",
             "Invalid ApiKey for given resource",
@@ -150,9 +150,9 @@ pub struct BasicAuthentication {
 impl BasicAuthentication {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let encodes = !element
-            .text_of("Operation")
+            .child_text("Operation")
             .is_some_and(|operation| operation.eq_ignore_ascii_case("decode"));
-        let mut referred = |name: &str| {
+        let mut register = |name: &str| {
             let reference = element
                 .child(name)
                 .and_then(|child| child.attribute("ref"))
@@ -164,8 +164,8 @@ impl BasicAuthentication {
                 compiler.output(&reference)
             }
         };
-        let (user, password) = (referred("User"), referred("Password"));
-        let header = element.text_of(if encodes { "AssignTo" } else { "Source" });
+        let (user, password) = (register("User"), register("Password"));
+        let header = element.child_text(if encodes { "AssignTo" } else { "Source" });
         let header = header.unwrap_or("request.header.authorization");
         Self {
             encodes,
@@ -176,13 +176,13 @@ impl BasicAuthentication {
             } else {
                 compiler.variable(header)
             },
-            ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false),
+            ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
         }
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
         let fault =
-            |code: &str, text: String| Err(FlowFault::of_step("basicauthentication", code, text));
+            |code: &str, text: String| Err(FlowFault::for_step("basicauthentication", code, text));
         if self.encodes {
             let mut parts = Vec::new();
             for variable in [self.user, self.password] {

@@ -5,7 +5,7 @@ use http::header::HeaderName;
 
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
-use crate::condition::RequestName;
+use crate::condition::AmbiguousPart;
 use crate::extract::java_regex::pay_for_pattern;
 use crate::extract::json::{JsonDocument, JsonQuery};
 use crate::extract::pattern::TextPattern;
@@ -53,8 +53,8 @@ enum ExtractError {
 }
 
 impl From<String> for ExtractError {
-    fn from(why: String) -> Self {
-        Self::Document(why)
+    fn from(reason: String) -> Self {
+        Self::Document(reason)
     }
 }
 
@@ -74,16 +74,16 @@ pub struct ExtractVariables {
     json: Vec<(VariableId, JsonSource, ValueType)>,
     xml: Vec<(VariableId, XmlQuery, XpathType, ValueType)>,
     /// `stopPayloadProcessing`: the extraction from XML ends with the first value.
-    takes_first_xml: bool,
+    stops_at_first_xml_value: bool,
 }
 
 impl ExtractVariables {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let prefix = element
-            .text_of("VariablePrefix")
+            .child_text("VariablePrefix")
             .map(|prefix| format!("{prefix}."))
             .unwrap_or_default();
-        let source = element.text_of("Source").unwrap_or("message");
+        let source = element.child_text("Source").unwrap_or("message");
         let reads_body = ["JSONPayload", "XMLPayload", "FormParam"]
             .iter()
             .any(|name| element.child(name).is_some());
@@ -92,40 +92,46 @@ impl ExtractVariables {
         } else {
             compiler.variable(source)
         };
-        let mut extract = Self {
+        let mut policy = Self {
             source,
             clears_payload: element
                 .child("Source")
-                .is_some_and(|source| source.flag("clearPayload", false)),
-            ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false),
+                .is_some_and(|source| source.attribute_flag("clearPayload", false)),
+            ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
             texts: Vec::new(),
             json: Vec::new(),
             xml: Vec::new(),
-            takes_first_xml: element
+            stops_at_first_xml_value: element
                 .child("XMLPayload")
-                .is_some_and(|xml| xml.flag("stopPayloadProcessing", false)),
+                .is_some_and(|xml| xml.attribute_flag("stopPayloadProcessing", false)),
         };
         for child in &element.children {
             match &*child.name {
                 // Editors write these.
                 "JSONPayload" | "XMLPayload" if child.is_blank() => {}
-                "JSONPayload" => extract.json.extend(json_values(child, &prefix, compiler)),
-                "XMLPayload" => extract.xml.extend(xml_values(child, &prefix, compiler)),
-                _ => extract.texts.extend(patterns(child, &prefix, compiler)),
+                "JSONPayload" => policy
+                    .json
+                    .extend(parse_json_variables(child, &prefix, compiler)),
+                "XMLPayload" => policy
+                    .xml
+                    .extend(parse_xml_variables(child, &prefix, compiler)),
+                _ => policy
+                    .texts
+                    .extend(parse_patterns(child, &prefix, compiler)),
             }
         }
-        if extract.texts.is_empty() && extract.json.is_empty() && extract.xml.is_empty() {
+        if policy.texts.is_empty() && policy.json.is_empty() && policy.xml.is_empty() {
             let step = compiler.step.clone();
             compiler
                 .problems
-                .named("NothingToExtract", format!("{step} extracts nothing"));
+                .error_with_code("NothingToExtract", format!("{step} extracts nothing"));
         }
-        extract
+        policy
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
-        let fault = |code: &str, text: String| Err(FlowFault::of_step(KIND, code, text));
-        if state.held(self.source) == HeldKind::Nothing {
+        let fault = |code: &str, text: String| Err(FlowFault::for_step(KIND, code, text));
+        if state.held_kind(self.source) == HeldKind::Nothing {
             let name = state.names().name(self.source);
             return match self.ignores_unresolved {
                 true => Ok(()),
@@ -136,17 +142,17 @@ impl ExtractVariables {
                 }
             };
         }
-        let found = self.extract(step, state);
+        let result = self.extract(step, state);
         if self.clears_payload
             && let Some(message) = state.message_mut(self.source)
         {
             message.clear_content();
         }
-        found
+        result
     }
 
     fn extract(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
-        let fault = |code: &str, text: String| Err(FlowFault::of_step(KIND, code, text));
+        let fault = |code: &str, text: String| Err(FlowFault::for_step(KIND, code, text));
         for texts in &self.texts {
             for (variable, value) in texts.find(self.source, state)? {
                 state.set(variable, value);
@@ -157,20 +163,20 @@ impl ExtractVariables {
         }
         let body = state.text(self.source).unwrap_or_default();
         match self
-            .json_found(&body, state)
-            .and_then(|()| self.xml_found(&body, state))
+            .extract_json(&body, state)
+            .and_then(|()| self.extract_xml(&body, state))
         {
             Ok(()) => Ok(()),
-            Err(ExtractError::Document(why)) => fault(
+            Err(ExtractError::Document(reason)) => fault(
                 "ExecutionFailed",
-                format!("Failed to execute the ExtractVariables: {step}: {why}"),
+                format!("Failed to execute the ExtractVariables: {step}: {reason}"),
             ),
-            Err(ExtractError::Cast(why)) => fault("UnableToCast", why),
+            Err(ExtractError::Cast(reason)) => fault("UnableToCast", reason),
         }
     }
 
     /// A body that cannot be read is an error only if its content type promises the format.
-    fn document<T, E>(
+    fn document_or_skip<T, E>(
         &self,
         parsed: Result<T, E>,
         format: &str,
@@ -186,44 +192,44 @@ impl ExtractVariables {
         }
     }
 
-    fn json_found(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
+    fn extract_json(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
         if self.json.is_empty() {
             return Ok(());
         }
         let parsed = JsonDocument::parse(body, &state.budget).map_err(|error| error.to_string());
-        let Some(document) = self.document(parsed, "json", state)? else {
+        let Some(document) = self.document_or_skip(parsed, "json", state)? else {
             return Ok(());
         };
-        for (variable, source, kind) in &self.json {
-            let found = match source {
-                JsonSource::Query(query) => query.text_in(&document, JsonResult::All),
+        for (variable, source, value_type) in &self.json {
+            let text = match source {
+                JsonSource::Query(query) => query.find_text(&document, JsonResult::All),
                 JsonSource::Template(path) => {
                     let path = path
                         .render(state, true)
                         .map_err(|error| error.to_string())?;
                     pay_for_pattern(&path, &state.budget).map_err(|error| error.to_string())?;
-                    JsonQuery::parse(&path)?.text_in(&document, JsonResult::All)
+                    JsonQuery::parse(&path)?.find_text(&document, JsonResult::All)
                 }
             };
-            if let Some(found) = found {
-                state.set(*variable, kind.of(found)?);
+            if let Some(text) = text {
+                state.set(*variable, value_type.cast(text)?);
             }
         }
         Ok(())
     }
 
-    fn xml_found(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
+    fn extract_xml(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
         if self.xml.is_empty() {
             return Ok(());
         }
         let parsed = xml::parse(body, &state.budget).map_err(|error| error.to_string());
-        let Some(document) = self.document(parsed, "xml", state)? else {
+        let Some(document) = self.document_or_skip(parsed, "xml", state)? else {
             return Ok(());
         };
-        for (variable, query, wanted, kind) in &self.xml {
-            if let Some(found) = query.text_in(&document, *wanted) {
-                state.set(*variable, kind.of(found)?);
-                if self.takes_first_xml {
+        for (variable, query, xpath_type, value_type) in &self.xml {
+            if let Some(text) = query.find_text(&document, *xpath_type) {
+                state.set(*variable, value_type.cast(text)?);
+                if self.stops_at_first_xml_value {
                     break;
                 }
             }
@@ -243,26 +249,29 @@ impl TextPatterns {
         let Some(text) = self.source.text(message, state) else {
             return Ok(Vec::new());
         };
-        let found = self.captures(&text);
+        let captured = self.captures(&text);
         if let Some(path) = &state.facts.unclear_path {
-            let is_known = |(variable, value): &(VariableId, String)| {
-                found.iter().any(|(known, sent)| {
-                    known == variable && (sent == value || !path_readings::is_plain(sent))
+            let matches_captured = |(variable, value): &(VariableId, String)| {
+                captured.iter().any(|(captured_variable, sent)| {
+                    captured_variable == variable
+                        && (sent == value || !path_readings::is_plain(sent))
                 })
             };
-            path.check(&text, |reading| self.captures(reading).iter().all(is_known))?;
+            path.check(&text, |reading| {
+                self.captures(reading).iter().all(matches_captured)
+            })?;
         }
         if self.source.is_path(&text, state) && !state.facts.is_error {
-            if self.misses_variable(&text, &found, state) {
+            if self.misses_variable(&text, &captured, state) {
                 return Err(AmbiguousPath);
             }
             if let Some(path) = &state.facts.unclear_path {
                 path.check(&text, |reading| {
-                    self.misses_variable(reading, &found, state)
+                    self.misses_variable(reading, &captured, state)
                 })?;
             }
         }
-        Ok(found)
+        Ok(captured)
     }
 
     /// Whether only the case of the path or its final slash keeps a variable from being set, and a
@@ -270,38 +279,39 @@ impl TextPatterns {
     fn misses_variable(
         &self,
         path: &str,
-        found: &[(VariableId, String)],
+        captured: &[(VariableId, String)],
         state: &FlowState,
     ) -> bool {
-        let missed = self
+        let unmatched = self
             .patterns
             .iter()
             .filter(|pattern| pattern.captures(path).is_none());
-        let mut loose = missed
+        let mut loose_captures = unmatched
             .filter_map(|pattern| pattern.loose_captures(path))
             .flatten();
-        loose.any(|(variable, _)| {
-            state.names().may_check(variable) && found.iter().all(|(known, _)| *known != variable)
+        loose_captures.any(|(variable, _)| {
+            state.names().may_check(variable)
+                && captured.iter().all(|(other, _)| *other != variable)
         })
     }
 
     /// Of several patterns for a path, the one with most segments is used.
     fn captures(&self, text: &str) -> Vec<(VariableId, String)> {
-        let found = self
+        let matches = self
             .patterns
             .iter()
             .filter_map(|pattern| Some((pattern.segments(), pattern.captures(text)?)));
         match self.source {
             TextSource::Path => {
                 // Of patterns with equally many segments, the first one is used.
-                let best = found.reduce(|best, next| if next.0 > best.0 { next } else { best });
+                let best = matches.reduce(|best, next| if next.0 > best.0 { next } else { best });
                 best.map(|(_, captures)| captures).unwrap_or_default()
             }
             TextSource::Header(..)
             | TextSource::HeaderValues(_)
             | TextSource::Query(..)
             | TextSource::Form(..)
-            | TextSource::Variable(_) => found.flat_map(|(_, captures)| captures).collect(),
+            | TextSource::Variable(_) => matches.flat_map(|(_, captures)| captures).collect(),
         }
     }
 }
@@ -310,7 +320,7 @@ impl TextSource {
     fn is_path(&self, text: &str, state: &FlowState) -> bool {
         match self {
             Self::Path => true,
-            Self::Variable(variable) => RequestName::Path.is(*variable, text, state),
+            Self::Variable(variable) => AmbiguousPart::Path.matches(*variable, text, state),
             Self::Header(..) | Self::HeaderValues(_) | Self::Query(..) | Self::Form(..) => false,
         }
     }
@@ -325,14 +335,14 @@ impl TextSource {
                 .headers
                 .get(name)
                 .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
-            Self::Header(name, at) => message()?.header_values(name).nth(nth(at)),
+            Self::Header(name, index) => message()?.header_values(name).nth(nth(index)),
             Self::HeaderValues(name) => {
                 Some(message()?.header_values(name).collect::<Vec<_>>().join(","))
             }
-            Self::Query(name, at) => pairs::values(&message()?.query, name).nth(nth(at)),
-            Self::Form(name, at) => message()
+            Self::Query(name, index) => pairs::values(&message()?.query, name).nth(nth(index)),
+            Self::Form(name, index) => message()
                 .and_then(HttpMessage::form)
-                .and_then(|form| pairs::values(form, name).nth(nth(at))),
+                .and_then(|form| pairs::values(form, name).nth(nth(index))),
             Self::Variable(variable) => state.text(*variable),
         }
     }
@@ -348,7 +358,7 @@ impl ValueType {
         }
     }
 
-    fn of(self, text: String) -> Result<FlowValue, ExtractError> {
+    fn cast(self, text: String) -> Result<FlowValue, ExtractError> {
         let (value, name) = match self {
             Self::Text => return Ok(FlowValue::Text(text)),
             Self::Boolean => (text.parse().ok().map(FlowValue::Boolean), "boolean"),
@@ -359,7 +369,7 @@ impl ValueType {
     }
 }
 
-fn patterns(
+fn parse_patterns(
     element: &XmlElement,
     prefix: &str,
     compiler: &mut BundleCompiler<'_>,
@@ -376,7 +386,7 @@ fn patterns(
                 Ok(header) if name.ends_with(".values") => TextSource::HeaderValues(header),
                 Ok(header) => TextSource::Header(header, nth),
                 Err(_) => {
-                    compiler.problems.named(
+                    compiler.problems.error_with_code(
                         "MissingName",
                         format!("line {}: {name:?} is no header", element.line),
                     );
@@ -392,46 +402,53 @@ fn patterns(
         _ => return None,
     };
     let mut patterns = Vec::new();
-    for pattern in element.all("Pattern") {
+    for pattern in element.children_named("Pattern") {
         let (is_path, ignores_case) = (
             matches!(source, TextSource::Path),
-            pattern.flag("ignoreCase", false),
+            pattern.attribute_flag("ignoreCase", false),
         );
-        let mut variable = |name: &str| {
+        let mut declare_variable = |name: &str| {
             let name = format!("{prefix}{name}");
             compiler.names.sources.write(&name);
             compiler.names.id_for(&name, VariableUse::Unread)
         };
-        match TextPattern::parse(pattern.trimmed(), is_path, ignores_case, &mut variable) {
+        match TextPattern::parse(
+            pattern.trimmed_text(),
+            is_path,
+            ignores_case,
+            &mut declare_variable,
+        ) {
             Ok(parsed) => patterns.push(parsed),
-            Err(why) => compiler
+            Err(reason) => compiler
                 .problems
-                .named("InvalidPattern", format!("line {}: {why}", pattern.line)),
+                .error_with_code("InvalidPattern", format!("line {}: {reason}", pattern.line)),
         }
     }
     if !patterns.is_empty() && !patterns.iter().any(TextPattern::has_capture) {
         let text = format!("line {}: no pattern has a variable", element.line);
-        compiler.problems.named("PatternWithoutVariable", text);
+        compiler
+            .problems
+            .error_with_code("PatternWithoutVariable", text);
     }
     Some(TextPatterns { source, patterns })
 }
 
-fn json_values(
+fn parse_json_variables(
     element: &XmlElement,
     prefix: &str,
     compiler: &mut BundleCompiler<'_>,
 ) -> Vec<(VariableId, JsonSource, ValueType)> {
     let mut values = Vec::new();
-    for variable in element.all("Variable") {
+    for variable in element.children_named("Variable") {
         let Some(name) = variable.attribute("name").filter(|name| !name.is_empty()) else {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "MissingName",
                 format!("line {}: the variable has no name", variable.line),
             );
             continue;
         };
-        let Some(path) = variable.text_of("JSONPath") else {
-            compiler.problems.named(
+        let Some(path) = variable.child_text("JSONPath") else {
+            compiler.problems.error_with_code(
                 "EmptyJSONPathExpression",
                 format!("line {}: {name} has no path", variable.line),
             );
@@ -442,9 +459,11 @@ fn json_values(
             None => JsonSource::Template(template),
             Some(path) => match JsonQuery::parse(path) {
                 Ok(query) => JsonSource::Query(query),
-                Err(why) => {
-                    let text = format!("line {}: {why}", variable.line);
-                    compiler.problems.named("JSONPathCompilationFailed", text);
+                Err(reason) => {
+                    let text = format!("line {}: {reason}", variable.line);
+                    compiler
+                        .problems
+                        .error_with_code("JSONPathCompilationFailed", text);
                     continue;
                 }
             },
@@ -455,7 +474,7 @@ fn json_values(
         values.push((id, source, ValueType::parse(variable.attribute("type"))));
     }
     if element.child("Variable").is_none() {
-        compiler.problems.named(
+        compiler.problems.error_with_code(
             "NoJSONPathsToEvaluate",
             format!("line {}: it names no variable", element.line),
         );
@@ -463,17 +482,17 @@ fn json_values(
     values
 }
 
-fn xml_values(
+fn parse_xml_variables(
     element: &XmlElement,
     prefix: &str,
     compiler: &mut BundleCompiler<'_>,
 ) -> Vec<(VariableId, XmlQuery, XpathType, ValueType)> {
-    let namespaces = namespaces(element, compiler);
+    let namespaces = parse_namespaces(element, compiler);
     let mut values = Vec::new();
-    for variable in element.all("Variable") {
+    for variable in element.children_named("Variable") {
         let name = variable.attribute("name").unwrap_or_default();
-        let Some(path) = variable.text_of("XPath") else {
-            compiler.problems.named(
+        let Some(path) = variable.child_text("XPath") else {
+            compiler.problems.error_with_code(
                 "EmptyXPathExpression",
                 format!("line {}: {name} has no path", variable.line),
             );
@@ -483,26 +502,28 @@ fn xml_values(
         match XmlQuery::parse(path, &namespaces) {
             Ok(query) if kind == Some("nodeset") && !query.finds_nodes => {
                 let text = format!("line {}: {path} finds no nodes", variable.line);
-                compiler.problems.named("CannotBeConvertedToNodeset", text);
+                compiler
+                    .problems
+                    .error_with_code("CannotBeConvertedToNodeset", text);
             }
             Ok(query) => {
-                let wanted = if kind == Some("nodeset") {
+                let xpath_type = if kind == Some("nodeset") {
                     XpathType::Nodes
                 } else {
                     XpathType::Text
                 };
                 let id = compiler.names.output(&format!("{prefix}{name}"));
                 compiler.names.is_costly |= query.is_costly;
-                values.push((id, query, wanted, ValueType::parse(kind)));
+                values.push((id, query, xpath_type, ValueType::parse(kind)));
             }
-            Err(why) => compiler.problems.named(
+            Err(reason) => compiler.problems.error_with_code(
                 "XPathCompilationFailed",
-                format!("line {}: {why}", variable.line),
+                format!("line {}: {reason}", variable.line),
             ),
         }
     }
     if element.child("Variable").is_none() {
-        compiler.problems.named(
+        compiler.problems.error_with_code(
             "NoXPathsToEvaluate",
             format!("line {}: it names no variable", element.line),
         );
@@ -511,28 +532,32 @@ fn xml_values(
 }
 
 /// Prefixes with their URIs.
-fn namespaces(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<(String, String)> {
-    let mut known: Vec<(String, String)> = Vec::new();
+fn parse_namespaces(
+    element: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) -> Vec<(String, String)> {
+    let mut namespaces: Vec<(String, String)> = Vec::new();
     for namespace in element
         .child("Namespaces")
         .into_iter()
-        .flat_map(|all| all.all("Namespace"))
+        .flat_map(|list| list.children_named("Namespace"))
     {
         let (prefix, uri) = (
             namespace.attribute("prefix").unwrap_or_default(),
-            namespace.trimmed(),
+            namespace.trimmed_text(),
         );
-        let at = format!("line {}: the prefix {prefix:?}", namespace.line);
-        if known.iter().any(|(other, _)| other == prefix) {
+        let subject = format!("line {}: the prefix {prefix:?}", namespace.line);
+        if namespaces.iter().any(|(other, _)| other == prefix) {
             compiler
                 .problems
-                .named("DuplicatePrefix", format!("{at} is there twice"));
+                .error_with_code("DuplicatePrefix", format!("{subject} is there twice"));
         } else if uri.is_empty() && !prefix.is_empty() {
-            compiler
-                .problems
-                .named("NONEmptyPrefixMappedToEmptyURI", format!("{at} has no URI"));
+            compiler.problems.error_with_code(
+                "NONEmptyPrefixMappedToEmptyURI",
+                format!("{subject} has no URI"),
+            );
         }
-        known.push((prefix.to_owned(), uri.to_owned()));
+        namespaces.push((prefix.to_owned(), uri.to_owned()));
     }
-    known
+    namespaces
 }

@@ -27,37 +27,37 @@ pub struct FailureVariables {
 }
 
 impl FailureVariables {
-    pub fn of(policy: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
+    pub fn for_policy(policy: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         use FaultDetail::{Cause, Name, Occurred, QualifiedName};
         let kind = policy.name.to_ascii_lowercase();
-        let root = vendor_root(&policy.name).unwrap_or(&kind);
+        let root = vendor_prefix(&policy.name).unwrap_or(&kind);
         let mut failed = vec![
-            compiler.own_variable(&kind, "failed"),
-            compiler.own_variable(root, "failed"),
+            compiler.policy_variable(&kind, "failed"),
+            compiler.policy_variable(root, "failed"),
         ];
         failed.dedup();
         let verifies = policy
-            .text_of("Operation")
+            .child_text("Operation")
             .unwrap_or(&policy.name)
             .starts_with("Verify");
-        let own: &[_] = match root {
+        let detail_names: &[_] = match root {
             "oauthV2" if verifies => &[("fault.name", QualifiedName), ("fault.cause", Cause)],
             "oauthV2" | "OASValidation" => &[("fault.name", Name), ("fault.cause", Cause)],
             "jwt" => &[("error", Name)],
             _ => &[],
         };
-        let mut details: Vec<_> = own
+        let mut details: Vec<_> = detail_names
             .iter()
-            .map(|(name, detail)| (compiler.own_variable(root, name), *detail))
+            .map(|(name, detail)| (compiler.policy_variable(root, name), *detail))
             .collect();
-        let of_type = compiler.output(&format!(
+        let type_failed = compiler.output(&format!(
             "{}.failed",
             if root == "jwt" { "JWT" } else { root }
         ));
         if super::checks::KINDS.contains(&policy.name.as_str()) {
-            failed.push(of_type);
+            failed.push(type_failed);
         } else {
-            details.push((of_type, Occurred));
+            details.push((type_failed, Occurred));
         }
         Self { failed, details }
     }
@@ -82,7 +82,7 @@ impl FailureVariables {
 }
 
 /// How the variables of this type of policy begin. `None`: with the type in lower case.
-fn vendor_root(kind: &str) -> Option<&str> {
+fn vendor_prefix(kind: &str) -> Option<&str> {
     Some(match kind {
         "AccessControl" => "acl",
         "BasicAuthentication" | "OASValidation" => kind,

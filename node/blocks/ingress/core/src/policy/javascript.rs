@@ -23,15 +23,15 @@ use crate::outside::Outside;
 use crate::outside::scripts::{ScriptRunner, ScriptStep};
 use crate::target::TargetUrl;
 use crate::variable::context::FlowFacts;
-use crate::variable::names::OF_FLOW;
+use crate::variable::names::FLOW_MANAGED_VARIABLES;
 use crate::variable::{FlowState, VariableId};
 
 /// The time limit of a policy whose `timeLimit` is missing or 0.
 const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(30);
-const LONGEST_TIME_LIMIT: Duration = Duration::from_secs(300);
+const MAX_TIME_LIMIT: Duration = Duration::from_secs(300);
 /// How many literals of a policy become variables of the proxy. Scripts find other variables by
 /// their names.
-const MAX_LISTED: usize = 1_000;
+const MAX_DECLARED_LITERALS: usize = 1_000;
 
 #[derive(Debug, Clone)]
 pub struct JavascriptPolicy {
@@ -45,39 +45,44 @@ impl JavascriptPolicy {
         let mut survey = ScriptSurvey::default();
         let mut files = Vec::new();
         for url in element
-            .all("IncludeURL")
-            .map(XmlElement::trimmed)
+            .children_named("IncludeURL")
+            .map(XmlElement::trimmed_text)
             .filter(|url| !url.is_empty())
         {
-            files.push(resource(url, &mut survey, compiler));
+            files.push(load_script(url, &mut survey, compiler));
         }
         let source = element.child("Source").filter(|source| source.has_text());
-        files.push(match (element.text_of("ResourceURL"), source) {
-            (Some(url), _) => resource(url, &mut survey, compiler),
-            (None, Some(source)) => checked(
+        files.push(match (element.child_text("ResourceURL"), source) {
+            (Some(url), _) => load_script(url, &mut survey, compiler),
+            (None, Some(source)) => parse_script(
                 &format!("{}.js", compiler.step),
                 &source.text,
                 &mut survey,
                 compiler,
             ),
             (None, None) => {
-                compiler.problems.named(
+                compiler.problems.error_with_code(
                     "InvalidResourceUrlFormat",
                     "the policy needs a ResourceURL or a Source",
                 );
                 None
             }
         });
-        if element.child("SSLInfo").is_some_and(has_own_tls) {
+        if element.child("SSLInfo").is_some_and(has_custom_tls) {
             compiler.problems.error(
                 "the <SSLInfo> of a script can only turn on TLS; use a ServiceCallout for more",
             );
         }
-        let given = element
-            .all("Properties")
-            .flat_map(|all| all.all("Property"));
-        let properties: Vec<(String, String)> = given
-            .filter_map(|one| Some((one.attribute("name")?.to_owned(), one.trimmed().to_owned())))
+        let property_elements = element
+            .children_named("Properties")
+            .flat_map(|list| list.children_named("Property"));
+        let properties: Vec<(String, String)> = property_elements
+            .filter_map(|property| {
+                Some((
+                    property.attribute("name")?.to_owned(),
+                    property.trimmed_text().to_owned(),
+                ))
+            })
             .collect();
         survey
             .literals
@@ -85,8 +90,8 @@ impl JavascriptPolicy {
         survey
             .addresses
             .extend(properties.iter().map(|(_, value)| value.clone()));
-        announce(&survey, compiler);
-        let time_limit = time_limit(element, compiler)?;
+        declare_script_usage(&survey, compiler);
+        let time_limit = parse_time_limit(element, compiler)?;
         let program = Arc::new(ScriptProgram {
             files: files.into_iter().collect::<Option<Vec<_>>>()?,
             properties,
@@ -103,32 +108,32 @@ impl JavascriptPolicy {
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        let left = state
+        let remaining_ms = state
             .facts
             .deadline
             .map(|deadline| deadline.saturating_sub(state.clock.now()).max(0) as u64);
-        let time_limit = left.map_or(self.time_limit, |left| {
-            self.time_limit.min(Duration::from_millis(left))
+        let time_limit = remaining_ms.map_or(self.time_limit, |remaining_ms| {
+            self.time_limit.min(Duration::from_millis(remaining_ms))
         });
-        let empty = FlowState::new(
+        let placeholder = FlowState::new(
             state.shared_names(),
             FlowFacts::default(),
             state.clock.clone(),
             state.budget.clone(),
             false,
         );
-        let lent = Arc::new(Mutex::new(std::mem::replace(state, empty)));
-        let (program, variables) = (self.program.clone(), lent.clone());
+        let shared_state = Arc::new(Mutex::new(std::mem::replace(state, placeholder)));
+        let (program, variables) = (self.program.clone(), shared_state.clone());
         let work = Box::new(
             move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
                 realm.run(&program, Rc::new(FlowHost::new(variables, runner)))
             },
         );
-        let ended = outside.run_script(ScriptStep { time_limit, work }).await;
-        std::mem::swap(state, &mut *lent.lock());
-        ended.map_err(|failure| {
+        let result = outside.run_script(ScriptStep { time_limit, work }).await;
+        std::mem::swap(state, &mut *shared_state.lock());
+        result.map_err(|failure| {
             let text = format!("Execution of {step} failed with error: {failure}");
-            let mut fault = FlowFault::of_step("javascript", "ScriptExecutionFailed", text);
+            let mut fault = FlowFault::for_step("javascript", "ScriptExecutionFailed", text);
             if matches!(failure, ScriptFailure::Busy | ScriptFailure::NoMemory) {
                 fault.status = StatusCode::SERVICE_UNAVAILABLE;
             }
@@ -138,7 +143,7 @@ impl JavascriptPolicy {
 }
 
 /// The file that `jsc://name` means. `None`: it is missing or invalid. This is reported.
-fn resource(
+fn load_script(
     url: &str,
     survey: &mut ScriptSurvey,
     compiler: &mut BundleCompiler<'_>,
@@ -151,7 +156,7 @@ fn resource(
         };
         compiler
             .problems
-            .named(code, format!("{url} must have the form jsc://FILE"));
+            .error_with_code(code, format!("{url} must have the form jsc://FILE"));
         return None;
     };
     let Some(bytes) = compiler
@@ -160,16 +165,16 @@ fn resource(
         .get(&format!("resources/jsc/{name}"))
         .cloned()
     else {
-        compiler.problems.named(
+        compiler.problems.error_with_code(
             "InvalidResourceUrlReference",
             format!("the bundle has no file resources/jsc/{name}"),
         );
         return None;
     };
-    checked(name, &String::from_utf8_lossy(&bytes), survey, compiler)
+    parse_script(name, &String::from_utf8_lossy(&bytes), survey, compiler)
 }
 
-fn checked(
+fn parse_script(
     name: &str,
     text: &str,
     survey: &mut ScriptSurvey,
@@ -182,19 +187,19 @@ fn checked(
 
 /// Whether the settings ask for more than a check of the server's certificate by the usual
 /// authorities.
-fn has_own_tls(settings: &XmlElement) -> bool {
-    let is_usual = |child: &XmlElement| {
+fn has_custom_tls(settings: &XmlElement) -> bool {
+    let is_default = |child: &XmlElement| {
         ["Enabled", "Enforce"].contains(&child.name.as_str())
-            || child.trimmed().eq_ignore_ascii_case("false")
+            || child.trimmed_text().eq_ignore_ascii_case("false")
     };
     settings
         .children
         .iter()
-        .any(|child| child.has_text() && !is_usual(child))
+        .any(|child| child.has_text() && !is_default(child))
 }
 
 /// Older bundles call the attribute `timeout`. `None`: it is invalid. This is reported.
-fn time_limit(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
+fn parse_time_limit(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
     let text = ["timeLimit", "timelimit", "timeout"]
         .into_iter()
         .find_map(|name| element.attribute(name));
@@ -203,7 +208,7 @@ fn time_limit(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option
         .map_or(Ok(0), str::parse::<u64>)
     {
         Ok(0) => Some(DEFAULT_TIME_LIMIT),
-        Ok(milliseconds) => Some(Duration::from_millis(milliseconds).min(LONGEST_TIME_LIMIT)),
+        Ok(milliseconds) => Some(Duration::from_millis(milliseconds).min(MAX_TIME_LIMIT)),
         Err(_) => {
             compiler.problems.error(format!(
                 "line {}: timeLimit must be a number of milliseconds",
@@ -215,18 +220,18 @@ fn time_limit(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option
 }
 
 /// Tells the proxy which variables, bodies and hosts the scripts may use.
-fn announce(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
+fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
     let is_name = |text: &&String| {
-        let is_inner = |letter: char| letter.is_alphanumeric() || "._-".contains(letter);
-        text.len() < 256 && text.contains('.') && text.chars().all(is_inner)
+        let is_name_char = |letter: char| letter.is_alphanumeric() || "._-".contains(letter);
+        text.len() < 256 && text.contains('.') && text.chars().all(is_name_char)
     };
     // A script may keep a name in a variable of its own.
-    let held = survey
+    let possible_names = survey
         .literals
         .iter()
         .filter(is_name)
         .filter(|_| !survey.prefixes.is_empty());
-    for name in held.take(MAX_LISTED) {
+    for name in possible_names.take(MAX_DECLARED_LITERALS) {
         compiler.names.id(name);
         if survey.written_prefixes.contains("") && !survey.variables.contains(name) {
             compiler.output(name);
@@ -248,7 +253,7 @@ fn announce(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
     }
     if !survey.prefixes.is_empty() {
         compiler.names.computes_names = true;
-        for name in OF_FLOW.split_whitespace() {
+        for name in FLOW_MANAGED_VARIABLES.split_whitespace() {
             compiler.names.id(name);
         }
     }
@@ -276,8 +281,8 @@ fn announce(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
         .map(|text| text.trim_end_matches('/'));
     let urls = urls
         .filter(|text| TargetUrl::parse(text, true, None).is_ok())
-        .take(MAX_LISTED);
-    compiler.names.own_urls.extend(urls.map(str::to_owned));
+        .take(MAX_DECLARED_LITERALS);
+    compiler.names.literal_urls.extend(urls.map(str::to_owned));
 }
 
 /// Whether a name that begins so may be that of a body or of a property. The node must prepare

@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_util::work::{OverBudget, WorkBudget};
 use futures_util::future::{Either, select};
 
-use super::caches::GivenText;
+use super::caches::TextOrRef;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
@@ -15,14 +15,14 @@ use crate::outside::{MapEntry, Outside, ScopedKey};
 use crate::variable::{FlowState, VariableId};
 
 #[derive(Debug, Clone)]
-enum MapUse {
+enum MapOperation {
     Get {
         target: VariableId,
         index: Option<usize>,
     },
     /// Several values are stored as a list. A `Get` can read one of them.
     Put {
-        values: Vec<GivenText>,
+        values: Vec<TextOrRef>,
         replaces: bool,
     },
     Delete,
@@ -30,9 +30,9 @@ enum MapUse {
 
 #[derive(Debug, Clone)]
 pub struct KeyValueMapPolicy {
-    store: GivenText,
+    store: TextOrRef,
     scope: String,
-    operations: Vec<(Vec<GivenText>, MapUse)>,
+    operations: Vec<(Vec<TextOrRef>, MapOperation)>,
     /// The initial entries of the map. A flow can replace them.
     initial: HashMap<String, String>,
 }
@@ -43,12 +43,12 @@ impl KeyValueMapPolicy {
             .attribute("mapIdentifier")
             .unwrap_or("kvmap")
             .to_owned();
-        let named = XmlElement {
+        let default_name = XmlElement {
             text: name,
             ..XmlElement::default()
         };
-        let store = GivenText::parse(element.child("MapName").unwrap_or(&named), compiler);
-        let scope = match element.text_of("Scope").unwrap_or("environment") {
+        let store = TextOrRef::parse(element.child("MapName").unwrap_or(&default_name), compiler);
+        let scope = match element.child_text("Scope").unwrap_or("environment") {
             "apiproxy" => compiler.owner.clone(),
             "policy" => format!("{}{}", compiler.owner, compiler.step),
             _ => String::new(),
@@ -56,7 +56,7 @@ impl KeyValueMapPolicy {
         let mut operations = Vec::new();
         for child in &element.children {
             let action = match &*child.name {
-                "Get" => MapUse::Get {
+                "Get" => MapOperation::Get {
                     target: compiler.output(child.attribute("assignTo").unwrap_or_default()),
                     index: child
                         .attribute("index")
@@ -65,37 +65,39 @@ impl KeyValueMapPolicy {
                 },
                 "Put" => {
                     let values = child
-                        .all("Value")
-                        .map(|value| GivenText::parse(value, compiler))
+                        .children_named("Value")
+                        .map(|value| TextOrRef::parse(value, compiler))
                         .collect();
-                    MapUse::Put {
+                    MapOperation::Put {
                         values,
-                        replaces: child.flag("override", true),
+                        replaces: child.attribute_flag("override", true),
                     }
                 }
-                "Delete" => MapUse::Delete,
+                "Delete" => MapOperation::Delete,
                 _ => continue,
             };
-            let keys = child.all("Key").flat_map(|key| key.all("Parameter"));
+            let keys = child
+                .children_named("Key")
+                .flat_map(|key| key.children_named("Parameter"));
             operations.push((
-                keys.map(|key| GivenText::parse(key, compiler)).collect(),
+                keys.map(|key| TextOrRef::parse(key, compiler)).collect(),
                 action,
             ));
         }
         let entries = element
             .child("InitialEntries")
             .into_iter()
-            .flat_map(|entries| entries.all("Entry"));
+            .flat_map(|entries| entries.children_named("Entry"));
         let initial = entries.filter_map(|entry| {
             let keys = entry
                 .child("Key")?
-                .all("Parameter")
-                .map(XmlElement::trimmed)
+                .children_named("Parameter")
+                .map(XmlElement::trimmed_text)
                 .collect::<Vec<_>>()
                 .join("__");
             let values = entry
-                .all("Value")
-                .map(XmlElement::trimmed)
+                .children_named("Value")
+                .map(XmlElement::trimmed_text)
                 .collect::<Vec<_>>()
                 .join(",");
             Some((keys, values))
@@ -114,30 +116,34 @@ impl KeyValueMapPolicy {
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        let left = state
+        let remaining_ms = state
             .facts
             .deadline
             .map(|deadline| deadline.saturating_sub(state.clock.now()));
-        let work = self.work(step, state, outside);
-        let Some(left) = left else { return work.await };
-        let end = outside.pause(Duration::from_millis(u64::try_from(left).unwrap_or(0)));
-        match select(pin!(work), pin!(end)).await {
-            Either::Left((ended, _)) => ended,
+        let work = self.run_operations(step, state, outside);
+        let Some(remaining_ms) = remaining_ms else {
+            return work.await;
+        };
+        let timeout = outside.sleep(Duration::from_millis(
+            u64::try_from(remaining_ms).unwrap_or(0),
+        ));
+        match select(pin!(work), pin!(timeout)).await {
+            Either::Left((result, _)) => result,
             Either::Right(((), _)) => Err(FlowFault::timed_out()),
         }
     }
 
-    async fn work(
+    async fn run_operations(
         &self,
         step: &str,
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        let failed = |code, why: String| {
-            FlowFault::of_step(
+        let fault = |code, reason: String| {
+            FlowFault::for_step(
                 "keyvaluemapoperations",
                 code,
-                format!("KeyValueMapOperations[{step}]: {why}"),
+                format!("KeyValueMapOperations[{step}]: {reason}"),
             )
         };
         for (parts, action) in &self.operations {
@@ -153,12 +159,12 @@ impl KeyValueMapPolicy {
                 key,
             };
             let value = match action {
-                MapUse::Get { target, index } => {
-                    let known = outside
+                MapOperation::Get { target, index } => {
+                    let stored = outside
                         .map_value(&entry)
                         .await
-                        .map_err(|why| failed("GetVariableFailed", why))?;
-                    let value = known.and_then(|value| match index {
+                        .map_err(|reason| fault("GetVariableFailed", reason))?;
+                    let value = stored.and_then(|value| match index {
                         Some(index) => value
                             .split(',')
                             .nth(index - 1)
@@ -171,29 +177,29 @@ impl KeyValueMapPolicy {
                     }
                     continue;
                 }
-                MapUse::Put { values, replaces } => {
+                MapOperation::Put { values, replaces } => {
                     let values: Vec<String> =
                         values.iter().map(|value| value.read(state)).collect();
                     check_size(&values, &state.budget)?;
-                    let known = if *replaces {
+                    let stored = if *replaces {
                         Ok(None)
                     } else {
                         outside.map_value(&entry).await
                     };
-                    if known
-                        .map_err(|why| failed("GetVariableFailed", why))?
+                    if stored
+                        .map_err(|reason| fault("GetVariableFailed", reason))?
                         .is_some()
                     {
                         continue;
                     }
                     Some(values.join(","))
                 }
-                MapUse::Delete => None,
+                MapOperation::Delete => None,
             };
             outside
                 .set_map_value(entry, value)
                 .await
-                .map_err(|why| failed("SetVariableFailed", why))?;
+                .map_err(|reason| fault("SetVariableFailed", reason))?;
         }
         Ok(())
     }
@@ -201,7 +207,7 @@ impl KeyValueMapPolicy {
 
 /// The node stores an entry as JSON, which can be six times larger.
 fn check_size(parts: &[String], budget: &WorkBudget) -> Result<(), OverBudget> {
-    budget.at_most(
+    budget.check_limit(
         parts.iter().map(|part| part.len() as u64).sum(),
         1 << 20,
         "bytes in an entry of a map",

@@ -8,10 +8,10 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use super::caches::GivenText;
+use super::caches::TextOrRef;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
-use crate::entity::seconds_of;
+use crate::entity::time_unit_seconds;
 use crate::fault::FlowFault;
 use crate::outside::{Outside, QuotaKind, QuotaRequest, ScopedKey};
 use crate::quota::QuotaBook;
@@ -21,12 +21,12 @@ use crate::variable::{FlowState, VariableId};
 const MAX_IDENTIFIERS: usize = 10_000;
 /// Longer identifiers are counted by their hash. Clients choose them, so long ones could use up the
 /// memory of the node.
-const LONGEST_IDENTIFIER: usize = 100;
+const MAX_IDENTIFIER_BYTES: usize = 100;
 /// The vendor's default of `count`.
-const USUAL_COUNT: u64 = 2_000;
+const DEFAULT_COUNT: u64 = 2_000;
 /// The default `StartTime` of calendar windows. A year and a week begin on this day.
-const USUAL_START: &str = "2001-01-01 00:00:00";
-const COUNTS: [&str; 4] = [
+const DEFAULT_START_TIME: &str = "2001-01-01 00:00:00";
+const COUNT_VARIABLES: [&str; 4] = [
     "allowed.count",
     "used.count",
     "available.count",
@@ -42,7 +42,7 @@ enum QuotaMode {
 
 #[derive(Debug, Clone)]
 struct QuotaVariables {
-    /// Those of [`COUNTS`]. A policy with classes has them twice.
+    /// Those of [`COUNT_VARIABLES`]. A policy with classes has them twice.
     counts: Vec<[VariableId; 4]>,
     /// A name, so that traces show it only if a step reads it: the identifier may be a key.
     identifier: String,
@@ -55,15 +55,15 @@ pub struct QuotaPolicy {
     /// What is counted: this policy, or what several policies share.
     name: String,
     allowance: Allowance,
-    interval: GivenText,
-    unit: GivenText,
-    identifier: Option<GivenText>,
-    weight: Option<GivenText>,
+    interval: TextOrRef,
+    unit: TextOrRef,
+    identifier: Option<TextOrRef>,
+    weight: Option<TextOrRef>,
     kind: QuotaKind,
     mode: QuotaMode,
     is_distributed: bool,
     /// Interval and unit are those of the client's API product.
-    is_of_product: bool,
+    uses_product_config: bool,
     /// Names the app and its product. Without an identifier, each such pair has a counter of its
     /// own.
     product_counter: Option<VariableId>,
@@ -75,9 +75,9 @@ pub struct QuotaPolicy {
 struct Allowance {
     count: Option<u64>,
     /// The variable with the number. It has priority over `count`.
-    count_in: Option<VariableId>,
+    count_variable: Option<VariableId>,
     /// The number if neither of them gives one.
-    otherwise: u64,
+    fallback: u64,
     /// The value of this variable chooses one of several numbers.
     classes: Option<(VariableId, HashMap<String, u64>)>,
 }
@@ -92,38 +92,38 @@ impl Allowance {
     ) -> Self {
         let empty = XmlElement::default();
         let allow = allow.unwrap_or(&empty);
-        let count = |element: &XmlElement| {
+        let parse_count = |element: &XmlElement| {
             element
                 .attribute("count")
-                .unwrap_or(element.trimmed())
+                .unwrap_or(element.trimmed_text())
                 .trim()
                 .parse()
                 .ok()
         };
-        let count_in = allow
+        let count_variable = allow
             .attribute("countRef")
             .or_else(|| allow.attribute("ref"))
             .filter(|name| !name.is_empty());
-        let otherwise = match (count_in, product) {
-            (Some(_), _) => USUAL_COUNT,
+        let fallback = match (count_variable, product) {
+            (Some(_), _) => DEFAULT_COUNT,
             // A product without a quota has no limit.
             (None, Some(_)) => u64::MAX,
             (None, None) => 0,
         };
-        let count_in = count_in.or(product);
+        let count_variable = count_variable.or(product);
         let classes = allow.child("Class").and_then(|class| {
-            let of_each = class
-                .all("Allow")
-                .filter_map(|one| Some((one.attribute("class")?.to_owned(), count(one)?)));
+            let class_limits = class.children_named("Allow").filter_map(|entry| {
+                Some((entry.attribute("class")?.to_owned(), parse_count(entry)?))
+            });
             Some((
                 compiler.variable(class.attribute("ref")?),
-                of_each.collect(),
+                class_limits.collect(),
             ))
         });
         Self {
-            count: count(allow),
-            count_in: count_in.map(|name| compiler.variable(name)),
-            otherwise,
+            count: parse_count(allow),
+            count_variable: count_variable.map(|name| compiler.variable(name)),
+            fallback,
             classes,
         }
     }
@@ -134,32 +134,35 @@ impl Allowance {
             let class = state.text(*variable).unwrap_or_default();
             return classes.get(&class).copied().or(self.count).unwrap_or(0);
         }
-        let given = self
-            .count_in
+        let from_variable = self
+            .count_variable
             .and_then(|variable| state.text(variable)?.trim().parse().ok());
-        given.or(self.count).unwrap_or(self.otherwise)
+        from_variable.or(self.count).unwrap_or(self.fallback)
     }
 }
 
 impl QuotaPolicy {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         for (name, attribute) in [("Allow", "count"), ("Interval", "")] {
-            let Some(given) = element.child(name) else {
+            let Some(child) = element.child(name) else {
                 continue;
             };
-            let text = given.attribute(attribute).unwrap_or(given.trimmed()).trim();
+            let text = child
+                .attribute(attribute)
+                .unwrap_or(child.trimmed_text())
+                .trim();
             if !text.is_empty() && text.parse::<u64>().is_err() {
                 compiler.problems.error(format!(
                     "line {}: {name} needs a number, not {text:?}",
-                    given.line
+                    child.line
                 ));
             }
         }
         if let Some(unit) = element
             .child("TimeUnit")
-            .filter(|unit| seconds_of(unit.trimmed()).is_none())
+            .filter(|unit| time_unit_seconds(unit.trimmed_text()).is_none())
         {
-            let text = unit.trimmed();
+            let text = unit.trimmed_text();
             if !text.is_empty() {
                 compiler.problems.error(format!(
                     "line {}: there is no time unit {text:?}",
@@ -167,11 +170,11 @@ impl QuotaPolicy {
                 ));
             }
         }
-        let time = |text: &str| NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S").ok();
+        let parse_time = |text: &str| NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S").ok();
         let start = element
-            .text_of("StartTime")
-            .and_then(time)
-            .or_else(|| time(USUAL_START));
+            .child_text("StartTime")
+            .and_then(parse_time)
+            .or_else(|| parse_time(DEFAULT_START_TIME));
         let kind = match element.attribute("type").unwrap_or("calendar") {
             "rollingwindow" => QuotaKind::Rolling,
             "flexi" => QuotaKind::Flexible,
@@ -180,61 +183,65 @@ impl QuotaPolicy {
             },
         };
         let mode = match (
-            element.flag_of("CountOnly", false),
-            element.flag_of("EnforceOnly", false),
+            element.child_flag("CountOnly", false),
+            element.child_flag("EnforceOnly", false),
         ) {
             (true, _) => QuotaMode::CountOnly,
             (false, true) => QuotaMode::EnforceOnly,
             (false, false) => QuotaMode::Both,
         };
-        let of_product = element.child("UseQuotaConfigInAPIProduct");
-        let step = of_product.and_then(|config| config.attribute("stepName"));
-        let of_product = of_product.and_then(|config| config.child("DefaultConfig"));
-        let product = |name: &str| {
+        let product_config = element.child("UseQuotaConfigInAPIProduct");
+        let step = product_config.and_then(|config| config.attribute("stepName"));
+        let product_config = product_config.and_then(|config| config.child("DefaultConfig"));
+        let product_variable = |name: &str| {
             step.map(|step| format!("verifyapikey.{step}.apiproduct.developer.quota.{name}"))
         };
-        let setting = |name: &str| element.child(name).or_else(|| of_product?.child(name));
-        let or_of_product = |name: &str, variable: &str| {
-            let one = || XmlElement {
+        let setting = |name: &str| element.child(name).or_else(|| product_config?.child(name));
+        let setting_or_product = |name: &str, variable: &str| {
+            let default_element = || XmlElement {
                 text: "1".to_owned(),
                 ..XmlElement::default()
             };
-            let mut given = setting(name).cloned().unwrap_or_else(one);
-            if given.attribute("ref").is_none() {
-                given
-                    .attributes
-                    .extend(product(variable).map(|variable| ("ref".to_owned(), variable)));
+            let mut child = setting(name).cloned().unwrap_or_else(default_element);
+            if child.attribute("ref").is_none() {
+                child.attributes.extend(
+                    product_variable(variable).map(|variable| ("ref".to_owned(), variable)),
+                );
             }
-            given
+            child
         };
-        let allowance = Allowance::parse(setting("Allow"), product("limit").as_deref(), compiler);
+        let allowance = Allowance::parse(
+            setting("Allow"),
+            product_variable("limit").as_deref(),
+            compiler,
+        );
         let prefixes = std::iter::once("").chain(allowance.classes.as_ref().map(|_| "class."));
         let identifier = format!("ratelimit.{}.identifier", compiler.step);
         compiler.names.sources.write(&identifier);
-        let mut own = |name: &str| compiler.own_variable("ratelimit", name);
+        let mut own_variable = |name: &str| compiler.policy_variable("ratelimit", name);
         let variables = QuotaVariables {
             counts: prefixes
-                .map(|prefix| COUNTS.map(|name| own(&format!("{prefix}{name}"))))
+                .map(|prefix| COUNT_VARIABLES.map(|name| own_variable(&format!("{prefix}{name}"))))
                 .collect(),
             identifier,
-            class: own("class"),
-            expiry: own("expiry.time"),
+            class: own_variable("class"),
+            expiry: own_variable("expiry.time"),
         };
         Self {
             name: element
-                .text_of("SharedName")
+                .child_text("SharedName")
                 .unwrap_or(&compiler.step)
                 .to_owned(),
             allowance,
-            interval: GivenText::parse(&or_of_product("Interval", "interval"), compiler),
-            unit: GivenText::parse(&or_of_product("TimeUnit", "timeunit"), compiler),
-            identifier: GivenText::of_child(element, "Identifier", compiler),
-            weight: GivenText::of_child(element, "MessageWeight", compiler),
+            interval: TextOrRef::parse(&setting_or_product("Interval", "interval"), compiler),
+            unit: TextOrRef::parse(&setting_or_product("TimeUnit", "timeunit"), compiler),
+            identifier: TextOrRef::from_child(element, "Identifier", compiler),
+            weight: TextOrRef::from_child(element, "MessageWeight", compiler),
             kind,
             mode,
-            is_distributed: element.flag_of("Distributed", false),
-            is_of_product: step.is_some(),
-            product_counter: product("counter").map(|name| compiler.variable(&name)),
+            is_distributed: element.child_flag("Distributed", false),
+            uses_product_config: step.is_some(),
+            product_counter: product_variable("counter").map(|name| compiler.variable(&name)),
             variables,
         }
     }
@@ -245,16 +252,22 @@ impl QuotaPolicy {
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        let number =
-            |text: &GivenText, usual: u64| text.read(state).trim().parse().unwrap_or(usual);
-        let (allowed, interval) = (self.allowance.read(state), number(&self.interval, 1).max(1));
-        let (kind, window) = window(
+        let read_number =
+            |text: &TextOrRef, default: u64| text.read(state).trim().parse().unwrap_or(default);
+        let (allowed, interval) = (
+            self.allowance.read(state),
+            read_number(&self.interval, 1).max(1),
+        );
+        let (kind, window) = current_window(
             self.kind,
             interval,
             &self.unit.read(state),
             state.clock.now(),
         );
-        let weight = self.weight.as_ref().map_or(1, |weight| number(weight, 1));
+        let weight = self
+            .weight
+            .as_ref()
+            .map_or(1, |weight| read_number(weight, 1));
         let identifier = self
             .identifier
             .as_ref()
@@ -264,8 +277,8 @@ impl QuotaPolicy {
         let identifier = identifier.unwrap_or_else(|| "_default".to_owned());
         // Clients of different products may share an identifier, although their windows have
         // different lengths.
-        let counter = counted_as(&identifier);
-        let counter = if self.is_of_product {
+        let counter = bounded_identifier(&identifier);
+        let counter = if self.uses_product_config {
             format!("{counter} {window}")
         } else {
             counter
@@ -275,7 +288,7 @@ impl QuotaPolicy {
             scope: owner.to_owned(),
             key: counter,
         };
-        let answer = outside
+        let response = outside
             .count(QuotaRequest {
                 key,
                 allowed: if self.mode == QuotaMode::CountOnly {
@@ -293,25 +306,28 @@ impl QuotaPolicy {
                 is_distributed: self.is_distributed,
             })
             .await;
-        let is_over = match self.mode {
+        let is_exceeded = match self.mode {
             QuotaMode::CountOnly => false,
-            QuotaMode::EnforceOnly => answer.used >= allowed,
-            QuotaMode::Both => !answer.is_allowed,
+            QuotaMode::EnforceOnly => response.used >= allowed,
+            QuotaMode::Both => !response.is_allowed,
         };
         // A refused request is not counted. But fault rules check this variable, so it must be
         // above 0.
-        let exceeded = answer.used.saturating_sub(allowed).max(u64::from(is_over));
+        let exceeded = response
+            .used
+            .saturating_sub(allowed)
+            .max(u64::from(is_exceeded));
         let counts = [
             allowed,
-            answer.used.min(allowed),
-            allowed.saturating_sub(answer.used),
+            response.used.min(allowed),
+            allowed.saturating_sub(response.used),
             exceeded,
         ];
         let variables = &self.variables;
         for (variable, count) in variables
             .counts
             .iter()
-            .flat_map(|all| all.iter().zip(counts))
+            .flat_map(|set| set.iter().zip(counts))
         {
             state.set(*variable, i64::try_from(count).unwrap_or(i64::MAX));
         }
@@ -324,8 +340,8 @@ impl QuotaPolicy {
             state.set(variables.class, class);
         }
         state.set_named(&variables.identifier, identifier.as_str());
-        state.set(variables.expiry, answer.expires_at);
-        match is_over {
+        state.set(variables.expiry, response.expires_at);
+        match is_exceeded {
             true => {
                 let text = format!(
                     "Rate limit quota violation. Quota limit  exceeded. Identifier : {identifier}"
@@ -342,36 +358,36 @@ impl QuotaPolicy {
 }
 
 /// What the counters of a client have as their key.
-fn counted_as(identifier: &str) -> String {
-    match identifier.len() > LONGEST_IDENTIFIER {
+fn bounded_identifier(identifier: &str) -> String {
+    match identifier.len() > MAX_IDENTIFIER_BYTES {
         true => format!("{:x}", Sha256::digest(identifier)),
         false => identifier.to_owned(),
     }
 }
 
 /// The length of a window in milliseconds. Months of the calendar have their own length.
-fn window(kind: QuotaKind, interval: u64, unit: &str, now: i64) -> (QuotaKind, u64) {
+fn current_window(kind: QuotaKind, interval: u64, unit: &str, now: i64) -> (QuotaKind, u64) {
     if let QuotaKind::Calendar { start } = kind
         && unit.trim().eq_ignore_ascii_case("month")
-        && let Some((start, end)) = months(start, interval, now)
+        && let Some((start, end)) = month_window(start, interval, now)
     {
         return (QuotaKind::Calendar { start }, end.abs_diff(start));
     }
     (
         kind,
         interval
-            .saturating_mul(seconds_of(unit).unwrap_or(60))
+            .saturating_mul(time_unit_seconds(unit).unwrap_or(60))
             .saturating_mul(1_000),
     )
 }
 
 /// When the window around `now` begins and ends. A window has `interval` months.
-fn months(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
+fn month_window(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
     let (first, today) = (
         DateTime::from_timestamp_millis(start)?,
         DateTime::from_timestamp_millis(now)?,
     );
-    let after = |count: i64| {
+    let time_after = |count: i64| {
         let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
         let date = if count < 0 {
             first.checked_sub_months(months)
@@ -380,47 +396,50 @@ fn months(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
         };
         date.map(|date| date.timestamp_millis())
     };
-    let month = |date: DateTime<Utc>| i64::from(date.year()) * 12 + i64::from(date.month0());
+    let month_number = |date: DateTime<Utc>| i64::from(date.year()) * 12 + i64::from(date.month0());
     let interval = i64::from(u32::try_from(interval).ok()?);
-    let passed = month(today) - month(first);
-    let mut begun = passed - passed.rem_euclid(interval);
-    if after(begun)? > now {
+    let elapsed_months = month_number(today) - month_number(first);
+    let mut start_month = elapsed_months - elapsed_months.rem_euclid(interval);
+    if time_after(start_month)? > now {
         // This window begins later in the month, so the one before it is the current one.
-        begun -= interval;
+        start_month -= interval;
     }
-    Some((after(begun)?, after(begun + interval)?))
+    Some((
+        time_after(start_month)?,
+        time_after(start_month + interval)?,
+    ))
 }
 
 /// Spreads requests: `100ps` lets one pass every 10 ms, on each node.
 #[derive(Debug, Clone)]
 pub struct SpikeArrest {
-    rate: GivenText,
-    identifier: Option<GivenText>,
-    weight: Option<GivenText>,
+    rate: TextOrRef,
+    identifier: Option<TextOrRef>,
+    weight: Option<TextOrRef>,
     /// `UseEffectiveCount`: requests are counted over a whole second or minute, and not spread.
-    counted: Option<Arc<Mutex<QuotaBook>>>,
+    counters: Option<Arc<Mutex<QuotaBook>>>,
     /// When the next request of each client may pass, in microseconds.
-    next: Arc<Mutex<HashMap<String, i64>>>,
+    next_allowed_at: Arc<Mutex<HashMap<String, i64>>>,
 }
 
 impl SpikeArrest {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let empty = XmlElement::default();
         let rate = element.child("Rate").unwrap_or(&empty);
-        if rate.attribute("ref").is_none() && pause(rate.trimmed()).is_none() {
-            compiler.problems.named(
+        if rate.attribute("ref").is_none() && parse_spacing_micros(rate.trimmed_text()).is_none() {
+            compiler.problems.error_with_code(
                 "InvalidAllowedRate",
                 format!("line {}: write for example 100ps or 30pm", rate.line),
             );
         }
         Self {
-            rate: GivenText::parse(rate, compiler),
-            identifier: GivenText::of_child(element, "Identifier", compiler),
-            weight: GivenText::of_child(element, "MessageWeight", compiler),
-            counted: element
-                .flag_of("UseEffectiveCount", false)
+            rate: TextOrRef::parse(rate, compiler),
+            identifier: TextOrRef::from_child(element, "Identifier", compiler),
+            weight: TextOrRef::from_child(element, "MessageWeight", compiler),
+            counters: element
+                .child_flag("UseEffectiveCount", false)
                 .then(Arc::default),
-            next: Arc::default(),
+            next_allowed_at: Arc::default(),
         }
     }
 
@@ -433,7 +452,7 @@ impl SpikeArrest {
                 text,
             ))
         };
-        let Some(pause) = pause(&rate) else {
+        let Some(spacing_micros) = parse_spacing_micros(&rate) else {
             let text = format!("Invalid spike arrest rate : {rate}");
             return fault(
                 StatusCode::INTERNAL_SERVER_ERROR,
@@ -449,23 +468,23 @@ impl SpikeArrest {
         let identifier = self
             .identifier
             .as_ref()
-            .map(|text| counted_as(&text.read(state)))
+            .map(|text| bounded_identifier(&text.read(state)))
             .unwrap_or_default();
-        let passes = match &self.counted {
-            Some(counted) => is_counted(
-                &mut counted.lock(),
+        let is_admitted = match &self.counters {
+            Some(counters) => try_admit_counted(
+                &mut counters.lock(),
                 identifier,
                 &rate,
-                (pause, weight),
+                (spacing_micros, weight),
                 state.clock.steady(),
             ),
-            None => self.is_spread(
+            None => self.try_admit_spaced(
                 identifier,
-                pause.saturating_mul(weight),
+                spacing_micros.saturating_mul(weight),
                 state.clock.steady(),
             ),
         };
-        match passes {
+        match is_admitted {
             true => Ok(()),
             false => {
                 let text = format!("Spike arrest violation. Allowed rate : {rate}");
@@ -474,34 +493,38 @@ impl SpikeArrest {
         }
     }
 
-    /// Lets a request pass if the pause after the last one is over. `pause`: in microseconds,
-    /// before the next one.
-    fn is_spread(&self, identifier: String, pause: i64, now: i64) -> bool {
+    /// Lets a request pass if the pause after the last one is over. `spacing_micros`: in
+    /// microseconds, before the next one.
+    fn try_admit_spaced(&self, identifier: String, spacing_micros: i64, now: i64) -> bool {
         let now = now.saturating_mul(1_000);
         // The clock has only milliseconds. Requests that are due within the current one may pass.
-        let end_of_now = now.saturating_add(1_000);
-        let mut next = self.next.lock();
-        let is_new = !next.contains_key(&identifier);
-        if is_new && next.len() >= MAX_IDENTIFIERS {
-            next.retain(|_, time| *time > now);
+        let next_tick = now.saturating_add(1_000);
+        let mut next_allowed_at = self.next_allowed_at.lock();
+        let is_new = !next_allowed_at.contains_key(&identifier);
+        if is_new && next_allowed_at.len() >= MAX_IDENTIFIERS {
+            next_allowed_at.retain(|_, time| *time > now);
         }
-        let is_full = is_new && next.len() >= MAX_IDENTIFIERS;
-        let free_from = next.get(&identifier).copied().unwrap_or(now).max(now);
-        if is_full || free_from >= end_of_now {
+        let is_full = is_new && next_allowed_at.len() >= MAX_IDENTIFIERS;
+        let allowed_at = next_allowed_at
+            .get(&identifier)
+            .copied()
+            .unwrap_or(now)
+            .max(now);
+        if is_full || allowed_at >= next_tick {
             return false;
         }
-        next.insert(identifier, free_from.saturating_add(pause));
+        next_allowed_at.insert(identifier, allowed_at.saturating_add(spacing_micros));
         true
     }
 }
 
-/// Counts a client's request in the last second or minute. `pause`: the microseconds for each
-/// request of `weight` 1.
-fn is_counted(
+/// Counts a client's request in the last second or minute. `spacing_micros`: the microseconds for
+/// each request of `weight` 1.
+fn try_admit_counted(
     book: &mut QuotaBook,
     key: String,
     rate: &str,
-    (pause, weight): (i64, i64),
+    (spacing_micros, weight): (i64, i64),
     now: i64,
 ) -> bool {
     let window: u64 = if rate.trim().to_ascii_lowercase().ends_with("pm") {
@@ -515,7 +538,7 @@ fn is_counted(
             scope: String::new(),
             key,
         },
-        allowed: window * 1_000 / u64::try_from(pause).unwrap_or(1).max(1),
+        allowed: window * 1_000 / u64::try_from(spacing_micros).unwrap_or(1).max(1),
         window,
         kind: QuotaKind::Rolling,
         weight: u64::try_from(weight).unwrap_or(1),
@@ -525,7 +548,7 @@ fn is_counted(
 }
 
 /// Microseconds between two requests. `None`: the text is no rate.
-fn pause(rate: &str) -> Option<i64> {
+fn parse_spacing_micros(rate: &str) -> Option<i64> {
     let rate = rate.trim().to_ascii_lowercase();
     let (number, unit) = match (rate.strip_suffix("ps"), rate.strip_suffix("pm")) {
         (Some(number), _) => (number, 1_000_000),
@@ -554,7 +577,7 @@ mod tests {
             "apiKeys: [{{key: a, attributes: {{{product}.limit: '1', {product}.interval: '2', \
              {product}.timeunit: day}}}}]"
         );
-        let proxy = TestBundle::of(&[verify, quota])
+        let proxy = TestBundle::new(&[verify, quota])
             .in_environment(&environment)
             .compile();
         let ingress = TestIngress::default();
@@ -608,10 +631,13 @@ mod tests {
             let arrest = format!(
                 "<SpikeArrest name='S'><Rate>1ps</Rate><UseEffectiveCount>{effective}</UseEffectiveCount></SpikeArrest>"
             );
-            let (proxy, ingress) = (TestBundle::of(&[&arrest]).compile(), TestIngress::default());
+            let (proxy, ingress) = (
+                TestBundle::new(&[&arrest]).compile(),
+                TestIngress::default(),
+            );
             let passes = || ingress.get(&proxy, "/p", &[]).status == StatusCode::OK;
             assert_eq!([passes(), passes()], [true, false]);
-            ingress.clock.set(-3_600_000);
+            ingress.clock.shift_wall_clock(-3_600_000);
             ingress.clock.advance(1_000);
             assert!(passes(), "{effective}");
         }
@@ -619,9 +645,10 @@ mod tests {
 
     #[test]
     fn long_identifiers_need_little_memory_and_stay_different() {
-        let [one, other] = [1 << 20, (1 << 20) + 1].map(|length| counted_as(&"a".repeat(length)));
-        assert!(one != other && one.len() <= LONGEST_IDENTIFIER);
-        assert_eq!(counted_as("me"), "me");
+        let [one, other] =
+            [1 << 20, (1 << 20) + 1].map(|length| bounded_identifier(&"a".repeat(length)));
+        assert!(one != other && one.len() <= MAX_IDENTIFIER_BYTES);
+        assert_eq!(bounded_identifier("me"), "me");
     }
 
     #[test]
@@ -658,11 +685,11 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                months(time(start), interval, time(now)),
+                month_window(time(start), interval, time(now)),
                 Some((time(begun), time(ends))),
                 "{start} {now}"
             );
         }
-        assert_eq!(months(0, u64::MAX, 0), None);
+        assert_eq!(month_window(0, u64::MAX, 0), None);
     }
 }

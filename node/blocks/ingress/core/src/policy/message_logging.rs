@@ -16,7 +16,7 @@ use crate::template::{MessageTemplate, TemplateSyntax, java_time};
 use crate::variable::{FlowState, MASK};
 
 /// A longer message is cut, in bytes. It fits into a datagram.
-const LONGEST_MESSAGE: usize = 32 << 10;
+const MAX_MESSAGE_BYTES: usize = 32 << 10;
 const SYSLOG_PORT: u16 = 514;
 
 #[derive(Debug, Clone)]
@@ -39,26 +39,29 @@ struct SyslogSettings {
 impl MessageLogging {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let mut messages = Vec::new();
-        for place in ["Syslog", "File", "CloudLogging"]
+        for destination in ["Syslog", "File", "CloudLogging"]
             .into_iter()
-            .flat_map(|name| element.all(name))
+            .flat_map(|name| element.children_named(name))
         {
-            let Some(message) = place.child("Message") else {
+            let Some(message) = destination.child("Message") else {
                 continue;
             };
-            let mark =
-                |name: &str, usual: &str| message.attribute(name).unwrap_or(usual).to_owned();
-            let (prefix, suffix) = (mark("variablePrefix", "{"), mark("variableSuffix", "}"));
+            let attribute_or =
+                |name: &str, default: &str| message.attribute(name).unwrap_or(default).to_owned();
+            let (prefix, suffix) = (
+                attribute_or("variablePrefix", "{"),
+                attribute_or("variableSuffix", "}"),
+            );
             let template = compiler.template_with(
-                message.trimmed(),
+                message.trimmed_text(),
                 &TemplateSyntax {
                     prefix,
                     suffix,
                     is_url: false,
                 },
             );
-            let syslog = if place.name == "Syslog" {
-                SyslogSettings::parse(place, compiler)
+            let syslog = if destination.name == "Syslog" {
+                SyslogSettings::parse(destination, compiler)
             } else {
                 None
             };
@@ -71,7 +74,7 @@ impl MessageLogging {
             ));
         }
         let severity = match element
-            .text_of("logLevel")
+            .child_text("logLevel")
             .unwrap_or_default()
             .to_ascii_uppercase()
             .as_str()
@@ -91,7 +94,7 @@ impl MessageLogging {
                 // The server may need a secret in the line, such as the token of an account.
                 Some(syslog) => log.send_syslog(
                     &syslog.server,
-                    syslog.header(self.severity, state) + &one_line(&text),
+                    syslog.header(self.severity, state) + &sanitize_line(&text),
                 ),
                 None => {
                     let secrets = state.names().secrets.iter();
@@ -101,7 +104,7 @@ impl MessageLogging {
                         &state.facts.proxy.proxy,
                         step,
                         self.severity,
-                        &one_line(&text),
+                        &sanitize_line(&text),
                     );
                 }
             }
@@ -110,25 +113,30 @@ impl MessageLogging {
 }
 
 /// A client must not be able to begin a line of its own.
-fn one_line(text: &str) -> String {
-    text[..text.floor_char_boundary(LONGEST_MESSAGE)].replace(char::is_control, " ")
+fn sanitize_line(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_MESSAGE_BYTES)].replace(char::is_control, " ")
 }
 
 impl SyslogSettings {
     /// `None`: the element names no server. This is reported.
     fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let line = element.line;
-        let Some(host) = element.text_of("Host").filter(|host| !host.contains('{')) else {
+        let Some(host) = element
+            .child_text("Host")
+            .filter(|host| !host.contains('{'))
+        else {
             compiler.problems.warn(format!(
                 "line {line}: without a fixed Host, messages go to the log of the node"
             ));
             return None;
         };
-        let port = element.text_of("Port").map_or(Some(SYSLOG_PORT), |port| {
-            port.parse().ok().filter(|port| *port > 0)
-        });
+        let port = element
+            .child_text("Port")
+            .map_or(Some(SYSLOG_PORT), |port| {
+                port.parse().ok().filter(|port| *port > 0)
+            });
         let Some(port) = port else {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "InvalidPort",
                 format!("line {line}: the Port is no number from 1 to 65535"),
             );
@@ -138,14 +146,14 @@ impl SyslogSettings {
             check_elements(info, compiler.problems);
             TlsSettings::parse(info, compiler)
         });
-        if let Some(why) = tls
+        if let Some(reason) = tls
             .as_ref()
             .and_then(|tls| tls.refusal(tls.is_enabled, Some(host)))
         {
-            compiler.problems.error(format!("line {line}: {why}"));
+            compiler.problems.error(format!("line {line}: {reason}"));
         }
         let protocol = element
-            .text_of("Protocol")
+            .child_text("Protocol")
             .unwrap_or("UDP")
             .to_ascii_uppercase();
         let transport = match (protocol.as_str(), tls.filter(|tls| tls.is_enabled)) {
@@ -154,7 +162,7 @@ impl SyslogSettings {
             ("TCP", Some(tls)) => SyslogTransport::Tls(tls.literal()),
             _ => {
                 let text = format!("line {line}: the Protocol must be TCP, or UDP without TLS");
-                compiler.problems.named("InvalidProtocol", text);
+                compiler.problems.error_with_code("InvalidProtocol", text);
                 return None;
             }
         };
@@ -164,9 +172,9 @@ impl SyslogSettings {
                 port,
                 transport,
             },
-            has_header: element.flag_of("FormatMessage", false)
-                && !element.flag_of("PayloadOnly", false),
-            date_format: element.text_of("DateFormat").map(str::to_owned),
+            has_header: element.child_flag("FormatMessage", false)
+                && !element.child_flag("PayloadOnly", false),
+            date_format: element.child_text("DateFormat").map(str::to_owned),
         })
     }
 
@@ -182,7 +190,7 @@ impl SyslogSettings {
             LoggedSeverity::Info => 14,
         };
         let now = state.clock.now();
-        let usual = || {
+        let default_time = || {
             DateTime::from_timestamp_millis(now)
                 .unwrap_or_default()
                 .format("%FT%T%.3fZ")
@@ -192,7 +200,7 @@ impl SyslogSettings {
             .date_format
             .as_deref()
             .and_then(|format| java_time::format(format, now))
-            .unwrap_or_else(usual);
+            .unwrap_or_else(default_time);
         format!("<{priority}>1 {time} - callboard - - - ")
     }
 }
@@ -219,7 +227,7 @@ mod tests {
                 "<MessageLogging name='L'><{place}>{message}{settings}</{place}></MessageLogging>"
             );
             let ingress = TestIngress::default();
-            ingress.get(&TestBundle::of(&[&policy]).compile(), "/p?q=a%0Ab", &[]);
+            ingress.get(&TestBundle::new(&[&policy]).compile(), "/p?q=a%0Ab", &[]);
             assert_eq!(*ingress.logged.lock(), [line]);
         }
     }
@@ -228,7 +236,7 @@ mod tests {
     fn tls_is_used_or_the_bundle_is_refused() {
         let syslog = "<Syslog><Message>m</Message><Host>h</Host><SSLInfo><Enabled>true</Enabled></SSLInfo></Syslog>";
         let policy = format!("<MessageLogging name='L'>{syslog}</MessageLogging>");
-        let (_, problems) = TestBundle::of(&[&policy]).try_compile();
+        let (_, problems) = TestBundle::new(&[&policy]).try_compile();
         assert!(
             problems.to_string().contains("InvalidProtocol"),
             "{problems}"

@@ -67,7 +67,7 @@ impl OAuthPolicy {
                 .write_family(format!("{root}.{}.", compiler.step));
         }
         match &*element.name {
-            "OAuthV2" => operation(element, compiler),
+            "OAuthV2" => parse_operation(element, compiler),
             "RevokeOAuthV2" => Some(Self::Manage(TokenManagement::parse_revoke(
                 element, compiler,
             ))),
@@ -90,11 +90,11 @@ impl OAuthPolicy {
     }
 }
 
-fn operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<OAuthPolicy> {
-    report_unread(element, compiler);
+fn parse_operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<OAuthPolicy> {
+    report_ignored_elements(element, compiler);
     KnownClient::declare_variables(&compiler.step, &mut compiler.names);
     compiler.names.sources.write("apigee.access_token");
-    let name = element.text_of("Operation").unwrap_or_default();
+    let name = element.child_text("Operation").unwrap_or_default();
     let key = if name.contains("JWT") {
         Some(AccessTokenKey::parse(element, name, compiler)?)
     } else {
@@ -129,7 +129,7 @@ fn operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<
             IssueOperation::ByRequest
         }
         "" => {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "OperationRequired",
                 format!("line {}: it needs an <Operation>", element.line),
             );
@@ -137,7 +137,7 @@ fn operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<
         }
         _ => {
             let text = format!("line {}: OAuthV2 has no operation {name}", element.line);
-            compiler.problems.named("InvalidOperation", text);
+            compiler.problems.error_with_code("InvalidOperation", text);
             return None;
         }
     };
@@ -151,7 +151,7 @@ fn operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<
 
 /// An element without an effect is an error if it may be a scope: without it, the proxy would
 /// accept more tokens.
-fn report_unread(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
+fn report_ignored_elements(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     for child in &element.children {
         let is_first = element
             .child(&child.name)

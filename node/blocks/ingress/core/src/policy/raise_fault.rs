@@ -1,4 +1,4 @@
-//! `RaiseFault`: ends the flow with an answer that the policy makes.
+//! `RaiseFault`: ends the flow with a response that the policy makes.
 
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -14,8 +14,8 @@ const KIND: (&str, &str) = ("raisefault", "RaiseFault");
 
 #[derive(Debug, Clone)]
 pub struct RaiseFault {
-    answer: MessageChanges,
-    /// The variable in which the answer is built.
+    response: MessageChanges,
+    /// The variable in which the response is built.
     scratch: VariableId,
     has_short_reason: bool,
     /// The policy sets the body, perhaps to nothing.
@@ -26,15 +26,15 @@ impl RaiseFault {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let empty = XmlElement::default();
         let response = element.child("FaultResponse").unwrap_or(&empty);
-        let ignores = element.flag_of("IgnoreUnresolvedVariables", true);
-        let answer = MessageChanges::parse(response, ignores, compiler);
-        let has_short_reason = element.flag_of("ShortFaultReason", false);
+        let ignores_unresolved = element.child_flag("IgnoreUnresolvedVariables", true);
+        let changes = MessageChanges::parse(response, ignores_unresolved, compiler);
+        let has_short_reason = element.child_flag("ShortFaultReason", false);
         let has_payload = response
-            .all("Set")
+            .children_named("Set")
             .any(|set| set.child("Payload").is_some());
         Self {
-            answer,
-            scratch: compiler.own_variable(KIND.0, "answer"),
+            response: changes,
+            scratch: compiler.policy_variable(KIND.0, "answer"),
             has_short_reason,
             has_payload,
         }
@@ -48,28 +48,28 @@ impl RaiseFault {
         } else {
             long()
         };
-        let usual = FlowFault::of_step(KIND.0, KIND.1, reason);
+        let default_fault = FlowFault::for_step(KIND.0, KIND.1, reason);
         state.set_message(
             self.scratch,
             HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR),
         );
-        if let Err(error) = self.answer.apply(self.scratch, state) {
+        if let Err(error) = self.response.apply(self.scratch, state) {
             return error.into_fault(KIND, step);
         }
-        let Some(mut answer) = state.take_message(self.scratch) else {
-            return usual;
+        let Some(mut response) = state.take_message(self.scratch) else {
+            return default_fault;
         };
-        if answer.content == MessageContent::Absent && !self.has_payload {
-            answer.content = usual.message().content;
-            answer
+        if response.content == MessageContent::Absent && !self.has_payload {
+            response.content = default_fault.message().content;
+            response
                 .headers
                 .entry(CONTENT_TYPE)
                 .or_insert(HeaderValue::from_static("application/json"));
         }
         FlowFault {
-            status: answer.status,
-            answer: Some(Box::new(answer)),
-            ..usual
+            status: response.status,
+            response: Some(Box::new(response)),
+            ..default_fault
         }
     }
 }

@@ -15,7 +15,7 @@ use http::header::{
     EXPIRES, IF_NONE_MATCH, SET_COOKIE,
 };
 
-use super::caches::{CacheExpiry, CacheKey, usual_time};
+use super::caches::{CacheExpiry, CacheKey, default_ttl};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::condition::FlowCondition;
@@ -27,23 +27,23 @@ use crate::variable::{FlowState, FlowValue, VariableId};
 
 const KIND: &str = "responsecache";
 /// The largest body that is stored, in bytes.
-const LARGEST_BODY: usize = 512 << 10;
+const MAX_BODY_BYTES: usize = 512 << 10;
 
 #[derive(Debug, Clone)]
 pub struct ResponseCache {
     key: CacheKey,
     expiry: Option<CacheExpiry>,
-    usual_time: Duration,
+    default_ttl: Duration,
     skips_lookup: Option<FlowCondition>,
     skips_population: Option<FlowCondition>,
     excludes_errors: bool,
     uses_accept: bool,
     uses_cache_headers: bool,
     /// The key of the look-up. Steps may change the request before its response is stored.
-    first_key: VariableId,
+    lookup_key: VariableId,
     /// Its scope. A step of another endpoint may store the response.
-    first_scope: VariableId,
-    shown_key: VariableId,
+    lookup_scope: VariableId,
+    display_key: VariableId,
     cache_name: VariableId,
     has_hit: VariableId,
     is_invalid: VariableId,
@@ -53,46 +53,47 @@ impl ResponseCache {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         compiler.names.read_body(VariableId::RESPONSE);
         let settings = element.child("ExpirySettings");
-        let seconds = settings.and_then(|all| {
-            all.text_of("TimeoutInSec")
-                .or_else(|| all.text_of("TimeoutInSeconds"))
+        let seconds = settings.and_then(|expiry| {
+            expiry
+                .child_text("TimeoutInSec")
+                .or_else(|| expiry.child_text("TimeoutInSeconds"))
         });
         if seconds.is_some_and(|seconds| seconds.starts_with('-')) {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "InvalidTimeout",
                 format!("line {}: the timeout is negative", element.line),
             );
         }
-        let mut condition = |name: &str| {
-            let given = XmlElement {
+        let mut parse_condition = |name: &str| {
+            let child = XmlElement {
                 name: "Condition".to_owned(),
                 ..element.child(name)?.clone()
             };
             compiler.condition(&XmlElement {
-                line: given.line,
-                children: vec![given],
+                line: child.line,
+                children: vec![child],
                 ..XmlElement::default()
             })
         };
         let (skips_lookup, skips_population) = (
-            condition("SkipCacheLookup"),
-            condition("SkipCachePopulation"),
+            parse_condition("SkipCacheLookup"),
+            parse_condition("SkipCachePopulation"),
         );
         Self {
             key: CacheKey::parse(element, compiler),
             expiry: settings.and_then(|settings| CacheExpiry::parse(settings, compiler)),
-            usual_time: usual_time(element, compiler),
+            default_ttl: default_ttl(element, compiler),
             skips_lookup,
             skips_population,
-            excludes_errors: element.flag_of("ExcludeErrorResponse", true),
-            uses_accept: element.flag_of("UseAcceptHeader", false),
-            uses_cache_headers: element.flag_of("UseResponseCacheHeaders", false),
-            first_key: compiler.own_variable(KIND, "key"),
-            first_scope: compiler.own_variable(KIND, "scope"),
-            shown_key: compiler.own_variable(KIND, "cachekey"),
-            cache_name: compiler.own_variable(KIND, "cachename"),
-            has_hit: compiler.own_variable(KIND, "cachehit"),
-            is_invalid: compiler.own_variable(KIND, "invalidentry"),
+            excludes_errors: element.child_flag("ExcludeErrorResponse", true),
+            uses_accept: element.child_flag("UseAcceptHeader", false),
+            uses_cache_headers: element.child_flag("UseResponseCacheHeaders", false),
+            lookup_key: compiler.policy_variable(KIND, "key"),
+            lookup_scope: compiler.policy_variable(KIND, "scope"),
+            display_key: compiler.policy_variable(KIND, "cachekey"),
+            cache_name: compiler.policy_variable(KIND, "cachename"),
+            has_hit: compiler.policy_variable(KIND, "cachehit"),
+            is_invalid: compiler.policy_variable(KIND, "invalidentry"),
         }
     }
 
@@ -103,36 +104,36 @@ impl ResponseCache {
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
         let is_request = state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
-        let skips = if is_request {
+        let skip_condition = if is_request {
             &self.skips_lookup
         } else {
             &self.skips_population
         };
-        let is_skipped = match skips {
+        let is_skipped = match skip_condition {
             Some(condition) => condition.may_hold(state)?,
             None => false,
         };
-        let key = self.key_of(state);
+        let key = self.cache_key(state);
         if is_request {
-            let found = if is_skipped {
+            let cached = if is_skipped {
                 None
             } else {
                 outside.cached(&key)
             };
-            self.look_up(step, key, found, state);
-        } else if !is_skipped && let Some((entry, time)) = self.entry(state) {
-            let scope = state.written(self.first_scope).unwrap_or(key.scope);
+            self.apply_lookup(step, key, cached, state);
+        } else if !is_skipped && let Some((entry, ttl)) = self.cacheable_entry(state) {
+            let scope = state.written_text(self.lookup_scope).unwrap_or(key.scope);
             let key = ScopedKey {
-                key: state.written(self.first_key).unwrap_or(key.key),
+                key: state.written_text(self.lookup_key).unwrap_or(key.key),
                 scope,
                 ..key
             };
-            outside.cache(key, FlowValue::Message(Box::new(entry)), time);
+            outside.cache(key, FlowValue::Message(Box::new(entry)), ttl);
         }
         Ok(())
     }
 
-    fn key_of(&self, state: &FlowState) -> ScopedKey {
+    fn cache_key(&self, state: &FlowState) -> ScopedKey {
         let mut key = self.key.read(state);
         if let Some(request) = state
             .message(VariableId::REQUEST)
@@ -151,15 +152,21 @@ impl ResponseCache {
     /// So the key stays one that `InvalidateCache` can name.
     fn owner(&self, state: &FlowState) -> String {
         let proxy = &state.facts.proxy;
-        if self.key.is_of_endpoint() {
+        if self.key.is_endpoint_scoped() {
             format!("{} {}", proxy.revision, proxy.endpoint)
         } else {
             String::new()
         }
     }
 
-    fn look_up(&self, step: &str, key: ScopedKey, found: Option<FlowValue>, state: &mut FlowState) {
-        let (entry, is_invalid) = match found {
+    fn apply_lookup(
+        &self,
+        step: &str,
+        key: ScopedKey,
+        cached: Option<FlowValue>,
+        state: &mut FlowState,
+    ) {
+        let (entry, is_invalid) = match cached {
             Some(FlowValue::Message(entry)) if entry.kind == MessageKind::Response => {
                 (Some(*entry), false)
             }
@@ -168,25 +175,25 @@ impl ResponseCache {
         let entry = entry.filter(|entry| entry.path == self.owner(state));
         state.set(self.has_hit, entry.is_some());
         state.set(self.is_invalid, is_invalid);
-        state.set(self.shown_key, CacheKey::shown(&key));
+        state.set(self.display_key, CacheKey::display_key(&key));
         state.set(self.cache_name, key.store);
-        state.set(self.first_key, key.key);
-        state.set(self.first_scope, key.scope);
+        state.set(self.lookup_key, key.key);
+        state.set(self.lookup_scope, key.scope);
         let Some(mut entry) = entry else { return };
         entry.path.clear();
         if state
             .message(VariableId::REQUEST)
-            .is_some_and(|request| has_already(request, &entry))
+            .is_some_and(|request| is_not_modified(request, &entry))
         {
             entry.status = StatusCode::NOT_MODIFIED;
             entry.reason.clear();
         }
         state.set_message(VariableId::RESPONSE, entry);
-        state.facts.shortcut = Some(FlowShortcut::BehindStep(step.to_owned()));
+        state.facts.shortcut = Some(FlowShortcut::AfterStep(step.to_owned()));
     }
 
     /// What is stored of the response, and for how long. `None`: nothing.
-    fn entry(&self, state: &FlowState) -> Option<(HttpMessage, Duration)> {
+    fn cacheable_entry(&self, state: &FlowState) -> Option<(HttpMessage, Duration)> {
         let (request, response) = (
             state.message(VariableId::REQUEST)?,
             state.message(VariableId::MESSAGE)?,
@@ -197,8 +204,10 @@ impl ResponseCache {
         let is_large = response.content == MessageContent::Streamed
             || response
                 .bytes()
-                .is_some_and(|body| body.len() > LARGEST_BODY);
-        let is_hit = state.written(self.has_hit).is_some_and(|hit| hit == "true");
+                .is_some_and(|body| body.len() > MAX_BODY_BYTES);
+        let is_hit = state
+            .written_text(self.has_hit)
+            .is_some_and(|hit| hit == "true");
         if is_partial
             || is_large
             || is_hit
@@ -206,16 +215,16 @@ impl ResponseCache {
         {
             return None;
         }
-        let own = self.expiry.as_ref().and_then(|expiry| expiry.read(state));
-        let allowed = self
+        let policy_ttl = self.expiry.as_ref().and_then(|expiry| expiry.read(state));
+        let header_ttl = self
             .uses_cache_headers
-            .then(|| allowed_time(response, state.clock.now()))
+            .then(|| ttl_from_headers(response, state.clock.now()))
             .flatten();
-        let time = own
+        let ttl = policy_ttl
             .into_iter()
-            .chain(allowed)
+            .chain(header_ttl)
             .min()
-            .unwrap_or(self.usual_time);
+            .unwrap_or(self.default_ttl);
         let mut entry = HttpMessage {
             path: self.owner(state),
             ..response.clone()
@@ -234,45 +243,48 @@ impl ResponseCache {
                 }
             }
         }
-        (!time.is_zero()).then_some((entry, time))
+        (!ttl.is_zero()).then_some((entry, ttl))
     }
 }
 
 /// Whether the client says that it has this version of the response (RFC 9110, section 13.1.2).
-fn has_already(request: &HttpMessage, response: &HttpMessage) -> bool {
+fn is_not_modified(request: &HttpMessage, response: &HttpMessage) -> bool {
     let Some(tag) = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok()) else {
         return false;
     };
-    let is_same = |known: String| known.trim_start_matches("W/") == tag.trim_start_matches("W/");
+    let is_same =
+        |client_tag: String| client_tag.trim_start_matches("W/") == tag.trim_start_matches("W/");
     request.verb == "GET" && request.header_values(&IF_NONE_MATCH).any(is_same)
 }
 
 /// How long the server lets a shared cache keep the response (RFC 9111, section 4.2.1). `None`: it
 /// does not say.
-fn allowed_time(response: &HttpMessage, now: i64) -> Option<Duration> {
-    let rules: Vec<String> = response
+fn ttl_from_headers(response: &HttpMessage, now: i64) -> Option<Duration> {
+    let directives: Vec<String> = response
         .header_values(&CACHE_CONTROL)
-        .map(|rule| rule.to_ascii_lowercase())
+        .map(|directive| directive.to_ascii_lowercase())
         .collect();
-    if rules.iter().any(|rule| {
+    if directives.iter().any(|directive| {
         ["no-store", "no-cache", "private"]
             .iter()
-            .any(|name| rule.starts_with(*name))
+            .any(|name| directive.starts_with(*name))
     }) {
         return Some(Duration::ZERO);
     }
     let seconds = |name: &str| {
-        rules
+        directives
             .iter()
-            .find_map(|rule| rule.strip_prefix(name)?.parse::<u32>().ok())
+            .find_map(|directive| directive.strip_prefix(name)?.parse::<u32>().ok())
     };
     if let Some(seconds) = seconds("s-maxage=").or_else(|| seconds("max-age=")) {
         return Some(Duration::from_secs(seconds.into()));
     }
     let expires =
         DateTime::parse_from_rfc2822(response.headers.get(EXPIRES)?.to_str().unwrap_or_default());
-    let left = expires.map_or(0, |time| time.timestamp_millis().saturating_sub(now));
-    Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
+    let remaining_ms = expires.map_or(0, |time| time.timestamp_millis().saturating_sub(now));
+    Some(Duration::from_millis(
+        u64::try_from(remaining_ms).unwrap_or(0),
+    ))
 }
 
 #[cfg(test)]
@@ -280,7 +292,7 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
-    use crate::testing::{TestBundle, TestIngress, usual_answer};
+    use crate::testing::{TestBundle, TestIngress, default_response};
 
     const TARGET: &str = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
 
@@ -295,7 +307,7 @@ mod tests {
             .iter()
             .map(|name| format!("<Step><Name>{name}</Name></Step>"))
             .collect();
-        TestBundle::of(&[&format!(
+        TestBundle::new(&[&format!(
             "<ResponseCache name='RC'>{key}{settings}</ResponseCache>"
         )])
         .with_policies(&[&adds("A"), &adds("B")])
@@ -304,8 +316,8 @@ mod tests {
         ))
     }
 
-    fn steps_of(answer: &HttpMessage) -> String {
-        answer
+    fn steps_of(response: &HttpMessage) -> String {
+        response
             .headers
             .get_all("x-steps")
             .iter()
@@ -320,10 +332,10 @@ mod tests {
             TestIngress::default(),
         );
         for path in ["/p/a", "/p/a", "/p/b"] {
-            let answer = ingress.get(&proxy, path, &[]);
+            let response = ingress.get(&proxy, path, &[]);
             assert_eq!(
-                (steps_of(&answer), answer.text()),
-                ("AB".to_owned(), usual_answer().text())
+                (steps_of(&response), response.text()),
+                ("AB".to_owned(), default_response().text())
             );
         }
         // This one never stores, so all of its steps run.
@@ -335,7 +347,7 @@ mod tests {
             )),
             "AB"
         );
-        assert_eq!(ingress.lines(), ["GET /a", "GET /b"]);
+        assert_eq!(ingress.request_lines(), ["GET /a", "GET /b"]);
     }
 
     #[test]
@@ -371,20 +383,20 @@ mod tests {
             (of_headers, "GET", 200, "max-age=0, s-maxage=9", 1),
         ] {
             let ingress = TestIngress::new(move |_| {
-                let mut answer = HttpMessage {
+                let mut response = HttpMessage {
                     status: StatusCode::from_u16(status).unwrap(),
-                    ..usual_answer()
+                    ..default_response()
                 };
-                answer
+                response
                     .headers
                     .insert(CACHE_CONTROL, HeaderValue::from_static(control));
-                Ok(answer)
+                Ok(response)
             });
             let proxy = bundle(settings, &["RC"]).with_target(TARGET).compile();
             ingress.send(&proxy, verb, "/p", &[("accept", "a")], None);
             ingress.get(&proxy, "/p", &[("accept", "b")]);
             assert_eq!(
-                ingress.lines().len(),
+                ingress.request_lines().len(),
                 calls,
                 "{settings} {verb} {status} {control}"
             );
@@ -394,11 +406,11 @@ mod tests {
     #[test]
     fn a_client_gets_neither_the_cookie_nor_the_key_of_another() {
         let ingress = TestIngress::new(|_| {
-            let mut answer = usual_answer();
-            answer
+            let mut response = default_response();
+            response
                 .headers
                 .insert(SET_COOKIE, HeaderValue::from_static("session=1"));
-            Ok(answer)
+            Ok(response)
         });
         for (target, path, header) in [(TARGET, "/p/a", "set-cookie"), ("", "/p/b", "x-key")] {
             let proxy = bundle("", &["RC"]).with_target(target).compile();

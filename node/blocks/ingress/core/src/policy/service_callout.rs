@@ -1,7 +1,7 @@
 //! `ServiceCallout`: calls another service in the middle of a flow.
 //!
 //! A callout has three steps: the flow prepares the request, the node sends it, and the flow takes
-//! the answer. Sending does not use the flow's variables, so several callouts can run at the same
+//! the response. Sending does not use the flow's variables, so several callouts can run at the same
 //! time.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::compile::BundleCompiler;
 use crate::environment::FormatChoices;
 use crate::fault::FlowFault;
 use crate::message::{HttpMessage, MessageContent, MessageKind, PathSuffix};
-use crate::outside::{AnswerUse, CallError, Outside};
+use crate::outside::{CallError, Outside, ResponseUse};
 use crate::target::TargetConnection;
 use crate::target::connection::MonitoredServers;
 use crate::target::exchange::{CallOutcome, ClientCopies, PrepareError, PreparedCall};
@@ -50,7 +50,7 @@ pub struct ServiceCallout {
     scratch: VariableId,
     clears_payload: bool,
     changes: MessageChanges,
-    /// `None`: the flow does not wait for the answer.
+    /// `None`: the flow does not wait for the response.
     response: Option<VariableId>,
     timeout: Duration,
     connection: TargetConnection,
@@ -66,16 +66,16 @@ impl ServiceCallout {
         let variable = request
             .attribute("variable")
             .filter(|name| !name.is_empty());
-        let response = element.text_of("Response");
-        for (given, main) in [(variable, "response"), (response, "request")] {
-            if given == Some(main) {
+        let response = element.child_text("Response");
+        for (configured, main) in [(variable, "response"), (response, "request")] {
+            if configured == Some(main) {
                 compiler.problems.warn(format!(
                     "line {}: it uses the main {main} as its own message",
                     element.line
                 ));
             }
         }
-        let timeout = timeout(element, compiler);
+        let timeout = parse_timeout(element, compiler);
         let connection = TargetConnection::parse(element, compiler);
         let step = format!("{}{}", compiler.owner, compiler.step);
         let options = compiler
@@ -89,19 +89,19 @@ impl ServiceCallout {
         Some(Self {
             request: variable.map(|name| compiler.output_message(name)),
             scratch,
-            clears_payload: request.flag("clearPayload", true),
+            clears_payload: request.attribute_flag("clearPayload", true),
             changes: MessageChanges::parse(request, false, compiler),
             response: response.map(|name| compiler.output(name)),
             timeout: timeout?,
             connection: connection?,
             variables: CalloutVariables {
-                url: compiler.own_variable(KIND, "target.url"),
+                url: compiler.policy_variable(KIND, "target.url"),
                 request_uri: compiler.output("servicecallout.requesturi"),
                 copies_path: compiler.variable("target.copy.pathsuffix"),
                 copies_query: compiler.variable("target.copy.queryparams"),
                 host: compiler.variable("target.header.host"),
-                expected_name: compiler.own_variable(KIND, "expectedcn"),
-                breaker: compiler.own_variable(KIND, "breaker"),
+                expected_name: compiler.policy_variable(KIND, "expectedcn"),
+                breaker: compiler.policy_variable(KIND, "breaker"),
             },
             guard: Arc::new(CalloutGuard::new(step, options)),
             choices: compiler.environment.choices.clone(),
@@ -129,7 +129,7 @@ impl ServiceCallout {
         step: &str,
         state: &mut FlowState,
     ) -> Result<PreparedCall<'_>, FlowFault> {
-        self.prepared(step, state).map_err(|mut fault| {
+        self.build_call(step, state).map_err(|mut fault| {
             if fault.name() == "UnresolvedVariable" {
                 fault.code = format!("steps.{KIND}.{}", self.choices.unresolved_code);
             }
@@ -137,7 +137,7 @@ impl ServiceCallout {
         })
     }
 
-    fn prepared(&self, step: &str, state: &mut FlowState) -> Result<PreparedCall<'_>, FlowFault> {
+    fn build_call(&self, step: &str, state: &mut FlowState) -> Result<PreparedCall<'_>, FlowFault> {
         let variable = self.request_variable(step, state)?;
         self.changes
             .apply(variable, state)
@@ -146,23 +146,28 @@ impl ServiceCallout {
             .message(variable)
             .cloned()
             .unwrap_or_else(HttpMessage::request);
-        let is_own = |url: &String| {
+        let is_from_last_run = |url: &String| {
             state
                 .callout_urls
                 .iter()
-                .any(|(variable, own)| *variable == self.variables.url && own == url)
+                .any(|(variable, last_url)| *variable == self.variables.url && last_url == url)
         };
-        let given = state.text(self.variables.url).filter(|url| !is_own(url));
-        let is_of_flow = given.is_some();
-        let prepared =
-            self.connection
-                .prepare(message, given, self.changes.ignores_unresolved, state);
+        let url_override = state
+            .text(self.variables.url)
+            .filter(|url| !is_from_last_run(url));
+        let is_set_by_flow = url_override.is_some();
+        let prepared = self.connection.prepare(
+            message,
+            url_override,
+            self.changes.ignores_unresolved,
+            state,
+        );
         let mut call = prepared.map_err(|error| match error {
             PrepareError::Unresolved(variable) => {
                 let text = format!("ServiceCallout[{step}]: unable to resolve variable {variable}");
-                FlowFault::of_step(KIND, "UnresolvedVariable", text)
+                FlowFault::for_step(KIND, "UnresolvedVariable", text)
             }
-            PrepareError::Invalid(why) => failed(step, &why),
+            PrepareError::Invalid(reason) => execution_fault(step, &reason),
         })?;
         state.budget.check()?;
         let is_copied = |variable| {
@@ -194,12 +199,16 @@ impl ServiceCallout {
             true => call.timeout = self.timeout,
             false => call.idle_timeout = self.timeout,
         }
-        call.ends_by(state.facts.deadline, state.clock.now());
+        call.apply_deadline(state.facts.deadline, state.clock.now());
         if self.response.is_none() {
-            call.answer = AnswerUse::Detached;
+            call.response = ResponseUse::Detached;
         }
         state.set(self.variables.request_uri, call.request_uri());
-        self.show_url(call.url().map(|url| url.text.clone()), is_of_flow, state);
+        self.set_url_variable(
+            call.url().map(|url| url.text.clone()),
+            is_set_by_flow,
+            state,
+        );
         if self.clears_payload
             && let Some(message) = state.message_mut(variable)
         {
@@ -210,13 +219,13 @@ impl ServiceCallout {
 
     /// Writes the URL of the callout into its variable. The next run must not take it for one that
     /// the flow has set. `None`: a load balancer has not chosen the server.
-    fn show_url(&self, url: Option<String>, is_of_flow: bool, state: &mut FlowState) {
+    fn set_url_variable(&self, url: Option<String>, is_set_by_flow: bool, state: &mut FlowState) {
         let variable = self.variables.url;
-        state.callout_urls.retain(|(known, _)| *known != variable);
+        state.callout_urls.retain(|(other, _)| *other != variable);
         match url {
             Some(url) => {
                 state.set(variable, url.clone());
-                if !is_of_flow {
+                if !is_set_by_flow {
                     state.callout_urls.push((variable, url));
                 }
             }
@@ -231,17 +240,17 @@ impl ServiceCallout {
             return Ok(self.scratch);
         };
         let name = state.names().name(variable);
-        let refused = |code: &str, kind: &str| {
+        let type_fault = |code: &str, kind: &str| {
             let text = format!(
                 "ServiceCallout[{step}]: request variable {name} value is not of type {kind}"
             );
-            Err(FlowFault::of_step(KIND, code, text))
+            Err(FlowFault::for_step(KIND, code, text))
         };
-        match state.held(variable) {
-            HeldKind::Scalar => refused("RequestVariableNotMessageType", "Message"),
+        match state.held_kind(variable) {
+            HeldKind::Scalar => type_fault("RequestVariableNotMessageType", "Message"),
             HeldKind::Message => match state.message(variable).map(|message| message.kind) {
                 Some(MessageKind::Response) => {
-                    refused("RequestVariableNotRequestMessageType", "Request Message")
+                    type_fault("RequestVariableNotRequestMessageType", "Request Message")
                 }
                 Some(MessageKind::Request) | None => Ok(variable),
             },
@@ -261,53 +270,53 @@ impl ServiceCallout {
         self.guard.send(call, clock, outside).await
     }
 
-    /// Stores the answer in the flow's variables, and decides whether the callout has failed.
+    /// Stores the response in the flow's variables, and decides whether the callout has failed.
     pub fn finish(
         &self,
         step: &str,
         outcome: CallOutcome,
         state: &mut FlowState,
     ) -> Result<(), FlowFault> {
-        state.note("(answer)", || outcome.summary());
+        state.record_in_trace("(answer)", || outcome.summary());
         if outcome.balancing.is_some() {
             state.facts.balancing = outcome.balancing;
         }
-        if let Some(url) = outcome.balanced {
-            self.show_url(Some(url.text), false, state);
+        if let Some(url) = outcome.balanced_url {
+            self.set_url_variable(Some(url.text), false, state);
         }
         if let Some(response) = self.response {
             state.unset(response);
         }
         if let Some(variable) = state.names().find(LATEST_BODY) {
-            match outcome.answer.as_ref().ok().and_then(HttpMessage::text) {
+            match outcome.response.as_ref().ok().and_then(HttpMessage::text) {
                 Some(body) => state.set(variable, body),
                 None => state.unset(variable),
             }
         }
         if self.guard.options.breaker_failures > 0 {
-            let is_open = matches!(&outcome.answer, Err(CallError::OpenBreaker));
+            let is_open = matches!(&outcome.response, Err(CallError::OpenBreaker));
             state.set(
                 self.variables.breaker,
                 if is_open { "open" } else { "closed" },
             );
         }
-        match outcome.answer {
+        match outcome.response {
             Err(CallError::Path(ambiguous)) => Err(ambiguous.into()),
             Err(_) if self.response.is_none() && !self.choices.unreachable_is_fault => Ok(()),
-            Err(error) => Err(failed(step, &reason(&error, step))),
+            Err(error) => Err(execution_fault(step, &failure_reason(&error, step))),
             Ok(_) if self.response.is_none() => Ok(()),
-            Ok(answer) => {
-                let status = answer.status.as_u16();
-                let is_good = self.connection.properties().success.contains(status);
+            Ok(message) => {
+                let status = message.status.as_u16();
+                let is_success = self.connection.properties().success.contains(status);
                 if let Some(response) = self
                     .response
-                    .filter(|_| is_good || self.choices.keeps_failed_answer)
+                    .filter(|_| is_success || self.choices.keeps_failed_answer)
                 {
-                    state.set_message(response, answer);
+                    state.set_message(response, message);
                 }
-                match is_good {
+                match is_success {
                     true => Ok(()),
-                    false => Err(failed(
+                    false => Err(execution_fault(
                         step,
                         &format!("ResponseCode {status} is treated as error"),
                     )),
@@ -317,15 +326,15 @@ impl ServiceCallout {
     }
 }
 
-fn failed(step: &str, why: &str) -> FlowFault {
-    FlowFault::of_step(
+fn execution_fault(step: &str, reason: &str) -> FlowFault {
+    FlowFault::for_step(
         KIND,
         "ExecutionFailed",
-        format!("Execution of ServiceCallout {step} failed. Reason: {why}"),
+        format!("Execution of ServiceCallout {step} failed. Reason: {reason}"),
     )
 }
 
-fn reason(error: &CallError, step: &str) -> String {
+fn failure_reason(error: &CallError, step: &str) -> String {
     match error {
         CallError::Timeout => format!("timeout occurred in {step}"),
         CallError::Unreachable(_)
@@ -340,8 +349,8 @@ fn reason(error: &CallError, step: &str) -> String {
 }
 
 /// `None`: the time is invalid. This is reported.
-fn timeout(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
-    let Some(text) = element.text_of("Timeout") else {
+fn parse_timeout(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
+    let Some(text) = element.child_text("Timeout") else {
         return Some(DEFAULT_TIMEOUT);
     };
     let timeout = text
@@ -351,7 +360,7 @@ fn timeout(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Du
         .map(Duration::from_millis);
     if timeout.is_none() {
         let step = compiler.step.clone();
-        compiler.problems.named(
+        compiler.problems.error_with_code(
             "InvalidTimeoutValue",
             format!("Invalid timeout value in Step {step}"),
         );

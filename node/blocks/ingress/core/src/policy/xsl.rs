@@ -27,15 +27,18 @@ struct XslParameter {
 impl XslPolicy {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let sheet = resource(element, compiler)?;
+        let sheet = load_stylesheet(element, compiler)?;
         compiler.names.is_costly = true;
-        let source = compiler.message(element.text_of("Source").unwrap_or("message"));
+        let source = compiler.message(element.child_text("Source").unwrap_or("message"));
         let output = element
-            .text_of("OutputVariable")
+            .child_text("OutputVariable")
             .map_or(source, |name| compiler.output_message(name));
-        let given = element.child("Parameters");
+        let parameter_list = element.child("Parameters");
         let mut parameters = Vec::new();
-        for parameter in given.into_iter().flat_map(|all| all.all("Parameter")) {
+        for parameter in parameter_list
+            .into_iter()
+            .flat_map(|list| list.children_named("Parameter"))
+        {
             let Some(name) = parameter.attribute("name").filter(|name| !name.is_empty()) else {
                 compiler
                     .problems
@@ -49,8 +52,8 @@ impl XslPolicy {
                 value: parameter.attribute("value").map(str::to_owned),
             });
         }
-        let ignores_unresolved =
-            given.is_some_and(|all| all.flag("ignoreUnresolvedVariables", false));
+        let ignores_unresolved = parameter_list
+            .is_some_and(|list| list.attribute_flag("ignoreUnresolvedVariables", false));
         Some(Self {
             sheet,
             source,
@@ -68,14 +71,15 @@ impl XslPolicy {
             // A message of another type stays as it is.
             return Ok(());
         }
-        let fault =
-            |code: &str, why: String| FlowFault::of_step("xsl", code, format!("{step}: {why}"));
+        let fault = |code: &str, reason: String| {
+            FlowFault::for_step("xsl", code, format!("{step}: {reason}"))
+        };
         let Some(text) = state.text(self.source) else {
-            let why = format!(
+            let reason = format!(
                 "source {} is not available",
                 state.names().name(self.source)
             );
-            return Err(fault("XSLSourceMessageNotAvailable", why));
+            return Err(fault("XSLSourceMessageNotAvailable", reason));
         };
         let mut values = Vec::new();
         for XslParameter {
@@ -99,8 +103,8 @@ impl XslPolicy {
             }
         }
         let result = self.sheet.transform(&text, values, &state.budget);
-        let result = result.map_err(|why| fault("XSLEvaluationFailed", why.to_string()))?;
-        match state.held(self.output) {
+        let result = result.map_err(|reason| fault("XSLEvaluationFailed", reason.to_string()))?;
+        match state.held_kind(self.output) {
             HeldKind::Message => {
                 if let Some(message) = state.message_mut(self.output) {
                     message.set_content(result);
@@ -113,15 +117,15 @@ impl XslPolicy {
 }
 
 /// The stylesheet that `xsl://name` means. `None`: it is missing or cannot run. This is reported.
-fn resource(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<XsltSheet> {
-    let Some(url) = element.text_of("ResourceURL") else {
+fn load_stylesheet(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<XsltSheet> {
+    let Some(url) = element.child_text("ResourceURL") else {
         compiler
             .problems
-            .named("XSLEmptyResourceUrl", "the policy needs a ResourceURL");
+            .error_with_code("XSLEmptyResourceUrl", "the policy needs a ResourceURL");
         return None;
     };
     let Some(name) = url.strip_prefix("xsl://") else {
-        compiler.problems.named(
+        compiler.problems.error_with_code(
             "XSLInvalidResourceType",
             format!("{url} must have the form xsl://FILE"),
         );
@@ -130,12 +134,12 @@ fn resource(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<X
     let path = format!("resources/xsl/{name}");
     let sheet = match compiler.files.files.get(&path) {
         Some(bytes) => {
-            XsltSheet::parse(&String::from_utf8_lossy(bytes)).map_err(|why| why.to_string())
+            XsltSheet::parse(&String::from_utf8_lossy(bytes)).map_err(|reason| reason.to_string())
         }
         None => Err("the bundle has no such file".to_owned()),
     };
     sheet
-        .map_err(|why| compiler.problems.error(format!("{path}: {why}")))
+        .map_err(|reason| compiler.problems.error(format!("{path}: {reason}")))
         .ok()
 }
 
@@ -163,7 +167,7 @@ mod tests {
                       name='X'><ResourceURL>xsl://a.xsl</ResourceURL><OutputVariable>out</OutputVariable><Parameters><Parameter \
                       name='n' ref='request.queryparam.n'/></Parameters></XSL>";
         let (bundle, mut problems) = (
-            TestBundle::of(&[policy]).dump(&["out"]),
+            TestBundle::new(&[policy]).dump(&["out"]),
             ProblemList::default(),
         );
         let mut files = bundle.files();
@@ -179,7 +183,7 @@ mod tests {
             files: &files,
             shared_flows,
             environment,
-            place: "test",
+            environment_name: "test",
         };
         let proxy = Arc::new(compile(source, &mut problems).unwrap());
         let ask = |target: &str, body: &str| {

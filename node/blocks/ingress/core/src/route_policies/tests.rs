@@ -1,4 +1,4 @@
-//! Routes with settings, from the environment file to the answer.
+//! Routes with settings, from the environment file to the response.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::flow::endpoint::RouteDestination;
 use crate::message::HttpMessage;
 use crate::outside::CallError;
 use crate::routing::{compile_route, plain_route};
-use crate::testing::{TestIngress, is_for};
+use crate::testing::{TestIngress, is_call_to};
 use crate::variable::context::FlowClock;
 
 const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
@@ -34,8 +34,8 @@ fn route(settings: &str) -> Arc<CompiledProxy> {
     try_route(&format!("{{to: 'actor:Cart', {settings}}}")).unwrap()
 }
 
-fn header<'a>(answer: &'a HttpMessage, name: &str) -> &'a str {
-    answer
+fn header<'a>(response: &'a HttpMessage, name: &str) -> &'a str {
+    response
         .headers
         .get(name)
         .map_or("", |value| value.to_str().unwrap())
@@ -56,14 +56,17 @@ fn bearer(claims: &Value) -> String {
 #[test]
 fn a_route_may_name_a_url_and_its_errors_are_plain() {
     let ingress = TestIngress::new(|_| Err(CallError::Timeout));
-    let answer = ingress.get(
+    let response = ingress.get(
         &try_route("https://maps.example/v1").unwrap(),
         "/cart/x?q=1",
         &[],
     );
-    assert!(is_for(&ingress.last(), "maps.example") && ingress.lines() == ["GET /v1/x?q=1"]);
+    assert!(
+        is_call_to(&ingress.last_call(), "maps.example")
+            && ingress.request_lines() == ["GET /v1/x?q=1"]
+    );
     assert_eq!(
-        answer.text().unwrap(),
+        response.text().unwrap(),
         r#"{"error":"Gateway Timeout","message":"Gateway Timeout"}"#
     );
 }
@@ -103,7 +106,7 @@ fn a_route_opens_only_the_callbacks_that_it_names() {
         ("GET", "/cart/orders?_method=POST", false),
     ] {
         ingress.send(&proxy, verb, path, &[], None);
-        assert_eq!(ingress.last().opens_callback, is_open, "{verb} {path}");
+        assert_eq!(ingress.last_call().opens_callback, is_open, "{verb} {path}");
     }
     for (to, open) in [
         ("app:shop", "paid"),
@@ -127,7 +130,13 @@ fn each_key_has_its_own_limit_and_a_page_can_read_the_refusal() {
         ["", "x", "c", "a", "b"].map(|key| ask(key).status.as_u16()),
         [401, 401, 401, 200, 200]
     );
-    assert!(!ingress.last().message.headers.contains_key("x-api-key"));
+    assert!(
+        !ingress
+            .last_call()
+            .message
+            .headers
+            .contains_key("x-api-key")
+    );
     ingress.clock.advance(20_500);
     let refused = ask("a");
     assert_eq!(
@@ -147,7 +156,10 @@ fn each_key_has_its_own_limit_and_a_page_can_read_the_refusal() {
         header(&preflight, "access-control-allow-headers"),
         "x-api-key,content-type"
     );
-    assert_eq!((preflight.status.as_u16(), ingress.lines().len()), (200, 2));
+    assert_eq!(
+        (preflight.status.as_u16(), ingress.request_lines().len()),
+        (200, 2)
+    );
 }
 
 #[test]
@@ -167,12 +179,12 @@ fn a_token_opens_only_the_actor_of_its_claim() {
         (json!({ "sub": "ann" }), "ann", 403),
         (json!({ "user": "ann", "exp": 1 }), "ann", 401),
     ] {
-        let answer = ingress.get(
+        let response = ingress.get(
             &proxy,
             &format!("/cart/{id}/list"),
             &[("authorization", &bearer(&claims))],
         );
-        assert_eq!(answer.status, status, "{claims} {id}");
+        assert_eq!(response.status, status, "{claims} {id}");
     }
     let as_host = [
         ("authorization", &*bearer(&json!({ "user": "ann" }))),
@@ -209,7 +221,7 @@ fn a_route_takes_only_its_networks_and_as_many_calls_as_its_cap() {
     let RouteDestination::Endpoint(target) = &proxy.endpoints[0].routes[0].target else {
         panic!("no target")
     };
-    let running = target.cap.as_ref().unwrap().take();
+    let running = target.cap.as_ref().unwrap().try_acquire();
     assert_eq!(ask(&proxy), 503);
     drop(running);
     assert_eq!([ask(&proxy), ask(&proxy)], [200, 200]);
@@ -251,7 +263,7 @@ fn a_route_passes_an_idempotency_key_on_with_the_user_of_its_token() {
             200
         );
         ingress
-            .last()
+            .last_call()
             .message
             .headers
             .get(format!("callboard-idempotency-{name}"))
@@ -319,7 +331,7 @@ fn the_target_gets_only_the_checked_token_and_never_in_its_url() {
             ingress.get(&proxy, path, &[("cookie", &cookies)]).status,
             200
         );
-        let sent = ingress.last().message;
+        let sent = ingress.last_call().message;
         assert_eq!(
             (&*sent.query, header(&sent, "authorization")),
             ("n=1", &*bearer)
@@ -397,9 +409,11 @@ fn a_page_of_another_origin_cannot_use_the_cookie() {
 
 fn redirecting(location: &'static str) -> TestIngress {
     TestIngress::new(move |_| {
-        let mut answer = HttpMessage::response(http::StatusCode::TEMPORARY_REDIRECT);
-        answer.headers.insert("location", location.parse().unwrap());
-        Ok(answer)
+        let mut response = HttpMessage::response(http::StatusCode::TEMPORARY_REDIRECT);
+        response
+            .headers
+            .insert("location", location.parse().unwrap());
+        Ok(response)
     })
 }
 
@@ -453,17 +467,17 @@ fn a_redirect_of_the_target_to_itself_stays_within_the_route() {
             "/./\\evil.example",
         ),
     ] {
-        let answer =
+        let response =
             redirecting(location).get(&Arc::new(plain_route(base, to).unwrap()), asked, &[]);
         assert_eq!(
-            header(&answer, "location"),
+            header(&response, "location"),
             expected,
             "{base} {to} {location}"
         );
     }
     let behind_proxy = [("x-forwarded-prefix", "/outer/cart")];
-    let answer = redirecting("/y").get(&try_route("app:a").unwrap(), "/cart/x", &behind_proxy);
-    assert_eq!(header(&answer, "location"), "/outer/cart/y");
+    let response = redirecting("/y").get(&try_route("app:a").unwrap(), "/cart/x", &behind_proxy);
+    assert_eq!(header(&response, "location"), "/outer/cart/y");
 }
 
 #[test]
@@ -476,7 +490,7 @@ fn any_other_redirect_stays_as_it_is() {
         ("http://a.example/v1", "http://a.example/v10"),
         ("{to: 'app:a', keepRedirects: true}", "/login"),
     ] {
-        let answer = redirecting(location).get(&try_route(settings).unwrap(), "/cart/x", &[]);
-        assert_eq!(header(&answer, "location"), location);
+        let response = redirecting(location).get(&try_route(settings).unwrap(), "/cart/x", &[]);
+        assert_eq!(header(&response, "location"), location);
     }
 }

@@ -17,7 +17,7 @@ fn value(yaml: &str) -> Result<EnvironmentValue, String> {
 
 /// A proxy on a node that has `secret` for every name.
 fn proxy(policy: &str, environment: &str, secret: Option<&str>) -> Arc<CompiledProxy> {
-    let mut bundle = TestBundle::of(&[policy]).in_environment(environment);
+    let mut bundle = TestBundle::new(&[policy]).in_environment(environment);
     bundle
         .environment
         .named_secrets()
@@ -129,8 +129,8 @@ fn only_a_proxy_that_uses_a_missing_property_refuses_requests() {
         ("named", None, 503),
         ("written", None, 200),
     ] {
-        let answer = ingress().get(&proxy(&copy(property), PROPERTIES, secret), "/p", &[]);
-        assert_eq!(answer.status.as_u16(), status, "{property}, {secret:?}");
+        let response = ingress().get(&proxy(&copy(property), PROPERTIES, secret), "/p", &[]);
+        assert_eq!(response.status.as_u16(), status, "{property}, {secret:?}");
     }
 }
 

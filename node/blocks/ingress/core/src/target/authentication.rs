@@ -26,12 +26,12 @@ pub struct CallAuthentication {
 
 impl CallAuthentication {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let given = &compiler.environment.tokens;
-        let tokens = given
+        let configured = &compiler.environment.tokens;
+        let tokens = configured
             .iter()
             .map(|(host, token)| (host.to_ascii_lowercase(), token.clone()))
             .collect();
-        if given.is_empty() {
+        if configured.is_empty() {
             let line = element.line;
             compiler.problems.warn(format!(
                 "line {line}: calls fail until the environment file has `tokens`"
@@ -42,7 +42,7 @@ impl CallAuthentication {
             .and_then(|name| name.attribute("ref"));
         Self {
             header: element
-                .text_of("HeaderName")
+                .child_text("HeaderName")
                 .unwrap_or("Authorization")
                 .to_owned(),
             header_variable: reference.map(|name| compiler.variable(name)),
@@ -79,18 +79,18 @@ impl CallAuthentication {
     /// A client may have chosen the host of a call that is not trusted. Such a call needs TLS, and
     /// an entry of its own.
     fn token_for(&self, call: &OutboundCall) -> Option<&EnvironmentValue> {
-        let of_all = self.tokens.get("*").filter(|_| call.is_trusted);
+        let default_token = self.tokens.get("*").filter(|_| call.is_trusted);
         let CallDestination::Http { is_tls, host, .. } = &call.destination else {
-            return of_all;
+            return default_token;
         };
-        let of_domain = || {
+        let domain_token = || {
             host.match_indices('.')
                 .find_map(|(dot, _)| self.tokens.get(&format!("*{}", &host[dot..])))
         };
         self.tokens
             .get(host)
-            .or_else(of_domain)
-            .or(of_all)
+            .or_else(domain_token)
+            .or(default_token)
             .filter(|_| *is_tls || call.is_trusted)
     }
 }

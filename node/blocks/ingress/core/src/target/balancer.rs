@@ -95,34 +95,34 @@ impl LoadBalancer {
     /// have failed for this call. `None`: no server is left.
     pub(crate) fn begin(&self, now: Instant, tried: &[usize]) -> Option<usize> {
         let mut states = self.states.lock();
-        let is_free = |states: &BalancerState, at: usize| {
-            !states.servers[at].outlier.is_ejected(|| now) && !tried.contains(&at)
+        let is_available = |states: &BalancerState, index: usize| {
+            !states.servers[index].outlier.is_ejected(|| now) && !tried.contains(&index)
         };
-        let usual: Vec<usize> = (0..self.servers.len())
-            .filter(|at| !self.servers[*at].is_fallback && is_free(&states, *at))
+        let candidates: Vec<usize> = (0..self.servers.len())
+            .filter(|index| !self.servers[*index].is_fallback && is_available(&states, *index))
             .collect();
-        let chosen = match (&*usual, self.algorithm) {
+        let chosen = match (&*candidates, self.algorithm) {
             ([], _) => (0..self.servers.len())
-                .find(|at| self.servers[*at].is_fallback && is_free(&states, *at))?,
+                .find(|index| self.servers[*index].is_fallback && is_available(&states, *index))?,
             (_, BalancerAlgorithm::RoundRobin) => {
                 let next = states.next;
-                let chosen = usual
+                let chosen = candidates
                     .iter()
                     .copied()
-                    .find(|at| *at >= next)
-                    .unwrap_or(usual[0]);
+                    .find(|index| *index >= next)
+                    .unwrap_or(candidates[0]);
                 // A retry does not move the turn to the next server.
                 if tried.is_empty() {
                     states.next = chosen + 1;
                 }
                 chosen
             }
-            (_, BalancerAlgorithm::Weighted) => self.weighted(&mut states, &usual),
-            (_, BalancerAlgorithm::LeastConnections) => usual
+            (_, BalancerAlgorithm::Weighted) => self.choose_weighted(&mut states, &candidates),
+            (_, BalancerAlgorithm::LeastConnections) => candidates
                 .iter()
                 .copied()
-                .min_by_key(|at| states.servers[*at].running)
-                .unwrap_or(usual[0]),
+                .min_by_key(|index| states.servers[*index].running)
+                .unwrap_or(candidates[0]),
         };
         states.servers[chosen].running += 1;
         Some(chosen)
@@ -130,16 +130,16 @@ impl LoadBalancer {
 
     /// Chooses the server with the most credit. Credit grows by weight, so the turns of a heavy
     /// server are spread. This is the smooth weighted round-robin of nginx.
-    fn weighted(&self, states: &mut BalancerState, usual: &[usize]) -> usize {
-        let weight = |at: usize| i64::from(self.servers[at].weight.max(1));
-        let mut chosen = usual[0];
-        for at in usual {
-            states.servers[*at].credit += weight(*at);
-            if states.servers[*at].credit > states.servers[chosen].credit {
-                chosen = *at;
+    fn choose_weighted(&self, states: &mut BalancerState, candidates: &[usize]) -> usize {
+        let weight = |index: usize| i64::from(self.servers[index].weight.max(1));
+        let mut chosen = candidates[0];
+        for index in candidates {
+            states.servers[*index].credit += weight(*index);
+            if states.servers[*index].credit > states.servers[chosen].credit {
+                chosen = *index;
             }
         }
-        states.servers[chosen].credit -= usual.iter().map(|at| weight(*at)).sum::<i64>();
+        states.servers[chosen].credit -= candidates.iter().map(|index| weight(*index)).sum::<i64>();
         chosen
     }
 
@@ -150,20 +150,20 @@ impl LoadBalancer {
         let state = &mut states.servers[server];
         state.running = state.running.saturating_sub(1);
         match has_failed {
-            Some(true) => state.outlier.failed(&self.ejection, now),
-            Some(false) => state.outlier.succeeded(),
+            Some(true) => state.outlier.record_failure(&self.ejection, now),
+            Some(false) => state.outlier.record_success(),
             None => {}
         }
     }
 
     /// Counts a probe of the health monitor. A good one ends the ejection of the server; a bad one
     /// counts as a failure.
-    pub fn probed(&self, server: usize, is_healthy: bool) {
+    pub fn record_probe(&self, server: usize, is_healthy: bool) {
         let outlier = &self.states.lock().servers[server].outlier;
         match is_healthy {
             true => outlier.readmit(),
             // Only a probe ends this ejection, so its start does not matter.
-            false => outlier.failed(
+            false => outlier.record_failure(
                 &EjectionPolicy {
                     duration: Duration::MAX,
                     ..self.ejection
@@ -250,7 +250,7 @@ mod tests {
             balancer.end(0, Some(true), at(200));
         }
         assert_eq!(calls(&balancer, 1, u64::MAX), [Some(1)]);
-        balancer.probed(0, true);
+        balancer.record_probe(0, true);
         assert!(calls(&balancer, 2, 201).contains(&Some(0)));
     }
 }

@@ -13,7 +13,7 @@ use super::tls::TlsSettings;
 use super::url_template::UrlTemplate;
 use crate::bundle::XmlElement;
 use crate::bundle::unread::check_elements;
-use crate::bundle::xml::boolean;
+use crate::bundle::xml::parse_bool;
 use crate::cipher_suites::SUPPORTED;
 use crate::compile::BundleCompiler;
 use crate::outside::{CallDestination, TlsChoice};
@@ -22,12 +22,12 @@ use crate::variable::FlowState;
 
 /// Tells a server that a request is a probe.
 const HEALTH_CHECK_ID: &str = "X-Apigee-Healthcheck-Id";
-/// The largest body of an answer that a flow reads.
-const ANSWER_BYTES: u64 = 10 << 20;
+/// The largest body of a response that a flow reads.
+const DEFAULT_MAX_RESPONSE_BYTES: u64 = 10 << 20;
 /// The highest limit that a bundle can set for bodies.
-const MAX_PARSED: u64 = 30 << 20;
+const MAX_PARSE_LIMIT_BYTES: u64 = 30 << 20;
 
-/// Which statuses of an answer are no failure.
+/// Which statuses of a response are no failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuccessCodes(Vec<std::ops::RangeInclusive<u16>>);
 
@@ -48,8 +48,8 @@ impl SuccessCodes {
             Some(hundred) => hundred
                 .parse::<u16>()
                 .ok()
-                .filter(|one| *one < 10)
-                .map(|one| one * 100..=one * 100 + 99),
+                .filter(|class| *class < 10)
+                .map(|class| class * 100..=class * 100 + 99),
             None => part.parse().ok().map(|code| code..=code),
         };
         parts.map(range).collect::<Option<_>>().map(Self)
@@ -65,12 +65,12 @@ pub struct ConnectionProperties {
     pub success: SuccessCodes,
     pub connect_timeout: Duration,
     pub idle_timeout: Duration,
-    pub answer_bytes: u64,
+    pub response_bytes: u64,
     /// The client's path behind the base path is added to the URL of the target.
     pub copies_path: bool,
     pub request_headers: RetainedNames,
     pub query: RetainedNames,
-    pub answer_headers: RetainedNames,
+    pub response_headers: RetainedNames,
     pub open_callbacks: OpenCallbacks,
 }
 
@@ -80,11 +80,11 @@ impl Default for ConnectionProperties {
             success: SuccessCodes::default(),
             connect_timeout: Duration::from_secs(3),
             idle_timeout: Duration::from_secs(55),
-            answer_bytes: ANSWER_BYTES,
+            response_bytes: DEFAULT_MAX_RESPONSE_BYTES,
             copies_path: true,
             request_headers: RetainedNames::default(),
             query: RetainedNames::default(),
-            answer_headers: RetainedNames::default(),
+            response_headers: RetainedNames::default(),
             open_callbacks: OpenCallbacks::default(),
         }
     }
@@ -103,7 +103,7 @@ pub enum ConnectionAddress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthMonitor {
     /// The pause between the end of a probe and the next one.
-    pub every: Duration,
+    pub interval: Duration,
     /// A probe that takes longer has failed.
     pub timeout: Duration,
     /// `None`: the server's normal port.
@@ -112,7 +112,7 @@ pub struct HealthMonitor {
     pub request: Option<ProbeRequest>,
 }
 
-/// The request of an `<HTTPMonitor>`, and the answer that it expects.
+/// The request of an `<HTTPMonitor>`, and the response that it expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeRequest {
     /// The HTTP method.
@@ -127,7 +127,7 @@ pub struct ProbeRequest {
     pub is_tls: Option<bool>,
     /// The statuses of a healthy server.
     pub success: Vec<u16>,
-    /// Headers that the answer must have.
+    /// Headers that the response must have.
     pub success_headers: Vec<(String, String)>,
 }
 
@@ -145,7 +145,7 @@ pub struct HttpConnection {
 
 impl HttpConnection {
     /// A connection without settings.
-    pub fn to(url: &str) -> Self {
+    pub fn for_url(url: &str) -> Self {
         let address =
             ConnectionAddress::Url(Box::new(UrlTemplate::new(MessageTemplate::plain(url))));
         Self {
@@ -160,18 +160,18 @@ impl HttpConnection {
     /// `None`: the connection is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         check_elements(element, compiler.problems);
-        let properties = properties(element, compiler);
+        let properties = parse_properties(element, compiler);
         let authentication = element
             .child("Authentication")
-            .filter(|given| !given.is_blank());
-        let authentication = authentication.map(|given| CallAuthentication::parse(given, compiler));
+            .filter(|child| !child.is_blank());
+        let authentication = authentication.map(|child| CallAuthentication::parse(child, compiler));
         let tls = element
             .child("SSLInfo")
             .map(|info| TlsSettings::parse(info, compiler));
         let balancer = element
             .child("LoadBalancer")
             .filter(|balancer| !balancer.is_blank());
-        let address = match (element.text_of("URL"), balancer) {
+        let address = match (element.child_text("URL"), balancer) {
             (Some(_), Some(_)) => {
                 let step = compiler.step.clone();
                 compiler
@@ -179,17 +179,21 @@ impl HttpConnection {
                     .error(format!("{step} has both a URL and a LoadBalancer"));
                 return None;
             }
-            (Some(url), None) => address_of(url, compiler),
-            (None, Some(balancer)) => balanced(balancer, element, tls.as_ref(), compiler)?,
+            (Some(url), None) => parse_url_address(url, compiler),
+            (None, Some(balancer)) => {
+                parse_load_balancer(balancer, element, tls.as_ref(), compiler)?
+            }
             (None, None) => {
                 let step = compiler.step.clone();
                 compiler
                     .problems
-                    .named("URLMissing", format!("URL is missing in Step {step}"));
+                    .error_with_code("URLMissing", format!("URL is missing in Step {step}"));
                 return None;
             }
         };
-        let monitor = element.child("HealthMonitor").and_then(monitor);
+        let monitor = element
+            .child("HealthMonitor")
+            .and_then(parse_health_monitor);
         let connection = Self {
             address,
             properties,
@@ -197,12 +201,12 @@ impl HttpConnection {
             tls,
             authentication,
         };
-        if let Some(why) = element
-            .text_of("URL")
-            .and_then(|url| connection.refusal_of_text(url))
+        if let Some(reason) = element
+            .child_text("URL")
+            .and_then(|url| connection.refusal_for_template(url))
         {
             let line = element.child("URL").map_or(element.line, |url| url.line);
-            compiler.problems.error(format!("line {line}: {why}"));
+            compiler.problems.error(format!("line {line}: {reason}"));
         }
         Some(connection)
     }
@@ -216,7 +220,7 @@ impl HttpConnection {
     }
 
     /// As [`HttpConnection::refusal`], for a URL whose host may have variables.
-    fn refusal_of_text(&self, url: &str) -> Option<&'static str> {
+    fn refusal_for_template(&self, url: &str) -> Option<&'static str> {
         match TargetUrl::parse(url, true, None) {
             Ok(url) => self.refusal(&url),
             Err(_) if url.to_ascii_lowercase().starts_with("http://") => {
@@ -255,19 +259,19 @@ pub fn parse_limit(text: &str) -> Option<u64> {
         _ => return None,
     };
     let size = number.parse::<u64>().ok().filter(|size| *size > 0)?;
-    Some(size.saturating_mul(unit).min(MAX_PARSED))
+    Some(size.saturating_mul(unit).min(MAX_PARSE_LIMIT_BYTES))
 }
 
 /// Reads a property that is true unless it says otherwise. `None`: it is neither true nor false.
-fn is_on(value: &str) -> Option<bool> {
+fn parse_switch(value: &str) -> Option<bool> {
     if value.is_empty() {
         Some(true)
     } else {
-        boolean(value)
+        parse_bool(value)
     }
 }
 
-fn address_of(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress {
+fn parse_url_address(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress {
     let url = compiler.template_with(url, &TemplateSyntax::url());
     match url
         .as_plain()
@@ -294,7 +298,7 @@ fn address_of(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress
 
 /// Whether the name looks like a public one.
 fn is_public(host: &str) -> bool {
-    let is_inner = |end: &str| {
+    let is_private_suffix = |suffix: &str| {
         [
             "local",
             "internal",
@@ -303,21 +307,26 @@ fn is_public(host: &str) -> bool {
             "example",
             "invalid",
         ]
-        .contains(&end)
+        .contains(&suffix)
     };
-    host.rsplit_once('.').is_some_and(|(_, end)| !is_inner(end)) && host.parse::<IpAddr>().is_err()
+    host.rsplit_once('.')
+        .is_some_and(|(_, suffix)| !is_private_suffix(suffix))
+        && host.parse::<IpAddr>().is_err()
 }
 
-fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> ConnectionProperties {
+fn parse_properties(
+    element: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) -> ConnectionProperties {
     let mut properties = ConnectionProperties::default();
-    let given = element
+    let list = element
         .child("Properties")
-        .map(|given| given.children.as_slice())
+        .map(|list| list.children.as_slice())
         .unwrap_or_default();
-    for property in given {
+    for property in list {
         let (name, value) = (
             property.attribute("name").unwrap_or_default(),
-            property.trimmed(),
+            property.trimmed_text(),
         );
         let milliseconds = || {
             value
@@ -328,27 +337,29 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
         };
         let retain = |retained: &mut RetainedNames| {
             if name.ends_with(".enabled") {
-                retained.set_enabled(is_on(value)?);
+                retained.set_enabled(parse_switch(value)?);
             } else {
                 retained.add(value);
             }
             Some(())
         };
-        let is_read = match name {
+        let applied = match name {
             "success.codes" => SuccessCodes::parse(value).map(|codes| properties.success = codes),
             "connect.timeout.millis" => {
                 milliseconds().map(|time| properties.connect_timeout = time)
             }
             "io.timeout.millis" => milliseconds().map(|time| properties.idle_timeout = time),
             "response.payload.parse.limit" => {
-                parse_limit(value).map(|limit| properties.answer_bytes = limit)
+                parse_limit(value).map(|limit| properties.response_bytes = limit)
             }
-            "target.copy.pathsuffix" => is_on(value).map(|copies| properties.copies_path = copies),
+            "target.copy.pathsuffix" => {
+                parse_switch(value).map(|copies| properties.copies_path = copies)
+            }
             "request.retain.headers" | "request.retain.headers.enabled" => {
                 retain(&mut properties.request_headers)
             }
             "response.retain.headers" | "response.retain.headers.enabled" => {
-                retain(&mut properties.answer_headers)
+                retain(&mut properties.response_headers)
             }
             "retain.queryparams" | "retain.queryparams.enabled" => retain(&mut properties.query),
             "open.callbacks" => {
@@ -363,7 +374,7 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
                 Some(())
             }
         };
-        if is_read.is_none() {
+        if applied.is_none() {
             compiler.problems.error(format!(
                 "line {}: the property {name} cannot be {value:?}",
                 property.line
@@ -372,7 +383,7 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
     }
     for (name, retained) in [
         ("request.retain.headers", &properties.request_headers),
-        ("response.retain.headers", &properties.answer_headers),
+        ("response.retain.headers", &properties.response_headers),
         ("retain.queryparams", &properties.query),
     ] {
         if retained.overrides_switch() {
@@ -387,51 +398,55 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
     properties
 }
 
-fn balanced(
+fn parse_load_balancer(
     balancer: &XmlElement,
     connection: &XmlElement,
     tls: Option<&TlsSettings>,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<ConnectionAddress> {
     let mut servers = Vec::new();
-    for server in balancer.all("Server") {
+    for server in balancer.children_named("Server") {
         let name = server.attribute("name").unwrap_or_default();
-        let Some(known) = compiler.environment.target_server(name) else {
+        let Some(target_server) = compiler.environment.target_server(name) else {
             compiler.problems.error(format!(
                 "line {}: the environment has no target server {name:?}",
                 server.line
             ));
             continue;
         };
-        if known.is_enabled && server.flag_of("IsEnabled", true) {
-            let is_tls = known.tls.is_on() || tls.is_some_and(|tls| tls.is_enabled);
-            if let Some(why) = tls.and_then(|tls| tls.refusal(is_tls, Some(known.host.as_str()))) {
+        if target_server.is_enabled && server.child_flag("IsEnabled", true) {
+            let is_tls = target_server.tls.is_enabled() || tls.is_some_and(|tls| tls.is_enabled);
+            if let Some(reason) =
+                tls.and_then(|tls| tls.refusal(is_tls, Some(target_server.host.as_str())))
+            {
                 compiler
                     .problems
-                    .error(format!("line {}: <Server> {name}: {why}", server.line));
+                    .error(format!("line {}: <Server> {name}: {reason}", server.line));
             }
-            let choice =
-                TlsChoice::merged(tls.map(TlsSettings::literal).as_ref(), known.tls.choice());
+            let choice = TlsChoice::merged(
+                tls.map(TlsSettings::literal).as_ref(),
+                target_server.tls.choice(),
+            );
             if choice
                 .as_ref()
-                .is_some_and(|choice| choice.excluded.is_all())
+                .is_some_and(|choice| choice.excluded.excludes_all())
             {
-                let why = format!("the protocols and ciphers allow no call: {SUPPORTED}");
+                let reason = format!("the protocols and ciphers allow no call: {SUPPORTED}");
                 compiler
                     .problems
-                    .error(format!("line {}: <Server> {name}: {why}", server.line));
+                    .error(format!("line {}: <Server> {name}: {reason}", server.line));
             }
             servers.push(BalancedServer {
                 name: name.to_owned(),
-                host: known.host.clone(),
-                port: known.port,
+                host: target_server.host.clone(),
+                port: target_server.port,
                 is_tls,
                 tls: choice,
                 weight: server
-                    .text_of("Weight")
+                    .child_text("Weight")
                     .and_then(|weight| weight.parse().ok())
                     .unwrap_or(1),
-                is_fallback: server.flag_of("IsFallback", false),
+                is_fallback: server.child_flag("IsFallback", false),
             });
         }
     }
@@ -442,7 +457,7 @@ fn balanced(
         ));
         return None;
     }
-    let algorithm = match balancer.text_of("Algorithm").unwrap_or("RoundRobin") {
+    let algorithm = match balancer.child_text("Algorithm").unwrap_or("RoundRobin") {
         "RoundRobin" => BalancerAlgorithm::RoundRobin,
         "Weighted" => BalancerAlgorithm::Weighted,
         "LeastConnections" => BalancerAlgorithm::LeastConnections,
@@ -454,64 +469,67 @@ fn balanced(
             return None;
         }
     };
-    let mut made = LoadBalancer::new(servers, algorithm);
+    let mut load_balancer = LoadBalancer::new(servers, algorithm);
     let number = |name: &str| {
         balancer
-            .text_of(name)
+            .child_text(name)
             .and_then(|text| text.parse::<u32>().ok())
     };
-    made.ejection.max_failures = number("MaxFailures").unwrap_or(0);
-    if made.ejection.max_failures == 0 && made.servers.len() > 1 {
+    load_balancer.ejection.max_failures = number("MaxFailures").unwrap_or(0);
+    if load_balancer.ejection.max_failures == 0 && load_balancer.servers.len() > 1 {
         compiler.problems.warn(format!(
             "line {}: without MaxFailures a server that fails stays in use",
             balancer.line
         ));
     }
-    made.retries = balancer.flag_of("RetryEnabled", true);
+    load_balancer.retries = balancer.child_flag("RetryEnabled", true);
     if let Some(unhealthy) = balancer.child("ServerUnhealthyResponse") {
-        made.unhealthy_codes = unhealthy
-            .all("ResponseCode")
-            .filter_map(|code| code.trimmed().parse().ok())
+        load_balancer.unhealthy_codes = unhealthy
+            .children_named("ResponseCode")
+            .filter_map(|code| code.trimmed_text().parse().ok())
             .collect();
     }
-    made.ejection.duration = match connection.child("HealthMonitor").and_then(monitor) {
+    load_balancer.ejection.duration = match connection
+        .child("HealthMonitor")
+        .and_then(parse_health_monitor)
+    {
         Some(_) => Duration::MAX,
-        None => number("TargetDisableSecs").map_or(made.ejection.duration, |seconds| {
+        None => number("TargetDisableSecs").map_or(load_balancer.ejection.duration, |seconds| {
             Duration::from_secs(seconds.into())
         }),
     };
     let path = compiler.template_with(
-        connection.text_of("Path").unwrap_or_default(),
+        connection.child_text("Path").unwrap_or_default(),
         &TemplateSyntax::url(),
     );
     Some(ConnectionAddress::Balanced {
-        balancer: Arc::new(made),
+        balancer: Arc::new(load_balancer),
         path,
     })
 }
 
-fn monitor(element: &XmlElement) -> Option<HealthMonitor> {
-    let seconds = |element: &XmlElement, name: &str, usual: u64| {
-        let given = element
-            .text_of(name)
+fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
+    let seconds = |element: &XmlElement, name: &str, default: u64| {
+        let configured = element
+            .child_text(name)
             .and_then(|text| text.parse().ok())
             .filter(|time| *time > 0);
-        Duration::from_secs(given.unwrap_or(usual))
+        Duration::from_secs(configured.unwrap_or(default))
     };
-    if !element.flag_of("IsEnabled", false) {
+    if !element.child_flag("IsEnabled", false) {
         return None;
     }
-    let every = seconds(element, "IntervalInSec", 5);
+    let interval = seconds(element, "IntervalInSec", 5);
     let port = |element: &XmlElement| {
         element
-            .text_of("Port")
+            .child_text("Port")
             .and_then(|port| port.parse().ok())
             .filter(|port| *port > 0)
     };
     if let Some(tcp) = element.child("TCPMonitor") {
         let timeout = seconds(tcp, "ConnectTimeoutInSec", 10);
         return Some(HealthMonitor {
-            every,
+            interval,
             timeout,
             port: port(tcp),
             request: None,
@@ -523,37 +541,37 @@ fn monitor(element: &XmlElement) -> Option<HealthMonitor> {
         http.child("Request").unwrap_or(&empty),
         http.child("SuccessResponse").unwrap_or(&empty),
     );
-    let headers_of = |element: &XmlElement| -> Vec<(String, String)> {
+    let parse_headers = |element: &XmlElement| -> Vec<(String, String)> {
         let pair = |header: &XmlElement| {
             (
                 header.attribute("name").unwrap_or_default().to_owned(),
-                header.trimmed().to_owned(),
+                header.trimmed_text().to_owned(),
             )
         };
-        element.all("Header").map(pair).collect()
+        element.children_named("Header").map(pair).collect()
     };
-    let has_id = request.flag_of("IncludeHealthCheckIdHeader", false);
-    let headers = headers_of(request)
+    let has_id = request.child_flag("IncludeHealthCheckIdHeader", false);
+    let headers = parse_headers(request)
         .into_iter()
         .chain(has_id.then(|| (HEALTH_CHECK_ID.to_owned(), "callboard".to_owned())));
     let codes: Vec<u16> = success
-        .all("ResponseCode")
-        .filter_map(|code| code.trimmed().parse().ok())
+        .children_named("ResponseCode")
+        .filter_map(|code| code.trimmed_text().parse().ok())
         .collect();
     Some(HealthMonitor {
-        every,
+        interval,
         timeout: seconds(request, "SocketReadTimeoutInSec", 30),
         port: port(request),
         request: Some(ProbeRequest {
-            verb: request.text_of("Verb").unwrap_or("GET").to_owned(),
-            path: request.text_of("Path").unwrap_or("/").to_owned(),
+            verb: request.child_text("Verb").unwrap_or("GET").to_owned(),
+            path: request.child_text("Path").unwrap_or("/").to_owned(),
             headers: headers.collect(),
-            payload: request.text_of("Payload").unwrap_or_default().to_owned(),
+            payload: request.child_text("Payload").unwrap_or_default().to_owned(),
             is_tls: request
                 .child("IsSSL")
-                .map(|_| request.flag_of("IsSSL", false)),
+                .map(|_| request.child_flag("IsSSL", false)),
             success: if codes.is_empty() { vec![200] } else { codes },
-            success_headers: headers_of(success),
+            success_headers: parse_headers(success),
         }),
     })
 }

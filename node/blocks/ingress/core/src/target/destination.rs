@@ -9,7 +9,7 @@ use crate::bundle::XmlElement;
 use crate::bundle::unread::warn_of_properties;
 use crate::compile::BundleCompiler;
 use crate::message::HttpMessage;
-use crate::outside::{AnswerUse, ProxyChoice};
+use crate::outside::{ProxyChoice, ResponseUse};
 use crate::template::{MessageTemplate, TemplateSyntax};
 use crate::variable::FlowState;
 
@@ -41,10 +41,11 @@ impl TargetConnection {
             (Some(http), None) => {
                 HttpConnection::parse(http, compiler).map(|http| Self::Http(Box::new(http)))
             }
-            (None, Some(local)) => match (local.text_of("APIProxy"), local.text_of("Path")) {
+            (None, Some(local)) => match (local.child_text("APIProxy"), local.child_text("Path")) {
                 (Some(proxy), path) => Some(Self::Named {
                     proxy: compiler.template(proxy),
-                    endpoint: compiler.template(local.text_of("ProxyEndpoint").unwrap_or_default()),
+                    endpoint: compiler
+                        .template(local.child_text("ProxyEndpoint").unwrap_or_default()),
                     path: path.map(|path| compiler.template_with(path, &TemplateSyntax::url())),
                 }),
                 (None, Some(path)) => Some(Self::ByPath(
@@ -77,7 +78,9 @@ impl TargetConnection {
             }
             (None, None) => {
                 let text = format!("Connection information is missing in Step {step}");
-                compiler.problems.named("ConnectionInfoMissing", text);
+                compiler
+                    .problems
+                    .error_with_code("ConnectionInfoMissing", text);
                 None
             }
         }
@@ -123,11 +126,11 @@ impl TargetConnection {
                 }
             }
         };
-        let answer = AnswerUse::Whole(self.properties().answer_bytes);
-        Ok(PreparedCall::of_url(
-            TargetUrl::of_proxy(choice, &path),
+        let response = ResponseUse::Whole(self.properties().response_bytes);
+        Ok(PreparedCall::for_url(
+            TargetUrl::for_proxy(choice, &path),
             message,
-            answer,
+            response,
         ))
     }
 
@@ -137,20 +140,20 @@ impl TargetConnection {
         let Self::Http(connection) = self else {
             return None;
         };
-        connection.own_url(state)
+        connection.configured_url(state)
     }
 
     pub fn properties(&self) -> &ConnectionProperties {
-        static OF_PROXIES: LazyLock<ConnectionProperties> =
+        static LOCAL_PROPERTIES: LazyLock<ConnectionProperties> =
             LazyLock::new(ConnectionProperties::default);
         match self {
             Self::Http(connection) => &connection.properties,
-            Self::Named { .. } | Self::ByPath(_) => &OF_PROXIES,
+            Self::Named { .. } | Self::ByPath(_) => &LOCAL_PROPERTIES,
         }
     }
 
     /// Whether a call that has failed is sent to another server.
-    pub fn may_repeat(&self) -> bool {
+    pub fn may_retry(&self) -> bool {
         match self {
             Self::Http(connection) => match &connection.address {
                 ConnectionAddress::Balanced { balancer, .. } => {

@@ -12,13 +12,13 @@ use super::retained::RetainedNames;
 use super::url_template::UrlError;
 use super::{ConnectionAddress, ConnectionProperties, HttpConnection, LoadBalancer, TargetUrl};
 use crate::message::{HttpMessage, MessageContent, id_and_method, strip_connection};
-use crate::outside::{AnswerUse, CallDestination, CallError, OutboundCall, Outside, TlsChoice};
+use crate::outside::{CallDestination, CallError, OutboundCall, Outside, ResponseUse, TlsChoice};
 use crate::template::UnresolvedVariable;
 use crate::variable::FlowState;
 use crate::variable::context::{BalancingFacts, FlowClock};
 
 /// The default time limit of a call.
-const LONGEST: Duration = Duration::from_secs(300);
+const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What a message takes over from the client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +40,8 @@ pub struct PreparedCall<'a> {
     pub idle_timeout: Duration,
     /// The time limit for all attempts together.
     pub timeout: Duration,
-    pub answer: AnswerUse,
-    answer_headers: RetainedNames,
+    pub response: ResponseUse,
+    response_headers: RetainedNames,
     open_callbacks: Option<&'a OpenCallbacks>,
     /// The tokens of the connection, and the name of their header.
     authentication: Option<(&'a CallAuthentication, String)>,
@@ -80,30 +80,30 @@ impl From<UrlError> for PrepareError {
 
 /// The result of a call.
 pub struct CallOutcome {
-    pub answer: Result<HttpMessage, CallError>,
+    pub response: Result<HttpMessage, CallError>,
     pub balancing: Option<BalancingFacts>,
     /// The URL at the server that a load balancer has chosen last.
-    pub balanced: Option<Box<TargetUrl>>,
-    /// Nothing was sent: the answer comes from the cache.
+    pub balanced_url: Option<Box<TargetUrl>>,
+    /// Nothing was sent: the response comes from the cache.
     pub is_cached: bool,
 }
 
 impl CallOutcome {
-    pub fn new(answer: Result<HttpMessage, CallError>) -> Self {
+    pub fn new(response: Result<HttpMessage, CallError>) -> Self {
         Self {
-            answer,
+            response,
             balancing: None,
-            balanced: None,
+            balanced_url: None,
             is_cached: false,
         }
     }
 
     /// One line for a trace.
     pub fn summary(&self) -> String {
-        let result = match &self.answer {
-            Ok(answer) => answer.status.as_u16().to_string(),
-            Err(CallError::Unreachable(why) | CallError::Handshake { detail: why, .. }) => {
-                format!("not reached: {why}")
+        let result = match &self.response {
+            Ok(response) => response.status.as_u16().to_string(),
+            Err(CallError::Unreachable(reason) | CallError::Handshake { detail: reason, .. }) => {
+                format!("not reached: {reason}")
             }
             Err(error) => error.to_string(),
         };
@@ -140,7 +140,7 @@ impl HttpConnection {
         let address = match (&self.address, url) {
             (_, Some(url)) => {
                 let url = TargetUrl::parse(&url, false, tls.as_ref()).map_err(UrlError::Invalid)?;
-                let is_trusted = self.names(&url.destination, state);
+                let is_trusted = self.is_declared_destination(&url.destination, state);
                 PreparedAddress::Url(Box::new(TargetUrl { is_trusted, ..url }))
             }
             (ConnectionAddress::Url(url), None) => PreparedAddress::Url(Box::new(url.render(
@@ -154,9 +154,9 @@ impl HttpConnection {
             },
         };
         if let PreparedAddress::Url(url) = &address
-            && let Some(why) = self.refusal(url)
+            && let Some(reason) = self.refusal(url)
         {
-            return Err(PrepareError::Invalid(why.to_owned()));
+            return Err(PrepareError::Invalid(reason.to_owned()));
         }
         self.properties
             .request_headers
@@ -173,9 +173,9 @@ impl HttpConnection {
             tls,
             connect_timeout: self.properties.connect_timeout,
             idle_timeout: self.properties.idle_timeout,
-            timeout: LONGEST,
-            answer: AnswerUse::Whole(self.properties.answer_bytes),
-            answer_headers: self.properties.answer_headers.clone(),
+            timeout: DEFAULT_CALL_TIMEOUT,
+            response: ResponseUse::Whole(self.properties.response_bytes),
+            response_headers: self.properties.response_headers.clone(),
             open_callbacks: Some(&self.properties.open_callbacks),
             authentication: self
                 .authentication
@@ -186,7 +186,7 @@ impl HttpConnection {
 
     /// The URL of the bundle. Variables without a value are left out. `None`: this is no URL, or a
     /// load balancer chooses the server.
-    pub fn own_url(&self, state: &FlowState) -> Option<TargetUrl> {
+    pub fn configured_url(&self, state: &FlowState) -> Option<TargetUrl> {
         let ConnectionAddress::Url(url) = &self.address else {
             return None;
         };
@@ -195,27 +195,27 @@ impl HttpConnection {
 
     /// Whether the bundle or the environment names this destination. Then a flow may set a URL to
     /// it.
-    fn names(&self, destination: &CallDestination, state: &FlowState) -> bool {
-        let is_there =
-            |url: TargetUrl| url.is_trusted && url.destination.is_same_place(destination);
-        let is_called = match &self.address {
-            ConnectionAddress::Url(_) => self.own_url(state).is_some_and(is_there),
+    fn is_declared_destination(&self, destination: &CallDestination, state: &FlowState) -> bool {
+        let has_destination =
+            |url: TargetUrl| url.is_trusted && url.destination.is_same_address(destination);
+        let is_configured = match &self.address {
+            ConnectionAddress::Url(_) => self.configured_url(state).is_some_and(has_destination),
             ConnectionAddress::Balanced { balancer, .. } => balancer
                 .servers
                 .iter()
-                .any(|server| is_there(on_server(server, "", None))),
+                .any(|server| has_destination(server_url(server, "", None))),
         };
-        let written = &state.names().own_urls;
-        is_called
-            || written
+        let literal_urls = &state.names().literal_urls;
+        is_configured
+            || literal_urls
                 .iter()
-                .any(|url| TargetUrl::parse(url, true, None).is_ok_and(is_there))
+                .any(|url| TargetUrl::parse(url, true, None).is_ok_and(has_destination))
     }
 }
 
 impl PreparedCall<'_> {
     /// A call that needs no settings of a connection.
-    pub fn of_url(url: TargetUrl, message: HttpMessage, answer: AnswerUse) -> Self {
+    pub fn for_url(url: TargetUrl, message: HttpMessage, response: ResponseUse) -> Self {
         let ConnectionProperties {
             connect_timeout,
             idle_timeout,
@@ -232,9 +232,9 @@ impl PreparedCall<'_> {
             tls: None,
             connect_timeout,
             idle_timeout,
-            timeout: LONGEST,
-            answer,
-            answer_headers: RetainedNames::default(),
+            timeout: DEFAULT_CALL_TIMEOUT,
+            response,
+            response_headers: RetainedNames::default(),
             open_callbacks: None,
             authentication: None,
         }
@@ -252,22 +252,22 @@ impl PreparedCall<'_> {
         if let PreparedAddress::Url(url) = &mut self.address
             && let CallDestination::Http {
                 is_tls: true,
-                tls: of_url,
+                tls: url_tls,
                 ..
             } = &mut url.destination
         {
-            *of_url = Some(Box::new(tls.clone()));
+            *url_tls = Some(Box::new(tls.clone()));
         }
     }
 
     /// Limits the call to the time that is left for the whole request. `false`: no time is left.
-    pub fn ends_by(&mut self, deadline: Option<i64>, now: i64) -> bool {
+    pub fn apply_deadline(&mut self, deadline: Option<i64>, now: i64) -> bool {
         let Some(deadline) = deadline else {
             return true;
         };
-        let left = u64::try_from(deadline.saturating_sub(now)).unwrap_or(0);
-        self.timeout = self.timeout.min(Duration::from_millis(left));
-        left > 0
+        let remaining_ms = u64::try_from(deadline.saturating_sub(now)).unwrap_or(0);
+        self.timeout = self.timeout.min(Duration::from_millis(remaining_ms));
+        remaining_ms > 0
     }
 
     /// The URL as variables show it. `None`: the server is not chosen yet.
@@ -288,7 +288,7 @@ impl PreparedCall<'_> {
         let (path, query) = match &self.address {
             PreparedAddress::Url(url) => url.request_line(&self.message, copies_path, copies_query),
             PreparedAddress::Balanced { balancer, path } => match balancer.servers.first() {
-                Some(server) => on_server(server, path, None).request_line(
+                Some(server) => server_url(server, path, None).request_line(
                     &self.message,
                     copies_path,
                     copies_query,
@@ -308,29 +308,29 @@ impl PreparedCall<'_> {
         clock.now().saturating_add(self.timeout.as_millis() as i64)
     }
 
-    /// Sends the request, and waits for the answer until `until` at most.
+    /// Sends the request, and waits for the response until `until_ms` at most.
     pub async fn send(
         &self,
         outside: &impl Outside,
         clock: &dyn FlowClock,
-        until: i64,
+        until_ms: i64,
     ) -> CallOutcome {
-        let left = u64::try_from(until.saturating_sub(clock.now())).unwrap_or(0);
-        if left == 0 {
+        let remaining_ms = u64::try_from(until_ms.saturating_sub(clock.now())).unwrap_or(0);
+        if remaining_ms == 0 {
             return CallOutcome::new(Err(CallError::Timeout));
         }
         let mut outcome = match &self.address {
             PreparedAddress::Url(url) => CallOutcome::new(
-                self.send_to(url, Duration::from_millis(left), outside)
+                self.send_to(url, Duration::from_millis(remaining_ms), outside)
                     .await,
             ),
             PreparedAddress::Balanced { balancer, path } => {
-                self.send_balanced(balancer, path, until, outside, clock)
+                self.send_balanced(balancer, path, until_ms, outside, clock)
                     .await
             }
         };
-        if let Ok(answer) = &mut outcome.answer {
-            self.answer_headers.filter_headers(&mut answer.headers);
+        if let Ok(response) = &mut outcome.response {
+            self.response_headers.filter_headers(&mut response.headers);
         }
         outcome
     }
@@ -339,24 +339,24 @@ impl PreparedCall<'_> {
         &self,
         balancer: &LoadBalancer,
         path: &str,
-        until: i64,
+        until_ms: i64,
         outside: &impl Outside,
         clock: &dyn FlowClock,
     ) -> CallOutcome {
         let mut tried = Vec::new();
-        let mut last = Err(CallError::NoServer);
-        let (mut facts, mut balanced) = (BalancingFacts::default(), None);
+        let mut last_result = Err(CallError::NoServer);
+        let (mut facts, mut balanced_url) = (BalancingFacts::default(), None);
         loop {
-            let left = until.saturating_sub(clock.now());
-            let is_in_time = left > 0 || tried.is_empty();
+            let remaining_ms = until_ms.saturating_sub(clock.now());
+            let is_in_time = remaining_ms > 0 || tried.is_empty();
             let Some(server) = is_in_time
                 .then(|| balancer.begin(clock.instant(), &tried))
                 .flatten()
             else {
                 return CallOutcome {
                     balancing: Some(facts),
-                    balanced,
-                    ..CallOutcome::new(last)
+                    balanced_url,
+                    ..CallOutcome::new(last_result)
                 };
             };
             let mut running = RunningCall {
@@ -367,27 +367,31 @@ impl PreparedCall<'_> {
             };
             let chosen = &balancer.servers[server];
             (facts.server, facts.is_fallback) = (chosen.name.clone(), chosen.is_fallback);
-            let url = on_server(
+            let url = server_url(
                 chosen,
                 path,
                 TlsChoice::merged(self.tls.as_ref(), chosen.tls.clone()),
             );
-            last = self
-                .send_to(&url, Duration::from_millis(left.max(1) as u64), outside)
+            last_result = self
+                .send_to(
+                    &url,
+                    Duration::from_millis(remaining_ms.max(1) as u64),
+                    outside,
+                )
                 .await;
-            running.has_failed = match &last {
-                Ok(answer) => Some(balancer.unhealthy_codes.contains(&answer.status.as_u16())),
-                Err(error) => error.is_of_server(),
+            running.has_failed = match &last_result {
+                Ok(response) => Some(balancer.unhealthy_codes.contains(&response.status.as_u16())),
+                Err(error) => error.is_server_failure(),
             };
             let has_failed = running.has_failed == Some(true);
             drop(running);
-            balanced = Some(Box::new(url));
+            balanced_url = Some(Box::new(url));
             if !has_failed || !balancer.retries || self.message.content == MessageContent::Streamed
             {
                 return CallOutcome {
                     balancing: Some(facts),
-                    balanced,
-                    ..CallOutcome::new(last)
+                    balanced_url,
+                    ..CallOutcome::new(last_result)
                 };
             }
             facts.failed.push(chosen.name.clone());
@@ -401,7 +405,7 @@ impl PreparedCall<'_> {
         timeout: Duration,
         outside: &impl Outside,
     ) -> Result<HttpMessage, CallError> {
-        outside.send(self.outbound(url, timeout)?).await
+        outside.send(self.to_outbound(url, timeout)?).await
     }
 
     /// Every call of a flow is made here. Its path has values of the client, which must not lead
@@ -410,9 +414,13 @@ impl PreparedCall<'_> {
     /// # Errors
     ///
     /// The path does so, or the call lacks its token.
-    pub fn outbound(&self, url: &TargetUrl, timeout: Duration) -> Result<OutboundCall, CallError> {
-        let mut call = self.call(url, timeout);
-        if path_readings::climbs(&call.message.path) {
+    pub fn to_outbound(
+        &self,
+        url: &TargetUrl,
+        timeout: Duration,
+    ) -> Result<OutboundCall, CallError> {
+        let mut call = self.build_call(url, timeout);
+        if path_readings::has_traversal(&call.message.path) {
             return Err(CallError::Path(AmbiguousPath));
         }
         if let CallDestination::Actor { id, .. } = &mut call.destination
@@ -430,7 +438,7 @@ impl PreparedCall<'_> {
         Ok(call)
     }
 
-    fn call(&self, url: &TargetUrl, timeout: Duration) -> OutboundCall {
+    fn build_call(&self, url: &TargetUrl, timeout: Duration) -> OutboundCall {
         let mut message = self.message.clone();
         let (path, query) = url.request_line(&message, self.copies.path, self.copies.query);
         (message.path, message.query) = (path, query);
@@ -442,8 +450,8 @@ impl PreparedCall<'_> {
         for name in [EXPECT, HOST] {
             message.headers.remove(name);
         }
-        if matches!(self.answer, AnswerUse::Whole(_)) {
-            // The node reads this answer, so the server need not compress it.
+        if matches!(self.response, ResponseUse::Whole(_)) {
+            // The node reads this response, so the server need not compress it.
             message.headers.remove(ACCEPT_ENCODING);
         }
         if let Some(host) = self
@@ -463,13 +471,13 @@ impl PreparedCall<'_> {
             connect_timeout: self.connect_timeout,
             timeout,
             idle_timeout: self.idle_timeout,
-            answer: self.answer,
+            response: self.response,
         }
     }
 }
 
 /// The URL of a path on a server that the environment names.
-fn on_server(server: &BalancedServer, path: &str, tls: Option<TlsChoice>) -> TargetUrl {
+fn server_url(server: &BalancedServer, path: &str, tls: Option<TlsChoice>) -> TargetUrl {
     let BalancedServer {
         is_tls, host, port, ..
     } = server;

@@ -43,7 +43,7 @@ impl OpenCallbacks {
         let is_open = |verb: &String| {
             self.0
                 .iter()
-                .any(|named| named.has_path(&request.path) && named.has_verb(verb))
+                .any(|callback| callback.matches_path(&request.path) && callback.matches_verb(verb))
         };
         is_open(&request.verb) && request.other_verbs().iter().all(is_open)
     }
@@ -60,14 +60,14 @@ impl NamedCallback {
         })
     }
 
-    fn has_path(&self, path: &str) -> bool {
+    fn matches_path(&self, path: &str) -> bool {
         self.path == path
             || (self.path == ALL_JOBS && path.starts_with("/job/") && path_readings::is_plain(path))
     }
 
-    fn has_verb(&self, verb: &str) -> bool {
+    fn matches_verb(&self, verb: &str) -> bool {
         self.verb
             .as_deref()
-            .is_none_or(|own| own == verb || (own == "GET" && verb == "HEAD"))
+            .is_none_or(|allowed| allowed == verb || (allowed == "GET" && verb == "HEAD"))
     }
 }

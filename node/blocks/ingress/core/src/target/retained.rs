@@ -36,20 +36,20 @@ impl RetainedNames {
         if self.keeps_all() {
             return;
         }
-        let left_out = headers
+        let dropped = headers
             .keys()
-            .filter(|name| !name.as_str().starts_with("content-") && !self.has(name.as_str()));
-        for name in left_out.cloned().collect::<Vec<_>>() {
+            .filter(|name| !name.as_str().starts_with("content-") && !self.contains(name.as_str()));
+        for name in dropped.cloned().collect::<Vec<_>>() {
             headers.remove(name);
         }
     }
 
     pub fn filter_query(&self, query: &mut String) {
         if !self.keeps_all() {
-            let kept = query
+            let retained = query
                 .split('&')
-                .filter(|pair| pairs(pair).any(|(name, _)| self.has(&name)));
-            *query = kept.collect::<Vec<_>>().join("&");
+                .filter(|pair| pairs(pair).any(|(name, _)| self.contains(&name)));
+            *query = retained.collect::<Vec<_>>().join("&");
         }
     }
 
@@ -57,9 +57,9 @@ impl RetainedNames {
         !self.is_disabled && self.names.is_empty()
     }
 
-    fn has(&self, name: &str) -> bool {
+    fn contains(&self, name: &str) -> bool {
         self.names
             .iter()
-            .any(|known| name.eq_ignore_ascii_case(known))
+            .any(|listed| name.eq_ignore_ascii_case(listed))
     }
 }

@@ -4,7 +4,7 @@
 //! proxy is deployed is checked then, and any other one before each call.
 
 use crate::bundle::XmlElement;
-use crate::bundle::xml::boolean;
+use crate::bundle::xml::parse_bool;
 use crate::cipher_suites::{ExcludedSuites, SUPPORTED};
 use crate::compile::BundleCompiler;
 use crate::outside::TlsChoice;
@@ -30,7 +30,7 @@ pub struct TlsSettings {
 
 impl TlsSettings {
     /// The settings of a route, which can only name a trust store.
-    pub fn trusting(store: &str) -> Self {
+    pub fn with_trust_store(store: &str) -> Self {
         Self {
             trust_store: Some(MessageTemplate::plain(store)),
             ..Self::default()
@@ -38,13 +38,14 @@ impl TlsSettings {
     }
 
     pub fn parse(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let enabled = switch(info, "Enabled", true, compiler);
-        let is_enforced = switch(info, "Enforce", true, compiler) == Some(true);
-        let is_client = switch(info, "ClientAuthEnabled", true, compiler) == Some(true);
-        let is_unverified = switch(info, "IgnoreValidationErrors", false, compiler) == Some(true);
-        let mut template = |name: &str| info.text_of(name).map(|text| compiler.template(text));
-        let name = info.text_of("CommonName");
-        let has_checks = is_client || name.is_some() || info.text_of("TrustStore").is_some();
+        let enabled = parse_switch(info, "Enabled", true, compiler);
+        let is_enforced = parse_switch(info, "Enforce", true, compiler) == Some(true);
+        let is_client = parse_switch(info, "ClientAuthEnabled", true, compiler) == Some(true);
+        let is_unverified =
+            parse_switch(info, "IgnoreValidationErrors", false, compiler) == Some(true);
+        let mut template = |name: &str| info.child_text(name).map(|text| compiler.template(text));
+        let name = info.child_text("CommonName");
+        let has_checks = is_client || name.is_some() || info.child_text("TrustStore").is_some();
         let settings = Self {
             is_enabled: is_enforced || enabled == Some(true),
             is_required: is_enforced || enabled.unwrap_or(has_checks),
@@ -60,7 +61,7 @@ impl TlsSettings {
                 && compiler.environment.allows_unverified_tls,
             excluded: excluded_suites(info, compiler),
         };
-        for (given, known) in [
+        for (configured, store_names) in [
             (
                 &settings.key_store,
                 compiler.environment.key_stores.keys().collect::<Vec<_>>(),
@@ -70,9 +71,9 @@ impl TlsSettings {
                 compiler.environment.trust_stores.keys().collect(),
             ),
         ] {
-            if let Some(name) = given.as_ref().and_then(MessageTemplate::as_plain) {
+            if let Some(name) = configured.as_ref().and_then(MessageTemplate::as_plain) {
                 let store = compiler.environment.store_name(name);
-                if !known.iter().any(|known| *known == store) {
+                if !store_names.iter().any(|store_names| *store_names == store) {
                     compiler.problems.warn(format!(
                         "the environment has no store {store:?}, so calls will fail"
                     ));
@@ -80,19 +81,19 @@ impl TlsSettings {
             }
         }
         if is_unverified && !settings.ignores_errors {
-            let why = if is_enforced {
+            let reason = if is_enforced {
                 "<Enforce> is true"
             } else {
                 "the environment does not allow it"
             };
             compiler
                 .problems
-                .warn(format!("IgnoreValidationErrors has no effect: {why}"));
+                .warn(format!("IgnoreValidationErrors has no effect: {reason}"));
         }
         if let Some(store) = info.child("CRLStore").filter(|store| store.has_text()) {
-            let why = "the node does not check lists of revoked certificates";
+            let reason = "the node does not check lists of revoked certificates";
             compiler.problems.error(format!(
-                "line {}: <CRLStore> has no effect: {why}",
+                "line {}: <CRLStore> has no effect: {reason}",
                 store.line
             ));
         }
@@ -140,26 +141,26 @@ impl TlsSettings {
                 .is_required
                 .then_some("<SSLInfo> asks for TLS, but the call would be plain text");
         }
-        let (before, behind) = self.host_pattern.as_deref()?.split_once('*')?;
+        let (prefix, suffix) = self.host_pattern.as_deref()?.split_once('*')?;
         let is_matched = host?
             .to_ascii_lowercase()
-            .strip_prefix(before)
-            .is_some_and(|rest| rest.ends_with(behind));
+            .strip_prefix(prefix)
+            .is_some_and(|rest| rest.ends_with(suffix));
         (!is_matched).then_some("the host does not match the <CommonName> of <SSLInfo>")
     }
 }
 
 /// The value of a child that is `true` or `false`. A text with a variable counts as `safe`. `None`:
 /// it is not given.
-fn switch(
+fn parse_switch(
     info: &XmlElement,
     name: &str,
     safe: bool,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<bool> {
     let child = info.child(name).filter(|child| !child.is_blank())?;
-    let (line, text) = (child.line, child.trimmed());
-    let value = boolean(text);
+    let (line, text) = (child.line, child.trimmed_text());
+    let value = parse_bool(text);
     if value.is_none() && text.contains('{') {
         compiler.problems.warn(format!(
             "line {line}: <{name}> has a variable, so it always counts as {safe}"
@@ -175,28 +176,31 @@ fn switch(
 /// Reads `Protocols` and `Ciphers`. Each has its names in children, or in a text with commas.
 fn excluded_suites(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> ExcludedSuites {
     let mut excluded = ExcludedSuites::default();
-    for list in info.all("Protocols").chain(info.all("Ciphers")) {
+    for list in info
+        .children_named("Protocols")
+        .chain(info.children_named("Ciphers"))
+    {
         let texts = list
             .children
             .iter()
             .chain([list])
-            .flat_map(|one| one.text.split(','));
+            .flat_map(|element| element.text.split(','));
         let names: Vec<&str> = texts
             .map(str::trim)
             .filter(|name| !name.is_empty())
             .collect();
         for name in names
             .iter()
-            .filter(|name| ExcludedSuites::by_list(&[name]).is_all())
+            .filter(|name| ExcludedSuites::from_allowed(&[name]).excludes_all())
         {
             compiler.problems.warn(format!(
                 "line {}: {name} is never used: {SUPPORTED}",
                 list.line
             ));
         }
-        excluded = excluded.union(ExcludedSuites::by_list(&names));
+        excluded = excluded.union(ExcludedSuites::from_allowed(&names));
     }
-    if excluded.is_all() {
+    if excluded.excludes_all() {
         compiler.problems.error(format!(
             "line {}: <Protocols> and <Ciphers> allow no call: {SUPPORTED}",
             info.line

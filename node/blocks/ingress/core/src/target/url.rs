@@ -34,7 +34,7 @@ impl TargetUrl {
         is_trusted: bool,
         tls: Option<&TlsChoice>,
     ) -> Result<Self, InvalidTarget> {
-        let invalid = |why| InvalidTarget(text.to_owned(), why);
+        let invalid = |reason| InvalidTarget(text.to_owned(), reason);
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").ok_or(invalid("it has no scheme"))?;
         let rest = rest.split('#').next().unwrap_or_default();
@@ -45,7 +45,7 @@ impl TargetUrl {
         };
         let authority = authority.rsplit('@').next().unwrap_or(authority);
         let (destination, path) = match scheme.to_ascii_lowercase().as_str() {
-            "callboard" => of_cluster(authority, path)
+            "callboard" => parse_cluster_target(authority, path)
                 .ok_or(invalid("write app, service or actor, and its name"))?,
             "http" | "https" => {
                 let is_tls = scheme.eq_ignore_ascii_case("https");
@@ -74,7 +74,7 @@ impl TargetUrl {
     }
 
     /// Another proxy of this node.
-    pub fn of_proxy(choice: ProxyChoice, target: &str) -> Self {
+    pub fn for_proxy(choice: ProxyChoice, target: &str) -> Self {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (path, query, text) = (path.to_owned(), query.to_owned(), format!("local:{target}"));
         Self {
@@ -99,13 +99,13 @@ impl TargetUrl {
             PathSuffix::OfClient(path) if copies_suffix => path,
             PathSuffix::OfClient(_) | PathSuffix::None => "",
         };
-        let (suffix, of_path) = suffix.split_once('?').unwrap_or((suffix, ""));
+        let (suffix, suffix_query) = suffix.split_once('?').unwrap_or((suffix, ""));
         let query = if copies_query {
             &message.query
         } else {
             &message.own_query
         };
-        let queries: Vec<&str> = [&*self.query, of_path, query]
+        let queries: Vec<&str> = [&*self.query, suffix_query, query]
             .into_iter()
             .filter(|query| !query.is_empty())
             .collect();
@@ -131,36 +131,36 @@ fn join(path: &str, suffix: &str) -> String {
 }
 
 fn host_and_port(authority: &str, is_tls: bool) -> Option<(String, u16)> {
-    let usual = if is_tls { 443 } else { 80 };
+    let default_port = if is_tls { 443 } else { 80 };
     let (host, port) = match authority.strip_prefix('[') {
         Some(rest) => {
-            let (host, behind) = rest.split_once(']')?;
-            (host, behind.strip_prefix(':'))
+            let (host, after_host) = rest.split_once(']')?;
+            (host, after_host.strip_prefix(':'))
         }
         None => match authority.rsplit_once(':') {
             Some((host, port)) => (host, Some(port)),
             None => (authority, None),
         },
     };
-    let is_host = |letter: char| letter.is_ascii_alphanumeric() || "-._:%".contains(letter);
-    let is_valid = !host.is_empty() && host.chars().all(is_host);
+    let is_host_char = |letter: char| letter.is_ascii_alphanumeric() || "-._:%".contains(letter);
+    let is_valid = !host.is_empty() && host.chars().all(is_host_char);
     let port = port
         .filter(|port| !port.is_empty())
-        .map_or(Some(usual), |port| port.parse().ok())?;
+        .map_or(Some(default_port), |port| port.parse().ok())?;
     is_valid.then(|| (host.to_ascii_lowercase(), port))
 }
 
 /// `app/shop/path`, `service/stock/path`, `actor/Cart/alice/add`, or `actor/Cart` for all actors of
 /// a type.
-fn of_cluster(kind: &str, path: &str) -> Option<(CallDestination, String)> {
+fn parse_cluster_target(kind: &str, path: &str) -> Option<(CallDestination, String)> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let name = parts.next().filter(|name| !name.is_empty())?.to_owned();
-    let given = parts.next();
-    let rest = given.unwrap_or_default();
+    let tail = parts.next();
+    let rest = tail.unwrap_or_default();
     match kind {
         "app" => Some((CallDestination::App(name), format!("/{rest}"))),
         "service" => Some((CallDestination::Service(name), format!("/{rest}"))),
-        "actor" if given.is_none() => Some((
+        "actor" if tail.is_none() => Some((
             CallDestination::Actor {
                 kind: name,
                 id: String::new(),

@@ -13,7 +13,7 @@ pub struct UrlTemplate {
     /// The text before the first variable, if it is a URL by itself.
     literal: Option<TargetUrl>,
     /// The host ends before the first variable begins.
-    names_host: bool,
+    has_fixed_host: bool,
 }
 
 /// Why a call has no URL.
@@ -26,7 +26,7 @@ pub enum UrlError {
 impl UrlTemplate {
     pub fn new(template: MessageTemplate) -> Self {
         let text = template.first_text();
-        let names_host = match text.split_once("://") {
+        let has_fixed_host = match text.split_once("://") {
             // Both the kind and the name must be plain text.
             Some((scheme, rest)) if scheme.trim().eq_ignore_ascii_case("callboard") => {
                 rest.matches('/').count() >= 2
@@ -36,7 +36,7 @@ impl UrlTemplate {
         };
         Self {
             literal: TargetUrl::parse(text, true, None).ok(),
-            names_host,
+            has_fixed_host,
             template,
         }
     }
@@ -60,8 +60,9 @@ impl UrlTemplate {
             .render_url(state, ignores_unresolved)
             .map_err(UrlError::Unresolved)?;
         let url = TargetUrl::parse(&text, false, tls).map_err(UrlError::Invalid)?;
-        let is_literal = |literal: &TargetUrl| literal.destination.is_same_place(&url.destination);
-        let is_trusted = self.names_host || self.literal.as_ref().is_some_and(is_literal);
+        let is_literal =
+            |literal: &TargetUrl| literal.destination.is_same_address(&url.destination);
+        let is_trusted = self.has_fixed_host || self.literal.as_ref().is_some_and(is_literal);
         Ok(TargetUrl { is_trusted, ..url })
     }
 }

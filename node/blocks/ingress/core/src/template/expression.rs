@@ -18,7 +18,7 @@ const RANDOM_REPEATS: u32 = 20;
 /// How many of these a pattern may have. With more, the length of its longest text could overflow.
 const MAX_OPEN_REPEATS: usize = 9;
 /// The longest random text, in bytes.
-const LONGEST_RANDOM: usize = 64 << 10;
+const MAX_RANDOM_TEXT_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpressionKind {
@@ -31,15 +31,21 @@ pub enum ExpressionKind {
 /// A function with its compiled expression.
 #[derive(Debug, Clone)]
 pub enum FunctionExpression {
-    Replace { pattern: JavaRegex, all: bool },
+    Replace {
+        pattern: JavaRegex,
+        all: bool,
+    },
     RandomText(rand_regex::Regex),
-    XPath { query: XmlQuery, wanted: XpathType },
+    XPath {
+        query: XmlQuery,
+        result_type: XpathType,
+    },
     JsonPath(JsonQuery),
 }
 
 impl ExpressionKind {
     /// Whether this argument of the function is a part of the expression.
-    pub const fn has(self, argument: usize) -> bool {
+    pub const fn includes_argument(self, argument: usize) -> bool {
         match self {
             Self::Replace { .. } => argument == 1,
             Self::RandomText | Self::JsonPath => argument == 0,
@@ -50,7 +56,11 @@ impl ExpressionKind {
 
     /// Compiles an expression that a request has chosen, and applies it.
     pub fn call(self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
-        for (_, part) in arguments.iter().enumerate().filter(|(at, _)| self.has(*at)) {
+        for (_, part) in arguments
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| self.includes_argument(*index))
+        {
             pay_for_pattern(part.as_deref().unwrap_or_default(), &state.budget).ok()?;
         }
         self.compile(arguments).ok()?.apply(arguments, state)
@@ -62,7 +72,7 @@ impl ExpressionKind {
     ///
     /// It is not valid, or is missing.
     pub fn compile(self, arguments: &[Option<String>]) -> Result<FunctionExpression, String> {
-        let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
+        let argument = |index: usize| arguments.get(index).and_then(Option::as_deref);
         let first = argument(0).unwrap_or_default();
         Ok(match self {
             Self::Replace { all } => {
@@ -74,8 +84,8 @@ impl ExpressionKind {
                     all,
                 }
             }
-            Self::RandomText => FunctionExpression::RandomText(random_texts(first)?),
-            Self::XPath => xpath(first, arguments.get(2..).unwrap_or_default())?,
+            Self::RandomText => FunctionExpression::RandomText(compile_text_generator(first)?),
+            Self::XPath => compile_xpath(first, arguments.get(2..).unwrap_or_default())?,
             Self::JsonPath => FunctionExpression::JsonPath(JsonQuery::parse(first)?),
         })
     }
@@ -94,31 +104,31 @@ impl FunctionExpression {
 
     /// The result of the function. An argument or a result without a value is `None`.
     pub fn apply(&self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
-        let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
+        let argument = |index: usize| arguments.get(index).and_then(Option::as_deref);
         match self {
             Self::Replace { pattern, all } => {
-                let (text, with) = (
+                let (text, replacement) = (
                     argument(0).unwrap_or_default(),
                     argument(2).unwrap_or_default(),
                 );
-                let with = java_replacement(with, pattern.groups());
+                let replacement = java_replacement(replacement, pattern.group_count());
                 pattern
-                    .replace(text, if *all { 0 } else { 1 }, &with, &state.budget)
+                    .replace(text, if *all { 0 } else { 1 }, &replacement, &state.budget)
                     .ok()
             }
-            Self::RandomText(texts) => {
+            Self::RandomText(generator) => {
                 let mut random = StdRng::seed_from_u64(state.clock.random() as u64);
-                Some(texts.sample(&mut random))
+                Some(generator.sample(&mut random))
             }
-            Self::XPath { query, wanted } => {
+            Self::XPath { query, result_type } => {
                 let document = xml::parse(argument(1)?, &state.budget).ok()?;
-                query.text_in(&document, *wanted)
+                query.find_text(&document, *result_type)
             }
             Self::JsonPath(query) => {
                 let document = JsonDocument::parse(argument(1)?, &state.budget).ok()?;
                 let wants_list =
                     argument(2).is_some_and(|text| !text.is_empty() && text != "false");
-                query.text_in(
+                query.find_text(
                     &document,
                     if wants_list {
                         JsonResult::All
@@ -132,7 +142,7 @@ impl FunctionExpression {
 }
 
 /// Nested repetitions multiply the length of a random text, and the library has no limit.
-fn random_texts(pattern: &str) -> Result<rand_regex::Regex, String> {
+fn compile_text_generator(pattern: &str) -> Result<rand_regex::Regex, String> {
     let too_long = || format!("the texts of {pattern:.40} can be too long");
     // This parser limits the product of the repetitions that have a count.
     regex::Regex::new(pattern).map_err(|error| error.to_string())?;
@@ -144,10 +154,10 @@ fn random_texts(pattern: &str) -> Result<rand_regex::Regex, String> {
     {
         return Err(too_long());
     }
-    let texts =
+    let generator =
         rand_regex::Regex::compile(pattern, RANDOM_REPEATS).map_err(|error| error.to_string())?;
-    if texts.capacity() <= LONGEST_RANDOM {
-        Ok(texts)
+    if generator.capacity() <= MAX_RANDOM_TEXT_BYTES {
+        Ok(generator)
     } else {
         Err(too_long())
     }
@@ -189,8 +199,11 @@ fn java_replacement(text: &str, groups: usize) -> String {
 }
 
 /// `options`: namespaces as `prefix:uri`, and the type of the result.
-fn xpath(expression: &str, options: &[Option<String>]) -> Result<FunctionExpression, String> {
-    let (mut namespaces, mut wanted) = (Vec::new(), XpathType::Text);
+fn compile_xpath(
+    expression: &str,
+    options: &[Option<String>],
+) -> Result<FunctionExpression, String> {
+    let (mut namespaces, mut result_type) = (Vec::new(), XpathType::Text);
     for option in options
         .iter()
         .flatten()
@@ -200,14 +213,14 @@ fn xpath(expression: &str, options: &[Option<String>]) -> Result<FunctionExpress
             (Some((prefix, uri)), _) => {
                 namespaces.push((prefix.trim().to_owned(), uri.trim().to_owned()))
             }
-            (None, "nodeset" | "node") => wanted = XpathType::Nodes,
-            (None, "number") => wanted = XpathType::Number,
-            (None, "boolean") => wanted = XpathType::Boolean,
+            (None, "nodeset" | "node") => result_type = XpathType::Nodes,
+            (None, "number") => result_type = XpathType::Number,
+            (None, "boolean") => result_type = XpathType::Boolean,
             (None, _) => {}
         }
     }
     Ok(FunctionExpression::XPath {
         query: XmlQuery::parse(expression, &namespaces)?,
-        wanted,
+        result_type,
     })
 }

@@ -49,12 +49,12 @@ pub enum TemplateFunction {
 }
 
 impl TemplateFunction {
-    pub fn named(name: &str) -> Option<Self> {
-        if let Some(kind) = name.strip_prefix("hmac").and_then(hash_named) {
+    pub fn from_name(name: &str) -> Option<Self> {
+        if let Some(kind) = name.strip_prefix("hmac").and_then(parse_hash_kind) {
             return Some(Self::Hmac(kind));
         }
         for (ending, is_hex) in [("Hex", true), ("Base64", false)] {
-            if let Some(kind) = name.strip_suffix(ending).and_then(hash_named) {
+            if let Some(kind) = name.strip_suffix(ending).and_then(parse_hash_kind) {
                 return Some(Self::Hash { kind, is_hex });
             }
         }
@@ -86,7 +86,7 @@ impl TemplateFunction {
     }
 
     /// Whether the function can have this many arguments.
-    pub fn accepts(self, count: usize) -> bool {
+    pub fn accepts_arity(self, count: usize) -> bool {
         let allowed = match self {
             Self::Uuid => 0..=0,
             Self::Random => 0..=2,
@@ -109,7 +109,7 @@ impl TemplateFunction {
     }
 
     /// Pays for a call, and holds the memory for its longest result.
-    fn pay<'a>(
+    fn charge<'a>(
         self,
         arguments: impl Iterator<Item = &'a str>,
         budget: &WorkBudget,
@@ -146,10 +146,10 @@ impl TemplateFunction {
     /// An argument or a result without a value is `None`.
     pub fn call(self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
         let clock = &*state.clock;
-        let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
+        let argument = |index: usize| arguments.get(index).and_then(Option::as_deref);
         let first = argument(0).unwrap_or_default();
-        let _result = self
-            .pay(
+        let _result_memory = self
+            .charge(
                 arguments.iter().flatten().map(String::as_str),
                 &state.budget,
             )
@@ -192,7 +192,7 @@ impl TemplateFunction {
     }
 }
 
-pub fn hash_named(name: &str) -> Option<HashKind> {
+pub fn parse_hash_kind(name: &str) -> Option<HashKind> {
     Some(match name.to_ascii_lowercase().as_str() {
         "md5" => HashKind::Md5,
         "sha1" => HashKind::Sha1,
@@ -217,17 +217,20 @@ impl HashKind {
     }
 
     pub fn sign(self, key: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
-        fn signed<M: Mac + hmac::digest::KeyInit>(key: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
+        fn compute_mac<M: Mac + hmac::digest::KeyInit>(
+            key: &[u8],
+            bytes: &[u8],
+        ) -> Option<Vec<u8>> {
             let mac = <M as Mac>::new_from_slice(key).ok()?;
             Some(mac.chain_update(bytes).finalize().into_bytes().to_vec())
         }
         match self {
-            Self::Md5 => signed::<Hmac<Md5>>(key, bytes),
-            Self::Sha1 => signed::<Hmac<Sha1>>(key, bytes),
-            Self::Sha224 => signed::<Hmac<Sha224>>(key, bytes),
-            Self::Sha256 => signed::<Hmac<Sha256>>(key, bytes),
-            Self::Sha384 => signed::<Hmac<Sha384>>(key, bytes),
-            Self::Sha512 => signed::<Hmac<Sha512>>(key, bytes),
+            Self::Md5 => compute_mac::<Hmac<Md5>>(key, bytes),
+            Self::Sha1 => compute_mac::<Hmac<Sha1>>(key, bytes),
+            Self::Sha224 => compute_mac::<Hmac<Sha224>>(key, bytes),
+            Self::Sha256 => compute_mac::<Hmac<Sha256>>(key, bytes),
+            Self::Sha384 => compute_mac::<Hmac<Sha384>>(key, bytes),
+            Self::Sha512 => compute_mac::<Hmac<Sha512>>(key, bytes),
         }
     }
 }
@@ -237,33 +240,33 @@ fn hmac(
     key: &str,
     text: &str,
     key_encoding: Option<&str>,
-    form: Option<&str>,
+    output_encoding: Option<&str>,
 ) -> Option<String> {
     let key = match key_encoding {
         Some("hex" | "base16") => hex::decode(key).ok()?,
         Some("base64") => BASE64_STANDARD.decode(key).ok()?,
         Some(_) | None => key.as_bytes().to_vec(),
     };
-    let signed = kind.sign(&key, text.as_bytes())?;
-    Some(match form {
-        Some("hex" | "base16") => hex::encode(signed),
-        Some(_) | None => BASE64_STANDARD.encode(signed),
+    let mac = kind.sign(&key, text.as_bytes())?;
+    Some(match output_encoding {
+        Some("hex" | "base16") => hex::encode(mac),
+        Some(_) | None => BASE64_STANDARD.encode(mac),
     })
 }
 
 /// Counts characters. A negative number counts from the end.
 fn substring(text: &str, start: &str, end: Option<&str>) -> String {
     let length = text.chars().count() as i64;
-    let place = |given: &str| {
-        let at: i64 = given.trim().parse().unwrap_or(0);
-        (if at < 0 {
-            length.saturating_add(at)
+    let position = |number: &str| {
+        let index: i64 = number.trim().parse().unwrap_or(0);
+        (if index < 0 {
+            length.saturating_add(index)
         } else {
-            at
+            index
         })
         .clamp(0, length) as usize
     };
-    let (start, end) = (place(start), end.map_or(length as usize, place));
+    let (start, end) = (position(start), end.map_or(length as usize, position));
     text.chars()
         .skip(start)
         .take(end.saturating_sub(start))
@@ -279,8 +282,8 @@ fn random(from: Option<&str>, to: Option<&str>, clock: &dyn FlowClock) -> Option
         (None, _) => (0, i64::MAX),
     };
     let span = i128::from(to) - i128::from(from);
-    let drawn = (clock.random() >> 1) as i128 % span.max(1);
-    Some((i128::from(from) + drawn).to_string())
+    let offset = (clock.random() >> 1) as i128 % span.max(1);
+    Some((i128::from(from) + offset).to_string())
 }
 
 impl TextEscape {
@@ -291,16 +294,16 @@ impl TextEscape {
                 quoted[1..quoted.len() - 1].to_owned()
             }
             Self::Xml => escape_xml(text),
-            Self::Html => escaped(text, "&#39;"),
+            Self::Html => escape_markup(text, "&#39;"),
         }
     }
 }
 
 pub fn escape_xml(text: &str) -> String {
-    escaped(text, "&apos;")
+    escape_markup(text, "&apos;")
 }
 
-fn escaped(text: &str, apostrophe: &str) -> String {
+fn escape_markup(text: &str, apostrophe: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter {

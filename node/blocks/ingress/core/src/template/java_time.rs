@@ -16,7 +16,7 @@ pub fn format(pattern: &str, milliseconds: i64) -> Option<String> {
                 while letters.next_if_eq(&letter).is_some() {
                     count += 1;
                 }
-                text.push_str(&field(letter, count, time)?);
+                text.push_str(&format_field(letter, count, time)?);
             }
             letter => text.push(letter),
         }
@@ -24,7 +24,7 @@ pub fn format(pattern: &str, milliseconds: i64) -> Option<String> {
     Some(text)
 }
 
-fn field(letter: char, count: usize, time: DateTime<Utc>) -> Option<String> {
+fn format_field(letter: char, count: usize, time: DateTime<Utc>) -> Option<String> {
     let number = |value: u32| format!("{value:0count$}", count = count.min(20));
     let name = |short: &str, long: &str| {
         time.format(if count < 4 { short } else { long })

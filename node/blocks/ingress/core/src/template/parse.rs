@@ -49,30 +49,30 @@ type FindVariable<'a> = &'a mut dyn FnMut(&str) -> TemplateVariable;
 
 struct TemplateParser<'a> {
     parts: Vec<TemplatePart>,
-    plain: String,
+    pending_text: String,
     problems: Vec<String>,
-    compiles: ExpressionTime,
-    find: FindVariable<'a>,
+    compile_time: ExpressionTime,
+    find_variable: FindVariable<'a>,
 }
 
 pub fn parse(
     text: &str,
     syntax: &TemplateSyntax,
-    compiles: ExpressionTime,
-    find: FindVariable<'_>,
+    compile_time: ExpressionTime,
+    find_variable: FindVariable<'_>,
 ) -> (MessageTemplate, Vec<String>) {
     let mut parser = TemplateParser {
         parts: Vec::new(),
-        plain: String::new(),
+        pending_text: String::new(),
         problems: Vec::new(),
-        compiles,
-        find,
+        compile_time,
+        find_variable,
     };
     match syntax.has_braces() {
-        true => parser.braces(text, syntax.is_url),
-        false => parser.marks(text, &syntax.prefix, &syntax.suffix),
+        true => parser.parse_braces(text, syntax.is_url),
+        false => parser.parse_delimited(text, &syntax.prefix, &syntax.suffix),
     }
-    parser.end_plain();
+    parser.flush_text();
     (
         MessageTemplate {
             parts: parser.parts,
@@ -82,40 +82,40 @@ pub fn parse(
 }
 
 impl TemplateParser<'_> {
-    fn end_plain(&mut self) {
-        if !self.plain.is_empty() {
+    fn flush_text(&mut self) {
+        if !self.pending_text.is_empty() {
             self.parts
-                .push(TemplatePart::Text(std::mem::take(&mut self.plain)));
+                .push(TemplatePart::Text(std::mem::take(&mut self.pending_text)));
         }
     }
 
-    fn braces(&mut self, text: &str, is_url: bool) {
+    fn parse_braces(&mut self, text: &str, is_url: bool) {
         let mut rest = text;
-        while let Some(at) = rest.find('{') {
-            let (before, behind) = (&rest[..at], &rest[at + 1..]);
+        while let Some(index) = rest.find('{') {
+            let (before, after) = (&rest[..index], &rest[index + 1..]);
             if let Some(before) = before.strip_suffix('\\') {
-                self.plain.push_str(before);
-                self.plain.push('{');
-                rest = behind;
+                self.pending_text.push_str(before);
+                self.pending_text.push('{');
+                rest = after;
                 continue;
             }
-            self.plain.push_str(before);
-            rest = match self.expression(behind, is_url) {
-                Some(length) => &behind[length..],
+            self.pending_text.push_str(before);
+            rest = match self.push_expression(after, is_url) {
+                Some(length) => &after[length..],
                 None => {
-                    self.plain.push('{');
-                    behind
+                    self.pending_text.push('{');
+                    after
                 }
             };
         }
-        self.plain.push_str(rest);
+        self.pending_text.push_str(rest);
     }
 
     /// Parses the expression at the beginning of the text, and returns its length with the closing
     /// brace. `None`: there is no expression, so the brace before it is plain text.
-    fn expression(&mut self, text: &str, is_url: bool) -> Option<usize> {
-        let begins = |letter: char| letter.is_ascii_alphabetic() || letter == '_';
-        if !text.starts_with(begins) {
+    fn push_expression(&mut self, text: &str, is_url: bool) -> Option<usize> {
+        let is_name_start = |letter: char| letter.is_ascii_alphabetic() || letter == '_';
+        if !text.starts_with(is_name_start) {
             return None;
         }
         let part = match end_of_expression(text) {
@@ -124,17 +124,17 @@ impl TemplateParser<'_> {
         };
         match part {
             Ok((part, end)) => {
-                if is_url && self.plain.ends_with('$') {
-                    self.plain.pop();
+                if is_url && self.pending_text.ends_with('$') {
+                    self.pending_text.pop();
                 }
-                self.end_plain();
+                self.flush_text();
                 self.parts.push(part);
                 Some(end + 1)
             }
             Err(problem) => {
-                let shown: String = text.chars().take(40).collect();
+                let excerpt: String = text.chars().take(40).collect();
                 self.problems
-                    .push(format!("{{{shown}: {problem}, so it stays as it is"));
+                    .push(format!("{{{excerpt}: {problem}, so it stays as it is"));
                 None
             }
         }
@@ -154,13 +154,13 @@ impl TemplateParser<'_> {
             .strip_prefix('(')
             .and_then(|rest| rest.strip_suffix(')'));
         let arguments = arguments.ok_or("it is neither a variable nor a function")?;
-        let function =
-            TemplateFunction::named(name).ok_or_else(|| format!("there is no function {name}"))?;
-        let arguments = self.arguments(arguments)?;
-        if !function.accepts(arguments.len()) {
+        let function = TemplateFunction::from_name(name)
+            .ok_or_else(|| format!("there is no function {name}"))?;
+        let arguments = self.parse_arguments(arguments)?;
+        if !function.accepts_arity(arguments.len()) {
             return Err(format!("{name} has another number of arguments"));
         }
-        let expression = self.compiled(name, function, &arguments);
+        let expression = self.precompile(name, function, &arguments);
         Ok(TemplatePart::Function {
             function,
             arguments,
@@ -169,7 +169,7 @@ impl TemplateParser<'_> {
     }
 
     /// Compiles the expression of a function, if no variable is a part of it.
-    fn compiled(
+    fn precompile(
         &mut self,
         name: &str,
         function: TemplateFunction,
@@ -180,19 +180,19 @@ impl TemplateParser<'_> {
         };
         let literals: Vec<Option<String>> =
             arguments.iter().map(FunctionArgument::literal).collect();
-        if self.compiles == ExpressionTime::WhenUsed
+        if self.compile_time == ExpressionTime::WhenUsed
             || literals
                 .iter()
                 .enumerate()
-                .any(|(at, literal)| literal.is_none() && kind.has(at))
+                .any(|(index, literal)| literal.is_none() && kind.includes_argument(index))
         {
             return None;
         }
         match kind.compile(&literals) {
             Ok(compiled) => Some(compiled),
-            Err(why) => {
+            Err(reason) => {
                 self.problems
-                    .push(format!("{name}: {why}, so the result is empty"));
+                    .push(format!("{name}: {reason}, so the result is empty"));
                 None
             }
         }
@@ -200,12 +200,12 @@ impl TemplateParser<'_> {
 
     fn variable(&mut self, name: &str, default: Option<String>) -> TemplatePart {
         TemplatePart::Variable {
-            variable: (self.find)(name),
+            variable: (self.find_variable)(name),
             default,
         }
     }
 
-    fn arguments(&mut self, text: &str) -> Result<Vec<FunctionArgument>, String> {
+    fn parse_arguments(&mut self, text: &str) -> Result<Vec<FunctionArgument>, String> {
         let mut arguments = Vec::new();
         let mut rest = text;
         while !rest.is_empty() {
@@ -216,13 +216,13 @@ impl TemplateParser<'_> {
                 end = close + 2;
             } else {
                 end = rest.find(',').unwrap_or(rest.len());
-                arguments.push(self.bare_argument(rest[..end].trim())?);
+                arguments.push(self.parse_bare_argument(rest[..end].trim())?);
             }
-            let behind = rest[end..].trim_start();
-            rest = match behind.strip_prefix(',').map(str::trim_start) {
+            let after = rest[end..].trim_start();
+            rest = match after.strip_prefix(',').map(str::trim_start) {
                 Some("") => return Err("an argument is missing".to_owned()),
                 Some(more) => more,
-                None if behind.is_empty() => "",
+                None if after.is_empty() => "",
                 None => return Err("write a comma between arguments".to_owned()),
             };
         }
@@ -230,7 +230,7 @@ impl TemplateParser<'_> {
     }
 
     /// A number, `true`, `false` or the name of a variable.
-    fn bare_argument(&mut self, text: &str) -> Result<FunctionArgument, String> {
+    fn parse_bare_argument(&mut self, text: &str) -> Result<FunctionArgument, String> {
         let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
         if text.is_empty() || !text.chars().all(is_inner) {
             return Err(format!("'{text}' is no argument"));
@@ -238,34 +238,34 @@ impl TemplateParser<'_> {
         if text.parse::<f64>().is_ok() || text == "true" || text == "false" {
             return Ok(FunctionArgument::Text(text.to_owned()));
         }
-        Ok(FunctionArgument::Variable((self.find)(text)))
+        Ok(FunctionArgument::Variable((self.find_variable)(text)))
     }
 
     /// Variables between marks that the author has chosen, such as `@name#`.
-    fn marks(&mut self, text: &str, prefix: &str, suffix: &str) {
+    fn parse_delimited(&mut self, text: &str, prefix: &str, suffix: &str) {
         let mut rest = text;
-        while let Some(at) = rest
+        while let Some(index) = rest
             .find(prefix)
             .filter(|_| !prefix.is_empty() && !suffix.is_empty())
         {
-            let behind = &rest[at + prefix.len()..];
-            self.plain.push_str(&rest[..at]);
+            let after = &rest[index + prefix.len()..];
+            self.pending_text.push_str(&rest[..index]);
             let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
-            let name = behind.find(suffix).map(|end| &behind[..end]);
+            let name = after.find(suffix).map(|end| &after[..end]);
             match name.filter(|name| !name.is_empty() && name.chars().all(is_inner)) {
                 Some(name) => {
-                    self.end_plain();
+                    self.flush_text();
                     let part = self.variable(name, None);
                     self.parts.push(part);
-                    rest = &behind[name.len() + suffix.len()..];
+                    rest = &after[name.len() + suffix.len()..];
                 }
                 None => {
-                    self.plain.push_str(prefix);
-                    rest = behind;
+                    self.pending_text.push_str(prefix);
+                    rest = after;
                 }
             }
         }
-        self.plain.push_str(rest);
+        self.pending_text.push_str(rest);
     }
 }
 
@@ -274,11 +274,11 @@ fn end_of_expression(text: &str) -> Option<usize> {
     let mut is_quoted = false;
     let has_arguments = text
         .find(['(', '}', ':'])
-        .is_some_and(|at| text[at..].starts_with('('));
-    for (at, letter) in text.char_indices() {
+        .is_some_and(|index| text[index..].starts_with('('));
+    for (index, letter) in text.char_indices() {
         match letter {
             '\'' if has_arguments => is_quoted = !is_quoted,
-            '}' if !is_quoted => return Some(at),
+            '}' if !is_quoted => return Some(index),
             _ => {}
         }
     }

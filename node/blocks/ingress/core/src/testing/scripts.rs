@@ -14,24 +14,24 @@ use crate::outside::scripts::{ScriptOutside, ScriptRunner, ScriptStep};
 use crate::outside::{CallError, OutboundCall};
 
 /// The time limit of a script passes when the engine has asked so often.
-const MAX_QUESTIONS: u32 = 500;
+const MAX_INTERRUPT_CHECKS: u32 = 500;
 
 struct TestScriptRunner {
     server: TestServer,
-    questions: Cell<u32>,
+    queries: Cell<u32>,
     calls: RefCell<Vec<OutboundCall>>,
-    answers: RefCell<VecDeque<(u32, Result<HttpMessage, CallError>)>>,
+    responses: RefCell<VecDeque<(u32, Result<HttpMessage, CallError>)>>,
 }
 
 impl ScriptRunner for TestScriptRunner {
     fn must_end(&self) -> bool {
-        self.questions.set(self.questions.get() + 1);
-        self.questions.get() > MAX_QUESTIONS
+        self.queries.set(self.queries.get() + 1);
+        self.queries.get() > MAX_INTERRUPT_CHECKS
     }
 
     fn begin_call(&self, call: OutboundCall) -> Option<u32> {
         let number = self.calls.borrow().len() as u32;
-        self.answers
+        self.responses
             .borrow_mut()
             .push_back((number, (self.server)(&call)));
         self.calls.borrow_mut().push(call);
@@ -42,32 +42,32 @@ impl ScriptRunner for TestScriptRunner {
         Ok(())
     }
 
-    fn next_answer(&self, _: Duration) -> Option<(u32, Result<HttpMessage, CallError>)> {
-        self.answers.borrow_mut().pop_front()
+    fn next_response(&self, _: Duration) -> Option<(u32, Result<HttpMessage, CallError>)> {
+        self.responses.borrow_mut().pop_front()
     }
 }
 
 impl TestIngress {
-    fn run_at_once(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
-        let (questions, calls, answers) = (Cell::new(0), RefCell::default(), RefCell::default());
+    fn run_script_inline(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
+        let (queries, calls, responses) = (Cell::new(0), RefCell::default(), RefCell::default());
         let runner = Rc::new(TestScriptRunner {
             server: self.server.clone(),
-            questions,
+            queries,
             calls,
-            answers,
+            responses,
         });
-        let ended = (step.work)(&mut ScriptRealm::new()?, runner.clone());
+        let result = (step.work)(&mut ScriptRealm::new()?, runner.clone());
         self.calls.lock().extend(runner.calls.take());
-        if ended == Err(ScriptFailure::Interrupted) {
+        if result == Err(ScriptFailure::Interrupted) {
             Err(ScriptFailure::TimeLimit(step.time_limit))
         } else {
-            ended
+            result
         }
     }
 }
 
 impl ScriptOutside for TestIngress {
     async fn run_script(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
-        self.run_at_once(step)
+        self.run_script_inline(step)
     }
 }

@@ -40,7 +40,7 @@ impl TokenStore for TestIngress {
         let revision = tokens
             .values
             .get(&write.key)
-            .map(|known| known.revision + u64::from(tokens.is_contested));
+            .map(|stored| stored.revision + u64::from(tokens.is_contested));
         if revision == write.replaces {
             tokens.values.insert(
                 write.key,

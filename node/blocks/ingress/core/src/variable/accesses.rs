@@ -4,13 +4,13 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use percent_encoding::utf8_percent_encode;
 
-use crate::message::authorization::after_scheme;
+use crate::message::authorization::strip_scheme;
 use crate::message::{HttpMessage, MessageKind, pairs};
 
 /// What traces show instead of a secret.
 pub const MASK: &str = "*****";
 /// Shorter secrets are not looked for in other values.
-const SHORTEST_SECRET: usize = 4;
+const MIN_SECRET_BYTES: usize = 4;
 /// A script may use variables in a loop. A step records no more after so many accesses, or bytes of
 /// them.
 const MAX_RECENT: (usize, usize) = (1_000, 16 << 20);
@@ -34,7 +34,7 @@ pub struct RecordedAccesses {
 
 impl RecordedAccesses {
     /// `secrets`: texts that are hidden in variables of any name, from [`spellings`].
-    pub fn hiding(secrets: Vec<String>) -> Self {
+    pub fn with_secrets(secrets: Vec<String>) -> Self {
         Self {
             recent: Vec::new(),
             secrets,
@@ -43,15 +43,17 @@ impl RecordedAccesses {
 
     pub fn add(&mut self, name: &str, value: Option<String>, is_write: bool) {
         let value = value.map(|value| {
-            let credentials = credentials(&value);
+            let credentials = extract_credentials(&value);
             if !is_secret(name) && credentials.is_empty() {
                 return value;
             }
             // `tokenAnswer.status.code` is hidden, but it is no secret that others may contain.
             if is_secret(name.rsplit('.').next().unwrap_or(name)) || is_private(name) {
-                self.keep(&value);
+                self.remember_secret(&value);
             }
-            credentials.iter().for_each(|secret| self.keep(secret));
+            credentials
+                .iter()
+                .for_each(|secret| self.remember_secret(secret));
             MASK.to_owned()
         });
         let bytes = |access: &VariableAccess| {
@@ -77,17 +79,17 @@ impl RecordedAccesses {
             .filter(|(name, _)| is_secret(name.as_str()))
         {
             let value = String::from_utf8_lossy(value.as_bytes());
-            self.keep(&value);
-            credentials(&value)
+            self.remember_secret(&value);
+            extract_credentials(&value)
                 .iter()
-                .for_each(|secret| self.keep(secret));
+                .for_each(|secret| self.remember_secret(secret));
         }
         let form = message.form().unwrap_or_default();
         for (_, value) in pairs::pairs(&message.query)
             .chain(pairs::pairs(form))
             .filter(|(name, _)| is_secret(name))
         {
-            self.keep(&value);
+            self.remember_secret(&value);
         }
         let summary = match message.kind {
             MessageKind::Request => format!("{} {}", message.verb, message.path),
@@ -102,9 +104,9 @@ impl RecordedAccesses {
         });
     }
 
-    pub fn keep(&mut self, secret: &str) {
+    pub fn remember_secret(&mut self, secret: &str) {
         // A short one would also match other texts.
-        if secret.len() < SHORTEST_SECRET || secret == "true" || secret == "false" {
+        if secret.len() < MIN_SECRET_BYTES || secret == "true" || secret == "false" {
             return;
         }
         let quoted = serde_json::Value::from(secret).to_string();
@@ -134,12 +136,14 @@ impl RecordedAccesses {
 /// The texts by which these secrets can be recognized. A `Get` of a map can also read one part of a
 /// list.
 pub fn spellings<'a>(secrets: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let mut known = RecordedAccesses::default();
+    let mut recorder = RecordedAccesses::default();
     for secret in secrets {
-        known.keep(secret);
-        secret.split(',').for_each(|part| known.keep(part.trim()));
+        recorder.remember_secret(secret);
+        secret
+            .split(',')
+            .for_each(|part| recorder.remember_secret(part.trim()));
     }
-    known.secrets()
+    recorder.secrets()
 }
 
 /// Whether traces do not show the value.
@@ -167,19 +171,19 @@ fn is_private(name: &str) -> bool {
 
 /// The secrets in a value of the header `Authorization`, which a variable of any name may have.
 /// Empty: it is none.
-fn credentials(value: &str) -> Vec<String> {
-    if let Some(token) = after_scheme(value, "Bearer").filter(|token| !token.contains(' ')) {
+fn extract_credentials(value: &str) -> Vec<String> {
+    if let Some(token) = strip_scheme(value, "Bearer").filter(|token| !token.contains(' ')) {
         return vec![token.to_owned()];
     }
-    let Some(given) = after_scheme(value, "Basic") else {
+    let Some(encoded) = strip_scheme(value, "Basic") else {
         return Vec::new();
     };
     let decoded = BASE64_STANDARD
-        .decode(given)
+        .decode(encoded)
         .ok()
         .and_then(|bytes| String::from_utf8(bytes).ok());
     match decoded.as_deref().and_then(|text| text.split_once(':')) {
-        Some((_, password)) => vec![given.to_owned(), password.to_owned()],
+        Some((_, password)) => vec![encoded.to_owned(), password.to_owned()],
         None => Vec::new(),
     }
 }

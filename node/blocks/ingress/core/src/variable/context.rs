@@ -8,7 +8,7 @@ use chrono::{DateTime, Datelike, Timelike, Utc};
 use http::HeaderMap;
 
 use super::FlowValue;
-use crate::concurrency::CallPlace;
+use crate::concurrency::ConcurrencyPermit;
 use crate::message::id_and_method;
 use crate::message::unclear_path::UnclearPath;
 
@@ -102,7 +102,7 @@ pub(crate) enum FlowShortcut {
     /// refuse the request.
     AfterRequestFlow,
     /// The flow goes on behind the step of the response flow that has this name.
-    BehindStep(String),
+    AfterStep(String),
 }
 
 /// What the node knows about a request.
@@ -141,7 +141,7 @@ pub(crate) struct FlowFacts {
     /// The headers of a CORS policy. The client gets them with any answer.
     pub(crate) cors: Option<Box<HeaderMap>>,
     /// The place of the call to a target that has a cap.
-    pub(crate) place: Option<Arc<CallPlace>>,
+    pub(crate) call_permit: Option<Arc<ConcurrencyPermit>>,
     /// When the time limit of the whole request ends, in milliseconds since 1970.
     pub(crate) deadline: Option<i64>,
 }
@@ -157,7 +157,7 @@ fn time(clock: &dyn FlowClock) -> DateTime<Utc> {
 }
 
 /// `None`: the moment has not come.
-fn date(milliseconds: i64) -> Option<FlowValue> {
+fn format_date(milliseconds: i64) -> Option<FlowValue> {
     let time = DateTime::from_timestamp_millis(milliseconds).filter(|_| milliseconds > 0)?;
     Some(time.format("%a, %d %b %Y %H:%M:%S UTC").to_string().into())
 }
@@ -182,9 +182,9 @@ pub(crate) fn uuid(clock: &dyn FlowClock) -> String {
 
 /// How a variable of the node is read. `None`: the node knows no such variable.
 pub(crate) fn reader(name: &str) -> Option<ContextReader> {
-    of_time(name)
-        .or_else(|| of_target(name))
-        .or_else(|| of_client(name))
+    time_reader(name)
+        .or_else(|| target_reader(name))
+        .or_else(|| client_reader(name))
 }
 
 fn client_url(facts: &FlowFacts) -> String {
@@ -194,7 +194,7 @@ fn client_url(facts: &FlowFacts) -> String {
     )
 }
 
-fn of_client(name: &str) -> Option<ContextReader> {
+fn client_reader(name: &str) -> Option<ContextReader> {
     Some(match name {
         "proxy.basepath" | "apiproxy.basepath" => |facts, _| text(&facts.proxy.base_path),
         "application.basepath" => |_, _| text("/"),
@@ -245,7 +245,7 @@ fn of_client(name: &str) -> Option<ContextReader> {
     })
 }
 
-fn of_target(name: &str) -> Option<ContextReader> {
+fn target_reader(name: &str) -> Option<ContextReader> {
     Some(match name {
         // For routes without a bundle. The actor is read from the path in the same way as when it
         // is called.
@@ -335,21 +335,21 @@ fn of_target(name: &str) -> Option<ContextReader> {
     })
 }
 
-fn of_time(name: &str) -> Option<ContextReader> {
+fn time_reader(name: &str) -> Option<ContextReader> {
     Some(match name {
         "system.timestamp" => |_, clock| Some(clock.now().into()),
         "system.uuid" => |_, clock| Some(uuid(clock).into()),
         "client.received.start.time" | "client.received.end.time" => {
-            |facts, _| date(facts.received_at)
+            |facts, _| format_date(facts.received_at)
         }
-        "client.sent.start.time" | "client.sent.end.time" => |facts, _| date(facts.sent_at),
+        "client.sent.start.time" | "client.sent.end.time" => |facts, _| format_date(facts.sent_at),
         "target.sent.start.time" | "target.sent.end.time" => {
-            |facts, _| date(facts.target.as_ref()?.sent_at)
+            |facts, _| format_date(facts.target.as_ref()?.sent_at)
         }
         "target.received.start.time" | "target.received.end.time" => {
-            |facts, _| date(facts.target.as_ref()?.received_at)
+            |facts, _| format_date(facts.target.as_ref()?.received_at)
         }
-        "system.time" => |_, clock| date(clock.now()),
+        "system.time" => |_, clock| format_date(clock.now()),
         "system.time.year" => |_, clock| Some(i64::from(time(clock).year()).into()),
         "system.time.month" => |_, clock| part(clock, |time| time.month()),
         "system.time.day" => |_, clock| part(clock, |time| time.day()),

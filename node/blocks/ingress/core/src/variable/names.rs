@@ -11,7 +11,7 @@ use super::sources::VariableSources;
 use crate::message::is_form;
 
 /// The variables that the flow itself reads or writes only if the proxy mentions them.
-pub(crate) const OF_FLOW: &str = "target.url target.copy.pathsuffix target.copy.queryparams \
+pub(crate) const FLOW_MANAGED_VARIABLES: &str = "target.url target.copy.pathsuffix target.copy.queryparams \
      target.header.host fault.name fault.reason fault.cause fault.type fault.category \
      fault.subcategory error.message error.state";
 
@@ -22,15 +22,15 @@ pub struct VariableId(u32);
 impl VariableId {
     /// The client's request.
     pub const REQUEST: Self = Self(0);
-    /// The answer to the client.
+    /// The response to the client.
     pub const RESPONSE: Self = Self(1);
-    /// The answer while a fault is handled.
+    /// The response while a fault is handled.
     pub const ERROR: Self = Self(2);
     /// One of the three above: the flow handles the request, the response or a fault.
     pub const MESSAGE: Self = Self(3);
 
     /// Whether it is one of the four messages above.
-    pub(crate) const fn is_of_flow(self) -> bool {
+    pub(crate) const fn is_flow_message(self) -> bool {
         self.0 <= Self::MESSAGE.0
     }
 
@@ -100,7 +100,7 @@ pub struct FlowVariables {
 
 impl FlowVariables {
     fn add(&mut self, name: &str, id: VariableId) {
-        let of_target = [
+        let target_variables = [
             "target.url",
             "target.host",
             "target.port",
@@ -109,8 +109,8 @@ impl FlowVariables {
             "target.ip",
             "target.ssl.enabled",
         ];
-        self.has_target |= of_target.contains(&name) || name == "request.url";
-        let place = match name {
+        self.has_target |= target_variables.contains(&name) || name == "request.url";
+        let slot = match name {
             "target.url" => &mut self.target_url,
             "target.copy.pathsuffix" => &mut self.copies_path,
             "target.copy.queryparams" => &mut self.copies_query,
@@ -125,7 +125,7 @@ impl FlowVariables {
             "error.state" => &mut self.error_state,
             _ => return,
         };
-        *place = Some(id);
+        *slot = Some(id);
     }
 }
 
@@ -137,21 +137,21 @@ pub struct VariableNames {
     entries: Vec<VariableEntry>,
     pub(crate) flow: FlowVariables,
     /// What the proxy reads of the client's request.
-    of_request: MessageUse,
-    /// Whether the proxy reads the body of the target's answer.
+    request_use: MessageUse,
+    /// Whether the proxy reads the body of the target's response.
     reads_response: bool,
-    /// Whether it reads this body if the answer is a failure.
+    /// Whether it reads this body if the response is a failure.
     reads_failures: bool,
     /// What the steps that are being compiled read of `message`. See [`VariableNames::end_flow`].
-    pub(crate) of_message: MessageUse,
+    pub(crate) message_use: MessageUse,
     /// URLs that the bundle itself writes into `target.url` or
     /// `servicecallout.<policy>.target.url`. Their paths may have variables.
-    pub(crate) own_urls: Vec<String>,
+    pub(crate) literal_urls: Vec<String>,
     /// The named secrets of the environment, in all spellings and the longest first. Traces and
     /// faults hide them.
     pub(crate) secrets: Vec<String>,
     /// The proxy uses a property that is a named secret, and this node does not have it.
-    pub(crate) lacks_secret: bool,
+    pub(crate) has_missing_secret: bool,
     /// A script computes names of variables, so it may read one that the proxy does not mention.
     pub(crate) computes_names: bool,
     /// A step or a condition can take long even for a small request. The flow then always leaves
@@ -172,13 +172,13 @@ impl Default for VariableNames {
             ids: HashMap::new(),
             entries: Vec::new(),
             flow: FlowVariables::default(),
-            of_request: MessageUse::default(),
+            request_use: MessageUse::default(),
             reads_response: false,
             reads_failures: false,
-            of_message: MessageUse::default(),
-            own_urls: Vec::new(),
+            message_use: MessageUse::default(),
+            literal_urls: Vec::new(),
             secrets: Vec::new(),
-            lacks_secret: false,
+            has_missing_secret: false,
             computes_names: false,
             is_costly: false,
             current_use: VariableUse::Checked,
@@ -215,11 +215,13 @@ impl VariableNames {
     /// that reads it.
     pub(crate) fn never_set(&self) -> impl Iterator<Item = (&str, &str)> {
         self.sources.readers().filter(|(name, _)| {
-            let is_of_node = context::reader(name).is_some()
-                || OF_FLOW.split_whitespace().any(|own| own == *name);
-            let is_of_message = MessagePart::split(name)
+            let is_built_in = context::reader(name).is_some()
+                || FLOW_MANAGED_VARIABLES
+                    .split_whitespace()
+                    .any(|managed| managed == *name);
+            let is_message_part = MessagePart::split(name)
                 .is_some_and(|(message, _)| self.sources.is_written(message));
-            !is_of_node && !is_of_message && !self.sources.is_written(name)
+            !is_built_in && !is_message_part && !self.sources.is_written(name)
         })
     }
 
@@ -249,18 +251,18 @@ impl VariableNames {
     }
 
     /// As [`id`](Self::id), for another use than the current one.
-    pub(crate) fn id_for(&mut self, name: &str, used: VariableUse) -> VariableId {
+    pub(crate) fn id_for(&mut self, name: &str, usage: VariableUse) -> VariableId {
         let id = self.find(name).unwrap_or_else(|| self.add(name));
         let entry = &mut self.entries[id.index()];
-        entry.strongest_use = entry.strongest_use.max(used);
+        entry.strongest_use = entry.strongest_use.max(usage);
         // Also if the name is known: another flow may use it, for which `message` is another
         // message.
-        let of_body = self
+        let body_part = self
             .entry(id)
             .part
             .as_ref()
             .filter(|(_, part)| part.needs_body());
-        if let Some(message) = of_body.map(|(message, _)| *message) {
+        if let Some(message) = body_part.map(|(message, _)| *message) {
             self.read_body(message);
         }
         id
@@ -294,7 +296,7 @@ impl VariableNames {
     }
 
     /// All names that begin with `prefix`.
-    pub(crate) fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         self.entries
             .iter()
             .map(|entry| &*entry.name)
@@ -316,10 +318,10 @@ impl VariableNames {
     /// read it whole.
     pub(crate) fn read_body(&mut self, message: VariableId) {
         match message {
-            VariableId::REQUEST => self.of_request.body = true,
+            VariableId::REQUEST => self.request_use.body = true,
             VariableId::RESPONSE => self.reads_response = true,
             VariableId::ERROR => self.reads_failures = true,
-            VariableId::MESSAGE => self.of_message.body = true,
+            VariableId::MESSAGE => self.message_use.body = true,
             _ => {}
         }
     }
@@ -327,36 +329,36 @@ impl VariableNames {
     /// A policy changes form parameters of this message.
     pub(crate) fn read_form(&mut self, message: VariableId) {
         match message {
-            VariableId::REQUEST => self.of_request.form = true,
-            VariableId::MESSAGE => self.of_message.form = true,
+            VariableId::REQUEST => self.request_use.form = true,
+            VariableId::MESSAGE => self.message_use.form = true,
             other => self.read_body(other),
         }
     }
 
     /// The steps and conditions that were compiled since the last call belong to a flow in which
-    /// `message` means this message. So a step of the request's flow does not hold up the answer.
+    /// `message` means this message. So a step of the request's flow does not hold up the response.
     pub(crate) fn end_flow(&mut self, message: VariableId) {
-        let used = std::mem::take(&mut self.of_message);
-        if used.body {
+        let usage = std::mem::take(&mut self.message_use);
+        if usage.body {
             self.read_body(message);
         }
-        // An answer is no form.
-        if used.form && message == VariableId::REQUEST {
+        // A response is no form.
+        if usage.form && message == VariableId::REQUEST {
             self.read_form(message);
         }
     }
 
     /// Whether the body of a client's request with these headers is read.
     pub fn reads_request(&self, headers: &HeaderMap) -> bool {
-        self.of_request.body || (self.of_request.form && is_form(headers))
+        self.request_use.body || (self.request_use.form && is_form(headers))
     }
 
     pub(crate) fn reads_response(&self) -> bool {
         self.reads_response
     }
 
-    /// Whether the body of the answer is read only if the answer is a failure. Fault rules need no
-    /// other ones.
+    /// Whether the body of the response is read only if the response is a failure. Fault rules need
+    /// no other ones.
     pub(crate) fn reads_only_failures(&self) -> bool {
         self.reads_failures && !self.reads_response
     }

@@ -56,7 +56,7 @@ impl MessagePart {
     pub(crate) fn split(name: &str) -> Option<(&str, Self)> {
         let dots = name
             .char_indices()
-            .filter(|(at, letter)| *letter == '.' && *at > 0);
+            .filter(|(index, letter)| *letter == '.' && *index > 0);
         dots.into_iter()
             .find_map(|(dot, _)| Some((&name[..dot], Self::parse(&name[dot + 1..])?)))
     }
@@ -90,7 +90,7 @@ impl MessagePart {
 
     fn parse_named(rest: &str) -> Option<Self> {
         let (kind, name) = rest.split_once('.').filter(|(_, name)| !name.is_empty())?;
-        let (name, pick) = pick_of(name);
+        let (name, pick) = split_pick(name);
         match kind {
             "queryparam" => Some(Self::Query(name.to_owned(), pick)),
             "formparam" => Some(Self::Form(name.to_owned(), pick)),
@@ -129,7 +129,7 @@ impl MessagePart {
 }
 
 /// Splits what follows the name of a header or parameter: `X-A.2`, `X-A.values.count`.
-fn pick_of(name: &str) -> (&str, ValuePick) {
+fn split_pick(name: &str) -> (&str, ValuePick) {
     let endings = [
         (".values.count", ValuePick::Count),
         (".values.string", ValuePick::Joined),
@@ -147,7 +147,7 @@ fn pick_of(name: &str) -> (&str, ValuePick) {
     }
 }
 
-fn picked(mut values: impl Iterator<Item = String>, pick: ValuePick) -> Option<FlowValue> {
+fn pick_values(mut values: impl Iterator<Item = String>, pick: ValuePick) -> Option<FlowValue> {
     let list = |values: Vec<String>| FlowValue::Text(format!("[{}]", values.join(", ")));
     match pick {
         ValuePick::First => values.next().map(FlowValue::Text),
@@ -162,12 +162,12 @@ fn picked(mut values: impl Iterator<Item = String>, pick: ValuePick) -> Option<F
     }
 }
 
-fn names(pick: ValuePick, all: impl Iterator<Item = String>) -> FlowValue {
+fn distinct_names(pick: ValuePick, all: impl Iterator<Item = String>) -> FlowValue {
     let none = if pick == ValuePick::All { "[]" } else { "" };
-    picked(all.collect::<IndexSet<_>>().into_iter(), pick).unwrap_or_else(|| none.into())
+    pick_values(all.collect::<IndexSet<_>>().into_iter(), pick).unwrap_or_else(|| none.into())
 }
 
-fn text(text: &str) -> Option<FlowValue> {
+fn non_empty_text(text: &str) -> Option<FlowValue> {
     (!text.is_empty()).then(|| FlowValue::Text(text.to_owned()))
 }
 
@@ -186,14 +186,14 @@ impl HttpMessage {
                 self.bytes()
                     .map(|bytes| FlowValue::Text(engine.encode(bytes)))
             }
-            MessagePart::Verb => text(&self.verb).filter(|_| is_request),
-            MessagePart::Path => text(&self.path).filter(|_| is_request),
-            MessagePart::Version => text(&self.version),
-            MessagePart::Uri if self.query.is_empty() => text(&self.path),
+            MessagePart::Verb => non_empty_text(&self.verb).filter(|_| is_request),
+            MessagePart::Path => non_empty_text(&self.path).filter(|_| is_request),
+            MessagePart::Version => non_empty_text(&self.version),
+            MessagePart::Uri if self.query.is_empty() => non_empty_text(&self.path),
             MessagePart::Uri => Some(FlowValue::Text(format!("{}?{}", self.path, self.query))),
             MessagePart::QueryString => Some(FlowValue::Text(self.query.clone())),
-            MessagePart::Query(name, pick) => picked(pairs::values(&self.query, name), *pick),
-            MessagePart::QueryNames(pick) => Some(names(
+            MessagePart::Query(name, pick) => pick_values(pairs::values(&self.query, name), *pick),
+            MessagePart::QueryNames(pick) => Some(distinct_names(
                 *pick,
                 pairs::pairs(&self.query).map(|(name, _)| name),
             )),
@@ -201,8 +201,8 @@ impl HttpMessage {
                 Some(FlowValue::Integer(pairs::pairs(&self.query).count() as i64))
             }
             MessagePart::FormString => self.form().map(|form| FlowValue::Text(form.to_owned())),
-            MessagePart::Form(name, pick) => picked(pairs::values(self.form()?, name), *pick),
-            MessagePart::FormNames(pick) => Some(names(
+            MessagePart::Form(name, pick) => pick_values(pairs::values(self.form()?, name), *pick),
+            MessagePart::FormNames(pick) => Some(distinct_names(
                 *pick,
                 pairs::pairs(self.form()?).map(|(name, _)| name),
             )),
@@ -220,17 +220,18 @@ impl HttpMessage {
                     ),
                     MessageContent::Streamed => None,
                 };
-                picked(length.into_iter(), *pick)
+                pick_values(length.into_iter(), *pick)
             }
-            MessagePart::Header(name, pick) => picked(self.header_values(name), *pick),
-            MessagePart::HeaderNames(pick) => {
-                Some(names(*pick, self.headers.keys().map(ToString::to_string)))
-            }
+            MessagePart::Header(name, pick) => pick_values(self.header_values(name), *pick),
+            MessagePart::HeaderNames(pick) => Some(distinct_names(
+                *pick,
+                self.headers.keys().map(ToString::to_string),
+            )),
             MessagePart::HeaderCount => Some(FlowValue::Integer(self.headers.keys_len() as i64)),
             MessagePart::Status => {
                 (!is_request).then(|| FlowValue::Integer(self.status.as_u16().into()))
             }
-            MessagePart::Reason => text(self.reason_phrase()).filter(|_| !is_request),
+            MessagePart::Reason => non_empty_text(self.reason_phrase()).filter(|_| !is_request),
         }
     }
 
@@ -244,7 +245,7 @@ impl HttpMessage {
             MessagePart::Uri => {
                 let (path, query) = value.split_once('?').unwrap_or((value, ""));
                 self.set_path(path.to_owned());
-                self.change_query(|own| query.clone_into(own));
+                self.change_query(|current| query.clone_into(current));
             }
             MessagePart::QueryString => self.change_query(|query| value.clone_into(query)),
             MessagePart::Query(name, ValuePick::Nth(nth)) => {
@@ -294,7 +295,11 @@ impl HttpMessage {
         mut nth: usize,
         value: &str,
     ) -> Result<(), InvalidHeader> {
-        for (_, line) in self.headers.iter_mut().filter(|(known, _)| *known == name) {
+        for (_, line) in self
+            .headers
+            .iter_mut()
+            .filter(|(header, _)| *header == name)
+        {
             let text = String::from_utf8_lossy(line.as_bytes());
             let mut values: Vec<&str> = text.split(',').collect();
             if let Some(old) = values.get_mut(nth - 1) {

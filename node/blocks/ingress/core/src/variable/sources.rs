@@ -32,7 +32,7 @@ const MISSING_FACTS: [&str; 8] = [
 ];
 const MISSING_FAMILIES: [&str; 3] = [".appgroup.", ".company.", ".developer.llmQuota."];
 /// Bytes. The vendor has no longer name.
-const LONGEST_NAME: usize = 512;
+const MAX_NAME_BYTES: usize = 512;
 
 /// What the steps of a proxy read and write, by name.
 #[derive(Debug, Clone, Default)]
@@ -51,8 +51,8 @@ pub(crate) struct VariableSources {
 
 impl VariableSources {
     pub(crate) fn read(&mut self, name: &str) {
-        let is_of_vendor = has_root(name, POLICY_ROOTS) || has_root(name, OTHER_ROOTS);
-        if name.len() <= LONGEST_NAME && (is_of_vendor || is_missing_fact(name)) {
+        let is_vendor_name = has_root(name, POLICY_ROOTS) || has_root(name, OTHER_ROOTS);
+        if name.len() <= MAX_NAME_BYTES && (is_vendor_name || is_missing_fact(name)) {
             self.recent.push(name.to_owned());
         }
     }
@@ -94,7 +94,7 @@ fn has_root(name: &str, roots: &str) -> bool {
     name.split_once('.').is_some_and(|(root, _)| {
         roots
             .split_whitespace()
-            .any(|known| known.eq_ignore_ascii_case(root))
+            .any(|candidate| candidate.eq_ignore_ascii_case(root))
     })
 }
 

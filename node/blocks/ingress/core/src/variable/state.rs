@@ -52,7 +52,7 @@ impl FlowState {
     ) -> Self {
         let values = vec![None; names.len()];
         let accesses =
-            is_traced.then(|| Mutex::new(RecordedAccesses::hiding(names.secrets.clone())));
+            is_traced.then(|| Mutex::new(RecordedAccesses::with_secrets(names.secrets.clone())));
         let (unlisted, callout_urls) = (BTreeMap::new(), Vec::new());
         Self {
             names,
@@ -142,7 +142,7 @@ impl FlowState {
 
     /// The value of a variable. The value of a message is its body.
     pub fn read(&self, id: VariableId) -> Option<FlowValue> {
-        let value = self.find(id);
+        let value = self.read_untraced(id);
         if let Some(accesses) = &self.accesses {
             accesses.lock().add(
                 self.names.name(id),
@@ -240,7 +240,7 @@ impl FlowState {
         }
     }
 
-    fn find(&self, id: VariableId) -> Option<FlowValue> {
+    fn read_untraced(&self, id: VariableId) -> Option<FlowValue> {
         let id = self.resolve(id);
         let entry = self.names.entry(id);
         // A message has priority over a value that was written before the message existed.
@@ -297,16 +297,16 @@ impl FlowState {
 
     /// The text that a policy has written into a variable. `None`: it has only the value that the
     /// node knows, or none.
-    pub fn written(&self, id: VariableId) -> Option<String> {
+    pub fn written_text(&self, id: VariableId) -> Option<String> {
         self.values[self.resolve(id).index()]
             .as_ref()
             .map(FlowValue::to_text)
     }
 
-    pub fn held(&self, id: VariableId) -> HeldKind {
+    pub fn held_kind(&self, id: VariableId) -> HeldKind {
         match self.message(id) {
             Some(_) => HeldKind::Message,
-            None if self.find(id).is_some() => HeldKind::Scalar,
+            None if self.read_untraced(id).is_some() => HeldKind::Scalar,
             None => HeldKind::Nothing,
         }
     }
@@ -359,9 +359,9 @@ impl FlowState {
     }
 
     /// Exchanges the values of two variables.
-    pub fn swap(&mut self, one: VariableId, other: VariableId) {
-        let [one, other] = [one, other].map(|id| self.resolve(id).index());
-        self.values.swap(one, other);
+    pub fn swap(&mut self, first: VariableId, second: VariableId) {
+        let [first, second] = [first, second].map(|id| self.resolve(id).index());
+        self.values.swap(first, second);
     }
 
     pub fn unset(&mut self, id: VariableId) {
@@ -370,7 +370,7 @@ impl FlowState {
     }
 
     /// Adds an entry to the trace that is not a variable.
-    pub fn note(&self, name: &str, text: impl FnOnce() -> String) {
+    pub fn record_in_trace(&self, name: &str, text: impl FnOnce() -> String) {
         if let Some(accesses) = &self.accesses {
             accesses.lock().add(name, Some(text()), true);
         }
@@ -379,7 +379,7 @@ impl FlowState {
     /// The trace must not show this text, whatever the name of its variable is.
     pub fn hide(&self, secret: &str) {
         if let Some(accesses) = &self.accesses {
-            accesses.lock().keep(secret);
+            accesses.lock().remember_secret(secret);
         }
     }
 

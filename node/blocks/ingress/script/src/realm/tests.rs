@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::host::{FieldFamily, ScriptAnswer, ScriptRequest, ScriptValue};
+use crate::host::{FieldFamily, ScriptRequest, ScriptResponse, ScriptValue};
 use crate::program::ScriptFile;
 use crate::remote::{RemoteRealm, serve_realms};
 use crate::survey::ScriptSurvey;
@@ -57,7 +57,7 @@ impl ScriptHost for VariablesOnly {
         Err("there is no network".to_owned())
     }
 
-    fn next_answer(&self, _: Duration) -> Option<(u32, ScriptAnswer)> {
+    fn next_response(&self, _: Duration) -> Option<(u32, ScriptResponse)> {
         None
     }
 }

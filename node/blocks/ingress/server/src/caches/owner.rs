@@ -21,8 +21,8 @@ use super::removals::RecentRemovals;
 use super::writer::{CacheChange, CacheWriter, QueuedCacheChange};
 
 /// So many changes wait for the writer, with so many bytes. All of them fit into one command.
-const QUEUED_CHANGES: usize = 1_024;
-const QUEUED_BYTES: u32 = 8 << 20;
+const MAX_QUEUED_CHANGES: usize = 1_024;
+const MAX_QUEUED_BYTES: u32 = 8 << 20;
 
 /// Whose cache a request means.
 #[derive(Serialize, Deserialize)]
@@ -33,9 +33,9 @@ pub struct CacheBucket {
 
 #[derive(Serialize, Deserialize)]
 pub enum CacheRequest {
-    /// The answer is a `Result<(), CacheError>`.
+    /// The response is a `Result<(), CacheError>`.
     Change(CacheChange),
-    /// The answer is [`AgedRemovals`](super::removals::AgedRemovals).
+    /// The response is [`AgedRemovals`](super::removals::AgedRemovals).
     Removals { max_age: Duration },
 }
 
@@ -54,20 +54,20 @@ struct CacheOwner {
 }
 
 impl CacheBucket {
-    pub fn place(&self) -> ActorKey {
+    pub fn actor_key(&self) -> ActorKey {
         let bucket = StateBucket {
             namespace: self.namespace.clone(),
             store: CACHES_STORE.to_owned(),
             prefix: self.environment.replace('\0', ""),
             partition_key: String::new(),
         };
-        bucket.place()
+        bucket.storage_key()
     }
 }
 
 impl OwnerService for CacheService {
     fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService> {
-        let (queue, changes) = mpsc::channel(QUEUED_CHANGES);
+        let (queue, changes) = mpsc::channel(MAX_QUEUED_CHANGES);
         Arc::new(CacheOwner {
             writer: Mutex::new(Some(CacheWriter::new(
                 self.actors.clone(),
@@ -76,7 +76,7 @@ impl OwnerService for CacheService {
             ))),
             epoch,
             queue,
-            queue_bytes: Arc::new(Semaphore::new(QUEUED_BYTES as usize)),
+            queue_bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES as usize)),
             removals: Mutex::new(RecentRemovals::new(clock::monotonic())),
         })
     }
@@ -92,15 +92,15 @@ impl EpochService for CacheOwner {
         })
     }
 
-    fn applied(&self, _: &[PartitionEffect]) {}
+    fn on_applied(&self, _: &[PartitionEffect]) {}
 
-    fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
             let malformed = |_| Error::Unknown("a message about the cache is malformed".into());
             let (bucket, request): (CacheBucket, _) =
                 serde_json::from_slice(&body).map_err(malformed)?;
             self.epoch.check()?;
-            let answer = match request {
+            let response = match request {
                 CacheRequest::Change(change) => {
                     serde_json::to_vec(&self.change(&bucket, change, body.len()).await?)
                 }
@@ -108,7 +108,7 @@ impl EpochService for CacheOwner {
                     serde_json::to_vec(&self.removals.lock().latest(max_age, clock::monotonic()))
                 }
             };
-            answer.map(Bytes::from).map_err(malformed)
+            response.map(Bytes::from).map_err(malformed)
         })
     }
 }
@@ -120,7 +120,7 @@ impl CacheOwner {
         change: CacheChange,
         bytes: usize,
     ) -> Result<Result<(), CacheError>, Error> {
-        let Ok(bytes @ ..=QUEUED_BYTES) = u32::try_from(bytes) else {
+        let Ok(bytes @ ..=MAX_QUEUED_BYTES) = u32::try_from(bytes) else {
             return Ok(Err(CacheError::TooLarge));
         };
         if let CacheChange::Remove(removal) = &change {
@@ -128,22 +128,22 @@ impl CacheOwner {
                 .lock()
                 .push(removal.clone(), clock::monotonic());
         }
-        let ended = || Error::NotServing(self.epoch.partition());
-        let room = self
+        let not_serving = || Error::NotServing(self.epoch.partition());
+        let permit = self
             .queue_bytes
             .clone()
             .acquire_many_owned(bytes)
             .await
-            .map_err(|_| ended())?;
-        let (caller, answer) = oneshot::channel();
+            .map_err(|_| not_serving())?;
+        let (caller, response) = oneshot::channel();
         let queued = QueuedCacheChange {
-            bucket: bucket.place(),
+            bucket: bucket.actor_key(),
             change,
             caller,
-            _room: room,
+            _permit: permit,
         };
-        self.queue.send(queued).await.map_err(|_| ended())?;
-        answer
+        self.queue.send(queued).await.map_err(|_| not_serving())?;
+        response
             .await
             .map_err(|_| Error::Unknown("the cache has moved to another node".into()))
     }

@@ -35,7 +35,7 @@ impl RecentRemovals {
         let aged = self
             .0
             .iter()
-            .map(|(removal, at)| (removal, now.saturating_since(*at)));
+            .map(|(removal, removed_at)| (removal, now.saturating_since(*removed_at)));
         aged.filter(|(_, age)| *age <= max_age)
             .map(|(removal, age)| (removal.clone(), age))
             .collect()

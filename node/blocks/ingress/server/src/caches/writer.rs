@@ -27,7 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 const RECOUNT_AFTER: Duration = Duration::from_secs(600);
 /// The pause after a failure. Without it, a store that refuses all writes would be counted all the
 /// time.
-const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(500);
 /// How many rows are read at a time.
 const PAGE_ROWS: usize = 1_000;
 
@@ -41,7 +41,7 @@ pub struct QueuedCacheChange {
     pub bucket: ActorKey,
     pub change: CacheChange,
     pub caller: oneshot::Sender<Result<(), CacheError>>,
-    pub _room: OwnedSemaphorePermit,
+    pub _permit: OwnedSemaphorePermit,
 }
 
 pub struct CacheWriter {
@@ -75,17 +75,17 @@ impl CacheWriter {
                     .extract_if(.., |queued| queued.bucket == bucket)
                     .collect();
                 // Boxed, because most partitions never have a change.
-                Box::pin(self.answer(&bucket, batch)).await;
+                Box::pin(self.apply_and_respond(&bucket, batch)).await;
             }
         }
     }
 
-    async fn answer(&mut self, bucket: &ActorKey, batch: Vec<QueuedCacheChange>) {
+    async fn apply_and_respond(&mut self, bucket: &ActorKey, batch: Vec<QueuedCacheChange>) {
         let outcomes = match self.apply(bucket, &batch).await {
             Ok(outcomes) => outcomes,
             Err(error) => {
                 tracing::warn!(%error, "the cache of proxies cannot be changed");
-                tokio::time::sleep(FAILURE_PAUSE).await;
+                tokio::time::sleep(FAILURE_BACKOFF).await;
                 vec![Err(CacheError::Unavailable); batch.len()]
             }
         };
@@ -100,9 +100,9 @@ impl CacheWriter {
         bucket: &ActorKey,
         batch: &[QueuedCacheChange],
     ) -> Result<Vec<Result<(), CacheError>>, Error> {
-        let (mut ledger, counted) = match self.ledgers.remove(bucket) {
-            Some(known) => known,
-            None => (self.count(bucket).await?, clock::monotonic()),
+        let (mut ledger, counted_at) = match self.ledgers.remove(bucket) {
+            Some(cached) => cached,
+            None => (self.rebuild_ledger(bucket).await?, clock::monotonic()),
         };
         let mut ops = Vec::new();
         let mut outcomes = vec![Ok(()); batch.len()];
@@ -120,18 +120,20 @@ impl CacheWriter {
             }
         }
         self.commit(bucket, ops).await?;
-        let is_recent = clock::monotonic().saturating_since(counted) < RECOUNT_AFTER;
+        let is_recent = clock::monotonic().saturating_since(counted_at) < RECOUNT_AFTER;
         if is_recent || !outcomes.contains(&Err(CacheError::Full)) {
-            self.ledgers.insert(bucket.clone(), (ledger, counted));
+            self.ledgers.insert(bucket.clone(), (ledger, counted_at));
         }
         Ok(outcomes)
     }
 
-    async fn count(&self, bucket: &ActorKey) -> Result<CacheLedger, Error> {
+    async fn rebuild_ledger(&self, bucket: &ActorKey) -> Result<CacheLedger, Error> {
         let mut ledger = CacheLedger::default();
         let mut after = CacheEntryId::ROOT;
         loop {
-            let page = self.children(bucket, CacheEntryId::ROOT, after).await?;
+            let page = self
+                .scan_children(bucket, CacheEntryId::ROOT, after)
+                .await?;
             let Some((last, _)) = page.last() else {
                 return Ok(ledger);
             };
@@ -153,7 +155,7 @@ impl CacheWriter {
     ) -> Result<(), Error> {
         let mut after = parent.clone();
         loop {
-            let page = self.children(bucket, parent.clone(), after).await?;
+            let page = self.scan_children(bucket, parent.clone(), after).await?;
             let Some((last, _)) = page.last() else {
                 return Ok(());
             };
@@ -164,7 +166,7 @@ impl CacheWriter {
     }
 
     /// One page of the entries below `parent`. A row that cannot be decoded has no charge.
-    async fn children(
+    async fn scan_children(
         &self,
         bucket: &ActorKey,
         parent: CacheEntryId,

@@ -12,64 +12,64 @@ use callboard_http::body::Body;
 use callboard_http::error;
 use callboard_ingress_core::bundle::BundleKind;
 use callboard_ingress_core::organization::{
-    Organization, OrganizationAnswer, OrganizationCall, OrganizationError, WrittenEntries,
+    Organization, OrganizationCall, OrganizationError, OrganizationResponse, WrittenEntries,
 };
 use callboard_ingress_core::outside::ScopedKey;
 use callboard_registry_core::environment::replace_request;
 use http::{Method, Response, StatusCode};
 
-use super::{ManagementApi, ManagementCall, ManagementError, SERVED_WITHIN};
+use super::{ManagementApi, ManagementCall, ManagementError, SERVE_TIMEOUT};
 use crate::context::NodeClock;
 use crate::deployments::check_environment;
 use crate::environment::LoadedEnvironment;
 use crate::store::{ClusterDeployments, ClusterOrganization, ORGANIZATION};
 
 /// How long a request may take, with its wait for other changes.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a request begins again.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-fn unavailable(why: impl Into<String>) -> ManagementError {
-    ManagementError(StatusCode::SERVICE_UNAVAILABLE, why.into())
+fn unavailable(reason: impl Into<String>) -> ManagementError {
+    ManagementError(StatusCode::SERVICE_UNAVAILABLE, reason.into())
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     api: &ManagementApi<'_>,
     call: &ManagementCall<'_>,
 ) -> Result<Response<Body>, ManagementError> {
     let attempts = async {
-        let _turn = api.deployments.organization_turn.lock().await;
+        let _guard = api.deployments.organization_lock.lock().await;
         loop {
-            if let Some(answered) = attempt(api, call).await? {
-                return Ok::<_, ManagementError>(answered);
+            if let Some(result) = attempt(api, call).await? {
+                return Ok::<_, ManagementError>(result);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             api.deployments.store.registry.catch_up().await;
         }
     };
-    let answered = tokio::time::timeout(ANSWERED_WITHIN, attempts).await;
-    let (answer, revision) =
-        answered.map_err(|_| unavailable("the cluster does not answer in time"))??;
+    let result = tokio::time::timeout(REQUEST_TIMEOUT, attempts).await;
+    let (outcome, revision) =
+        result.map_err(|_| unavailable("the cluster does not answer in time"))??;
     if api.deployments.is_serving() {
         let mut changes = api.deployments.changes();
         let is_served = changes
             .wait_for(|_| api.deployments.served().organization.content.revision >= revision);
         // The change is in the log, so it will be served, even if this takes longer.
-        let _ = tokio::time::timeout(SERVED_WITHIN, is_served).await;
+        let _ = tokio::time::timeout(SERVE_TIMEOUT, is_served).await;
     }
     // Set-up scripts find a key with `grep`, so each field has a line of its own.
-    let mut response = error::json(format!("{:#}\n", answer.body));
-    *response.status_mut() = answer.status;
+    let mut response = error::json(format!("{:#}\n", outcome.body));
+    *response.status_mut() = outcome.status;
     Ok(response)
 }
 
-/// The answer, and the revision that has it. `None`: another change has come between, and nothing
+/// The response, and the revision that has it. `None`: another change has come between, and nothing
 /// was stored.
 async fn attempt(
     api: &ManagementApi<'_>,
     call: &ManagementCall<'_>,
-) -> Result<Option<(OrganizationAnswer, u64)>, ManagementError> {
-    let deployments = api.known_deployments().await?;
+) -> Result<Option<(OrganizationResponse, u64)>, ManagementError> {
+    let deployments = api.load_deployments().await?;
     let Some(stored) = api.deployments.organization_for(&deployments).await else {
         return Ok(None);
     };
@@ -83,15 +83,20 @@ async fn attempt(
         environment.with_managed(&Organization::default()),
         WrittenEntries::new(),
     );
-    let map = asked(call, &file, &written).map();
-    if let Some((place, key)) = &map {
-        written = api.maps.written(place, key).await.map_err(unavailable)?;
+    let map = to_organization_call(call, &file, &written).map();
+    if let Some((environment_name, key)) = &map {
+        written = api
+            .maps
+            .list_written(environment_name, key)
+            .await
+            .map_err(unavailable)?;
     }
     let mut changed = stored.content.clone();
-    let answer = changed.answer(&asked(call, &file, &written));
-    let answer = answer.map_err(|OrganizationError(status, why)| ManagementError(status, why))?;
+    let response = changed.handle(&to_organization_call(call, &file, &written));
+    let response =
+        response.map_err(|OrganizationError(status, reason)| ManagementError(status, reason))?;
     if *call.verb == Method::GET {
-        return Ok(Some((answer, 0)));
+        return Ok(Some((response, 0)));
     }
     check_change(
         api,
@@ -114,11 +119,11 @@ async fn attempt(
         Err(ManagementError(StatusCode::PRECONDITION_FAILED, _)) => return Ok(None),
         Err(error) => return Err(error),
     }
-    if let Some((place, map)) = &map {
-        for key in &answer.replaced {
+    if let Some((environment_name, map)) = &map {
+        for key in &response.replaced {
             api.maps
                 .write(
-                    place,
+                    environment_name,
                     ScopedKey {
                         key: key.clone(),
                         ..map.clone()
@@ -129,10 +134,10 @@ async fn attempt(
                 .map_err(unavailable)?;
         }
     }
-    Ok(Some((answer, changed.revision)))
+    Ok(Some((response, changed.revision)))
 }
 
-fn asked<'a>(
+fn to_organization_call<'a>(
     call: &'a ManagementCall<'_>,
     file: &'a LoadedEnvironment,
     written: &'a WrittenEntries,
@@ -168,20 +173,22 @@ async fn check_change(
     if keeps_servers && attached.is_none() {
         return Ok(());
     }
-    let place = attached.map_or(&settings.name, |attached| &attached.environment);
-    let bundles = api.bundles_in(deployments, place).await;
+    let environment_name = attached.map_or(&settings.name, |attached| &attached.environment);
+    let bundles = api.bundles_in(deployments, environment_name).await;
     if let Some(name) = attached.map(|attached| &attached.hook.shared_flow) {
         let mut flows = bundles
             .iter()
             .filter(|bundle| bundle.kind == BundleKind::SharedFlow);
-        if !flows.any(|flow| flow.name == *name && flow.place(settings) == place) {
-            let why = format!("no shared flow {name} is deployed in {place}");
-            return Err(ManagementError(StatusCode::BAD_REQUEST, why));
+        if !flows
+            .any(|flow| flow.name == *name && flow.environment_name(settings) == environment_name)
+        {
+            let reason = format!("no shared flow {name} is deployed in {environment_name}");
+            return Err(ManagementError(StatusCode::BAD_REQUEST, reason));
         }
     }
-    let checked =
+    let check_result =
         tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &after)).await;
-    let checked = checked
+    let check_result = check_result
         .map_err(|error| ManagementError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    checked.map_err(|why| ManagementError(StatusCode::BAD_REQUEST, why))
+    check_result.map_err(|reason| ManagementError(StatusCode::BAD_REQUEST, reason))
 }

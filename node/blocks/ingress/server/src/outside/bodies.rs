@@ -20,7 +20,7 @@ use super::RequestOutside;
 
 /// Why a flow does not get a body.
 #[derive(Debug, thiserror::Error)]
-pub enum UnreadBody {
+pub enum FlowBodyError {
     #[error(transparent)]
     Transfer(#[from] body::Error),
     #[error(transparent)]
@@ -35,7 +35,7 @@ impl RequestOutside {
     /// # Errors
     ///
     /// It is too large, or ends too early.
-    pub async fn take_in(
+    pub async fn accept_request_body(
         &self,
         body: Body,
         headers: &mut HeaderMap,
@@ -45,52 +45,54 @@ impl RequestOutside {
         if length == Some(0) {
             return Ok(MessageContent::Absent);
         }
-        let limit = entry.request_bytes.unwrap_or(self.ingress.largest_body());
+        let limit = entry
+            .request_bytes
+            .unwrap_or(self.ingress.max_parsed_body());
         // A request can be sent to another server only if the node still has its body.
         let is_kept = || entry.may_repeat() && length.is_some_and(|length| length <= limit);
         if routed.proxy.names.reads_request(headers) {
             return self
-                .read(body, headers, limit)
+                .read_body(body, headers, limit)
                 .await
                 .map(MessageContent::Whole)
-                .map_err(of_client);
+                .map_err(request_body_fault);
         }
         if is_kept() {
             // It stays as it is, because no policy reads it.
             return self
-                .read(body, &mut HeaderMap::new(), limit)
+                .read_body(body, &mut HeaderMap::new(), limit)
                 .await
                 .map(MessageContent::Whole)
-                .map_err(of_client);
+                .map_err(request_body_fault);
         }
         *self.request_body.lock() = Some(body);
         Ok(MessageContent::Streamed)
     }
 
-    /// An answer with its body in memory, which was to go to the client as it arrives.
+    /// A response with its body in memory, which was to go to the client as it arrives.
     ///
     /// # Errors
     ///
-    /// As for [`RequestOutside::read`].
-    pub async fn whole_answer(
+    /// As for [`RequestOutside::read_body`].
+    pub async fn buffer_response(
         &self,
-        mut answer: HttpMessage,
+        mut response: HttpMessage,
         limit: u64,
     ) -> Result<HttpMessage, CallError> {
-        let body = match std::mem::take(&mut answer.content) {
-            MessageContent::Absent => return Ok(answer),
+        let body = match std::mem::take(&mut response.content) {
+            MessageContent::Absent => return Ok(response),
             // The server may have compressed it.
             MessageContent::Whole(bytes) => Body::full(bytes),
-            MessageContent::Streamed => self.answer_body.lock().take().unwrap_or_default(),
+            MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         };
         let body = self
-            .read(body, &mut answer.headers, limit)
+            .read_body(body, &mut response.headers, limit)
             .await
-            .map_err(of_answer)?;
+            .map_err(response_body_error)?;
         if !body.is_empty() {
-            answer.content = MessageContent::Whole(body);
+            response.content = MessageContent::Whole(body);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Reads a whole body, and decompresses it.
@@ -99,12 +101,12 @@ impl RequestOutside {
     ///
     /// It is larger than `limit`, ends too early, cannot be unpacked, or the node has no memory for
     /// it.
-    pub async fn read(
+    pub async fn read_body(
         &self,
         body: Body,
         headers: &mut HeaderMap,
         limit: u64,
-    ) -> Result<Bytes, UnreadBody> {
+    ) -> Result<Bytes, FlowBodyError> {
         let memory = Arc::new(HeldMemory::with_headroom());
         let whole = body.counted(memory.clone()).collect(limit).await?;
         memory
@@ -112,7 +114,7 @@ impl RequestOutside {
             .map_err(body::Error::from)?;
         self.memory.lock().push(memory);
         if headers.contains_key(CONTENT_ENCODING) {
-            self.unpack(whole, headers, limit).await
+            self.decompress(whole, headers, limit).await
         } else {
             Ok(whole)
         }
@@ -120,57 +122,57 @@ impl RequestOutside {
 
     /// A small body can be a thousand times larger when it is unpacked, so this always leaves the
     /// workers.
-    async fn unpack(
+    async fn decompress(
         &self,
-        packed: Bytes,
+        compressed: Bytes,
         headers: &mut HeaderMap,
         limit: u64,
-    ) -> Result<Bytes, UnreadBody> {
+    ) -> Result<Bytes, FlowBodyError> {
         let mut plain_headers = headers.clone();
-        let unpacking = self
+        let decompression = self
             .compute()
             .run(&self.user, REQUEST_STEPS, move |budget| {
-                let mut counted = packed.len() as u64;
+                let mut counted_bytes = compressed.len() as u64;
                 let mut memory = Vec::new();
-                let plain = compression::decode(&mut plain_headers, packed, limit, |bytes| {
+                let plain = compression::decode(&mut plain_headers, compressed, limit, |bytes| {
                     // The first pieces take over the memory of the packed body.
-                    memory.push(budget.hold(bytes.saturating_sub(counted))?);
-                    counted = counted.saturating_sub(bytes);
+                    memory.push(budget.hold(bytes.saturating_sub(counted_bytes))?);
+                    counted_bytes = counted_bytes.saturating_sub(bytes);
                     Ok(())
                 })?;
-                Ok::<_, UnreadBody>((plain, plain_headers, memory))
+                Ok::<_, FlowBodyError>((plain, plain_headers, memory))
             });
-        let (plain, plain_headers, memory) = unpacking.await??;
+        let (plain, plain_headers, memory) = decompression.await??;
         *headers = plain_headers;
-        self.unpacked.lock().extend(memory);
+        self.decompression_memory.lock().extend(memory);
         Ok(plain)
     }
 }
 
-/// The client gets this answer.
-fn of_client(error: UnreadBody) -> FlowFault {
-    let refused = |status, code: &str| {
+/// The client gets this response.
+fn request_body_fault(error: FlowBodyError) -> FlowFault {
+    let protocol_fault = |status, code: &str| {
         FlowFault::new(status, format!("protocol.http.{code}"), error.to_string())
     };
     let error = match error {
-        UnreadBody::Budget(error) | UnreadBody::Coding(DecodeError::Budget(error)) => {
+        FlowBodyError::Budget(error) | FlowBodyError::Coding(DecodeError::Budget(error)) => {
             return error.into();
         }
-        UnreadBody::Coding(DecodeError::Damaged) => {
-            return refused(StatusCode::BAD_REQUEST, "DecompressionFailure");
+        FlowBodyError::Coding(DecodeError::Corrupt) => {
+            return protocol_fault(StatusCode::BAD_REQUEST, "DecompressionFailure");
         }
-        UnreadBody::Coding(DecodeError::Unsupported) => {
-            return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding");
+        FlowBodyError::Coding(DecodeError::Unsupported) => {
+            return protocol_fault(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding");
         }
-        UnreadBody::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
-        UnreadBody::Transfer(error) => error,
+        FlowBodyError::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
+        FlowBodyError::Transfer(error) => error,
     };
     match error {
         body::Error::TooLarge => {
             let (status, text) = (StatusCode::PAYLOAD_TOO_LARGE, "Body buffer overflow");
             FlowFault::new(status, "protocol.http.TooBigBody", text)
         }
-        body::Error::Silent
+        body::Error::Stalled
         | body::Error::Slow
         | body::Error::Read(_)
         | body::Error::Aborted(_) => {
@@ -188,19 +190,19 @@ fn of_client(error: UnreadBody) -> FlowFault {
     }
 }
 
-/// A callout has failed because of the body of its answer.
-pub fn of_answer(error: UnreadBody) -> CallError {
+/// A callout has failed because of the body of its response.
+pub fn response_body_error(error: FlowBodyError) -> CallError {
     let error = match error {
-        UnreadBody::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
-        UnreadBody::Budget(error) | UnreadBody::Coding(DecodeError::Budget(error)) => {
+        FlowBodyError::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
+        FlowBodyError::Budget(error) | FlowBodyError::Coding(DecodeError::Budget(error)) => {
             return CallError::Refused(error.to_string());
         }
-        UnreadBody::Coding(error) => return CallError::Broken(error.to_string()),
-        UnreadBody::Transfer(error) => error,
+        FlowBodyError::Coding(error) => return CallError::Broken(error.to_string()),
+        FlowBodyError::Transfer(error) => error,
     };
     match error {
         body::Error::TooLarge => CallError::TooLarge,
-        body::Error::Silent | body::Error::Slow => CallError::Timeout,
+        body::Error::Stalled | body::Error::Slow => CallError::Timeout,
         error @ (body::Error::Read(_) | body::Error::Aborted(_)) => {
             CallError::Broken(error.to_string())
         }

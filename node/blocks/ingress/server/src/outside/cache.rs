@@ -12,11 +12,11 @@ impl CacheStore for RequestOutside {
     async fn look_up(
         &self,
         id: &CacheEntryId,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Option<EncodedCacheValue>, CacheError> {
         self.ingress
             .caches
-            .look_up(&self.served.environment.settings.name, id, within)
+            .look_up(&self.served.environment.settings.name, id, timeout)
             .await
     }
 

@@ -12,9 +12,9 @@ use crate::syslog::deliver;
 /// How many servers get lines at a time.
 const MAX_SERVERS: usize = 16;
 /// How many lines wait for one server. A line has up to 32 KiB.
-const MAX_WAITING: usize = 256;
+const MAX_QUEUED_LINES: usize = 256;
 /// The pause after a failure, before the next connection.
-const PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 impl MessageLog for RequestOutside {
     fn log_message(&self, proxy: &str, policy: &str, severity: LoggedSeverity, text: &str) {
@@ -32,7 +32,7 @@ impl MessageLog for RequestOutside {
         let mut queues = syslog.queues.lock();
         queues.retain(|_, queue| !queue.is_closed());
         if !queues.contains_key(server) && queues.len() < MAX_SERVERS {
-            let (queue, lines) = mpsc::channel(MAX_WAITING);
+            let (queue, lines) = mpsc::channel(MAX_QUEUED_LINES);
             queues.insert(server.clone(), queue);
             self.start_delivery(server.clone(), lines);
         }
@@ -40,7 +40,7 @@ impl MessageLog for RequestOutside {
             .get(server)
             .is_none_or(|queue| queue.try_send(line).is_err())
         {
-            syslog.left_out.inc();
+            syslog.dropped.inc();
         }
     }
 }
@@ -53,7 +53,7 @@ impl RequestOutside {
             let delivery = async {
                 if let Err(error) = deliver(&server, &environment, &mut lines).await {
                     tracing::warn!(host = %server.host, port = server.port, %error, "a syslog server misses lines");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                     lines.close();
                     ingress.syslog.failed.inc_by(lines.len().max(1) as u64);
                 }

@@ -18,37 +18,37 @@ use crate::scripts::QueuedScript;
 use crate::scripts::step::{AdmittedScript, ScriptedRequest};
 
 /// The longest wait for a process and a permit.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ScriptOutside for RequestOutside {
     async fn run_script(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
         let ScriptStep { time_limit, work } = step;
         let user = self.user.clone();
         let admission = async {
-            let processor = self.ingress.context.tasks.compute().admit(&user);
+            let cpu = self.ingress.context.tasks.compute().admit(&user);
             if self.script.lock().is_some() {
-                return Some((processor.await.ok()?, self.script.lock().take()?));
+                return Some((cpu.await.ok()?, self.script.lock().take()?));
             }
-            let places = self.ingress.scripts.places(&user).await?;
+            let permits = self.ingress.scripts.acquire_permits(&user).await?;
             Some((
-                processor.await.ok()?,
+                cpu.await.ok()?,
                 self.ingress
                     .scripts
-                    .lease(Arc::new(self.without_bodies()), places)?,
+                    .lease(Arc::new(self.without_bodies()), permits)?,
             ))
         };
-        let admitted = tokio::time::timeout(LONGEST_WAIT, admission).await;
-        let (processor, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
+        let admitted = tokio::time::timeout(ADMISSION_TIMEOUT, admission).await;
+        let (cpu, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
         let written = Arc::new(HeldMemory::with_headroom());
         self.memory.lock().push(written.clone());
         let client_left = CancellationToken::new();
-        let _client = client_left.clone().drop_guard();
+        let _cancel_on_drop = client_left.clone().drop_guard();
         let (done, result) = oneshot::channel();
         let step = AdmittedScript {
             user,
             work,
             time_limit,
-            processor,
+            cpu,
             client_left,
             written,
         };
@@ -57,8 +57,8 @@ impl ScriptOutside for RequestOutside {
             .try_send(QueuedScript { step, done })
             .map_err(|_no_process| ScriptFailure::Busy)?;
         // The thread keeps the time limit, which does not include the start of a process.
-        let (result, is_kept) = result.await.map_err(|_no_process| ScriptFailure::Busy)?;
-        if is_kept {
+        let (result, keeps_realm) = result.await.map_err(|_no_process| ScriptFailure::Busy)?;
+        if keeps_realm {
             *self.script.lock() = Some(lease);
         }
         result
@@ -79,9 +79,9 @@ impl ScriptedRequest for RequestOutside {
             .detached
             .begin(&format!("{:?}", call.destination))?;
         Some(Box::pin(async move {
-            let answer = Outside::send(&*self, call).await;
+            let response = Outside::send(&*self, call).await;
             drop(slot);
-            answer
+            response
         }))
     }
 }

@@ -18,7 +18,7 @@ pub const SUBCOMMAND: &str = "__scripts";
 /// Bytes that a process with an unused realm does not share with others, roughly.
 pub(super) const FRESH_BYTES: u64 = 4 << 20;
 /// The longest time for the start of a process, or for its next realm.
-const READY_WITHIN: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The life of the child process.
 pub fn main() -> ExitCode {
@@ -32,7 +32,7 @@ pub fn main() -> ExitCode {
 pub(super) struct ScriptProcess {
     pub child: ComputeChild,
     /// Its bytes with the first realm.
-    at_start: u64,
+    initial_resident_bytes: u64,
 }
 
 impl ScriptProcess {
@@ -40,16 +40,16 @@ impl ScriptProcess {
     pub fn start() -> io::Result<Self> {
         let mut process = Self {
             child: ComputeChild::start(SUBCOMMAND)?,
-            at_start: 0,
+            initial_resident_bytes: 0,
         };
         process.renew()?;
-        process.at_start = process.child.resident()?;
+        process.initial_resident_bytes = process.child.resident_bytes()?;
         Ok(process)
     }
 
     /// Replaces the realm with an unused one.
     pub fn renew(&self) -> io::Result<()> {
-        let deadline = clock::runtime() + READY_WITHIN;
+        let deadline = clock::runtime() + READY_TIMEOUT;
         self.realm(&|| clock::runtime() >= deadline).renew()
     }
 
@@ -63,6 +63,10 @@ impl ScriptProcess {
 
     /// The bytes that the process needs now.
     pub fn memory(&self) -> io::Result<u64> {
-        Ok(FRESH_BYTES + self.child.resident()?.saturating_sub(self.at_start))
+        Ok(FRESH_BYTES
+            + self
+                .child
+                .resident_bytes()?
+                .saturating_sub(self.initial_resident_bytes))
     }
 }

@@ -1,4 +1,4 @@
-//! One step of a script, on the thread that watches its process: its time, processor, memory and
+//! One step of a script, on the thread that watches its process: its time, CPU, memory and
 //! calls.
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::compute::ComputePermit;
-use callboard_base::compute::child::CHECK_EVERY;
+use callboard_base::compute::child::CHECK_INTERVAL;
 use callboard_base::held::HeldMemory;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_ingress_core::message::HttpMessage;
@@ -51,7 +51,7 @@ pub struct AdmittedScript {
     pub user: String,
     pub work: ScriptWork,
     pub time_limit: Duration,
-    pub processor: ComputePermit,
+    pub cpu: ComputePermit,
     pub client_left: CancellationToken,
     /// Counts what the script writes into its flow.
     pub written: Arc<HeldMemory>,
@@ -62,14 +62,14 @@ pub struct RequestRealm {
     process: Rc<ScriptProcess>,
     memory: HeldMemory,
     /// `None`: the realm waits for a call or for its next step.
-    processor: RefCell<Option<ComputePermit>>,
-    /// Sends the calls, and accounts for the memory of their answers.
+    cpu: RefCell<Option<ComputePermit>>,
+    /// Sends the calls, and accounts for the memory of their responses.
     outside: Arc<dyn ScriptedRequest>,
     runtime: Handle,
     calls: Cell<u32>,
-    /// It has a place for the answer to every call.
+    /// It has a place for the response to every call.
     sender: mpsc::Sender<EndedScriptCall>,
-    answers: RefCell<mpsc::Receiver<EndedScriptCall>>,
+    responses: RefCell<mpsc::Receiver<EndedScriptCall>>,
 }
 
 impl RequestRealm {
@@ -78,16 +78,16 @@ impl RequestRealm {
         outside: Arc<dyn ScriptedRequest>,
         runtime: Handle,
     ) -> Rc<Self> {
-        let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
+        let (sender, responses) = mpsc::channel(MAX_CALLS as usize);
         Rc::new(Self {
             process,
             memory: HeldMemory::with_headroom(),
-            processor: RefCell::default(),
+            cpu: RefCell::default(),
             outside,
             runtime,
             calls: Cell::new(0),
             sender,
-            answers: RefCell::new(answers),
+            responses: RefCell::new(responses),
         })
     }
 
@@ -98,21 +98,21 @@ impl RequestRealm {
             user,
             work,
             time_limit,
-            processor,
+            cpu,
             client_left,
             written,
         } = step;
-        self.processor.replace(Some(processor));
-        let began = clock::runtime();
+        self.cpu.replace(Some(cpu));
+        let started_at = clock::runtime();
         let running = Rc::new(RunningScript {
             realm: self.clone(),
             user,
             time_limit,
-            deadline: began + time_limit,
+            deadline: started_at + time_limit,
             client_left,
             written,
-            measured: Cell::new(began),
-            admitted: Cell::new(began),
+            measured_at: Cell::new(started_at),
+            admitted_at: Cell::new(started_at),
             failure: OnceCell::new(),
         });
         let must_end = || running.must_end();
@@ -121,7 +121,7 @@ impl RequestRealm {
         if result == Err(ScriptFailure::Interrupted) {
             running.failure.get_or_init(|| ScriptFailure::Interrupted);
         } else if engine.keeps_objects() {
-            running.or_end(running.leave_processor());
+            running.ok_or_abort(running.release_cpu());
         }
         if let Some(failure) = running.failure.get() {
             self.process.child.kill();
@@ -149,16 +149,16 @@ struct RunningScript {
     client_left: CancellationToken,
     written: Arc<HeldMemory>,
     /// When the memory was last counted.
-    measured: Cell<Instant>,
+    measured_at: Cell<Instant>,
     /// When the script got its current permit.
-    admitted: Cell<Instant>,
+    admitted_at: Cell<Instant>,
     /// Why the script must end.
     failure: OnceCell<ScriptFailure>,
 }
 
 impl RunningScript {
     /// Ends the script if `result` is an error.
-    fn or_end<T>(&self, result: Result<T, ScriptFailure>) -> Option<T> {
+    fn ok_or_abort<T>(&self, result: Result<T, ScriptFailure>) -> Option<T> {
         result
             .map_err(|failure| self.failure.get_or_init(|| failure))
             .ok()
@@ -172,15 +172,15 @@ impl RunningScript {
         if now >= self.deadline {
             return Err(ScriptFailure::TimeLimit(self.time_limit));
         }
-        if now >= self.admitted.get() + TIME_SLICE {
+        if now >= self.admitted_at.get() + TIME_SLICE {
             return self
                 .realm
                 .process
                 .child
-                .paused(|| self.wait_for(std::future::ready(())));
+                .pause_during(|| self.wait_for(std::future::ready(())));
         }
-        if now >= self.measured.get() + CHECK_EVERY {
-            self.measured.set(now);
+        if now >= self.measured_at.get() + CHECK_INTERVAL {
+            self.measured_at.set(now);
             self.realm.count_memory()?;
         }
         Ok(())
@@ -188,36 +188,36 @@ impl RunningScript {
 
     /// The permits limit the memory that is not counted yet. So a realm is measured before it gives
     /// its permit back.
-    fn leave_processor(&self) -> Result<(), ScriptFailure> {
+    fn release_cpu(&self) -> Result<(), ScriptFailure> {
         self.realm.count_memory()?;
-        drop(self.realm.processor.take());
+        drop(self.realm.cpu.take());
         Ok(())
     }
 
     /// Waits for `event` without a permit, and then for the next permit.
     fn wait_for<T>(&self, event: impl Future<Output = T>) -> Result<T, ScriptFailure> {
-        self.leave_processor()?;
+        self.release_cpu()?;
         let pool = self.realm.outside.tasks().compute();
         let waiting = async { (event.await, pool.admit(&self.user).await) };
-        let limited = async { tokio::time::timeout_at(self.deadline, waiting).await };
-        let waited = self
+        let with_deadline = async { tokio::time::timeout_at(self.deadline, waiting).await };
+        let outcome = self
             .realm
             .runtime
-            .block_on(self.client_left.run_until_cancelled(limited));
-        let (output, permit) = waited
+            .block_on(self.client_left.run_until_cancelled(with_deadline));
+        let (output, permit) = outcome
             .ok_or(ScriptFailure::Interrupted)?
             .map_err(|_late| ScriptFailure::TimeLimit(self.time_limit))?;
         self.realm
-            .processor
+            .cpu
             .replace(Some(permit.map_err(|_busy| ScriptFailure::Busy)?));
-        self.admitted.set(clock::runtime());
+        self.admitted_at.set(clock::runtime());
         Ok(output)
     }
 }
 
 impl ScriptRunner for RunningScript {
     fn must_end(&self) -> bool {
-        self.failure.get().is_some() || self.or_end(self.supervise()).is_none()
+        self.failure.get().is_some() || self.ok_or_abort(self.supervise()).is_none()
     }
 
     fn begin_call(&self, call: OutboundCall) -> Option<u32> {
@@ -230,19 +230,19 @@ impl ScriptRunner for RunningScript {
         } = &*self.realm;
         let number = Some(calls.get()).filter(|number| *number < MAX_CALLS)?;
         calls.set(number + 1);
-        let Some(answer) = outside.clone().begin_call(call) else {
-            let refused =
+        let Some(response) = outside.clone().begin_call(call) else {
+            let refusal =
                 CallError::Refused("too many calls to this server are in progress".to_owned());
             return sender
-                .try_send((number, Err(refused)))
+                .try_send((number, Err(refusal)))
                 .ok()
                 .map(|()| number);
         };
         let sender = sender.clone();
         let task = async move {
-            let answer = answer.await;
+            let response = response.await;
             // The request may have ended.
-            let _ = sender.try_send((number, answer));
+            let _ = sender.try_send((number, response));
         };
         let _entered = runtime.enter();
         outside.tasks().spawn(TaskKind::Work, "script-call", task);
@@ -255,14 +255,14 @@ impl ScriptRunner for RunningScript {
             .map_err(|_full| self.failure.get_or_init(|| ScriptFailure::NoMemory).clone())
     }
 
-    fn next_answer(&self, longest: Duration) -> Option<EndedScriptCall> {
-        let mut answers = self.realm.answers.borrow_mut();
-        let ready = answers.try_recv().ok();
-        if ready.is_some() || longest.is_zero() {
+    fn next_response(&self, max_wait: Duration) -> Option<EndedScriptCall> {
+        let mut responses = self.realm.responses.borrow_mut();
+        let ready = responses.try_recv().ok();
+        if ready.is_some() || max_wait.is_zero() {
             return ready;
         }
-        self.or_end(self.wait_for(async {
-            tokio::time::timeout(longest, answers.recv())
+        self.ok_or_abort(self.wait_for(async {
+            tokio::time::timeout(max_wait, responses.recv())
                 .await
                 .ok()
                 .flatten()

@@ -58,7 +58,7 @@ impl EventClassifier {
         WorkBudget::try_inline(|budget| {
             events
                 .iter()
-                .map(|one| (one.position, self.class_of(one, budget)))
+                .map(|event| (event.position, self.classify_event(event, budget)))
                 .collect()
         })
     }
@@ -70,7 +70,7 @@ impl EventClassifier {
         let mut classes = Vec::new();
         for stored in events {
             let budget = turn.renewed(EVENT_STEPS);
-            let class = self.class_of(stored, &budget);
+            let class = self.classify_event(stored, &budget);
             if matches!(class, EventClass::OverBudget(over) if over.is_transient()) {
                 break;
             }
@@ -82,38 +82,38 @@ impl EventClassifier {
         classes
     }
 
-    fn class_of(&self, stored: &StoredEvent, budget: &WorkBudget) -> EventClass {
+    fn classify_event(&self, stored: &StoredEvent, budget: &WorkBudget) -> EventClass {
         if self.stored.is_acknowledged(stored.position) {
             return EventClass::Acknowledged;
         }
-        if !self.is_meant(stored) {
+        if !self.is_for_group(stored) {
             return EventClass::Unwanted;
         }
         // The routing key of a dead letter was meant for its first topic.
-        let is_letter = stored
+        let is_dead_letter = stored
             .origin
             .as_ref()
             .is_some_and(|origin| origin.letter.is_some());
         if stored.only_group.is_none()
-            && !is_letter
+            && !is_dead_letter
             && !self.terms.is_bound_to(&stored.event.metadata)
         {
             return EventClass::Unwanted;
         }
-        let of_key = stored
+        let key_lane = stored
             .event
             .key
             .as_ref()
             .map(|key| xxh3_64_with_seed(key.as_bytes(), 1));
-        let of_actor = match &self.actor_id {
+        let actor_lane = match &self.actor_id {
             Some(expression) => self
-                .actor_of(expression, stored, budget)
+                .evaluate_actor_id(expression, stored, budget)
                 .map(|id| xxh3_64_with_seed(id.as_bytes(), 2)),
             None => self.terms.actor_id.as_ref().map(|_| COMMON_LANE),
         };
         let lanes = [
-            of_key.or(self.terms.is_ordered.then_some(COMMON_LANE)),
-            of_actor,
+            key_lane.or(self.terms.is_ordered.then_some(COMMON_LANE)),
+            actor_lane,
         ];
         budget
             .check()
@@ -123,7 +123,7 @@ impl EventClassifier {
             })
     }
 
-    fn is_meant(&self, stored: &StoredEvent) -> bool {
+    fn is_for_group(&self, stored: &StoredEvent) -> bool {
         let history = &self.stored.history;
         match &stored.only_group {
             Some(_) if history.replays_original(stored.position, stored.origin.as_deref()) => false,
@@ -132,12 +132,12 @@ impl EventClassifier {
                 .event
                 .expires_at
                 .zip(self.stored.terms.skips_expired_by)
-                .is_none_or(|(end, by)| end > by),
+                .is_none_or(|(expires_at, cutoff)| expires_at > cutoff),
         }
     }
 
     /// `None`: the budget has ended, or the subscriber's node finds no actor for this event either.
-    fn actor_of(
+    fn evaluate_actor_id(
         &self,
         expression: &EventExpression,
         stored: &StoredEvent,
@@ -163,6 +163,8 @@ impl EventClassifier {
         } else {
             ReceivedEvent::read(record.data.clone()).ok()?
         };
-        expression.text(&mut EventScope::new(&event, budget)).ok()
+        expression
+            .evaluate_to_string(&mut EventScope::new(&event, budget))
+            .ok()
     }
 }

@@ -97,7 +97,7 @@ impl SubscriberOffer {
     }
 
     /// Whether the same events have to wait for each other under both offers.
-    pub fn orders_like(&self, other: &Self) -> bool {
+    pub fn has_same_ordering(&self, other: &Self) -> bool {
         (self.is_ordered, &self.actor_id) == (other.is_ordered, &other.actor_id)
             && self.actor_target() == other.actor_target()
             && (self.actor_id.is_none() || self.is_raw == other.is_raw)
@@ -109,8 +109,8 @@ pub type GroupOffers = BTreeMap<NodeId, SubscriberOffer>;
 
 /// Keeps the instances that may get events which were classified under `terms`. All owners choose
 /// the same single active consumer: the one with the lowest node id.
-pub(super) fn keep_active(offers: &mut GroupOffers, terms: &SubscriberOffer) {
-    offers.retain(|_, offer| offer.orders_like(terms) && offer.bindings == terms.bindings);
+pub(super) fn retain_active(offers: &mut GroupOffers, terms: &SubscriberOffer) {
+    offers.retain(|_, offer| offer.has_same_ordering(terms) && offer.bindings == terms.bindings);
     if offers.values().any(|offer| offer.is_single_active) {
         *offers = offers.pop_first().into_iter().collect();
     }
@@ -119,17 +119,17 @@ pub(super) fn keep_active(offers: &mut GroupOffers, terms: &SubscriberOffer) {
 /// Gives each instance the bindings of all. Otherwise one of them would skip events that another
 /// one wants.
 fn share_bindings(offers: &mut GroupOffers) {
-    let Some(mut all) = offers
+    let Some(mut merged) = offers
         .values()
         .find(|offer| !offer.bindings.is_empty())
         .cloned()
     else {
         return;
     };
-    offers.values().for_each(|offer| all.add_bindings(offer));
+    offers.values().for_each(|offer| merged.add_bindings(offer));
     offers
         .values_mut()
-        .for_each(|offer| offer.bindings.clone_from(&all.bindings));
+        .for_each(|offer| offer.bindings.clone_from(&merged.bindings));
 }
 
 /// The namespace, the component, the topic and the group of an offer.
@@ -137,7 +137,7 @@ type QueueName = [String; 4];
 /// The node and the binding keys of each instance of a group.
 type BoundInstances<'a> = BTreeSet<(NodeId, &'a BTreeSet<BindingKey>)>;
 
-fn queue_of(offer: &SubscriberOffer) -> QueueName {
+fn queue_name(offer: &SubscriberOffer) -> QueueName {
     [&offer.namespace, &offer.pubsub, &offer.topic, &offer.group].map(String::clone)
 }
 
@@ -162,29 +162,29 @@ impl SubscriberDirectory {
 
     /// The rule "a queue keeps its bindings until its last consumer leaves", as in `RabbitMQ`.
     /// Otherwise a group would skip the events of an instance that restarts.
-    pub fn keep_bindings_of(&mut self, before: &Self) {
-        let queues = self.bindings();
+    pub fn inherit_bindings(&mut self, previous: &Self) {
+        let queues = self.bindings_by_queue();
         let mut kept_bindings = BTreeMap::<QueueName, BTreeSet<BindingKey>>::new();
-        for (queue, former) in before.bindings() {
+        for (queue, former) in previous.bindings_by_queue() {
             let Some(current) = queues.get(&queue) else {
                 continue;
             };
             if former.iter().any(|instance| current.contains(instance)) {
-                let earlier = before.kept_bindings.get(&queue).into_iter().flatten();
-                let left = former.difference(current).flat_map(|(_, keys)| keys.iter());
-                let kept = left
+                let earlier = previous.kept_bindings.get(&queue).into_iter().flatten();
+                let departed_keys = former.difference(current).flat_map(|(_, keys)| keys.iter());
+                let inherited = departed_keys
                     .chain(earlier)
                     .take(MAX_KEPT_BINDINGS)
                     .cloned()
                     .collect();
-                kept_bindings.insert(queue, kept);
+                kept_bindings.insert(queue, inherited);
             }
         }
-        kept_bindings.retain(|_, kept| !kept.is_empty());
+        kept_bindings.retain(|_, inherited| !inherited.is_empty());
         self.kept_bindings = kept_bindings;
     }
 
-    fn bindings(&self) -> BTreeMap<QueueName, BoundInstances<'_>> {
+    fn bindings_by_queue(&self) -> BTreeMap<QueueName, BoundInstances<'_>> {
         let mut queues = BTreeMap::<QueueName, BoundInstances<'_>>::new();
         for (node, offer) in self
             .offers
@@ -192,7 +192,7 @@ impl SubscriberDirectory {
             .filter(|(_, offer)| !offer.bindings.is_empty())
         {
             queues
-                .entry(queue_of(offer))
+                .entry(queue_name(offer))
                 .or_default()
                 .insert((*node, &offer.bindings));
         }
@@ -202,7 +202,7 @@ impl SubscriberDirectory {
     fn with_kept_bindings(&self, offer: &SubscriberOffer) -> SubscriberOffer {
         let mut offer = offer.clone();
         if !offer.bindings.is_empty()
-            && let Some(kept) = self.kept_bindings.get(&queue_of(&offer))
+            && let Some(kept) = self.kept_bindings.get(&queue_name(&offer))
         {
             offer.bindings.extend(kept.iter().cloned());
         }
@@ -211,7 +211,7 @@ impl SubscriberDirectory {
 
     /// The groups that have a subscriber of the topic. If a node has several offers for a group,
     /// the one with the exact name counts.
-    pub fn groups_of(&self, topic: &TopicKey) -> BTreeMap<String, GroupOffers> {
+    pub fn groups_for(&self, topic: &TopicKey) -> BTreeMap<String, GroupOffers> {
         let mut groups: BTreeMap<String, GroupOffers> = BTreeMap::new();
         for (node, offer) in &self.offers {
             if *offer.namespace == *topic.namespace
@@ -221,7 +221,7 @@ impl SubscriberDirectory {
                 let offers = groups.entry(offer.group.clone()).or_default();
                 if offers
                     .get(node)
-                    .is_none_or(|known| *known.topic != *topic.name)
+                    .is_none_or(|existing| *existing.topic != *topic.name)
                 {
                     offers.insert(*node, self.with_kept_bindings(offer));
                 }
@@ -247,16 +247,16 @@ mod tests {
         let directory =
             SubscriberDirectory::new([(NodeId(2), offer("b")), (NodeId(1), offer("a"))]);
         let mut offers = directory
-            .groups_of(&TopicKey::new("", "", "t"))
+            .groups_for(&TopicKey::new("", "", "t"))
             .remove("")
             .unwrap();
         let terms = offers[&NodeId(1)].clone();
         let wanted = ["a", "b", "c"]
             .map(|key| terms.is_bound_to(&[(ROUTING_KEY.to_owned(), key.to_owned())]));
         assert_eq!(wanted, [true, true, false]);
-        keep_active(&mut offers, &terms);
+        retain_active(&mut offers, &terms);
         assert_eq!(offers.keys().collect::<Vec<_>>(), [&NodeId(1)]);
-        keep_active(&mut offers, &offer("a"));
+        retain_active(&mut offers, &offer("a"));
         assert!(offers.is_empty(), "a window with former bindings ends");
     }
 
@@ -284,7 +284,7 @@ mod tests {
             offer(3, ["test", "p", "orders", "other namespace"]),
             offer(3, ["prod", "q", "orders", "other component"]),
         ]);
-        let groups = directory.groups_of(&TopicKey::new("prod", "p", "orders"));
+        let groups = directory.groups_for(&TopicKey::new("prod", "p", "orders"));
         assert_eq!(groups.keys().collect::<Vec<_>>(), ["a"]);
         assert_eq!(
             groups["a"]
@@ -314,8 +314,8 @@ mod tests {
             };
             let mut directory =
                 SubscriberDirectory::new((1..).map(NodeId).zip(running.chars().map(offer)));
-            directory.keep_bindings_of(&before);
-            let groups = directory.groups_of(&TopicKey::new("", "", "t"));
+            directory.inherit_bindings(&before);
+            let groups = directory.groups_for(&TopicKey::new("", "", "t"));
             assert_eq!(
                 groups[""][&NodeId(1)].bindings,
                 bound.chars().map(key).collect::<BTreeSet<_>>()

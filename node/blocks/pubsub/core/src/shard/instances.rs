@@ -20,14 +20,14 @@ use super::directory::{GroupOffers, SubscriberOffer};
 use super::outcome::DeliveryOutcome;
 
 /// An instance that has given events back gets no others for this long.
-const PAUSE: Duration = Duration::from_millis(200);
+const GIVE_BACK_PAUSE: Duration = Duration::from_millis(200);
 /// The most requests of one shard at one instance, whatever it offers.
 const MAX_WINDOW: u32 = 1_024;
 /// A retry stops waiting for an instance that has handled no event of the shard for this long.
-const RETRY_WAITS_FOR: Duration = Duration::from_secs(60);
+const RETRY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same, if that instance is busy and the retry would go to a failing one. All shards queue at
-/// a slow instance, so one of them may see no answer for minutes.
-const RETRY_WAITS_FOR_BUSY: Duration = Duration::from_secs(1_800);
+/// a slow instance, so one of them may see no response for minutes.
+const BUSY_RETRY_WAIT_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// What decides which instances may get an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,34 +36,34 @@ pub(super) enum NextAttempt {
     Retry {
         due: Instant,
         /// The instance of the last attempt, if this owner knows it.
-        failed_at: Option<NodeId>,
+        failed_on: Option<NodeId>,
     },
 }
 
 /// The instances of one group, and what one shard has at work in each.
 #[derive(Debug)]
 pub(super) struct GroupInstances {
-    own: NodeId,
+    local_node: NodeId,
     offers: GroupOffers,
     /// Never 0. It may have nodes whose offer is gone.
-    at_work: BTreeMap<NodeId, u32>,
+    in_flight: BTreeMap<NodeId, u32>,
     paused_until: BTreeMap<NodeId, Instant>,
     /// The shards of a topic share these.
     outliers: BTreeMap<NodeId, Arc<OutlierDetector>>,
     succeeded_at: BTreeMap<NodeId, Instant>,
-    last: Option<NodeId>,
+    last_used: Option<NodeId>,
 }
 
 impl GroupInstances {
-    pub fn new(own: NodeId) -> Self {
+    pub fn new(local_node: NodeId) -> Self {
         Self {
-            own,
+            local_node,
             offers: GroupOffers::new(),
-            at_work: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             paused_until: BTreeMap::new(),
             outliers: BTreeMap::new(),
             succeeded_at: BTreeMap::new(),
-            last: None,
+            last_used: None,
         }
     }
 
@@ -79,56 +79,59 @@ impl GroupInstances {
         self.offers = offers;
     }
 
-    pub fn set_outliers(&mut self, detector_of: impl Fn(NodeId) -> Arc<OutlierDetector>) {
+    pub fn set_outliers(&mut self, detector_for: impl Fn(NodeId) -> Arc<OutlierDetector>) {
         self.outliers = self
             .offers
             .keys()
-            .map(|node| (*node, detector_of(*node)))
+            .map(|node| (*node, detector_for(*node)))
             .collect();
     }
 
     /// `None`: no instance that may get the attempt has room.
     pub fn choose(&self, attempt: NextAttempt, now: Instant) -> Option<(NodeId, &SubscriberOffer)> {
-        self.with_room(now)
-            .filter(|(node, _)| self.may_get(*node, attempt, now))
+        self.available(now)
+            .filter(|(node, _)| self.is_eligible(*node, attempt, now))
             .min_by_key(|(node, _)| {
                 (
                     self.load(*node),
-                    *node != self.own,
-                    Some(*node) <= self.last,
+                    *node != self.local_node,
+                    Some(*node) <= self.last_used,
                 )
             })
     }
 
-    pub fn has_room(&self, now: Instant) -> bool {
-        self.with_room(now).next().is_some()
+    pub fn has_capacity(&self, now: Instant) -> bool {
+        self.available(now).next().is_some()
     }
 
     /// The rule "an attempt waits for a better instance, if there is one".
-    pub fn may_get(&self, node: NodeId, attempt: NextAttempt, now: Instant) -> bool {
-        let mut all = self.offers.keys().copied();
+    pub fn is_eligible(&self, node: NodeId, attempt: NextAttempt, now: Instant) -> bool {
+        let mut nodes = self.offers.keys().copied();
         match attempt {
             NextAttempt::First if self.is_ejected(node, now) => {
-                all.all(|other| self.is_ejected(other, now))
+                nodes.all(|other| self.is_ejected(other, now))
             }
             NextAttempt::First => {
                 !self.is_failing(node)
                     || self.load(node) == 0
-                    || all.all(|other| self.is_failing(other))
+                    || nodes.all(|other| self.is_failing(other))
             }
-            NextAttempt::Retry { due, failed_at } => {
+            NextAttempt::Retry {
+                due,
+                failed_on: failed_at,
+            } => {
                 let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_at);
                 let is_awaited = |other: NodeId| {
                     let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
                     let is_only_slow = self.is_failing(node) && self.load(other) > 0;
                     now.saturating_since(since)
                         < if is_only_slow {
-                            RETRY_WAITS_FOR_BUSY
+                            BUSY_RETRY_WAIT_TIMEOUT
                         } else {
-                            RETRY_WAITS_FOR
+                            RETRY_WAIT_TIMEOUT
                         }
                 };
-                !all.any(|other| risk(other) < risk(node) && is_awaited(other))
+                !nodes.any(|other| risk(other) < risk(node) && is_awaited(other))
             }
         }
     }
@@ -141,37 +144,38 @@ impl GroupInstances {
         };
         if outcomes
             .iter()
-            .any(|one| matches!(one, DeliveryOutcome::Done))
+            .any(|outcome| matches!(outcome, DeliveryOutcome::Done))
         {
-            outlier.succeeded();
+            outlier.record_success();
             self.succeeded_at.insert(node, now);
-        } else if outcomes.iter().any(|one| {
+        } else if outcomes.iter().any(|outcome| {
             matches!(
-                one,
+                outcome,
                 DeliveryOutcome::Retry { .. } | DeliveryOutcome::Failed { .. }
             )
         }) {
-            outlier.failed(&CALLEE_EJECTION, now);
+            outlier.record_failure(&CALLEE_EJECTION, now);
         }
     }
 
     pub fn begin(&mut self, node: NodeId) {
-        *self.at_work.entry(node).or_default() += 1;
-        self.last = Some(node);
+        *self.in_flight.entry(node).or_default() += 1;
+        self.last_used = Some(node);
     }
 
     pub fn end(&mut self, node: NodeId) {
         debug_assert!(
-            self.at_work.contains_key(&node),
+            self.in_flight.contains_key(&node),
             "a delivery ends once, at the instance where it began"
         );
-        if let Some(load) = self.at_work.remove(&node).filter(|load| *load > 1) {
-            self.at_work.insert(node, load - 1);
+        if let Some(load) = self.in_flight.remove(&node).filter(|load| *load > 1) {
+            self.in_flight.insert(node, load - 1);
         }
     }
 
     pub fn pause(&mut self, node: NodeId, now: Instant) {
-        self.paused_until.insert(node, now.saturating_add(PAUSE));
+        self.paused_until
+            .insert(node, now.saturating_add(GIVE_BACK_PAUSE));
     }
 
     /// When the next pause ends.
@@ -184,10 +188,10 @@ impl GroupInstances {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.at_work.is_empty()
+        self.in_flight.is_empty()
     }
 
-    fn with_room(&self, now: Instant) -> impl Iterator<Item = (NodeId, &SubscriberOffer)> {
+    fn available(&self, now: Instant) -> impl Iterator<Item = (NodeId, &SubscriberOffer)> {
         self.offers
             .iter()
             .map(|(node, offer)| (*node, offer))
@@ -201,7 +205,7 @@ impl GroupInstances {
     }
 
     fn load(&self, node: NodeId) -> u32 {
-        self.at_work.get(&node).copied().unwrap_or(0)
+        self.in_flight.get(&node).copied().unwrap_or(0)
     }
 
     fn is_ejected(&self, node: NodeId, now: Instant) -> bool {
@@ -268,7 +272,7 @@ mod tests {
             second.choose(
                 NextAttempt::Retry {
                     due: later,
-                    failed_at: Some(NodeId(2))
+                    failed_on: Some(NodeId(2))
                 },
                 later
             ),
@@ -289,7 +293,7 @@ mod tests {
         (1..=3).for_each(|node| eject(&mut instances, node));
         let retry = NextAttempt::Retry {
             due: Instant::ZERO,
-            failed_at: Some(NodeId(1)),
+            failed_on: Some(NodeId(1)),
         };
         assert_eq!(
             instances.choose(retry, Instant::ZERO).map(|(node, _)| node),
@@ -326,7 +330,7 @@ mod tests {
         );
         let retry = NextAttempt::Retry {
             due: Instant::ZERO,
-            failed_at: Some(NodeId(1)),
+            failed_on: Some(NodeId(1)),
         };
         let chosen = |wait| {
             instances
@@ -334,7 +338,7 @@ mod tests {
                 .map(|(node, _)| node)
         };
         assert_eq!(
-            [RETRY_WAITS_FOR, RETRY_WAITS_FOR_BUSY].map(chosen),
+            [RETRY_WAIT_TIMEOUT, BUSY_RETRY_WAIT_TIMEOUT].map(chosen),
             [None, Some(NodeId(1))]
         );
     }

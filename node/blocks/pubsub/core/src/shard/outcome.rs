@@ -10,11 +10,11 @@ use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
 use callboard_types::ShardKey;
 
 /// Without a policy: the pause after the first failed attempt. It doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Without a policy: the pause grows no further.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Without a policy: the number of attempts.
-const ATTEMPTS: u32 = 10;
+const DEFAULT_MAX_ATTEMPTS: u32 = 10;
 
 /// Events of one shard for one instance of a group. No two of them have the same key or the same
 /// actor.
@@ -86,25 +86,26 @@ pub enum DeliveryOutcome {
 
 /// The pause that a Resiliency policy makes after the failed attempt with this number, from 1.
 /// `None`: it was the last one. `random` is from 0 to 1.
-pub fn retry_pause(
+pub fn retry_delay(
     policy: &RetryPolicy,
     attempt: u32,
     failure: FailureKind,
     random: f64,
 ) -> Option<Duration> {
-    policy.pause_after(attempt.saturating_sub(1), failure, Duration::MAX, random)
+    policy.delay_after(attempt.saturating_sub(1), failure, Duration::MAX, random)
 }
 
-/// Like [`retry_pause`], without a policy. The component may set the first pause (1 s) and the
+/// Like [`retry_delay`], without a policy. The component may set the first pause (1 s) and the
 /// number of attempts (10).
-pub fn default_pause(
-    first: Option<Duration>,
+pub fn default_retry_delay(
+    initial: Option<Duration>,
     max_attempts: Option<u32>,
     attempt: u32,
 ) -> Option<Duration> {
-    let first = first.unwrap_or(FIRST_PAUSE);
-    let pause = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
-    (attempt < max_attempts.unwrap_or(ATTEMPTS)).then_some(pause.min(LONGEST_PAUSE.max(first)))
+    let initial = initial.unwrap_or(INITIAL_RETRY_DELAY);
+    let delay = initial.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
+    (attempt < max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS))
+        .then_some(delay.min(MAX_RETRY_DELAY.max(initial)))
 }
 
 #[cfg(test)]
@@ -113,14 +114,14 @@ mod tests {
 
     #[test]
     fn without_a_policy_the_pause_doubles_up_to_a_minute_for_ten_attempts() {
-        let pauses = (1..=20).map_while(|attempt| default_pause(None, None, attempt));
+        let pauses = (1..=20).map_while(|attempt| default_retry_delay(None, None, attempt));
         assert_eq!(
             pauses.map(|pause| pause.as_secs()).collect::<Vec<_>>(),
             [1, 2, 4, 8, 16, 32, 60, 60, 60]
         );
         let hour = Some(Duration::from_secs(3600));
-        assert_eq!(default_pause(hour, Some(u32::MAX), 1_000), hour);
-        assert_eq!(default_pause(hour, Some(1), 1), None);
+        assert_eq!(default_retry_delay(hour, Some(u32::MAX), 1_000), hour);
+        assert_eq!(default_retry_delay(hour, Some(1), 1), None);
     }
 
     #[test]
@@ -128,7 +129,7 @@ mod tests {
         let hour = Duration::from_secs(3600);
         let policy = RetryPolicy::constant(2, hour);
         let pauses =
-            [1, 2, 3].map(|attempt| retry_pause(&policy, attempt, FailureKind::NoAnswer, 0.5));
+            [1, 2, 3].map(|attempt| retry_delay(&policy, attempt, FailureKind::NoResponse, 0.5));
         assert_eq!(pauses, [Some(hour), Some(hour), None]);
     }
 }

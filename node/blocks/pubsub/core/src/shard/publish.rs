@@ -18,7 +18,7 @@ pub const MAX_BYTES: u64 = 4 << 30;
 
 /// The number of the shard for an event with this key. Without a key it is the topic's home shard,
 /// or with `order: none` the one that `random` chooses.
-pub fn shard_of(
+pub fn choose_shard(
     topic: &TopicKey,
     key: Option<&str>,
     settings: &BrokerSettings,
@@ -47,7 +47,7 @@ pub fn backlog_limit(settings: &BrokerSettings) -> BacklogLimit {
 
 /// An event as the log stores it. It expires by its TTL or by the component's `maxAge`, whichever
 /// ends first. The age of a delayed event counts from its due time.
-pub fn record_of(event: OutgoingEvent, settings: &BrokerSettings, now: Timestamp) -> EventRecord {
+pub fn to_record(event: OutgoingEvent, settings: &BrokerSettings, now: Timestamp) -> EventRecord {
     let begins_at = event.due_at.map_or(now, |due_at| due_at.max(now));
     let kept_until = settings.max_age.map(|age| begins_at.saturating_add(age));
     EventRecord {
@@ -68,7 +68,7 @@ pub fn publish_op(
 ) -> ActorOp {
     let events = events
         .into_iter()
-        .map(|event| record_of(event, settings, now))
+        .map(|event| to_record(event, settings, now))
         .collect();
     ActorOp::Topic {
         shard,
@@ -80,7 +80,7 @@ pub fn publish_op(
 }
 
 /// A stored event as a subscriber gets it.
-pub fn outgoing(record: EventRecord) -> OutgoingEvent {
+pub fn to_outgoing(record: EventRecord) -> OutgoingEvent {
     let EventRecord {
         data,
         key,
@@ -116,7 +116,7 @@ mod tests {
         };
         let count = |key: Option<&str>, settings: &BrokerSettings| {
             (0..100)
-                .map(|random| shard_of(&topic, key, settings, random))
+                .map(|random| choose_shard(&topic, key, settings, random))
                 .collect::<BTreeSet<_>>()
                 .len()
         };
@@ -129,7 +129,7 @@ mod tests {
             [1, 1, 16]
         );
         // The published XXH3 of the empty text is 0x2D06800538D394C2.
-        assert_eq!(shard_of(&topic, Some(""), &plain, 0), 2);
+        assert_eq!(choose_shard(&topic, Some(""), &plain, 0), 2);
     }
 
     #[test]
@@ -139,12 +139,12 @@ mod tests {
             ..BrokerSettings::default()
         };
         for (due_at, end) in [(50, 110), (500, 510)] {
-            let event = outgoing(EventRecord {
+            let event = to_outgoing(EventRecord {
                 due_at: Some(Timestamp(due_at)),
                 ..EventRecord::default()
             });
             assert_eq!(
-                record_of(event, &settings, Timestamp(100)).expires_at,
+                to_record(event, &settings, Timestamp(100)).expires_at,
                 Some(Timestamp(end))
             );
         }
@@ -157,7 +157,7 @@ mod tests {
             ..BrokerSettings::default()
         };
         let events = [None, Some(105), Some(200)].map(|end| {
-            outgoing(EventRecord {
+            to_outgoing(EventRecord {
                 expires_at: end.map(Timestamp),
                 ..EventRecord::default()
             })

@@ -13,22 +13,22 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use callboard_machine::partition::topic::{
-    GroupProgress, GroupRecord, MARK_LIFE, ShardHead, ShardProgress, StoredEvent, TopicOp,
+    GroupProgress, GroupRecord, MARK_TTL, ShardHead, ShardProgress, StoredEvent, TopicOp,
 };
 use callboard_types::Timestamp;
 
 /// A group that has not registered for this long is forgotten.
-pub const GROUP_LIFE: Duration = Duration::from_secs(7 * 24 * 3_600);
+pub const GROUP_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The owner forgets no group before it has watched the shard for this long. After a long stop of
 /// the cluster or a restore, the subscribers need time to register again.
-pub const WATCHED_FOR: Duration = Duration::from_secs(3_600);
+pub const MIN_WATCH_TIME: Duration = Duration::from_secs(3_600);
 /// An expired event stays this much longer, so that a subscriber that restarts still makes its dead
 /// letter.
-const EXPIRED_FOR: Duration = Duration::from_secs(60);
+const EXPIRY_GRACE: Duration = Duration::from_secs(60);
 /// The retention time, unless the component sets `retention`.
-const RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// The longest time that an old event waits for later ones, to share their trim.
-const TRIM_TOGETHER: Duration = Duration::from_secs(60);
+const MAX_TRIM_DELAY: Duration = Duration::from_secs(60);
 
 /// What the owner knows of a shard.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub struct RetentionPlan {
 
 /// The position after the expired events at the start of `events`, if there are any.
 pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
-    let has_expired = |end: Timestamp| end.saturating_add(EXPIRED_FOR) <= now;
+    let has_expired = |end: Timestamp| end.saturating_add(EXPIRY_GRACE) <= now;
     let expired = events
         .iter()
         .take_while(|stored| stored.event.expires_at.is_some_and(has_expired));
@@ -81,9 +81,9 @@ pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
 pub fn retention_time(registry: &[GroupRecord], topic: &str, head: ShardHead) -> Duration {
     let covering = registry.iter().filter(|record| record.covers(topic));
     let longest = covering
-        .map(|record| record.terms.retention.unwrap_or(RETENTION))
+        .map(|record| record.terms.retention.unwrap_or(DEFAULT_RETENTION))
         .max();
-    longest.or(head.retained.time).unwrap_or(RETENTION)
+    longest.or(head.retained.time).unwrap_or(DEFAULT_RETENTION)
 }
 
 /// When a shard needs its next trim, if this is its oldest event and no group needs it.
@@ -91,16 +91,16 @@ pub fn trim_due(oldest: &StoredEvent, retention: Duration) -> Timestamp {
     let aged = oldest
         .published_at
         .saturating_add(retention)
-        .saturating_add(TRIM_TOGETHER.min(retention / 16));
+        .saturating_add(MAX_TRIM_DELAY.min(retention / 16));
     oldest
         .event
         .expires_at
-        .map_or(aged, |end| aged.min(end.saturating_add(EXPIRED_FOR)))
+        .map_or(aged, |end| aged.min(end.saturating_add(EXPIRY_GRACE)))
 }
 
 /// One step that makes room on a disk: it deletes the oldest quarter of the retained events.
 /// `None`: there are none.
-pub fn eviction(head: ShardHead) -> Option<TopicOp> {
+pub fn eviction_op(head: ShardHead) -> Option<TopicOp> {
     let count = head.retained.events.div_ceil(4);
     (count > 0).then_some(TopicOp::Trim {
         before: head.first.saturating_add(count),
@@ -110,7 +110,7 @@ pub fn eviction(head: ShardHead) -> Option<TopicOp> {
 /// Whether the mark that an actor may have for this event can have expired. A day covers the
 /// difference of clocks.
 pub fn outlives_marks(stored: &StoredEvent, now: Timestamp) -> bool {
-    now.saturating_since(stored.published_at) >= MARK_LIFE - Duration::from_secs(24 * 3_600)
+    now.saturating_since(stored.published_at) >= MARK_TTL - Duration::from_secs(24 * 3_600)
 }
 
 impl RetentionFacts<'_> {
@@ -123,14 +123,14 @@ impl RetentionFacts<'_> {
             .filter(|record| record.covers(self.topic))
             .collect();
         let may_forget =
-            |group: &String| self.watched_for >= WATCHED_FOR && !self.running.contains(group);
-        let wanted: BTreeSet<&String> = covering
+            |group: &String| self.watched_for >= MIN_WATCH_TIME && !self.running.contains(group);
+        let live_groups: BTreeSet<&String> = covering
             .iter()
             .map(|record| &record.group)
             .chain(self.running)
             .collect();
 
-        let joining = wanted
+        let joining = live_groups
             .iter()
             .copied()
             .filter(|group| !groups.contains_key(*group));
@@ -168,11 +168,12 @@ impl RetentionFacts<'_> {
 
         // Last, because a shard without a cursor does not know which events were delivered.
         let mut lost = Vec::new();
-        let may_leave =
-            |group: &String, left: &GroupProgress| left.terms.is_ephemeral || may_forget(group);
-        for (group, left) in groups
+        let may_leave = |group: &String, progress: &GroupProgress| {
+            progress.terms.is_ephemeral || may_forget(group)
+        };
+        for (group, progress) in groups
             .iter()
-            .filter(|(group, left)| !wanted.contains(group) && may_leave(group, left))
+            .filter(|(group, progress)| !live_groups.contains(group) && may_leave(group, progress))
         {
             debug_assert!(
                 !self.running.contains(group),
@@ -181,13 +182,15 @@ impl RetentionFacts<'_> {
             ops.push(TopicOp::Leave {
                 group: group.clone(),
             });
-            if !left.terms.is_ephemeral {
-                lost.push((group.clone(), left.lost_by_leaving(head.next) + left.parked));
+            if !progress.terms.is_ephemeral {
+                lost.push((
+                    group.clone(),
+                    progress.lost_by_leaving(head.next) + progress.parked,
+                ));
             }
         }
 
-        let is_old =
-            |record: &&GroupRecord| self.now.saturating_since(record.seen_at) >= GROUP_LIFE;
+        let is_old = |record: &&GroupRecord| self.now.saturating_since(record.seen_at) >= GROUP_TTL;
         let forgotten = covering
             .iter()
             .copied()
@@ -248,7 +251,7 @@ mod tests {
             expired_before: expired,
             aged_before: 10,
             watched_for: Duration::from_secs(hours * 3_600),
-            now: Timestamp(0).saturating_add(GROUP_LIFE),
+            now: Timestamp(0).saturating_add(GROUP_TTL),
         };
         facts.plan()
     }
@@ -283,7 +286,7 @@ mod tests {
                     TopicOp::Trim { before },
                     TopicOp::Retain {
                         before: 15,
-                        time: RETENTION
+                        time: DEFAULT_RETENTION
                     }
                 ]
             );

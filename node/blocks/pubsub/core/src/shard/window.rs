@@ -39,7 +39,7 @@ use callboard_types::{NodeId, Timestamp};
 use callboard_util::Instant;
 
 use super::classifier::{ClassifiedEvents, EventClass, EventClassifier};
-use super::directory::{GroupOffers, SubscriberOffer, keep_active};
+use super::directory::{GroupOffers, SubscriberOffer, retain_active};
 use super::instances::{GroupInstances, NextAttempt};
 use super::outcome::DeliveryOutcome;
 use super::publish::backlog_limit;
@@ -48,14 +48,14 @@ use super::publish::backlog_limit;
 /// for the log.
 pub const MAX_OPEN: usize = 4_096;
 /// The most events of one read.
-pub const READ_AT_ONCE: usize = 256;
+pub const MAX_READ_EVENTS: usize = 256;
 /// The most events of one request, whatever the subscriber offers.
 const MAX_BATCH: usize = 1_024;
 /// No further event goes out while this many bytes are at work.
-const MAX_BYTES_AT_WORK: usize = 4 << 20;
+const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
 /// How often events that wait for an instance look again. Other shards eject instances, too, and
 /// waits end.
-const CHOOSE_EVERY: Duration = Duration::from_millis(500);
+const CHOOSE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Both clocks at one moment. Pauses use the monotonic one, and the log has the wall clock.
 pub type BothClocks = (Instant, Timestamp);
@@ -75,14 +75,14 @@ pub struct GroupWindow {
     /// How many of the ready events are retries that wait for another instance. Later events pass
     /// them.
     passed_over: usize,
-    resting: BTreeSet<(Instant, u64)>,
+    delayed: BTreeSet<(Instant, u64)>,
     instances: GroupInstances,
     /// A failed event counts until the log has the failure, because a command may have to copy it.
-    bytes_at_work: usize,
+    bytes_in_flight: usize,
     /// Until when a request that is not full waits for more events.
     lingers_until: Option<Instant>,
-    gathered: GroupOutcomes,
-    /// The outcomes in `gathered`, and those on their way to the log.
+    buffered: GroupOutcomes,
+    /// The outcomes in `buffered`, and those on their way to the log.
     unrecorded: usize,
     /// The events among them that are over their budget.
     over_budget: BTreeSet<u64>,
@@ -92,21 +92,21 @@ pub struct GroupWindow {
 struct OpenEvent {
     lanes: [Option<u64>; 2],
     size: usize,
-    failed: u32,
+    failed_attempts: u32,
     /// `None`: its next attempt need not wait.
     due: Option<Instant>,
     /// The instance at which its last attempt has failed.
-    failed_at: Option<NodeId>,
+    failed_on: Option<NodeId>,
     /// It was at work when an app crashed.
     is_isolated: bool,
 }
 
 impl OpenEvent {
     fn next_attempt(&self) -> NextAttempt {
-        let due = self.due.filter(|_| self.failed > 0);
+        let due = self.due.filter(|_| self.failed_attempts > 0);
         due.map_or(NextAttempt::First, |due| NextAttempt::Retry {
             due,
-            failed_at: self.failed_at,
+            failed_on: self.failed_on,
         })
     }
 }
@@ -124,8 +124,8 @@ pub struct PlannedDelivery {
     pub actor_id: Option<String>,
 }
 
-/// What the log has to record for one group. [`GroupWindow::recorded`] gets it back when all of it
-/// is committed.
+/// What the log has to record for one group. [`GroupWindow::mark_recorded`] gets it back when all
+/// of it is committed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct GroupOutcomes {
     /// That of the group when its window was opened. The log ignores the outcomes after a later
@@ -220,8 +220,9 @@ impl EventFailure {
 }
 
 impl GroupWindow {
-    /// The window of a group at the owner `own`. It has no instance until [`Self::set_offers`].
-    pub fn new(own: NodeId, classifier: EventClassifier) -> Self {
+    /// The window of a group at the owner `local_node`. It has no instance until
+    /// [`Self::set_offers`].
+    pub fn new(local_node: NodeId, classifier: EventClassifier) -> Self {
         Self {
             read_to: classifier.stored.cursor,
             classifier: Arc::new(classifier),
@@ -229,12 +230,12 @@ impl GroupWindow {
             lanes: BTreeSet::new(),
             ready: BTreeSet::new(),
             passed_over: 0,
-            resting: BTreeSet::new(),
+            delayed: BTreeSet::new(),
             is_retired: false,
-            instances: GroupInstances::new(own),
-            bytes_at_work: 0,
+            instances: GroupInstances::new(local_node),
+            bytes_in_flight: 0,
             lingers_until: None,
-            gathered: GroupOutcomes::default(),
+            buffered: GroupOutcomes::default(),
             unrecorded: 0,
             over_budget: BTreeSet::new(),
         }
@@ -250,15 +251,15 @@ impl GroupWindow {
         if self.is_retired {
             offers.clear();
         }
-        keep_active(&mut offers, &self.classifier.terms);
+        retain_active(&mut offers, &self.classifier.terms);
         self.instances.set_offers(offers);
     }
 
     /// After [`Self::set_offers`]: takes the outlier detector of each instance. Events for actors
     /// need none, because an instance only passes them on.
-    pub fn set_outliers(&mut self, detector_of: impl Fn(NodeId) -> Arc<OutlierDetector>) {
+    pub fn set_outliers(&mut self, detector_for: impl Fn(NodeId) -> Arc<OutlierDetector>) {
         if self.classifier.terms.actor_id.is_none() {
-            self.instances.set_outliers(detector_of);
+            self.instances.set_outliers(detector_for);
         }
     }
 
@@ -271,26 +272,28 @@ impl GroupWindow {
 
     /// Whether the window can be dropped: it has no instance, nothing is at work, and the log has
     /// all outcomes.
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.instances.offers().is_empty() && self.instances.is_idle() && self.unrecorded == 0
     }
 
-    /// The position from which to read for [`Self::admit`], if the window needs events. `next` ends
-    /// the shard.
-    pub fn wanted_from(&self, next: u64) -> Option<u64> {
+    /// The position from which to read for [`Self::admit`], if the window needs events. `shard_end`
+    /// ends the shard.
+    pub fn next_read_position(&self, shard_end: u64) -> Option<u64> {
         let batch = self
             .instances
             .offers()
             .values()
-            .map(batch_of)
+            .map(batch_size)
             .max()
             .unwrap_or(0);
-        let has_room = self.open.len() + READ_AT_ONCE <= MAX_OPEN && self.unrecorded < MAX_OPEN;
-        (self.read_to < next && self.ready.len() < batch + self.passed_over && has_room)
+        let has_capacity =
+            self.open.len() + MAX_READ_EVENTS <= MAX_OPEN && self.unrecorded < MAX_OPEN;
+        (self.read_to < shard_end && self.ready.len() < batch + self.passed_over && has_capacity)
             .then_some(self.read_to)
     }
 
-    /// Takes the kept events from [`Self::wanted_from`] on, in order, and at most [`READ_AT_ONCE`].
+    /// Takes the kept events from [`Self::next_read_position`] on, in order, and at most
+    /// [`MAX_READ_EVENTS`].
     pub fn admit(&mut self, events: ClassifiedEvents, clocks: BothClocks) {
         for (position, class) in events {
             if position < self.read_to {
@@ -307,7 +310,7 @@ impl GroupWindow {
                     let reason = format!("the expression of actorId is over its budget: {over}");
                     self.unrecorded += 1;
                     self.over_budget.insert(position);
-                    self.gathered.failures.push(EventFailure {
+                    self.buffered.failures.push(EventFailure {
                         position,
                         attempts: 1,
                         reason,
@@ -327,31 +330,31 @@ impl GroupWindow {
             .range_mut(..first)
             .for_each(|(_, event)| event.due = None);
         self.ready.extend(
-            self.resting
+            self.delayed
                 .iter()
                 .map(|(_, position)| *position)
                 .filter(|position| *position < first),
         );
-        self.resting.retain(|(_, position)| *position >= first);
+        self.delayed.retain(|(_, position)| *position >= first);
         self.assert_counts();
     }
 
-    /// The node that should get a delivery at this moment, from [`Self::begin`]. `next` ends the
-    /// shard.
-    pub fn choose(&mut self, now: Instant, next: u64) -> Option<NodeId> {
-        while let Some((_, position)) = self.resting.first().copied().filter(|(due, _)| *due <= now)
+    /// The node that should get a delivery at this moment, from [`Self::begin`]. `shard_end` ends
+    /// the shard.
+    pub fn choose(&mut self, now: Instant, shard_end: u64) -> Option<NodeId> {
+        while let Some((_, position)) = self.delayed.first().copied().filter(|(due, _)| *due <= now)
         {
-            self.resting.pop_first();
+            self.delayed.pop_first();
             self.ready.insert(position);
         }
         self.passed_over = 0;
         let waits_for_log = self.unrecorded >= MAX_OPEN || !self.over_budget.is_empty();
-        if self.ready.is_empty() || self.bytes_at_work >= MAX_BYTES_AT_WORK || waits_for_log {
+        if self.ready.is_empty() || self.bytes_in_flight >= MAX_BYTES_IN_FLIGHT || waits_for_log {
             return None;
         }
-        let (position, node) = self.first_with_instance(now)?;
+        let (position, node) = self.first_deliverable(now)?;
         let offer = self.instances.offers().get(&node)?;
-        if self.ready.len() >= batch_of(offer) + self.passed_over
+        if self.ready.len() >= batch_size(offer) + self.passed_over
             || self.open.get(&position)?.is_isolated
         {
             return Some(node);
@@ -359,13 +362,13 @@ impl GroupWindow {
         let until = *self
             .lingers_until
             .get_or_insert(now.saturating_add(offer.linger));
-        let may_fill = self.wanted_from(next).is_some() || !self.instances.is_idle();
+        let may_fill = self.next_read_position(shard_end).is_some() || !self.instances.is_idle();
         (!may_fill || until <= now).then_some(node)
     }
 
     /// Puts the oldest ready events to work at the node that [`Self::choose`] has just named.
     pub fn begin(&mut self, node: NodeId, now: Instant) -> PlannedDelivery {
-        let batch = self.instances.offers().get(&node).map_or(1, batch_of);
+        let batch = self.instances.offers().get(&node).map_or(1, batch_size);
         let mut events = Vec::new();
         let mut is_isolated = false;
         for position in self.ready.iter().skip(self.passed_over) {
@@ -375,13 +378,14 @@ impl GroupWindow {
             // The node was chosen for the first event. That holds even if another shard has just
             // ejected the node.
             if events.is_empty()
-                || (!event.is_isolated && self.instances.may_get(node, event.next_attempt(), now))
+                || (!event.is_isolated
+                    && self.instances.is_eligible(node, event.next_attempt(), now))
             {
-                self.bytes_at_work += event.size;
-                events.push((*position, event.failed.saturating_add(1)));
+                self.bytes_in_flight += event.size;
+                events.push((*position, event.failed_attempts.saturating_add(1)));
                 is_isolated = event.is_isolated;
             }
-            if is_isolated || events.len() >= batch || self.bytes_at_work >= MAX_BYTES_AT_WORK {
+            if is_isolated || events.len() >= batch || self.bytes_in_flight >= MAX_BYTES_IN_FLIGHT {
                 break;
             }
         }
@@ -430,7 +434,7 @@ impl GroupWindow {
             };
             let (reason, fate) = match outcomes.next().unwrap_or(DeliveryOutcome::GivenBack) {
                 DeliveryOutcome::Done => {
-                    self.bytes_at_work -= event.size;
+                    self.bytes_in_flight -= event.size;
                     self.acknowledge(position);
                     self.close(position);
                     continue;
@@ -438,26 +442,26 @@ impl GroupWindow {
                 DeliveryOutcome::Dropped {
                     dead_letter: None, ..
                 } => {
-                    self.bytes_at_work -= event.size;
+                    self.bytes_in_flight -= event.size;
                     self.unrecorded += 1;
-                    self.gathered.dropped.push(position);
+                    self.buffered.dropped.push(position);
                     self.close(position);
                     continue;
                 }
                 DeliveryOutcome::Interrupted => {
-                    attempts = event.failed;
+                    attempts = event.failed_attempts;
                     event.is_isolated = true;
                     (String::new(), EventFate::Retry(FailedAttempts::INTERRUPTED))
                 }
                 DeliveryOutcome::GivenBack => {
-                    self.bytes_at_work -= event.size;
+                    self.bytes_in_flight -= event.size;
                     self.instances.pause(delivery.node, now);
                     self.ready.insert(position);
                     continue;
                 }
                 DeliveryOutcome::Retry { after, reason } => {
-                    event.failed = attempts;
-                    event.failed_at = delivery.actor_id.is_none().then_some(delivery.node);
+                    event.failed_attempts = attempts;
+                    event.failed_on = delivery.actor_id.is_none().then_some(delivery.node);
                     event.due = Some(now.saturating_add(after));
                     (reason, EventFate::Retry(wall.saturating_add(after)))
                 }
@@ -472,10 +476,10 @@ impl GroupWindow {
                 | DeliveryOutcome::Dropped {
                     reason,
                     dead_letter: Some(topic),
-                } => (reason, self.dead_letter(topic)),
+                } => (reason, self.dead_letter_fate(topic)),
             };
             self.unrecorded += 1;
-            self.gathered.failures.push(EventFailure {
+            self.buffered.failures.push(EventFailure {
                 position,
                 attempts,
                 reason,
@@ -486,24 +490,24 @@ impl GroupWindow {
     }
 
     /// How many outcomes [`Self::take_outcomes`] would return.
-    pub fn gathered(&self) -> usize {
-        self.gathered.count()
+    pub fn buffered_count(&self) -> usize {
+        self.buffered.count()
     }
 
     /// The outcomes since the last call. The shell commits them in the order of these calls.
     pub fn take_outcomes(&mut self) -> GroupOutcomes {
         GroupOutcomes {
             generation: self.classifier.stored.history.generation,
-            ..std::mem::take(&mut self.gathered)
+            ..std::mem::take(&mut self.buffered)
         }
     }
 
     /// The log has these outcomes, so the failed events may go on.
-    pub fn recorded(&mut self, outcomes: GroupOutcomes) {
+    pub fn mark_recorded(&mut self, outcomes: GroupOutcomes) {
         self.unrecorded -= outcomes.count();
         for EventFailure { position, fate, .. } in outcomes.failures {
             self.over_budget.remove(&position);
-            self.bytes_at_work -= self.open.get(&position).map_or(0, |event| event.size);
+            self.bytes_in_flight -= self.open.get(&position).map_or(0, |event| event.size);
             match fate {
                 EventFate::Retry(_) => self.unblock(position),
                 EventFate::Park | EventFate::DeadLetter(..) => self.close(position),
@@ -516,7 +520,7 @@ impl GroupWindow {
     /// nothing else happens.
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
         let times = [
-            self.resting.first().map(|(due, _)| *due),
+            self.delayed.first().map(|(due, _)| *due),
             self.lingers_until,
             self.instances.resumes_at(now),
         ];
@@ -524,14 +528,14 @@ impl GroupWindow {
         times
             .into_iter()
             .flatten()
-            .chain(has_choice.then(|| now.saturating_add(CHOOSE_EVERY)))
+            .chain(has_choice.then(|| now.saturating_add(CHOOSE_INTERVAL)))
             .filter(|time| now < *time)
             .min()
     }
 
     /// The oldest ready event that an instance can take at the moment, and that instance.
-    fn first_with_instance(&mut self, now: Instant) -> Option<(u64, NodeId)> {
-        if !self.instances.has_room(now) {
+    fn first_deliverable(&mut self, now: Instant) -> Option<(u64, NodeId)> {
+        if !self.instances.has_capacity(now) {
             return None;
         }
         for position in &self.ready {
@@ -556,21 +560,22 @@ impl GroupWindow {
             self.open.range(position..).next().is_none(),
             "events open in the order of their positions"
         );
-        let before = self.classifier.stored.attempts.get(&position);
-        let failed = before.map_or(0, |before| before.attempts);
-        let due = before.map(|before| now.saturating_add(before.next_at.saturating_since(wall)));
+        let previous = self.classifier.stored.attempts.get(&position);
+        let failed = previous.map_or(0, |previous| previous.attempts);
+        let due =
+            previous.map(|previous| now.saturating_add(previous.next_at.saturating_since(wall)));
         self.lanes
             .extend(lanes.into_iter().flatten().map(|lane| (lane, position)));
         let is_isolated =
-            before.is_some_and(|before| before.next_at == FailedAttempts::INTERRUPTED);
+            previous.is_some_and(|previous| previous.next_at == FailedAttempts::INTERRUPTED);
         self.open.insert(
             position,
             OpenEvent {
                 lanes,
                 size,
-                failed,
+                failed_attempts: failed,
                 due,
-                failed_at: None,
+                failed_on: None,
                 is_isolated,
             },
         );
@@ -579,7 +584,7 @@ impl GroupWindow {
 
     /// A dead letter that the same subscription would get again is parked, because it could go
     /// round without end.
-    fn dead_letter(&self, topic: String) -> EventFate {
+    fn dead_letter_fate(&self, topic: String) -> EventFate {
         let offer = self
             .instances
             .offers()
@@ -607,7 +612,7 @@ impl GroupWindow {
 
     fn acknowledge(&mut self, position: u64) {
         self.unrecorded += 1;
-        self.gathered.acknowledged.push(position);
+        self.buffered.acknowledged.push(position);
     }
 
     fn close(&mut self, position: u64) {
@@ -616,7 +621,7 @@ impl GroupWindow {
         };
         for lane in event.lanes.into_iter().flatten() {
             if self.lanes.remove(&(lane, position))
-                && let Some(following) = self.first_in(lane)
+                && let Some(following) = self.first_in_lane(lane)
             {
                 self.unblock(following);
             }
@@ -632,16 +637,16 @@ impl GroupWindow {
             .lanes
             .into_iter()
             .flatten()
-            .all(|lane| self.first_in(lane) == Some(position))
+            .all(|lane| self.first_in_lane(lane) == Some(position))
         {
             match event.due {
-                Some(due) => self.resting.insert((due, position)),
+                Some(due) => self.delayed.insert((due, position)),
                 None => self.ready.insert(position),
             };
         }
     }
 
-    fn first_in(&self, lane: u64) -> Option<u64> {
+    fn first_in_lane(&self, lane: u64) -> Option<u64> {
         self.lanes
             .range((lane, 0)..=(lane, u64::MAX))
             .next()
@@ -652,11 +657,10 @@ impl GroupWindow {
         let Some(event) = self.open.get(&position) else {
             return false;
         };
-        event
-            .lanes
-            .into_iter()
-            .flatten()
-            .any(|lane| self.first_in(lane).is_some_and(|first| first < position))
+        event.lanes.into_iter().flatten().any(|lane| {
+            self.first_in_lane(lane)
+                .is_some_and(|first| first < position)
+        })
     }
 
     /// In a debug build, checks that the counters and the sizes of the sets agree.
@@ -667,12 +671,12 @@ impl GroupWindow {
             "the window reads only events for which it has room"
         );
         debug_assert!(
-            self.ready.len() + self.resting.len() <= open,
+            self.ready.len() + self.delayed.len() <= open,
             "only open events are ready or rest"
         );
         debug_assert!(self.lanes.len() <= 2 * open, "a closed event holds no lane");
         debug_assert!(
-            self.gathered.count() <= self.unrecorded,
+            self.buffered.count() <= self.unrecorded,
             "each gathered outcome counts as unrecorded"
         );
         debug_assert!(
@@ -681,13 +685,13 @@ impl GroupWindow {
         );
         let is_busy = !self.instances.is_idle() || self.unrecorded > 0;
         debug_assert!(
-            is_busy || self.bytes_at_work == 0,
+            is_busy || self.bytes_in_flight == 0,
             "an idle window has no bytes at work"
         );
     }
 }
 
-fn batch_of(offer: &SubscriberOffer) -> usize {
+fn batch_size(offer: &SubscriberOffer) -> usize {
     (offer.batch as usize).clamp(1, MAX_BATCH)
 }
 

@@ -23,7 +23,7 @@ const ALIASES_KEY: &str = "n";
 /// The largest table, in bytes. That is enough for thousands of names.
 const MAX_TABLE_BYTES: usize = 1 << 20;
 /// How often a change is tried while other nodes change the table.
-const ATTEMPTS: usize = 32;
+const MAX_ATTEMPTS: usize = 32;
 
 /// Reads and changes the tables.
 pub(crate) struct AliasRows<'a>(pub(super) &'a BrokerContext);
@@ -31,8 +31,14 @@ pub(crate) struct AliasRows<'a>(pub(super) &'a BrokerContext);
 impl AliasRows<'_> {
     /// The table, and the revision of its row. The read is linearizable.
     pub(crate) async fn read(&self, namespace: &str) -> Result<(AliasTable, Option<u64>), Error> {
-        let place = place_of(namespace);
-        let Some(row) = self.0.actors.state(&place, ALIASES_KEY).boxed().await? else {
+        let storage_key = table_key(namespace);
+        let Some(row) = self
+            .0
+            .actors
+            .state(&storage_key, ALIASES_KEY)
+            .boxed()
+            .await?
+        else {
             return Ok(Default::default());
         };
         let table = serde_json::from_slice(&row.value).map_err(|_| {
@@ -50,10 +56,10 @@ impl AliasRows<'_> {
         app_id: &str,
         components: &[Arc<PubsubComponent>],
     ) -> Result<AliasTable, Error> {
-        for _ in 0..ATTEMPTS {
-            let (before, revision) = self.read(namespace).await?;
+        for _ in 0..MAX_ATTEMPTS {
+            let (current, revision) = self.read(namespace).await?;
             let mut used = UsedNames::new();
-            for name in before.names_to_inspect(components) {
+            for name in current.names_to_inspect(components) {
                 let filter = TopicFilter {
                     namespace: Some(namespace.to_owned()),
                     pubsub: Some(name),
@@ -63,13 +69,13 @@ impl AliasRows<'_> {
                     add_use(&mut used, line);
                 }
             }
-            let mut table = before.clone();
+            let mut table = current.clone();
             table.declare(app_id, components, &used);
-            if table == before || self.replace(namespace, revision, &table).await? {
+            if table == current || self.compare_and_set(namespace, revision, &table).await? {
                 return Ok(table);
             }
         }
-        Err(contended())
+        Err(contention_error())
     }
 
     /// Applies [`AliasTable::separate`] to all namespaces.
@@ -85,15 +91,15 @@ impl AliasRows<'_> {
     }
 
     async fn separate_in(&self, namespace: &str, used: &UsedNames) -> Result<(), Error> {
-        for _ in 0..ATTEMPTS {
-            let (before, revision) = self.read(namespace).await?;
-            let mut table = before.clone();
+        for _ in 0..MAX_ATTEMPTS {
+            let (current, revision) = self.read(namespace).await?;
+            let mut table = current.clone();
             table.separate(used);
-            if table == before || self.replace(namespace, revision, &table).await? {
+            if table == current || self.compare_and_set(namespace, revision, &table).await? {
                 return Ok(());
             }
         }
-        Err(contended())
+        Err(contention_error())
     }
 
     /// Lists topics with their aliases. The filter may have any name of a broker.
@@ -110,8 +116,8 @@ impl AliasRows<'_> {
             .map(|line| line.namespace.clone())
             .collect();
         if all.is_partial && filter.pubsub.is_some() {
-            let named = self.stored_topics(filter.clone()).await?;
-            namespaces.extend(named.topics.into_iter().map(|line| line.namespace));
+            let matching = self.stored_topics(filter.clone()).await?;
+            namespaces.extend(matching.topics.into_iter().map(|line| line.namespace));
         }
         let mut list = TopicList::default();
         for namespace in namespaces {
@@ -125,18 +131,18 @@ impl AliasRows<'_> {
                 pubsub,
                 ..filter.clone()
             };
-            let is_cut_off = all.is_partial && exact.pubsub.is_some();
-            let narrow = if is_cut_off {
+            let is_truncated = all.is_partial && exact.pubsub.is_some();
+            let narrowed = if is_truncated {
                 Some(self.stored_topics(exact.clone()).await?)
             } else {
                 None
             };
-            let found = narrow.as_ref().unwrap_or(&all);
+            let found = narrowed.as_ref().unwrap_or(&all);
             list.is_partial |= found.is_partial;
             for line in found
                 .topics
                 .iter()
-                .filter(|line| exact.has(&line.namespace, &line.pubsub, &line.topic))
+                .filter(|line| exact.matches(&line.namespace, &line.pubsub, &line.topic))
             {
                 // A restore can leave groups under a name that is an alias in the backup.
                 if table.stored_name(&line.pubsub) == line.pubsub {
@@ -155,7 +161,7 @@ impl AliasRows<'_> {
     }
 
     /// False: the row no longer has this revision.
-    async fn replace(
+    async fn compare_and_set(
         &self,
         namespace: &str,
         revision: Option<u64>,
@@ -178,11 +184,11 @@ impl AliasRows<'_> {
                 expires_at: None,
             },
         ];
-        let place = place_of(namespace);
+        let storage_key = table_key(namespace);
         match self
             .0
             .actors
-            .write(&place, ops, clock::wall())
+            .write(&storage_key, ops, clock::wall())
             .boxed()
             .await
         {
@@ -196,8 +202,8 @@ impl AliasRows<'_> {
 }
 
 /// No component has an empty name.
-fn place_of(namespace: &str) -> ActorKey {
-    ShardKey::of_groups(namespace, "").place()
+fn table_key(namespace: &str) -> ActorKey {
+    ShardKey::for_groups(namespace, "").storage_key()
 }
 
 fn add_use(used: &mut UsedNames, line: TopicLine) {
@@ -208,6 +214,6 @@ fn add_use(used: &mut UsedNames, line: TopicLine) {
         .extend(has_events.then_some(line.topic));
 }
 
-fn contended() -> Error {
+fn contention_error() -> Error {
     OwnerError::Unknown("other nodes keep changing the pub/sub names".into()).into()
 }

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// A publish with more bytes gains nothing from a batch.
-const SMALL: usize = 16 << 10;
+const MAX_BATCHED_PUBLISH_BYTES: usize = 16 << 10;
 /// The most bytes that wait for one shard.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// No publish waits for a command that is older. An owner without a majority holds a command for a
@@ -49,7 +49,7 @@ pub(super) trait ShardWriter: Send + Sync + 'static {
 impl ShardWriter for Actors {
     async fn commit(&self, shard: &ShardKey, op: TopicOp) -> Result<(), Error> {
         self.write(
-            &shard.place(),
+            &shard.storage_key(),
             vec![ActorOp::Topic {
                 shard: shard.clone(),
                 op,
@@ -86,7 +86,7 @@ struct RunningBatch<W: ShardWriter> {
 }
 
 /// How a publish gets into the log.
-enum PublishWay<W: ShardWriter> {
+enum BatchDecision<W: ShardWriter> {
     Alone,
     First(RunningBatch<W>),
     Batched(oneshot::Receiver<PublishOutcome>),
@@ -109,10 +109,10 @@ impl<W: ShardWriter> PublishBatcher<W> {
         events: Vec<EventRecord>,
         limit: BacklogLimit,
     ) -> PublishOutcome {
-        let _running = match self.enter(shard, &events, limit) {
-            PublishWay::Alone => None,
-            PublishWay::First(running) => Some(running),
-            PublishWay::Batched(outcome) => match outcome.await {
+        let _running = match self.join_batch(shard, &events, limit) {
+            BatchDecision::Alone => None,
+            BatchDecision::First(running) => Some(running),
+            BatchDecision::Batched(outcome) => match outcome.await {
                 // Nothing of the batch is written. These events alone may still fit into the
                 // backlog.
                 Ok(Err(error)) if error.class() == ErrorClass::Rejected => None,
@@ -127,20 +127,20 @@ impl<W: ShardWriter> PublishBatcher<W> {
         self.commit(shard, events, limit).await
     }
 
-    fn enter(
+    fn join_batch(
         self: &Arc<Self>,
         shard: &ShardKey,
         events: &[EventRecord],
         limit: BacklogLimit,
-    ) -> PublishWay<W> {
+    ) -> BatchDecision<W> {
         let bytes: usize = events.iter().map(EventRecord::size).sum();
-        if bytes > SMALL {
-            return PublishWay::Alone;
+        if bytes > MAX_BATCHED_PUBLISH_BYTES {
+            return BatchDecision::Alone;
         }
         let mut waiting = self.waiting.lock();
         let Some(batch) = waiting.get_mut(shard) else {
             waiting.insert(shard.clone(), PublishBatch::new(limit));
-            return PublishWay::First(RunningBatch {
+            return BatchDecision::First(RunningBatch {
                 batcher: self.clone(),
                 shard: shard.clone(),
             });
@@ -150,13 +150,13 @@ impl<W: ShardWriter> PublishBatcher<W> {
         }
         let is_stale = clock::monotonic().saturating_since(batch.since) > STALE_AFTER;
         if is_stale || batch.limit != limit || batch.bytes + bytes > MAX_BATCH_BYTES {
-            return PublishWay::Alone;
+            return BatchDecision::Alone;
         }
         let (publisher, outcome) = oneshot::channel();
         batch.events.extend_from_slice(events);
         batch.bytes += bytes;
         batch.publishers.push(publisher);
-        PublishWay::Batched(outcome)
+        BatchDecision::Batched(outcome)
     }
 
     /// The batch that waits for a shard. Without one, the shard has no command under way from now
@@ -215,7 +215,7 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
             shard: self.shard.clone(),
         };
         let commit = async move {
-            let all_left = async {
+            let all_cancelled = async {
                 for publisher in &mut publishers {
                     publisher.closed().await;
                 }
@@ -223,7 +223,7 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
             let outcome = tokio::select! {
                 biased;
                 // Otherwise the router would go on to retry a command that has no caller.
-                () = all_left => return,
+                () = all_cancelled => return,
                 outcome = next.batcher.commit(&next.shard, events, limit) => outcome,
             };
             drop(next);
@@ -233,7 +233,7 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
             }
         };
         // Carried work without a caller gets its own task, unless the runtime has ended.
-        drop(self.batcher.tasks.carry("publish", commit));
+        drop(self.batcher.tasks.run_to_completion("publish", commit));
     }
 }
 

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 
 use super::batcher::PublishBatcher;
 use super::delivery::DeliveryLinks;
-use super::figures::ShardFigures;
 use super::outliers::SubscriberOutliers;
+use super::stats::ShardStats;
 
 /// What has happened in the shards of this node since it has started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,14 +44,14 @@ pub(super) struct BrokerContext {
     pub counts: Mutex<BrokerCounts>,
     /// Of each shard that has a task. The task of an earlier epoch may end after that of the next
     /// one has begun.
-    pub figures: Mutex<BTreeMap<(ShardKey, Epoch), ShardFigures>>,
+    pub shard_stats: Mutex<BTreeMap<(ShardKey, Epoch), ShardStats>>,
 }
 
 impl BrokerContext {
     /// The groups of all topics of this topic's component. The read is linearizable.
     pub async fn registry(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
-        let place = registry_of(topic).place();
-        let Some(row) = Box::pin(self.actors.state(&place, GROUPS_KEY)).await? else {
+        let storage_key = registry_shard(topic).storage_key();
+        let Some(row) = Box::pin(self.actors.state(&storage_key, GROUPS_KEY)).await? else {
             return Ok(Vec::new());
         };
         let records = Vec::<GroupRecord>::from_row(&row.value);
@@ -65,16 +65,16 @@ impl BrokerContext {
 
     /// Commits a `Register` or an `Unregister` for this topic's component.
     pub async fn change_registry(&self, topic: &TopicKey, op: TopicOp) -> Result<(), Error> {
-        self.change_registry_together(topic, vec![op]).await
+        self.change_registry_batch(topic, vec![op]).await
     }
 
     /// Commits several such operations as one command.
-    pub async fn change_registry_together(
+    pub async fn change_registry_batch(
         &self,
         topic: &TopicKey,
         ops: Vec<TopicOp>,
     ) -> Result<(), Error> {
-        let shard = registry_of(topic);
+        let shard = registry_shard(topic);
         let ops: Vec<ActorOp> = ops
             .into_iter()
             .map(|op| ActorOp::Topic {
@@ -82,10 +82,10 @@ impl BrokerContext {
                 op,
             })
             .collect();
-        Box::pin(self.actors.write(&shard.place(), ops, clock::wall())).await
+        Box::pin(self.actors.write(&shard.storage_key(), ops, clock::wall())).await
     }
 }
 
-fn registry_of(topic: &TopicKey) -> ShardKey {
-    ShardKey::of_groups(topic.namespace.clone(), topic.pubsub.clone())
+fn registry_shard(topic: &TopicKey) -> ShardKey {
+    ShardKey::for_groups(topic.namespace.clone(), topic.pubsub.clone())
 }

@@ -32,7 +32,7 @@ impl DelayedAddress {
         })
     }
 
-    fn text(self) -> String {
+    fn format(self) -> String {
         format!("{}-{}-{}", self.shard, self.sequence, self.due_micros)
     }
 
@@ -55,26 +55,26 @@ impl DelayedAddress {
 
 /// The first events of the shard that follow `after`. The list may end early because they are
 /// large.
-pub(super) fn lines(
+pub(super) fn list(
     reader: &PartitionReader,
     shard: &ShardKey,
     after: Option<DelayedAddress>,
     limit: usize,
 ) -> Result<Vec<(DelayedAddress, EventLine)>, StoreError> {
     let from = after.map_or(DelayedId::MIN, |after| after.successor_in(shard));
-    let listed = |record: &DelayedRecord| {
+    let to_entry = |record: &DelayedRecord| {
         let DelayedId { due_at, sequence } = record.id;
         let address = DelayedAddress {
             due_micros: due_at.as_micros(),
             sequence,
             shard: shard.number,
         };
-        (address, line_of(address, record))
+        (address, event_line(address, record))
     };
     Ok(reader
         .delayed(shard, from, limit)?
         .iter()
-        .map(listed)
+        .map(to_entry)
         .collect())
 }
 
@@ -88,7 +88,7 @@ pub(super) fn find(
     let Some(record) = found.filter(|record| record.id == address.id()) else {
         return Ok(None);
     };
-    let line = line_of(address, &record);
+    let line = event_line(address, &record);
     Ok(Some((record.event, line)))
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn purge(log: &ShardLog) -> Result<u64, OwnerError> {
     Ok(events)
 }
 
-fn line_of(
+fn event_line(
     address: DelayedAddress,
     DelayedRecord {
         id,
@@ -110,7 +110,7 @@ fn line_of(
     }: &DelayedRecord,
 ) -> EventLine {
     EventLine {
-        event: address.text(),
+        event: address.format(),
         published_at: rfc3339(*accepted_at),
         key: event.key.clone(),
         size: event.data.len() as u64,

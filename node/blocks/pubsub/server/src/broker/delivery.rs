@@ -15,15 +15,15 @@ use callboard_types::{NodeId, Timestamp, TopicKey};
 use futures_util::future::BoxFuture;
 
 /// The broker has no clock for a handler, but a call between nodes needs a limit.
-const ANSWER_LIMIT: Duration = Duration::from_secs(24 * 24 * 3_600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(24 * 24 * 3_600);
 /// The most deliveries of one node at work. A link takes twice as many calls, so actors always have
 /// room.
-const MAX_AT_WORK: usize = 8_192;
+const MAX_IN_FLIGHT: usize = 8_192;
 /// Each subscription may have so many more. One that hangs in all its shards can hold all the
 /// others.
-const RESERVED_AT_WORK: usize = 64;
+const RESERVED_IN_FLIGHT: usize = 64;
 /// The longest reason that is taken from another node, in bytes.
-const MAX_REASON: usize = 1_024;
+const MAX_REASON_BYTES: usize = 1_024;
 
 /// The subscriber's side of a delivery.
 pub trait EventReceiver: Send + Sync {
@@ -43,7 +43,7 @@ type ReceiverSlot = Arc<OnceLock<Weak<dyn EventReceiver>>>;
 /// Both ends of this node's deliveries.
 pub(super) struct DeliveryLinks {
     links: Arc<dyn NodeClient>,
-    room: PermitShares,
+    permits: PermitShares,
     receiver: ReceiverSlot,
 }
 
@@ -51,7 +51,7 @@ impl DeliveryLinks {
     pub fn new(links: Arc<dyn NodeClient>) -> Self {
         Self {
             links,
-            room: PermitShares::reserving(MAX_AT_WORK, RESERVED_AT_WORK),
+            permits: PermitShares::with_reserved(MAX_IN_FLIGHT, RESERVED_IN_FLIGHT),
             receiver: Arc::default(),
         }
     }
@@ -61,27 +61,29 @@ impl DeliveryLinks {
     }
 
     pub fn serve(&self, handlers: PeerHandlers) -> PeerHandlers {
-        handlers.serve(&self.receiver, answer)
+        handlers.serve(&self.receiver, handle_delivery)
     }
 
-    /// Sends the request if `may_send` still agrees when there is room. Without an answer there are
-    /// no outcomes.
+    /// Sends the request if `may_send` still agrees when there is room. Without a response there
+    /// are no outcomes.
     pub async fn send(
         &self,
         to: NodeId,
         request: DeliveryRequest,
         may_send: impl Fn() -> bool,
     ) -> Vec<DeliveryOutcome> {
-        let _room = self
-            .room
+        let _permit = self
+            .permits
             .permit(&format!("{}/{}", request.group, request.shard.topic.name))
             .await;
         if !may_send() {
             return Vec::new();
         }
-        let asked = self.links.ask(to, &encode_request(request), ANSWER_LIMIT);
-        match asked.await {
-            Ok(answer) => answer.outcomes.into_iter().map(decode_outcome).collect(),
+        let call = self
+            .links
+            .request(to, &encode_request(request), RESPONSE_TIMEOUT);
+        match call.await {
+            Ok(response) => response.outcomes.into_iter().map(decode_outcome).collect(),
             Err(error) => {
                 tracing::debug!(node = %to, %error, "a delivery has no answer; its events are delivered again");
                 Vec::new()
@@ -90,7 +92,7 @@ impl DeliveryLinks {
     }
 }
 
-async fn answer(
+async fn handle_delivery(
     receiver: ReceiverSlot,
     request: wire::DeliverEvents,
 ) -> Result<wire::EventOutcomes, PeerFailure> {
@@ -219,7 +221,7 @@ fn decode_outcome(outcome: wire::EventOutcome) -> DeliveryOutcome {
         dead_letter,
         ..
     } = outcome;
-    reason.truncate(reason.floor_char_boundary(MAX_REASON));
+    reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
     match kind {
         Kind::GivenBack => DeliveryOutcome::GivenBack,
         Kind::Interrupted => DeliveryOutcome::Interrupted,

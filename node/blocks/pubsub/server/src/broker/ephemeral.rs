@@ -20,19 +20,19 @@ use futures_util::future::join_all;
 use super::context::BrokerContext;
 
 /// The longest time that the groups add to the stop of their node.
-const ENDS_WITHIN: Duration = Duration::from_secs(1);
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that has been down for this long loses its groups.
-const DOWN_FOR: Duration = Duration::from_secs(30);
+const NODE_DOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The shortest pause between two reads of the registry.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest one. A restore may bring records although no node changes.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Since when each node that has an ephemeral group is down.
 type DownNodes = BTreeMap<NodeRun, Instant>;
 
 /// Removes the records of this node. What fails is left to [`end_orphans`].
-pub(super) async fn end_own(context: &BrokerContext, offers: &[SubscriberOffer]) {
+pub(super) async fn end_local_groups(context: &BrokerContext, offers: &[SubscriberOffer]) {
     let mut removals = Vec::new();
     for offer in offers {
         if offer.group_settings.is_ephemeral {
@@ -44,7 +44,7 @@ pub(super) async fn end_own(context: &BrokerContext, offers: &[SubscriberOffer])
             removals.push(unregister(context, topic, offer.group.clone()));
         }
     }
-    let _ = tokio::time::timeout(ENDS_WITHIN, join_all(removals)).await;
+    let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, join_all(removals)).await;
 }
 
 /// Removes the records of nodes that are gone, until it is dropped. `epoch` is one of the partition
@@ -55,19 +55,20 @@ pub(super) async fn end_orphans(context: &Weak<BrokerContext>, epoch: &OwnedEpoc
     };
     let mut down = DownNodes::new();
     loop {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(MIN_SCAN_INTERVAL).await;
         let Some(context) = context.upgrade() else {
             return;
         };
-        let is_done = end_due(&context, epoch, &mut down).await.is_ok() && down.is_empty();
+        let is_done =
+            end_expired_groups(&context, epoch, &mut down).await.is_ok() && down.is_empty();
         drop(context);
         if is_done {
-            let _ = tokio::time::timeout(LOOK_EVERY, nodes.changed()).await;
+            let _ = tokio::time::timeout(MAX_SCAN_INTERVAL, nodes.changed()).await;
         }
     }
 }
 
-async fn end_due(
+async fn end_expired_groups(
     context: &BrokerContext,
     epoch: &OwnedEpoch,
     down: &mut DownNodes,
@@ -99,15 +100,15 @@ fn ended_runs(
     down: &mut DownNodes,
     now: Instant,
 ) -> Vec<NodeRun> {
-    let before = std::mem::take(down);
+    let previously_down = std::mem::take(down);
     let mut ended = Vec::new();
     for &run in runs.difference(up) {
-        let since = before.get(&run).copied().unwrap_or(now);
+        let since = previously_down.get(&run).copied().unwrap_or(now);
         down.insert(run, since);
         let has_restarted = up
             .iter()
             .any(|other| other.node == run.node && other.node_start > run.node_start);
-        if has_restarted || now.saturating_since(since) >= DOWN_FOR {
+        if has_restarted || now.saturating_since(since) >= NODE_DOWN_TIMEOUT {
             ended.push(run);
         }
     }

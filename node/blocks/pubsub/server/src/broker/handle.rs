@@ -18,7 +18,7 @@ use callboard_network::node_client::NodeClient;
 use callboard_network::peer::PeerHandlers;
 use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
-use callboard_pubsub_core::shard::publish::{backlog_limit, record_of, shard_of};
+use callboard_pubsub_core::shard::publish::{backlog_limit, choose_shard, to_record};
 use callboard_types::{NodeId, TopicKey};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -30,15 +30,15 @@ use super::context::{BrokerContext, BrokerCounts};
 use super::delayed::DelayedAddress;
 use super::delivery::{DeliveryLinks, EventReceiver};
 use super::ephemeral;
-use super::figures;
 use super::keyed;
 use super::operators::{self, EventAddress, TopicEdit, TopicFilter};
 use super::outliers::SubscriberOutliers;
 use super::partition::PartitionBroker;
 use super::seek::GroupSeek;
+use super::stats;
 
 /// How many topics have their own name in the metrics of a node.
-const NAMED_TOPICS: usize = 500;
+const MAX_METRIC_TOPICS: usize = 500;
 
 /// The broker of one node. Clones share it.
 #[derive(Clone)]
@@ -74,14 +74,14 @@ impl Broker {
             nodes: watch::Sender::new(BTreeSet::new()),
             seeks: watch::Sender::new(()),
             counts: Mutex::default(),
-            figures: Mutex::default(),
+            shard_stats: Mutex::default(),
         });
         context.actors.add_service(operators::SERVICE, &context);
         Self(context)
     }
 
     /// Adds the handler for the deliveries to this node.
-    pub fn answer_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub fn register_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
         self.0.deliveries.serve(handlers)
     }
 
@@ -97,13 +97,13 @@ impl Broker {
 
     /// Replaces what this node knows of the subscribers of all nodes.
     pub fn set_directory(&self, mut directory: SubscriberDirectory) {
-        self.0.directory.send_if_modified(|known| {
-            directory.keep_bindings_of(known);
-            let is_other = **known != directory;
-            if is_other {
-                *known = Arc::new(directory);
+        self.0.directory.send_if_modified(|current| {
+            directory.inherit_bindings(current);
+            let has_changed = **current != directory;
+            if has_changed {
+                *current = Arc::new(directory);
             }
-            is_other
+            has_changed
         });
     }
 
@@ -118,7 +118,7 @@ impl Broker {
             .collect();
         self.0
             .nodes
-            .send_if_modified(|known| std::mem::replace(known, nodes) != *known);
+            .send_if_modified(|current| std::mem::replace(current, nodes) != *current);
     }
 
     /// Commits the events, those of one shard together and in their order. If the result is empty,
@@ -140,10 +140,10 @@ impl Broker {
         );
         for (index, event) in events.into_iter().enumerate() {
             let (indexes, events) = shards
-                .entry(shard_of(topic, event.key.as_deref(), settings, random))
+                .entry(choose_shard(topic, event.key.as_deref(), settings, random))
                 .or_default();
             indexes.push(index);
-            events.push(record_of(event, settings, now));
+            events.push(to_record(event, settings, now));
         }
         let commits = shards
             .into_iter()
@@ -196,7 +196,7 @@ impl Broker {
                 target,
             });
         }
-        self.0.change_registry_together(topic, ops).await
+        self.0.change_registry_batch(topic, ops).await
     }
 
     /// Undoes [`Self::register`]. Each shard removes the group's cursor later, unless the group
@@ -216,7 +216,7 @@ impl Broker {
     /// Ends the ephemeral groups of these offers, because this node stops. It takes a second at
     /// most.
     pub async fn end_ephemeral_groups(&self, offers: &[SubscriberOffer]) {
-        ephemeral::end_own(&self.0, offers).await;
+        ephemeral::end_local_groups(&self.0, offers).await;
     }
 
     /// The groups of all topics of this topic's component.
@@ -224,7 +224,7 @@ impl Broker {
     /// # Errors
     ///
     /// The owner of the first partition does not answer.
-    pub async fn registered(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
+    pub async fn registered_groups(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
         self.0.registry(topic).await
     }
 }
@@ -240,7 +240,7 @@ impl Broker {
         self.alias_rows().topics(filter).await
     }
 
-    /// A page of the kept events of a topic, or of the parked ones of the group `parked_of`.
+    /// A page of the kept events of a topic, or of the parked ones of the group `parked_group`.
     ///
     /// # Errors
     ///
@@ -248,11 +248,11 @@ impl Broker {
     pub async fn events(
         &self,
         topic: &TopicKey,
-        parked_of: Option<&str>,
+        parked_group: Option<&str>,
         after: Option<EventAddress>,
         limit: usize,
     ) -> Result<EventPage, Error> {
-        operators::events(&self.0, topic, parked_of, after, limit).await
+        operators::events(&self.0, topic, parked_group, after, limit).await
     }
 
     /// A page of the delayed events of a topic, by due time.
@@ -282,7 +282,7 @@ impl Broker {
         operators::delayed_event(&self.0, topic, event).await
     }
 
-    /// One kept event, or a parked one of the group `parked_of`. `None`: there is no such event.
+    /// One kept event, or a parked one of the group `parked_group`. `None`: there is no such event.
     ///
     /// # Errors
     ///
@@ -290,10 +290,10 @@ impl Broker {
     pub async fn event(
         &self,
         topic: &TopicKey,
-        parked_of: Option<&str>,
+        parked_group: Option<&str>,
         event: EventAddress,
     ) -> Result<Option<EventContent>, Error> {
-        operators::event(&self.0, topic, parked_of, event).await
+        operators::event(&self.0, topic, parked_group, event).await
     }
 
     /// Changes a topic, one shard after another.
@@ -321,21 +321,21 @@ impl Broker {
     pub fn owned_topics(&self) -> TopicList {
         let lines: Vec<_> = self
             .0
-            .figures
+            .shard_stats
             .lock()
             .values()
             .map(|shard| shard.line.clone())
             .collect();
         let directory = self.0.directory.borrow().clone();
-        figures::bounded(lines, &directory, NAMED_TOPICS)
+        stats::sum_for_metrics(lines, &directory, MAX_METRIC_TOPICS)
     }
 
     /// The groups without a subscriber whose events have waited for long in the shards that this
     /// node owns.
     pub fn absent_groups(&self) -> Vec<Problem> {
-        let shards: Vec<_> = self.0.figures.lock().values().cloned().collect();
+        let shards: Vec<_> = self.0.shard_stats.lock().values().cloned().collect();
         let directory = self.0.directory.borrow().clone();
-        figures::absent_groups(&shards, &directory, clock::wall())
+        stats::absent_groups(&shards, &directory, clock::wall())
     }
 
     /// What has happened in the shards of this node.

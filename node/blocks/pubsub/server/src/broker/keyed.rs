@@ -19,10 +19,10 @@ use callboard_actors::{Actors, Error};
 use callboard_base::clock;
 use callboard_dapr::pubsub::component::BrokerSettings;
 use callboard_dapr::pubsub::envelope::OutgoingEvent;
-use callboard_machine::limits::MAX_KEYS;
+use callboard_machine::limits::MAX_IDEMPOTENCY_KEYS;
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
 use callboard_machine::partition::{ActorOp, CommandRejection};
-use callboard_pubsub_core::shard::publish::{publish_op, shard_of};
+use callboard_pubsub_core::shard::publish::{choose_shard, publish_op};
 use callboard_types::{ShardKey, TopicKey};
 use futures_util::future::join_all;
 
@@ -41,14 +41,14 @@ pub(super) async fn publish(
     let mut shards = BTreeMap::<u32, (Vec<usize>, Vec<OutgoingEvent>)>::new();
     for (index, event) in events.into_iter().enumerate() {
         let (indexes, events) = shards
-            .entry(shard_of(topic, event.key.as_deref(), &unspread, 0))
+            .entry(choose_shard(topic, event.key.as_deref(), &unspread, 0))
             .or_default();
         indexes.push(index);
         events.push(event);
     }
-    let home = shard_of(topic, None, &unspread, 0);
-    let (_, at_home) = shards.remove(&home).unwrap_or_default();
-    if let Err(error) = commit_once(actors, topic.shard(home), settings, at_home, key).await {
+    let home = choose_shard(topic, None, &unspread, 0);
+    let (_, home_events) = shards.remove(&home).unwrap_or_default();
+    if let Err(error) = commit_once(actors, topic.shard(home), settings, home_events, key).await {
         return vec![((0..count).collect(), Arc::new(error))];
     }
     // These keys outlast that of the home shard. They must not refuse the next request that it
@@ -75,17 +75,17 @@ async fn commit_once(
     key: &IdempotencyKey,
 ) -> Result<(), Error> {
     let now = clock::wall();
-    let place = shard.place();
+    let storage_key = shard.storage_key();
     // The key comes first, so that a repetition succeeds even if the backlog is full by now.
     let mut ops = vec![ActorOp::Key(KeyOp::Use {
         key: Box::new(key.clone()),
-        answer: None,
-        max_keys: MAX_KEYS,
+        response: None,
+        max_keys: MAX_IDEMPOTENCY_KEYS,
     })];
     if !events.is_empty() {
         ops.push(publish_op(shard, settings, events, now));
     }
-    match Box::pin(actors.write(&place, ops, now)).await {
+    match Box::pin(actors.write(&storage_key, ops, now)).await {
         Err(Error::Owner(OwnerError::Rejected(CommandRejection::Key(KeyRefusal::Repeated)))) => {
             Ok(())
         }

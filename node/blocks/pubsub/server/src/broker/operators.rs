@@ -1,5 +1,5 @@
 //! What operators ask and do. Their node sends the same request to the owner of each partition, and
-//! joins the answers.
+//! joins the responses.
 //!
 //! Requests and answers travel as JSON. An owner reads its rows, not the windows, so all owners
 //! agree with the log.
@@ -23,22 +23,22 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::context::BrokerContext;
+use super::dead_letters;
 use super::delayed::{self, DelayedAddress};
-use super::figures;
-use super::letters;
 use super::seek::GroupSeek;
 use super::shard_log::ShardLog;
+use super::stats;
 
 /// The name of the broker among the services of the owners.
 pub(super) const SERVICE: &str = "pubsub";
 /// The most topics that one partition lists.
-const MAX_LISTED: usize = 4_096;
+const MAX_LISTED_TOPICS: usize = 4_096;
 /// The most events of a page, and the most rows of one read.
 const MAX_PAGE: usize = 1_000;
 /// One partition ends its part of a page after this many bytes of events.
 const PAGE_BYTES: u64 = 8 << 20;
 /// The content of an event is cut here, in bytes.
-const MAX_CONTENT: usize = 64 << 10;
+const MAX_CONTENT_BYTES: usize = 64 << 10;
 
 /// Which topics are listed. `None` stands for all.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -94,36 +94,36 @@ pub enum TopicEdit {
 }
 
 #[derive(Serialize, Deserialize)]
-enum OwnerQuestion {
-    /// The answer is a [`ListPart`].
+enum TopicOwnerRequest {
+    /// The response is a [`ListPart`].
     List(TopicFilter),
-    /// The answer is a [`PagePart`].
+    /// The response is a [`PagePart`].
     DelayedPage {
         topic: [String; 3],
         after: Option<DelayedAddress>,
         limit: usize,
     },
-    /// The answer is an [`EventContent`] or `null`.
+    /// The response is an [`EventContent`] or `null`.
     DelayedEvent {
         topic: [String; 3],
         event: DelayedAddress,
     },
-    /// The answer is a [`PagePart`].
+    /// The response is a [`PagePart`].
     Page {
         topic: [String; 3],
         parked_of: Option<String>,
         after: Option<EventAddress>,
         limit: usize,
     },
-    /// The answer is an [`EventContent`] or `null`.
+    /// The response is an [`EventContent`] or `null`.
     Event {
         topic: [String; 3],
         parked_of: Option<String>,
         event: EventAddress,
     },
-    /// The answer is a list of [`SeekCounts`]: one for each shard.
+    /// The response is a list of [`SeekCounts`]: one for each shard.
     Seek { topic: [String; 3], seek: GroupSeek },
-    /// The answer is the number of events.
+    /// The response is the number of events.
     Change { topic: [String; 3], edit: TopicEdit },
 }
 
@@ -154,25 +154,26 @@ impl EventAddress {
         })
     }
 
-    fn text(self) -> String {
+    fn format(self) -> String {
         format!("{}-{}", self.shard, self.position)
     }
 }
 
 impl TopicFilter {
-    pub(super) fn has(&self, namespace: &str, pubsub: &str, topic: &str) -> bool {
+    pub(super) fn matches(&self, namespace: &str, pubsub: &str, topic: &str) -> bool {
         let parts = [
             (&self.namespace, namespace),
             (&self.pubsub, pubsub),
             (&self.topic, topic),
         ];
-        parts
-            .into_iter()
-            .all(|(wanted, found)| wanted.as_deref().is_none_or(|wanted| wanted == found))
-            && self
-                .pattern
+        parts.into_iter().all(|(expected, actual)| {
+            expected
                 .as_deref()
-                .is_none_or(|pattern| covers(pattern, topic))
+                .is_none_or(|expected| expected == actual)
+        }) && self
+            .pattern
+            .as_deref()
+            .is_none_or(|pattern| covers(pattern, topic))
     }
 }
 
@@ -180,31 +181,31 @@ pub(super) async fn topics(
     context: &BrokerContext,
     filter: TopicFilter,
 ) -> Result<TopicList, Error> {
-    let parts: Vec<ListPart> = ask_all(context, &OwnerQuestion::List(filter)).await?;
+    let parts: Vec<ListPart> = query_all_owners(context, &TopicOwnerRequest::List(filter)).await?;
     let directory = context.directory.borrow().clone();
     let is_partial = parts.iter().any(|part| part.is_cut);
     Ok(TopicList {
         is_partial,
-        ..figures::summed(parts.into_iter().flat_map(|part| part.lines), &directory)
+        ..stats::sum_by_topic(parts.into_iter().flat_map(|part| part.lines), &directory)
     })
 }
 
 pub(super) async fn events(
     context: &BrokerContext,
     topic: &TopicKey,
-    parked_of: Option<&str>,
+    parked_group: Option<&str>,
     after: Option<EventAddress>,
     limit: usize,
 ) -> Result<EventPage, Error> {
-    let (parked_of, limit) = (parked_of.map(str::to_owned), limit.clamp(1, MAX_PAGE));
-    let question = OwnerQuestion::Page {
-        topic: names_of(topic),
-        parked_of,
+    let (parked_group, limit) = (parked_group.map(str::to_owned), limit.clamp(1, MAX_PAGE));
+    let request = TopicOwnerRequest::Page {
+        topic: topic_names(topic),
+        parked_of: parked_group,
         after,
         limit,
     };
-    Ok(joined_page::<EventAddress>(
-        ask_all(context, &question).await?,
+    Ok(merge_into_page::<EventAddress>(
+        query_all_owners(context, &request).await?,
         limit,
     ))
 }
@@ -216,13 +217,13 @@ pub(super) async fn delayed_events(
     limit: usize,
 ) -> Result<EventPage, Error> {
     let limit = limit.clamp(1, MAX_PAGE);
-    let question = OwnerQuestion::DelayedPage {
-        topic: names_of(topic),
+    let request = TopicOwnerRequest::DelayedPage {
+        topic: topic_names(topic),
         after,
         limit,
     };
-    Ok(joined_page::<DelayedAddress>(
-        ask_all(context, &question).await?,
+    Ok(merge_into_page::<DelayedAddress>(
+        query_all_owners(context, &request).await?,
         limit,
     ))
 }
@@ -232,11 +233,11 @@ pub(super) async fn delayed_event(
     topic: &TopicKey,
     event: DelayedAddress,
 ) -> Result<Option<EventContent>, Error> {
-    let question = OwnerQuestion::DelayedEvent {
-        topic: names_of(topic),
+    let request = TopicOwnerRequest::DelayedEvent {
+        topic: topic_names(topic),
         event,
     };
-    Ok(ask(context, Some(event.shard), &question)
+    Ok(query_owners(context, Some(event.shard), &request)
         .await?
         .pop()
         .flatten())
@@ -245,15 +246,15 @@ pub(super) async fn delayed_event(
 pub(super) async fn event(
     context: &BrokerContext,
     topic: &TopicKey,
-    parked_of: Option<&str>,
+    parked_group: Option<&str>,
     event: EventAddress,
 ) -> Result<Option<EventContent>, Error> {
-    let question = OwnerQuestion::Event {
-        topic: names_of(topic),
-        parked_of: parked_of.map(str::to_owned),
+    let request = TopicOwnerRequest::Event {
+        topic: topic_names(topic),
+        parked_of: parked_group.map(str::to_owned),
         event,
     };
-    Ok(ask(context, Some(event.shard), &question)
+    Ok(query_owners(context, Some(event.shard), &request)
         .await?
         .pop()
         .flatten())
@@ -267,21 +268,21 @@ pub(super) async fn change(
     if let TopicEdit::RemoveGroup { group } = &edit {
         unregister(context, topic, group).await?;
     }
-    let is_of_events = !matches!(edit, TopicEdit::RemoveGroup { .. });
-    let counts: Vec<u64> = ask_all(
+    let targets_events = !matches!(edit, TopicEdit::RemoveGroup { .. });
+    let counts: Vec<u64> = query_all_owners(
         context,
-        &OwnerQuestion::Change {
-            topic: names_of(topic),
+        &TopicOwnerRequest::Change {
+            topic: topic_names(topic),
             edit,
         },
     )
     .await?;
-    let done = counts.into_iter().sum();
+    let count = counts.into_iter().sum();
     // This comes last, because an app may also publish to a name that looks like a wildcard.
-    if is_of_events && done == 0 {
+    if targets_events && count == 0 {
         refuse_wildcard(context, topic).await?;
     }
-    Ok(TopicChange { done })
+    Ok(TopicChange { done: count })
 }
 
 /// Events lie in the topics that a wildcard covers. An operator would read a count of 0 as "there
@@ -306,19 +307,19 @@ pub(super) async fn seek(
     for topic in covered_topics(context, topic)
         .await?
         .into_iter()
-        .chain([names_of(topic)])
+        .chain([topic_names(topic)])
     {
-        let question = OwnerQuestion::Seek {
+        let request = TopicOwnerRequest::Seek {
             topic,
             seek: seek.clone(),
         };
-        counts.extend(ask_all::<Vec<SeekCounts>>(context, &question).await?);
+        counts.extend(query_all_owners::<Vec<SeekCounts>>(context, &request).await?);
     }
     let mut sum = SeekCounts::default();
-    for of_shard in counts.into_iter().flatten() {
-        sum.replayed += of_shard.replayed;
-        sum.skipped += of_shard.skipped;
-        sum.withheld += of_shard.withheld;
+    for shard_counts in counts.into_iter().flatten() {
+        sum.replayed += shard_counts.replayed;
+        sum.skipped += shard_counts.skipped;
+        sum.withheld += shard_counts.withheld;
     }
     Ok(sum)
 }
@@ -328,7 +329,7 @@ async fn covered_topics(
     context: &BrokerContext,
     pattern: &TopicKey,
 ) -> Result<Vec<[String; 3]>, Error> {
-    let [namespace, pubsub, name] = names_of(pattern);
+    let [namespace, pubsub, name] = topic_names(pattern);
     let filter = TopicFilter {
         namespace: Some(namespace),
         pubsub: Some(pubsub),
@@ -354,7 +355,7 @@ async fn covered_topics(
 /// Refuses a group that would get its cursors again at once.
 async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> Result<(), Error> {
     let directory = context.directory.borrow().clone();
-    if directory.groups_of(topic).contains_key(group) {
+    if directory.groups_for(topic).contains_key(group) {
         return Err(Error::Invalid(format!(
             "group {group} has a subscriber: stop it first"
         )));
@@ -379,7 +380,7 @@ async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> R
 }
 
 /// The page ends where the first part was cut: later events of other parts would leave a gap.
-fn joined<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> PagePart<A> {
+fn merge_parts<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> PagePart<A> {
     let cuts = parts
         .iter()
         .filter(|part| part.is_cut)
@@ -396,8 +397,8 @@ fn joined<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> PagePart<A> {
     }
 }
 
-fn joined_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPage {
-    let PagePart { events, is_cut } = joined(parts, limit);
+fn merge_into_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPage {
+    let PagePart { events, is_cut } = merge_parts(parts, limit);
     let next = events
         .last()
         .filter(|_| is_cut)
@@ -408,60 +409,60 @@ fn joined_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPag
     }
 }
 
-async fn ask_all<A: DeserializeOwned>(
+async fn query_all_owners<A: DeserializeOwned>(
     context: &BrokerContext,
-    question: &OwnerQuestion,
+    request: &TopicOwnerRequest,
 ) -> Result<Vec<A>, Error> {
-    ask(context, None, question).await
+    query_owners(context, None, request).await
 }
 
 /// Asks the owner of the shard with this number, or else all owners.
-async fn ask<A: DeserializeOwned>(
+async fn query_owners<A: DeserializeOwned>(
     context: &BrokerContext,
     shard: Option<u32>,
-    question: &OwnerQuestion,
+    request: &TopicOwnerRequest,
 ) -> Result<Vec<A>, Error> {
     // A repeated purge would delete later events, too.
     let is_idempotent = !matches!(
-        question,
-        OwnerQuestion::Change { .. } | OwnerQuestion::Seek { .. }
+        request,
+        TopicOwnerRequest::Change { .. } | TopicOwnerRequest::Seek { .. }
     );
-    let body = json(question);
-    let request = |range| ServiceRequest {
+    let body = to_json(request);
+    let for_range = |range| ServiceRequest {
         service: SERVICE.into(),
         range,
         body: body.clone(),
         is_idempotent,
     };
-    let answers = context
+    let responses = context
         .actors
-        .ask_services(
+        .call_services(
             |range| shard.is_none_or(|shard| range.has_shard(shard)),
-            request,
+            for_range,
         )
         .await?;
     let unreadable = |_| OwnerError::Unknown("the owner's answer cannot be read".into()).into();
-    answers
+    responses
         .iter()
-        .map(|answer| serde_json::from_slice(answer).map_err(unreadable))
+        .map(|response| serde_json::from_slice(response).map_err(unreadable))
         .collect()
 }
 
-fn json(value: &impl Serialize) -> Bytes {
+fn to_json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).unwrap_or_default().into()
 }
 
-fn names_of(topic: &TopicKey) -> [String; 3] {
+fn topic_names(topic: &TopicKey) -> [String; 3] {
     [&topic.namespace, &topic.pubsub, &topic.name].map(|text| text.to_string())
 }
 
 /// Answers at the owner.
-pub(super) async fn answer(
+pub(super) async fn handle_request(
     context: Arc<BrokerContext>,
     epoch: OwnedEpoch,
     body: Bytes,
 ) -> Result<Bytes, OwnerError> {
-    let question: OwnerQuestion = serde_json::from_slice(&body)
+    let request: TopicOwnerRequest = serde_json::from_slice(&body)
         .map_err(|_| OwnerError::Unknown("the owner does not know the request".into()))?;
     let range = epoch.range();
     // A shard has the number of a key's hash, or that of the actor or bucket that has published
@@ -473,19 +474,19 @@ pub(super) async fn answer(
             .map(|number| topic.shard(number))
             .collect()
     };
-    match question {
-        OwnerQuestion::List(filter) => Ok(json(
+    match request {
+        TopicOwnerRequest::List(filter) => Ok(to_json(
             &epoch
                 .read(move |reader| list(reader, range, &filter))
                 .await?,
         )),
-        OwnerQuestion::DelayedPage {
+        TopicOwnerRequest::DelayedPage {
             topic,
             after,
             limit,
         } => {
             let shards = shards_of(topic);
-            Ok(json(
+            Ok(to_json(
                 &epoch
                     .read(move |reader| {
                         delayed_page(reader, &shards, after, limit.clamp(1, MAX_PAGE))
@@ -493,7 +494,7 @@ pub(super) async fn answer(
                     .await?,
             ))
         }
-        OwnerQuestion::DelayedEvent {
+        TopicOwnerRequest::DelayedEvent {
             topic: [namespace, pubsub, name],
             event,
         } => {
@@ -501,38 +502,44 @@ pub(super) async fn answer(
             let found = epoch
                 .read(move |reader| delayed::find(reader, &shard, event))
                 .await?;
-            Ok(json(&found.map(|(record, line)| content_of(record, line))))
+            Ok(to_json(
+                &found.map(|(record, line)| event_content(record, line)),
+            ))
         }
-        OwnerQuestion::Page {
+        TopicOwnerRequest::Page {
             topic,
-            parked_of,
+            parked_of: parked_group,
             after,
             limit,
         } => {
             let (shards, limit) = (shards_of(topic), limit.clamp(1, MAX_PAGE));
-            Ok(json(
+            Ok(to_json(
                 &epoch
-                    .read(move |reader| page(reader, &shards, parked_of.as_deref(), after, limit))
+                    .read(move |reader| {
+                        page(reader, &shards, parked_group.as_deref(), after, limit)
+                    })
                     .await?,
             ))
         }
-        OwnerQuestion::Event {
+        TopicOwnerRequest::Event {
             topic: [namespace, pubsub, name],
-            parked_of,
+            parked_of: parked_group,
             event,
         } => {
             let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
             let found = epoch
-                .read(move |reader| lines(reader, &shard, parked_of.as_deref(), event.position, 1))
+                .read(move |reader| {
+                    read_event_lines(reader, &shard, parked_group.as_deref(), event.position, 1)
+                })
                 .await?;
             let found = found
                 .into_iter()
                 .find(|(stored, _)| stored.position == event.position);
-            Ok(json(
-                &found.map(|(stored, line)| content_of(stored.event, line)),
+            Ok(to_json(
+                &found.map(|(stored, line)| event_content(stored.event, line)),
             ))
         }
-        OwnerQuestion::Seek { topic, seek } => {
+        TopicOwnerRequest::Seek { topic, seek } => {
             let mut counts = Vec::new();
             for shard in shards_of(topic) {
                 counts.push(
@@ -544,10 +551,10 @@ pub(super) async fn answer(
                     .await?,
                 );
             }
-            Ok(json(&counts))
+            Ok(to_json(&counts))
         }
-        OwnerQuestion::Change { topic, edit } => {
-            let mut done = 0_u64;
+        TopicOwnerRequest::Change { topic, edit } => {
+            let mut count = 0_u64;
             for shard in shards_of(topic) {
                 let log = ShardLog {
                     shard,
@@ -557,11 +564,11 @@ pub(super) async fn answer(
                 // Delayed events go first. Otherwise one could be released between the two steps,
                 // and stay.
                 if matches!(edit, TopicEdit::Purge) {
-                    done += delayed::purge(&log).await?;
+                    count += delayed::purge(&log).await?;
                 }
-                done += change_shard(&log, &edit).await?;
+                count += change_shard(&log, &edit).await?;
             }
-            Ok(json(&done))
+            Ok(to_json(&count))
         }
     }
 }
@@ -571,38 +578,39 @@ fn list(
     range: HashRange,
     filter: &TopicFilter,
 ) -> Result<ListPart, StoreError> {
-    let most = MAX_LISTED * SHARDS.div_ceil(range.modulus) as usize;
+    let max_lines = MAX_LISTED_TOPICS * SHARDS.div_ceil(range.modulus) as usize;
     let (mut found, mut after) = (Vec::new(), None::<ShardKey>);
-    while found.len() < most {
+    while found.len() < max_lines {
         let shards = reader.shards(after.as_ref(), MAX_PAGE)?;
         let Some((last, _)) = shards.last() else {
             break;
         };
         after = Some(last.clone());
         for (shard, _) in shards {
-            if found.len() < most
-                && filter.has(
+            if found.len() < max_lines
+                && filter.matches(
                     &shard.topic.namespace,
                     &shard.topic.pubsub,
                     &shard.topic.name,
                 )
             {
-                found.push(figures::shard_line(reader, &shard, &reader.shard(&shard)?)?);
+                found.push(stats::shard_line(reader, &shard, &reader.shard(&shard)?)?);
             }
         }
     }
     if range.partition == PartitionId(0) {
         let groups = reader.all_groups()?.into_iter();
-        let groups =
-            groups.filter(|(of, record)| filter.has(&of.namespace, &of.pubsub, &record.topic));
+        let groups = groups.filter(|(component, record)| {
+            filter.matches(&component.namespace, &component.pubsub, &record.topic)
+        });
         found.extend(
             groups
-                .take(most)
-                .map(|(of, record)| figures::registered_line(&of, record)),
+                .take(max_lines)
+                .map(|(component, record)| stats::registered_line(&component, record)),
         );
     }
     Ok(ListPart {
-        is_cut: found.len() >= most,
+        is_cut: found.len() >= max_lines,
         lines: found,
     })
 }
@@ -610,7 +618,7 @@ fn list(
 fn page(
     reader: &PartitionReader,
     shards: &[ShardKey],
-    parked_of: Option<&str>,
+    parked_group: Option<&str>,
     after: Option<EventAddress>,
     limit: usize,
 ) -> Result<PagePart, StoreError> {
@@ -632,7 +640,8 @@ fn page(
                 return Ok(part);
             }
             let from = last.map_or(0, |last| last.saturating_add(1));
-            let found = lines(reader, shard, parked_of, from, limit - part.events.len())?;
+            let found =
+                read_event_lines(reader, shard, parked_group, from, limit - part.events.len())?;
             if found.is_empty() {
                 break;
             }
@@ -659,46 +668,46 @@ fn delayed_page(
 ) -> Result<PagePart<DelayedAddress>, StoreError> {
     let mut parts = Vec::new();
     for shard in shards {
-        let events = delayed::lines(reader, shard, after, limit)?;
+        let events = delayed::list(reader, shard, after, limit)?;
         let Some(&(last, _)) = events.last() else {
             continue;
         };
-        let is_cut = !delayed::lines(reader, shard, Some(last), 1)?.is_empty();
+        let is_cut = !delayed::list(reader, shard, Some(last), 1)?.is_empty();
         parts.push(PagePart { events, is_cut });
     }
-    Ok(joined(parts, limit))
+    Ok(merge_parts(parts, limit))
 }
 
 /// The first kept or parked events from a position on.
-fn lines(
+fn read_event_lines(
     reader: &PartitionReader,
     shard: &ShardKey,
-    parked_of: Option<&str>,
+    parked_group: Option<&str>,
     from: u64,
     limit: usize,
 ) -> Result<Vec<(StoredEvent, EventLine)>, StoreError> {
-    let kept = |stored: StoredEvent| {
+    let describe_stored = |stored: StoredEvent| {
         let line = EventLine {
             event: EventAddress {
                 shard: shard.number,
                 position: stored.position,
             }
-            .text(),
+            .format(),
             published_at: rfc3339(stored.published_at),
             key: stored.event.key.clone(),
             size: stored.event.data.len() as u64,
             expires_at: stored.event.expires_at.map(rfc3339),
-            ..letters::line_of(stored.origin.as_deref())
+            ..dead_letters::origin_line(stored.origin.as_deref())
         };
         (stored, line)
     };
-    let parked = |ParkedRecord {
-                      stored,
-                      attempts,
-                      parked_at,
-                      reason,
-                  }: ParkedRecord| {
-        let (stored, line) = kept(stored);
+    let describe_parked = |ParkedRecord {
+                               stored,
+                               attempts,
+                               parked_at,
+                               reason,
+                           }: ParkedRecord| {
+        let (stored, line) = describe_stored(stored);
         (
             stored,
             EventLine {
@@ -709,23 +718,23 @@ fn lines(
             },
         )
     };
-    Ok(match parked_of {
+    Ok(match parked_group {
         Some(group) => reader
             .parked(shard, group, from, limit)?
             .into_iter()
-            .map(parked)
+            .map(describe_parked)
             .collect(),
         None => reader
             .events(shard, from, limit)?
             .into_iter()
-            .map(kept)
+            .map(describe_stored)
             .collect(),
     })
 }
 
-fn content_of(event: EventRecord, line: EventLine) -> EventContent {
+fn event_content(event: EventRecord, line: EventLine) -> EventContent {
     let data = &event.data;
-    let content = String::from_utf8_lossy(&data[..data.len().min(MAX_CONTENT)]).into_owned();
+    let content = String::from_utf8_lossy(&data[..data.len().min(MAX_CONTENT_BYTES)]).into_owned();
     let is_partial = content.as_bytes() != &data[..];
     EventContent {
         line,
@@ -741,7 +750,7 @@ async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerErro
     let (head, parked) = (progress.head, |group: &String| {
         progress.groups.get(group).map(|group| group.parked)
     });
-    let (op, done) = match edit {
+    let (op, count) = match edit {
         TopicEdit::Purge => (
             TopicOp::Purge { before: head.next },
             (head.events() > 0).then(|| head.events()),
@@ -785,12 +794,12 @@ async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerErro
                 }
                 Some(_) => return Ok(0),
             };
-            return letters::send_back(log, positions, group.as_deref()).await;
+            return dead_letters::send_back(log, positions, group.as_deref()).await;
         }
     };
-    let Some(done) = done else { return Ok(0) };
+    let Some(count) = count else { return Ok(0) };
     log.commit(vec![op]).await?;
-    Ok(done)
+    Ok(count)
 }
 
 /// An event that is parked once more has a position from `next` on, so this ends.
@@ -800,19 +809,19 @@ async fn redeliver(
     event: Option<EventAddress>,
     next: u64,
 ) -> Result<u64, OwnerError> {
-    let (mut done, mut from) = (0, 0);
+    let (mut count, mut from) = (0, 0);
     loop {
         let mut positions = parked_positions(log, group, event, from).await?;
         positions.retain(|position| (from..next).contains(position));
         let Some(last) = positions.last() else {
-            return Ok(done);
+            return Ok(count);
         };
-        (done, from) = (done + positions.len() as u64, last + 1);
-        let again = |position: u64| TopicOp::Redeliver {
+        (count, from) = (count + positions.len() as u64, last + 1);
+        let redeliver_op = |position: u64| TopicOp::Redeliver {
             group: group.to_owned(),
             position,
         };
-        let ops: Vec<TopicOp> = positions.into_iter().map(again).collect();
+        let ops: Vec<TopicOp> = positions.into_iter().map(redeliver_op).collect();
         log.commit(ops).await?;
     }
 }
@@ -832,9 +841,9 @@ async fn parked_positions(
         .read(move |reader| reader.parked(&shard, &group, from, limit))
         .await?;
     let positions = parked.into_iter().map(|parked| parked.stored.position);
-    let is_meant =
+    let is_selected =
         |position: &u64| only.is_none_or(|only| (only.shard, only.position) == (number, *position));
-    Ok(positions.filter(is_meant).collect())
+    Ok(positions.filter(is_selected).collect())
 }
 
 #[cfg(test)]
@@ -854,7 +863,7 @@ mod tests {
     }
 
     fn shown(parts: Vec<PagePart>, limit: usize) -> String {
-        let page = joined_page(parts, limit);
+        let page = merge_into_page(parts, limit);
         let events: Vec<_> = page.events.into_iter().map(|line| line.event).collect();
         format!("{} > {}", events.join(" "), page.next.unwrap_or_default())
     }
@@ -866,7 +875,7 @@ mod tests {
             ..TopicFilter::default()
         };
         assert_eq!(
-            ["audit", "orders.new"].map(|topic| filter.has("default", "pubsub", topic)),
+            ["audit", "orders.new"].map(|topic| filter.matches("default", "pubsub", topic)),
             [false, true]
         );
     }

@@ -19,8 +19,8 @@ impl SubscriberOutliers {
     pub fn detector(&self, topic: &TopicKey, group: &str, node: NodeId) -> Arc<OutlierDetector> {
         let key = (topic.clone(), group.to_owned(), node);
         let mut detectors = self.0.lock();
-        if let Some(known) = detectors.get(&key).and_then(Weak::upgrade) {
-            return known;
+        if let Some(existing) = detectors.get(&key).and_then(Weak::upgrade) {
+            return existing;
         }
         // A sweep at every insertion would take quadratic time.
         if detectors.len().is_power_of_two() {

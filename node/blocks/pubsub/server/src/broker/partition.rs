@@ -21,11 +21,11 @@ use super::context::BrokerContext;
 use super::ephemeral;
 use super::operators;
 use super::runner::{RunnerEnd, ShardRunner};
-use super::shard_log::{AGAIN_AFTER, OPS_AT_ONCE, ShardLog};
+use super::shard_log::{MAX_OPS_PER_COMMAND, RETRY_DELAY, ShardLog};
 use crate::dropped::{self, DropCause};
 
 /// The most shards of one read.
-const SHARDS_AT_ONCE: usize = 256;
+const MAX_READ_SHARDS: usize = 256;
 
 pub(super) struct PartitionBroker {
     epoch: OwnedEpoch,
@@ -62,7 +62,7 @@ impl PartitionBroker {
                 .read(move |reader| shards_after(reader, from.as_ref()))
                 .await
             else {
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             };
             let Some((last, ..)) = found.last() else {
@@ -101,17 +101,17 @@ impl PartitionBroker {
     async fn evict(&self) -> Result<(), Error> {
         let mut trims = Vec::new();
         for (shard, head) in &self.shards.lock().heads {
-            trims.extend(retention::eviction(*head.borrow()).map(|op| (shard.clone(), op)));
+            trims.extend(retention::eviction_op(*head.borrow()).map(|op| (shard.clone(), op)));
         }
-        for some in trims.chunks(OPS_AT_ONCE) {
+        for chunk in trims.chunks(MAX_OPS_PER_COMMAND) {
             // A restore may be replacing the shards.
             drop(self.epoch.begin_work()?);
-            let ops = some
+            let ops = chunk
                 .iter()
                 .cloned()
                 .map(|(shard, op)| ActorOp::Topic { shard, op })
                 .collect();
-            self.epoch.commit(some[0].0.place(), ops).await?;
+            self.epoch.commit(chunk[0].0.storage_key(), ops).await?;
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl PartitionBroker {
             context.tasks.spawn(TaskKind::Work, "shard", async move {
                 tokio::select! {
                     biased;
-                    () = ended.cancelled() => partition.forget_figures(&log),
+                    () = ended.cancelled() => partition.remove_stats(&log),
                     () = log.context.tasks.stopping() => {}
                     () = partition.run_shard(&log, heads) => {}
                 }
@@ -146,7 +146,7 @@ impl PartitionBroker {
             // Under the lock, a change either is seen here or starts another task.
             let mut shards = self.shards.lock();
             if matches!(end, RunnerEnd::Empty) && !heads.has_changed().unwrap_or(false) {
-                self.forget_figures(log);
+                self.remove_stats(log);
                 shards.heads.remove(&log.shard);
                 return;
             }
@@ -171,9 +171,9 @@ impl PartitionBroker {
         }
     }
 
-    fn forget_figures(&self, log: &ShardLog) {
+    fn remove_stats(&self, log: &ShardLog) {
         log.context
-            .figures
+            .shard_stats
             .lock()
             .remove(&(log.shard.clone(), self.epoch.epoch()));
     }
@@ -185,7 +185,7 @@ fn shards_after(
     after: Option<&ShardKey>,
 ) -> Result<Vec<(ShardKey, ShardHead, bool)>, callboard_storage::Error> {
     let mut found = Vec::new();
-    for (shard, head) in reader.shards(after, SHARDS_AT_ONCE)? {
+    for (shard, head) in reader.shards(after, MAX_READ_SHARDS)? {
         let needs_task = head.all_bytes() > 0
             || reader
                 .shard(&shard)?
@@ -220,7 +220,7 @@ impl EpochService for PartitionBroker {
         })
     }
 
-    fn applied(&self, effects: &[PartitionEffect]) {
+    fn on_applied(&self, effects: &[PartitionEffect]) {
         for effect in effects {
             // The shard without a name has the registry of groups, and no events.
             if let PartitionEffect::ShardChanged { shard, head } = effect
@@ -237,13 +237,13 @@ impl EpochService for PartitionBroker {
         }
     }
 
-    fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
             let context = self
                 .context
                 .upgrade()
                 .ok_or(Error::NotServing(self.epoch.partition()))?;
-            operators::answer(context, self.epoch.clone(), body).await
+            operators::handle_request(context, self.epoch.clone(), body).await
         })
     }
 }

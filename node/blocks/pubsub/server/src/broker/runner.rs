@@ -26,15 +26,15 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 
 use super::seek;
-use super::shard_log::{AGAIN_AFTER, ShardLog};
-use super::upkeep::{NextUpkeep, ShardUpkeep, UPKEEP_AFTER, UPKEEP_EVERY, UpkeepEnd};
+use super::shard_log::{RETRY_DELAY, ShardLog};
+use super::upkeep::{NextUpkeep, ShardUpkeep, UPKEEP_DELAY, UPKEEP_INTERVAL, UpkeepEnd};
 
 /// An outcome waits this long for others, to share their commit.
-const GATHER_FOR: Duration = Duration::from_millis(10);
+const COMMIT_LINGER: Duration = Duration::from_millis(10);
 /// This many outcomes are committed at once.
-const GATHER_AT_MOST: usize = 1_024;
+const COMMIT_THRESHOLD: usize = 1_024;
 /// How often the task looks whether a hand-over has ended without a move.
-const LOOK_FOR_WORK: Duration = Duration::from_millis(20);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why [`ShardRunner::run`] has returned.
 pub(super) enum RunnerEnd {
@@ -60,7 +60,7 @@ enum ShardStep {
     Recorded(Vec<(String, GroupOutcomes)>, Vec<Arc<EventClassifier>>),
     Released,
     /// `None`: the round has failed.
-    KeptUp(Option<UpkeepEnd>),
+    UpkeepEnded(Option<UpkeepEnd>),
 }
 
 /// Where the outcomes are on their way to the log.
@@ -87,9 +87,9 @@ pub(super) struct ShardRunner {
     /// Of the deliveries whose outcomes are gathered.
     jobs: Vec<RunningJob>,
     /// When the task began, or a group last lost its subscribers.
-    began: Instant,
+    watched_since: Instant,
     /// When the last round of the upkeep has ended. `None`: one runs.
-    kept_up_at: Option<Instant>,
+    last_upkeep_at: Option<Instant>,
     next_upkeep: NextUpkeep,
     /// The first change since the last round began.
     changed_at: Option<Instant>,
@@ -109,10 +109,10 @@ impl ShardRunner {
             recording: RecordPhase::Idle,
             is_releasing: false,
             jobs: Vec::new(),
-            began: now,
-            kept_up_at: Some(now),
+            watched_since: now,
+            last_upkeep_at: Some(now),
             next_upkeep: NextUpkeep {
-                after: UPKEEP_EVERY,
+                after: UPKEEP_INTERVAL,
                 has_ephemeral_group: false,
             },
             changed_at: Some(now),
@@ -129,10 +129,10 @@ impl ShardRunner {
             if self.has_ended(now) {
                 return RunnerEnd::Empty;
             }
-            let pause = self
+            let timeout = self
                 .begin_steps(now)
                 .saturating_since(now)
-                .min(UPKEEP_EVERY);
+                .min(UPKEEP_INTERVAL);
             // Without a window, a change matters only for the upkeep. Once that is planned,
             // publishes wake no task.
             let follows_head = !self.windows.is_empty() || self.changed_at.is_none();
@@ -143,12 +143,12 @@ impl ShardRunner {
                     None
                 }
                 Ok(()) = seeks.changed() => {
-                    self.look_for_seeks();
+                    self.check_for_seeks();
                     None
                 }
                 Some(step) = self.steps.next() => self.on_step(step, heads),
                 Ok(()) = heads.changed(), if follows_head => self.on_head(heads),
-                () = tokio::time::sleep(pause) => None,
+                () = tokio::time::sleep(timeout) => None,
             };
             if let Some(end) = end {
                 return end;
@@ -167,11 +167,11 @@ impl ShardRunner {
     fn on_directory(&mut self, directory: &mut watch::Receiver<Arc<SubscriberDirectory>>) {
         let offers = directory
             .borrow_and_update()
-            .groups_of(&self.log.shard.topic);
+            .groups_for(&self.log.shard.topic);
         // If the wall clock jumps ahead, a group that has just left must not look as if it had been
         // away for days.
         if self.offers.keys().any(|group| !offers.contains_key(group)) {
-            self.began = clock::monotonic();
+            self.watched_since = clock::monotonic();
         }
         if self.offers != offers {
             self.changed_at.get_or_insert_with(clock::monotonic);
@@ -233,32 +233,37 @@ impl ShardRunner {
             ShardStep::Moved(moved) => self.retire(&moved),
             ShardStep::Read(group, events) => {
                 self.reading.remove(&group);
-                self.windows.get_mut(&group)?.admit(events, clock::both());
+                self.windows
+                    .get_mut(&group)?
+                    .admit(events, clock::monotonic_and_wall());
             }
             ShardStep::Delivered(group, planned, outcomes, job) => {
                 let window = self.windows.get_mut(&group)?;
-                window.settle(planned, outcomes, clock::both());
-                self.jobs.extend(job.filter(|_| window.gathered() > 0));
+                window.settle(planned, outcomes, clock::monotonic_and_wall());
+                self.jobs
+                    .extend(job.filter(|_| window.buffered_count() > 0));
             }
             ShardStep::Released => self.is_releasing = false,
-            ShardStep::Recorded(all, moved) => {
+            ShardStep::Recorded(committed, moved) => {
                 self.retire(&moved);
-                for (group, outcomes) in all {
+                for (group, outcomes) in committed {
                     if let Some(window) = self.windows.get_mut(&group) {
-                        window.recorded(outcomes);
+                        window.mark_recorded(outcomes);
                     }
                 }
                 self.recording = RecordPhase::Idle;
                 self.changed_at.get_or_insert_with(clock::monotonic);
             }
-            ShardStep::KeptUp(Some(UpkeepEnd::CursorGone)) => return Some(RunnerEnd::Outdated),
-            ShardStep::KeptUp(Some(UpkeepEnd::Done(next))) => {
-                self.kept_up_at = Some(clock::monotonic());
+            ShardStep::UpkeepEnded(Some(UpkeepEnd::CursorGone)) => {
+                return Some(RunnerEnd::Outdated);
+            }
+            ShardStep::UpkeepEnded(Some(UpkeepEnd::Done(next))) => {
+                self.last_upkeep_at = Some(clock::monotonic());
                 self.next_upkeep = next;
             }
-            ShardStep::KeptUp(None) => {
-                self.kept_up_at = Some(clock::monotonic());
-                self.changed_at = self.kept_up_at;
+            ShardStep::UpkeepEnded(None) => {
+                self.last_upkeep_at = Some(clock::monotonic());
+                self.changed_at = self.last_upkeep_at;
             }
         }
         // Steps may be ready all the time, and must not hide a change of the shard.
@@ -273,7 +278,7 @@ impl ShardRunner {
     fn begin_steps(&mut self, now: Instant) -> Instant {
         let opened = self.windows.len();
         self.windows
-            .retain(|group, window| !window.is_over() || self.reading.contains(group));
+            .retain(|group, window| !window.is_finished() || self.reading.contains(group));
         if self.windows.len() < opened {
             self.changed_at.get_or_insert(now);
         }
@@ -296,7 +301,7 @@ impl ShardRunner {
         terms.actor_target().is_some() && targets.any(|target| target == terms.actor_target())
     }
 
-    fn look_for_seeks(&mut self) {
+    fn check_for_seeks(&mut self) {
         let opened: Vec<_> = self
             .windows
             .values()
@@ -305,7 +310,7 @@ impl ShardRunner {
         if !opened.is_empty() {
             let log = self.log.clone();
             self.steps.push(Box::pin(async move {
-                ShardStep::Moved(seek::moved(&log, opened).await)
+                ShardStep::Moved(seek::find_moved(&log, opened).await)
             }));
         }
     }
@@ -340,7 +345,7 @@ impl ShardRunner {
                     None
                 });
                 if window.is_none() {
-                    tokio::time::sleep(AGAIN_AFTER).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 ShardStep::Opened(group, window.map(Box::new))
             }));
@@ -352,7 +357,7 @@ impl ShardRunner {
         for (group, window) in &mut self.windows {
             while let Some(node) = window.choose(now, self.head.next) {
                 let Ok(job) = self.log.epoch.begin_work() else {
-                    return now.saturating_add(LOOK_FOR_WORK);
+                    return now.saturating_add(HANDOVER_POLL_INTERVAL);
                 };
                 let (log, group, planned) =
                     (self.log.clone(), group.clone(), window.begin(node, now));
@@ -377,7 +382,7 @@ impl ShardRunner {
         let next = self.head.next;
         for (group, window) in &self.windows {
             let Some(from) = window
-                .wanted_from(next)
+                .next_read_position(next)
                 .filter(|_| !self.reading.contains(group))
             else {
                 continue;
@@ -387,11 +392,11 @@ impl ShardRunner {
             let classifier = window.classifier().clone();
             self.steps.push(Box::pin(async move {
                 let events = log
-                    .classified(classifier, from, next)
+                    .read_classified(classifier, from, next)
                     .await
                     .unwrap_or_default();
                 if events.is_empty() {
-                    tokio::time::sleep(AGAIN_AFTER).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 ShardStep::Read(group, events)
             }));
@@ -405,13 +410,13 @@ impl ShardRunner {
             return Instant::MAX;
         };
         let Some(until) = self.log.epoch.trusted_time() else {
-            return now.saturating_add(AGAIN_AFTER);
+            return now.saturating_add(RETRY_DELAY);
         };
         if until < first.due_at {
             return now.saturating_add(first.due_at.saturating_since(until));
         }
         let Ok(job) = self.log.epoch.begin_work() else {
-            return now.saturating_add(AGAIN_AFTER);
+            return now.saturating_add(RETRY_DELAY);
         };
         let log = self.log.clone();
         self.is_releasing = true;
@@ -420,7 +425,7 @@ impl ShardRunner {
             drop(job);
             if let Err(error) = outcome {
                 tracing::debug!(shard = %log.shard, %error, "cannot release delayed events yet; trying again");
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             ShardStep::Released
         }));
@@ -428,20 +433,20 @@ impl ShardRunner {
     }
 
     fn begin_record(&mut self, now: Instant) -> Instant {
-        let gathered: usize = self.windows.values().map(GroupWindow::gathered).sum();
+        let buffered: usize = self.windows.values().map(GroupWindow::buffered_count).sum();
         let until = match self.recording {
-            RecordPhase::Idle if gathered > 0 => now.saturating_add(GATHER_FOR),
+            RecordPhase::Idle if buffered > 0 => now.saturating_add(COMMIT_LINGER),
             RecordPhase::Gathering { until } => until,
             RecordPhase::Idle | RecordPhase::Committing => return Instant::MAX,
         };
-        if now < until && gathered < GATHER_AT_MOST {
+        if now < until && buffered < COMMIT_THRESHOLD {
             self.recording = RecordPhase::Gathering { until };
             return until;
         }
         let windows = self
             .windows
             .iter_mut()
-            .filter(|(_, window)| window.gathered() > 0);
+            .filter(|(_, window)| window.buffered_count() > 0);
         let outcomes: Vec<_> = windows
             .map(|(group, window)| (group.clone(), window.take_outcomes()))
             .collect();
@@ -461,7 +466,7 @@ impl ShardRunner {
             let moved = if failed.is_empty() {
                 Vec::new()
             } else {
-                seek::moved(&log, failed).await
+                seek::find_moved(&log, failed).await
             };
             ShardStep::Recorded(outcomes, moved)
         }));
@@ -469,10 +474,10 @@ impl ShardRunner {
     }
 
     fn upkeep_at(&self) -> Instant {
-        match (self.kept_up_at, self.changed_at) {
+        match (self.last_upkeep_at, self.changed_at) {
             (None, _) => Instant::MAX,
-            (Some(_), Some(changed_at)) => changed_at.saturating_add(UPKEEP_AFTER),
-            (Some(kept_up_at), None) => kept_up_at.saturating_add(self.next_upkeep.after),
+            (Some(_), Some(changed_at)) => changed_at.saturating_add(UPKEEP_DELAY),
+            (Some(last_upkeep_at), None) => last_upkeep_at.saturating_add(self.next_upkeep.after),
         }
     }
 
@@ -480,16 +485,16 @@ impl ShardRunner {
         if now < self.upkeep_at() {
             return self.upkeep_at();
         }
-        (self.kept_up_at, self.changed_at) = (None, None);
+        (self.last_upkeep_at, self.changed_at) = (None, None);
         // A seek may have come while a window was opened, or may have committed after its request
         // had failed.
-        self.look_for_seeks();
+        self.check_for_seeks();
         let opened: BTreeSet<String> = self.windows.keys().cloned().collect();
         let running = opened.iter().chain(self.offers.keys()).cloned().collect();
         let upkeep = ShardUpkeep {
             opened,
             running,
-            watched_for: now.saturating_since(self.began),
+            watched_for: now.saturating_since(self.watched_since),
         };
         let log = self.log.clone();
         self.steps.push(Box::pin(async move {
@@ -497,7 +502,7 @@ impl ShardRunner {
             if let Err(error) = &end {
                 tracing::debug!(shard = %log.shard, %error, "cannot trim a shard yet; trying again");
             }
-            ShardStep::KeptUp(end.ok())
+            ShardStep::UpkeepEnded(end.ok())
         }));
         Instant::MAX
     }

@@ -11,7 +11,7 @@ use callboard_admin::topics::SeekCounts;
 use callboard_machine::partition::topic::TopicOp;
 use callboard_pubsub_core::shard::classifier::EventClassifier;
 use callboard_types::Timestamp;
-use callboard_util::parse::duration::{DueTime, parse_go_duration, parse_when};
+use callboard_util::parse::duration::{DueTime, parse_due_time, parse_go_duration};
 use serde::{Deserialize, Serialize};
 
 use super::shard_log::ShardLog;
@@ -45,7 +45,7 @@ impl SeekTime {
     /// Reads `oldest`, `now`, a time in RFC 3339, or a duration before `now` such as `90m`. `None`:
     /// the text is none of these, or is in the future.
     pub fn parse(text: &str, now: Timestamp) -> Option<Self> {
-        match (text, parse_when(text)) {
+        match (text, parse_due_time(text)) {
             ("oldest", _) => Some(Self::Oldest),
             ("now", _) => Some(Self::Now),
             // Other brokers mean the oldest event by this. As a duration it would skip all events.
@@ -125,7 +125,7 @@ impl GroupSeek {
 
 /// Those of the open windows whose groups have moved, or have other names. After a failed read, the
 /// upkeep finds them.
-pub(super) async fn moved(
+pub(super) async fn find_moved(
     log: &ShardLog,
     mut opened: Vec<Arc<EventClassifier>>,
 ) -> Vec<Arc<EventClassifier>> {
@@ -136,7 +136,7 @@ pub(super) async fn moved(
         progress
             .groups
             .get(&window.terms.group)
-            .is_some_and(|now| now.history != window.stored.history)
+            .is_some_and(|current| current.history != window.stored.history)
     });
     opened
 }

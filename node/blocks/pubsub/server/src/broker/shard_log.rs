@@ -16,10 +16,10 @@ use callboard_pubsub_core::registration::CursorStart;
 use callboard_pubsub_core::shard::classifier::{ClassifiedEvents, EventClassifier};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
-use callboard_pubsub_core::shard::publish::outgoing;
+use callboard_pubsub_core::shard::publish::to_outgoing;
 use callboard_pubsub_core::shard::retention::outlives_marks;
 use callboard_pubsub_core::shard::window::{
-    EventFailure, EventFate, GroupOutcomes, GroupWindow, PlannedDelivery, READ_AT_ONCE,
+    EventFailure, EventFate, GroupOutcomes, GroupWindow, MAX_READ_EVENTS, PlannedDelivery,
 };
 use callboard_storage::CacheLookup;
 use callboard_types::{ErrorClass, ShardKey, TopicKey};
@@ -29,15 +29,15 @@ use futures_util::future::join_all;
 use super::context::BrokerContext;
 
 /// The pause after a read or a commit has failed.
-pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// This many events at the end of a shard are looked up in the store's memory. That saves a change
 /// of thread.
 const FRESH_EVENTS: u64 = 8;
 /// The most operations in one command. With the largest acknowledgements they stay below its limit.
-pub(super) const OPS_AT_ONCE: usize = 200;
+pub(super) const MAX_OPS_PER_COMMAND: usize = 200;
 /// How many dead letters of one shard are committed at a time.
-const DEAD_LETTERS_AT_ONCE: usize = 16;
-const TOO_OLD: &str =
+const MAX_CONCURRENT_DEAD_LETTERS: usize = 16;
+const TOO_OLD_REASON: &str =
     "the event is older than 29 days, so its actor may have forgotten that it has handled it";
 
 /// One shard in one epoch.
@@ -62,7 +62,7 @@ impl ShardLog {
                 op,
             })
             .collect();
-        self.epoch.commit(self.shard.place(), ops).await
+        self.epoch.commit(self.shard.storage_key(), ops).await
     }
 
     /// Gives the group of `terms` a cursor if it has none, and opens its window there.
@@ -125,7 +125,7 @@ impl ShardLog {
     ) -> Result<TopicOp, Error> {
         let shard = self.shard.clone();
         let Some(CursorStart { since, terms }) =
-            CursorStart::of(registry, &shard.topic.name, &group, head)
+            CursorStart::for_group(registry, &shard.topic.name, &group, head)
         else {
             // A restore or a long silence of its node has removed the record of a group that runs.
             // It gets what waits.
@@ -133,7 +133,7 @@ impl ShardLog {
                 .context
                 .directory
                 .borrow()
-                .groups_of(&shard.topic)
+                .groups_for(&shard.topic)
                 .remove(&group)
                 .unwrap_or_default();
             let is_ephemeral = offers
@@ -166,7 +166,7 @@ impl ShardLog {
 
     /// The classes of the first of [`Self::events`]. `None`: the disk or the compute pool cannot do
     /// it at the moment.
-    pub async fn classified(
+    pub async fn read_classified(
         self: &Arc<Self>,
         classifier: Arc<EventClassifier>,
         from: u64,
@@ -197,7 +197,7 @@ impl ShardLog {
         if next.saturating_sub(from) <= FRESH_EVENTS {
             let mut batch = EventBatch::default();
             let cached: Vec<StoredEvent> = (from..next)
-                .map_while(|at| self.cached(at, &mut batch))
+                .map_while(|position| self.cached_event(position, &mut batch))
                 .collect();
             if !cached.is_empty() {
                 return Ok(cached);
@@ -205,7 +205,7 @@ impl ShardLog {
         }
         let shard = self.shard.clone();
         self.epoch
-            .read(move |reader| reader.events(&shard, from, READ_AT_ONCE))
+            .read(move |reader| reader.events(&shard, from, MAX_READ_EVENTS))
             .await
     }
 
@@ -217,24 +217,25 @@ impl ShardLog {
         marks: Option<String>,
         planned: &PlannedDelivery,
     ) -> Vec<DeliveryOutcome> {
-        let (mut events, mut is_kept, mut batch) = (Vec::new(), Vec::new(), EventBatch::default());
+        let (mut events, mut is_stored, mut batch) =
+            (Vec::new(), Vec::new(), EventBatch::default());
         for &(position, attempt) in &planned.events {
             let Ok(record) = self.event(position, &mut batch).await else {
                 return Vec::new();
             };
             // A delivery to an actor has one event.
-            let is_for_actor = planned.actor_id.is_some() && is_kept.is_empty();
+            let is_for_actor = planned.actor_id.is_some() && is_stored.is_empty();
             if is_for_actor
                 && record
                     .as_ref()
                     .is_some_and(|stored| outlives_marks(stored, clock::wall()))
             {
                 return vec![DeliveryOutcome::Failed {
-                    reason: TOO_OLD.to_owned(),
+                    reason: TOO_OLD_REASON.to_owned(),
                     dead_letter: None,
                 }];
             }
-            is_kept.push(record.is_some());
+            is_stored.push(record.is_some());
             events.extend(record.map(
                 |StoredEvent {
                      revision,
@@ -242,7 +243,7 @@ impl ShardLog {
                      origin,
                      ..
                  }| {
-                    let mut event = outgoing(event);
+                    let mut event = to_outgoing(event);
                     dead_letter::label(
                         &mut event.metadata,
                         origin.and_then(|origin| origin.letter).as_ref(),
@@ -257,7 +258,7 @@ impl ShardLog {
             ));
         }
         drop(batch);
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         if !events.is_empty() {
             let (shard, actor_id) = (self.shard.clone(), planned.actor_id.clone());
             let request = DeliveryRequest {
@@ -268,21 +269,21 @@ impl ShardLog {
                 is_isolated: planned.is_isolated,
                 events,
             };
-            answers = self
+            responses = self
                 .context
                 .deliveries
                 .send(planned.node, request, || self.epoch.check().is_ok())
                 .await;
         }
-        let mut answers = answers.into_iter();
-        let outcome = |is_kept: bool| {
-            if is_kept {
-                answers.next()
+        let mut responses = responses.into_iter();
+        let outcome = |is_stored: bool| {
+            if is_stored {
+                responses.next()
             } else {
                 Some(DeliveryOutcome::Done)
             }
         };
-        is_kept.into_iter().map_while(outcome).collect()
+        is_stored.into_iter().map_while(outcome).collect()
     }
 
     /// Returns when the log has all these outcomes. Until then it tries again.
@@ -302,28 +303,28 @@ impl ShardLog {
                 }
             }
         }
-        self.insist(ops).await;
+        self.commit_with_retry(ops).await;
         let mut refused: Vec<TopicOp> = Vec::new();
         while !dead_letters.is_empty() {
-            let later = dead_letters.split_off(dead_letters.len().min(DEAD_LETTERS_AT_ONCE));
+            let later = dead_letters.split_off(dead_letters.len().min(MAX_CONCURRENT_DEAD_LETTERS));
             let parks = join_all(std::mem::replace(&mut dead_letters, later)).await;
             refused.extend(parks.into_iter().flatten());
         }
-        self.insist(refused).await;
+        self.commit_with_retry(refused).await;
     }
 
-    async fn insist(&self, ops: Vec<TopicOp>) {
+    async fn commit_with_retry(&self, ops: Vec<TopicOp>) {
         let mut guard: Option<&TopicOp> = None;
-        for some in ops.chunks(OPS_AT_ONCE) {
+        for chunk in ops.chunks(MAX_OPS_PER_COMMAND) {
             // A guard ends with its command, so the next command repeats it.
-            let command: Vec<TopicOp> = guard.into_iter().chain(some).cloned().collect();
-            guard = some
+            let command: Vec<TopicOp> = guard.into_iter().chain(chunk).cloned().collect();
+            guard = chunk
                 .iter()
                 .rfind(|op| matches!(op, TopicOp::Guard { .. }))
                 .or(guard);
             while let Err(error) = self.commit(command.clone()).await {
                 tracing::debug!(shard = %self.shard, %error, "cannot commit the outcomes of events yet; trying again");
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
         let parked = ops
@@ -352,20 +353,23 @@ impl ShardLog {
             position: Some(failure.position),
         };
         // The shard with the same number is in the same partition.
-        let dead = TopicKey {
+        let target = TopicKey {
             name: to.into(),
             ..self.shard.topic.clone()
         }
         .shard(self.shard.number);
         loop {
-            let Err(error) = self.move_event(group, &guard, failure, &dead, limit).await else {
+            let Err(error) = self
+                .move_event(group, &guard, failure, &target, limit)
+                .await
+            else {
                 return Vec::new();
             };
             if error.class() == ErrorClass::Rejected {
                 tracing::warn!(shard = %self.shard, group, %error, "a dead letter is refused; the event is parked");
                 return vec![guard, failure.park(group)];
             }
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -417,7 +421,7 @@ impl ShardLog {
                 op: TopicOp::Label(Box::new(letter)),
             },
         ];
-        self.epoch.commit(self.shard.place(), ops).await?;
+        self.epoch.commit(self.shard.storage_key(), ops).await?;
         self.context.counts.lock().dead_letters += 1;
         Ok(())
     }
@@ -428,7 +432,7 @@ impl ShardLog {
         position: u64,
         batch: &mut EventBatch,
     ) -> Result<Option<StoredEvent>, Error> {
-        if let Some(stored) = self.cached(position, batch) {
+        if let Some(stored) = self.cached_event(position, batch) {
             return Ok(Some(stored));
         }
         let shard = self.shard.clone();
@@ -441,7 +445,7 @@ impl ShardLog {
 
     /// What a subscriber gets of an event never changes, so this needs no lease. `batch` keeps the
     /// rest of its row.
-    fn cached(&self, position: u64, batch: &mut EventBatch) -> Option<StoredEvent> {
+    fn cached_event(&self, position: u64, batch: &mut EventBatch) -> Option<StoredEvent> {
         batch.take(position).or_else(|| {
             let Ok(CacheLookup::Hit(found)) =
                 self.epoch.reader().cached_batch(&self.shard, position)

@@ -8,26 +8,26 @@ use callboard_actors::Error;
 use callboard_base::clock;
 use callboard_machine::partition::topic::{GroupRecord, ShardHead, ShardProgress, TopicOp};
 use callboard_pubsub_core::shard::retention::{self, RetentionFacts};
-use callboard_pubsub_core::shard::window::READ_AT_ONCE;
+use callboard_pubsub_core::shard::window::MAX_READ_EVENTS;
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
 use callboard_types::{ShardKey, Timestamp};
 
-use super::figures;
 use super::shard_log::ShardLog;
+use super::stats;
 use crate::dropped::{self, DropCause};
 
 /// The most reads of expired events in one round. Their purge changes the shard, so the next round
 /// follows soon.
-const EXPIRED_READS: usize = 64;
+const MAX_EXPIRED_READS: usize = 64;
 /// A round follows a change after this time.
-pub(super) const UPKEEP_AFTER: Duration = Duration::from_secs(1);
+pub(super) const UPKEEP_DELAY: Duration = Duration::from_secs(1);
 /// Without a change, rounds run this often. An empty shard loses its task instead.
-pub(super) const UPKEEP_EVERY: Duration = Duration::from_secs(60);
+pub(super) const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The same if all events are retained, and no trim is due earlier.
-const IF_ALL_RETAINED: Duration = Duration::from_secs(3_600);
+const ALL_RETAINED_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The same while an ephemeral group has no subscriber, because it may end.
-const IF_GROUP_ENDS: Duration = Duration::from_secs(2);
+const ENDING_GROUP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the task of the shard knows when the round begins.
 pub(super) struct ShardUpkeep {
@@ -61,7 +61,7 @@ impl ShardUpkeep {
         let shard = log.shard.clone();
         let read = log.epoch.read(move |reader| {
             let progress = reader.shard(&shard)?;
-            let line = figures::shard_line(reader, &shard, &progress)?;
+            let line = stats::shard_line(reader, &shard, &progress)?;
             Ok((
                 expired_before(reader, &shard, progress.head)?,
                 line,
@@ -69,9 +69,9 @@ impl ShardUpkeep {
             ))
         });
         let (expired_before, line, progress) = read.await?;
-        log.context.figures.lock().insert(
+        log.context.shard_stats.lock().insert(
             (log.shard.clone(), log.epoch.epoch()),
-            figures::ShardFigures::new(line, &progress),
+            stats::ShardStats::new(line, &progress),
         );
         if !self
             .opened
@@ -88,7 +88,7 @@ impl ShardUpkeep {
         let shard = log.shard.clone();
         let (aged_before, trim_due) = log
             .epoch
-            .read(move |reader| aged(reader, &shard, head, time))
+            .read(move |reader| find_aged(reader, &shard, head, time))
             .await?;
         let facts = RetentionFacts {
             topic: &topic.name,
@@ -137,18 +137,18 @@ impl ShardUpkeep {
     fn next_round(&self, progress: &ShardProgress, trim_due: Timestamp) -> NextUpkeep {
         let head = progress.head;
         let mut next = NextUpkeep {
-            after: UPKEEP_EVERY,
+            after: UPKEEP_INTERVAL,
             has_ephemeral_group: false,
         };
         if head.retained.events > 0 {
-            let longest = if head.backlog_bytes() == 0 {
-                IF_ALL_RETAINED
+            let max_delay = if head.backlog_bytes() == 0 {
+                ALL_RETAINED_INTERVAL
             } else {
-                UPKEEP_EVERY
+                UPKEEP_INTERVAL
             };
             next.after = trim_due
                 .saturating_since(clock::wall())
-                .clamp(UPKEEP_AFTER, longest);
+                .clamp(UPKEEP_DELAY, max_delay);
         }
         for (group, _) in progress
             .groups
@@ -157,7 +157,7 @@ impl ShardUpkeep {
         {
             next.has_ephemeral_group = true;
             if !self.running.contains(group) {
-                next.after = next.after.min(IF_GROUP_ENDS);
+                next.after = next.after.min(ENDING_GROUP_INTERVAL);
             }
         }
         next
@@ -166,7 +166,7 @@ impl ShardUpkeep {
 
 /// The position before which events are older than the retention `time`, and when the oldest event
 /// needs its trim. Until then this reads only that event.
-fn aged(
+fn find_aged(
     reader: &PartitionReader,
     shard: &ShardKey,
     head: ShardHead,
@@ -197,7 +197,7 @@ fn expired_before(
     head: ShardHead,
 ) -> Result<u64, StoreError> {
     let (mut before, now) = (head.first, clock::wall());
-    for limit in std::iter::once(1).chain([READ_AT_ONCE; EXPIRED_READS]) {
+    for limit in std::iter::once(1).chain([MAX_READ_EVENTS; MAX_EXPIRED_READS]) {
         let Some(later) = retention::expired_before(&reader.events(shard, before, limit)?, now)
         else {
             break;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors::{Actors, EventMark};
 use callboard_app::AppChannel;
-use callboard_app::topics::{TOPICS_USER, struct_of};
+use callboard_app::topics::{TOPICS_USER, json_to_struct};
 use callboard_base::compute::ComputePool;
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::envelope::{CLOUD_EVENT, NO_TRACE, OutgoingEvent, metadata_value};
@@ -87,7 +87,7 @@ pub struct EventCall<'a> {
     pub group: &'a str,
     pub draining: &'a CancellationToken,
     /// The line that says why events wait for an actor, or are interrupted.
-    pub waiting: &'a RepeatedLine,
+    pub waiting_log: &'a RepeatedLine,
     pub executor: Option<&'a PolicyExecutor>,
     /// They have the same topic and target. Only bulk delivery has more than one.
     pub events: &'a [RoutedEvent<'a>],
@@ -95,7 +95,7 @@ pub struct EventCall<'a> {
 
 impl RepeatableCall for EventCall<'_> {
     /// One for each event.
-    type Answer = Vec<AppVerdict>;
+    type Response = Vec<AppVerdict>;
 
     /// The broker repeats it, so that the attempts outlive this process.
     fn can_repeat(&self) -> bool {
@@ -111,23 +111,23 @@ impl RepeatableCall for EventCall<'_> {
             events.iter().map(begin_span).unzip();
         let watches = self.begin_watches(&traces);
         let trace = traces.swap_remove(0);
-        let of_policy = self.executor.and_then(|executor| executor.rule.timeout);
-        let limit = of_policy.or(self.component.settings.processing_timeout);
-        let answer = match (&self.subscription.actor, limit) {
-            (Some(target), _) => Ok(vec![self.call_actor(target, first, trace, limit).await]),
+        let policy_timeout = self.executor.and_then(|executor| executor.rule.timeout);
+        let timeout = policy_timeout.or(self.component.settings.processing_timeout);
+        let response = match (&self.subscription.actor, timeout) {
+            (Some(target), _) => Ok(vec![self.call_actor(target, first, trace, timeout).await]),
             (None, None) => self.send(first, trace).await,
-            (None, Some(limit)) => tokio::time::timeout(limit, self.send(first, trace))
+            (None, Some(timeout)) => tokio::time::timeout(timeout, self.send(first, trace))
                 .await
                 .unwrap_or_else(|_| {
-                    if let Some(executor) = self.executor.filter(|_| of_policy.is_some()) {
-                        executor.was_late();
+                    if let Some(executor) = self.executor.filter(|_| policy_timeout.is_some()) {
+                        executor.record_timeout();
                     }
-                    Err(AppVerdict::failure(CallTimeout(limit).to_string()))
+                    Err(AppVerdict::failure(CallTimeout(timeout).to_string()))
                 }),
         };
-        let verdicts = answer.unwrap_or_else(|verdict| vec![verdict; events.len()]);
+        let verdicts = response.unwrap_or_else(|verdict| vec![verdict; events.len()]);
         for (watch, verdict) in watches.into_iter().zip(&verdicts) {
-            if *verdict == AppVerdict::Away {
+            if *verdict == AppVerdict::Unavailable {
                 watch.discard()
             } else {
                 watch.end(verdict.error())
@@ -141,19 +141,19 @@ impl RepeatableCall for EventCall<'_> {
         verdicts
     }
 
-    fn outcome(answer: &Vec<AppVerdict>) -> AttemptOutcome {
-        let failed = answer.iter().find_map(|verdict| match verdict {
+    fn outcome(response: &Vec<AppVerdict>) -> AttemptOutcome {
+        let failed = response.iter().find_map(|verdict| match verdict {
             AppVerdict::Failure(kind, _) => Some(AttemptOutcome::Failed(*kind)),
-            AppVerdict::Interrupted => Some(AttemptOutcome::Failed(FailureKind::NoAnswer)),
-            AppVerdict::Away => Some(AttemptOutcome::Refused),
+            AppVerdict::Interrupted => Some(AttemptOutcome::Failed(FailureKind::NoResponse)),
+            AppVerdict::Unavailable => Some(AttemptOutcome::Refused),
             AppVerdict::Success | AppVerdict::Unusable(_) | AppVerdict::Drop(_) => None,
         });
         failed.unwrap_or(AttemptOutcome::Succeeded)
     }
 
     /// An open circuit breaker holds the events back. It does not use up their attempts.
-    fn refused(&self, _why: BreakerRefusal) -> Vec<AppVerdict> {
-        vec![AppVerdict::Away; self.events.len()]
+    fn refused(&self, _refusal: BreakerRefusal) -> Vec<AppVerdict> {
+        vec![AppVerdict::Unavailable; self.events.len()]
     }
 }
 
@@ -195,7 +195,7 @@ impl EventCall<'_> {
         if let Some(stream) = self.stream {
             return Ok(vec![
                 stream
-                    .deliver(self.message(first)?, first.pending.is_isolated)
+                    .deliver(self.grpc_request(first)?, first.pending.is_isolated)
                     .await,
             ]);
         }
@@ -206,10 +206,10 @@ impl EventCall<'_> {
                 .map(|verdict| vec![verdict]),
             (false, true) => self.post_batch(first).await,
             (true, false) => self
-                .call_with_event(first, trace)
+                .send_grpc_event(first, trace)
                 .await
                 .map(|verdict| vec![verdict]),
-            (true, true) => self.call_with_batch(first).await,
+            (true, true) => self.send_grpc_batch(first).await,
         }
     }
 
@@ -218,10 +218,10 @@ impl EventCall<'_> {
         target: &ActorTarget,
         event: &RoutedEvent<'_>,
         mut trace: HeaderMap,
-        limit: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> AppVerdict {
         let (shard, position) = (event.pending.shard.clone(), event.pending.position);
-        let group = target.name_of_marks(event.pending.marks.as_deref().unwrap_or(self.group));
+        let group = target.marks_name(event.pending.marks.as_deref().unwrap_or(self.group));
         let mark = (!self.component.is_local).then_some(EventMark {
             shard,
             group,
@@ -250,20 +250,20 @@ impl EventCall<'_> {
             mark,
             trace,
             body,
-            limit,
+            timeout,
         ));
         let verdict = match turn.await {
             ActorTurnOutcome::Done => AppVerdict::Success,
-            ActorTurnOutcome::NotSent(why) => {
-                if !self.draining.is_cancelled() && self.waiting.note().is_some() {
-                    tracing::warn!(topic = event.topic, "events wait for their actor: {why}");
+            ActorTurnOutcome::NotSent(reason) => {
+                if !self.draining.is_cancelled() && self.waiting_log.record().is_some() {
+                    tracing::warn!(topic = event.topic, "events wait for their actor: {reason}");
                 }
-                AppVerdict::Away
+                AppVerdict::Unavailable
             }
-            ActorTurnOutcome::Lost(reason) => self.lost(reason),
+            ActorTurnOutcome::Lost(reason) => self.verdict_for_lost_connection(reason),
             ActorTurnOutcome::Failed(reason) => AppVerdict::failure(reason),
         };
-        if verdict == AppVerdict::Away {
+        if verdict == AppVerdict::Unavailable {
             watch.discard();
         } else {
             watch.end(verdict.error().map_or(Ok(StatusCode::OK), Err));
@@ -278,12 +278,12 @@ impl EventCall<'_> {
     ) -> Result<AppVerdict, AppVerdict> {
         let mut headers = self.headers(event, trace);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(CLOUD_EVENT));
-        let answer = self
+        let response = self
             .app
             .post_event(&event.target, headers, event.envelope.json().clone())
             .await;
-        let answer = answer.map_err(|error| self.unanswered(&error))?;
-        self.read_answer(answer, AppVerdict::of_http).await
+        let response = response.map_err(|error| self.verdict_for_error(&error))?;
+        self.read_response(response, AppVerdict::from_http).await
     }
 
     async fn post_batch(&self, first: &RoutedEvent<'_>) -> Result<Vec<AppVerdict>, AppVerdict> {
@@ -293,29 +293,29 @@ impl EventCall<'_> {
         if let Ok(pubsub) = HeaderValue::from_str(&self.subscription.pubsub) {
             headers.insert("pubsubname", pubsub);
         }
-        let answer = self
+        let response = self
             .app
             .post_event(&first.target, headers, self.batch_body(first, &ids))
             .await;
-        let answer = answer.map_err(|error| self.unanswered(&error))?;
+        let response = response.map_err(|error| self.verdict_for_error(&error))?;
         let read = move |status, body: &[u8]| {
-            AppVerdict::of_http_batch(
+            AppVerdict::from_http_batch(
                 status,
                 body,
                 &ids.iter().map(String::as_str).collect::<Vec<_>>(),
             )
         };
-        self.read_answer(answer, read).await
+        self.read_response(response, read).await
     }
 
     /// Gives `read` the status and the body: in the compute pool, if the body is large.
-    async fn read_answer<T: Send + 'static>(
+    async fn read_response<T: Send + 'static>(
         &self,
-        answer: Response<Bytes>,
+        response: Response<Bytes>,
         read: impl FnOnce(u16, &[u8]) -> T + Send + 'static,
     ) -> Result<T, AppVerdict> {
-        let status = answer.status().as_u16();
-        let body = answer.into_body();
+        let status = response.status().as_u16();
+        let body = response.into_body();
         if body.len() as u64 <= INLINE_STEPS {
             return Ok(read(status, &body));
         }
@@ -352,30 +352,31 @@ impl EventCall<'_> {
         )
     }
 
-    async fn call_with_event(
+    async fn send_grpc_event(
         &self,
         event: &RoutedEvent<'_>,
         trace: HeaderMap,
     ) -> Result<AppVerdict, AppVerdict> {
-        let (message, mut metadata) = (self.message(event)?, self.headers(event, trace));
+        let (message, mut metadata) = (self.grpc_request(event)?, self.headers(event, trace));
         headers::write_trace(&mut metadata);
-        let answer = self
+        let response = self
             .app
             .callback(TOPICS_USER, ON_EVENT, &message, metadata)
             .await;
-        Ok(verdict_of(
-            self.decoded::<TopicEventResponse>(answer)?.status,
+        Ok(verdict_for_status(
+            self.decode_grpc_response::<TopicEventResponse>(response)?
+                .status,
         ))
     }
 
-    async fn call_with_batch(
+    async fn send_grpc_batch(
         &self,
         first: &RoutedEvent<'_>,
     ) -> Result<Vec<AppVerdict>, AppVerdict> {
         let ids = self.entry_ids();
         let (mut entries, mut unusable) = (Vec::new(), Vec::new());
         for (event, id) in self.events.iter().zip(&ids) {
-            match self.entry(event, id) {
+            match self.grpc_bulk_entry(event, id) {
                 Ok(entry) => entries.push(entry),
                 Err(verdict) => unusable.push((id.as_str(), verdict)),
             }
@@ -390,22 +391,24 @@ impl EventCall<'_> {
             r#type: BULK_TYPE.to_owned(),
             path: first.target.clone(),
         };
-        let mut answer = self
+        let mut response = self
             .app
             .callback(TOPICS_USER, ON_BULK, &message, HeaderMap::new())
             .await;
-        if matches!(&answer, Ok(Err(status)) if status.code == Code::Unimplemented) {
-            answer = self
+        if matches!(&response, Ok(Err(status)) if status.code == Code::Unimplemented) {
+            response = self
                 .app
                 .callback(TOPICS_USER, ON_BULK_ALPHA, &message, HeaderMap::new())
                 .await;
         }
-        let statuses = self.decoded::<TopicEventBulkResponse>(answer)?.statuses;
-        let given = statuses
+        let statuses = self
+            .decode_grpc_response::<TopicEventBulkResponse>(response)?
+            .statuses;
+        let verdicts = statuses
             .iter()
-            .map(|entry| (entry.entry_id.as_str(), verdict_of(entry.status)));
+            .map(|entry| (entry.entry_id.as_str(), verdict_for_status(entry.status)));
         let names: Vec<&str> = ids.iter().map(String::as_str).collect();
-        Ok(AppVerdict::of_entries(given.chain(unusable), &names))
+        Ok(AppVerdict::from_entries(verdicts.chain(unusable), &names))
     }
 
     fn entry_ids(&self) -> Vec<String> {
@@ -415,7 +418,7 @@ impl EventCall<'_> {
             .collect()
     }
 
-    fn entry(
+    fn grpc_bulk_entry(
         &self,
         routed: &RoutedEvent<'_>,
         id: &str,
@@ -432,7 +435,7 @@ impl EventCall<'_> {
                 data,
                 extensions,
                 ..
-            } = self.message(routed)?;
+            } = self.grpc_request(routed)?;
             let fields = TopicEventCeRequest {
                 id,
                 source,
@@ -452,7 +455,7 @@ impl EventCall<'_> {
         })
     }
 
-    fn message(&self, event: &RoutedEvent<'_>) -> Result<TopicEventRequest, AppVerdict> {
+    fn grpc_request(&self, event: &RoutedEvent<'_>) -> Result<TopicEventRequest, AppVerdict> {
         let text = |name: &str| event.envelope.text(name).unwrap_or_default();
         let data = event
             .envelope
@@ -477,7 +480,7 @@ impl EventCall<'_> {
             data,
             pubsub_name: self.subscription.pubsub.clone(),
             path: event.target.clone(),
-            extensions: Some(struct_of(
+            extensions: Some(json_to_struct(
                 event.envelope.extensions().map_err(AppVerdict::unusable)?,
             )),
         })
@@ -486,11 +489,13 @@ impl EventCall<'_> {
     /// The metadata of the event, the name of its component, and its trace.
     fn headers(&self, event: &RoutedEvent<'_>, trace: HeaderMap) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        let own = [
+        let node_headers = [
             ("pubsubname".to_owned(), self.subscription.pubsub.as_str()),
             ("traceparent".to_owned(), NO_TRACE),
         ];
-        for (name, value) in delivery::passed_metadata(&event.pending.event.metadata).chain(own) {
+        for (name, value) in
+            delivery::forwarded_metadata(&event.pending.event.metadata).chain(node_headers)
+        {
             // A server of gRPC refuses the whole call for other characters.
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
             if (!self.app.speaks_grpc() || value.is_ascii() && name.bytes().all(is_plain))
@@ -506,19 +511,19 @@ impl EventCall<'_> {
         headers
     }
 
-    fn decoded<M: Name + Default>(
+    fn decode_grpc_response<M: Name + Default>(
         &self,
-        answer: Result<Result<Bytes, GrpcStatus>, callboard_app::Error>,
+        response: Result<Result<Bytes, GrpcStatus>, callboard_app::Error>,
     ) -> Result<M, AppVerdict> {
-        match answer.map_err(|error| self.unanswered(&error))? {
+        match response.map_err(|error| self.verdict_for_error(&error))? {
             Ok(message) => frame::decode(message)
-                .map(|(answer, _memory)| answer)
+                .map(|(response, _memory)| response)
                 .map_err(|error| AppVerdict::failure(error.to_string())),
             Err(status) if status.code == Code::Unimplemented => {
                 Err(AppVerdict::Drop(DropReason::NoHandler))
             }
             Err(status) => {
-                let message = human::shortened(&status.message, MAX_APP_MESSAGE);
+                let message = human::ellipsize(&status.message, MAX_APP_MESSAGE);
                 let reason = format!(
                     "the app has answered with the gRPC status {:?}: {message:?}",
                     status.code
@@ -532,13 +537,13 @@ impl EventCall<'_> {
     }
 
     /// The rule "a crash counts only for an event that was tried alone".
-    fn lost(&self, reason: String) -> AppVerdict {
+    fn verdict_for_lost_connection(&self, reason: String) -> AppVerdict {
         if self.events.iter().all(|event| event.pending.is_isolated) {
             return AppVerdict::failure(format!(
                 "the app has ended the connection at this event: {reason}"
             ));
         }
-        if !self.draining.is_cancelled() && self.waiting.note().is_some() {
+        if !self.draining.is_cancelled() && self.waiting_log.record().is_some() {
             tracing::warn!(
                 topic = self.subscription.topic,
                 "events are interrupted, and are tried one at a time: {reason}"
@@ -547,14 +552,14 @@ impl EventCall<'_> {
         AppVerdict::Interrupted
     }
 
-    fn unanswered(&self, error: &callboard_app::Error) -> AppVerdict {
+    fn verdict_for_error(&self, error: &callboard_app::Error) -> AppVerdict {
         match error {
             callboard_app::Error::NotInitialized
             | callboard_app::Error::Unhealthy
             | callboard_app::Error::NotSent(_)
-            | callboard_app::Error::Forbidden => AppVerdict::Away,
-            callboard_app::Error::Lost(_) => self.lost(error.to_string()),
-            callboard_app::Error::Silent(_)
+            | callboard_app::Error::Forbidden => AppVerdict::Unavailable,
+            callboard_app::Error::Lost(_) => self.verdict_for_lost_connection(error.to_string()),
+            callboard_app::Error::Unresponsive(_)
             | callboard_app::Error::TimedOut(_)
             | callboard_app::Error::TooLarge { .. } => AppVerdict::failure(error.to_string()),
             callboard_app::Error::Invalid(_) => AppVerdict::unusable(error),
@@ -563,8 +568,8 @@ impl EventCall<'_> {
 }
 
 /// The verdict for the number of a `TopicEventResponseStatus`.
-pub fn verdict_of(status: i32) -> AppVerdict {
-    AppVerdict::named(
+pub fn verdict_for_status(status: i32) -> AppVerdict {
+    AppVerdict::from_status(
         TopicEventResponseStatus::try_from(status).map_or("", |status| status.as_str_name()),
     )
 }
@@ -578,16 +583,17 @@ fn batch_id() -> String {
 fn begin_span(event: &RoutedEvent<'_>) -> (HeaderMap, Span) {
     let mut headers = HeaderMap::new();
     // The trace of a CloudEvent that was published with `rawPayload` may be in its metadata only.
-    let given = |name: &str| metadata_value(&event.pending.event.metadata, name).map(str::to_owned);
+    let from_metadata =
+        |name: &str| metadata_value(&event.pending.event.metadata, name).map(str::to_owned);
     let parent = event
         .envelope
         .traceparent()
-        .or_else(|| given("traceparent"))
-        .or_else(|| given("traceid"));
+        .or_else(|| from_metadata("traceparent"))
+        .or_else(|| from_metadata("traceid"));
     let state = event
         .envelope
         .text("tracestate")
-        .or_else(|| given("tracestate"));
+        .or_else(|| from_metadata("tracestate"));
     for (name, text) in [(TRACEPARENT, parent), (TRACESTATE, state)] {
         if let Some(Ok(value)) = text
             .filter(|text| !text.is_empty() && text.is_ascii())
@@ -596,7 +602,7 @@ fn begin_span(event: &RoutedEvent<'_>) -> (HeaderMap, Span) {
             headers.insert(name, value);
         }
     }
-    if SpanContext::of(&headers).is_none() {
+    if SpanContext::from_headers(&headers).is_none() {
         return (HeaderMap::new(), Span::none());
     }
     let mut span = Span::delivery(&mut headers, || format!("pubsub/{}", event.topic));

@@ -24,7 +24,7 @@ use callboard_policy::resiliency::retry::RetryPolicy;
 use callboard_pubsub_core::delivery::{AppVerdict, DropReason};
 use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
-use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, default_pause, retry_pause};
+use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, default_retry_delay, retry_delay};
 use callboard_resources::LiveResources;
 use callboard_resources::executor::RepeatableCall;
 use callboard_telemetry::traces::repeated::RepeatedLine;
@@ -35,22 +35,22 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::asking::{ASK_AGAIN_AFTER, ListRequests};
 use super::calls::{EventCall, PendingEvent, RoutedEvent};
 use super::isolation::{CrashRole, IsolationGate};
+use super::listing::{ListRequests, MIN_REFRESH_DELAY};
 use super::metrics::DeliveryCounts;
 use super::streams::TopicStream;
 use crate::dropped;
 use crate::dropped::DropCause;
 
 /// How many calls of one subscription are at work at once, as with Dapr's component for Redis.
-const CONCURRENCY: u32 = 10;
+const DEFAULT_CONCURRENCY: u32 = 10;
 /// The same for events that go to actors. Those may be spread over many apps.
-const CONCURRENCY_OF_ACTORS: u32 = 64;
+const DEFAULT_ACTOR_CONCURRENCY: u32 = 64;
 const MAX_CONCURRENCY: u32 = 10_000;
 /// A process that crashes closes all its connections within this time. Until then it may still
 /// accept a request.
-const CRASH_ENDS_WITHIN: Duration = Duration::from_millis(250);
+const CRASH_SETTLE_TIME: Duration = Duration::from_millis(250);
 
 /// What all handlers of a node share.
 pub struct SubscriberParts {
@@ -62,8 +62,8 @@ pub struct SubscriberParts {
     pub actors: Actors,
     pub resources: Arc<LiveResources>,
     pub counts: DeliveryCounts,
-    /// The deliveries whose answers a node waits for when it stops.
-    pub at_work: Arc<OpenCounter>,
+    /// The deliveries whose responses a node waits for when it stops.
+    pub in_flight: Arc<OpenCounter>,
     pub draining: CancellationToken,
     pub isolation: Arc<IsolationGate>,
     /// `None`: the node does not ask its app for subscriptions.
@@ -97,7 +97,7 @@ pub struct TopicHandler {
     /// When the app was last asked for its subscriptions because it had no handler for an event of
     /// this one.
     checked_at: Mutex<Option<Instant>>,
-    waiting: RepeatedLine,
+    waiting_log: RepeatedLine,
     parts: Arc<SubscriberParts>,
 }
 
@@ -116,15 +116,15 @@ impl TopicHandler {
         stream: Option<Arc<TopicStream>>,
     ) -> Self {
         let settings = &component.settings;
-        let usual = if subscription.actor.is_some() {
-            CONCURRENCY_OF_ACTORS
+        let default_concurrency = if subscription.actor.is_some() {
+            DEFAULT_ACTOR_CONCURRENCY
         } else {
-            CONCURRENCY
+            DEFAULT_CONCURRENCY
         };
         let window = settings
             .concurrency
-            .unwrap_or(usual)
-            .min(terms.most_calls)
+            .unwrap_or(default_concurrency)
+            .min(terms.max_calls)
             .clamp(1, MAX_CONCURRENCY);
         // Other instances work at the same time, and a failed event holds no others back.
         let is_serial = component.rules.is_serial
@@ -132,12 +132,12 @@ impl TopicHandler {
             && subscription.actor.is_none();
         let is_ordered = window == 1 || terms.is_ordered;
         let window = if is_serial { 1 } else { window };
-        let own_group = terms.group.as_ref();
-        let is_ephemeral = own_group.map_or(component.is_group_ephemeral, |group| {
+        let subscription_group = terms.group.as_ref();
+        let is_ephemeral = subscription_group.map_or(component.is_group_ephemeral, |group| {
             group.contains(UUID_PLACEHOLDER)
         });
-        let start = settings.start.unwrap_or(GroupStart::usual(
-            BrokerKind::of(&component.kind),
+        let start = settings.start.unwrap_or(GroupStart::default_for(
+            BrokerKind::from_component_type(&component.kind),
             is_ephemeral,
         ));
         let actor_target = subscription
@@ -149,9 +149,9 @@ impl TopicHandler {
             app_id: parts.app_id.clone(),
             pubsub: component.stored_name().to_owned(),
             topic: component.stored_topic(&terms.pattern),
-            group: own_group
+            group: subscription_group
                 .unwrap_or(&component.group)
-                .replace(UUID_PLACEHOLDER, &parts.resources.now().uuid),
+                .replace(UUID_PLACEHOLDER, &parts.resources.current().uuid),
             window,
             batch: subscription
                 .bulk
@@ -196,7 +196,7 @@ impl TopicHandler {
             slots,
             isolation,
             checked_at: Mutex::default(),
-            waiting: RepeatedLine::new(),
+            waiting_log: RepeatedLine::new(),
             parts,
         }
     }
@@ -232,7 +232,7 @@ impl TopicHandler {
     }
 
     /// Waits for a slot, first in, first out. `None`: the handler is closed.
-    pub async fn slot(&self) -> Option<DeliverySlot> {
+    pub async fn acquire_slot(&self) -> Option<DeliverySlot> {
         let permit = self
             .closed
             .run_until_cancelled(self.slots.clone().acquire_owned())
@@ -240,7 +240,7 @@ impl TopicHandler {
             .ok()?;
         // The stop of the actors waits for their turns.
         let count = if self.subscription.actor.is_none() {
-            self.parts.at_work.take()
+            self.parts.in_flight.try_acquire()
         } else {
             None
         };
@@ -266,7 +266,7 @@ impl TopicHandler {
             .run_until_cancelled(self.isolation.enter())
             .await
         {
-            Some(_at_work) => self.attempt_now(events).await,
+            Some(_in_flight) => self.attempt_now(events).await,
             None => vec![DeliveryOutcome::GivenBack; events.len()],
         }
     }
@@ -274,10 +274,14 @@ impl TopicHandler {
     async fn attempt_each_alone(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
         let mut outcomes = Vec::new();
         for event in events {
-            let role = self.isolation.role_of(&event.shard, event.position);
+            let role = self.isolation.role(&event.shard, event.position);
             let attempt = Box::pin(self.attempt_after_crash(event));
-            if let Some(alone) = self.isolation.alone(&self.closed, role, attempt).await {
-                outcomes.extend(alone);
+            if let Some(isolated_outcomes) = self
+                .isolation
+                .run_isolated(&self.closed, role, attempt)
+                .await
+            {
+                outcomes.extend(isolated_outcomes);
                 continue;
             }
             let event = [PendingEvent {
@@ -297,24 +301,24 @@ impl TopicHandler {
     async fn attempt_after_crash(&self, event: &PendingEvent) -> Vec<DeliveryOutcome> {
         let broken_at = *self.parts.app.broken_at().borrow();
         if let Some(broken_at) = broken_at {
-            tokio::time::sleep_until(broken_at + CRASH_ENDS_WITHIN).await;
+            tokio::time::sleep_until(broken_at + CRASH_SETTLE_TIME).await;
         }
         let outcomes = self.attempt_now(std::slice::from_ref(event)).await;
         let has_broken = *self.parts.app.broken_at().borrow() != broken_at;
         if has_broken && matches!(outcomes.as_slice(), [DeliveryOutcome::Retry { .. }]) {
-            self.isolation.note_cause(&event.shard, event.position);
+            self.isolation.record_cause(&event.shard, event.position);
         }
         outcomes
     }
 
     async fn attempt_now(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
-        let resources = self.parts.resources.now();
+        let resources = self.parts.resources.current();
         let executor = resources
             .executors
             .as_ref()
-            .and_then(|all| all.inbound.of_pubsub(&self.component.name));
-        let mut verdicts = vec![AppVerdict::Away; events.len()];
-        for batch in self.batches(events, &mut verdicts).await {
+            .and_then(|all| all.inbound.for_pubsub(&self.component.name));
+        let mut verdicts = vec![AppVerdict::Unavailable; events.len()];
+        for batch in self.route_into_batches(events, &mut verdicts).await {
             if self.closed.is_cancelled() {
                 break;
             }
@@ -327,25 +331,25 @@ impl TopicHandler {
                 component: &self.component,
                 group: &self.offer.group,
                 draining: &self.parts.draining,
-                waiting: &self.waiting,
+                waiting_log: &self.waiting_log,
                 executor,
                 events: &batch,
             };
             let began = clock::monotonic();
-            let answers = match executor {
+            let responses = match executor {
                 Some(executor) => executor.run(&self.component.name, &mut call).await,
                 None => call.attempt().await,
             };
-            self.count(&answers, clock::monotonic().saturating_since(began));
-            for (event, verdict) in batch.iter().zip(answers) {
+            self.record_metrics(&responses, clock::monotonic().saturating_since(began));
+            for (event, verdict) in batch.iter().zip(responses) {
                 verdicts[event.index] = verdict;
             }
         }
-        if verdicts.iter().any(lacks_handler) && self.is_outdated().await {
+        if verdicts.iter().any(is_handler_missing) && self.is_outdated().await {
             verdicts
                 .iter_mut()
-                .filter(|verdict| lacks_handler(verdict))
-                .for_each(|verdict| *verdict = AppVerdict::Away);
+                .filter(|verdict| is_handler_missing(verdict))
+                .for_each(|verdict| *verdict = AppVerdict::Unavailable);
         }
         let retry = executor.and_then(|executor| executor.rule.retry.as_ref());
         events
@@ -360,9 +364,9 @@ impl TopicHandler {
         let is_checked = self
             .checked_at
             .lock()
-            .is_some_and(|at| clock::monotonic().saturating_since(at) < ASK_AGAIN_AFTER);
+            .is_some_and(|at| clock::monotonic().saturating_since(at) < MIN_REFRESH_DELAY);
         if !is_checked && let Some(requests) = &self.parts.list_requests {
-            self.closed.run_until_cancelled(requests.ask_again()).await;
+            self.closed.run_until_cancelled(requests.refresh()).await;
             *self.checked_at.lock() = Some(clock::monotonic());
         }
         self.closed.is_cancelled()
@@ -370,7 +374,7 @@ impl TopicHandler {
 
     /// The events of each call: one, or with bulk delivery all of one route. An event that cannot
     /// be sent gets its verdict here.
-    async fn batches<'a>(
+    async fn route_into_batches<'a>(
         &self,
         events: &'a [PendingEvent],
         verdicts: &mut [AppVerdict],
@@ -384,21 +388,21 @@ impl TopicHandler {
             }
             match self.route(index, pending, &mut inline_steps).await {
                 Ok(event) => {
-                    let shares = |first: &RoutedEvent<'_>| {
+                    let can_share_call = |first: &RoutedEvent<'_>| {
                         self.subscription.bulk.is_some()
                             && first.target == event.target
                             && first.topic == event.topic
                     };
                     match batches
                         .iter()
-                        .position(|batch| batch.first().is_some_and(shares))
+                        .position(|batch| batch.first().is_some_and(can_share_call))
                     {
-                        Some(at) => batches[at].push(event),
+                        Some(batch_index) => batches[batch_index].push(event),
                         None => batches.push(vec![event]),
                     }
                 }
                 Err(verdict) => {
-                    self.count(std::slice::from_ref(&verdict), Duration::ZERO);
+                    self.record_metrics(std::slice::from_ref(&verdict), Duration::ZERO);
                     verdicts[index] = verdict;
                 }
             }
@@ -459,7 +463,7 @@ impl TopicHandler {
             .run(&user, EVENT_STEPS, move |budget| {
                 let found = find_target(&subscription, &pending, &topic, budget);
                 if budget.check().is_err_and(OverBudget::is_transient) {
-                    Err(AppVerdict::Away)
+                    Err(AppVerdict::Unavailable)
                 } else {
                     found
                 }
@@ -468,10 +472,10 @@ impl TopicHandler {
             .run_until_cancelled(found)
             .await
             .and_then(Result::ok)
-            .unwrap_or(Err(AppVerdict::Away))
+            .unwrap_or(Err(AppVerdict::Unavailable))
     }
 
-    fn count(&self, verdicts: &[AppVerdict], took: Duration) {
+    fn record_metrics(&self, verdicts: &[AppVerdict], elapsed: Duration) {
         let names = (
             self.subscription.pubsub.as_str(),
             self.subscription.topic.as_str(),
@@ -479,9 +483,9 @@ impl TopicHandler {
         let labels = verdicts.iter().filter_map(AppVerdict::labels);
         if self.subscription.bulk.is_some() {
             let statuses: Vec<&str> = labels.map(|(process_status, _)| process_status).collect();
-            self.parts.counts.batch(names, &statuses, took);
+            self.parts.counts.record_batch(names, &statuses, elapsed);
         } else {
-            labels.for_each(|labels| self.parts.counts.event(names, labels, took));
+            labels.for_each(|labels| self.parts.counts.record_event(names, labels, elapsed));
         }
     }
 
@@ -495,27 +499,28 @@ impl TopicHandler {
         let (shard, position, attempt) = (&pending.shard, pending.position, pending.attempt);
         let reason = match verdict {
             AppVerdict::Success => return DeliveryOutcome::Done,
-            AppVerdict::Away => return DeliveryOutcome::GivenBack,
+            AppVerdict::Unavailable => return DeliveryOutcome::GivenBack,
             AppVerdict::Interrupted => return DeliveryOutcome::Interrupted,
-            AppVerdict::Drop(why) => {
-                let is_letter = self.subscription.dead_letter_topic.is_some();
-                let dead_letter = self.dead_letter(pending);
-                if is_letter && dead_letter.is_none() {
-                    let reason = format!("{why}, and the dead letter topic cannot take the event");
+            AppVerdict::Drop(cause) => {
+                let has_dead_letter_topic = self.subscription.dead_letter_topic.is_some();
+                let dead_letter = self.dead_letter_topic(pending);
+                if has_dead_letter_topic && dead_letter.is_none() {
+                    let reason =
+                        format!("{cause}, and the dead letter topic cannot take the event");
                     tracing::warn!(%shard, position, "an event is given up: {reason}");
                     return DeliveryOutcome::Failed {
                         reason,
                         dead_letter,
                     };
                 }
-                if why.is_parked() {
-                    tracing::warn!(%shard, position, "an event is given up: {why}");
+                if cause.is_parked() {
+                    tracing::warn!(%shard, position, "an event is given up: {cause}");
                     return DeliveryOutcome::Failed {
-                        reason: why.to_string(),
+                        reason: cause.to_string(),
                         dead_letter,
                     };
                 }
-                if !is_letter && why == DropReason::NoRoute {
+                if !has_dead_letter_topic && cause == DropReason::NoRoute {
                     dropped::record(
                         &self.parts.problems,
                         &shard.topic,
@@ -523,9 +528,9 @@ impl TopicHandler {
                         1,
                     );
                 }
-                tracing::warn!(%shard, position, ?dead_letter, "an event is dropped: {why}");
+                tracing::warn!(%shard, position, ?dead_letter, "an event is dropped: {cause}");
                 return DeliveryOutcome::Dropped {
-                    reason: why.to_string(),
+                    reason: cause.to_string(),
                     dead_letter,
                 };
             }
@@ -535,12 +540,17 @@ impl TopicHandler {
                 let max_attempts = settings
                     .max_attempts
                     .or(self.component.is_local.then_some(1));
-                let pause = match retry {
-                    Some(policy) => retry_pause(policy, attempt, kind, rand::random()),
-                    None => default_pause(settings.first_retry, max_attempts, attempt)
-                        .map(|usual| self.component.listed_pause(attempt).unwrap_or(usual)),
+                let delay = match retry {
+                    Some(policy) => retry_delay(policy, attempt, kind, rand::random()),
+                    None => default_retry_delay(settings.first_retry, max_attempts, attempt).map(
+                        |default_delay| {
+                            self.component
+                                .configured_retry_delay(attempt)
+                                .unwrap_or(default_delay)
+                        },
+                    ),
                 };
-                if let Some(after) = pause {
+                if let Some(after) = delay {
                     if attempt == 1 {
                         tracing::warn!(%shard, position, ?after, "an event has failed and is retried: {reason}");
                     }
@@ -549,7 +559,7 @@ impl TopicHandler {
                 reason
             }
         };
-        let dead_letter = self.dead_letter(pending);
+        let dead_letter = self.dead_letter_topic(pending);
         tracing::warn!(%shard, position, attempt, ?dead_letter, "the last attempt for an event has failed: {reason}");
         DeliveryOutcome::Failed {
             reason,
@@ -559,7 +569,7 @@ impl TopicHandler {
 
     /// The stored name of the dead letter topic, if the app may publish there. An event of that
     /// topic has none: it would come back without end.
-    fn dead_letter(&self, pending: &PendingEvent) -> Option<String> {
+    fn dead_letter_topic(&self, pending: &PendingEvent) -> Option<String> {
         let topic = self
             .subscription
             .dead_letter_topic
@@ -570,7 +580,7 @@ impl TopicHandler {
     }
 }
 
-fn lacks_handler(verdict: &AppVerdict) -> bool {
+fn is_handler_missing(verdict: &AppVerdict) -> bool {
     matches!(
         verdict,
         AppVerdict::Drop(DropReason::NotFound | DropReason::NoHandler)
@@ -598,7 +608,7 @@ fn find_target(
             &event.metadata,
         )
     } else if subscription.actor.is_none()
-        && let Some(envelope) = ReceivedEvent::of_binary_mode(&event.payload, &event.metadata)
+        && let Some(envelope) = ReceivedEvent::from_binary_mode(&event.payload, &event.metadata)
     {
         // Not for actors: the owner finds the actor of an event in its stored envelope.
         envelope

@@ -22,17 +22,17 @@ use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 /// How long an isolated event waits for the events at work.
-const OTHERS_END_WITHIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the other events wait for an isolated one.
-const ALONE_FOR: Duration = Duration::from_secs(60);
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// No further isolated attempt begins when they have taken this long together.
 const BUDGET: Duration = Duration::from_secs(10);
 /// The budget is full again after this time without an isolated attempt.
-const REFILLED_AFTER: Duration = Duration::from_secs(60);
+const BUDGET_REFILL_DELAY: Duration = Duration::from_secs(60);
 /// How long a second crash lifts the budget.
-const LIFTED_FOR: Duration = Duration::from_secs(600);
+const BUDGET_LIFT_DURATION: Duration = Duration::from_secs(600);
 /// How many causes of crashes a gate remembers.
-const KEPT_CAUSES: usize = 4_096;
+const MAX_CAUSES: usize = 4_096;
 
 /// What the node knows about an event that was at work in a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl IsolationBudget {
     }
 
     fn spent_by(&self, now: Instant) -> Duration {
-        if now.saturating_since(self.spent_at) < REFILLED_AFTER {
+        if now.saturating_since(self.spent_at) < BUDGET_REFILL_DELAY {
             self.spent
         } else {
             Duration::ZERO
@@ -75,7 +75,7 @@ impl IsolationBudget {
 /// Lets attempts begin, first in, first out.
 pub struct IsolationGate {
     /// The attempts that have begun since the last isolated one.
-    at_work: RwLock<Arc<OpenCounter>>,
+    in_flight: RwLock<Arc<OpenCounter>>,
     budget: Mutex<IsolationBudget>,
     /// The shard and the position of the last events that are a [`CrashRole::Cause`].
     causes: Mutex<VecDeque<(ShardKey, u64)>>,
@@ -84,7 +84,7 @@ pub struct IsolationGate {
 impl Default for IsolationGate {
     fn default() -> Self {
         Self {
-            at_work: RwLock::new(OpenCounter::new(usize::MAX)),
+            in_flight: RwLock::new(OpenCounter::new(usize::MAX)),
             budget: Mutex::default(),
             causes: Mutex::default(),
         }
@@ -95,31 +95,34 @@ impl IsolationGate {
     /// Waits until no isolated attempt is ahead. The caller holds the result during its own
     /// attempt.
     pub async fn enter(&self) -> Option<OpenCount> {
-        self.at_work.read().await.take()
+        self.in_flight.read().await.try_acquire()
     }
 
     /// Runs an attempt while no other one runs. `None`: it has not begun, because the budget is
     /// spent or `closed` was cancelled.
-    pub async fn alone<T>(
+    pub async fn run_isolated<T>(
         &self,
         closed: &CancellationToken,
         role: CrashRole,
         attempt: impl Future<Output = T>,
     ) -> Option<T> {
-        let mut at_work = closed.run_until_cancelled(self.at_work.write()).await?;
+        let mut in_flight = closed.run_until_cancelled(self.in_flight.write()).await?;
         let began = clock::monotonic();
         if !self.budget.lock().allows(role, began) {
             return None;
         }
         let _ = closed
-            .run_until_cancelled(tokio::time::timeout(OTHERS_END_WITHIN, at_work.ended()))
+            .run_until_cancelled(tokio::time::timeout(
+                DRAIN_TIMEOUT,
+                in_flight.wait_for_zero(),
+            ))
             .await?;
         // The next isolated attempt does not wait for the same slow handlers again.
-        *at_work = OpenCounter::new(usize::MAX);
+        *in_flight = OpenCounter::new(usize::MAX);
         let mut attempt = std::pin::pin!(attempt);
-        let in_time = tokio::time::timeout(ALONE_FOR, &mut attempt).await;
+        let in_time = tokio::time::timeout(ISOLATION_TIMEOUT, &mut attempt).await;
         self.budget.lock().spend(began, clock::monotonic());
-        drop(at_work);
+        drop(in_flight);
         if let Ok(outcome) = in_time {
             return Some(outcome);
         }
@@ -128,15 +131,17 @@ impl IsolationGate {
 
     /// The app has crashed again while suspects went together.
     pub fn lift_budget(&self) {
-        self.budget.lock().lifted_until = clock::monotonic().saturating_add(LIFTED_FOR);
+        self.budget.lock().lifted_until = clock::monotonic().saturating_add(BUDGET_LIFT_DURATION);
     }
 
-    pub fn role_of(&self, shard: &ShardKey, position: u64) -> CrashRole {
+    pub fn role(&self, shard: &ShardKey, position: u64) -> CrashRole {
         let is_cause = self
             .causes
             .lock()
             .iter()
-            .any(|(known, at)| *at == position && known == shard);
+            .any(|(cause_shard, cause_position)| {
+                *cause_position == position && cause_shard == shard
+            });
         if is_cause {
             CrashRole::Cause
         } else {
@@ -144,9 +149,9 @@ impl IsolationGate {
         }
     }
 
-    pub fn note_cause(&self, shard: &ShardKey, position: u64) {
+    pub fn record_cause(&self, shard: &ShardKey, position: u64) {
         let mut causes = self.causes.lock();
-        causes.truncate(KEPT_CAUSES - 1);
+        causes.truncate(MAX_CAUSES - 1);
         causes.push_front((shard.clone(), position));
     }
 }
@@ -163,7 +168,7 @@ mod tests {
         let closed = CancellationToken::new();
         let earlier = gate.enter().await;
         let mut isolated = gate
-            .alone(&closed, CrashRole::Suspect, async {
+            .run_isolated(&closed, CrashRole::Suspect, async {
                 gate.enter().now_or_never().is_none()
             })
             .boxed();
@@ -180,17 +185,22 @@ mod tests {
         let now = clock::monotonic();
         gate.budget.lock().spend(now, now.saturating_add(BUDGET));
         assert_eq!(
-            gate.alone(&closed, CrashRole::Suspect, async {}).await,
+            gate.run_isolated(&closed, CrashRole::Suspect, async {})
+                .await,
             None
         );
         gate.lift_budget();
-        assert_eq!(gate.alone(&closed, CrashRole::Cause, async {}).await, None);
+        assert_eq!(
+            gate.run_isolated(&closed, CrashRole::Cause, async {}).await,
+            None
+        );
         assert!(gate.budget.lock().allows(
             CrashRole::Cause,
-            now.saturating_add(BUDGET + REFILLED_AFTER)
+            now.saturating_add(BUDGET + BUDGET_REFILL_DELAY)
         ));
         assert_eq!(
-            gate.alone(&closed, CrashRole::Suspect, async {}).await,
+            gate.run_isolated(&closed, CrashRole::Suspect, async {})
+                .await,
             Some(())
         );
     }

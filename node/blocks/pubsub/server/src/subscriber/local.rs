@@ -19,17 +19,17 @@ use super::handler::TopicHandler;
 /// The size of a queue in bytes. A larger event fills it alone.
 const QUEUE_BYTES: u32 = 16 << 20;
 /// What an event counts besides its content. This limits the number of events.
-const EVENT_BYTES: u32 = 1 << 10;
+const EVENT_OVERHEAD_BYTES: u32 = 1 << 10;
 /// How long a publisher waits for room.
-const ROOM_WITHIN: Duration = Duration::from_secs(10);
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before the next try, if the app was away.
-const AWAY_PAUSE: Duration = Duration::from_millis(200);
+const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The end of a queue that publishers have.
 #[derive(Clone)]
 pub struct LocalQueue {
     events: mpsc::Sender<(PendingEvent, OwnedSemaphorePermit)>,
-    room: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
 }
 
 /// The end of a queue that its subscription has.
@@ -41,11 +41,11 @@ pub struct QueuedEvents {
 
 impl LocalQueue {
     pub fn new() -> (Self, QueuedEvents) {
-        let (events, queued) = mpsc::channel((QUEUE_BYTES / EVENT_BYTES) as usize);
+        let (events, queued) = mpsc::channel((QUEUE_BYTES / EVENT_OVERHEAD_BYTES) as usize);
         (
             Self {
                 events,
-                room: Arc::new(Semaphore::new(QUEUE_BYTES as usize)),
+                free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES as usize)),
             },
             QueuedEvents {
                 queued,
@@ -63,17 +63,22 @@ impl LocalQueue {
             .map(|(name, value)| name.len() + value.len())
             .sum();
         let content = u32::try_from(pending.event.payload.len() + metadata).unwrap_or(u32::MAX);
-        let room = self
-            .room
-            .clone()
-            .acquire_many_owned(content.saturating_add(EVENT_BYTES).min(QUEUE_BYTES));
-        let limit = if waits { ROOM_WITHIN } else { Duration::ZERO };
-        let Ok(Ok(room)) = tokio::time::timeout(limit, room).await else {
+        let permit = self.free_bytes.clone().acquire_many_owned(
+            content
+                .saturating_add(EVENT_OVERHEAD_BYTES)
+                .min(QUEUE_BYTES),
+        );
+        let limit = if waits {
+            CAPACITY_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        let Ok(Ok(permit)) = tokio::time::timeout(limit, permit).await else {
             return false;
         };
         // The channel has a place for each event that has room. It fails only if the subscription
         // has ended.
-        let _ = self.events.try_send((pending, room));
+        let _ = self.events.try_send((pending, permit));
         true
     }
 }
@@ -98,19 +103,19 @@ impl QueuedEvents {
             };
             let _ = tokio::time::timeout(bulk.max_wait, fill).await;
         }
-        let (open, _room): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) =
+        let (open, _permits): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) =
             batch.into_iter().unzip();
         self.open.extend(open);
         let mut letters = Vec::new();
-        while let Some(slot) = handler.slot().await {
+        while let Some(slot) = handler.acquire_slot().await {
             let outcomes = handler.attempt(&self.open).await;
             drop(slot);
-            let mut pause = Duration::ZERO;
+            let mut delay = Duration::ZERO;
             for (pending, outcome) in std::mem::take(&mut self.open).into_iter().zip(outcomes) {
                 match outcome {
                     DeliveryOutcome::Done => {}
                     DeliveryOutcome::GivenBack => {
-                        pause = pause.max(AWAY_PAUSE);
+                        delay = delay.max(UNAVAILABLE_RETRY_DELAY);
                         self.open.push(pending);
                     }
                     DeliveryOutcome::Interrupted => self.open.push(PendingEvent {
@@ -118,7 +123,7 @@ impl QueuedEvents {
                         ..pending
                     }),
                     DeliveryOutcome::Retry { after, .. } => {
-                        pause = pause.max(after);
+                        delay = delay.max(after);
                         self.open.push(PendingEvent {
                             attempt: pending.attempt.saturating_add(1),
                             ..pending
@@ -133,7 +138,7 @@ impl QueuedEvents {
                         reason,
                     } => {
                         if dead_letter.is_some() {
-                            letters.push(letter_of(pending, &handler.offer.group, reason));
+                            letters.push(to_dead_letter(pending, &handler.offer.group, reason));
                         } else {
                             handler.count_dropped(1);
                         }
@@ -145,7 +150,7 @@ impl QueuedEvents {
             }
             handler
                 .closed
-                .run_until_cancelled(tokio::time::sleep(pause))
+                .run_until_cancelled(tokio::time::sleep(delay))
                 .await;
         }
         Some(letters)
@@ -155,7 +160,7 @@ impl QueuedEvents {
     /// them as dropped.
     pub async fn hand_over(mut self, ended: &TopicHandler, next: Option<LocalQueue>) {
         self.queued.close();
-        while let Ok((pending, _room)) = self.queued.try_recv() {
+        while let Ok((pending, _permits)) = self.queued.try_recv() {
             self.open.push(pending);
         }
         let Some(next) = next else {
@@ -169,7 +174,7 @@ impl QueuedEvents {
     }
 }
 
-fn letter_of(pending: PendingEvent, group: &str, reason: String) -> OutgoingEvent {
+fn to_dead_letter(pending: PendingEvent, group: &str, reason: String) -> OutgoingEvent {
     let PendingEvent {
         shard,
         position,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::metrics::Metrics;
-use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use prometheus::{HistogramVec, IntCounterVec, Opts};
 
 /// The number and the latency of deliveries, by component, topic and result.
@@ -12,7 +12,7 @@ pub struct DeliveryCounts {
     namespace: String,
     events: HistogramVec,
     batches: HistogramVec,
-    events_of_batches: IntCounterVec,
+    batch_events: IntCounterVec,
 }
 
 impl DeliveryCounts {
@@ -26,19 +26,19 @@ impl DeliveryCounts {
             "process_status",
             "status",
         ];
-        let of_batches = Opts::new(
+        let batch_event_opts = Opts::new(
             "dapr_component_pubsub_ingress_bulk_event_count",
             "Events delivered in batches.",
         );
         Self {
             namespace: namespace.to_owned(),
-            events: latencies(spec, "dapr_component_pubsub_ingress_latencies", &labels),
-            batches: latencies(
+            events: latency_histogram(spec, "dapr_component_pubsub_ingress_latencies", &labels),
+            batches: latency_histogram(
                 spec,
                 "dapr_component_pubsub_ingress_bulk_latencies",
                 &labels[..4],
             ),
-            events_of_batches: IntCounterVec::new(of_batches, &labels[..4])
+            batch_events: IntCounterVec::new(batch_event_opts, &labels[..4])
                 .expect("the names are valid"),
         }
     }
@@ -60,28 +60,33 @@ impl DeliveryCounts {
             metrics.register(Ok(latency.clone()));
             register_counts(metrics, latency, &[(count, help)]);
         }
-        metrics.register(Ok(self.events_of_batches.clone()));
+        metrics.register(Ok(self.batch_events.clone()));
     }
 
     /// Counts one attempt for a single event. `topic` is that of a subscription, so publishers
     /// cannot add labels.
-    pub fn event(
+    pub fn record_event(
         &self,
         (component, topic): (&str, &str),
         (process_status, status): (&str, &str),
-        took: Duration,
+        elapsed: Duration,
     ) {
         let labels = [component, &*self.namespace, topic, process_status, status];
         self.events
             .with_label_values(&labels)
-            .observe(milliseconds(took));
+            .observe(milliseconds(elapsed));
     }
 
     /// Counts one attempt for a batch, by the `process_status` of each of its events. The batch
     /// itself counts as `retry` if one of them does.
-    pub fn batch(&self, (component, topic): (&str, &str), statuses: &[&str], took: Duration) {
+    pub fn record_batch(
+        &self,
+        (component, topic): (&str, &str),
+        statuses: &[&str],
+        elapsed: Duration,
+    ) {
         for status in statuses {
-            self.events_of_batches
+            self.batch_events
                 .with_label_values(&[component, &*self.namespace, topic, *status])
                 .inc();
         }
@@ -91,7 +96,7 @@ impl DeliveryCounts {
         {
             self.batches
                 .with_label_values(&[component, &*self.namespace, topic, status])
-                .observe(milliseconds(took));
+                .observe(milliseconds(elapsed));
         }
     }
 }

@@ -14,11 +14,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// How many events wait for the connection.
-const UNSENT: usize = 16;
+const MAX_UNSENT: usize = 16;
 /// This many streams may end at the same event. Each further end is a failed attempt.
-const FREE_ENDS: usize = 3;
+const TOLERATED_ENDS: usize = 3;
 /// How many ends of streams a node remembers.
-const KEPT_ENDS: usize = 4_096;
+const MAX_RECORDED_ENDS: usize = 4_096;
 
 /// For each of the last events that were open when a stream of this node ended: a hash of its id.
 #[derive(Default)]
@@ -26,14 +26,14 @@ pub struct StreamEnds(Mutex<VecDeque<u64>>);
 
 impl StreamEnds {
     /// Notes one more end at this event, and returns how many are known.
-    fn note(&self, id: &str) -> usize {
+    fn record(&self, id: &str) -> usize {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(id);
         let mut ends = self.0.lock();
-        if ends.len() >= KEPT_ENDS {
+        if ends.len() >= MAX_RECORDED_ENDS {
             ends.pop_front();
         }
         ends.push_back(hash);
-        ends.iter().filter(|known| **known == hash).count()
+        ends.iter().filter(|recorded| **recorded == hash).count()
     }
 }
 
@@ -50,7 +50,7 @@ impl TopicStream {
         ended: CancellationToken,
         ends: Arc<StreamEnds>,
     ) -> (Arc<Self>, mpsc::Receiver<TopicEventRequest>) {
-        let (events, unsent) = mpsc::channel(UNSENT);
+        let (events, unsent) = mpsc::channel(MAX_UNSENT);
         (
             Arc::new(Self {
                 events,
@@ -62,37 +62,37 @@ impl TopicStream {
         )
     }
 
-    /// Sends an event, and waits for its answer. If the stream ends first, the attempt does not
+    /// Sends an event, and waits for its response. If the stream ends first, the attempt does not
     /// count: SDKs read ahead, so the handler may never have seen the event.
     pub async fn deliver(&self, event: TopicEventRequest, is_isolated: bool) -> AppVerdict {
         let (id, size) = (event.id.clone(), event.data.len());
         let exchange = async {
-            let room = self.events.reserve().await.ok()?;
-            let (answer, answered) = oneshot::channel();
+            let permit = self.events.reserve().await.ok()?;
+            let (sender, receiver) = oneshot::channel();
             {
                 let mut open = self.open.lock();
                 // These attempts have run out of time.
-                open.retain(|(_, answer)| !answer.is_closed());
-                open.push((event.id.clone(), answer));
-                room.send(event);
+                open.retain(|(_, sender)| !sender.is_closed());
+                open.push((event.id.clone(), sender));
+                permit.send(event);
             }
-            answered.await.ok()
+            receiver.await.ok()
         };
         tokio::select! {
             biased;
-            verdict = exchange => verdict.unwrap_or(AppVerdict::Away),
-            () = self.ended.cancelled() => self.unanswered(&id, size, is_isolated),
+            verdict = exchange => verdict.unwrap_or(AppVerdict::Unavailable),
+            () = self.ended.cancelled() => self.verdict_for_ended_stream(&id, size, is_isolated),
         }
     }
 
     /// An event at which streams end again and again probably crashes its handler, and must run out
     /// of attempts. Or it is larger than the SDK's limit for a message, which is 4 MiB by default.
-    fn unanswered(&self, id: &str, size: usize, is_isolated: bool) -> AppVerdict {
-        let ends = self.ends.note(id);
+    fn verdict_for_ended_stream(&self, id: &str, size: usize, is_isolated: bool) -> AppVerdict {
+        let ends = self.ends.record(id);
         // The earlier end was not in this process. A node that exits with its app would never count
         // enough ends.
         let is_new_here = ends == 1;
-        if is_isolated && (is_new_here || ends > FREE_ENDS) {
+        if is_isolated && (is_new_here || ends > TOLERATED_ENDS) {
             return AppVerdict::failure(format!(
                 "several streams have ended at this event of {size} bytes"
             ));
@@ -100,11 +100,11 @@ impl TopicStream {
         AppVerdict::Interrupted
     }
 
-    pub fn answered(&self, id: &str, verdict: AppVerdict) {
+    pub fn complete(&self, id: &str, verdict: AppVerdict) {
         let mut open = self.open.lock();
-        if let Some(at) = open.iter().position(|(sent, _)| sent == id) {
+        if let Some(index) = open.iter().position(|(sent, _)| sent == id) {
             // The attempt may have run out of time.
-            let _ = open.remove(at).1.send(verdict);
+            let _ = open.remove(index).1.send(verdict);
         }
     }
 }
@@ -130,8 +130,8 @@ mod tests {
             ((&mut first).now_or_never(), (&mut second).now_or_never()),
             (None, None)
         );
-        stream.answered("other", AppVerdict::failure("not of this stream"));
-        stream.answered("same", AppVerdict::Success);
+        stream.complete("other", AppVerdict::failure("not of this stream"));
+        stream.complete("same", AppVerdict::Success);
         assert_eq!(
             (first.await, (&mut second).now_or_never()),
             (AppVerdict::Success, None)
@@ -144,7 +144,7 @@ mod tests {
     fn an_isolated_event_fails_at_once_on_a_node_that_has_restarted() {
         let (stream, _unsent) = TopicStream::new(CancellationToken::new(), Arc::default());
         assert!(matches!(
-            stream.unanswered("a", 0, true),
+            stream.verdict_for_ended_stream("a", 0, true),
             AppVerdict::Failure(..)
         ));
     }
@@ -156,7 +156,7 @@ mod tests {
             id: id.to_owned(),
             ..TopicEventRequest::default()
         };
-        for end in 1..=FREE_ENDS + 2 {
+        for end in 1..=TOLERATED_ENDS + 2 {
             let (stream, _unsent) = TopicStream::new(CancellationToken::new(), ends.clone());
             let (mut first, mut second) = (
                 stream.deliver(event("a"), end > 1).boxed(),
@@ -169,7 +169,7 @@ mod tests {
             stream.ended.cancel();
             assert_eq!(
                 matches!(first.await, AppVerdict::Failure(..)),
-                end > FREE_ENDS
+                end > TOLERATED_ENDS
             );
             assert_eq!(second.await, AppVerdict::Interrupted);
         }

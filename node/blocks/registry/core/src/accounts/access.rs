@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::access_keys::signer;
-use super::domains::domains_of;
+use super::domains::effective_domains;
 use super::model::{AccountRecord, RolePermission, account_key, check_active, permissions};
-use super::scope::{AccessScope, ScopeReach, needed_domain};
+use super::scope::{AccessScope, ScopeReach, required_domain};
 use super::signature::RequestSignature;
-use crate::answer::Failure;
 use crate::call::Call;
 use crate::caller::{CallerAccess, CallerAccount, ServiceGrant, ServiceLabels};
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::RegistryTable;
 use crate::request::RegistryRequest;
+use crate::response::Failure;
 use crate::settings::AccountSettings;
 
 /// The tables that decide what a token or the port of an engine allows.
@@ -34,11 +34,11 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
     let Some(settings) = settings else {
         return Ok(CallerAccess::default());
     };
-    let (resource, verb, reach) = match AccessScope::of(call.request) {
+    let (resource, verb, reach) = match AccessScope::for_request(call.request) {
         AccessScope::Open => return Ok(CallerAccess::default()),
         AccessScope::AnyAccount => {
             return Ok(CallerAccess {
-                caller: Some(caller(call.request, settings, draft)?),
+                caller: Some(authenticate(call.request, settings, draft)?),
                 grant: ServiceGrant::Nothing,
                 changeable: ServiceGrant::Nothing,
                 namespace: None,
@@ -50,12 +50,12 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
             reach,
         } => (resource, verb, reach),
     };
-    let caller = caller(call.request, settings, draft)?;
+    let caller = authenticate(call.request, settings, draft)?;
     let permissions = permissions(&caller.roles, draft)?;
     let access = CallerAccess {
         caller: Some(caller),
-        grant: grant_of(&permissions, resource, &[verb]),
-        changeable: grant_of(&permissions, "service", &["create", "update"]),
+        grant: grant_for(&permissions, resource, &[verb]),
+        changeable: grant_for(&permissions, "service", &["create", "update"]),
         namespace: None,
     };
     let check = |verb: &str, grant: &ServiceGrant, services: Vec<ServiceLabels>| {
@@ -73,14 +73,14 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
                 Err(refusal(resource, verb, &format!(" for labels [{labels}]")))
             })
     };
-    needed_domain(call).map_or(Ok(()), |domain| access.check_domain(domain))?;
+    required_domain(call).map_or(Ok(()), |domain| access.check_domain(domain))?;
     match (&access.grant, reach) {
         (ServiceGrant::Nothing, _) => return Err(refusal(resource, verb, "")),
         (_, ScopeReach::Registration(find)) => {
             check(verb, &access.grant, find(call, draft)?)?;
             check(
                 "update",
-                &grant_of(&permissions, resource, &["update"]),
+                &grant_for(&permissions, resource, &["update"]),
                 find(call, draft)?,
             )?;
         }
@@ -101,7 +101,7 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
             check(verb, &access.grant, consumers(call, draft)?)?;
             check(
                 "get",
-                &grant_of(&permissions, resource, &["get"]),
+                &grant_for(&permissions, resource, &["get"]),
                 providers(call, draft)?,
             )?;
         }
@@ -114,7 +114,7 @@ pub fn check_update(call: &Call<'_>, resource: &str, draft: &Draft<'_>) -> Resul
     let Some(caller) = &call.access.caller else {
         return Ok(());
     };
-    let grant = grant_of(&permissions(&caller.roles, draft)?, resource, &["update"]);
+    let grant = grant_for(&permissions(&caller.roles, draft)?, resource, &["update"]);
     if grant == ServiceGrant::Everything {
         Ok(())
     } else {
@@ -129,16 +129,16 @@ pub fn decides_access(key: &[u8]) -> bool {
         .any(|table| key.first() == Some(&(*table as u8)))
 }
 
-fn refusal(resource: &str, verb: &str, more: &str) -> Failure {
+fn refusal(resource: &str, verb: &str, suffix: &str) -> Failure {
     RegistryError::new(
         ErrorCode::NoPermission,
-        format!("role has no permissions[{resource}:{verb}]{more}"),
+        format!("role has no permissions[{resource}:{verb}]{suffix}"),
     )
     .into()
 }
 
 /// On which resources of this type the permissions allow one of the verbs.
-fn grant_of(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> ServiceGrant {
+fn grant_for(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> ServiceGrant {
     let with_verb = permissions.iter().filter(|allowed| {
         allowed
             .verbs
@@ -159,20 +159,20 @@ fn grant_of(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> S
 }
 
 /// The account whose token or signature the request has.
-fn caller(
+fn authenticate(
     request: &RegistryRequest,
     settings: &AccountSettings,
     draft: &Draft<'_>,
 ) -> Result<CallerAccount, Failure> {
     let may_sign =
         request.path.first().is_some_and(|root| root == "pop") && bare_token(request).is_none();
-    let account = if may_sign && let Some(signature) = RequestSignature::of(request)? {
+    let account = if may_sign && let Some(signature) = RequestSignature::from_request(request)? {
         signer(&signature, draft)?
     } else {
         token_owner(request, settings, draft)?
     };
     check_active(&account)?;
-    let domains = domains_of(&account);
+    let domains = effective_domains(&account);
     Ok(CallerAccount {
         name: account.name,
         roles: account.roles,
@@ -185,7 +185,9 @@ fn token_owner(
     settings: &AccountSettings,
     draft: &Draft<'_>,
 ) -> Result<AccountRecord, Failure> {
-    let claims = settings.tokens.check(token_of(request)?, request.now)?;
+    let claims = settings
+        .tokens
+        .check(extract_token(request)?, request.now)?;
     let account = draft
         .peek(&account_key(&claims.account))?
         .filter(|account| account.id == claims.id);
@@ -211,7 +213,7 @@ fn bare_token(request: &RegistryRequest) -> Option<&str> {
         .or_else(|| request.header("x-acs-bearer-token"))
 }
 
-fn token_of(request: &RegistryRequest) -> Result<&str, RegistryError> {
+fn extract_token(request: &RegistryRequest) -> Result<&str, RegistryError> {
     if let Some(token) = bare_token(request) {
         return Ok(token);
     }
@@ -235,7 +237,7 @@ fn token_of(request: &RegistryRequest) -> Result<&str, RegistryError> {
 mod tests {
     use super::*;
     use crate::accounts::model::PermittedResource;
-    use crate::v4::watch::is_seen;
+    use crate::v4::watch::is_frame_visible;
 
     fn permission(kind: &str, labels: &[(&str, &str)], verb: &str) -> RolePermission {
         let labels = labels
@@ -258,17 +260,17 @@ mod tests {
         let all = permission("service", &[], "update");
         let both = [shop, bank, all];
         assert_eq!(
-            grant_of(&both, "service", &["update"]),
+            grant_for(&both, "service", &["update"]),
             ServiceGrant::Everything
         );
-        assert_eq!(grant_of(&both, "account", &["get"]), ServiceGrant::Nothing);
+        assert_eq!(grant_for(&both, "account", &["get"]), ServiceGrant::Nothing);
         let covers = |verb: &str, app_id: &str, service_name: &str| {
             let service = ServiceLabels {
                 app_id: app_id.to_owned(),
                 service_name: service_name.to_owned(),
                 ..Default::default()
             };
-            grant_of(&both, "service", &[verb]).covers(&service)
+            grant_for(&both, "service", &[verb]).covers(&service)
         };
         assert!(covers("get", "shop", "a") && covers("get", "bank", "money"));
         assert!(!covers("get", "bank", "a") && !covers("delete", "shop", "a"));
@@ -290,7 +292,7 @@ mod tests {
             let frame =
                 serde_json::json!({"action": "CREATE", "key": {"appId": app_id}, "instance": {}});
             assert_eq!(
-                is_seen(frame.to_string().as_bytes(), access),
+                is_frame_visible(frame.to_string().as_bytes(), access),
                 seen,
                 "{app_id}"
             );

@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use super::built_in::ADMIN;
 use super::model::{AccountAccessKey, AccountRecord, account_key, required_account};
 use super::signature::RequestSignature;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
+use crate::response::{Failure, Handled, HandlerResponse};
 
 /// The maximum number of keys of one account.
 const MAX_KEYS: usize = 5;
 
-/// `POST /v4/accounts/{name}/access-keys`. Only this answer has the secret.
+/// `POST /v4/accounts/{name}/access-keys`. Only this response has the secret.
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let Some(settings) = &call.settings.accounts else {
         return Err(RegistryError::new(ErrorCode::Forbidden, "accounts are off").into());
@@ -36,10 +36,10 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         secret,
         create_time: call.request.now.to_string(),
     };
-    let answer = json!({"accessKeyId": key.id, "accessKeySecret": key.secret, "createTime": key.create_time});
+    let response = json!({"accessKeyId": key.id, "accessKeySecret": key.secret, "createTime": key.create_time});
     account.access_keys.push(key);
     draft.put(&account_key(&account.name), &account);
-    Ok(RegistryAnswer::json(&answer))
+    Ok(HandlerResponse::json(&response))
 }
 
 /// `GET /v4/accounts/{name}/access-keys`
@@ -49,7 +49,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .iter()
         .map(|key| json!({"accessKeyId": key.id, "createTime": key.create_time}))
         .collect();
-    Ok(RegistryAnswer::json(
+    Ok(HandlerResponse::json(
         &json!({"total": data.len(), "data": data}),
     ))
 }
@@ -65,7 +65,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .access_keys
         .remove(at.ok_or_else(|| RegistryError::invalid("the account has no such access key"))?);
     draft.put(&account_key(&account.name), &account);
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// The account of the path, if it is the caller's own or the caller is an administrator.

@@ -4,9 +4,9 @@ use super::model::{
     AccountRecord, PermittedResource, RolePermission, RoleRecord, account_key, role_key,
 };
 use super::password;
-use crate::answer::Failure;
 use crate::caller::ALL_DOMAINS;
 use crate::draft::Draft;
+use crate::response::Failure;
 
 /// The account that has every permission. It cannot be changed or deleted.
 pub const ROOT: &str = "root";
@@ -22,12 +22,13 @@ pub const DEVELOPER: &str = "developer";
 ///
 /// The password is too weak.
 pub fn create_root(password: &str, now: i64, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    const DEVELOPED: [&str; 5] = ["config", "service", "governance", "ops", "service/schema"];
+    const DEVELOPER_RESOURCES: [&str; 5] =
+        ["config", "service", "governance", "ops", "service/schema"];
     for (name, resources) in [(ADMIN, &["account", "role"][..]), (DEVELOPER, &[])] {
         if draft.get(&role_key(name))?.is_some() {
             continue;
         }
-        let kinds = resources.iter().chain(&DEVELOPED);
+        let kinds = resources.iter().chain(&DEVELOPER_RESOURCES);
         let resources = kinds.map(|kind| PermittedResource {
             kind: (*kind).to_owned(),
             ..Default::default()

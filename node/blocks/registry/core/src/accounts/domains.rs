@@ -14,7 +14,7 @@ use crate::v4::validate;
 const MAX_DOMAINS: usize = 100;
 
 /// The domains that the account may use.
-pub(super) fn domains_of(account: &AccountRecord) -> Vec<String> {
+pub(super) fn effective_domains(account: &AccountRecord) -> Vec<String> {
     if is_admin(account) {
         vec![ALL_DOMAINS.to_owned()]
     } else {
@@ -35,7 +35,7 @@ pub(super) fn bind(account: &mut AccountRecord, domains: Vec<String>) -> Result<
     }
     domains
         .iter()
-        .try_for_each(|domain| validate::within("domains", domain, MAX_TENANT_NAME))?;
+        .try_for_each(|domain| validate::non_empty("domains", domain, MAX_TENANT_NAME))?;
     if is_admin(account) && domains != [ALL_DOMAINS] {
         return Err(RegistryError::invalid(
             "an account with the role admin has every domain",

@@ -18,9 +18,9 @@ use crate::request::RegistryRequest;
 /// After this many wrong passwords in a row, a client cannot use the name.
 const MAX_FAILURES: u32 = 3;
 /// Seconds.
-const LOCK_TIME: i64 = 15 * 60;
+const LOCKOUT_SECONDS: i64 = 15 * 60;
 /// A wrong password is forgotten after this many seconds.
-const MEMORY_TIME: i64 = 20 * 60;
+const FAILURE_TTL_SECONDS: i64 = 20 * 60;
 /// How many pairs of name and client are remembered.
 const MAX_LOGINS: usize = 10_000;
 
@@ -33,7 +33,7 @@ pub struct LoginGuard {
 #[derive(Debug, Clone, Copy)]
 struct FailedLogin {
     failures: u32,
-    last: i64,
+    last_failure_at: i64,
 }
 
 impl FailedLogin {
@@ -41,12 +41,12 @@ impl FailedLogin {
         self.failures >= MAX_FAILURES
     }
 
-    fn ends_at(self) -> i64 {
-        self.last
+    fn expires_at(self) -> i64 {
+        self.last_failure_at
             + if self.is_locked() {
-                LOCK_TIME
+                LOCKOUT_SECONDS
             } else {
-                MEMORY_TIME
+                FAILURE_TTL_SECONDS
             }
     }
 }
@@ -60,11 +60,11 @@ impl LoginGuard {
         let locked = self
             .failed
             .iter()
-            .filter(|(_, failed)| failed.is_locked() && request.now < failed.ends_at());
+            .filter(|(_, failed)| failed.is_locked() && request.now < failed.expires_at());
         request.locks = locked
             .map(|(key, failed)| LoginLock {
                 key: key.clone(),
-                release_at: failed.ends_at(),
+                release_at: failed.expires_at(),
             })
             .collect();
     }
@@ -75,39 +75,41 @@ impl LoginGuard {
             LoginResult::Right(key) => drop(self.failed.remove(&key)),
             LoginResult::Wrong(key) => self.count_failure(key, now),
             LoginResult::Reset(name) => {
-                let of_name = login_key(&name, "");
-                self.failed.retain(|key, _| !key.starts_with(&of_name));
+                let prefix = login_key(&name, "");
+                self.failed.retain(|key, _| !key.starts_with(&prefix));
             }
         }
     }
 
     fn count_failure(&mut self, key: String, now: i64) {
-        let known = self
+        let previous = self
             .failed
             .remove(&key)
-            .filter(|failed| now < failed.ends_at());
+            .filter(|failed| now < failed.expires_at());
         if self.failed.len() >= MAX_LOGINS {
-            self.make_room(now);
+            self.evict(now);
         }
-        let failures = known.map_or(0, |failed| failed.failures).saturating_add(1);
+        let failures = previous
+            .map_or(0, |failed| failed.failures)
+            .saturating_add(1);
         self.failed.insert(
             key,
             FailedLogin {
                 failures,
-                last: now,
+                last_failure_at: now,
             },
         );
     }
 
     /// Forgets what has expired. If this is not enough, it forgets the oldest login, and locked
     /// ones last.
-    fn make_room(&mut self, now: i64) {
-        self.failed.retain(|_, failed| now < failed.ends_at());
+    fn evict(&mut self, now: i64) {
+        self.failed.retain(|_, failed| now < failed.expires_at());
         if self.failed.len() >= MAX_LOGINS {
             let oldest = self
                 .failed
                 .iter()
-                .min_by_key(|(_, failed)| (failed.is_locked(), failed.last));
+                .min_by_key(|(_, failed)| (failed.is_locked(), failed.last_failure_at));
             let oldest = oldest.map(|(key, _)| key.clone());
             oldest.and_then(|key| self.failed.remove(&key));
         }
@@ -124,11 +126,11 @@ pub fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: usize) -> Stri
         .get_all("x-forwarded-for")
         .iter()
         .filter_map(|value| value.to_str().ok());
-    let added: Vec<&str> = forwarded.flat_map(|value| value.split(',')).collect();
-    let client = added
+    let hops: Vec<&str> = forwarded.flat_map(|value| value.split(',')).collect();
+    let client = hops
         .len()
         .checked_sub(proxies)
-        .and_then(|at| added.get(at)?.trim().parse().ok())
+        .and_then(|index| hops.get(index)?.trim().parse().ok())
         .unwrap_or(peer);
     match client.to_canonical() {
         IpAddr::V4(address) => address.to_string(),
@@ -177,11 +179,11 @@ mod tests {
         guard.record(wrong("a::2"), 1);
         assert!(locked(&guard, 1).is_empty());
         guard.record(wrong("a::1"), 2);
-        assert_eq!(locked(&guard, 2 + LOCK_TIME - 1), ["a::1"]);
-        assert!(locked(&guard, 2 + LOCK_TIME).is_empty());
-        guard.record(wrong("a::1"), 2 + LOCK_TIME);
+        assert_eq!(locked(&guard, 2 + LOCKOUT_SECONDS - 1), ["a::1"]);
+        assert!(locked(&guard, 2 + LOCKOUT_SECONDS).is_empty());
+        guard.record(wrong("a::1"), 2 + LOCKOUT_SECONDS);
         assert!(
-            locked(&guard, 2 + LOCK_TIME).is_empty(),
+            locked(&guard, 2 + LOCKOUT_SECONDS).is_empty(),
             "counting begins again"
         );
     }
@@ -189,13 +191,16 @@ mod tests {
     #[test]
     fn a_right_password_and_time_clear_the_count() {
         let mut guard = LoginGuard::default();
-        for now in [0, 1, MEMORY_TIME + 1, MEMORY_TIME + 2] {
+        for now in [0, 1, FAILURE_TTL_SECONDS + 1, FAILURE_TTL_SECONDS + 2] {
             guard.record(wrong("a::1"), now);
             assert!(locked(&guard, now).is_empty(), "{now}");
         }
-        guard.record(LoginResult::Right("a::1".to_owned()), MEMORY_TIME + 3);
-        guard.record(wrong("a::1"), MEMORY_TIME + 4);
-        assert!(locked(&guard, MEMORY_TIME + 4).is_empty());
+        guard.record(
+            LoginResult::Right("a::1".to_owned()),
+            FAILURE_TTL_SECONDS + 3,
+        );
+        guard.record(wrong("a::1"), FAILURE_TTL_SECONDS + 4);
+        assert!(locked(&guard, FAILURE_TTL_SECONDS + 4).is_empty());
     }
 
     #[test]

@@ -6,24 +6,24 @@ use serde::Serialize;
 use super::built_in::ADMIN;
 use super::model::{self, AccountBody, AccountRecord, account_key, check_active};
 use super::password;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::login::{LoginResult, login_key};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::token::{self, TokenClaims};
 
 #[derive(Serialize)]
-struct TokenAnswer {
+struct TokenResponse {
     token: String,
 }
 
 /// `POST /v4/token`
 pub fn create_token(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let body: AccountBody = model::body(call)?;
-    let life = token::life(&body.token_expiration_time)?;
-    let token = sign_in(call, &body.name, &body.password, life, draft)?;
-    Ok(RegistryAnswer::json(&TokenAnswer { token }))
+    let body: AccountBody = model::parse_body(call)?;
+    let lifetime = token::parse_lifetime(&body.token_expiration_time)?;
+    let token = sign_in(call, &body.name, &body.password, lifetime, draft)?;
+    Ok(HandlerResponse::json(&TokenResponse { token }))
 }
 
 /// A token for the account, if this is its password. Only the leader can do it: it knows the locks.
@@ -31,7 +31,7 @@ pub fn sign_in(
     call: &Call<'_>,
     name: &str,
     password: &str,
-    life: Duration,
+    lifetime: Duration,
     draft: &mut Draft<'_>,
 ) -> Result<String, Failure> {
     let Some(settings) = &call.settings.accounts else {
@@ -53,7 +53,7 @@ pub fn sign_in(
             id,
             stamp,
         },
-        life,
+        lifetime,
         call.request.now,
     ))
 }
@@ -63,7 +63,7 @@ fn check_password(
     call: &Call<'_>,
     name: &str,
     password: &str,
-    wrong: ErrorCode,
+    error_code: ErrorCode,
     draft: &mut Draft<'_>,
 ) -> Result<AccountRecord, Failure> {
     let key = login_key(name, &call.request.client);
@@ -76,21 +76,21 @@ fn check_password(
         .into());
     }
     if name.len() > model::MAX_NAME {
-        return Err(RegistryError::new(wrong, "").into());
+        return Err(RegistryError::new(error_code, "").into());
     }
     let account = draft.get(&account_key(name))?;
-    let right = password::matches(
+    let is_correct = password::matches(
         account.as_ref().map(|account| &*account.password_hash),
         password,
     );
-    draft.report_login(if right {
+    draft.report_login(if is_correct {
         LoginResult::Right(key)
     } else {
         LoginResult::Wrong(key)
     });
     Ok(account
-        .filter(|_| right)
-        .ok_or_else(|| RegistryError::new(wrong, ""))?)
+        .filter(|_| is_correct)
+        .ok_or_else(|| RegistryError::new(error_code, ""))?)
 }
 
 /// `POST /v4/accounts/{name}/password`: for the caller's own account. An administrator may change
@@ -101,7 +101,7 @@ pub fn change_password(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         current_password,
         password,
         ..
-    } = model::body(call)?;
+    } = model::parse_body(call)?;
     password::check_new(name, &password)?;
     let caller = call.access.caller.as_ref();
     let mut account = if caller.is_some_and(|caller| caller.name == name) {
@@ -127,7 +127,7 @@ pub fn change_password(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     };
     account.set_password(&password, call.request.now, draft);
     draft.put(&account_key(name), &account);
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 #[derive(Serialize)]
@@ -154,7 +154,7 @@ pub fn list_locks(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
             release_at: lock.release_at,
         })
         .collect();
-    Ok(RegistryAnswer::json(&LockList {
+    Ok(HandlerResponse::json(&LockList {
         total: data.len(),
         data,
     }))

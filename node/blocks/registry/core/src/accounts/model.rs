@@ -6,12 +6,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::password;
-use crate::answer::Failure;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::json;
 use crate::keys::{RegistryTable, RowKey};
+use crate::response::Failure;
 
 /// Larger bodies are refused.
 const MAX_BODY: usize = 64 * 1024;
@@ -19,7 +19,7 @@ const MAX_BODY: usize = 64 * 1024;
 pub const MAX_NAME: usize = 64;
 
 /// The names of all fields in the bodies of requests.
-const NAMES: [&str; 14] = [
+const FIELD_NAMES: [&str; 14] = [
     "id",
     "name",
     "password",
@@ -37,7 +37,7 @@ const NAMES: [&str; 14] = [
 ];
 
 /// Reads the body of a request.
-pub fn body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, RegistryError> {
+pub fn parse_body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, RegistryError> {
     let body = &call.request.body;
     if body.len() > MAX_BODY {
         return Err(RegistryError::invalid(format!(
@@ -45,7 +45,7 @@ pub fn body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, RegistryError> {
             body.len()
         )));
     }
-    json::read(body, &NAMES).map_err(RegistryError::invalid)
+    json::read(body, &FIELD_NAMES).map_err(RegistryError::invalid)
 }
 
 /// A row of the account table.
@@ -65,7 +65,7 @@ pub struct AccountRecord {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub access_keys: Vec<AccountAccessKey>,
     pub roles: Vec<String>,
-    /// An administrator has all domains, so read them with `domains::domains_of`.
+    /// An administrator has all domains, so read them with `domains::effective_domains`.
     pub domains: Vec<String>,
     /// `active` or `inactive`.
     pub status: String,
@@ -159,11 +159,11 @@ pub fn role_key(name: &str) -> RowKey<RoleRecord> {
 /// The account, or error 400200.
 pub fn required_account(name: &str, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
     let account = draft.get(&account_key(name))?;
-    let shown = || name.chars().take(MAX_NAME).collect::<String>();
+    let truncated_name = || name.chars().take(MAX_NAME).collect::<String>();
     let unknown = || {
         RegistryError::new(
             ErrorCode::AccountNotExists,
-            format!("there is no account [{}]", shown()),
+            format!("there is no account [{}]", truncated_name()),
         )
     };
     Ok(account.ok_or_else(unknown)?)

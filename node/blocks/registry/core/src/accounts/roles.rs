@@ -6,10 +6,10 @@ use super::built_in::{ADMIN, DEVELOPER};
 use super::model::{
     self, MAX_NAME, RolePermission, RoleRecord, all_accounts, all_roles, permissions, role_key,
 };
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::v4::validate;
 
 #[derive(Default, Deserialize)]
@@ -21,8 +21,8 @@ struct RoleBody {
 
 /// `POST /v4/roles`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let RoleBody { name, perms } = model::body(call)?;
-    validate::within("name", &name, MAX_NAME)?;
+    let RoleBody { name, perms } = model::parse_body(call)?;
+    validate::non_empty("name", &name, MAX_NAME)?;
     validate::name("name", &name, MAX_NAME)?;
     if draft.get(&role_key(&name))?.is_some() {
         return Err(
@@ -46,61 +46,61 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         update_time: now,
     };
     draft.put(&role_key(&role.name), &role);
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `GET /v4/roles`
 pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let key = all_roles();
-    let roles: Vec<&[u8]> = draft.texts_below(&key).collect();
-    let total = format!("{{\"total\":{},\"data\":[", roles.len());
-    Ok(RegistryAnswer::json_text(
-        [total.as_bytes(), &roles.join(&b","[..]), b"]}"].concat(),
+    let roles: Vec<&[u8]> = draft.scan_raw(&key).collect();
+    let head = format!("{{\"total\":{},\"data\":[", roles.len());
+    Ok(HandlerResponse::json_text(
+        [head.as_bytes(), &roles.join(&b","[..]), b"]}"].concat(),
     ))
 }
 
-fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RoleRecord, Failure> {
+fn required_role(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RoleRecord, Failure> {
     let role = draft.get(&role_key(call.parameter(1)))?;
     Ok(role.ok_or_else(|| RegistryError::new(ErrorCode::RoleNotExists, ""))?)
 }
 
 /// `GET /v4/roles/{name}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&required(call, draft)?))
+    Ok(HandlerResponse::json(&required_role(call, draft)?))
 }
 
 /// The role of the path, if it can be changed or deleted.
-fn changeable(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RoleRecord, Failure> {
+fn required_custom_role(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RoleRecord, Failure> {
     if [ADMIN, DEVELOPER].contains(&call.parameter(1)) {
         let detail = "admin and developer cannot be changed or deleted";
         return Err(RegistryError::new(ErrorCode::BuiltInRole, detail).into());
     }
-    required(call, draft)
+    required_role(call, draft)
 }
 
 /// `PUT /v4/roles/{name}`: replaces the permissions.
 pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let RoleBody { perms, .. } = model::body(call)?;
-    let role = changeable(call, draft)?;
+    let RoleBody { perms, .. } = model::parse_body(call)?;
+    let role = required_custom_role(call, draft)?;
     let role = RoleRecord {
         perms,
         update_time: call.request.now.to_string(),
         ..role
     };
     draft.put(&role_key(&role.name), &role);
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `DELETE /v4/roles/{name}`
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let role = changeable(call, draft)?;
-    let mut accounts = draft.below(&all_accounts())?.into_iter();
+    let role = required_custom_role(call, draft)?;
+    let mut accounts = draft.scan(&all_accounts())?.into_iter();
     if let Some(account) = accounts.find(|account| account.roles.contains(&role.name)) {
         let detail = format!("account [{}] has the role", account.name);
         return Err(RegistryError::new(ErrorCode::RoleBound, detail).into());
     }
     draft.delete(&role_key(&role.name));
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 #[derive(Serialize)]
@@ -115,7 +115,7 @@ pub fn own_permissions(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .caller
         .as_ref()
         .map_or(&[][..], |caller| &caller.roles);
-    Ok(RegistryAnswer::json(&PermissionList {
+    Ok(HandlerResponse::json(&PermissionList {
         perms: permissions(roles, draft)?,
     }))
 }

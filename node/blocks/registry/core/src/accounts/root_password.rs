@@ -5,11 +5,11 @@ use http::StatusCode;
 use super::built_in::ROOT;
 use super::model::{account_key, required_account};
 use super::password;
-use crate::answer::{Handled, RegistryAnswer};
 use crate::call::{Call, Route, RunsAt};
 use crate::draft::Draft;
 use crate::login::LoginResult;
 use crate::request::{RegistryRequest, Verb};
+use crate::response::{Handled, HandlerResponse};
 
 /// The methods of `/internal/root-password`, which only nodes call.
 pub(crate) const ROUTES: &[Route] = &[(Verb::Put, RunsAt::Leader, put)];
@@ -21,7 +21,7 @@ pub enum RootPasswordError {
     Weak(String),
     /// Accounts have never been on, so `root` does not exist. Nothing has changed.
     NoRoot,
-    /// The registry has not confirmed the reset, and has given this answer. The password may have
+    /// The registry has not confirmed the reset, and has given this response. The password may have
     /// changed. The operator can repeat the reset.
     Unavailable(String),
 }
@@ -33,8 +33,8 @@ impl std::fmt::Display for RootPasswordError {
             Self::NoRoot => f.write_str(
                 "the registry has no account root: start a node with --registry-accounts",
             ),
-            Self::Unavailable(answer) => {
-                write!(f, "the registry has not confirmed the password: {answer}")
+            Self::Unavailable(response) => {
+                write!(f, "the registry has not confirmed the password: {response}")
             }
         }
     }
@@ -58,18 +58,18 @@ pub fn reset_request(password: &str, now: i64) -> Result<RegistryRequest, RootPa
     ))
 }
 
-/// Reads the answer to [`reset_request`].
+/// Reads the response to [`reset_request`].
 ///
 /// # Errors
 ///
 /// [`RootPasswordError::NoRoot`] or [`RootPasswordError::Unavailable`].
-pub fn reset_result(answer: &RegistryAnswer) -> Result<(), RootPasswordError> {
-    match answer.status {
+pub fn reset_result(response: &HandlerResponse) -> Result<(), RootPasswordError> {
+    match response.status {
         StatusCode::OK => Ok(()),
         // The handler refuses a request only if the account is missing.
         StatusCode::BAD_REQUEST => Err(RootPasswordError::NoRoot),
         _ => Err(RootPasswordError::Unavailable(
-            String::from_utf8_lossy(&answer.body).into_owned(),
+            String::from_utf8_lossy(&response.body).into_owned(),
         )),
     }
 }
@@ -84,5 +84,5 @@ fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     );
     draft.put(&account_key(ROOT), &root);
     draft.report_login(LoginResult::Reset(root.name));
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }

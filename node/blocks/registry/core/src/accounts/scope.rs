@@ -10,13 +10,13 @@
 use serde::Deserialize;
 
 use super::routes::routes;
-use crate::answer::Failure;
 use crate::call::Call;
 use crate::caller::{ALL_DOMAINS, ServiceLabels};
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::{ENVIRONMENTS, MicroService, MicroServiceInstance, ServiceKey};
 use crate::request::{NACOS_CALL, RegistryRequest, Verb};
+use crate::response::Failure;
 use crate::v4::center::is_shared;
 use crate::v4::input::{self, MAX_BODY};
 use crate::v4::rows::VersionKey;
@@ -57,7 +57,7 @@ pub enum ScopeReach {
 }
 
 impl AccessScope {
-    pub fn of(request: &RegistryRequest) -> Self {
+    pub fn for_request(request: &RegistryRequest) -> Self {
         let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
         let verb = request.verb.unwrap_or(Verb::Delete);
         if let ["v4", rest @ ..] = &*path
@@ -68,38 +68,42 @@ impl AccessScope {
                 ["self-perms"] | ["accounts", _, "password" | "access-keys", ..] => {
                     AccessScope::AnyAccount
                 }
-                ["roles", ..] => whole("role", verb),
-                _ => whole("account", verb),
+                ["roles", ..] => whole_resource("role", verb),
+                _ => whole_resource("account", verb),
             };
         }
         match &*path {
             ["v4", _, "registry", rest @ ..] | ["registry", "v3", rest @ ..] => {
-                registry(verb, rest)
+                registry_scope(verb, rest)
             }
             ["v4", _, "govern", "microservices" | "apps"] | ["pop", ..] => {
-                service(verb, ScopeReach::Listed)
+                service_scope(verb, ScopeReach::Listed)
             }
-            ["v4", _, "govern", "microservices", _] => service(verb, ScopeReach::Services(in_path)),
-            ["v4", _, "govern", ..] => whole("service", verb),
+            ["v4", _, "govern", "microservices", _] => {
+                service_scope(verb, ScopeReach::Services(path_targets))
+            }
+            ["v4", _, "govern", ..] => whole_resource("service", verb),
             ["version" | "health"] | ["v1", "health"] | ["v1", "syncer", "health"] => {
                 AccessScope::Open
             }
             ["v3", "auth", "tokens"] | ["nacos", ..] => AccessScope::Open,
-            [NACOS_CALL, "services", _] => service(verb, ScopeReach::Listed),
+            [NACOS_CALL, "services", _] => service_scope(verb, ScopeReach::Listed),
             [NACOS_CALL, "services", ..] if verb == Verb::Post => {
-                service(verb, ScopeReach::Registration(named_by_nacos))
+                service_scope(verb, ScopeReach::Registration(nacos_targets))
             }
-            [NACOS_CALL, "services", ..] => service(verb, ScopeReach::Services(named_by_nacos)),
-            ["v1", _, "gov", ..] => whole("governance", verb),
-            ["v1", _, "kie", ..] | [NACOS_CALL, "configs", ..] => whole("config", verb),
-            _ => whole("ops", verb),
+            [NACOS_CALL, "services", ..] => {
+                service_scope(verb, ScopeReach::Services(nacos_targets))
+            }
+            ["v1", _, "gov", ..] => whole_resource("governance", verb),
+            ["v1", _, "kie", ..] | [NACOS_CALL, "configs", ..] => whole_resource("config", verb),
+            _ => whole_resource("ops", verb),
         }
     }
 }
 
 /// The domain that the account must have. `None`: the handler finds the domain in the rows, and
 /// checks it.
-pub fn needed_domain<'c>(call: &'c Call<'_>) -> Option<&'c str> {
+pub fn required_domain<'c>(call: &'c Call<'_>) -> Option<&'c str> {
     let path: Vec<&str> = call.request.path.iter().map(String::as_str).collect();
     match &*path {
         // Accounts and roles apply to all domains.
@@ -109,7 +113,7 @@ pub fn needed_domain<'c>(call: &'c Call<'_>) -> Option<&'c str> {
     }
 }
 
-fn whole(resource: &'static str, verb: Verb) -> AccessScope {
+fn whole_resource(resource: &'static str, verb: Verb) -> AccessScope {
     AccessScope::Permission {
         resource,
         verb: verb_name(verb),
@@ -117,7 +121,7 @@ fn whole(resource: &'static str, verb: Verb) -> AccessScope {
     }
 }
 
-fn service(verb: Verb, reach: ScopeReach) -> AccessScope {
+fn service_scope(verb: Verb, reach: ScopeReach) -> AccessScope {
     AccessScope::Permission {
         resource: "service",
         verb: verb_name(verb),
@@ -135,27 +139,33 @@ fn verb_name(verb: Verb) -> &'static str {
     }
 }
 
-fn registry(verb: Verb, path: &[&str]) -> AccessScope {
+fn registry_scope(verb: Verb, path: &[&str]) -> AccessScope {
     let name = verb_name(verb);
     let (resource, verb, reach) = match (verb, path) {
         (Verb::Get, ["version"] | ["health", ..]) => return AccessScope::Open,
         (Verb::Get, ["microservices"]) => ("service", name, ScopeReach::Listed),
-        (Verb::Post, ["microservices"]) => ("service", name, ScopeReach::Services(created)),
-        (Verb::Delete, ["microservices"]) => ("service", name, ScopeReach::Services(deleted)),
+        (Verb::Post, ["microservices"]) => {
+            ("service", name, ScopeReach::Services(creation_targets))
+        }
+        (Verb::Delete, ["microservices"]) => {
+            ("service", name, ScopeReach::Services(deletion_targets))
+        }
         // A websocket that keeps the instance alive.
         (Verb::Get, ["microservices", _, "instances", _, "heartbeat"]) => {
-            ("service", "update", ScopeReach::Services(in_path))
+            ("service", "update", ScopeReach::Services(path_targets))
         }
         (_, ["microservices", _, "schemas", ..]) => {
-            ("service/schema", name, ScopeReach::Services(in_path))
+            ("service/schema", name, ScopeReach::Services(path_targets))
         }
-        (_, ["microservices", _, ..]) => ("service", name, ScopeReach::Services(in_path)),
-        (Verb::Get, ["existence"]) => ("service", name, ScopeReach::Services(asked)),
-        (Verb::Get, ["instances"]) => ("service", name, ScopeReach::Services(found)),
-        (Verb::Post, ["instances", "action"]) => {
-            ("service", "get", ScopeReach::Services(found_together))
-        }
-        (Verb::Put, ["heartbeats"]) => ("service", name, ScopeReach::Services(alive)),
+        (_, ["microservices", _, ..]) => ("service", name, ScopeReach::Services(path_targets)),
+        (Verb::Get, ["existence"]) => ("service", name, ScopeReach::Services(existence_targets)),
+        (Verb::Get, ["instances"]) => ("service", name, ScopeReach::Services(discovery_targets)),
+        (Verb::Post, ["instances", "action"]) => (
+            "service",
+            "get",
+            ScopeReach::Services(batch_discovery_targets),
+        ),
+        (Verb::Put, ["heartbeats"]) => ("service", name, ScopeReach::Services(heartbeat_targets)),
         (_, ["dependencies"]) => (
             "service",
             name,
@@ -173,7 +183,11 @@ fn registry(verb: Verb, path: &[&str]) -> AccessScope {
     }
 }
 
-fn by_id(call: &Call<'_>, service_id: &str, draft: &Draft<'_>) -> Result<ServiceLabels, Failure> {
+fn labels_by_id(
+    call: &Call<'_>,
+    service_id: &str,
+    draft: &Draft<'_>,
+) -> Result<ServiceLabels, Failure> {
     let service = draft.peek(&call.tenant.service(service_id))?;
     let unknown = || {
         RegistryError::new(
@@ -181,16 +195,16 @@ fn by_id(call: &Call<'_>, service_id: &str, draft: &Draft<'_>) -> Result<Service
             format!("there is no service {service_id}"),
         )
     };
-    Ok(ServiceLabels::of(&service.ok_or_else(unknown)?))
+    Ok(ServiceLabels::from_service(&service.ok_or_else(unknown)?))
 }
 
-fn in_path(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    Ok(vec![by_id(call, call.parameter(1), draft)?])
+fn path_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+    Ok(vec![labels_by_id(call, call.parameter(1), draft)?])
 }
 
 /// The services that a search for this name finds: those with the name or, if there are none, with
 /// this alias.
-fn by_name(
+fn labels_by_name(
     call: &Call<'_>,
     key: ServiceKey,
     draft: &Draft<'_>,
@@ -201,7 +215,7 @@ fn by_name(
         service_name,
         ..
     } = key;
-    if draft.has_below(
+    if draft.has_prefix(
         &call
             .tenant
             .versions_of_name(&environment, &app_id, &service_name),
@@ -212,21 +226,21 @@ fn by_name(
             service_name,
         }]);
     }
-    by_alias(call, [&environment, &app_id, &service_name], draft)
+    labels_by_alias(call, [&environment, &app_id, &service_name], draft)
 }
 
 /// The services of all versions with this alias. If there are none, returns the service that
 /// clients mean by the alias: `shop:stock` is the service `stock` of the application `shop`.
-fn by_alias(
+fn labels_by_alias(
     call: &Call<'_>,
     [environment, app_id, alias]: [&str; 3],
     draft: &Draft<'_>,
 ) -> Result<Vec<ServiceLabels>, Failure> {
-    let ids = draft.below(&call.tenant.versions_of_alias(environment, app_id, alias))?;
+    let ids = draft.scan(&call.tenant.versions_of_alias(environment, app_id, alias))?;
     if !ids.is_empty() {
         return ids
             .iter()
-            .map(|service_id| by_id(call, service_id, draft))
+            .map(|service_id| labels_by_id(call, service_id, draft))
             .collect();
     }
     let (app_id, name) = alias.split_once(':').unwrap_or((app_id, alias));
@@ -241,14 +255,14 @@ fn labels([environment, app_id, service_name]: [String; 3]) -> ServiceLabels {
     }
 }
 
-fn asked(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+fn existence_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let query = |name| call.request.query(name).unwrap_or_default();
     if query("type") == "schema" {
-        return Ok(vec![by_id(call, query("serviceId"), draft)?]);
+        return Ok(vec![labels_by_id(call, query("serviceId"), draft)?]);
     }
     let [environment, app_id, service_name] =
         [query("env"), query("appId"), query("serviceName")].map(str::to_owned);
-    by_name(
+    labels_by_name(
         call,
         ServiceKey {
             environment,
@@ -261,7 +275,7 @@ fn asked(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failu
 }
 
 /// A search always uses the environment of the consumer, even if the request names another one.
-fn found(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+fn discovery_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let query = |name| call.request.query(name).unwrap_or_default().to_owned();
     let key = ServiceKey {
         environment: query("env"),
@@ -269,10 +283,10 @@ fn found(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failu
         service_name: query("serviceName"),
         ..Default::default()
     };
-    by_name(call, with_environment(call, key, draft)?, draft)
+    labels_by_name(call, with_consumer_environment(call, key, draft)?, draft)
 }
 
-fn with_environment(
+fn with_consumer_environment(
     call: &Call<'_>,
     key: ServiceKey,
     draft: &Draft<'_>,
@@ -287,13 +301,13 @@ fn with_environment(
     })
 }
 
-fn created(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    touched_by_creation(call, services::read_creation(call)?.0, draft)
+fn creation_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+    touched_by_creation(call, services::parse_create_body(call)?.0, draft)
 }
 
 /// A registration also creates the service.
-fn named_by_nacos(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    let [app_id, service_name] = [1, 2].map(|at| call.parameter(at).to_owned());
+fn nacos_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+    let [app_id, service_name] = [1, 2].map(|index| call.parameter(index).to_owned());
     let service = MicroService {
         app_id,
         service_name,
@@ -301,7 +315,7 @@ fn named_by_nacos(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabel
     };
     match call.request.verb == Some(Verb::Post) {
         true => touched_by_creation(call, service, draft),
-        false => Ok(vec![ServiceLabels::of(&service)]),
+        false => Ok(vec![ServiceLabels::from_service(&service)]),
     }
 }
 
@@ -311,10 +325,10 @@ fn touched_by_creation(
     service: MicroService,
     draft: &Draft<'_>,
 ) -> Result<Vec<ServiceLabels>, Failure> {
-    let mut touched = vec![ServiceLabels::of(&service)];
+    let mut touched = vec![ServiceLabels::from_service(&service)];
     // A service that exists keeps its id and its alias.
     if draft
-        .revision(&call.tenant.service_name(VersionKey::of(&service)))
+        .revision(&call.tenant.service_name(VersionKey::for_service(&service)))
         .is_some()
     {
         return Ok(touched);
@@ -332,10 +346,14 @@ fn touched_by_creation(
         ..
     } = service;
     if !alias.is_empty() {
-        touched.extend(by_alias(call, [&environment, &app_id, &alias], draft)?);
+        touched.extend(labels_by_alias(
+            call,
+            [&environment, &app_id, &alias],
+            draft,
+        )?);
     }
     // A name hides the same alias of another service.
-    touched.extend(by_name(
+    touched.extend(labels_by_name(
         call,
         ServiceKey {
             environment,
@@ -349,13 +367,13 @@ fn touched_by_creation(
         return Ok(touched);
     }
     // Consumers of every environment find a shared service.
-    let everywhere = |service: ServiceLabels| {
+    let in_every_environment = |service: ServiceLabels| {
         ENVIRONMENTS.map(|environment| ServiceLabels {
             environment: environment.to_owned(),
             ..service.clone()
         })
     };
-    Ok(touched.into_iter().flat_map(everywhere).collect())
+    Ok(touched.into_iter().flat_map(in_every_environment).collect())
 }
 
 #[derive(Default, Deserialize)]
@@ -364,11 +382,11 @@ struct DeletedBody {
     service_ids: Vec<String>,
 }
 
-fn deleted(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    let DeletedBody { service_ids } = input::body(call, MAX_BODY)?;
+fn deletion_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+    let DeletedBody { service_ids } = input::parse_body(call, MAX_BODY)?;
     service_ids
         .iter()
-        .map(|service_id| by_id(call, service_id, draft))
+        .map(|service_id| labels_by_id(call, service_id, draft))
         .collect()
 }
 
@@ -378,11 +396,11 @@ struct AliveBody {
     instances: Vec<MicroServiceInstance>,
 }
 
-fn alive(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    let AliveBody { instances } = input::body(call, MAX_BODY)?;
+fn heartbeat_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+    let AliveBody { instances } = input::parse_body(call, MAX_BODY)?;
     instances
         .iter()
-        .map(|instance| by_id(call, &instance.service_id, draft))
+        .map(|instance| labels_by_id(call, &instance.service_id, draft))
         .collect()
 }
 
@@ -400,23 +418,26 @@ struct FoundItem {
     instance: MicroServiceInstance,
 }
 
-fn found_together(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
+fn batch_discovery_targets(
+    call: &Call<'_>,
+    draft: &Draft<'_>,
+) -> Result<Vec<ServiceLabels>, Failure> {
     let FoundBody {
         services,
         instances,
-    } = input::body(call, MAX_BODY)?;
-    let mut found = Vec::new();
+    } = input::parse_body(call, MAX_BODY)?;
+    let mut targets = Vec::new();
     for FoundItem { service, .. } in services {
-        found.extend(by_name(
+        targets.extend(labels_by_name(
             call,
-            with_environment(call, service, draft)?,
+            with_consumer_environment(call, service, draft)?,
             draft,
         )?);
     }
     for FoundItem { instance, .. } in instances {
-        found.push(by_id(call, &instance.service_id, draft)?);
+        targets.push(labels_by_id(call, &instance.service_id, draft)?);
     }
-    Ok(found)
+    Ok(targets)
 }
 
 fn consumers(call: &Call<'_>, _: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {

@@ -40,13 +40,13 @@ enum SignatureVersion<'r> {
 
 impl<'r> RequestSignature<'r> {
     /// `None`: the request has no signature.
-    pub fn of(request: &'r RegistryRequest) -> Result<Option<Self>, RegistryError> {
+    pub fn from_request(request: &'r RegistryRequest) -> Result<Option<Self>, RegistryError> {
         let signature = match request
             .header("authorization")
             .and_then(|header| header.split_once(' '))
         {
-            Some(("acs", credentials)) => Self::read_v2(request, credentials),
-            Some((V3_ALGORITHM, credentials)) => Self::read_v3(request, credentials),
+            Some(("acs", credentials)) => Self::parse_v2(request, credentials),
+            Some((V3_ALGORITHM, credentials)) => Self::parse_v3(request, credentials),
             Some((algorithm, _)) if algorithm.starts_with("ACS") => None,
             Some(_) | None => return Ok(None),
         };
@@ -55,7 +55,7 @@ impl<'r> RequestSignature<'r> {
             .ok_or_else(|| RegistryError::new(ErrorCode::WrongSignature, ""))
     }
 
-    fn read_v2(request: &'r RegistryRequest, credentials: &'r str) -> Option<Self> {
+    fn parse_v2(request: &'r RegistryRequest, credentials: &'r str) -> Option<Self> {
         let (key_id, tag) = credentials.split_once(':')?;
         Some(Self {
             key_id,
@@ -65,7 +65,7 @@ impl<'r> RequestSignature<'r> {
         })
     }
 
-    fn read_v3(request: &'r RegistryRequest, credentials: &'r str) -> Option<Self> {
+    fn parse_v3(request: &'r RegistryRequest, credentials: &'r str) -> Option<Self> {
         let field = |prefix: &str| {
             credentials
                 .split(',')
@@ -75,7 +75,7 @@ impl<'r> RequestSignature<'r> {
         let signed: Vec<&str> = names.split(';').collect();
         // Each header counts once, so the signed text is not much longer than the request.
         let is_canonical =
-            !names.contains(char::is_uppercase) && signed.is_sorted_by(|one, next| one < next);
+            !names.contains(char::is_uppercase) && signed.is_sorted_by(|name, next| name < next);
         if !is_canonical || !signed.contains(&V3_DATE) {
             return None;
         }
@@ -94,9 +94,11 @@ impl<'r> RequestSignature<'r> {
             // The SDKs write an empty parameter in two ways.
             SignatureVersion::V2 => (
                 hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
-                vec![self.v2_text(""), self.v2_text("=")],
+                vec![self.v2_string_to_sign(""), self.v2_string_to_sign("=")],
             ),
-            SignatureVersion::V3(signed) => (hmac::HMAC_SHA256, vec![self.v3_text(signed)]),
+            SignatureVersion::V3(signed) => {
+                (hmac::HMAC_SHA256, vec![self.v3_string_to_sign(signed)])
+            }
         };
         let key = hmac::Key::new(algorithm, secret.as_bytes());
         let is_signed = texts
@@ -118,16 +120,21 @@ impl<'r> RequestSignature<'r> {
         }
     }
 
-    /// `empty`: what follows the name of a parameter without a value.
-    fn v2_text(&self, empty: &str) -> String {
+    /// `empty_suffix`: what follows the name of a parameter without a value.
+    fn v2_string_to_sign(&self, empty_suffix: &str) -> String {
         let standard = ["accept", "content-md5", "content-type", "date"]
             .map(|name| self.header(name))
             .join("\n");
         let names = self.request.headers.keys().map(|name| name.as_str());
         let mut signed: Vec<&str> = names.filter(|name| name.starts_with("x-acs-")).collect();
         signed.sort_unstable();
-        let query = self.query(|name, value| {
-            [name, if value.is_empty() { empty } else { "=" }, value].concat()
+        let query = self.canonical_query(|name, value| {
+            [
+                name,
+                if value.is_empty() { empty_suffix } else { "=" },
+                value,
+            ]
+            .concat()
         });
         let mark = if query.is_empty() { "" } else { "?" };
         format!(
@@ -138,10 +145,11 @@ impl<'r> RequestSignature<'r> {
         )
     }
 
-    fn v3_text(&self, signed: &[&str]) -> String {
+    fn v3_string_to_sign(&self, signed: &[&str]) -> String {
         let escaped = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
         let digest = |text: &str| hex::encode(Sha256::digest(text));
-        let query = self.query(|name, value| format!("{}={}", escaped(name), escaped(value)));
+        let query =
+            self.canonical_query(|name, value| format!("{}={}", escaped(name), escaped(value)));
         let canonical = [
             self.verb(),
             &self.path(),
@@ -162,12 +170,12 @@ impl<'r> RequestSignature<'r> {
     }
 
     /// Sorted by name. Values of one name keep their order, because handlers read the first.
-    fn query(&self, write: impl Fn(&str, &str) -> String) -> String {
+    fn canonical_query(&self, format_pair: impl Fn(&str, &str) -> String) -> String {
         let mut pairs: Vec<&(String, String)> = self.request.query.iter().collect();
-        pairs.sort_by(|(one, _), (other, _)| one.cmp(other));
+        pairs.sort_by(|(left, _), (right, _)| left.cmp(right));
         pairs
             .iter()
-            .map(|(name, value)| write(name, value))
+            .map(|(name, value)| format_pair(name, value))
             .collect::<Vec<_>>()
             .join("&")
     }

@@ -4,12 +4,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::built_in::create_root;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::{Call, Route, RunsAt};
 use crate::draft::Draft;
 use crate::error::RegistryError;
 use crate::keys::{RegistryTable, RowKey};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::settings::AccountSettings;
 use crate::store::RowStore;
 use crate::token::TokenSigner;
@@ -29,7 +29,7 @@ struct SwitchBody {
 
 /// The request that switches accounts on, unless they are on. `secret`: at least 32 random
 /// characters.
-pub fn on_request(password: &str, secret: &str, now: i64) -> RegistryRequest {
+pub fn enable_request(password: &str, secret: &str, now: i64) -> RegistryRequest {
     let body = SwitchBody {
         password: password.to_owned(),
         secret: secret.to_owned(),
@@ -40,7 +40,7 @@ pub fn on_request(password: &str, secret: &str, now: i64) -> RegistryRequest {
 }
 
 /// The request that switches accounts off. Accounts and roles stay, but tokens become invalid.
-pub fn off_request(now: i64) -> RegistryRequest {
+pub fn disable_request(now: i64) -> RegistryRequest {
     RegistryRequest::internal(Verb::Delete, &PATH, "", "", now)
 }
 
@@ -51,14 +51,14 @@ fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         draft.put(&secret_key(), &body.secret);
     }
     create_root(&body.password, call.request.now, draft)?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 fn delete(_call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if draft.get(&secret_key())?.is_some() {
         draft.delete(&secret_key());
     }
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 fn secret_key() -> RowKey<String> {
@@ -71,7 +71,7 @@ pub fn is_switch(key: &[u8]) -> bool {
 }
 
 /// `None`: accounts are off.
-pub fn settings_of(rows: &RowStore) -> Option<AccountSettings> {
+pub fn load_settings(rows: &RowStore) -> Option<AccountSettings> {
     let secret: Result<Option<String>, Failure> =
         Draft::new(rows, &|_| None, 0).peek(&secret_key());
     Some(AccountSettings {
@@ -88,22 +88,25 @@ mod tests {
     fn accounts_are_on_as_long_as_there_is_a_secret() {
         let mut registry = MemoryRegistry::default();
         let mut run = |request: &RegistryRequest| {
-            let (answer, _) = registry.run(request);
+            let (response, _) = registry.run(request);
             (
-                answer.status.as_u16(),
-                settings_of(&registry.store).is_some(),
+                response.status.as_u16(),
+                load_settings(&registry.store).is_some(),
             )
         };
-        assert_eq!(run(&on_request("weak", &"s".repeat(64), 1)), (400, false));
         assert_eq!(
-            run(&on_request("Strong_pwd_1", &"s".repeat(64), 1)),
+            run(&enable_request("weak", &"s".repeat(64), 1)),
+            (400, false)
+        );
+        assert_eq!(
+            run(&enable_request("Strong_pwd_1", &"s".repeat(64), 1)),
             (200, true)
         );
         assert_eq!(
-            run(&on_request("Other_pwd_1", &"t".repeat(64), 1)),
+            run(&enable_request("Other_pwd_1", &"t".repeat(64), 1)),
             (200, true)
         );
-        assert_eq!(run(&off_request(1)), (200, false));
-        assert_eq!(run(&off_request(1)), (200, false));
+        assert_eq!(run(&disable_request(1)), (200, false));
+        assert_eq!(run(&disable_request(1)), (200, false));
     }
 }

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use super::ROOT;
 use super::access::authorize;
 use super::scope::AccessScope;
-use crate::answer::Failure;
 use crate::call::Call;
 use crate::caller::CallerAccess;
 use crate::dispatch::handle;
 use crate::draft::{Draft, LargeRow};
 use crate::memory::MemoryRegistry;
 use crate::request::RegistryRequest;
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
 mod access_keys_test;
@@ -70,8 +70,8 @@ impl AccountClient {
     }
 
     fn call(&mut self, line: &str, body: Value) -> Value {
-        let (answer, _) = self.registry.run(&self.request(line, &body));
-        serde_json::from_slice(&answer.body).unwrap_or(Value::Null)
+        let (response, _) = self.registry.run(&self.request(line, &body));
+        serde_json::from_slice(&response.body).unwrap_or(Value::Null)
     }
 
     /// The error code, or an empty text.
@@ -83,11 +83,11 @@ impl AccountClient {
     }
 
     fn log_in(&mut self, name: &str) {
-        let answer = self.call(
+        let response = self.call(
             "POST /v4/token",
             json!({"name": name, "password": PASSWORD}),
         );
-        self.token = answer["token"].as_str().expect("a token").to_owned();
+        self.token = response["token"].as_str().expect("a token").to_owned();
     }
 
     fn create_account(&mut self, name: &str, role: &str) {
@@ -101,11 +101,14 @@ impl AccountClient {
     }
 
     fn create_service(&mut self, service: Value) -> String {
-        let answer = self.call(
+        let response = self.call(
             "POST /v4/default/registry/microservices",
             json!({"service": service}),
         );
-        answer["serviceId"].as_str().expect("a service").to_owned()
+        response["serviceId"]
+            .as_str()
+            .expect("a service")
+            .to_owned()
     }
 
     /// What the check before the handler says: the error code, or an empty text.
@@ -129,8 +132,8 @@ impl AccountClient {
         };
         match authorize(&call, &Draft::new(&self.registry.store, &no_large_rows, 0)) {
             Ok(_) => String::new(),
-            Err(Failure::Answer(answer)) => {
-                let error: Value = serde_json::from_slice(&answer.body).expect("an error");
+            Err(Failure::Response(response)) => {
+                let error: Value = serde_json::from_slice(&response.body).expect("an error");
                 error["errorCode"].as_str().expect("a code").to_owned()
             }
             Err(failure) => panic!("{failure:?}"),
@@ -296,7 +299,7 @@ fn a_role_is_not_deleted_while_an_account_gets_it() {
         id: 99,
         checks,
         writes,
-        answer: Bytes::new(),
+        response: Bytes::new(),
     };
     let Ok((response, _)) = registry::apply(&mut client.registry.rows, 99, &command);
     assert!(!matches!(response, RegistryResponse::Done { .. }));
@@ -656,9 +659,10 @@ fn a01_a19_a29_a_token_names_account_roles_and_end() {
                 .headers
                 .insert(AUTHORIZATION, header.parse().unwrap());
         }
-        let answer: Value = serde_json::from_slice(&client.registry.run(&request).0.body).unwrap();
+        let response: Value =
+            serde_json::from_slice(&client.registry.run(&request).0.body).unwrap();
         assert_eq!(
-            answer["errorCode"].as_str().unwrap_or_default(),
+            response["errorCode"].as_str().unwrap_or_default(),
             code,
             "{header:?}"
         );
@@ -696,7 +700,7 @@ fn a21_a24_a_request_needs_the_permission_of_its_type_and_verb() {
         ("GET /v4/default/admin/dump", "ops", "get"),
         ("GET /v2/p/enginemgr/engines", "ops", "get"),
     ] {
-        let scope = AccessScope::of(&client.request(line, &Value::Null));
+        let scope = AccessScope::for_request(&client.request(line, &Value::Null));
         let AccessScope::Permission {
             resource,
             verb: needed,

@@ -8,45 +8,45 @@ use super::model::{
     role_key,
 };
 use super::{domains, password};
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorBody, ErrorCode, RegistryError};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::v4::validate;
 
 /// The maximum number of roles of one account.
 const MAX_ROLES: usize = 5;
 /// The maximum number of accounts that one request creates.
-const MAX_CREATED: usize = 20;
+const MAX_BATCH_SIZE: usize = 20;
 
 /// Why an account is not created.
-enum NotCreated {
+enum CreateAccountError {
     /// Only this account is refused. Others of the same request may be created.
     Refused(RegistryError),
     /// The whole request fails.
     Failed(Failure),
 }
 
-impl From<RegistryError> for NotCreated {
+impl From<RegistryError> for CreateAccountError {
     fn from(error: RegistryError) -> Self {
-        NotCreated::Refused(error)
+        CreateAccountError::Refused(error)
     }
 }
 
-impl From<Failure> for NotCreated {
+impl From<Failure> for CreateAccountError {
     fn from(failure: Failure) -> Self {
-        NotCreated::Failed(failure)
+        CreateAccountError::Failed(failure)
     }
 }
 
 /// `POST /v4/accounts`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let body: AccountBody = model::body(call)?;
+    let body: AccountBody = model::parse_body(call)?;
     password::check_new(&body.name, &body.password)?;
-    match put_new(call, body, draft.count(&all_accounts()), draft) {
-        Ok(()) => Ok(RegistryAnswer::empty()),
-        Err(NotCreated::Refused(error)) => Err(error.into()),
-        Err(NotCreated::Failed(failure)) => Err(failure),
+    match insert_account(call, body, draft.count(&all_accounts()), draft) {
+        Ok(()) => Ok(HandlerResponse::empty()),
+        Err(CreateAccountError::Refused(error)) => Err(error.into()),
+        Err(CreateAccountError::Failed(failure)) => Err(failure),
     }
 }
 
@@ -68,13 +68,13 @@ struct CreatedItem<'a> {
     error: Option<ErrorBody<'a>>,
 }
 
-/// `POST /v4/accounts/batch-create`: several at once. The answer has the result of each. An account
+/// `POST /v4/accounts/batch-create`: several at once. The response has the result of each. An account
 /// without a password cannot log in until an administrator gives it one.
 pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let CreateManyBody { accounts } = model::body(call)?;
-    if !(1..=MAX_CREATED).contains(&accounts.len()) {
+    let CreateManyBody { accounts } = model::parse_body(call)?;
+    if !(1..=MAX_BATCH_SIZE).contains(&accounts.len()) {
         return Err(RegistryError::invalid(format!(
-            "1 to {MAX_CREATED} accounts can be created at once"
+            "1 to {MAX_BATCH_SIZE} accounts can be created at once"
         ))
         .into());
     }
@@ -82,39 +82,39 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut results = Vec::new();
     for body in accounts {
         let name = body.name.clone();
-        let good = if body.password.is_empty() {
+        let password_check = if body.password.is_empty() {
             Ok(())
         } else {
             password::check_new(&name, &body.password)
         };
-        match good
-            .map_err(NotCreated::from)
-            .and_then(|()| put_new(call, body, existing, draft))
+        match password_check
+            .map_err(CreateAccountError::from)
+            .and_then(|()| insert_account(call, body, existing, draft))
         {
             Ok(()) => {
                 existing += 1;
                 results.push((name, None));
             }
-            Err(NotCreated::Refused(error)) => results.push((name, Some(error))),
-            Err(NotCreated::Failed(failure)) => return Err(failure),
+            Err(CreateAccountError::Refused(error)) => results.push((name, Some(error))),
+            Err(CreateAccountError::Failed(failure)) => return Err(failure),
         }
     }
     let accounts = results.iter().map(|(name, error)| CreatedItem {
         name,
         error: error.as_ref().map(RegistryError::body),
     });
-    Ok(RegistryAnswer::json(&CreatedList {
+    Ok(HandlerResponse::json(&CreatedList {
         accounts: accounts.collect(),
     }))
 }
 
 /// `existing`: how many accounts there are.
-fn put_new(
+fn insert_account(
     call: &Call<'_>,
     body: AccountBody,
     existing: usize,
     draft: &mut Draft<'_>,
-) -> Result<(), NotCreated> {
+) -> Result<(), CreateAccountError> {
     let AccountBody {
         id,
         name,
@@ -124,9 +124,9 @@ fn put_new(
         status,
         ..
     } = body;
-    validate::within("name", &name, MAX_NAME)?;
+    validate::non_empty("name", &name, MAX_NAME)?;
     validate::name("name", &name, MAX_NAME)?;
-    validate::visible("id", &id, 64)?;
+    validate::no_whitespace("id", &id, 64)?;
     check_status(&status)?;
     check_roles(&roles, draft)?;
     if draft.get(&account_key(&name))?.is_some() {
@@ -206,8 +206,8 @@ struct AccountList {
 }
 
 /// The account as answers have it.
-fn shown(account: AccountRecord) -> AccountRecord {
-    let domains = domains::domains_of(&account);
+fn redact(account: AccountRecord) -> AccountRecord {
+    let domains = domains::effective_domains(&account);
     AccountRecord {
         password_hash: String::new(),
         token_stamp: String::new(),
@@ -219,9 +219,9 @@ fn shown(account: AccountRecord) -> AccountRecord {
 
 /// `GET /v4/accounts`
 pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let accounts = draft.below(&all_accounts())?.into_iter();
-    let data: Vec<_> = accounts.map(shown).collect();
-    Ok(RegistryAnswer::json(&AccountList {
+    let accounts = draft.scan(&all_accounts())?.into_iter();
+    let data: Vec<_> = accounts.map(redact).collect();
+    Ok(HandlerResponse::json(&AccountList {
         total: data.len(),
         data,
     }))
@@ -229,14 +229,17 @@ pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `GET /v4/accounts/{name}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&shown(required_account(
+    Ok(HandlerResponse::json(&redact(required_account(
         call.parameter(1),
         draft,
     )?)))
 }
 
 /// The account of the path, if the caller may change or delete it.
-fn changeable(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
+fn required_mutable_account(
+    call: &Call<'_>,
+    draft: &mut Draft<'_>,
+) -> Result<AccountRecord, Failure> {
     let name = call.parameter(1);
     if name == ROOT {
         return Err(RegistryError::new(
@@ -263,8 +266,8 @@ pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         domains,
         status,
         ..
-    } = model::body(call)?;
-    let mut account = changeable(call, draft)?;
+    } = model::parse_body(call)?;
+    let mut account = required_mutable_account(call, draft)?;
     if roles.is_empty() && domains.is_empty() && status.is_empty() {
         return Err(
             RegistryError::invalid("the body has no roles, no domains and no status").into(),
@@ -281,12 +284,12 @@ pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
     account.update_time = call.request.now.to_string();
     draft.put(&account_key(&account.name), &account);
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `DELETE /v4/accounts/{name}`
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let account = changeable(call, draft)?;
+    let account = required_mutable_account(call, draft)?;
     draft.delete(&account_key(&account.name));
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::answer::{Refused, answer};
-use super::entries::{self, CatalogueEntry, DUBBO, Deployment, SPRING_CLOUD, seconds};
+use super::entries::{self, CatalogueEntry, DUBBO, Deployment, SPRING_CLOUD, parse_seconds};
 use super::error::CatalogueError;
+use super::response::{CatalogueFailure, respond};
 use super::{metadata, methods, query};
-use crate::answer::{Failure, Handled};
 use crate::call::Call;
 use crate::contract::{MethodParameter, ServiceMethod, VERBS};
 use crate::draft::Draft;
+use crate::response::{Failure, Handled};
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -64,14 +64,14 @@ struct ParameterDefinition {
 }
 
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    answer(
+    respond(
         call.request,
         "DescribeAppServiceDetail",
         describe(call, draft),
     )
 }
 
-fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Refused> {
+fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, CatalogueFailure> {
     let app_id = query::required(call, "AppId")?;
     let service_type = query::optional(call, "ServiceType")
         .map(|value| query::one_of(value, &[DUBBO, SPRING_CLOUD]));
@@ -79,40 +79,41 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Ref
     let application = query::application(call, app_id, draft)?;
     let [name, group, version] =
         ["ServiceName", "ServiceGroup", "ServiceVersion"].map(|name| query::optional(call, name));
-    let mut found = Vec::new();
-    for entry in entries::of_application(&application, call, draft)? {
+    let mut candidates = Vec::new();
+    for entry in entries::for_application(&application, call, draft)? {
         let entry = entry?;
-        let is = |wanted: Option<&str>, value: &str| wanted.is_none_or(|wanted| wanted == value);
-        if name.is_none_or(|name| entry.answers_to(name))
-            && is(service_type, entry.service_type())
-            && is(version, entry.version())
+        let matches_filter =
+            |filter: Option<&str>, value: &str| filter.is_none_or(|filter| filter == value);
+        if name.is_none_or(|name| entry.has_name(name))
+            && matches_filter(service_type, entry.service_type())
+            && matches_filter(version, entry.version())
         {
             let deployment = entry.deployment(draft)?;
-            if is(group, entry.group(&deployment)) {
-                found.push((entry, deployment));
+            if matches_filter(group, entry.group(&deployment)) {
+                candidates.push((entry, deployment));
             }
         }
     }
     // The name of a Dubbo provider finds its interface, if it has only one.
     let is_named = |entry: &CatalogueEntry| name == Some(entry.name());
-    if found.iter().any(|(entry, _)| is_named(entry)) {
-        found.retain(|(entry, _)| is_named(entry));
+    if candidates.iter().any(|(entry, _)| is_named(entry)) {
+        candidates.retain(|(entry, _)| is_named(entry));
     }
-    let names: BTreeSet<&str> = found.iter().map(|(entry, _)| entry.name()).collect();
+    let names: BTreeSet<&str> = candidates.iter().map(|(entry, _)| entry.name()).collect();
     if names.len() > 1 {
         return Err(CatalogueError::EmptyParameter("ServiceName").into());
     }
-    let best = found
+    let best = candidates
         .into_iter()
-        .max_by_key(|(entry, deployment)| (entry.rank(deployment), age_key(entry)));
+        .max_by_key(|(entry, deployment)| (entry.rank(deployment), recency_key(entry)));
     let unknown = || CatalogueError::MetadataNotFound(name.unwrap_or(&application.name).to_owned());
     let (entry, deployment) = best.ok_or_else(unknown)?;
-    let methods = methods::of_entry(&entry, &deployment, draft)?.ok_or_else(unknown)?;
-    Ok(detail(call, &entry, &deployment, methods, draft)?)
+    let methods = methods::for_entry(&entry, &deployment, draft)?.ok_or_else(unknown)?;
+    Ok(build_detail(call, &entry, &deployment, methods, draft)?)
 }
 
 /// Orders services by version, then by registration.
-fn age_key(entry: &CatalogueEntry) -> (Vec<u64>, i64, String) {
+fn recency_key(entry: &CatalogueEntry) -> (Vec<u64>, i64, String) {
     let version = entry
         .version()
         .split('.')
@@ -120,19 +121,19 @@ fn age_key(entry: &CatalogueEntry) -> (Vec<u64>, i64, String) {
         .collect();
     (
         version,
-        seconds(&entry.service.timestamp),
+        parse_seconds(&entry.service.timestamp),
         entry.service.service_id.clone(),
     )
 }
 
-fn detail(
+fn build_detail(
     call: &Call<'_>,
     entry: &CatalogueEntry,
     deployment: &Deployment,
     (mut methods, warnings): (Vec<ServiceMethod>, Vec<String>),
     draft: &Draft<'_>,
 ) -> Result<ServiceDetail, Failure> {
-    methods.sort_by(|one, other| place(one).cmp(&place(other)));
+    methods.sort_by(|left, right| sort_key(left).cmp(&sort_key(right)));
     let tags = draft
         .peek(&entry.application.tenant().tags(&entry.service.service_id))?
         .unwrap_or_default();
@@ -163,14 +164,14 @@ fn detail(
         dubbo_application_name: is_dubbo.then(|| entry.dubbo_application().to_owned()),
         methods: methods
             .into_iter()
-            .map(|method| shown(method, call.settings.methods_double_encoded))
+            .map(|method| to_method_detail(method, call.settings.methods_double_encoded))
             .collect(),
         warnings,
     })
 }
 
 /// Methods are listed by controller, path and verb.
-fn place(method: &ServiceMethod) -> (&str, &[String], Option<usize>) {
+fn sort_key(method: &ServiceMethod) -> (&str, &[String], Option<usize>) {
     let verb = VERBS
         .iter()
         .position(|(_, verb)| method.verbs.first().is_some_and(|first| first == verb));
@@ -179,7 +180,7 @@ fn place(method: &ServiceMethod) -> (&str, &[String], Option<usize>) {
 
 /// `double_encoded`: types and paths are lists with one text, which is a JSON list, as in the
 /// original's manual.
-fn shown(method: ServiceMethod, double_encoded: bool) -> MethodDetail {
+fn to_method_detail(method: ServiceMethod, double_encoded: bool) -> MethodDetail {
     let encoded = |texts: Vec<String>| {
         if double_encoded {
             vec![Value::from(texts).to_string()]
@@ -187,12 +188,12 @@ fn shown(method: ServiceMethod, double_encoded: bool) -> MethodDetail {
             texts
         }
     };
-    let of_parameters = |text: fn(&MethodParameter) -> &String| {
-        method.parameters.iter().map(text).cloned().collect()
+    let collect_field = |field: fn(&MethodParameter) -> &String| {
+        method.parameters.iter().map(field).cloned().collect()
     };
     let (types, details) = (
-        of_parameters(|parameter| &parameter.java_type),
-        of_parameters(|parameter| &parameter.detail),
+        collect_field(|parameter| &parameter.java_type),
+        collect_field(|parameter| &parameter.detail),
     );
     let definition = |parameter: MethodParameter| {
         let MethodParameter {

@@ -8,22 +8,22 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use crate::answer::Failure;
 use crate::caller::CallerAccess;
 use crate::contract::{self, ContractMethods, DubboService};
 use crate::draft::Draft;
 use crate::kie::model::ConfigRow;
 use crate::model::{MicroService, MicroServiceInstance};
 use crate::nacos::configs;
+use crate::response::Failure;
 use crate::tenant::Tenant;
 use crate::v4::rows::VersionKey;
 
 /// Begins the name under which a consumer registers itself. It provides nothing.
-pub const CONSUMERS: &str = "consumers:";
-const PROVIDERS: &str = "providers:";
+pub const CONSUMER_PREFIX: &str = "consumers:";
+const PROVIDER_PREFIX: &str = "providers:";
 /// Dubbo adds interfaces of these packages to an application.
-const BUILT_IN: [&str; 2] = ["org.apache.dubbo.metadata.", "org.apache.dubbo.metrics."];
-const LACKS_DEFINITION: &str = "the provider has published no types in this namespace: it needs \
+const BUILT_IN_PACKAGES: [&str; 2] = ["org.apache.dubbo.metadata.", "org.apache.dubbo.metrics."];
+const MISSING_DEFINITION_HINT: &str = "the provider has published no types in this namespace: it needs \
      the line dubbo.metadata-report.address=nacos://HOST:PORT, and report-definition must not be \
      false";
 
@@ -66,12 +66,14 @@ struct DefinitionIndex {
 impl DefinitionIndex {
     fn read(tenant: &Tenant, draft: &Draft<'_>) -> Result<Self, Failure> {
         let mut index = Self::default();
-        let mut rows = draft.below(&tenant.key_values())?;
+        let mut rows = draft.scan(&tenant.key_values())?;
         rows.sort_by_key(|row| row.shown.update_revision);
         for mut row in rows {
             row.shown.value = String::new();
             if let Some((key, application)) = row.shown.key.rsplit_once(":provider:")
-                && !BUILT_IN.iter().any(|package| key.starts_with(package))
+                && !BUILT_IN_PACKAGES
+                    .iter()
+                    .any(|package| key.starts_with(package))
             {
                 index
                     .publishers
@@ -133,7 +135,7 @@ impl<'f> InterfaceFinder<'f> {
 
     /// The interfaces that are shown with the instances of this service. `None`: it is no Dubbo
     /// provider. `instances`: those of Dubbo, the newest one first.
-    pub fn of(
+    pub fn find(
         &self,
         service: &MicroService,
         instances: &[MicroServiceInstance],
@@ -143,8 +145,8 @@ impl<'f> InterfaceFinder<'f> {
             .get_or_init(|| DefinitionIndex::read(&self.tenant, self.draft));
         let index = index.as_ref().map_err(Failure::clone)?;
         let name = &service.service_name;
-        let mut found = Vec::new();
-        if let Some(key) = name.strip_prefix(PROVIDERS) {
+        let mut interfaces = Vec::new();
+        if let Some(key) = name.strip_prefix(PROVIDER_PREFIX) {
             let running = instances
                 .first()
                 .and_then(|instance| instance.properties.get("application"));
@@ -154,16 +156,16 @@ impl<'f> InterfaceFinder<'f> {
                     .sibling(service, application.map_or("", String::as_str))?
                     .is_none()
             {
-                found.push(index.interface(key, application, service));
+                interfaces.push(index.interface(key, application, service));
             }
         } else if let Some(defined) = index.values.get(name) {
             for key in defined.keys() {
-                let own = self.sibling(service, &format!("{PROVIDERS}{key}"))?;
+                let own = self.sibling(service, &format!("{PROVIDER_PREFIX}{key}"))?;
                 if !own.is_some_and(|own| {
                     self.draft
-                        .has_below(&self.tenant.instances(&own.service_id))
+                        .has_prefix(&self.tenant.instances(&own.service_id))
                 }) {
-                    found.push(index.interface(key, Some(name), service));
+                    interfaces.push(index.interface(key, Some(name), service));
                 }
             }
         } else if instances.is_empty() {
@@ -173,32 +175,32 @@ impl<'f> InterfaceFinder<'f> {
                 application: Some(name.clone()),
                 ..DubboService::default()
             };
-            found.push(PublishedInterface {
+            interfaces.push(PublishedInterface {
                 service,
                 definition: None,
             });
         }
-        Ok(Some(found))
+        Ok(Some(interfaces))
     }
 
     /// The service with this name in the same group, if the caller sees it.
     fn sibling(&self, service: &MicroService, name: &str) -> Result<Option<MicroService>, Failure> {
         let key = self.tenant.service_name(VersionKey {
             name,
-            ..VersionKey::of(service)
+            ..VersionKey::for_service(service)
         });
         let Some(service_id) = self.draft.peek(&key)? else {
             return Ok(None);
         };
         let sibling = self.draft.peek(&self.tenant.service(&service_id))?;
-        Ok(sibling.filter(|sibling| sibling.is_of_nacos() && self.access.sees(sibling)))
+        Ok(sibling.filter(|sibling| sibling.is_from_nacos() && self.access.may_see(sibling)))
     }
 }
 
 /// Whether Dubbo has registered the instance. Spring Cloud may register the same program under the
 /// same name.
-pub fn is_of_dubbo(service: &MicroService, instance: &MicroServiceInstance) -> bool {
-    service.service_name.starts_with(PROVIDERS)
+pub fn is_dubbo_instance(service: &MicroService, instance: &MicroServiceInstance) -> bool {
+    service.service_name.starts_with(PROVIDER_PREFIX)
         || instance
             .properties
             .contains_key("dubbo.metadata.storage-type")
@@ -222,11 +224,11 @@ pub fn methods(
     Ok(derived
         .filter(|derived| derived.dubbo.is_some())
         .unwrap_or_else(|| {
-            let named =
-                instance.and_then(|instance| contract::of_dubbo_metadata(&instance.properties));
+            let from_metadata =
+                instance.and_then(|instance| contract::parse_dubbo_metadata(&instance.properties));
             ContractMethods {
-                warnings: vec![LACKS_DEFINITION.to_owned()],
-                ..named.unwrap_or_default()
+                warnings: vec![MISSING_DEFINITION_HINT.to_owned()],
+                ..from_metadata.unwrap_or_default()
             }
         }))
 }

@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::dubbo::{CONSUMERS, InterfaceFinder, PublishedInterface, is_of_dubbo};
+use super::dubbo::{CONSUMER_PREFIX, InterfaceFinder, PublishedInterface, is_dubbo_instance};
 use super::query;
-use crate::answer::Failure;
-use crate::applications::{Application, services_of_application};
+use crate::applications::{Application, application_services_prefix};
 use crate::call::Call;
 use crate::contract::{self, DubboService};
 use crate::draft::Draft;
 use crate::keys::{RegistryTable, RowKey};
-use crate::model::{ENVIRONMENTS, MicroService, MicroServiceInstance, OWN_PROPERTIES};
+use crate::model::{ENVIRONMENTS, MicroService, MicroServiceInstance, RESERVED_PROPERTY_PREFIX};
+use crate::response::Failure;
 use crate::tenant::Tenant;
 use crate::v4::center::is_center;
 
@@ -33,26 +33,26 @@ pub struct CatalogueEntry {
 
 /// The services of an application that the caller sees, in the order of environment, name and
 /// version.
-pub fn of_application<'d>(
+pub fn for_application<'d>(
     application: &Application,
     call: &'d Call<'_>,
     draft: &'d Draft<'_>,
 ) -> Result<impl Iterator<Item = Result<CatalogueEntry, Failure>> + use<'d>, Failure> {
     let mut ids = Vec::new();
     for environment in ENVIRONMENTS {
-        ids.extend(draft.below(&services_of_application(application, environment))?);
+        ids.extend(draft.scan(&application_services_prefix(application, environment))?);
     }
     read_all(application.tenant(), ids, call, draft)
 }
 
 /// The services of a tenant that the caller sees, in the order of environment, application, name
 /// and version.
-pub fn of_tenant<'d>(
+pub fn for_tenant<'d>(
     tenant: Tenant,
     call: &'d Call<'_>,
     draft: &'d Draft<'_>,
 ) -> Result<impl Iterator<Item = Result<CatalogueEntry, Failure>> + use<'d>, Failure> {
-    let ids = draft.below(&services_of_tenant(&tenant))?;
+    let ids = draft.scan(&tenant_services_prefix(&tenant))?;
     read_all(tenant, ids, call, draft)
 }
 
@@ -69,14 +69,14 @@ fn read_all<'d>(
     access.check_domain(&tenant.domain)?;
     let finder = InterfaceFinder::new(tenant.clone(), access, draft);
     let read = move |service_id: String| -> Result<Vec<CatalogueEntry>, Failure> {
-        let is_shown = |service: &MicroService| {
-            let is_wanted = environment.is_none_or(|wanted| wanted == service.environment);
-            is_wanted
-                && access.sees(service)
+        let is_visible = |service: &MicroService| {
+            let in_environment = environment.is_none_or(|filter| filter == service.environment);
+            in_environment
+                && access.may_see(service)
                 && !is_center(&tenant, service)
-                && !service.service_name.starts_with(CONSUMERS)
+                && !service.service_name.starts_with(CONSUMER_PREFIX)
         };
-        let service = draft.peek(&tenant.service(&service_id))?.filter(is_shown);
+        let service = draft.peek(&tenant.service(&service_id))?.filter(is_visible);
         service.map_or(Ok(Vec::new()), |service| {
             CatalogueEntry::read(&tenant, &Rc::new(service), &finder, draft)
         })
@@ -95,7 +95,7 @@ impl CatalogueEntry {
         finder: &InterfaceFinder<'_>,
         draft: &Draft<'_>,
     ) -> Result<Vec<Self>, Failure> {
-        let application = Application::of(tenant, &service.app_id);
+        let application = Application::new(tenant, &service.app_id);
         let entry = |contracts: Vec<(String, String)>, dubbo: Option<DubboService>| Self {
             application: application.clone(),
             service: service.clone(),
@@ -104,11 +104,11 @@ impl CatalogueEntry {
             dubbo,
         };
         let (mut entries, mut others): (Vec<Self>, _) = (Vec::new(), Vec::new());
-        for (mut texts, record) in draft.keyed_below(&tenant.schemas(&service.service_id))? {
+        for (mut key_parts, record) in draft.scan_with_keys(&tenant.schemas(&service.service_id))? {
             let dubbo = draft.peek(&contract::dubbo_key(&record.digest))?;
-            let contract = (texts.pop().unwrap_or_default(), record.digest);
-            let known = entries.iter().position(|known| known.dubbo == dubbo);
-            match (dubbo, known) {
+            let contract = (key_parts.pop().unwrap_or_default(), record.digest);
+            let existing = entries.iter().position(|existing| existing.dubbo == dubbo);
+            match (dubbo, existing) {
                 (None, _) => others.push(contract),
                 (Some(dubbo), None) => entries.push(entry(vec![contract], Some(dubbo))),
                 // Without their names, interfaces cannot be told apart.
@@ -116,20 +116,20 @@ impl CatalogueEntry {
                     Some(DubboService {
                         interface: None, ..
                     }),
-                    Some(at),
-                ) => entries[at].contracts.push(contract),
+                    Some(index),
+                ) => entries[index].contracts.push(contract),
                 // The provider serves the same interface with another protocol.
                 (Some(_), Some(_)) => {}
             }
         }
         let mut has_plain_entry = entries.is_empty();
-        if service.is_of_nacos() && entries.is_empty() {
+        if service.is_from_nacos() && entries.is_empty() {
             let instances =
-                Deployment::of(draft.below(&tenant.instances(&service.service_id))?).instances;
-            let (of_dubbo, plain): (Vec<_>, Vec<_>) = instances
+                Deployment::new(draft.scan(&tenant.instances(&service.service_id))?).instances;
+            let (dubbo_instances, plain): (Vec<_>, Vec<_>) = instances
                 .into_iter()
-                .partition(|one| is_of_dubbo(service, one));
-            let interfaces = finder.of(service, &of_dubbo)?;
+                .partition(|instance| is_dubbo_instance(service, instance));
+            let interfaces = finder.find(service, &dubbo_instances)?;
             has_plain_entry = interfaces.is_none() || !plain.is_empty();
             for PublishedInterface {
                 service,
@@ -162,7 +162,7 @@ impl CatalogueEntry {
     }
 
     /// Whether this is the name of the entry, of its service, or of its Dubbo application.
-    pub fn answers_to(&self, name: &str) -> bool {
+    pub fn has_name(&self, name: &str) -> bool {
         let application = self
             .dubbo
             .as_ref()
@@ -171,12 +171,12 @@ impl CatalogueEntry {
     }
 
     pub fn service_type(&self) -> &str {
-        let is_of_dubbo = self
+        let uses_dubbo = self
             .service
             .framework
             .as_ref()
-            .is_some_and(|one| one.name.eq_ignore_ascii_case(DUBBO));
-        let default = if self.dubbo.is_some() || is_of_dubbo {
+            .is_some_and(|framework| framework.name.eq_ignore_ascii_case(DUBBO));
+        let default = if self.dubbo.is_some() || uses_dubbo {
             DUBBO
         } else {
             SPRING_CLOUD
@@ -189,9 +189,9 @@ impl CatalogueEntry {
 
     pub fn group<'e>(&'e self, deployment: &'e Deployment) -> &'e str {
         let defined = self.dubbo.as_ref().and_then(|dubbo| dubbo.group.as_ref());
-        let of_instance = || deployment.instances.first()?.properties.get("group");
+        let instance_group = || deployment.instances.first()?.properties.get("group");
         let group = defined
-            .or_else(of_instance)
+            .or_else(instance_group)
             .or_else(|| self.service.properties.get("group"));
         let default = if self.service_type() == DUBBO {
             "DEFAULT_GROUP"
@@ -230,17 +230,18 @@ impl CatalogueEntry {
     }
 
     pub fn deployment(&self, draft: &Draft<'_>) -> Result<Deployment, Failure> {
-        let mut instances = draft.below(
+        let mut instances = draft.scan(
             &self
                 .application
                 .tenant()
                 .instances(&self.service.service_id),
         )?;
-        if self.service.is_of_nacos() {
-            instances
-                .retain(|instance| is_of_dubbo(&self.service, instance) == self.dubbo.is_some());
+        if self.service.is_from_nacos() {
+            instances.retain(|instance| {
+                is_dubbo_instance(&self.service, instance) == self.dubbo.is_some()
+            });
         }
-        Ok(Deployment::of(instances))
+        Ok(Deployment::new(instances))
     }
 
     /// The properties of the service and of its newest instance. Where instances differ, the newest
@@ -268,16 +269,17 @@ impl CatalogueEntry {
         instance: Option<&MicroServiceInstance>,
     ) -> BTreeMap<String, String> {
         // A client of Nacos gives its service no properties.
-        let of_service = self
+        let service_properties = self
             .service
             .properties
             .iter()
-            .filter(|_| !self.service.is_of_nacos());
-        let of_instance = instance
+            .filter(|_| !self.service.is_from_nacos());
+        let instance_properties = instance
             .into_iter()
             .flat_map(|instance| &instance.properties);
-        let all =
-            of_service.chain(of_instance.filter(|(name, _)| !name.starts_with(OWN_PROPERTIES)));
+        let all = service_properties.chain(
+            instance_properties.filter(|(name, _)| !name.starts_with(RESERVED_PROPERTY_PREFIX)),
+        );
         all.map(|(name, value)| (name.clone(), value.clone()))
             .collect()
     }
@@ -293,13 +295,16 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    fn of(mut instances: Vec<MicroServiceInstance>) -> Self {
+    fn new(mut instances: Vec<MicroServiceInstance>) -> Self {
         instances.sort_by_cached_key(|instance| {
-            Reverse((seconds(&instance.timestamp), instance.instance_id.clone()))
+            Reverse((
+                parse_seconds(&instance.timestamp),
+                instance.instance_id.clone(),
+            ))
         });
         let endpoints = instances.iter().flat_map(|instance| &instance.endpoints);
         let ports = endpoints
-            .filter_map(|text| Endpoint::read(text))
+            .filter_map(|text| Endpoint::parse(text))
             .map(|endpoint| (endpoint.port, endpoint.protocol()));
         Self {
             ports: ports.collect(),
@@ -313,7 +318,7 @@ impl Deployment {
             .first()?
             .endpoints
             .iter()
-            .find_map(|text| Endpoint::read(text))
+            .find_map(|text| Endpoint::parse(text))
     }
 
     /// Of the newest instance.
@@ -338,7 +343,7 @@ pub struct Endpoint<'e> {
 }
 
 impl<'e> Endpoint<'e> {
-    pub fn read(text: &'e str) -> Option<Self> {
+    pub fn parse(text: &'e str) -> Option<Self> {
         let (scheme, rest) = text.split_once(':')?;
         let (host, port) = rest
             .trim_start_matches('/')
@@ -362,12 +367,12 @@ impl<'e> Endpoint<'e> {
 }
 
 /// Seconds since the Unix epoch, of a text in a row.
-pub fn seconds(timestamp: &str) -> i64 {
+pub fn parse_seconds(timestamp: &str) -> i64 {
     timestamp.parse().unwrap_or(0)
 }
 
 /// The ids of all services of a tenant.
-fn services_of_tenant(tenant: &Tenant) -> RowKey<String> {
+fn tenant_services_prefix(tenant: &Tenant) -> RowKey<String> {
     RowKey::new(
         RegistryTable::ServiceName,
         &[&tenant.domain, &tenant.project],
@@ -381,7 +386,8 @@ mod tests {
     #[test]
     fn endpoints_are_split_into_their_parts() {
         let read = |text| {
-            Endpoint::read(text).map(|endpoint| (endpoint.protocol(), endpoint.host, endpoint.port))
+            Endpoint::parse(text)
+                .map(|endpoint| (endpoint.protocol(), endpoint.host, endpoint.port))
         };
         let http = |host, port| Some(("HTTP".to_owned(), host, port));
         assert_eq!(read("rest:127.0.0.1:8080"), http("127.0.0.1", 8080));

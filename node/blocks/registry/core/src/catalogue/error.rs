@@ -3,7 +3,7 @@
 use http::StatusCode;
 
 /// Longer values are cut in messages.
-const MAX_SHOWN: usize = 64;
+const MAX_VALUE_CHARS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CatalogueError {
@@ -72,13 +72,19 @@ impl CatalogueError {
     }
 
     pub fn message(&self) -> String {
-        let shown = |value: &String| value.chars().take(MAX_SHOWN).collect::<String>();
+        let truncate = |value: &String| value.chars().take(MAX_VALUE_CHARS).collect::<String>();
         let message = match self {
             Self::MetadataNotFound(name) => {
-                return format!("The micro service metadata not found {{{}}}.", shown(name));
+                return format!(
+                    "The micro service metadata not found {{{}}}.",
+                    truncate(name)
+                );
             }
             Self::InvalidValue(value) => {
-                return format!("The specified parameter is invalid {{{}}}.", shown(value));
+                return format!(
+                    "The specified parameter is invalid {{{}}}.",
+                    truncate(value)
+                );
             }
             Self::EmptyParameter(name) => return format!("You must specify the parameter {name}."),
             Self::MissingParameter(name) => return format!("{name} is mandatory for this action."),

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::answer::{Refused, answer};
-use super::entries::{self, Endpoint, seconds};
+use super::entries::{self, Endpoint, parse_seconds};
 use super::error::CatalogueError;
 use super::query::{self, Page};
-use crate::answer::Handled;
+use super::response::{CatalogueFailure, respond};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::model::MicroServiceInstance;
+use crate::response::Handled;
 
 /// In the order in which instances are listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -36,12 +36,12 @@ struct InstancePage {
     current_page: u32,
     page_size: u32,
     total_size: usize,
-    instances: Vec<ShownInstance>,
+    instances: Vec<CatalogueInstance>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct ShownInstance {
+struct CatalogueInstance {
     instance_id: String,
     group_id: String,
     instance_container_ip: String,
@@ -53,7 +53,7 @@ struct ShownInstance {
 }
 
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    answer(
+    respond(
         call.request,
         "DescribeApplicationInstances",
         instance_page(call, draft),
@@ -62,17 +62,17 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// A group of instances is a version of a service, or all versions in one environment: `GroupId` is
 /// the service's id or name.
-fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Refused> {
+fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, CatalogueFailure> {
     let (app_id, group) = (
         query::required(call, "AppId")?,
         query::required(call, "GroupId")?,
     );
     let page = Page::read(call, "CurrentPage", 1..=999_999_999)?;
     let reverse = query::boolean(call, "Reverse")?;
-    let wanted = query::optional(call, "InstanceId");
+    let id_filter = query::optional(call, "InstanceId");
     let application = query::application(call, app_id, draft)?;
     let mut services = BTreeMap::new();
-    for entry in entries::of_application(&application, call, draft)? {
+    for entry in entries::for_application(&application, call, draft)? {
         let entry = entry?;
         if [
             &*entry.service.service_id,
@@ -88,37 +88,37 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Ref
             );
         }
     }
-    let (_, chosen) = services
+    let (_, best_environment) = services
         .values()
         .max()
         .ok_or_else(|| CatalogueError::InvalidValue(group.to_owned()))?;
-    let (tenant, mut found) = (application.tenant(), Vec::new());
+    let (tenant, mut matches) = (application.tenant(), Vec::new());
     for (service_id, _) in services
         .iter()
-        .filter(|(_, (_, environment))| environment == chosen)
+        .filter(|(_, (_, environment))| environment == best_environment)
     {
-        found.extend(
+        matches.extend(
             draft
-                .below(&tenant.instances(service_id))?
+                .scan(&tenant.instances(service_id))?
                 .into_iter()
-                .map(shown),
+                .map(describe_instance),
         );
     }
-    found.retain(|instance| wanted.is_none_or(|wanted| wanted == instance.instance_id));
-    found.sort_by(|one, other| {
-        let key = |instance: &ShownInstance| {
+    matches.retain(|instance| id_filter.is_none_or(|id_filter| id_filter == instance.instance_id));
+    matches.sort_by(|left, right| {
+        let key = |instance: &CatalogueInstance| {
             (
                 instance.instance_container_status,
                 instance.instance_id.clone(),
             )
         };
-        key(one).cmp(&key(other))
+        key(left).cmp(&key(right))
     });
     if reverse {
-        found.reverse();
+        matches.reverse();
     }
-    let total_size = found.len();
-    let instances = page.cut(found.into_iter()).collect();
+    let total_size = matches.len();
+    let instances = page.slice(matches.into_iter()).collect();
     Ok(InstancePage {
         current_page: page.number,
         page_size: page.size,
@@ -127,7 +127,7 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Ref
     })
 }
 
-fn shown(instance: MicroServiceInstance) -> ShownInstance {
+fn describe_instance(instance: MicroServiceInstance) -> CatalogueInstance {
     let (status, health) = match &*instance.status {
         "UP" | "TESTING" => (ContainerStatus::Running, InstanceHealth::Healthy),
         "STARTING" => (
@@ -141,15 +141,15 @@ fn shown(instance: MicroServiceInstance) -> ShownInstance {
     let host = instance
         .endpoints
         .iter()
-        .find_map(|text| Endpoint::read(text))
+        .find_map(|text| Endpoint::parse(text))
         .map(|endpoint| endpoint.host);
-    ShownInstance {
+    CatalogueInstance {
         instance_container_ip: host.unwrap_or(&instance.host_name).to_owned(),
         instance_id: instance.instance_id,
         group_id: instance.service_id,
         instance_container_status: status,
         instance_health_status: health,
-        create_time_stamp: seconds(&instance.timestamp).saturating_mul(1000),
+        create_time_stamp: parse_seconds(&instance.timestamp).saturating_mul(1000),
         package_version: instance.version,
     }
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::answer::{Refused, answer};
 use super::entries::{self, CatalogueEntry, DUBBO, SPRING_CLOUD};
 use super::error::CatalogueError;
 use super::query::{self, Page};
-use crate::answer::{Failure, Handled};
+use super::response::{CatalogueFailure, respond};
 use crate::applications::Application;
 use crate::call::Call;
 use crate::draft::Draft;
+use crate::response::{Failure, Handled};
 use crate::tenant::Tenant;
 
 const SERVICE_TYPES: [&str; 4] = [DUBBO, SPRING_CLOUD, "hsf", "k8sService"];
@@ -44,14 +44,17 @@ struct ListedService {
 }
 
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    answer(
+    respond(
         call.request,
         "ListAppServices",
         listed_services(call, draft),
     )
 }
 
-fn listed_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ListedService>, Refused> {
+fn listed_services(
+    call: &Call<'_>,
+    draft: &Draft<'_>,
+) -> Result<Vec<ListedService>, CatalogueFailure> {
     let owners = ["AppId", "NamespaceId", "VpcId"].map(|name| query::optional(call, name));
     let service_type = query::optional(call, "ServiceType")
         .map(|value| query::one_of(value, &SERVICE_TYPES))
@@ -65,23 +68,23 @@ fn listed_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ListedServi
         query::required(call, "NacosNamespaceId")?;
     }
     let page = Page::read(call, "PageNumber", 1..=9999)?;
-    let is_wanted = |entry: &CatalogueEntry| {
+    let is_match = |entry: &CatalogueEntry| {
         let is_in_registry = registry_type == THIS_REGISTRY
-            || (registry_type == NACOS && entry.service.is_of_nacos());
-        is_in_registry && service_type.is_none_or(|wanted| wanted == entry.service_type())
+            || (registry_type == NACOS && entry.service.is_from_nacos());
+        is_in_registry && service_type.is_none_or(|filter| filter == entry.service_type())
     };
     let entries: Vec<CatalogueEntry> = match owners {
         [Some(app_id), None, None] => {
             let application = query::application(call, app_id, draft)?;
-            chosen(
-                entries::of_application(&application, call, draft)?,
-                is_wanted,
+            select_page(
+                entries::for_application(&application, call, draft)?,
+                is_match,
                 page,
             )?
         }
-        [None, Some(namespace), None] => chosen(
-            entries::of_tenant(tenant_of(namespace, call), call, draft)?,
-            is_wanted,
+        [None, Some(namespace), None] => select_page(
+            entries::for_tenant(parse_tenant(namespace, call), call, draft)?,
+            is_match,
             page,
         )?,
         // The registry knows no virtual networks.
@@ -97,29 +100,29 @@ fn listed_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ListedServi
     };
     Ok(entries
         .iter()
-        .map(|entry| listed(entry, registry_type, draft))
+        .map(|entry| to_listed_service(entry, registry_type, draft))
         .collect::<Result<_, _>>()?)
 }
 
-fn chosen(
+fn select_page(
     entries: impl Iterator<Item = Result<CatalogueEntry, Failure>>,
-    is_wanted: impl Fn(&CatalogueEntry) -> bool,
+    is_match: impl Fn(&CatalogueEntry) -> bool,
     page: Page,
 ) -> Result<Vec<CatalogueEntry>, Failure> {
-    page.cut(entries.filter(|entry| entry.as_ref().map_or(true, &is_wanted)))
+    page.slice(entries.filter(|entry| entry.as_ref().map_or(true, &is_match)))
         .collect()
 }
 
 /// A namespace is a tenant: `domain:project`, or `domain` for its project `default`.
-fn tenant_of(namespace: &str, call: &Call<'_>) -> Tenant {
+fn parse_tenant(namespace: &str, call: &Call<'_>) -> Tenant {
     let (domain, project) = namespace.split_once(':').unwrap_or((namespace, "default"));
     Tenant {
-        domain: call.access.domain_named(domain).to_owned(),
+        domain: call.access.resolve_domain(domain).to_owned(),
         project: project.to_owned(),
     }
 }
 
-fn listed(
+fn to_listed_service(
     entry: &CatalogueEntry,
     registry_type: &str,
     draft: &Draft<'_>,
@@ -175,14 +178,14 @@ struct PagedService {
 
 pub fn page(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     // The original has a list here, of one page.
-    answer(
+    respond(
         call.request,
         "ListAppServicesPage",
         service_page(call, draft).map(|page| [page]),
     )
 }
 
-fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Refused> {
+fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, CatalogueFailure> {
     let app_id = query::required(call, "AppId")?;
     let service_type = query::one_of(query::required(call, "ServiceType")?, &SERVICE_TYPES)?;
     let page = Page::read(call, "PageNumber", 0..=9999)?;
@@ -191,12 +194,12 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Refus
         number: 1,
         size: u32::MAX,
     };
-    let entries = chosen(
-        entries::of_application(&application, call, draft)?,
+    let entries = select_page(
+        entries::for_application(&application, call, draft)?,
         |entry| entry.service_type() == service_type,
         all,
     )?;
-    let shown = |entry: &CatalogueEntry| {
+    let to_paged_service = |entry: &CatalogueEntry| {
         let deployment = entry.deployment(draft)?;
         Ok(PagedService {
             edas_app_id: entry.application.app_id(),
@@ -214,8 +217,8 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Refus
         page_size: page.size.to_string(),
         total_size: entries.len().to_string(),
         result: page
-            .cut(entries.iter())
-            .map(shown)
+            .slice(entries.iter())
+            .map(to_paged_service)
             .collect::<Result<_, Failure>>()?,
     })
 }

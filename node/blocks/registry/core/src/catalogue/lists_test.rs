@@ -22,7 +22,7 @@ fn an_app_id_names_the_tenant_too() {
         domain: "engine1".to_owned(),
         project: "default".to_owned(),
     };
-    let app_id = Application::of(&tenant, "shop").app_id();
+    let app_id = Application::new(&tenant, "shop").app_id();
     for (app_id, service) in [
         ("shop", "echo"),
         (&*app_id, "other"),
@@ -43,7 +43,7 @@ fn an_app_id_names_the_tenant_too() {
     client
         .headers
         .insert("x-domain-name", HeaderValue::from_static("engine1"));
-    client.done(&format!("DELETE microservices/{service_id}"), &Value::Null);
+    client.expect_ok(&format!("DELETE microservices/{service_id}"), &Value::Null);
     assert_eq!(client.rows_of(RegistryTable::Application), 1);
     let (_, code, _) = client.error(&format!("GET /pop/v1/sam/{DETAIL}?AppId={app_id}"));
     assert_eq!(code, "InvalidApplication.NotFound");
@@ -56,12 +56,12 @@ fn an_application_is_known_until_its_last_service_is_deleted() {
         .iter()
         .map(|name| client.add_service(name, "1.0.0", json!({})))
         .collect();
-    client.done(
+    client.expect_ok(
         "DELETE microservices",
         &json!({"serviceIds": ids[..2], "force": true}),
     );
     assert_eq!(client.rows_of(RegistryTable::Application), 1);
-    client.done(
+    client.expect_ok(
         "DELETE microservices",
         &json!({"serviceIds": ids[2..], "force": true}),
     );
@@ -81,7 +81,7 @@ fn services_are_listed_as_the_query_asks() {
         domain: "default".to_owned(),
         project: "default".to_owned(),
     };
-    let app_id = Application::of(&tenant, "shop").app_id();
+    let app_id = Application::new(&tenant, "shop").app_id();
     let echo = json!({
         "AppId": app_id, "AppName": "shop", "InstanceCount": "1", "NamespaceId": "default:default",
         "NamespaceName": "default", "RegistryType": "0", "ServiceGroup": "springCloud", "ServiceName": "echo",
@@ -203,11 +203,11 @@ fn accounts_see_their_services() {
     assert_eq!(refused, expected);
     let log_in = |client: &mut TestClient, name: &str| {
         client.headers.clear();
-        let answer = client.done(
+        let response = client.expect_ok(
             "POST /v4/token",
             &json!({"name": name, "password": PASSWORD}),
         );
-        let token = format!("Bearer {}", answer["token"].as_str().unwrap());
+        let token = format!("Bearer {}", response["token"].as_str().unwrap());
         client
             .headers
             .insert("authorization", HeaderValue::from_str(&token).unwrap());
@@ -238,9 +238,9 @@ fn accounts_see_their_services() {
         role("none", json!({"type": "config"})),
     ];
     for role in &roles {
-        client.done("POST /v4/roles", role);
+        client.expect_ok("POST /v4/roles", role);
         let name = &role["name"];
-        client.done(
+        client.expect_ok(
             "POST /v4/accounts",
             &json!({"name": name, "password": PASSWORD, "roles": [name]}),
         );

@@ -15,8 +15,8 @@ pub fn nest(properties: &BTreeMap<String, String>) -> Value {
     for (name, value) in properties {
         let parts: Vec<&str> = name.split('.').take(MAX_PARTS + 1).collect();
         let valid = parts.len() <= MAX_PARTS && parts.iter().all(|part| !part.is_empty());
-        match valid.then(|| place(&mut nested, &parts)).flatten() {
-            Some(place) => *place = value.clone().into(),
+        match valid.then(|| nested_slot(&mut nested, &parts)).flatten() {
+            Some(slot) => *slot = value.clone().into(),
             None => drop(nested.insert(name.clone(), value.clone().into())),
         }
     }
@@ -26,7 +26,7 @@ pub fn nest(properties: &BTreeMap<String, String>) -> Value {
 }
 
 /// Where the value of a name belongs. `None`: one of its parents is a plain value.
-fn place<'m>(nested: &'m mut Map<String, Value>, parts: &[&str]) -> Option<&'m mut Value> {
+fn nested_slot<'m>(nested: &'m mut Map<String, Value>, parts: &[&str]) -> Option<&'m mut Value> {
     let (last, parents) = parts.split_last()?;
     let mut objects = nested;
     for parent in parents {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::tests::DETAIL;
 use crate::contract::{
-    ContractDocument, ContractQuestion, ContractSource, DocumentPlaces, LearnedContract,
+    ContractDocument, ContractQuery, ContractSource, DocumentLocations, LearnedContract,
 };
 use crate::v4::test_client::TestClient;
 
@@ -41,16 +41,17 @@ fn expose_mappings(client: &mut TestClient, properties: Value) {
         &WorkBudget::default(),
     );
     let places =
-        DocumentPlaces::of("http://h:1", &serde_json::from_value(properties).unwrap()).unwrap();
-    let question = ContractQuestion {
+        DocumentLocations::from_url("http://h:1", &serde_json::from_value(properties).unwrap())
+            .unwrap();
+    let query = ContractQuery {
         service: ["default", "default", "", "shop", "stock"].map(str::to_owned),
         sources: vec![ContractSource::Instance {
             places,
             start: "a 0".to_owned(),
         }],
     };
-    let key = question.key().bytes().clone();
-    assert_eq!(ContractQuestion::of_key(&key), Some(question));
+    let key = query.key().bytes().clone();
+    assert_eq!(ContractQuery::from_key(&key), Some(query));
     client
         .registry
         .rows

@@ -3,12 +3,12 @@
 
 use std::ops::RangeInclusive;
 
-use super::answer::Refused;
 use super::error::CatalogueError;
+use super::response::CatalogueFailure;
 use crate::applications::Application;
 use crate::call::Call;
 use crate::draft::Draft;
-use crate::nacos::{application_of, domain_of};
+use crate::nacos::{group_to_application, namespace_to_domain};
 
 /// An empty value counts as absent.
 pub fn optional<'c>(call: &'c Call<'_>, name: &str) -> Option<&'c str> {
@@ -28,11 +28,11 @@ pub fn application(
     call: &Call<'_>,
     app_id: &str,
     draft: &Draft<'_>,
-) -> Result<Application, Refused> {
+) -> Result<Application, CatalogueFailure> {
     let namespace = optional(call, "NacosNamespaceId").unwrap_or_default();
-    let domain = call.access.domain_named(domain_of(namespace));
+    let domain = call.access.resolve_domain(namespace_to_domain(namespace));
     // An application of ServiceComb may have the name `DEFAULT_GROUP` itself.
-    for name in [app_id, application_of(app_id)] {
+    for name in [app_id, group_to_application(app_id)] {
         if let Some(application) = Application::find(name, domain, draft)? {
             return Ok(application);
         }
@@ -95,8 +95,8 @@ impl Page {
         })
     }
 
-    pub fn cut<T>(self, items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
-        let before = (self.number as usize - 1).saturating_mul(self.size as usize);
-        items.skip(before).take(self.size as usize)
+    pub fn slice<T>(self, items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+        let offset = (self.number as usize - 1).saturating_mul(self.size as usize);
+        items.skip(offset).take(self.size as usize)
     }
 }

@@ -5,12 +5,12 @@ use http::HeaderValue;
 use http::header::{ACCEPT, ALLOW};
 use serde_json::{Value, json};
 
-use crate::answer::Failure;
 use crate::dispatch::handle;
 use crate::draft::{Draft, LargeRow};
 use crate::keys::{RegistryTable, RowKey};
 use crate::memory::MemoryRegistry;
 use crate::request::RegistryRequest;
+use crate::response::Failure;
 use crate::v4::test_client::TestClient;
 
 pub const DETAIL: &str = "service/describeAppServiceDetail";
@@ -33,22 +33,22 @@ impl TestClient {
     /// Creates a service of application `shop`, and returns its id.
     pub fn add_service(&mut self, name: &str, version: &str, properties: Value) -> String {
         let service = json!({"appId": "shop", "serviceName": name, "version": version, "properties": properties});
-        let answer = self.done("POST microservices", &json!({"service": service}));
-        answer["serviceId"].as_str().unwrap().to_owned()
+        let response = self.expect_ok("POST microservices", &json!({"service": service}));
+        response["serviceId"].as_str().unwrap().to_owned()
     }
 
     pub fn add_contract(&mut self, service_id: &str, schema_id: &str, contract: &Value) {
         let text = contract
             .as_str()
             .map_or_else(|| contract.to_string(), str::to_owned);
-        self.done(
+        self.expect_ok(
             &format!("PUT microservices/{service_id}/schemas/{schema_id}"),
             &json!({"schema": text}),
         );
     }
 
     pub fn add_instance(&mut self, service_id: &str, instance: Value) {
-        self.done(
+        self.expect_ok(
             &format!("POST microservices/{service_id}/instances"),
             &json!({"instance": instance}),
         );
@@ -56,32 +56,32 @@ impl TestClient {
 
     /// The `Data` of a successful answer.
     pub fn data(&mut self, path: &str) -> Value {
-        let (status, mut answer) = self.send(&format!("GET /pop/v1/sam/{path}"), &Value::Null);
+        let (status, mut response) = self.send(&format!("GET /pop/v1/sam/{path}"), &Value::Null);
         assert_eq!(
-            (status, &answer["Code"], &answer["Success"]),
+            (status, &response["Code"], &response["Success"]),
             (200, &json!("200"), &json!(true)),
-            "{path}: {answer}"
+            "{path}: {response}"
         );
         assert_eq!(
-            (&answer["Message"], answer.get("ErrorCode")),
+            (&response["Message"], response.get("ErrorCode")),
             (&json!("success"), None)
         );
-        answer["Data"].take()
+        response["Data"].take()
     }
 
     /// Status, code and message of a request that is refused.
     pub fn error(&mut self, line: &str) -> (u16, String, String) {
-        let (status, answer) = self.send(line, &Value::Null);
+        let (status, response) = self.send(line, &Value::Null);
         assert_eq!(
-            (&answer["Success"], answer.get("Data")),
+            (&response["Success"], response.get("Data")),
             (&json!(false), None),
-            "{line}: {answer}"
+            "{line}: {response}"
         );
-        assert_eq!(answer["Code"], answer["ErrorCode"]);
+        assert_eq!(response["Code"], response["ErrorCode"]);
         let text = |name: &str| {
-            answer[name]
+            response[name]
                 .as_str()
-                .unwrap_or_else(|| panic!("{name} in {answer}"))
+                .unwrap_or_else(|| panic!("{name} in {response}"))
                 .to_owned()
         };
         assert_eq!(
@@ -160,7 +160,7 @@ fn xml_for_clients_that_ask_for_it() {
         .insert(ACCEPT, HeaderValue::from_static("application/xml"));
     let mut body = |path: &str| {
         client.send(&format!("GET /pop/v1/sam/{path}"), &Value::Null);
-        String::from_utf8(client.last.take().unwrap().body.to_vec()).unwrap()
+        String::from_utf8(client.last_response.take().unwrap().body.to_vec()).unwrap()
     };
     let detail = body(&format!("{DETAIL}?AppId=shop"));
     assert!(
@@ -274,7 +274,7 @@ fn errors_have_the_codes_of_the_original() {
     for method in ["POST", "HEAD", "PATCH"] {
         let (status, code, _) = client.error(&format!("{method} /pop/v1/sam/{list}?AppId=shop"));
         assert_eq!((status, &*code), (405, "UnsupportedHTTPMethod"), "{method}");
-        assert_eq!(client.last.as_ref().unwrap().headers[ALLOW], "GET");
+        assert_eq!(client.last_response.as_ref().unwrap().headers[ALLOW], "GET");
     }
 }
 
@@ -307,11 +307,11 @@ fn instances_add_ports_and_metadata() {
     let mut client = with_echo();
     let properties = json!({"preserved.register.source": "SPRING_CLOUD", "zone": "a"});
     let service_id = client.add_service("echo", "1.0.0", json!({}));
-    client.done(
+    client.expect_ok(
         &format!("PUT microservices/{service_id}/properties"),
         &json!({"properties": properties}),
     );
-    client.done(
+    client.expect_ok(
         &format!("POST microservices/{service_id}/tags"),
         &json!({"tags": {"team": "red"}}),
     );
@@ -379,7 +379,7 @@ fn a_dubbo_definition_makes_a_dubbo_service() {
             (&json!("sayHello"), &json!([]), &json!([]))
         );
     }
-    client.done(
+    client.expect_ok(
         &format!("DELETE microservices/{service_id}/schemas/com.x.HelloService"),
         &Value::Null,
     );
@@ -414,7 +414,7 @@ fn methods_of_all_contracts_are_in_one_order() {
     assert_eq!(names, ["x.getC", "y.putA", "y.traceA", "y.getB", "y.postB"]);
 }
 
-/// Nodes without replicas fetch the methods, and then give the same answer.
+/// Nodes without replicas fetch the methods, and then give the same response.
 #[test]
 fn every_node_gives_the_same_answer() {
     let mut client = with_echo();
@@ -448,9 +448,9 @@ fn every_node_gives_the_same_answer() {
             value: value.clone(),
         })
     };
-    let answer = handle(&request, settings, &mut Draft::new(store, &fetch, 1)).unwrap();
-    let answer: Value = serde_json::from_slice(&answer.body).unwrap();
-    assert_eq!(answer["Data"].to_string(), expected.to_string());
+    let response = handle(&request, settings, &mut Draft::new(store, &fetch, 1)).unwrap();
+    let response: Value = serde_json::from_slice(&response.body).unwrap();
+    assert_eq!(response["Data"].to_string(), expected.to_string());
 }
 
 #[test]
@@ -539,7 +539,7 @@ fn a_service_that_runs_comes_first_and_then_the_one_nearest_to_production() {
         [("development", "2.0.0"), ("production", "1.0.0")].map(|(environment, version)| {
             let service =
                 json!({"appId": "shop", "serviceName": "echo", "version": version, "environment": environment});
-            let service_id = client.done("POST microservices", &json!({"service": service}))["serviceId"].clone();
+            let service_id = client.expect_ok("POST microservices", &json!({"service": service}))["serviceId"].clone();
             client.add_contract(service_id.as_str().unwrap(), "provider", &echo_contract());
             service_id.as_str().unwrap().to_owned()
         });

@@ -22,7 +22,7 @@ fn write(writer: &mut XmlWriter, name: &str, value: &Value) {
                     .for_each(|(name, value)| write(writer, name, value))
             });
         }
-        Value::String(text) => element(writer, name, |writer| writer.raw(&escaped(text))),
+        Value::String(text) => element(writer, name, |writer| writer.raw(&escape(text))),
         Value::Null | Value::Bool(_) | Value::Number(_) => {
             element(writer, name, |writer| writer.text(&value.to_string()))
         }
@@ -38,22 +38,23 @@ fn element(writer: &mut XmlWriter, name: &str, content: impl FnOnce(&mut XmlWrit
 
 /// Properties can have any name, but elements cannot: `_` replaces invalid characters.
 fn element_name(name: &str) -> String {
-    let plain = |letter: char| {
+    let sanitize = |letter: char| {
         if letter.is_ascii_alphanumeric() || "_.-".contains(letter) {
             letter
         } else {
             '_'
         }
     };
-    let begins = name.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
-    let prefix = if begins { "" } else { "_" };
-    prefix.chars().chain(name.chars().map(plain)).collect()
+    let has_valid_start =
+        name.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
+    let prefix = if has_valid_start { "" } else { "_" };
+    prefix.chars().chain(name.chars().map(sanitize)).collect()
 }
 
 /// The text with all five predefined entities (XML 1.0, section 4.6), as this API has always sent
 /// it. [`XmlWriter::text`] would leave quotes as they are. U+FFFD replaces characters that XML
 /// cannot hold (section 2.2).
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter {

@@ -10,29 +10,29 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::java_types::{type_name, without_null};
-use super::operations::{VERBS, answer_content, base_path, name_of, without_patterns};
-use super::parameters::{FORMS, MAX_PARAMETERS, UNNAMED_BODY, main_content};
+use super::operations::{VERBS, base_path, method_name, response_content, without_patterns};
+use super::parameters::{FORM_MEDIA_TYPES, MAX_PARAMETERS, UNNAMED_BODY, main_content};
 use super::reader::{ContractReader, MAX_NAME, text};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
 /// Lists that are nested more deeply become objects.
-const MAX_LISTS: usize = 3;
+const MAX_LIST_DEPTH: usize = 3;
 
 impl<'a> ContractReader<'a> {
     /// The contract, which is Swagger 2 or OpenAPI 3, for the chassis.
     pub fn chassis_contract(&mut self, title: &str) -> Value {
         let root = self.root;
         let (mut paths, mut ids) = (Map::new(), BTreeSet::new());
-        let listed = root["paths"].as_object().into_iter().flatten();
-        'paths: for (path, item) in listed.filter(|(path, _)| path.starts_with('/')) {
+        let path_items = root["paths"].as_object().into_iter().flatten();
+        'paths: for (path, item) in path_items.filter(|(path, _)| path.starts_with('/')) {
             let item = self.resolve(item).unwrap_or(item);
             for (verb, _) in VERBS {
                 let Some(operation) = item.get(verb).filter(|operation| operation.is_object())
                 else {
                     continue;
                 };
-                let name = name_of(operation, path);
+                let name = method_name(operation, path);
                 let mut id = if name.is_empty() || name.starts_with('/') {
                     verb
                 } else {
@@ -42,14 +42,14 @@ impl<'a> ContractReader<'a> {
                 while !ids.insert(id.clone()) {
                     id = format!("{id}_{}", ids.len());
                 }
-                let mut written = self.chassis_operation(item, operation);
-                written["operationId"] = id.into();
-                if self.spend(&written).is_err() {
+                let mut converted = self.chassis_operation(item, operation);
+                converted["operationId"] = id.into();
+                if self.spend(&converted).is_err() {
                     break 'paths;
                 }
                 paths
                     .entry(without_patterns(path))
-                    .or_insert_with(|| json!({}))[verb] = written;
+                    .or_insert_with(|| json!({}))[verb] = converted;
             }
         }
         let base = base_path(root);
@@ -61,7 +61,7 @@ impl<'a> ContractReader<'a> {
     }
 
     fn chassis_operation(&mut self, item: &'a Value, operation: &'a Value) -> Value {
-        let (mut written, mut parameters, mut form) = (json!({}), Vec::new(), Map::new());
+        let (mut converted, mut parameters, mut form) = (json!({}), Vec::new(), Map::new());
         for parameter in self.declared_parameters(item, operation) {
             let Some(name) = short_text(parameter, "name") else {
                 continue;
@@ -69,16 +69,16 @@ impl<'a> ContractReader<'a> {
             // In Swagger 2 the type is in the parameter itself, except for the body.
             let schema = parameter.get("schema").unwrap_or(parameter);
             match text(parameter, "in").unwrap_or_default() {
-                "body" if written.get("requestBody").is_none() => {
-                    written["requestBody"] = self.chassis_body(name, JSON, schema);
+                "body" if converted.get("requestBody").is_none() => {
+                    converted["requestBody"] = self.chassis_body(name, JSON, schema);
                 }
                 "formData" => {
-                    drop(form.insert(name.to_owned(), self.plain_schema(schema, MAX_LISTS)))
+                    drop(form.insert(name.to_owned(), self.plain_schema(schema, MAX_LIST_DEPTH)))
                 }
-                place @ ("path" | "query" | "header" | "cookie") => {
-                    let schema = self.plain_schema(schema, MAX_LISTS);
-                    let mut plain = json!({"name": name, "in": place, "required": place == "path", "schema": schema});
-                    if place == "query" && has_commas(parameter) {
+                location @ ("path" | "query" | "header" | "cookie") => {
+                    let schema = self.plain_schema(schema, MAX_LIST_DEPTH);
+                    let mut plain = json!({"name": name, "in": location, "required": location == "path", "schema": schema});
+                    if location == "query" && is_comma_separated(parameter) {
                         plain["style"] = json!("form");
                         plain["explode"] = json!(false);
                     }
@@ -88,13 +88,13 @@ impl<'a> ContractReader<'a> {
             }
         }
         if !form.is_empty() {
-            let [with_files, plain] = FORMS;
+            let [with_files, plain] = FORM_MEDIA_TYPES;
             let media = if form.values().any(|field| field["format"] == "binary") {
                 with_files
             } else {
                 plain
             };
-            written["requestBody"] =
+            converted["requestBody"] =
                 json!({"content": {media: {"schema": {"type": "object", "properties": form}}}});
         }
         if let Some(body) = operation
@@ -105,30 +105,30 @@ impl<'a> ContractReader<'a> {
                 .get("content")
                 .and_then(main_content)
                 .unwrap_or((JSON, &Value::Null));
-            let media = if media == TEXT || FORMS.contains(&media) {
+            let media = if media == TEXT || FORM_MEDIA_TYPES.contains(&media) {
                 media
             } else {
                 JSON
             };
             let name = short_text(body, "x-name").unwrap_or(UNNAMED_BODY);
-            written["requestBody"] = self.chassis_body(name, media, schema);
+            converted["requestBody"] = self.chassis_body(name, media, schema);
         }
-        written["parameters"] = parameters.into();
-        written["responses"] = json!({"200": self.chassis_response(operation)});
-        written
+        converted["parameters"] = parameters.into();
+        converted["responses"] = json!({"200": self.chassis_response(operation)});
+        converted
     }
 
     /// The chassis finds the arguments of a call among the fields of a form or a body.
     fn chassis_body(&mut self, name: &str, media: &str, schema: &'a Value) -> Value {
-        let mut plain = self.plain_schema(schema, MAX_LISTS);
-        if plain["type"] == "object" || FORMS.contains(&media) {
+        let mut plain = self.plain_schema(schema, MAX_LIST_DEPTH);
+        if plain["type"] == "object" || FORM_MEDIA_TYPES.contains(&media) {
             let fields = self
                 .fields(without_null(schema))
                 .into_iter()
                 .flatten()
                 .take(MAX_PARAMETERS);
-            let fields =
-                fields.map(|(name, field)| (name.clone(), self.plain_schema(field, MAX_LISTS)));
+            let fields = fields
+                .map(|(name, field)| (name.clone(), self.plain_schema(field, MAX_LIST_DEPTH)));
             plain["properties"] = Value::Object(fields.collect());
         }
         json!({"x-name": name, "content": {media: {"schema": plain}}})
@@ -137,8 +137,8 @@ impl<'a> ContractReader<'a> {
     /// The chassis uses the response 200 for every success.
     fn chassis_response(&mut self, operation: &'a Value) -> Value {
         let mut response = json!({"description": "success"});
-        if let Some((media, schema)) = self.success(operation).and_then(answer_content) {
-            let schema = self.plain_schema(schema, MAX_LISTS);
+        if let Some((media, schema)) = self.success_response(operation).and_then(response_content) {
+            let schema = self.plain_schema(schema, MAX_LIST_DEPTH);
             // Spring sends a string without quotes.
             let media = if media == TEXT || (media == "*/*" && schema["type"] == "string") {
                 TEXT
@@ -151,14 +151,14 @@ impl<'a> ContractReader<'a> {
     }
 
     /// A schema for which the chassis has a Java type.
-    fn plain_schema(&mut self, schema: &'a Value, lists: usize) -> Value {
+    fn plain_schema(&mut self, schema: &'a Value, max_depth: usize) -> Value {
         let schema = self.resolve(without_null(schema)).unwrap_or(&Value::Null);
         match (
             type_name(schema),
             text(schema, "format").unwrap_or_default(),
         ) {
-            ("array", _) if lists > 0 => {
-                let items = self.plain_schema(&schema["items"], lists - 1);
+            ("array", _) if max_depth > 0 => {
+                let items = self.plain_schema(&schema["items"], max_depth - 1);
                 json!({"type": "array", "items": items})
             }
             ("file", _) => json!({"type": "string", "format": "binary"}),
@@ -183,8 +183,8 @@ fn short_text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
 
 /// Whether a list in the query is written as `a=1,2`. This is the default of Swagger 2, but not of
 /// OpenAPI 3.
-fn has_commas(parameter: &Value) -> bool {
-    let of_swagger =
+fn is_comma_separated(parameter: &Value) -> bool {
+    let in_swagger =
         type_name(parameter) == "array" && text(parameter, "collectionFormat") != Some("multi");
-    of_swagger || parameter["explode"].as_bool() == Some(false)
+    in_swagger || parameter["explode"].as_bool() == Some(false)
 }

@@ -11,7 +11,7 @@ use crate::document;
 /// read has none, and a warning says why. The result is complete only if [`WorkBudget::check`]
 /// passes afterwards.
 pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
-    if let Some(provided) = dubbo::of_url(text) {
+    if let Some(provided) = dubbo::parse_url(text) {
         return provided;
     }
     let tree = match document::read(text, budget) {
@@ -25,12 +25,12 @@ pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
         }
     };
     let mut reader = ContractReader::new(&tree.root, text.len());
-    let dubbo = dubbo::service(&tree.root);
+    let dubbo = dubbo::parse_service(&tree.root);
     let methods = if dubbo.is_some() {
         reader.dubbo_methods()
     } else {
         reader.operation_methods()
     };
-    reader.pay(budget);
+    reader.charge_references(budget);
     reader.finish(methods, dubbo)
 }

@@ -10,7 +10,8 @@ use http::{Method, Uri};
 use serde::{Deserialize, Serialize};
 
 /// The properties that may have the context path. No client library sends one by itself.
-const CONTEXT_PATHS: [&str; 3] = ["context-path", "contextPath", "server.servlet.context-path"];
+const CONTEXT_PATH_PROPERTIES: [&str; 3] =
+    ["context-path", "contextPath", "server.servlet.context-path"];
 /// Longer paths in properties are ignored.
 const MAX_PATH: usize = 128;
 
@@ -49,7 +50,7 @@ impl ContractDocument {
 
 /// Where one instance serves its documents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DocumentPlaces {
+pub struct DocumentLocations {
     /// Scheme, host and port of the app.
     origin: String,
     context_path: String,
@@ -58,10 +59,10 @@ pub struct DocumentPlaces {
     mappings_path: String,
 }
 
-impl DocumentPlaces {
+impl DocumentLocations {
     /// The places of the instance at this URL, whose path is the default context path. `None`: it
     /// is no URL.
-    pub fn of(url: &str, properties: &BTreeMap<String, String>) -> Option<Self> {
+    pub fn from_url(url: &str, properties: &BTreeMap<String, String>) -> Option<Self> {
         let url: Uri = url.parse().ok()?;
         let scheme = url.scheme_str()?;
         let host = url.host()?;
@@ -73,14 +74,14 @@ impl DocumentPlaces {
         let management = port
             .filter(|port| Some(*port) != url.port_u16())
             .map(|port| format!("{scheme}://{host}:{port}"));
-        let usual_root = if management.is_some() {
+        let default_root = if management.is_some() {
             ""
         } else {
             &context_path
         };
-        let root =
-            path_in(properties, "management.context-path").unwrap_or_else(|| usual_root.to_owned());
-        let base = path_in(properties, "management.endpoints.web.base-path")
+        let root = path_property(properties, "management.context-path")
+            .unwrap_or_else(|| default_root.to_owned());
+        let base = path_property(properties, "management.endpoints.web.base-path")
             .unwrap_or_else(|| "/actuator".to_owned());
         // For Spring Boot Admin, the root includes the base path.
         let mappings_path = format!(
@@ -121,14 +122,14 @@ impl DocumentPlaces {
 
 /// The path below which an instance with these properties serves everything.
 pub fn context_path(properties: &BTreeMap<String, String>) -> Option<String> {
-    CONTEXT_PATHS
+    CONTEXT_PATH_PROPERTIES
         .iter()
-        .find_map(|name| path_in(properties, name))
+        .find_map(|name| path_property(properties, name))
 }
 
 /// The path in a property, with one slash before each segment. `None`: it could cut off what is
 /// appended to it.
-fn path_in(properties: &BTreeMap<String, String>, name: &str) -> Option<String> {
+fn path_property(properties: &BTreeMap<String, String>, name: &str) -> Option<String> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/-_.~".contains(letter);
     let path = properties
         .get(name)
@@ -195,7 +196,8 @@ mod tests {
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect();
             let places =
-                DocumentPlaces::of(&format!("http://[::1]:1{prefix}"), &properties).unwrap();
+                DocumentLocations::from_url(&format!("http://[::1]:1{prefix}"), &properties)
+                    .unwrap();
             assert_eq!(
                 places.url(ContractDocument::SpringMappings),
                 format!("http://[::1]:{mappings}/mappings")

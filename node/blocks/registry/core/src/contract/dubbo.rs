@@ -13,7 +13,7 @@ use super::reader::{ContractReader, MethodsTooLarge, text, text_or_empty};
 const MAX_LABEL: usize = 256;
 
 /// `None`: this is no Dubbo definition.
-pub fn service(root: &Value) -> Option<DubboService> {
+pub fn parse_service(root: &Value) -> Option<DubboService> {
     let interface = text(root, "canonicalName")?;
     let parameters = root.get("parameters").unwrap_or(&Value::Null);
     let parameter = |name| {
@@ -32,7 +32,7 @@ pub fn service(root: &Value) -> Option<DubboService> {
 /// Reads the URL of a provider, such as
 /// `dubbo://host:8082/demo.Price?group=g&version=1.0&methods=price,items`. The scheme is its
 /// protocol. `None`: the text is no such URL.
-pub fn of_url(url: &str) -> Option<ContractMethods> {
+pub fn parse_url(url: &str) -> Option<ContractMethods> {
     let (scheme, rest) = url.trim().split_once("://")?;
     if !scheme.bytes().all(|letter| letter.is_ascii_alphanumeric()) || rest.contains('\n') {
         return None;
@@ -45,12 +45,12 @@ pub fn of_url(url: &str) -> Option<ContractMethods> {
             .find(|(key, _)| *key == name)?;
         Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
     };
-    of_parameters(parameter, address, url.len())
+    from_parameters(parameter, address, url.len())
 }
 
 /// Reads the metadata of an instance in Nacos, which has the parameters of the provider's URL.
-pub fn of_dubbo_metadata(metadata: &BTreeMap<String, String>) -> Option<ContractMethods> {
-    of_parameters(
+pub fn parse_dubbo_metadata(metadata: &BTreeMap<String, String>) -> Option<ContractMethods> {
+    from_parameters(
         |name| metadata.get(name).cloned(),
         "",
         metadata.values().map(String::len).sum(),
@@ -58,20 +58,20 @@ pub fn of_dubbo_metadata(metadata: &BTreeMap<String, String>) -> Option<Contract
 }
 
 /// `length`: of the URL, in bytes.
-fn of_parameters(
+fn from_parameters(
     parameter: impl Fn(&str) -> Option<String>,
     address: &str,
     length: usize,
 ) -> Option<ContractMethods> {
     let is_label = |value: &String| (1..=MAX_LABEL).contains(&value.len());
     let label = |name: &str| parameter(name).filter(is_label);
-    let of_path = || {
+    let from_path = || {
         address
             .rsplit_once('/')
             .map(|(_, last)| last.to_owned())
             .filter(is_label)
     };
-    let interface = label("interface").or_else(of_path)?;
+    let interface = label("interface").or_else(from_path)?;
     let names = parameter("methods").or_else(|| parameter("interface").map(|_| String::new()))?;
     let no_document = Value::Null;
     let mut reader = ContractReader::new(&no_document, length);
@@ -82,14 +82,14 @@ fn of_parameters(
         ..ServiceMethod::default()
     };
     // A generic service has the method `*`.
-    let named = names
+    let candidates = names
         .split(',')
         .filter(|name| !["", "*"].contains(name))
         .map(method);
-    let mut methods: Vec<ServiceMethod> = named
+    let mut methods: Vec<ServiceMethod> = candidates
         .take_while(|method| reader.spend(method).is_ok())
         .collect();
-    methods.sort_by(|one, other| one.name.cmp(&other.name));
+    methods.sort_by(|left, right| left.name.cmp(&right.name));
     let [application, group, version] = ["application", "group", "version"].map(label);
     Some(reader.finish(
         methods,
@@ -104,14 +104,14 @@ fn of_parameters(
 
 impl ContractReader<'_> {
     pub fn dubbo_methods(&mut self) -> Vec<ServiceMethod> {
-        let defined = self
+        let definitions = self
             .root
             .get("methods")
             .and_then(Value::as_array)
             .into_iter()
             .flatten();
         let mut methods = Vec::new();
-        for definition in defined.filter(|definition| definition.is_object()) {
+        for definition in definitions.filter(|definition| definition.is_object()) {
             let Ok(method) = self.dubbo_method(definition) else {
                 break;
             };
@@ -127,14 +127,15 @@ impl ContractReader<'_> {
             .into_iter()
             .flatten();
         let types = types.map(|name| name.as_str().unwrap_or("java.lang.Object"));
-        let parameters = types
-            .take(MAX_PARAMETERS)
-            .enumerate()
-            .map(|(at, name)| MethodParameter {
-                name: format!("arg{at}"),
-                java_type: without_spaces(name),
-                detail: String::new(),
-            });
+        let parameters =
+            types
+                .take(MAX_PARAMETERS)
+                .enumerate()
+                .map(|(index, name)| MethodParameter {
+                    name: format!("arg{index}"),
+                    java_type: without_spaces(name),
+                    detail: String::new(),
+                });
         let method = ServiceMethod {
             controller: text_or_empty(self.root, "canonicalName"),
             name: text_or_empty(definition, "name"),

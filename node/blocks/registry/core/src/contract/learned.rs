@@ -1,8 +1,8 @@
 //! The contract that a running instance tells when a node asks for it.
 //!
 //! It is never stored in the registry. The catalogue reads it like a large row, whose key says
-//! which instances to ask ([`ContractQuestion`]). The node then asks them for the documents of
-//! usual frameworks ([`ContractDocument`]), and reads the answers ([`LearnedContract`]).
+//! which instances to ask ([`ContractQuery`]). The node then asks them for the documents of
+//! usual frameworks ([`ContractDocument`]), and reads the responses ([`LearnedContract`]).
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use callboard_util::work::WorkBudget;
 use serde::{Deserialize, Serialize};
 
 use super::derive::derive;
-use super::documents::{ContractDocument, DocumentPlaces};
+use super::documents::{ContractDocument, DocumentLocations};
 use super::methods::{ContractMethods, ServiceMethod};
-use super::names::{PairedMethods, forget_false_names, with_true_names};
+use super::names::{PairedMethods, clear_generated_names, pair_methods};
 use super::operations::name_stem;
 use super::reader::ContractReader;
 use crate::document::{self, MAX_DOCUMENT};
@@ -21,14 +21,14 @@ use crate::draft::encode;
 use crate::keys::{self, RegistryTable, RowKey};
 
 /// The longest answer of an instance that is read, in bytes.
-pub const MAX_LEARNED: usize = 4 * MAX_DOCUMENT;
+pub const MAX_LEARNED_BYTES: usize = 4 * MAX_DOCUMENT;
 /// Further contracts of one instance are left out.
 const MAX_CONTRACTS: usize = 200;
 
 /// Which instances of a service a node asks for their contract. The first one that has methods
 /// counts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ContractQuestion {
+pub struct ContractQuery {
     /// Domain, project, environment, application and name.
     pub service: [String; 5],
     /// The newest instance comes first.
@@ -43,13 +43,13 @@ pub enum ContractSource {
     /// A program that has registered itself.
     Instance {
         /// Where it serves its documents.
-        places: DocumentPlaces,
+        places: DocumentLocations,
         /// Its id and the time of its registration, which change when it is deployed again.
         start: String,
     },
 }
 
-impl ContractQuestion {
+impl ContractQuery {
     pub(crate) fn key(&self) -> RowKey<LearnedMethods> {
         RowKey::new(
             RegistryTable::LearnedMethods,
@@ -58,15 +58,15 @@ impl ContractQuestion {
     }
 
     /// The question in the key of a large row. `None`: replicas store the row with this key.
-    pub fn of_key(key: &[u8]) -> Option<Self> {
+    pub fn from_key(key: &[u8]) -> Option<Self> {
         if key.first() != Some(&(RegistryTable::LearnedMethods as u8)) {
             return None;
         }
-        serde_json::from_str(keys::texts(key).first()?).ok()
+        serde_json::from_str(keys::decode_parts(key).first()?).ok()
     }
 }
 
-/// The row that answers a [`ContractQuestion`].
+/// The row that answers a [`ContractQuery`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct LearnedMethods {
     /// From the mappings of Spring. Their paths lack the context path.
@@ -142,7 +142,7 @@ impl LearnedContract {
             );
         }
         for mut method in methods {
-            forget_false_names(&mut method);
+            clear_generated_names(&mut method);
             // A tag is no class.
             if !method.controller.contains('.') {
                 method.controller.clear();
@@ -159,7 +159,7 @@ impl LearnedContract {
         self.description.is_some()
     }
 
-    /// The answer to [`ContractDocument::ChassisSchemas`] for the app with this name. `None`: the
+    /// The response to [`ContractDocument::ChassisSchemas`] for the app with this name. `None`: the
     /// app has no OpenAPI document. Spring's mappings do not say where a request has its
     /// parameters.
     pub fn for_chassis(&self, name: &str, budget: &WorkBudget) -> Option<Bytes> {
@@ -172,14 +172,14 @@ impl LearnedContract {
         Some(encode(&BTreeMap::from([(name, contract.to_string())])))
     }
 
-    /// The value of the row that answers a [`ContractQuestion`]. `None`: the instance has told no
+    /// The value of the row that answers a [`ContractQuery`]. `None`: the instance has told no
     /// method.
     pub fn into_row(self) -> Option<Bytes> {
         let PairedMethods {
             paired: mut handlers,
             only_named,
             only_described: mut described,
-        } = with_true_names(self.described, self.handlers);
+        } = pair_methods(self.described, self.handlers);
         handlers.extend(only_named);
         // Spring lists all its handlers. So a further method without a class is one of them under
         // another path.

@@ -10,7 +10,7 @@ use super::operations::{ANY_VERB, name_stem};
 use super::parameters::UNNAMED_BODY;
 
 /// How many methods with the same path are compared.
-const MAX_AT_PATH: usize = 16;
+const MAX_METHODS_PER_PATH: usize = 16;
 /// How many segments a context path may have.
 const MAX_CONTEXT_DEPTH: usize = 4;
 
@@ -19,7 +19,7 @@ const MAX_CONTEXT_DEPTH: usize = 4;
 ///
 /// Spring Cloud Huawei writes the path in place of the method's name. springdoc writes the tag
 /// `stock-controller` in place of the class, and numbers methods of the same name.
-pub fn forget_false_names(method: &mut ServiceMethod) -> bool {
+pub fn clear_generated_names(method: &mut ServiceMethod) -> bool {
     if method.name.is_empty() || method.name.starts_with('/') {
         method.name.clear();
         // A class with a package is no tag.
@@ -51,9 +51,9 @@ pub struct PairedMethods {
 
 /// Finds the true names for methods of a contract. Texts are moved, so the result is not larger
 /// than the two lists.
-pub fn with_true_names(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) -> PairedMethods {
+pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) -> PairedMethods {
     let mut by_path: BTreeMap<String, Vec<(ServiceMethod, bool)>> = BTreeMap::new();
-    let context = context_in(&described, &named).to_owned();
+    let context = infer_context_path(&described, &named).to_owned();
     for method in described {
         let path = first_path(&method);
         by_path
@@ -69,7 +69,7 @@ pub fn with_true_names(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>)
                 .get_mut(&path)
                 .into_iter()
                 .flatten()
-                .take(MAX_AT_PATH)
+                .take(MAX_METHODS_PER_PATH)
             {
                 if other
                     .verbs
@@ -95,34 +95,34 @@ pub fn with_true_names(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>)
         .into_values()
         .flatten()
         .filter(|(_, used)| !used)
-        .map(|(one, _)| one)
+        .map(|(unpaired, _)| unpaired)
         .collect();
     result
 }
 
 /// The context path, which contracts have and the mappings of Spring lack: the common beginning of
 /// all described paths without which most of them have a counterpart.
-fn context_in<'d>(described: &'d [ServiceMethod], named: &[ServiceMethod]) -> &'d str {
-    let known: BTreeSet<&str> = named
+fn infer_context_path<'d>(described: &'d [ServiceMethod], named: &[ServiceMethod]) -> &'d str {
+    let named_paths: BTreeSet<&str> = named
         .iter()
         .flat_map(|method| &method.paths)
         .map(String::as_str)
         .collect();
-    let counterparts = |context: &str| -> Option<usize> {
-        let rests = described
+    let count_matches = |context: &str| -> Option<usize> {
+        let suffixes = described
             .iter()
             .map(|method| first_path(method).strip_prefix(context));
-        rests
-            .map(|rest| Some(usize::from(known.contains(rest?))))
+        suffixes
+            .map(|suffix| Some(usize::from(named_paths.contains(suffix?))))
             .sum()
     };
     let first = described.first().map_or("", first_path);
-    let beginnings = first
+    let prefixes = first
         .match_indices('/')
         .take(MAX_CONTEXT_DEPTH + 1)
-        .filter_map(|(at, _)| first.get(..at));
-    beginnings
-        .min_by_key(|context| Reverse(counterparts(context)))
+        .filter_map(|(index, _)| first.get(..index));
+    prefixes
+        .min_by_key(|context| Reverse(count_matches(context)))
         .unwrap_or_default()
 }
 
@@ -134,7 +134,7 @@ fn accepts(method: &ServiceMethod, verb: &str) -> bool {
     method
         .verbs
         .iter()
-        .any(|own| own == verb || own == ANY_VERB)
+        .any(|accepted| accepted == verb || accepted == ANY_VERB)
 }
 
 /// A contract leaves out some parameters, and lists the body last. So a parameter gets a name only
@@ -148,25 +148,29 @@ fn take_descriptions(method: &mut ServiceMethod, described: &mut ServiceMethod) 
     }
     // A contract that knows the class also knows the true type arguments.
     let has_true_types = described.controller == method.controller;
-    let add_type_arguments = |own: &mut String, other: &mut String| {
-        if has_true_types && other.split_once('<').is_some_and(|(class, _)| class == own) {
-            *own = take(other);
+    let add_type_arguments = |target: &mut String, other: &mut String| {
+        if has_true_types
+            && other
+                .split_once('<')
+                .is_some_and(|(class, _)| class == target)
+        {
+            *target = take(other);
         }
     };
     add_type_arguments(&mut method.return_type, &mut described.return_type);
-    let mut others = by_type(&mut described.parameters);
-    for (java_type, own) in by_type(&mut method.parameters) {
+    let mut others = group_by_type(&mut described.parameters);
+    for (java_type, target) in group_by_type(&mut method.parameters) {
         let others = others.remove(&java_type).unwrap_or_default();
-        if own.len() != others.len() || others.iter().any(|other| other.name == UNNAMED_BODY) {
+        if target.len() != others.len() || others.iter().any(|other| other.name == UNNAMED_BODY) {
             continue;
         }
-        for (own, other) in own.into_iter().zip(others) {
-            add_type_arguments(&mut own.java_type, &mut other.java_type);
-            if is_numbered(&own.name) {
-                own.name = take(&mut other.name);
+        for (target, other) in target.into_iter().zip(others) {
+            add_type_arguments(&mut target.java_type, &mut other.java_type);
+            if is_numbered(&target.name) {
+                target.name = take(&mut other.name);
             }
-            if own.detail.is_empty() {
-                own.detail = take(&mut other.detail);
+            if target.detail.is_empty() {
+                target.detail = take(&mut other.detail);
             }
         }
     }
@@ -179,7 +183,9 @@ fn is_numbered(name: &str) -> bool {
 }
 
 /// Groups parameters by the simple name of their type. A primitive type counts as its class.
-fn by_type(parameters: &mut [MethodParameter]) -> BTreeMap<String, Vec<&mut MethodParameter>> {
+fn group_by_type(
+    parameters: &mut [MethodParameter],
+) -> BTreeMap<String, Vec<&mut MethodParameter>> {
     let mut groups: BTreeMap<String, Vec<&mut MethodParameter>> = BTreeMap::new();
     for parameter in parameters {
         let class = parameter.java_type.split('<').next().unwrap_or_default();

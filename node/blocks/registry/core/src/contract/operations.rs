@@ -34,10 +34,10 @@ impl<'a> ContractReader<'a> {
         let base = base_path(self.root);
         let mut methods = Vec::new();
         for (path, item) in paths.iter().filter(|(path, _)| !path.starts_with("x-")) {
-            let Ok(of_path) = self.path_methods(&base, path, item) else {
+            let Ok(path_methods) = self.path_methods(&base, path, item) else {
                 break;
             };
-            methods.extend(of_path);
+            methods.extend(path_methods);
         }
         methods
     }
@@ -54,10 +54,10 @@ impl<'a> ContractReader<'a> {
             let Some(operation) = item.get(field).filter(|operation| operation.is_object()) else {
                 continue;
             };
-            let (return_type, return_detail) = self.returned(operation);
+            let (return_type, return_detail) = self.return_value(operation);
             let mut method = ServiceMethod {
                 controller: controller(self.root, item, operation).to_owned(),
-                name: name_of(operation, path).to_owned(),
+                name: method_name(operation, path).to_owned(),
                 detail: text(operation, "summary")
                     .map_or_else(|| text_or_empty(operation, "description"), str::to_owned),
                 parameters: Vec::new(),
@@ -76,10 +76,12 @@ impl<'a> ContractReader<'a> {
         Ok(merge_unrestricted(methods))
     }
 
-    /// Type and description of the answer to a successful call.
-    fn returned(&mut self, operation: &'a Value) -> (String, String) {
-        let response = self.success(operation);
-        let schema = response.and_then(answer_content).map(|(_, schema)| schema);
+    /// Type and description of the response to a successful call.
+    fn return_value(&mut self, operation: &'a Value) -> (String, String) {
+        let response = self.success_response(operation);
+        let schema = response
+            .and_then(response_content)
+            .map(|(_, schema)| schema);
         let java_type = schema.map(|schema| self.java_type(schema));
         let detail = response.map(|response| text_or_empty(response, "description"));
         (
@@ -89,7 +91,7 @@ impl<'a> ContractReader<'a> {
     }
 
     /// The response to a successful call.
-    pub fn success(&mut self, operation: &'a Value) -> Option<&'a Value> {
+    pub fn success_response(&mut self, operation: &'a Value) -> Option<&'a Value> {
         let responses = operation
             .get("responses")
             .and_then(Value::as_object)
@@ -110,7 +112,7 @@ impl<'a> ContractReader<'a> {
 }
 
 /// The media type and the schema of a response. In Swagger 2, the media type is empty.
-pub fn answer_content(response: &Value) -> Option<(&str, &Value)> {
+pub fn response_content(response: &Value) -> Option<(&str, &Value)> {
     let content = match response.get("content") {
         Some(content) => main_content(content),
         None => response.get("schema").map(|schema| ("", schema)),
@@ -149,11 +151,11 @@ fn controller<'v>(root: &'v Value, item: &'v Value, operation: &'v Value) -> &'v
             .filter(|class| !class.is_empty())
     };
     let tag = || operation.get("tags")?.get(0)?.as_str();
-    let found = declared
+    let class_name = declared
         .or_else(title)
         .or_else(|| text(info, "x-java-interface").map(plain_class))
         .or_else(tag);
-    found.unwrap_or_default()
+    class_name.unwrap_or_default()
 }
 
 /// The registry client of ServiceComb generates interfaces
@@ -171,7 +173,7 @@ fn plain_class(interface: &str) -> &str {
 ///
 /// FastAPI appends path and verb to the name of the function: `read_items__id__get` is `read` at
 /// `GET /items/{id}`.
-pub fn name_of<'v>(operation: &'v Value, path: &str) -> &'v str {
+pub fn method_name<'v>(operation: &'v Value, path: &str) -> &'v str {
     let id = text(operation, "operationId").unwrap_or_default();
     let function = || {
         let (rest, _) = id
@@ -205,8 +207,12 @@ pub fn without_patterns(path: &str) -> String {
 /// into one method.
 fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     // The mappings of the frameworks do not include TRACE.
-    let verbs = VERBS.len() - 1;
-    let Some(first) = methods.first().filter(|_| methods.len() >= verbs).cloned() else {
+    let verb_count = VERBS.len() - 1;
+    let Some(first) = methods
+        .first()
+        .filter(|_| methods.len() >= verb_count)
+        .cloned()
+    else {
         return methods;
     };
     let stem = name_stem(&first.name);
@@ -217,7 +223,7 @@ fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
             .map(|p| p.java_type.clone())
             .collect::<Vec<_>>()
     };
-    let same = |method: &ServiceMethod| {
+    let is_same_handler = |method: &ServiceMethod| {
         name_stem(&method.name) == stem
             && method.controller == first.controller
             && method.return_type == first.return_type
@@ -225,11 +231,11 @@ fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     };
     if methods
         .iter()
-        .filter(|method| same(method) && method.verbs != ["TRACE"])
+        .filter(|method| is_same_handler(method) && method.verbs != ["TRACE"])
         .count()
-        == verbs
+        == verb_count
     {
-        methods.retain(|method| !same(method));
+        methods.retain(|method| !is_same_handler(method));
         methods.insert(
             0,
             ServiceMethod {

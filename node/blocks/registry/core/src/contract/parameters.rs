@@ -12,7 +12,8 @@ use super::reader::{ContractReader, MethodsTooLarge, text, text_or_empty};
 pub const MAX_PARAMETERS: usize = 255;
 /// The name of a body for which the contract has none.
 pub const UNNAMED_BODY: &str = "body";
-pub const FORMS: [&str; 2] = ["multipart/form-data", "application/x-www-form-urlencoded"];
+pub const FORM_MEDIA_TYPES: [&str; 2] =
+    ["multipart/form-data", "application/x-www-form-urlencoded"];
 
 impl<'a> ContractReader<'a> {
     /// The parameters of a method. The body of OpenAPI 3 comes last.
@@ -44,33 +45,33 @@ impl<'a> ContractReader<'a> {
     /// The parameters of the path and then those of the operation, which replace the former if they
     /// have the same name and place.
     pub fn declared_parameters(&mut self, path: &'a Value, operation: &'a Value) -> Vec<&'a Value> {
-        let listed = |owner: &'a Value| {
+        let declared_in = |owner: &'a Value| {
             owner
                 .get("parameters")
                 .and_then(Value::as_array)
                 .into_iter()
                 .flatten()
         };
-        let mut chosen: Vec<&'a Value> = Vec::new();
-        let mut places = BTreeMap::new();
-        for parameter in listed(path)
+        let mut merged: Vec<&'a Value> = Vec::new();
+        let mut positions = BTreeMap::new();
+        for parameter in declared_in(path)
             .take(MAX_PARAMETERS)
-            .chain(listed(operation).take(MAX_PARAMETERS))
+            .chain(declared_in(operation).take(MAX_PARAMETERS))
         {
             // A broken reference is a parameter, too: of unknown name and type.
             let parameter = self.resolve(parameter).unwrap_or(parameter);
             if !parameter.is_object() {
                 continue;
             }
-            let next = chosen.len();
-            let place = text(parameter, "name").map(|name| (name, text(parameter, "in")));
-            let at = place.map_or(next, |place| *places.entry(place).or_insert(next));
-            match chosen.get_mut(at) {
+            let next = merged.len();
+            let key = text(parameter, "name").map(|name| (name, text(parameter, "in")));
+            let index = key.map_or(next, |key| *positions.entry(key).or_insert(next));
+            match merged.get_mut(index) {
                 Some(replaced) => *replaced = parameter,
-                None => chosen.push(parameter),
+                None => merged.push(parameter),
             }
         }
-        chosen
+        merged
     }
 
     /// The properties of an object, by name.
@@ -81,11 +82,11 @@ impl<'a> ContractReader<'a> {
     fn add_fields(
         &mut self,
         fields: &'a Map<String, Value>,
-        type_of: impl Fn(&mut Self, &'a Value) -> String,
+        field_type: impl Fn(&mut Self, &'a Value) -> String,
         parameters: &mut Vec<MethodParameter>,
     ) -> Result<(), MethodsTooLarge> {
         for (name, field) in fields.iter().take(MAX_PARAMETERS) {
-            let java_type = type_of(self, field);
+            let java_type = field_type(self, field);
             self.add_parameter(name, java_type, field, parameters)?;
         }
         Ok(())
@@ -107,7 +108,7 @@ impl<'a> ContractReader<'a> {
         &mut self,
         name: &str,
         java_type: String,
-        described: &Value,
+        definition: &Value,
         parameters: &mut Vec<MethodParameter>,
     ) -> Result<(), MethodsTooLarge> {
         if parameters.len() == MAX_PARAMETERS {
@@ -124,7 +125,7 @@ impl<'a> ContractReader<'a> {
         let parameter = MethodParameter {
             name,
             java_type,
-            detail: text_or_empty(described, "description"),
+            detail: text_or_empty(definition, "description"),
         };
         self.spend(&parameter)?;
         parameters.push(parameter);
@@ -157,14 +158,15 @@ impl<'a> ContractReader<'a> {
             .get("content")
             .and_then(main_content)
             .unwrap_or(("", &Value::Null));
-        let generated = "x-codegen-request-body-name";
+        let codegen_key = "x-codegen-request-body-name";
         let name = text(body, "x-name")
-            .or_else(|| text(body, generated))
-            .or_else(|| text(operation, generated));
-        if (FORMS.contains(&media) || is_wrapper(operation, name.unwrap_or_default(), schema))
+            .or_else(|| text(body, codegen_key))
+            .or_else(|| text(operation, codegen_key));
+        if (FORM_MEDIA_TYPES.contains(&media)
+            || is_wrapper(operation, name.unwrap_or_default(), schema))
             && let Some(fields) = self.fields(schema)
         {
-            return match FORMS.contains(&media) {
+            return match FORM_MEDIA_TYPES.contains(&media) {
                 true => self.add_fields(fields, Self::java_type, parameters),
                 false => self.add_fields(fields, Self::argument_type, parameters),
             };

@@ -15,7 +15,7 @@ const MAX_WARNINGS: usize = 10;
 /// Longer references count as broken, and longer titles do not count as names of classes.
 pub const MAX_NAME: usize = 1024;
 /// How many references are followed in a row. A longer chain counts as a cycle.
-const MAX_STEPS: usize = 8;
+const MAX_REFERENCE_CHAIN: usize = 8;
 /// The limit for one contract. Further references count as broken, because many methods can share a
 /// long list.
 const MAX_REFERENCES: usize = 100_000;
@@ -51,7 +51,7 @@ impl<'a> ContractReader<'a> {
 
     /// Pays for the references that were followed. The budget keeps its error, so no further
     /// contract is read.
-    pub fn pay(&self, budget: &WorkBudget) {
+    pub fn charge_references(&self, budget: &WorkBudget) {
         let _ = budget.spend(self.followed.min(MAX_REFERENCES) as u64 * REFERENCE_STEPS);
     }
 
@@ -94,10 +94,10 @@ impl<'a> ContractReader<'a> {
     /// The value itself or, if it is a reference, what it refers to. `None`: the reference is
     /// broken.
     pub fn resolve(&mut self, value: &'a Value) -> Option<&'a Value> {
-        let mut found = value;
-        for _ in 0..MAX_STEPS {
-            let Some(reference) = text(found, "$ref") else {
-                return Some(found);
+        let mut current = value;
+        for _ in 0..MAX_REFERENCE_CHAIN {
+            let Some(reference) = text(current, "$ref") else {
+                return Some(current);
             };
             self.followed += 1;
             if self.followed > MAX_REFERENCES {
@@ -107,7 +107,7 @@ impl<'a> ContractReader<'a> {
                 return None;
             }
             match self.target(reference) {
-                Some(target) => found = target,
+                Some(target) => current = target,
                 None => break,
             }
         }

@@ -24,7 +24,7 @@ pub fn derived_rows(digest: &str, text: &str, budget: &WorkBudget) -> Vec<RowWri
 }
 
 /// Call this whenever the text of a contract is deleted.
-pub fn forget_methods(digest: &str, draft: &mut Draft<'_>) {
+pub fn delete_derived_rows(digest: &str, draft: &mut Draft<'_>) {
     draft.delete(&dubbo_key(digest));
     draft.delete(&methods_key(digest));
 }

@@ -1,4 +1,4 @@
-//! Methods of a Spring Boot app, from its answer to `GET /actuator/mappings` (Spring Boot Actuator
+//! Methods of a Spring Boot app, from its response to `GET /actuator/mappings` (Spring Boot Actuator
 //! REST API, "Mappings"). It has the true classes, methods and types, without type arguments and
 //! without names of parameters.
 
@@ -29,7 +29,7 @@ impl ContractReader<'_> {
         });
         let mappings = dispatchers.filter_map(Value::as_array).flatten();
         mappings
-            .filter_map(handler)
+            .filter_map(parse_mapping)
             .take_while(|method| self.spend(method).is_ok())
             .collect()
     }
@@ -50,7 +50,7 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// `None`: no method of the app's own controllers handles this mapping.
-fn handler(mapping: &Value) -> Option<ServiceMethod> {
+fn parse_mapping(mapping: &Value) -> Option<ServiceMethod> {
     let (method, conditions) = (
         &mapping["details"]["handlerMethod"],
         &mapping["details"]["requestMappingConditions"],

@@ -104,10 +104,10 @@ fn hostile_contracts_have_few_methods_and_a_warning() {
             "methods are left out",
         ),
     ];
-    for (name, text, most_methods, warning) in cases {
+    for (name, text, max_methods, warning) in cases {
         let derived = derive(&text, &WorkBudget::default());
         assert!(
-            derived.methods.len() <= most_methods,
+            derived.methods.len() <= max_methods,
             "{name}: {} methods",
             derived.methods.len()
         );

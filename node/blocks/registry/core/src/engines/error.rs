@@ -4,7 +4,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::answer::{Failure, RegistryAnswer};
+use crate::response::{Failure, HandlerResponse};
 
 /// Errors that have a code of their own at Huawei. Clients decide by it, for example that an engine
 /// is gone. All other errors have the codes of the registry API.
@@ -52,7 +52,7 @@ impl From<EngineError> for Failure {
 
 fn failure(status: StatusCode, code: &str, message: &str) -> Failure {
     let body = json!({"error_code": code, "error_msg": message});
-    Failure::Answer(Box::new(RegistryAnswer::json_with(status, &body)))
+    Failure::Response(Box::new(HandlerResponse::json_with(status, &body)))
 }
 
 /// As the registry API writes them.
@@ -67,11 +67,11 @@ struct RegistryErrorBody {
 
 /// Converts an error of the registry API to this API. So handlers can use the registry's checks as
 /// they are.
-pub fn reword(error: Failure) -> Failure {
-    let Failure::Answer(answer) = &error else {
+pub fn convert_failure(error: Failure) -> Failure {
+    let Failure::Response(response) = &error else {
         return error;
     };
-    let Ok(body) = serde_json::from_slice(&answer.body) else {
+    let Ok(body) = serde_json::from_slice(&response.body) else {
         return error;
     };
     let RegistryErrorBody {
@@ -84,5 +84,5 @@ pub fn reword(error: Failure) -> Failure {
     } else {
         format!("{error_message}: {detail}")
     };
-    failure(answer.status, &error_code, &message)
+    failure(response.status, &error_code, &message)
 }

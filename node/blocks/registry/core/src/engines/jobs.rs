@@ -5,19 +5,19 @@ use serde_json::{Value, json};
 
 use super::error::{EngineError, EngineErrorCode};
 use super::rows::{self, EngineRow};
-use crate::answer::{Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::RegistryError;
+use crate::response::{Handled, HandlerResponse};
 use crate::v4::input::{self, MAX_BODY};
 
-/// Stores the next job of the engine, and the engine with it. The answer names the job.
+/// Stores the next job of the engine, and the engine with it. The response names the job.
 pub fn finish(
     kind: &str,
     mut engine: EngineRow,
     call: &Call<'_>,
     draft: &mut Draft<'_>,
-) -> RegistryAnswer {
+) -> HandlerResponse {
     engine.last_job += 1;
     let (id, time) = (engine.id(), call.request.now * 1000);
     let job = json!({
@@ -35,7 +35,7 @@ pub fn finish(
     });
     draft.put(&rows::job_key(&id, engine.last_job), &job);
     draft.put(&rows::engine_key(&id), &engine);
-    last(&engine)
+    last_job_response(&engine)
 }
 
 /// The account that calls.
@@ -46,15 +46,17 @@ pub fn caller_name(call: &Call<'_>) -> Option<String> {
         .map(|caller| caller.name.clone())
 }
 
-fn last(engine: &EngineRow) -> RegistryAnswer {
-    RegistryAnswer::json(&json!({"id": engine.id(), "name": engine.name, "jobId": engine.last_job}))
+fn last_job_response(engine: &EngineRow) -> HandlerResponse {
+    HandlerResponse::json(
+        &json!({"id": engine.id(), "name": engine.name, "jobId": engine.last_job}),
+    )
 }
 
 /// `GET engines/{id}/jobs`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required_or_deleted(call, draft)?;
-    let jobs: Vec<Value> = draft.below(&rows::jobs_of(&engine.id()))?;
-    Ok(RegistryAnswer::json(
+    let jobs: Vec<Value> = draft.scan(&rows::jobs_prefix(&engine.id()))?;
+    Ok(HandlerResponse::json(
         &json!({"total": jobs.len(), "data": jobs}),
     ))
 }
@@ -72,7 +74,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             format!("engine {} has no such job", engine.name),
         )
     };
-    Ok(RegistryAnswer::json(&job.ok_or_else(unknown)?))
+    Ok(HandlerResponse::json(&job.ok_or_else(unknown)?))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -81,11 +83,11 @@ struct ActionBody {
     action: String,
 }
 
-/// `PUT engines/{id}/actions`: `Retry` repeats a failed job. No job fails here, so the answer names
+/// `PUT engines/{id}/actions`: `Retry` repeats a failed job. No job fails here, so the response names
 /// the last one.
 pub fn retry(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
-    let ActionBody { action } = input::body(call, MAX_BODY)?;
+    let ActionBody { action } = input::parse_body(call, MAX_BODY)?;
     if action != "Retry" {
         return Err(RegistryError::invalid("the only action is Retry").into());
     }
@@ -96,5 +98,5 @@ pub fn retry(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         )
         .into());
     }
-    Ok(last(&engine))
+    Ok(last_job_response(&engine))
 }

@@ -5,11 +5,11 @@ use serde::Deserialize;
 use super::error::{EngineError, EngineErrorCode};
 use super::offers::SPEC_TYPE;
 use super::rows::{self, DEFAULT_ENGINE, EngineRow, FLAVOR};
-use super::{jobs, ports, show};
-use crate::answer::{Failure, Handled};
+use super::{jobs, ports, view};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::RegistryError;
+use crate::response::{Failure, Handled};
 use crate::v4::input::{self, MAX_BODY};
 use crate::v4::validate;
 
@@ -34,10 +34,10 @@ struct RootPassword {
 
 /// `POST engines`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let body: NewEngine = input::body(call, MAX_BODY)?;
-    check(&body, call)?;
+    let body: NewEngine = input::parse_body(call, MAX_BODY)?;
+    validate_new_engine(&body, call)?;
     call.access.check_domain(&body.name)?;
-    let key = rows::engine_key(&rows::id_of(&body.name));
+    let key = rows::engine_key(&rows::id_for_name(&body.name));
     let former: Option<EngineRow> = draft.get(&key)?;
     if body.name == DEFAULT_ENGINE
         || former
@@ -50,7 +50,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         )
         .into());
     }
-    make_room(call, draft)?;
+    ensure_capacity(call, draft)?;
     let engine = EngineRow {
         name: body.name,
         description: body.description,
@@ -63,13 +63,13 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         created: Some(call.request.now),
         deleted: None,
         last_job: former.map_or(0, |former| former.last_job),
-        port: Some(ports::take_next(call, draft)?),
+        port: Some(ports::allocate(call, draft)?),
     };
-    draft.delete_below(&rows::jobs_of(&engine.id()));
+    draft.delete_prefix(&rows::jobs_prefix(&engine.id()));
     Ok(jobs::finish("Create", engine, call, draft))
 }
 
-fn check(body: &NewEngine, call: &Call<'_>) -> Result<(), RegistryError> {
+fn validate_new_engine(body: &NewEngine, call: &Call<'_>) -> Result<(), RegistryError> {
     let name = &body.name;
     let valid = (3..=26).contains(&name.len())
         && name.starts_with(|letter: char| letter.is_ascii_alphabetic())
@@ -82,14 +82,14 @@ fn check(body: &NewEngine, call: &Call<'_>) -> Result<(), RegistryError> {
                     not end with '-'";
         return Err(RegistryError::invalid(rule));
     }
-    validate::at_most("description", &body.description, 255)?;
-    validate::letters("flavor", &body.flavor, "._-", 64)?;
+    validate::max_length("description", &body.description, 255)?;
+    validate::charset("flavor", &body.flavor, "._-", 64)?;
     if !["", SPEC_TYPE].contains(&&*body.spec_type) {
         return Err(RegistryError::invalid(format!(
             "the only specType is {SPEC_TYPE}"
         )));
     }
-    let auth_type = show::auth_type(call);
+    let auth_type = view::auth_type(call);
     if !["", auth_type].contains(&&*body.auth_type) {
         return Err(RegistryError::invalid(format!(
             "authType is {auth_type} for all engines, by the node's settings"
@@ -109,9 +109,9 @@ fn check(body: &NewEngine, call: &Call<'_>) -> Result<(), RegistryError> {
 
 /// Refuses more engines than the quota allows. Removes the rows of deleted engines: of those whose
 /// jobs can no longer be read, or of all if there are too many rows.
-fn make_room(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure> {
+fn ensure_capacity(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let quota = call.settings.quotas.engines;
-    let rows = draft.below(&rows::all_engines())?;
+    let rows = draft.scan(&rows::all_engines())?;
     let existing = 1 + rows
         .iter()
         .filter(|engine| engine.deleted.is_none())
@@ -125,12 +125,12 @@ fn make_room(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure> {
     }
     let full = 1 + rows.len() >= quota;
     for engine in rows.iter().filter(|engine| engine.deleted.is_some()) {
-        if full || engine.is_forgotten(call.request.now) {
+        if full || engine.is_expired(call.request.now) {
             let key = rows::engine_key(&engine.id());
             // The commit is refused if the engine has been created again by then.
             draft.get(&key)?;
             draft.delete(&key);
-            draft.delete_below(&rows::jobs_of(&engine.id()));
+            draft.delete_prefix(&rows::jobs_prefix(&engine.id()));
         }
     }
     Ok(())
@@ -139,19 +139,19 @@ fn make_room(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure> {
 /// `DELETE engines/{id}`: with all that is registered in its domain.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
-    let refuse = |why: &str| {
+    let refuse = |reason: &str| {
         EngineError::new(
             EngineErrorCode::NotDeletable,
-            format!("engine {} {why}", engine.name),
+            format!("engine {} {reason}", engine.name),
         )
     };
     if engine.name == DEFAULT_ENGINE {
         return Err(refuse("always exists").into());
     }
-    if draft.has_below(&engine.instances()) {
+    if draft.has_prefix(&engine.instances()) {
         return Err(refuse("has live instances").into());
     }
-    draft.expect_none_below(&engine.instances());
+    draft.expect_empty_prefix(&engine.instances());
     rows::clear_domain(&engine.name, draft)?;
     Ok(jobs::finish(
         "Delete",
@@ -191,7 +191,7 @@ pub fn configure(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     )
 }
 
-fn refuse_change(call: &Call<'_>, draft: &mut Draft<'_>, why: &str) -> Handled {
+fn refuse_change(call: &Call<'_>, draft: &mut Draft<'_>, reason: &str) -> Handled {
     rows::required(call, draft)?;
-    Err(RegistryError::invalid(why).into())
+    Err(RegistryError::invalid(reason).into())
 }

@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::rows::{self, FLAVOR};
-use crate::answer::{Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
+use crate::response::{Handled, HandlerResponse};
 
 /// What Huawei calls an engine with this registry.
 pub const SPEC_TYPE: &str = "CSE2";
@@ -24,7 +24,7 @@ pub fn flavors(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
         })],
         Some(_) => Vec::new(),
     };
-    Ok(RegistryAnswer::json(
+    Ok(HandlerResponse::json(
         &json!({"total": flavors.len(), "data": flavors}),
     ))
 }
@@ -32,7 +32,7 @@ pub fn flavors(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
 /// `GET quotas`
 pub fn quotas(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (used, quota) = (rows::existing(draft)?.len(), call.settings.quotas.engines);
-    Ok(RegistryAnswer::json(
+    Ok(HandlerResponse::json(
         &json!({"quotas": {"resources": [{"type": "Engine", "used": used, "quota": quota}]}}),
     ))
 }

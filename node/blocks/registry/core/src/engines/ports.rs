@@ -12,18 +12,18 @@ use http::Uri;
 
 use super::error::{EngineError, EngineErrorCode};
 use super::rows::{self, DEFAULT_ENGINE, EngineRow};
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::{Call, Route, RunsAt};
 use crate::caller::CallerAccess;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::{RegistryTable, RowKey};
 use crate::request::{DOMAIN_HEADERS, ENGINE_PORT, RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::{RowStore, StoredRow};
 use crate::v4::center::center_instances;
 
 /// Twice as many as the usual quota of engines.
-const USUAL_PORTS: RangeInclusive<u16> = 30200..=30399;
+const DEFAULT_PORTS: RangeInclusive<u16> = 30200..=30399;
 
 pub(crate) const ROUTES: &[Route] = &[(Verb::Put, RunsAt::Leader, repair)];
 
@@ -50,12 +50,12 @@ pub struct EnginePortPlan {
     /// The ports that nodes open.
     pub ports: BTreeSet<EnginePort>,
     /// Engines that have no port to themselves, as after a restore. They need a [`repair_request`].
-    pub lacking: Vec<String>,
+    pub unassigned: Vec<String>,
 }
 
 impl EnginePortPlan {
     /// It is empty if the row of an engine cannot be read.
-    pub fn of(stored: &RowStore) -> Self {
+    pub fn from_store(stored: &RowStore) -> Self {
         let engines = rows::existing(&Draft::new(stored, &|_| None, 0)).unwrap_or_default();
         let is_unique = |port: &u16| {
             engines
@@ -75,7 +75,7 @@ impl EnginePortPlan {
                     number,
                 });
             } else {
-                plan.lacking.push(engine.name.clone());
+                plan.unassigned.push(engine.name.clone());
             }
         }
         plan
@@ -84,7 +84,7 @@ impl EnginePortPlan {
     /// Changes whenever the plan does, and is much cheaper to read.
     pub fn revision(stored: &RowStore) -> Option<u64> {
         stored
-            .below(rows::all_engines().bytes())
+            .scan(rows::all_engines().bytes())
             .map(StoredRow::revision)
             .max()
     }
@@ -99,12 +99,12 @@ pub fn repair_request(now: i64) -> RegistryRequest {
 /// other.
 fn repair(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut taken = taken_ports(draft)?;
-    for name in EnginePortPlan::of(draft.stored()).lacking {
-        let key = rows::engine_key(&rows::id_of(&name));
+    for name in EnginePortPlan::from_store(draft.stored()).unassigned {
+        let key = rows::engine_key(&rows::id_for_name(&name));
         let Some(engine) = draft.get(&key)? else {
             continue;
         };
-        let port = take_other_than(&taken, call, draft)?;
+        let port = allocate_excluding(&taken, call, draft)?;
         taken.insert(port);
         draft.put(
             &key,
@@ -114,12 +114,12 @@ fn repair(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             },
         );
     }
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// The port for a new engine.
-pub(super) fn take_next(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<u16, Failure> {
-    take_other_than(&taken_ports(draft)?, call, draft)
+pub(super) fn allocate(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<u16, Failure> {
+    allocate_excluding(&taken_ports(draft)?, call, draft)
 }
 
 fn taken_ports(draft: &Draft<'_>) -> Result<BTreeSet<u16>, Failure> {
@@ -130,17 +130,17 @@ fn taken_ports(draft: &Draft<'_>) -> Result<BTreeSet<u16>, Failure> {
 }
 
 /// Concurrent requests change the same row, so they get different ports.
-fn take_other_than(
+fn allocate_excluding(
     taken: &BTreeSet<u16>,
     call: &Call<'_>,
     draft: &mut Draft<'_>,
 ) -> Result<u16, Failure> {
     let last_key = RowKey::<u16>::new(RegistryTable::EnginePort, &["last"]);
-    let all = call.settings.engine_ports.clone().unwrap_or(USUAL_PORTS);
-    let free: Vec<u16> = all.filter(|port| !taken.contains(port)).collect();
+    let range = call.settings.engine_ports.clone().unwrap_or(DEFAULT_PORTS);
+    let free: Vec<u16> = range.filter(|port| !taken.contains(port)).collect();
     if free.is_empty() {
-        let why = "all ports of --registry-engine-ports belong to engines";
-        return Err(EngineError::new(EngineErrorCode::NotEnoughQuota, why).into());
+        let reason = "all ports of --registry-engine-ports belong to engines";
+        return Err(EngineError::new(EngineErrorCode::NotEnoughQuota, reason).into());
     }
     // The first port is random, because two clusters may share a machine.
     let next = draft
@@ -154,7 +154,7 @@ fn take_other_than(
 }
 
 /// Limits a request at the port of an engine to that engine. A connection may outlive its engine.
-pub(crate) fn within_engine(
+pub(crate) fn restrict_to_engine(
     request: &RegistryRequest,
     access: CallerAccess,
     draft: &Draft<'_>,
@@ -162,14 +162,15 @@ pub(crate) fn within_engine(
     let Some(port) = request.engine_port() else {
         return Ok(access);
     };
-    let [domain, of_v3] = DOMAIN_HEADERS.map(|header| request.header(header).unwrap_or_default());
-    let engine = draft.peek(&rows::engine_key(&rows::id_of(domain)))?;
-    if domain != of_v3
+    let [domain, v3_domain] =
+        DOMAIN_HEADERS.map(|header| request.header(header).unwrap_or_default());
+    let engine = draft.peek(&rows::engine_key(&rows::id_for_name(domain)))?;
+    if domain != v3_domain
         || !engine.is_some_and(|engine| engine.deleted.is_none() && engine.port == Some(port))
     {
-        let why =
+        let reason =
             "the engine of this port is deleted, or the request names another domain than default";
-        return Err(RegistryError::new(ErrorCode::Forbidden, why).into());
+        return Err(RegistryError::new(ErrorCode::Forbidden, reason).into());
     }
     Ok(CallerAccess {
         namespace: Some(domain.to_owned()),
@@ -179,20 +180,20 @@ pub(crate) fn within_engine(
 
 /// The URL of this port at a node with `--registry-port`: on the host of this node, if there is
 /// one.
-pub(super) fn url_of(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Option<String> {
-    let own: Uri = call
+pub(super) fn url_for_port(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Option<String> {
+    let local: Uri = call
         .settings
         .cluster
         .registry_url
         .parse()
         .unwrap_or_default();
     let is_open = |node: &Uri| {
-        node.host() != own.host() || !call.settings.closed_engine_ports.contains(&port)
+        node.host() != local.host() || !call.settings.closed_engine_ports.contains(&port)
     };
     let nodes = serving_nodes(draft).map(|(_, node)| node);
     let node = nodes
         .filter(is_open)
-        .min_by_key(|node| node.host() != own.host())?;
+        .min_by_key(|node| node.host() != local.host())?;
     let scheme = if node.query() == Some("sslEnabled=true") {
         "https"
     } else {
@@ -204,10 +205,11 @@ pub(super) fn url_of(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Option<St
 /// Whether another node serves the registry on the host of this one. Only one of them can have the
 /// port of an engine.
 pub fn shares_host(stored: &RowStore, own_instance_id: &str) -> bool {
-    let (own, others): (Vec<_>, Vec<_>) =
+    let (local, others): (Vec<_>, Vec<_>) =
         serving_nodes(&Draft::new(stored, &|_| None, 0)).partition(|(id, _)| id == own_instance_id);
-    own.iter()
-        .any(|(_, own)| others.iter().any(|(_, other)| other.host() == own.host()))
+    local
+        .iter()
+        .any(|(_, local)| others.iter().any(|(_, other)| other.host() == local.host()))
 }
 
 /// The instance id and the endpoint of each node with `--registry-port`.

@@ -1,6 +1,6 @@
 //! The endpoints of this API, and the node at which each handler runs.
 
-use super::{jobs, manage, offers, show};
+use super::{jobs, manage, offers, view};
 use crate::call::{Route, RunsAt};
 use crate::request::{RegistryRequest, Verb};
 
@@ -9,9 +9,9 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::{AnyNode, Leader};
     use Verb::{Delete, Get, Post, Put};
     Some(match path {
-        ["engines"] => &[(Get, AnyNode, show::list), (Post, Leader, manage::create)],
+        ["engines"] => &[(Get, AnyNode, view::list), (Post, Leader, manage::create)],
         ["engines", _] => &[
-            (Get, AnyNode, show::detail),
+            (Get, AnyNode, view::detail),
             (Delete, Leader, manage::delete),
         ],
         ["engines", _, "jobs"] => &[(Get, AnyNode, jobs::list)],

@@ -6,11 +6,11 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::error::{EngineError, EngineErrorCode};
-use crate::answer::Failure;
-use crate::applications::forget_applications;
+use crate::applications::remove_applications;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::keys::{DOMAIN_TABLES, RegistryTable, RowKey};
+use crate::response::Failure;
 use crate::v4::schemas;
 
 /// The only flavor: engines share the nodes of the cluster.
@@ -19,7 +19,7 @@ pub const FLAVOR: &str = "cse.shared";
 pub const DEFAULT_ENGINE: &str = "default";
 /// How many seconds the jobs of a deleted engine can be read. Then they are unknown, too: Huawei's
 /// Terraform provider waits for this, at most 20 minutes, before it treats a deletion as finished.
-const JOBS_AFTER_DELETION: i64 = 300;
+const JOB_RETENTION_SECONDS: i64 = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EngineRow {
@@ -40,7 +40,7 @@ pub struct EngineRow {
 }
 
 impl EngineRow {
-    fn of_default() -> Self {
+    fn default_engine() -> Self {
         Self {
             name: DEFAULT_ENGINE.to_owned(),
             description: "For clients that name no domain".to_owned(),
@@ -54,13 +54,13 @@ impl EngineRow {
     }
 
     pub fn id(&self) -> String {
-        id_of(&self.name)
+        id_for_name(&self.name)
     }
 
     /// Nothing of the engine can be read anymore.
-    pub fn is_forgotten(&self, now: i64) -> bool {
+    pub fn is_expired(&self, now: i64) -> bool {
         self.deleted
-            .is_some_and(|deleted| now >= deleted + JOBS_AFTER_DELETION)
+            .is_some_and(|deleted| now >= deleted + JOB_RETENTION_SECONDS)
     }
 
     /// Every instance in the engine's domain.
@@ -71,16 +71,16 @@ impl EngineRow {
 
 /// An engine's id is computed from its name. So concurrent requests cannot create two engines with
 /// the same name.
-pub fn id_of(name: &str) -> String {
+pub fn id_for_name(name: &str) -> String {
     Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).to_string()
 }
 
 /// All engines that exist, the oldest first.
 pub fn existing(draft: &Draft<'_>) -> Result<Vec<EngineRow>, Failure> {
-    let mut engines = draft.below(&all_engines())?;
+    let mut engines = draft.scan(&all_engines())?;
     engines.retain(|engine| engine.deleted.is_none());
-    engines.push(EngineRow::of_default());
-    engines.sort_by(|one, other| (one.created, &one.name).cmp(&(other.created, &other.name)));
+    engines.push(EngineRow::default_engine());
+    engines.sort_by(|left, right| (left.created, &left.name).cmp(&(right.created, &right.name)));
     Ok(engines)
 }
 
@@ -88,7 +88,7 @@ pub fn existing(draft: &Draft<'_>) -> Result<Vec<EngineRow>, Failure> {
 pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Failure> {
     let engine = required_or_deleted(call, draft)?;
     if engine.deleted.is_some() {
-        Err(unknown(call))
+        Err(unknown_engine(call))
     } else {
         Ok(engine)
     }
@@ -98,23 +98,23 @@ pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Fai
 /// have its domain.
 pub fn required_or_deleted(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Failure> {
     let id = call.parameter(1);
-    let engine = if id == id_of(DEFAULT_ENGINE) {
-        Some(EngineRow::of_default())
+    let engine = if id == id_for_name(DEFAULT_ENGINE) {
+        Some(EngineRow::default_engine())
     } else {
         draft.get(&engine_key(id))?
     };
     let engine = engine
-        .filter(|engine| !engine.is_forgotten(call.request.now))
-        .ok_or_else(|| unknown(call))?;
+        .filter(|engine| !engine.is_expired(call.request.now))
+        .ok_or_else(|| unknown_engine(call))?;
     call.access.check_domain(&engine.name)?;
     Ok(engine)
 }
 
-fn unknown(call: &Call<'_>) -> Failure {
-    let shown: String = call.parameter(1).chars().take(64).collect();
+fn unknown_engine(call: &Call<'_>) -> Failure {
+    let id: String = call.parameter(1).chars().take(64).collect();
     EngineError::new(
         EngineErrorCode::UnknownEngine,
-        format!("there is no engine with id '{shown}'"),
+        format!("there is no engine with id '{id}'"),
     )
     .into()
 }
@@ -122,9 +122,9 @@ fn unknown(call: &Call<'_>) -> Failure {
 /// Deletes all that clients have stored in the domain.
 pub fn clear_domain(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     schemas::delete_domain(domain, draft)?;
-    forget_applications(domain, draft)?;
+    remove_applications(domain, draft)?;
     for table in DOMAIN_TABLES {
-        draft.delete_below(&RowKey::<IgnoredAny>::new(table, &[domain]));
+        draft.delete_prefix(&RowKey::<IgnoredAny>::new(table, &[domain]));
     }
     Ok(())
 }
@@ -138,7 +138,7 @@ pub fn engine_key(id: &str) -> RowKey<EngineRow> {
 }
 
 /// The jobs of an engine, as the API shows them.
-pub fn jobs_of(engine_id: &str) -> RowKey<Value> {
+pub fn jobs_prefix(engine_id: &str) -> RowKey<Value> {
     RowKey::new(RegistryTable::EngineJob, &[engine_id])
 }
 

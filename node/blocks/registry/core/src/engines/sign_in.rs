@@ -7,23 +7,23 @@ use http::header::HeaderName;
 use serde_json::{Value, json};
 
 use crate::accounts::login::sign_in;
-use crate::answer::{Handled, RegistryAnswer};
 use crate::call::{Call, Route, RunsAt};
 use crate::draft::Draft;
 use crate::error::RegistryError;
 use crate::request::Verb;
+use crate::response::{Handled, HandlerResponse};
 use crate::v4::input::{self, MAX_BODY};
 
 /// The leader counts wrong passwords.
 pub const ROUTES: &[Route] = &[(Verb::Post, RunsAt::Leader, issue)];
 
 const SUBJECT_TOKEN: HeaderName = HeaderName::from_static("x-subject-token");
-const LIFE: Duration = Duration::hours(24);
+const TOKEN_LIFETIME: Duration = Duration::hours(24);
 
 /// The token is in a header, and its details are in the body. Without accounts every name gets a
 /// token, and tokens are not checked.
 fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let body: Value = input::body(call, MAX_BODY)?;
+    let body: Value = input::parse_body(call, MAX_BODY)?;
     let text = |pointer: &str| {
         body.pointer(pointer)
             .and_then(Value::as_str)
@@ -38,7 +38,7 @@ fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             call,
             name,
             text("/auth/identity/password/user/password"),
-            LIFE,
+            TOKEN_LIFETIME,
             draft,
         )?
     } else {
@@ -47,17 +47,17 @@ fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let domain = json!({"name": text("/auth/identity/password/user/domain/name")});
     let body = json!({
         "methods": ["password"],
-        "issued_at": utc(call.request.now),
-        "expires_at": utc(call.request.now.saturating_add(LIFE.num_seconds())),
+        "issued_at": format_utc(call.request.now),
+        "expires_at": format_utc(call.request.now.saturating_add(TOKEN_LIFETIME.num_seconds())),
         "user": {"name": name, "domain": domain},
         "project": {"name": text("/auth/scope/project/name"), "domain": domain},
         "catalog": [],
     });
-    let answer = RegistryAnswer::json_with(StatusCode::CREATED, &json!({"token": body}));
-    Ok(answer.header(SUBJECT_TOKEN, &token))
+    let response = HandlerResponse::json_with(StatusCode::CREATED, &json!({"token": body}));
+    Ok(response.header(SUBJECT_TOKEN, &token))
 }
 
-fn utc(seconds: i64) -> String {
+fn format_utc(seconds: i64) -> String {
     DateTime::from_timestamp(seconds, 0)
         .unwrap_or_default()
         .format("%Y-%m-%dT%H:%M:%S.%6fZ")

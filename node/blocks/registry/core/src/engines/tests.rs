@@ -7,7 +7,7 @@ use http::Method;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Value, json};
 
-use super::rows::id_of;
+use super::rows::id_for_name;
 use crate::cluster::{EngineCluster, EngineNode};
 use crate::keys::{self, DOMAIN_TABLES, RegistryTable, RowKey};
 use crate::memory::MemoryRegistry;
@@ -16,7 +16,7 @@ use crate::store::StoredRow;
 
 const ENGINES: &str = "/v2/p1/enginemgr/engines";
 
-/// The answer to a request at second `now`: its status and its body.
+/// The response to a request at second `now`: its status and its body.
 fn at(
     now: i64,
     registry: &mut MemoryRegistry,
@@ -39,10 +39,10 @@ fn at(
         now,
         7,
     );
-    let (answer, _) = registry.run(&request);
+    let (response, _) = registry.run(&request);
     (
-        answer.status.as_u16(),
-        serde_json::from_slice(&answer.body).unwrap_or_default(),
+        response.status.as_u16(),
+        serde_json::from_slice(&response.body).unwrap_or_default(),
     )
 }
 
@@ -63,8 +63,8 @@ fn create(registry: &mut MemoryRegistry, name: &str) -> Value {
 }
 
 /// The request is refused with this code.
-fn refused(answer: (u16, Value), code: &str) {
-    let (status, body) = answer;
+fn refused(response: (u16, Value), code: &str) {
+    let (status, body) = response;
     assert_eq!((status, &body["error_code"]), (400, &json!(code)), "{body}");
     assert!(
         body["error_msg"]
@@ -181,7 +181,10 @@ fn nodes_zones_and_status_are_those_of_the_cluster() {
         writable: false,
         ..cluster()
     };
-    let detail = get(&mut registry, &format!("{ENGINES}/{}", id_of("default")));
+    let detail = get(
+        &mut registry,
+        &format!("{ENGINES}/{}", id_for_name("default")),
+    );
     assert_eq!(detail["status"], "Unavailable");
     assert_eq!(detail["reference"]["azList"], json!(["z1", "z2"]));
     let nodes = detail["cceSpec"]["clusterNodes"]["clusterNodes"]
@@ -207,7 +210,10 @@ fn an_ipv6_address_has_brackets_only_in_urls() {
         ..cluster()
     };
     registry.settings.cluster.nodes[0].host = "[fd00::1]".to_owned();
-    let detail = get(&mut registry, &format!("{ENGINES}/{}", id_of("default")));
+    let detail = get(
+        &mut registry,
+        &format!("{ENGINES}/{}", id_for_name("default")),
+    );
     let nodes = &detail["cceSpec"]["clusterNodes"]["clusterNodes"];
     assert_eq!(
         (&nodes[0]["ip"], &nodes[1]["ip"]),
@@ -228,7 +234,7 @@ fn an_engine_is_created_shown_and_deleted() {
     let path = format!("{ENGINES}/{}", created["id"].as_str().unwrap());
     assert_eq!(
         created,
-        json!({"id": id_of("shop"), "name": "shop", "jobId": 1})
+        json!({"id": id_for_name("shop"), "name": "shop", "jobId": 1})
     );
     refused(
         call(
@@ -324,7 +330,7 @@ fn a_deleted_engine_takes_its_data_with_it_and_can_be_created_again() {
             .count()
     };
     assert_eq!(large(&registry), 2, "the text and its methods");
-    let path = format!("{ENGINES}/{}", id_of("shop"));
+    let path = format!("{ENGINES}/{}", id_for_name("shop"));
     assert_eq!(
         call(&mut registry, Method::DELETE, &path, Value::Null).0,
         200
@@ -360,12 +366,12 @@ fn deletion_clears_every_table_of_the_domain_and_no_other() {
             insert(&mut registry, table, &[domain, "default", "a"]);
         }
     }
-    let path = format!("{ENGINES}/{}", id_of("shop"));
+    let path = format!("{ENGINES}/{}", id_for_name("shop"));
     assert_eq!(
         call(&mut registry, Method::DELETE, &path, Value::Null).0,
         200
     );
-    let stored = registry.rows.rows.keys().map(|key| keys::texts(key));
+    let stored = registry.rows.rows.keys().map(|key| keys::decode_parts(key));
     let clients: Vec<_> = stored
         .filter(|texts| texts.contains(&"default".to_owned()))
         .collect();
@@ -387,7 +393,7 @@ fn an_engine_with_live_instances_and_the_default_engine_stay() {
         &["shop", "project", "service", "a"],
     );
     for name in ["shop", "default"] {
-        let path = format!("{ENGINES}/{}", id_of(name));
+        let path = format!("{ENGINES}/{}", id_for_name(name));
         refused(
             call(&mut registry, Method::DELETE, &path, Value::Null),
             "SVCSTG.00501117",
@@ -423,7 +429,7 @@ fn what_engines_cannot_do_is_refused() {
     ] {
         refused(call(&mut registry, Method::POST, ENGINES, body), "400001");
     }
-    let path = format!("{ENGINES}/{}", id_of("default"));
+    let path = format!("{ENGINES}/{}", id_for_name("default"));
     for (change, body) in [
         ("resize", json!({"flavor": "cse.s1.large2"})),
         ("upgrade", json!({"version": "2.4.0"})),
@@ -490,10 +496,10 @@ fn the_quota_holds_for_engines_and_for_their_rows() {
     let quotas = json!({"quotas": {"resources": [{"type": "Engine", "used": 3, "quota": 3}]}});
     assert_eq!(get(&mut registry, "/v2/p1/enginemgr/quotas"), quotas);
     for name in ["three", "four", "five"] {
-        let path = format!("{ENGINES}/{}", id_of("two"));
+        let path = format!("{ENGINES}/{}", id_for_name("two"));
         call(&mut registry, Method::DELETE, &path, Value::Null);
         create(&mut registry, name);
-        let path = format!("{ENGINES}/{}", id_of(name));
+        let path = format!("{ENGINES}/{}", id_for_name(name));
         assert_eq!(
             call(&mut registry, Method::DELETE, &path, Value::Null).0,
             200
@@ -553,7 +559,7 @@ fn lists_have_pages_and_types() {
     }
 }
 
-/// The answer to a sign-in: its status, its token and its body.
+/// The response to a sign-in: its status, its token and its body.
 fn sign_in(
     registry: &mut MemoryRegistry,
     name: &str,
@@ -571,11 +577,11 @@ fn sign_in(
         0,
         7,
     );
-    let (answer, _) = registry.run(&request);
-    let body = serde_json::from_slice(&answer.body).unwrap();
+    let (response, _) = registry.run(&request);
+    let body = serde_json::from_slice(&response.body).unwrap();
     (
-        answer.status.as_u16(),
-        answer.headers.get("x-subject-token").cloned(),
+        response.status.as_u16(),
+        response.headers.get("x-subject-token").cloned(),
         body,
     )
 }
@@ -628,10 +634,10 @@ fn n03_with_accounts_only_the_token_of_an_account_counts() {
             0,
             7,
         );
-        let (answer, _) = registry.run(&request);
+        let (response, _) = registry.run(&request);
         (
-            answer.status.as_u16(),
-            serde_json::from_slice::<Value>(&answer.body).unwrap(),
+            response.status.as_u16(),
+            serde_json::from_slice::<Value>(&response.body).unwrap(),
         )
     };
     let x_auth_token = HeaderName::from_static("x-auth-token");

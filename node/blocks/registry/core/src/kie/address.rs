@@ -4,7 +4,7 @@ use crate::request::{RegistryRequest, Verb};
 use crate::tenant::Tenant;
 
 /// The tenant of a request. The project is that of the path.
-pub fn tenant_of(request: &RegistryRequest, project: &str) -> Tenant {
+pub fn request_tenant(request: &RegistryRequest, project: &str) -> Tenant {
     let or_default = |name: &str| {
         if name.is_empty() {
             "default".to_owned()
@@ -20,12 +20,12 @@ pub fn tenant_of(request: &RegistryRequest, project: &str) -> Tenant {
 }
 
 /// Tenant and endpoint of `GET /v1/{project}/kie/{endpoint}`.
-pub fn read_of(request: &RegistryRequest) -> Option<(Tenant, &str)> {
+pub fn parse_read(request: &RegistryRequest) -> Option<(Tenant, &str)> {
     let [version, project, api, endpoint] = &*request.path else {
         return None;
     };
     let matches = request.verb == Some(Verb::Get) && version == "v1" && api == "kie";
-    matches.then(|| (tenant_of(request, project), &**endpoint))
+    matches.then(|| (request_tenant(request, project), &**endpoint))
 }
 
 /// Whether a request is for configuration values: `/v1/{project}/kie/kv`, or below.
@@ -42,7 +42,7 @@ pub fn reads_default_values(request: &RegistryRequest) -> bool {
         .map_or("default", |app| app.namespace.as_str());
     request.verb == Some(Verb::Get)
         && is_for_values(request)
-        && tenant_of(request, "").domain == open_domain
+        && request_tenant(request, "").domain == open_domain
 }
 
 #[cfg(test)]

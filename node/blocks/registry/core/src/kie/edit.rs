@@ -10,10 +10,10 @@ use serde::de::IgnoredAny;
 use super::error::{KieError, KieErrorCode};
 use super::model::{ConfigRow, ConfigValue, DomainSummary, NewConfigValue};
 use super::texts::LongTexts;
-use crate::answer::Failure;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::keys::{RegistryTable, RowKey, revision_floor_key};
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
 /// Every node has texts up to this length, in bytes, in its memory.
@@ -75,7 +75,7 @@ pub(crate) fn count_restored(
     let key = RowKey::<DomainSummary>::new(RegistryTable::ConfigurationChange, &[domain]);
     let before = raised_summary(call, &key, draft)?;
     let values = draft
-        .below(&RowKey::<IgnoredAny>::new(
+        .scan(&RowKey::<IgnoredAny>::new(
             RegistryTable::Configuration,
             &[domain],
         ))?
@@ -101,7 +101,7 @@ fn raised_summary(
 ) -> Result<DomainSummary, Failure> {
     let stored = draft.get(key)?.unwrap_or_default();
     let leads_since = call.settings.leads_since;
-    let of_leader = if stored.leader_since == leads_since.as_micros() {
+    let leader_floor = if stored.leader_since == leads_since.as_micros() {
         stored.changes
     } else {
         revision_floor(
@@ -110,9 +110,9 @@ fn raised_summary(
             leads_since,
         )
     };
-    let of_restore = draft.peek(&revision_floor_key())?.unwrap_or_default();
+    let restore_floor = draft.peek(&revision_floor_key())?.unwrap_or_default();
     Ok(DomainSummary {
-        changes: of_leader.max(of_restore),
+        changes: leader_floor.max(restore_floor),
         values: stored.values,
         changed_at: call
             .request
@@ -157,8 +157,8 @@ impl DomainEditor<'_, '_> {
             id,
             key,
             value,
-            value_type: or(value_type, "text"),
-            status: or(status, "disabled"),
+            value_type: non_empty_or(value_type, "text"),
+            status: non_empty_or(status, "disabled"),
             labels,
             priority,
             create_revision: self.summary.revision() + 1,
@@ -171,13 +171,15 @@ impl DomainEditor<'_, '_> {
     /// Gives a value the content of `new`, even if its text is empty.
     pub fn replace(&mut self, stored: ConfigRow, new: NewConfigValue) -> ConfigValue {
         let ConfigRow {
-            mut shown, texts, ..
+            shown: mut value,
+            texts,
+            ..
         } = stored;
-        shown.value = new.value;
-        shown.value_type = or(new.value_type, &shown.value_type);
-        shown.status = or(new.status, &shown.status);
-        shown.priority = new.priority;
-        self.store(shown, texts)
+        value.value = new.value;
+        value.value_type = non_empty_or(new.value_type, &value.value_type);
+        value.status = non_empty_or(new.status, &value.status);
+        value.priority = new.priority;
+        self.store(value, texts)
     }
 
     /// Gives a value another text and status. Empty ones stay as they are.
@@ -189,28 +191,30 @@ impl DomainEditor<'_, '_> {
     ) -> Result<ConfigValue, Failure> {
         let mut changed = stored.shown.clone();
         if text.is_empty() && stored.is_long() {
-            let mut long = LongTexts::new(self.draft, self.tenant);
-            let present = long.read(&stored)?;
-            changed = long.finish(present)?.ok_or_else(KieError::not_found)?;
+            let mut long_texts = LongTexts::new(self.draft, self.tenant);
+            let current = long_texts.read(&stored)?;
+            changed = long_texts
+                .finish(current)?
+                .ok_or_else(KieError::not_found)?;
         }
-        changed.value = or(text, &changed.value);
-        changed.status = or(status, &changed.status);
+        changed.value = non_empty_or(text, &changed.value);
+        changed.status = non_empty_or(status, &changed.status);
         Ok(self.store(changed, stored.texts))
     }
 
     /// Deletes the values that exist, with their histories, and returns how many there were.
     pub fn delete(&mut self, ids: &BTreeSet<String>) -> Result<usize, Failure> {
-        let mut found = Vec::new();
+        let mut existing = Vec::new();
         for id in ids {
-            found.extend(self.find(id)?.map(|_| id));
+            existing.extend(self.find(id)?.map(|_| id));
         }
-        for id in &found {
+        for id in &existing {
             self.draft.delete(&self.tenant.key_value(id));
-            self.draft.delete_below(&self.tenant.past_values(id));
+            self.draft.delete_prefix(&self.tenant.past_values(id));
         }
-        self.summary.changes += found.len() as u64;
-        self.summary.values = self.summary.values.saturating_sub(found.len());
-        Ok(found.len())
+        self.summary.changes += existing.len() as u64;
+        self.summary.values = self.summary.values.saturating_sub(existing.len());
+        Ok(existing.len())
     }
 
     fn store(&mut self, mut value: ConfigValue, mut texts: Vec<(u64, usize)>) -> ConfigValue {
@@ -245,9 +249,9 @@ impl DomainEditor<'_, '_> {
     }
 }
 
-fn or(text: String, otherwise: &str) -> String {
+fn non_empty_or(text: String, fallback: &str) -> String {
     if text.is_empty() {
-        otherwise.to_owned()
+        fallback.to_owned()
     } else {
         text
     }

@@ -4,7 +4,7 @@
 use http::StatusCode;
 use serde_json::json;
 
-use crate::answer::{Failure, RegistryAnswer};
+use crate::response::{Failure, HandlerResponse};
 
 /// An error of the configuration API. Its HTTP status is the first three digits of its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl KieError {
         Self::new(KieErrorCode::RecordNotExists, "can not find any key value")
     }
 
-    pub fn into_answer(self) -> RegistryAnswer {
+    pub fn into_response(self) -> HandlerResponse {
         let number = self.code as u32;
         let status = StatusCode::from_u16((number / 1000) as u16)
             .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -71,12 +71,12 @@ impl KieError {
             "errorCode": code, "errorMessage": message, "detail": self.detail,
             "error_code": code, "error_message": message, "error_msg": message,
         });
-        RegistryAnswer::json_with(status, &body)
+        HandlerResponse::json_with(status, &body)
     }
 }
 
 impl From<KieError> for Failure {
     fn from(error: KieError) -> Self {
-        Failure::Answer(Box::new(error.into_answer()))
+        Failure::Response(Box::new(error.into_response()))
     }
 }

@@ -8,13 +8,13 @@ use super::edit::{DomainEditor, edit};
 use super::error::{KieError, KieErrorCode};
 use super::input::{check_items, check_value, json_body, read};
 use super::model::{ConfigRow, ConfigValue, NewConfigValue};
-use super::query::{LabelFilter, in_list, labels_of};
+use super::query::{LabelFilter, list_order, parse_labels};
 use super::texts::with_texts;
 use super::values::IdList;
 use crate::accounts::access::check_update;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
+use crate::response::{Failure, Handled, HandlerResponse};
 
 /// What happens to a value of the file if its key and labels exist already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ enum DuplicateRule {
 }
 
 impl DuplicateRule {
-    fn of(text: Option<&str>) -> Result<Self, KieError> {
+    fn parse(text: Option<&str>) -> Result<Self, KieError> {
         match text {
             Some("force") => Ok(Self::Replace),
             Some("skip") => Ok(Self::Skip),
@@ -73,11 +73,11 @@ impl RefusedValue {
 /// `POST file?override=&label=`. The body is the file, or a form that has it as `upload_file`.
 /// Labels of the query replace those in the file.
 pub fn import(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let rule = DuplicateRule::of(call.request.query("override"))?;
+    let rule = DuplicateRule::parse(call.request.query("override"))?;
     if rule == DuplicateRule::Replace {
         check_update(call, "config", draft)?;
     }
-    let labels = labels_of(call.request)?;
+    let labels = parse_labels(call.request)?;
     let ImportedFile { data } = imported_file(call)?;
     check_items(data.len())?;
     edit(call, draft, |editor| {
@@ -100,7 +100,7 @@ pub fn import(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 }
             }
         }
-        Ok(RegistryAnswer::json(&result))
+        Ok(HandlerResponse::json(&result))
     })
 }
 
@@ -121,8 +121,8 @@ fn import_value(
 }
 
 fn imported_file(call: &Call<'_>) -> Result<ImportedFile, Failure> {
-    let content = call.request.header("content-type").unwrap_or_default();
-    let Some((_, boundary)) = content.split_once("boundary=") else {
+    let content_type = call.request.header("content-type").unwrap_or_default();
+    let Some((_, boundary)) = content_type.split_once("boundary=") else {
         return json_body(call);
     };
     let boundary = boundary
@@ -163,30 +163,30 @@ struct FileMetadata {
 }
 
 /// `POST download?label=&match=`: the values with these ids, or all if there are none. [`import`]
-/// reads the answer.
+/// reads the response.
 pub fn export(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let labels = LabelFilter::of(call.request)?;
+    let labels = LabelFilter::from_request(call.request)?;
     let IdList { ids } = if call.request.body.is_empty() {
         IdList::default()
     } else {
         json_body(call)?
     };
     check_items(ids.len())?;
-    let mut found: Vec<ConfigRow> = if ids.is_empty() {
-        draft.below(&call.tenant.key_values())?
+    let mut selected: Vec<ConfigRow> = if ids.is_empty() {
+        draft.scan(&call.tenant.key_values())?
     } else {
         let rows = ids.iter().map(|id| draft.peek(&call.tenant.key_value(id)));
         rows.filter_map(Result::transpose)
             .collect::<Result<_, _>>()?
     };
-    found.retain(|stored| labels.accepts(&stored.shown.labels));
-    found.sort_by_key(|stored| in_list(&stored.shown));
-    let data = with_texts(found, &call.tenant, draft)?;
+    selected.retain(|stored| labels.accepts(&stored.shown.labels));
+    selected.sort_by_key(|stored| list_order(&stored.shown));
+    let data = with_texts(selected, &call.tenant, draft)?;
     let metadata = FileMetadata {
         version: "1",
         annotations: BTreeMap::new(),
     };
-    Ok(RegistryAnswer::json(&ExportedFile { data, metadata }))
+    Ok(HandlerResponse::json(&ExportedFile { data, metadata }))
 }
 
 #[cfg(test)]

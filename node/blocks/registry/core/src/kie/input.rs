@@ -7,9 +7,9 @@ use serde::de::DeserializeOwned;
 
 use super::error::KieError;
 use super::model::NewConfigValue;
-use crate::answer::{Failure, RegistryAnswer};
 use crate::call::Call;
 use crate::json;
+use crate::response::{Failure, HandlerResponse};
 
 pub const MAX_BODY: usize = 2_097_152;
 /// Values in a file, and ids in a list.
@@ -21,7 +21,7 @@ const MAX_LABELS: usize = 6;
 const MAX_LABEL_NAME: usize = 32;
 const MAX_LABEL_VALUE: usize = 160;
 
-const NAMES: [&str; 8] = [
+const FIELD_NAMES: [&str; 8] = [
     "key",
     "value",
     "value_type",
@@ -44,22 +44,22 @@ pub const TEXT_TYPES: [&str; 8] = [
 
 /// Reads a JSON body.
 pub fn json_body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, Failure> {
-    let content = call
+    let content_type = call
         .request
         .header("content-type")
         .unwrap_or("application/json");
-    if !content.to_ascii_lowercase().contains("json") {
-        let answer = RegistryAnswer::text(
+    if !content_type.to_ascii_lowercase().contains("json") {
+        let response = HandlerResponse::text(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "415: Unsupported Media Type",
         );
-        return Err(Failure::Answer(Box::new(answer)));
+        return Err(Failure::Response(Box::new(response)));
     }
     Ok(read(&call.request.body)?)
 }
 
 pub fn read<T: DeserializeOwned>(text: &[u8]) -> Result<T, KieError> {
-    read_names(text, &NAMES)
+    read_names(text, &FIELD_NAMES)
 }
 
 /// Reads a `T`, whose fields have these names. Names that are not among them stay as they are.
@@ -91,9 +91,9 @@ fn require(valid: bool, field: &str, rule: &str) -> Result<(), KieError> {
     }
 }
 
-fn is_made_of(text: &str, marks: &str) -> bool {
+fn is_alphanumeric_or(text: &str, symbols: &str) -> bool {
     text.chars()
-        .all(|letter| letter.is_ascii_alphanumeric() || marks.contains(letter))
+        .all(|letter| letter.is_ascii_alphanumeric() || symbols.contains(letter))
 }
 
 pub fn check_value(new: &NewConfigValue) -> Result<(), KieError> {
@@ -103,7 +103,7 @@ pub fn check_value(new: &NewConfigValue) -> Result<(), KieError> {
         "1 to 2048 characters",
     )?;
     require(
-        is_made_of(&new.key, "._:-"),
+        is_alphanumeric_or(&new.key, "._:-"),
         "key",
         "letters, digits and '._:-'",
     )?;
@@ -133,13 +133,13 @@ pub fn check_status(status: &str) -> Result<(), KieError> {
 pub fn check_labels(labels: &BTreeMap<String, String>, max: usize) -> Result<(), KieError> {
     require(labels.len() <= max, "labels", &format!("at most {max}"))?;
     for (name, value) in labels {
-        let valid = (1..=MAX_LABEL_NAME).contains(&name.len()) && is_made_of(name, "._-");
+        let valid = (1..=MAX_LABEL_NAME).contains(&name.len()) && is_alphanumeric_or(name, "._-");
         require(
             valid,
             "the name of a label",
             "1 to 32 letters, digits and '._-'",
         )?;
-        let valid = value.len() <= MAX_LABEL_VALUE && is_made_of(value, "._-");
+        let valid = value.len() <= MAX_LABEL_VALUE && is_alphanumeric_or(value, "._-");
         require(
             valid,
             "the value of a label",

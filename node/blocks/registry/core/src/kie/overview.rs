@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::model::{ConfigRow, NewConfigValue};
-use crate::answer::Failure;
 use crate::draft::read;
 use crate::keys::{self, RegistryTable, RowKey};
+use crate::response::Failure;
 use crate::store::RowStore;
 use crate::tenant::Tenant;
 
@@ -58,26 +58,27 @@ impl KieListing<'_> {
     ///
     /// [`Failure::Corrupt`]: a stored row cannot be read.
     pub fn page(&self, store: &RowStore) -> Result<(Vec<KieOverview>, Option<KieCursor>), Failure> {
-        let key_of = |texts: &[&str]| RowKey::<ConfigRow>::new(RegistryTable::Configuration, texts);
+        let row_key =
+            |parts: &[&str]| RowKey::<ConfigRow>::new(RegistryTable::Configuration, parts);
         let after: Vec<&str> = self.after.iter().flatten().map(String::as_str).collect();
-        let (wanted, first) = (key_of(self.domain.as_slice()), key_of(&after));
+        let (prefix, first) = (row_key(self.domain.as_slice()), row_key(&after));
         let rows = store
-            .below_from(wanted.bytes(), first.bytes())
+            .scan_from(prefix.bytes(), first.bytes())
             .filter(|row| row.key() != first.bytes());
-        let mut found = Vec::new();
+        let mut values = Vec::new();
         for (visited, row) in rows.enumerate() {
-            let Ok(place) = KieCursor::try_from(keys::texts(row.key())) else {
+            let Ok(cursor) = KieCursor::try_from(keys::decode_parts(row.key())) else {
                 continue;
             };
-            if self.project.is_none_or(|project| project == place[1]) {
-                let value = overview(&place, read(row.value())?);
-                found.extend(self.key.is_none_or(|key| key == value.key).then_some(value));
+            if self.project.is_none_or(|project| project == cursor[1]) {
+                let value = overview(&cursor, read(row.value())?);
+                values.extend(self.key.is_none_or(|key| key == value.key).then_some(value));
             }
-            if found.len() >= self.limit || visited >= MAX_VISITED {
-                return Ok((found, Some(place)));
+            if values.len() >= self.limit || visited >= MAX_VISITED {
+                return Ok((values, Some(cursor)));
             }
         }
-        Ok((found, None))
+        Ok((values, None))
     }
 }
 
@@ -91,8 +92,8 @@ pub fn value_id(tenant: &Tenant, key: &str, labels: &BTreeMap<String, String>) -
     .id(tenant)
 }
 
-fn overview(place: &KieCursor, row: ConfigRow) -> KieOverview {
-    let [domain, project, id] = place.clone();
+fn overview(cursor: &KieCursor, row: ConfigRow) -> KieOverview {
+    let [domain, project, id] = cursor.clone();
     let (size, is_long, value) = (row.text_length(), row.is_long(), row.shown);
     KieOverview {
         tenant: Tenant { domain, project },

@@ -15,13 +15,13 @@ use super::error::KieError;
 use super::input::read_names;
 use super::model::{ConfigRow, ConfigValue, NewConfigValue};
 use super::policy_kind::{MATCH_GROUP, POLICY_KINDS, PolicyKind};
-use super::query::in_list;
+use super::query::list_order;
 use super::texts::with_texts;
 use super::values::{change_value, create_value, required};
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::document;
 use crate::draft::{Draft, encode};
+use crate::response::{Failure, Handled, HandlerResponse};
 
 /// A policy as the API shows it. The misspelled name `creatTime` is the API's.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -40,10 +40,10 @@ struct GovernancePolicy {
 
 impl GovernancePolicy {
     /// `None`: the value is no policy of this kind, or its text is no YAML object.
-    fn of(value: ConfigValue, kind: &PolicyKind, draft: &mut Draft<'_>) -> Option<Self> {
+    fn from_value(value: ConfigValue, kind: &PolicyKind, draft: &mut Draft<'_>) -> Option<Self> {
         Some(Self {
             name: kind.policy_name(&value.key)?.to_owned(),
-            spec: specification(&value.value, draft)?,
+            spec: parse_spec(&value.value, draft)?,
             id: value.id,
             status: value.status,
             creat_time: value.create_time,
@@ -54,17 +54,17 @@ impl GovernancePolicy {
     }
 }
 
-fn specification(text: &str, draft: &mut Draft<'_>) -> Option<Map<String, Value>> {
+fn parse_spec(text: &str, draft: &mut Draft<'_>) -> Option<Map<String, Value>> {
     let tree = document::read(text, draft.budget()).ok()?;
     let Value::Object(specification) = tree.root else {
         return None;
     };
-    draft.keep(tree.memory);
+    draft.hold_memory(tree.memory);
     Some(specification)
 }
 
 fn policy_body(call: &Call<'_>) -> Result<(&'static PolicyKind, GovernancePolicy), KieError> {
-    let kind = PolicyKind::of(call.parameter(1))?;
+    let kind = PolicyKind::from_name(call.parameter(1))?;
     let policy: GovernancePolicy = read_names(&call.request.body, &[])?;
     kind.check(&policy.spec)?;
     Ok((kind, policy))
@@ -97,7 +97,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(KieError::invalid("a policy has a name").into());
     }
     let new = NewConfigValue {
-        key: kind.key_of(&name),
+        key: kind.value_key(&name),
         value: policy_text(kind, &name, spec),
         status: if status.is_empty() {
             "enabled".to_owned()
@@ -108,18 +108,18 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ..NewConfigValue::default()
     };
     let created = create_value(call, new, draft)?;
-    Ok(RegistryAnswer::json(&json!({ "id": created.id })))
+    Ok(HandlerResponse::json(&json!({ "id": created.id })))
 }
 
 /// `GET {kind}/{id}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&required_policy(call, draft)?))
+    Ok(HandlerResponse::json(&required_policy(call, draft)?))
 }
 
 fn required_policy(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<GovernancePolicy, Failure> {
-    let kind = PolicyKind::of(call.parameter(1))?;
+    let kind = PolicyKind::from_name(call.parameter(1))?;
     Ok(
-        GovernancePolicy::of(required(call, draft)?, kind, draft)
+        GovernancePolicy::from_value(required(call, draft)?, kind, draft)
             .ok_or_else(KieError::not_found)?,
     )
 }
@@ -130,7 +130,7 @@ pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (kind, GovernancePolicy { spec, status, .. }) = policy_body(call)?;
     let name = required_policy(call, draft)?.name;
     change_value(call, policy_text(kind, &name, spec), status, draft)?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `DELETE {kind}/{id}`. With a match group, all policies with its name and selector are deleted.
@@ -138,7 +138,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let policy = required_policy(call, draft)?;
     let mut ids = BTreeSet::from([policy.id.clone()]);
     if policy.kind == MATCH_GROUP {
-        let stored = draft.below(&call.tenant.key_values())?;
+        let stored = draft.scan(&call.tenant.key_values())?;
         let others = stored
             .into_iter()
             .map(|stored| stored.shown)
@@ -151,16 +151,16 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ids.extend(others.map(|value| value.id));
     }
     edit(call, draft, |editor| editor.delete(&ids))?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// The policies of a kind that are for the application and the environment of the query.
-fn policies_of(
+fn find_policies(
     call: &Call<'_>,
     kind: &PolicyKind,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<GovernancePolicy>, Failure> {
-    let wanted = ["app", "environment"].map(|name| {
+    let filters = ["app", "environment"].map(|name| {
         (
             name,
             call.request
@@ -168,25 +168,25 @@ fn policies_of(
                 .filter(|value| !value.is_empty() && (name, *value) != ("environment", "all")),
         )
     });
-    let mut found = draft.below(&call.tenant.key_values())?;
-    found.retain(|ConfigRow { shown, .. }| {
-        let has = |(name, value): &(&str, Option<&str>)| {
+    let mut rows = draft.scan(&call.tenant.key_values())?;
+    rows.retain(|ConfigRow { shown, .. }| {
+        let has_label = |(name, value): &(&str, Option<&str>)| {
             value.is_none_or(|value| shown.labels.get(*name).is_some_and(|label| label == value))
         };
-        kind.policy_name(&shown.key).is_some() && wanted.iter().all(has)
+        kind.policy_name(&shown.key).is_some() && filters.iter().all(has_label)
     });
-    found.sort_by_key(|stored| in_list(&stored.shown));
-    let values = with_texts(found, &call.tenant, draft)?;
+    rows.sort_by_key(|stored| list_order(&stored.shown));
+    let values = with_texts(rows, &call.tenant, draft)?;
     let mut policies = Vec::new();
     for value in values {
-        let Some(policy) = GovernancePolicy::of(value, kind, draft) else {
+        let Some(policy) = GovernancePolicy::from_value(value, kind, draft) else {
             continue;
         };
-        // With aliases, a policy is much larger in the answer than its text. The answer doubles
+        // With aliases, a policy is much larger in the response than its text. The response doubles
         // while it grows.
-        let in_answer = 2 * encode(&policy).len() as u64;
-        draft.budget().spend(in_answer)?;
-        draft.keep([draft.budget().hold(in_answer)?]);
+        let response_bytes = 2 * encode(&policy).len() as u64;
+        draft.budget().spend(response_bytes)?;
+        draft.hold_memory([draft.budget().hold(response_bytes)?]);
         policies.push(policy);
     }
     draft.budget().check()?;
@@ -195,9 +195,9 @@ fn policies_of(
 
 /// `GET {kind}?app=&environment=`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&policies_of(
+    Ok(HandlerResponse::json(&find_policies(
         call,
-        PolicyKind::of(call.parameter(1))?,
+        PolicyKind::from_name(call.parameter(1))?,
         draft,
     )?))
 }
@@ -213,24 +213,24 @@ struct GroupPolicies {
 pub fn display(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (mut groups, mut others) = (Vec::new(), Vec::new());
     for kind in &POLICY_KINDS {
-        let found = policies_of(call, kind, draft)?;
+        let kind_policies = find_policies(call, kind, draft)?;
         if kind.name == MATCH_GROUP {
-            groups.extend(found)
+            groups.extend(kind_policies)
         } else {
-            others.extend(found)
+            others.extend(kind_policies)
         }
     }
     draft.budget().spend((groups.len() * others.len()) as u64)?;
-    let shown = groups.into_iter().map(|group| {
-        let same = |policy: &&GovernancePolicy| {
+    let grouped = groups.into_iter().map(|group| {
+        let in_group = |policy: &&GovernancePolicy| {
             policy.name == group.name && policy.selector == group.selector
         };
         GroupPolicies {
-            policies: others.iter().filter(same).cloned().collect(),
+            policies: others.iter().filter(in_group).cloned().collect(),
             match_group: group,
         }
     });
-    Ok(RegistryAnswer::json(&shown.collect::<Vec<_>>()))
+    Ok(HandlerResponse::json(&grouped.collect::<Vec<_>>()))
 }
 
 #[cfg(test)]

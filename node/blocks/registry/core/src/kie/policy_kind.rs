@@ -17,9 +17,9 @@ pub struct PolicyKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FieldForm {
     /// A whole number, not below 0.
-    Whole,
+    NonNegativeInteger,
     /// A number, not below 0.
-    Positive,
+    NonNegativeNumber,
     /// A text that is not empty.
     Text,
     /// Which requests belong to a match group.
@@ -40,7 +40,7 @@ pub const POLICY_KINDS: [PolicyKind; 8] = [
         "retry",
         "retry",
         "maxAttempts",
-        &[("retryOnSame", FieldForm::Whole)],
+        &[("retryOnSame", FieldForm::NonNegativeInteger)],
     ),
     kind("rate-limiting", "rateLimiting", "rate", &[]),
     kind(
@@ -53,7 +53,7 @@ pub const POLICY_KINDS: [PolicyKind; 8] = [
         "circuit-breaker",
         "circuitBreaker",
         "minimumNumberOfCalls",
-        &[("minimumNumberOfCalls", FieldForm::Whole)],
+        &[("minimumNumberOfCalls", FieldForm::NonNegativeInteger)],
     ),
     kind(
         "instance-isolation",
@@ -65,7 +65,7 @@ pub const POLICY_KINDS: [PolicyKind; 8] = [
         "fault-injection",
         "faultInjection",
         "percentage",
-        &[("percentage", FieldForm::Positive)],
+        &[("percentage", FieldForm::NonNegativeNumber)],
     ),
     kind("bulkhead", "bulkhead", "maxConcurrentCalls", &[]),
 ];
@@ -85,7 +85,7 @@ const fn kind(
 }
 
 impl PolicyKind {
-    pub fn of(name: &str) -> Result<&'static Self, KieError> {
+    pub fn from_name(name: &str) -> Result<&'static Self, KieError> {
         let found = POLICY_KINDS.iter().find(|kind| kind.name == name);
         found.ok_or_else(|| {
             let names = POLICY_KINDS.map(|kind| kind.name).join(", ");
@@ -94,7 +94,7 @@ impl PolicyKind {
     }
 
     /// The key of the value that holds the policy.
-    pub fn key_of(&self, policy: &str) -> String {
+    pub fn value_key(&self, policy: &str) -> String {
         format!("servicecomb.{}.{policy}", self.key)
     }
 
@@ -128,8 +128,10 @@ impl FieldForm {
     /// What is wrong with a value.
     fn violation(self, value: &Value) -> Option<&'static str> {
         let (valid, rule) = match self {
-            FieldForm::Whole => (value.is_u64(), "must be a whole number, not below 0"),
-            FieldForm::Positive => (
+            FieldForm::NonNegativeInteger => {
+                (value.is_u64(), "must be a whole number, not below 0")
+            }
+            FieldForm::NonNegativeNumber => (
                 value.as_f64().is_some_and(|number| number >= 0.0),
                 "must be a number, not below 0",
             ),
@@ -215,18 +217,18 @@ mod tests {
             ),
             ("match-group", json!({"matches": []}), false),
         ] {
-            let checked = PolicyKind::of(kind)
+            let checked = PolicyKind::from_name(kind)
                 .unwrap()
                 .check(spec.as_object().unwrap());
             assert_eq!(checked.is_ok(), valid, "{kind} {spec}");
         }
-        assert!(PolicyKind::of("display").is_err());
+        assert!(PolicyKind::from_name("display").is_err());
     }
 
     #[test]
     fn a_key_names_kind_and_policy() {
-        let kind = PolicyKind::of("rate-limiting").unwrap();
-        assert_eq!(kind.key_of("a.b"), "servicecomb.rateLimiting.a.b");
+        let kind = PolicyKind::from_name("rate-limiting").unwrap();
+        assert_eq!(kind.value_key("a.b"), "servicecomb.rateLimiting.a.b");
         assert_eq!(
             kind.policy_name("servicecomb.rateLimiting.a.b"),
             Some("a.b")

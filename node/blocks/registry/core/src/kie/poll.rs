@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::address::read_of;
+use super::address::parse_read;
 use super::model::ConfigRow;
 use super::query::{LabelFilter, ValueQuery};
 use crate::draft::Draft;
 use crate::request::RegistryRequest;
 use crate::store::{RowChange, RowStore, StoredRow};
 
-/// The node waits until a change [`ends`](PollWait::ends) it, at most for `at_most`. Then it runs
-/// the handler with `then`.
+/// The node waits until a change [`ends`](PollWait::ends) it, at most for `timeout`. Then it runs
+/// the handler with `follow_up`.
 #[derive(Debug)]
 pub struct PollWait {
     /// Only changes of rows whose key begins with it matter.
-    pub below: Bytes,
+    pub prefix: Bytes,
     /// The `wait` of the query.
-    pub at_most: Duration,
-    /// The request, with the revision that the answer must differ from.
-    pub then: RegistryRequest,
+    pub timeout: Duration,
+    /// The request, with the revision that the response must differ from.
+    pub follow_up: RegistryRequest,
     labels: LabelFilter,
 }
 
@@ -29,24 +29,25 @@ pub struct PollWait {
 /// every change that comes after `stored`, so it subscribes to changes before it calls this
 /// function.
 pub fn plan_poll(request: &RegistryRequest, stored: &RowStore) -> Option<PollWait> {
-    let (tenant, _) = read_of(request).filter(|(_, endpoint)| *endpoint == "kv")?;
+    let (tenant, _) = parse_read(request).filter(|(_, endpoint)| *endpoint == "kv")?;
     // The handler reports what is wrong with a query.
-    let query = ValueQuery::of(request).ok()?;
+    let query = ValueQuery::from_request(request).ok()?;
     let no_large_rows = |_: &Bytes| None;
     let draft = Draft::new(stored, &no_large_rows, request.seed);
     let summary = draft
         .peek(&tenant.domain_summary())
         .ok()?
         .unwrap_or_default();
-    let at_most = query.wait.filter(|_| query.is_up_to_date(summary))?;
-    let mut then = request.clone();
-    then.query.retain(|(name, _)| name != "revision");
-    then.query
+    let timeout = query.wait.filter(|_| query.is_up_to_date(summary))?;
+    let mut follow_up = request.clone();
+    follow_up.query.retain(|(name, _)| name != "revision");
+    follow_up
+        .query
         .push(("revision".to_owned(), summary.revision().to_string()));
     Some(PollWait {
-        below: tenant.key_values().bytes().clone(),
-        at_most,
-        then,
+        prefix: tenant.key_values().bytes().clone(),
+        timeout,
+        follow_up,
         labels: query.labels,
     })
 }
@@ -58,7 +59,7 @@ impl PollWait {
             let stored = serde_json::from_slice::<ConfigRow>(row.value());
             stored.is_ok_and(|stored| self.labels.accepts(&stored.shown.labels))
         };
-        change.key.starts_with(&self.below)
+        change.key.starts_with(&self.prefix)
             && change
                 .after
                 .as_ref()

@@ -9,15 +9,15 @@ use callboard_util::parse::duration::parse_go_duration;
 use super::error::{KieError, KieErrorCode};
 use super::input::{MAX_TEXT, check_labels, check_status};
 use super::model::{ConfigRow, ConfigValue, DomainSummary};
-use super::texts::{MAX_ANSWER_BYTES, with_texts};
-use crate::answer::Failure;
+use super::texts::{MAX_RESPONSE_BYTES, with_texts};
 use crate::draft::Draft;
 use crate::request::RegistryRequest;
+use crate::response::Failure;
 use crate::tenant::Tenant;
 use crate::wildcard::matches_wildcard;
 
 const MAX_PAGE: usize = 100;
-const _: () = assert!(MAX_PAGE * MAX_TEXT <= MAX_ANSWER_BYTES);
+const _: () = assert!(MAX_PAGE * MAX_TEXT <= MAX_RESPONSE_BYTES);
 const MAX_LABELS: usize = 8;
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// The steps to search one value for one byte of a client's pattern or text.
@@ -33,8 +33,8 @@ pub struct LabelFilter {
 
 impl LabelFilter {
     /// From `label=name:value`, which can be repeated, and `match=exact`.
-    pub fn of(request: &RegistryRequest) -> Result<Self, KieError> {
-        let labels = labels_of(request)?;
+    pub fn from_request(request: &RegistryRequest) -> Result<Self, KieError> {
+        let labels = parse_labels(request)?;
         Ok(Self {
             exact: request.query("match") == Some("exact"),
             labels,
@@ -49,7 +49,7 @@ impl LabelFilter {
     }
 }
 
-pub fn labels_of(request: &RegistryRequest) -> Result<BTreeMap<String, String>, KieError> {
+pub fn parse_labels(request: &RegistryRequest) -> Result<BTreeMap<String, String>, KieError> {
     let texts = request
         .query
         .iter()
@@ -82,29 +82,29 @@ pub struct ValueQuery {
 }
 
 impl ValueQuery {
-    pub fn of(request: &RegistryRequest) -> Result<Self, KieError> {
-        let given = |name| request.query(name).filter(|value| !value.is_empty());
+    pub fn from_request(request: &RegistryRequest) -> Result<Self, KieError> {
+        let parameter = |name| request.query(name).filter(|value| !value.is_empty());
         let (status, text) = (
-            given("status").unwrap_or_default(),
-            given("value").unwrap_or_default(),
+            parameter("status").unwrap_or_default(),
+            parameter("value").unwrap_or_default(),
         );
         check_status(status)?;
         let query = Self {
-            labels: LabelFilter::of(request)?,
-            key: given("key").map(KeyPattern::of),
+            labels: LabelFilter::from_request(request)?,
+            key: parameter("key").map(KeyPattern::parse),
             status: status.to_owned(),
             text: text.to_owned(),
-            offset: given("offset")
-                .map(|text| number(text, "offset"))
+            offset: parameter("offset")
+                .map(|text| parse_number(text, "offset"))
                 .transpose()?
                 .unwrap_or(0),
-            limit: given("limit")
-                .map(|text| number(text, "limit"))
+            limit: parameter("limit")
+                .map(|text| parse_number(text, "limit"))
                 .transpose()?,
-            revision: given("revision")
-                .map(|text| number(text, "revision"))
+            revision: parameter("revision")
+                .map(|text| parse_number(text, "revision"))
                 .transpose()?,
-            wait: given("wait").map(wait).transpose()?,
+            wait: parameter("wait").map(parse_wait).transpose()?,
         };
         if query
             .limit
@@ -133,24 +133,24 @@ impl ValueQuery {
         tenant: &Tenant,
         draft: &mut Draft<'_>,
     ) -> Result<(usize, Vec<ConfigValue>), Failure> {
-        let mut found = draft.below(&tenant.key_values())?;
-        let wildcard = if let Some(KeyPattern::Wildcard(pattern)) = &self.key {
+        let mut matches = draft.scan(&tenant.key_values())?;
+        let wildcard_length = if let Some(KeyPattern::Wildcard(pattern)) = &self.key {
             pattern.len()
         } else {
             0
         };
         draft
             .budget()
-            .spend((found.len() * (wildcard + self.text.len()) * SEARCH_STEPS) as u64)?;
-        found.retain(|stored: &ConfigRow| self.accepts(&stored.shown));
-        found.sort_by_key(|stored| in_list(&stored.shown));
+            .spend((matches.len() * (wildcard_length + self.text.len()) * SEARCH_STEPS) as u64)?;
+        matches.retain(|stored: &ConfigRow| self.accepts(&stored.shown));
+        matches.sort_by_key(|stored| list_order(&stored.shown));
         if self.text.is_empty() {
-            let total = found.len();
-            return Ok((total, with_texts(self.page(found), tenant, draft)?));
+            let total = matches.len();
+            return Ok((total, with_texts(self.page(matches), tenant, draft)?));
         }
-        let mut found = with_texts(found, tenant, draft)?;
-        found.retain(|value| value.value.contains(&self.text));
-        Ok((found.len(), self.page(found)))
+        let mut matches = with_texts(matches, tenant, draft)?;
+        matches.retain(|value| value.value.contains(&self.text));
+        Ok((matches.len(), self.page(matches)))
     }
 
     fn accepts(&self, value: &ConfigValue) -> bool {
@@ -162,8 +162,8 @@ impl ValueQuery {
                 .is_none_or(|pattern| pattern.accepts(&value.key))
     }
 
-    fn page<T>(&self, found: Vec<T>) -> Vec<T> {
-        found
+    fn page<T>(&self, matches: Vec<T>) -> Vec<T> {
+        matches
             .into_iter()
             .skip(self.offset)
             .take(self.limit.unwrap_or(usize::MAX))
@@ -172,16 +172,16 @@ impl ValueQuery {
 }
 
 /// Sorts by the largest priority, then by the newest change.
-pub fn in_list(value: &ConfigValue) -> Reverse<(i64, u64)> {
+pub fn list_order(value: &ConfigValue) -> Reverse<(i64, u64)> {
     Reverse((value.priority, value.update_revision))
 }
 
-fn number<T: std::str::FromStr>(text: &str, name: &str) -> Result<T, KieError> {
+fn parse_number<T: std::str::FromStr>(text: &str, name: &str) -> Result<T, KieError> {
     text.parse()
         .map_err(|_| KieError::invalid(format!("{name} is not a valid number")))
 }
 
-fn wait(text: &str) -> Result<Duration, KieError> {
+fn parse_wait(text: &str) -> Result<Duration, KieError> {
     let wait =
         parse_go_duration(text).map_err(|error| KieError::invalid(format!("wait: {error}")))?;
     if wait > MAX_WAIT {
@@ -198,20 +198,20 @@ fn wait(text: &str) -> Result<Duration, KieError> {
 enum KeyPattern {
     Exact(String),
     /// `beginWith(name)`
-    Beginning(String),
+    Prefix(String),
     /// `wildcard(*name*)`
     Wildcard(String),
 }
 
 impl KeyPattern {
-    fn of(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         let inner = |form| {
             text.strip_prefix(form)
                 .and_then(|rest: &str| rest.strip_suffix(')'))
                 .map(str::to_ascii_lowercase)
         };
-        let beginning = inner("beginWith(").map(Self::Beginning);
-        beginning
+        let prefix = inner("beginWith(").map(Self::Prefix);
+        prefix
             .or_else(|| inner("wildcard(").map(Self::Wildcard))
             .unwrap_or_else(|| Self::Exact(text.to_ascii_lowercase()))
     }
@@ -220,7 +220,7 @@ impl KeyPattern {
         let key = key.to_ascii_lowercase();
         match self {
             Self::Exact(exact) => key == *exact,
-            Self::Beginning(beginning) => key.starts_with(beginning),
+            Self::Prefix(prefix) => key.starts_with(prefix),
             Self::Wildcard(pattern) => matches_wildcard(pattern, &key),
         }
     }

@@ -3,9 +3,9 @@
 use http::{Method, StatusCode, Uri};
 use serde_json::Value;
 
-use crate::answer::RegistryAnswer;
 use crate::memory::MemoryRegistry;
 use crate::request::RegistryRequest;
+use crate::response::HandlerResponse;
 
 /// `line`: method and path, as `GET /v1/default/kie/kv`.
 pub fn request(line: &str, body: &Value) -> RegistryRequest {
@@ -29,22 +29,22 @@ pub fn request(line: &str, body: &Value) -> RegistryRequest {
     )
 }
 
-pub fn send(registry: &mut MemoryRegistry, line: &str, body: &Value) -> RegistryAnswer {
+pub fn send(registry: &mut MemoryRegistry, line: &str, body: &Value) -> HandlerResponse {
     registry.run(&request(line, body)).0
 }
 
-/// The status and the JSON of the answer.
-pub fn ask(registry: &mut MemoryRegistry, line: &str, body: &Value) -> (StatusCode, Value) {
-    let answer = send(registry, line, body);
+/// The status and the JSON of the response.
+pub fn send_json(registry: &mut MemoryRegistry, line: &str, body: &Value) -> (StatusCode, Value) {
+    let response = send(registry, line, body);
     (
-        answer.status,
-        serde_json::from_slice(&answer.body).unwrap_or(Value::Null),
+        response.status,
+        serde_json::from_slice(&response.body).unwrap_or(Value::Null),
     )
 }
 
 /// Creates a value and returns its id.
 pub fn create(registry: &mut MemoryRegistry, body: &Value) -> String {
-    let (status, created) = ask(registry, "POST /v1/default/kie/kv", body);
+    let (status, created) = send_json(registry, "POST /v1/default/kie/kv", body);
     assert_eq!(status, StatusCode::OK, "{created}");
     created["id"].as_str().unwrap().to_owned()
 }

@@ -5,12 +5,12 @@ use bytes::Bytes;
 
 use super::error::KieError;
 use super::model::{ConfigRow, ConfigValue};
-use crate::answer::Failure;
 use crate::draft::Draft;
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
-/// The maximum size of all texts in one answer, in bytes.
-pub const MAX_ANSWER_BYTES: usize = 16_777_216;
+/// The maximum size of all texts in one response, in bytes.
+pub const MAX_RESPONSE_BYTES: usize = 16_777_216;
 
 /// Reads long texts. It collects the texts that this node lacks, so that the node fetches them
 /// together.
@@ -42,14 +42,14 @@ impl<'l, 'd> LongTexts<'l, 'd> {
                 self.missing.extend(keys);
                 Ok(None)
             }
-            read => read,
+            result => result,
         }
     }
 
-    /// Returns `read`, unless this node lacks a text.
-    pub fn finish<T>(self, read: T) -> Result<T, Failure> {
+    /// Returns `result`, unless this node lacks a text.
+    pub fn finish<T>(self, result: T) -> Result<T, Failure> {
         if self.missing.is_empty() {
-            Ok(read)
+            Ok(result)
         } else {
             Err(Failure::NeedsRows(self.missing))
         }
@@ -58,27 +58,27 @@ impl<'l, 'd> LongTexts<'l, 'd> {
 
 /// The values with their texts.
 pub fn with_texts(
-    found: Vec<ConfigRow>,
+    rows: Vec<ConfigRow>,
     tenant: &Tenant,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<ConfigValue>, Failure> {
-    let bytes: usize = found.iter().map(ConfigRow::text_length).sum();
-    if bytes > MAX_ANSWER_BYTES {
+    let bytes: usize = rows.iter().map(ConfigRow::text_length).sum();
+    if bytes > MAX_RESPONSE_BYTES {
         let detail = format!(
-            "the values have {bytes} bytes, the limit is {MAX_ANSWER_BYTES}: ask for fewer by limit"
+            "the values have {bytes} bytes, the limit is {MAX_RESPONSE_BYTES}: ask for fewer by limit"
         );
         return Err(KieError::invalid(detail + " and offset, by labels or by key").into());
     }
-    let mut long = LongTexts::new(draft, tenant);
-    let mut values = Vec::with_capacity(found.len());
-    for stored in found {
+    let mut long_texts = LongTexts::new(draft, tenant);
+    let mut values = Vec::with_capacity(rows.len());
+    for stored in rows {
         if stored.is_long() {
-            values.extend(long.read(&stored)?);
+            values.extend(long_texts.read(&stored)?);
         } else {
             values.push(stored.shown);
         }
     }
-    long.finish(values)
+    long_texts.finish(values)
 }
 
 #[cfg(test)]
@@ -102,9 +102,11 @@ mod tests {
             let mut draft = Draft::new(&rows, &not_here, 0);
             with_texts(vec![stored.clone(), stored], &tenant, &mut draft).unwrap_err()
         };
-        assert!(matches!(read(MAX_ANSWER_BYTES / 2), Failure::NeedsRows(keys) if keys.len() == 2));
         assert!(
-            matches!(read(MAX_ANSWER_BYTES / 2 + 1), Failure::Answer(answer) if answer.status == 400)
+            matches!(read(MAX_RESPONSE_BYTES / 2), Failure::NeedsRows(keys) if keys.len() == 2)
+        );
+        assert!(
+            matches!(read(MAX_RESPONSE_BYTES / 2 + 1), Failure::Response(response) if response.status == 400)
         );
     }
 }

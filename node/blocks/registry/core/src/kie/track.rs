@@ -13,19 +13,19 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::address::read_of;
+use super::address::parse_read;
 use super::values::REVISION;
-use crate::answer::{Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::request::RegistryRequest;
+use crate::response::{Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 const MAX_POLLS: usize = 1_000;
 /// Bytes that the log may take. The oldest polls are removed first.
 const MAX_BYTES: usize = 4_194_304;
 /// Longer answers are not kept, only that there was one.
-const MAX_ANSWER: usize = 65_536;
+const MAX_RESPONSE: usize = 65_536;
 
 /// The last poll of each session for each set of labels.
 #[derive(Debug, Clone, Default)]
@@ -40,20 +40,20 @@ struct TrackedPoll {
     session: String,
     labels: String,
     /// As the client sent them.
-    asked: [String; 2],
+    parameters: [String; 2],
     client: String,
     user_agent: String,
     path: String,
-    /// What the client has. After a 304, this comes from the answer before.
+    /// What the client has. After a 304, this comes from the response before.
     revision: String,
     body: Bytes,
     status: StatusCode,
-    at: i64,
+    polled_at: i64,
 }
 
 /// Whether the leader has to answer the request, because it keeps or shows polls.
 pub fn is_tracked(request: &RegistryRequest) -> bool {
-    match read_of(request) {
+    match parse_read(request) {
         Some((_, "track")) => true,
         Some((_, "kv")) => request.header("x-session-id").is_some(),
         Some(_) | None => false,
@@ -65,47 +65,47 @@ pub(crate) fn list(_: &Call<'_>, _: &mut Draft<'_>) -> Handled {
     Ok(poll_list(&[]))
 }
 
-fn poll_list(polls: &[Value]) -> RegistryAnswer {
-    RegistryAnswer::json(&json!({ "data": polls, "total": polls.len() }))
+fn poll_list(polls: &[Value]) -> HandlerResponse {
+    HandlerResponse::json(&json!({ "data": polls, "total": polls.len() }))
 }
 
 impl PollLog {
-    /// The node calls this with each answer before it sends it. The log records polls, and answers
+    /// The node calls this with each response before it sends it. The log records polls, and answers
     /// `GET track`.
     pub fn complete(
         &mut self,
         request: &RegistryRequest,
-        answer: RegistryAnswer,
-    ) -> RegistryAnswer {
-        let Some((tenant, endpoint)) = read_of(request) else {
-            return answer;
+        response: HandlerResponse,
+    ) -> HandlerResponse {
+        let Some((tenant, endpoint)) = parse_read(request) else {
+            return response;
         };
-        match (endpoint, answer.status) {
-            ("track", StatusCode::OK) => self.show(&tenant, request),
+        match (endpoint, response.status) {
+            ("track", StatusCode::OK) => self.list_matching(&tenant, request),
             ("kv", StatusCode::OK | StatusCode::NOT_MODIFIED) => {
                 if let Some(session) = request.header("x-session-id") {
-                    self.keep(poll_of(tenant, session, request, &answer));
+                    self.record(build_poll(tenant, session, request, &response));
                 }
-                answer
+                response
             }
-            _ => answer,
+            _ => response,
         }
     }
 
-    fn keep(&mut self, mut poll: TrackedPoll) {
-        let same = |kept: &TrackedPoll| {
-            (&kept.tenant, &kept.session, &kept.labels)
+    fn record(&mut self, mut poll: TrackedPoll) {
+        let is_same = |other: &TrackedPoll| {
+            (&other.tenant, &other.session, &other.labels)
                 == (&poll.tenant, &poll.session, &poll.labels)
         };
-        if let Some(before) = self
+        if let Some(previous) = self
             .polls
             .iter()
-            .position(same)
+            .position(is_same)
             .and_then(|at| self.polls.remove(at))
         {
-            self.bytes -= before.size();
+            self.bytes -= previous.size();
             if poll.status == StatusCode::NOT_MODIFIED {
-                (poll.revision, poll.body) = (before.revision, before.body);
+                (poll.revision, poll.body) = (previous.revision, previous.body);
             }
         }
         self.bytes += poll.size();
@@ -118,45 +118,45 @@ impl PollLog {
         }
     }
 
-    fn show(&self, tenant: &Tenant, request: &RegistryRequest) -> RegistryAnswer {
-        let wanted = |poll: &&TrackedPoll| {
-            let texts = [
+    fn list_matching(&self, tenant: &Tenant, request: &RegistryRequest) -> HandlerResponse {
+        let is_match = |poll: &&TrackedPoll| {
+            let fields = [
                 ("sessionId", &poll.session),
                 ("ip", &poll.client),
                 ("userAgent", &poll.user_agent),
             ];
-            let asked = |name| request.query(name).filter(|value| !value.is_empty());
+            let filter = |name| request.query(name).filter(|value| !value.is_empty());
             poll.tenant == *tenant
-                && texts
+                && fields
                     .iter()
-                    .all(|(name, text)| asked(name).is_none_or(|asked| asked == *text))
+                    .all(|(name, text)| filter(name).is_none_or(|filter| filter == *text))
         };
         poll_list(
             &self
                 .polls
                 .iter()
                 .rev()
-                .filter(wanted)
-                .map(TrackedPoll::shown)
+                .filter(is_match)
+                .map(TrackedPoll::to_json)
                 .collect::<Vec<_>>(),
         )
     }
 }
 
-fn poll_of(
+fn build_poll(
     tenant: Tenant,
     session: &str,
     request: &RegistryRequest,
-    answer: &RegistryAnswer,
+    response: &HandlerResponse,
 ) -> TrackedPoll {
-    let asked = |name| request.query(name).unwrap_or_default().to_owned();
+    let parameter = |name| request.query(name).unwrap_or_default().to_owned();
     let labels: Vec<&str> = request
         .query
         .iter()
         .filter(|(name, _)| name == "label")
         .map(|(_, value)| &**value)
         .collect();
-    let revision = answer
+    let revision = response
         .headers
         .get(REVISION)
         .and_then(|value| value.to_str().ok())
@@ -165,18 +165,18 @@ fn poll_of(
         tenant,
         session: session.to_owned(),
         labels: labels.join(","),
-        asked: ["revision", "wait"].map(asked),
+        parameters: ["revision", "wait"].map(parameter),
         client: request.client.clone(),
         user_agent: request.header("user-agent").unwrap_or_default().to_owned(),
         path: format!("GET /{}", request.path.join("/")),
         revision: revision.to_owned(),
-        body: if answer.body.len() <= MAX_ANSWER {
-            answer.body.clone()
+        body: if response.body.len() <= MAX_RESPONSE {
+            response.body.clone()
         } else {
             Bytes::new()
         },
-        status: answer.status,
-        at: request.now,
+        status: response.status,
+        polled_at: request.now,
     }
 }
 
@@ -194,26 +194,28 @@ impl TrackedPoll {
             &self.client,
             &self.user_agent,
             &self.path,
-            &self.asked[0],
+            &self.parameters[0],
         ];
-        texts.iter().map(|text| text.len()).sum::<usize>() + self.asked[1].len() + self.body.len()
+        texts.iter().map(|text| text.len()).sum::<usize>()
+            + self.parameters[1].len()
+            + self.body.len()
     }
 
-    fn shown(&self) -> Value {
+    fn to_json(&self) -> Value {
         let values = serde_json::from_slice::<PolledValues<'_>>(&self.body).ok();
-        let at = DateTime::from_timestamp(self.at, 0).unwrap_or_default();
+        let timestamp = DateTime::from_timestamp(self.polled_at, 0).unwrap_or_default();
         json!({
             "session_id": self.session,
             "domain": self.tenant.domain,
             "project": self.tenant.project,
-            "polling_data": { "labels": self.labels, "revision": self.asked[0], "wait": self.asked[1] },
+            "polling_data": { "labels": self.labels, "revision": self.parameters[0], "wait": self.parameters[1] },
             "revision": self.revision,
             "ip": self.client,
             "user_agent": self.user_agent,
             "url_path": self.path,
             "kv": values.map(|values| values.data),
             "response_code": self.status.as_u16(),
-            "timestamp": at.to_rfc3339_opts(SecondsFormat::Secs, true),
+            "timestamp": timestamp.to_rfc3339_opts(SecondsFormat::Secs, true),
         })
     }
 }

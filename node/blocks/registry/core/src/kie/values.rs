@@ -12,9 +12,9 @@ use super::input::{check_items, check_status, check_text, check_value, json_body
 use super::model::{ConfigValue, NewConfigValue, label_format};
 use super::query::ValueQuery;
 use super::texts::{LongTexts, with_texts};
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
+use crate::response::{Failure, Handled, HandlerResponse};
 
 /// Clients send its value as `revision` the next time.
 pub const REVISION: HeaderName = HeaderName::from_static("x-kie-revision");
@@ -27,7 +27,7 @@ struct ValueList {
 
 /// `POST kv`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&create_value(
+    Ok(HandlerResponse::json(&create_value(
         call,
         json_body(call)?,
         draft,
@@ -54,15 +54,15 @@ pub fn create_value(
 /// The value of the path, or error 404001.
 pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ConfigValue, Failure> {
     let stored = draft.peek(&call.tenant.key_value(call.parameter(2)))?;
-    let found = with_texts(stored.into_iter().collect(), &call.tenant, draft)?;
-    Ok(found.into_iter().next().ok_or_else(KieError::not_found)?)
+    let values = with_texts(stored.into_iter().collect(), &call.tenant, draft)?;
+    Ok(values.into_iter().next().ok_or_else(KieError::not_found)?)
 }
 
 /// `GET kv/{id}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut value = required(call, draft)?;
     value.label_format = label_format(&value.labels);
-    Ok(RegistryAnswer::json(&value))
+    Ok(HandlerResponse::json(&value))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -75,7 +75,7 @@ struct ChangeBody {
 /// `PUT kv/{id}`: another text or status. Empty ones stay as they are.
 pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let ChangeBody { value, status } = json_body(call)?;
-    Ok(RegistryAnswer::json(&change_value(
+    Ok(HandlerResponse::json(&change_value(
         call, value, status, draft,
     )?))
 }
@@ -103,7 +103,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if edit(call, draft, |editor| editor.delete(&id))? == 0 {
         return Err(KieError::not_found().into());
     }
-    Ok(RegistryAnswer::text(StatusCode::NO_CONTENT, ""))
+    Ok(HandlerResponse::text(StatusCode::NO_CONTENT, ""))
 }
 
 /// The ids in the body of a request.
@@ -118,20 +118,20 @@ pub fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let IdList { ids } = json_body(call)?;
     check_items(ids.len())?;
     edit(call, draft, |editor| editor.delete(&ids))?;
-    Ok(RegistryAnswer::text(StatusCode::NO_CONTENT, ""))
+    Ok(HandlerResponse::text(StatusCode::NO_CONTENT, ""))
 }
 
 /// `GET kv`. It never waits: [`plan_poll`](super::poll::plan_poll) does that before.
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let query = ValueQuery::of(call.request)?;
+    let query = ValueQuery::from_request(call.request)?;
     let summary = draft
         .peek(&call.tenant.domain_summary())?
         .unwrap_or_default();
     if query.is_up_to_date(summary) {
-        return Ok(RegistryAnswer::text(StatusCode::NOT_MODIFIED, ""));
+        return Ok(HandlerResponse::text(StatusCode::NOT_MODIFIED, ""));
     }
     let (total, data) = query.find(&call.tenant, draft)?;
-    Ok(RegistryAnswer::json(&ValueList { total, data })
+    Ok(HandlerResponse::json(&ValueList { total, data })
         .header(REVISION, &summary.revision().to_string()))
 }
 
@@ -143,18 +143,18 @@ pub fn history(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let stored = draft
         .peek(&call.tenant.key_value(id))?
         .ok_or_else(unknown)?;
-    let mut long = LongTexts::new(draft, &call.tenant);
+    let mut long_texts = LongTexts::new(draft, &call.tenant);
     let mut data = Vec::with_capacity(stored.texts.len());
     for (revision, _) in stored.texts.iter().rev() {
-        data.extend(long.read_past(id, *revision)?);
+        data.extend(long_texts.read_past(id, *revision)?);
     }
-    let mut data = long.finish(data)?;
+    let mut data = long_texts.finish(data)?;
     for value in &mut data {
         value.label_format = label_format(&value.labels);
         value.domain.clone_from(&call.tenant.domain);
         value.project.clone_from(&call.tenant.project);
     }
-    Ok(RegistryAnswer::json(&ValueList {
+    Ok(HandlerResponse::json(&ValueList {
         total: data.len(),
         data,
     }))
@@ -173,7 +173,7 @@ pub fn health(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let summary = draft
         .peek(&call.tenant.domain_summary())?
         .unwrap_or_default();
-    Ok(RegistryAnswer::json(&Health {
+    Ok(HandlerResponse::json(&Health {
         version: &call.settings.version,
         revision: summary.revision().to_string(),
         timestamp: call.request.now,

@@ -21,27 +21,27 @@ fn shop() -> TestClient {
         instance("b", "DOWN"),
         instance("c", "UP")
     ]);
-    client.done(
+    client.expect_ok(
         STOCK,
         &json!({ "service": stock("1.0.0"), "instances": up_and_down }),
     );
-    client.done(
+    client.expect_ok(
         STOCK,
         &json!({ "service": stock("2.0.0"), "instances": [instance("d", "UP")] }),
     );
-    client.done(
+    client.expect_ok(
         STOCK,
         &json!({ "service": { "serviceId": "web", "serviceName": "web", "version": "1.0.0" } }),
     );
     let contract = json!({ "schema": "openapi: 3.0.0", "summary": "sum" });
-    client.done(
+    client.expect_ok(
         "PUT /v4/default/registry/microservices/stock-1.0.0/schemas/prices",
         &contract,
     );
     client
         .headers
         .insert("x-domain-name", "other".parse().unwrap());
-    client.done(
+    client.expect_ok(
         "POST /v4/eu/registry/microservices",
         &json!({ "service": stock("1.0.0") }),
     );
@@ -167,7 +167,7 @@ fn a_page_begins_after_a_row_that_has_been_deleted() {
     };
     listing.after = listing.instances(&client.registry.store).unwrap().next;
     client.headers.clear();
-    client.done(
+    client.expect_ok(
         "DELETE /v4/default/registry/microservices/stock-1.0.0/instances/b",
         &Value::Null,
     );

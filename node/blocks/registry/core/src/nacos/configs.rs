@@ -9,7 +9,6 @@ use serde_json::json;
 
 use super::name::DEFAULT_GROUP;
 use crate::accounts::access::check_update;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::json;
@@ -19,6 +18,7 @@ use crate::kie::input::{TEXT_TYPES, check_value};
 use crate::kie::model::{ConfigRow, ConfigValue, NewConfigValue};
 use crate::kie::overview::value_id;
 use crate::kie::texts::with_texts;
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 const ENABLED: &str = "enabled";
@@ -55,8 +55,8 @@ pub(super) fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let value = contents(stored, &call.tenant, draft)?
         .pop()
         .ok_or_else(KieError::not_found)?;
-    Ok(RegistryAnswer::json(&json!({
-        "content": value.value, "contentType": value.value_type, "md5": md5_of(&value),
+    Ok(HandlerResponse::json(&json!({
+        "content": value.value, "contentType": value.value_type, "md5": content_md5(&value),
         "lastModified": value.update_time.saturating_mul(1_000),
     })))
 }
@@ -64,7 +64,7 @@ pub(super) fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GET configs`: which configurations of the body differ from what the client has.
 pub(super) fn compare(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: ListenBody = json::read(&call.request.body, &[]).map_err(KieError::invalid)?;
-    let id = |config: &ListenedConfig| id_of(&call.tenant, &config.group, &config.data_id);
+    let id = |config: &ListenedConfig| config_id(&call.tenant, &config.group, &config.data_id);
     let mut stored = Vec::new();
     for config in &body.config_listen_contexts {
         stored.extend(draft.peek(&call.tenant.key_value(&id(config)))?);
@@ -72,11 +72,11 @@ pub(super) fn compare(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let values = contents(stored, &call.tenant, draft)?;
     let digests: BTreeMap<_, _> = values
         .iter()
-        .map(|value| (&value.id, md5_of(value)))
+        .map(|value| (&value.id, content_md5(value)))
         .collect();
     let mut changed = body.config_listen_contexts;
     changed.retain(|config| digests.get(&id(config)).map_or("", String::as_str) != config.md5);
-    Ok(RegistryAnswer::json(&json!({ "changedConfigs": changed })))
+    Ok(HandlerResponse::json(&json!({ "changedConfigs": changed })))
 }
 
 /// `POST configs/{group}/{data id}`. With `casMd5`, it replaces only the content that has this
@@ -108,7 +108,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ..NewConfigValue::default()
     };
     check_value(&new)?;
-    new.labels = labels_of(call.parameter(1));
+    new.labels = group_labels(call.parameter(1));
     let stored = draft.get(&call.tenant.key_value(&id_in_path(call)))?;
     if stored.is_some() {
         check_update(call, "config", draft)?;
@@ -116,7 +116,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if !body.cas_md5.is_empty()
         && contents(stored.clone(), &call.tenant, draft)?
             .iter()
-            .any(|value| md5_of(value) != body.cas_md5)
+            .any(|value| content_md5(value) != body.cas_md5)
     {
         return Err(KieError::new(
             KieErrorCode::RecordExists,
@@ -131,7 +131,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }
         None => Ok(editor.check_quota().map(|()| editor.create(new))?),
     })?;
-    Ok(RegistryAnswer::json_text("{}"))
+    Ok(HandlerResponse::json_text("{}"))
 }
 
 /// `DELETE configs/{group}/{data id}`
@@ -139,7 +139,7 @@ pub(super) fn remove(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     edit(call, draft, |editor| {
         editor.delete(&[id_in_path(call)].into())
     })?;
-    Ok(RegistryAnswer::json_text("{}"))
+    Ok(HandlerResponse::json_text("{}"))
 }
 
 /// The enabled ones of these values, with their texts.
@@ -166,15 +166,15 @@ pub(crate) fn contents(
 }
 
 /// The id of the value that holds a configuration.
-pub(crate) fn id_of(tenant: &Tenant, group: &str, data_id: &str) -> String {
-    value_id(tenant, data_id, &labels_of(group))
+pub(crate) fn config_id(tenant: &Tenant, group: &str, data_id: &str) -> String {
+    value_id(tenant, data_id, &group_labels(group))
 }
 
 fn id_in_path(call: &Call<'_>) -> String {
-    id_of(&call.tenant, call.parameter(1), call.parameter(2))
+    config_id(&call.tenant, call.parameter(1), call.parameter(2))
 }
 
-fn labels_of(group: &str) -> BTreeMap<String, String> {
+fn group_labels(group: &str) -> BTreeMap<String, String> {
     if matches!(group, "" | DEFAULT_GROUP) {
         BTreeMap::new()
     } else {
@@ -182,6 +182,6 @@ fn labels_of(group: &str) -> BTreeMap<String, String> {
     }
 }
 
-fn md5_of(value: &ConfigValue) -> String {
+fn content_md5(value: &ConfigValue) -> String {
     hex::encode(Md5::digest(&value.value))
 }

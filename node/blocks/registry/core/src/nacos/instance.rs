@@ -9,8 +9,8 @@ use serde_json::Value;
 use sha1::{Digest, Sha1};
 
 use crate::error::RegistryError;
-use crate::model::{CONNECTION, HealthCheck, MicroServiceInstance, OWN_PROPERTIES};
-use crate::v4::callable::url_of;
+use crate::model::{CONNECTION, HealthCheck, MicroServiceInstance, RESERVED_PROPERTY_PREFIX};
+use crate::v4::callable::endpoint_url;
 use crate::v4::validate;
 
 const CLUSTER: &str = "callboard.cluster";
@@ -67,7 +67,7 @@ impl NacosInstance {
                 "a weight is a number from 0 to {MAX_WEIGHT}"
             )));
         }
-        validate::letters("clusterName", &self.cluster_name, "_-.", 64)?;
+        validate::charset("clusterName", &self.cluster_name, "_-.", 64)?;
         let cluster = if self.cluster_name.is_empty() {
             DEFAULT_CLUSTER
         } else {
@@ -94,12 +94,12 @@ impl NacosInstance {
             )));
         }
         let endpoint = self.endpoint(&properties)?;
-        let own = [
+        let reserved = [
             (CONNECTION, connection),
             (CLUSTER, cluster),
             (WEIGHT, &self.weight.to_string()),
         ];
-        properties.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        properties.extend(reserved.map(|(name, value)| (name.to_owned(), value.to_owned())));
         Ok(MicroServiceInstance {
             instance_id: hex::encode(Sha1::digest(format!("{}#{}#{cluster}", self.ip, self.port))),
             endpoints: vec![endpoint],
@@ -119,7 +119,7 @@ impl NacosInstance {
 
     /// `service`: `group@@name`. `None`: the instance is disabled, or is one of ServiceComb that
     /// speaks no HTTP.
-    pub fn of_row(row: MicroServiceInstance, service: &str) -> Option<Self> {
+    pub fn from_row(row: MicroServiceInstance, service: &str) -> Option<Self> {
         let MicroServiceInstance {
             endpoints,
             host_name,
@@ -135,7 +135,7 @@ impl NacosInstance {
         } else {
             let url: Uri = endpoints
                 .iter()
-                .find_map(|endpoint| url_of(endpoint))?
+                .find_map(|endpoint| endpoint_url(endpoint))?
                 .parse()
                 .ok()?;
             let is_secure = url.scheme_str() == Some("https");
@@ -154,7 +154,7 @@ impl NacosInstance {
         let weight = weight
             .filter(|weight| (0.0..=MAX_WEIGHT).contains(weight))
             .unwrap_or(1.0);
-        properties.retain(|name, _| !name.starts_with(OWN_PROPERTIES));
+        properties.retain(|name, _| !name.starts_with(RESERVED_PROPERTY_PREFIX));
         (status != "OUTOFSERVICE").then(|| Self {
             instance_id: format!("{ip}#{port}#{cluster_name}#{service}"),
             service_name: service.to_owned(),
@@ -185,8 +185,8 @@ impl NacosInstance {
         let host = match self.ip.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
             Ok(address) => format!("[{address}]"),
             Err(_) => {
-                validate::within("ip", &self.ip, validate::MAX_HOST_NAME)?;
-                validate::letters("ip", &self.ip, "_-.", validate::MAX_HOST_NAME)?;
+                validate::non_empty("ip", &self.ip, validate::MAX_HOST_NAME)?;
+                validate::charset("ip", &self.ip, "_-.", validate::MAX_HOST_NAME)?;
                 self.ip.clone()
             }
         };
@@ -216,17 +216,17 @@ fn protocol_at(port: u16, metadata: &BTreeMap<String, String>) -> Option<String>
         port: i64,
         protocol: String,
     }
-    let of_application = || {
+    let from_endpoints = || {
         let ports: Vec<DubboPort> = serde_json::from_str(metadata.get("dubbo.endpoints")?).ok()?;
         ports
             .into_iter()
-            .find(|known| known.port == i64::from(port))
-            .map(|known| known.protocol)
+            .find(|endpoint| endpoint.port == i64::from(port))
+            .map(|endpoint| endpoint.protocol)
     };
     let protocol = metadata
         .get("protocol")
         .cloned()
-        .or_else(of_application)?
+        .or_else(from_endpoints)?
         .to_ascii_lowercase();
     ((1..=32).contains(&protocol.len())
         && protocol.bytes().all(|byte| byte.is_ascii_alphanumeric()))

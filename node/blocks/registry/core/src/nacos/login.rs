@@ -5,53 +5,56 @@ use http::StatusCode;
 use serde_json::json;
 
 use crate::accounts::login::sign_in;
-use crate::answer::{Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
+use crate::response::{Handled, HandlerResponse};
 
 /// As in Nacos.
-const TOKEN_LIFE: Duration = Duration::hours(5);
+const TOKEN_LIFETIME: Duration = Duration::hours(5);
 /// Without accounts, a client logs in again after this time. So it soon gets a token when they are
 /// switched on.
-const LIFE_WITHOUT_ACCOUNTS: Duration = Duration::minutes(1);
+const LIFETIME_WITHOUT_ACCOUNTS: Duration = Duration::minutes(1);
 
 /// `POST /nacos/v1/auth/users/login`, with `username` and `password` in the query or in a form.
 pub fn log_in(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let field = |wanted: &str| {
-        let in_form = form_urlencoded::parse(&call.request.body).find(|(name, _)| name == wanted);
+    let field = |key: &str| {
+        let in_form = form_urlencoded::parse(&call.request.body).find(|(name, _)| name == key);
         in_form.map_or_else(
-            || call.request.query(wanted).unwrap_or_default().into(),
+            || call.request.query(key).unwrap_or_default().into(),
             |(_, value)| value,
         )
     };
-    Ok(token_answer(
+    Ok(token_response(
         &sign_in(
             call,
             &field("username"),
             &field("password"),
-            TOKEN_LIFE,
+            TOKEN_LIFETIME,
             draft,
         )?,
-        TOKEN_LIFE,
+        TOKEN_LIFETIME,
     ))
 }
 
 /// The same while accounts are off. Many programs have a name and a password although their server
 /// asks for none.
 pub fn log_in_without_accounts(_: &Call<'_>, _: &mut Draft<'_>) -> Handled {
-    Ok(token_answer("accounts-are-off", LIFE_WITHOUT_ACCOUNTS))
+    Ok(token_response(
+        "accounts-are-off",
+        LIFETIME_WITHOUT_ACCOUNTS,
+    ))
 }
 
-fn token_answer(token: &str, life: Duration) -> RegistryAnswer {
-    RegistryAnswer::json(
-        &json!({ "accessToken": token, "tokenTtl": life.num_seconds(), "globalAdmin": false }),
+fn token_response(token: &str, lifetime: Duration) -> HandlerResponse {
+    HandlerResponse::json(
+        &json!({ "accessToken": token, "tokenTtl": lifetime.num_seconds(), "globalAdmin": false }),
     )
 }
 
 /// Every other path below `/nacos`. A client would take 404 to mean that its configuration does not
 /// exist.
 pub fn refuse(_: &Call<'_>, _: &mut Draft<'_>) -> Handled {
-    let why = "Callboard serves clients of Nacos 2 and 3 over gRPC, at --nacos-port + 1000. It does not serve clients of \
+    let reason = "Callboard serves clients of Nacos 2 and 3 over gRPC, at --nacos-port + 1000. It does not serve clients of \
                Nacos 1.x, persistent instances, the admin API or the console of Nacos. See `callboard help nacos`.\n";
-    Ok(RegistryAnswer::text(StatusCode::NOT_IMPLEMENTED, why))
+    Ok(HandlerResponse::text(StatusCode::NOT_IMPLEMENTED, reason))
 }

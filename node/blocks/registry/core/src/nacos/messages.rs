@@ -9,8 +9,8 @@ use super::configs::ListenedConfig;
 use super::name::NacosName;
 use super::operation::NacosOperation;
 use super::subjects::NacosInterest;
-use crate::answer::RegistryAnswer;
 use crate::error::RegistryError;
+use crate::response::HandlerResponse;
 use crate::v4::validate;
 use crate::{document, json};
 
@@ -100,14 +100,14 @@ impl NacosMessage {
         use NacosOperation::{Compare, Deregister, Find, Get, List, Publish, Register, Remove};
         use NacosRequest::{Run, Subscribe, Unsubscribe};
 
-        let _tree = document::hold_body(&self.body, budget)?;
+        let _memory = document::reserve_for_body(&self.body, budget)?;
         let fields: RequestFields = json::read(&self.body, &[]).map_err(RegistryError::invalid)?;
         let RequestFields {
             clusters,
             healthy_only,
             ..
         } = fields;
-        validate::letters("clusters", &clusters, "_-.,", 256)?;
+        validate::charset("clusters", &clusters, "_-.,", 256)?;
         let service = || NacosName::new(fields.namespace, fields.group_name, fields.service_name);
         let config = || NacosName::new(fields.tenant, fields.group, fields.data_id);
         let subscription = if fields.subscribe {
@@ -147,7 +147,7 @@ impl NacosMessage {
             ("ConfigPublishRequest", _) => Run(Publish, config()?),
             ("ConfigRemoveRequest", _) if fields.tag.is_empty() => Run(Remove, config()?),
             ("ConfigBatchListenRequest", _) => {
-                let names = listened(fields.config_listen_contexts)?;
+                let names = listened_names(fields.config_listen_contexts)?;
                 let first = names.first().cloned().map_or_else(config, Ok)?;
                 subscription(
                     Compare,
@@ -169,16 +169,18 @@ impl NacosMessage {
 
     /// The response to this request. `result` has its fields, as a JSON object.
     pub fn response(&self, result: Result<Bytes, NacosRefusal>) -> Self {
-        let known = RESPONSES
+        let response_kind = RESPONSES
             .iter()
             .find(|(request, _)| *request == self.kind)
             .map(|(_, response)| *response);
         // Clients look for the code of a missing session only in an `ErrorResponse`, and for other
         // codes only elsewhere.
-        let lacks_session = result
+        let is_session_missing = result
             .as_ref()
             .is_err_and(|refusal| refusal.code == NacosRefusal::NO_SESSION);
-        let kind = known.filter(|_| !lacks_session).unwrap_or("ErrorResponse");
+        let kind = response_kind
+            .filter(|_| !is_session_missing)
+            .unwrap_or("ErrorResponse");
         match result {
             Ok(fields) => Self::new(
                 kind,
@@ -232,9 +234,9 @@ impl NacosMessage {
 
     /// A message with the fields of two objects. The second one can be large, so it is not parsed
     /// again.
-    fn new(kind: &str, head: &Value, more: &[u8]) -> Self {
+    fn new(kind: &str, head: &Value, tail: &[u8]) -> Self {
         let mut body = head.to_string().into_bytes();
-        if let [b'{', fields @ ..] = more
+        if let [b'{', fields @ ..] = tail
             && fields != b"}"
         {
             body.pop();
@@ -249,7 +251,7 @@ impl NacosMessage {
 }
 
 /// The permission is checked for one domain, so all names must have the same.
-fn listened(configs: Vec<ListenedConfig>) -> Result<Vec<NacosName>, RegistryError> {
+fn listened_names(configs: Vec<ListenedConfig>) -> Result<Vec<NacosName>, RegistryError> {
     let names = configs
         .into_iter()
         .map(|config| NacosName::new(config.tenant, config.group, config.data_id));
@@ -302,16 +304,16 @@ impl NacosRefusal {
     }
 }
 
-/// For an answer that is an error.
-impl From<RegistryAnswer> for NacosRefusal {
-    fn from(answer: RegistryAnswer) -> Self {
-        let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+/// For a response that is an error.
+impl From<HandlerResponse> for NacosRefusal {
+    fn from(response: HandlerResponse) -> Self {
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let texts: Vec<&str> = ["errorMessage", "detail"]
             .iter()
             .filter_map(|name| body[name].as_str())
             .collect();
         let message = texts.join(": ");
-        match answer.status.as_u16() {
+        match response.status.as_u16() {
             401 => Self {
                 code: Self::NO_RIGHT,
                 message: format!("{message}; check username and password"),
@@ -327,7 +329,7 @@ impl From<RegistryAnswer> for NacosRefusal {
 
 impl From<RegistryError> for NacosRefusal {
     fn from(error: RegistryError) -> Self {
-        error.into_answer().into()
+        error.into_response().into()
     }
 }
 

@@ -25,8 +25,8 @@ impl NacosName {
         group: String,
         name: String,
     ) -> Result<Self, RegistryError> {
-        validate::letters("namespace", &namespace, "_-.", 128)?;
-        validate::letters("group", &group, "_-.:", 128)?;
+        validate::charset("namespace", &namespace, "_-.", 128)?;
+        validate::charset("group", &group, "_-.:", 128)?;
         if name.len() > MAX_NAME {
             return Err(RegistryError::invalid(format!(
                 "a service name or a data id has {MAX_NAME} bytes at most"
@@ -44,15 +44,15 @@ impl NacosName {
     }
 
     pub(super) fn domain(&self) -> &str {
-        domain_of(&self.namespace)
+        namespace_to_domain(&self.namespace)
     }
 
     pub(super) fn application(&self) -> &str {
-        application_of(&self.group)
+        group_to_application(&self.group)
     }
 }
 
-pub fn domain_of(namespace: &str) -> &str {
+pub fn namespace_to_domain(namespace: &str) -> &str {
     if matches!(namespace, "" | "public") {
         DEFAULT
     } else {
@@ -60,7 +60,7 @@ pub fn domain_of(namespace: &str) -> &str {
     }
 }
 
-pub fn application_of(group: &str) -> &str {
+pub fn group_to_application(group: &str) -> &str {
     if group == DEFAULT_GROUP {
         DEFAULT
     } else {
@@ -68,7 +68,7 @@ pub fn application_of(group: &str) -> &str {
     }
 }
 
-pub fn group_of(application: &str) -> &str {
+pub fn application_to_group(application: &str) -> &str {
     if application == DEFAULT {
         DEFAULT_GROUP
     } else {
@@ -76,7 +76,7 @@ pub fn group_of(application: &str) -> &str {
     }
 }
 
-pub fn tenant_in(domain: &str) -> Tenant {
+pub fn tenant_for_domain(domain: &str) -> Tenant {
     Tenant {
         domain: domain.to_owned(),
         project: DEFAULT.to_owned(),

@@ -15,7 +15,7 @@ pub struct NacosLogin {
     /// The header `accessToken`.
     pub token: Option<HeaderValue>,
     /// When the message came, in seconds since the Unix epoch. The token must have been valid then.
-    pub at: i64,
+    pub received_at: i64,
 }
 
 /// One request to the registry.
@@ -89,7 +89,8 @@ impl NacosOperation {
             Self::Remove => (Verb::Delete, &config[..], vec![]),
             Self::Compare => (Verb::Get, &config[..2], vec![]),
         };
-        let mut request = RegistryRequest::internal(verb, path, name.domain(), "", login.at);
+        let mut request =
+            RegistryRequest::internal(verb, path, name.domain(), "", login.received_at);
         if let Some(token) = &login.token {
             request.headers.insert("x-auth-token", token.clone());
         }
@@ -104,28 +105,30 @@ impl NacosOperation {
         }
     }
 
-    /// The fields of the response, as a JSON object. `answer`: of the handler. A list of instances
+    /// The fields of the response, as a JSON object. `response`: of the handler. A list of instances
     /// has the time `now`, and a client ignores one that is older than its own.
-    pub fn fields(&self, name: &NacosName, answer: Bytes, now: Timestamp) -> Bytes {
+    pub fn fields(&self, name: &NacosName, response: Bytes, now: Timestamp) -> Bytes {
         match self {
             Self::Register | Self::Deregister => Bytes::from_static(b"{}"),
             Self::Find { clusters, .. } => {
-                let rest = json!({
+                let service_info = json!({
                     "name": name.name, "groupName": name.group, "clusters": clusters, "lastRefTime": now.as_micros() / 1_000,
                     "cacheMillis": 10_000, "checksum": "", "allIPs": false, "reachProtectionThreshold": false,
                 });
-                let rest = rest.to_string();
+                let service_info = service_info.to_string();
                 [
                     br#"{"serviceInfo":{"hosts":"#,
-                    &answer[..],
+                    &response[..],
                     b",",
-                    &rest.as_bytes()[1..],
+                    &service_info.as_bytes()[1..],
                     b"}",
                 ]
                 .concat()
                 .into()
             }
-            Self::List { .. } | Self::Get | Self::Publish | Self::Remove | Self::Compare => answer,
+            Self::List { .. } | Self::Get | Self::Publish | Self::Remove | Self::Compare => {
+                response
+            }
         }
     }
 }

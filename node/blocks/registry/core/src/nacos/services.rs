@@ -9,8 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::instance::NacosInstance;
-use super::name::{group_of, tenant_in};
-use crate::answer::{Failure, Handled, RegistryAnswer};
+use super::name::{application_to_group, tenant_for_domain};
 use crate::call::Call;
 use crate::draft::{Draft, encode, read};
 use crate::error::RegistryError;
@@ -20,6 +19,7 @@ use crate::model::{
     CONNECTION, MicroService, MicroServiceInstance, NACOS_FRAMEWORK, ServiceFramework,
 };
 use crate::request::{NACOS_CALL, RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::v4::center::is_center;
 use crate::v4::rows::VersionKey;
 use crate::v4::{instances, services, validate};
@@ -58,7 +58,7 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .map(|instance| instance.into_row(call.parameter(3)));
     let rows = rows.collect::<Result<Vec<_>, _>>()?;
     let mut service = new_service(call)?;
-    service.service_id = services::put_new(call, service.clone(), draft)?;
+    service.service_id = services::put_if_absent(call, service.clone(), draft)?;
     let ids = BTreeSet::from_iter(instances::put_all(
         call,
         &service,
@@ -70,7 +70,7 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let leases = ids
         .into_iter()
         .map(|id| [call.tenant.domain.clone(), service.service_id.clone(), id]);
-    Ok(RegistryAnswer::json(&leases.collect::<Vec<LeaseName>>()))
+    Ok(HandlerResponse::json(&leases.collect::<Vec<LeaseName>>()))
 }
 
 /// `DELETE services/{application}/{name}/{connection}`. Answers as [`register`] does.
@@ -84,7 +84,7 @@ pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if let Some(service_id) = draft.peek(&call.tenant.service_name(name))? {
         remove_others(call, &service_id, &BTreeSet::new(), draft)?;
     }
-    Ok(RegistryAnswer::json_text("[]"))
+    Ok(HandlerResponse::json_text("[]"))
 }
 
 fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
@@ -115,17 +115,17 @@ fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
     Ok(services::with_defaults(service, call.request.now))
 }
 
-/// Removes the instances of the caller's connection that are not among `kept`.
+/// Removes the instances of the caller's connection that are not among `retained`.
 fn remove_others(
     call: &Call<'_>,
     service_id: &str,
-    kept: &BTreeSet<String>,
+    retained: &BTreeSet<String>,
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     let connection = call.parameter(3);
     for row in draft
         .stored()
-        .below(call.tenant.instances(service_id).bytes())
+        .scan(call.tenant.instances(service_id).bytes())
     {
         // A service may have thousands of instances, and a search is much faster than a parser.
         draft
@@ -142,7 +142,7 @@ fn remove_others(
         if properties
             .get(CONNECTION)
             .is_some_and(|owner| owner == connection)
-            && !kept.contains(&instance_id)
+            && !retained.contains(&instance_id)
         {
             let key = call.tenant.instance(service_id, &instance_id);
             // The commit is refused if another connection takes the instance over before it.
@@ -154,9 +154,9 @@ fn remove_others(
     Ok(())
 }
 
-/// The request that renews these leases. Its answer is a JSON list of those whose instances are
+/// The request that renews these leases. Its response is a JSON list of those whose instances are
 /// gone.
-pub fn renewal(leases: &[LeaseName]) -> RegistryRequest {
+pub fn renewal_request(leases: &[LeaseName]) -> RegistryRequest {
     RegistryRequest::internal(Verb::Put, &[NACOS_CALL, "leases"], "", encode(&leases), 0)
 }
 
@@ -164,52 +164,50 @@ pub fn renewal(leases: &[LeaseName]) -> RegistryRequest {
 pub fn renew(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut leases: Vec<LeaseName> = read(&call.request.body)?;
     leases.retain(|[domain, service_id, id]| {
-        instances::renew(&tenant_in(domain).instance(service_id, id), draft).is_err()
+        instances::renew(&tenant_for_domain(domain).instance(service_id, id), draft).is_err()
     });
-    Ok(RegistryAnswer::json(&leases))
+    Ok(HandlerResponse::json(&leases))
 }
 
 /// `GET services/{application}/{name}?clusters=&healthyOnly=`: a JSON list of the instances of all
 /// versions.
 pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let [application, name] = [1, 2].map(|at| call.parameter(at));
-    validate::within("serviceName", name, usize::MAX)?;
+    let [application, name] = [1, 2].map(|index| call.parameter(index));
+    validate::non_empty("serviceName", name, usize::MAX)?;
     let clusters = call.request.query("clusters").unwrap_or_default();
-    let takes_unhealthy = call.request.query("healthyOnly") != Some("true");
-    let is_wanted = |instance: &NacosInstance| {
+    let includes_unhealthy = call.request.query("healthyOnly") != Some("true");
+    let is_match = |instance: &NacosInstance| {
         let is_in_cluster = clusters.is_empty()
             || clusters
                 .split(',')
-                .any(|wanted| wanted == instance.cluster_name);
-        is_in_cluster && (instance.healthy || takes_unhealthy)
+                .any(|cluster| cluster == instance.cluster_name);
+        is_in_cluster && (instance.healthy || includes_unhealthy)
     };
-    let service = format!("{}@@{name}", group_of(application));
+    let service = format!("{}@@{name}", application_to_group(application));
     let mut hosts = Vec::new();
-    for service_id in draft.below(&call.tenant.versions_of_name("", application, name))? {
-        let rows = draft
-            .below(&call.tenant.instances(&service_id))?
-            .into_iter();
+    for service_id in draft.scan(&call.tenant.versions_of_name("", application, name))? {
+        let rows = draft.scan(&call.tenant.instances(&service_id))?.into_iter();
         hosts.extend(
-            rows.filter_map(|row| NacosInstance::of_row(row, &service))
-                .filter(is_wanted),
+            rows.filter_map(|row| NacosInstance::from_row(row, &service))
+                .filter(is_match),
         );
     }
-    Ok(RegistryAnswer::json(&hosts))
+    Ok(HandlerResponse::json(&hosts))
 }
 
 /// `GET services/{application}?page=&size=`: the names of the services that have instances. The
 /// first page is 1.
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let tenant = &call.tenant;
-    let all = RowKey::<String>::new(
+    let prefix = RowKey::<String>::new(
         RegistryTable::ServiceName,
         &[&tenant.domain, &tenant.project, "", call.parameter(1)],
     );
     let mut names = BTreeSet::new();
-    for service_id in draft.below(&all)? {
-        if draft.has_below(&tenant.instances(&service_id))
+    for service_id in draft.scan(&prefix)? {
+        if draft.has_prefix(&tenant.instances(&service_id))
             && let Some(service) = draft.peek(&tenant.service(&service_id))?
-            && call.access.sees(&service)
+            && call.access.may_see(&service)
             && !is_center(tenant, &service)
         {
             names.insert(service.service_name);
@@ -225,7 +223,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .saturating_sub(1)
         .saturating_mul(number("size"));
     let page: Vec<_> = names.iter().skip(skipped).take(number("size")).collect();
-    Ok(RegistryAnswer::json(
+    Ok(HandlerResponse::json(
         &json!({ "count": names.len(), "serviceNames": page }),
     ))
 }

@@ -1,10 +1,10 @@
 //! What clients subscribe to, and which changes of rows concern them.
 
-use super::configs::id_of;
-use super::name::{NacosName, tenant_in};
+use super::configs::config_id;
+use super::name::{NacosName, tenant_for_domain};
 use super::operation::NacosOperation;
 use crate::draft::read;
-use crate::keys::{RegistryTable, texts};
+use crate::keys::{RegistryTable, decode_parts};
 use crate::model::MicroService;
 use crate::store::{RowChange, RowStore};
 use crate::tenant::Tenant;
@@ -36,14 +36,14 @@ impl NacosInterest {
     /// `domain`: that of the admitted request. For an app with a namespace, it differs from the one
     /// in the name.
     pub fn subject(&self, domain: &str) -> NacosSubject {
-        let tenant = tenant_in(domain);
+        let tenant = tenant_for_domain(domain);
         match self {
             Self::Service(name, _) => {
                 NacosSubject::service(&tenant, ["", name.application(), &name.name])
             }
             Self::Config(name) => NacosSubject(
                 tenant
-                    .key_value(&id_of(&tenant, &name.group, &name.name))
+                    .key_value(&config_id(&tenant, &name.group, &name.name))
                     .bytes()[..]
                     .into(),
             ),
@@ -57,7 +57,7 @@ pub struct NacosSubject(Box<[u8]>);
 
 impl NacosSubject {
     /// What this change concerns. `rows` has the change already.
-    pub fn of_change(change: &RowChange, rows: &RowStore) -> Option<Self> {
+    pub fn from_change(change: &RowChange, rows: &RowStore) -> Option<Self> {
         let is_in = |table: RegistryTable| change.key.first() == Some(&(table as u8));
         if is_in(RegistryTable::Configuration) {
             return Some(Self(change.key.clone()));
@@ -65,7 +65,7 @@ impl NacosSubject {
         if !is_in(RegistryTable::InstanceChange) && !is_in(RegistryTable::Service) {
             return None;
         }
-        let [domain, project, service_id] = texts(&change.key).try_into().ok()?;
+        let [domain, project, service_id] = decode_parts(&change.key).try_into().ok()?;
         let tenant = Tenant { domain, project };
         let former = change
             .before

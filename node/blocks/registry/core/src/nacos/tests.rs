@@ -5,7 +5,7 @@ use std::time::Duration;
 use callboard_util::work::WorkBudget;
 use serde_json::{Value, json};
 
-use super::name::tenant_in;
+use super::name::tenant_for_domain;
 use super::*;
 use crate::memory::MemoryRegistry;
 use crate::names::through_sidecar;
@@ -43,15 +43,15 @@ impl MessageSender {
                 &self.login,
             );
             request.body = message.body.clone();
-            let (answer, changes) = self
+            let (response, changes) = self
                 .http
                 .registry
                 .run(&self.http.app.iter().fold(request, through_sidecar));
             self.http.changes = changes;
-            if answer.status == 200 {
-                Ok(operation.fields(&name, answer.body, Default::default()))
+            if response.status == 200 {
+                Ok(operation.fields(&name, response.body, Default::default()))
             } else {
-                Err(answer.into())
+                Err(response.into())
             }
         });
         serde_json::from_slice(&message.response(result).body).unwrap()
@@ -86,7 +86,7 @@ impl MessageSender {
     }
 
     fn concerns(&self, interest: &NacosInterest) -> bool {
-        let subject = |change| NacosSubject::of_change(change, &self.http.registry.store);
+        let subject = |change| NacosSubject::from_change(change, &self.http.registry.store);
         self.http
             .changes
             .iter()
@@ -176,16 +176,16 @@ fn an_instance_ends_unless_its_node_renews_it() {
     let mut client = MessageSender::default();
     client.register("stock", json!([at(1)]));
     let rows = Draft::new(&client.http.registry.store, &|_| None, 0)
-        .below(&tenant_in("default").all_instances());
+        .scan(&tenant_for_domain("default").all_instances());
     let row = rows.unwrap().remove(0);
     let leases = [["default".to_owned(), row.service_id, row.instance_id]];
     for (now, gone) in [(35, &[][..]), (70, &[]), (115, &leases)] {
-        let (answer, _) = client.http.registry.run(&crate::RegistryRequest {
+        let (response, _) = client.http.registry.run(&crate::RegistryRequest {
             now,
-            ..renewal(&leases)
+            ..renewal_request(&leases)
         });
         assert_eq!(
-            serde_json::from_slice::<Vec<LeaseName>>(&answer.body).unwrap(),
+            serde_json::from_slice::<Vec<LeaseName>>(&response.body).unwrap(),
             gone,
             "{now}"
         );
@@ -211,7 +211,7 @@ fn services_of_both_protocols_find_each_other_and_apps_call_those_that_speak_htt
         client.register("stock", json!([{"ip": "a", "port": 1, "metadata": more}]));
         let draft = Draft::new(&client.http.registry.store, &|_| None, 0);
         let found = find_callable(
-            &tenant_in("default"),
+            &tenant_for_domain("default"),
             ["", "default", "stock"],
             ("shop", "web"),
             &draft,
@@ -221,7 +221,7 @@ fn services_of_both_protocols_find_each_other_and_apps_call_those_that_speak_htt
         };
         assert_eq!(found.first().map(|instance| &*instance.url), url, "{more}");
     }
-    let found = client.http.done(
+    let found = client.http.expect_ok(
         "GET instances?appId=default&serviceName=stock&version=0+",
         &Value::Null,
     );
@@ -231,7 +231,7 @@ fn services_of_both_protocols_find_each_other_and_apps_call_those_that_speak_htt
     let instance = json!({"instance": {"hostName": "b", "endpoints": ["highway://b:7", "rest://b:2?sslEnabled=true"]}});
     client
         .http
-        .done(&format!("POST microservices/{id}/instances"), &instance);
+        .expect_ok(&format!("POST microservices/{id}/instances"), &instance);
     assert_eq!(client.ports(stock()), [1, 2]);
     assert_eq!(
         client.hosts(stock())[1]["metadata"],
@@ -276,7 +276,7 @@ fn a_configuration_is_a_value_of_kie() {
     );
     let value = client
         .http
-        .done("GET /v1/default/kie/kv?label=group:web", &Value::Null)["data"][0]
+        .expect_ok("GET /v1/default/kie/kv?label=group:web", &Value::Null)["data"][0]
         .take();
     assert_eq!(
         [&value["key"], &value["value"], &value["value_type"]],
@@ -285,7 +285,7 @@ fn a_configuration_is_a_value_of_kie() {
     let path = format!("/v1/default/kie/kv/{}", value["id"].as_str().unwrap());
     client
         .http
-        .done(&format!("PUT {path}"), &json!({"status": "disabled"}));
+        .expect_ok(&format!("PUT {path}"), &json!({"status": "disabled"}));
     assert_eq!(client.code("ConfigQuery", name.clone()), 300);
     assert_eq!(client.code("ConfigRemove", name), 0);
     assert_eq!(
@@ -342,7 +342,7 @@ fn a_change_concerns_the_subscribers_of_its_name() {
         assert_eq!(concerned(&client), [expected, false]);
     }
     let id = client.http.create("stock", "1.0.0");
-    client.http.done(
+    client.http.expect_ok(
         &format!("DELETE microservices/{id}?force=true"),
         &Value::Null,
     );
@@ -427,10 +427,10 @@ fn an_account_has_the_same_rights_as_over_http() {
     let mut client = MessageSender::default();
     let log_in = |client: &mut MessageSender, name: &str, password: &str| {
         let line = format!("POST /nacos/v3/auth/user/login?username={name}");
-        let (status, answer) = client
+        let (status, response) = client
             .http
             .send_text(&line, &format!("password={password}"));
-        client.login.token = answer["accessToken"]
+        client.login.token = response["accessToken"]
             .as_str()
             .map(|token| token.parse().unwrap());
         status
@@ -449,11 +449,11 @@ fn an_account_has_the_same_rights_as_over_http() {
         .headers
         .insert("x-auth-token", client.login.token.clone().unwrap());
     let resources = json!([{"type": "service", "labels": {"serviceName": "stock"}}]);
-    client.http.done(
+    client.http.expect_ok(
         "POST /v4/roles",
         &json!({"name": "stock", "perms": [{"resources": resources, "verbs": ["*"]}]}),
     );
-    client.http.done(
+    client.http.expect_ok(
         "POST /v4/accounts",
         &json!({"name": "shop", "password": PASSWORD, "roles": ["stock"]}),
     );
@@ -482,7 +482,7 @@ fn an_account_has_the_same_rights_as_over_http() {
     }
     let only_create =
         json!([{"resources": [{"type": "service"}, {"type": "config"}], "verbs": ["create"]}]);
-    client.http.done(
+    client.http.expect_ok(
         "PUT /v4/roles/stock",
         &json!({"name": "stock", "perms": only_create}),
     );
@@ -546,27 +546,27 @@ fn a_service_without_instances_goes_after_a_day_unless_a_user_has_added_to_it() 
             client.register(name, instances);
             client.http.create(name, "1.0.0")
         });
-    client.http.done(
+    client.http.expect_ok(
         &format!("POST microservices/{tagged}/tags"),
         &json!({"tags": {"team": "shop"}}),
     );
     let mut idle = IdleVersions::default();
     let gone =
-        [0, 24].map(|hours| idle.look(&client.http.registry.store, 3, Duration::from_hours(hours)));
-    assert_eq!(gone, [vec![], vec![(tenant_in("default"), empty)]]);
+        [0, 24].map(|hours| idle.scan(&client.http.registry.store, 3, Duration::from_hours(hours)));
+    assert_eq!(gone, [vec![], vec![(tenant_for_domain("default"), empty)]]);
 }
 
 #[test]
 fn an_instance_keeps_its_connection_when_an_operator_replaces_its_properties() {
     let mut client = MessageSender::default();
     client.register("stock", json!([at(1)]));
-    let found = client.http.done(
+    let found = client.http.expect_ok(
         "GET instances?appId=default&serviceName=stock&version=0+",
         &Value::Null,
     );
     let [service, id] =
         ["serviceId", "instanceId"].map(|name| found["instances"][0][name].as_str().unwrap());
-    client.http.done(
+    client.http.expect_ok(
         &format!("PUT microservices/{service}/instances/{id}/properties"),
         &json!({"properties": {}}),
     );

@@ -10,19 +10,19 @@ use super::model::{
     OwnedName, OwnedPeriod, OwnerReason, PATH, app_key,
 };
 use super::services;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::{Draft, encode, read};
-use crate::keys::{RegistryTable, RowKey, texts};
+use crate::keys::{RegistryTable, RowKey, decode_parts};
 use crate::request::{RegistryRequest, SidecarCaller, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
 const DAY: i64 = 24 * 3_600;
 /// A consumer group that was not used for so many seconds makes room for others. The broker forgets
 /// it after seven days. Some apps have another group at each start.
-const GROUP_UNUSED: i64 = 9 * DAY;
+const GROUP_IDLE_SECONDS: i64 = 9 * DAY;
 
-/// The answers to claims, by the rows of one node.
+/// The responses to claims, by the rows of one node.
 #[derive(Debug, Default)]
 pub struct ClaimPreview {
     /// A claim that is missing here is not decided.
@@ -69,22 +69,22 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (namespace, app_id, claims) = read(&call.request.body)?;
     NameClaimant::new(&SidecarCaller { namespace, app_id }, call.request.now)
         .claim_all(&claims, draft)?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// The stored names of one kind that an app has, alone or with others.
-pub fn names_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeSet<String> {
-    rows_of(rows, app, kind).into_keys().collect()
+pub fn owned_names(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeSet<String> {
+    owned_rows(rows, app, kind).into_keys().collect()
 }
 
 /// The stored names of one kind that an app has, or has lost to their present owners.
-pub fn periods_of(
+pub fn ownership_periods(
     rows: &RowStore,
     app: &SidecarCaller,
     kind: OwnedKind,
 ) -> BTreeMap<String, OwnedPeriod> {
     select(rows, &app.namespace, kind, |owners| {
-        owners.period_of(&app.app_id)
+        owners.period_for(&app.app_id)
     })
 }
 
@@ -95,7 +95,11 @@ pub fn is_app_with_namespace(rows: &RowStore, name: &str) -> bool {
         .is_some_and(|(app_id, namespace)| rows.get(app_key(namespace, app_id).bytes()).is_some())
 }
 
-fn rows_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeMap<String, NameOwners> {
+fn owned_rows(
+    rows: &RowStore,
+    app: &SidecarCaller,
+    kind: OwnedKind,
+) -> BTreeMap<String, NameOwners> {
     select(rows, &app.namespace, kind, |owners| {
         owners.apps.contains(&app.app_id).then_some(owners)
     })
@@ -108,26 +112,27 @@ fn select<T>(
     kind: OwnedKind,
     pick: impl Fn(NameOwners) -> Option<T>,
 ) -> BTreeMap<String, T> {
-    let prefix = RowKey::<()>::new(RegistryTable::NameOwner, &[namespace, kind.word()]);
-    let all = rows.below(prefix.bytes()).filter_map(|row| {
+    let prefix = RowKey::<()>::new(RegistryTable::NameOwner, &[namespace, kind.as_str()]);
+    let entries = rows.scan(prefix.bytes()).filter_map(|row| {
         Some((
-            texts(row.key()).pop()?,
+            decode_parts(row.key()).pop()?,
             read::<NameOwners>(row.value()).ok()?,
         ))
     });
-    all.filter_map(|(text, owners)| Some((text, pick(owners)?)))
+    entries
+        .filter_map(|(text, owners)| Some((text, pick(owners)?)))
         .collect()
 }
 
 /// The owners of a name, also if it has no row yet. `None`: it is free.
-pub fn owners_of(
+pub fn find_owners(
     namespace: &str,
     name: &OwnedName,
     now: i64,
     draft: &mut Draft<'_>,
 ) -> Result<Option<NameOwners>, Failure> {
     let stored = draft.get(&name.key(namespace))?;
-    if stored.as_ref().is_none_or(NameOwners::is_by_use)
+    if stored.as_ref().is_none_or(NameOwners::is_acquired_by_use)
         && draft.get(&app_key(namespace, &name.text))?.is_some()
     {
         return Ok(Some(NameOwners::only(&name.text, OwnerReason::AppId, now)));
@@ -187,7 +192,7 @@ pub struct NameClaimant<'a> {
     app: &'a SidecarCaller,
     now: i64,
     /// How many more names the app can take. Counted when it takes the first one of a kind.
-    room: BTreeMap<OwnedKind, usize>,
+    capacity: BTreeMap<OwnedKind, usize>,
 }
 
 impl<'a> NameClaimant<'a> {
@@ -195,7 +200,7 @@ impl<'a> NameClaimant<'a> {
         Self {
             app,
             now,
-            room: BTreeMap::new(),
+            capacity: BTreeMap::new(),
         }
     }
 
@@ -220,7 +225,7 @@ impl<'a> NameClaimant<'a> {
         for name in OwnedKind::ALL.map(|kind| OwnedName::new(kind, app_id)) {
             if draft
                 .get(&name.key(namespace))?
-                .is_some_and(|owners| owners.is_by_use())
+                .is_some_and(|owners| owners.is_acquired_by_use())
             {
                 replace_owners(
                     namespace,
@@ -242,31 +247,33 @@ impl<'a> NameClaimant<'a> {
             name,
             is_of_component,
         } = claim;
-        let Some(owners) = owners_of(&self.app.namespace, name, self.now, draft)? else {
+        let Some(owners) = find_owners(&self.app.namespace, name, self.now, draft)? else {
             return self.take(claim, BTreeSet::new(), draft);
         };
         let is_owner = owners.apps.contains(&self.app.app_id);
         match (owners.reason, is_of_component) {
             (OwnerReason::FirstUse, true) => self.take(claim, BTreeSet::new(), draft),
             (OwnerReason::Component, true) if !is_owner => self.take(claim, owners.apps, draft),
-            (OwnerReason::Component, false) => Ok(ClaimVerdict::Refused(NameRefusal::OfComponent)),
+            (OwnerReason::Component, false) => {
+                Ok(ClaimVerdict::Refused(NameRefusal::OwnedByComponent))
+            }
             (_, false) if !is_owner => Ok(ClaimVerdict::Refused(NameRefusal::OwnedBy(owners.apps))),
-            (_, _) => self.keep(name, owners, draft),
+            (_, _) => self.confirm(name, owners, draft),
         }
     }
 
     /// Grants a name that the app has. Writes its row if that is missing, or must show that a group
     /// is still used.
-    fn keep(
+    fn confirm(
         &self,
         name: &OwnedName,
         owners: NameOwners,
         draft: &mut Draft<'_>,
     ) -> Result<ClaimVerdict, Failure> {
         let key = name.key(&self.app.namespace);
-        let is_due = name.kind == OwnedKind::ConsumerGroup
+        let needs_refresh = name.kind == OwnedKind::ConsumerGroup
             && self.now.saturating_sub(owners.written_at) >= DAY;
-        if is_due || draft.peek(&key)?.is_none() {
+        if needs_refresh || draft.peek(&key)?.is_none() {
             draft.put(
                 &key,
                 &NameOwners {
@@ -289,12 +296,12 @@ impl<'a> NameClaimant<'a> {
             return Ok(ClaimVerdict::Refused(NameRefusal::Reserved));
         }
         let kind = claim.name.kind;
-        let room = match self.room.get(&kind) {
-            Some(room) => *room,
-            None => self.make_room(kind, draft)?,
+        let capacity = match self.capacity.get(&kind) {
+            Some(capacity) => *capacity,
+            None => self.reclaim_capacity(kind, draft)?,
         };
-        self.room.insert(kind, room.saturating_sub(1));
-        if room == 0 {
+        self.capacity.insert(kind, capacity.saturating_sub(1));
+        if capacity == 0 {
             return Ok(ClaimVerdict::Refused(NameRefusal::TooMany));
         }
         apps.insert(self.app.app_id.clone());
@@ -315,9 +322,9 @@ impl<'a> NameClaimant<'a> {
 
     /// How many more names the app can take. At its limit, it loses the groups that it has not used
     /// for long.
-    fn make_room(&self, kind: OwnedKind, draft: &mut Draft<'_>) -> Result<usize, Failure> {
-        let mut taken = rows_of(draft.stored(), self.app, kind);
-        taken.retain(|_, owners| owners.is_by_use());
+    fn reclaim_capacity(&self, kind: OwnedKind, draft: &mut Draft<'_>) -> Result<usize, Failure> {
+        let mut taken = owned_rows(draft.stored(), self.app, kind);
+        taken.retain(|_, owners| owners.is_acquired_by_use());
         let mut count = taken.len();
         if count >= MAX_NAMES && kind == OwnedKind::ConsumerGroup {
             for key in taken
@@ -325,7 +332,7 @@ impl<'a> NameClaimant<'a> {
                 .map(|text| OwnedName::new(kind, text).key(&self.app.namespace))
             {
                 if draft.get(&key)?.is_some_and(|owners| {
-                    self.now.saturating_sub(owners.written_at) >= GROUP_UNUSED
+                    self.now.saturating_sub(owners.written_at) >= GROUP_IDLE_SECONDS
                 }) {
                     draft.delete(&key);
                     count -= 1;

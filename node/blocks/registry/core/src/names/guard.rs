@@ -10,29 +10,31 @@ use bytes::Bytes;
 use callboard_machine::registry::RowWrite;
 use http::HeaderName;
 
-use super::claims::{NameClaimant, names_of, owners_of};
+use super::claims::{NameClaimant, find_owners, owned_names};
 use super::model::{ClaimVerdict, OwnedKind, OwnedName};
-use super::services::{PARTS, ServiceUsage, contract_growth, is_in, names_in, without_application};
+use super::services::{
+    SERVICE_TABLES, ServiceUsage, contract_growth, is_in_table, names_in, without_application,
+};
 use super::values;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::{Call, RouteHandler};
 use crate::caller::CallerAccess;
 use crate::draft::{Draft, read};
 use crate::engines;
 use crate::error::{ErrorCode, RegistryError};
-use crate::keys::{RegistryTable, RowKey, texts};
+use crate::keys::{RegistryTable, RowKey, decode_parts};
 use crate::kie::error::{KieError, KieErrorCode};
 use crate::model::MicroService;
 use crate::request::{DOMAIN_HEADERS, RegistryRequest, SidecarCaller, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::v4::center;
-use crate::v4::services::{has_id_of_another, read_creation};
+use crate::v4::services::{has_id_of_another, parse_create_body};
 
-/// In an answer: the name of the service that the app may not use. Its node lists that as a
+/// In a response: the name of the service that the app may not use. Its node lists that as a
 /// problem.
 const REFUSED_NAME: HeaderName = HeaderName::from_static("callboard-refused-name");
 /// Beside it: `true` if that name is reserved. The settings of the leader decide this.
 const IS_RESERVED: HeaderName = HeaderName::from_static("callboard-name-is-reserved");
-/// In an answer: the limit that the app has reached, such as `256 services`.
+/// In a response: the limit that the app has reached, such as `256 services`.
 pub const LIMIT_REACHED: HeaderName = HeaderName::from_static("callboard-limit-reached");
 
 /// Marks a request as one of this app. The domain `default` then means the app's namespace, so
@@ -46,7 +48,7 @@ pub fn through_sidecar(mut request: RegistryRequest, app: &SidecarCaller) -> Reg
 }
 
 /// Limits the access of an app to its namespace, and refuses a request for another domain.
-pub fn within_namespace(
+pub fn restrict_to_namespace(
     request: &RegistryRequest,
     access: CallerAccess,
 ) -> Result<CallerAccess, Failure> {
@@ -82,8 +84,8 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     let handled = handler(call, draft);
     // These two would have their effect even after a refusal.
     let renewed = draft.take_renewed();
-    let found = draft.take_found();
-    let answer = handled?;
+    let dependencies = draft.take_dependencies();
+    let response = handled?;
 
     let mut names = changed_names(call, &renewed, draft)?;
     names.extend(created_names(call)?);
@@ -93,19 +95,21 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
 
     renewed
         .into_iter()
-        .for_each(|key| draft.renew_lease(&RowKey::<()>::of_bytes(key)));
-    if let Some(consumer) = found.first().map(|dependency| &dependency.consumer_id)
+        .for_each(|key| draft.renew_lease(&RowKey::<()>::from_bytes(key)));
+    if let Some(consumer) = dependencies
+        .first()
+        .map(|dependency| &dependency.consumer_id)
         && owns(call, app, consumer, draft)?
     {
-        draft.note_found(found);
+        draft.record_dependencies(dependencies);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// The service for whose name this answer refuses an app, if it does.
-pub fn refused_service(answer: &RegistryAnswer) -> Option<OwnedName> {
-    let text = answer.headers.get(REFUSED_NAME)?.to_str().ok()?;
-    let is_reserved = answer
+/// The service for whose name this response refuses an app, if it does.
+pub fn refused_service(response: &HandlerResponse) -> Option<OwnedName> {
+    let text = response.headers.get(REFUSED_NAME)?.to_str().ok()?;
+    let is_reserved = response
         .headers
         .get(IS_RESERVED)
         .is_some_and(|value| value == "true");
@@ -127,13 +131,14 @@ fn changed_names(
         | RowWrite::DeleteBelow { prefix: key } => key,
     });
     // The dependencies of other services on a deleted one are deleted with it.
-    let is_cleanup =
-        |key: &[u8]| call.request.verb == Some(Verb::Delete) && is_in(key, RegistryTable::Provider);
+    let is_cleanup = |key: &[u8]| {
+        call.request.verb == Some(Verb::Delete) && is_in_table(key, RegistryTable::Provider)
+    };
     let parts = written
         .chain(renewed)
-        .filter(|key| is_part(key) && !is_cleanup(key));
+        .filter(|key| is_service_part(key) && !is_cleanup(key));
     let service_ids: BTreeSet<String> = parts
-        .filter_map(|key| texts(key).into_iter().nth(2))
+        .filter_map(|key| decode_parts(key).into_iter().nth(2))
         .collect();
     let mut names = BTreeSet::new();
     for key in service_ids
@@ -155,7 +160,7 @@ fn created_names(call: &Call<'_>) -> Result<Vec<String>, Failure> {
     if call.request.verb != Some(Verb::Post) || call.path != ["microservices"] {
         return Ok(Vec::new());
     }
-    let (service, _) = read_creation(call)?;
+    let (service, _) = parse_create_body(call)?;
     if has_id_of_another(&call.tenant, &service) {
         return Err(forbidden(
             "the registry may give this serviceId to another service: leave it out",
@@ -186,13 +191,14 @@ fn claim(
             ..OwnedName::new(OwnedKind::Service, text)
         };
         if let ClaimVerdict::Refused(refusal) = claimant.claim(&name.clone().into(), draft)? {
-            let (what, advice) = refusal.explain(app, &name);
-            let answer = RegistryError::new(ErrorCode::NoPermission, format!("{what}: {advice}"))
-                .into_answer();
-            let answer = answer
+            let (description, advice) = refusal.explain(app, &name);
+            let response =
+                RegistryError::new(ErrorCode::NoPermission, format!("{description}: {advice}"))
+                    .into_response();
+            let response = response
                 .header(REFUSED_NAME, text)
                 .header(IS_RESERVED, &is_reserved.to_string());
-            return Err(Failure::Answer(Box::new(answer)));
+            return Err(Failure::Response(Box::new(response)));
         }
     }
     Ok(())
@@ -205,7 +211,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     let mut grown = Vec::new();
     for write in draft.writes() {
         if let RowWrite::Put { key, value } = write
-            && is_part(key)
+            && is_service_part(key)
             && (rows.is_enlarged_by(write)
                 || contract_growth(key, value, rows.get(key).map(|row| row.value())) > 0)
         {
@@ -215,21 +221,21 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     if grown.is_empty() || call.request.is_internal {
         return Ok(());
     }
-    let mut usage = ServiceUsage::of(
+    let mut usage = ServiceUsage::measure(
         rows,
         &app.namespace,
-        &names_of(rows, app, OwnedKind::Service),
+        &owned_names(rows, app, OwnedKind::Service),
     )?;
     for (key, value) in grown {
         usage.add(key, value, rows.get(key).map(|row| row.value()));
     }
-    if let Some(limit) = usage.exceeded() {
+    if let Some(limit) = usage.exceeded_limit() {
         let error = RegistryError::new(
             ErrorCode::NotEnoughQuota,
             format!("one app has at most {limit}"),
         );
-        return Err(Failure::Answer(Box::new(
-            error.into_answer().header(LIMIT_REACHED, &limit),
+        return Err(Failure::Response(Box::new(
+            error.into_response().header(LIMIT_REACHED, &limit),
         )));
     }
     NameClaimant::new(app, call.request.now).write_app(draft)
@@ -237,15 +243,15 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
 
 /// Refuses a request that adds to the values of an app beyond its limits.
 fn check_values(call: &Call<'_>, app: &SidecarCaller, draft: &Draft<'_>) -> Result<(), Failure> {
-    let Some(limit) = values::exceeded(app, call.settings.quotas.key_values, draft)? else {
+    let Some(limit) = values::exceeded_limit(app, call.settings.quotas.key_values, draft)? else {
         return Ok(());
     };
     let error = KieError::new(
         KieErrorCode::NotEnoughQuota,
         format!("one app has at most {limit}"),
     );
-    Err(Failure::Answer(Box::new(
-        error.into_answer().header(LIMIT_REACHED, &limit),
+    Err(Failure::Response(Box::new(
+        error.into_response().header(LIMIT_REACHED, &limit),
     )))
 }
 
@@ -259,12 +265,14 @@ fn owns(
         return Ok(false);
     };
     let name = OwnedName::new(OwnedKind::Service, &service.service_name);
-    Ok(owners_of(&app.namespace, &name, call.request.now, draft)?
+    Ok(find_owners(&app.namespace, &name, call.request.now, draft)?
         .is_some_and(|owners| owners.apps.contains(&app.app_id)))
 }
 
-fn is_part(key: &[u8]) -> bool {
-    PARTS.into_iter().any(|table| is_in(key, table))
+fn is_service_part(key: &[u8]) -> bool {
+    SERVICE_TABLES
+        .into_iter()
+        .any(|table| is_in_table(key, table))
 }
 
 fn forbidden(detail: &str) -> Failure {

@@ -1,4 +1,4 @@
-//! Names, their owners, and the answers to a claim. The JSON of [`NameOwners`] is a part of the
+//! Names, their owners, and the responses to a claim. The JSON of [`NameOwners`] is a part of the
 //! disk format.
 
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ impl OwnedKind {
     pub const ALL: [Self; 3] = [Self::ActorType, Self::ConsumerGroup, Self::Service];
 
     /// As in keys, in commands and in the cluster API.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::ActorType => "actor-type",
             Self::ConsumerGroup => "consumer-group",
@@ -41,9 +41,9 @@ impl OwnedKind {
         }
     }
 
-    /// The inverse of [`Self::word`].
-    pub fn of_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.word() == word)
+    /// The inverse of [`Self::as_str`].
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == text)
     }
 }
 
@@ -75,7 +75,7 @@ impl OwnedName {
     pub(super) fn key(&self, namespace: &str) -> RowKey<NameOwners> {
         RowKey::new(
             RegistryTable::NameOwner,
-            &[namespace, self.kind.word(), &self.text],
+            &[namespace, self.kind.as_str(), &self.text],
         )
     }
 }
@@ -154,7 +154,7 @@ impl NameOwners {
     }
 
     /// `None`: the app is neither an owner nor a former one.
-    pub fn period_of(&self, app_id: &str) -> Option<OwnedPeriod> {
+    pub fn period_for(&self, app_id: &str) -> Option<OwnedPeriod> {
         let changed_at = self.former.as_ref().map_or(i64::MIN, |former| former.until);
         let was_owner = self
             .former
@@ -170,12 +170,12 @@ impl NameOwners {
     }
 
     /// Whether the apps have got the name by using it. Only such names count for the limit.
-    pub fn is_by_use(&self) -> bool {
+    pub fn is_acquired_by_use(&self) -> bool {
         matches!(self.reason, OwnerReason::Component | OwnerReason::FirstUse)
     }
 }
 
-/// The answer to a claim.
+/// The response to a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClaimVerdict {
     /// The app may use the name.
@@ -192,7 +192,7 @@ pub enum NameRefusal {
     /// These apps own it. Empty: it is a service that no app has registered through its sidecar.
     OwnedBy(BTreeSet<String>),
     /// It is a group of a Component file, and the subscription is not one of that Component.
-    OfComponent,
+    OwnedByComponent,
     /// It is a service of `--registry-shared-services` that has no owner yet.
     Reserved,
     /// The app has taken as many names of this kind as one app may.
@@ -202,25 +202,25 @@ pub enum NameRefusal {
 impl NameRefusal {
     /// What is refused and why, and the command that allows it.
     pub fn explain(&self, app: &SidecarCaller, name: &OwnedName) -> (String, String) {
-        let why = match self {
+        let reason = match self {
             Self::OwnedBy(apps) if apps.is_empty() => "another client has registered it".to_owned(),
             Self::OwnedBy(apps) => format!(
                 "it belongs to {}",
                 Vec::from_iter(apps.iter().cloned()).join(", ")
             ),
-            Self::OfComponent => "it belongs to the apps whose Component names it".to_owned(),
+            Self::OwnedByComponent => "it belongs to the apps whose Component names it".to_owned(),
             Self::Reserved => "all namespaces find this service".to_owned(),
             Self::TooMany => format!("the app has {MAX_NAMES} such names"),
         };
-        let kind = name.kind.word();
-        let what = format!(
-            "the app {} may not use the {} {:?}, because {why}",
+        let kind = name.kind.as_str();
+        let description = format!(
+            "the app {} may not use the {} {:?}, because {reason}",
             app.app_id,
             kind.replace('-', " "),
             name.text
         );
         let [namespace, app_id, text] =
-            [&app.namespace, &app.app_id, &name.text].map(|word| shell_word(word));
+            [&app.namespace, &app.app_id, &name.text].map(|word| shell_quote(word));
         let end_of_flags = if name.text.starts_with('-') {
             "-- "
         } else {
@@ -231,19 +231,19 @@ impl NameRefusal {
              {end_of_flags}{text}"
         );
         (
-            what,
+            description,
             format!("if the app should have it, run `{command}`, or use `callboard names move`"),
         )
     }
 }
 
-/// Whether this can change the answer to a claim. The row of an app is written often, but only its
+/// Whether this can change the response to a claim. The row of an app is written often, but only its
 /// existence counts.
 pub fn decides_owners(change: &RowChange) -> bool {
     let table = change.key.first().copied();
-    let comes_or_goes = change.before.is_none() || change.after.is_none();
+    let is_added_or_removed = change.before.is_none() || change.after.is_none();
     table == Some(RegistryTable::NameOwner as u8)
-        || (table == Some(RegistryTable::KnownApp as u8) && comes_or_goes)
+        || (table == Some(RegistryTable::KnownApp as u8) && is_added_or_removed)
 }
 
 pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {
@@ -251,7 +251,7 @@ pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {
 }
 
 /// An app chooses its names, and an operator copies the command into a shell.
-fn shell_word(text: &str) -> String {
+fn shell_quote(text: &str) -> String {
     let is_plain = text
         .chars()
         .all(|letter| letter.is_ascii_alphanumeric() || "-_.:".contains(letter));

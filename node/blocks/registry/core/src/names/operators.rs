@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::claims::{owners_of, replace_owners};
+use super::claims::{find_owners, replace_owners};
 use super::model::{NameOwners, OwnedKind, OwnedName, OwnerReason, PATH};
 use super::services;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::bundles::refuse;
 use crate::call::Call;
 use crate::draft::{Draft, encode, read};
-use crate::keys::{RegistryTable, RowKey, texts};
+use crate::keys::{RegistryTable, RowKey, decode_parts};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
 /// The longest name, namespace or app id in a change, in bytes.
@@ -59,7 +59,7 @@ pub struct OwnerChange {
 }
 
 impl OwnerChange {
-    /// The answer is an [`OwnedNameLine`], or status 400 with a text. `now`: in seconds since the
+    /// The response is an [`OwnedNameLine`], or status 400 with a text. `now`: in seconds since the
     /// Unix epoch.
     pub fn request(&self, now: i64) -> RegistryRequest {
         RegistryRequest::internal(Verb::Put, &PATH, "", encode(self), now)
@@ -90,9 +90,9 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
     let mut owners = NameOwners::only(&app_id, OwnerReason::Operator, call.request.now);
     if edit == OwnerEdit::Share
-        && let Some(present) = owners_of(&namespace, &name, call.request.now, draft)?
+        && let Some(current) = find_owners(&namespace, &name, call.request.now, draft)?
     {
-        owners.apps.extend(present.apps);
+        owners.apps.extend(current.apps);
     }
     if owners.apps.len() > MAX_APPS {
         return Err(refuse(
@@ -101,13 +101,13 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ));
     }
     replace_owners(&namespace, &name, &owners, draft)?;
-    Ok(RegistryAnswer::json(&line(
-        [namespace, name.kind.word().to_owned(), name.text],
+    Ok(HandlerResponse::json(&line(
+        [namespace, name.kind.as_str().to_owned(), name.text],
         owners,
     )))
 }
 
-/// The request that forgets the owners of a name. The answer is its last [`OwnedNameLine`], or a
+/// The request that forgets the owners of a name. The response is its last [`OwnedNameLine`], or a
 /// text with status 404 (it is not stored) or 409 (a service has it). `now`: in seconds since the
 /// Unix epoch.
 pub fn free_request(namespace: &str, name: &OwnedName, now: i64) -> RegistryRequest {
@@ -131,8 +131,8 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ));
     }
     draft.delete(&key);
-    Ok(RegistryAnswer::json(&line(
-        [namespace, name.kind.word().to_owned(), name.text],
+    Ok(HandlerResponse::json(&line(
+        [namespace, name.kind.as_str().to_owned(), name.text],
         owners,
     )))
 }
@@ -148,8 +148,8 @@ pub fn list(
     after: Option<[String; 3]>,
     limit: usize,
 ) -> Result<Vec<OwnedNameLine>, Failure> {
-    let key = |texts: &[&str]| {
-        RowKey::<()>::new(RegistryTable::NameOwner, texts)
+    let key = |parts: &[&str]| {
+        RowKey::<()>::new(RegistryTable::NameOwner, parts)
             .bytes()
             .clone()
     };
@@ -162,12 +162,12 @@ pub fn list(
     .max(prefix.clone());
     let mut lines = Vec::new();
     for row in rows
-        .below_from(&prefix, &after)
+        .scan_from(&prefix, &after)
         .filter(|row| *row.key() != *after)
         .take(limit)
     {
-        if let Ok(texts) = texts(row.key()).try_into() {
-            lines.push(line(texts, read(row.value())?));
+        if let Ok(parts) = decode_parts(row.key()).try_into() {
+            lines.push(line(parts, read(row.value())?));
         }
     }
     Ok(lines)

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::answer::Failure;
 use crate::draft::{Draft, read};
-use crate::keys::{RegistryTable, RowKey, texts};
+use crate::keys::{RegistryTable, RowKey, decode_parts};
 use crate::model::{MicroService, SchemaRecord};
+use crate::response::Failure;
 use crate::store::RowStore;
 use crate::tenant::Tenant;
 use crate::v4::removal::delete_service;
 
 /// The tables with the parts of a service. Their keys begin with domain, project and service id.
-pub const PARTS: [RegistryTable; 6] = [
+pub const SERVICE_TABLES: [RegistryTable; 6] = [
     RegistryTable::Service,
     RegistryTable::Instance,
     RegistryTable::Schema,
@@ -23,7 +23,7 @@ pub const PARTS: [RegistryTable; 6] = [
 /// Each version counts.
 const MAX_SERVICES: usize = 256;
 const MAX_INSTANCES: usize = 5_000;
-/// All rows in [`PARTS`], which every node has in memory.
+/// All rows in [`SERVICE_TABLES`], which every node has in memory.
 const MAX_MEBIBYTES: usize = 16;
 /// The texts of contracts, which replicas have on disk. A text counts for each schema that has it.
 const MAX_CONTRACT_MEBIBYTES: usize = 64;
@@ -39,12 +39,16 @@ pub struct ServiceUsage {
 
 impl ServiceUsage {
     /// Of the stored services with these names.
-    pub fn of(rows: &RowStore, namespace: &str, names: &BTreeSet<String>) -> Result<Self, Failure> {
+    pub fn measure(
+        rows: &RowStore,
+        namespace: &str,
+        names: &BTreeSet<String>,
+    ) -> Result<Self, Failure> {
         let mut usage = Self::default();
         for (tenant, service_id) in find(rows, namespace, |name| names.contains(name))? {
-            for table in PARTS {
+            for table in SERVICE_TABLES {
                 let prefix = RowKey::<()>::new(table, &[namespace, &tenant.project, &service_id]);
-                rows.below(prefix.bytes())
+                rows.scan(prefix.bytes())
                     .for_each(|row| usage.add(row.key(), row.value(), None));
             }
         }
@@ -58,13 +62,13 @@ impl ServiceUsage {
             self.bytes += value.len().saturating_sub(replaced.len());
             return;
         }
-        self.services += usize::from(is_in(key, RegistryTable::Service));
-        self.instances += usize::from(is_in(key, RegistryTable::Instance));
+        self.services += usize::from(is_in_table(key, RegistryTable::Service));
+        self.instances += usize::from(is_in_table(key, RegistryTable::Instance));
         self.bytes += key.len() + value.len();
     }
 
     /// The limit of one app that this exceeds, such as `256 services`.
-    pub fn exceeded(&self) -> Option<String> {
+    pub fn exceeded_limit(&self) -> Option<String> {
         let limits = [
             (self.services, MAX_SERVICES, "services"),
             (self.instances, MAX_INSTANCES, "instances"),
@@ -85,14 +89,14 @@ impl ServiceUsage {
 /// By how many bytes a row makes the text of a contract longer. `replaced`: the former value of the
 /// row.
 pub fn contract_growth(key: &[u8], value: &[u8], replaced: Option<&[u8]>) -> usize {
-    if !is_in(key, RegistryTable::Schema) {
+    if !is_in_table(key, RegistryTable::Schema) {
         return 0;
     }
     let size = |value: &[u8]| read::<SchemaRecord>(value).map_or(0, |record| record.size);
     size(value).saturating_sub(replaced.map_or(0, size))
 }
 
-pub fn is_in(key: &[u8], table: RegistryTable) -> bool {
+pub fn is_in_table(key: &[u8], table: RegistryTable) -> bool {
     key.first() == Some(&(table as u8))
 }
 
@@ -106,13 +110,13 @@ pub fn names_in(service: &MicroService) -> impl Iterator<Item = String> {
 
 /// Whether a stored service has this name.
 pub fn exists(rows: &RowStore, namespace: &str, name: &str) -> Result<bool, Failure> {
-    Ok(!find(rows, namespace, |found| found == name)?.is_empty())
+    Ok(!find(rows, namespace, |candidate| candidate == name)?.is_empty())
 }
 
 /// Deletes the services of a name that an app has lost. Otherwise its instances would still get the
 /// calls.
 pub fn delete_all(namespace: &str, name: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    for (tenant, service_id) in find(draft.stored(), namespace, |found| found == name)? {
+    for (tenant, service_id) in find(draft.stored(), namespace, |candidate| candidate == name)? {
         if let Some(service) = draft.get(&tenant.service(&service_id))? {
             delete_service(&tenant, &service, draft)?;
         }
@@ -124,23 +128,24 @@ pub fn delete_all(namespace: &str, name: &str, draft: &mut Draft<'_>) -> Result<
 fn find(
     rows: &RowStore,
     namespace: &str,
-    is_wanted: impl Fn(&str) -> bool,
+    is_match: impl Fn(&str) -> bool,
 ) -> Result<BTreeSet<(Tenant, String)>, Failure> {
-    let mut found = BTreeSet::new();
+    let mut services = BTreeSet::new();
     for table in [RegistryTable::ServiceName, RegistryTable::ServiceAlias] {
-        for row in rows.below(RowKey::<()>::new(table, &[namespace]).bytes()) {
-            if let Ok([domain, project, _, _, name, _]) = <[String; 6]>::try_from(texts(row.key()))
-                && is_wanted(if table == RegistryTable::ServiceAlias {
+        for row in rows.scan(RowKey::<()>::new(table, &[namespace]).bytes()) {
+            if let Ok([domain, project, _, _, name, _]) =
+                <[String; 6]>::try_from(decode_parts(row.key()))
+                && is_match(if table == RegistryTable::ServiceAlias {
                     without_application(&name)
                 } else {
                     &name
                 })
             {
-                found.insert((Tenant { domain, project }, read(row.value())?));
+                services.insert((Tenant { domain, project }, read(row.value())?));
             }
         }
     }
-    Ok(found)
+    Ok(services)
 }
 
 /// Clients give the service `stock` of the application `shop` the alias `shop:stock`.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::claims::names_of;
+use super::claims::owned_names;
 use super::model::MAX_NAMES;
 use super::*;
 use crate::keys::{RegistryTable, RowKey};
@@ -77,8 +77,8 @@ fn service(name: &str) -> Value {
 
 /// The limit for which a request is refused.
 fn reached_limit(client: &mut TestClient, line: &str, body: &Value) -> String {
-    client.refused(line, body);
-    client.last.as_ref().unwrap().headers[LIMIT_REACHED]
+    client.expect_refusal(line, body);
+    client.last_response.as_ref().unwrap().headers[LIMIT_REACHED]
         .to_str()
         .unwrap()
         .to_owned()
@@ -120,7 +120,8 @@ fn a_group_remembers_when_its_first_user_has_lost_it() {
         }
         give(client, OwnerEdit::Share, &claim.name, "till");
         let period = |name: &str| {
-            periods_of(&client.registry.store, &app(name), claim.name.kind).remove(&claim.name.text)
+            ownership_periods(&client.registry.store, &app(name), claim.name.kind)
+                .remove(&claim.name.text)
         };
         assert_eq!(
             ["thief", "shop", "other"].map(period),
@@ -149,7 +150,7 @@ fn names_that_were_used_before_they_had_owners_are_not_free() {
     client.create("stock", "1.0.0");
     act_as(client, "thief.default");
     assert_eq!(
-        client.refused("POST /v4/other/registry/microservices", &service("stock")),
+        client.expect_refusal("POST /v4/other/registry/microservices", &service("stock")),
         FORBIDDEN
     );
 }
@@ -177,7 +178,7 @@ fn an_app_at_its_limit_of_names_stops_no_other_and_loses_only_groups_that_it_doe
     client.now = 10 * 24 * 3_600;
     assert_eq!(granted(client, "greedy", [group("0")]), 1);
     assert_eq!(granted(client, "greedy", [group("later")]), 1);
-    let kept = names_of(
+    let kept = owned_names(
         &client.registry.store,
         &app("greedy"),
         OwnedKind::ConsumerGroup,
@@ -203,9 +204,9 @@ fn a_freed_name_makes_room_and_goes_to_its_next_user() {
 
     let stock = OwnedName::new(OwnedKind::Service, "stock");
     act_as(client, "shop");
-    client.done("POST microservices", &service("stock"));
+    client.expect_ok("POST microservices", &service("stock"));
     assert_eq!(free(client, &stock), 409);
-    client.done("DELETE microservices/stock?force=true", &Value::Null);
+    client.expect_ok("DELETE microservices/stock?force=true", &Value::Null);
     assert_eq!(free(client, &stock), 200);
 }
 
@@ -213,9 +214,9 @@ fn a_freed_name_makes_room_and_goes_to_its_next_user() {
 fn an_app_changes_no_service_of_another_by_any_endpoint() {
     let client = &mut TestClient::default();
     act_as(client, "shop");
-    client.done("POST microservices", &service("stock"));
+    client.expect_ok("POST microservices", &service("stock"));
     act_as(client, "thief");
-    client.done("POST microservices", &service("own"));
+    client.expect_ok("POST microservices", &service("own"));
     let key = |name: &str| json!({ "appId": "default", "serviceName": name, "version": "1.0.0" });
     let rule = json!({ "ruleType": "BLACK", "attribute": "ServiceName", "pattern": "web" });
     for (line, body) in [
@@ -271,7 +272,11 @@ fn an_app_changes_no_service_of_another_by_any_endpoint() {
             json!({ "serviceIds": ["own", "stock"], "force": true }),
         ),
     ] {
-        assert_eq!(client.refused(line, &body), FORBIDDEN, "{line} {body}");
+        assert_eq!(
+            client.expect_refusal(line, &body),
+            FORBIDDEN,
+            "{line} {body}"
+        );
     }
     assert_eq!(
         client
@@ -286,7 +291,7 @@ fn an_app_changes_no_service_of_another_by_any_endpoint() {
         client
             .headers
             .insert("x-consumerid", consumer.parse().unwrap());
-        client.done(
+        client.expect_ok(
             &format!("GET instances?appId=default&serviceName={provider}"),
             &Value::Null,
         );
@@ -297,7 +302,7 @@ fn an_app_changes_no_service_of_another_by_any_endpoint() {
         );
     }
     act_as(client, "shop");
-    client.done("DELETE microservices/stock?force=true", &Value::Null);
+    client.expect_ok("DELETE microservices/stock?force=true", &Value::Null);
 }
 
 #[test]
@@ -305,7 +310,7 @@ fn the_services_of_a_name_are_deleted_when_their_app_loses_it() {
     let client = &mut TestClient::default();
     act_as(client, "thief");
     for name in ["shop", "moved", "shared"] {
-        client.done("POST microservices", &service(name));
+        client.expect_ok("POST microservices", &service(name));
     }
     act_as(client, "shop");
     give(
@@ -342,12 +347,12 @@ fn no_app_gets_a_shared_service_by_using_its_name_first() {
         json!({ "service": { "serviceName": "x", "alias": "rates" } }),
     ] {
         assert_eq!(
-            client.refused("POST microservices", &body),
+            client.expect_refusal("POST microservices", &body),
             FORBIDDEN,
             "{body}"
         );
     }
-    let listed = NameClaim::from(refused_service(client.last.as_ref().unwrap()).unwrap());
+    let listed = NameClaim::from(refused_service(client.last_response.as_ref().unwrap()).unwrap());
     let seen = preview(
         &client.registry.store,
         &app("thief.default"),
@@ -361,7 +366,7 @@ fn no_app_gets_a_shared_service_by_using_its_name_first() {
     );
     for allowed in ["other.test", "rates.default"] {
         act_as(client, allowed);
-        client.done("POST microservices", &service("rates"));
+        client.expect_ok("POST microservices", &service("rates"));
     }
 }
 
@@ -369,8 +374,8 @@ fn no_app_gets_a_shared_service_by_using_its_name_first() {
 fn an_app_sees_only_its_namespace() {
     let client = &mut TestClient::default();
     act_as(client, "shop");
-    client.done("POST microservices", &service("hidden"));
-    client.done(
+    client.expect_ok("POST microservices", &service("hidden"));
+    client.expect_ok(
         "POST /v1/default/kie/kv",
         &json!({ "key": "password", "value": "hidden" }),
     );
@@ -384,7 +389,7 @@ fn an_app_sees_only_its_namespace() {
         "GET /registry/v3/microservices",
         "GET /v1/default/kie/kv",
         &catalogue("default"),
-        &catalogue(&crate::applications::Application::of(&tenant, "default").app_id()),
+        &catalogue(&crate::applications::Application::new(&tenant, "default").app_id()),
         "GET /v4/default/admin/dump?options=all",
     ];
     let shown = |client: &mut TestClient| {
@@ -422,11 +427,11 @@ fn an_app_at_its_limit_of_services_stops_no_other() {
         256
     );
     assert_eq!(
-        client.last.as_ref().unwrap().headers[LIMIT_REACHED],
+        client.last_response.as_ref().unwrap().headers[LIMIT_REACHED],
         "256 services"
     );
     act_as(client, "shop");
-    client.done("POST microservices", &service("stock"));
+    client.expect_ok("POST microservices", &service("stock"));
 }
 
 #[test]
@@ -435,30 +440,30 @@ fn an_app_at_its_limit_of_values_stops_no_other_and_still_changes_its_own() {
     client.registry.settings.quotas.key_values = 8;
     let value = |key: &str| json!({ "key": key, "value": "v" });
     act_as(client, "greedy");
-    client.done(CREATE_VALUE, &value("a"));
+    client.expect_ok(CREATE_VALUE, &value("a"));
     let file = json!({ "data": [value("b"), value("c")] });
     assert_eq!(
         reached_limit(client, "POST /v1/default/kie/file?override=force", &file),
         "2 values of kie"
     );
-    let created = client.done(CREATE_VALUE, &value("b"));
+    let created = client.expect_ok(CREATE_VALUE, &value("b"));
     assert_eq!(
         reached_limit(client, "POST /v1/other/kie/kv", &value("c")),
         "2 values of kie"
     );
     let path = format!("/v1/default/kie/kv/{}", created["id"].as_str().unwrap());
-    client.done(&format!("PUT {path}"), &json!({ "value": "longer" }));
+    client.expect_ok(&format!("PUT {path}"), &json!({ "value": "longer" }));
     client.send(&format!("DELETE {path}"), &Value::Null);
-    client.done(CREATE_VALUE, &value("c"));
+    client.expect_ok(CREATE_VALUE, &value("c"));
     act_as(client, "shop");
-    client.done(CREATE_VALUE, &value("d"));
+    client.expect_ok(CREATE_VALUE, &value("d"));
 }
 
 #[test]
 fn the_texts_of_contracts_and_of_values_count_for_their_app() {
     let client = &mut TestClient::default();
     act_as(client, "greedy");
-    client.done("POST microservices", &service("own"));
+    client.expect_ok("POST microservices", &service("own"));
     let size = (64 << 20) - 10;
     client.registry.write(|draft| {
         let schema = SchemaRecord {
@@ -481,7 +486,7 @@ fn the_texts_of_contracts_and_of_values_count_for_their_app() {
     });
     let schema = json!({ "schema": "more than ten bytes", "summary": "s" });
     let value = json!({ "key": "k", "value": "more than ten bytes" });
-    client.done(
+    client.expect_ok(
         "PUT microservices/own/schemas/s",
         &json!({ "schema": "short", "summary": "s" }),
     );
@@ -493,9 +498,9 @@ fn the_texts_of_contracts_and_of_values_count_for_their_app() {
     }
     assert_eq!(reached_limit(client, CREATE_VALUE, &value), "64 MiB in kie");
     act_as(client, "shop");
-    client.done("POST microservices", &service("stock"));
-    client.done("PUT microservices/stock/schemas/s", &schema);
-    client.done(CREATE_VALUE, &value);
+    client.expect_ok("POST microservices", &service("stock"));
+    client.expect_ok("PUT microservices/stock/schemas/s", &schema);
+    client.expect_ok(CREATE_VALUE, &value);
 }
 
 #[test]
@@ -506,9 +511,9 @@ fn nodes_decide_again_after_a_new_app_or_name_but_not_after_a_new_instance() {
         .run(&claim_request(&app("shop"), &Default::default(), 0));
     assert!(of_start.iter().any(decides_owners));
     act_as(client, "shop");
-    client.done("POST microservices", &service("stock"));
+    client.expect_ok("POST microservices", &service("stock"));
     assert!(client.changes.iter().any(decides_owners));
-    client.done(
+    client.expect_ok(
         "POST microservices/stock/instances",
         &json!({ "instance": { "hostName": "b" } }),
     );

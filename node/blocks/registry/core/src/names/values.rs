@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use callboard_machine::registry::RowWrite;
 
-use super::services::is_in;
-use crate::answer::Failure;
+use super::services::is_in_table;
 use crate::draft::{Draft, read};
 use crate::keys::{RegistryTable, RowKey};
 use crate::kie::model::ConfigRow;
 use crate::request::SidecarCaller;
+use crate::response::Failure;
 
 /// One app gets one of so many parts of its domain's quota.
 const SHARES: usize = 4;
@@ -22,7 +22,7 @@ const MAX_MEBIBYTES: usize = 64;
 
 /// The limit beyond which this draft adds to the values of the app, such as `2500 values of kie`.
 /// `quota`: of a domain.
-pub fn exceeded(
+pub fn exceeded_limit(
     app: &SidecarCaller,
     quota: usize,
     draft: &Draft<'_>,
@@ -30,7 +30,7 @@ pub fn exceeded(
     let mut written = BTreeMap::new();
     for write in draft.writes() {
         if let RowWrite::Put { key, value } = write
-            && is_in(key, RegistryTable::Configuration)
+            && is_in_table(key, RegistryTable::Configuration)
         {
             written.insert(&key[..], read::<ConfigRow>(value)?);
         }
@@ -47,7 +47,7 @@ pub fn exceeded(
         }
     }
     let mut before = ValueUsage::default();
-    for row in draft.below(&RowKey::<ConfigRow>::new(
+    for row in draft.scan(&RowKey::<ConfigRow>::new(
         RegistryTable::Configuration,
         &[&app.namespace],
     ))? {

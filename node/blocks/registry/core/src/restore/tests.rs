@@ -13,14 +13,14 @@ const NOW: i64 = 1_700_000_000;
 const FLOOR: u64 = 1 << 50;
 
 fn run(registry: &mut MemoryRegistry, request: &RegistryRequest) -> Value {
-    let (answer, _) = registry.run(request);
+    let (response, _) = registry.run(request);
     assert_eq!(
-        answer.status,
+        response.status,
         StatusCode::OK,
         "{}",
-        String::from_utf8_lossy(&answer.body)
+        String::from_utf8_lossy(&response.body)
     );
-    serde_json::from_slice(&answer.body).unwrap_or_default()
+    serde_json::from_slice(&response.body).unwrap_or_default()
 }
 
 fn of_client(method: Method, path: &str, body: &Value) -> RegistryRequest {
@@ -130,7 +130,7 @@ fn a_restored_service_keeps_its_id_and_has_the_nodes_of_the_cluster_that_runs() 
         let rows = |table: RegistryTable| -> Vec<Value> {
             let prefix = [table as u8];
             new.store
-                .below(&prefix)
+                .scan(&prefix)
                 .map(|row| read(row.value()).unwrap())
                 .collect()
         };
@@ -174,7 +174,7 @@ fn no_revision_of_configuration_values_is_given_out_again() {
     restore(&old, &mut new);
     let summary = new
         .store
-        .below(&[RegistryTable::ConfigurationChange as u8])
+        .scan(&[RegistryTable::ConfigurationChange as u8])
         .next()
         .unwrap()
         .value()
@@ -299,10 +299,10 @@ fn a_client_cannot_restore_and_an_incomplete_row_is_refused() {
     append_row(&mut body, b"\x14root\0", b"{}");
     let number = begin(&mut registry);
     for length in 1..body.len() {
-        let (answer, changes) =
+        let (response, changes) =
             registry.run(&rows_request(number, body[..length].to_vec().into(), NOW));
         assert_eq!(
-            (answer.status, changes.len()),
+            (response.status, changes.len()),
             (StatusCode::BAD_REQUEST, 0),
             "{length} bytes"
         );
@@ -321,7 +321,7 @@ fn the_instances_of_connections_are_not_restored() {
     );
     restore(&old, &mut new);
     let restored = Draft::new(&new.store, &|_| None, 0)
-        .below(&registry_tenant().all_instances())
+        .scan(&registry_tenant().all_instances())
         .unwrap();
     assert_eq!(
         restored

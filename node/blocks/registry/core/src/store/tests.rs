@@ -16,7 +16,7 @@ fn write() -> impl Strategy<Value = RowWrite> {
 }
 
 fn all_rows(store: &RowStore) -> Vec<StoredRow> {
-    store.below(b"").cloned().collect()
+    store.scan(b"").cloned().collect()
 }
 
 #[test]

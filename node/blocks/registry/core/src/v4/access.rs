@@ -7,11 +7,11 @@ use callboard_util::work::{OverBudget, WorkBudget};
 use regex_lite::{Regex, RegexBuilder};
 
 use super::validate;
-use crate::answer::Failure;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::{AccessRule, MicroService};
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
 /// The largest compiled pattern, in bytes. This limits the time of a match.
@@ -53,22 +53,23 @@ pub fn is_admitted(
     provider: &MicroService,
     draft: &Draft<'_>,
 ) -> Result<bool, Failure> {
-    let open = || {
+    let allows_cross_app = || {
         provider
             .properties
             .get("allowCrossApp")
             .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     };
-    if consumer.environment != provider.environment || consumer.app_id != provider.app_id && !open()
+    if consumer.environment != provider.environment
+        || consumer.app_id != provider.app_id && !allows_cross_app()
     {
         return Ok(false);
     }
     let prefix = tenant.rules(&provider.service_id);
-    if !draft.has_below(&prefix) {
+    if !draft.has_prefix(&prefix) {
         return Ok(true);
     }
     draft.budget().check()?;
-    let rules = draft.below(&prefix)?;
+    let rules = draft.scan(&prefix)?;
     let tags = draft
         .peek(&tenant.tags(&consumer.service_id))?
         .unwrap_or_default();
@@ -82,22 +83,22 @@ fn rules_admit(
     tags: &BTreeMap<String, String>,
     budget: &WorkBudget,
 ) -> Result<bool, OverBudget> {
-    let white = rules.iter().any(|rule| rule.rule_type == "WHITE");
+    let is_whitelist = rules.iter().any(|rule| rule.rule_type == "WHITE");
     budget.spend((rules.len() * PATTERN_STEPS) as u64)?;
     for rule in rules {
         let Some(value) = attribute(consumer, tags, &rule.attribute) else {
             continue;
         };
-        budget.spend((most_states(&rule.pattern) * (STATE_STEPS + 2 * value.len())) as u64)?;
+        budget.spend((max_states(&rule.pattern) * (STATE_STEPS + 2 * value.len())) as u64)?;
         if is_match(&rule.pattern, value) {
-            return Ok(white);
+            return Ok(is_whitelist);
         }
     }
-    Ok(!white)
+    Ok(!is_whitelist)
 }
 
 /// Only a counted repetition makes a pattern much larger than its text.
-fn most_states(pattern: &str) -> usize {
+fn max_states(pattern: &str) -> usize {
     if pattern.contains('{') {
         MAX_PATTERN / STATE_BYTES
     } else {
@@ -124,7 +125,7 @@ fn attribute<'a>(
     ];
     values
         .iter()
-        .find(|(known, _)| known.eq_ignore_ascii_case(name))
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))
         .map(|(_, value)| value.as_str())
 }
 

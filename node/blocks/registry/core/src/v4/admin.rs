@@ -8,15 +8,15 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::center::{center_instances, registry_tenant};
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::caller::CallerAccess;
 use crate::draft::{Draft, read};
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::{self, RegistryTable, RowKey};
 use crate::model::MicroServiceInstance;
+use crate::response::{Failure, Handled, HandlerResponse};
 
-/// The bytes of services and instances in one answer. It must also fit into a message between
+/// The bytes of services and instances in one response. It must also fit into a message between
 /// nodes.
 const MAX_DUMP: usize = 32 << 20;
 
@@ -33,7 +33,7 @@ struct VersionInfo<'a> {
 }
 
 impl<'a> VersionInfo<'a> {
-    fn of(call: &Call<'a>) -> Self {
+    fn for_call(call: &Call<'a>) -> Self {
         let is_v4 = call.request.path.first().is_some_and(|root| root == "v4");
         let version = &*call.settings.version;
         let api_version = if is_v4 { "4.0.0" } else { "3.0.0" };
@@ -85,10 +85,10 @@ struct DumpedRow {
 impl DumpedRows {
     fn read(access: &CallerAccess, draft: &Draft<'_>) -> Result<Self, Failure> {
         let tables = [RegistryTable::Service, RegistryTable::Instance];
-        let every = tables.map(|table| RowKey::<()>::new(table, &[]));
-        let size: usize = every
+        let prefixes = tables.map(|table| RowKey::<()>::new(table, &[]));
+        let size: usize = prefixes
             .iter()
-            .flat_map(|rows| draft.texts_below(rows))
+            .flat_map(|rows| draft.scan_raw(rows))
             .map(<[u8]>::len)
             .sum();
         if size > MAX_DUMP {
@@ -97,24 +97,24 @@ impl DumpedRows {
             );
             return Err(RegistryError::invalid(detail).into());
         }
-        let [services, instances] = &every;
+        let [services, instances] = &prefixes;
         Ok(Self {
-            services: DumpedRow::all("/cse-sr/ms/files", services, access, draft)?,
-            instances: DumpedRow::all("/cse-sr/inst/files", instances, access, draft)?,
+            services: DumpedRow::read_all("/cse-sr/ms/files", services, access, draft)?,
+            instances: DumpedRow::read_all("/cse-sr/inst/files", instances, access, draft)?,
         })
     }
 }
 
 impl DumpedRow {
-    /// The rows of all domains that the caller has. `place`: what their keys begin with.
-    fn all(
-        place: &str,
-        every: &RowKey<()>,
+    /// The rows of all domains that the caller has. `key_root`: what their keys begin with.
+    fn read_all(
+        key_root: &str,
+        prefix: &RowKey<()>,
         access: &CallerAccess,
         draft: &Draft<'_>,
     ) -> Result<Vec<Self>, Failure> {
         let row = |(key, revision, value): (&[u8], u64, &[u8])| {
-            let key = format!("{place}/{}", keys::texts(key).join("/"));
+            let key = format!("{key_root}/{}", keys::decode_parts(key).join("/"));
             Ok(Self {
                 key,
                 rev: revision,
@@ -122,14 +122,14 @@ impl DumpedRow {
                 value: read(value)?,
             })
         };
-        let is_shown = |key: &[u8]| {
-            keys::texts(key)
+        let is_visible = |key: &[u8]| {
+            keys::decode_parts(key)
                 .first()
                 .is_some_and(|domain| access.has_domain(domain))
         };
         draft
-            .revised_below(every)
-            .filter(|(key, ..)| is_shown(key))
+            .scan_with_revisions(prefix)
+            .filter(|(key, ..)| is_visible(key))
             .map(row)
             .collect()
     }
@@ -137,7 +137,7 @@ impl DumpedRow {
 
 /// `GET version`
 pub fn version(call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&VersionInfo::of(call)))
+    Ok(HandlerResponse::json(&VersionInfo::for_call(call)))
 }
 
 /// `GET health`: the registry's nodes.
@@ -150,15 +150,15 @@ pub fn health(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         )
         .into());
     }
-    Ok(RegistryAnswer::json(&CenterInstances { instances }))
+    Ok(HandlerResponse::json(&CenterInstances { instances }))
 }
 
 /// `GET health/readiness`: 503 while the node cannot store anything, because most replicas are out
 /// of reach.
 pub fn readiness(call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
     match call.settings.cluster.writable {
-        true => Ok(RegistryAnswer::empty()),
-        false => Ok(RegistryAnswer::text(
+        true => Ok(HandlerResponse::empty()),
+        false => Ok(HandlerResponse::text(
             StatusCode::SERVICE_UNAVAILABLE,
             "the registry has no quorum",
         )),
@@ -171,19 +171,19 @@ pub fn clusters(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .into_iter()
         .flat_map(|instance| instance.endpoints)
         .collect();
-    Ok(RegistryAnswer::json(&ClusterList {
+    Ok(HandlerResponse::json(&ClusterList {
         clusters: BTreeMap::from([("default", endpoints)]),
     }))
 }
 
 /// `GET admin/alarms`: there are none. Metrics and logs tell what is wrong.
 pub fn alarms(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json_text("{}"))
+    Ok(HandlerResponse::json_text("{}"))
 }
 
 /// `DELETE admin/alarms`
 pub fn clear_alarms(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `GET admin/dump?options=`: `info` for the version, `cache` for services and instances of the
@@ -193,16 +193,16 @@ pub fn dump(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::new(ErrorCode::Forbidden, "Required admin permission").into());
     }
     let options = call.request.query("options").unwrap_or_default();
-    let is_wanted = |part| {
+    let is_requested = |part| {
         options
             .split(',')
             .any(|option| option == part || option == "all")
     };
-    let cache = is_wanted("cache")
+    let cache = is_requested("cache")
         .then(|| DumpedRows::read(&call.access, draft))
         .transpose()?;
-    Ok(RegistryAnswer::json(&RegistryDump {
-        info: is_wanted("info").then(|| VersionInfo::of(call)),
+    Ok(HandlerResponse::json(&RegistryDump {
+        info: is_requested("info").then(|| VersionInfo::for_call(call)),
         cache,
     }))
 }

@@ -3,19 +3,19 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::discovery::{ProviderQuery, Seeker, find_instance, find_providers};
+use super::discovery::{DiscoveryCaller, ProviderQuery, find_instance, find_providers};
 use super::input::{self, MAX_BODY};
 use super::validate;
-use crate::answer::{Failure, Handled, RegistryAnswer, write_list};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::RegistryError;
 use crate::model::ServiceKey;
+use crate::response::{Failure, Handled, HandlerResponse, write_list};
 
 const MAX_ITEMS: usize = 1_000;
-/// The largest answer, in bytes. A small request could ask for the same large service a thousand
+/// The largest response, in bytes. A small request could ask for the same large service a thousand
 /// times.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE: usize = 64 << 20;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -34,13 +34,13 @@ struct ServiceItem {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct InstanceItem {
-    instance: Option<AskedInstanceKey>,
+    instance: Option<RequestedInstanceKey>,
     rev: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct AskedInstanceKey {
+struct RequestedInstanceKey {
     service_id: String,
     instance_id: String,
 }
@@ -71,7 +71,7 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let BatchBody {
         services,
         instances,
-    } = input::body(call, MAX_BODY)?;
+    } = input::parse_body(call, MAX_BODY)?;
     match services.len() + instances.len() {
         0 => return Err(RegistryError::invalid("Required services or instances").into()),
         1..=MAX_ITEMS => {}
@@ -83,31 +83,32 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }
     }
     // Unless the consumer exists, every item fails.
-    let seeker = Seeker::of(call, draft);
+    let seeker = DiscoveryCaller::from_call(call, draft);
     let services = find_services(call, &seeker, &services, draft)?;
     let instances = find_instances(call, &seeker, &instances, draft)?;
     let mut body = b"{".to_vec();
     services.write("services", &mut body);
     instances.write("instances", &mut body);
     body.push(b'}');
-    Ok(RegistryAnswer::json_text(body))
+    Ok(HandlerResponse::json_text(body))
 }
 
 fn find_services(
     call: &Call<'_>,
-    seeker: &Result<Seeker, Failure>,
+    seeker: &Result<DiscoveryCaller, Failure>,
     items: &[ServiceItem],
     draft: &mut Draft<'_>,
 ) -> Result<BatchResults, Failure> {
-    let queries: Vec<ProviderQuery<'_>> = items.iter().map(query_of).collect::<Result<_, _>>()?;
+    let queries: Vec<ProviderQuery<'_>> =
+        items.iter().map(provider_query).collect::<Result<_, _>>()?;
     let mut results = BatchResults::default();
     for (index, (item, query)) in items.iter().zip(&queries).enumerate() {
         let seeker = seeker.as_ref().map_err(Failure::clone);
         match seeker.and_then(|seeker| find_providers(call, seeker, query, draft)) {
-            Ok(found) => {
-                let revision = found.revision(&call.settings.history, draft);
+            Ok(providers) => {
+                let revision = providers.revision(&call.settings.history, draft);
                 results.add(index, &item.rev, &revision, |body| {
-                    found.write_instances(body, draft)
+                    providers.write_instances(body, draft)
                 })?;
             }
             Err(failure) => results.fail(index, failure)?,
@@ -116,7 +117,7 @@ fn find_services(
     Ok(results)
 }
 
-fn query_of(item: &ServiceItem) -> Result<ProviderQuery<'_>, RegistryError> {
+fn provider_query(item: &ServiceItem) -> Result<ProviderQuery<'_>, RegistryError> {
     let service = item
         .service
         .as_ref()
@@ -133,11 +134,11 @@ fn query_of(item: &ServiceItem) -> Result<ProviderQuery<'_>, RegistryError> {
 
 fn find_instances(
     call: &Call<'_>,
-    seeker: &Result<Seeker, Failure>,
+    seeker: &Result<DiscoveryCaller, Failure>,
     items: &[InstanceItem],
     draft: &Draft<'_>,
 ) -> Result<BatchResults, Failure> {
-    let keys: Vec<[&str; 2]> = items.iter().map(key_of).collect::<Result<_, _>>()?;
+    let keys: Vec<[&str; 2]> = items.iter().map(instance_key).collect::<Result<_, _>>()?;
     let mut results = BatchResults::default();
     for (index, (item, key)) in items.iter().zip(keys).enumerate() {
         let seeker = seeker.as_ref().map_err(Failure::clone);
@@ -154,7 +155,7 @@ fn find_instances(
     Ok(results)
 }
 
-fn key_of(item: &InstanceItem) -> Result<[&str; 2], RegistryError> {
+fn instance_key(item: &InstanceItem) -> Result<[&str; 2], RegistryError> {
     let instance = item
         .instance
         .as_ref()
@@ -168,11 +169,11 @@ impl BatchResults {
     fn add(
         &mut self,
         index: usize,
-        known: &str,
+        client_revision: &str,
         revision: &str,
         write_instances: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), RegistryError> {
-        if known == revision {
+        if client_revision == revision {
             self.not_modified.push(index.to_string());
             return Ok(());
         }
@@ -181,21 +182,21 @@ impl BatchResults {
         item.push(b'}');
         self.size += item.len();
         self.updated.push(item);
-        if self.size > MAX_ANSWER {
+        if self.size > MAX_RESPONSE {
             let detail = format!(
-                "the answer has more than {MAX_ANSWER} bytes: ask for fewer services at once"
+                "the answer has more than {MAX_RESPONSE} bytes: ask for fewer services at once"
             );
             return Err(RegistryError::invalid(detail));
         }
         Ok(())
     }
 
-    /// A failure without an answer fails the whole request.
+    /// A failure without a response fails the whole request.
     fn fail(&mut self, index: usize, failure: Failure) -> Result<(), Failure> {
-        let Failure::Answer(answer) = failure else {
+        let Failure::Response(response) = failure else {
             return Err(failure);
         };
-        let error: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let error: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         match self
             .failed
             .iter_mut()
@@ -210,7 +211,7 @@ impl BatchResults {
         Ok(())
     }
 
-    /// Adds the results to the JSON object of the answer. Without results it adds nothing.
+    /// Adds the results to the JSON object of the response. Without results it adds nothing.
     fn write(&self, name: &str, body: &mut Vec<u8>) {
         let Self {
             failed,
@@ -229,14 +230,14 @@ impl BatchResults {
             .iter()
             .map(|items| json!(items).to_string())
             .collect();
-        write_list(body, "failed", &texts(&failed));
-        write_list(body, "notModified", &texts(not_modified));
-        write_list(body, "updated", &texts(updated));
+        write_list(body, "failed", &byte_slices(&failed));
+        write_list(body, "notModified", &byte_slices(not_modified));
+        write_list(body, "updated", &byte_slices(updated));
         body.push(b'}');
     }
 }
 
-fn texts<T: AsRef<[u8]>>(items: &[T]) -> Vec<&[u8]> {
+fn byte_slices<T: AsRef<[u8]>>(items: &[T]) -> Vec<&[u8]> {
     items.iter().map(T::as_ref).collect()
 }
 

@@ -5,10 +5,10 @@ use percent_encoding::percent_decode_str;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::access::is_admitted;
-use super::lookup::versions_of;
-use crate::answer::Failure;
+use super::lookup::find_versions;
 use crate::draft::Draft;
 use crate::model::{MicroService, MicroServiceInstance};
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
 /// Environment, application and name of a service.
@@ -31,7 +31,7 @@ pub enum CallableService {
     Unknown,
     /// It is the app of nodes. No other version and no other instance gets its calls, also while no
     /// node runs.
-    OfNodes,
+    ProvidedByNodes,
     /// Its access rules do not admit the caller.
     Refused,
     /// Those that are up, of all versions.
@@ -51,22 +51,22 @@ pub fn find_callable(
 ) -> Result<CallableService, Failure> {
     let mut instances = Vec::new();
     let (mut is_known, mut is_admitted_to_any) = (false, false);
-    let caller = service_of_app(tenant, [environment, caller_app, caller], draft)?;
-    for (_, service_id) in versions_of(tenant, [environment, app_id, name], draft)? {
+    let caller = service_for_app(tenant, [environment, caller_app, caller], draft)?;
+    for (_, service_id) in find_versions(tenant, [environment, app_id, name], draft)? {
         let Some(service) = draft.peek(&tenant.service(&service_id))? else {
             continue;
         };
-        if service.is_of_nodes() {
-            return Ok(CallableService::OfNodes);
+        if service.is_provided_by_nodes() {
+            return Ok(CallableService::ProvidedByNodes);
         }
         is_known = true;
         if is_admitted(tenant, &caller, &service, draft)? {
             is_admitted_to_any = true;
             instances.extend(
                 draft
-                    .below(&tenant.instances(&service_id))?
+                    .scan(&tenant.instances(&service_id))?
                     .into_iter()
-                    .filter_map(callable),
+                    .filter_map(to_callable),
             );
         }
     }
@@ -90,20 +90,20 @@ pub fn callable_revision(
     draft: &Draft<'_>,
 ) -> Result<u64, Failure> {
     let [environment, ..] = service;
-    let callers = versions_of(tenant, [environment, caller_app, caller], draft)?;
+    let callers = find_versions(tenant, [environment, caller_app, caller], draft)?;
     let mut hash = Xxh3::new();
     for (_, service_id) in callers
         .iter()
         .take(1)
-        .chain(&versions_of(tenant, service, draft)?)
+        .chain(&find_versions(tenant, service, draft)?)
     {
         hash.update(service_id.as_bytes());
         // The second one also changes with rules and tags.
-        let changed = [
+        let revisions = [
             draft.revision(&tenant.service(service_id)),
             draft.revision(&tenant.instance_change(service_id)),
         ];
-        changed
+        revisions
             .iter()
             .for_each(|revision| hash.update(&revision.unwrap_or_default().to_be_bytes()));
     }
@@ -112,12 +112,12 @@ pub fn callable_revision(
 
 /// The service as which an app is registered. If it is not, a service with what is known of the
 /// app.
-fn service_of_app(
+fn service_for_app(
     tenant: &Tenant,
     [environment, app_id, name]: ServiceName<'_>,
     draft: &Draft<'_>,
 ) -> Result<MicroService, Failure> {
-    let versions = versions_of(tenant, [environment, app_id, name], draft)?;
+    let versions = find_versions(tenant, [environment, app_id, name], draft)?;
     let registered = versions
         .first()
         .map(|(_, service_id)| draft.peek(&tenant.service(service_id)))
@@ -131,11 +131,11 @@ fn service_of_app(
 }
 
 /// `None`: the instance is not up, or has no `rest` endpoint.
-fn callable(instance: MicroServiceInstance) -> Option<CallableInstance> {
+fn to_callable(instance: MicroServiceInstance) -> Option<CallableInstance> {
     let url = instance
         .endpoints
         .iter()
-        .find_map(|endpoint| url_of(endpoint))?;
+        .find_map(|endpoint| endpoint_url(endpoint))?;
     (instance.status == "UP").then_some(CallableInstance {
         instance_id: instance.instance_id,
         url,
@@ -144,7 +144,7 @@ fn callable(instance: MicroServiceInstance) -> Option<CallableInstance> {
 
 /// The URL of an endpoint such as `rest://10.0.0.1:8080?sslEnabled=true&urlPrefix=/api`. The
 /// slashes may be missing.
-pub(crate) fn url_of(endpoint: &str) -> Option<String> {
+pub(crate) fn endpoint_url(endpoint: &str) -> Option<String> {
     let rest = endpoint.strip_prefix("rest:")?;
     let uri: Uri = format!("rest://{}", rest.trim_start_matches('/'))
         .parse()
@@ -199,7 +199,7 @@ mod tests {
             ("highway://10.0.0.1:7070", None),
             ("10.0.0.1", None),
         ] {
-            assert_eq!(url_of(endpoint).as_deref(), url, "{endpoint}");
+            assert_eq!(endpoint_url(endpoint).as_deref(), url, "{endpoint}");
         }
     }
 
@@ -214,7 +214,7 @@ mod tests {
             ],
         });
         let service_id =
-            client.done("POST /v4/default/registry/microservices", &body)["serviceId"].clone();
+            client.expect_ok("POST /v4/default/registry/microservices", &body)["serviceId"].clone();
         let find = |client: &TestClient, name, caller| {
             let draft = Draft::new(&client.registry.store, &|_| None, 0);
             find_callable(
@@ -239,7 +239,7 @@ mod tests {
             "POST /v4/default/registry/microservices/{}/rules",
             service_id.as_str().unwrap()
         );
-        assert_ne!(client.done(&rules, &rule), Value::Null);
+        assert_ne!(client.expect_ok(&rules, &rule), Value::Null);
         assert_eq!(find(&client, "stock", "web"), CallableService::Refused);
         assert!(matches!(
             find(&client, "stock", "other"),
@@ -275,7 +275,7 @@ mod tests {
             (format!("POST {other}/tags"), &tags, false),
             (format!("DELETE {stock}?force=true"), &Value::Null, true),
         ] {
-            client.done(&line, body);
+            client.expect_ok(&line, body);
             let draft = Draft::new(&client.registry.store, &|_| None, 0);
             let now = callable_revision(
                 &registry_tenant(),

@@ -4,12 +4,12 @@
 use http::Uri;
 use serde_json::json;
 
-use super::lookup::versions_of;
-use super::validate::host_of_node;
-use crate::answer::Failure;
+use super::lookup::find_versions;
+use super::validate::node_host_name;
 use crate::draft::Draft;
 use crate::model::{ENVIRONMENTS, MicroService, MicroServiceInstance};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::Failure;
 use crate::settings::RegistrySettings;
 use crate::tenant::Tenant;
 
@@ -45,7 +45,7 @@ pub fn self_registration(node: &RegistryNode, now: i64) -> RegistryRequest {
             "level": "BACK", "properties": { "allowCrossApp": "true" },
         },
         "instances": [{
-            "instanceId": instance_id, "hostName": host_of_node(host_name), "endpoints": endpoints,
+            "instanceId": instance_id, "hostName": node_host_name(host_name), "endpoints": endpoints,
             "healthCheck": { "mode": "push", "interval": 30, "times": 3 },
         }],
     });
@@ -82,8 +82,10 @@ pub(crate) fn is_shared(
         alias,
         ..
     } = service;
-    let is_named = |name: &String| name == NAME || settings.shared_services.contains(name);
-    app_id == APP && (is_named(service_name) || is_named(alias)) && *tenant == registry_tenant()
+    let is_shared_name = |name: &String| name == NAME || settings.shared_services.contains(name);
+    app_id == APP
+        && (is_shared_name(service_name) || is_shared_name(alias))
+        && *tenant == registry_tenant()
 }
 
 /// Version and id of each shared service with this name or alias. `None`: the name is not shared.
@@ -100,7 +102,7 @@ pub(crate) fn shared_versions(
     }
     // The original finds only those in production. But most services name no environment.
     for environment in [ENVIRONMENT].into_iter().chain(ENVIRONMENTS) {
-        let versions = versions_of(&registry_tenant(), [environment, APP, name], draft)?;
+        let versions = find_versions(&registry_tenant(), [environment, APP, name], draft)?;
         if !versions.is_empty() {
             return Ok(Some(versions));
         }
@@ -125,7 +127,7 @@ pub(crate) fn shared_rows(
             for (_, service_id) in versions_anywhere(name, draft)? {
                 rows.extend(
                     draft
-                        .texts_below(&tenant.service(&service_id))
+                        .scan_raw(&tenant.service(&service_id))
                         .map(<[u8]>::to_vec),
                 );
             }
@@ -138,7 +140,7 @@ pub(crate) fn shared_rows(
 fn versions_anywhere(name: &str, draft: &Draft<'_>) -> Result<Vec<(String, String)>, Failure> {
     let mut versions = Vec::new();
     for environment in ENVIRONMENTS {
-        versions.extend(versions_of(
+        versions.extend(find_versions(
             &registry_tenant(),
             [environment, APP, name],
             draft,
@@ -155,7 +157,7 @@ pub(crate) fn center_instances(
     let tenant = registry_tenant();
     let mut instances = Vec::new();
     for (_, service_id) in versions_anywhere(NAME, draft)? {
-        instances.extend(draft.below(&tenant.instances(&service_id))?);
+        instances.extend(draft.scan(&tenant.instances(&service_id))?);
     }
     let Some(port) = engine_port else {
         return Ok(instances);
@@ -169,7 +171,7 @@ pub(crate) fn center_instances(
 /// A node, for the clients of the engine with this port. They may replace their addresses by those
 /// that they find.
 pub(crate) fn at_port(node: MicroServiceInstance, port: u16) -> MicroServiceInstance {
-    let moved = |endpoint: &String| {
+    let with_port = |endpoint: &String| {
         let url: Uri = endpoint.parse().ok()?;
         Some(format!(
             "{}://{}:{port}{}",
@@ -179,7 +181,7 @@ pub(crate) fn at_port(node: MicroServiceInstance, port: u16) -> MicroServiceInst
         ))
     };
     MicroServiceInstance {
-        endpoints: node.endpoints.iter().filter_map(moved).collect(),
+        endpoints: node.endpoints.iter().filter_map(with_port).collect(),
         ..node
     }
 }
@@ -200,11 +202,11 @@ mod tests {
         let finds = ["default", "other"].map(|project| {
             format!("GET /v4/{project}/registry/instances?appId=default&serviceName=config")
         });
-        assert_eq!(client.refused(&finds[0], &Value::Null), "400012");
+        assert_eq!(client.expect_refusal(&finds[0], &Value::Null), "400012");
         client.create("config", "1.0.0");
         finds
             .iter()
-            .for_each(|find| assert_eq!(client.done(find, &Value::Null), json!({})));
+            .for_each(|find| assert_eq!(client.expect_ok(find, &Value::Null), json!({})));
     }
 
     #[test]
@@ -217,14 +219,14 @@ mod tests {
             endpoints: vec!["rest://10.0.0.1:30100/".to_owned()],
             version: "0.1.0".to_owned(),
         };
-        let (answer, changes) = client.registry.run(&self_registration(&node, 1));
-        assert_eq!(answer.status, 200);
+        let (response, changes) = client.registry.run(&self_registration(&node, 1));
+        assert_eq!(response.status, 200);
         assert!(!changes.is_empty());
         assert_eq!(
-            client.done("GET /v4/default/govern/microservices", &Value::Null),
+            client.expect_ok("GET /v4/default/govern/microservices", &Value::Null),
             json!({})
         );
-        let shared = client.done(
+        let shared = client.expect_ok(
             "GET /v4/default/govern/microservices?withShared=true",
             &Value::Null,
         );

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use sha2::{Digest, Sha256};
 
 use super::rows::{contract, contract_change, contract_users};
-use crate::answer::Failure;
-use crate::contract::forget_methods;
+use crate::contract::delete_derived_rows;
 use crate::draft::Draft;
 use crate::keys::RowKey;
 use crate::model::SchemaRecord;
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
 /// SHA-256 of the text, in hexadecimal digits.
@@ -32,7 +32,7 @@ pub struct SchemaKey<'a> {
 }
 
 impl SchemaKey<'_> {
-    fn user_of(self, digest: &str) -> RowKey<()> {
+    fn user_key(self, digest: &str) -> RowKey<()> {
         self.tenant
             .contract_user(digest, self.service_id, self.schema_id)
     }
@@ -46,14 +46,14 @@ pub fn add_user(
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     let row = contract(digest);
-    if !draft.keeps_below(&contract_users(digest)) {
+    if !draft.has_prefix_after_writes(&contract_users(digest)) {
         draft.put(&row, text);
         draft.derive_later(digest, text);
     } else if draft.peek(&row)?.is_none() {
         // An earlier request has stored the text: it need not go to the replicas again.
         draft.expect_present(&row);
     }
-    draft.put(&schema.user_of(digest), &());
+    draft.put(&schema.user_key(digest), &());
     draft.put(&contract_change(digest), &());
     Ok(())
 }
@@ -65,18 +65,18 @@ pub fn remove_users<'s>(
 ) -> Result<(), Failure> {
     let mut digests = BTreeSet::new();
     for (schema, digest) in users {
-        draft.delete(&schema.user_of(digest));
+        draft.delete(&schema.user_key(digest));
         digests.insert(digest);
     }
     for digest in digests {
         let change = contract_change(digest);
         draft.get(&change)?;
-        if draft.keeps_below(&contract_users(digest)) {
+        if draft.has_prefix_after_writes(&contract_users(digest)) {
             draft.put(&change, &());
         } else {
             draft.delete(&change);
             draft.delete(&contract(digest));
-            forget_methods(digest, draft);
+            delete_derived_rows(digest, draft);
         }
     }
     Ok(())
@@ -101,7 +101,7 @@ pub fn read_texts<'r>(
             Ok(Some(text)) => drop(texts.insert(digest.to_owned(), text)),
             Ok(None) => missing.push(key.bytes().clone()),
             Err(Failure::NeedsRows(keys)) => missing.extend(keys),
-            Err(failure @ (Failure::Answer(_) | Failure::Corrupt(_))) => return Err(failure),
+            Err(failure @ (Failure::Response(_) | Failure::Corrupt(_))) => return Err(failure),
         }
     }
     if missing.is_empty() {

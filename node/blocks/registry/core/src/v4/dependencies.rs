@@ -9,16 +9,16 @@ use http::header::HeaderName;
 use serde::Deserialize;
 
 use super::input::{self, MAX_BODY};
-use super::lookup::required;
+use super::lookup::require_service;
 use super::rows::VersionKey;
 use super::validate;
 use super::version_rule::VersionRule;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::{MicroService, NewDependency, ProviderName, ServiceKey};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 /// How many consumers a request may name, and how many providers for each.
@@ -32,77 +32,82 @@ pub(crate) fn record(dependencies: &[NewDependency], draft: &mut Draft<'_>) {
         provider,
     } in dependencies
     {
-        let consumer = tenant.service(consumer_id);
-        let stored = draft
-            .revision(&tenant.provider(consumer_id, texts(provider)))
+        let consumer_key = tenant.service(consumer_id);
+        let is_stored = draft
+            .revision(&tenant.provider(consumer_id, name_parts(provider)))
             .is_some();
-        if !stored && draft.revision(&consumer).is_some() {
-            draft.expect_present(&consumer);
-            put_pair(tenant, consumer_id, provider, draft);
+        if !is_stored && draft.revision(&consumer_key).is_some() {
+            draft.expect_present(&consumer_key);
+            put_dependency(tenant, consumer_id, provider, draft);
         }
     }
 }
 
 /// The request by which a node has the leader store what finds have shown. `now`: in seconds since
 /// the Unix epoch.
-pub fn found_request(found: &[NewDependency], now: i64) -> RegistryRequest {
+pub fn store_discovered_request(dependencies: &[NewDependency], now: i64) -> RegistryRequest {
     // A list of texts, which JSON can always hold.
-    let body = serde_json::to_vec(found).expect("dependencies are JSON");
+    let body = serde_json::to_vec(dependencies).expect("dependencies are JSON");
     RegistryRequest::internal(Verb::Put, &["internal", "dependencies"], "", body, now)
 }
 
 /// `PUT /internal/dependencies`
-pub(crate) fn store_found(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let found: Vec<NewDependency> = serde_json::from_slice(&call.request.body)
+pub(crate) fn store_discovered(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
+    let dependencies: Vec<NewDependency> = serde_json::from_slice(&call.request.body)
         .map_err(|error| RegistryError::invalid(error.to_string()))?;
-    record(&found, draft);
-    Ok(RegistryAnswer::empty())
+    record(&dependencies, draft);
+    Ok(HandlerResponse::empty())
 }
 
-fn put_pair(tenant: &Tenant, consumer_id: &str, provider: &ProviderName, draft: &mut Draft<'_>) {
-    draft.put(&tenant.provider(consumer_id, texts(provider)), &());
-    draft.put(&tenant.consumer(texts(provider), consumer_id), &());
+fn put_dependency(
+    tenant: &Tenant,
+    consumer_id: &str,
+    provider: &ProviderName,
+    draft: &mut Draft<'_>,
+) {
+    draft.put(&tenant.provider(consumer_id, name_parts(provider)), &());
+    draft.put(&tenant.consumer(name_parts(provider), consumer_id), &());
 }
 
-pub(crate) fn name_of(service: &MicroService) -> ProviderName {
+pub(crate) fn to_provider_name(service: &MicroService) -> ProviderName {
     [&service.environment, &service.app_id, &service.service_name].map(String::clone)
 }
 
 /// The parts of a name, as keys take them.
-pub(crate) fn texts(name: &ProviderName) -> [&str; 3] {
+pub(crate) fn name_parts(name: &ProviderName) -> [&str; 3] {
     name.each_ref().map(String::as_str)
 }
 
 /// The names on which the consumer depends.
-fn names_of(
+fn stored_provider_names(
     tenant: &Tenant,
     consumer_id: &str,
     draft: &Draft<'_>,
 ) -> Result<Vec<ProviderName>, Failure> {
-    let rows = draft.keyed_below(&tenant.providers(consumer_id))?;
-    let provider = |(texts, ())| {
-        <[String; 6]>::try_from(texts)
+    let rows = draft.scan_with_keys(&tenant.providers(consumer_id))?;
+    let parse_name = |(key_parts, ())| {
+        <[String; 6]>::try_from(key_parts)
             .ok()
-            .map(|[_, _, _, a, b, c]| [a, b, c])
+            .map(|[_, _, _, environment, app_id, name]| [environment, app_id, name])
     };
-    Ok(rows.into_iter().filter_map(provider).collect())
+    Ok(rows.into_iter().filter_map(parse_name).collect())
 }
 
 /// The ids of the services on which the consumer depends: all versions of each name.
-pub(crate) fn providers_of(
+pub(crate) fn find_provider_ids(
     tenant: &Tenant,
     consumer_id: &str,
     draft: &Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
     let mut service_ids = Vec::new();
-    for [environment, app_id, name] in names_of(tenant, consumer_id, draft)? {
-        service_ids.extend(draft.below(&tenant.versions_of_name(&environment, &app_id, &name))?);
+    for [environment, app_id, name] in stored_provider_names(tenant, consumer_id, draft)? {
+        service_ids.extend(draft.scan(&tenant.versions_of_name(&environment, &app_id, &name))?);
     }
     Ok(service_ids)
 }
 
 /// The services with these ids.
-pub(crate) fn services_of(
+pub(crate) fn load_services(
     tenant: &Tenant,
     service_ids: &[String],
     draft: &Draft<'_>,
@@ -118,51 +123,56 @@ pub(crate) fn services_of(
 }
 
 /// The services with these ids, without those that the account does not see.
-pub(crate) fn seen_services(
+pub(crate) fn visible_services(
     call: &Call<'_>,
     service_ids: &[String],
     draft: &Draft<'_>,
 ) -> Result<Vec<MicroService>, Failure> {
-    let mut services = services_of(&call.tenant, service_ids, draft)?;
-    services.retain(|service| call.access.sees(service));
+    let mut services = load_services(&call.tenant, service_ids, draft)?;
+    services.retain(|service| call.access.may_see(service));
     Ok(services)
 }
 
 /// The ids of the services that depend on the provider.
-pub(crate) fn consumers_of(
+pub(crate) fn find_consumer_ids(
     tenant: &Tenant,
     provider: &MicroService,
     draft: &Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
-    let rows = draft.keyed_below(&tenant.consumers(texts(&name_of(provider))))?;
+    let rows = draft.scan_with_keys(&tenant.consumers(name_parts(&to_provider_name(provider))))?;
     Ok(rows
         .into_iter()
-        .filter_map(|(mut texts, ())| texts.pop())
+        .filter_map(|(mut key_parts, ())| key_parts.pop())
         .collect())
 }
 
 /// `GET microservices/{id}/providers?noSelf=`
 pub(crate) fn list_providers(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let consumer = required(call, draft)?;
-    let providers = providers_of(&call.tenant, &consumer.service_id, draft)?;
-    list(call, "providers", providers, draft)
+    let consumer = require_service(call, draft)?;
+    let providers = find_provider_ids(&call.tenant, &consumer.service_id, draft)?;
+    list_response(call, "providers", providers, draft)
 }
 
 /// `GET microservices/{id}/consumers?noSelf=`
 pub(crate) fn list_consumers(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let provider = required(call, draft)?;
-    let consumers = consumers_of(&call.tenant, &provider, draft)?;
-    list(call, "consumers", consumers, draft)
+    let provider = require_service(call, draft)?;
+    let consumers = find_consumer_ids(&call.tenant, &provider, draft)?;
+    list_response(call, "consumers", consumers, draft)
 }
 
-fn list(call: &Call<'_>, name: &str, mut service_ids: Vec<String>, draft: &Draft<'_>) -> Handled {
+fn list_response(
+    call: &Call<'_>,
+    field: &str,
+    mut service_ids: Vec<String>,
+    draft: &Draft<'_>,
+) -> Handled {
     if matches!(call.request.query("noSelf"), Some("1" | "true")) {
         service_ids.retain(|service_id| service_id != call.parameter(1));
     }
-    let services = seen_services(call, &service_ids, draft)?;
+    let services = visible_services(call, &service_ids, draft)?;
     Ok(match services.is_empty() {
-        true => RegistryAnswer::json_text("{}"),
-        false => RegistryAnswer::json(&BTreeMap::from([(name, services)])),
+        true => HandlerResponse::json_text("{}"),
+        false => HandlerResponse::json(&BTreeMap::from([(field, services)])),
     })
 }
 
@@ -187,33 +197,33 @@ pub(crate) fn add(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }
         providers
             .iter()
-            .for_each(|provider| put_pair(&call.tenant, &consumer_id, provider, draft));
+            .for_each(|provider| put_dependency(&call.tenant, &consumer_id, provider, draft));
     }
-    Ok(deprecated())
+    Ok(deprecation_response())
 }
 
 /// `PUT dependencies`: replaces all providers of consumers.
 pub(crate) fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let tenant = &call.tenant;
     for (consumer_id, mut providers) in read_body(call, draft)? {
-        for stored in names_of(tenant, &consumer_id, draft)? {
-            let key = tenant.provider(&consumer_id, texts(&stored));
+        for stored in stored_provider_names(tenant, &consumer_id, draft)? {
+            let key = tenant.provider(&consumer_id, name_parts(&stored));
             // Of two requests that replace the same providers, the second one runs again.
             draft.get(&key)?;
             if !providers.remove(&stored) {
                 draft.delete(&key);
-                draft.delete(&tenant.consumer(texts(&stored), &consumer_id));
+                draft.delete(&tenant.consumer(name_parts(&stored), &consumer_id));
             }
         }
         providers
             .iter()
-            .for_each(|provider| put_pair(tenant, &consumer_id, provider, draft));
+            .for_each(|provider| put_dependency(tenant, &consumer_id, provider, draft));
     }
-    Ok(deprecated())
+    Ok(deprecation_response())
 }
 
-fn deprecated() -> RegistryAnswer {
-    RegistryAnswer::empty().header(HeaderName::from_static("deprecation"), "version=\"v4\"")
+fn deprecation_response() -> HandlerResponse {
+    HandlerResponse::empty().header(HeaderName::from_static("deprecation"), "version=\"v4\"")
 }
 
 /// The providers in the body, by the id of their consumer.
@@ -221,20 +231,21 @@ fn read_body(
     call: &Call<'_>,
     draft: &mut Draft<'_>,
 ) -> Result<BTreeMap<String, BTreeSet<ProviderName>>, Failure> {
-    let mut all: BTreeMap<String, BTreeSet<ProviderName>> = BTreeMap::new();
+    let mut by_consumer: BTreeMap<String, BTreeSet<ProviderName>> = BTreeMap::new();
     for (consumer, names) in read_declared(call)? {
-        all.entry(consumer_id(call, &consumer, draft)?)
+        by_consumer
+            .entry(resolve_consumer(call, &consumer, draft)?)
             .or_default()
             .extend(names);
     }
-    Ok(all)
+    Ok(by_consumer)
 }
 
 /// Each consumer in the body and its providers, with their defaults.
 pub(crate) fn read_declared(
     call: &Call<'_>,
 ) -> Result<Vec<(ServiceKey, BTreeSet<ProviderName>)>, RegistryError> {
-    let DependenciesBody { dependencies } = input::body(call, MAX_BODY)?;
+    let DependenciesBody { dependencies } = input::parse_body(call, MAX_BODY)?;
     if !(1..=MAX_ITEMS).contains(&dependencies.len()) {
         let detail = format!(
             "there are {} dependencies, 1 to {MAX_ITEMS} are allowed",
@@ -254,7 +265,7 @@ pub(crate) fn read_declared(
     dependencies.into_iter().map(declared).collect()
 }
 
-fn consumer_id(
+fn resolve_consumer(
     call: &Call<'_>,
     consumer: &ServiceKey,
     draft: &mut Draft<'_>,
@@ -269,17 +280,17 @@ fn consumer_id(
     check_name(app_id, name)?;
     validate::environment(environment)?;
     validate::version("version", version)?;
-    let stored = draft.get(&call.tenant.service_name(VersionKey {
+    let service_id = draft.get(&call.tenant.service_name(VersionKey {
         environment,
         app_id,
         name,
         version,
     }))?;
-    let unknown = || {
+    let not_found = || {
         let detail = format!("Consumer {environment}/{app_id}/{name}/{version} does not exist.");
         RegistryError::new(ErrorCode::ServiceNotExists, detail)
     };
-    Ok(stored.ok_or_else(unknown)?)
+    Ok(service_id.ok_or_else(not_found)?)
 }
 
 /// The names of providers. Environment and application are the consumer's, unless a provider has
@@ -325,7 +336,7 @@ fn provider_names(
 
 fn check_name(app_id: &str, service_name: &str) -> Result<(), RegistryError> {
     validate::name("appId", app_id, 160)?;
-    validate::within("serviceName", service_name, 128)?;
+    validate::non_empty("serviceName", service_name, 128)?;
     validate::name("serviceName", service_name, 128)
 }
 

@@ -1,7 +1,7 @@
 //! Finds the instances of providers.
 //!
 //! A find checks only services: their versions, tags and access rules. It copies the stored
-//! instances of the matching services into the answer, without parsing them.
+//! instances of the matching services into the response, without parsing them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,16 +12,16 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::access::{calling_service, is_admitted};
 use super::center::{self, is_shared, registry_tenant, shared_versions};
-use super::dependencies::{name_of, texts};
-use super::lookup::versions_of;
+use super::dependencies::{name_parts, to_provider_name};
+use super::lookup::find_versions;
 use super::validate;
 use super::version_rule::VersionRule;
-use crate::answer::{Failure, Handled, RegistryAnswer, write_list};
 use crate::call::Call;
 use crate::draft::{Draft, encode, read};
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::{MicroService, NewDependency};
 use crate::request::RegistryRequest;
+use crate::response::{Failure, Handled, HandlerResponse, write_list};
 use crate::settings::RegistrySettings;
 use crate::tenant::Tenant;
 
@@ -48,10 +48,10 @@ impl<'a> ProviderQuery<'a> {
         [environment, app_id, name, version]: [&'a str; 4],
         tags: Vec<&'a str>,
     ) -> Result<Self, RegistryError> {
-        validate::within("appId", app_id, 160)?;
+        validate::non_empty("appId", app_id, 160)?;
         validate::name("appId", app_id, 160)?;
         validate::name_or_alias("serviceName", name, 289)?;
-        let version = VersionRule::parse(version).unwrap_or(VersionRule::EVERY);
+        let version = VersionRule::parse(version).unwrap_or(VersionRule::ANY);
         Ok(Self {
             environment,
             app_id,
@@ -64,17 +64,17 @@ impl<'a> ProviderQuery<'a> {
 
 /// The service that looks for providers.
 #[derive(Debug, Default)]
-pub struct Seeker {
+pub struct DiscoveryCaller {
     /// `None`: the request names no service, so it may use every provider.
     pub consumer: Option<MicroService>,
     /// Known results of access checks. One request can ask for the same provider a thousand times,
     /// and each provider has up to a hundred access rules.
-    admitted: RefCell<BTreeMap<(Tenant, String), bool>>,
+    access_cache: RefCell<BTreeMap<(Tenant, String), bool>>,
 }
 
-impl Seeker {
+impl DiscoveryCaller {
     /// The service that sends the request.
-    pub fn of(call: &Call<'_>, draft: &Draft<'_>) -> Result<Self, Failure> {
+    pub fn from_call(call: &Call<'_>, draft: &Draft<'_>) -> Result<Self, Failure> {
         Ok(Self {
             consumer: calling_service(call, draft)?,
             ..Self::default()
@@ -90,29 +90,29 @@ impl Seeker {
         draft: &Draft<'_>,
     ) -> Result<bool, Failure> {
         let key = (tenant.clone(), provider_id.to_owned());
-        if let Some(known) = self.admitted.borrow().get(&key) {
-            return Ok(*known);
+        if let Some(cached) = self.access_cache.borrow().get(&key) {
+            return Ok(*cached);
         }
         let provider = draft.peek(&tenant.service(provider_id))?;
-        let unknown = || {
+        let not_found = || {
             RegistryError::new(
                 ErrorCode::ServiceNotExists,
                 format!("Provider[{provider_id}] does not exist."),
             )
         };
-        let provider = provider.ok_or_else(unknown)?;
+        let provider = provider.ok_or_else(not_found)?;
         let admitted = match &self.consumer {
             Some(consumer) if !is_shared(settings, tenant, &provider) => {
                 is_admitted(tenant, consumer, &provider, draft)?
             }
             Some(_) | None => true,
         };
-        self.admitted.borrow_mut().insert(key, admitted);
+        self.access_cache.borrow_mut().insert(key, admitted);
         Ok(admitted)
     }
 }
 
-/// Services of one tenant. Their instances are the answer to a find.
+/// Services of one tenant. Their instances are the response to a find.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundProviders {
     pub tenant: Tenant,
@@ -124,7 +124,7 @@ pub struct FoundProviders {
 }
 
 impl FoundProviders {
-    fn one(tenant: &Tenant, service_id: &str) -> Self {
+    fn single(tenant: &Tenant, service_id: &str) -> Self {
         Self {
             tenant: tenant.clone(),
             service_ids: vec![service_id.to_owned()],
@@ -139,7 +139,7 @@ impl FoundProviders {
             .iter()
             .map(|service_id| self.tenant.instances(service_id))
             .collect();
-        let instances: Vec<&[u8]> = keys.iter().flat_map(|key| draft.texts_below(key)).collect();
+        let instances: Vec<&[u8]> = keys.iter().flat_map(|key| draft.scan_raw(key)).collect();
         let Some(port) = self.engine_port else {
             return write_list(body, "instances", &instances);
         };
@@ -154,15 +154,15 @@ impl FoundProviders {
         );
     }
 
-    /// The revision of the answer. It changes when an instance changes, and when the find returns
+    /// The revision of the response. It changes when an instance changes, and when the find returns
     /// other services. It is the same on every node.
     pub fn revision(&self, history: &str, draft: &Draft<'_>) -> String {
         let mut hash = Xxh3::new();
         hash.update(history.as_bytes());
         for service_id in &self.service_ids {
-            let changed = draft.revision(&self.tenant.instance_change(service_id));
+            let last_change = draft.revision(&self.tenant.instance_change(service_id));
             hash.update(service_id.as_bytes());
-            hash.update(&changed.unwrap_or_default().to_be_bytes());
+            hash.update(&last_change.unwrap_or_default().to_be_bytes());
         }
         format!("{:016x}", hash.digest())
     }
@@ -172,20 +172,28 @@ impl FoundProviders {
 pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let parameter = |name| call.request.query(name).unwrap_or_default();
     let query = ["env", "appId", "serviceName", "version"].map(parameter);
-    let query = ProviderQuery::new(query, tags_of(call.request)?)?;
-    let found = find_providers(call, &Seeker::of(call, draft)?, &query, draft)?;
-    Ok(answer(call, &found, draft))
+    let query = ProviderQuery::new(query, parse_tags(call.request)?)?;
+    let providers = find_providers(
+        call,
+        &DiscoveryCaller::from_call(call, draft)?,
+        &query,
+        draft,
+    )?;
+    Ok(instances_response(call, &providers, draft))
 }
 
 /// `GET microservices/{id}/instances?tags=&rev=`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let service_id = call.parameter(1);
     validate::service_id(service_id)?;
-    let (tags, seeker) = (tags_of(call.request)?, Seeker::of(call, draft)?);
+    let (tags, caller) = (
+        parse_tags(call.request)?,
+        DiscoveryCaller::from_call(call, draft)?,
+    );
     if !is_visible(
         call.settings,
         &call.tenant,
-        &seeker,
+        &caller,
         service_id,
         &tags,
         draft,
@@ -194,19 +202,22 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             format!("The consumer may not use provider[{service_id}], or it has other tags.");
         return Err(RegistryError::new(ErrorCode::ServiceNotExists, detail).into());
     }
-    Ok(answer(
+    Ok(instances_response(
         call,
-        &FoundProviders::one(&call.tenant, service_id),
+        &FoundProviders::single(&call.tenant, service_id),
         draft,
     ))
 }
 
 /// `GET microservices/{id}/instances/{id}?tags=&rev=`. Its revision is that of the list.
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (tags, seeker) = (tags_of(call.request)?, Seeker::of(call, draft)?);
+    let (tags, caller) = (
+        parse_tags(call.request)?,
+        DiscoveryCaller::from_call(call, draft)?,
+    );
     let key = [call.parameter(1), call.parameter(3)];
-    let (found, instance) = find_instance(call, &seeker, key, &tags, draft)?;
-    Ok(unless_known(call, &found, draft, || {
+    let (providers, instance) = find_instance(call, &caller, key, &tags, draft)?;
+    Ok(conditional_response(call, &providers, draft, || {
         [b"{\"instance\":", &*instance, b"}"].concat()
     }))
 }
@@ -214,7 +225,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// One instance as it is stored, and its provider. An unknown one is error 400017.
 pub fn find_instance(
     call: &Call<'_>,
-    seeker: &Seeker,
+    caller: &DiscoveryCaller,
     [service_id, instance_id]: [&str; 2],
     tags: &[&str],
     draft: &Draft<'_>,
@@ -222,14 +233,17 @@ pub fn find_instance(
     validate::service_id(service_id)?;
     validate::instance_id(instance_id)?;
     let tenant = &call.tenant;
-    let visible = is_visible(call.settings, tenant, seeker, service_id, tags, draft)?;
+    let visible = is_visible(call.settings, tenant, caller, service_id, tags, draft)?;
     let key = tenant.instance(service_id, instance_id);
-    let Some(instance) = draft.texts_below(&key).next().filter(|_| visible) else {
+    let Some(instance) = draft.scan_raw(&key).next().filter(|_| visible) else {
         let detail =
             format!("provider[{service_id}] has no instance[{instance_id}] for this consumer");
         return Err(RegistryError::new(ErrorCode::InstanceNotExists, detail).into());
     };
-    Ok((FoundProviders::one(tenant, service_id), instance.to_vec()))
+    Ok((
+        FoundProviders::single(tenant, service_id),
+        instance.to_vec(),
+    ))
 }
 
 /// The services that match the query and that the consumer may use. No service of this name is
@@ -237,33 +251,33 @@ pub fn find_instance(
 /// may not change the consumer.
 pub fn find_providers(
     call: &Call<'_>,
-    seeker: &Seeker,
+    caller: &DiscoveryCaller,
     query: &ProviderQuery<'_>,
     draft: &mut Draft<'_>,
 ) -> Result<FoundProviders, Failure> {
     let ProviderQuery { app_id, name, .. } = query;
     if let Some(versions) = shared_versions(call.settings, [app_id, name], draft)? {
-        let found = choose(call, registry_tenant(), seeker, query, versions, draft)?;
+        let providers = select_providers(call, registry_tenant(), caller, query, versions, draft)?;
         let engine_port = call.request.engine_port().filter(|_| *name == center::NAME);
         return Ok(FoundProviders {
             engine_port,
-            ..found
+            ..providers
         });
     }
-    let environment = seeker
+    let environment = caller
         .consumer
         .as_ref()
         .map_or(query.environment, |consumer| &consumer.environment);
-    let versions = versions_of(&call.tenant, [environment, app_id, name], draft)?;
-    let found = choose(call, call.tenant.clone(), seeker, query, versions, draft)?;
-    if let Some(consumer) = seeker
+    let versions = find_versions(&call.tenant, [environment, app_id, name], draft)?;
+    let providers = select_providers(call, call.tenant.clone(), caller, query, versions, draft)?;
+    if let Some(consumer) = caller
         .consumer
         .as_ref()
         .filter(|consumer| call.access.may_change(consumer))
     {
-        draft.note_found(new_dependencies(consumer, query, &found, draft)?);
+        draft.record_dependencies(new_dependencies(consumer, query, &providers, draft)?);
     }
-    Ok(found)
+    Ok(providers)
 }
 
 /// The dependencies that a find shows and that are not stored yet. A find runs on any node, so it
@@ -271,7 +285,7 @@ pub fn find_providers(
 fn new_dependencies(
     consumer: &MicroService,
     query: &ProviderQuery<'_>,
-    found: &FoundProviders,
+    providers: &FoundProviders,
     draft: &Draft<'_>,
 ) -> Result<Vec<NewDependency>, Failure> {
     let (
@@ -281,7 +295,7 @@ fn new_dependencies(
             ..
         },
         consumer_id,
-    ) = (found, &consumer.service_id);
+    ) = (providers, &consumer.service_id);
     let is_stored = |name: [&str; 3]| {
         draft
             .revision(&tenant.provider(consumer_id, name))
@@ -296,11 +310,13 @@ fn new_dependencies(
             draft
                 .peek(&tenant.service(service_id))?
                 .as_ref()
-                .map(name_of),
+                .map(to_provider_name),
         );
     }
-    let new = names.into_iter().filter(|name| !is_stored(texts(name)));
-    Ok(new
+    let new_names = names
+        .into_iter()
+        .filter(|name| !is_stored(name_parts(name)));
+    Ok(new_names
         .map(|provider| NewDependency {
             tenant: tenant.clone(),
             consumer_id: consumer_id.clone(),
@@ -310,10 +326,10 @@ fn new_dependencies(
 }
 
 /// Those of a name's `versions` that match the query.
-fn choose(
+fn select_providers(
     call: &Call<'_>,
     tenant: Tenant,
-    seeker: &Seeker,
+    caller: &DiscoveryCaller,
     query: &ProviderQuery<'_>,
     versions: Vec<(String, String)>,
     draft: &Draft<'_>,
@@ -325,17 +341,17 @@ fn choose(
         tags,
         ..
     } = query;
-    let unknown = versions.is_empty();
-    let mut service_ids = version.choose(versions);
-    if unknown || service_ids.is_empty() && matches!(version, VersionRule::Exact(_)) {
+    let is_unknown = versions.is_empty();
+    let mut service_ids = version.select(versions);
+    if is_unknown || service_ids.is_empty() && matches!(version, VersionRule::Exact(_)) {
         let detail =
             format!("provider[{app_id}/{name}] does not exist in this environment and version");
         return Err(RegistryError::new(ErrorCode::ServiceNotExists, detail).into());
     }
-    if seeker.consumer.is_some() || !tags.is_empty() {
+    if caller.consumer.is_some() || !tags.is_empty() {
         let mut visible = Vec::new();
         for service_id in service_ids {
-            if is_visible(call.settings, &tenant, seeker, &service_id, tags, draft)? {
+            if is_visible(call.settings, &tenant, caller, &service_id, tags, draft)? {
                 visible.push(service_id);
             }
         }
@@ -353,20 +369,24 @@ fn choose(
 fn is_visible(
     settings: &RegistrySettings,
     tenant: &Tenant,
-    seeker: &Seeker,
+    caller: &DiscoveryCaller,
     provider_id: &str,
     tags: &[&str],
     draft: &Draft<'_>,
 ) -> Result<bool, Failure> {
-    if !seeker.may_use(settings, tenant, provider_id, draft)? {
+    if !caller.may_use(settings, tenant, provider_id, draft)? {
         return Ok(false);
     }
-    let has = |stored: BTreeMap<String, String>| tags.iter().all(|tag| stored.contains_key(*tag));
-    Ok(tags.is_empty() || draft.peek(&tenant.tags(provider_id))?.is_some_and(has))
+    let has_all_tags =
+        |stored: BTreeMap<String, String>| tags.iter().all(|tag| stored.contains_key(*tag));
+    Ok(tags.is_empty()
+        || draft
+            .peek(&tenant.tags(provider_id))?
+            .is_some_and(has_all_tags))
 }
 
 /// The tags that the request asks for.
-pub fn tags_of(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError> {
+pub fn parse_tags(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError> {
     let tags: Vec<&str> = request
         .query("tags")
         .unwrap_or_default()
@@ -383,7 +403,7 @@ pub fn tags_of(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError> {
 }
 
 /// The revision that the client has, unless it asks for a full answer.
-fn known_revision(request: &RegistryRequest) -> Option<&str> {
+fn client_revision(request: &RegistryRequest) -> Option<&str> {
     let is_set = |name| matches!(request.query(name), Some("1" | "true"));
     request
         .query("rev")
@@ -391,29 +411,33 @@ fn known_revision(request: &RegistryRequest) -> Option<&str> {
 }
 
 /// The instances of these providers, or 304 if the client has them already.
-fn answer(call: &Call<'_>, found: &FoundProviders, draft: &Draft<'_>) -> RegistryAnswer {
-    unless_known(call, found, draft, || {
+fn instances_response(
+    call: &Call<'_>,
+    providers: &FoundProviders,
+    draft: &Draft<'_>,
+) -> HandlerResponse {
+    conditional_response(call, providers, draft, || {
         let mut body = b"{".to_vec();
-        found.write_instances(&mut body, draft);
+        providers.write_instances(&mut body, draft);
         body.push(b'}');
         body
     })
 }
 
 /// The body with its revision, or 304 if the client has that revision.
-fn unless_known(
+fn conditional_response(
     call: &Call<'_>,
-    found: &FoundProviders,
+    providers: &FoundProviders,
     draft: &Draft<'_>,
     body: impl FnOnce() -> Vec<u8>,
-) -> RegistryAnswer {
-    let revision = found.revision(&call.settings.history, draft);
-    let answer = if known_revision(call.request) == Some(&revision) {
-        RegistryAnswer::text(StatusCode::NOT_MODIFIED, "")
+) -> HandlerResponse {
+    let revision = providers.revision(&call.settings.history, draft);
+    let response = if client_revision(call.request) == Some(&revision) {
+        HandlerResponse::text(StatusCode::NOT_MODIFIED, "")
     } else {
-        RegistryAnswer::json_text(body())
+        HandlerResponse::json_text(body())
     };
-    answer.header(REVISION, &revision)
+    response.header(REVISION, &revision)
 }
 
 #[cfg(test)]

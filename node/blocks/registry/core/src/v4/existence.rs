@@ -2,14 +2,14 @@
 
 use serde::Serialize;
 
-use super::lookup::versions_of;
-use super::schemas::SUMMARY;
+use super::lookup::find_versions;
+use super::schemas::SUMMARY_HEADER;
 use super::validate;
 use super::version_rule::VersionRule;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
+use crate::response::{Failure, Handled, HandlerResponse};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -22,8 +22,8 @@ struct Existence<'a> {
 /// `GET existence?type=`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     match call.request.query("type") {
-        Some("microservice") => service(call, draft),
-        Some("schema") => schema(call, draft),
+        Some("microservice") => find_service(call, draft),
+        Some("schema") => find_schema(call, draft),
         _ => {
             Err(RegistryError::invalid("Only micro-service and schema can be used as type.").into())
         }
@@ -32,42 +32,42 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `type=microservice&env=&appId=&serviceName=&version=`: the newest service that the version rule
 /// allows.
-fn service(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
+fn find_service(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     let parameter = |name| call.request.query(name).unwrap_or_default();
     let [environment, app_id, name, version] =
         ["env", "appId", "serviceName", "version"].map(parameter);
     validate::environment(environment)?;
-    validate::within("appId", app_id, 160)?;
+    validate::non_empty("appId", app_id, 160)?;
     validate::name("appId", app_id, 160)?;
     validate::name_or_alias("serviceName", name, 289)?;
     let rule = VersionRule::parse(version)
         .ok_or_else(|| RegistryError::invalid("version is no version like 1.0.0"))?;
-    let versions = versions_of(&call.tenant, [environment, app_id, name], draft)?;
-    let missing = |code, why| -> Failure {
+    let versions = find_versions(&call.tenant, [environment, app_id, name], draft)?;
+    let not_found = |code, reason| -> Failure {
         RegistryError::new(
             code,
-            format!("{environment}/{app_id}/{name}/{version} {why}."),
+            format!("{environment}/{app_id}/{name}/{version} {reason}."),
         )
         .into()
     };
     if versions.is_empty() {
-        return Err(missing(ErrorCode::ServiceNotExists, "does not exist"));
+        return Err(not_found(ErrorCode::ServiceNotExists, "does not exist"));
     }
-    match rule.choose(versions).first() {
-        Some(service_id) => Ok(RegistryAnswer::json(&Existence {
+    match rule.select(versions).first() {
+        Some(service_id) => Ok(HandlerResponse::json(&Existence {
             service_id,
             schema_id: "",
         })),
-        None => Err(missing(ErrorCode::VersionNotExists, "version mismatch")),
+        None => Err(not_found(ErrorCode::VersionNotExists, "version mismatch")),
     }
 }
 
 /// `type=schema&serviceId=&schemaId=`
-fn schema(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
+fn find_schema(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     let parameter = |name| call.request.query(name).unwrap_or_default();
     let (service_id, schema_id) = (parameter("serviceId"), parameter("schemaId"));
     validate::service_id(service_id)?;
-    validate::within("schemaId", schema_id, 160)?;
+    validate::non_empty("schemaId", schema_id, 160)?;
     validate::name("schemaId", schema_id, 160)?;
     if draft.revision(&call.tenant.service(service_id)).is_none() {
         return Err(
@@ -77,11 +77,11 @@ fn schema(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     let schema = draft.peek(&call.tenant.schema(service_id, schema_id))?;
     let schema = schema
         .ok_or_else(|| RegistryError::new(ErrorCode::SchemaNotExists, "schema ref not found."))?;
-    let answer = RegistryAnswer::json(&Existence {
+    let response = HandlerResponse::json(&Existence {
         service_id,
         schema_id,
     });
-    Ok(answer.header(SUMMARY, &schema.summary))
+    Ok(response.header(SUMMARY_HEADER, &schema.summary))
 }
 
 #[cfg(test)]
@@ -120,8 +120,8 @@ mod tests {
             let line = format!(
                 "GET existence?type=microservice&appId=default&serviceName={name}&version={version}"
             );
-            let (_, answer) = client.send(&line, &Value::Null);
-            let result = answer.get("serviceId").or(answer.get("errorCode"));
+            let (_, response) = client.send(&line, &Value::Null);
+            let result = response.get("serviceId").or(response.get("errorCode"));
             assert_eq!(result, Some(&json!(found)), "{line}");
         }
         for line in [
@@ -129,7 +129,7 @@ mod tests {
             "GET existence?type=none",
             "GET existence?type=microservice&serviceName=stock",
         ] {
-            assert_eq!(client.refused(line, &Value::Null), "400001");
+            assert_eq!(client.expect_refusal(line, &Value::Null), "400001");
         }
     }
 
@@ -147,26 +147,29 @@ mod tests {
         let line = |service_id, schema_id| {
             format!("GET existence?type=schema&serviceId={service_id}&schemaId={schema_id}")
         };
-        let found = client.done(&line(&*service_id, "hello"), &Value::Null);
+        let found = client.expect_ok(&line(&*service_id, "hello"), &Value::Null);
         assert_eq!(
             found,
             json!({ "serviceId": service_id, "schemaId": "hello" })
         );
         assert_eq!(
-            client.last.as_ref().unwrap().headers["x-schema-summary"],
+            client.last_response.as_ref().unwrap().headers["x-schema-summary"],
             "sum"
         );
         assert_eq!(
-            client.refused(&line(&service_id, "other"), &Value::Null),
+            client.expect_refusal(&line(&service_id, "other"), &Value::Null),
             "400016"
         );
         assert_eq!(
-            client.refused(&line("unknown", "hello"), &Value::Null),
+            client.expect_refusal(&line("unknown", "hello"), &Value::Null),
             "400012"
         );
-        assert_eq!(client.refused(&line("", "hello"), &Value::Null), "400001");
         assert_eq!(
-            client.refused(&line(&service_id, ""), &Value::Null),
+            client.expect_refusal(&line("", "hello"), &Value::Null),
+            "400001"
+        );
+        assert_eq!(
+            client.expect_refusal(&line(&service_id, ""), &Value::Null),
             "400001"
         );
     }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::center::is_shared;
-use super::dependencies::{consumers_of, providers_of, seen_services};
-use super::lookup::required;
+use super::dependencies::{find_consumer_ids, find_provider_ids, visible_services};
+use super::lookup::require_service;
 use super::{contracts, schemas, statistics};
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::RegistryError;
 use crate::model::{InstanceCount, MicroService, RegistryStatistics, SchemaRecord, ServiceDetail};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 #[derive(Serialize)]
@@ -31,7 +31,7 @@ struct DetailList {
 
 /// `GET govern/microservices/{id}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (service, tenant) = (required(call, draft)?, &call.tenant);
+    let (service, tenant) = (require_service(call, draft)?, &call.tenant);
     let MicroService {
         service_id,
         environment,
@@ -39,16 +39,16 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         service_name,
         ..
     } = &service;
-    let stored = schemas::stored_schemas(tenant, service_id, draft)?;
-    let texts = texts_of(tenant, std::slice::from_ref(&service), draft)?;
+    let stored_schemas = schemas::stored_schemas(tenant, service_id, draft)?;
+    let texts = load_contracts(tenant, std::slice::from_ref(&service), draft)?;
     let versions =
-        draft.keyed_below(&tenant.versions_of_name(environment, app_id, service_name))?;
+        draft.scan_with_keys(&tenant.versions_of_name(environment, app_id, service_name))?;
     let detail = ServiceDetail {
-        instances: draft.below(&tenant.instances(service_id))?,
-        schema_infos: schemas::schema_infos(&service, &stored, &texts),
-        rules: draft.below(&tenant.rules(service_id))?,
-        providers: seen_services(call, &providers_of(tenant, service_id, draft)?, draft)?,
-        consumers: seen_services(call, &consumers_of(tenant, &service, draft)?, draft)?,
+        instances: draft.scan(&tenant.instances(service_id))?,
+        schema_infos: schemas::schema_infos(&service, &stored_schemas, &texts),
+        rules: draft.scan(&tenant.rules(service_id))?,
+        providers: visible_services(call, &find_provider_ids(tenant, service_id, draft)?, draft)?,
+        consumers: visible_services(call, &find_consumer_ids(tenant, &service, draft)?, draft)?,
         tags: draft.peek(&tenant.tags(service_id))?.unwrap_or_default(),
         micro_service_versions: versions
             .into_iter()
@@ -57,7 +57,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         micro_service: service,
         statics: None,
     };
-    Ok(RegistryAnswer::json(&DetailedService { service: detail }))
+    Ok(HandlerResponse::json(&DetailedService { service: detail }))
 }
 
 /// Which parts of services a list has.
@@ -70,7 +70,7 @@ struct DetailParts<'a> {
 }
 
 impl DetailParts<'_> {
-    fn has(&self, option: &str) -> bool {
+    fn includes(&self, option: &str) -> bool {
         self.options.contains(&option) || self.options.contains(&"all")
     }
 }
@@ -90,7 +90,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         texts: BTreeMap::new(),
     };
     // The numbers include all services, so only callers that see all services get them.
-    let with_statistics = parts.has("statistics") && !call.access.is_limited();
+    let with_statistics = parts.includes("statistics") && !call.access.is_limited();
     let statistics = if with_statistics {
         Some(statistics::count_all(call, draft)?)
     } else {
@@ -98,26 +98,26 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     };
     let mut all_services_detail = Vec::new();
     if parts.options != ["statistics"] {
-        let services = chosen_services(call, draft)?;
-        if parts.has("schemas") {
-            parts.texts = texts_of(&call.tenant, &services, draft)?;
+        let services = filter_services(call, draft)?;
+        if parts.includes("schemas") {
+            parts.texts = load_contracts(&call.tenant, &services, draft)?;
         }
         for service in services {
-            all_services_detail.push(detail_of(call, service, &parts, draft)?);
+            all_services_detail.push(build_detail(call, service, &parts, draft)?);
         }
     }
-    Ok(RegistryAnswer::json(&DetailList {
+    Ok(HandlerResponse::json(&DetailList {
         all_services_detail,
         statistics,
     }))
 }
 
 /// The services that the other parameters select.
-fn chosen_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>, Failure> {
+fn filter_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>, Failure> {
     let matches = |name: &str, value: &str| {
         call.request
             .query(name)
-            .is_none_or(|wanted| [value, ""].contains(&wanted))
+            .is_none_or(|filter| [value, ""].contains(&filter))
     };
     let with_shared = matches!(call.request.query("withShared"), Some("true" | "1"));
     let mut properties = Vec::new();
@@ -132,35 +132,35 @@ fn chosen_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroServic
             split.ok_or_else(|| RegistryError::invalid("parameter property must be name:value"))?,
         );
     }
-    let mut services = draft.below(&call.tenant.services())?;
+    let mut services = draft.scan(&call.tenant.services())?;
     services.retain(|service| {
         matches("env", &service.environment)
             && matches("appId", &service.app_id)
             && matches("serviceName", &service.service_name)
-            && call.access.sees(service)
+            && call.access.may_see(service)
             && properties.iter().all(|(name, value)| {
                 service
                     .properties
                     .get(*name)
-                    .is_some_and(|own| own == value)
+                    .is_some_and(|actual| actual == value)
             })
             && (with_shared || !is_shared(call.settings, &call.tenant, service))
     });
     Ok(services)
 }
 
-/// The contracts of these services, by digest. Empty if they are too large together for one answer.
-fn texts_of(
+/// The contracts of these services, by digest. Empty if they are too large together for one response.
+fn load_contracts(
     tenant: &Tenant,
     services: &[MicroService],
     draft: &mut Draft<'_>,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let mut records: Vec<SchemaRecord> = Vec::new();
     for service in services {
-        records.extend(draft.below(&tenant.schemas(&service.service_id))?);
+        records.extend(draft.scan(&tenant.schemas(&service.service_id))?);
     }
     let size: usize = records.iter().map(|record| record.size).sum();
-    if size > schemas::MAX_TEXTS {
+    if size > schemas::MAX_CONTRACT_BYTES {
         Ok(BTreeMap::new())
     } else {
         contracts::read_texts(&records, draft)
@@ -169,7 +169,7 @@ fn texts_of(
 
 /// The service as lists have it: without the ids of its schemas and the properties of its
 /// instances.
-fn detail_of(
+fn build_detail(
     call: &Call<'_>,
     mut service: MicroService,
     parts: &DetailParts<'_>,
@@ -177,32 +177,35 @@ fn detail_of(
 ) -> Result<ServiceDetail, Failure> {
     let (mut detail, tenant) = (ServiceDetail::default(), &call.tenant);
     let service_id = &service.service_id;
-    if parts.has("tags") {
+    if parts.includes("tags") {
         detail.tags = draft.peek(&tenant.tags(service_id))?.unwrap_or_default();
     }
-    if parts.has("rules") {
-        detail.rules = draft.below(&tenant.rules(service_id))?;
+    if parts.includes("rules") {
+        detail.rules = draft.scan(&tenant.rules(service_id))?;
     }
-    if parts.has("schemas") {
+    if parts.includes("schemas") {
         let stored = schemas::stored_schemas(tenant, service_id, draft)?;
         detail.schema_infos = schemas::schema_infos(&service, &stored, &parts.texts);
     }
-    if parts.has("dependencies") {
+    if parts.includes("dependencies") {
         // Consoles draw dependencies as lines. A dependency of a service on itself is left out.
-        let others = |mut ids: Vec<String>| {
+        let without_self = |mut ids: Vec<String>| {
             ids.retain(|id| id != service_id);
             ids
         };
-        detail.providers = seen_services(
+        detail.providers = visible_services(
             call,
-            &others(providers_of(tenant, service_id, draft)?),
+            &without_self(find_provider_ids(tenant, service_id, draft)?),
             draft,
         )?;
-        detail.consumers =
-            seen_services(call, &others(consumers_of(tenant, &service, draft)?), draft)?;
+        detail.consumers = visible_services(
+            call,
+            &without_self(find_consumer_ids(tenant, &service, draft)?),
+            draft,
+        )?;
     }
-    if parts.has("instances") && parts.count_only {
-        let count = draft.texts_below(&tenant.instances(service_id)).count();
+    if parts.includes("instances") && parts.count_only {
+        let count = draft.scan_raw(&tenant.instances(service_id)).count();
         let instances = Some(InstanceCount {
             count,
             count_by_domain: 0,
@@ -211,8 +214,8 @@ fn detail_of(
             instances,
             ..RegistryStatistics::default()
         });
-    } else if parts.has("instances") {
-        detail.instances = draft.below(&tenant.instances(service_id))?;
+    } else if parts.includes("instances") {
+        detail.instances = draft.scan(&tenant.instances(service_id))?;
         detail
             .instances
             .iter_mut()

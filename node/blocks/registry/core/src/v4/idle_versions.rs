@@ -13,7 +13,7 @@ use crate::store::{RowStore, StoredRow};
 use crate::tenant::Tenant;
 
 /// How long a version has no instance before it is removed.
-const IDLE_TIME: Duration = Duration::from_secs(24 * 3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// How many versions one transaction should remove.
 const MAX_REMOVED: usize = 100;
 
@@ -23,99 +23,109 @@ pub type ServiceVersion = (Tenant, String);
 /// The versions without instances, as the leader of the registry's group has seen them.
 #[derive(Debug, Default)]
 pub struct IdleVersions {
-    seen: HashMap<ServiceVersion, IdleVersion>,
+    versions: HashMap<ServiceVersion, IdleVersion>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct IdleVersion {
     since: Duration,
     /// The last change of its instances.
-    change: Option<u64>,
+    last_change: Option<u64>,
 }
 
 impl IdleVersions {
-    /// Returns the versions to remove. The newest `kept` versions of each service stay, with
+    /// Returns the versions to remove. The newest `retained_versions` versions of each service stay, with
     /// instances or without.
     ///
     /// `now`: the time of a monotonic clock.
-    pub fn look(&mut self, store: &RowStore, kept: usize, now: Duration) -> Vec<ServiceVersion> {
-        let idle = idle_versions(store, kept).map(|(version, change)| {
-            let seen = self.seen.get(&version).filter(|seen| seen.change == change);
+    pub fn scan(
+        &mut self,
+        store: &RowStore,
+        retained_versions: usize,
+        now: Duration,
+    ) -> Vec<ServiceVersion> {
+        let idle = idle_versions(store, retained_versions).map(|(version, last_change)| {
+            let previous = self
+                .versions
+                .get(&version)
+                .filter(|previous| previous.last_change == last_change);
             (
                 version,
                 IdleVersion {
-                    since: seen.map_or(now, |seen| seen.since),
-                    change,
+                    since: previous.map_or(now, |previous| previous.since),
+                    last_change,
                 },
             )
         });
-        self.seen = idle.collect();
-        let is_over = |idle: &IdleVersion| now.saturating_sub(idle.since) >= IDLE_TIME;
-        let over = self
-            .seen
+        self.versions = idle.collect();
+        let is_expired = |idle: &IdleVersion| now.saturating_sub(idle.since) >= IDLE_TIMEOUT;
+        let expired = self
+            .versions
             .iter()
-            .filter(|(_, idle)| is_over(idle))
+            .filter(|(_, idle)| is_expired(idle))
             .map(|(version, _)| version.clone());
-        over.take(MAX_REMOVED).collect()
+        expired.take(MAX_REMOVED).collect()
     }
 }
 
 /// Old versions without instances, and the last change of their instances.
 fn idle_versions(
     store: &RowStore,
-    kept: usize,
+    retained_versions: usize,
 ) -> impl Iterator<Item = (ServiceVersion, Option<u64>)> {
-    let mut versions_of: HashMap<[String; 5], Vec<(String, String)>> = HashMap::new();
-    for row in store.below(&[RegistryTable::ServiceName as u8]) {
+    let mut versions_by_service: HashMap<[String; 5], Vec<(String, String)>> = HashMap::new();
+    for row in store.scan(&[RegistryTable::ServiceName as u8]) {
         if let (Ok([domain, project, environment, application, name, version]), Ok(service_id)) = (
-            <[String; 6]>::try_from(keys::texts(row.key())),
+            <[String; 6]>::try_from(keys::decode_parts(row.key())),
             read(row.value()),
         ) {
             let service = [domain, project, environment, application, name];
-            versions_of
+            versions_by_service
                 .entry(service)
                 .or_default()
                 .push((version, service_id));
         }
     }
-    let all = versions_of
-        .into_iter()
-        .flat_map(move |([domain, project, ..], versions)| {
-            let tenant = Tenant { domain, project };
-            VersionRule::EVERY
-                .choose(versions)
-                .into_iter()
-                .enumerate()
-                .map(move |(newer, id)| (newer, tenant.clone(), id))
-        });
-    all.filter_map(move |(newer, tenant, service_id)| {
+    let ranked_versions =
+        versions_by_service
+            .into_iter()
+            .flat_map(move |([domain, project, ..], versions)| {
+                let tenant = Tenant { domain, project };
+                VersionRule::ANY
+                    .select(versions)
+                    .into_iter()
+                    .enumerate()
+                    .map(move |(newer_count, id)| (newer_count, tenant.clone(), id))
+            });
+    ranked_versions.filter_map(move |(newer_count, tenant, service_id)| {
         let has_instances = store
-            .below(tenant.instances(&service_id).bytes())
+            .scan(tenant.instances(&service_id).bytes())
             .next()
             .is_some();
-        let change = store
+        let last_change = store
             .get(tenant.instance_change(&service_id).bytes())
             .map(StoredRow::revision);
-        let is_idle =
-            !has_instances && (newer >= kept || is_only_a_name(store, &tenant, &service_id));
-        is_idle.then_some(((tenant, service_id), change))
+        let is_idle = !has_instances
+            && (newer_count >= retained_versions
+                || is_untouched_nacos_service(store, &tenant, &service_id));
+        is_idle.then_some(((tenant, service_id), last_change))
     })
 }
 
 /// Whether a client of Nacos has created the service, and no user has added to it.
-fn is_only_a_name(store: &RowStore, tenant: &Tenant, id: &str) -> bool {
+fn is_untouched_nacos_service(store: &RowStore, tenant: &Tenant, id: &str) -> bool {
     let service = store
         .get(tenant.service(id).bytes())
         .and_then(|row| read::<MicroService>(row.value()).ok());
-    service
-        .is_some_and(|service| service.is_of_nacos() && service.mod_timestamp == service.timestamp)
-        && [
-            tenant.schemas(id).bytes(),
-            tenant.rules(id).bytes(),
-            tenant.tags(id).bytes(),
-        ]
-        .iter()
-        .all(|parts| store.below(parts).next().is_none())
+    service.is_some_and(|service| {
+        service.is_from_nacos() && service.mod_timestamp == service.timestamp
+    }) && [
+        tenant.schemas(id).bytes(),
+        tenant.rules(id).bytes(),
+        tenant.tags(id).bytes(),
+    ]
+    .iter()
+    .all(|prefix| store.scan(prefix).next().is_none())
 }
 
 #[cfg(test)]
@@ -138,7 +148,7 @@ mod tests {
         client.put_instance(&ids[1], "a", "host");
         let mut idle = IdleVersions::default();
         let mut look = |client: &TestClient, hour| {
-            let found = idle.look(&client.registry.store, 2, HOUR * hour);
+            let found = idle.scan(&client.registry.store, 2, HOUR * hour);
             found
                 .into_iter()
                 .map(|(_, id)| id)
@@ -157,12 +167,12 @@ mod tests {
             .registry
             .write(|draft| remove_idle(&gone, draft).unwrap());
         assert_eq!(
-            client.refused(&format!("GET microservices/{}", ids[0]), &Value::Null),
+            client.expect_refusal(&format!("GET microservices/{}", ids[0]), &Value::Null),
             "400012"
         );
         for id in [&ids[1], &only] {
             assert_ne!(
-                client.done(&format!("GET microservices/{id}"), &Value::Null),
+                client.expect_ok(&format!("GET microservices/{id}"), &Value::Null),
                 json!({})
             );
         }

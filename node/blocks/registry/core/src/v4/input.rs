@@ -15,7 +15,7 @@ pub const MAX_INSTANCE: usize = 5 * 1024;
 pub const MAX_PROPERTIES: usize = 3 * 1024;
 
 /// The names of all fields in the bodies of requests.
-const NAMES: [&str; 62] = [
+const FIELD_NAMES: [&str; 62] = [
     "service",
     "services",
     "instance",
@@ -88,7 +88,7 @@ pub struct PropertiesBody {
 }
 
 /// Reads a JSON body of at most `limit` bytes.
-pub fn body<T: DeserializeOwned>(call: &Call<'_>, limit: usize) -> Result<T, RegistryError> {
+pub fn parse_body<T: DeserializeOwned>(call: &Call<'_>, limit: usize) -> Result<T, RegistryError> {
     let body = &call.request.body;
     if body.len() > limit {
         return Err(RegistryError::invalid(format!(
@@ -96,5 +96,5 @@ pub fn body<T: DeserializeOwned>(call: &Call<'_>, limit: usize) -> Result<T, Reg
             body.len()
         )));
     }
-    json::read(body, &NAMES).map_err(RegistryError::invalid)
+    json::read(body, &FIELD_NAMES).map_err(RegistryError::invalid)
 }

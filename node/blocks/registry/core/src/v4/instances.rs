@@ -13,14 +13,15 @@ use super::center::is_center;
 use super::input::{self, MAX_BODY, MAX_INSTANCE, MAX_PROPERTIES, PropertiesBody};
 use super::leases::effective_check;
 use super::validate;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::{self, RowKey};
 use crate::model::{
-    CALLBOARD, MicroService, MicroServiceInstance, OWN_PROPERTIES, SIDECAR, ServiceFramework,
+    CALLBOARD, MicroService, MicroServiceInstance, RESERVED_PROPERTY_PREFIX, SIDECAR,
+    ServiceFramework,
 };
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 const STATUSES: [&str; 5] = ["UP", "DOWN", "STARTING", "TESTING", "OUTOFSERVICE"];
@@ -48,7 +49,7 @@ fn check_count(instances: usize) -> Result<(), RegistryError> {
     Ok(())
 }
 
-fn missing(detail: impl Into<String>) -> RegistryError {
+fn instance_not_found(detail: impl Into<String>) -> RegistryError {
     RegistryError::new(ErrorCode::InstanceNotExists, detail)
 }
 
@@ -56,7 +57,7 @@ fn missing(detail: impl Into<String>) -> RegistryError {
 pub(crate) fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let service_id = call.parameter(1);
     validate::service_id(service_id)?;
-    let RegisterBody { instance } = input::body(call, MAX_INSTANCE)?;
+    let RegisterBody { instance } = input::parse_body(call, MAX_INSTANCE)?;
     let instance = instance.ok_or_else(|| RegistryError::invalid("the body has no instance"))?;
     let service = draft
         .peek(&call.tenant.service(service_id))?
@@ -66,9 +67,9 @@ pub(crate) fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 "Invalid 'serviceID' in request body.",
             )
         })?;
-    let added = add(call, &service, vec![instance], draft)?;
-    Ok(RegistryAnswer::json(&RegisteredInstance {
-        instance_id: added.first().map_or("", String::as_str),
+    let instance_ids = add(call, &service, vec![instance], draft)?;
+    Ok(HandlerResponse::json(&RegisteredInstance {
+        instance_id: instance_ids.first().map_or("", String::as_str),
     }))
 }
 
@@ -82,53 +83,53 @@ pub(crate) fn add(
 ) -> Result<Vec<String>, Failure> {
     // After a restart, a node may have the same id and other ports or properties. Only then the row
     // is replaced.
-    let replaces = |known: &MicroServiceInstance, instance: &MicroServiceInstance| {
+    let should_replace = |stored: &MicroServiceInstance, instance: &MicroServiceInstance| {
         let has_properties = instance.properties.iter().all(|(name, value)| {
-            known.properties.get(name) == Some(value)
+            stored.properties.get(name) == Some(value)
                 || call.settings.instance_properties.contains_key(name)
         });
-        call.request.is_internal && (known.endpoints != instance.endpoints || !has_properties)
+        call.request.is_internal && (stored.endpoints != instance.endpoints || !has_properties)
     };
-    put_all(call, service, instances, replaces, draft)
+    put_all(call, service, instances, should_replace, draft)
 }
 
-/// As [`add`]. `replaces` gets a stored instance and the new one with its id, and says whether the
+/// As [`add`]. `should_replace` gets a stored instance and the new one with its id, and says whether the
 /// row changes.
 pub(crate) fn put_all(
     call: &Call<'_>,
     service: &MicroService,
     instances: Vec<MicroServiceInstance>,
-    replaces: impl Fn(&MicroServiceInstance, &MicroServiceInstance) -> bool,
+    should_replace: impl Fn(&MicroServiceInstance, &MicroServiceInstance) -> bool,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
     let (tenant, service_id) = (&call.tenant, &service.service_id);
     check_count(instances.len())?;
     if call.request.is_internal && !instances.is_empty() && !is_center(tenant, service) {
-        pass_to_nodes(tenant, service_id, draft)?;
+        transfer_to_nodes(tenant, service_id, draft)?;
     }
     draft.expect_present(&tenant.service(service_id));
-    let (mut ids, mut new, mut changed) = (Vec::new(), 0, false);
+    let (mut ids, mut new_count, mut changed) = (Vec::new(), 0, false);
     for mut instance in instances {
-        check(&instance)?;
+        validate_instance(&instance)?;
         if instance.instance_id.is_empty() {
             instance.instance_id = draft.new_id();
         }
         let key = tenant.instance(service_id, &instance.instance_id);
         ids.push(instance.instance_id.clone());
-        if let Some(known) = draft.get(&key)? {
+        if let Some(stored) = draft.get(&key)? {
             draft.renew_lease(&key);
-            if !replaces(&known, &instance) {
+            if !should_replace(&stored, &instance) {
                 continue;
             }
         } else {
-            new += 1;
+            new_count += 1;
         }
         draft.put(&key, &with_defaults(instance, service, call));
         changed = true;
     }
-    if new > 0 && !is_center(tenant, service) {
+    if new_count > 0 && !is_center(tenant, service) {
         let count = draft.count(&tenant.instance(service_id, ""));
-        validate::quota("INSTANCE", call.settings.quotas.instances, count, new)?;
+        validate::quota("INSTANCE", call.settings.quotas.instances, count, new_count)?;
     }
     if changed {
         draft.put(&tenant.instance_change(service_id), &());
@@ -139,16 +140,20 @@ pub(crate) fn put_all(
 /// A client's service without instances becomes that of the nodes when a node registers its app
 /// under this name. It stays theirs until it is deleted, because an app has no instance while its
 /// node restarts.
-fn pass_to_nodes(tenant: &Tenant, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
+fn transfer_to_nodes(
+    tenant: &Tenant,
+    service_id: &str,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     let (key, instances) = (tenant.service(service_id), tenant.instances(service_id));
-    if draft.has_below(&instances)
+    if draft.has_prefix(&instances)
         || draft
             .peek(&key)?
-            .is_none_or(|service| service.is_of_nodes())
+            .is_none_or(|service| service.is_provided_by_nodes())
     {
         return Ok(());
     }
-    draft.expect_none_below(&instances);
+    draft.expect_empty_prefix(&instances);
     if let Some(service) = draft.get(&key)? {
         let framework = Some(ServiceFramework {
             name: CALLBOARD.to_owned(),
@@ -188,8 +193,8 @@ fn with_defaults(
     }
 }
 
-fn check(instance: &MicroServiceInstance) -> Result<(), RegistryError> {
-    validate::letters("instanceId", &instance.instance_id, "_.-", 64)?;
+fn validate_instance(instance: &MicroServiceInstance) -> Result<(), RegistryError> {
+    validate::charset("instanceId", &instance.instance_id, "_.-", 64)?;
     validate::not_blank("hostName", &instance.host_name, validate::MAX_HOST_NAME)?;
     for endpoint in &instance.endpoints {
         validate::not_blank("endpoints", endpoint, MAX_INSTANCE)?;
@@ -203,19 +208,19 @@ fn check(instance: &MicroServiceInstance) -> Result<(), RegistryError> {
         validate::number("healthCheck.port", check.port, 0, 65_535)?;
         validate::number("healthCheck.interval", check.interval, 1, MAX)?;
         validate::number("healthCheck.times", check.times, 0, MAX)?;
-        validate::visible("healthCheck.url", &check.url, MAX_INSTANCE)?;
+        validate::no_whitespace("healthCheck.url", &check.url, MAX_INSTANCE)?;
     }
     if let Some(center) = &instance.data_center_info {
         for name in [&center.name, &center.region, &center.available_zone] {
-            validate::within("dataCenterInfo", name, 128)?;
-            validate::letters("dataCenterInfo", name, "_.-", 128)?;
+            validate::non_empty("dataCenterInfo", name, 128)?;
+            validate::charset("dataCenterInfo", name, "_.-", 128)?;
         }
     }
     Ok(())
 }
 
 /// The row of the instance in the path.
-fn key_of(call: &Call<'_>) -> Result<RowKey<MicroServiceInstance>, RegistryError> {
+fn key_from_path(call: &Call<'_>) -> Result<RowKey<MicroServiceInstance>, RegistryError> {
     let (service_id, instance_id) = (call.parameter(1), call.parameter(3));
     validate::service_id(service_id)?;
     validate::instance_id(instance_id)?;
@@ -224,13 +229,13 @@ fn key_of(call: &Call<'_>) -> Result<RowKey<MicroServiceInstance>, RegistryError
 
 /// `DELETE microservices/{id}/instances/{id}`
 pub(crate) fn unregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let key = key_of(call)?;
+    let key = key_from_path(call)?;
     draft
         .get(&key)?
-        .ok_or_else(|| missing("Instance's leaseId not exist."))?;
+        .ok_or_else(|| instance_not_found("Instance's leaseId not exist."))?;
     draft.delete(&key);
     draft.put(&call.tenant.instance_change(call.parameter(1)), &());
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// Removes the instances of these rows, whose leases have ended.
@@ -242,7 +247,7 @@ pub fn remove_expired(rows: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failu
     let mut services = BTreeSet::new();
     for row in rows {
         let Ok([domain, project, service_id, instance_id]) =
-            <[String; 4]>::try_from(keys::texts(row))
+            <[String; 4]>::try_from(keys::decode_parts(row))
         else {
             continue;
         };
@@ -263,39 +268,39 @@ pub fn remove_expired(rows: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failu
 pub(crate) fn put_status(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let status = call.request.query("value").unwrap_or_default();
     validate::one_of("status", status, &STATUSES)?;
-    change(call, draft, |instance| {
+    update_instance(call, draft, |instance| {
         status.clone_into(&mut instance.status)
     })
 }
 
 /// `PUT microservices/{id}/instances/{id}/properties`: replaces all properties but those of nodes.
 pub(crate) fn put_properties(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let PropertiesBody { mut properties } = input::body(call, MAX_PROPERTIES)?;
+    let PropertiesBody { mut properties } = input::parse_body(call, MAX_PROPERTIES)?;
     properties.extend(call.settings.instance_properties.clone());
-    change(call, draft, |instance| {
+    update_instance(call, draft, |instance| {
         instance
             .properties
-            .retain(|name, _| name.starts_with(OWN_PROPERTIES));
+            .retain(|name, _| name.starts_with(RESERVED_PROPERTY_PREFIX));
         instance.properties.extend(properties);
     })
 }
 
 /// Changes the instance in the path.
-fn change(
+fn update_instance(
     call: &Call<'_>,
     draft: &mut Draft<'_>,
     change: impl FnOnce(&mut MicroServiceInstance),
 ) -> Handled {
-    let key = key_of(call)?;
+    let key = key_from_path(call)?;
     let instance = draft
         .get(&key)?
-        .ok_or_else(|| missing("Service instance does not exist."))?;
-    change_row(call, instance, draft, change);
-    Ok(RegistryAnswer::empty())
+        .ok_or_else(|| instance_not_found("Service instance does not exist."))?;
+    update_row(call, instance, draft, change);
+    Ok(HandlerResponse::empty())
 }
 
 /// Writes nothing if the instance stays as it is. So the revision of finds stays, too.
-fn change_row(
+fn update_row(
     call: &Call<'_>,
     before: MicroServiceInstance,
     draft: &mut Draft<'_>,
@@ -325,39 +330,39 @@ struct StatusBody {
 /// `PUT instances/status`: of all instances that have these properties.
 pub(crate) fn put_status_of_matching(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let StatusBody {
-        matches: PropertiesBody { properties: wanted },
+        matches: PropertiesBody { properties: filter },
         status,
-    } = input::body(call, MAX_BODY)?;
+    } = input::parse_body(call, MAX_BODY)?;
     validate::one_of("status", &status, &STATUSES)?;
-    if wanted.is_empty() {
+    if filter.is_empty() {
         return Err(RegistryError::invalid("matches has no properties").into());
     }
-    let mut found = draft.below(&call.tenant.all_instances())?;
-    found.retain(|instance| {
-        wanted
+    let mut instances = draft.scan(&call.tenant.all_instances())?;
+    instances.retain(|instance| {
+        filter
             .iter()
             .all(|(name, value)| instance.properties.get(name) == Some(value))
     });
-    check_count(found.len())?;
+    check_count(instances.len())?;
     for MicroServiceInstance {
         service_id,
         instance_id,
         ..
-    } in found
+    } in instances
     {
         if let Some(instance) = draft.get(&call.tenant.instance(&service_id, &instance_id))? {
-            change_row(call, instance, draft, |instance| {
+            update_row(call, instance, draft, |instance| {
                 instance.status.clone_from(&status)
             });
         }
     }
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `PUT microservices/{id}/instances/{id}/heartbeat`
 pub(crate) fn heartbeat(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    renew(&key_of(call)?, draft)?;
-    Ok(RegistryAnswer::empty())
+    renew(&key_from_path(call)?, draft)?;
+    Ok(HandlerResponse::empty())
 }
 
 pub(crate) fn renew(
@@ -365,7 +370,7 @@ pub(crate) fn renew(
     draft: &mut Draft<'_>,
 ) -> Result<(), RegistryError> {
     if draft.revision(key).is_none() {
-        return Err(missing("leaseId not exist, instance not exist"));
+        return Err(instance_not_found("leaseId not exist, instance not exist"));
     }
     draft.renew_lease(key);
     Ok(())
@@ -377,7 +382,7 @@ struct HeartbeatsBody {
     instances: BTreeSet<HeartbeatItem>,
 }
 
-/// An instance in the request and in the answer.
+/// An instance in the request and in the response.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct HeartbeatItem {
@@ -387,25 +392,25 @@ struct HeartbeatItem {
     err_message: String,
 }
 
-/// `PUT heartbeats`: of several instances. The answer has the result of each.
+/// `PUT heartbeats`: of several instances. The response has the result of each.
 pub(crate) fn heartbeats(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let HeartbeatsBody { instances } = input::body(call, MAX_BODY)?;
+    let HeartbeatsBody { instances } = input::parse_body(call, MAX_BODY)?;
     if instances.is_empty() {
         return Err(RegistryError::invalid("Request format invalid.").into());
     }
-    let beat = |mut item: HeartbeatItem| {
-        let renewed = renew(
+    let renew_item = |mut item: HeartbeatItem| {
+        let result = renew(
             &call.tenant.instance(&item.service_id, &item.instance_id),
             draft,
         );
-        item.err_message = renewed
+        item.err_message = result
             .err()
             .map(|error| error.to_string())
             .unwrap_or_default();
         item
     };
-    let results: Vec<HeartbeatItem> = instances.into_iter().map(beat).collect();
-    Ok(RegistryAnswer::json(&BTreeMap::from([(
+    let results: Vec<HeartbeatItem> = instances.into_iter().map(renew_item).collect();
+    Ok(HandlerResponse::json(&BTreeMap::from([(
         "instances",
         results,
     )])))

@@ -4,9 +4,9 @@
 //! them: the node that leads the registry's group keeps the time of each instance in a
 //! [`LeaseTable`]. This node
 //!
-//! - makes the table with [`LeaseTable::of`] when it becomes the leader, and drops it when it no
+//! - makes the table with [`LeaseTable::from_store`] when it becomes the leader, and drops it when it no
 //!   longer is;
-//! - calls [`LeaseTable::follow`] with every row change, and [`LeaseTable::renew`] with every key
+//! - calls [`LeaseTable::apply_change`] with every row change, and [`LeaseTable::renew`] with every key
 //!   in [`Transaction::renewed`](crate::Transaction::renewed);
 //! - asks once a second for the [`LeaseTable::expired`] instances, and commits what
 //!   [`remove_expired`](super::instances::remove_expired) writes;
@@ -38,29 +38,29 @@ use crate::model::HealthCheck;
 use crate::store::{RowChange, RowStore};
 
 /// An instance stays this long after its lease has ended, as in the original registry.
-const SILENCE_WINDOW: Duration = Duration::from_secs(2);
+const EXPIRY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// With fewer leases, instances expire even if all of them do.
 const MIN_PROTECTED: usize = 6;
 /// The longest further lifetime of instances that expired together.
-const MAX_HOLD: Duration = Duration::from_secs(600);
+const MAX_EXTENSION: Duration = Duration::from_secs(600);
 /// How many instances [`LeaseTable::expired`] returns: as many as one transaction should remove.
 pub(crate) const MAX_EXPIRED: usize = 1_000;
 /// How many leases [`LeaseTable::expired`] looks at, so that heartbeats do not wait for it.
-const MAX_LOOKS: usize = 20_000;
+const MAX_SCANNED: usize = 20_000;
 
-/// The health check that an instance gets if it asks for `wanted`.
-pub(crate) fn effective_check(wanted: Option<HealthCheck>) -> HealthCheck {
-    let usual = HealthCheck {
+/// The health check that an instance gets if it asks for `requested`.
+pub(crate) fn effective_check(requested: Option<HealthCheck>) -> HealthCheck {
+    let default = HealthCheck {
         mode: "push".to_owned(),
         interval: 30,
         times: 3,
         ..HealthCheck::default()
     };
-    match wanted {
-        None => usual,
+    match requested {
+        None => default,
         Some(pull) if pull.mode == "pull" => HealthCheck {
-            interval: usual.interval,
-            times: usual.times,
+            interval: default.interval,
+            times: default.times,
             ..pull
         },
         Some(push) => HealthCheck {
@@ -92,7 +92,7 @@ pub struct LeaseTable {
     /// later end.
     timers: BTreeSet<(Duration, Arc<[u8]>)>,
     /// Leases that are not in [`LeasePhase::Live`].
-    silent: usize,
+    unresponsive_count: usize,
     /// The instances with the health mode `pull`.
     pulled: BTreeSet<Bytes>,
 }
@@ -100,7 +100,7 @@ pub struct LeaseTable {
 #[derive(Debug, Clone)]
 struct InstanceLease {
     time_to_live: Duration,
-    ends: Duration,
+    expires_at: Duration,
     /// When its entry in the timers is due.
     timer: Duration,
     phase: LeasePhase,
@@ -110,16 +110,16 @@ struct InstanceLease {
 enum LeasePhase {
     Live,
     /// Half of the lifetime has passed without a heartbeat.
-    Silent,
+    Unresponsive,
     /// At its next timer, the instance is to be removed.
     Ending,
 }
 
 impl LeaseTable {
     /// The table of a node that becomes the leader: every instance has its full time.
-    pub fn of(store: &RowStore, now: Duration) -> Self {
+    pub fn from_store(store: &RowStore, now: Duration) -> Self {
         let mut table = Self::default();
-        for row in store.below(&[RegistryTable::Instance as u8]) {
+        for row in store.scan(&[RegistryTable::Instance as u8]) {
             table.begin_row(row.key(), row.value(), now);
         }
         table
@@ -136,7 +136,7 @@ impl LeaseTable {
     }
 
     /// Begins or ends a lease, if the changed row is an instance that has come or gone.
-    pub fn follow(&mut self, change: &RowChange, now: Duration) {
+    pub fn apply_change(&mut self, change: &RowChange, now: Duration) {
         if change.key.first() != Some(&(RegistryTable::Instance as u8)) {
             return;
         }
@@ -148,7 +148,7 @@ impl LeaseTable {
     }
 
     fn begin_row(&mut self, key: &[u8], row: &[u8], now: Duration) {
-        let check = check_of_row(row);
+        let check = parse_health_check(row);
         let is_pulled = check.as_ref().is_some_and(|check| check.mode == "pull");
         self.begin(key, time_to_live(check), now);
         if is_pulled {
@@ -166,7 +166,7 @@ impl LeaseTable {
     pub fn begin(&mut self, key: &[u8], time_to_live: Duration, now: Duration) {
         self.end(key);
         let key: Arc<[u8]> = key.into();
-        let (timer, ends) = (
+        let (timer, expires_at) = (
             now.saturating_add(time_to_live / 2),
             now.saturating_add(time_to_live),
         );
@@ -175,7 +175,7 @@ impl LeaseTable {
             key,
             InstanceLease {
                 time_to_live,
-                ends,
+                expires_at,
                 timer,
                 phase: LeasePhase::Live,
             },
@@ -185,7 +185,7 @@ impl LeaseTable {
     /// Renews the lease of an instance. If it has none, the instance is gone, and nothing happens.
     pub fn renew(&mut self, key: &[u8], now: Duration) {
         if let Some(lease) = self.leases.get_mut(key) {
-            self.silent -= usize::from(lease.phase != LeasePhase::Live);
+            self.unresponsive_count -= usize::from(lease.phase != LeasePhase::Live);
             lease.renew(now);
         }
     }
@@ -193,7 +193,7 @@ impl LeaseTable {
     pub(crate) fn end(&mut self, key: &[u8]) {
         self.pulled.remove(key);
         if let Some((key, lease)) = self.leases.remove_entry(key) {
-            self.silent -= usize::from(lease.phase != LeasePhase::Live);
+            self.unresponsive_count -= usize::from(lease.phase != LeasePhase::Live);
             self.timers.remove(&(lease.timer, key));
         }
     }
@@ -201,43 +201,47 @@ impl LeaseTable {
     /// Every instance has its full time again.
     pub fn restart(&mut self, now: Duration) {
         self.leases.values_mut().for_each(|lease| lease.renew(now));
-        self.silent = 0;
+        self.unresponsive_count = 0;
     }
 
     /// The instances to remove, at most `MAX_EXPIRED`. One that is not removed is returned again
     /// after two seconds, unless a heartbeat comes.
     pub fn expired(&mut self, now: Duration) -> Vec<Bytes> {
         let mut expired = Vec::new();
-        for _ in 0..MAX_LOOKS {
-            if expired.len() == MAX_EXPIRED || self.timers.first().is_none_or(|(at, _)| *at > now) {
+        for _ in 0..MAX_SCANNED {
+            if expired.len() == MAX_EXPIRED
+                || self.timers.first().is_none_or(|(due_at, _)| *due_at > now)
+            {
                 break;
             }
-            let Some((at, key)) = self.timers.pop_first() else {
+            let Some((due_at, key)) = self.timers.pop_first() else {
                 break;
             };
-            let many_silent =
-                self.leases.len() >= MIN_PROTECTED && self.silent * 5 >= self.leases.len() * 4;
+            let is_mass_expiry = self.leases.len() >= MIN_PROTECTED
+                && self.unresponsive_count * 5 >= self.leases.len() * 4;
             let Some(lease) = self.leases.get_mut(&key) else {
                 continue;
             };
             (lease.phase, lease.timer) = match lease.phase {
-                LeasePhase::Live if lease.silent_from() > at => {
-                    (LeasePhase::Live, lease.silent_from())
+                LeasePhase::Live if lease.unresponsive_at() > due_at => {
+                    (LeasePhase::Live, lease.unresponsive_at())
                 }
                 LeasePhase::Live => {
-                    self.silent += 1;
+                    self.unresponsive_count += 1;
                     (
-                        LeasePhase::Silent,
-                        lease.ends.saturating_add(SILENCE_WINDOW),
+                        LeasePhase::Unresponsive,
+                        lease.expires_at.saturating_add(EXPIRY_GRACE_PERIOD),
                     )
                 }
-                LeasePhase::Silent if many_silent => (
+                LeasePhase::Unresponsive if is_mass_expiry => (
                     LeasePhase::Ending,
-                    lease.ends.saturating_add(lease.time_to_live.min(MAX_HOLD)),
+                    lease
+                        .expires_at
+                        .saturating_add(lease.time_to_live.min(MAX_EXTENSION)),
                 ),
-                LeasePhase::Silent | LeasePhase::Ending => {
+                LeasePhase::Unresponsive | LeasePhase::Ending => {
                     expired.push(Bytes::copy_from_slice(&key));
-                    (LeasePhase::Ending, now.saturating_add(SILENCE_WINDOW))
+                    (LeasePhase::Ending, now.saturating_add(EXPIRY_GRACE_PERIOD))
                 }
             };
             self.timers.insert((lease.timer, key));
@@ -248,17 +252,17 @@ impl LeaseTable {
 
 impl InstanceLease {
     fn renew(&mut self, now: Duration) {
-        self.ends = now.saturating_add(self.time_to_live);
+        self.expires_at = now.saturating_add(self.time_to_live);
         self.phase = LeasePhase::Live;
     }
 
     /// When the instance is silent, unless a heartbeat comes before.
-    fn silent_from(&self) -> Duration {
-        self.ends.saturating_sub(self.time_to_live / 2)
+    fn unresponsive_at(&self) -> Duration {
+        self.expires_at.saturating_sub(self.time_to_live / 2)
     }
 }
 
-fn check_of_row(row: &[u8]) -> Option<HealthCheck> {
+fn parse_health_check(row: &[u8]) -> Option<HealthCheck> {
     #[derive(Default, Deserialize)]
     #[serde(rename_all = "camelCase", default)]
     struct CheckedInstance {

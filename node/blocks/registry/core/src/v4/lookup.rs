@@ -1,15 +1,15 @@
 //! Finds services: by the id in the path, or by name.
 
 use super::validate;
-use crate::answer::Failure;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::MicroService;
+use crate::response::Failure;
 use crate::tenant::Tenant;
 
 /// The service of the path, or error 400012.
-pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<MicroService, Failure> {
+pub fn require_service(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<MicroService, Failure> {
     let service_id = call.parameter(1);
     validate::service_id(service_id)?;
     let service = draft.get(&call.tenant.service(service_id))?;
@@ -19,17 +19,17 @@ pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<MicroService, 
 }
 
 /// Version and id of each service with this environment, application, and name or else alias.
-pub fn versions_of(
+pub fn find_versions(
     tenant: &Tenant,
     [environment, app_id, name]: [&str; 3],
     draft: &Draft<'_>,
 ) -> Result<Vec<(String, String)>, Failure> {
-    let mut rows = draft.keyed_below(&tenant.versions_of_name(environment, app_id, name))?;
+    let mut rows = draft.scan_with_keys(&tenant.versions_of_name(environment, app_id, name))?;
     if rows.is_empty() {
-        rows = draft.keyed_below(&tenant.versions_of_alias(environment, app_id, name))?;
+        rows = draft.scan_with_keys(&tenant.versions_of_alias(environment, app_id, name))?;
     }
     Ok(rows
         .into_iter()
-        .map(|(mut texts, service_id)| (texts.pop().unwrap_or_default(), service_id))
+        .map(|(mut key_parts, service_id)| (key_parts.pop().unwrap_or_default(), service_id))
         .collect())
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use http::Uri;
 
-use super::callable::url_of;
+use super::callable::endpoint_url;
 use crate::draft::read;
 use crate::model::MicroServiceInstance;
 use crate::store::RowStore;
@@ -22,20 +22,20 @@ pub enum InstanceProbe {
 
 impl InstanceProbe {
     /// The check of the instance with this row key. `None`: it is gone, or has no address.
-    pub fn of_row(store: &RowStore, key: &Bytes) -> Option<Self> {
-        Self::of(&read::<MicroServiceInstance>(store.get(key)?.value()).ok()?)
+    pub fn for_row(store: &RowStore, key: &Bytes) -> Option<Self> {
+        Self::for_instance(&read::<MicroServiceInstance>(store.get(key)?.value()).ok()?)
     }
 
     /// The host is that of the first endpoint, or else the host name. Of `healthCheck.url`, only
     /// path and query count.
-    fn of(instance: &MicroServiceInstance) -> Option<Self> {
+    fn for_instance(instance: &MicroServiceInstance) -> Option<Self> {
         let check = instance.health_check.as_ref()?;
-        let of_any_protocol =
-            |endpoint: &String| url_of(&format!("rest:{}", endpoint.split_once(':')?.1));
+        let as_rest_url =
+            |endpoint: &String| endpoint_url(&format!("rest:{}", endpoint.split_once(':')?.1));
         let endpoints = || instance.endpoints.iter();
         let url = endpoints()
-            .find_map(|endpoint| url_of(endpoint))
-            .or_else(|| endpoints().find_map(of_any_protocol));
+            .find_map(|endpoint| endpoint_url(endpoint))
+            .or_else(|| endpoints().find_map(as_rest_url));
         let url: Uri = url
             .unwrap_or_else(|| format!("http://{}", instance.host_name))
             .parse()
@@ -60,7 +60,7 @@ pub(crate) fn base_url(instance: &MicroServiceInstance) -> Option<String> {
     let url = instance
         .endpoints
         .iter()
-        .find_map(|endpoint| url_of(endpoint));
+        .find_map(|endpoint| endpoint_url(endpoint));
     url.filter(|url| !url.contains(['?', '#', ';']))
 }
 
@@ -104,16 +104,16 @@ mod tests {
                 let check =
                     json!({"mode": mode, "port": port, "url": url, "interval": 30, "times": 3});
                 let instance = json!({"instanceId": mode, "hostName": "host", "endpoints": endpoints, "healthCheck": check});
-                client.done(&format!("POST {instances}"), &json!({"instance": instance}));
+                client.expect_ok(&format!("POST {instances}"), &json!({"instance": instance}));
             }
             let pulled = client.registry.leases.pulled();
             assert_eq!(pulled.len(), 1);
             assert_eq!(
-                InstanceProbe::of_row(&client.registry.store, &pulled[0]),
+                InstanceProbe::for_row(&client.registry.store, &pulled[0]),
                 expected,
                 "{endpoints} {url}"
             );
-            client.done(&format!("DELETE {instances}/pull"), &Value::Null);
+            client.expect_ok(&format!("DELETE {instances}/pull"), &Value::Null);
             assert!(client.registry.leases.pulled().is_empty());
         }
     }

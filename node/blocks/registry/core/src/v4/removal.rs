@@ -9,12 +9,12 @@ use super::idle_versions::ServiceVersion;
 use super::input::{self, MAX_BODY};
 use super::rows::VersionKey;
 use super::{schemas, validate};
-use crate::answer::{Failure, Handled, RegistryAnswer};
-use crate::applications::forget_application;
+use crate::applications::remove_unused_application;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::MicroService;
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 /// How many services one request deletes.
@@ -25,7 +25,7 @@ pub(crate) fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let force = is_forced(call)?;
     validate::service_id(call.parameter(1))?;
     remove(&call.tenant, call.parameter(1), force, draft)??;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 fn is_forced(call: &Call<'_>) -> Result<bool, RegistryError> {
@@ -54,9 +54,9 @@ struct DeleteResult {
     err_message: Option<String>,
 }
 
-/// `DELETE microservices`: several at once. The answer has the result of each.
+/// `DELETE microservices`: several at once. The response has the result of each.
 pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let DeleteBody { service_ids, force } = input::body(call, MAX_BODY)?;
+    let DeleteBody { service_ids, force } = input::parse_body(call, MAX_BODY)?;
     let force = force.unwrap_or(is_forced(call)?);
     if !(1..=MAX_DELETED).contains(&service_ids.len()) {
         let detail = format!(
@@ -70,13 +70,13 @@ pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .try_for_each(|service_id| validate::service_id(service_id))?;
     let mut results = Vec::new();
     for service_id in service_ids {
-        let refused = remove(&call.tenant, &service_id, force, draft)?.err();
+        let refusal = remove(&call.tenant, &service_id, force, draft)?.err();
         results.push(DeleteResult {
             service_id,
-            err_message: refused.map(|error| error.to_string()),
+            err_message: refusal.map(|error| error.to_string()),
         });
     }
-    Ok(RegistryAnswer::json(&BTreeMap::from([(
+    Ok(HandlerResponse::json(&BTreeMap::from([(
         "services", results,
     )])))
 }
@@ -105,13 +105,13 @@ fn remove(
                 "Can not delete this service, other service rely it.",
             );
         }
-        if draft.has_below(&tenant.instances(service_id)) {
+        if draft.has_prefix(&tenant.instances(service_id)) {
             return refuse(
                 ErrorCode::DeployedInstances,
                 "Can not delete the service deployed instance(s).",
             );
         }
-        draft.expect_none_below(&tenant.instances(service_id));
+        draft.expect_empty_prefix(&tenant.instances(service_id));
     }
     delete_service(tenant, &service, draft)?;
     Ok(Ok(()))
@@ -128,9 +128,9 @@ pub fn remove_idle(versions: &[ServiceVersion], draft: &mut Draft<'_>) -> Result
         let instances = tenant.instances(service_id);
         if let Some(service) = draft.get(&tenant.service(service_id))?
             && !is_center(tenant, &service)
-            && !draft.has_below(&instances)
+            && !draft.has_prefix(&instances)
         {
-            draft.expect_none_below(&instances);
+            draft.expect_empty_prefix(&instances);
             delete_service(tenant, &service, draft)?;
         }
     }
@@ -148,14 +148,14 @@ pub(crate) fn restore_service(
     if is_center(tenant, service) {
         return Ok(());
     }
-    let (id, name) = (
+    let (id, name_key) = (
         &service.service_id,
-        tenant.service_name(VersionKey::of(service)),
+        tenant.service_name(VersionKey::for_service(service)),
     );
-    if let Some(other) = draft.get(&name)?.filter(|other| other != id)
-        && let Some(replaced) = draft.get(&tenant.service(&other))?
+    if let Some(other_id) = draft.get(&name_key)?.filter(|other_id| other_id != id)
+        && let Some(replaced) = draft.get(&tenant.service(&other_id))?
     {
-        let instances = draft.below(&tenant.instances(&other))?;
+        let instances = draft.scan(&tenant.instances(&other_id))?;
         delete_service(tenant, &replaced, draft)?;
         for mut instance in instances {
             instance.service_id.clone_from(id);
@@ -164,7 +164,7 @@ pub(crate) fn restore_service(
         draft.put(&tenant.instance_change(id), &());
     }
     draft.put(&tenant.service(id), service);
-    draft.put(&name, id);
+    draft.put(&name_key, id);
     Ok(())
 }
 
@@ -176,19 +176,19 @@ pub(crate) fn delete_service(
     delete_dependencies(tenant, service, draft)?;
     schemas::delete_all(tenant, &service.service_id, draft)?;
     delete_rows(tenant, service, draft);
-    forget_application(tenant, service, draft)
+    remove_unused_application(tenant, service, draft)
 }
 
 fn delete_rows(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) {
     let service_id = &service.service_id;
-    draft.delete(&tenant.service_name(VersionKey::of(service)));
-    if let Some(alias) = VersionKey::alias_of(service) {
+    draft.delete(&tenant.service_name(VersionKey::for_service(service)));
+    if let Some(alias) = VersionKey::for_alias(service) {
         draft.delete(&tenant.service_alias(alias));
     }
-    draft.delete_below(&tenant.instances(service_id));
+    draft.delete_prefix(&tenant.instances(service_id));
     draft.delete(&tenant.instance_change(service_id));
     draft.delete(&tenant.tags(service_id));
-    draft.delete_below(&tenant.rules(service_id));
+    draft.delete_prefix(&tenant.rules(service_id));
     draft.delete(&tenant.service(service_id));
 }
 
@@ -203,8 +203,8 @@ fn has_consumers(
     service: &MicroService,
     draft: &Draft<'_>,
 ) -> Result<bool, Failure> {
-    for (texts, ()) in draft.keyed_below(&tenant.consumers(provider_name(service)))? {
-        let consumer = texts.last().filter(|id| **id != service.service_id);
+    for (key_parts, ()) in draft.scan_with_keys(&tenant.consumers(provider_name(service)))? {
+        let consumer = key_parts.last().filter(|id| **id != service.service_id);
         if let Some(consumer) = consumer
             && draft.peek(&tenant.service(consumer))?.is_some()
         {
@@ -222,24 +222,24 @@ fn delete_dependencies(
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     let (service_id, name) = (&service.service_id, provider_name(service));
-    for (texts, ()) in draft.keyed_below(&tenant.providers(service_id))? {
-        if let [.., environment, app_id, name] = &*texts {
+    for (key_parts, ()) in draft.scan_with_keys(&tenant.providers(service_id))? {
+        if let [.., environment, app_id, name] = &*key_parts {
             draft.delete(&tenant.consumer([environment, app_id, name], service_id));
         }
     }
-    draft.delete_below(&tenant.providers(service_id));
+    draft.delete_prefix(&tenant.providers(service_id));
     let [environment, app_id, service_name] = name;
-    for version in draft.below(&tenant.versions_of_name(environment, app_id, service_name))? {
-        if version != *service_id && draft.peek(&tenant.service(&version))?.is_some() {
+    for version_id in draft.scan(&tenant.versions_of_name(environment, app_id, service_name))? {
+        if version_id != *service_id && draft.peek(&tenant.service(&version_id))?.is_some() {
             return Ok(());
         }
     }
-    for (texts, ()) in draft.keyed_below(&tenant.consumers(name))? {
-        if let Some(consumer) = texts.last() {
+    for (key_parts, ()) in draft.scan_with_keys(&tenant.consumers(name))? {
+        if let Some(consumer) = key_parts.last() {
             draft.delete(&tenant.provider(consumer, name));
         }
     }
-    draft.delete_below(&tenant.consumers(name));
+    draft.delete_prefix(&tenant.consumers(name));
     Ok(())
 }
 

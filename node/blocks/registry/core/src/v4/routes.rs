@@ -109,4 +109,5 @@ pub fn admin_routes(path: &[&str]) -> Option<&'static [Route]> {
 pub const SYNCER: &[Route] = &[(Verb::Get, RunsAt::AnyNode, admin::syncer_health)];
 
 /// The methods of `/internal/dependencies`, which only nodes call.
-pub const FOUND: &[Route] = &[(Verb::Put, RunsAt::Leader, dependencies::store_found)];
+pub const INTERNAL_DEPENDENCIES: &[Route] =
+    &[(Verb::Put, RunsAt::Leader, dependencies::store_discovered)];

@@ -17,7 +17,7 @@ pub struct VersionKey<'a> {
 }
 
 impl<'a> VersionKey<'a> {
-    pub(crate) fn of(service: &'a MicroService) -> Self {
+    pub(crate) fn for_service(service: &'a MicroService) -> Self {
         let MicroService {
             environment,
             app_id,
@@ -34,21 +34,21 @@ impl<'a> VersionKey<'a> {
     }
 
     /// The same with the alias, if the service has one.
-    pub(crate) fn alias_of(service: &'a MicroService) -> Option<Self> {
+    pub(crate) fn for_alias(service: &'a MicroService) -> Option<Self> {
         (!service.alias.is_empty()).then(|| Self {
             name: &service.alias,
-            ..Self::of(service)
+            ..Self::for_service(service)
         })
     }
 }
 
 impl Tenant {
-    fn key<T>(&self, table: RegistryTable, texts: &[&str]) -> RowKey<T> {
-        let all: Vec<&str> = [&*self.domain, &*self.project]
+    fn key<T>(&self, table: RegistryTable, parts: &[&str]) -> RowKey<T> {
+        let key_parts: Vec<&str> = [&*self.domain, &*self.project]
             .into_iter()
-            .chain(texts.iter().copied())
+            .chain(parts.iter().copied())
             .collect();
-        RowKey::new(table, &all)
+        RowKey::new(table, &key_parts)
     }
 
     /// Every service of the tenant.

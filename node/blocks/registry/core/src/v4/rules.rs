@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use super::access::compile_pattern;
 use super::input::{self, MAX_BODY};
-use super::lookup::required;
+use super::lookup::require_service;
 use super::validate;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::AccessRule;
+use crate::response::{Failure, Handled, HandlerResponse};
 
 /// The attributes that a rule can check besides tags. Upper and lower case are equal.
 const ATTRIBUTES: [&str; 7] = [
@@ -46,15 +46,15 @@ struct AddedRules {
 
 /// `GET microservices/{id}/rules`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let service = required(call, draft)?;
-    Ok(RegistryAnswer::json(&RuleList {
-        rules: draft.below(&call.tenant.rules(&service.service_id))?,
+    let service = require_service(call, draft)?;
+    Ok(HandlerResponse::json(&RuleList {
+        rules: draft.scan(&call.tenant.rules(&service.service_id))?,
     }))
 }
 
 /// `POST microservices/{id}/rules`
 pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let RuleList { rules } = input::body(call, MAX_BODY)?;
+    let RuleList { rules } = input::parse_body(call, MAX_BODY)?;
     if rules.is_empty() {
         return Err(RegistryError::invalid("the body has no rules").into());
     }
@@ -66,7 +66,7 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         // All other endpoints answer with error 400012.
         return Err(RegistryError::invalid("Service does not exist.").into());
     }
-    Ok(RegistryAnswer::json(&AddedRules {
+    Ok(HandlerResponse::json(&AddedRules {
         rule_ids: add(call, call.parameter(1), rules, draft)?,
     }))
 }
@@ -82,18 +82,21 @@ pub fn add(
     if rules.len() > quota {
         return Err(RegistryError::invalid(format!("a service has at most {quota} rules")).into());
     }
-    rules.iter().try_for_each(check)?;
-    let mut all = draft.below(&call.tenant.rules(service_id))?;
-    let mut added = Vec::new();
+    rules.iter().try_for_each(validate_rule)?;
+    let mut stored_rules = draft.scan(&call.tenant.rules(service_id))?;
+    let mut added_ids = Vec::new();
     for mut rule in rules {
-        if all.iter().any(|other| other.rule_type != rule.rule_type) {
+        if stored_rules
+            .iter()
+            .any(|other| other.rule_type != rule.rule_type)
+        {
             let detail = "all rules of a service have one type";
             return Err(RegistryError::new(ErrorCode::BlackAndWhite, detail).into());
         }
-        if all.iter().any(|other| is_same(other, &rule)) {
+        if stored_rules.iter().any(|other| is_duplicate(other, &rule)) {
             continue;
         }
-        if all.len() >= quota {
+        if stored_rules.len() >= quota {
             let detail = format!("a service has at most {quota} rules");
             return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
         }
@@ -101,32 +104,32 @@ pub fn add(
         rule.timestamp = call.request.now.to_string();
         rule.mod_timestamp = rule.timestamp.clone();
         draft.put(&call.tenant.rule(service_id, &rule.rule_id), &rule);
-        added.push(rule.rule_id.clone());
-        all.push(rule);
+        added_ids.push(rule.rule_id.clone());
+        stored_rules.push(rule);
     }
-    if !added.is_empty() {
-        note_change(call, service_id, draft)?;
+    if !added_ids.is_empty() {
+        record_change(call, service_id, draft)?;
     }
-    Ok(added)
+    Ok(added_ids)
 }
 
 /// `PUT microservices/{id}/rules/{ruleId}`
 pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let rule: AccessRule = input::body(call, MAX_BODY)?;
-    check(&rule)?;
-    let service_id = required(call, draft)?.service_id;
-    let all = draft.below(&call.tenant.rules(&service_id))?;
-    let (mut stored, others): (Vec<_>, Vec<_>) = all
+    let rule: AccessRule = input::parse_body(call, MAX_BODY)?;
+    validate_rule(&rule)?;
+    let service_id = require_service(call, draft)?.service_id;
+    let stored_rules = draft.scan(&call.tenant.rules(&service_id))?;
+    let (mut stored, others): (Vec<_>, Vec<_>) = stored_rules
         .into_iter()
         .partition(|other| other.rule_id == call.parameter(3));
     let Some(stored) = stored.pop() else {
-        return Err(missing(call.parameter(3)).into());
+        return Err(rule_not_found(call.parameter(3)).into());
     };
     if stored.rule_type != rule.rule_type {
         let detail = format!("the rule's type is {}", stored.rule_type);
         return Err(RegistryError::new(ErrorCode::RuleTypeFixed, detail).into());
     }
-    if others.iter().any(|other| is_same(other, &rule)) {
+    if others.iter().any(|other| is_duplicate(other, &rule)) {
         let detail = "another rule of the service has this attribute and pattern";
         return Err(RegistryError::new(ErrorCode::RuleExists, detail).into());
     }
@@ -140,8 +143,8 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ..rule
     };
     draft.put(&call.tenant.rule(&service_id, &rule.rule_id), &rule);
-    note_change(call, &service_id, draft)?;
-    Ok(RegistryAnswer::empty())
+    record_change(call, &service_id, draft)?;
+    Ok(HandlerResponse::empty())
 }
 
 /// `DELETE microservices/{id}/rules/{ruleId},{ruleId}`: all of them, or none if the service lacks
@@ -152,26 +155,26 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if rule_ids.len() > quota {
         return Err(RegistryError::invalid(format!("a service has at most {quota} rules")).into());
     }
-    let service_id = required(call, draft)?.service_id;
+    let service_id = require_service(call, draft)?.service_id;
     for rule_id in rule_ids {
         let key = call.tenant.rule(&service_id, rule_id);
-        draft.get(&key)?.ok_or_else(|| missing(rule_id))?;
+        draft.get(&key)?.ok_or_else(|| rule_not_found(rule_id))?;
         draft.delete(&key);
     }
-    note_change(call, &service_id, draft)?;
-    Ok(RegistryAnswer::empty())
+    record_change(call, &service_id, draft)?;
+    Ok(HandlerResponse::empty())
 }
 
 /// Makes cached finds out of date. The commit is refused if another request changes the rules
 /// meanwhile.
-fn note_change(call: &Call<'_>, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    let change = call.tenant.instance_change(service_id);
-    draft.get(&change)?;
-    draft.put(&change, &());
+fn record_change(call: &Call<'_>, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
+    let change_key = call.tenant.instance_change(service_id);
+    draft.get(&change_key)?;
+    draft.put(&change_key, &());
     Ok(())
 }
 
-fn missing(rule_id: &str) -> RegistryError {
+fn rule_not_found(rule_id: &str) -> RegistryError {
     RegistryError::new(
         ErrorCode::RuleNotExists,
         format!("the service has no rule '{rule_id}'"),
@@ -179,11 +182,11 @@ fn missing(rule_id: &str) -> RegistryError {
 }
 
 /// Whether two rules have the same attribute and pattern.
-fn is_same(one: &AccessRule, other: &AccessRule) -> bool {
-    one.attribute.eq_ignore_ascii_case(&other.attribute) && one.pattern == other.pattern
+fn is_duplicate(rule: &AccessRule, other: &AccessRule) -> bool {
+    rule.attribute.eq_ignore_ascii_case(&other.attribute) && rule.pattern == other.pattern
 }
 
-fn check(rule: &AccessRule) -> Result<(), RegistryError> {
+fn validate_rule(rule: &AccessRule) -> Result<(), RegistryError> {
     let AccessRule {
         rule_type,
         attribute,
@@ -193,21 +196,21 @@ fn check(rule: &AccessRule) -> Result<(), RegistryError> {
     } = rule;
     validate::one_of("ruleType", rule_type, &["WHITE", "BLACK"])?;
     if let Some(tag) = attribute.strip_prefix("tag_") {
-        validate::within("attribute", tag, 64)?;
-        validate::letters("attribute", tag, "_-.", 64)?;
+        validate::non_empty("attribute", tag, 64)?;
+        validate::charset("attribute", tag, "_-.", 64)?;
     } else if !ATTRIBUTES
         .iter()
-        .any(|known| known.eq_ignore_ascii_case(attribute))
+        .any(|name| name.eq_ignore_ascii_case(attribute))
     {
         validate::one_of("attribute", attribute, &ATTRIBUTES)?;
     }
-    validate::within("pattern", pattern, 64)?;
+    validate::non_empty("pattern", pattern, 64)?;
     if let Err(error) = compile_pattern(pattern) {
         return Err(RegistryError::invalid(format!(
             "pattern '{pattern}' is no regular expression: {error}"
         )));
     }
-    validate::at_most("description", description, 256)
+    validate::max_length("description", description, 256)
 }
 
 #[cfg(test)]

@@ -14,19 +14,19 @@ use serde::{Deserialize, Serialize};
 
 use super::contracts::{self, SchemaKey};
 use super::input::{self, MAX_BODY};
-use super::lookup::required;
+use super::lookup::require_service;
 use super::rows::domain_schemas;
 use super::validate;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::{MicroService, SchemaInfo, SchemaRecord};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
-/// Bytes of the contracts in one answer.
-pub const MAX_TEXTS: usize = 32 << 20;
-pub const SUMMARY: HeaderName = HeaderName::from_static("x-schema-summary");
+/// Bytes of the contracts in one response.
+pub const MAX_CONTRACT_BYTES: usize = 32 << 20;
+pub const SUMMARY_HEADER: HeaderName = HeaderName::from_static("x-schema-summary");
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -49,12 +49,12 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             return Err(RegistryError::invalid("parameter withSchema must be 1 or 0").into());
         }
     };
-    let service = required(call, draft)?;
+    let service = require_service(call, draft)?;
     let stored = stored_schemas(&call.tenant, &service.service_id, draft)?;
     let size: usize = stored.values().map(|record| record.size).sum();
-    if with_texts && size > MAX_TEXTS {
+    if with_texts && size > MAX_CONTRACT_BYTES {
         let detail = format!(
-            "the schemas have {size} bytes, and one answer has at most {MAX_TEXTS}: read them \
+            "the schemas have {size} bytes, and one answer has at most {MAX_CONTRACT_BYTES}: read them \
              one by one"
         );
         return Err(RegistryError::invalid(detail).into());
@@ -64,7 +64,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     } else {
         BTreeMap::new()
     };
-    Ok(RegistryAnswer::json(&SchemaList {
+    Ok(HandlerResponse::json(&SchemaList {
         schemas: schema_infos(&service, &stored, &texts),
     }))
 }
@@ -94,26 +94,26 @@ pub fn stored_schemas(
     service_id: &str,
     draft: &Draft<'_>,
 ) -> Result<BTreeMap<String, SchemaRecord>, Failure> {
-    let stored = draft.keyed_below(&tenant.schemas(service_id))?;
+    let stored = draft.scan_with_keys(&tenant.schemas(service_id))?;
     Ok(stored
         .into_iter()
-        .filter_map(|(mut texts, record)| Some((texts.pop()?, record)))
+        .filter_map(|(mut key_parts, record)| Some((key_parts.pop()?, record)))
         .collect())
 }
 
 /// `GET microservices/{id}/schemas/{schemaId}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    required(call, draft)?;
-    let record = required_schema(call, draft)?;
+    require_service(call, draft)?;
+    let record = require_schema(call, draft)?;
     let schema = contracts::read_texts([&record], draft)?
         .remove(&record.digest)
         .unwrap_or_default();
-    Ok(RegistryAnswer::json(&SchemaText { schema }).header(SUMMARY, &record.summary))
+    Ok(HandlerResponse::json(&SchemaText { schema }).header(SUMMARY_HEADER, &record.summary))
 }
 
 /// The schema of the path, or error 400016.
-fn required_schema(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<SchemaRecord, Failure> {
-    check_id(call.parameter(3))?;
+fn require_schema(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<SchemaRecord, Failure> {
+    validate_schema_id(call.parameter(3))?;
     let record = draft.get(&call.tenant.schema(call.parameter(1), call.parameter(3)))?;
     Ok(record
         .ok_or_else(|| RegistryError::new(ErrorCode::SchemaNotExists, "schema ref not found."))?)
@@ -121,17 +121,17 @@ fn required_schema(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<SchemaRecor
 
 /// `PUT microservices/{id}/schemas/{schemaId}`: adds or changes one schema.
 pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let mut schema: SchemaInfo = input::body(call, MAX_BODY)?;
+    let mut schema: SchemaInfo = input::parse_body(call, MAX_BODY)?;
     call.parameter(3).clone_into(&mut schema.schema_id);
-    check(&schema)?;
-    let mut service = required(call, draft)?;
+    validate_schema(&schema)?;
+    let mut service = require_service(call, draft)?;
     let stored = stored_schemas(&call.tenant, &service.service_id, draft)?;
     let record = stored.get(&schema.schema_id);
-    let listed = service.schemas.contains(&schema.schema_id);
+    let is_listed = service.schemas.contains(&schema.schema_id);
     if is_protected(call, &service) {
         refuse_unlisted(&service, &[&schema])?;
         // An equal text is no change: all instances of a new version upload the same contract.
-        if record.is_some_and(|record| is_final(record) && *record != record_of(&schema)) {
+        if record.is_some_and(|record| is_final(record) && *record != to_record(&schema)) {
             let detail = format!(
                 "schema '{}' of a service in production cannot be changed",
                 schema.schema_id
@@ -140,7 +140,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }
     }
     let quota = call.settings.quotas.schemas;
-    let count = if listed {
+    let count = if is_listed {
         stored.len()
     } else {
         service.schemas.len()
@@ -150,20 +150,20 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
     }
     if store(&call.tenant, &service, &schema, record, draft)? {
-        if !listed {
+        if !is_listed {
             service.schemas.push(schema.schema_id);
         }
         put_service(call, service, draft);
     }
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `POST microservices/{id}/schemas`: the service has these schemas and no others. In production,
 /// the request only adds what is missing.
 pub fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let SchemaList { schemas } = input::body(call, MAX_BODY)?;
-    let wanted = check_all(&schemas, call.settings.quotas.schemas)?;
-    let mut service = required(call, draft)?;
+    let SchemaList { schemas } = input::parse_body(call, MAX_BODY)?;
+    let requested = validate_schemas(&schemas, call.settings.quotas.schemas)?;
+    let mut service = require_service(call, draft)?;
     let stored = stored_schemas(&call.tenant, &service.service_id, draft)?;
     let protected = is_protected(call, &service);
     let mut changed = false;
@@ -172,13 +172,13 @@ pub fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     } else {
         for (schema_id, record) in stored
             .iter()
-            .filter(|(schema_id, _)| !wanted.contains_key(schema_id.as_str()))
+            .filter(|(schema_id, _)| !requested.contains_key(schema_id.as_str()))
         {
             remove(&call.tenant, &service, (schema_id, record), draft)?;
             changed = true;
         }
     }
-    for schema in wanted.into_values() {
+    for schema in requested.into_values() {
         let record = stored.get(&schema.schema_id);
         if !(protected && record.is_some_and(is_final)) {
             changed |= store(&call.tenant, &service, schema, record, draft)?;
@@ -192,16 +192,16 @@ pub fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if changed {
         put_service(call, service, draft);
     }
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `DELETE microservices/{id}/schemas/{schemaId}`: the service still lists the id.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let service = required(call, draft)?;
-    let record = required_schema(call, draft)?;
+    let service = require_service(call, draft)?;
+    let record = require_schema(call, draft)?;
     remove(&call.tenant, &service, (call.parameter(3), &record), draft)?;
     put_service(call, service, draft);
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// Deletes all schemas of a service. The same draft must delete the service.
@@ -218,16 +218,16 @@ pub fn delete_all(tenant: &Tenant, service_id: &str, draft: &mut Draft<'_>) -> R
         )
     });
     contracts::remove_users(users, draft)?;
-    draft.delete_below(&tenant.schemas(service_id));
+    draft.delete_prefix(&tenant.schemas(service_id));
     Ok(())
 }
 
 /// Deletes all schemas of a domain. The same draft must delete its services.
 pub fn delete_domain(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    let all = domain_schemas(domain);
+    let prefix = domain_schemas(domain);
     let mut schemas = Vec::new();
-    for (texts, record) in draft.keyed_below(&all)? {
-        if let Ok([domain, project, service_id, schema_id]) = <[String; 4]>::try_from(texts) {
+    for (key_parts, record) in draft.scan_with_keys(&prefix)? {
+        if let Ok([domain, project, service_id, schema_id]) = <[String; 4]>::try_from(key_parts) {
             let tenant = Tenant { domain, project };
             // The commit is refused if one of its schemas changes meanwhile.
             draft.get(&tenant.service(&service_id))?;
@@ -247,28 +247,28 @@ pub fn delete_domain(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure>
             )
         });
     contracts::remove_users(users, draft)?;
-    draft.delete_below(&all);
+    draft.delete_prefix(&prefix);
     Ok(())
 }
 
-fn check_id(schema_id: &str) -> Result<(), RegistryError> {
-    validate::within("schemaId", schema_id, 160)?;
+fn validate_schema_id(schema_id: &str) -> Result<(), RegistryError> {
+    validate::non_empty("schemaId", schema_id, 160)?;
     validate::name("schemaId", schema_id, 160)
 }
 
-fn check(schema: &SchemaInfo) -> Result<(), RegistryError> {
-    check_id(&schema.schema_id)?;
+fn validate_schema(schema: &SchemaInfo) -> Result<(), RegistryError> {
+    validate_schema_id(&schema.schema_id)?;
     if schema.schema.is_empty() {
         return Err(RegistryError::invalid(format!(
             "schema '{}' has no text",
             schema.schema_id
         )));
     }
-    validate::letters("summary", &schema.summary, "", 128)
+    validate::charset("summary", &schema.summary, "", 128)
 }
 
 /// Checks the list of a request, and returns it by id.
-fn check_all(
+fn validate_schemas(
     schemas: &[SchemaInfo],
     quota: usize,
 ) -> Result<BTreeMap<&str, &SchemaInfo>, RegistryError> {
@@ -282,8 +282,8 @@ fn check_all(
         )));
     }
     for schema in schemas {
-        check(schema)?;
-        validate::within("summary", &schema.summary, 128)?;
+        validate_schema(schema)?;
+        validate::non_empty("summary", &schema.summary, 128)?;
     }
     Ok(by_id)
 }
@@ -291,8 +291,8 @@ fn check_all(
 /// Whether schemas of this service are final once they have a text and a summary. Apps of nodes
 /// always have the same version, so their nodes replace the schemas.
 fn is_protected(call: &Call<'_>, service: &MicroService) -> bool {
-    let is_own = call.request.is_internal && service.is_of_nodes();
-    service.environment == "production" && !call.settings.schemas_editable && !is_own
+    let is_node_app = call.request.is_internal && service.is_provided_by_nodes();
+    service.environment == "production" && !call.settings.schemas_editable && !is_node_app
 }
 
 fn is_final(record: &SchemaRecord) -> bool {
@@ -317,7 +317,7 @@ fn refuse_unlisted(service: &MicroService, schemas: &[&SchemaInfo]) -> Result<()
     }
 }
 
-fn record_of(schema: &SchemaInfo) -> SchemaRecord {
+fn to_record(schema: &SchemaInfo) -> SchemaRecord {
     let SchemaInfo {
         summary,
         schema: text,
@@ -343,7 +343,7 @@ fn store(
         schema: text,
         ..
     } = schema;
-    let record = record_of(schema);
+    let record = to_record(schema);
     if stored == Some(&record) {
         return Ok(false);
     }

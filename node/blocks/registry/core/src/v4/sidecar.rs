@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::contracts::text_digest;
-use super::schemas::SUMMARY;
-use super::validate::host_of_node;
-use crate::answer::RegistryAnswer;
+use super::schemas::SUMMARY_HEADER;
+use super::validate::node_host_name;
 use crate::model::{CALLBOARD, SIDECAR};
 use crate::request::{RegistryRequest, Verb};
+use crate::response::HandlerResponse;
 use crate::tenant::Tenant;
 
 /// Apps have no version of their own.
@@ -76,7 +76,7 @@ impl SidecarApp {
                 "version": VERSION, "registerBy": SIDECAR, "framework": { "name": CALLBOARD, "version": "" },
             },
             "instances": [{
-                "instanceId": self.instance_id, "hostName": host_of_node(&self.host_name),
+                "instanceId": self.instance_id, "hostName": node_host_name(&self.host_name),
                 "endpoints": Vec::from_iter(&self.endpoint), "status": status.as_str(), "properties": self.properties,
                 "healthCheck": { "mode": "push", "interval": 30, "times": 3 },
             }],
@@ -111,7 +111,7 @@ impl SidecarContract {
     }
 
     /// Asks for the service's contract of this name.
-    pub fn search(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
+    pub fn existence_request(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
         let path = ["v4", &tenant.project, "registry", "existence"];
         let mut request = RegistryRequest::internal(Verb::Get, &path, &tenant.domain, "", now);
         let query = [
@@ -125,17 +125,17 @@ impl SidecarContract {
         request
     }
 
-    /// Whether the answer to [`SidecarContract::search`] shows this text.
-    pub fn is_shown_by(&self, answer: &RegistryAnswer) -> bool {
-        answer.status.is_success()
-            && answer
+    /// Whether the response to [`SidecarContract::existence_request`] shows this text.
+    pub fn is_confirmed_by(&self, response: &HandlerResponse) -> bool {
+        response.status.is_success()
+            && response
                 .headers
-                .get(SUMMARY)
+                .get(SUMMARY_HEADER)
                 .is_some_and(|summary| summary == &*self.summary)
     }
 
     /// Gives the service this contract.
-    pub fn upload(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
+    pub fn upload_request(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
         let path = [
             "v4",
             &tenant.project,
@@ -212,9 +212,9 @@ mod tests {
 
     /// Registers the app, and returns the id of its service.
     fn register(client: &mut TestClient, app: &SidecarApp, status: RegisteredStatus) -> String {
-        let (answer, _) = client.registry.run(&app.registration(status, 1));
-        let answer: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-        answer["serviceId"].as_str().unwrap().to_owned()
+        let (response, _) = client.registry.run(&app.registration(status, 1));
+        let response: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        response["serviceId"].as_str().unwrap().to_owned()
     }
 
     #[test]
@@ -228,7 +228,7 @@ mod tests {
             .run(&app.registration(RegisteredStatus::Down, 2));
         assert!(changes.is_empty(), "it is a heartbeat");
         let statuses = |client: &mut TestClient| {
-            let found = client.done(
+            let found = client.expect_ok(
                 "GET /v4/default/registry/instances?appId=default&serviceName=cats&version=0+",
                 &json!({}),
             );
@@ -250,19 +250,19 @@ mod tests {
         }
         let contract = SidecarContract::new("cats", "openapi: 3.0.0".to_owned());
         let is_shown = |client: &mut TestClient| {
-            contract.is_shown_by(
+            contract.is_confirmed_by(
                 &client
                     .registry
-                    .run(&contract.search(&app.tenant, names[0], 3))
+                    .run(&contract.existence_request(&app.tenant, names[0], 3))
                     .0,
             )
         };
         assert!(!is_shown(&mut client));
         client
             .registry
-            .run(&contract.upload(&app.tenant, names[0], 3));
+            .run(&contract.upload_request(&app.tenant, names[0], 3));
         assert!(is_shown(&mut client));
-        let schemas = client.done(
+        let schemas = client.expect_ok(
             &format!(
                 "GET /v4/default/registry/microservices/{}/schemas",
                 names[0]
@@ -275,7 +275,7 @@ mod tests {
             statuses(&mut client).unwrap_or_default(),
             Vec::<serde_json::Value>::new()
         );
-        client.done(
+        client.expect_ok(
             &format!("DELETE microservices/{}?force=1", names[0]),
             &json!({}),
         );
@@ -309,12 +309,12 @@ mod tests {
             let contract = SidecarContract::new("cats", text.to_owned());
             client
                 .registry
-                .run(&contract.upload(&app.tenant, &service_id, 2));
+                .run(&contract.upload_request(&app.tenant, &service_id, 2));
             assert!(
-                contract.is_shown_by(
+                contract.is_confirmed_by(
                     &client
                         .registry
-                        .run(&contract.search(&app.tenant, &service_id, 2))
+                        .run(&contract.existence_request(&app.tenant, &service_id, 2))
                         .0
                 )
             );
@@ -347,32 +347,32 @@ mod tests {
             )
             .unwrap()
         };
-        client.done(&format!("POST {instances}"), &other);
+        client.expect_ok(&format!("POST {instances}"), &other);
         client
             .registry
             .run(&unregister(&app.tenant, [&service_id, "n1-8080"], 2));
         assert_eq!(
             called(&client),
-            CallableService::OfNodes,
+            CallableService::ProvidedByNodes,
             "only nodes serve the app"
         );
-        client.done(&format!("DELETE {instances}/b"), &json!(null));
-        client.done(&format!("POST {instances}"), &other);
+        client.expect_ok(&format!("DELETE {instances}/b"), &json!(null));
+        client.expect_ok(&format!("POST {instances}"), &other);
         assert_eq!(
             called(&client),
-            CallableService::OfNodes,
+            CallableService::ProvidedByNodes,
             "also when the app has had no instance"
         );
         let versions = ["0.9.0", "2.0.0"].map(|version| client.create("cats", version));
         for id in &versions {
-            client.done(&format!("POST microservices/{id}/instances"), &other);
+            client.expect_ok(&format!("POST microservices/{id}/instances"), &other);
         }
         assert_eq!(
             called(&client),
-            CallableService::OfNodes,
+            CallableService::ProvidedByNodes,
             "no other version takes its place"
         );
-        client.done(
+        client.expect_ok(
             &format!("DELETE microservices/{service_id}?force=true"),
             &json!(null),
         );
@@ -395,7 +395,7 @@ mod tests {
             ("default", "web"),
             &draft,
         );
-        assert_eq!(called.unwrap(), CallableService::OfNodes);
+        assert_eq!(called.unwrap(), CallableService::ProvidedByNodes);
     }
 
     #[test]

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::center::is_shared;
-use super::dependencies::{providers_of, services_of};
+use super::dependencies::{find_provider_ids, load_services};
 use super::validate;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::model::{AppCount, InstanceCount, MicroService, RegistryStatistics, ServiceCount};
+use crate::response::{Failure, Handled, HandlerResponse};
 
 #[derive(Serialize)]
 struct TenantStatistics {
@@ -55,22 +55,22 @@ struct RelationLine {
 }
 
 /// The tenant's services, without those that every tenant finds.
-fn own_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>, Failure> {
-    let mut services = draft.below(&call.tenant.services())?;
+fn unshared_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>, Failure> {
+    let mut services = draft.scan(&call.tenant.services())?;
     services.retain(|service| !is_shared(call.settings, &call.tenant, service));
     Ok(services)
 }
 
 /// `GET govern/statistics`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&TenantStatistics {
+    Ok(HandlerResponse::json(&TenantStatistics {
         statistics: count_all(call, draft)?,
     }))
 }
 
 pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistics, Failure> {
-    let (services, tenant) = (own_services(call, draft)?, &call.tenant);
-    let mut instances_of = BTreeMap::new();
+    let (services, tenant) = (unshared_services(call, draft)?, &call.tenant);
+    let mut instance_counts = BTreeMap::new();
     for service in &services {
         let MicroService {
             service_id,
@@ -79,20 +79,20 @@ pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistic
             service_name,
             ..
         } = service;
-        *instances_of
+        *instance_counts
             .entry([environment, app_id, service_name])
-            .or_default() += draft.texts_below(&tenant.instances(service_id)).count();
+            .or_default() += draft.scan_raw(&tenant.instances(service_id)).count();
     }
-    let online_count = instances_of.values().filter(|count| **count > 0).count();
-    let count_by_domain = draft.texts_below(&tenant.domain_instances()).count();
+    let online_count = instance_counts.values().filter(|count| **count > 0).count();
+    let count_by_domain = draft.scan_raw(&tenant.domain_instances()).count();
     let apps: BTreeSet<&String> = services.iter().map(|service| &service.app_id).collect();
     Ok(RegistryStatistics {
         services: Some(ServiceCount {
-            count: instances_of.len(),
+            count: instance_counts.len(),
             online_count,
         }),
         instances: Some(InstanceCount {
-            count: instances_of.values().sum(),
+            count: instance_counts.values().sum(),
             count_by_domain,
         }),
         apps: Some(AppCount { count: apps.len() }),
@@ -101,23 +101,23 @@ pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistic
 
 /// `GET govern/apps?env=`
 pub fn apps(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let wanted = call.request.query("env").unwrap_or_default();
-    validate::environment(wanted)?;
-    let services = own_services(call, draft)?.into_iter();
-    let chosen = services.filter(|service| {
-        ["", &*service.environment].contains(&wanted) && call.access.sees(service)
+    let environment = call.request.query("env").unwrap_or_default();
+    validate::environment(environment)?;
+    let services = unshared_services(call, draft)?.into_iter();
+    let matching = services.filter(|service| {
+        ["", &*service.environment].contains(&environment) && call.access.may_see(service)
     });
-    Ok(RegistryAnswer::json(&AppList {
-        app_ids: chosen.map(|service| service.app_id).collect(),
+    Ok(HandlerResponse::json(&AppList {
+        app_ids: matching.map(|service| service.app_id).collect(),
     }))
 }
 
 /// `GET govern/relations`
 pub fn relations(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (mut nodes, mut lines) = (Vec::new(), Vec::new());
-    for service in own_services(call, draft)? {
-        let provider_ids = providers_of(&call.tenant, &service.service_id, draft)?;
-        let providers = services_of(&call.tenant, &provider_ids, draft)?;
+    for service in unshared_services(call, draft)? {
+        let provider_ids = find_provider_ids(&call.tenant, &service.service_id, draft)?;
+        let providers = load_services(&call.tenant, &provider_ids, draft)?;
         let MicroService {
             service_id: id,
             service_name: name,
@@ -149,7 +149,7 @@ pub fn relations(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }));
         nodes.push(from);
     }
-    Ok(RegistryAnswer::json(&RelationGraph {
+    Ok(HandlerResponse::json(&RelationGraph {
         nodes,
         lines,
         circles: None,

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::input::{self, MAX_BODY};
-use super::lookup::required;
+use super::lookup::require_service;
 use super::validate;
-use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
+use crate::response::{Failure, Handled, HandlerResponse};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,19 +22,19 @@ struct TagMap {
 
 /// `GET microservices/{id}/tags`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let service = required(call, draft)?;
+    let service = require_service(call, draft)?;
     let tags = draft
         .peek(&call.tenant.tags(&service.service_id))?
         .unwrap_or_default();
-    Ok(RegistryAnswer::json(&TagMap { tags }))
+    Ok(HandlerResponse::json(&TagMap { tags }))
 }
 
 /// `POST microservices/{id}/tags`: replaces all tags.
 pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let TagMap { tags } = input::body(call, MAX_BODY)?;
-    let service = required(call, draft)?;
+    let TagMap { tags } = input::parse_body(call, MAX_BODY)?;
+    let service = require_service(call, draft)?;
     replace(call, &service.service_id, &tags, draft)?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `PUT microservices/{id}/tags/{key}?value=`: changes a tag that the service has.
@@ -45,31 +45,31 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     );
     validate::tag(key)?;
     validate::tag(value)?;
-    let service = required(call, draft)?;
+    let service = require_service(call, draft)?;
     let mut tags = draft
         .get(&call.tenant.tags(&service.service_id))?
         .unwrap_or_default();
-    value.clone_into(tags.get_mut(key).ok_or_else(|| missing(key))?);
+    value.clone_into(tags.get_mut(key).ok_or_else(|| tag_not_found(key))?);
     replace(call, &service.service_id, &tags, draft)?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
 /// `DELETE microservices/{id}/tags/{key},{key}`: all of them, or none if the service lacks one.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let keys: BTreeSet<&str> = call.parameter(3).split(',').collect();
     keys.iter().try_for_each(|key| validate::tag(key))?;
-    let service = required(call, draft)?;
+    let service = require_service(call, draft)?;
     let mut tags = draft
         .get(&call.tenant.tags(&service.service_id))?
         .unwrap_or_default();
     for key in keys {
-        tags.remove(key).ok_or_else(|| missing(key))?;
+        tags.remove(key).ok_or_else(|| tag_not_found(key))?;
     }
     replace(call, &service.service_id, &tags, draft)?;
-    Ok(RegistryAnswer::empty())
+    Ok(HandlerResponse::empty())
 }
 
-fn missing(key: &str) -> RegistryError {
+fn tag_not_found(key: &str) -> RegistryError {
     RegistryError::new(
         ErrorCode::TagNotExists,
         format!("the service has no tag '{key}'"),

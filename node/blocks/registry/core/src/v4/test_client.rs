@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::memory::MemoryRegistry;
 use crate::names::through_sidecar;
 use crate::store::RowChange;
-use crate::{RegistryAnswer, RegistryRequest, SidecarCaller};
+use crate::{HandlerResponse, RegistryRequest, SidecarCaller};
 
 #[derive(Default)]
 pub struct TestClient {
@@ -17,10 +17,10 @@ pub struct TestClient {
     pub headers: HeaderMap,
     /// The app whose sidecar takes the requests.
     pub app: Option<SidecarCaller>,
-    pub last: Option<RegistryAnswer>,
+    pub last_response: Option<HandlerResponse>,
     /// What the last request has changed.
     pub changes: Vec<RowChange>,
-    sent: u64,
+    request_count: u64,
 }
 
 impl TestClient {
@@ -45,7 +45,7 @@ impl TestClient {
         } else {
             format!("/v4/default/registry/{path}")
         };
-        self.sent += 1;
+        self.request_count += 1;
         let (method, uri) = (method.parse().unwrap(), path.parse().unwrap());
         let body = body.to_owned().into();
         let request = RegistryRequest::new(
@@ -54,37 +54,37 @@ impl TestClient {
             self.headers.clone(),
             body,
             self.now,
-            self.sent,
+            self.request_count,
         );
         let request = self.app.iter().fold(request, through_sidecar);
-        let (answer, changes) = self.registry.run(&request);
+        let (response, changes) = self.registry.run(&request);
         self.changes = changes;
-        let body = serde_json::from_slice(&answer.body).unwrap_or(Value::Null);
-        let status = answer.status.as_u16();
-        self.last = Some(answer);
+        let body = serde_json::from_slice(&response.body).unwrap_or(Value::Null);
+        let status = response.status.as_u16();
+        self.last_response = Some(response);
         (status, body)
     }
 
     /// The body of a request that succeeds.
-    pub fn done(&mut self, line: &str, body: &Value) -> Value {
-        let (status, answer) = self.send(line, body);
-        assert_eq!(status, 200, "{line}: {answer}");
-        answer
+    pub fn expect_ok(&mut self, line: &str, body: &Value) -> Value {
+        let (status, response) = self.send(line, body);
+        assert_eq!(status, 200, "{line}: {response}");
+        response
     }
 
     /// The error code of a request that is refused.
-    pub fn refused(&mut self, line: &str, body: &Value) -> String {
-        let (_, answer) = self.send(line, body);
-        answer["errorCode"]
+    pub fn expect_refusal(&mut self, line: &str, body: &Value) -> String {
+        let (_, response) = self.send(line, body);
+        response["errorCode"]
             .as_str()
-            .unwrap_or_else(|| panic!("{line} succeeds: {answer}"))
+            .unwrap_or_else(|| panic!("{line} succeeds: {response}"))
             .to_owned()
     }
 
     /// Creates a service with this name and version, and returns its id.
     pub fn create(&mut self, name: &str, version: &str) -> String {
         let body = serde_json::json!({ "service": { "serviceName": name, "version": version } });
-        self.done("POST microservices", &body)["serviceId"]
+        self.expect_ok("POST microservices", &body)["serviceId"]
             .as_str()
             .unwrap()
             .to_owned()

@@ -17,8 +17,8 @@ pub fn tenant() -> Tenant {
 impl TestClient {
     /// Creates a service with these fields, and returns its id.
     pub fn create_with(&mut self, service: Value) -> String {
-        let answer = self.done("POST microservices", &json!({ "service": service }));
-        answer["serviceId"].as_str().unwrap().to_owned()
+        let response = self.expect_ok("POST microservices", &json!({ "service": service }));
+        response["serviceId"].as_str().unwrap().to_owned()
     }
 
     /// Writes an instance whose host has this name.
@@ -53,22 +53,22 @@ impl TestClient {
             .insert("x-consumerid", HeaderValue::from_str(consumer_id).unwrap());
     }
 
-    /// The ids of the instances in the answer, in their order.
-    pub fn found(&mut self, line: &str) -> Vec<String> {
-        instance_ids(&self.done(line, &Value::Null))
+    /// The ids of the instances in the response, in their order.
+    pub fn find_instance_ids(&mut self, line: &str) -> Vec<String> {
+        instance_ids(&self.expect_ok(line, &Value::Null))
     }
 
-    /// The revision of the last answer.
+    /// The revision of the last response.
     pub fn revision(&self) -> String {
-        self.last.as_ref().unwrap().headers["x-resource-revision"]
+        self.last_response.as_ref().unwrap().headers["x-resource-revision"]
             .to_str()
             .unwrap()
             .to_owned()
     }
 }
 
-pub fn instance_ids(answer: &Value) -> Vec<String> {
-    let instances = answer["instances"]
+pub fn instance_ids(response: &Value) -> Vec<String> {
+    let instances = response["instances"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);
     instances

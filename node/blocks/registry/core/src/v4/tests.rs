@@ -14,12 +14,12 @@ mod services;
 const NONE: Value = Value::Null;
 
 /// A text of this length.
-fn x(count: usize) -> String {
+fn filler(count: usize) -> String {
     "x".repeat(count)
 }
 
 /// The first object, with the fields of the second one.
-fn with(mut object: Value, fields: Value) -> Value {
+fn with_fields(mut object: Value, fields: Value) -> Value {
     let (Value::Object(all), Value::Object(fields)) = (&mut object, fields) else {
         panic!("both are objects")
     };
@@ -31,12 +31,12 @@ impl TestClient {
     /// Sends requests and compares their error codes. An empty code: the request succeeds.
     fn check<'c>(&mut self, cases: impl IntoIterator<Item = (&'c str, Value, &'c str)>) {
         for (line, body, code) in cases {
-            let (status, answer) = self.send(line, &body);
-            let found = answer["errorCode"].as_str().unwrap_or_default();
+            let (status, response) = self.send(line, &body);
+            let actual_code = response["errorCode"].as_str().unwrap_or_default();
             assert_eq!(
-                (found, status),
+                (actual_code, status),
                 (code, if code.is_empty() { 200 } else { 400 }),
-                "{line} {body}: {answer}"
+                "{line} {body}: {response}"
             );
         }
     }
@@ -44,7 +44,7 @@ impl TestClient {
     /// Registers an instance with this id.
     fn register(&mut self, service_id: &str, instance_id: &str) {
         let instance = json!({ "instanceId": instance_id, "hostName": "host", "endpoints": ["rest://10.0.0.1:8080"] });
-        self.done(
+        self.expect_ok(
             &format!("POST microservices/{service_id}/instances"),
             &json!({ "instance": instance }),
         );

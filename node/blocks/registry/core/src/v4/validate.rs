@@ -3,24 +3,24 @@
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::ENVIRONMENTS;
 
-type Checked = Result<(), RegistryError>;
+type ValidationResult = Result<(), RegistryError>;
 
-fn refuse(field: &str, value: &str, rule: &str) -> RegistryError {
-    let shown: String = value.chars().take(64).collect();
-    RegistryError::invalid(format!("{field} '{shown}' is not valid: {rule}"))
+fn invalid_field(field: &str, value: &str, rule: &str) -> RegistryError {
+    let excerpt: String = value.chars().take(64).collect();
+    RegistryError::invalid(format!("{field} '{excerpt}' is not valid: {rule}"))
 }
 
-fn check(valid: bool, field: &str, value: &str, rule: &str) -> Checked {
+fn ensure(valid: bool, field: &str, value: &str, rule: &str) -> ValidationResult {
     if valid {
         Ok(())
     } else {
-        Err(refuse(field, value, rule))
+        Err(invalid_field(field, value, rule))
     }
 }
 
 /// At most `max` characters.
-pub(crate) fn at_most(field: &str, value: &str, max: usize) -> Checked {
-    check(
+pub(crate) fn max_length(field: &str, value: &str, max: usize) -> ValidationResult {
+    ensure(
         value.chars().count() <= max,
         field,
         value,
@@ -29,13 +29,13 @@ pub(crate) fn at_most(field: &str, value: &str, max: usize) -> Checked {
 }
 
 /// 1 to `max` characters.
-pub(crate) fn within(field: &str, value: &str, max: usize) -> Checked {
-    check(!value.is_empty(), field, value, "it is empty")?;
-    at_most(field, value, max)
+pub(crate) fn non_empty(field: &str, value: &str, max: usize) -> ValidationResult {
+    ensure(!value.is_empty(), field, value, "it is empty")?;
+    max_length(field, value, max)
 }
 
-pub(crate) fn one_of(field: &str, value: &str, values: &[&str]) -> Checked {
-    check(
+pub(crate) fn one_of(field: &str, value: &str, values: &[&str]) -> ValidationResult {
+    ensure(
         values.contains(&value),
         field,
         value,
@@ -43,72 +43,72 @@ pub(crate) fn one_of(field: &str, value: &str, values: &[&str]) -> Checked {
     )
 }
 
-/// Letters, digits and `inner`, beginning and ending with a letter or digit. An empty text is
+/// Letters, digits and `punctuation`, beginning and ending with a letter or digit. An empty text is
 /// valid.
-fn is_name(value: &str, inner: &str) -> bool {
-    let plain = |letter: char| letter.is_ascii_alphanumeric();
+fn is_name(value: &str, punctuation: &str) -> bool {
+    let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
     value
         .chars()
-        .all(|letter| plain(letter) || inner.contains(letter))
-        && value.chars().next().is_none_or(plain)
-        && value.chars().next_back().is_none_or(plain)
+        .all(|letter| is_alphanumeric(letter) || punctuation.contains(letter))
+        && value.chars().next().is_none_or(is_alphanumeric)
+        && value.chars().next_back().is_none_or(is_alphanumeric)
 }
 
 /// A name of at most `max` characters: of an application, a service, a framework. It may be empty.
-pub(crate) fn name(field: &str, value: &str, max: usize) -> Checked {
-    check(
+pub(crate) fn name(field: &str, value: &str, max: usize) -> ValidationResult {
+    ensure(
         is_name(value, "_-."),
         field,
         value,
         "letters, digits and '_-.' between them",
     )?;
-    at_most(field, value, max)
+    max_length(field, value, max)
 }
 
 /// The name of a service with its alias, as requests look for it.
-pub(crate) fn name_or_alias(field: &str, value: &str, max: usize) -> Checked {
-    check(
+pub(crate) fn name_or_alias(field: &str, value: &str, max: usize) -> ValidationResult {
+    ensure(
         is_name(value, "_-.:"),
         field,
         value,
         "letters, digits and '_-.:' between them",
     )?;
-    within(field, value, max)
+    non_empty(field, value, max)
 }
 
 /// Characters other than white space, at most `max` of them. It may be empty.
-pub(crate) fn visible(field: &str, value: &str, max: usize) -> Checked {
-    check(
+pub(crate) fn no_whitespace(field: &str, value: &str, max: usize) -> ValidationResult {
+    ensure(
         !value.contains(char::is_whitespace),
         field,
         value,
         "no white space",
     )?;
-    at_most(field, value, max)
+    max_length(field, value, max)
 }
 
-/// `inner` and letters and digits, in any order.
-pub(crate) fn letters(field: &str, value: &str, inner: &str, max: usize) -> Checked {
+/// `punctuation` and letters and digits, in any order.
+pub(crate) fn charset(field: &str, value: &str, punctuation: &str, max: usize) -> ValidationResult {
     let valid = value
         .chars()
-        .all(|letter| letter.is_ascii_alphanumeric() || inner.contains(letter));
-    check(
+        .all(|letter| letter.is_ascii_alphanumeric() || punctuation.contains(letter));
+    ensure(
         valid,
         field,
         value,
-        &format!("letters, digits and '{inner}'"),
+        &format!("letters, digits and '{punctuation}'"),
     )?;
-    at_most(field, value, max)
+    max_length(field, value, max)
 }
 
 /// One to four numbers up to 32767, with dots between them.
-pub(crate) fn version(field: &str, value: &str) -> Checked {
+pub(crate) fn version(field: &str, value: &str) -> ValidationResult {
     let part = |part: &str| {
         part.bytes().all(|byte| byte.is_ascii_digit())
             && part.parse().is_ok_and(|n: u32| n <= 32_767)
     };
     let valid = (1..=4).contains(&value.split('.').count()) && value.split('.').all(part);
-    check(
+    ensure(
         valid && value.len() <= 64,
         field,
         value,
@@ -117,26 +117,26 @@ pub(crate) fn version(field: &str, value: &str) -> Checked {
 }
 
 /// The id of a service in a path.
-pub(crate) fn service_id(value: &str) -> Checked {
-    within("serviceId", value, 64)?;
-    visible("serviceId", value, 64)
+pub(crate) fn service_id(value: &str) -> ValidationResult {
+    non_empty("serviceId", value, 64)?;
+    no_whitespace("serviceId", value, 64)
 }
 
 /// The id of an instance in a path.
-pub(crate) fn instance_id(value: &str) -> Checked {
-    within("instanceId", value, 64)?;
-    letters("instanceId", value, "_.-", 64)
+pub(crate) fn instance_id(value: &str) -> ValidationResult {
+    non_empty("instanceId", value, 64)?;
+    charset("instanceId", value, "_.-", 64)
 }
 
 /// 1 to `max` characters, not only white space.
-pub(crate) fn not_blank(field: &str, value: &str, max: usize) -> Checked {
-    check(!value.trim().is_empty(), field, value, "it is blank")?;
-    at_most(field, value, max)
+pub(crate) fn not_blank(field: &str, value: &str, max: usize) -> ValidationResult {
+    ensure(!value.trim().is_empty(), field, value, "it is blank")?;
+    max_length(field, value, max)
 }
 
 /// A number from `min` to `max`.
-pub(crate) fn number(field: &str, value: i64, min: i64, max: i64) -> Checked {
-    check(
+pub(crate) fn number(field: &str, value: i64, min: i64, max: i64) -> ValidationResult {
+    ensure(
         (min..=max).contains(&value),
         field,
         &value.to_string(),
@@ -144,23 +144,23 @@ pub(crate) fn number(field: &str, value: i64, min: i64, max: i64) -> Checked {
     )
 }
 
-/// Refuses `more` rows of a kind where `count` exist, if `max` are allowed.
-pub(crate) fn quota(kind: &str, max: usize, count: usize, more: usize) -> Checked {
-    if count.saturating_add(more) <= max {
+/// Refuses `additional` rows of a kind where `count` exist, if `max` are allowed.
+pub(crate) fn quota(kind: &str, max: usize, count: usize, additional: usize) -> ValidationResult {
+    if count.saturating_add(additional) <= max {
         return Ok(());
     }
     let detail = format!(
-        "no quota to create {kind}, max num is {max}, curNum is {count}, apply num is {more}"
+        "no quota to create {kind}, max num is {max}, curNum is {count}, apply num is {additional}"
     );
     Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail))
 }
 
 /// The key or the value of a tag.
-pub(crate) fn tag(value: &str) -> Checked {
-    within("tag", value, 64)?;
-    let begins = value.starts_with(|letter: char| letter.is_ascii_alphabetic());
-    check(begins, "tag", value, "it begins with a letter")?;
-    letters("tag", value, "_-.", 64)
+pub(crate) fn tag(value: &str) -> ValidationResult {
+    non_empty("tag", value, 64)?;
+    let starts_with_letter = value.starts_with(|letter: char| letter.is_ascii_alphabetic());
+    ensure(starts_with_letter, "tag", value, "it begins with a letter")?;
+    charset("tag", value, "_-.", 64)
 }
 
 /// Checks the environment of a service.
@@ -168,18 +168,18 @@ pub(crate) fn tag(value: &str) -> Checked {
 /// # Errors
 ///
 /// Error 400001: it is not empty, `development`, `testing`, `acceptance` or `production`.
-pub fn environment(value: &str) -> Checked {
+pub fn environment(value: &str) -> ValidationResult {
     one_of("environment", value, &ENVIRONMENTS)
 }
 
 /// Characters of a host name (RFC 1035, section 2.3.4). The original allows 64.
 pub(crate) const MAX_HOST_NAME: usize = 255;
 /// Nodes keep to the limit of the original.
-const MAX_HOST_OF_NODE: usize = 64;
+const MAX_NODE_HOST_NAME: usize = 64;
 
 /// The host name of an instance that a node registers. Names of nodes may be longer.
-pub(crate) fn host_of_node(node_name: &str) -> String {
-    node_name.chars().take(MAX_HOST_OF_NODE).collect()
+pub(crate) fn node_host_name(node_name: &str) -> String {
+    node_name.chars().take(MAX_NODE_HOST_NAME).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 const MAX_PARTS: usize = 4;
 const MAX_PART: u64 = 32_767;
-const MAX_RULE: usize = 129;
+const MAX_RULE_LEN: usize = 129;
 
 /// The version as a number that sorts as versions do. `None`: the text is no version; it sorts
 /// before all others.
@@ -12,16 +12,16 @@ pub fn version_number(version: &str) -> Option<u64> {
     let mut parts = version.split('.');
     let mut number = 0;
     for _ in 0..MAX_PARTS {
-        number = number << 16 | parts.next().map_or(Some(0), part_number)?;
+        number = number << 16 | parts.next().map_or(Some(0), parse_part)?;
     }
     parts.next().is_none().then_some(number)
 }
 
-fn part_number(part: &str) -> Option<u64> {
-    let digits = part.bytes().all(|byte| byte.is_ascii_digit());
+fn parse_part(part: &str) -> Option<u64> {
+    let is_numeric = part.bytes().all(|byte| byte.is_ascii_digit());
     part.parse()
         .ok()
-        .filter(|number| digits && *number <= MAX_PART)
+        .filter(|number| is_numeric && *number <= MAX_PART)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,11 +35,11 @@ pub enum VersionRule<'a> {
 }
 
 impl<'a> VersionRule<'a> {
-    pub const EVERY: Self = VersionRule::From(0);
+    pub const ANY: Self = VersionRule::From(0);
 
     /// `None`: the text is no rule.
     pub fn parse(text: &'a str) -> Option<Self> {
-        if text.len() > MAX_RULE {
+        if text.len() > MAX_RULE_LEN {
             return None;
         }
         // In a query, an unescaped `+` arrives as a space. The Go client escapes it twice, so it
@@ -50,9 +50,9 @@ impl<'a> VersionRule<'a> {
         {
             return version_number(lowest).map(VersionRule::From);
         }
-        if let Some((one, other)) = text.split_once('-') {
-            let (one, other) = (version_number(one)?, version_number(other)?);
-            return Some(VersionRule::Between(one.min(other), one.max(other)));
+        if let Some((first, second)) = text.split_once('-') {
+            let (first, second) = (version_number(first)?, version_number(second)?);
+            return Some(VersionRule::Between(first.min(second), first.max(second)));
         }
         match text {
             "latest" => Some(VersionRule::Latest),
@@ -61,12 +61,12 @@ impl<'a> VersionRule<'a> {
     }
 
     /// Keeps what the rule asks for, newest version first.
-    pub fn choose<T>(self, mut versions: Vec<(String, T)>) -> Vec<T> {
+    pub fn select<T>(self, mut versions: Vec<(String, T)>) -> Vec<T> {
         versions.sort_by_key(|(version, _)| Reverse(version_number(version)));
         if self == VersionRule::Latest {
             versions.truncate(1);
         }
-        let fits = |version: &str| {
+        let is_match = |version: &str| {
             let number = version_number(version).unwrap_or_default();
             match self {
                 VersionRule::Exact(exact) => version == exact,
@@ -77,7 +77,7 @@ impl<'a> VersionRule<'a> {
         };
         versions
             .into_iter()
-            .filter(|(version, _)| fits(version))
+            .filter(|(version, _)| is_match(version))
             .map(|(_, value)| value)
             .collect()
     }
@@ -136,7 +136,7 @@ mod tests {
             let versions = (1..=10)
                 .map(|minor| (format!("1.{minor}"), minor))
                 .collect();
-            VersionRule::parse(rule).map(|rule| rule.choose(versions))
+            VersionRule::parse(rule).map(|rule| rule.select(versions))
         };
         let down_from =
             |newest: i32, oldest: i32| Some((oldest..=newest).rev().collect::<Vec<_>>());
@@ -169,10 +169,10 @@ mod tests {
     #[test]
     fn every_version_includes_one_that_is_not_valid() {
         let versions = vec![("next".to_owned(), 0), ("0".to_owned(), 1)];
-        assert_eq!(VersionRule::EVERY.choose(versions), [1, 0]);
+        assert_eq!(VersionRule::ANY.select(versions), [1, 0]);
         assert!(
-            VersionRule::EVERY
-                .choose(Vec::<(String, i32)>::new())
+            VersionRule::ANY
+                .select(Vec::<(String, i32)>::new())
                 .is_empty()
         );
     }

@@ -16,13 +16,13 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::access::is_admitted;
-use super::dependencies::{consumers_of, name_of, providers_of, services_of};
-use crate::answer::{Failure, Handled, RegistryAnswer};
+use super::dependencies::{find_consumer_ids, find_provider_ids, load_services, to_provider_name};
 use crate::call::Call;
 use crate::caller::CallerAccess;
 use crate::draft::Draft;
 use crate::keys::{self, RegistryTable};
 use crate::model::{MicroService, ServiceKey};
+use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::{RowChange, RowStore, StoredRow};
 use crate::tenant::Tenant;
 
@@ -30,7 +30,7 @@ use crate::tenant::Tenant;
 /// it.
 pub const UNKNOWN_SERVICE: &str = "service does not exist";
 /// How many frames of existing instances are made at once.
-const MAX_PIECE: usize = 1_000;
+const MAX_PAGE_FRAMES: usize = 1_000;
 
 /// Whether this node has a watcher of the service with this id.
 pub type IsWatched<'a> = &'a dyn Fn(&Tenant, &str) -> bool;
@@ -47,9 +47,12 @@ pub struct WatchFrame {
 }
 
 /// `GET microservices/{id}/watcher` and `GET microservices/{id}/instances/{id}/heartbeat` are
-/// websockets. This is the answer to requests that do not ask for one.
+/// websockets. This is the response to requests that do not ask for one.
 pub(crate) fn without_upgrade(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::text(StatusCode::BAD_REQUEST, "Bad Request"))
+    Ok(HandlerResponse::text(
+        StatusCode::BAD_REQUEST,
+        "Bad Request",
+    ))
 }
 
 #[derive(Deserialize)]
@@ -59,7 +62,7 @@ struct ProviderFrame {
 
 /// Whether the account that watches sees the provider in this frame. Otherwise it could read here
 /// what a find refuses.
-pub fn is_seen(frame: &[u8], access: &CallerAccess) -> bool {
+pub fn is_frame_visible(frame: &[u8], access: &CallerAccess) -> bool {
     if !access.is_limited() {
         return true;
     }
@@ -72,7 +75,7 @@ pub fn is_seen(frame: &[u8], access: &CallerAccess) -> bool {
         service_name,
         ..
     } = key;
-    access.sees(&MicroService {
+    access.may_see(&MicroService {
         environment,
         app_id,
         service_name,
@@ -82,7 +85,7 @@ pub fn is_seen(frame: &[u8], access: &CallerAccess) -> bool {
 
 /// Frames of existing instances, in the order of their rows.
 #[derive(Debug, Default)]
-pub struct PresentFrames {
+pub struct FramePage {
     /// JSON texts, at most 1,000.
     pub frames: Vec<Bytes>,
     /// The row with which the next piece begins. `None`: there are no more.
@@ -95,54 +98,53 @@ pub struct PresentFrames {
 /// # Errors
 ///
 /// [`Failure::Corrupt`]: a stored row cannot be read.
-pub fn first_frames(
+pub fn initial_frames(
     tenant: &Tenant,
     consumer_id: &str,
     from: &[u8],
     rows: &Draft<'_>,
-) -> Result<Option<PresentFrames>, Failure> {
-    present_frames(tenant, consumer_id, from, rows, |_provider| true)
+) -> Result<Option<FramePage>, Failure> {
+    existing_instance_frames(tenant, consumer_id, from, rows, |_provider| true)
 }
 
-fn present_frames(
+fn existing_instance_frames(
     tenant: &Tenant,
     consumer_id: &str,
     from: &[u8],
     rows: &Draft<'_>,
-    is_wanted: impl Fn(&MicroService) -> bool,
-) -> Result<Option<PresentFrames>, Failure> {
+    filter: impl Fn(&MicroService) -> bool,
+) -> Result<Option<FramePage>, Failure> {
     let Some(consumer) = rows.peek(&tenant.service(consumer_id))? else {
         return Ok(None);
     };
-    let mut piece = PresentFrames::default();
-    let mut providers = services_of(tenant, &providers_of(tenant, consumer_id, rows)?, rows)?;
-    providers.sort_by(|one, other| one.service_id.cmp(&other.service_id));
-    for provider in providers.into_iter().filter(is_wanted) {
+    let mut page = FramePage::default();
+    let mut providers =
+        load_services(tenant, &find_provider_ids(tenant, consumer_id, rows)?, rows)?;
+    providers.sort_by(|left, right| left.service_id.cmp(&right.service_id));
+    for provider in providers.into_iter().filter(filter) {
         let instances = tenant.instances(&provider.service_id);
-        let mut instances = rows.rows_from(&instances, from).peekable();
+        let mut instances = rows.scan_from(&instances, from).peekable();
         if instances.peek().is_none() {
             continue;
         }
         let admitted = admission(tenant, &consumer, &provider, rows)?;
         if admitted.is_none() {
-            piece
-                .frames
+            page.frames
                 .push(frame_text("EXPIRE", tenant, &provider, b"{}"));
         }
         if admitted != Some(true) {
             continue;
         }
         for (key, instance) in instances {
-            if piece.frames.len() >= MAX_PIECE {
-                piece.next = Some(key.into());
-                return Ok(Some(piece));
+            if page.frames.len() >= MAX_PAGE_FRAMES {
+                page.next = Some(key.into());
+                return Ok(Some(page));
             }
-            piece
-                .frames
+            page.frames
                 .push(frame_text("UPDATE", tenant, &provider, instance));
         }
     }
-    Ok(Some(piece))
+    Ok(Some(page))
 }
 
 /// The frames that follow from the changes of one transaction. `rows` has the changes already.
@@ -150,7 +152,7 @@ fn present_frames(
 /// # Errors
 ///
 /// [`Failure::Corrupt`]: a stored row cannot be read.
-pub fn frames_of(
+pub fn frames_for_changes(
     changes: &[RowChange],
     rows: &Draft<'_>,
     is_watched: IsWatched<'_>,
@@ -158,14 +160,15 @@ pub fn frames_of(
     let (removed, no_large_rows) = (removed_rows(changes), |_: &Bytes| None);
     let removed = Draft::new(&removed, &no_large_rows, 0);
     let mut frames = Vec::new();
-    let with_service = instances_with_service(changes, rows);
+    let implied = implied_instance_changes(changes, rows);
     for (provider, changes) in
-        by_service(RegistryTable::Instance, changes.iter().chain(&with_service))
+        group_by_service(RegistryTable::Instance, changes.iter().chain(&implied))
     {
-        let Some(audience) = Audience::of(&provider, &[rows, &removed], is_watched)? else {
+        let Some(audience) = Audience::for_provider(&provider, &[rows, &removed], is_watched)?
+        else {
             continue;
         };
-        let (audience, expiry) = audience.only_admitted(rows)?;
+        let (audience, expiry) = audience.retain_admitted(rows)?;
         frames.extend(expiry);
         frames.extend(
             changes
@@ -175,37 +178,38 @@ pub fn frames_of(
     }
     // A dependency is stored shortly after a find has shown it. The consumer may have missed a
     // change since then.
-    for ((tenant, consumer_id), changes) in by_service(RegistryTable::Provider, changes) {
-        let new: BTreeSet<_> = changes
+    for ((tenant, consumer_id), changes) in group_by_service(RegistryTable::Provider, changes) {
+        let new_keys: BTreeSet<_> = changes
             .iter()
             .filter(|change| change.before.is_none())
-            .map(|change| keys::texts(&change.key))
+            .map(|change| keys::decode_parts(&change.key))
             .collect();
-        if !new.is_empty() && is_watched(&tenant, &consumer_id) {
+        if !new_keys.is_empty() && is_watched(&tenant, &consumer_id) {
             let is_new = |provider: &MicroService| {
-                new.iter()
-                    .any(|key| key.get(3..) == Some(&name_of(provider)))
+                new_keys
+                    .iter()
+                    .any(|key| key.get(3..) == Some(&to_provider_name(provider)))
             };
-            let piece =
-                present_frames(&tenant, &consumer_id, b"", rows, is_new)?.unwrap_or_default();
+            let page = existing_instance_frames(&tenant, &consumer_id, b"", rows, is_new)?
+                .unwrap_or_default();
             let frame = |text| WatchFrame {
                 tenant: tenant.clone(),
                 consumer_ids: vec![consumer_id.clone()],
                 text,
             };
-            frames.extend(piece.frames.into_iter().map(frame));
-            if piece.next.is_some() {
-                frames.extend(expiries(&tenant, &consumer_id, rows, is_new)?);
+            frames.extend(page.frames.into_iter().map(frame));
+            if page.next.is_some() {
+                frames.extend(expire_frames(&tenant, &consumer_id, rows, is_new)?);
             }
         }
     }
     let (rules, tags) = (
-        by_service(RegistryTable::Rule, changes),
-        by_service(RegistryTable::Tags, changes),
+        group_by_service(RegistryTable::Rule, changes),
+        group_by_service(RegistryTable::Tags, changes),
     );
     for provider in rules.keys().chain(tags.keys()).collect::<BTreeSet<_>>() {
         frames.extend(
-            Audience::of(provider, &[rows], is_watched)?
+            Audience::for_provider(provider, &[rows], is_watched)?
                 .and_then(|audience| audience.frame("EXPIRE", b"{}")),
         );
     }
@@ -214,7 +218,9 @@ pub fn frames_of(
         .into_keys()
         .filter(|(tenant, consumer_id)| is_watched(tenant, consumer_id))
     {
-        frames.extend(expiries(&tenant, &consumer_id, rows, |_provider| true)?);
+        frames.extend(expire_frames(&tenant, &consumer_id, rows, |_provider| {
+            true
+        })?);
     }
     Ok(frames)
 }
@@ -224,28 +230,28 @@ pub fn frames_of(
 /// Only a node that copies the rows has such instances: it gets a service and its instances in
 /// different pieces. Changes of instances have no frames while their service is missing, since a
 /// frame names the service.
-fn instances_with_service(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowChange> {
+fn implied_instance_changes(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowChange> {
     let changed: BTreeSet<&[u8]> = changes
         .iter()
         .filter(|change| has_new_value(change))
         .map(|change| &*change.key)
         .collect();
     let mut instances = Vec::new();
-    for ((tenant, service_id), changes) in by_service(RegistryTable::Service, changes) {
-        let was_there = changes
+    for ((tenant, service_id), changes) in group_by_service(RegistryTable::Service, changes) {
+        let existed = changes
             .first()
             .is_some_and(|change| change.before.is_some());
-        let is_there = changes.last().is_some_and(|change| change.after.is_some());
-        if was_there == is_there {
+        let exists = changes.last().is_some_and(|change| change.after.is_some());
+        if existed == exists {
             continue;
         }
         let prefix = tenant.instances(&service_id);
         for (key, revision, value) in rows
-            .revised_below(&prefix)
+            .scan_with_revisions(&prefix)
             .filter(|(key, ..)| !changed.contains(key))
         {
             let row = Some(StoredRow::new(key, revision, value));
-            let (before, after) = if is_there { (None, row) } else { (row, None) };
+            let (before, after) = if exists { (None, row) } else { (row, None) };
             instances.push(RowChange {
                 key: key.into(),
                 before,
@@ -272,13 +278,13 @@ fn admission(
 }
 
 /// Tells a consumer to find its providers again.
-fn expiries(
+fn expire_frames(
     tenant: &Tenant,
     consumer_id: &str,
     rows: &Draft<'_>,
-    is_wanted: impl Fn(&MicroService) -> bool,
+    filter: impl Fn(&MicroService) -> bool,
 ) -> Result<Vec<WatchFrame>, Failure> {
-    let providers = services_of(tenant, &providers_of(tenant, consumer_id, rows)?, rows)?;
+    let providers = load_services(tenant, &find_provider_ids(tenant, consumer_id, rows)?, rows)?;
     let expiry = |provider| {
         let audience = Audience {
             tenant: tenant.clone(),
@@ -289,7 +295,7 @@ fn expiries(
     };
     Ok(providers
         .into_iter()
-        .filter(is_wanted)
+        .filter(filter)
         .filter_map(expiry)
         .collect())
 }
@@ -298,16 +304,16 @@ fn expiries(
 type ServiceRef = (Tenant, String);
 
 /// The rows of a table whose value has changed, by the service to which they belong.
-fn by_service<'a>(
+fn group_by_service<'a>(
     table: RegistryTable,
     changes: impl IntoIterator<Item = &'a RowChange>,
 ) -> BTreeMap<ServiceRef, Vec<&'a RowChange>> {
     let mut services: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for change in changes
         .into_iter()
-        .filter(|change| is_in(table, change) && has_new_value(change))
+        .filter(|change| is_in_table(table, change) && has_new_value(change))
     {
-        if let [domain, project, service_id, ..] = &*keys::texts(&change.key) {
+        if let [domain, project, service_id, ..] = &*keys::decode_parts(&change.key) {
             let tenant = Tenant {
                 domain: domain.clone(),
                 project: project.clone(),
@@ -325,7 +331,7 @@ fn has_new_value(change: &RowChange) -> bool {
     change.before.as_ref().map(StoredRow::value) != change.after.as_ref().map(StoredRow::value)
 }
 
-fn is_in(table: RegistryTable, change: &RowChange) -> bool {
+fn is_in_table(table: RegistryTable, change: &RowChange) -> bool {
     change.key.first() == Some(&(table as u8))
 }
 
@@ -334,8 +340,8 @@ fn is_in(table: RegistryTable, change: &RowChange) -> bool {
 fn removed_rows(changes: &[RowChange]) -> RowStore {
     let mut removed = RowStore::default();
     for change in changes.iter().filter(|change| change.after.is_none()) {
-        let is_needed =
-            is_in(RegistryTable::Service, change) || is_in(RegistryTable::Consumer, change);
+        let is_needed = is_in_table(RegistryTable::Service, change)
+            || is_in_table(RegistryTable::Consumer, change);
         if let Some(row) = change.before.as_ref().filter(|_| is_needed) {
             removed.put(row.clone());
         }
@@ -351,22 +357,22 @@ struct Audience {
 }
 
 impl Audience {
-    /// `None`: there is no such provider in any of `places`.
-    fn of(
+    /// `None`: there is no such provider in any of `sources`.
+    fn for_provider(
         (tenant, provider_id): &ServiceRef,
-        places: &[&Draft<'_>],
+        sources: &[&Draft<'_>],
         is_watched: IsWatched<'_>,
     ) -> Result<Option<Self>, Failure> {
         let mut provider = None;
-        for rows in places {
+        for rows in sources {
             provider = provider.or(rows.peek(&tenant.service(provider_id))?);
         }
         let Some(provider) = provider else {
             return Ok(None);
         };
         let mut consumer_ids = BTreeSet::new();
-        for rows in places {
-            consumer_ids.extend(consumers_of(tenant, &provider, rows)?);
+        for rows in sources {
+            consumer_ids.extend(find_consumer_ids(tenant, &provider, rows)?);
         }
         let consumer_ids = consumer_ids
             .into_iter()
@@ -381,7 +387,7 @@ impl Audience {
 
     /// Only the consumers that may use the provider. The frame is for those whose [`admission`] is
     /// not known.
-    fn only_admitted(mut self, rows: &Draft<'_>) -> Result<(Self, Option<WatchFrame>), Failure> {
+    fn retain_admitted(mut self, rows: &Draft<'_>) -> Result<(Self, Option<WatchFrame>), Failure> {
         let mut admitted = Vec::new();
         for consumer_id in std::mem::take(&mut self.consumer_ids) {
             let Some(consumer) = rows.peek(&self.tenant.service(&consumer_id))? else {
@@ -445,8 +451,8 @@ fn frame_text(action: &str, tenant: &Tenant, provider: &MicroService, instance: 
         alias,
         version
     });
-    let begin = format!("{{\"action\":\"{action}\",\"key\":{key},\"instance\":");
-    [begin.as_bytes(), instance, b"}"].concat().into()
+    let head = format!("{{\"action\":\"{action}\",\"key\":{key},\"instance\":");
+    [head.as_bytes(), instance, b"}"].concat().into()
 }
 
 #[cfg(test)]

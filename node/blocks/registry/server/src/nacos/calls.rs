@@ -20,7 +20,7 @@ use crate::context::RegistryAudience;
 
 /// Older clients do not wait until their stream is set up. So their first request waits for this
 /// long.
-const SETUP_WAIT: Duration = Duration::from_secs(1);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One TCP connection of a client of Nacos.
 pub struct NacosConnection {
@@ -40,18 +40,18 @@ impl NacosConnection {
     }
 
     /// The fields of the response.
-    pub(super) async fn answer(
+    pub(super) async fn handle_message(
         &self,
         message: &NacosMessage,
         login: &NacosLogin,
     ) -> Result<Bytes, NacosRefusal> {
         let run = async |session: &NacosSession, operation, name| {
-            let answer = session
+            let response = session
                 .run(&operation, &name, login, message.body.clone())
                 .await?;
-            Ok(operation.fields(&name, answer, clock::wall()))
+            Ok(operation.fields(&name, response, clock::wall()))
         };
-        match self.read(message).await? {
+        match self.parse(message).await? {
             NacosRequest::ServerCheck => {
                 // Clients use the id only in their logs.
                 let id = format!(
@@ -90,7 +90,7 @@ impl NacosConnection {
     }
 
     /// Reads a message: a large one in the compute pool.
-    pub(super) async fn read(&self, message: &NacosMessage) -> Result<NacosRequest, NacosRefusal> {
+    pub(super) async fn parse(&self, message: &NacosMessage) -> Result<NacosRequest, NacosRefusal> {
         if let Some(request) = WorkBudget::try_inline(|budget| message.read(budget)) {
             return request;
         }
@@ -105,7 +105,7 @@ impl NacosConnection {
     /// The open session. The request is a sign of life.
     async fn session(&self) -> Result<Arc<NacosSession>, NacosRefusal> {
         let _ = tokio::time::timeout(
-            SETUP_WAIT,
+            SESSION_TIMEOUT,
             self.session.subscribe().wait_for(Option::is_some),
         )
         .await;
@@ -113,7 +113,7 @@ impl NacosConnection {
         let session = session
             .filter(|session| !session.dismissed.is_cancelled())
             .ok_or_else(NacosRefusal::no_session)?;
-        session.silence.store(0, Ordering::Relaxed);
+        session.idle_checks.store(0, Ordering::Relaxed);
         Ok(session)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use callboard_base::held::HeldAnswer;
+use callboard_base::held::HeldResponse;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::Any;
 use callboard_registry_core::nacos::NacosMessage;
@@ -75,7 +75,7 @@ impl NacosEnvelope {
             type_url: String::new(),
             value: message.body.into(),
         });
-        HeldAnswer::within_limit(frame::put(&Self { metadata, body }))
+        HeldResponse::try_hold(frame::encode(&Self { metadata, body }))
             .map_err(|full| GrpcStatus::new(Code::ResourceExhausted, full.to_string()))
     }
 }

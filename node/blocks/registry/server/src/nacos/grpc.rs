@@ -32,7 +32,7 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl NacosConnection {
     /// Answers a call of gRPC. `client`: see
-    /// [`ServiceRegistry::client_of`](crate::ServiceRegistry::client_of). The body needs no limit,
+    /// [`ServiceRegistry::client_key`](crate::ServiceRegistry::client_key). The body needs no limit,
     /// because each message has one.
     pub async fn handle(&self, client: String, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
@@ -42,23 +42,23 @@ impl NacosConnection {
                 "this port speaks gRPC with clients of Nacos\n",
             );
         }
-        let answered = match head.uri.path() {
-            "/Request/request" => self.call(body).await,
+        let result = match head.uri.path() {
+            "/Request/request" => self.handle_unary(body).await,
             "/BiRequestStream/requestBiStream" => self.open_stream(client, body).await,
             _ => Err(GrpcStatus::new(
                 Code::Unimplemented,
                 "this port serves only clients of Nacos",
             )),
         };
-        answered.map_or_else(GrpcStatus::into_response, |body| {
+        result.map_or_else(GrpcStatus::into_response, |body| {
             let mut response = Response::new(body);
             response.headers_mut().insert(CONTENT_TYPE, GRPC);
             response
         })
     }
 
-    async fn call(&self, body: Body) -> Result<Body, GrpcStatus> {
-        let request = frame::one(body, MAX_REQUEST).await;
+    async fn handle_unary(&self, body: Body) -> Result<Body, GrpcStatus> {
+        let request = frame::read_unary(body, MAX_REQUEST).await;
         if let Err(frame::Error::TooLarge { .. }) = request {
             return Err(GrpcStatus::new(
                 Code::ResourceExhausted,
@@ -68,15 +68,15 @@ impl NacosConnection {
         let (envelope, _memory) = frame::decode::<NacosEnvelope>(request?)?;
         let (message, token) = envelope.open()?;
         let result = self
-            .answer(
+            .handle_message(
                 &message,
                 &NacosLogin {
                     token,
-                    at: clock::wall().as_secs(),
+                    received_at: clock::wall().as_secs(),
                 },
             )
             .await;
-        Ok(Body::ending(
+        Ok(Body::with_trailers(
             NacosEnvelope::frame(message.response(result))?,
             trailers(Code::Ok, ""),
         ))
@@ -87,7 +87,7 @@ impl NacosConnection {
         let mut messages = GrpcMessages::new(body, MAX_STREAMED);
         let setup = tokio::time::timeout(SETUP_TIMEOUT, self.read_first(&mut messages));
         let Some(Ok(Some(NacosRequest::Setup { wants_ack }))) =
-            parts.context.stops.run_until_cancelled(setup).await
+            parts.context.shutdown.run_until_cancelled(setup).await
         else {
             return Err(GrpcStatus::new(
                 Code::InvalidArgument,
@@ -102,7 +102,7 @@ impl NacosConnection {
             .readiness
             .wait(false)
             .await
-            .map_err(|why| GrpcStatus::new(Code::Unavailable, why))?;
+            .map_err(|reason| GrpcStatus::new(Code::Unavailable, reason))?;
         let too_many = || {
             GrpcStatus::new(
                 Code::ResourceExhausted,
@@ -113,12 +113,12 @@ impl NacosConnection {
             .sessions
             .open(client, self.audience)
             .ok_or_else(too_many)?;
-        if let Some(former) = self
+        if let Some(previous) = self
             .session
             .send_replace(Some(Arc::downgrade(&session)))
             .and_then(|weak| weak.upgrade())
         {
-            former.dismissed.cancel();
+            previous.dismissed.cancel();
         }
 
         let (frames, mut pushed) = mpsc::channel(1);
@@ -128,7 +128,7 @@ impl NacosConnection {
             tracing::debug!(client = %session.client, ?end, "the session of a client of Nacos has ended");
             sessions.close(&session);
             if end == SessionEnd::Left {
-                sessions.parts.context.stops.run_until_cancelled(session.withdraw()).await;
+                sessions.parts.context.shutdown.run_until_cancelled(session.withdraw()).await;
             }
         });
         let frames = stream::iter(ack)
@@ -151,7 +151,7 @@ impl NacosConnection {
             .ok()??
             .open()
             .ok()?;
-        self.read(&message).await.ok()
+        self.parse(&message).await.ok()
     }
 }
 

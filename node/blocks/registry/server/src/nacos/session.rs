@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::{RegistryAudience, RegistryContext};
 use crate::names::NameKeeper;
-use crate::refusals::answer_of;
+use crate::refusals::failure_response;
 use crate::requests::RequestRouter;
 use crate::rows::LocalRows;
 use crate::subscribers::{NacosSubscribers, NacosSubscription, PendingPushes, SharedHosts};
@@ -24,7 +24,7 @@ use crate::watchers::WatcherTable;
 /// How many instances one session may have before it registers more, and how many subscriptions.
 const MAX_PER_SESSION: usize = 10_000;
 /// From how many services at a time the instances of a client are removed.
-const REMOVALS_AT_A_TIME: usize = 16;
+const MAX_CONCURRENT_REMOVALS: usize = 16;
 
 /// The parts of the registry that sessions use.
 pub struct SessionParts {
@@ -45,7 +45,7 @@ pub struct NacosSession {
     audience: RegistryAudience,
     pub pending: Arc<PendingPushes>,
     /// How many checks have passed since the last message of the client.
-    pub silence: AtomicU32,
+    pub idle_checks: AtomicU32,
     /// Ends the stream. The instances stay until their leases end, so that the client can take them
     /// over.
     pub dismissed: CancellationToken,
@@ -66,19 +66,19 @@ struct SessionHoldings {
 impl NacosSession {
     pub fn new(parts: Arc<SessionParts>, client: String, audience: RegistryAudience) -> Self {
         Self {
-            dismissed: parts.context.stops.child_token(),
+            dismissed: parts.context.shutdown.child_token(),
             parts,
             id: format!("{:032x}", rand::random::<u128>()),
             client,
             audience,
             pending: Arc::default(),
-            silence: AtomicU32::default(),
+            idle_checks: AtomicU32::default(),
             registering: tokio::sync::Mutex::default(),
             holdings: Mutex::default(),
         }
     }
 
-    /// Runs an operation of the client, and returns the answer of its handler.
+    /// Runs an operation of the client, and returns the response of its handler.
     pub async fn run(
         &self,
         operation: &NacosOperation,
@@ -88,19 +88,20 @@ impl NacosSession {
     ) -> Result<Bytes, NacosRefusal> {
         let request = RegistryRequest {
             body,
-            ..self.request(operation, name, login)
+            ..self.build_request(operation, name, login)
         };
         if !matches!(
             operation,
             NacosOperation::Register | NacosOperation::Deregister
         ) {
-            return self.answer(request).await;
+            return self.execute(request).await;
         }
-        let _alone = self.registering.lock().await;
+        let _guard = self.registering.lock().await;
         if self.dismissed.is_cancelled() {
             return Err(NacosRefusal::no_session());
         }
-        if *operation == NacosOperation::Register && self.instances_beside(name) >= MAX_PER_SESSION
+        if *operation == NacosOperation::Register
+            && self.count_instances_except(name) >= MAX_PER_SESSION
         {
             return Err(NacosRefusal::over_limit(format!(
                 "the connection has {MAX_PER_SESSION} instances already"
@@ -108,15 +109,15 @@ impl NacosSession {
         }
         // After an error, the request may still have been committed. No node renews those
         // instances, so they end.
-        let answer = self.answer(request).await?;
-        let leases: Vec<LeaseName> = serde_json::from_slice(&answer).unwrap_or_default();
+        let response = self.execute(request).await?;
+        let leases: Vec<LeaseName> = serde_json::from_slice(&response).unwrap_or_default();
         let mut holdings = self.holdings.lock();
         holdings.login = login.clone();
         match leases.is_empty() {
             true => holdings.instances.remove(name),
             false => holdings.instances.insert(name.clone(), leases),
         };
-        Ok(answer)
+        Ok(response)
     }
 
     /// Adds subscriptions, if the client may read the first one. The others need the same right.
@@ -180,7 +181,7 @@ impl NacosSession {
         name: &NacosName,
         login: &NacosLogin,
     ) -> Result<String, NacosRefusal> {
-        let request = self.request(operation, name, login);
+        let request = self.build_request(operation, name, login);
         let settings = self.parts.router.settings.get();
         match admit(
             &request,
@@ -188,7 +189,7 @@ impl NacosSession {
             &Draft::new(&self.parts.rows.read(), &|_| None, 0),
         ) {
             Ok((call, _)) => Ok(call.tenant.domain),
-            Err(failure) => Err(answer_of(&request, failure).into()),
+            Err(failure) => Err(failure_response(&request, failure).into()),
         }
     }
 
@@ -197,7 +198,7 @@ impl NacosSession {
         self.holdings.lock().instances.keys().cloned().collect()
     }
 
-    pub fn holds_nothing(&self) -> bool {
+    pub fn is_unused(&self) -> bool {
         let holdings = self.holdings.lock();
         holdings.instances.is_empty() && holdings.subscriptions.is_empty()
     }
@@ -215,7 +216,7 @@ impl NacosSession {
     /// Whether the client believes that it has one of these instances. A running registration may
     /// have replaced them.
     pub fn relies_on(&self, gone: &HashSet<LeaseName>) -> bool {
-        let Ok(_alone) = self.registering.try_lock() else {
+        let Ok(_guard) = self.registering.try_lock() else {
             return false;
         };
         self.holdings
@@ -229,12 +230,13 @@ impl NacosSession {
     /// Removes the instances of a client that has left. Those that cannot be removed now end with
     /// their leases.
     pub async fn withdraw(&self) {
-        let _alone = self.registering.lock().await;
+        let _guard = self.registering.lock().await;
         let remove = |name: NacosName| async move {
-            let request = self.request(&NacosOperation::Deregister, &name, &NacosLogin::default());
+            let request =
+                self.build_request(&NacosOperation::Deregister, &name, &NacosLogin::default());
             self.parts
                 .router
-                .answer(RegistryRequest {
+                .dispatch(RegistryRequest {
                     is_internal: true,
                     app: None,
                     ..request
@@ -242,11 +244,11 @@ impl NacosSession {
                 .await;
         };
         stream::iter(self.services())
-            .for_each_concurrent(REMOVALS_AT_A_TIME, remove)
+            .for_each_concurrent(MAX_CONCURRENT_REMOVALS, remove)
             .await;
     }
 
-    fn instances_beside(&self, name: &NacosName) -> usize {
+    fn count_instances_except(&self, name: &NacosName) -> usize {
         self.holdings
             .lock()
             .instances
@@ -256,7 +258,7 @@ impl NacosSession {
             .sum()
     }
 
-    fn request(
+    fn build_request(
         &self,
         operation: &NacosOperation,
         name: &NacosName,
@@ -267,19 +269,19 @@ impl NacosSession {
             ..operation.request(name, &self.id, login)
         };
         match self.audience {
-            RegistryAudience::OwnApp => self.parts.names.of_app(request),
+            RegistryAudience::OwnApp => self.parts.names.attribute_to_app(request),
             RegistryAudience::Clients => request,
         }
     }
 
-    async fn answer(&self, request: RegistryRequest) -> Result<Bytes, NacosRefusal> {
+    async fn execute(&self, request: RegistryRequest) -> Result<Bytes, NacosRefusal> {
         // Boxed, because the task of each stream has this future.
-        let answer = Box::pin(self.parts.router.answer(request)).await;
-        self.parts.names.on_answer(&answer);
-        if answer.status.is_success() {
-            Ok(answer.body)
+        let response = Box::pin(self.parts.router.dispatch(request)).await;
+        self.parts.names.on_response(&response);
+        if response.status.is_success() {
+            Ok(response.body)
         } else {
-            Err(answer.into())
+            Err(response.into())
         }
     }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use callboard_base::descriptors;
 use callboard_base::shares::{FairPermit, FairShares};
-use callboard_registry_core::nacos::{LeaseName, renewal};
+use callboard_registry_core::nacos::{LeaseName, renewal_request};
 use parking_lot::Mutex;
 use tokio::time::MissedTickBehavior;
 
 use super::session::{NacosSession, SessionParts};
 use crate::context::RegistryAudience;
 
-const RENEW_EVERY: Duration = Duration::from_secs(4);
+const RENEW_INTERVAL: Duration = Duration::from_secs(4);
 /// After so many failed renewals in a row, clients must try another node.
 const MAX_FAILURES: u32 = 2;
 const LEASES_PER_REQUEST: usize = 1_000;
@@ -22,16 +22,16 @@ const LEASES_PER_REQUEST: usize = 1_000;
 pub struct NacosSessions {
     pub(super) parts: Arc<SessionParts>,
     open: Mutex<HashMap<String, (Arc<NacosSession>, FairPermit)>>,
-    places: Arc<FairShares>,
+    permits: Arc<FairShares>,
 }
 
 impl NacosSessions {
     pub fn new(parts: SessionParts) -> Arc<Self> {
-        let places = FairShares::new(descriptors::budget().registry_sockets);
+        let permits = FairShares::new(descriptors::budget().registry_sockets);
         Arc::new(Self {
             parts: Arc::new(parts),
             open: Mutex::default(),
-            places,
+            permits,
         })
     }
 
@@ -41,32 +41,32 @@ impl NacosSessions {
         client: String,
         audience: RegistryAudience,
     ) -> Option<Arc<NacosSession>> {
-        let place = self
-            .places
-            .take(&client)
-            .or_else(|| self.take_unused_place(&client))?;
+        let permit = self
+            .permits
+            .try_acquire(&client)
+            .or_else(|| self.reclaim_permit(&client))?;
         let session = Arc::new(NacosSession::new(self.parts.clone(), client, audience));
         self.open
             .lock()
-            .insert(session.id.clone(), (session.clone(), place));
+            .insert(session.id.clone(), (session.clone(), permit));
         Some(session)
     }
 
     /// A stranger needs no account to open sessions. So a session that holds nothing gives way,
     /// first one of this address.
-    fn take_unused_place(&self, client: &str) -> Option<FairPermit> {
+    fn reclaim_permit(&self, client: &str) -> Option<FairPermit> {
         let unused = {
             let open = self.open.lock();
             let unused = open
                 .values()
                 .map(|(session, _)| session)
-                .filter(|session| session.holds_nothing());
+                .filter(|session| session.is_unused());
             unused
                 .max_by_key(|session| session.client == client)?
                 .clone()
         };
         self.close(&unused);
-        self.places.take(client)
+        self.permits.try_acquire(client)
     }
 
     pub(super) fn close(&self, session: &NacosSession) {
@@ -75,12 +75,12 @@ impl NacosSessions {
     }
 
     /// Renews the leases of all instances. It never returns.
-    pub async fn keep_leases(&self) {
-        let mut rounds = tokio::time::interval(RENEW_EVERY);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pub async fn run_renewals(&self) {
+        let mut ticker = tokio::time::interval(RENEW_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failures = 0;
         loop {
-            rounds.tick().await;
+            ticker.tick().await;
             let sessions: Vec<_> = self
                 .open
                 .lock()
@@ -117,12 +117,14 @@ impl NacosSessions {
             return self.parts.router.leader.catch_up().await;
         }
         let mut gone = HashSet::new();
-        for some in Vec::from_iter(leases).chunks(LEASES_PER_REQUEST) {
-            let answer = self.parts.router.answer(renewal(some)).await;
-            if !answer.status.is_success() {
+        for batch in Vec::from_iter(leases).chunks(LEASES_PER_REQUEST) {
+            let response = self.parts.router.dispatch(renewal_request(batch)).await;
+            if !response.status.is_success() {
                 return false;
             }
-            gone.extend(serde_json::from_slice::<Vec<LeaseName>>(&answer.body).unwrap_or_default());
+            gone.extend(
+                serde_json::from_slice::<Vec<LeaseName>>(&response.body).unwrap_or_default(),
+            );
         }
         for session in sessions.iter().filter(|session| session.relies_on(&gone)) {
             tracing::info!(client = %session.client, "an instance of a client of Nacos is gone: it must register again");

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::envelope::NacosEnvelope;
 use super::session::NacosSession;
-use crate::context::RETRY_PAUSE;
+use crate::context::RETRY_DELAY;
 use crate::subscribers::SharedHosts;
 
 /// Whose share of the compute pool large messages take.
@@ -22,11 +22,11 @@ const PUSH_DELAY: Duration = Duration::from_millis(100);
 /// How long a client may take to receive a push.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Checks are counted, and not the time, so that a pause of this node ends no session.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// After so many checks without a message, the node asks the client for one.
-const ASK_AFTER: u32 = 3;
+const PROBE_AFTER_CHECKS: u32 = 3;
 /// After so many, the client is gone.
-const GONE_AFTER: u32 = 5;
+const MAX_IDLE_CHECKS: u32 = 5;
 
 /// Which side has ended a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl SessionStream<'_> {
             biased;
             () = self.session.dismissed.cancelled() => SessionEnd::Dismissed,
             () = self.frames.closed() => SessionEnd::Left,
-            () = self.until_right_is_lost() => SessionEnd::Dismissed,
+            () = self.wait_until_revoked() => SessionEnd::Dismissed,
             end = self.check_liveness() => end,
             end = self.push_changes() => end,
             () = self.read_all(messages) => SessionEnd::Left,
@@ -60,19 +60,19 @@ impl SessionStream<'_> {
     async fn read_all(&self, mut messages: GrpcMessages) {
         let pool = self.session.parts.context.tasks.compute();
         while let Ok(Some(_)) = messages.next::<NacosEnvelope>(pool, COMPUTE_USER).await {
-            self.session.silence.store(0, Ordering::Relaxed);
+            self.session.idle_checks.store(0, Ordering::Relaxed);
             tokio::task::consume_budget().await;
         }
     }
 
     async fn check_liveness(&self) -> SessionEnd {
         loop {
-            tokio::time::sleep(CHECK_EVERY).await;
-            let checks = self.session.silence.fetch_add(1, Ordering::Relaxed) + 1;
-            if checks >= GONE_AFTER {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let checks = self.session.idle_checks.fetch_add(1, Ordering::Relaxed) + 1;
+            if checks >= MAX_IDLE_CHECKS {
                 return SessionEnd::Left;
             }
-            if checks >= ASK_AFTER
+            if checks >= PROBE_AFTER_CHECKS
                 && let Err(end) = self.send(NacosMessage::client_detection()).await
             {
                 return end;
@@ -81,11 +81,11 @@ impl SessionStream<'_> {
     }
 
     /// Waits until the client may no longer have its instances, or until apps get other domains.
-    async fn until_right_is_lost(&self) {
+    async fn wait_until_revoked(&self) {
         let Self { session, .. } = self;
         let mut changes = session.parts.watchers.access_changes();
-        let had_owners = session.parts.names.is_on();
-        while changes.changed().await.is_ok() && session.parts.names.is_on() == had_owners {
+        let had_owners = session.parts.names.is_enabled();
+        while changes.changed().await.is_ok() && session.parts.names.is_enabled() == had_owners {
             for name in session.services() {
                 if session
                     .admit(&NacosOperation::Register, &name, &session.login())
@@ -128,7 +128,7 @@ impl SessionStream<'_> {
                         &read.fields(name, hosts.clone(), clock::wall()),
                     ),
                     Err(refusal) if refusal.is_transient() => {
-                        tokio::time::sleep(RETRY_PAUSE).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                         self.session.push_again(interest);
                         return Ok(());
                     }

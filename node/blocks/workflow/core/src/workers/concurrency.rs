@@ -34,15 +34,19 @@ pub enum LimitScope {
 impl LimitClass {
     /// The limits of an item. The narrowest comes first, so that an item that waits takes no place
     /// from other ones.
-    pub fn of(settings: &WorkflowSettings, kind: WorkKind, name: &str) -> Vec<(Self, usize)> {
+    pub fn limits_for(
+        settings: &WorkflowSettings,
+        kind: WorkKind,
+        name: &str,
+    ) -> Vec<(Self, usize)> {
         let limits = kind.limits(settings);
-        let named = limits
+        let per_name = limits
             .by_name
             .get(name)
             .map(|limit| (LimitScope::Name(name.to_owned()), *limit));
-        let of_node = limits.per_node.map(|limit| (LimitScope::Node, limit));
-        let of_app = limits.global.map(|limit| (LimitScope::App, limit));
-        [named, of_node, of_app]
+        let per_node = limits.per_node.map(|limit| (LimitScope::Node, limit));
+        let per_app = limits.global.map(|limit| (LimitScope::App, limit));
+        [per_name, per_node, per_app]
             .into_iter()
             .flatten()
             .map(|(scope, limit)| (Self(kind, scope), limit as usize))
@@ -94,7 +98,7 @@ impl ConcurrencyLedger {
     }
 
     /// How many items of this node come before a ticket of any node.
-    pub fn ahead_of(&mut self, class: &LimitClass, ticket: LimitTicket) -> usize {
+    pub fn count_ahead(&mut self, class: &LimitClass, ticket: LimitTicket) -> usize {
         // No number from outside makes the next ones overflow.
         self.latest = self.latest.max(ticket.number.min(u64::MAX / 2));
         self.classes.get(class).map_or(0, |tickets| {

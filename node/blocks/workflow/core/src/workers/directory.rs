@@ -89,17 +89,18 @@ impl WorkerDirectory {
             workers.absent_since = self
                 .apps
                 .get(app)
-                .and_then(|before| before.absent_since)
+                .and_then(|previous| previous.absent_since)
                 .or(Some(now));
         }
         let changes = self.changes + u64::from(offers != self.offers);
         let has_same_offer =
             |worker: &WorkerAddress| offers.get(&worker.node) == self.offers.get(&worker.node);
         for (app, workers) in &mut apps {
-            let same = self.apps.get(app).filter(|before| {
-                before.streams == workers.streams && before.streams.iter().all(has_same_offer)
+            let unchanged = self.apps.get(app).filter(|previous| {
+                previous.streams == workers.streams && previous.streams.iter().all(has_same_offer)
             });
-            workers.version = same.map_or(WorkersVersion(changes), |before| before.version);
+            workers.version =
+                unchanged.map_or(WorkersVersion(changes), |previous| previous.version);
         }
         Self {
             offers,
@@ -110,7 +111,7 @@ impl WorkerDirectory {
 
     /// Work that the app's workers cannot do is worth another attempt when this has changed.
     pub fn version(&self, namespace: &str, app: &str) -> WorkersVersion {
-        self.of(namespace, app)
+        self.app_workers(namespace, app)
             .map(|workers| workers.version)
             .unwrap_or_default()
     }
@@ -122,7 +123,7 @@ impl WorkerDirectory {
 
     /// When the app's last worker has left. `None`: it has one, or this node has never seen one.
     pub fn absent_since(&self, namespace: &str, app: &str) -> Option<Timestamp> {
-        self.of(namespace, app)?.absent_since
+        self.app_workers(namespace, app)?.absent_since
     }
 
     /// The retention of an app with workers.
@@ -135,7 +136,7 @@ impl WorkerDirectory {
     /// The lowest concurrency limit that an app with workers has for an activity.
     pub fn activity_limit(&self, namespace: &str, app: &str, name: &str) -> Option<usize> {
         let (_, offer) = self.workers(namespace, app).next()?;
-        LimitClass::of(&offer.settings, WorkKind::Activity, name)
+        LimitClass::limits_for(&offer.settings, WorkKind::Activity, name)
             .into_iter()
             .map(|(_, limit)| limit)
             .min()
@@ -160,11 +161,11 @@ impl WorkerDirectory {
     }
 
     fn streams(&self, namespace: &str, app: &str) -> &[WorkerAddress] {
-        self.of(namespace, app)
+        self.app_workers(namespace, app)
             .map_or(&[], |workers| &workers.streams)
     }
 
-    fn of(&self, namespace: &str, app: &str) -> Option<&AppWorkers> {
+    fn app_workers(&self, namespace: &str, app: &str) -> Option<&AppWorkers> {
         self.apps.get(&WorkflowApp::new(namespace, app))
     }
 }

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::directory::WorkerAddress;
 
 /// So many instances are remembered at least, and twice as many at most.
-const REMEMBERED: usize = 8_192;
+const GENERATION_SIZE: usize = 8_192;
 
 /// The past events that streams have got with the latest turns, by a digest of instance and
 /// execution.
@@ -33,42 +33,42 @@ struct SentHistory {
 
 impl WarmHistories {
     /// How many past events of the request the worker has.
-    pub fn known(&self, worker: WorkerAddress, request: &WorkflowRequest) -> usize {
+    pub fn cached_event_count(&self, worker: WorkerAddress, request: &WorkflowRequest) -> usize {
         let digest = digest(request);
         let sent = self.recent.get(&digest).or_else(|| self.older.get(&digest));
-        sent.filter(|sent| SentHistory::of(worker, request, sent.events).as_ref() == Some(*sent))
+        sent.filter(|sent| SentHistory::new(worker, request, sent.events).as_ref() == Some(*sent))
             .map_or(0, |sent| sent.events)
     }
 
     /// Records that the worker has answered the request.
     pub fn record(&mut self, worker: WorkerAddress, request: &WorkflowRequest) {
-        if self.recent.len() >= REMEMBERED {
+        if self.recent.len() >= GENERATION_SIZE {
             self.older = std::mem::take(&mut self.recent);
         }
         self.recent.extend(
-            SentHistory::of(worker, request, request.past_events.len())
+            SentHistory::new(worker, request, request.past_events.len())
                 .map(|sent| (digest(request), sent)),
         );
     }
 
-    /// The request without its first `known` events.
-    pub fn delta(request: &WorkflowRequest, known: usize) -> WorkflowRequest {
+    /// The request without its first `cached` events.
+    pub fn delta(request: &WorkflowRequest, cached: usize) -> WorkflowRequest {
         WorkflowRequest {
             instance_id: request.instance_id.clone(),
             execution_id: request.execution_id.clone(),
-            past_events: request.past_events.iter().skip(known).cloned().collect(),
+            past_events: request.past_events.iter().skip(cached).cloned().collect(),
             new_events: request.new_events.clone(),
             router: request.router.clone(),
             propagated_history: request.propagated_history.clone(),
-            cached_history: (known > 0).then_some(CachedHistory {
-                event_count: known as i32,
+            cached_history: (cached > 0).then_some(CachedHistory {
+                event_count: cached as i32,
             }),
         }
     }
 }
 
 impl SentHistory {
-    fn of(worker: WorkerAddress, request: &WorkflowRequest, events: usize) -> Option<Self> {
+    fn new(worker: WorkerAddress, request: &WorkflowRequest, events: usize) -> Option<Self> {
         Some(Self {
             worker,
             events,

@@ -30,19 +30,19 @@ impl WorkKind {
     }
 }
 
-/// All that an answer without a token says about its item. Items of two apps or two executions may
+/// All that a response without a token says about its item. Items of two apps or two executions may
 /// share it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct AnswerKey {
+pub struct ResponseKey {
     /// The id of the activity's task. `None` for a turn.
     pub task: Option<i32>,
     /// The id of the instance.
     pub instance: String,
 }
 
-impl AnswerKey {
-    /// Reads the key from the first bytes of an answer that is too large to be decoded.
-    pub fn of_head(kind: WorkKind, mut head: &[u8]) -> Option<Self> {
+impl ResponseKey {
+    /// Reads the key from the first bytes of a response that is too large to be decoded.
+    pub fn from_head(kind: WorkKind, mut head: &[u8]) -> Option<Self> {
         decode_key(&mut head)
             .ok()
             .filter(|field| *field == (1, WireType::LengthDelimited))?;
@@ -72,11 +72,11 @@ impl AnswerKey {
     }
 }
 
-/// Items with the same id ask for the same work, so the answer to one fits the other.
+/// Items with the same id ask for the same work, so the response to one fits the other.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WorkId {
     /// The instance and the task.
-    pub key: AnswerKey,
+    pub key: ResponseKey,
     /// The app of the instance.
     pub app: String,
     /// The execution id of an activity; for a turn, a digest of its new events.
@@ -85,9 +85,9 @@ pub struct WorkId {
 
 impl WorkId {
     /// The id of an activity that an instance of `app` has scheduled.
-    pub fn of_activity(app: &str, request: &ActivityRequest) -> Self {
+    pub fn for_activity(app: &str, request: &ActivityRequest) -> Self {
         let instance = request.workflow_instance.clone().unwrap_or_default();
-        let key = AnswerKey {
+        let key = ResponseKey {
             task: Some(request.task_id),
             instance: instance.instance_id,
         };
@@ -99,11 +99,11 @@ impl WorkId {
     }
 
     /// The id of a turn. Its new events include the time of its start.
-    pub fn of_turn(app: &str, request: &WorkflowRequest) -> Self {
+    pub fn for_turn(app: &str, request: &WorkflowRequest) -> Self {
         let digest = request.new_events.iter().fold(0, |seed, event| {
             xxh3_64_with_seed(&event.encode_to_vec(), seed)
         });
-        let key = AnswerKey {
+        let key = ResponseKey {
             task: None,
             instance: request.instance_id.clone(),
         };
@@ -126,7 +126,7 @@ impl WorkId {
     }
 
     /// The inverse of [`token`](Self::token).
-    pub fn of_token(key: AnswerKey, token: &str) -> Option<Self> {
+    pub fn from_token(key: ResponseKey, token: &str) -> Option<Self> {
         let (_nonce, rest) = token.split_once(':')?;
         let (length, names) = rest.split_once(':')?;
         let (app, execution) = names.split_at_checked(length.parse().ok()?)?;

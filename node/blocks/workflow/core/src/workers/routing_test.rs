@@ -88,7 +88,7 @@ fn only_the_stream_that_has_the_same_history_gets_a_delta() {
     ] {
         let mut histories = WarmHistories::default();
         histories.record(worker(1, 1), &turn("a", &[1, 2]));
-        assert_eq!(histories.known(to, &request), known);
+        assert_eq!(histories.cached_event_count(to, &request), known);
         assert_eq!(
             WarmHistories::delta(&request, known).past_events,
             request.past_events[known..]
@@ -114,7 +114,7 @@ proptest! {
                     items[item] = None;
                     ended += 1;
                 }
-                Some((ticket, counts)) if counts.len() < 3 => counts.push(nodes[counts.len()].ahead_of(&class, *ticket)),
+                Some((ticket, counts)) if counts.len() < 3 => counts.push(nodes[counts.len()].count_ahead(&class, *ticket)),
                 Some((ticket, counts)) => {
                     if counts.drain(..).sum::<usize>() < limit {
                         nodes[home].begin(&class, *ticket);

@@ -1,6 +1,6 @@
 //! The items that the workers of one node have got, and have not answered.
 //!
-//! Some SDKs return no completion token. Their answers name only an [`AnswerKey`], so the
+//! Some SDKs return no completion token. Their responses name only an [`ResponseKey`], so the
 //! connection of such a worker never has two different items with one key. An item that is given
 //! up, after a timeout or with its stream, may still be answered. It therefore stays here for a
 //! while as *abandoned*, and takes that late answer.
@@ -11,37 +11,37 @@ use std::time::Duration;
 
 use callboard_util::Instant;
 
-use super::identity::{AnswerKey, WorkId, WorkKind, WorkerTraits};
+use super::identity::{ResponseKey, WorkId, WorkKind, WorkerTraits};
 
-/// A turn without an answer is given out again after this time. An activity may take days.
+/// A turn without a response is given out again after this time. An activity may take days.
 pub const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an abandoned item waits for its late answer. It outlasts the timeout of the next
 /// attempt, which renews it.
-const LATE_ANSWER: Duration = Duration::from_secs(65);
+const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 /// The same for a turn whose stream has ended. A replay is quick, and its instance waits meanwhile.
-const LAST_REPLAY: Duration = Duration::from_secs(2);
+const LATE_REPLAY_TIMEOUT: Duration = Duration::from_secs(2);
 /// With more keys, or more items of one key, abandoned items are not kept.
 const MAX_KEYS: usize = 65_536;
-const MAX_ITEMS_OF_KEY: usize = 16;
+const MAX_ITEMS_PER_KEY: usize = 16;
 
 /// The streams of a node, and their items. `T` is what the node keeps with an open item.
 #[derive(Debug)]
 pub struct WorkTable<T> {
     streams: BTreeMap<u64, StreamLoad>,
     /// Oldest first, and never empty.
-    items: BTreeMap<AnswerKey, Vec<HandedItem<T>>>,
+    items: BTreeMap<ResponseKey, Vec<DispatchedItem<T>>>,
 }
 
 #[derive(Debug)]
 struct StreamLoad {
     traits: WorkerTraits,
     /// By [`WorkKind`].
-    unanswered: [usize; 2],
-    all_activities: u64,
+    in_flight: [usize; 2],
+    total_activities: u64,
 }
 
 #[derive(Debug)]
-struct HandedItem<T> {
+struct DispatchedItem<T> {
     id: WorkId,
     token: String,
     stream: u64,
@@ -52,9 +52,9 @@ struct HandedItem<T> {
     open: Option<T>,
 }
 
-/// What an answer belongs to.
+/// What a response belongs to.
 #[derive(Debug, PartialEq, Eq)]
-pub enum AnswerMatch<T> {
+pub enum ResponseMatch<T> {
     /// An open item of this stream. It keeps its place until [`WorkTable::release`].
     Open(WorkId, u64, T),
     /// Work that no stream of this node has any more. The result of an activity is still of use.
@@ -79,8 +79,8 @@ impl<T> WorkTable<T> {
             stream,
             StreamLoad {
                 traits,
-                unanswered: [0; 2],
-                all_activities: 0,
+                in_flight: [0; 2],
+                total_activities: 0,
             },
         );
     }
@@ -90,15 +90,17 @@ impl<T> WorkTable<T> {
         self.streams.remove(&stream);
         self.abandon(now, |item| {
             (item.stream == stream).then_some(match item.id.key.kind() {
-                WorkKind::Turn => LAST_REPLAY,
-                WorkKind::Activity => LATE_ANSWER,
+                WorkKind::Turn => LATE_REPLAY_TIMEOUT,
+                WorkKind::Activity => LATE_RESPONSE_TIMEOUT,
             })
         })
     }
 
     /// Returns the turns whose time is over, and forgets old abandoned items.
     pub fn expire(&mut self, now: Instant) -> Vec<T> {
-        self.abandon(now, |item| (item.deadline <= now).then_some(LATE_ANSWER))
+        self.abandon(now, |item| {
+            (item.deadline <= now).then_some(LATE_RESPONSE_TIMEOUT)
+        })
     }
 
     /// Of the `candidates` that can take the item now, the one with the least work.
@@ -113,45 +115,45 @@ impl<T> WorkTable<T> {
         };
         candidates
             .filter_map(|stream| Some((stream, self.streams.get(&stream)?)))
-            .filter(|(_, load)| load.unanswered[kind as usize] < load.traits.capacity(kind))
+            .filter(|(_, load)| load.in_flight[kind as usize] < load.traits.capacity(kind))
             .filter(|(_, load)| {
                 load.traits.returns_tokens || rivals().all(|item| item.client != load.traits.client)
             })
-            .min_by_key(|(_, load)| (load.unanswered[kind as usize], load.all_activities))
+            .min_by_key(|(_, load)| (load.in_flight[kind as usize], load.total_activities))
             .map(|(stream, _)| stream)
     }
 
     /// Records that a stream from [`choose`](Self::choose) has got the item.
-    pub fn hand_out(&mut self, stream: u64, id: WorkId, token: String, kept: T, now: Instant) {
+    pub fn hand_out(&mut self, stream: u64, id: WorkId, token: String, data: T, now: Instant) {
         let Some(load) = self.streams.get_mut(&stream) else {
             return;
         };
         let kind = id.key.kind();
-        load.unanswered[kind as usize] += 1;
-        load.all_activities += u64::from(kind == WorkKind::Activity);
+        load.in_flight[kind as usize] += 1;
+        load.total_activities += u64::from(kind == WorkKind::Activity);
         let deadline = if kind == WorkKind::Turn {
             now.saturating_add(TURN_TIMEOUT)
         } else {
             Instant::MAX
         };
         let items = self.items.entry(id.key.clone()).or_default();
-        items.push(HandedItem {
+        items.push(DispatchedItem {
             id,
             token,
             stream,
             client: load.traits.client,
             deadline,
-            open: Some(kept),
+            open: Some(data),
         });
     }
 
-    /// Takes the item of an answer that has come from `client`.
-    pub fn answer(
+    /// Takes the item of a response that has come from `client`.
+    pub fn match_response(
         &mut self,
-        key: AnswerKey,
+        key: ResponseKey,
         token: &str,
         client: Option<SocketAddr>,
-    ) -> AnswerMatch<T> {
+    ) -> ResponseMatch<T> {
         let mut items = self.items.remove(&key).unwrap_or_default();
         let position = match token {
             "" => position_without_token(&items, client),
@@ -169,20 +171,20 @@ impl<T> WorkTable<T> {
                 .iter()
                 .any(|item| item.id == id && item.open.is_some());
             if is_open_again {
-                AnswerMatch::Ignored
+                ResponseMatch::Ignored
             } else {
-                AnswerMatch::Late(id)
+                ResponseMatch::Late(id)
             }
         };
         let found = match item {
-            Some(HandedItem {
+            Some(DispatchedItem {
                 id,
                 stream,
-                open: Some(kept),
+                open: Some(data),
                 ..
-            }) => AnswerMatch::Open(id, stream, kept),
-            Some(HandedItem { id, open: None, .. }) => late(id),
-            None => WorkId::of_token(key.clone(), token).map_or(AnswerMatch::Ignored, late),
+            }) => ResponseMatch::Open(id, stream, data),
+            Some(DispatchedItem { id, open: None, .. }) => late(id),
+            None => WorkId::from_token(key.clone(), token).map_or(ResponseMatch::Ignored, late),
         };
         if !items.is_empty() {
             self.items.insert(key, items);
@@ -192,15 +194,16 @@ impl<T> WorkTable<T> {
 
     /// The instance for which `client` runs this task, if there is exactly one.
     pub fn only_instance(&self, task: i32, client: Option<SocketAddr>) -> Option<String> {
-        let first = AnswerKey {
+        let first = ResponseKey {
             task: Some(task),
             instance: String::new(),
         };
-        let of_task = self
+        let task_items = self
             .items
             .range(first..)
             .take_while(|(key, _)| key.task == Some(task));
-        let mut found = of_task.filter(|(_, items)| items.iter().any(|item| item.client == client));
+        let mut found =
+            task_items.filter(|(_, items)| items.iter().any(|item| item.client == client));
         found
             .next()
             .filter(|_| found.next().is_none())
@@ -208,7 +211,7 @@ impl<T> WorkTable<T> {
     }
 
     /// The streams on the connection of `client`.
-    pub fn streams_of(&self, client: Option<SocketAddr>) -> Vec<u64> {
+    pub fn streams_for(&self, client: Option<SocketAddr>) -> Vec<u64> {
         self.streams
             .iter()
             .filter(|(_, load)| load.traits.client == client)
@@ -219,20 +222,20 @@ impl<T> WorkTable<T> {
     /// Frees the place of an answered item.
     pub fn release(&mut self, stream: u64, kind: WorkKind) {
         if let Some(load) = self.streams.get_mut(&stream) {
-            load.unanswered[kind as usize] -= 1;
+            load.in_flight[kind as usize] -= 1;
         }
     }
 
     /// Whether all places are free.
     pub fn is_idle(&self) -> bool {
-        self.streams.values().all(|load| load.unanswered == [0; 2])
+        self.streams.values().all(|load| load.in_flight == [0; 2])
     }
 
-    /// Abandons each open item for which `wait` says how long its answer may still come.
+    /// Abandons each open item for which `wait` says how long its response may still come.
     fn abandon(
         &mut self,
         now: Instant,
-        wait: impl Fn(&HandedItem<T>) -> Option<Duration>,
+        wait: impl Fn(&DispatchedItem<T>) -> Option<Duration>,
     ) -> Vec<T> {
         let is_full = self.items.len() > MAX_KEYS;
         let mut abandoned = Vec::new();
@@ -242,27 +245,30 @@ impl<T> WorkTable<T> {
                 let Some(wait) = wait(item) else { continue };
                 item.deadline = now.saturating_add(wait);
                 renewed = item.deadline;
-                abandoned.extend(item.open.take().map(|kept| (item.stream, key.kind(), kept)));
+                abandoned.extend(item.open.take().map(|data| (item.stream, key.kind(), data)));
             }
             for item in items.iter_mut().filter(|item| item.open.is_none()) {
                 item.deadline = item.deadline.max(renewed);
             }
-            let has_room = !is_full && items.len() <= MAX_ITEMS_OF_KEY;
-            items.retain(|item| item.open.is_some() || (has_room && item.deadline > now));
+            let has_capacity = !is_full && items.len() <= MAX_ITEMS_PER_KEY;
+            items.retain(|item| item.open.is_some() || (has_capacity && item.deadline > now));
             !items.is_empty()
         });
         abandoned
             .iter()
             .for_each(|(stream, kind, _)| self.release(*stream, *kind));
-        abandoned.into_iter().map(|(_, _, kept)| kept).collect()
+        abandoned.into_iter().map(|(_, _, data)| data).collect()
     }
 }
 
-/// The item of the answer's connection. A worker may also answer over another connection: then the
+/// The item of the response's connection. A worker may also answer over another connection: then the
 /// oldest one.
-fn position_without_token<T>(items: &[HandedItem<T>], client: Option<SocketAddr>) -> Option<usize> {
+fn position_without_token<T>(
+    items: &[DispatchedItem<T>],
+    client: Option<SocketAddr>,
+) -> Option<usize> {
     let is_known = items.iter().any(|item| item.client == client);
-    let is_candidate = |item: &HandedItem<T>| !is_known || item.client == client;
+    let is_candidate = |item: &DispatchedItem<T>| !is_known || item.client == client;
     let oldest = items.iter().position(is_candidate)?;
     let open = items
         .iter()

@@ -1,4 +1,4 @@
-//! Which stream gets an item, and to which item an answer belongs.
+//! Which stream gets an item, and to which item a response belongs.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use callboard_util::Instant;
 use proptest::prelude::*;
 use prost::Message;
 
-use super::AnswerMatch::{Ignored, Late, Open};
+use super::ResponseMatch::{Ignored, Late, Open};
 use super::*;
 
 fn second(seconds: u64) -> Instant {
@@ -32,7 +32,7 @@ fn table(user_agent: &str, ports: &[u16]) -> WorkTable<()> {
 
 fn work(app: &str, execution: &str, task: Option<i32>) -> WorkId {
     WorkId {
-        key: AnswerKey {
+        key: ResponseKey {
             task,
             instance: "order".into(),
         },
@@ -57,14 +57,17 @@ fn a_connection_without_tokens_never_has_two_tasks_that_its_answers_would_confus
         assert_eq!(give(&mut table, &other), Some(3));
         assert_eq!(give(&mut table, &work("shop", "c", Some(0))), None);
         assert_eq!(
-            table.answer(first.key.clone(), "", client(2)),
+            table.match_response(first.key.clone(), "", client(2)),
             Open(other, 3, ())
         );
         assert_eq!(
-            table.answer(first.key.clone(), "", client(7)),
+            table.match_response(first.key.clone(), "", client(7)),
             Open(first.clone(), 1, ())
         );
-        assert_eq!(table.answer(first.key.clone(), "", client(1)), Ignored);
+        assert_eq!(
+            table.match_response(first.key.clone(), "", client(1)),
+            Ignored
+        );
     }
 }
 
@@ -73,13 +76,13 @@ fn a_worker_that_has_returned_a_token_gets_such_tasks_side_by_side() {
     let mut table = table("", &[1]);
     let [proof, first, other] = ["a", "b", "c"].map(|execution| work("shop", execution, Some(0)));
     give(&mut table, &proof);
-    table.answer(proof.key.clone(), &proof.token(1), client(1));
+    table.match_response(proof.key.clone(), &proof.token(1), client(1));
     assert_eq!(
         [give(&mut table, &first), give(&mut table, &other)],
         [Some(1); 2]
     );
     assert_eq!(
-        table.answer(other.key.clone(), &other.token(1), client(1)),
+        table.match_response(other.key.clone(), &other.token(1), client(1)),
         Open(other, 1, ())
     );
 }
@@ -99,11 +102,14 @@ fn the_late_answer_to_a_turn_is_not_taken_for_the_next_turn() {
     assert!(table.is_idle());
     assert_eq!(give(&mut table, &slow), Some(1));
     assert_eq!(
-        table.answer(slow.key.clone(), "", client(1)),
+        table.match_response(slow.key.clone(), "", client(1)),
         Open(slow.clone(), 1, ())
     );
     assert_eq!(give(&mut table, &next), None);
-    assert_eq!(table.answer(slow.key.clone(), "", client(1)), Late(slow));
+    assert_eq!(
+        table.match_response(slow.key.clone(), "", client(1)),
+        Late(slow)
+    );
     assert_eq!(give(&mut table, &next), Some(1));
 }
 
@@ -123,21 +129,24 @@ fn another_token_leaves_a_dispatch_open_and_counts_only_if_there_is_none() {
     let mut table = table("", &[1, 2]);
     let id = work("sh:op", "a:b", Some(3));
     assert_eq!(
-        table.answer(id.key.clone(), &id.token(9), None),
+        table.match_response(id.key.clone(), &id.token(9), None),
         Late(id.clone())
     );
     give(&mut table, &id);
     table.close(1, second(0));
     give(&mut table, &id);
     for token in [id.token(1), "nonsense".to_owned()] {
-        assert_eq!(table.answer(id.key.clone(), &token, client(2)), Ignored);
+        assert_eq!(
+            table.match_response(id.key.clone(), &token, client(2)),
+            Ignored
+        );
     }
     assert!(
         table.expire(second(1_000_000)).is_empty(),
         "an activity has no timeout"
     );
     assert_eq!(
-        table.answer(id.key.clone(), &id.token(2), client(2)),
+        table.match_response(id.key.clone(), &id.token(2), client(2)),
         Open(id, 2, ())
     );
 }
@@ -176,8 +185,8 @@ proptest! {
     #[test]
     fn the_head_of_an_answer_names_its_task(instance in ".{1,20}", task_id in -1..3) {
         let result = Some("x".repeat(500));
-        let answer = ActivityResponse { instance_id: instance.clone(), task_id, result, ..Default::default() };
-        let key = AnswerKey::of_head(WorkKind::Activity, &answer.encode_to_vec()[..128]);
-        prop_assert_eq!(key, Some(AnswerKey { task: Some(task_id), instance }));
+        let response = ActivityResponse { instance_id: instance.clone(), task_id, result, ..Default::default() };
+        let key = ResponseKey::from_head(WorkKind::Activity, &response.encode_to_vec()[..128]);
+        prop_assert_eq!(key, Some(ResponseKey { task: Some(task_id), instance }));
     }
 }

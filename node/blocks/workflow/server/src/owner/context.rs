@@ -7,18 +7,18 @@ use callboard_base::tasks::Tasks;
 use callboard_workflow_core::keys::WorkflowApp;
 use callboard_workflow_core::requests::InstanceChange;
 
-use super::room::InstanceRoom;
+use super::memory::InstanceMemory;
 use crate::access::WorkflowAccess;
 use crate::client::InstanceClient;
 use crate::lanes::KeyedLanes;
 use crate::suspects::SuspectsByEpoch;
-use crate::telemetry::{InstanceTelemetry, NoteForwarder};
+use crate::telemetry::{InstanceTelemetry, TelemetryForwarder};
 use crate::workers::Workers;
 
 /// Messages that the instances of one app have on their way, in each lane. A turn can send
 /// thousands, and each of those can cause a turn. Without this limit, the calls of all other apps
 /// would wait behind them.
-const MESSAGES_OF_APP: usize = 64;
+const MAX_MESSAGES_PER_APP: usize = 64;
 
 /// The starts of children wait for terminations. Results and events must not wait with them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,7 @@ pub(crate) enum MessageLane {
 }
 
 impl MessageLane {
-    pub fn of(change: &InstanceChange) -> Self {
+    pub fn for_change(change: &InstanceChange) -> Self {
         match (change.ends_tree(), change.child_task()) {
             (true, _) => Self::Termination,
             (false, Some(_)) => Self::ChildStart,
@@ -44,9 +44,9 @@ pub(crate) struct WorkflowContext {
     pub commits: AtomicU64,
     pub access: WorkflowAccess,
     pub telemetry: Arc<InstanceTelemetry>,
-    pub notes: Arc<NoteForwarder>,
+    pub notes: Arc<TelemetryForwarder>,
     pub suspects: Arc<SuspectsByEpoch>,
-    pub room: Arc<InstanceRoom>,
-    pub message_lanes: KeyedLanes<(WorkflowApp, MessageLane), MESSAGES_OF_APP>,
+    pub memory: Arc<InstanceMemory>,
+    pub message_lanes: KeyedLanes<(WorkflowApp, MessageLane), MAX_MESSAGES_PER_APP>,
     pub tasks: Tasks,
 }

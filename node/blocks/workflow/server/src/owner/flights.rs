@@ -13,7 +13,7 @@ use callboard_proto::taskhub::{OrchestrationStatus, TaskFailureDetails, Workflow
 use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::InstanceKey;
-use callboard_workflow_core::outbox::{InstanceMessage, MessageOutcome, needed_permission};
+use callboard_workflow_core::outbox::{InstanceMessage, MessageOutcome, required_permission};
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::requests::{InstanceOperation, InstancePrecondition, TaskResult};
 use callboard_workflow_core::workers::WorkerDirectory;
@@ -31,9 +31,9 @@ use crate::workers::{ActivityStart, DispatchError};
 /// Messages of one instance that are on their way.
 const MAX_MESSAGES: usize = 32;
 /// A slower message lets the next one of its app pass, since its target may have no owner.
-const SLOW_MESSAGE: Duration = Duration::from_secs(2);
+const MAX_LANE_HOLD: Duration = Duration::from_secs(2);
 /// How much later a child starts while terminations of its parent's app are on their way.
-const START_PAUSE: Duration = Duration::from_millis(100);
+const CHILD_START_DELAY: Duration = Duration::from_millis(100);
 /// The memory of an activity in flight, besides its request.
 const ACTIVITY_BYTES: usize = 4 << 10;
 /// Further activities of the instance wait. Each of them may have a copy of the history.
@@ -125,7 +125,7 @@ impl InstanceFlights {
     }
 
     /// Drops the work whose outcome the instance does not want any more.
-    pub fn follow(&mut self, execution: Option<&Execution>) {
+    pub fn drop_stale_work(&mut self, execution: Option<&Execution>) {
         let execution_id = execution.map_or("", Execution::id);
         if self.work.execution_id != execution_id {
             self.work = ExecutionFlights {
@@ -134,7 +134,7 @@ impl InstanceFlights {
             };
         }
         let Some(execution) = execution else { return };
-        self.work.turn.take_if(|_| !execution.awaits_answer());
+        self.work.turn.take_if(|_| !execution.awaits_response());
         for (id, (activity, _)) in self
             .work
             .running
@@ -161,8 +161,8 @@ impl InstanceFlights {
         let key = self.key.clone();
         let workers = workers.clone();
         self.work.turn = Some(Box::pin(async move {
-            let answer = context.workers.run_turn(&key, &name, &request, fits).await;
-            FlightEnd::Turn(answer.map(Box::new), workers)
+            let response = context.workers.run_turn(&key, &name, &request, fits).await;
+            FlightEnd::Turn(response.map(Box::new), workers)
         }));
     }
 
@@ -225,9 +225,9 @@ impl InstanceFlights {
             let source = self.key.clone();
             self.messages.push(Box::pin(async move {
                 let send = || deliver(&context, &source, &message).boxed();
-                let lane = (source.workflow_app(), MessageLane::of(&message.change));
-                let sent = context.message_lanes.pass(lane, SLOW_MESSAGE, send).await;
-                let outcome = sent.unwrap_or_else(outcome_of);
+                let lane = (source.workflow_app(), MessageLane::for_change(&message.change));
+                let sent = context.message_lanes.run(lane, MAX_LANE_HOLD, send).await;
+                let outcome = sent.unwrap_or_else(outcome_for_error);
                 if let MessageOutcome::Refused(refusal) = &outcome
                     && (message.change.parent_execution.is_none() || refusal.kind() != InstanceRefusalKind::NotFound)
                 {
@@ -256,10 +256,10 @@ impl InstanceFlights {
 
     pub fn apply(&mut self, end: FlightEnd, instance: &mut WorkflowInstance) {
         match end {
-            FlightEnd::Turn(answer, workers) => {
+            FlightEnd::Turn(response, workers) => {
                 self.work.turn = None;
-                match answer {
-                    Ok(response) => self.on_answer(*response, workers, instance),
+                match response {
+                    Ok(response) => self.on_response(*response, workers, instance),
                     Err(error) => self.on_refusal(WorkerJob::Turn, &error, workers, instance),
                 }
             }
@@ -271,13 +271,13 @@ impl InstanceFlights {
             } => {
                 self.work.running.remove(&id);
                 match denial {
-                    Ok(why) => {
+                    Ok(failure_details) => {
                         let execution_id = self.work.execution_id.clone();
                         let result = TaskResult {
                             execution_id,
                             task_id: id,
                             app,
-                            failure: Some(*why),
+                            failure: Some(*failure_details),
                             ..Default::default()
                         };
                         instance.finish_task(result, clock::wall());
@@ -293,7 +293,7 @@ impl InstanceFlights {
         }
     }
 
-    fn on_answer(
+    fn on_response(
         &mut self,
         response: WorkflowResponse,
         workers: Arc<WorkerDirectory>,
@@ -335,7 +335,7 @@ impl InstanceFlights {
             .work
             .refused
             .get(&job)
-            .is_some_and(|by| by.version(&self.key.namespace, app) == version);
+            .is_some_and(|tried| tried.version(&self.key.namespace, app) == version);
         !is_refused && workers.has_workers(&self.key.namespace, app)
     }
 }
@@ -351,17 +351,17 @@ async fn deliver(
         target.app.as_str(),
         target.id.as_str(),
     );
-    if MessageLane::of(&change) == MessageLane::ChildStart {
+    if MessageLane::for_change(&change) == MessageLane::ChildStart {
         // Terminations go first, so that no tree grows faster than it ends.
         context
             .message_lanes
-            .give_way(
+            .yield_to(
                 (source.workflow_app(), MessageLane::Termination),
-                START_PAUSE,
+                CHILD_START_DELAY,
             )
             .await;
     }
-    if let Some(operation) = needed_permission(&change).filter(|_| target.app != source.app) {
+    if let Some(operation) = required_permission(&change).filter(|_| target.app != source.app) {
         let name = if let Some(InstanceOperation::Start(start)) = &change.operation {
             start.event.name.clone()
         } else {
@@ -372,7 +372,7 @@ async fn deliver(
                 .ok_or_else(InstanceRefusal::not_found)?
                 .name
         };
-        if let Some(operation) = change.termination.as_deref().and_then(needed_permission)
+        if let Some(operation) = change.termination.as_deref().and_then(required_permission)
             && context
                 .access
                 .check(&source.app, &target, operation, &name)
@@ -386,7 +386,7 @@ async fn deliver(
             .check(&source.app, &target, operation, &name)
             .await
         {
-            Ok(()) => change.precondition = Some(InstancePrecondition::named(name)),
+            Ok(()) => change.precondition = Some(InstancePrecondition::for_workflow(name)),
             Err(denied @ AccessRefusal::Denied) => {
                 return Err(InstanceRefusalKind::Denied.because(denied).into());
             }
@@ -405,12 +405,12 @@ async fn deliver(
         .map(|()| MessageOutcome::Delivered)
 }
 
-fn outcome_of(error: Error) -> MessageOutcome {
+fn outcome_for_error(error: Error) -> MessageOutcome {
     // A damaged target may be restored, and then needs the message.
     let may_succeed_later = |kind| {
         matches!(
             kind,
-            InstanceRefusalKind::Busy | InstanceRefusalKind::Damaged
+            InstanceRefusalKind::Busy | InstanceRefusalKind::Corrupt
         )
     };
     match error {

@@ -16,13 +16,13 @@ use callboard_actors::owner::{
     EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, ServiceFiring,
 };
 use callboard_base::clock;
-use callboard_base::held::HeldAnswer;
+use callboard_base::held::HeldResponse;
 use callboard_base::tasks::TaskKind;
 use callboard_machine::partition::{ActorOp, PartitionEffect};
 use callboard_proto::taskhub::WorkflowState;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, Timestamp};
-use callboard_workflow_core::damage::DamageMark;
+use callboard_workflow_core::corruption::CorruptionMark;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::limits::{MAX_INBOX_EVENTS, MAX_OPEN_TASKS};
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
@@ -34,20 +34,20 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::context::WorkflowContext;
-use super::room::{RoomCharge, RoomPurpose};
-use super::runner::{EpochInstances, InstanceMail, InstanceRunner, copy_of, unknown_outcome};
+use super::memory::{InstanceCharge, MemoryPurpose};
+use super::runner::{EpochInstances, InstanceMail, InstanceRunner, clone_error, unknown_outcome};
 use super::stalls::KnownStalls;
 use super::store::{InstanceFailure, InstanceStore};
 use super::waiters::StatusWaiters;
 use crate::load::InstanceLoad;
-use crate::protocol::{InstanceAsk, InstanceCall, InstanceReply, WorkflowStateRead};
+use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead};
 
 /// Requests that wait for the task of one instance.
-const MAILBOX: usize = MAX_OPEN_TASKS + MAX_INBOX_EVENTS;
+const MAILBOX_CAPACITY: usize = MAX_OPEN_TASKS + MAX_INBOX_EVENTS;
 /// After this time a waiter gets the state as it is, and asks again.
-const LONG_POLL: Duration = Duration::from_secs(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long postponed work waits at least.
-const POSTPONED_FOR: Duration = Duration::from_secs(1);
+const POSTPONE_DELAY: Duration = Duration::from_secs(1);
 
 struct PartitionWorkflows {
     /// Weak, because it holds the actor runtime, which holds this.
@@ -56,8 +56,8 @@ struct PartitionWorkflows {
     residents: Mutex<BTreeMap<InstanceKey, ResidentInstance>>,
     stalls: Mutex<KnownStalls>,
     ended: CancellationToken,
-    failures: RepeatedLine,
-    shortages: RepeatedLine,
+    failure_log: RepeatedLine,
+    shortage_log: RepeatedLine,
 }
 
 /// An instance that has a task.
@@ -80,8 +80,8 @@ impl OwnerService for WorkflowContext {
             residents: Mutex::default(),
             stalls: Mutex::default(),
             ended: self.tasks.stop_token(),
-            failures: RepeatedLine::new(),
-            shortages: RepeatedLine::new(),
+            failure_log: RepeatedLine::new(),
+            shortage_log: RepeatedLine::new(),
         })
     }
 }
@@ -101,35 +101,35 @@ impl EpochService for PartitionWorkflows {
                 let has_workers =
                     |app: WorkflowApp| directory.has_workers(&app.namespace, &app.app);
                 self.shared.store.epoch.refire(|actor_type| {
-                    WorkflowApp::of_wake_type(actor_type).is_some_and(has_workers)
+                    WorkflowApp::from_wake_type(actor_type).is_some_and(has_workers)
                 });
                 tokio::select! {
                     biased;
                     Ok(()) = workers.changed() => {}
-                    () = self.room_for_postponed() => {}
+                    () = self.wait_for_postponed() => {}
                 }
             }
         })
     }
 
-    fn applied(&self, _: &[PartitionEffect]) {}
+    fn on_applied(&self, _: &[PartitionEffect]) {}
 
-    fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
             let InstanceCall {
                 namespace,
                 app,
                 id,
-                ask,
+                request,
             } = InstanceCall::decode(body).unwrap_or_default();
             let key = InstanceKey::new(namespace, app, id);
             let outcome =
-                match ask.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
-                    Some(InstanceAsk::Change(change)) => {
+                match request.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
+                    Some(WorkflowOwnerRequest::Change(change)) => {
                         self.change(key.clone(), change).await.map_err(Into::into)
                     }
-                    Some(InstanceAsk::State(read)) => self.state(&key, read).await,
-                    Some(InstanceAsk::Rows(())) => self.rows(&key).await,
+                    Some(WorkflowOwnerRequest::State(read)) => self.state(&key, read).await,
+                    Some(WorkflowOwnerRequest::Rows(())) => self.rows(&key).await,
                     None => Ok(InstanceRefusalKind::Invalid
                         .because("the owner cannot read the request")
                         .into()),
@@ -137,24 +137,26 @@ impl EpochService for PartitionWorkflows {
 
             let reply = match outcome {
                 Ok(reply) => reply,
-                Err(InstanceFailure::Damaged(_)) => InstanceRefusal::damaged(&key).into(),
+                Err(InstanceFailure::Corrupt(_)) => InstanceRefusal::corrupt(&key).into(),
                 Err(InstanceFailure::Owner(error)) => return Err(error),
             };
-            Ok(HeldAnswer::within_limit(reply.encode_to_vec().into())
+            Ok(HeldResponse::try_hold(reply.encode_to_vec().into())
                 .unwrap_or_else(|_| busy().encode_to_vec().into()))
         })
     }
 
     fn fire(self: Arc<Self>, firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
-        let key = InstanceKey::at(&firing.actor)?;
-        Some(match WorkflowApp::of_wake_type(&firing.actor.actor_type) {
-            Some(worker_app) => Box::pin(self.wake(key, worker_app)),
-            None => Box::pin(self.ring(key, firing.due)),
-        })
+        let key = InstanceKey::from_actor(&firing.actor)?;
+        Some(
+            match WorkflowApp::from_wake_type(&firing.actor.actor_type) {
+                Some(worker_app) => Box::pin(self.fire_wake_up(key, worker_app)),
+                None => Box::pin(self.fire_alarm(key, firing.due)),
+            },
+        )
     }
 
-    fn imported(&self, actor: &ActorKey) {
-        let Some(key) = InstanceKey::at(actor) else {
+    fn on_imported(&self, actor: &ActorKey) {
+        let Some(key) = InstanceKey::from_actor(actor) else {
             return;
         };
         let residents = self.residents.lock();
@@ -181,12 +183,12 @@ impl PartitionWorkflows {
         ) = change.operation
             && !change.ends_tree()
         {
-            self.shared.store.epoch.check_room()?;
+            self.shared.store.epoch.check_disk_space()?;
         }
         let is_purge = matches!(change.operation, Some(InstanceOperation::Purge(_)));
         if is_purge
             && change.insistence() == Insistence::Forced
-            && Box::pin(self.delete_if_damaged(&key)).await?
+            && Box::pin(self.delete_if_corrupt(&key)).await?
         {
             return Ok(InstanceReply::default());
         }
@@ -198,13 +200,13 @@ impl PartitionWorkflows {
     }
 
     /// Deletes rows that no task can load. Searches and firings then delete their other companions.
-    async fn delete_if_damaged(&self, key: &InstanceKey) -> Result<bool, Error> {
+    async fn delete_if_corrupt(&self, key: &InstanceKey) -> Result<bool, Error> {
         let InstanceLoad {
             instance, revision, ..
         } = self.shared.store.load(key).await?;
-        let is_damaged = instance.is_err();
-        if is_damaged {
-            let mark = DamageMark::delete(key);
+        let is_corrupt = instance.is_err();
+        if is_corrupt {
+            let mark = CorruptionMark::delete(key);
             self.shared
                 .store
                 .commit(
@@ -216,7 +218,7 @@ impl PartitionWorkflows {
                 .await?;
             self.shared.waiters.announce(key, || None);
         }
-        Ok(is_damaged)
+        Ok(is_corrupt)
     }
 
     async fn rows(&self, key: &InstanceKey) -> Result<InstanceReply, InstanceFailure> {
@@ -236,7 +238,7 @@ impl PartitionWorkflows {
         let waiter = read.awaited.map(|_| self.shared.waiters.join(key));
         let mut state = self.shared.store.state(key).await?.map(Box::new);
         if let Some(mut waiter) = waiter {
-            let deadline = clock::runtime() + LONG_POLL;
+            let deadline = clock::runtime() + LONG_POLL_TIMEOUT;
             while !state
                 .as_ref()
                 .is_some_and(|state| read.awaited().is_reached(state.workflow_status()))
@@ -252,7 +254,7 @@ impl PartitionWorkflows {
                 };
                 tokio::select! {
                     biased;
-                    () = self.ended.cancelled() => return Err(self.shared.store.try_again().into()),
+                    () = self.ended.cancelled() => return Err(self.shared.store.retry_error().into()),
                     next = waiter.next() => state = next,
                     () = tokio::time::sleep_until(deadline) => break,
                 }
@@ -270,7 +272,7 @@ impl PartitionWorkflows {
         })
     }
 
-    async fn ring(self: Arc<Self>, key: InstanceKey, due: Timestamp) -> FiringOutcome {
+    async fn fire_alarm(self: Arc<Self>, key: InstanceKey, due: Timestamp) -> FiringOutcome {
         let (sender, reply) = oneshot::channel();
         if !self.post(key, InstanceMail::Alarm(due, sender)) {
             return FiringOutcome::Again;
@@ -286,7 +288,11 @@ impl PartitionWorkflows {
         }
     }
 
-    async fn wake(self: Arc<Self>, key: InstanceKey, worker_app: WorkflowApp) -> FiringOutcome {
+    async fn fire_wake_up(
+        self: Arc<Self>,
+        key: InstanceKey,
+        worker_app: WorkflowApp,
+    ) -> FiringOutcome {
         let context = self.context.upgrade();
         let Some(context) = context.filter(|node| {
             node.workers
@@ -303,9 +309,9 @@ impl PartitionWorkflows {
         if app == worker_app && self.stalls.lock().has_tried(&key, workers) {
             return FiringOutcome::Held;
         }
-        let has_room = self.residents.lock().contains_key(&key)
-            || context.room.allows(&app, RoomPurpose::BeginWork);
-        if !has_room && let Some(left_out) = self.shortages.note() {
+        let has_memory = self.residents.lock().contains_key(&key)
+            || context.memory.allows(&app, MemoryPurpose::BeginWork);
+        if !has_memory && let Some(left_out) = self.shortage_log.record() {
             tracing::warn!(
                 app = &*app.app,
                 left_out,
@@ -313,9 +319,9 @@ impl PartitionWorkflows {
             );
         }
         // An app without room must not park the wake-ups of another one.
-        let parks = !has_room && app == worker_app;
+        let parks = !has_memory && app == worker_app;
         let (sender, outcome) = oneshot::channel();
-        if has_room
+        if has_memory
             && self.post(key, InstanceMail::WakeUp(worker_app.app, sender))
             && let Ok(outcome) = outcome.await
         {
@@ -330,19 +336,19 @@ impl PartitionWorkflows {
     }
 
     /// Waits until an app with postponed work has room.
-    async fn room_for_postponed(&self) {
-        let has_room = |app: &WorkflowApp| {
+    async fn wait_for_postponed(&self) {
+        let has_memory = |app: &WorkflowApp| {
             self.context
                 .upgrade()
-                .is_some_and(|node| node.room.allows(app, RoomPurpose::BeginWork))
+                .is_some_and(|node| node.memory.allows(app, MemoryPurpose::BeginWork))
         };
         let mut postponed = self.shared.postponed.subscribe();
         while postponed.wait_for(|apps| !apps.is_empty()).await.is_ok() {
-            tokio::time::sleep(POSTPONED_FOR).await;
+            tokio::time::sleep(POSTPONE_DELAY).await;
             if self
                 .shared
                 .postponed
-                .send_if_modified(|apps| apps.extract_if(.., has_room).count() > 0)
+                .send_if_modified(|apps| apps.extract_if(.., has_memory).count() > 0)
             {
                 return;
             }
@@ -360,15 +366,15 @@ impl PartitionWorkflows {
                 let Some(context) = self.context.upgrade() else {
                     return false;
                 };
-                let Some(charge) = context.room.enter(entry.key().workflow_app()) else {
+                let Some(charge) = context.memory.try_admit(entry.key().workflow_app()) else {
                     return false;
                 };
-                let (mailbox, mails) = mpsc::channel(MAILBOX);
+                let (mailbox, mails) = mpsc::channel(MAILBOX_CAPACITY);
                 let is_sent = mailbox.try_send(mail).is_ok();
                 let evicted = self.ended.child_token();
-                let task = self
-                    .clone()
-                    .reside(entry.key().clone(), mails, charge, evicted.clone());
+                let task =
+                    self.clone()
+                        .run_instance(entry.key().clone(), mails, charge, evicted.clone());
                 context.tasks.spawn(TaskKind::Work, "workflow", task);
                 entry.insert_entry(ResidentInstance { mailbox, evicted });
                 is_sent
@@ -376,11 +382,11 @@ impl PartitionWorkflows {
         }
     }
 
-    async fn reside(
+    async fn run_instance(
         self: Arc<Self>,
         key: InstanceKey,
         mut mails: mpsc::Receiver<InstanceMail>,
-        charge: RoomCharge,
+        charge: InstanceCharge,
         evicted: CancellationToken,
     ) {
         let store = &self.shared.store;
@@ -393,24 +399,24 @@ impl PartitionWorkflows {
                 self.ended
                     .run_until_cancelled(Box::pin(store.settle(&key.actor())))
                     .await;
-                store.try_again().into()
+                store.retry_error().into()
             }
             Some(Err(failure)) => failure,
         };
         if !matches!(failure, InstanceFailure::Owner(Error::NotServing(_)))
-            && let Some(left_out) = self.failures.note()
+            && let Some(left_out) = self.failure_log.record()
         {
             tracing::warn!(app = &*key.app, id = &*key.id, error = %failure, left_out, "a workflow cannot take its next step");
         }
 
         self.residents.lock().remove(&key);
         match failure {
-            InstanceFailure::Damaged(_) => refuse_as_damaged(&key, &mut mails),
+            InstanceFailure::Corrupt(_) => refuse_as_corrupt(&key, &mut mails),
             InstanceFailure::Owner(error) => {
                 self.shared.postpone(key.workflow_app());
                 while let Ok(mail) = mails.try_recv() {
                     if let InstanceMail::Change(_, sender) = mail {
-                        let _ = sender.send(Err(copy_of(&error)));
+                        let _ = sender.send(Err(clone_error(&error)));
                     }
                 }
             }
@@ -421,12 +427,12 @@ impl PartitionWorkflows {
         &self,
         key: &InstanceKey,
         mails: &mut mpsc::Receiver<InstanceMail>,
-        charge: RoomCharge,
+        charge: InstanceCharge,
     ) -> Result<(), InstanceFailure> {
         let context = self
             .context
             .upgrade()
-            .ok_or_else(|| self.shared.store.try_again())?;
+            .ok_or_else(|| self.shared.store.retry_error())?;
         self.stalls.lock().forget(key);
         let mut runner = InstanceRunner::load(context, &self.shared, key.clone(), charge).await?;
         loop {
@@ -448,11 +454,11 @@ impl PartitionWorkflows {
 
 /// Empties the mailbox of an instance that cannot be loaded. Nothing is tried again, because it
 /// would fail again.
-fn refuse_as_damaged(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>) {
+fn refuse_as_corrupt(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>) {
     while let Ok(mail) = mails.try_recv() {
         match mail {
             InstanceMail::Change(_, sender) | InstanceMail::Alarm(_, sender) => {
-                let _ = sender.send(Ok(InstanceRefusal::damaged(key).into()));
+                let _ = sender.send(Ok(InstanceRefusal::corrupt(key).into()));
             }
             InstanceMail::WakeUp(_, sender) => {
                 let _ = sender.send(FiringOutcome::Held);

@@ -16,7 +16,7 @@ use callboard_types::{ActorKey, Timestamp};
 use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
-use callboard_workflow_core::requests::{ChangeAnswer, InstanceChange};
+use callboard_workflow_core::requests::{ChangeResponse, InstanceChange};
 use callboard_workflow_core::stored::{InstanceCommit, Uncommitted};
 use callboard_workflow_core::workers::{WorkerDirectory, WorkersVersion};
 use futures_util::future::OptionFuture;
@@ -25,14 +25,14 @@ use tokio::time::Instant;
 
 use super::context::WorkflowContext;
 use super::flights::{FlightEnd, InstanceFlights};
-use super::room::{RoomCharge, RoomPurpose};
+use super::memory::{InstanceCharge, MemoryPurpose};
 use super::store::{InstanceFailure, InstanceStore};
 use super::waiters::StatusWaiters;
 use crate::load::InstanceLoad;
 use crate::protocol::InstanceReply;
 
 /// How long a change waits for a turn with which it can share its commit.
-const FOLD_WITHIN: Duration = Duration::from_millis(50);
+const COMMIT_LINGER: Duration = Duration::from_millis(50);
 
 /// What the instances of one epoch share.
 pub(super) struct EpochInstances {
@@ -49,7 +49,7 @@ impl EpochInstances {
     }
 }
 
-/// Takes the answer to a change or an alarm. If it is dropped, the outcome is not known.
+/// Takes the response to a change or an alarm. If it is dropped, the outcome is not known.
 pub(super) type ReplySender = oneshot::Sender<Result<InstanceReply, Error>>;
 
 pub(super) enum InstanceMail {
@@ -67,15 +67,15 @@ pub(super) struct InstanceRunner<'a> {
     actor: ActorKey,
     instance: WorkflowInstance,
     flights: InstanceFlights,
-    charge: RoomCharge,
+    charge: InstanceCharge,
     /// Whether the instance has room to send work to workers.
     is_admitted: bool,
     /// The workers of its own app, when it last sent work.
-    tried: WorkersVersion,
+    tried_workers: WorkersVersion,
     /// Of the committed meta row.
     revision: Option<u64>,
     committed_status: Option<OrchestrationStatus>,
-    /// The answers that wait for the next commit.
+    /// The responses that wait for the next commit.
     replies: Vec<(ReplySender, InstanceReply)>,
     commit_by: Option<Instant>,
 }
@@ -85,7 +85,7 @@ impl<'a> InstanceRunner<'a> {
         context: Arc<WorkflowContext>,
         shared: &'a EpochInstances,
         key: InstanceKey,
-        charge: RoomCharge,
+        charge: InstanceCharge,
     ) -> Result<Self, InstanceFailure> {
         let InstanceLoad {
             instance, revision, ..
@@ -104,7 +104,7 @@ impl<'a> InstanceRunner<'a> {
             instance,
             charge,
             is_admitted: false,
-            tried: WorkersVersion::default(),
+            tried_workers: WorkersVersion::default(),
             revision,
             replies: Vec::new(),
             commit_by: None,
@@ -141,7 +141,7 @@ impl<'a> InstanceRunner<'a> {
     /// is stalled.
     pub fn stalled_with(&self) -> Option<WorkersVersion> {
         (self.is_admitted && self.committed_status == Some(OrchestrationStatus::Stalled))
-            .then_some(self.tried)
+            .then_some(self.tried_workers)
     }
 
     fn on_mail(&mut self, mail: InstanceMail) {
@@ -150,8 +150,8 @@ impl<'a> InstanceRunner<'a> {
                 self.refresh_retention();
                 let ends_tree = change.ends_tree();
                 let reply = match self.instance.change(*change, clock::wall()) {
-                    Ok(answer) => InstanceReply {
-                        check_children: answer == ChangeAnswer::CheckChildren,
+                    Ok(response) => InstanceReply {
+                        check_children: response == ChangeResponse::CheckChildren,
                         ..Default::default()
                     },
                     Err(refusal) => refusal.into(),
@@ -189,7 +189,10 @@ impl<'a> InstanceRunner<'a> {
         // there are none.
         if is_turn
             && self.instance.uncommitted() == Uncommitted::Step
-            && self.instance.execution().is_some_and(Execution::has_past)
+            && self
+                .instance
+                .execution()
+                .is_some_and(Execution::has_history)
         {
             self.commit().await?;
             self.act()?;
@@ -221,11 +224,11 @@ impl<'a> InstanceRunner<'a> {
     /// before it, only a replay may begin.
     fn act(&mut self) -> Result<(), Error> {
         self.shared.store.epoch.check()?;
-        self.flights.follow(self.instance.execution());
-        self.check_room();
+        self.flights.drop_stale_work(self.instance.execution());
+        self.check_memory();
         let workers = self.workers.borrow().clone();
         if self.is_admitted {
-            self.tried = workers.version(&self.key.namespace, &self.key.app);
+            self.tried_workers = workers.version(&self.key.namespace, &self.key.app);
             self.flights.send_turn(&mut self.instance, &workers);
         }
         if self.instance.uncommitted() == Uncommitted::Step {
@@ -233,7 +236,7 @@ impl<'a> InstanceRunner<'a> {
         }
         if let Some(execution) = self.instance.execution().filter(|_| self.is_admitted) {
             self.flights.send_activities(execution, &workers);
-            self.check_room();
+            self.check_memory();
         }
         self.flights.send_messages(&mut self.instance);
         for (sender, reply) in self.replies.drain(..) {
@@ -242,12 +245,12 @@ impl<'a> InstanceRunner<'a> {
         Ok(())
     }
 
-    fn check_room(&mut self) {
+    fn check_memory(&mut self) {
         let may_begin = self.is_admitted
             || self
                 .context
-                .room
-                .allows(&self.key.workflow_app(), RoomPurpose::BeginWork);
+                .memory
+                .allows(&self.key.workflow_app(), MemoryPurpose::BeginWork);
         self.is_admitted = self
             .charge
             .resize(self.instance.memory() + self.flights.memory())
@@ -265,7 +268,7 @@ impl<'a> InstanceRunner<'a> {
             Uncommitted::Step => self.flights.has_turn(),
         };
         let now = clock::runtime();
-        !may_wait || *self.commit_by.get_or_insert(now + FOLD_WITHIN) <= now
+        !may_wait || *self.commit_by.get_or_insert(now + COMMIT_LINGER) <= now
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
@@ -280,7 +283,7 @@ impl<'a> InstanceRunner<'a> {
             Box::pin(store.commit(&self.actor, self.revision, ops, companions)).await
         {
             for (sender, _) in self.replies.drain(..) {
-                let _ = sender.send(Err(copy_of(&error)));
+                let _ = sender.send(Err(clone_error(&error)));
             }
             return Err(error);
         }
@@ -297,15 +300,15 @@ impl<'a> InstanceRunner<'a> {
 }
 
 /// The error of a read or a commit, for one more of the requests that it has failed.
-pub(super) fn copy_of(error: &Error) -> Error {
+pub(super) fn clone_error(error: &Error) -> Error {
     if let Error::NotServing(partition) = error {
         Error::NotServing(*partition)
     } else if let Error::Rejected(rejection) = error {
         Error::Rejected(rejection.clone())
-    } else if let Error::Storage(why) = error {
-        Error::Storage(why.clone())
-    } else if let Error::TooLarge(why) = error {
-        Error::TooLarge(why.clone())
+    } else if let Error::Storage(reason) = error {
+        Error::Storage(reason.clone())
+    } else if let Error::TooLarge(reason) = error {
+        Error::TooLarge(reason.clone())
     } else if let Error::DiskFull = error {
         Error::DiskFull
     } else {

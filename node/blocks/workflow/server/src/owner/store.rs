@@ -13,50 +13,50 @@ use callboard_storage::{CacheLookup, ScanReach};
 use callboard_types::ActorKey;
 use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::keys::InstanceKey;
-use callboard_workflow_core::rows::{DamagedInstance, InstanceMeta, META_KEY};
+use callboard_workflow_core::rows::{CorruptInstance, InstanceMeta, META_KEY};
 use prost::Message;
 use tokio::sync::Semaphore;
 
 use crate::load::InstanceLoad;
-use crate::suspects::DamageSuspects;
+use crate::suspects::CorruptionSuspects;
 
 /// An instance up to this size is read without a blocking thread, if the store has it in memory.
-const SMALL: RowLimit = RowLimit {
+const MAX_INLINE_SIZE: RowLimit = RowLimit {
     rows: 64,
     bytes: 64 << 10,
 };
 /// Loads on blocking threads at one time.
-const BLOCKING_LOADS: usize = 2;
+const MAX_BLOCKING_LOADS: usize = 2;
 /// The pause before the log is asked again after an unknown outcome.
-const SETTLE_AGAIN: Duration = Duration::from_millis(200);
+const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Why the owner cannot serve an instance.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InstanceFailure {
     /// Another attempt would fail in the same way.
     #[error(transparent)]
-    Damaged(#[from] DamagedInstance),
+    Corrupt(#[from] CorruptInstance),
     #[error(transparent)]
     Owner(#[from] Error),
 }
 
 pub(super) struct InstanceStore {
     pub epoch: OwnedEpoch,
-    suspects: Arc<DamageSuspects>,
+    suspects: Arc<CorruptionSuspects>,
     blocking_loads: Semaphore,
 }
 
 impl InstanceStore {
-    pub fn new(epoch: OwnedEpoch, suspects: Arc<DamageSuspects>) -> Self {
+    pub fn new(epoch: OwnedEpoch, suspects: Arc<CorruptionSuspects>) -> Self {
         Self {
             epoch,
             suspects,
-            blocking_loads: Semaphore::new(BLOCKING_LOADS),
+            blocking_loads: Semaphore::new(MAX_BLOCKING_LOADS),
         }
     }
 
     /// Nothing has happened, and the router tries again.
-    pub fn try_again(&self) -> Error {
+    pub fn retry_error(&self) -> Error {
         Error::NotServing(self.epoch.partition())
     }
 
@@ -68,7 +68,7 @@ impl InstanceStore {
 
         let load = match self.epoch.reader().try_actor_state(
             &actor,
-            SMALL,
+            MAX_INLINE_SIZE,
             ScanReach::Memory,
             clock::wall(),
         ) {
@@ -133,7 +133,7 @@ impl InstanceStore {
         mut ops: Vec<ActorOp>,
         companions: Vec<(ActorKey, ActorOp)>,
     ) -> Result<(), Error> {
-        if self.epoch.check_room().is_err() {
+        if self.epoch.check_disk_space().is_err() {
             // A purge then leaves no receipts. It only deletes, so a full disk takes it.
             for op in &mut ops {
                 if let ActorOp::Upsert {
@@ -156,7 +156,7 @@ impl InstanceStore {
             },
         );
         match self.epoch.commit_with(actor.clone(), ops, companions).await {
-            Err(Error::Rejected(CommandRejection::Unexpected { .. })) => Err(self.try_again()),
+            Err(Error::Rejected(CommandRejection::Unexpected { .. })) => Err(self.retry_error()),
             outcome => outcome,
         }
     }
@@ -167,7 +167,7 @@ impl InstanceStore {
         while let Err(Error::Unknown(_) | Error::NotServing(_)) =
             self.epoch.commit(actor.clone(), Vec::new()).await
         {
-            tokio::time::sleep(SETTLE_AGAIN).await;
+            tokio::time::sleep(SETTLE_RETRY_DELAY).await;
         }
     }
 

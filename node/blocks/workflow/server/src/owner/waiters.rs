@@ -36,7 +36,7 @@ impl StatusWaiters {
     /// Call it before the first read, so that no change is missed. `None`: the app has too many
     /// waiters.
     pub fn join<'a>(&'a self, key: &'a InstanceKey) -> Option<StatusWaiter<'a>> {
-        let _permit = self.permits.take(key.workflow_app())?;
+        let _permit = self.permits.try_acquire(key.workflow_app())?;
         let states = Some(
             self.by_instance
                 .lock()

@@ -12,19 +12,19 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{Epoch, PartitionId, Timestamp};
-use callboard_workflow_core::damage::DamageMark;
+use callboard_workflow_core::corruption::CorruptionMark;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::damage::{self, MarkedInstances};
+use super::corruption::{self, MarkedInstances};
 use super::scan::PartitionScanner;
-use crate::owner::InstanceRoom;
+use crate::owner::InstanceMemory;
 use crate::workers::Workers;
 
-const CHECK_EVERY: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// A worker that reconnects within this time was no problem.
-const ABSENT_FOR: Duration = Duration::from_secs(5);
+const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
 /// The kinds of problems that this module lists.
 const KINDS: [ProblemKind; 4] = [
@@ -37,10 +37,10 @@ const KINDS: [ProblemKind; 4] = [
 /// The problems of all partitions that this node owns.
 pub struct WorkflowProblems {
     workers: Workers,
-    room: Arc<InstanceRoom>,
-    list: NodeProblems,
-    found: Mutex<BTreeMap<(PartitionId, Epoch), Vec<Problem>>>,
-    failures: RepeatedLine,
+    memory: Arc<InstanceMemory>,
+    node_problems: NodeProblems,
+    by_epoch: Mutex<BTreeMap<(PartitionId, Epoch), Vec<Problem>>>,
+    failure_log: RepeatedLine,
 }
 
 /// Removes the problems of an epoch when it ends.
@@ -53,13 +53,13 @@ impl Drop for WatchedEpoch<'_> {
 }
 
 impl WorkflowProblems {
-    pub fn new(workers: Workers, room: Arc<InstanceRoom>, list: NodeProblems) -> Self {
+    pub fn new(workers: Workers, memory: Arc<InstanceMemory>, node_problems: NodeProblems) -> Self {
         Self {
             workers,
-            room,
-            list,
-            found: Mutex::default(),
-            failures: RepeatedLine::new(),
+            memory,
+            node_problems,
+            by_epoch: Mutex::default(),
+            failure_log: RepeatedLine::new(),
         }
     }
 
@@ -69,40 +69,44 @@ impl WorkflowProblems {
         let _watched = WatchedEpoch(self, epoch);
         let mut marked = MarkedInstances::new();
         loop {
-            clock::next_beat(CHECK_EVERY).await;
-            let known = marked.clone();
-            let found = scanner
+            clock::next_beat(CHECK_INTERVAL).await;
+            let previous = marked.clone();
+            let result = scanner
                 .scan(move |scan| {
                     Ok((
-                        damage::marked(scan, &known)?,
-                        scan.stalled()?,
-                        scan.awaited()?,
+                        corruption::find_marked(scan, &previous)?,
+                        scan.stalled_apps()?,
+                        scan.apps_with_work()?,
                     ))
                 })
                 .await;
             // The other errors say that the partition moves, or is being restored.
-            if let Err(Error::Storage(error)) = &found
-                && let Some(left_out) = self.failures.note()
+            if let Err(Error::Storage(error)) = &result
+                && let Some(left_out) = self.failure_log.record()
             {
                 tracing::warn!(%error, left_out, "the problems of workflows cannot be read");
             }
-            let Ok((now_marked, stalled, awaited)) = found else {
+            let Ok((now_marked, stalled, awaited)) = result else {
                 continue;
             };
             marked = now_marked;
 
             let mut problems: Vec<_> = marked
                 .iter()
-                .filter_map(|(key, mark)| Some(damaged(key, (*mark)?)))
+                .filter_map(|(key, mark)| Some(corruption_problem(key, (*mark)?)))
                 .collect();
-            problems.extend(stalled.iter().map(|(app, since)| stall(app).since(*since)));
+            problems.extend(
+                stalled
+                    .iter()
+                    .map(|(app, since)| stall_problem(app).since(*since)),
+            );
             problems.extend(
                 awaited
                     .iter()
-                    .filter_map(|(app, since)| self.without_worker(app, *since)),
+                    .filter_map(|(app, since)| self.missing_worker_problem(app, *since)),
             );
             if !awaited.is_empty() {
-                problems.extend(self.room.full_apps().iter().map(without_memory));
+                problems.extend(self.memory.full_apps().iter().map(memory_problem));
             }
             self.report(epoch, problems);
 
@@ -112,7 +116,7 @@ impl WorkflowProblems {
         }
     }
 
-    fn without_worker(
+    fn missing_worker_problem(
         &self,
         WorkflowApp { namespace, app }: &WorkflowApp,
         work_since: Timestamp,
@@ -120,40 +124,43 @@ impl WorkflowProblems {
         let directory = self.workers.directory().borrow().clone();
         let since = work_since.max(directory.absent_since(namespace, app).unwrap_or_default());
         if directory.has_workers(namespace, app)
-            || clock::wall().saturating_since(since) < ABSENT_FOR
+            || clock::wall().saturating_since(since) < RECONNECT_GRACE
         {
             return None;
         }
-        let what =
+        let description =
             format!("workflows wait for a worker of the app {app} in the namespace {namespace}");
         let advice = "start the app with its workflow runtime, or terminate or purge them; \
                       `callboard workflows` lists them";
         Some(
-            Problem::new(ProblemKind::WorkflowsWithoutWorker, what, advice)
-                .about(format!("{namespace}/{app}"))
+            Problem::new(ProblemKind::WorkflowsWithoutWorker, description, advice)
+                .with_subject(format!("{namespace}/{app}"))
                 .since(since),
         )
     }
 
     fn report(&self, epoch: &OwnedEpoch, problems: Vec<Problem>) {
-        let mut found = self.found.lock();
-        found.insert((epoch.partition(), epoch.epoch()), problems);
-        found.retain(|_, problems| !problems.is_empty());
+        let mut by_epoch = self.by_epoch.lock();
+        by_epoch.insert((epoch.partition(), epoch.epoch()), problems);
+        by_epoch.retain(|_, problems| !problems.is_empty());
         for kind in KINDS {
-            let mut all: Vec<_> = found
+            let mut merged: Vec<_> = by_epoch
                 .values()
                 .flatten()
                 .filter(|problem| problem.kind == kind)
                 .collect();
-            all.sort_by_key(|problem| (&problem.subject, problem.since));
-            all.dedup_by_key(|problem| &problem.subject);
-            self.list.set(kind, all.into_iter().cloned());
+            merged.sort_by_key(|problem| (&problem.subject, problem.since));
+            merged.dedup_by_key(|problem| &problem.subject);
+            self.node_problems.set(kind, merged.into_iter().cloned());
         }
     }
 }
 
-fn damaged(InstanceKey { namespace, app, id }: &InstanceKey, mark: DamageMark) -> Problem {
-    let what = format!(
+fn corruption_problem(
+    InstanceKey { namespace, app, id }: &InstanceKey,
+    mark: CorruptionMark,
+) -> Problem {
+    let description = format!(
         "the workflow {id:?} of the app {app} in the namespace {namespace} is damaged, and \
          cannot go on"
     );
@@ -162,25 +169,27 @@ fn damaged(InstanceKey { namespace, app, id }: &InstanceKey, mark: DamageMark) -
     let advice =
         format!("restore it as `callboard help workflows` shows, or delete it with `{purge}`");
 
-    Problem::new(ProblemKind::WorkflowDamaged, what, advice)
-        .about(format!("{namespace}/{app}/{id}"))
+    Problem::new(ProblemKind::WorkflowDamaged, description, advice)
+        .with_subject(format!("{namespace}/{app}/{id}"))
         .since(Timestamp::from_micros(mark.found_at))
 }
 
-fn stall(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
-    let what = format!("workflows of the app {app} in the namespace {namespace} are stalled");
+fn stall_problem(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
+    let description =
+        format!("workflows of the app {app} in the namespace {namespace} are stalled");
     let advice = "`callboard workflows list --filter-status STALLED` lists them, and `callboard \
                   workflows show` says why";
-    Problem::new(ProblemKind::WorkflowsStalled, what, advice).about(format!("{namespace}/{app}"))
+    Problem::new(ProblemKind::WorkflowsStalled, description, advice)
+        .with_subject(format!("{namespace}/{app}"))
 }
 
-fn without_memory(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
-    let what = format!(
+fn memory_problem(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
+    let description = format!(
         "workflows of the app {app} in the namespace {namespace} fill its memory, so further \
          ones wait"
     );
     let advice = "add workers or raise the app's concurrency limits: a workflow that waits for a \
                   limit keeps its memory";
-    Problem::new(ProblemKind::WorkflowsWithoutMemory, what, advice)
-        .about(format!("{namespace}/{app}"))
+    Problem::new(ProblemKind::WorkflowsWithoutMemory, description, advice)
+        .with_subject(format!("{namespace}/{app}"))
 }

@@ -13,25 +13,27 @@ use callboard_raft::{PartitionReader, RowLimit};
 use callboard_storage::Error;
 use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, Timestamp};
 use callboard_workflow_core::events::is_terminal;
-use callboard_workflow_core::index::{ENTRY_KEY, groups_of_app, groups_of_status};
-use callboard_workflow_core::keys::{InstanceKey, WAKE_TYPES, WAKE_UP, WorkflowApp, behind_id};
+use callboard_workflow_core::index::{ENTRY_KEY, app_prefix, status_prefix};
+use callboard_workflow_core::keys::{
+    InstanceKey, WAKE_TYPE_PREFIX, WAKE_UP, WorkflowApp, successor_key,
+};
 use callboard_workflow_core::rows::{InstanceMeta, META_KEY};
 use futures_util::future::join_all;
 use prost::Message;
 
 use crate::load::InstanceLoad;
-use crate::suspects::DamageSuspects;
+use crate::suspects::CorruptionSuspects;
 
 /// The most items of a page.
 pub const MAX_PAGE: usize = 1_024;
 /// If fewer ids begin with a prefix, a search reads those instances instead of the index.
-const FEW_IDS: usize = 2_000;
+const DIRECT_READ_THRESHOLD: usize = 2_000;
 /// How many keys are read at a time. A problem takes its beginning from so many instances.
-pub const STEP: usize = 128;
+pub const SCAN_BATCH_SIZE: usize = 128;
 /// How many companions one scan repairs.
 const MAX_REPAIRS: usize = 256;
 /// An instance with more rows or bytes keeps an outdated wake-up until that fires.
-const CHECKED_SIZE: RowLimit = RowLimit {
+const MAX_CHECKED_SIZE: RowLimit = RowLimit {
     rows: 256,
     bytes: 256 << 10,
 };
@@ -43,13 +45,13 @@ type BestMatches = BTreeMap<String, WorkflowMatch>;
 /// Runs the scans of one epoch.
 pub struct PartitionScanner {
     pub epoch: OwnedEpoch,
-    pub suspects: Arc<DamageSuspects>,
+    pub suspects: Arc<CorruptionSuspects>,
 }
 
 /// One read of a partition. It corrects the companions that it finds outdated ("read repair").
 pub struct InstanceScan<'a> {
     pub reader: &'a PartitionReader,
-    suspects: &'a DamageSuspects,
+    suspects: &'a CorruptionSuspects,
     repairs: Vec<CompanionRepair>,
 }
 
@@ -67,9 +69,9 @@ impl PartitionScanner {
         &self,
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, OwnerError> {
-        let (found, repairs) = self.read(read).await?;
+        let (output, repairs) = self.read(read).await?;
         let _ = self.commit(repairs).await;
-        Ok(found)
+        Ok(output)
     }
 
     /// Works like [`Self::scan`], but fails if a repair fails.
@@ -77,9 +79,9 @@ impl PartitionScanner {
         &self,
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, OwnerError> {
-        let (found, repairs) = self.read(read).await?;
+        let (output, repairs) = self.read(read).await?;
         self.commit(repairs).await?;
-        Ok(found)
+        Ok(output)
     }
 
     async fn read<R: Send + 'static>(
@@ -87,7 +89,7 @@ impl PartitionScanner {
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
     ) -> Result<(R, Vec<CompanionRepair>), OwnerError> {
         // Only a restore of all data holds this key.
-        self.epoch.check_not_held(&groups("").start)?;
+        self.epoch.check_not_held(&group_range("").start)?;
 
         let suspects = self.suspects.clone();
         let read = move |reader: &PartitionReader| {
@@ -126,16 +128,16 @@ impl PartitionScanner {
 
 impl InstanceScan<'_> {
     /// The first matches of the partition.
-    pub fn answer(&mut self, search: &WorkflowSearch) -> Result<Vec<WorkflowMatch>, Error> {
+    pub fn search(&mut self, search: &WorkflowSearch) -> Result<Vec<WorkflowMatch>, Error> {
         let mut best = BestMatches::new();
         for app in self.apps(search)? {
             match search.listing() {
-                Listing::Instances => self.find(search, &app, &mut best)?,
+                Listing::Instances => self.find_in_app(search, &app, &mut best)?,
                 Listing::Ids => {
                     for key in
-                        self.instances(&app, &search.id_prefix, &search.from, limit_of(search))?
+                        self.instances(&app, &search.id_prefix, &search.from, page_limit(search))?
                     {
-                        keep(
+                        insert_match(
                             search,
                             WorkflowMatch {
                                 position: key.id.to_string(),
@@ -148,7 +150,7 @@ impl InstanceScan<'_> {
                 Listing::Apps => {
                     let [namespace, app] = [&*app.namespace, &*app.app].map(str::to_owned);
                     let position = format!("{namespace}\0{app}");
-                    keep(
+                    insert_match(
                         search,
                         WorkflowMatch {
                             position,
@@ -165,16 +167,16 @@ impl InstanceScan<'_> {
     }
 
     /// The apps with stalled instances, and since when they have some.
-    pub fn stalled(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
+    pub fn stalled_apps(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
         let search = WorkflowSearch {
             statuses: vec![STALLED],
-            limit: STEP as u32,
+            limit: SCAN_BATCH_SIZE as u32,
             ..Default::default()
         };
         let mut stalled = Vec::new();
         for app in self.apps(&search)? {
             let mut best = BestMatches::new();
-            self.find(&search, &app, &mut best)?;
+            self.find_in_app(&search, &app, &mut best)?;
             stalled.extend(
                 best.values()
                     .map(|found| found.updated)
@@ -187,24 +189,24 @@ impl InstanceScan<'_> {
 
     /// The apps for whose workers there is work, and since when. Terminated and purged instances do
     /// not count.
-    pub fn awaited(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
+    pub fn apps_with_work(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
         let mut awaited = Vec::new();
-        let mut left = groups(WAKE_TYPES);
-        while let Some(first) = self.reader.actors_of_reminders(&left, 1)?.pop() {
-            left.start = behind_type(&first);
-            let Some(app) = WorkflowApp::of_wake_type(&first.actor_type) else {
+        let mut remaining = group_range(WAKE_TYPE_PREFIX);
+        while let Some(first) = self.reader.reminder_row_actors(&remaining, 1)?.pop() {
+            remaining.start = key_after_type(&first);
+            let Some(app) = WorkflowApp::from_wake_type(&first.actor_type) else {
                 continue;
             };
             let mut since = Timestamp::MAX;
-            for place in self
+            for companion in self
                 .reader
-                .actors_of_reminders(&(first..left.start.clone()), STEP)?
+                .reminder_row_actors(&(first..remaining.start.clone()), SCAN_BATCH_SIZE)?
             {
-                let Some(key) = InstanceKey::at(&place) else {
+                let Some(key) = InstanceKey::from_actor(&companion) else {
                     continue;
                 };
-                let (meta, revision) = self.meta(&key)?;
-                let Some(wake_up) = self.reader.reminder(&place, WAKE_UP)? else {
+                let (meta, revision) = self.read_meta(&key)?;
+                let Some(wake_up) = self.reader.reminder(&companion, WAKE_UP)? else {
                     continue;
                 };
                 let status = meta.map(|meta| meta.status());
@@ -224,7 +226,7 @@ impl InstanceScan<'_> {
     fn has_no_work(&self, key: &InstanceKey, app: &str) -> Result<bool, Error> {
         let Some(rows) =
             self.reader
-                .actor_state(&key.actor(), CHECKED_SIZE, Timestamp::default())?
+                .actor_state(&key.actor(), MAX_CHECKED_SIZE, Timestamp::default())?
         else {
             return Ok(false);
         };
@@ -239,18 +241,19 @@ impl InstanceScan<'_> {
             return Ok([WorkflowApp::new(namespace, app)].into());
         }
         let mut apps = BTreeSet::new();
-        for status in statuses_of(search) {
-            let mut left = groups(&groups_of_status(status));
-            while let Some(first) = self.reader.actors_of_state(&left, 1)?.pop() {
-                left.start = behind_type(&first);
-                let Some(app) = InstanceKey::at(&first).map(|key| key.workflow_app()) else {
+        for status in selected_statuses(search) {
+            let mut remaining = group_range(&status_prefix(status));
+            while let Some(first) = self.reader.state_row_actors(&remaining, 1)?.pop() {
+                remaining.start = key_after_type(&first);
+                let Some(app) = InstanceKey::from_actor(&first).map(|key| key.workflow_app())
+                else {
                     continue;
                 };
-                left.start = left
+                remaining.start = remaining
                     .start
-                    .max(groups(&groups_of_app(status, &app, None)).end);
-                if allows(search.namespace.as_deref(), &app.namespace)
-                    && allows(search.app.as_deref(), &app.app)
+                    .max(group_range(&app_prefix(status, &app, None)).end);
+                if matches_filter(search.namespace.as_deref(), &app.namespace)
+                    && matches_filter(search.app.as_deref(), &app.app)
                 {
                     apps.insert(app);
                 }
@@ -269,51 +272,51 @@ impl InstanceScan<'_> {
         limit: usize,
     ) -> Result<Vec<InstanceKey>, Error> {
         let start = app.instance(prefix.max(from)).actor();
-        let mut left = Range {
-            end: behind_type(&start),
+        let mut remaining = Range {
+            end: key_after_type(&start),
             start,
         };
-        let mut found = Vec::new();
-        while found.len() < limit
-            && let Some(actor) = self.reader.actors_of_state(&left, 1)?.pop()
+        let mut keys = Vec::new();
+        while keys.len() < limit
+            && let Some(actor) = self.reader.state_row_actors(&remaining, 1)?.pop()
             && actor.actor_id.starts_with(prefix)
         {
-            left.start = behind_id(&actor);
+            remaining.start = successor_key(&actor);
             // A purged instance may keep a row for a while.
             if self
                 .reader
                 .state(&actor, META_KEY, Timestamp::default())?
                 .is_some()
             {
-                found.push(app.instance(actor.actor_id));
+                keys.push(app.instance(actor.actor_id));
             }
         }
-        Ok(found)
+        Ok(keys)
     }
 
-    fn find(
+    fn find_in_app(
         &mut self,
         search: &WorkflowSearch,
         app: &WorkflowApp,
         best: &mut BestMatches,
     ) -> Result<(), Error> {
         if !search.id_prefix.is_empty() {
-            let named = self.instances(app, &search.id_prefix, "", FEW_IDS)?;
-            if named.len() < FEW_IDS {
-                return named
+            let candidates = self.instances(app, &search.id_prefix, "", DIRECT_READ_THRESHOLD)?;
+            if candidates.len() < DIRECT_READ_THRESHOLD {
+                return candidates
                     .iter()
-                    .try_for_each(|key| self.consider(search, key, None, best));
+                    .try_for_each(|key| self.check_candidate(search, key, None, best));
             }
         }
-        for status in statuses_of(search) {
-            let mut left = groups(&groups_of_app(status, app, search.name.as_deref()));
-            while let Some(first) = self.reader.actors_of_state(&left, 1)?.pop() {
-                left.start = behind_type(&first);
+        for status in selected_statuses(search) {
+            let mut remaining = group_range(&app_prefix(status, app, search.name.as_deref()));
+            while let Some(first) = self.reader.state_row_actors(&remaining, 1)?.pop() {
+                remaining.start = key_after_type(&first);
                 let start = ActorKey {
                     actor_id: search.from.as_str().max(&first.actor_id).into(),
                     ..first
                 };
-                self.find_in_group(search, start..left.start.clone(), best)?;
+                self.find_in_group(search, start..remaining.start.clone(), best)?;
             }
         }
         Ok(())
@@ -322,17 +325,17 @@ impl InstanceScan<'_> {
     fn find_in_group(
         &mut self,
         search: &WorkflowSearch,
-        mut left: Range<ActorKey>,
+        mut remaining: Range<ActorKey>,
         best: &mut BestMatches,
     ) -> Result<(), Error> {
         loop {
-            let entries = self.reader.actors_of_state(&left, STEP)?;
+            let entries = self.reader.state_row_actors(&remaining, SCAN_BATCH_SIZE)?;
             for entry in &entries {
-                let last = best
+                let page_end = best
                     .keys()
                     .next_back()
-                    .filter(|_| best.len() >= limit_of(search));
-                if last
+                    .filter(|_| best.len() >= page_limit(search));
+                if page_end
                     .or(search.until.as_ref())
                     .is_some_and(|end| *entry.actor_id >= **end)
                 {
@@ -340,29 +343,31 @@ impl InstanceScan<'_> {
                 }
                 let [_, _, id] = entry.primary();
                 if id.starts_with(&search.id_prefix)
-                    && let Some(key) = InstanceKey::at(entry)
+                    && let Some(key) = InstanceKey::from_actor(entry)
                 {
-                    self.consider(search, &key, Some(entry), best)?;
+                    self.check_candidate(search, &key, Some(entry), best)?;
                 }
             }
-            let Some(last) = entries.get(STEP - 1) else {
+            let Some(page_end) = entries.get(SCAN_BATCH_SIZE - 1) else {
                 return Ok(());
             };
-            left.start = behind_id(last);
+            remaining.start = successor_key(page_end);
         }
     }
 
     /// Keeps the instance if it matches as it is now. `entry` has led to it.
-    fn consider(
+    fn check_candidate(
         &mut self,
         search: &WorkflowSearch,
         key: &InstanceKey,
         entry: Option<&ActorKey>,
         best: &mut BestMatches,
     ) -> Result<(), Error> {
-        let (meta, revision) = self.meta(key)?;
-        let place = meta.as_ref().map(|meta| meta.index_entry().place(key));
-        if let Some(entry) = entry.filter(|entry| place.as_ref() != Some(entry))
+        let (meta, revision) = self.read_meta(key)?;
+        let current_entry = meta
+            .as_ref()
+            .map(|meta| meta.index_entry().companion_key(key));
+        if let Some(entry) = entry.filter(|entry| current_entry.as_ref() != Some(entry))
             && self
                 .reader
                 .state(entry, ENTRY_KEY, Timestamp::default())?
@@ -387,17 +392,17 @@ impl InstanceScan<'_> {
                 updated,
                 ..
             },
-            place,
-        )) = meta.zip(place)
+            current_entry,
+        )) = meta.zip(current_entry)
         else {
             return Ok(());
         };
-        if allows(search.name.as_deref(), &name)
-            && statuses_of(search).any(|wanted| wanted == status)
+        if matches_filter(search.name.as_deref(), &name)
+            && selected_statuses(search).any(|selected| selected == status)
         {
             let [position, namespace, app, id] =
-                [&*place.actor_id, &key.namespace, &key.app, &key.id].map(str::to_owned);
-            keep(
+                [&*current_entry.actor_id, &key.namespace, &key.app, &key.id].map(str::to_owned);
+            insert_match(
                 search,
                 WorkflowMatch {
                     position,
@@ -417,7 +422,7 @@ impl InstanceScan<'_> {
 
     /// The `meta` row and its revision. One that cannot be decoded must not hide the other
     /// instances.
-    fn meta(&self, key: &InstanceKey) -> Result<(Option<InstanceMeta>, Option<u64>), Error> {
+    fn read_meta(&self, key: &InstanceKey) -> Result<(Option<InstanceMeta>, Option<u64>), Error> {
         let Some(row) = self
             .reader
             .state(&key.actor(), META_KEY, Timestamp::default())?
@@ -453,26 +458,26 @@ impl InstanceScan<'_> {
     }
 }
 
-fn keep(search: &WorkflowSearch, found: WorkflowMatch, best: &mut BestMatches) {
-    if search.from <= found.position
+fn insert_match(search: &WorkflowSearch, candidate: WorkflowMatch, best: &mut BestMatches) {
+    if search.from <= candidate.position
         && search
             .until
             .as_ref()
-            .is_none_or(|until| found.position < *until)
+            .is_none_or(|until| candidate.position < *until)
     {
-        best.insert(found.position.clone(), found);
+        best.insert(candidate.position.clone(), candidate);
     }
-    if best.len() > limit_of(search) {
+    if best.len() > page_limit(search) {
         best.pop_last();
     }
 }
 
-fn limit_of(search: &WorkflowSearch) -> usize {
+fn page_limit(search: &WorkflowSearch) -> usize {
     (search.limit as usize).clamp(1, MAX_PAGE + 1)
 }
 
 /// In the order of an instance's life, so that a scan misses none that starts or ends meanwhile.
-fn statuses_of(search: &WorkflowSearch) -> impl Iterator<Item = i32> {
+fn selected_statuses(search: &WorkflowSearch) -> impl Iterator<Item = i32> {
     use OrchestrationStatus::{
         Canceled, Completed, Failed, Pending, Running, Stalled, Suspended, Terminated,
     };
@@ -484,16 +489,16 @@ fn statuses_of(search: &WorkflowSearch) -> impl Iterator<Item = i32> {
         .filter(|status| search.statuses.is_empty() || search.statuses.contains(status))
 }
 
-fn allows(only: Option<&str>, name: &str) -> bool {
-    only.is_none_or(|only| only == name)
+fn matches_filter(filter: Option<&str>, name: &str) -> bool {
+    filter.is_none_or(|filter| filter == name)
 }
 
 /// The companions whose groups begin with this text.
-pub fn groups(start: &str) -> Range<ActorKey> {
-    ActorKey::new(COMPANIONS_NAMESPACE, start, "")
-        ..ActorKey::new(COMPANIONS_NAMESPACE, format!("{start}{}", char::MAX), "")
+pub fn group_range(prefix: &str) -> Range<ActorKey> {
+    ActorKey::new(COMPANIONS_NAMESPACE, prefix, "")
+        ..ActorKey::new(COMPANIONS_NAMESPACE, format!("{prefix}{}", char::MAX), "")
 }
 
-pub fn behind_type(key: &ActorKey) -> ActorKey {
+pub fn key_after_type(key: &ActorKey) -> ActorKey {
     ActorKey::new(key.namespace.clone(), format!("{}\0", key.actor_type), "")
 }

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use tokio::sync::{Notify, Semaphore};
 
-use super::damage::{self, CheckedRange};
+use super::corruption::{self, CheckedRange};
 use super::problems::WorkflowProblems;
 use super::scan::PartitionScanner;
 use crate::suspects::SuspectsByEpoch;
@@ -84,11 +84,11 @@ impl PartitionSearch {
         while !range.is_empty() {
             let _permit = self.checks.acquire().await;
             let step = range.clone();
-            let checked = self
+            let result = self
                 .scanner
-                .repair(|scan| damage::check_range(scan, step))
+                .repair(|scan| corruption::check_range(scan, step))
                 .await;
-            let CheckedRange { unchecked, has_damage } = checked.map_err(|error| {
+            let CheckedRange { unchecked, has_corruption: has_damage } = result.map_err(|error| {
                 tracing::debug!(%error, "the check for damaged workflows has failed, and will be retried");
                 range
             })?;
@@ -112,11 +112,11 @@ impl EpochService for PartitionSearch {
         })
     }
 
-    fn imported(&self, actor: &ActorKey) {
+    fn on_imported(&self, actor: &ActorKey) {
         self.scanner.suspects.add(actor);
     }
 
-    fn applied(&self, effects: &[PartitionEffect]) {
+    fn on_applied(&self, effects: &[PartitionEffect]) {
         if effects
             .iter()
             .any(|effect| matches!(effect, PartitionEffect::ReminderSet { actor, .. } if actor.is_companion()))
@@ -125,11 +125,11 @@ impl EpochService for PartitionSearch {
         }
     }
 
-    fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
             let search =
                 WorkflowSearch::decode(body).map_err(|error| Error::Storage(error.to_string()))?;
-            let matches = self.scanner.scan(move |scan| scan.answer(&search)).await?;
+            let matches = self.scanner.scan(move |scan| scan.search(&search)).await?;
             Ok(WorkflowMatches { matches }.encode_to_vec().into())
         })
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_network::questions::NodeQuestion;
+use callboard_network::queries::NodeQuery;
 use callboard_workflow_core::workers::WorkId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 pub struct FindActivity(pub WorkId);
 
-impl NodeQuestion for FindActivity {
+impl NodeQuery for FindActivity {
     const NAME: &'static str = "workflow-activity";
-    type Answer = ActivityPresence;
+    type Response = ActivityPresence;
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl ActivityClaims {
 }
 
 impl ActivityClaim {
-    pub fn begin(&self) {
+    pub fn mark_running(&self) {
         self.claims
             .0
             .lock()

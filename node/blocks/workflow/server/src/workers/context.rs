@@ -6,7 +6,7 @@ use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::Config;
 use callboard_network::node_client::NodeClient;
-use callboard_network::questions::NodeQuestions;
+use callboard_network::queries::NodeQueryClient;
 use callboard_resources::LiveResources;
 use callboard_types::NodeId;
 use tokio::sync::SetOnce;
@@ -23,7 +23,7 @@ pub struct WorkersContext {
     /// Reaches the nodes of other workers.
     pub links: Arc<dyn NodeClient>,
     /// Empty until the node gossips.
-    pub questions: Arc<SetOnce<NodeQuestions>>,
+    pub queries: Arc<SetOnce<NodeQueryClient>>,
     /// The tasks of the node, and its list of problems.
     pub tasks: Tasks,
 }
@@ -35,13 +35,13 @@ impl WorkersContext {
     }
 
     /// Lists what a worker of this node has done wrong.
-    pub(super) fn report(&self, what: &str, advice: &str) {
+    pub(super) fn report(&self, description: &str, advice: &str) {
         let app = &self.config.app_id;
         let problem = Problem::new(
             ProblemKind::WorkerFailing,
-            format!("a worker of `{app}` {what}"),
+            format!("a worker of `{app}` {description}"),
             advice,
         );
-        self.tasks.problems().record(problem.about(app), 1);
+        self.tasks.problems().record(problem.with_subject(app), 1);
     }
 }

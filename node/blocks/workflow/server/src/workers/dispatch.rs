@@ -34,15 +34,15 @@ use crate::lanes::KeyedLanes;
 const LANE_BYTES: usize = 8 << 20;
 const LANE_CALLS: usize = 128;
 /// So many workers are asked for room before the item waits at the first of them.
-const PROBED: usize = 3;
+const MAX_PROBES: usize = 3;
 /// The shortest time of a round without room. A node that is gone refuses at once.
-const ROUND: Duration = Duration::from_millis(100);
+const MIN_ROUND_TIME: Duration = Duration::from_millis(100);
 /// The pause after the loss of an item doubles up to this, since the item may be what ends its
 /// workers.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// How often the owner asks for a running activity, in case gossip does not tell of its loss.
-const CHECK_EVERY: Duration = Duration::from_secs(30);
-const CALL_LIMIT: Duration = TURN_TIMEOUT.saturating_add(Duration::from_secs(10));
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = TURN_TIMEOUT.saturating_add(Duration::from_secs(10));
 
 /// What the owner knows of an activity without a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub enum DispatchError {
     /// The app has no worker.
     #[error("the app has no worker")]
     NoWorker,
-    /// The item, or the answer to a turn, is larger than the nodes of the app allow.
+    /// The item, or the response to a turn, is larger than the nodes of the app allow.
     #[error(
         "payload size {bytes} bytes exceeds the limit of {limit} bytes; increase daprd \
          --max-body-size and restart to resume"
@@ -70,7 +70,7 @@ pub enum DispatchError {
         /// The largest work item.
         limit: usize,
     },
-    /// The answer to a turn has too many fields, or is malformed.
+    /// The response to a turn has too many fields, or is malformed.
     #[error("the answer of the worker cannot be read: {0}")]
     Unreadable(frame::Error),
 }
@@ -127,23 +127,23 @@ impl WorkDispatcher {
         loop {
             let lane = self.enter_lane(&item).await;
             let directory = self.directory.borrow().clone();
-            let mut workers = item.workers(&directory)?;
+            let mut workers = item.eligible_workers(&directory)?;
             if workers.iter().all(|(worker, _)| unfit.contains(worker)) {
                 // Those that have not answered are gone.
                 unfit.clear();
             }
             workers.retain(|(worker, _)| !unfit.contains(worker));
-            // An answer that would stall the instance counts only from the last worker.
+            // A response that would stall the instance counts only from the last worker.
             let has_others = workers.len() > 1;
             workers.sort_by_key(|(worker, _)| worker.rank(&key.id));
             let delta = |worker| {
-                let known = self.histories.lock().known(worker, request);
-                Request::WorkflowRequest(WarmHistories::delta(request, known))
+                let cached_events = self.histories.lock().cached_event_count(worker, request);
+                Request::WorkflowRequest(WarmHistories::delta(request, cached_events))
             };
-            let ((worker, offer), answer) = self.place(&item, &workers, losses, delta).await;
-            let code = answer.code();
-            // The lane also bounds the answers that wait for a thread.
-            let decoded = frame::decode_in(pool, &user, answer.response).await;
+            let ((worker, offer), reply) = self.try_assign(&item, &workers, losses, delta).await;
+            let code = reply.code();
+            // The lane also bounds the responses that wait for a thread.
+            let decoded = frame::decode_in(pool, &user, reply.response).await;
             drop(lane);
             match (code, decoded) {
                 (Code::Taken, Ok((response, _memory))) if fits(&response) => {
@@ -153,19 +153,19 @@ impl WorkDispatcher {
                     return Ok(response);
                 }
                 (Code::Taken, Err(frame::Error::OverBudget(over))) if over.is_transient() => {
-                    pause_after_loss(&mut losses).await;
+                    back_off_after_loss(&mut losses).await;
                 }
                 (Code::Taken | Code::TooLarge, _) if has_others => unfit.push(worker),
                 (Code::Taken, Ok((response, _memory))) => return Ok(response),
                 (Code::Taken, Err(error)) => return Err(DispatchError::Unreadable(error)),
                 (Code::TooLarge, _) => {
                     return Err(DispatchError::TooLarge {
-                        bytes: answer.refused_bytes as usize,
+                        bytes: reply.refused_bytes as usize,
                         limit: offer.max_bytes,
                     });
                 }
                 (Code::Busy, _) => {}
-                (Code::Lost | Code::Denied, _) => pause_after_loss(&mut losses).await,
+                (Code::Lost | Code::Denied, _) => back_off_after_loss(&mut losses).await,
             }
         }
     }
@@ -184,11 +184,11 @@ impl WorkDispatcher {
             kind: WorkKind::Activity,
             bytes: request.encoded_len(),
         };
-        let question = FindActivity(WorkId::of_activity(&key.app, request));
+        let query = FindActivity(WorkId::for_activity(&key.app, request));
         if start == ActivityStart::MayRun {
-            item.workers(&self.directory.borrow())?;
-            let nodes = self.nodes_of(&item).await;
-            self.until_absent(&item, &question, nodes).await;
+            item.eligible_workers(&self.directory.borrow())?;
+            let nodes = self.app_nodes(&item).await;
+            self.wait_until_absent(&item, &query, nodes).await;
         }
         // The tasks of one instance go to the workers in turn.
         let mut first =
@@ -197,43 +197,44 @@ impl WorkDispatcher {
         loop {
             let lane = self.enter_lane(&item).await;
             let directory = self.directory.borrow().clone();
-            let workers = item.workers(&directory)?;
-            let whole = |_| Request::ActivityRequest(request.clone());
-            let ((worker, _), answer) = Box::pin(self.place(&item, &workers, first, whole)).await;
+            let workers = item.eligible_workers(&directory)?;
+            let full_request = |_| Request::ActivityRequest(request.clone());
+            let ((worker, _), response) =
+                Box::pin(self.try_assign(&item, &workers, first, full_request)).await;
             drop(lane);
-            match answer.code() {
+            match response.code() {
                 Code::Busy => {
-                    first += PROBED;
+                    first += MAX_PROBES;
                     continue;
                 }
                 Code::Denied => return Ok(access_denied()),
-                Code::Taken => self.until_doubt(worker.node, &directory).await,
+                Code::Taken => self.wait_for_possible_loss(worker.node, &directory).await,
                 Code::Lost | Code::TooLarge => {}
             }
-            self.until_absent(&item, &question, [worker.node].into())
+            self.wait_until_absent(&item, &query, [worker.node].into())
                 .await;
-            pause_after_loss(&mut losses).await;
+            back_off_after_loss(&mut losses).await;
         }
     }
 
     /// One round: offers the item to a few workers from the `first` one on, and then waits at that
     /// one.
-    async fn place<'a>(
+    async fn try_assign<'a>(
         &self,
         item: &PendingItem<'_>,
         workers: &[WorkerChoice<'a>],
         first: usize,
         request_for: impl Fn(WorkerAddress) -> Request,
     ) -> (WorkerChoice<'a>, WorkOutcome) {
-        let round = sleep(ROUND);
+        let round = sleep(MIN_ROUND_TIME);
         let nth = |offset: usize| workers[(first + offset) % workers.len()];
-        let probed = if workers.len() == 1 {
+        let probes = if workers.len() == 1 {
             0
         } else {
-            workers.len().min(PROBED)
+            workers.len().min(MAX_PROBES)
         };
-        for attempt in 0..=probed {
-            let waits = attempt == probed;
+        for attempt in 0..=probes {
+            let waits = attempt == probes;
             let choice @ (worker, _) = nth(if waits { 0 } else { attempt });
             let work = AssignWork {
                 namespace: item.key.namespace.to_string(),
@@ -250,9 +251,9 @@ impl WorkDispatcher {
                 waits,
                 full_bytes: item.bytes as u64,
             };
-            let answer = self.send(worker.node, &work).await;
-            if answer.code() != Code::Busy {
-                return (choice, answer);
+            let response = self.send(worker.node, &work).await;
+            if response.code() != Code::Busy {
+                return (choice, response);
             }
         }
         round.await;
@@ -261,12 +262,12 @@ impl WorkDispatcher {
 
     async fn send(&self, node: NodeId, work: &AssignWork) -> WorkOutcome {
         if node == self.intake.context.node {
-            return self.intake.take(work).await;
+            return self.intake.accept(work).await;
         }
         self.intake
             .context
             .links
-            .ask(node, work, CALL_LIMIT)
+            .request(node, work, CALL_TIMEOUT)
             .await
             .unwrap_or_else(|error| match error {
                 LinkError::NotSent(_) => outcome(Code::Busy),
@@ -275,22 +276,22 @@ impl WorkDispatcher {
     }
 
     /// Waits until each of the nodes has said that it does not have the activity, or is down.
-    async fn until_absent(
+    async fn wait_until_absent(
         &self,
         item: &PendingItem<'_>,
-        question: &FindActivity,
+        query: &FindActivity,
         mut nodes: BTreeSet<NodeId>,
     ) {
-        let questions = self.intake.context.questions.wait().await;
+        let queries = self.intake.context.queries.wait().await;
         loop {
             let lane = self.enter_lane(item).await;
             let directory = self.directory.borrow().clone();
-            let answers = join_all(nodes.iter().map(|node| questions.ask(*node, question))).await;
+            let responses = join_all(nodes.iter().map(|node| queries.query(*node, query))).await;
             drop(lane);
-            let alive = self.nodes_of(item).await;
+            let alive = self.app_nodes(item).await;
             let mut runner = None;
-            for (node, answer) in nodes.clone().into_iter().zip(answers) {
-                match answer {
+            for (node, response) in nodes.clone().into_iter().zip(responses) {
+                match response {
                     Some(ActivityPresence::Running) => runner = Some(node),
                     Some(ActivityPresence::Waiting) => {}
                     None if alive.contains(&node) => {}
@@ -298,18 +299,18 @@ impl WorkDispatcher {
                 }
             }
             match runner {
-                Some(node) => self.until_doubt(node, &directory).await,
+                Some(node) => self.wait_for_possible_loss(node, &directory).await,
                 None if nodes.is_empty() => return,
-                None => sleep(ROUND).await,
+                None => sleep(MIN_ROUND_TIME).await,
             }
         }
     }
 
     /// Waits until the node may have lost an activity that it had after the directory `before`.
-    async fn until_doubt(&self, node: NodeId, before: &WorkerDirectory) {
+    async fn wait_for_possible_loss(&self, node: NodeId, before: &WorkerDirectory) {
         let mut directory = self.directory.subscribe();
         let _ = timeout(
-            CHECK_EVERY,
+            POLL_INTERVAL,
             directory.wait_for(|now| now.loss_mark(node) != before.loss_mark(node)),
         )
         .await;
@@ -317,13 +318,13 @@ impl WorkDispatcher {
 
     /// All nodes that may have workers of the item's app, also those whose offers have not arrived
     /// yet.
-    async fn nodes_of(&self, item: &PendingItem<'_>) -> BTreeSet<NodeId> {
+    async fn app_nodes(&self, item: &PendingItem<'_>) -> BTreeSet<NodeId> {
         self.intake
             .context
-            .questions
+            .queries
             .wait()
             .await
-            .nodes_of(&item.key.namespace, item.app)
+            .nodes_for_app(&item.key.namespace, item.app)
     }
 
     async fn enter_lane(&self, item: &PendingItem<'_>) -> Option<OwnedSemaphorePermit> {
@@ -339,7 +340,7 @@ impl WorkDispatcher {
             .workers(&item.key.namespace, item.app)
             .any(has_limit)
             .then(|| item.name.to_owned());
-        let lane = self.lanes.of((
+        let lane = self.lanes.lane((
             WorkflowApp::new(item.key.namespace.clone(), item.app),
             item.kind,
             name,
@@ -353,7 +354,7 @@ impl WorkDispatcher {
 
 impl PendingItem<'_> {
     /// The workers whose nodes take an item of this size; at least one.
-    fn workers<'a>(
+    fn eligible_workers<'a>(
         &self,
         directory: &'a WorkerDirectory,
     ) -> Result<Vec<WorkerChoice<'a>>, DispatchError> {
@@ -375,7 +376,7 @@ impl PendingItem<'_> {
 }
 
 /// Counts a loss. After the first one, the item is given out again at once.
-async fn pause_after_loss(losses: &mut usize) {
-    sleep(LONGEST_PAUSE.min(ROUND * ((1 << (*losses).min(8)) - 1))).await;
+async fn back_off_after_loss(losses: &mut usize) {
+    sleep(MAX_BACKOFF.min(MIN_ROUND_TIME * ((1 << (*losses).min(8)) - 1))).await;
     *losses += 1;
 }

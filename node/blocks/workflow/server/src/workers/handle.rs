@@ -8,7 +8,7 @@ use bytes::Bytes;
 use callboard_base::tasks::TaskKind;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::peer::PeerHandlers;
-use callboard_network::questions::{NodeQuestions, QuestionHandlers};
+use callboard_network::queries::{NodeQueryClient, NodeQueryHandlers};
 use callboard_proto::calls::work_outcome::Code;
 use callboard_proto::calls::{AssignWork, WorkOutcome};
 use callboard_proto::taskhub::{
@@ -18,7 +18,7 @@ use callboard_proto::taskhub::{
 use callboard_telemetry::metrics::Metrics;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::workers::{
-    AnswerKey, AnswerMatch, WorkId, WorkKind, WorkerDirectory, WorkerTraits,
+    ResponseKey, ResponseMatch, WorkId, WorkKind, WorkerDirectory, WorkerTraits,
 };
 use prost::{DecodeError, Message};
 use tokio::sync::watch;
@@ -28,8 +28,8 @@ use super::context::WorkersContext;
 use super::dispatch::{ActivityStart, DispatchError, WorkDispatcher};
 use super::intake::{WorkIntake, outcome};
 use super::limits::CountAhead;
-use super::offers::{self, WorkersQuestion};
-use super::streams::{AnswerWaiter, OpenWork, TooManyWorkers, WorkItems, WorkerStreams};
+use super::offers::{self, WorkersQuery};
+use super::streams::{OpenWork, ResponseWaiter, TooManyWorkers, WorkItems, WorkerStreams};
 
 /// The workers of this node, and the way to those of all nodes. Clones share it.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub struct ActivityResult {
 
 /// The fields of a [`WorkflowResponse`] that name its turn.
 #[derive(Message)]
-struct AnsweredTurn {
+struct TurnResponseHead {
     #[prost(string, tag = "1")]
     instance_id: String,
     #[prost(string, tag = "4")]
@@ -72,28 +72,28 @@ impl Workers {
     }
 
     /// Adds the handler for the work that other owners send.
-    pub fn answer_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub fn register_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers.serve(
             &self.intake,
-            |intake: Arc<WorkIntake>, work: AssignWork| async move { Ok(intake.take(&work).await) },
+            |intake: Arc<WorkIntake>, work: AssignWork| async move { Ok(intake.accept(&work).await) },
         )
     }
 
     /// Adds the questions about this node's workers.
-    pub fn answer_questions(&self, handlers: QuestionHandlers) -> QuestionHandlers {
+    pub fn register_query_handlers(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let intake = self.intake.clone();
         let claims = intake.claims.clone();
         let limiter = intake.limiter.clone();
         handlers
-            .on(move |_: WorkersQuestion| offers::own(&intake))
+            .on(move |_: WorkersQuery| offers::local_offer(&intake))
             .on(move |FindActivity(id): FindActivity| claims.find(&id))
-            .on(move |question: CountAhead| limiter.answer(&question))
+            .on(move |query: CountAhead| limiter.count_ahead(&query))
     }
 
     /// Follows the workers of the cluster until the node's tasks stop.
-    pub fn start(&self, gossip: GossipHandle, questions: NodeQuestions) {
+    pub fn start(&self, gossip: GossipHandle, queries: NodeQueryClient) {
         let Self { intake, dispatcher } = self.clone();
-        let _ = intake.context.questions.set(questions);
+        let _ = intake.context.queries.set(queries);
         self.intake
             .context
             .tasks
@@ -101,7 +101,7 @@ impl Workers {
                 tokio::select! {
                     biased;
                     () = intake.context.tasks.stopping() => {}
-                    () = intake.streams.watch() => {}
+                    () = intake.streams.run_sweeper() => {}
                     () = offers::follow(&intake, &gossip, &dispatcher.directory) => {}
                 }
             });
@@ -143,12 +143,12 @@ impl Workers {
 
     /// Lets a worker of the instance's app answer a turn. `request` has the whole history.
     ///
-    /// Workers may run different versions of the app. An answer that `fits` refuses is returned
+    /// Workers may run different versions of the app. A response that `fits` refuses is returned
     /// only if no worker has a better one.
     ///
     /// # Errors
     ///
-    /// No worker can take the turn, or none has an answer that can be read.
+    /// No worker can take the turn, or none has a response that can be read.
     pub async fn run_turn(
         &self,
         key: &InstanceKey,
@@ -197,14 +197,14 @@ impl Workers {
             .open(WorkerTraits::new(request, user_agent, client))
     }
 
-    /// Ends the streams of a connection, so that their items are given out again. For an answer
+    /// Ends the streams of a connection, so that their items are given out again. For a response
     /// that was lost unread.
     pub fn disconnect(&self, client: Option<SocketAddr>) {
         self.intake.streams.disconnect(client);
     }
 
     /// The number of open streams at this node.
-    pub fn streams(&self) -> usize {
+    pub fn stream_count(&self) -> usize {
         self.intake.streams.count()
     }
 
@@ -219,10 +219,10 @@ impl Workers {
         response: Bytes,
         client: Option<SocketAddr>,
     ) -> Result<(), DecodeError> {
-        let AnsweredTurn {
+        let TurnResponseHead {
             instance_id,
             completion_token,
-        } = AnsweredTurn::decode(&*response)?;
+        } = TurnResponseHead::decode(&*response)?;
         self.end_turn(
             instance_id,
             &completion_token,
@@ -244,47 +244,48 @@ impl Workers {
         store: impl FnOnce(ActivityResult) -> F,
     ) -> Result<(), E> {
         let streams = &*self.intake.streams;
-        let key = AnswerKey {
+        let key = ResponseKey {
             task: Some(response.task_id),
             instance: response.instance_id.clone(),
         };
-        let (id, stream, work) = match streams.answer(key, &response.completion_token, client) {
-            AnswerMatch::Open(id, stream, work) => (id, stream, work),
-            AnswerMatch::Late(id) => return store(self.result(id, response)).await,
-            AnswerMatch::Ignored => return Ok(()),
-        };
+        let (id, stream, work) =
+            match streams.match_response(key, &response.completion_token, client) {
+                ResponseMatch::Open(id, stream, work) => (id, stream, work),
+                ResponseMatch::Late(id) => return store(self.activity_result(id, response)).await,
+                ResponseMatch::Ignored => return Ok(()),
+            };
         // It is declared before the claim, and so dropped after it.
-        let mut place = AnsweredActivity {
+        let mut slot = ActivitySlotGuard {
             streams,
             stream,
             is_stored: false,
         };
         drop(work.permits);
-        let AnswerWaiter::Activity(_claim, mut meter) = work.waiter else {
+        let ResponseWaiter::Activity(_claim, mut meter) = work.waiter else {
             return Ok(());
         };
-        meter.answered(response.failure_details.as_ref());
-        let stored = store(self.result(id, response)).await;
-        meter.stored(&stored);
-        place.is_stored = stored.is_ok();
-        stored
+        meter.record_response(response.failure_details.as_ref());
+        let result = store(self.activity_result(id, response)).await;
+        meter.record_stored(&result);
+        slot.is_stored = result.is_ok();
+        result
     }
 
-    /// Takes the `head` of an answer that is over the limit. A turn stalls. For an activity,
+    /// Takes the `head` of a response that is over the limit. A turn stalls. For an activity,
     /// returns its failure.
-    pub(crate) fn refuse_answer(
+    pub(crate) fn refuse_response(
         &self,
         kind: WorkKind,
         head: &[u8],
         bytes: usize,
         client: Option<SocketAddr>,
     ) -> Option<ActivityResponse> {
-        let what = format!("has sent an answer of {bytes} bytes, which is over the limit");
+        let description = format!("has sent an answer of {bytes} bytes, which is over the limit");
         self.intake.context.report(
-            &what,
+            &description,
             "raise --max-body-size, or pass references instead of large values",
         );
-        let AnswerKey { task, instance } = AnswerKey::of_head(kind, head)?;
+        let ResponseKey { task, instance } = ResponseKey::from_head(kind, head)?;
         let Some(task_id) = task else {
             self.end_turn(
                 instance,
@@ -316,32 +317,32 @@ impl Workers {
         instance: String,
         token: &str,
         client: Option<SocketAddr>,
-        answer: WorkOutcome,
+        response: WorkOutcome,
     ) {
-        let found = self.intake.streams.answer(
-            AnswerKey {
+        let found = self.intake.streams.match_response(
+            ResponseKey {
                 task: None,
                 instance,
             },
             token,
             client,
         );
-        if let AnswerMatch::Open(
+        if let ResponseMatch::Open(
             _,
             stream,
             OpenWork {
-                waiter: AnswerWaiter::Turn(reply),
+                waiter: ResponseWaiter::Turn(reply),
                 ..
             },
         ) = found
         {
             self.intake.streams.release(stream, WorkKind::Turn);
             // The owner may have left.
-            let _ = reply.send(answer);
+            let _ = reply.send(response);
         }
     }
 
-    fn result(&self, id: WorkId, response: ActivityResponse) -> ActivityResult {
+    fn activity_result(&self, id: WorkId, response: ActivityResponse) -> ActivityResult {
         let config = &self.intake.context.config;
         let key = InstanceKey::new(&*config.namespace, id.app, id.key.instance);
         ActivityResult {
@@ -353,14 +354,14 @@ impl Workers {
     }
 }
 
-/// Keeps the place of an activity in its stream until the worker has got the answer to its result.
-struct AnsweredActivity<'a> {
+/// Keeps the place of an activity in its stream until the worker has got the response to its result.
+struct ActivitySlotGuard<'a> {
     streams: &'a WorkerStreams,
     stream: u64,
     is_stored: bool,
 }
 
-impl Drop for AnsweredActivity<'_> {
+impl Drop for ActivitySlotGuard<'_> {
     fn drop(&mut self) {
         self.streams.release(self.stream, WorkKind::Activity);
         if !self.is_stored {

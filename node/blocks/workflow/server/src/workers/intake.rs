@@ -21,10 +21,10 @@ use super::claims::ActivityClaims;
 use super::context::WorkersContext;
 use super::limits::ConcurrencyLimiter;
 use super::metrics::WorkerMetrics;
-use super::streams::{AnswerWaiter, OpenWork, WorkerStreams};
+use super::streams::{OpenWork, ResponseWaiter, WorkerStreams};
 
 /// After this time without room, the owner looks at the other workers again.
-const ROOM_WAIT: Duration = Duration::from_secs(1);
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct WorkIntake {
     pub context: WorkersContext,
@@ -46,7 +46,7 @@ impl WorkIntake {
     }
 
     /// Answers when a worker has answered the turn, or has got the activity.
-    pub async fn take(&self, work: &AssignWork) -> WorkOutcome {
+    pub async fn accept(&self, work: &AssignWork) -> WorkOutcome {
         let config = &self.context.config;
         // The node may have restarted as that of another app.
         if work.namespace != config.namespace || work.target_app != config.app_id {
@@ -54,11 +54,11 @@ impl WorkIntake {
         }
         let deadline = clock::runtime()
             + if work.waits {
-                ROOM_WAIT
+                CAPACITY_TIMEOUT
             } else {
                 Duration::ZERO
             };
-        let taken = match WorkItem::decode(work.item.clone()).map(|item| item.request) {
+        let accepted = match WorkItem::decode(work.item.clone()).map(|item| item.request) {
             Ok(Some(Request::WorkflowRequest(request))) => {
                 self.run_turn(work, request, deadline).await
             }
@@ -74,7 +74,7 @@ impl WorkIntake {
                 Some(outcome(Code::Lost))
             }
         };
-        taken.unwrap_or_else(|| outcome(Code::Busy))
+        accepted.unwrap_or_else(|| outcome(Code::Busy))
     }
 
     async fn run_turn(
@@ -83,25 +83,25 @@ impl WorkIntake {
         request: WorkflowRequest,
         deadline: Instant,
     ) -> Option<WorkOutcome> {
-        let id = WorkId::of_turn(&work.source_app, &request);
+        let id = WorkId::for_turn(&work.source_app, &request);
         let permits = self
             .limiter
             .acquire(WorkKind::Turn, &work.name, deadline)
             .await?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let open = OpenWork {
             permits,
             bytes: work.item.len(),
-            waiter: AnswerWaiter::Turn(reply),
+            waiter: ResponseWaiter::Turn(reply),
         };
         self.streams
-            .hand_out(id, Some(work.stream), deadline, || {
+            .assign(id, Some(work.stream), deadline, || {
                 (Request::WorkflowRequest(request), open)
             })
             .await?;
         self.metrics
             .record_size(WorkKind::Turn, &work.name, work.full_bytes);
-        Some(answer.await.unwrap_or_else(|_| outcome(Code::Lost)))
+        Some(response.await.unwrap_or_else(|_| outcome(Code::Lost)))
     }
 
     async fn begin_activity(
@@ -110,7 +110,7 @@ impl WorkIntake {
         mut request: ActivityRequest,
         deadline: Instant,
     ) -> Option<Code> {
-        if !self.context.resources.now().workflow_access.allows(
+        if !self.context.resources.current().workflow_access.allows(
             &work.source_app,
             WorkflowOperation::Activity,
             &request.name,
@@ -122,7 +122,7 @@ impl WorkIntake {
             );
             return Some(Code::Denied);
         }
-        let id = WorkId::of_activity(&work.source_app, &request);
+        let id = WorkId::for_activity(&work.source_app, &request);
         let Some(claim) = self.claims.claim(&id) else {
             return Some(Code::Lost);
         };
@@ -131,8 +131,8 @@ impl WorkIntake {
             .acquire(WorkKind::Activity, &work.name, deadline)
             .await?;
         let begin = || {
-            claim.begin();
-            let waiter = AnswerWaiter::Activity(claim, self.metrics.begin(&mut request));
+            claim.mark_running();
+            let waiter = ResponseWaiter::Activity(claim, self.metrics.begin(&mut request));
             (
                 Request::ActivityRequest(request),
                 OpenWork {
@@ -142,7 +142,7 @@ impl WorkIntake {
                 },
             )
         };
-        self.streams.hand_out(id, None, deadline, begin).await?;
+        self.streams.assign(id, None, deadline, begin).await?;
         self.metrics
             .record_size(WorkKind::Activity, &work.name, work.full_bytes);
         Some(Code::Taken)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_network::questions::{NodeQuestion, NodeQuestions};
+use callboard_network::queries::{NodeQuery, NodeQueryClient};
 use callboard_types::NodeId;
 use callboard_workflow_core::workers::{
     ConcurrencyLedger, LimitClass, LimitScope, LimitTicket, WorkKind,
@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::context::WorkersContext;
 
 /// How often an item that waits for other nodes asks them.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Asks a node how many of its items come before a ticket.
 #[derive(Serialize, Deserialize)]
@@ -33,10 +33,10 @@ pub struct CountAhead {
     ticket: LimitTicket,
 }
 
-impl NodeQuestion for CountAhead {
+impl NodeQuery for CountAhead {
     const NAME: &'static str = "workflow-limit";
     /// `None`: the node does not know the asking one yet, and so would not count that one's items.
-    type Answer = Option<usize>;
+    type Response = Option<usize>;
 }
 
 pub struct ConcurrencyLimiter {
@@ -68,8 +68,8 @@ impl ConcurrencyLimiter {
         name: &str,
         deadline: Instant,
     ) -> Option<Vec<LimitPermit>> {
-        let limits = LimitClass::of(
-            &self.context.resources.now().configuration.workflow,
+        let limits = LimitClass::limits_for(
+            &self.context.resources.current().configuration.workflow,
             kind,
             name,
         );
@@ -81,28 +81,24 @@ impl ConcurrencyLimiter {
                 class,
                 ticket,
             };
-            self.wait_for_room(&permit, limit, deadline).await?;
+            self.wait_for_capacity(&permit, limit, deadline).await?;
             permits.push(permit);
         }
         Some(permits)
     }
 
-    pub fn answer(&self, question: &CountAhead) -> Option<usize> {
+    pub fn count_ahead(&self, query: &CountAhead) -> Option<usize> {
         let config = &self.context.config;
-        if question.namespace != config.namespace || question.app != config.app_id {
+        if query.namespace != config.namespace || query.app != config.app_id {
             return Some(0);
         }
         let is_known = self
-            .other_nodes(&question.class)
-            .contains(&question.ticket.node());
-        is_known.then(|| {
-            self.ledger
-                .lock()
-                .ahead_of(&question.class, question.ticket)
-        })
+            .other_nodes(&query.class)
+            .contains(&query.ticket.node());
+        is_known.then(|| self.ledger.lock().count_ahead(&query.class, query.ticket))
     }
 
-    async fn wait_for_room(
+    async fn wait_for_capacity(
         &self,
         permit: &LimitPermit,
         limit: usize,
@@ -110,38 +106,46 @@ impl ConcurrencyLimiter {
     ) -> Option<()> {
         loop {
             let freed = self.freed.notified();
-            let room =
-                limit.saturating_sub(self.ledger.lock().ahead_of(&permit.class, permit.ticket));
-            if room > 0 && self.try_begin(permit, room).await {
+            let capacity =
+                limit.saturating_sub(self.ledger.lock().count_ahead(&permit.class, permit.ticket));
+            if capacity > 0 && self.try_begin(permit, capacity).await {
                 return Some(());
             }
             let now = clock::runtime();
             if now >= deadline {
                 return None;
             }
-            let _ = timeout_at(if room > 0 { now + ASK_EVERY } else { deadline }, freed).await;
+            let _ = timeout_at(
+                if capacity > 0 {
+                    now + POLL_INTERVAL
+                } else {
+                    deadline
+                },
+                freed,
+            )
+            .await;
         }
     }
 
-    /// Lets the item run if the other nodes have fewer than `room` items before it.
-    async fn try_begin(&self, permit: &LimitPermit, room: usize) -> bool {
+    /// Lets the item run if the other nodes have fewer than `capacity` items before it.
+    async fn try_begin(&self, permit: &LimitPermit, capacity: usize) -> bool {
         let config = &self.context.config;
-        let questions = self.context.questions.wait().await;
-        let question = CountAhead {
+        let queries = self.context.queries.wait().await;
+        let query = CountAhead {
             namespace: config.namespace.clone(),
             app: config.app_id.clone(),
             class: permit.class.clone(),
             ticket: permit.ticket,
         };
-        let asked = self.other_nodes(&permit.class);
-        let counts = join_all(asked.iter().map(|node| questions.ask(*node, &question))).await;
+        let peers = self.other_nodes(&permit.class);
+        let counts = join_all(peers.iter().map(|node| queries.query(*node, &query))).await;
         let ahead = counts
             .into_iter()
-            .map(|count| count.flatten().unwrap_or(room))
+            .map(|count| count.flatten().unwrap_or(capacity))
             .fold(0, usize::saturating_add);
         let mut ledger = self.ledger.lock();
         // A node that has joined meanwhile may have drawn an earlier ticket.
-        let may_begin = ahead < room && self.other_nodes(&permit.class).is_subset(&asked);
+        let may_begin = ahead < capacity && self.other_nodes(&permit.class).is_subset(&peers);
         if may_begin {
             ledger.begin(&permit.class, permit.ticket);
         }
@@ -153,15 +157,15 @@ impl ConcurrencyLimiter {
         let WorkersContext {
             node,
             config,
-            questions,
+            queries,
             ..
         } = &self.context;
-        let of_app =
-            |questions: &NodeQuestions| questions.nodes_of(&config.namespace, &config.app_id);
-        let mut nodes = questions
+        let app_nodes =
+            |queries: &NodeQueryClient| queries.nodes_for_app(&config.namespace, &config.app_id);
+        let mut nodes = queries
             .get()
             .filter(|_| *scope != LimitScope::Node)
-            .map(of_app)
+            .map(app_nodes)
             .unwrap_or_default();
         nodes.remove(node);
         nodes

@@ -6,18 +6,18 @@ use callboard_base::clock;
 use callboard_config::Config;
 use callboard_http::trace_context::TRACEPARENT;
 use callboard_proto::taskhub::{ActivityRequest, TaskFailureDetails};
-use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use callboard_telemetry::traces::span::{Span, SpanKind};
 use callboard_util::Instant;
-use callboard_util::human::shortened;
+use callboard_util::human::ellipsize;
 use callboard_workflow_core::workers::WorkKind;
 use http::{HeaderMap, HeaderValue};
 use prometheus::{HistogramOpts, HistogramVec};
 
-const RATIOS: [f64; 8] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1.0];
+const SIZE_RATIO_BUCKETS: [f64; 8] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1.0];
 /// How much of an error a span has. Thousands of spans may wait for the collector.
-const ERROR_CHARS: usize = 1_024;
+const MAX_ERROR_CHARS: usize = 1_024;
 
 pub struct WorkerMetrics {
     config: Arc<Config>,
@@ -31,30 +31,33 @@ pub struct WorkerMetrics {
     activity_sizes: HistogramVec,
 }
 
-/// Measures one run of an activity. If it is dropped without an answer, the run counts as
+/// Measures one run of an activity. If it is dropped without a response, the run counts as
 /// `recoverable`.
 pub struct ActivityMeter {
     metrics: Arc<WorkerMetrics>,
     name: String,
-    began: Instant,
-    /// `None` after the answer.
+    phase_start: Instant,
+    /// `None` after the response.
     span: Option<Span>,
 }
 
 impl WorkerMetrics {
     pub fn new(config: Arc<Config>) -> Arc<Self> {
-        let times = |name| {
-            latencies(
+        let activity_latency = |name| {
+            latency_histogram(
                 &config.metrics,
                 name,
                 &["namespace", "activity_name", "status"],
             )
         };
-        let sizes = |name: &str, label| {
+        let size_histogram = |name: &str, label| {
             let options =
                 HistogramOpts::new(name, "Sizes of work items, as a share of --max-body-size.");
-            HistogramVec::new(options.buckets(RATIOS.into()), &["namespace", label])
-                .expect("the names are valid")
+            HistogramVec::new(
+                options.buckets(SIZE_RATIO_BUCKETS.into()),
+                &["namespace", label],
+            )
+            .expect("the names are valid")
         };
         Arc::new(Self {
             workflow_names: BoundedLabel::new(
@@ -67,10 +70,10 @@ impl WorkerMetrics {
                 "dapr_runtime_workflow",
                 "activity_name",
             ),
-            executions: times("dapr_runtime_workflow_activity_execution_latency"),
-            operations: times("dapr_runtime_workflow_activity_operation_latency"),
-            turn_sizes: sizes("dapr_runtime_workflow_payload_size_ratio", "workflow_name"),
-            activity_sizes: sizes(
+            executions: activity_latency("dapr_runtime_workflow_activity_execution_latency"),
+            operations: activity_latency("dapr_runtime_workflow_activity_operation_latency"),
+            turn_sizes: size_histogram("dapr_runtime_workflow_payload_size_ratio", "workflow_name"),
+            activity_sizes: size_histogram(
                 "dapr_runtime_workflow_activity_payload_size_ratio",
                 "activity_name",
             ),
@@ -151,16 +154,16 @@ impl WorkerMetrics {
         ActivityMeter {
             metrics: self.clone(),
             name,
-            began: clock::monotonic(),
+            phase_start: clock::monotonic(),
             span: Some(span),
         }
     }
 }
 
 impl ActivityMeter {
-    pub fn answered(&mut self, failure: Option<&TaskFailureDetails>) {
+    pub fn record_response(&mut self, failure: Option<&TaskFailureDetails>) {
         if let Some((mut span, failure)) = self.span.take().zip(failure) {
-            span.set_error(&shortened(&failure.error_message, ERROR_CHARS));
+            span.set_error(&ellipsize(&failure.error_message, MAX_ERROR_CHARS));
         }
         self.observe(
             &self.metrics.executions,
@@ -170,21 +173,21 @@ impl ActivityMeter {
                 "success"
             },
         );
-        self.began = clock::monotonic();
+        self.phase_start = clock::monotonic();
     }
 
-    pub fn stored<E>(&self, outcome: &Result<(), E>) {
+    pub fn record_stored<E>(&self, outcome: &Result<(), E>) {
         self.observe(
             &self.metrics.operations,
             if outcome.is_ok() { "success" } else { "failed" },
         );
     }
 
-    fn observe(&self, times: &HistogramVec, status: &str) {
-        let took = milliseconds(clock::monotonic().saturating_since(self.began));
-        times
+    fn observe(&self, histogram: &HistogramVec, status: &str) {
+        let latency_ms = milliseconds(clock::monotonic().saturating_since(self.phase_start));
+        histogram
             .with_label_values(&[&*self.metrics.config.namespace, &*self.name, status])
-            .observe(took);
+            .observe(latency_ms);
     }
 }
 

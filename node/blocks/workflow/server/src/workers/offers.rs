@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use callboard_base::clock;
 use callboard_cluster_core::view::NodePresence;
-use callboard_network::digest_cache::{DigestAnswer, DigestCache};
+use callboard_network::digest_cache::{DigestCache, DigestResponse};
 use callboard_network::gossip::GossipHandle;
-use callboard_network::questions::{NodeQuestion, NodeQuestions};
+use callboard_network::queries::{NodeQuery, NodeQueryClient};
 use callboard_types::NodeId;
 use callboard_workflow_core::workers::{WorkerDirectory, WorkerOffer};
 use futures_util::future::BoxFuture;
@@ -20,23 +20,23 @@ use super::intake::WorkIntake;
 
 /// Asks a node for its offer.
 #[derive(Serialize, Deserialize)]
-pub struct WorkersQuestion;
+pub struct WorkersQuery;
 
-impl NodeQuestion for WorkersQuestion {
+impl NodeQuery for WorkersQuery {
     const NAME: &'static str = "workflow-workers";
-    type Answer = Option<WorkerOffer>;
+    type Response = Option<WorkerOffer>;
 }
 
 /// The offer of this node. `None`: it has never had a worker.
-pub fn own(intake: &WorkIntake) -> Option<WorkerOffer> {
+pub fn local_offer(intake: &WorkIntake) -> Option<WorkerOffer> {
     let context = &intake.context;
-    let of_streams = intake.streams.offer().borrow().clone();
-    (of_streams != WorkerOffer::default()).then(|| WorkerOffer {
+    let stream_offer = intake.streams.offer().borrow().clone();
+    (stream_offer != WorkerOffer::default()).then(|| WorkerOffer {
         namespace: context.config.namespace.clone(),
         app: context.config.app_id.clone(),
         max_bytes: context.max_bytes(),
-        settings: context.resources.now().configuration.workflow.clone(),
-        ..of_streams
+        settings: context.resources.current().configuration.workflow.clone(),
+        ..stream_offer
     })
 }
 
@@ -46,32 +46,36 @@ pub async fn follow(
     gossip: &GossipHandle,
     directory: &watch::Sender<Arc<WorkerDirectory>>,
 ) {
-    let me = intake.context.node;
-    let questions = intake.context.questions.wait().await;
+    let local_node = intake.context.node;
+    let queries = intake.context.queries.wait().await;
     let mut views = gossip.view();
     let mut streams = intake.streams.offer();
-    let mut files = intake.context.resources.changes();
-    let mut known = DigestCache::default();
+    let mut resource_changes = intake.context.resources.changes();
+    let mut remote_offers = DigestCache::default();
     loop {
-        let own = own(intake);
-        if let Some(own) = &own {
-            gossip.publish(|announced| announced.workers = digest(own));
+        let local = local_offer(intake);
+        if let Some(local) = &local {
+            gossip.publish(|announced| announced.workers = digest(local));
         }
         let view = views.borrow_and_update().clone();
         let digests: BTreeMap<NodeId, u64> = view
             .nodes()
             .filter(|report| {
-                report.workers != 0 && report.node != me && report.presence != NodePresence::Down
+                report.workers != 0
+                    && report.node != local_node
+                    && report.presence != NodePresence::Down
             })
             .map(|report| (report.node, report.workers))
             .collect();
-        known.retain(|node| digests.contains_key(&node));
-        known.update(digests, |node| ask(questions.clone(), node));
-        let others = known
+        remote_offers.retain(|node| digests.contains_key(&node));
+        remote_offers.update(digests, |node| fetch_offer(queries.clone(), node));
+        let others = remote_offers
             .iter()
             .filter_map(|(node, offer)| Some((node, (view.node(node)?.node_start, offer.clone()))));
         let next = directory.borrow().next(
-            others.chain(own.map(|own| (me, (0, own)))).collect(),
+            others
+                .chain(local.map(|local| (local_node, (0, local))))
+                .collect(),
             clock::wall(),
         );
         if next != **directory.borrow() {
@@ -80,17 +84,20 @@ pub async fn follow(
         tokio::select! {
             biased;
             Ok(()) = streams.changed() => {}
-            Ok(()) = files.changed() => {}
-            _ = known.changed() => {}
+            Ok(()) = resource_changes.changed() => {}
+            _ = remote_offers.changed() => {}
             Ok(()) = views.changed() => {}
         }
     }
 }
 
-fn ask(questions: NodeQuestions, node: NodeId) -> BoxFuture<'static, DigestAnswer<WorkerOffer>> {
+fn fetch_offer(
+    queries: NodeQueryClient,
+    node: NodeId,
+) -> BoxFuture<'static, DigestResponse<WorkerOffer>> {
     Box::pin(async move {
-        questions
-            .ask(node, &WorkersQuestion)
+        queries
+            .query(node, &WorkersQuery)
             .await?
             .map(|offer| (digest(&offer), offer))
     })

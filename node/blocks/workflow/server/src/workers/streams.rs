@@ -16,7 +16,7 @@ use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::{HealthPing, WorkItem};
 use callboard_util::Instant;
 use callboard_workflow_core::workers::{
-    AnswerKey, AnswerMatch, WorkId, WorkKind, WorkTable, WorkerOffer, WorkerTraits,
+    ResponseKey, ResponseMatch, WorkId, WorkKind, WorkTable, WorkerOffer, WorkerTraits,
 };
 use futures_util::stream::{self, BoxStream};
 use futures_util::task::AtomicWaker;
@@ -35,15 +35,15 @@ const MAX_STREAMS: usize = 128;
 /// A stream with more unread bytes gets no further item.
 const MAX_UNREAD_BYTES: usize = 1 << 20;
 /// A stream ends if its worker reads none of the waiting items for this long.
-const SLOW_READER: Duration = Duration::from_secs(10);
+const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A quiet stream gets a health ping, so that no proxy closes it.
 const PING_AFTER: Duration = Duration::from_secs(15);
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stream lasts that is opened at the very end of the node. The Java SDK reopens without
 /// a pause.
-const LAST_STREAM: Duration = Duration::from_millis(250);
+const SHUTDOWN_STREAM_LIFETIME: Duration = Duration::from_millis(250);
 /// By default, a gRPC client cancels its stream when it gets a larger message.
-const CLIENT_LIMIT: usize = 4 << 20;
+const DEFAULT_CLIENT_MESSAGE_LIMIT: usize = 4 << 20;
 
 /// The items for one worker. If it is dropped, all unanswered ones are given out again.
 pub type WorkItems = BoxStream<'static, WorkItem>;
@@ -53,14 +53,14 @@ pub type WorkItems = BoxStream<'static, WorkItem>;
 #[error("a node takes at most {MAX_STREAMS} workers")]
 pub struct TooManyWorkers;
 
-/// What the node keeps with an item until its answer.
+/// What the node keeps with an item until its response.
 pub struct OpenWork {
     pub permits: Vec<LimitPermit>,
     pub bytes: usize,
-    pub waiter: AnswerWaiter,
+    pub waiter: ResponseWaiter,
 }
 
-pub enum AnswerWaiter {
+pub enum ResponseWaiter {
     Turn(oneshot::Sender<WorkOutcome>),
     Activity(ActivityClaim, ActivityMeter),
 }
@@ -69,7 +69,7 @@ pub struct WorkerStreams {
     context: WorkersContext,
     state: Mutex<WorkerStreamsState>,
     /// Notified when a stream may have got room.
-    room: Notify,
+    capacity_freed: Notify,
     /// Without the settings. It is the default until the first stream.
     offer: watch::Sender<WorkerOffer>,
 }
@@ -78,7 +78,7 @@ pub struct WorkerStreams {
 struct WorkerStreamsState {
     table: WorkTable<OpenWork>,
     queues: BTreeMap<u64, UnreadItems>,
-    latest: u64,
+    last_stream_id: u64,
     is_draining: bool,
     is_closed: bool,
 }
@@ -88,7 +88,7 @@ struct UnreadItems {
     items: VecDeque<(WorkItem, usize)>,
     bytes: usize,
     /// When the worker has last read an item, or the queue has got its first one.
-    moved: Instant,
+    last_progress: Instant,
     takes_pings: bool,
     reader: AtomicWaker,
 }
@@ -98,7 +98,7 @@ impl WorkerStreams {
         Arc::new(Self {
             context,
             state: Mutex::default(),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
             offer: watch::Sender::default(),
         })
     }
@@ -106,15 +106,17 @@ impl WorkerStreams {
     pub fn open(self: &Arc<Self>, traits: WorkerTraits) -> Result<WorkItems, TooManyWorkers> {
         let mut state = self.state.lock();
         if state.is_closed {
-            return Ok(stream::pending().take_until(sleep(LAST_STREAM)).boxed());
+            return Ok(stream::pending()
+                .take_until(sleep(SHUTDOWN_STREAM_LIFETIME))
+                .boxed());
         }
         if state.queues.len() >= MAX_STREAMS {
             return Err(TooManyWorkers);
         }
-        state.latest += 1;
-        let stream = state.latest;
+        state.last_stream_id += 1;
+        let stream = state.last_stream_id;
         let queue = UnreadItems {
-            moved: clock::monotonic(),
+            last_progress: clock::monotonic(),
             takes_pings: traits.takes_pings,
             ..Default::default()
         };
@@ -124,7 +126,7 @@ impl WorkerStreams {
             self.offer
                 .send_modify(|offer| offer.streams.extend([(stream, traits.keeps_histories)]));
         }
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
         tracing::info!(stream, "a worker of workflows has connected");
         Ok(ItemReader {
             streams: self.clone(),
@@ -141,30 +143,30 @@ impl WorkerStreams {
         self.offer.subscribe()
     }
 
-    /// Gives what `begin` makes to the `wanted` stream, or to any. `None`: there was no room by the
+    /// Gives what `begin` makes to the `target` stream, or to any. `None`: there was no room by the
     /// deadline.
-    pub async fn hand_out(
+    pub async fn assign(
         &self,
         id: WorkId,
-        wanted: Option<u64>,
+        target: Option<u64>,
         deadline: tokio::time::Instant,
         begin: impl FnOnce() -> (Request, OpenWork),
     ) -> Option<()> {
         loop {
-            let room = self.room.notified();
+            let capacity_freed = self.capacity_freed.notified();
             {
                 let state = &mut *self.state.lock();
-                let fitting = state
+                let candidates = state
                     .queues
                     .iter()
-                    .filter(|(stream, _)| wanted.is_none_or(|wanted| wanted == **stream));
-                if state.is_draining || fitting.clone().next().is_none() {
+                    .filter(|(stream, _)| target.is_none_or(|target| target == **stream));
+                if state.is_draining || candidates.clone().next().is_none() {
                     return None;
                 }
-                let reading = fitting
+                let keeping_up = candidates
                     .filter(|(_, queue)| queue.bytes < MAX_UNREAD_BYTES)
                     .map(|(stream, _)| *stream);
-                if let Some(stream) = state.table.choose(&id, reading) {
+                if let Some(stream) = state.table.choose(&id, keeping_up) {
                     let (request, work) = begin();
                     let token = id.token(rand::random());
                     let item = WorkItem {
@@ -178,18 +180,18 @@ impl WorkerStreams {
                     return Some(());
                 }
             }
-            timeout_at(deadline, room).await.ok()?;
+            timeout_at(deadline, capacity_freed).await.ok()?;
         }
     }
 
-    /// Takes the item of an answer. The caller must [`release`](Self::release) the place of an open
+    /// Takes the item of a response. The caller must [`release`](Self::release) the place of an open
     /// one.
-    pub fn answer(
+    pub fn match_response(
         &self,
-        mut key: AnswerKey,
+        mut key: ResponseKey,
         token: &str,
         client: Option<SocketAddr>,
-    ) -> AnswerMatch<OpenWork> {
+    ) -> ResponseMatch<OpenWork> {
         let mut state = self.state.lock();
         // Older JavaScript SDKs name no instance when an activity fails.
         if let Some(task) = key.task.filter(|_| key.instance.is_empty()) {
@@ -201,16 +203,16 @@ impl WorkerStreams {
                 ),
             }
         }
-        let found = state.table.answer(key, token, client);
-        if !matches!(found, AnswerMatch::Open(..)) {
-            self.room.notify_waiters();
+        let matched = state.table.match_response(key, token, client);
+        if !matches!(matched, ResponseMatch::Open(..)) {
+            self.capacity_freed.notify_waiters();
         }
-        found
+        matched
     }
 
     pub fn release(&self, stream: u64, kind: WorkKind) {
         self.state.lock().table.release(stream, kind);
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 
     /// Makes the owners ask which of their activities still run. The lost ones must have no claim
@@ -223,19 +225,19 @@ impl WorkerStreams {
     pub async fn drain(&self) {
         self.state.lock().is_draining = true;
         self.offer.send_modify(|offer| offer.streams.clear());
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
         loop {
-            let room = self.room.notified();
+            let capacity_freed = self.capacity_freed.notified();
             if self.state.lock().table.is_idle() {
                 return;
             }
-            room.await;
+            capacity_freed.await;
         }
     }
 
     pub fn disconnect(&self, client: Option<SocketAddr>) {
         let mut state = self.state.lock();
-        for stream in state.table.streams_of(client) {
+        for stream in state.table.streams_for(client) {
             tracing::warn!(
                 stream,
                 "a result of a worker could not be read, so its activities run again"
@@ -253,7 +255,7 @@ impl WorkerStreams {
     }
 
     /// Looks at the times of streams and turns for ever. Without a stream, no timer runs.
-    pub async fn watch(&self) {
+    pub async fn run_sweeper(&self) {
         let mut offer = self.offer();
         while offer
             .wait_for(|offer| !offer.streams.is_empty())
@@ -261,7 +263,7 @@ impl WorkerStreams {
             .is_ok()
         {
             self.sweep(clock::monotonic());
-            clock::next_beat(SWEEP_EVERY).await;
+            clock::next_beat(SWEEP_INTERVAL).await;
         }
     }
 
@@ -275,10 +277,10 @@ impl WorkerStreams {
         }
         let mut slow = Vec::new();
         for (stream, queue) in &mut state.queues {
-            let quiet = now.saturating_since(queue.moved);
-            if !queue.items.is_empty() && quiet >= SLOW_READER {
+            let idle_time = now.saturating_since(queue.last_progress);
+            if !queue.items.is_empty() && idle_time >= SLOW_READER_TIMEOUT {
                 slow.push(*stream);
-            } else if queue.takes_pings && quiet >= PING_AFTER {
+            } else if queue.takes_pings && idle_time >= PING_AFTER {
                 let ping = WorkItem {
                     request: Some(Request::HealthPing(HealthPing {})),
                     ..WorkItem::default()
@@ -294,7 +296,7 @@ impl WorkerStreams {
             );
             self.close(&mut state, stream);
         }
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 
     fn close(&self, state: &mut WorkerStreamsState, stream: u64) {
@@ -308,7 +310,10 @@ impl WorkerStreams {
             unanswered = unanswered.len(),
             "the stream of a worker has ended"
         );
-        if unanswered.iter().any(|work| work.bytes > CLIENT_LIMIT) {
+        if unanswered
+            .iter()
+            .any(|work| work.bytes > DEFAULT_CLIENT_MESSAGE_LIMIT)
+        {
             let advice = "let the gRPC client of the SDK receive messages of --max-body-size";
             self.context.report(
                 "has left without answering an item of more than 4 MiB",
@@ -320,14 +325,14 @@ impl WorkerStreams {
             offer.streams.remove(&stream);
             offer.losses += 1;
         });
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 }
 
 impl UnreadItems {
     fn push(&mut self, item: WorkItem, bytes: usize) {
         if self.items.is_empty() {
-            self.moved = clock::monotonic();
+            self.last_progress = clock::monotonic();
         }
         self.items.push_back((item, bytes));
         self.bytes += bytes;
@@ -353,10 +358,10 @@ impl Stream for ItemReader {
             return Poll::Pending;
         };
         if queue.bytes >= MAX_UNREAD_BYTES {
-            self.streams.room.notify_waiters();
+            self.streams.capacity_freed.notify_waiters();
         }
         queue.bytes -= bytes;
-        queue.moved = clock::monotonic();
+        queue.last_progress = clock::monotonic();
         Poll::Ready(Some(item))
     }
 }

@@ -44,7 +44,7 @@ fn node() -> Workers {
         config: Arc::new(Config::new("shop")),
         resources: LiveResources::new(Resources::default()),
         links: Arc::new(WithoutLinks),
-        questions: Arc::default(),
+        queries: Arc::default(),
         tasks: Tasks::new(),
     })
 }
@@ -59,7 +59,10 @@ fn connect(workers: &Workers, capability: WorkerCapability) -> WorkItems {
             None,
         )
         .unwrap();
-    let offers = [(NodeId(1), (0, offers::own(&workers.intake).unwrap()))];
+    let offers = [(
+        NodeId(1),
+        (0, offers::local_offer(&workers.intake).unwrap()),
+    )];
     workers.dispatcher.directory.send_replace(Arc::new(
         WorkerDirectory::default().next(offers.into(), clock::wall()),
     ));
@@ -70,14 +73,14 @@ fn key() -> InstanceKey {
     InstanceKey::new("default", "shop", "order")
 }
 
-/// Returns the custom status of the answer. The status `old` does not fit.
+/// Returns the custom status of the response. The status `old` does not fit.
 fn turn(workers: &Workers) -> BoxFuture<'_, String> {
     Box::pin(async {
         let request = WorkflowRequest {
             instance_id: "order".into(),
             ..Default::default()
         };
-        let fits = |answer: &WorkflowResponse| answer.custom_status.as_deref() != Some("old");
+        let fits = |response: &WorkflowResponse| response.custom_status.as_deref() != Some("old");
         workers
             .run_turn(&key(), "buy", &request, fits)
             .await
@@ -95,14 +98,14 @@ fn answer(
     status: &str,
 ) {
     let custom_status = Some(status.to_owned());
-    let answer = WorkflowResponse {
+    let response = WorkflowResponse {
         instance_id: "order".into(),
         completion_token,
         custom_status,
         ..Default::default()
     };
     workers
-        .complete_turn(prost::Message::encode_to_vec(&answer).into(), None)
+        .complete_turn(prost::Message::encode_to_vec(&response).into(), None)
         .unwrap();
 }
 
@@ -252,7 +255,7 @@ async fn an_activity_runs_until_its_result_is_stored_and_the_owners_learn_if_tha
         workers
             .intake
             .claims
-            .find(&WorkId::of_activity("shop", &request))
+            .find(&WorkId::for_activity("shop", &request))
     };
     for (stored, losses) in [(Ok(()), 0), (Err(()), 1)] {
         next_item(

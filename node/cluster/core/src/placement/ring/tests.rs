@@ -110,7 +110,7 @@ fn a_virtual_node_at_the_position_of_the_key_is_the_first() {
         position,
         member: NodeId(node),
     };
-    let ring = Ring::of_vnodes(vec![vnode(position + 1, 1), vnode(position, 2)]);
+    let ring = Ring::from_vnodes(vec![vnode(position + 1, 1), vnode(position, 2)]);
     assert_eq!(
         (ring.get(b"k"), ring.order(b"k")),
         (Some(NodeId(2)), vec![NodeId(2), NodeId(1)])
@@ -119,7 +119,7 @@ fn a_virtual_node_at_the_position_of_the_key_is_the_first() {
 
 #[test]
 fn equal_positions_are_ordered_by_id() {
-    let ring = Ring::of_vnodes(
+    let ring = Ring::from_vnodes(
         [1, 2]
             .map(|node| VirtualNode {
                 position: 7,

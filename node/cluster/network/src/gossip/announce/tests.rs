@@ -32,7 +32,7 @@ fn sample() -> NodeAnnouncement {
         evicts_events: false,
         disk_short: false,
         disk_slow: false,
-        data_damaged: false,
+        data_corrupt: false,
         has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
@@ -74,7 +74,7 @@ fn the_encoding_does_not_change() {
         sample().encode(),
         EncodedKeys {
             keys: written,
-            left_out: 0
+            omitted: 0
         }
     );
     let short = NodeAnnouncement {
@@ -139,13 +139,13 @@ fn types_beyond_the_limit_are_left_out_and_counted() {
         NodeAnnouncement { types, ..sample() }
     };
     let many = named(&mut (0..MAX_TYPES + 7).map(|n| format!("T{n:05}")));
-    assert_eq!(many.encode().left_out, 7);
+    assert_eq!(many.encode().omitted, 7);
     assert_eq!(decoded(&many.encode().keys).unwrap().types.len(), MAX_TYPES);
     let long = named(&mut (0..100).map(|n| format!("{n:02}{}", "x".repeat(998))));
     let encoded = long.encode();
-    assert_eq!(encoded.left_out, 100 - MAX_TYPES_BYTES / 1_000);
-    let too_long = named(&mut ["x".repeat(MAX_TYPE + 1), "Cat".into()].into_iter());
-    assert_eq!(too_long.encode().left_out, 1);
+    assert_eq!(encoded.omitted, 100 - MAX_TYPES_BYTES / 1_000);
+    let too_long = named(&mut ["x".repeat(MAX_TYPE_NAME_BYTES + 1), "Cat".into()].into_iter());
+    assert_eq!(too_long.encode().omitted, 1);
 }
 
 #[test]
@@ -183,7 +183,12 @@ fn every_value_fits_into_a_datagram() {
             .map(|n| (PartitionId(u32::MAX - n), Epoch(u64::MAX)))
             .collect(),
         types: (0..40)
-            .map(|n| (format!("{n}{}", "x".repeat(MAX_TYPE - 2)).into(), u64::MAX))
+            .map(|n| {
+                (
+                    format!("{n}{}", "x".repeat(MAX_TYPE_NAME_BYTES - 2)).into(),
+                    u64::MAX,
+                )
+            })
             .collect(),
         ..sample()
     };
@@ -201,7 +206,7 @@ fn every_value_fits_into_a_datagram() {
 #[test]
 fn only_the_text_of_an_id_is_a_node_name() {
     for id in [0, 1, u64::MAX] {
-        assert_eq!(node_of(&node_text(NodeId(id))), Some(NodeId(id)));
+        assert_eq!(parse_node_id(&format_node_id(NodeId(id))), Some(NodeId(id)));
     }
     for text in [
         "",
@@ -211,7 +216,7 @@ fn only_the_text_of_an_id_is_a_node_name() {
         "00000000000000AB",
         "00000000000000001",
     ] {
-        assert_eq!(node_of(text), None, "{text}");
+        assert_eq!(parse_node_id(text), None, "{text}");
     }
 }
 
@@ -285,7 +290,7 @@ fn announcement() -> impl Strategy<Value = NodeAnnouncement> {
                 evicts_events: recovery % 7 == 3,
                 disk_short: recovery % 2 == 1,
                 disk_slow: recovery % 3 == 1,
-                data_damaged: recovery % 3 == 1,
+                data_corrupt: recovery % 3 == 1,
                 has_problems: recovery % 3 == 1,
                 missed_firings: if recovery % 5 == 0 { "Cat=latest" } else { "" }.into(),
                 subscriptions: recovery % 3,

@@ -24,15 +24,15 @@ fn seen(node: u64, node_start: u64, alive: bool) -> SeenMember {
         node_start,
         gossip,
         alive,
-        said: Arc::new(said),
+        announcement: Arc::new(said),
     }
 }
 
 fn saying(seen: SeenMember, change: impl FnOnce(&mut NodeAnnouncement)) -> SeenMember {
-    let mut said = (*seen.said).clone();
+    let mut said = (*seen.announcement).clone();
     change(&mut said);
     SeenMember {
-        said: Arc::new(said),
+        announcement: Arc::new(said),
         ..seen
     }
 }
@@ -175,7 +175,7 @@ fn a_node_that_leaves_is_gone_at_once_and_stays_gone() {
 fn no_node_is_declared_dead_right_after_this_node_was_paused() {
     let mut observer = MemberObserver::default();
     observe(&mut observer, 1, vec![seen(1, 1, true), seen(2, 1, false)]);
-    observer.stalled(at(1_000), Duration::from_millis(600));
+    observer.on_stall(at(1_000), Duration::from_millis(600));
     // Dead nodes stay dead. Live nodes get time, and are dead if no heartbeat comes in that time.
     assert_eq!(
         observe(
@@ -204,7 +204,7 @@ fn no_node_is_declared_dead_right_after_this_node_was_paused() {
     );
     assert_eq!(shown, Some(vec![(1, 1, one), (2, 1, two)]));
     // A node that announces that it leaves is gone even in this time.
-    observer.stalled(at(2_000), Duration::from_millis(600));
+    observer.on_stall(at(2_000), Duration::from_millis(600));
     let shown = observe(
         &mut observer,
         2_001,

@@ -1,7 +1,7 @@
 //! Which nodes trust each other, depending on the secrets that each of them has.
 
 use super::*;
-use crate::mtls::authority::derived;
+use crate::mtls::authority::derive_key;
 
 const NOW: Timestamp = Timestamp::from_secs(1_800_000_000);
 const HOUR: i64 = 3_600;
@@ -24,7 +24,7 @@ fn node(ring: &[u8]) -> TlsMaterial {
 
 fn admitting(ring: &[u8], admits: usize) -> TlsMaterial {
     let ring: Vec<_> = ring.iter().copied().map(secret).collect();
-    TlsMaterial::of_ring(&ring, admits, &name("shop"), NOW).unwrap()
+    TlsMaterial::from_ring(&ring, admits, &name("shop"), NOW).unwrap()
 }
 
 fn judged(
@@ -34,7 +34,7 @@ fn judged(
 ) -> Result<Option<SpiffeId>, String> {
     let at = Timestamp::from_secs(NOW.as_micros() / 1_000_000 + after);
     let ends = [ConnectionEnd::Dialling, ConnectionEnd::Dialled]
-        .map(|end| judge.judge(&other.shown.cert, end, at));
+        .map(|end| judge.verify_peer(&other.certified_key.cert, end, at));
     assert_eq!(ends[0], ends[1]);
     ends[0].clone()
 }
@@ -71,17 +71,17 @@ fn a_token_lets_a_returning_node_dial_members_and_not_the_reverse() {
     let (returning, other) = (admitting(&[1, 8, 9], 2), node(&[9]));
     assert!(
         returning
-            .judge(&other.shown.cert, ConnectionEnd::Dialled, NOW)
+            .verify_peer(&other.certified_key.cert, ConnectionEnd::Dialled, NOW)
             .is_ok()
     );
     assert!(
         other
-            .judge(&returning.shown.cert, ConnectionEnd::Dialling, NOW)
+            .verify_peer(&returning.certified_key.cert, ConnectionEnd::Dialling, NOW)
             .is_ok()
     );
     assert!(
         returning
-            .judge(&other.shown.cert, ConnectionEnd::Dialling, NOW)
+            .verify_peer(&other.certified_key.cert, ConnectionEnd::Dialling, NOW)
             .is_err()
     );
 }
@@ -97,10 +97,10 @@ fn a_certificate_is_valid_if_a_clock_is_a_day_off_and_it_expires() {
     let early = judged(&one, &other, -26 * HOUR).unwrap_err();
     assert!(early.contains("becomes valid in 2 h,"), "{early}");
     assert_eq!(
-        one.ends(NOW),
+        one.expires_at(NOW),
         Some(Timestamp::from_secs(1_800_000_000 + 72 * HOUR))
     );
-    assert_eq!(one.ends(Timestamp::from_secs(1_900_000_000)), None);
+    assert_eq!(one.expires_at(Timestamp::from_secs(1_900_000_000)), None);
 }
 
 #[test]
@@ -108,18 +108,18 @@ fn a_missing_or_incomplete_chain_is_refused() {
     let (member, joining) = (node(&[3, 9]), node(&[9]));
     assert!(
         joining
-            .judge(&[], ConnectionEnd::Dialled, NOW)
+            .verify_peer(&[], ConnectionEnd::Dialled, NOW)
             .unwrap_err()
             .contains("no certificate")
     );
     assert!(
         joining
-            .judge(&member.shown.cert[..1], ConnectionEnd::Dialled, NOW)
+            .verify_peer(&member.certified_key.cert[..1], ConnectionEnd::Dialled, NOW)
             .is_err()
     );
     assert!(
         joining
-            .judge(
+            .verify_peer(
                 &[CertificateDer::from(vec![1, 2, 3])],
                 ConnectionEnd::Dialled,
                 NOW
@@ -130,6 +130,6 @@ fn a_missing_or_incomplete_chain_is_refused() {
 
 #[test]
 fn derived_keys_differ_by_purpose_and_secret() {
-    assert_ne!(derived(&secret(1), "a"), derived(&secret(1), "b"));
-    assert_ne!(derived(&secret(1), "a"), derived(&secret(2), "a"));
+    assert_ne!(derive_key(&secret(1), "a"), derive_key(&secret(1), "b"));
+    assert_ne!(derive_key(&secret(1), "a"), derive_key(&secret(2), "a"));
 }

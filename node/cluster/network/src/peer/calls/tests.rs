@@ -1,4 +1,4 @@
-//! How a call ends: with an answer, because its caller leaves, or with the link.
+//! How a call ends: with a response, because its caller leaves, or with the link.
 
 use callboard_proto::peer::{Part, Ping, Response};
 use callboard_types::ErrorClass;
@@ -128,8 +128,8 @@ fn a_call_is_unsent_until_its_first_byte_goes_to_the_stream() {
         ended,
         [
             ("large", CallProgress::Unsent),
-            ("large, begun", CallProgress::Stream),
-            ("sent", CallProgress::Stream),
+            ("large, begun", CallProgress::Sent),
+            ("sent", CallProgress::Sent),
             ("small", CallProgress::Unsent),
         ]
     );
@@ -137,7 +137,7 @@ fn a_call_is_unsent_until_its_first_byte_goes_to_the_stream() {
     assert!(calls.has_sent_all());
     assert_eq!(
         calls.submit(KIND, 1, &mut Bytes::new(), "late"),
-        Err(NotTaken::Closed)
+        Err(CallSubmitError::Closed)
     );
 }
 
@@ -148,8 +148,8 @@ fn a_call_is_taken_back_when_its_caller_leaves_before_it_is_sent() {
         submit(&mut calls, "a", 10),
         submit(&mut calls, "b", 200_000),
     );
-    assert_eq!(calls.leave(first), Some(CallProgress::Unsent));
-    assert_eq!(calls.leave(second), Some(CallProgress::Unsent));
+    assert_eq!(calls.cancel(first), Some(CallProgress::Unsent));
+    assert_eq!(calls.cancel(second), Some(CallProgress::Unsent));
     assert_eq!(sent(&mut calls), []);
     assert_eq!(calls.pending(), 0);
 }
@@ -159,7 +159,7 @@ fn the_peer_gets_a_cancel_when_the_caller_leaves_after_sending() {
     let mut calls = calls();
     let call = submit(&mut calls, "a", 200_000);
     calls.next_batch().unwrap();
-    assert_eq!(calls.leave(call), Some(CallProgress::Stream));
+    assert_eq!(calls.cancel(call), Some(CallProgress::Sent));
     assert_eq!(
         sent(&mut calls),
         [Frame {
@@ -167,7 +167,7 @@ fn the_peer_gets_a_cancel_when_the_caller_leaves_after_sending() {
             content: Some(Content::Cancel(Cancel {}))
         }]
     );
-    assert_eq!(calls.leave(call), None);
+    assert_eq!(calls.cancel(call), None);
     assert_eq!(calls.on_frame(call, answer(1, 1)), Ok(None));
 }
 
@@ -177,7 +177,7 @@ fn no_cancel_is_sent_after_the_answer() {
     let call = submit(&mut calls, "a", 1);
     sent(&mut calls);
     assert!(calls.on_frame(call, answer(1, 1)).unwrap().is_some());
-    assert_eq!(calls.leave(call), None);
+    assert_eq!(calls.cancel(call), None);
     assert_eq!(sent(&mut calls), []);
 }
 
@@ -193,15 +193,15 @@ fn the_error_names_the_limit_that_is_reached() {
     };
     assert_eq!(
         few(|limits| limits.queued_calls = 2),
-        Err(NotTaken::Full("calls in the queue"))
+        Err(CallSubmitError::Full("calls in the queue"))
     );
     assert_eq!(
         few(|limits| limits.queued_bytes = 200),
-        Err(NotTaken::Full("bytes in the queue"))
+        Err(CallSubmitError::Full("bytes in the queue"))
     );
     assert_eq!(
         few(|limits| limits.pending_calls = 2),
-        Err(NotTaken::Full("calls in flight"))
+        Err(CallSubmitError::Full("calls in flight"))
     );
     assert_eq!(few(|limits| limits.queued_bytes = 201), Ok(()));
 }
@@ -220,7 +220,7 @@ fn a_sent_call_counts_as_in_flight_but_not_as_queued() {
     sent(&mut calls);
     assert_eq!(
         calls.submit(KIND, 1, &mut body(1), "c"),
-        Err(NotTaken::Full("calls in flight"))
+        Err(CallSubmitError::Full("calls in flight"))
     );
 }
 
@@ -233,7 +233,7 @@ fn an_empty_queue_takes_one_body_of_any_size() {
     submit(&mut calls, "a", 1_000);
     assert_eq!(
         calls.submit(KIND, 1, &mut body(1), "b"),
-        Err(NotTaken::Full("bytes in the queue"))
+        Err(CallSubmitError::Full("bytes in the queue"))
     );
 }
 
@@ -244,7 +244,7 @@ fn a_retired_link_takes_no_new_calls_and_completes_those_it_has() {
     calls.retire();
     assert_eq!(
         calls.submit(KIND, 1, &mut body(1), "b"),
-        Err(NotTaken::Closed)
+        Err(CallSubmitError::Closed)
     );
     assert!(!calls.has_sent_all());
     assert_eq!(sent(&mut calls).len(), 1);

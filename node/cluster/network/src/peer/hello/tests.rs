@@ -18,7 +18,7 @@ fn identity(node: u64) -> NodeIdentity {
 }
 
 fn said(by: &NodeIdentity, expects: Option<u64>) -> wire::Hello {
-    hello(by, 0, PeerLane::Calls, expects.map(NodeId), Timestamp(77))
+    build(by, 0, PeerLane::Calls, expects.map(NodeId), Timestamp(77))
 }
 
 fn reason(own: &NodeIdentity, expected: Option<u64>, theirs: &wire::Hello) -> Option<Reason> {
@@ -84,7 +84,7 @@ fn each_difference_is_refused_with_its_own_reason() {
         (peer(|peer| peer.node = NodeId(1)), Some(Reason::SameNode)),
         (peer(|peer| peer.node = NodeId(9)), Some(Reason::WrongNode)),
         (
-            peer(|peer| peer.node_name = "x".repeat(NAME + 1)),
+            peer(|peer| peer.node_name = "x".repeat(MAX_NAME_BYTES + 1)),
             Some(Reason::Malformed),
         ),
         (said_with(|hello| hello.version = 0), Some(Reason::Version)),
@@ -158,11 +158,11 @@ fn only_members_of_the_same_cluster_raise_the_generation_seen() {
     let mut peer = check(&own, None, &said(&identity(2), None)).unwrap().peer;
     peer.recovery_generation = 9;
     peer.cluster = None;
-    seen.note_peer(&own, &peer);
+    seen.record_peer(&own, &peer);
     assert_eq!(*seen.subscribe().borrow(), 3);
     peer.cluster = Some(CLUSTER);
-    seen.note_peer(&own, &peer);
-    seen.note(4);
+    seen.record_peer(&own, &peer);
+    seen.record(4);
     assert_eq!(*seen.subscribe().borrow(), 9);
 }
 
@@ -170,13 +170,13 @@ fn only_members_of_the_same_cluster_raise_the_generation_seen() {
 fn a_refusal_is_decoded_with_a_limited_text() {
     let refusal = HelloRefusal {
         reason: Reason::ClusterId,
-        text: "é".repeat(NAME),
+        text: "é".repeat(MAX_NAME_BYTES),
         recovery_generation: 7,
     };
     let back = HelloRefusal::from_wire(&refusal.to_wire());
     assert_eq!(
         (back.reason, back.recovery_generation, back.text.len()),
-        (Reason::ClusterId, 7, NAME)
+        (Reason::ClusterId, 7, MAX_NAME_BYTES)
     );
 }
 

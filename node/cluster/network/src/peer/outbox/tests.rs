@@ -8,7 +8,7 @@ use prost::Message as _;
 
 use super::*;
 
-const SMALL: FrameHead = FrameHead::Answer;
+const SMALL: FrameHead = FrameHead::Response;
 
 fn body(length: usize) -> Bytes {
     Bytes::from(vec![7; length])
@@ -64,7 +64,7 @@ fn all_waiting_frames_go_into_one_message_in_order() {
 #[test]
 fn parts_of_a_large_body_are_sent_between_small_bodies() {
     let mut outbox = FrameOutbox::default();
-    outbox.push(1, SMALL, body(3 * PART + 1));
+    outbox.push(1, SMALL, body(3 * MAX_PART_BYTES + 1));
     for call in 2..=5 {
         outbox.push(call, SMALL, body(10));
         assert_eq!(calls(outbox.next_batch()), [1, call]);
@@ -77,7 +77,7 @@ fn parts_of_a_large_body_are_sent_between_small_bodies() {
 fn a_few_large_bodies_take_turns_and_further_ones_wait() {
     let mut outbox = FrameOutbox::default();
     for call in 1..=6 {
-        outbox.push(call, SMALL, body(2 * PART));
+        outbox.push(call, SMALL, body(2 * MAX_PART_BYTES));
     }
     let order: Vec<_> = std::iter::from_fn(|| outbox.next_batch())
         .flat_map(|batch| calls(Some(batch)))
@@ -91,7 +91,7 @@ fn small_bodies_do_not_delay_a_large_one() {
     for call in 1..=10_000 {
         outbox.push(call, SMALL, body(100));
     }
-    outbox.push(10_001, SMALL, body(2 * PART));
+    outbox.push(10_001, SMALL, body(2 * MAX_PART_BYTES));
     assert_eq!(calls(outbox.next_batch()).first(), Some(&10_001));
     assert_eq!(calls(outbox.next_batch()).first(), Some(&10_001));
     assert!(outbox.calls() > 9_000);
@@ -103,19 +103,22 @@ fn an_unsent_call_can_be_taken_back() {
     for call in 1..=4 {
         outbox.push(call, SMALL, body(100));
     }
-    outbox.push(5, SMALL, body(PART + 1));
-    outbox.push(6, SMALL, body(PART + 1));
+    outbox.push(5, SMALL, body(MAX_PART_BYTES + 1));
+    outbox.push(6, SMALL, body(MAX_PART_BYTES + 1));
     assert!(outbox.is_unsent(2) && outbox.is_unsent(6) && !outbox.is_unsent(7));
-    assert!(outbox.take_back(2) && !outbox.take_back(2));
-    assert!(outbox.take_back(6) && !outbox.take_back(6));
-    assert_eq!((outbox.calls(), outbox.bytes()), (4, 300 + PART + 1));
+    assert!(outbox.withdraw(2) && !outbox.withdraw(2));
+    assert!(outbox.withdraw(6) && !outbox.withdraw(6));
+    assert_eq!(
+        (outbox.calls(), outbox.bytes()),
+        (4, 300 + MAX_PART_BYTES + 1)
+    );
     assert_eq!(calls(outbox.next_batch()), [5, 1, 3, 4]);
     for call in 1..=6 {
-        assert!(!outbox.is_unsent(call) && !outbox.take_back(call), "{call}");
+        assert!(!outbox.is_unsent(call) && !outbox.withdraw(call), "{call}");
     }
     assert_eq!((outbox.calls(), outbox.bytes()), (1, 1));
-    outbox.drop_rest(5);
-    outbox.drop_rest(5);
+    outbox.drop_remainder(5);
+    outbox.drop_remainder(5);
     assert_eq!(
         (outbox.calls(), outbox.bytes(), outbox.next_batch()),
         (0, 0, None)
@@ -127,9 +130,13 @@ fn entries_of_calls_that_were_taken_back_are_removed() {
     let mut outbox = FrameOutbox::default();
     for call in 1..=100_000 {
         outbox.push(call, SMALL, body(1));
-        assert!(outbox.take_back(call));
+        assert!(outbox.withdraw(call));
     }
-    assert!(outbox.small.len() <= SWEEP + 1, "{}", outbox.small.len());
+    assert!(
+        outbox.small.len() <= SWEEP_THRESHOLD + 1,
+        "{}",
+        outbox.small.len()
+    );
     outbox.push(100_001, SMALL, body(1));
     assert_eq!(calls(outbox.next_batch()), [100_001]);
     assert!(outbox.is_empty());
@@ -138,10 +145,10 @@ fn entries_of_calls_that_were_taken_back_are_removed() {
 #[test]
 fn waiting_control_frames_are_limited() {
     let mut outbox = FrameOutbox::default();
-    for call in 0..10 * CONTROL as u64 {
+    for call in 0..10 * MAX_CONTROL_FRAMES as u64 {
         outbox.push_control(cancel(call));
     }
-    assert_eq!(outbox.control.len(), CONTROL);
+    assert_eq!(outbox.control.len(), MAX_CONTROL_FRAMES);
 }
 
 #[test]
@@ -178,7 +185,7 @@ enum OutboxStep {
 fn step() -> impl Strategy<Value = OutboxStep> {
     prop_oneof![
         4 => (0..=2_000_usize).prop_map(OutboxStep::Push),
-        2 => (0..=5 * PART).prop_map(OutboxStep::Push),
+        2 => (0..=5 * MAX_PART_BYTES).prop_map(OutboxStep::Push),
         1 => Just(OutboxStep::Control),
         2 => (1..40_u64).prop_map(OutboxStep::TakeBack),
         1 => (1..40_u64).prop_map(OutboxStep::DropRest),
@@ -202,9 +209,9 @@ proptest! {
                     unsent.insert(last, length);
                 }
                 OutboxStep::Control => outbox.push_control(cancel(0)),
-                OutboxStep::TakeBack(call) => prop_assert_eq!(outbox.take_back(call), unsent.remove(&call).is_some()),
+                OutboxStep::TakeBack(call) => prop_assert_eq!(outbox.withdraw(call), unsent.remove(&call).is_some()),
                 OutboxStep::DropRest(call) => {
-                    outbox.drop_rest(call);
+                    outbox.drop_remainder(call);
                     rest.remove(&call);
                 }
                 OutboxStep::Send => {
@@ -234,7 +241,7 @@ proptest! {
                             _ => prop_assert!(matches!(frame.content, Some(Content::Cancel(_)))),
                         }
                     }
-                    prop_assert!(rest.len() <= UNDER_WAY);
+                    prop_assert!(rest.len() <= MAX_BODIES_IN_FLIGHT);
                 }
             }
             prop_assert_eq!(outbox.bytes(), unsent.values().sum::<usize>() + rest.values().sum::<usize>());

@@ -12,7 +12,7 @@ use super::*;
 use crate::departure::{self, check_removal};
 use crate::health::{ProbeHistory, SLOW_SYNC};
 use crate::replica_count::ReplicaProgress;
-use crate::status::problems::problems_of;
+use crate::status::problems::find_problems;
 use crate::status_report::ReplicaReport;
 
 const P0: GroupId = GroupId::Partition(PartitionId(0));
@@ -55,7 +55,7 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         evicts_events: false,
         disk_short: false,
         disk_slow: false,
-        data_damaged: false,
+        data_corrupt: false,
         has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
@@ -98,7 +98,7 @@ fn members(voters: &[u64], learners: &[u64]) -> Vec<ReplicaReport> {
             node: NodeId(*node),
             votes,
             incoming: false,
-            heard: None,
+            last_contact: None,
             matched: 0,
             transfer: None,
         }
@@ -116,7 +116,7 @@ fn replica(node: u64, role: ReplicaRole, members: Vec<ReplicaReport>) -> GroupRe
     let members = members
         .into_iter()
         .map(|member| ReplicaReport {
-            heard,
+            last_contact: heard,
             matched: 100,
             ..member
         })
@@ -185,7 +185,7 @@ fn three() -> ClusterSurvey {
         )
     };
     ClusterSurvey {
-        me: NodeId(1),
+        local_node: NodeId(1),
         state: Arc::new(state),
         view: Arc::new(ClusterView::new(
             1,
@@ -193,9 +193,9 @@ fn three() -> ClusterSurvey {
             (1..=3).map(|node| heard(node, NodePresence::Up)),
         )),
         reports: (1..=3).map(report).collect(),
-        silent: BTreeSet::new(),
-        since: BTreeMap::new(),
-        clocks: BTreeMap::new(),
+        unresponsive: BTreeSet::new(),
+        moving_since: BTreeMap::new(),
+        skewed_clocks: BTreeMap::new(),
     }
 }
 
@@ -222,12 +222,12 @@ fn down(mut survey: ClusterSurvey, nodes: &[u64]) -> ClusterSurvey {
         .flat_map(|one| &mut one.members);
     members
         .filter(|member| nodes.contains(&member.node.0))
-        .for_each(|member| member.heard = None);
+        .for_each(|member| member.last_contact = None);
     survey
 }
 
 fn texts(survey: &ClusterSurvey) -> Vec<String> {
-    problems_of(survey)
+    find_problems(survey)
         .iter()
         .map(|one| one.problem.to_string())
         .collect()
@@ -266,7 +266,7 @@ fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fail
         .reports
         .values_mut()
         .for_each(|report| report.problems.push(problem.clone()));
-    let kinds: Vec<_> = problems_of(&survey)
+    let kinds: Vec<_> = find_problems(&survey)
         .iter()
         .map(|listed| listed.problem.kind)
         .collect();
@@ -311,7 +311,7 @@ fn a_healthy_cluster_of_three_may_lose_one_and_has_nothing_to_say() {
     let nodes = survey.nodes();
     let this: Vec<_> = nodes
         .iter()
-        .map(|line| (line.name.as_str(), line.is_this, line.leads, line.holds))
+        .map(|line| (line.name.as_str(), line.is_local, line.leads, line.holds))
         .collect();
     assert_eq!(
         this,
@@ -349,7 +349,7 @@ fn with_one_of_three_down_none_more_may_fail_and_with_two_down_the_majority_is_l
         (0, 1, &[][..])
     );
     let mut survey = down(three(), &[1, 3]);
-    survey.me = NodeId(2);
+    survey.local_node = NodeId(2);
     let two = survey.summary();
     assert_eq!(
         (two.may_fail, two.without_quorum.as_slice()),
@@ -411,7 +411,7 @@ fn a_leaving_node_is_not_counted_as_one_that_stores() {
 #[test]
 fn a_move_names_what_the_group_has_and_what_the_row_wants() {
     let mut survey = three();
-    survey.since.insert(P0, Timestamp::from_secs(9));
+    survey.moving_since.insert(P0, Timestamp::from_secs(9));
     // From 1, 2, 3 to 1 and 2, with 2 without a vote.
     change(&mut survey, |state| {
         drop(
@@ -440,7 +440,7 @@ fn a_move_names_what_the_group_has_and_what_the_row_wants() {
         }]
     );
     assert_eq!(
-        survey.partitions()[0].replicas[2].wanted,
+        survey.partitions()[0].replicas[2].target_seat,
         None,
         "the third is to go"
     );
@@ -479,7 +479,7 @@ fn of_two_that_say_they_lead_the_later_term_counts() {
 fn gossip_names_the_owner_if_its_node_sends_no_report() {
     let mut survey = three();
     survey.reports.remove(&NodeId(1));
-    survey.silent.insert(NodeId(1));
+    survey.unresponsive.insert(NodeId(1));
     let owning = NodeReport {
         owns: BTreeMap::from([(PartitionId(0), Epoch(8))]),
         ..(*heard(1, NodePresence::Up)).clone()
@@ -593,17 +593,17 @@ fn slow(survey: &mut ClusterSurvey, nodes: &[u64]) {
 fn damage(survey: &mut ClusterSurvey, node: u64) {
     report(survey, node)
         .problems
-        .push(crate::reports::damage_problem(&[].into(), "wait"));
+        .push(crate::reports::corruption_problem(&[].into(), "wait"));
 }
 
 #[test]
 fn a_node_gives_up_its_data_only_if_a_sound_copy_is_left() {
-    use crate::damaged_data::redundancy::{GroupsAre, can_spare};
+    use crate::corrupt_data::redundancy::{DrainStage, can_spare};
     let mut survey = down(three(), &[1]);
     for (damaged, is_spare) in [(2, true), (3, false)] {
         damage(&mut survey, damaged);
         assert_eq!(
-            can_spare(&survey.state, NodeId(1), &survey.reports, GroupsAre::Moved),
+            can_spare(&survey.state, NodeId(1), &survey.reports, DrainStage::Moved),
             is_spare
         );
     }
@@ -689,13 +689,13 @@ fn a_copy_counts_only_by_what_it_has_done_lately() {
             "copies on n3 have not caught up",
         ),
         (
-            |s| third(s).heard = Some(Duration::from_secs(2)),
+            |s| third(s).last_contact = Some(Duration::from_secs(2)),
             0,
             &[3],
             "copies on n3 have not answered",
         ),
         (
-            |s| third(s).heard = None,
+            |s| third(s).last_contact = None,
             0,
             &[3],
             "copies on n3 have not answered",
@@ -837,7 +837,7 @@ fn late_followers_do_not_excuse_the_only_slow_disk() {
         .into_iter()
         .flat_map(|report| &mut report.groups);
     led.flat_map(|group| &mut group.members)
-        .for_each(|member| member.heard = None);
+        .for_each(|member| member.last_contact = None);
     assert!(unready(&survey, ProbeHistory::WasReady).contains(&1));
 }
 
@@ -884,14 +884,14 @@ fn with_fourth(like: u64, planned: SeatedNodes, seated: SeatedNodes) -> ClusterS
 fn probe_of_fourth(
     survey: &ClusterSurvey,
     history: ProbeHistory,
-) -> (Option<CopyFlaw>, ProbeHistory) {
+) -> (Option<ReplicaFlaw>, ProbeHistory) {
     survey.health().probe(&survey.state, NodeId(4), history)
 }
 
 #[test]
 fn a_node_with_an_empty_disk_is_ready_when_it_has_its_copies() {
     let (waits, ready) = (
-        (Some(CopyFlaw::Behind), ProbeHistory::NeverReady),
+        (Some(ReplicaFlaw::Behind), ProbeHistory::NeverReady),
         (None, ProbeHistory::WasReady),
     );
     let (old, new): (SeatedNodes, SeatedNodes) = ((&[1, 2, 3], &[]), (&[1, 2, 4], &[]));
@@ -953,7 +953,7 @@ fn a_node_with_an_empty_disk_is_ready_when_it_has_its_copies() {
 fn gossip_alone_shows_a_lost_majority_but_not_for_one_dead_node() {
     for (dead, expected) in [(vec![], true), (vec![3], true), (vec![2, 3], false)] {
         let survey = down(three(), &dead);
-        let health = ClusterHealth::of(&survey.state, &BTreeMap::new(), &survey.view);
+        let health = ClusterHealth::assess(&survey.state, &BTreeMap::new(), &survey.view);
         assert_eq!(health.has_all_majorities(), expected, "{dead:?}");
     }
 }
@@ -1033,7 +1033,7 @@ fn while_voters_change_both_sets_need_their_majority() {
             node: NodeId(node),
             votes: sets[0].contains(&node),
             incoming: sets.get(1).is_some_and(|set| set.contains(&node)),
-            heard: (node <= 3).then_some(Duration::ZERO),
+            last_contact: (node <= 3).then_some(Duration::ZERO),
             matched: 100,
             transfer: None,
         };
@@ -1102,7 +1102,7 @@ fn the_process_that_holds_the_shared_store_is_one_node() {
     assert_eq!((summary.storage, summary.gateways, summary.up), (1, 1, 2));
     assert_eq!(
         (
-            survey.process_of(NodeId(1)),
+            survey.process_node(NodeId(1)),
             survey.name(NodeId(1)).as_str()
         ),
         (NodeId(2), "n2")
@@ -1163,7 +1163,10 @@ fn a_zone_may_fail_only_if_the_copies_that_count_elsewhere_are_a_majority() {
 fn a_node_is_removed_only_if_it_is_dead_and_all_groups_have_their_majority() {
     let check = |survey: &ClusterSurvey| check_removal(survey, NodeId(3));
     assert!(check(&down(three(), &[3])).is_ok());
-    assert!(matches!(check(&three()), Err(departure::Error::Runs)));
+    assert!(matches!(
+        check(&three()),
+        Err(departure::Error::StillRunning)
+    ));
     assert!(matches!(
         check(&down(three(), &[2, 3])),
         Err(departure::Error::NoMajority)
@@ -1171,7 +1174,7 @@ fn a_node_is_removed_only_if_it_is_dead_and_all_groups_have_their_majority() {
     let mut unreached = three();
     unreached.reports.remove(&NodeId(3));
     assert!(
-        matches!(check(&unreached), Err(departure::Error::StillHeard)),
+        matches!(check(&unreached), Err(departure::Error::RecentlySeen)),
         "only the asked node does not reach it"
     );
 }
@@ -1180,7 +1183,7 @@ fn a_node_is_removed_only_if_it_is_dead_and_all_groups_have_their_majority() {
 fn a_change_of_the_copies_is_complete_when_all_rows_are_settled_with_as_many_as_the_nodes_allow() {
     let mut state = (*three().state).clone();
     let progress = |state: &MetaState| {
-        let progress = ReplicaProgress::of(state);
+        let progress = ReplicaProgress::from_state(state);
         (progress.possible, progress.changing)
     };
     state.settings.as_mut().unwrap().replicas = 5;
@@ -1207,7 +1210,7 @@ fn reported_problems_are_sorted_merged_and_bounded() {
     let mut survey = three();
     for node in 1..=3 {
         let dropped = |topic: u32| {
-            Problem::new(ProblemKind::EventsDropped, "gone", "act").about(topic.to_string())
+            Problem::new(ProblemKind::EventsDropped, "gone", "act").with_subject(topic.to_string())
         };
         let backup = Problem::new(ProblemKind::BackupFailing, "fails", "act")
             .since(Timestamp(10 - node as i64));
@@ -1219,7 +1222,7 @@ fn reported_problems_are_sorted_merged_and_bounded() {
         texts[21..],
         ["further problems of the kind events-dropped: 10: solve the listed ones first"]
     );
-    assert_eq!(problems_of(&survey)[0].problem.since, Some(Timestamp(7)));
+    assert_eq!(find_problems(&survey)[0].problem.since, Some(Timestamp(7)));
 }
 
 #[test]
@@ -1275,7 +1278,7 @@ fn a_node_that_stops_in_order_need_not_report() {
             1,
             survey.view.nodes().cloned().chain([heard(4, presence)]),
         ));
-        survey.silent.insert(NodeId(4));
+        survey.unresponsive.insert(NodeId(4));
         assert_eq!(texts(&survey).len(), problems, "{presence:?}");
     }
 }

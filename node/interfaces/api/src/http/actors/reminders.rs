@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use super::api::reminders as api;
 use super::api::reminders::view;
-use super::{read, source};
+use super::{read_body, write_source};
 use crate::context::NodeContext;
 
 pub async fn get(
@@ -26,8 +26,8 @@ pub async fn delete(
     name: &str,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    let source = source(&request);
-    let body = read(node, request).await?;
+    let source = write_source(&request);
+    let body = read_body(node, request).await?;
     if !body.is_empty() {
         serde_json::from_slice::<&RawValue>(&body).map_err(ApiError::malformed)?;
     }
@@ -38,10 +38,10 @@ pub async fn delete(
 
 /// `{"reminders":[{"name":…, …as in GET}]}`
 pub async fn list(node: &NodeContext, actor: &ActorKey) -> Result<Response<Body>, ApiError> {
-    let reminders = api::of_actor(node, actor).await?;
+    let reminders = api::list_for_actor(node, actor).await?;
     let mut out = String::from("{\"reminders\":[");
-    for (number, (name, reminder)) in reminders.iter().enumerate() {
-        if number > 0 {
+    for (index, (name, reminder)) in reminders.iter().enumerate() {
+        if index > 0 {
             out.push(',');
         }
         let view = view(actor, reminder).to_json();

@@ -7,7 +7,7 @@ use callboard_types::ActorKey;
 use http::header::HeaderValue;
 use http::{Request, Response};
 
-use super::{api, read, source};
+use super::{api, read_body, write_source};
 use crate::context::NodeContext;
 use crate::headers::TTL_EXPIRES;
 use crate::operations::actors::transaction;
@@ -17,10 +17,10 @@ pub async fn save(
     actor: &ActorKey,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    let source = source(&request);
-    let body = read(node, request).await?;
+    let source = write_source(&request);
+    let body = read_body(node, request).await?;
     let now = clock::wall();
-    let ops = match transaction::operations(&body, now) {
+    let ops = match transaction::parse_operations(&body, now) {
         Err(error) if error.is_malformed() => return Err(ApiError::malformed(error)),
         ops => ops,
     };

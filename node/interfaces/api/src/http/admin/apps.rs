@@ -9,23 +9,23 @@ use callboard_admin::apps::{
 use callboard_admin::requests::{GetApp, ListApps, ListStoreValues};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_raft::StateRow;
-use callboard_types::bucket::{RESERVED_STORES, StateBucket};
+use callboard_types::bucket::{RESERVED_STORE_PREFIX, StateBucket};
 
-use super::errors::unavailable;
+use super::errors::read_failed;
 use super::namespaces::choose_namespace;
-use super::pages::{bounds, cursor_at, position_after};
+use super::pages::{bounds, decode_position, encode_position};
 use super::stored::state_line;
-use crate::app_inventory::{AppInventory, AppInventoryQuestion, AppNameQuestion};
+use crate::app_inventory::{AppInventory, AppInventoryQuery, AppNameQuery};
 use crate::context::NodeContext;
 use crate::filtered_scan::{FilteredRows, StoreValueRows, walk};
 
 pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError> {
-    let questions = &node.cluster.questions;
-    let gathered = questions.ask_all(&AppNameQuestion).await;
+    let queries = &node.cluster.queries;
+    let gathered = queries.query_all(&AppNameQuery).await;
     let mut apps = BTreeMap::<[String; 2], Vec<String>>::new();
-    for (id, names) in gathered.answers {
-        if let Some(names) = names.filter(|_| questions.process_of(id) == id) {
-            apps.entry(names).or_default().push(questions.name(id));
+    for (id, names) in gathered.responses {
+        if let Some(names) = names.filter(|_| queries.process_node(id) == id) {
+            apps.entry(names).or_default().push(queries.name(id));
         }
     }
     Ok(AppRoster {
@@ -38,53 +38,55 @@ pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError
             })
             .collect(),
         silent: gathered
-            .silent
+            .unresponsive
             .iter()
-            .map(|id| questions.name(*id))
+            .map(|id| queries.name(*id))
             .collect(),
     })
 }
 
 pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, ApiError> {
-    let questions = &node.cluster.questions;
-    let gathered = questions
-        .ask_all(&AppInventoryQuestion(request.id.clone()))
+    let queries = &node.cluster.queries;
+    let gathered = queries
+        .query_all(&AppInventoryQuery(request.id.clone()))
         .await;
     // A shared store is no instance of the app in whose process it runs.
-    let answers = gathered
-        .answers
+    let responses = gathered
+        .responses
         .into_iter()
-        .filter(|(id, _)| questions.process_of(*id) == *id);
-    let mut instances: Vec<(String, AppInventory)> = answers
-        .filter_map(|(id, answer)| answer.map(|inventory| (questions.name(id), inventory)))
+        .filter(|(id, _)| queries.process_node(*id) == *id);
+    let mut instances: Vec<(String, AppInventory)> = responses
+        .filter_map(|(id, response)| response.map(|inventory| (queries.name(id), inventory)))
         .collect();
     let namespaces: BTreeSet<String> = instances
         .iter()
-        .map(|(_, one)| one.namespace.clone())
+        .map(|(_, instance)| instance.namespace.clone())
         .collect();
-    let usual = namespaces
+    let default_namespace = namespaces
         .get(node.actors.namespace())
         .or(namespaces.first());
     let namespace = request
         .namespace
         .as_ref()
-        .or(usual)
+        .or(default_namespace)
         .cloned()
         .unwrap_or_default();
-    instances.retain(|(_, one)| one.namespace == namespace);
+    instances.retain(|(_, instance)| instance.namespace == namespace);
     if instances.is_empty() {
         return Err(ApiError::new(
             ApiCode::NotFound,
             format!("no node of the app {} answers", request.id),
         ));
     }
-    instances.sort_by(|one, other| one.0.cmp(&other.0));
-    let components = nodes_by_line(&instances, |one| one.components.as_slice()).into_iter();
+    instances.sort_by(|instance, other| instance.0.cmp(&other.0));
+    let components =
+        nodes_by_line(&instances, |instance| instance.components.as_slice()).into_iter();
     let mut components: Vec<_> = components
         .map(|(line, nodes)| AppComponentLine { nodes, ..line })
         .collect();
     components.sort_by_key(|line| line.ignored.is_none());
-    let subscriptions = nodes_by_line(&instances, |one| one.subscriptions.as_slice()).into_iter();
+    let subscriptions =
+        nodes_by_line(&instances, |instance| instance.subscriptions.as_slice()).into_iter();
     Ok(AppDetails {
         namespace,
         namespaces: namespaces.into_iter().collect(),
@@ -94,9 +96,9 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
             .map(|(line, nodes)| AppSubscriptionLine { nodes, ..line })
             .collect(),
         silent: gathered
-            .silent
+            .unresponsive
             .iter()
-            .map(|id| questions.name(*id))
+            .map(|id| queries.name(*id))
             .collect(),
     })
 }
@@ -127,7 +129,7 @@ pub async fn values(
         after,
     } = request;
     // The node's own stores have tokens and keys, which a reader must not see.
-    if store.starts_with(RESERVED_STORES) {
+    if store.starts_with(RESERVED_STORE_PREFIX) {
         return Err(ApiError::bad_request(
             "store is not the name of a Component",
         ));
@@ -140,20 +142,20 @@ pub async fn values(
         prefix,
         partition_key: String::new(),
     });
-    let after = position_after(after.as_deref())?;
+    let after = decode_position(after.as_deref())?;
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
     let read = |after, limit| node.actors.scan_state(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit.0), position, read)
         .await
-        .map_err(unavailable)?;
+        .map_err(read_failed)?;
     let values = rows.iter().map(|row| StoreValueLine {
         line: state_line(row),
-        partition_key: StateBucket::at(&row.actor)
+        partition_key: StateBucket::from_storage_key(&row.actor)
             .map(|bucket| bucket.partition_key)
             .unwrap_or_default(),
     });
     Ok(StoreValuePage {
         values: values.collect(),
-        next: more.as_ref().map(cursor_at),
+        next: more.as_ref().map(encode_position),
     })
 }

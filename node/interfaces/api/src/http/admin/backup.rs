@@ -17,7 +17,7 @@ use super::errors::{try_later, unencodable};
 use crate::context::NodeContext;
 
 pub async fn cut(node: &NodeContext, _: CutBackup) -> Result<RawJson, ApiError> {
-    answer(node.backup_source.cut().await).await
+    encode_response(node.backup_source.cut().await).await
 }
 
 pub async fn rows(
@@ -26,7 +26,7 @@ pub async fn rows(
     body: RawJson,
 ) -> Result<RawJson, ApiError> {
     let scan: BaseScan = body.parse().map_err(ApiError::bad_request)?;
-    answer(node.backup_source.scan(&scan).await).await
+    encode_response(node.backup_source.scan(&scan).await).await
 }
 
 pub async fn changes(
@@ -35,25 +35,25 @@ pub async fn changes(
     body: RawJson,
 ) -> Result<RawJson, ApiError> {
     let range: ChangeRange = body.parse().map_err(ApiError::bad_request)?;
-    answer(node.backup_source.changes(&range).await).await
+    encode_response(node.backup_source.changes(&range).await).await
 }
 
 /// Encodes on a blocking thread. A page has thousands of rows, and calls of actors must not wait
 /// for them.
-async fn answer<T: Serialize + Send + 'static>(
-    found: Result<T, SourceError>,
+async fn encode_response<T: Serialize + Send + 'static>(
+    result: Result<T, SourceError>,
 ) -> Result<RawJson, ApiError> {
-    let found = found.map_err(api_error)?;
-    let json = tokio::task::spawn_blocking(move || RawJson::of(&found)).await;
+    let result = result.map_err(api_error)?;
+    let json = tokio::task::spawn_blocking(move || RawJson::from_value(&result)).await;
     json.map_err(try_later)?.map_err(unencodable)
 }
 
 fn api_error(error: SourceError) -> ApiError {
     match error {
-        SourceError::Unavailable(why) => try_later(why),
+        SourceError::Unavailable(reason) => try_later(reason),
         SourceError::ChangesLost => {
             ApiError::new(ApiCode::Conflict, SourceError::ChangesLost.to_string())
         }
-        SourceError::Refused(why) => ApiError::bad_request(why),
+        SourceError::Refused(reason) => ApiError::bad_request(reason),
     }
 }

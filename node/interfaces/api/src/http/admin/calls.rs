@@ -1,13 +1,13 @@
 //! What runs at this moment: turns, deliveries, waiting calls and active actors.
 //!
-//! The answers never have the span or the reentrancy id of a turn. With them, a reader could send
+//! The responses never have the span or the reentrancy id of a turn. With them, a reader could send
 //! calls that seem to come from that turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use callboard_actors::live_calls::{
-    ActivationsQuestion, CallSurvey, LiveActivation, LiveActorQuestion,
+    CallSurvey, LiveActivation, LiveActivationsQuery, LiveActorQuery,
 };
 use callboard_actors_core::deadlock::{LiveCall, LiveCallId, WaitCycle};
 use callboard_admin::calls::{
@@ -20,30 +20,30 @@ use callboard_telemetry::stats::ReportedDeliveries;
 use callboard_types::NodeId;
 use futures_util::future::join;
 
-use super::pages::{cursor, cursor_parts, invalid_cursor};
+use super::pages::{decode_cursor, encode_cursor, invalid_cursor};
 use crate::context::NodeContext;
-use crate::statistics::DeliveriesQuestion;
+use crate::statistics::RunningDeliveriesQuery;
 
 /// How many waiting calls are listed with a turn.
-const WAITERS: usize = 10;
+const MAX_WAITERS: usize = 10;
 
 pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCalls, ApiError> {
     let limit = request.limit.0;
     let namespace = request.namespace.as_deref();
     let actor_type = request.actor_type.as_deref();
-    let questions = &node.cluster.questions;
-    let question = DeliveriesQuestion { limit };
+    let queries = &node.cluster.queries;
+    let query = RunningDeliveriesQuery { limit };
     let (survey, mut apps) = join(
-        CallSurvey::take(questions, Duration::ZERO),
-        questions.ask_all(&question),
+        CallSurvey::take(queries, Duration::ZERO),
+        queries.query_all(&query),
     )
     .await;
-    let delivering: usize = apps.answers.values().map(|app| app.running).sum();
-    apps.answers.retain(|_, app| {
+    let delivering: usize = apps.responses.values().map(|app| app.running).sum();
+    apps.responses.retain(|_, app| {
         actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace)
     });
     let (calls, in_cycles) = (&survey.calls, cycle_members(&survey));
-    let is_wanted = |call: &LiveCall| {
+    let matches_filter = |call: &LiveCall| {
         namespace.is_none_or(|name| name == call.namespace)
             && actor_type.is_none_or(|name| name == call.actor_type)
     };
@@ -53,45 +53,47 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
     }
     let turns = calls
         .iter()
-        .filter(|call| !call.waits && is_wanted(call))
+        .filter(|call| !call.waits && matches_filter(call))
         .take(limit)
         .map(|call| {
             let queue = queues.get(&call.mailbox()).map_or(&[][..], Vec::as_slice);
             RunningTurn {
                 call: summary(call, &in_cycles),
-                host: call.host.map(|host| name(node, host)),
-                owner: name(node, call.id.owner),
+                host: call.host.map(|host| node_name(node, host)),
+                owner: node_name(node, call.id.owner),
                 waiting: queue.len(),
                 waiters: queue
                     .iter()
-                    .take(WAITERS)
+                    .take(MAX_WAITERS)
                     .map(|call| summary(call, &in_cycles))
                     .collect(),
             }
         });
-    let cycles = survey
-        .cycles
-        .iter()
-        .filter(|cycle| cycle.members.iter().any(|at| is_wanted(&calls[*at])));
+    let cycles = survey.cycles.iter().filter(|cycle| {
+        cycle
+            .members
+            .iter()
+            .any(|index| matches_filter(&calls[*index]))
+    });
     let cycles = cycles.take(limit).map(|cycle| CallCycle {
         certainty: certainty(cycle),
-        text: cycle.text(calls),
+        text: cycle.describe(calls),
         calls: cycle
             .members
             .iter()
             .take(limit)
-            .map(|at| summary(&calls[*at], &in_cycles))
+            .map(|index| summary(&calls[*index], &in_cycles))
             .collect(),
         age_ms: millis(cycle.age),
     });
     Ok(RunningCalls {
         turns: turns.collect(),
         cycles: cycles.collect(),
-        deliveries: longest_deliveries(node, apps.answers, limit),
+        deliveries: longest_deliveries(node, apps.responses, limit),
         running: survey.running + delivering,
         delivering,
         waiting: survey.waiting,
-        silent: names(node, &(&survey.silent | &apps.silent)),
+        silent: node_names(node, &(&survey.unresponsive | &apps.unresponsive)),
     })
 }
 
@@ -111,7 +113,7 @@ fn longest_deliveries(
         },
     ) in apps
     {
-        let host = name(node, id.0);
+        let host = node_name(node, id.0);
         lines.extend(oldest.into_iter().map(|delivery| DeliveryLine {
             namespace: namespace.clone(),
             app: app.clone(),
@@ -132,7 +134,7 @@ pub async fn activations(
     request: ListActivations,
 ) -> Result<ActivationPage, ApiError> {
     let limit = request.limit.0;
-    let from = match cursor_parts::<2>(request.after.as_deref())? {
+    let from = match decode_cursor::<2>(request.after.as_deref())? {
         Some([partition, slot]) => partition
             .parse::<u32>()
             .ok()
@@ -140,26 +142,26 @@ pub async fn activations(
         None => Some((0, 0)),
     };
     let from = from.ok_or_else(invalid_cursor)?;
-    let question = ActivationsQuestion {
+    let query = LiveActivationsQuery {
         namespace: request.namespace,
         actor_type: request.actor_type,
         prefix: request.prefix.unwrap_or_default(),
         from,
         limit,
     };
-    let gathered = node.cluster.questions.ask_all(&question).await;
+    let gathered = node.cluster.queries.query_all(&query).await;
     // The page ends where the first node has stopped. That node may have more actors behind that
     // position.
     let stopped_at = gathered
-        .answers
+        .responses
         .values()
-        .filter_map(|answer| answer.stopped_at)
+        .filter_map(|response| response.stopped_at)
         .min();
     let (mut found, mut active) = (BTreeMap::new(), 0);
-    for (owner, answer) in gathered.answers {
-        active += answer.active;
+    for (owner, response) in gathered.responses {
+        active += response.active;
         found.extend(
-            answer
+            response
                 .actors
                 .into_iter()
                 .map(|(position, actor)| (position, (owner, actor))),
@@ -179,13 +181,13 @@ pub async fn activations(
         std::cmp::Reverse(actor.method.is_some().then_some(actor.last_turn_ms))
     });
     let next = end.map(|(partition, slot)| {
-        cursor(&[partition.to_string().as_str(), slot.to_string().as_str()])
+        encode_cursor(&[partition.to_string().as_str(), slot.to_string().as_str()])
     });
     Ok(ActivationPage {
         actors,
         next,
         active,
-        silent: names(node, &gathered.silent),
+        silent: node_names(node, &gathered.unresponsive),
     })
 }
 
@@ -196,45 +198,47 @@ pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<Li
         id,
     } = request;
     let namespace = namespace.unwrap_or_else(|| node.actors.namespace().to_owned());
-    let questions = &node.cluster.questions;
-    let gathered = questions
-        .ask_all(&LiveActorQuestion([namespace, actor_type, id]))
+    let queries = &node.cluster.queries;
+    let gathered = queries
+        .query_all(&LiveActorQuery([namespace, actor_type, id]))
         .await;
     let has_calls = gathered
-        .answers
+        .responses
         .values()
-        .any(|answer| !answer.calls.is_empty());
+        .any(|response| !response.calls.is_empty());
     let survey = if has_calls {
-        CallSurvey::take(questions, Duration::ZERO).await
+        CallSurvey::take(queries, Duration::ZERO).await
     } else {
         CallSurvey::default()
     };
     let in_cycles = cycle_members(&survey);
     let mut actor = LiveActor {
-        silent: names(node, &gathered.silent),
+        silent: node_names(node, &gathered.unresponsive),
         ..LiveActor::default()
     };
-    for (from, answer) in gathered.answers {
-        actor.partition = answer.partition;
-        for (timer, period, due_in) in answer.timers {
+    for (responder, response) in gathered.responses {
+        actor.partition = response.partition;
+        for (timer, period, due_in) in response.timers {
             let due_in_ms = due_in.map(millis);
             actor.timers.push(LiveTimer {
                 name: timer,
-                node: name(node, from.0),
+                node: node_name(node, responder.0),
                 period,
                 due_in_ms,
             });
         }
-        if answer.owns {
-            actor.owner = Some(name(node, from.0));
-            actor.activation = answer
+        if response.owns {
+            actor.owner = Some(node_name(node, responder.0));
+            actor.activation = response
                 .activation
-                .map(|activation| active_actor(node, from, activation));
-            let calls = answer.calls.iter().map(|call| summary(call, &in_cycles));
+                .map(|activation| active_actor(node, responder, activation));
+            let calls = response.calls.iter().map(|call| summary(call, &in_cycles));
             (actor.waiting, actor.running) = calls.partition::<Vec<_>, _>(|call| call.waits);
         }
     }
-    actor.timers.sort_by(|one, other| one.name.cmp(&other.name));
+    actor
+        .timers
+        .sort_by(|left, right| left.name.cmp(&right.name));
     Ok(actor)
 }
 
@@ -246,7 +250,7 @@ fn cycle_members(survey: &CallSurvey) -> BTreeMap<LiveCallId, CycleCertainty> {
             cycle
                 .members
                 .iter()
-                .map(|at| (survey.calls[*at].id, certainty(cycle))),
+                .map(|index| (survey.calls[*index].id, certainty(cycle))),
         );
     }
     members
@@ -281,7 +285,10 @@ fn active_actor(node: &NodeContext, owner: NodeId, activation: LiveActivation) -
         last_turn,
         waiting,
     } = activation;
-    let (host, owner) = (host.map(|host| name(node, host)), name(node, owner.0));
+    let (host, owner) = (
+        host.map(|host| node_name(node, host)),
+        node_name(node, owner.0),
+    );
     ActiveActor {
         namespace,
         actor_type,
@@ -294,12 +301,12 @@ fn active_actor(node: &NodeContext, owner: NodeId, activation: LiveActivation) -
     }
 }
 
-fn name(node: &NodeContext, id: u64) -> String {
-    node.cluster.questions.name(NodeId(id))
+fn node_name(node: &NodeContext, id: u64) -> String {
+    node.cluster.queries.name(NodeId(id))
 }
 
-fn names(node: &NodeContext, ids: &BTreeSet<NodeId>) -> Vec<String> {
-    ids.iter().map(|id| name(node, id.0)).collect()
+fn node_names(node: &NodeContext, ids: &BTreeSet<NodeId>) -> Vec<String> {
+    ids.iter().map(|id| node_name(node, id.0)).collect()
 }
 
 fn millis(time: Duration) -> u64 {

@@ -3,34 +3,34 @@
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::body::InvalidBody;
-use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 
 use crate::operations::actors::errors::EndpointErrors;
 
-pub fn try_later(why: impl std::fmt::Display) -> ApiError {
-    ApiError::new(ApiCode::Unavailable, why.to_string()).retry_after(SOON)
+pub fn try_later(reason: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ApiCode::Unavailable, reason.to_string()).retry_after(TRANSIENT_RETRY_AFTER)
 }
 
 /// A read has failed.
-pub fn unavailable(error: Error) -> ApiError {
+pub fn read_failed(error: Error) -> ApiError {
     if let Error::Owner(OwnerError::NotServing(partition)) = error {
         return try_later(format_args!(
             "the owner of partition {partition} does not answer, so the list would be incomplete"
         ));
     }
-    if let Error::Invalid(why) = error {
-        ApiError::bad_request(why)
+    if let Error::Invalid(reason) = error {
+        ApiError::bad_request(reason)
     } else {
         try_later(error)
     }
 }
 
 /// A write has failed. Dapr's API answers 500 to an invalid one, and this API answers 400.
-pub fn unwritten(endpoint: EndpointErrors, error: &Error) -> ApiError {
-    if let Error::Invalid(why) = error {
-        ApiError::bad_request(why)
+pub fn write_failed(endpoint: EndpointErrors, error: &Error) -> ApiError {
+    if let Error::Invalid(reason) = error {
+        ApiError::bad_request(reason)
     } else {
-        endpoint.answer(error)
+        endpoint.api_error(error)
     }
 }
 

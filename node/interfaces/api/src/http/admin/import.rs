@@ -1,7 +1,7 @@
 //! Takes the rows that `callboard import` and `callboard restore` send.
 //!
 //! The rows of one actor, or of one bucket of the state API, are committed together. Existing rows
-//! are kept, unless the request has `overwrite=true`. The answer says how many rows were written.
+//! are kept, unless the request has `overwrite=true`. The response says how many rows were written.
 
 use bytes::Bytes;
 use callboard_actors::protocol::LoadTerms;
@@ -15,7 +15,7 @@ use callboard_machine::meta::{MetaCommand, MetaResponse};
 use callboard_machine::revision::{MAX_FLOOR, floor_after};
 use callboard_registry_core::restore;
 
-use super::errors::{try_later, unencodable, unwritten};
+use super::errors::{try_later, unencodable, write_failed};
 use crate::context::NodeContext;
 use crate::operations::actors::errors::IMPORT;
 
@@ -24,14 +24,14 @@ pub async fn import(
     request: ImportActor,
     body: Bytes,
 ) -> Result<RawJson, ApiError> {
-    let terms = terms_of(node, request.overwrite, request.run)?;
+    let terms = load_terms(node, request.overwrite, request.run)?;
     let LoadedActor { actor, ops } = LoadedActor::decode(&body).map_err(ApiError::bad_request)?;
     let imported = node
         .actors
         .import(&actor, ops, terms)
         .await
-        .map_err(|error| unwritten(IMPORT, &error))?;
-    RawJson::of(&imported).map_err(unencodable)
+        .map_err(|error| write_failed(IMPORT, &error))?;
+    RawJson::from_value(&imported).map_err(unencodable)
 }
 
 pub async fn batch(
@@ -39,10 +39,10 @@ pub async fn batch(
     request: ImportActors,
     body: Bytes,
 ) -> Result<RawJson, ApiError> {
-    let terms = terms_of(node, request.overwrite, request.run)?;
+    let terms = load_terms(node, request.overwrite, request.run)?;
     let actors = decode_actors(body).map_err(ApiError::bad_request)?;
     let outcome = node.actors.load(actors, terms).await;
-    RawJson::of(&outcome).map_err(unencodable)
+    RawJson::from_value(&outcome).map_err(unencodable)
 }
 
 pub async fn actor_type(
@@ -69,11 +69,15 @@ pub async fn actor_type(
         .map_err(try_later)?
     {
         MetaResponse::Done => Ok(()),
-        MetaResponse::Rejected(why) => Err(ApiError::bad_request(why)),
+        MetaResponse::Rejected(reason) => Err(ApiError::bad_request(reason)),
     }
 }
 
-pub async fn floor(node: &NodeContext, _: RaiseRevisions, highest: u64) -> Result<(), ApiError> {
+pub async fn raise_revisions(
+    node: &NodeContext,
+    _: RaiseRevisions,
+    highest: u64,
+) -> Result<(), ApiError> {
     let floor = floor_above(highest)?;
     node.actors
         .raise_revisions(floor)
@@ -82,24 +86,28 @@ pub async fn floor(node: &NodeContext, _: RaiseRevisions, highest: u64) -> Resul
     Ok(())
 }
 
-/// The floor after a source whose highest known revision is `known`.
-pub(super) fn floor_above(known: u64) -> Result<u64, ApiError> {
-    if known > MAX_FLOOR {
+/// The floor after a source whose highest known revision is `highest`.
+pub(super) fn floor_above(highest: u64) -> Result<u64, ApiError> {
+    if highest > MAX_FLOOR {
         return Err(ApiError::bad_request(format_args!(
-            "the source has the revision {known}, which is too high"
+            "the source has the revision {highest}, which is too high"
         )));
     }
-    Ok(floor_after(known, clock::wall()))
+    Ok(floor_after(highest, clock::wall()))
 }
 
-fn terms_of(node: &NodeContext, overwrite: bool, run: Option<u64>) -> Result<LoadTerms, ApiError> {
+fn load_terms(
+    node: &NodeContext,
+    overwrite: bool,
+    run: Option<u64>,
+) -> Result<LoadTerms, ApiError> {
     if let Some(run) = run {
         check_run(node, run)?;
     }
     Ok(LoadTerms { overwrite, run })
 }
 
-/// The partitions or the mark refuse such a run, too. But after the answer of a partition the
+/// The partitions or the mark refuse such a run, too. But after the response of a partition the
 /// command would repeat its request for a minute.
 fn check_run(node: &NodeContext, run: u64) -> Result<(), ApiError> {
     let mark = restore::mark(&node.registry.rows());

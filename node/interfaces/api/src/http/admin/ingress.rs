@@ -11,15 +11,15 @@ use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
 use callboard_cluster::operators::OperatorRole;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_ingress_server::Ingress;
-use callboard_ingress_server::deployments::USUAL_ENVIRONMENT;
+use callboard_ingress_server::deployments::DEFAULT_ENVIRONMENT;
 use callboard_ingress_server::management::ManagementError;
 use callboard_ingress_server::traces::RequestTrace;
 
 use crate::context::NodeContext;
 
 /// How long a caller waits for a request, in seconds.
-const USUAL_WAIT: u64 = 30;
-const LONGEST_WAIT: u64 = 300;
+const DEFAULT_WAIT_SECS: u64 = 30;
+const MAX_WAIT_SECS: u64 = 300;
 
 fn ingress(node: &NodeContext) -> Result<&Arc<Ingress>, ApiError> {
     node.ingress
@@ -49,7 +49,7 @@ pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer
     });
     let environment = &served.environment.settings.name;
     let environment = if environment.is_empty() {
-        USUAL_ENVIRONMENT
+        DEFAULT_ENVIRONMENT
     } else {
         environment
     };
@@ -75,8 +75,8 @@ pub async fn trace(
             format!("this node serves no proxy {name}; --app-id or --address asks another one"),
         ));
     }
-    let wait = request.wait.unwrap_or(USUAL_WAIT).min(LONGEST_WAIT);
-    let next = ingress.traces.next(name);
+    let wait = request.wait.unwrap_or(DEFAULT_WAIT_SECS).min(MAX_WAIT_SECS);
+    let next = ingress.traces.subscribe_next(name);
     let next =
         next.ok_or_else(|| ApiError::new(ApiCode::Overloaded, "too many callers wait for traces"))?;
     match tokio::time::timeout(Duration::from_secs(wait), next).await {
@@ -86,7 +86,7 @@ pub async fn trace(
                     step.hide_values();
                 }
             }
-            Ok(trace_answer(trace))
+            Ok(trace_response(trace))
         }
         Ok(Err(_)) | Err(_) => {
             let text = format!("no request came for {name} within {wait} seconds");
@@ -95,7 +95,7 @@ pub async fn trace(
     }
 }
 
-fn trace_answer(
+fn trace_response(
     RequestTrace {
         proxy,
         revision,
@@ -109,9 +109,9 @@ fn trace_answer(
         let [read, written] = [step.read, step.written].map(|variables| {
             variables
                 .into_iter()
-                .map(|one| ProxyTraceVariable {
-                    name: one.name,
-                    value: one.value,
+                .map(|variable| ProxyTraceVariable {
+                    name: variable.name,
+                    value: variable.value,
                 })
                 .collect::<Vec<_>>()
         });

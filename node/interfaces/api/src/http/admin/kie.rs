@@ -17,11 +17,11 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::errors::try_later;
-use super::pages::{cursor_of, cursor_parts};
+use super::pages::{cursor_from_parts, decode_cursor};
 use crate::context::NodeContext;
 
 /// How many values of one key a page has. Their long texts are read from a replica.
-const WHOLE_VALUES: usize = 30;
+const MAX_FULL_VALUES: usize = 30;
 
 /// The value that a request names.
 struct NamedKieValue {
@@ -38,7 +38,7 @@ impl NamedKieValue {
         key: String,
         pairs: Option<String>,
     ) -> Result<Self, ApiError> {
-        let name = |given: Option<String>| given.unwrap_or_else(|| "default".to_owned());
+        let name = |text: Option<String>| text.unwrap_or_else(|| "default".to_owned());
         let tenant = Tenant {
             domain: name(domain),
             project: name(project),
@@ -72,7 +72,7 @@ impl NamedKieValue {
 pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<SettingPage, ApiError> {
     let key = request.key.as_deref();
     let limit = if key.is_some() {
-        request.limit.0.min(WHOLE_VALUES)
+        request.limit.0.min(MAX_FULL_VALUES)
     } else {
         request.limit.0
     };
@@ -80,7 +80,7 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
         domain: request.domain.as_deref(),
         project: request.project.as_deref(),
         key,
-        after: cursor_parts(request.after.as_deref())?,
+        after: decode_cursor(request.after.as_deref())?,
         limit,
     };
     let page = node.registry.read_rows(|rows| listing.page(rows)).await;
@@ -91,7 +91,7 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
     let mut items = Vec::new();
     for mut value in values {
         if key.is_some() && value.text.is_none() {
-            let whole = ask(
+            let full_value = call_kie(
                 node,
                 &value.tenant,
                 Verb::Get,
@@ -99,13 +99,13 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
                 Value::Null,
             )
             .await?;
-            value.text = whole["value"].as_str().map(str::to_owned);
+            value.text = full_value["value"].as_str().map(str::to_owned);
         }
-        items.push(line(value));
+        items.push(setting_line(value));
     }
     Ok(SettingPage {
         items,
-        next: next.map(cursor_of),
+        next: next.map(cursor_from_parts),
     })
 }
 
@@ -116,8 +116,8 @@ pub async fn history(
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
     // For a value that does not exist, kie's history answers 500.
-    ask(node, &tenant, Verb::Get, &["kv", id.as_str()], Value::Null).await?;
-    let history = ask(
+    call_kie(node, &tenant, Verb::Get, &["kv", id.as_str()], Value::Null).await?;
+    let history = call_kie(
         node,
         &tenant,
         Verb::Get,
@@ -161,7 +161,7 @@ pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Resu
             "leave out the label: for clients of Nacos, DEFAULT_GROUP is the group without one",
         ));
     }
-    let mut written = ask(
+    let mut result = call_kie(
         node,
         &tenant,
         Verb::Put,
@@ -169,20 +169,20 @@ pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Resu
         json!({ "value": text }),
     )
     .await;
-    if written
+    if result
         .as_ref()
         .is_err_and(|error| error.code == ApiCode::NotFound)
     {
-        let created = json!({ "key": key, "labels": labels, "value": text, "status": "enabled" });
-        written = ask(node, &tenant, Verb::Post, &["kv"], created).await;
+        let new_value = json!({ "key": key, "labels": labels, "value": text, "status": "enabled" });
+        result = call_kie(node, &tenant, Verb::Post, &["kv"], new_value).await;
     }
-    written.map(drop)
+    result.map(drop)
 }
 
 pub async fn delete(node: &NodeContext, request: DeleteKieValue) -> Result<(), ApiError> {
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
-    ask(
+    call_kie(
         node,
         &tenant,
         Verb::Delete,
@@ -193,15 +193,15 @@ pub async fn delete(node: &NodeContext, request: DeleteKieValue) -> Result<(), A
     .map(drop)
 }
 
-/// Sends a request to an endpoint below `/v1/{project}/kie`, and returns the JSON of its answer.
-async fn ask(
+/// Sends a request to an endpoint below `/v1/{project}/kie`, and returns the JSON of its response.
+async fn call_kie(
     node: &NodeContext,
     tenant: &Tenant,
     verb: Verb,
-    below: &[&str],
+    subpath: &[&str],
     body: Value,
 ) -> Result<Value, ApiError> {
-    let path = [["v1", tenant.project.as_str(), "kie"].as_slice(), below].concat();
+    let path = [["v1", tenant.project.as_str(), "kie"].as_slice(), subpath].concat();
     let body = if body.is_null() {
         String::new()
     } else {
@@ -209,9 +209,9 @@ async fn ask(
     };
     let request =
         RegistryRequest::internal(verb, &path, &tenant.domain, body, clock::wall().as_secs());
-    let answered = Box::pin(node.registry.answer(request)).await;
-    let body: Value = serde_json::from_slice(&answered.body).unwrap_or_default();
-    let code = match answered.status {
+    let response = Box::pin(node.registry.handle_request(request)).await;
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let code = match response.status {
         status if status.is_success() => return Ok(body),
         StatusCode::NOT_FOUND => ApiCode::NotFound,
         StatusCode::CONFLICT => ApiCode::Conflict,
@@ -227,7 +227,7 @@ async fn ask(
     ))
 }
 
-fn line(value: KieOverview) -> SettingLine {
+fn setting_line(value: KieOverview) -> SettingLine {
     let labels: Vec<_> = value
         .labels
         .iter()

@@ -11,28 +11,30 @@ use callboard_http::error::ApiError;
 use callboard_machine::partition::DroppedFiring;
 use callboard_raft::ActorRow;
 use callboard_types::ActorKey;
-use callboard_types::bucket::namespace_of_apps;
+use callboard_types::bucket::app_namespace;
 use callboard_util::human::rfc3339;
 
-use super::errors::unavailable;
-use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};
+use super::errors::read_failed;
+use super::pages::{bounds, decode_cursor, decode_position, encode_cursor, encode_position};
 use crate::context::NodeContext;
 use crate::filtered_scan::{
-    ActorRows, FilteredRows, NamespaceRows, before, behind_namespace, judge_from_start, walk,
+    ActorRows, FilteredRows, NamespaceRows, after_namespace, before_actor, evaluate_from_start,
+    walk,
 };
 
 /// How many namespaces are read for one page of actors.
-const NAMESPACES_VISITED: usize = 100;
+const MAX_NAMESPACES_PER_PAGE: usize = 100;
 /// How many dropped firings a page lists.
-const DROPPED_SHOWN: usize = 1_000;
+const MAX_DROPPED_PER_PAGE: usize = 1_000;
 
 pub async fn actors(node: &NodeContext, request: ListActors) -> Result<StoredActorPage, ApiError> {
-    let after = cursor_parts::<3>(request.after.as_deref())?
+    let after = decode_cursor::<3>(request.after.as_deref())?
         .map(|[kind, id, namespace]| ActorKey::new(namespace, kind, id));
     let (rows, next) = actors_after(node, &request, after)
         .await
-        .map_err(unavailable)?;
-    let next = next.map(|actor| cursor(&[&actor.actor_type, &actor.actor_id, &actor.namespace]));
+        .map_err(read_failed)?;
+    let next =
+        next.map(|actor| encode_cursor(&[&actor.actor_type, &actor.actor_id, &actor.namespace]));
     Ok(StoredActorPage {
         actors: rows.into_iter().map(actor_line).collect(),
         next,
@@ -54,32 +56,32 @@ async fn actors_after(
             .filter(|after| *after.namespace == *only)
             .or_else(|| Some(ActorKey::new(only, "", ""))),
         None if after.is_some() => after,
-        None => next_namespace(node, before("", "", "")).await?,
+        None => next_namespace(node, before_actor("", "", "")).await?,
     };
     let mut rows: Vec<ActorRow> = Vec::new();
-    for _ in 0..NAMESPACES_VISITED {
+    for _ in 0..MAX_NAMESPACES_PER_PAGE {
         let is_full =
             rows.len() >= limit || rows.iter().map(ActorRow::size).sum::<usize>() >= PAGE_BYTES;
         let Some(from) = next.clone().filter(|_| !is_full) else {
             break;
         };
-        let wanted = ActorFilter {
+        let filter = ActorFilter {
             namespace: from.namespace.as_ref().to_owned(),
             actor_type: request.actor_type.clone(),
             id_prefix: request.prefix.clone().unwrap_or_default(),
         };
-        let behind = behind_namespace(&from.namespace);
+        let namespace_end = after_namespace(&from.namespace);
         let after = Some(from).filter(|from| !from.actor_type.is_empty());
         let GatheredRows { rows: found, more } = node
             .actors
-            .scan_actors(wanted, after, limit - rows.len())
+            .scan_actors(filter, after, limit - rows.len())
             .await?;
         let last = found.last().filter(|_| more).map(|row| row.actor.clone());
         rows.extend(found);
         if last.is_some() || only.is_some() {
             return Ok((rows, last));
         }
-        next = next_namespace(node, behind).await?;
+        next = next_namespace(node, namespace_end).await?;
     }
     Ok((rows, next))
 }
@@ -96,7 +98,7 @@ async fn next_namespace(
         .map(|row| row.actor)
         .chain(reminders.into_iter().map(|row| row.0))
         .min();
-    Ok(first.map(|actor| ActorKey::new(namespace_of_apps(&actor.namespace), "", "")))
+    Ok(first.map(|actor| ActorKey::new(app_namespace(&actor.namespace), "", "")))
 }
 
 pub async fn reminders(
@@ -104,13 +106,13 @@ pub async fn reminders(
     request: ListReminders,
 ) -> Result<RemindersAnswer, ApiError> {
     let limit = request.limit.0;
-    let after = position_after(request.after.as_deref())?;
-    let is_first = after.is_none();
+    let after = decode_position(request.after.as_deref())?;
+    let is_first_page = after.is_none();
     let actor_type = request.actor_type.as_deref();
     let id = request.id.as_deref();
     let only = request.namespace.as_deref();
-    let judge_in = |namespace: &str, actor: &ActorKey, name: &str| {
-        judge_from_start(
+    let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| {
+        evaluate_from_start(
             &ActorRows {
                 namespace,
                 actor_type,
@@ -120,43 +122,43 @@ pub async fn reminders(
             name,
         )
     };
-    let filter = NamespaceRows { only, judge_in };
+    let filter = NamespaceRows { only, evaluate_in };
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
     // Read one more than `limit`, to find out whether there is another page.
     let FilteredRows { mut rows, more } = walk(&filter, after, bounds(limit + 1), position, read)
         .await
-        .map_err(unavailable)?;
+        .map_err(read_failed)?;
     let next = if rows.len() > limit {
         rows.truncate(limit);
-        rows.last().map(|row| cursor_at(&position(row)))
+        rows.last().map(|row| encode_position(&position(row)))
     } else {
-        more.as_ref().map(cursor_at)
+        more.as_ref().map(encode_position)
     };
     let mut dropped = Vec::new();
-    if is_first {
-        let wanted = |firing: &DroppedFiring| {
+    if is_first_page {
+        let matches_filter = |firing: &DroppedFiring| {
             ActorRows {
                 namespace: only.unwrap_or(&*firing.actor.namespace),
                 actor_type,
                 id,
             }
-            .holds(&firing.actor)
+            .contains(&firing.actor)
         };
         dropped = node
             .actors
-            .dropped(wanted, DROPPED_SHOWN + 1)
+            .scan_dropped(matches_filter, MAX_DROPPED_PER_PAGE + 1)
             .await
-            .map_err(unavailable)?;
+            .map_err(read_failed)?;
     }
     Ok(RemindersAnswer {
         reminders: rows.into_iter().map(reminder_line).collect(),
         next,
-        more_given_up: dropped.len() > DROPPED_SHOWN,
+        more_given_up: dropped.len() > MAX_DROPPED_PER_PAGE,
         given_up: dropped
             .into_iter()
-            .take(DROPPED_SHOWN)
-            .map(given_up)
+            .take(MAX_DROPPED_PER_PAGE)
+            .map(given_up_line)
             .collect(),
     })
 }
@@ -188,7 +190,7 @@ fn reminder_line((actor, name, reminder): ReminderRow) -> ReminderListing {
     }
 }
 
-fn given_up(firing: DroppedFiring) -> GivenUpFiring {
+fn given_up_line(firing: DroppedFiring) -> GivenUpFiring {
     GivenUpFiring {
         namespace: firing.actor.namespace.to_string(),
         actor_type: firing.actor.actor_type.to_string(),

@@ -11,29 +11,29 @@ use callboard_registry_core::names::{
 };
 use http::StatusCode;
 
-use super::errors::{try_later, unavailable};
-use super::pages::{cursor, cursor_parts};
+use super::errors::{read_failed, try_later};
+use super::pages::{decode_cursor, encode_cursor};
 use super::registry::read_rows;
 use crate::context::NodeContext;
 
 pub async fn list(node: &NodeContext, request: ListNames) -> Result<NamesAnswer, ApiError> {
     let limit = request.limit.0;
-    let after = cursor_parts(request.after.as_deref())?;
+    let after = decode_cursor(request.after.as_deref())?;
     let lines = read_rows(node, |rows| {
         names::list(rows, request.namespace.as_deref(), after, limit)
     })
     .await?;
     let last = lines.last().filter(|_| lines.len() == limit);
-    let next = last.map(|line| cursor(&[&line.namespace, &line.kind, &line.name]));
+    let next = last.map(|line| encode_cursor(&[&line.namespace, &line.kind, &line.name]));
     Ok(NamesAnswer {
         names: lines.into_iter().map(ownership).collect(),
         next,
-        enforced: node.registry.names().is_on(),
+        enforced: node.registry.names().is_enabled(),
     })
 }
 
 pub async fn share(node: &NodeContext, request: ShareName) -> Result<NameOwnership, ApiError> {
-    let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
+    let (namespace, name) = resolve_name(node, request.namespace, &request.kind, &request.name)?;
     let change = OwnerChange {
         namespace,
         name,
@@ -44,7 +44,7 @@ pub async fn share(node: &NodeContext, request: ShareName) -> Result<NameOwnersh
 }
 
 pub async fn transfer(node: &NodeContext, request: MoveName) -> Result<NameOwnership, ApiError> {
-    let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
+    let (namespace, name) = resolve_name(node, request.namespace, &request.kind, &request.name)?;
     let change = OwnerChange {
         namespace,
         name,
@@ -55,24 +55,24 @@ pub async fn transfer(node: &NodeContext, request: MoveName) -> Result<NameOwner
 }
 
 pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership, ApiError> {
-    let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
+    let (namespace, name) = resolve_name(node, request.namespace, &request.kind, &request.name)?;
     // The next user of a group would get the events that wait for it.
     if name.kind == OwnedKind::ConsumerGroup {
         let filter = TopicFilter {
             namespace: Some(namespace.clone()),
             ..TopicFilter::default()
         };
-        let listed = node.broker.topics(filter).await.map_err(unavailable)?;
+        let listed = node.broker.topics(filter).await.map_err(read_failed)?;
         if let Some(line) = listed
             .topics
             .iter()
             .find(|line| line.groups.iter().any(|known| known.group == name.text))
         {
-            let why = format!(
+            let message = format!(
                 "the topic {:?} has this group: run `callboard topics remove-group` first",
                 line.topic
             );
-            return Err(ApiError::new(ApiCode::Conflict, why));
+            return Err(ApiError::new(ApiCode::Conflict, message));
         }
     }
     commit(
@@ -83,13 +83,13 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
 }
 
 /// The namespace and the name in a request.
-fn name_of(
+fn resolve_name(
     node: &NodeContext,
     namespace: Option<String>,
     kind: &str,
     name: &str,
 ) -> Result<(String, OwnedName), ApiError> {
-    let kind = OwnedKind::of_word(kind);
+    let kind = OwnedKind::parse(kind);
     let kind =
         kind.ok_or_else(|| ApiError::bad_request("kind is actor-type, consumer-group or service"))?;
     let namespace = namespace.as_deref().unwrap_or(&node.config.namespace);
@@ -124,9 +124,9 @@ fn ownership(
 }
 
 async fn commit(node: &NodeContext, request: RegistryRequest) -> Result<NameOwnership, ApiError> {
-    let answered = node.registry.answer(request).await;
-    let text = String::from_utf8_lossy(&answered.body).into_owned();
-    match answered.status {
+    let response = node.registry.handle_request(request).await;
+    let text = String::from_utf8_lossy(&response.body).into_owned();
+    match response.status {
         StatusCode::OK => serde_json::from_str(&text)
             .map(ownership)
             .map_err(try_later),

@@ -3,17 +3,21 @@
 use std::collections::BTreeSet;
 
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_types::bucket::is_of_buckets;
+use callboard_types::bucket::is_bucket_namespace;
 
 use crate::context::NodeContext;
 
 /// The namespace that a request about an actor type means. No such request reaches workflows.
-pub fn namespace_of_type(
+pub fn namespace_for_type(
     node: &NodeContext,
-    named: Option<&str>,
+    requested: Option<&str>,
     actor_type: &str,
 ) -> Result<String, ApiError> {
-    if node.actors.key(actor_type.into(), "".into()).is_instance() {
+    if node
+        .actors
+        .key(actor_type.into(), "".into())
+        .is_workflow_instance()
+    {
         return Err(ApiError::bad_request(
             "this actor type is reserved for workflows: use `callboard workflows`",
         ));
@@ -24,30 +28,30 @@ pub fn namespace_of_type(
         .keys()
         .filter(|(_, name)| name == actor_type)
         .map(|(namespace, _)| namespace.as_str());
-    choose_namespace(node, named, with_type.collect())
+    choose_namespace(node, requested, with_type.collect())
 }
 
 /// The namespace that the request names. Else that of this node, unless only others have what the
 /// request is about.
 pub fn choose_namespace(
     node: &NodeContext,
-    named: Option<&str>,
-    having: BTreeSet<&str>,
+    requested: Option<&str>,
+    candidates: BTreeSet<&str>,
 ) -> Result<String, ApiError> {
-    let own = node.actors.namespace();
-    match (named, Vec::from_iter(having).as_slice()) {
-        (Some(named), _) if is_of_buckets(named) => {
+    let local = node.actors.namespace();
+    match (requested, Vec::from_iter(candidates).as_slice()) {
+        (Some(requested), _) if is_bucket_namespace(requested) => {
             Err(ApiError::bad_request("namespace must not have a NUL"))
         }
-        (Some(named), _) => Ok(named.to_owned()),
+        (Some(requested), _) => Ok(requested.to_owned()),
         (None, [only]) => Ok((*only).to_owned()),
-        (None, all) if all.is_empty() || all.contains(&own) => Ok(own.to_owned()),
+        (None, all) if all.is_empty() || all.contains(&local) => Ok(local.to_owned()),
         (None, all) => {
-            let why = format!(
+            let message = format!(
                 "the namespaces {} have that name; name one with --namespace",
                 all.join(", ")
             );
-            Err(ApiError::new(ApiCode::Conflict, why))
+            Err(ApiError::new(ApiCode::Conflict, message))
         }
     }
 }

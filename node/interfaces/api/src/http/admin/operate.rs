@@ -1,6 +1,6 @@
 //! Requests about the cluster itself: its nodes and partitions, and the removal of nodes.
 //!
-//! Each node can answer for the whole cluster. The answer names the nodes that are up but did not
+//! Each node can answer for the whole cluster. The response names the nodes that are up but did not
 //! answer.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use callboard_admin::requests::{
 };
 use callboard_backup::continuous_backup::{self, BackupReport};
 use callboard_cluster::departure::{Error, RemainingData};
-use callboard_cluster::disk_usage::{DiskUsage, DiskUsageQuestion};
+use callboard_cluster::disk_usage::{DiskUsage, DiskUsageQuery};
 use callboard_cluster::replica_count::{self, ReplicaProgress};
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{
@@ -42,7 +42,7 @@ use crate::context::{NodeContext, NodePhase};
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, ApiError> {
-    let backups = continuous_backup::reports(&node.cluster.questions);
+    let backups = continuous_backup::collect_reports(&node.cluster.queries);
     let (survey, backups) = futures_util::future::join(node.cluster.survey(), backups).await;
     let summary = survey.summary();
     let backups: Vec<_> = continuous_backup::summarize(backups)
@@ -57,7 +57,7 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
         generation: survey.state.recovery_generation,
         mtls: node.cluster.joined.local.peers.is_encrypted(),
         protocol: survey.state.protocol,
-        node: named(&survey, survey.me),
+        node: node_mention(&survey, survey.local_node),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         nodes: NodeTally {
             storage: summary.storage,
@@ -94,10 +94,10 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
 }
 
 async fn problems(node: &NodeContext, survey: &ClusterSurvey) -> Vec<ListedProblem> {
-    let listed = |ClusterProblem { node, problem }| ListedProblem {
+    let to_listed = |ClusterProblem { node, problem }| ListedProblem {
         kind: problem.kind.name().to_owned(),
         severity: problem.kind.severity().to_owned(),
-        node: node.map(|node| named(survey, node)),
+        node: node.map(|node| node_mention(survey, node)),
         subject: problem.subject,
         what: problem.what,
         advice: problem.advice,
@@ -108,7 +108,7 @@ async fn problems(node: &NodeContext, survey: &ClusterSurvey) -> Vec<ListedProbl
         .problems(survey)
         .await
         .into_iter()
-        .map(listed)
+        .map(to_listed)
         .collect()
 }
 
@@ -126,10 +126,10 @@ pub async fn nodes(node: &NodeContext, request: ListNodes) -> Result<NodesAnswer
     let sizes = async {
         if request.sizes {
             node.cluster
-                .questions
-                .ask_all(&DiskUsageQuestion)
+                .queries
+                .query_all(&DiskUsageQuery)
                 .await
-                .answers
+                .responses
         } else {
             BTreeMap::new()
         }
@@ -160,10 +160,10 @@ pub async fn partitions(
         .iter()
         .map(|line| listed_group(&survey, line))
         .collect();
-    let silent: Vec<_> = survey
-        .silent
+    let unresponsive: Vec<_> = survey
+        .unresponsive
         .iter()
-        .map(|node| named(&survey, *node))
+        .map(|node| node_mention(&survey, *node))
         .collect();
     let meta = listed_group(&survey, &survey.meta());
     let registry = survey.registry().map(|line| listed_group(&survey, &line));
@@ -171,7 +171,7 @@ pub async fn partitions(
         partitions: lines,
         meta,
         registry,
-        silent,
+        silent: unresponsive,
     })
 }
 
@@ -213,8 +213,8 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
     // store's node.
     let unready = async {
         match &node.shared {
-            Some(shared) => shared.why_unready(READY_TIMEOUT).await,
-            None => node.cluster.why_unready(READY_TIMEOUT).await,
+            Some(shared) => shared.unready_reason(READY_TIMEOUT).await,
+            None => node.cluster.unready_reason(READY_TIMEOUT).await,
         }
     };
     let current_sync = || {
@@ -227,7 +227,7 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
             .current_sync()
     };
     match futures_util::future::join(unready, node.actors.prove(READY_TIMEOUT)).await {
-        (Some(why), _) => Err(try_later(why)),
+        (Some(message), _) => Err(try_later(message)),
         (None, Ok(_)) => Ok(()),
         (None, Err(error)) if current_sync() >= SLOW_SYNC => Err(try_later(format!(
             "the disk of this node hangs or is slow: {error}"
@@ -238,14 +238,14 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
 
 pub async fn drain(node: &NodeContext, request: DrainNode) -> Result<DepartureAnswer, ApiError> {
     let wait = Duration::from_secs(request.wait.0);
-    let own = node.cluster.joined.node().to_string();
-    if let Some(other) = request.node.filter(|id| id.as_str() != own) {
+    let local_id = node.cluster.joined.node().to_string();
+    if let Some(other) = request.node.filter(|id| id.as_str() != local_id) {
         return drain_other(node, other.as_str()).await;
     }
     give_up_store(node, wait).await?;
-    node.cluster.begin_drain().await.map_err(refused)?;
-    let holding = node.cluster.drained(wait).await;
-    Ok(progress(&holding, holding.is_empty()))
+    node.cluster.begin_drain().await.map_err(departure_error)?;
+    let remaining = node.cluster.wait_until_drained(wait).await;
+    Ok(departure_response(&remaining, remaining.is_empty()))
 }
 
 /// Only its own process can give up a shared store, so such a node is refused.
@@ -259,15 +259,15 @@ async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, Ap
         .ok_or_else(|| ApiError::new(ApiCode::NotFound, "the cluster has no node with this id"))?;
     let is_shared = line.has_shared_store || line.name == SHARED_STORE;
     if is_shared || line.role != StoredRole::Storage || line.state == NodeState::Down {
-        let why = "only a storage node that is up and has a store of its own can be drained from \
+        let message = "only a storage node that is up and has a store of its own can be drained from \
                    another node";
-        return Err(ApiError::new(ApiCode::Conflict, why));
+        return Err(ApiError::new(ApiCode::Conflict, message));
     }
     node.cluster
-        .begin_drain_of(line.node)
+        .begin_remote_drain(line.node)
         .await
-        .map_err(refused)?;
-    Ok(progress(
+        .map_err(departure_error)?;
+    Ok(departure_response(
         &RemainingData {
             held: line.holds,
             led: line.leads,
@@ -282,7 +282,7 @@ async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, Ap
 /// Hands the store that this machine's nodes share to another process.
 async fn give_up_store(node: &NodeContext, wait: Duration) -> Result<(), ApiError> {
     match &node.shared {
-        Some(shared) => shared.give_up(wait).await.map_err(refused),
+        Some(shared) => shared.give_up(wait).await.map_err(departure_error),
         None => Ok(()),
     }
 }
@@ -293,17 +293,17 @@ pub async fn leave(node: &NodeContext, request: LeaveCluster) -> Result<Departur
         .node
         .is_some_and(|id| id.as_str() != node.cluster.joined.node().to_string())
     {
-        let why = "node is not the id of this node. Send leave to the node that is to leave; for \
+        let message = "node is not the id of this node. Send leave to the node that is to leave; for \
                    a dead one, use remove";
-        return Err(ApiError::new(ApiCode::Conflict, why));
+        return Err(ApiError::new(ApiCode::Conflict, message));
     }
     give_up_store(node, wait).await?;
     node.cluster
         .begin_leave(node.shutdown().graceful.clone())
         .await
-        .map_err(refused)?;
-    let holding = node.cluster.drained(wait).await;
-    Ok(progress(&holding, holding.left))
+        .map_err(departure_error)?;
+    let remaining = node.cluster.wait_until_drained(wait).await;
+    Ok(departure_response(&remaining, remaining.left))
 }
 
 pub async fn remove(node: &NodeContext, request: RemoveNode) -> Result<DepartureAnswer, ApiError> {
@@ -317,26 +317,26 @@ pub async fn remove(node: &NodeContext, request: RemoveNode) -> Result<Departure
         .nodes
         .keys()
         .copied()
-        .find(|known| known.to_string() == id);
+        .find(|member| member.to_string() == id);
     let unknown = || ApiError::new(ApiCode::NotFound, "the cluster has no node with this id");
-    let holding = node.cluster.remove(dead.ok_or_else(unknown)?, wait).await;
-    let holding = holding.map_err(|error| {
+    let remaining = node.cluster.remove(dead.ok_or_else(unknown)?, wait).await;
+    let remaining = remaining.map_err(|error| {
         if matches!(error, Error::Unregistered) {
             unknown()
         } else {
-            refused(error)
+            departure_error(error)
         }
     })?;
-    Ok(progress(&holding, holding.left))
+    Ok(departure_response(&remaining, remaining.left))
 }
 
 pub async fn replicas(node: &NodeContext, _: GetReplicas) -> Result<ReplicasAnswer, ApiError> {
     let ReplicaProgress {
-        wanted,
+        target: wanted,
         possible,
         partitions,
         changing,
-    } = ReplicaProgress::of(&node.cluster.joined.meta.state());
+    } = ReplicaProgress::from_state(&node.cluster.joined.meta.state());
     Ok(ReplicasAnswer {
         replicas: wanted,
         possible,
@@ -381,14 +381,14 @@ pub async fn recover(
         // If the operator's command ends early, the nodes must not stop halfway: some would have
         // begun, others not.
         node.tasks()
-            .carry("recover", async move { member.recover().await })
+            .run_to_completion("recover", async move { member.recover().await })
             .await
     } else {
         cluster.losses().await
     };
-    let losses = losses.map_err(unrecovered)?;
+    let losses = losses.map_err(recovery_error)?;
     let state = cluster.joined.meta.state();
-    let named = |id: &NodeId| {
+    let recovery_node = |id: &NodeId| {
         let record = state.nodes.get(id);
         RecoveryNode {
             id: id.to_string(),
@@ -396,36 +396,36 @@ pub async fn recover(
             address: record.map(|one| one.address.clone()),
         }
     };
-    let alone = losses.alone.iter().map(|(group, (id, _))| SurvivingCopy {
+    let sole_survivors = losses.alone.iter().map(|(group, (id, _))| SurvivingCopy {
         partition: group_label(*group),
-        node: named(id),
+        node: recovery_node(id),
     });
     Ok(RecoveryAnswer {
         begun: accepted,
         generation: losses.recovery_generation,
-        lost: losses.lost.iter().map(named).collect(),
-        left: losses.left.iter().map(named).collect(),
-        alone: alone.collect(),
+        lost: losses.lost.iter().map(recovery_node).collect(),
+        left: losses.survivors.iter().map(recovery_node).collect(),
+        alone: sole_survivors.collect(),
         gone: losses.gone.iter().map(|partition| partition.0).collect(),
     })
 }
 
-pub async fn keys(node: &NodeContext, _: RotateKeys) -> Result<KeysAnswer, ApiError> {
+pub async fn rotate_keys(node: &NodeContext, _: RotateKeys) -> Result<KeysAnswer, ApiError> {
     let version = node.cluster.change_keys().await.map_err(|error| {
         let code = match error {
-            keyring::Error::Open | keyring::Error::Rejected(_) => ApiCode::Conflict,
-            keyring::Error::Behind(_) | keyring::Error::NoLeader(_) | keyring::Error::Late => {
-                ApiCode::Unavailable
-            }
+            keyring::Error::NotEncrypted | keyring::Error::Rejected(_) => ApiCode::Conflict,
+            keyring::Error::OutdatedNodes(_)
+            | keyring::Error::NoLeader(_)
+            | keyring::Error::NotAdopted => ApiCode::Unavailable,
         };
         ApiError::new(code, error.to_string())
     })?;
     Ok(KeysAnswer { version })
 }
 
-/// Replaces the tokens of operators. The answer does not have the new ones: they are in the files
+/// Replaces the tokens of operators. The response does not have the new ones: they are in the files
 /// of storage nodes.
-pub async fn tokens(node: &NodeContext, _: RotateTokens) -> Result<(), ApiError> {
+pub async fn rotate_tokens(node: &NodeContext, _: RotateTokens) -> Result<(), ApiError> {
     node.cluster
         .operator_tokens
         .rotate()
@@ -439,27 +439,27 @@ pub async fn tokens(node: &NodeContext, _: RotateTokens) -> Result<(), ApiError>
         })
 }
 
-fn unrecovered(error: recovery::Error) -> ApiError {
+fn recovery_error(error: recovery::Error) -> ApiError {
     let code = match error {
         recovery::Error::Unharmed | recovery::Error::Ephemeral | recovery::Error::NoRegistry(_) => {
             ApiCode::Conflict
         }
-        recovery::Error::Silent(_)
-        | recovery::Error::Begun
+        recovery::Error::Unresponsive(_)
+        | recovery::Error::InProgress
         | recovery::Error::Refused { .. }
         | recovery::Error::Disk(_) => ApiCode::Unavailable,
     };
     ApiError::new(code, error.to_string())
 }
 
-fn progress(holding: &RemainingData, done: bool) -> DepartureAnswer {
+fn departure_response(remaining: &RemainingData, done: bool) -> DepartureAnswer {
     let RemainingData {
         held,
         led,
         placed,
         left,
         ..
-    } = *holding;
+    } = *remaining;
     DepartureAnswer {
         done,
         held,
@@ -469,21 +469,23 @@ fn progress(holding: &RemainingData, done: bool) -> DepartureAnswer {
     }
 }
 
-fn refused(error: Error) -> ApiError {
+fn departure_error(error: Error) -> ApiError {
     let code = match error {
-        Error::Last | Error::NoHeir | Error::Runs | Error::NoMajority | Error::Rejected(_) => {
-            ApiCode::Conflict
-        }
-        Error::Unfit | Error::StillHeard | Error::Unregistered | Error::NoLeader(_) => {
+        Error::LastStorageNode
+        | Error::NoSuccessor
+        | Error::StillRunning
+        | Error::NoMajority
+        | Error::Rejected(_) => ApiCode::Conflict,
+        Error::NoHealthyTarget | Error::RecentlySeen | Error::Unregistered | Error::NoLeader(_) => {
             ApiCode::Unavailable
         }
     };
     ApiError::new(code, error.to_string())
 }
 
-fn named(survey: &ClusterSurvey, node: NodeId) -> NodeMention {
+fn node_mention(survey: &ClusterSurvey, node: NodeId) -> NodeMention {
     NodeMention {
-        id: survey.process_of(node).to_string(),
+        id: survey.process_node(node).to_string(),
         name: survey.name(node),
     }
 }
@@ -500,12 +502,13 @@ fn group_label(group: GroupId) -> GroupLabel {
 }
 
 /// The disk with the replicas of a node. With a shared store, that is the disk of the store.
-fn disk(
+fn listed_disk(
     survey: &ClusterSurvey,
     line: &NodeLine,
     sizes: &BTreeMap<NodeId, DiskUsage>,
 ) -> Option<ListedNodeDisk> {
-    let is_its_store = |node: &NodeId| *node != line.node && survey.process_of(*node) == line.node;
+    let is_its_store =
+        |node: &NodeId| *node != line.node && survey.process_node(*node) == line.node;
     let store = if line.has_shared_store {
         survey.reports.keys().copied().find(is_its_store)?
     } else {
@@ -548,7 +551,7 @@ fn listed_node(
             NodeState::Leaving => ListedNodeState::Leaving,
             NodeState::Down => ListedNodeState::Down,
         },
-        this: line.is_this,
+        this: line.is_local,
         shared_store: line.has_shared_store,
         app: line.app.as_ref().map(|app| ListedNodeApp {
             id: app.id.to_string(),
@@ -558,29 +561,29 @@ fn listed_node(
         leads: line.leads,
         holds: line.holds,
         version: line.version.clone(),
-        disk: disk(survey, line, sizes),
+        disk: listed_disk(survey, line, sizes),
     }
 }
 
 fn listed_group(survey: &ClusterSurvey, line: &GroupLine) -> ListedGroup {
-    let copy = |replica: &ReplicaLine| {
-        let NodeMention { id, name } = named(survey, replica.node);
+    let listed_replica = |replica: &ReplicaLine| {
+        let NodeMention { id, name } = node_mention(survey, replica.node);
         ListedCopy {
             id,
             name,
             replica: replica.replica.0,
-            wanted: replica.wanted.map(seat).map(str::to_owned),
-            seat: replica.seat.map(seat).map(str::to_owned),
-            role: replica.role.map(role).map(str::to_owned),
+            wanted: replica.target_seat.map(seat_name).map(str::to_owned),
+            seat: replica.seat.map(seat_name).map(str::to_owned),
+            role: replica.role.map(role_name).map(str::to_owned),
             applied: replica.applied,
         }
     };
     ListedGroup {
         partition: group_label(line.group),
-        owner: line.owner.map(|node| named(survey, node)),
+        owner: line.owner.map(|node| node_mention(survey, node)),
         epoch: line.epoch.map(|epoch| epoch.0),
-        leader: line.leader.map(|node| named(survey, node)),
-        replicas: line.replicas.iter().map(copy).collect(),
+        leader: line.leader.map(|node| node_mention(survey, node)),
+        replicas: line.replicas.iter().map(listed_replica).collect(),
         version: line.version,
         settled: line.settled,
         last_log: line.last_log,
@@ -590,12 +593,12 @@ fn listed_group(survey: &ClusterSurvey, line: &GroupLine) -> ListedGroup {
 }
 
 fn listed_move(survey: &ClusterSurvey, line: &MoveLine) -> ListedMove {
-    let moved = |(node, at): &(NodeId, ReplicaSeat)| {
-        let NodeMention { id, name } = named(survey, *node);
+    let moved_seat = |(node, replica_seat): &(NodeId, ReplicaSeat)| {
+        let NodeMention { id, name } = node_mention(survey, *node);
         MovedSeat {
             id,
             name,
-            seat: seat(*at).to_owned(),
+            seat: seat_name(*replica_seat).to_owned(),
         }
     };
     ListedMove {
@@ -605,25 +608,25 @@ fn listed_move(survey: &ClusterSurvey, line: &MoveLine) -> ListedMove {
         from: line
             .from
             .as_ref()
-            .map(|seats| seats.iter().map(moved).collect()),
+            .map(|seats| seats.iter().map(moved_seat).collect()),
         to: line
             .to
             .as_ref()
-            .map(|seats| seats.iter().map(moved).collect()),
+            .map(|seats| seats.iter().map(moved_seat).collect()),
         since: line.since.map(rfc3339),
     }
 }
 
 fn transfers(survey: &ClusterSurvey) -> Vec<ListedTransfer> {
-    let listed = |TransferLine {
-                      group,
-                      from,
-                      to,
-                      progress,
-                  }| ListedTransfer {
+    let to_listed = |TransferLine {
+                         group,
+                         from,
+                         to,
+                         progress,
+                     }| ListedTransfer {
         partition: group_label(group),
-        from: named(survey, from),
-        to: named(survey, to),
+        from: node_mention(survey, from),
+        to: node_mention(survey, to),
         stage: match progress.stage {
             TransferStage::Snapshot => ListedTransferStage::Snapshot,
             TransferStage::Log => ListedTransferStage::Log,
@@ -635,17 +638,17 @@ fn transfers(survey: &ClusterSurvey) -> Vec<ListedTransfer> {
             .map(|left| left.as_secs_f64().ceil() as u64),
         restarts: progress.restarts.map_or(0, |(count, _)| count),
     };
-    survey.transfers().into_iter().map(listed).collect()
+    survey.transfers().into_iter().map(to_listed).collect()
 }
 
-fn seat(seat: ReplicaSeat) -> &'static str {
+fn seat_name(seat: ReplicaSeat) -> &'static str {
     match seat {
         ReplicaSeat::Voter => "voter",
         ReplicaSeat::Learner => "learner",
     }
 }
 
-fn role(role: ReplicaRole) -> &'static str {
+fn role_name(role: ReplicaRole) -> &'static str {
     match role {
         ReplicaRole::Leader => "leader",
         ReplicaRole::Candidate => "candidate",

@@ -7,26 +7,26 @@ use callboard_actors::protocol::scan::PAGE_BYTES;
 use callboard_admin::parameters::PageLimit;
 use callboard_http::error::ApiError;
 use callboard_types::ActorKey;
-use callboard_types::bucket::{is_of_buckets, namespace_of, namespace_of_apps};
+use callboard_types::bucket::{app_namespace, bucket_namespace, is_bucket_namespace};
 
-use crate::filtered_scan::AnswerBounds;
+use crate::filtered_scan::ResponseBounds;
 
 /// How many rows are read for one page. If the filter matches few of them, the page ends early with
 /// a cursor. So does a page whose rows are large: see [`PAGE_BYTES`].
 const MAX_VISITED: usize = 100_000;
 
-pub fn bounds(limit: usize) -> AnswerBounds {
-    AnswerBounds {
+pub fn bounds(limit: usize) -> ResponseBounds {
+    ResponseBounds {
         limit,
-        bytes: PAGE_BYTES,
-        page: limit.max(PageLimit::default().0),
-        visited: MAX_VISITED,
+        max_bytes: PAGE_BYTES,
+        page_size: limit.max(PageLimit::default().0),
+        max_visited: MAX_VISITED,
     }
 }
 
 /// Writes a position in a listing as a JSON array in base64url (RFC 4648, section 5), which a URL
 /// need not escape.
-pub fn cursor(parts: &[&str]) -> String {
+pub fn encode_cursor(parts: &[&str]) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::Value::from(parts).to_string())
 }
 
@@ -34,8 +34,8 @@ pub fn cursor(parts: &[&str]) -> String {
 ///
 /// # Errors
 ///
-/// 400 if [`cursor`] has not made it, or has made it from another number of parts.
-pub fn cursor_parts<const N: usize>(after: Option<&str>) -> Result<Option<[String; N]>, ApiError> {
+/// 400 if [`encode_cursor`] has not made it, or has made it from another number of parts.
+pub fn decode_cursor<const N: usize>(after: Option<&str>) -> Result<Option<[String; N]>, ApiError> {
     let Some(text) = after else { return Ok(None) };
     let json = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid_cursor())?;
     let parts: Vec<String> = serde_json::from_slice(&json).map_err(|_| invalid_cursor())?;
@@ -48,21 +48,21 @@ pub fn invalid_cursor() -> ApiError {
     ApiError::bad_request("after is not a cursor of this listing")
 }
 
-/// The opposite of [`cursor_parts`].
-pub fn cursor_of<const N: usize>(parts: [String; N]) -> String {
-    cursor(&parts.each_ref().map(String::as_str))
+/// The opposite of [`decode_cursor`].
+pub fn cursor_from_parts<const N: usize>(parts: [String; N]) -> String {
+    encode_cursor(&parts.each_ref().map(String::as_str))
 }
 
 /// The cursor for a position. The fourth part says whether it is in a bucket of the state API.
-pub fn cursor_at((actor, key): &ScanPosition) -> String {
-    let is_of_store = is_of_buckets(&actor.namespace) && !actor.is_companion();
-    let kind = if is_of_store { "store" } else { "actor" };
-    let namespace = if is_of_store {
-        namespace_of_apps(&actor.namespace)
+pub fn encode_position((actor, key): &ScanPosition) -> String {
+    let is_in_store = is_bucket_namespace(&actor.namespace) && !actor.is_companion();
+    let kind = if is_in_store { "store" } else { "actor" };
+    let namespace = if is_in_store {
+        app_namespace(&actor.namespace)
     } else {
         &actor.namespace
     };
-    cursor(&[
+    encode_cursor(&[
         &*actor.actor_type,
         &*actor.actor_id,
         key.as_str(),
@@ -71,13 +71,13 @@ pub fn cursor_at((actor, key): &ScanPosition) -> String {
     ])
 }
 
-/// The opposite of [`cursor_at`].
-pub fn position_after(after: Option<&str>) -> Result<Option<ScanPosition>, ApiError> {
-    let Some([actor_type, id, key, kind, namespace]) = cursor_parts::<5>(after)? else {
+/// The opposite of [`encode_position`].
+pub fn decode_position(after: Option<&str>) -> Result<Option<ScanPosition>, ApiError> {
+    let Some([actor_type, id, key, kind, namespace]) = decode_cursor::<5>(after)? else {
         return Ok(None);
     };
     let namespace = if kind == "store" {
-        namespace_of(&namespace)
+        bucket_namespace(&namespace)
     } else {
         namespace
     };

@@ -9,20 +9,20 @@ use callboard_admin::requests::{
     ListInstances, ListMethods, ListSchemas, ListServices, SetRootPassword,
 };
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_registry_core::answer::Failure;
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::listing::{
     ListingPage, RegistryListing, SchemaOverview, ServiceIdentity,
 };
+use callboard_registry_core::response::Failure;
 use callboard_registry_core::store::RowStore;
 use callboard_registry_server::RootPasswordError;
 
 use super::errors::try_later;
-use super::pages::{cursor_of, cursor_parts};
+use super::pages::{cursor_from_parts, decode_cursor};
 use crate::context::NodeContext;
 
 /// A page of methods ends with the contract at which it has read this many bytes.
-const METHOD_BYTES: usize = 1 << 20;
+const MAX_METHOD_PAGE_BYTES: usize = 1 << 20;
 
 pub async fn services(
     node: &NodeContext,
@@ -39,7 +39,7 @@ pub async fn services(
         domain,
         project,
         service,
-        after: cursor_parts(after.as_deref())?,
+        after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
     let ListingPage { rows, next } = read_rows(node, |rows| listing.services(rows)).await?;
@@ -52,7 +52,7 @@ pub async fn services(
     });
     Ok(ServicesAnswer {
         services: rows.collect(),
-        next: next.map(cursor_of),
+        next: next.map(cursor_from_parts),
     })
 }
 
@@ -71,7 +71,7 @@ pub async fn instances(
         domain,
         project,
         service,
-        after: cursor_parts(after.as_deref())?,
+        after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
     let ListingPage { rows, next } = read_rows(node, |rows| listing.instances(rows)).await?;
@@ -84,7 +84,7 @@ pub async fn instances(
     });
     Ok(InstancesAnswer {
         instances: rows.collect(),
-        next: next.map(cursor_of),
+        next: next.map(cursor_from_parts),
     })
 }
 
@@ -100,7 +100,7 @@ pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<Schemas
         domain,
         project,
         service,
-        after: cursor_parts(after.as_deref())?,
+        after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
     let ListingPage { rows, next } = read_rows(node, |rows| listing.schemas(rows)).await?;
@@ -112,7 +112,7 @@ pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<Schemas
     });
     Ok(SchemasAnswer {
         schemas: rows.collect(),
-        next: next.map(cursor_of),
+        next: next.map(cursor_from_parts),
     })
 }
 
@@ -128,7 +128,7 @@ pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<Methods
         domain,
         project,
         service,
-        after: cursor_parts(after.as_deref())?,
+        after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
     let ListingPage { rows, mut next } = read_rows(node, |rows| listing.schemas(rows)).await?;
@@ -147,14 +147,14 @@ pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<Methods
         };
         methods.extend(method_rows(contract, &value)?);
         bytes += value.len();
-        if bytes >= METHOD_BYTES {
+        if bytes >= MAX_METHOD_PAGE_BYTES {
             next = Some(contract.cursor());
             break;
         }
     }
     Ok(MethodsAnswer {
         methods,
-        next: next.map(cursor_of),
+        next: next.map(cursor_from_parts),
     })
 }
 
@@ -181,14 +181,14 @@ fn label(service: ServiceIdentity) -> ServiceLabel {
 
 /// `row`: the row with the methods of the contract.
 fn method_rows(contract: &SchemaOverview, row: &[u8]) -> Result<Vec<CatalogueMethodRow>, ApiError> {
-    let methods = SchemaOverview::methods_in(row).map_err(unreadable)?;
+    let methods = SchemaOverview::decode_methods(row).map_err(unreadable_row)?;
     let rows = methods.into_iter().map(|method| CatalogueMethodRow {
         service_id: contract.service.service_id.clone(),
         schema: contract.schema.clone(),
         parameters: method
             .parameters
             .iter()
-            .map(|one| format!("{}: {}", one.name, one.java_type))
+            .map(|parameter| format!("{}: {}", parameter.name, parameter.java_type))
             .collect(),
         name: method.name,
         detail: method.detail,
@@ -200,7 +200,7 @@ fn method_rows(contract: &SchemaOverview, row: &[u8]) -> Result<Vec<CatalogueMet
 }
 
 /// Gives the account `root` a new password, without the old one.
-pub async fn root_password(
+pub async fn set_root_password(
     node: &NodeContext,
     _: SetRootPassword,
     body: NewRootPassword,
@@ -225,10 +225,10 @@ pub async fn read_rows<T>(
 ) -> Result<T, ApiError> {
     let page = node.registry.read_rows(read).await;
     page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?
-        .map_err(unreadable)
+        .map_err(unreadable_row)
 }
 
-fn unreadable(failure: Failure) -> ApiError {
+fn unreadable_row(failure: Failure) -> ApiError {
     tracing::error!(?failure, "a row of the registry cannot be read");
     ApiError::new(
         ApiCode::Error,

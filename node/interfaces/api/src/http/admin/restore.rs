@@ -24,17 +24,17 @@ use callboard_types::{SHARDS_NAMESPACE, ShardKey};
 use super::errors::{try_later, unencodable};
 use super::import::floor_above;
 use crate::context::NodeContext;
-use crate::filtered_scan::{before, behind_namespace};
+use crate::filtered_scan::{after_namespace, before_actor};
 
 pub async fn target(node: &NodeContext, _: InspectRestoreTarget) -> Result<RawJson, ApiError> {
     let state = node.cluster.joined.meta.state();
     let cluster = state.cluster.map(|id| id.to_string()).unwrap_or_default();
-    let data = data_of(node).await?.map(str::to_owned);
+    let data = find_existing_data(node).await?.map(str::to_owned);
     let open = restore::mark(&node.registry.rows()).open;
-    RawJson::of(&RestoreTarget {
+    RawJson::from_value(&RestoreTarget {
         cluster,
         data,
-        max_partitions: state.partition_map().most(),
+        max_partitions: state.partition_map().max_count(),
         open,
     })
     .map_err(unencodable)
@@ -45,29 +45,29 @@ pub async fn begin(
     _: BeginRestore,
     body: RawJson,
 ) -> Result<RawJson, ApiError> {
-    let asked: RestoreRequest = body.parse().map_err(ApiError::bad_request)?;
-    let floor = floor_above(asked.highest)?;
-    let mut mark = change_mark(node, MarkChange::Begin(Box::new(asked.clone()))).await?;
+    let request: RestoreRequest = body.parse().map_err(ApiError::bad_request)?;
+    let floor = floor_above(request.highest)?;
+    let mut mark = change_mark(node, MarkChange::Begin(Box::new(request.clone()))).await?;
     let phase = mark.open.as_ref().map(|open| open.phase);
     if phase != Some(RestorePhase::Completing) {
-        tracing::info!(run = mark.run, "the restore of {} begins", asked.plan);
+        tracing::info!(run = mark.run, "the restore of {} begins", request.plan);
         node.actors
             .set_hold(RestoreHold {
                 run: mark.run,
-                scope: asked.plan.scope(),
+                scope: request.plan.scope(),
             })
             .await
             .map_err(try_later)?;
     }
     if phase == Some(RestorePhase::Checking) {
-        mark = check_cluster(node, mark.run, &asked).await?;
+        mark = check_cluster(node, mark.run, &request).await?;
     }
     node.actors
         .raise_revisions(floor)
         .await
         .map_err(try_later)?;
-    ask_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await?;
-    RawJson::of(&mark).map_err(unencodable)
+    call_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await?;
+    RawJson::from_value(&mark).map_err(unencodable)
 }
 
 pub async fn registry_rows(
@@ -75,7 +75,7 @@ pub async fn registry_rows(
     request: RestoreRegistryRows,
     body: Bytes,
 ) -> Result<(), ApiError> {
-    ask_registry(
+    call_registry(
         node,
         restore::rows_request(request.run, body, clock::wall().as_secs()),
     )
@@ -94,12 +94,12 @@ pub async fn progress(node: &NodeContext, request: RecordRestoreProgress) -> Res
 
 pub async fn complete(node: &NodeContext, request: CompleteRestore) -> Result<RawJson, ApiError> {
     let mark = end(node, MarkChange::Of(request.run, RunStep::Complete)).await?;
-    RawJson::of(&mark).map_err(unencodable)
+    RawJson::from_value(&mark).map_err(unencodable)
 }
 
 pub async fn abandon(node: &NodeContext, _: AbandonRestore) -> Result<RawJson, ApiError> {
     let mark = end(node, MarkChange::Abandon).await?;
-    RawJson::of(&mark).map_err(unencodable)
+    RawJson::from_value(&mark).map_err(unencodable)
 }
 
 /// Refuses a list of stored rows while it would show only a part of a backup.
@@ -116,14 +116,14 @@ pub fn check_hold(node: &NodeContext) -> Result<(), ApiError> {
 async fn check_cluster(
     node: &NodeContext,
     run: u64,
-    asked: &RestoreRequest,
+    request: &RestoreRequest,
 ) -> Result<RestoreMark, ApiError> {
-    if let Err(refusal) = asked.check_data(data_of(node).await?) {
+    if let Err(refusal) = request.check_data(find_existing_data(node).await?) {
         end(node, MarkChange::Of(run, RunStep::Refuse)).await?;
         return Err(ApiError::bad_request(refusal));
     }
     // Older events and cursors would replace events that wait.
-    let keeps_topics = asked.plan.is_whole() && has_topics(node).await?;
+    let keeps_topics = request.plan.is_whole() && has_topics(node).await?;
     change_mark(node, MarkChange::Of(run, RunStep::Accept { keeps_topics })).await
 }
 
@@ -162,7 +162,7 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
 }
 
 /// One kind of data that the cluster has. This node has the latest rows of the registry afterwards.
-async fn data_of(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
+async fn find_existing_data(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
     if !node.registry.catch_up().await {
         return Err(try_later("the registry has no leader that can be reached"));
     }
@@ -191,7 +191,7 @@ async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
         .as_ref()
         .is_some_and(|row| &*row.actor.namespace == SHARDS_NAMESPACE)
     {
-        let after = behind_namespace(SHARDS_NAMESPACE);
+        let after = after_namespace(SHARDS_NAMESPACE);
         first = node
             .actors
             .scan_state(Some(after), 1)
@@ -214,7 +214,7 @@ async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
         .rows
         .pop()
     {
-        if job::app_of(&actor.actor_type).is_none() || !job::is_of_ticks(&name) {
+        if job::parse_app_id(&actor.actor_type).is_none() || !job::is_cron_binding_job(&name) {
             return Ok(true);
         }
         after = Some((actor, name));
@@ -225,7 +225,7 @@ async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
 /// Whether a shard has a head. The registry of groups has none, and an interrupted restore has not
 /// written it yet.
 async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
-    let mut after = before(SHARDS_NAMESPACE, "", "");
+    let mut after = before_actor(SHARDS_NAMESPACE, "", "");
     loop {
         let Some(row) = node
             .actors
@@ -237,7 +237,7 @@ async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
         else {
             return Ok(false);
         };
-        match ShardKey::at(&row.actor) {
+        match ShardKey::from_storage_key(&row.actor) {
             // Only the head sorts after this key.
             Some(_) if row.key.as_str() != HEAD_KEY => after = (row.actor, "}".to_owned()),
             shard => return Ok(shard.is_some()),
@@ -246,7 +246,7 @@ async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
 }
 
 async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiError> {
-    let body = ask_registry(
+    let body = call_registry(
         node,
         restore::mark_request(&change, clock::wall().as_secs()),
     )
@@ -255,11 +255,11 @@ async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMa
 }
 
 /// A refusal is not 409, because the commands repeat a request that gets 409.
-async fn ask_registry(node: &NodeContext, request: RegistryRequest) -> Result<Bytes, ApiError> {
-    let answer = Box::pin(node.registry.answer(request)).await;
-    let text = String::from_utf8_lossy(&answer.body);
-    match answer.status {
-        status if status.is_success() => Ok(answer.body),
+async fn call_registry(node: &NodeContext, request: RegistryRequest) -> Result<Bytes, ApiError> {
+    let response = Box::pin(node.registry.handle_request(request)).await;
+    let text = String::from_utf8_lossy(&response.body);
+    match response.status {
+        status if status.is_success() => Ok(response.body),
         status if status.is_client_error() => Err(ApiError::bad_request(text)),
         status => Err(try_later(format_args!(
             "the registry has answered {status}: {text}"

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ReminderRow;
 use callboard_admin::body::JsonLines;
-use callboard_admin::data::{MoreLines, StateAnswer, StateListing};
+use callboard_admin::data::{MoreLines, StateListing, StateResponse};
 use callboard_admin::requests::GetState;
 use callboard_backup::BackupRecord;
 use callboard_cluster::operators::OperatorRole;
@@ -21,19 +21,19 @@ use callboard_machine::meta::MetaState;
 use callboard_machine::partition::StateValue;
 use callboard_raft::StateRow;
 use callboard_types::ActorKey;
-use callboard_types::bucket::{StateBucket, has_secret_values, namespace_of_apps};
+use callboard_types::bucket::{StateBucket, app_namespace, has_secret_values};
 use callboard_util::human::rfc3339;
-use callboard_workflow_core::keys::{InstanceKey, app_of};
+use callboard_workflow_core::keys::{InstanceKey, parse_app};
 use serde::Serialize;
 
-use super::errors::{no_state, unavailable, unencodable};
-use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};
+use super::errors::{no_state, read_failed, unencodable};
+use super::pages::{bounds, decode_cursor, decode_position, encode_cursor, encode_position};
 use crate::context::NodeContext;
 use crate::filtered_scan::{
     ActorRows, ExportedRows, FilteredRows, NamespaceRows, PrefixRows, RowFilter, StateRowsByPrefix,
-    before, judge_from_start, walk,
+    before_actor, evaluate_from_start, walk,
 };
-use crate::http::state::embedded;
+use crate::http::state::to_embedded_json;
 
 /// The fourth part of a cursor that is among the reminders of a list of lines.
 const REMINDER_CURSOR: &str = "reminder";
@@ -42,7 +42,7 @@ pub async fn state(
     node: &NodeContext,
     request: GetState,
     role: Option<OperatorRole>,
-) -> Result<StateAnswer, ApiError> {
+) -> Result<StateResponse, ApiError> {
     if let Some(prefix) = request.prefix.as_deref() {
         return state_lines(node, prefix, &request, role).await;
     }
@@ -55,9 +55,9 @@ pub async fn state(
         (None, None) => {
             let parts: Vec<&str> = key.split("||").collect();
             let &[app, kind, id, key] = parts.as_slice() else {
-                let why =
+                let message =
                     "key is app||type||id||key; parts that contain || go into type=, id= and key=";
-                return Err(ApiError::bad_request(why));
+                return Err(ApiError::bad_request(message));
             };
             (Some(app), kind, id, key)
         }
@@ -67,13 +67,13 @@ pub async fn state(
     };
     let meta = node.actors.meta().borrow().clone();
     let only = request.namespace.as_deref();
-    let own = node.actors.namespace();
-    if only.is_some_and(callboard_types::is_of_topics) {
+    let local_namespace = node.actors.namespace();
+    if only.is_some_and(callboard_types::is_topic_namespace) {
         return Err(ApiError::bad_request("namespace must not have a NUL"));
     }
-    let mut namespaces = vec![only.unwrap_or(own)];
+    let mut namespaces = vec![only.unwrap_or(local_namespace)];
     for (namespace, registered) in meta.types.keys() {
-        if only.is_none() && registered == kind && namespace != own {
+        if only.is_none() && registered == kind && namespace != local_namespace {
             namespaces.push(namespace.as_str());
         }
     }
@@ -83,29 +83,31 @@ pub async fn state(
         let apps = TypeApps {
             meta: &meta,
             namespace,
-            own: &node.config.app_id,
+            local_app: &node.config.app_id,
         };
-        if app.is_some_and(|app| apps.of(kind) != app) {
+        if app.is_some_and(|app| apps.get(kind) != app) {
             continue;
         }
         let actor = ActorKey::new(namespace, kind, id);
-        let Some(value) = node.actors.state(&actor, key).await.map_err(unavailable)? else {
+        let Some(value) = node.actors.state(&actor, key).await.map_err(read_failed)? else {
             continue;
         };
         found_in.push(namespace);
         row = Some(listing(&apps, &actor, key, &value, None, role));
-        if namespace == own {
+        if namespace == local_namespace {
             break;
         }
     }
     if found_in.len() > 1 {
-        let why = format!(
+        let message = format!(
             "the namespaces {} have that key; name one with --namespace",
             found_in.join(", ")
         );
-        return Err(ApiError::new(ApiCode::Conflict, why));
+        return Err(ApiError::new(ApiCode::Conflict, message));
     }
-    row.map(Box::new).map(StateAnswer::One).ok_or_else(no_state)
+    row.map(Box::new)
+        .map(StateResponse::One)
+        .ok_or_else(no_state)
 }
 
 /// Lists the rows whose key `app||type||id||key` begins with a prefix, as one JSON object per line.
@@ -114,43 +116,43 @@ async fn state_lines(
     prefix: &str,
     request: &GetState,
     role: Option<OperatorRole>,
-) -> Result<StateAnswer, ApiError> {
+) -> Result<StateResponse, ApiError> {
     let limit = request.limit.0;
     let meta = node.actors.meta().borrow().clone();
-    let own = node.config.app_id.as_str();
-    let after = position_after(request.after.as_deref())?;
-    if matches!(cursor_parts::<5>(request.after.as_deref()), Ok(Some([_, _, _, kind, _])) if kind == REMINDER_CURSOR)
+    let local_app = node.config.app_id.as_str();
+    let after = decode_position(request.after.as_deref())?;
+    if matches!(decode_cursor::<5>(request.after.as_deref()), Ok(Some([_, _, _, kind, _])) if kind == REMINDER_CURSOR)
     {
         return Box::pin(reminder_lines(node, prefix, request, after)).await;
     }
-    let judge_in = |namespace: &str, actor: &ActorKey, key: &str| {
+    let evaluate_in = |namespace: &str, actor: &ActorKey, key: &str| {
         let apps = TypeApps {
             meta: &meta,
             namespace,
-            own,
+            local_app,
         };
         // No app registers the type of its workflows. `exported` checks whether they are of the app
         // that the prefix names.
-        let asked = prefix.split('|').next().unwrap_or_default();
-        let app_of = |kind: &str| {
-            if app_of(namespace, kind).is_some_and(|app| app.starts_with(asked)) {
-                asked
+        let prefix_app = prefix.split('|').next().unwrap_or_default();
+        let app_for_type = |kind: &str| {
+            if parse_app(namespace, kind).is_some_and(|app| app.starts_with(prefix_app)) {
+                prefix_app
             } else {
-                apps.of(kind)
+                apps.get(kind)
             }
         };
-        let named = PrefixRows {
+        let prefix_rows = PrefixRows {
             namespace,
             prefix,
-            apps: apps.all().into_iter().chain([asked]).collect(),
-            app_of,
+            apps: apps.all().into_iter().chain([prefix_app]).collect(),
+            app_for_type,
         };
-        judge_from_start(&StateRowsByPrefix(named), actor, key)
+        evaluate_from_start(&StateRowsByPrefix(prefix_rows), actor, key)
     };
-    let filter = exported(
+    let filter = export_filter(
         NamespaceRows {
             only: request.namespace.as_deref(),
-            judge_in,
+            evaluate_in,
         },
         prefix,
         request,
@@ -159,25 +161,25 @@ async fn state_lines(
     let read = |after, limit| node.actors.scan_state(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
         .await
-        .map_err(unavailable)?;
+        .map_err(read_failed)?;
     let mut lines = JsonLines::default();
     for row in &rows {
         let namespace = if row.actor.is_companion() {
             &row.actor.namespace
         } else {
-            namespace_of_apps(&row.actor.namespace)
+            app_namespace(&row.actor.namespace)
         };
         let apps = TypeApps {
             meta: &meta,
             namespace,
-            own,
+            local_app,
         };
         let line = listing(
             &apps,
             &row.actor,
             &row.key,
             &row.value,
-            Some(cursor_at(&position(row))),
+            Some(encode_position(&position(row))),
             role,
         );
         lines.push(&line).map_err(unencodable)?;
@@ -186,11 +188,11 @@ async fn state_lines(
     // line.
     let reminders = request
         .reminders
-        .then(|| reminder_cursor(&before("", "", "")));
-    lines_answer(
+        .then(|| reminder_cursor(&before_actor("", "", "")));
+    lines_response(
         lines,
         more.as_ref()
-            .map(cursor_at)
+            .map(encode_position)
             .or(reminders)
             .filter(|_| rows.len() < limit),
     )
@@ -198,9 +200,9 @@ async fn state_lines(
 
 /// An export has all rows of a workflow instance or none. An instance cannot go on without its
 /// reminders.
-fn exported(filter: impl RowFilter, prefix: &str, request: &GetState) -> impl RowFilter {
-    let has_instance = move |place: &ActorKey| {
-        InstanceKey::at(place).is_some_and(|key| {
+fn export_filter(filter: impl RowFilter, prefix: &str, request: &GetState) -> impl RowFilter {
+    let has_instance = move |actor: &ActorKey| {
+        InstanceKey::from_actor(actor).is_some_and(|key| {
             request
                 .namespace
                 .as_deref()
@@ -230,9 +232,9 @@ async fn reminder_lines(
     prefix: &str,
     request: &GetState,
     after: Option<ScanPosition>,
-) -> Result<StateAnswer, ApiError> {
-    let judge_in = |namespace: &str, actor: &ActorKey, name: &str| {
-        judge_from_start(
+) -> Result<StateResponse, ApiError> {
+    let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| {
+        evaluate_from_start(
             &ActorRows {
                 namespace,
                 actor_type: None,
@@ -242,10 +244,10 @@ async fn reminder_lines(
             name,
         )
     };
-    let filter = exported(
+    let filter = export_filter(
         NamespaceRows {
             only: request.namespace.as_deref(),
-            judge_in,
+            evaluate_in,
         },
         prefix,
         request,
@@ -255,7 +257,7 @@ async fn reminder_lines(
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
         .await
-        .map_err(unavailable)?;
+        .map_err(read_failed)?;
     let meta = node.actors.meta().borrow().clone();
     let mut lines = JsonLines::default();
     let mut count = 0;
@@ -263,10 +265,11 @@ async fn reminder_lines(
         let apps = TypeApps {
             meta: &meta,
             namespace: &actor.namespace,
-            own: &node.config.app_id,
+            local_app: &node.config.app_id,
         };
-        let app = job::app_of(&actor.actor_type).unwrap_or_else(|| apps.of(&actor.actor_type));
-        if !actor.is_of_service()
+        let app =
+            job::parse_app_id(&actor.actor_type).unwrap_or_else(|| apps.get(&actor.actor_type));
+        if !actor.is_service_key()
             && !format!("{app}||{}||{}||{name}", actor.actor_type, actor.actor_id)
                 .starts_with(prefix)
         {
@@ -283,14 +286,14 @@ async fn reminder_lines(
             .map_err(unencodable)?;
         count += 1;
     }
-    lines_answer(
+    lines_response(
         lines,
         more.as_ref().map(reminder_cursor).filter(|_| count < limit),
     )
 }
 
 fn reminder_cursor((actor, name): &ScanPosition) -> String {
-    cursor(&[
+    encode_cursor(&[
         &*actor.actor_type,
         &*actor.actor_id,
         name.as_str(),
@@ -300,26 +303,29 @@ fn reminder_cursor((actor, name): &ScanPosition) -> String {
 }
 
 /// `more` is the cursor of the next page, if this one has ended early.
-fn lines_answer(mut lines: JsonLines, more: Option<String>) -> Result<StateAnswer, ApiError> {
+fn lines_response(mut lines: JsonLines, more: Option<String>) -> Result<StateResponse, ApiError> {
     if let Some(cursor) = more {
         lines
             .push(&MoreLines { more: true, cursor })
             .map_err(unencodable)?;
     }
-    Ok(StateAnswer::Lines(lines))
+    Ok(StateResponse::Lines(lines))
 }
 
 /// The app ids at the beginning of state keys, by actor type.
 struct TypeApps<'a> {
     meta: &'a MetaState,
     namespace: &'a str,
-    own: &'a str,
+    local_app: &'a str,
 }
 
 impl<'a> TypeApps<'a> {
-    fn of(&self, actor_type: &str) -> &'a str {
+    fn get(&self, actor_type: &str) -> &'a str {
         let key = (self.namespace.to_owned(), actor_type.to_owned());
-        self.meta.types.get(&key).map_or(self.own, String::as_str)
+        self.meta
+            .types
+            .get(&key)
+            .map_or(self.local_app, String::as_str)
     }
 
     fn all(&self) -> BTreeSet<&'a str> {
@@ -330,13 +336,13 @@ impl<'a> TypeApps<'a> {
             .filter(|((namespace, _), _)| namespace == self.namespace);
         registered
             .map(|(_, app)| app.as_str())
-            .chain([self.own])
+            .chain([self.local_app])
             .collect()
     }
 
-    fn key(&self, actor: &ActorKey, key: &str) -> String {
-        let app =
-            app_of(self.namespace, &actor.actor_type).unwrap_or_else(|| self.of(&actor.actor_type));
+    fn dapr_key(&self, actor: &ActorKey, key: &str) -> String {
+        let app = parse_app(self.namespace, &actor.actor_type)
+            .unwrap_or_else(|| self.get(&actor.actor_type));
         format!("{app}||{}||{}||{key}", actor.actor_type, actor.actor_id)
     }
 }
@@ -351,17 +357,17 @@ fn listing(
     role: Option<OperatorRole>,
 ) -> StateListing {
     let hidden = role == Some(OperatorRole::Reader) && has_secret_values(actor);
-    let shown: &[u8] = if hidden { b"null" } else { &stored.value[..] };
-    let mut value = embedded(shown);
+    let visible_bytes: &[u8] = if hidden { b"null" } else { &stored.value[..] };
+    let mut value = to_embedded_json(visible_bytes);
     // JSON has line breaks only between its tokens. They would break a list of lines.
     if value.get().contains(['\n', '\r']) {
-        value = embedded(value.get().replace(['\n', '\r'], " ").as_bytes());
+        value = to_embedded_json(value.get().replace(['\n', '\r'], " ").as_bytes());
     }
-    let bucket = StateBucket::at(actor);
+    let bucket = StateBucket::from_storage_key(actor);
     StateListing {
         key: bucket
             .as_ref()
-            .map_or_else(|| apps.key(actor, key), |bucket| bucket.outside(key)),
+            .map_or_else(|| apps.dapr_key(actor, key), |bucket| bucket.full_key(key)),
         actor_type: bucket.is_none().then(|| actor.actor_type.to_string()),
         id: bucket.is_none().then(|| actor.actor_id.to_string()),
         store: bucket.as_ref().map(|bucket| bucket.store.clone()),
@@ -372,7 +378,8 @@ fn listing(
         hidden,
         etag: stored.revision.to_string(),
         state_key: key.to_owned(),
-        value_base64: (value.get().as_bytes() != shown).then(|| STANDARD.encode(shown)),
+        value_base64: (value.get().as_bytes() != visible_bytes)
+            .then(|| STANDARD.encode(visible_bytes)),
         value,
         expires_at: stored.expires_at.map(rfc3339),
         cursor,

@@ -24,24 +24,26 @@ use callboard_types::{ActorKey, Timestamp};
 use callboard_util::human::rfc3339;
 use futures_util::future::join_all;
 
-use super::errors::unavailable;
-use super::namespaces::{choose_namespace, namespace_of_type};
-use super::pages::{bounds, cursor, cursor_at, cursor_parts, invalid_cursor, position_after};
+use super::errors::read_failed;
+use super::namespaces::{choose_namespace, namespace_for_type};
+use super::pages::{
+    bounds, decode_cursor, decode_position, encode_cursor, encode_position, invalid_cursor,
+};
 use crate::context::NodeContext;
 use crate::filtered_scan::{
-    ActorRows, FilterVerdict, FilteredRows, NamespaceRows, RowFilter, before, judge_from_start,
-    walk,
+    ActorRows, FilterVerdict, FilteredRows, NamespaceRows, RowFilter, before_actor,
+    evaluate_from_start, walk,
 };
 use crate::operations::actors::reminders::delete_rows;
 
 /// How many of the next firings are read for one page of a list with a filter.
-const FIRINGS_VISITED: usize = 1_000;
+const MAX_FIRINGS_VISITED: usize = 1_000;
 /// How many firings one request starts, all at the same time.
-const FIRED: usize = 32;
+const FIRE_BATCH_SIZE: usize = 32;
 /// How many reminders one request deletes.
-const DELETED: usize = 1_000;
+const DELETE_BATCH_SIZE: usize = 1_000;
 /// How much of an app's error is shown.
-const REASON_CHARS: usize = 256;
+const MAX_REASON_CHARS: usize = 256;
 
 /// The reminders or jobs that a request is about. `None` matches all.
 struct ScheduleFilter {
@@ -54,9 +56,15 @@ struct ScheduleFilter {
 impl ScheduleFilter {
     /// Selects the jobs of an app, if the request names one.
     fn with_app(mut self, app: Option<String>) -> Self {
-        self.actor_type = app.as_deref().map(job::type_of).or(self.actor_type);
+        self.actor_type = app.as_deref().map(job::actor_type_for).or(self.actor_type);
         // The id of a job is its name.
-        if self.id.is_none() && self.actor_type.as_deref().and_then(job::app_of).is_some() {
+        if self.id.is_none()
+            && self
+                .actor_type
+                .as_deref()
+                .and_then(job::parse_app_id)
+                .is_some()
+        {
             self.id = self.name.clone();
         }
         self
@@ -71,7 +79,7 @@ impl ScheduleFilter {
         Ok(self.with_app(app))
     }
 
-    fn of_deletion(request: &DeleteReminders) -> Result<Self, ApiError> {
+    fn for_deletion(request: &DeleteReminders) -> Result<Self, ApiError> {
         let DeleteReminders {
             namespace,
             actor_type,
@@ -89,7 +97,7 @@ impl ScheduleFilter {
         .for_change(app)
     }
 
-    fn of_firing(request: &FireReminders) -> Result<Self, ApiError> {
+    fn for_firing(request: &FireReminders) -> Result<Self, ApiError> {
         let FireReminders {
             namespace,
             actor_type,
@@ -118,17 +126,17 @@ impl ScheduleFilter {
             .actor_type
             .as_deref()
             .ok_or_else(|| ApiError::bad_request("type or app is missing"))?;
-        let named = self.namespace.as_deref();
-        let namespace = match job::app_of(actor_type) {
+        let requested = self.namespace.as_deref();
+        let namespace = match job::parse_app_id(actor_type) {
             Some(app_id) => {
-                let running = node.actors.namespaces_of_app(app_id);
+                let running = node.actors.app_namespaces(app_id);
                 choose_namespace(
                     node,
-                    named,
+                    requested,
                     running.iter().map(String::as_str).collect::<BTreeSet<_>>(),
                 )?
             }
-            None => namespace_of_type(node, named, actor_type)?,
+            None => namespace_for_type(node, requested, actor_type)?,
         };
         Ok(Self {
             namespace: Some(namespace),
@@ -145,8 +153,8 @@ impl ScheduleFilter {
         }
     }
 
-    fn holds(&self, actor: &ActorKey, name: &str) -> bool {
-        self.rows(&actor.namespace).holds(actor)
+    fn matches(&self, actor: &ActorKey, name: &str) -> bool {
+        self.rows(&actor.namespace).contains(actor)
             && self.name.as_deref().is_none_or(|only| only == name)
     }
 
@@ -168,13 +176,13 @@ impl ScheduleFilter {
                     more: None,
                 }),
                 Err(Error::ReminderNotFound(_)) => Err(not_found()),
-                Err(error) => Err(unavailable(error)),
+                Err(error) => Err(read_failed(error)),
             };
         }
-        let mut found = find(node, after, &rows, limit).await?;
+        let mut found = find_reminders(node, after, &rows, limit).await?;
         found
             .rows
-            .retain(|(actor, name, _)| self.holds(actor, name));
+            .retain(|(actor, name, _)| self.matches(actor, name));
         Ok(found)
     }
 }
@@ -197,24 +205,28 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
         name,
     }
     .with_app(app);
-    let after = time_after(after.as_deref())?;
+    let after = decode_time_cursor(after.as_deref())?;
     let is_filtered =
         filter.namespace.is_some() || filter.actor_type.is_some() || filter.id.is_some();
-    let visited = if is_filtered { FIRINGS_VISITED } else { limit };
+    let visited = if is_filtered {
+        MAX_FIRINGS_VISITED
+    } else {
+        limit
+    };
     let GatheredRows { rows, more } = node
         .actors
         .scan_due(after, visited)
         .await
-        .map_err(unavailable)?;
+        .map_err(read_failed)?;
     let mut page = SchedulePage::default();
-    for (at, row) in rows.iter().enumerate() {
+    for (index, row) in rows.iter().enumerate() {
         let (actor, name, reminder) = row;
-        if filter.holds(actor, name) {
-            page.rows.push(line(node, actor, name, reminder));
+        if filter.matches(actor, name) {
+            page.rows.push(schedule_line(node, actor, name, reminder));
         }
-        let is_last = at + 1 == rows.len();
+        let is_last = index + 1 == rows.len();
         if is_last || page.rows.len() == limit {
-            page.next = (more || !is_last).then(|| time_cursor(&due_cursor(row)));
+            page.next = (more || !is_last).then(|| encode_time_cursor(&due_cursor(row)));
             break;
         }
     }
@@ -222,9 +234,9 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
 }
 
 pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage, ApiError> {
-    let of_app = request.app.as_deref().map(job::type_of);
-    let judge_in = |namespace: &str, actor: &ActorKey, name: &str| match of_app.as_deref() {
-        Some(kind) => judge_from_start(
+    let job_type = request.app.as_deref().map(job::actor_type_for);
+    let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| match job_type.as_deref() {
+        Some(kind) => evaluate_from_start(
             &ActorRows {
                 namespace,
                 actor_type: Some(kind),
@@ -233,31 +245,33 @@ pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage,
             actor,
             name,
         ),
-        None => judge_job(namespace, actor),
+        None => evaluate_job(namespace, actor),
     };
     let filter = NamespaceRows {
         only: request.namespace.as_deref(),
-        judge_in,
+        evaluate_in,
     };
     let FilteredRows { rows, more } =
-        find(node, request.after.as_deref(), &filter, request.limit.0).await?;
+        find_reminders(node, request.after.as_deref(), &filter, request.limit.0).await?;
     let rows = rows
         .iter()
-        .map(|(actor, name, job)| line(node, actor, name, job))
+        .map(|(actor, name, job)| schedule_line(node, actor, name, job))
         .collect();
     Ok(SchedulePage {
         rows,
-        next: more.as_ref().map(cursor_at),
+        next: more.as_ref().map(encode_position),
     })
 }
 
 /// The types of all jobs begin with the same text, so they follow each other.
-fn judge_job(namespace: &str, actor: &ActorKey) -> FilterVerdict {
-    let first = job::type_of("");
-    match job::app_of(&actor.actor_type) {
-        Some(_) => FilterVerdict::Wanted,
-        None if *actor.actor_type < *first => FilterVerdict::Jump(before(namespace, &first, "")),
-        None => FilterVerdict::Beyond,
+fn evaluate_job(namespace: &str, actor: &ActorKey) -> FilterVerdict {
+    let first = job::actor_type_for("");
+    match job::parse_app_id(&actor.actor_type) {
+        Some(_) => FilterVerdict::Match,
+        None if *actor.actor_type < *first => {
+            FilterVerdict::SkipTo(before_actor(namespace, &first, ""))
+        }
+        None => FilterVerdict::Stop,
     }
 }
 
@@ -293,23 +307,26 @@ pub async fn delete(
     node: &NodeContext,
     request: DeleteReminders,
 ) -> Result<ScheduleChanges, ApiError> {
-    let filter = ScheduleFilter::of_deletion(&request)?.in_one_namespace(node)?;
-    let FilteredRows { rows, more } = filter.page(node, request.after.as_deref(), DELETED).await?;
+    let filter = ScheduleFilter::for_deletion(&request)?.in_one_namespace(node)?;
+    let FilteredRows { rows, more } = filter
+        .page(node, request.after.as_deref(), DELETE_BATCH_SIZE)
+        .await?;
     Box::pin(delete_rows(node, WriteSource::Node, &rows))
         .await
         .map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
     Ok(ScheduleChanges {
         done: rows.len() as u64,
         failed: Vec::new(),
-        next: more.as_ref().map(cursor_at),
+        next: more.as_ref().map(encode_position),
     })
 }
 
 pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<ScheduleChanges, ApiError> {
-    let filter = ScheduleFilter::of_firing(&request)?.in_one_namespace(node)?;
+    let filter = ScheduleFilter::for_firing(&request)?.in_one_namespace(node)?;
     let after = request.after.as_deref();
     let (outcomes, next) = if request.dropped {
-        let (rows, next) = dropped_page(node, after, &filter, request.occurrence, FIRED).await?;
+        let (rows, next) =
+            dropped_page(node, after, &filter, request.occurrence, FIRE_BATCH_SIZE).await?;
         if rows.is_empty() && filter.name.is_some() && after.is_none() {
             return Err(not_found());
         }
@@ -319,7 +336,7 @@ pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<Schedule
         }
         (join_all(firings).await, next)
     } else {
-        let FilteredRows { rows, more } = filter.page(node, after, FIRED).await?;
+        let FilteredRows { rows, more } = filter.page(node, after, FIRE_BATCH_SIZE).await?;
         let mut firings = Vec::new();
         for (actor, name, reminder) in rows {
             firings.push(fire_one(
@@ -332,7 +349,7 @@ pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<Schedule
                 },
             ));
         }
-        (join_all(firings).await, more.as_ref().map(cursor_at))
+        (join_all(firings).await, more.as_ref().map(encode_position))
     };
     let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64;
     Ok(ScheduleChanges {
@@ -361,10 +378,10 @@ async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), Str
             Ok(_) | Err(Error::ReminderNotFound(_)) => {
                 return Err(format!(
                     "{}: it has ended, and its data was not kept",
-                    described(&actor, &name)
+                    describe(&actor, &name)
                 ));
             }
-            Err(error) => return Err(format!("{}: {error}", described(&actor, &name))),
+            Err(error) => return Err(format!("{}: {error}", describe(&actor, &name))),
         },
     };
     let step = Some(FiringStep {
@@ -386,25 +403,25 @@ async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), Str
 }
 
 async fn fire_one(node: &NodeContext, firing: ExtraFiring) -> Result<(), String> {
-    let which = described(&firing.actor, &firing.name);
+    let subject = describe(&firing.actor, &firing.name);
     let response = Box::pin(node.actors.fire(firing))
         .await
-        .map_err(|error| format!("{which}: {error}"))?;
+        .map_err(|error| format!("{subject}: {error}"))?;
     if response.status().is_success() {
         return Ok(());
     }
     let text: String = String::from_utf8_lossy(response.body())
         .chars()
-        .take(REASON_CHARS)
+        .take(MAX_REASON_CHARS)
         .collect();
     Err(format!(
-        "{which}: the app answered {} {text}",
+        "{subject}: the app answered {} {text}",
         response.status().as_u16()
     ))
 }
 
 /// One page of reminders, ordered by actor and name.
-async fn find(
+async fn find_reminders(
     node: &NodeContext,
     after: Option<&str>,
     filter: &impl RowFilter,
@@ -414,13 +431,13 @@ async fn find(
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
     walk(
         filter,
-        position_after(after)?,
+        decode_position(after)?,
         bounds(limit),
         position,
         read,
     )
     .await
-    .map_err(unavailable)
+    .map_err(read_failed)
 }
 
 /// One page of dropped firings, the latest first, and the cursor of the next page.
@@ -431,37 +448,37 @@ async fn dropped_page(
     occurrence: Option<u64>,
     limit: usize,
 ) -> Result<(Vec<DroppedFiring>, Option<String>), ApiError> {
-    let after = time_after(after)?;
-    let wanted = |firing: &DroppedFiring| {
-        let place = (firing.dropped_at, &firing.actor, &firing.name);
-        filter.holds(&firing.actor, &firing.name)
+    let after = decode_time_cursor(after)?;
+    let matches_filter = |firing: &DroppedFiring| {
+        let position = (firing.dropped_at, &firing.actor, &firing.name);
+        filter.matches(&firing.actor, &firing.name)
             && occurrence.is_none_or(|only| only == firing.occurrence)
             && after
                 .as_ref()
-                .is_none_or(|after| place < (after.due, &after.actor, &after.name))
+                .is_none_or(|after| position < (after.due, &after.actor, &after.name))
     };
     let mut rows = node
         .actors
-        .dropped(wanted, limit + 1)
+        .scan_dropped(matches_filter, limit + 1)
         .await
-        .map_err(unavailable)?;
+        .map_err(read_failed)?;
     // A reminder that was registered again may have dropped a firing of the same number before.
-    let is_one = occurrence.is_some() && filter.id.is_some() && filter.name.is_some();
-    let more = rows.len() > limit && !is_one;
-    rows.truncate(if is_one { 1 } else { limit });
+    let is_single_firing = occurrence.is_some() && filter.id.is_some() && filter.name.is_some();
+    let more = rows.len() > limit && !is_single_firing;
+    rows.truncate(if is_single_firing { 1 } else { limit });
     let last = rows.last().filter(|_| more);
     let last = last.map(|last| DueCursor {
         due: last.dropped_at,
         actor: last.actor.clone(),
         name: last.name.clone(),
     });
-    Ok((rows, last.as_ref().map(time_cursor)))
+    Ok((rows, last.as_ref().map(encode_time_cursor)))
 }
 
 /// The cursor of a list that is ordered by a time, then by actor and name.
-fn time_cursor(DueCursor { due, actor, name }: &DueCursor) -> String {
+fn encode_time_cursor(DueCursor { due, actor, name }: &DueCursor) -> String {
     let micros = due.as_micros().to_string();
-    cursor(&[
+    encode_cursor(&[
         micros.as_str(),
         &*actor.namespace,
         &*actor.actor_type,
@@ -470,8 +487,8 @@ fn time_cursor(DueCursor { due, actor, name }: &DueCursor) -> String {
     ])
 }
 
-fn time_after(after: Option<&str>) -> Result<Option<DueCursor>, ApiError> {
-    let Some([micros, namespace, kind, id, name]) = cursor_parts::<5>(after)? else {
+fn decode_time_cursor(after: Option<&str>) -> Result<Option<DueCursor>, ApiError> {
+    let Some([micros, namespace, kind, id, name]) = decode_cursor::<5>(after)? else {
         return Ok(None);
     };
     let micros = micros.parse().map_err(|_| invalid_cursor())?;
@@ -483,7 +500,7 @@ fn time_after(after: Option<&str>) -> Result<Option<DueCursor>, ApiError> {
 }
 
 /// A reminder or job without its data, which a reader's token does not show.
-pub fn line(
+pub fn schedule_line(
     node: &NodeContext,
     actor: &ActorKey,
     name: &str,
@@ -494,7 +511,7 @@ pub fn line(
         actor_type: actor.actor_type.to_string(),
         id: actor.actor_id.to_string(),
         name: name.to_owned(),
-        app: job::app_of(&actor.actor_type).map(str::to_owned),
+        app: job::parse_app_id(&actor.actor_type).map(str::to_owned),
         due: rfc3339(reminder.due),
         occurrence: reminder.number(),
         period: reminder.spec.period.clone(),
@@ -512,7 +529,7 @@ fn dropped_line(firing: &DroppedFiring) -> DroppedLine {
         actor_type: firing.actor.actor_type.to_string(),
         id: firing.actor.actor_id.to_string(),
         name: firing.name.clone(),
-        app: job::app_of(&firing.actor.actor_type).map(str::to_owned),
+        app: job::parse_app_id(&firing.actor.actor_type).map(str::to_owned),
         occurrence: firing.occurrence,
         due: rfc3339(firing.due),
         dropped_at: rfc3339(firing.dropped_at),
@@ -520,8 +537,8 @@ fn dropped_line(firing: &DroppedFiring) -> DroppedLine {
     }
 }
 
-fn described(actor: &ActorKey, name: &str) -> String {
-    match job::app_of(&actor.actor_type) {
+fn describe(actor: &ActorKey, name: &str) -> String {
+    match job::parse_app_id(&actor.actor_type) {
         Some(app_id) => format!("job {name} of {app_id}"),
         None => format!("reminder {name} of {}/{}", actor.actor_type, actor.actor_id),
     }
@@ -554,9 +571,9 @@ mod tests {
             ("type=P&occurrence=3", false, false),
         ] {
             let deletes = DeleteReminders::decode(&[], text)
-                .is_ok_and(|request| ScheduleFilter::of_deletion(&request).is_ok());
+                .is_ok_and(|request| ScheduleFilter::for_deletion(&request).is_ok());
             let fires = FireReminders::decode(&[], text)
-                .is_ok_and(|request| ScheduleFilter::of_firing(&request).is_ok());
+                .is_ok_and(|request| ScheduleFilter::for_firing(&request).is_ok());
             assert_eq!((deletes, fires), (may_delete, may_fire), "{text}");
         }
     }

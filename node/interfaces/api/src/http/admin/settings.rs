@@ -30,55 +30,55 @@ use callboard_types::bucket::{HISTORY_BUCKET, StateBucket};
 use callboard_util::human::rfc3339;
 use callboard_util::parse::json::quoted;
 
-use super::errors::unavailable;
+use super::errors::read_failed;
 use super::namespaces::choose_namespace;
-use super::pages::{cursor, cursor_parts};
-use super::texts::shown;
-use crate::configuration_stores::{DefinedStore, DefinedStoresQuestion};
+use super::pages::{decode_cursor, encode_cursor};
+use super::texts::preview;
+use crate::configuration_stores::{DefinedStore, DefinedStoresQuery};
 use crate::context::NodeContext;
-use crate::operations::actors::errors::common;
+use crate::operations::actors::errors::common_error;
 
 /// The most texts in the history of one item, and their most bytes.
-const HISTORY_LENGTH: usize = 100;
-const HISTORY_BYTES: usize = 512 << 10;
+const MAX_HISTORY_VERSIONS: usize = 100;
+const MAX_HISTORY_BYTES: usize = 512 << 10;
 /// How often a history is written if another change comes between its read and its write.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 /// How many stores are read for one page.
-const STORES_VISITED: usize = 20;
+const MAX_STORES_PER_PAGE: usize = 20;
 
 /// A configuration store, as this node and this caller can use it.
 struct ItemStore {
     defined: DefinedStore,
     /// The Component with the key of an encrypted store. `None`: it has no key, or the key is not
     /// for this request.
-    with_key: Option<Arc<StateComponent>>,
+    key_component: Option<Arc<StateComponent>>,
 }
 
 impl ItemStore {
     fn new(node: &NodeContext, defined: DefinedStore, role: Option<OperatorRole>) -> Self {
-        let is_ours =
+        let may_decrypt =
             defined.namespace == node.actors.namespace() && role != Some(OperatorRole::Reader);
-        let resources = node.resources.now();
-        let own = resources
+        let resources = node.resources.current();
+        let component = resources
             .configurations
             .iter()
-            .find(|own| own.name == defined.name && own.encryption.is_some());
+            .find(|component| component.name == defined.name && component.encryption.is_some());
         Self {
-            with_key: own.filter(|_| is_ours).cloned(),
+            key_component: component.filter(|_| may_decrypt).cloned(),
             defined,
         }
     }
 
     /// The store of a request about one item. It need not be defined yet: items may be set before
     /// their app starts.
-    async fn of(
+    async fn resolve(
         node: &NodeContext,
         namespace: Option<&str>,
         name: Option<&str>,
         role: Option<OperatorRole>,
     ) -> Result<Self, ApiError> {
-        let all = defined_stores(node, namespace, name).await;
-        let names: BTreeSet<&str> = all.iter().map(|store| store.name.as_str()).collect();
+        let stores = defined_stores(node, namespace, name).await;
+        let names: BTreeSet<&str> = stores.iter().map(|store| store.name.as_str()).collect();
         let name = match (name, Vec::from_iter(names).as_slice()) {
             (Some(name), _) => name.to_owned(),
             (None, [only]) => (*only).to_owned(),
@@ -97,9 +97,12 @@ impl ItemStore {
         let namespace = choose_namespace(
             node,
             namespace,
-            all.iter().map(|store| store.namespace.as_str()).collect(),
+            stores
+                .iter()
+                .map(|store| store.namespace.as_str())
+                .collect(),
         )?;
-        let is_encrypted = all
+        let is_encrypted = stores
             .iter()
             .any(|store| store.namespace == namespace && store.is_encrypted);
         let store = Self::new(
@@ -112,16 +115,16 @@ impl ItemStore {
             role,
         );
         check_actor(&store.bucket("")).map_err(ApiError::bad_request)?;
-        if store.is_closed() {
-            let why = "the store is encrypted: ask the node of an app that has it, with the \
+        if store.is_locked() {
+            let message = "the store is encrypted: ask the node of an app that has it, with the \
                        token of an operator";
-            return Err(ApiError::new(ApiCode::Conflict, why));
+            return Err(ApiError::new(ApiCode::Conflict, message));
         }
         Ok(store)
     }
 
-    fn is_closed(&self) -> bool {
-        self.defined.is_encrypted && self.with_key.is_none()
+    fn is_locked(&self) -> bool {
+        self.defined.is_encrypted && self.key_component.is_none()
     }
 
     fn bucket(&self, partition_key: &str) -> ActorKey {
@@ -132,12 +135,12 @@ impl ItemStore {
             prefix: String::new(),
             partition_key: partition_key.to_owned(),
         }
-        .place()
+        .storage_key()
     }
 
     fn seal(&self, plain: Vec<u8>) -> Bytes {
         match self
-            .with_key
+            .key_component
             .as_ref()
             .and_then(|store| store.encryption.as_ref())
         {
@@ -149,12 +152,12 @@ impl ItemStore {
     /// `None`: this request cannot decrypt the value.
     fn open(&self, stored: &StateValue) -> Option<Bytes> {
         match self
-            .with_key
+            .key_component
             .as_ref()
             .and_then(|store| store.encryption.as_ref())
         {
             Some(encryption) => encryption.open(&stored.value).ok().map(Bytes::from),
-            None => (!self.is_closed()).then(|| stored.value.clone()),
+            None => (!self.is_locked()).then(|| stored.value.clone()),
         }
     }
 
@@ -181,7 +184,7 @@ impl ItemStore {
         }
     }
 
-    async fn present(&self, node: &NodeContext, key: &str) -> Result<Option<String>, Error> {
+    async fn current_value(&self, node: &NodeContext, key: &str) -> Result<Option<String>, Error> {
         Ok(node
             .actors
             .state(&self.bucket(""), key)
@@ -190,7 +193,7 @@ impl ItemStore {
     }
 
     /// The recorded versions of an item, and the revision of their row.
-    async fn recorded(
+    async fn read_history(
         &self,
         node: &NodeContext,
         key: &str,
@@ -209,7 +212,7 @@ impl ItemStore {
         key: &str,
         value: Option<String>,
     ) -> Result<(), ApiError> {
-        let before = self.present(node, key).await.map_err(unavailable)?;
+        let previous = self.current_value(node, key).await.map_err(read_failed)?;
         let (name, now) = (key.to_owned(), clock::wall());
         let op = match &value {
             Some(text) => ActorOp::Upsert {
@@ -217,16 +220,16 @@ impl ItemStore {
                 value: self.seal(quoted(text).into_bytes()),
                 expires_at: None,
             },
-            None if before.is_none() => return Err(no_item()),
+            None if previous.is_none() => return Err(no_item()),
             None => ActorOp::Delete { key: name },
         };
         let written = Box::pin(node.actors.write(&self.bucket(""), vec![op], now)).await;
-        written.map_err(|error| common(&error).unwrap_or_else(|| unavailable(error)))?;
+        written.map_err(|error| common_error(&error).unwrap_or_else(|| read_failed(error)))?;
         let version = SettingVersion {
             value,
             at: Some(rfc3339(now)),
         };
-        if let Err(error) = Box::pin(self.record(node, key, before, version)).await {
+        if let Err(error) = Box::pin(self.record(node, key, previous, version)).await {
             tracing::warn!(key, %error, "a configuration item has changed, but its history lacks the change");
         }
         Ok(())
@@ -236,14 +239,14 @@ impl ItemStore {
         &self,
         node: &NodeContext,
         key: &str,
-        before: Option<String>,
+        previous: Option<String>,
         version: SettingVersion,
     ) -> Result<(), Error> {
-        let (bucket, mut tries) = (self.bucket(HISTORY_BUCKET), 0);
+        let (bucket, mut attempts) = (self.bucket(HISTORY_BUCKET), 0);
         loop {
-            tries += 1;
-            let (recorded, revision) = self.recorded(node, key).await?;
-            let versions = with_version(with_present(recorded, before.clone()), version.clone());
+            attempts += 1;
+            let (recorded, revision) = self.read_history(node, key).await?;
+            let versions = with_version(with_current(recorded, previous.clone()), version.clone());
             let value = self.seal(serde_json::to_vec(&versions).unwrap_or_default());
             let ops = vec![
                 ActorOp::Expect {
@@ -259,8 +262,8 @@ impl ItemStore {
             match node.actors.write(&bucket, ops, clock::wall()).await {
                 Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected {
                     ..
-                }))) if tries < TRIES => {}
-                written => return written,
+                }))) if attempts < MAX_ATTEMPTS => {}
+                result => return result,
             }
         }
     }
@@ -270,12 +273,13 @@ pub async fn stores(
     node: &NodeContext,
     request: ListSettingStores,
 ) -> Result<SettingStores, ApiError> {
-    let named = |DefinedStore {
-                     namespace, name, ..
-                 }: DefinedStore| SettingStore { namespace, name };
-    let all = defined_stores(node, request.namespace.as_deref(), request.store.as_deref()).await;
+    let to_setting_store =
+        |DefinedStore {
+             namespace, name, ..
+         }: DefinedStore| SettingStore { namespace, name };
+    let stores = defined_stores(node, request.namespace.as_deref(), request.store.as_deref()).await;
     Ok(SettingStores {
-        stores: all.into_iter().map(named).collect(),
+        stores: stores.into_iter().map(to_setting_store).collect(),
     })
 }
 
@@ -285,12 +289,12 @@ pub async fn items(
     role: Option<OperatorRole>,
 ) -> Result<SettingPage, ApiError> {
     let limit = request.limit.0;
-    let after = cursor_parts::<3>(request.after.as_deref())?;
-    let mut all =
+    let after = decode_cursor::<3>(request.after.as_deref())?;
+    let mut stores =
         defined_stores(node, request.namespace.as_deref(), request.store.as_deref()).await;
-    if all.is_empty() && request.store.is_some() {
-        all.push(
-            ItemStore::of(
+    if stores.is_empty() && request.store.is_some() {
+        stores.push(
+            ItemStore::resolve(
                 node,
                 request.namespace.as_deref(),
                 request.store.as_deref(),
@@ -301,47 +305,47 @@ pub async fn items(
         );
     }
     if let Some([namespace, name, _]) = &after {
-        all.retain(|store| (&store.namespace, &store.name) >= (namespace, name));
+        stores.retain(|store| (&store.namespace, &store.name) >= (namespace, name));
     }
     let mut page = SettingPage::default();
-    for (visited, defined) in all.into_iter().enumerate() {
-        let place = |key: &str| {
-            Some(cursor(&[
+    for (visited, defined) in stores.into_iter().enumerate() {
+        let cursor_for = |key: &str| {
+            Some(encode_cursor(&[
                 defined.namespace.as_str(),
                 defined.name.as_str(),
                 key,
             ]))
         };
-        if page.items.len() == limit || visited == STORES_VISITED {
-            page.next = place("");
+        if page.items.len() == limit || visited == MAX_STORES_PER_PAGE {
+            page.next = cursor_for("");
             break;
         }
         let store = ItemStore::new(node, defined.clone(), role);
         let bucket = store.bucket("");
         if let Some(key) = request.key.as_deref() {
-            let found = node.actors.state(&bucket, key).await.map_err(unavailable)?;
+            let found = node.actors.state(&bucket, key).await.map_err(read_failed)?;
             page.items
                 .extend(found.map(|stored| store.line(key, &stored)));
             continue;
         }
-        let here = after
+        let store_cursor = after
             .as_ref()
             .filter(|after| after[0] == defined.namespace && after[1] == defined.name);
-        let behind = here.map(|after| after[2].as_str());
+        let after_key = store_cursor.map(|after| after[2].as_str());
         let (mut rows, more) = node
             .actors
-            .state_page(&bucket, behind)
+            .state_page(&bucket, after_key)
             .await
-            .map_err(unavailable)?;
-        let room = limit - page.items.len();
-        let more = more || rows.len() > room;
-        rows.truncate(room);
+            .map_err(read_failed)?;
+        let capacity = limit - page.items.len();
+        let more = more || rows.len() > capacity;
+        rows.truncate(capacity);
         page.items.extend(
             rows.iter()
-                .map(|row| shortened(store.line(&row.key, &row.value))),
+                .map(|row| truncate_value(store.line(&row.key, &row.value))),
         );
         if let Some(last) = rows.last().filter(|_| more) {
-            page.next = place(&last.key);
+            page.next = cursor_for(&last.key);
             break;
         }
     }
@@ -354,17 +358,17 @@ pub async fn history(
     role: Option<OperatorRole>,
 ) -> Result<SettingHistory, ApiError> {
     let key = request.key.as_str();
-    let store = ItemStore::of(
+    let store = ItemStore::resolve(
         node,
         request.namespace.as_deref(),
         request.store.as_deref(),
         role,
     )
     .await?;
-    let (recorded, _) = store.recorded(node, key).await.map_err(unavailable)?;
-    let versions = with_present(
+    let (recorded, _) = store.read_history(node, key).await.map_err(read_failed)?;
+    let versions = with_current(
         recorded,
-        store.present(node, key).await.map_err(unavailable)?,
+        store.current_value(node, key).await.map_err(read_failed)?,
     );
     if versions.is_empty() {
         Err(no_item())
@@ -379,7 +383,7 @@ pub async fn set(node: &NodeContext, request: SetSetting, text: String) -> Resul
     if key.contains("||") {
         return Err(ApiError::bad_request("a key must not contain ||"));
     }
-    let store = ItemStore::of(
+    let store = ItemStore::resolve(
         node,
         request.namespace.as_deref(),
         request.store.as_deref(),
@@ -391,7 +395,7 @@ pub async fn set(node: &NodeContext, request: SetSetting, text: String) -> Resul
 
 pub async fn delete(node: &NodeContext, request: DeleteSetting) -> Result<(), ApiError> {
     let key = request.key.as_str();
-    let store = ItemStore::of(
+    let store = ItemStore::resolve(
         node,
         request.namespace.as_deref(),
         request.store.as_deref(),
@@ -408,26 +412,26 @@ async fn defined_stores(
     namespace: Option<&str>,
     name: Option<&str>,
 ) -> Vec<DefinedStore> {
-    let answers = node
+    let responses = node
         .cluster
-        .questions
-        .ask_all(&DefinedStoresQuestion)
+        .queries
+        .query_all(&DefinedStoresQuery)
         .await
-        .answers;
-    let mut all: Vec<DefinedStore> = answers.into_values().flatten().collect();
-    all.retain(|store| {
+        .responses;
+    let mut stores: Vec<DefinedStore> = responses.into_values().flatten().collect();
+    stores.retain(|store| {
         namespace.is_none_or(|only| only == store.namespace)
             && name.is_none_or(|only| only == store.name)
     });
-    all.sort_by(|a, b| {
+    stores.sort_by(|a, b| {
         (&a.namespace, &a.name, !a.is_encrypted).cmp(&(&b.namespace, &b.name, !b.is_encrypted))
     });
-    all.dedup_by(|a, b| a.namespace == b.namespace && a.name == b.name);
-    all
+    stores.dedup_by(|a, b| a.namespace == b.namespace && a.name == b.name);
+    stores
 }
 
-fn shortened(line: SettingLine) -> SettingLine {
-    let (value, is_cut) = shown(line.value.as_bytes());
+fn truncate_value(line: SettingLine) -> SettingLine {
+    let (value, is_cut) = preview(line.value.as_bytes());
     SettingLine {
         value,
         is_partial: line.is_partial || is_cut,
@@ -436,15 +440,15 @@ fn shortened(line: SettingLine) -> SettingLine {
 }
 
 /// The history with the present value, if an app has changed that since the last record.
-fn with_present(versions: Vec<SettingVersion>, present: Option<String>) -> Vec<SettingVersion> {
-    let is_recorded = versions.first().and_then(|last| last.value.as_ref()) == present.as_ref();
+fn with_current(versions: Vec<SettingVersion>, current: Option<String>) -> Vec<SettingVersion> {
+    let is_recorded = versions.first().and_then(|last| last.value.as_ref()) == current.as_ref();
     if is_recorded {
         versions
     } else {
         with_version(
             versions,
             SettingVersion {
-                value: present,
+                value: current,
                 at: None,
             },
         )
@@ -455,12 +459,15 @@ fn with_present(versions: Vec<SettingVersion>, present: Option<String>) -> Vec<S
 fn with_version(mut versions: Vec<SettingVersion>, latest: SettingVersion) -> Vec<SettingVersion> {
     versions.insert(0, latest);
     let mut bytes = 0;
-    let kept = versions.iter().take(HISTORY_LENGTH).take_while(|version| {
-        bytes += version.value.as_ref().map_or(0, String::len);
-        bytes <= HISTORY_BYTES
-    });
-    let kept = kept.count().max(1);
-    versions.truncate(kept);
+    let retained = versions
+        .iter()
+        .take(MAX_HISTORY_VERSIONS)
+        .take_while(|version| {
+            bytes += version.value.as_ref().map_or(0, String::len);
+            bytes <= MAX_HISTORY_BYTES
+        });
+    let retained = retained.count().max(1);
+    versions.truncate(retained);
     versions
 }
 
@@ -485,17 +492,17 @@ mod tests {
             value: value.map(str::to_owned),
             at: None,
         };
-        assert!(with_present(Vec::new(), None).is_empty());
+        assert!(with_current(Vec::new(), None).is_empty());
         assert_eq!(
-            with_present(vec![version("1")], Some("1".to_owned())),
+            with_current(vec![version("1")], Some("1".to_owned())),
             [version("1")]
         );
         assert_eq!(
-            with_present(vec![version("1")], Some("2".to_owned())),
+            with_current(vec![version("1")], Some("2".to_owned())),
             [of_app(Some("2")), version("1")]
         );
         assert_eq!(
-            with_present(vec![version("1")], None),
+            with_current(vec![version("1")], None),
             [of_app(None), version("1")]
         );
     }
@@ -503,10 +510,10 @@ mod tests {
     #[test]
     fn a_history_is_short_in_number_and_in_bytes() {
         assert_eq!(
-            with_version(vec![version("1"); HISTORY_LENGTH], version("2")).len(),
-            HISTORY_LENGTH
+            with_version(vec![version("1"); MAX_HISTORY_VERSIONS], version("2")).len(),
+            MAX_HISTORY_VERSIONS
         );
-        let half = version(&"x".repeat(HISTORY_BYTES / 2));
+        let half = version(&"x".repeat(MAX_HISTORY_BYTES / 2));
         assert_eq!(
             with_version(vec![half.clone(), half], version("2")).len(),
             2

@@ -1,4 +1,4 @@
-//! Statistics, last turns, and slow and failed calls: asks all nodes, and joins their answers.
+//! Statistics, last turns, and slow and failed calls: asks all nodes, and joins their responses.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,23 +13,24 @@ use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_telemetry::stats::waterfall::NodeStep;
 use callboard_telemetry::stats::{
-    CallCounts, CalleeKind, DeliveryKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS,
-    SLOTS, SLOW, SeriesName, TURNS_OF_ACTOR, waterfall,
+    CallCounts, CalleeKind, DeliveryKind, MAX_TURNS_PER_ACTOR, ReportedCall, ReportedCounts,
+    ReportedTurn, SLOT_SECONDS, SLOTS, SLOW_THRESHOLD, SeriesName, waterfall,
 };
 use callboard_types::{NodeId, Timestamp};
 use callboard_util::human::rfc3339;
 
 use crate::context::NodeContext;
 use crate::statistics::{
-    ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,
+    CallCountsQuery, CalleeFilter, LastTurnsQuery, MAX_QUERY_ITEMS, NotableCallsQuery,
+    TraceStepsQuery,
 };
 
 /// How many rows a list of statistics has at most.
-const ROWS: usize = 500;
+const MAX_ROWS: usize = 500;
 /// How many traces deep a waterfall follows calls that have a trace of their own, and how many
 /// steps it has at most.
-const LINKED_DEPTH: usize = 4;
-const STEPS: usize = 1_000;
+const MAX_LINK_DEPTH: usize = 4;
+const MAX_STEPS: usize = 1_000;
 
 pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats, ApiError> {
     let seconds = request.seconds.0;
@@ -37,22 +38,26 @@ pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats
         namespace: request.namespace,
         actor_type: request.actor_type,
     };
-    let questions = &node.cluster.questions;
-    let gathered = questions.ask_all(&CountsQuestion { filter, seconds }).await;
+    let queries = &node.cluster.queries;
+    let gathered = queries
+        .query_all(&CallCountsQuery { filter, seconds })
+        .await;
     let mut sums = StatsSums::default();
-    for (id, counts) in &gathered.answers {
-        sums.add(questions.process_of(*id), counts, |name| app_of(node, name));
+    for (id, counts) in &gathered.responses {
+        sums.add(queries.process_node(*id), counts, |name| {
+            serving_app(node, name)
+        });
     }
-    let stats = sums.into_stats(clock::wall(), |id| questions.name(id));
+    let stats = sums.into_stats(clock::wall(), |id| queries.name(id));
     Ok(ClusterStats {
         seconds,
-        silent: names(node, &gathered.silent),
+        silent: node_names(node, &gathered.unresponsive),
         ..stats
     })
 }
 
 /// The namespace and the id of the app that has served the calls.
-fn app_of(node: &NodeContext, name: &SeriesName<String>) -> (String, String) {
+fn serving_app(node: &NodeContext, name: &SeriesName<String>) -> (String, String) {
     let view = node.cluster.gossip.view().borrow().clone();
     let (namespace, callee) = (name.namespace.clone(), name.callee.clone());
     match name.kind {
@@ -102,7 +107,7 @@ impl CallSum {
         self.errors_per_second += counts.errors as f64 / seconds.max(1.0);
     }
 
-    fn figures(&self) -> CallFigures {
+    fn totals(&self) -> CallFigures {
         CallFigures {
             calls: self.counts.calls(),
             errors: self.counts.errors,
@@ -136,18 +141,18 @@ impl StatsSums {
         &mut self,
         node: NodeId,
         report: &ReportedCounts,
-        app_of: impl Fn(&SeriesName<String>) -> (String, String),
+        resolve_app: impl Fn(&SeriesName<String>) -> (String, String),
     ) {
         for (sum, (counts, seconds)) in self.history.iter_mut().zip(&report.history) {
             sum.add(counts, *seconds);
         }
-        let of_node = self.nodes.entry(node).or_default();
+        let node_sum = self.nodes.entry(node).or_default();
         for (name, counts) in &report.series {
-            let (namespace, app) = app_of(name);
+            let (namespace, app) = resolve_app(name);
             let actor_type = (name.kind == CalleeKind::Actor).then(|| name.callee.clone());
             let add = |sum: &mut CallSum| sum.add(counts, report.seconds);
             add(&mut self.total);
-            add(&mut *of_node);
+            add(&mut *node_sum);
             if !app.is_empty() {
                 add(self
                     .apps
@@ -190,22 +195,22 @@ impl StatsSums {
             at: rfc3339(Timestamp::from_secs(
                 (now.as_secs() / slot - age as i64) * slot,
             )),
-            figures: sum.figures(),
+            figures: sum.totals(),
         };
         ClusterStats {
-            total: self.total.figures(),
+            total: self.total.totals(),
             history: self.history.iter().enumerate().rev().map(point).collect(),
-            nodes: rows(self.nodes, |id, figures| NodeStats {
+            nodes: top_rows(self.nodes, |id, figures| NodeStats {
                 node: name(id),
                 id: id.to_string(),
                 figures,
             }),
-            apps: rows(self.apps, |[namespace, app], figures| AppStats {
+            apps: top_rows(self.apps, |[namespace, app], figures| AppStats {
                 namespace,
                 app,
                 figures,
             }),
-            types: rows(self.types, |[namespace, actor_type, app], figures| {
+            types: top_rows(self.types, |[namespace, actor_type, app], figures| {
                 TypeStats {
                     namespace,
                     actor_type,
@@ -213,7 +218,7 @@ impl StatsSums {
                     figures,
                 }
             }),
-            methods: rows(self.methods, |[namespace, actor_type, method], figures| {
+            methods: top_rows(self.methods, |[namespace, actor_type, method], figures| {
                 MethodStats {
                     namespace,
                     actor_type,
@@ -221,7 +226,7 @@ impl StatsSums {
                     figures,
                 }
             }),
-            handlers: rows(self.handlers, |[namespace, app, kind, name], figures| {
+            handlers: top_rows(self.handlers, |[namespace, app, kind, name], figures| {
                 HandlerStats {
                     namespace,
                     app,
@@ -230,7 +235,7 @@ impl StatsSums {
                     figures,
                 }
             }),
-            edges: rows(
+            edges: top_rows(
                 self.edges,
                 |([namespace, from, to], actor_type, topic), figures| CallEdge {
                     namespace,
@@ -247,14 +252,14 @@ impl StatsSums {
 }
 
 /// The rows with the most calls.
-fn rows<K, R>(sums: BTreeMap<K, CallSum>, row: impl Fn(K, CallFigures) -> R) -> Vec<R> {
+fn top_rows<K, R>(sums: BTreeMap<K, CallSum>, row: impl Fn(K, CallFigures) -> R) -> Vec<R> {
     let mut all: Vec<_> = sums
         .into_iter()
-        .map(|(key, sum)| (key, sum.figures()))
+        .map(|(key, sum)| (key, sum.totals()))
         .collect();
     all.sort_by_key(|(_, figures)| Reverse(figures.calls));
     all.into_iter()
-        .take(ROWS)
+        .take(MAX_ROWS)
         .map(|(key, figures)| row(key, figures))
         .collect()
 }
@@ -265,34 +270,35 @@ pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, 
         actor_type,
         id,
     } = request;
-    let namespaces = namespace.map_or_else(|| namespaces_of(node, &actor_type), |only| vec![only]);
-    let question = LastTurnsQuestion {
+    let namespaces =
+        namespace.map_or_else(|| namespaces_for_type(node, &actor_type), |only| vec![only]);
+    let query = LastTurnsQuery {
         namespaces,
         actor_type,
         id,
     };
-    let gathered = node.cluster.questions.ask_all(&question).await;
-    let mut turns: Vec<ReportedTurn> = gathered.answers.into_values().flatten().collect();
+    let gathered = node.cluster.queries.query_all(&query).await;
+    let mut turns: Vec<ReportedTurn> = gathered.responses.into_values().flatten().collect();
     turns.sort_by_key(|turn| Reverse(turn.arrived));
     let turns = turns
         .into_iter()
-        .take(TURNS_OF_ACTOR)
+        .take(MAX_TURNS_PER_ACTOR)
         .map(past_turn)
         .collect();
     Ok(LastTurns {
         turns,
-        silent: names(node, &gathered.silent),
+        silent: node_names(node, &gathered.unresponsive),
     })
 }
 
 /// This node's namespace, and the others in which the type is registered.
-fn namespaces_of(node: &NodeContext, actor_type: &str) -> Vec<String> {
-    let (meta, own) = (node.cluster.joined.meta.state(), node.actors.namespace());
+fn namespaces_for_type(node: &NodeContext, actor_type: &str) -> Vec<String> {
+    let (meta, local) = (node.cluster.joined.meta.state(), node.actors.namespace());
     let others = meta
         .types
         .keys()
-        .filter(|(namespace, kind)| kind == actor_type && namespace != own);
-    std::iter::once(own.to_owned())
+        .filter(|(namespace, kind)| kind == actor_type && namespace != local);
+    std::iter::once(local.to_owned())
         .chain(others.map(|(namespace, _)| namespace.clone()))
         .collect()
 }
@@ -311,9 +317,9 @@ fn past_turn(turn: ReportedTurn) -> PastTurn {
 
 pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCalls, ApiError> {
     let limit = request.limit.0;
-    let wanted: fn(&ReportedCall) -> bool = match request.only {
+    let matches_kind: fn(&ReportedCall) -> bool = match request.only {
         None => |_| true,
-        Some(NotableKind::Slow) => |call| u128::from(call.step.took) >= SLOW.as_micros(),
+        Some(NotableKind::Slow) => |call| u128::from(call.step.took) >= SLOW_THRESHOLD.as_micros(),
         Some(NotableKind::Failed) => |call| call.step.error.is_some(),
     };
     let filter = CalleeFilter {
@@ -322,12 +328,17 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
     };
     let gathered = node
         .cluster
-        .questions
-        .ask_all(&NotableQuestion { filter })
+        .queries
+        .query_all(&NotableCallsQuery { filter })
         .await;
     let mut calls: Vec<(NodeId, ReportedCall)> = Vec::new();
-    for (id, listed) in gathered.answers {
-        calls.extend(listed.into_iter().filter(wanted).map(|call| (id, call)));
+    for (id, listed) in gathered.responses {
+        calls.extend(
+            listed
+                .into_iter()
+                .filter(matches_kind)
+                .map(|call| (id, call)),
+        );
     }
     // Several calls of one trace may be listed. The longest one has made the others.
     calls.sort_by_key(|(_, call)| {
@@ -349,15 +360,15 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
         at: rfc3339(Timestamp::from_micros(step.began)),
         name: step.name,
         namespace,
-        node: node.cluster.questions.name(id),
+        node: node.cluster.queries.name(id),
         took_ms: millis(step.took),
         error: step.error,
     };
     let calls = calls.into_iter().take(limit).map(row).collect();
     Ok(NotableCalls {
         calls,
-        slow_ms: SLOW.as_millis() as u64,
-        silent: names(node, &gathered.silent),
+        slow_ms: SLOW_THRESHOLD.as_millis() as u64,
+        silent: node_names(node, &gathered.unresponsive),
     })
 }
 
@@ -365,31 +376,31 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
     let trace = u128::from_str_radix(&request.trace, 16)
         .map_err(|_| ApiError::bad_request("a trace has 32 hexadecimal digits"))?;
     let (mut steps, mut silent, mut truncated) = (Vec::<NodeStep>::new(), BTreeSet::new(), false);
-    let (mut traces, mut asked) = (vec![trace], BTreeSet::from([trace]));
-    for _ in 0..LINKED_DEPTH {
-        let question = StepsQuestion {
+    let (mut traces, mut queried) = (vec![trace], BTreeSet::from([trace]));
+    for _ in 0..MAX_LINK_DEPTH {
+        let query = TraceStepsQuery {
             traces: std::mem::take(&mut traces),
         };
-        let gathered = node.cluster.questions.ask_all(&question).await;
-        silent.extend(gathered.silent);
-        for (id, found) in gathered.answers {
+        let gathered = node.cluster.queries.query_all(&query).await;
+        silent.extend(gathered.unresponsive);
+        for (id, found) in gathered.responses {
             truncated |= found.is_truncated;
             for step in found.steps {
                 traces.extend(
                     step.link
                         .map(|link| link.trace)
-                        .filter(|linked| asked.insert(*linked)),
+                        .filter(|linked| queried.insert(*linked)),
                 );
                 steps.push((id, step));
             }
         }
-        truncated |= traces.len() > ASKED_TOGETHER;
-        if traces.is_empty() || steps.len() > STEPS {
+        truncated |= traces.len() > MAX_QUERY_ITEMS;
+        if traces.is_empty() || steps.len() > MAX_STEPS {
             break;
         }
     }
-    truncated |= !traces.is_empty() || steps.len() > STEPS;
-    steps.truncate(STEPS);
+    truncated |= !traces.is_empty() || steps.len() > MAX_STEPS;
+    steps.truncate(MAX_STEPS);
     remove_originals(&mut steps);
     let Some(began) = steps.iter().map(|(_, step)| step.began).min() else {
         return Err(ApiError::new(
@@ -402,7 +413,7 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         WaterfallStep {
             kind: step.kind.name().to_owned(),
             name: step.name.clone(),
-            node: node.cluster.questions.name(*id),
+            node: node.cluster.queries.name(*id),
             depth,
             start_ms: millis(step.began.abs_diff(began)),
             took_ms: millis(step.took),
@@ -415,7 +426,10 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         .iter()
         .map(|step| step.start_ms + step.took_ms)
         .fold(0.0, f64::max);
-    let (at, silent) = (rfc3339(Timestamp::from_micros(began)), names(node, &silent));
+    let (at, silent) = (
+        rfc3339(Timestamp::from_micros(began)),
+        node_names(node, &silent),
+    );
     Ok(Waterfall {
         trace: trace_id(trace),
         at,
@@ -434,10 +448,10 @@ fn remove_originals(steps: &mut Vec<NodeStep>) {
     steps.retain(|(_, step)| !copied.contains(&(step.trace, step.span, step.kind.name())));
 }
 
-fn names(node: &NodeContext, nodes: &BTreeSet<NodeId>) -> Vec<String> {
+fn node_names(node: &NodeContext, nodes: &BTreeSet<NodeId>) -> Vec<String> {
     let names: BTreeSet<String> = nodes
         .iter()
-        .map(|id| node.cluster.questions.name(*id))
+        .map(|id| node.cluster.queries.name(*id))
         .collect();
     names.into_iter().collect()
 }

@@ -27,54 +27,52 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, StatusCode};
 use serde_json::value::RawValue;
 
-use super::errors::{no_state, unavailable, unwritten};
-use super::namespaces::namespace_of_type;
-use super::pages::{cursor, cursor_parts};
+use super::errors::{no_state, read_failed, write_failed};
+use super::namespaces::namespace_for_type;
+use super::pages::{decode_cursor, encode_cursor};
 use super::schedules;
-use super::texts::shown;
+use super::texts::preview;
 use crate::context::NodeContext;
 use crate::operations::actors::errors::{DELETE_ACTOR, EndpointErrors, SAVE_STATE};
-use crate::operations::actors::transaction::revision;
+use crate::operations::actors::transaction::parse_etag;
 use crate::operations::actors::{ActorCall, invoke};
 use crate::operations::idempotency::{KEY_HEADERS, invalid_key};
 
 /// How many reminders of an actor are shown, and how many if their data is too large for one
 /// answer.
-const REMINDERS_SHOWN: usize = 100;
-const LARGE_REMINDERS_SHOWN: usize = 2;
+const MAX_REMINDERS: usize = 100;
+const MAX_LARGE_REMINDERS: usize = 2;
 /// An owner refuses a change while a turn runs. The change is tried this often, with this pause.
-const TRIES: usize = 100;
-const PAUSE: Duration = Duration::from_millis(30);
+const MAX_ATTEMPTS: usize = 100;
+const RETRY_DELAY: Duration = Duration::from_millis(30);
 /// The app id that an actor sees as its caller.
 const CALLER: &str = "callboard-operator";
 
 pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor, ApiError> {
-    let actor = actor_of(
+    let actor = resolve_actor(
         node,
         request.namespace.as_deref(),
         &request.actor_type,
         &request.id,
     )?;
     let limit = request.limit.0;
-    let after = cursor_parts::<1>(request.after.as_deref())?;
+    let after = decode_cursor::<1>(request.after.as_deref())?;
     let after = after.as_ref().map(|[key]| key.as_str());
     let (mut rows, more) = node
         .actors
         .state_page(&actor, after)
         .await
-        .map_err(unavailable)?;
+        .map_err(read_failed)?;
     let more = more || rows.len() > limit;
     rows.truncate(limit);
-    let (reminders, shown) = match node.actors.reminders(&actor, REMINDERS_SHOWN + 1).await {
+    let (reminders, max_reminders) = match node.actors.reminders(&actor, MAX_REMINDERS + 1).await {
         Err(Error::Owner(OwnerError::TooLarge(_))) => (
-            node.actors
-                .reminders(&actor, LARGE_REMINDERS_SHOWN + 1)
-                .await,
-            LARGE_REMINDERS_SHOWN,
+            node.actors.reminders(&actor, MAX_LARGE_REMINDERS + 1).await,
+            MAX_LARGE_REMINDERS,
         ),
-        found => (found, REMINDERS_SHOWN),
+        found => (found, MAX_REMINDERS),
     };
-    let reminders = reminders.map_err(unavailable)?;
+    let reminders = reminders.map_err(read_failed)?;
     Ok(StoredActor {
         namespace: actor.namespace.to_string(),
         actor_type: actor.actor_type.to_string(),
@@ -83,25 +81,25 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
         next: rows
             .last()
             .filter(|_| more)
-            .map(|row| cursor(&[row.key.as_str()])),
+            .map(|row| encode_cursor(&[row.key.as_str()])),
         reminders: reminders
             .iter()
-            .take(shown)
-            .map(|(name, row)| schedules::line(node, &actor, name, row))
+            .take(max_reminders)
+            .map(|(name, row)| schedules::schedule_line(node, &actor, name, row))
             .collect(),
-        more_reminders: reminders.len() > shown,
+        more_reminders: reminders.len() > max_reminders,
     })
 }
 
-/// The app's answer is sent as text inside JSON. Otherwise a browser could take it for a page of
+/// The app's response is sent as text inside JSON. Otherwise a browser could take it for a page of
 /// the node.
 pub async fn call(
     node: &NodeContext,
     request: CallActor,
     body: Bytes,
-    given: &HeaderMap,
+    request_headers: &HeaderMap,
 ) -> Result<MethodAnswer, ApiError> {
-    let actor = actor_of(
+    let actor = resolve_actor(
         node,
         request.namespace.as_deref(),
         &request.actor_type,
@@ -125,7 +123,7 @@ pub async fn call(
     // The other headers have the operator's credentials, which the app must not get.
     let mut headers = HeaderMap::new();
     for name in KEY_HEADERS {
-        for value in given.get_all(&name) {
+        for value in request_headers.get_all(&name) {
             headers
                 .try_append(&name, value.clone())
                 .map_err(|_| invalid_key())?;
@@ -135,7 +133,7 @@ pub async fn call(
     if !body.is_empty() {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
-    let begun = clock::monotonic();
+    let started_at = clock::monotonic();
     let call = ActorCall {
         caller: CALLER,
         method: &method,
@@ -153,8 +151,11 @@ pub async fn call(
                 error
             }
         })?;
-    let duration_ms = clock::monotonic().saturating_since(begun).as_secs_f64() * 1e3;
-    let (body, is_partial) = shown(response.body());
+    let duration_ms = clock::monotonic()
+        .saturating_since(started_at)
+        .as_secs_f64()
+        * 1e3;
+    let (body, is_partial) = preview(response.body());
     Ok(MethodAnswer {
         status: response.status().as_u16(),
         body,
@@ -168,7 +169,7 @@ pub async fn set_value(
     request: SetActorValue,
     body: RawJson,
 ) -> Result<(), ApiError> {
-    let actor = actor_of(
+    let actor = resolve_actor(
         node,
         request.namespace.as_deref(),
         &request.actor_type,
@@ -183,7 +184,7 @@ pub async fn set_value(
         .actors
         .state(&actor, key)
         .await
-        .map_err(unavailable)?
+        .map_err(read_failed)?
         .and_then(|old| old.expires_at);
     edit(
         node,
@@ -200,7 +201,7 @@ pub async fn set_value(
 }
 
 pub async fn delete_value(node: &NodeContext, request: DeleteActorValue) -> Result<(), ApiError> {
-    let actor = actor_of(
+    let actor = resolve_actor(
         node,
         request.namespace.as_deref(),
         &request.actor_type,
@@ -210,7 +211,7 @@ pub async fn delete_value(node: &NodeContext, request: DeleteActorValue) -> Resu
     node.actors
         .state(&actor, key)
         .await
-        .map_err(unavailable)?
+        .map_err(read_failed)?
         .ok_or_else(no_state)?;
     edit(
         node,
@@ -225,13 +226,13 @@ pub async fn delete_value(node: &NodeContext, request: DeleteActorValue) -> Resu
 }
 
 pub async fn delete(node: &NodeContext, request: DeleteActor) -> Result<(), ApiError> {
-    let actor = actor_of(
+    let actor = resolve_actor(
         node,
         request.namespace.as_deref(),
         &request.actor_type,
         &request.id,
     )?;
-    between_turns(DELETE_ACTOR, || node.actors.delete(&actor)).await
+    retry_between_turns(DELETE_ACTOR, || node.actors.delete(&actor)).await
 }
 
 async fn edit(
@@ -243,22 +244,22 @@ async fn edit(
 ) -> Result<(), ApiError> {
     let mut ops = Vec::new();
     if let Some(etag) = etag {
-        let revision = Some(revision(etag).map_err(ApiError::bad_request)?);
+        let revision = Some(parse_etag(etag).map_err(ApiError::bad_request)?);
         ops.push(ActorOp::Expect {
             key: key.to_owned(),
             revision,
         });
     }
     ops.push(change);
-    between_turns(SAVE_STATE, || node.actors.edit(actor, ops.clone())).await
+    retry_between_turns(SAVE_STATE, || node.actors.edit(actor, ops.clone())).await
 }
 
 /// Repeats a change until it finds the actor between two turns. A refused change has had no effect.
-async fn between_turns<F: Future<Output = Result<(), Error>>>(
+async fn retry_between_turns<F: Future<Output = Result<(), Error>>>(
     errors: EndpointErrors,
     change: impl Fn() -> F,
 ) -> Result<(), ApiError> {
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         match Box::pin(change()).await {
             Ok(()) => return Ok(()),
             Err(Error::Owner(OwnerError::Refused(TurnRefusal::TurnRunning))) => {}
@@ -268,9 +269,9 @@ async fn between_turns<F: Future<Output = Result<(), Error>>>(
                     "the value has changed since it was read: read it again",
                 ));
             }
-            Err(error) => return Err(unwritten(errors, &error)),
+            Err(error) => return Err(write_failed(errors, &error)),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Err(ApiError::new(
         ApiCode::Conflict,
@@ -278,7 +279,7 @@ async fn between_turns<F: Future<Output = Result<(), Error>>>(
     ))
 }
 
-fn actor_of(
+fn resolve_actor(
     node: &NodeContext,
     namespace: Option<&str>,
     actor_type: &str,
@@ -287,7 +288,7 @@ fn actor_of(
     names::check_type(actor_type).map_err(ApiError::bad_request)?;
     names::check_id(id).map_err(ApiError::bad_request)?;
     let actor = ActorKey::new(
-        namespace_of_type(node, namespace, actor_type)?,
+        namespace_for_type(node, namespace, actor_type)?,
         actor_type,
         id,
     );
@@ -296,7 +297,7 @@ fn actor_of(
 }
 
 pub fn state_line(row: &StateRow) -> ActorStateLine {
-    let (value, is_partial) = shown(&row.value.value);
+    let (value, is_partial) = preview(&row.value.value);
     ActorStateLine {
         key: row.key.clone(),
         value,

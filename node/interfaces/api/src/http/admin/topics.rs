@@ -13,7 +13,7 @@ use callboard_pubsub_server::broker::{
 };
 use callboard_types::TopicKey;
 
-use super::errors::unavailable;
+use super::errors::read_failed;
 use super::namespaces::choose_namespace;
 use crate::context::NodeContext;
 
@@ -31,7 +31,7 @@ pub async fn list(node: &NodeContext, request: ListTopics) -> Result<TopicList, 
             pattern: None,
         })
         .await
-        .map_err(unavailable)
+        .map_err(read_failed)
 }
 
 pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
@@ -40,9 +40,9 @@ pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage
     }
     let after = request
         .after
-        .map(|text| address("after", &text))
+        .map(|text| parse_address("after", &text))
         .transpose()?;
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -53,16 +53,16 @@ pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage
     node.broker
         .events(&topic, None, after, request.limit.0)
         .await
-        .map_err(unavailable)
+        .map_err(read_failed)
 }
 
 async fn delayed(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
-    let wrong = || ApiError::bad_request("after names a delayed event as its list does");
+    let invalid = || ApiError::bad_request("after names a delayed event as its list does");
     let after = request
         .after
-        .map(|text| DelayedAddress::parse(&text).ok_or_else(wrong))
+        .map(|text| DelayedAddress::parse(&text).ok_or_else(invalid))
         .transpose()?;
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -73,15 +73,15 @@ async fn delayed(node: &NodeContext, request: ListEvents) -> Result<EventPage, A
     node.broker
         .delayed_events(&topic, after, request.limit.0)
         .await
-        .map_err(unavailable)
+        .map_err(read_failed)
 }
 
 pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage, ApiError> {
     let after = request
         .after
-        .map(|text| address("after", &text))
+        .map(|text| parse_address("after", &text))
         .transpose()?;
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -92,12 +92,12 @@ pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage
     node.broker
         .events(&topic, Some(&request.group), after, request.limit.0)
         .await
-        .map_err(unavailable)
+        .map_err(read_failed)
 }
 
 pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent, ApiError> {
     if let Some(event) = DelayedAddress::parse(&request.event).filter(|_| request.group.is_none()) {
-        let topic = topic_of(
+        let topic = resolve_topic(
             node,
             request.namespace,
             &request.pubsub,
@@ -109,12 +109,12 @@ pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent
             .broker
             .delayed_event(&topic, event)
             .await
-            .map_err(unavailable)?
+            .map_err(read_failed)?
             .ok_or_else(no_event);
     }
-    let event = address("event", &request.event)?;
+    let event = parse_address("event", &request.event)?;
     let group = request.group.as_deref();
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -125,7 +125,7 @@ pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent
     node.broker
         .event(&topic, group, event)
         .await
-        .map_err(unavailable)?
+        .map_err(read_failed)?
         .ok_or_else(no_event)
 }
 
@@ -135,9 +135,9 @@ pub async fn redeliver(
 ) -> Result<TopicChange, ApiError> {
     let event = request
         .event
-        .map(|text| address("event", &text))
+        .map(|text| parse_address("event", &text))
         .transpose()?;
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -167,9 +167,9 @@ pub async fn send_back(
 ) -> Result<TopicChange, ApiError> {
     let event = request
         .event
-        .map(|text| address("event", &text))
+        .map(|text| parse_address("event", &text))
         .transpose()?;
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -193,9 +193,9 @@ pub async fn send_back(
         .broker
         .event(&topic, None, event)
         .await
-        .map_err(unavailable)?
+        .map_err(read_failed)?
         .ok_or_else(no_event)?;
-    let why = match found.line.dead_letter {
+    let reason = match found.line.dead_letter {
         None => "the event is no dead letter".to_owned(),
         Some(letter) if letter.sent_back_at.is_some() => {
             "the dead letter was sent back already".to_owned()
@@ -213,15 +213,15 @@ pub async fn send_back(
             letter.group
         ),
     };
-    Err(ApiError::new(ApiCode::Conflict, why))
+    Err(ApiError::new(ApiCode::Conflict, reason))
 }
 
 pub async fn seek(node: &NodeContext, request: SeekConsumerGroup) -> Result<SeekCounts, ApiError> {
-    let wrong = "to is oldest, now, a past time such as 2025-01-31T08:00:00Z, or a duration \
+    let usage = "to is oldest, now, a past time such as 2025-01-31T08:00:00Z, or a duration \
                  before now such as 90m";
     let to =
-        SeekTime::parse(&request.to, clock::wall()).ok_or_else(|| ApiError::bad_request(wrong))?;
-    let topic = topic_of(
+        SeekTime::parse(&request.to, clock::wall()).ok_or_else(|| ApiError::bad_request(usage))?;
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -240,9 +240,9 @@ pub async fn seek(node: &NodeContext, request: SeekConsumerGroup) -> Result<Seek
 pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<TopicChange, ApiError> {
     let event = request
         .event
-        .map(|text| address("event", &text))
+        .map(|text| parse_address("event", &text))
         .transpose()?;
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -267,7 +267,7 @@ pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<Topic
 }
 
 pub async fn purge(node: &NodeContext, request: PurgeTopic) -> Result<TopicChange, ApiError> {
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -282,7 +282,7 @@ pub async fn remove_group(
     node: &NodeContext,
     request: RemoveConsumerGroup,
 ) -> Result<(), ApiError> {
-    let topic = topic_of(
+    let topic = resolve_topic(
         node,
         request.namespace,
         &request.pubsub,
@@ -303,7 +303,7 @@ pub async fn remove_group(
 
 /// The topic that a request names. It must exist, and have the request's `group`: a misspelled name
 /// is an error, and not an empty answer.
-async fn topic_of(
+async fn resolve_topic(
     node: &NodeContext,
     namespace: Option<String>,
     pubsub: &str,
@@ -316,7 +316,7 @@ async fn topic_of(
         topic: Some(name.to_owned()),
         pattern: None,
     };
-    let TopicList { topics, .. } = node.broker.topics(filter).await.map_err(unavailable)?;
+    let TopicList { topics, .. } = node.broker.topics(filter).await.map_err(read_failed)?;
     let namespace = choose_namespace(
         node,
         namespace.as_deref(),
@@ -329,7 +329,7 @@ async fn topic_of(
         ));
     };
     if let Some(group) = group
-        && !line.groups.iter().any(|known| known.group == group)
+        && !line.groups.iter().any(|entry| entry.group == group)
     {
         return Err(ApiError::new(
             ApiCode::NotFound,
@@ -348,8 +348,8 @@ async fn change(
 }
 
 fn change_failed(error: Error) -> ApiError {
-    if let Error::Invalid(why) = error {
-        ApiError::new(ApiCode::Conflict, why)
+    if let Error::Invalid(reason) = error {
+        ApiError::new(ApiCode::Conflict, reason)
     } else {
         ApiError::new(
             ApiCode::Unavailable,
@@ -358,13 +358,13 @@ fn change_failed(error: Error) -> ApiError {
     }
 }
 
-fn address(parameter: &str, text: &str) -> Result<EventAddress, ApiError> {
-    let wrong = || {
+fn parse_address(parameter: &str, text: &str) -> Result<EventAddress, ApiError> {
+    let invalid = || {
         ApiError::bad_request(format!(
             "{parameter} names an event as its list does, such as 3-17"
         ))
     };
-    EventAddress::parse(text).ok_or_else(wrong)
+    EventAddress::parse(text).ok_or_else(invalid)
 }
 
 fn no_event() -> ApiError {

@@ -9,25 +9,25 @@ use callboard_http::error::{ApiCode, ApiError};
 use crate::context::NodeContext;
 
 pub async fn progress(node: &NodeContext, _: GetUpgrade) -> Result<UpgradeProgress, ApiError> {
-    Ok(answer(node, &node.cluster.survey().await))
+    Ok(upgrade_progress(node, &node.cluster.survey().await))
 }
 
 pub async fn finish(node: &NodeContext, _: FinishUpgrade) -> Result<UpgradeProgress, ApiError> {
     let survey = node.cluster.survey().await;
-    let answered = survey.reports.keys().copied().collect();
-    upgrade::finish(&node.cluster.joined.meta, &answered)
+    let responders = survey.reports.keys().copied().collect();
+    upgrade::finish(&node.cluster.joined.meta, &responders)
         .await
         .map_err(|error| {
             let code = match error {
-                Error::Older(_) | Error::Silent(_) | Error::Rejected(_) => ApiCode::Conflict,
+                Error::Older(_) | Error::Unresponsive(_) | Error::Rejected(_) => ApiCode::Conflict,
                 Error::NoLeader(_) | Error::Late => ApiCode::Unavailable,
             };
             ApiError::new(code, error.to_string())
         })?;
-    Ok(answer(node, &survey))
+    Ok(upgrade_progress(node, &survey))
 }
 
-fn answer(node: &NodeContext, survey: &ClusterSurvey) -> UpgradeProgress {
+fn upgrade_progress(node: &NodeContext, survey: &ClusterSurvey) -> UpgradeProgress {
     let state = node.cluster.joined.meta.state();
     let nodes = state.nodes.iter().map(|(id, record)| NodeVersion {
         id: id.to_string(),

@@ -21,7 +21,7 @@ use callboard_workflow_server::search::{FoundInstance, InstanceQuery, SearchErro
 use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 
-use super::errors::{try_later, unavailable};
+use super::errors::{read_failed, try_later};
 use super::namespaces::choose_namespace;
 use super::pages::invalid_cursor;
 use crate::context::NodeContext;
@@ -32,7 +32,7 @@ mod times;
 mod waiting;
 
 /// How many instances of a page are read or purged at a time.
-const AT_A_TIME: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 
 pub async fn list(node: &NodeContext, request: ListWorkflows) -> Result<WorkflowPage, ApiError> {
     let statuses = Vec::from_iter(request.status);
@@ -42,7 +42,7 @@ pub async fn list(node: &NodeContext, request: ListWorkflows) -> Result<Workflow
     };
     let lines: Vec<_> = stream::iter(items)
         .map(line)
-        .buffered(AT_A_TIME)
+        .buffered(MAX_CONCURRENT)
         .collect()
         .await;
     Ok(WorkflowPage {
@@ -100,7 +100,7 @@ pub async fn purge_all(
         let workflows = node
             .workflows
             .for_operator()
-            .expecting(Some(found.precondition()));
+            .with_precondition(Some(found.precondition()));
         (
             found.key.id.to_string(),
             workflows
@@ -114,7 +114,7 @@ pub async fn purge_all(
     };
     for (id, outcome) in stream::iter(items)
         .map(purge)
-        .buffered(AT_A_TIME)
+        .buffered(MAX_CONCURRENT)
         .collect::<Vec<_>>()
         .await
     {
@@ -134,16 +134,16 @@ pub async fn details(
     node: &NodeContext,
     request: GetWorkflow,
 ) -> Result<WorkflowDetails, ApiError> {
-    let key = instance(node, request.namespace, request.app, request.id)?;
+    let key = instance_key(node, request.namespace, request.app, request.id)?;
     let first: usize = request
         .after
         .map_or(Ok(0), |text| text.parse())
         .map_err(|_| invalid_cursor())?;
-    let description = node.workflows.describe(&key).await.map_err(failed)?;
+    let description = node.workflows.describe(&key).await.map_err(api_error)?;
     let workers = node.workflows.workers().directory().borrow().clone();
     let absence = |app: &str, since| {
-        let left = workers.absent_since(&key.namespace, app).unwrap_or(since);
-        (!workers.has_workers(&key.namespace, app)).then_some(left)
+        let absent_since = workers.absent_since(&key.namespace, app).unwrap_or(since);
+        (!workers.has_workers(&key.namespace, app)).then_some(absent_since)
     };
     let limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
     let sentence = waiting::sentence(&key.app, &description.waits, absence, limit, clock::wall());
@@ -167,18 +167,18 @@ pub async fn run(
 ) -> Result<WorkflowAddress, ApiError> {
     check_name(&request.name).map_err(|error| ApiError::bad_request(error.message))?;
     let id = request.id.unwrap_or_else(|| uuid(rand::random()));
-    let key = instance(node, request.namespace, request.app.clone(), id.clone())?;
-    let at = request
+    let key = instance_key(node, request.namespace, request.app.clone(), id.clone())?;
+    let start_time = request
         .at
-        .map(|text| times::future("at", &text, clock::wall()))
+        .map(|text| times::parse_future("at", &text, clock::wall()))
         .transpose()?;
     let start = CreateInstanceRequest {
         name: request.name,
-        input: payload(input)?,
-        scheduled_start_timestamp: at.map(to_wire),
+        input: json_payload(input)?,
+        scheduled_start_timestamp: start_time.map(to_wire),
         ..Default::default()
     };
-    node.workflows.start(&key, start).await.map_err(failed)?;
+    node.workflows.start(&key, start).await.map_err(api_error)?;
     Ok(WorkflowAddress {
         app: request.app,
         id,
@@ -190,13 +190,13 @@ pub async fn raise(
     request: RaiseWorkflowEvent,
     input: String,
 ) -> Result<(), ApiError> {
-    let key = instance(node, request.namespace, request.app, request.id)?;
-    let input = payload(input)?;
+    let key = instance_key(node, request.namespace, request.app, request.id)?;
+    let input = json_payload(input)?;
     check_not_ended(node, &key).await?;
     node.workflows
         .raise(&key, request.event, input)
         .await
-        .map_err(failed)
+        .map_err(api_error)
 }
 
 pub async fn suspend(
@@ -204,12 +204,12 @@ pub async fn suspend(
     request: SuspendWorkflow,
     reason: String,
 ) -> Result<(), ApiError> {
-    let key = instance(node, request.namespace, request.app, request.id)?;
+    let key = instance_key(node, request.namespace, request.app, request.id)?;
     check_not_ended(node, &key).await?;
     node.workflows
-        .suspend(&key, given(reason))
+        .suspend(&key, non_blank(reason))
         .await
-        .map_err(failed)
+        .map_err(api_error)
 }
 
 pub async fn resume(
@@ -217,12 +217,12 @@ pub async fn resume(
     request: ResumeWorkflow,
     reason: String,
 ) -> Result<(), ApiError> {
-    let key = instance(node, request.namespace, request.app, request.id)?;
+    let key = instance_key(node, request.namespace, request.app, request.id)?;
     check_not_ended(node, &key).await?;
     node.workflows
-        .resume(&key, given(reason))
+        .resume(&key, non_blank(reason))
         .await
-        .map_err(failed)
+        .map_err(api_error)
 }
 
 pub async fn terminate(
@@ -230,13 +230,13 @@ pub async fn terminate(
     request: TerminateWorkflow,
     output: String,
 ) -> Result<(), ApiError> {
-    let key = instance(node, request.namespace, request.app, request.id)?;
-    let output = payload(output)?;
+    let key = instance_key(node, request.namespace, request.app, request.id)?;
+    let output = json_payload(output)?;
     node.workflows
         .for_operator()
         .terminate(&key, output, TreeReach::Recursive, Insistence::Forced)
         .await
-        .map_err(failed)
+        .map_err(api_error)
 }
 
 pub async fn rerun(
@@ -244,12 +244,12 @@ pub async fn rerun(
     request: RerunWorkflow,
     input: String,
 ) -> Result<WorkflowAddress, ApiError> {
-    let key = instance(node, request.namespace, request.app.clone(), request.id)?;
-    let input = payload(input)?;
+    let key = instance_key(node, request.namespace, request.app.clone(), request.id)?;
+    let input = json_payload(input)?;
     let event_id = match request.step {
         Some(step) => step,
         // Some SDKs count from 0, and some from 1.
-        None => timeline::first_step(&node.workflows.history(&key).await.map_err(failed)?)
+        None => timeline::first_step(&node.workflows.history(&key).await.map_err(api_error)?)
             .unwrap_or_default(),
     };
     let rerun = RerunWorkflowFromEventRequest {
@@ -261,12 +261,12 @@ pub async fn rerun(
     };
     Ok(WorkflowAddress {
         app: request.app,
-        id: node.workflows.rerun(&key, rerun).await.map_err(failed)?,
+        id: node.workflows.rerun(&key, rerun).await.map_err(api_error)?,
     })
 }
 
 pub async fn purge(node: &NodeContext, request: PurgeWorkflow) -> Result<(), ApiError> {
-    let key = instance(node, request.namespace, request.app, request.id)?;
+    let key = instance_key(node, request.namespace, request.app, request.id)?;
     let insistence = if request.force {
         Insistence::Forced
     } else {
@@ -277,7 +277,7 @@ pub async fn purge(node: &NodeContext, request: PurgeWorkflow) -> Result<(), Api
         .purge(&key, TreeReach::Recursive, insistence)
         .await
         .map(drop)
-        .map_err(failed)
+        .map_err(api_error)
 }
 
 /// `statuses` replaces the status of the filter. If it is empty, all match.
@@ -288,12 +288,12 @@ async fn search(
 ) -> Result<SearchPage<FoundInstance>, ApiError> {
     let now = clock::wall();
     // A search for an app finds what a purge with the same filter deletes.
-    let own = filter
+    let default_namespace = filter
         .app
         .is_some()
         .then(|| node.actors.namespace().to_owned());
     let query = InstanceQuery {
-        namespace: filter.namespace.or(own),
+        namespace: filter.namespace.or(default_namespace),
         app: filter.app,
         name: filter.name,
         statuses: statuses
@@ -302,11 +302,11 @@ async fn search(
             .collect(),
         created_from: filter
             .since
-            .map(|text| times::past("since", &text, now))
+            .map(|text| times::parse_past("since", &text, now))
             .transpose()?,
         created_before: filter
             .before
-            .map(|text| times::past("before", &text, now))
+            .map(|text| times::parse_past("before", &text, now))
             .transpose()?,
         limit: filter.limit.0,
         cursor: filter.after,
@@ -318,11 +318,11 @@ async fn search(
         .await
         .map_err(|error| match error {
             SearchError::InvalidCursor => invalid_cursor(),
-            SearchError::Actors(error) => unavailable(error),
+            SearchError::Actors(error) => read_failed(error),
         })
 }
 
-fn instance(
+fn instance_key(
     node: &NodeContext,
     namespace: Option<String>,
     app: String,
@@ -343,7 +343,7 @@ async fn check_not_ended(node: &NodeContext, key: &InstanceKey) -> Result<(), Ap
         .workflows
         .get(key, Payloads::Without)
         .await
-        .map_err(failed)?;
+        .map_err(api_error)?;
     match state
         .map(|state| timeline::phase(state.workflow_status()))
         .filter(|status| status.has_ended())
@@ -357,20 +357,20 @@ async fn check_not_ended(node: &NodeContext, key: &InstanceKey) -> Result<(), Ap
 }
 
 /// An SDK fails the whole instance if a payload is no JSON, so a typing error stops here.
-fn payload(body: String) -> Result<Option<String>, ApiError> {
-    let Some(text) = given(body) else {
+fn json_payload(body: String) -> Result<Option<String>, ApiError> {
+    let Some(text) = non_blank(body) else {
         return Ok(None);
     };
-    let wrong = |error| ApiError::bad_request(format!("the payload is not JSON: {error}"));
-    serde_json::from_str::<IgnoredAny>(&text).map_err(wrong)?;
+    let not_json = |error| ApiError::bad_request(format!("the payload is not JSON: {error}"));
+    serde_json::from_str::<IgnoredAny>(&text).map_err(not_json)?;
     Ok(Some(text))
 }
 
-fn given(body: String) -> Option<String> {
+fn non_blank(body: String) -> Option<String> {
     (!body.trim().is_empty()).then_some(body)
 }
 
-fn failed(error: Error) -> ApiError {
+fn api_error(error: Error) -> ApiError {
     use InstanceRefusalKind as Kind;
     let refusal = match error {
         Error::Refused(refusal) => refusal,
@@ -383,7 +383,7 @@ fn failed(error: Error) -> ApiError {
         | Kind::Stalled
         | Kind::Denied
         | Kind::Replaced
-        | Kind::Damaged => ApiError::new(ApiCode::Conflict, refusal.message),
+        | Kind::Corrupt => ApiError::new(ApiCode::Conflict, refusal.message),
         Kind::Invalid => ApiError::bad_request(refusal),
         Kind::Busy => try_later(refusal),
     }

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::context::NodePhase;
-use crate::operations::metadata::{EXTENDED_KEYS, MetadataSources, RUNTIME_VERSION};
+use crate::operations::metadata::{MAX_EXTENDED_KEYS, MetadataSources, RUNTIME_VERSION};
 
 async fn shown(facts: &MetadataSources<'_>) -> Value {
-    let body = get(&metadata::get(facts))
+    let body = get(&metadata::build(facts))
         .into_body()
         .collect(1 << 20)
         .await
@@ -142,12 +142,12 @@ async fn a_request_whose_body_does_not_end_is_refused_and_changes_nothing() {
     let extended = RwLock::default();
     let (sender, body) = Body::channel(1);
     sender.send(Ok("half".into())).await.unwrap();
-    let answer = put(&extended, "k".into(), body, 100).await;
+    let response = put(&extended, "k".into(), body, 100).await;
     assert_eq!(
-        answer.extensions().get::<ApiCode>(),
+        response.extensions().get::<ApiCode>(),
         Some(&ApiCode::RequestTimeout)
     );
-    assert_eq!(answer.status(), 408);
+    assert_eq!(response.status(), 408);
     assert!(extended.read().is_empty());
     drop(sender);
 }
@@ -174,7 +174,7 @@ async fn added_keys_are_shown_and_their_number_is_limited() {
             .status(),
         400
     );
-    for at in 0..EXTENDED_KEYS {
+    for at in 0..MAX_EXTENDED_KEYS {
         put(&extended, format!("k{at}"), Body::full("v"), 100).await;
     }
     let full = put(&extended, "more".into(), Body::full("v"), 100).await;

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 
 use super::*;
 
-/// Answers with the headers of the request. `/wait` waits first; the answer of `/shout` has its own
+/// Answers with the headers of the request. `/wait` waits first; the response of `/shout` has its own
 /// trace header, and that of `/stream` has no length.
 #[derive(Clone)]
 struct Mirror {
@@ -23,7 +23,7 @@ struct Mirror {
 }
 
 impl RequestHandler for Mirror {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         self.middleware
             .serve(
                 request,
@@ -110,7 +110,7 @@ impl MiddlewareRig {
         }
     }
 
-    /// Does not use an HTTP client, because the tests check the head of the answer as it was sent.
+    /// Does not use an HTTP client, because the tests check the head of the response as it was sent.
     async fn open(&self, head: &str) -> TcpStream {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         let request = format!(
@@ -121,7 +121,7 @@ impl MiddlewareRig {
         stream
     }
 
-    /// Sends the lines of a request's head, and returns the answer as text.
+    /// Sends the lines of a request's head, and returns the response as text.
     async fn ask(&self, head: &str) -> String {
         read(&mut self.open(head).await).await
     }
@@ -216,11 +216,11 @@ async fn all_requests_need_the_token_except_health_checks_and_preflights() {
             .starts_with("http/1.1 204 ")
     );
     let preflight = "OPTIONS /x HTTP/1.1\norigin: http://a\naccess-control-request-method: PUT";
-    let answer = rig.ask(preflight).await;
+    let response = rig.ask(preflight).await;
     assert!(
-        answer.starts_with("http/1.1 200 ")
-            && answer.contains("access-control-allow-origin: http://a"),
-        "{answer}"
+        response.starts_with("http/1.1 200 ")
+            && response.contains("access-control-allow-origin: http://a"),
+        "{response}"
     );
     rig.end().await;
 }
@@ -237,9 +237,9 @@ async fn a_body_over_the_limit_fails_when_it_is_read() {
         let request =
             format!("POST /x HTTP/1.1\nhost: h\nconnection: close\n{head}\n").replace('\n', "\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let answer = read(&mut stream).await;
-        assert_eq!(answer.starts_with("http/1.1 200 "), good, "{answer}");
-        assert_eq!(answer.contains("stream too large"), !good, "{answer}");
+        let response = read(&mut stream).await;
+        assert_eq!(response.starts_with("http/1.1 200 "), good, "{response}");
+        assert_eq!(response.contains("stream too large"), !good, "{response}");
     }
     rig.end().await;
 }
@@ -247,8 +247,11 @@ async fn a_body_over_the_limit_fails_when_it_is_read() {
 #[tokio::test]
 async fn an_answer_without_a_length_counts_with_all_its_bytes() {
     let rig = MiddlewareRig::new(|_| {});
-    let answer = rig.ask("GET /stream HTTP/1.1").await;
-    assert!(answer.contains("transfer-encoding: chunked"), "{answer}");
+    let response = rig.ask("GET /stream HTTP/1.1").await;
+    assert!(
+        response.contains("transfer-encoding: chunked"),
+        "{response}"
+    );
     let text = rig.metrics.render();
     assert!(
         text.contains("dapr_http_server_response_bytes_sum{app_id=\"own\"} 10\n"),

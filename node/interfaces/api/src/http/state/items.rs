@@ -27,11 +27,11 @@ pub struct StateTransaction {
 /// # Errors
 ///
 /// The body is not a JSON array of objects, or a field has a wrong type or value.
-pub fn items(body: &[u8]) -> Result<Vec<StateItem>, Error> {
+pub fn parse_items(body: &[u8]) -> Result<Vec<StateItem>, Error> {
     let rows: Vec<&RawValue> =
         serde_json::from_slice(body).map_err(|error| Error::Syntax(error.to_string()))?;
     rows.into_iter()
-        .map(|row| item(&JsonFields::parse(row.get().as_bytes())?))
+        .map(|row| parse_item(&JsonFields::parse(row.get().as_bytes())?))
         .collect()
 }
 
@@ -40,13 +40,13 @@ pub fn items(body: &[u8]) -> Result<Vec<StateItem>, Error> {
 /// # Errors
 ///
 /// The body is not a JSON object, or a field has a wrong type or value.
-pub fn bulk(body: &[u8]) -> Result<BulkGet, Error> {
+pub fn parse_bulk_get(body: &[u8]) -> Result<BulkGet, Error> {
     let fields = JsonFields::parse(body)?;
     let parallelism = fields.integer("parallelism")?.unwrap_or_default();
     Ok(BulkGet {
         keys: fields.strings("keys")?,
         parallelism,
-        metadata: metadata(&fields)?,
+        metadata: parse_metadata(&fields)?,
     })
 }
 
@@ -55,12 +55,12 @@ pub fn bulk(body: &[u8]) -> Result<BulkGet, Error> {
 /// # Errors
 ///
 /// The body is not a JSON object, or a field has a wrong type or value.
-pub fn transaction(body: &[u8]) -> Result<StateTransaction, Error> {
+pub fn parse_transaction(body: &[u8]) -> Result<StateTransaction, Error> {
     let fields = JsonFields::parse(body)?;
     let operation = |operation: JsonFields<'_>| {
         let request = operation
             .object("request")?
-            .map(|request| item(&request))
+            .map(|request| parse_item(&request))
             .transpose()?;
         let operation_type = operation.string("operation")?.unwrap_or_default();
         Ok(TransactionalStateOperation {
@@ -75,13 +75,13 @@ pub fn transaction(body: &[u8]) -> Result<StateTransaction, Error> {
         .collect::<Result<_, Error>>()?;
     Ok(StateTransaction {
         operations,
-        metadata: metadata(&fields)?,
+        metadata: parse_metadata(&fields)?,
     })
 }
 
-fn item(fields: &JsonFields<'_>) -> Result<StateItem, Error> {
+fn parse_item(fields: &JsonFields<'_>) -> Result<StateItem, Error> {
     let chosen = |chosen: JsonFields<'_>| {
-        options(
+        parse_options(
             chosen.string("concurrency")?.as_deref(),
             chosen.string("consistency")?.as_deref(),
         )
@@ -93,12 +93,12 @@ fn item(fields: &JsonFields<'_>) -> Result<StateItem, Error> {
             .into_owned()
             .into(),
         etag: fields.string("etag")?.map(|value| Etag { value }),
-        metadata: metadata(fields)?,
+        metadata: parse_metadata(fields)?,
         options: fields.object("options")?.map(chosen).transpose()?,
     })
 }
 
-pub fn options(
+pub fn parse_options(
     concurrency: Option<&str>,
     consistency: Option<&str>,
 ) -> Result<StateOptions, Error> {
@@ -131,21 +131,21 @@ pub fn options(
 }
 
 /// Parses an object of strings. Numbers and booleans become strings as they are written.
-fn metadata(fields: &JsonFields<'_>) -> Result<RequestMetadata, Error> {
-    let wrong = || Error::Field {
+fn parse_metadata(fields: &JsonFields<'_>) -> Result<RequestMetadata, Error> {
+    let invalid = || Error::Field {
         field: "metadata",
         expected: "an object of texts",
     };
-    let Some(text) = fields.given("metadata") else {
+    let Some(text) = fields.non_null("metadata") else {
         return Ok(RequestMetadata::new());
     };
-    let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|_| wrong())?;
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|_| invalid())?;
     let member = |(name, value): (String, &RawValue)| match value.get().as_bytes() {
         [b'"', ..] => Ok((
             name,
-            serde_json::from_str(value.get()).map_err(|_| wrong())?,
+            serde_json::from_str(value.get()).map_err(|_| invalid())?,
         )),
-        b"null" | [b'[' | b'{', ..] => Err(wrong()),
+        b"null" | [b'[' | b'{', ..] => Err(invalid()),
         _ => Ok((name, value.get().to_owned())),
     };
     members.into_iter().map(member).collect()
@@ -159,7 +159,7 @@ mod tests {
     fn an_item_is_read_with_all_its_fields() {
         let body = br#"[{"key":"k","value":{ "a" : 1.50 },"etag":"7","metadata":{"ttlInSeconds":"5","n":3},
                          "options":{"concurrency":"first-write","consistency":"strong"}}, {"Key":"plain"}]"#;
-        let [first, second] = &items(body).unwrap()[..] else {
+        let [first, second] = &parse_items(body).unwrap()[..] else {
             panic!("two items")
         };
         assert_eq!(
@@ -205,9 +205,9 @@ mod tests {
             r#"[{"key":"k","options":{"concurrency":"mine"}}]"#,
             r#"[{"key":"k","options":{"consistency":"weak"}}]"#,
         ] {
-            assert!(items(body.as_bytes()).is_err(), "{body}");
+            assert!(parse_items(body.as_bytes()).is_err(), "{body}");
         }
-        assert!(items(b"[]").unwrap().is_empty());
+        assert!(parse_items(b"[]").unwrap().is_empty());
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
         let StateTransaction {
             operations,
             metadata,
-        } = transaction(body).unwrap();
+        } = parse_transaction(body).unwrap();
         assert_eq!(metadata["partitionKey"], "eu");
         assert_eq!(
             (
@@ -231,8 +231,12 @@ mod tests {
             Some(&b"1"[..])
         );
         assert!(
-            operations[1].request.is_none() && transaction(b"{}").unwrap().operations.is_empty()
+            operations[1].request.is_none()
+                && parse_transaction(b"{}").unwrap().operations.is_empty()
         );
-        assert!(transaction(b"[]").is_err() && transaction(br#"{"operations":{}}"#).is_err());
+        assert!(
+            parse_transaction(b"[]").is_err()
+                && parse_transaction(br#"{"operations":{}}"#).is_err()
+        );
     }
 }

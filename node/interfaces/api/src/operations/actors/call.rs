@@ -19,18 +19,18 @@ use callboard_policy::resiliency::retry::FailureKind;
 use callboard_policy::resiliency::spec::BreakerScope;
 use callboard_resources::executor::{AttemptOutcome, CallFailure, PolicyExecutor};
 use callboard_resources::{ResourcePart, Resources, executor};
-use callboard_telemetry::stats::status_of;
+use callboard_telemetry::stats::response_status;
 use callboard_types::{ActorKey, ErrorClass, ReentrancyId};
 use http::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
 use http::{HeaderMap, Response, StatusCode};
 
 use super::errors;
 use crate::context::NodeContext;
-use crate::operations::idempotency::GivenKey;
+use crate::operations::idempotency::CallerKey;
 
 const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
 const CALLER_NAMESPACE: HeaderName = HeaderName::from_static("dapr-caller-namespace");
-/// An app sends this header to cancel a reminder. In the answer to any other call it means failure.
+/// An app sends this header to cancel a reminder. In the response to any other call it means failure.
 const REMINDER_CANCEL: HeaderName = HeaderName::from_static("x-daprremindercancel");
 
 /// A call of an actor's method.
@@ -48,7 +48,7 @@ pub struct ActorCall<'a> {
     pub timeout: Option<Duration>,
 }
 
-/// Calls the method, and returns the app's answer. An answer whose status is not 2xx becomes an
+/// Calls the method, and returns the app's response. A response whose status is not 2xx becomes an
 /// error.
 pub async fn invoke(
     node: &NodeContext,
@@ -63,24 +63,25 @@ pub async fn invoke(
         body,
         timeout,
     } = call;
-    if callbacks::fires(method) && !Box::pin(node.actors.hosts_actor(actor)).await {
+    if callbacks::fires_reminder_or_timer(method) && !Box::pin(node.actors.hosts_actor(actor)).await
+    {
         let message = format!(
             "only an app that hosts the actor type {} may call {method}",
             actor.actor_type
         );
         return Err(ApiError::new(ApiCode::PermissionDenied, message));
     }
-    let key = GivenKey::of_call(&headers)?.map(|given| {
+    let key = CallerKey::from_call(&headers)?.map(|client_key| {
         let request = [
             method.as_bytes(),
             query.unwrap_or_default().as_bytes(),
             &body,
         ];
-        Box::new(given.for_call(caller, request, node.config.limits.idempotency_window))
+        Box::new(client_key.for_call(caller, request, node.config.limits.idempotency_window))
     });
     let chain = headers.remove_rare(&REENTRANCY_ID);
     let closed = headers.remove_rare(&internal_headers::CLOSED);
-    headers::towards_app(&mut headers);
+    headers::filter_request(&mut headers);
     if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
         headers.insert(internal_headers::CLOSED, mark);
     }
@@ -105,66 +106,68 @@ pub async fn invoke(
         .app()
         .stats()
         .actor_call(caller, actor, method, chain, &mut headers)
-        .named_if(&is_known);
-    let answer = match path::method(actor, method, query) {
-        Err(error) => Err(failed(&Error::Invalid(format!(
+        .with_callee_check(&is_known);
+    let response = match path::method(actor, method, query) {
+        Err(error) => Err(call_failure(&Error::Invalid(format!(
             "the app cannot be asked for that method: {error}"
         )))),
         Ok(uri) => {
             let mut turn = ActorTurn::call(actor.clone(), AppCall { uri, headers, body }, deadline);
             turn.chain = chain.map(ReentrancyId::from);
             turn.key = key;
-            match node.resources.with(ResourcePart::Resiliency) {
-                None => outcome(
+            match node.resources.current_with(ResourcePart::Resiliency) {
+                None => call_result(
                     actor,
                     method,
                     node.actors.router().turn(&Arc::new(turn)).await,
                 ),
-                Some(resources) => Box::pin(guarded(node, &resources, method, turn)).await,
+                Some(resources) => {
+                    Box::pin(call_with_policies(node, &resources, method, turn)).await
+                }
             }
         }
     };
-    watch.end(status_of(&answer).map_err(|failure| &failure.error.message));
-    answer.map_err(ApiError::from)
+    watch.end(response_status(&response).map_err(|failure| &failure.error.message));
+    response.map_err(ApiError::from)
 }
 
-fn outcome(
+fn call_result(
     actor: &ActorKey,
     method: &str,
-    asked: Result<Response<Bytes>, Error>,
+    result: Result<Response<Bytes>, Error>,
 ) -> Result<Response<Bytes>, CallFailure> {
-    match asked {
-        Ok(response) => answer(actor, method, response),
-        Err(error) => Err(failed(&error)),
+    match result {
+        Ok(response) => check_app_response(actor, method, response),
+        Err(error) => Err(call_failure(&error)),
     }
 }
 
 /// Calls the method under the policies for the actor's type. A policy may retry a call even if the
 /// last turn may have had an effect.
-async fn guarded(
+async fn call_with_policies(
     node: &NodeContext,
     resources: &Resources,
     method: &str,
     mut turn: ActorTurn,
 ) -> Result<Response<Bytes>, CallFailure> {
     let (actor, executors) = (&turn.actor.clone(), resources.executors.as_ref());
-    let Some(executor) = executors.and_then(|executors| executors.actors.of(&actor.actor_type))
+    let Some(executor) = executors.and_then(|executors| executors.actors.get(&actor.actor_type))
     else {
-        return outcome(
+        return call_result(
             actor,
             method,
             node.actors.router().turn(&Arc::new(turn)).await,
         );
     };
-    let part = match executor.rule.scope {
+    let breaker_key = match executor.rule.scope {
         BreakerScope::Type => actor.actor_type.to_string(),
         BreakerScope::Id => format!("{}/{}", actor.actor_type, actor.actor_id),
     };
     // The time limit ends only the caller's wait. The turn itself lasts until the app has answered.
-    turn.answer_within = executor.rule.timeout;
+    turn.response_timeout = executor.rule.timeout;
     executor
         .run(
-            &part,
+            &breaker_key,
             &mut GuardedCall {
                 executor,
                 node,
@@ -183,86 +186,86 @@ struct GuardedCall<'a> {
 }
 
 impl executor::RepeatableCall for GuardedCall<'_> {
-    type Answer = Result<Response<Bytes>, CallFailure>;
+    type Response = Result<Response<Bytes>, CallFailure>;
 
     fn can_repeat(&self) -> bool {
         true
     }
 
-    async fn attempt(&mut self) -> Self::Answer {
-        let asked = self
+    async fn attempt(&mut self) -> Self::Response {
+        let result = self
             .node
             .actors
             .router()
-            .turn(&Arc::new(self.turn.again()))
+            .turn(&Arc::new(self.turn.for_retry()))
             .await;
-        let is_late = matches!(
-            asked,
+        let has_timed_out = matches!(
+            result,
             Err(Error::Owner(OwnerError::App(AppError::TimedOut(_))))
         );
-        let mut answer = outcome(&self.turn.actor, self.method, asked);
-        if is_late {
-            self.executor.was_late();
+        let mut response = call_result(&self.turn.actor, self.method, result);
+        if has_timed_out {
+            self.executor.record_timeout();
             // The turn still runs. A retry with the same reentrancy id would enter it instead of
             // waiting for its end.
-            if let (Err(failure), Some(_)) = (&mut answer, &self.turn.chain) {
+            if let (Err(failure), Some(_)) = (&mut response, &self.turn.chain) {
                 failure.outcome = AttemptOutcome::Refused;
             }
         }
-        answer
+        response
     }
 
-    fn outcome(answer: &Self::Answer) -> AttemptOutcome {
-        answer
+    fn outcome(response: &Self::Response) -> AttemptOutcome {
+        response
             .as_ref()
             .map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
     }
 
-    fn refused(&self, why: BreakerRefusal) -> Self::Answer {
+    fn refused(&self, reason: BreakerRefusal) -> Self::Response {
         Err(CallFailure::new(
-            errors::INVOKE.failed(why),
+            errors::INVOKE.error(reason),
             AttemptOutcome::Refused,
         ))
     }
 }
 
-fn failed(error: &Error) -> CallFailure {
-    let answer = match error {
+fn call_failure(error: &Error) -> CallFailure {
+    let api_error = match error {
         Error::NoHost(actor, waited_for) => errors::INVOKE
-            .failed(format_args!(
+            .error(format_args!(
                 "failed to lookup actor: api error: code = FailedPrecondition desc = did not \
                  find address for actor '{}/{}'{waited_for}",
                 actor.actor_type, actor.actor_id
             ))
             .with_grpc(grpc::Code::FailedPrecondition),
         Error::Owner(OwnerError::App(AppError::TimedOut(_))) => errors::INVOKE
-            .answer(error)
+            .api_error(error)
             .with_grpc(grpc::Code::DeadlineExceeded),
         Error::Closed
         | Error::NotActive
         | Error::Orphan(_)
         | Error::ReminderNotFound(_)
         | Error::Owner(_)
-        | Error::Invalid(_) => errors::INVOKE.answer(error),
+        | Error::Invalid(_) => errors::INVOKE.api_error(error),
     };
     let outcome = match error.class() {
         ErrorClass::Rejected | ErrorClass::Fatal => AttemptOutcome::Refused,
         ErrorClass::Redirected | ErrorClass::Busy | ErrorClass::Unknown | ErrorClass::Fenced => {
-            AttemptOutcome::Failed(FailureKind::NoAnswer)
+            AttemptOutcome::Failed(FailureKind::NoResponse)
         }
     };
-    CallFailure::new(answer, outcome)
+    CallFailure::new(api_error, outcome)
 }
 
-/// Any success of the app is an answer, with its status. Another answer becomes an error that
+/// Any success of the app is a response, with its status. Another answer becomes an error that
 /// contains it.
-fn answer(
+fn check_app_response(
     actor: &ActorKey,
     method: &str,
     mut response: Response<Bytes>,
 ) -> Result<Response<Bytes>, CallFailure> {
     let outcome = AttemptOutcome::Failed(FailureKind::Http(response.status().as_u16()));
-    let why = match response.status() {
+    let reason = match response.status() {
         status
             if status.is_success()
                 && !response
@@ -270,7 +273,7 @@ fn answer(
                     .get_rare(&REMINDER_CANCEL)
                     .is_some_and(is_truthy) =>
         {
-            headers::towards_caller(response.headers_mut());
+            headers::filter_response(response.headers_mut());
             return Ok(response);
         }
         status if status.is_success() => "reminder has been canceled".to_owned(),
@@ -288,7 +291,7 @@ fn answer(
             )
         }
     };
-    Err(CallFailure::new(errors::INVOKE.failed(why), outcome))
+    Err(CallFailure::new(errors::INVOKE.error(reason), outcome))
 }
 
 fn is_truthy(value: &HeaderValue) -> bool {
@@ -307,7 +310,7 @@ mod tests {
                 .status(status)
                 .body(Bytes::from_static(body.as_bytes()))
                 .expect("valid");
-            let answer = super::answer(&actor, "M", response);
+            let answer = super::check_app_response(&actor, "M", response);
             answer
                 .map(|ok| ok.status())
                 .map_err(|failure| failure.error.message.into_owned())

@@ -10,7 +10,7 @@ use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_app::CallbackRefusal;
-use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_machine::partition::CommandRejection;
 use http::StatusCode;
 
@@ -63,18 +63,18 @@ pub const DELETE_ACTOR: EndpointErrors = EndpointErrors {
 
 impl EndpointErrors {
     /// An error with the endpoint's own code.
-    pub fn failed(self, why: impl Display) -> ApiError {
-        ApiError::new(self.code, format!("{}: {why}", self.prefix))
+    pub fn error(self, reason: impl Display) -> ApiError {
+        ApiError::new(self.code, format!("{}: {reason}", self.prefix))
     }
 
     /// The common error if there is one, else the endpoint's own.
-    pub fn answer(self, error: &Error) -> ApiError {
-        common(error).unwrap_or_else(|| self.failed(error))
+    pub fn api_error(self, error: &Error) -> ApiError {
+        common_error(error).unwrap_or_else(|| self.error(error))
     }
 }
 
 /// The error if it is the same on all endpoints. `None` if each endpoint has its own.
-pub fn common(error: &Error) -> Option<ApiError> {
+pub fn common_error(error: &Error) -> Option<ApiError> {
     let owner = match error {
         Error::Closed => {
             return Some(ApiError::new(
@@ -108,7 +108,7 @@ pub fn common(error: &Error) -> Option<ApiError> {
         OwnerError::Unknown(_) | OwnerError::Cut | OwnerError::Refused(TurnRefusal::Superseded) => {
             ApiCode::OutcomeUnknown
         }
-        OwnerError::Rejected(CommandRejection::Key(refusal)) => idempotency::code_of(*refusal),
+        OwnerError::Rejected(CommandRejection::Key(refusal)) => idempotency::refusal_code(*refusal),
         OwnerError::Callback(CallbackRefusal::Closed) => ApiCode::PermissionDenied,
         OwnerError::TooLarge(_) => ApiCode::BadRequest,
         OwnerError::NoHost
@@ -119,10 +119,12 @@ pub fn common(error: &Error) -> Option<ApiError> {
         | OwnerError::Rejected(_)
         | OwnerError::Storage(_) => return None,
     };
-    let answer = ApiError::new(code, owner.to_string());
-    Some(match answer.status {
-        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => answer.retry_after(SOON),
-        _other => answer,
+    let api_error = ApiError::new(code, owner.to_string());
+    Some(match api_error.status {
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
+            api_error.retry_after(TRANSIENT_RETRY_AFTER)
+        }
+        _other => api_error,
     })
 }
 
@@ -133,17 +135,17 @@ mod tests {
     #[test]
     fn limits_have_the_same_error_on_all_endpoints_and_other_failures_do_not() {
         for endpoint in [INVOKE, PUT_REMINDER] {
-            let full = endpoint.answer(&Error::Owner(OwnerError::TooManyReminders(7)));
+            let full = endpoint.api_error(&Error::Owner(OwnerError::TooManyReminders(7)));
             assert_eq!(
                 (full.code, full.retry_after, &*full.message),
                 (
                     ApiCode::Overloaded,
-                    Some(SOON),
+                    Some(TRANSIENT_RETRY_AFTER),
                     "an actor has at most 7 reminders"
                 )
             );
         }
-        let own = GET_STATE.answer(&Error::Owner(OwnerError::Fenced));
+        let own = GET_STATE.api_error(&Error::Owner(OwnerError::Fenced));
         assert_eq!((own.code, own.retry_after), (ApiCode::ActorStateGet, None));
         assert_eq!(
             own.message,

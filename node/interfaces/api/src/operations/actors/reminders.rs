@@ -16,18 +16,18 @@ use futures_util::{TryStreamExt, stream};
 
 use super::{check_reserved, errors};
 use crate::context::NodeContext;
-use crate::filtered_scan::{ActorRows, AnswerBounds, FilteredRows, walk};
+use crate::filtered_scan::{ActorRows, FilteredRows, ResponseBounds, walk};
 
-/// The most reminders of a type that one answer lists.
-pub const LISTED: usize = 10_000;
-/// The reminder with which an answer reaches this size is its last one.
-const ANSWER_BYTES: usize = 64 << 20;
+/// The most reminders of a type that one response lists.
+pub const MAX_LISTED: usize = 10_000;
+/// The reminder with which a response reaches this size is its last one.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// How many rows are read at a time.
-pub const PAGE: usize = 1_000;
+pub const PAGE_SIZE: usize = 1_000;
 /// How many reminders are deleted at a time.
-const DELETED: usize = 64;
-/// How many reminders of an actor fit in one answer even if their data is as large as possible.
-const SURE: usize = 3;
+const MAX_CONCURRENT_DELETES: usize = 64;
+/// How many reminders of an actor fit in one response even if their data is as large as possible.
+const SAFE_PAGE_SIZE: usize = 3;
 
 pub async fn put(
     node: &NodeContext,
@@ -41,7 +41,7 @@ pub async fn put(
     let now = clock::wall();
     let plan = request
         .plan(now)
-        .map_err(|error| errors::PUT_REMINDER.failed(error))?;
+        .map_err(|error| errors::PUT_REMINDER.error(error))?;
     match node
         .actors
         .put_reminder(actor, source, name, request, plan, now)
@@ -54,7 +54,7 @@ pub async fn put(
             ApiCode::ActorReminderAlreadyExists,
             error.to_string(),
         )),
-        Err(error) => Err(errors::PUT_REMINDER.answer(&error)),
+        Err(error) => Err(errors::PUT_REMINDER.api_error(&error)),
     }
 }
 
@@ -71,7 +71,7 @@ pub async fn get(
             ApiCode::ActorReminderNotFound,
             error.to_string(),
         )),
-        Err(error) => Err(errors::GET_REMINDER.answer(&error)),
+        Err(error) => Err(errors::GET_REMINDER.api_error(&error)),
     }
 }
 
@@ -87,39 +87,42 @@ pub async fn delete(
     node.actors
         .delete_reminder(actor, source, name)
         .await
-        .map_err(|error| errors::DELETE_REMINDER.answer(&error))
+        .map_err(|error| errors::DELETE_REMINDER.api_error(&error))
 }
 
 /// The reminders of one actor, ordered by name.
-pub async fn of_actor(
+pub async fn list_for_actor(
     node: &NodeContext,
     actor: &ActorKey,
 ) -> Result<Vec<(String, StoredReminder)>, ApiError> {
     check_actor(node, actor).await?;
-    let most = node.config.limits.reminders_per_actor;
+    let limit = node.config.limits.reminders_per_actor;
     node.actors
-        .app_reminders(actor, most)
+        .app_reminders(actor, limit)
         .await
-        .map_err(|error| errors::GET_REMINDER.answer(&error))
+        .map_err(|error| errors::GET_REMINDER.api_error(&error))
 }
 
-/// The reminders of all actors of a type, or an error if there are too many for one answer.
-pub async fn of_type(node: &NodeContext, actor_type: &str) -> Result<Vec<ReminderRow>, ApiError> {
+/// The reminders of all actors of a type, or an error if there are too many for one response.
+pub async fn list_for_type(
+    node: &NodeContext,
+    actor_type: &str,
+) -> Result<Vec<ReminderRow>, ApiError> {
     check_type(node, actor_type).await?;
-    let found = page_of(node, actor_type, None, LISTED + 1).await;
-    let found = found.map_err(|error| errors::GET_REMINDER.answer(&error))?;
+    let found = scan_type(node, actor_type, None, MAX_LISTED + 1).await;
+    let found = found.map_err(|error| errors::GET_REMINDER.api_error(&error))?;
     if found.more.is_some() {
-        let why = format_args!(
-            "type {actor_type} has too many reminders for one answer, which holds {LISTED} or \
-             {ANSWER_BYTES} bytes: list those of one actor"
+        let reason = format_args!(
+            "type {actor_type} has too many reminders for one answer, which holds {MAX_LISTED} or \
+             {MAX_RESPONSE_BYTES} bytes: list those of one actor"
         );
-        return Err(errors::GET_REMINDER.failed(why));
+        return Err(errors::GET_REMINDER.error(reason));
     }
     Ok(found.rows)
 }
 
 /// Deletes the reminders of all actors of a type.
-pub async fn delete_of_type(
+pub async fn delete_for_type(
     node: &NodeContext,
     actor_type: &str,
     source: WriteSource,
@@ -129,11 +132,11 @@ pub async fn delete_of_type(
     // end of a turn.
     let mut after = None;
     loop {
-        let found = page_of(node, actor_type, after, PAGE).await;
-        let found = found.map_err(|error| errors::GET_REMINDER.answer(&error))?;
+        let found = scan_type(node, actor_type, after, PAGE_SIZE).await;
+        let found = found.map_err(|error| errors::GET_REMINDER.api_error(&error))?;
         delete_rows(node, source, &found.rows)
             .await
-            .map_err(|error| errors::DELETE_REMINDER.answer(&error))?;
+            .map_err(|error| errors::DELETE_REMINDER.api_error(&error))?;
         after = found.more;
         if after.is_none() {
             return Ok(());
@@ -142,29 +145,32 @@ pub async fn delete_of_type(
 }
 
 /// Deletes all reminders of one actor.
-pub async fn delete_of_actor(
+pub async fn delete_for_actor(
     node: &NodeContext,
     actor: &ActorKey,
     source: WriteSource,
 ) -> Result<(), ApiError> {
     check_actor(node, actor).await?;
-    let deleted = async {
+    let deletion = async {
         loop {
-            let found = node.actors.deletable_reminders(actor, source, SURE).await?;
+            let found = node
+                .actors
+                .deletable_reminders(actor, source, SAFE_PAGE_SIZE)
+                .await?;
             try_join_all(
                 found
                     .iter()
                     .map(|(name, _)| node.actors.delete_reminder(actor, source, name)),
             )
             .await?;
-            if found.len() < SURE {
+            if found.len() < SAFE_PAGE_SIZE {
                 return Ok(());
             }
         }
     };
-    deleted
+    deletion
         .await
-        .map_err(|error| errors::DELETE_REMINDER.answer(&error))
+        .map_err(|error| errors::DELETE_REMINDER.api_error(&error))
 }
 
 /// Deletes several reminders at a time, so that they share the syncs of the log.
@@ -174,14 +180,14 @@ pub async fn delete_rows(
     rows: &[ReminderRow],
 ) -> Result<(), Error> {
     let rows = stream::iter(rows.iter().map(Ok));
-    rows.try_for_each_concurrent(DELETED, |(actor, name, _)| {
+    rows.try_for_each_concurrent(MAX_CONCURRENT_DELETES, |(actor, name, _)| {
         node.actors.delete_reminder(actor, source, name)
     })
     .await
 }
 
 /// The next reminders of a type behind `after`: at most `limit`, and fewer if they are large.
-pub async fn page_of(
+pub async fn scan_type(
     node: &NodeContext,
     actor_type: &str,
     after: Option<ScanPosition>,
@@ -192,11 +198,11 @@ pub async fn page_of(
         actor_type: Some(actor_type),
         id: None,
     };
-    let bounds = AnswerBounds {
+    let bounds = ResponseBounds {
         limit,
-        bytes: ANSWER_BYTES,
-        page: PAGE,
-        visited: usize::MAX,
+        max_bytes: MAX_RESPONSE_BYTES,
+        page_size: PAGE_SIZE,
+        max_visited: usize::MAX,
     };
     let position = |row: &ReminderRow| (row.0.clone(), row.1.clone());
     let read = |after, page| node.actors.scan_reminders(Some(after), page);
@@ -206,7 +212,7 @@ pub async fn page_of(
 async fn check_type(node: &NodeContext, actor_type: &str) -> Result<(), ApiError> {
     names::check_type(actor_type).map_err(ApiError::bad_request)?;
     check_reserved(actor_type)?;
-    if node.actors.hosts(actor_type).await {
+    if node.actors.hosts_type(actor_type).await {
         Ok(())
     } else {
         Err(not_hosted())

@@ -22,12 +22,12 @@ pub async fn save<E: Display>(
     let ops = match ops {
         Ok(ops) => ops,
         Err(_) if !node.actors.is_active(actor) => return Err(not_active(&Error::NotActive)),
-        Err(malformed) => return Err(errors::SAVE_STATE.failed(malformed)),
+        Err(malformed) => return Err(errors::SAVE_STATE.error(malformed)),
     };
     match node.actors.transact(actor, source, ops, now).await {
         Ok(()) => Ok(()),
         Err(error @ (Error::NotActive | Error::Orphan(_))) => Err(not_active(&error)),
-        Err(error) => Err(errors::SAVE_STATE.answer(&error)),
+        Err(error) => Err(errors::SAVE_STATE.api_error(&error)),
     }
 }
 
@@ -42,7 +42,7 @@ pub async fn get(
         .actors
         .app_state(actor, key)
         .await
-        .map_err(|error| errors::GET_STATE.answer(&error))?;
+        .map_err(|error| errors::GET_STATE.api_error(&error))?;
     Ok(value.filter(|value| !value.value.is_empty()))
 }
 

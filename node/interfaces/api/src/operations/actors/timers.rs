@@ -20,16 +20,16 @@ pub async fn put(
     names::check_timer_name(name).map_err(ApiError::bad_request)?;
     if !node.actors.hosts_actor(actor).await {
         let (kind, id) = (&actor.actor_type, &actor.actor_id);
-        let why =
+        let reason =
             format_args!("can't create timer for actor {kind}||{id}: actor type not registered");
-        return Err(errors::PUT_TIMER.failed(why));
+        return Err(errors::PUT_TIMER.error(reason));
     }
     node.actors
         .check_source(actor, source)
-        .map_err(|error| errors::PUT_TIMER.failed(error))?;
+        .map_err(|error| errors::PUT_TIMER.error(error))?;
     node.actors
         .put_timer(actor, name, request)
-        .map_err(|error| errors::PUT_TIMER.failed(error))
+        .map_err(|error| errors::PUT_TIMER.error(error))
 }
 
 /// A turn that was cut off may not delete the timer of a later one.

@@ -59,25 +59,25 @@ struct TransactionRow {
 /// # Errors
 ///
 /// The first malformed row. If there is none, the first row with another error.
-pub fn operations(body: &[u8], now: Timestamp) -> Result<Vec<ActorOp>, Error> {
+pub fn parse_operations(body: &[u8], now: Timestamp) -> Result<Vec<ActorOp>, Error> {
     let rows: Vec<&RawValue> = serde_json::from_slice(body)?;
     let (mut conditions, mut ops) = (Vec::new(), Vec::with_capacity(rows.len()));
-    let mut lacking = None;
+    let mut first_error = None;
     for row in rows {
-        match operation(row, now) {
+        match parse_row(row, now) {
             Ok(TransactionRow { condition, op }) => {
                 conditions.extend(condition);
                 ops.push(op);
             }
             Err(error) if error.is_malformed() => return Err(error),
-            Err(error) => lacking = lacking.or(Some(error)),
+            Err(error) => first_error = first_error.or(Some(error)),
         }
     }
     conditions.append(&mut ops);
-    lacking.map_or(Ok(conditions), Err)
+    first_error.map_or(Ok(conditions), Err)
 }
 
-fn operation(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
+fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
     let fields = JsonFields::parse(row.get().as_bytes())?;
     let operation = fields.string("operation")?.unwrap_or_default();
     if operation.is_empty() {
@@ -101,7 +101,7 @@ fn operation(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
     let condition = match request.string("etag")?.filter(|etag| !etag.is_empty()) {
         Some(etag) => Some(ActorOp::Expect {
             key: key.clone(),
-            revision: Some(revision(&etag)?),
+            revision: Some(parse_etag(&etag)?),
         }),
         None => None,
     };
@@ -120,7 +120,7 @@ fn operation(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
 }
 
 /// The revision that an etag names. HTTP clients may put the etag in quotes.
-pub fn revision(etag: &str) -> Result<u64, Error> {
+pub fn parse_etag(etag: &str) -> Result<u64, Error> {
     etag.trim_matches('"')
         .parse()
         .map_err(|_| Error::Etag(etag.chars().take(64).collect()))
@@ -140,28 +140,28 @@ fn expiry(request: &JsonFields<'_>, now: Timestamp) -> Result<Option<Timestamp>,
         return Ok(None);
     };
     if ttl.starts_with('"') {
-        return expiry_of(&metadata.string(TTL)?.unwrap_or_default(), now);
+        return expiry_from_ttl(&metadata.string(TTL)?.unwrap_or_default(), now);
     }
-    let wrong = json::Error::Field {
+    let invalid = json::Error::Field {
         field: TTL,
         expected: "an integer or a string with one",
     };
-    Ok(ends(ttl.parse().map_err(|_| wrong)?, now))
+    Ok(expiry_after(ttl.parse().map_err(|_| invalid)?, now))
 }
 
 /// When a value with this `ttlInSeconds` expires.
-pub fn expiry_of(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>, Error> {
+pub fn expiry_from_ttl(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>, Error> {
     if ttl.is_empty() {
         return Ok(None);
     }
-    Ok(ends(
+    Ok(expiry_after(
         ttl.parse()
             .map_err(|_| Error::Ttl(ttl.chars().take(64).collect()))?,
         now,
     ))
 }
 
-fn ends(seconds: i64, now: Timestamp) -> Option<Timestamp> {
+fn expiry_after(seconds: i64, now: Timestamp) -> Option<Timestamp> {
     u64::try_from(seconds)
         .ok()
         .filter(|seconds| *seconds > 0)
@@ -174,7 +174,7 @@ mod tests {
 
     fn parse(text: &str) -> Result<ActorOp, String> {
         let raw = RawValue::from_string(text.to_owned()).expect("JSON");
-        operation(&raw, Timestamp::from_secs(100))
+        parse_row(&raw, Timestamp::from_secs(100))
             .map(|row| row.op)
             .map_err(|error| error.to_string())
     }
@@ -253,7 +253,7 @@ mod tests {
                 r#"{{"operation":"upsert","request":{{"key":"k","value":1,"metadata":{{"ttlInSeconds":{ttl}}}}}}}"#
             );
             let raw = RawValue::from_string(text).expect("JSON");
-            let refused = operation(&raw, Timestamp::from_secs(100)).map(|row| row.op);
+            let refused = parse_row(&raw, Timestamp::from_secs(100)).map(|row| row.op);
             assert!(
                 matches!(refused, Err(Error::Malformed(_))),
                 "{ttl}: {refused:?}"
@@ -267,7 +267,7 @@ mod tests {
             let body = format!(
                 r#"[{{"operation":"delete","request":{{"key":"a"}}}},{{"operation":"delete","request":{{"key":"b","etag":{etag}}}}}]"#
             );
-            operations(body.as_bytes(), Timestamp::from_secs(100))
+            parse_operations(body.as_bytes(), Timestamp::from_secs(100))
         };
         let (a, b) = (
             ActorOp::Delete { key: "a".into() },
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn a_malformed_row_is_reported_before_a_row_that_lacks_something() {
         let refused =
-            |body: &str| operations(body.as_bytes(), Timestamp::from_secs(100)).unwrap_err();
+            |body: &str| parse_operations(body.as_bytes(), Timestamp::from_secs(100)).unwrap_err();
         let (lacks, malformed) = (
             r#"{"operation":"upsert","request":{}}"#,
             r#"{"operation":[]}"#,

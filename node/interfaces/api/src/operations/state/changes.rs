@@ -8,7 +8,7 @@ use callboard_proto::dapr::common::state_options::StateConcurrency;
 use callboard_resources::StateComponent;
 use callboard_types::Timestamp;
 
-use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_of, revision};
+use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_from_ttl, parse_etag};
 
 /// A change of one key.
 pub enum StateChange {
@@ -51,12 +51,12 @@ impl StateChanges {
                 metadata,
                 ..
             }) => {
-                let usual = store
+                let default_expiry = store
                     .time_to_live
                     .map(|seconds| now.saturating_add(Duration::from_secs(seconds.into())));
                 let expires_at = metadata
                     .get(TTL)
-                    .map_or(Ok(usual), |ttl| expiry_of(ttl, now))?;
+                    .map_or(Ok(default_expiry), |ttl| expiry_from_ttl(ttl, now))?;
                 let value = store
                     .encryption
                     .as_ref()
@@ -83,20 +83,20 @@ impl StateChanges {
 fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, Unfit> {
     let item = change.item();
     let etag = item.etag.as_ref().map_or("", |etag| etag.value.as_str());
-    let wants = |concurrency| match change {
+    let has_concurrency = |concurrency| match change {
         StateChange::Set(item) => item
             .options
             .is_some_and(|options| options.concurrency() == concurrency),
         StateChange::Delete(_) => false,
     };
-    let is_first = wants(StateConcurrency::ConcurrencyFirstWrite);
-    if is_redis && wants(StateConcurrency::ConcurrencyLastWrite) {
+    let is_first_write = has_concurrency(StateConcurrency::ConcurrencyFirstWrite);
+    if is_redis && has_concurrency(StateConcurrency::ConcurrencyLastWrite) {
         return Ok(None);
     }
     let revision = match etag {
-        "" if is_first => None,
+        "" if is_first_write => None,
         "" => return Ok(None),
-        etag => Some(revision(etag)?),
+        etag => Some(parse_etag(etag)?),
     };
     Ok(Some(ActorOp::Expect {
         key: item.key.clone(),
@@ -176,7 +176,7 @@ mod tests {
     fn a_value_without_a_time_to_live_has_that_of_its_store() {
         let store = StateComponent {
             time_to_live: Some(9),
-            ..StateComponent::of_app("app")
+            ..StateComponent::default_for_app("app")
         };
         for (given, expected) in [(None, Some(10)), (Some("5"), Some(6)), (Some("-1"), None)] {
             let metadata = given
@@ -207,7 +207,7 @@ mod tests {
     fn conditions_come_before_changes() {
         let store = StateComponent {
             name: "s".into(),
-            ..StateComponent::of_app("app")
+            ..StateComponent::default_for_app("app")
         };
         let mut changes = StateChanges::default();
         let (first, second) = (

@@ -17,7 +17,7 @@ use callboard_resources::StateComponent;
 use http::StatusCode;
 
 use crate::context::NodeContext;
-use crate::operations::actors::errors::common;
+use crate::operations::actors::errors::common_error;
 use crate::operations::actors::transaction::Error as Unfit;
 
 /// Separates the parts of a key as Dapr shows it. Keys must not contain it.
@@ -47,52 +47,52 @@ impl StoreOperation<'_> {
         }
     }
 
-    pub fn failed(self, store: &StateComponent, why: impl Display) -> ApiError {
+    pub fn error(self, store: &StateComponent, reason: impl Display) -> ApiError {
         let store = &store.name;
         let (code, message) = match self {
             StoreOperation::Get(key) => (
                 ApiCode::StateGet,
-                format!("fail to get {key} from state store {store}: {why}"),
+                format!("fail to get {key} from state store {store}: {reason}"),
             ),
             StoreOperation::GetBulk => (
                 ApiCode::StateBulkGet,
-                format!("fail to get keys from state store {store}: {why}"),
+                format!("fail to get keys from state store {store}: {reason}"),
             ),
             StoreOperation::Save => (
                 ApiCode::StateSave,
-                format!("failed saving state in state store {store}: {why}"),
+                format!("failed saving state in state store {store}: {reason}"),
             ),
             StoreOperation::Delete(key) => (
                 ApiCode::StateDelete,
-                format!("failed deleting state with key {key}: {why}"),
+                format!("failed deleting state with key {key}: {reason}"),
             ),
             StoreOperation::DeleteBulk => (
                 ApiCode::StateBulkDelete,
-                format!("failed deleting state in state store {store}: {why}"),
+                format!("failed deleting state in state store {store}: {reason}"),
             ),
             StoreOperation::Transact => (
                 ApiCode::StateTransaction,
-                format!("error while executing state transaction: {why}"),
+                format!("error while executing state transaction: {reason}"),
             ),
         };
         ApiError::new(code, message)
     }
 
     /// The error for a malformed request.
-    pub fn unfit(self, store: &StateComponent, why: Unfit) -> ApiError {
-        self.failed(store, why)
+    pub fn invalid_request(self, store: &StateComponent, reason: Unfit) -> ApiError {
+        self.error(store, reason)
             .with_status(StatusCode::BAD_REQUEST)
             .with_grpc(grpc::Code::InvalidArgument)
     }
 
     /// The error for a failed operation.
-    pub fn answer(self, store: &StateComponent, error: &Error) -> ApiError {
-        if let Error::Owner(OwnerError::Rejected(found @ CommandRejection::Unexpected { .. })) =
+    pub fn to_api_error(self, store: &StateComponent, error: &Error) -> ApiError {
+        if let Error::Owner(OwnerError::Rejected(rejection @ CommandRejection::Unexpected { .. })) =
             error
         {
-            let mismatch = self.failed(
+            let mismatch = self.error(
                 store,
-                format_args!("possible etag mismatch. error from state store: {found}"),
+                format_args!("possible etag mismatch. error from state store: {rejection}"),
             );
             // In Dapr, a transaction has the same status for all failures.
             return match self {
@@ -106,15 +106,15 @@ impl StoreOperation<'_> {
                     .with_grpc(grpc::Code::Aborted),
             };
         }
-        common(error).unwrap_or_else(|| self.failed(store, error))
+        common_error(error).unwrap_or_else(|| self.error(store, error))
     }
 }
 
 /// Finds a store by its name.
-pub fn store(node: &NodeContext, name: &str) -> Result<Arc<StateComponent>, ApiError> {
-    let resources = node.resources.now();
+pub fn find_store(node: &NodeContext, name: &str) -> Result<Arc<StateComponent>, ApiError> {
+    let resources = node.resources.current();
     resources.store(name).cloned().ok_or_else(|| {
-        let (code, reason, what) = if resources.stores.is_empty() {
+        let (code, reason, status) = if resources.stores.is_empty() {
             (
                 ApiCode::StateStoreNotConfigured,
                 "DAPR_STATE_NOT_CONFIGURED",
@@ -123,7 +123,7 @@ pub fn store(node: &NodeContext, name: &str) -> Result<Arc<StateComponent>, ApiE
         } else {
             (ApiCode::StateStoreNotFound, "DAPR_STATE_NOT_FOUND", "found")
         };
-        let message = format!("state store {name} is not {what}");
+        let message = format!("state store {name} is not {status}");
         ApiError::new(code, message).with_details(vec![ErrorDetail::Reason(reason, Vec::new())])
     })
 }
@@ -138,37 +138,37 @@ pub fn check_key(store: &StateComponent, key: &str) -> Result<(), ApiError> {
     if !key.contains(SEPARATOR) {
         return Ok(());
     }
-    let why = format!("input key/keyPrefix '{key}' can't contain '{SEPARATOR}'");
-    let field = ErrorDetail::Field(key.to_owned(), why.clone());
+    let message = format!("input key/keyPrefix '{key}' can't contain '{SEPARATOR}'");
+    let field = ErrorDetail::Field(key.to_owned(), message.clone());
     let details = vec![
         ErrorDetail::Reason("DAPR_STATE_ILLEGAL_KEY", Vec::new()),
-        of(store),
+        resource_detail(store),
         field,
     ];
-    Err(ApiError::new(ApiCode::MalformedRequest, why).with_details(details))
+    Err(ApiError::new(ApiCode::MalformedRequest, message).with_details(details))
 }
 
-pub fn too_many(store: &StateComponent, operations: usize) -> ApiError {
+pub fn too_many_operations(store: &StateComponent, operations: usize) -> ApiError {
     let limit = limits::MAX_OPS;
     let message = format!(
         "the transaction contains {operations} operations, which is more than what the state \
          store supports: {limit}"
     );
-    let facts = vec![
+    let metadata = vec![
         ("currentOpsTransaction", operations.to_string()),
         ("maxOpsPerTransaction", limit.to_string()),
     ];
     let details = vec![
-        ErrorDetail::Reason("DAPR_STATE_TOO_MANY_TRANSACTIONS", facts),
-        of(store),
+        ErrorDetail::Reason("DAPR_STATE_TOO_MANY_TRANSACTIONS", metadata),
+        resource_detail(store),
     ];
     ApiError::new(ApiCode::StateStoreTooManyTransactions, message).with_details(details)
 }
 
-pub fn no_query(store: &StateComponent) -> ApiError {
+pub fn query_unsupported(store: &StateComponent) -> ApiError {
     let details = vec![
         ErrorDetail::Reason("DAPR_STATE_QUERYING_NOT_SUPPORTED", Vec::new()),
-        of(store),
+        resource_detail(store),
     ];
     ApiError::new(
         ApiCode::StateStoreNotSupported,
@@ -179,7 +179,7 @@ pub fn no_query(store: &StateComponent) -> ApiError {
 
 /// The app relies on the message of each transaction, so a transaction without one must not
 /// succeed.
-pub fn no_outbox(store: &StateComponent) -> ApiError {
+pub fn incomplete_outbox(store: &StateComponent) -> ApiError {
     let name = &store.name;
     let message = format!(
         "state store {name} refuses transactions: its outbox needs outboxPublishPubsub and \
@@ -187,11 +187,11 @@ pub fn no_outbox(store: &StateComponent) -> ApiError {
     );
     let details = vec![
         ErrorDetail::Reason("DAPR_STATE_TRANSACTIONS_NOT_SUPPORTED", Vec::new()),
-        of(store),
+        resource_detail(store),
     ];
     ApiError::new(ApiCode::StateStoreNotSupported, message).with_details(details)
 }
 
-fn of(store: &StateComponent) -> ErrorDetail {
+fn resource_detail(store: &StateComponent) -> ErrorDetail {
     ErrorDetail::Resource("state", store.name.clone())
 }

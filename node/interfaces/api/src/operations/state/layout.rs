@@ -27,20 +27,20 @@ use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
 use callboard_types::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 
-use super::bucket_place;
+use super::bucket_key_unchecked;
 use super::errors::StoreOperation;
 use crate::context::NodeContext;
-use crate::store_layouts::{KnownLayout, StoredLayout};
+use crate::store_layouts::{CachedLayout, StoredLayout};
 
 /// A common bucket is read again after this time. An import or an operator may have changed it.
-const READ_AGAIN: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// If that takes longer, the last result stays. A spread store must not depend on this one
 /// partition.
-const READ_AGAIN_WITHIN: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds the condition to a write of the common bucket. For a command that is at a limit without it,
 /// reads the mark instead.
-pub async fn guard(
+pub async fn guard_write(
     node: &NodeContext,
     store: &StateComponent,
     operation: StoreOperation<'_>,
@@ -57,7 +57,12 @@ pub async fn guard(
         return Ok(());
     }
     ops.remove(0);
-    verdict(node, Box::pin(read(node, store)).await, store, operation)
+    check_layout(
+        node,
+        Box::pin(read_layout(node, store)).await,
+        store,
+        operation,
+    )
 }
 
 /// The error for a write that has failed, perhaps at its guard.
@@ -69,9 +74,9 @@ pub fn write_error(
 ) -> ApiError {
     let is_guard = matches!(error, Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { key, .. })) if key == BY_KEY_MARK);
     if is_guard {
-        refusal(node, store, operation)
+        report_mismatch(node, store, operation)
     } else {
-        operation.answer(store, error)
+        operation.to_api_error(store, error)
     }
 }
 
@@ -82,19 +87,19 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
     // All other buckets of the store and prefix sort behind the common one, and their ids begin
     // with its id.
     let (common, next) = (
-        bucket_place(node, store, ""),
-        bucket_place(node, store, "\0"),
+        bucket_key_unchecked(node, store, ""),
+        bucket_key_unchecked(node, store, "\0"),
     );
-    let found = node
+    let page = node
         .actors
         .scan_state(Some((next, String::new())), 1)
         .await
-        .map_err(|error| operation.answer(store, &error))?;
-    let is_of_store = |place: &ActorKey| {
-        (&place.namespace, &place.actor_type) == (&common.namespace, &common.actor_type)
-            && place.actor_id.starts_with(&*common.actor_id)
+        .map_err(|error| operation.to_api_error(store, &error))?;
+    let belongs_to_store = |bucket: &ActorKey| {
+        (&bucket.namespace, &bucket.actor_type) == (&common.namespace, &common.actor_type)
+            && bucket.actor_id.starts_with(&*common.actor_id)
     };
-    if let Some(row) = found.rows.first().filter(|row| is_of_store(&row.actor)) {
+    if let Some(row) = page.rows.first().filter(|row| belongs_to_store(&row.actor)) {
         return Err(ApiError::bad_request(format_args!(
             "state store {} still has values, such as {}",
             store.name, row.key
@@ -102,11 +107,14 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
     }
     unmark(node, store)
         .await
-        .map_err(|error| operation.answer(store, &error))
+        .map_err(|error| operation.to_api_error(store, &error))
 }
 
 async fn unmark(node: &NodeContext, store: &StateComponent) -> Result<(), Error> {
-    let (bucket, key) = (bucket_place(node, store, ""), BY_KEY_MARK.to_owned());
+    let (bucket, key) = (
+        bucket_key_unchecked(node, store, ""),
+        BY_KEY_MARK.to_owned(),
+    );
     node.actors
         .write(&bucket, vec![ActorOp::Delete { key }], clock::wall())
         .await?;
@@ -120,7 +128,7 @@ pub async fn check_missing(
     store: &StateComponent,
     operation: StoreOperation<'_>,
 ) -> Result<(), ApiError> {
-    verdict(node, known(node, store).await, store, operation)
+    check_layout(node, cached_layout(node, store).await, store, operation)
 }
 
 /// Called before a write that [`PartitionBy::Key`] has placed.
@@ -130,14 +138,17 @@ pub async fn mark_by_key(
     operation: StoreOperation<'_>,
 ) -> Result<(), ApiError> {
     let marked = async {
-        if known(node, store).await? == StoredLayout::Same {
-            return Ok(StoredLayout::Same);
+        if cached_layout(node, store).await? == StoredLayout::Matching {
+            return Ok(StoredLayout::Matching);
         }
-        match read(node, store).await? {
+        match read_layout(node, store).await? {
             StoredLayout::Unmarked => {}
-            found @ (StoredLayout::Same | StoredLayout::Other) => return Ok(found),
+            layout @ (StoredLayout::Matching | StoredLayout::Conflicting) => return Ok(layout),
         }
-        let (bucket, key) = (bucket_place(node, store, ""), BY_KEY_MARK.to_owned());
+        let (bucket, key) = (
+            bucket_key_unchecked(node, store, ""),
+            BY_KEY_MARK.to_owned(),
+        );
         let mark = ActorOp::Upsert {
             key,
             value: Bytes::from_static(BY_KEY_VALUE),
@@ -146,44 +157,49 @@ pub async fn mark_by_key(
         node.actors
             .write(&bucket, vec![mark], clock::wall())
             .await?;
-        let found = read(node, store).await?;
-        if found == StoredLayout::Other {
+        let layout = read_layout(node, store).await?;
+        if layout == StoredLayout::Conflicting {
             // A node with the other setting was faster. The store is its own.
             unmark(node, store).await?;
         }
-        Ok(found)
+        Ok(layout)
     };
-    verdict(node, marked.await, store, operation)
+    check_layout(node, marked.await, store, operation)
 }
 
-fn verdict(
+fn check_layout(
     node: &NodeContext,
-    found: Result<StoredLayout, Error>,
+    layout: Result<StoredLayout, Error>,
     store: &StateComponent,
     operation: StoreOperation<'_>,
 ) -> Result<(), ApiError> {
-    match found.map_err(|error| operation.answer(store, &error))? {
-        StoredLayout::Same | StoredLayout::Unmarked => Ok(()),
-        StoredLayout::Other => Err(refusal(node, store, operation)),
+    match layout.map_err(|error| operation.to_api_error(store, &error))? {
+        StoredLayout::Matching | StoredLayout::Unmarked => Ok(()),
+        StoredLayout::Conflicting => Err(report_mismatch(node, store, operation)),
     }
 }
 
 /// Lists the problem, and returns the error for the request.
-fn refusal(node: &NodeContext, store: &StateComponent, operation: StoreOperation<'_>) -> ApiError {
-    let (stored, wanted) = match store.partition_by {
+fn report_mismatch(
+    node: &NodeContext,
+    store: &StateComponent,
+    operation: StoreOperation<'_>,
+) -> ApiError {
+    let (stored, configured) = match store.partition_by {
         PartitionBy::Prefix => ("key", "prefix"),
         PartitionBy::Key => ("prefix", "key"),
     };
-    let what = format!(
-        "state store {} has partitionBy: {wanted}, but its values were saved with partitionBy: \
+    let description = format!(
+        "state store {} has partitionBy: {configured}, but its values were saved with partitionBy: \
          {stored}",
         store.name
     );
     let advice = "change the Component back, or use a store with another name. See `callboard \
                   help state-stores`";
-    let problem = Problem::new(ProblemKind::StoreRefused, what, advice).about(&store.name);
+    let problem =
+        Problem::new(ProblemKind::StoreRefused, description, advice).with_subject(&store.name);
     let error = operation
-        .failed(store, &problem)
+        .error(store, &problem)
         .with_grpc(grpc::Code::FailedPrecondition);
     node.tasks().problems().record(problem, 1);
     error
@@ -191,56 +207,58 @@ fn refusal(node: &NodeContext, store: &StateComponent, operation: StoreOperation
 
 /// The last result. If that is old, one request reads the bucket again, and the others go on
 /// meanwhile.
-async fn known(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
+async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
     let now = clock::monotonic();
     let last = {
-        let mut all = node.store_layouts.lock();
-        match all
-            .get_mut(&bucket_place(node, store, ""))
-            .filter(|known| known.setting == store.partition_by)
+        let mut layouts = node.store_layouts.lock();
+        match layouts
+            .get_mut(&bucket_key_unchecked(node, store, ""))
+            .filter(|cached| cached.setting == store.partition_by)
         {
-            Some(known) if now.saturating_since(known.read_at) < READ_AGAIN => {
-                return Ok(known.found);
+            Some(cached) if now.saturating_since(cached.read_at) < REFRESH_INTERVAL => {
+                return Ok(cached.layout);
             }
-            Some(known) => {
-                known.read_at = now;
-                Some(known.found)
+            Some(cached) => {
+                cached.read_at = now;
+                Some(cached.layout)
             }
             None => None,
         }
     };
     let Some(last) = last else {
-        return read(node, store).await;
+        return read_layout(node, store).await;
     };
-    Ok(tokio::time::timeout(READ_AGAIN_WITHIN, read(node, store))
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .unwrap_or(last))
+    Ok(
+        tokio::time::timeout(REFRESH_TIMEOUT, read_layout(node, store))
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or(last),
+    )
 }
 
-async fn read(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
-    let (bucket, setting) = (bucket_place(node, store, ""), store.partition_by);
-    let found = match setting {
+async fn read_layout(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
+    let (bucket, setting) = (bucket_key_unchecked(node, store, ""), store.partition_by);
+    let layout = match setting {
         PartitionBy::Prefix => match node.actors.state(&bucket, BY_KEY_MARK).await? {
-            Some(_) => StoredLayout::Other,
-            None => StoredLayout::Same,
+            Some(_) => StoredLayout::Conflicting,
+            None => StoredLayout::Matching,
         },
         PartitionBy::Key => match node.actors.state_page(&bucket, None).await? {
             (rows, more) if more || rows.iter().any(|row| row.key != BY_KEY_MARK) => {
-                StoredLayout::Other
+                StoredLayout::Conflicting
             }
             (rows, _) if rows.is_empty() => StoredLayout::Unmarked,
-            _ => StoredLayout::Same,
+            _ => StoredLayout::Matching,
         },
     };
     node.store_layouts.lock().insert(
         bucket,
-        KnownLayout {
+        CachedLayout {
             setting,
-            found,
+            layout,
             read_at: clock::monotonic(),
         },
     );
-    Ok(found)
+    Ok(layout)
 }

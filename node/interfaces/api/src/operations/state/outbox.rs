@@ -49,14 +49,14 @@ impl<'a> OutboxEvents<'a> {
     /// The outbox is not complete, the metadata cannot be obeyed, or the app may not publish to its
     /// topic. Or the request has an idempotency key: its caller would repeat it, and so publish
     /// twice.
-    pub async fn of(
+    pub async fn new(
         node: &'a NodeContext,
         (store, outbox): (&StateComponent, &'a StateOutbox),
         (head, form): (&'a Parts, StateValueForm),
         operations: &[TransactionalStateOperation],
     ) -> Result<Self, ApiError> {
         let StateOutbox::Topic { pubsub, topic } = outbox else {
-            return Err(errors::no_outbox(store));
+            return Err(errors::incomplete_outbox(store));
         };
         if has_idempotency_key(head, operations) {
             return Err(ApiError::bad_request(
@@ -65,19 +65,19 @@ impl<'a> OutboxEvents<'a> {
         }
         let call = PublishCall::new(node, head, pubsub, topic)
             .await
-            .map_err(refused)?;
-        let events = call.outbox_events(contents(operations, form))?;
+            .map_err(outbox_error)?;
+        let events = call.outbox_events(event_contents(operations, form))?;
         Ok(Self { call, events })
     }
 
     /// The operation for the command of this bucket. `None`: there is nothing to store.
-    pub fn op(&self, bucket: &ActorKey) -> Option<ActorOp> {
+    pub fn publish_op(&self, bucket: &ActorKey) -> Option<ActorOp> {
         (!self.call.is_local() && !self.events.is_empty())
-            .then(|| self.call.op_beside(bucket, self.events.clone()))
+            .then(|| self.call.colocated_publish_op(bucket, self.events.clone()))
     }
 
     /// `pubsub.in-memory` has no log, so it gets the events after the commit.
-    pub async fn committed(&self) {
+    pub async fn after_commit(&self) {
         if self.call.is_local()
             && let Err(error) = self.call.send_local(self.events.clone()).await
         {
@@ -107,7 +107,7 @@ fn has_idempotency_key(head: &Parts, operations: &[TransactionalStateOperation])
     head.headers.contains_key(&key) || names.any(|name| name.eq_ignore_ascii_case(key.as_str()))
 }
 
-fn refused(error: ApiError) -> ApiError {
+fn outbox_error(error: ApiError) -> ApiError {
     ApiError::new(
         ApiCode::PublishOutbox,
         format!("error while publishing outbox message: {}", error.message),
@@ -115,7 +115,7 @@ fn refused(error: ApiError) -> ApiError {
 }
 
 /// For each event: the key of the state, the data, and the metadata.
-fn contents(
+fn event_contents(
     operations: &[TransactionalStateOperation],
     form: StateValueForm,
 ) -> Vec<(&str, Bytes, EventMetadata)> {
@@ -133,7 +133,7 @@ fn contents(
     let (projected, mut contents): (Vec<&str>, _) =
         (projections.keys().copied().collect(), Vec::new());
     for item in stored.into_iter().rev() {
-        let shown = match projections.remove(item.key.as_str()) {
+        let source = match projections.remove(item.key.as_str()) {
             Some(projection) => projection,
             // A later upsert has replaced this value, and the app does not want its values of this
             // key published.
@@ -141,17 +141,17 @@ fn contents(
             None => item,
         };
         let mut metadata: EventMetadata = item.metadata.clone().into_iter().collect();
-        if let Some(kind) = shown.metadata.get(CONTENT_TYPE) {
+        if let Some(kind) = source.metadata.get(CONTENT_TYPE) {
             metadata.insert(CONTENT_TYPE.to_owned(), kind.clone());
         }
         let is_json = metadata
             .get(CONTENT_TYPE)
-            .is_some_and(|kind| ContentKind::of(kind) == ContentKind::Json);
+            .is_some_and(|kind| ContentKind::from_content_type(kind) == ContentKind::Json);
         let text = (form == StateValueForm::Json && !is_json)
-            .then(|| serde_json::from_slice::<String>(&shown.value));
+            .then(|| serde_json::from_slice::<String>(&source.value));
         let data = text
             .and_then(Result::ok)
-            .map_or_else(|| shown.value.clone(), Bytes::from);
+            .map_or_else(|| source.value.clone(), Bytes::from);
         contents.push((item.key.as_str(), data, metadata));
     }
     contents.reverse();
@@ -201,7 +201,7 @@ mod tests {
             operation("upsert", "alone", "8", &[(PROJECTION, "true")]),
         ];
         let shown = |form| -> Vec<String> {
-            let all = contents(&operations, form);
+            let all = event_contents(&operations, form);
             all.iter()
                 .map(|(key, data, _)| format!("{key}={}", String::from_utf8_lossy(data)))
                 .collect()

@@ -2,14 +2,14 @@
 
 use std::fmt::Display;
 
-use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_http::grpc::Code;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_server::Error;
 use callboard_workflow_server::access::AccessRefusal;
 use callboard_workflow_server::search::SearchError;
 
-use crate::operations::actors::errors::common;
+use crate::operations::actors::errors::common_error;
 
 /// Why a call has failed.
 #[derive(Debug)]
@@ -23,10 +23,10 @@ pub enum WorkflowCallError {
 
 impl WorkflowCallError {
     /// The error of an endpoint of the runtime API.
-    pub fn of_endpoint(self, code: ApiCode, prefix: impl Display) -> ApiError {
+    pub fn into_endpoint_error(self, code: ApiCode, prefix: impl Display) -> ApiError {
         match self {
             Self::Common(error) => error,
-            Self::Refused(_, why) => ApiError::new(code, format!("{prefix}: {why}")),
+            Self::Refused(_, message) => ApiError::new(code, format!("{prefix}: {message}")),
         }
     }
 
@@ -39,8 +39,8 @@ impl From<WorkflowCallError> for ApiError {
     fn from(error: WorkflowCallError) -> Self {
         match error {
             WorkflowCallError::Common(error) => error,
-            WorkflowCallError::Refused(status, why) => {
-                ApiError::new(ApiCode::WorkflowRefused, why).with_grpc(status)
+            WorkflowCallError::Refused(status, message) => {
+                ApiError::new(ApiCode::WorkflowRefused, message).with_grpc(status)
             }
         }
     }
@@ -51,7 +51,7 @@ impl From<Error> for WorkflowCallError {
         let refusal = match error {
             Error::Refused(refusal) => refusal,
             Error::Actors(error) => {
-                return common(&error).map_or_else(
+                return common_error(&error).map_or_else(
                     || Self::Refused(Code::Internal, error.to_string()),
                     Self::Common,
                 );
@@ -65,10 +65,11 @@ impl From<Error> for WorkflowCallError {
             | InstanceRefusalKind::Replaced => Code::FailedPrecondition,
             InstanceRefusalKind::Invalid => Code::InvalidArgument,
             InstanceRefusalKind::Denied => Code::PermissionDenied,
-            InstanceRefusalKind::Damaged => Code::DataLoss,
+            InstanceRefusalKind::Corrupt => Code::DataLoss,
             InstanceRefusalKind::Busy => {
                 return Self::Common(
-                    ApiError::new(ApiCode::TooManyRequests, refusal.message).retry_after(SOON),
+                    ApiError::new(ApiCode::TooManyRequests, refusal.message)
+                        .retry_after(TRANSIENT_RETRY_AFTER),
                 );
             }
         };
@@ -78,12 +79,12 @@ impl From<Error> for WorkflowCallError {
 
 impl From<AccessRefusal> for WorkflowCallError {
     fn from(refusal: AccessRefusal) -> Self {
-        let why = refusal.to_string();
+        let message = refusal.to_string();
         match refusal {
-            AccessRefusal::Denied => Self::Refused(Code::PermissionDenied, why),
-            AccessRefusal::NoNode { .. } => {
-                Self::Common(ApiError::new(ApiCode::Unavailable, why).retry_after(SOON))
-            }
+            AccessRefusal::Denied => Self::Refused(Code::PermissionDenied, message),
+            AccessRefusal::NoNode { .. } => Self::Common(
+                ApiError::new(ApiCode::Unavailable, message).retry_after(TRANSIENT_RETRY_AFTER),
+            ),
         }
     }
 }

@@ -28,9 +28,9 @@ use super::errors::WorkflowCallError;
 use crate::context::{NodeContext, NodePhase};
 
 /// The names of the workflows that Dapr's sidecar runs by itself begin with this.
-const BUILT_IN: &str = "dapr.internal.";
+const BUILT_IN_PREFIX: &str = "dapr.internal.";
 /// How often a start that waits for the first turn checks that the turn can still come.
-const START_CHECK: Duration = Duration::from_secs(1);
+const START_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// W3C Trace Context lets us drop a longer `tracestate`.
 const MAX_TRACE_STATE: usize = 512;
 
@@ -43,7 +43,7 @@ pub struct CalledWorkflow<'a> {
 
 impl<'a> CalledWorkflow<'a> {
     /// Without `app`, the instance is one of the node's app.
-    pub fn of(node: &'a NodeContext, app: Option<&str>, id: &str) -> Result<Self, ApiError> {
+    pub fn new(node: &'a NodeContext, app: Option<&str>, id: &str) -> Result<Self, ApiError> {
         let own_app = node.config.app_id.as_str();
         let app = app.filter(|app| !app.is_empty()).unwrap_or(own_app);
         if id.is_empty() {
@@ -56,8 +56,8 @@ impl<'a> CalledWorkflow<'a> {
         key.check().map_err(ApiError::bad_request)?;
         if app != own_app && !is_plain_name(app) {
             let rule = "only alphanumeric, dash and underscore characters are allowed";
-            let why = format!("workflow app ID '{app}' is invalid: {rule}");
-            return Err(ApiError::new(ApiCode::WorkflowAppIdInvalid, why));
+            let message = format!("workflow app ID '{app}' is invalid: {rule}");
+            return Err(ApiError::new(ApiCode::WorkflowAppIdInvalid, message));
         }
         Ok(Self {
             node,
@@ -67,7 +67,7 @@ impl<'a> CalledWorkflow<'a> {
     }
 
     /// The execution that a search among the instances of the node's app has found.
-    pub fn found(node: &'a NodeContext, found: FoundInstance) -> Self {
+    pub fn from_search(node: &'a NodeContext, found: FoundInstance) -> Self {
         Self {
             node,
             precondition: Some(found.precondition()),
@@ -76,12 +76,12 @@ impl<'a> CalledWorkflow<'a> {
     }
 
     /// The instance that a request of an SDK names.
-    pub fn routed(
+    pub fn from_router(
         node: &'a NodeContext,
         router: Option<&TaskRouter>,
         id: &str,
     ) -> Result<Self, ApiError> {
-        Self::of(node, other_app(node, router)?, id)
+        Self::new(node, other_app(node, router)?, id)
     }
 
     /// Whether a request for the instance waits for a worker to connect.
@@ -109,12 +109,12 @@ impl<'a> CalledWorkflow<'a> {
         // The right to start one workflow is no right to replace an ended instance of another.
         let is_at_other_app = *self.key.app != *self.node.config.app_id;
         let precondition =
-            is_at_other_app.then(|| InstancePrecondition::named(request.name.clone()));
-        self.counted(
+            is_at_other_app.then(|| InstancePrecondition::for_workflow(request.name.clone()));
+        self.with_metrics(
             "create_workflow",
             self.node
                 .workflows
-                .expecting(precondition)
+                .with_precondition(precondition)
                 .start(&self.key, request),
         )
         .await
@@ -123,10 +123,10 @@ impl<'a> CalledWorkflow<'a> {
     /// Waits for the first turn of an instance that the app has just started. The start is durable,
     /// so this never fails: it returns early if there is no worker, if the instance is purged, or
     /// if the node stops.
-    pub async fn first_turn(&self) {
+    pub async fn wait_for_first_turn(&self) {
         let mut first_turn = Box::pin(self.node.workflows.wait_for_first_turn(&self.key));
         while !self.is_staged() && *self.node.phase.borrow() != NodePhase::Draining {
-            if tokio::time::timeout(START_CHECK, &mut first_turn)
+            if tokio::time::timeout(START_CHECK_INTERVAL, &mut first_turn)
                 .await
                 .is_ok()
             {
@@ -140,7 +140,7 @@ impl<'a> CalledWorkflow<'a> {
         payloads: Payloads,
     ) -> Result<Option<WorkflowState>, WorkflowCallError> {
         let state = self
-            .counted("get_workflow", self.node.workflows.get(&self.key, payloads))
+            .with_metrics("get_workflow", self.node.workflows.get(&self.key, payloads))
             .await?;
         self.authorize(
             WorkflowOperation::Get,
@@ -176,20 +176,20 @@ impl<'a> CalledWorkflow<'a> {
         name: String,
         input: Option<String>,
     ) -> Result<(), WorkflowCallError> {
-        let allowed = self.authorize_stored(WorkflowOperation::Raise).await?;
-        self.counted("add_event", allowed.raise(&self.key, name, input))
+        let workflows = self.authorize_stored(WorkflowOperation::Raise).await?;
+        self.with_metrics("add_event", workflows.raise(&self.key, name, input))
             .await
     }
 
     pub async fn suspend(&self, reason: Option<String>) -> Result<(), WorkflowCallError> {
-        let allowed = self.authorize_stored(WorkflowOperation::Pause).await?;
-        self.counted("add_event", allowed.suspend(&self.key, reason))
+        let workflows = self.authorize_stored(WorkflowOperation::Pause).await?;
+        self.with_metrics("add_event", workflows.suspend(&self.key, reason))
             .await
     }
 
     pub async fn resume(&self, reason: Option<String>) -> Result<(), WorkflowCallError> {
-        let allowed = self.authorize_stored(WorkflowOperation::Resume).await?;
-        self.counted("add_event", allowed.resume(&self.key, reason))
+        let workflows = self.authorize_stored(WorkflowOperation::Resume).await?;
+        self.with_metrics("add_event", workflows.resume(&self.key, reason))
             .await
     }
 
@@ -198,10 +198,10 @@ impl<'a> CalledWorkflow<'a> {
         output: Option<String>,
         reach: TreeReach,
     ) -> Result<(), WorkflowCallError> {
-        let allowed = self.authorize_stored(WorkflowOperation::Terminate).await?;
-        self.counted(
+        let workflows = self.authorize_stored(WorkflowOperation::Terminate).await?;
+        self.with_metrics(
             "add_event",
-            allowed.terminate(&self.key, output, reach, Insistence::Normal),
+            workflows.terminate(&self.key, output, reach, Insistence::Normal),
         )
         .await
     }
@@ -212,10 +212,10 @@ impl<'a> CalledWorkflow<'a> {
         reach: TreeReach,
         insistence: Insistence,
     ) -> Result<u32, WorkflowCallError> {
-        let allowed = self.authorize_stored(WorkflowOperation::Purge).await?;
-        self.counted(
+        let workflows = self.authorize_stored(WorkflowOperation::Purge).await?;
+        self.with_metrics(
             "purge_workflow",
-            allowed.purge(&self.key, reach, insistence),
+            workflows.purge(&self.key, reach, insistence),
         )
         .await
     }
@@ -225,8 +225,8 @@ impl<'a> CalledWorkflow<'a> {
         &self,
         request: RerunWorkflowFromEventRequest,
     ) -> Result<String, WorkflowCallError> {
-        let allowed = self.authorize_stored(WorkflowOperation::Rerun).await?;
-        Ok(allowed.rerun(&self.key, request).await?)
+        let workflows = self.authorize_stored(WorkflowOperation::Rerun).await?;
+        Ok(workflows.rerun(&self.key, request).await?)
     }
 
     /// Asks the policy about the workflow of the stored instance. As in Dapr, a missing instance
@@ -237,7 +237,10 @@ impl<'a> CalledWorkflow<'a> {
         operation: WorkflowOperation,
     ) -> Result<Workflows, WorkflowCallError> {
         if *self.key.app == *self.node.config.app_id {
-            return Ok(self.node.workflows.expecting(self.precondition.clone()));
+            return Ok(self
+                .node
+                .workflows
+                .with_precondition(self.precondition.clone()));
         }
         let state = Box::pin(self.node.workflows.get(&self.key, Payloads::Without)).await?;
         let name = state.unwrap_or_default().name;
@@ -245,7 +248,7 @@ impl<'a> CalledWorkflow<'a> {
         Ok(self
             .node
             .workflows
-            .expecting(Some(InstancePrecondition::named(name))))
+            .with_precondition(Some(InstancePrecondition::for_workflow(name))))
     }
 
     async fn authorize(
@@ -262,7 +265,7 @@ impl<'a> CalledWorkflow<'a> {
     }
 
     /// The work is boxed, because each layer above would hold another copy of it.
-    fn counted<T>(
+    fn with_metrics<T>(
         &self,
         operation: &'static str,
         work: impl Future<Output = Result<T, Error>>,
@@ -292,7 +295,7 @@ pub fn other_app<'a>(
 }
 
 /// The id of a start.
-pub fn given_or_random(id: &str) -> String {
+pub fn id_or_random(id: &str) -> String {
     if id.is_empty() {
         uuid(rand::random())
     } else {
@@ -314,10 +317,11 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
             "workflow name is not configured",
         ));
     }
-    if name.starts_with(BUILT_IN) {
-        let why =
-            format!("this API is not implemented: this runtime has no MCP workflows ({BUILT_IN}*)");
-        return Err(ApiError::new(ApiCode::ApiUnimplemented, why));
+    if name.starts_with(BUILT_IN_PREFIX) {
+        let message = format!(
+            "this API is not implemented: this runtime has no MCP workflows ({BUILT_IN_PREFIX}*)"
+        );
+        return Err(ApiError::new(ApiCode::ApiUnimplemented, message));
     }
     Ok(())
 }
@@ -325,18 +329,21 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
 /// Begins the span of a start below the span that the request names, or else its headers. The
 /// request then names the new span. As in Dapr, it names none if the trace is not sampled.
 fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Option<Span> {
-    let of_request = request.parent_trace_context.take().and_then(|given| {
-        let parent = SpanContext::of(&HeaderMap::from_iter([(
+    let from_request = request.parent_trace_context.take().and_then(|incoming| {
+        let parent = SpanContext::from_headers(&HeaderMap::from_iter([(
             TRACEPARENT,
-            given.trace_parent.parse().ok()?,
+            incoming.trace_parent.parse().ok()?,
         )]))?;
-        Some((parent, given.trace_state))
+        Some((parent, incoming.trace_state))
     });
-    let (parent, state) = of_request.or_else(|| {
+    let (parent, state) = from_request.or_else(|| {
         let state = headers
             .get(TRACESTATE)
             .and_then(|state| state.to_str().ok());
-        Some((SpanContext::of(headers)?, state.map(str::to_owned)))
+        Some((
+            SpanContext::from_headers(headers)?,
+            state.map(str::to_owned),
+        ))
     })?;
     // The span gets a mark of its own: an actor that starts an instance does not wait for its
     // activities.
@@ -346,7 +353,7 @@ fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Opti
         trace_state: state.filter(|state| state.len() <= MAX_TRACE_STATE),
     });
     let name = || format!("create_orchestration||{}", request.name);
-    Some(Span::past(
+    Some(Span::resume(
         context,
         Some(parent.span),
         SpanKind::Client,

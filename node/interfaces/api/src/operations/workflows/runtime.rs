@@ -14,11 +14,11 @@ use callboard_workflow_core::requests::{Insistence, Payloads, TreeReach};
 use chrono::DateTime;
 use http::HeaderMap;
 
-use super::instance::{CalledWorkflow, given_or_random, is_plain_name};
+use super::instance::{CalledWorkflow, id_or_random, is_plain_name};
 use crate::context::NodeContext;
 
 const MAX_ID_BYTES: usize = 64;
-const START_TIME: &str = "dapr.workflow.start_time";
+const START_TIME_OPTION: &str = "dapr.workflow.start_time";
 
 /// A change that needs only the instance. Over gRPC, each of them has the fields of
 /// [`GetWorkflowRequest`].
@@ -33,36 +33,36 @@ pub enum WorkflowControl {
 pub async fn start(
     node: &NodeContext,
     headers: &HeaderMap,
-    asked: StartWorkflowRequest,
+    args: StartWorkflowRequest,
 ) -> Result<StartWorkflowResponse, ApiError> {
-    let instance_id = given_or_random(&asked.instance_id);
+    let instance_id = id_or_random(&args.instance_id);
     check_id(&instance_id)?;
-    let instance = CalledWorkflow::of(node, asked.app_id.as_deref(), &instance_id)?;
-    let prefix = format!("error starting workflow '{}'", asked.workflow_name);
-    let time = asked
+    let instance = CalledWorkflow::new(node, args.app_id.as_deref(), &instance_id)?;
+    let prefix = format!("error starting workflow '{}'", args.workflow_name);
+    let start_time = args
         .options
-        .get(START_TIME)
-        .map(|time| DateTime::parse_from_rfc3339(time))
+        .get(START_TIME_OPTION)
+        .map(|start_time| DateTime::parse_from_rfc3339(start_time))
         .transpose()
         .map_err(|_| {
-            let why = format!(
+            let message = format!(
                 r#"{prefix}: start times must be in RFC3339 format (e.g. "2009-11-10T23:00:00Z")"#
             );
-            ApiError::new(ApiCode::StartWorkflow, why)
+            ApiError::new(ApiCode::StartWorkflow, message)
         })?;
-    let time = time.map(|time| Timestamp {
-        seconds: time.timestamp(),
-        nanos: time.timestamp_subsec_nanos() as i32,
+    let start_time = start_time.map(|start_time| Timestamp {
+        seconds: start_time.timestamp(),
+        nanos: start_time.timestamp_subsec_nanos() as i32,
     });
     let request = CreateInstanceRequest {
-        name: asked.workflow_name,
-        input: Some(text(asked.input)?),
-        scheduled_start_timestamp: time,
+        name: args.workflow_name,
+        input: Some(payload_text(args.input)?),
+        scheduled_start_timestamp: start_time,
         ..CreateInstanceRequest::default()
     };
-    let started = instance.start(request, headers).await;
-    started.map_err(|error| {
-        error.of_endpoint(
+    let result = instance.start(request, headers).await;
+    result.map_err(|error| {
+        error.into_endpoint_error(
             ApiCode::StartWorkflow,
             prefix + ": unable to start workflow",
         )
@@ -70,59 +70,59 @@ pub async fn start(
     Ok(StartWorkflowResponse { instance_id })
 }
 
-/// For an unknown instance, the answer has only the id.
+/// For an unknown instance, the response has only the id.
 pub async fn get(
     node: &NodeContext,
-    asked: GetWorkflowRequest,
+    request: GetWorkflowRequest,
 ) -> Result<GetWorkflowResponse, ApiError> {
-    let id = asked.instance_id;
-    let state = CalledWorkflow::of(node, asked.app_id.as_deref(), &id)?
+    let id = request.instance_id;
+    let state = CalledWorkflow::new(node, request.app_id.as_deref(), &id)?
         .get(Payloads::With)
         .await
         .map_err(|error| {
-            error.of_endpoint(
+            error.into_endpoint_error(
                 ApiCode::GetWorkflow,
                 format!("error while getting workflow info on instance '{id}'"),
             )
         })?;
     Ok(GetWorkflowResponse {
         instance_id: id,
-        ..state.map(described).unwrap_or_default()
+        ..state.map(to_response).unwrap_or_default()
     })
 }
 
-pub async fn raise(node: &NodeContext, asked: RaiseEventWorkflowRequest) -> Result<(), ApiError> {
+pub async fn raise(node: &NodeContext, request: RaiseEventWorkflowRequest) -> Result<(), ApiError> {
     let RaiseEventWorkflowRequest {
         instance_id: id,
         event_name: name,
         event_data,
         app_id,
         ..
-    } = asked;
-    let instance = CalledWorkflow::of(node, app_id.as_deref(), &id)?;
+    } = request;
+    let instance = CalledWorkflow::new(node, app_id.as_deref(), &id)?;
     if name.is_empty() {
         return Err(ApiError::new(
             ApiCode::WorkflowEventNameMissing,
             "missing workflow event name",
         ));
     }
-    let input = Some(text(event_data)?).filter(|input| !input.is_empty());
+    let input = Some(payload_text(event_data)?).filter(|input| !input.is_empty());
     instance.raise(name.clone(), input).await.map_err(|error| {
         let prefix = format!(
             "error raising event on workflow '{id}': failed to raise event {name} on workflow {id}"
         );
-        error.of_endpoint(ApiCode::RaiseEventWorkflow, prefix)
+        error.into_endpoint_error(ApiCode::RaiseEventWorkflow, prefix)
     })
 }
 
 pub async fn control(
     node: &NodeContext,
     control: WorkflowControl,
-    asked: GetWorkflowRequest,
+    request: GetWorkflowRequest,
 ) -> Result<(), ApiError> {
-    let id = &asked.instance_id;
-    let instance = CalledWorkflow::of(node, asked.app_id.as_deref(), id)?;
-    let done = match control {
+    let id = &request.instance_id;
+    let instance = CalledWorkflow::new(node, request.app_id.as_deref(), id)?;
+    let result = match control {
         WorkflowControl::Pause => instance.suspend(None).await,
         WorkflowControl::Resume => instance.resume(None).await,
         WorkflowControl::Terminate => instance.terminate(None, TreeReach::Recursive).await,
@@ -131,8 +131,8 @@ pub async fn control(
             .await
             .map(drop),
     };
-    let Err(error) = done else { return Ok(()) };
-    let (code, what) = match control {
+    let Err(error) = result else { return Ok(()) };
+    let (code, action) = match control {
         WorkflowControl::Terminate | WorkflowControl::Purge if error.is_not_found() => {
             return Err(not_found(id));
         }
@@ -153,7 +153,7 @@ pub async fn control(
             format!("terminating workflow '{id}': failed to terminate"),
         ),
     };
-    Err(error.of_endpoint(code, format!("error {what} workflow {id}")))
+    Err(error.into_endpoint_error(code, format!("error {action} workflow {id}")))
 }
 
 pub fn not_found(id: &str) -> ApiError {
@@ -165,9 +165,9 @@ pub fn not_found(id: &str) -> ApiError {
 
 fn check_id(id: &str) -> Result<(), ApiError> {
     if id.len() > MAX_ID_BYTES {
-        let why =
+        let message =
             format!("workflow instance ID exceeds the max length of {MAX_ID_BYTES} characters");
-        return Err(ApiError::new(ApiCode::InstanceIdTooLong, why));
+        return Err(ApiError::new(ApiCode::InstanceIdTooLong, message));
     }
     if !is_plain_name(id) {
         let rule = "only alphanumeric and underscore characters are allowed";
@@ -179,12 +179,12 @@ fn check_id(id: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn text(payload: Bytes) -> Result<String, ApiError> {
+fn payload_text(payload: Bytes) -> Result<String, ApiError> {
     String::from_utf8(payload.into())
         .map_err(|_| ApiError::bad_request("the payload of a workflow must be UTF-8 text"))
 }
 
-fn described(state: WorkflowState) -> GetWorkflowResponse {
+fn to_response(state: WorkflowState) -> GetWorkflowResponse {
     let status = state.workflow_status();
     let failure = state.failure_details.as_ref();
     let properties = [

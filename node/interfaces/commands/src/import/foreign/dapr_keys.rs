@@ -9,8 +9,8 @@
 //! | `type\|\|id\|\|name` | how far such a reminder has come |
 //! | `dapr/jobs/...`, `dapr/counters/...` | a reminder or job of the scheduler; how far it has come |
 //!
-//! A reminder needs several keys, which come in any order. So [`DaprKeys::note`] sees all keys
-//! first. Nothing is guessed: a key with two readings is a mistake until a flag decides.
+//! A reminder needs several keys, which come in any order. So [`DaprKeys::index_row`] sees all keys
+//! first. Nothing is guessed: a key with two readings is an error until a flag decides.
 //!
 //! Sources: Dapr's pages "State management API reference" (key scheme), "How-To: Encrypt
 //! application state", and "How-to: Enable partitioning of actor reminders".
@@ -24,8 +24,8 @@ use bytes::Bytes;
 use callboard_backup::BackupRecord;
 use callboard_machine::limits::MAX_TYPES;
 use callboard_machine::partition::{ActorOp, StateValue, check_actor, check_op};
-use callboard_types::bucket::{self, BY_KEY_MARK, PartitionBy, RESERVED_STORES, StateBucket};
-use callboard_types::{ActorKey, RESERVED_TYPES, Timestamp};
+use callboard_types::bucket::{self, BY_KEY_MARK, PartitionBy, RESERVED_STORE_PREFIX, StateBucket};
+use callboard_types::{ActorKey, RESERVED_TYPE_PREFIX, Timestamp};
 use callboard_util::parse::names;
 use clap::{Args, ValueEnum};
 use ring::digest::{SHA256, digest};
@@ -38,12 +38,12 @@ use super::workflows::DaprWorkflowRow;
 use crate::store_layout::SourceLayout;
 
 const SEPARATOR: &str = "||";
-const JOBS: &str = "dapr/jobs/";
-const COUNTERS: &str = "dapr/counters/";
+const JOBS_PREFIX: &str = "dapr/jobs/";
+const COUNTERS_PREFIX: &str = "dapr/counters/";
 /// The most reminders that have fired before. Each needs about 100 bytes of memory.
-const MAX_PROGRESS: usize = 10_000_000;
+const MAX_INDEX_ENTRIES: usize = 10_000_000;
 /// The bytes of nonce and tag in an encrypted value.
-const SEAL_BYTES: usize = 12 + 16;
+const ENCRYPTION_OVERHEAD_BYTES: usize = 12 + 16;
 
 /// What Dapr's keys do not say, and which rows to leave out.
 #[derive(Debug, Default, PartialEq, Args)]
@@ -101,15 +101,15 @@ impl DaprKeyOptions {
 #[derive(Debug)]
 pub enum SkippedRow {
     /// The row has no use in the cluster. The text names all rows of its kind.
-    Needless(&'static str),
+    Ignored(&'static str),
     /// The row stands for a workflow that has not ended. The text names its app and its id.
     OpenWorkflow(String),
-    Mistake(anyhow::Error),
+    Invalid(anyhow::Error),
 }
 
 impl From<anyhow::Error> for SkippedRow {
     fn from(error: anyhow::Error) -> Self {
-        Self::Mistake(error)
+        Self::Invalid(error)
     }
 }
 
@@ -130,7 +130,7 @@ enum DaprKeyKind<'a> {
         set: Option<&'a str>,
     },
     /// `None`: the type has one list.
-    ListChoice {
+    ListMetadata {
         actor_type: &'a str,
         set: Option<String>,
     },
@@ -144,7 +144,7 @@ pub struct DaprKeys {
     /// By the digest of the reminder's name.
     progress: HashMap<u128, DaprProgress>,
     /// The set of lists that counts, by actor type.
-    sets: HashMap<String, String>,
+    current_sets: HashMap<String, String>,
     /// The first app that has state of an actor type.
     apps: HashMap<String, String>,
     /// For each store and prefix with values that have no partition key: its bucket, and where the
@@ -154,9 +154,9 @@ pub struct DaprKeys {
     /// already.
     self_placed: HashSet<u128>,
     /// The digests of the workflows that have ended.
-    ended: HashSet<u128>,
+    ended_workflows: HashSet<u128>,
     /// The earlier imports whose rows are left out.
-    earlier: Vec<ImportScope>,
+    earlier_imports: Vec<ImportScope>,
 }
 
 impl DaprKeys {
@@ -169,48 +169,48 @@ impl DaprKeys {
         Ok(Self {
             options,
             progress: HashMap::new(),
-            sets: HashMap::new(),
+            current_sets: HashMap::new(),
             apps: HashMap::new(),
             layouts: BTreeMap::new(),
             self_placed: HashSet::new(),
-            ended: HashSet::new(),
-            earlier: Vec::new(),
+            ended_workflows: HashSet::new(),
+            earlier_imports: Vec::new(),
         })
     }
 
     /// Leaves out the rows that these imports of the same source have covered.
     pub fn skip_imported(&mut self, earlier: Vec<ImportScope>) {
-        self.earlier = earlier;
+        self.earlier_imports = earlier;
     }
 
     /// Remembers what this row says about other rows.
-    pub fn note(&mut self, row: &DaprRow) -> anyhow::Result<()> {
-        if let Some(row) = DaprWorkflowRow::of(row).filter(DaprWorkflowRow::is_end) {
+    pub fn index_row(&mut self, row: &DaprRow) -> anyhow::Result<()> {
+        if let Some(row) = DaprWorkflowRow::parse(row).filter(DaprWorkflowRow::is_end) {
             ensure!(
-                self.ended.len() < MAX_PROGRESS,
-                "the source has more than {MAX_PROGRESS} workflows: purge some"
+                self.ended_workflows.len() < MAX_INDEX_ENTRIES,
+                "the source has more than {MAX_INDEX_ENTRIES} workflows: purge some"
             );
-            self.ended.insert(short(row.instance));
+            self.ended_workflows.insert(short_digest(row.instance));
         }
-        match kind_of(row) {
+        match classify(row) {
             DaprKeyKind::Progress(name, progress) => {
                 ensure!(
-                    self.progress.len() < MAX_PROGRESS,
-                    "the source has more than {MAX_PROGRESS} reminders"
+                    self.progress.len() < MAX_INDEX_ENTRIES,
+                    "the source has more than {MAX_INDEX_ENTRIES} reminders"
                 );
-                self.progress.insert(short(name), progress);
+                self.progress.insert(short_digest(name), progress);
             }
-            DaprKeyKind::ListChoice {
+            DaprKeyKind::ListMetadata {
                 actor_type,
                 set: Some(set),
             } => {
                 ensure!(
-                    self.sets.len() < MAX_TYPES,
+                    self.current_sets.len() < MAX_TYPES,
                     "the source has more than {MAX_TYPES} actor types"
                 );
-                self.sets.insert(actor_type.to_owned(), set);
+                self.current_sets.insert(actor_type.to_owned(), set);
             }
-            DaprKeyKind::ListChoice { set: None, .. }
+            DaprKeyKind::ListMetadata { set: None, .. }
             | DaprKeyKind::State
             | DaprKeyKind::Reminders { .. }
             | DaprKeyKind::Job(_)
@@ -220,51 +220,51 @@ impl DaprKeys {
     }
 
     /// The rows of a line. The cluster accepts each record among them.
-    pub fn rows_of(&mut self, line: &[u8], now: Timestamp) -> Vec<ImportRow> {
+    pub fn convert_line(&mut self, line: &[u8], now: Timestamp) -> Vec<ImportRow> {
         let (rows, dapr_row) = match ImportLine::parse(line) {
             Ok(None) => return Vec::new(),
-            Ok(Some(ImportLine::OtherKey)) => return vec![Err(SkippedRow::Needless(OTHER_KEYS))],
-            Ok(Some(ImportLine::Hidden)) => return vec![Err(SkippedRow::Needless(HIDDEN))],
-            Ok(Some(ImportLine::Own(record))) => (vec![Ok(*record)], None),
-            Ok(Some(ImportLine::Dapr(row))) => (self.of_dapr(&row), Some(row)),
+            Ok(Some(ImportLine::OtherKey)) => return vec![Err(SkippedRow::Ignored(OTHER_KEYS))],
+            Ok(Some(ImportLine::Hidden)) => return vec![Err(SkippedRow::Ignored(HIDDEN))],
+            Ok(Some(ImportLine::Exported(record))) => (vec![Ok(*record)], None),
+            Ok(Some(ImportLine::Dapr(row))) => (self.convert_dapr_row(&row), Some(row)),
             Err(error) => return vec![Err(error.into())],
         };
         let placement = dapr_row.as_ref().map_or(RowPlacement::Fixed, placement);
 
         let with_key = |skipped: SkippedRow| match (skipped, dapr_row.as_ref().map(|row| &row.key))
         {
-            (SkippedRow::Mistake(error), Some(key)) => {
-                SkippedRow::Mistake(error.context(format!("{key:.200}")))
+            (SkippedRow::Invalid(error), Some(key)) => {
+                SkippedRow::Invalid(error.context(format!("{key:.200}")))
             }
             (skipped, _) => skipped,
         };
-        let mut wanted = |record: BackupRecord| {
+        let mut prepare_record = |record: BackupRecord| {
             if self.options.without_reminders && matches!(record, BackupRecord::Reminder { .. }) {
-                return Err(SkippedRow::Needless("reminders and jobs"));
+                return Err(SkippedRow::Ignored("reminders and jobs"));
             }
 
-            let record = checked(self.placed(record)?, now)?;
+            let record = validate_record(self.assign_bucket(record)?, now)?;
             if self
-                .earlier
+                .earlier_imports
                 .iter()
                 .any(|import| import.covers(&record, placement))
             {
-                return Err(SkippedRow::Needless(IMPORTED_BEFORE));
+                return Err(SkippedRow::Ignored(IMPORTED_BEFORE));
             }
             Ok(record)
         };
         rows.into_iter()
-            .map(|row| row.and_then(&mut wanted).map_err(with_key))
+            .map(|row| row.and_then(&mut prepare_record).map_err(with_key))
             .collect()
     }
 
     /// Puts a value of a state store where a node looks for it.
-    fn placed(&mut self, mut record: BackupRecord) -> anyhow::Result<BackupRecord> {
+    fn assign_bucket(&mut self, mut record: BackupRecord) -> anyhow::Result<BackupRecord> {
         let BackupRecord::State { actor, key, .. } = &mut record else {
             return Ok(record);
         };
-        let Some(bucket) =
-            StateBucket::at(actor).filter(|bucket| !bucket.store.starts_with(RESERVED_STORES))
+        let Some(bucket) = StateBucket::from_storage_key(actor)
+            .filter(|bucket| !bucket.store.starts_with(RESERVED_STORE_PREFIX))
         else {
             return Ok(record);
         };
@@ -272,24 +272,27 @@ impl DaprKeys {
             key == BY_KEY_MARK,
             self.options.partition_by_key && bucket.store == self.options.store(),
         );
-        let own = StateBucket {
+        let key_bucket = StateBucket {
             partition_key: PartitionBy::Key.partition_key(key),
             ..bucket.clone()
         }
-        .place();
-        let name = || short(&format!("{own:?}{key}"));
+        .storage_key();
+        let value_digest = || short_digest(&format!("{key_bucket:?}{key}"));
         if !bucket.partition_key.is_empty() {
-            if is_by_key && own == *actor {
+            if is_by_key && key_bucket == *actor {
                 ensure!(
-                    self.self_placed.len() < MAX_PROGRESS,
+                    self.self_placed.len() < MAX_INDEX_ENTRIES,
                     "too many values have their key as their partitionKey"
                 );
-                self.self_placed.insert(name());
+                self.self_placed.insert(value_digest());
             }
             return Ok(record);
         }
-        let has_room = self.layouts.len() < MAX_TYPES || self.layouts.contains_key(actor);
-        ensure!(has_room, "the source has more than {MAX_TYPES} prefixes");
+        let has_capacity = self.layouts.len() < MAX_TYPES || self.layouts.contains_key(actor);
+        ensure!(
+            has_capacity,
+            "the source has more than {MAX_TYPES} prefixes"
+        );
         self.layouts.insert(
             actor.clone(),
             if is_mark || is_by_key {
@@ -299,104 +302,114 @@ impl DaprKeys {
             },
         );
         if is_by_key && !is_mark {
-            let is_taken = self.may_collide() && self.self_placed.contains(&name());
+            let is_taken = self.may_collide() && self.self_placed.contains(&value_digest());
             ensure!(
                 !is_taken,
                 "{key:.200} has a second value, whose partitionKey is that key: remove one of \
                  the two"
             );
-            *actor = own;
+            *actor = key_bucket;
         }
         Ok(record)
     }
 
-    /// Whether a row that has passed [`DaprKeys::rows_of`] may have the place of a later one. A
+    /// Whether a row that has passed [`DaprKeys::convert_line`] may have the place of a later one. A
     /// second pass finds that out.
     pub fn may_collide(&self) -> bool {
         !self.self_placed.is_empty()
     }
 
-    /// The stores and prefixes that [`DaprKeys::rows_of`] has met, each with its layout.
+    /// The stores and prefixes that [`DaprKeys::convert_line`] has met, each with its layout.
     pub fn layouts(&self) -> Vec<SourceLayout> {
-        let layout = |(place, &partition_by)| {
+        let layout = |(actor, &partition_by)| {
             Some(SourceLayout {
-                bucket: StateBucket::at(place)?,
+                bucket: StateBucket::from_storage_key(actor)?,
                 partition_by,
             })
         };
         self.layouts.iter().filter_map(layout).collect()
     }
 
-    fn of_dapr(&mut self, row: &DaprRow) -> Vec<ImportRow> {
-        match kind_of(row) {
-            DaprKeyKind::State => vec![self.state(row)],
+    fn convert_dapr_row(&mut self, row: &DaprRow) -> Vec<ImportRow> {
+        match classify(row) {
+            DaprKeyKind::State => vec![self.convert_state(row)],
             DaprKeyKind::Reminders { actor_type, set } => {
-                self.reminders(actor_type, set, &row.value)
+                self.convert_reminder_list(actor_type, set, &row.value)
             }
-            DaprKeyKind::Job(name) if is_of_workflow(name) => {
-                vec![Err(SkippedRow::Needless(WORKFLOWS))]
+            DaprKeyKind::Job(name) if is_workflow_reminder(name) => {
+                vec![Err(SkippedRow::Ignored(WORKFLOWS))]
             }
             DaprKeyKind::Job(name) => {
-                vec![unless_finished(reminders::of_scheduler(
+                vec![skip_if_finished(reminders::parse_scheduler_job(
                     name,
                     &row.value,
-                    self.progress.get(&short(name)),
+                    self.progress.get(&short_digest(name)),
                 ))]
             }
             DaprKeyKind::BrokenCounter => vec![Err(anyhow!(
                 "the value is no counter of the scheduler"
             )
             .into())],
-            DaprKeyKind::ListChoice { .. } | DaprKeyKind::Progress(..) => Vec::new(),
+            DaprKeyKind::ListMetadata { .. } | DaprKeyKind::Progress(..) => Vec::new(),
         }
     }
 
-    fn reminders(&self, actor_type: &str, set: Option<&str>, value: &[u8]) -> Vec<ImportRow> {
+    fn convert_reminder_list(
+        &self,
+        actor_type: &str,
+        set: Option<&str>,
+        value: &[u8],
+    ) -> Vec<ImportRow> {
         // Dapr leaves the old lists in the store when their number changes.
-        if self.sets.get(actor_type).map(String::as_str) != set {
-            return vec![Err(SkippedRow::Needless(
+        if self.current_sets.get(actor_type).map(String::as_str) != set {
+            return vec![Err(SkippedRow::Ignored(
                 "lists of reminders that Dapr has replaced",
             ))];
         }
-        if actor_type.starts_with(RESERVED_TYPES) {
-            return vec![Err(SkippedRow::Needless(WORKFLOWS))];
+        if actor_type.starts_with(RESERVED_TYPE_PREFIX) {
+            return vec![Err(SkippedRow::Ignored(WORKFLOWS))];
         }
         let row = |listed: reminders::ListedReminder| {
-            let progress = self.progress.get(&short(&listed.key()));
-            unless_finished(listed.record(self.options.namespace(), progress))
+            let progress = self.progress.get(&short_digest(&listed.key()));
+            skip_if_finished(listed.into_record(self.options.namespace(), progress))
         };
-        match reminders::list(value) {
+        match reminders::parse_list(value) {
             Ok(list) => list.into_iter().map(row).collect(),
             Err(error) => vec![Err(error.into())],
         }
     }
 
-    fn state(&mut self, row: &DaprRow) -> ImportRow {
+    fn convert_state(&mut self, row: &DaprRow) -> ImportRow {
         let parts: Vec<&str> = row.key.split(SEPARATOR).collect();
         let (actor, key, value) = match parts[..] {
             [app, _, ..] if self.options.skip_app.iter().any(|skipped| skipped == app) => {
-                return Err(SkippedRow::Needless("keys of the apps of --skip-app"));
+                return Err(SkippedRow::Ignored("keys of the apps of --skip-app"));
             }
-            [key] => (self.bucket("")?, key.to_owned(), self.of_store(&row.value)?),
+            [key] => (
+                self.bucket("")?,
+                key.to_owned(),
+                self.convert_store_value(&row.value)?,
+            ),
             [prefix, key] => (
                 self.bucket(prefix)?,
                 key.to_owned(),
-                self.of_store(&row.value)?,
+                self.convert_store_value(&row.value)?,
             ),
-            [] | [_, _, _] => return Err(SkippedRow::Needless(OTHER_KEYS)),
-            [_, actor_type, ..] if actor_type.starts_with(RESERVED_TYPES) => {
-                return Err(match DaprWorkflowRow::of(row) {
+            [] | [_, _, _] => return Err(SkippedRow::Ignored(OTHER_KEYS)),
+            [_, actor_type, ..] if actor_type.starts_with(RESERVED_TYPE_PREFIX) => {
+                return Err(match DaprWorkflowRow::parse(row) {
                     Some(row)
-                        if row.is_metadata() && !self.ended.contains(&short(row.instance)) =>
+                        if row.is_metadata()
+                            && !self.ended_workflows.contains(&short_digest(row.instance)) =>
                     {
                         SkippedRow::OpenWorkflow(format!("{:.200}: {:.200}", row.app, row.id))
                     }
-                    Some(_) | None => SkippedRow::Needless(WORKFLOWS),
+                    Some(_) | None => SkippedRow::Ignored(WORKFLOWS),
                 });
             }
             [app, actor_type, ref rest @ ..] => {
-                let (id, key) = self.id_and_key(rest)?;
-                self.claim(actor_type, app)?;
+                let (id, key) = self.split_id_and_key(rest)?;
+                self.claim_actor_type(actor_type, app)?;
                 (
                     ActorKey::new(self.options.namespace(), actor_type, id),
                     key,
@@ -425,11 +438,11 @@ impl DaprKeys {
             prefix,
             partition_key: String::new(),
         }
-        .place())
+        .storage_key())
     }
 
     /// `rest` has at least two parts.
-    fn id_and_key(&self, rest: &[&str]) -> anyhow::Result<(String, String)> {
+    fn split_id_and_key(&self, rest: &[&str]) -> anyhow::Result<(String, String)> {
         let (id, key) = rest.split_at(match (rest.len(), self.options.separator_in) {
             (..=2, _) | (_, Some(ActorKeyPart::Key)) => 1,
             (parts, Some(ActorKeyPart::Id)) => parts - 1,
@@ -442,7 +455,7 @@ impl DaprKeys {
     }
 
     /// Dapr keeps the actors of each app apart. Here the actors of two apps would be mixed.
-    fn claim(&mut self, actor_type: &str, app: &str) -> anyhow::Result<()> {
+    fn claim_actor_type(&mut self, actor_type: &str, app: &str) -> anyhow::Result<()> {
         if let Some(first) = self.apps.get(actor_type) {
             ensure!(
                 first == app,
@@ -461,13 +474,13 @@ impl DaprKeys {
 
     /// Dapr stores an encrypted value as `base64||name of the key`. The bytes are those that a node
     /// stores: nonce, ciphertext and tag of AES-GCM. So the import needs no key.
-    fn of_store(&self, value: &Bytes) -> anyhow::Result<Bytes> {
+    fn convert_store_value(&self, value: &Bytes) -> anyhow::Result<Bytes> {
         let text = std::str::from_utf8(value)
             .ok()
             .and_then(|text| text.split_once(SEPARATOR));
         let sealed = text
             .and_then(|(text, _)| STANDARD.decode(text).ok())
-            .filter(|bytes| bytes.len() >= SEAL_BYTES);
+            .filter(|bytes| bytes.len() >= ENCRYPTION_OVERHEAD_BYTES);
         match (self.options.encrypted, sealed) {
             (Some(true), sealed) => sealed
                 .map(Bytes::from)
@@ -481,11 +494,11 @@ impl DaprKeys {
 }
 
 fn placement(row: &DaprRow) -> RowPlacement<'_> {
-    match kind_of(row) {
+    match classify(row) {
         DaprKeyKind::State => RowPlacement::ByFlags {
             app: row.key.split_once(SEPARATOR).map(|(app, _)| app),
         },
-        DaprKeyKind::Reminders { .. } | DaprKeyKind::ListChoice { .. } => {
+        DaprKeyKind::Reminders { .. } | DaprKeyKind::ListMetadata { .. } => {
             RowPlacement::ByFlags { app: None }
         }
         DaprKeyKind::Job(_) | DaprKeyKind::Progress(..) | DaprKeyKind::BrokenCounter => {
@@ -494,17 +507,17 @@ fn placement(row: &DaprRow) -> RowPlacement<'_> {
     }
 }
 
-fn kind_of(row: &DaprRow) -> DaprKeyKind<'_> {
-    let of_scheduler = |folder: &str| {
+fn classify(row: &DaprRow) -> DaprKeyKind<'_> {
+    let scheduler_name = |directory: &str| {
         row.key
-            .strip_prefix(folder)
+            .strip_prefix(directory)
             .filter(|name| name.starts_with("actorreminder||") || name.starts_with("app||"))
     };
-    if let Some(name) = of_scheduler(JOBS) {
+    if let Some(name) = scheduler_name(JOBS_PREFIX) {
         return DaprKeyKind::Job(name);
     }
-    if let Some(name) = of_scheduler(COUNTERS) {
-        let counter = DaprProgress::of_counter(&row.value);
+    if let Some(name) = scheduler_name(COUNTERS_PREFIX) {
+        let counter = DaprProgress::parse_counter(&row.value);
         return counter.map_or(DaprKeyKind::BrokenCounter, |progress| {
             DaprKeyKind::Progress(name, progress)
         });
@@ -521,19 +534,19 @@ fn kind_of(row: &DaprRow) -> DaprKeyKind<'_> {
             set: Some(set),
         },
         ["actors", actor_type, "metadata"] => {
-            let choice: Value = serde_json::from_slice(&row.value).unwrap_or_default();
-            let lists = choice["actorRemindersMetadata"]["partitionCount"]
+            let metadata: Value = serde_json::from_slice(&row.value).unwrap_or_default();
+            let lists = metadata["actorRemindersMetadata"]["partitionCount"]
                 .as_u64()
                 .unwrap_or(0);
-            DaprKeyKind::ListChoice {
+            DaprKeyKind::ListMetadata {
                 actor_type,
-                set: choice["id"]
+                set: metadata["id"]
                     .as_str()
                     .filter(|_| lists > 0)
                     .map(str::to_owned),
             }
         }
-        [_, _, _, ..] => match DaprProgress::of_track(&row.value) {
+        [_, _, _, ..] => match DaprProgress::parse_track(&row.value) {
             Some(progress) => DaprKeyKind::Progress(&row.key, progress),
             None => DaprKeyKind::State,
         },
@@ -542,18 +555,18 @@ fn kind_of(row: &DaprRow) -> DaprKeyKind<'_> {
 }
 
 /// `name` is `actorreminder||namespace||type||id||name`, or that of a job.
-fn is_of_workflow(name: &str) -> bool {
+fn is_workflow_reminder(name: &str) -> bool {
     name.split(SEPARATOR)
         .nth(2)
-        .is_some_and(|actor_type| actor_type.starts_with(RESERVED_TYPES))
+        .is_some_and(|actor_type| actor_type.starts_with(RESERVED_TYPE_PREFIX))
 }
 
-fn unless_finished(reminder: anyhow::Result<Option<BackupRecord>>) -> ImportRow {
-    reminder?.ok_or(SkippedRow::Needless(FINISHED))
+fn skip_if_finished(reminder: anyhow::Result<Option<BackupRecord>>) -> ImportRow {
+    reminder?.ok_or(SkippedRow::Ignored(FINISHED))
 }
 
 /// Returns the first 128 bits of the SHA-256 of these bytes.
-pub fn short(bytes: &(impl AsRef<[u8]> + ?Sized)) -> u128 {
+pub fn short_digest(bytes: &(impl AsRef<[u8]> + ?Sized)) -> u128 {
     digest(&SHA256, bytes.as_ref())
         .as_ref()
         .first_chunk()
@@ -562,10 +575,10 @@ pub fn short(bytes: &(impl AsRef<[u8]> + ?Sized)) -> u128 {
 
 /// Refuses here what the cluster would refuse in the middle of the import, and what no app could
 /// ever read.
-fn checked(mut record: BackupRecord, now: Timestamp) -> ImportRow {
+fn validate_record(mut record: BackupRecord, now: Timestamp) -> ImportRow {
     let (actor, op) = match &mut record {
         BackupRecord::State { value, .. } if value.expires_at.is_some_and(|end| end <= now) => {
-            return Err(SkippedRow::Needless("values that have expired"));
+            return Err(SkippedRow::Ignored("values that have expired"));
         }
         BackupRecord::State { actor, key, value } => (
             actor.clone(),
@@ -580,7 +593,7 @@ fn checked(mut record: BackupRecord, now: Timestamp) -> ImportRow {
             name,
             reminder,
         } => {
-            if !actor.is_of_service() {
+            if !actor.is_service_key() {
                 reminders::complete(actor, name, reminder)?;
             }
             let (name, spec) = (name.clone(), reminder.spec.clone());
@@ -608,9 +621,9 @@ fn checked(mut record: BackupRecord, now: Timestamp) -> ImportRow {
 fn check_row(actor: &ActorKey, op: &ActorOp) -> anyhow::Result<()> {
     check_actor(actor)?;
     check_op(op)?;
-    if bucket::is_of_buckets(&actor.namespace) {
+    if bucket::is_bucket_namespace(&actor.namespace) {
         ensure!(!actor.actor_type.is_empty(), "the store has no name");
-    } else if !actor.is_instance() {
+    } else if !actor.is_workflow_instance() {
         names::check_type(&actor.actor_type)?;
         names::check_id(&actor.actor_id)?;
     }

@@ -16,7 +16,7 @@ use callboard_cluster::import_mark;
 use callboard_machine::partition::StateValue;
 use callboard_types::bucket;
 
-use crate::cluster::{ListingTail, state_lines};
+use crate::cluster::{ListingTail, fetch_state_page};
 use crate::loader::{LoadMode, RowLoader};
 use crate::operator_client::OperatorClient;
 
@@ -60,10 +60,8 @@ impl ImportScope {
             .iter()
             .any(|skipped| Some(skipped.as_str()) == app);
         let is_other_store =
-            bucket::is_of_buckets(&actor.namespace) && *actor.actor_type != *self.store;
-        !was_skipped
-            && !is_other_store
-            && bucket::namespace_of_apps(&actor.namespace) == self.namespace
+            bucket::is_bucket_namespace(&actor.namespace) && *actor.actor_type != *self.store;
+        !was_skipped && !is_other_store && bucket::app_namespace(&actor.namespace) == self.namespace
     }
 
     fn to_mark(&self, source: &str) -> String {
@@ -100,7 +98,7 @@ pub async fn earlier_imports(
     client: &OperatorClient,
     names: &[String],
 ) -> anyhow::Result<Vec<ImportScope>> {
-    let prefix = import_mark::bucket("").beginning();
+    let prefix = import_mark::bucket("").full_key_prefix();
     let mut request = GetState {
         prefix: Some(prefix.clone()),
         ..Default::default()
@@ -108,7 +106,7 @@ pub async fn earlier_imports(
     let mut imports = Vec::new();
 
     loop {
-        let page = state_lines(client, request.clone()).await?;
+        let page = fetch_state_page(client, request.clone()).await?;
         let mut cursor = None;
         for line in page.lines() {
             let line: ListingTail =
@@ -148,7 +146,7 @@ pub async fn record(
 ) -> anyhow::Result<()> {
     let mut loader = RowLoader::new(client, LoadMode::Keep);
     for name in names {
-        let actor = import_mark::bucket(&scope.namespace).place();
+        let actor = import_mark::bucket(&scope.namespace).storage_key();
         let value = StateValue {
             value: Bytes::from_static(b"true"),
             expires_at: None,

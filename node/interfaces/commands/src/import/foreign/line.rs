@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 #[derive(Debug, PartialEq)]
 pub enum ImportLine {
-    Own(Box<BackupRecord>),
+    Exported(Box<BackupRecord>),
     Dapr(DaprRow),
     /// A key in Redis that is not of Dapr's state store, such as a stream of pub/sub. It is only
     /// counted.
@@ -71,7 +71,9 @@ impl ImportLine {
             return Ok(Some(Self::Hidden));
         }
         if marks.kind.is_some() || marks.state_key.is_some() {
-            return Ok(Some(Self::Own(Box::new(BackupRecord::from_line(line)?))));
+            return Ok(Some(Self::Exported(Box::new(BackupRecord::from_line(
+                line,
+            )?))));
         }
         if marks.other_key.is_some() {
             return Ok(Some(Self::OtherKey));
@@ -92,7 +94,7 @@ impl ImportLine {
         };
         let expires_at = expires_at
             .as_deref()
-            .map(instant)
+            .map(parse_timestamp)
             .transpose()
             .context("expiresAt")?;
         Ok(Some(Self::Dapr(DaprRow {
@@ -105,7 +107,7 @@ impl ImportLine {
     /// The inverse of [`parse`](Self::parse), with a line break.
     pub fn to_bytes(&self) -> Vec<u8> {
         let fields = match self {
-            Self::Own(record) => {
+            Self::Exported(record) => {
                 let mut line = Vec::new();
                 record.write_line(&mut line);
                 return line;
@@ -125,9 +127,9 @@ impl ImportLine {
 }
 
 /// Reads a time of RFC 3339.
-pub fn instant(text: &str) -> anyhow::Result<Timestamp> {
-    let at = DateTime::parse_from_rfc3339(text)
+pub fn parse_timestamp(text: &str) -> anyhow::Result<Timestamp> {
+    let time = DateTime::parse_from_rfc3339(text)
         .ok()
         .context("a time is not like 2026-01-31T12:00:00Z")?;
-    Ok(Timestamp::from_micros(at.timestamp_micros()))
+    Ok(Timestamp::from_micros(time.timestamp_micros()))
 }

@@ -26,7 +26,7 @@ use serde_json::value::RawValue;
 use super::line::{DaprRow, ImportLine};
 
 /// Keys for each `SCAN`.
-const PAGE: usize = 256;
+const SCAN_COUNT: usize = 256;
 /// How long Redis may be silent.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -60,12 +60,12 @@ impl RedisSource {
             "only URLs with redis:// or rediss:// can be imported. For PostgreSQL see `callboard \
              help moving`"
         );
-        let wrong = |_| {
+        let invalid_url = |_| {
             anyhow!(
                 "the URL is not like redis://user:password@host:6379/0. Give it in percent-encoding"
             )
         };
-        let info = url.into_connection_info().map_err(wrong)?;
+        let info = url.into_connection_info().map_err(invalid_url)?;
         let settings = info.redis_settings().clone();
         Ok(Self(
             match password.filter(|_| settings.password().is_none()) {
@@ -79,7 +79,7 @@ impl RedisSource {
     pub fn name(&self) -> String {
         format!(
             "{}{}/{}",
-            import_mark::REDIS,
+            import_mark::REDIS_PREFIX,
             self.0.addr(),
             self.0.redis_settings().db()
         )
@@ -109,12 +109,12 @@ impl RedisSource {
         ))
     }
 
-    pub fn scan(&self, add: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
-        self.scan_servers(add)
+    pub fn scan(&self, sink: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
+        self.scan_servers(sink)
             .with_context(|| format!("read {}", self.name()))
     }
 
-    fn scan_servers(&self, add: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
+    fn scan_servers(&self, sink: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
         let servers = self.servers()?;
         let mut total: u64 = 0;
         for server in &servers {
@@ -124,13 +124,13 @@ impl RedisSource {
         for server in &servers {
             let (mut connection, mut cursor) = (connect(server)?, 0_u64);
             loop {
-                let (next, keys): (u64, Vec<Vec<u8>>) = cmd("SCAN")
+                let (next_cursor, keys): (u64, Vec<Vec<u8>>) = cmd("SCAN")
                     .arg(cursor)
                     .arg("COUNT")
-                    .arg(PAGE)
+                    .arg(SCAN_COUNT)
                     .query(&mut connection)?;
-                read_page(&mut connection, keys, &mut |line| add(line, total))?;
-                cursor = next;
+                read_page(&mut connection, keys, &mut |line| sink(line, total))?;
+                cursor = next_cursor;
                 if cursor == 0 {
                     break;
                 }
@@ -142,8 +142,8 @@ impl RedisSource {
     /// The server of the URL, or all masters of its cluster.
     fn servers(&self) -> anyhow::Result<Vec<ConnectionInfo>> {
         let mut connection = connect(&self.0)?;
-        let about: String = cmd("INFO").arg("cluster").query(&mut connection)?;
-        if !about.contains("cluster_enabled:1") {
+        let cluster_info: String = cmd("INFO").arg("cluster").query(&mut connection)?;
+        if !cluster_info.contains("cluster_enabled:1") {
             return Ok(vec![self.0.clone()]);
         }
         let nodes: String = cmd("CLUSTER").arg("NODES").query(&mut connection)?;
@@ -170,24 +170,24 @@ impl RedisSource {
                 },
             )
         };
-        Ok(masters(&nodes)?.into_iter().map(server).collect())
+        Ok(parse_masters(&nodes)?.into_iter().map(server).collect())
     }
 }
 
 /// Host and port of each node that has slots, from lines like
 /// `id ip:port@bus,name flags master 0 0 1 connected 0-99`.
-pub fn masters(nodes: &str) -> anyhow::Result<Vec<(String, u16)>> {
+pub fn parse_masters(nodes: &str) -> anyhow::Result<Vec<(String, u16)>> {
     let with_slots = nodes
         .lines()
         .filter(|line| line.split_whitespace().count() > 8);
-    let master = |line: &str| {
+    let parse_address = |line: &str| {
         let mut parts = line.split_whitespace().nth(1)?.split(',');
         let (ip, port) = parts.next()?.split('@').next()?.rsplit_once(':')?;
         let host = parts.next().filter(|name| !name.is_empty()).unwrap_or(ip);
         Some((host.to_owned(), port.parse::<u16>().ok()?))
     };
     with_slots
-        .map(master)
+        .map(parse_address)
         .collect::<Option<Vec<_>>>()
         .context("the answer to CLUSTER NODES cannot be read")
 }
@@ -200,59 +200,59 @@ fn connect(server: &ConnectionInfo) -> anyhow::Result<Connection> {
     Ok(connection)
 }
 
-/// Asks for all values at once, and takes the answers one by one. So only one value is in memory.
+/// Asks for all values at once, and takes the responses one by one. So only one value is in memory.
 fn read_page(
     connection: &mut Connection,
     keys: Vec<Vec<u8>>,
-    add: &mut dyn FnMut(ImportLine) -> anyhow::Result<()>,
+    sink: &mut dyn FnMut(ImportLine) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     if keys.is_empty() {
         return Ok(());
     }
-    let mut questions = pipe();
+    let mut pipeline = pipe();
     for key in &keys {
-        questions.cmd("TYPE").arg(key.as_slice());
+        pipeline.cmd("TYPE").arg(key.as_slice());
     }
-    let types: Vec<String> = questions.query(connection)?;
-    let (mut questions, mut asked) = (pipe(), Vec::new());
+    let types: Vec<String> = pipeline.query(connection)?;
+    let (mut pipeline, mut requested) = (pipe(), Vec::new());
     for (key, kind) in keys.into_iter().zip(types) {
         let Some((key, kind)) = String::from_utf8(key)
             .ok()
-            .and_then(|key| RedisKeyType::of(key, &kind))
+            .and_then(|key| RedisKeyType::classify(key, &kind))
         else {
-            add(ImportLine::OtherKey)?;
+            sink(ImportLine::OtherKey)?;
             continue;
         };
         // The expiry comes first. If it came later, a value that expires in between would seem to
         // have none.
-        questions.cmd("PTTL").arg(&key).cmd("PEXPIRETIME").arg(&key);
+        pipeline.cmd("PTTL").arg(&key).cmd("PEXPIRETIME").arg(&key);
         match kind {
-            RedisKeyType::Hash => questions.cmd("HMGET").arg(&key).arg("data").arg("version"),
-            RedisKeyType::Text => questions.cmd("GET").arg(&key),
-            RedisKeyType::Json => questions.cmd("JSON.GET").arg(&key),
+            RedisKeyType::Hash => pipeline.cmd("HMGET").arg(&key).arg("data").arg("version"),
+            RedisKeyType::Text => pipeline.cmd("GET").arg(&key),
+            RedisKeyType::Json => pipeline.cmd("JSON.GET").arg(&key),
         };
-        asked.push((key, kind));
+        requested.push((key, kind));
     }
-    if asked.is_empty() {
+    if requested.is_empty() {
         return Ok(());
     }
     let now = clock::wall();
-    connection.send_packed_command(&questions.get_packed_pipeline())?;
-    for (key, kind) in asked {
-        let left: i64 = answer(connection)?;
-        let expires_at = u64::try_from(left)
+    connection.send_packed_command(&pipeline.get_packed_pipeline())?;
+    for (key, kind) in requested {
+        let ttl_millis: i64 = read_response(connection)?;
+        let expires_at = u64::try_from(ttl_millis)
             .ok()
-            .map(|left| now.saturating_add(Duration::from_millis(left)));
+            .map(|ttl_millis| now.saturating_add(Duration::from_millis(ttl_millis)));
         // Redis 7 and later tell the exact time, which is the same in each import.
-        let exact = if let Value::Int(millis @ 1..) = connection.recv_response()? {
+        let exact_millis = if let Value::Int(millis @ 1..) = connection.recv_response()? {
             Some(millis)
         } else {
             None
         };
-        let expires_at = exact
+        let expires_at = exact_millis
             .map(|millis| Timestamp::from_micros(millis.saturating_mul(1_000)))
             .or(expires_at);
-        add(match kind.value(connection)? {
+        sink(match kind.read_value(connection)? {
             Some(value) => ImportLine::Dapr(DaprRow {
                 key,
                 value: value.into(),
@@ -264,7 +264,7 @@ fn read_page(
     Ok(())
 }
 
-fn answer<T: FromRedisValue>(connection: &mut Connection) -> anyhow::Result<T> {
+fn read_response<T: FromRedisValue>(connection: &mut Connection) -> anyhow::Result<T> {
     // The error of the conversion would show the value.
     redis::from_redis_value(connection.recv_response()?.extract_error()?)
         .ok()
@@ -274,7 +274,7 @@ fn answer<T: FromRedisValue>(connection: &mut Connection) -> anyhow::Result<T> {
 impl RedisKeyType {
     /// A plain string counts only under a key of Dapr's state: `app||key`, or `app||type||id||key`.
     /// Locks and items of configuration are strings, too.
-    fn of(key: String, kind: &str) -> Option<(String, Self)> {
+    fn classify(key: String, kind: &str) -> Option<(String, Self)> {
         let kind = match kind {
             "hash" => Self::Hash,
             "string" if key.contains("||") && !key.starts_with("lock||") => Self::Text,
@@ -285,15 +285,16 @@ impl RedisKeyType {
     }
 
     /// `None`: the key is gone, or Dapr has not written it.
-    fn value(self, connection: &mut Connection) -> anyhow::Result<Option<Vec<u8>>> {
+    fn read_value(self, connection: &mut Connection) -> anyhow::Result<Option<Vec<u8>>> {
         Ok(match self {
             Self::Hash => {
-                let (data, version): (Option<Vec<u8>>, Option<Vec<u8>>) = answer(connection)?;
+                let (data, version): (Option<Vec<u8>>, Option<Vec<u8>>) =
+                    read_response(connection)?;
                 version.and(data)
             }
-            Self::Text => answer(connection)?,
+            Self::Text => read_response(connection)?,
             Self::Json => {
-                let document: Option<Vec<u8>> = answer(connection)?;
+                let document: Option<Vec<u8>> = read_response(connection)?;
                 let entry =
                     document.and_then(|text| serde_json::from_slice::<RedisJsonEntry>(&text).ok());
                 entry.map(|entry| entry.data.get().as_bytes().to_vec())

@@ -26,10 +26,10 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::line::instant;
+use super::line::parse_timestamp;
 
 /// A list in protobuf begins with these bytes.
-const PROTOBUF: &[u8] = b"\0pb";
+const PROTOBUF_PREFIX: &[u8] = b"\0pb";
 
 /// How far a reminder has come. `last` is when its last firing was due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,25 +57,25 @@ struct DaprTrackJson {
 }
 
 impl DaprProgress {
-    pub fn of_track(value: &[u8]) -> Option<Self> {
+    pub fn parse_track(value: &[u8]) -> Option<Self> {
         // serde would also read an array as a struct.
         let object = value.starts_with(b"{").then_some(value)?;
         let track: DaprTrackJson = serde_json::from_slice(object).ok()?;
-        let last = time_of_text(Some(track.last_fired_time)).ok()?;
+        let last = parse_time(Some(track.last_fired_time)).ok()?;
         Some(Self::Track {
             last,
             left: u64::try_from(track.repetition_left).ok(),
         })
     }
 
-    pub fn of_counter(value: &[u8]) -> Option<Self> {
+    pub fn parse_counter(value: &[u8]) -> Option<Self> {
         let DaprCounterProto {
             job,
             count,
             last_trigger,
         } = DaprCounterProto::decode(value).ok()?;
         Some(Self::Counter {
-            last: time_of_proto(last_trigger),
+            last: time_from_proto(last_trigger),
             fired: count.into(),
             job,
         })
@@ -114,43 +114,43 @@ pub fn is_list(value: &[u8]) -> bool {
     let has_reminders = |list: Option<Vec<Value>>| {
         list.iter()
             .flatten()
-            .all(|one| one.get("actorType").is_some())
+            .all(|reminder| reminder.get("actorType").is_some())
     };
-    value.starts_with(PROTOBUF) || serde_json::from_slice(value).is_ok_and(has_reminders)
+    value.starts_with(PROTOBUF_PREFIX) || serde_json::from_slice(value).is_ok_and(has_reminders)
 }
 
-pub fn list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
-    if let Some(bytes) = value.strip_prefix(PROTOBUF) {
-        let listed = |one: DaprReminderProto| ListedReminder {
-            actor_type: one.actor_type,
-            actor_id: one.actor_id,
-            name: one.name,
-            data: Some(Bytes::from(one.data)).filter(|data| !data.is_empty()),
-            period: one.period,
-            first_due: time_of_proto(one.registered_time),
-            expires_at: time_of_proto(one.expiration_time),
+pub fn parse_list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
+    if let Some(bytes) = value.strip_prefix(PROTOBUF_PREFIX) {
+        let convert = |reminder: DaprReminderProto| ListedReminder {
+            actor_type: reminder.actor_type,
+            actor_id: reminder.actor_id,
+            name: reminder.name,
+            data: Some(Bytes::from(reminder.data)).filter(|data| !data.is_empty()),
+            period: reminder.period,
+            first_due: time_from_proto(reminder.registered_time),
+            expires_at: time_from_proto(reminder.expiration_time),
         };
         return Ok(DaprListProto::decode(bytes)?
             .reminders
             .into_iter()
-            .map(listed)
+            .map(convert)
             .collect());
     }
-    let listed = |one: DaprReminderJson| -> anyhow::Result<ListedReminder> {
+    let convert = |reminder: DaprReminderJson| -> anyhow::Result<ListedReminder> {
         Ok(ListedReminder {
-            actor_type: one.actor_type,
-            actor_id: one.actor_id,
-            name: one.name,
-            data: one.data.map(|json| Bytes::from(json.get().to_owned())),
-            period: one.period.as_str().unwrap_or_default().to_owned(),
-            first_due: time_of_text(one.registered_time)?,
-            expires_at: time_of_text(one.expiration_time)?,
+            actor_type: reminder.actor_type,
+            actor_id: reminder.actor_id,
+            name: reminder.name,
+            data: reminder.data.map(|json| Bytes::from(json.get().to_owned())),
+            period: reminder.period.as_str().unwrap_or_default().to_owned(),
+            first_due: parse_time(reminder.registered_time)?,
+            expires_at: parse_time(reminder.expiration_time)?,
         })
     };
     serde_json::from_slice::<Option<Vec<DaprReminderJson>>>(value)?
         .into_iter()
         .flatten()
-        .map(listed)
+        .map(convert)
         .collect()
 }
 
@@ -161,7 +161,7 @@ impl ListedReminder {
     }
 
     /// `None`: no firing remains.
-    pub fn record(
+    pub fn into_record(
         self,
         namespace: &str,
         progress: Option<&DaprProgress>,
@@ -205,7 +205,7 @@ impl ListedReminder {
             expires_at,
             policy,
         };
-        Ok(remaining(
+        Ok(remaining_record(
             ActorKey::new(namespace, self.actor_type, self.actor_id),
             self.name,
             spec,
@@ -214,9 +214,9 @@ impl ListedReminder {
     }
 }
 
-/// The reminder or job that the scheduler has under `key`, which is without its folder. `None`: no
+/// The reminder or job that the scheduler has under `key`, which is without its directory. `None`: no
 /// firing remains.
-pub fn of_scheduler(
+pub fn parse_scheduler_job(
     key: &str,
     value: &[u8],
     progress: Option<&DaprProgress>,
@@ -246,12 +246,12 @@ pub fn of_scheduler(
         request.repeats.map(u64::from)
     };
     let repeats = total.map(|total| total.saturating_sub(fired));
-    let due = match (last, time_of_proto(stored.due_time)) {
+    let due = match (last, time_from_proto(stored.due_time)) {
         _ if repeats == Some(0) => return Ok(None),
         (None, Some(due)) => due,
         (last, _) => {
             let from = last
-                .or(time_of_proto(stored.start))
+                .or(time_from_proto(stored.start))
                 .context("the job has no time")?;
             JobSchedule::new("", &schedule, None, "", from)?.plan().due
         }
@@ -271,23 +271,23 @@ pub fn of_scheduler(
             (
                 ActorKey::new(namespace, actor_type, id),
                 name,
-                period_of(&schedule, repeats)?,
+                schedule_to_period(&schedule, repeats)?,
                 data,
             )
         }
         None => {
             let name = name_after(format!("app||{namespace}||{app_id}||"))?;
             (
-                job::key_of(&namespace, &app_id, name),
+                job::key_for(&namespace, &app_id, name),
                 name,
                 schedule,
-                request.payload.as_ref().map(jobs::store),
+                request.payload.as_ref().map(jobs::encode_data),
             )
         }
     };
     let (expires_at, policy) = (
-        time_of_proto(stored.expiration),
-        policy_of(request.failure_policy),
+        time_from_proto(stored.expiration),
+        policy_from_proto(request.failure_policy),
     );
     let spec = ReminderSpec {
         data,
@@ -298,19 +298,19 @@ pub fn of_scheduler(
         expires_at,
         policy,
     };
-    Ok(remaining(actor, name.to_owned(), spec, Some(due)))
+    Ok(remaining_record(actor, name.to_owned(), spec, Some(due)))
 }
 
 /// The period of a reminder whose schedule is `@every 1m30s`.
-fn period_of(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
-    let length = schedule.strip_prefix("@every ").unwrap_or(schedule);
-    let Some(repeats) = repeats.filter(|_| !length.is_empty()) else {
-        return Ok(length.to_owned());
+fn schedule_to_period(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
+    let interval = schedule.strip_prefix("@every ").unwrap_or(schedule);
+    let Some(repeats) = repeats.filter(|_| !interval.is_empty()) else {
+        return Ok(interval.to_owned());
     };
-    let length = parse_go_duration(length)?;
-    Ok(match length.subsec_micros() {
-        0 => format!("R{repeats}/PT{}S", length.as_secs()),
-        micros => format!("R{repeats}/PT{}.{micros:06}S", length.as_secs()),
+    let interval = parse_go_duration(interval)?;
+    Ok(match interval.subsec_micros() {
+        0 => format!("R{repeats}/PT{}S", interval.as_secs()),
+        micros => format!("R{repeats}/PT{}.{micros:06}S", interval.as_secs()),
     })
 }
 
@@ -326,7 +326,7 @@ fn reminder_data(payload: Any) -> anyhow::Result<Bytes> {
     Ok(Vec::<u8>::decode(payload.value.as_slice())?.into())
 }
 
-fn policy_of(policy: Option<DaprPolicyProto>) -> FailurePolicy {
+fn policy_from_proto(policy: Option<DaprPolicyProto>) -> FailurePolicy {
     match policy {
         Some(DaprPolicyProto {
             constant:
@@ -336,7 +336,7 @@ fn policy_of(policy: Option<DaprPolicyProto>) -> FailurePolicy {
                 }),
             ..
         }) => {
-            let micros = interval.map_or(0, |interval| micros_of(interval.seconds, interval.nanos));
+            let micros = interval.map_or(0, |interval| to_micros(interval.seconds, interval.nanos));
             FailurePolicy::Constant {
                 interval_micros: u64::try_from(micros).unwrap_or(0),
                 max_retries,
@@ -351,7 +351,7 @@ fn policy_of(policy: Option<DaprPolicyProto>) -> FailurePolicy {
 }
 
 /// The record of a reminder whose next firing is at `due`. `None`: no firing remains.
-fn remaining(
+fn remaining_record(
     actor: ActorKey,
     name: String,
     spec: ReminderSpec,
@@ -383,7 +383,7 @@ fn remaining(
 /// Checks that an owner can fire the reminder, and sets the number of its firings from its period.
 pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> anyhow::Result<()> {
     ensure!(
-        !bucket::is_of_buckets(&actor.namespace),
+        !bucket::is_bucket_namespace(&actor.namespace),
         "a state store has no reminders"
     );
     names::check_reminder_name(name)?;
@@ -404,7 +404,7 @@ pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> 
     let texts = (due.as_str(), spec.period.as_str(), end.as_str());
     let schedule = StoredSchedule::read(&actor.actor_type, texts, spec.repeats, reminder.due);
     let repeats = schedule
-        .map_err(|why| anyhow!("the reminder {name}: {why}"))?
+        .map_err(|reason| anyhow!("the reminder {name}: {reason}"))?
         .plan()
         .repeats;
     ensure!(
@@ -416,21 +416,21 @@ pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> 
 }
 
 /// Go writes a missing time as the year 1.
-fn time_of_text(text: Option<String>) -> anyhow::Result<Option<Timestamp>> {
-    let at = text
+fn parse_time(text: Option<String>) -> anyhow::Result<Option<Timestamp>> {
+    let time = text
         .as_deref()
         .filter(|text| !text.is_empty())
-        .map(instant)
+        .map(parse_timestamp)
         .transpose()?;
-    Ok(at.filter(|at| at.as_micros() >= 0))
+    Ok(time.filter(|time| time.as_micros() >= 0))
 }
 
-fn time_of_proto(at: Option<prost_types::Timestamp>) -> Option<Timestamp> {
-    at.filter(|at| at.seconds >= 0)
-        .map(|at| Timestamp::from_micros(micros_of(at.seconds, at.nanos)))
+fn time_from_proto(time: Option<prost_types::Timestamp>) -> Option<Timestamp> {
+    time.filter(|time| time.seconds >= 0)
+        .map(|time| Timestamp::from_micros(to_micros(time.seconds, time.nanos)))
 }
 
-fn micros_of(seconds: i64, nanos: i32) -> i64 {
+fn to_micros(seconds: i64, nanos: i32) -> i64 {
     seconds
         .saturating_mul(1_000_000)
         .saturating_add(i64::from(nanos / 1_000))

@@ -12,79 +12,80 @@ use super::dapr_keys::{IMPORTED_BEFORE, ImportRow, SkippedRow, WORKFLOWS};
 use crate::table;
 
 /// The most places that have a line of their own.
-const PLACES: usize = 200;
-/// The most mistakes that are shown.
-const MISTAKES: usize = 10;
+const MAX_DESTINATIONS: usize = 200;
+/// The most errors that are shown.
+const MAX_ERRORS: usize = 10;
 /// The most workflows that are named.
-const OPEN_WORKFLOWS: usize = 20;
+const MAX_OPEN_WORKFLOWS: usize = 20;
 
 #[derive(Default)]
 pub struct ImportSurvey {
     /// By namespace, kind of row, and owner.
-    places: BTreeMap<[String; 3], u64>,
-    needless: BTreeMap<&'static str, u64>,
-    first_mistakes: Vec<String>,
-    mistakes: u64,
+    destinations: BTreeMap<[String; 3], u64>,
+    skipped: BTreeMap<&'static str, u64>,
+    first_errors: Vec<String>,
+    errors: u64,
     first_open_workflows: Vec<String>,
     open_workflows: usize,
 }
 
 impl ImportSurvey {
-    /// `number` is that of the row's line, from 1.
-    pub fn add(&mut self, number: u64, row: ImportRow) {
+    /// `line_number` is that of the row's line, from 1.
+    pub fn add(&mut self, line_number: u64, row: ImportRow) {
         match row {
             Ok(record) => {
-                let place = place_of(&record);
-                let is_shown = self.places.len() < PLACES || self.places.contains_key(&place);
-                let place = if is_shown {
-                    place
+                let destination = destination_for(&record);
+                let is_listed = self.destinations.len() < MAX_DESTINATIONS
+                    || self.destinations.contains_key(&destination);
+                let destination = if is_listed {
+                    destination
                 } else {
                     ["", "others", ""].map(str::to_owned)
                 };
-                *self.places.entry(place).or_default() += 1;
+                *self.destinations.entry(destination).or_default() += 1;
             }
-            Err(SkippedRow::Needless(what)) => *self.needless.entry(what).or_default() += 1,
+            Err(SkippedRow::Ignored(category)) => *self.skipped.entry(category).or_default() += 1,
             Err(SkippedRow::OpenWorkflow(name)) => {
-                *self.needless.entry(WORKFLOWS).or_default() += 1;
+                *self.skipped.entry(WORKFLOWS).or_default() += 1;
                 self.open_workflows += 1;
-                if self.open_workflows <= OPEN_WORKFLOWS {
+                if self.open_workflows <= MAX_OPEN_WORKFLOWS {
                     self.first_open_workflows.push(table::printable(&name));
                 }
             }
-            Err(SkippedRow::Mistake(error)) => {
-                self.mistakes += 1;
-                if self.first_mistakes.len() < MISTAKES {
-                    self.first_mistakes
-                        .push(table::printable(&format!("row {number}: {error:#}")));
+            Err(SkippedRow::Invalid(error)) => {
+                self.errors += 1;
+                if self.first_errors.len() < MAX_ERRORS {
+                    self.first_errors
+                        .push(table::printable(&format!("row {line_number}: {error:#}")));
                 }
             }
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.destinations.is_empty()
     }
 
     /// Returns whether rows are left out because an earlier import has covered them.
     pub fn has_imported_rows(&self) -> bool {
-        self.needless.contains_key(IMPORTED_BEFORE)
+        self.skipped.contains_key(IMPORTED_BEFORE)
     }
 
-    pub fn has_mistakes(&self) -> bool {
-        self.mistakes > 0
+    pub fn has_errors(&self) -> bool {
+        self.errors > 0
     }
 
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
-        let row = |(place, count): (&[String; 3], &u64)| {
-            [place.to_vec(), vec![count.to_string()]].concat()
+        let row = |(destination, count): (&[String; 3], &u64)| {
+            [destination.to_vec(), vec![count.to_string()]].concat()
         };
         table::print(
             out,
             &["NAMESPACE", "WHAT", "OF", "FOUND"],
-            &self.places.iter().map(row).collect::<Vec<_>>(),
+            &self.destinations.iter().map(row).collect::<Vec<_>>(),
         )?;
-        for (what, count) in &self.needless {
-            writeln!(out, "Left out, {what}: {count}")?;
+        for (category, count) in &self.skipped {
+            writeln!(out, "Left out, {category}: {count}")?;
         }
         if self.open_workflows > 0 {
             let count = self.open_workflows;
@@ -94,35 +95,38 @@ impl ImportSurvey {
                  first."
             )?;
             writeln!(out, "  {}", self.first_open_workflows.join("\n  "))?;
-            if count > OPEN_WORKFLOWS {
-                writeln!(out, "  and {} more", count - OPEN_WORKFLOWS)?;
+            if count > MAX_OPEN_WORKFLOWS {
+                writeln!(out, "  and {} more", count - MAX_OPEN_WORKFLOWS)?;
             }
         }
-        if self.has_mistakes() {
+        if self.has_errors() {
             writeln!(
                 out,
                 "Rows that cannot be read: {}\n  {}",
-                self.mistakes,
-                self.first_mistakes.join("\n  ")
+                self.errors,
+                self.first_errors.join("\n  ")
             )?;
         }
         writeln!(out)
     }
 }
 
-fn place_of(record: &BackupRecord) -> [String; 3] {
-    let (actor, what) = match record {
+fn destination_for(record: &BackupRecord) -> [String; 3] {
+    let (actor, category) = match record {
         BackupRecord::State { actor, .. } => (actor, "keys of actors"),
         BackupRecord::Reminder { actor, .. } => (actor, "reminders"),
         BackupRecord::ActorType { .. } | BackupRecord::Registry { .. } => {
             return Default::default();
         }
     };
-    if actor.is_of_service() {
+    if actor.is_service_key() {
         let [namespace, actor_type, _] = actor.primary();
         return [namespace, "rows of workflows", actor_type].map(str::to_owned);
     }
-    match (StateBucket::at(actor), job::app_of(&actor.actor_type)) {
+    match (
+        StateBucket::from_storage_key(actor),
+        job::parse_app_id(&actor.actor_type),
+    ) {
         (
             Some(StateBucket {
                 namespace,
@@ -140,6 +144,6 @@ fn place_of(record: &BackupRecord) -> [String; 3] {
             [namespace, "keys of stores".to_owned(), owner]
         }
         (None, Some(app)) => [&*actor.namespace, "jobs", app].map(str::to_owned),
-        (None, None) => [&*actor.namespace, what, &*actor.actor_type].map(str::to_owned),
+        (None, None) => [&*actor.namespace, category, &*actor.actor_type].map(str::to_owned),
     }
 }

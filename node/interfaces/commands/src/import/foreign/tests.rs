@@ -29,20 +29,20 @@ fn rows_with(options: DaprKeyOptions, lines: &[Vec<u8>]) -> Vec<ImportRow> {
     let mut keys = DaprKeys::new(options).unwrap();
     for line in lines {
         if let Ok(Some(ImportLine::Dapr(row))) = ImportLine::parse(line) {
-            keys.note(&row).unwrap();
+            keys.index_row(&row).unwrap();
         }
     }
     lines
         .iter()
-        .flat_map(|line| keys.rows_of(line, NOW))
+        .flat_map(|line| keys.convert_line(line, NOW))
         .collect()
 }
 
 fn shown_with(options: DaprKeyOptions, lines: &[Vec<u8>]) -> Vec<String> {
     let show = |row: ImportRow| match row {
         Ok(BackupRecord::State { actor, key, value }) => {
-            let place =
-                StateBucket::at(&actor).map(|bucket| format!("{}:{}", bucket.store, bucket.prefix));
+            let place = StateBucket::from_storage_key(&actor)
+                .map(|bucket| format!("{}:{}", bucket.store, bucket.prefix));
             format!(
                 "{} {key} = {}",
                 place.unwrap_or_else(|| actor.to_string()),
@@ -61,8 +61,8 @@ fn shown_with(options: DaprKeyOptions, lines: &[Vec<u8>]) -> Vec<String> {
             )
         }
         Ok(other) => panic!("{other:?}"),
-        Err(SkippedRow::Needless(_) | SkippedRow::OpenWorkflow(_)) => "needless".to_owned(),
-        Err(SkippedRow::Mistake(_)) => "mistake".to_owned(),
+        Err(SkippedRow::Ignored(_) | SkippedRow::OpenWorkflow(_)) => "needless".to_owned(),
+        Err(SkippedRow::Invalid(_)) => "mistake".to_owned(),
     };
     rows_with(options, lines).into_iter().map(show).collect()
 }
@@ -401,7 +401,7 @@ fn each_master_with_slots_is_scanned() {
                  d ::1:7002@17002,,tls-port=0 master,fail - 0 0 3 disconnected 200-299\n";
     let expected = [("10.0.0.1", 7000), ("cache-3", 7001), ("::1", 7002)]
         .map(|(host, port)| (host.to_owned(), port));
-    assert_eq!(redis_scan::masters(nodes).unwrap(), expected);
+    assert_eq!(redis_scan::parse_masters(nodes).unwrap(), expected);
 }
 
 #[test]
@@ -417,7 +417,7 @@ fn no_name_and_no_error_shows_a_password() {
         "redis://me:secret@cache:port",
         "redis://me:secret@cache/secret",
     ] {
-        let named = ForeignSource::named(&[PathBuf::from(url)], &ForeignArgs::default(), None);
+        let named = ForeignSource::from_args(&[PathBuf::from(url)], &ForeignArgs::default(), None);
         let Err(error) = named else { panic!("{url}") };
         assert!(!format!("{error:#}").contains("secret"), "{error:#}");
     }
@@ -425,14 +425,14 @@ fn no_name_and_no_error_shows_a_password() {
 
 #[test]
 fn a_dry_run_never_imports_a_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let words = [folder.path().to_owned()];
+    let directory = tempfile::tempdir().unwrap();
+    let words = [directory.path().to_owned()];
     assert!(matches!(
-        ForeignSource::named(&words, &ForeignArgs::default(), None),
+        ForeignSource::from_args(&words, &ForeignArgs::default(), None),
         Ok(None)
     ));
     assert!(
-        ForeignSource::named(
+        ForeignSource::from_args(
             &words,
             &ForeignArgs {
                 dry_run: true,

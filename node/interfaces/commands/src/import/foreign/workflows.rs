@@ -25,7 +25,7 @@ struct DaprHistoryEvent {
 
 impl<'a> DaprWorkflowRow<'a> {
     /// `None`: the row belongs to no instance.
-    pub fn of(row: &'a DaprRow) -> Option<Self> {
+    pub fn parse(row: &'a DaprRow) -> Option<Self> {
         let (instance, key) = row.key.rsplit_once("||")?;
         let (app, actor) = instance.split_once("||dapr.internal.")?;
         let (actor_type, id) = actor.split_once("||")?;

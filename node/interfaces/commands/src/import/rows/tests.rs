@@ -74,7 +74,7 @@ fn joined(state: Vec<StateRow>, reminders: Vec<ReminderRow>) -> Vec<(String, boo
     let batches = ImportBatches {
         state: state.peekable(),
         reminders: reminders.peekable(),
-        last: None,
+        last_actor: None,
     };
     batches
         .map(|batch| batch.unwrap())
@@ -120,7 +120,7 @@ fn too_many_rows_for_one_command_are_split() {
         prefix,
         partition_key: String::new(),
     }
-    .place();
+    .storage_key();
     let keys = vec![state(&bucket, "1", 1 << 20), state(&bucket, "2", 1)];
     assert_eq!(joined(keys, vec![]).len(), 2);
 }

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use callboard_http::escaping::{PlusMeaning, percent_decode};
-use callboard_http::grpc::{Code, packed};
-use callboard_http::trace_context::ROOM;
+use callboard_http::grpc::{Code, pack_json};
+use callboard_http::trace_context::RESERVED_HEADERS;
 use callboard_proto::dapr::runtime::subscribe_actor_events_request_alpha1::RequestType;
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;
 use callboard_proto::dapr::runtime::{
@@ -25,7 +25,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use crate::call::{PERMANENT, REENTRANCY_ID};
 
 /// The metadata key of the call chain's id, in the spelling that apps expect.
-const CHAIN: &str = "Dapr-Reentrancy-Id";
+const REENTRANCY_ID_KEY: &str = "Dapr-Reentrancy-Id";
 /// Marks an error of the actor itself. Its caller gets it as a normal answer.
 const ACTOR_ERROR: HeaderName = HeaderName::from_static("x-daprerrorresponseheader");
 const REMINDER_CANCEL: HeaderName = HeaderName::from_static("x-daprremindercancel");
@@ -37,7 +37,7 @@ pub struct StreamRequest {
     pub actor_type: String,
     /// Decoded from the path.
     pub actor_id: String,
-    what: RequestSubject,
+    subject: RequestSubject,
 }
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ enum RequestSubject {
         name: String,
         body: StreamCallback,
     },
-    End,
+    Deactivate,
 }
 
 #[derive(Debug)]
@@ -70,42 +70,42 @@ struct StreamCallback {
 
 impl StreamRequest {
     /// Reads an HTTP request to an app. `None` if it is not about an actor.
-    pub fn read(request: &Request<Bytes>) -> Option<Self> {
+    pub fn parse(request: &Request<Bytes>) -> Option<Self> {
         let mut parts = request
             .uri()
             .path()
             .strip_prefix("/actors/")?
             .splitn(3, '/');
         let (actor_type, actor_id, rest) = (
-            decoded(parts.next()?)?,
-            decoded(parts.next()?)?,
+            decode_segment(parts.next()?)?,
+            decode_segment(parts.next()?)?,
             parts.next(),
         );
-        let what = match rest {
-            None if *request.method() == Method::DELETE => RequestSubject::End,
+        let subject = match rest {
+            None if *request.method() == Method::DELETE => RequestSubject::Deactivate,
             None => return None,
-            Some(rest) => RequestSubject::of(rest.strip_prefix("method/")?, request)?,
+            Some(rest) => RequestSubject::parse(rest.strip_prefix("method/")?, request)?,
         };
         Some(Self {
             actor_type,
             actor_id,
-            what,
+            subject,
         })
     }
 
     /// Whether the request ends the actor's instance.
-    pub fn is_end(&self) -> bool {
-        matches!(self.what, RequestSubject::End)
+    pub fn is_deactivation(&self) -> bool {
+        matches!(self.subject, RequestSubject::Deactivate)
     }
 
-    /// The message for the app. Its answer will have the same `id`.
-    pub fn message(self, id: String) -> ToApp {
+    /// The message for the app. Its response will have the same `id`.
+    pub fn into_message(self, id: String) -> ToApp {
         let Self {
             actor_type,
             actor_id,
-            what,
+            subject,
         } = self;
-        let response_type = Some(match what {
+        let response_type = Some(match subject {
             RequestSubject::Call {
                 method,
                 data,
@@ -125,7 +125,7 @@ impl StreamRequest {
                     callback: _,
                     data,
                 } = body;
-                let data = data.map(|json| packed(&json));
+                let data = data.map(|json| pack_json(&json));
                 ResponseType::ReminderRequest(Remind {
                     id,
                     actor_type,
@@ -143,7 +143,7 @@ impl StreamRequest {
                     callback,
                     data,
                 } = body;
-                let data = data.map(|json| packed(&json));
+                let data = data.map(|json| pack_json(&json));
                 ResponseType::TimerRequest(Tick {
                     id,
                     actor_type,
@@ -155,7 +155,7 @@ impl StreamRequest {
                     data,
                 })
             }
-            RequestSubject::End => ResponseType::DeactivateRequest(Deactivate {
+            RequestSubject::Deactivate => ResponseType::DeactivateRequest(Deactivate {
                 id,
                 actor_type,
                 actor_id,
@@ -167,24 +167,24 @@ impl StreamRequest {
 
 impl RequestSubject {
     /// `method`: what follows `method/` in the path.
-    fn of(method: &str, request: &Request<Bytes>) -> Option<Self> {
+    fn parse(method: &str, request: &Request<Bytes>) -> Option<Self> {
         let name = |kind: &str| {
             method
                 .strip_prefix(kind)
                 .filter(|name| !name.contains('/'))
-                .and_then(decoded)
+                .and_then(decode_segment)
         };
         // A method may have the same name as a reminder's or a timer's path. The body tells them
         // apart.
-        if let Some((name, body)) = name("remind/").zip(StreamCallback::read(request.body())) {
+        if let Some((name, body)) = name("remind/").zip(StreamCallback::parse(request.body())) {
             return Some(RequestSubject::Reminder { name, body });
         }
-        if let Some((name, body)) = name("timer/").zip(StreamCallback::read(request.body())) {
+        if let Some((name, body)) = name("timer/").zip(StreamCallback::parse(request.body())) {
             return Some(RequestSubject::Timer { name, body });
         }
-        let metadata = metadata(request.headers());
+        let metadata = headers_to_metadata(request.headers());
         Some(RequestSubject::Call {
-            method: decoded(method)?,
+            method: decode_segment(method)?,
             data: request.body().clone(),
             metadata,
         })
@@ -192,7 +192,7 @@ impl RequestSubject {
 }
 
 impl StreamCallback {
-    fn read(body: &Bytes) -> Option<Self> {
+    fn parse(body: &Bytes) -> Option<Self> {
         let fields = JsonFields::parse(body)
             .ok()
             .filter(|fields| fields.raw("dueTime").is_some())?;
@@ -208,11 +208,11 @@ impl StreamCallback {
     }
 }
 
-fn decoded(segment: &str) -> Option<String> {
-    String::from_utf8(percent_decode(segment.as_bytes(), PlusMeaning::Itself).ok()?).ok()
+fn decode_segment(segment: &str) -> Option<String> {
+    String::from_utf8(percent_decode(segment.as_bytes(), PlusMeaning::Literal).ok()?).ok()
 }
 
-fn metadata(headers: &HeaderMap) -> HashMap<String, String> {
+fn headers_to_metadata(headers: &HeaderMap) -> HashMap<String, String> {
     let mut metadata = HashMap::with_capacity(headers.len());
     for name in headers.keys() {
         let values: Vec<_> = headers
@@ -221,7 +221,7 @@ fn metadata(headers: &HeaderMap) -> HashMap<String, String> {
             .filter_map(|value| value.to_str().ok())
             .collect();
         let name = if *name == REENTRANCY_ID {
-            CHAIN
+            REENTRANCY_ID_KEY
         } else {
             name.as_str()
         };
@@ -231,9 +231,9 @@ fn metadata(headers: &HeaderMap) -> HashMap<String, String> {
 }
 
 /// The id of the request that the app has answered, and its response. `None` if the message is not
-/// an answer.
-pub fn answer(message: FromApp) -> Option<(String, Response<Bytes>)> {
-    let done = |cancel: bool| {
+/// a response.
+pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
+    let empty_response = |cancel: bool| {
         let mut response = Response::new(Bytes::new());
         if cancel {
             response
@@ -244,18 +244,18 @@ pub fn answer(message: FromApp) -> Option<(String, Response<Bytes>)> {
     };
     Some(match message.request_type? {
         RequestType::InitialRequest(_) => return None,
-        RequestType::InvokeResponse(answer) => {
-            let mut response = Response::new(answer.data);
-            match HeaderMap::try_with_capacity(answer.metadata.len() + ROOM) {
+        RequestType::InvokeResponse(reply) => {
+            let mut response = Response::new(reply.data);
+            match HeaderMap::try_with_capacity(reply.metadata.len() + RESERVED_HEADERS) {
                 Ok(headers) => *response.headers_mut() = headers,
                 Err(_) => {
                     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
                     *response.body_mut() =
                         Bytes::from_static(b"the app's answer has too much metadata");
-                    return Some((answer.id, response));
+                    return Some((reply.id, response));
                 }
             }
-            for (name, value) in answer.metadata {
+            for (name, value) in reply.metadata {
                 // Leave out what is not valid in a header.
                 if let (Ok(name), Ok(value)) =
                     (HeaderName::try_from(name), HeaderValue::try_from(value))
@@ -263,17 +263,17 @@ pub fn answer(message: FromApp) -> Option<(String, Response<Bytes>)> {
                     response.headers_mut().append(name, value);
                 }
             }
-            if answer.error {
+            if reply.error {
                 response
                     .headers_mut()
                     .insert(ACTOR_ERROR, HeaderValue::from_static("true"));
             }
-            (answer.id, response)
+            (reply.id, response)
         }
-        RequestType::ReminderResponse(answer) | RequestType::TimerResponse(answer) => {
-            (answer.id, done(answer.cancel))
+        RequestType::ReminderResponse(reply) | RequestType::TimerResponse(reply) => {
+            (reply.id, empty_response(reply.cancel))
         }
-        RequestType::DeactivateResponse(answer) => (answer.id, done(false)),
+        RequestType::DeactivateResponse(reply) => (reply.id, empty_response(false)),
         RequestType::RequestFailed(failed) => {
             let mut response = Response::new(Bytes::from(failed.message));
             // The app has no such type or method, so a retry would not help.
@@ -306,9 +306,9 @@ mod tests {
     use crate::path;
 
     fn message(request: &Request<Bytes>) -> ResponseType {
-        StreamRequest::read(request)
+        StreamRequest::parse(request)
             .expect("about an actor")
-            .message("7".to_owned())
+            .into_message("7".to_owned())
             .response_type
             .expect("a message")
     }
@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(
             (
                 sent.metadata["content-type"].as_str(),
-                sent.metadata[CHAIN].as_str()
+                sent.metadata[REENTRANCY_ID_KEY].as_str()
             ),
             ("a/b", "chain")
         );
@@ -365,7 +365,7 @@ mod tests {
             ),
             ("r/1", "", "")
         );
-        assert_eq!(with.data, Some(packed(b"{\"a\":1}")));
+        assert_eq!(with.data, Some(pack_json(b"{\"a\":1}")));
         let ResponseType::ReminderRequest(without) = message(&call(None)) else {
             panic!("a reminder")
         };
@@ -391,13 +391,13 @@ mod tests {
             matches!(message(&request), ResponseType::DeactivateRequest(end) if end.actor_id == "x/ü%")
         );
         *request.uri_mut() = "/dapr/config".parse().unwrap();
-        assert!(StreamRequest::read(&request).is_none());
+        assert!(StreamRequest::parse(&request).is_none());
     }
 
     #[test]
     fn answers_become_the_responses_of_an_http_app() {
         let answered = |kind| {
-            answer(FromApp {
+            parse_response(FromApp {
                 request_type: Some(kind),
             })
             .expect("an answer")

@@ -18,7 +18,7 @@ pub(crate) type ActorName = (String, String);
 
 #[derive(Debug, Default)]
 pub(crate) struct StreamTable {
-    last: StreamId,
+    last_id: StreamId,
     open: BTreeMap<StreamId, HostedTypes>,
     serving: Arc<ServedTypes>,
     /// The stream of each actor's instance. Only open streams are in it.
@@ -27,30 +27,33 @@ pub(crate) struct StreamTable {
 
 impl StreamTable {
     pub fn open(&mut self, types: HostedTypes) -> StreamId {
-        self.last += 1;
-        let served = types.types.keys().map(|name| (name.clone(), self.last));
+        self.last_id += 1;
+        let served = types.types.keys().map(|name| (name.clone(), self.last_id));
         Arc::make_mut(&mut self.serving).extend(served);
-        self.open.insert(self.last, types);
-        self.last
+        self.open.insert(self.last_id, types);
+        self.last_id
     }
 
     pub fn close(&mut self, stream: StreamId) {
         self.open.remove(&stream);
         let open = &self.open;
-        let heir = |name: &Arc<str>| {
+        let successor = |name: &Arc<str>| {
             open.iter()
                 .rev()
                 .find(|(_, hosted)| hosted.types.contains_key(name))
-                .map(|(heir, _)| *heir)
+                .map(|(successor, _)| *successor)
         };
-        Arc::make_mut(&mut self.serving).retain(|name, serves| {
-            if *serves == stream {
-                let Some(heir) = heir(name) else { return false };
-                *serves = heir;
+        Arc::make_mut(&mut self.serving).retain(|name, serving_stream| {
+            if *serving_stream == stream {
+                let Some(successor) = successor(name) else {
+                    return false;
+                };
+                *serving_stream = successor;
             }
             true
         });
-        self.instances.retain(|_, lives| *lives != stream);
+        self.instances
+            .retain(|_, instance_stream| *instance_stream != stream);
     }
 
     /// Which stream serves each type. The `Arc` is a new one after each change.
@@ -73,23 +76,23 @@ impl StreamTable {
     /// The stream for requests to the actor, and whether its instance certainly lives there. If the
     /// instance's own stream has ended, this is the stream that serves the type: the same process
     /// may have opened it, and may still have the instance.
-    pub fn place(&self, actor: &ActorName) -> Option<(StreamId, InstancePlace)> {
+    pub fn locate(&self, actor: &ActorName) -> Option<(StreamId, InstancePresence)> {
         match self.instances.get(actor) {
-            Some(stream) => Some((*stream, InstancePlace::Known)),
+            Some(stream) => Some((*stream, InstancePresence::Known)),
             None => self
                 .serving
                 .get(actor.0.as_str())
-                .map(|stream| (*stream, InstancePlace::Perhaps)),
+                .map(|stream| (*stream, InstancePresence::Possible)),
         }
     }
 
     /// Records that the actor's instance lives at this stream.
-    pub fn lives(&mut self, actor: ActorName, stream: StreamId) {
+    pub fn insert_instance(&mut self, actor: ActorName, stream: StreamId) {
         self.instances.insert(actor, stream);
     }
 
     /// Records that the actor's instance at this stream has ended.
-    pub fn ended(&mut self, actor: &ActorName, stream: StreamId) {
+    pub fn remove_instance(&mut self, actor: &ActorName, stream: StreamId) {
         if self.instances.get(actor) == Some(&stream) {
             self.instances.remove(actor);
         }
@@ -98,9 +101,9 @@ impl StreamTable {
 
 /// Whether an actor's instance lives at a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum InstancePlace {
+pub(crate) enum InstancePresence {
     Known,
-    Perhaps,
+    Possible,
 }
 
 #[cfg(test)]
@@ -129,8 +132,8 @@ mod tests {
     /// Sends a request to an actor, whose instance then lives at the returned stream.
     fn turn(table: &mut StreamTable, actor_type: &str, id: &str) -> Option<StreamId> {
         let actor = (actor_type.to_owned(), id.to_owned());
-        let (stream, _) = table.place(&actor)?;
-        table.lives(actor, stream);
+        let (stream, _) = table.locate(&actor)?;
+        table.insert_instance(actor, stream);
         Some(stream)
     }
 
@@ -173,25 +176,28 @@ mod tests {
             turn(&mut table, "cat", id);
         }
         let second = table.open(types(&["cat"]));
-        assert_eq!(table.place(&cat("1")), Some((first, InstancePlace::Known)));
-        table.ended(&cat("1"), second);
         assert_eq!(
-            table.place(&cat("1")),
-            Some((first, InstancePlace::Known)),
+            table.locate(&cat("1")),
+            Some((first, InstancePresence::Known))
+        );
+        table.remove_instance(&cat("1"), second);
+        assert_eq!(
+            table.locate(&cat("1")),
+            Some((first, InstancePresence::Known)),
             "only the instance at the other stream has ended"
         );
-        table.ended(&cat("1"), first);
+        table.remove_instance(&cat("1"), first);
         assert_eq!(
-            table.place(&cat("1")),
-            Some((second, InstancePlace::Perhaps))
+            table.locate(&cat("1")),
+            Some((second, InstancePresence::Possible))
         );
         table.close(first);
         assert_eq!(
-            table.place(&cat("2")),
-            Some((second, InstancePlace::Perhaps))
+            table.locate(&cat("2")),
+            Some((second, InstancePresence::Possible))
         );
         table.close(second);
-        assert_eq!(table.place(&cat("2")), None);
+        assert_eq!(table.locate(&cat("2")), None);
     }
 
     #[test]

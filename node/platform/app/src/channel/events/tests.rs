@@ -24,7 +24,7 @@ fn channel(tasks: &Tasks) -> AppChannel {
         metadata: 1 << 20,
         body: 1 << 20,
         message: 4_096,
-        answer: Duration::from_secs(60),
+        response: Duration::from_secs(60),
     };
     AppChannel::start(None, "own", None, tasks, limits, AppCalls::default())
 }
@@ -60,7 +60,11 @@ fn hosted(view: &AppView) -> Vec<String> {
 }
 
 /// Receives the next request of a stream, and answers it.
-async fn answer(answers: &StreamAnswers, asked: &mut mpsc::Receiver<ToApp>, with: &'static str) {
+async fn answer(
+    responses: &StreamResponses,
+    asked: &mut mpsc::Receiver<ToApp>,
+    with: &'static str,
+) {
     let request_type = match asked.recv().await.and_then(|asked| asked.response_type) {
         Some(ResponseType::InvokeRequest(asked)) => {
             let data = Bytes::from_static(with.as_bytes());
@@ -75,7 +79,7 @@ async fn answer(answers: &StreamAnswers, asked: &mut mpsc::Receiver<ToApp>, with
         }
         other => panic!("{other:?}"),
     };
-    answers.take(FromApp {
+    responses.deliver(FromApp {
         request_type: Some(request_type),
     });
 }
@@ -89,19 +93,19 @@ async fn turns_go_over_the_stream_of_their_type_and_are_lost_when_it_ends() {
         app.call_if(meow(), OPEN).await,
         Err(Error::NotSent(_))
     ));
-    let (answers, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
+    let (responses, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
     assert!(
         app.may_host() && hosted(&app.watch().borrow()) == ["cat"] && app.watch().borrow().healthy
     );
     let (answered, ()) = tokio::join!(
         app.call_if(meow(), OPEN),
-        answer(&answers, &mut asked, "purr")
+        answer(&responses, &mut asked, "purr")
     );
     assert_eq!(answered.unwrap().body(), "purr");
 
     let cut = async {
         assert!(asked.recv().await.is_some());
-        drop(answers);
+        drop(responses);
     };
     let (lost, ()) = tokio::join!(app.call_if(meow(), OPEN), cut);
     assert!(
@@ -120,7 +124,7 @@ async fn turns_go_over_the_stream_of_their_type_and_are_lost_when_it_ends() {
 async fn nothing_is_sent_through_a_closed_gate() {
     let tasks = Tasks::new();
     let app = channel(&tasks);
-    let (_answers, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
+    let (_responses, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
     assert!(matches!(
         app.call_if(meow(), &|| false).await,
         Err(Error::Forbidden)
@@ -145,7 +149,10 @@ async fn a_newer_stream_serves_the_type_after_the_older_one_has_ended_its_instan
     let after = app.watch().borrow().streams.clone();
     assert!(before["cat"] != after["cat"] && before["dog"] == after["dog"]);
     let end = request(Method::DELETE, "/actors/cat/felix");
-    let (ended, ()) = tokio::join!(app.call_regardless(end), answer(&first, &mut of_first, ""));
+    let (ended, ()) = tokio::join!(
+        app.call_ignoring_health(end),
+        answer(&first, &mut of_first, "")
+    );
     assert!(ended.unwrap().status().is_success());
     let (answered, ()) = tokio::join!(
         app.call_if(meow(), OPEN),
@@ -171,7 +178,7 @@ async fn a_newer_stream_serves_the_type_after_the_older_one_has_ended_its_instan
 async fn a_request_that_is_too_large_is_refused_and_the_stream_stays_open() {
     let tasks = Tasks::new();
     let app = channel(&tasks);
-    let (answers, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
+    let (responses, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
     let large = meow().map(|_| Bytes::from(vec![0; 1 << 20]));
     assert!(matches!(
         app.call_if(large, OPEN).await,
@@ -179,7 +186,7 @@ async fn a_request_that_is_too_large_is_refused_and_the_stream_stays_open() {
     ));
     let (answered, ()) = tokio::join!(
         app.call_if(meow(), OPEN),
-        answer(&answers, &mut asked, "purr")
+        answer(&responses, &mut asked, "purr")
     );
     assert_eq!(answered.unwrap().body(), "purr");
     tasks.join().await;
@@ -193,7 +200,7 @@ async fn an_app_that_is_called_over_http_cannot_open_a_stream() {
         metadata: 1 << 20,
         body: 1 << 20,
         message: 1 << 20,
-        answer: Duration::from_secs(60),
+        response: Duration::from_secs(60),
     };
     let app = AppChannel::start(
         Some(callboard_config::AppConfig::new(1)),

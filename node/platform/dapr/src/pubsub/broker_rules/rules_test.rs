@@ -136,13 +136,13 @@ fn a_setting_of_a_broker_does_what_our_own_does() {
         assert!(found.ignored.is_empty(), "{theirs}");
     }
     let nats = read("jetstream?ackWait=9s&backOff=1s, 5s&retain=true").unwrap();
-    let pauses = [1, 2, 3].map(|attempt| nats.listed_pause(attempt).unwrap());
+    let pauses = [1, 2, 3].map(|attempt| nats.configured_retry_delay(attempt).unwrap());
     assert_eq!(pauses, [1, 5, 5].map(Duration::from_secs));
     assert_eq!(nats.ignored, ["retain"]);
     let google = read("gcp.pubsub?deadLetterTopic=dead").unwrap();
     assert_eq!(
         Arc::new(subscription("t", ""))
-            .with_defaults_of(&google)
+            .with_component_defaults(&google)
             .dead_letter_topic
             .as_deref(),
         Some("dead")
@@ -173,8 +173,8 @@ fn the_order_key_has_the_names_of_all_brokers() {
     ] {
         let component = read(file).unwrap();
         let published = origin(&component)
-            .events()
-            .event("1", b"", "", pairs(metadata));
+            .event_builder()
+            .build("1", b"", "", pairs(metadata));
         for event in [
             published,
             origin(&component).outbox_event("1", b"", &pairs(metadata)),
@@ -212,8 +212,8 @@ fn the_time_to_live_begins_when_an_event_is_due() {
     ] {
         let component = read(file).unwrap();
         let event = origin(&component)
-            .events()
-            .event("1", b"", "", pairs(metadata))
+            .event_builder()
+            .build("1", b"", "", pairs(metadata))
             .unwrap();
         assert_eq!(
             [event.due_at, event.expires_at],
@@ -270,7 +270,7 @@ fn a_subscription_has_the_topics_the_group_and_the_order_of_its_broker() {
             (
                 terms.pattern.as_str(),
                 group.as_str(),
-                terms.most_calls,
+                terms.max_calls,
                 terms.is_ordered
             ),
             expected,
@@ -301,8 +301,8 @@ fn what_cannot_be_obeyed_is_refused() {
     ] {
         let component = read(file).unwrap();
         let event = origin(&component)
-            .events()
-            .event("1", b"", "", pairs(metadata));
+            .event_builder()
+            .build("1", b"", "", pairs(metadata));
         assert!(matches!(event, Err(envelope::Error::Rule(_))), "{metadata}");
     }
     for (file, topic, metadata) in [

@@ -43,7 +43,7 @@ const ALL: &[BrokerKind] = &[];
 const REDIS: &[BrokerKind] = &[BrokerKind::Redis];
 const KAFKA: &[BrokerKind] = &[BrokerKind::Kafka];
 const RABBIT: &[BrokerKind] = &[BrokerKind::RabbitMq];
-const BUS: &[BrokerKind] = &[BrokerKind::ServiceBusTopics, BrokerKind::ServiceBusQueues];
+const SERVICE_BUS: &[BrokerKind] = &[BrokerKind::ServiceBusTopics, BrokerKind::ServiceBusQueues];
 const MQTT: &[BrokerKind] = &[BrokerKind::Mqtt];
 const NATS: &[BrokerKind] = &[BrokerKind::JetStream];
 const SQS: &[BrokerKind] = &[BrokerKind::SnsSqs];
@@ -53,7 +53,7 @@ const OTHER: &[BrokerKind] = &[BrokerKind::Other];
 /// What a setting of a Component does. Its lines in [`SETTINGS`] explain it.
 #[derive(Clone, Copy)]
 pub(super) enum SettingEffect {
-    Confirms,
+    ConfirmBuiltIn,
     ConcurrencyMode,
     Retries,
     Exchange,
@@ -68,8 +68,8 @@ pub(super) enum SettingEffect {
     Group,
     Attempts,
     AckPolicy,
-    Pauses,
-    MostCalls,
+    RetryDelays,
+    MaxCalls,
     RateLimit,
     Ordering,
     CommonKey,
@@ -80,7 +80,7 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
     rule(
         ALL,
         &["builtInBroker"],
-        Some(SettingEffect::Confirms),
+        Some(SettingEffect::ConfirmBuiltIn),
         "`true`: the built-in broker is meant, whatever the address is",
     ),
     rule(
@@ -170,19 +170,19 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
         "not needed: an event that is given up is parked",
     ),
     rule(
-        BUS,
+        SERVICE_BUS,
         &["maxConcurrentHandlers"],
         Some(SettingEffect::Concurrency),
         "calls at once",
     ),
     rule(
-        BUS,
+        SERVICE_BUS,
         &["handlerTimeoutInSec"],
         Some(SettingEffect::Timeout),
         "the longest time of an attempt",
     ),
     rule(
-        BUS,
+        SERVICE_BUS,
         &["defaultMessageTimeToLiveInSec"],
         Some(SettingEffect::MaxAge),
         "as `maxAge`",
@@ -220,13 +220,13 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
     rule(
         NATS,
         &["backOff", "ackWait"],
-        Some(SettingEffect::Pauses),
+        Some(SettingEffect::RetryDelays),
         "the pauses between attempts; the last one repeats",
     ),
     rule(
         NATS,
         &["maxAckPending"],
-        Some(SettingEffect::MostCalls),
+        Some(SettingEffect::MaxCalls),
         "an upper limit for the calls at once",
     ),
     rule(
@@ -262,7 +262,7 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
     rule(
         SQS,
         &["messageVisibilityTimeout"],
-        Some(SettingEffect::Pauses),
+        Some(SettingEffect::RetryDelays),
         "the pause between attempts, in seconds",
     ),
     rule(
@@ -298,7 +298,7 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
     rule(
         GOOGLE,
         &["maxOutstandingMessages"],
-        Some(SettingEffect::MostCalls),
+        Some(SettingEffect::MaxCalls),
         "an upper limit for the calls at once",
     ),
 ];
@@ -323,7 +323,7 @@ pub(super) const PUBLISH: &[BrokerRule<PublishEffect>] = &[
         "the order key; a whole number from 0",
     ),
     rule(
-        BUS,
+        SERVICE_BUS,
         &["SessionId"],
         Some(PublishEffect::Session),
         "the order key; a different `partitionKey` is refused",
@@ -392,7 +392,7 @@ pub(super) enum SubscribeEffect {
     SingleActive,
     Priorities,
     Sessions,
-    MostSessions,
+    MaxSessions,
 }
 
 pub(super) const SUBSCRIBE: &[BrokerRule<SubscribeEffect>] = &[
@@ -427,15 +427,15 @@ pub(super) const SUBSCRIBE: &[BrokerRule<SubscribeEffect>] = &[
         "a value above 0 is refused",
     ),
     rule(
-        BUS,
+        SERVICE_BUS,
         &["requireSessions"],
         Some(SubscribeEffect::Sessions),
         "`true`: events without a `SessionId` are in order, too",
     ),
     rule(
-        BUS,
+        SERVICE_BUS,
         &["maxConcurrentSessions"],
-        Some(SubscribeEffect::MostSessions),
+        Some(SubscribeEffect::MaxSessions),
         "with `requireSessions`, an upper limit for the calls at once",
     ),
 ];

@@ -29,7 +29,7 @@ pub(super) struct RuleValue<'a> {
 }
 
 /// The effect and the value of each rule for which `find` has a value, in the order of the table.
-pub(super) fn given<'a, E: Copy>(
+pub(super) fn configured_rules<'a, E: Copy>(
     rules: &'static [BrokerRule<E>],
     kind: BrokerKind,
     find: impl Fn(&'static str) -> Option<&'a str>,
@@ -70,10 +70,10 @@ impl RuleValue<'_> {
     /// The meaning of the word that is given.
     pub fn choice<T: Copy>(
         self,
-        words: &[(&str, T)],
+        choices: &[(&str, T)],
         expected: &'static str,
     ) -> Result<T, RuleError> {
-        let found = words
+        let found = choices
             .iter()
             .find(|(word, _)| word.eq_ignore_ascii_case(self.text));
         found
@@ -115,19 +115,20 @@ impl RuleValue<'_> {
     }
 
     /// Whole seconds, or a duration of Go. `None` for 0.
-    pub fn span(self) -> Result<Option<Duration>, RuleError> {
+    pub fn duration(self) -> Result<Option<Duration>, RuleError> {
         let seconds = self
             .text
             .parse::<u32>()
             .ok()
             .map(|seconds| Duration::from_secs(seconds.into()));
-        let span = seconds.or_else(|| parse_go_duration(self.text).ok());
-        let span = span.ok_or(self.must_be("a number of seconds, or a duration such as 30s"))?;
-        Ok((!span.is_zero()).then_some(span))
+        let duration = seconds.or_else(|| parse_go_duration(self.text).ok());
+        let duration =
+            duration.ok_or(self.must_be("a number of seconds, or a duration such as 30s"))?;
+        Ok((!duration.is_zero()).then_some(duration))
     }
 
     /// Spans with commas between them.
-    pub fn spans(self) -> Result<Vec<Duration>, RuleError> {
+    pub fn durations(self) -> Result<Vec<Duration>, RuleError> {
         self.text
             .split(',')
             .filter_map(|text| {
@@ -135,7 +136,7 @@ impl RuleValue<'_> {
                     text: text.trim(),
                     ..self
                 }
-                .span()
+                .duration()
                 .transpose()
             })
             .collect()

@@ -30,8 +30,8 @@ fn publish(
     metadata: &[(&str, &str)],
 ) -> Result<OutgoingEvent, Error> {
     ORIGIN
-        .events()
-        .event("1", data, content_type, pairs(metadata))
+        .event_builder()
+        .build("1", data, content_type, pairs(metadata))
 }
 
 fn fields(event: &OutgoingEvent) -> Value {
@@ -50,7 +50,7 @@ fn an_envelope_has_the_fields_of_dapr() {
 
 #[test]
 fn the_events_of_one_request_are_those_of_single_requests() {
-    let mut maker = ORIGIN.events();
+    let mut maker = ORIGIN.event_builder();
     let requests = [10, 9_000, 0, 9_000, 20_000, 10]
         .into_iter()
         .flat_map(|size| {
@@ -64,7 +64,7 @@ fn the_events_of_one_request_are_those_of_single_requests() {
         });
     let made: Vec<_> = requests
         .clone()
-        .map(|(data, metadata)| maker.event("1", &data, "", pairs(metadata)))
+        .map(|(data, metadata)| maker.build("1", &data, "", pairs(metadata)))
         .collect();
     assert_eq!(
         made,
@@ -188,7 +188,7 @@ fn a_time_to_live_is_seconds_or_a_duration_and_other_values_are_ignored() {
         let event = publish(b"", "", &[(name, value)]).unwrap();
         assert_eq!(event.expires_at, end.map(Timestamp::from_secs), "{value}");
         assert_eq!(
-            fields(&event)["expiration"].as_str().and_then(read_time),
+            fields(&event)["expiration"].as_str().and_then(parse_time),
             event.expires_at,
             "{value}"
         );
@@ -209,8 +209,8 @@ fn a_raw_event_has_no_envelope_until_a_raw_subscription_wraps_it() {
         ..ORIGIN
     };
     let event = traced
-        .events()
-        .event("1", b"hi", CLOUD_EVENT, pairs(&[("rawPayload", "T")]))
+        .event_builder()
+        .build("1", b"hi", CLOUD_EVENT, pairs(&[("rawPayload", "T")]))
         .unwrap();
     assert_eq!(event.payload, "hi");
     assert_eq!(
@@ -271,7 +271,7 @@ fn a_raw_event_in_binary_mode_has_its_fields_in_the_metadata() {
         ("CE_ID", "7"),
         ("ce_colour", "red"),
     ];
-    let event = ReceivedEvent::of_binary_mode(b"hi", &pairs(&metadata)).unwrap();
+    let event = ReceivedEvent::from_binary_mode(b"hi", &pairs(&metadata)).unwrap();
     let expected =
         json!({"id": "7", "colour": "red", "datacontenttype": BINARY, "data_base64": "aGk="});
     assert_eq!(
@@ -280,7 +280,7 @@ fn a_raw_event_in_binary_mode_has_its_fields_in_the_metadata() {
     );
     for other in [&metadata[1..], &metadata[..1]] {
         assert!(
-            ReceivedEvent::of_binary_mode(b"hi", &pairs(other)).is_none(),
+            ReceivedEvent::from_binary_mode(b"hi", &pairs(other)).is_none(),
             "{other:?}"
         );
     }
@@ -294,7 +294,7 @@ fn fields_and_extensions_of_an_envelope_are_limited_and_its_data_is_not() {
     assert!(read(json!({"data": vec![0; 2_000]})).is_ok());
     let wide: Value = (0..2_000).map(|at| (format!("f{at}"), 0)).collect();
     assert!(matches!(
-        EnvelopeFields::of_app(wide.to_string().as_bytes()),
+        EnvelopeFields::parse(wide.to_string().as_bytes()),
         Err(Error::OverBudget(_))
     ));
     for envelope in [wide, json!({"other": vec![0; 2_000]})] {

@@ -59,7 +59,7 @@ fn conditions_read_the_envelope_and_its_data() {
         ),
         ("event.data.other == 1", Err(Error::NoSuchField)),
         ("event.type > 1", Err(Error::Failed)),
-        ("event.type", Err(Error::OtherType("a boolean"))),
+        ("event.type", Err(Error::WrongType("a boolean"))),
     ] {
         assert_eq!(is_true(text, &order), expected, "{text}");
     }
@@ -70,7 +70,7 @@ fn an_id_is_a_string_or_a_number_with_all_its_digits() {
     let id = |data: Value| {
         compile("event.data")
             .unwrap()
-            .text(&mut EventScope::new(&event(data), &WorkBudget::default()))
+            .evaluate_to_string(&mut EventScope::new(&event(data), &WorkBudget::default()))
             .ok()
     };
     for data in [
@@ -90,7 +90,7 @@ fn an_id_is_a_string_or_a_number_with_all_its_digits() {
 #[test]
 fn a_mistake_is_found_before_the_first_event() {
     let deep = format!("{}true{}", "(".repeat(100), ")".repeat(100));
-    let long = format!("event.type == '{}'", "a".repeat(MAX_TEXT));
+    let long = format!("event.type == '{}'", "a".repeat(MAX_EXPRESSION_BYTES));
     for text in [
         "event.type ==",
         "evnet.type == 'a'",

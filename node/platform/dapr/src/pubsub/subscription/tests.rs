@@ -113,8 +113,8 @@ fn the_last_entry_of_the_app_wins_or_else_the_first_file() {
     let files = [("f1", ""), ("f2", ""), ("f3", "g")]
         .map(|(route, group)| one(SubscriptionKind::Declarative, route, group));
     let app = ["a1", "a2"].map(|route| one(SubscriptionKind::Programmatic, route, ""));
-    assert_eq!(routes(winners(&[], &files)), ["f1", "f3"]);
-    assert_eq!(routes(winners(&app, &files)), ["f3", "a2"]);
+    assert_eq!(routes(effective_subscriptions(&[], &files)), ["f1", "f3"]);
+    assert_eq!(routes(effective_subscriptions(&app, &files)), ["f3", "a2"]);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn each_group_and_each_expression_for_the_actor_has_its_own_marks() {
             .unwrap()
             .actor
             .unwrap()
-            .name_of_marks(group)
+            .marks_name(group)
     };
     let first = name("g", "add", "event.subject");
     assert_eq!(name("g", "put", "event.subject"), first);

@@ -128,7 +128,7 @@ fn a_due_time_in_the_past_fires_at_once_and_then_follows_its_grid() {
 }
 
 fn instant_of(text: &str) -> Option<Timestamp> {
-    parse_when(text).unwrap().unwrap().from(NOW)
+    parse_due_time(text).unwrap().unwrap().resolve(NOW)
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn total_failures(count: u32) -> TripCondition {
 
 fn settings(trip: TripCondition) -> BreakerSettings {
     BreakerSettings {
-        pause: Duration::from_millis(100),
+        open_duration: Duration::from_millis(100),
         trip,
         ..BreakerSettings::default()
     }
@@ -29,7 +29,7 @@ fn call(
     now: Instant,
 ) -> Result<(), BreakerRefusal> {
     let pass = breaker.admit(settings, now)?;
-    breaker.ended(settings, pass, end, now);
+    breaker.record_result(settings, pass, end, now);
     Ok(())
 }
 
@@ -62,7 +62,7 @@ fn it_opens_by_its_condition_and_closes_when_a_try_succeeds() {
         breaker.admit(&settings, at(201)),
         Err(BreakerRefusal::HalfOpen)
     );
-    breaker.ended(&settings, trying, CallEnd::Succeeded, at(202));
+    breaker.record_result(&settings, trying, CallEnd::Succeeded, at(202));
     assert_eq!(breaker.state(&settings, at(202)), BreakerState::Closed);
     call(&mut breaker, &settings, CallEnd::Failed, at(203)).unwrap();
     assert_eq!(
@@ -80,11 +80,11 @@ fn the_end_of_a_call_of_an_earlier_state_changes_nothing() {
         breaker.admit(&settings, at(0)).unwrap(),
         breaker.admit(&settings, at(0)).unwrap(),
     );
-    breaker.ended(&settings, first, CallEnd::Failed, at(1));
+    breaker.record_result(&settings, first, CallEnd::Failed, at(1));
     let trying = breaker.admit(&settings, at(101)).unwrap();
-    breaker.ended(&settings, slow, CallEnd::Failed, at(102));
+    breaker.record_result(&settings, slow, CallEnd::Failed, at(102));
     assert_eq!(breaker.state(&settings, at(102)), BreakerState::HalfOpen);
-    breaker.ended(&settings, trying, CallEnd::Succeeded, at(103));
+    breaker.record_result(&settings, trying, CallEnd::Succeeded, at(103));
     assert_eq!(breaker.state(&settings, at(103)), BreakerState::Closed);
 }
 
@@ -94,7 +94,7 @@ fn when_a_caller_leaves_another_call_may_try() {
     let mut breaker = CircuitBreaker::new(&settings, at(0));
     call(&mut breaker, &settings, CallEnd::Failed, at(0)).unwrap();
     for _ in 0..3 {
-        call(&mut breaker, &settings, CallEnd::Left, at(100)).unwrap();
+        call(&mut breaker, &settings, CallEnd::Abandoned, at(100)).unwrap();
     }
     call(&mut breaker, &settings, CallEnd::Succeeded, at(100)).unwrap();
     assert_eq!(breaker.state(&settings, at(100)), BreakerState::Closed);
@@ -124,7 +124,7 @@ enum BreakerStep {
 }
 
 fn steps() -> impl Strategy<Value = Vec<BreakerStep>> {
-    let end = prop_oneof![2 => Just(CallEnd::Succeeded), 3 => Just(CallEnd::Failed), 1 => Just(CallEnd::Left)];
+    let end = prop_oneof![2 => Just(CallEnd::Succeeded), 3 => Just(CallEnd::Failed), 1 => Just(CallEnd::Abandoned)];
     let step = prop_oneof![
         4 => Just(BreakerStep::Begin),
         4 => (any::<usize>(), end).prop_map(|(which, end)| BreakerStep::End(which, end)),
@@ -138,14 +138,14 @@ proptest! {
     /// few, and a pause always ends.
     #[test]
     fn no_order_of_events_allows_too_many_calls_or_keeps_the_breaker_open_for_ever(steps in steps(), tries in 1..4_u32) {
-        let settings = BreakerSettings { tries, ..settings(TripCondition::consecutive_failures(2)) };
+        let settings = BreakerSettings { trial_calls: tries, ..settings(TripCondition::consecutive_failures(2)) };
         let (mut breaker, mut now) = (CircuitBreaker::new(&settings, at(0)), 0);
         let mut under_way: Vec<BreakerPass> = Vec::new();
         for step in steps {
             match step {
                 BreakerStep::Begin => {
                     let state = breaker.state(&settings, at(now));
-                    let trying = under_way.iter().filter(|pass| pass.0 == breaker.number).count();
+                    let trying = under_way.iter().filter(|pass| pass.0 == breaker.generation).count();
                     match breaker.admit(&settings, at(now)) {
                         Ok(pass) => {
                             prop_assert!(state != BreakerState::Open);
@@ -158,14 +158,14 @@ proptest! {
                 }
                 BreakerStep::End(which, end) if !under_way.is_empty() => {
                     let pass = under_way.swap_remove(which % under_way.len());
-                    breaker.ended(&settings, pass, end, at(now));
+                    breaker.record_result(&settings, pass, end, at(now));
                 }
                 BreakerStep::End(..) => {}
                 BreakerStep::Wait(millis) => now += millis,
             }
         }
         for pass in under_way {
-            breaker.ended(&settings, pass, CallEnd::Left, at(now));
+            breaker.record_result(&settings, pass, CallEnd::Abandoned, at(now));
         }
         now += 100;
         for _ in 0..tries {

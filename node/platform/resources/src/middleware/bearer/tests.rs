@@ -51,7 +51,7 @@ fn is_accepted(token: &str, key: &Value) -> bool {
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, format!("bEARER {token}").parse().unwrap());
     let keys: [WebKey; 1] = [serde_json::from_value(key.clone()).unwrap()];
-    token_in(&headers).is_some_and(|token| check.accepts(&token, &keys, NOW))
+    parse_bearer_token(&headers).is_some_and(|token| check.accepts(&token, &keys, NOW))
 }
 
 #[test]
@@ -60,14 +60,14 @@ fn a_token_must_be_of_the_issuer_for_the_audience_and_for_this_time() {
     let key = json!({"kid": "k", "kty": "OKP", "crv": "Ed25519", "x": encoded(pair.public_key())});
     let sign = |message: &[u8]| pair.sign(message).as_ref().to_vec();
     for (claim, value, is_good) in [
-        ("exp", json!(NOW - SKEW + 1), true),
-        ("exp", json!(NOW - SKEW), false),
+        ("exp", json!(NOW - MAX_CLOCK_SKEW + 1), true),
+        ("exp", json!(NOW - MAX_CLOCK_SKEW), false),
         ("exp", json!("never"), false),
         ("exp", json!(null), false),
         ("exp", json!(NOW * 1_000_000), false),
-        ("nbf", json!(NOW + SKEW), true),
-        ("nbf", json!(NOW + SKEW + 1), false),
-        ("iat", json!(NOW + SKEW + 1), false),
+        ("nbf", json!(NOW + MAX_CLOCK_SKEW), true),
+        ("nbf", json!(NOW + MAX_CLOCK_SKEW + 1), false),
+        ("iat", json!(NOW + MAX_CLOCK_SKEW + 1), false),
         ("aud", json!(["till", "shop"]), true),
         ("aud", json!("shop2"), false),
         ("aud", json!(null), false),

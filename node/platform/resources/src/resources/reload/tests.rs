@@ -20,12 +20,12 @@ impl ReloadScene {
         for (name, text) in files {
             std::fs::write(home.path().join(name), text).unwrap();
         }
-        // The ending keeps the Configuration out of the resources in the same folder.
+        // The ending keeps the Configuration out of the resources in the same directory.
         let configurations = vec![home.path().join("configuration")];
         std::fs::write(&configurations[0], "").unwrap();
-        let folders = vec![home.path().to_owned()];
+        let directories = vec![home.path().to_owned()];
         let source = ResourceSource {
-            folders,
+            directories,
             configurations,
             names_configuration: true,
             app_speaks_grpc: false,
@@ -53,8 +53,8 @@ impl ReloadScene {
     }
 
     fn look(&self) -> Arc<Resources> {
-        self.source.read_again(&self.live, &self.problems);
-        self.live.now()
+        self.source.reload(&self.live, &self.problems);
+        self.live.current()
     }
 }
 
@@ -78,19 +78,19 @@ fn most(resources: &Resources) -> Option<u32> {
         .as_ref()?
         .retry
         .as_ref()?
-        .most
+        .max_retries
 }
 
 #[test]
 fn resources_are_added_changed_and_removed() {
     let scene = ReloadScene::of(&[]);
-    assert!(scene.live.with(ResourcePart::Resiliency).is_none());
+    assert!(scene.live.current_with(ResourcePart::Resiliency).is_none());
     assert_eq!(most(&scene.write("a.yaml", &resiliency("a", "2"))), Some(2));
     assert_eq!(most(&scene.write("a.yaml", &resiliency("a", "4"))), Some(4));
-    assert!(scene.live.with(ResourcePart::Resiliency).is_some());
+    assert!(scene.live.current_with(ResourcePart::Resiliency).is_some());
     std::fs::remove_file(scene.home.path().join("a.yaml")).unwrap();
     assert_eq!(most(&scene.look()), None);
-    assert!(scene.live.with(ResourcePart::Resiliency).is_none());
+    assert!(scene.live.current_with(ResourcePart::Resiliency).is_none());
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_deleted_file_of_a_list_is_removed_and_the_others_change() {
         ("a.yaml", &resiliency("a", "2")),
         ("b.yaml", &endpoint("b", "http://one")),
     ]);
-    scene.source.folders = ["a.yaml", "b.yaml"]
+    scene.source.directories = ["a.yaml", "b.yaml"]
         .map(|name| scene.home.path().join(name))
         .into();
     std::fs::remove_file(scene.home.path().join("a.yaml")).unwrap();
@@ -206,7 +206,7 @@ fn an_encrypted_store_keeps_its_keys_and_is_never_replaced_by_an_unencrypted_one
         ("vault.yaml", &vault("file", "")),
     ]);
     let encrypted = [("vault", true)];
-    assert_eq!(stores(&scene.live.now()), encrypted);
+    assert_eq!(stores(&scene.live.current()), encrypted);
     // The store may change although its secrets are in another file.
     let prefixed = vault("file", "  - {name: keyPrefix, value: none}");
     assert_eq!(scene.write("vault.yaml", &prefixed).stores[0].prefix, "");
@@ -227,7 +227,7 @@ fn an_encrypted_store_keeps_its_keys_and_is_never_replaced_by_an_unencrypted_one
         stores(
             &ReloadScene::of(&[("vault.yaml", "kind: [ state.")])
                 .live
-                .now()
+                .current()
         ),
         [],
         "it may have been meant to be encrypted"
@@ -250,7 +250,7 @@ fn changed_secrets_take_effect_without_a_change_of_the_resources() {
             .find(Some("file"), &reference, |_| None)
             .unwrap()
     };
-    let state = || scene.source.state(&scene.live.now());
+    let state = || scene.source.file_state(&scene.live.current());
     let before = state();
     std::fs::write(&file, "{\"key\": \"newer\"}").unwrap();
     assert_ne!(state(), before, "the node looks at this file, too");
@@ -266,7 +266,7 @@ fn changed_secrets_take_effect_without_a_change_of_the_resources() {
 #[test]
 fn a_new_store_that_is_broken_does_not_remove_the_default_store() {
     let scene = ReloadScene::of(&[]);
-    assert_eq!(stores(&scene.live.now()), [("statestore", false)]);
+    assert_eq!(stores(&scene.live.current()), [("statestore", false)]);
     assert_eq!(
         stores(&scene.write("vault.yaml", &vault("none", ""))),
         [("statestore", false)]
@@ -282,7 +282,7 @@ fn a_new_store_that_is_broken_does_not_remove_the_default_store() {
 #[test]
 fn circuit_breakers_keep_their_state_if_no_policy_changes() {
     let scene = ReloadScene::of(&[("a.yaml", &resiliency("a", "2"))]);
-    let before = scene.live.now().executors.clone().unwrap();
+    let before = scene.live.current().executors.clone().unwrap();
     let now = scene.write("b.yaml", &endpoint("b", "http://one"));
     assert_eq!(now.endpoints.len(), 1);
     assert!(Arc::ptr_eq(&before, now.executors.as_ref().unwrap()));
@@ -312,7 +312,7 @@ fn a_broken_configuration_does_not_remove_access_rules() {
     let text = |access: &str| {
         format!("kind: Configuration\nmetadata: {{name: c}}\nspec: {{accessControl: {access}}}")
     };
-    assert!(allows(&scene.live.now()));
+    assert!(allows(&scene.live.current()));
     assert!(!allows(
         &scene.write("configuration", &text("{defaultAction: deny}"))
     ));
@@ -358,8 +358,8 @@ fn the_default_store_stays_beside_those_of_files_that_the_user_has_not_named() {
 fn middleware_keeps_its_state_and_cannot_be_taken_from_its_pipeline() {
     let limit = "kind: Component\nmetadata: {name: limit}\nspec: {type: middleware.http.ratelimit}";
     let scene = ReloadScene::of(&[("limit.yaml", limit)]);
-    let before = scene.live.now().middleware["limit"].clone();
-    assert!(scene.live.with(ResourcePart::ApiPipeline).is_none());
+    let before = scene.live.current().middleware["limit"].clone();
+    assert!(scene.live.current_with(ResourcePart::ApiPipeline).is_none());
     let pipeline =
         "spec: {httpPipeline: {handlers: [{name: limit, type: middleware.http.ratelimit}]}}";
     assert!(Arc::ptr_eq(
@@ -369,7 +369,7 @@ fn middleware_keeps_its_state_and_cannot_be_taken_from_its_pipeline() {
     for changed in ["kind: [", "# nothing", &format!("{limit}\nscopes: [other]")] {
         scene.write("limit.yaml", changed);
         assert!(
-            scene.live.with(ResourcePart::ApiPipeline).is_some(),
+            scene.live.current_with(ResourcePart::ApiPipeline).is_some(),
             "{changed}"
         );
     }

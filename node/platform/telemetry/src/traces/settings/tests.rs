@@ -10,7 +10,7 @@ fn all(yaml: &str, variables: &[(&str, &str)]) -> Result<Vec<ExportSettings>, St
             .find(|(known, _)| *known == name)
             .map(|(_, value)| (*value).to_owned())
     };
-    of(&spec, env, "shop", "shop-1").map_err(|error| error.to_string())
+    resolve(&spec, env, "shop", "shop-1").map_err(|error| error.to_string())
 }
 
 /// The settings of the only collector.

@@ -151,7 +151,7 @@ fn iso_durations_take_every_unit_fractions_and_lower_case() {
     for &(text, expected) in cases {
         assert_eq!(micros(text), expected, "{text}");
         assert_eq!(
-            parse_when(text).unwrap(),
+            parse_due_time(text).unwrap(),
             Some(DueTime::In(parse_interval(text).unwrap())),
             "{text}"
         );
@@ -196,7 +196,7 @@ fn an_invalid_iso_duration_is_refused() {
             "{text}"
         );
         assert_eq!(
-            parse_when(text),
+            parse_due_time(text),
             Err(Error::Time(text.to_owned())),
             "{text}"
         );
@@ -254,7 +254,7 @@ fn periods_take_repetitions_before_iso_or_alone() {
 
 #[test]
 fn due_times_and_ttls_take_instants_but_no_repetitions() {
-    assert_eq!(parse_when(""), Ok(None));
+    assert_eq!(parse_due_time(""), Ok(None));
     let cases: &[(&str, i64)] = &[
         ("1970-01-01T00:00:00Z", 0),
         ("1970-01-01T00:00:01Z", SEC),
@@ -266,13 +266,13 @@ fn due_times_and_ttls_take_instants_but_no_repetitions() {
     ];
     for &(text, expected) in cases {
         assert_eq!(
-            parse_when(text),
+            parse_due_time(text),
             Ok(Some(DueTime::At(Timestamp(expected)))),
             "{text}"
         );
     }
     for text in ["R3", "R3/PT1S", "R0/PT1S"] {
-        assert_eq!(parse_when(text), Err(Error::Repetitions), "{text}");
+        assert_eq!(parse_due_time(text), Err(Error::Repetitions), "{text}");
     }
     for text in [
         "2552-01-01",
@@ -284,13 +284,13 @@ fn due_times_and_ttls_take_instants_but_no_repetitions() {
         "1",
     ] {
         assert_eq!(
-            parse_when(text),
+            parse_due_time(text),
             Err(Error::Time(text.to_owned())),
             "{text}"
         );
     }
     assert_eq!(
-        parse_when("x").unwrap_err().to_string(),
+        parse_due_time("x").unwrap_err().to_string(),
         "unsupported time/duration format: x"
     );
 }
@@ -326,7 +326,7 @@ fn a_length_beyond_the_calendar_gives_no_instant() {
     }
     assert_eq!(parse_interval("P1M").unwrap().after(Timestamp::MAX), None);
     assert_eq!(parse_interval("1ns").unwrap().after(Timestamp::MAX), None);
-    assert_eq!(parse_interval("P1M").unwrap().times(u64::MAX), None);
+    assert_eq!(parse_interval("P1M").unwrap().checked_mul(u64::MAX), None);
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn an_interval_prints_as_go_unless_it_has_months() {
     ];
     for (text, go) in cases {
         assert_eq!(
-            parse_interval(text).unwrap().go_text().as_deref(),
+            parse_interval(text).unwrap().to_go_string().as_deref(),
             go,
             "{text}"
         );
@@ -350,7 +350,7 @@ fn an_interval_prints_as_go_unless_it_has_months() {
 #[test]
 fn a_refused_text_is_repeated_only_in_part() {
     let text = "é".repeat(100);
-    let Err(Error::Time(shown)) = parse_when(&text) else {
+    let Err(Error::Time(shown)) = parse_due_time(&text) else {
         panic!()
     };
     assert_eq!(shown, format!("{}...", "é".repeat(64)));

@@ -6,12 +6,12 @@ use callboard_app::metrics::AppCalls;
 use callboard_app::{AppChannel, ChannelLimits};
 use callboard_network::node_client::LinkError;
 use callboard_network::peer::Kind;
-use callboard_os::app_dir::FolderAge;
+use callboard_os::app_dir::DirectoryAge;
 use futures_util::future::BoxFuture;
 use prost::Message;
 
 use super::*;
-use crate::host::{HostLimits, LeftActors};
+use crate::host::{HostLimits, LeftoverActors};
 
 const OWNER: NodeId = NodeId(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,18 +34,18 @@ impl NodeClient for CountingOwner {
 
 #[tokio::test(start_paused = true)]
 async fn a_host_without_actors_pings_after_a_request_but_only_once_if_its_node_stops() {
-    let (tasks, folder) = (Tasks::new(), tempfile::tempdir().unwrap());
+    let (tasks, directory) = (Tasks::new(), tempfile::tempdir().unwrap());
     let limits = ChannelLimits {
         head: 4_096,
         metadata: 4_096,
         body: 4_096,
         message: 4_096,
-        answer: TIMEOUT,
+        response: TIMEOUT,
     };
     let app = AppChannel::start(None, "own", None, &tasks, limits, AppCalls::default());
-    let left = LeftActors::read(
-        folder.path(),
-        FolderAge::New,
+    let left = LeftoverActors::read(
+        directory.path(),
+        DirectoryAge::New,
         None,
         FenceLimits { activations: 1 },
     )
@@ -58,7 +58,7 @@ async fn a_host_without_actors_pings_after_a_request_but_only_once_if_its_node_s
     let host = ActorHost::start(app.clone(), left, NodeId(2), limits, tasks.clone());
     let (counter, mut pings) = watch::channel(0);
     let config = SessionConfig {
-        host_lease: 3 * PING_EVERY,
+        host_lease: 3 * PING_INTERVAL,
         drift_ppm: 0,
     };
     let (_gossip, owners) = watch::channel(Arc::new([OWNER].into()));

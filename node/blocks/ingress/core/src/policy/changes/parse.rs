@@ -5,13 +5,13 @@ use http::header::HeaderName;
 use super::parts::ChangedPart;
 use super::{AssignedValue, MessageChange};
 use crate::bundle::XmlElement;
-use crate::bundle::xml::boolean;
+use crate::bundle::xml::parse_bool;
 use crate::compile::BundleCompiler;
 use crate::target::TargetUrl;
 use crate::template::{MessageTemplate, TemplateSyntax};
 
 /// The parts that `Copy` or `Remove` names. `None`: the whole message.
-pub fn selected(
+pub fn parse_selected_parts(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<Vec<ChangedPart>> {
@@ -20,7 +20,7 @@ pub fn selected(
         let simple = match &*child.name {
             "Headers" | "QueryParams" | "FormParams" => {
                 parts.extend(
-                    named(element, child, compiler)
+                    parse_list_parts(element, child, compiler)
                         .into_iter()
                         .map(|(part, _)| part),
                 );
@@ -41,18 +41,18 @@ pub fn selected(
         // everywhere.
         let is_chosen = match (&*element.name, &simple) {
             ("Remove", ChangedPart::Payload) => {
-                let (line, text) = (child.line, child.trimmed());
-                if !text.is_empty() && boolean(text).is_none() {
+                let (line, text) = (child.line, child.trimmed_text());
+                if !text.is_empty() && parse_bool(text).is_none() {
                     compiler.problems.error(format!(
                         "line {line}: <Payload> must be true or false, not {text:?}"
                     ));
                 }
-                boolean(text) == Some(true)
+                parse_bool(text) == Some(true)
             }
-            ("Copy", _) if child.trimmed().is_empty() => {
+            ("Copy", _) if child.trimmed_text().is_empty() => {
                 compiler.environment.choices.empty_copy_counts
             }
-            _ => boolean(child.trimmed()) != Some(false),
+            _ => parse_bool(child.trimmed_text()) != Some(false),
         };
         if is_chosen {
             parts.push(simple);
@@ -88,7 +88,7 @@ fn report_unread(change: &XmlElement, unread: &XmlElement, compiler: &mut Bundle
 
 /// The parts that the children of `Headers`, `QueryParams` or `FormParams` name. Without children:
 /// one for all.
-fn named<'a>(
+fn parse_list_parts<'a>(
     change: &XmlElement,
     list: &'a XmlElement,
     compiler: &mut BundleCompiler<'_>,
@@ -104,7 +104,7 @@ fn named<'a>(
         let (name, nth) = match name.and_then(|name| Some((name, name.rsplit_once('.')?))) {
             Some((whole, (name, nth))) => match nth.parse::<usize>() {
                 Ok(0) => {
-                    compiler.problems.named(
+                    compiler.problems.error_with_code(
                         "InvalidIndex",
                         format!("line {}: {whole}: numbers begin at 1", list.line),
                     );
@@ -150,7 +150,7 @@ fn named<'a>(
 }
 
 /// The parts of `Set` or `Add` with their texts. Content types of payloads go to `types`.
-pub fn written(
+pub fn parse_written_parts(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
     types: &mut Vec<MessageTemplate>,
@@ -160,8 +160,8 @@ pub fn written(
         let simple = match &*child.name {
             "Headers" | "QueryParams" | "FormParams" => {
                 if !child.children.is_empty() {
-                    for (part, value) in named(element, child, compiler) {
-                        parts.push((part, compiler.template(value.trimmed())));
+                    for (part, value) in parse_list_parts(element, child, compiler) {
+                        parts.push((part, compiler.template(value.trimmed_text())));
                     }
                 }
                 continue;
@@ -172,11 +172,11 @@ pub fn written(
                         .attribute("contentType")
                         .map(|text| compiler.template(text)),
                 );
-                if child.trimmed().is_empty() {
+                if child.trimmed_text().is_empty() {
                     continue;
                 }
                 let mark =
-                    |name: &str, usual: &str| child.attribute(name).unwrap_or(usual).to_owned();
+                    |name: &str, default: &str| child.attribute(name).unwrap_or(default).to_owned();
                 let (prefix, suffix) = (mark("variablePrefix", "{"), mark("variableSuffix", "}"));
                 let syntax = TemplateSyntax {
                     prefix,
@@ -199,37 +199,39 @@ pub fn written(
                 continue;
             }
         };
-        if !child.trimmed().is_empty() {
-            parts.push((simple, compiler.template(child.trimmed())));
+        if !child.trimmed_text().is_empty() {
+            parts.push((simple, compiler.template(child.trimmed_text())));
         }
     }
     parts
 }
 
-pub fn assignment(
+pub fn parse_assignment(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<MessageChange> {
     let Some(name) = element
-        .text_of("Name")
+        .child_text("Name")
         .filter(|name| !name.contains(char::is_whitespace))
     else {
         let text = format!("line {}: an AssignVariable needs a Name", element.line);
-        compiler.problems.named("InvalidVariableName", text);
+        compiler
+            .problems
+            .error_with_code("InvalidVariableName", text);
         return None;
     };
     let variable = compiler.output(name);
     if name.ends_with("target.url") {
         let texts = ["Value", "Template"]
             .into_iter()
-            .filter_map(|child| element.text_of(child));
+            .filter_map(|child| element.child_text(child));
         let urls = texts
             .filter(|text| TargetUrl::parse(text, true, None).is_ok())
             .map(str::to_owned);
-        compiler.names.own_urls.extend(urls);
+        compiler.names.literal_urls.extend(urls);
     }
     let template = element.child("Template");
-    let value = if let Some(url) = element.text_of("ResourceURL") {
+    let value = if let Some(url) = element.child_text("ResourceURL") {
         let path = url.replacen("://", "/", 1);
         match compiler
             .files
@@ -250,16 +252,16 @@ pub fn assignment(
     } else if let Some(reference) = template.and_then(|template| template.attribute("ref")) {
         compiler.expect_any_template();
         AssignedValue::TemplateIn(compiler.variable(reference))
-    } else if let Some(template) = template.filter(|template| !template.trimmed().is_empty()) {
-        AssignedValue::Template(compiler.template(template.trimmed()))
-    } else if let Some(reference) = element.text_of("Ref") {
+    } else if let Some(template) = template.filter(|template| !template.trimmed_text().is_empty()) {
+        AssignedValue::Template(compiler.template(template.trimmed_text()))
+    } else if let Some(reference) = element.child_text("Ref") {
         AssignedValue::Copy(
             compiler.variable(reference),
-            element.text_of("Value").map(str::to_owned),
+            element.child_text("Value").map(str::to_owned),
         )
     } else if let Some(text) = element.child("Value") {
-        AssignedValue::Text(text.trimmed().to_owned())
-    } else if let Some(property) = element.text_of("PropertySetRef") {
+        AssignedValue::Text(text.trimmed_text().to_owned())
+    } else if let Some(property) = element.child_text("PropertySetRef") {
         AssignedValue::Copy(compiler.variable(&format!("propertyset.{property}")), None)
     } else {
         // The variable gets its own value, so it stays as it is.

@@ -118,14 +118,15 @@ pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
                 message.headers.remove(name);
             }
             ChangedPart::Header(Some(name), Some(nth)) => {
-                let kept = message
+                let remaining = message
                     .header_values(name)
                     .enumerate()
-                    .filter(|(at, _)| at + 1 != *nth);
-                let kept: Vec<String> = kept.map(|(_, value)| value).collect();
+                    .filter(|(index, _)| index + 1 != *nth);
+                let remaining: Vec<String> = remaining.map(|(_, value)| value).collect();
                 message.headers.remove(name);
                 message.headers.extend(
-                    kept.iter()
+                    remaining
+                        .iter()
                         .filter_map(|value| Some((name.clone(), header_value(value).ok()?))),
                 );
             }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use http::{HeaderName, StatusCode};
 use ipnet::IpNet;
 
-use super::elements::refuse_others;
+use super::elements::refuse_unknown_children;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
@@ -18,7 +18,7 @@ use crate::variable::{FlowState, VariableId};
 
 /// Which of several forwarded addresses must be allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum JudgedAddresses {
+enum CheckedAddresses {
     All,
     First,
     Last,
@@ -36,69 +36,69 @@ pub struct AddressRules {
     /// Networks, and whether they are allowed. The first one that has the address decides.
     rules: Vec<(RuleNetwork, bool)>,
     allows_others: bool,
-    judged: JudgedAddresses,
+    checked_addresses: CheckedAddresses,
     /// Has the address of the client, in place of the header.
     variable: Option<VariableId>,
 }
 
 impl AddressRules {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        refuse_others(
+        refuse_unknown_children(
             element,
             "IPRules ValidateBasedOn ClientIPVariable IgnoreTrueClientIPHeader",
             "",
             compiler,
         );
         let empty = XmlElement::default();
-        let given = element.child("IPRules").unwrap_or(&empty);
-        refuse_others(given, "", "MatchRule", compiler);
+        let ip_rules = element.child("IPRules").unwrap_or(&empty);
+        refuse_unknown_children(ip_rules, "", "MatchRule", compiler);
         let mut rules = Vec::new();
-        for rule in given.all("MatchRule") {
-            refuse_others(rule, "", "SourceAddress", compiler);
-            let is_allowed = allows(rule, "action", compiler);
-            for source in rule.all("SourceAddress") {
+        for rule in ip_rules.children_named("MatchRule") {
+            refuse_unknown_children(rule, "", "SourceAddress", compiler);
+            let is_allowed = parse_allow_action(rule, "action", compiler);
+            for source in rule.children_named("SourceAddress") {
                 let text = format!(
                     "{}/{}",
-                    source.trimmed(),
+                    source.trimmed_text(),
                     source.attribute("mask").unwrap_or_default()
                 );
                 let template = compiler.template(&text);
-                match template.as_plain().map(network) {
+                match template.as_plain().map(parse_network) {
                     None => rules.push((RuleNetwork::Variable(template), is_allowed)),
                     Some(Some(fixed)) => rules.push((RuleNetwork::Fixed(fixed), is_allowed)),
                     Some(None) => {
                         let text =
                             format!("line {}: {text} is no address with a mask", source.line);
-                        compiler.problems.named("InvalidIPAddress", text);
+                        compiler.problems.error_with_code("InvalidIPAddress", text);
                     }
                 }
             }
         }
-        let judged = match element.text_of("ValidateBasedOn") {
-            None | Some("X_FORWARDED_FOR_ALL_IP") => JudgedAddresses::All,
-            Some("X_FORWARDED_FOR_FIRST_IP") => JudgedAddresses::First,
-            Some("X_FORWARDED_FOR_LAST_IP") => JudgedAddresses::Last,
+        let checked_addresses = match element.child_text("ValidateBasedOn") {
+            None | Some("X_FORWARDED_FOR_ALL_IP") => CheckedAddresses::All,
+            Some("X_FORWARDED_FOR_FIRST_IP") => CheckedAddresses::First,
+            Some("X_FORWARDED_FOR_LAST_IP") => CheckedAddresses::Last,
             Some(other) => {
                 compiler.problems.error(format!(
                     "line {}: <ValidateBasedOn> cannot be {other:?}",
                     element.line
                 ));
-                JudgedAddresses::All
+                CheckedAddresses::All
             }
         };
         let variable = element
-            .text_of("ClientIPVariable")
+            .child_text("ClientIPVariable")
             .map(|name| compiler.variable(name));
         Self {
             rules,
-            allows_others: allows(given, "noRuleMatchAction", compiler),
-            judged,
+            allows_others: parse_allow_action(ip_rules, "noRuleMatchAction", compiler),
+            checked_addresses,
             variable,
         }
     }
 
     pub fn run(&self, state: &FlowState) -> Result<(), FlowFault> {
-        for client in self.clients(state) {
+        for client in self.client_addresses(state) {
             let address = client
                 .parse::<IpAddr>()
                 .or_else(|_| client.parse::<SocketAddr>().map(|socket| socket.ip()));
@@ -120,7 +120,7 @@ impl AddressRules {
     }
 
     /// At least one text.
-    fn clients(&self, state: &FlowState) -> Vec<String> {
+    fn client_addresses(&self, state: &FlowState) -> Vec<String> {
         if let Some(variable) = self.variable {
             return vec![state.text(variable).unwrap_or_default().trim().to_owned()];
         }
@@ -129,36 +129,36 @@ impl AddressRules {
             &state.facts.client.ip,
         );
         let request = state.message(VariableId::REQUEST);
-        let mut all: Vec<String> = request
+        let mut addresses: Vec<String> = request
             .map(|request| request.header_values(&header).collect())
             .unwrap_or_default();
         // If others are before it, the peer is a trusted proxy, and not the client.
-        if all.last() == Some(peer) {
-            all.pop();
+        if addresses.last() == Some(peer) {
+            addresses.pop();
         }
-        match self.judged {
-            JudgedAddresses::All => {}
-            JudgedAddresses::First => all.truncate(1),
-            JudgedAddresses::Last => all = all.pop().into_iter().collect(),
+        match self.checked_addresses {
+            CheckedAddresses::All => {}
+            CheckedAddresses::First => addresses.truncate(1),
+            CheckedAddresses::Last => addresses = addresses.pop().into_iter().collect(),
         }
-        if all.is_empty() {
+        if addresses.is_empty() {
             vec![peer.clone()]
         } else {
-            all
+            addresses
         }
     }
 
     fn is_allowed(&self, address: IpAddr, state: &FlowState) -> Result<bool, FlowFault> {
         for (rule, is_allowed) in &self.rules {
-            let known = match rule {
+            let subnet = match rule {
                 RuleNetwork::Fixed(fixed) => Some(*fixed),
                 RuleNetwork::Variable(template) => template
                     .render(state, false)
                     .ok()
                     .as_deref()
-                    .and_then(network),
+                    .and_then(parse_network),
             };
-            if known.ok_or_else(invalid_variable)?.contains(&address) {
+            if subnet.ok_or_else(invalid_variable)?.contains(&address) {
                 return Ok(*is_allowed);
             }
         }
@@ -167,7 +167,11 @@ impl AddressRules {
 }
 
 /// Reads the only attribute of the element: `ALLOW` or `DENY`. Without it, the element allows.
-fn allows(element: &XmlElement, attribute: &str, compiler: &mut BundleCompiler<'_>) -> bool {
+fn parse_allow_action(
+    element: &XmlElement,
+    attribute: &str,
+    compiler: &mut BundleCompiler<'_>,
+) -> bool {
     let XmlElement { line, name, .. } = element;
     let action = element
         .attribute(attribute)
@@ -187,7 +191,7 @@ fn allows(element: &XmlElement, attribute: &str, compiler: &mut BundleCompiler<'
 }
 
 /// Reads `address/mask`. An empty mask means the one address.
-fn network(text: &str) -> Option<IpNet> {
+fn parse_network(text: &str) -> Option<IpNet> {
     let (address, mask) = text.rsplit_once('/')?;
     let address: IpAddr = address.trim().parse().ok()?;
     if mask.is_empty() {
@@ -198,7 +202,7 @@ fn network(text: &str) -> Option<IpNet> {
 }
 
 fn invalid_variable() -> FlowFault {
-    FlowFault::of_step(
+    FlowFault::for_step(
         "accesscontrol",
         "InvalidIPAddressInVariable",
         "A variable has no valid IP address",

@@ -1,17 +1,17 @@
 //! What `GenerateJWT` and `VerifyJWT` read in the same way: algorithms, secret keys, claims and
 //! times.
 
-use callboard_jwt::{TokenFields, WITH_PAIR, WITH_SECRET};
+use callboard_jwt::{ASYMMETRIC_ALGORITHMS, SYMMETRIC_ALGORITHMS, TokenFields};
 use callboard_util::work::{OverBudget, parse_json};
 use http::StatusCode;
 use serde_json::Value;
 
-use super::elements::{ByteSpelling, reference, refuse_others, secret_variable};
+use super::elements::{ByteEncoding, reference, refuse_unknown_children, secret_variable};
 use super::jwt_error::JwtError;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::template::{MessageTemplate, UnresolvedVariable};
 use crate::variable::{FlowState, VariableId};
 
@@ -29,7 +29,7 @@ impl JwtStep {
     pub fn parse(element: &XmlElement, compiler: &BundleCompiler<'_>) -> Self {
         Self {
             name: compiler.step.clone(),
-            ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false),
+            ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
         }
     }
 
@@ -43,7 +43,7 @@ impl JwtStep {
     }
 
     /// The fault for a claim that is missing or wrong.
-    pub fn invalid(&self, claim: &str) -> FlowFault {
+    pub fn invalid_claim(&self, claim: &str) -> FlowFault {
         let fault = self.fault(JwtError::InvalidClaim);
         FlowFault {
             text: format!("{} claim({claim})", fault.text),
@@ -51,24 +51,27 @@ impl JwtStep {
         }
     }
 
-    pub fn read(&self, given: &GivenText, state: &FlowState) -> Result<String, FlowFault> {
-        self.resolved(given.resolve(state))
+    pub fn read(&self, setting: &TextOrRef, state: &FlowState) -> Result<String, FlowFault> {
+        self.handle_unresolved(setting.resolve(state))
     }
 
     /// The value of a variable, which the trace does not show.
     pub fn secret(&self, variable: VariableId, state: &FlowState) -> Result<String, FlowFault> {
         let unresolved = || UnresolvedVariable(state.names().name(variable).to_owned());
-        self.resolved(state.text(variable).ok_or_else(unresolved))
+        self.handle_unresolved(state.text(variable).ok_or_else(unresolved))
             .inspect(|secret| state.hide(secret))
     }
 
     /// A time such as `30s`, in milliseconds.
-    pub fn duration(&self, given: &GivenText, state: &FlowState) -> Result<i64, FlowFault> {
-        milliseconds(&self.read(given, state)?)
+    pub fn duration(&self, setting: &TextOrRef, state: &FlowState) -> Result<i64, FlowFault> {
+        parse_millis(&self.read(setting, state)?)
             .ok_or_else(|| self.fault(JwtError::InvalidConfiguration))
     }
 
-    fn resolved(&self, value: Result<String, UnresolvedVariable>) -> Result<String, FlowFault> {
+    fn handle_unresolved(
+        &self,
+        value: Result<String, UnresolvedVariable>,
+    ) -> Result<String, FlowFault> {
         match value {
             Ok(value) => Ok(value),
             Err(_) if self.ignores_unresolved => Ok(String::new()),
@@ -89,13 +92,15 @@ impl JwtStep {
 
 /// The names in `<Algorithm>`. All of them have a secret, or none. `None`: they are invalid. This
 /// is reported.
-pub fn algorithms(
+pub fn parse_algorithms(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<Vec<&'static str>> {
     let line = element.line;
     if element.child("Algorithms").is_some()
-        || element.text_of("Type").is_some_and(|kind| kind != "Signed")
+        || element
+            .child_text("Type")
+            .is_some_and(|kind| kind != "Signed")
     {
         compiler.problems.error(format!(
             "line {line}: encrypted tokens (<Algorithms>) do not work here"
@@ -103,20 +108,25 @@ pub fn algorithms(
         return None;
     }
     let mut names = Vec::new();
-    for name in list(element.text_of("Algorithm").unwrap_or_default()) {
-        let Some(known) = WITH_SECRET
+    for name in split_list(element.child_text("Algorithm").unwrap_or_default()) {
+        let Some(algorithm) = SYMMETRIC_ALGORITHMS
             .into_iter()
-            .chain(WITH_PAIR)
-            .find(|known| *known == name)
+            .chain(ASYMMETRIC_ALGORITHMS)
+            .find(|algorithm| *algorithm == name)
         else {
             let text = format!("line {line}: the algorithm {name} does not work here");
-            compiler.problems.named("InvalidValueForElement", text);
+            compiler
+                .problems
+                .error_with_code("InvalidValueForElement", text);
             return None;
         };
-        names.push(known);
+        names.push(algorithm);
     }
-    let Some(has_secret) = names.first().map(|name| WITH_SECRET.contains(name)) else {
-        compiler.problems.named(
+    let Some(has_secret) = names
+        .first()
+        .map(|name| SYMMETRIC_ALGORITHMS.contains(name))
+    else {
+        compiler.problems.error_with_code(
             "MissingConfigurationElement",
             format!("line {line}: it needs an <Algorithm>"),
         );
@@ -124,32 +134,36 @@ pub fn algorithms(
     };
     if names
         .iter()
-        .any(|name| WITH_SECRET.contains(name) != has_secret)
+        .any(|name| SYMMETRIC_ALGORITHMS.contains(name) != has_secret)
     {
         let text = format!("line {line}: algorithms with a secret cannot be mixed with others");
-        compiler.problems.named("InvalidFamiliesForAlgorithm", text);
+        compiler
+            .problems
+            .error_with_code("InvalidFamiliesForAlgorithm", text);
         return None;
     }
     Some(names)
 }
 
-/// The element with the key: `<SecretKey>`, or `of_pair` for an algorithm without a secret. `None`:
-/// this is reported.
+/// The element with the key: `<SecretKey>`, or `pair_element` for an algorithm without a secret.
+/// `None`: this is reported.
 pub fn key_element<'a>(
     element: &'a XmlElement,
     algorithm: &str,
-    of_pair: &str,
+    pair_element: &str,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<&'a XmlElement> {
-    let name = if WITH_SECRET.contains(&algorithm) {
+    let name = if SYMMETRIC_ALGORITHMS.contains(&algorithm) {
         "SecretKey"
     } else {
-        of_pair
+        pair_element
     };
     let found = element.child(name);
     if found.is_none() {
         let text = format!("line {}: {algorithm} needs a <{name}>", element.line);
-        compiler.problems.named("MissingConfigurationElement", text);
+        compiler
+            .problems
+            .error_with_code("MissingConfigurationElement", text);
     }
     found
 }
@@ -158,36 +172,36 @@ pub fn key_element<'a>(
 #[derive(Debug, Clone)]
 pub struct JwtSecret {
     variable: VariableId,
-    spelling: ByteSpelling,
+    encoding: ByteEncoding,
 }
 
 impl JwtSecret {
     /// `None`: it is invalid. This is reported.
     pub fn parse(key: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let XmlElement { line, name, .. } = key;
-        refuse_others(key, "Value Id Password", "", compiler);
+        refuse_unknown_children(key, "Value Id Password", "", compiler);
         if key.child("Password").is_some() {
             compiler.problems.warn(format!(
                 "line {line}: <Password> has no effect: the key may not be encrypted"
             ));
         }
         let Some(value) = key.child("Value") else {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "InvalidKeyConfiguration",
                 format!("line {line}: <{name}> needs a <Value>"),
             );
             return None;
         };
-        let spelling = ByteSpelling::of(key, ByteSpelling::Utf8, compiler);
+        let encoding = ByteEncoding::from_attribute(key, ByteEncoding::Utf8, compiler);
         Some(Self {
             variable: secret_variable(value, compiler)?,
-            spelling,
+            encoding,
         })
     }
 
     pub fn read(&self, step: &JwtStep, state: &FlowState) -> Result<Vec<u8>, FlowFault> {
         let text = step.secret(self.variable, state)?;
-        self.spelling
+        self.encoding
             .decode(&text)
             .ok_or_else(|| step.fault(JwtError::KeyParsingFailed))
     }
@@ -205,12 +219,12 @@ enum ClaimType {
 fn check_size(text: &str, state: &FlowState) -> Result<(), OverBudget> {
     state
         .budget
-        .at_most(text.len() as u64, 256 << 10, "bytes in a claim")
+        .check_limit(text.len() as u64, 256 << 10, "bytes in a claim")
 }
 
 impl ClaimType {
     /// `None`: the text is no value of this type.
-    fn value(self, text: &str) -> Option<Value> {
+    fn parse_value(self, text: &str) -> Option<Value> {
         let parsed = || parse_json::<Value>(text.as_bytes()).ok();
         match self {
             Self::Text => Some(text.into()),
@@ -226,7 +240,7 @@ impl ClaimType {
     }
 
     /// `text`: a JSON array, or values with commas between them.
-    fn values(self, text: &str) -> Option<Value> {
+    fn parse_array(self, text: &str) -> Option<Value> {
         let array = |text: &str| {
             parse_json::<Value>(text.as_bytes())
                 .ok()
@@ -235,8 +249,8 @@ impl ClaimType {
         match self {
             Self::Map => array(text).or_else(|| array(&format!("[{text}]"))),
             Self::Text | Self::Number | Self::Boolean => array(text).or_else(|| {
-                list(text)
-                    .map(|item| self.value(item))
+                split_list(text)
+                    .map(|item| self.parse_value(item))
                     .collect::<Option<Value>>()
             }),
         }
@@ -244,9 +258,9 @@ impl ClaimType {
 }
 
 #[derive(Debug, Clone)]
-struct GivenClaim {
+struct AdditionalClaim {
     name: String,
-    value: GivenText,
+    value: TextOrRef,
     /// The text of a map is a template.
     template: Option<MessageTemplate>,
     kind: ClaimType,
@@ -255,20 +269,20 @@ struct GivenClaim {
 
 /// `<AdditionalClaims>` or `<AdditionalHeaders>`.
 #[derive(Debug, Clone, Default)]
-pub struct GivenClaims {
+pub struct AdditionalClaims {
     /// Has a JSON object with further claims.
-    whole: Option<GivenText>,
-    claims: Vec<GivenClaim>,
+    object: Option<TextOrRef>,
+    claims: Vec<AdditionalClaim>,
 }
 
-impl GivenClaims {
-    /// `what`: `Claim` or `Header`.
-    pub fn parse(policy: &XmlElement, what: &str, compiler: &mut BundleCompiler<'_>) -> Self {
-        let Some(element) = policy.child(&format!("Additional{what}s")) else {
+impl AdditionalClaims {
+    /// `item_kind`: `Claim` or `Header`.
+    pub fn parse(policy: &XmlElement, item_kind: &str, compiler: &mut BundleCompiler<'_>) -> Self {
+        let Some(element) = policy.child(&format!("Additional{item_kind}s")) else {
             return Self::default();
         };
-        refuse_others(element, "", "Claim", compiler);
-        let (reserved, wrong_name, wrong_type) = match what {
+        refuse_unknown_children(element, "", "Claim", compiler);
+        let (reserved, invalid_name_code, invalid_type_code) = match item_kind {
             "Claim" => (
                 &REGISTERED[..],
                 "InvalidNameForAdditionalClaim",
@@ -281,27 +295,27 @@ impl GivenClaims {
             ),
         };
         let mut claims = Vec::new();
-        for claim in element.all("Claim") {
+        for claim in element.children_named("Claim") {
             let (line, name) = (claim.line, claim.attribute("name").unwrap_or_default());
             if name.is_empty() {
-                compiler.problems.named(
+                compiler.problems.error_with_code(
                     "MissingNameForAdditionalClaim",
                     format!("line {line}: it needs a name"),
                 );
             } else if reserved.contains(&name) {
-                compiler.problems.named(
-                    wrong_name,
+                compiler.problems.error_with_code(
+                    invalid_name_code,
                     format!("line {line}: {name} has an element of its own"),
                 );
             }
             if claim
                 .attribute("array")
-                .is_some_and(|given| !["true", "false"].contains(&given))
+                .is_some_and(|setting| !["true", "false"].contains(&setting))
             {
                 let text = format!("line {line}: array must be true or false");
                 compiler
                     .problems
-                    .named("InvalidValueOfArrayAttribute", text);
+                    .error_with_code("InvalidValueOfArrayAttribute", text);
             }
             let kind = match &*claim
                 .attribute("type")
@@ -313,37 +327,37 @@ impl GivenClaims {
                 "boolean" => ClaimType::Boolean,
                 "map" => ClaimType::Map,
                 other => {
-                    compiler.problems.named(
-                        wrong_type,
+                    compiler.problems.error_with_code(
+                        invalid_type_code,
                         format!("line {line}: there is no type {other:?}"),
                     );
                     continue;
                 }
             };
             let is_template = kind == ClaimType::Map && reference(claim).is_none();
-            claims.push(GivenClaim {
+            claims.push(AdditionalClaim {
                 name: name.to_owned(),
-                value: GivenText::parse(claim, compiler),
-                template: is_template.then(|| compiler.template(claim.trimmed())),
+                value: TextOrRef::parse(claim, compiler),
+                template: is_template.then(|| compiler.template(claim.trimmed_text())),
                 kind,
-                is_array: claim.flag("array", false),
+                is_array: claim.attribute_flag("array", false),
             });
         }
         Self {
-            whole: reference(element).map(|_| GivenText::parse(element, compiler)),
+            object: reference(element).map(|_| TextOrRef::parse(element, compiler)),
             claims,
         }
     }
 
     pub fn read(&self, step: &JwtStep, state: &FlowState) -> Result<TokenFields, FlowFault> {
         let mut fields = TokenFields::new();
-        if let Some(whole) = &self.whole {
-            let text = step.read(whole, state)?;
+        if let Some(object) = &self.object {
+            let text = step.read(object, state)?;
             check_size(&text, state)?;
             fields =
                 parse_json(text.as_bytes()).map_err(|_| step.fault(JwtError::InvalidJsonFormat))?;
         }
-        for GivenClaim {
+        for AdditionalClaim {
             name,
             value,
             template,
@@ -352,31 +366,33 @@ impl GivenClaims {
         } in &self.claims
         {
             let text = match template {
-                Some(template) => step.resolved(template.render(state, step.ignores_unresolved))?,
+                Some(template) => {
+                    step.handle_unresolved(template.render(state, step.ignores_unresolved))?
+                }
                 None => step.read(value, state)?,
             };
             check_size(&text, state)?;
             let value = if *is_array {
-                kind.values(&text)
+                kind.parse_array(&text)
             } else {
-                kind.value(&text)
+                kind.parse_value(&text)
             };
             let value = value.or_else(|| text.is_empty().then_some(Value::Null));
-            fields.insert(name.clone(), value.ok_or_else(|| step.invalid(name))?);
+            fields.insert(name.clone(), value.ok_or_else(|| step.invalid_claim(name))?);
         }
         Ok(fields)
     }
 }
 
 /// The items of a list with commas.
-pub fn list(text: &str) -> impl Iterator<Item = &str> {
+pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',')
         .map(str::trim)
         .filter(|item| !item.is_empty())
 }
 
 /// Reads a time such as `90s` or `2h`. A number alone means milliseconds.
-pub fn milliseconds(text: &str) -> Option<i64> {
+pub fn parse_millis(text: &str) -> Option<i64> {
     let text = text.trim();
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let unit: i64 = match unit {
@@ -392,19 +408,19 @@ pub fn milliseconds(text: &str) -> Option<i64> {
 }
 
 /// A child with a time. A text that is no time is reported.
-pub fn given_duration(
+pub fn duration_setting(
     element: &XmlElement,
     name: &str,
     compiler: &mut BundleCompiler<'_>,
-) -> Option<GivenText> {
+) -> Option<TextOrRef> {
     if let Some(text) = element
-        .text_of(name)
-        .filter(|text| milliseconds(text).is_none())
+        .child_text(name)
+        .filter(|text| parse_millis(text).is_none())
     {
-        compiler.problems.named(
+        compiler.problems.error_with_code(
             "InvalidTimeFormat",
             format!("line {}: <{name}> cannot be {text:?}", element.line),
         );
     }
-    super::elements::given(element, name, compiler)
+    super::elements::optional_setting(element, name, compiler)
 }

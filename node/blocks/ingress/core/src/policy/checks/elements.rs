@@ -7,7 +7,7 @@ use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
 use crate::message::HttpMessage;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
@@ -22,7 +22,7 @@ const WITHOUT_EFFECT: [&str; 5] = [
 
 /// Refuses the children that have content and are not read. The names in a list have spaces between
 /// them. Only the first child with a name of `once` is read.
-pub(super) fn refuse_others(
+pub(super) fn refuse_unknown_children(
     element: &XmlElement,
     once: &str,
     many: &str,
@@ -37,9 +37,9 @@ pub(super) fn refuse_others(
         let is_read = is_in(many) || (is_in(once) && is_first);
         let is_empty = child.is_blank() && child.attributes.is_empty();
         if !is_read && !is_empty && !WITHOUT_EFFECT.contains(&name.as_str()) {
-            let which = if is_in(once) { "a second " } else { "" };
+            let qualifier = if is_in(once) { "a second " } else { "" };
             compiler.problems.error(format!(
-                "line {line}: {which}<{name}> has no effect in <{}>",
+                "line {line}: {qualifier}<{name}> has no effect in <{}>",
                 element.name
             ));
         }
@@ -47,25 +47,25 @@ pub(super) fn refuse_others(
 }
 
 /// A child with a text or a `ref`. `None`: there is no such child, or it has neither.
-pub(super) fn given(
+pub(super) fn optional_setting(
     element: &XmlElement,
     name: &str,
     compiler: &mut BundleCompiler<'_>,
-) -> Option<GivenText> {
+) -> Option<TextOrRef> {
     let child = element
         .child(name)
-        .filter(|child| !child.trimmed().is_empty() || reference(child).is_some())?;
-    Some(GivenText::parse(child, compiler))
+        .filter(|child| !child.trimmed_text().is_empty() || reference(child).is_some())?;
+    Some(TextOrRef::parse(child, compiler))
 }
 
 /// The highest value that a child allows. There is no limit without the child, or with a negative
 /// number.
-pub(super) fn limit_of(
+pub(super) fn parse_limit(
     element: &XmlElement,
     name: &str,
     compiler: &mut BundleCompiler<'_>,
 ) -> usize {
-    let number = element.text_of(name).unwrap_or("-1").parse::<i64>();
+    let number = element.child_text(name).unwrap_or("-1").parse::<i64>();
     if number.is_err() {
         compiler
             .problems
@@ -88,15 +88,17 @@ pub(super) fn secret_variable(
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<VariableId> {
     let XmlElement { line, name, .. } = element;
-    if !element.trimmed().is_empty() {
+    if !element.trimmed_text().is_empty() {
         let text = format!(
             "line {line}: <{name}> may not have the secret itself; name a variable with `ref`"
         );
-        compiler.problems.named("InvalidSecretInConfig", text);
+        compiler
+            .problems
+            .error_with_code("InvalidSecretInConfig", text);
         return None;
     }
     let Some(variable) = reference(element) else {
-        compiler.problems.named(
+        compiler.problems.error_with_code(
             "EmptyElementForKeyConfiguration",
             format!("line {line}: <{name}> needs a `ref`"),
         );
@@ -114,16 +116,16 @@ pub(super) fn source_message<'a>(
 ) -> Result<&'a HttpMessage, FlowFault> {
     state.message(source).ok_or_else(|| {
         let name = state.names().name(source);
-        if state.held(source) == HeldKind::Scalar {
+        if state.held_kind(source) == HeldKind::Scalar {
             let text = format!("Variable {name} does not resolve to a Message");
-            return FlowFault::of_step(kind, "NonMessageVariable", text);
+            return FlowFault::for_step(kind, "NonMessageVariable", text);
         }
         let unavailable = if kind.ends_with("threatprotection") {
             "SourceUnavailable"
         } else {
             "SourceMessageNotAvailable"
         };
-        FlowFault::of_step(
+        FlowFault::for_step(
             kind,
             unavailable,
             format!("{name} message is not available for {step}"),
@@ -133,31 +135,37 @@ pub(super) fn source_message<'a>(
 
 /// How a text spells bytes: the attribute `encoding`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ByteSpelling {
+pub(super) enum ByteEncoding {
     Utf8,
     Hex,
     Base64,
     Base64Url,
 }
 
-impl ByteSpelling {
-    /// `usual` counts without the attribute. An unknown value is reported.
-    pub(super) fn of(element: &XmlElement, usual: Self, compiler: &mut BundleCompiler<'_>) -> Self {
+impl ByteEncoding {
+    /// `default` counts without the attribute. An unknown value is reported.
+    pub(super) fn from_attribute(
+        element: &XmlElement,
+        default: Self,
+        compiler: &mut BundleCompiler<'_>,
+    ) -> Self {
         match &*element
             .attribute("encoding")
             .unwrap_or_default()
             .to_ascii_lowercase()
             .replace('-', "")
         {
-            "" => usual,
+            "" => default,
             "utf8" => Self::Utf8,
             "hex" | "base16" => Self::Hex,
             "base64" => Self::Base64,
             "base64url" => Self::Base64Url,
             other => {
                 let text = format!("line {}: there is no encoding {other:?}", element.line);
-                compiler.problems.named("InvalidValueForElement", text);
-                usual
+                compiler
+                    .problems
+                    .error_with_code("InvalidValueForElement", text);
+                default
             }
         }
     }

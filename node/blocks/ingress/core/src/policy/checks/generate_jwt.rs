@@ -5,14 +5,15 @@ use chrono::{DateTime, NaiveDateTime};
 use serde_json::Value;
 
 use super::claims::{
-    GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list, milliseconds,
+    AdditionalClaims, JwtSecret, JwtStep, duration_setting, key_element, parse_algorithms,
+    parse_millis, split_list,
 };
-use super::elements::{given, refuse_others};
+use super::elements::{optional_setting, refuse_unknown_children};
 use super::jwt_error::JwtError;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::variable::context::uuid;
 use crate::variable::{FlowState, VariableId};
 
@@ -25,55 +26,57 @@ pub struct GenerateJwt {
     step: JwtStep,
     algorithm: &'static str,
     key: JwtSecret,
-    key_id: Option<GivenText>,
-    subject: Option<GivenText>,
-    issuer: Option<GivenText>,
-    audience: Option<GivenText>,
+    key_id: Option<TextOrRef>,
+    subject: Option<TextOrRef>,
+    issuer: Option<TextOrRef>,
+    audience: Option<TextOrRef>,
     /// Without a value, the id is random.
-    id: Option<GivenText>,
-    expires_in: Option<GivenText>,
-    not_before: Option<GivenText>,
-    claims: GivenClaims,
-    headers: GivenClaims,
-    critical: Option<GivenText>,
+    id: Option<TextOrRef>,
+    expires_in: Option<TextOrRef>,
+    not_before: Option<TextOrRef>,
+    claims: AdditionalClaims,
+    headers: AdditionalClaims,
+    critical: Option<TextOrRef>,
     output: VariableId,
 }
 
 impl GenerateJwt {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let names = algorithms(element, compiler)?;
+        let names = parse_algorithms(element, compiler)?;
         let &[algorithm] = names.as_slice() else {
             let text = format!("line {}: a token has only one algorithm", element.line);
-            compiler.problems.named("InvalidValueForElement", text);
+            compiler
+                .problems
+                .error_with_code("InvalidValueForElement", text);
             return None;
         };
-        refuse_others(element, ELEMENTS, "", compiler);
+        refuse_unknown_children(element, ELEMENTS, "", compiler);
         let key = key_element(element, algorithm, "PrivateKey", compiler)?;
         if let Some(text) = element
-            .text_of("NotBefore")
-            .filter(|text| moment(text, 0).is_none())
+            .child_text("NotBefore")
+            .filter(|text| parse_time(text, 0).is_none())
         {
             let text = format!("line {}: <NotBefore> cannot be {text:?}", element.line);
-            compiler.problems.named("InvalidTimeFormat", text);
+            compiler.problems.error_with_code("InvalidTimeFormat", text);
         }
         Some(Self {
             step: JwtStep::parse(element, compiler),
             algorithm,
             key: JwtSecret::parse(key, compiler)?,
-            key_id: given(key, "Id", compiler),
-            subject: given(element, "Subject", compiler),
-            issuer: given(element, "Issuer", compiler),
-            audience: given(element, "Audience", compiler),
-            id: GivenText::of_child(element, "Id", compiler),
-            expires_in: given_duration(element, "ExpiresIn", compiler),
-            not_before: given(element, "NotBefore", compiler),
-            claims: GivenClaims::parse(element, "Claim", compiler),
-            headers: GivenClaims::parse(element, "Header", compiler),
-            critical: given(element, "CriticalHeaders", compiler),
-            output: match element.text_of("OutputVariable") {
+            key_id: optional_setting(key, "Id", compiler),
+            subject: optional_setting(element, "Subject", compiler),
+            issuer: optional_setting(element, "Issuer", compiler),
+            audience: optional_setting(element, "Audience", compiler),
+            id: TextOrRef::from_child(element, "Id", compiler),
+            expires_in: duration_setting(element, "ExpiresIn", compiler),
+            not_before: optional_setting(element, "NotBefore", compiler),
+            claims: AdditionalClaims::parse(element, "Claim", compiler),
+            headers: AdditionalClaims::parse(element, "Header", compiler),
+            critical: optional_setting(element, "CriticalHeaders", compiler),
+            output: match element.child_text("OutputVariable") {
                 Some(name) => compiler.output(name),
-                None => compiler.own_variable("jwt", "generated_jwt"),
+                None => compiler.policy_variable("jwt", "generated_jwt"),
             },
         })
     }
@@ -100,7 +103,7 @@ impl GenerateJwt {
             header.insert("kid".to_owned(), id.into());
         }
         if let Some(names) = self.text(self.critical.as_ref(), state)? {
-            header.insert("crit".to_owned(), list(&names).collect());
+            header.insert("crit".to_owned(), split_list(&names).collect());
         }
         Ok(header)
     }
@@ -109,7 +112,7 @@ impl GenerateJwt {
         let (step, now) = (&self.step, state.clock.now());
         let audience = |text: String| {
             if text.contains(',') {
-                list(&text).collect()
+                split_list(&text).collect()
             } else {
                 Value::from(text)
             }
@@ -118,11 +121,11 @@ impl GenerateJwt {
         let lifetime = self
             .expires_in
             .as_ref()
-            .map(|given| step.duration(given, state))
+            .map(|setting| step.duration(setting, state))
             .transpose()?;
-        let begin = self.text(self.not_before.as_ref(), state)?;
-        let begin = begin
-            .map(|text| moment(&text, now).ok_or(JwtError::InvalidConfiguration))
+        let not_before = self.text(self.not_before.as_ref(), state)?;
+        let not_before = not_before
+            .map(|text| parse_time(&text, now).ok_or(JwtError::InvalidConfiguration))
             .transpose();
         let id = self
             .text(self.id.as_ref(), state)?
@@ -143,7 +146,7 @@ impl GenerateJwt {
             ("iat", Some(seconds(now))),
             (
                 "nbf",
-                begin.map_err(|error| step.fault(error))?.map(seconds),
+                not_before.map_err(|error| step.fault(error))?.map(seconds),
             ),
             (
                 "exp",
@@ -163,11 +166,11 @@ impl GenerateJwt {
     /// `None`: there is no such element, or its value is empty.
     fn text(
         &self,
-        given: Option<&GivenText>,
+        setting: Option<&TextOrRef>,
         state: &FlowState,
     ) -> Result<Option<String>, FlowFault> {
-        Ok(given
-            .map(|given| self.step.read(given, state))
+        Ok(setting
+            .map(|setting| self.step.read(setting, state))
             .transpose()?
             .filter(|text| !text.is_empty()))
     }
@@ -175,7 +178,7 @@ impl GenerateJwt {
 
 /// Reads a time after `now`, or a date in one of the vendor's forms. Times are in milliseconds
 /// since 1970.
-fn moment(text: &str, now: i64) -> Option<i64> {
+fn parse_time(text: &str, now: i64) -> Option<i64> {
     let text = text.trim();
     let with_zone = DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M:%S%.f%z")
         .or_else(|_| DateTime::parse_from_rfc3339(text))
@@ -190,8 +193,8 @@ fn moment(text: &str, now: i64) -> Option<i64> {
                     .replacen('-', " ", 2),
             )
         });
-    let of_c = || NaiveDateTime::parse_from_str(text, "%a %b %e %H:%M:%S %Y").ok();
+    let parse_asctime = || NaiveDateTime::parse_from_str(text, "%a %b %e %H:%M:%S %Y").ok();
     let date = with_zone.ok().map(|date| date.timestamp_millis());
-    date.or_else(|| Some(of_c()?.and_utc().timestamp_millis()))
-        .or_else(|| now.checked_add(milliseconds(text)?))
+    date.or_else(|| Some(parse_asctime()?.and_utc().timestamp_millis()))
+        .or_else(|| now.checked_add(parse_millis(text)?))
 }

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::elements::{limit_of, refuse_others, source_message};
+use super::elements::{parse_limit, refuse_unknown_children, source_message};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
@@ -31,9 +31,9 @@ pub struct JsonLimits {
 
 impl JsonLimits {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        refuse_others(element, ELEMENTS, "", compiler);
-        let source = compiler.message(element.text_of("Source").unwrap_or("request"));
-        let mut limit = |name| limit_of(element, name, compiler);
+        refuse_unknown_children(element, ELEMENTS, "", compiler);
+        let source = compiler.message(element.child_text("Source").unwrap_or("request"));
+        let mut limit = |name| parse_limit(element, name, compiler);
         Self {
             source,
             items: (limit("ArrayElementCount"), "array element count"),
@@ -62,15 +62,15 @@ impl JsonLimits {
             .and_then(|()| reader.end())
             .map_err(|error| {
                 let reason = match exceeded.get() {
-                    Some(what) => format!(
-                        "JSONThreatProtection[{step}]: Exceeded {what} at line {}",
+                    Some(limit_name) => format!(
+                        "JSONThreatProtection[{step}]: Exceeded {limit_name} at line {}",
                         error.line()
                     ),
                     None => error.to_string(),
                 };
                 let text =
                     format!("JSONThreatProtection[{step}]: Execution failed. reason: {reason}");
-                FlowFault::of_step(KIND, "ExecutionFailed", text)
+                FlowFault::for_step(KIND, "ExecutionFailed", text)
             })
     }
 }
@@ -87,12 +87,12 @@ struct LimitedJson<'a> {
 }
 
 impl LimitedJson<'_> {
-    fn check<E: de::Error>(self, count: usize, (highest, what): JsonLimit) -> Result<(), E> {
-        if count <= highest {
+    fn check<E: de::Error>(self, count: usize, (max, limit_name): JsonLimit) -> Result<(), E> {
+        if count <= max {
             return Ok(());
         }
-        self.exceeded.set(Some(what));
-        Err(E::custom(what))
+        self.exceeded.set(Some(limit_name));
+        Err(E::custom(limit_name))
     }
 
     /// The reader for the values in an array or an object.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::jwt_error::JwtError;
 use super::messages_test::outcome;
 use crate::flow::CompiledProxy;
-use crate::testing::{TestBundle, TestIngress, usual_answer};
+use crate::testing::{TestBundle, TestIngress, default_response};
 
 /// The time of the test clock, in seconds.
 const NOW: i64 = 1_494_390_266;
@@ -79,7 +79,7 @@ ICcpaHi8bKW1FrU4LeYTfw2QS1CUSMtB8vQdFKywABDQ
 
 fn bundle(policies: &[&str]) -> TestBundle {
     let keys = json!({"secret": SECRET, "private": RSA_PRIVATE, "public": RSA_PUBLIC});
-    TestBundle::of(policies).in_environment(&json!({"propertySets": {"k": keys}}).to_string())
+    TestBundle::new(policies).in_environment(&json!({"propertySets": {"k": keys}}).to_string())
 }
 
 fn verifying(elements: &str) -> TestBundle {
@@ -240,9 +240,9 @@ fn a_generated_token_becomes_variables_and_stays_out_of_traces() {
         .dump(&expected.map(|(name, _)| name))
         .compile();
     let ingress = TestIngress::default();
-    let answer = ingress.get(&proxy, "/p?u=ann", &[]);
+    let response = ingress.get(&proxy, "/p?u=ann", &[]);
     for (at, (name, value)) in expected.into_iter().enumerate() {
-        let found = answer
+        let found = response
             .headers
             .get(format!("d-{at}"))
             .map_or("", |found| found.to_str().unwrap());
@@ -257,7 +257,7 @@ fn a_generated_token_becomes_variables_and_stays_out_of_traces() {
 }
 
 fn curve_key(id: &str) -> Value {
-    let (_, der) = pem::block(CURVE_PRIVATE).unwrap();
+    let (_, der) = pem::decode_block(CURVE_PRIVATE).unwrap();
     let (x, y) = pem::curve_pair(&der).unwrap().1[1..].split_at(32);
     let [x, y] = [x, y].map(|number| BASE64_URL_SAFE_NO_PAD.encode(number));
     json!({"kid": id, "kty": "EC", "crv": "P-256", "x": x, "y": y})
@@ -283,9 +283,9 @@ fn a_token_needs_a_key_id_only_if_the_set_has_several_keys() {
 fn published_keys_are_fetched_seldom_and_do_not_count_for_ever() {
     let set = json!({"keys": [curve_key("a")]}).to_string();
     let ingress = TestIngress::new(move |_| {
-        let mut answer = usual_answer();
-        answer.set_content(set.clone());
-        Ok(answer)
+        let mut response = default_response();
+        response.set_content(set.clone());
+        Ok(response)
     });
     let from = |place: &str| {
         verifying(&format!(
@@ -318,7 +318,7 @@ fn published_keys_are_fetched_seldom_and_do_not_count_for_ever() {
         without_keys.clock.advance(pause);
         assert_eq!(shown(&without_keys, &proxy, &token("a")), expected);
     }
-    assert!(ingress.last().is_trusted);
+    assert!(ingress.last_call().is_trusted);
     let good = token("a");
     let headers = [
         ("authorization", good.as_str()),
@@ -329,7 +329,10 @@ fn published_keys_are_fetched_seldom_and_do_not_count_for_ever() {
         "/p",
         &headers,
     );
-    assert!(!ingress.last().is_trusted, "a client has chosen this URL");
+    assert!(
+        !ingress.last_call().is_trusted,
+        "a client has chosen this URL"
+    );
 }
 
 #[test]

@@ -4,12 +4,12 @@ use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use http::StatusCode;
 
-use super::elements::{ByteSpelling, reference, refuse_others, secret_variable};
+use super::elements::{ByteEncoding, reference, refuse_unknown_children, secret_variable};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
-use crate::policy::GivenText;
-use crate::template::{HashKind, MessageTemplate, UnresolvedVariable, hash_named};
+use crate::policy::TextOrRef;
+use crate::template::{HashKind, MessageTemplate, UnresolvedVariable, parse_hash_kind};
 use crate::variable::part::MessagePart;
 use crate::variable::{FlowState, VariableId};
 
@@ -19,35 +19,37 @@ const ELEMENTS: &str =
 #[derive(Debug, Clone)]
 pub struct HmacPolicy {
     hash: HashKind,
-    key: (VariableId, ByteSpelling),
+    key: (VariableId, ByteEncoding),
     message: MessageTemplate,
     /// Has a template that replaces `message`.
     template_variable: Option<VariableId>,
-    expected: Option<(GivenText, ByteSpelling)>,
-    output: (VariableId, ByteSpelling),
+    expected: Option<(TextOrRef, ByteEncoding)>,
+    output: (VariableId, ByteEncoding),
     ignores_unresolved: bool,
     /// `hmac.<policy>.message` and `.outputencoding`
-    shown: [VariableId; 2],
+    info_variables: [VariableId; 2],
 }
 
 impl HmacPolicy {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let line = element.line;
-        refuse_others(element, ELEMENTS, "", compiler);
+        refuse_unknown_children(element, ELEMENTS, "", compiler);
         let parts = (
-            element.text_of("Algorithm"),
+            element.child_text("Algorithm"),
             element.child("SecretKey"),
             element.child("Message"),
         );
         let (Some(algorithm), Some(key), Some(message)) = parts else {
             let text =
                 format!("line {line}: it needs an <Algorithm>, a <SecretKey> and a <Message>");
-            compiler.problems.named("MissingConfigurationElement", text);
+            compiler
+                .problems
+                .error_with_code("MissingConfigurationElement", text);
             return None;
         };
-        let Some(hash) = hash_named(&algorithm.replace('-', "")) else {
-            compiler.problems.named(
+        let Some(hash) = parse_hash_kind(&algorithm.replace('-', "")) else {
+            compiler.problems.error_with_code(
                 "InvalidValueForElement",
                 format!("line {line}: there is no hash {algorithm:?}"),
             );
@@ -70,29 +72,30 @@ impl HmacPolicy {
         };
         let expected = element.child("VerificationValue").map(|value| {
             (
-                GivenText::parse(value, compiler),
-                ByteSpelling::of(value, ByteSpelling::Base64, compiler),
+                TextOrRef::parse(value, compiler),
+                ByteEncoding::from_attribute(value, ByteEncoding::Base64, compiler),
             )
         });
-        let output = match element.text_of("Output") {
+        let output = match element.child_text("Output") {
             Some(name) => compiler.output(name),
-            None => compiler.own_variable("hmac", "output"),
+            None => compiler.policy_variable("hmac", "output"),
         };
         let spelling = element
             .child("Output")
-            .map(|given| ByteSpelling::of(given, ByteSpelling::Base64, compiler));
+            .map(|child| ByteEncoding::from_attribute(child, ByteEncoding::Base64, compiler));
         Some(Self {
             hash,
             key: (
                 secret_variable(key, compiler)?,
-                ByteSpelling::of(key, ByteSpelling::Utf8, compiler),
+                ByteEncoding::from_attribute(key, ByteEncoding::Utf8, compiler),
             ),
             message: template,
             template_variable,
             expected,
-            output: (output, spelling.unwrap_or(ByteSpelling::Base64)),
-            ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false),
-            shown: ["message", "outputencoding"].map(|name| compiler.own_variable("hmac", name)),
+            output: (output, spelling.unwrap_or(ByteEncoding::Base64)),
+            ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
+            info_variables: ["message", "outputencoding"]
+                .map(|name| compiler.policy_variable("hmac", name)),
         })
     }
 
@@ -108,7 +111,7 @@ impl HmacPolicy {
             |error: UnresolvedVariable| fault("UnresolvedVariable", &error.to_string());
         let secret = state
             .text(self.key.0)
-            .ok_or_else(|| unresolved(unset(self.key.0, state)))?;
+            .ok_or_else(|| unresolved(unresolved_variable(self.key.0, state)))?;
         state.hide(&secret);
         let key = self
             .key
@@ -119,9 +122,9 @@ impl HmacPolicy {
             return Err(fault("EmptySecretKey", "The secret key is empty"));
         }
         let message = self.render(state).map_err(unresolved)?;
-        let made = self.hash.sign(&key, message.as_bytes());
-        let made = made.ok_or_else(|| fault("HmacCalculationFailed", "Invalid secret key"))?;
-        state.set(self.shown[0], message);
+        let mac = self.hash.sign(&key, message.as_bytes());
+        let mac = mac.ok_or_else(|| fault("HmacCalculationFailed", "Invalid secret key"))?;
+        state.set(self.info_variables[0], message);
         if let Some((expected, spelling)) = &self.expected {
             let expected = expected.resolve(state).map_err(unresolved)?;
             if expected.is_empty() {
@@ -132,31 +135,31 @@ impl HmacPolicy {
             }
             // Both are hashed again, so the time of the comparison says nothing about the right
             // value.
-            let given = spelling
+            let expected_hash = spelling
                 .decode(&expected)
                 .and_then(|bytes| self.hash.sign(&key, &bytes));
-            if given != self.hash.sign(&key, &made) {
+            if expected_hash != self.hash.sign(&key, &mac) {
                 return Err(fault("HmacVerificationFailed", "HMAC verification failed"));
             }
         }
         let (encoding, text) = match self.output.1 {
-            ByteSpelling::Hex => ("base16", hex::encode(&made)),
-            ByteSpelling::Base64Url => ("base64url", BASE64_URL_SAFE_NO_PAD.encode(made)),
-            ByteSpelling::Base64 | ByteSpelling::Utf8 => ("base64", BASE64_STANDARD.encode(made)),
+            ByteEncoding::Hex => ("base16", hex::encode(&mac)),
+            ByteEncoding::Base64Url => ("base64url", BASE64_URL_SAFE_NO_PAD.encode(mac)),
+            ByteEncoding::Base64 | ByteEncoding::Utf8 => ("base64", BASE64_STANDARD.encode(mac)),
         };
-        state.set(self.shown[1], encoding);
+        state.set(self.info_variables[1], encoding);
         state.set(self.output.0, text);
         Ok(())
     }
 
     fn render(&self, state: &FlowState) -> Result<String, UnresolvedVariable> {
-        match self
-            .template_variable
-            .map(|variable| state.text(variable).ok_or_else(|| unset(variable, state)))
-        {
-            Some(Ok(text)) => {
-                MessageTemplate::parse_late(&text, state).render(state, self.ignores_unresolved)
-            }
+        match self.template_variable.map(|variable| {
+            state
+                .text(variable)
+                .ok_or_else(|| unresolved_variable(variable, state))
+        }) {
+            Some(Ok(text)) => MessageTemplate::parse_at_runtime(&text, state)
+                .render(state, self.ignores_unresolved),
             Some(Err(error)) if self.message.as_plain() == Some("") && !self.ignores_unresolved => {
                 Err(error)
             }
@@ -165,6 +168,6 @@ impl HmacPolicy {
     }
 }
 
-fn unset(variable: VariableId, state: &FlowState) -> UnresolvedVariable {
+fn unresolved_variable(variable: VariableId, state: &FlowState) -> UnresolvedVariable {
     UnresolvedVariable(state.names().name(variable).to_owned())
 }

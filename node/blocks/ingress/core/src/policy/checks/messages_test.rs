@@ -14,14 +14,15 @@ use crate::testing::{TestBundle, TestIngress};
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// The status, and the name of the fault if there is one.
-pub fn outcome(answer: &HttpMessage) -> String {
-    let body: Value = serde_json::from_str(&answer.text().unwrap_or_default()).unwrap_or_default();
+pub fn outcome(response: &HttpMessage) -> String {
+    let body: Value =
+        serde_json::from_str(&response.text().unwrap_or_default()).unwrap_or_default();
     let code = body["fault"]["detail"]["errorcode"]
         .as_str()
         .unwrap_or_default();
     format!(
         "{} {}",
-        answer.status.as_u16(),
+        response.status.as_u16(),
         code.rsplit('.').next().unwrap()
     )
     .trim()
@@ -30,7 +31,7 @@ pub fn outcome(answer: &HttpMessage) -> String {
 
 fn post(policy: &str, target: &str, headers: &[(&str, &str)], body: &str) -> HttpMessage {
     TestIngress::default().send(
-        &TestBundle::of(&[policy]).compile(),
+        &TestBundle::new(&[policy]).compile(),
         "POST",
         target,
         headers,
@@ -70,7 +71,7 @@ fn the_first_rule_with_the_address_decides() {
         ("'24'", "'33'"),
     ] {
         assert!(
-            TestBundle::of(&[&policy.replace(right, wrong)])
+            TestBundle::new(&[&policy.replace(right, wrong)])
                 .try_compile()
                 .0
                 .is_none(),
@@ -93,13 +94,13 @@ fn a_keyed_hash_must_be_the_expected_one() {
         ("4a656665", "", "401 EmptyVerificationValue"),
         ("", right, "401 EmptySecretKey"),
     ] {
-        let answer = post(
+        let response = post(
             policy,
             "/p",
             &[("key", key), ("hash", hash)],
             "what do ya want for nothing?",
         );
-        assert_eq!(outcome(&answer), expected, "{key} {hash}");
+        assert_eq!(outcome(&response), expected, "{key} {hash}");
     }
 }
 
@@ -135,9 +136,13 @@ fn json_has_limits() {
         (r#"{"a":"abcd"}"#, "string value length"),
         ("[] []", "trailing"),
     ] {
-        let answer = post(policy, "/p", &[JSON], body);
-        assert_eq!(outcome(&answer), "500 ExecutionFailed", "{body}");
-        assert!(answer.text().unwrap().contains(part), "{:?}", answer.text());
+        let response = post(policy, "/p", &[JSON], body);
+        assert_eq!(outcome(&response), "500 ExecutionFailed", "{body}");
+        assert!(
+            response.text().unwrap().contains(part),
+            "{:?}",
+            response.text()
+        );
     }
 }
 
@@ -238,7 +243,7 @@ fn a_request_must_be_in_the_document() {
     let policy = "<OASValidation name='O'><OASResource>oas://a.yaml</OASResource><Options>\
         <ValidateMessageBody>true</ValidateMessageBody>\
         <AllowUnspecifiedParameters><Query>false</Query></AllowUnspecifiedParameters></Options></OASValidation>";
-    let bundle = TestBundle::of(&[policy]);
+    let bundle = TestBundle::new(&[policy]);
     let mut files = bundle.files();
     files
         .files
@@ -251,7 +256,7 @@ fn a_request_must_be_in_the_document() {
         files: &files,
         shared_flows,
         environment,
-        place: "test",
+        environment_name: "test",
     };
     let proxy = Arc::new(compile(source, &mut problems).unwrap_or_else(|| panic!("{problems}")));
     let order = r#"{"item":"tea"}"#;
@@ -295,10 +300,10 @@ fn a_request_must_be_in_the_document() {
             "different ways",
         ),
     ] {
-        let answer = TestIngress::default().send(&proxy, verb, target, &[header], Some(body));
-        let text = answer.text().unwrap_or_default();
+        let response = TestIngress::default().send(&proxy, verb, target, &[header], Some(body));
+        let text = response.text().unwrap_or_default();
         assert_eq!(
-            answer.status.as_u16(),
+            response.status.as_u16(),
             if part.is_empty() { 200 } else { 400 },
             "{target}: {text}"
         );

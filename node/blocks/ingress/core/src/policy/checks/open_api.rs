@@ -1,4 +1,4 @@
-//! `OASValidation`: checks a request or an answer against an OpenAPI 3 document of the bundle.
+//! `OASValidation`: checks a request or a response against an OpenAPI 3 document of the bundle.
 //!
 //! The paths of the document are those behind the proxy's base path; its `servers` and `security`
 //! do not count.
@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 use regex::Regex;
 use serde_json::Value;
 
-use super::elements::{refuse_others, source_message};
+use super::elements::{refuse_unknown_children, source_message};
 use super::schema::{ApiDocument, SchemaCheck, entries, has_type, items};
 use super::strict_json;
 use crate::bundle::XmlElement;
@@ -25,11 +25,11 @@ use crate::variable::{FlowState, VariableId};
 const KIND: &str = "oasvalidation";
 /// Headers that OpenAPI does not list as parameters, or that HTTP and the ingress add. These are
 /// their beginnings.
-const USUAL_HEADERS: &str = "accept authorization content- cookie host transfer-encoding \
+const STANDARD_HEADERS: &str = "accept authorization content- cookie host transfer-encoding \
                              user-agent traceparent tracestate x-forwarded-";
 
 /// The parameters of a message in one place, such as its query: names and values.
-type PlacedValues = (&'static str, Vec<(String, String)>);
+type LocatedParameters = (&'static str, Vec<(String, String)>);
 
 /// A key of `paths`, such as `/orders/{id}`.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ pub struct OpenApiCheck {
     paths: Arc<[ApiPath]>,
     checks_body: bool,
     /// The places in which only the parameters of the document may be.
-    closed: Vec<&'static str>,
+    closed_locations: Vec<&'static str>,
 }
 
 impl OpenApiCheck {
@@ -97,20 +97,20 @@ impl OpenApiCheck {
         let unspecified = options
             .child("AllowUnspecifiedParameters")
             .unwrap_or(&empty);
-        refuse_others(element, "OASResource Source Options", "", compiler);
-        refuse_others(
+        refuse_unknown_children(element, "OASResource Source Options", "", compiler);
+        refuse_unknown_children(
             options,
             "ValidateMessageBody AllowUnspecifiedParameters",
             "",
             compiler,
         );
-        refuse_others(unspecified, "Header Query Cookie", "", compiler);
-        let resource = element.text_of("OASResource").unwrap_or_default();
+        refuse_unknown_children(unspecified, "Header Query Cookie", "", compiler);
+        let resource = element.child_text("OASResource").unwrap_or_default();
         let file = resource
             .strip_prefix("oas://")
             .map(|name| format!("resources/oas/{name}"));
         let Some(file) = file.and_then(|path| compiler.files.files.get(&path).cloned()) else {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "ResourceDoesNotExist",
                 format!("line {line}: the bundle has no {resource:?}"),
             );
@@ -118,20 +118,21 @@ impl OpenApiCheck {
         };
         let (document, paths) = match read_document(&String::from_utf8_lossy(&file)) {
             Ok(read) => read,
-            Err(why) => {
-                compiler.problems.named(
+            Err(error) => {
+                compiler.problems.error_with_code(
                     "ResourceCompileFailed",
-                    format!("line {line}: {resource}: {why}"),
+                    format!("line {line}: {resource}: {error}"),
                 );
                 return None;
             }
         };
         // A value that is neither true nor false has the stricter meaning.
-        let checks_body = options.text_of("ValidateMessageBody").is_some()
-            && options.flag_of("ValidateMessageBody", true);
-        let is_closed =
-            |name: &str| unspecified.text_of(name).is_some() && !unspecified.flag_of(name, false);
-        let places = [
+        let checks_body = options.child_text("ValidateMessageBody").is_some()
+            && options.child_flag("ValidateMessageBody", true);
+        let is_closed = |name: &str| {
+            unspecified.child_text(name).is_some() && !unspecified.child_flag(name, false)
+        };
+        let locations = [
             ("Header", "header"),
             ("Query", "query"),
             ("Cookie", "cookie"),
@@ -139,7 +140,7 @@ impl OpenApiCheck {
         // Schemas that contain themselves, and patterns that backtrack, can take long for a small
         // message.
         compiler.names.is_costly = true;
-        let source = element.text_of("Source").unwrap_or("request");
+        let source = element.child_text("Source").unwrap_or("request");
         Some(Self {
             source: if checks_body {
                 compiler.message(source)
@@ -150,10 +151,10 @@ impl OpenApiCheck {
             document: Arc::new(document),
             paths: paths.into(),
             checks_body,
-            closed: places
+            closed_locations: locations
                 .into_iter()
                 .filter(|(name, _)| is_closed(name))
-                .map(|(_, place)| place)
+                .map(|(_, location)| location)
                 .collect(),
         })
     }
@@ -168,22 +169,28 @@ impl OpenApiCheck {
             PathSuffix::OfClient(path) | PathSuffix::Own(path) => path,
             PathSuffix::None => &request.path,
         };
-        let found = self.paths.iter().find(|known| known.pattern.is_match(path));
-        if let Some(found) = found {
-            path_readings::agreed(path, |reading| found.pattern.is_match(reading))?;
+        let api_path = self
+            .paths
+            .iter()
+            .find(|candidate| candidate.pattern.is_match(path));
+        if let Some(api_path) = api_path {
+            path_readings::evaluate_unambiguous(path, |reading| {
+                api_path.pattern.is_match(reading)
+            })?;
         }
-        let found = found.ok_or_else(|| format!("No API path found that matches request '{path}'"));
-        let check = |found| {
-            self.check(found, path, &request.verb, message, &state.budget)?;
+        let api_path =
+            api_path.ok_or_else(|| format!("No API path found that matches request '{path}'"));
+        let check = |api_path| {
+            self.check(api_path, path, &request.verb, message, &state.budget)?;
             let others = &request.other_verbs() | &request.verbs_in_form();
             others
                 .iter()
-                .try_for_each(|verb| self.check(found, path, verb, message, &state.budget))
+                .try_for_each(|verb| self.check(api_path, path, verb, message, &state.budget))
         };
-        let Err(why) = found.and_then(check) else {
+        let Err(error) = api_path.and_then(check) else {
             return Ok(());
         };
-        let (resource, reason) = (&self.resource, format!("[ERROR - {why}.: []]"));
+        let (resource, reason) = (&self.resource, format!("[ERROR - {error}.: []]"));
         let text = format!(
             "OASValidation {step} with resource \"{resource}\": failed with reason: \"{reason}\""
         );
@@ -196,40 +203,40 @@ impl OpenApiCheck {
 
     fn check(
         &self,
-        found: &ApiPath,
+        api_path: &ApiPath,
         path: &str,
         verb: &str,
         message: &HttpMessage,
         budget: &WorkBudget,
     ) -> Result<(), String> {
         let document = &*self.document;
-        let item = document.resolved(&document.root["paths"][&found.key]);
+        let item = document.resolve(&document.root["paths"][&api_path.key]);
         let operation = item
             .get(verb.to_ascii_lowercase())
             .filter(|operation| operation.is_object());
         let operation = operation
-            .ok_or_else(|| format!("{verb} operation not allowed on path '{}'", found.key))?;
+            .ok_or_else(|| format!("{verb} operation not allowed on path '{}'", api_path.key))?;
         let check = SchemaCheck::new(document, message.kind, budget);
         if message.kind == MessageKind::Response {
-            return self.check_answer(&operation["responses"], message, &check);
+            return self.check_response(&operation["responses"], message, &check);
         }
         // Those of the operation are first, because they replace those of the path.
         let listed = items(&operation["parameters"])
             .iter()
             .chain(items(&item["parameters"]));
         let parameters: Vec<&Value> = listed
-            .map(|parameter| document.resolved(parameter))
+            .map(|parameter| document.resolve(parameter))
             .collect();
         let query: Vec<(String, String)> = pairs::pairs(&message.query).collect();
-        for placed in [
-            ("path", found.values(path)),
+        for located in [
+            ("path", api_path.values(path)),
             ("query", query),
             headers(message),
             cookies(message),
         ] {
-            self.check_place(&parameters, &placed, &check)?;
+            self.check_location(&parameters, &located, &check)?;
         }
-        let body = document.resolved(&operation["requestBody"]);
+        let body = document.resolve(&operation["requestBody"]);
         match (has_body(message), body["required"] == true) {
             (true, _) => self.check_body(&body["content"], message, &check),
             (false, true) => Err("A request body is required but none found".to_owned()),
@@ -237,53 +244,56 @@ impl OpenApiCheck {
         }
     }
 
-    fn check_place(
+    fn check_location(
         &self,
         parameters: &[&Value],
-        placed: &PlacedValues,
+        located: &LocatedParameters,
         check: &SchemaCheck<'_>,
     ) -> Result<(), String> {
-        let (place, values) = (placed.0, &placed.1);
-        let name_of = |parameter: &Value| {
+        let (location, values) = (located.0, &located.1);
+        let parameter_name = |parameter: &Value| {
             let name = parameter["name"]
                 .as_str()
-                .filter(|_| parameter["in"] == place)?;
-            Some(if place == "header" {
+                .filter(|_| parameter["in"] == location)?;
+            Some(if location == "header" {
                 name.to_ascii_lowercase()
             } else {
                 name.to_owned()
             })
         };
-        let mut known: Vec<String> = Vec::new();
+        let mut declared: Vec<String> = Vec::new();
         for parameter in parameters {
-            let Some(name) = name_of(parameter).filter(|name| !known.contains(name)) else {
+            let Some(name) = parameter_name(parameter).filter(|name| !declared.contains(name))
+            else {
                 continue;
             };
-            known.extend(check_parameter(parameter, &name, placed, check)?);
+            declared.extend(check_parameter(parameter, &name, located, check)?);
         }
-        if !self.closed.contains(&place) {
+        if !self.closed_locations.contains(&location) {
             return Ok(());
         }
         let schemes = entries(&self.document.root["components"]["securitySchemes"]);
-        known.extend(schemes.filter_map(|(_, scheme)| name_of(scheme)));
-        let is_usual = |name: &str| {
-            place == "header"
-                && USUAL_HEADERS
+        declared.extend(schemes.filter_map(|(_, scheme)| parameter_name(scheme)));
+        let is_standard = |name: &str| {
+            location == "header"
+                && STANDARD_HEADERS
                     .split(' ')
-                    .any(|usual| name.starts_with(usual))
+                    .any(|prefix| name.starts_with(prefix))
         };
         match values
             .iter()
-            .find(|(name, _)| !known.contains(name) && !is_usual(name))
+            .find(|(name, _)| !declared.contains(name) && !is_standard(name))
         {
-            Some((name, _)) => Err(format!("The {place} parameter '{name:.100}' is unexpected")),
+            Some((name, _)) => Err(format!(
+                "The {location} parameter '{name:.100}' is unexpected"
+            )),
             None => Ok(()),
         }
     }
 
-    fn check_answer(
+    fn check_response(
         &self,
-        answers: &Value,
+        responses: &Value,
         message: &HttpMessage,
         check: &SchemaCheck<'_>,
     ) -> Result<(), String> {
@@ -293,21 +303,21 @@ impl OpenApiCheck {
             format!("{}XX", status / 100),
             "default".to_owned(),
         ];
-        let answer = keys.iter().find_map(|key| answers.get(key));
-        let answer = self
+        let response = keys.iter().find_map(|key| responses.get(key));
+        let response = self
             .document
-            .resolved(answer.ok_or_else(|| format!("Response status {status} not defined"))?);
-        let placed = headers(message);
-        for (name, header) in entries(&answer["headers"]) {
+            .resolve(response.ok_or_else(|| format!("Response status {status} not defined"))?);
+        let located = headers(message);
+        for (name, header) in entries(&response["headers"]) {
             check_parameter(
-                self.document.resolved(header),
+                self.document.resolve(header),
                 &name.to_ascii_lowercase(),
-                &placed,
+                &located,
                 check,
             )?;
         }
         if has_body(message) {
-            self.check_body(&answer["content"], message, check)
+            self.check_body(&response["content"], message, check)
         } else {
             Ok(())
         }
@@ -324,26 +334,26 @@ impl OpenApiCheck {
         if !self.checks_body || entries(content).next().is_none() {
             return Ok(());
         }
-        let bare = |kind: &str| {
+        let without_parameters = |kind: &str| {
             kind.split(';')
                 .next()
                 .unwrap_or_default()
                 .trim()
                 .to_ascii_lowercase()
         };
-        let kind = bare(if message.content_type().is_empty() {
+        let kind = without_parameters(if message.content_type().is_empty() {
             "application/json"
         } else {
             message.content_type()
         });
-        let wanted = [
+        let media_ranges = [
             kind.clone(),
             format!("{}/*", kind.split('/').next().unwrap_or_default()),
             "*/*".to_owned(),
         ];
-        let found = wanted
-            .iter()
-            .find_map(|wanted| entries(content).find(|(known, _)| bare(known) == *wanted));
+        let found = media_ranges.iter().find_map(|media_ranges| {
+            entries(content).find(|(media_type, _)| without_parameters(media_type) == *media_ranges)
+        });
         let (_, media) = found
             .ok_or_else(|| format!("Content-Type '{kind}' does not match any allowed types"))?;
         if !kind.ends_with("json") {
@@ -354,7 +364,7 @@ impl OpenApiCheck {
         let body = body.map_err(|error| format!("Unable to parse JSON - {error}"))?;
         check
             .check(&media["schema"], &body.root)
-            .map_err(|why| format!("The body is not valid: {why}"))
+            .map_err(|error| format!("The body is not valid: {error}"))
     }
 }
 
@@ -373,17 +383,17 @@ fn read_document(text: &str) -> Result<(ApiDocument, Vec<ApiPath>), String> {
 fn check_parameter(
     parameter: &Value,
     name: &str,
-    (place, values): &PlacedValues,
+    (location, values): &LocatedParameters,
     check: &SchemaCheck<'_>,
 ) -> Result<Vec<String>, String> {
     let (document, style) = (
         check.document,
         parameter["style"].as_str().unwrap_or_default(),
     );
-    let of_content = entries(&parameter["content"])
+    let content_schema = entries(&parameter["content"])
         .next()
         .map(|(_, media)| &media["schema"]);
-    let schema = document.resolved(of_content.unwrap_or(&parameter["schema"]));
+    let schema = document.resolve(content_schema.unwrap_or(&parameter["schema"]));
     let named = |name: &str| -> Vec<&str> {
         values
             .iter()
@@ -393,9 +403,9 @@ fn check_parameter(
     };
     let is_exploded = parameter["explode"]
         .as_bool()
-        .unwrap_or(*place == "query" && ["", "form"].contains(&style));
+        .unwrap_or(*location == "query" && ["", "form"].contains(&style));
     let (mut names, texts) = (vec![name.to_owned()], named(name));
-    let found: Vec<Value> = if of_content.is_some() {
+    let found: Vec<Value> = if content_schema.is_some() {
         texts
             .iter()
             .map(|text| parse_json(text.as_bytes()).unwrap_or_else(|_| Value::from(*text)))
@@ -406,18 +416,18 @@ fn check_parameter(
             "pipeDelimited" => '|',
             _ => ',',
         };
-        let is_split = !is_exploded || *place != "query";
+        let is_split = !is_exploded || *location != "query";
         let parts = texts
             .iter()
             .flat_map(|text| text.split(move |letter: char| is_split && letter == separator));
         vec![
             parts
-                .map(|part| typed(part.trim(), &schema["items"], check))
+                .map(|part| coerce_value(part.trim(), &schema["items"], check))
                 .collect(),
         ]
-    } else if has_type(schema, "object") && *place == "query" && texts.is_empty() {
+    } else if has_type(schema, "object") && *location == "query" && texts.is_empty() {
         let mut fields = serde_json::Map::new();
-        for (field, of_field) in entries(&schema["properties"]) {
+        for (field, field_schema) in entries(&schema["properties"]) {
             let key = if style == "deepObject" {
                 format!("{name}[{field}]")
             } else {
@@ -425,13 +435,13 @@ fn check_parameter(
             };
             if named(&key).len() > 1 {
                 return Err(format!(
-                    "The {place} parameter '{key}' is given more than once"
+                    "The {location} parameter '{key}' is given more than once"
                 ));
             }
             fields.extend(
                 named(&key)
                     .first()
-                    .map(|text| (field.clone(), typed(text, of_field, check))),
+                    .map(|text| (field.clone(), coerce_value(text, field_schema, check))),
             );
             names.push(key);
         }
@@ -443,12 +453,12 @@ fn check_parameter(
     } else {
         texts
             .iter()
-            .map(|text| typed(text, schema, check))
+            .map(|text| coerce_value(text, schema, check))
             .collect()
     };
-    if found.is_empty() && parameter["required"] == true && *place != "path" {
+    if found.is_empty() && parameter["required"] == true && *location != "path" {
         return Err(format!(
-            "The {place} parameter '{name}' is required but not found"
+            "The {location} parameter '{name}' is required but not found"
         ));
     }
     let checked = found
@@ -456,11 +466,11 @@ fn check_parameter(
         .try_for_each(|value| check.check(schema, value));
     checked
         .map(|()| names)
-        .map_err(|why| format!("The {place} parameter '{name}' is not valid: {why}"))
+        .map_err(|error| format!("The {location} parameter '{name}' is not valid: {error}"))
 }
 
 /// A parameter is a text. It stands for a number or a boolean if its schema takes no such text.
-fn typed(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
+fn coerce_value(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
     let plain = Value::from(text);
     let scalar = parse_json::<Value>(text.as_bytes())
         .ok()
@@ -470,7 +480,7 @@ fn typed(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
         .unwrap_or(plain)
 }
 
-fn headers(message: &HttpMessage) -> PlacedValues {
+fn headers(message: &HttpMessage) -> LocatedParameters {
     let all = message
         .headers
         .iter()
@@ -482,12 +492,14 @@ fn headers(message: &HttpMessage) -> PlacedValues {
     )
 }
 
-fn cookies(message: &HttpMessage) -> PlacedValues {
+fn cookies(message: &HttpMessage) -> LocatedParameters {
     let mut found = Vec::new();
     for line in message.headers.get_all(COOKIE) {
         let line = String::from_utf8_lossy(line.as_bytes());
-        let named = line.split(';').filter_map(|pair| pair.split_once('='));
-        found.extend(named.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())));
+        let cookie_pairs = line.split(';').filter_map(|pair| pair.split_once('='));
+        found.extend(
+            cookie_pairs.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())),
+        );
     }
     ("cookie", found)
 }

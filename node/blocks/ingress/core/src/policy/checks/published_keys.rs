@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_jwt::KeyCache;
-use callboard_jwt::keys::{WebKey, key_set};
+use callboard_jwt::keys::{WebKey, parse_key_set};
 use callboard_util::Instant;
 use callboard_util::work::parse_json;
 use indexmap::IndexMap;
 use parking_lot::Mutex;
 
 use crate::message::HttpMessage;
-use crate::outside::{AnswerUse, Outside};
+use crate::outside::{Outside, ResponseUse};
 use crate::target::TargetUrl;
 use crate::target::exchange::PreparedCall;
 use crate::variable::context::FlowClock;
 
 /// After this time the keys are fetched again, as at the vendor.
-const FRESH: Duration = Duration::from_secs(5 * 60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_DOCUMENT: u64 = 256 << 10;
+const MAX_DOCUMENT_BYTES: u64 = 256 << 10;
 /// A variable can name many URLs. The set that was used longest ago is dropped.
 const MAX_SETS: usize = 64;
 
@@ -37,7 +37,7 @@ impl PublishedKeys {
         clock: &dyn FlowClock,
         outside: &impl Outside,
     ) -> Option<Arc<[WebKey]>> {
-        let set = self.set_of(&url.text);
+        let set = self.cache_for(&url.text);
         let now = move || {
             Instant(
                 u64::try_from(clock.steady())
@@ -49,11 +49,11 @@ impl PublishedKeys {
             .await
     }
 
-    fn set_of(&self, url: &str) -> Arc<KeyCache> {
+    fn cache_for(&self, url: &str) -> Arc<KeyCache> {
         let mut sets = self.0.lock();
         let (url, set) = sets
             .shift_remove_entry(url)
-            .unwrap_or_else(|| (url.to_owned(), Arc::new(KeyCache::new(FRESH))));
+            .unwrap_or_else(|| (url.to_owned(), Arc::new(KeyCache::new(REFRESH_INTERVAL))));
         if sets.len() >= MAX_SETS {
             sets.shift_remove_index(0);
         }
@@ -67,18 +67,21 @@ async fn fetch(
     clock: &dyn FlowClock,
     outside: &impl Outside,
 ) -> Option<Vec<WebKey>> {
-    let mut call =
-        PreparedCall::of_url(url, HttpMessage::request(), AnswerUse::Whole(MAX_DOCUMENT));
+    let mut call = PreparedCall::for_url(
+        url,
+        HttpMessage::request(),
+        ResponseUse::Whole(MAX_DOCUMENT_BYTES),
+    );
     call.timeout = TIMEOUT;
-    let answer = call
+    let response = call
         .send(outside, clock, call.ends_at(clock))
         .await
-        .answer
+        .response
         .ok()?;
-    keys_in(answer.bytes().filter(|_| answer.status.is_success())?)
+    parse_jwks(response.bytes().filter(|_| response.status.is_success())?)
 }
 
 /// `None`: the document is no key set.
-pub fn keys_in(document: &[u8]) -> Option<Vec<WebKey>> {
-    key_set(&parse_json(document).ok()?)
+pub fn parse_jwks(document: &[u8]) -> Option<Vec<WebKey>> {
+    parse_key_set(&parse_json(document).ok()?)
 }

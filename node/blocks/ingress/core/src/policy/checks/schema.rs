@@ -14,7 +14,7 @@ use chrono::{DateTime, NaiveDate};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
-use super::elements::ByteSpelling;
+use super::elements::ByteEncoding;
 use crate::extract::java_regex::JavaRegex;
 use crate::message::MessageKind;
 
@@ -56,18 +56,18 @@ impl ApiDocument {
     }
 
     /// The value, or what its `$ref` names. A reference that leads nowhere gives null.
-    pub fn resolved<'a>(&'a self, mut value: &'a Value) -> &'a Value {
+    pub fn resolve<'a>(&'a self, mut value: &'a Value) -> &'a Value {
         for _ in 0..MAX_REFERENCES {
             let Some(reference) = value["$ref"].as_str() else {
                 return value;
             };
-            value = referred(&self.root, reference).unwrap_or(&Value::Null);
+            value = follow_reference(&self.root, reference).unwrap_or(&Value::Null);
         }
         &Value::Null
     }
 }
 
-fn referred<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
+fn follow_reference<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
     root.pointer(&percent_decode_str(reference.strip_prefix('#')?).decode_utf8_lossy())
 }
 
@@ -75,20 +75,20 @@ fn referred<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
 fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String> {
     let (mut patterns, mut seen) = (BTreeMap::new(), BTreeSet::new());
     // Each value, and whether it is a schema.
-    let mut open = vec![(&root["paths"], false)];
-    while let Some((value, is_schema)) = open.pop() {
+    let mut pending = vec![(&root["paths"], false)];
+    while let Some((value, is_schema)) = pending.pop() {
         if let Some(reference) = value["$ref"]
             .as_str()
             .filter(|reference| seen.insert((*reference, is_schema)))
         {
-            let found = referred(root, reference)
+            let found = follow_reference(root, reference)
                 .ok_or_else(|| format!("{reference} is not in the document"))?;
-            open.push((found, is_schema));
+            pending.push((found, is_schema));
         }
         if !is_schema {
             let fields = entries(value).filter(|(name, field)| may_have_schemas(name, field));
-            open.extend(fields.map(|(name, field)| (field, name == "schema")));
-            open.extend(items(value).iter().map(|item| (item, false)));
+            pending.extend(fields.map(|(name, field)| (field, name == "schema")));
+            pending.extend(items(value).iter().map(|item| (item, false)));
             continue;
         }
         if let Some(keyword) = UNKNOWN_KEYWORDS
@@ -107,7 +107,7 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
             .into_iter()
             .flat_map(|name| items(&value[name]));
         let properties = entries(&value["properties"]).map(|(_, schema)| schema);
-        open.extend(
+        pending.extend(
             inner
                 .chain(combined)
                 .chain(properties)
@@ -162,16 +162,16 @@ impl<'a> SchemaCheck<'a> {
     }
 
     pub(crate) fn check(&self, schema: &Value, value: &Value) -> Result<(), String> {
-        let checked = self.fits(schema, value, 0);
+        let result = self.validate(schema, value, 0);
         // `not` and `oneOf` would take the end of the steps for a value that does not fit.
         if self.steps_left.get() == 0 {
             Err("it needs too many steps to check".to_owned())
         } else {
-            checked
+            result
         }
     }
 
-    fn fits(&self, schema: &Value, value: &Value, depth: usize) -> Result<(), String> {
+    fn validate(&self, schema: &Value, value: &Value, depth: usize) -> Result<(), String> {
         self.steps_left.set(if depth < MAX_DEPTH {
             self.steps_left.get().saturating_sub(1)
         } else {
@@ -184,28 +184,28 @@ impl<'a> SchemaCheck<'a> {
             return Ok(());
         }
         if let Some(reference) = schema["$ref"].as_str() {
-            self.fits(
-                referred(&self.document.root, reference).unwrap_or(&Value::Bool(false)),
+            self.validate(
+                follow_reference(&self.document.root, reference).unwrap_or(&Value::Bool(false)),
                 value,
                 depth + 1,
             )?;
         }
-        fits_type(schema, value)?;
+        validate_type(schema, value)?;
         match value {
             Value::Null | Value::Bool(_) => {}
-            Value::Number(number) => fits_number(schema, number.as_f64().unwrap_or_default())?,
-            Value::String(text) => self.fits_text(schema, text)?,
-            Value::Array(array) => self.fits_array(schema, array, depth + 1)?,
-            Value::Object(object) => self.fits_object(schema, object, depth + 1)?,
+            Value::Number(number) => validate_number(schema, number.as_f64().unwrap_or_default())?,
+            Value::String(text) => self.validate_string(schema, text)?,
+            Value::Array(array) => self.validate_array(schema, array, depth + 1)?,
+            Value::Object(object) => self.validate_object(schema, object, depth + 1)?,
         }
         items(&schema["allOf"])
             .iter()
-            .try_for_each(|part| self.fits(part, value, depth + 1))?;
-        let fits = |part: &Value| self.fits(part, value, depth + 1).is_ok();
-        let (any, one) = (items(&schema["anyOf"]), items(&schema["oneOf"]));
-        require(any.is_empty() || any.iter().any(fits), "anyOf")?;
+            .try_for_each(|part| self.validate(part, value, depth + 1))?;
+        let fits = |part: &Value| self.validate(part, value, depth + 1).is_ok();
+        let (any_of, one_of) = (items(&schema["anyOf"]), items(&schema["oneOf"]));
+        require(any_of.is_empty() || any_of.iter().any(fits), "anyOf")?;
         require(
-            one.is_empty() || one.iter().filter(|part| fits(part)).count() == 1,
+            one_of.is_empty() || one_of.iter().filter(|part| fits(part)).count() == 1,
             "oneOf",
         )?;
         require(!schema.get("not").is_some_and(fits), "not")
@@ -222,9 +222,9 @@ impl<'a> SchemaCheck<'a> {
         }
     }
 
-    fn fits_text(&self, schema: &Value, text: &str) -> Result<(), String> {
+    fn validate_string(&self, schema: &Value, text: &str) -> Result<(), String> {
         self.spend(text.len() / BYTES_PER_STEP)?;
-        fits_count(schema, text.chars().count(), "minLength", "maxLength")?;
+        validate_count(schema, text.chars().count(), "minLength", "maxLength")?;
         if let Some(pattern) = schema["pattern"].as_str() {
             let pattern = self.document.patterns.get(pattern);
             let found = pattern.and_then(|pattern| pattern.is_match(text, self.budget).ok());
@@ -248,14 +248,14 @@ impl<'a> SchemaCheck<'a> {
                 .is_some_and(|(user, host)| !user.is_empty() && !host.is_empty()),
             "ipv4" => text.parse::<Ipv4Addr>().is_ok(),
             "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
-            "byte" => ByteSpelling::Base64.decode(text).is_some(),
+            "byte" => ByteEncoding::Base64.decode(text).is_some(),
             _ => true,
         };
         require(has_format, "format")
     }
 
-    fn fits_array(&self, schema: &Value, array: &[Value], depth: usize) -> Result<(), String> {
-        fits_count(schema, array.len(), "minItems", "maxItems")?;
+    fn validate_array(&self, schema: &Value, array: &[Value], depth: usize) -> Result<(), String> {
+        validate_count(schema, array.len(), "minItems", "maxItems")?;
         if schema["uniqueItems"] == true {
             self.spend(array.iter().map(weight).sum())?;
             let sorted = |item: &Value| {
@@ -268,44 +268,44 @@ impl<'a> SchemaCheck<'a> {
                 "uniqueItems",
             )?;
         }
-        let Some(of_items) = schema.get("items") else {
+        let Some(item_schema) = schema.get("items") else {
             return Ok(());
         };
         let mut numbered = array.iter().enumerate();
-        numbered.try_for_each(|(at, item)| {
-            self.fits(of_items, item, depth)
-                .map_err(|why| format!("{at}: {why}"))
+        numbered.try_for_each(|(index, item)| {
+            self.validate(item_schema, item, depth)
+                .map_err(|error| format!("{index}: {error}"))
         })
     }
 
-    fn fits_object(
+    fn validate_object(
         &self,
         schema: &Value,
         object: &Map<String, Value>,
         depth: usize,
     ) -> Result<(), String> {
-        fits_count(schema, object.len(), "minProperties", "maxProperties")?;
+        validate_count(schema, object.len(), "minProperties", "maxProperties")?;
         // The entries that have a schema are counted again.
         self.spend(object.len() / 8)?;
-        let of_other_side = if self.kind == MessageKind::Request {
+        let exempting_keyword = if self.kind == MessageKind::Request {
             "readOnly"
         } else {
             "writeOnly"
         };
         for name in items(&schema["required"]).iter().filter_map(Value::as_str) {
-            let is_left_out =
-                || self.document.resolved(&schema["properties"][name])[of_other_side] == true;
-            if !object.contains_key(name) && !is_left_out() {
+            let is_exempt =
+                || self.document.resolve(&schema["properties"][name])[exempting_keyword] == true;
+            if !object.contains_key(name) && !is_exempt() {
                 return Err(format!("the required property {name} is missing"));
             }
         }
         for (name, field) in object {
-            if let Some(of_field) = schema["properties"]
+            if let Some(field_schema) = schema["properties"]
                 .get(name)
                 .or_else(|| schema.get("additionalProperties"))
             {
-                self.fits(of_field, field, depth)
-                    .map_err(|why| format!("{name:.100}: {why}"))?;
+                self.validate(field_schema, field, depth)
+                    .map_err(|error| format!("{name:.100}: {error}"))?;
             }
         }
         Ok(())
@@ -330,7 +330,7 @@ fn require(holds: bool, keyword: &str) -> Result<(), String> {
     }
 }
 
-fn fits_type(schema: &Value, value: &Value) -> Result<(), String> {
+fn validate_type(schema: &Value, value: &Value) -> Result<(), String> {
     let name = match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
@@ -344,33 +344,39 @@ fn fits_type(schema: &Value, value: &Value) -> Result<(), String> {
         schema.get("type").is_none() || has_type(schema, name) || is_integer,
         "type",
     )?;
-    let is_same =
-        |known: &Value| known == value || (value.is_number() && known.as_f64() == value.as_f64());
+    let is_same = |allowed: &Value| {
+        allowed == value || (value.is_number() && allowed.as_f64() == value.as_f64())
+    };
     require(
         schema
             .get("enum")
-            .is_none_or(|known| items(known).iter().any(is_same)),
+            .is_none_or(|allowed| items(allowed).iter().any(is_same)),
         "enum",
     )?;
     require(schema.get("const").is_none_or(is_same), "const")
 }
 
-fn fits_count(schema: &Value, count: usize, least: &str, most: &str) -> Result<(), String> {
+fn validate_count(
+    schema: &Value,
+    count: usize,
+    min_keyword: &str,
+    max_keyword: &str,
+) -> Result<(), String> {
     require(
-        schema[least]
+        schema[min_keyword]
             .as_u64()
             .is_none_or(|limit| count as u64 >= limit),
-        least,
+        min_keyword,
     )?;
     require(
-        schema[most]
+        schema[max_keyword]
             .as_u64()
             .is_none_or(|limit| count as u64 <= limit),
-        most,
+        max_keyword,
     )
 }
 
-fn fits_number(schema: &Value, number: f64) -> Result<(), String> {
+fn validate_number(schema: &Value, number: f64) -> Result<(), String> {
     for (keyword, exclusive, sign) in [
         ("minimum", "exclusiveMinimum", 1.0),
         ("maximum", "exclusiveMaximum", -1.0),

@@ -4,7 +4,7 @@ use callboard_util::work::WorkBudget;
 use http::HeaderName;
 use percent_encoding::percent_decode_str;
 
-use super::elements::{refuse_others, source_message};
+use super::elements::{refuse_unknown_children, source_message};
 use super::strict_json;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
@@ -18,7 +18,7 @@ use crate::variable::{FlowState, VariableId};
 
 const KIND: &str = "regularexpressionprotection";
 /// How many characters of the input a fault shows.
-const SHOWN: usize = 100;
+const MAX_QUOTED_CHARS: usize = 100;
 
 #[derive(Debug, Clone)]
 enum SearchedPart {
@@ -56,8 +56,8 @@ pub struct ThreatPatterns {
 impl ThreatPatterns {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let parts = "URIPath QueryParam FormParam Header Variable JSONPayload XMLPayload";
-        refuse_others(element, "Source IgnoreUnresolvedVariables", parts, compiler);
-        let source = compiler.variable(element.text_of("Source").unwrap_or("message"));
+        refuse_unknown_children(element, "Source IgnoreUnresolvedVariables", parts, compiler);
+        let source = compiler.variable(element.child_text("Source").unwrap_or("message"));
         let mut rules = Vec::new();
         for child in element.children.iter().filter(|child| !child.is_blank()) {
             if ["FormParam", "JSONPayload", "XMLPayload"].contains(&&*child.name) {
@@ -67,16 +67,16 @@ impl ThreatPatterns {
                 match part {
                     Ok(part) => rules.push(ThreatRule {
                         part,
-                        patterns: patterns(holder, compiler),
+                        patterns: compile_patterns(holder, compiler),
                     }),
-                    Err(why) => compiler
+                    Err(reason) => compiler
                         .problems
-                        .error(format!("line {}: {why}", holder.line)),
+                        .error(format!("line {}: {reason}", holder.line)),
                 }
             }
         }
         if rules.is_empty() {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "NothingToEnforce",
                 format!("line {}: it names no part to search", element.line),
             );
@@ -86,7 +86,7 @@ impl ThreatPatterns {
         Self {
             source,
             rules,
-            ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false),
+            ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
         }
     }
 
@@ -101,27 +101,28 @@ impl ThreatPatterns {
             .iter()
             .any(|rule| matches!(rule.part, SearchedPart::Xml(_)));
         let json = if has_json {
-            body_of(message, "json")
+            body_text(message, "json")
         } else {
             None
         };
         let json = json
             .as_deref()
-            .map(|text| strict_json::parse(text, &state.budget))
+            .map(|xml_text| strict_json::parse(xml_text, &state.budget))
             .transpose();
-        let text = if has_xml {
-            body_of(message, "xml")
+        let xml_text = if has_xml {
+            body_text(message, "xml")
         } else {
             None
         };
-        let xml = text
+        let xml = xml_text
             .as_deref()
-            .map(|text| xml::parse(text, &state.budget))
+            .map(|xml_text| xml::parse(xml_text, &state.budget))
             .transpose();
         let searched = SearchedMessage {
             message,
-            json: json.map_err(|_| failed(step, "the body is no JSON, or has a name twice"))?,
-            xml: xml.map_err(|_| failed(step, "the body is no XML"))?,
+            json: json
+                .map_err(|_| execution_failed(step, "the body is no JSON, or has a name twice"))?,
+            xml: xml.map_err(|_| execution_failed(step, "the body is no XML"))?,
         };
         self.rules
             .iter()
@@ -138,7 +139,7 @@ impl ThreatPatterns {
     ) -> Result<(), FlowFault> {
         let message = searched.message;
         let budget = &state.budget;
-        let unread = |error: DocumentError| failed(step, &error.to_string());
+        let query_fault = |error: DocumentError| execution_failed(step, &error.to_string());
         match &rule.part {
             SearchedPart::Path => {
                 let decoded = percent_decode_str(&message.path)
@@ -151,7 +152,7 @@ impl ThreatPatterns {
             }
             SearchedPart::Form(name) => {
                 // One byte that is no UTF-8 must not hide the form.
-                let form = body_of(message, "x-www-form-urlencoded").unwrap_or_default();
+                let form = body_text(message, "x-www-form-urlencoded").unwrap_or_default();
                 rule.search(pairs::values(&form, name), step, budget)
             }
             SearchedPart::Header(name) => {
@@ -165,7 +166,7 @@ impl ThreatPatterns {
                         "Failed to resolve variable {}",
                         state.names().name(*variable)
                     );
-                    Err(FlowFault::of_step(KIND, "VariableResolutionFailed", text))
+                    Err(FlowFault::for_step(KIND, "VariableResolutionFailed", text))
                 }
                 value => rule.search(value, step, budget),
             },
@@ -174,7 +175,9 @@ impl ThreatPatterns {
                     return Ok(());
                 };
                 rule.search(
-                    query.find(document, JsonResult::Each).map_err(unread)?,
+                    query
+                        .find(document, JsonResult::Each)
+                        .map_err(query_fault)?,
                     step,
                     budget,
                 )
@@ -184,7 +187,9 @@ impl ThreatPatterns {
                     return Ok(());
                 };
                 rule.search(
-                    query.find(document, XpathType::EachText).map_err(unread)?,
+                    query
+                        .find(document, XpathType::EachText)
+                        .map_err(query_fault)?,
                     step,
                     budget,
                 )
@@ -194,7 +199,7 @@ impl ThreatPatterns {
 }
 
 /// `None`: the body is empty, or its content type does not have `kind`.
-fn body_of(message: &HttpMessage, kind: &str) -> Option<String> {
+fn body_text(message: &HttpMessage, kind: &str) -> Option<String> {
     message
         .text()
         .filter(|text| !text.is_empty() && !message.has_other_type(kind))
@@ -208,14 +213,14 @@ impl ThreatRule {
         budget: &WorkBudget,
     ) -> Result<(), FlowFault> {
         for text in texts {
-            for (written, pattern) in &self.patterns {
+            for (source, pattern) in &self.patterns {
                 if pattern.is_match(&text, budget)? {
-                    let input: String = text.chars().take(SHOWN).collect();
+                    let input: String = text.chars().take(MAX_QUOTED_CHARS).collect();
                     let text = format!(
-                        "Regular Expression Threat Detected in {step}: regex: {written} input: \
+                        "Regular Expression Threat Detected in {step}: regex: {source} input: \
                          {input}"
                     );
-                    return Err(FlowFault::of_step(KIND, "ThreatDetected", text));
+                    return Err(FlowFault::for_step(KIND, "ThreatDetected", text));
                 }
             }
         }
@@ -233,7 +238,7 @@ fn searched_parts<'a>(
         .filter(|name| !name.is_empty())
         .ok_or_else(|| "it needs a name".to_owned());
     let expression = |path: &'a XmlElement| {
-        path.text_of("Expression")
+        path.child_text("Expression")
             .ok_or("it needs an Expression".to_owned())
     };
     let part = match &*child.name {
@@ -247,28 +252,28 @@ fn searched_parts<'a>(
             })
             .map(SearchedPart::Header),
         "JSONPayload" => {
-            refuse_others(child, "", "JSONPath", compiler);
+            refuse_unknown_children(child, "", "JSONPath", compiler);
             let query = |path: &'a XmlElement| {
                 expression(path)
                     .and_then(JsonQuery::parse)
                     .map(SearchedPart::Json)
             };
             return child
-                .all("JSONPath")
+                .children_named("JSONPath")
                 .map(|path| (path, query(path)))
                 .collect();
         }
         "XMLPayload" => {
-            refuse_others(child, "Namespaces", "XPath", compiler);
+            refuse_unknown_children(child, "Namespaces", "XPath", compiler);
             let declared = child
                 .child("Namespaces")
                 .into_iter()
-                .flat_map(|all| all.all("Namespace"));
+                .flat_map(|list| list.children_named("Namespace"));
             let namespaces: Vec<(String, String)> = declared
-                .map(|one| {
+                .map(|namespace| {
                     (
-                        one.attribute("prefix").unwrap_or_default().to_owned(),
-                        one.trimmed().to_owned(),
+                        namespace.attribute("prefix").unwrap_or_default().to_owned(),
+                        namespace.trimmed_text().to_owned(),
                     )
                 })
                 .collect();
@@ -276,7 +281,7 @@ fn searched_parts<'a>(
                 expression(path).and_then(|text| XmlQuery::parse(text, &namespaces))
             };
             return child
-                .all("XPath")
+                .children_named("XPath")
                 .map(|path| (path, query(path).map(SearchedPart::Xml)))
                 .collect();
         }
@@ -285,35 +290,41 @@ fn searched_parts<'a>(
     vec![(child, part)]
 }
 
-fn patterns(holder: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<(String, JavaRegex)> {
-    refuse_others(holder, "Expression Type", "Pattern", compiler);
-    if !holder.all("Pattern").any(XmlElement::has_text) {
-        compiler.problems.named(
+fn compile_patterns(
+    holder: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) -> Vec<(String, JavaRegex)> {
+    refuse_unknown_children(holder, "Expression Type", "Pattern", compiler);
+    if !holder.children_named("Pattern").any(XmlElement::has_text) {
+        compiler.problems.error_with_code(
             "NoPatternsToEnforce",
             format!("line {}: it needs a Pattern", holder.line),
         );
     }
     let mut compiled = Vec::new();
-    for pattern in holder.all("Pattern").filter(|pattern| pattern.has_text()) {
-        let flags = if pattern.flag("ignoreCase", false) {
+    for pattern in holder
+        .children_named("Pattern")
+        .filter(|pattern| pattern.has_text())
+    {
+        let flags = if pattern.attribute_flag("ignoreCase", false) {
             "(?i)"
         } else {
             ""
         };
-        match JavaRegex::new(&format!("{flags}{}", pattern.trimmed())) {
-            Ok(regex) => compiled.push((pattern.trimmed().to_owned(), regex)),
-            Err(why) => compiler.problems.named(
+        match JavaRegex::new(&format!("{flags}{}", pattern.trimmed_text())) {
+            Ok(regex) => compiled.push((pattern.trimmed_text().to_owned(), regex)),
+            Err(reason) => compiler.problems.error_with_code(
                 "InvalidRegularExpression",
-                format!("line {}: {why}", pattern.line),
+                format!("line {}: {reason}", pattern.line),
             ),
         }
     }
     compiled
 }
 
-fn failed(step: &str, why: &str) -> FlowFault {
+fn execution_failed(step: &str, reason: &str) -> FlowFault {
     let text = format!(
-        "Failed to execute the RegularExpressionProtection StepDefinition {step}. Reason: {why}"
+        "Failed to execute the RegularExpressionProtection StepDefinition {step}. Reason: {reason}"
     );
-    FlowFault::of_step(KIND, "ExecutionFailed", text)
+    FlowFault::for_step(KIND, "ExecutionFailed", text)
 }

@@ -3,23 +3,24 @@
 
 use std::sync::Arc;
 
-use callboard_jwt::keys::{WebKey, named};
+use callboard_jwt::keys::{WebKey, find_by_id};
 use callboard_jwt::{SignedToken, TokenError, TokenFields, pem};
 use chrono::DateTime;
 use serde_json::Value;
 
 use super::claims::{
-    GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list,
+    AdditionalClaims, JwtSecret, JwtStep, duration_setting, key_element, parse_algorithms,
+    split_list,
 };
-use super::elements::{given, refuse_others};
+use super::elements::{optional_setting, refuse_unknown_children};
 use super::jwt_error::JwtError;
-use super::published_keys::{PublishedKeys, keys_in};
+use super::published_keys::{PublishedKeys, parse_jwks};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
-use crate::message::authorization::after_scheme;
+use crate::message::authorization::strip_scheme;
 use crate::outside::Outside;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::target::TargetUrl;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
@@ -29,14 +30,14 @@ const ELEMENTS: &str = "Type Algorithm Source SecretKey PublicKey Subject Issuer
                         TimeAllowance KnownHeaders IgnoreCriticalHeaders IgnoreIssuedAt \
                         IgnoreUnresolvedVariables ExpiresIn NotBefore OutputVariable";
 /// How many keys with the same `kid` are tried. Each may take a millisecond.
-const MAX_TRIED: usize = 4;
+const MAX_KEYS_TRIED: usize = 4;
 /// Registered claims and headers, and the vendor's names for their variables.
 const TEXT_CLAIMS: [(&str, &str); 3] = [("sub", "subject"), ("iss", "issuer"), ("aud", "audience")];
 const TIME_CLAIMS: [(&str, &str); 3] =
     [("exp", "expiry"), ("iat", "issuedat"), ("nbf", "notbefore")];
 const HEADERS: [(&str, &str); 2] = [("alg", "algorithm"), ("typ", "type")];
 /// The variables below `jwt.<policy>.` that describe a token as a whole.
-const OF_TOKEN: &str = "header-json payload-json payload-claim-names is_expired seconds_remaining \
+const TOKEN_VARIABLES: &str = "header-json payload-json payload-claim-names is_expired seconds_remaining \
     time_remaining_formatted expiry_formatted";
 
 /// Takes the token out of its variable.
@@ -49,12 +50,12 @@ pub struct DecodeJwt {
 impl DecodeJwt {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         if let Some(source) = element.child("Source").filter(|source| source.is_blank()) {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "InvalidEmptyElement",
                 format!("line {}: <Source> is empty", source.line),
             );
         }
-        for name in OF_TOKEN.split_whitespace() {
+        for name in TOKEN_VARIABLES.split_whitespace() {
             compiler
                 .names
                 .sources
@@ -69,7 +70,7 @@ impl DecodeJwt {
         // With all its values: if a request had two tokens, the target might read the one that was
         // not checked.
         let source = element
-            .text_of("Source")
+            .child_text("Source")
             .unwrap_or("request.header.authorization.values.string");
         Self {
             step: JwtStep::parse(element, compiler),
@@ -78,20 +79,20 @@ impl DecodeJwt {
     }
 
     pub fn run(&self, state: &mut FlowState) -> Result<(), FlowFault> {
-        let text = self.token(state)?;
+        let text = self.read_token(state)?;
         let token = SignedToken::parse(&text).map_err(|error| self.step.fault(error.into()))?;
-        self.show(&token, state);
+        self.set_variables(&token, state);
         Ok(())
     }
 
-    fn token(&self, state: &FlowState) -> Result<String, FlowFault> {
+    fn read_token(&self, state: &FlowState) -> Result<String, FlowFault> {
         let text = self.step.secret(self.source, state)?;
-        Ok(after_scheme(&text, "Bearer")
+        Ok(strip_scheme(&text, "Bearer")
             .unwrap_or(text.trim())
             .to_owned())
     }
 
-    fn show(&self, token: &SignedToken<'_>, state: &mut FlowState) {
+    fn set_variables(&self, token: &SignedToken<'_>, state: &mut FlowState) {
         let now = state.clock.now();
         let mut set = |name: &str, value: FlowValue| {
             state.set_named(&format!("jwt.{}.{name}", self.step.name), value)
@@ -114,7 +115,7 @@ impl DecodeJwt {
             }
             for (name, alias) in aliases {
                 let value = match TIME_CLAIMS.contains(&(*name, *alias)) {
-                    true => time_of(fields, name).map(FlowValue::Integer),
+                    true => time_claim(fields, name).map(FlowValue::Integer),
                     false => fields.get(*name).and_then(flow_value),
                 };
                 if let Some(value) = value {
@@ -140,13 +141,16 @@ impl DecodeJwt {
                 .to_string()
                 .into(),
         );
-        let end = time_of(&token.claims, "exp");
+        let end = time_claim(&token.claims, "exp");
         set("is_expired", end.is_some_and(|end| end <= now).into());
         let Some(end) = end else { return };
-        let left = end.saturating_sub(now);
-        let (sign, time) = (if left < 0 { "-" } else { "" }, left.unsigned_abs());
+        let remaining = end.saturating_sub(now);
+        let (sign, time) = (
+            if remaining < 0 { "-" } else { "" },
+            remaining.unsigned_abs(),
+        );
         let (hours, minutes, seconds) = (time / 3_600_000, time / 60_000 % 60, time / 1_000 % 60);
-        set("seconds_remaining", (left / 1_000).into());
+        set("seconds_remaining", (remaining / 1_000).into());
         let formatted = format!(
             "{sign}{hours:02}:{minutes:02}:{seconds:02}.{:03}",
             time % 1_000
@@ -165,9 +169,9 @@ impl DecodeJwt {
 enum VerifyingKeys {
     Secret(JwtSecret),
     /// A public key or a certificate.
-    Pem(GivenText),
+    Pem(TextOrRef),
     /// A key set as JSON.
-    Set(GivenText),
+    Set(TextOrRef),
     /// A key set at the URL in the variable, or else at `url`.
     Published {
         variable: Option<VariableId>,
@@ -183,17 +187,17 @@ impl VerifyingKeys {
         if key.name == "SecretKey" {
             return JwtSecret::parse(key, compiler).map(Self::Secret);
         }
-        refuse_others(key, "Value Certificate JWKS Id", "", compiler);
+        refuse_unknown_children(key, "Value Certificate JWKS Id", "", compiler);
         for name in ["Value", "Certificate"] {
             if key
-                .text_of(name)
+                .child_text(name)
                 .is_some_and(|text| pem::public_key(text).is_none())
             {
                 compiler.problems.warn(format!(
                     "line {line}: <{name}> has no public key, so it accepts no token"
                 ));
             }
-            if let Some(text) = given(key, name, compiler) {
+            if let Some(text) = optional_setting(key, name, compiler) {
                 return Some(Self::Pem(text));
             }
         }
@@ -220,19 +224,21 @@ impl VerifyingKeys {
             });
         }
         if key
-            .text_of("JWKS")
-            .is_some_and(|text| keys_in(text.as_bytes()).is_none())
+            .child_text("JWKS")
+            .is_some_and(|text| parse_jwks(text.as_bytes()).is_none())
         {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "InvalidPublicKeyValue",
                 format!("line {line}: <JWKS> has no key set"),
             );
         }
-        let set = given(key, "JWKS", compiler);
+        let set = optional_setting(key, "JWKS", compiler);
         if set.is_none() {
             let text =
                 format!("line {line}: <PublicKey> needs a <Value>, a <Certificate> or a <JWKS>");
-            compiler.problems.named("InvalidKeyConfiguration", text);
+            compiler
+                .problems
+                .error_with_code("InvalidKeyConfiguration", text);
         }
         set.map(Self::Set)
     }
@@ -246,14 +252,14 @@ pub struct VerifyJwt {
     algorithms: Vec<&'static str>,
     keys: VerifyingKeys,
     /// Registered claims, their values, and the faults for other values.
-    expected: Vec<(&'static str, GivenText, JwtError)>,
-    claims: GivenClaims,
-    headers: GivenClaims,
-    required: Option<GivenText>,
+    expected: Vec<(&'static str, TextOrRef, JwtError)>,
+    claims: AdditionalClaims,
+    headers: AdditionalClaims,
+    required: Option<TextOrRef>,
     /// The longest life of a token, and the claim with its beginning.
-    lifespan: Option<(GivenText, &'static str)>,
-    allowance: Option<GivenText>,
-    known_headers: Option<GivenText>,
+    lifespan: Option<(TextOrRef, &'static str)>,
+    allowance: Option<TextOrRef>,
+    known_headers: Option<TextOrRef>,
     ignores_critical: bool,
     ignores_issued_at: bool,
     valid: VariableId,
@@ -262,8 +268,8 @@ pub struct VerifyJwt {
 impl VerifyJwt {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let algorithms = algorithms(element, compiler)?;
-        refuse_others(element, ELEMENTS, "", compiler);
+        let algorithms = parse_algorithms(element, compiler)?;
+        refuse_unknown_children(element, ELEMENTS, "", compiler);
         let key = key_element(element, algorithms.first()?, "PublicKey", compiler)?;
         let expected = [
             ("Issuer", "iss", JwtError::JwtIssuerMismatch),
@@ -274,12 +280,12 @@ impl VerifyJwt {
         let expected: Vec<_> = expected
             .into_iter()
             .filter_map(|(name, claim, error)| {
-                Some((claim, given(element, name, compiler)?, error))
+                Some((claim, optional_setting(element, name, compiler)?, error))
             })
             .collect();
         let uses_issue_time = element
             .child("MaxLifespan")
-            .is_some_and(|given| given.flag("useIssueTime", false));
+            .is_some_and(|setting| setting.attribute_flag("useIssueTime", false));
         let begin = if uses_issue_time { "iat" } else { "nbf" };
         Some(Self {
             decode: DecodeJwt::parse(element, compiler),
@@ -291,16 +297,16 @@ impl VerifyJwt {
             keys: VerifyingKeys::parse(key, compiler)?,
             algorithms,
             expected,
-            claims: GivenClaims::parse(element, "Claim", compiler),
-            headers: GivenClaims::parse(element, "Header", compiler),
-            required: given(element, "RequiredClaims", compiler),
-            lifespan: given_duration(element, "MaxLifespan", compiler)
-                .map(|longest| (longest, begin)),
-            allowance: given_duration(element, "TimeAllowance", compiler),
-            known_headers: given(element, "KnownHeaders", compiler),
-            ignores_critical: element.flag_of("IgnoreCriticalHeaders", false),
-            ignores_issued_at: element.flag_of("IgnoreIssuedAt", false),
-            valid: compiler.own_variable("jwt", "valid"),
+            claims: AdditionalClaims::parse(element, "Claim", compiler),
+            headers: AdditionalClaims::parse(element, "Header", compiler),
+            required: optional_setting(element, "RequiredClaims", compiler),
+            lifespan: duration_setting(element, "MaxLifespan", compiler)
+                .map(|max_lifespan| (max_lifespan, begin)),
+            allowance: duration_setting(element, "TimeAllowance", compiler),
+            known_headers: optional_setting(element, "KnownHeaders", compiler),
+            ignores_critical: element.child_flag("IgnoreCriticalHeaders", false),
+            ignores_issued_at: element.child_flag("IgnoreIssuedAt", false),
+            valid: compiler.policy_variable("jwt", "valid"),
         })
     }
 
@@ -311,7 +317,7 @@ impl VerifyJwt {
     ) -> Result<(), FlowFault> {
         let step = &self.decode.step;
         state.set(self.valid, false);
-        let text = self.decode.token(state)?;
+        let text = self.decode.read_token(state)?;
         let token = SignedToken::parse(&text);
         let token = token.map_err(|error| {
             step.fault(if text.contains('.') {
@@ -324,7 +330,7 @@ impl VerifyJwt {
         self.check_critical(&token.header, state)?;
         self.check_times(&token.claims, state)?;
         self.check_claims(&token, state)?;
-        self.decode.show(&token, state);
+        self.decode.set_variables(&token, state);
         state.set(self.valid, true);
         Ok(())
     }
@@ -337,8 +343,8 @@ impl VerifyJwt {
     ) -> Result<(), FlowFault> {
         let step = &self.decode.step;
         let fault = |error: JwtError| step.fault(error);
-        let refused = |error: TokenError| step.fault(error.into());
-        let algorithm = token.algorithm().map_err(refused)?;
+        let token_fault = |error: TokenError| step.fault(error.into());
+        let algorithm = token.algorithm().map_err(token_fault)?;
         if !self.algorithms.contains(&algorithm) {
             return Err(fault(match self.algorithms.len() {
                 1 => JwtError::AlgorithmMismatch,
@@ -350,31 +356,31 @@ impl VerifyJwt {
             VerifyingKeys::Secret(key) => {
                 return token
                     .verify(algorithm, &key.read(step, state)?)
-                    .map_err(refused);
+                    .map_err(token_fault);
             }
             VerifyingKeys::Pem(key) => {
                 return token
                     .verify(algorithm, step.read(key, state)?.as_bytes())
-                    .map_err(refused);
+                    .map_err(token_fault);
             }
-            VerifyingKeys::Set(set) => keys_in(step.read(set, state)?.as_bytes()).map(Arc::from),
+            VerifyingKeys::Set(set) => parse_jwks(step.read(set, state)?.as_bytes()).map(Arc::from),
             VerifyingKeys::Published {
                 variable,
                 url,
                 sets,
-            } => match url_of_keys(*variable, url, state) {
+            } => match key_set_url(*variable, url, state) {
                 Some(url) => sets.current(url, id, &*state.clock, outside).await,
                 None => None,
             },
         };
         let keys = keys.ok_or_else(|| fault(JwtError::InvalidKeyConfiguration))?;
-        let mut fitting = named(&keys, id).take(MAX_TRIED).peekable();
-        let error = match (fitting.peek(), id) {
+        let mut candidates = find_by_id(&keys, id).take(MAX_KEYS_TRIED).peekable();
+        let error = match (candidates.peek(), id) {
             (Some(_), _) => JwtError::InvalidToken,
             (None, Some(_)) => JwtError::NoMatchingPublicKey,
             (None, None) => JwtError::KeyIdMissing,
         };
-        if fitting.any(|key| token.is_signed_by(algorithm, key)) {
+        if candidates.any(|key| token.is_signed_by(algorithm, key)) {
             Ok(())
         } else {
             Err(fault(error))
@@ -392,7 +398,7 @@ impl VerifyJwt {
             .map(|known| step.read(known, state))
             .transpose()?
             .unwrap_or_default();
-        let is_known = |name: &Value| list(&known).any(|known| name.as_str() == Some(known));
+        let is_known = |name: &Value| split_list(&known).any(|known| name.as_str() == Some(known));
         if items(critical).iter().all(is_known) {
             Ok(())
         } else {
@@ -402,27 +408,27 @@ impl VerifyJwt {
 
     fn check_times(&self, claims: &TokenFields, state: &FlowState) -> Result<(), FlowFault> {
         let (step, now) = (&self.decode.step, state.clock.now());
-        let is_no_time = |name: &&str| claims.get(*name).is_some_and(|time| !time.is_number());
+        let is_invalid_time = |name: &&str| claims.get(*name).is_some_and(|time| !time.is_number());
         if let Some(name) = TIME_CLAIMS
             .into_iter()
             .map(|(name, _)| name)
-            .find(is_no_time)
+            .find(is_invalid_time)
         {
-            return Err(step.invalid(name));
+            return Err(step.invalid_claim(name));
         }
         let allowance = self
             .allowance
             .as_ref()
-            .map(|given| step.duration(given, state))
+            .map(|setting| step.duration(setting, state))
             .transpose()?
             .unwrap_or(0);
-        let end = time_of(claims, "exp");
+        let end = time_claim(claims, "exp");
         if end.is_some_and(|end| end.saturating_add(allowance) <= now) {
             return Err(step.fault(JwtError::TokenExpired));
         }
         let begins = [
-            time_of(claims, "nbf"),
-            time_of(claims, "iat").filter(|_| !self.ignores_issued_at),
+            time_claim(claims, "nbf"),
+            time_claim(claims, "iat").filter(|_| !self.ignores_issued_at),
         ];
         if begins
             .into_iter()
@@ -431,18 +437,19 @@ impl VerifyJwt {
         {
             return Err(step.fault(JwtError::TokenNotYetValid));
         }
-        let Some((longest, begin)) = &self.lifespan else {
+        let Some((max_lifespan, begin)) = &self.lifespan else {
             return Ok(());
         };
-        let (longest, life) = (
-            step.duration(longest, state)?,
-            end.zip(time_of(claims, begin)),
+        let (max_lifespan, life) = (
+            step.duration(max_lifespan, state)?,
+            end.zip(time_claim(claims, begin)),
         );
-        let is_short = life.is_some_and(|(end, begin)| end.saturating_sub(begin) <= longest);
-        if is_short {
+        let is_within_limit =
+            life.is_some_and(|(end, begin)| end.saturating_sub(begin) <= max_lifespan);
+        if is_within_limit {
             Ok(())
         } else {
-            Err(step.invalid("exp"))
+            Err(step.invalid_claim("exp"))
         }
     }
 
@@ -453,8 +460,9 @@ impl VerifyJwt {
                 step.read(expected, state)?,
                 token.claims.get(*name).unwrap_or(&Value::Null),
             );
-            let is_audience =
-                |one: &Value| list(&expected).any(|wanted| one.as_str() == Some(wanted));
+            let is_audience = |audience: &Value| {
+                split_list(&expected).any(|allowed| audience.as_str() == Some(allowed))
+            };
             let fits = found.as_str() == Some(&*expected)
                 || (*name == "aud" && items(found).iter().any(is_audience));
             if !fits || expected.is_empty() {
@@ -467,7 +475,7 @@ impl VerifyJwt {
         ] {
             for (name, value) in expected.read(step, state)? {
                 if !found.get(&name).is_some_and(|found| is_same(found, &value)) {
-                    return Err(step.invalid(&name));
+                    return Err(step.invalid_claim(&name));
                 }
             }
         }
@@ -478,25 +486,29 @@ impl VerifyJwt {
             .transpose()?
             .unwrap_or_default();
         let missing =
-            list(&required).find(|name| token.claims.get(*name).is_none_or(Value::is_null));
-        missing.map_or(Ok(()), |name| Err(step.invalid(name)))
+            split_list(&required).find(|name| token.claims.get(*name).is_none_or(Value::is_null));
+        missing.map_or(Ok(()), |name| Err(step.invalid_claim(name)))
     }
 }
 
 /// A URL is trusted if the bundle or a property set has it. Any other one may come from the client.
-fn url_of_keys(variable: Option<VariableId>, own: &str, state: &FlowState) -> Option<TargetUrl> {
+fn key_set_url(
+    variable: Option<VariableId>,
+    default_url: &str,
+    state: &FlowState,
+) -> Option<TargetUrl> {
     let Some((variable, url)) =
         variable.and_then(|variable| Some((variable, state.text(variable)?)))
     else {
-        return TargetUrl::parse(own, true, None).ok();
+        return TargetUrl::parse(default_url, true, None).ok();
     };
     let is_property = state.names().name(variable).starts_with("propertyset.")
-        && state.written(variable).is_none();
+        && state.written_text(variable).is_none();
     TargetUrl::parse(&url, is_property, None).ok()
 }
 
 /// A claim with seconds since 1970, in milliseconds.
-fn time_of(claims: &TokenFields, name: &str) -> Option<i64> {
+fn time_claim(claims: &TokenFields, name: &str) -> Option<i64> {
     claims
         .get(name)?
         .as_f64()

@@ -6,7 +6,7 @@
 use http::header::CONTENT_TYPE;
 use uppsala::{PullEvent, PullParser, QName, XmlError};
 
-use super::elements::{limit_of, refuse_others, source_message};
+use super::elements::{parse_limit, refuse_unknown_children, source_message};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
@@ -63,14 +63,14 @@ struct CountedChildren {
 
 #[derive(Debug, Clone, Copy)]
 struct XmlLimit {
-    highest: usize,
+    max: usize,
     /// Its name in a fault.
-    what: &'static str,
+    label: &'static str,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum XmlThreat {
-    #[error("{} exceeded {}", .0.what, .0.highest)]
+    #[error("{} exceeded {}", .0.label, .0.max)]
     Exceeded(XmlLimit),
     #[error("Unsupported encoding")]
     Encoding,
@@ -80,7 +80,7 @@ enum XmlThreat {
 
 impl XmlLimits {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        refuse_others(
+        refuse_unknown_children(
             element,
             "Source FailOnEmptyXml NameLimits StructureLimits ValueLimits",
             "",
@@ -89,24 +89,24 @@ impl XmlLimits {
         let empty = XmlElement::default();
         let [names, structure, values] = GROUPS.map(|(name, known)| {
             let group = element.child(name).unwrap_or(&empty);
-            refuse_others(group, known, "", compiler);
+            refuse_unknown_children(group, known, "", compiler);
             group
         });
-        let source = compiler.message(element.text_of("Source").unwrap_or("request"));
+        let source = compiler.message(element.child_text("Source").unwrap_or("request"));
         let counted = |name| {
             usize::from(
                 structure
                     .child("ChildCount")
-                    .is_some_and(|count| count.flag(name, true)),
+                    .is_some_and(|count| count.attribute_flag(name, true)),
             )
         };
-        let mut limit = |group, name, what| XmlLimit {
-            highest: limit_of(group, name, compiler),
-            what,
+        let mut limit = |group, name, label| XmlLimit {
+            max: parse_limit(group, name, compiler),
+            label,
         };
         Self {
             source,
-            fails_on_empty: element.flag_of("FailOnEmptyXml", false),
+            fails_on_empty: element.child_flag("FailOnEmptyXml", false),
             element_name: limit(names, "Element", "Element name length"),
             attribute_name: limit(names, "Attribute", "Attribute name length"),
             prefix: limit(names, "NamespacePrefix", "Namespace prefix length"),
@@ -158,11 +158,11 @@ impl XmlLimits {
             return Ok(());
         }
         let title = format!("XMLThreatProtection stepDefinition {step}");
-        let failed = |why: String| {
-            FlowFault::of_step(
+        let failed = |reason: String| {
+            FlowFault::for_step(
                 KIND,
                 "ExecutionFailed",
-                format!("{title}: Execution failed. reason: {why}"),
+                format!("{title}: Execution failed. reason: {reason}"),
             )
         };
         let mut charsets = types
@@ -173,11 +173,11 @@ impl XmlLimits {
             .map_err(|threat| failed(threat.to_string()))?;
         let text = message.text().unwrap_or_default();
         state.budget.spend(2 * text.len() as u64)?;
-        let shape = XmlShape::of(&text).map_err(|error| failed(error.to_string()))?;
+        let shape = XmlShape::measure(&text).map_err(|error| failed(error.to_string()))?;
         state.budget.spend(shape.reading_steps())?;
         let mut scan = XmlScan {
             limits: self,
-            open: Vec::new(),
+            child_counts: Vec::new(),
             text: TextRun::default(),
             position: 0,
         };
@@ -207,7 +207,7 @@ impl XmlLimits {
 
 impl XmlLimit {
     fn check(self, count: usize) -> Result<(), XmlThreat> {
-        if count <= self.highest {
+        if count <= self.max {
             Ok(())
         } else {
             Err(XmlThreat::Exceeded(self))
@@ -219,9 +219,9 @@ impl XmlLimit {
     }
 }
 
-/// `given` may begin with the `=` and the quote of a parameter.
-fn check_encoding(given: &str) -> Result<(), XmlThreat> {
-    let name = given
+/// `encoding` may begin with the `=` and the quote of a parameter.
+fn check_encoding(encoding: &str) -> Result<(), XmlThreat> {
+    let name = encoding
         .trim_start_matches([' ', '=', '"'])
         .to_ascii_lowercase();
     if ENCODINGS.iter().any(|known| name.starts_with(known)) {
@@ -235,7 +235,7 @@ fn check_encoding(given: &str) -> Result<(), XmlThreat> {
 struct XmlScan<'a> {
     limits: &'a XmlLimits,
     /// How many children each open element has so far.
-    open: Vec<usize>,
+    child_counts: Vec<usize>,
     text: TextRun,
     /// The byte behind the latest node.
     position: usize,
@@ -270,8 +270,8 @@ impl XmlScan<'_> {
             } => {
                 self.add_child(limits.counted.element, byte_end)?;
                 self.text = TextRun::default();
-                self.open.push(0);
-                limits.depth.check(self.open.len())?;
+                self.child_counts.push(0);
+                limits.depth.check(self.child_counts.len())?;
                 limits.check_name(&name, limits.element_name)?;
                 limits.attributes.check(attributes.len())?;
                 for attribute in &attributes {
@@ -286,7 +286,7 @@ impl XmlScan<'_> {
             }
             PullEvent::EndElement { .. } => {
                 self.text = TextRun::default();
-                self.open.pop();
+                self.child_counts.pop();
             }
             PullEvent::Text {
                 content, byte_end, ..
@@ -326,7 +326,7 @@ impl XmlScan<'_> {
 
     fn add_child(&mut self, weight: usize, end: usize) -> Result<(), XmlThreat> {
         self.position = end;
-        let Some(children) = self.open.last_mut() else {
+        let Some(children) = self.child_counts.last_mut() else {
             return Ok(());
         };
         *children += weight;

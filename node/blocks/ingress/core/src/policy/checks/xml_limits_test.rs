@@ -7,7 +7,7 @@ use crate::testing::{TestBundle, TestIngress};
 const FAILED: &str = "500 ExecutionFailed";
 
 fn bundle(elements: &str) -> TestBundle {
-    TestBundle::of(&[&format!(
+    TestBundle::new(&[&format!(
         "<XMLThreatProtection name='X'>{elements}</XMLThreatProtection>"
     )])
 }
@@ -94,7 +94,7 @@ fn each_limit_allows_its_number_and_no_more() {
             "data length",
         ),
     ] {
-        let answer = |limit: i32| {
+        let response = |limit: i32| {
             post(
                 &bundle(&format!(
                     "<{group}Limits><{name}>{limit}</{name}></{group}Limits>"
@@ -104,11 +104,11 @@ fn each_limit_allows_its_number_and_no_more() {
             )
         };
         assert_eq!(
-            [-1, 3, 2].map(|limit| outcome(&answer(limit))),
+            [-1, 3, 2].map(|limit| outcome(&response(limit))),
             ["200", "200", FAILED],
             "{body}"
         );
-        let text = answer(2).text().unwrap();
+        let text = response(2).text().unwrap();
         assert!(
             text.contains(&format!("{what} exceeded 2 at line 1(")),
             "{text}"
@@ -129,8 +129,8 @@ fn a_kind_of_children_can_be_left_out_of_the_count() {
             "<StructureLimits><ChildCount include{free}='false'>0</ChildCount></StructureLimits>"
         );
         for (kind, child) in kinds {
-            let answer = post(&bundle(&limit), "text/xml", &format!("<a>{child}</a>"));
-            assert_eq!(answer.status.is_success(), kind == free, "{free} {kind}");
+            let response = post(&bundle(&limit), "text/xml", &format!("<a>{child}</a>"));
+            assert_eq!(response.status.is_success(), kind == free, "{free} {kind}");
         }
     }
 }
@@ -187,14 +187,14 @@ fn xml_that_cannot_be_measured_fails() {
 
 #[test]
 fn a_flow_that_continues_can_read_the_failure() {
-    let bundle = TestBundle::of(&["<XMLThreatProtection name='X' continueOnError='true'/>"]);
-    let answer = post(
+    let bundle = TestBundle::new(&["<XMLThreatProtection name='X' continueOnError='true'/>"]);
+    let response = post(
         &bundle.dump(&["xmlattack.failed", "xmlattack.X.failed"]),
         "text/xml",
         &"<a>".repeat(999),
     );
     assert_eq!(
-        [&answer.headers["d-0"], &answer.headers["d-1"]],
+        [&response.headers["d-0"], &response.headers["d-1"]],
         ["true"; 2]
     );
 }

@@ -22,17 +22,18 @@ fn clients(product: &str) -> String {
 }
 
 /// `ok`, or the last part of the fault's code.
-fn outcome(answer: &HttpMessage) -> String {
-    let body: Value = serde_json::from_str(&answer.text().unwrap_or_default()).unwrap_or_default();
+fn outcome(response: &HttpMessage) -> String {
+    let body: Value =
+        serde_json::from_str(&response.text().unwrap_or_default()).unwrap_or_default();
     let code = body["fault"]["detail"]["errorcode"]
         .as_str()
         .unwrap_or("ok");
     code.rsplit('.').next().unwrap().to_owned()
 }
 
-fn dumped(answer: &HttpMessage, count: usize) -> Vec<String> {
+fn dumped(response: &HttpMessage, count: usize) -> Vec<String> {
     let text = |at: usize| {
-        answer
+        response
             .headers
             .get(format!("d-{at}"))
             .map(|value| value.to_str().unwrap().to_owned())
@@ -43,7 +44,7 @@ fn dumped(answer: &HttpMessage, count: usize) -> Vec<String> {
 #[test]
 fn a_key_opens_only_what_its_products_have() {
     const CLOSED: &str = "InvalidApiKeyForGivenResource";
-    let proxy = TestBundle::of(&[VERIFY]).compile();
+    let proxy = TestBundle::new(&[VERIFY]).compile();
     let reads = "operationGroup: {operationConfigs: [{apiSource: P, operations: [{resource: /a, \
                  methods: [GET]}]}]}";
     for (product, verb, path, expected) in [
@@ -70,8 +71,8 @@ fn a_key_opens_only_what_its_products_have() {
         ),
     ] {
         let ingress = TestIngress::default().with_clients(&clients(product));
-        let answer = ingress.send(&proxy, verb, path, &[("key", "web-key")], None);
-        assert_eq!(outcome(&answer), expected, "{product}: {verb} {path}");
+        let response = ingress.send(&proxy, verb, path, &[("key", "web-key")], None);
+        assert_eq!(outcome(&response), expected, "{product}: {verb} {path}");
     }
 }
 
@@ -83,7 +84,7 @@ fn a_flow_learns_the_app_the_developer_and_the_product() {
         "verifyapikey.V.tier",
         "apiproduct.plan",
     ];
-    let proxy = TestBundle::of(&[VERIFY]).dump(&names).compile();
+    let proxy = TestBundle::new(&[VERIFY]).dump(&names).compile();
     let ingress =
         TestIngress::default().with_clients(&clients("attributes: [{name: plan, value: large}]"));
     assert_eq!(
@@ -112,7 +113,7 @@ fn each_app_has_the_quota_of_its_product() {
         (of_step, "quota: 2"),
         (of_step, of_operation),
     ] {
-        let proxy = TestBundle::of(&[VERIFY, quota]).compile();
+        let proxy = TestBundle::new(&[VERIFY, quota]).compile();
         let ingress = TestIngress::default().with_clients(&clients(product));
         let keys = ["web-key", "web-key", "web-key", "till-key"];
         let statuses = keys.map(|key| ingress.get(&proxy, "/p", &[("key", key)]).status.as_u16());
@@ -185,7 +186,7 @@ fn access_entity_shows_profiles_and_a_trace_hides_their_secrets() {
              continueOnError='true'><Source>AccessEntity.E</Source><XMLPayload><Variable \
              name='found'><XPath>{path}</XPath></Variable></XMLPayload></ExtractVariables>"
         );
-        let proxy = TestBundle::of(&[&access, &extract])
+        let proxy = TestBundle::new(&[&access, &extract])
             .dump(&["found"])
             .compile();
         assert_eq!(
@@ -234,11 +235,11 @@ impl ManagedOrganization {
             clock,
             written,
         };
-        match next.answer(&call) {
-            Ok(answer) => {
+        match next.handle(&call) {
+            Ok(response) => {
                 self.stored = serde_json::from_str(&serde_json::to_string(&next).unwrap()).unwrap();
-                self.replaced = answer.replaced;
-                (answer.status.as_u16(), answer.body)
+                self.replaced = response.replaced;
+                (response.status.as_u16(), response.body)
             }
             Err(error) => (error.0.as_u16(), error.1.into()),
         }
@@ -247,7 +248,7 @@ impl ManagedOrganization {
     fn verify(&self, key: &str) -> String {
         let mut ingress = TestIngress::default();
         ingress.directory = self.stored.directory(&self.file);
-        outcome(&ingress.get(&TestBundle::of(&[VERIFY]).compile(), "/p", &[("key", key)]))
+        outcome(&ingress.get(&TestBundle::new(&[VERIFY]).compile(), "/p", &[("key", key)]))
     }
 }
 

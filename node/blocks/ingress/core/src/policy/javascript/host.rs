@@ -5,13 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_ingress_script::{FieldFamily, ScriptAnswer, ScriptHost, ScriptRequest, ScriptValue};
+use callboard_ingress_script::{
+    FieldFamily, ScriptHost, ScriptRequest, ScriptResponse, ScriptValue,
+};
 use http::header::HeaderName;
 use parking_lot::Mutex;
 
 use crate::message::{HttpMessage, header_value, pairs};
 use crate::outside::scripts::ScriptRunner;
-use crate::outside::{AnswerUse, CallDestination};
+use crate::outside::{CallDestination, ResponseUse};
 use crate::target::exchange::PreparedCall;
 use crate::target::{ConnectionProperties, TargetUrl};
 use crate::template::java_time;
@@ -20,21 +22,21 @@ use crate::variable::{FlowState, FlowValue, VariableId};
 
 /// Bytes that one step may write into variables, messages and calls. They are outside of the
 /// engine's memory limit.
-const MAX_WRITTEN: usize = 64 << 20;
+const MAX_WRITTEN_BYTES: usize = 64 << 20;
 /// What each written value costs besides its bytes.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// Parameters of a query or a form that a script can list. The list is many times larger than its
 /// text.
 const MAX_PARAMETERS: usize = 10_000;
 /// The time limit of a call. It may outlast its script.
 const CALL_TIMEOUT: Duration = Duration::from_secs(55);
 /// Up to this number, a float has every whole number.
-const LARGEST_EXACT: f64 = 9_007_199_254_740_992.0;
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 pub struct FlowHost {
     state: Arc<Mutex<FlowState>>,
     runner: Rc<dyn ScriptRunner>,
-    written: Cell<usize>,
+    written_bytes: Cell<usize>,
 }
 
 impl FlowHost {
@@ -42,27 +44,30 @@ impl FlowHost {
         Self {
             state,
             runner,
-            written: Cell::new(0),
+            written_bytes: Cell::new(0),
         }
     }
 
     fn count_written(&self, bytes: usize) -> Result<(), String> {
-        self.written
-            .set(self.written.get().saturating_add(bytes + ENTRY_BYTES));
-        if self.written.get() > MAX_WRITTEN {
+        self.written_bytes.set(
+            self.written_bytes
+                .get()
+                .saturating_add(bytes + ENTRY_OVERHEAD_BYTES),
+        );
+        if self.written_bytes.get() > MAX_WRITTEN_BYTES {
             return Err(format!(
                 "the script has written more than {} MiB",
-                MAX_WRITTEN >> 20
+                MAX_WRITTEN_BYTES >> 20
             ));
         }
         self.runner
-            .hold_written(self.written.get() as u64)
+            .hold_written(self.written_bytes.get() as u64)
             .map_err(|failure| failure.to_string())
     }
 
     /// Whether the bundle names this destination: in a literal, or as the URL of the current
     /// target.
-    fn is_named(&self, destination: &CallDestination) -> bool {
+    fn is_declared_destination(&self, destination: &CallDestination) -> bool {
         let state = self.state.lock();
         let target = state
             .facts
@@ -70,14 +75,14 @@ impl FlowHost {
             .as_ref()
             .filter(|target| target.is_trusted)
             .map(|target| &target.url);
-        let urls = state.names().own_urls.iter().chain(target);
+        let urls = state.names().literal_urls.iter().chain(target);
         urls.filter_map(|url| TargetUrl::parse(url, true, None).ok())
             .any(|url| match (&url.destination, destination) {
                 (
                     CallDestination::Actor { kind, id },
                     CallDestination::Actor { kind: called, .. },
                 ) if id.is_empty() => kind == called,
-                (named, _) => named.is_same_place(destination),
+                (declared, _) => declared.is_same_address(destination),
             })
     }
 }
@@ -93,7 +98,7 @@ impl ScriptHost for FlowHost {
 
     fn variable(&self, name: &str) -> ScriptValue {
         let state = self.state.lock();
-        if message_named(&state, name).is_some() {
+        if find_message(&state, name).is_some() {
             return ScriptValue::Message;
         }
         match state.read_named(name) {
@@ -104,7 +109,7 @@ impl ScriptHost for FlowHost {
             Some(message @ FlowValue::Message(_)) => ScriptValue::Text(message.to_text()),
             None => match name
                 .strip_suffix(".content")
-                .and_then(|message| message_named(&state, message))
+                .and_then(|message| find_message(&state, message))
             {
                 Some(_without_body) => ScriptValue::Text(String::new()),
                 None => ScriptValue::Null,
@@ -125,7 +130,7 @@ impl ScriptHost for FlowHost {
             ScriptValue::Null | ScriptValue::Message => None,
             ScriptValue::Boolean(value) => Some(FlowValue::Boolean(value)),
             ScriptValue::Number(number)
-                if number.fract() == 0.0 && number.abs() <= LARGEST_EXACT =>
+                if number.fract() == 0.0 && number.abs() <= MAX_EXACT_INTEGER =>
             {
                 Some(FlowValue::Integer(number as i64))
             }
@@ -134,13 +139,17 @@ impl ScriptHost for FlowHost {
         };
         let mut state = self.state.lock();
         if value.is_none()
-            && let Some((message, family, field)) = parameter(name)
+            && let Some((message, family, field)) = split_parameter_name(name)
             && let Some(message) = state.names().find(message)
             && let Some(message) = state.message_mut(message)
         {
             return replace_field(message, family, field, &[]);
         }
-        if state.names().find(name).is_some_and(VariableId::is_of_flow) {
+        if state
+            .names()
+            .find(name)
+            .is_some_and(VariableId::is_flow_message)
+        {
             // A text must not take the place of the flow's own messages.
             return Ok(());
         }
@@ -152,11 +161,11 @@ impl ScriptHost for FlowHost {
 
     fn fields(&self, message: &str, family: FieldFamily) -> Result<Vec<(String, String)>, String> {
         let state = self.state.lock();
-        let Some(message) = message_named(&state, message) else {
+        let Some(message) = find_message(&state, message) else {
             return Ok(Vec::new());
         };
         let text = match family {
-            FieldFamily::Headers => return Ok(headers_of(message)),
+            FieldFamily::Headers => return Ok(header_pairs(message)),
             FieldFamily::Query => message.query.as_str(),
             FieldFamily::Form => message.form().unwrap_or_default(),
         };
@@ -179,7 +188,7 @@ impl ScriptHost for FlowHost {
         self.count_written(
             values
                 .iter()
-                .map(|value| name.len() + value.len() + ENTRY_BYTES)
+                .map(|value| name.len() + value.len() + ENTRY_OVERHEAD_BYTES)
                 .sum::<usize>(),
         )?;
         let mut state = self.state.lock();
@@ -188,7 +197,7 @@ impl ScriptHost for FlowHost {
             FieldFamily::Query => "queryparam",
             FieldFamily::Form => "formparam",
         };
-        state.note(&format!("{message}.{kind}.{name}"), || values.join(","));
+        state.record_in_trace(&format!("{message}.{kind}.{name}"), || values.join(","));
         let Some(id) = state.names().find(message) else {
             return Ok(());
         };
@@ -198,7 +207,7 @@ impl ScriptHost for FlowHost {
     }
 
     fn print(&self, text: String) {
-        self.state.lock().note("(print)", || text);
+        self.state.lock().record_in_trace("(print)", || text);
     }
 
     fn format_time(&self, pattern: &str, milliseconds: i64) -> Option<String> {
@@ -212,16 +221,16 @@ impl ScriptHost for FlowHost {
             headers,
             body,
         } = request;
-        let of_headers: usize = headers
+        let header_bytes: usize = headers
             .iter()
             .map(|(name, value)| name.len() + value.len())
             .sum();
-        self.count_written(url.len() + of_headers + body.as_ref().map_or(0, String::len))?;
+        self.count_written(url.len() + header_bytes + body.as_ref().map_or(0, String::len))?;
         // The client may get this text, and the URL may have keys.
         let url = TargetUrl::parse(&url.trim().replace(' ', "%20"), false, None);
         let url = url.map_err(|error| format!("the URL is not valid: {}", error.1))?;
         let url = TargetUrl {
-            is_trusted: self.is_named(&url.destination),
+            is_trusted: self.is_declared_destination(&url.destination),
             ..url
         };
         let mut message = HttpMessage {
@@ -234,38 +243,41 @@ impl ScriptHost for FlowHost {
         for (name, value) in &headers {
             add_header(&mut message, name, value)?;
         }
-        self.state.lock().note("(call)", || url.text.clone());
-        let answer = AnswerUse::Whole(ConnectionProperties::default().answer_bytes);
-        let call = PreparedCall::of_url(url.clone(), message, answer).outbound(&url, CALL_TIMEOUT);
-        let number = self
+        self.state
+            .lock()
+            .record_in_trace("(call)", || url.text.clone());
+        let response_use = ResponseUse::Whole(ConnectionProperties::default().response_bytes);
+        let call = PreparedCall::for_url(url.clone(), message, response_use)
+            .to_outbound(&url, CALL_TIMEOUT);
+        let call_id = self
             .runner
             .begin_call(call.map_err(|error| error.to_string())?);
-        number.ok_or_else(|| "the scripts of this request have made too many calls".to_owned())
+        call_id.ok_or_else(|| "the scripts of this request have made too many calls".to_owned())
     }
 
-    fn next_answer(&self, longest: Duration) -> Option<(u32, ScriptAnswer)> {
-        let (number, answer) = self.runner.next_answer(longest)?;
-        let answer = match answer {
-            Ok(answer) => ScriptAnswer::Response {
-                status: answer.status.as_u16(),
-                reason: answer.reason_phrase().to_owned(),
-                headers: headers_of(&answer),
-                body: answer.text().unwrap_or_default(),
+    fn next_response(&self, timeout: Duration) -> Option<(u32, ScriptResponse)> {
+        let (call_id, response) = self.runner.next_response(timeout)?;
+        let response = match response {
+            Ok(response) => ScriptResponse::Response {
+                status: response.status.as_u16(),
+                reason: response.reason_phrase().to_owned(),
+                headers: header_pairs(&response),
+                body: response.text().unwrap_or_default(),
             },
-            Err(error) => ScriptAnswer::Failed {
+            Err(error) => ScriptResponse::Failed {
                 error: error.to_string(),
             },
         };
-        Some((number, answer))
+        Some((call_id, response))
     }
 }
 
-fn message_named<'a>(state: &'a FlowState, name: &str) -> Option<&'a HttpMessage> {
+fn find_message<'a>(state: &'a FlowState, name: &str) -> Option<&'a HttpMessage> {
     state.message(state.names().find(name)?)
 }
 
 /// Splits a name such as `request.queryparam.key`.
-fn parameter(name: &str) -> Option<(&str, FieldFamily, &str)> {
+fn split_parameter_name(name: &str) -> Option<(&str, FieldFamily, &str)> {
     let kinds = [
         (".queryparam.", FieldFamily::Query),
         (".formparam.", FieldFamily::Form),
@@ -276,7 +288,7 @@ fn parameter(name: &str) -> Option<(&str, FieldFamily, &str)> {
     })
 }
 
-fn headers_of(message: &HttpMessage) -> Vec<(String, String)> {
+fn header_pairs(message: &HttpMessage) -> Vec<(String, String)> {
     let headers = message.headers.iter();
     headers
         .map(|(name, value)| {
@@ -318,10 +330,10 @@ fn add_header(message: &mut HttpMessage, name: &str, value: &str) -> Result<(), 
     if message.headers.len() >= MAX_HEADERS {
         return Err(format!("a message has at most {MAX_HEADERS} headers"));
     }
-    let valid = HeaderName::from_bytes(name.as_bytes())
+    let header_name = HeaderName::from_bytes(name.as_bytes())
         .map_err(|_| format!("{name:?} is no name of a header"))?;
     message.headers.append(
-        valid,
+        header_name,
         header_value(value).map_err(|error| format!("{name}: {error}"))?,
     );
     Ok(())

@@ -3,7 +3,7 @@
 use http::HeaderMap;
 
 use crate::outside::CallError;
-use crate::testing::{TestBundle, TestIngress, is_for, usual_answer};
+use crate::testing::{TestBundle, TestIngress, default_response, is_call_to};
 
 const TARGET: &str = "<HTTPTargetConnection><URL>http://stub/a</URL></HTTPTargetConnection>";
 
@@ -19,18 +19,18 @@ fn value_in(ingress: &TestIngress, before: &str, expression: &str) -> String {
     let policy = script(&format!(
         "{before}; context.setVariable('out', String({expression}));"
     ));
-    let proxy = TestBundle::of(&[&policy]).dump(&["out"]).compile();
+    let proxy = TestBundle::new(&[&policy]).dump(&["out"]).compile();
     let headers = [("accept", "a/b, c/d"), ("x-to", "http://10.0.0.1/x")];
-    let answer = ingress.send(
+    let response = ingress.send(
         &proxy,
         "POST",
         "/p/x?city=Rome&city=Oslo",
         &headers,
         Some(r#"{"n":1}"#),
     );
-    match answer.headers.get("d-0") {
+    match response.headers.get("d-0") {
         Some(value) => value.to_str().unwrap().to_owned(),
-        None => answer.text().unwrap_or_default(),
+        None => response.text().unwrap_or_default(),
     }
 }
 
@@ -178,7 +178,7 @@ fn a_script_changes_the_target_and_its_answer() {
         "response.content.asJSON.flow = context.flow; response.status.code = response.status + 1",
     )
     .replace("'JS'", "'Change'");
-    let proxy = TestBundle::of(&[])
+    let proxy = TestBundle::new(&[])
         .with_policies(&[&route, &change])
         .with_endpoint("<PostFlow><Response><Step><Name>Change</Name></Step></Response></PostFlow>")
         .with_target(&format!(
@@ -186,11 +186,11 @@ fn a_script_changes_the_target_and_its_answer() {
         ))
         .compile();
     let ingress = TestIngress::default();
-    let answer = ingress.get(&proxy, "/p", &[]);
-    assert_eq!(ingress.lines(), ["GET /a/TARGET_REQ_FLOW"]);
-    assert_eq!(answer.status.as_u16(), 201);
+    let response = ingress.get(&proxy, "/p", &[]);
+    assert_eq!(ingress.request_lines(), ["GET /a/TARGET_REQ_FLOW"]);
+    assert_eq!(response.status.as_u16(), 201);
     assert_eq!(
-        answer.text().unwrap(),
+        response.text().unwrap(),
         r#"{"a":"x","n":[1,2],"flow":"PROXY_RESP_FLOW"}"#
     );
 }
@@ -198,8 +198,8 @@ fn a_script_changes_the_target_and_its_answer() {
 #[test]
 fn a_script_waits_for_a_call_or_has_a_callback() {
     let ingress = TestIngress::new(|call| {
-        if is_for(call, "stub") {
-            Ok(usual_answer())
+        if is_call_to(call, "stub") {
+            Ok(default_response())
         } else {
             Err(CallError::Timeout)
         }
@@ -209,9 +209,9 @@ fn a_script_waits_for_a_call_or_has_a_callback() {
     let read =
         "[call.isSuccess(), answer.status == 200, answer.headers['X-S'], answer.content.asJSON.a]";
     assert_eq!(value_in(&ingress, put, read), "true,true,one,x");
-    assert_eq!(ingress.lines(), ["PUT /a%20b?c=1"]);
-    assert_eq!(ingress.last().message.headers["x-a"], r#"{"b":1}"#);
-    assert_eq!(ingress.last().message.text().unwrap(), "text");
+    assert_eq!(ingress.request_lines(), ["PUT /a%20b?c=1"]);
+    assert_eq!(ingress.last_call().message.headers["x-a"], r#"{"b":1}"#);
+    assert_eq!(ingress.last_call().message.text().unwrap(), "text");
     let failing = "var call = httpClient.get('http://other'); call.waitForComplete(100)";
     assert_eq!(
         value_in(&ingress, failing, "[call.isError(), call.getError()]"),
@@ -244,7 +244,7 @@ fn only_a_host_that_the_bundle_names_is_trusted() {
             "1",
             "{url}"
         );
-        assert_eq!(ingress.last().is_trusted, is_trusted, "{url}");
+        assert_eq!(ingress.last_call().is_trusted, is_trusted, "{url}");
     }
 }
 
@@ -288,7 +288,7 @@ fn a_script_that_fails_is_a_fault() {
 fn a_trace_shows_what_a_script_prints_without_secrets() {
     let policy =
         script("context.setVariable('private.key', 'k3y-value'); print('it is', 'k3y-value')");
-    let trace = TestIngress::default().trace(&TestBundle::of(&[&policy]).compile(), "/p", &[]);
+    let trace = TestIngress::default().trace(&TestBundle::new(&[&policy]).compile(), "/p", &[]);
     let printed = trace.steps[0]
         .written
         .iter()
@@ -308,7 +308,7 @@ fn a_body_is_read_only_if_a_script_may_use_it() {
         ("context.getVariable(properties.name)", true),
         ("print(request.content)", true),
     ] {
-        let proxy = TestBundle::of(&[&script(source)]).compile();
+        let proxy = TestBundle::new(&[&script(source)]).compile();
         assert_eq!(
             proxy.names.reads_request(&HeaderMap::new()),
             is_read,
@@ -334,7 +334,8 @@ fn a_policy_with_a_mistake_is_refused() {
         ),
     ] {
         let (proxy, problems) =
-            TestBundle::of(&[&format!("<Javascript name='JS'>{inner}</Javascript>")]).try_compile();
+            TestBundle::new(&[&format!("<Javascript name='JS'>{inner}</Javascript>")])
+                .try_compile();
         assert!(
             proxy.is_none() && problems.to_string().contains(wanted),
             "{inner}: {problems}"

@@ -15,12 +15,14 @@ use http::header::{CACHE_CONTROL, HeaderValue, LOCATION};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
-use super::profile::{OAuthFields, attributes_of, field, fields_of, prefix_of, set_fields};
+use super::profile::{
+    OAuthFields, attribute_fields, field, set_fields, standard_fields, variable_prefix,
+};
 use super::records::{
     CodeBinding, OAuthTokenKind, OAuthTokenStatus, TokenRecord, add_record, change_record, digest,
     read_marks, read_stored, revoke_family, write_record,
 };
-use super::refusal::{GrantRefusal, json_answer, oauth_fault};
+use super::refusal::{GrantRefusal, json_response, oauth_fault};
 use super::settings::{IssueSettings, OAuthParameter};
 use super::signed::AccessTokenKey;
 use crate::directory::KnownClient;
@@ -78,14 +80,14 @@ impl TokenIssuer {
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
         let issued = self.issue(step, state, outside).await;
-        let answer = issued.map_err(|refusal| refusal.into_fault(self.settings.refusal_form))?;
-        if self.settings.answers {
+        let response = issued.map_err(|refusal| refusal.into_fault(self.settings.refusal_form))?;
+        if self.settings.generates_response {
             let current = state.resolve(VariableId::MESSAGE);
             if current == VariableId::REQUEST {
-                state.set_message(VariableId::RESPONSE, answer);
+                state.set_message(VariableId::RESPONSE, response);
                 state.facts.shortcut = Some(FlowShortcut::AfterRequestFlow);
             } else {
-                state.set_message(current, answer);
+                state.set_message(current, response);
             }
         }
         Ok(())
@@ -98,8 +100,8 @@ impl TokenIssuer {
         outside: &impl Outside,
     ) -> Result<HttpMessage, GrantRefusal> {
         let (settings, now) = (&self.settings, state.clock.now());
-        let grant = self.grant(state)?;
-        let client = self.client(grant, state, outside)?;
+        let grant = self.requested_grant(state)?;
+        let client = self.authenticate_client(grant, state, outside)?;
         let mut request = GrantRequest {
             step,
             settings,
@@ -110,27 +112,29 @@ impl TokenIssuer {
             now,
         };
         match grant {
-            OAuthGrant::CodeRequest => request.code().await,
-            OAuthGrant::Implicit => request.implicit().await,
+            OAuthGrant::CodeRequest => request.issue_code().await,
+            OAuthGrant::Implicit => request.issue_implicit_token().await,
             OAuthGrant::ClientCredentials
             | OAuthGrant::Password
             | OAuthGrant::Code
-            | OAuthGrant::Refresh => request.token(grant).await,
+            | OAuthGrant::Refresh => request.issue_tokens(grant).await,
         }
     }
 
     /// What the request asks for, if the policy allows it.
-    fn grant(&self, state: &FlowState) -> Result<OAuthGrant, GrantRefusal> {
+    fn requested_grant(&self, state: &FlowState) -> Result<OAuthGrant, GrantRefusal> {
         let settings = &self.settings;
-        let response_type =
-            |wanted: &'static str, grant: OAuthGrant| match settings.response_type.read(state) {
-                Some(given) if given == wanted => Ok(grant),
-                Some(_) => Err(GrantRefusal::UnsupportedResponse(wanted)),
-                None => Err(missing("response_type")),
+        let require_response_type =
+            |expected: &'static str, grant: OAuthGrant| match settings.response_type.read(state) {
+                Some(actual) if actual == expected => Ok(grant),
+                Some(_) => Err(GrantRefusal::UnsupportedResponse(expected)),
+                None => Err(missing_parameter("response_type")),
             };
         match self.operation {
-            IssueOperation::Code => return response_type("code", OAuthGrant::CodeRequest),
-            IssueOperation::Implicit => return response_type("token", OAuthGrant::Implicit),
+            IssueOperation::Code => return require_response_type("code", OAuthGrant::CodeRequest),
+            IssueOperation::Implicit => {
+                return require_response_type("token", OAuthGrant::Implicit);
+            }
             IssueOperation::ByRequest => match settings.response_type.read(state).as_deref() {
                 Some("code") if settings.supports("authorization_code") => {
                     return Ok(OAuthGrant::CodeRequest);
@@ -140,7 +144,7 @@ impl TokenIssuer {
             },
             IssueOperation::Token | IssueOperation::Refresh => {}
         }
-        let name = settings.grant_type.required(state)?;
+        let name = settings.grant_type.read_required(state)?;
         let is_supported = if self.operation == IssueOperation::Refresh {
             name == "refresh_token"
         } else {
@@ -160,7 +164,7 @@ impl TokenIssuer {
 
     /// The client of the request. It must show its secret, unless it has none or the request comes
     /// from a browser.
-    fn client<'a>(
+    fn authenticate_client<'a>(
         &self,
         grant: OAuthGrant,
         state: &FlowState,
@@ -173,41 +177,41 @@ impl TokenIssuer {
         {
             return Err(GrantRefusal::InvalidClient);
         }
-        let (named, now) = (settings.client_id.read(state), state.clock.now());
-        let known = |id: &str| outside.directory().client(id, now).ok();
+        let (client_id, now) = (settings.client_id.read(state), state.clock.now());
+        let find_client = |id: &str| outside.directory().client(id, now).ok();
         if matches!(grant, OAuthGrant::CodeRequest | OAuthGrant::Implicit) {
-            return known(&named.ok_or_else(|| missing("client_id"))?)
+            return find_client(&client_id.ok_or_else(|| missing_parameter("client_id"))?)
                 .ok_or(GrantRefusal::InvalidClient);
         }
         let basic = state
             .text(settings.authorization)
-            .and_then(|header| basic_credentials(&header));
+            .and_then(|header| parse_basic_credentials(&header));
         if settings.external_status.is_some() {
-            let id = named.or(basic.map(|(id, _)| id));
+            let id = client_id.or(basic.map(|(id, _)| id));
             let id = id.ok_or(GrantRefusal::Unresolved(
                 "FailedToResolveClientId",
                 "client_id",
             ))?;
-            return known(&id).ok_or(GrantRefusal::InvalidClient);
+            return find_client(&id).ok_or(GrantRefusal::InvalidClient);
         }
-        let public = basic
+        let candidate = basic
             .as_ref()
             .map(|(id, _)| id.as_str())
-            .or(named.as_deref())
-            .and_then(known);
+            .or(client_id.as_deref())
+            .and_then(find_client);
         if matches!(grant, OAuthGrant::Code | OAuthGrant::Refresh)
-            && let Some(public) = public.filter(KnownClient::is_public)
+            && let Some(candidate) = candidate.filter(KnownClient::is_public)
         {
-            return Ok(public);
+            return Ok(candidate);
         }
-        let given = basic.or_else(|| named.zip(settings.client_secret.read(state)));
-        let (id, secret) = given.ok_or(GrantRefusal::InvalidClient)?;
-        let authenticated =
-            |id: &str, secret: &str| known(id).filter(|client| client.has_secret(secret));
+        let credentials = basic.or_else(|| client_id.zip(settings.client_secret.read(state)));
+        let (id, secret) = credentials.ok_or(GrantRefusal::InvalidClient)?;
+        let authenticate =
+            |id: &str, secret: &str| find_client(id).filter(|client| client.has_secret(secret));
         // RFC 6749, section 2.3.1, wants both parts escaped. Many clients do not escape them.
-        let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let client =
-            authenticated(&id, &secret).or_else(|| authenticated(&decoded(&id), &decoded(&secret)));
+            authenticate(&id, &secret).or_else(|| authenticate(&decode(&id), &decode(&secret)));
         client.ok_or(GrantRefusal::InvalidClient)
     }
 }
@@ -235,14 +239,14 @@ impl OAuthGrant {
 }
 
 impl<O: Outside> GrantRequest<'_, O> {
-    async fn code(&mut self) -> Result<HttpMessage, GrantRefusal> {
-        let mut binding = self.redirection()?;
-        binding.challenge = self.challenge()?;
+    async fn issue_code(&mut self) -> Result<HttpMessage, GrantRefusal> {
+        let mut binding = self.validate_redirect()?;
+        binding.challenge = self.read_challenge()?;
         let mut record = self.first_record(OAuthGrant::CodeRequest).await?;
-        self.begin(
+        self.init_record(
             &mut record,
             OAuthTokenKind::Code,
-            self.settings.code_life(self.state),
+            self.settings.code_lifetime_ms(self.state),
         );
         let is_challenge = |name: &str| name.contains("challenge") && !name.contains("method");
         binding.is_checked_by_bundle = record
@@ -250,9 +254,9 @@ impl<O: Outside> GrantRequest<'_, O> {
             .iter()
             .any(|(name, value)| is_challenge(name) && !value.is_empty());
         record.binding = Some(binding.clone());
-        let code = self.text_of(self.settings.external_code.as_ref());
+        let code = self.external_or_random_token(self.settings.external_code.as_ref());
         self.store(&code, &record).await?;
-        let mut fields = attributes_of(&record, "");
+        let mut fields = attribute_fields(&record, "");
         fields.extend([
             field("code", &code),
             field("client_id", &record.client_id),
@@ -261,7 +265,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             field("state", &binding.state),
         ]);
         set_fields(
-            &prefix_of(OAuthTokenKind::Code, self.step),
+            &variable_prefix(OAuthTokenKind::Code, self.step),
             &fields,
             self.state,
         );
@@ -278,10 +282,10 @@ impl<O: Outside> GrantRequest<'_, O> {
         )
     }
 
-    async fn implicit(&mut self) -> Result<HttpMessage, GrantRefusal> {
-        let binding = self.redirection()?;
+    async fn issue_implicit_token(&mut self) -> Result<HttpMessage, GrantRefusal> {
+        let binding = self.validate_redirect()?;
         let mut record = self.first_record(OAuthGrant::Implicit).await?;
-        let token = self.access_token(&mut record)?;
+        let token = self.generate_access_token(&mut record)?;
         self.store(&token, &record).await?;
         let fields = self.publish(&record, vec![field("access_token", &token)]);
         let shown = ["access_token", "token_type", "expires_in", "scope"];
@@ -294,15 +298,15 @@ impl<O: Outside> GrantRequest<'_, O> {
         redirect(&binding, '#', &shown)
     }
 
-    async fn token(&mut self, grant: OAuthGrant) -> Result<HttpMessage, GrantRefusal> {
+    async fn issue_tokens(&mut self, grant: OAuthGrant) -> Result<HttpMessage, GrantRefusal> {
         if grant == OAuthGrant::Password {
             // The flow checks them, before this step.
-            self.settings.user_name.required(self.state)?;
-            self.settings.password.required(self.state)?;
+            self.settings.user_name.read_required(self.state)?;
+            self.settings.password.read_required(self.state)?;
         }
         let exchanged = match grant {
-            OAuthGrant::Code => Some(self.given_code().await?),
-            OAuthGrant::Refresh => Some(self.given_refresh_token().await?),
+            OAuthGrant::Code => Some(self.verify_code().await?),
+            OAuthGrant::Refresh => Some(self.load_refresh_token().await?),
             OAuthGrant::CodeRequest
             | OAuthGrant::Implicit
             | OAuthGrant::ClientCredentials
@@ -312,61 +316,72 @@ impl<O: Outside> GrantRequest<'_, O> {
             Some(exchanged) => self.next_record(&exchanged.record).await?,
             None => self.first_record(grant).await?,
         };
-        let token = self.access_token(&mut record)?;
-        let mut texts = vec![field("access_token", &token)];
-        let mut spent = exchanged;
+        let token = self.generate_access_token(&mut record)?;
+        let mut token_fields = vec![field("access_token", &token)];
+        let mut to_spend = exchanged;
         if grant != OAuthGrant::ClientCredentials {
-            let text = self.text_of(self.settings.external_refresh.as_ref());
+            let refresh_token =
+                self.external_or_random_token(self.settings.external_refresh.as_ref());
             let reuses = self.settings.reuses_refresh_token;
-            let reused =
-                spent.take_if(|old| grant == OAuthGrant::Refresh && (reuses || old.text == text));
+            let reused = to_spend.take_if(|old| {
+                grant == OAuthGrant::Refresh && (reuses || old.text == refresh_token)
+            });
             let is_reused = reused.is_some();
-            let text = reused.map_or(text, |old| old.text);
-            let key = OAuthTokenKind::Refresh.key(&text);
+            let refresh_token = reused.map_or(refresh_token, |old| old.text);
+            let key = OAuthTokenKind::Refresh.key(&refresh_token);
             let mut refresh = record.clone();
             refresh.partner = Some(record.as_partner(&OAuthTokenKind::Access.key(&token)));
             if is_reused {
-                refresh = self.reuse(&key, &refresh).await?;
+                refresh = self.reuse_refresh_token(&key, &refresh).await?;
             } else {
                 refresh.kind = OAuthTokenKind::Refresh;
-                refresh.expires_at = self.now + self.settings.refresh_life(self.state);
-                self.store(&text, &refresh).await?;
+                refresh.expires_at = self.now + self.settings.refresh_lifetime_ms(self.state);
+                self.store(&refresh_token, &refresh).await?;
             }
             record.partner = Some(refresh.as_partner(&key));
-            texts.push(field("refresh_token", text));
+            token_fields.push(field("refresh_token", refresh_token));
         }
         self.store(&token, &record).await?;
-        if let Some(spent) = spent {
-            self.spend(spent, &record).await?;
+        if let Some(to_spend) = to_spend {
+            self.spend(to_spend, &record).await?;
         }
-        let fields = self.publish(&record, texts);
-        Ok(self.answer(&record, fields))
+        let fields = self.publish(&record, token_fields);
+        Ok(self.token_response(&record, fields))
     }
 
     /// Where the browser is sent. If the app has callback URLs, with commas between them, no other
     /// one is accepted.
-    fn redirection(&self) -> Result<CodeBinding, GrantRefusal> {
-        let (given, registered) = (
-            self.settings.redirect_uri.limited(self.state)?,
+    fn validate_redirect(&self) -> Result<CodeBinding, GrantRefusal> {
+        let (requested, registered) = (
+            self.settings.redirect_uri.read_bounded(self.state)?,
             &self.client.app.callback_url,
         );
-        let is_uri_given = given.is_some();
-        let mut listed = registered.split(',').map(str::trim);
-        let redirect_uri =
-            given.unwrap_or_else(|| listed.clone().next().unwrap_or_default().to_owned());
+        let is_uri_given = requested.is_some();
+        let mut registered_uris = registered.split(',').map(str::trim);
+        let redirect_uri = requested.unwrap_or_else(|| {
+            registered_uris
+                .clone()
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        });
         if redirect_uri.is_empty() {
             return Err(GrantRefusal::InvalidRequest(
                 "Redirection URI is required".to_owned(),
             ));
         }
-        let is_free = registered.is_empty() && self.settings.takes_any_uri;
-        let is_other = !is_free && !listed.any(|uri| uri == redirect_uri);
-        if is_other || redirect_uri.contains('#') || header_value(&redirect_uri).is_err() {
+        let allows_any = registered.is_empty() && self.settings.allows_any_uri;
+        let is_unregistered = !allows_any && !registered_uris.any(|uri| uri == redirect_uri);
+        if is_unregistered || redirect_uri.contains('#') || header_value(&redirect_uri).is_err() {
             return Err(GrantRefusal::InvalidRequest(format!(
                 "Invalid redirection uri {redirect_uri}"
             )));
         }
-        let state = self.settings.state.limited(self.state)?.unwrap_or_default();
+        let state = self
+            .settings
+            .state
+            .read_bounded(self.state)?
+            .unwrap_or_default();
         Ok(CodeBinding {
             redirect_uri,
             is_uri_given,
@@ -376,8 +391,8 @@ impl<O: Outside> GrantRequest<'_, O> {
     }
 
     /// The digest that the code verifier must have.
-    fn challenge(&self) -> Result<Option<String>, GrantRefusal> {
-        let Some(challenge) = self.settings.challenge.limited(self.state)? else {
+    fn read_challenge(&self) -> Result<Option<String>, GrantRefusal> {
+        let Some(challenge) = self.settings.challenge.read_bounded(self.state)? else {
             return Ok(None);
         };
         match self.settings.challenge_method.read(self.state).as_deref() {
@@ -389,10 +404,10 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
     }
 
-    async fn given_code(&self) -> Result<ExchangedGrant, GrantRefusal> {
+    async fn verify_code(&self) -> Result<ExchangedGrant, GrantRefusal> {
         let unresolved = GrantRefusal::Unresolved("FailedToResolveAuthorizationCode", "code");
         let text = self.settings.code.read(self.state).ok_or(unresolved)?;
-        let code = self.given(OAuthTokenKind::Code, text).await?;
+        let code = self.load_grant(OAuthTokenKind::Code, text).await?;
         let binding = code.record.binding.clone().unwrap_or_default();
         match self.settings.redirect_uri.read(self.state) {
             None if binding.is_uri_given => return Err(GrantRefusal::Missing("redirect_uri")),
@@ -402,8 +417,8 @@ impl<O: Outside> GrantRequest<'_, O> {
             Some(_) | None => {}
         }
         let verifier = self.settings.verifier.read(self.state);
-        let has_no_proof = self.client.is_public() && self.settings.external_status.is_none();
-        if has_no_proof && (binding.challenge.is_none() || verifier.is_none()) {
+        let requires_pkce = self.client.is_public() && self.settings.external_status.is_none();
+        if requires_pkce && (binding.challenge.is_none() || verifier.is_none()) {
             return Err(GrantRefusal::InvalidGrant(
                 "A client without a secret must use PKCE",
             ));
@@ -426,28 +441,28 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
     }
 
-    async fn given_refresh_token(&self) -> Result<ExchangedGrant, GrantRefusal> {
+    async fn load_refresh_token(&self) -> Result<ExchangedGrant, GrantRefusal> {
         let unresolved = GrantRefusal::Unresolved("FailedToResolveRefreshToken", "refresh_token");
         let text = self
             .settings
             .refresh_token
             .read(self.state)
             .ok_or(unresolved)?;
-        self.given(OAuthTokenKind::Refresh, text).await
+        self.load_grant(OAuthTokenKind::Refresh, text).await
     }
 
     /// A code or a refresh token that belongs to this client, and has not expired. It may be used.
-    async fn given(
+    async fn load_grant(
         &self,
         kind: OAuthTokenKind,
         text: String,
     ) -> Result<ExchangedGrant, GrantRefusal> {
         self.state.hide(&text);
-        let found =
+        let stored =
             read_stored::<TokenRecord>(self.outside, &kind.key(&text), TokenFreshness::Latest)
                 .await?;
-        let own = found.filter(|(record, _)| record.client_id == self.client.id);
-        let (mut record, revision) = own.ok_or_else(|| invalid(kind))?;
+        let owned_by_client = stored.filter(|(record, _)| record.client_id == self.client.id);
+        let (mut record, revision) = owned_by_client.ok_or_else(|| invalid_grant(kind))?;
         if record.is_used() {
             return Ok(ExchangedGrant {
                 text,
@@ -483,7 +498,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         if !record.family.is_empty() {
             revoke_family(self.outside, &record.family, self.now).await?;
         }
-        Err(invalid(record.kind))
+        Err(invalid_grant(record.kind))
     }
 
     /// The record for a grant that begins with this request.
@@ -493,7 +508,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             app_id: self.client.app.app_id.clone(),
             end_user: self.end_user()?,
             grant_type: grant.name().to_owned(),
-            scope: self.scope(&self.client.scopes())?,
+            scope: self.granted_scope(&self.client.scopes())?,
             products: self.product_names(),
             ..TokenRecord::default()
         };
@@ -520,22 +535,22 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
         // One reading serves the check and the new record, so no revocation falls between them.
         let marks = read_marks(self.outside, &record, TokenFreshness::Latest).await?;
-        let of_old = if old.end_user == record.end_user {
+        let old_mark_count = if old.end_user == record.end_user {
             marks.len()
         } else {
             1
         };
-        if old.is_revoked(&marks[..of_old]) {
-            return Err(invalid(old.kind));
+        if old.is_revoked(&marks[..old_mark_count]) {
+            return Err(invalid_grant(old.kind));
         }
         // A client does not keep a scope that it has lost.
         let allowed = self.client.scopes();
-        let kept: Vec<&str> = old
+        let retained: Vec<&str> = old
             .scope
             .split(' ')
-            .filter(|name| allowed.iter().any(|one| one == name))
+            .filter(|name| allowed.iter().any(|scope| scope == name))
             .collect();
-        record.scope = kept.join(" ");
+        record.scope = retained.join(" ");
         record.approve(&marks, self.now);
         Ok(record)
     }
@@ -551,22 +566,22 @@ impl<O: Outside> GrantRequest<'_, O> {
         let Some(parameter) = &self.settings.end_user else {
             return Ok(String::new());
         };
-        Ok(parameter.limited(self.state)?.unwrap_or_default())
+        Ok(parameter.read_bounded(self.state)?.unwrap_or_default())
     }
 
     /// Those of the allowed scopes that the client asks for, or all of them.
-    fn scope(&self, allowed: &[String]) -> Result<String, GrantRefusal> {
-        let asked = self.settings.scope.read(self.state).unwrap_or_default();
+    fn granted_scope(&self, allowed: &[String]) -> Result<String, GrantRefusal> {
+        let requested = self.settings.scope.read(self.state).unwrap_or_default();
         let mut granted: Vec<&str> = Vec::new();
-        for name in asked.split_whitespace() {
-            if allowed.iter().any(|one| one == name) && !granted.contains(&name) {
+        for name in requested.split_whitespace() {
+            if allowed.iter().any(|scope| scope == name) && !granted.contains(&name) {
                 granted.push(name);
             }
         }
         if !granted.is_empty() {
             return Ok(granted.join(" "));
         }
-        let is_refused = self.settings.checks_scope && !asked.is_empty() && !allowed.is_empty();
+        let is_refused = self.settings.checks_scope && !requested.is_empty() && !allowed.is_empty();
         if is_refused {
             Err(GrantRefusal::InvalidScope)
         } else {
@@ -575,22 +590,23 @@ impl<O: Outside> GrantRequest<'_, O> {
     }
 
     /// Gives a record its kind, its times and the attributes of the policy.
-    fn begin(&self, record: &mut TokenRecord, kind: OAuthTokenKind, life: i64) {
-        (record.kind, record.issued_at, record.expires_at) = (kind, self.now, self.now + life);
+    fn init_record(&self, record: &mut TokenRecord, kind: OAuthTokenKind, lifetime_ms: i64) {
+        (record.kind, record.issued_at, record.expires_at) =
+            (kind, self.now, self.now + lifetime_ms);
         for attribute in &self.settings.attributes {
             attribute.add_to(record, attribute.value.read(self.state));
         }
     }
 
     /// Makes the record one of an access token, and returns the text of that token.
-    fn access_token(&self, record: &mut TokenRecord) -> Result<String, GrantRefusal> {
-        self.begin(
+    fn generate_access_token(&self, record: &mut TokenRecord) -> Result<String, GrantRefusal> {
+        self.init_record(
             record,
             OAuthTokenKind::Access,
-            self.settings.access_life(self.state),
+            self.settings.access_lifetime_ms(self.state),
         );
         let Some(key) = self.key else {
-            return Ok(self.text_of(self.settings.external_access.as_ref()));
+            return Ok(self.external_or_random_token(self.settings.external_access.as_ref()));
         };
         let token = key.sign(record, self.state)?;
         self.state.hide(&token);
@@ -598,7 +614,7 @@ impl<O: Outside> GrantRequest<'_, O> {
     }
 
     /// The text that another server has made, or a random one.
-    fn text_of(&self, external: Option<&OAuthParameter>) -> String {
+    fn external_or_random_token(&self, external: Option<&OAuthParameter>) -> String {
         let external = external.and_then(|parameter| parameter.read(self.state));
         let text = external.unwrap_or_else(|| random_text(&*self.state.clock));
         self.state.hide(&text);
@@ -609,7 +625,12 @@ impl<O: Outside> GrantRequest<'_, O> {
         if !self.settings.is_stored {
             return Ok(());
         }
-        if !self.outside.count(record.share(self.now)).await.is_allowed {
+        if !self
+            .outside
+            .count(record.storage_quota_request(self.now))
+            .await
+            .is_allowed
+        {
             let text = "The app has too many tokens";
             return Err(oauth_fault(
                 StatusCode::TOO_MANY_REQUESTS,
@@ -627,11 +648,15 @@ impl<O: Outside> GrantRequest<'_, O> {
     }
 
     /// Notes the next access token in a refresh token that stays valid.
-    async fn reuse(&self, key: &str, next: &TokenRecord) -> Result<TokenRecord, GrantRefusal> {
-        let change = |known: &mut TokenRecord| {
-            known.refresh_count += 1;
-            (known.partner, known.attributes) = (next.partner.clone(), next.attributes.clone());
-            known.hidden.clone_from(&next.hidden);
+    async fn reuse_refresh_token(
+        &self,
+        key: &str,
+        next: &TokenRecord,
+    ) -> Result<TokenRecord, GrantRefusal> {
+        let change = |stored: &mut TokenRecord| {
+            stored.refresh_count += 1;
+            (stored.partner, stored.attributes) = (next.partner.clone(), next.attributes.clone());
+            stored.hidden.clone_from(&next.hidden);
         };
         let changed = change_record(self.outside, key, &change).await?;
         let approved = changed.filter(|record| record.status == OAuthTokenStatus::Approved);
@@ -673,24 +698,28 @@ impl<O: Outside> GrantRequest<'_, O> {
         };
         let is_first = write_record(self.outside, &kind.key(&text), Some(revision), &used).await?;
         if !is_first {
-            self.refuse_replay(&self.given(kind, text).await?.record)
+            self.refuse_replay(&self.load_grant(kind, text).await?.record)
                 .await?;
         }
-        if is_first { Ok(()) } else { Err(invalid(kind)) }
+        if is_first {
+            Ok(())
+        } else {
+            Err(invalid_grant(kind))
+        }
     }
 
-    /// Sets the variables of an access token, and returns its fields. `texts`: the tokens
+    /// Sets the variables of an access token, and returns its fields. `token_fields`: the tokens
     /// themselves.
-    fn publish(&mut self, record: &TokenRecord, texts: OAuthFields) -> OAuthFields {
-        let mut fields = fields_of(record, Some(self.client), self.state);
-        fields.extend(texts);
+    fn publish(&mut self, record: &TokenRecord, token_fields: OAuthFields) -> OAuthFields {
+        let mut fields = standard_fields(record, Some(self.client), self.state);
+        fields.extend(token_fields);
         for (name, value) in &mut fields {
-            if self.settings.is_standard && name == "token_type" {
+            if self.settings.is_rfc_compliant && name == "token_type" {
                 "Bearer".clone_into(value);
             }
         }
-        let prefix = prefix_of(OAuthTokenKind::Access, self.step);
-        set_fields(&prefix, &attributes_of(record, ""), self.state);
+        let prefix = variable_prefix(OAuthTokenKind::Access, self.step);
+        set_fields(&prefix, &attribute_fields(record, ""), self.state);
         set_fields(&prefix, &fields, self.state);
         self.client.set_identity(self.state);
         if let Some((_, token)) = fields.iter().find(|(name, _)| name == "access_token") {
@@ -700,13 +729,13 @@ impl<O: Outside> GrantRequest<'_, O> {
     }
 
     /// The vendor sends all values as texts. RFC 6749 wants times as numbers.
-    fn answer(&self, record: &TokenRecord, fields: OAuthFields) -> HttpMessage {
-        let shown = attributes_of(record, "")
+    fn token_response(&self, record: &TokenRecord, fields: OAuthFields) -> HttpMessage {
+        let visible_attributes = attribute_fields(record, "")
             .into_iter()
             .filter(|(name, _)| !record.hidden.contains(name));
         let mut body = Map::new();
-        for (name, value) in shown.chain(fields) {
-            let is_number = self.settings.is_standard && name.ends_with("expires_in");
+        for (name, value) in visible_attributes.chain(fields) {
+            let is_number = self.settings.is_rfc_compliant && name.ends_with("expires_in");
             let number = value.parse::<i64>().ok().filter(|_| is_number);
             body.insert(name, number.map_or(Value::String(value), Value::from));
         }
@@ -714,17 +743,17 @@ impl<O: Outside> GrantRequest<'_, O> {
             "api_product_list_json".to_owned(),
             record.products.clone().into(),
         );
-        json_answer(StatusCode::OK, &Value::Object(body))
+        json_response(StatusCode::OK, &Value::Object(body))
     }
 }
 
-fn missing(parameter: &str) -> GrantRefusal {
+fn missing_parameter(parameter: &str) -> GrantRefusal {
     GrantRefusal::InvalidRequest(format!(
         "The request is missing a required parameter : {parameter}"
     ))
 }
 
-fn invalid(kind: OAuthTokenKind) -> GrantRefusal {
+fn invalid_grant(kind: OAuthTokenKind) -> GrantRefusal {
     GrantRefusal::InvalidGrant(if kind == OAuthTokenKind::Code {
         INVALID_CODE
     } else {
@@ -750,15 +779,15 @@ fn redirect(
     }
     let location = header_value(&format!("{}{separator}{query}", binding.redirect_uri));
     let location = location.map_err(|error| GrantRefusal::InvalidRequest(error.to_string()))?;
-    let mut answer = HttpMessage::response(StatusCode::FOUND);
-    answer.headers.insert(LOCATION, location);
-    answer
+    let mut response = HttpMessage::response(StatusCode::FOUND);
+    response.headers.insert(LOCATION, location);
+    response
         .headers
         .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(answer)
+    Ok(response)
 }
 
-fn basic_credentials(header: &str) -> Option<(String, String)> {
+fn parse_basic_credentials(header: &str) -> Option<(String, String)> {
     let (_, encoded) = header
         .split_once(' ')
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
@@ -772,7 +801,8 @@ fn basic_credentials(header: &str) -> Option<(String, String)> {
 fn random_text(clock: &dyn FlowClock) -> String {
     const LETTERS: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
     let letters = |bits: u128| {
-        (0..16).map(move |at| char::from(LETTERS[(bits / 62_u128.pow(at) % 62) as usize]))
+        (0..16)
+            .map(move |position| char::from(LETTERS[(bits / 62_u128.pow(position) % 62) as usize]))
     };
     letters(clock.random())
         .chain(letters(clock.random()))

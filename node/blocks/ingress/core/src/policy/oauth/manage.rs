@@ -4,7 +4,9 @@
 
 use http::StatusCode;
 
-use super::profile::{TokenAttribute, attributes_of, field, fields_of, prefix_of, set_fields};
+use super::profile::{
+    TokenAttribute, attribute_fields, field, set_fields, standard_fields, variable_prefix,
+};
 use super::records::{
     OAuthTokenKind, OAuthTokenStatus, TokenRecord, TokenRevocation, change_record, find_record,
     read_marks, read_stored, revoke_family,
@@ -16,7 +18,7 @@ use crate::fault::FlowFault;
 use crate::message::pairs;
 use crate::outside::Outside;
 use crate::outside::tokens::TokenFreshness;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::variable::{FlowState, VariableId};
 
 /// 1 January 2014. An earlier `RevokeBeforeTimestamp` is probably in seconds.
@@ -36,22 +38,22 @@ pub enum TokenManagement {
     Validate(Vec<ListedToken>),
     Get {
         kind: OAuthTokenKind,
-        token: GivenText,
+        token: TextOrRef,
         ignores_status: bool,
     },
-    GetClient(GivenText),
+    GetClient(TextOrRef),
     Set {
-        token: GivenText,
+        token: TextOrRef,
         attributes: Vec<TokenAttribute>,
     },
     Delete {
         kind: OAuthTokenKind,
-        token: GivenText,
+        token: TextOrRef,
     },
     Revoke {
-        app_id: GivenText,
-        end_user: GivenText,
-        before: Option<GivenText>,
+        app_id: TextOrRef,
+        end_user: TextOrRef,
+        before: Option<TextOrRef>,
         cascades: bool,
     },
 }
@@ -60,8 +62,8 @@ impl ListedToken {
     pub fn parse_all(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<Self> {
         let mut tokens = Vec::new();
         for token in element
-            .all("Tokens")
-            .flat_map(|list| list.all("Token"))
+            .children_named("Tokens")
+            .flat_map(|list| list.children_named("Token"))
             .filter(|token| token.has_text())
         {
             let kind = match token.attribute("type") {
@@ -72,13 +74,13 @@ impl ListedToken {
                         "line {}: the type of <Token> must be accesstoken or refreshtoken",
                         token.line
                     );
-                    compiler.problems.named("InvalidTokenType", text);
+                    compiler.problems.error_with_code("InvalidTokenType", text);
                     continue;
                 }
             };
             let (variable, cascades) = (
-                compiler.variable(token.trimmed()),
-                token.flag("cascade", true),
+                compiler.variable(token.trimmed_text()),
+                token.attribute_flag("cascade", true),
             );
             tokens.push(Self {
                 kind,
@@ -87,7 +89,7 @@ impl ListedToken {
             });
         }
         if tokens.is_empty() {
-            compiler.problems.named(
+            compiler.problems.error_with_code(
                 "TokenValueRequired",
                 format!("line {}: it needs a <Token>", element.line),
             );
@@ -106,7 +108,11 @@ impl ListedToken {
                 "Failed to resolve token using variable {}",
                 state.names().name(self.variable)
             );
-            return Err(FlowFault::of_step("oauth.v2", "FailedToResolveToken", text));
+            return Err(FlowFault::for_step(
+                "oauth.v2",
+                "FailedToResolveToken",
+                text,
+            ));
         };
         state.hide(&text);
         let other = if self.kind == OAuthTokenKind::Access {
@@ -142,7 +148,7 @@ impl ListedToken {
         let (key, record) = self
             .find(state, outside)
             .await?
-            .ok_or_else(|| unknown(self.kind))?;
+            .ok_or_else(|| unknown_token_fault(self.kind))?;
         let (marks, now) = (
             read_marks(outside, &record, TokenFreshness::Latest).await?,
             state.clock.now(),
@@ -185,13 +191,13 @@ impl TokenManagement {
             ));
             return None;
         };
-        let token = given(element, name, parameter, compiler);
+        let token = child_or_form_parameter(element, name, parameter, compiler);
         Some(match kind {
             None => Self::GetClient(token),
             Some(kind) if is_get => Self::Get {
                 kind,
                 token,
-                ignores_status: element.flag_of("IgnoreAccessTokenStatus", false),
+                ignores_status: element.child_flag("IgnoreAccessTokenStatus", false),
             },
             Some(kind) if element.name == "DeleteOAuthV2Info" => Self::Delete { kind, token },
             Some(_) => Self::Set {
@@ -203,10 +209,10 @@ impl TokenManagement {
 
     pub fn parse_revoke(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         Self::Revoke {
-            app_id: given(element, "AppId", "app_id", compiler),
-            end_user: given(element, "EndUserId", "enduser_id", compiler),
-            before: GivenText::of_child(element, "RevokeBeforeTimestamp", compiler),
-            cascades: element.flag_of("Cascade", false),
+            app_id: child_or_form_parameter(element, "AppId", "app_id", compiler),
+            end_user: child_or_form_parameter(element, "EndUserId", "enduser_id", compiler),
+            before: TextOrRef::from_child(element, "RevokeBeforeTimestamp", compiler),
+            cascades: element.child_flag("Cascade", false),
         }
     }
 
@@ -244,21 +250,21 @@ impl TokenManagement {
                 let mut found =
                     FoundToken::read(OAuthTokenKind::Access, token, state, outside).await?;
                 found.check(now)?;
-                found.set(attributes, state, outside).await?;
+                found.set_attributes(attributes, state, outside).await?;
                 found.publish(step, state, outside);
             }
             Self::Delete { kind, token } => {
                 let text = token.read(state);
                 state.hide(&text);
-                let request = state.facts.message_id.clone();
+                let request_id = state.facts.message_id.clone();
                 let delete = |record: &mut TokenRecord| {
-                    record.status = OAuthTokenStatus::Used(request.clone());
+                    record.status = OAuthTokenStatus::Used(request_id.clone());
                     // It was not exchanged, so a later use is no replay.
                     record.family.clear();
                 };
                 change_record(outside, &kind.key(&text), &delete)
                     .await?
-                    .ok_or_else(|| unknown(*kind))?;
+                    .ok_or_else(|| unknown_token_fault(*kind))?;
             }
             Self::Revoke {
                 app_id,
@@ -269,7 +275,11 @@ impl TokenManagement {
                 let (app_id, end_user) = (app_id.read(state), end_user.read(state));
                 if app_id.is_empty() && end_user.is_empty() {
                     let text = "Both AppId and EndUserId cannot be empty";
-                    return Err(FlowFault::of_step("oauth.v2", "EmptyAppAndEndUserId", text));
+                    return Err(FlowFault::for_step(
+                        "oauth.v2",
+                        "EmptyAppAndEndUserId",
+                        text,
+                    ));
                 }
                 if !app_id.is_empty()
                     && outside
@@ -288,7 +298,7 @@ impl TokenManagement {
                     .as_ref()
                     .map(|before| before.read(state))
                     .filter(|text| !text.is_empty());
-                let before = before.map(|text| timestamp(&text, now)).transpose()?;
+                let before = before.map(|text| parse_timestamp(&text, now)).transpose()?;
                 TokenRevocation {
                     app_id,
                     end_user,
@@ -313,7 +323,7 @@ struct FoundToken {
 impl FoundToken {
     async fn read(
         kind: OAuthTokenKind,
-        token: &GivenText,
+        token: &TextOrRef,
         state: &FlowState,
         outside: &impl Outside,
     ) -> Result<Self, FlowFault> {
@@ -321,12 +331,12 @@ impl FoundToken {
         state.hide(&text);
         let found =
             read_stored::<TokenRecord>(outside, &kind.key(&text), TokenFreshness::Latest).await?;
-        let (record, _) = found.ok_or_else(|| unknown(kind))?;
+        let (record, _) = found.ok_or_else(|| unknown_token_fault(kind))?;
         if is_replay(&record, state) {
             revoke_family(outside, &record.family, state.clock.now()).await?;
         }
         if record.is_used() {
-            return Err(unknown(kind));
+            return Err(unknown_token_fault(kind));
         }
         let marks = read_marks(outside, &record, TokenFreshness::Recent).await?;
         Ok(Self {
@@ -347,13 +357,13 @@ impl FoundToken {
         }
         // The vendor shows a revoked refresh token, with its status.
         if self.is_revoked && self.record.kind != OAuthTokenKind::Refresh {
-            return Err(unknown(self.record.kind));
+            return Err(unknown_token_fault(self.record.kind));
         }
         Ok(())
     }
 
     /// The refresh token gets the attributes, too, so that the next access token has them.
-    async fn set(
+    async fn set_attributes(
         &mut self,
         attributes: &[TokenAttribute],
         state: &FlowState,
@@ -371,7 +381,7 @@ impl FoundToken {
         let kind = self.record.kind;
         self.record = change_record(outside, &kind.key(&self.text), &add)
             .await?
-            .ok_or_else(|| unknown(kind))?;
+            .ok_or_else(|| unknown_token_fault(kind))?;
         if let Some(partner) = &self.record.partner {
             change_record(outside, &partner.key, &add).await?;
         }
@@ -388,9 +398,9 @@ impl FoundToken {
             (false, true) => "expired",
             (false, false) => "approved",
         };
-        let mut fields = attributes_of(record, "");
-        fields.extend(attributes_of(record, "accesstoken."));
-        fields.extend(fields_of(record, client, state));
+        let mut fields = attribute_fields(record, "");
+        fields.extend(attribute_fields(record, "accesstoken."));
+        fields.extend(standard_fields(record, client, state));
         fields.extend([
             field("status", status),
             field("developer.app.id", &record.app_id),
@@ -414,11 +424,11 @@ impl FoundToken {
                     field("state", binding.state),
                 ]);
                 // Bundles keep their own `scope` or `state` as attributes of a code.
-                fields.extend(attributes_of(record, ""));
+                fields.extend(attribute_fields(record, ""));
                 fields.push(field("code", &self.text));
             }
         }
-        set_fields(&prefix_of(record.kind, step), &fields, state);
+        set_fields(&variable_prefix(record.kind, step), &fields, state);
     }
 }
 
@@ -438,7 +448,7 @@ fn is_replay(record: &TokenRecord, state: &FlowState) -> bool {
         "refresh_token"
     };
     let names_grant =
-        |parameters: &str| pairs::values(parameters, "grant_type").any(|given| given == grant_type);
+        |parameters: &str| pairs::values(parameters, "grant_type").any(|value| value == grant_type);
     let is_exchange = names_grant(&request.query) || request.form().is_some_and(names_grant);
     is_exchange && !record.family.is_empty() && *used_by != state.facts.message_id
 }
@@ -461,7 +471,7 @@ fn publish_client(
         .attributes
         .0
         .iter()
-        .map(|one| field(&one.name, &one.value))
+        .map(|attribute| field(&attribute.name, &attribute.value))
         .collect();
     fields.extend([
         field("client_id", id),
@@ -488,27 +498,27 @@ fn has_value(element: &XmlElement) -> bool {
 }
 
 /// The value of a child. If the child gives none, it is this parameter of the request's form.
-fn given(
+fn child_or_form_parameter(
     element: &XmlElement,
     name: &str,
     parameter: &str,
     compiler: &mut BundleCompiler<'_>,
-) -> GivenText {
+) -> TextOrRef {
     let attributes = vec![("ref".to_owned(), format!("request.formparam.{parameter}"))];
-    let usual = XmlElement {
+    let default = XmlElement {
         attributes,
         ..XmlElement::default()
     };
-    GivenText::parse(
+    TextOrRef::parse(
         element
             .child(name)
             .filter(|child| has_value(child))
-            .unwrap_or(&usual),
+            .unwrap_or(&default),
         compiler,
     )
 }
 
-fn timestamp(text: &str, now: i64) -> Result<i64, FlowFault> {
+fn parse_timestamp(text: &str, now: i64) -> Result<i64, FlowFault> {
     let (name, text) = match text.trim().parse::<i64>() {
         Ok(time) if time > now => ("InvalidFutureTimestamp", "Timestamp is in the future."),
         Ok(time) if time < EARLIEST_TIMESTAMP => (
@@ -518,10 +528,10 @@ fn timestamp(text: &str, now: i64) -> Result<i64, FlowFault> {
         Ok(time) => return Ok(time),
         Err(_) => ("InvalidTimestamp", "Timestamp is invalid."),
     };
-    Err(FlowFault::of_step("oauth.v2", name, text))
+    Err(FlowFault::for_step("oauth.v2", name, text))
 }
 
-fn unknown(kind: OAuthTokenKind) -> FlowFault {
+fn unknown_token_fault(kind: OAuthTokenKind) -> FlowFault {
     let (name, text) = match kind {
         OAuthTokenKind::Access => ("invalid_access_token", "Invalid Access Token"),
         OAuthTokenKind::Refresh => ("invalid_refresh_token", "Invalid Refresh Token"),

@@ -5,7 +5,7 @@ use super::records::{OAuthTokenKind, TokenRecord};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::directory::KnownClient;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::variable::FlowState;
 
 /// Names and values. Of two with the same name, the later one counts.
@@ -16,23 +16,23 @@ pub fn field(name: &str, value: impl ToString) -> (String, String) {
 }
 
 /// The fields of a record. `client`: its client, if that still exists.
-pub fn fields_of(
+pub fn standard_fields(
     record: &TokenRecord,
     client: Option<KnownClient<'_>>,
     state: &FlowState,
 ) -> OAuthFields {
     let now = state.clock.now();
     // The vendor rounds down, and has already spent a moment: an hour is 3599.
-    let seconds = |until: i64| (until - now - 1).max(0) / 1_000;
-    let own = Some((record.issued_at, record.expires_at));
+    let seconds_until = |until: i64| (until - now - 1).max(0) / 1_000;
+    let own_times = Some((record.issued_at, record.expires_at));
     let partner = record
         .partner
         .as_ref()
         .map(|partner| (partner.issued_at, partner.expires_at));
     let (access, refresh) = if record.kind == OAuthTokenKind::Refresh {
-        (partner, own)
+        (partner, own_times)
     } else {
-        (own, partner)
+        (own_times, partner)
     };
     let (issued_at, expires_at) = access.unwrap_or_default();
     let mut fields = vec![
@@ -42,7 +42,7 @@ pub fn fields_of(
         field("status", "approved"),
         field("token_type", "BearerToken"),
         field("issued_at", issued_at),
-        field("expires_in", seconds(expires_at)),
+        field("expires_in", seconds_until(expires_at)),
         field(
             "api_product_list",
             format!("[{}]", record.products.join(", ")),
@@ -52,7 +52,7 @@ pub fn fields_of(
         field("refresh_count", record.refresh_count),
         field(
             "refresh_token_expires_in",
-            refresh.map_or(0, |(_, until)| seconds(until)),
+            refresh.map_or(0, |(_, until)| seconds_until(until)),
         ),
     ];
     if let Some((issued_at, _)) = refresh {
@@ -69,7 +69,7 @@ pub fn fields_of(
 }
 
 /// The custom attributes of a record, each with `prefix` before its name.
-pub fn attributes_of(record: &TokenRecord, prefix: &str) -> OAuthFields {
+pub fn attribute_fields(record: &TokenRecord, prefix: &str) -> OAuthFields {
     record
         .attributes
         .iter()
@@ -88,7 +88,7 @@ pub fn set_fields(prefix: &str, fields: &[(String, String)], state: &mut FlowSta
 }
 
 /// How the variables of a policy begin that describe a token of this kind.
-pub fn prefix_of(kind: OAuthTokenKind, step: &str) -> String {
+pub fn variable_prefix(kind: OAuthTokenKind, step: &str) -> String {
     match kind {
         OAuthTokenKind::Access => format!("oauthv2accesstoken.{step}."),
         OAuthTokenKind::Refresh => format!("oauthv2refreshtoken.{step}."),
@@ -100,26 +100,26 @@ pub fn prefix_of(kind: OAuthTokenKind, step: &str) -> String {
 #[derive(Debug, Clone)]
 pub struct TokenAttribute {
     pub name: String,
-    pub value: GivenText,
-    pub is_shown: bool,
+    pub value: TextOrRef,
+    pub is_displayed: bool,
 }
 
 impl TokenAttribute {
     pub fn parse_all(policy: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<Self> {
         let mut attributes = Vec::new();
         for element in policy
-            .all("Attributes")
-            .flat_map(|list| list.all("Attribute"))
+            .children_named("Attributes")
+            .flat_map(|list| list.children_named("Attribute"))
         {
             if let Some(name) = element.attribute("name").filter(|name| !name.is_empty()) {
                 let (value, is_shown) = (
-                    GivenText::parse(element, compiler),
-                    element.flag("display", true),
+                    TextOrRef::parse(element, compiler),
+                    element.attribute_flag("display", true),
                 );
                 attributes.push(Self {
                     name: name.to_owned(),
                     value,
-                    is_shown,
+                    is_displayed: is_shown,
                 });
             }
         }
@@ -128,7 +128,7 @@ impl TokenAttribute {
 
     pub fn add_to(&self, record: &mut TokenRecord, value: String) {
         record.attributes.insert(self.name.clone(), value);
-        if !self.is_shown {
+        if !self.is_displayed {
             record.hidden.insert(self.name.clone());
         }
     }

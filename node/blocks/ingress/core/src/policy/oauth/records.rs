@@ -28,14 +28,14 @@ use crate::outside::{QuotaKind, QuotaRequest, ScopedKey};
 pub const MINUTE: i64 = 60_000;
 pub const DAY: i64 = 24 * 60 * MINUTE;
 /// No token is valid for more milliseconds.
-pub const LONGEST_LIFE: i64 = 730 * DAY;
+pub const MAX_LIFETIME_MS: i64 = 730 * DAY;
 /// The largest sum of the names and values of a token's attributes, in bytes.
-const MAX_ATTRIBUTES: usize = 64 << 10;
+const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 /// The bytes of one app's records of one kind that a node adds to the store, during the time for
 /// which they are kept.
-const MAX_STORED: u64 = 1 << 30;
+const MAX_STORED_BYTES: u64 = 1 << 30;
 /// How often a change is tried while other requests change the same key.
-const ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OAuthTokenKind {
@@ -137,13 +137,13 @@ impl TokenRecord {
 
     /// `marks`: from [`read_marks`].
     pub fn is_revoked(&self, marks: &[RevocationMark]) -> bool {
-        let is_marked = marks.iter().enumerate().any(|(at, mark)| {
+        let is_marked = marks.iter().enumerate().any(|(index, mark)| {
             let level = if self.kind == OAuthTokenKind::Access {
                 mark.access
             } else {
                 mark.refresh
             };
-            level.generation > self.generations.get(at).copied().unwrap_or(0)
+            level.generation > self.generations.get(index).copied().unwrap_or(0)
                 || self.approved_at < level.before
         });
         is_marked || self.status != OAuthTokenStatus::Approved
@@ -171,8 +171,8 @@ impl TokenRecord {
         }
     }
 
-    /// Counts the record against [`MAX_STORED`].
-    pub fn share(&self, now: i64) -> QuotaRequest {
+    /// Counts the record against [`MAX_STORED_BYTES`].
+    pub fn storage_quota_request(&self, now: i64) -> QuotaRequest {
         let key = format!("{} {}", self.kind.letter(), self.app_id);
         QuotaRequest {
             key: ScopedKey {
@@ -180,8 +180,8 @@ impl TokenRecord {
                 scope: String::new(),
                 key,
             },
-            allowed: MAX_STORED,
-            window: self.kept_until().abs_diff(now),
+            allowed: MAX_STORED_BYTES,
+            window: self.retain_until().abs_diff(now),
             kind: QuotaKind::Rolling,
             weight: serde_json::to_vec(self).map_or(0, |value| value.len() as u64),
             is_distributed: false,
@@ -189,7 +189,7 @@ impl TokenRecord {
     }
 
     /// A record outlasts its token, so that a client is told that the token has expired.
-    fn kept_until(&self) -> i64 {
+    fn retain_until(&self) -> i64 {
         self.expires_at
             .saturating_add(if self.kind == OAuthTokenKind::Code {
                 10 * MINUTE
@@ -228,15 +228,15 @@ pub struct TokenRevocation {
 impl TokenRevocation {
     pub async fn store(&self, store: &impl TokenStore, now: i64) -> Result<(), FlowFault> {
         let key = mark_key(&self.app_id, &self.end_user);
-        for _ in 0..ATTEMPTS {
-            let known = read_stored::<RevocationMark>(store, &key, TokenFreshness::Latest).await?;
-            let mark = self.raised(known.map(|(mark, _)| mark).unwrap_or_default(), now);
-            if write(
+        for _ in 0..MAX_ATTEMPTS {
+            let stored = read_stored::<RevocationMark>(store, &key, TokenFreshness::Latest).await?;
+            let mark = self.raise_mark(stored.map(|(mark, _)| mark).unwrap_or_default(), now);
+            if write_stored(
                 store,
                 &key,
-                known.map(|(_, revision)| revision),
+                stored.map(|(_, revision)| revision),
                 &mark,
-                now + LONGEST_LIFE + DAY,
+                now + MAX_LIFETIME_MS + DAY,
             )
             .await?
             {
@@ -246,7 +246,7 @@ impl TokenRevocation {
         Err(TokenStoreUnavailable.into())
     }
 
-    fn raised(&self, mut mark: RevocationMark, now: i64) -> RevocationMark {
+    fn raise_mark(&self, mut mark: RevocationMark, now: i64) -> RevocationMark {
         // With the time in it, a generation also rises after the store has forgotten the mark.
         let generation = now.max(mark.access.generation.saturating_add(1));
         let raise = |level: &mut RevocationLevel| match self.before {
@@ -282,7 +282,7 @@ pub async fn revoke_family(
             refresh: level,
         };
         // If another request comes first, it writes the same mark.
-        write(store, &key, None, &mark, now + LONGEST_LIFE + DAY).await?;
+        write_stored(store, &key, None, &mark, now + MAX_LIFETIME_MS + DAY).await?;
     }
     Ok(())
 }
@@ -317,8 +317,8 @@ pub async fn read_marks(
     }
     let mut marks = Vec::new();
     for key in keys {
-        let known = read_stored::<RevocationMark>(store, &key, freshness).await?;
-        marks.push(known.map(|(mark, _)| mark).unwrap_or_default());
+        let stored = read_stored::<RevocationMark>(store, &key, freshness).await?;
+        marks.push(stored.map(|(mark, _)| mark).unwrap_or_default());
     }
     Ok(marks)
 }
@@ -346,7 +346,7 @@ pub async fn write_record(
         .iter()
         .map(|(name, value)| name.len() + value.len())
         .sum::<usize>()
-        > MAX_ATTRIBUTES
+        > MAX_ATTRIBUTE_BYTES
     {
         let text = "The attributes of the token are too large";
         return Err(FlowFault::new(
@@ -355,7 +355,7 @@ pub async fn write_record(
             text,
         ));
     }
-    write(store, key, replaces, record, record.kept_until()).await
+    write_stored(store, key, replaces, record, record.retain_until()).await
 }
 
 /// Stores a token that is issued. `false`: another server has chosen its text, and it is revoked
@@ -368,13 +368,17 @@ pub async fn add_record(
     if write_record(store, key, None, record).await? {
         return Ok(true);
     }
-    let Some((known, revision)) =
+    let Some((stored, revision)) =
         read_stored::<TokenRecord>(store, key, TokenFreshness::Latest).await?
     else {
         return Ok(false);
     };
-    let is_own = known.client_id == record.client_id && known.status == OAuthTokenStatus::Approved;
-    Ok((is_own || known.is_used()) && write_record(store, key, Some(revision), record).await?)
+    let is_reissue =
+        stored.client_id == record.client_id && stored.status == OAuthTokenStatus::Approved;
+    Ok(
+        (is_reissue || stored.is_used())
+            && write_record(store, key, Some(revision), record).await?,
+    )
 }
 
 /// Changes a record, and returns the result. `None`: there is no such record.
@@ -383,13 +387,14 @@ pub async fn change_record(
     key: &str,
     change: &(dyn Fn(&mut TokenRecord) + Sync),
 ) -> Result<Option<TokenRecord>, FlowFault> {
-    for _ in 0..ATTEMPTS {
-        let Some((known, revision)) = find_record(store, key, TokenFreshness::Latest).await? else {
+    for _ in 0..MAX_ATTEMPTS {
+        let Some((stored, revision)) = find_record(store, key, TokenFreshness::Latest).await?
+        else {
             return Ok(None);
         };
-        let mut record = known.clone();
+        let mut record = stored.clone();
         change(&mut record);
-        if record == known || write_record(store, key, Some(revision), &record).await? {
+        if record == stored || write_record(store, key, Some(revision), &record).await? {
             return Ok(Some(record));
         }
     }
@@ -409,7 +414,7 @@ pub async fn read_stored<T: DeserializeOwned>(
     Ok(Some((value, stored.revision)))
 }
 
-async fn write(
+async fn write_stored(
     store: &impl TokenStore,
     key: &str,
     replaces: Option<u64>,

@@ -47,11 +47,11 @@ impl From<FlowFault> for GrantRefusal {
 impl GrantRefusal {
     pub fn into_fault(self, form: RefusalForm) -> FlowFault {
         const INVALID: &str = "invalid_request";
-        let is_client = matches!(self, Self::InvalidClient);
-        let (name, standard, text) = match self {
+        let is_invalid_client = matches!(self, Self::InvalidClient);
+        let (name, standard_name, text) = match self {
             Self::Failed(fault) => return fault,
             Self::InvalidClient if form == RefusalForm::Fault => {
-                return FlowFault::of_step(
+                return FlowFault::for_step(
                     "oauth.v2",
                     "InvalidClientIdentifier",
                     "Invalid client identifier",
@@ -74,34 +74,34 @@ impl GrantRefusal {
                 "unsupported_grant_type",
                 format!("Unsupported grant type : {grant}"),
             ),
-            Self::UnsupportedResponse(wanted) => (
+            Self::UnsupportedResponse(expected) => (
                 INVALID,
                 "unsupported_response_type",
-                format!("Response type must be {wanted}"),
+                format!("Response type must be {expected}"),
             ),
         };
-        let status = if is_client {
+        let status = if is_invalid_client {
             StatusCode::UNAUTHORIZED
         } else {
             StatusCode::BAD_REQUEST
         };
         let body = match form {
             RefusalForm::Fault if name == INVALID => return oauth_fault(status, name, text),
-            RefusalForm::Fault => return FlowFault::of_step("oauth.v2", name, text),
+            RefusalForm::Fault => return FlowFault::for_step("oauth.v2", name, text),
             RefusalForm::Vendor => {
-                json!({ "ErrorCode": if is_client { name } else { INVALID }, "Error": text })
+                json!({ "ErrorCode": if is_invalid_client { name } else { INVALID }, "Error": text })
             }
-            RefusalForm::Standard => json!({ "error": standard, "error_description": text }),
+            RefusalForm::Standard => json!({ "error": standard_name, "error_description": text }),
         };
-        let mut answer = json_answer(status, &body);
-        if is_client && form == RefusalForm::Standard {
-            answer.headers.insert(
+        let mut response = json_response(status, &body);
+        if is_invalid_client && form == RefusalForm::Standard {
+            response.headers.insert(
                 WWW_AUTHENTICATE,
                 HeaderValue::from_static("Basic realm=\"oauth\""),
             );
         }
         FlowFault {
-            answer: Some(Box::new(answer)),
+            response: Some(Box::new(response)),
             ..oauth_fault(status, name, text)
         }
     }
@@ -117,16 +117,18 @@ pub fn key_fault(status: StatusCode, name: &str, text: &str) -> FlowFault {
     FlowFault::new(status, format!("keymanagement.service.{name}"), text)
 }
 
-/// An answer that no cache may keep.
-pub fn json_answer(status: StatusCode, body: &Value) -> HttpMessage {
-    let mut answer = HttpMessage::response(status);
-    answer.set_content(body.to_string());
+/// A response that no cache may keep.
+pub fn json_response(status: StatusCode, body: &Value) -> HttpMessage {
+    let mut response = HttpMessage::response(status);
+    response.set_content(body.to_string());
     for (name, value) in [
         (CONTENT_TYPE, "application/json"),
         (CACHE_CONTROL, "no-store"),
         (PRAGMA, "no-cache"),
     ] {
-        answer.headers.insert(name, HeaderValue::from_static(value));
+        response
+            .headers
+            .insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }

@@ -1,7 +1,7 @@
 //! The elements of an `OAuthV2` policy that issues tokens or codes.
 
 use super::profile::TokenAttribute;
-use super::records::{DAY, LONGEST_LIFE, MINUTE};
+use super::records::{DAY, MAX_LIFETIME_MS, MINUTE};
 use super::refusal::{GrantRefusal, RefusalForm};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
@@ -15,20 +15,20 @@ const GRANT_TYPES: [&str; 5] = [
     "refresh_token",
 ];
 /// The longest parameter that is stored with a token, in bytes. Strangers can ask for codes.
-const MAX_PARAMETER: usize = 4_096;
+const MAX_PARAMETER_BYTES: usize = 4_096;
 
 /// A parameter of the client's request, or the variable that the policy names in its place.
 #[derive(Debug, Clone)]
 pub struct OAuthParameter {
     name: &'static str,
     /// The first one that has a value counts.
-    places: Vec<VariableId>,
+    sources: Vec<VariableId>,
 }
 
 impl OAuthParameter {
     /// Without `variable`, the parameter is in the form or in the query.
     fn new(name: &'static str, variable: Option<&str>, compiler: &mut BundleCompiler<'_>) -> Self {
-        let places = match variable {
+        let sources = match variable {
             Some(variable) => vec![variable.to_owned()],
             None => vec![
                 format!("request.formparam.{name}"),
@@ -37,30 +37,29 @@ impl OAuthParameter {
         };
         Self {
             name,
-            places: places
+            sources: sources
                 .iter()
-                .map(|place| compiler.variable(place))
+                .map(|source| compiler.variable(source))
                 .collect(),
         }
     }
 
     pub fn read(&self, state: &FlowState) -> Option<String> {
-        self.places
+        self.sources
             .iter()
-            .find_map(|place| state.text(*place).filter(|text| !text.is_empty()))
+            .find_map(|source| state.text(*source).filter(|text| !text.is_empty()))
     }
 
-    pub fn required(&self, state: &FlowState) -> Result<String, GrantRefusal> {
+    pub fn read_required(&self, state: &FlowState) -> Result<String, GrantRefusal> {
         self.read(state).ok_or(GrantRefusal::Missing(self.name))
     }
 
     /// For a value that is stored.
-    pub fn limited(&self, state: &FlowState) -> Result<Option<String>, GrantRefusal> {
+    pub fn read_bounded(&self, state: &FlowState) -> Result<Option<String>, GrantRefusal> {
         match self.read(state) {
-            Some(text) if text.len() > MAX_PARAMETER => Err(GrantRefusal::InvalidRequest(format!(
-                "The parameter {} is too long",
-                self.name
-            ))),
+            Some(text) if text.len() > MAX_PARAMETER_BYTES => Err(GrantRefusal::InvalidRequest(
+                format!("The parameter {} is too long", self.name),
+            )),
             text => Ok(text),
         }
     }
@@ -70,7 +69,7 @@ impl OAuthParameter {
 #[derive(Debug, Clone)]
 pub struct TokenLifetime {
     reference: Option<VariableId>,
-    written: Option<i64>,
+    literal: Option<i64>,
 }
 
 impl TokenLifetime {
@@ -82,36 +81,36 @@ impl TokenLifetime {
         let Some(element) = element else {
             return Self {
                 reference: None,
-                written: None,
+                literal: None,
             };
         };
-        let written = milliseconds(element.trimmed());
-        if written.is_none() && !element.trimmed().is_empty() {
+        let literal = parse_lifetime_ms(element.trimmed_text());
+        if literal.is_none() && !element.trimmed_text().is_empty() {
             let text = format!(
                 "line {}: <{}> must be a positive number or -1",
                 element.line, element.name
             );
-            compiler.problems.named(error, text);
+            compiler.problems.error_with_code(error, text);
         }
         let reference = element.attribute("ref").filter(|name| !name.is_empty());
         Self {
             reference: reference.map(|name| compiler.variable(name)),
-            written,
+            literal,
         }
     }
 
     fn read(&self, state: &FlowState) -> Option<i64> {
         self.reference
-            .and_then(|variable| milliseconds(&state.text(variable)?))
-            .or(self.written)
+            .and_then(|variable| parse_lifetime_ms(&state.text(variable)?))
+            .or(self.literal)
     }
 }
 
 /// -1 is the longest time. A script may have computed the number, so it may have a fraction.
-fn milliseconds(text: &str) -> Option<i64> {
+fn parse_lifetime_ms(text: &str) -> Option<i64> {
     match text.trim().parse::<f64>().ok()? as i64 {
-        -1 => Some(LONGEST_LIFE),
-        time => (time > 0).then_some(time.min(LONGEST_LIFE)),
+        -1 => Some(MAX_LIFETIME_MS),
+        time => (time > 0).then_some(time.min(MAX_LIFETIME_MS)),
     }
 }
 
@@ -126,7 +125,7 @@ pub struct IssueSettings {
     pub code: OAuthParameter,
     pub redirect_uri: OAuthParameter,
     /// The policy has a `<RedirectUri>`. Only then can an app without a callback URL name a URI.
-    pub takes_any_uri: bool,
+    pub allows_any_uri: bool,
     pub refresh_token: OAuthParameter,
     pub user_name: OAuthParameter,
     pub password: OAuthParameter,
@@ -149,78 +148,78 @@ pub struct IssueSettings {
     pub is_stored: bool,
     pub reuses_refresh_token: bool,
     pub attributes: Vec<TokenAttribute>,
-    pub answers: bool,
-    pub is_standard: bool,
+    pub generates_response: bool,
+    pub is_rfc_compliant: bool,
     pub refusal_form: RefusalForm,
-    life: TokenLifetime,
-    refresh_life: TokenLifetime,
+    lifetime: TokenLifetime,
+    refresh_lifetime: TokenLifetime,
 }
 
 impl IssueSettings {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let is_on = |name: &str| {
+        let is_enabled = |name: &str| {
             element
                 .child(name)
-                .is_some_and(|child| child.flag("enabled", true))
+                .is_some_and(|child| child.attribute_flag("enabled", true))
         };
-        let is_standard = element.flag_of("RFCCompliantRequestResponse", false);
-        let is_external = element.flag_of("ExternalAuthorization", false);
-        let usual = |child: &str, name: &'static str, compiler: &mut BundleCompiler<'_>| {
-            OAuthParameter::new(name, element.text_of(child), compiler)
+        let is_rfc_compliant = element.child_flag("RFCCompliantRequestResponse", false);
+        let is_external = element.child_flag("ExternalAuthorization", false);
+        let parameter = |child: &str, name: &'static str, compiler: &mut BundleCompiler<'_>| {
+            OAuthParameter::new(name, element.child_text(child), compiler)
         };
         let optional = |child: &str, name: &'static str, compiler: &mut BundleCompiler<'_>| {
             element
-                .text_of(child)
+                .child_text(child)
                 .map(|variable| OAuthParameter::new(name, Some(variable), compiler))
         };
         Self {
-            grant_types: grant_types(element, compiler),
-            grant_type: usual("GrantType", "grant_type", compiler),
-            response_type: usual("ResponseType", "response_type", compiler),
+            grant_types: parse_grant_types(element, compiler),
+            grant_type: parameter("GrantType", "grant_type", compiler),
+            response_type: parameter("ResponseType", "response_type", compiler),
             authorization: compiler.variable("request.header.authorization"),
-            client_id: usual("ClientId", "client_id", compiler),
+            client_id: parameter("ClientId", "client_id", compiler),
             client_secret: OAuthParameter::new(
                 "client_secret",
                 Some("request.formparam.client_secret"),
                 compiler,
             ),
-            code: usual("Code", "code", compiler),
-            redirect_uri: usual("RedirectUri", "redirect_uri", compiler),
-            takes_any_uri: element.text_of("RedirectUri").is_some(),
-            refresh_token: usual("RefreshToken", "refresh_token", compiler),
-            user_name: usual("UserName", "username", compiler),
-            password: usual("PassWord", "password", compiler),
-            state: usual("State", "state", compiler),
+            code: parameter("Code", "code", compiler),
+            redirect_uri: parameter("RedirectUri", "redirect_uri", compiler),
+            allows_any_uri: element.child_text("RedirectUri").is_some(),
+            refresh_token: parameter("RefreshToken", "refresh_token", compiler),
+            user_name: parameter("UserName", "username", compiler),
+            password: parameter("PassWord", "password", compiler),
+            state: parameter("State", "state", compiler),
             challenge: OAuthParameter::new("code_challenge", None, compiler),
             challenge_method: OAuthParameter::new("code_challenge_method", None, compiler),
             verifier: OAuthParameter::new("code_verifier", None, compiler),
-            scope: usual("Scope", "scope", compiler),
-            checks_scope: element.text_of("Scope").is_some(),
+            scope: parameter("Scope", "scope", compiler),
+            checks_scope: element.child_text("Scope").is_some(),
             end_user: optional("AppEndUser", "app_enduser", compiler),
             external_access: optional("ExternalAccessToken", "access_token", compiler),
             external_refresh: optional("ExternalRefreshToken", "refresh_token", compiler),
             external_code: optional("ExternalAuthorizationCode", "code", compiler),
             external_status: is_external
                 .then(|| compiler.variable("oauth_external_authorization_status")),
-            is_stored: !is_external || element.flag_of("StoreToken", false),
-            reuses_refresh_token: element.flag_of("ReuseRefreshToken", false),
+            is_stored: !is_external || element.child_flag("StoreToken", false),
+            reuses_refresh_token: element.child_flag("ReuseRefreshToken", false),
             attributes: TokenAttribute::parse_all(element, compiler),
-            answers: is_on("GenerateResponse"),
-            is_standard,
+            generates_response: is_enabled("GenerateResponse"),
+            is_rfc_compliant,
             refusal_form: match (
-                is_on("GenerateResponse") || is_on("GenerateErrorResponse"),
-                is_standard,
+                is_enabled("GenerateResponse") || is_enabled("GenerateErrorResponse"),
+                is_rfc_compliant,
             ) {
                 (false, _) => RefusalForm::Fault,
                 (true, false) => RefusalForm::Vendor,
                 (true, true) => RefusalForm::Standard,
             },
-            life: TokenLifetime::parse(
+            lifetime: TokenLifetime::parse(
                 element.child("ExpiresIn"),
                 "InvalidValueForExpiresIn",
                 compiler,
             ),
-            refresh_life: TokenLifetime::parse(
+            refresh_lifetime: TokenLifetime::parse(
                 element.child("RefreshTokenExpiresIn"),
                 "InvalidValueForRefreshTokenExpiresIn",
                 compiler,
@@ -229,37 +228,39 @@ impl IssueSettings {
     }
 
     pub fn supports(&self, grant_type: &str) -> bool {
-        self.grant_types.iter().any(|known| known == grant_type)
+        self.grant_types
+            .iter()
+            .any(|supported| supported == grant_type)
     }
 
-    pub fn access_life(&self, state: &FlowState) -> i64 {
-        self.life.read(state).unwrap_or(30 * MINUTE)
+    pub fn access_lifetime_ms(&self, state: &FlowState) -> i64 {
+        self.lifetime.read(state).unwrap_or(30 * MINUTE)
     }
 
-    pub fn code_life(&self, state: &FlowState) -> i64 {
-        self.life.read(state).unwrap_or(10 * MINUTE)
+    pub fn code_lifetime_ms(&self, state: &FlowState) -> i64 {
+        self.lifetime.read(state).unwrap_or(10 * MINUTE)
     }
 
-    pub fn refresh_life(&self, state: &FlowState) -> i64 {
-        self.refresh_life.read(state).unwrap_or(30 * DAY)
+    pub fn refresh_lifetime_ms(&self, state: &FlowState) -> i64 {
+        self.refresh_lifetime.read(state).unwrap_or(30 * DAY)
     }
 }
 
-fn grant_types(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<String> {
+fn parse_grant_types(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<String> {
     let mut types = Vec::new();
-    let all = element
-        .all("SupportedGrantTypes")
-        .flat_map(|list| list.all("GrantType"));
-    for listed in all.filter(|listed| listed.has_text()) {
-        if !GRANT_TYPES.contains(&listed.trimmed()) {
+    let entries = element
+        .children_named("SupportedGrantTypes")
+        .flat_map(|list| list.children_named("GrantType"));
+    for entry in entries.filter(|entry| entry.has_text()) {
+        if !GRANT_TYPES.contains(&entry.trimmed_text()) {
             let text = format!(
                 "line {}: there is no grant type {:?}",
-                listed.line,
-                listed.trimmed()
+                entry.line,
+                entry.trimmed_text()
             );
-            compiler.problems.named("InvalidGrantType", text);
+            compiler.problems.error_with_code("InvalidGrantType", text);
         }
-        types.push(listed.trimmed().to_owned());
+        types.push(entry.trimmed_text().to_owned());
     }
     if types.is_empty() {
         vec!["authorization_code".to_owned(), "implicit".to_owned()]

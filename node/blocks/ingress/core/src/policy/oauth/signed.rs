@@ -9,7 +9,7 @@ use super::refusal::oauth_fault;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::policy::checks::jwt_error::JwtError;
 use crate::variable::FlowState;
 use crate::variable::context::uuid;
@@ -17,13 +17,13 @@ use crate::variable::context::uuid;
 /// With these, a token has only one valid signature. So its holder cannot change the text under
 /// which it is revoked.
 const ALGORITHMS: [&str; 6] = ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512"];
-const TYPE: &str = "at+JWT";
+const TOKEN_TYPE: &str = "at+JWT";
 
 #[derive(Debug, Clone)]
 pub struct AccessTokenKey {
     algorithm: String,
     /// A secret, or a key in PEM.
-    key: GivenText,
+    key: TextOrRef,
 }
 
 impl AccessTokenKey {
@@ -35,31 +35,35 @@ impl AccessTokenKey {
     ) -> Option<Self> {
         let line = element.line;
         let Some(algorithm) = element
-            .text_of("Algorithm")
+            .child_text("Algorithm")
             .filter(|name| ALGORITHMS.contains(name))
         else {
             let text = format!(
                 "line {line}: <Algorithm> must be one of {}",
                 ALGORITHMS.join(", ")
             );
-            compiler.problems.named("InvalidValueForJWTAlgorithm", text);
+            compiler
+                .problems
+                .error_with_code("InvalidValueForJWTAlgorithm", text);
             return None;
         };
-        let holder = match (algorithm.starts_with("HS"), operation.starts_with("Verify")) {
+        let key_element = match (algorithm.starts_with("HS"), operation.starts_with("Verify")) {
             (true, _) => "SecretKey",
             (false, true) => "PublicKey",
             (false, false) => "PrivateKey",
         };
         let Some(value) = element
-            .child(holder)
-            .and_then(|holder| holder.child("Value"))
+            .child(key_element)
+            .and_then(|key_element| key_element.child("Value"))
         else {
-            let text = format!("line {line}: {algorithm} needs <{holder}> with a <Value>");
-            compiler.problems.named("MissingKeyConfiguration", text);
+            let text = format!("line {line}: {algorithm} needs <{key_element}> with a <Value>");
+            compiler
+                .problems
+                .error_with_code("MissingKeyConfiguration", text);
             return None;
         };
         // Traces hide only such variables.
-        if holder != "PublicKey"
+        if key_element != "PublicKey"
             && !value
                 .attribute("ref")
                 .is_some_and(|name| name.starts_with("private."))
@@ -68,12 +72,14 @@ impl AccessTokenKey {
                 "line {}: the key must be in a variable whose name begins with private.",
                 value.line
             );
-            compiler.problems.named("InvalidVariableNameForKey", text);
+            compiler
+                .problems
+                .error_with_code("InvalidVariableNameForKey", text);
             return None;
         }
         Some(Self {
             algorithm: algorithm.to_owned(),
-            key: GivenText::parse(value, compiler),
+            key: TextOrRef::parse(value, compiler),
         })
     }
 
@@ -103,22 +109,22 @@ impl AccessTokenKey {
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
-        let header = Map::from_iter([("typ".to_owned(), Value::from(TYPE))]);
+        let header = Map::from_iter([("typ".to_owned(), Value::from(TOKEN_TYPE))]);
         callboard_jwt::sign(
             &self.algorithm,
             self.key.read(state).as_bytes(),
             header,
             &claims,
         )
-        .map_err(fault)
+        .map_err(jwt_fault)
     }
 
     /// What the claims of a token say, if its signature is right. The caller checks its time.
     pub fn verify(&self, token: &str, state: &FlowState) -> Result<TokenRecord, FlowFault> {
-        let token = SignedToken::parse(token).map_err(fault)?;
+        let token = SignedToken::parse(token).map_err(jwt_fault)?;
         token
             .verify(&self.algorithm, self.key.read(state).as_bytes())
-            .map_err(fault)?;
+            .map_err(jwt_fault)?;
         // The same key may sign other JWTs, such as ID tokens.
         let kind = token
             .header
@@ -127,7 +133,7 @@ impl AccessTokenKey {
             .unwrap_or_default();
         if !kind
             .trim_start_matches("application/")
-            .eq_ignore_ascii_case(TYPE)
+            .eq_ignore_ascii_case(TOKEN_TYPE)
         {
             return Err(oauth_fault(
                 StatusCode::UNAUTHORIZED,
@@ -149,8 +155,8 @@ impl AccessTokenKey {
                 .and_then(Value::as_f64)
                 .map(|time| (time * 1_000.0) as i64)
         };
-        if time("nbf").is_some_and(|begin| begin > state.clock.now()) {
-            return Err(fault(JwtError::TokenNotYetValid));
+        if time("nbf").is_some_and(|not_before| not_before > state.clock.now()) {
+            return Err(jwt_fault(JwtError::TokenNotYetValid));
         }
         let (Some(client_id), Some(issued_at), Some(expires_at)) =
             (text("client_id"), time("iat"), time("exp"))
@@ -173,7 +179,7 @@ impl AccessTokenKey {
     }
 }
 
-fn fault(error: impl Into<JwtError>) -> FlowFault {
+fn jwt_fault(error: impl Into<JwtError>) -> FlowFault {
     let error: JwtError = error.into();
     let names = [
         (JwtError::FailedToDecode, "JWTDecodingFailed"),

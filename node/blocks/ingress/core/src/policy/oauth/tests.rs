@@ -125,7 +125,7 @@ impl OAuthSite {
                      name='first'><AssignVariable><Name>private.key</Name><Value>a secret of \
                      more than thirty-two \
                      bytes</Value></AssignVariable><AssignVariable><Name>oauth_external_authorization_status</Name><Ref>request.formparam.known</Ref><Value>false</Value></AssignVariable></AssignMessage>";
-        let proxy = TestBundle::of(&[first])
+        let proxy = TestBundle::new(&[first])
             .with_policies(&policies.each_ref().map(String::as_str))
             .with_endpoint(&format!(
                 "<Flows>{}</Flows>",
@@ -154,7 +154,7 @@ impl OAuthSite {
         )
     }
 
-    /// The answer to the app `web`.
+    /// The response to the app `web`.
     fn ask(&self, name: &str, form: &str) -> Value {
         body(&self.post(name, &format!("{form}&{WEB}")))
     }
@@ -195,12 +195,12 @@ impl OAuthSite {
     }
 
     fn code_from(&self, name: &str, query: &str) -> String {
-        let answer = self.ingress.get(
+        let response = self.ingress.get(
             &self.proxy,
             &format!("/p/{name}?response_type=code&{query}"),
             &[],
         );
-        let query = answer.headers["location"]
+        let query = response.headers["location"]
             .to_str()
             .unwrap()
             .strip_prefix("https://web.example/back?")
@@ -210,8 +210,8 @@ impl OAuthSite {
     }
 }
 
-fn body(answer: &HttpMessage) -> Value {
-    serde_json::from_str(&answer.text().unwrap()).unwrap()
+fn body(response: &HttpMessage) -> Value {
+    serde_json::from_str(&response.text().unwrap()).unwrap()
 }
 
 fn text<'a>(body: &'a Value, name: &str) -> &'a str {
@@ -220,11 +220,11 @@ fn text<'a>(body: &'a Value, name: &str) -> &'a str {
         .unwrap_or_else(|| panic!("no {name} in {body}"))
 }
 
-fn outcome(answer: &HttpMessage) -> String {
-    match answer.status.as_u16() {
+fn outcome(response: &HttpMessage) -> String {
+    match response.status.as_u16() {
         200 => "200".to_owned(),
         status => {
-            let body = body(answer);
+            let body = body(response);
             format!(
                 "{status} {}",
                 text(&body["fault"]["detail"], "errorcode")
@@ -247,7 +247,7 @@ fn a_token_opens_the_paths_and_scopes_of_its_products_until_it_expires() {
     ]);
     let tokens = site.ask("token", "grant_type=client_credentials&scope=read+admin");
     assert!(
-        site.ingress.lines().is_empty(),
+        site.ingress.request_lines().is_empty(),
         "the target must not get the client's secret"
     );
     let shown = [
@@ -263,9 +263,9 @@ fn a_token_opens_the_paths_and_scopes_of_its_products_until_it_expires() {
         json!(shown),
         json!(["Bearer", 59, "read", "one", null, null])
     );
-    let answer = site.call("read", text(&tokens, "access_token"));
+    let response = site.call("read", text(&tokens, "access_token"));
     let variables = [0, 1, 2, 3, 4].map(|at| {
-        answer.headers[format!("d-{at}").as_str()]
+        response.headers[format!("d-{at}").as_str()]
             .to_str()
             .unwrap()
             .to_owned()
@@ -303,9 +303,9 @@ fn only_a_client_with_its_secret_gets_a_token() {
         "client_id=none&client_secret=open",
     ] {
         let form = format!("{grant}&{client}");
-        let answer = site.post("token", &form);
+        let response = site.post("token", &form);
         assert_eq!(
-            (answer.status.as_u16(), &body(&answer)["error"]),
+            (response.status.as_u16(), &body(&response)["error"]),
             (401, &json!("invalid_client")),
             "{client}"
         );
@@ -569,7 +569,7 @@ fn an_app_cannot_fill_the_store() {
         app_id: "web-id".to_owned(),
         ..TokenRecord::default()
     };
-    let share = code.share(0);
+    let share = code.storage_quota_request(0);
     assert!(
         site.ingress
             .count(QuotaRequest {
@@ -625,8 +625,8 @@ fn a_browser_is_sent_only_to_the_callback_of_the_app() {
             "{target}"
         );
     }
-    let answer = get("/p/implicit?response_type=token&client_id=web&state=a%26b");
-    let fragment = answer.headers["location"]
+    let response = get("/p/implicit?response_type=token&client_id=web&state=a%26b");
+    let fragment = response.headers["location"]
         .to_str()
         .unwrap()
         .strip_prefix("https://web.example/back#")
@@ -705,7 +705,7 @@ fn a_revocation_ends_the_tokens_that_exist_whatever_the_clocks_say() {
             site.ask("token", PASSWORD),
             site.ask("token", "grant_type=client_credentials"),
         ];
-        site.ingress.clock.set(-5_000);
+        site.ingress.clock.shift_wall_clock(-5_000);
         assert_eq!(site.post("revoke", form).status, 200);
         assert_eq!(
             tokens
@@ -714,7 +714,7 @@ fn a_revocation_ends_the_tokens_that_exist_whatever_the_clocks_say() {
             ended,
             "{form}"
         );
-        site.ingress.clock.set(-5_000);
+        site.ingress.clock.shift_wall_clock(-5_000);
         let next = site.refresh("refresh", &tokens[0]);
         assert_eq!(site.outcome("read", &next), "200");
         site.post("cascade", form);
@@ -733,9 +733,9 @@ fn a_revocation_ends_the_tokens_that_exist_whatever_the_clocks_say() {
 #[test]
 fn a_new_access_token_is_in_a_variable_without_the_name_of_the_policy() {
     let site = OAuthSite::showing(&["apigee.access_token"]);
-    let answer = site.post("quiet", &format!("grant_type=client_credentials&{WEB}"));
+    let response = site.post("quiet", &format!("grant_type=client_credentials&{WEB}"));
     assert_eq!(
-        outcome(&site.call("read", answer.headers["d-0"].to_str().unwrap())),
+        outcome(&site.call("read", response.headers["d-0"].to_str().unwrap())),
         "200"
     );
 }
@@ -748,9 +748,9 @@ fn policies_read_change_and_delete_a_token() {
     ]);
     let tokens = site.ask("token", PASSWORD);
     assert_eq!(site.manage("set", &tokens, "access_token").status, 200);
-    let answer = site.manage("get", &tokens, "access_token");
+    let response = site.manage("get", &tokens, "access_token");
     assert_eq!(
-        [&answer.headers["d-0"], &answer.headers["d-1"]],
+        [&response.headers["d-0"], &response.headers["d-1"]],
         ["top", "approved"]
     );
     assert_eq!(site.refresh("refresh", &tokens)["tier"], "top");
@@ -827,9 +827,9 @@ fn a_step_that_issues_or_accepts_a_token_names_its_client() {
     let issued = site.post("token", &format!("{PASSWORD}&{WEB}"));
     let tokens = body(&issued);
     let token = text(&tokens, "access_token");
-    for answer in [site.call("read", token), issued] {
+    for response in [site.call("read", token), issued] {
         assert_eq!(
-            ["d-0", "d-1", "d-2"].map(|name| &answer.headers[name]),
+            ["d-0", "d-1", "d-2"].map(|name| &response.headers[name]),
             ["web", "web", token]
         );
     }
@@ -876,7 +876,7 @@ fn a_policy_that_would_check_less_than_it_says_is_refused() {
             "InvalidValueForJWTAlgorithm",
         ),
     ] {
-        let (proxy, problems) = TestBundle::of(&[&oauth("O", operation, rest)]).try_compile();
+        let (proxy, problems) = TestBundle::new(&[&oauth("O", operation, rest)]).try_compile();
         assert!(
             proxy.is_none() && problems.to_string().contains(error),
             "{operation} {rest}: {problems}"
@@ -904,8 +904,8 @@ fn a_client_without_credentials_gets_401() {
         (key, "steps.oauth.v2.FailedToResolveAPIKey"),
         (&token, "oauth.v2.InvalidAccessToken"),
     ] {
-        let answer = TestIngress::default().get(&TestBundle::of(&[policy]).compile(), "/p", &[]);
-        assert_eq!(answer.status, 401);
-        assert_eq!(body(&answer)["fault"]["detail"]["errorcode"], code);
+        let response = TestIngress::default().get(&TestBundle::new(&[policy]).compile(), "/p", &[]);
+        assert_eq!(response.status, 401);
+        assert_eq!(body(&response)["fault"]["detail"]["errorcode"], code);
     }
 }

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
 
-use super::profile::{attributes_of, field, fields_of, set_fields};
+use super::profile::{attribute_fields, field, set_fields, standard_fields};
 use super::records::{OAuthTokenKind, TokenRecord, find_record, read_marks, read_stored};
 use super::refusal::{key_fault, oauth_fault};
 use super::signed::AccessTokenKey;
@@ -11,10 +11,10 @@ use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::directory::ClientRefusal;
 use crate::fault::FlowFault;
-use crate::message::authorization::after_scheme;
+use crate::message::authorization::strip_scheme;
 use crate::outside::Outside;
 use crate::outside::tokens::TokenFreshness;
-use crate::policy::GivenText;
+use crate::policy::TextOrRef;
 use crate::variable::{FlowState, VariableId};
 
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub struct TokenVerifier {
     /// The word before the token.
     prefix: Option<String>,
     /// The token needs one of these scopes.
-    scopes: Option<GivenText>,
+    scopes: Option<TextOrRef>,
     /// `None`: tokens are not signed, and must be in the store.
     key: Option<AccessTokenKey>,
 }
@@ -37,22 +37,22 @@ impl TokenVerifier {
         let reference = element
             .child("AccessToken")
             .and_then(|child| child.attribute("ref"));
-        let named = element
-            .text_of("AccessToken")
+        let custom_source = element
+            .child_text("AccessToken")
             .or(reference)
             .filter(|name| !name.is_empty());
-        let source = named.unwrap_or("request.header.authorization");
-        let usual_prefix = named.is_none().then_some("Bearer");
+        let source = custom_source.unwrap_or("request.header.authorization");
+        let default_prefix = custom_source.is_none().then_some("Bearer");
         let scope = element
             .child("Scope")
             .filter(|scope| scope.has_text() || scope.attribute("ref").is_some());
         Self {
             source: compiler.variable(source),
             prefix: element
-                .text_of("AccessTokenPrefix")
-                .or(usual_prefix)
+                .child_text("AccessTokenPrefix")
+                .or(default_prefix)
                 .map(str::to_owned),
-            scopes: scope.map(|scope| GivenText::parse(scope, compiler)),
+            scopes: scope.map(|scope| TextOrRef::parse(scope, compiler)),
             key,
         }
     }
@@ -64,46 +64,48 @@ impl TokenVerifier {
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
         let token = self
-            .token(state)
-            .map_err(|fault| challenged(fault, "Bearer"))?;
+            .read_token(state)
+            .map_err(|fault| with_challenge(fault, "Bearer"))?;
         state.hide(&token);
-        let record = self.record(&token, state, outside).await;
-        let admitted = record.and_then(|record| self.admit(step, &token, &record, state, outside));
-        admitted.map_err(|fault| match fault.status {
-            StatusCode::FORBIDDEN => challenged(fault, "Bearer error=\"insufficient_scope\""),
-            _ => challenged(fault, "Bearer error=\"invalid_token\""),
+        let record = self.load_record(&token, state, outside).await;
+        let result = record.and_then(|record| self.admit(step, &token, &record, state, outside));
+        result.map_err(|fault| match fault.status {
+            StatusCode::FORBIDDEN => with_challenge(fault, "Bearer error=\"insufficient_scope\""),
+            _ => with_challenge(fault, "Bearer error=\"invalid_token\""),
         })
     }
 
-    fn token(&self, state: &FlowState) -> Result<String, FlowFault> {
-        let given = state.text(self.source).unwrap_or_default();
+    fn read_token(&self, state: &FlowState) -> Result<String, FlowFault> {
+        let value = state.text(self.source).unwrap_or_default();
         let token = self
             .prefix
             .as_ref()
-            .map_or(Some(given.trim()), |prefix| after_scheme(&given, prefix));
+            .map_or(Some(value.trim()), |prefix| strip_scheme(&value, prefix));
         let token = token.filter(|token| !token.is_empty()).map(str::to_owned);
         let code = "oauth.v2.InvalidAccessToken";
         token.ok_or_else(|| FlowFault::new(StatusCode::UNAUTHORIZED, code, "Invalid access token"))
     }
 
     /// The record of a token that is not revoked.
-    async fn record(
+    async fn load_record(
         &self,
         token: &str,
         state: &FlowState,
         outside: &impl Outside,
     ) -> Result<TokenRecord, FlowFault> {
-        let place = OAuthTokenKind::Access.key(token);
+        let store_key = OAuthTokenKind::Access.key(token);
         let record = match &self.key {
             None => {
-                find_record(outside, &place, TokenFreshness::RecentIfPresent)
+                find_record(outside, &store_key, TokenFreshness::RecentIfPresent)
                     .await?
                     .ok_or_else(unknown_token)?
                     .0
             }
             Some(key) => {
                 let claimed = key.verify(token, state)?;
-                match read_stored::<TokenRecord>(outside, &place, TokenFreshness::Recent).await? {
+                match read_stored::<TokenRecord>(outside, &store_key, TokenFreshness::Recent)
+                    .await?
+                {
                     Some((record, _)) => record,
                     // Another server with the key has issued it.
                     None => return Ok(claimed),
@@ -112,7 +114,7 @@ impl TokenVerifier {
         };
         let marks = read_marks(outside, &record, TokenFreshness::Recent).await?;
         if record.is_revoked(&marks) {
-            return Err(refused(
+            return Err(unauthorized(
                 "access_token_not_approved",
                 "Access Token not approved",
             ));
@@ -131,7 +133,7 @@ impl TokenVerifier {
     ) -> Result<(), FlowFault> {
         let now = state.clock.now();
         if record.expires_at <= now {
-            return Err(refused("access_token_expired", "Access Token expired"));
+            return Err(unauthorized("access_token_expired", "Access Token expired"));
         }
         let client = outside
             .directory()
@@ -139,10 +141,10 @@ impl TokenVerifier {
             .map_err(|refusal| match refusal {
                 ClientRefusal::UnknownKey => unknown_token(),
                 ClientRefusal::AppNotApproved => {
-                    refused("invalid_client-app_not_approved", "App is not approved")
+                    unauthorized("invalid_client-app_not_approved", "App is not approved")
                 }
                 ClientRefusal::DeveloperNotActive => {
-                    refused("DeveloperStatusNotActive", "Developer Status is not Active")
+                    unauthorized("DeveloperStatusNotActive", "Developer Status is not Active")
                 }
             })?;
         // A signed token of another server names neither its app nor its products.
@@ -150,19 +152,19 @@ impl TokenVerifier {
         if !is_foreign && client.app.app_id != record.app_id {
             return Err(unknown_token());
         }
-        let grant = client.grant(state, |product| {
+        let grant = client.find_grant(state, |product| {
             is_foreign || record.products.contains(&product.name)
         })?;
         let Some(grant) = grant else {
             let text = "Invalid API call as no apiproduct match found";
-            return Err(refused("InvalidAPICallAsNoApiProductMatchFound", text));
+            return Err(unauthorized("InvalidAPICallAsNoApiProductMatchFound", text));
         };
-        if let Some(wanted) = self.scopes.as_ref().map(|scopes| scopes.read(state))
-            && !wanted
+        if let Some(required) = self.scopes.as_ref().map(|scopes| scopes.read(state))
+            && !required
                 .split_whitespace()
-                .any(|name| record.scope.split(' ').any(|own| own == name))
+                .any(|name| record.scope.split(' ').any(|granted| granted == name))
         {
-            let text = format!("Required scope(s) : {wanted}");
+            let text = format!("Required scope(s) : {required}");
             return Err(oauth_fault(
                 StatusCode::FORBIDDEN,
                 "InsufficientScope",
@@ -170,37 +172,37 @@ impl TokenVerifier {
             ));
         }
         client.set_variables(step, Some(&grant), state);
-        let mut fields = fields_of(record, Some(client), state);
+        let mut fields = standard_fields(record, Some(client), state);
         fields.extend([
             field("access_token", token),
             field("grant_type", &record.grant_type),
         ]);
-        fields.extend(attributes_of(record, "accesstoken."));
+        fields.extend(attribute_fields(record, "accesstoken."));
         set_fields("", &fields, state);
         state.set_named("apigee.access_token", token);
         Ok(())
     }
 }
 
-fn refused(name: &str, text: &str) -> FlowFault {
+fn unauthorized(name: &str, text: &str) -> FlowFault {
     key_fault(StatusCode::UNAUTHORIZED, name, text)
 }
 
 fn unknown_token() -> FlowFault {
-    refused("invalid_access_token", "Invalid Access Token")
+    unauthorized("invalid_access_token", "Invalid Access Token")
 }
 
 /// Adds the header by which a client knows that it needs another token (RFC 6750, section 3).
-fn challenged(fault: FlowFault, challenge: &'static str) -> FlowFault {
+fn with_challenge(fault: FlowFault, challenge: &'static str) -> FlowFault {
     if ![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&fault.status) {
         return fault;
     }
-    let mut answer = fault.message();
-    answer
+    let mut response = fault.message();
+    response
         .headers
         .insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
     FlowFault {
-        answer: Some(Box::new(answer)),
+        response: Some(Box::new(response)),
         ..fault
     }
 }

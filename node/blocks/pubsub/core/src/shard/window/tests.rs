@@ -119,9 +119,9 @@ impl WindowRig {
                 let delivery = self.window.begin(node, self.now);
                 sent.extend(delivery.events.iter().copied());
                 self.at_work.push(delivery);
-            } else if let Some(from) = self.window.wanted_from(next as u64) {
+            } else if let Some(from) = self.window.next_read_position(next as u64) {
                 let from = from as usize;
-                let events = &self.events[from..next.min(from + READ_AT_ONCE)];
+                let events = &self.events[from..next.min(from + MAX_READ_EVENTS)];
                 self.window.admit(
                     self.window
                         .classifier()
@@ -173,7 +173,7 @@ impl WindowRig {
                 EventFate::Park | EventFate::DeadLetter(..) => self.progress.acknowledge(*position),
             }
         }
-        self.window.recorded(outcomes);
+        self.window.mark_recorded(outcomes);
     }
 
     fn crash(&mut self) {
@@ -265,9 +265,9 @@ fn an_instance_with_another_order_gets_nothing_until_the_window_is_over() {
     rig.send();
     rig.window.set_offers([(NodeId(1), to_actors())].into());
     rig.answer(0, DeliveryOutcome::Done);
-    assert!(rig.send().is_empty() && !rig.window.is_over());
+    assert!(rig.send().is_empty() && !rig.window.is_finished());
     rig.commit();
-    assert!(rig.window.is_over());
+    assert!(rig.window.is_finished());
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn an_event_that_is_given_back_uses_no_attempt() {
     let mut rig = WindowRig::new(offer(), [event(None, 0)]);
     rig.send();
     rig.answer(0, DeliveryOutcome::GivenBack);
-    assert_eq!((rig.send(), rig.window.gathered()), (vec![], 0));
+    assert_eq!((rig.send(), rig.window.buffered_count()), (vec![], 0));
     rig.now = rig.window.wakes_at(rig.now).unwrap();
     assert_eq!(rig.send(), [(0, 1)]);
 }
@@ -307,7 +307,7 @@ fn interrupted_events_keep_their_attempts_and_go_out_alone_also_from_the_next_ow
 
 #[test]
 fn a_retry_waits_for_another_instance_for_a_time_and_later_events_pass_it() {
-    for other_answers in [true, false] {
+    for other_responses in [true, false] {
         let narrow = SubscriberOffer {
             window: 1,
             ..offer()
@@ -327,7 +327,7 @@ fn a_retry_waits_for_another_instance_for_a_time_and_later_events_pass_it() {
         rig.answer(2, DeliveryOutcome::Done);
         assert_eq!(rig.send(), []);
         assert!(rig.window.wakes_at(rig.now).is_some());
-        if other_answers {
+        if other_responses {
             rig.answer(1, DeliveryOutcome::Done);
         } else {
             rig.now = rig.now.saturating_add(60 * SECOND);
@@ -335,7 +335,7 @@ fn a_retry_waits_for_another_instance_for_a_time_and_later_events_pass_it() {
         assert_eq!(rig.send(), [(0, 2)]);
         assert_eq!(
             rig.at_work.last().unwrap().node,
-            NodeId(if other_answers { 2 } else { 1 })
+            NodeId(if other_responses { 2 } else { 1 })
         );
     }
 }
@@ -539,7 +539,7 @@ fn an_event_over_its_budget_is_parked_before_later_ones_go_out() {
     );
     assert_eq!(rig.send(), []);
     assert!(matches!(
-        rig.window.gathered.failures[..],
+        rig.window.buffered.failures[..],
         [EventFailure {
             position: 0,
             fate: EventFate::Park,

@@ -15,7 +15,7 @@ const LIMIT: BacklogLimit = BacklogLimit {
     overflow: BacklogOverflow::Refuse,
 };
 
-/// The first letter of each event of a command, and the way to its answer.
+/// The first letter of each event of a command, and the way to its response.
 type HeldCommand = (String, oneshot::Sender<Result<(), Error>>);
 
 impl ShardWriter for mpsc::UnboundedSender<HeldCommand> {
@@ -23,13 +23,13 @@ impl ShardWriter for mpsc::UnboundedSender<HeldCommand> {
         let TopicOp::Publish { events, .. } = op else {
             panic!("{op:?} is no publish")
         };
-        let (answer, answered) = oneshot::channel();
+        let (response, answered) = oneshot::channel();
         self.send((
             events
                 .iter()
                 .map(|event| char::from(event.data[0]))
                 .collect(),
-            answer,
+            response,
         ))
         .expect("the test runs");
         answered.await.unwrap_or(Err(Error::Closed))
@@ -111,10 +111,10 @@ impl BatcherRig {
 
     async fn answer(&mut self, letters: &str, outcome: Result<(), Error>) {
         let command = tokio::time::timeout(Duration::from_secs(1), self.commands.recv()).await;
-        let (events, answer) = command.ok().flatten().expect("a command");
+        let (events, response) = command.ok().flatten().expect("a command");
         assert_eq!(events, letters);
         // Its publisher may have left.
-        let _ = answer.send(outcome);
+        let _ = response.send(outcome);
     }
 }
 
@@ -172,9 +172,9 @@ async fn a_batch_ends_when_all_its_publishers_have_left() {
     let [a, b] = ["a", "b"].map(|data| rig.publish(data));
     rig.answer("a", Ok(())).await;
     assert!(a.await.is_ok());
-    let (_, mut answer) = rig.commands.recv().await.expect("the batch");
+    let (_, mut response) = rig.commands.recv().await.expect("the batch");
     drop(b);
-    tokio::time::timeout(Duration::from_secs(1), answer.closed())
+    tokio::time::timeout(Duration::from_secs(1), response.closed())
         .await
         .expect("its command is dropped");
 }
@@ -194,7 +194,10 @@ async fn what_does_not_fit_into_the_batch_does_not_wait() {
     let mut publishes = vec![rig.publish("a"), rig.publish("b")];
     publishes.push(rig.begin(1, "shard", LIMIT));
     publishes.push(rig.begin(0, "other limit", BacklogLimit { events: 1, ..LIMIT }));
-    publishes.push(rig.publish(&"l".repeat(SMALL)));
-    publishes.extend((0..MAX_BATCH_BYTES / SMALL).map(|_| rig.publish(&"f".repeat(SMALL - 64))));
+    publishes.push(rig.publish(&"l".repeat(MAX_BATCHED_PUBLISH_BYTES)));
+    publishes.extend(
+        (0..MAX_BATCH_BYTES / MAX_BATCHED_PUBLISH_BYTES)
+            .map(|_| rig.publish(&"f".repeat(MAX_BATCHED_PUBLISH_BYTES - 64))),
+    );
     assert_eq!(rig.begun(), ["a", "s", "o", "l", "f"]);
 }

@@ -18,7 +18,7 @@ const LIST: &str = "/pop/v1/sam/service/listAppServices?NamespaceId=default&Serv
 const UNKNOWN_KEY: &str = "InvalidAccessKeyId.NotFound";
 
 impl AccountClient {
-    /// The answer to a request line with headers.
+    /// The response to a request line with headers.
     fn send_head(&mut self, head: &str) -> Value {
         let (line, headers) = head.split_once('\n').unwrap();
         let headers = headers.lines().filter_map(|line| line.split_once(": "));
@@ -26,7 +26,7 @@ impl AccountClient {
             .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
             .collect();
         let uri = line.trim_start_matches("GET ").parse().unwrap();
-        let (answer, _) = self.registry.run(&RegistryRequest::new(
+        let (response, _) = self.registry.run(&RegistryRequest::new(
             &Method::GET,
             &uri,
             headers,
@@ -34,7 +34,7 @@ impl AccountClient {
             self.now,
             0,
         ));
-        serde_json::from_slice(&answer.body).unwrap()
+        serde_json::from_slice(&response.body).unwrap()
     }
 
     fn signed(&mut self, key: &Value, path: &str) -> Value {
@@ -143,12 +143,12 @@ fn a_secret_is_shown_once_and_only_secret_rows_have_it() {
     );
     let secret = key["accessKeySecret"].as_str().unwrap();
     for path in ["", "/root", &format!("/{ROOT}/access-keys")] {
-        let answer = client
+        let response = client
             .call(&format!("GET /v4/accounts{path}"), Value::Null)
             .to_string();
         assert!(
-            answer.contains("createTime") && !answer.contains(secret),
-            "{answer}"
+            response.contains("createTime") && !response.contains(secret),
+            "{response}"
         );
     }
     let rows = client.registry.rows.rows.iter();

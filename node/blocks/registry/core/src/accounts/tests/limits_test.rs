@@ -11,7 +11,7 @@ use crate::memory::MemoryRegistry;
 use crate::tenant::Tenant;
 use crate::v4::center::registry_tenant;
 use crate::v4::rows::VersionKey;
-use crate::v4::services::id_of;
+use crate::v4::services::derive_id;
 
 const REGISTRY: &str = "/v4/default/registry";
 const LIST: &str = "GET /v4/default/registry/microservices";
@@ -43,10 +43,10 @@ impl AccountClient {
         request
             .headers
             .insert(name, HeaderValue::from_str(value).expect("a header"));
-        let (answer, _) = self.registry.run(&request);
+        let (response, _) = self.registry.run(&request);
         (
-            answer.status.as_u16(),
-            serde_json::from_slice(&answer.body).unwrap_or(Value::Null),
+            response.status.as_u16(),
+            serde_json::from_slice(&response.body).unwrap_or(Value::Null),
         )
     }
 
@@ -151,7 +151,7 @@ fn an_account_cannot_take_the_id_that_another_service_will_get() {
     let mut client = AccountClient::root();
     client.become_team(json!([team_services()]));
     for (name, code) in [("pay", REFUSED), ("team-x", "")] {
-        let id = id_of(
+        let id = derive_id(
             &registry_tenant(),
             VersionKey {
                 environment: "",
@@ -359,7 +359,7 @@ fn an_account_uses_only_its_domains_in_every_api() {
         }
     }
     let catalogue = "GET /pop/v1/sam/service/listAppServices";
-    let other = Application::of(
+    let other = Application::new(
         &Tenant {
             domain: "other".to_owned(),
             ..registry_tenant()
@@ -471,8 +471,8 @@ fn a_reset_gives_root_a_password_ends_its_tokens_and_lifts_only_its_locks() {
         Err(RootPasswordError::NoRoot)
     );
 
-    let (answer, changes) = client.registry.run(&reset);
-    assert_eq!(reset_result(&answer), Ok(()));
+    let (response, changes) = client.registry.run(&reset);
+    assert_eq!(reset_result(&response), Ok(()));
     assert!(
         changes.iter().any(|change| decides_access(&change.key)),
         "websockets check their callers again"

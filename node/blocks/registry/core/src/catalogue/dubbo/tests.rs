@@ -22,8 +22,8 @@ fn send(client: &mut TestClient, connection: &str, kind: &str, body: Value) {
     };
     let mut request = operation.request(&name, connection, &NacosLogin::default());
     request.body = message.body;
-    let (answer, _) = client.registry.run(&request);
-    assert_eq!(answer.status, 200, "{answer:?}");
+    let (response, _) = client.registry.run(&request);
+    assert_eq!(response.status, 200, "{response:?}");
 }
 
 fn change_instance(client: &mut TestClient, change: &str, service: &str) {

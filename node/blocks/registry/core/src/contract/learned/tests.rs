@@ -129,12 +129,12 @@ fn the_contracts_of_the_chassis_itself_and_other_answers_have_no_methods() {
         lines(learned(&[(ContractDocument::ChassisSchemas, contents)])),
         ["POST /a: void x.Sums.add()"]
     );
-    for answer in [
+    for response in [
         json!("<html>"),
         json!({"contexts": [1], "paths": 1}),
         json!([]),
     ] {
-        let nothing = learned(&ContractDocument::ALL.map(|kind| (kind, answer.clone())));
+        let nothing = learned(&ContractDocument::ALL.map(|kind| (kind, response.clone())));
         assert!(
             !nothing.is_complete()
                 && nothing.for_chassis("a", &WorkBudget::default()).is_none()

@@ -44,10 +44,10 @@ impl EngineClient {
             0,
         );
         self.port.iter().for_each(|port| port.mark(&mut request));
-        let (answer, _) = self.registry.run(&request);
+        let (response, _) = self.registry.run(&request);
         (
-            answer.status.as_u16(),
-            String::from_utf8_lossy(&answer.body).into_owned(),
+            response.status.as_u16(),
+            String::from_utf8_lossy(&response.body).into_owned(),
         )
     }
 
@@ -83,7 +83,7 @@ impl EngineClient {
     }
 
     fn plan(&self) -> EnginePortPlan {
-        EnginePortPlan::of(&self.registry.store)
+        EnginePortPlan::from_store(&self.registry.store)
     }
 }
 
@@ -95,7 +95,7 @@ fn port(engine: &str, number: u16) -> EnginePort {
 }
 
 fn path_of(engine: &str) -> String {
-    format!("{ENGINES}/{}", rows::id_of(engine))
+    format!("{ENGINES}/{}", rows::id_for_name(engine))
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn restored_engines_without_a_port_to_themselves_get_one() {
         let row = format!(
             r#"{{"name":"{name}","description":"","flavor":"","created":1,"last_job":1{more}}}"#
         );
-        let key = rows::engine_key(&rows::id_of(name)).bytes().clone();
+        let key = rows::engine_key(&rows::id_for_name(name)).bytes().clone();
         client
             .registry
             .store

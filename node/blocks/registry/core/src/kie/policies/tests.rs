@@ -5,11 +5,11 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::draft::Draft;
-use crate::kie::test_client::{ask, create, send};
+use crate::kie::test_client::{create, send, send_json};
 use crate::memory::MemoryRegistry;
 
 fn add(registry: &mut MemoryRegistry, kind: &str, body: &Value) -> String {
-    let (status, created) = ask(registry, &format!("POST /v1/default/gov/{kind}"), body);
+    let (status, created) = send_json(registry, &format!("POST /v1/default/gov/{kind}"), body);
     assert_eq!(status, StatusCode::OK, "{created}");
     created["id"].as_str().unwrap().to_owned()
 }
@@ -23,7 +23,7 @@ fn clients_find_policies_among_the_values() {
         "retry",
         &json!({"name": "a", "selector": {"app": "shop"}, "spec": spec}),
     );
-    let (_, value) = ask(
+    let (_, value) = send_json(
         &mut registry,
         &format!("GET /v1/default/kie/kv/{id}"),
         &Value::Null,
@@ -45,7 +45,7 @@ fn clients_find_policies_among_the_values() {
         &mut registry,
         &json!({"key": "servicecomb.retry.c", "value": "no object"}),
     );
-    let (_, policies) = ask(&mut registry, "GET /v1/default/gov/retry", &Value::Null);
+    let (_, policies) = send_json(&mut registry, "GET /v1/default/gov/retry", &Value::Null);
     let names: Vec<_> = policies
         .as_array()
         .unwrap()
@@ -59,7 +59,7 @@ fn clients_find_policies_among_the_values() {
             &json!({"maxAttempts": 2, "retryOnResponseStatus": [500]})
         )
     );
-    let (_, policies) = ask(
+    let (_, policies) = send_json(
         &mut registry,
         "GET /v1/default/gov/retry?app=shop&environment=all",
         &Value::Null,
@@ -74,9 +74,9 @@ fn clients_find_policies_among_the_values() {
 fn references_in_a_text_have_limits() {
     let rows = MemoryRegistry::default().store;
     let specification = |text: &str| {
-        super::specification(
+        super::parse_spec(
             text,
-            &mut Draft::new(&rows, &|_| None, 0).within(WorkBudget::default()),
+            &mut Draft::new(&rows, &|_| None, 0).with_budget(WorkBudget::default()),
         )
     };
     assert!(specification("a: &x [1]\nb: R & D").is_some());
@@ -107,7 +107,7 @@ fn a_match_group_has_policies_of_its_name() {
         &json!({"name": "b", "selector": selector, "spec": {"maxConcurrentCalls": 1}}),
     );
     let display = "GET /v1/default/gov/display?app=shop&environment=production";
-    let (_, groups) = ask(&mut registry, display, &Value::Null);
+    let (_, groups) = send_json(&mut registry, display, &Value::Null);
     assert_eq!(groups[0]["matchGroup"]["spec"]["alias"], "a");
     assert_eq!(
         (
@@ -122,7 +122,7 @@ fn a_match_group_has_policies_of_its_name() {
         &format!("DELETE /v1/default/gov/match-group/{group}"),
         &Value::Null,
     );
-    let (_, left) = ask(&mut registry, "GET /v1/default/kie/kv", &Value::Null);
+    let (_, left) = send_json(&mut registry, "GET /v1/default/kie/kv", &Value::Null);
     assert_eq!(
         (&left["total"], &left["data"][0]["key"]),
         (&json!(1), &json!("servicecomb.bulkhead.b"))
@@ -137,7 +137,7 @@ fn a_match_group_needs_no_name() {
         "match-group",
         &json!({"spec": {"matches": [{"name": "all"}]}}),
     );
-    let (_, group) = ask(
+    let (_, group) = send_json(
         &mut registry,
         &format!("GET /v1/default/gov/match-group/{id}"),
         &Value::Null,
@@ -146,7 +146,7 @@ fn a_match_group_needs_no_name() {
     assert_eq!(group["spec"]["alias"], group["name"]);
     let unnamed = json!({"spec": {"maxAttempts": 1}});
     assert_eq!(
-        ask(&mut registry, "POST /v1/default/gov/retry", &unnamed).0,
+        send_json(&mut registry, "POST /v1/default/gov/retry", &unnamed).0,
         StatusCode::BAD_REQUEST
     );
 }
@@ -160,14 +160,14 @@ fn a_policy_is_found_only_under_its_kind() {
         &json!({"name": "a", "spec": {"maxAttempts": 1}}),
     );
     for line in ["GET", "DELETE"] {
-        let (status, _) = ask(
+        let (status, _) = send_json(
             &mut registry,
             &format!("{line} /v1/default/gov/bulkhead/{id}"),
             &Value::Null,
         );
         assert_eq!(status, StatusCode::NOT_FOUND);
     }
-    let (status, _) = ask(
+    let (status, _) = send_json(
         &mut registry,
         &format!("GET /v1/default/gov/unknown/{id}"),
         &Value::Null,

@@ -19,7 +19,7 @@ fn only_a_client_that_is_up_to_date_waits() {
     let mut registry = MemoryRegistry::default();
     create(&mut registry, &json!({"key": "a"}));
     assert_eq!(
-        plan(&registry, "revision=2&wait=20s").unwrap().at_most,
+        plan(&registry, "revision=2&wait=20s").unwrap().timeout,
         Duration::from_secs(20)
     );
     assert!(plan(&registry, "wait=20s").is_some());
@@ -87,11 +87,14 @@ fn a_wait_ends_with_a_change_that_has_the_labels() {
 fn after_the_wait_the_answer_says_whether_there_was_a_change() {
     let mut registry = MemoryRegistry::default();
     let wait = plan(&registry, "wait=20s").unwrap();
-    assert_eq!(registry.run(&wait.then).0.status, StatusCode::NOT_MODIFIED);
+    assert_eq!(
+        registry.run(&wait.follow_up).0.status,
+        StatusCode::NOT_MODIFIED
+    );
     send(
         &mut registry,
         "POST /v1/default/kie/kv",
         &json!({"key": "a"}),
     );
-    assert_eq!(registry.run(&wait.then).0.status, StatusCode::OK);
+    assert_eq!(registry.run(&wait.follow_up).0.status, StatusCode::OK);
 }

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::kie::test_client::{ask, create, request};
+use crate::kie::test_client::{create, request, send_json};
 use crate::memory::MemoryRegistry;
 
 fn query(text: &str) -> Result<ValueQuery, KieError> {
-    ValueQuery::of(&request(
+    ValueQuery::from_request(&request(
         &format!("GET /v1/default/kie/kv?{text}"),
         &Value::Null,
     ))
@@ -62,7 +62,7 @@ fn keys_are_found_by_name_beginning_and_wildcard() {
         ("wildcard(a*c*e)", "abcde", true),
     ] {
         assert_eq!(
-            KeyPattern::of(pattern).accepts(key),
+            KeyPattern::parse(pattern).accepts(key),
             found,
             "{pattern} {key}"
         );
@@ -79,7 +79,7 @@ fn a_part_of_a_long_text_is_found() {
     ] {
         create(&mut registry, &json!({"key": key, "value": text}));
     }
-    let (_, found) = ask(
+    let (_, found) = send_json(
         &mut registry,
         "GET /v1/default/kie/kv?value=needle&limit=1",
         &Value::Null,

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::kie::test_client::{ask, create, request};
+use crate::kie::test_client::{create, request, send_json};
 use crate::memory::MemoryRegistry;
 
 fn poll(registry: &mut MemoryRegistry, session: &str, query: &str) {
@@ -14,7 +14,7 @@ fn poll(registry: &mut MemoryRegistry, session: &str, query: &str) {
 }
 
 fn tracked(registry: &mut MemoryRegistry, query: &str) -> Value {
-    ask(
+    send_json(
         registry,
         &format!("GET /v1/default/kie/track?{query}"),
         &Value::Null,
@@ -48,11 +48,11 @@ fn polls_are_found_by_session() {
     poll(&mut registry, "s1", "");
     poll(&mut registry, "s1", "label=app:a");
     poll(&mut registry, "s2", "");
-    ask(&mut registry, "GET /v1/default/kie/kv", &Value::Null);
+    send_json(&mut registry, "GET /v1/default/kie/kv", &Value::Null);
     assert_eq!(tracked(&mut registry, "")["total"], 3);
     assert_eq!(tracked(&mut registry, "sessionId=s1")["total"], 2);
     assert_eq!(
-        ask(&mut registry, "GET /v1/other/kie/track", &Value::Null).1,
+        send_json(&mut registry, "GET /v1/other/kie/track", &Value::Null).1,
         json!({"data": [], "total": 0})
     );
 }
@@ -77,7 +77,7 @@ fn the_log_is_bounded() {
     let mut registry = MemoryRegistry::default();
     create(
         &mut registry,
-        &json!({"key": "a", "value": "x".repeat(MAX_ANSWER - 1_000)}),
+        &json!({"key": "a", "value": "x".repeat(MAX_RESPONSE - 1_000)}),
     );
     for session in 0..70 {
         poll(&mut registry, &session.to_string(), "");

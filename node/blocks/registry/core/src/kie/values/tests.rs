@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::answer::Failure;
 use crate::dispatch::handle;
 use crate::draft::Draft;
 use crate::keys::is_large;
 use crate::kie::edit::{HISTORY_LENGTH, SHORT_TEXT};
-use crate::kie::test_client::{ask, create, request, send};
+use crate::kie::test_client::{create, request, send, send_json};
 use crate::memory::MemoryRegistry;
+use crate::response::Failure;
 
 const LIST: &str = "GET /v1/default/kie/kv";
 
@@ -27,7 +27,7 @@ fn a_long_text_is_in_no_row_of_every_node() {
     );
 
     let path = format!("/v1/default/kie/kv/{id}");
-    let (_, changed) = ask(
+    let (_, changed) = send_json(
         &mut registry,
         &format!("PUT {path}"),
         &json!({"status": "enabled"}),
@@ -37,20 +37,20 @@ fn a_long_text_is_in_no_row_of_every_node() {
         (&json!(long), &json!("enabled"))
     );
     assert_eq!(
-        ask(&mut registry, &format!("GET {path}"), &Value::Null).1["value"],
+        send_json(&mut registry, &format!("GET {path}"), &Value::Null).1["value"],
         json!(long)
     );
     assert_eq!(
-        ask(&mut registry, LIST, &Value::Null).1["data"][0]["value"],
+        send_json(&mut registry, LIST, &Value::Null).1["data"][0]["value"],
         json!(long)
     );
-    ask(
+    send_json(
         &mut registry,
         &format!("PUT {path}"),
         &json!({"value": "short"}),
     );
     assert_eq!(
-        ask(&mut registry, LIST, &Value::Null).1["data"][0]["value"],
+        send_json(&mut registry, LIST, &Value::Null).1["data"][0]["value"],
         json!("short")
     );
 }
@@ -75,13 +75,13 @@ fn the_history_goes_with_its_value() {
     let mut registry = MemoryRegistry::default();
     let id = create(&mut registry, &json!({"key": "a", "value": "0"}));
     for text in 1..=HISTORY_LENGTH {
-        ask(
+        send_json(
             &mut registry,
             &format!("PUT /v1/default/kie/kv/{id}"),
             &json!({"value": text.to_string()}),
         );
     }
-    let history = ask(
+    let history = send_json(
         &mut registry,
         &format!("GET /v1/default/kie/revision/{id}"),
         &Value::Null,
@@ -106,8 +106,8 @@ fn the_history_goes_with_its_value() {
 fn every_change_of_the_domain_has_a_new_revision() {
     let mut registry = MemoryRegistry::default();
     let revision = |registry: &mut MemoryRegistry| {
-        let answer = send(registry, LIST, &Value::Null);
-        answer.headers["x-kie-revision"]
+        let response = send(registry, LIST, &Value::Null);
+        response.headers["x-kie-revision"]
             .to_str()
             .unwrap()
             .parse::<u64>()
@@ -138,7 +138,7 @@ fn a_domain_has_a_quota() {
     let mut registry = MemoryRegistry::default();
     registry.settings.quotas.key_values = 1;
     let id = create(&mut registry, &json!({"key": "a"}));
-    let (status, error) = ask(&mut registry, "POST /v1/other/kie/kv", &json!({"key": "b"}));
+    let (status, error) = send_json(&mut registry, "POST /v1/other/kie/kv", &json!({"key": "b"}));
     assert_eq!(
         (status.as_u16(), &error["error_code"]),
         (422, &json!("422001"))
@@ -159,19 +159,19 @@ fn an_export_can_be_imported() {
         &json!({"key": "a", "value": "x".repeat(5_000), "priority": 2, "labels": {"app": "shop"}}),
     );
     let id = create(&mut registry, &json!({"key": "b", "status": "enabled"}));
-    let all = ask(
+    let all = send_json(
         &mut registry,
         "POST /v1/default/kie/download",
         &json!({"ids": []}),
     )
     .1;
-    let labelled = ask(
+    let labelled = send_json(
         &mut registry,
         "POST /v1/default/kie/download?label=app:shop",
         &Value::Null,
     )
     .1;
-    let one = ask(
+    let one = send_json(
         &mut registry,
         "POST /v1/default/kie/download",
         &json!({"ids": [id, "unknown"]}),
@@ -195,7 +195,7 @@ fn an_export_can_be_imported() {
     );
 
     let mut copy = MemoryRegistry::default();
-    let imported = ask(&mut copy, "POST /v1/default/kie/file?override=force", &all).1;
+    let imported = send_json(&mut copy, "POST /v1/default/kie/file?override=force", &all).1;
     assert_eq!(
         (
             keys(&json!({"data": imported["success"]})),
@@ -203,7 +203,7 @@ fn an_export_can_be_imported() {
         ),
         (keys(&all), &json!([]))
     );
-    let again = ask(&mut copy, "POST /v1/default/kie/download", &Value::Null).1;
+    let again = send_json(&mut copy, "POST /v1/default/kie/download", &Value::Null).1;
     let content = |file: &Value| {
         let values = file["data"].as_array().unwrap().iter();
         values
@@ -224,14 +224,14 @@ fn an_import_stops_at_a_duplicate_or_replaces_it() {
     let mut registry = MemoryRegistry::default();
     create(&mut registry, &json!({"key": "b", "value": "1"}));
     let file = json!({"data": [{"key": "a"}, {"key": "b", "value": "2"}, {"key": "c"}, {"key": "no key"}]});
-    let (_, result) = ask(
+    let (_, result) = send_json(
         &mut registry,
         "POST /v1/default/kie/file?override=abort",
         &file,
     );
     assert_eq!(result["success"].as_array().unwrap().len(), 1);
     assert_eq!(result["failure"][1]["error_code"], json!(400_005));
-    let (_, result) = ask(
+    let (_, result) = send_json(
         &mut registry,
         "POST /v1/default/kie/file?override=force&label=app:shop",
         &file,
@@ -244,7 +244,7 @@ fn an_import_stops_at_a_duplicate_or_replaces_it() {
         ),
         (3, &json!("no key"))
     );
-    let (_, result) = ask(
+    let (_, result) = send_json(
         &mut registry,
         "POST /v1/default/kie/file?override=force",
         &file,
@@ -267,7 +267,7 @@ fn only_json_is_read() {
 fn k01_a_value_is_created_read_and_deleted() {
     let mut registry = MemoryRegistry::default();
     let body = json!({"key": "a", "value": "1", "labels": {"app": "shop"}});
-    let (_, created) = ask(&mut registry, "POST /v1/default/kie/kv", &body);
+    let (_, created) = send_json(&mut registry, "POST /v1/default/kie/kv", &body);
     let id = created["id"].as_str().unwrap();
     assert_eq!((id.len(), &created["status"]), (64, &json!("disabled")));
     let one = format!("/v1/default/kie/kv/{id}");
@@ -283,11 +283,11 @@ fn k01_a_value_is_created_read_and_deleted() {
         (format!("DELETE {one}"), Value::Null, 204, ""),
         (format!("DELETE {one}"), Value::Null, 404, "404001"),
     ] {
-        let (found, answer) = ask(&mut registry, &line, &body);
+        let (found, response) = send_json(&mut registry, &line, &body);
         assert_eq!(
             (
                 found.as_u16(),
-                answer["errorCode"].as_str().unwrap_or_default()
+                response["errorCode"].as_str().unwrap_or_default()
             ),
             (status, code),
             "{line}"
@@ -299,7 +299,7 @@ fn k01_a_value_is_created_read_and_deleted() {
 fn k03_k04_labels_match_exactly_or_among_others() {
     let mut registry = MemoryRegistry::default();
     let keys = |registry: &mut MemoryRegistry, query: &str| {
-        let (_, found) = ask(registry, &format!("{LIST}?{query}"), &Value::Null);
+        let (_, found) = send_json(registry, &format!("{LIST}?{query}"), &Value::Null);
         found["data"]
             .as_array()
             .unwrap()

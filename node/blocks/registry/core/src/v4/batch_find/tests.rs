@@ -25,8 +25,8 @@ fn every_item_has_a_result() {
         "services": [item("unknown", ""), item("stock", "old"), item("idle", ""), item("never-registered", "")],
         "instances": [instance("a", ""), instance("b", "")],
     });
-    let answer = client.done(QUERY, &body);
-    let (services, instances) = (&answer["services"], &answer["instances"]);
+    let response = client.expect_ok(QUERY, &body);
+    let (services, instances) = (&response["services"], &response["instances"]);
     assert_eq!(services["failed"][0]["indexes"], json!([0, 3]));
     assert_eq!(services["failed"][0]["error"]["errorCode"], "400012");
     assert_eq!(services["updated"][0]["index"], 1);
@@ -43,8 +43,8 @@ fn every_item_has_a_result() {
         json!({ "services": [item("stock", services)], "instances": [instance("a", instances)] });
     let unchanged =
         json!({ "services": { "notModified": [0] }, "instances": { "notModified": [0] } });
-    assert_eq!(client.done(QUERY, &body), unchanged);
-    let other = client.done(
+    assert_eq!(client.expect_ok(QUERY, &body), unchanged);
+    let other = client.expect_ok(
         QUERY,
         &json!({ "services": [item("stock", "x")], "instances": [instance("a", "x")] }),
     );
@@ -57,13 +57,13 @@ fn an_unknown_consumer_fails_every_item() {
     let mut client = TestClient::default();
     client.create("stock", "1.0.0");
     client.call_as("unknown");
-    let answer = client.done(
+    let response = client.expect_ok(
         QUERY,
         &json!({ "services": [item("stock", ""), item("stock", "")] }),
     );
-    assert_eq!(answer["services"]["failed"][0]["indexes"], json!([0, 1]));
+    assert_eq!(response["services"]["failed"][0]["indexes"], json!([0, 1]));
     assert_eq!(
-        answer["services"]["failed"][0]["error"]["errorCode"],
+        response["services"]["failed"][0]["error"]["errorCode"],
         "400012"
     );
 }
@@ -88,10 +88,10 @@ fn an_invalid_item_refuses_the_request() {
         json!({ "instances": [{ "instance": { "instanceId": "a" } }] }),
         json!({ "services": vec![service("default", "stock"); 1_001] }),
     ] {
-        assert_eq!(client.refused(QUERY, &body), "400001", "{body}");
+        assert_eq!(client.expect_refusal(QUERY, &body), "400001", "{body}");
     }
     assert_eq!(
-        client.refused(
+        client.expect_refusal(
             "POST instances/action",
             &json!({ "services": [item("stock", "")] })
         ),
@@ -102,7 +102,7 @@ fn an_invalid_item_refuses_the_request() {
 #[test]
 fn the_size_of_an_answer_is_limited() {
     let mut results = BatchResults::default();
-    let half = |body: &mut Vec<u8>| body.resize(MAX_ANSWER / 2, b' ');
+    let half = |body: &mut Vec<u8>| body.resize(MAX_RESPONSE / 2, b' ');
     assert!(results.add(0, "", "1", half).is_ok());
     assert!(results.add(1, "1", "1", half).is_ok());
     assert!(results.add(2, "", "1", half).is_err());

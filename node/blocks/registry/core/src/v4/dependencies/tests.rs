@@ -9,8 +9,8 @@ const NONE: Value = Value::Null;
 
 /// The names and versions of the services in the list.
 fn listed(client: &mut TestClient, line: &str) -> Vec<String> {
-    let answer = client.done(line, &NONE);
-    let lists = answer
+    let response = client.expect_ok(line, &NONE);
+    let lists = response
         .as_object()
         .unwrap()
         .values()
@@ -31,14 +31,14 @@ fn a_find_makes_a_dependency_on_every_version() {
     let consumer = client.create("web", "1.0.0");
     client.call_as(&consumer);
     let find = "GET instances?appId=default&serviceName=stock";
-    assert_eq!(client.refused(find, &NONE), "400012");
+    assert_eq!(client.expect_refusal(find, &NONE), "400012");
     let alias = json!({ "serviceName": "stock", "version": "1.0.0", "alias": "a:stock" });
     let provider = client.create_with(alias);
     let providers = format!("GET microservices/{consumer}/providers");
-    assert_eq!(client.done(&providers, &NONE), json!({}));
-    client.done("GET instances?appId=default&serviceName=a:stock", &NONE);
+    assert_eq!(client.expect_ok(&providers, &NONE), json!({}));
+    client.expect_ok("GET instances?appId=default&serviceName=a:stock", &NONE);
     assert_eq!(client.changes.len(), 2);
-    client.done(find, &NONE);
+    client.expect_ok(find, &NONE);
     assert_eq!(client.changes, []);
     client.create("stock", "2.0.0");
     assert_eq!(
@@ -60,7 +60,7 @@ fn a_find_that_is_refused_access_makes_no_dependency() {
     let consumer = client.create_with(json!({ "serviceName": "web", "appId": "bank" }));
     client.create("stock", "1.0.0");
     client.call_as(&consumer);
-    client.done("GET instances?appId=default&serviceName=stock", &NONE);
+    client.expect_ok("GET instances?appId=default&serviceName=stock", &NONE);
     assert_eq!(client.changes, []);
 }
 
@@ -85,18 +85,18 @@ fn a_list_can_leave_out_the_service_itself() {
     let mut client = TestClient::default();
     let web = client.create("web", "1.0.0");
     client.call_as(&web);
-    client.done("GET instances?appId=default&serviceName=web", &NONE);
+    client.expect_ok("GET instances?appId=default&serviceName=web", &NONE);
     for list in ["providers", "consumers"] {
         assert_eq!(
             listed(&mut client, &format!("GET microservices/{web}/{list}")),
             ["web 1.0.0"]
         );
         assert_eq!(
-            client.done(&format!("GET microservices/{web}/{list}?noSelf=1"), &NONE),
+            client.expect_ok(&format!("GET microservices/{web}/{list}?noSelf=1"), &NONE),
             json!({})
         );
         assert_eq!(
-            client.refused(&format!("GET microservices/unknown/{list}"), &NONE),
+            client.expect_refusal(&format!("GET microservices/unknown/{list}"), &NONE),
             "400012"
         );
     }
@@ -126,9 +126,9 @@ fn providers_can_be_added_and_replaced() {
         ("PUT dependencies", &["price"], &["price 1.0.0"]),
         ("POST dependencies", &["unknown"], &["price 1.0.0"]),
     ] {
-        client.done(line, &body(names));
+        client.expect_ok(line, &body(names));
         assert_eq!(
-            client.last.as_ref().unwrap().headers["deprecation"],
+            client.last_response.as_ref().unwrap().headers["deprecation"],
             "version=\"v4\""
         );
         assert_eq!(listed(&mut client, &providers), left);
@@ -141,7 +141,7 @@ fn providers_can_be_added_and_replaced() {
         listed(&mut client, &format!("GET microservices/{price}/consumers")),
         ["web 1.0.0"]
     );
-    client.done("PUT dependencies", &body(&[]));
+    client.expect_ok("PUT dependencies", &body(&[]));
     assert_eq!(listed(&mut client, &providers), [""; 0]);
 }
 
@@ -189,7 +189,14 @@ fn invalid_dependencies_are_refused() {
             "400001",
         ),
     ] {
-        assert_eq!(client.refused("PUT dependencies", &body), code, "{body}");
+        assert_eq!(
+            client.expect_refusal("PUT dependencies", &body),
+            code,
+            "{body}"
+        );
     }
-    assert_eq!(client.refused("POST dependencies", &body(&[])), "400001");
+    assert_eq!(
+        client.expect_refusal("POST dependencies", &body(&[])),
+        "400001"
+    );
 }

@@ -41,13 +41,13 @@ fn a_find_chooses_versions_newest_first() {
         ("&version=2.0.0-2.0.1", &[]),
     ] {
         assert_eq!(
-            client.found(&format!("{FIND}{parameters}")),
+            client.find_instance_ids(&format!("{FIND}{parameters}")),
             found,
             "{parameters}"
         );
     }
     assert_eq!(
-        client.found("GET instances?appId=default&serviceName=shop:stock"),
+        client.find_instance_ids("GET instances?appId=default&serviceName=shop:stock"),
         both
     );
 }
@@ -70,13 +70,13 @@ fn a_find_of_an_unknown_service_is_refused() {
         ),
     ] {
         assert_eq!(
-            client.refused(&format!("GET instances?{parameters}"), &NONE),
+            client.expect_refusal(&format!("GET instances?{parameters}"), &NONE),
             code,
             "{parameters}"
         );
     }
     client.call_as("unknown");
-    assert_eq!(client.refused(FIND, &NONE), "400012");
+    assert_eq!(client.expect_refusal(FIND, &NONE), "400012");
 }
 
 #[test]
@@ -89,11 +89,14 @@ fn the_consumer_decides_the_environment() {
         client.put_instance(&service_id, environment, "host");
     }
     assert_eq!(
-        client.found(&format!("{FIND}&env=production")),
+        client.find_instance_ids(&format!("{FIND}&env=production")),
         ["production"]
     );
     client.call_as(&consumer);
-    assert_eq!(client.found(&format!("{FIND}&env=production")), ["testing"]);
+    assert_eq!(
+        client.find_instance_ids(&format!("{FIND}&env=production")),
+        ["testing"]
+    );
 }
 
 #[test]
@@ -133,7 +136,7 @@ fn the_revision_changes_with_the_answer() {
             "GET microservices/{old}/instances?{full}&rev={}",
             client.revision()
         );
-        assert_eq!(client.found(&line), ["v1.0.9"]);
+        assert_eq!(client.find_instance_ids(&line), ["v1.0.9"]);
     }
     "restored".clone_into(&mut client.registry.settings.history);
     assert!(changes(
@@ -153,28 +156,31 @@ fn tags_of_the_provider_can_be_asked_for() {
     client
         .registry
         .write(|draft| draft.put(&tenant().tags(&old), &tags));
-    assert_eq!(client.found(&format!("{FIND}&tags=green,blue")), ["v1.0.9"]);
     assert_eq!(
-        client.done(&format!("{FIND}&tags=green,red"), &NONE),
-        json!({})
-    );
-    assert_eq!(
-        client.done(&format!("{FIND}&tags=green&version=latest"), &NONE),
-        json!({})
-    );
-    assert_eq!(
-        client.found(&format!("GET microservices/{old}/instances?tags=blue")),
+        client.find_instance_ids(&format!("{FIND}&tags=green,blue")),
         ["v1.0.9"]
     );
     assert_eq!(
-        client.refused(
+        client.expect_ok(&format!("{FIND}&tags=green,red"), &NONE),
+        json!({})
+    );
+    assert_eq!(
+        client.expect_ok(&format!("{FIND}&tags=green&version=latest"), &NONE),
+        json!({})
+    );
+    assert_eq!(
+        client.find_instance_ids(&format!("GET microservices/{old}/instances?tags=blue")),
+        ["v1.0.9"]
+    );
+    assert_eq!(
+        client.expect_refusal(
             &format!("GET microservices/{old}/instances?tags=red"),
             &NONE
         ),
         "400012"
     );
     assert_eq!(
-        client.refused(
+        client.expect_refusal(
             &format!("GET microservices/{old}/instances/a?tags=red"),
             &NONE
         ),
@@ -187,24 +193,24 @@ fn another_application_finds_nothing_and_may_not_list() {
     let (mut client, [_, old, _]) = shop();
     let stranger = client.create_with(json!({ "serviceName": "web", "appId": "bank" }));
     client.call_as(&stranger);
-    assert_eq!(client.done(FIND, &NONE), json!({}));
+    assert_eq!(client.expect_ok(FIND, &NONE), json!({}));
     assert_eq!(
-        client.refused(&format!("GET microservices/{old}/instances"), &NONE),
+        client.expect_refusal(&format!("GET microservices/{old}/instances"), &NONE),
         "400012"
     );
     assert_eq!(
-        client.refused(&format!("GET microservices/{old}/instances/v1.0.9"), &NONE),
+        client.expect_refusal(&format!("GET microservices/{old}/instances/v1.0.9"), &NONE),
         "400017"
     );
     let open = client
         .create_with(json!({ "serviceName": "open", "properties": { "allowCrossApp": "True" } }));
     client.put_instance(&open, "a", "host");
     assert_eq!(
-        client.found("GET instances?appId=default&serviceName=open"),
+        client.find_instance_ids("GET instances?appId=default&serviceName=open"),
         ["a"]
     );
     assert_eq!(
-        client.found(&format!("GET microservices/{open}/instances")),
+        client.find_instance_ids(&format!("GET microservices/{open}/instances")),
         ["a"]
     );
 }
@@ -220,12 +226,12 @@ fn every_tenant_finds_the_registry_itself() {
         .insert("x-domain-name", "other".parse().unwrap());
     let consumer = client.create("web", "1.0.0");
     let line = "GET instances?appId=default&serviceName=SERVICECENTER&env=testing";
-    assert_eq!(client.found(line), ["node"]);
+    assert_eq!(client.find_instance_ids(line), ["node"]);
     client.call_as(&consumer);
-    assert_eq!(client.found(line), ["node"]);
+    assert_eq!(client.find_instance_ids(line), ["node"]);
     assert_eq!(
-        client.done(&format!("GET microservices/{consumer}/providers"), &NONE),
+        client.expect_ok(&format!("GET microservices/{consumer}/providers"), &NONE),
         json!({})
     );
-    assert_eq!(client.refused(FIND, &NONE), "400012");
+    assert_eq!(client.expect_refusal(FIND, &NONE), "400012");
 }

@@ -24,11 +24,11 @@ fn put<T: Serialize>(client: &mut TestClient, key: &RowKey<T>, value: &Value) {
 fn shop(client: &mut TestClient) -> [String; 3] {
     let ids = [("stock", "1.0.0"), ("stock", "2.0.0"), ("web", "1.0.0")].map(|(name, version)| {
         let service = json!({ "serviceName": name, "version": version, "appId": "shop", "properties": { "of": name } });
-        let answer = client.done("POST microservices", &json!({ "service": service }));
-        answer["serviceId"].as_str().unwrap().to_owned()
+        let response = client.expect_ok("POST microservices", &json!({ "service": service }));
+        response["serviceId"].as_str().unwrap().to_owned()
     });
     let (tenant, [stock, _, web]) = (registry_tenant(), &ids);
-    client.done(
+    client.expect_ok(
         &format!("PUT microservices/{stock}/schemas/hello"),
         &json!({ "schema": "text", "summary": "s" }),
     );
@@ -61,7 +61,7 @@ fn a_list_has_the_parts_that_the_options_name() {
     let mut client = TestClient::default();
     let [stock, ..] = shop(&mut client);
     let mut list = |query: &str| {
-        client.done(
+        client.expect_ok(
             &format!("GET /v4/default/govern/microservices?{query}"),
             &NONE,
         )
@@ -102,7 +102,7 @@ fn a_list_has_the_parts_that_the_options_name() {
             .collect();
         assert_eq!(parts(service), expected, "{options}");
     }
-    let one = client.done(
+    let one = client.expect_ok(
         &format!("GET /v4/default/govern/microservices/{stock}"),
         &NONE,
     );
@@ -115,7 +115,7 @@ fn a_list_has_the_parts_that_the_options_name() {
         json!([{ "schemaId": "hello", "summary": "s", "schema": "text" }])
     );
     assert_eq!(
-        client.refused("GET /v4/default/govern/microservices?property=of", &NONE),
+        client.expect_refusal("GET /v4/default/govern/microservices?property=of", &NONE),
         "400001"
     );
 }
@@ -130,10 +130,10 @@ fn versions_of_a_name_are_one_service_in_statistics() {
         "apps": { "count": 1 },
     });
     assert_eq!(
-        client.done("GET /v4/default/govern/statistics", &NONE)["statistics"],
+        client.expect_ok("GET /v4/default/govern/statistics", &NONE)["statistics"],
         expected
     );
-    let list = client.done(
+    let list = client.expect_ok(
         "GET /v4/default/govern/microservices?options=statistics",
         &NONE,
     );
@@ -144,7 +144,7 @@ fn versions_of_a_name_are_one_service_in_statistics() {
 fn a_consumer_is_related_to_every_version_of_its_provider() {
     let mut client = TestClient::default();
     let [stock, newer, web] = shop(&mut client);
-    let graph = client.done("GET /v4/default/govern/relations", &NONE);
+    let graph = client.expect_ok("GET /v4/default/govern/relations", &NONE);
     assert_eq!(graph["nodes"].as_array().unwrap().len(), 3);
     let lines = graph["lines"].as_array().unwrap().iter();
     let mut lines: Vec<_> = lines

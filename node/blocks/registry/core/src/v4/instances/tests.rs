@@ -67,7 +67,7 @@ fn every_change_of_an_instance_moves_the_revision_of_its_service_and_a_heartbeat
         ),
         (format!("DELETE {instances}/a"), Value::Null, &both),
     ] {
-        client.done(&line, &body);
+        client.expect_ok(&line, &body);
         assert_eq!(changed(&client), changes, "{line} {body}");
     }
 }
@@ -79,14 +79,14 @@ fn an_instance_expires_without_heartbeats() {
     for name in ["beats", "registers", "silent"] {
         let mut body = instance(name);
         body["instance"]["healthCheck"] = json!({ "mode": "push", "interval": 1, "times": 0 });
-        client.done(&format!("POST {instances}"), &body);
+        client.expect_ok(&format!("POST {instances}"), &body);
     }
     client.now = 19;
-    client.done(&format!("PUT {instances}/beats/heartbeat"), &Value::Null);
-    client.done(&format!("POST {instances}"), &instance("registers"));
+    client.expect_ok(&format!("PUT {instances}/beats/heartbeat"), &Value::Null);
+    client.expect_ok(&format!("POST {instances}"), &instance("registers"));
     for (now, expired) in [(21, 0), (22, 1), (40, 0), (41, 2)] {
         client.now = now;
-        client.done("GET microservices", &Value::Null);
+        client.expect_ok("GET microservices", &Value::Null);
         let gone = client
             .changes
             .iter()
@@ -96,7 +96,7 @@ fn an_instance_expires_without_heartbeats() {
     }
     for name in ["beats", "registers", "silent"] {
         assert_eq!(
-            client.refused(&format!("PUT {instances}/{name}/heartbeat"), &Value::Null),
+            client.expect_refusal(&format!("PUT {instances}/{name}/heartbeat"), &Value::Null),
             "400017"
         );
     }
@@ -106,14 +106,15 @@ fn an_instance_expires_without_heartbeats() {
 fn a_new_leader_gives_every_instance_its_full_time() {
     let mut client = TestClient::default();
     let instances = format!("microservices/{}/instances", client.create("shop", "1.0.0"));
-    client.done(&format!("POST {instances}"), &instance("a"));
+    client.expect_ok(&format!("POST {instances}"), &instance("a"));
     // Heartbeats have kept it alive. The new leader does not know them: it makes its leases from
     // the rows.
     client.now = 10_000;
-    client.registry.leases = LeaseTable::of(&client.registry.store, Duration::from_secs(10_000));
+    client.registry.leases =
+        LeaseTable::from_store(&client.registry.store, Duration::from_secs(10_000));
     for (now, is_there) in [(10_121, true), (10_122, false)] {
         client.now = now;
-        let found = client.done(&format!("GET {instances}"), &Value::Null);
+        let found = client.expect_ok(&format!("GET {instances}"), &Value::Null);
         assert_eq!(
             found["instances"].is_array(),
             is_there,
@@ -126,24 +127,24 @@ fn a_new_leader_gives_every_instance_its_full_time() {
 fn heartbeats_of_several_instances_have_a_result_each() {
     let mut client = TestClient::default();
     let id = client.create("shop", "1.0.0");
-    client.done(
+    client.expect_ok(
         &format!("POST microservices/{id}/instances"),
         &instance("a"),
     );
     let item = |name| json!({ "serviceId": id, "instanceId": name });
-    let answer = client.done(
+    let response = client.expect_ok(
         "PUT heartbeats",
         &json!({ "instances": [item("x"), item("a"), item("a")] }),
     );
     let mut failed = item("x");
     failed["errMessage"] = "Instance does not exist(leaseId not exist, instance not exist)".into();
-    assert_eq!(answer, json!({ "instances": [item("a"), failed] }));
+    assert_eq!(response, json!({ "instances": [item("a"), failed] }));
     for body in [
         json!({}),
         json!({ "instances": [] }),
         json!({ "instances": null }),
     ] {
-        assert_eq!(client.refused("PUT heartbeats", &body), "400001");
+        assert_eq!(client.expect_refusal("PUT heartbeats", &body), "400001");
     }
 }
 
@@ -153,13 +154,13 @@ fn a_tenant_has_a_quota_of_instances() {
     client.registry.settings.quotas.instances = 2;
     let [one, two] = ["one", "two"]
         .map(|name| format!("POST microservices/{}/instances", client.create(name, "1")));
-    client.done(&one, &instance("a"));
-    client.done(&two, &instance("b"));
-    assert_eq!(client.refused(&one, &instance("c")), "400100");
+    client.expect_ok(&one, &instance("a"));
+    client.expect_ok(&two, &instance("b"));
+    assert_eq!(client.expect_refusal(&one, &instance("c")), "400100");
     // Registering the instance again is its heartbeat.
-    client.done(&one, &instance("a"));
+    client.expect_ok(&one, &instance("a"));
     let registry = json!({ "service": { "serviceName": "SERVICECENTER" }, "instances": [instance("r")["instance"]] });
-    client.done("POST microservices", &registry);
+    client.expect_ok("POST microservices", &registry);
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn a_status_for_matching_instances_needs_a_property() {
         json!({ "matches": { "properties": { "a": "b" } }, "status": "AWAY" }),
     ] {
         assert_eq!(
-            client.refused("PUT instances/status", &body),
+            client.expect_refusal("PUT instances/status", &body),
             "400001",
             "{body}"
         );

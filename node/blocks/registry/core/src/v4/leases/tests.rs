@@ -217,7 +217,7 @@ proptest! {
             prop_assert_eq!(table.len(), alive.len());
             prop_assert_eq!(table.timers.len(), alive.len());
             let silent = table.leases.values().filter(|lease| lease.phase != LeasePhase::Live).count();
-            prop_assert_eq!(table.silent, silent);
+            prop_assert_eq!(table.unresponsive_count, silent);
         }
     }
 }

@@ -21,7 +21,7 @@ fn depend(client: &mut TestClient, consumers: &[&str], providers: &[&str]) {
 
 fn register(client: &mut TestClient, service_id: &str) {
     let body = json!({ "instance": { "instanceId": "a", "hostName": "host" } });
-    client.done(&format!("POST microservices/{service_id}/instances"), &body);
+    client.expect_ok(&format!("POST microservices/{service_id}/instances"), &body);
 }
 
 #[test]
@@ -31,14 +31,14 @@ fn consumers_are_checked_before_instances() {
     register(&mut client, &shop);
     depend(&mut client, &[&web, &shop, "deleted long ago"], &["shop"]);
     let delete = format!("DELETE microservices/{shop}");
-    assert_eq!(client.refused(&delete, &Value::Null), "400023");
-    client.done(&format!("DELETE microservices/{web}"), &Value::Null);
-    assert_eq!(client.refused(&delete, &Value::Null), "400013");
-    client.done(
+    assert_eq!(client.expect_refusal(&delete, &Value::Null), "400023");
+    client.expect_ok(&format!("DELETE microservices/{web}"), &Value::Null);
+    assert_eq!(client.expect_refusal(&delete, &Value::Null), "400013");
+    client.expect_ok(
         &format!("DELETE microservices/{shop}/instances/a"),
         &Value::Null,
     );
-    client.done(&delete, &Value::Null);
+    client.expect_ok(&delete, &Value::Null);
 }
 
 #[test]
@@ -50,20 +50,20 @@ fn nothing_of_a_deleted_service_is_left() {
         "rules": [{ "ruleType": "BLACK", "attribute": "ServiceName", "pattern": "bank" }],
         "instances": [{ "hostName": "host" }],
     });
-    let shop = client.done("POST microservices", &body)["serviceId"]
+    let shop = client.expect_ok("POST microservices", &body)["serviceId"]
         .as_str()
         .unwrap()
         .to_owned();
     depend(&mut client, &[&shop, "web"], &["shop", "stock"]);
-    client.done(
+    client.expect_ok(
         &format!("DELETE microservices/{shop}?force=1"),
         &Value::Null,
     );
     let left: Vec<_> = client
         .registry
         .store
-        .below(&[])
-        .map(|row| crate::keys::texts(row.key()))
+        .scan(&[])
+        .map(|row| crate::keys::decode_parts(row.key()))
         .collect();
     let stock = ["", "default", "stock"];
     assert_eq!(
@@ -72,7 +72,7 @@ fn nothing_of_a_deleted_service_is_left() {
             tenant().provider("web", stock),
             tenant().consumer(stock, "web")
         ]
-        .map(|key| crate::keys::texts(key.bytes()))
+        .map(|key| crate::keys::decode_parts(key.bytes()))
     );
     assert!(client.registry.leases.is_empty());
 }
@@ -89,9 +89,9 @@ fn consumers_keep_a_provider_of_which_a_version_is_left() {
             .get(tenant().provider("web", ["", "default", "shop"]).bytes())
             .is_some()
     };
-    client.done(&format!("DELETE microservices/{old}"), &Value::Null);
+    client.expect_ok(&format!("DELETE microservices/{old}"), &Value::Null);
     assert!(is_used(&client));
-    client.done(&format!("DELETE microservices/{new}"), &Value::Null);
+    client.expect_ok(&format!("DELETE microservices/{new}"), &Value::Null);
     assert!(!is_used(&client));
 }
 
@@ -100,17 +100,17 @@ fn several_services_are_deleted_with_a_result_each() {
     let mut client = TestClient::default();
     let [web, shop, full] = ["web", "shop", "full"].map(|name| client.create(name, "1"));
     register(&mut client, &full);
-    let answer = client.done(
+    let response = client.expect_ok(
         "DELETE microservices",
         &json!({ "serviceIds": [web, shop, full, "none", web] }),
     );
-    let failed: Vec<&Value> = answer["services"]
+    let failed: Vec<&Value> = response["services"]
         .as_array()
         .unwrap()
         .iter()
         .filter(|item| item["errMessage"].is_string())
         .collect();
-    assert_eq!(answer["services"].as_array().unwrap().len(), 4);
+    assert_eq!(response["services"].as_array().unwrap().len(), 4);
     assert_eq!(
         failed
             .iter()
@@ -120,7 +120,7 @@ fn several_services_are_deleted_with_a_result_each() {
     );
     let many: Vec<String> = (0..=MAX_DELETED).map(|number| number.to_string()).collect();
     assert_eq!(
-        client.refused("DELETE microservices", &json!({ "serviceIds": many })),
+        client.expect_refusal("DELETE microservices", &json!({ "serviceIds": many })),
         "400001"
     );
 }
@@ -130,15 +130,15 @@ fn the_registry_itself_stays() {
     let mut client = TestClient::default();
     let id = client.create("SERVICECENTER", "1");
     assert_eq!(
-        client.refused(
+        client.expect_refusal(
             &format!("DELETE microservices/{id}?force=true"),
             &Value::Null
         ),
         "400001"
     );
-    client.done(
+    client.expect_ok(
         "DELETE /v4/other/registry/microservices",
         &json!({ "serviceIds": [id], "force": true }),
     );
-    client.done(&format!("GET microservices/{id}"), &Value::Null);
+    client.expect_ok(&format!("GET microservices/{id}"), &Value::Null);
 }

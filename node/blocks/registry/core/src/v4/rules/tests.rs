@@ -31,7 +31,7 @@ fn rules_are_checked() {
         ("WHITE", "Level", "((a{99}){99}){99}", false),
     ] {
         let rule = serde_json::from_value(rule(rule_type, attribute, pattern)).unwrap();
-        assert_eq!(check(&rule).is_ok(), valid, "{rule:?}");
+        assert_eq!(validate_rule(&rule).is_ok(), valid, "{rule:?}");
     }
 }
 
@@ -44,48 +44,48 @@ fn rules_of_a_service_have_one_type_and_no_duplicates() {
     let list = |rules: &[Value]| json!({ "rules": rules });
     let black = |pattern| rule("BLACK", "Version", pattern);
     let mixed = list(&[black("1"), rule("WHITE", "Version", "2")]);
-    assert_eq!(client.refused(&add, &mixed), "400020");
-    let added = client.done(&add, &list(&[black("1"), black("2"), black("1")]));
+    assert_eq!(client.expect_refusal(&add, &mixed), "400020");
+    let added = client.expect_ok(&add, &list(&[black("1"), black("2"), black("1")]));
     let [one, other] = [0, 1].map(|at| added["RuleIds"][at].as_str().unwrap().to_owned());
     assert_eq!(
-        client.done(&add, &list(&[rule("BLACK", "version", "2")])),
+        client.expect_ok(&add, &list(&[rule("BLACK", "version", "2")])),
         json!({})
     );
     assert_eq!(
-        client.refused(&add, &list(&[rule("WHITE", "Level", "a")])),
+        client.expect_refusal(&add, &list(&[rule("WHITE", "Level", "a")])),
         "400020"
     );
     assert_eq!(
-        client.refused(&add, &list(&[black("3"), black("4")])),
+        client.expect_refusal(&add, &list(&[black("3"), black("4")])),
         "400100"
     );
     assert_eq!(
-        client.refused(&add, &list(&["3", "4", "5", "6"].map(black))),
+        client.expect_refusal(&add, &list(&["3", "4", "5", "6"].map(black))),
         "400001"
     );
 
     assert_eq!(
-        client.refused(
+        client.expect_refusal(
             &format!("PUT {rules}/{one}"),
             &rule("WHITE", "Version", "1")
         ),
         "400021"
     );
     assert_eq!(
-        client.refused(&format!("PUT {rules}/{one}"), &black("2")),
+        client.expect_refusal(&format!("PUT {rules}/{one}"), &black("2")),
         "400019"
     );
     assert_eq!(
-        client.refused(&format!("PUT {rules}/none"), &black("1")),
+        client.expect_refusal(&format!("PUT {rules}/none"), &black("1")),
         "400022"
     );
-    client.done(&format!("PUT {rules}/{one}"), &black("7"));
+    client.expect_ok(&format!("PUT {rules}/{one}"), &black("7"));
     assert_eq!(
-        client.refused(&format!("DELETE {rules}/{one},none"), &NONE),
+        client.expect_refusal(&format!("DELETE {rules}/{one},none"), &NONE),
         "400022"
     );
-    let patterns = |answer: Value| {
-        let rules = answer["rules"].as_array().cloned().unwrap_or_default();
+    let patterns = |response: Value| {
+        let rules = response["rules"].as_array().cloned().unwrap_or_default();
         let mut patterns: Vec<_> = rules
             .iter()
             .map(|rule| rule["pattern"].as_str().unwrap().to_owned())
@@ -94,9 +94,9 @@ fn rules_of_a_service_have_one_type_and_no_duplicates() {
         patterns
     };
     assert_eq!(
-        patterns(client.done(&format!("GET {rules}"), &NONE)),
+        patterns(client.expect_ok(&format!("GET {rules}"), &NONE)),
         ["2", "7"]
     );
-    client.done(&format!("DELETE {rules}/{one},{other}"), &NONE);
-    assert_eq!(client.done(&format!("GET {rules}"), &NONE), json!({}));
+    client.expect_ok(&format!("DELETE {rules}/{one},{other}"), &NONE);
+    assert_eq!(client.expect_ok(&format!("GET {rules}"), &NONE), json!({}));
 }

@@ -12,10 +12,10 @@ const NONE: Value = Value::Null;
 
 /// The path of a service's schemas.
 fn create(client: &mut TestClient, service: &Value) -> String {
-    let answer = client.done("POST microservices", &json!({ "service": service }));
+    let response = client.expect_ok("POST microservices", &json!({ "service": service }));
     format!(
         "microservices/{}/schemas",
-        answer["serviceId"].as_str().unwrap()
+        response["serviceId"].as_str().unwrap()
     )
 }
 
@@ -71,7 +71,7 @@ fn a_text_is_stored_once_and_as_long_as_a_schema_has_it() {
         ),
     ];
     for (line, body, expected) in steps {
-        client.done(&line, &body);
+        client.expect_ok(&line, &body);
         assert_eq!(counts(&client), expected, "{line} {body}");
     }
 }
@@ -81,7 +81,7 @@ fn a_deleted_domain_has_no_texts() {
     let mut client = TestClient::default();
     let schemas = create(&mut client, &json!({ "serviceName": "one" }));
     for (id, text) in [("x", "a"), ("y", "a"), ("z", "b")] {
-        client.done(&format!("PUT {schemas}/{id}"), &json!({ "schema": text }));
+        client.expect_ok(&format!("PUT {schemas}/{id}"), &json!({ "schema": text }));
     }
     let mut draft = Draft::new(&client.registry.store, &|_| None, 1);
     delete_domain("default", &mut draft).unwrap();
@@ -96,7 +96,7 @@ fn a_deleted_domain_has_no_texts() {
 fn a_text_that_another_request_begins_to_use_is_not_deleted() {
     let mut client = TestClient::default();
     let schemas = create(&mut client, &json!({ "serviceName": "one" }));
-    client.done(&format!("PUT {schemas}/x"), &json!({ "schema": "a" }));
+    client.expect_ok(&format!("PUT {schemas}/x"), &json!({ "schema": "a" }));
     let (tenant, digest) = (
         Tenant {
             domain: "default".into(),
@@ -126,7 +126,7 @@ fn a_text_that_another_request_begins_to_use_is_not_deleted() {
                     id: index.into(),
                     checks,
                     writes,
-                    answer: Bytes::new(),
+                    response: Bytes::new(),
                 };
                 apply(&mut rows, index, &command).unwrap().1
             });
@@ -151,14 +151,17 @@ fn schemas_in_production_are_final() {
             json!({ "serviceName": "one", "environment": environment, "schemas": ["x", "y"] });
         let schemas = create(&mut client, &service);
         // Without a summary, the text is not final yet.
-        client.done(&format!("PUT {schemas}/x"), &json!({ "schema": "a" }));
-        client.done(
+        client.expect_ok(&format!("PUT {schemas}/x"), &json!({ "schema": "a" }));
+        client.expect_ok(
             &format!("PUT {schemas}/x"),
             &json!({ "schema": "b", "summary": "s" }),
         );
         let mut code = |line: String, body: Value| {
-            let (_, answer) = client.send(&line, &body);
-            answer["errorCode"].as_str().unwrap_or_default().to_owned()
+            let (_, response) = client.send(&line, &body);
+            response["errorCode"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
         };
         let codes = [
             code(
@@ -172,14 +175,14 @@ fn schemas_in_production_are_final() {
             code(format!("POST {schemas}"), schema_list(&["w"], "a")),
         ];
         assert_eq!(codes, expected, "{environment} {schemas_editable}");
-        client.done(&format!("POST {schemas}"), &schema_list(&["x"], "d"));
-        let text = client.done(&format!("GET {schemas}/x"), &NONE);
+        client.expect_ok(&format!("POST {schemas}"), &schema_list(&["x"], "d"));
+        let text = client.expect_ok(&format!("GET {schemas}/x"), &NONE);
         assert_eq!(
             text["schema"],
             if expected == free { "d" } else { "b" },
             "{environment} {schemas_editable}"
         );
-        client.done(&format!("DELETE {schemas}/x"), &NONE);
+        client.expect_ok(&format!("DELETE {schemas}/x"), &NONE);
     }
 }
 
@@ -190,16 +193,22 @@ fn a_service_has_a_limited_number_of_schemas() {
     let schemas = create(&mut client, &json!({ "serviceName": "one" }));
     let text = json!({ "schema": "a" });
     for id in ["x", "y", "x"] {
-        client.done(&format!("PUT {schemas}/{id}"), &text);
+        client.expect_ok(&format!("PUT {schemas}/{id}"), &text);
     }
-    assert_eq!(client.refused(&format!("PUT {schemas}/z"), &text), "400100");
+    assert_eq!(
+        client.expect_refusal(&format!("PUT {schemas}/z"), &text),
+        "400100"
+    );
     // The service still lists a deleted schema, so it counts.
-    client.done(&format!("DELETE {schemas}/x"), &NONE);
-    assert_eq!(client.refused(&format!("PUT {schemas}/z"), &text), "400100");
-    client.done(&format!("PUT {schemas}/x"), &text);
+    client.expect_ok(&format!("DELETE {schemas}/x"), &NONE);
+    assert_eq!(
+        client.expect_refusal(&format!("PUT {schemas}/z"), &text),
+        "400100"
+    );
+    client.expect_ok(&format!("PUT {schemas}/x"), &text);
     for ids in [&["a", "b", "c"][..], &["a", "a"], &[]] {
         assert_eq!(
-            client.refused(&format!("POST {schemas}"), &schema_list(ids, "a")),
+            client.expect_refusal(&format!("POST {schemas}"), &schema_list(ids, "a")),
             "400001"
         );
     }

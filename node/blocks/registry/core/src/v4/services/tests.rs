@@ -9,7 +9,7 @@ use crate::v4::test_shop::tenant;
 #[test]
 fn ids_are_those_of_the_original_registry() {
     let id = |environment, app_id, name, version| {
-        id_of(
+        derive_id(
             &tenant(),
             VersionKey {
                 environment,
@@ -35,7 +35,7 @@ fn ids_are_those_of_the_original_registry() {
 fn a_service_is_known_by_its_name_and_by_its_alias() {
     let mut client = TestClient::default();
     let body = |service: Value| json!({ "service": service });
-    let one = client.done(
+    let one = client.expect_ok(
         "POST microservices",
         &body(json!({ "serviceName": "one", "alias": "a" })),
     );
@@ -46,7 +46,7 @@ fn a_service_is_known_by_its_name_and_by_its_alias() {
         json!({ "serviceName": "one", "alias": "b", "serviceId": one["serviceId"] }),
         json!({ "serviceName": "two", "alias": "a", "serviceId": one["serviceId"] }),
     ] {
-        assert_eq!(client.done("POST microservices", &body(same)), one);
+        assert_eq!(client.expect_ok("POST microservices", &body(same)), one);
     }
     for other_id in [
         json!({ "serviceName": "one", "serviceId": "other" }),
@@ -54,17 +54,17 @@ fn a_service_is_known_by_its_name_and_by_its_alias() {
         json!({ "serviceName": "three", "serviceId": one["serviceId"] }),
     ] {
         assert_eq!(
-            client.refused("POST microservices", &body(other_id)),
+            client.expect_refusal("POST microservices", &body(other_id)),
             "400010"
         );
     }
     let chosen = |name: &str| body(json!({ "serviceName": name, "serviceId": "chosen" }));
     assert_eq!(
-        client.done("POST microservices", &chosen("four")),
+        client.expect_ok("POST microservices", &chosen("four")),
         json!({ "serviceId": "chosen" })
     );
     assert_eq!(
-        client.refused("POST microservices", &chosen("five")),
+        client.expect_refusal("POST microservices", &chosen("five")),
         "400010"
     );
 }
@@ -78,15 +78,18 @@ fn a_service_comes_with_all_its_parts_or_not_at_all() {
         "rules": [{ "ruleType": "BLACK", "attribute": "ServiceName", "pattern": "bank" }],
         "instances": [{ "instanceId": "a", "hostName": "host" }, { "instanceId": "b", "hostName": "" }],
     });
-    assert_eq!(client.refused("POST microservices", &body), "400001");
-    assert_eq!(client.done("GET microservices", &Value::Null), json!({}));
+    assert_eq!(client.expect_refusal("POST microservices", &body), "400001");
+    assert_eq!(
+        client.expect_ok("GET microservices", &Value::Null),
+        json!({})
+    );
     body["instances"][1]["hostName"] = "host".into();
-    let id = client.done("POST microservices", &body)["serviceId"]
+    let id = client.expect_ok("POST microservices", &body)["serviceId"]
         .as_str()
         .unwrap()
         .to_owned();
     let tenant = tenant();
-    let below = |client: &TestClient, key: &[u8]| client.registry.store.below(key).count();
+    let below = |client: &TestClient, key: &[u8]| client.registry.store.scan(key).count();
     let parts = |client: &TestClient| {
         [
             tenant.tags(&id).bytes(),
@@ -97,7 +100,7 @@ fn a_service_comes_with_all_its_parts_or_not_at_all() {
     };
     assert_eq!(parts(&client), [1, 1, 2]);
     let again = json!({ "service": { "serviceName": "shop" }, "instances": [{ "instanceId": "c", "hostName": "host" }] });
-    client.done("POST microservices", &again);
+    client.expect_ok("POST microservices", &again);
     assert_eq!(parts(&client), [1, 1, 3]);
 }
 
@@ -108,10 +111,13 @@ fn a_tenant_has_a_quota_of_services() {
     client.create("one", "1");
     client.create("one", "2");
     let body = |name: &str| json!({ "service": { "serviceName": name, "version": "1" } });
-    assert_eq!(client.refused("POST microservices", &body("two")), "400100");
-    client.done("POST microservices", &body("one"));
-    client.done("POST /v4/other/registry/microservices", &body("one"));
-    client.done("POST microservices", &body("SERVICECENTER"));
+    assert_eq!(
+        client.expect_refusal("POST microservices", &body("two")),
+        "400100"
+    );
+    client.expect_ok("POST microservices", &body("one"));
+    client.expect_ok("POST /v4/other/registry/microservices", &body("one"));
+    client.expect_ok("POST microservices", &body("SERVICECENTER"));
 }
 
 #[test]
@@ -122,19 +128,25 @@ fn a_service_declares_as_many_schemas_as_the_quota_allows() {
         let schemas: Vec<String> = (0..count).map(|number| number.to_string()).collect();
         json!({ "service": { "serviceName": "shop", "schemas": schemas } })
     };
-    client.done("POST microservices", &body(101));
-    assert_eq!(client.refused("POST microservices", &body(102)), "400001");
+    client.expect_ok("POST microservices", &body(101));
+    assert_eq!(
+        client.expect_refusal("POST microservices", &body(102)),
+        "400001"
+    );
 }
 
 #[test]
 fn the_registry_itself_is_listed_only_on_request() {
     let mut client = TestClient::default();
     client.create("SERVICECENTER", "1");
-    assert_eq!(client.done("GET microservices", &Value::Null), json!({}));
+    assert_eq!(
+        client.expect_ok("GET microservices", &Value::Null),
+        json!({})
+    );
     let shop = client.create("shop", "1");
-    let listed = client.done("GET microservices", &Value::Null);
+    let listed = client.expect_ok("GET microservices", &Value::Null);
     assert_eq!(listed["services"].as_array().unwrap().len(), 1);
     assert_eq!(listed["services"][0]["serviceId"], shop);
-    let all = client.done("GET microservices?withShared=true", &Value::Null);
+    let all = client.expect_ok("GET microservices?withShared=true", &Value::Null);
     assert_eq!(all["services"].as_array().unwrap().len(), 2);
 }

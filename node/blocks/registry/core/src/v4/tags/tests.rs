@@ -12,7 +12,7 @@ fn tags_change_together_or_not_at_all() {
     let mut client = TestClient::default();
     client.registry.settings.quotas.tags = 2;
     let tags = format!("microservices/{}/tags", client.create("one", "1.0.0"));
-    client.done(
+    client.expect_ok(
         &format!("POST {tags}"),
         &json!({ "tags": { "a": "one", "b": "two" } }),
     );
@@ -32,14 +32,14 @@ fn tags_change_together_or_not_at_all() {
         (format!("DELETE {tags}/a,c"), NONE, "400018"),
         (format!("DELETE {tags}/a,"), NONE, "400001"),
     ] {
-        assert_eq!(client.refused(&line, &body), code, "{line} {body}");
+        assert_eq!(client.expect_refusal(&line, &body), code, "{line} {body}");
         assert_eq!(
-            client.done(&format!("GET {tags}"), &NONE),
+            client.expect_ok(&format!("GET {tags}"), &NONE),
             json!({ "tags": { "a": "one", "b": "two" } })
         );
     }
-    client.done(&format!("DELETE {tags}/a,b,a"), &NONE);
-    assert_eq!(client.done(&format!("GET {tags}"), &NONE), json!({}));
+    client.expect_ok(&format!("DELETE {tags}/a,b,a"), &NONE);
+    assert_eq!(client.expect_ok(&format!("GET {tags}"), &NONE), json!({}));
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn finds_are_out_of_date_when_tags_have_changed() {
         ("PUT", "tags/a?value=y", NONE, true),
         ("DELETE", "tags/a", NONE, true),
     ] {
-        client.done(
+        client.expect_ok(
             &format!("{method} microservices/{service_id}/{path}"),
             &body,
         );

@@ -5,7 +5,7 @@ use std::slice::from_ref;
 
 use serde_json::{Value, json};
 
-use super::{NONE, with, x};
+use super::{NONE, filler, with_fields};
 use crate::v4::test_client::TestClient;
 use crate::v4::test_shop::instance_ids;
 
@@ -45,10 +45,10 @@ fn shop() -> QueryShop {
 fn f01_names_in_a_find_are_checked() {
     let QueryShop { mut client, .. } = shop();
     for (app_id, name, code) in [
-        (&*x(161), "stock", "400001"),
+        (&*filler(161), "stock", "400001"),
         ("", "stock", "400001"),
         ("%20", "stock", "400001"),
-        ("query", &x(290), "400001"),
+        ("query", &filler(290), "400001"),
         ("query", "", "400001"),
         ("query", "%20", "400001"),
         ("XXXX", "stock", "400012"),
@@ -73,14 +73,14 @@ fn f08_f09_f13_environment_and_application_decide_what_a_consumer_sees() {
     } = shop();
     let live = "GET instances?appId=query&serviceName=live";
     assert_eq!(
-        client.found(&format!("{live}&env=production")),
+        client.find_instance_ids(&format!("{live}&env=production")),
         ["query-live-1.0.0"]
     );
     client.call_as(&production);
-    assert_eq!(client.found(live), ["query-live-1.0.0"]);
+    assert_eq!(client.find_instance_ids(live), ["query-live-1.0.0"]);
     client.call_as(&other_app);
     assert_eq!(
-        client.found("GET instances?appId=query&serviceName=stock"),
+        client.find_instance_ids("GET instances?appId=query&serviceName=stock"),
         [""; 0]
     );
     for (consumer, code) in [(&other_app, "400012"), (&old, ""), (&production, "400012")] {
@@ -96,7 +96,7 @@ fn f11_g13_consumers_of_every_tenant_find_shared_services() {
     } = shop();
     let service = |app_id: &str, environment: &str, name: &str, alias: &str| {
         let names = json!({ "serviceName": name, "alias": alias });
-        with(
+        with_fields(
             json!({ "appId": app_id, "environment": environment }),
             names,
         )
@@ -112,12 +112,12 @@ fn f11_g13_consumers_of_every_tenant_find_shared_services() {
         let id = client.create_with(service(app_id, environment, name, alias));
         client.register(&id, &format!("{app_id}-{environment}-{name}"));
     }
-    let listed = client.done("GET microservices", &NONE)["services"]
+    let listed = client.expect_ok("GET microservices", &NONE)["services"]
         .as_array()
         .unwrap()
         .len();
     assert_eq!(
-        client.done("GET microservices?withShared=1", &NONE)["services"]
+        client.expect_ok("GET microservices?withShared=1", &NONE)["services"]
             .as_array()
             .unwrap()
             .len(),
@@ -128,11 +128,11 @@ fn f11_g13_consumers_of_every_tenant_find_shared_services() {
     };
     client.call_as(&old);
     assert_eq!(
-        client.found(&find("default", "shared")),
+        client.find_instance_ids(&find("default", "shared")),
         ["default-production-shared"]
     );
     assert_eq!(
-        client.done(&format!("GET microservices/{old}/providers"), &NONE),
+        client.expect_ok(&format!("GET microservices/{old}/providers"), &NONE),
         json!({})
     );
 
@@ -141,14 +141,14 @@ fn f11_g13_consumers_of_every_tenant_find_shared_services() {
         .headers
         .insert("x-domain-name", "user".parse().unwrap());
     let body = json!({ "service": service("own", "", "web", "") });
-    let consumer = client.done("POST /v4/user/registry/microservices", &body);
+    let consumer = client.expect_ok("POST /v4/user/registry/microservices", &body);
     client.call_as(consumer["serviceId"].as_str().unwrap());
     assert_eq!(
-        client.found(&find("user", "shared")),
+        client.find_instance_ids(&find("user", "shared")),
         ["default-production-shared"]
     );
     assert_eq!(
-        client.found(&find("user", "nick")),
+        client.find_instance_ids(&find("user", "nick")),
         ["default-production-other"]
     );
     client.check([(&*find("user", "unknown"), NONE, "400012")]);
@@ -169,14 +169,14 @@ fn f16_the_walk_of_the_manual() {
     });
     let check = json!({ "mode": "push", "interval": 900, "times": 3 });
     let instance = json!({ "hostName": "test", "endpoints": ["rest:127.0.0.1:8080"], "status": "UP", "healthCheck": check });
-    client.done(
+    client.expect_ok(
         &format!("POST microservices/{provider}/instances"),
         &json!({ "instance": instance }),
     );
     client.call_as(&consumer);
     for version in ["0.0.0%2B", "0.0.0+"] {
         let find = format!("GET instances?appId=default&serviceName=my-provider&version={version}");
-        let found = client.done(&find, &NONE)["instances"][0].take();
+        let found = client.expect_ok(&find, &NONE)["instances"][0].take();
         assert_eq!(
             (&found["version"], &found["healthCheck"]),
             (&json!("1.0.0"), &check)
@@ -199,7 +199,7 @@ fn q03_q05_q06_q09_a_batch_finds_what_a_single_find_does() {
     };
     let query = |client: &mut TestClient, consumer: &str, items: &[Value]| {
         client.call_as(consumer);
-        client.done(
+        client.expect_ok(
             "POST instances/action?type=query",
             &json!({ "services": items }),
         )["services"]
@@ -234,19 +234,19 @@ fn q03_q05_q06_q09_a_batch_finds_what_a_single_find_does() {
         item("", "other_app", "stock"),
         item("", "query", "not-exists"),
     ];
-    let answer = query(&mut client, &old, &items);
+    let response = query(&mut client, &old, &items);
     assert_eq!(
-        instance_ids(&answer["updated"][0]),
+        instance_ids(&response["updated"][0]),
         ["query-stock-1.0.5", "query-stock-1.0.0"]
     );
     assert_eq!(
         (
-            &answer["updated"][1]["index"],
-            &answer["updated"][1]["instances"]
+            &response["updated"][1]["index"],
+            &response["updated"][1]["instances"]
         ),
         (&json!(2), &NONE)
     );
-    assert_eq!(answer["failed"][0]["indexes"], json!([1, 3]));
+    assert_eq!(response["failed"][0]["indexes"], json!([1, 3]));
 }
 
 #[test]
@@ -256,10 +256,10 @@ fn u08_black_rules_keep_consumers_out() {
     client.register(&stock, "i");
     let rule = |attribute: &str, pattern: &str| json!({ "ruleType": "BLACK", "attribute": attribute, "pattern": pattern });
     let rules = json!({ "rules": [rule("Version", "1.0.0"), rule("tag_a", "b")] });
-    client.done(&format!("POST microservices/{stock}/rules"), &rules);
+    client.expect_ok(&format!("POST microservices/{stock}/rules"), &rules);
     let [by_version, by_tag, free] =
         ["1.0.0", "2.0.0", "3.0.0"].map(|version| client.create("web", version));
-    client.done(
+    client.expect_ok(
         &format!("POST microservices/{by_tag}/tags"),
         &json!({ "tags": { "a": "b" } }),
     );
@@ -272,7 +272,7 @@ fn u08_black_rules_keep_consumers_out() {
         client.check([(&*format!("GET microservices/{stock}/instances"), NONE, code)]);
         assert_eq!(
             client
-                .found("GET instances?appId=default&serviceName=stock")
+                .find_instance_ids("GET instances?appId=default&serviceName=stock")
                 .len(),
             found
         );

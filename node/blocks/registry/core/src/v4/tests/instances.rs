@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{NONE, with, x};
+use super::{NONE, filler, with_fields};
 use crate::v4::test_client::TestClient;
 
 #[test]
@@ -16,18 +16,18 @@ fn i01_i03_an_instance_keeps_the_id_that_it_asks_for() {
     );
     let body = |id: &str| json!({ "instance": { "instanceId": id, "hostName": "host" } });
     assert_eq!(
-        client.done(&line, &body("customId")),
+        client.expect_ok(&line, &body("customId")),
         json!({ "instanceId": "customId" })
     );
     let [one, other] = [(); 2].map(|()| {
-        client.done(&line, &body(""))["instanceId"]
+        client.expect_ok(&line, &body(""))["instanceId"]
             .as_str()
             .unwrap()
             .to_owned()
     });
     assert!(one.len() == 32 && one != other);
     assert_eq!(
-        client.done(&line, &body(&one)),
+        client.expect_ok(&line, &body(&one)),
         json!({ "instanceId": one })
     );
 }
@@ -44,7 +44,7 @@ fn i04_to_i11_fields_of_an_instance_are_checked() {
         (json!({ "endpoints": [""] }), "400001"),
         (json!({ "hostName": null }), "400001"),
         (json!({ "hostName": " " }), "400001"),
-        (json!({ "hostName": x(256) }), "400001"),
+        (json!({ "hostName": filler(256) }), "400001"),
         (json!({ "status": "Invalid" }), "400001"),
         (json!({ "instanceId": "@" }), "400001"),
         (
@@ -73,7 +73,7 @@ fn i04_to_i11_fields_of_an_instance_are_checked() {
             "",
         ),
     ] {
-        let instance = with(json!({ "hostName": "host" }), fields);
+        let instance = with_fields(json!({ "hostName": "host" }), fields);
         client.check([(&*line, json!({ "instance": instance }), code)]);
     }
     let good = json!({ "hostName": "host" });
@@ -102,10 +102,10 @@ fn i08_every_instance_has_the_properties_of_the_settings() {
     client.register(&id, "i");
     let path = format!("microservices/{id}/instances/i");
     let properties = |client: &mut TestClient| {
-        client.done(&format!("GET {path}"), &NONE)["instance"]["properties"].take()
+        client.expect_ok(&format!("GET {path}"), &NONE)["instance"]["properties"].take()
     };
     assert_eq!(properties(&mut client), json!({ "engineID": "e1" }));
-    client.done(
+    client.expect_ok(
         &format!("PUT {path}/properties"),
         &json!({ "properties": { "k": "v", "engineID": "own" } }),
     );
@@ -131,9 +131,9 @@ fn i12_i13_i16_i18_a_request_names_an_instance_that_exists() {
         };
         client.check([
             (&*line("", "i"), body.clone(), "400001"),
-            (&line(&x(65), "i"), body.clone(), "400001"),
+            (&line(&filler(65), "i"), body.clone(), "400001"),
             (&line(&id, "@"), body.clone(), "400001"),
-            (&line(&id, &x(65)), body.clone(), "400001"),
+            (&line(&id, &filler(65)), body.clone(), "400001"),
             (&line("unknown", "i"), body.clone(), "400017"),
             (&line(&id, "unknown"), body.clone(), "400017"),
             (&line(&id, "i"), body.clone(), ""),
@@ -151,9 +151,9 @@ fn i13_i15_status_and_properties_change() {
     client.register(&id, "i");
     let path = format!("microservices/{id}/instances/i");
     for status in ["DOWN", "OUTOFSERVICE", "STARTING", "TESTING", "UP"] {
-        client.done(&format!("PUT {path}/status?value={status}"), &NONE);
+        client.expect_ok(&format!("PUT {path}/status?value={status}"), &NONE);
         assert_eq!(
-            client.done(&format!("GET {path}"), &NONE)["instance"]["status"],
+            client.expect_ok(&format!("GET {path}"), &NONE)["instance"]["status"],
             status
         );
     }
@@ -162,28 +162,28 @@ fn i13_i15_status_and_properties_change() {
         NONE,
         "400001",
     )]);
-    client.done(
+    client.expect_ok(
         &format!("PUT {path}/properties"),
         &json!({ "properties": { "test": "test" } }),
     );
-    client.done(&format!("PUT {path}/properties"), &json!({}));
+    client.expect_ok(&format!("PUT {path}/properties"), &json!({}));
     assert_eq!(
-        client.done(&format!("GET {path}"), &NONE)["instance"]["properties"],
+        client.expect_ok(&format!("GET {path}"), &NONE)["instance"]["properties"],
         NONE
     );
 
     // An instance that comes with its service may have more properties than a request for it alone
     // can have.
     let properties: Value = (0..1_000)
-        .map(|at| (format!("k{at}"), json!(x(1_000))))
+        .map(|at| (format!("k{at}"), json!(filler(1_000))))
         .collect();
     let instance = json!({ "instanceId": "large", "hostName": "host", "properties": properties });
     let body =
         json!({ "service": { "serviceName": "a", "version": "1.0.0" }, "instances": [instance] });
-    client.done("POST microservices", &body);
+    client.expect_ok("POST microservices", &body);
     let path = format!("microservices/{id}/instances/large");
     assert_eq!(
-        client.done(&format!("GET {path}"), &NONE)["instance"]["properties"],
+        client.expect_ok(&format!("GET {path}"), &NONE)["instance"]["properties"],
         properties
     );
     client.check([(
@@ -198,7 +198,7 @@ fn i28_i29_i31_one_instance_is_read() {
     let mut client = TestClient::default();
     let id = client.create("a", "1.0.0");
     client.register(&id, "i");
-    client.done(
+    client.expect_ok(
         &format!("POST microservices/{id}/tags"),
         &json!({ "tags": { "test": "x" } }),
     );

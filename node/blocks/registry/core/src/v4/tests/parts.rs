@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 
-use super::{NONE, x};
+use super::{NONE, filler};
 use crate::v4::test_client::TestClient;
 
 #[test]
@@ -22,7 +22,7 @@ fn s01_s02_fields_of_schemas_are_checked() {
             (&put(&id, "@"), good, "400001"),
             (
                 &put(&id, "a"),
-                json!({ "schema": "text", "summary": x(129) }),
+                json!({ "schema": "text", "summary": filler(129) }),
                 "400001",
             ),
             (
@@ -58,7 +58,7 @@ fn s01_s02_fields_of_schemas_are_checked() {
             ),
             (
                 &post,
-                all(json!({ "schemaId": "a", "schema": "t", "summary": x(129) })),
+                all(json!({ "schemaId": "a", "schema": "t", "summary": filler(129) })),
                 "400001",
             ),
         ]);
@@ -72,26 +72,26 @@ fn s04_s07_s10_a_declared_schema_gets_its_summary_later() {
         json!({ "serviceName": "a", "environment": "production", "schemas": ["first", "second"] });
     let id = client.create_with(service);
     let exists = format!("GET existence?type=schema&serviceId={id}&schemaId=first");
-    assert_eq!(client.refused(&exists, &NONE), "400016");
-    client.done(
+    assert_eq!(client.expect_refusal(&exists, &NONE), "400016");
+    client.expect_ok(
         &format!("PUT microservices/{id}/schemas/first"),
         &json!({ "schema": "text" }),
     );
     assert_eq!(
-        client.done(&exists, &NONE),
+        client.expect_ok(&exists, &NONE),
         json!({ "serviceId": id, "schemaId": "first" })
     );
     assert_eq!(
-        client.last.as_ref().unwrap().headers["x-schema-summary"],
+        client.last_response.as_ref().unwrap().headers["x-schema-summary"],
         ""
     );
     for (schema_id, summary) in [("first", "sum1"), ("second", "sum2")] {
         let schema = json!({ "schemaId": schema_id, "schema": "text", "summary": summary });
-        client.done(
+        client.expect_ok(
             &format!("POST microservices/{id}/schemas"),
             &json!({ "schemas": [schema] }),
         );
-        let one = client.done(
+        let one = client.expect_ok(
             &format!("GET microservices/{id}/schemas/{schema_id}"),
             &NONE,
         );
@@ -101,20 +101,20 @@ fn s04_s07_s10_a_declared_schema_gets_its_summary_later() {
             "the summary is in the header alone"
         );
         assert_eq!(
-            client.last.as_ref().unwrap().headers["x-schema-summary"],
+            client.last_response.as_ref().unwrap().headers["x-schema-summary"],
             summary
         );
     }
-    client.done(&exists, &NONE);
+    client.expect_ok(&exists, &NONE);
     assert_eq!(
-        client.last.as_ref().unwrap().headers["x-schema-summary"],
+        client.last_response.as_ref().unwrap().headers["x-schema-summary"],
         "sum1"
     );
     // Every instance of a service uploads its contracts. Only another text is refused.
     let put = format!("PUT microservices/{id}/schemas/first");
-    client.done(&put, &json!({ "schema": "text", "summary": "sum1" }));
+    client.expect_ok(&put, &json!({ "schema": "text", "summary": "sum1" }));
     assert_eq!(
-        client.refused(&put, &json!({ "schema": "other", "summary": "sum3" })),
+        client.expect_refusal(&put, &json!({ "schema": "other", "summary": "sum3" })),
         "400015"
     );
 }
@@ -124,23 +124,24 @@ fn s05_s08_s13_s14_a_list_has_what_is_known_of_each_schema() {
     let mut client = TestClient::default();
     let id = client.create_with(json!({ "serviceName": "a", "schemas": ["declared"] }));
     let path = format!("microservices/{id}/schemas");
-    let list =
-        |client: &mut TestClient, query: &str| client.done(&format!("GET {path}{query}"), &NONE);
+    let list = |client: &mut TestClient, query: &str| {
+        client.expect_ok(&format!("GET {path}{query}"), &NONE)
+    };
     assert_eq!(
         list(&mut client, ""),
         json!({ "schemas": [{ "schemaId": "declared" }] })
     );
-    client.done(&format!("PUT {path}/1"), &json!({ "schema": "one" }));
-    client.done(
+    client.expect_ok(&format!("PUT {path}/1"), &json!({ "schema": "one" }));
+    client.expect_ok(
         &format!("PUT {path}/2"),
         &json!({ "schema": "two", "summary": "s" }),
     );
-    client.done(
+    client.expect_ok(
         &format!("PUT {path}/2"),
         &json!({ "schema": "two", "summary": "s" }),
     );
     let ids = |client: &mut TestClient| {
-        client.done(&format!("GET microservices/{id}"), &NONE)["service"]["schemas"].take()
+        client.expect_ok(&format!("GET microservices/{id}"), &NONE)["service"]["schemas"].take()
     };
     assert_eq!(ids(&mut client), json!(["declared", "1", "2"]));
     let declared = json!({ "schemaId": "declared" });
@@ -150,11 +151,11 @@ fn s05_s08_s13_s14_a_list_has_what_is_known_of_each_schema() {
     let full = json!([declared, { "schemaId": "1", "schema": "one" }, { "schemaId": "2", "schema": "two", "summary": "s" }]);
     assert_eq!(list(&mut client, "?withSchema=1")["schemas"], full);
     assert_eq!(
-        client.refused(&format!("GET {path}?withSchema=yes"), &NONE),
+        client.expect_refusal(&format!("GET {path}?withSchema=yes"), &NONE),
         "400001"
     );
     let only = json!({ "schemas": [{ "schemaId": "2", "schema": "new", "summary": "t" }] });
-    client.done(&format!("POST {path}"), &only);
+    client.expect_ok(&format!("POST {path}"), &only);
     assert_eq!(list(&mut client, "?withSchema=1"), only);
     assert_eq!(ids(&mut client), json!(["2"]));
 }
@@ -178,7 +179,7 @@ fn s07_s11_a_deleted_schema_is_unknown() {
         (
             &format!(
                 "GET existence?type=schema&serviceId={id}&schemaId={}",
-                x(161)
+                filler(161)
             ),
             NONE,
             "400001",
@@ -198,10 +199,10 @@ fn t01_to_t08_tags_belong_to_a_service_that_exists() {
         (&format!("POST {}", path("unknown")), body("a"), "400012"),
         (&format!("GET {}", path("unknown")), NONE, "400012"),
         (&format!("GET {}", path("")), NONE, "400001"),
-        (&format!("GET {}", path(&x(65))), NONE, "400001"),
+        (&format!("GET {}", path(&filler(65))), NONE, "400001"),
         (&format!("PUT {}/a?value=b", path("")), NONE, "400001"),
         (
-            &format!("PUT {}/{}?value=b", path(&id), x(65)),
+            &format!("PUT {}/{}?value=b", path(&id), filler(65)),
             NONE,
             "400001",
         ),
@@ -228,7 +229,7 @@ fn t01_to_t08_tags_belong_to_a_service_that_exists() {
         client.send(&format!("{method} {}{key}", path(&id)), &body);
         if left != NONE {
             assert_eq!(
-                client.done(&format!("GET {}", path(&id)), &NONE),
+                client.expect_ok(&format!("GET {}", path(&id)), &NONE),
                 left,
                 "{line} {body}"
             );
@@ -241,10 +242,10 @@ fn u01_u05_u07_rules_belong_to_a_service_that_exists() {
     let mut client = TestClient::default();
     let id = client.create("a", "1.0.0");
     let rules = json!({ "rules": [{ "ruleType": "BLACK", "attribute": "ServiceName", "pattern": "Test*" }] });
-    let added = client.done(&format!("POST microservices/{id}/rules"), &rules);
+    let added = client.expect_ok(&format!("POST microservices/{id}/rules"), &rules);
     let rule_id = added["RuleIds"][0].as_str().unwrap();
     assert_eq!(
-        client.done(&format!("GET microservices/{id}/rules"), &NONE)["rules"][0]["ruleId"],
+        client.expect_ok(&format!("GET microservices/{id}/rules"), &NONE)["rules"][0]["ruleId"],
         rule_id
     );
     let many = vec!["r"; 101]
@@ -263,7 +264,7 @@ fn u01_u05_u07_rules_belong_to_a_service_that_exists() {
         ),
         ("GET microservices//rules", NONE, "400001"),
         (
-            &format!("GET microservices/{}/rules", x(65)),
+            &format!("GET microservices/{}/rules", filler(65)),
             NONE,
             "400001",
         ),
@@ -295,7 +296,7 @@ fn u01_u05_u07_rules_belong_to_a_service_that_exists() {
         ),
     ]);
     assert_eq!(
-        client.done(&format!("GET microservices/{id}/rules"), &NONE),
+        client.expect_ok(&format!("GET microservices/{id}/rules"), &NONE),
         json!({})
     );
 }
@@ -328,7 +329,7 @@ fn c01_c09_a_dependency_is_on_all_versions() {
             (&format!("GET microservices/unknown/{list}"), NONE, "400012"),
         ]);
         assert_eq!(
-            client.done(&format!("GET microservices/{web}/{list}"), &NONE),
+            client.expect_ok(&format!("GET microservices/{web}/{list}"), &NONE),
             json!({})
         );
     }
@@ -339,8 +340,8 @@ fn c01_c09_a_dependency_is_on_all_versions() {
         ("POST dependencies", json!([{ "serviceName": "price" }]), 3),
         ("PUT dependencies", NONE, 0),
     ] {
-        client.done(line, &body(providers));
-        let providers = client.done(&format!("GET microservices/{web}/providers"), &NONE);
+        client.expect_ok(line, &body(providers));
+        let providers = client.expect_ok(&format!("GET microservices/{web}/providers"), &NONE);
         assert_eq!(
             providers["providers"].as_array().map_or(0, Vec::len),
             count,

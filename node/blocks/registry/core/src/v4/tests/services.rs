@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{NONE, with, x};
+use super::{NONE, filler, with_fields};
 use crate::v4::test_client::TestClient;
 
 const CREATE: &str = "POST microservices";
@@ -17,21 +17,21 @@ fn m01_m11_to_m16_fields_of_a_service_are_checked() {
     ]);
     for (fields, code) in [
         (json!({ "serviceId": " " }), "400001"),
-        (json!({ "appId": x(161) }), "400001"),
+        (json!({ "appId": filler(161) }), "400001"),
         (json!({ "serviceName": null }), "400001"),
         (json!({ "version": "1." }), "400001"),
         (json!({ "version": "1.a.0" }), "400001"),
         (json!({ "version": "1.32768.0" }), "400001"),
         (json!({ "version": "1.1.0.0.0" }), "400001"),
         (
-            json!({ "framework": { "name": "a", "version": x(65) } }),
+            json!({ "framework": { "name": "a", "version": filler(65) } }),
             "400001",
         ),
-        (json!({ "framework": { "name": x(65) } }), "400001"),
+        (json!({ "framework": { "name": filler(65) } }), "400001"),
         (json!({ "framework": { "name": "test@$" } }), "400001"),
         (json!({ "registerBy": "InValid" }), "400001"),
-        (json!({ "description": x(257) }), "400001"),
-        (json!({ "schemas": [x(161)] }), "400001"),
+        (json!({ "description": filler(257) }), "400001"),
+        (json!({ "schemas": [filler(161)] }), "400001"),
         (json!({ "schemas": schemas }), "400001"),
         (json!({ "framework": { "version": "1.0.0" } }), ""),
         (json!({ "framework": { "name": "a" } }), ""),
@@ -40,7 +40,7 @@ fn m01_m11_to_m16_fields_of_a_service_are_checked() {
     ] {
         client.check([(
             CREATE,
-            json!({ "service": with(json!({ "serviceName": "a" }), fields) }),
+            json!({ "service": with_fields(json!({ "serviceName": "a" }), fields) }),
             code,
         )]);
     }
@@ -54,9 +54,9 @@ fn m03_a_second_registration_brings_new_tags_and_keeps_the_instances() {
     let body = json!({
         "service": { "serviceName": "a" }, "tags": { "test": "test" }, "rules": rules, "instances": instances,
     });
-    let created = client.done(CREATE, &body);
+    let created = client.expect_ok(CREATE, &body);
     assert_eq!(
-        client.done(
+        client.expect_ok(
             CREATE,
             &json!({ "service": { "serviceName": "a" }, "tags": { "second": "s" } })
         ),
@@ -64,11 +64,11 @@ fn m03_a_second_registration_brings_new_tags_and_keeps_the_instances() {
     );
     let path = format!("microservices/{}", created["serviceId"].as_str().unwrap());
     assert_eq!(
-        client.done(&format!("GET {path}/tags"), &NONE),
+        client.expect_ok(&format!("GET {path}/tags"), &NONE),
         json!({ "tags": { "second": "s" } })
     );
     assert_eq!(
-        client.done(&format!("GET {path}/instances"), &NONE)["instances"][0]["hostName"],
+        client.expect_ok(&format!("GET {path}/instances"), &NONE)["instances"][0]["hostName"],
         "first"
     );
 }
@@ -79,11 +79,12 @@ fn m10_m17_m19_a_service_has_defaults_and_an_id_for_each_environment() {
     let ids = ["", "production"].map(|environment| {
         let names =
             json!({ "serviceName": "a", "environment": environment, "level": "", "status": "" });
-        client.create_with(with(names, json!({ "properties": { "k": "v" } })))
+        client.create_with(with_fields(names, json!({ "properties": { "k": "v" } })))
     });
     assert_ne!(ids[0], ids[1]);
     assert!(ids.iter().all(|id| id.len() == 40));
-    let service = client.done(&format!("GET microservices/{}", ids[0]), &NONE)["service"].take();
+    let service =
+        client.expect_ok(&format!("GET microservices/{}", ids[0]), &NONE)["service"].take();
     let expected = json!({
         "serviceId": ids[0], "appId": "default", "serviceName": "a", "version": "0.0.1", "level": "BACK",
         "status": "UP", "properties": { "k": "v" }, "timestamp": "0", "modTimestamp": "0",
@@ -103,11 +104,11 @@ fn m20_the_example_of_the_manual_is_stored_with_all_its_parts() {
         "tags": tags,
     });
     assert_eq!(
-        client.done(CREATE, &body),
+        client.expect_ok(CREATE, &body),
         json!({ "serviceId": "8aed80ea052ac04a64dfc79c24f2170224d074f5" })
     );
     let mut get = |part: &str| {
-        client.done(
+        client.expect_ok(
             &format!("GET microservices/8aed80ea052ac04a64dfc79c24f2170224d074f5/{part}"),
             &NONE,
         )[part]
@@ -123,23 +124,23 @@ fn p01_p02_p03_a_service_is_read_in_its_domain() {
     let mut client = TestClient::default();
     let id = client.create("a", "1.0.0");
     assert_eq!(
-        client.done(&format!("GET microservices/{id}"), &NONE)["service"]["serviceName"],
+        client.expect_ok(&format!("GET microservices/{id}"), &NONE)["service"]["serviceName"],
         "a"
     );
     client.check([
         ("GET microservices/abcd", NONE, "400012"),
-        (&format!("GET microservices/{}", x(65)), NONE, "400001"),
+        (&format!("GET microservices/{}", filler(65)), NONE, "400001"),
         ("GET microservices//tags", NONE, "400001"),
     ]);
     assert_eq!(
-        client.done("GET microservices", &NONE)["services"][0]["serviceId"],
+        client.expect_ok("GET microservices", &NONE)["services"][0]["serviceId"],
         id
     );
     client
         .headers
         .insert("x-domain-name", "default1".parse().unwrap());
-    client.done("GET microservices", &NONE);
-    assert_eq!(client.last.unwrap().body, "{}");
+    client.expect_ok("GET microservices", &NONE);
+    assert_eq!(client.last_response.unwrap().body, "{}");
 }
 
 #[test]
@@ -158,23 +159,23 @@ fn p05_p06_properties_are_replaced() {
         ),
         (json!({ "properties": null }), NONE),
     ] {
-        client.done(&put, &body);
+        client.expect_ok(&put, &body);
         assert_eq!(
-            client.done(&format!("GET microservices/{id}"), &NONE)["service"]["properties"],
+            client.expect_ok(&format!("GET microservices/{id}"), &NONE)["service"]["properties"],
             left
         );
     }
     client.check([
         ("PUT microservices//properties", json!({}), "400001"),
         (
-            &format!("PUT microservices/{}/properties", x(65)),
+            &format!("PUT microservices/{}/properties", filler(65)),
             json!({}),
             "400001",
         ),
         ("PUT microservices/unknown/properties", json!({}), "400012"),
         (
             &put,
-            json!({ "properties": { "k": x(3 * 1024) } }),
+            json!({ "properties": { "k": filler(3 * 1024) } }),
             "400001",
         ),
     ]);
@@ -185,7 +186,11 @@ fn p08_p13_p14_p23_deletions_are_checked() {
     let mut client = TestClient::default();
     client.check([
         ("DELETE microservices/", NONE, "400001"),
-        (&*format!("DELETE microservices/{}", x(65)), NONE, "400001"),
+        (
+            &*format!("DELETE microservices/{}", filler(65)),
+            NONE,
+            "400001",
+        ),
         ("DELETE microservices/56565", NONE, "400012"),
         ("DELETE microservices/a?force=abc", NONE, "400001"),
         (
@@ -195,7 +200,7 @@ fn p08_p13_p14_p23_deletions_are_checked() {
         ),
         (
             "DELETE microservices",
-            json!({ "serviceIds": [x(65)] }),
+            json!({ "serviceIds": [filler(65)] }),
             "400001",
         ),
         (
@@ -206,14 +211,14 @@ fn p08_p13_p14_p23_deletions_are_checked() {
     ]);
     for force in ["true", "1", "false", "0", ""] {
         let id = client.create("a", "1.0.0");
-        client.done(&format!("DELETE microservices/{id}?force={force}"), &NONE);
+        client.expect_ok(&format!("DELETE microservices/{id}?force={force}"), &NONE);
     }
     let ids = ["a", "b"].map(|name| client.create(name, "1.0.0"));
-    let answer = client.done("DELETE microservices", &json!({ "serviceIds": ids }));
-    let done: Vec<Value> = answer["services"].as_array().unwrap().clone();
+    let response = client.expect_ok("DELETE microservices", &json!({ "serviceIds": ids }));
+    let done: Vec<Value> = response["services"].as_array().unwrap().clone();
     assert!(
         done.len() == 2 && done.iter().all(|item| item.get("errMessage").is_none()),
-        "{answer}"
+        "{response}"
     );
 }
 
@@ -232,6 +237,6 @@ fn p17_p19_p22_existence_looks_in_one_environment() {
         (&line("default", "a", "testing"), NONE, "400012"),
         (&line("default", "b", "testing"), NONE, "400012"),
         (&line("", "a", "production"), NONE, "400001"),
-        (&line(&x(161), "a", "production"), NONE, "400001"),
+        (&line(&filler(161), "a", "production"), NONE, "400001"),
     ]);
 }

@@ -12,7 +12,7 @@ fn shop() -> (TestClient, String, String) {
     let mut client = TestClient::default();
     let [consumer, provider] = ["web", "stock"].map(|name| client.create(name, "1.0.0"));
     client.call_as(&consumer);
-    client.done(
+    client.expect_ok(
         "GET instances?appId=default&serviceName=stock",
         &Value::Null,
     );
@@ -23,7 +23,7 @@ fn shop() -> (TestClient, String, String) {
 /// instance's id.
 fn told(client: &TestClient, consumer_id: &str) -> Vec<[Value; 3]> {
     let rows = Draft::new(&client.registry.store, &|_| None, 0);
-    let frames = frames_of(&client.changes, &rows, &|_, service_id| {
+    let frames = frames_for_changes(&client.changes, &rows, &|_, service_id| {
         service_id == consumer_id
     })
     .unwrap();
@@ -74,7 +74,7 @@ fn a_consumer_that_finds_a_provider_is_told_of_the_instances_that_are_there() {
     client.put_instance(&provider, "a", "host");
     client.call_as(&consumer);
     let find = "GET instances?appId=default&serviceName=stock";
-    client.done(find, &Value::Null);
+    client.expect_ok(find, &Value::Null);
     assert_eq!(told(&client, &consumer), [triple("UPDATE", "stock", "a")]);
 }
 
@@ -84,18 +84,18 @@ fn consumers_are_told_of_every_instance_that_one_request_changes() {
     let instance =
         |id: &str| json!({ "instanceId": id, "hostName": "host", "properties": { "zone": "a" } });
     let service = json!({ "serviceName": "stock", "version": "1.0.0" });
-    client.done(
+    client.expect_ok(
         "POST microservices",
         &json!({ "service": service, "instances": [instance("a"), instance("b")] }),
     );
     let both = |action| [triple(action, "stock", "a"), triple(action, "stock", "b")];
     assert_eq!(told(&client, &consumer), both("CREATE"));
-    client.done(
+    client.expect_ok(
         "PUT instances/status",
         &json!({ "matches": { "properties": { "zone": "a" } }, "status": "DOWN" }),
     );
     assert_eq!(told(&client, &consumer), both("UPDATE"));
-    client.done(
+    client.expect_ok(
         &format!("DELETE microservices/{provider}?force=1"),
         &Value::Null,
     );
@@ -112,7 +112,7 @@ fn copy(
 ) -> Vec<[Value; 3]> {
     let source = &source.registry.store;
     let rows = (first..end)
-        .flat_map(|table| source.below(&[table]).cloned().collect::<Vec<_>>())
+        .flat_map(|table| source.scan(&[table]).cloned().collect::<Vec<_>>())
         .collect();
     copy.changes =
         copy.registry
@@ -130,7 +130,7 @@ fn a_node_that_copies_the_rows_in_pieces_tells_of_the_instances_of_a_deleted_ser
     source.put_instance(&provider, "a", "host");
     let mut follower = TestClient::default();
     follower.registry.store = source.registry.store.clone();
-    source.done(
+    source.expect_ok(
         &format!("DELETE microservices/{provider}?force=1"),
         &Value::Null,
     );
@@ -147,7 +147,7 @@ fn a_node_that_copies_the_rows_in_pieces_tells_of_the_instances_of_a_service_tha
     let mut frames = copy(&source, &mut follower, SERVICES, &consumer);
     let service = json!({ "serviceName": "stock", "version": "2.0.0" });
     let instance = json!({ "instanceId": "a", "hostName": "host" });
-    source.done(
+    source.expect_ok(
         "POST microservices",
         &json!({ "service": service, "instances": [instance] }),
     );
@@ -169,7 +169,7 @@ fn a_frame_names_the_provider_and_has_the_whole_instance() {
     let (mut client, consumer, provider) = shop();
     client.put_instance(&provider, "a", "host");
     let rows = Draft::new(&client.registry.store, &|_| None, 0);
-    let frames = frames_of(&client.changes, &rows, &|_, service_id| {
+    let frames = frames_for_changes(&client.changes, &rows, &|_, service_id| {
         service_id == consumer
     })
     .unwrap();
@@ -188,7 +188,7 @@ fn consumers_are_told_of_instances_that_go_with_their_service() {
     client.put_instance(&provider, "a", "host");
     let name = ["", "default", "stock"];
     client.changes = client.registry.write(|draft| {
-        draft.delete_below(&tenant().instances(&provider));
+        draft.delete_prefix(&tenant().instances(&provider));
         draft.delete(&tenant().provider(&consumer, name));
         draft.delete(&tenant().consumer(name, &consumer));
         draft.delete(&tenant().service(&provider));
@@ -214,7 +214,7 @@ fn a_consumer_is_told_that_its_access_changes_and_then_of_no_instance() {
     assert!(told(&client, &consumer).is_empty());
     let first = |client: &TestClient| {
         let rows = Draft::new(&client.registry.store, &|_| None, 0);
-        let first = first_frames(&tenant(), &consumer, b"", &rows)
+        let first = initial_frames(&tenant(), &consumer, b"", &rows)
             .unwrap()
             .unwrap();
         first
@@ -249,7 +249,7 @@ fn an_unknown_service_has_no_frames() {
     let client = TestClient::default();
     let rows = Draft::new(&client.registry.store, &|_| None, 0);
     assert!(
-        first_frames(&tenant(), "unknown", b"", &rows)
+        initial_frames(&tenant(), "unknown", b"", &rows)
             .unwrap()
             .is_none()
     );
@@ -261,7 +261,7 @@ fn a_new_watcher_is_told_of_every_instance_that_is_there() {
     let [consumer, stock, price] =
         ["web", "stock", "price"].map(|name| client.create(name, "1.0.0"));
     client.registry.write(|draft| {
-        for (service_id, count) in [(&stock, MAX_PIECE + 1), (&price, MAX_PIECE * 2)] {
+        for (service_id, count) in [(&stock, MAX_PAGE_FRAMES + 1), (&price, MAX_PAGE_FRAMES * 2)] {
             for at in 0..count {
                 let instance = MicroServiceInstance {
                     instance_id: format!("{at:04}"),
@@ -276,7 +276,7 @@ fn a_new_watcher_is_told_of_every_instance_that_is_there() {
     });
     client.call_as(&consumer);
     for name in ["stock", "price"] {
-        client.done(
+        client.expect_ok(
             &format!("GET instances?appId=default&serviceName={name}"),
             &Value::Null,
         );
@@ -289,10 +289,10 @@ fn a_new_watcher_is_told_of_every_instance_that_is_there() {
     let (mut told, mut next) = (BTreeSet::new(), Some(Box::default()));
     while let Some(from) = next.take() {
         let rows = Draft::new(&client.registry.store, &|_| None, 0);
-        let piece = first_frames(&tenant(), &consumer, &from, &rows)
+        let piece = initial_frames(&tenant(), &consumer, &from, &rows)
             .unwrap()
             .unwrap();
-        assert!(piece.frames.len() <= MAX_PIECE);
+        assert!(piece.frames.len() <= MAX_PAGE_FRAMES);
         for frame in piece.frames {
             assert!(
                 told.insert(parts(&frame).map(|part| part.to_string())),
@@ -301,7 +301,7 @@ fn a_new_watcher_is_told_of_every_instance_that_is_there() {
         }
         next = piece.next;
     }
-    assert_eq!(told.len(), MAX_PIECE * 3 + 1);
+    assert_eq!(told.len(), MAX_PAGE_FRAMES * 3 + 1);
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn a_consumer_must_find_again_if_the_rules_are_over_the_budget() {
     });
     client.put_instance(&provider, "a", "host");
     assert_eq!(told(&client, &consumer), [expiry("stock")]);
-    let found = client.done(
+    let found = client.expect_ok(
         "GET instances?appId=default&serviceName=stock",
         &Value::Null,
     );

@@ -21,11 +21,11 @@ use callboard_workflow_server::Error;
 use callboard_workflow_server::search::FoundInstance;
 
 /// The most characters of the input, the output and the error of an instance.
-const DETAIL_CHARS: usize = 64 << 10;
+const MAX_DETAIL_CHARS: usize = 64 << 10;
 /// The most characters of a text in a list.
-const LINE_CHARS: usize = 2 << 10;
+const MAX_LINE_CHARS: usize = 2 << 10;
 
-/// All but the sentence. `page` has the positions of the events that the answer shows.
+/// All but the sentence. `page` has the positions of the events that the response shows.
 pub fn details(
     key: &InstanceKey,
     description: &InstanceDescription,
@@ -37,7 +37,7 @@ pub fn details(
         inbox,
         ..
     } = description;
-    let long = |text: &String| human::shortened(text, DETAIL_CHARS);
+    let truncate_detail = |text: &String| human::ellipsize(text, MAX_DETAIL_CHARS);
     let parent = |id| WorkflowAddress {
         app: state
             .parent_app_id
@@ -52,12 +52,12 @@ pub fn details(
             .clone()
             .filter(|id| !id.is_empty())
             .map(parent),
-        input: state.input.as_ref().map(long),
-        output: state.output.as_ref().map(long),
+        input: state.input.as_ref().map(truncate_detail),
+        output: state.output.as_ref().map(truncate_detail),
         error: state
             .failure_details
             .as_ref()
-            .map(|failure| long(&error_text(failure))),
+            .map(|failure| truncate_detail(&error_text(failure))),
         next: (page.end < history.len() + inbox.len()).then(|| page.end.to_string()),
         events: event_lines(&key.app, description, page),
         ..WorkflowDetails::default()
@@ -68,9 +68,9 @@ pub fn details(
 /// the error.
 pub fn found_line(
     found: &FoundInstance,
-    read: Result<Option<WorkflowState>, Error>,
+    result: Result<Option<WorkflowState>, Error>,
 ) -> Option<WorkflowLine> {
-    let state = read.transpose()?.unwrap_or_else(|error| WorkflowState {
+    let state = result.transpose()?.unwrap_or_else(|error| WorkflowState {
         name: found.name.clone(),
         workflow_status: found.status,
         created_timestamp: Some(to_wire(found.created)),
@@ -93,18 +93,18 @@ fn instance_line(key: &InstanceKey, state: &WorkflowState) -> WorkflowLine {
         status: phase(state.workflow_status()),
         created_at: human::rfc3339(from_wire(state.created_timestamp)),
         updated_at: human::rfc3339(from_wire(state.last_updated_timestamp)),
-        custom_status: state.custom_status.as_deref().and_then(cut),
+        custom_status: state.custom_status.as_deref().and_then(line_text),
         failure: state
             .failure_details
             .as_ref()
-            .and_then(|failure| cut(&failure.error_message)),
+            .and_then(|failure| line_text(&failure.error_message)),
     }
 }
 
 pub fn first_step(history: &[HistoryEvent]) -> Option<u32> {
     history
         .iter()
-        .find_map(|event| EventFacts::of(event).step?.try_into().ok())
+        .find_map(|event| EventFacts::from_event(event).step?.try_into().ok())
 }
 
 pub const fn wire_status(phase: WorkflowPhase) -> OrchestrationStatus {
@@ -141,12 +141,12 @@ fn event_lines(
     let has_ended = phase(state.workflow_status()).has_ended();
     let steps: BTreeMap<_, _> = history
         .iter()
-        .filter_map(|event| Some((EventFacts::of(event).step?, event)))
+        .filter_map(|event| Some((EventFacts::from_event(event).step?, event)))
         .collect();
     let ended: BTreeSet<_> = history
         .iter()
         .chain(inbox)
-        .filter_map(|event| EventFacts::of(event).ends)
+        .filter_map(|event| EventFacts::from_event(event).ends)
         .collect();
     let with_turns = history.iter().scan(0, |turn, event| {
         *turn += u32::from(matches!(
@@ -156,13 +156,13 @@ fn event_lines(
         Some((Some(*turn), event))
     });
     let line = |(turn, event): (Option<u32>, &HistoryEvent)| {
-        let facts = EventFacts::of(event);
+        let facts = EventFacts::from_event(event);
         // A result has only the number of its step.
         let origin = facts
             .ends
             .and_then(|step| steps.get(&step).copied())
             .unwrap_or(event);
-        let EventFacts { name, instance, .. } = EventFacts::of(origin);
+        let EventFacts { name, instance, .. } = EventFacts::from_event(origin);
         let app = origin
             .router
             .as_ref()
@@ -171,24 +171,26 @@ fn event_lines(
         WorkflowEventLine {
             turn,
             kind: facts.kind.to_owned(),
-            title: cut(facts.title),
+            title: line_text(facts.title),
             at: human::rfc3339(from_wire(event.timestamp)),
             step: facts.step,
             ends: facts.ends,
             is_open: !has_ended
                 && !facts.may_lapse
                 && facts.step.is_some_and(|step| !ended.contains(&step)),
-            name: cut(name),
-            app: cut(app).filter(|app| app != own_app),
-            instance: cut(instance).map(|id| WorkflowAddress {
+            name: line_text(name),
+            app: line_text(app).filter(|app| app != own_app),
+            instance: line_text(instance).map(|id| WorkflowAddress {
                 app: app.to_owned(),
                 id,
             }),
             fire_at: facts.fire_at.filter(|at| *at < NEVER).map(human::rfc3339),
             status: facts.status,
-            execution_id: cut(facts.execution),
-            data: facts.data.and_then(cut),
-            error: facts.error.and_then(|failure| cut(&error_text(failure))),
+            execution_id: line_text(facts.execution),
+            data: facts.data.and_then(line_text),
+            error: facts
+                .error
+                .and_then(|failure| line_text(&error_text(failure))),
         }
     };
     with_turns
@@ -218,7 +220,7 @@ struct EventFacts<'a> {
 }
 
 impl<'a> EventFacts<'a> {
-    fn of(event: &'a HistoryEvent) -> Self {
+    fn from_event(event: &'a HistoryEvent) -> Self {
         let new = |kind, title, data: &'a Option<String>| Self {
             kind,
             title,
@@ -240,7 +242,7 @@ impl<'a> EventFacts<'a> {
                 execution: start
                     .workflow_instance
                     .as_ref()
-                    .and_then(|own| own.execution_id.as_deref())
+                    .and_then(|instance| instance.execution_id.as_deref())
                     .unwrap_or(""),
                 ..new("ExecutionStarted", "Started", &start.input)
             },
@@ -259,22 +261,22 @@ impl<'a> EventFacts<'a> {
                 &end.input,
                 WorkflowPhase::Terminated,
             ),
-            EventType::ExecutionSuspended(why) => change(
+            EventType::ExecutionSuspended(details) => change(
                 "ExecutionSuspended",
                 "Suspended",
-                &why.input,
+                &details.input,
                 WorkflowPhase::Suspended,
             ),
-            EventType::ExecutionResumed(why) => change(
+            EventType::ExecutionResumed(details) => change(
                 "ExecutionResumed",
                 "Resumed",
-                &why.input,
+                &details.input,
                 WorkflowPhase::Running,
             ),
-            EventType::ExecutionStalled(why) => change(
+            EventType::ExecutionStalled(details) => change(
                 "ExecutionStalled",
                 "Stalled",
-                &why.description,
+                &details.description,
                 WorkflowPhase::Stalled,
             ),
             EventType::TaskScheduled(task) => Self {
@@ -315,15 +317,15 @@ impl<'a> EventFacts<'a> {
             },
             EventType::TimerCreated(timer) => Self {
                 step,
-                ..Self::of_timer(timer)
+                ..Self::from_timer(timer)
             },
             EventType::TimerFired(timer) => Self {
                 ends: Some(timer.timer_id),
                 ..new("TimerFired", "Timer fired", &None)
             },
-            EventType::EventRaised(got) => Self {
-                name: &got.name,
-                ..new("EventRaised", "Event received", &got.input)
+            EventType::EventRaised(raised) => Self {
+                name: &raised.name,
+                ..new("EventRaised", "Event received", &raised.input)
             },
             EventType::EventSent(sent) => Self {
                 name: &sent.name,
@@ -333,8 +335,8 @@ impl<'a> EventFacts<'a> {
         }
     }
 
-    fn of_timer(timer: &'a TimerCreatedEvent) -> Self {
-        let usual = Self {
+    fn from_timer(timer: &'a TimerCreatedEvent) -> Self {
+        let base = Self {
             kind: "TimerCreated",
             fire_at: Some(from_wire(timer.fire_at)),
             ..Self::default()
@@ -348,7 +350,7 @@ impl<'a> EventFacts<'a> {
                 title: "Event awaited",
                 name,
                 may_lapse: true,
-                ..usual
+                ..base
             },
             None => Self {
                 title: if is_retry {
@@ -357,7 +359,7 @@ impl<'a> EventFacts<'a> {
                     "Timer set"
                 },
                 name: timer.name(),
-                ..usual
+                ..base
             },
         }
     }
@@ -375,13 +377,13 @@ fn error_text(failure: &TaskFailureDetails) -> String {
 }
 
 /// `None`: the text is empty.
-fn cut(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| human::shortened(text, LINE_CHARS))
+fn line_text(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| human::ellipsize(text, MAX_LINE_CHARS))
 }
 
 #[cfg(test)]
 mod tests {
-    use callboard_workflow_core::rows::DamagedInstance;
+    use callboard_workflow_core::rows::CorruptInstance;
 
     use super::*;
 
@@ -395,7 +397,7 @@ mod tests {
             created: Timestamp(1),
             updated: Timestamp(2),
         };
-        let line = found_line(&found, Err(DamagedInstance.into())).unwrap();
+        let line = found_line(&found, Err(CorruptInstance.into())).unwrap();
         assert_eq!([line.id, line.name], ["7", "order"]);
         assert!(line.failure.unwrap().contains("damaged"));
         assert!(found_line(&found, Ok(None)).is_none());

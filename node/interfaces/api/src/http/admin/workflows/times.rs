@@ -6,28 +6,28 @@ use callboard_util::parse::duration::parse_go_duration;
 use chrono::DateTime;
 
 /// A duration counts back from `now`.
-pub fn past(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
-    read(parameter, text, |micros| {
+pub fn parse_past(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
+    parse_time(parameter, text, |micros| {
         now.as_micros().saturating_sub(micros)
     })
 }
 
 /// A duration counts on from `now`.
-pub fn future(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
-    read(parameter, text, |micros| {
+pub fn parse_future(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
+    parse_time(parameter, text, |micros| {
         now.as_micros().saturating_add(micros)
     })
 }
 
-fn read(
+fn parse_time(
     parameter: &str,
     text: &str,
     from_now: impl FnOnce(i64) -> i64,
 ) -> Result<Timestamp, ApiError> {
-    let completed = |rest| DateTime::parse_from_rfc3339(&format!("{text}{rest}")).ok();
+    let parse_with_suffix = |suffix| DateTime::parse_from_rfc3339(&format!("{text}{suffix}")).ok();
     let instant = ["", "Z", "T00:00:00Z"]
         .into_iter()
-        .find_map(completed)
+        .find_map(parse_with_suffix)
         .map(|time| time.timestamp_micros());
     let duration = parse_go_duration(text)
         .ok()
@@ -56,13 +56,13 @@ mod tests {
             ("yesterday", None),
         ] {
             assert_eq!(
-                past("before", text, now).ok().map(Timestamp::as_secs),
+                parse_past("before", text, now).ok().map(Timestamp::as_secs),
                 seconds,
                 "{text}"
             );
         }
         assert_eq!(
-            future("at", "1m", now).ok(),
+            parse_future("at", "1m", now).ok(),
             Some(Timestamp::from_secs(10_060))
         );
     }

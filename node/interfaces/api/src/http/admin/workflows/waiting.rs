@@ -6,7 +6,7 @@ use callboard_workflow_core::description::{InstanceWait, WaitReason};
 use chrono::DateTime;
 
 /// The most characters of a name or a description.
-const NAME_CHARS: usize = 300;
+const MAX_NAME_CHARS: usize = 300;
 
 pub struct WaitSentence {
     pub text: String,
@@ -36,11 +36,11 @@ pub fn sentence(
     );
     let is_stopped = is_blocked || matches!(first.reason, WaitReason::Suspended);
     if let Some((wait, app, since)) = without_worker.filter(|_| !is_stopped) {
-        let what = awaited(&wait.reason, now);
+        let subject = describe_reason(&wait.reason, now);
         let text = format!(
-            "It waits for {what}: there is no worker of {} since {}.",
+            "It waits for {subject}: there is no worker of {} since {}.",
             quoted(app),
-            time(since, now)
+            format_time(since, now)
         );
         return Some(WaitSentence {
             text,
@@ -51,7 +51,7 @@ pub fn sentence(
         others if others == 0 || is_stopped => String::new(),
         others => format!(
             ", and for {}",
-            human::counted(others, "other step", "other steps")
+            human::pluralize(others, "other step", "other steps")
         ),
     };
     let limit = if let WaitReason::Activity { app, name } = &first.reason {
@@ -64,8 +64,8 @@ pub fn sentence(
         .unwrap_or_default();
     let text = format!(
         "Since {} it waits for {}{limit}{others}.",
-        time(first.since, now),
-        awaited(&first.reason, now)
+        format_time(first.since, now),
+        describe_reason(&first.reason, now)
     );
     Some(WaitSentence { text, is_blocked })
 }
@@ -86,12 +86,12 @@ fn worker_app<'a>(reason: &'a WaitReason, own_app: &'a str) -> Option<&'a str> {
     }
 }
 
-fn awaited(reason: &WaitReason, now: Timestamp) -> String {
+fn describe_reason(reason: &WaitReason, now: Timestamp) -> String {
     match reason {
         WaitReason::Stalled { description } => {
             format!(
                 "a worker that can continue it: {}",
-                human::shortened(description.trim_end_matches('.'), NAME_CHARS)
+                human::ellipsize(description.trim_end_matches('.'), MAX_NAME_CHARS)
             )
         }
         WaitReason::Suspended => "a request to resume it".to_owned(),
@@ -100,7 +100,7 @@ fn awaited(reason: &WaitReason, now: Timestamp) -> String {
              from the same moment, or terminate this instance and rerun it from that step",
             quoted(id)
         ),
-        WaitReason::ScheduledStart { at } => format!("its start at {}", time(*at, now)),
+        WaitReason::ScheduledStart { at } => format!("its start at {}", format_time(*at, now)),
         WaitReason::Turn => "its code to run".to_owned(),
         WaitReason::Activity { name, .. } => format!("the activity {}", quoted(name)),
         WaitReason::Delivery { id, .. } => {
@@ -113,19 +113,19 @@ fn awaited(reason: &WaitReason, now: Timestamp) -> String {
             });
             event
                 + &until
-                    .map(|until| format!(", at most until {}", time(until, now)))
+                    .map(|until| format!(", at most until {}", format_time(until, now)))
                     .unwrap_or_default()
         }
-        WaitReason::Timer { at } => format!("a timer that fires at {}", time(*at, now)),
+        WaitReason::Timer { at } => format!("a timer that fires at {}", format_time(*at, now)),
     }
 }
 
 fn quoted(name: &str) -> String {
-    format!("`{}`", human::shortened(name, NAME_CHARS))
+    format!("`{}`", human::ellipsize(name, MAX_NAME_CHARS))
 }
 
 /// A time of today has no date.
-fn time(at: Timestamp, now: Timestamp) -> String {
+fn format_time(at: Timestamp, now: Timestamp) -> String {
     let [at, now] =
         [at, now].map(|time| DateTime::from_timestamp_micros(time.as_micros()).unwrap_or_default());
     at.format(if at.date_naive() == now.date_naive() {

@@ -1,0 +1,96 @@
+//! Dead letters for operators: where they come from, and their way back.
+
+use std::ops::Range;
+
+use callboard_actors::owner::Error;
+use callboard_admin::topics::{DeadLetterLine, EventLine};
+use callboard_machine::partition::topic::{DeadLetterRecord, StoredOrigin, TopicOp};
+use callboard_util::human::rfc3339;
+
+use super::shard_log::ShardLog;
+
+/// The most events of one read, and so of one command.
+const BATCH_SIZE: u64 = 256;
+
+/// The fields of a line that a dead letter has. They are empty for another event.
+pub(super) fn origin_line(origin: Option<&StoredOrigin>) -> EventLine {
+    let Some(StoredOrigin {
+        letter: Some(letter),
+        sent_back_at,
+        ..
+    }) = origin
+    else {
+        return EventLine::default();
+    };
+    let DeadLetterRecord {
+        topic,
+        group,
+        attempts,
+        reason,
+        ..
+    } = letter.clone();
+    let dead_letter = Some(DeadLetterLine {
+        topic,
+        group,
+        sent_back_at: sent_back_at.map(rfc3339),
+    });
+    EventLine {
+        attempts,
+        reason,
+        dead_letter,
+        ..EventLine::default()
+    }
+}
+
+/// Sends the dead letters at these positions back, and returns how many have gone. With `group`,
+/// only its own go.
+pub(super) async fn send_back(
+    log: &ShardLog,
+    mut positions: Range<u64>,
+    group: Option<&str>,
+) -> Result<u64, Error> {
+    let mut sent = 0;
+    while !positions.is_empty() {
+        let (letters, end) = find_unsent(log, positions.clone(), group).await?;
+        let count = letters.len();
+        if count > 0 {
+            let ops: Vec<TopicOp> = letters
+                .into_iter()
+                .map(|position| TopicOp::SendBack { position })
+                .collect();
+            log.commit(ops).await?;
+            // The letters of a removed group stay.
+            let (remaining, _) = find_unsent(log, positions.start..end, group).await?;
+            sent += count.saturating_sub(remaining.len()) as u64;
+        }
+        positions.start = end;
+    }
+    Ok(sent)
+}
+
+/// The letters that can go back among the first of these events, and the position where the read
+/// has ended.
+async fn find_unsent(
+    log: &ShardLog,
+    positions: Range<u64>,
+    group: Option<&str>,
+) -> Result<(Vec<u64>, u64), Error> {
+    let Range { start, end } = positions;
+    let shard = log.shard.clone();
+    let limit = end.saturating_sub(start).min(BATCH_SIZE) as usize;
+    let mut events = log
+        .epoch
+        .read(move |reader| reader.events(&shard, start, limit))
+        .await?;
+    events.retain(|stored| stored.position < end);
+    let read_to = events.last().map_or(end, |last| last.position + 1);
+    events.retain(|stored| {
+        stored
+            .unsent_letter()
+            .is_some_and(|letter| group.is_none_or(|name| name == letter.group))
+    });
+    Ok((
+        events.iter().map(|stored| stored.position).collect(),
+        read_to,
+    ))
+}

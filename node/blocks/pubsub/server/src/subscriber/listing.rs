@@ -1,0 +1,352 @@
+//! Asks the app for its subscriptions: each of its processes as soon as that is healthy, and again
+//! later.
+//!
+//! The response also says which routes are closed to the ingress. If the app keeps failing, the
+//! routes last known count.
+//!
+//! A server that reloads its code keeps its port open, so the node sees no new process. It asks
+//! again if an event finds no handler. An app that has given a list is also asked after a broken
+//! connection, and regularly: the reload of an idle app leaves no sign. A later list replaces the
+//! subscriptions, but opens no route.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_app::callback_routes::delivery_routes;
+use callboard_app::topics::ListedSubscriptions;
+use callboard_app::{AppChannel, AppView};
+use callboard_base::clock;
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::tasks::Tasks;
+use callboard_dapr::pubsub::subscription::{
+    BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription,
+    read_list,
+};
+use callboard_proto::dapr::runtime as wire;
+use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
+use prost::Message;
+use tokio::sync::watch;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// With more routes, only those of the first list and of the last one stay closed.
+const MAX_KEPT_ROUTES: usize = 10_000;
+/// The pause after a request without a response. It doubles with each further one.
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// An app keeps failing if it has given no list for this time. With quick errors, that is its third
+/// one.
+const FAILING_AFTER: Duration = Duration::from_millis(2_500);
+/// The shortest pause before a missing handler or a broken connection makes the node ask again.
+pub const MIN_REFRESH_DELAY: Duration = Duration::from_secs(1);
+/// The longest pause between two requests to an app that has given a list.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an event without a handler waits for the next list.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The entries of an app's list.
+pub type ListedEntries = Vec<Result<TopicSubscription, RefusedSubscription>>;
+
+/// What an app answers when the node asks for its subscriptions.
+enum SubscribeResponse {
+    List(ListedEntries),
+    /// The same list as last time.
+    Unchanged,
+    /// It does not know the question, so it has no subscriptions. It may still have the handlers of
+    /// earlier ones.
+    Absent,
+    /// Something else, as many apps without subscriptions answer for each unknown path. The text is
+    /// for the log.
+    Unreadable(String),
+}
+
+/// Lets handlers have the app asked again. Many of their requests share one question to the app.
+#[derive(Default)]
+pub struct ListRequests {
+    /// The number of the last request.
+    requested: watch::Sender<u64>,
+    /// The number of the last request after which the app was asked.
+    served: watch::Sender<u64>,
+}
+
+impl ListRequests {
+    /// Returns when the subscriptions follow a later answer of the app, or the app has given none.
+    pub async fn refresh(&self) {
+        self.requested.send_modify(|requested| *requested += 1);
+        let number = *self.requested.borrow();
+        let mut served = self.served.subscribe();
+        let _ = tokio::time::timeout(REFRESH_TIMEOUT, served.wait_for(|served| *served >= number))
+            .await;
+    }
+
+    async fn wait_for_request(&self) {
+        let served = *self.served.borrow();
+        let _ = self
+            .requested
+            .subscribe()
+            .wait_for(|requested| *requested > served)
+            .await;
+    }
+}
+
+/// Calls `on_list` with each new list, and with `None` each time a process fails to give its first
+/// one. It never ends, because `app` keeps its own view open.
+pub async fn follow(
+    app: &AppChannel,
+    tasks: &Tasks,
+    requests: &ListRequests,
+    on_list: impl Fn(Option<ListedEntries>),
+) {
+    let mut views = app.watch();
+    loop {
+        let Ok(process) = views.wait_for(is_up).await.map(|view| view.app_process) else {
+            return;
+        };
+        let fetching = async {
+            let mut last_list = None;
+            fetch_first_list(app, process, tasks, &mut last_list, &on_list).await;
+            follow_reloads(app, tasks, requests, last_list, &on_list).await;
+        };
+        tokio::select! {
+            biased;
+            _ = views.wait_for(|view| view.app_process != process) => {}
+            () = fetching => {}
+        }
+    }
+}
+
+fn is_up(view: &AppView) -> bool {
+    view.healthy && view.config_read
+}
+
+/// Asks one process of the app until it answers.
+async fn fetch_first_list(
+    app: &AppChannel,
+    process: u64,
+    tasks: &Tasks,
+    last_list: &mut Option<Bytes>,
+    on_list: &impl Fn(Option<ListedEntries>),
+) {
+    let routes = app.callback_routes();
+    let started_at = clock::monotonic();
+    let mut delay = INITIAL_RETRY_DELAY;
+    let response = loop {
+        let reason = match fetch_list(app, tasks, last_list).await {
+            Ok(response) => break response,
+            Err(reason) => reason,
+        };
+        if delay == INITIAL_RETRY_DELAY {
+            tracing::info!(
+                why = reason,
+                "the app has not named its subscriptions: the node asks again"
+            );
+        }
+        if clock::monotonic().saturating_since(started_at) >= FAILING_AFTER {
+            tasks.problems().raise(failing_app_problem());
+            routes.settle(process);
+        }
+        on_list(None);
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
+        let _ = app.watch().wait_for(is_up).await;
+    };
+    let list = match response {
+        SubscribeResponse::List(list) => {
+            routes.set_listed(routes_in(&list).iter().map(String::as_str));
+            Some(list)
+        }
+        SubscribeResponse::Unchanged => None,
+        SubscribeResponse::Absent => Some(Vec::new()),
+        SubscribeResponse::Unreadable(reason) => {
+            tracing::warn!("cannot read the app's list of subscriptions: {reason}");
+            None
+        }
+    };
+    routes.settle(process);
+    tasks
+        .problems()
+        .clear(ProblemKind::SubscriptionsUnknown, "");
+    on_list(list);
+}
+
+/// Asks again whenever the app may have loaded other code. It never ends.
+async fn follow_reloads(
+    app: &AppChannel,
+    tasks: &Tasks,
+    requests: &ListRequests,
+    mut last_list: Option<Bytes>,
+    on_list: &impl Fn(Option<ListedEntries>),
+) {
+    let routes = app.callback_routes();
+    let first = routes.listed().borrow().clone();
+    let mut broken_at = app.broken_at();
+    loop {
+        let has_list = last_list.is_some();
+        let reload_hint = async {
+            tokio::time::sleep(MIN_REFRESH_DELAY).await;
+            tokio::select! {
+                biased;
+                Ok(()) = broken_at.changed(), if has_list => {}
+                () = requests.wait_for_request() => {}
+            }
+        };
+        tokio::select! {
+            biased;
+            () = routes.wait_until_stale() => {}
+            () = reload_hint => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL), if has_list => {}
+        }
+        let requested = *requests.requested.borrow();
+        if let Ok(SubscribeResponse::List(list)) = fetch_list(app, tasks, &mut last_list).await {
+            let known = Some(routes.listed().borrow().clone())
+                .filter(|known| known.len() <= MAX_KEPT_ROUTES);
+            routes.set_listed(
+                known
+                    .as_ref()
+                    .unwrap_or(&first)
+                    .iter()
+                    .chain(&routes_in(&list))
+                    .map(String::as_str),
+            );
+            on_list(Some(list));
+        }
+        requests.served.send_replace(requested);
+    }
+}
+
+/// The app also has handlers for the entries that the node refuses.
+fn routes_in(list: &ListedEntries) -> Vec<String> {
+    list.iter()
+        .flat_map(|entry| {
+            entry
+                .as_ref()
+                .map_or_else(|refused| refused.paths.clone(), delivery_routes)
+        })
+        .collect()
+}
+
+/// `last_list` has the bytes of the last list, so that the same one is not compiled again. The error is
+/// a text for the log.
+async fn fetch_list(
+    app: &AppChannel,
+    tasks: &Tasks,
+    last_list: &mut Option<Bytes>,
+) -> Result<SubscribeResponse, String> {
+    let listed = tokio::time::timeout(RESPONSE_TIMEOUT, app.list_subscriptions()).await;
+    let listed = listed
+        .map_err(|_elapsed| "no answer in time")?
+        .map_err(|error| error.to_string())?;
+    let bytes = match &listed {
+        ListedSubscriptions::Json(body) => Some(Bytes::copy_from_slice(body)),
+        ListedSubscriptions::Grpc(list) => Some(Bytes::from(list.encode_to_vec())),
+        ListedSubscriptions::Absent
+        | ListedSubscriptions::Refused(_)
+        | ListedSubscriptions::Failed(_) => None,
+    };
+    if bytes.is_some() && bytes == *last_list {
+        return Ok(SubscribeResponse::Unchanged);
+    }
+    let response = read_response(app, tasks, listed).await?;
+    if matches!(response, SubscribeResponse::List(_)) {
+        *last_list = bytes;
+    }
+    Ok(response)
+}
+
+/// An unreadable answer is a failure only if the app has had routes before.
+async fn read_response(
+    app: &AppChannel,
+    tasks: &Tasks,
+    listed: ListedSubscriptions,
+) -> Result<SubscribeResponse, String> {
+    let reason = match listed {
+        ListedSubscriptions::Absent => return Ok(SubscribeResponse::Absent),
+        ListedSubscriptions::Grpc(list) => {
+            let entries = list.subscriptions.into_iter();
+            return compile(tasks, |budget| {
+                Ok(SubscribeResponse::List(
+                    entries.map(|entry| from_grpc(entry, budget)).collect(),
+                ))
+            })
+            .await;
+        }
+        ListedSubscriptions::Json(body) => {
+            let is_array = body.trim_ascii().starts_with(b"[");
+            match compile(tasks, move |budget| {
+                budget
+                    .hold_json(&body)
+                    .map(|_memory| read_list(&body, budget))
+            })
+            .await?
+            {
+                Ok(list) => return Ok(SubscribeResponse::List(list)),
+                Err(error) if is_array => return Err(error.to_string()),
+                Err(error) => error.to_string(),
+            }
+        }
+        ListedSubscriptions::Failed(reason) => return Err(reason),
+        ListedSubscriptions::Refused(reason) => reason,
+    };
+    if !app.callback_routes().listed().borrow().is_empty() {
+        return Err(reason);
+    }
+    Ok(SubscribeResponse::Unreadable(reason))
+}
+
+/// Reads a list in the compute pool. All its expressions share one budget.
+async fn compile<T: Send + 'static>(
+    tasks: &Tasks,
+    read: impl FnOnce(&WorkBudget) -> Result<T, OverBudget> + Send + 'static,
+) -> Result<T, String> {
+    tasks
+        .compute()
+        .run("subscriptions", REQUEST_STEPS, read)
+        .await
+        .flatten()
+        .map_err(|over| over.to_string())
+}
+
+fn failing_app_problem() -> Problem {
+    Problem::new(
+        ProblemKind::SubscriptionsUnknown,
+        "the app keeps failing to name its subscriptions, so only the routes last known are \
+         closed to the ingress",
+        "let it answer GET /dapr/subscribe with a list or with 404; if it has no subscriptions \
+         in its code, start its node with --disable-init-endpoints subscribe",
+    )
+}
+
+fn from_grpc(
+    entry: wire::TopicSubscription,
+    budget: &WorkBudget,
+) -> Result<TopicSubscription, RefusedSubscription> {
+    let routes = entry.routes.unwrap_or_default();
+    let bulk = entry.bulk_subscribe.filter(|bulk| bulk.enabled);
+    // An app without routes finds its handler by the topic, and gets an empty path.
+    let has_default = routes.rules.is_empty() || !routes.default.is_empty();
+    let spec = SubscriptionSpec {
+        pubsub: entry.pubsub_name.clone(),
+        topic: entry.topic.clone(),
+        rules: routes
+            .rules
+            .into_iter()
+            .map(|rule| (rule.r#match, rule.path))
+            .collect(),
+        default_path: has_default.then_some(routes.default),
+        metadata: entry.metadata.into_iter().collect(),
+        dead_letter_topic: entry.dead_letter_topic,
+        bulk: bulk.map(|bulk| {
+            BulkWindow::new(
+                bulk.max_messages_count.into(),
+                bulk.max_await_duration_ms.into(),
+            )
+        }),
+    };
+    let (pubsub, topic) = (entry.pubsub_name, entry.topic);
+    spec.compile(SubscriptionKind::Programmatic, budget)
+        .map_err(|reason| RefusedSubscription {
+            pubsub,
+            topic,
+            paths: Vec::new(),
+            why: reason,
+        })
+}

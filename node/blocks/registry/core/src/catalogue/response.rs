@@ -1,0 +1,177 @@
+//! The envelope of all answers, as JSON or XML.
+
+use http::StatusCode;
+use http::header::{ALLOW, HeaderValue};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::error::CatalogueError;
+use super::xml;
+use crate::error::ErrorCode;
+use crate::request::RegistryRequest;
+use crate::response::{Failure, Handled, HandlerResponse};
+
+const XML: HeaderValue = HeaderValue::from_static("application/xml; charset=UTF-8");
+
+/// Why an operation has no result.
+pub enum CatalogueFailure {
+    Error(CatalogueError),
+    Failure(Failure),
+}
+
+impl From<CatalogueError> for CatalogueFailure {
+    fn from(error: CatalogueError) -> Self {
+        CatalogueFailure::Error(error)
+    }
+}
+
+impl From<Failure> for CatalogueFailure {
+    fn from(failure: Failure) -> Self {
+        CatalogueFailure::Failure(failure)
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Success<D> {
+    request_id: String,
+    message: &'static str,
+    trace_id: String,
+    data: D,
+    /// A text, although it is a number.
+    code: &'static str,
+    success: bool,
+}
+
+/// It has the error fields of the original service and those of its gateway, because clients read
+/// either.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ErrorResponse<'a> {
+    request_id: String,
+    host_id: &'a str,
+    code: &'a str,
+    message: String,
+    error_code: &'a str,
+    trace_id: String,
+    success: bool,
+}
+
+/// `operation`: names the root element of XML.
+pub fn respond<D: Serialize>(
+    request: &RegistryRequest,
+    operation: &str,
+    result: Result<D, CatalogueFailure>,
+) -> Handled {
+    match result {
+        Ok(data) => {
+            let (request_id, trace_id) = ids(request);
+            let body = Success {
+                request_id,
+                message: "success",
+                trace_id,
+                data,
+                code: "200",
+                success: true,
+            };
+            Ok(render(
+                request,
+                StatusCode::OK,
+                &format!("{operation}Response"),
+                &body,
+            ))
+        }
+        Err(CatalogueFailure::Error(error)) => {
+            Err(Failure::Response(Box::new(refuse(request, &error))))
+        }
+        Err(CatalogueFailure::Failure(failure)) => Err(failure),
+    }
+}
+
+/// The response to a request that is refused.
+pub fn refuse(request: &RegistryRequest, error: &CatalogueError) -> HandlerResponse {
+    let (request_id, trace_id) = ids(request);
+    let code = error.code();
+    let body = ErrorResponse {
+        request_id,
+        host_id: request.header("host").unwrap_or_default(),
+        code: &code,
+        message: error.message(),
+        error_code: &code,
+        trace_id,
+        success: false,
+    };
+    render(request, error.status(), "Error", &body)
+}
+
+/// Converts errors from before the handler to this API: unknown path or method, no token, no
+/// permission.
+pub fn convert_failure(request: &RegistryRequest, failure: Failure) -> Failure {
+    let Failure::Response(response) = failure else {
+        return failure;
+    };
+    let error = match response.status {
+        StatusCode::UNAUTHORIZED if ErrorCode::WrongSignature.is_in(&response) => {
+            CatalogueError::WrongSignature
+        }
+        StatusCode::UNAUTHORIZED if ErrorCode::SignatureExpired.is_in(&response) => {
+            CatalogueError::SignatureExpired
+        }
+        StatusCode::UNAUTHORIZED => CatalogueError::UnknownAccessKey,
+        StatusCode::FORBIDDEN => CatalogueError::NoPermission,
+        StatusCode::NOT_FOUND => CatalogueError::ApiNotFound,
+        StatusCode::METHOD_NOT_ALLOWED => CatalogueError::UnsupportedMethod,
+        // The errors of the handlers have other codes.
+        _ => return Failure::Response(response),
+    };
+    let mut converted = refuse(request, &error);
+    converted.headers.extend(
+        response
+            .headers
+            .get(ALLOW)
+            .map(|allowed| (ALLOW, allowed.clone())),
+    );
+    Failure::Response(Box::new(converted))
+}
+
+fn render(
+    request: &RegistryRequest,
+    status: StatusCode,
+    root: &str,
+    body: &impl Serialize,
+) -> HandlerResponse {
+    if !wants_xml(request) {
+        return HandlerResponse::json_with(status, body);
+    }
+    // Answers are structs and maps with text keys, which JSON can always hold.
+    let body = serde_json::to_value(body).expect("an answer is JSON");
+    HandlerResponse::new(status, XML, xml::document(root, &body))
+}
+
+/// The first type that the client names decides.
+fn wants_xml(request: &RegistryRequest) -> bool {
+    let accepted = request.header("accept").unwrap_or_default();
+    let first = accepted.split([',', ';']).next().unwrap_or_default().trim();
+    ["application/xml", "text/xml"]
+        .iter()
+        .any(|xml| first.eq_ignore_ascii_case(xml))
+}
+
+/// The ids of a request and its trace: unique, because the seed of each request is random.
+fn ids(request: &RegistryRequest) -> (String, String) {
+    let id = |purpose: &str| {
+        Uuid::new_v5(
+            &Uuid::NAMESPACE_OID,
+            format!("{purpose} {}", request.seed).as_bytes(),
+        )
+    };
+    (
+        id("request").hyphenated().to_string().to_uppercase(),
+        id("trace").simple().to_string(),
+    )
+}
+
+/// The response while no node can run the request.
+pub fn unavailable(request: &RegistryRequest) -> HandlerResponse {
+    refuse(request, &CatalogueError::Upgrading)
+}

@@ -1,0 +1,121 @@
+//! The memory of all instances of a node. An app may use a multiple of what is free, so it always
+//! leaves room for others.
+//!
+//! An app loses its rights one after another. First its instances begin no work, and wait as rows.
+//! Then those that grow leave memory. Only a flood of requests is refused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use callboard_workflow_core::keys::WorkflowApp;
+use parking_lot::Mutex;
+
+const BUDGET_BYTES: usize = 256 << 20;
+/// The task and the mailbox of an instance. This limits their number, too.
+const INSTANCE_BYTES: usize = 16 << 10;
+
+/// What an instance needs memory for. The number is how many times the free memory its app may
+/// have.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum MemoryPurpose {
+    BeginWork = 1,
+    Grow = 2,
+    TakeRequest = 3,
+}
+
+#[derive(Default)]
+pub(crate) struct InstanceMemory(Mutex<InstanceMemoryUsage>);
+
+#[derive(Default)]
+struct InstanceMemoryUsage {
+    total: usize,
+    by_app: BTreeMap<WorkflowApp, usize>,
+}
+
+/// The memory of one instance. It counts until this is dropped.
+pub(super) struct InstanceCharge {
+    memory: Arc<InstanceMemory>,
+    app: WorkflowApp,
+    bytes: usize,
+}
+
+impl InstanceMemory {
+    pub(super) fn allows(&self, app: &WorkflowApp, purpose: MemoryPurpose) -> bool {
+        let used = self.0.lock();
+        used.by_app.get(app).copied().unwrap_or(0)
+            < purpose as usize * BUDGET_BYTES.saturating_sub(used.total)
+    }
+
+    /// The apps that can begin no work, or hardly any: an app with a backlog is often just below
+    /// its limit.
+    pub fn full_apps(&self) -> Vec<WorkflowApp> {
+        let used = self.0.lock();
+        let nearly_all = BUDGET_BYTES.saturating_sub(used.total) / 4 * 3;
+        used.by_app
+            .iter()
+            .filter(|(_, bytes)| **bytes >= nearly_all)
+            .map(|(app, _)| app.clone())
+            .collect()
+    }
+
+    pub(super) fn try_admit(self: &Arc<Self>, app: WorkflowApp) -> Option<InstanceCharge> {
+        self.allows(&app, MemoryPurpose::TakeRequest).then(|| {
+            let mut charge = InstanceCharge {
+                memory: self.clone(),
+                app,
+                bytes: 0,
+            };
+            charge.set(INSTANCE_BYTES);
+            charge
+        })
+    }
+}
+
+impl InstanceCharge {
+    /// Counts the size of the instance. Returns whether it may go on with its work.
+    pub fn resize(&mut self, bytes: usize) -> bool {
+        let previous = self.bytes;
+        self.set(INSTANCE_BYTES + bytes);
+        self.bytes <= previous || self.memory.allows(&self.app, MemoryPurpose::Grow)
+    }
+
+    fn set(&mut self, bytes: usize) {
+        let mut used = self.memory.0.lock();
+        used.total = used.total - self.bytes + bytes;
+        let app_bytes = used.by_app.entry(self.app.clone()).or_default();
+        *app_bytes = *app_bytes - self.bytes + bytes;
+        if *app_bytes == 0 {
+            used.by_app.remove(&self.app);
+        }
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for InstanceCharge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_app_loses_its_rights_one_after_another_and_leaves_room_for_others() {
+        let room = Arc::new(InstanceMemory::default());
+        let [busy, other] = ["busy", "other"].map(|app| WorkflowApp::new("default", app));
+        let mut large = room.try_admit(busy.clone()).unwrap();
+        assert_eq!(room.full_apps(), []);
+        assert!(large.resize(BUDGET_BYTES / 2));
+        assert_eq!(room.full_apps(), std::slice::from_ref(&busy));
+        assert!(!room.allows(&busy, MemoryPurpose::BeginWork));
+        assert!(!large.resize(BUDGET_BYTES / 10 * 7));
+        let flood: Vec<_> = std::iter::from_fn(|| room.try_admit(busy.clone())).collect();
+        assert_eq!(flood.len(), BUDGET_BYTES / 20 / INSTANCE_BYTES);
+        assert!(room.allows(&other, MemoryPurpose::BeginWork));
+        drop((large, flood));
+        assert!(room.0.lock().by_app.is_empty());
+        assert_eq!(room.0.lock().total, 0);
+    }
+}

@@ -1,0 +1,188 @@
+//! The final decision on a reset. The node makes it at its start, while its store is closed and it
+//! answers no other node.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use bytes::Bytes;
+use callboard_base::tasks::ShutdownSignal;
+use callboard_network::peer::{Kind, NodeIdentity, NodeLinks};
+use callboard_os::checksum::CorruptFile;
+use callboard_os::small_files::write_line;
+use callboard_proto::calls as wire;
+use callboard_raft::{MetaUpdate, StartError, Storable};
+use callboard_types::{ClusterId, NodeId};
+use futures_util::future::join_all;
+use prost::Message;
+
+use super::redundancy::{DrainStage, can_spare, have_applied};
+use super::reset_files::{
+    FormerMembership, MEMBERSHIP_FILE, RESET_GRANTED_FILE, RESET_REFUSED_FILE,
+    RESET_REQUESTED_FILE, may_reset, read_membership,
+};
+use crate::keyring::{self, KeySource, Keyring};
+use crate::status_report;
+
+/// A running node answers a node that starts within this time.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a starting node asks the others. They may still be receiving its last writes.
+const MAX_ATTEMPTS: usize = 3;
+/// Pause between two of these questions.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Whether an error means that data on disk is damaged. Data of a newer program is not damaged.
+pub fn is_corruption(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        // An `io::Error` does not list its own content as a cause.
+        let content = cause
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref);
+        content.is_some_and(|content| content.is::<CorruptFile>())
+            || cause.is::<CorruptFile>()
+            || cause
+                .downcast_ref::<callboard_storage::Error>()
+                .is_some_and(callboard_storage::Error::is_corruption)
+            || cause
+                .downcast_ref::<StartError>()
+                .is_some_and(StartError::is_corruption)
+    })
+}
+
+/// If the last run has requested a reset, grants it if the other nodes have all data, and refuses
+/// it otherwise. True: there was a request, and the process starts again in either case.
+///
+/// # Errors
+///
+/// Its small files cannot be written.
+pub async fn decide_requested_reset(
+    dir: &Path,
+    peers: &NodeLinks,
+    keyring: &Keyring,
+    shutdown: &ShutdownSignal,
+) -> anyhow::Result<bool> {
+    let request_file = dir.join(RESET_REQUESTED_FILE);
+    if !request_file.exists() {
+        return Ok(false);
+    }
+    let check = async {
+        let membership = read_membership(&request_file)?.context("it has just gone")?;
+        anyhow::Ok(
+            may_reset(dir) && others_have_everything(dir, &membership, peers, keyring).await?,
+        )
+    };
+    // Whatever fails here must not keep the node from starting with its own data.
+    let is_granted = check.await.unwrap_or_else(|error| {
+        tracing::warn!("the other nodes cannot be asked for the data of this one: {error:#}");
+        false
+    });
+    if is_granted {
+        std::fs::rename(&request_file, dir.join(RESET_GRANTED_FILE))
+            .context("leave the damaged data")?;
+    } else {
+        tracing::error!(
+            "the data of this node is damaged or older, and the other nodes do not have all of \
+             it: it keeps its data"
+        );
+        // If the store does not open later, the node needs this list of what it had applied.
+        write_line(&dir.join(RESET_REFUSED_FILE), "")
+            .and_then(|()| std::fs::rename(&request_file, dir.join(MEMBERSHIP_FILE)))?;
+    }
+    shutdown.restart();
+    Ok(true)
+}
+
+/// Grants a reset to a node whose store does not open, if the other nodes have all data. Otherwise
+/// nothing changes.
+///
+/// # Errors
+///
+/// As [`decide_requested_reset`].
+pub async fn decide_reset_without_store(
+    dir: &Path,
+    peers: &NodeLinks,
+    keyring: &Keyring,
+    shutdown: &ShutdownSignal,
+) -> anyhow::Result<()> {
+    let Some(membership) = read_membership(&dir.join(MEMBERSHIP_FILE))?.filter(|_| may_reset(dir))
+    else {
+        return Ok(());
+    };
+    if others_have_everything(dir, &membership, peers, keyring).await? {
+        std::fs::rename(dir.join(MEMBERSHIP_FILE), dir.join(RESET_GRANTED_FILE))
+            .context("leave the damaged data")?;
+        shutdown.restart();
+    }
+    Ok(())
+}
+
+/// Whether the other nodes of the cluster have all that this node had. Its store is not open.
+async fn others_have_everything(
+    dir: &Path,
+    membership: &FormerMembership,
+    peers: &NodeLinks,
+    keyring: &Keyring,
+) -> anyhow::Result<bool> {
+    let cluster = u128::from_str_radix(&membership.cluster, 16)?;
+    let node = NodeId(u64::from_str_radix(&membership.node, 16)?);
+    if node != peers.identity().node {
+        return Ok(false);
+    }
+    let (cluster, recovery_generation) = (Some(ClusterId(cluster)), membership.recovery_generation);
+    peers.set_identity(NodeIdentity {
+        cluster,
+        recovery_generation,
+        ..peers.identity().as_ref().clone()
+    });
+    peers.secure(keyring.secure(
+        None,
+        KeySource::Joins {
+            local_token: keyring::read_token(&dir.join(keyring::TOKEN))?,
+        },
+    )?);
+    for attempt in 0..MAX_ATTEMPTS {
+        if attempt > 0 {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        if check_redundancy(membership, node, peers).await {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &NodeLinks) -> bool {
+    let call_all = async |kind, body: Vec<u8>| {
+        let body = Bytes::from(body);
+        let calls = membership
+            .others
+            .iter()
+            .map(|address| peers.call_address(address, kind, body.clone(), RESPONSE_TIMEOUT));
+        join_all(calls)
+            .await
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+    };
+    let states = call_all(Kind::Meta, wire::MetaFollow::default().encode_to_vec()).await;
+    let states = states.iter().filter_map(|(_, response)| {
+        MetaUpdate::decode(response)
+            .ok()
+            .map(MetaUpdate::into_state)
+    });
+    let Some((_, state)) = states.max_by_key(|(index, _)| *index) else {
+        return false;
+    };
+    let responses = call_all(Kind::Admin, Vec::new()).await.into_iter();
+    let reports = responses
+        .filter_map(|(peer, response)| {
+            Some((
+                peer.node,
+                status_report::decode(wire::Report::decode(response).ok()?).ok()?,
+            ))
+        })
+        .collect();
+    have_applied(&membership.applied, &reports)
+        && can_spare(&state, node, &reports, DrainStage::Moved)
+}

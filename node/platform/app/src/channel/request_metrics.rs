@@ -1,0 +1,136 @@
+//! Counts the requests to the app. A request counts when its value here is dropped, so also if its
+//! caller gives it up.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_http::body::Body;
+use callboard_http::grpc::{Code, status};
+use callboard_http::observed::ReadFrame;
+use callboard_telemetry::metrics::calls::HttpCall;
+use callboard_telemetry::traces::span::Span;
+use callboard_util::Instant;
+use http::{Method, Request, Response, StatusCode, Uri};
+
+use super::AppChannelInner;
+use super::grpc::{HEALTH_CHECK, ON_INVOKE};
+use super::response::AppResponse;
+use crate::Error;
+use crate::metrics::AppCalls;
+
+/// A request over HTTP. As in Dapr, it has the status 500 if there is no response.
+pub(super) struct SentRequest<'a> {
+    calls: &'a AppCalls,
+    method: Method,
+    uri: Uri,
+    request_bytes: u64,
+    began: Instant,
+    /// `None`: it does not count.
+    status: Option<StatusCode>,
+    response_bytes: u64,
+}
+
+impl<'a> SentRequest<'a> {
+    pub fn new(calls: &'a AppCalls, request: &Request<Body>) -> Self {
+        Self {
+            calls,
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            request_bytes: request.body().known_length().unwrap_or(0),
+            began: clock::monotonic(),
+            status: Some(StatusCode::INTERNAL_SERVER_ERROR),
+            response_bytes: 0,
+        }
+    }
+
+    pub fn set_result(&mut self, response: &Result<Response<AppResponse>, Error>) {
+        if let Ok(response) = response {
+            self.status = Some(response.status());
+            self.response_bytes = response.body().declared_length().unwrap_or(0);
+        } else if matches!(response, Err(Error::Forbidden)) {
+            // The node itself has decided not to send it.
+            self.status = None;
+        }
+    }
+}
+
+impl Drop for SentRequest<'_> {
+    fn drop(&mut self) {
+        let Some(status) = self.status else { return };
+        self.calls.record(&HttpCall {
+            method: &self.method,
+            path: self.uri.path(),
+            status,
+            request_bytes: self.request_bytes,
+            response_bytes: self.response_bytes,
+            duration: clock::monotonic().saturating_since(self.began),
+        });
+    }
+}
+
+/// A call over gRPC, with its span.
+pub(super) struct SentRpc {
+    calls: Arc<AppCalls>,
+    /// The path of the method.
+    method: Cow<'static, str>,
+    began: Instant,
+    /// `None` until the call has ended.
+    pub status: Option<Code>,
+    /// The lengths of the request and of the response. `None` if the call streams.
+    pub lengths: Option<[u64; 2]>,
+    span: Span,
+}
+
+impl SentRpc {
+    pub fn new(inner: &AppChannelInner, method: impl Into<Cow<'static, str>>, span: Span) -> Self {
+        let (calls, method, began) = (inner.metrics.clone(), method.into(), clock::monotonic());
+        Self {
+            calls,
+            method,
+            began,
+            status: None,
+            lengths: None,
+            span,
+        }
+    }
+
+    /// Reads the status at the end of a response that streams.
+    pub fn observe_frame(&mut self, frame: ReadFrame<'_>) {
+        self.status = self.status.or_else(|| status::code_at_end(frame));
+    }
+}
+
+impl Drop for SentRpc {
+    fn drop(&mut self) {
+        let elapsed = clock::monotonic().saturating_since(self.began);
+        if self.method == HEALTH_CHECK {
+            // Only its time limit ends it early.
+            return self
+                .calls
+                .record_grpc_probe(self.status.unwrap_or(Code::DeadlineExceeded), elapsed);
+        }
+        let status = self.status.unwrap_or(Code::Cancelled);
+        self.calls
+            .record_grpc(&self.method, status, self.lengths, elapsed);
+        if status != Code::Ok {
+            self.span.set_error(&format_args!("{status:?}"));
+        }
+    }
+}
+
+impl AppChannelInner {
+    /// Counts an invocation if the app has not accepted a connection for it.
+    pub(super) fn count_unsent(&self, request: &Request<Body>, error: &Error) {
+        if !matches!(error, Error::NotSent(_)) {
+            return;
+        }
+        match self.speaks_http() {
+            true => drop(SentRequest::new(&self.metrics, request)),
+            false => self
+                .metrics
+                .record_grpc(ON_INVOKE, Code::Unavailable, None, Duration::ZERO),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! What the topic and the metadata of a subscription ask for: which events, in which group, and how
+//! many at once.
+
+use std::collections::BTreeSet;
+
+use callboard_types::WildcardSyntax;
+use serde::{Deserialize, Serialize};
+
+use super::component_rules::{ExchangeKind, PubsubRules};
+use super::table::{SUBSCRIBE, SubscribeEffect};
+use super::values::{RuleError, configured_rules};
+use crate::pubsub::broker_kind::BrokerKind;
+
+/// The most bytes of all binding keys of a subscription. Each event is compared with them.
+const MAX_BINDINGS_BYTES: usize = 1_024;
+const MQTT_FILTER: &str =
+    "a filter such as a/+/b/# or $share/group/a: a wildcard is a whole level, and # is the last";
+const NATS_FILTER: &str = "a subject such as a.*.b.>, where > is the last level";
+
+/// A subscription as its broker understands it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubscriptionTerms {
+    /// The topics, for [`callboard_types::covers`].
+    pub pattern: String,
+    /// `None`: the group of the Component.
+    pub group: Option<String>,
+    /// Empty: the routing key of an event does not matter.
+    pub bindings: BTreeSet<BindingKey>,
+    /// An upper limit for the calls at once. At least 1.
+    pub max_calls: u32,
+    /// Events without a key are in order, too.
+    pub is_ordered: bool,
+    /// One instance of the group gets all events.
+    pub is_single_active: bool,
+}
+
+/// The routing keys that a group wants.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BindingKey {
+    /// Of a direct exchange: only this key.
+    Exact(String),
+    /// Of a topic exchange: it may have `*` and `#`.
+    Filter(String),
+}
+
+impl BindingKey {
+    /// Returns whether an event with this routing key passes the binding.
+    pub fn matches(&self, routing_key: &str) -> bool {
+        match self {
+            Self::Exact(key) => key == routing_key,
+            Self::Filter(filter) => WildcardSyntax::AMQP.matches(filter, routing_key),
+        }
+    }
+}
+
+impl PubsubRules {
+    /// `find` returns a value of the subscription's metadata.
+    pub(crate) fn subscription_terms<'a>(
+        &self,
+        topic: &str,
+        find: impl Fn(&'static str) -> Option<&'a str>,
+    ) -> Result<SubscriptionTerms, RuleError> {
+        let (pattern, group) = self.read_topic(topic)?;
+        let mut terms = SubscriptionTerms {
+            pattern,
+            group,
+            bindings: self.bindings(""),
+            max_calls: self.max_calls,
+            is_ordered: false,
+            is_single_active: false,
+        };
+        for (effect, value) in configured_rules(SUBSCRIBE, self.kind, find) {
+            match effect {
+                SubscribeEffect::Group if self.kind == BrokerKind::ServiceBusQueues => {}
+                SubscribeEffect::Group => {
+                    terms.group.get_or_insert_with(|| value.text.to_owned());
+                }
+                SubscribeEffect::Bindings => {
+                    value.require(
+                        value.text.len() <= MAX_BINDINGS_BYTES,
+                        "at most 1,024 bytes",
+                    )?;
+                    terms.bindings = self.bindings(value.text);
+                }
+                SubscribeEffect::SingleActive => terms.is_single_active = value.is_true()?,
+                SubscribeEffect::Priorities => {
+                    let expected = "left out: the built-in broker has no priorities, so give \
+                         urgent events a topic";
+                    value.require(value.count::<u64>()?.is_none(), expected)?;
+                }
+                SubscribeEffect::Sessions => terms.is_ordered = value.is_true()?,
+                SubscribeEffect::MaxSessions => {
+                    let max_sessions = value.limit()?.filter(|_| terms.is_ordered);
+                    terms.max_calls = terms.max_calls.min(max_sessions.unwrap_or(u32::MAX));
+                }
+            }
+        }
+        Ok(terms)
+    }
+
+    /// The pattern of a subscription's topic, and the group that it names with `$share`.
+    pub(crate) fn read_topic(&self, topic: &str) -> Result<(String, Option<String>), RuleError> {
+        if self.kind == BrokerKind::JetStream {
+            let invalid = RuleError {
+                name: "topic",
+                expected: NATS_FILTER,
+            };
+            return Ok((WildcardSyntax::NATS.pattern(topic).ok_or(invalid)?, None));
+        }
+        if self.kind != BrokerKind::Mqtt {
+            return Ok((topic.to_owned(), None));
+        }
+        let invalid = RuleError {
+            name: "topic",
+            expected: MQTT_FILTER,
+        };
+        let Some(shared) = topic.strip_prefix("$share/") else {
+            return Ok((WildcardSyntax::MQTT.pattern(topic).ok_or(invalid)?, None));
+        };
+        let parts = shared
+            .split_once('/')
+            .filter(|(group, filter)| !group.is_empty() && !filter.is_empty());
+        let (group, filter) = parts.ok_or(invalid)?;
+        Ok((
+            WildcardSyntax::MQTT.pattern(filter).ok_or(invalid)?,
+            Some(group.to_owned()),
+        ))
+    }
+
+    fn bindings(&self, list: &str) -> BTreeSet<BindingKey> {
+        let keys = list.split(',').map(str::to_owned);
+        match self.exchange {
+            ExchangeKind::Fanout => BTreeSet::new(),
+            ExchangeKind::Direct => keys.map(BindingKey::Exact).collect(),
+            ExchangeKind::Topic => keys.map(BindingKey::Filter).collect(),
+        }
+    }
+}

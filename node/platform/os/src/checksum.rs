@@ -1,0 +1,96 @@
+//! Lines of text, and bytes, that end with their checksum.
+
+use std::io;
+
+/// A small file has changed since it was written.
+#[derive(Debug, thiserror::Error)]
+#[error("the file is damaged: {0}")]
+pub struct CorruptFile(pub &'static str);
+
+impl CorruptFile {
+    /// The error of a file whose checksum is wrong.
+    pub fn checksum_mismatch() -> io::Error {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            CorruptFile("its checksum does not match"),
+        )
+    }
+}
+
+/// The line with its checksum.
+pub fn seal(line: &str) -> String {
+    format!("{line} {}", checksum(line))
+}
+
+/// As [`seal`], in place: the line is the end of `text`, from byte `start` on.
+pub fn seal_from(text: &mut Vec<u8>, start: usize) {
+    let checksum = crc32c::crc32c(text.get(start..).unwrap_or_default());
+    let mut digits = [0; 8];
+    hex::encode_to_slice(checksum.to_be_bytes(), &mut digits)
+        .expect("four bytes have eight digits");
+    text.push(b' ');
+    text.extend(digits);
+}
+
+fn checksum(line: &str) -> String {
+    format!("{:08x}", crc32c::crc32c(line.as_bytes()))
+}
+
+/// The line without its checksum.
+///
+/// # Errors
+///
+/// The line has changed since it was written.
+pub fn open(sealed: &str) -> io::Result<&str> {
+    match sealed.rsplit_once(' ') {
+        Some((line, end)) if checksum(line) == end => Ok(line),
+        Some(_) | None => Err(CorruptFile::checksum_mismatch()),
+    }
+}
+
+/// The bytes with their checksum.
+pub fn seal_bytes(mut bytes: Vec<u8>) -> Vec<u8> {
+    let checksum = crc32c::crc32c(&bytes);
+    bytes.extend(checksum.to_be_bytes());
+    bytes
+}
+
+/// The bytes without their checksum. `None`: they have changed since they were written.
+pub fn open_bytes(sealed: &[u8]) -> Option<&[u8]> {
+    let (bytes, checksum) = sealed.split_last_chunk()?;
+    (crc32c::crc32c(bytes).to_be_bytes() == *checksum).then_some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_bytes_are_noticed() {
+        let sealed = seal_bytes(b"handed".to_vec());
+        assert_eq!(open_bytes(&sealed), Some(&b"handed"[..]));
+        assert_eq!((open_bytes(&sealed[1..]), open_bytes(b"")), (None, None));
+    }
+
+    #[test]
+    fn a_line_that_is_sealed_in_place_has_the_same_checksum() {
+        let mut text = b"first\nmaking 12".to_vec();
+        seal_from(&mut text, 6);
+        assert_eq!(text, format!("first\n{}", seal("making 12")).into_bytes());
+    }
+
+    #[test]
+    fn a_changed_line_is_noticed() {
+        let sealed = seal("making 12");
+        assert_eq!(open(&sealed).unwrap(), "making 12");
+        assert!(open("making 12").is_err(), "the checksum is missing");
+        for (at, bit) in (0..sealed.len()).flat_map(|at| (0..7).map(move |bit| (at, bit))) {
+            let mut changed = sealed.clone().into_bytes();
+            changed[at] ^= 1 << bit;
+            assert!(
+                open(std::str::from_utf8(&changed).unwrap()).is_err(),
+                "bit {bit} of byte {at}"
+            );
+        }
+    }
+}
